@@ -17,13 +17,13 @@ import (
 )
 
 // vendorFixture is a simulated PKI and a verifier that trusts it, for tests with evidence from AMD, Azure and Intel.
-type other struct {
+type vendorFixture struct {
 	pki      *simpki.PKI
 	verifier *attest.Verifier
 	now      time.Time
 }
 
-func newOther(t *testing.T) *other {
+func newVendorFixture(t *testing.T) *vendorFixture {
 	t.Helper()
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: now})
@@ -34,10 +34,10 @@ func newOther(t *testing.T) *other {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &other{pki, v, now}
+	return &vendorFixture{pki, v, now}
 }
 
-func (o *other) machine(t *testing.T, name string, tcb attest.Status) *simpki.Platform {
+func (o *vendorFixture) newMachine(t *testing.T, name string, tcb attest.Status) *simpki.Platform {
 	t.Helper()
 	m, err := o.pki.Platform(simpki.PlatformConfig{Name: name, TCB: tcb})
 	if err != nil {
@@ -46,7 +46,7 @@ func (o *other) machine(t *testing.T, name string, tcb attest.Status) *simpki.Pl
 	return m
 }
 
-func (o *other) verify(t *testing.T, raw []byte, at time.Time) (attest.Claims, error) {
+func (o *vendorFixture) verifyEvidence(t *testing.T, raw []byte, at time.Time) (attest.Claims, error) {
 	t.Helper()
 	q, err := attest.ParseEvidence(raw)
 	if err != nil {
@@ -72,10 +72,10 @@ func must[T any](t *testing.T) func(T, error) T {
 
 func TestSimulatedSNP(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
+	o := newVendorFixture(t)
 	r := snp.Report{Measurement: [48]byte{1, 2}, ReportData: [64]byte{3}, VMPL: 1}
-	raw := must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(r))
-	c := must[attest.Claims](t)(o.verify(t, raw, o.now))
+	raw := must[[]byte](t)(o.newMachine(t, "a", "").QuoteSNP(r))
+	c := must[attest.Claims](t)(o.verifyEvidence(t, raw, o.now))
 	if c.TEE != attest.SNP {
 		t.Fatalf("TEE = %s, want SNP", c.TEE)
 	}
@@ -103,26 +103,26 @@ func TestSimulatedSNP(t *testing.T) {
 	// Vulnerable firmware lets the host tamper with the launch, so updating it under the running guest does not help.
 	updated := r
 	updated.LaunchTCB = snp.Components{BootLoader: 1}.TCB(snp.Genoa)
-	if c := must[attest.Claims](t)(o.verify(t, must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(updated)), o.now)); c.TCB.Status != attest.StatusOutOfDate {
+	if c := must[attest.Claims](t)(o.verifyEvidence(t, must[[]byte](t)(o.newMachine(t, "a", "").QuoteSNP(updated)), o.now)); c.TCB.Status != attest.StatusOutOfDate {
 		t.Errorf("launched by old firmware: status = %s, want OutOfDate", c.TCB.Status)
 	}
-	old := must[[]byte](t)(o.machine(t, "a", attest.StatusOutOfDate).QuoteSNP(r))
-	if c := must[attest.Claims](t)(o.verify(t, old, o.now)); c.TCB.Status != attest.StatusOutOfDate || len(c.TCB.Advisories) == 0 {
+	old := must[[]byte](t)(o.newMachine(t, "a", attest.StatusOutOfDate).QuoteSNP(r))
+	if c := must[attest.Claims](t)(o.verifyEvidence(t, old, o.now)); c.TCB.Status != attest.StatusOutOfDate || len(c.TCB.Advisories) == 0 {
 		t.Errorf("old firmware: %+v", c.TCB)
 	}
 	r.Policy = snp.PolicyDebug
-	if c := must[attest.Claims](t)(o.verify(t, must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(r)), o.now)); !c.Debug {
+	if c := must[attest.Claims](t)(o.verifyEvidence(t, must[[]byte](t)(o.newMachine(t, "a", "").QuoteSNP(r)), o.now)); !c.Debug {
 		t.Error("a debug guest is reported as a production guest")
 	}
 }
 
 func TestAMDRefusals(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
-	raw := must[[]byte](t)(o.machine(t, "a", "").QuoteSNP(snp.Report{}))
+	o := newVendorFixture(t)
+	raw := must[[]byte](t)(o.newMachine(t, "a", "").QuoteSNP(snp.Report{}))
 	refused := func(name string, raw []byte, at time.Time, stage attest.Stage) {
 		t.Helper()
-		_, err := o.verify(t, raw, at)
+		_, err := o.verifyEvidence(t, raw, at)
 		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != stage || e.Hint == "" {
 			t.Errorf("%s: got %v, want a refusal at stage %s with a hint", name, err, stage)
 		}
@@ -133,18 +133,18 @@ func TestAMDRefusals(t *testing.T) {
 		}
 		changed := append([]byte(nil), raw...)
 		changed[i] ^= 0x40
-		if _, err := o.verify(t, changed, o.now); err == nil {
+		if _, err := o.verifyEvidence(t, changed, o.now); err == nil {
 			t.Errorf("the evidence was accepted with byte %d changed", i)
 		}
 	}
 	refused("truncated", raw[:len(raw)-1], o.now, attest.StageParse)
 	refused("trailing", append(raw[:len(raw):len(raw)], 0), o.now, attest.StageParse)
 
-	stranger, err := simpki.New(simpki.Config{Seed: [32]byte{8}, Now: o.now})
+	foreignPKI, err := simpki.New(simpki.Config{Seed: [32]byte{8}, Now: o.now})
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := must[*simpki.Platform](t)(stranger.Platform(simpki.PlatformConfig{Name: "a"}))
+	m := must[*simpki.Platform](t)(foreignPKI.Platform(simpki.PlatformConfig{Name: "a"}))
 	refused("another root", must[[]byte](t)(m.QuoteSNP(snp.Report{})), o.now, attest.StageChain)
 
 	// Intel's collateral cannot verify an AMD machine.
@@ -169,8 +169,8 @@ func TestAMDRefusals(t *testing.T) {
 
 func TestSimulatedAzure(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
-	m := o.machine(t, "a", "")
+	o := newVendorFixture(t)
+	m := o.newMachine(t, "a", "")
 	vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 11: {11}}}
 	reportData := [64]byte{1, 2, 3}
 	for tee, set := range map[attest.TEE]func(*simpki.AzureVM){
@@ -180,7 +180,7 @@ func TestSimulatedAzure(t *testing.T) {
 		vm := vm
 		set(&vm)
 		raw := must[[]byte](t)(m.QuoteAzure(vm, reportData))
-		c := must[attest.Claims](t)(o.verify(t, raw, o.now))
+		c := must[attest.Claims](t)(o.verifyEvidence(t, raw, o.now))
 		if c.TEE != tee {
 			t.Fatalf("TEE = %s, want %s", c.TEE, tee)
 		}
@@ -200,7 +200,7 @@ func TestSimulatedAzure(t *testing.T) {
 	// Attack: the guest OS requests a report at a less privileged VMPL, to vouch for a virtual TPM that it emulates itself.
 	vm.SNP = &snp.Report{VMPL: 1}
 	raw := must[[]byte](t)(m.QuoteAzure(vm, reportData))
-	if _, err := o.verify(t, raw, o.now); !errors.Is(err, azure.ErrVMPL) {
+	if _, err := o.verifyEvidence(t, raw, o.now); !errors.Is(err, azure.ErrVMPL) {
 		t.Errorf("a guest behind the paravisor passes as the paravisor: %v", err)
 	}
 }

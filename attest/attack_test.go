@@ -18,12 +18,12 @@ import (
 var simNow = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 // intelFixture is a simulated Intel PKI and a verifier that trusts it. Only the root differs from production.
-type world struct {
+type intelFixture struct {
 	pki      *simpki.PKI
 	verifier *attest.Verifier
 }
 
-func newWorld(t testing.TB, seed byte) world {
+func newIntelFixture(t testing.TB, seed byte) intelFixture {
 	t.Helper()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{seed}, Now: simNow})
 	if err != nil {
@@ -33,10 +33,10 @@ func newWorld(t testing.TB, seed byte) world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return world{pki, verifier}
+	return intelFixture{pki, verifier}
 }
 
-func (w world) machine(t testing.TB, config simpki.PlatformConfig) *simpki.Platform {
+func (w intelFixture) newMachine(t testing.TB, config simpki.PlatformConfig) *simpki.Platform {
 	t.Helper()
 	m, err := w.pki.Platform(config)
 	if err != nil {
@@ -45,7 +45,7 @@ func (w world) machine(t testing.TB, config simpki.PlatformConfig) *simpki.Platf
 	return m
 }
 
-func (w world) collateral(t testing.TB, tee attest.TEE, fmspc [6]byte) *attest.Collateral {
+func (w intelFixture) issueCollateral(t testing.TB, tee attest.TEE, fmspc [6]byte) *attest.Collateral {
 	t.Helper()
 	c, err := w.pki.Collateral(tee, fmspc, simNow)
 	if err != nil {
@@ -81,10 +81,10 @@ var report = sgx.Report{MREnclave: [32]byte{1, 2, 3}, MRSigner: [32]byte{4}, ISV
 
 func TestSGXClaims(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	q := sgxQuote(t, m, report)
-	verified, err := w.verifier.Verify(mustParse(t, q.Append(nil)), w.collateral(t, attest.SGX, m.FMSPC()), simNow)
+	verified, err := w.verifier.Verify(mustParse(t, q.Append(nil)), w.issueCollateral(t, attest.SGX, m.FMSPC()), simNow)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,11 +133,11 @@ func TestSGXClaims(t *testing.T) {
 
 func TestDebugIsAClaim(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	debug := report
 	debug.Attributes[0] |= 2
-	verified, err := w.verifier.Verify(mustParse(t, sgxQuote(t, m, debug).Append(nil)), w.collateral(t, attest.SGX, m.FMSPC()), simNow)
+	verified, err := w.verifier.Verify(mustParse(t, sgxQuote(t, m, debug).Append(nil)), w.issueCollateral(t, attest.SGX, m.FMSPC()), simNow)
 	if err != nil || !verified.Claims().Debug {
 		t.Errorf("a debug enclave did not verify with Debug set (error: %v)", err)
 	}
@@ -145,7 +145,7 @@ func TestDebugIsAClaim(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	verified, err = w.verifier.Verify(mustParse(t, raw), w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+	verified, err = w.verifier.Verify(mustParse(t, raw), w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 	if err != nil || !verified.Claims().Debug {
 		t.Errorf("a debug TD did not verify with Debug set (error: %v)", err)
 	}
@@ -154,8 +154,8 @@ func TestDebugIsAClaim(t *testing.T) {
 // A host that owns genuine machines cannot forge claims that no enclave made. Each forgery fails at its expected stage.
 func TestForgedQuotes(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	a, b := w.machine(t, simpki.PlatformConfig{Name: "a"}), w.machine(t, simpki.PlatformConfig{Name: "b"})
+	w := newIntelFixture(t, 1)
+	a, b := w.newMachine(t, simpki.PlatformConfig{Name: "a"}), w.newMachine(t, simpki.PlatformConfig{Name: "b"})
 	own, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -216,7 +216,7 @@ func TestForgedQuotes(t *testing.T) {
 		var verified *attest.Verified
 		parsed, err := attest.Parse(q.Append(nil))
 		if err == nil {
-			verified, err = w.verifier.Verify(parsed, w.collateral(t, attest.SGX, a.FMSPC()), simNow)
+			verified, err = w.verifier.Verify(parsed, w.issueCollateral(t, attest.SGX, a.FMSPC()), simNow)
 		}
 		checkStage(t, name, verified, err, tc.stage)
 	}
@@ -225,13 +225,13 @@ func TestForgedQuotes(t *testing.T) {
 // A host cannot substitute collateral that is stale, incomplete, or meant for another root, CA, TEE or platform family.
 func TestWrongCollateral(t *testing.T) {
 	t.Parallel()
-	w, other := newWorld(t, 1), newWorld(t, 2)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w, other := newIntelFixture(t, 1), newIntelFixture(t, 2)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	fmspc := m.FMSPC()
-	good := w.collateral(t, attest.SGX, fmspc)
-	foreign := other.collateral(t, attest.SGX, fmspc)
-	forTDX := w.collateral(t, attest.TDX, fmspc)
-	otherFamily := w.collateral(t, attest.SGX, [6]byte{9, 9, 9})
+	good := w.issueCollateral(t, attest.SGX, fmspc)
+	foreign := other.issueCollateral(t, attest.SGX, fmspc)
+	forTDX := w.issueCollateral(t, attest.TDX, fmspc)
+	otherFamily := w.issueCollateral(t, attest.SGX, [6]byte{9, 9, 9})
 	processor, err := w.pki.CollateralFor(attest.SGX, fmspc, simpki.ProcessorCA, simNow)
 	if err != nil {
 		t.Fatal(err)
@@ -285,26 +285,26 @@ func TestWrongCollateral(t *testing.T) {
 // TestRoots: simulated evidence never passes for Intel's, nor Intel's for simulated.
 func TestRoots(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	q := mustParse(t, sgxQuote(t, m, report).Append(nil))
-	verified, err := intelVerifier(t).Verify(q, w.collateral(t, attest.SGX, m.FMSPC()), simNow)
+	verified, err := intelVerifier(t).Verify(q, w.issueCollateral(t, attest.SGX, m.FMSPC()), simNow)
 	checkStage(t, "simulated under Intel's root", verified, err, attest.StageChain)
 	raw, collateral := realEvidence(t)
 	verified, err = w.verifier.Verify(mustParse(t, raw), collateral, realTime)
 	checkStage(t, "Intel under a simulated root", verified, err, attest.StageChain)
-	verified, err = newWorld(t, 2).verifier.Verify(q, w.collateral(t, attest.SGX, m.FMSPC()), simNow)
+	verified, err = newIntelFixture(t, 2).verifier.Verify(q, w.issueCollateral(t, attest.SGX, m.FMSPC()), simNow)
 	checkStage(t, "one simulation under another", verified, err, attest.StageChain)
 }
 
 // A grace period extends the validity of revocation lists. It never lifts a revocation.
 func TestRevokedInGrace(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	w.pki.Revoke(m, simNow.Add(-48*time.Hour))
 	q := mustParse(t, sgxQuote(t, m, report).Append(nil))
-	c := w.collateral(t, attest.SGX, m.FMSPC())
+	c := w.issueCollateral(t, attest.SGX, m.FMSPC())
 	for name, at := range map[string]time.Time{"in time": simNow, "in grace": simNow.Add(40 * 24 * time.Hour)} {
 		verified, err := w.verifier.Verify(q, c, at, attest.WithGrace(30*24*time.Hour))
 		checkStage(t, name, verified, err, attest.StageRevocation)
@@ -314,8 +314,8 @@ func TestRevokedInGrace(t *testing.T) {
 // VerifyChain needs no collateral, so a caller can check that a platform is genuine before it fetches any.
 func TestVerifyChain(t *testing.T) {
 	t.Parallel()
-	w, other := newWorld(t, 1), newWorld(t, 2)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w, other := newIntelFixture(t, 1), newIntelFixture(t, 2)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 		q := mustParse(t, quoteOf(t, m, tee))
 		if err := w.verifier.VerifyChain(q, simNow); err != nil {

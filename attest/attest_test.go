@@ -94,8 +94,8 @@ func TestParseRefused(t *testing.T) {
 func TestQuoteSize(t *testing.T) {
 	t.Parallel()
 	raw, _ := realEvidence(t)
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	inSGX := sgxQuote(t, m, report).Append(nil)
 	q, err := tdx.ParseQuote(raw)
 	if err != nil {
@@ -123,8 +123,8 @@ func TestPlatformOfRefused(t *testing.T) {
 	if _, err := attest.PlatformOf(nil); !errors.Is(err, attest.ErrInput) {
 		t.Errorf("nil: %v", err)
 	}
-	w := newWorld(t, 1)
-	q := sgxQuote(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), report)
+	w := newIntelFixture(t, 1)
+	q := sgxQuote(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), report)
 	q.Auth.CertData = []byte("none")
 	p, err := attest.PlatformOf(mustParse(t, q.Append(nil)))
 	checkStage(t, "no chain", nil, err, attest.StageChain)
@@ -155,15 +155,15 @@ func TestZeroVerified(t *testing.T) {
 // TestClaimsAreCopies: policy and audit see what was verified, whatever a caller did to an earlier copy or to the input.
 func TestClaimsAreCopies(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
 	raw, err := m.QuoteTDX(tdx.Body{MRTD: [48]byte{1}, ReportData: [64]byte{2}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	q := mustParse(t, raw)
 	clear(raw)
-	verified, err := w.verifier.Verify(q, w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+	verified, err := w.verifier.Verify(q, w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,9 +207,9 @@ func TestClaimsJSON(t *testing.T) {
 			t.Errorf("the JSON must not contain %s: %s", not, out)
 		}
 	}
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
-	verified, err = w.verifier.Verify(mustParse(t, sgxQuote(t, m, report).Append(nil)), w.collateral(t, attest.SGX, m.FMSPC()), simNow)
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
+	verified, err = w.verifier.Verify(mustParse(t, sgxQuote(t, m, report).Append(nil)), w.issueCollateral(t, attest.SGX, m.FMSPC()), simNow)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -300,8 +300,8 @@ func TestPlatformID(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	raw, _ := realEvidence(f)
 	f.Add(raw)
-	w := newWorld(f, 1)
-	inSGX, err := w.machine(f, simpki.PlatformConfig{Name: "a"}).QuoteSGX(report)
+	w := newIntelFixture(f, 1)
+	inSGX, err := w.newMachine(f, simpki.PlatformConfig{Name: "a"}).QuoteSGX(report)
 	if err != nil {
 		f.Fatal(err)
 	}

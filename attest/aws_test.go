@@ -31,19 +31,19 @@ func orPanic[T any](value T, err error) T {
 	return value
 }
 
-type awsBed struct {
+type awsFixture struct {
 	*attest.Verifier
 	pki     *simpki.PKI
 	machine *simpki.Platform
 }
 
-func newAWSBed() awsBed {
+func newAWSFixture() awsFixture {
 	pki := orPanic(simpki.New(simpki.Config{Seed: [32]byte{3}, Now: simNow}))
-	return awsBed{orPanic(attest.NewVerifier(attest.Config{Root: pki.Root()})), pki, orPanic(pki.Platform(simpki.PlatformConfig{Name: "m"}))}
+	return awsFixture{orPanic(attest.NewVerifier(attest.Config{Root: pki.Root()})), pki, orPanic(pki.Platform(simpki.PlatformConfig{Name: "m"}))}
 }
 
-// quote returns a Nitro document in which every byte of PCR n is n+1. If edit is set, it runs before signing.
-func (b awsBed) quote(tee attest.TEE, edit func(*simpki.NitroDocument)) *attest.Quote {
+// newQuote returns a Nitro document in which every byte of PCR n is n+1. If edit is set, it runs before signing.
+func (b awsFixture) newQuote(tee attest.TEE, edit func(*simpki.NitroDocument)) *attest.Quote {
 	d := simpki.NitroDocument{TPM: tee == attest.NitroTPM, At: simNow, PCRs: map[int][]byte{}, UserData: bytes.Repeat([]byte{7}, 64)}
 	for n := range 16 {
 		d.PCRs[n] = bytes.Repeat([]byte{byte(n + 1)}, 48)
@@ -56,9 +56,9 @@ func (b awsBed) quote(tee attest.TEE, edit func(*simpki.NitroDocument)) *attest.
 
 func TestAWSClaims(t *testing.T) {
 	t.Parallel()
-	b := newAWSBed()
+	b := newAWSFixture()
 	for tee, registers := range map[attest.TEE][]byte{attest.Nitro: {1, 2, 3}, attest.NitroTPM: {3, 5, 9, 10, 12, 13}} {
-		q := b.quote(tee, nil)
+		q := b.newQuote(tee, nil)
 		q.Nitro().PCRs[2][0]++ // changing a returned copy must not affect the claims
 		v := orPanic(b.Verify(q, nil, simNow))
 		v.Claims().Nitro.UserData[0]++
@@ -115,7 +115,7 @@ func TestAWSClaims(t *testing.T) {
 		if back.Platform["instance_id"] != p.InstanceID {
 			t.Errorf("instance_id = %q, want %q", back.Platform["instance_id"], p.InstanceID)
 		}
-		zero := b.quote(tee, func(d *simpki.NitroDocument) { clear(d.PCRs[0]) })
+		zero := b.newQuote(tee, func(d *simpki.NitroDocument) { clear(d.PCRs[0]) })
 		if debug := orPanic(b.Verify(zero, nil, simNow)).Claims().Debug; debug != (tee == attest.Nitro) || debug != zero.Debug() {
 			t.Errorf("%s with a zero PCR0: debug is %t", tee, debug)
 		}
@@ -124,9 +124,9 @@ func TestAWSClaims(t *testing.T) {
 
 func TestAWSUserDataOfAnotherLength(t *testing.T) {
 	t.Parallel()
-	b := newAWSBed()
+	b := newAWSFixture()
 	for _, data := range [][]byte{nil, {}, bytes.Repeat([]byte{7}, 63), bytes.Repeat([]byte{7}, 65)} {
-		q := b.quote(attest.Nitro, func(d *simpki.NitroDocument) { d.UserData = data })
+		q := b.newQuote(attest.Nitro, func(d *simpki.NitroDocument) { d.UserData = data })
 		c := orPanic(b.Verify(q, nil, simNow)).Claims()
 		if err := q.CheckReportData(); !errors.Is(err, attest.ErrUserData) || c.ReportData != [64]byte{} || !bytes.Equal(c.Nitro.UserData, data) {
 			t.Errorf("%d bytes: %v, %x", len(data), err, c.ReportData)
@@ -136,8 +136,8 @@ func TestAWSUserDataOfAnotherLength(t *testing.T) {
 
 func TestAWSRefusals(t *testing.T) {
 	t.Parallel()
-	b := newAWSBed()
-	good := b.quote(attest.NitroTPM, nil)
+	b := newAWSFixture()
+	good := b.newQuote(attest.NitroTPM, nil)
 	id := []byte(b.machine.InstanceID())
 	renamed := orPanic(attest.ParseEvidence(bytes.Replace(good.Raw(), id, bytes.ToUpper(id), 1)))
 	for name, c := range map[string]struct {
@@ -147,8 +147,8 @@ func TestAWSRefusals(t *testing.T) {
 		stage    attest.Stage
 		want     error
 	}{
-		"no PCR12":         {b.Verifier, b.quote(attest.NitroTPM, func(d *simpki.NitroDocument) { delete(d.PCRs, 12) }), 0, attest.StageParse, nitro.ErrPayload},
-		"a short PCR0":     {b.Verifier, b.quote(attest.Nitro, func(d *simpki.NitroDocument) { d.PCRs[0] = d.PCRs[0][:32] }), 0, attest.StageParse, nitro.ErrPayload},
+		"no PCR12":         {b.Verifier, b.newQuote(attest.NitroTPM, func(d *simpki.NitroDocument) { delete(d.PCRs, 12) }), 0, attest.StageParse, nitro.ErrPayload},
+		"a short PCR0":     {b.Verifier, b.newQuote(attest.Nitro, func(d *simpki.NitroDocument) { d.PCRs[0] = d.PCRs[0][:32] }), 0, attest.StageParse, nitro.ErrPayload},
 		"ended":            {b.Verifier, good, 3*time.Hour + time.Second, attest.StageChain, nitro.ErrExpired},
 		"a clock behind":   {b.Verifier, good, -6 * time.Minute, attest.StageChain, attest.ErrClock},
 		"another instance": {b.Verifier, renamed, 0, attest.StageSignature, nitro.ErrSignature},
@@ -167,9 +167,9 @@ func TestAWSRefusals(t *testing.T) {
 // AWS collateral is a Nitro document. Even an old one is accepted, and its timestamp becomes the collateral's issue date.
 func TestAWSCollateral(t *testing.T) {
 	t.Parallel()
-	b := newAWSBed()
-	q, made := b.quote(attest.NitroTPM, nil), simNow.Add(-100*24*time.Hour).Truncate(time.Second)
-	old := orPanic(attest.NitroCollateral(b.quote(attest.Nitro, func(d *simpki.NitroDocument) { d.At = made }).Raw()))
+	b := newAWSFixture()
+	q, made := b.newQuote(attest.NitroTPM, nil), simNow.Add(-100*24*time.Hour).Truncate(time.Second)
+	old := orPanic(attest.NitroCollateral(b.newQuote(attest.Nitro, func(d *simpki.NitroDocument) { d.At = made }).Raw()))
 	bundle := orPanic(old.Marshal())
 	for _, c := range []*attest.Collateral{orPanic(attest.ParseCollateral(bundle)), orPanic(paste.Bundle(bundle))} {
 		set, report := orPanic(b.Verify(q, c, simNow)).Claims().Collateral, orPanic(b.VerifyCollateral(c, nil, simNow))
@@ -213,7 +213,7 @@ func TestAWSCollateral(t *testing.T) {
 
 func TestAWSPasted(t *testing.T) {
 	t.Parallel()
-	raw := newAWSBed().quote(attest.Nitro, nil).Raw()
+	raw := newAWSFixture().newQuote(attest.Nitro, nil).Raw()
 	for _, file := range [][]byte{raw, fmt.Appendf(nil, "%x\n", raw), orPanic(json.Marshal(raw))} {
 		if got, err := paste.Quote(file); err != nil || !bytes.Equal(got, raw) {
 			t.Errorf("pasting %.20q did not return the document (error: %v)", file, err)
@@ -232,7 +232,7 @@ func TestGenuineAWSDocuments(t *testing.T) {
 		if c.Root.Name != "aws" || c.Root.Simulated || !attest.TrustCovers(attest.IntelRoot().ID(), c.Root.ID()) || len(c.Platform.InstanceID) != len("i-016a52105bfeb18a2") {
 			t.Errorf("%s: claims = %+v, want AWS's genuine root and an instance ID", name, c)
 		}
-		if _, err := newAWSBed().Verify(q, nil, at); !errors.Is(err, nitro.ErrChain) {
+		if _, err := newAWSFixture().Verify(q, nil, at); !errors.Is(err, nitro.ErrChain) {
 			t.Errorf("%s under a simulated root: %v", name, err)
 		}
 		kinds[c.TEE]++

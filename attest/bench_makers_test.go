@@ -73,7 +73,7 @@ func rawRSA(b *testing.B, bits int, pss bool) func() error {
 
 // genuineSNP returns scenarios that verify a genuine report, with our verifier and with go-sev-guest. The latter gets the
 // revocation list from memory.
-func genuineSNP(b *testing.B) []scene {
+func genuineSNP(b *testing.B) []scenario {
 	b.Helper()
 	for _, c := range vectortest.Platforms(b, "snp") {
 		if c.Base != "" || c.Files["crl"] == "" || strings.HasPrefix(c.ID, "signed-") || c.Expect.Claims["product"] != "Milan" {
@@ -111,7 +111,7 @@ func genuineSNP(b *testing.B) []scene {
 		if err != nil {
 			b.Fatal(err)
 		}
-		return []scene{
+		return []scenario{
 			{name: "snp/cold", run: cold},
 			{name: "snp/warm-platform", run: func() error { return ours(v) }},
 			{name: "snp/go-sev-guest", run: peerSNP(b, files, at, false)},
@@ -158,7 +158,7 @@ func peerSNP(b *testing.B, files map[string][]byte, at time.Time, crl bool) func
 }
 
 // simulatedAzure returns scenarios that verify an Azure VM whose platform is already cached.
-func simulatedAzure(b *testing.B) []scene {
+func simulatedAzure(b *testing.B) []scenario {
 	b.Helper()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: simNow})
 	if err != nil {
@@ -168,7 +168,7 @@ func simulatedAzure(b *testing.B) []scene {
 	if err != nil {
 		b.Fatal(err)
 	}
-	var out []scene
+	var out []scenario
 	for _, tee := range []attest.TEE{attest.AzureSNP, attest.AzureTDX} {
 		vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 11: {11}}}
 		if tee == attest.AzureSNP {
@@ -188,7 +188,7 @@ func simulatedAzure(b *testing.B) []scene {
 		if err != nil {
 			b.Fatal(err)
 		}
-		out = append(out, scene{name: string(tee) + "/warm-platform", run: func() error {
+		out = append(out, scenario{name: string(tee) + "/warm-platform", run: func() error {
 			q, err := attest.ParseEvidence(raw)
 			if err != nil {
 				return err
@@ -201,7 +201,7 @@ func simulatedAzure(b *testing.B) []scene {
 }
 
 // genuineNitro returns scenarios that verify a genuine NitroTPM document. The new-chain scenario has the caches switched off.
-func genuineNitro(b *testing.B) (out []scene) {
+func genuineNitro(b *testing.B) (out []scenario) {
 	b.Helper()
 	raw := vectortest.Read(b, genuineNitroTPM)
 	for _, s := range []struct {
@@ -212,7 +212,7 @@ func genuineNitro(b *testing.B) (out []scene) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		out = append(out, scene{name: s.name, run: func() error {
+		out = append(out, scenario{name: s.name, run: func() error {
 			q, err := attest.ParseEvidence(raw)
 			if err != nil {
 				return err
@@ -227,7 +227,7 @@ func genuineNitro(b *testing.B) (out []scene) {
 // BenchmarkMakers compares evidence of AMD's machines, of VMs on Azure and of AWS with the signature checks that it needs, and with an
 // independent verifier. It needs the reference vectors.
 func BenchmarkMakers(b *testing.B) {
-	list := append([]scene{
+	list := append([]scenario{
 		{name: "p256", run: rawECDSA(b, elliptic.P256())}, {name: "p384", run: rawECDSA(b, elliptic.P384())},
 		{name: "rsa2048", run: rawRSA(b, 2048, false)}, {name: "rsa4096", run: rawRSA(b, 4096, true)},
 	}, slices.Concat(genuineSNP(b), simulatedAzure(b), genuineNitro(b))...)
@@ -239,7 +239,7 @@ func BenchmarkMakers(b *testing.B) {
 		"nitro/new-chain":         {"p384", "p384", "p384", "p384", "p384"}, // region, zone, instance, leaf, document
 		"nitro/known-chain":       {"p384"},
 	}
-	median := medians(b, list)
+	median := measureMedians(b, list)
 	text := fmt.Sprintf("%-26s %12s  %s", fmt.Sprint("median of ", benchRounds), "time", "ratio to the checks that are needed")
 	for _, s := range list {
 		text += fmt.Sprintf("\n%-26s %12v", s.name, median[s.name])

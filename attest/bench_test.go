@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// scene is one way of verifying, ready to run. Each call of run does one operation on one core.
-type scene struct {
+// scenario is one way of verifying, ready to run. Each call of run does one operation on one core.
+type scenario struct {
 	name string
 	unit float64 // number of unavoidable signature checks, the denominator of the ratio; 0 for none
 	run  func() error
@@ -30,27 +30,27 @@ type scene struct {
 // platforms is the number of platforms that the new-platform scenarios cycle through. It exceeds the size of their caches.
 const platforms = 32
 
-// scenes builds the scenarios that the benchmarks compare. The evidence is simulated, with Intel's formats and sizes.
-func scenes(b *testing.B) []scene {
+// buildScenarios builds the scenarios that the benchmarks compare. The evidence is simulated, with Intel's formats and sizes.
+func buildScenarios(b *testing.B) []scenario {
 	b.Helper()
-	list := []scene{{"p256", 1, rawP256(b)}}
-	w := newWorld(b, 1)
+	list := []scenario{{"p256", 1, rawP256(b)}}
+	w := newIntelFixture(b, 1)
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		collateral := w.collateral(b, tee, simpki.DefaultFMSPC)
+		collateral := w.issueCollateral(b, tee, simpki.DefaultFMSPC)
 		quotes := make([][]byte, platforms)
 		for i := range quotes {
-			quotes[i] = quoteOf(b, w.machine(b, simpki.PlatformConfig{Name: fmt.Sprint("m", i)}), tee)
+			quotes[i] = quoteOf(b, w.newMachine(b, simpki.PlatformConfig{Name: fmt.Sprint("m", i)}), tee)
 		}
 		list = append(list,
-			scene{string(tee) + "/cold", 9, w.cold(b, quotes, collateral)},
-			scene{string(tee) + "/warm-collateral", 3, w.newPlatforms(b, quotes, collateral)},
-			scene{string(tee) + "/warm-platform", 1, w.warm(b, quotes[0], collateral, attest.Caches{Quotes: -1})},
-			scene{string(tee) + "/warm-quote", 0, w.warm(b, quotes[0], collateral, attest.Caches{})},
+			scenario{string(tee) + "/cold", 9, w.prepareColdRun(b, quotes, collateral)},
+			scenario{string(tee) + "/warm-collateral", 3, w.newPlatforms(b, quotes, collateral)},
+			scenario{string(tee) + "/warm-platform", 1, w.prepareWarmRun(b, quotes[0], collateral, attest.Caches{Quotes: -1})},
+			scenario{string(tee) + "/warm-quote", 0, w.prepareWarmRun(b, quotes[0], collateral, attest.Caches{})},
 		)
 		if tee == attest.TDX {
 			list = append(list,
-				scene{"tdx/go-tdx-guest", 0, w.oracle(b, quotes[0], collateral, false)},
-				scene{"tdx/go-tdx-guest-crl", 0, w.oracle(b, quotes[0], collateral, true)},
+				scenario{"tdx/go-tdx-guest", 0, w.prepareGoTDXGuestRun(b, quotes[0], collateral, false)},
+				scenario{"tdx/go-tdx-guest-crl", 0, w.prepareGoTDXGuestRun(b, quotes[0], collateral, true)},
 			)
 		}
 	}
@@ -86,8 +86,8 @@ func verifyRaw(v *attest.Verifier, raw []byte, c *attest.Collateral) error {
 	return err
 }
 
-// cold creates a new verifier, with small caches, for each verification.
-func (w world) cold(b *testing.B, quotes [][]byte, c *attest.Collateral) func() error {
+// prepareColdRun creates a new verifier, with small caches, for each verification.
+func (w intelFixture) prepareColdRun(b *testing.B, quotes [][]byte, c *attest.Collateral) func() error {
 	root, i := w.pki.Root(), 0
 	return func() error {
 		v, err := attest.NewVerifier(attest.Config{Root: root, Caches: attest.Caches{Collateral: 1, Lists: 1, Chains: 1, QE: 1, Quotes: 1}})
@@ -100,7 +100,7 @@ func (w world) cold(b *testing.B, quotes [][]byte, c *attest.Collateral) func() 
 }
 
 // newPlatforms verifies quotes of platforms that are not cached, with collateral that is.
-func (w world) newPlatforms(b *testing.B, quotes [][]byte, c *attest.Collateral) func() error {
+func (w intelFixture) newPlatforms(b *testing.B, quotes [][]byte, c *attest.Collateral) func() error {
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: attest.Caches{Chains: 1, QE: 1, Quotes: -1}})
 	if err != nil {
 		b.Fatal(err)
@@ -121,8 +121,8 @@ func (w world) newPlatforms(b *testing.B, quotes [][]byte, c *attest.Collateral)
 	}
 }
 
-// warm verifies one quote repeatedly. With the quote cache off, that costs as much as a new quote from the same platform.
-func (w world) warm(b *testing.B, raw []byte, c *attest.Collateral, caches attest.Caches) func() error {
+// prepareWarmRun verifies one quote repeatedly. With the quote cache off, that costs as much as a new quote from the same platform.
+func (w intelFixture) prepareWarmRun(b *testing.B, raw []byte, c *attest.Collateral, caches attest.Caches) func() error {
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: caches})
 	if err != nil {
 		b.Fatal(err)
@@ -133,8 +133,8 @@ func (w world) warm(b *testing.B, raw []byte, c *attest.Collateral, caches attes
 	return func() error { return verifyRaw(v, raw, c) }
 }
 
-// oracle verifies with go-tdx-guest, which asks for collateral and gets it from memory at once.
-func (w world) oracle(b *testing.B, raw []byte, c *attest.Collateral, crl bool) func() error {
+// prepareGoTDXGuestRun verifies with go-tdx-guest, which asks for collateral and gets it from memory at once.
+func (w intelFixture) prepareGoTDXGuestRun(b *testing.B, raw []byte, c *attest.Collateral, crl bool) func() error {
 	s := newService(b, w.pki, c)
 	root, err := x509.ParseCertificate(w.pki.RootCertificate())
 	if err != nil {
@@ -149,7 +149,7 @@ func (w world) oracle(b *testing.B, raw []byte, c *attest.Collateral, crl bool) 
 
 // BenchmarkVerify runs each scenario by itself.
 func BenchmarkVerify(b *testing.B) {
-	for _, s := range scenes(b) {
+	for _, s := range buildScenarios(b) {
 		b.Run(s.name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
@@ -163,8 +163,8 @@ func BenchmarkVerify(b *testing.B) {
 
 // BenchmarkRatios prints the medians of the scenarios as ratios: to raw signature checks, and to the independent verifier.
 func BenchmarkRatios(b *testing.B) {
-	list := scenes(b)
-	median := medians(b, list)
+	list := buildScenarios(b)
+	median := measureMedians(b, list)
 	unit := median["p256"]
 	text := fmt.Sprintf("%-22s %12s %8s  %s", fmt.Sprint("median of ", benchRounds), "time", "checks", "ratio to the checks that are needed")
 	metrics := map[string]float64{}
@@ -196,8 +196,8 @@ func BenchmarkRatios(b *testing.B) {
 
 const benchRounds = 60
 
-// medians returns the median time of each scenario. It interleaves them, so that noise affects all of them alike.
-func medians(b *testing.B, list []scene) map[string]time.Duration {
+// measureMedians returns the median time of each scenario. It interleaves them, so that noise affects all of them alike.
+func measureMedians(b *testing.B, list []scenario) map[string]time.Duration {
 	const long = 4 * time.Millisecond
 	times := make([][]time.Duration, len(list))
 	for i, s := range list {
@@ -219,7 +219,7 @@ func medians(b *testing.B, list []scene) map[string]time.Duration {
 }
 
 // timeOf returns how long one run takes, over n of them.
-func timeOf(b *testing.B, s scene, n int) time.Duration {
+func timeOf(b *testing.B, s scenario, n int) time.Duration {
 	start := time.Now()
 	for range n {
 		if err := s.run(); err != nil {
@@ -232,9 +232,9 @@ func timeOf(b *testing.B, s scene, n int) time.Duration {
 // BenchmarkScaling says what a second, third … core adds for one warm platform, the worst case for sharing: every core reads
 // the same entries.
 func BenchmarkScaling(b *testing.B) {
-	w := newWorld(b, 1)
-	c := w.collateral(b, attest.TDX, simpki.DefaultFMSPC)
-	run := w.warm(b, quoteOf(b, w.machine(b, simpki.PlatformConfig{Name: "m"}), attest.TDX), c, attest.Caches{Quotes: -1})
+	w := newIntelFixture(b, 1)
+	c := w.issueCollateral(b, attest.TDX, simpki.DefaultFMSPC)
+	run := w.prepareWarmRun(b, quoteOf(b, w.newMachine(b, simpki.PlatformConfig{Name: "m"}), attest.TDX), c, attest.Caches{Quotes: -1})
 	cores := runtime.GOMAXPROCS(0)
 	rate := func(workers int) float64 {
 		const each = 40

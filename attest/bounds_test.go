@@ -36,8 +36,8 @@ func TestQuoteOfTheLargestSize(t *testing.T) {
 
 func TestCollateralOfTheLargestSize(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	good, err := w.pki.Collateral(attest.SGX, m.FMSPC(), simNow)
 	if err != nil {
 		t.Fatal(err)

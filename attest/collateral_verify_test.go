@@ -12,12 +12,12 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-var collateralBirth = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var collateralIssuedAt = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// collateralBed returns a simulated Intel PKI, a verifier that trusts it, and one of its machines.
-func collateralBed(t *testing.T) (*simpki.PKI, *attest.Verifier, *simpki.Platform) {
+// newCollateralFixture returns a simulated Intel PKI, a verifier that trusts it, and one of its machines.
+func newCollateralFixture(t *testing.T) (*simpki.PKI, *attest.Verifier, *simpki.Platform) {
 	t.Helper()
-	p, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: collateralBirth})
+	p, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: collateralIssuedAt})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func collateralBed(t *testing.T) (*simpki.PKI, *attest.Verifier, *simpki.Platfor
 // TestVerifyCollateral compares the report with the claims of a quote that was verified with the same set.
 func TestVerifyCollateral(t *testing.T) {
 	t.Parallel()
-	p, v, m := collateralBed(t)
+	p, v, m := newCollateralFixture(t)
 	raw, err := m.QuoteSGX(sgx.Report{})
 	if err != nil {
 		t.Fatal(err)
@@ -51,18 +51,18 @@ func TestVerifyCollateral(t *testing.T) {
 	if served, err := p.IssuerChain(simpki.PlatformCA); err != nil || !bytes.Equal(issuer, served) {
 		t.Fatalf("the quote's PCK CA chain differs from the served one (%v)", err)
 	}
-	c, err := p.Collateral(attest.SGX, m.FMSPC(), collateralBirth)
+	c, err := p.Collateral(attest.SGX, m.FMSPC(), collateralIssuedAt)
 	if err != nil {
 		t.Fatal(err)
 	}
-	report, err := v.VerifyCollateral(c, issuer, collateralBirth)
+	report, err := v.VerifyCollateral(c, issuer, collateralIssuedAt)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if report.TEE != attest.SGX || report.FMSPC != m.FMSPC() || report.CA != "platform" || report.PCEID != [2]byte{} {
 		t.Errorf("report %+v", report)
 	}
-	verified, err := v.Verify(q, c, collateralBirth)
+	verified, err := v.Verify(q, c, collateralIssuedAt)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,16 +74,16 @@ func TestVerifyCollateral(t *testing.T) {
 // TestVerifyCollateralRefuses changes one thing at a time.
 func TestVerifyCollateralRefuses(t *testing.T) {
 	t.Parallel()
-	p, v, m := collateralBed(t)
-	if err := p.RevokeCA(simpki.ProcessorCA, collateralBirth); err != nil {
+	p, v, m := newCollateralFixture(t)
+	if err := p.RevokeCA(simpki.ProcessorCA, collateralIssuedAt); err != nil {
 		t.Fatal(err)
 	}
-	q, err := simpki.New(simpki.Config{Seed: [32]byte{10}, Now: collateralBirth})
+	q, err := simpki.New(simpki.Config{Seed: [32]byte{10}, Now: collateralIssuedAt})
 	if err != nil {
 		t.Fatal(err)
 	}
 	set := func(p *simpki.PKI, tee attest.TEE, ca simpki.CA) *attest.Collateral {
-		c, err := p.CollateralFor(tee, m.FMSPC(), ca, collateralBirth)
+		c, err := p.CollateralFor(tee, m.FMSPC(), ca, collateralIssuedAt)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -110,25 +110,25 @@ func TestVerifyCollateralRefuses(t *testing.T) {
 		stage  attest.Stage
 		is     error
 	}{
-		"nothing":           {nil, platform, collateralBirth, attest.StageParse, attest.ErrInput},
-		"no issuer":         {good, nil, collateralBirth, attest.StageParse, attest.ErrInput},
+		"nothing":           {nil, platform, collateralIssuedAt, attest.StageParse, attest.ErrInput},
+		"no issuer":         {good, nil, collateralIssuedAt, attest.StageParse, attest.ErrInput},
 		"no time":           {good, platform, time.Time{}, attest.StageParse, attest.ErrInput},
-		"empty":             {&attest.Collateral{}, platform, collateralBirth, attest.StageParse, attest.ErrBundle},
-		"not a chain":       {good, []byte("chain"), collateralBirth, attest.StageRevocation, pck.ErrFormat},
-		"whole PCK chain":   {good, m.Chain(), collateralBirth, attest.StageRevocation, pck.ErrFormat},
-		"signing chain":     {good, good.TCBSigningChain, collateralBirth, attest.StageRevocation, pck.ErrName},
-		"other CA":          {good, issuer(p, simpki.ProcessorCA), collateralBirth, attest.StageRevocation, pck.ErrRevoked},
-		"list of other CA":  {set(p, attest.SGX, simpki.ProcessorCA), platform, collateralBirth, attest.StageRevocation, pck.ErrCRLIssuer},
-		"foreign issuer":    {good, issuer(q, simpki.PlatformCA), collateralBirth, attest.StageRevocation, pck.ErrUntrusted},
-		"foreign root list": {with(func(c *attest.Collateral) { c.RootCRL = other.RootCRL }), platform, collateralBirth, attest.StageRevocation, pck.ErrSignature},
-		"foreign PCK list":  {with(func(c *attest.Collateral) { c.PCKCRL = other.PCKCRL }), platform, collateralBirth, attest.StageRevocation, pck.ErrSignature},
-		"foreign signer":    {with(func(c *attest.Collateral) { c.TCBSigningChain = other.TCBSigningChain }), platform, collateralBirth, attest.StageCollateral, pck.ErrUntrusted},
-		"foreign info":      {with(func(c *attest.Collateral) { c.TCBInfo = other.TCBInfo }), platform, collateralBirth, attest.StageCollateral, nil},
-		"foreign identity":  {with(func(c *attest.Collateral) { c.QEIdentity = other.QEIdentity }), platform, collateralBirth, attest.StageCollateral, nil},
-		"mixed TEEs":        {with(func(c *attest.Collateral) { c.QEIdentity = set(p, attest.TDX, simpki.PlatformCA).QEIdentity }), platform, collateralBirth, attest.StageCollateral, attest.ErrMismatch},
-		"too early":         {good, platform, collateralBirth.Add(-48 * time.Hour), attest.StageRevocation, pck.ErrValidity},
-		"expired":           {good, platform, collateralBirth.Add(31 * 24 * time.Hour), attest.StageRevocation, pck.ErrValidity},
-		"certificate over":  {good, platform, collateralBirth.AddDate(40, 0, 0), attest.StageRevocation, pck.ErrValidity},
+		"empty":             {&attest.Collateral{}, platform, collateralIssuedAt, attest.StageParse, attest.ErrBundle},
+		"not a chain":       {good, []byte("chain"), collateralIssuedAt, attest.StageRevocation, pck.ErrFormat},
+		"whole PCK chain":   {good, m.Chain(), collateralIssuedAt, attest.StageRevocation, pck.ErrFormat},
+		"signing chain":     {good, good.TCBSigningChain, collateralIssuedAt, attest.StageRevocation, pck.ErrName},
+		"other CA":          {good, issuer(p, simpki.ProcessorCA), collateralIssuedAt, attest.StageRevocation, pck.ErrRevoked},
+		"list of other CA":  {set(p, attest.SGX, simpki.ProcessorCA), platform, collateralIssuedAt, attest.StageRevocation, pck.ErrCRLIssuer},
+		"foreign issuer":    {good, issuer(q, simpki.PlatformCA), collateralIssuedAt, attest.StageRevocation, pck.ErrUntrusted},
+		"foreign root list": {with(func(c *attest.Collateral) { c.RootCRL = other.RootCRL }), platform, collateralIssuedAt, attest.StageRevocation, pck.ErrSignature},
+		"foreign PCK list":  {with(func(c *attest.Collateral) { c.PCKCRL = other.PCKCRL }), platform, collateralIssuedAt, attest.StageRevocation, pck.ErrSignature},
+		"foreign signer":    {with(func(c *attest.Collateral) { c.TCBSigningChain = other.TCBSigningChain }), platform, collateralIssuedAt, attest.StageCollateral, pck.ErrUntrusted},
+		"foreign info":      {with(func(c *attest.Collateral) { c.TCBInfo = other.TCBInfo }), platform, collateralIssuedAt, attest.StageCollateral, nil},
+		"foreign identity":  {with(func(c *attest.Collateral) { c.QEIdentity = other.QEIdentity }), platform, collateralIssuedAt, attest.StageCollateral, nil},
+		"mixed TEEs":        {with(func(c *attest.Collateral) { c.QEIdentity = set(p, attest.TDX, simpki.PlatformCA).QEIdentity }), platform, collateralIssuedAt, attest.StageCollateral, attest.ErrMismatch},
+		"too early":         {good, platform, collateralIssuedAt.Add(-48 * time.Hour), attest.StageRevocation, pck.ErrValidity},
+		"expired":           {good, platform, collateralIssuedAt.Add(31 * 24 * time.Hour), attest.StageRevocation, pck.ErrValidity},
+		"certificate over":  {good, platform, collateralIssuedAt.AddDate(40, 0, 0), attest.StageRevocation, pck.ErrValidity},
 	} {
 		report, err := v.VerifyCollateral(tc.c, tc.issuer, tc.at)
 		var refusal *attest.Error
@@ -142,10 +142,10 @@ func TestVerifyCollateralRefuses(t *testing.T) {
 			t.Errorf("%s: got the report %+v, want none", name, report)
 		}
 	}
-	if _, err := v.VerifyCollateral(good, platform, collateralBirth.Add(31*24*time.Hour), nil, attest.WithGrace(48*time.Hour)); err != nil {
+	if _, err := v.VerifyCollateral(good, platform, collateralIssuedAt.Add(31*24*time.Hour), nil, attest.WithGrace(48*time.Hour)); err != nil {
 		t.Errorf("in the grace: %v", err)
 	}
-	if _, err := (*attest.Verifier)(nil).VerifyCollateral(good, platform, collateralBirth); !errors.Is(err, attest.ErrConfig) {
+	if _, err := (*attest.Verifier)(nil).VerifyCollateral(good, platform, collateralIssuedAt); !errors.Is(err, attest.ErrConfig) {
 		t.Errorf("no verifier: %v", err)
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// guestVerdict verifies a quote with go-tdx-guest, which succeeds only if every part of the TCB is up to date.
-func guestVerdict(raw []byte, s *service, pool *x509.CertPool, at time.Time) error {
+// verifyWithGoTDXGuest verifies a quote with go-tdx-guest, which succeeds only if every part of the TCB is up to date.
+func verifyWithGoTDXGuest(raw []byte, s *service, pool *x509.CertPool, at time.Time) error {
 	return verify.RawTdxQuote(raw, &verify.Options{CheckRevocations: true, GetCollateral: true, Getter: s, Now: at, TrustedRoots: pool})
 }
 
@@ -30,9 +30,9 @@ type differences struct {
 	counts map[string]int
 }
 
-// compare requires our verdict to be UpToDate exactly when go-tdx-guest accepts. The exceptions are an expected difference
+// compareVerdicts requires our verdict to be UpToDate exactly when go-tdx-guest accepts. The exceptions are an expected difference
 // that the caller names in class, and a known difference that the error message identifies.
-func (d *differences) compare(what string, ours string, err error, theirs error, class string) {
+func (d *differences) compareVerdicts(what string, ours string, err error, theirs error, class string) {
 	d.t.Helper()
 	upToDate := err == nil && ours == string(attest.StatusUpToDate)
 	switch {
@@ -50,8 +50,8 @@ func (d *differences) compare(what string, ours string, err error, theirs error,
 	}
 }
 
-// done logs the counts, and fails unless there were enough comparisons, with both acceptances and refusals.
-func (d *differences) done(least int) {
+// checkTotals logs the counts, and fails unless there were enough comparisons, with both acceptances and refusals.
+func (d *differences) checkTotals(least int) {
 	total := 0
 	for _, name := range slices.Sorted(maps.Keys(d.counts)) {
 		d.t.Logf("%4d %s", d.counts[name], name)
@@ -76,7 +76,7 @@ func intelRoots(t *testing.T) *x509.CertPool {
 	return pool
 }
 
-func status(v *attest.Verified) string { return string(v.Claims().TCB.Status) }
+func tcbStatusOf(v *attest.Verified) string { return string(v.Claims().TCB.Status) }
 
 // TestDifferentialVectors compares with the independent verifier on every real quote that both know: TDX version 4.
 func TestDifferentialVectors(t *testing.T) {
@@ -95,17 +95,17 @@ func TestDifferentialVectors(t *testing.T) {
 		if issuerErr != nil {
 			t.Fatal(issuerErr)
 		}
-		theirs := guestVerdict(f[vectortest.Quote], &service{collateralOf(f), issuer}, pool, c.At())
-		d.compare(c.ID, status(verified), err, theirs, "")
+		theirs := verifyWithGoTDXGuest(f[vectortest.Quote], &service{collateralOf(f), issuer}, pool, c.At())
+		d.compareVerdicts(c.ID, tcbStatusOf(verified), err, theirs, "")
 	}
-	d.done(250)
+	d.checkTotals(250)
 }
 
 // TestDifferentialSimulated compares on simulated TDs: every status of every part, revocation, time, and changed bytes of every
 // part of the evidence.
 func TestDifferentialSimulated(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	root, err := x509.ParseCertificate(w.pki.RootCertificate())
 	if err != nil {
 		t.Fatal(err)
@@ -120,7 +120,7 @@ func TestDifferentialSimulated(t *testing.T) {
 		if err == nil {
 			verified, err = w.verifier.Verify(q, c, at)
 		}
-		d.compare(what, status(verified), err, guestVerdict(raw, newService(t, w.pki, c), pool, at), class)
+		d.compareVerdicts(what, tcbStatusOf(verified), err, verifyWithGoTDXGuest(raw, newService(t, w.pki, c), pool, at), class)
 	}
 	parts := []attest.Status{attest.StatusUpToDate, attest.StatusOutOfDate, attest.StatusRevoked, attest.StatusNotSupported}
 	for _, tcb := range []attest.Status{
@@ -129,13 +129,13 @@ func TestDifferentialSimulated(t *testing.T) {
 	} {
 		for _, qe := range parts[:1+3*boolInt(tcb == attest.StatusUpToDate)] {
 			for _, module := range parts[:1+3*boolInt(tcb == attest.StatusUpToDate)] {
-				m := w.machine(t, simpki.PlatformConfig{Name: "a", TCB: tcb, QE: qe, Module: module})
-				compare(fmt.Sprint(tcb, qe, module), quoteOf(t, m, attest.TDX), w.collateral(t, attest.TDX, m.FMSPC()), simNow, "")
+				m := w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: tcb, QE: qe, Module: module})
+				compare(fmt.Sprint(tcb, qe, module), quoteOf(t, m, attest.TDX), w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow, "")
 			}
 		}
 	}
-	m := w.machine(t, simpki.PlatformConfig{Name: "good"})
-	raw, c := quoteOf(t, m, attest.TDX), w.collateral(t, attest.TDX, m.FMSPC())
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "good"})
+	raw, c := quoteOf(t, m, attest.TDX), w.issueCollateral(t, attest.TDX, m.FMSPC())
 	for name, at := range map[string]time.Time{
 		"in force": simNow, "at the end": simNow.AddDate(0, 0, 29), "expired": simNow.AddDate(0, 0, 31), "certificates expired": simNow.AddDate(40, 0, 0),
 	} {
@@ -148,9 +148,9 @@ func TestDifferentialSimulated(t *testing.T) {
 		changed[i] ^= 1 << (i % 7)
 		compare(fmt.Sprint("quote byte ", i), changed, c, simNow, "")
 	}
-	stolen := w.machine(t, simpki.PlatformConfig{Name: "stolen"})
+	stolen := w.newMachine(t, simpki.PlatformConfig{Name: "stolen"})
 	w.pki.Revoke(stolen, simNow)
-	compare("revoked platform", quoteOf(t, stolen, attest.TDX), w.collateral(t, attest.TDX, m.FMSPC()), simNow, "")
+	compare("revoked platform", quoteOf(t, stolen, attest.TDX), w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow, "")
 	for name, edit := range map[string]func(c *attest.Collateral){
 		"info value": func(c *attest.Collateral) {
 			c.TCBInfo = bytes.Replace(c.TCBInfo, []byte("UpToDate"), []byte("OutOfDate"), 1)
@@ -181,7 +181,7 @@ func TestDifferentialSimulated(t *testing.T) {
 		edit(&changed)
 		compare(class, raw, &changed, simNow, class)
 	}
-	d.done(150)
+	d.checkTotals(150)
 }
 
 func boolInt(b bool) int {
@@ -195,9 +195,9 @@ func boolInt(b bool) int {
 // the signed one's. The signature covers the first; a decoder that matches keys without regard to case reads the second.
 func TestCaseVariantOfASignedKey(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
-	c := w.collateral(t, attest.TDX, m.FMSPC())
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
+	c := w.issueCollateral(t, attest.TDX, m.FMSPC())
 	start := bytes.Index(c.TCBInfo, []byte(`{"id"`))
 	end := bytes.LastIndex(c.TCBInfo, []byte(`,"signature"`))
 	forged := bytes.ReplaceAll(c.TCBInfo[start:end], []byte(`"OutOfDate"`), []byte(`"UpToDate"`))
@@ -216,8 +216,8 @@ func TestCaseVariantOfASignedKey(t *testing.T) {
 			t.Fatal(configErr)
 		}
 		verified, err = relaxed.Verify(mustParse(t, quoteOf(t, m, attest.TDX)), &changed, simNow)
-		if err == nil && status(verified) != string(attest.StatusOutOfDate) {
-			t.Errorf("%s, relaxed verifier: status = %s, want the signed status OutOfDate", name, status(verified))
+		if err == nil && tcbStatusOf(verified) != string(attest.StatusOutOfDate) {
+			t.Errorf("%s, relaxed verifier: status = %s, want the signed status OutOfDate", name, tcbStatusOf(verified))
 		}
 		if err != nil && !errors.As(err, new(*attest.Error)) {
 			t.Errorf("%s, relaxed verifier: got %v, want an *attest.Error", name, err)

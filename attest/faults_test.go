@@ -15,15 +15,15 @@ import (
 // the root in package pck and, with both of Intel's root certificates, in TestVectors.
 func TestFaultClasses(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	good := w.machine(t, simpki.PlatformConfig{Name: "good"})
+	w := newIntelFixture(t, 1)
+	good := w.newMachine(t, simpki.PlatformConfig{Name: "good"})
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		c := w.collateral(t, tee, simpki.DefaultFMSPC)
+		c := w.issueCollateral(t, tee, simpki.DefaultFMSPC)
 		other := attest.TDX
 		if tee == attest.TDX {
 			other = attest.SGX
 		}
-		foreign := w.collateral(t, other, simpki.DefaultFMSPC)
+		foreign := w.issueCollateral(t, other, simpki.DefaultFMSPC)
 		for name, tc := range map[string]struct {
 			config simpki.PlatformConfig
 			edit   func(c *attest.Collateral)
@@ -44,7 +44,7 @@ func TestFaultClasses(t *testing.T) {
 			"nothing wrong":                      {simpki.PlatformConfig{}, nil, ""},
 		} {
 			tc.config.Name = name
-			raw, changed := quoteOf(t, w.machine(t, tc.config), tee), *c
+			raw, changed := quoteOf(t, w.newMachine(t, tc.config), tee), *c
 			if tc.edit != nil {
 				tc.edit(&changed)
 			}
@@ -59,8 +59,8 @@ func TestFaultClasses(t *testing.T) {
 // an SGX quote.
 func TestQEIsNotAnyEnclave(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	q := sgxQuote(t, m, report)
 	raw, err := m.QuoteTDX(tdx.Body{})
 	if err != nil {
@@ -72,12 +72,12 @@ func TestQEIsNotAnyEnclave(t *testing.T) {
 	}
 	q.Auth.AttestationKey, q.Auth.QEReport, q.Auth.QEReportSignature, q.Auth.QEAuthData =
 		td.Auth.AttestationKey, td.Auth.QEReport, td.Auth.QEReportSignature, td.Auth.QEAuthData
-	verified, err := w.verifier.Verify(mustParse(t, q.Append(nil)), w.collateral(t, attest.SGX, m.FMSPC()), simNow)
+	verified, err := w.verifier.Verify(mustParse(t, q.Append(nil)), w.issueCollateral(t, attest.SGX, m.FMSPC()), simNow)
 	checkStage(t, "TD quoting enclave in an SGX quote", verified, err, attest.StageQE)
 }
 
-// malleated turns the ECDSA signature (r, s) into (r, n − s), which is equally valid.
-func malleated(signature [64]byte) [64]byte {
+// malleateSignature turns the ECDSA signature (r, s) into (r, n − s), which is equally valid.
+func malleateSignature(signature [64]byte) [64]byte {
 	order, _ := new(big.Int).SetString("ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551", 16)
 	s := new(big.Int).SetBytes(signature[32:])
 	s.Sub(order, s).FillBytes(signature[32:])
@@ -87,12 +87,12 @@ func malleated(signature [64]byte) [64]byte {
 // A quote still verifies with s replaced by n − s in a signature, so a quote's hash must never serve as an identifier.
 func TestMalleability(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
-	c := w.collateral(t, attest.SGX, m.FMSPC())
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
+	c := w.issueCollateral(t, attest.SGX, m.FMSPC())
 	for name, edit := range map[string]func(q *sgx.Quote){
-		"report":    func(q *sgx.Quote) { q.Auth.Signature = malleated(q.Auth.Signature) },
-		"QE report": func(q *sgx.Quote) { q.Auth.QEReportSignature = malleated(q.Auth.QEReportSignature) },
+		"report":    func(q *sgx.Quote) { q.Auth.Signature = malleateSignature(q.Auth.Signature) },
+		"QE report": func(q *sgx.Quote) { q.Auth.QEReportSignature = malleateSignature(q.Auth.QEReportSignature) },
 	} {
 		q := sgxQuote(t, m, report)
 		edit(q)

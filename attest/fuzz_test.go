@@ -18,16 +18,16 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// exhibit is a valid quote with its collateral and expected status.
-type exhibit struct {
+// sampleQuote is a valid quote with its collateral and expected status.
+type sampleQuote struct {
 	raw    []byte
 	c      *attest.Collateral
 	signed string // what the attestation key signed
 	status attest.Status
 }
 
-// exhibits returns one quote of each format, from platforms with different statuses.
-func (w world) exhibits(t testing.TB) (list []exhibit) {
+// buildSamples returns one quote of each format, from platforms with different statuses.
+func (w intelFixture) buildSamples(t testing.TB) (list []sampleQuote) {
 	t.Helper()
 	for i, tc := range []struct {
 		tee   attest.TEE
@@ -44,12 +44,12 @@ func (w world) exhibits(t testing.TB) (list []exhibit) {
 			return m.QuoteTDX5(tdx.Body{MRTD: [48]byte{3}}, &tdx.Body15{}, nil)
 		}},
 	} {
-		m := w.machine(t, simpki.PlatformConfig{Name: fmt.Sprint("exhibit ", i), TCB: tc.tcb})
+		m := w.newMachine(t, simpki.PlatformConfig{Name: fmt.Sprint("exhibit ", i), TCB: tc.tcb})
 		raw, err := tc.quote(m)
 		if err != nil {
 			t.Fatal(err)
 		}
-		list = append(list, exhibit{raw, w.collateral(t, tc.tee, m.FMSPC()), signedPart(mustParse(t, raw)), tc.tcb})
+		list = append(list, sampleQuote{raw, w.issueCollateral(t, tc.tee, m.FMSPC()), signedPart(mustParse(t, raw)), tc.tcb})
 	}
 	return list
 }
@@ -65,9 +65,9 @@ func signedPart(q *attest.Quote) string {
 // or a typed error. It may accept only what a quoting enclave signed, with the status that Intel gave it. Both verifiers
 // are shared by all inputs, so their caches are fuzzed as well.
 func FuzzVerify(f *testing.F) {
-	w := newWorld(f, 1)
+	w := newIntelFixture(f, 1)
 	known := map[string]attest.Status{}
-	for _, e := range w.exhibits(f) {
+	for _, e := range w.buildSamples(f) {
 		known[e.signed] = e.status
 		f.Add(e.raw, e.c.TCBInfo, e.c.QEIdentity, e.c.TCBSigningChain, e.c.PCKCRL, e.c.RootCRL)
 	}
@@ -105,13 +105,13 @@ func FuzzVerify(f *testing.F) {
 
 // FuzzVerifyCollateral is FuzzVerify without a quote.
 func FuzzVerifyCollateral(f *testing.F) {
-	w := newWorld(f, 1)
+	w := newIntelFixture(f, 1)
 	issuer, err := w.pki.IssuerChain(simpki.PlatformCA)
 	if err != nil {
 		f.Fatal(err)
 	}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		c := w.collateral(f, tee, simpki.DefaultFMSPC)
+		c := w.issueCollateral(f, tee, simpki.DefaultFMSPC)
 		f.Add(issuer, c.TCBInfo, c.QEIdentity, c.TCBSigningChain, c.PCKCRL, c.RootCRL)
 	}
 	f.Fuzz(func(t *testing.T, issuer, info, identity, chain, pckCRL, rootCRL []byte) {
@@ -172,8 +172,8 @@ func pemBits(raw []byte) (bits int) {
 // evidence cached.
 func TestNoBitMayFlip(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	list := w.exhibits(t)
+	w := newIntelFixture(t, 1)
+	list := w.buildSamples(t)
 	cold, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: attest.Caches{Collateral: -1, Lists: -1, Chains: -1, QE: -1, Quotes: -1}})
 	if err != nil {
 		t.Fatal(err)
@@ -257,8 +257,8 @@ func withChain(raw []byte, edit func([]byte) []byte) []byte {
 // that is the only variation that an envelope allows.
 func TestHexCaseOfSignatures(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	e := w.exhibits(t)[0]
+	w := newIntelFixture(t, 1)
+	e := w.buildSamples(t)[0]
 	c := *e.c
 	at := bytes.LastIndex(c.TCBInfo, []byte(`"signature":"`)) + len(`"signature":"`)
 	c.TCBInfo = append(bytes.Clone(c.TCBInfo[:at]), strings.ToUpper(string(c.TCBInfo[at:]))...)

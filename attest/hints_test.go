@@ -41,10 +41,10 @@ func TestParseHints(t *testing.T) {
 // One stage can fail for several reasons, and the hint gives the remedy for the actual one.
 func TestHintsNameTheCause(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	q := mustParse(t, sgxQuote(t, m, report).Append(nil))
-	good := w.collateral(t, attest.SGX, simpki.DefaultFMSPC)
+	good := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
 	exchanged := *good
 	exchanged.RootCRL, exchanged.PCKCRL = good.PCKCRL, good.RootCRL
 	indented := *good

@@ -46,7 +46,7 @@ type rootJSON struct {
 	Simulated bool     `json:"simulated"`
 }
 
-func tagged[T any](v *T, form func(T) any) *byTags[T] {
+func wrapByTags[T any](v *T, form func(T) any) *byTags[T] {
 	if v == nil {
 		return nil
 	}
@@ -57,8 +57,8 @@ func claimsByTags(c Claims) any {
 	id := c.Root.ID()
 	return claimsJSON{
 		TEE: c.TEE, QuoteVersion: c.QuoteVersion, Root: rootJSON{id[:], c.Root.Name, c.Root.Simulated},
-		Debug: c.Debug, ReportData: c.ReportData[:], SGX: tagged(c.SGX, sgxByTags), TDX: tagged(c.TDX, tdxByTags), SNP: c.SNP, Azure: c.Azure,
-		Platform: *tagged(&c.Platform, platformByTags), TCB: *tagged(&c.TCB, tcbByTags), Collateral: *tagged(&c.Collateral, collateralByTags),
+		Debug: c.Debug, ReportData: c.ReportData[:], SGX: wrapByTags(c.SGX, sgxByTags), TDX: wrapByTags(c.TDX, tdxByTags), SNP: c.SNP, Azure: c.Azure,
+		Platform: *wrapByTags(&c.Platform, platformByTags), TCB: *wrapByTags(&c.TCB, tcbByTags), Collateral: *wrapByTags(&c.Collateral, collateralByTags),
 	}
 }
 
@@ -139,7 +139,7 @@ func tcbByTags(c TCBClaims) any {
 		Platform         byTags[TCBPart]  `json:"platform"`
 		QE               byTags[TCBPart]  `json:"qe"`
 		Module           *byTags[TCBPart] `json:"module,omitempty"`
-	}{c.Status, notNil(c.Advisories), c.Date, c.EvaluationNumber, *tagged(&c.Platform, partByTags), *tagged(&c.QE, partByTags), tagged(c.Module, partByTags)}
+	}{c.Status, notNil(c.Advisories), c.Date, c.EvaluationNumber, *wrapByTags(&c.Platform, partByTags), *wrapByTags(&c.QE, partByTags), wrapByTags(c.Module, partByTags)}
 }
 
 func partByTags(p TCBPart) any {

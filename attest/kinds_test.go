@@ -17,9 +17,9 @@ import (
 // Each kind of evidence reports its TEE, and only the accessors for that TEE return a value.
 func TestKindsOfQuotes(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
+	o := newVendorFixture(t)
 	parsed := map[attest.TEE]*attest.Quote{}
-	for tee, raw := range o.kinds(t, "a") {
+	for tee, raw := range o.quoteEachTEE(t, "a") {
 		q := must[*attest.Quote](t)(attest.ParseEvidence(raw))
 		parsed[tee] = q
 		paravisor, pcrs := q.Azure()
@@ -61,7 +61,7 @@ func TestKindsOfQuotes(t *testing.T) {
 // Debug mode, in which the host can read the guest's memory, is reported for Intel, AMD and Azure evidence.
 func TestDebugOfEveryKind(t *testing.T) {
 	t.Parallel()
-	m := newOther(t).machine(t, "a", "")
+	m := newVendorFixture(t).newMachine(t, "a", "")
 	enclave, td, guest := sgx.Report{}, tdx.Body{}, snp.Report{Policy: snp.PolicyDebug}
 	enclave.Attributes[0], td.TDAttributes[0] = 7, 1
 	for name, raw := range map[string][]byte{
@@ -77,10 +77,10 @@ func TestDebugOfEveryKind(t *testing.T) {
 // With a root that is neither Intel's nor simulated, SEV-SNP chains are verified against that root instead of AMD's roots.
 func TestAnotherRootOfTrust(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
+	o := newVendorFixture(t)
 	root := o.pki.Root()
 	root.Simulated = false
-	q := must[*attest.Quote](t)(attest.ParseEvidence(o.kinds(t, "a")[attest.SNP]))
+	q := must[*attest.Quote](t)(attest.ParseEvidence(o.quoteEachTEE(t, "a")[attest.SNP]))
 	if err := must[*attest.Verifier](t)(attest.NewVerifier(attest.Config{Root: root})).VerifyChain(q, o.now); err != nil {
 		t.Error(err)
 	}
@@ -89,7 +89,7 @@ func TestAnotherRootOfTrust(t *testing.T) {
 // QuoteSize returns the full length of an unpadded quote, and of another vendor's evidence. It needs at least a header.
 func TestSizes(t *testing.T) {
 	t.Parallel()
-	kinds := newOther(t).kinds(t, "a")
+	kinds := newVendorFixture(t).quoteEachTEE(t, "a")
 	envelope := kinds[attest.SNP]
 	for _, c := range []struct {
 		raw  []byte
@@ -110,8 +110,8 @@ func TestSizes(t *testing.T) {
 // An expired certificate of the machine needs a new quote. New collateral does not help.
 func TestHintOfAnExpiredChain(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
-	q := must[*attest.Quote](t)(attest.ParseEvidence(o.kinds(t, "a")[attest.SGX]))
+	o := newVendorFixture(t)
+	q := must[*attest.Quote](t)(attest.ParseEvidence(o.quoteEachTEE(t, "a")[attest.SGX]))
 	if err := o.verifier.VerifyChain(q, o.now.AddDate(100, 0, 0)); err == nil || !strings.Contains(err.Error(), "get a new quote") {
 		t.Errorf("VerifyChain after a century: got %v, want the advice to get a new quote", err)
 	}

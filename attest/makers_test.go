@@ -20,10 +20,10 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// kinds returns SGX, TDX, SEV-SNP and Azure evidence from one simulated machine.
-func (o *other) kinds(t *testing.T, machine string) map[attest.TEE][]byte {
+// quoteEachTEE returns SGX, TDX, SEV-SNP and Azure evidence from one simulated machine.
+func (o *vendorFixture) quoteEachTEE(t *testing.T, machine string) map[attest.TEE][]byte {
 	t.Helper()
-	m := o.machine(t, machine, "")
+	m := o.newMachine(t, machine, "")
 	r := sgx.Report{MREnclave: [32]byte{1}}
 	r.Attributes[0] = 5
 	vm := func(r *snp.Report, td *tdx.Body) simpki.AzureVM {
@@ -41,7 +41,7 @@ func (o *other) kinds(t *testing.T, machine string) map[attest.TEE][]byte {
 // Claims.Code concatenates all measurements that identify the code, for each kind of TEE.
 func TestCode(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
+	o := newVendorFixture(t)
 	at := func(size int, bytes map[int]byte) []byte {
 		code := make([]byte, size)
 		for i, b := range bytes {
@@ -54,8 +54,8 @@ func TestCode(t *testing.T) {
 		attest.SGX: at(32, map[int]byte{0: 1}), attest.TDX: at(240, map[int]byte{0: 2, 4 * 48: 3}), attest.SNP: at(80, map[int]byte{0: 3, 48: 4}),
 		attest.AzureSNP: at(240, map[int]byte{0: 5, pcrs: 4, pcrs + 5*32: 12}), attest.AzureTDX: at(240, map[int]byte{0: 6, pcrs: 4, pcrs + 5*32: 12}),
 	}
-	for tee, raw := range o.kinds(t, "a") {
-		if c := must[attest.Claims](t)(o.verify(t, raw, o.now)); !bytes.Equal(c.Code(), want[tee]) {
+	for tee, raw := range o.quoteEachTEE(t, "a") {
+		if c := must[attest.Claims](t)(o.verifyEvidence(t, raw, o.now)); !bytes.Equal(c.Code(), want[tee]) {
 			t.Errorf("%s: %x, want %x", tee, c.Code(), want[tee])
 		}
 	}
@@ -67,12 +67,12 @@ func TestCode(t *testing.T) {
 // Revocable identifies what a CRL can revoke: the machine's provisioning key for Intel, and the issuing CA for AMD.
 func TestRevocable(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
+	o := newVendorFixture(t)
 	of := func(raw []byte) [32]byte {
 		t.Helper()
 		return must[[32]byte](t)(attest.Revocable(must[*attest.Quote](t)(attest.ParseEvidence(raw))))
 	}
-	a, b := o.kinds(t, "a"), o.kinds(t, "b")
+	a, b := o.quoteEachTEE(t, "a"), o.quoteEachTEE(t, "b")
 	intel, amd := of(a[attest.SGX]), of(a[attest.SNP])
 	for tee, want := range map[attest.TEE][32]byte{attest.TDX: intel, attest.AzureTDX: intel, attest.AzureSNP: amd} {
 		if got := of(a[tee]); got != want {
@@ -97,8 +97,8 @@ func TestRevocable(t *testing.T) {
 	if _, err := attest.Revocable(nil); !errors.Is(err, attest.ErrInput) {
 		t.Errorf("nothing: %v", err)
 	}
-	w := newWorld(t, 1)
-	q := sgxQuote(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), report)
+	w := newIntelFixture(t, 1)
+	q := sgxQuote(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), report)
 	q.Auth.CertData = []byte("none")
 	if _, err := attest.Revocable(mustParse(t, q.Append(nil))); !errors.Is(err, pck.ErrFormat) {
 		t.Errorf("no chain: %v", err)
@@ -107,7 +107,7 @@ func TestRevocable(t *testing.T) {
 
 func TestPCKIssuerOfAzureEvidence(t *testing.T) {
 	t.Parallel()
-	kinds := newOther(t).kinds(t, "a")
+	kinds := newVendorFixture(t).quoteEachTEE(t, "a")
 	issuer := func(tee attest.TEE) ([]byte, error) {
 		return attest.PCKIssuer(must[*attest.Quote](t)(attest.ParseEvidence(kinds[tee])))
 	}
@@ -124,7 +124,7 @@ func TestPCKIssuerOfAzureEvidence(t *testing.T) {
 // Trust in Intel's root also covers AMD's genuine roots. Trust in a simulated root does not.
 func TestTrustCovers(t *testing.T) {
 	t.Parallel()
-	intel, simulated := attest.IntelRoot().ID(), newOther(t).pki.Root().ID()
+	intel, simulated := attest.IntelRoot().ID(), newVendorFixture(t).pki.Root().ID()
 	if len(snp.AMDRoots()) == 0 {
 		t.Fatal("AMD has no roots")
 	}
@@ -142,20 +142,20 @@ func TestTrustCovers(t *testing.T) {
 // An AMD chain can be verified without a CRL, and a CRL without a chain.
 func TestAMDChainAndCRLVerifySeparately(t *testing.T) {
 	t.Parallel()
-	o := newOther(t)
+	o := newVendorFixture(t)
 	list := must[*attest.Collateral](t)(o.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, o.now))
 	r, err := o.verifier.VerifyCollateral(list, nil, o.now)
 	if err != nil || r.TEE != attest.SNP || r.CA != "Genoa" || r.Set.Hash != list.Hash() {
 		t.Errorf("the list: %+v, %v", r, err)
 	}
-	stranger := must[*attest.Verifier](t)(attest.NewVerifier(attest.Config{Root: newWorld(t, 8).pki.Root()}))
+	foreignVerifier := must[*attest.Verifier](t)(attest.NewVerifier(attest.Config{Root: newIntelFixture(t, 8).pki.Root()}))
 	for name, c := range map[string]struct {
 		v     *attest.Verifier
 		c     attest.Collateral
 		at    time.Time
 		stage attest.Stage
 	}{
-		"of another root": {stranger, *list, o.now, attest.StageRevocation}, "expired": {o.verifier, *list, o.now.AddDate(0, 2, 0), attest.StageRevocation},
+		"of another root": {foreignVerifier, *list, o.now, attest.StageRevocation}, "expired": {o.verifier, *list, o.now.AddDate(0, 2, 0), attest.StageRevocation},
 		"of two makers": {o.verifier, attest.Collateral{AMDCRL: list.AMDCRL, RootCRL: []byte{1}}, o.now, attest.StageParse},
 	} {
 		r, err := c.v.VerifyCollateral(&c.c, nil, c.at)
@@ -163,11 +163,11 @@ func TestAMDChainAndCRLVerifySeparately(t *testing.T) {
 			t.Errorf("a list %s: %v", name, err)
 		}
 	}
-	q := must[*attest.Quote](t)(attest.ParseEvidence(o.kinds(t, "a")[attest.SNP]))
+	q := must[*attest.Quote](t)(attest.ParseEvidence(o.quoteEachTEE(t, "a")[attest.SNP]))
 	if err := o.verifier.VerifyChain(q, o.now); err != nil {
 		t.Errorf("the chain: %v", err)
 	}
-	if e, ok := errors.AsType[*attest.Error](stranger.VerifyChain(q, o.now)); !ok || e.Stage != attest.StageChain {
+	if e, ok := errors.AsType[*attest.Error](foreignVerifier.VerifyChain(q, o.now)); !ok || e.Stage != attest.StageChain {
 		t.Errorf("the chain under another root: %v", e)
 	}
 }
@@ -200,7 +200,7 @@ func TestAMDBundle(t *testing.T) {
 // An evidence envelope must have exactly the parts of its kind.
 func TestEnvelopes(t *testing.T) {
 	t.Parallel()
-	kinds := newOther(t).kinds(t, "a")
+	kinds := newVendorFixture(t).quoteEachTEE(t, "a")
 	kind := slices.Index(kinds[attest.SNP], 1) // offset of the kind byte, which follows the text label
 	if kind != slices.Index(kinds[attest.AzureSNP], 2) {
 		t.Fatal("the kind byte has different offsets in the two envelopes")
@@ -225,7 +225,7 @@ func TestEnvelopes(t *testing.T) {
 // Unpadded removes the bytes after a quote only if they are all zero.
 func TestUnpadded(t *testing.T) {
 	t.Parallel()
-	quote := newOther(t).kinds(t, "a")[attest.TDX]
+	quote := newVendorFixture(t).quoteEachTEE(t, "a")[attest.TDX]
 	zeros, more := append(bytes.Clone(quote), 0, 0, 0), append(bytes.Clone(quote), 0, 1, 0)
 	for name, c := range map[string]struct{ raw, want []byte }{
 		"as it is": {quote, quote}, "padded": {zeros, quote}, "with more": {more, more}, "no quote": {[]byte("quote\x00"), []byte("quote\x00")}, "cut": {quote[:99], quote[:99]},
@@ -243,11 +243,11 @@ func TestHintsOfRevocations(t *testing.T) {
 		"move the enclave":               func(p *simpki.PKI, m *simpki.Platform) { p.Revoke(m, simNow) },
 		"fetch the collateral again: In": func(p *simpki.PKI, m *simpki.Platform) { p.RevokeTCBSigning(simNow) },
 	} {
-		w := newWorld(t, 1)
-		m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+		w := newIntelFixture(t, 1)
+		m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 		q := mustParse(t, sgxQuote(t, m, report).Append(nil))
 		revoke(w.pki, m)
-		if _, err := w.verifier.Verify(q, w.collateral(t, attest.SGX, simpki.DefaultFMSPC), simNow); !errors.Is(err, pck.ErrRevoked) || !strings.Contains(err.Error(), want) {
+		if _, err := w.verifier.Verify(q, w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC), simNow); !errors.Is(err, pck.ErrRevoked) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}

@@ -18,9 +18,9 @@ import (
 // TestVersion5SGX: an SGX report in a version 5 quote gives the claims that it gives in version 3.
 func TestVersion5SGX(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusSWHardeningNeeded})
-	c := w.collateral(t, attest.SGX, m.FMSPC())
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusSWHardeningNeeded})
+	c := w.issueCollateral(t, attest.SGX, m.FMSPC())
 	raw, err := m.QuoteSGX5(report)
 	if err != nil {
 		t.Fatal(err)
@@ -44,7 +44,7 @@ func TestVersion5SGX(t *testing.T) {
 	if got.QuoteVersion != 5 || *got.SGX != *want.SGX || got.TCB.Status != attest.StatusSWHardeningNeeded || got.Platform != want.Platform {
 		t.Errorf("version 5 claims %+v\nversion 3 claims %+v", got, want)
 	}
-	verified, err = w.verifier.Verify(q, w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+	verified, err = w.verifier.Verify(q, w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 	checkStage(t, "with collateral for TDX", verified, err, attest.StageCollateral)
 	// One quote's signature is not good in the other version: the header is signed.
 	other := q.SGX()
@@ -56,8 +56,8 @@ func TestVersion5SGX(t *testing.T) {
 // The TEE type in the header of a version 5 quote must match its body type.
 func TestVersion5Bodies(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	inSGX, err := m.QuoteSGX5(report)
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestVersion5Bodies(t *testing.T) {
 // Body types 2 (TDX 1.0) and 3 (TDX 1.5) verify. Only type 3 can get a status that advises a relaunch.
 func TestVersion5TDX(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	service := &tdx.Body15{MRServiceTD: [48]byte{7}}
 	for _, tc := range []struct {
 		name   string
@@ -99,12 +99,12 @@ func TestVersion5TDX(t *testing.T) {
 		{"1.5, old microcode, module replaced", simpki.PlatformConfig{TCB: attest.StatusOutOfDate, Module: attest.StatusOutOfDate, ModuleNow: attest.StatusUpToDate}, service, attest.StatusOutOfDate},
 	} {
 		tc.config.Name = tc.name
-		m := w.machine(t, tc.config)
+		m := w.newMachine(t, tc.config)
 		raw, err := m.QuoteTDX5(tdx.Body{MRTD: [48]byte{1}}, tc.more, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		verified, err := w.verifier.Verify(mustParse(t, raw), w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+		verified, err := w.verifier.Verify(mustParse(t, raw), w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 		if err != nil {
 			t.Errorf("%s: %v", tc.name, err)
 			continue
@@ -122,8 +122,8 @@ func TestVersion5TDX(t *testing.T) {
 // Body type 4 parses, but Verify refuses it at once with a message that names the type.
 func TestVersion5Extended(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	raw, err := m.QuoteTDX5(tdx.Body{ReportData: [64]byte{1}}, &tdx.Body15{}, &tdx.Body15Ex{TDID: [32]byte{2}})
 	if err != nil {
 		t.Fatal(err)
@@ -132,7 +132,7 @@ func TestVersion5Extended(t *testing.T) {
 	if q.TDX().Body15Ex.TDID != [32]byte{2} || q.ReportData() != [64]byte{1} {
 		t.Errorf("extended body = %+v, report data = %x; want the quoted TD ID and report data", q.TDX().Body15Ex, q.ReportData())
 	}
-	verified, err := w.verifier.Verify(q, w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+	verified, err := w.verifier.Verify(q, w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 	checkStage(t, "body type 4", verified, err, attest.StageParse)
 	if !errors.Is(err, attest.ErrUnsupported) || !strings.Contains(err.Error(), "body type 4") {
 		t.Errorf("Verify: got %v, want ErrUnsupported that names body type 4", err)
@@ -143,8 +143,8 @@ func TestVersion5Extended(t *testing.T) {
 // not reveal the PPID, which identifies the machine.
 func TestNoPCKChain(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	tail := append(append([]byte{}, 0x11, 0x22, 0x33, 0x44, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x55), 13, 0, 0x77, 0x88) // CPUSVN, PCESVN, PCEID
 	for certType, tc := range map[uint16]struct {
 		ppid int
@@ -195,11 +195,11 @@ func TestNoPCKChain(t *testing.T) {
 // TestModuleVersions: the module's major version chooses its identity, and one that Intel does not describe is refused.
 func TestModuleVersions(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	for major, stage := range map[byte]attest.Stage{1: "", 3: "", 2: attest.StageTCB, 9: attest.StageTCB, 255: attest.StageTCB} {
-		m := w.machine(t, simpki.PlatformConfig{Name: "a", ModuleMajor: major})
+		m := w.newMachine(t, simpki.PlatformConfig{Name: "a", ModuleMajor: major})
 		for range 2 {
-			verified, err := w.verifier.Verify(mustParse(t, quoteOf(t, m, attest.TDX)), w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+			verified, err := w.verifier.Verify(mustParse(t, quoteOf(t, m, attest.TDX)), w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 			checkStage(t, fmt.Sprint("major version ", major), verified, err, stage)
 			if stage != "" && !errors.Is(err, tcb.ErrModule) {
 				t.Errorf("major version %d: %v", major, err)
@@ -211,13 +211,13 @@ func TestModuleVersions(t *testing.T) {
 // The JSON of the claims includes the fields that only a TDX 1.5 body has.
 func TestVersion5JSON(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
+	w := newIntelFixture(t, 1)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
 	raw, err := m.QuoteTDX5(tdx.Body{}, &tdx.Body15{MRServiceTD: [48]byte{0xab}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	verified, err := w.verifier.Verify(mustParse(t, raw), w.collateral(t, attest.TDX, m.FMSPC()), simNow)
+	verified, err := w.verifier.Verify(mustParse(t, raw), w.issueCollateral(t, attest.TDX, m.FMSPC()), simNow)
 	if err != nil {
 		t.Fatal(err)
 	}

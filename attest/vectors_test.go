@@ -120,7 +120,7 @@ func TestNegatives(t *testing.T) {
 			counts[version+" accepted as by Intel"]++
 		default:
 			counts[version+" stricter than Intel"]++
-			if reason := stricter(&n); reason == "" {
+			if reason := reasonForStrictness(&n); reason == "" {
 				t.Errorf("%s %s %s: refused without a documented reason: %v", n.ID, n.Base.Name, n.Label, err)
 			} else {
 				t.Logf("stricter: %s %q: %s: %v", version, n.Label, reason, err)
@@ -133,8 +133,8 @@ func TestNegatives(t *testing.T) {
 	t.Logf("negative vectors: none that Intel refuses is accepted: %v", counts)
 }
 
-// stricter says why this verifier refuses what Intel's library accepts, as DESIGN.md does; "" where it should not.
-func stricter(n *vectortest.Negative) string {
+// reasonForStrictness says why this verifier refuses what Intel's library accepts, as DESIGN.md does; "" where it should not.
+func reasonForStrictness(n *vectortest.Negative) string {
 	for label, reason := range map[string]string{
 		"trailing":             "one quote, one encoding",
 		"whitespace":           "the signature covers the bytes as Intel wrote them",
@@ -166,7 +166,7 @@ func TestNegativesReserialized(t *testing.T) {
 			if err == nil || verified != nil {
 				t.Errorf("%s %s %s: accepted, Intel says %v", n.ID, n.Base.Name, n.Label, n.Intel)
 			}
-		case stricter(&n) != "" && !strings.Contains(n.Label, "trailing"):
+		case reasonForStrictness(&n) != "" && !strings.Contains(n.Label, "trailing"):
 			accepted++
 			if err != nil {
 				t.Errorf("%s %s %s: %v", n.ID, n.Base.Name, n.Label, err)
@@ -185,15 +185,15 @@ func TestNegativesReserialized(t *testing.T) {
 // changed values are refused.
 func TestReserializedCollateral(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	relaxed, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), ReserializedCollateralUnsafe: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		m := w.machine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
+		m := w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate})
 		q := mustParse(t, quoteOf(t, m, tee))
-		good := w.collateral(t, tee, m.FMSPC())
+		good := w.issueCollateral(t, tee, m.FMSPC())
 		again := *good
 		for _, part := range []*[]byte{&again.TCBInfo, &again.QEIdentity} {
 			var any map[string]any

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// warmed returns a verifier that has cached the platform of raw and the collateral.
-func (w world) warmed(t testing.TB, raw []byte, c *attest.Collateral) *attest.Verifier {
+// newWarmVerifier returns a verifier that has cached the platform of raw and the collateral.
+func (w intelFixture) newWarmVerifier(t testing.TB, raw []byte, c *attest.Collateral) *attest.Verifier {
 	t.Helper()
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root()})
 	if err != nil {
@@ -34,8 +34,8 @@ func (w world) warmed(t testing.TB, raw []byte, c *attest.Collateral) *attest.Ve
 	return v
 }
 
-// verdict verifies a quote, and returns the claims as JSON or the text of the error.
-func verdict(v *attest.Verifier, raw []byte, c *attest.Collateral, at time.Time, opts ...attest.Option) string {
+// describeVerdict verifies a quote, and returns the claims as JSON or the text of the error.
+func describeVerdict(v *attest.Verifier, raw []byte, c *attest.Collateral, at time.Time, opts ...attest.Option) string {
 	q, err := attest.Parse(raw)
 	if err != nil {
 		return err.Error()
@@ -57,20 +57,20 @@ func verdict(v *attest.Verifier, raw []byte, c *attest.Collateral, at time.Time,
 // the same claims or error as one without caches.
 func TestWarmIsCold(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	off := attest.Caches{Collateral: -1, Lists: -1, Chains: -1, QE: -1, Quotes: -1}
 	cold, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: off})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		c := w.collateral(t, tee, simpki.DefaultFMSPC)
-		raw := quoteOf(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), tee)
-		warm := w.warmed(t, raw, c)
+		c := w.issueCollateral(t, tee, simpki.DefaultFMSPC)
+		raw := quoteOf(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), tee)
+		warm := w.newWarmVerifier(t, raw, c)
 		compared, refused := 0, 0
 		compare := func(what string, raw []byte, c *attest.Collateral) {
 			t.Helper()
-			got, want := verdict(warm, raw, c, simNow), verdict(cold, raw, c, simNow)
+			got, want := describeVerdict(warm, raw, c, simNow), describeVerdict(cold, raw, c, simNow)
 			if got != want {
 				t.Fatalf("%s %s: warm says\n%s\ncold says\n%s", tee, what, got, want)
 			}
@@ -107,11 +107,11 @@ func TestWarmIsCold(t *testing.T) {
 // Parts of two genuine quotes cannot be combined into a valid quote, even if both quotes are cached.
 func TestWarmHalvesDoNotMix(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	c := w.collateral(t, attest.SGX, simpki.DefaultFMSPC)
-	a := sgxQuote(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), report)
-	b := sgxQuote(t, w.machine(t, simpki.PlatformConfig{Name: "b"}), report)
-	v := w.warmed(t, a.Append(nil), c)
+	w := newIntelFixture(t, 1)
+	c := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
+	a := sgxQuote(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), report)
+	b := sgxQuote(t, w.newMachine(t, simpki.PlatformConfig{Name: "b"}), report)
+	v := w.newWarmVerifier(t, a.Append(nil), c)
 	if err := verifyRaw(v, b.Append(nil), c); err != nil {
 		t.Fatal(err)
 	}
@@ -140,27 +140,27 @@ func TestWarmHalvesDoNotMix(t *testing.T) {
 // A caller that changes its buffers neither corrupts the cache nor gets a cache hit for the changed input.
 func TestWarmInputsAreCopied(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	c := w.collateral(t, attest.SGX, simpki.DefaultFMSPC)
-	raw := quoteOf(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX)
-	v := w.warmed(t, raw, c)
+	w := newIntelFixture(t, 1)
+	c := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
+	raw := quoteOf(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX)
+	v := w.newWarmVerifier(t, raw, c)
 	at := bytes.Index(c.TCBInfo, []byte(`"OutOfDate"`))
 	copy(c.TCBInfo[at:], `"UpToDate" `)
 	verified, err := v.Verify(mustParse(t, raw), c, simNow)
 	checkStage(t, "TCB info changed in place", verified, err, attest.StageCollateral)
 	q := mustParse(t, raw)
 	q.SGX().Report.MREnclave[0]++
-	verified, err = v.Verify(q, w.collateral(t, attest.SGX, simpki.DefaultFMSPC), simNow)
+	verified, err = v.Verify(q, w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC), simNow)
 	checkStage(t, "report changed after parsing", verified, err, attest.StageSignature)
 }
 
 // Validity periods are checked again on every cache hit.
 func TestWarmExpires(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	c := w.collateral(t, attest.TDX, simpki.DefaultFMSPC)
-	raw := quoteOf(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), attest.TDX)
-	v := w.warmed(t, raw, c)
+	w := newIntelFixture(t, 1)
+	c := w.issueCollateral(t, attest.TDX, simpki.DefaultFMSPC)
+	raw := quoteOf(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), attest.TDX)
+	v := w.newWarmVerifier(t, raw, c)
 	day := 24 * time.Hour
 	for _, tc := range []struct {
 		name  string
@@ -196,15 +196,15 @@ func TestWarmRevocation(t *testing.T) {
 		"PCK CA":   {func(p *simpki.PKI, _ *simpki.Platform) error { return p.RevokeCA(simpki.PlatformCA, simNow) }, attest.StageRevocation},
 		"signer":   {func(p *simpki.PKI, _ *simpki.Platform) error { p.RevokeTCBSigning(simNow); return nil }, attest.StageCollateral},
 	} {
-		w := newWorld(t, 1)
-		m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+		w := newIntelFixture(t, 1)
+		m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 		raw := quoteOf(t, m, attest.SGX)
-		old := w.collateral(t, attest.SGX, m.FMSPC())
-		v := w.warmed(t, raw, old)
+		old := w.issueCollateral(t, attest.SGX, m.FMSPC())
+		v := w.newWarmVerifier(t, raw, old)
 		if err := tc.revoke(w.pki, m); err != nil {
 			t.Fatal(err)
 		}
-		fresh := w.collateral(t, attest.SGX, m.FMSPC())
+		fresh := w.issueCollateral(t, attest.SGX, m.FMSPC())
 		if !bytes.Equal(fresh.TCBInfo, old.TCBInfo) || fresh.Hash() == old.Hash() {
 			t.Fatalf("%s: the collateral should differ in its lists only", name)
 		}
@@ -224,9 +224,9 @@ func TestWarmRevocation(t *testing.T) {
 // Only input with a valid signature enters a cache, so an attacker cannot fill the caches with forgeries.
 func TestOnlyVerifiedInputIsCached(t *testing.T) {
 	t.Parallel()
-	w, other := newWorld(t, 1), newWorld(t, 2)
-	c, foreign := w.collateral(t, attest.SGX, simpki.DefaultFMSPC), other.collateral(t, attest.SGX, simpki.DefaultFMSPC)
-	raw := quoteOf(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX)
+	w, other := newIntelFixture(t, 1), newIntelFixture(t, 2)
+	c, foreign := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC), other.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
+	raw := quoteOf(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX)
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root()})
 	if err != nil {
 		t.Fatal(err)
@@ -253,7 +253,7 @@ func TestOnlyVerifiedInputIsCached(t *testing.T) {
 			t.Errorf("%s: %d cached certificates, want %d", what, s.Certificates, want.Certificates)
 		}
 	}
-	if err := verifyRaw(v, quoteOf(t, other.machine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX), foreign); err == nil {
+	if err := verifyRaw(v, quoteOf(t, other.newMachine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX), foreign); err == nil {
 		t.Fatal("foreign quote accepted")
 	}
 	check("foreign quote", attest.Stats{})
@@ -277,7 +277,7 @@ func TestOnlyVerifiedInputIsCached(t *testing.T) {
 	after.Certificates = 3 // the signer of collateral
 	check("changed documents", after)
 	for i := range 300 {
-		q := sgxQuote(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), report)
+		q := sgxQuote(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), report)
 		q.Auth.QEAuthData[i%32]++
 		q.Auth.CertData = append([]byte{'\n'}, q.Auth.CertData...)
 		q.Auth.CertData[100+i]++
@@ -292,9 +292,9 @@ func TestOnlyVerifiedInputIsCached(t *testing.T) {
 // a cache beyond its capacity, and oversized ones are not cached at all.
 func TestHostileVariants(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	c := w.collateral(t, attest.SGX, simpki.DefaultFMSPC)
-	m := w.machine(t, simpki.PlatformConfig{Name: "a"})
+	w := newIntelFixture(t, 1)
+	c := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
+	m := w.newMachine(t, simpki.PlatformConfig{Name: "a"})
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: attest.Caches{Collateral: 8, Lists: 8, Chains: 16, QE: 8}})
 	if err != nil {
 		t.Fatal(err)
@@ -338,20 +338,20 @@ func TestHostileVariants(t *testing.T) {
 // Several goroutines verify more platforms than the caches hold, some of them revoked. This is meant for the race detector.
 func TestConcurrentVerify(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	v, err := attest.NewVerifier(attest.Config{Root: w.pki.Root(), Caches: attest.Caches{Collateral: 1, Lists: 1, Chains: 1, QE: 1}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var quotes [12][]byte
 	for i := range quotes {
-		m := w.machine(t, simpki.PlatformConfig{Name: fmt.Sprint("m", i)})
+		m := w.newMachine(t, simpki.PlatformConfig{Name: fmt.Sprint("m", i)})
 		quotes[i] = quoteOf(t, m, attest.SGX)
 		if i%3 == 0 {
 			w.pki.Revoke(m, simNow)
 		}
 	}
-	c := w.collateral(t, attest.SGX, simpki.DefaultFMSPC)
+	c := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
 	var wg sync.WaitGroup
 	for worker := range 4 {
 		wg.Go(func() {
@@ -368,11 +368,11 @@ func TestConcurrentVerify(t *testing.T) {
 
 // TestWarmAllocations enforces the allocation target in DESIGN.md.
 func TestWarmAllocations(t *testing.T) {
-	w := newWorld(t, 1)
+	w := newIntelFixture(t, 1)
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		c := w.collateral(t, tee, simpki.DefaultFMSPC)
-		raw := quoteOf(t, w.machine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate}), tee)
-		v := w.warmed(t, raw, c)
+		c := w.issueCollateral(t, tee, simpki.DefaultFMSPC)
+		raw := quoteOf(t, w.newMachine(t, simpki.PlatformConfig{Name: "a", TCB: attest.StatusOutOfDate}), tee)
+		v := w.newWarmVerifier(t, raw, c)
 		n := testing.AllocsPerRun(50, func() {
 			if err := verifyRaw(v, raw, c); err != nil {
 				t.Error(err)
@@ -414,9 +414,9 @@ func TestWarmSignerExpires(t *testing.T) {
 // VerifyCollateral shares its caches with Verify, and still checks the issuer, validity and CRLs of a cached set.
 func TestStoreServesCollateral(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, 1)
-	c := w.collateral(t, attest.SGX, simpki.DefaultFMSPC)
-	v := w.warmed(t, quoteOf(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX), c)
+	w := newIntelFixture(t, 1)
+	c := w.issueCollateral(t, attest.SGX, simpki.DefaultFMSPC)
+	v := w.newWarmVerifier(t, quoteOf(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), attest.SGX), c)
 	issuer, err := w.pki.IssuerChain(simpki.PlatformCA)
 	if err != nil {
 		t.Fatal(err)
@@ -450,8 +450,8 @@ func TestPCKIssuerRefused(t *testing.T) {
 	if chain, err := attest.PCKIssuer(nil); !errors.Is(err, attest.ErrInput) || chain != nil {
 		t.Errorf("nil: %v", err)
 	}
-	w := newWorld(t, 1)
-	q := sgxQuote(t, w.machine(t, simpki.PlatformConfig{Name: "a"}), report)
+	w := newIntelFixture(t, 1)
+	q := sgxQuote(t, w.newMachine(t, simpki.PlatformConfig{Name: "a"}), report)
 	q.Auth.CertData = []byte("none")
 	if chain, err := attest.PCKIssuer(mustParse(t, q.Append(nil))); !errors.Is(err, pck.ErrFormat) || chain != nil {
 		t.Errorf("no chain: %v", err)

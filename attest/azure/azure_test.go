@@ -186,11 +186,11 @@ func TestVerifyQuote(t *testing.T) {
 		}
 		return b
 	}
-	stranger, err := rsa.GenerateKey(rand.Reader, 2048)
+	foreignKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, forged, err := simpki.QuotePCRs(stranger, values, []byte("challenge"))
+	_, forged, err := simpki.QuotePCRs(foreignKey, values, []byte("challenge"))
 	if err != nil {
 		t.Fatal(err)
 	}

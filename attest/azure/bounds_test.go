@@ -110,13 +110,13 @@ func tpmQuote(challenge int, safe byte, selections ...string) []byte {
 
 func TestQuoteBoundaries(t *testing.T) {
 	t.Parallel()
-	room := azure.MaxMessage - len(tpmQuote(0, 0))
+	spareBytes := azure.MaxMessage - len(tpmQuote(0, 0))
 	for name, c := range map[string]struct {
 		message []byte
 		want    error
 	}{
-		"the largest message":    {tpmQuote(room, 0), nil},
-		"a larger message":       {tpmQuote(room+1, 0), azure.ErrQuoteTrailing},
+		"the largest message":    {tpmQuote(spareBytes, 0), nil},
+		"a larger message":       {tpmQuote(spareBytes+1, 0), azure.ErrQuoteTrailing},
 		"a part of the magic":    {[]byte{0xff}, azure.ErrQuoteShort},
 		"the magic alone":        {tpmQuote(0, 0)[:4], azure.ErrQuoteShort},
 		"PCR23 in a long bitmap": {tpmQuote(0, 0, "\x00\x0b\x04\x00\x00\x80\x00"), nil},

@@ -15,18 +15,18 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-func b64(raw string) string { return base64.RawURLEncoding.EncodeToString([]byte(raw)) }
+func encodeSegment(raw string) string { return base64.RawURLEncoding.EncodeToString([]byte(raw)) }
 
-// forge signs any header and payload with the cluster's own key: what a fault in the issuer, or another use of the key,
+// forgeToken signs any header and payload with the cluster's own key: what a fault in the issuer, or another use of the key,
 // could at worst produce.
-func forge(s signer, header, payload string) string {
-	input := b64(header) + "." + b64(payload)
+func forgeToken(s signer, header, payload string) string {
+	input := encodeSegment(header) + "." + encodeSegment(payload)
 	sig, _ := s.Sign([]byte(input))
-	return input + "." + b64(string(sig))
+	return input + "." + encodeSegment(string(sig))
 }
 
-// refuse checks that Verify fails with want and no result. VerifyAnyNonce must fail too, unless only the nonce is wrong.
-func refuse(t *testing.T, name, token string, k Keys, at time.Time, want error) {
+// checkRefused checks that Verify fails with want and no result. VerifyAnyNonce must fail too, unless only the nonce is wrong.
+func checkRefused(t *testing.T, name, token string, k Keys, at time.Time, want error) {
 	t.Helper()
 	if r, err := Verify(token, k, at, nonce); !errors.Is(err, want) || r != nil {
 		t.Errorf("%s: %v, want %v", name, err, want)
@@ -49,71 +49,71 @@ func TestHeaderAttacks(t *testing.T) {
 }
 
 func headerAttacks(t *testing.T, name Algorithm) {
-	s, k := newSigner(1), keys(t, newSigner(1))
-	st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
+	s, k := newSigner(1), publicKeysOf(t, newSigner(1))
+	st := newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)
 	st.Algorithm = name
 	token := must[string](t)(Issue(s, st))
 	parts := strings.Split(token, ".")
 	raw, _ := base64.RawURLEncoding.DecodeString(parts[1])
 	payload, kid := string(raw), k.keys[0].id
 	good := `{"alg":"` + string(name) + `","kid":"` + kid + `","typ":"eat+jwt"}`
-	if forge(s, good, payload) != token {
+	if forgeToken(s, good, payload) != token {
 		t.Fatalf("the issued token does not have the expected header %s", good)
 	}
 
 	for _, alg := range []string{"none", "None", "NONE", "", "eddsa", "ED25519", "Ed448", "ES256"} {
 		header := strings.Replace(good, string(name), alg, 1)
-		refuse(t, "alg "+alg+", signed", forge(s, header, payload), k, now, ErrAlgorithm)
-		refuse(t, "alg "+alg+", unsigned", b64(header)+"."+parts[1]+".", k, now, ErrMalformed)
-		refuse(t, "alg "+alg+", any signature", b64(header)+"."+parts[1]+"."+parts[2], k, now, ErrAlgorithm)
+		checkRefused(t, "alg "+alg+", signed", forgeToken(s, header, payload), k, now, ErrAlgorithm)
+		checkRefused(t, "alg "+alg+", unsigned", encodeSegment(header)+"."+parts[1]+".", k, now, ErrMalformed)
+		checkRefused(t, "alg "+alg+", any signature", encodeSegment(header)+"."+parts[1]+"."+parts[2], k, now, ErrAlgorithm)
 	}
 	// The public key as the secret of an HMAC: as bytes, and as the texts it is published in.
 	jwk := string(must[[]byte](t)(json.Marshal(k.JWKs()[0])))
 	for _, alg := range []string{"HS256", "HS384", "HS512"} {
 		for _, secret := range []string{string(s.Public()), base64.RawURLEncoding.EncodeToString(s.Public()), jwk} {
-			input := b64(strings.Replace(good, string(name), alg, 1)) + "." + parts[1]
+			input := encodeSegment(strings.Replace(good, string(name), alg, 1)) + "." + parts[1]
 			mac := hmac.New(sha256.New, []byte(secret))
 			mac.Write([]byte(input))
-			refuse(t, alg+" with the public key", input+"."+b64(string(mac.Sum(nil))), k, now, ErrAlgorithm)
+			checkRefused(t, alg+" with the public key", input+"."+encodeSegment(string(mac.Sum(nil))), k, now, ErrAlgorithm)
 		}
 	}
 	signer := must[jose.Signer](t)(jose.NewSigner(jose.SigningKey{Algorithm: jose.HS256, Key: []byte(s.Public())}, new(jose.SignerOptions).WithType(tokenType)))
 	jws := must[*jose.JSONWebSignature](t)(signer.Sign(raw))
-	refuse(t, "HS256 by a library", must[string](t)(jws.CompactSerialize()), k, now, ErrAlgorithm)
+	checkRefused(t, "HS256 by a library", must[string](t)(jws.CompactSerialize()), k, now, ErrAlgorithm)
 
 	other := newSigner(66)
-	otherID := keys(t, other).keys[0].id
+	otherID := publicKeysOf(t, other).keys[0].id
 	for name, tc := range map[string]struct {
 		token string
 		want  error
 	}{
-		"another cluster's token":     {forge(other, strings.Replace(good, kid, otherID, 1), payload), ErrKey},
-		"another key under our kid":   {forge(other, good, payload), ErrSignature},
-		"our key under another kid":   {forge(s, strings.Replace(good, kid, otherID, 1), payload), ErrKey},
-		"no kid":                      {forge(s, `{"alg":"`+string(name)+`","typ":"eat+jwt"}`, payload), ErrKey},
-		"kid of a path":               {forge(s, strings.Replace(good, kid, "../../dev/null", 1), payload), ErrKey},
-		"no typ":                      {forge(s, `{"alg":"`+string(name)+`","kid":"`+kid+`"}`, payload), ErrType},
-		"typ JWT":                     {forge(s, strings.Replace(good, "eat+jwt", "JWT", 1), payload), ErrType},
-		"typ in capitals":             {forge(s, strings.Replace(good, "eat+jwt", "EAT+JWT", 1), payload), ErrType},
-		"cty beside typ":              {forge(s, strings.Replace(good, `"alg"`, `"cty":"JWT","alg"`, 1), payload), ErrType},
-		"embedded key":                {forge(other, strings.Replace(good, `"kid"`, `"jwk":`+string(must[[]byte](t)(json.Marshal(keys(t, other).JWKs()[0])))+`,"kid"`, 1), payload), ErrType},
-		"key by URL":                  {forge(s, strings.Replace(good, `"alg"`, `"jku":"https://example.org/jwks.json","alg"`, 1), payload), ErrType},
-		"critical parameter":          {forge(s, strings.Replace(good, `"alg"`, `"crit":["exp"],"alg"`, 1), payload), ErrType},
-		"alg twice, the last is good": {forge(s, strings.Replace(good, `{`, `{"alg":"none",`, 1), payload), ErrMalformed},
-		"blank in the header":         {forge(s, strings.Replace(good, `,`, `, `, 1), payload), ErrType},
-		"payload not ours":            {parts[0] + "." + b64(strings.Replace(payload, `"iat"`, `"IAT"`, 1)) + "." + parts[2], ErrSignature},
+		"another cluster's token":     {forgeToken(other, strings.Replace(good, kid, otherID, 1), payload), ErrKey},
+		"another key under our kid":   {forgeToken(other, good, payload), ErrSignature},
+		"our key under another kid":   {forgeToken(s, strings.Replace(good, kid, otherID, 1), payload), ErrKey},
+		"no kid":                      {forgeToken(s, `{"alg":"`+string(name)+`","typ":"eat+jwt"}`, payload), ErrKey},
+		"kid of a path":               {forgeToken(s, strings.Replace(good, kid, "../../dev/null", 1), payload), ErrKey},
+		"no typ":                      {forgeToken(s, `{"alg":"`+string(name)+`","kid":"`+kid+`"}`, payload), ErrType},
+		"typ JWT":                     {forgeToken(s, strings.Replace(good, "eat+jwt", "JWT", 1), payload), ErrType},
+		"typ in capitals":             {forgeToken(s, strings.Replace(good, "eat+jwt", "EAT+JWT", 1), payload), ErrType},
+		"cty beside typ":              {forgeToken(s, strings.Replace(good, `"alg"`, `"cty":"JWT","alg"`, 1), payload), ErrType},
+		"embedded key":                {forgeToken(other, strings.Replace(good, `"kid"`, `"jwk":`+string(must[[]byte](t)(json.Marshal(publicKeysOf(t, other).JWKs()[0])))+`,"kid"`, 1), payload), ErrType},
+		"key by URL":                  {forgeToken(s, strings.Replace(good, `"alg"`, `"jku":"https://example.org/jwks.json","alg"`, 1), payload), ErrType},
+		"critical parameter":          {forgeToken(s, strings.Replace(good, `"alg"`, `"crit":["exp"],"alg"`, 1), payload), ErrType},
+		"alg twice, the last is good": {forgeToken(s, strings.Replace(good, `{`, `{"alg":"none",`, 1), payload), ErrMalformed},
+		"blank in the header":         {forgeToken(s, strings.Replace(good, `,`, `, `, 1), payload), ErrType},
+		"payload not ours":            {parts[0] + "." + encodeSegment(strings.Replace(payload, `"iat"`, `"IAT"`, 1)) + "." + parts[2], ErrSignature},
 	} {
-		refuse(t, name, tc.token, k, now, tc.want)
+		checkRefused(t, name, tc.token, k, now, tc.want)
 	}
-	refuse(t, "zero keys", token, Keys{}, now, ErrInput)
-	refuse(t, "no time", token, k, time.Time{}, ErrInput)
+	checkRefused(t, "zero keys", token, Keys{}, now, ErrInput)
+	checkRefused(t, "no time", token, k, time.Time{}, ErrInput)
 }
 
 // Only the canonical compact encoding of a token is accepted.
 func TestEncodingAttacks(t *testing.T) {
 	t.Parallel()
-	s, k := newSigner(1), keys(t, newSigner(1))
-	token := must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusUpToDate), accepted)))
+	s, k := newSigner(1), publicKeysOf(t, newSigner(1))
+	token := must[string](t)(Issue(s, newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)))
 	parts := strings.Split(token, ".")
 	trailing := func(part string) string { // sets an unused bit of the last character
 		const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -130,10 +130,10 @@ func TestEncodingAttacks(t *testing.T) {
 		"blank": " " + token, "standard alphabet": strings.ReplaceAll(strings.ReplaceAll(token, "-", "+"), "_", "/") + "+", "unused bits": parts[0] + "." + parts[1] + "." + sig,
 		"JSON form": `{"payload":"` + parts[1] + `","protected":"` + parts[0] + `","signature":"` + parts[2] + `"}`,
 	} {
-		refuse(t, name, bad, k, now, ErrMalformed)
+		checkRefused(t, name, bad, k, now, ErrMalformed)
 	}
-	refuse(t, "oversized", strings.Repeat("A", MaxToken+1), k, now, ErrTooLarge)
-	refuse(t, "as large as may be", strings.Repeat("A", MaxToken), k, now, ErrMalformed)
+	checkRefused(t, "oversized", strings.Repeat("A", MaxToken+1), k, now, ErrTooLarge)
+	checkRefused(t, "as large as may be", strings.Repeat("A", MaxToken), k, now, ErrMalformed)
 	for i := 0; i < len(token); i += 7 {
 		flipped := []byte(token)
 		flipped[i] ^= 1
@@ -145,8 +145,8 @@ func TestEncodingAttacks(t *testing.T) {
 
 func TestTimeAndNonce(t *testing.T) {
 	t.Parallel()
-	s, k := newSigner(1), keys(t, newSigner(1))
-	st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
+	s, k := newSigner(1), publicKeysOf(t, newSigner(1))
+	st := newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)
 	token := must[string](t)(Issue(s, st))
 	for name, tc := range map[string]struct {
 		at   time.Time
@@ -179,8 +179,8 @@ func TestTimeAndNonce(t *testing.T) {
 // Malformed or inconsistent payloads are refused even with a valid signature.
 func TestPayloadAttacks(t *testing.T) {
 	t.Parallel()
-	s, k := newSigner(1), keys(t, newSigner(1))
-	token := must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusUpToDate), accepted)))
+	s, k := newSigner(1), publicKeysOf(t, newSigner(1))
+	token := must[string](t)(Issue(s, newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)))
 	parts := strings.Split(token, ".")
 	raw, _ := base64.RawURLEncoding.DecodeString(parts[1])
 	header, _ := base64.RawURLEncoding.DecodeString(parts[0])
@@ -239,14 +239,14 @@ func TestPayloadAttacks(t *testing.T) {
 			t.Errorf("%s: the attack changes nothing", name)
 			continue
 		}
-		refuse(t, name, forge(s, string(header), bad), k, now, e.want)
+		checkRefused(t, name, forgeToken(s, string(header), bad), k, now, e.want)
 	}
 	for name, bad := range map[string]string{"trailing": good + "{}", "array": "[" + good + "]", "null": "null", "text": "x"} {
-		refuse(t, name, forge(s, string(header), bad), k, now, ErrMalformed)
+		checkRefused(t, name, forgeToken(s, string(header), bad), k, now, ErrMalformed)
 	}
 	// EAR: a receiver must ignore claims it does not know.
 	later := strings.Replace(good, `"nbf"`, `"ear_device_topology":{"a":["b"]},"nbf"`, 1)
-	if r, err := Verify(forge(s, string(header), later), k, now, nonce); err != nil || !r.Affirms(accepted.ID) {
+	if r, err := Verify(forgeToken(s, string(header), later), k, now, nonce); err != nil || !r.Affirms(accepted.ID) {
 		t.Errorf("a claim of a later draft: %v", err)
 	}
 }
@@ -254,8 +254,8 @@ func TestPayloadAttacks(t *testing.T) {
 // Malformed TDX claims are refused even with a valid signature.
 func TestPayloadAttacksTDX(t *testing.T) {
 	t.Parallel()
-	s, k := newSigner(1), keys(t, newSigner(1))
-	token := must[string](t)(Issue(s, statement(t, tdxClaims(attest.StatusUpToDate), accepted)))
+	s, k := newSigner(1), publicKeysOf(t, newSigner(1))
+	token := must[string](t)(Issue(s, newStatement(t, tdxClaims(attest.StatusUpToDate), accepted)))
 	parts := strings.Split(token, ".")
 	raw, _ := base64.RawURLEncoding.DecodeString(parts[1])
 	header, _ := base64.RawURLEncoding.DecodeString(parts[0])
@@ -279,18 +279,18 @@ func TestPayloadAttacksTDX(t *testing.T) {
 		if bad == string(raw) {
 			t.Errorf("%s: the attack changes nothing", name)
 		}
-		refuse(t, name, forge(s, string(header), bad), k, now, ErrMalformed)
+		checkRefused(t, name, forgeToken(s, string(header), bad), k, now, ErrMalformed)
 	}
 }
 
 // A debug enclave never gets a result that a production enclave could have.
 func TestDebugPresentedAsProduction(t *testing.T) {
 	t.Parallel()
-	s, k := newSigner(1), keys(t, newSigner(1))
+	s, k := newSigner(1), publicKeysOf(t, newSigner(1))
 	c := sgxClaims(attest.StatusUpToDate)
 	c.Debug = true
 	c.SGX.Attributes[0] |= 2
-	st := statement(t, c, accepted) // the policy allows debug enclaves, on purpose or by mistake
+	st := newStatement(t, c, accepted) // the policy allows debug enclaves, on purpose or by mistake
 	r := must[*Result](t)(Verify(must[string](t)(Issue(s, st)), k, now, nonce))
 	if r.Affirms(accepted.ID) || r.Appraisal.Status != Contraindicated || !r.Evidence.Debug || r.Appraisal.Vector.RuntimeOpaque != 96 {
 		t.Errorf("debug enclave: appraisal = %+v, want contraindicated with runtime-opaque 96", r.Appraisal)
@@ -320,7 +320,7 @@ func FuzzVerify(f *testing.F) {
 	header, _ := base64.RawURLEncoding.DecodeString(k.keys[0].encodedHeader(EdDSA))
 	// Each payload gets a valid signature. If it is accepted, issuing and verifying it again must give the same appraisal.
 	f.Fuzz(func(t *testing.T, payload []byte) {
-		r, err := VerifyAnyNonce(forge(s, string(header), string(payload)), k, now)
+		r, err := VerifyAnyNonce(forgeToken(s, string(header), string(payload)), k, now)
 		if err != nil {
 			if r != nil {
 				t.Fatal("got a result together with an error")

@@ -23,7 +23,7 @@ func TestResultsOfAWS(t *testing.T) {
 	for _, tee := range []attest.TEE{attest.Nitro, attest.NitroTPM} {
 		for left, life := range map[time.Duration]time.Duration{time.Hour: DefaultLifetime, time.Minute: time.Minute, 0: time.Second} {
 			c := awsClaims(tee, left)
-			r := must[*Result](t)(Verify(must[string](t)(Issue(s, statement(t, c, accepted))), keys(t, s), now, nonce))
+			r := must[*Result](t)(Verify(must[string](t)(Issue(s, newStatement(t, c, accepted))), publicKeysOf(t, s), now, nonce))
 			e := r.Evidence
 			if !r.Affirms(accepted.ID) {
 				t.Errorf("%s: appraisal = %+v, want it to affirm the policy", tee, r.Appraisal)
@@ -48,18 +48,18 @@ func TestResultsOfAWS(t *testing.T) {
 			}
 		}
 	}
-	if _, err := Issue(s, statement(t, awsClaims(attest.Nitro, -time.Second), accepted)); !errors.Is(err, ErrInput) {
+	if _, err := Issue(s, newStatement(t, awsClaims(attest.Nitro, -time.Second), accepted)); !errors.Is(err, ErrInput) {
 		t.Errorf("a document that has ended: %v", err)
 	}
 	debug := awsClaims(attest.Nitro, time.Hour)
 	debug.Debug = true
-	if a := statement(t, debug, accepted).Appraisal; a.Status != Contraindicated || a.Vector.RuntimeOpaque != Visible {
+	if a := newStatement(t, debug, accepted).Appraisal; a.Status != Contraindicated || a.Vector.RuntimeOpaque != Visible {
 		t.Errorf("a debug enclave: %+v", a)
 	}
 	for _, tee := range []attest.TEE{attest.Nitro, attest.SGX} {
 		both := awsClaims(tee, time.Hour)
 		both.SGX = new(attest.SGXClaims)
-		if _, err := Issue(s, statement(t, both, accepted)); !errors.Is(err, ErrMalformed) {
+		if _, err := Issue(s, newStatement(t, both, accepted)); !errors.Is(err, ErrMalformed) {
 			t.Errorf("%s with claims of two vendors: got %v, want ErrMalformed", tee, err)
 		}
 	}

@@ -93,7 +93,7 @@ func TestStatementBounds(t *testing.T) {
 		"long nonce":      {func(st *Statement) { st.Nonce = make([]byte, MaxNonce+1) }, false},
 		"no nonce":        {func(st *Statement) { st.Nonce = nil }, true},
 	} {
-		st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
+		st := newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)
 		tt.change(&st)
 		token, err := Issue(s, st)
 		if (err == nil) != tt.good || (token == "") == tt.good {
@@ -107,7 +107,7 @@ func TestStatementBounds(t *testing.T) {
 		if !tt.good {
 			continue
 		}
-		if _, err := VerifyAnyNonce(token, keys(t, s), st.IssuedAt); err != nil {
+		if _, err := VerifyAnyNonce(token, publicKeysOf(t, s), st.IssuedAt); err != nil {
 			t.Errorf("%s: issued and not verified: %v", name, err)
 		}
 	}
@@ -193,15 +193,15 @@ func TestAppraiseRequiresCompleteClaims(t *testing.T) {
 func TestLargestDocuments(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
-	k := keys(t, s)
-	parts := strings.Split(must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusUpToDate), accepted))), ".")
+	k := publicKeysOf(t, s)
+	parts := strings.Split(must[string](t)(Issue(s, newStatement(t, sgxClaims(attest.StatusUpToDate), accepted))), ".")
 	header, payload := must[[]byte](t)(base64.RawURLEncoding.DecodeString(parts[0])), must[[]byte](t)(base64.RawURLEncoding.DecodeString(parts[1]))
 	// The length of Base64 text is never 1 modulo 4, so the largest token here has MaxToken-1 bytes.
-	room := MaxToken - 1 - len(parts[0]) - len(parts[2]) - 2
+	spareBytes := MaxToken - 1 - len(parts[0]) - len(parts[2]) - 2
 	const member = `{"x":"",`
-	filler := strings.Repeat("x", room*3/4-len(payload)-len(member)+1)
+	filler := strings.Repeat("x", spareBytes*3/4-len(payload)-len(member)+1)
 	for _, more := range []int{0, 1} {
-		token := forge(s, string(header), `{"x":"`+filler+strings.Repeat("x", more)+`",`+string(payload[1:]))
+		token := forgeToken(s, string(header), `{"x":"`+filler+strings.Repeat("x", more)+`",`+string(payload[1:]))
 		_, err := Verify(token, k, now, nonce)
 		if more == 0 && (len(token) != MaxToken-1 || err != nil) {
 			t.Errorf("token of %d bytes: error = %v, want %d bytes and success", len(token), err, MaxToken-1)
@@ -214,7 +214,7 @@ func TestLargestDocuments(t *testing.T) {
 	for i := range MaxKeys {
 		many = append(many, newSigner(byte(i+1)))
 	}
-	set := must[[]byte](t)(json.Marshal(map[string]any{"keys": keys(t, many...).JWKs()}))
+	set := must[[]byte](t)(json.Marshal(map[string]any{"keys": publicKeysOf(t, many...).JWKs()}))
 	full := append(set, bytes.Repeat([]byte(" "), MaxKeySet-len(set))...)
 	if got, err := ParseKeys(full); err != nil || len(got.keys) != MaxKeys {
 		t.Errorf("%d keys, %v", len(got.keys), err)

@@ -76,7 +76,7 @@ func azureClaims(c attest.Claims, tee attest.TEE) attest.Claims {
 	return c
 }
 
-func statement(t testing.TB, c attest.Claims, p Policy) Statement {
+func newStatement(t testing.TB, c attest.Claims, p Policy) Statement {
 	t.Helper()
 	return Statement{
 		Issuer: "urn:claviger:cluster:00", Verifier: VerifierID{"developer", "build 1"}, IssuedAt: now, Expires: now.Add(DefaultLifetime),
@@ -84,7 +84,7 @@ func statement(t testing.TB, c attest.Claims, p Policy) Statement {
 	}
 }
 
-func keys(t testing.TB, signers ...signer) Keys {
+func publicKeysOf(t testing.TB, signers ...signer) Keys {
 	t.Helper()
 	var out []ed25519.PublicKey
 	for _, s := range signers {
@@ -100,11 +100,11 @@ func TestRoundTrip(t *testing.T) {
 		LabelSGX: sgxClaims(attest.StatusUpToDate), LabelTDX: tdxClaims(attest.StatusUpToDate),
 		LabelSNP: snpClaims(), LabelAzureSNP: azureClaims(snpClaims(), attest.AzureSNP), LabelAzureTDX: azureClaims(tdxClaims(attest.StatusUpToDate), attest.AzureTDX),
 	} {
-		st := statement(t, c, accepted)
+		st := newStatement(t, c, accepted)
 		st.Appraisal.EvidenceNonce = c.ReportData[:]
 		st.Appraisal.Verdict.Epoch = 9
 		token := must[string](t)(Issue(s, st))
-		r := must[*Result](t)(Verify(token, keys(t, newSigner(2), s), now, nonce))
+		r := must[*Result](t)(Verify(token, publicKeysOf(t, newSigner(2), s), now, nonce))
 		if !r.Affirms(accepted.ID) || r.Affirms("") || r.Affirms("urn:test:other") {
 			t.Errorf("%s: appraisal = %+v, want it to affirm only %s", name, r.Appraisal, accepted.ID)
 		}
@@ -157,7 +157,7 @@ func TestRoundTrip(t *testing.T) {
 		if strings.Contains(string(r.Appraisal.Claims), "chip_id") || strings.Contains(string(r.Appraisal.Claims), "abcdef") || strings.Contains(string(r.Appraisal.Claims), "ppid") {
 			t.Errorf("%s: the result shows the PPID", name)
 		}
-		if _, err := VerifyAnyNonce(token, keys(t, s), now); err != nil {
+		if _, err := VerifyAnyNonce(token, publicKeysOf(t, s), now); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -167,9 +167,9 @@ func TestRoundTrip(t *testing.T) {
 func TestGenericLibraryReads(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
-	token := must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusOutOfDate), accepted)))
+	token := must[string](t)(Issue(s, newStatement(t, sgxClaims(attest.StatusOutOfDate), accepted)))
 	var set jose.JSONWebKeySet
-	raw := must[[]byte](t)(json.Marshal(map[string]any{"keys": keys(t, s).JWKs()}))
+	raw := must[[]byte](t)(json.Marshal(map[string]any{"keys": publicKeysOf(t, s).JWKs()}))
 	if err := json.Unmarshal(raw, &set); err != nil || len(set.Keys) != 1 || !set.Keys[0].Valid() || !set.Keys[0].IsPublic() {
 		t.Fatalf("key set %s: want one valid public key (error: %v)", raw, err)
 	}
@@ -208,7 +208,7 @@ func TestGenericLibraryReads(t *testing.T) {
 func TestSigningInputDiffersFromCBORStatements(t *testing.T) {
 	t.Parallel()
 	spy := &spySigner{signer: newSigner(1)}
-	if _, err := Issue(spy, statement(t, sgxClaims(attest.StatusUpToDate), accepted)); err != nil {
+	if _, err := Issue(spy, newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)); err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.HasPrefix(spy.message, []byte("eyJ")) || spy.message[0] >= 0x80 {
@@ -258,7 +258,7 @@ func TestIssueRefuses(t *testing.T) {
 		"nameless policy":      {func(s *Statement) { s.Appraisal.PolicyIDs = []string{""} }, ErrMalformed},
 		"oversized":            {func(s *Statement) { s.Appraisal.Verdict.Constraint = strings.Repeat("c", MaxToken) }, ErrTooLarge},
 	} {
-		st := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
+		st := newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)
 		tc.change(&st)
 		token, err := Issue(newSigner(1), st)
 		if !errors.Is(err, tc.want) {
@@ -268,7 +268,7 @@ func TestIssueRefuses(t *testing.T) {
 			t.Errorf("%s: Issue returned a token, want none (error: %v)", name, err)
 		}
 	}
-	good := statement(t, sgxClaims(attest.StatusUpToDate), accepted)
+	good := newStatement(t, sgxClaims(attest.StatusUpToDate), accepted)
 	if token, err := Issue(nil, good); !errors.Is(err, ErrInput) || token != "" {
 		t.Errorf("no signer: %v", err)
 	}
@@ -290,11 +290,11 @@ func TestIssueRefuses(t *testing.T) {
 func TestKeys(t *testing.T) {
 	t.Parallel()
 	one, two := newSigner(1), newSigner(2)
-	both := keys(t, one, two)
+	both := publicKeysOf(t, one, two)
 	raw := must[[]byte](t)(json.Marshal(map[string]any{"keys": both.JWKs()}))
 	back := must[Keys](t)(ParseKeys(raw))
 	for _, s := range []signer{one, two} {
-		if _, err := Verify(must[string](t)(Issue(s, statement(t, sgxClaims(attest.StatusUpToDate), accepted))), back, now, nonce); err != nil {
+		if _, err := Verify(must[string](t)(Issue(s, newStatement(t, sgxClaims(attest.StatusUpToDate), accepted))), back, now, nonce); err != nil {
 			t.Error(err)
 		}
 	}
@@ -315,7 +315,7 @@ func TestKeys(t *testing.T) {
 		"other use":     strings.Replace(text, `"use":"sig"`, `"use":"enc"`, 1),
 		"other kid":     strings.Replace(text, both.keys[0].id, both.keys[1].id, 1),
 		"short x":       strings.Replace(text, `"x":"`, `"x":"A`, 1),
-		"the same keys": string(must[[]byte](t)(json.Marshal(map[string]any{"keys": append(keys(t, one).JWKs(), keys(t, one).JWKs()...)}))),
+		"the same keys": string(must[[]byte](t)(json.Marshal(map[string]any{"keys": append(publicKeysOf(t, one).JWKs(), publicKeysOf(t, one).JWKs()...)}))),
 	} {
 		if k, err := ParseKeys([]byte(bad)); err == nil || !k.IsZero() {
 			t.Errorf("%s: accepted", name)

@@ -17,9 +17,9 @@ type part = firmwaretest.Section
 
 const bootCmdline = "console=ttyS0 panic=-1 quiet"
 
-// image builds a unified kernel image. Except for its code and kernel, it has the sections of the image that produced
+// buildUKI builds a unified kernel image. Except for its code and kernel, it has the sections of the image that produced
 // testdata/boot/events.bin.
-func image(t testing.TB, more ...part) []byte {
+func buildUKI(t testing.TB, more ...part) []byte {
 	t.Helper()
 	file := func(name string) []byte { return readLog(t, "boot/"+name) }
 	return firmwaretest.Program(append([]part{
@@ -28,8 +28,8 @@ func image(t testing.TB, more ...part) []byte {
 	}, more...)...)
 }
 
-// digests returns the digests of a measurement register's events, in hexadecimal.
-func digests(l *Log, register int) (list []string) {
+// eventDigests returns the digests of a measurement register's events, in hexadecimal.
+func eventDigests(l *Log, register int) (list []string) {
 	for _, e := range l.eventsOf(register) {
 		list = append(list, hex.EncodeToString(e.Digest))
 	}
@@ -46,19 +46,19 @@ func TestBootAsRecorded(t *testing.T) {
 	disk := make([]byte, 40*512) // rebuild the disk that the GPT event describes
 	copy(disk[512:], table[:92])
 	copy(disk[512*2+128*3:], table[100:]) // the position of the entry in the table is arbitrary
-	b := &Boot{Kind: PCR, Kernel: image(t), Disk: disk}
+	b := &Boot{Kind: PCR, Kernel: buildUKI(t), Disk: disk}
 	l, err := b.Log()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := digests(l, 9), digests(recorded, 9); !slices.Equal(got, want) || len(want) != 2 {
+	if got, want := eventDigests(l, 9), eventDigests(recorded, 9); !slices.Equal(got, want) || len(want) != 2 {
 		t.Errorf("PCR 9: %q, want %q", got, want)
 	}
-	got, want := digests(l, 11), digests(recorded, 11)
+	got, want := eventDigests(l, 11), eventDigests(recorded, 11)
 	if len(got) != 12 || len(want) != 12 || !slices.Equal(got[:1], want[:1]) || !slices.Equal(got[2:], want[2:]) { // the second is the kernel
 		t.Errorf("PCR 11: %q, want %q", got, want)
 	}
-	if got, want := digests(l, 5), digests(recorded, 5); !slices.Equal(got, want) || len(want) != 4 {
+	if got, want := eventDigests(l, 5), eventDigests(recorded, 5); !slices.Equal(got, want) || len(want) != 4 {
 		t.Errorf("PCR 5: %q, want %q", got, want)
 	}
 	app, err := parseProgram(readLog(t, "boot/app.efi"))
@@ -66,15 +66,15 @@ func TestBootAsRecorded(t *testing.T) {
 		t.Fatal(err)
 	}
 	digest, err := app.authenticodeDigest(PCR)
-	if want := digests(recorded, 4); err != nil || hex.EncodeToString(digest) != want[2] || !slices.Equal(digests(l, 4)[:2], want[:2]) || digests(l, 4)[3] != want[2] {
-		t.Errorf("PCR 4: %x, %q, want %q, %v", digest, digests(l, 4), want, err)
+	if want := eventDigests(recorded, 4); err != nil || hex.EncodeToString(digest) != want[2] || !slices.Equal(eventDigests(l, 4)[:2], want[:2]) || eventDigests(l, 4)[3] != want[2] {
+		t.Errorf("PCR 4: %x, %q, want %q, %v", digest, eventDigests(l, 4), want, err)
 	}
 }
 
 // The expected values are those of systemd-measure 252.
 func TestBootPhasesMatchSystemdMeasure(t *testing.T) {
 	t.Parallel()
-	old := bytes.Replace(image(t), []byte("systemd-stub 257"), []byte("systemd-stub 252"), 1)
+	old := bytes.Replace(buildUKI(t), []byte("systemd-stub 257"), []byte("systemd-stub 252"), 1)
 	for phase, want := range map[string]string{
 		"enter-initrd": "0adc9abe0b52502099026a999a37e2114bc7da97fe9edb075f9ed67486910235",
 		"ready":        "61df4778b101d458e469ef9dc369e7524d752d663fc2b8e071eb24910434c6cb",
@@ -101,11 +101,11 @@ func TestBootOfTDXGuest(t *testing.T) {
 		}
 		return hex.EncodeToString(recorded.Events[i].Digest)
 	}
-	l, err := (&Boot{Kind: RTMR, Kernel: image(t)}).Log()
+	l, err := (&Boot{Kind: RTMR, Kernel: buildUKI(t)}).Log()
 	if err != nil {
 		t.Fatal(err)
 	}
-	one, two := digests(l, 1), digests(l, 2)
+	one, two := eventDigests(l, 1), eventDigests(l, 2)
 	want := []string{find("Calling EFI Application from Boot Option"), find("end of the firmware's part"), one[3], find("Exit Boot Services Invocation"), find("Exit Boot Services Returned with Success")}
 	if !slices.Equal(one[1:], want) || len(two) != 14 || len(l.Events) != len(one)+len(two) {
 		t.Errorf("RTMR1 %q, want %q; RTMR2 %q", one, want, two)
@@ -120,7 +120,7 @@ func TestBootOfOldFirmware(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := digests(l, 1), digests(recorded, 1); len(want) != 4 || !slices.Equal(got[1:], want[1:]) || len(l.eventsOf(2)) != len(recorded.eventsOf(2)) {
+	if got, want := eventDigests(l, 1), eventDigests(recorded, 1); len(want) != 4 || !slices.Equal(got[1:], want[1:]) || len(l.eventsOf(2)) != len(recorded.eventsOf(2)) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
@@ -129,7 +129,7 @@ func TestBootOfOldFirmware(t *testing.T) {
 func TestCommandLineFromTheHost(t *testing.T) {
 	t.Parallel()
 	boot := func(b Boot) map[int][]byte {
-		b.Kind, b.Kernel = PCR, image(t)
+		b.Kind, b.Kernel = PCR, buildUKI(t)
 		l, err := b.Log()
 		if err != nil {
 			t.Fatal(err)
@@ -159,7 +159,7 @@ func TestCommandLineFromTheHost(t *testing.T) {
 func TestStubWithItsOwnLoader(t *testing.T) {
 	t.Parallel()
 	boot := func(version string) (*Log, error) {
-		kernel := bytes.Replace(image(t, part{Name: ".efifw", Data: []byte("firmware")}), []byte("systemd-stub 257"), []byte("systemd-stub "+version), 1)
+		kernel := bytes.Replace(buildUKI(t, part{Name: ".efifw", Data: []byte("firmware")}), []byte("systemd-stub 257"), []byte("systemd-stub "+version), 1)
 		return (&Boot{Kind: PCR, Kernel: kernel}).Log()
 	}
 	before, err := boot("257")
@@ -170,11 +170,11 @@ func TestStubWithItsOwnLoader(t *testing.T) {
 	if err != nil || len(after.Unchecked) != 1 {
 		t.Fatalf("stub 260: Log = %+v, %v; want one unchecked item", after, err)
 	}
-	if got, want := digests(after, 4), digests(before, 4); len(want) != 4 || !slices.Equal(got[1:], want[1:3]) {
+	if got, want := eventDigests(after, 4), eventDigests(before, 4); len(want) != 4 || !slices.Equal(got[1:], want[1:3]) {
 		t.Errorf("PCR 4: %q, want %q without the last", got, want)
 	}
 	section := hex.EncodeToString(PCR.sum([]byte("firmware")))
-	if got := digests(after, 11); len(got) != len(digests(before, 11))+2 || got[len(got)-1] != section {
+	if got := eventDigests(after, 11); len(got) != len(eventDigests(before, 11))+2 || got[len(got)-1] != section {
 		t.Errorf("PCR 11: %q", got)
 	}
 	// Later stubs measure a per-machine secret, so their boot cannot be predicted.
@@ -185,7 +185,7 @@ func TestStubWithItsOwnLoader(t *testing.T) {
 
 func TestBadBoots(t *testing.T) {
 	t.Parallel()
-	good := image(t)
+	good := buildUKI(t)
 	app := readLog(t, "boot/app.efi")
 	large := slices.Clone(good)
 	binary.LittleEndian.PutUint32(large[bytes.Index(large, []byte(".osrel\x00\x00"))+8:], 1<<30)
@@ -198,7 +198,7 @@ func TestBadBoots(t *testing.T) {
 		"half":                        {Boot{Kernel: good[:len(good)/2]}, ErrImage},
 		"headers alone":               {Boot{Kernel: good[:0x600]}, ErrImage},
 		"section larger than data":    {Boot{Kernel: large}, ErrImage},
-		"two command lines":           {Boot{Kernel: image(t, part{Name: ".cmdline", Data: []byte("other")})}, ErrImage},
+		"two command lines":           {Boot{Kernel: buildUKI(t, part{Name: ".cmdline", Data: []byte("other")})}, ErrImage},
 		"newer stub":                  {Boot{Kernel: bytes.Replace(good, []byte("stub 257"), []byte("stub 999"), 1)}, ErrImage},
 		"other stub":                  {Boot{Kernel: bytes.Replace(good, []byte("systemd-stub"), []byte("another-stub"), 1)}, ErrImage},
 		"stub too old for TDX":        {Boot{Kind: RTMR, Kernel: bytes.Replace(good, []byte("stub 257"), []byte("stub 255"), 1)}, ErrImage},
@@ -225,7 +225,7 @@ func gptDisk() []byte {
 }
 
 func FuzzBoot(f *testing.F) {
-	f.Add(image(f), gptDisk())
+	f.Add(buildUKI(f), gptDisk())
 	f.Add(readLog(f, "boot/app.efi"), []byte(nil))
 	f.Fuzz(func(t *testing.T, kernel, disk []byte) {
 		l, err := (&Boot{Kind: PCR, Kernel: kernel, Disk: disk}).Log()

@@ -18,8 +18,8 @@ import (
 var modules = []string{"normal", "tpm", "test", "true", "configfile", "search", "search_fs_uuid", "echo", "loadenv", "linux", "gzio", "part_gpt", "ext2", "all_video",
 	"minicmd", "efifwsetup", "terminal", "gptpriority"}
 
-// shim is a program with the keys of a shim, and none of its code.
-func shim(accepted, refused []byte) []byte {
+// buildShim is a program with the keys of a shim, and none of its code.
+func buildShim(accepted, refused []byte) []byte {
 	keys := binary.LittleEndian.AppendUint32(nil, uint32(len(accepted)))
 	for _, n := range []int{len(refused), 16, 16 + len(accepted)} {
 		keys = binary.LittleEndian.AppendUint32(keys, uint32(n))
@@ -28,7 +28,7 @@ func shim(accepted, refused []byte) []byte {
 	return firmwaretest.Program(firmwaretest.Section{Name: vendorCert, Data: keys}, firmwaretest.Section{Name: ".data", Data: utf16Bytes("MokListTrusted")})
 }
 
-func files(names map[string]string) fstest.MapFS {
+func newMapFS(names map[string]string) fstest.MapFS {
 	files := make(fstest.MapFS)
 	for name, data := range names {
 		files[name] = &fstest.MapFile{Data: []byte(data)}
@@ -36,9 +36,9 @@ func files(names map[string]string) fstest.MapFS {
 	return files
 }
 
-// same compares a measurement register's predicted and recorded events. It skips the digests of the subjects in without,
+// checkSameEvents compares a measurement register's predicted and recorded events. It skips the digests of the subjects in without,
 // whose original contents the test lacks.
-func same(t *testing.T, l, recorded *Log, register int, without ...string) {
+func checkSameEvents(t *testing.T, l, recorded *Log, register int, without ...string) {
 	t.Helper()
 	got, want := l.eventsOf(register), recorded.eventsOf(register)
 	if len(got) != len(want) || len(want) == 0 {
@@ -71,9 +71,9 @@ func TestGRUBAsRecorded(t *testing.T) {
 	own := "search.fs_uuid 5b2ac1e0-0f0b-4d0f-9d68-0123456789ab root \nset prefix=($root)'/boot/grub'\nconfigfile $prefix/grub.cfg\n"
 	kernel := string(firmwaretest.Program())
 	b := &GRUBBoot{Kind: PCR, Disk: gptDisk(), SecureBoot: true, Known: map[string]string{"fwsetup --is-supported": "0"}, Partitions: []grub.Partition{
-		{Name: "hd0,gpt1", Files: files(map[string]string{"EFI/BOOT/BOOTX64.EFI": string(shim(nil, nil)), "EFI/BOOT/grubx64.efi": string(firmwaretest.GRUB("/EFI/debian", true, append(modules, "peimage")...)),
+		{Name: "hd0,gpt1", Files: newMapFS(map[string]string{"EFI/BOOT/BOOTX64.EFI": string(buildShim(nil, nil)), "EFI/BOOT/grubx64.efi": string(firmwaretest.GRUB("/EFI/debian", true, append(modules, "peimage")...)),
 			"EFI/debian/grub.cfg": own})},
-		{Name: "hd0,gpt2", Files: files(map[string]string{"boot/vmlinuz": kernel, "boot/initrd.gz": read("boot/initrd.gz"), "boot/second": "no archive",
+		{Name: "hd0,gpt2", Files: newMapFS(map[string]string{"boot/vmlinuz": kernel, "boot/initrd.gz": read("boot/initrd.gz"), "boot/second": "no archive",
 			"boot/grub/grub.cfg": read("grub/grub.cfg"), "boot/grub/more.cfg": read("grub/more.cfg"), "boot/grub/grubenv": read("grub/grubenv"),
 			"boot/grub/x86_64-efi/command.lst": "", "boot/grub/x86_64-efi/fs.lst": "", "boot/grub/x86_64-efi/crypto.lst": "", "boot/grub/x86_64-efi/terminal.lst": ""})},
 	}}
@@ -81,14 +81,14 @@ func TestGRUBAsRecorded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	same(t, l, recorded, 8)
+	checkSameEvents(t, l, recorded, 8)
 	const lists = "(hd0,gpt2)/boot/grub/x86_64-efi/"
-	same(t, l, recorded, 9, "/boot/vmlinuz", lists+"command.lst", lists+"fs.lst", lists+"crypto.lst", lists+"terminal.lst")
-	if got, want := digests(l, 4), digests(recorded, 4); len(got) != 5 || len(want) != 5 || !slices.Equal(got[:2], want[:2]) {
+	checkSameEvents(t, l, recorded, 9, "/boot/vmlinuz", lists+"command.lst", lists+"fs.lst", lists+"crypto.lst", lists+"terminal.lst")
+	if got, want := eventDigests(l, 4), eventDigests(recorded, 4); len(got) != 5 || len(want) != 5 || !slices.Equal(got[:2], want[:2]) {
 		t.Errorf("PCR 4: %q, want %q", got, want)
 	}
-	if len(l.eventsOf(14)) != 3 || len(recorded.eventsOf(14)) != 3 || !slices.Equal(digests(l, 14)[2:], digests(recorded, 14)[2:]) {
-		t.Errorf("PCR 14: %q", digests(l, 14))
+	if len(l.eventsOf(14)) != 3 || len(recorded.eventsOf(14)) != 3 || !slices.Equal(eventDigests(l, 14)[2:], eventDigests(recorded, 14)[2:]) {
+		t.Errorf("PCR 14: %q", eventDigests(l, 14))
 	}
 }
 
@@ -132,9 +132,9 @@ submenu 'Advanced options for Ubuntu' $menuentry_id_option gnulinux-advanced-` +
 if [ -f $config_directory/custom.cfg ]; then true; elif [ -z "$config_directory" -a -f $prefix/custom.cfg ]; then true; fi
 `
 	b := &GRUBBoot{Kind: PCR, Disk: gptDisk(), Known: map[string]string{"hwmatch (hd0,gpt1)/boot/grub/gfxblacklist.txt 3": "0", "match": ""}, Partitions: []grub.Partition{
-		{Name: "hd0,gpt15", Files: files(map[string]string{"EFI/ubuntu/shimx64.efi": string(shim(nil, nil)), "EFI/ubuntu/grubx64.efi": string(firmwaretest.GRUB("/EFI/ubuntu", false, modules...)),
+		{Name: "hd0,gpt15", Files: newMapFS(map[string]string{"EFI/ubuntu/shimx64.efi": string(buildShim(nil, nil)), "EFI/ubuntu/grubx64.efi": string(firmwaretest.GRUB("/EFI/ubuntu", false, modules...)),
 			"EFI/ubuntu/grub.cfg": "search.fs_uuid " + id + " root \nset prefix=($root)'/boot/grub'\nconfigfile $prefix/grub.cfg\n"})},
-		{Name: "hd0,gpt1", Files: files(map[string]string{"boot/vmlinuz-5.4.0-1046-gcp": "", "boot/initrd.img-5.4.0-1046-gcp": "", "boot/grub/gfxblacklist.txt": "",
+		{Name: "hd0,gpt1", Files: newMapFS(map[string]string{"boot/vmlinuz-5.4.0-1046-gcp": "", "boot/initrd.img-5.4.0-1046-gcp": "", "boot/grub/gfxblacklist.txt": "",
 			"boot/grub/grub.cfg": config, "boot/grub/grubenv": "# GRUB Environment Block\n" + strings.Repeat("#", 999),
 			"boot/grub/x86_64-efi/command.lst": "", "boot/grub/x86_64-efi/fs.lst": "", "boot/grub/x86_64-efi/crypto.lst": "", "boot/grub/x86_64-efi/terminal.lst": ""})},
 	}}
@@ -142,7 +142,7 @@ if [ -f $config_directory/custom.cfg ]; then true; elif [ -z "$config_directory"
 	if err != nil {
 		t.Fatal(err)
 	}
-	same(t, l, ubuntu, 8)
+	checkSameEvents(t, l, ubuntu, 8)
 	subjects := func(l *Log) (list []string) {
 		for _, e := range l.eventsOf(9) {
 			list = append(list, e.Subject())
@@ -161,14 +161,14 @@ if [ -f $config_directory/custom.cfg ]; then true; elif [ -z "$config_directory"
 		config += "menuentry '" + title + "'" + entry(cos, "menuentry "+title)
 	}
 	b = &GRUBBoot{Kind: RTMR, Disk: gptDisk(), OldFirmware: true, Known: map[string]string{"prioA": "1", "prioB": "0"}, Partitions: []grub.Partition{
-		{Name: "hd0,gpt12", Files: files(map[string]string{"EFI/BOOT/BOOTX64.EFI": string(shim(nil, nil)), "EFI/BOOT/grubx64.efi": string(firmwaretest.GRUB("/efi/boot", false, modules...)),
+		{Name: "hd0,gpt12", Files: newMapFS(map[string]string{"EFI/BOOT/BOOTX64.EFI": string(buildShim(nil, nil)), "EFI/BOOT/grubx64.efi": string(firmwaretest.GRUB("/efi/boot", false, modules...)),
 			"efi/boot/grub.cfg": config, "syslinux/vmlinuz.A": ""})},
 	}}
 	if l, err = b.Log(); err != nil {
 		t.Fatal(err)
 	}
-	same(t, l, cos, 2, "/efi/boot/grub.cfg", "/syslinux/vmlinuz.A")
-	same(t, l, cos, 1, "partition table", `\EFI\BOOT\BOOTX64.EFI`, `\EFI\BOOT\grub-lakitu.efi`)
+	checkSameEvents(t, l, cos, 2, "/efi/boot/grub.cfg", "/syslinux/vmlinuz.A")
+	checkSameEvents(t, l, cos, 1, "partition table", `\EFI\BOOT\BOOTX64.EFI`, `\EFI\BOOT\grub-lakitu.efi`)
 }
 
 // The GRUB of Fedora and Red Hat builds its menu from Boot Loader Specification files. The prediction matches a CoreOS log.
@@ -212,16 +212,16 @@ if [ -f $prefix/user.cfg ]; then true; fi
 blscfg
 `
 	b := &GRUBBoot{Kind: PCR, Disk: gptDisk(), Partitions: []grub.Partition{
-		{Name: "hd0,gpt2", Files: files(map[string]string{"EFI/fedora/shimx64.efi": string(shim(nil, nil)), "EFI/fedora/grubx64.efi": string(firmwaretest.GRUB("/EFI/fedora", true, append(modules, "blscfg")...)),
+		{Name: "hd0,gpt2", Files: newMapFS(map[string]string{"EFI/fedora/shimx64.efi": string(buildShim(nil, nil)), "EFI/fedora/grubx64.efi": string(firmwaretest.GRUB("/EFI/fedora", true, append(modules, "blscfg")...)),
 			"EFI/fedora/grub.cfg": own})},
-		{Name: "hd0,gpt3", Files: files(map[string]string{"grub2/grub.cfg": config, "grub2/grubenv": "# GRUB Environment Block\n", "ignition.firstboot": "",
+		{Name: "hd0,gpt3", Files: newMapFS(map[string]string{"grub2/grub.cfg": config, "grub2/grubenv": "# GRUB Environment Block\n", "ignition.firstboot": "",
 			"loader/entries/ostree-1-fedora-coreos.conf": entry, kernel[1:]: "", initrd[1:]: ""})},
 	}}
 	l, err := b.Log()
 	if err != nil {
 		t.Fatal(err)
 	}
-	same(t, l, recorded, 8)
+	checkSameEvents(t, l, recorded, 8)
 	if got, want := len(l.eventsOf(9)), len(recorded.eventsOf(9)); got != want || want != 8 {
 		t.Errorf("PCR 9 has %d events, want %d", got, want)
 	}
@@ -240,17 +240,17 @@ func TestBadGRUBBoots(t *testing.T) {
 		"no first program":    {gptDisk(), map[string]string{"EFI/debian/grub.cfg": ""}, ErrBoot},
 		"text":                {gptDisk(), map[string]string{"EFI/BOOT/BOOTX64.EFI": "no program"}, ErrImage},
 		"other program":       {gptDisk(), map[string]string{"EFI/BOOT/BOOTX64.EFI": string(firmwaretest.Program())}, grub.ErrProgram},
-		"shim alone":          {gptDisk(), map[string]string{"EFI/BOOT/BOOTX64.EFI": string(shim(nil, nil))}, fs.ErrNotExist},
+		"shim alone":          {gptDisk(), map[string]string{"EFI/BOOT/BOOTX64.EFI": string(buildShim(nil, nil))}, fs.ErrNotExist},
 		"two systems":         {gptDisk(), map[string]string{"EFI/a/shimx64.efi": loader, "EFI/b/shimx64.efi": loader}, ErrBoot},
 		"no configuration":    {gptDisk(), map[string]string{"EFI/BOOT/BOOTX64.EFI": loader}, grub.ErrUnsupported},
 		"empty configuration": {gptDisk(), map[string]string{"EFI/BOOT/BOOTX64.EFI": loader, "EFI/debian/grub.cfg": ""}, grub.ErrNoKernel},
 	} {
-		b := &GRUBBoot{Kind: PCR, Disk: c.disk, Partitions: []grub.Partition{{Name: "hd0,gpt1", Files: files(c.files)}}}
+		b := &GRUBBoot{Kind: PCR, Disk: c.disk, Partitions: []grub.Partition{{Name: "hd0,gpt1", Files: newMapFS(c.files)}}}
 		if l, err := b.Log(); !errors.Is(err, c.want) || l != nil {
 			t.Errorf("%s: got %v, want %v and no log", name, err, c.want)
 		}
 	}
-	device := files(map[string]string{"EFI/BOOT/BOOTX64.EFI": loader})
+	device := newMapFS(map[string]string{"EFI/BOOT/BOOTX64.EFI": loader})
 	device["EFI/BOOT/BOOTX64.EFI"].Mode = fs.ModeDevice
 	b := &GRUBBoot{Kind: PCR, Disk: gptDisk(), Partitions: []grub.Partition{{Name: "hd0,gpt1", Files: device}}}
 	if l, err := b.Log(); !errors.Is(err, ErrBoot) || l != nil {

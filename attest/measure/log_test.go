@@ -13,8 +13,8 @@ import (
 	"testing"
 )
 
-// recorded maps the name of each log in testdata to the measurement registers that its machine reported.
-func recorded(t testing.TB) map[string]map[int][]byte {
+// readRecordedRegisters maps the name of each log in testdata to the measurement registers that its machine reported.
+func readRecordedRegisters(t testing.TB) map[string]map[int][]byte {
 	t.Helper()
 	raw, err := os.ReadFile("testdata/registers.json")
 	if err != nil {
@@ -59,7 +59,7 @@ func mustParse(t testing.TB, raw []byte) *Log {
 
 func TestRecordedLogsLeadToTheirRegisters(t *testing.T) {
 	t.Parallel()
-	for name, want := range recorded(t) {
+	for name, want := range readRecordedRegisters(t) {
 		l := mustParse(t, readLog(t, name))
 		if got := l.Replay(); !maps.EqualFunc(got, want, bytes.Equal) {
 			t.Errorf("%s: %s %x, want %x", name, l.Kind, got, want)
@@ -75,7 +75,7 @@ func TestExplainNamesTheEvent(t *testing.T) {
 	t.Parallel()
 	const pcr = 9
 	name := "ubuntu-1804-sev.bin"
-	want, good := recorded(t)[name], mustParse(t, readLog(t, name))
+	want, good := readRecordedRegisters(t)[name], mustParse(t, readLog(t, name))
 	events := good.eventsOf(pcr)
 	if len(events) < 4 {
 		t.Fatalf("PCR 9 has %d events, want at least 4", len(events))
@@ -145,7 +145,7 @@ func TestExplainNamesTheEvent(t *testing.T) {
 
 func TestBadLogs(t *testing.T) {
 	t.Parallel()
-	for name := range recorded(t) {
+	for name := range readRecordedRegisters(t) {
 		raw := readLog(t, name)
 		whole := len(mustParse(t, raw).Events)
 		for _, n := range []int{0, 1, 4, 8, 31, 32, 40, 60, len(raw) / 2, len(raw) - 1} {
@@ -175,7 +175,7 @@ func TestBadLogs(t *testing.T) {
 }
 
 func FuzzParseLog(f *testing.F) {
-	for name := range recorded(f) {
+	for name := range readRecordedRegisters(f) {
 		f.Add(readLog(f, name))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {

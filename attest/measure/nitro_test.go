@@ -16,7 +16,7 @@ func TestNitroBootAsRecorded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l, err := (&Boot{Kind: NitroPCR, Kernel: image(t)}).Log()
+	l, err := (&Boot{Kind: NitroPCR, Kernel: buildUKI(t)}).Log()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,11 +32,11 @@ func TestNitroBootAsRecorded(t *testing.T) {
 	if got := hex.EncodeToString(values[2][:4]); got != "518923b0" {
 		t.Errorf("PCR 2 begins with %s, unlike that of a genuine document", got)
 	}
-	if got, want := digests(l, 11), digests(recorded, 11); len(got) != 12 || !slices.Equal(got[2:], want[2:]) { // the second is the kernel
+	if got, want := eventDigests(l, 11), eventDigests(recorded, 11); len(got) != 12 || !slices.Equal(got[2:], want[2:]) { // the second is the kernel
 		t.Errorf("PCR 11: %q, want %q", got, want)
 	}
 	// The third recorded event is app.efi, which is the kernel of this image.
-	if got, want := digests(l, 4), digests(recorded, 4); len(got) != 4 || !slices.Equal(got[:2], want[:2]) || got[3] != want[2] {
+	if got, want := eventDigests(l, 4), eventDigests(recorded, 4); len(got) != 4 || !slices.Equal(got[:2], want[:2]) || got[3] != want[2] {
 		t.Errorf("PCR 4: %q, want %q", got, want)
 	}
 }
@@ -49,9 +49,9 @@ func TestNitroEventsOfPCR4(t *testing.T) {
 		boot Boot
 		want []string
 	}{
-		"stub 257":    {Boot{Kernel: image(t)}, all},
-		"Secure Boot": {Boot{Kernel: image(t), SecureBoot: true}, all[:3]},
-		"stub 258":    {Boot{Kernel: bytes.Replace(image(t), []byte("systemd-stub 257"), []byte("systemd-stub 258"), 1)}, all[:3]},
+		"stub 257":    {Boot{Kernel: buildUKI(t)}, all},
+		"Secure Boot": {Boot{Kernel: buildUKI(t), SecureBoot: true}, all[:3]},
+		"stub 258":    {Boot{Kernel: bytes.Replace(buildUKI(t), []byte("systemd-stub 257"), []byte("systemd-stub 258"), 1)}, all[:3]},
 	} {
 		c.boot.Kind = NitroPCR
 		l, err := c.boot.Log()

@@ -53,7 +53,7 @@ func TestRTMR0AsRecorded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := digests(l, 0), digests(recorded, 0); !slices.Equal(got, want) || len(want) != 14 || len(taken) != 8 {
+	if got, want := eventDigests(l, 0), eventDigests(recorded, 0); !slices.Equal(got, want) || len(want) != 14 || len(taken) != 8 {
 		t.Errorf("digests = %q, want %q; %d events copied from the log, want 8 of 14", got, want, len(taken))
 	}
 	if got, want := l.Replay()[0], recorded.Replay()[0]; !bytes.Equal(got, want) {

@@ -36,17 +36,17 @@ type (
 	field   = simpki.NitroField
 )
 
-// bed is a simulated AWS machine, a valid document from it, and a verifier that has cached that document.
-type bed struct {
+// fixture is a simulated AWS machine, a valid document from it, and a verifier that has cached that document.
+type fixture struct {
 	machine  *simpki.Platform
 	root     *x509.Certificate
 	verifier *nitro.Verifier
 	good     []byte
 }
 
-func newBed(seed byte) *bed {
-	b := &bed{machine: must(must(simpki.New(simpki.Config{Seed: [32]byte{seed}, Now: now})).Platform(simpki.PlatformConfig{Name: "m"}))}
-	b.good = b.sign(request{})
+func newFixture(seed byte) *fixture {
+	b := &fixture{machine: must(must(simpki.New(simpki.Config{Seed: [32]byte{seed}, Now: now})).Platform(simpki.PlatformConfig{Name: "m"}))}
+	b.good = b.signDocument(request{})
 	d := must(nitro.Parse(b.good))
 	b.root = must(x509.ParseCertificate(d.Bundle[0]))
 	b.verifier = must(nitro.NewVerifier(b.root, nitro.Caches{}))
@@ -54,7 +54,7 @@ func newBed(seed byte) *bed {
 	return b
 }
 
-func (b *bed) sign(r request) []byte {
+func (b *fixture) signDocument(r request) []byte {
 	if r.At.IsZero() {
 		r.At = now
 	}
@@ -64,17 +64,19 @@ func (b *bed) sign(r request) []byte {
 	return must(b.machine.QuoteNitro(r))
 }
 
-// with returns a signed document in which a field has another value.
-func (b *bed) with(name string, value any) []byte {
-	return b.sign(request{EditFields: func(fields []field) []field { return append(without(fields, name), field{Name: name, Value: value}) }})
+// withField returns a signed document in which a field has another value.
+func (b *fixture) withField(name string, value any) []byte {
+	return b.signDocument(request{EditFields: func(fields []field) []field {
+		return append(withoutField(fields, name), field{Name: name, Value: value})
+	}})
 }
 
-func without(fields []field, name string) []field {
+func withoutField(fields []field, name string) []field {
 	return slices.DeleteFunc(fields, func(f field) bool { return f.Name == name })
 }
 
-func (b *bed) withCertificate(depth int, edit func(*x509.Certificate)) []byte {
-	return b.sign(request{EditCertificate: func(at int, c *x509.Certificate) {
+func (b *fixture) withCertificate(depth int, edit func(*x509.Certificate)) []byte {
+	return b.signDocument(request{EditCertificate: func(at int, c *x509.Certificate) {
 		if at == depth {
 			edit(c)
 		}
@@ -82,7 +84,7 @@ func (b *bed) withCertificate(depth int, edit func(*x509.Certificate)) []byte {
 }
 
 // withPart returns the valid document with element i of its COSE array replaced.
-func (b *bed) withPart(i int, value any) []byte {
+func (b *fixture) withPart(i int, value any) []byte {
 	var parts []any
 	if err := cbor.Unmarshal(b.good, &parts); err != nil {
 		panic(err)
@@ -91,7 +93,7 @@ func (b *bed) withPart(i int, value any) []byte {
 	return must(cbor.Marshal(parts))
 }
 
-func verify(v *nitro.Verifier, raw []byte, at time.Time) error {
+func parseAndVerify(v *nitro.Verifier, raw []byte, at time.Time) error {
 	d, err := nitro.Parse(raw)
 	if err == nil {
 		_, err = v.Verify(d, at)
@@ -104,12 +106,12 @@ type verdicts map[string]struct {
 	want error
 }
 
-// check verifies each document twice, so that the cached verdict is checked too.
-func (b *bed) check(t *testing.T, cases verdicts) {
+// checkVerdicts verifies each document twice, so that the cached verdict is checked too.
+func (b *fixture) checkVerdicts(t *testing.T, cases verdicts) {
 	t.Helper()
 	for name, c := range cases {
 		for range 2 {
-			if err := verify(b.verifier, c.raw, now); !errors.Is(err, c.want) {
+			if err := parseAndVerify(b.verifier, c.raw, now); !errors.Is(err, c.want) {
 				t.Errorf("%s: %v, want %v", name, err, c.want)
 			}
 		}
@@ -118,20 +120,20 @@ func (b *bed) check(t *testing.T, cases verdicts) {
 
 func TestStructure(t *testing.T) {
 	t.Parallel()
-	b := newBed(1)
+	b := newFixture(1)
 	tagged := append([]byte{0xd2}, b.good...)
-	b.check(t, verdicts{
+	b.checkVerdicts(t, verdicts{
 		"tag 18":                  {tagged, nil},
-		"a map without a length":  {b.sign(request{TPM: true}), nil},
+		"a map without a length":  {b.signDocument(request{TPM: true}), nil},
 		"tag 18 twice":            {append([]byte{0xd2}, tagged...), nitro.ErrPayload},
 		"tag 17":                  {append([]byte{0xd1}, b.good...), nitro.ErrPayload},
 		"a zero after the end":    {slices.Concat(b.good, []byte{0}), nitro.ErrTrailing},
 		"too many bytes":          {slices.Concat(b.good, make([]byte, nitro.MaxDocument)), nitro.ErrTooLarge},
 		"a large payload":         {b.withPart(2, make([]byte, 16<<10+1)), nitro.ErrTooLarge},
-		"a long list":             {b.with("other", make([]int, 65)), nitro.ErrTooLarge},
+		"a long list":             {b.withField("other", make([]int, 65)), nitro.ErrTooLarge},
 		"a huge length":           {[]byte("\x84\x5b\x3f\xff\xff\xff\xff\xff\xff\xff"), nitro.ErrTruncated},
 		"deep arrays":             {bytes.Repeat([]byte{0x84}, 10000), nitro.ErrTooDeep},
-		"a deep payload":          {b.with("other", [][][][]int{{{{1}}}}), nitro.ErrTooDeep},
+		"a deep payload":          {b.withField("other", [][][][]int{{{{1}}}}), nitro.ErrTooDeep},
 		"three members":           {[]byte("\x83\x40\xa0\x40"), nitro.ErrPayload},
 		"ES256":                   {b.withPart(0, []byte{0xa1, 1, 0x26}), nitro.ErrAlgorithm},
 		"an unprotected header":   {b.withPart(1, map[int]int{4: 1}), nitro.ErrAlgorithm},
@@ -152,19 +154,19 @@ func TestStructure(t *testing.T) {
 
 func TestFields(t *testing.T) {
 	t.Parallel()
-	b := newBed(1)
+	b := newFixture(1)
 	pcr := make([]byte, 48)
 	encoded := must(cbor.Marshal(pcr))
 	cases := verdicts{
-		"an unknown field":      {b.with("later", 1), nil},
-		"the largest data":      {b.sign(request{UserData: make([]byte, 1024), Nonce: make([]byte, 1024), PublicKey: make([]byte, 1024)}), nil},
-		"empty data":            {b.sign(request{UserData: []byte{}, Nonce: []byte{}}), nil},
-		"all sizes of PCRs":     {b.with("pcrs", map[int][]byte{0: pcr[:32], 1: pcr, 31: make([]byte, 64)}), nil},
-		"both kinds":            {b.with("nitrotpm_pcrs", map[int][]byte{0: pcr}), nitro.ErrBothKinds},
-		"both kinds, one null":  {b.with("nitrotpm_pcrs", nil), nitro.ErrBothKinds},
-		"a repeated field":      {b.sign(request{EditFields: func(f []field) []field { return append(f, f[0]) }}), nitro.ErrRepeatedKey},
-		"a PCR spelled twice":   {b.with("pcrs", cbor.RawMessage(slices.Concat([]byte{0xa2, 0}, encoded, []byte{0x18, 0}, encoded))), nitro.ErrRepeatedKey},
-		"null as a PCR's index": {b.with("pcrs", cbor.RawMessage(slices.Concat([]byte{0xa1, 0xf6}, encoded))), nitro.ErrPayload},
+		"an unknown field":      {b.withField("later", 1), nil},
+		"the largest data":      {b.signDocument(request{UserData: make([]byte, 1024), Nonce: make([]byte, 1024), PublicKey: make([]byte, 1024)}), nil},
+		"empty data":            {b.signDocument(request{UserData: []byte{}, Nonce: []byte{}}), nil},
+		"all sizes of PCRs":     {b.withField("pcrs", map[int][]byte{0: pcr[:32], 1: pcr, 31: make([]byte, 64)}), nil},
+		"both kinds":            {b.withField("nitrotpm_pcrs", map[int][]byte{0: pcr}), nitro.ErrBothKinds},
+		"both kinds, one null":  {b.withField("nitrotpm_pcrs", nil), nitro.ErrBothKinds},
+		"a repeated field":      {b.signDocument(request{EditFields: func(f []field) []field { return append(f, f[0]) }}), nitro.ErrRepeatedKey},
+		"a PCR spelled twice":   {b.withField("pcrs", cbor.RawMessage(slices.Concat([]byte{0xa2, 0}, encoded, []byte{0x18, 0}, encoded))), nitro.ErrRepeatedKey},
+		"null as a PCR's index": {b.withField("pcrs", cbor.RawMessage(slices.Concat([]byte{0xa1, 0xf6}, encoded))), nitro.ErrPayload},
 	}
 	for name, values := range map[string][]any{
 		"module_id":   {nil, "", []byte("i-1")},
@@ -178,22 +180,22 @@ func TestFields(t *testing.T) {
 		"nonce":       {make([]byte, 1025), 1},
 	} {
 		c := cases[name]
-		c.raw = b.sign(request{EditFields: func(f []field) []field { return without(f, name) }})
+		c.raw = b.signDocument(request{EditFields: func(f []field) []field { return withoutField(f, name) }})
 		if values[0] == nil { // the field is mandatory
 			c.want = nitro.ErrPayload
 		}
 		cases[name+" is absent"] = c
 		for i, value := range values {
-			c.raw, c.want = b.with(name, value), nitro.ErrPayload
+			c.raw, c.want = b.withField(name, value), nitro.ErrPayload
 			cases[fmt.Sprint(name, ", bad value ", i)] = c
 		}
 	}
-	b.check(t, cases)
+	b.checkVerdicts(t, cases)
 }
 
 func TestChain(t *testing.T) {
 	t.Parallel()
-	b, other := newBed(1), newBed(2)
+	b, other := newFixture(1), newFixture(2)
 	bundle := must(nitro.Parse(b.good)).Bundle
 	reversed := slices.Clone(bundle)
 	slices.Reverse(reversed)
@@ -203,20 +205,20 @@ func TestChain(t *testing.T) {
 		}
 	}
 	constraints := asn1.ObjectIdentifier{2, 5, 29, 19}
-	b.check(t, verdicts{
-		"no root in the bundle":        {b.with("cabundle", slices.Concat([][]byte{{0}}, bundle[1:])), nil},
+	b.checkVerdicts(t, verdicts{
+		"no root in the bundle":        {b.withField("cabundle", slices.Concat([][]byte{{0}}, bundle[1:])), nil},
 		"an unknown extension":         {b.withCertificate(2, extension(false, asn1.ObjectIdentifier{1, 2, 3}, "")), nil},
 		"no limit of the path":         {b.withCertificate(1, func(c *x509.Certificate) { c.MaxPathLen = -1 }), nil},
 		"another root":                 {other.good, nitro.ErrChain},
-		"our root above another chain": {other.with("cabundle", slices.Concat(bundle[:1], must(nitro.Parse(other.good)).Bundle[1:])), nitro.ErrChain},
-		"our issuers, another leaf":    {other.with("cabundle", bundle), nitro.ErrChain},
-		"our chain, another key": {other.sign(request{EditFields: func(f []field) []field {
+		"our root above another chain": {other.withField("cabundle", slices.Concat(bundle[:1], must(nitro.Parse(other.good)).Bundle[1:])), nitro.ErrChain},
+		"our issuers, another leaf":    {other.withField("cabundle", bundle), nitro.ErrChain},
+		"our chain, another key": {other.signDocument(request{EditFields: func(f []field) []field {
 			f[4].Value, f[5].Value = must(nitro.Parse(b.good)).Certificate, bundle
 			return f
 		}}), nitro.ErrSignature},
-		"the root at the other end":   {b.with("cabundle", reversed), nitro.ErrChain},
-		"a known issuer is skipped":   {b.with("cabundle", slices.Concat(bundle[:1], bundle[2:])), nitro.ErrChain},
-		"a leaf that is no DER":       {b.with("certificate", []byte{1}), nitro.ErrChain},
+		"the root at the other end":   {b.withField("cabundle", reversed), nitro.ErrChain},
+		"a known issuer is skipped":   {b.withField("cabundle", slices.Concat(bundle[:1], bundle[2:])), nitro.ErrChain},
+		"a leaf that is no DER":       {b.withField("certificate", []byte{1}), nitro.ErrChain},
 		"an issuer that is no CA":     {b.withCertificate(3, func(c *x509.Certificate) { c.IsCA, c.MaxPathLenZero = false, false }), nitro.ErrChain},
 		"an issuer without key usage": {b.withCertificate(2, func(c *x509.Certificate) { c.KeyUsage = 0 }), nitro.ErrChain},
 		"a path that is too long":     {b.withCertificate(1, func(c *x509.Certificate) { c.MaxPathLen = 1 }), nitro.ErrChain},
@@ -239,7 +241,7 @@ func TestChain(t *testing.T) {
 	} {
 		root := *b.root
 		c.edit(&root)
-		if err := verify(must(nitro.NewVerifier(&root, nitro.Caches{})), b.good, now); !errors.Is(err, c.want) {
+		if err := parseAndVerify(must(nitro.NewVerifier(&root, nitro.Caches{})), b.good, now); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 	}
@@ -248,10 +250,10 @@ func TestChain(t *testing.T) {
 // Each document is verified at a time limit and just beyond it. The second check must fail although the document is cached.
 func TestTimes(t *testing.T) {
 	t.Parallel()
-	b := newBed(1)
+	b := newFixture(1)
 	shortIssuer := b.withCertificate(2, func(c *x509.Certificate) { c.NotAfter = now.Add(time.Hour) })
-	lateStamp := b.sign(request{At: now.Add(time.Hour), LeafBegin: now})
-	lateLeaf := b.sign(request{LeafBegin: now.Add(time.Hour)})
+	lateStamp := b.signDocument(request{At: now.Add(time.Hour), LeafBegin: now})
+	lateLeaf := b.signDocument(request{LeafBegin: now.Add(time.Hour)})
 	for i, c := range []struct {
 		raw   []byte
 		after time.Duration
@@ -263,7 +265,7 @@ func TestTimes(t *testing.T) {
 		{lateStamp, 55 * time.Minute, nil}, {lateStamp, 55*time.Minute - time.Second, nitro.ErrEarly},
 		{lateLeaf, 55 * time.Minute, nil}, {lateLeaf, 55*time.Minute - time.Second, nitro.ErrEarly},
 	} {
-		if err := verify(b.verifier, c.raw, now.Add(c.after)); !errors.Is(err, c.want) {
+		if err := parseAndVerify(b.verifier, c.raw, now.Add(c.after)); !errors.Is(err, c.want) {
 			t.Errorf("row %d: %v, want %v", i, err, c.want)
 		}
 	}
@@ -281,7 +283,7 @@ func TestAWSRoot(t *testing.T) {
 	if _, err := nitro.NewVerifier(nil, nitro.Caches{}); !errors.Is(err, nitro.ErrChain) {
 		t.Errorf("NewVerifier without a root: got %v, want ErrChain", err)
 	}
-	if _, err := newBed(1).verifier.Verify(new(nitro.Document), now); !errors.Is(err, nitro.ErrPayload) {
+	if _, err := newFixture(1).verifier.Verify(new(nitro.Document), now); !errors.Is(err, nitro.ErrPayload) {
 		t.Errorf("Verify of the zero document: got %v, want ErrPayload", err)
 	}
 }
@@ -298,7 +300,7 @@ func TestVectors(t *testing.T) {
 		raw, at := must(os.ReadFile(c.Files["document"])), time.Unix(c.Time, 0)
 		v, err := nitro.NewVerifier(must(x509.ParseCertificate(must(os.ReadFile(c.Files["root"])))), nitro.Caches{})
 		if err == nil {
-			err = verify(v, raw, at)
+			err = parseAndVerify(v, raw, at)
 		}
 		if !errors.Is(err, reasons[c.Expect.Reason]) {
 			t.Errorf("%s: %v, want %q", c.ID, err, c.Expect.Reason)
@@ -310,7 +312,7 @@ func TestVectors(t *testing.T) {
 		if d.TPM != (c.Kind == "nitrotpm") {
 			t.Errorf("%s: wrong kind", c.ID)
 		}
-		got := describe(d, must(v.Verify(d, at)))
+		got := describeClaims(d, must(v.Verify(d, at)))
 		for name, want := range c.Expect.Claims {
 			if !bytes.Equal(must(json.Marshal(got[name])), must(json.Marshal(want))) {
 				t.Errorf("%s: %s is %v, want %v", c.ID, name, got[name], want)
@@ -320,7 +322,7 @@ func TestVectors(t *testing.T) {
 	t.Log(len(cases), "cases")
 }
 
-func describe(d *nitro.Document, p *nitro.Proof) map[string]any {
+func describeClaims(d *nitro.Document, p *nitro.Proof) map[string]any {
 	pcrs := map[string]string{}
 	for n, value := range d.PCRs {
 		pcrs[fmt.Sprint(n)] = hex.EncodeToString(value)
@@ -339,9 +341,9 @@ func describe(d *nitro.Document, p *nitro.Proof) map[string]any {
 
 // A mutated document is either refused with a known error, or has the same content as a signed one.
 func FuzzDocument(f *testing.F) {
-	b := newBed(1)
+	b := newFixture(1)
 	signed := map[string]bool{}
-	for _, raw := range [][]byte{b.good, b.sign(request{TPM: true, UserData: make([]byte, 64), Nonce: []byte{1}, PublicKey: []byte{2}})} {
+	for _, raw := range [][]byte{b.good, b.signDocument(request{TPM: true, UserData: make([]byte, 64), Nonce: []byte{1}, PublicKey: []byte{2}})} {
 		f.Add(raw)
 		f.Add(append([]byte{0xd2}, raw...))
 		signed[string(must(json.Marshal(must(nitro.Parse(raw)))))] = true

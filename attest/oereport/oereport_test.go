@@ -9,18 +9,18 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 )
 
-// quote returns placeholder bytes that begin like a version 3 quote. This package does not parse quotes.
-func quote() []byte { return append([]byte{3, 0, 2, 0}, make([]byte, 300)...) }
+// fakeQuote returns placeholder bytes that begin like a version 3 quote. This package does not parse quotes.
+func fakeQuote() []byte { return append([]byte{3, 0, 2, 0}, make([]byte, 300)...) }
 
 // TestReport states the format: version 1, type 2 and the size of the quote, little endian, then the quote.
 func TestReport(t *testing.T) {
 	t.Parallel()
-	report := oereport.Append([]byte("before"), quote())[len("before"):]
+	report := oereport.Append([]byte("before"), fakeQuote())[len("before"):]
 	if header := hex.EncodeToString(report[:oereport.HeaderSize]); header != "01000000"+"02000000"+"3001000000000000" {
 		t.Errorf("header = %s, want version 1, type 2 and size 304", header)
 	}
 	for name, read := range map[string]func([]byte) ([]byte, error){"Parse": oereport.Parse, "Unwrap": oereport.Unwrap} {
-		if got, err := read(report); err != nil || !bytes.Equal(got, quote()) {
+		if got, err := read(report); err != nil || !bytes.Equal(got, fakeQuote()) {
 			t.Errorf("%s = %x, %v; want the wrapped quote", name, got, err)
 		}
 	}
@@ -29,11 +29,11 @@ func TestReport(t *testing.T) {
 func TestMalformedReports(t *testing.T) {
 	t.Parallel()
 	change := func(at int, v byte) []byte {
-		report := oereport.Append(nil, quote())
+		report := oereport.Append(nil, fakeQuote())
 		report[at] = v
 		return report
 	}
-	good := oereport.Append(nil, quote())
+	good := oereport.Append(nil, fakeQuote())
 	for name, tc := range map[string]struct {
 		raw    []byte
 		report bool // whether the first four bytes are those of a report
@@ -54,7 +54,7 @@ func TestMalformedReports(t *testing.T) {
 		"size, byte 15":   {change(15, 0x80), true},
 		"trailing byte":   {append(bytes.Clone(good), 0), true},
 		"one byte short":  {good[:len(good)-1], true},
-		"a bare quote":    {quote(), false},
+		"a bare quote":    {fakeQuote(), false},
 	} {
 		if got, err := oereport.Parse(tc.raw); !errors.Is(err, oereport.ErrMalformed) || got != nil {
 			t.Errorf("Parse, %s: got %d bytes, %v; want only ErrMalformed", name, len(got), err)
@@ -71,7 +71,7 @@ func TestMalformedReports(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add(oereport.Append(nil, quote()))
+	f.Add(oereport.Append(nil, fakeQuote()))
 	f.Add(oereport.Append(nil, nil))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		got, err := oereport.Parse(raw)

@@ -27,8 +27,8 @@ import (
 
 var now = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// evidence returns a quote of each TEE, and collateral with its revocation lists in DER.
-func evidence(t testing.TB) (inSGX, inTDX []byte, c *attest.Collateral) {
+// newEvidence returns a quote of each TEE, and collateral with its revocation lists in DER.
+func newEvidence(t testing.TB) (inSGX, inTDX []byte, c *attest.Collateral) {
 	t.Helper()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: now})
 	if err != nil {
@@ -99,7 +99,7 @@ func inText(raw []byte) map[string]string {
 // TestQuote: a quote is the same however it was saved.
 func TestQuote(t *testing.T) {
 	t.Parallel()
-	inSGX, inTDX, _ := evidence(t)
+	inSGX, inTDX, _ := newEvidence(t)
 	padded := func(raw []byte) []byte { return append(bytes.Clone(raw), make([]byte, 1000)...) }
 	for kind, raw := range map[string][]byte{"SGX": inSGX, "TDX": inTDX} {
 		files := map[string][]byte{
@@ -126,7 +126,7 @@ func TestQuote(t *testing.T) {
 
 func TestQuoteRefusesOtherContent(t *testing.T) {
 	t.Parallel()
-	raw, _, _ := evidence(t)
+	raw, _, _ := newEvidence(t)
 	for name, tc := range map[string]struct {
 		file []byte
 		says string
@@ -181,7 +181,7 @@ func TestDumps(t *testing.T) {
 // TestCRL: a revocation list is the same however it was saved, with text around it if it is PEM.
 func TestCRL(t *testing.T) {
 	t.Parallel()
-	_, _, c := evidence(t)
+	_, _, c := newEvidence(t)
 	der := c.PCKCRL
 	if block, _ := pem.Decode(der); block != nil {
 		der = block.Bytes
@@ -217,7 +217,7 @@ func TestCRL(t *testing.T) {
 // A chain is recovered from the forms that openssl, browsers and the headers of collateral services produce.
 func TestChain(t *testing.T) {
 	t.Parallel()
-	_, _, c := evidence(t)
+	_, _, c := newEvidence(t)
 	chain := string(c.TCBSigningChain)
 	signer, root, _ := strings.Cut(chain, "-----END CERTIFICATE-----\n")
 	signer += "-----END CERTIFICATE-----\n"
@@ -261,7 +261,7 @@ func TestChain(t *testing.T) {
 // TestDocument: what Intel signed stays as it is, byte for byte.
 func TestDocument(t *testing.T) {
 	t.Parallel()
-	_, _, c := evidence(t)
+	_, _, c := newEvidence(t)
 	for saved, file := range savedText(string(c.TCBInfo)) {
 		if got, err := paste.Document(file); err != nil || !bytes.Equal(got, c.TCBInfo) {
 			t.Errorf("%s: got %d bytes, %v; want the original document", saved, len(got), err)
@@ -279,7 +279,7 @@ func TestDocument(t *testing.T) {
 // TestBundle: no signature covers the JSON of a bundle, so its form does not matter. Its content does.
 func TestBundle(t *testing.T) {
 	t.Parallel()
-	_, _, c := evidence(t)
+	_, _, c := newEvidence(t)
 	raw, err := c.Marshal()
 	if err != nil {
 		t.Fatal(err)
@@ -365,7 +365,7 @@ func TestToken(t *testing.T) {
 
 // No input makes a reader panic, or return a value together with an error.
 func FuzzForms(f *testing.F) {
-	inSGX, _, c := evidence(f)
+	inSGX, _, c := newEvidence(f)
 	bundle, err := c.Marshal()
 	if err != nil {
 		f.Fatal(err)

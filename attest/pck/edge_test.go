@@ -26,11 +26,11 @@ func chainWith(t *testing.T, edit func(parts, tcb []part) ([]part, []part)) []by
 			template.ExtraExtensions[0].Value = sgxExtension(t, edit)
 		}
 	})
-	return p.pem(leaf, ca, root)
+	return p.encodePEM(leaf, ca, root)
 }
 
-// followed encodes a value and appends an ASN.1 NULL.
-func followed(t *testing.T, value any) asn1.RawValue {
+// withTrailingValue encodes a value and appends an ASN.1 NULL.
+func withTrailingValue(t *testing.T, value any) asn1.RawValue {
 	t.Helper()
 	der, err := asn1.Marshal(value)
 	if err != nil {
@@ -55,11 +55,11 @@ func TestExtensionRanges(t *testing.T) {
 		"SVN 255":       {func(p, tcb []part) ([]part, []part) { tcb[3].Value = 255; return p, tcb }, true},
 		"SVN 256":       {func(p, tcb []part) ([]part, []part) { tcb[3].Value = 256; return p, tcb }, false},
 		"PCESVN 65535":  {func(p, tcb []part) ([]part, []part) { tcb[16].Value = 65535; return p, tcb }, true},
-		"part 0":        {func(p, tcb []part) ([]part, []part) { return append(p, part{sub(0), 1}), tcb }, false},
-		"part 8":        {func(p, tcb []part) ([]part, []part) { return append(p, part{sub(8), 1}), tcb }, false},
-		"component 0":   {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 0), 1}) }, false},
-		"component 19":  {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 19), 1}) }, false},
-		"component 1.1": {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 1, 1), 1}) }, false},
+		"part 0":        {func(p, tcb []part) ([]part, []part) { return append(p, part{sgxOID(0), 1}), tcb }, false},
+		"part 8":        {func(p, tcb []part) ([]part, []part) { return append(p, part{sgxOID(8), 1}), tcb }, false},
+		"component 0":   {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sgxOID(2, 0), 1}) }, false},
+		"component 19":  {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sgxOID(2, 19), 1}) }, false},
+		"component 1.1": {func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sgxOID(2, 1, 1), 1}) }, false},
 	} {
 		c, err := pck.ParseChain(chainWith(t, tc.edit))
 		if (err == nil) != tc.ok {
@@ -77,13 +77,16 @@ func TestExtensionHoldsOneValue(t *testing.T) {
 	tcbOf := func(tcb []part) []part { return slices.Clone(tcb) }
 	type edit = func(parts, tcb []part) ([]part, []part)
 	for name, e := range map[string]edit{
-		"PPID":      func(p, tcb []part) ([]part, []part) { p[0].Value = followed(t, p[0].Value); return p, tcb },
-		"TCB":       func(p, tcb []part) ([]part, []part) { p[1].Value = followed(t, tcbOf(tcb)); return p, tcb },
-		"SGX type":  func(p, tcb []part) ([]part, []part) { p[4].Value = followed(t, p[4].Value); return p, tcb },
-		"component": func(p, tcb []part) ([]part, []part) { tcb[2].Value = followed(t, 3); return p, tcb },
-		"CPUSVN":    func(p, tcb []part) ([]part, []part) { tcb[17].Value = followed(t, tcb[17].Value); return p, tcb },
+		"PPID":      func(p, tcb []part) ([]part, []part) { p[0].Value = withTrailingValue(t, p[0].Value); return p, tcb },
+		"TCB":       func(p, tcb []part) ([]part, []part) { p[1].Value = withTrailingValue(t, tcbOf(tcb)); return p, tcb },
+		"SGX type":  func(p, tcb []part) ([]part, []part) { p[4].Value = withTrailingValue(t, p[4].Value); return p, tcb },
+		"component": func(p, tcb []part) ([]part, []part) { tcb[2].Value = withTrailingValue(t, 3); return p, tcb },
+		"CPUSVN": func(p, tcb []part) ([]part, []part) {
+			tcb[17].Value = withTrailingValue(t, tcb[17].Value)
+			return p, tcb
+		},
 		"configuration": func(p, tcb []part) ([]part, []part) {
-			return append(p, part{sub(7), followed(t, []part{{sub(7, 1), true}})}), tcb
+			return append(p, part{sgxOID(7), withTrailingValue(t, []part{{sgxOID(7, 1), true}})}), tcb
 		},
 	} {
 		if c, err := pck.ParseChain(chainWith(t, e)); !errors.Is(err, pck.ErrExtensions) || c != nil {
@@ -110,7 +113,7 @@ func TestForeignKeys(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		raw := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), p.pem(root)...)
+		raw := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), p.encodePEM(root)...)
 		if c, err := pck.ParseSigningChain(raw); !errors.Is(err, pck.ErrFormat) || c != nil {
 			t.Errorf("%s key: got %v, want ErrFormat and no chain", name, err)
 		}
@@ -145,11 +148,11 @@ func TestRootNames(t *testing.T) {
 		"issued by another":    {encode(pck.RootCN, "Another Root CA"), pck.ErrName},
 		"called by other name": {encode("Another Root CA", "Another Root CA"), pck.ErrName},
 	} {
-		c, err := pck.ParseSigningChain(append(p.pem(signing), tc.root...))
+		c, err := pck.ParseSigningChain(append(p.encodePEM(signing), tc.root...))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Verify(p.trusted(), parseCRL(t, p.crl(t, root, nil)), now, 0); !errors.Is(err, tc.want) {
+		if err := c.Verify(p.rootKey(), parseCRL(t, p.issueCRL(t, root, nil)), now, 0); !errors.Is(err, tc.want) {
 			t.Errorf("%s: %v, want %v", name, err, tc.want)
 		}
 	}
@@ -160,8 +163,8 @@ func TestSizeLimits(t *testing.T) {
 	t.Parallel()
 	const limit = 64 << 10
 	p := newPKI(t)
-	chain := p.pem(leaf, ca, root)
-	list := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: p.crl(t, root, nil)})
+	chain := p.encodePEM(leaf, ca, root)
+	list := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: p.issueCRL(t, root, nil)})
 	pad := func(raw []byte, size int) []byte {
 		return append(slices.Clone(raw), bytes.Repeat([]byte("\n"), size-len(raw))...)
 	}
@@ -179,13 +182,13 @@ func TestSizeLimits(t *testing.T) {
 func TestCRLNumbers(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	zero := p.crl(t, root, func(c *x509.RevocationList) { c.Number = new(big.Int) })
+	zero := p.issueCRL(t, root, func(c *x509.RevocationList) { c.Number = new(big.Int) })
 	if got := parseCRL(t, zero).Number(); got.Sign() != 0 {
 		t.Errorf("CRL number = %v, want 0", got)
 	}
 	// The number is the value 7 of the extension 2.5.29.20. The library writes neither a negative one nor none, so the
 	// encoding is changed.
-	negative := bytes.Replace(p.crl(t, root, nil), []byte("\x55\x1d\x14\x04\x03\x02\x01\x07"), []byte("\x55\x1d\x14\x04\x03\x02\x01\xf9"), 1)
+	negative := bytes.Replace(p.issueCRL(t, root, nil), []byte("\x55\x1d\x14\x04\x03\x02\x01\x07"), []byte("\x55\x1d\x14\x04\x03\x02\x01\xf9"), 1)
 	for name, der := range map[string][]byte{"negative": negative, "none": withoutExtensions(t, zero)} {
 		if _, err := x509.ParseRevocationList(der); err != nil {
 			t.Fatalf("%s: not a list: %v", name, err)

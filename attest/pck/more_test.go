@@ -30,16 +30,16 @@ func TestIssuerChain(t *testing.T) {
 		return c
 	}
 	list := func(p *pki, issuer int, serials ...int64) *pck.CRL {
-		return parseCRL(t, p.crl(t, issuer, nil, serials...))
+		return parseCRL(t, p.issueCRL(t, issuer, nil, serials...))
 	}
-	c := parse(p.pem(ca, root))
-	if err := c.Verify(p.trusted(), list(p, root), now, 0); err != nil {
+	c := parse(p.encodePEM(ca, root))
+	if err := c.Verify(p.rootKey(), list(p, root), now, 0); err != nil {
 		t.Fatal(err)
 	}
-	if c.CA() != pck.ProcessorCA || !c.NotAfter().Equal(notAfter) || !bytes.Equal(c.PEM(), p.pem(ca, root)) {
+	if c.CA() != pck.ProcessorCA || !c.NotAfter().Equal(notAfter) || !bytes.Equal(c.PEM(), p.encodePEM(ca, root)) {
 		t.Errorf("issuer chain: CA %s, expires %v; want the processor CA, %v and unchanged PEM", c.CA(), c.NotAfter(), notAfter)
 	}
-	if got := p.chain(t).Issuer().PEM(); !bytes.Equal(got, p.pem(ca, root)) {
+	if got := p.parseChain(t).Issuer().PEM(); !bytes.Equal(got, p.encodePEM(ca, root)) {
 		t.Error("Issuer() of a PCK chain is not its CA and root")
 	}
 	pckList := list(p, ca, 1, 2)
@@ -53,25 +53,25 @@ func TestIssuerChain(t *testing.T) {
 		err  error
 		want error
 	}{
-		"revoked":              {c.Verify(p.trusted(), list(p, root, 101), now, 0), pck.ErrRevoked},
-		"no list":              {c.Verify(p.trusted(), nil, now, 0), pck.ErrCRL},
-		"CA's list as root's":  {c.Verify(p.trusted(), list(p, ca), now, 0), pck.ErrCRLIssuer},
+		"revoked":              {c.Verify(p.rootKey(), list(p, root, 101), now, 0), pck.ErrRevoked},
+		"no list":              {c.Verify(p.rootKey(), nil, now, 0), pck.ErrCRL},
+		"CA's list as root's":  {c.Verify(p.rootKey(), list(p, ca), now, 0), pck.ErrCRLIssuer},
 		"root's list as CA's":  {c.CheckCRL(list(p, root), now, 0), pck.ErrCRLIssuer},
 		"foreign list":         {c.CheckCRL(list(foreign, ca), now, 0), pck.ErrSignature},
 		"list of the future":   {c.CheckCRL(list(p, ca), notBefore.Add(-time.Second), time.Hour), pck.ErrValidity},
-		"foreign root":         {c.Verify(foreign.trusted(), list(p, root), now, 0), pck.ErrUntrusted},
+		"foreign root":         {c.Verify(foreign.rootKey(), list(p, root), now, 0), pck.ErrUntrusted},
 		"no key to trust":      {c.Verify(nil, list(p, root), now, 0), pck.ErrUntrusted},
-		"expired":              {c.Verify(p.trusted(), list(p, root), notAfter.Add(time.Second), time.Hour), pck.ErrValidity},
-		"too early":            {c.Verify(p.trusted(), list(p, root), notBefore.Add(-time.Second), time.Hour), pck.ErrValidity},
-		"foreign CA":           {parse(append(foreign.pem(ca), p.pem(root)...)).Verify(p.trusted(), list(p, root), now, 0), pck.ErrSignature},
-		"CA that signs itself": {parse(p.pem(ca, ca)).Verify(p.trusted(), list(p, root), now, 0), pck.ErrName},
+		"expired":              {c.Verify(p.rootKey(), list(p, root), notAfter.Add(time.Second), time.Hour), pck.ErrValidity},
+		"too early":            {c.Verify(p.rootKey(), list(p, root), notBefore.Add(-time.Second), time.Hour), pck.ErrValidity},
+		"foreign CA":           {parse(append(foreign.encodePEM(ca), p.encodePEM(root)...)).Verify(p.rootKey(), list(p, root), now, 0), pck.ErrSignature},
+		"CA that signs itself": {parse(p.encodePEM(ca, ca)).Verify(p.rootKey(), list(p, root), now, 0), pck.ErrName},
 	} {
 		if !errors.Is(tc.err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, tc.err, tc.want)
 		}
 	}
 	for name, raw := range map[string][]byte{
-		"empty": nil, "signer": p.pem(signing, root), "leaf": p.pem(leaf, root), "reversed": p.pem(root, ca), "one": p.pem(ca), "three": p.pem(leaf, ca, root),
+		"empty": nil, "signer": p.encodePEM(signing, root), "leaf": p.encodePEM(leaf, root), "reversed": p.encodePEM(root, ca), "one": p.encodePEM(ca), "three": p.encodePEM(leaf, ca, root),
 	} {
 		if c, err := pck.ParseIssuerChain(raw); err == nil || c != nil {
 			t.Errorf("ParseIssuerChain, %s: want an error and no chain (error: %v)", name, err)
@@ -82,7 +82,7 @@ func TestIssuerChain(t *testing.T) {
 			template.Subject.CommonName = pck.PlatformCN
 		}
 	})
-	if got := parse(platform.pem(ca, root)).CA(); got != pck.PlatformCA {
+	if got := parse(platform.encodePEM(ca, root)).CA(); got != pck.PlatformCA {
 		t.Errorf("CA() = %s, want the platform CA", got)
 	}
 	noCA := newPKI(t, func(role int, template *x509.Certificate) {
@@ -90,7 +90,7 @@ func TestIssuerChain(t *testing.T) {
 			template.KeyUsage = x509.KeyUsageCertSign
 		}
 	})
-	if err := parse(noCA.pem(ca, root)).Verify(noCA.trusted(), list(noCA, root), now, 0); !errors.Is(err, pck.ErrUsage) {
+	if err := parse(noCA.encodePEM(ca, root)).Verify(noCA.rootKey(), list(noCA, root), now, 0); !errors.Is(err, pck.ErrUsage) {
 		t.Errorf("CA that may not sign lists: %v", err)
 	}
 }
@@ -99,7 +99,7 @@ func TestIssuerChain(t *testing.T) {
 func TestPlatformExtensions(t *testing.T) {
 	t.Parallel()
 	instance := bytes.Repeat([]byte{0xdd}, 16)
-	configuration := []part{{sub(7, 1), true}, {sub(7, 2), false}}
+	configuration := []part{{sgxOID(7, 1), true}, {sgxOID(7, 2), false}}
 	for name, tc := range map[string]struct {
 		instance, configuration any
 		ok                      bool
@@ -113,11 +113,11 @@ func TestPlatformExtensions(t *testing.T) {
 		p := newPKI(t, func(role int, template *x509.Certificate) {
 			if role == leaf {
 				template.ExtraExtensions[0].Value = sgxExtension(t, func(p, tcb []part) ([]part, []part) {
-					return append(p, part{sub(6), tc.instance}, part{sub(7), tc.configuration}), tcb
+					return append(p, part{sgxOID(6), tc.instance}, part{sgxOID(7), tc.configuration}), tcb
 				})
 			}
 		})
-		c, err := pck.ParseChain(p.pem(leaf, ca, root))
+		c, err := pck.ParseChain(p.encodePEM(leaf, ca, root))
 		if (err == nil) != tc.ok {
 			t.Errorf("ParseChain, %s: error = %v, want success: %t", name, err, tc.ok)
 		}
@@ -144,14 +144,14 @@ func TestExtensionTypes(t *testing.T) {
 		"SVN is a string":    func(p, tcb []part) ([]part, []part) { tcb[3].Value = []byte{1}; return p, tcb },
 		"type is a number":   func(p, tcb []part) ([]part, []part) { p[4].Value = 1; return p, tcb },
 		"part is a number":   func(p, tcb []part) ([]part, []part) { p[0].Value = []byte{1}; return p, tcb },
-		"part of the TCB":    func(p, tcb []part) ([]part, []part) { return append(p, part{sub(2, 1), 1}), tcb },
+		"part of the TCB":    func(p, tcb []part) ([]part, []part) { return append(p, part{sgxOID(2, 1), 1}), tcb },
 	} {
 		p := newPKI(t, func(role int, template *x509.Certificate) {
 			if role == leaf {
 				template.ExtraExtensions[0].Value = sgxExtension(t, e)
 			}
 		})
-		if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
+		if c, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
 			t.Errorf("%s: got %v, want ErrExtensions and no chain", name, err)
 		}
 	}
@@ -184,18 +184,18 @@ func TestForeignAlgorithms(t *testing.T) {
 		"P-384 key": encode(template(), p384, p384),
 		"SHA-512":   encode(sha512, p.keys[root], p.keys[root]),
 	} {
-		if c, err := pck.ParseChain(append(p.pem(leaf, ca), raw...)); !errors.Is(err, pck.ErrFormat) || c != nil {
+		if c, err := pck.ParseChain(append(p.encodePEM(leaf, ca), raw...)); !errors.Is(err, pck.ErrFormat) || c != nil {
 			t.Errorf("root with %s: got %v, want ErrFormat and no chain", name, err)
 		}
 	}
-	if c, err := pck.ParseChain(append(p.pem(leaf, ca), version1(t, p)...)); !errors.Is(err, pck.ErrFormat) || c != nil {
+	if c, err := pck.ParseChain(append(p.encodePEM(leaf, ca), encodeVersion1Root(t, p)...)); !errors.Is(err, pck.ErrFormat) || c != nil {
 		t.Errorf("version 1: %v", err)
 	}
 	for name, change := range map[string]func(c *x509.RevocationList){
 		"SHA-512":           func(c *x509.RevocationList) { c.SignatureAlgorithm = x509.ECDSAWithSHA512 },
 		"ends before it is": func(c *x509.RevocationList) { c.ThisUpdate, c.NextUpdate = notAfter, notAfter.Add(time.Second) },
 	} {
-		der := p.crl(t, root, change)
+		der := p.issueCRL(t, root, change)
 		if name == "ends before it is" { // the library does not write such a list: exchange the dates in the encoding
 			later := []byte(notAfter.Add(time.Second).UTC().Format("060102150405Z"))
 			der = bytes.Replace(der, later, []byte(notBefore.UTC().Format("060102150405Z")), 1)
@@ -206,8 +206,8 @@ func TestForeignAlgorithms(t *testing.T) {
 	}
 }
 
-// version1 returns the root certificate as one of X.509 version 1, without extensions.
-func version1(t *testing.T, p *pki) []byte {
+// encodeVersion1Root returns the root certificate as one of X.509 version 1, without extensions.
+func encodeVersion1Root(t *testing.T, p *pki) []byte {
 	t.Helper()
 	cert := p.certs[root]
 	tbs, err := asn1.Marshal(struct {
@@ -252,7 +252,7 @@ func TestChainExpiresWithItsFirstCertificate(t *testing.T) {
 				template.NotAfter = sooner
 			}
 		})
-		if got := p.chain(t).NotAfter(); !got.Equal(sooner) {
+		if got := p.parseChain(t).NotAfter(); !got.Equal(sooner) {
 			t.Errorf("%s ends at %v, the chain at %v", name, sooner, got)
 		}
 	}
@@ -266,7 +266,7 @@ func TestExtensionTrailing(t *testing.T) {
 			template.ExtraExtensions[0].Value = append(sgxExtension(t, nil), 5, 0)
 		}
 	})
-	if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
+	if c, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
 		t.Errorf("trailing bytes: got %v, want ErrExtensions and no chain", err)
 	}
 }
@@ -283,7 +283,7 @@ func TestExtensionWithoutPartsIsRefused(t *testing.T) {
 			template.ExtraExtensions[0].Value = value
 		}
 	})
-	if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
+	if c, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
 		t.Errorf("sequence of integers: got %v, want ErrExtensions and no chain", err)
 	}
 }
@@ -294,25 +294,25 @@ func TestIssuerNames(t *testing.T) {
 	p := newPKI(t)
 	other := *p
 	// other has the same keys, but its root's subject has one more attribute. Its certificates therefore name a different issuer.
-	other.issue(t, root, pck.RootCN, func(_ int, template *x509.Certificate) { template.Subject.Country = []string{"US"} })
-	other.issue(t, signing, pck.TCBSigningCN)
-	other.issue(t, ca, pck.ProcessorCN)
+	other.issueCertificate(t, root, pck.RootCN, func(_ int, template *x509.Certificate) { template.Subject.Country = []string{"US"} })
+	other.issueCertificate(t, signing, pck.TCBSigningCN)
+	other.issueCertificate(t, ca, pck.ProcessorCN)
 	for name, raw := range map[string][]byte{
-		"signer of another name's issue": append(other.pem(signing), p.pem(root)...),
+		"signer of another name's issue": append(other.encodePEM(signing), p.encodePEM(root)...),
 	} {
 		c, err := pck.ParseSigningChain(raw)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Verify(p.trusted(), parseCRL(t, p.crl(t, root, nil)), now, 0); !errors.Is(err, pck.ErrName) {
+		if err := c.Verify(p.rootKey(), parseCRL(t, p.issueCRL(t, root, nil)), now, 0); !errors.Is(err, pck.ErrName) {
 			t.Errorf("%s: got %v, want ErrName", name, err)
 		}
 	}
-	c, err := pck.ParseIssuerChain(append(other.pem(ca), p.pem(root)...))
+	c, err := pck.ParseIssuerChain(append(other.encodePEM(ca), p.encodePEM(root)...))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Verify(p.trusted(), parseCRL(t, p.crl(t, root, nil)), now, 0); !errors.Is(err, pck.ErrName) {
+	if err := c.Verify(p.rootKey(), parseCRL(t, p.issueCRL(t, root, nil)), now, 0); !errors.Is(err, pck.ErrName) {
 		t.Errorf("CA with another issuer name: got %v, want ErrName", err)
 	}
 }

@@ -19,8 +19,8 @@ import (
 func TestChain(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	c := p.chain(t)
-	if err := c.Verify(p.trusted(), now); err != nil {
+	c := p.parseChain(t)
+	if err := c.Verify(p.rootKey(), now); err != nil {
 		t.Fatal(err)
 	}
 	e := c.Extensions()
@@ -58,15 +58,15 @@ func TestChain(t *testing.T) {
 func TestPEM(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	good := p.pem(leaf, ca, root)
+	good := p.encodePEM(leaf, ca, root)
 	for name, raw := range map[string][]byte{
 		"trailing NUL":     append(slices.Clone(good), 0),
 		"no last newline":  bytes.TrimRight(good, "\n"),
 		"windows newlines": bytes.ReplaceAll(good, []byte("\n"), []byte("\r\n")),
 		"no newline between certificates": bytes.ReplaceAll(good, []byte("-----END CERTIFICATE-----\n-----BEGIN"),
 			[]byte("-----END CERTIFICATE----------BEGIN")),
-		"another order":   p.pem(root, leaf, ca),
-		"leaf, root, CA":  p.pem(leaf, root, ca),
+		"another order":   p.encodePEM(root, leaf, ca),
+		"leaf, root, CA":  p.encodePEM(leaf, root, ca),
 		"newlines around": append([]byte("\n\n"), append(slices.Clone(good), '\n')...),
 	} {
 		c, err := pck.ParseChain(raw)
@@ -74,7 +74,7 @@ func TestPEM(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if err := c.Verify(p.trusted(), now); err != nil {
+		if err := c.Verify(p.rootKey(), now); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -83,11 +83,11 @@ func TestPEM(t *testing.T) {
 		want error
 	}{
 		"empty":             {nil, pck.ErrFormat},
-		"two certificates":  {p.pem(leaf, ca), pck.ErrFormat},
-		"four certificates": {p.pem(leaf, ca, root, root), pck.ErrFormat},
-		"two leaves":        {p.pem(leaf, leaf, root), pck.ErrName},
-		"two roots":         {p.pem(leaf, root, root), pck.ErrName},
-		"foreign name":      {p.pem(leaf, signing, root), pck.ErrName},
+		"two certificates":  {p.encodePEM(leaf, ca), pck.ErrFormat},
+		"four certificates": {p.encodePEM(leaf, ca, root, root), pck.ErrFormat},
+		"two leaves":        {p.encodePEM(leaf, leaf, root), pck.ErrName},
+		"two roots":         {p.encodePEM(leaf, root, root), pck.ErrName},
+		"foreign name":      {p.encodePEM(leaf, signing, root), pck.ErrName},
 		"text before":       {append([]byte("x\n"), good...), pck.ErrFormat},
 		"text after":        {append(slices.Clone(good), 'x'), pck.ErrFormat},
 		"NUL between":       {bytes.Replace(good, []byte("-----END CERTIFICATE-----\n"), []byte("-----END CERTIFICATE-----\x00"), 1), pck.ErrFormat},
@@ -113,20 +113,20 @@ func TestRootByKey(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
 	old := p.certs[root].Raw
-	p.issue(t, root, pck.RootCN, func(_ int, template *x509.Certificate) {
+	p.issueCertificate(t, root, pck.RootCN, func(_ int, template *x509.Certificate) {
 		template.SerialNumber, template.NotAfter = big.NewInt(999), notAfter.AddDate(10, 0, 0)
 	})
 	if bytes.Equal(old, p.certs[root].Raw) {
 		t.Fatal("the root certificate was not reissued")
 	}
-	if err := p.chain(t).Verify(p.trusted(), now); err != nil {
+	if err := p.parseChain(t).Verify(p.rootKey(), now); err != nil {
 		t.Errorf("reissued root certificate refused: %v", err)
 	}
 	// The attack: a whole PKI of the same names under another key.
-	if err := newPKI(t).chain(t).Verify(p.trusted(), now); !errors.Is(err, pck.ErrUntrusted) {
+	if err := newPKI(t).parseChain(t).Verify(p.rootKey(), now); !errors.Is(err, pck.ErrUntrusted) {
 		t.Errorf("foreign root: %v", err)
 	}
-	if err := p.chain(t).Verify(nil, now); !errors.Is(err, pck.ErrUntrusted) {
+	if err := p.parseChain(t).Verify(nil, now); !errors.Is(err, pck.ErrUntrusted) {
 		t.Errorf("no trusted key: %v", err)
 	}
 	// A root certificate for the trusted key that the trusted key did not sign: the last byte of its signature changed.
@@ -136,7 +136,7 @@ func TestRootByKey(t *testing.T) {
 	if p.certs[root], err = x509.ParseCertificate(der); err != nil {
 		t.Fatal(err)
 	}
-	if err := p.chain(t).Verify(p.trusted(), now); !errors.Is(err, pck.ErrSignature) {
+	if err := p.parseChain(t).Verify(p.rootKey(), now); !errors.Is(err, pck.ErrSignature) {
 		t.Errorf("root certificate with a forged signature: %v", err)
 	}
 }
@@ -171,7 +171,7 @@ func TestChainRefused(t *testing.T) {
 		"leaf has no digital usage": {on(leaf, func(c *x509.Certificate) { c.KeyUsage = x509.KeyUsageKeyAgreement }), pck.ErrUsage},
 	} {
 		p := newPKI(t, tc.change)
-		if err := p.chain(t).Verify(p.trusted(), now); !errors.Is(err, tc.want) {
+		if err := p.parseChain(t).Verify(p.rootKey(), now); !errors.Is(err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
 	}
@@ -180,14 +180,14 @@ func TestChainRefused(t *testing.T) {
 	for name, role := range map[string]int{"foreign CA": ca, "foreign leaf": leaf} {
 		spliced := *p
 		spliced.certs[role] = q.certs[role]
-		if err := spliced.chain(t).Verify(p.trusted(), now); !errors.Is(err, pck.ErrSignature) {
+		if err := spliced.parseChain(t).Verify(p.rootKey(), now); !errors.Is(err, pck.ErrSignature) {
 			t.Errorf("%s: got %v, want ErrSignature", name, err)
 		}
 	}
 	// A leaf that the right key signed under another issuer name.
 	renamed := newPKI(t)
-	renamed.issue(t, ca, pck.PlatformCN)
-	if err := renamed.chain(t).Verify(renamed.trusted(), now); !errors.Is(err, pck.ErrName) {
+	renamed.issueCertificate(t, ca, pck.PlatformCN)
+	if err := renamed.parseChain(t).Verify(renamed.rootKey(), now); !errors.Is(err, pck.ErrName) {
 		t.Errorf("leaf of another issuer name: %v", err)
 	}
 }
@@ -196,11 +196,11 @@ func TestChainRefused(t *testing.T) {
 func TestBoundaries(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	c := p.chain(t)
+	c := p.parseChain(t)
 	for at, ok := range map[time.Time]bool{
 		notBefore: true, notAfter: true, notBefore.Add(-time.Second): false, notAfter.Add(time.Second): false,
 	} {
-		if err := c.Verify(p.trusted(), at); (err == nil) != ok {
+		if err := c.Verify(p.rootKey(), at); (err == nil) != ok {
 			t.Errorf("Verify at %v: error = %v, want success: %t", at, err, ok)
 		}
 	}
@@ -213,7 +213,7 @@ func TestExtensionsRefused(t *testing.T) {
 		"no PPID":        func(p, tcb []part) ([]part, []part) { return p[1:], tcb },
 		"no FMSPC":       func(p, tcb []part) ([]part, []part) { return slices.Delete(p, 3, 4), tcb },
 		"FMSPC twice":    func(p, tcb []part) ([]part, []part) { return append(p, p[3]), tcb },
-		"unknown part":   func(p, tcb []part) ([]part, []part) { return append(p, part{sub(9), 1}), tcb },
+		"unknown part":   func(p, tcb []part) ([]part, []part) { return append(p, part{sgxOID(9), 1}), tcb },
 		"foreign OID":    func(p, tcb []part) ([]part, []part) { return append(p, part{asn1.ObjectIdentifier{1, 2, 3}, 1}), tcb },
 		"short FMSPC":    func(p, tcb []part) ([]part, []part) { p[3].Value = []byte{1, 2, 3}; return p, tcb },
 		"FMSPC integer":  func(p, tcb []part) ([]part, []part) { p[3].Value = 7; return p, tcb },
@@ -226,14 +226,14 @@ func TestExtensionsRefused(t *testing.T) {
 			tcb[5].ID = tcb[4].ID
 			return p, tcb
 		},
-		"component 19": func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sub(2, 19), 1}) },
+		"component 19": func(p, tcb []part) ([]part, []part) { return p, append(tcb, part{sgxOID(2, 19), 1}) },
 	} {
 		p := newPKI(t, func(role int, template *x509.Certificate) {
 			if role == leaf {
 				template.ExtraExtensions[0].Value = sgxExtension(t, e)
 			}
 		})
-		if c, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
+		if c, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) || c != nil {
 			t.Errorf("%s: got %v, want ErrExtensions and no chain", name, err)
 		}
 	}
@@ -244,12 +244,12 @@ func TestExtensionsRefused(t *testing.T) {
 				template.ExtraExtensions[0].Value = whole[:n]
 			}
 		})
-		if _, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) {
+		if _, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) {
 			t.Errorf("truncated to %d: %v", n, err)
 		}
 	}
 	p := newPKI(t, func(_ int, template *x509.Certificate) { template.ExtraExtensions = nil })
-	if _, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) {
+	if _, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrExtensions) {
 		t.Errorf("no extension: %v", err)
 	}
 }
@@ -261,7 +261,7 @@ func TestUnknownCriticalExtension(t *testing.T) {
 			template.ExtraExtensions = []pkix.Extension{{Id: asn1.ObjectIdentifier{1, 2, 3}, Critical: true, Value: []byte{5, 0}}}
 		}
 	})
-	if _, err := pck.ParseChain(p.pem(leaf, ca, root)); !errors.Is(err, pck.ErrFormat) {
+	if _, err := pck.ParseChain(p.encodePEM(leaf, ca, root)); !errors.Is(err, pck.ErrFormat) {
 		t.Errorf("unknown critical extension: got %v, want ErrFormat", err)
 	}
 }
@@ -269,7 +269,7 @@ func TestUnknownCriticalExtension(t *testing.T) {
 func TestRevocation(t *testing.T) {
 	t.Parallel()
 	p, other := newPKI(t), newPKI(t)
-	goodRoot, goodPCK := p.crl(t, root, nil, 5), p.crl(t, ca, nil, 5)
+	goodRoot, goodPCK := p.issueCRL(t, root, nil, 5), p.issueCRL(t, ca, nil, 5)
 	late := func(c *x509.RevocationList) { c.NextUpdate = now.Add(-time.Hour) }
 	early := func(c *x509.RevocationList) { c.ThisUpdate = now.Add(time.Hour) }
 	for name, tc := range map[string]struct {
@@ -278,31 +278,31 @@ func TestRevocation(t *testing.T) {
 		want      error
 	}{
 		"good":                      {goodRoot, goodPCK, 0, nil},
-		"leaf revoked":              {goodRoot, p.crl(t, ca, nil, 5, 102), 0, pck.ErrRevoked},
-		"CA revoked":                {p.crl(t, root, nil, 101), goodPCK, 0, pck.ErrRevoked},
-		"leaf in the root's list":   {p.crl(t, root, nil, 102), goodPCK, 0, nil},
+		"leaf revoked":              {goodRoot, p.issueCRL(t, ca, nil, 5, 102), 0, pck.ErrRevoked},
+		"CA revoked":                {p.issueCRL(t, root, nil, 101), goodPCK, 0, pck.ErrRevoked},
+		"leaf in the root's list":   {p.issueCRL(t, root, nil, 102), goodPCK, 0, nil},
 		"lists exchanged":           {goodPCK, goodRoot, 0, pck.ErrCRLIssuer},
 		"root list twice":           {goodRoot, goodRoot, 0, pck.ErrCRLIssuer},
-		"root list by another key":  {other.crl(t, root, nil), goodPCK, 0, pck.ErrSignature},
-		"PCK list by another key":   {goodRoot, other.crl(t, ca, nil), 0, pck.ErrSignature},
-		"root list expired":         {p.crl(t, root, late), goodPCK, 0, pck.ErrValidity},
-		"PCK list expired":          {goodRoot, p.crl(t, ca, late), 0, pck.ErrValidity},
-		"root list in the future":   {p.crl(t, root, early), goodPCK, 0, pck.ErrValidity},
-		"PCK list in the future":    {goodRoot, p.crl(t, ca, early), time.Hour * 2, pck.ErrValidity},
-		"expired within grace":      {p.crl(t, root, late), p.crl(t, ca, late), time.Hour, nil},
-		"expired beyond grace":      {p.crl(t, root, late), goodPCK, time.Hour - time.Second, pck.ErrValidity},
-		"revoked and within grace":  {goodRoot, p.crl(t, ca, late, 102), time.Hour, pck.ErrRevoked},
-		"revoked by an early entry": {goodRoot, p.crl(t, ca, nil, 102, 5), 0, pck.ErrRevoked},
+		"root list by another key":  {other.issueCRL(t, root, nil), goodPCK, 0, pck.ErrSignature},
+		"PCK list by another key":   {goodRoot, other.issueCRL(t, ca, nil), 0, pck.ErrSignature},
+		"root list expired":         {p.issueCRL(t, root, late), goodPCK, 0, pck.ErrValidity},
+		"PCK list expired":          {goodRoot, p.issueCRL(t, ca, late), 0, pck.ErrValidity},
+		"root list in the future":   {p.issueCRL(t, root, early), goodPCK, 0, pck.ErrValidity},
+		"PCK list in the future":    {goodRoot, p.issueCRL(t, ca, early), time.Hour * 2, pck.ErrValidity},
+		"expired within grace":      {p.issueCRL(t, root, late), p.issueCRL(t, ca, late), time.Hour, nil},
+		"expired beyond grace":      {p.issueCRL(t, root, late), goodPCK, time.Hour - time.Second, pck.ErrValidity},
+		"revoked and within grace":  {goodRoot, p.issueCRL(t, ca, late, 102), time.Hour, pck.ErrRevoked},
+		"revoked by an early entry": {goodRoot, p.issueCRL(t, ca, nil, 102, 5), 0, pck.ErrRevoked},
 	} {
-		err := p.chain(t).CheckRevocation(parseCRL(t, tc.root), parseCRL(t, tc.pck), now, tc.grace)
+		err := p.parseChain(t).CheckRevocation(parseCRL(t, tc.root), parseCRL(t, tc.pck), now, tc.grace)
 		if !errors.Is(err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
 	}
-	if err := p.chain(t).CheckRevocation(nil, parseCRL(t, goodPCK), now, 0); !errors.Is(err, pck.ErrCRL) {
+	if err := p.parseChain(t).CheckRevocation(nil, parseCRL(t, goodPCK), now, 0); !errors.Is(err, pck.ErrCRL) {
 		t.Errorf("no root list: %v", err)
 	}
-	if err := p.chain(t).CheckRevocation(parseCRL(t, goodRoot), nil, now, 0); !errors.Is(err, pck.ErrCRL) {
+	if err := p.parseChain(t).CheckRevocation(parseCRL(t, goodRoot), nil, now, 0); !errors.Is(err, pck.ErrCRL) {
 		t.Errorf("no PCK list: %v", err)
 	}
 }
@@ -311,15 +311,15 @@ func TestRevocation(t *testing.T) {
 func TestVerifiedCRLIsCheckedAgain(t *testing.T) {
 	t.Parallel()
 	p, other := newPKI(t), newPKI(t)
-	rootList, pckList := parseCRL(t, p.crl(t, root, nil)), parseCRL(t, p.crl(t, ca, nil))
+	rootList, pckList := parseCRL(t, p.issueCRL(t, root, nil)), parseCRL(t, p.issueCRL(t, ca, nil))
 	for range 2 {
-		if err := p.chain(t).CheckRevocation(rootList, pckList, now, 0); err != nil {
+		if err := p.parseChain(t).CheckRevocation(rootList, pckList, now, 0); err != nil {
 			t.Fatal(err)
 		}
-		if err := other.chain(t).CheckRevocation(rootList, pckList, now, 0); !errors.Is(err, pck.ErrSignature) {
+		if err := other.parseChain(t).CheckRevocation(rootList, pckList, now, 0); !errors.Is(err, pck.ErrSignature) {
 			t.Fatalf("under another PKI: %v", err)
 		}
-		if err := p.chain(t).CheckRevocation(rootList, pckList, notAfter.Add(1), 0); !errors.Is(err, pck.ErrValidity) {
+		if err := p.parseChain(t).CheckRevocation(rootList, pckList, notAfter.Add(1), 0); !errors.Is(err, pck.ErrValidity) {
 			t.Fatalf("after its time: %v", err)
 		}
 	}
@@ -328,7 +328,7 @@ func TestVerifiedCRLIsCheckedAgain(t *testing.T) {
 func TestParseCRL(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	der := p.crl(t, root, nil, 1, 2, 3)
+	der := p.issueCRL(t, root, nil, 1, 2, 3)
 	inPEM := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
 	for name, raw := range map[string][]byte{"DER": der, "PEM": inPEM, "PEM and NUL": append(slices.Clone(inPEM), 0)} {
 		c := parseCRL(t, raw)
@@ -344,8 +344,8 @@ func TestParseCRL(t *testing.T) {
 	for name, raw := range map[string][]byte{
 		"empty":                      nil,
 		"trailing byte":              append(slices.Clone(der), 0),
-		"delta list":                 p.crl(t, root, extension(2, 5, 29, 27)),
-		"partitioned list":           p.crl(t, root, extension(2, 5, 29, 28)),
+		"delta list":                 p.issueCRL(t, root, extension(2, 5, 29, 27)),
+		"partitioned list":           p.issueCRL(t, root, extension(2, 5, 29, 28)),
 		"a certificate":              p.certs[root].Raw,
 		"PEM of another type":        []byte(strings.ReplaceAll(string(inPEM), "X509 CRL", "CERTIFICATE")),
 		"two PEM lists":              append(slices.Clone(inPEM), inPEM...),
@@ -366,28 +366,28 @@ func TestParseCRL(t *testing.T) {
 func TestSigningChain(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	list := func(serials ...int64) *pck.CRL { return parseCRL(t, p.crl(t, root, nil, serials...)) }
+	list := func(serials ...int64) *pck.CRL { return parseCRL(t, p.issueCRL(t, root, nil, serials...)) }
 	parse := func(p *pki) *pck.SigningChain {
-		c, err := pck.ParseSigningChain(p.pem(signing, root))
+		c, err := pck.ParseSigningChain(p.encodePEM(signing, root))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return c
 	}
 	c := parse(p)
-	if err := c.Verify(p.trusted(), list(5), now, 0); err != nil {
+	if err := c.Verify(p.rootKey(), list(5), now, 0); err != nil {
 		t.Fatal(err)
 	}
 	if !c.Key().Equal(&p.keys[signing].PublicKey) || !c.NotAfter().Equal(notAfter) {
 		t.Error("wrong key or expiry")
 	}
-	if err := c.Verify(p.trusted(), list(103), now, 0); !errors.Is(err, pck.ErrRevoked) {
+	if err := c.Verify(p.rootKey(), list(103), now, 0); !errors.Is(err, pck.ErrRevoked) {
 		t.Errorf("revoked: %v", err)
 	}
-	if err := c.Verify(p.trusted(), nil, now, 0); !errors.Is(err, pck.ErrCRL) {
+	if err := c.Verify(p.rootKey(), nil, now, 0); !errors.Is(err, pck.ErrCRL) {
 		t.Errorf("no list: %v", err)
 	}
-	if err := c.Verify(p.trusted(), list(), notAfter.Add(time.Second), 24*time.Hour); !errors.Is(err, pck.ErrValidity) {
+	if err := c.Verify(p.rootKey(), list(), notAfter.Add(time.Second), 24*time.Hour); !errors.Is(err, pck.ErrValidity) {
 		t.Errorf("grace extends a certificate: %v", err)
 	}
 	if err := c.Verify(&newKey(t).PublicKey, list(), now, 0); !errors.Is(err, pck.ErrUntrusted) {
@@ -395,12 +395,12 @@ func TestSigningChain(t *testing.T) {
 	}
 	spliced := *p
 	spliced.certs[signing] = newPKI(t).certs[signing]
-	if err := parse(&spliced).Verify(p.trusted(), list(), now, 0); !errors.Is(err, pck.ErrSignature) {
+	if err := parse(&spliced).Verify(p.rootKey(), list(), now, 0); !errors.Is(err, pck.ErrSignature) {
 		t.Errorf("foreign signing certificate: %v", err)
 	}
 	// A PCK certificate's key must not sign collateral, whatever its chain.
 	for name, raw := range map[string][]byte{
-		"leaf": p.pem(leaf, root), "three": p.pem(signing, ca, root), "reversed": p.pem(root, signing), "empty": nil,
+		"leaf": p.encodePEM(leaf, root), "three": p.encodePEM(signing, ca, root), "reversed": p.encodePEM(root, signing), "empty": nil,
 	} {
 		if c, err := pck.ParseSigningChain(raw); err == nil || c != nil {
 			t.Errorf("%s accepted", name)
@@ -410,8 +410,8 @@ func TestSigningChain(t *testing.T) {
 
 func FuzzParseChain(f *testing.F) {
 	p := newPKI(f)
-	f.Add(p.pem(leaf, ca, root))
-	f.Add(p.pem(root, ca))
+	f.Add(p.encodePEM(leaf, ca, root))
+	f.Add(p.encodePEM(root, ca))
 	f.Add([]byte("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		c, err := pck.ParseChain(raw)
@@ -426,7 +426,7 @@ func FuzzParseChain(f *testing.F) {
 
 func FuzzParseCRL(f *testing.F) {
 	p := newPKI(f)
-	f.Add(p.crl(f, root, nil, 1, 2, 3))
+	f.Add(p.issueCRL(f, root, nil, 1, 2, 3))
 	f.Add([]byte("-----BEGIN X509 CRL-----\n-----END X509 CRL-----\n"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		c, err := pck.ParseCRL(raw)

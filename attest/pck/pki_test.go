@@ -55,13 +55,13 @@ func newPKI(t testing.TB, changes ...change) *pki {
 		p.keys[i] = newKey(t)
 	}
 	for role, cn := range []string{pck.RootCN, pck.ProcessorCN, pck.LeafCN, pck.TCBSigningCN} {
-		p.issue(t, role, cn, changes...)
+		p.issueCertificate(t, role, cn, changes...)
 	}
 	return p
 }
 
-// issue makes the certificate of a role again, for the same key.
-func (p *pki) issue(t testing.TB, role int, cn string, changes ...change) {
+// issueCertificate makes the certificate of a role again, for the same key.
+func (p *pki) issueCertificate(t testing.TB, role int, cn string, changes ...change) {
 	t.Helper()
 	isCA := role == root || role == ca
 	template := &x509.Certificate{
@@ -96,26 +96,26 @@ func (p *pki) issue(t testing.TB, role int, cn string, changes ...change) {
 	}
 }
 
-func (p *pki) pem(roles ...int) (out []byte) {
+func (p *pki) encodePEM(roles ...int) (out []byte) {
 	for _, role := range roles {
 		out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.certs[role].Raw})...)
 	}
 	return out
 }
 
-func (p *pki) chain(t testing.TB) *pck.Chain {
+func (p *pki) parseChain(t testing.TB) *pck.Chain {
 	t.Helper()
-	c, err := pck.ParseChain(p.pem(leaf, ca, root))
+	c, err := pck.ParseChain(p.encodePEM(leaf, ca, root))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return c
 }
 
-func (p *pki) trusted() *ecdsa.PublicKey { return &p.keys[root].PublicKey }
+func (p *pki) rootKey() *ecdsa.PublicKey { return &p.keys[root].PublicKey }
 
-// crl returns a revocation list of issuer with the given serial numbers.
-func (p *pki) crl(t testing.TB, issuer int, change func(*x509.RevocationList), serials ...int64) []byte {
+// issueCRL returns a revocation list of issuer with the given serial numbers.
+func (p *pki) issueCRL(t testing.TB, issuer int, change func(*x509.RevocationList), serials ...int64) []byte {
 	t.Helper()
 	template := &x509.RevocationList{Number: big.NewInt(7), ThisUpdate: notBefore, NextUpdate: notAfter}
 	for _, s := range serials {
@@ -147,19 +147,19 @@ type part struct {
 	Value any
 }
 
-func sub(numbers ...int) asn1.ObjectIdentifier { return append(slices.Clone(oidSGX), numbers...) }
+func sgxOID(numbers ...int) asn1.ObjectIdentifier { return append(slices.Clone(oidSGX), numbers...) }
 
 // sgxExtension encodes the SGX extension of a platform whose component i has SVN i+1, after edit has changed it.
 func sgxExtension(t testing.TB, edit func(parts, tcb []part) ([]part, []part)) []byte {
 	t.Helper()
 	var tcb []part
 	for i := 1; i <= 16; i++ {
-		tcb = append(tcb, part{sub(2, i), i})
+		tcb = append(tcb, part{sgxOID(2, i), i})
 	}
-	tcb = append(tcb, part{sub(2, 17), 13}, part{sub(2, 18), bytes.Repeat([]byte{0xcc}, 16)})
+	tcb = append(tcb, part{sgxOID(2, 17), 13}, part{sgxOID(2, 18), bytes.Repeat([]byte{0xcc}, 16)})
 	parts := []part{
-		{sub(1), bytes.Repeat([]byte{0xaa}, 16)}, {sub(2), nil}, {sub(3), []byte{0, 1}},
-		{sub(4), []byte{1, 2, 3, 4, 5, 6}}, {sub(5), asn1.Enumerated(1)},
+		{sgxOID(1), bytes.Repeat([]byte{0xaa}, 16)}, {sgxOID(2), nil}, {sgxOID(3), []byte{0, 1}},
+		{sgxOID(4), []byte{1, 2, 3, 4, 5, 6}}, {sgxOID(5), asn1.Enumerated(1)},
 	}
 	if edit != nil {
 		parts, tcb = edit(parts, tcb)

@@ -10,13 +10,13 @@ import (
 // FuzzStore: nothing that the trusted key did not sign is accepted or remembered by a store that knows a genuine chain.
 func FuzzStore(f *testing.F) {
 	p := newPKI(f)
-	genuine, signer := p.pem(leaf, ca, root), p.pem(signing, root)
+	genuine, signer := p.encodePEM(leaf, ca, root), p.encodePEM(signing, root)
 	f.Add(genuine)
 	f.Add(signer)
-	f.Add(p.pem(ca, root))
+	f.Add(p.encodePEM(ca, root))
 	f.Add(bytes.ReplaceAll(genuine, []byte("\n"), nil))
 	f.Add([]byte("-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----"))
-	s := pck.NewStore(p.trusted())
+	s := pck.NewStore(p.rootKey())
 	want, err := s.Chain(genuine)
 	if err != nil {
 		f.Fatal(err)
@@ -51,15 +51,15 @@ func FuzzStore(f *testing.F) {
 func TestStore(t *testing.T) {
 	t.Parallel()
 	p, foreign := newPKI(t), newPKI(t)
-	s := pck.NewStore(p.trusted())
+	s := pck.NewStore(p.rootKey())
 	for range 2 {
-		if _, err := s.Chain(p.pem(leaf, ca, root)); err != nil {
+		if _, err := s.Chain(p.encodePEM(leaf, ca, root)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.SigningChain(p.pem(signing, root)); err != nil {
+		if _, err := s.SigningChain(p.encodePEM(signing, root)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.IssuerChain(p.pem(ca, root)); err != nil {
+		if _, err := s.IssuerChain(p.encodePEM(ca, root)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -67,23 +67,23 @@ func TestStore(t *testing.T) {
 		t.Errorf("%d certificates are remembered, not root, PCK CA and signer", s.Len())
 	}
 	mixed := func(roles ...int) []byte { // foreign certificates, followed by the trusted root
-		return append(foreign.pem(roles...), p.pem(root)...)
+		return append(foreign.encodePEM(roles...), p.encodePEM(root)...)
 	}
 	for name, err := range map[string]error{
-		"foreign chain":                  second(s.Chain(foreign.pem(leaf, ca, root))),
-		"foreign chain under the root":   second(s.Chain(mixed(leaf, ca))),
-		"foreign leaf":                   second(s.Chain(append(foreign.pem(leaf), p.pem(ca, root)...))),
-		"foreign signer":                 second(s.SigningChain(mixed(signing))),
-		"foreign CA":                     second(s.IssuerChain(mixed(ca))),
-		"signer in the CA's place":       second(s.IssuerChain(p.pem(signing, root))),
-		"CA in the signer's place":       second(s.SigningChain(p.pem(ca, root))),
-		"nothing":                        second(s.Chain(nil)),
-		"nothing for a signer":           second(s.SigningChain(nil)),
-		"nothing for a CA":               second(s.IssuerChain(nil)),
-		"known chain, no key to trust":   second(pck.NewStore(nil).Chain(p.pem(leaf, ca, root))),
-		"known signer, no key to trust":  second(pck.NewStore(nil).SigningChain(p.pem(signing, root))),
-		"known chain, another root":      second(pck.NewStore(foreign.trusted()).Chain(p.pem(leaf, ca, root))),
-		"CA's certificate as the root's": second(s.IssuerChain(p.pem(ca, ca))),
+		"foreign chain":                  errorOf(s.Chain(foreign.encodePEM(leaf, ca, root))),
+		"foreign chain under the root":   errorOf(s.Chain(mixed(leaf, ca))),
+		"foreign leaf":                   errorOf(s.Chain(append(foreign.encodePEM(leaf), p.encodePEM(ca, root)...))),
+		"foreign signer":                 errorOf(s.SigningChain(mixed(signing))),
+		"foreign CA":                     errorOf(s.IssuerChain(mixed(ca))),
+		"signer in the CA's place":       errorOf(s.IssuerChain(p.encodePEM(signing, root))),
+		"CA in the signer's place":       errorOf(s.SigningChain(p.encodePEM(ca, root))),
+		"nothing":                        errorOf(s.Chain(nil)),
+		"nothing for a signer":           errorOf(s.SigningChain(nil)),
+		"nothing for a CA":               errorOf(s.IssuerChain(nil)),
+		"known chain, no key to trust":   errorOf(pck.NewStore(nil).Chain(p.encodePEM(leaf, ca, root))),
+		"known signer, no key to trust":  errorOf(pck.NewStore(nil).SigningChain(p.encodePEM(signing, root))),
+		"known chain, another root":      errorOf(pck.NewStore(foreign.rootKey()).Chain(p.encodePEM(leaf, ca, root))),
+		"CA's certificate as the root's": errorOf(s.IssuerChain(p.encodePEM(ca, ca))),
 	} {
 		if err == nil {
 			t.Errorf("%s: accepted", name)
@@ -94,17 +94,17 @@ func TestStore(t *testing.T) {
 	}
 }
 
-func second[T any](_ T, err error) error { return err }
+func errorOf[T any](_ T, err error) error { return err }
 
 // A full store evicts its oldest certificates, and chains still verify.
 func TestStoreBounds(t *testing.T) {
 	t.Parallel()
 	p := newPKI(t)
-	s := pck.NewStore(p.trusted())
+	s := pck.NewStore(p.rootKey())
 	for range 40 {
-		p.issue(t, signing, pck.TCBSigningCN)
+		p.issueCertificate(t, signing, pck.TCBSigningCN)
 		for range 2 {
-			if _, err := s.SigningChain(p.pem(signing, root)); err != nil {
+			if _, err := s.SigningChain(p.encodePEM(signing, root)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -112,7 +112,7 @@ func TestStoreBounds(t *testing.T) {
 	if s.Len() != 32 {
 		t.Errorf("%d certificates are cached, want 32", s.Len())
 	}
-	if _, err := s.Chain(p.pem(leaf, ca, root)); err != nil {
+	if _, err := s.Chain(p.encodePEM(leaf, ca, root)); err != nil {
 		t.Error(err)
 	}
 }

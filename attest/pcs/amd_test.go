@@ -25,7 +25,7 @@ type amdService struct {
 	providerList      []byte // nil: not found
 	asked             []string
 	last              time.Time
-	stubborn          int // number of VCEK requests to refuse regardless of their rate
+	forcedRefusals    int // number of VCEK requests to refuse regardless of their rate
 }
 
 func (s *amdService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -41,8 +41,8 @@ func (s *amdService) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NotFound(w, r)
 	case r.URL.Path == "/vlek/v1/Genoa/crl":
 		_, _ = w.Write(s.providerList)
-	case s.stubborn > 0 || time.Since(s.last) < 10*time.Second:
-		s.stubborn--
+	case s.forcedRefusals > 0 || time.Since(s.last) < 10*time.Second:
+		s.forcedRefusals--
 		w.WriteHeader(http.StatusTooManyRequests)
 	default:
 		s.last = time.Now()
@@ -82,7 +82,7 @@ func amdClient(t *testing.T, pki *simpki.PKI, service http.Handler) *pcs.Client 
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := pcs.NewClient(pcs.Config{Verifier: verifier, AMDURL: "https://amd.test", HTTPClient: &http.Client{Transport: memory{service}}})
+	c, err := pcs.NewClient(pcs.Config{Verifier: verifier, AMDURL: "https://amd.test", HTTPClient: &http.Client{Transport: memoryTransport{service}}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		service, report := newAMD(t, pki, "one")
-		service.stubborn = 12 // two minutes
+		service.forcedRefusals = 12 // two minutes
 		e := pcs.NewEndorser(pcs.EndorserConfig{Client: amdClient(t, pki, service), Dir: dir})
 		begun := time.Now()
 		leaf, issuer, err := e.Endorse(t.Context(), report)
@@ -122,7 +122,7 @@ func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 		if _, _, err := e.Endorse(short, otherReport); !errors.Is(err, pcs.ErrTimeout) {
 			t.Errorf("another chip, at once: %v", err)
 		}
-		service.stubborn = 12
+		service.forcedRefusals = 12
 		go e.Endorse(t.Context(), otherReport) // for two minutes
 		synctest.Wait()
 		begun = time.Now()

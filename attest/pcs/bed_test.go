@@ -22,10 +22,10 @@ import (
 
 const day = 24 * time.Hour
 
-var birth = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var startTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// bed is a simulated Intel PKI, its PCS, and a verifier that trusts its root.
-type bed struct {
+// fixture is a simulated Intel PKI, its PCS, and a verifier that trusts its root.
+type fixture struct {
 	pki      *simpki.PKI
 	verifier *attest.Verifier
 	server   *pcsserver.Server
@@ -34,15 +34,15 @@ type bed struct {
 	base     func() time.Time
 }
 
-// newBed returns a fixture whose clock is fixed at startTime plus skew.
-func newBed(t testing.TB, change func(*pcsserver.Config)) *bed {
+// newFixture returns a fixture whose clock is fixed at startTime plus skew.
+func newFixture(t testing.TB, change func(*pcsserver.Config)) *fixture {
 	t.Helper()
-	return newBedAt(t, func() time.Time { return birth }, change)
+	return newFixtureAt(t, func() time.Time { return startTime }, change)
 }
 
-func newBedAt(t testing.TB, clock func() time.Time, change func(*pcsserver.Config)) *bed {
+func newFixtureAt(t testing.TB, clock func() time.Time, change func(*pcsserver.Config)) *fixture {
 	t.Helper()
-	b := &bed{base: clock}
+	b := &fixture{base: clock}
 	var err error
 	if b.pki, err = simpki.New(simpki.Config{Seed: [32]byte{7}, Now: clock()}); err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func newBedAt(t testing.TB, clock func() time.Time, change func(*pcsserver.Confi
 	if b.verifier, err = attest.NewVerifier(attest.Config{Root: b.pki.Root()}); err != nil {
 		t.Fatal(err)
 	}
-	config := pcsserver.Config{PKI: b.pki, Clock: func() time.Time { return b.now().Add(-time.Duration(b.lag.Load())) }}
+	config := pcsserver.Config{PKI: b.pki, Clock: func() time.Time { return b.currentTime().Add(-time.Duration(b.lag.Load())) }}
 	if change != nil {
 		change(&config)
 	}
@@ -60,12 +60,12 @@ func newBedAt(t testing.TB, clock func() time.Time, change func(*pcsserver.Confi
 	return b
 }
 
-func (b *bed) now() time.Time { return b.base().Add(time.Duration(b.skew.Load())) }
+func (b *fixture) currentTime() time.Time { return b.base().Add(time.Duration(b.skew.Load())) }
 
-// memory carries requests to the handler without a network, so that synctest owns the time.
-type memory struct{ handler http.Handler }
+// memoryTransport carries requests to the handler without a network, so that synctest owns the time.
+type memoryTransport struct{ handler http.Handler }
 
-func (m memory) RoundTrip(r *http.Request) (*http.Response, error) {
+func (m memoryTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	recorder := httptest.NewRecorder()
 	m.handler.ServeHTTP(recorder, r)
 	if err := r.Context().Err(); err != nil {
@@ -74,12 +74,12 @@ func (m memory) RoundTrip(r *http.Request) (*http.Response, error) {
 	return recorder.Result(), nil
 }
 
-// client returns a client that calls the simulated PCS in memory.
-func (b *bed) client(t testing.TB, change func(*pcs.Config)) *pcs.Client {
+// newClient returns a client that calls the simulated PCS in memory.
+func (b *fixture) newClient(t testing.TB, change func(*pcs.Config)) *pcs.Client {
 	t.Helper()
 	config := pcs.Config{
 		Verifier: b.verifier, BaseURL: "https://pcs.test", RootCRLURL: "https://pcs.test/IntelSGXRootCA.der",
-		HTTPClient: &http.Client{Transport: memory{b.server}}, Clock: b.now,
+		HTTPClient: &http.Client{Transport: memoryTransport{b.server}}, Clock: b.currentTime,
 	}
 	if change != nil {
 		change(&config)
@@ -91,8 +91,8 @@ func (b *bed) client(t testing.TB, change func(*pcs.Config)) *pcs.Client {
 	return c
 }
 
-// online serves the simulated PCS over TLS on a loopback port, and returns a client for it that does not retry.
-func (b *bed) online(t testing.TB, change func(*pcs.Config)) (*pcs.Client, *httptest.Server) {
+// startTLSServer serves the simulated PCS over TLS on a loopback port, and returns a client for it that does not retry.
+func (b *fixture) startTLSServer(t testing.TB, change func(*pcs.Config)) (*pcs.Client, *httptest.Server) {
 	t.Helper()
 	server := httptest.NewUnstartedServer(b.server)
 	server.Config.ErrorLog = log.New(io.Discard, "", 0) // handshakes that the tests make fail
@@ -102,7 +102,7 @@ func (b *bed) online(t testing.TB, change func(*pcs.Config)) (*pcs.Client, *http
 	roots.AddCert(server.Certificate())
 	config := pcs.Config{
 		Verifier: b.verifier, BaseURL: server.URL, RootCRLURL: server.URL + "/IntelSGXRootCA.der", RootCAs: roots,
-		Clock: b.now, Attempts: 1,
+		Clock: b.currentTime, Attempts: 1,
 	}
 	if change != nil {
 		change(&config)
@@ -114,10 +114,10 @@ func (b *bed) online(t testing.TB, change func(*pcs.Config)) (*pcs.Client, *http
 	return c, server
 }
 
-// source returns a source that the test closes.
-func (b *bed) source(t testing.TB, fetcher pcs.Fetcher, change func(*pcs.SourceConfig)) *pcs.Source {
+// newSource returns a source that the test closes.
+func (b *fixture) newSource(t testing.TB, fetcher pcs.Fetcher, change func(*pcs.SourceConfig)) *pcs.Source {
 	t.Helper()
-	config := pcs.SourceConfig{Fetcher: fetcher, Verifier: b.verifier, Clock: b.now}
+	config := pcs.SourceConfig{Fetcher: fetcher, Verifier: b.verifier, Clock: b.currentTime}
 	if change != nil {
 		change(&config)
 	}
@@ -129,8 +129,8 @@ func (b *bed) source(t testing.TB, fetcher pcs.Fetcher, change func(*pcs.SourceC
 	return s
 }
 
-// quote makes a quote of a TEE on a platform under a CA.
-func (b *bed) quote(t testing.TB, tee attest.TEE, ca simpki.CA) []byte {
+// newQuote makes a quote of a TEE on a platform under a CA.
+func (b *fixture) newQuote(t testing.TB, tee attest.TEE, ca simpki.CA) []byte {
 	t.Helper()
 	m, err := b.pki.Platform(simpki.PlatformConfig{Name: "machine", CA: ca})
 	if err != nil {
@@ -148,13 +148,13 @@ func (b *bed) quote(t testing.TB, tee attest.TEE, ca simpki.CA) []byte {
 	return raw
 }
 
-// request asks for SGX collateral with the default FMSPC and the platform CA.
-func request() pcs.Request {
+// defaultRequest asks for SGX collateral with the default FMSPC and the platform CA.
+func defaultRequest() pcs.Request {
 	return pcs.Request{TEE: attest.SGX, FMSPC: simpki.DefaultFMSPC, CA: pcs.PlatformCA}
 }
 
-// count says how often a document was asked for.
-func (b *bed) count(d pcsserver.Document) (n int) {
+// countRequests says how often a document was asked for.
+func (b *fixture) countRequests(d pcsserver.Document) (n int) {
 	for _, r := range b.server.Requests() {
 		if r.Document == d {
 			n++
@@ -168,8 +168,8 @@ type fetcherFunc func(context.Context, pcs.Request) (*pcs.Set, error)
 
 func (f fetcherFunc) Fetch(ctx context.Context, r pcs.Request) (*pcs.Set, error) { return f(ctx, r) }
 
-// wants checks that err is a *pcs.Error with the sentinel and a hint, and that no result came with it.
-func wants(t *testing.T, name string, got any, err, sentinel error) {
+// checkError checks that err is a *pcs.Error with the sentinel and a hint, and that no result came with it.
+func checkError(t *testing.T, name string, got any, err, sentinel error) {
 	t.Helper()
 	e, ok := errors.AsType[*pcs.Error](err)
 	switch {

@@ -23,8 +23,8 @@ import (
 func TestFetch(t *testing.T) {
 	t.Parallel()
 	for _, pccs := range []bool{false, true} {
-		b := newBed(t, func(c *pcsserver.Config) { c.PCCS = pccs })
-		client, _ := b.online(t, func(c *pcs.Config) {
+		b := newFixture(t, func(c *pcsserver.Config) { c.PCCS = pccs })
+		client, _ := b.startTLSServer(t, func(c *pcs.Config) {
 			if pccs {
 				c.RootCRLURL = "" // the path below the base URL
 				c.BaseURL += "/sgx/certification/v4/"
@@ -32,7 +32,7 @@ func TestFetch(t *testing.T) {
 		})
 		for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 			for _, ca := range []simpki.CA{simpki.PlatformCA, simpki.ProcessorCA} {
-				raw := b.quote(t, tee, ca)
+				raw := b.newQuote(t, tee, ca)
 				r, err := pcs.RequestFor(raw)
 				if err != nil || r.TEE != tee || r.CA != string(ca) || r.FMSPC != simpki.DefaultFMSPC {
 					t.Fatalf("request %+v: %v", r, err)
@@ -41,11 +41,11 @@ func TestFetch(t *testing.T) {
 				if err != nil {
 					t.Fatalf("pccs %v, %s: %v", pccs, r, err)
 				}
-				if set.Request != r || set.Report.TEE != tee || set.Report.CA != string(ca) || !set.Fetched.Equal(birth) {
+				if set.Request != r || set.Report.TEE != tee || set.Report.CA != string(ca) || !set.Fetched.Equal(startTime) {
 					t.Errorf("set %+v", set)
 				}
 				// Both kinds of service lead to the same bytes.
-				want, err := b.pki.CollateralFor(tee, r.FMSPC, ca, birth)
+				want, err := b.pki.CollateralFor(tee, r.FMSPC, ca, startTime)
 				if err != nil || set.Collateral.Hash() != want.Hash() {
 					t.Errorf("pccs %v, %s: collateral differs from what Intel serves (%v)", pccs, r, err)
 				}
@@ -53,7 +53,7 @@ func TestFetch(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if _, err := b.verifier.Verify(q, set.Collateral, birth); err != nil {
+				if _, err := b.verifier.Verify(q, set.Collateral, startTime); err != nil {
 					t.Errorf("pccs %v, %s: %v", pccs, r, err)
 				}
 			}
@@ -68,8 +68,8 @@ func TestQueries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := newBed(t, func(c *pcsserver.Config) { c.APIKey = "0123456789abcdef" })
-	client, _ := b.online(t, func(c *pcs.Config) { c.APIKey = key })
+	b := newFixture(t, func(c *pcsserver.Config) { c.APIKey = "0123456789abcdef" })
+	client, _ := b.startTLSServer(t, func(c *pcs.Config) { c.APIKey = key })
 	r := pcs.Request{TEE: attest.TDX, FMSPC: [6]byte{0x50, 0x80, 0x6f}, CA: pcs.ProcessorCA, Update: pcs.Early}
 	if _, err := client.Fetch(t.Context(), r); err != nil {
 		t.Fatal(err)
@@ -93,9 +93,9 @@ func TestQueries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, _ = b.online(t, func(c *pcs.Config) { c.APIKey = wrong })
+	client, _ = b.startTLSServer(t, func(c *pcs.Config) { c.APIKey = wrong })
 	set, err := client.Fetch(t.Context(), r)
-	wants(t, "wrong key", set, err, pcs.ErrUnauthorized)
+	checkError(t, "wrong key", set, err, pcs.ErrUnauthorized)
 	if strings.Contains(err.Error(), "wrong-subscription") {
 		t.Errorf("the error shows the key: %v", err)
 	}
@@ -105,9 +105,9 @@ func TestQueries(t *testing.T) {
 func TestEvaluationNumbers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	b := newBed(t, nil)
-	client := b.client(t, nil)
-	r := request()
+	b := newFixture(t, nil)
+	client := b.newClient(t, nil)
+	r := defaultRequest()
 	set, err := client.Fetch(t.Context(), r)
 	if err != nil {
 		t.Fatal(err)
@@ -119,40 +119,40 @@ func TestEvaluationNumbers(t *testing.T) {
 	}
 	r.Evaluation = current - 1
 	set, err = client.Fetch(t.Context(), r)
-	wants(t, "past number", set, err, pcs.ErrGone)
+	checkError(t, "past number", set, err, pcs.ErrGone)
 	r.Evaluation = current + 1
 	set, err = client.Fetch(t.Context(), r)
-	wants(t, "future number", set, err, pcs.ErrNotFound)
+	checkError(t, "future number", set, err, pcs.ErrNotFound)
 
 	// An old PCCS does not know the parameter and answers with what it has.
-	deaf := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	oldPCCS := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		query := r.URL.Query()
 		query.Del("tcbEvaluationDataNumber")
 		r.URL.RawQuery = query.Encode()
 		b.server.ServeHTTP(w, r)
 	})
-	client = b.client(t, func(c *pcs.Config) { c.HTTPClient = &http.Client{Transport: memory{deaf}} })
+	client = b.newClient(t, func(c *pcs.Config) { c.HTTPClient = &http.Client{Transport: memoryTransport{oldPCCS}} })
 	set, err = client.Fetch(t.Context(), r)
-	wants(t, "number ignored", set, err, pcs.ErrMismatch)
+	checkError(t, "number ignored", set, err, pcs.ErrMismatch)
 
 	// A cache that renewed the TCB info after a recovery, and not the QE identity.
-	if err := b.pki.Recover(birth.Add(-time.Hour)); err != nil {
+	if err := b.pki.Recover(startTime.Add(-time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	b.server.Inject(pcsserver.QEIdentity, -1, pcsserver.AsOf(birth.Add(-2*time.Hour)))
+	b.server.Inject(pcsserver.QEIdentity, -1, pcsserver.AsOf(startTime.Add(-2*time.Hour)))
 	set, err = client.Fetch(t.Context(), r)
-	wants(t, "number of one document", set, err, pcs.ErrMismatch)
+	checkError(t, "number of one document", set, err, pcs.ErrMismatch)
 }
 
 // TestLargestAnswer: a document that is exactly as large as its limit is taken.
 func TestLargestAnswer(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	for size, want := range map[int]error{attest.MaxTCBInfo: nil, attest.MaxTCBInfo + 1: pcs.ErrTooLarge} {
 		b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Change(func(a *pcsserver.Answer) {
 			a.Body = append(bytes.Clone(a.Body), bytes.Repeat([]byte(" "), size-len(a.Body))...)
 		}))
-		if set, err := b.client(t, nil).Fetch(t.Context(), request()); !errors.Is(err, want) || (set == nil) != (want != nil) {
+		if set, err := b.newClient(t, nil).Fetch(t.Context(), defaultRequest()); !errors.Is(err, want) || (set == nil) != (want != nil) {
 			t.Errorf("%d bytes: %v", size, err)
 		}
 	}
@@ -177,17 +177,17 @@ func TestFaults(t *testing.T) {
 		{"wrong signature of identity", pcsserver.QEIdentity, pcsserver.WrongSignature(), pcs.ErrVerify, "someone changed the collateral"},
 		{"wrong signature of list", pcsserver.PCKCRL, pcsserver.WrongSignature(), pcs.ErrVerify, "someone changed the collateral"},
 		{"wrong signature of root list", pcsserver.RootCRL, pcsserver.WrongSignature(), pcs.ErrVerify, "someone changed the collateral"},
-		{"expired", pcsserver.TCBInfo, pcsserver.AsOf(birth.Add(-31 * day)), pcs.ErrExpired, "check this machine's clock"},
-		{"expired identity", pcsserver.QEIdentity, pcsserver.AsOf(birth.Add(-31 * day)), pcs.ErrExpired, "check this machine's clock"},
-		{"expired list", pcsserver.PCKCRL, pcsserver.AsOf(birth.Add(-31 * day)), pcs.ErrExpired, "check this machine's clock"},
-		{"from the future", pcsserver.TCBInfo, pcsserver.AsOf(birth.Add(2 * day)), pcs.ErrVerify, "set the clock"},
+		{"expired", pcsserver.TCBInfo, pcsserver.AsOf(startTime.Add(-31 * day)), pcs.ErrExpired, "check this machine's clock"},
+		{"expired identity", pcsserver.QEIdentity, pcsserver.AsOf(startTime.Add(-31 * day)), pcs.ErrExpired, "check this machine's clock"},
+		{"expired list", pcsserver.PCKCRL, pcsserver.AsOf(startTime.Add(-31 * day)), pcs.ErrExpired, "check this machine's clock"},
+		{"from the future", pcsserver.TCBInfo, pcsserver.AsOf(startTime.Add(2 * day)), pcs.ErrVerify, "set the clock"},
 		{"bad request", pcsserver.TCBInfo, pcsserver.Status(400), pcs.ErrRefused, "version 4 of the API"},
 		{"unauthorized", pcsserver.TCBInfo, pcsserver.Status(401), pcs.ErrUnauthorized, "API key"},
 		{"not found", pcsserver.TCBInfo, pcsserver.Status(404), pcs.ErrNotFound, "check TEE, FMSPC"},
 		{"gone", pcsserver.TCBInfo, pcsserver.Status(410), pcs.ErrGone, "higher evaluation number"},
 		{"too many", pcsserver.TCBInfo, pcsserver.RetryAfter(429, "7200"), pcs.ErrRateLimited, "asks to wait 2h0m0s"},
 		{"server error", pcsserver.PCKCRL, pcsserver.Status(500), pcs.ErrServer, "fetch again later"},
-		{"unavailable", pcsserver.RootCRL, pcsserver.RetryAfter(503, birth.Add(time.Hour).Format(http.TimeFormat)), pcs.ErrServer, "asks to wait 1h0m0s"},
+		{"unavailable", pcsserver.RootCRL, pcsserver.RetryAfter(503, startTime.Add(time.Hour).Format(http.TimeFormat)), pcs.ErrServer, "asks to wait 1h0m0s"},
 		{"teapot", pcsserver.TCBInfo, pcsserver.Status(418), pcs.ErrStatus, "that of a PCS or PCCS"},
 		{"PCCS's own code", pcsserver.TCBInfo, pcsserver.Status(461), pcs.ErrStatus, "that of a PCS or PCCS"},
 		{"oversized", pcsserver.TCBInfo, pcsserver.Oversized(attest.MaxTCBInfo), pcs.ErrTooLarge, "no collateral is that large"},
@@ -208,15 +208,15 @@ func TestFaults(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			b := newBed(t, nil)
-			client, _ := b.online(t, nil)
+			b := newFixture(t, nil)
+			client, _ := b.startTLSServer(t, nil)
 			b.server.Inject(tc.document, -1, tc.fault)
-			set, err := client.Fetch(t.Context(), request())
-			wants(t, tc.name, set, err, tc.is)
+			set, err := client.Fetch(t.Context(), defaultRequest())
+			checkError(t, tc.name, set, err, tc.is)
 			if !strings.Contains(err.Error(), tc.says) {
 				t.Errorf("%v\ndoes not say %q", err, tc.says)
 			}
-			n := b.count(tc.document)
+			n := b.countRequests(tc.document)
 			if n != 1 && tc.name != "redirect in circles" {
 				t.Errorf("%d requests, want 1", n)
 			}
@@ -225,7 +225,7 @@ func TestFaults(t *testing.T) {
 			}
 			t.Log(err)
 			b.server.Inject(tc.document, 0, pcsserver.Fault{})
-			if _, err := client.Fetch(t.Context(), request()); err != nil {
+			if _, err := client.Fetch(t.Context(), defaultRequest()); err != nil {
 				t.Errorf("healed: %v", err)
 			}
 		})
@@ -235,50 +235,50 @@ func TestFaults(t *testing.T) {
 // TestOtherFailures covers failures of TLS and the network, and valid collateral with the wrong root, platform or signer.
 func TestOtherFailures(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	client, _ := b.online(t, func(c *pcs.Config) { c.RootCAs = nil })
-	set, err := client.Fetch(t.Context(), request())
-	wants(t, "unknown TLS certificate", set, err, pcs.ErrTLS)
+	b := newFixture(t, nil)
+	client, _ := b.startTLSServer(t, func(c *pcs.Config) { c.RootCAs = nil })
+	set, err := client.Fetch(t.Context(), defaultRequest())
+	checkError(t, "unknown TLS certificate", set, err, pcs.ErrTLS)
 
-	client, server := b.online(t, nil)
+	client, server := b.startTLSServer(t, nil)
 	server.Close()
-	set, err = client.Fetch(t.Context(), request())
-	wants(t, "closed port", set, err, pcs.ErrUnreachable)
+	set, err = client.Fetch(t.Context(), defaultRequest())
+	checkError(t, "closed port", set, err, pcs.ErrUnreachable)
 
 	// Another simulated Intel: everything is genuine, under another root.
-	other := newBed(t, nil)
-	pki, err := simpki.New(simpki.Config{Seed: [32]byte{8}, Now: birth})
+	other := newFixture(t, nil)
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{8}, Now: startTime})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if other.server, err = pcsserver.New(pcsserver.Config{PKI: pki, Clock: other.now}); err != nil {
+	if other.server, err = pcsserver.New(pcsserver.Config{PKI: pki, Clock: other.currentTime}); err != nil {
 		t.Fatal(err)
 	}
-	set, err = other.client(t, nil).Fetch(t.Context(), request())
-	wants(t, "another root", set, err, pcs.ErrVerify)
+	set, err = other.newClient(t, nil).Fetch(t.Context(), defaultRequest())
+	checkError(t, "another root", set, err, pcs.ErrVerify)
 	if refusal, ok := errors.AsType[*attest.Error](err); !ok || refusal.Stage != attest.StageRevocation {
 		t.Errorf("the refusal of attest is not inside: %v", err)
 	}
 
 	// The service always returns the collateral of one other platform.
-	b = newBed(t, nil)
-	stubborn := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	b = newFixture(t, nil)
+	wrongPlatform := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.URL.RawQuery = strings.ReplaceAll(r.URL.RawQuery, "518060000000", "AABBCCDDEEFF")
 		b.server.ServeHTTP(w, r)
 	})
-	client = b.client(t, func(c *pcs.Config) { c.HTTPClient = &http.Client{Transport: memory{stubborn}} })
-	set, err = client.Fetch(t.Context(), request())
-	wants(t, "another platform", set, err, pcs.ErrMismatch)
+	client = b.newClient(t, func(c *pcs.Config) { c.HTTPClient = &http.Client{Transport: memoryTransport{wrongPlatform}} })
+	set, err = client.Fetch(t.Context(), defaultRequest())
+	checkError(t, "another platform", set, err, pcs.ErrMismatch)
 
 	// A cache that renewed the TCB info after the signer's key had changed, and not the identity.
-	b = newBed(t, nil)
-	chain, err := pki.Collateral(attest.SGX, simpki.DefaultFMSPC, birth)
+	b = newFixture(t, nil)
+	chain, err := pki.Collateral(attest.SGX, simpki.DefaultFMSPC, startTime)
 	if err != nil {
 		t.Fatal(err)
 	}
 	b.server.Inject(pcsserver.QEIdentity, -1, pcsserver.Header(pcsserver.QEIdentityChain, pcsserver.EncodeChain(chain.TCBSigningChain)))
-	set, err = b.client(t, nil).Fetch(t.Context(), request())
-	wants(t, "two signers", set, err, pcs.ErrSigners)
+	set, err = b.newClient(t, nil).Fetch(t.Context(), defaultRequest())
+	checkError(t, "two signers", set, err, pcs.ErrSigners)
 }
 
 // TestAPIKeyIsNotSentToOtherHosts redirects to another host and sees that neither the key nor anything else arrives there.
@@ -290,11 +290,11 @@ func TestAPIKeyIsNotSentToOtherHosts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := newBed(t, nil)
-	client, _ := b.online(t, func(c *pcs.Config) { c.APIKey = key })
+	b := newFixture(t, nil)
+	client, _ := b.startTLSServer(t, func(c *pcs.Config) { c.APIKey = key })
 	b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Redirect(elsewhere.URL))
-	set, err := client.Fetch(t.Context(), request())
-	wants(t, "redirect", set, err, pcs.ErrRedirect)
+	set, err := client.Fetch(t.Context(), defaultRequest())
+	checkError(t, "redirect", set, err, pcs.ErrRedirect)
 	elsewhere.Close() // waits for handlers
 	if len(arrived) != 0 {
 		t.Errorf("%d requests were redirected", len(arrived))
@@ -304,7 +304,7 @@ func TestAPIKeyIsNotSentToOtherHosts(t *testing.T) {
 // With a caller's HTTP client, we ignore its timeout and cookie jar, and do not modify it.
 func TestHTTPClientHook(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -312,11 +312,11 @@ func TestHTTPClientHook(t *testing.T) {
 	cookies := 0
 	hook := &http.Client{Timeout: time.Nanosecond, Jar: jar, Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 		cookies += len(r.Cookies())
-		return memory{b.server}.RoundTrip(r)
+		return memoryTransport{b.server}.RoundTrip(r)
 	})}
 	b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Header("Set-Cookie", "track=me"))
-	client := b.client(t, func(c *pcs.Config) { c.HTTPClient = hook })
-	if _, err := client.Fetch(t.Context(), request()); err != nil || cookies != 0 {
+	client := b.newClient(t, func(c *pcs.Config) { c.HTTPClient = hook })
+	if _, err := client.Fetch(t.Context(), defaultRequest()); err != nil || cookies != 0 {
 		t.Errorf("Fetch: error %v with %d cookies sent, want neither", err, cookies)
 	}
 	if hook.Timeout != time.Nanosecond || hook.Jar == nil || hook.CheckRedirect != nil {
@@ -327,18 +327,18 @@ func TestHTTPClientHook(t *testing.T) {
 // A correct body is accepted even with the wrong Content-Type.
 func TestLenientContentType(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	for _, d := range []pcsserver.Document{pcsserver.TCBInfo, pcsserver.QEIdentity, pcsserver.PCKCRL, pcsserver.RootCRL} {
 		b.server.Inject(d, -1, pcsserver.Header("Content-Type", "text/plain"))
 	}
-	if _, err := b.client(t, nil).Fetch(t.Context(), request()); err != nil {
+	if _, err := b.newClient(t, nil).Fetch(t.Context(), defaultRequest()); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestClientConfig(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	key, err := pcs.NewAPIKey("k")
 	if err != nil {
 		t.Fatal(err)
@@ -365,7 +365,7 @@ func TestClientConfig(t *testing.T) {
 		config := pcs.Config{Verifier: b.verifier}
 		change(&config)
 		c, err := pcs.NewClient(config)
-		wants(t, name, nil, err, pcs.ErrConfig)
+		checkError(t, name, nil, err, pcs.ErrConfig)
 		if c != nil {
 			t.Errorf("%s: NewClient returned a client, want none", name)
 		}
@@ -388,8 +388,8 @@ func TestClientConfig(t *testing.T) {
 
 func TestRequests(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	client := b.client(t, nil)
+	b := newFixture(t, nil)
+	client := b.newClient(t, nil)
 	for name, change := range map[string]func(*pcs.Request){
 		"zero":                  func(r *pcs.Request) { *r = pcs.Request{} },
 		"TEE":                   func(r *pcs.Request) { r.TEE = "SGX" },
@@ -399,37 +399,37 @@ func TestRequests(t *testing.T) {
 		"large number":          func(r *pcs.Request) { r.Evaluation = 1 << 31 },
 		"both number and early": func(r *pcs.Request) { r.Evaluation, r.Update = 17, pcs.Early },
 	} {
-		r := request()
+		r := defaultRequest()
 		change(&r)
 		set, err := client.Fetch(t.Context(), r)
-		wants(t, name, set, err, pcs.ErrRequest)
+		checkError(t, name, set, err, pcs.ErrRequest)
 	}
 	if n := len(b.server.Requests()); n != 0 {
 		t.Errorf("%d requests were made", n)
 	}
-	quote := b.quote(t, attest.SGX, "")
+	quote := b.newQuote(t, attest.SGX, "")
 	for name, raw := range map[string][]byte{"nil": nil, "short": quote[:100], "trailing": append(bytes.Clone(quote), 0, 1), "huge": make([]byte, attest.MaxQuote+1)} {
 		_, err := pcs.RequestFor(raw)
-		wants(t, name, nil, err, pcs.ErrRequest)
+		checkError(t, name, nil, err, pcs.ErrRequest)
 	}
 }
 
 // Response headers that reach errors and logs are shortened, and their control characters are replaced.
 func TestResponseHeadersAreSanitized(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	var out bytes.Buffer
-	client := b.client(t, func(c *pcs.Config) { c.Logger = slog.New(slog.NewTextHandler(&out, nil)) })
+	client := b.newClient(t, func(c *pcs.Config) { c.Logger = slog.New(slog.NewTextHandler(&out, nil)) })
 	hostile := "\x1b[2Jdeprecated\u202e" + strings.Repeat("x", 1000)
 	b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Header("Warning", hostile))
-	if _, err := client.Fetch(t.Context(), request()); err != nil {
+	if _, err := client.Fetch(t.Context(), defaultRequest()); err != nil {
 		t.Fatal(err)
 	}
 	b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Change(func(a *pcsserver.Answer) {
 		*a = pcsserver.Answer{Status: 400, Header: http.Header{"Error-Message": {hostile}, "Request-Id": {hostile}}}
 	}))
-	set, err := client.Fetch(t.Context(), request())
-	wants(t, "foreign text", set, err, pcs.ErrRefused)
+	set, err := client.Fetch(t.Context(), defaultRequest())
+	checkError(t, "foreign text", set, err, pcs.ErrRefused)
 	for _, text := range []string{out.String(), err.Error()} {
 		if !strings.Contains(text, "?[2Jdeprecated?") || strings.ContainsAny(text, "\x1b\u202e") || strings.Count(text, "x") > 600 {
 			t.Errorf("text = %q, want the header shortened and without control characters", text)
@@ -440,7 +440,7 @@ func TestResponseHeadersAreSanitized(t *testing.T) {
 // A long response that is not HTTP gives a short error, so that it cannot flood a log.
 func TestErrorsTruncateServiceText(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	garbage := "HTTQ" + strings.Repeat("x", 50_000) + "\r\n\r\n"
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := http.NewResponseController(w).Hijack()
@@ -454,12 +454,12 @@ func TestErrorsTruncateServiceText(t *testing.T) {
 		}
 	}))
 	defer server.Close()
-	c, err := pcs.NewClient(pcs.Config{Verifier: b.verifier, BaseURL: server.URL, Attempts: 1, Clock: b.now})
+	c, err := pcs.NewClient(pcs.Config{Verifier: b.verifier, BaseURL: server.URL, Attempts: 1, Clock: b.currentTime})
 	if err != nil {
 		t.Fatal(err)
 	}
-	set, err := c.Fetch(t.Context(), request())
-	wants(t, "garbage", set, err, pcs.ErrUnreachable)
+	set, err := c.Fetch(t.Context(), defaultRequest())
+	checkError(t, "garbage", set, err, pcs.ErrUnreachable)
 	if n := len(err.Error()); n > 1024 || !strings.Contains(err.Error(), "malformed HTTP response") {
 		t.Errorf("error of %d bytes: %.300s; want at most 1024 about a malformed response", n, err)
 	}

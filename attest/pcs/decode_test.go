@@ -21,8 +21,8 @@ import (
 
 var instant = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// sample returns valid collateral from a simulated Intel PKI.
-func sample(t testing.TB) *attest.Collateral {
+// sampleCollateral returns valid collateral from a simulated Intel PKI.
+func sampleCollateral(t testing.TB) *attest.Collateral {
 	t.Helper()
 	p, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: instant})
 	if err != nil {
@@ -39,7 +39,7 @@ const pemTail = "-----END CERTIFICATE-----\n"
 
 func TestDecodeChain(t *testing.T) {
 	t.Parallel()
-	chain := string(sample(t).TCBSigningChain)
+	chain := string(sampleCollateral(t).TCBSigningChain)
 	leaf, root, _ := strings.Cut(chain, pemTail)
 	leaf += pemTail
 	for name, value := range map[string]string{
@@ -88,7 +88,7 @@ func TestDecodeChain(t *testing.T) {
 
 func TestChainFromHeader(t *testing.T) {
 	t.Parallel()
-	chain := sample(t).TCBSigningChain
+	chain := sampleCollateral(t).TCBSigningChain
 	value := url.PathEscape(string(chain))
 	header := func(pairs ...string) http.Header {
 		h := http.Header{}
@@ -124,7 +124,7 @@ func TestChainFromHeader(t *testing.T) {
 
 func TestDecodeCRL(t *testing.T) {
 	t.Parallel()
-	der := sample(t).PCKCRL
+	der := sampleCollateral(t).PCKCRL
 	armoured := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
 	text := hex.EncodeToString(der)
 	for name, body := range map[string][]byte{
@@ -229,7 +229,7 @@ func TestNamesAreDistinct(t *testing.T) {
 
 // FuzzDecodeChain decodes headers: no panic, bounds kept, and what is decoded is canonical.
 func FuzzDecodeChain(f *testing.F) {
-	chain := sample(f).TCBSigningChain
+	chain := sampleCollateral(f).TCBSigningChain
 	f.Add(strings.ReplaceAll(url.QueryEscape(string(chain)), "+", "%20"))
 	f.Add(url.PathEscape(string(chain)))
 	f.Add(string(chain))
@@ -263,7 +263,7 @@ func FuzzDecodeChain(f *testing.F) {
 
 // FuzzDecodeCRL decodes bodies: no panic, bounds kept, and DER is what comes out.
 func FuzzDecodeCRL(f *testing.F) {
-	der := sample(f).RootCRL
+	der := sampleCollateral(f).RootCRL
 	f.Add(der)
 	f.Add([]byte(hex.EncodeToString(der)))
 	f.Add(pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}))

@@ -17,10 +17,10 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 )
 
-// open opens dir as a pcs.Directory.
-func (b *bed) open(t *testing.T, dir string, change func(*pcs.DirectoryConfig)) *pcs.Directory {
+// openDirectory opens dir as a pcs.Directory.
+func (b *fixture) openDirectory(t *testing.T, dir string, change func(*pcs.DirectoryConfig)) *pcs.Directory {
 	t.Helper()
-	config := pcs.DirectoryConfig{Path: dir, Verifier: b.verifier, Clock: b.now}
+	config := pcs.DirectoryConfig{Path: dir, Verifier: b.verifier, Clock: b.currentTime}
 	if change != nil {
 		change(&config)
 	}
@@ -31,10 +31,10 @@ func (b *bed) open(t *testing.T, dir string, change func(*pcs.DirectoryConfig)) 
 	return d
 }
 
-// bundle fetches a collateral set, and also returns it as a marshalled bundle.
-func (b *bed) bundle(t *testing.T, r pcs.Request) (*pcs.Set, []byte) {
+// fetchBundle fetches a collateral set, and also returns it as a marshalled bundle.
+func (b *fixture) fetchBundle(t *testing.T, r pcs.Request) (*pcs.Set, []byte) {
 	t.Helper()
-	set, err := b.client(t, nil).Fetch(t.Context(), r)
+	set, err := b.newClient(t, nil).Fetch(t.Context(), r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,19 +48,19 @@ func (b *bed) bundle(t *testing.T, r pcs.Request) (*pcs.Set, []byte) {
 // TestOfflineSite carries bundles to a site without a network, imports them, and verifies quotes there.
 func TestOfflineSite(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	site := b.open(t, dir, nil)
+	site := b.openDirectory(t, dir, nil)
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 		for _, ca := range []simpki.CA{simpki.PlatformCA, simpki.ProcessorCA} {
-			quote := b.quote(t, tee, ca)
+			quote := b.newQuote(t, tee, ca)
 			r, err := pcs.RequestFor(quote)
 			if err != nil {
 				t.Fatal(err)
 			}
 			c, err := site.Collateral(t.Context(), quote)
-			wants(t, "before", c, err, pcs.ErrNoBundle)
-			set, raw := b.bundle(t, r)
+			checkError(t, "before", c, err, pcs.ErrNoBundle)
+			set, raw := b.fetchBundle(t, r)
 			imported, err := site.Import(raw, set.PCKIssuer)
 			if err != nil || imported.Request != r {
 				t.Fatalf("Import for %s = %+v, %v; want a set for that request", r, imported, err)
@@ -72,10 +72,10 @@ func TestOfflineSite(t *testing.T) {
 			if c, err = site.Collateral(t.Context(), quote); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := b.verifier.Verify(q, c, b.now()); err != nil {
+			if _, err := b.verifier.Verify(q, c, b.currentTime()); err != nil {
 				t.Error(err)
 			}
-			if loaded, err := site.Load(r); err != nil || loaded.Report.Set != set.Report.Set || !loaded.Fetched.Equal(b.now()) {
+			if loaded, err := site.Load(r); err != nil || loaded.Report.Set != set.Report.Set || !loaded.Fetched.Equal(b.currentTime()) {
 				t.Errorf("Load(%s) = %+v, %v; want the imported set, fetched now", r, loaded, err)
 			}
 		}
@@ -91,34 +91,34 @@ func TestOfflineSite(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	c, err := site.Collateral(ctx, b.quote(t, attest.SGX, ""))
-	wants(t, "cancelled", c, err, pcs.ErrTimeout)
+	c, err := site.Collateral(ctx, b.newQuote(t, attest.SGX, ""))
+	checkError(t, "cancelled", c, err, pcs.ErrTimeout)
 	// After a month the bundles have expired.
 	b.skew.Store(int64(31 * day))
-	c, err = site.Collateral(t.Context(), b.quote(t, attest.SGX, ""))
-	wants(t, "expired", c, err, pcs.ErrExpired)
-	set, err := site.Load(request())
-	wants(t, "expired", set, err, pcs.ErrExpired)
+	c, err = site.Collateral(t.Context(), b.newQuote(t, attest.SGX, ""))
+	checkError(t, "expired", c, err, pcs.ErrExpired)
+	set, err := site.Load(defaultRequest())
+	checkError(t, "expired", set, err, pcs.ErrExpired)
 }
 
 // A bundle that was copied into the directory without the CA's chain still serves quotes, because they contain that chain.
 func TestBareBundle(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	site := b.open(t, dir, nil)
-	want, raw := b.bundle(t, request())
-	if err := os.WriteFile(filepath.Join(dir, request().String()+".json"), append(raw, '\n'), 0o600); err != nil {
+	site := b.openDirectory(t, dir, nil)
+	want, raw := b.fetchBundle(t, defaultRequest())
+	if err := os.WriteFile(filepath.Join(dir, defaultRequest().String()+".json"), append(raw, '\n'), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	quote := b.quote(t, attest.SGX, "")
+	quote := b.newQuote(t, attest.SGX, "")
 	if _, err := site.Collateral(t.Context(), quote); err != nil {
 		t.Error(err)
 	}
-	set, err := site.Load(request())
-	wants(t, "no chain", set, err, pcs.ErrNoIssuer)
+	set, err := site.Load(defaultRequest())
+	checkError(t, "no chain", set, err, pcs.ErrNoIssuer)
 	set, err = site.Import(raw, nil)
-	wants(t, "import, no chain", set, err, pcs.ErrNoIssuer)
+	checkError(t, "import, no chain", set, err, pcs.ErrNoIssuer)
 	q, err := attest.Parse(quote)
 	if err != nil {
 		t.Fatal(err)
@@ -130,26 +130,26 @@ func TestBareBundle(t *testing.T) {
 	if _, err := site.Import(raw, issuer); err != nil {
 		t.Fatal(err)
 	}
-	if set, err = site.Load(request()); err != nil || set.Report.Set != want.Report.Set {
+	if set, err = site.Load(defaultRequest()); err != nil || set.Report.Set != want.Report.Set {
 		t.Errorf("Load = %+v, %v; want the imported set", set, err)
 	}
 	// From now on the directory has the chain of that CA, and of that one only.
 	if _, err := site.Import(raw, nil); err != nil {
 		t.Error(err)
 	}
-	other := request()
+	other := defaultRequest()
 	other.CA = pcs.ProcessorCA
-	_, raw = b.bundle(t, other)
+	_, raw = b.fetchBundle(t, other)
 	set, err = site.Import(raw, nil)
-	wants(t, "other CA", set, err, pcs.ErrVerify)
+	checkError(t, "other CA", set, err, pcs.ErrVerify)
 }
 
 // Import refuses corrupt, forged, outdated and expired bundles, and keeps the stored one.
 func TestImportRefuses(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	set, raw := b.bundle(t, request())
-	old, err := b.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, birth.Add(-day))
+	b := newFixture(t, nil)
+	set, raw := b.fetchBundle(t, defaultRequest())
+	old, err := b.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, startTime.Add(-day))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,19 +157,19 @@ func TestImportRefuses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if old, err = b.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, birth.Add(-40*day)); err != nil {
+	if old, err = b.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, startTime.Add(-40*day)); err != nil {
 		t.Fatal(err)
 	}
 	oldest, err := old.Marshal()
 	if err != nil {
 		t.Fatal(err)
 	}
-	site := b.open(t, t.TempDir(), nil)
+	site := b.openDirectory(t, t.TempDir(), nil)
 	if _, err := site.Import(raw, set.PCKIssuer); err != nil {
 		t.Fatal(err)
 	}
 	tampered := *set.Collateral
-	tampered.PCKCRL = flip(tampered.PCKCRL, len(tampered.PCKCRL)-1)
+	tampered.PCKCRL = flipBit(tampered.PCKCRL, len(tampered.PCKCRL)-1)
 	forged, err := tampered.Marshal()
 	if err != nil {
 		t.Fatal(err)
@@ -189,31 +189,31 @@ func TestImportRefuses(t *testing.T) {
 		"expired":            {oldest, set.PCKIssuer, pcs.ErrExpired},
 	} {
 		got, err := site.Import(tc.bundle, tc.issuer)
-		wants(t, name, got, err, tc.is)
+		checkError(t, name, got, err, tc.is)
 	}
-	if kept, err := site.Load(request()); err != nil || kept.Report.Set != set.Report.Set {
+	if kept, err := site.Load(defaultRequest()); err != nil || kept.Report.Set != set.Report.Set {
 		t.Errorf("after the attacks: %v", err)
 	}
-	stranger, err := simpki.New(simpki.Config{Seed: [32]byte{99}, Now: birth})
+	foreignPKI, err := simpki.New(simpki.Config{Seed: [32]byte{99}, Now: startTime})
 	if err != nil {
 		t.Fatal(err)
 	}
-	verifier, err := attest.NewVerifier(attest.Config{Root: stranger.Root()})
+	verifier, err := attest.NewVerifier(attest.Config{Root: foreignPKI.Root()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	other := b.open(t, t.TempDir(), func(c *pcs.DirectoryConfig) { c.Verifier = verifier })
+	other := b.openDirectory(t, t.TempDir(), func(c *pcs.DirectoryConfig) { c.Verifier = verifier })
 	got, err := other.Import(raw, set.PCKIssuer)
-	wants(t, "another root", got, err, pcs.ErrVerify)
+	checkError(t, "another root", got, err, pcs.ErrVerify)
 }
 
 // Save verifies a set again, and writes nothing if it is incomplete or does not match its request.
 func TestSaveRefuses(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	site := b.open(t, dir, nil)
-	good, _ := b.bundle(t, request())
+	site := b.openDirectory(t, dir, nil)
+	good, _ := b.fetchBundle(t, defaultRequest())
 	for name, tc := range map[string]struct {
 		change func(*pcs.Set)
 		is     error
@@ -229,9 +229,9 @@ func TestSaveRefuses(t *testing.T) {
 	} {
 		set := *good
 		tc.change(&set)
-		wants(t, name, nil, site.Save(&set), tc.is)
+		checkError(t, name, nil, site.Save(&set), tc.is)
 	}
-	wants(t, "nil", nil, site.Save(nil), pcs.ErrRequest)
+	checkError(t, "nil", nil, site.Save(nil), pcs.ErrRequest)
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 0 {
 		t.Errorf("%v was written (%v)", entries, err)
 	}
@@ -243,21 +243,21 @@ func TestSaveRefuses(t *testing.T) {
 // A TDX bundle under the file name of an SGX bundle is refused, and the error names the file.
 func TestRenamedFile(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	site := b.open(t, dir, nil)
-	r := request()
+	site := b.openDirectory(t, dir, nil)
+	r := defaultRequest()
 	r.TEE = attest.TDX
-	set, raw := b.bundle(t, r)
+	set, raw := b.fetchBundle(t, r)
 	if _, err := site.Import(raw, set.PCKIssuer); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Rename(filepath.Join(dir, r.String()+".json"), filepath.Join(dir, request().String()+".json")); err != nil {
+	if err := os.Rename(filepath.Join(dir, r.String()+".json"), filepath.Join(dir, defaultRequest().String()+".json")); err != nil {
 		t.Fatal(err)
 	}
-	c, err := site.Collateral(t.Context(), b.quote(t, attest.SGX, ""))
-	wants(t, "renamed", c, err, pcs.ErrMismatch)
-	if e, _ := errors.AsType[*pcs.Error](err); e == nil || filepath.Base(e.Path) != request().String()+".json" {
+	c, err := site.Collateral(t.Context(), b.newQuote(t, attest.SGX, ""))
+	checkError(t, "renamed", c, err, pcs.ErrMismatch)
+	if e, _ := errors.AsType[*pcs.Error](err); e == nil || filepath.Base(e.Path) != defaultRequest().String()+".json" {
 		t.Errorf("%v does not name the file", err)
 	}
 }
@@ -265,9 +265,9 @@ func TestRenamedFile(t *testing.T) {
 // Each update channel and evaluation number of a platform has its own file.
 func TestDirectorySeparatesUpdatesAndEvaluations(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	set, raw := b.bundle(t, request())
+	set, raw := b.fetchBundle(t, defaultRequest())
 	number := set.Report.Set.TCBEvaluation
 	for name, change := range map[string]func(*pcs.DirectoryConfig){
 		"sgx-518060000000-platform.json":          nil,
@@ -278,32 +278,32 @@ func TestDirectorySeparatesUpdatesAndEvaluations(t *testing.T) {
 		if number != 17 {
 			t.Fatalf("evaluation number %d", number)
 		}
-		site := b.open(t, dir, change)
-		c, err := site.Collateral(t.Context(), b.quote(t, attest.SGX, ""))
-		wants(t, name, c, err, pcs.ErrNoBundle)
+		site := b.openDirectory(t, dir, change)
+		c, err := site.Collateral(t.Context(), b.newQuote(t, attest.SGX, ""))
+		checkError(t, name, c, err, pcs.ErrNoBundle)
 		if _, err := site.Import(raw, set.PCKIssuer); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(filepath.Join(dir, name)); err != nil {
 			t.Error(err)
 		}
-		if _, err := site.Collateral(t.Context(), b.quote(t, attest.SGX, "")); err != nil {
+		if _, err := site.Collateral(t.Context(), b.newQuote(t, attest.SGX, "")); err != nil {
 			t.Error(err)
 		}
 	}
-	site := b.open(t, dir, func(c *pcs.DirectoryConfig) { c.Evaluation = number + 1 })
+	site := b.openDirectory(t, dir, func(c *pcs.DirectoryConfig) { c.Evaluation = number + 1 })
 	got, err := site.Import(raw, set.PCKIssuer)
-	wants(t, "another number", got, err, pcs.ErrMismatch)
+	checkError(t, "another number", got, err, pcs.ErrMismatch)
 }
 
 // Load refuses damaged files, but tolerates the changes that an editor makes.
 func TestBadFiles(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	site := b.open(t, dir, nil)
-	set, raw := b.bundle(t, request())
-	bundle, chain := filepath.Join(dir, request().String()+".json"), filepath.Join(dir, "pck-platform.pem")
+	site := b.openDirectory(t, dir, nil)
+	set, raw := b.fetchBundle(t, defaultRequest())
+	bundle, chain := filepath.Join(dir, defaultRequest().String()+".json"), filepath.Join(dir, "pck-platform.pem")
 	for name, tc := range map[string]struct {
 		bundle, chain []byte
 		is            error
@@ -324,9 +324,9 @@ func TestBadFiles(t *testing.T) {
 		if err := errors.Join(os.WriteFile(bundle, tc.bundle, 0o600), os.WriteFile(chain, tc.chain, 0o600)); err != nil {
 			t.Fatal(err)
 		}
-		got, err := site.Load(request())
+		got, err := site.Load(defaultRequest())
 		if tc.is != nil {
-			wants(t, name, got, err, tc.is)
+			checkError(t, name, got, err, tc.is)
 		} else if err != nil || got.Report.Set != set.Report.Set {
 			t.Errorf("%s: Load did not return the original set (error: %v)", name, err)
 		}
@@ -336,17 +336,17 @@ func TestBadFiles(t *testing.T) {
 // The error for an expired bundle names its file, so that the operator knows which one to renew.
 func TestExpiredFileIsNamed(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	site := b.open(t, dir, nil)
-	set, _ := b.bundle(t, request())
+	site := b.openDirectory(t, dir, nil)
+	set, _ := b.fetchBundle(t, defaultRequest())
 	if err := site.Save(set); err != nil {
 		t.Fatal(err)
 	}
 	b.skew.Store(int64(31 * day))
-	got, err := site.Load(request())
-	wants(t, "expired", got, err, pcs.ErrExpired)
-	if e, ok := errors.AsType[*pcs.Error](err); !ok || e.Path != filepath.Join(dir, request().String()+".json") {
+	got, err := site.Load(defaultRequest())
+	checkError(t, "expired", got, err, pcs.ErrExpired)
+	if e, ok := errors.AsType[*pcs.Error](err); !ok || e.Path != filepath.Join(dir, defaultRequest().String()+".json") {
 		t.Errorf("%v does not name the file", err)
 	}
 }
@@ -354,19 +354,19 @@ func TestExpiredFileIsNamed(t *testing.T) {
 // A named pipe in place of a bundle gives an error instead of blocking.
 func TestPipe(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	if err := syscall.Mkfifo(filepath.Join(dir, request().String()+".json"), 0o600); err != nil {
+	if err := syscall.Mkfifo(filepath.Join(dir, defaultRequest().String()+".json"), 0o600); err != nil {
 		t.Skip("no pipes here: ", err)
 	}
-	set, err := b.open(t, dir, nil).Load(request())
-	wants(t, "pipe", set, err, pcs.ErrDisk)
+	set, err := b.openDirectory(t, dir, nil).Load(defaultRequest())
+	checkError(t, "pipe", set, err, pcs.ErrDisk)
 }
 
 // Beyond 512 bundles, Save deletes the oldest. It also deletes stale temporary files, but nothing unrelated.
 func TestDirectoryIsBounded(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
 	temp := func(letter string) string { return ".tmp-" + strings.Repeat(letter, 26) }
 	for name, at := range map[string]time.Time{temp("O"): time.Now().AddDate(0, 0, -1), temp("H"): time.Now().Add(-time.Hour), temp("N"): time.Now()} {
@@ -376,12 +376,12 @@ func TestDirectoryIsBounded(t *testing.T) {
 		}
 	}
 	folder := filepath.Join(dir, "sgx-folder.json") // a directory that is named like a bundle, and older than all of them
-	if err := errors.Join(os.Mkdir(folder, 0o700), os.Chtimes(folder, birth.AddDate(-1, 0, 0), birth.AddDate(-1, 0, 0))); err != nil {
+	if err := errors.Join(os.Mkdir(folder, 0o700), os.Chtimes(folder, startTime.AddDate(-1, 0, 0), startTime.AddDate(-1, 0, 0))); err != nil {
 		t.Fatal(err)
 	}
 	names := []string{"notes.txt", "tdx-handbook.pdf"}
 	for i := range 520 {
-		r := request()
+		r := defaultRequest()
 		r.FMSPC = [6]byte{1, byte(i), byte(i >> 8)}
 		names = append(names, r.String()+".json")
 	}
@@ -390,13 +390,13 @@ func TestDirectoryIsBounded(t *testing.T) {
 		if err := os.WriteFile(path, []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		at := birth.Add(time.Duration(i) * time.Second)
+		at := startTime.Add(time.Duration(i) * time.Second)
 		if err := os.Chtimes(path, at, at); err != nil {
 			t.Fatal(err)
 		}
 	}
-	set, _ := b.bundle(t, request())
-	if err := b.open(t, dir, nil).Save(set); err != nil {
+	set, _ := b.fetchBundle(t, defaultRequest())
+	if err := b.openDirectory(t, dir, nil).Save(set); err != nil {
 		t.Fatal(err)
 	}
 	entries, err := os.ReadDir(dir)
@@ -414,10 +414,10 @@ func TestDirectoryIsBounded(t *testing.T) {
 // A reader always sees a complete file while a second Directory, like another process, writes it.
 func TestAtomicWrites(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	set, _ := b.bundle(t, request())
-	writer, reader := b.open(t, dir, nil), b.open(t, dir, nil)
+	set, _ := b.fetchBundle(t, defaultRequest())
+	writer, reader := b.openDirectory(t, dir, nil), b.openDirectory(t, dir, nil)
 	if err := writer.Save(set); err != nil {
 		t.Fatal(err)
 	}
@@ -441,7 +441,7 @@ func TestAtomicWrites(t *testing.T) {
 			return
 		default:
 		}
-		if _, err := reader.Load(request()); err != nil {
+		if _, err := reader.Load(defaultRequest()); err != nil {
 			t.Error(err)
 		}
 		reads++
@@ -450,7 +450,7 @@ func TestAtomicWrites(t *testing.T) {
 
 func TestDirectoryConfig(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -467,23 +467,23 @@ func TestDirectoryConfig(t *testing.T) {
 		"update":      {pcs.DirectoryConfig{Verifier: b.verifier, Path: t.TempDir(), Update: "x"}, pcs.ErrConfig},
 	} {
 		d, err := pcs.OpenDirectory(tc.config)
-		wants(t, name, nil, err, tc.is)
+		checkError(t, name, nil, err, tc.is)
 		if d != nil {
 			t.Errorf("%s: got a directory together with the error", name)
 		}
 	}
-	set, err := b.open(t, t.TempDir(), nil).Load(pcs.Request{})
-	wants(t, "zero request", set, err, pcs.ErrRequest)
-	c, err := b.open(t, t.TempDir(), nil).Collateral(t.Context(), bytes.Repeat([]byte{3}, 100))
-	wants(t, "no quote", c, err, pcs.ErrRequest)
+	set, err := b.openDirectory(t, t.TempDir(), nil).Load(pcs.Request{})
+	checkError(t, "zero request", set, err, pcs.ErrRequest)
+	c, err := b.openDirectory(t, t.TempDir(), nil).Collateral(t.Context(), bytes.Repeat([]byte{3}, 100))
+	checkError(t, "no quote", c, err, pcs.ErrRequest)
 }
 
 // Pruning keeps a user's files with similar names. The directory may be a command's working directory.
 func TestUnrelatedFilesAreKept(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	old := b.now().Add(-30 * day)
+	old := b.currentTime().Add(-30 * day)
 	others := []string{".tmp-thesis.txt", "sgx-notes.json"}
 	for _, name := range others {
 		if err := errors.Join(os.WriteFile(filepath.Join(dir, name), []byte("mine"), 0o600), os.Chtimes(filepath.Join(dir, name), old, old)); err != nil {
@@ -492,15 +492,15 @@ func TestUnrelatedFilesAreKept(t *testing.T) {
 	}
 	for i := range 512 {
 		name := filepath.Join(dir, fmt.Sprintf("sgx-%012x-platform.json", i))
-		if err := errors.Join(os.WriteFile(name, []byte("{}"), 0o600), os.Chtimes(name, b.now(), b.now())); err != nil {
+		if err := errors.Join(os.WriteFile(name, []byte("{}"), 0o600), os.Chtimes(name, b.currentTime(), b.currentTime())); err != nil {
 			t.Fatal(err)
 		}
 	}
-	d, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: dir, Verifier: b.verifier, Clock: b.now})
+	d, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: dir, Verifier: b.verifier, Clock: b.currentTime})
 	if err != nil {
 		t.Fatal(err)
 	}
-	set, err := b.client(t, nil).Fetch(t.Context(), request())
+	set, err := b.newClient(t, nil).Fetch(t.Context(), defaultRequest())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// service starts a simulated Intel and its service, for the examples.
-func service() (url string, verifier *attest.Verifier, stop func(), err error) {
+// startService starts a simulated Intel and its service, for the examples.
+func startService() (url string, verifier *attest.Verifier, stop func(), err error) {
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: time.Now()})
 	if err != nil {
 		return "", nil, nil, err
@@ -34,7 +34,7 @@ func service() (url string, verifier *attest.Verifier, stop func(), err error) {
 // RequestFor(quote) makes the request when the user names a quote, NewAPIKey holds the content of a key file, and
 // Config.RootCAs the certificate of a PCCS.
 func ExampleClient_Fetch() {
-	url, verifier, stop, err := service()
+	url, verifier, stop, err := startService()
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -65,7 +65,7 @@ func ExampleClient_Fetch() {
 // "collateral export" loads a set from the cache directory; its bundle, and the chain of the PCK CA beside it, are carried to
 // a site without a network. There "collateral import" verifies and keeps them, and Directory.Collateral serves quotes.
 func ExampleDirectory_Import() {
-	url, verifier, stop, err := service()
+	url, verifier, stop, err := startService()
 	if err != nil {
 		fmt.Println(err)
 		return

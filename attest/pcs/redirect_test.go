@@ -20,21 +20,21 @@ func TestRedirects(t *testing.T) {
 		"//evil.test" + path: false, "https://sub.pcs.test" + path: false, "https://pcs.test.evil.test" + path: false,
 		"https://pcs.test@evil.test" + path: false,
 	} {
-		b := newBed(t, nil)
+		b := newFixture(t, nil)
 		hosts := map[string]int{}
-		client := b.client(t, func(c *pcs.Config) {
+		client := b.newClient(t, func(c *pcs.Config) {
 			c.HTTPClient = &http.Client{Transport: roundTrip(func(r *http.Request) (*http.Response, error) {
 				hosts[r.URL.Scheme+"://"+r.URL.Host]++
-				return memory{b.server}.RoundTrip(r)
+				return memoryTransport{b.server}.RoundTrip(r)
 			})}
 		})
 		b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Redirect(target))
-		set, err := client.Fetch(t.Context(), request())
+		set, err := client.Fetch(t.Context(), defaultRequest())
 		if ok && err != nil {
 			t.Errorf("redirect to %s: got %v, want success", target, err)
 		}
 		if !ok {
-			wants(t, target, set, err, pcs.ErrRedirect)
+			checkError(t, target, set, err, pcs.ErrRedirect)
 		}
 		if hosts["https://pcs.test"] == 0 || len(hosts) != 1 {
 			t.Errorf("%s: asked %v", target, hosts)
@@ -45,13 +45,13 @@ func TestRedirects(t *testing.T) {
 // TestListOfWrongCAIsRefused asks for the list of one CA and gets that of the other, with its chain, all genuine.
 func TestListOfWrongCAIsRefused(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	client := b.client(t, func(c *pcs.Config) {
-		c.HTTPClient = &http.Client{Transport: memory{http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	b := newFixture(t, nil)
+	client := b.newClient(t, func(c *pcs.Config) {
+		c.HTTPClient = &http.Client{Transport: memoryTransport{http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			r.URL.RawQuery = strings.Replace(r.URL.RawQuery, "ca=platform", "ca=processor", 1)
 			b.server.ServeHTTP(w, r)
 		})}}
 	})
-	set, err := client.Fetch(t.Context(), request())
-	wants(t, "other CA", set, err, pcs.ErrMismatch)
+	set, err := client.Fetch(t.Context(), defaultRequest())
+	checkError(t, "other CA", set, err, pcs.ErrMismatch)
 }

@@ -17,16 +17,16 @@ import (
 func TestSlow(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
-		client := b.client(t, func(c *pcs.Config) { c.Attempts, c.AttemptTimeout = 1, time.Second })
+		b := newFixtureAt(t, time.Now, nil)
+		client := b.newClient(t, func(c *pcs.Config) { c.Attempts, c.AttemptTimeout = 1, time.Second })
 		b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Slow(time.Minute))
 		start := time.Now()
-		set, err := client.Fetch(t.Context(), request())
-		wants(t, "slow", set, err, pcs.ErrTimeout)
+		set, err := client.Fetch(t.Context(), defaultRequest())
+		checkError(t, "slow", set, err, pcs.ErrTimeout)
 		if took := time.Since(start); took != time.Second || !strings.Contains(err.Error(), "allow more time") {
 			t.Errorf("after %v: %v", took, err)
 		}
-		if set, err = client.Fetch(t.Context(), request()); err != nil || set == nil {
+		if set, err = client.Fetch(t.Context(), defaultRequest()); err != nil || set == nil {
 			t.Errorf("healed: %v", err)
 		}
 	})
@@ -64,15 +64,15 @@ func TestRetries(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				b := newBedAt(t, time.Now, nil)
-				client := b.client(t, nil)
+				b := newFixtureAt(t, time.Now, nil)
+				client := b.newClient(t, nil)
 				b.server.Inject(pcsserver.PCKCRL, tc.times, tc.fault)
 				start := time.Now()
-				set, err := client.Fetch(t.Context(), request())
+				set, err := client.Fetch(t.Context(), defaultRequest())
 				if took := time.Since(start); took < tc.least || took > tc.most {
 					t.Errorf("took %v, want %v to %v", took, tc.least, tc.most)
 				}
-				if n := b.count(pcsserver.PCKCRL); n != tc.attempts {
+				if n := b.countRequests(pcsserver.PCKCRL); n != tc.attempts {
 					t.Errorf("%d attempts, want %d", n, tc.attempts)
 				}
 				if tc.is == nil {
@@ -81,7 +81,7 @@ func TestRetries(t *testing.T) {
 					}
 					return
 				}
-				wants(t, tc.name, set, err, tc.is)
+				checkError(t, tc.name, set, err, tc.is)
 				if e, _ := errors.AsType[*pcs.Error](err); e.Attempts != tc.attempts && tc.is != pcs.ErrContent {
 					t.Errorf("%v says %d attempts", err, e.Attempts)
 				}
@@ -95,13 +95,13 @@ func TestRetries(t *testing.T) {
 func TestNotFound(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
+		b := newFixtureAt(t, time.Now, nil)
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(404))
 		for url, attempts := range map[string]int{pcs.IntelURL: 1, "https://pccs.test:8081": 4} {
-			before := b.count(pcsserver.TCBInfo)
-			_, err := b.client(t, func(c *pcs.Config) { c.BaseURL = url }).Fetch(t.Context(), request())
-			if !errors.Is(err, pcs.ErrNotFound) || b.count(pcsserver.TCBInfo)-before != attempts {
-				t.Errorf("%s: %d attempts, %v; want %d and ErrNotFound", url, b.count(pcsserver.TCBInfo)-before, err, attempts)
+			before := b.countRequests(pcsserver.TCBInfo)
+			_, err := b.newClient(t, func(c *pcs.Config) { c.BaseURL = url }).Fetch(t.Context(), defaultRequest())
+			if !errors.Is(err, pcs.ErrNotFound) || b.countRequests(pcsserver.TCBInfo)-before != attempts {
+				t.Errorf("%s: %d attempts, %v; want %d and ErrNotFound", url, b.countRequests(pcsserver.TCBInfo)-before, err, attempts)
 			}
 			if said := strings.Contains(err.Error(), "cannot reach Intel's service"); said != (attempts > 1) {
 				t.Errorf("%s: got %v, want the hint about reaching Intel only for a PCCS", url, err)
@@ -117,12 +117,12 @@ func TestCancel(t *testing.T) {
 		"during an attempt": pcsserver.Slow(10 * time.Second), "during a wait": pcsserver.RetryAfter(429, "10"),
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			b := newBedAt(t, time.Now, nil)
+			b := newFixtureAt(t, time.Now, nil)
 			b.server.Inject(pcsserver.TCBInfo, -1, fault)
 			ctx, cancel := context.WithCancel(t.Context())
 			time.AfterFunc(time.Second, cancel)
 			start := time.Now()
-			set, err := b.client(t, nil).Fetch(ctx, request())
+			set, err := b.newClient(t, nil).Fetch(ctx, defaultRequest())
 			if set != nil || err == nil || time.Since(start) != time.Second {
 				t.Errorf("%s: %v after %v", name, err, time.Since(start))
 			}
@@ -134,14 +134,14 @@ func TestCancel(t *testing.T) {
 func TestTimeoutOfSet(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
+		b := newFixtureAt(t, time.Now, nil)
 		for _, d := range []pcsserver.Document{pcsserver.TCBInfo, pcsserver.QEIdentity, pcsserver.PCKCRL, pcsserver.RootCRL} {
 			b.server.Inject(d, -1, pcsserver.Slow(4*time.Second))
 		}
-		client := b.client(t, func(c *pcs.Config) { c.Timeout = 10 * time.Second })
+		client := b.newClient(t, func(c *pcs.Config) { c.Timeout = 10 * time.Second })
 		start := time.Now()
-		set, err := client.Fetch(t.Context(), request())
-		wants(t, "slow set", set, err, pcs.ErrTimeout)
+		set, err := client.Fetch(t.Context(), defaultRequest())
+		checkError(t, "slow set", set, err, pcs.ErrTimeout)
 		if took := time.Since(start); took != 10*time.Second {
 			t.Errorf("Fetch took %v, want 10s", took)
 		}
@@ -152,17 +152,17 @@ func TestTimeoutOfSet(t *testing.T) {
 func TestBrokenTransport(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
+		b := newFixtureAt(t, time.Now, nil)
 		n := 0
-		client := b.client(t, func(c *pcs.Config) {
+		client := b.newClient(t, func(c *pcs.Config) {
 			c.Attempts = 3
 			c.HTTPClient = &http.Client{Transport: roundTrip(func(*http.Request) (*http.Response, error) {
 				n++
 				return nil, errors.New("no route to host")
 			})}
 		})
-		set, err := client.Fetch(t.Context(), request())
-		wants(t, "no route", set, err, pcs.ErrUnreachable)
+		set, err := client.Fetch(t.Context(), defaultRequest())
+		checkError(t, "no route", set, err, pcs.ErrUnreachable)
 		if n != 3 {
 			t.Errorf("%d attempts, want 3", n)
 		}

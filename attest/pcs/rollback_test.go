@@ -14,7 +14,7 @@ import (
 // them, also after a restart.
 func TestRollback(t *testing.T) {
 	t.Parallel()
-	older := pcsserver.AsOf(birth.Add(-2 * day))
+	older := pcsserver.AsOf(startTime.Add(-2 * day))
 	for _, tc := range []struct {
 		document pcsserver.Document
 		what     string
@@ -25,29 +25,29 @@ func TestRollback(t *testing.T) {
 		{pcsserver.RootCRL, "date of the root revocation list"},
 	} {
 		for _, restart := range []bool{false, true} {
-			b := newBed(t, nil)
+			b := newFixture(t, nil)
 			dir := t.TempDir()
 			with := func(c *pcs.SourceConfig) { c.Dir = dir }
-			source := b.source(t, b.client(t, nil), with)
-			good, err := source.Get(t.Context(), request())
+			source := b.newSource(t, b.newClient(t, nil), with)
+			good, err := source.Get(t.Context(), defaultRequest())
 			if err != nil {
 				t.Fatal(err)
 			}
 			if restart {
-				source = b.source(t, b.client(t, nil), with)
+				source = b.newSource(t, b.newClient(t, nil), with)
 			}
 			b.server.Inject(tc.document, -1, older)
-			set, err := source.Refresh(t.Context(), request())
-			wants(t, tc.what, set, err, pcs.ErrRollback)
+			set, err := source.Refresh(t.Context(), defaultRequest())
+			checkError(t, tc.what, set, err, pcs.ErrRollback)
 			if e, ok := errors.AsType[*pcs.RollbackError](err); !ok || e.What != tc.what || !strings.Contains(err.Error(), "refresh the cache") {
 				t.Errorf("older %s: got %v, want a RollbackError that names it and advises a refresh", tc.what, err)
 			}
 			// The cached set is still served, and can still be refreshed.
-			if set, err = source.Get(t.Context(), request()); err != nil || set.Report.Set != good.Report.Set {
+			if set, err = source.Get(t.Context(), defaultRequest()); err != nil || set.Report.Set != good.Report.Set {
 				t.Errorf("after a rollback of the %s, Get did not return the cached set (error: %v)", tc.what, err)
 			}
 			b.server.Inject(tc.document, 0, older)
-			if _, err = source.Refresh(t.Context(), request()); err != nil {
+			if _, err = source.Refresh(t.Context(), defaultRequest()); err != nil {
 				t.Errorf("%s, the same again: %v", tc.what, err)
 			}
 		}
@@ -57,26 +57,26 @@ func TestRollback(t *testing.T) {
 // Collateral that hides a TCB recovery is refused for its lower evaluation number, even after the cached set has expired.
 func TestRollbackOfRecovery(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	if err := b.pki.Recover(birth); err != nil {
+	b := newFixture(t, nil)
+	if err := b.pki.Recover(startTime); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
 	with := func(c *pcs.SourceConfig) { c.Dir = dir }
-	if _, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request()); err != nil {
+	if _, err := b.newSource(t, b.newClient(t, nil), with).Get(t.Context(), defaultRequest()); err != nil {
 		t.Fatal(err)
 	}
 	b.skew.Store(int64(40 * day))
 	// The same Intel without the recovery: its documents are newer in every date, and genuine.
-	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: birth})
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: startTime})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if b.server, err = pcsserver.New(pcsserver.Config{PKI: pki, Clock: b.now}); err != nil {
+	if b.server, err = pcsserver.New(pcsserver.Config{PKI: pki, Clock: b.currentTime}); err != nil {
 		t.Fatal(err)
 	}
-	set, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request())
-	wants(t, "hidden recovery", set, err, pcs.ErrRollback)
+	set, err := b.newSource(t, b.newClient(t, nil), with).Get(t.Context(), defaultRequest())
+	checkError(t, "hidden recovery", set, err, pcs.ErrRollback)
 	if e, ok := errors.AsType[*pcs.RollbackError](err); !ok || !strings.Contains(e.What, "evaluation number") {
 		t.Errorf("got %v, want a RollbackError about the evaluation number", err)
 	}

@@ -22,10 +22,10 @@ import (
 // Source.Collateral has the signature that nodes and attesters need, fetches each set once, and returns copies.
 func TestSourceCollateralForQuotes(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	var source func(ctx context.Context, quote []byte) (*attest.Collateral, error) = b.source(t, b.client(t, nil), nil).Collateral
+	b := newFixture(t, nil)
+	var source func(ctx context.Context, quote []byte) (*attest.Collateral, error) = b.newSource(t, b.newClient(t, nil), nil).Collateral
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		raw := b.quote(t, tee, "")
+		raw := b.newQuote(t, tee, "")
 		q, err := attest.Parse(raw)
 		if err != nil {
 			t.Fatal(err)
@@ -35,7 +35,7 @@ func TestSourceCollateralForQuotes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := b.verifier.Verify(q, c, b.now()); err != nil {
+			if _, err := b.verifier.Verify(q, c, b.currentTime()); err != nil {
 				t.Fatal(err)
 			}
 			clear(c.TCBInfo) // the caller's own copy
@@ -45,20 +45,20 @@ func TestSourceCollateralForQuotes(t *testing.T) {
 		t.Errorf("%d requests for two sets", n)
 	}
 	c, err := source(t.Context(), []byte("quote"))
-	wants(t, "no quote", c, err, pcs.ErrRequest)
+	checkError(t, "no quote", c, err, pcs.ErrRequest)
 }
 
 // Concurrent callers with the same request share one fetch. A caller that gives up does not disturb the others.
 func TestSingleFlight(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
-		source := b.source(t, b.client(t, nil), nil)
+		b := newFixtureAt(t, time.Now, nil)
+		source := b.newSource(t, b.newClient(t, nil), nil)
 		defer source.Close()
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Slow(time.Second))
 		var wg sync.WaitGroup
 		for i := range 50 {
-			r := request()
+			r := defaultRequest()
 			if i%2 == 1 {
 				r.Update = pcs.Early
 			}
@@ -71,11 +71,11 @@ func TestSingleFlight(t *testing.T) {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 			defer cancel()
-			set, err := source.Get(ctx, request())
-			wants(t, "impatient", set, err, pcs.ErrTimeout)
+			set, err := source.Get(ctx, defaultRequest())
+			checkError(t, "impatient", set, err, pcs.ErrTimeout)
 		})
 		wg.Wait()
-		if n := b.count(pcsserver.TCBInfo); n != 2 {
+		if n := b.countRequests(pcsserver.TCBInfo); n != 2 {
 			t.Errorf("%d fetches for two requests", n)
 		}
 	})
@@ -85,15 +85,15 @@ func TestSingleFlight(t *testing.T) {
 func TestTooManyFlights(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
-		source := b.source(t, b.client(t, nil), nil)
+		b := newFixtureAt(t, time.Now, nil)
+		source := b.newSource(t, b.newClient(t, nil), nil)
 		defer source.Close()
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Slow(time.Second))
 		var wg sync.WaitGroup
 		var mu sync.Mutex
 		busy := 0
 		for i := range 100 {
-			r := request()
+			r := defaultRequest()
 			r.FMSPC[5] = byte(i)
 			wg.Go(func() {
 				_, err := source.Get(t.Context(), r)
@@ -107,7 +107,7 @@ func TestTooManyFlights(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		if n := b.count(pcsserver.TCBInfo); n != 32 || busy != 68 {
+		if n := b.countRequests(pcsserver.TCBInfo); n != 32 || busy != 68 {
 			t.Errorf("%d fetches and %d refusals, want 32 and 68", n, busy)
 		}
 	})
@@ -118,13 +118,13 @@ func TestTooManyFlights(t *testing.T) {
 func TestRenewal(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
+		b := newFixtureAt(t, time.Now, nil)
 		var log bytes.Buffer
-		source := b.source(t, b.client(t, nil), func(c *pcs.SourceConfig) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
+		source := b.newSource(t, b.newClient(t, nil), func(c *pcs.SourceConfig) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
 		defer source.Close()
 		get := func() time.Time {
 			t.Helper()
-			set, err := source.Get(t.Context(), request())
+			set, err := source.Get(t.Context(), defaultRequest())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -134,12 +134,12 @@ func TestRenewal(t *testing.T) {
 		first := get()
 		time.Sleep(17 * time.Hour)
 		get()
-		if b.count(pcsserver.TCBInfo) != 1 {
+		if b.countRequests(pcsserver.TCBInfo) != 1 {
 			t.Fatal("renewed long before MaxAge")
 		}
 		time.Sleep(8 * time.Hour)
-		if stale := get(); !stale.Equal(first) || b.count(pcsserver.TCBInfo) != 2 {
-			t.Fatalf("at MaxAge: issued %v, %d fetches", stale, b.count(pcsserver.TCBInfo))
+		if stale := get(); !stale.Equal(first) || b.countRequests(pcsserver.TCBInfo) != 2 {
+			t.Fatalf("at MaxAge: issued %v, %d fetches", stale, b.countRequests(pcsserver.TCBInfo))
 		}
 		if fresh := get(); !fresh.Equal(first.Add(day)) {
 			t.Fatalf("after the renewal: issued %v", fresh)
@@ -147,13 +147,13 @@ func TestRenewal(t *testing.T) {
 		// During an outage the old set is served, and renewal is attempted every few minutes instead of on each call.
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(503))
 		time.Sleep(25 * time.Hour)
-		before := b.count(pcsserver.TCBInfo)
+		before := b.countRequests(pcsserver.TCBInfo)
 		for range 600 {
 			get()
 			time.Sleep(time.Second)
 		}
 		time.Sleep(time.Minute) // an attempt is four requests, and the last attempt may have just begun
-		if n := b.count(pcsserver.TCBInfo) - before; n < 4 || n > 12 || n%4 != 0 {
+		if n := b.countRequests(pcsserver.TCBInfo) - before; n < 4 || n > 12 || n%4 != 0 {
 			t.Errorf("%d requests in ten minutes, want 4, 8 or 12", n)
 		}
 		if !strings.Contains(log.String(), "using the previous set until it expires") {
@@ -162,12 +162,12 @@ func TestRenewal(t *testing.T) {
 		time.Sleep(27 * day)
 		get()
 		time.Sleep(3 * day)
-		set, err := source.Get(t.Context(), request())
-		wants(t, "expired and away", set, err, pcs.ErrServer)
+		set, err := source.Get(t.Context(), defaultRequest())
+		checkError(t, "expired and away", set, err, pcs.ErrServer)
 		// The service recovers. The cached failure expires after a few seconds.
 		b.server.Inject(pcsserver.TCBInfo, 0, pcsserver.Fault{})
-		set, err = source.Get(t.Context(), request())
-		wants(t, "at once", set, err, pcs.ErrServer)
+		set, err = source.Get(t.Context(), defaultRequest())
+		checkError(t, "at once", set, err, pcs.ErrServer)
 		time.Sleep(11 * time.Second)
 		get()
 	})
@@ -177,21 +177,21 @@ func TestRenewal(t *testing.T) {
 func TestRetryAfterIsRemembered(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
-		source := b.source(t, b.client(t, nil), nil)
+		b := newFixtureAt(t, time.Now, nil)
+		source := b.newSource(t, b.newClient(t, nil), nil)
 		defer source.Close()
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.RetryAfter(429, "120"))
 		for range 119 {
-			set, err := source.Get(t.Context(), request())
-			wants(t, "limited", set, err, pcs.ErrRateLimited)
+			set, err := source.Get(t.Context(), defaultRequest())
+			checkError(t, "limited", set, err, pcs.ErrRateLimited)
 			time.Sleep(time.Second)
 		}
-		if n := b.count(pcsserver.TCBInfo); n != 1 {
+		if n := b.countRequests(pcsserver.TCBInfo); n != 1 {
 			t.Errorf("%d requests in two minutes", n)
 		}
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Fault{})
 		time.Sleep(2 * time.Second)
-		if _, err := source.Get(t.Context(), request()); err != nil {
+		if _, err := source.Get(t.Context(), defaultRequest()); err != nil {
 			t.Error(err)
 		}
 	})
@@ -200,17 +200,17 @@ func TestRetryAfterIsRemembered(t *testing.T) {
 // The disk cache survives a restart, and a damaged file is replaced by one new fetch.
 func TestDiskCache(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
 	with := func(c *pcs.SourceConfig) { c.Dir = dir }
 	// fetch gets the set from a new source, and returns how often that asked the service.
 	fetch := func() int {
 		t.Helper()
-		before := b.count(pcsserver.TCBInfo)
-		if _, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request()); err != nil {
+		before := b.countRequests(pcsserver.TCBInfo)
+		if _, err := b.newSource(t, b.newClient(t, nil), with).Get(t.Context(), defaultRequest()); err != nil {
 			t.Fatal(err)
 		}
-		return b.count(pcsserver.TCBInfo) - before
+		return b.countRequests(pcsserver.TCBInfo) - before
 	}
 	if fetch() != 1 || fetch() != 0 || fetch() != 0 {
 		t.Fatal("the cache does not survive a restart")
@@ -220,7 +220,7 @@ func TestDiskCache(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := b.pki.Collateral(attest.SGX, [6]byte{1}, birth)
+	other, err := b.pki.Collateral(attest.SGX, [6]byte{1}, startTime)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -230,7 +230,7 @@ func TestDiskCache(t *testing.T) {
 	}
 	damaged := 0
 	for name, raw := range map[string][]byte{
-		"empty": {}, "half": good[:len(good)/2], "bit": flip(good, len(good)/3), "signature": flip(good, len(good)/8),
+		"empty": {}, "half": good[:len(good)/2], "bit": flipBit(good, len(good)/3), "signature": flipBit(good, len(good)/8),
 		"zeros": make([]byte, len(good)), "trailing": append(bytes.Clone(good), 'x'), "another platform's": foreign,
 		"huge": bytes.Repeat([]byte{' '}, attest.MaxCollateral+1),
 	} {
@@ -274,8 +274,8 @@ func TestDiskCache(t *testing.T) {
 	}
 }
 
-// flip changes one bit.
-func flip(raw []byte, at int) []byte {
+// flipBit changes one bit.
+func flipBit(raw []byte, at int) []byte {
 	raw = bytes.Clone(raw)
 	raw[at] ^= 1
 	return raw
@@ -284,28 +284,28 @@ func flip(raw []byte, at int) []byte {
 // TestExpiredCache restarts after the cached set has expired.
 func TestExpiredCache(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
 	with := func(c *pcs.SourceConfig) { c.Dir = dir }
-	if _, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request()); err != nil {
+	if _, err := b.newSource(t, b.newClient(t, nil), with).Get(t.Context(), defaultRequest()); err != nil {
 		t.Fatal(err)
 	}
 	b.skew.Store(int64(31 * day))
 	b.server.Inject(pcsserver.TCBInfo, 1, pcsserver.Status(410))
-	set, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request())
-	wants(t, "expired", set, err, pcs.ErrGone)
-	if _, err := b.source(t, b.client(t, nil), with).Get(t.Context(), request()); err != nil {
+	set, err := b.newSource(t, b.newClient(t, nil), with).Get(t.Context(), defaultRequest())
+	checkError(t, "expired", set, err, pcs.ErrGone)
+	if _, err := b.newSource(t, b.newClient(t, nil), with).Get(t.Context(), defaultRequest()); err != nil {
 		t.Error(err)
 	}
 	// Reading the expired set from disk again must not evict the cached failure.
 	b.skew.Store(int64(70 * day))
 	b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(410))
-	source, before := b.source(t, b.client(t, nil), with), b.count(pcsserver.TCBInfo)
+	source, before := b.newSource(t, b.newClient(t, nil), with), b.countRequests(pcsserver.TCBInfo)
 	for range 5 {
-		set, err = source.Get(t.Context(), request())
-		wants(t, "expired again", set, err, pcs.ErrGone)
+		set, err = source.Get(t.Context(), defaultRequest())
+		checkError(t, "expired again", set, err, pcs.ErrGone)
 	}
-	if n := b.count(pcsserver.TCBInfo) - before; n != 1 {
+	if n := b.countRequests(pcsserver.TCBInfo) - before; n != 1 {
 		t.Errorf("%d requests for five calls, want 1", n)
 	}
 }
@@ -313,19 +313,19 @@ func TestExpiredCache(t *testing.T) {
 // If the disk cache cannot be written, the source logs that and still returns the collateral.
 func TestDiskFails(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := filepath.Join(t.TempDir(), "cache")
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	var log bytes.Buffer
-	source := b.source(t, b.client(t, nil), func(c *pcs.SourceConfig) {
+	source := b.newSource(t, b.newClient(t, nil), func(c *pcs.SourceConfig) {
 		c.Dir, c.Logger = dir, slog.New(slog.NewTextHandler(&log, nil))
 	})
 	if err := os.Remove(dir); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := source.Get(t.Context(), request()); err != nil {
+	if _, err := source.Get(t.Context(), defaultRequest()); err != nil {
 		t.Error(err)
 	}
 	if !strings.Contains(log.String(), "could not write to the disk cache") {
@@ -336,8 +336,8 @@ func TestDiskFails(t *testing.T) {
 // A source verifies the set that its Fetcher returns, and computes the report itself.
 func TestFetcherIsNotTrusted(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	good, err := b.client(t, nil).Fetch(t.Context(), request())
+	b := newFixture(t, nil)
+	good, err := b.newClient(t, nil).Fetch(t.Context(), defaultRequest())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -352,7 +352,7 @@ func TestFetcherIsNotTrusted(t *testing.T) {
 		"forged report":  {func(s *pcs.Set) { s.Report = nil }, nil},
 		"nothing at all": {nil, pcs.ErrMismatch},
 	} {
-		source := b.source(t, fetcherFunc(func(context.Context, pcs.Request) (*pcs.Set, error) {
+		source := b.newSource(t, fetcherFunc(func(context.Context, pcs.Request) (*pcs.Set, error) {
 			if tc.change == nil {
 				return nil, nil
 			}
@@ -360,9 +360,9 @@ func TestFetcherIsNotTrusted(t *testing.T) {
 			tc.change(&set)
 			return &set, nil
 		}), nil)
-		set, err := source.Get(t.Context(), request())
+		set, err := source.Get(t.Context(), defaultRequest())
 		if tc.is != nil {
-			wants(t, name, set, err, tc.is)
+			checkError(t, name, set, err, tc.is)
 		} else if err != nil || set.Report == nil || set.Report.Set != good.Report.Set {
 			t.Errorf("%s: Get = %+v, %v; want a recomputed report", name, set, err)
 		}
@@ -373,13 +373,13 @@ func TestFetcherIsNotTrusted(t *testing.T) {
 func TestClose(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBedAt(t, time.Now, nil)
-		source := b.source(t, b.client(t, nil), nil)
+		b := newFixtureAt(t, time.Now, nil)
+		source := b.newSource(t, b.newClient(t, nil), nil)
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Slow(time.Hour))
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			set, err := source.Get(t.Context(), request())
-			wants(t, "waiting", set, err, pcs.ErrClosed)
+			set, err := source.Get(t.Context(), defaultRequest())
+			checkError(t, "waiting", set, err, pcs.ErrClosed)
 		})
 		synctest.Wait()
 		start := time.Now()
@@ -390,10 +390,10 @@ func TestClose(t *testing.T) {
 		if time.Since(start) != 0 {
 			t.Errorf("Close took %v, want no delay", time.Since(start))
 		}
-		set, err := source.Get(t.Context(), request())
-		wants(t, "after Close", set, err, pcs.ErrClosed)
-		set, err = source.Refresh(t.Context(), request())
-		wants(t, "refresh after Close", set, err, pcs.ErrClosed)
+		set, err := source.Get(t.Context(), defaultRequest())
+		checkError(t, "after Close", set, err, pcs.ErrClosed)
+		set, err = source.Refresh(t.Context(), defaultRequest())
+		checkError(t, "refresh after Close", set, err, pcs.ErrClosed)
 		if err := source.Close(); err != nil {
 			t.Error(err)
 		}
@@ -403,21 +403,21 @@ func TestClose(t *testing.T) {
 // A flood of failing requests evicts earlier failures from memory, but not a valid set.
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	good, err := b.client(t, nil).Fetch(t.Context(), request())
+	b := newFixture(t, nil)
+	good, err := b.newClient(t, nil).Fetch(t.Context(), defaultRequest())
 	if err != nil {
 		t.Fatal(err)
 	}
 	fetches := map[pcs.Request]int{}
-	source := b.source(t, fetcherFunc(func(_ context.Context, r pcs.Request) (*pcs.Set, error) {
+	source := b.newSource(t, fetcherFunc(func(_ context.Context, r pcs.Request) (*pcs.Set, error) {
 		fetches[r]++
-		if r != request() {
+		if r != defaultRequest() {
 			return nil, fmt.Errorf("%w: platform %x", pcs.ErrNotFound, r.FMSPC)
 		}
 		return good, nil
 	}), nil)
 	for i := range 1000 {
-		r := request()
+		r := defaultRequest()
 		if _, err := source.Get(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
@@ -426,10 +426,10 @@ func TestMemoryIsBounded(t *testing.T) {
 			t.Fatalf("unknown platform: got %v, want ErrNotFound", err)
 		}
 	}
-	if n := fetches[request()]; n != 1 {
+	if n := fetches[defaultRequest()]; n != 1 {
 		t.Errorf("the good set was fetched %d times", n)
 	}
-	r := request()
+	r := defaultRequest()
 	r.FMSPC = [6]byte{1}
 	if _, err := source.Get(t.Context(), r); err == nil || fetches[r] != 2 {
 		t.Errorf("a thousand failures are remembered: %d fetches, %v", fetches[r], err)
@@ -438,8 +438,8 @@ func TestMemoryIsBounded(t *testing.T) {
 
 func TestSourceConfig(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
-	client := b.client(t, nil)
+	b := newFixture(t, nil)
+	client := b.newClient(t, nil)
 	for name, tc := range map[string]struct {
 		config pcs.SourceConfig
 		is     error
@@ -452,7 +452,7 @@ func TestSourceConfig(t *testing.T) {
 		"no directory": {pcs.SourceConfig{Fetcher: client, Verifier: b.verifier, Dir: filepath.Join(t.TempDir(), "x")}, pcs.ErrDisk},
 	} {
 		source, err := pcs.NewSource(tc.config)
-		wants(t, name, nil, err, tc.is)
+		checkError(t, name, nil, err, tc.is)
 		if source != nil {
 			t.Errorf("%s: got a source together with the error", name)
 		}
@@ -463,29 +463,29 @@ func TestSourceConfig(t *testing.T) {
 func TestImportWhileRunning(t *testing.T) {
 	t.Parallel()
 	for _, expired := range []bool{false, true} {
-		b := newBed(t, nil)
+		b := newFixture(t, nil)
 		dir := t.TempDir()
-		source := b.source(t, b.client(t, func(c *pcs.Config) { c.Attempts = 1 }), func(c *pcs.SourceConfig) { c.Dir = dir })
+		source := b.newSource(t, b.newClient(t, func(c *pcs.Config) { c.Attempts = 1 }), func(c *pcs.SourceConfig) { c.Dir = dir })
 		if expired {
-			if _, err := source.Get(t.Context(), request()); err != nil {
+			if _, err := source.Get(t.Context(), defaultRequest()); err != nil {
 				t.Fatal(err)
 			}
 			b.skew.Store(int64(31 * day))
 		}
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(503))
-		set, err := source.Get(t.Context(), request())
-		wants(t, "away", set, err, pcs.ErrServer)
+		set, err := source.Get(t.Context(), defaultRequest())
+		checkError(t, "away", set, err, pcs.ErrServer)
 		b.server.Inject(pcsserver.TCBInfo, 0, pcsserver.Fault{})
-		carried, raw := b.bundle(t, request())
+		carried, raw := b.fetchBundle(t, defaultRequest())
 		b.server.Inject(pcsserver.TCBInfo, -1, pcsserver.Status(503))
-		if _, err := b.open(t, dir, nil).Import(raw, carried.PCKIssuer); err != nil {
+		if _, err := b.openDirectory(t, dir, nil).Import(raw, carried.PCKIssuer); err != nil {
 			t.Fatal(err)
 		}
-		before := b.count(pcsserver.TCBInfo)
-		if set, err = source.Get(t.Context(), request()); err != nil || set.Report.Set != carried.Report.Set {
+		before := b.countRequests(pcsserver.TCBInfo)
+		if set, err = source.Get(t.Context(), defaultRequest()); err != nil || set.Report.Set != carried.Report.Set {
 			t.Errorf("expired %v: %v", expired, err)
 		}
-		if b.count(pcsserver.TCBInfo) != before {
+		if b.countRequests(pcsserver.TCBInfo) != before {
 			t.Error("the service was asked")
 		}
 	}
@@ -495,20 +495,20 @@ func TestImportWhileRunning(t *testing.T) {
 // contain a revocation.
 func TestNewerSetOnDisk(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, nil)
+	b := newFixture(t, nil)
 	dir := t.TempDir()
-	source := b.source(t, b.client(t, nil), func(c *pcs.SourceConfig) { c.Dir = dir })
-	if _, err := source.Get(t.Context(), request()); err != nil {
+	source := b.newSource(t, b.newClient(t, nil), func(c *pcs.SourceConfig) { c.Dir = dir })
+	if _, err := source.Get(t.Context(), defaultRequest()); err != nil {
 		t.Fatal(err)
 	}
 	b.skew.Add(int64(3 * day))
-	newest, _ := b.bundle(t, request())
-	if err := b.open(t, dir, nil).Save(newest); err != nil {
+	newest, _ := b.fetchBundle(t, defaultRequest())
+	if err := b.openDirectory(t, dir, nil).Save(newest); err != nil {
 		t.Fatal(err)
 	}
 	b.lag.Store(int64(day)) // newer than what the source has in memory, and older than the file
 	for i, get := range []func(context.Context, pcs.Request) (*pcs.Set, error){source.Refresh, source.Get} {
-		set, err := get(t.Context(), request())
+		set, err := get(t.Context(), defaultRequest())
 		if err != nil || set.Report.Set.TCBInfoIssueDate.Before(newest.Report.Set.TCBInfoIssueDate) {
 			t.Errorf("call %d did not return the newer set from the disk (error: %v)", i, err)
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/attest/pcs"
 )
 
-// issue creates a certificate that is signed by the given issuer, or self-signed if that is nil.
-func issue(t *testing.T, template *x509.Certificate, by *tls.Certificate) tls.Certificate {
+// issueCertificate creates a certificate that is signed by the given issuer, or self-signed if that is nil.
+func issueCertificate(t *testing.T, template *x509.Certificate, by *tls.Certificate) tls.Certificate {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -55,13 +55,13 @@ func TestOwnCertificate(t *testing.T) {
 	isCA := func(c *x509.Certificate) {
 		c.IsCA, c.BasicConstraintsValid, c.KeyUsage = true, true, x509.KeyUsageCertSign
 	}
-	stock := issue(t, template("PCCS", nil), nil)
-	twin := issue(t, template("PCCS", nil), nil)
-	expired := issue(t, template("PCCS", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), nil)
-	ca := issue(t, template("CA", isCA), nil)
-	named := issue(t, template("PCCS", func(c *x509.Certificate) { c.DNSNames = []string{"localhost"} }), &ca)
-	other := issue(t, template("PCCS", func(c *x509.Certificate) { c.DNSNames = []string{"pccs.example"} }), &ca)
-	nameless := issue(t, template("localhost", nil), &ca)
+	stock := issueCertificate(t, template("PCCS", nil), nil)
+	twin := issueCertificate(t, template("PCCS", nil), nil)
+	expired := issueCertificate(t, template("PCCS", func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), nil)
+	ca := issueCertificate(t, template("CA", isCA), nil)
+	named := issueCertificate(t, template("PCCS", func(c *x509.Certificate) { c.DNSNames = []string{"localhost"} }), &ca)
+	other := issueCertificate(t, template("PCCS", func(c *x509.Certificate) { c.DNSNames = []string{"pccs.example"} }), &ca)
+	nameless := issueCertificate(t, template("localhost", nil), &ca)
 
 	for _, c := range []struct {
 		name            string
@@ -78,7 +78,7 @@ func TestOwnCertificate(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := newBed(t, nil)
+			b := newFixture(t, nil)
 			server := httptest.NewUnstartedServer(b.server)
 			server.Config.ErrorLog = log.New(io.Discard, "", 0)
 			server.TLS = &tls.Config{Certificates: []tls.Certificate{c.serves}}
@@ -88,18 +88,18 @@ func TestOwnCertificate(t *testing.T) {
 			roots := x509.NewCertPool()
 			roots.AddCert(c.trusted.Leaf)
 			client, err := pcs.NewClient(pcs.Config{Verifier: b.verifier, BaseURL: url, RootCRLURL: url + "/IntelSGXRootCA.der",
-				RootCAs: roots, Clock: b.now, Attempts: 1})
+				RootCAs: roots, Clock: b.currentTime, Attempts: 1})
 			if err != nil {
 				t.Fatal(err)
 			}
-			set, err := client.Fetch(t.Context(), request())
+			set, err := client.Fetch(t.Context(), defaultRequest())
 			if c.wrong == "" {
 				if err != nil {
 					t.Error(err)
 				}
 				return
 			}
-			wants(t, c.name, set, err, pcs.ErrTLS)
+			checkError(t, c.name, set, err, pcs.ErrTLS)
 			if !strings.Contains(err.Error(), c.wrong) {
 				t.Errorf("%v does not say %q", err, c.wrong)
 			}

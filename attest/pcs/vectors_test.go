@@ -58,7 +58,7 @@ func TestIntelsCollateral(t *testing.T) {
 		hosts := map[string]int{}
 		client, err := pcs.NewClient(pcs.Config{
 			Verifier: verifier, Clock: func() time.Time { return now },
-			HTTPClient: &http.Client{Transport: memory{http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			HTTPClient: &http.Client{Transport: memoryTransport{http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				hosts[r.URL.Host]++
 				part, ok := served[r.URL.Path]
 				if !ok {

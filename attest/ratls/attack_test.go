@@ -39,21 +39,21 @@ var channelAttacks = []attack{
 
 // The attacks that DESIGN.md names, each a test of its own.
 
-func TestManInTheMiddle(t *testing.T)             { perform(t, attackMiddle) }
-func TestRelayOfServerEvidence(t *testing.T)      { perform(t, attackRelayServer) }
-func TestRelayOfClientEvidence(t *testing.T)      { perform(t, attackRelayClient) }
-func TestDiversionToSameMeasurement(t *testing.T) { perform(t, attackDiversion) }
-func TestDiversionOfEvidence(t *testing.T)        { perform(t, attackDivertEvidence) }
-func TestReplayOfOldEvidence(t *testing.T)        { perform(t, attackReplay) }
-func TestReflection(t *testing.T)                 { perform(t, attackReflection) }
-func TestSameKeyOnBothSides(t *testing.T)         { perform(t, attackSameKey) }
+func TestManInTheMiddle(t *testing.T)             { runAttack(t, attackMiddle) }
+func TestRelayOfServerEvidence(t *testing.T)      { runAttack(t, attackRelayServer) }
+func TestRelayOfClientEvidence(t *testing.T)      { runAttack(t, attackRelayClient) }
+func TestDiversionToSameMeasurement(t *testing.T) { runAttack(t, attackDiversion) }
+func TestDiversionOfEvidence(t *testing.T)        { runAttack(t, attackDivertEvidence) }
+func TestReplayOfOldEvidence(t *testing.T)        { runAttack(t, attackReplay) }
+func TestReflection(t *testing.T)                 { runAttack(t, attackReflection) }
+func TestSameKeyOnBothSides(t *testing.T)         { runAttack(t, attackSameKey) }
 
-// perform runs an attack, and checks that each side refuses it as expected.
-func perform(t *testing.T, run func(*testing.T, *bed) []refusal) {
+// runAttack runs an attack, and checks that each side refuses it as expected.
+func runAttack(t *testing.T, run func(*testing.T, *fixture) []refusal) {
 	t.Helper()
 	t.Parallel()
-	for _, r := range run(t, newBed(t)) {
-		if err := r.check(); err != nil {
+	for _, r := range run(t, newFixture(t)) {
+		if err := r.checkExpectation(); err != nil {
 			t.Error(err)
 		}
 	}
@@ -81,22 +81,22 @@ func TestEveryFieldIsBound(t *testing.T) {
 			if change == nil {
 				t.Fatal("this field of the binding has no attack in the table")
 			}
-			perform(t, attackBinding(change))
+			runAttack(t, attackBinding(change))
 		})
 	}
 }
 
 // attackMiddle puts a TLS-terminating proxy between client and server. If it worked, the host could read everything.
-func attackMiddle(t *testing.T, b *bed) []refusal {
-	serverAddr, server := serve(t, serverConfig(b, "node"))
-	l := loopback(t)
-	go proxy(t, l, serverAddr, func(*tls.Config) {})
-	conn, err := Client(t.Context(), dial(t, l.Addr().String()), clientConfig(b, "app"))
-	return both("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
+func attackMiddle(t *testing.T, b *fixture) []refusal {
+	serverAddr, server := serveHandshake(t, serverConfig(b, "node"))
+	l := listenLoopback(t)
+	go runTLSProxy(t, l, serverAddr, func(*tls.Config) {})
+	conn, err := Client(t.Context(), dialTCP(t, l.Addr().String()), clientConfig(b, "app"))
+	return expectBothSides("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
 }
 
-// proxy ends one TLS session and begins another, and passes on what goes through them.
-func proxy(t *testing.T, l net.Listener, to string, change func(*tls.Config)) {
+// runTLSProxy ends one TLS session and begins another, and passes on what goes through them.
+func runTLSProxy(t *testing.T, l net.Listener, to string, change func(*tls.Config)) {
 	victim, err := l.Accept()
 	if err != nil {
 		return
@@ -111,8 +111,8 @@ func proxy(t *testing.T, l net.Listener, to string, change func(*tls.Config)) {
 	out.Close()
 }
 
-// stolen returns an Attest function that fetches evidence from the genuine enclave at addr, over the host's own connection.
-func stolen(t *testing.T, addr string) func(context.Context, [64]byte) (Evidence, error) {
+// relayEvidenceFrom returns an Attest function that fetches evidence from the genuine enclave at addr, over the host's own connection.
+func relayEvidenceFrom(t *testing.T, addr string) func(context.Context, [64]byte) (Evidence, error) {
 	return func(context.Context, [64]byte) (Evidence, error) {
 		conn, _ := rawTLS(t, addr, nil)
 		return serverEvidence(conn)
@@ -131,71 +131,71 @@ func serverEvidence(conn *tls.Conn) (Evidence, error) {
 	return evidenceOf(hello.Evidence)
 }
 
-func attackRelayServer(t *testing.T, b *bed) []refusal {
-	genuine, _ := serve(t, serverConfig(b, "node"))
+func attackRelayServer(t *testing.T, b *fixture) []refusal {
+	genuine, _ := serveHandshake(t, serverConfig(b, "node"))
 	host := serverConfig(b, "node")
-	host.Attest, host.Verify = stolen(t, genuine), nil
-	c, s := meet(t, clientConfig(b, "app"), host)
-	return both("client", "host", c, s, ErrUnbound, CodeUnbound)
+	host.Attest, host.Verify = relayEvidenceFrom(t, genuine), nil
+	c, s := connectPair(t, clientConfig(b, "app"), host)
+	return expectBothSides("client", "host", c, s, ErrUnbound, CodeUnbound)
 }
 
 // attackRelayClient lures a client to the host's own genuine enclave, and presents the client's evidence to a node.
-func attackRelayClient(t *testing.T, b *bed) []refusal {
+func attackRelayClient(t *testing.T, b *fixture) []refusal {
 	lured := make(chan Evidence, 1)
 	lure := serverConfig(b, "host")
-	lure.Verify = capture(b, lured)
-	if c, s := meet(t, clientConfig(b, "app"), lure); c.err != nil || s.err != nil {
+	lure.Verify = captureEvidence(b, lured)
+	if c, s := connectPair(t, clientConfig(b, "app"), lure); c.err != nil || s.err != nil {
 		t.Fatalf("the lure itself failed: client %v, server %v", c.err, s.err)
 	}
 	host := clientConfig(b, "app")
 	host.Attest = func(context.Context, [64]byte) (Evidence, error) { return <-lured, nil }
-	c, s := meet(t, host, serverConfig(b, "node"))
-	return both("server", "host", s, c, ErrUnbound, CodeUnbound)
+	c, s := connectPair(t, host, serverConfig(b, "node"))
+	return expectBothSides("server", "host", s, c, ErrUnbound, CodeUnbound)
 }
 
 // attackDiversion redirects a client to an identical enclave on a machine that the host can attack more easily. The client
 // has pinned the key of the intended server.
-func attackDiversion(t *testing.T, b *bed) []refusal {
+func attackDiversion(t *testing.T, b *fixture) []refusal {
 	hash := must(KeyHash(must(NewKey()).Public()))
 	client := clientConfig(b, "app")
 	client.PeerKey = &hash
-	c, s := meet(t, client, serverConfig(b, "node")) // same image, own key
-	return []refusal{found("client", c.err, ErrPeerKey), found("other enclave", s.err, ErrTLS)}
+	c, s := connectPair(t, client, serverConfig(b, "node")) // same image, own key
+	return []refusal{expectError("client", c.err, ErrPeerKey), expectError("other enclave", s.err, ErrTLS)}
 }
 
 // attackDivertEvidence presents evidence for one node to another. The host has the leaf key, as it could with an enclave
 // that attests any report data on request.
-func attackDivertEvidence(t *testing.T, b *bed) []refusal {
+func attackDivertEvidence(t *testing.T, b *fixture) []refusal {
 	seen := make(chan Evidence, 1)
 	first := serverConfig(b, "node")
-	first.Verify = capture(b, seen)
+	first.Verify = captureEvidence(b, seen)
 	client := clientConfig(b, "app")
 	client.Key = must(NewKey())
-	if c, s := meet(t, client, first); c.err != nil || s.err != nil {
+	if c, s := connectPair(t, client, first); c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	client.Attest = func(context.Context, [64]byte) (Evidence, error) { return <-seen, nil }
-	c, s := meet(t, client, serverConfig(b, "node"))
-	return both("second node", "host", s, c, ErrUnbound, CodeUnbound)
+	c, s := connectPair(t, client, serverConfig(b, "node"))
+	return expectBothSides("second node", "host", s, c, ErrUnbound, CodeUnbound)
 }
 
 // attackReplay reuses evidence from an earlier connection with the same keys, so only the TLS exporter value differs.
-func attackReplay(t *testing.T, b *bed) []refusal {
+func attackReplay(t *testing.T, b *fixture) []refusal {
 	client, server := clientConfig(b, "app"), serverConfig(b, "node")
 	client.Key, server.Key = must(NewKey()), must(NewKey())
 	old := make(chan Evidence, 1)
-	server.Verify = capture(b, old)
-	if c, s := meet(t, client, server); c.err != nil || s.err != nil {
+	server.Verify = captureEvidence(b, old)
+	if c, s := connectPair(t, client, server); c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	client.Attest = func(context.Context, [64]byte) (Evidence, error) { return <-old, nil }
-	server.Verify = b.verify
-	c, s := meet(t, client, server)
-	return both("server", "host", s, c, ErrUnbound, CodeUnbound)
+	server.Verify = b.verifyEvidence
+	c, s := connectPair(t, client, server)
+	return expectBothSides("server", "host", s, c, ErrUnbound, CodeUnbound)
 }
 
-func attackReflection(t *testing.T, b *bed) []refusal {
-	addr, server := serve(t, serverConfig(b, "node"))
+func attackReflection(t *testing.T, b *fixture) []refusal {
+	addr, server := serveHandshake(t, serverConfig(b, "node"))
 	conn, _ := rawTLS(t, addr, nil)
 	ev, err := serverEvidence(conn)
 	if err != nil {
@@ -205,36 +205,36 @@ func attackReflection(t *testing.T, b *bed) []refusal {
 		t.Fatal(err)
 	}
 	err = readFrame(conn, kindAccept, &acceptFrame{})
-	return both("server", "host", <-server, outcome{err: err}, ErrUnbound, CodeUnbound)
+	return expectBothSides("server", "host", <-server, outcome{err: err}, ErrUnbound, CodeUnbound)
 }
 
-func attackSameKey(t *testing.T, b *bed) []refusal {
+func attackSameKey(t *testing.T, b *fixture) []refusal {
 	client, server := clientConfig(b, "node"), serverConfig(b, "node")
 	key := must(NewKey())
 	client.Key, server.Key = key, key
-	c, s := meet(t, client, server)
-	return []refusal{found("client", c.err, ErrSameKey), found("server", s.err, ErrTLS)}
+	c, s := connectPair(t, client, server)
+	return []refusal{expectError("client", c.err, ErrSameKey), expectError("server", s.err, ErrTLS)}
 }
 
 // attackBinding has a genuine enclave sign report data in which one field is not that of the connection.
-func attackBinding(change func(*binding)) func(*testing.T, *bed) []refusal {
-	return func(t *testing.T, b *bed) []refusal {
-		c, s := attestBy(t, b, change)
-		return both("server", "host", s, c, ErrUnbound, CodeUnbound)
+func attackBinding(change func(*binding)) func(*testing.T, *fixture) []refusal {
+	return func(t *testing.T, b *fixture) []refusal {
+		c, s := attestChangedBinding(t, b, change)
+		return expectBothSides("server", "host", s, c, ErrUnbound, CodeUnbound)
 	}
 }
 
-func attackNoEvidence(t *testing.T, b *bed) []refusal {
+func attackNoEvidence(t *testing.T, b *fixture) []refusal {
 	client := clientConfig(b, "app")
 	client.Attest = nil
-	c, s := meet(t, client, serverConfig(b, "node"))
-	return both("server", "host", s, c, ErrNoEvidence, CodeNoEvidence)
+	c, s := connectPair(t, client, serverConfig(b, "node"))
+	return expectBothSides("server", "host", s, c, ErrNoEvidence, CodeNoEvidence)
 }
 
-// attestBy speaks the client's part by hand, with a quote over a changed binding.
-func attestBy(t *testing.T, b *bed, change func(*binding)) (client, server outcome) {
+// attestChangedBinding speaks the client's part by hand, with a quote over a changed binding.
+func attestChangedBinding(t *testing.T, b *fixture, change func(*binding)) (client, server outcome) {
 	t.Helper()
-	addr, out := serve(t, serverConfig(b, "node"))
+	addr, out := serveHandshake(t, serverConfig(b, "node"))
 	conn, own := rawTLS(t, addr, nil)
 	if _, err := serverEvidence(conn); err != nil {
 		t.Fatal(err)
@@ -243,7 +243,7 @@ func attestBy(t *testing.T, b *bed, change func(*binding)) (client, server outco
 	bound := binding{Protocol: "app/1", Role: RoleClient, ClusterID: cluster, Epoch: 3,
 		Exporter: must(exporterOf(cs)), ClientKey: own, ServerKey: must(peerKeyHash(cs.PeerCertificates))}
 	change(&bound)
-	ev, err := b.attester("app")(t.Context(), bound.reportData())
+	ev, err := b.newAttester("app")(t.Context(), bound.reportData())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -261,14 +261,14 @@ func attestBy(t *testing.T, b *bed, change func(*binding)) (client, server outco
 // This is the control case for the attacks above: the unchanged binding is accepted.
 func TestUnchangedBindingPasses(t *testing.T) {
 	t.Parallel()
-	if c, s := attestBy(t, newBed(t), func(*binding) {}); c.err != nil || s.err != nil {
+	if c, s := attestChangedBinding(t, newFixture(t), func(*binding) {}); c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 }
 
 // attackResumption enables session tickets and a session cache, which our configuration disables. That leaves the check in
 // VerifyConnection as the only defence.
-func attackResumption(t *testing.T, b *bed) []refusal {
+func attackResumption(t *testing.T, b *fixture) []refusal {
 	client, server := must(newLeaf(nil)), must(newLeaf(nil))
 	careless := client.tlsConfig(&Config{})
 	careless.ClientSessionCache = tls.NewLRUClientSessionCache(4)
@@ -276,18 +276,18 @@ func attackResumption(t *testing.T, b *bed) []refusal {
 	careless.SessionTicketsDisabled = false
 	host := server.tlsConfig(&Config{})
 	host.SessionTicketsDisabled, host.VerifyConnection = false, nil
-	byClient, _ := twice(t, careless, host)
+	byClient, _ := connectAndResume(t, careless, host)
 	careless.VerifyConnection = nil // now the client is the host's
 	own := server.tlsConfig(&Config{})
 	own.SessionTicketsDisabled = false
-	_, byServer := twice(t, careless, own)
-	return []refusal{found("client", byClient, ErrTLS), found("server", byServer, ErrTLS)}
+	_, byServer := connectAndResume(t, careless, own)
+	return []refusal{expectError("client", byClient, ErrTLS), expectError("server", byServer, ErrTLS)}
 }
 
-// twice connects, reconnects with the session ticket, and returns both sides' errors from the second connection.
-func twice(t *testing.T, client, server *tls.Config) (cerr, serr error) {
+// connectAndResume connects, reconnects with the session ticket, and returns both sides' errors from the second connection.
+func connectAndResume(t *testing.T, client, server *tls.Config) (cerr, serr error) {
 	t.Helper()
-	l := loopback(t)
+	l := listenLoopback(t)
 	for range 2 {
 		done := make(chan error, 1)
 		go func() {
@@ -304,7 +304,7 @@ func twice(t *testing.T, client, server *tls.Config) (cerr, serr error) {
 			done <- err
 			io.Copy(io.Discard, raw)
 		}()
-		c := tls.Client(dial(t, l.Addr().String()), client)
+		c := tls.Client(dialTCP(t, l.Addr().String()), client)
 		if cerr = c.Handshake(); cerr == nil {
 			_, cerr = io.ReadFull(c, make([]byte, 1))
 		}
@@ -317,10 +317,10 @@ func twice(t *testing.T, client, server *tls.Config) (cerr, serr error) {
 // There is nothing to resume in the first place: neither side of ours keeps or issues a ticket.
 func TestNoTickets(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	cache := tls.NewLRUClientSessionCache(4)
 	for range 2 {
-		addr, out := serve(t, serverConfig(b, "node"))
+		addr, out := serveHandshake(t, serverConfig(b, "node"))
 		conn, _ := rawTLS(t, addr, func(c *tls.Config) { c.ClientSessionCache, c.ServerName = cache, "node" })
 		if _, err := serverEvidence(conn); err != nil {
 			t.Fatal(err)
@@ -339,10 +339,10 @@ func TestNoTickets(t *testing.T) {
 	}
 }
 
-// through starts a proxy to addr that edits the client's first bytes, and returns the proxy's address.
-func through(t *testing.T, addr string, change func([]byte) []byte) string {
+// startEditingProxy starts a proxy to addr that edits the client's first bytes, and returns the proxy's address.
+func startEditingProxy(t *testing.T, addr string, change func([]byte) []byte) string {
 	t.Helper()
-	l := loopback(t)
+	l := listenLoopback(t)
 	go func() {
 		victim, err := l.Accept()
 		if err != nil {
@@ -367,23 +367,23 @@ func through(t *testing.T, addr string, change func([]byte) []byte) string {
 }
 
 // Both sides refuse an unknown ALPN name. Rewriting it to a known one would fail too, because it changes the TLS transcript.
-func attackALPNRewritten(t *testing.T, b *bed) []refusal {
-	addr, server := serve(t, serverConfig(b, "node"))
-	proxy := through(t, addr, func(hello []byte) []byte {
+func attackALPNRewritten(t *testing.T, b *fixture) []refusal {
+	addr, server := serveHandshake(t, serverConfig(b, "node"))
+	proxy := startEditingProxy(t, addr, func(hello []byte) []byte {
 		out := bytes.Replace(hello, []byte(alpn), []byte("claviger/0"), 1)
 		if bytes.Equal(out, hello) {
 			t.Error("there was no ALPN to rewrite")
 		}
 		return out
 	})
-	_, err := Client(t.Context(), dial(t, proxy), clientConfig(b, "app"))
-	return []refusal{found("client", err, ErrTLS), found("server", (<-server).err, ErrTLS)}
+	_, err := Client(t.Context(), dialTCP(t, proxy), clientConfig(b, "app"))
+	return []refusal{expectError("client", err, ErrTLS), expectError("server", (<-server).err, ErrTLS)}
 }
 
 // foreignServer is a TLS server of the host's own making, with its own key.
 func foreignServer(t *testing.T, change func(*tls.Config)) string {
 	t.Helper()
-	l, cfg := loopback(t), must(newLeaf(nil)).tlsConfig(&Config{})
+	l, cfg := listenLoopback(t), must(newLeaf(nil)).tlsConfig(&Config{})
 	cfg.VerifyConnection = nil
 	change(cfg)
 	go func() {
@@ -399,16 +399,16 @@ func foreignServer(t *testing.T, change func(*tls.Config)) string {
 	return l.Addr().String()
 }
 
-func attackALPNLeftOut(t *testing.T, b *bed) []refusal {
+func attackALPNLeftOut(t *testing.T, b *fixture) []refusal {
 	addr := foreignServer(t, func(c *tls.Config) { c.NextProtos = nil })
-	_, err := Client(t.Context(), dial(t, addr), clientConfig(b, "app"))
-	return []refusal{found("client", err, ErrALPN)}
+	_, err := Client(t.Context(), dialTCP(t, addr), clientConfig(b, "app"))
+	return []refusal{expectError("client", err, ErrALPN)}
 }
 
-func attackTLS12(t *testing.T, b *bed) []refusal {
+func attackTLS12(t *testing.T, b *fixture) []refusal {
 	addr := foreignServer(t, func(c *tls.Config) { c.MinVersion, c.MaxVersion = tls.VersionTLS12, tls.VersionTLS12 })
-	_, err := Client(t.Context(), dial(t, addr), clientConfig(b, "app"))
-	return []refusal{found("client", err, ErrTLS)}
+	_, err := Client(t.Context(), dialTCP(t, addr), clientConfig(b, "app"))
+	return []refusal{expectError("client", err, ErrTLS)}
 }
 
 // refusal is what one side of an attacked connection ended with: the error that this package must return there, or the
@@ -420,20 +420,22 @@ type refusal struct {
 	code Code  // code of the *RefusedError from the peer; used if want is nil
 }
 
-// found expects that a side detected the attack itself, and failed with want.
-func found(side string, err, want error) refusal { return refusal{side: side, err: err, want: want} }
+// expectError expects that a side detected the attack itself, and failed with want.
+func expectError(side string, err, want error) refusal {
+	return refusal{side: side, err: err, want: want}
+}
 
-// told expects that a side received a refusal with this code from its peer.
-func told(side string, err error, code Code) refusal {
+// expectRefusalCode expects that a side received a refusal with this code from its peer.
+func expectRefusalCode(side string, err error, code Code) refusal {
 	return refusal{side: side, err: err, code: code}
 }
 
-// both expects that one side detected the attack, and sent a refusal to the other.
-func both(detector, peer string, detected, notified outcome, want error, code Code) []refusal {
-	return []refusal{found(detector, detected.err, want), told(peer, notified.err, code)}
+// expectBothSides expects that one side detected the attack, and sent a refusal to the other.
+func expectBothSides(detector, peer string, detected, notified outcome, want error, code Code) []refusal {
+	return []refusal{expectError(detector, detected.err, want), expectRefusalCode(peer, notified.err, code)}
 }
 
-func (r refusal) check() error {
+func (r refusal) checkExpectation() error {
 	if r.err == nil {
 		return fmt.Errorf("the attack succeeded against the %s", r.side)
 	}
@@ -454,13 +456,13 @@ func (r refusal) check() error {
 type attack struct {
 	name string // of the attack
 	does string // what the host does
-	run  func(*testing.T, *bed) []refusal
+	run  func(*testing.T, *fixture) []refusal
 }
 
 // TestAttacks performs each attack on attested TLS and sees it refused. go test -v -run TestAttacks prints the table.
 func TestAttacks(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for _, mode := range []struct {
 		name    string
 		attacks []attack
@@ -474,7 +476,7 @@ func TestAttacks(t *testing.T) {
 				}
 				fmt.Fprintf(&table, "\n  %s: %s\n", a.name, a.does)
 				for _, r := range refusals {
-					if err := r.check(); err != nil {
+					if err := r.checkExpectation(); err != nil {
 						t.Error(err)
 					}
 					fmt.Fprintf(&table, "      %s: %v\n", r.side, r.err)

@@ -44,8 +44,8 @@ func TestAttester(t *testing.T) {
 // Boot.Evidence returns the completed evidence that peers get, or the error from quoting.
 func TestEvidenceOfABoot(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	boot := b.boot("node")
+	b := newFixture(t)
+	boot := b.newBoot("node")
 	boot.Complete = func(_ context.Context, ev Evidence) (Evidence, error) {
 		ev.Attachment = []byte{1}
 		return ev, nil
@@ -54,7 +54,7 @@ func TestEvidenceOfABoot(t *testing.T) {
 		t.Errorf("Evidence = %+v, %v; want a quote with the attachment", ev, err)
 	}
 	failure := errors.New("no")
-	broken := b.boot("node")
+	broken := b.newBoot("node")
 	broken.Attest = func(context.Context, [64]byte) (Evidence, error) { return Evidence{}, failure }
 	if ev, err := broken.Evidence(t.Context()); !errors.Is(err, failure) || ev.Quote != nil {
 		t.Errorf("Evidence = %+v, %v; want only the error from Attest", ev, err)

@@ -13,9 +13,9 @@ import (
 )
 
 // nitroAttester is an enclave on AWS. Edit changes the request for each document.
-func (b *bed) nitroAttester(edit func(*simpki.NitroDocument)) func(context.Context, [64]byte) (Evidence, error) {
+func (b *fixture) nitroAttester(edit func(*simpki.NitroDocument)) func(context.Context, [64]byte) (Evidence, error) {
 	return func(_ context.Context, reportData [64]byte) (Evidence, error) {
-		p, err := b.platform("aws")
+		p, err := b.platformNamed("aws")
 		if err != nil {
 			return Evidence{}, err
 		}
@@ -27,7 +27,7 @@ func (b *bed) nitroAttester(edit func(*simpki.NitroDocument)) func(context.Conte
 	}
 }
 
-func (b *bed) verifyNitro(ev Evidence, at time.Time) (*attest.Verified, error) {
+func (b *fixture) verifyNitro(ev Evidence, at time.Time) (*attest.Verified, error) {
 	quote, err := attest.ParseEvidence(ev.Quote)
 	if err != nil {
 		return nil, err
@@ -37,14 +37,14 @@ func (b *bed) verifyNitro(ev Evidence, at time.Time) (*attest.Verified, error) {
 
 func TestChannelWantsExactUserData(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for length, want := range map[int]error{64: nil, 0: attest.ErrUserData, 63: attest.ErrUserData, 65: attest.ErrUserData} {
 		client, server := clientConfig(b, "app"), serverConfig(b, "node")
 		client.Attest = b.nitroAttester(func(d *simpki.NitroDocument) { d.UserData = append(d.UserData, 0)[:length] })
 		server.Verify = func(_ context.Context, _ Hello, ev Evidence) (*attest.Verified, error) {
 			return b.verifyNitro(ev, instant)
 		}
-		if c, s := meet(t, client, server); !errors.Is(s.err, want) || (c.err == nil) != (want == nil) {
+		if c, s := connectPair(t, client, server); !errors.Is(s.err, want) || (c.err == nil) != (want == nil) {
 			t.Errorf("%d bytes: client %v, server %v", length, c.err, s.err)
 		}
 	}
@@ -53,7 +53,7 @@ func TestChannelWantsExactUserData(t *testing.T) {
 // A Boot never presents an expired Nitro document, however short its lifetime and however rarely the Boot is used.
 func TestBootRenewsAWSDocumentsInTime(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for _, life := range []time.Duration{time.Minute, 8 * time.Minute, 3 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			now := instant

@@ -15,8 +15,8 @@ import (
 // instant is the time at which the tests create and verify evidence.
 var instant = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// bed is a simulated Intel PKI with the production verifier.
-type bed struct {
+// fixture is a simulated Intel PKI with the production verifier.
+type fixture struct {
 	pki        *simpki.PKI
 	verifier   *attest.Verifier
 	collateral []byte
@@ -25,7 +25,7 @@ type bed struct {
 	platforms map[string]*simpki.Platform
 }
 
-var sharedBed = sync.OnceValues(func() (*bed, error) {
+var sharedFixture = sync.OnceValues(func() (*fixture, error) {
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: instant})
 	if err != nil {
 		return nil, err
@@ -42,19 +42,19 @@ var sharedBed = sync.OnceValues(func() (*bed, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &bed{pki: pki, verifier: verifier, collateral: raw, platforms: map[string]*simpki.Platform{}}, nil
+	return &fixture{pki: pki, verifier: verifier, collateral: raw, platforms: map[string]*simpki.Platform{}}, nil
 })
 
-func newBed(t *testing.T) *bed {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	b, err := sharedBed()
+	b, err := sharedFixture()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return b
 }
 
-func (b *bed) platform(name string) (*simpki.Platform, error) {
+func (b *fixture) platformNamed(name string) (*simpki.Platform, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if p, ok := b.platforms[name]; ok {
@@ -67,11 +67,11 @@ func (b *bed) platform(name string) (*simpki.Platform, error) {
 	return p, err
 }
 
-// attester returns the Attest function of a genuine enclave on the named machine. All these enclaves have the same
+// newAttester returns the Attest function of a genuine enclave on the named machine. All these enclaves have the same
 // measurement, so only the binding of their evidence distinguishes them.
-func (b *bed) attester(machine string) func(context.Context, [64]byte) (Evidence, error) {
+func (b *fixture) newAttester(machine string) func(context.Context, [64]byte) (Evidence, error) {
 	return func(_ context.Context, reportData [64]byte) (Evidence, error) {
-		p, err := b.platform(machine)
+		p, err := b.platformNamed(machine)
 		if err != nil {
 			return Evidence{}, err
 		}
@@ -81,15 +81,15 @@ func (b *bed) attester(machine string) func(context.Context, [64]byte) (Evidence
 }
 
 // tdxQuote is a genuine quote of another kind of TEE.
-func (b *bed) tdxQuote(reportData [64]byte) ([]byte, error) {
-	p, err := b.platform("td")
+func (b *fixture) tdxQuote(reportData [64]byte) ([]byte, error) {
+	p, err := b.platformNamed("td")
 	if err != nil {
 		return nil, err
 	}
 	return p.QuoteTDX(tdx.Body{ReportData: reportData})
 }
 
-func (b *bed) verify(_ context.Context, _ Hello, ev Evidence) (*attest.Verified, error) {
+func (b *fixture) verifyEvidence(_ context.Context, _ Hello, ev Evidence) (*attest.Verified, error) {
 	quote, err := attest.Parse(ev.Quote)
 	if err != nil {
 		return nil, err
@@ -101,15 +101,15 @@ func (b *bed) verify(_ context.Context, _ Hello, ev Evidence) (*attest.Verified,
 	return b.verifier.Verify(quote, collateral, instant)
 }
 
-// capture returns a Verify function that also sends the evidence to out.
-func capture(b *bed, out chan<- Evidence) func(context.Context, Hello, Evidence) (*attest.Verified, error) {
+// captureEvidence returns a Verify function that also sends the evidence to out.
+func captureEvidence(b *fixture, out chan<- Evidence) func(context.Context, Hello, Evidence) (*attest.Verified, error) {
 	return func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 		out <- ev
-		return b.verify(ctx, h, ev)
+		return b.verifyEvidence(ctx, h, ev)
 	}
 }
 
-func refusing(err error) func(context.Context, Hello, Evidence) (*attest.Verified, error) {
+func refuseWith(err error) func(context.Context, Hello, Evidence) (*attest.Verified, error) {
 	return func(context.Context, Hello, Evidence) (*attest.Verified, error) { return nil, err }
 }
 

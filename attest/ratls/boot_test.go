@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// counted returns a Boot that counts its quotes in n.
-func (b *bed) counted(machine string, n *atomic.Int64) *Boot {
-	boot, attest := b.boot(machine), b.attester(machine)
+// newCountingBoot returns a Boot that counts its quotes in n.
+func (b *fixture) newCountingBoot(machine string, n *atomic.Int64) *Boot {
+	boot, attest := b.newBoot(machine), b.newAttester(machine)
 	boot.Attest = func(ctx context.Context, reportData [64]byte) (Evidence, error) {
 		n.Add(1)
 		return attest(ctx, reportData)
@@ -27,16 +27,16 @@ func (b *bed) counted(machine string, n *atomic.Int64) *Boot {
 // With a Boot, each side needs one quote for all its channels. Complete still adds a new attachment for each channel.
 func TestBootServesAllChannels(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	var ofClient, ofServer, completed atomic.Int64
-	client, server := booted(b, clientConfig(b, "app"), "app"), booted(b, serverConfig(b, "node"), "node")
-	client.Boot, server.Boot = b.counted("app", &ofClient), b.counted("node", &ofServer)
+	client, server := withBoot(b, clientConfig(b, "app"), "app"), withBoot(b, serverConfig(b, "node"), "node")
+	client.Boot, server.Boot = b.newCountingBoot("app", &ofClient), b.newCountingBoot("node", &ofServer)
 	server.Boot.Complete = func(_ context.Context, ev Evidence) (Evidence, error) {
 		ev.Attachment = []byte{byte(completed.Add(1))}
 		return ev, nil
 	}
 	for i := range byte(3) {
-		c, s := meet(t, client, server)
+		c, s := connectPair(t, client, server)
 		if c.err != nil || s.err != nil {
 			t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 		}
@@ -57,7 +57,7 @@ func TestBootServesAllChannels(t *testing.T) {
 // A peer that does not speak claviger/2, or whose clock differs too much, gets a fresh quote for each channel.
 func TestEvidenceForTheChannel(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for name, change := range map[string]func(c *Config){
 		"an older client":                  func(c *Config) { c.Fresh = c.Protocols },
 		"a clock that is a day behind":     func(c *Config) { c.Clock = func() time.Time { return instant.Add(-24 * time.Hour) } },
@@ -65,15 +65,15 @@ func TestEvidenceForTheChannel(t *testing.T) {
 		"a client without evidence of its": func(c *Config) { c.Boot = nil; c.Fresh = c.Protocols },
 	} {
 		var quotes atomic.Int64
-		server, client := booted(b, serverConfig(b, "node"), "node"), booted(b, clientConfig(b, "app"), "app")
-		server.Boot, server.PeerOptional = b.counted("node", &quotes), true
+		server, client := withBoot(b, serverConfig(b, "node"), "node"), withBoot(b, clientConfig(b, "app"), "app")
+		server.Boot, server.PeerOptional = b.newCountingBoot("node", &quotes), true
 		client.Boot.Clock = nil // set below, because the change may replace the client's clock
 		change(client)
 		if client.Boot != nil {
 			client.Boot.Clock = client.Clock
 		}
 		for range 2 {
-			if c, s := meet(t, client, server); c.err != nil || s.err != nil {
+			if c, s := connectPair(t, client, server); c.err != nil || s.err != nil {
 				t.Errorf("%s: client %v, server %v", name, c.err, s.err)
 			}
 		}
@@ -86,11 +86,11 @@ func TestEvidenceForTheChannel(t *testing.T) {
 // A boot quote is renewed in the background before it gets too old. After a long idle period, all callers wait for one new quote.
 func TestBootIsRenewed(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		var quotes atomic.Int64
 		var fails atomic.Bool
-		attest := b.attester("app")
+		attest := b.newAttester("app")
 		boot := &Boot{Attest: func(ctx context.Context, reportData [64]byte) (Evidence, error) {
 			time.Sleep(time.Second) // the time that a quote takes in a Linux TDX guest
 			quotes.Add(1)
@@ -152,7 +152,7 @@ func TestBootIsRenewed(t *testing.T) {
 // it shows it (by the peer's clock), and whether the peer takes it.
 func TestAgeOfABootsQuote(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	const s = time.Second
 	for age, want := range map[time.Duration]struct{ kept, shown, taken bool }{
 		-BootSkew - s: {false, false, false}, -BootSkew: {false, false, true},
@@ -162,7 +162,7 @@ func TestAgeOfABootsQuote(t *testing.T) {
 		MaxBootAge: {false, false, true}, MaxBootAge + s: {false, false, false},
 	} {
 		now := instant
-		boot := &Boot{Attest: b.attester("app"), Clock: func() time.Time { return now }}
+		boot := &Boot{Attest: b.newAttester("app"), Clock: func() time.Time { return now }}
 		digest := [64]byte{1}
 		f, ok, err := boot.signForChannel(t.Context(), digest, now)
 		if err != nil || !ok {
@@ -217,10 +217,10 @@ func TestBootsSignatureNeedsAQuote(t *testing.T) {
 
 func TestBootNeedsAttest(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	c := booted(b, clientConfig(b, "app"), "app")
+	b := newFixture(t)
+	c := withBoot(b, clientConfig(b, "app"), "app")
 	c.Boot = &Boot{}
-	if _, err := Client(t.Context(), dial(t, loopback(t).Addr().String()), c); !errors.Is(err, ErrConfig) {
+	if _, err := Client(t.Context(), dialTCP(t, listenLoopback(t).Addr().String()), c); !errors.Is(err, ErrConfig) {
 		t.Errorf("Boot without Attest: got %v, want ErrConfig", err)
 	}
 }
@@ -228,12 +228,12 @@ func TestBootNeedsAttest(t *testing.T) {
 // A server that is too busy to make a quote refuses with CodeInternal, which clients of every version treat as temporary.
 func TestBusyServerTellsClientToRetry(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server := serverConfig(b, "node")
 	server.Attest = func(context.Context, [64]byte) (Evidence, error) {
 		return Evidence{}, fmt.Errorf("%w: 9 before", ErrBusy)
 	}
-	c, s := meet(t, clientConfig(b, "app"), server)
+	c, s := connectPair(t, clientConfig(b, "app"), server)
 	wantRefusal(t, s, c, ErrBusy, CodeInternal)
 	if !strings.Contains(c.err.Error(), "busy") {
 		t.Errorf("the client is told %v", c.err)
@@ -244,17 +244,17 @@ func TestBusyServerTellsClientToRetry(t *testing.T) {
 var bootAttacks = []attack{
 	{"proxy in the middle", "ends both TLS sessions with keys of its own and passes on the frames, evidence included", attackMiddle2},
 	{"relay of a server", "poses as a server, with what a genuine one has signed for the host's own connection", attackPosing},
-	{"relay of a client", "lures a client to its own genuine enclave, and takes what it signed to a node to get its keys", byClient(lured)},
-	{"reflection", "sends a server's evidence back to it as the client's", byClient(func(_ *testing.T, _ *bed, _ *handshake, s serverHello2) evidenceFrame2 { return s.Evidence })},
-	{"another boot's quote", "has a key of its own sign, beside the quote of a genuine boot", byClient(signing(func(f *evidenceFrame2, digest [64]byte) {
+	{"relay of a client", "lures a client to its own genuine enclave, and takes what it signed to a node to get its keys", attackAsClient(stealClientEvidence)},
+	{"reflection", "sends a server's evidence back to it as the client's", attackAsClient(func(_ *testing.T, _ *fixture, _ *handshake, s serverHello2) evidenceFrame2 { return s.Evidence })},
+	{"another boot's quote", "has a key of its own sign, beside the quote of a genuine boot", attackAsClient(editSignedEvidence(func(f *evidenceFrame2, digest [64]byte) {
 		own := ed25519.NewKeyFromSeed(make([]byte, 32))
 		f.Key, f.Signature = own.Public().(ed25519.PublicKey), ed25519.Sign(own, digest[:])
 	}))},
-	{"a key of the host's own", "signs with another key than the one that the quote names", byClient(signing(func(f *evidenceFrame2, digest [64]byte) {
+	{"a key of the host's own", "signs with another key than the one that the quote names", attackAsClient(editSignedEvidence(func(f *evidenceFrame2, digest [64]byte) {
 		f.Signature = ed25519.Sign(ed25519.NewKeyFromSeed(make([]byte, 32)), digest[:])
 	}))},
-	{"a newer date", "gives the quote of a boot another date", byClient(signing(func(f *evidenceFrame2, _ [64]byte) { f.Made++ }))},
-	{"no signature", "shows the quote of a boot as if it had been made for the channel", byClient(signing(func(f *evidenceFrame2, _ [64]byte) { f.Key, f.Made, f.Signature = nil, 0, nil }))},
+	{"a newer date", "gives the quote of a boot another date", attackAsClient(editSignedEvidence(func(f *evidenceFrame2, _ [64]byte) { f.Made++ }))},
+	{"no signature", "shows the quote of a boot as if it had been made for the channel", attackAsClient(editSignedEvidence(func(f *evidenceFrame2, _ [64]byte) { f.Key, f.Made, f.Signature = nil, 0, nil }))},
 	{"a signature for claviger/1", "has a boot's key sign what a quote says over claviger/1", attackBoot(func(x *binding) { x.Label = bindingLabel })},
 	{"swapped role", "presents what a boot signed for the other end of this very connection", attackBoot(func(x *binding) { x.Role = RoleServer })},
 	{"swapped keys", "presents what a boot signed for the two ends the wrong way round", attackBoot(func(x *binding) { x.ClientKey, x.ServerKey = x.ServerKey, x.ClientKey })},
@@ -268,19 +268,19 @@ var bootAttacks = []attack{
 	{"where roots are handed over", "asks for roots with a quote that was not made for the channel", attackFresh},
 }
 
-// boot returns a genuine enclave's Boot, which reuses one quote for all channels.
-func (b *bed) boot(machine string) *Boot {
-	return &Boot{Attest: b.attester(machine), Clock: func() time.Time { return instant }}
+// newBoot returns a genuine enclave's Boot, which reuses one quote for all channels.
+func (b *fixture) newBoot(machine string) *Boot {
+	return &Boot{Attest: b.newAttester(machine), Clock: func() time.Time { return instant }}
 }
 
-// booted makes a configuration use the evidence of a boot.
-func booted(b *bed, c *Config, machine string) *Config {
-	c.Attest, c.Boot, c.Clock = nil, b.boot(machine), func() time.Time { return instant }
+// withBoot makes a configuration use the evidence of a boot.
+func withBoot(b *fixture, c *Config, machine string) *Config {
+	c.Attest, c.Boot, c.Clock = nil, b.newBoot(machine), func() time.Time { return instant }
 	return c
 }
 
-// byHand completes TLS with claviger/2, and returns a handshake whose frames the test sends itself.
-func byHand(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) *handshake {
+// startManualHandshake completes TLS with claviger/2, and returns a handshake whose frames the test sends itself.
+func startManualHandshake(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) *handshake {
 	t.Helper()
 	if err := conn.Handshake(); err != nil {
 		t.Fatal(err)
@@ -292,14 +292,14 @@ func byHand(t *testing.T, conn *tls.Conn, own [32]byte, cfg *Config, role Role) 
 	return &handshake{cfg: cfg, role: role, tls: conn, ownKey: own, isV2: true, peerKey: must(peerKeyHash(cs.PeerCertificates)), exporter: must(exporterOf(cs)), peerClock: instant}
 }
 
-func second(c *tls.Config) { c.NextProtos = []string{alpn2} }
+func offerVersion2(c *tls.Config) { c.NextProtos = []string{alpn2} }
 
-// forging runs a client handshake that sends the evidence returned by forge.
-func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) evidenceFrame2) (client, server outcome) {
+// sendForgedEvidence runs a client handshake that sends the evidence returned by forge.
+func sendForgedEvidence(t *testing.T, b *fixture, forge func(*handshake, serverHello2) evidenceFrame2) (client, server outcome) {
 	t.Helper()
-	addr, out := serve(t, booted(b, serverConfig(b, "node"), "node"))
-	conn, own := rawTLS(t, addr, second)
-	h := byHand(t, conn, own, booted(b, clientConfig(b, "app"), "app"), RoleClient)
+	addr, out := serveHandshake(t, withBoot(b, serverConfig(b, "node"), "node"))
+	conn, own := rawTLS(t, addr, offerVersion2)
+	h := startManualHandshake(t, conn, own, withBoot(b, clientConfig(b, "app"), "app"), RoleClient)
 	if err := h.sendClientHello(clientHello2{Protocol: "app/1", WantEvidence: true, Clock: instant.Unix()}); err != nil {
 		t.Fatal(err)
 	}
@@ -319,17 +319,17 @@ func forging(t *testing.T, b *bed, forge func(*handshake, serverHello2) evidence
 	return client, server
 }
 
-// byClient returns an attack in which a client sends forged evidence, which the server must refuse as unbound.
-func byClient(forge func(*testing.T, *bed, *handshake, serverHello2) evidenceFrame2) func(*testing.T, *bed) []refusal {
-	return func(t *testing.T, b *bed) []refusal {
-		c, s := forging(t, b, func(h *handshake, hello serverHello2) evidenceFrame2 { return forge(t, b, h, hello) })
-		return both("server", "host", s, c, ErrUnbound, CodeUnbound)
+// attackAsClient returns an attack in which a client sends forged evidence, which the server must refuse as unbound.
+func attackAsClient(forge func(*testing.T, *fixture, *handshake, serverHello2) evidenceFrame2) func(*testing.T, *fixture) []refusal {
+	return func(t *testing.T, b *fixture) []refusal {
+		c, s := sendForgedEvidence(t, b, func(h *handshake, hello serverHello2) evidenceFrame2 { return forge(t, b, h, hello) })
+		return expectBothSides("server", "host", s, c, ErrUnbound, CodeUnbound)
 	}
 }
 
-// signing returns a forger that edits the evidence which a genuine Boot signed for this channel.
-func signing(change func(f *evidenceFrame2, digest [64]byte)) func(*testing.T, *bed, *handshake, serverHello2) evidenceFrame2 {
-	return func(t *testing.T, _ *bed, h *handshake, _ serverHello2) evidenceFrame2 {
+// editSignedEvidence returns a forger that edits the evidence which a genuine Boot signed for this channel.
+func editSignedEvidence(change func(f *evidenceFrame2, digest [64]byte)) func(*testing.T, *fixture, *handshake, serverHello2) evidenceFrame2 {
+	return func(t *testing.T, _ *fixture, h *handshake, _ serverHello2) evidenceFrame2 {
 		digest := h.reportData(RoleClient)
 		f, ok, err := h.cfg.Boot.signForChannel(t.Context(), digest, instant)
 		if err != nil || !ok {
@@ -341,8 +341,8 @@ func signing(change func(f *evidenceFrame2, digest [64]byte)) func(*testing.T, *
 }
 
 // attackBoot has a genuine boot sign a binding in which one field is not that of the connection.
-func attackBoot(change func(*binding)) func(*testing.T, *bed) []refusal {
-	return byClient(func(t *testing.T, _ *bed, h *handshake, hello serverHello2) evidenceFrame2 {
+func attackBoot(change func(*binding)) func(*testing.T, *fixture) []refusal {
+	return attackAsClient(func(t *testing.T, _ *fixture, h *handshake, hello serverHello2) evidenceFrame2 {
 		bound := binding{Label: bindingLabel2, Protocol: "app/1", Role: RoleClient, ClusterID: cluster, Epoch: hello.Epoch,
 			Exporter: h.exporter, ClientKey: h.ownKey, ServerKey: h.peerKey}
 		if bound.reportData() != h.reportData(RoleClient) {
@@ -357,10 +357,10 @@ func attackBoot(change func(*binding)) func(*testing.T, *bed) []refusal {
 	})
 }
 
-// hosting accepts one client at the returned address. After TLS, speak sends the server's frames.
-func hosting(t *testing.T, b *bed, speak func(*handshake)) string {
+// startManualServer accepts one client at the returned address. After TLS, speak sends the server's frames.
+func startManualServer(t *testing.T, b *fixture, speak func(*handshake)) string {
 	t.Helper()
-	l, own := loopback(t), must(newLeaf(nil))
+	l, own := listenLoopback(t), must(newLeaf(nil))
 	go func() {
 		raw, err := l.Accept()
 		if err != nil {
@@ -368,16 +368,16 @@ func hosting(t *testing.T, b *bed, speak func(*handshake)) string {
 		}
 		defer raw.Close()
 		config := own.tlsConfig(&Config{})
-		second(config)
-		speak(byHand(t, tls.Server(raw, config), own.hash, booted(b, serverConfig(b, "host"), "host"), RoleServer))
+		offerVersion2(config)
+		speak(startManualHandshake(t, tls.Server(raw, config), own.hash, withBoot(b, serverConfig(b, "host"), "host"), RoleServer))
 	}()
 	return l.Addr().String()
 }
 
-// lured lures a client to the host's own genuine enclave, and returns the evidence that the client presented.
-func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) evidenceFrame2 {
+// stealClientEvidence lures a client to the host's own genuine enclave, and returns the evidence that the client presented.
+func stealClientEvidence(t *testing.T, b *fixture, _ *handshake, _ serverHello2) evidenceFrame2 {
 	seen := make(chan evidenceFrame2, 1)
-	addr := hosting(t, b, func(h *handshake) {
+	addr := startManualServer(t, b, func(h *handshake) {
 		h.readClientHello()
 		h.setPeerHello(RoleClient, "app/1", 3)
 		ev, _ := h.ownEvidence(context.Background(), true)
@@ -385,7 +385,7 @@ func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) evidenceFrame2 {
 		f, _ := h.readEvidence()
 		seen <- f
 	})
-	Client(t.Context(), dial(t, addr), booted(b, clientConfig(b, "app"), "app")) // the host hangs up
+	Client(t.Context(), dialTCP(t, addr), withBoot(b, clientConfig(b, "app"), "app")) // the host hangs up
 	f := <-seen
 	if len(f.Quote) == 0 || len(f.Signature) == 0 {
 		t.Fatal("the lure itself failed")
@@ -394,43 +394,43 @@ func lured(t *testing.T, b *bed, _ *handshake, _ serverHello2) evidenceFrame2 {
 }
 
 // attackPosing impersonates a server with the evidence that it sent on another connection.
-func attackPosing(t *testing.T, b *bed) []refusal {
-	genuine, _ := serve(t, booted(b, serverConfig(b, "node"), "node"))
+func attackPosing(t *testing.T, b *fixture) []refusal {
+	genuine, _ := serveHandshake(t, withBoot(b, serverConfig(b, "node"), "node"))
 	told := make(chan error, 1)
-	addr := hosting(t, b, func(h *handshake) {
+	addr := startManualServer(t, b, func(h *handshake) {
 		h.readClientHello()
-		conn, key := rawTLS(t, genuine, second)
-		there := byHand(t, conn, key, clientConfig(b, "host"), RoleClient)
+		conn, key := rawTLS(t, genuine, offerVersion2)
+		there := startManualHandshake(t, conn, key, clientConfig(b, "host"), RoleClient)
 		there.sendClientHello(clientHello2{Protocol: "app/1", WantEvidence: true, Clock: instant.Unix()})
 		stolen, _ := there.readServerHello()
 		h.sendServerHello(stolen)
 		_, err := h.readEvidence()
 		told <- err
 	})
-	conn, err := Client(t.Context(), dial(t, addr), booted(b, clientConfig(b, "app"), "app"))
-	return both("client", "host", outcome{conn, err}, outcome{err: <-told}, ErrUnbound, CodeUnbound)
+	conn, err := Client(t.Context(), dialTCP(t, addr), withBoot(b, clientConfig(b, "app"), "app"))
+	return expectBothSides("client", "host", outcome{conn, err}, outcome{err: <-told}, ErrUnbound, CodeUnbound)
 }
 
-func attackMiddle2(t *testing.T, b *bed) []refusal {
-	serverAddr, server := serve(t, booted(b, serverConfig(b, "node"), "node"))
-	l := loopback(t)
-	go proxy(t, l, serverAddr, second)
-	conn, err := Client(t.Context(), dial(t, l.Addr().String()), booted(b, clientConfig(b, "app"), "app"))
-	return both("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
+func attackMiddle2(t *testing.T, b *fixture) []refusal {
+	serverAddr, server := serveHandshake(t, withBoot(b, serverConfig(b, "node"), "node"))
+	l := listenLoopback(t)
+	go runTLSProxy(t, l, serverAddr, offerVersion2)
+	conn, err := Client(t.Context(), dialTCP(t, l.Addr().String()), withBoot(b, clientConfig(b, "app"), "app"))
+	return expectBothSides("client", "server", outcome{conn, err}, <-server, ErrUnbound, CodeUnbound)
 }
 
 // attackDated presents a boot quote of the given age.
-func attackDated(age time.Duration, want error, code Code) func(*testing.T, *bed) []refusal {
-	return func(t *testing.T, b *bed) []refusal {
-		c, s := dated2(t, b, age)
-		return both("server", "host", s, c, want, code)
+func attackDated(age time.Duration, want error, code Code) func(*testing.T, *fixture) []refusal {
+	return func(t *testing.T, b *fixture) []refusal {
+		c, s := presentAgedQuote(t, b, age)
+		return expectBothSides("server", "host", s, c, want, code)
 	}
 }
 
-func dated2(t *testing.T, b *bed, age time.Duration) (client, server outcome) {
+func presentAgedQuote(t *testing.T, b *fixture, age time.Duration) (client, server outcome) {
 	t.Helper()
-	return forging(t, b, func(h *handshake, _ serverHello2) evidenceFrame2 {
-		old := b.boot("app")
+	return sendForgedEvidence(t, b, func(h *handshake, _ serverHello2) evidenceFrame2 {
+		old := b.newBoot("app")
 		old.Clock = func() time.Time { return instant.Add(-age) }
 		f, ok, err := old.signForChannel(t.Context(), h.reportData(RoleClient), old.Clock())
 		if err != nil || !ok {
@@ -443,20 +443,20 @@ func dated2(t *testing.T, b *bed, age time.Duration) (client, server outcome) {
 // This is the control case for attackDated: the same evidence is accepted up to the age limits.
 func TestBootAgeBounds(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for _, age := range []time.Duration{0, MaxBootAge, -BootSkew} {
-		if c, s := dated2(t, b, age); c.err != nil || s.err != nil {
+		if c, s := presentAgedQuote(t, b, age); c.err != nil || s.err != nil {
 			t.Errorf("%v old: client %v, server %v", age, c.err, s.err)
 		}
 	}
 }
 
 // attackFresh asks for root keys over claviger/2, which allows reused quotes. The join protocol requires a fresh one.
-func attackFresh(t *testing.T, b *bed) []refusal {
-	server := booted(b, serverConfig(b, "node"), "node")
+func attackFresh(t *testing.T, b *fixture) []refusal {
+	server := withBoot(b, serverConfig(b, "node"), "node")
 	server.Fresh = []string{"join/1"}
-	client := booted(b, clientConfig(b, "app"), "app")
+	client := withBoot(b, clientConfig(b, "app"), "app")
 	client.Protocols = []string{"join/1"}
-	c, s := meet(t, client, server)
-	return both("server", "host", s, c, ErrProtocol, CodeProtocol)
+	c, s := connectPair(t, client, server)
+	return expectBothSides("server", "host", s, c, ErrProtocol, CodeProtocol)
 }

@@ -37,13 +37,13 @@ func TestBootKeyAndDateBounds(t *testing.T) {
 // because it may have an expired deadline that would fail the next read.
 func TestKeyBoundHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for _, late := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			cfg := &KeyBoundConfig{Attest: b.keyQuote("node"), HandshakeTimeout: time.Minute}
 			server := must(newKeyBound(context.Background(), cfg, RoleServer))
 			near, far := net.Pipe()
-			slow := &deaf{Conn: far}
+			slow := &delayingConn{Conn: far}
 			writes := 0
 			slow.beforeWrite = func() time.Duration {
 				writes++
@@ -56,7 +56,7 @@ func TestKeyBoundHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 				io.Copy(io.Discard, tls.Client(slow, &tls.Config{InsecureSkipVerify: true}))
 				far.Close()
 			}()
-			conn, err := server.runHandshake(context.Background(), &deaf{Conn: near})
+			conn, err := server.runHandshake(context.Background(), &delayingConn{Conn: near})
 			if late && (!errors.Is(err, ErrTimeout) || conn != nil) {
 				t.Errorf("late handshake = %v, %v; want only ErrTimeout", conn, err)
 			}

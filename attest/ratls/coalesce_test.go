@@ -27,10 +27,10 @@ func (c *countingConn) Write(b []byte) (int, error) {
 // evidence. A buffered write still reports its failure, as ErrTLS if it includes TLS handshake data. Nothing is written
 // after a failure.
 func TestClientWritesThreeTimes(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	for failing := range 4 {
-		addr, served := serve(t, serverConfig(b, "node"))
-		counted := &countingConn{Conn: dial(t, addr), failing: failing}
+		addr, served := serveHandshake(t, serverConfig(b, "node"))
+		counted := &countingConn{Conn: dialTCP(t, addr), failing: failing}
 		conn, err := Client(t.Context(), counted, clientConfig(b, "app"))
 		s := <-served
 		if failing > 0 {
@@ -45,24 +45,24 @@ func TestClientWritesThreeTimes(t *testing.T) {
 		if err != nil || s.err != nil || counted.writes != 3 {
 			t.Fatalf("%d writes, client %v, server %v; want 3 and no errors", counted.writes, err, s.err)
 		}
-		echo(t, conn, s.conn)
+		checkEcho(t, conn, s.conn)
 	}
 }
 
 // TestClientSendsItsAlert: a server learns that the client has refused its key.
 func TestClientSendsItsAlert(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	client := clientConfig(b, "app")
 	client.PeerKey = &[32]byte{1}
-	if c, s := meet(t, client, serverConfig(b, "node")); !errors.Is(c.err, ErrPeerKey) || s.err == nil || !strings.Contains(s.err.Error(), "remote error") {
+	if c, s := connectPair(t, client, serverConfig(b, "node")); !errors.Is(c.err, ErrPeerKey) || s.err == nil || !strings.Contains(s.err.Error(), "remote error") {
 		t.Errorf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 }
 
 // A server's handshake needs three writes: TLS, our hello with two records of evidence, and the accept frame.
 func TestServerWritesThreeTimes(t *testing.T) {
-	b, l := newBed(t), loopback(t)
-	near := dial(t, l.Addr().String())
+	b, l := newFixture(t), listenLoopback(t)
+	near := dialTCP(t, l.Addr().String())
 	counted := &countingConn{Conn: must(l.Accept())}
 	defer counted.Close()
 	dialed := make(chan error)

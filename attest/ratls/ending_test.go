@@ -13,17 +13,18 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// deaf can delay reads and writes, and ignores deadlines. It simulates a deadline that expires just after the last byte has arrived.
-type deaf struct {
+// delayingConn can delay reads and writes, and ignores deadlines. It simulates a deadline that expires just after
+// the last byte has arrived.
+type delayingConn struct {
 	net.Conn
 	reads       int // the read to wait before, counted from 1
 	beforeRead  time.Duration
 	beforeWrite func() time.Duration
 }
 
-func (d *deaf) SetDeadline(time.Time) error { return nil }
+func (d *delayingConn) SetDeadline(time.Time) error { return nil }
 
-func (d *deaf) Read(p []byte) (int, error) {
+func (d *delayingConn) Read(p []byte) (int, error) {
 	d.reads--
 	if d.reads == 0 {
 		time.Sleep(d.beforeRead)
@@ -31,7 +32,7 @@ func (d *deaf) Read(p []byte) (int, error) {
 	return d.Conn.Read(p)
 }
 
-func (d *deaf) Write(p []byte) (int, error) {
+func (d *delayingConn) Write(p []byte) (int, error) {
 	if d.beforeWrite != nil {
 		time.Sleep(d.beforeWrite())
 	}
@@ -42,14 +43,14 @@ func (d *deaf) Write(p []byte) (int, error) {
 // would fail the next read.
 func TestHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	for name, prepare := range map[string]func(*deaf, *Config){
-		"of TLS": func(d *deaf, _ *Config) { d.reads, d.beforeRead = 2, DefaultTLSTimeout+time.Second },
-		"of the whole": func(d *deaf, cfg *Config) {
+	b := newFixture(t)
+	for name, prepare := range map[string]func(*delayingConn, *Config){
+		"of TLS": func(d *delayingConn, _ *Config) { d.reads, d.beforeRead = 2, DefaultTLSTimeout+time.Second },
+		"of the whole": func(d *delayingConn, cfg *Config) {
 			judged := false
 			cfg.Verify = func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 				judged = true
-				return b.verify(ctx, h, ev)
+				return b.verifyEvidence(ctx, h, ev)
 			}
 			d.beforeWrite = func() time.Duration {
 				if !judged {
@@ -62,7 +63,7 @@ func TestHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			near, far := net.Pipe()
-			cfg, ours := serverConfig(b, "node"), &deaf{Conn: near}
+			cfg, ours := serverConfig(b, "node"), &delayingConn{Conn: near}
 			cfg.HandshakeTimeout = 5 * time.Second
 			prepare(ours, cfg)
 			go func() {
@@ -87,10 +88,10 @@ func TestRefusalEndsTheConversation(t *testing.T) {
 		send    []byte
 		answers bool
 	}{
-		"our refusal": {frame(9, 0, nil), true},
-		"the peer's":  {frame(kindRefuse, uint32(len(encodeCBOR(refusalFrame{Code: "x", Message: "y"}))), encodeCBOR(refusalFrame{Code: "x", Message: "y"})), false},
+		"our refusal": {encodeRawFrame(9, 0, nil), true},
+		"the peer's":  {encodeRawFrame(kindRefuse, uint32(len(encodeCBOR(refusalFrame{Code: "x", Message: "y"}))), encodeCBOR(refusalFrame{Code: "x", Message: "y"})), false},
 	} {
-		addr, out := serve(t, serverConfig(newBed(t), "node"))
+		addr, out := serveHandshake(t, serverConfig(newFixture(t), "node"))
 		conn, _ := rawTLS(t, addr, nil)
 		if _, err := conn.Write(tc.send); err != nil {
 			t.Fatal(err)

@@ -41,8 +41,8 @@ func (e *enclave) Quote(_ context.Context, reportData [64]byte) ([]byte, error) 
 	return e.platform.QuoteSGX(sgx.Report{MREnclave: [32]byte{0xaa}, ReportData: reportData})
 }
 
-// verify is where a caller says whom to trust: here one measurement.
-func (e *enclave) verify(raw []byte) (*attest.Verified, error) {
+// verifyQuote is where a caller says whom to trust: here one measurement.
+func (e *enclave) verifyQuote(raw []byte) (*attest.Verified, error) {
 	quote, err := attest.Parse(raw)
 	if err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func listen() net.Listener { return must(net.Listen("tcp", "127.0.0.1:0")) }
+func listenLocally() net.Listener { return must(net.Listen("tcp", "127.0.0.1:0")) }
 
 // Two enclaves prove themselves to each other on every connection, and speak HTTP/2 over it.
 func Example() {
@@ -77,11 +77,11 @@ func Example() {
 			return ratls.Evidence{Quote: quote}, err
 		},
 		Verify: func(_ context.Context, _ ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
-			return e.verify(ev.Quote)
+			return e.verifyQuote(ev.Quote)
 		},
 	}
 
-	listener := ratls.NewListener(listen(), config)
+	listener := ratls.NewListener(listenLocally(), config)
 	server := &http.Server{Handler: ratls.RequireChannelBound(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		peer, _ := ratls.FromContext(r.Context())
 		fmt.Fprintf(w, "%s from enclave %x", r.Proto, peer.Verified.Claims().SGX.MREnclave[:2])
@@ -103,10 +103,10 @@ func Example() {
 // also verifies the evidence of clients that present some.
 func ExampleNewKeyBoundListener() {
 	e := newEnclave()
-	listener, err := ratls.NewKeyBoundListener(context.Background(), listen(), &ratls.KeyBoundConfig{
+	listener, err := ratls.NewKeyBoundListener(context.Background(), listenLocally(), &ratls.KeyBoundConfig{
 		Attest: e.Quote,
 		Verify: func(_ context.Context, _ ratls.KeyBoundHello, quote []byte) (*attest.Verified, error) {
-			return e.verify(quote)
+			return e.verifyQuote(quote)
 		},
 		PeerOptional: true,
 		NextProtos:   []string{"h2", "http/1.1"},
@@ -128,7 +128,7 @@ func ExampleKeyBoundClientTLS() {
 	e := newEnclave()
 	config, err := ratls.KeyBoundClientTLS(context.Background(), &ratls.KeyBoundConfig{
 		Verify: func(_ context.Context, _ ratls.KeyBoundHello, quote []byte) (*attest.Verified, error) {
-			return e.verify(quote)
+			return e.verifyQuote(quote)
 		},
 	})
 	if err != nil {
@@ -142,7 +142,7 @@ func ExampleKeyBoundClientTLS() {
 func ExampleKeyBoundDialer() {
 	e := newEnclave()
 	server := must(ratls.KeyBoundServerTLS(context.Background(), &ratls.KeyBoundConfig{Attest: e.Quote}))
-	listener := tls.NewListener(listen(), server)
+	listener := tls.NewListener(listenLocally(), server)
 	defer listener.Close()
 	go func() {
 		conn, err := listener.Accept()
@@ -155,7 +155,7 @@ func ExampleKeyBoundDialer() {
 
 	dialer := must(ratls.NewKeyBoundDialer(context.Background(), &ratls.KeyBoundConfig{
 		Verify: func(_ context.Context, _ ratls.KeyBoundHello, quote []byte) (*attest.Verified, error) {
-			return e.verify(quote)
+			return e.verifyQuote(quote)
 		},
 	}))
 	conn := must(dialer.DialContext(context.Background(), "tcp", listener.Addr().String()))

@@ -18,7 +18,7 @@ func serveFrames(t *testing.T, l net.Listener, protocol string) {
 	t.Helper()
 	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Length", strconv.FormatInt(r.ContentLength, 10))
-		whoAsks(w, r)
+		describeClient(w, r)
 		io.Copy(w, r.Body)
 	})}
 	ConfigureServer(s)
@@ -30,7 +30,7 @@ func serveFrames(t *testing.T, l net.Listener, protocol string) {
 // Requests use frames if the server supports them. Otherwise they use HTTP/2, as do streams and bodies that exceed a frame.
 func TestFramesTransport(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for name, knows := range map[string]bool{"a server of ours": true, "an older one": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -38,7 +38,7 @@ func TestFramesTransport(t *testing.T) {
 			if knows {
 				cfg.Protocols = append(cfg.Protocols, "frames/1")
 			}
-			l := NewListener(loopback(t), cfg)
+			l := NewListener(listenLoopback(t), cfg)
 			serveFrames(t, l, "frames/1")
 			conns := 0
 			dialer := func(protocol string) DialFunc {
@@ -100,10 +100,10 @@ func TestFramesTransport(t *testing.T) {
 // A plain HTTP URL, and a body shorter than its Content-Length, each give an error that names the cause.
 func TestFramesTransportRefuses(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	dial := (&Dialer{Config: clientConfig(b, "app")}).dialChannel
 	transport := DialFunc(dial).FramesTransport(dial)
-	plain := loopback(t)
+	plain := listenLoopback(t)
 	r := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+plain.Addr().String(), nil))
 	if _, err := transport.RoundTrip(r); err == nil || !strings.Contains(err.Error(), ErrPlainHTTP.Error()) {
 		t.Errorf("a plain URL: %v", err)

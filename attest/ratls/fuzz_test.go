@@ -55,7 +55,7 @@ func FuzzFrame(f *testing.F) {
 // FuzzKeyBoundCertificate mutates a genuine certificate. Any certificate that is accepted must have the same key and the
 // same signed report.
 func FuzzKeyBoundCertificate(f *testing.F) {
-	b, err := sharedBed()
+	b, err := sharedFixture()
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -38,13 +38,13 @@ type refusals struct {
 	list []error
 }
 
-func (r *refusals) add(_ net.Addr, err error) {
+func (r *refusals) recordRefusal(_ net.Addr, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.list = append(r.list, err)
 }
 
-func (r *refusals) count(target error) (n int) {
+func (r *refusals) countMatching(target error) (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, err := range r.list {
@@ -55,14 +55,14 @@ func (r *refusals) count(target error) (n int) {
 	return n
 }
 
-// inTime sets a clock at which the certificates are valid, since synctest's clock starts in the year 2000.
-func inTime(c *KeyBoundConfig) *KeyBoundConfig {
+// withValidClock sets a clock at which the certificates are valid, since synctest's clock starts in the year 2000.
+func withValidClock(c *KeyBoundConfig) *KeyBoundConfig {
 	c.Time = func() time.Time { return time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC) }
 	return c
 }
 
-// accepting accepts and closes until the listener ends.
-func accepting(l net.Listener) {
+// acceptAndClose accepts and closes until the listener ends.
+func acceptAndClose(l net.Listener) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -75,29 +75,29 @@ func accepting(l net.Listener) {
 // One address floods the listener with silent connections. In both modes, a client at another address is served without delay.
 func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for mode, start := range map[string]func(net.Listener, *refusals) net.Listener{
 		"channel-bound": func(inner net.Listener, r *refusals) net.Listener {
 			cfg := serverConfig(b, "node")
-			cfg.MaxHandshakes, cfg.OnRefused = 8, r.add
+			cfg.MaxHandshakes, cfg.OnRefused = 8, r.recordRefusal
 			return NewListener(inner, cfg)
 		},
 		"key-bound": func(inner net.Listener, r *refusals) net.Listener {
-			cfg := inTime(keyConfig(b, "node"))
-			cfg.MaxHandshakes, cfg.OnRefused = 8, r.add
+			cfg := withValidClock(keyConfig(b, "node"))
+			cfg.MaxHandshakes, cfg.OnRefused = 8, r.recordRefusal
 			return must(NewKeyBoundListener(context.Background(), inner, cfg))
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			inner, r := newPipes(), &refusals{}
 			l := start(inner, r)
-			go accepting(l)
+			go acceptAndClose(l)
 			const flood = 50
 			for range flood {
 				go io.Copy(io.Discard, inner.connectFrom("203.0.113.7:4000"))
 			}
 			synctest.Wait()
-			if got, want := r.count(ErrCrowded), flood-4*8; got != want {
+			if got, want := r.countMatching(ErrCrowded), flood-4*8; got != want {
 				t.Errorf("%s: %d of %d connections were refused at once, want %d", mode, got, flood, want)
 			}
 			begin := time.Now()
@@ -106,7 +106,7 @@ func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 			if mode == "channel-bound" {
 				_, err = Client(context.Background(), far, clientConfig(b, "app"))
 			} else {
-				_, err = must(newKeyBound(context.Background(), inTime(keyConfig(b, "app")), RoleClient)).runHandshake(context.Background(), far)
+				_, err = must(newKeyBound(context.Background(), withValidClock(keyConfig(b, "app")), RoleClient)).runHandshake(context.Background(), far)
 			}
 			if err != nil || time.Since(begin) != 0 {
 				t.Errorf("%s: an honest peer at another address, after %v: %v", mode, time.Since(begin), err)
@@ -114,12 +114,12 @@ func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 			// The address has two handshake slots. Those connections end after the TLS timeout, and the queued ones time out later.
 			time.Sleep(DefaultTLSTimeout)
 			synctest.Wait()
-			if got := r.count(ErrTimeout); got != 2 {
+			if got := r.countMatching(ErrTimeout); got != 2 {
 				t.Errorf("%s: %d silent connections timed out after %v, want the 2 of one address", mode, got, DefaultTLSTimeout)
 			}
 			time.Sleep(DefaultHandshakeTimeout + DefaultTLSTimeout)
 			synctest.Wait()
-			if got := r.count(ErrTimeout); got != 4*8 {
+			if got := r.countMatching(ErrTimeout); got != 4*8 {
 				t.Errorf("%s: %d silent connections timed out in the end, want %d", mode, got, 4*8)
 			}
 			l.Close()
@@ -130,7 +130,7 @@ func TestOneAddressCannotTakeAllHandshakes(t *testing.T) {
 // Sending the ClientHello byte by byte does not extend the TLS timeout.
 func TestSlowClientHello(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go io.Copy(io.Discard, far)
@@ -157,25 +157,25 @@ func TestSlowClientHello(t *testing.T) {
 // The time that our Verify takes, for example to fetch collateral, does not count against the peer's TLS timeout.
 func TestVerifyMayTakeLongerThanTLS(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		inner, r := newPipes(), &refusals{}
 		cfg := serverConfig(b, "node")
-		cfg.OnRefused = r.add
+		cfg.OnRefused = r.recordRefusal
 		cfg.Verify = func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 			time.Sleep(5 * time.Second)
-			return b.verify(ctx, h, ev)
+			return b.verifyEvidence(ctx, h, ev)
 		}
 		l := NewListener(inner, cfg)
-		go accepting(l)
-		if _, err := Client(context.Background(), inner.connect(), clientConfig(b, "app")); err != nil {
+		go acceptAndClose(l)
+		if _, err := Client(context.Background(), inner.connectPipe(), clientConfig(b, "app")); err != nil {
 			t.Error("channel-bound:", err)
 		}
 		l.Close()
 
 		inner = newPipes()
-		key := inTime(keyConfig(b, "node"))
-		key.OnRefused = r.add
+		key := withValidClock(keyConfig(b, "node"))
+		key.OnRefused = r.recordRefusal
 		key.Verify = func(ctx context.Context, h KeyBoundHello, quote []byte) (*attest.Verified, error) {
 			time.Sleep(5 * time.Second)
 			return b.keyVerify(ctx, h, quote)
@@ -189,7 +189,7 @@ func TestVerifyMayTakeLongerThanTLS(t *testing.T) {
 			}
 			accepted <- err
 		}()
-		c, err := must(newKeyBound(context.Background(), inTime(keyConfig(b, "app")), RoleClient)).runHandshake(context.Background(), inner.connect())
+		c, err := must(newKeyBound(context.Background(), withValidClock(keyConfig(b, "app")), RoleClient)).runHandshake(context.Background(), inner.connectPipe())
 		if err != nil {
 			t.Error("key-bound:", err)
 		} else {

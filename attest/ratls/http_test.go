@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// whoAsks answers with the HTTP version and with what is known of the client.
-func whoAsks(w http.ResponseWriter, r *http.Request) {
+// describeClient answers with the HTTP version and with what is known of the client.
+func describeClient(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, r.Proto, " ")
 	if p, ok := FromContext(r.Context()); ok && p.Verified != nil {
 		fmt.Fprintf(w, "channel-bound for %s", p.Protocol)
@@ -39,8 +39,8 @@ func whoAsks(w http.ResponseWriter, r *http.Request) {
 func serveHTTP(t *testing.T, l net.Listener) *http.Server {
 	t.Helper()
 	mux := http.NewServeMux()
-	mux.HandleFunc("/", whoAsks)
-	mux.Handle("/required", RequireChannelBound(http.HandlerFunc(whoAsks)))
+	mux.HandleFunc("/", describeClient)
+	mux.Handle("/required", RequireChannelBound(http.HandlerFunc(describeClient)))
 	mux.HandleFunc("/big", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("X-Big", strings.Repeat("x", 2*MaxHTTPHeader))
 	})
@@ -58,8 +58,8 @@ func serveHTTP(t *testing.T, l net.Listener) *http.Server {
 	return s
 }
 
-// counted counts the connections that d opens.
-func counted(d *Dialer) *atomic.Int32 {
+// countDials counts the connections that d opens.
+func countDials(d *Dialer) *atomic.Int32 {
 	n := new(atomic.Int32)
 	d.Net = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		n.Add(1)
@@ -71,16 +71,16 @@ func counted(d *Dialer) *atomic.Int32 {
 // One server speaks both HTTP versions over attested channels. With HTTP/2, concurrent requests share one connection.
 func TestHTTPVersions(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	l := NewListener(loopback(t), serverConfig(b, "node"))
+	b := newFixture(t)
+	l := NewListener(listenLoopback(t), serverConfig(b, "node"))
 	serveHTTP(t, l)
 	url := "https://" + l.Addr().String()
 	d1, d2 := &Dialer{Config: clientConfig(b, "app")}, &Dialer{Config: clientConfig(b, "app")}
-	if got := get(t, d1.HTTP1Transport(), url); got != "HTTP/1.1 channel-bound for app/1" {
+	if got := getBody(t, d1.HTTP1Transport(), url); got != "HTTP/1.1 channel-bound for app/1" {
 		t.Errorf("response = %q, want HTTP/1.1 over a channel for app/1", got)
 	}
-	conns, transport := counted(d2), d2.HTTP2Transport()
-	if got := get(t, transport, url+"/required"); got != "HTTP/2.0 channel-bound for app/1" {
+	conns, transport := countDials(d2), d2.HTTP2Transport()
+	if got := getBody(t, transport, url+"/required"); got != "HTTP/2.0 channel-bound for app/1" {
 		t.Errorf("response = %q, want HTTP/2 over a channel for app/1", got)
 	}
 	payload := bytes.Repeat([]byte("claviger"), 32<<10) // four stream windows
@@ -127,20 +127,20 @@ func TestChannelWithoutEvidenceIsRefused(t *testing.T) {
 // After Renew, new requests use a newly attested connection, and requests in progress finish on the old one.
 func TestRenew(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	l := NewListener(loopback(t), serverConfig(b, "node"))
+	b := newFixture(t)
+	l := NewListener(listenLoopback(t), serverConfig(b, "node"))
 	serveHTTP(t, l)
 	url := "https://" + l.Addr().String()
 	for name, of := range map[string]func(*Dialer) *Transport{"HTTP/1.1": (*Dialer).HTTP1Transport, "HTTP/2": (*Dialer).HTTP2Transport} {
 		d := &Dialer{Config: clientConfig(b, "app")}
-		conns, transport := counted(d), of(d)
+		conns, transport := countDials(d), of(d)
 		body, feed := io.Pipe()
 		res, err := transport.RoundTrip(must(http.NewRequestWithContext(t.Context(), http.MethodPost, url+"/stream", body)))
 		if err != nil {
 			t.Fatal(err)
 		}
 		transport.Renew()
-		get(t, transport, url)
+		getBody(t, transport, url)
 		if conns.Load() != 2 {
 			t.Errorf("%s: %d connections after Renew, want a second", name, conns.Load())
 		}
@@ -155,10 +155,10 @@ func TestRenew(t *testing.T) {
 // Every transport refuses an http:// URL, which would bypass attestation.
 func TestPlainURLs(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	d := &Dialer{Config: clientConfig(b, "app")}
 	k := must(NewKeyBoundDialer(t.Context(), keyConfig(b, "app")))
-	plain := loopback(t)
+	plain := listenLoopback(t)
 	for name, transport := range map[string]*Transport{"HTTP/1.1": d.HTTP1Transport(), "HTTP/2": d.HTTP2Transport(), "key-bound": k.HTTPTransport()} {
 		if _, err := (&http.Client{Transport: transport}).Get("http://" + plain.Addr().String()); !errors.Is(err, ErrPlainHTTP) {
 			t.Errorf("%s: got %v, want ErrPlainHTTP", name, err)
@@ -169,8 +169,8 @@ func TestPlainURLs(t *testing.T) {
 // Headers are bounded on both sides, in both versions.
 func TestHTTPHeaderBounds(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	l := NewListener(loopback(t), serverConfig(b, "node"))
+	b := newFixture(t)
+	l := NewListener(listenLoopback(t), serverConfig(b, "node"))
 	serveHTTP(t, l)
 	url := "https://" + l.Addr().String()
 	d := &Dialer{Config: clientConfig(b, "app")}
@@ -204,15 +204,15 @@ func h2Frame(kind, flags byte, stream uint32, payload []byte) []byte {
 // server resets the streams beyond the limit.
 func TestHTTP2StreamBound(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	l := NewListener(loopback(t), serverConfig(b, "node"))
+	b := newFixture(t)
+	l := NewListener(listenLoopback(t), serverConfig(b, "node"))
 	var running atomic.Int32
 	release := make(chan struct{})
 	s := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) { running.Add(1); <-release })}
 	ConfigureServer(s)
 	go s.Serve(l)
 	t.Cleanup(func() { close(release); s.Close(); l.Close() })
-	conn, err := Client(t.Context(), dial(t, l.Addr().String()), clientConfig(b, "app"))
+	conn, err := Client(t.Context(), dialTCP(t, l.Addr().String()), clientConfig(b, "app"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -275,8 +275,8 @@ func TestConfigureServerKeepsExistingSettings(t *testing.T) {
 // With httptrace, a caller can get the verified peer of a response, in both HTTP versions.
 func TestHTTPTrace(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	l := NewListener(loopback(t), serverConfig(b, "node"))
+	b := newFixture(t)
+	l := NewListener(listenLoopback(t), serverConfig(b, "node"))
 	serveHTTP(t, l)
 	d := &Dialer{Config: clientConfig(b, "app")}
 	for name, transport := range map[string]*Transport{"HTTP/1.1": d.HTTP1Transport(), "HTTP/2": d.HTTP2Transport()} {

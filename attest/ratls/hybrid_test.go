@@ -7,11 +7,11 @@ import (
 
 // A channel that can carry roots or keys opens only after a hybrid key exchange.
 func TestChannelsNeedAHybridKeyExchange(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	open := func() (tls.CurveID, bool) {
 		client, server := clientConfig(b, "joiner"), serverConfig(b, "node")
 		client.Protocols, client.Fresh, server.Fresh = []string{"join/1"}, []string{"join/1"}, []string{"join/1"}
-		c, s := meet(t, client, server)
+		c, s := connectPair(t, client, server)
 		if c.err != nil || s.err != nil {
 			return 0, false
 		}
@@ -21,7 +21,7 @@ func TestChannelsNeedAHybridKeyExchange(t *testing.T) {
 		t.Fatalf("by default: %v, open: %t", group, ok)
 	}
 
-	addr, _ := serve(t, serverConfig(b, "node"))
+	addr, _ := serveHandshake(t, serverConfig(b, "node"))
 	conn, _ := rawTLS(t, addr, func(c *tls.Config) { c.CurvePreferences = []tls.CurveID{tls.X25519} })
 	if conn.Handshake() == nil {
 		t.Errorf("the server takes a client that offers only %v", conn.ConnectionState().CurveID)
@@ -29,7 +29,7 @@ func TestChannelsNeedAHybridKeyExchange(t *testing.T) {
 
 	lenient := serverConfig(b, "node")
 	lenient.AllowClassicalUnsafe = true
-	addr, _ = serve(t, lenient)
+	addr, _ = serveHandshake(t, lenient)
 	conn, _ = rawTLS(t, addr, func(c *tls.Config) { c.CurvePreferences = []tls.CurveID{tls.X25519} })
 	if err := conn.Handshake(); err != nil {
 		t.Errorf("with AllowClassicalUnsafe: %v", err)

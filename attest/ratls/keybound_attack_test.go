@@ -55,7 +55,7 @@ var modeAttacks = []attack{
 }
 
 // genuineReport is the evidence that a genuine enclave shows to anyone who connects.
-func genuineReport(t *testing.T, b *bed) []byte {
+func genuineReport(t *testing.T, b *fixture) []byte {
 	t.Helper()
 	addr, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
@@ -69,7 +69,7 @@ func genuineReport(t *testing.T, b *bed) []byte {
 // hostServer is a TLS server that presents cert.
 func hostServer(t *testing.T, cert tls.Certificate) string {
 	t.Helper()
-	l := loopback(t)
+	l := listenLoopback(t)
 	go func() {
 		for {
 			raw, err := l.Accept()
@@ -87,16 +87,16 @@ func hostServer(t *testing.T, cert tls.Certificate) string {
 	return l.Addr().String()
 }
 
-func attackCopied(t *testing.T, b *bed) []refusal {
+func attackCopied(t *testing.T, b *fixture) []refusal {
 	own := must(newLeaf(nil, oeExtension(genuineReport(t, b))))
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, own.cert))
-	return []refusal{found("client", err, ErrUnbound)}
+	return []refusal{expectError("client", err, ErrUnbound)}
 }
 
-func attackCopiedClient(t *testing.T, b *bed) []refusal {
+func attackCopiedClient(t *testing.T, b *fixture) []refusal {
 	addr, _, refused := keyServe(t, keyConfig(b, "node"))
 	own := must(newLeaf(nil, oeExtension(genuineReport(t, b))))
-	return []refusal{found("server", hostClient(t, addr, refused, own.cert), ErrUnbound)}
+	return []refusal{expectError("server", hostClient(t, addr, refused, own.cert), ErrUnbound)}
 }
 
 // hostClient presents cert to our server, and returns the error with which the server refused it.
@@ -113,9 +113,9 @@ func hostClient(t *testing.T, addr string, refused <-chan error, cert tls.Certif
 }
 
 // attackKeyMiddle terminates TLS under a copy of the server's evidence. If it worked, the host could read the client's secrets.
-func attackKeyMiddle(t *testing.T, b *bed) []refusal {
+func attackKeyMiddle(t *testing.T, b *fixture) []refusal {
 	node, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
-	l := loopback(t)
+	l := listenLoopback(t)
 	go func() {
 		victim, err := l.Accept()
 		if err != nil {
@@ -132,69 +132,69 @@ func attackKeyMiddle(t *testing.T, b *bed) []refusal {
 		out.Close()
 	}()
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, l.Addr().String())
-	return []refusal{found("client", err, ErrUnbound)}
+	return []refusal{expectError("client", err, ErrUnbound)}
 }
 
-func attackNoPrivateKey(t *testing.T, b *bed) []refusal {
+func attackNoPrivateKey(t *testing.T, b *fixture) []refusal {
 	genuine := must(KeyBoundServerTLS(t.Context(), &KeyBoundConfig{Attest: b.keyQuote("node")})).Certificates[0]
 	genuine.PrivateKey = must(NewKey())
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, genuine))
-	return []refusal{found("client", err, ErrTLS)}
+	return []refusal{expectError("client", err, ErrTLS)}
 }
 
-func attackKeyDiversion(t *testing.T, b *bed) []refusal {
+func attackKeyDiversion(t *testing.T, b *fixture) []refusal {
 	meant := must(KeyHash(must(NewKey()).Public()))
 	addr, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify, PeerKey: &meant}, addr)
-	return []refusal{found("client", err, ErrPeerKey)}
+	return []refusal{expectError("client", err, ErrPeerKey)}
 }
 
-func attackExpired(t *testing.T, b *bed) []refusal {
+func attackExpired(t *testing.T, b *fixture) []refusal {
 	key := must(NewKey())
 	quote := must(b.keyQuote("node")(t.Context(), must(KeyBoundReportData(key.Public(), FormatEGo))))
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(-time.Hour),
 		ExtraExtensions: []pkix.Extension{oeExtension(oereport.Append(nil, quote))}}
 	der := must(x509.CreateCertificate(rand.Reader, template, template, key.Public(), key))
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}))
-	return []refusal{found("client", err, ErrLeaf)}
+	return []refusal{expectError("client", err, ErrLeaf)}
 }
 
-func attackKeySame(t *testing.T, b *bed) []refusal {
+func attackKeySame(t *testing.T, b *fixture) []refusal {
 	client, server := keyConfig(b, "node"), keyConfig(b, "node")
 	client.Key = must(NewKey())
 	server.Key = client.Key
 	addr, _, refused := keyServe(t, server)
 	_, err := keyDial(t, client, addr)
-	return []refusal{found("client", err, ErrSameKey), found("server", <-refused, ErrTLS)}
+	return []refusal{expectError("client", err, ErrSameKey), expectError("server", <-refused, ErrTLS)}
 }
 
 // Like attackResumption, this enables session tickets, so that the check in VerifyConnection is the only defence.
-func attackKeyResumption(t *testing.T, b *bed) []refusal {
+func attackKeyResumption(t *testing.T, b *fixture) []refusal {
 	client := must(KeyBoundClientTLS(t.Context(), keyConfig(b, "app")))
 	client.ClientSessionCache, client.ServerName = tls.NewLRUClientSessionCache(4), "node"
 	client.SessionTicketsDisabled = false
 	host := must(KeyBoundServerTLS(t.Context(), keyConfig(b, "node")))
 	host.SessionTicketsDisabled, host.VerifyConnection = false, nil
-	byClient, _ := twice(t, client, host)
+	byClient, _ := connectAndResume(t, client, host)
 	client.VerifyConnection = nil
 	own := must(KeyBoundServerTLS(t.Context(), keyConfig(b, "node")))
 	own.SessionTicketsDisabled = false
-	_, byServer := twice(t, client, own)
-	return []refusal{found("client", byClient, ErrTLS), found("server", byServer, ErrTLS)}
+	_, byServer := connectAndResume(t, client, own)
+	return []refusal{expectError("client", byClient, ErrTLS), expectError("server", byServer, ErrTLS)}
 }
 
-func attackUpperHalf(t *testing.T, b *bed) []refusal {
+func attackUpperHalf(t *testing.T, b *fixture) []refusal {
 	key := must(NewKey())
 	reportData := must(KeyBoundReportData(key.Public(), FormatEGo))
 	reportData[63] = 1
 	own := must(newLeaf(key, oeExtension(oereport.Append(nil, must(b.keyQuote("node")(t.Context(), reportData))))))
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, own.cert))
-	return []refusal{found("client", err, ErrUnbound)}
+	return []refusal{expectError("client", err, ErrUnbound)}
 }
 
 // attackReport changes the report of a certificate that would pass unchanged.
-func attackReport(change func(*testing.T, []byte) []byte, want error) func(*testing.T, *bed) []refusal {
-	return func(t *testing.T, b *bed) []refusal {
+func attackReport(change func(*testing.T, []byte) []byte, want error) func(*testing.T, *fixture) []refusal {
+	return func(t *testing.T, b *fixture) []refusal {
 		key := must(NewKey())
 		quote := must(b.keyQuote("node")(t.Context(), must(KeyBoundReportData(key.Public(), FormatEGo))))
 		for _, unchanged := range []bool{true, false} {
@@ -204,7 +204,7 @@ func attackReport(change func(*testing.T, []byte) []byte, want error) func(*test
 			}
 			_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, must(newLeaf(key, oeExtension(report))).cert))
 			if !unchanged {
-				return []refusal{found("client", err, want)}
+				return []refusal{expectError("client", err, want)}
 			}
 			if err != nil {
 				t.Fatalf("the unchanged report is refused: %v", err)
@@ -214,38 +214,38 @@ func attackReport(change func(*testing.T, []byte) []byte, want error) func(*test
 	}
 }
 
-func attackNoExtension(t *testing.T, b *bed) []refusal {
+func attackNoExtension(t *testing.T, b *fixture) []refusal {
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, must(newLeaf(nil)).cert))
 	addr, _, refused := keyServe(t, keyConfig(b, "node"))
-	return []refusal{found("client", err, ErrNoEvidence), found("server", hostClient(t, addr, refused, must(newLeaf(nil)).cert), ErrNoEvidence)}
+	return []refusal{expectError("client", err, ErrNoEvidence), expectError("server", hostClient(t, addr, refused, must(newLeaf(nil)).cert), ErrNoEvidence)}
 }
 
-func attackKeyTLS12(t *testing.T, b *bed) []refusal {
+func attackKeyTLS12(t *testing.T, b *fixture) []refusal {
 	addr, _, refused := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	if _, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}); err == nil {
 		t.Error("TLS 1.2 was spoken")
 	}
-	return []refusal{found("server", <-refused, ErrTLS)}
+	return []refusal{expectError("server", <-refused, ErrTLS)}
 }
 
-func attackKeyForChannel(t *testing.T, b *bed) []refusal {
+func attackKeyForChannel(t *testing.T, b *fixture) []refusal {
 	bare := keyConfig(b, "node")
 	addr, _, refused := keyServe(t, bare) // negotiates no ALPN at all, as EGo
-	_, err := Client(t.Context(), dial(t, addr), clientConfig(b, "app"))
+	_, err := Client(t.Context(), dialTCP(t, addr), clientConfig(b, "app"))
 	withHTTP := keyConfig(b, "node")
 	withHTTP.NextProtos = []string{"h2", "http/1.1"}
 	addr, _, refusedHTTP := keyServe(t, withHTTP)
-	_, errHTTP := Client(t.Context(), dial(t, addr), clientConfig(b, "app"))
-	return []refusal{found("client", err, ErrALPN), found("server", <-refused, ErrTLS),
-		found("client, server with ALPN", errHTTP, ErrTLS), found("server with ALPN", <-refusedHTTP, ErrTLS)}
+	_, errHTTP := Client(t.Context(), dialTCP(t, addr), clientConfig(b, "app"))
+	return []refusal{expectError("client", err, ErrALPN), expectError("server", <-refused, ErrTLS),
+		expectError("client, server with ALPN", errHTTP, ErrTLS), expectError("server with ALPN", <-refusedHTTP, ErrTLS)}
 }
 
 // Our key-bound client refuses a channel-bound server. A client that skips that check is refused by the server.
-func attackChannelFromKey(t *testing.T, b *bed) []refusal {
-	addr, server := serve(t, serverConfig(b, "node"))
+func attackChannelFromKey(t *testing.T, b *fixture) []refusal {
+	addr, server := serveHandshake(t, serverConfig(b, "node"))
 	_, err := keyDial(t, keyConfig(b, "app"), addr)
 	<-server
-	addr, server = serve(t, serverConfig(b, "node"))
+	addr, server = serveHandshake(t, serverConfig(b, "node"))
 	conn, failed := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{keyLeaf(t, b).cert}})
 	if failed == nil {
 		if n, failed := conn.Read(make([]byte, 1)); failed == nil {
@@ -253,17 +253,17 @@ func attackChannelFromKey(t *testing.T, b *bed) []refusal {
 		}
 		conn.Close()
 	}
-	return []refusal{found("client", err, ErrNoEvidence), found("server", (<-server).err, ErrALPN)}
+	return []refusal{expectError("client", err, ErrNoEvidence), expectError("server", (<-server).err, ErrALPN)}
 }
 
 // keyLeaf returns a genuine key-bound certificate with its private key.
-func keyLeaf(t *testing.T, b *bed) *leaf {
+func keyLeaf(t *testing.T, b *fixture) *leaf {
 	t.Helper()
 	return must(newKeyBound(t.Context(), keyConfig(b, "app"), RoleClient)).leaf
 }
 
-func attackCertificateOnly(t *testing.T, b *bed) []refusal {
-	addr, out := serve(t, serverConfig(b, "node"))
+func attackCertificateOnly(t *testing.T, b *fixture) []refusal {
+	addr, out := serveHandshake(t, serverConfig(b, "node"))
 	l := keyLeaf(t, b)
 	conn, _ := rawTLS(t, addr, func(c *tls.Config) { c.Certificates = []tls.Certificate{l.cert} })
 	if _, err := serverEvidence(conn); err != nil {
@@ -273,36 +273,36 @@ func attackCertificateOnly(t *testing.T, b *bed) []refusal {
 		t.Fatal(err)
 	}
 	err := readFrame(conn, kindAccept, &acceptFrame{})
-	return both("server", "host", <-out, outcome{err: err}, ErrNoEvidence, CodeNoEvidence)
+	return expectBothSides("server", "host", <-out, outcome{err: err}, ErrNoEvidence, CodeNoEvidence)
 }
 
-func attackKeyQuote(t *testing.T, b *bed) []refusal {
+func attackKeyQuote(t *testing.T, b *fixture) []refusal {
 	client := clientConfig(b, "app")
 	client.Key = must(NewKey())
 	client.Attest = func(ctx context.Context, _ [64]byte) (Evidence, error) {
-		return b.attester("app")(ctx, must(KeyBoundReportData(client.Key.Public(), FormatEGo)))
+		return b.newAttester("app")(ctx, must(KeyBoundReportData(client.Key.Public(), FormatEGo)))
 	}
-	c, s := meet(t, client, serverConfig(b, "node"))
-	return both("server", "host", s, c, ErrUnbound, CodeUnbound)
+	c, s := connectPair(t, client, serverConfig(b, "node"))
+	return expectBothSides("server", "host", s, c, ErrUnbound, CodeUnbound)
 }
 
-func attackChannelQuote(t *testing.T, b *bed) []refusal {
+func attackChannelQuote(t *testing.T, b *fixture) []refusal {
 	seen := make(chan Evidence, 1)
 	client, server := clientConfig(b, "app"), serverConfig(b, "node")
-	client.Key, client.Verify = must(NewKey()), capture(b, seen)
+	client.Key, client.Verify = must(NewKey()), captureEvidence(b, seen)
 	server.Key = must(NewKey())
-	if c, s := meet(t, client, server); c.err != nil || s.err != nil {
+	if c, s := connectPair(t, client, server); c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
 	own := must(newLeaf(server.Key, oeExtension(oereport.Append(nil, (<-seen).Quote))))
 	_, err := keyDial(t, &KeyBoundConfig{Verify: b.keyVerify}, hostServer(t, own.cert))
-	return []refusal{found("client", err, ErrUnbound)}
+	return []refusal{expectError("client", err, ErrUnbound)}
 }
 
-func attackALPNOffered(t *testing.T, b *bed) []refusal {
+func attackALPNOffered(t *testing.T, b *fixture) []refusal {
 	careless := must(KeyBoundServerTLS(t.Context(), keyConfig(b, "node")))
 	careless.NextProtos = []string{alpn} // a caller's mistake, against the documentation
-	l := loopback(t)
+	l := listenLoopback(t)
 	done := make(chan error, 1)
 	go func() {
 		raw, err := l.Accept()
@@ -312,21 +312,21 @@ func attackALPNOffered(t *testing.T, b *bed) []refusal {
 		}
 		done <- err
 	}()
-	_, err := Client(t.Context(), dial(t, l.Addr().String()), clientConfig(b, "app"))
-	return []refusal{found("server", <-done, ErrALPN), found("client", err, ErrTLS)}
+	_, err := Client(t.Context(), dialTCP(t, l.Addr().String()), clientConfig(b, "app"))
+	return []refusal{expectError("server", <-done, ErrALPN), expectError("client", err, ErrTLS)}
 }
 
 // attackHandler reaches a handler that requires a channel through a key-bound listener, as is possible when both listeners
 // share handlers.
-func attackHandler(t *testing.T, b *bed) []refusal {
-	l, err := NewKeyBoundListener(t.Context(), loopback(t), keyConfig(b, "node"))
+func attackHandler(t *testing.T, b *fixture) []refusal {
+	l, err := NewKeyBoundListener(t.Context(), listenLoopback(t), keyConfig(b, "node"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	serveHTTP(t, l)
 	d := must(NewKeyBoundDialer(t.Context(), keyConfig(b, "app")))
 	url := "https://" + l.Addr().String()
-	if got := get(t, d.HTTPTransport(), url); !strings.HasSuffix(got, "key-bound as ego") {
+	if got := getBody(t, d.HTTPTransport(), url); !strings.HasSuffix(got, "key-bound as ego") {
 		t.Fatalf("the connection itself is not proved: %q", got)
 	}
 	transport := d.HTTPTransport()
@@ -338,9 +338,9 @@ func attackHandler(t *testing.T, b *bed) []refusal {
 	defer res.Body.Close()
 	body, _ := io.ReadAll(res.Body)
 	if res.StatusCode != http.StatusForbidden {
-		return []refusal{found("handler", nil, errForbidden)}
+		return []refusal{expectError("handler", nil, errForbidden)}
 	}
-	return []refusal{found("handler", fmt.Errorf("%w: %s", errForbidden, bytes.TrimSpace(body)), errForbidden)}
+	return []refusal{expectError("handler", fmt.Errorf("%w: %s", errForbidden, bytes.TrimSpace(body)), errForbidden)}
 }
 
 var errForbidden = errors.New("403 Forbidden")
@@ -349,7 +349,7 @@ var errForbidden = errors.New("403 Forbidden")
 // same evidence serves every connection, in either role, with any peer.
 func TestKeyBoundLimits(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	key := must(NewKey())
 	made := 0
 	cfg := keyConfig(b, "app")

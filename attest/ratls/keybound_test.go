@@ -25,19 +25,19 @@ import (
 )
 
 // keyQuote returns the quote function of a genuine enclave on the named machine.
-func (b *bed) keyQuote(machine string) func(context.Context, [64]byte) ([]byte, error) {
+func (b *fixture) keyQuote(machine string) func(context.Context, [64]byte) ([]byte, error) {
 	return func(ctx context.Context, reportData [64]byte) ([]byte, error) {
-		ev, err := b.attester(machine)(ctx, reportData)
+		ev, err := b.newAttester(machine)(ctx, reportData)
 		return ev.Quote, err
 	}
 }
 
-func (b *bed) keyVerify(ctx context.Context, _ KeyBoundHello, quote []byte) (*attest.Verified, error) {
-	return b.verify(ctx, Hello{}, Evidence{Quote: quote, Collateral: b.collateral})
+func (b *fixture) keyVerify(ctx context.Context, _ KeyBoundHello, quote []byte) (*attest.Verified, error) {
+	return b.verifyEvidence(ctx, Hello{}, Evidence{Quote: quote, Collateral: b.collateral})
 }
 
 // keyConfig attests and verifies.
-func keyConfig(b *bed, machine string) *KeyBoundConfig {
+func keyConfig(b *fixture, machine string) *KeyBoundConfig {
 	return &KeyBoundConfig{Attest: b.keyQuote(machine), Verify: b.keyVerify, HandshakeTimeout: 10 * time.Second}
 }
 
@@ -46,7 +46,7 @@ func keyServe(t *testing.T, cfg *KeyBoundConfig) (addr string, accepted <-chan n
 	t.Helper()
 	bad := make(chan error, 8)
 	cfg.OnRefused = func(_ net.Addr, err error) { bad <- err }
-	l, err := NewKeyBoundListener(t.Context(), loopback(t), cfg)
+	l, err := NewKeyBoundListener(t.Context(), listenLoopback(t), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func keyDial(t *testing.T, cfg *KeyBoundConfig, addr string) (net.Conn, error) {
 
 func TestKeyBoundMutual(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for _, format := range []KeyFormat{FormatEGo, FormatOpenEnclave} {
 		t.Run(string(format), func(t *testing.T) {
 			t.Parallel()
@@ -102,7 +102,7 @@ func TestKeyBoundMutual(t *testing.T) {
 					t.Errorf("%s: report data %x", name, claims.ReportData)
 				}
 			}
-			echo(t, c, s)
+			checkEcho(t, c, s)
 		})
 	}
 }
@@ -110,7 +110,7 @@ func TestKeyBoundMutual(t *testing.T) {
 // Verify receives the role and the key of the peer whose evidence it checks.
 func TestKeyBoundHello(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	told := make(chan KeyBoundHello, 2)
 	verify := func(ctx context.Context, h KeyBoundHello, quote []byte) (*attest.Verified, error) {
 		told <- h
@@ -135,7 +135,7 @@ func TestKeyBoundHello(t *testing.T) {
 
 func TestKeyBoundOneSided(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server, client := keyConfig(b, "node"), keyConfig(b, "app")
 	server.Verify, client.Attest = nil, nil
 	addr, accepted, _ := keyServe(t, server)
@@ -169,7 +169,7 @@ func TestKeyBoundOneSided(t *testing.T) {
 // With PeerOptional, a client may present nothing, or a key without evidence. Evidence that it does present must verify.
 func TestKeyBoundOptional(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server := keyConfig(b, "node")
 	server.PeerOptional = true
 	addr, accepted, refused := keyServe(t, server)
@@ -203,7 +203,7 @@ func TestKeyBoundOptional(t *testing.T) {
 
 func TestKeyBoundConfigDenies(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	hash := [32]byte{1}
 	server := map[string]*KeyBoundConfig{
 		"nil":              nil,
@@ -217,7 +217,7 @@ func TestKeyBoundConfigDenies(t *testing.T) {
 		if _, err := KeyBoundServerTLS(t.Context(), cfg); !errors.Is(err, ErrConfig) {
 			t.Errorf("server, %s: %v", name, err)
 		}
-		if _, err := NewKeyBoundListener(t.Context(), loopback(t), cfg); !errors.Is(err, ErrConfig) {
+		if _, err := NewKeyBoundListener(t.Context(), listenLoopback(t), cfg); !errors.Is(err, ErrConfig) {
 			t.Errorf("listener, %s: %v", name, err)
 		}
 	}
@@ -238,7 +238,7 @@ func TestKeyBoundConfigDenies(t *testing.T) {
 // A quote that peers would refuse fails when the configuration is built, so that the operator sees the error at once.
 func TestKeyBoundAttestFails(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	inner := errors.New("quoting enclave is gone")
 	for name, attester := range map[string]func(context.Context, [64]byte) ([]byte, error){
 		"error":         func(context.Context, [64]byte) ([]byte, error) { return nil, inner },
@@ -261,7 +261,7 @@ func TestKeyBoundAttestFails(t *testing.T) {
 // Dialling fails if Verify returns an error, returns no result, returns the result for another quote, or hangs.
 func TestKeyBoundVerifyRefuses(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	denied := errors.New("policy: another MRSIGNER")
 	addr, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	cfg := &KeyBoundConfig{Verify: func(context.Context, KeyBoundHello, []byte) (*attest.Verified, error) { return nil, denied }}
@@ -295,7 +295,7 @@ func TestKeyBoundVerifyRefuses(t *testing.T) {
 // The peer chooses its certificate's validity period, and we enforce it.
 func TestKeyBoundDates(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	addr, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	for _, year := range []int{2019, 2050} {
 		cfg := &KeyBoundConfig{Verify: b.keyVerify, Time: func() time.Time { return time.Date(year, 6, 1, 0, 0, 0, 0, time.UTC) }}
@@ -308,27 +308,27 @@ func TestKeyBoundDates(t *testing.T) {
 // The TLS configurations work directly with crypto/tls and net/http, without our listener and dialer.
 func TestKeyBoundTLSConfigs(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) })}
 	server.TLSConfig = must(KeyBoundServerTLS(t.Context(), keyConfig(b, "node")))
-	l := loopback(t)
+	l := listenLoopback(t)
 	go server.ServeTLS(l, "", "")
 	t.Cleanup(func() { server.Close() })
 	for proto, nextProtos := range map[string][]string{"HTTP/1.1": nil, "HTTP/2.0": {"h2", "http/1.1"}} {
 		cfg := keyConfig(b, "app")
 		cfg.NextProtos = nextProtos
 		transport := &http.Transport{TLSClientConfig: must(KeyBoundClientTLS(t.Context(), cfg)), ForceAttemptHTTP2: nextProtos != nil}
-		if got := get(t, transport, "https://"+l.Addr().String()); got != proto {
+		if got := getBody(t, transport, "https://"+l.Addr().String()); got != proto {
 			t.Errorf("got %q, want %q", got, proto)
 		}
 	}
-	stranger := must(KeyBoundClientTLS(t.Context(), &KeyBoundConfig{Verify: b.keyVerify})) // shows no evidence
-	if _, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: stranger}}).Get("https://" + l.Addr().String()); err == nil {
+	unattested := must(KeyBoundClientTLS(t.Context(), &KeyBoundConfig{Verify: b.keyVerify})) // shows no evidence
+	if _, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: unattested}}).Get("https://" + l.Addr().String()); err == nil {
 		t.Error("a client without evidence was served")
 	}
 }
 
-func get(t *testing.T, transport http.RoundTripper, url string) string {
+func getBody(t *testing.T, transport http.RoundTripper, url string) string {
 	t.Helper()
 	client := &http.Client{Transport: transport}
 	t.Cleanup(client.CloseIdleConnections)
@@ -358,7 +358,7 @@ func TestOEReportIsBounded(t *testing.T) {
 // A peer that connects and sends nothing times out. Close stops all goroutines, or synctest would fail the test.
 func TestKeyBoundSilentPeer(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		inner := newPipes()
 		cfg := keyConfig(b, "node")
@@ -366,7 +366,7 @@ func TestKeyBoundSilentPeer(t *testing.T) {
 		refused := make(chan error, 1)
 		cfg.OnRefused = func(_ net.Addr, err error) { refused <- err }
 		l := must(NewKeyBoundListener(context.Background(), inner, cfg))
-		go io.Copy(io.Discard, inner.connect())
+		go io.Copy(io.Discard, inner.connectPipe())
 		start := time.Now()
 		if err := <-refused; !errors.Is(err, ErrTimeout) || time.Since(start) != DefaultTLSTimeout {
 			t.Errorf("server, after %v: got %v, want ErrTimeout after %v", time.Since(start), err, DefaultTLSTimeout)
@@ -390,7 +390,7 @@ func TestKeyBoundSilentPeer(t *testing.T) {
 // A panic in Verify is recovered, and reported as the refusal of that connection.
 func TestKeyBoundVerifierPanics(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	cfg := keyConfig(b, "node")
 	cfg.Verify = func(context.Context, KeyBoundHello, []byte) (*attest.Verified, error) { panic("a parser's fault") }
 	addr, _, refused := keyServe(t, cfg)
@@ -405,7 +405,7 @@ func TestKeyBoundVerifierPanics(t *testing.T) {
 // Unsupported key types and certificate chains are refused before their evidence is checked.
 func TestKeyBoundForeignCertificates(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	addr, _, refused := keyServe(t, keyConfig(b, "node"))
 	p384 := must(ecdsa.GenerateKey(elliptic.P384(), rand.Reader))
 	chain := must(newKeyBound(t.Context(), keyConfig(b, "app"), RoleClient)).leaf.cert

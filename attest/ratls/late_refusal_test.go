@@ -17,7 +17,7 @@ import (
 
 // The client gives up while the server verifies its evidence. Raft would read a refusal as the head of a frame, and blame the peer.
 func TestLateRefusalIsNotApplicationData(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestLateRefusalIsNotApplicationData(t *testing.T) {
 	config.Verify = func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 		giveUp()
 		<-clientEnded
-		return b.verify(ctx, h, ev)
+		return b.verifyEvidence(ctx, h, ev)
 	}
 	conn, err := Server(t.Context(), ends[1], config)
 	if err != nil {
@@ -57,13 +57,13 @@ func TestLateRefusalIsNotApplicationData(t *testing.T) {
 
 // The server's time runs out while it writes its accept frame, so only the client's handshake succeeds.
 func TestServerSendsNoRefusalAfterAccepting(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
 	config := serverConfig(b, "server")
 	config.Verify = func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 		defer giveUp()
-		return b.verify(ctx, h, ev)
+		return b.verifyEvidence(ctx, h, ev)
 	}
 	near, far := net.Pipe()
 	defer far.Close()

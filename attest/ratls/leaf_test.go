@@ -70,14 +70,14 @@ func TestKeyHashRejectsInvalidKeys(t *testing.T) {
 
 // A client's certificate is unsigned, so anybody can create one for a victim's public key. TLS still requires the private key.
 func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
-	b, victim := newBed(t), must(NewKey())
+	b, victim := newFixture(t), must(NewKey())
 	for name, holder := range map[string]*ecdsa.PrivateKey{"the victim": victim, "an attacker": must(NewKey())} {
 		shown := must(newClientLeaf(victim))
 		shown.cert.PrivateKey = holder
 		server := serverConfig(b, "node")
 		server.PeerKey = &shown.hash
-		addr, served := serve(t, server)
-		conn, err := runHandshake(t.Context(), dial(t, addr), clientConfig(b, "app"), RoleClient, shown)
+		addr, served := serveHandshake(t, server)
+		conn, err := runHandshake(t.Context(), dialTCP(t, addr), clientConfig(b, "app"), RoleClient, shown)
 		s := <-served
 		if holder == victim && (err != nil || s.err != nil) {
 			t.Errorf("%s: client %v, server %v; want success", name, err, s.err)
@@ -90,12 +90,12 @@ func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
 
 // A private key that does not match its public key gives ErrConfig, instead of an error that blames the peer.
 func TestMismatchedKeyIsRefusedAtOnce(t *testing.T) {
-	b, key := newBed(t), must(NewKey())
+	b, key := newFixture(t), must(NewKey())
 	key.PublicKey = must(NewKey()).PublicKey
 	if _, err := newLeaf(key); !errors.Is(err, ErrConfig) {
 		t.Errorf("a signed leaf: %v", err)
 	}
-	addr, _ := serve(t, serverConfig(b, "node"))
+	addr, _ := serveHandshake(t, serverConfig(b, "node"))
 	dialer := &Dialer{Config: clientConfig(b, "app")}
 	dialer.Config.Key = key
 	if _, err := dialer.DialContext(t.Context(), "tcp", addr); !errors.Is(err, ErrConfig) {

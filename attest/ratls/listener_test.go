@@ -49,8 +49,8 @@ func (p *pipes) Close() error {
 
 func (p *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipes"} }
 
-// connect returns the far end of a connection that the listener accepted.
-func (p *pipes) connect() net.Conn {
+// connectPipe returns the far end of a connection that the listener accepted.
+func (p *pipes) connectPipe() net.Conn {
 	near, far := net.Pipe()
 	p.conns <- near
 	return far
@@ -60,7 +60,7 @@ func (p *pipes) connect() net.Conn {
 // stops all goroutines, or synctest would fail the test.
 func TestListenerBoundsHandshakes(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		inner := newPipes()
 		cfg := serverConfig(b, "node")
@@ -74,11 +74,11 @@ func TestListenerBoundsHandshakes(t *testing.T) {
 		}
 		l := NewListener(inner, cfg)
 		for range 2 {
-			far := inner.connect()
+			far := inner.connectPipe()
 			go io.Copy(io.Discard, far)
 		}
 		synctest.Wait()
-		start, far := time.Now(), inner.connect()
+		start, far := time.Now(), inner.connectPipe()
 		go func() {
 			conn, err := l.Accept()
 			if err != nil {
@@ -109,13 +109,13 @@ func TestListenerBoundsHandshakes(t *testing.T) {
 // Close ends a blocked Accept, a handshake in progress, and a finished channel that was never accepted.
 func TestListenerClose(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		inner := newPipes()
 		l := NewListener(inner, serverConfig(b, "node"))
-		silent := inner.connect()
+		silent := inner.connectPipe()
 		go io.Copy(io.Discard, silent)
-		client, err := Client(context.Background(), inner.connect(), clientConfig(b, "app"))
+		client, err := Client(context.Background(), inner.connectPipe(), clientConfig(b, "app"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -152,7 +152,7 @@ func (temporary) Temporary() bool { return true }
 // The listener retries after temporary errors, such as a shortage of file descriptors. Accept returns a permanent error.
 func TestListenerAcceptErrors(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		inner := newPipes()
 		l := NewListener(inner, serverConfig(b, "node"))
@@ -170,26 +170,26 @@ func TestListenerAcceptErrors(t *testing.T) {
 // A panic in Verify ends only that peer's connection.
 func TestListenerSurvivesPanic(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	cfg := serverConfig(b, "node")
 	var first atomic.Bool
 	cfg.Verify = func(ctx context.Context, h Hello, ev Evidence) (*attest.Verified, error) {
 		if first.CompareAndSwap(false, true) {
 			panic("a parser's fault")
 		}
-		return b.verify(ctx, h, ev)
+		return b.verifyEvidence(ctx, h, ev)
 	}
 	reported := make(chan error, 1)
 	cfg.OnRefused = func(_ net.Addr, err error) { reported <- err }
-	l := NewListener(loopback(t), cfg)
+	l := NewListener(listenLoopback(t), cfg)
 	t.Cleanup(func() { l.Close() })
-	if _, err := Client(t.Context(), dial(t, l.Addr().String()), clientConfig(b, "app")); err == nil {
+	if _, err := Client(t.Context(), dialTCP(t, l.Addr().String()), clientConfig(b, "app")); err == nil {
 		t.Fatal("a handshake that panicked succeeded")
 	}
 	if err := <-reported; !strings.Contains(err.Error(), "a parser's fault") {
 		t.Errorf("reported: %v", err)
 	}
-	if _, err := Client(t.Context(), dial(t, l.Addr().String()), clientConfig(b, "app")); err != nil {
+	if _, err := Client(t.Context(), dialTCP(t, l.Addr().String()), clientConfig(b, "app")); err != nil {
 		t.Fatal("the listener did not survive:", err)
 	}
 }
@@ -197,8 +197,8 @@ func TestListenerSurvivesPanic(t *testing.T) {
 // An HTTP handler sees the verified peer. Connections are reused, and each new one is attested again.
 func TestHTTP(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	l := NewListener(loopback(t), serverConfig(b, "node"))
+	b := newFixture(t)
+	l := NewListener(listenLoopback(t), serverConfig(b, "node"))
 	server := &http.Server{ConnContext: ConnContext, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		peer, ok := FromContext(r.Context())
 		if !ok || peer.Verified == nil {
@@ -253,7 +253,7 @@ func TestContextWithoutChannel(t *testing.T) {
 		t.Error("a plain connection has a peer")
 	}
 	// A failed dial must return a nil net.Conn, not an interface that holds a nil pointer.
-	d := &Dialer{Config: clientConfig(newBed(t), "app"), Net: func(context.Context, string, string) (net.Conn, error) {
+	d := &Dialer{Config: clientConfig(newFixture(t), "app"), Net: func(context.Context, string, string) (net.Conn, error) {
 		c, far := net.Pipe()
 		far.Close()
 		return c, nil
@@ -267,14 +267,14 @@ func TestContextWithoutChannel(t *testing.T) {
 // not block it.
 func TestEvictionDoesNotWaitForThePeer(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		inner := newPipes()
 		l := NewListener(inner, serverConfig(b, "node"))
 		defer l.Close()
 		room := &httpserver.Room{Conns: 1, Log: slog.New(slog.DiscardHandler)}
 		for range 2 {
-			far := inner.connect()
+			far := inner.connectPipe()
 			defer far.Close()
 			if _, err := Client(context.Background(), far, clientConfig(b, "app")); err != nil {
 				t.Fatal(err)

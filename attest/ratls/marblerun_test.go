@@ -12,7 +12,7 @@ import (
 
 // A program may get its quotes from EGo directly. It must still not attest if the host has started it with 'ego marblerun'.
 func TestMarbleStartObtainsNoQuote(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	t.Setenv("EDG_EGO_PREMAIN", "")
 	produce := func(context.Context, [64]byte) (Evidence, error) {
 		t.Error("a quote was requested")
@@ -34,7 +34,7 @@ func TestMarbleStartObtainsNoQuote(t *testing.T) {
 // Open Enclave reports over zeros on request. Neither identifies a key, not even that certificate's.
 func TestQuotesOfTheRuntimeBindNoKey(t *testing.T) {
 	t.Parallel()
-	cert, err := x509.ParseCertificate(keyLeaf(t, newBed(t)).cert.Certificate[0])
+	cert, err := x509.ParseCertificate(keyLeaf(t, newFixture(t)).cert.Certificate[0])
 	if err != nil {
 		t.Fatal(err)
 	}

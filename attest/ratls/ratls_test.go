@@ -14,14 +14,14 @@ import (
 var cluster = [32]byte{0xc1, 0xa7}
 
 // clientConfig and serverConfig set up mutual attestation. Tests change the fields that they attack.
-func clientConfig(b *bed, machine string) *Config {
+func clientConfig(b *fixture, machine string) *Config {
 	return &Config{
 		Protocols: []string{"app/1"}, ClusterID: cluster, Epoch: 3,
-		Attest: b.attester(machine), Verify: b.verify, HandshakeTimeout: 10 * time.Second,
+		Attest: b.newAttester(machine), Verify: b.verifyEvidence, HandshakeTimeout: 10 * time.Second,
 	}
 }
 
-func serverConfig(b *bed, machine string) *Config {
+func serverConfig(b *fixture, machine string) *Config {
 	c := clientConfig(b, machine)
 	c.Protocols = []string{"app/1", "join/1"}
 	return c
@@ -33,10 +33,10 @@ type outcome struct {
 	err  error
 }
 
-// serve runs one server handshake on a loopback listener and returns its address and, later, its outcome.
-func serve(t *testing.T, cfg *Config) (string, <-chan outcome) {
+// serveHandshake runs one server handshake on a loopback listener and returns its address and, later, its outcome.
+func serveHandshake(t *testing.T, cfg *Config) (string, <-chan outcome) {
 	t.Helper()
-	l := loopback(t)
+	l := listenLoopback(t)
 	out := make(chan outcome, 1)
 	go func() {
 		raw, err := l.Accept()
@@ -50,7 +50,7 @@ func serve(t *testing.T, cfg *Config) (string, <-chan outcome) {
 	return l.Addr().String(), out
 }
 
-func loopback(t *testing.T) net.Listener {
+func listenLoopback(t *testing.T) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -60,7 +60,7 @@ func loopback(t *testing.T) net.Listener {
 	return l
 }
 
-func dial(t *testing.T, addr string) net.Conn {
+func dialTCP(t *testing.T, addr string) net.Conn {
 	t.Helper()
 	raw, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -70,11 +70,11 @@ func dial(t *testing.T, addr string) net.Conn {
 	return raw
 }
 
-// meet runs a client against a server and returns both outcomes.
-func meet(t *testing.T, client, server *Config) (c, s outcome) {
+// connectPair runs a client against a server and returns both outcomes.
+func connectPair(t *testing.T, client, server *Config) (c, s outcome) {
 	t.Helper()
-	addr, out := serve(t, server)
-	conn, err := Client(t.Context(), dial(t, addr), client)
+	addr, out := serveHandshake(t, server)
+	conn, err := Client(t.Context(), dialTCP(t, addr), client)
 	c, s = outcome{conn, err}, <-out
 	for _, o := range []outcome{c, s} {
 		if (o.conn == nil) == (o.err == nil) {
@@ -104,8 +104,8 @@ func wantRefusal(t *testing.T, finder, told outcome, cause error, code Code) {
 
 func TestMutual(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
-	c, s := meet(t, clientConfig(b, "app"), serverConfig(b, "node"))
+	b := newFixture(t)
+	c, s := connectPair(t, clientConfig(b, "app"), serverConfig(b, "node"))
 	if c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
@@ -125,11 +125,11 @@ func TestMutual(t *testing.T) {
 	if cp.Key == sp.Key || cp.Key == [32]byte{} {
 		t.Error("the two peer keys are equal, or the server's is zero")
 	}
-	echo(t, c.conn, s.conn)
+	checkEcho(t, c.conn, s.conn)
 }
 
-// echo proves that application data passes and that no deadline was left behind.
-func echo(t *testing.T, a, b net.Conn) {
+// checkEcho proves that application data passes and that no deadline was left behind.
+func checkEcho(t *testing.T, a, b net.Conn) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() {
@@ -150,10 +150,10 @@ func echo(t *testing.T, a, b net.Conn) {
 
 func TestOneSided(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	client, server := clientConfig(b, "app"), serverConfig(b, "node")
 	client.Attest, server.PeerOptional = nil, true
-	c, s := meet(t, client, server)
+	c, s := connectPair(t, client, server)
 	if c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
@@ -167,7 +167,7 @@ func TestOneSided(t *testing.T) {
 
 func TestKeyOnly(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	client, server := clientConfig(b, "app"), serverConfig(b, "node")
 	key, err := NewKey()
 	if err != nil {
@@ -183,7 +183,7 @@ func TestKeyOnly(t *testing.T) {
 		return Evidence{}, errors.New("not wanted")
 	}
 	client.Attest, client.Verify, client.PeerKey = nil, nil, &hash
-	c, s := meet(t, client, server)
+	c, s := connectPair(t, client, server)
 	if c.err != nil || s.err != nil {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
@@ -194,15 +194,15 @@ func TestKeyOnly(t *testing.T) {
 
 func TestConfigDenies(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	long := string(make([]byte, MaxProtocol+1))
 	tests := map[string]*Config{
 		"nil":                nil,
 		"zero":               {},
-		"no protocol":        {Verify: b.verify},
-		"empty protocol":     {Verify: b.verify, Protocols: []string{""}},
-		"long protocol":      {Verify: b.verify, Protocols: []string{long}},
-		"two protocols":      {Verify: b.verify, Protocols: []string{"a", "b"}},
+		"no protocol":        {Verify: b.verifyEvidence},
+		"empty protocol":     {Verify: b.verifyEvidence, Protocols: []string{""}},
+		"long protocol":      {Verify: b.verifyEvidence, Protocols: []string{long}},
+		"two protocols":      {Verify: b.verifyEvidence, Protocols: []string{"a", "b"}},
 		"would trust anyone": {Protocols: []string{"app/1"}},
 	}
 	for name, cfg := range tests {
@@ -218,7 +218,7 @@ func TestConfigDenies(t *testing.T) {
 	if _, err := Server(t.Context(), near, &Config{}); !errors.Is(err, ErrConfig) {
 		t.Errorf("server: got %v, want ErrConfig", err)
 	}
-	l := NewListener(loopback(t), &Config{})
+	l := NewListener(listenLoopback(t), &Config{})
 	defer l.Close()
 	if _, err := l.Accept(); !errors.Is(err, ErrConfig) {
 		t.Errorf("listener: got %v, want ErrConfig", err)
@@ -230,51 +230,51 @@ func TestConfigDenies(t *testing.T) {
 
 func TestProtocolMismatch(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	client := clientConfig(b, "app")
 	client.Protocols = []string{"raft/1"}
-	c, s := meet(t, client, serverConfig(b, "node"))
+	c, s := connectPair(t, client, serverConfig(b, "node"))
 	wantRefusal(t, s, c, ErrProtocol, CodeProtocol)
 }
 
 func TestOtherCluster(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server := serverConfig(b, "node")
 	server.ClusterID = [32]byte{1}
-	c, s := meet(t, clientConfig(b, "app"), server)
+	c, s := connectPair(t, clientConfig(b, "app"), server)
 	wantRefusal(t, c, s, ErrClusterID, CodeCluster)
 }
 
 func TestZeroClusterIsNoWildcard(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	client := clientConfig(b, "app")
 	client.ClusterID = [32]byte{}
-	c, s := meet(t, client, serverConfig(b, "node"))
+	c, s := connectPair(t, client, serverConfig(b, "node"))
 	wantRefusal(t, c, s, ErrClusterID, CodeCluster)
 }
 
 func TestEpochRolledBack(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server := serverConfig(b, "node")
 	server.Epoch = 2
-	c, s := meet(t, clientConfig(b, "app"), server)
+	c, s := connectPair(t, clientConfig(b, "app"), server)
 	wantRefusal(t, c, s, ErrEpoch, CodeEpoch)
 
 	server.Epoch = 4 // a later one is fine
-	if c, s := meet(t, clientConfig(b, "app"), server); c.err != nil || s.err != nil || s.conn.Peer().Epoch != 4 {
+	if c, s := connectPair(t, clientConfig(b, "app"), server); c.err != nil || s.err != nil || s.conn.Peer().Epoch != 4 {
 		t.Errorf("later epoch: client %v, server %v", c.err, s.err)
 	}
 }
 
 func TestNoEvidence(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	client := clientConfig(b, "app")
 	client.Attest = nil
-	c, s := meet(t, client, serverConfig(b, "node"))
+	c, s := connectPair(t, client, serverConfig(b, "node"))
 	wantRefusal(t, s, c, ErrNoEvidence, CodeNoEvidence)
 
 	server := serverConfig(b, "node")
@@ -282,39 +282,39 @@ func TestNoEvidence(t *testing.T) {
 	server.PeerOptional = true
 	client = clientConfig(b, "app")
 	client.PeerOptional = true // must not weaken a client
-	c, s = meet(t, client, server)
+	c, s = connectPair(t, client, server)
 	wantRefusal(t, c, s, ErrNoEvidence, CodeNoEvidence)
 }
 
 func TestVerifyRefuses(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	denied := errors.New("measurement 00ff is not on the list\x1b[31m")
 	client, server := clientConfig(b, "app"), serverConfig(b, "node")
 	server.PeerOptional = true // evidence that is sent must still verify
-	server.Verify = refusing(denied)
-	c, s := meet(t, client, server)
+	server.Verify = refuseWith(denied)
+	c, s := connectPair(t, client, server)
 	wantRefusal(t, s, c, denied, CodeEvidence)
 	if r, _ := errors.AsType[*RefusedError](c.err); r != nil && sanitizeText(r.Message, maxMessage) != r.Message {
 		t.Errorf("refusal carries control characters: %q", r.Message)
 	}
 
-	server.Verify = refusing(&RefusedError{Code: "policy_denied", Message: "C: want 00, got ff"})
-	c, s = meet(t, client, server)
+	server.Verify = refuseWith(&RefusedError{Code: "policy_denied", Message: "C: want 00, got ff"})
+	c, s = connectPair(t, client, server)
 	wantRefusal(t, s, c, ErrEvidence, "policy_denied")
 
 	server.Verify = noProof
-	c, s = meet(t, client, server)
+	c, s = connectPair(t, client, server)
 	wantRefusal(t, s, c, ErrEvidence, CodeEvidence)
 }
 
 func TestAttestFails(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	inner := errors.New("quoting enclave is gone: secret detail")
 	server := serverConfig(b, "node")
 	server.Attest = func(context.Context, [64]byte) (Evidence, error) { return Evidence{}, inner }
-	c, s := meet(t, clientConfig(b, "app"), server)
+	c, s := connectPair(t, clientConfig(b, "app"), server)
 	wantRefusal(t, s, c, inner, CodeInternal)
 	if r, _ := errors.AsType[*RefusedError](c.err); r != nil && r.Message != "the peer could not complete the handshake; try again" {
 		t.Errorf("the peer received %q, want the generic message without internal details", r.Message)
@@ -323,14 +323,14 @@ func TestAttestFails(t *testing.T) {
 	server.Attest = func(context.Context, [64]byte) (Evidence, error) {
 		return Evidence{Quote: []byte{1}, Attachment: make([]byte, MaxEvidence)}, nil
 	}
-	if _, s := meet(t, clientConfig(b, "app"), server); !errors.Is(s.err, ErrAttest) {
+	if _, s := connectPair(t, clientConfig(b, "app"), server); !errors.Is(s.err, ErrAttest) {
 		t.Errorf("oversized own evidence: %v", s.err)
 	}
 }
 
 func TestLargestEvidencePasses(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	server := serverConfig(b, "node")
 	attestNode := server.Attest
 	var size int
@@ -340,7 +340,7 @@ func TestLargestEvidencePasses(t *testing.T) {
 		size = ev.size()
 		return ev, err
 	}
-	c, s := meet(t, clientConfig(b, "app"), server)
+	c, s := connectPair(t, clientConfig(b, "app"), server)
 	if c.err != nil || s.err != nil || c.conn.Peer().Evidence.size() != size {
 		t.Fatalf("unexpected handshake result: client error %v, server error %v", c.err, s.err)
 	}
@@ -358,7 +358,7 @@ func rawTLS(t *testing.T, addr string, change func(*tls.Config)) (*tls.Conn, [32
 	if change != nil {
 		change(cfg)
 	}
-	conn := tls.Client(dial(t, addr), cfg)
+	conn := tls.Client(dialTCP(t, addr), cfg)
 	conn.SetDeadline(time.Now().Add(10 * time.Second))
 	return conn, l.hash
 }

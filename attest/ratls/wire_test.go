@@ -26,8 +26,8 @@ import (
 // refusedTLS runs a foreign TLS client against our server, which must not let it through.
 func refusedTLS(t *testing.T, change func(*tls.Config), cause error) {
 	t.Helper()
-	b := newBed(t)
-	addr, server := serve(t, serverConfig(b, "node"))
+	b := newFixture(t)
+	addr, server := serveHandshake(t, serverConfig(b, "node"))
 	conn, _ := rawTLS(t, addr, change)
 	if err := conn.Handshake(); err == nil {
 		// In TLS 1.3 the client learns of a refused certificate after its own handshake.
@@ -88,14 +88,14 @@ func withKey(key any) func(*tls.Config) {
 // An Ed25519 leaf is as good as a P-256 one.
 func TestEd25519Leaf(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	public, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := serverConfig(b, "node")
 	server.PeerOptional = true
-	addr, out := serve(t, server)
+	addr, out := serveHandshake(t, server)
 	conn, _ := rawTLS(t, addr, withKey(key))
 	if _, err := serverEvidence(conn); err != nil {
 		t.Fatal(err)
@@ -126,8 +126,8 @@ func TestForeignServers(t *testing.T) {
 	for name, change := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := newBed(t)
-			l, foreign := loopback(t), must(newLeaf(nil)).tlsConfig(&Config{})
+			b := newFixture(t)
+			l, foreign := listenLoopback(t), must(newLeaf(nil)).tlsConfig(&Config{})
 			foreign.VerifyConnection = nil
 			change(foreign)
 			go func() {
@@ -143,7 +143,7 @@ func TestForeignServers(t *testing.T) {
 				t.Error("evidence was made for a foreign server")
 				return Evidence{}, errors.New("no")
 			}
-			_, err := Client(t.Context(), dial(t, l.Addr().String()), cfg)
+			_, err := Client(t.Context(), dialTCP(t, l.Addr().String()), cfg)
 			if !errors.Is(err, ErrTLS) {
 				t.Errorf("got %v, want ErrTLS", err)
 			}
@@ -151,8 +151,8 @@ func TestForeignServers(t *testing.T) {
 	}
 }
 
-// frame makes raw frames, good and bad.
-func frame(k frameKind, length uint32, body []byte) []byte {
+// encodeRawFrame makes raw frames, good and bad.
+func encodeRawFrame(k frameKind, length uint32, body []byte) []byte {
 	out := binary.BigEndian.AppendUint32([]byte{byte(k)}, length)
 	return append(out, body...)
 }
@@ -166,26 +166,26 @@ func TestHostileFrames(t *testing.T) {
 		cause error
 		code  Code
 	}{
-		"oversized":          {frame(kindClientHello, 1<<10+1, nil), ErrFrameSize, CodeFrameSize},
-		"oversized 4 GiB":    {frame(kindClientHello, 1<<32-1, nil), ErrFrameSize, CodeFrameSize},
-		"oversized refusal":  {frame(kindRefuse, 1<<20, nil), ErrFrameSize, CodeFrameSize},
-		"trailing garbage":   {frame(kindClientHello, n+1, append(bytes.Clone(good), 0)), ErrFrame, CodeFrame},
-		"unknown kind":       {frame(9, n, good), ErrFrame, CodeFrame},
-		"frame out of turn":  {frame(kindAccept, 1, encodeCBOR(acceptFrame{})), ErrFrame, CodeFrame},
-		"empty body":         {frame(kindClientHello, 0, nil), ErrFrame, CodeFrame},
-		"map":                {frame(kindClientHello, 1, []byte{0xa0}), ErrFrame, CodeFrame},
-		"one element more":   {frame(kindClientHello, 9, hexed("836561 70702f31 f5 f5")), ErrFrame, CodeFrame},
-		"one element less":   {frame(kindClientHello, 7, hexed("81656170702f31")), ErrFrame, CodeFrame},
-		"indefinite array":   {frame(kindClientHello, 9, hexed("9f656170702f31f5ff")), ErrFrame, CodeFrame},
-		"wide length":        {frame(kindClientHello, 9, hexed("8278056170702f31f5")), ErrFrame, CodeFrame},
-		"invalid UTF-8":      {frame(kindClientHello, 4, hexed("8261fff5")), ErrFrame, CodeFrame},
-		"tagged":             {frame(kindClientHello, n+1, append([]byte{0xc1}, good...)), ErrFrame, CodeFrame},
-		"null for a boolean": {frame(kindClientHello, 8, hexed("82656170702f31f6")), ErrFrame, CodeFrame},
+		"oversized":          {encodeRawFrame(kindClientHello, 1<<10+1, nil), ErrFrameSize, CodeFrameSize},
+		"oversized 4 GiB":    {encodeRawFrame(kindClientHello, 1<<32-1, nil), ErrFrameSize, CodeFrameSize},
+		"oversized refusal":  {encodeRawFrame(kindRefuse, 1<<20, nil), ErrFrameSize, CodeFrameSize},
+		"trailing garbage":   {encodeRawFrame(kindClientHello, n+1, append(bytes.Clone(good), 0)), ErrFrame, CodeFrame},
+		"unknown kind":       {encodeRawFrame(9, n, good), ErrFrame, CodeFrame},
+		"frame out of turn":  {encodeRawFrame(kindAccept, 1, encodeCBOR(acceptFrame{})), ErrFrame, CodeFrame},
+		"empty body":         {encodeRawFrame(kindClientHello, 0, nil), ErrFrame, CodeFrame},
+		"map":                {encodeRawFrame(kindClientHello, 1, []byte{0xa0}), ErrFrame, CodeFrame},
+		"one element more":   {encodeRawFrame(kindClientHello, 9, decodeHex("836561 70702f31 f5 f5")), ErrFrame, CodeFrame},
+		"one element less":   {encodeRawFrame(kindClientHello, 7, decodeHex("81656170702f31")), ErrFrame, CodeFrame},
+		"indefinite array":   {encodeRawFrame(kindClientHello, 9, decodeHex("9f656170702f31f5ff")), ErrFrame, CodeFrame},
+		"wide length":        {encodeRawFrame(kindClientHello, 9, decodeHex("8278056170702f31f5")), ErrFrame, CodeFrame},
+		"invalid UTF-8":      {encodeRawFrame(kindClientHello, 4, decodeHex("8261fff5")), ErrFrame, CodeFrame},
+		"tagged":             {encodeRawFrame(kindClientHello, n+1, append([]byte{0xc1}, good...)), ErrFrame, CodeFrame},
+		"null for a boolean": {encodeRawFrame(kindClientHello, 8, decodeHex("82656170702f31f6")), ErrFrame, CodeFrame},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			addr, out := serve(t, serverConfig(newBed(t), "node"))
+			addr, out := serveHandshake(t, serverConfig(newFixture(t), "node"))
 			conn, _ := rawTLS(t, addr, nil)
 			if _, err := conn.Write(tt.raw); err != nil {
 				t.Fatal(err)
@@ -196,7 +196,7 @@ func TestHostileFrames(t *testing.T) {
 	}
 }
 
-func hexed(s string) []byte { return must(hex.DecodeString(strings.ReplaceAll(s, " ", ""))) }
+func decodeHex(s string) []byte { return must(hex.DecodeString(strings.ReplaceAll(s, " ", ""))) }
 
 // The second frame of a client is hostile input as much as the first.
 func TestHostileClientEvidence(t *testing.T) {
@@ -216,12 +216,12 @@ func TestHostileClientEvidence(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			addr, out := serve(t, serverConfig(newBed(t), "node"))
+			addr, out := serveHandshake(t, serverConfig(newFixture(t), "node"))
 			conn, _ := rawTLS(t, addr, nil)
 			if _, err := serverEvidence(conn); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := conn.Write(frame(kindClientEvidence, uint32(len(tt.body)), tt.body)); err != nil {
+			if _, err := conn.Write(encodeRawFrame(kindClientEvidence, uint32(len(tt.body)), tt.body)); err != nil {
 				t.Fatal(err)
 			}
 			err := readFrame(conn, kindAccept, &acceptFrame{})
@@ -233,9 +233,9 @@ func TestHostileClientEvidence(t *testing.T) {
 // Evidence that was not requested is refused. Nothing would verify it, so it must not end up in a Peer.
 func TestUnaskedEvidence(t *testing.T) {
 	t.Parallel()
-	server := serverConfig(newBed(t), "node")
+	server := serverConfig(newFixture(t), "node")
 	server.Verify = nil
-	addr, out := serve(t, server)
+	addr, out := serveHandshake(t, server)
 	conn, _ := rawTLS(t, addr, nil)
 	if _, err := serverEvidence(conn); err != nil {
 		t.Fatal(err)
@@ -276,7 +276,7 @@ func TestReportDataKnownAnswer(t *testing.T) {
 	}
 	b := binding{Protocol: "app/1", Role: RoleClient, ClusterID: fill(1), Epoch: 300, Exporter: fill(2), ClientKey: fill(3), ServerKey: fill(4)}
 	rep := func(v string) string { return "5820" + strings.Repeat(v, 32) }
-	raw := hexed("88" + "71" + hex.EncodeToString([]byte("claviger/ratls/v1")) + "65" + hex.EncodeToString([]byte("app/1")) +
+	raw := decodeHex("88" + "71" + hex.EncodeToString([]byte("claviger/ratls/v1")) + "65" + hex.EncodeToString([]byte("app/1")) +
 		"66" + hex.EncodeToString([]byte("client")) + rep("01") + "19012c" + rep("02") + rep("03") + rep("04"))
 	if got, want := b.reportData(), sha512.Sum512(raw); got != want {
 		t.Fatalf("got %x, want %x", got, want)
@@ -294,7 +294,7 @@ func TestReportDataKnownAnswer(t *testing.T) {
 // Both client and server time out if the peer sends nothing.
 func TestSilentPeer(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	for _, role := range []Role{RoleClient, RoleServer} {
 		synctest.Test(t, func(t *testing.T) {
 			near, far := net.Pipe()
@@ -321,7 +321,7 @@ func TestSilentPeer(t *testing.T) {
 // A peer that completes TLS but withholds its evidence hits the handshake timeout.
 func TestSilentAfterTLS(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go func() {
@@ -347,7 +347,7 @@ func TestSilentAfterTLS(t *testing.T) {
 // The caller's context ends the handshake at once.
 func TestCancel(t *testing.T) {
 	t.Parallel()
-	b := newBed(t)
+	b := newFixture(t)
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go io.Copy(io.Discard, far)

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
-// sample is a quote with a different byte pattern in every field, so that a swapped or shifted field shows.
-func sample() *sgx.Quote {
+// sampleQuote is a quote with a different byte pattern in every field, so that a swapped or shifted field shows.
+func sampleQuote() *sgx.Quote {
 	var raw [sgx.ReportSize]byte
 	for i := range raw {
 		raw[i] = byte(i*7 + 1)
@@ -33,7 +33,7 @@ func sample() *sgx.Quote {
 
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
-	raw := sample().Append(nil)
+	raw := sampleQuote().Append(nil)
 	q, err := sgx.ParseQuote(raw)
 	if err != nil {
 		t.Fatal(err)
@@ -52,16 +52,16 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// sample5 is the same content in version 5.
-func sample5() *sgx.Quote {
-	q := sample()
+// sampleQuoteV5 is the same content in version 5.
+func sampleQuoteV5() *sgx.Quote {
+	q := sampleQuote()
 	q.Header.Version = sgx.Version5
 	return q
 }
 
 func TestVersion5(t *testing.T) {
 	t.Parallel()
-	raw := sample5().Append(nil)
+	raw := sampleQuoteV5().Append(nil)
 	q, err := sgx.ParseQuote(raw)
 	if err != nil {
 		t.Fatal(err)
@@ -75,7 +75,7 @@ func TestVersion5(t *testing.T) {
 	if !bytes.Equal(raw[48:54], []byte{1, 0, 0x80, 1, 0, 0}) {
 		t.Errorf("body descriptor %x", raw[48:54])
 	}
-	want := sample()
+	want := sampleQuote()
 	if q.Report != want.Report {
 		t.Errorf("report = %+v, want %+v", q.Report, want.Report)
 	}
@@ -95,7 +95,7 @@ func TestVersion5(t *testing.T) {
 
 func TestParseCopies(t *testing.T) {
 	t.Parallel()
-	raw := sample().Append(nil)
+	raw := sampleQuote().Append(nil)
 	q, err := sgx.ParseQuote(raw)
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestParseCopies(t *testing.T) {
 
 func TestTruncatedAtEveryLength(t *testing.T) {
 	t.Parallel()
-	for _, raw := range [][]byte{sample().Append(nil), sample5().Append(nil)} {
+	for _, raw := range [][]byte{sampleQuote().Append(nil), sampleQuoteV5().Append(nil)} {
 		for n := range raw {
 			if q, err := sgx.ParseQuote(raw[:n]); err == nil || q != nil {
 				t.Fatalf("accepted %d of %d bytes", n, len(raw))
@@ -138,7 +138,7 @@ func TestRefused(t *testing.T) {
 		"cert data huge":   {func(b []byte) []byte { copy(b[len(b)-12-4:], "\xff\xff\xff\xff"); return b }, sgx.ErrLength},
 		"oversized":        {func(b []byte) []byte { return make([]byte, sgx.MaxQuoteSize+1) }, sgx.ErrTooLarge},
 	} {
-		if q, err := sgx.ParseQuote(tc.change(sample().Append(nil))); !errors.Is(err, tc.want) || q != nil {
+		if q, err := sgx.ParseQuote(tc.change(sampleQuote().Append(nil))); !errors.Is(err, tc.want) || q != nil {
 			t.Errorf("%s: got %v, %v; want %v", name, q, err, tc.want)
 		}
 	}
@@ -163,7 +163,7 @@ func TestRefused(t *testing.T) {
 		"auth data huge":   {func(b []byte) []byte { copy(b[auth5+4+134+448:], "\xff\xff"); return b }, sgx.ErrLength},
 		"cert data size+1": {func(b []byte) []byte { b[len(b)-12-4]++; return b }, sgx.ErrLength},
 	} {
-		if q, err := sgx.ParseQuote(tc.change(sample5().Append(nil))); !errors.Is(err, tc.want) || q != nil {
+		if q, err := sgx.ParseQuote(tc.change(sampleQuoteV5().Append(nil))); !errors.Is(err, tc.want) || q != nil {
 			t.Errorf("version 5, %s: got %v, %v; want %v", name, q, err, tc.want)
 		}
 	}
@@ -187,8 +187,8 @@ func TestReport(t *testing.T) {
 }
 
 func FuzzParseQuote(f *testing.F) {
-	f.Add(sample().Append(nil))
-	f.Add(sample5().Append(nil))
+	f.Add(sampleQuote().Append(nil))
+	f.Add(sampleQuoteV5().Append(nil))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		q, err := sgx.ParseQuote(raw)
@@ -209,7 +209,7 @@ func TestTruncationIsNamed(t *testing.T) {
 	t.Parallel()
 	const signed = sgx.HeaderSize + sgx.ReportSize
 	for size, says := range map[int]string{signed - 1: "are left", signed: "no signature data"} {
-		if _, err := sgx.ParseQuote(sample().Append(nil)[:size]); !errors.Is(err, sgx.ErrShort) || !strings.Contains(err.Error(), says) {
+		if _, err := sgx.ParseQuote(sampleQuote().Append(nil)[:size]); !errors.Is(err, sgx.ErrShort) || !strings.Contains(err.Error(), says) {
 			t.Errorf("%d bytes: got %v, want ErrShort with %q", size, err, says)
 		}
 	}

@@ -48,7 +48,7 @@ func newPlatform(t *testing.T, p *PKI, config PlatformConfig) *Platform {
 	return m
 }
 
-func collateral(t *testing.T, p *PKI, tee attest.TEE, at time.Time) *attest.Collateral {
+func issueCollateral(t *testing.T, p *PKI, tee attest.TEE, at time.Time) *attest.Collateral {
 	t.Helper()
 	c, err := p.Collateral(tee, DefaultFMSPC, at)
 	if err != nil {
@@ -57,7 +57,7 @@ func collateral(t *testing.T, p *PKI, tee attest.TEE, at time.Time) *attest.Coll
 	return c
 }
 
-func certificates(t *testing.T, raw []byte) (list []*x509.Certificate) {
+func parseCertificates(t *testing.T, raw []byte) (list []*x509.Certificate) {
 	t.Helper()
 	for block, rest := pem.Decode(raw); block != nil; block, rest = pem.Decode(rest) {
 		c, err := x509.ParseCertificate(block.Bytes)
@@ -89,11 +89,11 @@ func TestDeterministic(t *testing.T) {
 	}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 		morning, evening := now.Truncate(day), now.Truncate(day).Add(day-time.Second)
-		first := collateral(t, a, tee, morning).Hash()
-		if collateral(t, b, tee, evening).Hash() != first {
+		first := issueCollateral(t, a, tee, morning).Hash()
+		if issueCollateral(t, b, tee, evening).Hash() != first {
 			t.Errorf("%s collateral of one day differs", tee)
 		}
-		if collateral(t, b, tee, morning.Add(day)).Hash() == first {
+		if issueCollateral(t, b, tee, morning.Add(day)).Hash() == first {
 			t.Errorf("%s collateral does not change from day to day", tee)
 		}
 	}
@@ -111,14 +111,14 @@ func TestNoSeedAndNoAliasing(t *testing.T) {
 			t.Errorf("%s shows the seed", format)
 		}
 	}
-	first := collateral(t, p, attest.SGX, now)
+	first := issueCollateral(t, p, attest.SGX, now)
 	want := first.Hash()
 	for _, part := range [][]byte{first.TCBInfo, first.QEIdentity, first.TCBSigningChain, first.PCKCRL, first.RootCRL} {
 		clear(part)
 	}
-	second := collateral(t, p, attest.SGX, now)
+	second := issueCollateral(t, p, attest.SGX, now)
 	clear(second.TCBInfo)
-	if collateral(t, p, attest.SGX, now).Hash() != want {
+	if issueCollateral(t, p, attest.SGX, now).Hash() != want {
 		t.Error("a caller changed what others are served")
 	}
 	for i := range 3 * maxCached {
@@ -194,7 +194,7 @@ func TestConfigRefused(t *testing.T) {
 func TestChains(t *testing.T) {
 	p := newPKI(t)
 	for ca, name := range map[CA]string{PlatformCA: platformName, ProcessorCA: processorName} {
-		chain := certificates(t, newPlatform(t, p, PlatformConfig{CA: ca}).Chain())
+		chain := parseCertificates(t, newPlatform(t, p, PlatformConfig{CA: ca}).Chain())
 		names := []string{leafName, name, rootName}
 		if len(chain) != 3 {
 			t.Fatalf("%d certificates", len(chain))
@@ -215,7 +215,7 @@ func TestChains(t *testing.T) {
 			t.Error("basic constraints are not Intel's")
 		}
 	}
-	signing := certificates(t, collateral(t, p, attest.SGX, now).TCBSigningChain)
+	signing := parseCertificates(t, issueCollateral(t, p, attest.SGX, now).TCBSigningChain)
 	if len(signing) != 2 || signing[0].Subject.CommonName != signingName || signing[0].IsCA {
 		t.Fatalf("signing chain of %d", len(signing))
 	}
@@ -244,7 +244,7 @@ func TestRevocationLists(t *testing.T) {
 		}
 		return l
 	}
-	before, after := collateral(t, p, attest.SGX, now.Add(-time.Second)), collateral(t, p, attest.SGX, now)
+	before, after := issueCollateral(t, p, attest.SGX, now.Add(-time.Second)), issueCollateral(t, p, attest.SGX, now)
 	for name, c := range map[string]struct {
 		old, new *x509.RevocationList
 		serial   *big.Int
@@ -263,7 +263,7 @@ func TestRevocationLists(t *testing.T) {
 			t.Errorf("%s: number %v after %v, of %v after %v", name, c.new.Number, c.old.Number, c.new.ThisUpdate, c.old.ThisUpdate)
 		}
 	}
-	next := list(collateral(t, p, attest.SGX, now.Add(day)).PCKCRL, p.ca[PlatformCA])
+	next := list(issueCollateral(t, p, attest.SGX, now.Add(day)).PCKCRL, p.ca[PlatformCA])
 	if !next.ThisUpdate.After(list(after.PCKCRL, p.ca[PlatformCA]).ThisUpdate) {
 		t.Error("the next day's list is not newer")
 	}
@@ -274,7 +274,7 @@ func TestScriptOutOfOrder(t *testing.T) {
 	p := newPKI(t)
 	late, early := newPlatform(t, p, PlatformConfig{Name: "late"}), newPlatform(t, p, PlatformConfig{Name: "early"})
 	revoked := func(at time.Time) (names string) {
-		l, err := x509.ParseRevocationList(collateral(t, p, attest.SGX, at).PCKCRL)
+		l, err := x509.ParseRevocationList(issueCollateral(t, p, attest.SGX, at).PCKCRL)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -340,8 +340,8 @@ func TestExtension(t *testing.T) {
 	}
 }
 
-// verify checks an r ‖ s signature with the standard library.
-func verify(t *testing.T, key, message, signature []byte) bool {
+// verifySignature checks an r ‖ s signature with the standard library.
+func verifySignature(t *testing.T, key, message, signature []byte) bool {
 	t.Helper()
 	pub, err := ecdsa.ParseUncompressedPublicKey(elliptic.P256(), append([]byte{4}, key...))
 	if err != nil {
@@ -382,7 +382,7 @@ func TestQuoteSignatures(t *testing.T) {
 		"tdx": {d.AppendSigned(nil), d.Auth.AttestationKey[:], d.Auth.Signature[:], d.Auth.QEReport[:],
 			d.Auth.QEReportSignature[:], d.Auth.QEAuthData},
 	} {
-		if !verify(t, c.key, c.signed, c.signature) || !verify(t, pck[:], c.report, c.reportSignature) {
+		if !verifySignature(t, c.key, c.signed, c.signature) || !verifySignature(t, pck[:], c.report, c.reportSignature) {
 			t.Errorf("%s: a signature does not hold", name)
 		}
 		bound := sha256.Sum256(append(bytes.Clone(c.key), c.auth...))
@@ -407,14 +407,14 @@ func TestEnvelopes(t *testing.T) {
 	}
 	ran := 0
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		c := collateral(t, p, tee, now)
+		c := issueCollateral(t, p, tee, now)
 		for name, raw := range map[string][]byte{"tcbInfo": c.TCBInfo, "enclaveIdentity": c.QEIdentity} {
 			var e map[string]json.RawMessage
 			if err := json.Unmarshal(raw, &e); err != nil || len(e) != 2 {
 				t.Fatalf("the %s envelope has %d members (error: %v), want 2", name, len(e), err)
 			}
 			signature, err := hex.DecodeString(strings.Trim(string(e["signature"]), `"`))
-			if err != nil || len(signature) != 64 || !verify(t, key[:], e[name], signature) {
+			if err != nil || len(signature) != 64 || !verifySignature(t, key[:], e[name], signature) {
 				t.Errorf("%s %s: signature does not hold", tee, name)
 			}
 			ran++
@@ -459,7 +459,7 @@ func keysOf(t *testing.T, raw []byte) (keys []string) {
 // Real collateral has the same keys in the same order.
 func TestJSONKeysMatchIntelsCollateral(t *testing.T) {
 	p := newPKI(t)
-	s, d := collateral(t, p, attest.SGX, now), collateral(t, p, attest.TDX, now)
+	s, d := issueCollateral(t, p, attest.SGX, now), issueCollateral(t, p, attest.TDX, now)
 	for pattern, ours := range map[string][]byte{
 		"SGX_*_2026-06-05_*.json": s.TCBInfo, "TDX_*_2026-08-13_*.json": d.TCBInfo,
 		"QE_*_2026-06-05_*.json": s.QEIdentity, "TD_QE_*_2026-08-12_*.json": d.QEIdentity,
@@ -488,11 +488,11 @@ func TestConfigurationIsShown(t *testing.T) {
 // TestReplaceTCBSigning: new collateral is signed by the new certificate.
 func TestReplaceTCBSigning(t *testing.T) {
 	p := newPKI(t)
-	old := collateral(t, p, attest.SGX, now)
+	old := issueCollateral(t, p, attest.SGX, now)
 	if err := p.ReplaceTCBSigning(); err != nil {
 		t.Fatal(err)
 	}
-	renewed := collateral(t, p, attest.SGX, now)
+	renewed := issueCollateral(t, p, attest.SGX, now)
 	if bytes.Equal(old.TCBSigningChain, renewed.TCBSigningChain) || bytes.Equal(old.TCBInfo, renewed.TCBInfo) {
 		t.Error("signed by the old certificate")
 	}
@@ -516,7 +516,7 @@ func TestRecoveryRaisesEvaluation(t *testing.T) {
 		var e struct {
 			TCBInfo tcbInfo `json:"tcbInfo"`
 		}
-		if err := json.Unmarshal(collateral(t, p, attest.SGX, at).TCBInfo, &e); err != nil {
+		if err := json.Unmarshal(issueCollateral(t, p, attest.SGX, at).TCBInfo, &e); err != nil {
 			t.Fatal(err)
 		}
 		return e.TCBInfo.EvaluationNumber

@@ -59,7 +59,7 @@ func TestIssuerChain(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if list := certificates(t, raw); len(list) != 2 || list[0].Subject.CommonName != name || list[1].Subject.CommonName != rootName {
+		if list := parseCertificates(t, raw); len(list) != 2 || list[0].Subject.CommonName != name || list[1].Subject.CommonName != rootName {
 			t.Errorf("%s: %d certificates", ca, len(list))
 		}
 	}

@@ -22,13 +22,13 @@ const day = 24 * time.Hour
 
 var now = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// bench is a PKI with the production verifier under its root.
-type bench struct {
+// fixture is a PKI with the production verifier under its root.
+type fixture struct {
 	*simpki.PKI
 	*attest.Verifier
 }
 
-func newBench(t *testing.T, seed byte) bench {
+func newFixture(t *testing.T, seed byte) fixture {
 	t.Helper()
 	p, err := simpki.New(simpki.Config{Seed: [32]byte{seed}, Now: now})
 	if err != nil {
@@ -38,10 +38,10 @@ func newBench(t *testing.T, seed byte) bench {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return bench{p, v}
+	return fixture{p, v}
 }
 
-func (b bench) machine(t *testing.T, config simpki.PlatformConfig) *simpki.Platform {
+func (b fixture) newMachine(t *testing.T, config simpki.PlatformConfig) *simpki.Platform {
 	t.Helper()
 	if config.Name == "" {
 		config.Name = "machine"
@@ -53,8 +53,8 @@ func (b bench) machine(t *testing.T, config simpki.PlatformConfig) *simpki.Platf
 	return m
 }
 
-// quote returns a quote of a TEE with a few fields set, debug as asked for.
-func quote(t *testing.T, m *simpki.Platform, tee attest.TEE, debug byte) *attest.Quote {
+// newQuote returns a quote of a TEE with a few fields set, debug as asked for.
+func newQuote(t *testing.T, m *simpki.Platform, tee attest.TEE, debug byte) *attest.Quote {
 	t.Helper()
 	var raw []byte
 	var err error
@@ -74,14 +74,14 @@ func quote(t *testing.T, m *simpki.Platform, tee attest.TEE, debug byte) *attest
 	return q
 }
 
-// verify checks a fresh quote of m at the time now, with the collateral that ca had at the time at.
-func (b bench) verify(t *testing.T, m *simpki.Platform, tee attest.TEE, ca simpki.CA, at, now time.Time) (attest.Claims, error) {
+// verifyMachine checks a fresh quote of m at the time now, with the collateral that ca had at the time at.
+func (b fixture) verifyMachine(t *testing.T, m *simpki.Platform, tee attest.TEE, ca simpki.CA, at, now time.Time) (attest.Claims, error) {
 	t.Helper()
 	c, err := b.CollateralFor(tee, m.FMSPC(), ca, at)
 	if err != nil {
 		t.Fatal(err)
 	}
-	verified, err := b.Verify(quote(t, m, tee, 0), c, now)
+	verified, err := b.Verify(newQuote(t, m, tee, 0), c, now)
 	if err != nil {
 		return attest.Claims{}, err
 	}
@@ -92,7 +92,7 @@ var tees = []attest.TEE{attest.SGX, attest.TDX}
 
 // The production verifier gives each simulated platform the status that it was configured with.
 func TestEveryStatus(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	ran := 0
 	for _, status := range []attest.Status{
 		attest.StatusUpToDate, attest.StatusSWHardeningNeeded, attest.StatusConfigurationNeeded,
@@ -101,8 +101,8 @@ func TestEveryStatus(t *testing.T) {
 	} {
 		for _, tee := range tees {
 			for _, ca := range []simpki.CA{simpki.PlatformCA, simpki.ProcessorCA} {
-				m := b.machine(t, simpki.PlatformConfig{TCB: status, CA: ca})
-				c, err := b.verify(t, m, tee, ca, now, now)
+				m := b.newMachine(t, simpki.PlatformConfig{TCB: status, CA: ca})
+				c, err := b.verifyMachine(t, m, tee, ca, now, now)
 				if err != nil {
 					t.Errorf("%s %s: %v", tee, status, err)
 					continue
@@ -125,7 +125,7 @@ func TestEveryStatus(t *testing.T) {
 
 // Components merge with the platform as DESIGN states; the expectations are spelled out here.
 func TestComponents(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	for name, c := range map[string]struct {
 		config   simpki.PlatformConfig
 		sgx, tdx attest.Status
@@ -141,9 +141,9 @@ func TestComponents(t *testing.T) {
 		"revoked module": {simpki.PlatformConfig{Module: attest.StatusRevoked}, attest.StatusUpToDate, attest.StatusRevoked},
 		"unknown module": {simpki.PlatformConfig{Module: attest.StatusNotSupported}, attest.StatusUpToDate, attest.StatusNotSupported},
 	} {
-		m := b.machine(t, c.config)
+		m := b.newMachine(t, c.config)
 		for tee, want := range map[attest.TEE]attest.Status{attest.SGX: c.sgx, attest.TDX: c.tdx} {
-			got, err := b.verify(t, m, tee, simpki.PlatformCA, now, now)
+			got, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, now, now)
 			if err != nil || got.TCB.Status != want {
 				t.Errorf("%s, %s: status %q, %v; want %s", name, tee, got.TCB.Status, err, want)
 			}
@@ -152,10 +152,10 @@ func TestComponents(t *testing.T) {
 }
 
 func TestClaims(t *testing.T) {
-	b := newBench(t, 1)
-	m := b.machine(t, simpki.PlatformConfig{})
+	b := newFixture(t, 1)
+	m := b.newMachine(t, simpki.PlatformConfig{})
 	for _, tee := range tees {
-		c, err := b.verify(t, m, tee, simpki.PlatformCA, now, now)
+		c, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, now, now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -187,7 +187,7 @@ func TestClaims(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if v, err := b.Verify(quote(t, m, tee, 1), set, now); err != nil || !v.Claims().Debug {
+		if v, err := b.Verify(newQuote(t, m, tee, 1), set, now); err != nil || !v.Claims().Debug {
 			t.Errorf("%s: a debug report is not claimed as one (%v)", tee, err)
 		}
 	}
@@ -203,51 +203,51 @@ func wantStage(t *testing.T, what string, err error, stage attest.Stage) {
 
 func TestRevocations(t *testing.T) {
 	for _, tee := range tees {
-		b := newBench(t, 1)
-		m, other := b.machine(t, simpki.PlatformConfig{}), b.machine(t, simpki.PlatformConfig{Name: "other"})
+		b := newFixture(t, 1)
+		m, other := b.newMachine(t, simpki.PlatformConfig{}), b.newMachine(t, simpki.PlatformConfig{Name: "other"})
 		b.Revoke(m, now)
-		_, err := b.verify(t, m, tee, simpki.PlatformCA, now, now)
+		_, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, now, now)
 		wantStage(t, "revoked PCK", err, attest.StageRevocation)
-		if _, err := b.verify(t, other, tee, simpki.PlatformCA, now, now); err != nil {
+		if _, err := b.verifyMachine(t, other, tee, simpki.PlatformCA, now, now); err != nil {
 			t.Errorf("another machine: %v", err)
 		}
 		// The quote still verifies with the previous day's CRL. That is why callers need rollback protection.
-		if _, err := b.verify(t, m, tee, simpki.PlatformCA, now.Add(-day), now); err != nil {
+		if _, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, now.Add(-day), now); err != nil {
 			t.Errorf("verify with the CRL from before the revocation: %v", err)
 		}
 		b.RevokeTCBSigning(now.Add(day))
-		_, err = b.verify(t, other, tee, simpki.PlatformCA, now.Add(day), now.Add(day))
+		_, err = b.verifyMachine(t, other, tee, simpki.PlatformCA, now.Add(day), now.Add(day))
 		wantStage(t, "revoked TCB signing", err, attest.StageCollateral)
 
-		b = newBench(t, 1)
+		b = newFixture(t, 1)
 		if err := b.RevokeCA(simpki.PlatformCA, now); err != nil {
 			t.Fatal(err)
 		}
-		_, err = b.verify(t, m, tee, simpki.PlatformCA, now, now)
+		_, err = b.verifyMachine(t, m, tee, simpki.PlatformCA, now, now)
 		wantStage(t, "revoked CA", err, attest.StageRevocation)
 	}
 }
 
 func TestExpiredAndForeign(t *testing.T) {
-	b, foreign := newBench(t, 1), newBench(t, 2)
-	m := b.machine(t, simpki.PlatformConfig{})
+	b, foreign := newFixture(t, 1), newFixture(t, 2)
+	m := b.newMachine(t, simpki.PlatformConfig{})
 	for _, tee := range tees {
-		_, err := b.verify(t, m, tee, simpki.PlatformCA, now.Add(-31*day), now)
+		_, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, now.Add(-31*day), now)
 		wantStage(t, "expired", err, attest.StageRevocation)
-		_, err = b.verify(t, m, tee, simpki.PlatformCA, now.Add(day), now)
+		_, err = b.verifyMachine(t, m, tee, simpki.PlatformCA, now.Add(day), now)
 		if err == nil {
 			t.Errorf("%s: collateral of tomorrow passes", tee)
 		}
-		_, err = b.verify(t, m, tee, simpki.ProcessorCA, now, now)
+		_, err = b.verifyMachine(t, m, tee, simpki.ProcessorCA, now, now)
 		wantStage(t, "list of the other CA", err, attest.StageRevocation)
-		_, err = foreign.verify(t, m, tee, simpki.PlatformCA, now, now)
+		_, err = foreign.verifyMachine(t, m, tee, simpki.PlatformCA, now, now)
 		wantStage(t, "another root", err, attest.StageChain)
 
 		c, err := b.Collateral(tee, [6]byte{1}, now)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = b.Verify(quote(t, m, tee, 0), c, now)
+		_, err = b.Verify(newQuote(t, m, tee, 0), c, now)
 		wantStage(t, "another FMSPC", err, attest.StageCollateral)
 		other := tees[0]
 		if tee == other {
@@ -257,44 +257,44 @@ func TestExpiredAndForeign(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = b.Verify(quote(t, m, tee, 0), c, now)
+		_, err = b.Verify(newQuote(t, m, tee, 0), c, now)
 		wantStage(t, "another TEE", err, attest.StageCollateral)
 	}
 }
 
 // After a TCB recovery, a machine is OutOfDate until it installs the update.
 func TestRecovery(t *testing.T) {
-	b := newBench(t, 1)
-	m := b.machine(t, simpki.PlatformConfig{})
+	b := newFixture(t, 1)
+	m := b.newMachine(t, simpki.PlatformConfig{})
 	for n := 1; n <= 3; n++ {
 		at := now.Add(time.Duration(n) * day)
 		if err := b.Recover(at); err != nil {
 			t.Fatal(err)
 		}
 		for _, tee := range tees {
-			before, err := b.verify(t, m, tee, simpki.PlatformCA, at.Add(-day), at.Add(-day))
+			before, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, at.Add(-day), at.Add(-day))
 			if err != nil || before.TCB.Status != attest.StatusUpToDate {
 				t.Errorf("recovery %d, the day before: %s, %v", n, before.TCB.Status, err)
 			}
-			after, err := b.verify(t, m, tee, simpki.PlatformCA, at, at)
+			after, err := b.verifyMachine(t, m, tee, simpki.PlatformCA, at, at)
 			if err != nil || after.TCB.Status != attest.StatusOutOfDate {
 				t.Errorf("recovery %d: %s, %v; want OutOfDate", n, after.TCB.Status, err)
 			}
 			if after.TCB.EvaluationNumber != before.TCB.EvaluationNumber+1 {
 				t.Errorf("recovery %d: evaluation number %d after %d", n, after.TCB.EvaluationNumber, before.TCB.EvaluationNumber)
 			}
-			patched, err := b.verify(t, b.machine(t, simpki.PlatformConfig{}), tee, simpki.PlatformCA, at, at)
+			patched, err := b.verifyMachine(t, b.newMachine(t, simpki.PlatformConfig{}), tee, simpki.PlatformCA, at, at)
 			if err != nil || patched.TCB.Status != attest.StatusUpToDate || patched.Platform.PPID != m.PPID() {
 				t.Errorf("recovery %d: patched machine %s, %v", n, patched.TCB.Status, err)
 			}
 		}
-		m = b.machine(t, simpki.PlatformConfig{})
+		m = b.newMachine(t, simpki.PlatformConfig{})
 	}
 }
 
 // The bundle of a set must stay under the limits of everything that carries it.
 func TestBundleSize(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	for _, tee := range tees {
 		c, err := b.Collateral(tee, simpki.DefaultFMSPC, now)
 		if err != nil {
@@ -341,7 +341,7 @@ func (s *service) Get(address string) (map[string][]string, []byte, error) {
 
 // A verifier that shares no code with this project accepts what simpki mints for TDX, and refuses what it should.
 func TestIndependentVerifier(t *testing.T) {
-	b := newBench(t, 1)
+	b := newFixture(t, 1)
 	root, err := x509.ParseCertificate(b.RootCertificate())
 	if err != nil {
 		t.Fatal(err)
@@ -361,7 +361,7 @@ func TestIndependentVerifier(t *testing.T) {
 		"old QE":         {simpki.PlatformConfig{QE: attest.StatusOutOfDate}, false, false},
 		"old TDX module": {simpki.PlatformConfig{Module: attest.StatusOutOfDate}, false, false},
 	} {
-		m := b.machine(t, c.config)
+		m := b.newMachine(t, c.config)
 		if c.revoke {
 			b.Revoke(m, now)
 		}

@@ -46,14 +46,14 @@ func TestLeafBoundaries(t *testing.T) {
 		"neither chip nor provider":   {func(c *chip) { c.chip = nil }, snp.ErrChain},
 		"a key on P-256":              {func(c *chip) { c.key = a.ask }, snp.ErrChain},
 	} {
-		say := chip{product: "Milan", chip: slices.Repeat([]byte{5}, 64), key: key}
-		c.change(&say)
-		product, id, err := snp.ReadEndorsement(snp.Endorsement{Leaf: a.certify(t, say)})
+		spec := chip{product: "Milan", chip: slices.Repeat([]byte{5}, 64), key: key}
+		c.change(&spec)
+		product, id, err := snp.ReadEndorsement(snp.Endorsement{Leaf: a.issueLeaf(t, spec)})
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
-		if err == nil && (string(product) != say.product || id[7] != 5) {
-			t.Errorf("%s: product = %s, chip ID = %x; want %s and %x", name, product, id, say.product, say.chip)
+		if err == nil && (string(product) != spec.product || id[7] != 5) {
+			t.Errorf("%s: product = %s, chip ID = %x; want %s and %x", name, product, id, spec.product, spec.chip)
 		}
 	}
 }
@@ -62,10 +62,10 @@ func TestLeafBoundaries(t *testing.T) {
 func TestSizeLimits(t *testing.T) {
 	t.Parallel()
 	a := newAMD(t)
-	issuer := a.issuer(t, "SEV-Milan", "ARK-Milan", nil)
+	issuer := a.issueIntermediate(t, "SEV-Milan", "ARK-Milan", nil)
 	for more := range 2 {
 		_, _, certificate := snp.ReadEndorsement(snp.Endorsement{Leaf: make([]byte, snp.MaxCertificate+more)})
-		_, list := a.verifier.VerifyIssuer(issuer, make([]byte, snp.MaxCRL+more), birth, 0)
+		_, list := a.verifier.VerifyIssuer(issuer, make([]byte, snp.MaxCRL+more), issuedAt, 0)
 		for want, err := range map[error]error{snp.ErrChain: certificate, snp.ErrCRL: list} {
 			if !errors.Is(err, want) || strings.Contains(err.Error(), "the limit is") != (more == 1) {
 				t.Errorf("%d bytes above the limit: %v", more, err)
@@ -77,9 +77,9 @@ func TestSizeLimits(t *testing.T) {
 func TestTableBoundaries(t *testing.T) {
 	t.Parallel()
 	after := func(others int) []byte {
-		return table(append(slices.Repeat([]string{"another GUID....", ""}, others), vcekID, "chip")...)
+		return encodeTable(append(slices.Repeat([]string{"another GUID....", ""}, others), vcekID, "chip")...)
 	}
-	whole, largest := table(vcekID, "chip"), strings.Repeat("x", snp.MaxCertificate)
+	whole, largest := encodeTable(vcekID, "chip"), strings.Repeat("x", snp.MaxCertificate)
 	alone := []byte(vcekID + "\x00\x00\x00\x00\x10\x00\x00\x00") // no end mark; it points at its own GUID
 	for name, c := range map[string]struct {
 		table []byte
@@ -87,14 +87,14 @@ func TestTableBoundaries(t *testing.T) {
 	}{
 		"the sixteenth entry":           {after(15), "chip"},
 		"the seventeenth entry":         {after(16), ""},
-		"behind the end mark":           {table(string(make([]byte, 16)), "", vcekID, "chip"), ""},
+		"behind the end mark":           {encodeTable(string(make([]byte, 16)), "", vcekID, "chip"), ""},
 		"a certificate up to the end":   {whole, "chip"},
 		"a certificate beyond the end":  {whole[:len(whole)-1], ""},
-		"the largest certificate":       {table(vcekID, largest), largest},
-		"a larger certificate":          {table(vcekID, largest+"x"), ""},
+		"the largest certificate":       {encodeTable(vcekID, largest), largest},
+		"a larger certificate":          {encodeTable(vcekID, largest+"x"), ""},
 		"an entry that fills the table": {alone, vcekID},
 		"a part of an entry":            {alone[:23], ""},
-		"a provider's certificate":      {table(vlekID, "provider"), ""},
+		"a provider's certificate":      {encodeTable(vlekID, "provider"), ""},
 	} {
 		if leaf, issuer := snp.ParseTable(c.table, snp.VCEK); string(leaf) != c.leaf || issuer != nil {
 			t.Errorf("%s: leaf = %.20q, issuer = %.20q; want %.20q and none", name, leaf, issuer, c.leaf)

@@ -33,9 +33,9 @@ func TestDescribeFlags(t *testing.T) {
 // Describe prefers the product from the report's CPUID to the given one, and omits fields that the report's version lacks.
 func TestDescribeVersions(t *testing.T) {
 	t.Parallel()
-	turin := report(5)
+	turin := sampleReport(5)
 	turin.CPU.Family = 0x1A
-	for want, r := range map[snp.Product]*snp.Report{snp.Genoa: report(2), snp.Turin: turin} {
+	for want, r := range map[snp.Product]*snp.Report{snp.Genoa: sampleReport(2), snp.Turin: turin} {
 		m, later := snp.Describe(r, snp.Genoa), r == turin
 		_, fmc := m["reported_tcb"].(map[string]any)["fmc"]
 		if m["product"] != want || fmc != later || (m["cpuid"] != nil) != later || (m["current_mit_vector"] == "0000000000000003") != later {

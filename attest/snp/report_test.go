@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// report returns a report with a value in every field that its version defines.
-func report(version uint32) *snp.Report {
+// sampleReport returns a report with a value in every field that its version defines.
+func sampleReport(version uint32) *snp.Report {
 	r := &snp.Report{
 		Version: version, GuestSVN: 3, Policy: 1<<17 | snp.PolicySMT | 0x0137, VMPL: 1, PlatformInfo: snp.PlatformSMT | snp.PlatformECC,
 		AuthorKeyEnabled: true, SigningKey: snp.VLEK, CurrentFirmware: snp.Firmware{Major: 1, Minor: 55, Build: 40},
@@ -35,7 +35,7 @@ func report(version uint32) *snp.Report {
 func TestReportRoundTrip(t *testing.T) {
 	t.Parallel()
 	for version := uint32(2); version <= 6; version++ {
-		raw := report(version).Append(nil)
+		raw := sampleReport(version).Append(nil)
 		r, err := snp.ParseReport(raw)
 		if err != nil {
 			t.Fatalf("version %d: %v", version, err)
@@ -61,7 +61,7 @@ func TestReportRoundTrip(t *testing.T) {
 // Malformed reports and reserved bits are refused. Otherwise a signed field that we do not know would be silently ignored.
 func TestReportRefusals(t *testing.T) {
 	t.Parallel()
-	good := report(2).Append(nil)
+	good := sampleReport(2).Append(nil)
 	put := func(at int, value uint32) []byte {
 		raw := bytes.Clone(good)
 		binary.LittleEndian.PutUint32(raw[at:], value)
@@ -91,7 +91,7 @@ func TestReportRefusals(t *testing.T) {
 
 func FuzzParseReport(f *testing.F) {
 	for version := uint32(2); version <= 6; version++ {
-		f.Add(report(version).Append(nil))
+		f.Add(sampleReport(version).Append(nil))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if r, err := snp.ParseReport(raw); err == nil && !bytes.Equal(r.Append(nil), raw) {
@@ -100,8 +100,8 @@ func FuzzParseReport(f *testing.F) {
 	})
 }
 
-// table encodes the certificate table that a host gives to its guests, from pairs of GUID and certificate.
-func table(entries ...string) []byte {
+// encodeTable encodes the certificate table that a host gives to its guests, from pairs of GUID and certificate.
+func encodeTable(entries ...string) []byte {
 	at := 24 * (len(entries)/2 + 1)
 	var head, body []byte
 	for i := 0; i < len(entries); i += 2 {
@@ -121,13 +121,13 @@ const (
 
 func TestParseTable(t *testing.T) {
 	t.Parallel()
-	both := table(vlekID, "provider", askID, "issuer", vcekID, "chip")
+	both := encodeTable(vlekID, "provider", askID, "issuer", vcekID, "chip")
 	for key, want := range map[snp.SigningKey]string{snp.VCEK: "chip", snp.VLEK: "provider"} {
 		if leaf, issuer := snp.ParseTable(both, key); string(leaf) != want || string(issuer) != "issuer" {
 			t.Errorf("%s: ParseTable = %q, %q; want %q and the issuer", key, leaf, issuer, want)
 		}
 	}
-	far := table(vcekID, "chip")
+	far := encodeTable(vcekID, "chip")
 	binary.LittleEndian.PutUint32(far[16:], 1<<31)
 	binary.LittleEndian.PutUint32(far[20:], 1<<31)
 	if leaf, issuer := snp.ParseTable(far, snp.VCEK); leaf != nil || issuer != nil {
@@ -136,8 +136,8 @@ func TestParseTable(t *testing.T) {
 }
 
 func FuzzParseTable(f *testing.F) {
-	f.Add(table(vcekID, "chip", askID, "issuer"), byte(0))
-	f.Add(table(vlekID, "provider"), byte(1))
+	f.Add(encodeTable(vcekID, "chip", askID, "issuer"), byte(0))
+	f.Add(encodeTable(vlekID, "provider"), byte(1))
 	f.Fuzz(func(t *testing.T, raw []byte, key byte) {
 		leaf, issuer := snp.ParseTable(raw, snp.SigningKey(key))
 		if !bytes.Contains(raw, leaf) || !bytes.Contains(raw, issuer) {
@@ -202,7 +202,7 @@ func TestMinimums(t *testing.T) {
 // Revision 1.59 of the firmware's interface has version 6. Its three new fields are zeros on processors before Venice.
 func TestReportOfVersion6(t *testing.T) {
 	t.Parallel()
-	raw := report(6).Append(nil)
+	raw := sampleReport(6).Append(nil)
 	got, err := snp.ParseReport(raw)
 	if err != nil {
 		t.Fatal(err)

@@ -26,7 +26,7 @@ type amd struct {
 	verifier  *snp.Verifier
 }
 
-var birth = time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
+var issuedAt = time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)
 
 func newAMD(t testing.TB) *amd {
 	t.Helper()
@@ -47,18 +47,18 @@ func newKey(t testing.TB, curve elliptic.Curve) *ecdsa.PrivateKey {
 	return key
 }
 
-// issuer certifies a's intermediate key under a name.
-func (a *amd) issuer(t testing.TB, subject, root string, change func(*x509.Certificate)) []byte {
+// issueIntermediate certifies a's intermediate key under a name.
+func (a *amd) issueIntermediate(t testing.TB, subject, root string, change func(*x509.Certificate)) []byte {
 	t.Helper()
-	c := &x509.Certificate{SerialNumber: big.NewInt(7), Subject: pkix.Name{CommonName: subject}, NotBefore: birth, NotAfter: birth.AddDate(1, 0, 0),
+	c := &x509.Certificate{SerialNumber: big.NewInt(7), Subject: pkix.Name{CommonName: subject}, NotBefore: issuedAt, NotAfter: issuedAt.AddDate(1, 0, 0),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
 	if change != nil {
 		change(c)
 	}
-	return a.sign(t, c, &x509.Certificate{Subject: pkix.Name{CommonName: root}}, &a.ask.PublicKey, a.root)
+	return a.signCertificate(t, c, &x509.Certificate{Subject: pkix.Name{CommonName: root}}, &a.ask.PublicKey, a.root)
 }
 
-func (a *amd) sign(t testing.TB, c, parent *x509.Certificate, public, private any) []byte {
+func (a *amd) signCertificate(t testing.TB, c, parent *x509.Certificate, public, private any) []byte {
 	t.Helper()
 	der, err := x509.CreateCertificate(rand.Reader, c, parent, public, private)
 	if err != nil {
@@ -67,12 +67,12 @@ func (a *amd) sign(t testing.TB, c, parent *x509.Certificate, public, private an
 	return der
 }
 
-// list returns a CRL that the root signs under the given issuer name.
-func (a *amd) list(t testing.TB, name string, revoked ...int64) []byte {
+// issueCRL returns a CRL that the root signs under the given issuer name.
+func (a *amd) issueCRL(t testing.TB, name string, revoked ...int64) []byte {
 	t.Helper()
-	l := &x509.RevocationList{Number: big.NewInt(3), ThisUpdate: birth, NextUpdate: birth.AddDate(0, 1, 0)}
+	l := &x509.RevocationList{Number: big.NewInt(3), ThisUpdate: issuedAt, NextUpdate: issuedAt.AddDate(0, 1, 0)}
 	for _, serial := range revoked {
-		l.RevokedCertificateEntries = append(l.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: big.NewInt(serial), RevocationTime: birth})
+		l.RevokedCertificateEntries = append(l.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: big.NewInt(serial), RevocationTime: issuedAt})
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, l, &x509.Certificate{Subject: pkix.Name{CommonName: name}, SubjectKeyId: []byte{1}, KeyUsage: x509.KeyUsageCRLSign}, a.root)
 	if err != nil {
@@ -93,9 +93,9 @@ type chip struct {
 	more     []pkix.Extension
 }
 
-func (a *amd) certify(t testing.TB, c chip) []byte {
+func (a *amd) issueLeaf(t testing.TB, c chip) []byte {
 	t.Helper()
-	template := &x509.Certificate{SerialNumber: big.NewInt(0), Subject: pkix.Name{CommonName: "SEV-VCEK"}, NotBefore: birth, NotAfter: birth.AddDate(1, 0, 0)}
+	template := &x509.Certificate{SerialNumber: big.NewInt(0), Subject: pkix.Name{CommonName: "SEV-VCEK"}, NotBefore: issuedAt, NotAfter: issuedAt.AddDate(1, 0, 0)}
 	add := func(value any, arc ...int) {
 		t.Helper()
 		raw, bare := value.([]byte)
@@ -122,11 +122,11 @@ func (a *amd) certify(t testing.TB, c chip) []byte {
 		add(text(c.provider), 5)
 	}
 	template.ExtraExtensions = append(template.ExtraExtensions, c.more...)
-	return a.sign(t, template, &x509.Certificate{Subject: pkix.Name{CommonName: "SEV-Milan"}}, &c.key.PublicKey, a.ask)
+	return a.signCertificate(t, template, &x509.Certificate{Subject: pkix.Name{CommonName: "SEV-Milan"}}, &c.key.PublicKey, a.ask)
 }
 
-// signed returns the report with the chip's signature.
-func (c *chip) signed(t testing.TB, r *snp.Report) *snp.Report {
+// signReport returns the report with the chip's signature.
+func (c *chip) signReport(t testing.TB, r *snp.Report) *snp.Report {
 	t.Helper()
 	digest := sha512.Sum384(r.AppendSigned(nil))
 	der, err := c.key.Sign(rand.Reader, digest[:], crypto.SHA384)
@@ -162,16 +162,16 @@ func TestVerify(t *testing.T) {
 		"genuine":                              {},
 		"genuine, a masked chip":               {report: func(r *snp.Report) { r.ChipID = snp.ChipID{} }},
 		"genuine, version 2":                   {report: func(r *snp.Report) { r.Version, r.CPU = 2, nil }},
-		"genuine, with a list":                 {crl: a.list(t, "ARK-Milan", 8)},
-		"genuine, within grace":                {crl: a.list(t, "ARK-Milan"), late: 32 * 24 * time.Hour, grace: 48 * time.Hour},
-		"genuine, a provider":                  {change: vlek, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} }},
-		"genuine, a provider beside a chip id": {change: vlek, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey = snp.VLEK }},
+		"genuine, with a list":                 {crl: a.issueCRL(t, "ARK-Milan", 8)},
+		"genuine, within grace":                {crl: a.issueCRL(t, "ARK-Milan"), late: 32 * 24 * time.Hour, grace: 48 * time.Hour},
+		"genuine, a provider":                  {change: makeVLEK, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} }},
+		"genuine, a provider beside a chip id": {change: makeVLEK, subject: "SEV-VLEK-Milan", report: func(r *snp.Report) { r.SigningKey = snp.VLEK }},
 		"another chip":                         {report: func(r *snp.Report) { r.ChipID[0]++ }, want: snp.ErrChipID},
 		"other firmware":                       {report: func(r *snp.Report) { r.ReportedTCB[6]++ }, want: snp.ErrTCB},
 		"another generation":                   {report: func(r *snp.Report) { r.CPU.Model = 0x11 }, want: snp.ErrProduct},
 		"an unknown processor":                 {report: func(r *snp.Report) { r.CPU.Family = 0x17 }, want: snp.ErrProduct},
-		"a VLEK passed off":                    {change: vlek, subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
-		"a VLEK by the chips' key":             {change: vlek, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }, want: snp.ErrKeyKind},
+		"a VLEK passed off":                    {change: makeVLEK, subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
+		"a VLEK by the chips' key":             {change: makeVLEK, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }, want: snp.ErrKeyKind},
 		"a chip by the VLEKs' key":             {subject: "SEV-VLEK-Milan", want: snp.ErrKeyKind},
 		"both chip and provider":               {change: func(c *chip) { c.provider = "cloud" }, want: snp.ErrChain},
 		"a short chip id":                      {change: func(c *chip) { c.chip = c.chip[:8] }, want: snp.ErrChain},
@@ -184,16 +184,16 @@ func TestVerify(t *testing.T) {
 		"a leaf as intermediate":               {subject: "SEV-VCEK", want: snp.ErrChain},
 		"too early":                            {late: -time.Second, want: snp.ErrEarly},
 		"too late":                             {late: 367 * 24 * time.Hour, want: snp.ErrExpired},
-		"revoked":                              {crl: a.list(t, "ARK-Milan", 7), want: snp.ErrRevoked},
-		"a list that is too old":               {crl: a.list(t, "ARK-Milan"), late: 32 * 24 * time.Hour, want: snp.ErrCRLExpired},
-		"a list of others":                     {crl: a.list(t, "ARK-Turin"), want: snp.ErrCRL},
-		"a list by nobody":                     {crl: newAMD(t).list(t, "ARK-Milan"), want: snp.ErrCRL},
+		"revoked":                              {crl: a.issueCRL(t, "ARK-Milan", 7), want: snp.ErrRevoked},
+		"a list that is too old":               {crl: a.issueCRL(t, "ARK-Milan"), late: 32 * 24 * time.Hour, want: snp.ErrCRLExpired},
+		"a list of others":                     {crl: a.issueCRL(t, "ARK-Turin"), want: snp.ErrCRL},
+		"a list by nobody":                     {crl: newAMD(t).issueCRL(t, "ARK-Milan"), want: snp.ErrCRL},
 	} {
-		say := chip{product: "Milan-B0", chip: id, tcb: snp.Components{BootLoader: 4, SNP: 24, Microcode: 219}, key: key}
+		spec := chip{product: "Milan-B0", chip: id, tcb: snp.Components{BootLoader: 4, SNP: 24, Microcode: 219}, key: key}
 		if c.change != nil {
-			c.change(&say)
+			c.change(&spec)
 		}
-		r := &snp.Report{Version: 3, Policy: 1 << 17, CPU: &snp.CPU{Family: 0x19, Model: 1, Stepping: 1}, ChipID: snp.ChipID(id), ReportedTCB: say.tcb.TCB(snp.Milan)}
+		r := &snp.Report{Version: 3, Policy: 1 << 17, CPU: &snp.CPU{Family: 0x19, Model: 1, Stepping: 1}, ChipID: snp.ChipID(id), ReportedTCB: spec.tcb.TCB(snp.Milan)}
 		if c.report != nil {
 			c.report(r)
 		}
@@ -204,8 +204,8 @@ func TestVerify(t *testing.T) {
 		if c.root != "" {
 			root = c.root
 		}
-		e := snp.Endorsement{Leaf: a.certify(t, say), Issuer: a.issuer(t, subject, root, c.issuer), CRL: c.crl}
-		proof, err := a.verifier.Verify(say.signed(t, r), e, birth.Add(c.late), c.grace)
+		e := snp.Endorsement{Leaf: a.issueLeaf(t, spec), Issuer: a.issueIntermediate(t, subject, root, c.issuer), CRL: c.crl}
+		proof, err := a.verifier.Verify(spec.signReport(t, r), e, issuedAt.Add(c.late), c.grace)
 		if !errors.Is(err, c.want) || (err == nil) != (c.want == nil) || (proof == nil) != (err != nil) {
 			t.Errorf("%s: %+v, %v; want %v", name, proof, err, c.want)
 			continue
@@ -213,18 +213,18 @@ func TestVerify(t *testing.T) {
 		if c.want != nil {
 			continue
 		}
-		if proof.Product != snp.Milan || proof.TCB != say.tcb || proof.Provider != say.provider || proof.CRLIssued.IsZero() != (c.crl == nil) {
+		if proof.Product != snp.Milan || proof.TCB != spec.tcb || proof.Provider != spec.provider || proof.CRLIssued.IsZero() != (c.crl == nil) {
 			t.Errorf("%s: proof = %+v, want Milan, the certificate's TCB and provider, and a CRL date only with a CRL", name, proof)
 		}
 		r.Measurement[0]++ // the same chip, the same signature, another guest
-		if _, err := a.verifier.Verify(r, e, birth.Add(c.late), c.grace); !errors.Is(err, snp.ErrSignature) {
+		if _, err := a.verifier.Verify(r, e, issuedAt.Add(c.late), c.grace); !errors.Is(err, snp.ErrSignature) {
 			t.Errorf("%s, and changed: %v", name, err)
 		}
 	}
 }
 
-// vlek makes the certificate one of a cloud provider's key.
-func vlek(c *chip) { c.chip, c.provider = nil, "CN=cloud" }
+// makeVLEK makes the certificate one of a cloud provider's key.
+func makeVLEK(c *chip) { c.chip, c.provider = nil, "CN=cloud" }
 
 func TestNewVerifierWantsKeys(t *testing.T) {
 	t.Parallel()
@@ -244,7 +244,7 @@ func (a *amd) listWithoutNumber(t testing.TB) []byte {
 		Algorithm  pkix.AlgorithmIdentifier
 		Issuer     pkix.RDNSequence
 		This, Next time.Time
-	}{1, algorithm, pkix.Name{CommonName: "ARK-Milan"}.ToRDNSequence(), birth, birth.AddDate(0, 1, 0)})
+	}{1, algorithm, pkix.Name{CommonName: "ARK-Milan"}.ToRDNSequence(), issuedAt, issuedAt.AddDate(0, 1, 0)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -267,20 +267,20 @@ func (a *amd) listWithoutNumber(t testing.TB) []byte {
 func TestVerifyIssuerAndList(t *testing.T) {
 	t.Parallel()
 	a := newAMD(t)
-	issuer, list, due := a.issuer(t, "SEV-Milan", "ARK-Milan", nil), a.list(t, "ARK-Milan"), birth.AddDate(0, 1, 0)
+	issuer, list, due := a.issueIntermediate(t, "SEV-Milan", "ARK-Milan", nil), a.issueCRL(t, "ARK-Milan"), issuedAt.AddDate(0, 1, 0)
 	for name, c := range map[string]struct {
 		issuer, list []byte
 		at           time.Time
 		want, alone  error // of the issuer with the list, and of the list alone
 	}{
-		"on the first day":        {issuer, list, birth, nil, nil},
+		"on the first day":        {issuer, list, issuedAt, nil, nil},
 		"when the next is due":    {issuer, list, due, nil, nil},
 		"a second later":          {issuer, list, due.Add(time.Second), snp.ErrCRLExpired, snp.ErrCRLExpired},
-		"a second too early":      {issuer, list, birth.Add(-time.Second), snp.ErrEarly, snp.ErrEarly},
-		"an issuer of others":     {newAMD(t).issuer(t, "SEV-Milan", "ARK-Milan", nil), list, birth, snp.ErrChain, nil},
-		"a revoked issuer":        {issuer, a.list(t, "ARK-Milan", 7), birth, snp.ErrRevoked, nil},
-		"a list of others":        {issuer, newAMD(t).list(t, "ARK-Milan"), birth, snp.ErrCRL, snp.ErrCRL},
-		"a list without a number": {issuer, a.listWithoutNumber(t), birth, snp.ErrCRL, snp.ErrCRL},
+		"a second too early":      {issuer, list, issuedAt.Add(-time.Second), snp.ErrEarly, snp.ErrEarly},
+		"an issuer of others":     {newAMD(t).issueIntermediate(t, "SEV-Milan", "ARK-Milan", nil), list, issuedAt, snp.ErrChain, nil},
+		"a revoked issuer":        {issuer, a.issueCRL(t, "ARK-Milan", 7), issuedAt, snp.ErrRevoked, nil},
+		"a list of others":        {issuer, newAMD(t).issueCRL(t, "ARK-Milan"), issuedAt, snp.ErrCRL, snp.ErrCRL},
+		"a list without a number": {issuer, a.listWithoutNumber(t), issuedAt, snp.ErrCRL, snp.ErrCRL},
 	} {
 		if product, err := a.verifier.VerifyIssuer(c.issuer, c.list, c.at, 0); !errors.Is(err, c.want) || (product == snp.Milan) != (err == nil) {
 			t.Errorf("%s: %q, %v; want %v", name, product, err, c.want)
@@ -298,16 +298,16 @@ func TestVerifyIssuerAndList(t *testing.T) {
 func TestSignatureOfAReport(t *testing.T) {
 	t.Parallel()
 	a := newAMD(t)
-	say := chip{product: "Milan", chip: make([]byte, 64), key: newKey(t, elliptic.P384())}
-	e := snp.Endorsement{Leaf: a.certify(t, say), Issuer: a.issuer(t, "SEV-Milan", "ARK-Milan", nil)}
-	good := say.signed(t, &snp.Report{Version: 2})
+	spec := chip{product: "Milan", chip: make([]byte, 64), key: newKey(t, elliptic.P384())}
+	e := snp.Endorsement{Leaf: a.issueLeaf(t, spec), Issuer: a.issueIntermediate(t, "SEV-Milan", "ARK-Milan", nil)}
+	good := spec.signReport(t, &snp.Report{Version: 2})
 	if !good.SignedBy(e.Leaf) || good.SignedBy(e.Issuer) || good.SignedBy(nil) {
 		t.Error("SignedBy must accept only the chip's certificate")
 	}
 	changed := *good
 	changed.VMPL++
 	for r, masked := range map[*snp.Report]bool{&changed: false, {Version: 2}: true} {
-		_, err := a.verifier.Verify(r, e, birth, 0)
+		_, err := a.verifier.Verify(r, e, issuedAt, 0)
 		if !errors.Is(err, snp.ErrSignature) || strings.Contains(err.Error(), "masks") != masked || r.SignedBy(e.Leaf) {
 			t.Errorf("invalid signature (masked: %t): got %v, want ErrSignature that mentions masking only then, and SignedBy false", masked, err)
 		}

@@ -22,8 +22,8 @@ var signer = func() *ecdsa.PrivateKey {
 	return key
 }()
 
-// seal signs body as Intel does and wraps it.
-func seal(t testing.TB, name, body string) []byte {
+// signEnvelope signs body as Intel does and wraps it.
+func signEnvelope(t testing.TB, name, body string) []byte {
 	t.Helper()
 	digest := sha256.Sum256([]byte(body))
 	r, s, err := ecdsa.Sign(rand.Reader, signer, digest[:])
@@ -44,8 +44,8 @@ func otherDigit(c byte) string {
 	return "0"
 }
 
-// components encodes 16 SVNs, the first of which are given.
-func components(svns ...byte) string {
+// encodeComponents encodes 16 SVNs, the first of which are given.
+func encodeComponents(svns ...byte) string {
 	var list [16]string
 	for i := range list {
 		svn := byte(0)
@@ -66,12 +66,12 @@ const (
 
 var (
 	sgxBody = `{"id":"SGX","version":3,` + common + `,"tcbLevels":[` +
-		`{"tcb":{"sgxtcbcomponents":` + components(5, 5) + `,"pcesvn":11},"tcbDate":"2025-01-01T00:00:00Z","tcbStatus":"UpToDate"},` +
-		`{"tcb":{"sgxtcbcomponents":` + components(4, 4) + `,"pcesvn":11},"tcbDate":"2024-01-01T00:00:00Z","tcbStatus":"OutOfDate","advisoryIDs":["INTEL-SA-00001"]}]}`
+		`{"tcb":{"sgxtcbcomponents":` + encodeComponents(5, 5) + `,"pcesvn":11},"tcbDate":"2025-01-01T00:00:00Z","tcbStatus":"UpToDate"},` +
+		`{"tcb":{"sgxtcbcomponents":` + encodeComponents(4, 4) + `,"pcesvn":11},"tcbDate":"2024-01-01T00:00:00Z","tcbStatus":"OutOfDate","advisoryIDs":["INTEL-SA-00001"]}]}`
 	tdxBody = `{"id":"TDX","version":3,` + common + `,"tdxModule":{` + module + `},"tdxModuleIdentities":[{"id":"TDX_03",` + module +
 		`,"tcbLevels":[{"tcb":{"isvsvn":4},"tcbDate":"2025-06-01T00:00:00Z","tcbStatus":"UpToDate"},` +
 		`{"tcb":{"isvsvn":2},"tcbDate":"2024-06-01T00:00:00Z","tcbStatus":"OutOfDate","advisoryIDs":["INTEL-SA-00002"]}]}],"tcbLevels":[` +
-		`{"tcb":{"sgxtcbcomponents":` + components(5, 5) + `,"pcesvn":11,"tdxtcbcomponents":` + components(5, 0, 6) +
+		`{"tcb":{"sgxtcbcomponents":` + encodeComponents(5, 5) + `,"pcesvn":11,"tdxtcbcomponents":` + encodeComponents(5, 0, 6) +
 		`},"tcbDate":"2025-01-01T00:00:00Z","tcbStatus":"UpToDate"}]}`
 	qeBody = `{"id":"QE","version":2,` + dates + `,"tcbEvaluationDataNumber":17,"miscselect":"00000000","miscselectMask":"FFFFFFFF",` +
 		`"attributes":"11000000000000000000000000000000","attributesMask":"FBFFFFFFFFFFFFFF0000000000000000",` +
@@ -90,7 +90,7 @@ func v2Components() (out string) {
 
 func TestVerifyInfo(t *testing.T) {
 	t.Parallel()
-	info, err := VerifyInfo(seal(t, "tcbInfo", sgxBody), &signer.PublicKey)
+	info, err := VerifyInfo(signEnvelope(t, "tcbInfo", sgxBody), &signer.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,13 +112,13 @@ func TestVerifyInfo(t *testing.T) {
 	if info.Levels[1].Advisories[0] != "INTEL-SA-00001" || info.Levels[1].SGX != [16]byte{4, 4} {
 		t.Fatalf("second level = %+v, want INTEL-SA-00001 and the SVNs 4, 4", info.Levels[1])
 	}
-	if info, err = VerifyInfo(seal(t, "tcbInfo", v2Body), &signer.PublicKey); err != nil {
+	if info, err = VerifyInfo(signEnvelope(t, "tcbInfo", v2Body), &signer.PublicKey); err != nil {
 		t.Fatal(err)
 	}
 	if info.ID != SGX || info.Version != 2 || info.Levels[0].SGX[15] != 16 || info.Levels[0].PCESVN != 11 {
 		t.Fatalf("version 2: %+v", info)
 	}
-	if info, err = VerifyInfo(seal(t, "tcbInfo", tdxBody), &signer.PublicKey); err != nil {
+	if info, err = VerifyInfo(signEnvelope(t, "tcbInfo", tdxBody), &signer.PublicKey); err != nil {
 		t.Fatal(err)
 	}
 	if info.ID != TDX {
@@ -133,7 +133,7 @@ func TestVerifyInfo(t *testing.T) {
 	if info.Levels[0].TDX != [16]byte{5, 0, 6} {
 		t.Fatalf("TDX components = %v, want 5, 0, 6", info.Levels[0].TDX)
 	}
-	id, err := VerifyIdentity(seal(t, "enclaveIdentity", qeBody), &signer.PublicKey)
+	id, err := VerifyIdentity(signEnvelope(t, "enclaveIdentity", qeBody), &signer.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func TestVerifyInfo(t *testing.T) {
 // The signature covers the exact bytes, so even an equivalent JSON encoding is refused.
 func TestSignatureCoversRawBytes(t *testing.T) {
 	t.Parallel()
-	good := string(seal(t, "tcbInfo", sgxBody))
+	good := string(signEnvelope(t, "tcbInfo", sgxBody))
 	for name, changed := range map[string]string{
 		"white space":      strings.Replace(good, `"version":3,`, `"version": 3,`, 1),
 		"escaped key":      strings.Replace(good, `"tcbType"`, `"tcb\u0054ype"`, 1),
@@ -167,7 +167,7 @@ func TestSignatureCoversRawBytes(t *testing.T) {
 		"letter case":      strings.Replace(good, `50806f`, `50806F`, 1),
 		"one signature":    good[:len(good)-3] + otherDigit(good[len(good)-3]) + `"}`,
 		"zero signature":   good[:strings.Index(good, `"signature":"`)+13] + strings.Repeat("0", 128) + `"}`,
-		"foreign document": string(seal(t, "tcbInfo", v2Body)[:0]) + strings.Replace(good, sgxBody, v2Body, 1),
+		"foreign document": string(signEnvelope(t, "tcbInfo", v2Body)[:0]) + strings.Replace(good, sgxBody, v2Body, 1),
 	} {
 		if changed == good {
 			t.Errorf("%s: nothing changed", name)
@@ -216,7 +216,7 @@ func TestSignedFaults(t *testing.T) {
 		"status of two words":    {replace(sgxBody, `"tcbStatus":"UpToDate"`, `"tcbStatus":"Up To"`), ErrFormat},
 		"status of 65 letters":   {replace(sgxBody, `"tcbStatus":"UpToDate"`, `"tcbStatus":"`+strings.Repeat("a", 65)+`"`), ErrFormat},
 		"status is a number":     {replace(sgxBody, `"tcbStatus":"UpToDate"`, `"tcbStatus":1`), ErrFormat},
-		"levels of equal SVNs":   {replace(sgxBody, components(4, 4), components(5, 5)), ErrFormat},
+		"levels of equal SVNs":   {replace(sgxBody, encodeComponents(4, 4), encodeComponents(5, 5)), ErrFormat},
 		"15 components":          {replace(sgxBody, `{"svn":0},`, ``), ErrFormat},
 		"17 components":          {replace(sgxBody, `{"svn":0},`, `{"svn":0},{"svn":0},`), ErrFormat},
 		"SVN 256":                {replace(sgxBody, `{"svn":5}`, `{"svn":256}`), ErrFormat},
@@ -245,7 +245,7 @@ func TestSignedFaults(t *testing.T) {
 		"no identities":      {tdxBody[:strings.Index(tdxBody, `"tdxModuleIdentities"`)] + `"tdxModuleIdentities":[],` + tdxBody[strings.Index(tdxBody, `"tcbLevels":[{"tcb":{"sgx`):], ErrFormat},
 		"version 2 lost SVN": {replace(v2Body, `"sgxtcbcomp07svn"`, `"sgxtcbcomp7svn"`), ErrFormat},
 	} {
-		if info, err := VerifyInfo(seal(t, "tcbInfo", tc.body), &signer.PublicKey); !errors.Is(err, tc.want) || info != nil {
+		if info, err := VerifyInfo(signEnvelope(t, "tcbInfo", tc.body), &signer.PublicKey); !errors.Is(err, tc.want) || info != nil {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
 	}
@@ -262,7 +262,7 @@ func TestSignedFaults(t *testing.T) {
 		"repeated":         {replace(qeBody, `"isvprodid":1`, `"isvprodid":1,"isvprodid":2`), ErrFormat},
 		"level without SV": {replace(qeBody, `"isvsvn":8`, `"svn":8`), ErrFormat},
 	} {
-		if id, err := VerifyIdentity(seal(t, "enclaveIdentity", tc.body), &signer.PublicKey); !errors.Is(err, tc.want) || id != nil {
+		if id, err := VerifyIdentity(signEnvelope(t, "enclaveIdentity", tc.body), &signer.PublicKey); !errors.Is(err, tc.want) || id != nil {
 			t.Errorf("identity, %s: got %v, want %v", name, err, tc.want)
 		}
 	}
@@ -270,12 +270,12 @@ func TestSignedFaults(t *testing.T) {
 
 func TestEnvelopeFaults(t *testing.T) {
 	t.Parallel()
-	good := string(seal(t, "tcbInfo", sgxBody))
+	good := string(signEnvelope(t, "tcbInfo", sgxBody))
 	for name, raw := range map[string]string{
 		"empty":               "",
 		"null":                "null",
 		"array":               "[" + good + "]",
-		"identity":            string(seal(t, "enclaveIdentity", qeBody)),
+		"identity":            string(signEnvelope(t, "enclaveIdentity", qeBody)),
 		"extra key":           strings.Replace(good, `{"tcbInfo":`, `{"x":1,"tcbInfo":`, 1),
 		"body twice":          strings.Replace(good, `{"tcbInfo":`, `{"tcbInfo":{},"tcbInfo":`, 1),
 		"case variant":        strings.Replace(good, `{"tcbInfo":`, `{"tcbinfo":`, 1),
@@ -323,18 +323,18 @@ func manyKeys(n int) string {
 func TestUnknownSignedKeysAreIgnored(t *testing.T) {
 	t.Parallel()
 	body := strings.Replace(sgxBody, `"tcbType":0`, `"tcbType":0,"note":{"a":[true,false,null,-1.5e3,"\u00e9\n"]}`, 1)
-	if _, err := VerifyInfo(seal(t, "tcbInfo", body), &signer.PublicKey); err != nil {
+	if _, err := VerifyInfo(signEnvelope(t, "tcbInfo", body), &signer.PublicKey); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func TestValidity(t *testing.T) {
 	t.Parallel()
-	info, err := VerifyInfo(seal(t, "tcbInfo", sgxBody), &signer.PublicKey)
+	info, err := VerifyInfo(signEnvelope(t, "tcbInfo", sgxBody), &signer.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, err := VerifyIdentity(seal(t, "enclaveIdentity", qeBody), &signer.PublicKey)
+	id, err := VerifyIdentity(signEnvelope(t, "enclaveIdentity", qeBody), &signer.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -424,7 +424,7 @@ func TestMoreSignedFaults(t *testing.T) {
 			t.Errorf("%s: nothing changed", name)
 			continue
 		}
-		if info, err := VerifyInfo(seal(t, "tcbInfo", body), &signer.PublicKey); !errors.Is(err, ErrFormat) || info != nil {
+		if info, err := VerifyInfo(signEnvelope(t, "tcbInfo", body), &signer.PublicKey); !errors.Is(err, ErrFormat) || info != nil {
 			t.Errorf("%s: got %v, want ErrFormat and no result", name, err)
 		}
 	}

@@ -35,7 +35,7 @@ func TestBounds(t *testing.T) {
 			t.Errorf("decode, %s: got %v, want ErrFormat", name, err)
 		}
 	}
-	good := seal(t, "tcbInfo", sgxBody)
+	good := signEnvelope(t, "tcbInfo", sgxBody)
 	for size, ok := range map[int]bool{maxDocument: true, maxDocument + 1: false} {
 		raw := append(good[:len(good):len(good)], strings.Repeat(" ", size-len(good))...)
 		if info, err := VerifyInfo(raw, &signer.PublicKey); (err == nil) != ok || (info != nil) != ok {
@@ -45,7 +45,7 @@ func TestBounds(t *testing.T) {
 	for n, ok := range map[int]bool{maxAdvisories: true, maxAdvisories + 1: false} {
 		list := strings.TrimSuffix(strings.Repeat(`"INTEL-SA-00001",`, n), ",")
 		body := strings.Replace(sgxBody, `"INTEL-SA-00001"`, list, 1)
-		if info, err := VerifyInfo(seal(t, "tcbInfo", body), &signer.PublicKey); (err == nil) != ok || (info != nil) != ok {
+		if info, err := VerifyInfo(signEnvelope(t, "tcbInfo", body), &signer.PublicKey); (err == nil) != ok || (info != nil) != ok {
 			t.Errorf("%d advisories: %v", n, err)
 		}
 	}
@@ -74,7 +74,7 @@ func TestErrorsNameThePlace(t *testing.T) {
 		`{"svn":4}`:                        {`{"svn":-1}`, "tcbInfo.tcbLevels[1].tcb.sgxtcbcomponents[0].svn is"},
 		`"pcesvn":11`:                      {`"pcesvn":11.0`, "tcbInfo.tcbLevels[0].tcb.pcesvn is"},
 	} {
-		_, err := VerifyInfo(seal(t, "tcbInfo", strings.Replace(sgxBody, old, tc.with, 1)), &signer.PublicKey)
+		_, err := VerifyInfo(signEnvelope(t, "tcbInfo", strings.Replace(sgxBody, old, tc.with, 1)), &signer.PublicKey)
 		if !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), tc.says) {
 			t.Errorf("document with %s: got %v, want ErrFormat with %q", tc.with, err, tc.says)
 		}

@@ -39,26 +39,26 @@ func TestMerge(t *testing.T) {
 	}
 }
 
-func date(year int) time.Time { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC) }
+func startOfYear(year int) time.Time { return time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC) }
 
-func level(sgx, tdx [16]byte, pcesvn uint16, year int, status Status, advisories ...string) Level {
-	return Level{SGX: sgx, TDX: tdx, PCESVN: pcesvn, Date: date(year), Status: status, Advisories: advisories}
+func newLevel(sgx, tdx [16]byte, pcesvn uint16, year int, status Status, advisories ...string) Level {
+	return Level{SGX: sgx, TDX: tdx, PCESVN: pcesvn, Date: startOfYear(year), Status: status, Advisories: advisories}
 }
 
-// identity is of a QE whose SVN 8 is up to date, 6 out of date and 4 revoked.
-func identity() *Identity {
+// sampleQEIdentity is of a QE whose SVN 8 is up to date, 6 out of date and 4 revoked.
+func sampleQEIdentity() *Identity {
 	return &Identity{ID: QE, Levels: []ISVLevel{
-		{8, date(2024), UpToDate, nil}, {6, date(2023), OutOfDate, []string{"INTEL-SA-QE"}}, {4, date(2022), Revoked, nil},
+		{8, startOfYear(2024), UpToDate, nil}, {6, startOfYear(2023), OutOfDate, []string{"INTEL-SA-QE"}}, {4, startOfYear(2022), Revoked, nil},
 	}}
 }
 
 func TestLevelSelection(t *testing.T) {
 	t.Parallel()
 	info := &Info{ID: SGX, Levels: []Level{
-		level([16]byte{5, 5, 2}, [16]byte{}, 13, 2025, UpToDate),
-		level([16]byte{5, 5, 2}, [16]byte{}, 11, 2024, ConfigurationNeeded, "INTEL-SA-B", "INTEL-SA-A"),
-		level([16]byte{5, 4, 2}, [16]byte{}, 5, 2023, OutOfDate),
-		level([16]byte{2, 2, 2}, [16]byte{}, 5, 2022, Revoked),
+		newLevel([16]byte{5, 5, 2}, [16]byte{}, 13, 2025, UpToDate),
+		newLevel([16]byte{5, 5, 2}, [16]byte{}, 11, 2024, ConfigurationNeeded, "INTEL-SA-B", "INTEL-SA-A"),
+		newLevel([16]byte{5, 4, 2}, [16]byte{}, 5, 2023, OutOfDate),
+		newLevel([16]byte{2, 2, 2}, [16]byte{}, 5, 2022, Revoked),
 	}}
 	for name, tc := range map[string]struct {
 		components [16]byte
@@ -75,12 +75,12 @@ func TestLevelSelection(t *testing.T) {
 		"PCESVN below all":                    {[16]byte{9, 9, 9}, 4, NotSupported},
 		"nothing":                             {[16]byte{}, 0, NotSupported},
 	} {
-		r, err := Evaluate(info, identity(), Platform{Components: tc.components, PCESVN: tc.pcesvn, QEISVSVN: 8})
+		r, err := Evaluate(info, sampleQEIdentity(), Platform{Components: tc.components, PCESVN: tc.pcesvn, QEISVSVN: 8})
 		if err != nil || r.Status != tc.want || r.Platform.Status != tc.want || r.Module != nil {
 			t.Errorf("%s: %+v, %v; want %s", name, r, err, tc.want)
 		}
 	}
-	r, err := Evaluate(info, identity(), Platform{Components: [16]byte{5, 5, 2}, PCESVN: 11, QEISVSVN: 6})
+	r, err := Evaluate(info, sampleQEIdentity(), Platform{Components: [16]byte{5, 5, 2}, PCESVN: 11, QEISVSVN: 6})
 	if err != nil {
 		t.Fatalf("evaluate with an outdated QE: %v", err)
 	}
@@ -90,19 +90,19 @@ func TestLevelSelection(t *testing.T) {
 	if r.QE.Status != OutOfDate {
 		t.Errorf("QE status = %s, want OutOfDate", r.QE.Status)
 	}
-	if !r.Date.Equal(date(2023)) {
+	if !r.Date.Equal(startOfYear(2023)) {
 		t.Errorf("merged date = %v, want the QE's, of 2023", r.Date)
 	}
 	if !slices.Equal(r.Advisories, []string{"INTEL-SA-A", "INTEL-SA-B", "INTEL-SA-QE"}) {
 		t.Errorf("advisories = %v, want the platform's and the QE's, sorted", r.Advisories)
 	}
 	for svn, want := range map[uint16]Status{9: UpToDate, 8: UpToDate, 7: OutOfDate, 6: OutOfDate, 5: Revoked, 3: NotSupported} {
-		r, err := Evaluate(info, identity(), Platform{Components: [16]byte{5, 5, 2}, PCESVN: 13, QEISVSVN: svn})
+		r, err := Evaluate(info, sampleQEIdentity(), Platform{Components: [16]byte{5, 5, 2}, PCESVN: 13, QEISVSVN: svn})
 		if err != nil || r.Status != want {
 			t.Errorf("QE SVN %d: %s, %v; want %s", svn, r.Status, err, want)
 		}
 	}
-	if r, _ := Evaluate(info, identity(), Platform{QEISVSVN: 3}); !r.Date.IsZero() || r.Status != NotSupported {
+	if r, _ := Evaluate(info, sampleQEIdentity(), Platform{QEISVSVN: 3}); !r.Date.IsZero() || r.Status != NotSupported {
 		t.Errorf("no level at all: %+v", r)
 	}
 }
@@ -111,8 +111,8 @@ func TestLevelSelection(t *testing.T) {
 func TestLevelsAreSorted(t *testing.T) {
 	t.Parallel()
 	levels := []Level{
-		level([16]byte{5, 5}, [16]byte{4}, 11, 2025, UpToDate), level([16]byte{5, 5}, [16]byte{3}, 11, 2024, OutOfDate),
-		level([16]byte{5, 5}, [16]byte{9}, 5, 2023, ConfigurationNeeded), level([16]byte{5, 4, 9}, [16]byte{9}, 13, 2022, Revoked),
+		newLevel([16]byte{5, 5}, [16]byte{4}, 11, 2025, UpToDate), newLevel([16]byte{5, 5}, [16]byte{3}, 11, 2024, OutOfDate),
+		newLevel([16]byte{5, 5}, [16]byte{9}, 5, 2023, ConfigurationNeeded), newLevel([16]byte{5, 4, 9}, [16]byte{9}, 13, 2022, Revoked),
 	}
 	shuffled := &Info{Levels: []Level{levels[3], levels[1], levels[0], levels[2]}}
 	if err := shuffled.sortLevels(); err != nil {
@@ -138,16 +138,16 @@ func tdxInfo() *Info {
 			if i > 0 {
 				status = OutOfDate
 			}
-			m.Levels = append(m.Levels, ISVLevel{svn, date(2025 - i), status, []string{"INTEL-SA-" + id}})
+			m.Levels = append(m.Levels, ISVLevel{svn, startOfYear(2025 - i), status, []string{"INTEL-SA-" + id}})
 		}
 		return m
 	}
 	m16 := identityOf("TDX_10", 7)
 	m16.MRSigner[0] = 0x16
 	return &Info{ID: TDX, Module: new(Module), Modules: []ModuleLevel{identityOf("TDX_03", 4, 2), identityOf("TDX_0A", 5), m16}, Levels: []Level{
-		level([16]byte{5, 5}, [16]byte{5, 0, 6}, 11, 2025, UpToDate),
-		level([16]byte{5, 5}, [16]byte{4, 0, 5}, 11, 2024, OutOfDate, "INTEL-SA-T"),
-		level([16]byte{4, 4}, [16]byte{3, 0, 5}, 11, 2023, OutOfDateConfigurationNeeded),
+		newLevel([16]byte{5, 5}, [16]byte{5, 0, 6}, 11, 2025, UpToDate),
+		newLevel([16]byte{5, 5}, [16]byte{4, 0, 5}, 11, 2024, OutOfDate, "INTEL-SA-T"),
+		newLevel([16]byte{4, 4}, [16]byte{3, 0, 5}, 11, 2023, OutOfDateConfigurationNeeded),
 	}}
 }
 
@@ -172,7 +172,7 @@ func TestTDXSelection(t *testing.T) {
 		"SVN[2] below all":                       {[16]byte{9, 3, 4}, NotSupported, UpToDate},
 		"version 10 is TDX_0A":                   {[16]byte{5, 10, 6}, UpToDate, UpToDate},
 	} {
-		r, err := Evaluate(tdxInfo(), identity(), tdPlatform(tc.svn))
+		r, err := Evaluate(tdxInfo(), sampleQEIdentity(), tdPlatform(tc.svn))
 		if err != nil || r.Status != tc.want || r.Module == nil || r.Module.Status != tc.module {
 			t.Errorf("%s: %+v, %v; want %s", name, r, err, tc.want)
 		}
@@ -180,10 +180,10 @@ func TestTDXSelection(t *testing.T) {
 	// The SGX part is compared with the SGX SVNs of the PCK certificate, never with those of the TD.
 	p := tdPlatform([16]byte{9, 0, 9})
 	p.Components = [16]byte{4, 4}
-	if r, err := Evaluate(tdxInfo(), identity(), p); err != nil || r.Status != OutOfDateConfigurationNeeded {
+	if r, err := Evaluate(tdxInfo(), sampleQEIdentity(), p); err != nil || r.Status != OutOfDateConfigurationNeeded {
 		t.Errorf("low SGX part, high TD part: %+v, %v", r, err)
 	}
-	if r, err := Evaluate(tdxInfo(), identity(), tdPlatform([16]byte{3, 3, 6})); err != nil || !r.Date.Equal(date(2024)) ||
+	if r, err := Evaluate(tdxInfo(), sampleQEIdentity(), tdPlatform([16]byte{3, 3, 6})); err != nil || !r.Date.Equal(startOfYear(2024)) ||
 		!slices.Equal(r.Advisories, []string{"INTEL-SA-TDX_03"}) {
 		t.Errorf("date and advisories: %+v, %v", r, err)
 	}
@@ -202,7 +202,7 @@ func TestModuleRefused(t *testing.T) {
 	} {
 		info, p := tdxInfo(), tdPlatform([16]byte{7, 0, 6})
 		edit(info, p.TD)
-		if r, err := Evaluate(info, identity(), p); !errors.Is(err, ErrModule) || r.Status != "" {
+		if r, err := Evaluate(info, sampleQEIdentity(), p); !errors.Is(err, ErrModule) || r.Status != "" {
 			t.Errorf("%s: Evaluate = %+v, %v; want no status and ErrModule", name, r, err)
 		}
 		if err := info.CheckModule(p.TD); !errors.Is(err, ErrModule) {
@@ -211,7 +211,7 @@ func TestModuleRefused(t *testing.T) {
 	}
 	info, p := tdxInfo(), tdPlatform([16]byte{7, 16, 6})
 	p.TD.MRSignerSEAM[0] = 0x16
-	if r, err := Evaluate(info, identity(), p); err != nil || r.Module.Advisories[0] != "INTEL-SA-TDX_10" {
+	if r, err := Evaluate(info, sampleQEIdentity(), p); err != nil || r.Module.Advisories[0] != "INTEL-SA-TDX_10" {
 		t.Errorf("version 16: %+v, %v", r, err)
 	}
 }
@@ -246,13 +246,13 @@ func TestRelaunch(t *testing.T) {
 		if tc.edit != nil {
 			tc.edit(info, &p)
 		}
-		if r, err := Evaluate(info, identity(), p); err != nil || r.Status != tc.want {
+		if r, err := Evaluate(info, sampleQEIdentity(), p); err != nil || r.Status != tc.want {
 			t.Errorf("%s: %s, %v; want %s", name, r.Status, err, tc.want)
 		}
 	}
 	p := tdPlatform(launch)
 	p.TD.TEETCBSVN2 = &[16]byte{4, 2, 6}
-	if r, err := Evaluate(tdxInfo(), identity(), p); err != nil || r.Status != NotSupported {
+	if r, err := Evaluate(tdxInfo(), sampleQEIdentity(), p); err != nil || r.Status != NotSupported {
 		t.Errorf("unknown module in force: %s, %v", r.Status, err)
 	}
 }

@@ -89,7 +89,7 @@ func TestUnknownStatusRefusesItsLevelOnly(t *testing.T) {
 	for _, unknown := range []string{"Fine", "upToDate", "TDRelaunchAdvised", "NotSupported", strings.Repeat("a", 64)} {
 		// Each document has one level up to date, then one out of date. The first of them gets the status.
 		edit := func(name, body string) []byte {
-			return seal(t, name, strings.Replace(body, `"tcbStatus":"UpToDate"`, `"tcbStatus":"`+unknown+`"`, 1))
+			return signEnvelope(t, name, strings.Replace(body, `"tcbStatus":"UpToDate"`, `"tcbStatus":"`+unknown+`"`, 1))
 		}
 		sgx, err := VerifyInfo(edit("tcbInfo", sgxBody), &signer.PublicKey)
 		if err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
-// rewrite decodes an envelope as caching services do and writes it again: keys in the order of the alphabet, indented.
-func rewrite(t testing.TB, raw []byte) []byte {
+// reserializeEnvelope decodes an envelope as caching services do and writes it again: keys in the order of the alphabet, indented.
+func reserializeEnvelope(t testing.TB, raw []byte) []byte {
 	t.Helper()
 	var any map[string]any
 	d := json.NewDecoder(bytes.NewReader(raw))
@@ -33,7 +33,7 @@ func rewrite(t testing.TB, raw []byte) []byte {
 func TestRewrittenIsNamed(t *testing.T) {
 	t.Parallel()
 	for name, body := range map[string]string{"tcbInfo": sgxBody, "enclaveIdentity": qeBody} {
-		good := string(seal(t, name, body))
+		good := string(signEnvelope(t, name, body))
 		var indented bytes.Buffer
 		if err := json.Indent(&indented, []byte(good), "", "  "); err != nil {
 			t.Fatal(err)
@@ -64,8 +64,8 @@ func TestRewrittenIsNamed(t *testing.T) {
 func TestReserialized(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{sgxBody, tdxBody, v2Body} {
-		good := seal(t, "tcbInfo", body)
-		again := rewrite(t, good)
+		good := signEnvelope(t, "tcbInfo", body)
+		again := reserializeEnvelope(t, good)
 		if _, err := VerifyInfo(again, &signer.PublicKey); err == nil {
 			t.Error("strict verification accepted a re-serialised document")
 		}
@@ -87,12 +87,12 @@ func TestReserialized(t *testing.T) {
 			}
 		}
 	}
-	good := seal(t, "enclaveIdentity", qeBody)
+	good := signEnvelope(t, "enclaveIdentity", qeBody)
 	want, err := VerifyIdentity(good, &signer.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := VerifyIdentityReserialized(rewrite(t, good), &signer.PublicKey); err != nil || !reflect.DeepEqual(got, want) {
+	if got, err := VerifyIdentityReserialized(reserializeEnvelope(t, good), &signer.PublicKey); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("identity: %v", err)
 	}
 }
@@ -100,7 +100,7 @@ func TestReserialized(t *testing.T) {
 // Relaxed verification tolerates only a different serialisation, not changed content.
 func TestReserializedRefuses(t *testing.T) {
 	t.Parallel()
-	good := string(rewrite(t, seal(t, "tcbInfo", sgxBody)))
+	good := string(reserializeEnvelope(t, signEnvelope(t, "tcbInfo", sgxBody)))
 	for name, tc := range map[string]struct {
 		old, with string
 		want      error
@@ -153,7 +153,7 @@ func TestReserializedVectors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		again, _, err := new(decoder).splitEnvelope(rewrite(t, raw), key)
+		again, _, err := new(decoder).splitEnvelope(reserializeEnvelope(t, raw), key)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -21,8 +21,8 @@ Revoked                            =         =                             =    
 NotSupported                       =         =                             =        =
 `
 
-// table returns the cells by row and column.
-func table(t *testing.T, text string) (rows, columns []Status, cell map[[2]Status]Status) {
+// parseStatusTable returns the cells by row and column.
+func parseStatusTable(t *testing.T, text string) (rows, columns []Status, cell map[[2]Status]Status) {
 	t.Helper()
 	cell = map[[2]Status]Status{}
 	for i, line := range strings.Split(strings.TrimSpace(text), "\n") {
@@ -71,8 +71,8 @@ OutOfDate                     TDRelaunchAdvised                     TDRelaunchAd
 OutOfDateConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded  TDRelaunchAdvisedConfigurationNeeded
 `
 
-// expect computes the status from the tables. As DESIGN.md specifies, it evaluates both the TCB at launch and the current one.
-func expect(cell, again map[[2]Status]Status, launch, now, module, moduleNow, qe Status) Status {
+// expectedStatus computes the status from the tables. As DESIGN.md specifies, it evaluates both the TCB at launch and the current one.
+func expectedStatus(cell, again map[[2]Status]Status, launch, now, module, moduleNow, qe Status) Status {
 	whole := func(platform, module Status) Status { return cell[[2]Status{cell[[2]Status{platform, module}], qe}] }
 	first := whole(launch, module)
 	if now == "" {
@@ -92,8 +92,8 @@ func expect(cell, again map[[2]Status]Status, launch, now, module, moduleNow, qe
 // documents and SVNs, and compares with the table.
 func TestMergeTable(t *testing.T) {
 	t.Parallel()
-	rows, columns, cell := table(t, mergeTable)
-	_, _, again := table(t, relaunchTable)
+	rows, columns, cell := parseStatusTable(t, mergeTable)
+	_, _, again := parseStatusTable(t, relaunchTable)
 	combinations := map[string]int{}
 	check := func(kind, what string, got, want Status) {
 		combinations[kind]++
@@ -144,7 +144,7 @@ func TestMergeTable(t *testing.T) {
 						if err != nil {
 							t.Fatal(err)
 						}
-						want := expect(cell, again, td, now, moduleStatus, launch.module, qe)
+						want := expectedStatus(cell, again, td, now, moduleStatus, launch.module, qe)
 						check("TDX", fmt.Sprintf("SGX part %s, TD %s, module %s, QE %s, %s", sgx, td, module, qe, name), r.Status, want)
 					}
 				}

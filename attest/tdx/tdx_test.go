@@ -17,8 +17,8 @@ const realQuoteSize = 4935 // go-tdx-guest's file has 39 bytes of text after the
 
 func realQuote() []byte { return bytes.Clone(testdata.RawQuote[:realQuoteSize]) }
 
-// sample5 is a version 5 quote made from the real one; its signatures do not matter to a codec.
-func sample5(bodyType uint16) []byte {
+// sampleQuoteV5 is a version 5 quote made from the real one; its signatures do not matter to a codec.
+func sampleQuoteV5(bodyType uint16) []byte {
 	q, err := tdx.ParseQuote(realQuote())
 	if err != nil {
 		panic(err)
@@ -63,7 +63,7 @@ func TestRealQuote(t *testing.T) {
 func TestVersion5(t *testing.T) {
 	t.Parallel()
 	for _, bodyType := range []uint16{tdx.BodyTD10, tdx.BodyTD15, tdx.BodyTD15Ex} {
-		raw := sample5(bodyType)
+		raw := sampleQuoteV5(bodyType)
 		q, err := tdx.ParseQuote(raw)
 		if err != nil {
 			t.Fatal(err)
@@ -80,7 +80,7 @@ func TestBody15Ex(t *testing.T) {
 	if tdx.BodySize15Ex != 885 {
 		t.Fatalf("BodySize15Ex = %d, want 885", tdx.BodySize15Ex)
 	}
-	raw := sample5(tdx.BodyTD15Ex)
+	raw := sampleQuoteV5(tdx.BodyTD15Ex)
 	body := raw[54:]
 	for i, at := range []int{648, 649, 681, 729, 777, 785, 801, 817, 829, 877} {
 		if body[at] != byte(i+1) {
@@ -101,7 +101,7 @@ func TestBody15Ex(t *testing.T) {
 
 func TestTruncatedAtEveryLength(t *testing.T) {
 	t.Parallel()
-	for _, raw := range [][]byte{realQuote(), sample5(tdx.BodyTD15), sample5(tdx.BodyTD15Ex)} {
+	for _, raw := range [][]byte{realQuote(), sampleQuoteV5(tdx.BodyTD15), sampleQuoteV5(tdx.BodyTD15Ex)} {
 		for n := range raw {
 			if q, err := tdx.ParseQuote(raw[:n]); err == nil || q != nil {
 				t.Fatalf("accepted %d of %d bytes", n, len(raw))
@@ -113,7 +113,7 @@ func TestTruncatedAtEveryLength(t *testing.T) {
 func TestRefused(t *testing.T) {
 	t.Parallel()
 	const auth = tdx.HeaderSize + tdx.BodySize10
-	v4, v5 := realQuote(), sample5(tdx.BodyTD15)
+	v4, v5 := realQuote(), sampleQuoteV5(tdx.BodyTD15)
 	for name, tc := range map[string]struct {
 		from   []byte
 		change func([]byte) []byte
@@ -172,9 +172,9 @@ func TestDebug(t *testing.T) {
 
 func FuzzParseQuote(f *testing.F) {
 	f.Add(realQuote())
-	f.Add(sample5(tdx.BodyTD10))
-	f.Add(sample5(tdx.BodyTD15))
-	f.Add(sample5(tdx.BodyTD15Ex))
+	f.Add(sampleQuoteV5(tdx.BodyTD10))
+	f.Add(sampleQuoteV5(tdx.BodyTD15))
+	f.Add(sampleQuoteV5(tdx.BodyTD15Ex))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		q, err := tdx.ParseQuote(raw)

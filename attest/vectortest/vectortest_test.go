@@ -19,23 +19,23 @@ type recorder struct {
 
 func (r *recorder) Helper() {}
 
-func (r *recorder) Fatal(args ...any) { r.end("failed: ", fmt.Sprint(args...)) }
+func (r *recorder) Fatal(args ...any) { r.endTest("failed: ", fmt.Sprint(args...)) }
 
 func (r *recorder) Fatalf(format string, args ...any) {
-	r.end("failed: ", fmt.Sprintf(format, args...))
+	r.endTest("failed: ", fmt.Sprintf(format, args...))
 }
 
 func (r *recorder) Skipf(format string, args ...any) {
-	r.end("skipped: ", fmt.Sprintf(format, args...))
+	r.endTest("skipped: ", fmt.Sprintf(format, args...))
 }
 
-func (r *recorder) end(how, why string) {
+func (r *recorder) endTest(how, why string) {
 	r.ended = how + why
 	runtime.Goexit()
 }
 
-// run calls f as a test would, and returns how it ended.
-func run(t *testing.T, f func(testing.TB)) string {
+// runRecorded calls f as a test would, and returns how it ended.
+func runRecorded(t *testing.T, f func(testing.TB)) string {
 	r, done := &recorder{TB: t}, make(chan struct{})
 	go func() { defer close(done); f(r) }()
 	<-done
@@ -52,13 +52,13 @@ func TestAbsentIsSkippedAndEmptyFails(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("CLAVIGER_VECTORS", filepath.Join(dir, "none"))
 	for name, read := range readers {
-		if got := run(t, read); !strings.HasPrefix(got, "skipped: ") || strings.Contains(got, "\n") || !strings.Contains(got, "CLAVIGER_VECTORS") {
+		if got := runRecorded(t, read); !strings.HasPrefix(got, "skipped: ") || strings.Contains(got, "\n") || !strings.Contains(got, "CLAVIGER_VECTORS") {
 			t.Errorf("%s without vectors: %q", name, got)
 		}
 	}
 	t.Setenv("CLAVIGER_VECTORS", dir)
 	for name, read := range readers {
-		if got := run(t, read); !strings.HasPrefix(got, "failed: ") {
+		if got := runRecorded(t, read); !strings.HasPrefix(got, "failed: ") {
 			t.Errorf("%s, an empty folder: %q", name, got)
 		}
 	}
@@ -68,7 +68,7 @@ func TestAbsentIsSkippedAndEmptyFails(t *testing.T) {
 		}
 	}
 	for name, read := range readers {
-		if got := run(t, read); !strings.HasPrefix(got, "failed: ") {
+		if got := runRecorded(t, read); !strings.HasPrefix(got, "failed: ") {
 			t.Errorf("%s, empty lists: %q", name, got)
 		}
 	}

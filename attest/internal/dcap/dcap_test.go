@@ -11,22 +11,22 @@ import (
 
 const tee = 0x81
 
-// header returns a header with a distinct value in every field.
-func header() dcap.Header {
+// sampleHeader returns a header with a distinct value in every field.
+func sampleHeader() dcap.Header {
 	h := dcap.Header{Version: 4, AttestationKeyType: 2, TEEType: tee, QESVN: 0x0102, PCESVN: 0x0304, QEVendorID: [16]byte{5, 15: 6}, UserData: [20]byte{7, 19: 8}}
 	return h
 }
 
 func TestHeader(t *testing.T) {
 	t.Parallel()
-	h := header()
+	h := sampleHeader()
 	raw := append(h.Append(nil), "rest"...)
 	got, rest, err := dcap.Open(raw, tee, 4, 5)
 	if err != nil || got != h || string(rest) != "rest" || len(raw) != dcap.HeaderSize+4 {
 		t.Errorf("Open = %+v, %q, %v; want %+v and the four bytes after it", got, rest, err, h)
 	}
 	change := func(edit func(*dcap.Header)) []byte {
-		h := header()
+		h := sampleHeader()
 		edit(&h)
 		return h.Append(nil)
 	}
@@ -67,7 +67,7 @@ func TestDescriptor(t *testing.T) {
 	}
 }
 
-func auth(authData, certData string) *dcap.Auth {
+func sampleAuth(authData, certData string) *dcap.Auth {
 	return &dcap.Auth{
 		Signature: [64]byte{1, 63: 2}, AttestationKey: [64]byte{3, 63: 4}, QEReport: [384]byte{5, 383: 6}, QEReportSignature: [64]byte{7, 63: 8},
 		QEAuthData: []byte(authData), CertType: 5, CertData: []byte(certData),
@@ -77,7 +77,7 @@ func auth(authData, certData string) *dcap.Auth {
 func TestAuth(t *testing.T) {
 	t.Parallel()
 	for _, version := range []uint16{3, 4, 5} {
-		for _, want := range []*dcap.Auth{auth("data", "chain"), auth("", "chain"), auth("data", ""), auth("", "")} {
+		for _, want := range []*dcap.Auth{sampleAuth("data", "chain"), sampleAuth("", "chain"), sampleAuth("data", ""), sampleAuth("", "")} {
 			raw := want.Append(nil, version)
 			got := new(dcap.Auth)
 			if err := got.Parse(version, raw); err != nil {
@@ -137,7 +137,7 @@ func TestLengths(t *testing.T) {
 		"certificates, one more": {3, inner + 448 + 2 + 4 + 2, 4, 1, dcap.ErrLength},
 		"certificates, one less": {3, inner + 448 + 2 + 4 + 2, 4, -1, dcap.ErrLength},
 	} {
-		raw := auth("data", "chain").Append(nil, tc.version)
+		raw := sampleAuth("data", "chain").Append(nil, tc.version)
 		if field := raw[tc.at:]; tc.size == 2 {
 			binary.LittleEndian.PutUint16(field, uint16(int(binary.LittleEndian.Uint16(field))+tc.delta))
 		} else {
@@ -153,7 +153,7 @@ func TestLengths(t *testing.T) {
 		}
 	}
 	// The authentication data overlaps the header of the certification data.
-	raw := auth("data", "").Append(nil, 3)
+	raw := sampleAuth("data", "").Append(nil, 3)
 	binary.LittleEndian.PutUint16(raw[inner+448:], 5)
 	if err := new(dcap.Auth).Parse(3, raw); !errors.Is(err, dcap.ErrLength) {
 		t.Errorf("authentication data one byte longer: %v", err)

@@ -37,13 +37,13 @@ func TestNoGuesses(t *testing.T) {
 		"set lang=de_DE":                                          ErrUnsupported,
 		"set default=1.0; menuentry 1.0 { linux /boot/vmlinuz; }": ErrUnsupported,
 	} {
-		m := machine(config+start, "boot/grub/grubenv", "# GRUB Environment Block\n", "boot/grub/locale/de.mo.gz", "messages")
+		m := newMachine(config+defaultMenuEntry, "boot/grub/grubenv", "# GRUB Environment Block\n", "boot/grub/locale/de.mo.gz", "messages")
 		m.Program.Modules = append(m.Program.Modules, "regexp")
 		if b, err := m.Boot(); !errors.Is(err, want) || b != nil {
 			t.Errorf("boot with %q: got %v, want %v and no result", config, err, want)
 		}
 	}
-	m := machine("if cpuid -l; then true; fi" + start)
+	m := newMachine("if cpuid -l; then true; fi" + defaultMenuEntry)
 	m.Known = map[string]string{"cpuid -l": "yes"}
 	if b, err := m.Boot(); !errors.Is(err, ErrUnknown) || b != nil {
 		t.Errorf("a word for an exit code: %v", err)
@@ -66,7 +66,7 @@ func TestAsGRUBDoes(t *testing.T) {
 		"search --label --set=x boot; echo $x":               "echo hd0,gpt2",
 		"probe --set=root x; [ -f /boot/vmlinuz ]; echo $?":  "echo 0",
 	} {
-		m := machine(config + start)
+		m := newMachine(config + defaultMenuEntry)
 		m.Program.Modules = append(m.Program.Modules, "regexp")
 		m.Known = map[string]string{"cmdpath": "(hd0,gpt1)/EFI/BOOT", "root": "hd0,gpt2"}
 		b, err := m.Boot()
@@ -81,9 +81,9 @@ func TestAsGRUBDoes(t *testing.T) {
 // The default index that selects a submenu does not apply inside it, even with blscfg, where submenus inherit all variables.
 func TestDefaultEndsAtItsMenu(t *testing.T) {
 	t.Parallel()
-	m := machine("set default=1\nmenuentry a { true; }\nsubmenu b { menuentry c { linux /boot/vmlinuz c; }; menuentry d { linux /boot/vmlinuz d; }; }\n")
+	m := newMachine("set default=1\nmenuentry a { true; }\nsubmenu b { menuentry c { linux /boot/vmlinuz c; }; menuentry d { linux /boot/vmlinuz d; }; }\n")
 	m.Program.Modules = append(m.Program.Modules, "blscfg")
-	if b := must(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz c" {
+	if b := mustBoot(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz c" {
 		t.Errorf("command line = %q, want that of entry c", b.Cmdline)
 	}
 }
@@ -92,7 +92,7 @@ func TestDefaultEndsAtItsMenu(t *testing.T) {
 func TestConfigurationsEnd(t *testing.T) {
 	t.Parallel()
 	for _, config := range []string{"true; while do done", "x='a '\n" + strings.Repeat("x=\"$x$x\"\n", 20) + "echo $x"} {
-		if _, err := machine(config + start).Boot(); !errors.Is(err, ErrScript) {
+		if _, err := newMachine(config + defaultMenuEntry).Boot(); !errors.Is(err, ErrScript) {
 			t.Errorf("boot with %.30q: got %v, want ErrScript", config, err)
 		}
 	}

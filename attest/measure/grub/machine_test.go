@@ -12,7 +12,7 @@ import (
 // Special files are refused: reading a pipe or device may never end, and GRUB reads neither.
 func TestSpecialFiles(t *testing.T) {
 	t.Parallel()
-	m := machine(start)
+	m := newMachine(defaultMenuEntry)
 	m.Partitions[1].Files.(fstest.MapFS)["boot/initrd.img"].Mode = fs.ModeNamedPipe
 	if b, err := m.Boot(); !errors.Is(err, ErrUnsupported) || b != nil {
 		t.Errorf("named pipe as initrd: Boot = %+v, %v; want ErrUnsupported", b, err)
@@ -31,7 +31,7 @@ func TestLinksThatLeaveThePartition(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer root.Close()
-	m := machine("if search --file --set=x /marker; then echo found; fi\n" + start)
+	m := newMachine("if search --file --set=x /marker; then echo found; fi\n" + defaultMenuEntry)
 	m.Partitions = append(m.Partitions, Partition{"hd0,gpt3", root.FS()})
 	m.Known = map[string]string{"1234": "hd0,gpt2"}
 	if b, err := m.Boot(); err == nil {
@@ -47,7 +47,7 @@ func TestVolumesThatAreNotGiven(t *testing.T) {
 		"search --fs-uuid --set=x --hint='lvmid/a/b' 5678\n",
 		"search --fs-uuid --set=x ABCD-1234\n", // GRUB's own partition has FAT, too
 	} {
-		if b, err := machine(config + start).Boot(); !errors.Is(err, ErrUnknown) || b != nil {
+		if b, err := newMachine(config + defaultMenuEntry).Boot(); !errors.Is(err, ErrUnknown) || b != nil {
 			t.Errorf("boot with %q = %+v, %v; want ErrUnknown", config, b, err)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"testing/fstest"
 )
 
-// machine returns a machine whose EFI partition loads config from the system partition. more holds pairs of path and
+// newMachine returns a machine whose EFI partition loads config from the system partition. more holds pairs of path and
 // content for further files on the system partition.
-func machine(config string, more ...string) *Machine {
+func newMachine(config string, more ...string) *Machine {
 	system := fstest.MapFS{"boot/grub/grub.cfg": {Data: []byte(config)}, "boot/vmlinuz": {Data: []byte("kernel")}, "boot/initrd.img": {Data: []byte("initrd")}}
 	for i := 0; i+1 < len(more); i += 2 {
 		system[more[i]] = &fstest.MapFile{Data: []byte(more[i+1])}
@@ -24,15 +24,15 @@ func machine(config string, more ...string) *Machine {
 	}
 }
 
-const start = `
+const defaultMenuEntry = `
 menuentry 'A system' --class x --id first {
 	linux /boot/vmlinuz root=/dev/sda2 "quoted word"
 	initrd /boot/initrd.img
 }
 `
 
-// measured boots m, and returns the commands of the system's configuration and the files that GRUB reads, in order.
-func measured(t *testing.T, m *Machine) (commands, files []string) {
+// listMeasured boots m, and returns the commands of the system's configuration and the files that GRUB reads, in order.
+func listMeasured(t *testing.T, m *Machine) (commands, files []string) {
 	t.Helper()
 	b, err := m.Boot()
 	if err != nil {
@@ -51,7 +51,7 @@ func measured(t *testing.T, m *Machine) (commands, files []string) {
 
 func TestBoot(t *testing.T) {
 	t.Parallel()
-	m := machine(start, "boot/grub/x86_64-efi/command.lst", "*[: test\n")
+	m := newMachine(defaultMenuEntry, "boot/grub/x86_64-efi/command.lst", "*[: test\n")
 	b, err := m.Boot()
 	if err != nil {
 		t.Fatal(err)
@@ -60,8 +60,8 @@ func TestBoot(t *testing.T) {
 	if string(b.Kernel) != "kernel" || string(b.Initrd) != "initrd" || b.Cmdline != "BOOT_IMAGE="+cmdline || b.Events[b.Before].Subject != "/boot/vmlinuz" {
 		t.Errorf("boot = %+v, want the kernel, initrd and command line of the menu entry", b)
 	}
-	commands, files := measured(t, m)
-	entry := strings.TrimSuffix(strings.TrimPrefix(start, "\nmenuentry 'A system' "), "\n")
+	commands, files := listMeasured(t, m)
+	entry := strings.TrimSuffix(strings.TrimPrefix(defaultMenuEntry, "\nmenuentry 'A system' "), "\n")
 	want := []string{"menuentry A system " + entry, "setparams A system", `linux /boot/vmlinuz root=/dev/sda2 quoted word`, cmdline, "initrd /boot/initrd.img"}
 	if !slices.Equal(commands, want) {
 		t.Errorf("commands = %q, want %q", commands, want)
@@ -71,12 +71,12 @@ func TestBoot(t *testing.T) {
 		t.Errorf("files = %q, want %q", files, want)
 	}
 	m.Program.Twice = true
-	if len(b.Events)+1 != len(must(t, m).Events) {
+	if len(b.Events)+1 != len(mustBoot(t, m).Events) {
 		t.Error("the first configuration is not measured twice")
 	}
 }
 
-func must(t *testing.T, m *Machine) *Boot {
+func mustBoot(t *testing.T, m *Machine) *Boot {
 	t.Helper()
 	b, err := m.Boot()
 	if err != nil {
@@ -109,7 +109,7 @@ func TestLanguage(t *testing.T) {
 		{"function f { for i in \"$@\"; do echo $i x; done; echo $@; echo \"$*\" y; }\nf a 'b c'", "f a b c|echo a x|echo b c x|echo a b c|echo a b c y"},
 		{"source /boot/other; echo $x $config_file", "source /boot/other|set x=(hd0,gpt2)/boot|echo (hd0,gpt2)/boot (hd0,gpt2)/boot/grub/grub.cfg"},
 	} {
-		commands, _ := measured(t, machine(c.config+start, "boot/grub/grubenv", env, "boot/other", "set x=$config_directory", "boot/grub/fonts/other.pf2", "font"))
+		commands, _ := listMeasured(t, newMachine(c.config+defaultMenuEntry, "boot/grub/grubenv", env, "boot/other", "set x=$config_directory", "boot/grub/fonts/other.pf2", "font"))
 		n := slices.IndexFunc(commands, func(s string) bool { return strings.HasPrefix(s, "menuentry") })
 		if got := strings.Join(commands[:n], "|"); got != c.want {
 			t.Errorf("%s\n got %s\nwant %s", c.config, got, c.want)
@@ -121,15 +121,15 @@ func TestLanguage(t *testing.T) {
 func TestExportedVariables(t *testing.T) {
 	t.Parallel()
 	config := "set kept=1\nexport kept\nset lost=1\nset default=1\nmenuentry x { true; }\nsubmenu more { menuentry y { linux /boot/vmlinuz $kept $lost $root; }; }\n"
-	if b := must(t, machine(config)); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 hd0,gpt2" {
+	if b := mustBoot(t, newMachine(config)); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 hd0,gpt2" {
 		t.Errorf("command line = %q, want $kept and $root, but not $lost", b.Cmdline)
 	}
-	if b := must(t, machine("export lost\nunset lost\n"+config)); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 hd0,gpt2" {
+	if b := mustBoot(t, newMachine("export lost\nunset lost\n"+config)); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 hd0,gpt2" {
 		t.Errorf("a variable that was exported before: %s", b.Cmdline)
 	}
-	m := machine(config)
+	m := newMachine(config)
 	m.Program.Modules = append(m.Program.Modules, "blscfg")
-	if b := must(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 1 hd0,gpt2" {
+	if b := mustBoot(t, m); b.Cmdline != "BOOT_IMAGE=/boot/vmlinuz 1 1 hd0,gpt2" {
 		t.Errorf("with blscfg: command line = %q, want $kept, $lost and $root", b.Cmdline)
 	}
 }
@@ -144,7 +144,7 @@ submenu More --id more {
 }
 `
 	for choice, want := range map[string]string{"": "1", "0": "1", "one": "1", "7": "1", "more": "2", "1": "2", "1>1": "3", "more>two": "2", "More>Three >> 3": "3"} {
-		b := must(t, machine(fmt.Sprintf("set default='%s'\n%s", choice, menu)))
+		b := mustBoot(t, newMachine(fmt.Sprintf("set default='%s'\n%s", choice, menu)))
 		if got := strings.TrimPrefix(b.Cmdline, "BOOT_IMAGE=/boot/vmlinuz "); got != want {
 			t.Errorf("%q starts %s, want %s", choice, got, want)
 		}
@@ -164,13 +164,13 @@ func TestUnknown(t *testing.T) {
 		{"if loadfont unicode; then set gfxmode=auto; fi\n", "grub.cfg, line 1", "loadfont unicode", "0", "set gfxmode=auto"},
 		{"if keystatus --shift; then\n echo held\nfi\n", "grub.cfg, line 1", "keystatus --shift", "1", "keystatus --shift"},
 	} {
-		m := machine(c.config + start)
+		m := newMachine(c.config + defaultMenuEntry)
 		m.Program.Disk = true
 		if b, err := m.Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), c.line) || b != nil {
 			t.Errorf("boot with %q: got %v, want ErrUnknown at %s", c.config, err, c.line)
 		}
 		m.Known = map[string]string{c.key: c.value}
-		if commands, _ := measured(t, m); !slices.Contains(commands, c.want) {
+		if commands, _ := listMeasured(t, m); !slices.Contains(commands, c.want) {
 			t.Errorf("boot with %q: commands = %q, want %q among them", c.config, commands, c.want)
 		}
 	}
@@ -179,45 +179,45 @@ func TestUnknown(t *testing.T) {
 		`if loadfont "x'; y; '"; then true; fi`: `'loadfont x'\''; y; '\''=0'`,
 		"if cpuid '$(y)'; then true; fi":        "'cpuid $(y)'",
 	} {
-		m := machine(config + "\n" + start)
+		m := newMachine(config + "\n" + defaultMenuEntry)
 		m.Program.Disk = true
 		if _, err := m.Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), want) {
 			t.Errorf("boot with %q: got %v, want ErrUnknown with %s", config, err, want)
 		}
 	}
 	// A font that GRUB's program lacks comes from the disk.
-	m := machine("loadfont unicode; echo $?\n"+start, "boot/grub/fonts/unicode.pf2", "font")
+	m := newMachine("loadfont unicode; echo $?\n"+defaultMenuEntry, "boot/grub/fonts/unicode.pf2", "font")
 	m.Program.Disk, m.Known = true, map[string]string{"loadfont unicode": "1"}
-	if commands, files := measured(t, m); !slices.Contains(commands, "echo 0") || !slices.Contains(files, "(hd0,gpt2)/boot/grub/fonts/unicode.pf2") {
+	if commands, files := listMeasured(t, m); !slices.Contains(commands, "echo 0") || !slices.Contains(files, "(hd0,gpt2)/boot/grub/fonts/unicode.pf2") {
 		t.Errorf("commands = %q, files = %q; want the font loaded from the disk", commands, files)
 	}
 	// Two partitions can have the file system that GRUB looks for.
-	m = machine(start)
+	m = newMachine(defaultMenuEntry)
 	m.Partitions = append(m.Partitions, Partition{"hd0,gpt3", fstest.MapFS{}})
 	if _, err := m.Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "1234") {
 		t.Errorf("ambiguous search: got %v, want ErrUnknown that names UUID 1234", err)
 	}
 	m.Known = map[string]string{"1234": "hd0,gpt2"}
-	must(t, m)
+	mustBoot(t, m)
 }
 
 func TestBootLoaderSpecification(t *testing.T) {
 	t.Parallel()
 	file := "# comment\ntitle A title\nversion 1\nlinux /boot/vmlinuz\ninitrd /boot/initrd.img\noptions root=UUID=x $opts $none ro $opts\ngrub_class x\n"
 	config := "function load_video { true; }\nset opts='a b'\nset default=one\nblscfg\n"
-	commands, files := measured(t, machine(config, "loader/entries/one.conf", file))
+	commands, files := listMeasured(t, newMachine(config, "loader/entries/one.conf", file))
 	linux := "linux (hd0,gpt2)/boot/vmlinuz root=UUID=x a b ro a b"
 	want := []string{"set opts=a b", "set default=one", "blscfg", "load_video", "true", "set gfxpayload=keep", "insmod gzio", linux, linux[6:], "initrd (hd0,gpt2)/boot/initrd.img"}
 	if !slices.Equal(commands, want) || !slices.Contains(files, "(hd0,gpt2)/loader/entries/one.conf") {
 		t.Errorf("commands = %q, files = %q; want %q and one.conf", commands, files, want)
 	}
-	if _, err := machine(config, "loader/entries/one.conf", file, "loader/entries/two.conf", file).Boot(); !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "order") {
+	if _, err := newMachine(config, "loader/entries/one.conf", file, "loader/entries/two.conf", file).Boot(); !errors.Is(err, ErrUnsupported) || !strings.Contains(err.Error(), "order") {
 		t.Errorf("two entries: got %v, want ErrUnsupported about their order", err)
 	}
-	if _, err := machine("smbios --set opts\n"+strings.Replace(config, "set opts", "set none", 1), "loader/entries/one.conf", file).Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "$opts") {
+	if _, err := newMachine("smbios --set opts\n"+strings.Replace(config, "set opts", "set none", 1), "loader/entries/one.conf", file).Boot(); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "$opts") {
 		t.Errorf("options from SMBIOS: got %v, want ErrUnknown that names $opts", err)
 	}
-	if _, err := machine(config, "loader/entries/one.conf", "title no kernel\n").Boot(); !errors.Is(err, ErrNoKernel) {
+	if _, err := newMachine(config, "loader/entries/one.conf", "title no kernel\n").Boot(); !errors.Is(err, ErrNoKernel) {
 		t.Errorf("entry without a kernel: got %v, want ErrNoKernel", err)
 	}
 }
@@ -247,7 +247,7 @@ func TestRefusedConfigurations(t *testing.T) {
 		"search --file --set=root /none; linux /boot/vmlinuz": ErrNoKernel,
 		"linux (hd1,gpt1)/vmlinuz":                            ErrUnknown,
 	} {
-		if b, err := machine(config+"\n", "boot/grub/x86_64-efi/gfxterm.mod", "module").Boot(); !errors.Is(err, want) || b != nil {
+		if b, err := newMachine(config+"\n", "boot/grub/x86_64-efi/gfxterm.mod", "module").Boot(); !errors.Is(err, want) || b != nil {
 			t.Errorf("boot with %.60q: got %v, want %v and no result", config, err, want)
 		}
 	}
@@ -264,7 +264,7 @@ func TestMemoryOfConfigurations(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		_, err := machine(config, "boot/none.cfg", "").Boot()
+		_, err := newMachine(config, "boot/none.cfg", "").Boot()
 		runtime.ReadMemStats(&after)
 		if n := after.TotalAlloc - before.TotalAlloc; !errors.Is(err, ErrScript) || n > most {
 			t.Errorf("%s: allocated %d MiB and got %v, want ErrScript within 256 MiB", name, n>>20, err)
@@ -274,13 +274,13 @@ func TestMemoryOfConfigurations(t *testing.T) {
 
 func FuzzBoot(f *testing.F) {
 	const file = "title x\nlinux /boot/vmlinuz\noptions a $b c\n"
-	f.Add(start, file)
-	f.Add("function f { return 1; }\nif f; then x=$?; fi\nfor i in a b; do break; done"+start, file)
+	f.Add(defaultMenuEntry, file)
+	f.Add("function f { return 1; }\nif f; then x=$?; fi\nfor i in a b; do break; done"+defaultMenuEntry, file)
 	f.Add("submenu a { menuentry b { linux /boot/vmlinuz; } }", file)
 	f.Add("function load_video { true; }\nblscfg", file)
 	f.Add("blscfg", "linux /x; menuentry { y; }\n")
 	f.Fuzz(func(t *testing.T, config, entry string) {
-		b, err := machine(config, "loader/entries/one.conf", entry).Boot()
+		b, err := newMachine(config, "loader/entries/one.conf", entry).Boot()
 		if (b == nil) != (err != nil) {
 			t.Fatalf("Boot = %v, %v; want either a result or an error", b, err)
 		}

@@ -17,15 +17,15 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-var birth = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var startTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-func serve(t *testing.T, change func(*pcsserver.Config)) (*simpki.PKI, *pcsserver.Server) {
+func newServer(t *testing.T, change func(*pcsserver.Config)) (*simpki.PKI, *pcsserver.Server) {
 	t.Helper()
-	pki, err := simpki.New(simpki.Config{Seed: [32]byte{3}, Now: birth})
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{3}, Now: startTime})
 	if err != nil {
 		t.Fatal(err)
 	}
-	config := pcsserver.Config{PKI: pki, Clock: func() time.Time { return birth }}
+	config := pcsserver.Config{PKI: pki, Clock: func() time.Time { return startTime }}
 	if change != nil {
 		change(&config)
 	}
@@ -36,7 +36,7 @@ func serve(t *testing.T, change func(*pcsserver.Config)) (*simpki.PKI, *pcsserve
 	return pki, s
 }
 
-func get(s http.Handler, target string, header ...string) *httptest.ResponseRecorder {
+func getResponse(s http.Handler, target string, header ...string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodGet, target, nil)
 	for i := 0; i < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
@@ -49,9 +49,9 @@ func get(s http.Handler, target string, header ...string) *httptest.ResponseReco
 // TestDocuments compares what is served with what the PKI issues.
 func TestDocuments(t *testing.T) {
 	t.Parallel()
-	pki, s := serve(t, nil)
+	pki, s := newServer(t, nil)
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
-		c, err := pki.Collateral(tee, [6]byte{0, 0x60, 0x6a}, birth)
+		c, err := pki.Collateral(tee, [6]byte{0, 0x60, 0x6a}, startTime)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -73,7 +73,7 @@ func TestDocuments(t *testing.T) {
 			{"/sgx/certification/v4/pckcrl?ca=platform", "application/x-pem-file", "SGX-PCK-CRL-Issuer-Chain", pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: c.PCKCRL}), issuer},
 			{"/IntelSGXRootCA.der", "application/pkix-crl", "", c.RootCRL, nil},
 		} {
-			w := get(s, tc.target)
+			w := getResponse(s, tc.target)
 			if w.Code != http.StatusOK || w.Header().Get("Content-Type") != tc.kind || !bytes.Equal(w.Body.Bytes(), tc.body) {
 				t.Errorf("%s: %d, %s, %d bytes", tc.target, w.Code, w.Header().Get("Content-Type"), w.Body.Len())
 			}
@@ -92,24 +92,24 @@ func TestDocuments(t *testing.T) {
 // TestPCCS checks the differences of the caching service.
 func TestPCCS(t *testing.T) {
 	t.Parallel()
-	pki, s := serve(t, func(c *pcsserver.Config) { c.PCCS = true })
-	c, err := pki.CollateralFor(attest.SGX, [6]byte{1}, simpki.ProcessorCA, birth)
+	pki, s := newServer(t, func(c *pcsserver.Config) { c.PCCS = true })
+	c, err := pki.CollateralFor(attest.SGX, [6]byte{1}, simpki.ProcessorCA, startTime)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if w := get(s, "/sgx/certification/v4/rootcacrl"); w.Body.String() != hex.EncodeToString(c.RootCRL) {
+	if w := getResponse(s, "/sgx/certification/v4/rootcacrl"); w.Body.String() != hex.EncodeToString(c.RootCRL) {
 		t.Errorf("root list: %d, %.20q", w.Code, w.Body)
 	}
-	if w := get(s, "/sgx/certification/v4/pckcrl?ca=processor"); w.Body.String() != hex.EncodeToString(c.PCKCRL) {
+	if w := getResponse(s, "/sgx/certification/v4/pckcrl?ca=processor"); w.Body.String() != hex.EncodeToString(c.PCKCRL) {
 		t.Errorf("PCK list: %d, %.20q", w.Code, w.Body)
 	}
-	if w := get(s, "/sgx/certification/v4/pckcrl?ca=processor&encoding=der"); !bytes.Equal(w.Body.Bytes(), c.PCKCRL) {
+	if w := getResponse(s, "/sgx/certification/v4/pckcrl?ca=processor&encoding=der"); !bytes.Equal(w.Body.Bytes(), c.PCKCRL) {
 		t.Errorf("PCK list in DER: %d, %.20q", w.Code, w.Body)
 	}
-	if w := get(s, "/sgx/certification/v4/tcb?fmspc=010000000000"); w.Header().Get("SGX-TCB-Info-Issuer-Chain") == "" || w.Header().Get("TCB-Info-Issuer-Chain") != "" {
+	if w := getResponse(s, "/sgx/certification/v4/tcb?fmspc=010000000000"); w.Header().Get("SGX-TCB-Info-Issuer-Chain") == "" || w.Header().Get("TCB-Info-Issuer-Chain") != "" {
 		t.Errorf("headers %v", w.Header())
 	}
-	if w := get(s, "/IntelSGXRootCA.der"); w.Code != http.StatusNotFound {
+	if w := getResponse(s, "/IntelSGXRootCA.der"); w.Code != http.StatusNotFound {
 		t.Errorf("distribution point: %d", w.Code)
 	}
 }
@@ -117,7 +117,7 @@ func TestPCCS(t *testing.T) {
 // Invalid requests, unknown documents and a missing API key each get the expected HTTP status.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
-	_, s := serve(t, func(c *pcsserver.Config) { c.APIKey, c.FMSPCs = "secret", [][6]byte{{1}} })
+	_, s := newServer(t, func(c *pcsserver.Config) { c.APIKey, c.FMSPCs = "secret", [][6]byte{{1}} })
 	key := []string{"Ocp-Apim-Subscription-Key", "secret"}
 	const base = "/sgx/certification/v4/"
 	for target, want := range map[string]int{
@@ -128,14 +128,14 @@ func TestRefusals(t *testing.T) {
 		base + "tcb?%zz": 400, base + "qe/identity?tcbEvaluationDataNumber=16": 410, base + "pckcrl": 400, base + "pckcrl?ca=root": 400, base + "pckcrl?ca=platform&encoding=xml": 400,
 		base + "rootcacrl": 404, "/tdx/certification/v4/pckcrl?ca=platform": 404, "/sgx/certification/v3/tcb?fmspc=010000000000": 404, "/": 404,
 	} {
-		if w := get(s, target, key...); w.Code != want {
+		if w := getResponse(s, target, key...); w.Code != want {
 			t.Errorf("%s: %d, want %d", target, w.Code, want)
 		}
 	}
-	if w := get(s, base+"tcb?fmspc=010000000000"); w.Code != http.StatusUnauthorized {
+	if w := getResponse(s, base+"tcb?fmspc=010000000000"); w.Code != http.StatusUnauthorized {
 		t.Errorf("no key: %d", w.Code)
 	}
-	if w := get(s, "/IntelSGXRootCA.der"); w.Code != http.StatusOK {
+	if w := getResponse(s, "/IntelSGXRootCA.der"); w.Code != http.StatusOK {
 		t.Errorf("no key for the root list: %d", w.Code)
 	}
 	w := httptest.NewRecorder()
@@ -151,10 +151,10 @@ func TestRefusals(t *testing.T) {
 // An injected fault affects one document for the given number of requests. The tests of package pcs check each kind of fault.
 func TestInjection(t *testing.T) {
 	t.Parallel()
-	_, s := serve(t, nil)
+	_, s := newServer(t, nil)
 	codes := func(n int) (list []int) {
 		for range n {
-			list = append(list, get(s, "/sgx/certification/v4/qe/identity").Code)
+			list = append(list, getResponse(s, "/sgx/certification/v4/qe/identity").Code)
 		}
 		return list
 	}
@@ -163,7 +163,7 @@ func TestInjection(t *testing.T) {
 		t.Errorf("two faults: statuses = %v, want 503, 503, 200", c)
 	}
 	s.Inject(pcsserver.QEIdentity, -1, pcsserver.Status(500))
-	if w := get(s, "/sgx/certification/v4/tcb?fmspc=010000000000"); w.Code != 200 {
+	if w := getResponse(s, "/sgx/certification/v4/tcb?fmspc=010000000000"); w.Code != 200 {
 		t.Errorf("another document: %d", w.Code)
 	}
 	if c := codes(3); c[0] != 500 || c[2] != 500 {
@@ -176,12 +176,12 @@ func TestInjection(t *testing.T) {
 	if n := len(s.Requests()); n != 8 {
 		t.Errorf("%d requests in the log", n)
 	}
-	good := get(s, "/sgx/certification/v4/qe/identity").Body.Bytes()
+	good := getResponse(s, "/sgx/certification/v4/qe/identity").Body.Bytes()
 	s.Inject(pcsserver.QEIdentity, 1, pcsserver.WrongSignature())
-	if bad := get(s, "/sgx/certification/v4/qe/identity").Body.Bytes(); len(bad) != len(good) || bytes.Equal(bad, good) {
+	if bad := getResponse(s, "/sgx/certification/v4/qe/identity").Body.Bytes(); len(bad) != len(good) || bytes.Equal(bad, good) {
 		t.Error("WrongSignature must change the body but not its length")
 	}
-	if again := get(s, "/sgx/certification/v4/qe/identity").Body.Bytes(); !bytes.Equal(again, good) {
+	if again := getResponse(s, "/sgx/certification/v4/qe/identity").Body.Bytes(); !bytes.Equal(again, good) {
 		t.Error("the fault reached the PKI's own copy")
 	}
 }
