@@ -317,7 +317,7 @@ func TestPublishNoticesTheNewSecretsOfAnUpdate(t *testing.T) {
 	s := newPublishSite(t)
 	s.expect(0, publishFirst, isPublished)
 	s.writeProject("2", "'TOKEN=${TOKEN}'")
-	s.expectNoChange(2, publishUpdate, "stored variables of acme/notes lack TOKEN")
+	s.expectNoChange(2, publishUpdate, "the policy acme/notes lacks TOKEN")
 	s.expectNoChange(2, publishFirst, "production.env lacks TOKEN")
 	clitest.Write(t, "production.env", "\ufeffPASSWORD=production\r\nTOKEN=a\r\n")
 	s.expect(0, publishFirst, "REPLACES all of version 1")
@@ -328,4 +328,15 @@ func TestPublishNoticesTheNewSecretsOfAnUpdate(t *testing.T) {
 	clitest.Write(t, "license.txt", "abc")
 	s.expect(0, publishUpdate+" --secret license=license.txt", isPublished)
 	s.expect(0, "secret show acme/notes/license --key alice", "1, 3 bytes")
+}
+
+func TestPublishCountsSingleAndOptionalVariables(t *testing.T) {
+	s := newPublishSite(t)
+	s.writeProject("1", "'TOKEN=${TOKEN:-}'")
+	clitest.Write(t, "password.txt", "abc")
+	s.expect(0, publishUpdate+" --operator-key operator --dns a.example --secret env.PASSWORD=password.txt", "lacks these optional variables.*TOKEN")
+	s.expect(0, "secret delete acme/notes/env.PASSWORD --key alice", "is deleted")
+	s.expectNoChange(2, publishUpdate, "lacks PASSWORD")
+	s.expect(0, "secret put acme/notes/env.PASSWORD --file password.txt --key alice", "is stored")
+	s.expect(0, publishUpdate+" --env-file production.env", `(?s)PASSWORD in production.env has NO EFFECT.*Type yes`)
 }

@@ -152,7 +152,7 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 	}
 	for _, needed := range p.neededSecrets() {
 		if needed.Name == container.VariablesSecret {
-			if err := p.checkVariables(needed.Variables, stored); err != nil {
+			if err := p.checkVariables(needed, stored); err != nil {
 				return err
 			}
 		} else if p.values[needed.Name] == nil && !stored[needed.Name].isPresent() {
@@ -162,31 +162,51 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 	return nil
 }
 
-func (p *publisher) checkVariables(needed []string, stored map[string]storedSecret) error {
-	missingFrom := func(variables []string) string {
-		return strings.Join(slices.DeleteFunc(slices.Clone(needed), func(name string) bool {
-			single := container.VariablesSecret + "." + name // a secret of this name overrides the field
-			return slices.Contains(variables, name) || stored[single].isPresent() || p.values[single] != nil
-		}), ", ")
-	}
-	const advice = "Pass --env-file, with a file outside the folder that has a line NAME=value for each variable"
-	given := p.values[container.VariablesSecret]
-	present := stored[container.VariablesSecret]
-	switch {
-	case given != nil:
-		if missing := missingFrom(given.variables); missing != "" {
-			return cli.Usagef("%s lacks %s, without which a service does not start.\nAdd a line NAME=value for each, and repeat the command", given.file, missing)
+// singleVariables returns the variables that have a secret env.NAME, or are about to get one.
+func (p *publisher) singleVariables(stored map[string]storedSecret) (variables []string) {
+	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(p.values)), maps.Keys(stored)) {
+		variable, isSingle := strings.CutPrefix(name, container.VariablesSecret+".")
+		if isSingle && (p.values[name] != nil || stored[name].Format == api.SecretBytes) {
+			variables = append(variables, variable)
 		}
-	case !present.isPresent():
-		return cli.Usagef("the services have secret variables, but %s has no values for them.\n%s", p.policy, advice)
-	case present.receipt.Version != present.Version:
-		if unknown := missingFrom(nil); unknown != "" {
+	}
+	return variables
+}
+
+func (p *publisher) checkVariables(needed neededSecret, stored map[string]storedSecret) error {
+	present := stored[needed.Name]
+	known := p.singleVariables(stored)
+	listMissing := func(names []string) string {
+		return strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(known, name) }), ", ")
+	}
+	source := "the policy " + p.policy
+	advice := "Pass --env-file, with a file outside the folder that has a line NAME=value for each variable"
+	switch given := p.values[needed.Name]; {
+	case given != nil:
+		for _, name := range given.variables {
+			if slices.Contains(known, name) {
+				p.warn(fmt.Sprintf("%s in %s has NO EFFECT, until you delete the secret %s/%s.%[1]s", name, given.file, p.policy, needed.Name))
+			}
+		}
+		known = append(known, given.variables...)
+		source = given.file
+		advice = "Add a line NAME=value for each, and repeat the command"
+	case present.receipt.Version == present.Version:
+		known = append(known, present.receipt.Variables...)
+	case present.isPresent():
+		if unknown := listMissing(needed.Variables); unknown != "" {
 			p.warn(fmt.Sprintf("version %d of the secret %s was stored elsewhere, so check yourself that it has %s", present.Version, present.Name, unknown))
 		}
-	default:
-		if missing := missingFrom(present.receipt.Variables); missing != "" {
-			return cli.Usagef("the stored variables of %s lack %s, without which a service does not start.\n%s", p.policy, missing, advice)
-		}
+		return nil
+	}
+	if missing := listMissing(needed.Variables); missing != "" {
+		return cli.Usagef("%s lacks %s, without which a service does not start.\n%s", source, missing, advice)
+	}
+	if len(known) == 0 {
+		return cli.Usagef("%s has no variables, and the services wait for at least one of %s.\n%s", source, listMissing(needed.Optional), advice)
+	}
+	if missing := listMissing(needed.Optional); missing != "" {
+		p.warn(source + " lacks these optional variables, which will be empty or have their defaults: " + missing)
 	}
 	return nil
 }
