@@ -1,7 +1,7 @@
 terraform {
   required_version = ">= 1.11"
   required_providers {
-    aws = { source = "hashicorp/aws", version = "~> 6.46" }
+    aws = { source = "hashicorp/aws", version = "6.46.0" } # the version that the tests use
   }
 }
 

@@ -9,7 +9,7 @@ variable "operators" {
 }
 
 variable "clients" {
-  description = "The IPv4 networks of apps and guests. Add them after bootstrap, because the API and the setup endpoint share a port."
+  description = "The IPv4 networks of apps, and of guests that this module does not create. Add them after bootstrap, because the API and the setup endpoint share a port."
   type        = set(string)
   default     = []
   validation {
@@ -72,6 +72,48 @@ variable "data_gib" {
   description = "The size of each data disk. A node reads its empty disk once, so begin small. The size can only grow."
   type        = number
   default     = 10
+}
+
+variable "guests" {
+  description = "The guests by name. Add them after bootstrap. A guest takes a new image or type only when you replace its instance."
+  type = map(object({
+    image         = string                    # the file out/claviger.raw of 'claviger guest publish'
+    ports         = set(string)               # such as [8443, "53/udp", "9000-9010"]
+    clients       = optional(set(string), []) # the IPv4 networks that reach these ports, in addition to the operators
+    instance_type = optional(string, "c7i.large")
+    data_gib      = optional(number, 10) # can only grow
+  }))
+  default  = {}
+  nullable = false
+  validation {
+    condition     = alltrue([for name in keys(var.guests) : can(regex("^[a-z][a-z0-9-]{0,23}$", name))])
+    error_message = "Name each guest with up to 24 lower-case letters, digits and hyphens, with a letter first."
+  }
+  validation {
+    condition     = alltrue([for guest in var.guests : try(fileexists(guest.image) && endswith(guest.image, ".raw"), false)])
+    error_message = "A guest's image must be a file that ends in .raw. A relative path starts at the module's folder. 'claviger guest publish' builds the file."
+  }
+  validation {
+    condition = alltrue([for port in flatten([for guest in var.guests : guest.ports]) :
+      try(max(compact(regex("^([1-9][0-9]*)(?:-([1-9][0-9]*))?(?:/tcp|/udp)?$", port))...) <= 65535, false)
+    ])
+    error_message = "Write a guest's ports as in [8443, \"53/udp\", \"9000-9010\"]. Of a Compose mapping such as 443:8443, take the first number."
+  }
+  validation {
+    condition     = alltrue([for net in flatten([for guest in var.guests : guest.clients]) : try(cidrsubnet(net, 0, 0) == net && cidrnetmask(net) != "", false)])
+    error_message = "A guest's clients are IPv4 networks, such as 198.51.100.0/24."
+  }
+  validation {
+    condition     = alltrue([for guest in var.guests : !can(regex("^t[0-9]", guest.instance_type))])
+    error_message = "The TPM of a t3 has too little memory for an attestation document, so all T types are refused. Use c7i.large."
+  }
+}
+
+variable "delete_guests" {
+  description = "The guests that you have removed from guests on purpose. Their data disks are deleted, after a final snapshot."
+  type        = set(string)
+  default     = []
+  nullable    = false
 }
 
 variable "shop_ssh_key" {

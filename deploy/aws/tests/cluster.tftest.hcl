@@ -39,8 +39,9 @@ run "refuse_wrong_variables" {
     image         = "tests/missing.raw"
     instance_type = "t3.large"
     shop_ssh_key  = "tests/first.raw"
+    guests        = { notes = { image = "tests/first.raw", ports = ["443:8443"] } }
   }
-  expect_failures = [var.operators, var.clients, var.name, var.zones, var.image, var.instance_type, var.shop_ssh_key]
+  expect_failures = [var.operators, var.clients, var.name, var.zones, var.image, var.instance_type, var.shop_ssh_key, var.guests]
 }
 
 run "refuse_other_wrong_variables" {
@@ -51,17 +52,25 @@ run "refuse_other_wrong_variables" {
     zones         = ["a", "b"]
     image         = "tests/alice.pub"
     instance_type = "t3a.medium"
+    guests        = { notes = { image = "tests/first.raw", ports = [443], instance_type = "t3.large" } }
   }
-  expect_failures = [var.operators, var.clients, var.zones, var.image, var.instance_type]
+  expect_failures = [var.operators, var.clients, var.zones, var.image, var.instance_type, var.guests]
 }
 
 run "refuse_type_without_tpm" {
   command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [] } }
+  }
+  override_data {
+    target = data.aws_ec2_instance_type.guest
+    values = { nitro_tpm_support = "unsupported", supported_architectures = ["x86_64"] }
+  }
   override_data {
     target = data.aws_ec2_instance_type.node
     values = { nitro_tpm_support = "unsupported", supported_architectures = ["x86_64"] }
   }
-  expect_failures = [data.aws_ec2_instance_type.node]
+  expect_failures = [data.aws_ec2_instance_type.node, data.aws_ec2_instance_type.guest]
 }
 
 run "refuse_arm" {
@@ -83,11 +92,14 @@ run "refuse_zone_without_the_type" {
 
 run "refuse_encryption_by_default" {
   command = plan
+  variables {
+    guests = { notes = { image = "tests/first.raw", ports = [] } }
+  }
   override_data {
     target = data.aws_ebs_encryption_by_default.current
     values = { enabled = true }
   }
-  expect_failures = [aws_ebs_volume.data]
+  expect_failures = [aws_ebs_volume.data, aws_ebs_volume.guest]
 }
 
 run "create" {
@@ -177,6 +189,27 @@ run "add_shop_and_clients" {
       ["s3:GetObject", "${aws_s3_bucket.files.arn}/${aws_s3_object.guest[0].key}", "198.51.100.4/32"]
     ]
     error_message = "The bucket gives more than one program to one address."
+  }
+}
+
+run "open_the_ports_of_guests" {
+  command = plan
+  variables {
+    guests = {
+      dns    = { image = "tests/first.raw", ports = [53, "53/tcp", "900-1000/udp"], clients = ["0.0.0.0/0"] }
+      worker = { image = "tests/second.raw", ports = [] }
+    }
+  }
+  assert {
+    condition = [for key, rule in aws_vpc_security_group_ingress_rule.guest : "${split(" ", key)[0]} ${rule.ip_protocol} ${rule.from_port}-${rule.to_port} ${rule.cidr_ipv4}"] == [
+      "dns tcp 53-53 0.0.0.0/0",
+      "dns tcp 53-53 203.0.113.7/32",
+      "dns tcp 7601-7601 203.0.113.7/32",
+      "dns udp 900-1000 0.0.0.0/0",
+      "dns udp 900-1000 203.0.113.7/32",
+      "worker tcp 7601-7601 203.0.113.7/32",
+    ]
+    error_message = "Clients must reach only their guest's ports, and operators also its logs."
   }
 }
 
