@@ -537,6 +537,7 @@ var importTable = map[string]rule{
 	"examples/age/internal/proof": {},
 	"examples/conclavepass":       {may: []string{"*"}, sim: true},
 	"integration":                 {may: []string{"*"}, sim: true},
+	"integration/aws":             {},
 	"integration/ego":             {},
 	"integration/images":          {},
 	"integration/size":            {},

@@ -154,6 +154,9 @@ func At(world *sim.World, machine string, outOfDate bool) (*Place, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := reportPCRs(m, os.Getenv(pcrsVariable)); err != nil {
+		return nil, err
+	}
 	return &Place{World: world, Machine: m, Clock: world.Now}, nil
 }
 

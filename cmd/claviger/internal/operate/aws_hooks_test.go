@@ -11,7 +11,7 @@ import (
 )
 
 // fakeProvider stands in for aws and tofu. It answers queries with $ANSWER, plans a change of each resource in $PLANNED, and prints
-// every other call. deploy/aws/tests/replace-hook tries the hook with the real OpenTofu.
+// every other call. integration/aws tries the hooks with the real OpenTofu.
 const fakeProvider = `#!/bin/sh
 case $2 in
 describe-instances | output) printf %s "$ANSWER" ;;
