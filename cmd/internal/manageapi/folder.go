@@ -125,7 +125,17 @@ func (f Folder) contentLength(name string, size int64) int64 {
 		return size // a download reports the error
 	}
 	defer file.Close()
-	return padded.Length(file, size)
+	// A running node may have extended the segment since its size was taken. That size would then end inside a record.
+	const attempts = 8
+	for range attempts {
+		length := padded.Length(file, size)
+		info, err := file.Stat()
+		if length < size || err != nil || info.Size() == size {
+			return length
+		}
+		size = info.Size()
+	}
+	return size
 }
 
 // mayContainReadable reports whether a directory is the folder itself, or is in the data directory.

@@ -35,3 +35,28 @@ func TestListedSizeOfASegmentGrowsWithEachRecord(t *testing.T) {
 		}
 	}
 }
+
+// A client downloads as many bytes as the node has listed, so an outdated size would give it a copy that ends inside a record.
+func TestSegmentThatGrowsWhileListedEndsAtARecord(t *testing.T) {
+	const name = "00000001.records"
+	folder := Folder(t.TempDir())
+	file, err := os.Create(filepath.Join(string(folder), name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	segment := padded.Writer{File: file}
+	record := strings.Repeat("x", 100)
+	for range 30 {
+		before, err := file.Stat()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := segment.Append([]byte(record)); err != nil {
+			t.Fatal(err)
+		}
+		if got := folder.contentLength(name, before.Size()); got%int64(len(record)) != 0 {
+			t.Fatalf("with the outdated size %d, the length is %d, want a multiple of %d", before.Size(), got, len(record))
+		}
+	}
+}

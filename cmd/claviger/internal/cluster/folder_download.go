@@ -106,7 +106,8 @@ func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e ma
 		return err
 	}
 	info, err := os.Stat(local)
-	if err == nil && info.Size() != e.Size {
+	isSegment := path.Ext(e.Name) == ".records" // setAsideDiffering has compared these, without their padding
+	if err == nil && info.Size() != e.Size && !isSegment {
 		t.streams.Notice(fmt.Sprintf("warning: %s has %d bytes, and %d on the node. Your copy is kept, because the node's disk may be damaged",
 			local, info.Size(), e.Size))
 	}
