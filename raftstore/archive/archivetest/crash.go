@@ -57,7 +57,11 @@ func (k Kind) crashes(before, after image) []crash {
 		if bytes.Equal(old, new) {
 			continue
 		}
-		for n := len(old); n <= len(new); n++ {
+		start := 0 // of the write, which overwrites any padding at the end of the old file
+		for start < min(len(old), len(new)) && old[start] == new[start] {
+			start++
+		}
+		for n := start; n <= len(new); n++ {
 			cut := after.clone()
 			cut[name] = cut[name][:n]
 			out = append(out, crash{fmt.Sprintf("%s: %d of %d bytes", name, n, len(new)), cut})

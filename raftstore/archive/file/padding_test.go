@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -49,6 +50,52 @@ func TestPaddingHidesNoRecord(t *testing.T) {
 		}
 		if got, err := readAsEarlierRelease(t, dir, 1); got != records || !errors.Is(err, c.wantEarlier) {
 			t.Errorf("%s: an earlier release reads %d records and error %v, want %d and %v", name, got, err, records, c.wantEarlier)
+		}
+	}
+}
+
+// A write over padding leaves the file's size unchanged, and a power loss can keep either its beginning or its end.
+func TestCrashDuringAWriteOverPadding(t *testing.T) {
+	t.Parallel()
+	a, dir := create(t)
+	path := filepath.Join(dir, segmentName(1))
+	record := bytes.Repeat([]byte("x"), 40)
+	var before, after []byte
+	var start int // of the last write
+	acknowledged := -1
+	for before == nil || len(before) != len(after) {
+		acknowledged++
+		if acknowledged == 100 {
+			t.Fatal("100 writes extended the file, want one that overwrites padding")
+		}
+		start = int(a.f.Length())
+		if err := errors.Join(a.Append(record), a.Sync()); err != nil {
+			t.Fatal(err)
+		}
+		content, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		before, after = after, content
+	}
+
+	end := len(bytes.TrimRight(after, "\x00"))
+	for n := start; n <= end; n++ {
+		for kept, content := range map[string][]byte{
+			"beginning": slices.Concat(after[:n], before[n:]),
+			"end":       slices.Concat(before[:n], after[n:]),
+		} {
+			if err := os.WriteFile(path, content, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			got, err := collect(dir)
+			if len(got) < acknowledged || len(got) > acknowledged+1 {
+				t.Fatalf("torn at %d, with the %s kept: read %d records, want %d or one more", n, kept, len(got), acknowledged)
+			}
+			intact := bytes.Equal(content, before) || bytes.Equal(content, after)
+			if intact && err != nil {
+				t.Fatalf("a write that is complete or absent gave %v, want no error", err)
+			}
 		}
 	}
 }
