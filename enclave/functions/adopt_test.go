@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// A project takes over the key that its functions had elsewhere before it has data, and never after.
+// A project can adopt the project key that it had in another runtime, but only while it has no data.
 func TestAdoptedKeys(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -18,10 +18,10 @@ func TestAdoptedKeys(t *testing.T) {
 	own := call(t, w.client("p", "v1"), "key")
 	key := bytes.Repeat([]byte{7}, project.ProjectKeySize)
 	if err := w.owned().Adopt(t.Context(), ownerKey(t), "p", key); !errors.Is(err, ErrProjectNotFound) {
-		t.Errorf("a stranger's order: %v", err)
+		t.Errorf("Adopt by another owner: %v, want ErrProjectNotFound", err)
 	}
 	if err := w.owned().Adopt(t.Context(), w.owner, "p", key[1:]); !badOrder(err) {
-		t.Errorf("a short key: %v", err)
+		t.Errorf("Adopt with a short key: %v, want CodeBadOrder", err)
 	}
 	for range 2 {
 		if err := w.owned().Adopt(t.Context(), w.owner, "p", key); err != nil {
@@ -30,11 +30,11 @@ func TestAdoptedKeys(t *testing.T) {
 	}
 	adopted := call(t, w.client("p", "v1"), "key")
 	if adopted == own {
-		t.Error("the functions have the key of this runtime")
+		t.Error("after Adopt, functions still get this runtime's key, want the adopted key")
 	}
 	call(t, w.client("p", "v1"), "put", "k", "v")
 	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{8}, project.ProjectKeySize)); !badOrder(err) {
-		t.Errorf("another key under the data: %v", err)
+		t.Errorf("Adopt of a second key after data was stored: %v, want CodeBadOrder", err)
 	}
 	w.restart()
 	if got := call(t, w.client("p", "v1"), "key"); got != adopted {
@@ -43,11 +43,12 @@ func TestAdoptedKeys(t *testing.T) {
 	w.deploy("q", "v1", 1)
 	call(t, w.client("q", "v1"), "put", "k", "v")
 	if err := w.owned().Adopt(t.Context(), w.owner, "q", key); !badOrder(err) {
-		t.Errorf("a key for data that has one: %v", err)
+		t.Errorf("first Adopt in a project that has data: %v, want CodeBadOrder", err)
 	}
 }
 
-// TestAdoptDuringACall: a call that has the key of before stores nothing that it may have encrypted with it, and runs again.
+// A call that got the project key before an Adopt must store nothing, because it may have encrypted data with the old key. It is
+// refused as busy, and a retry succeeds.
 func TestAdoptDuringACall(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -63,10 +64,10 @@ func TestAdoptDuringACall(t *testing.T) {
 	}
 	w.resume()
 	if refused, ok := errors.AsType[*CallError](<-ended); !ok || refused.Code != CodeBusy {
-		t.Errorf("the call: %v", refused)
+		t.Errorf("call that overlaps Adopt: %v, want CodeBusy", refused)
 	}
 	if got := call(t, w.client("p", "v1"), "get", "late"); got != "null" {
-		t.Errorf("it has stored %s", got)
+		t.Errorf("the refused call stored %s, want null", got)
 	}
 	go func() {
 		_, err := w.client("p", "v1").Call(t.Context(), "keyThenWait", args())

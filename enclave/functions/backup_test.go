@@ -21,8 +21,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A host with more projects than it may have open is backed up while callers write. Another machine has all of them as they were at one moment: an
-// order is in the second project only if it is in the first. A project whose disk is damaged harms no other.
+// A backup is a consistent snapshot of all projects, even while callers write and there are more projects than MaxOpen. Callers
+// write each order to project 0 and then to project 1, so the backup must have no order that is only in project 1. A project with
+// damaged files is left out, and does not affect the others.
 func TestBackupWhileCallsGoOn(t *testing.T) {
 	t.Parallel()
 	const projects, callers = 6, 3
@@ -43,17 +44,19 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 		w.deploy(name(i), "v1", 1)
 		call(t, w.client(name(i), "v1"), "put", "first", name(i))
 	}
+	// Damage the files of the last project.
 	damaged := storeName(w.project(name(projects - 1)))
 	disk := w.cfg.Files.(*persisttest.Files)
 	raw := disk.Bytes(damaged + ".a")
 	for at := 4 * 4096; at < len(raw); at += 4096 {
 		raw[at] ^= 1
 	}
-	call(t, w.client(name(0), "v1"), "get", "first") // others are open now
+	call(t, w.client(name(0), "v1"), "get", "first") // opening three other projects closes the damaged one
 	call(t, w.client(name(1), "v1"), "get", "first")
 	call(t, w.client(name(2), "v1"), "get", "first")
 	disk.Set(damaged+".a", raw)
 
+	// Take the backup while the callers write.
 	ctx, stop := context.WithCancel(t.Context())
 	var running, begun sync.WaitGroup
 	begun.Add(callers)
@@ -87,9 +90,10 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(b.Stores) != projects-1 || len(b.Left) != 1 || b.Left[0].Name != damaged || !strings.Contains(b.Left[0].Reason, "damaged") {
-		t.Fatalf("%d stores, and left out %+v", len(b.Stores), b.Left)
+		t.Fatalf("the backup has %d stores and omits %+v, want only the damaged project omitted", len(b.Stores), b.Left)
 	}
 
+	// Restore it on another machine.
 	file, dir := filepath.Join(t.TempDir(), "b"), t.TempDir()
 	if err := os.WriteFile(file, out.Bytes(), 0o600); err != nil {
 		t.Fatal(err)
@@ -102,7 +106,7 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 	if err := read.Restore(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
-	accepted := map[ProjectID]*persisttest.Register{} // people have let each register take its state
+	accepted := map[ProjectID]*persisttest.Register{} // as if operators had accepted each restored state
 	for _, s := range read.Stores {
 		id, err := ParseProjectID(strings.TrimPrefix(s.Register, "functions/store/"))
 		if err != nil {
@@ -120,7 +124,7 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 	w.restart()
 	for i := range projects - 1 {
 		if got := call(t, w.client(name(i), "v1"), "get", "first"); got != `"`+name(i)+`"` {
-			t.Errorf("project %d has %s", i, got)
+			t.Errorf("restored project %d has the value %s, want its own name", i, got)
 		}
 	}
 	has := func(project, who, n int) bool {
@@ -159,7 +163,7 @@ func backupOf(t *testing.T, h *Host) *backup.Backup {
 	return b
 }
 
-// inFiles returns a host that has had a project in files, and has ended.
+// inFiles deploys a project on a host that uses files, and stops that host. At its next start, the host joins the site.
 func (s *testSite) inFiles(project string) *world {
 	s.t.Helper()
 	cfg := s.cfg
@@ -175,13 +179,13 @@ func (s *testSite) inFiles(project string) *world {
 	return w
 }
 
-// One host backs up the projects of all: also one that came from files and was never used since, and one that began anew. One register stands for all
-// of them after a restore.
+// One host backs up all projects of a site. That includes a project that was migrated from files and not used since, and one that
+// was created with DeployAnew. After a restore, a single rollback register covers them all.
 func TestBackupOfASite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
 		call(t, s.deploys("plain", "v1", Settings{}), "put", "k", "plain")
-		s.inFiles("anew") // and that host is lost
+		s.inFiles("anew") // this host never starts again
 		c := s.balanced("anew", "v1")
 		if _, err := c.DeployAnew(t.Context(), s.owner, "anew", []byte("v1"), 2, Settings{}); err != nil {
 			t.Fatal(err)
@@ -193,8 +197,9 @@ func TestBackupOfASite(t *testing.T) {
 
 		b := backupOf(t, s.hosts[1].host)
 		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != "functions/store/"+hostsID.String() {
-			t.Fatalf("%d stores, with registers %+v, left out %+v", b.Database.Stores, b.Stores, b.Left)
+			t.Fatalf("the backup has %d stores and the registers %+v, and omits %+v; want 4 stores, the hosts' register and no omission", b.Database.Stores, b.Stores, b.Left)
 		}
+		// Make changes that the backup lacks, stop all hosts, and restore into an empty table.
 		projects := []string{"plain", "anew", "moved"}
 		for _, project := range projects {
 			call(t, s.balanced(project, "v1"), "put", "k", "lost")
@@ -214,13 +219,13 @@ func TestBackupOfASite(t *testing.T) {
 		s.join()
 		for _, project := range projects {
 			if got := call(t, s.balanced(project, "v1"), "get", "k"); got != `"`+project+`"` {
-				t.Errorf("%s has %s", project, got)
+				t.Errorf("restored project %s has the value %s, want its own name", project, got)
 			}
 			call(t, s.balanced(project, "v1"), "put", "k", "goes on")
 		}
 		c = s.balanced("later", "v1")
 		if _, err := c.DeployWith(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
-			t.Errorf("a project from after the backup: %v", err)
+			t.Errorf("a project from after the backup: %v, want ErrElsewhere", err)
 		}
 		if _, err := c.DeployAnew(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); err != nil {
 			t.Error(err)
@@ -228,7 +233,8 @@ func TestBackupOfASite(t *testing.T) {
 	})
 }
 
-// A backup names the projects that it lacks: one that the database hides, and one whose files do not move, at whichever host it is made.
+// On any host, a backup lists the projects that it omits: here one that is missing from the database, and one whose files cannot
+// be migrated.
 func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -249,11 +255,11 @@ func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 			b := backupOf(t, h)
 			for _, l := range b.Left {
 				if want[l.Name] == "" || !strings.Contains(l.Reason, want[l.Name]) {
-					t.Errorf("left out: %+v", l)
+					t.Errorf("the backup omits %+v, want only the omissions %v", l, want)
 				}
 			}
 			if len(b.Left) != len(want) || b.Database.Stores+len(b.Left) != 4 {
-				t.Errorf("%d stores, left out %+v", b.Database.Stores, b.Left)
+				t.Errorf("the backup has %d stores and omits %+v, want 4 in total with the omissions %v", b.Database.Stores, b.Left, want)
 			}
 		}
 		lacks(s.host0(), map[string]string{hidden: "missing in the database", stuck: "files of the host at http://with-files"})
@@ -284,7 +290,8 @@ func TestBackupAfterTheLossOfAHostWithFiles(t *testing.T) {
 	})
 }
 
-// A host has got a database while it serves, and its project has not moved yet. Another host names it. The host itself moves it, and goes on to serve it.
+// A running host has joined a database, but has not migrated its project yet. A backup on another host lists the project as
+// omitted. A backup on the host itself migrates the project, which stays available.
 func TestBackupDuringAMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -299,44 +306,44 @@ func TestBackupDuringAMove(t *testing.T) {
 		defer next.Close()
 		synctest.Wait()
 		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Database.Stores != 1 {
-			t.Errorf("at another host: %d stores, left out %+v", b.Database.Stores, b.Left)
+			t.Errorf("at another host: %d stores, left out %+v, want 1 store and 1 omission", b.Database.Stores, b.Left)
 		}
 		if b := backupOf(t, next); len(b.Left) != 0 || b.Database.Stores != 2 {
-			t.Errorf("at the host: %d stores, left out %+v", b.Database.Stores, b.Left)
+			t.Errorf("at the host: %d stores, left out %+v, want 2 stores and no omission", b.Database.Stores, b.Left)
 		}
 		w.host = next
 		if got := call(t, w.client("p", "v1"), "get", "k"); got != `"p"` {
-			t.Errorf("it has %s", got)
+			t.Errorf(`value after the backup = %s, want "p"`, got)
 		}
 	})
 }
 
-// A deployment is refused, because the project is at a host that does not belong to the site. The site lacks nothing then. Otherwise any owner could
-// let all its backups fail.
+// A deployment is refused because the project lives on a host outside the site. Backups must not report that project as omitted,
+// or any owner could make all backups of the site fail.
 func TestBackupAfterARefusedDeployment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		s.inFiles("apart")
 		if _, err := s.balanced("apart", "v1").DeployWith(t.Context(), s.owner, "apart", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
-			t.Fatal(err)
+			t.Fatalf("deploy a project that lives on another host: %v, want ErrElsewhere", err)
 		}
 		if b := backupOf(t, s.host0()); len(b.Left) != 0 {
-			t.Errorf("left out %+v", b.Left)
+			t.Errorf("the backup omits %+v, want no omission", b.Left)
 		}
 
-		// A project whose card is as empty is still missed, because the heads know it.
+		// A real project with an equally empty catalog entry is still reported, because the head of its store is recorded.
 		s.deploys("hidden", "v1", Settings{})
 		id := s.project("hidden")
 		if err := errors.Join(s.host0().pool.Site().Write(wire.ProjectID(id), &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
 			t.Fatal(err)
 		}
 		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {
-			t.Errorf("left out %+v", b.Left)
+			t.Errorf("the backup omits %+v, want exactly the hidden project", b.Left)
 		}
 	})
 }
 
-// A move that is called off leaves the host outside of the site. The site's backups do not miss its projects.
+// After a cancelled migration, the host is not part of the site, so the site's backups do not report its projects as omitted.
 func TestBackupAfterAMoveWasCalledOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -346,14 +353,14 @@ func TestBackupAfterAMoveWasCalledOff(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		_, err := w.host.MoveTo(ctx, s.cfg.Table, "http://with-files", func() error {
-			cancel() // its time is up, too
+			cancel() // the cleanup must work without the context
 			return errAway
 		})
 		if !errors.Is(err, errAway) {
-			t.Fatal(err)
+			t.Fatalf("cancelled MoveTo: %v, want the callback's error", err)
 		}
 		if b := backupOf(t, s.host0()); len(b.Left) != 0 {
-			t.Errorf("left out %+v", b.Left)
+			t.Errorf("the backup omits %+v, want no omission", b.Left)
 		}
 	})
 }

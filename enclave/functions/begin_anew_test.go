@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// other starts another function host of the same cluster, with an empty disk.
+// other starts another function host of the same cluster on the given files.
 func (w *world) other(files *persisttest.Files) *world {
 	w.t.Helper()
 	cfg := w.cfg
@@ -22,7 +22,8 @@ func (w *world) other(files *persisttest.Files) *world {
 	return o
 }
 
-// A project that one function host has does not begin at another one by itself: the owner moves it there, or orders it to begin anew.
+// A plain deployment cannot create a project that already exists on another host. DeployAnew can: it starts a branch with its own
+// data, project key and rollback protection.
 func TestProjectBeginsAnewElsewhere(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
@@ -32,21 +33,21 @@ func TestProjectBeginsAnewElsewhere(t *testing.T) {
 	o := w.other(files)
 	c := o.client("p", "v1")
 	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, ErrElsewhere) {
-		t.Fatalf("without an order: %v", err)
+		t.Fatalf("plain deployment on a second host: %v, want ErrElsewhere", err)
 	}
 	if _, err := c.DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 2, Settings{}); err != nil {
 		t.Fatal(err)
 	}
 	if got := call(t, c, "get", "k"); got != "null" {
-		t.Errorf("it has data of the other host: %s", got)
+		t.Errorf("value in the new branch = %s, want null", got)
 	}
 	call(t, c, "put", "k", "there")
-	// Code that never came into force at the first host does not get the key that functions encrypt with there.
+	// Code that was never deployed on the first host must not get that host's project key.
 	if call(t, c, "key") == call(t, w.client("p", "v1"), "key") {
 		t.Error("both hosts give functions the same project key")
 	}
 	if got := call(t, w.client("p", "v1"), "get", "k"); got != `"here"` {
-		t.Errorf("the first host has %s", got)
+		t.Errorf(`the first host has %s, want "here"`, got)
 	}
 
 	if err := o.host.Close(); err != nil {
@@ -55,7 +56,7 @@ func TestProjectBeginsAnewElsewhere(t *testing.T) {
 	before := files.Clone()
 	o = w.other(files)
 	if got := call(t, o.client("p", "v1"), "get", "k"); got != `"there"` {
-		t.Errorf("after a restart: %s", got)
+		t.Errorf(`after a restart: %s, want "there"`, got)
 	}
 	call(t, o.client("p", "v1"), "put", "k", "newer")
 	if err := o.host.Close(); err != nil {
@@ -64,7 +65,7 @@ func TestProjectBeginsAnewElsewhere(t *testing.T) {
 	refused(t, w.other(before).client("p", "v1"), CodeStorageRolledBack, "get", "k")
 }
 
-// A program that always calls DeployAnew begins a new project where every other host notices it.
+// DeployAnew of a project that does not exist yet acts like a plain deployment, so other hosts notice the project.
 func TestDeployAnewOfANewProject(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
@@ -74,12 +75,12 @@ func TestDeployAnewOfANewProject(t *testing.T) {
 	call(t, w.client("p", "v1"), "put", "k", "here")
 	o := w.other(persisttest.NewFiles())
 	if _, err := o.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, ErrElsewhere) {
-		t.Errorf("another host began it again: %v", err)
+		t.Errorf("plain deployment on a second host: %v, want ErrElsewhere", err)
 	}
 }
 
-// The host has kept all that was ever sent to it, and delivers it to an empty disk: code of before would be in force again, with the
-// project's name and without its data.
+// Only the owner's fresh order starts a branch. If the untrusted host could replay recorded messages to an empty disk, old code
+// would run again under the project's name, without its data.
 func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
@@ -122,7 +123,7 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 		"another order":                   message(2, w.owner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p", After: 2}),
 	} {
 		if err := deliver(o, m); !strings.Contains(fmt.Sprint(err), string(CodeBadOrder)) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want CodeBadOrder", name, err)
 		}
 	}
 	good := message(2, w.owner, wire.OrderMessage{Do: wire.OrderAnew, Project: "p", After: 2})
@@ -139,16 +140,16 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 		}
 		next := w.other(empty)
 		if err := deliver(next, good); !errors.Is(err, ErrStaleSession) {
-			t.Errorf("%s, and the same order: %v", name, err)
+			t.Errorf("%s, and the same order: %v, want ErrStaleSession", name, err)
 		}
 		if err := deliver(next, plain); !errors.Is(err, ErrElsewhere) {
-			t.Errorf("%s, and the deployment without the order: %v", name, err)
+			t.Errorf("%s, and the deployment without the order: %v, want ErrElsewhere", name, err)
 		}
 	}
 	if err := deliver(o, good); !errors.Is(err, ErrDuplicate) {
-		t.Errorf("the same again: %v", err)
+		t.Errorf("replay to the same host: %v, want ErrDuplicate", err)
 	}
-	// The store opens in its own branch alone.
+	// The store does not open if its branch file is altered.
 	if err := o.host.Close(); err != nil {
 		t.Fatal(err)
 	}

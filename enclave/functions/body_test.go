@@ -25,8 +25,7 @@ func halfRequest(length, sent int) string {
 		strings.Repeat("0", 64), length, strings.Repeat("{", sent))
 }
 
-// TestIdleConnectionsTakeNoPermit opens many more connections than there are permits. Each declares the largest body and sends
-// nothing, or a part.
+// Connections that declare the largest body and then stall hold neither a call permit nor memory, so other calls succeed.
 func TestIdleConnectionsTakeNoPermit(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(c *Config) { c.MaxCalls = 2 })
@@ -44,15 +43,15 @@ func TestIdleConnectionsTakeNoPermit(t *testing.T) {
 	c := w.client("p", "v1")
 	for range 4 {
 		if got := call(t, c, "echo", "a"); got != `["a"]` {
-			t.Fatalf("echo: %s", got)
+			t.Fatalf(`echo: %s, want ["a"]`, got)
 		}
 	}
 	if n := w.host.bodies.Used(); n != 0 {
-		t.Errorf("declared bodies take %d bytes", n)
+		t.Errorf("declared bodies take %d bytes, want 0", n)
 	}
 }
 
-// pipeServer serves a host over connections in memory inside a synctest bubble, as the daemons do without their limits.
+// pipeServer serves a host over in-memory connections, for use in a synctest bubble. Unlike the daemon, it sets no limits.
 func pipeServer(t *testing.T, h *Host) (dial func() net.Conn) {
 	t.Helper()
 	l := &pipeListener{conns: make(chan net.Conn), done: make(chan struct{})}
@@ -61,7 +60,7 @@ func pipeServer(t *testing.T, h *Host) (dial func() net.Conn) {
 	t.Cleanup(func() {
 		server.Close()
 		h.Close()
-		time.Sleep(time.Second) // of the bubble: the server lets a refused peer read before it hangs up
+		time.Sleep(time.Second) // in fake time: the server lets a refused client read the response before it closes
 	})
 	return func() net.Conn {
 		ours, theirs := net.Pipe()
@@ -105,7 +104,7 @@ func newHost(t *testing.T) *Host {
 	return h
 }
 
-// TestSlowBodiesEnd: a body that stops coming ends with its deadline, and what it had taken of the budget is given back.
+// A request whose body stalls is refused at its deadline, and its memory returns to the budget.
 func TestSlowBodiesEnd(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
@@ -135,23 +134,23 @@ func TestSlowBodiesEnd(t *testing.T) {
 			resp.Body.Close()
 			synctest.Wait()
 			if used := h.bodies.Used(); used != 0 {
-				t.Errorf("%d bytes are still taken", used)
+				t.Errorf("%d bytes of the body budget are still reserved, want 0", used)
 			}
 		})
 	}
 }
 
-// TestLargeBodiesDoNotKeepOutSmallOnes uses up the budget of bodies.
+// While the body budget is exhausted, small calls succeed and large calls are refused as busy.
 func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.deploy("p", "v1", 1)
 	if !w.host.bodies.Reserve(bodyBudgetBytes) {
-		t.Fatal("bytes are taken while nothing runs")
+		t.Fatal("cannot reserve the whole body budget of an idle host")
 	}
 	c := w.client("p", "v1")
 	if got := call(t, c, "echo", "a"); got != `["a"]` {
-		t.Errorf("echo: %s", got)
+		t.Errorf(`echo: %s, want ["a"]`, got)
 	}
 	_, err := c.Call(t.Context(), "echo", args(strings.Repeat("x", 200_000)))
 	if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodeBusy || p.Status != http.StatusServiceUnavailable {
@@ -159,10 +158,10 @@ func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 	}
 	w.host.bodies.Release(bodyBudgetBytes)
 	if got := call(t, c, "echo", strings.Repeat("x", 200_000)); len(got) != 200_004 {
-		t.Errorf("a large call afterwards: %d bytes", len(got))
+		t.Errorf("a large call afterwards: %d bytes, want 200004", len(got))
 	}
 	if n := w.host.bodies.Used(); n != 0 {
-		t.Errorf("%d bytes are still taken", n)
+		t.Errorf("%d bytes of the body budget are still reserved, want 0", n)
 	}
 }
 
@@ -193,7 +192,8 @@ func TestBodiesSayTheirLength(t *testing.T) {
 	}
 }
 
-// TestDeafCallersHoldNoPermit makes a call whose large reply is never read, with a single permit.
+// A caller that never reads its large reply does not hold the host's only permit. The reply counts against the body budget until
+// it times out.
 func TestDeafCallersHoldNoPermit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -239,12 +239,12 @@ func TestDeafCallersHoldNoPermit(t *testing.T) {
 		listening := dial()
 		defer listening.Close()
 		if res, err := client(listening).Call(t.Context(), "echo", args("a")); err != nil || string(res.Value) != `["a"]` {
-			t.Errorf("beside a deaf caller: %s, %v", res.Value, err)
+			t.Errorf(`echo while another caller does not read: %s, %v, want ["a"]`, res.Value, err)
 		}
 		time.Sleep(bodyPace.Time(2 << 20))
 		synctest.Wait()
 		if n := h.bodies.Used(); n != 0 {
-			t.Errorf("the deaf caller's reply still takes %d bytes", n)
+			t.Errorf("after its timeout, the unread reply still takes %d bytes, want 0", n)
 		}
 		deaf.Close()
 	})

@@ -22,7 +22,7 @@ export async function pay(url, order) {
 }
 `
 
-// "busy" says that nothing has happened, so a call that has sent a request never ends with it.
+// The refusal "busy" promises that the call had no effect, so a call that has fetched must never get it.
 func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	testtier.Long(t) // the server may wait for a second
 	runner, err := realRunner()
@@ -51,12 +51,12 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	s.deploys("p", payments, Settings{Fetch: []string{bank.URL}})
 	clients := []*Client{s.at(0, "p", payments), s.at(1, "p", payments)}
 	for _, c := range clients {
-		refused(t, c, CodeFunctionNotFound, "none") // the host has the code now
+		refused(t, c, CodeFunctionNotFound, "none") // makes the host load the code
 	}
 	var all sync.WaitGroup
 	for i, order := range []string{"first", "second"} {
 		all.Go(func() {
-			for { // as the reference says of busy
+			for { // retry after "busy", as the reference advises
 				_, err := clients[i].Call(t.Context(), "pay", args(bank.URL, order))
 				if !errors.Is(err, ErrBusy) || errors.Is(err, ErrUnknown) {
 					return
@@ -71,7 +71,7 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	}
 }
 
-// The wait for the project's turn is not the call's own time.
+// Time spent waiting for the project's write lock does not count against a call's deadline.
 func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 	testtier.Long(t)
 	const code = payments
@@ -97,7 +97,7 @@ func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 	charged.Store(0)
 
 	var callers sync.WaitGroup
-	for range 20 { // half as many again as the project can serve
+	for range 20 { // 1.5 times the rate that the project can serve
 		callers.Go(func() {
 			if _, err := w.client("p", code).Call(t.Context(), "pay", args(bank.URL)); err == nil {
 				stored.Add(1)
@@ -107,11 +107,12 @@ func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 	}
 	callers.Wait()
 	if charged.Load() != stored.Load() || stored.Load() == 0 {
-		t.Errorf("20 calls in 4 s, each needs 0.3 s of its second: the server was asked %d times, and %d calls were stored", charged.Load(), stored.Load())
+		t.Errorf("20 calls in 4 s, each needs 0.3 s of its second: the server was asked %d times, and %d calls were stored, want equal counts above 0", charged.Load(), stored.Load())
 	}
 }
 
-// A call that has waited for long gets no chance to be cut off after its request. A call without requests is late, and succeeds.
+// A call that has waited too long for the write lock is refused before its fetch, so that it cannot time out after it. A call
+// without a fetch succeeds after the same wait.
 func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 	t.Parallel()
 	for wait, want := range map[time.Duration]error{20 * time.Second: nil, 30 * time.Second: ErrBusy} {
@@ -124,7 +125,7 @@ func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 			calls.Go(func() { call(t, c, "add", "b") })
 			calls.Go(func() {
 				if _, err := c.Call(t.Context(), "askAdd", args("c")); !errors.Is(err, want) || OutcomeOf(err) == OutcomeUnknown {
-					t.Errorf("after %v: %v", wait, err)
+					t.Errorf("call after a wait of %v: %v, want %v and a known outcome", wait, err, want)
 				}
 			})
 			time.Sleep(wait)
@@ -137,7 +138,8 @@ func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 	}
 }
 
-// Calls that begin with a request wait for the turn afterwards. Here the last one waits for longer than a call without requests may take.
+// Calls that fetch first wait for the write lock afterwards. All succeed, although the last one waits longer than the timeout for
+// calls without a fetch.
 func TestQueueAfterTheFetchCutsNoCallOff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -28,7 +28,7 @@ func oneAtOnce(t *testing.T, change ...func(*Config)) (s *testSite, client func(
 	}, owner, 1 - owner
 }
 
-// The calls of a host that has died do not keep their caller out.
+// A call that was running on a crashed host no longer counts against its caller's AtOnce limit.
 func TestCallsOfADeadHostDoNotCountAgainstCallerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, client, owner, other := oneAtOnce(t)
@@ -42,7 +42,7 @@ func TestCallsOfADeadHostDoNotCountAgainstCallerLimit(t *testing.T) {
 	})
 }
 
-// A relayed call ends in the owner's count, also if its answer is lost.
+// The owning host stops counting a relayed call when it ends, even if the reply is lost.
 func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lost atomic.Bool
@@ -57,7 +57,7 @@ func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 			})
 		})
 		if _, err := client(other).Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
-			t.Errorf("the call whose answer is lost: %v", err)
+			t.Errorf("the call whose answer is lost: %v, want ErrUnknown", err)
 		}
 		call(t, client(owner), "echo")
 		c := client(other)
@@ -66,7 +66,7 @@ func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 	})
 }
 
-// The network delivers relayed calls again. The copies neither use up a caller's calls nor keep it out.
+// The network delivers each relayed call three times. The copies count against neither PerMinute nor AtOnce.
 func TestRepeatedRelaysCountOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, client, _, other := oneAtOnce(t, func(c *Config) {

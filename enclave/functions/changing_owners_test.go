@@ -18,7 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// Each host would count the calls of a caller apart.
+// Any host serves a project without data. Once the project has caller limits, only its owning host may serve it, because otherwise
+// each host would count the calls separately.
 func TestHostsStopServingAProjectThatNeedsAnOwner(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -44,7 +45,7 @@ func TestHostsStopServingAProjectThatNeedsAnOwner(t *testing.T) {
 	})
 }
 
-// The earlier processes of a host own no schedules.
+// A host in a crash loop does not stall schedules: no project stays assigned to its dead processes.
 func TestSchedulesRunBesideAHostThatKeepsDying(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -89,7 +90,8 @@ func TestSchedulesRunBesideAHostThatKeepsDying(t *testing.T) {
 	}
 }
 
-// A client must seal its requests for the revision of the project's owner, also if a later host relays them.
+// A relaying host reports the lower of its own protocol revision and that of the owning host, because the owning host must be able
+// to read the client's requests.
 func TestRelayingHostStatesTheOwnersRevision(t *testing.T) {
 	t.Parallel()
 	type verdict struct {
@@ -106,7 +108,7 @@ func TestRelayingHostStatesTheOwnersRevision(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var s *testSite
 			s = newSite(t, 1, func(c *Config) {
-				c.Peers = transport(func(r *http.Request) (*http.Response, error) { // a host of another release gives its session
+				c.Peers = transport(func(r *http.Request) (*http.Response, error) { // fakes the session reply of a host of another release
 					key := s.host0().keys.Newest().Peers
 					var doc wire.DeployDocument
 					if err := json.Unmarshal(must(io.ReadAll(r.Body)), &doc); err != nil {

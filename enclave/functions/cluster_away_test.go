@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// silent is a register that nobody reaches while it is on.
+// silent is a rollback register whose operations hang until their context ends, while on is set.
 type silent struct {
 	persist.Register
 	on *atomic.Bool
@@ -36,7 +36,8 @@ func (s silent) Swap(ctx context.Context, version uint64, digest [32]byte) error
 	return s.Register.Swap(ctx, version, digest)
 }
 
-// Callers hear soon that the cluster is away, at once when the host has noticed, and are served when it is back.
+// While the cluster is unreachable, calls fail with ErrBusy: first after a timeout, and immediately once the host has noticed the
+// outage. They succeed again when the cluster is back.
 func TestCallsWhileTheClusterIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool
@@ -58,17 +59,17 @@ func TestCallsWhileTheClusterIsAway(t *testing.T) {
 			time.Sleep(site.Pulse + catalog.StoreTimeout)
 		}
 		if err := s.host0().Ready(); !errors.Is(err, persist.ErrRegister) {
-			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
+			t.Errorf("Ready without the cluster = %v, want ErrRegister", err)
 		}
 		on.Store(false)
 		time.Sleep(site.Pulse + catalog.StoreTimeout)
 		if got := call(t, c, "get", "count"); got != `"x"` {
-			t.Errorf("refused calls have happened: %s", got)
+			t.Errorf(`counter = %s, want "x": refused calls must have no effect`, got)
 		}
 	})
 }
 
-// cramped is a table that takes nothing new while it is on.
+// cramped is a table that refuses commits with ErrNoRoom while on is set.
 type cramped struct {
 	persist.Table
 	on *atomic.Bool
@@ -81,7 +82,8 @@ func (c cramped) Commit(ctx context.Context, store string, next *persist.Commit)
 	return c.Table.Commit(ctx, store, next)
 }
 
-// A full database answers reads. Who wants to write is told that nothing has happened, except the one that found out: the host may lie.
+// A full database still serves reads. The first failed write has an unknown outcome, because the untrusted host could lie about
+// the failure. Later writes are refused without effect.
 func TestCallsWhileTheTableIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool
@@ -98,16 +100,16 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 		}
 		time.Sleep(2 * site.Pulse)
 		if err := s.host0().Ready(); !errors.Is(err, persist.ErrNoRoom) {
-			t.Errorf("the host is ready, or does not know what it lacks: %v", err)
+			t.Errorf("Ready with a full database = %v, want ErrNoRoom", err)
 		}
 		if got := call(t, c, "get", "count"); got != `"x"` {
-			t.Errorf("while it is full: %s", got)
+			t.Errorf(`counter while the database is full = %s, want "x"`, got)
 		}
 		on.Store(false)
 		time.Sleep(2 * site.Pulse)
 		call(t, c, "add", "count")
 		if got := call(t, c, "get", "count"); got != `"xx"` {
-			t.Errorf("with room again: %s", got)
+			t.Errorf(`counter after space was freed = %s, want "xx"`, got)
 		}
 	})
 }

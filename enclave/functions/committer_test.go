@@ -17,7 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
-// byCommitRank returns the hosts in the order in which they are asked to make the commits of all. Released hosts use the same hash.
+// byCommitRank returns the hosts in the order in which they are tried as the committer, which commits for all hosts. Released
+// hosts use the same hash.
 func (s *testSite) byCommitRank() []*world {
 	time.Sleep(site.Pulse + time.Second) // until they know each other
 	rank := func(w *world) []byte {
@@ -40,7 +41,7 @@ func (s *testSite) evenlyOwnedProjects(count int) (names []string) {
 	return names
 }
 
-// Writers wait as long with many hosts as with one. Only the cluster takes time here.
+// Writes take about as long with eight hosts as with one. Only register swaps take simulated time here.
 func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 	const projects, rounds = 16, 10
 	took := map[int]time.Duration{}
@@ -70,17 +71,18 @@ func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 			registers.takes.Store(0)
 			for i, c := range clients {
 				if got := call(t, c, "get", "count"); len(got) != hosts+rounds+2 {
-					t.Errorf("project %d has %s", i, got)
+					t.Errorf("project %d has the counter %s, want %d additions", i, got, hosts+rounds)
 				}
 			}
 		})
 	}
 	if took[8] > took[1]*5/4 {
-		t.Errorf("the same writes take %v with one host, and %v with eight", took[1], took[8])
+		t.Errorf("the same writes take %v with one host, and %v with eight, want at most a quarter more", took[1], took[8])
 	}
 }
 
-// Callers notice nothing when the committer fails. Hosts try it once, go on to the next one, and come back when it is well.
+// Calls succeed while the committer fails. Each host tries it once, falls back to the next host, and returns to it after it has
+// recovered.
 func TestCommitterFails(t *testing.T) {
 	type fault func(r *http.Request, deliver func() (*http.Response, error)) (*http.Response, error)
 	var recorded []byte
@@ -105,7 +107,7 @@ func TestCommitterFails(t *testing.T) {
 				s, _ := newCountedSite(t, 3, func(c *Config) {
 					peers := c.Peers
 					c.Peers = transport(func(r *http.Request) (*http.Response, error) {
-						if r.URL.Host != committer.Load() || r.URL.Path != site.PeersPath || r.ContentLength < 1000 { // questions are shorter
+						if r.URL.Host != committer.Load() || r.URL.Path != site.PeersPath || r.ContentLength < 1000 { // other peer messages are shorter than commits
 							return peers.RoundTrip(r)
 						}
 						asked.Add(1)
@@ -127,18 +129,18 @@ func TestCommitterFails(t *testing.T) {
 					t.Helper()
 					asked.Store(0)
 					for _, host := range s.hosts {
-						host.callAt("p", "v1", "get", "count") // or its first commit would be one for old data
+						host.callAt("p", "v1", "get", "count") // refreshes the host's state, so that its first commit does not conflict
 						for range 2 {
 							host.callAt("p", "v1", "add", "count")
 							calls++
 						}
 					}
 					if n := asked.Load(); n != want {
-						t.Errorf("%s, the committer was asked %d times", when, n)
+						t.Errorf("%s, the committer was asked %d times, want %d", when, n, want)
 					}
 					for _, host := range s.hosts {
 						if got := host.callAt("p", "v1", "get", "count"); len(got) != calls+2 {
-							t.Errorf("%s, %d calls have made %s", when, calls, got)
+							t.Errorf("%s, %d calls left the counter %s, want one x for each", when, calls, got)
 						}
 					}
 				}
@@ -153,7 +155,7 @@ func TestCommitterFails(t *testing.T) {
 	}
 }
 
-// A host whose requests to all others get lost stops trying them one after the other.
+// A host that reaches no other host gives up after two timeouts, instead of trying every host as the committer.
 func TestNoCommitterIsReached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var cut atomic.Bool
@@ -179,7 +181,7 @@ func TestNoCommitterIsReached(t *testing.T) {
 			}
 		}
 		if waited != 2 {
-			t.Errorf("%d of 20 calls have waited for another host", waited)
+			t.Errorf("%d of 20 calls have waited for another host, want 2", waited)
 		}
 	})
 }

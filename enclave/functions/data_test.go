@@ -20,7 +20,7 @@ func hashesOf(codes ...string) (list []CodeHash) {
 type owner struct {
 	*world
 	sequence uint64
-	origins  []CodeHash // of the code in force, as the runtime says
+	origins  []CodeHash // the origins of the deployed code's data, as the runtime reports them
 }
 
 func newOwner(t *testing.T, change ...func(*Config)) *owner {
@@ -28,7 +28,7 @@ func newOwner(t *testing.T, change ...func(*Config)) *owner {
 	return &owner{world: newLocalWorld(t, change...)}
 }
 
-// deploys puts code into force and returns a client of it that demands nothing.
+// deploys deploys code, and returns a client of it that requires no data promise.
 func (o *owner) deploys(code string, s Settings) *Client {
 	o.t.Helper()
 	c := o.client("p", code)
@@ -40,7 +40,7 @@ func (o *owner) deploys(code string, s Settings) *Client {
 	return c
 }
 
-// refusedWith deploys what must be refused.
+// refusedWith checks that a deployment fails with the error want.
 func (o *owner) refusedWith(want error, code string, s Settings) {
 	o.t.Helper()
 	if _, err := o.client("p", code).DeployWith(o.t.Context(), o.owner, "p", []byte(code), o.sequence+1, s); !errors.Is(err, want) {
@@ -64,14 +64,13 @@ func (o *owner) restarts() {
 func want(t *testing.T, got, want string) {
 	t.Helper()
 	if got != want {
-		t.Errorf("got %s, want %s", got, want)
+		t.Errorf("the call returned %s, want %s", got, want)
 	}
 }
 
 var ofCode = Settings{Data: DataCode}
 
-// TestOwnerCannotReadDataOfCode performs every redeployment by which an owner could get at what callers gave to code
-// that promised to keep it.
+// With "data: code", no later deployment lets the owner read or change what callers have stored, or get the code's key.
 func TestOwnerCannotReadDataOfCode(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
@@ -88,7 +87,7 @@ func TestOwnerCannotReadDataOfCode(t *testing.T) {
 		if call(t, evil, "codeKey") == key {
 			t.Errorf("%+v: two versions have one key", s)
 		}
-		// The release of another's data is not the thief's to give.
+		// Code cannot release another version's data to itself.
 		call(t, evil, "release", HashCode([]byte("evil")).String(), "")
 		want(t, call(t, o.deploys("evil", s), "get", "secret"), "null")
 		// What it stores under the same name leaves the good code's data alone.
@@ -101,8 +100,8 @@ func TestOwnerCannotReadDataOfCode(t *testing.T) {
 	want(t, call(t, good, "codeKey"), key)
 }
 
-// TestForgedDataIsSeen: an owner who puts entries into another code's store, by a release from code of their own, is
-// found out by callers who demand data that only code they trust has written, also after a further deployment hides it.
+// An owner can plant entries in a version's data by releasing them from other code. Callers who require that only trusted code
+// wrote the data detect this, even after a later deployment omits Continues.
 func TestForgedDataIsSeen(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
@@ -117,7 +116,7 @@ func TestForgedDataIsSeen(t *testing.T) {
 	demanding.Target.Promise = DataCode
 	demanding.HTTP.Transport = o
 	if e := refused(t, demanding, CodePromise, "get", "admin"); !errors.Is(e, ErrPromise) || e.InForce != demanding.Target.Code {
-		t.Errorf("%+v", e)
+		t.Errorf("refusal = %+v, want ErrPromise with the deployed code's hash", e)
 	}
 	o.deploys("good", ofCode)
 	o.restarts()
@@ -125,18 +124,18 @@ func TestForgedDataIsSeen(t *testing.T) {
 	demanding.Target.Codes = hashesOf("relay")
 	refused(t, demanding, CodePromise, "get", "admin")
 	if len(o.origins) != 2 {
-		t.Errorf("the runtime names %v", o.origins)
+		t.Errorf("origins of the data = %v, want 2 code hashes", o.origins)
 	}
 	demanding.Target.Codes = o.origins
 	want(t, call(t, demanding, "get", "admin"), `"the owner"`)
 
-	// A clean start: without the data there is nothing to doubt.
+	// Once the planted data is discarded, the caller accepts the code again.
 	o.deploys("relay", Settings{Data: DataCode, Discards: hashesOf("good")})
 	o.deploys("good", ofCode)
 	demanding.Target.Codes = nil
 	want(t, call(t, demanding, "get", "admin"), "null")
 
-	// Data that any code of the project could write is nobody's.
+	// Project-wide data could come from any code, so the caller must trust it explicitly, with the zero hash.
 	call(t, o.deploys("evil", Settings{}), "put", "admin", "the owner")
 	o.deploys("good", Settings{Data: DataCode, Continues: []CodeHash{{}}})
 	refused(t, demanding, CodePromise, "get", "admin")
@@ -149,7 +148,7 @@ func TestNextVersionGetsOnlyReleasedData(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
 	one := o.deploys("1", ofCode)
-	for i := range 40 { // more than one step
+	for i := range 40 { // more data than one transaction takes over
 		call(t, one, "put", fmt.Sprintf("a/%02d", i), strings.Repeat("x", 100_000))
 	}
 	call(t, one, "put", "b", "stays")
@@ -157,7 +156,7 @@ func TestNextVersionGetsOnlyReleasedData(t *testing.T) {
 	next := HashCode([]byte("2")).String()
 	call(t, one, "release", next, "a/")
 	call(t, one, "release", next, "c")
-	two := o.deploys("2", ofCode) // takes nothing over by itself
+	two := o.deploys("2", ofCode) // without Continues, it gets no data
 	want(t, call(t, two, "list", ""), "[]")
 	call(t, two, "put", "c", "new")
 	o.deploys("2", Settings{Data: DataSealed, Continues: hashesOf("1")})
@@ -165,14 +164,14 @@ func TestNextVersionGetsOnlyReleasedData(t *testing.T) {
 	two = o.client("p", "2")
 	for i := range 40 {
 		if got := call(t, two, "get", fmt.Sprintf("a/%02d", i)); len(got) != 100_002 {
-			t.Fatalf("entry %d: %.20s", i, got)
+			t.Fatalf("entry %d: %.20s, want a value of 100000 bytes", i, got)
 		}
 	}
 	want(t, call(t, two, "get", "b"), "null")
 	want(t, call(t, two, "get", "c"), `"new"`)
 }
 
-// TestSharedDataBecomesOwn: a project that begins to promise something takes its data along.
+// A project that switches to "data: code" can take over its project-wide data, which other code then no longer sees.
 func TestSharedDataBecomesOwn(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
@@ -185,7 +184,7 @@ func TestSharedDataBecomesOwn(t *testing.T) {
 	want(t, call(t, o.deploys("1", Settings{}), "get", "k"), "null")
 }
 
-// TestDiscard: room that other versions' data takes comes back, and no deployment deletes what it uses.
+// Discarding the data of other versions frees its quota. A deployment cannot discard or continue its own data.
 func TestDiscard(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t, func(c *Config) { c.ProjectBytes = 1 << 20 })
@@ -201,7 +200,7 @@ func TestDiscard(t *testing.T) {
 	want(t, call(t, o.deploys("1", ofCode), "get", "k"), "null")
 }
 
-// TestSealed: nothing that an owner signs later gets other code into a sealed project.
+// A project with "data: sealed" accepts neither other code nor a weaker promise, even after a restart.
 func TestSealed(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
@@ -233,18 +232,18 @@ func TestPromises(t *testing.T) {
 				continue
 			}
 			if e := refused(t, c, CodePromise, "echo"); e.InForce != c.Target.Code {
-				t.Errorf("%q of %q: %+v", promise, data, e)
+				t.Errorf("requiring %q of a project with %q: refusal %+v, want the deployed code's hash in it", promise, data, e)
 			}
 		}
 		c.Target.Promise = "everything"
 		refused(t, c, CodePromise, "echo")
 	}
 	if n := o.runner.ran.Load(); n != 2+2+3+4 {
-		t.Errorf("%d calls ran", n)
+		t.Errorf("%d calls ran, want 11", n)
 	}
 }
 
-// TestPinnedSet: callers who trust two versions notice no change between them, and a call runs once.
+// A caller who pins two versions keeps working across the upgrade between them, and each call runs once.
 func TestPinnedSet(t *testing.T) {
 	t.Parallel()
 	o := newOwner(t)
@@ -263,7 +262,7 @@ func TestPinnedSet(t *testing.T) {
 	}
 	o.deploys("3", ofCode)
 	if e := refused(t, c, CodeHashMismatch, "version"); e.InForce != HashCode([]byte("3")) {
-		t.Errorf("%+v", e)
+		t.Errorf("refusal = %+v, want the hash of version 3 in it", e)
 	}
 }
 
@@ -279,7 +278,7 @@ func (c counted) RoundTrip(r *http.Request) (*http.Response, error) {
 	return c.RoundTripper.RoundTrip(r)
 }
 
-// TestExpiryIsHandedOver: an entry that expires does so after a handover too.
+// An entry keeps its expiry time when the next version takes it over.
 func TestExpiryIsHandedOver(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -295,6 +294,6 @@ func TestExpiryIsHandedOver(t *testing.T) {
 	want(t, call(t, two, "get", "b"), `"2"`)
 	o.deploys("3", Settings{Data: DataCode, Discards: hashesOf("1", "2")})
 	if n := o.records("p"); n != 8 {
-		t.Errorf("%d records are left beside the deployment with its marks, its code, the state and the names of the two earlier codes", n-8)
+		t.Errorf("%d extra records are left, want only the 8 for the deployment, its code, the state and the two earlier versions", n-8)
 	}
 }

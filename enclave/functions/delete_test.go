@@ -41,7 +41,7 @@ func (w *world) deletes(name string) {
 	}
 }
 
-// TestDeletedProjectIsNotReplayed: the host has kept the sealed deployment of a project that its owner deletes.
+// The untrusted host cannot bring a deleted project back by replaying its recorded deployment.
 func TestDeletedProjectIsNotReplayed(t *testing.T) {
 	t.Parallel()
 	for name, before := range map[string]func(w *world){
@@ -75,11 +75,11 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 			w.deletes("p")
 			before(w)
 			if err := deliver(); !errors.Is(err, ErrStaleSequence) {
-				t.Errorf("the old deployment: %v", err)
+				t.Errorf("replayed deployment: %v, want ErrStaleSequence", err)
 			}
 			refused(t, w.client("p", "old"), CodeProjectNotFound, "version")
 			if got := w.projects(w.owner); got != "" {
-				t.Errorf("the owner has %s", got)
+				t.Errorf("the owner's projects = %s, want none", got)
 			}
 			w.deploy("p", "old", 4)
 		})
@@ -117,7 +117,8 @@ func TestStaleDeploymentAfterDeletionReportsSequence(t *testing.T) {
 	}
 }
 
-// TestDeletionForgetsAdoptedKey: what functions encrypt after a deletion opens after a restart, too.
+// A deletion drops the adopted key at once. Otherwise the next project's key would change at a restart, and its functions could
+// not decrypt their data.
 func TestDeletionForgetsAdoptedKey(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*Config){"without registers": func(*Config) {}, "with registers": withRegisters} {
@@ -154,24 +155,23 @@ func TestDeletionLeavesNothing(t *testing.T) {
 	w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["x"]`)}}})
 	call(t, w.client("p", "v1"), "put", "k", "v")
 	if !slices.Contains(files.Names(), imageName(w.project("p"))) {
-		t.Fatal("there is no image")
+		t.Fatal("the deployment wrote no image, so its removal cannot be tested")
 	}
 	w.deletes("p")
 	w.edit("p", func(tx *persist.Tx) error {
 		for key := range tx.Keys(nil) {
 			if !strings.HasPrefix(string(key), "s/") || strings.HasPrefix(string(key), records.KeyCode) {
-				t.Errorf("%q is left", key)
+				t.Errorf("the key %q is still in the store after the deletion", key)
 			}
 		}
 		return nil
 	})
 	if slices.Contains(files.Names(), imageName(w.project("p"))) {
-		t.Error("the image is left")
+		t.Error("the image file still exists after the deletion")
 	}
 }
 
-// TestDeletionSurvivesCrashes: a machine that stops anywhere in a deletion has the whole project after its restart, or nothing of it, and
-// the owner can go on.
+// After a crash at any step of a deletion, the project is either intact or gone. The owner can then delete and deploy it again.
 func TestDeletionSurvivesCrashes(t *testing.T) {
 	t.Parallel()
 	for name, registered := range map[string]bool{"without registers": false, "with registers": true} {
@@ -198,35 +198,37 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 				w.start()
 				c := w.client("p", "v1")
 				if r, err := c.Call(t.Context(), "get", args("k")); err == nil && (done || string(r.Value) != `"v"` || call(t, c, "key") != key) {
-					t.Errorf("stopped at step %d, after which the deletion is done: %t: %s", stops, done, r.Value)
+					t.Errorf("crash at step %d (deletion confirmed: %t): got %s, want the project gone, or intact if unconfirmed", stops, done, r.Value)
 				} else if err != nil && !errors.Is(err, ErrProjectNotFound) {
-					t.Errorf("stopped at step %d: %v", stops, err)
+					t.Errorf("stopped at step %d: %v, want success or ErrProjectNotFound", stops, err)
 				}
 				if _, err := w.owned().Delete(t.Context(), w.owner, "p"); err != nil && !errors.Is(err, ErrProjectNotFound) {
-					t.Errorf("stopped at step %d, and deleted again: %v", stops, err)
+					t.Errorf("stopped at step %d, and deleted again: %v, want success or ErrProjectNotFound", stops, err)
 				}
 				if err := w.tryDeploy(w.owner, "p", "v1", 2); registered != errors.Is(err, ErrStaleSequence) {
-					t.Errorf("stopped at step %d, and deployed again: %v", stops, err)
+					t.Errorf("stopped at step %d, and deployed again: %v, want ErrStaleSequence exactly if there are registers", stops, err)
 				}
 				w.deploy("p", "v1", 3)
 				if got := call(t, w.client("p", "v1"), "get", "k"); got != "null" || call(t, w.client("p", "v1"), "key") == key {
-					t.Errorf("stopped at step %d: the next project has %s", stops, got)
+					t.Errorf("stopped at step %d: the next project has %s, want null and another project key", stops, got)
 				}
 			}
 			if stops < 5 {
-				t.Errorf("the deletion has %d steps", stops)
+				t.Errorf("the deletion has %d steps, want at least 5", stops)
 			}
 		})
 	}
 }
 
-// A request that the host has kept back names a copy that is gone.
+// A deletion order names one copy of the project. If the untrusted host withholds the order and delivers it later, it does not
+// delete a newer project of the same name.
 func TestKeptDeletionSparesALaterProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newSite(t, 1).world
 		w.deploy("p", "v1", 1)
 
-		// The host keeps the deletion. A client may ask for the list first, so the host keeps the last order of a whole try.
+		// Delete may send several orders, of which the last one deletes. Count those of a first Delete, and withhold the last one
+		// of the second.
 		var orders, keep int
 		var kept []byte
 		c := w.client("p", "v1")
@@ -245,7 +247,7 @@ func TestKeptDeletionSparesALaterProject(t *testing.T) {
 		w.deploy("p", "v1", 2)
 		keep = 2 * orders
 		if _, err := c.Delete(t.Context(), w.owner, "p"); OutcomeOf(err) != OutcomeUnknown {
-			t.Fatal(err)
+			t.Fatalf("withheld deletion: %v, want an unknown outcome", err)
 		}
 		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil { // the owner repeats it
 			t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// heldRegister lets something happen after each look at it.
+// heldRegister calls a hook after each Read.
 type heldRegister struct {
 	persist.Register
 	after func()
@@ -25,8 +25,8 @@ func (r heldRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return r.Register.Read(ctx)
 }
 
-// atEachLook runs a test on a site once for each look of the second host at the project "p". The test calls hold with what the first host does
-// while the second one stands still at that look.
+// atEachLook explores the interleavings of two hosts. It runs test repeatedly, and in run n it pauses the second host at its nth
+// read of the register of project "p". The test passes to hold what the first host does during that pause.
 func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(meanwhile func()))) {
 	for look, held := int64(1), true; held; look++ {
 		held = false
@@ -51,13 +51,13 @@ func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(mea
 			})
 		})
 		if !held && look == 1 {
-			t.Fatal("the second host has never looked")
+			t.Fatal("the second host never read the project's register, so nothing was interleaved")
 		}
 	}
 }
 
-// A deletion spares a deployment that another host has just put into force. The next one ends that deployment. Otherwise the
-// deployment could be delivered again, and a sealed project could get other code.
+// A deletion races with a deployment on another host. If the deletion is refused, the deployment stays, and a second deletion
+// removes it. In no case can the deployment be replayed afterwards, or the sealed project get other code.
 func TestDeletionBesideADeployment(t *testing.T) {
 	atEachLook(t, func(t *testing.T, s *testSite, hold func(func())) {
 		first, second := s.at(0, "p", "v2"), s.at(1, "p", "v1")
@@ -81,15 +81,15 @@ func TestDeletionBesideADeployment(t *testing.T) {
 			return
 		}
 		if err := deploy(); !errors.Is(err, ErrStaleSequence) {
-			t.Errorf("the deployment is delivered again: %v", err)
+			t.Errorf("the deployment is delivered again: %v, want ErrStaleSequence", err)
 		}
 		if _, err := first.Deploy(t.Context(), s.owner, "p", []byte("v3"), 3); !errors.Is(err, ErrSealed) {
-			t.Errorf("other code in a sealed project: %v", err)
+			t.Errorf("other code in a sealed project: %v, want ErrSealed", err)
 		}
 	})
 }
 
-// A host that is late with one deletion does not end the next one before its data is gone.
+// A host that is slow to finish one deletion must not mark a later deletion as finished while its data still exists.
 func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 	atEachLook(t, func(t *testing.T, s *testSite, hold func(func())) {
 		s.deploy("p", "v1", 1)
@@ -99,7 +99,7 @@ func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 			stores[i] = s.hosts[i].openBehind("p", nil)
 		}
 		key := []byte(records.PrefixUser + "k")
-		begin := func() error { // a project with data, whose deletion begins
+		begin := func() error { // stores an entry, and marks the project as being deleted
 			return stores[0].Update(t.Context(), func(tx *persist.Tx) error {
 				return errors.Join(tx.Put(key, nil), tx.Put([]byte(records.KeyDeleted), nil))
 			})
@@ -114,7 +114,7 @@ func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 			return err
 		}))
 		if err != nil || there {
-			t.Errorf("data of a deleted project is there: %v, %v", there, err)
+			t.Errorf("after both deletions, the entry exists: %v, error %v, want false and no error", there, err)
 		}
 	})
 }
@@ -139,24 +139,24 @@ func TestDeletedProjectsStayEmpty(t *testing.T) {
 		}
 		s.resume()
 		if err := <-done; !errors.Is(err, ErrRefused) {
-			t.Errorf("a call that writes after the deletion: %v", err)
+			t.Errorf("a call that writes after the deletion: %v, want ErrRefused", err)
 		}
-		s.hosts[1].host.pool.Evict() // which writes the log
+		s.hosts[1].host.pool.Evict() // closing the project flushes its log
 		if lines, err := first.OwnerLog(t.Context(), s.owner, "p", 0); err != nil || len(lines) > 0 {
-			t.Errorf("the log of a deleted project: %+v, %v", lines, err)
+			t.Errorf("the log of a deleted project: %+v, %v, want no entries", lines, err)
 		}
 		s.deploys("p", "v1", settings)
 		if got := call(t, first, "get", "late"); got != "null" {
-			t.Errorf("the next instance of the project finds %s", got)
+			t.Errorf("the next instance of the project finds %s, want null", got)
 		}
 	})
 }
 
-// held is a table that holds up commits of one store.
+// held is a table that pauses one commit of a store. It sends on at when it pauses, and continues when it receives from on.
 type held struct {
 	persist.Table
 	store   string
-	commits atomic.Int64 // until one is held up
+	commits atomic.Int64 // counts down to the commit that pauses
 	at, on  chan struct{}
 }
 
@@ -168,7 +168,8 @@ func (h *held) Commit(ctx context.Context, store string, c *persist.Commit) erro
 	return h.Table.Commit(ctx, store, c)
 }
 
-// The owner has deleted a project and deployed it again. A host that was held up while it deleted leaves the new data alone.
+// A host stalls in the middle of a deletion, and the owner deploys the project again on another host. When the first host
+// continues, it must not delete the new data.
 func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 	for _, open := range []bool{false, true} {
 		t.Run(fmt.Sprint("open ", open), func(t *testing.T) {
@@ -177,7 +178,7 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 			s := newSite(t, 1, func(c *Config) { c.Table = table })
 			id := s.project("p")
 			table.store = storeName(id)
-			s.cfg.Table = struct{ persist.Table }{table.Table} // no Joint, like that of the first host
+			s.cfg.Table = struct{ persist.Table }{table.Table} // hides persist.Joint, which the first host's table lacks too
 			s.join()
 			s.cutApart()
 			s.deploy("p", "v1", 1)
@@ -191,7 +192,7 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 			if open {
 				call(t, other, "get", "k")
 			}
-			table.commits.Store(3) // the mark, a part, and what is held up
+			table.commits.Store(3) // pause after the deletion marker and the first batch
 			deleted := make(chan error)
 			go func() {
 				_, err := s.client("p", "v1").Delete(t.Context(), s.owner, "p")
@@ -207,10 +208,10 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 				t.Logf("the deletion: %v", err)
 			}
 			if got := call(t, other, "get", "k"); got != `"new"` {
-				t.Errorf("the new data: %s", got)
+				t.Errorf(`the new data: %s, want "new"`, got)
 			}
 			if got := call(t, other, "get", "7"); got != "null" {
-				t.Errorf("the old data: %s", got)
+				t.Errorf("the old data: %s, want null", got)
 			}
 		})
 	}

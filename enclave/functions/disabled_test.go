@@ -30,11 +30,11 @@ func (r *rotating) asked() (names string) {
 	return names
 }
 
-// waitsFor wants a refusal that has had no effect, and that names a command.
+// waitsFor checks that a call is refused as busy, with a message that names the command which fixes it.
 func waitsFor(t *testing.T, command string, c *Client, function string, list ...string) {
 	t.Helper()
 	if err := refused(t, c, CodeBusy, function, list...); !strings.Contains(err.Message, command) {
-		t.Fatalf("want %s: %v", command, err)
+		t.Fatalf("want a refusal that names %s, got: %v", command, err)
 	}
 }
 
@@ -49,6 +49,7 @@ func (l *logText) Write(p []byte) (int, error) {
 	return l.text.Write(p)
 }
 
+// Once a host has re-encrypted its projects, disabling the old key version changes nothing, and the host never requests it.
 func TestMovedHostAsksForNoDisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		c := r.deploys("p", "v1", Settings{})
@@ -73,7 +74,8 @@ func TestMovedHostAsksForNoDisabledVersion(t *testing.T) {
 	})
 }
 
-// The host is down while the keys are rotated and disabled. An old backup is the same to it.
+// The host is down while the keys are rotated and the old version is disabled; restoring an old backup has the same effect. Its
+// projects are refused as busy and stay unchanged until the version is enabled.
 func TestProjectWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, log := newRotating(t, false), new(logText)
@@ -93,7 +95,7 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 		r.boot()
 		waitsFor(t, enableCommand, r.client("p", "v1"), "get", "k")
 		if err := r.tryDeploy(r.owner, "p", "v2", 9); err == nil || !strings.Contains(err.Error(), enableCommand) {
-			t.Errorf("a deployment: %v", err)
+			t.Errorf("deploy under a disabled version: %v, want an error that names the enable command", err)
 		}
 		time.Sleep(time.Hour)
 		r.deploy("new", "v1", 1)
@@ -105,13 +107,13 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 		r.policy.Enable()
 		r.settle()
 		if got := call(t, r.client("ticks", "v1"), "get", "n"); got != `"x"` {
-			t.Errorf("the schedule has run %s", got)
+			t.Errorf(`schedule counter = %s, want "x" for one run`, got)
 		}
-		r.policy.RetireUnsafe() // the refusals would prevent it
+		r.policy.RetireUnsafe() // the refused key requests would block a plain Retire
 		r.boot()
 		early.HTTP, early.Target = r.owned().HTTP, r.owned().Target
 		if call(t, early, "get", "k") != `"v"` || call(t, early, "key") != key {
-			t.Error("the project has changed")
+			t.Error("the project's data or key changed while its version was disabled")
 		}
 	})
 }
@@ -146,10 +148,10 @@ func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 		r.otherHost(persisttest.NewFiles())
 		c := r.deploys("p", "v1", Settings{Data: DataNone})
 		if call(t, c, "keyAt", "2"); r.asked() != "" {
-			t.Errorf("for version 2 the host asks for %s", r.asked())
+			t.Errorf("for version 2 the host asks for %s, want no request for a disabled key", r.asked())
 		}
 		if waitsFor(t, enableCommand, c, "key"); !strings.Contains(r.asked(), "functions/project/") {
-			t.Errorf("the cluster knows of %q", r.asked())
+			t.Errorf("refused key requests = %q, want the project key among them", r.asked())
 		}
 		if r.policy.Enable(); call(t, c, "key") != key {
 			t.Error("the project has another key")
@@ -157,7 +159,8 @@ func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 	})
 }
 
-// The file has the keys of marks from before a retirement, and is under the disabled version itself.
+// The host keeps the keys of callers' marks from before a retirement in a file. They must survive a start during which that file's
+// own key version is disabled.
 func TestOldKeysOutlastADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -189,17 +192,18 @@ func TestTableWaitsForADisabledVersion(t *testing.T) {
 		r.policy.Disable()
 		r.cfg.Keys, r.cfg.Registerer = r.policy.Keys(), prometheus.NewRegistry()
 		if _, err := New(t.Context(), r.cfg); !errors.Is(err, workloadkeys.ErrDisabled) || r.asked() == "" {
-			t.Fatalf("the start: %v", err)
+			t.Fatalf("start under a disabled version: %v, want ErrDisabled and a refusal that the cluster records", err)
 		}
 		r.policy.Enable()
 		r.boot()
 		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
-			t.Error(got)
+			t.Errorf(`value after enabling the version = %s, want "v"`, got)
 		}
 	})
 }
 
-// The store of "p" is under the lost version. The store of "read" is not, but its caller has a mark of that version.
+// If the cluster has lost a rotation, refusals point to 'claviger repair'. The store of "p" is encrypted under the lost version.
+// The store of "read" is not, but its caller has a mark of that version.
 func TestLostRotationIsNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -217,6 +221,7 @@ func TestLostRotationIsNamed(t *testing.T) {
 		call(t, reader, "get", "k")
 		seen := must(reader.ExportState())
 
+		// Put "read" back to version 1, and make the cluster forget the rotation.
 		if err := errors.Join(r.host0().Close(), persist.Remove(files, store)); err != nil {
 			t.Fatal(err)
 		}
@@ -225,7 +230,7 @@ func TestLostRotationIsNamed(t *testing.T) {
 		r.boot()
 		waitsFor(t, "'claviger repair'", r.client("p", "v1"), "get", "k")
 		if err := refused(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger repair'") {
-			t.Errorf("a project that began under the lost version: %v", err)
+			t.Errorf("a project that began under the lost version: %v, want advice to run claviger repair", err)
 		}
 		for range 2 { // a refusal does not make the caller forget
 			reader = r.client("read", "v1")
@@ -240,7 +245,7 @@ func TestLostRotationIsNamed(t *testing.T) {
 		r.settle()
 		reader.Target = r.client("read", "v1").Target
 		if got := call(t, reader, "get", "k") + call(t, r.client("p", "v1"), "get", "k"); got != `"v""v"` {
-			t.Error(got)
+			t.Errorf(`values after repeating the rotation = %s, want "v" in both projects`, got)
 		}
 	})
 }

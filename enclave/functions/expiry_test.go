@@ -37,7 +37,7 @@ func TestEntriesExpire(t *testing.T) {
 	call(t, c, "lend", "a", "1", "10s")
 	call(t, c, "lend", "b", "1", "10s")
 	call(t, c, "lend", "c", "1", "10s")
-	call(t, c, "lend", "c", "2", "20s") // later than at first
+	call(t, c, "lend", "c", "2", "20s") // extends the expiry
 	call(t, c, "lend", "kept", "1", "10s")
 	call(t, c, "put", "kept", "2") // does not expire any more
 	call(t, c, "lend", "gone", "1", "10s")
@@ -46,7 +46,7 @@ func TestEntriesExpire(t *testing.T) {
 	clock.advance(10*time.Second - time.Millisecond)
 	want("a", `"1"`)
 	clock.advance(time.Millisecond)
-	refused(t, c, CodeScript, "putThenThrow", "x", "y") // fails, and what has expired has still expired
+	refused(t, c, CodeScript, "putThenThrow", "x", "y") // a failed call must not bring expired entries back
 	want("a", "null")
 	want("b", "null")
 	want("c", `"2"`)
@@ -57,11 +57,11 @@ func TestEntriesExpire(t *testing.T) {
 	clock.advance(2 * time.Hour)
 	want("c", "null")
 	if n := w.records("p"); n != empty+2 {
-		t.Errorf("%d records are left of what has expired", n-empty-2)
+		t.Errorf("%d records of expired entries are left, want 0", n-empty-2)
 	}
 }
 
-// TestManyEntriesExpireAtOnce: more than one transaction may hold.
+// Expired entries are all removed, even if there are more than one transaction can hold.
 func TestManyEntriesExpireAtOnce(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -72,17 +72,17 @@ func TestManyEntriesExpireAtOnce(t *testing.T) {
 	call(t, c, "lendMany", strings.Repeat("k", 900))
 	clock.advance(time.Minute)
 	if got := call(t, c, "get", "k"); got != "null" {
-		t.Error(got)
+		t.Errorf("get of a missing key = %s, want null", got)
 	}
 	if n := w.records("p"); n != before {
-		t.Errorf("%d records are left", n-before)
+		t.Errorf("%d records of expired entries are left, want 0", n-before)
 	}
 	if n := w.host.cfg.Budget.Used(); n != used {
 		t.Errorf("%d bytes of the budget are not given back", n-used)
 	}
 }
 
-// TestExpiryAmongReleases: the first release reads an entry that expires as any other, and what it puts in its place stays.
+// The first software release knows no expiry. It can read an expiring entry, and a value that it writes over one never expires.
 func TestExpiryAmongReleases(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -92,16 +92,16 @@ func TestExpiryAmongReleases(t *testing.T) {
 	call(t, c, "lend", "a", "new", "1s")
 	w.edit("p", func(tx *persist.Tx) error {
 		if v, ok, err := tx.Get([]byte("u/a")); err != nil || !ok || string(v) != "new" {
-			t.Errorf("the first release reads %q, %v, %v", v, ok, err)
+			t.Errorf(`the first release reads %q, %v, %v, want "new"`, v, ok, err)
 		}
-		return tx.Put([]byte("u/a"), []byte("old")) // all that it does to put
+		return tx.Put([]byte("u/a"), []byte("old")) // a put as the first release does it
 	})
 	clock.advance(time.Minute)
 	if got := call(t, c, "get", "a"); got != `"old"` {
-		t.Errorf("what the first release wrote is %s", got)
+		t.Errorf(`what the first release wrote is %s, want "old"`, got)
 	}
 	clock.advance(time.Minute)
 	if got := call(t, c, "get", "a"); got != `"old"` {
-		t.Errorf("and later %s", got)
+		t.Errorf(`value another minute later = %s, want "old"`, got)
 	}
 }

@@ -15,11 +15,11 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// failedOver is a table whose replaced primary answers, and has no projects.
+// failedOver simulates a database after a failover. Its former primary still answers, but has no projects.
 type failedOver struct {
 	*persisttest.Table
-	old    atomic.Bool // Head asks the replaced primary
-	stays  atomic.Bool // and so does Lasting
+	old    atomic.Bool // makes Head ask the former primary
+	stays  atomic.Bool // makes Lasting reach it too, and so fail
 	writes atomic.Int64
 }
 
@@ -49,19 +49,19 @@ func TestReplacedPrimaryDoesNotReportNewProjectMissing(t *testing.T) {
 		table.old.Store(true)
 		table.stays.Store(true)
 		if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrBusy) {
-			t.Errorf("while only the replaced primary answers: %v", err)
+			t.Errorf("while only the replaced primary answers: %v, want ErrBusy", err)
 		}
 		before := table.writes.Load()
 		refused(t, s.at(1, "invented", "v1"), CodeProjectNotFound, "get", "a")
 		if table.writes.Load() != before {
-			t.Error("an invented project makes the database write")
+			t.Error("a call to a nonexistent project caused a database write")
 		}
 		table.stays.Store(false)
 		call(t, c, "get", "a")
 	})
 }
 
-// A call of an invented project holds a permit. While the cluster is away, it waits no longer than other calls.
+// A call to a nonexistent project holds a permit, so during a cluster outage it must fail as quickly as other calls.
 func TestInventedProjectWhileTheClusterIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool

@@ -22,8 +22,7 @@ import (
 
 const testRuntime = "S:4924 PROD:1"
 
-// testKeys stands for the key service: every host with the same root and runtime
-// gets the same keys.
+// testKeys is a fake key service. Hosts with the same root get the same keys.
 type testKeys struct {
 	root  secret.Key
 	asked *atomic.Int64
@@ -49,12 +48,12 @@ type fakeRunner struct {
 	ran      atomic.Int64           // calls that reached a program
 	open     atomic.Int64           // programs loaded and not closed
 	loaded   atomic.Int64           // programs loaded
-	fail     atomic.Bool            // nothing loads
-	failOnly atomic.Pointer[string] // this code does not load
-	parallel int                    // Concurrency
-	large    atomic.Bool            // programs keep as much as Largest
-	inside   chan struct{}          // "wait" says on it that it runs
-	resume   chan struct{}          // and goes on when this gives
+	fail     atomic.Bool            // makes every Load fail
+	failOnly atomic.Pointer[string] // makes Load fail for this code only
+	parallel int                    // the result of Concurrency, if positive
+	large    atomic.Bool            // makes each program as large as Largest allows
+	inside   chan struct{}          // functions such as "wait" send on it when they pause
+	resume   chan struct{}          // a paused function continues when it receives from this
 }
 
 func newRunner() *fakeRunner {
@@ -111,6 +110,8 @@ func (p fakeProgram) Call(ctx context.Context, function string, raw []byte, h en
 	return res, err
 }
 
+// run implements the functions that tests call. The most common one is "add", which appends an x to a value. So the value "xxx"
+// means that three calls were committed.
 func (p fakeProgram) run(ctx context.Context, function string, args []string, h engine.Host) (any, error) {
 	switch function {
 	case "caller":
@@ -129,7 +130,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		return string(v), err
 	case "put":
 		return nil, h.KVPut(ctx, args[0], []byte(args[1]))
-	case "lend": // puts a value for some seconds
+	case "lend": // stores a value that expires after the duration in args[2]
 		d, err := time.ParseDuration(args[2])
 		return nil, errors.Join(err, h.(engine.Expirer).KVPutUntil(ctx, args[0], []byte(args[1]), h.Now().Add(d)))
 	case "lendMany":
@@ -143,14 +144,14 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		return nil, h.KVDelete(ctx, args[0])
 	case "putThenThrow":
 		return nil, errors.Join(h.KVPut(ctx, args[0], []byte(args[1])), &engine.ScriptError{Name: "Error", Message: "secret text", Stack: "at f"})
-	case "putAndSwallow": // meets a failed operation and returns as if all was well
+	case "putAndSwallow": // ignores a failed kv operation and returns success
 		_ = h.KVPut(ctx, args[0], []byte(args[1]))
 		_ = h.KVPut(ctx, "big", make([]byte, persist.MaxValue+1))
 		return nil, nil
 	case "add":
 		v, _, err := h.KVGet(ctx, args[0])
 		return nil, errors.Join(err, h.KVPut(ctx, args[0], append(v, 'x')))
-	case "deleteAskGet": // deletes one key, lets others go on, asks another server and reads another key
+	case "deleteAskGet": // deletes one key and reads another; with a third argument, it pauses and fetches in between
 		if err := h.KVDelete(ctx, args[0]); err != nil {
 			return nil, err
 		}
@@ -162,7 +163,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 			}
 		}
 		return p.run(ctx, "get", args[1:], h)
-	case "askAdd": // asks another server after it has read, and then writes
+	case "askAdd": // reads, fetches, pauses, and then writes
 		v, _, err := h.KVGet(ctx, args[0])
 		if err == nil {
 			err = h.(reacher).Reach(ctx)
@@ -173,7 +174,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		p.r.inside <- struct{}{}
 		<-p.r.resume
 		return nil, h.KVPut(ctx, args[0], append(v, 'a'))
-	case "askAddAsk": // begins with a request, and keeps the turn during a second one, which takes a while
+	case "askAddAsk": // fetches, writes, and then holds the write lock during a second, slow fetch
 		if err := h.(reacher).Reach(ctx); err != nil {
 			return nil, err
 		}
@@ -182,7 +183,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 			time.Sleep(4 * time.Second)
 		}
 		return nil, err
-	case "askThenKey": // asks another server if the project has the key "ask", and then needs the key service
+	case "askThenKey": // fetches if the entry "ask" exists, then gets the project key, and always throws
 		_, ask, err := h.KVGet(ctx, "ask")
 		if err == nil && ask {
 			err = h.(reacher).Reach(ctx)
@@ -195,7 +196,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		if _, _, err := h.KVGet(ctx, args[0]); err != nil {
 			return nil, err
 		}
-		time.Sleep(time.Second) // the call passes its turn on
+		time.Sleep(time.Second) // the call yields the write lock
 		wake := h.(engine.Sleeper).Sleep()
 		err := h.(reacher).Reach(ctx)
 		p.r.inside <- struct{}{}
@@ -204,7 +205,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 			err = wake(ctx)
 		}
 		return nil, err
-	case "addSlowly": // computes for long between reading and writing
+	case "addSlowly": // pauses between its read and its write, like a long computation
 		v, _, err := h.KVGet(ctx, args[0])
 		if err != nil {
 			return nil, err
@@ -237,7 +238,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		defer r.Body.Close()
 		body, err := io.ReadAll(r.Body)
 		return string(body), err
-	case "sleep": // waits as for a server, and with an argument uses kv before
+	case "sleep": // pauses as if it waited for a server; with an argument, it reads that key first
 		if len(args) > 0 {
 			if _, _, err := h.KVGet(ctx, args[0]); err != nil {
 				return nil, err
@@ -267,7 +268,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		}
 		return p.run(ctx, "wait", args, h)
 	case "wait":
-		// Neither wait outlives its test.
+		// Both waits end with the context, so that the call does not outlive its test.
 		select {
 		case p.r.inside <- struct{}{}:
 		case <-ctx.Done():
@@ -283,30 +284,30 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 	return nil, engine.ErrNoFunction
 }
 
-// patience is how long tests wait for what must happen: for ever would hide why it did not.
+// patience limits how long a test waits for an event, so that it fails with a message instead of hanging.
 const patience = time.Minute
 
-// entered waits until a call of "wait" runs.
+// entered waits until a call has paused inside a function such as "wait".
 func (w *world) entered() {
 	w.t.Helper()
 	select {
 	case <-w.runner.inside:
 	case <-time.After(patience):
-		w.t.Fatal("the call never ran")
+		w.t.Fatal("timed out waiting for a call to pause in its function")
 	}
 }
 
-// resume lets one call of "wait" go on.
+// resume lets one paused call continue.
 func (w *world) resume() {
 	w.t.Helper()
 	select {
 	case w.runner.resume <- struct{}{}:
 	case <-time.After(patience):
-		w.t.Fatal("no call waits")
+		w.t.Fatal("timed out: there is no paused call to resume")
 	}
 }
 
-// world is one function host with one project, and its client.
+// world is one function host, with a project owner's key and the target that clients need to call it.
 type world struct {
 	t      testing.TB
 	cfg    Config
@@ -326,6 +327,7 @@ func ownerKey(t testing.TB) ed25519.PrivateKey {
 	return key
 }
 
+// newWorld starts a host with files in memory and no rollback registers, behind an HTTP server.
 func newWorld(t testing.TB, change ...func(*Config)) *world {
 	t.Helper()
 	w := newLocalWorld(t, change...)
@@ -333,8 +335,8 @@ func newWorld(t testing.TB, change ...func(*Config)) *world {
 	return w
 }
 
-// newLocalWorld has no server: the client calls the handler, so a call returns only after the host is done with it, and all
-// of it works inside a synctest bubble.
+// newLocalWorld starts a host without a server. Clients call the handler directly, so a call returns only after the host has
+// finished with it, and everything works inside a synctest bubble.
 func newLocalWorld(t testing.TB, change ...func(*Config)) *world {
 	t.Helper()
 	w := &world{t: t, runner: newRunner(), owner: ownerKey(t)}
@@ -351,7 +353,7 @@ func newLocalWorld(t testing.TB, change ...func(*Config)) *world {
 	return w
 }
 
-// start boots the host, after restarts with what the Config then says.
+// start starts a new Host with the current w.cfg.
 func (w *world) start() {
 	w.t.Helper()
 	host, err := New(w.t.Context(), w.cfg)
@@ -412,10 +414,11 @@ func (w *world) deploy(project, code string, sequence uint64) {
 	w.t.Helper()
 	n, err := w.client(project, code).Deploy(w.t.Context(), w.owner, project, []byte(code), sequence)
 	if err != nil || n != sequence {
-		w.t.Fatalf("deploying %s: %d, %v", project, n, err)
+		w.t.Fatalf("deploy %s: got sequence %d, %v, want sequence %d", project, n, err, sequence)
 	}
 }
 
+// args encodes the arguments of a call as a JSON array.
 func args(list ...string) []byte {
 	if list == nil {
 		return []byte("[]")

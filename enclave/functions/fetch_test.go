@@ -14,8 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/egress"
 )
 
-// TestFetchFollowsTheSettings: functions reach what their owner has signed and the operator allows, from the deployment on
-// that says so.
+// Functions can fetch only origins that the current deployment lists and the operator allows.
 func TestFetchFollowsTheSettings(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }))
@@ -28,7 +27,7 @@ func TestFetchFollowsTheSettings(t *testing.T) {
 	fails := func(c *Client, want string) {
 		t.Helper()
 		if got := call(t, c, "fetch", server.URL); !strings.Contains(got, want) {
-			t.Errorf("%s; want %q", got, want)
+			t.Errorf("fetch returned %s, want a refusal with %q", got, want)
 		}
 	}
 	fails(o.deploys("1", Settings{}), "is not listed")
@@ -43,7 +42,7 @@ func TestFetchFollowsTheSettings(t *testing.T) {
 	fails(newOwner(t).deploys("1", Settings{Fetch: []string{server.URL}}), "disabled fetch")
 }
 
-// A call that waits for a server leaves its instance to others, unless it has the turn to write.
+// A call that waits for a server frees its engine instance for other calls, unless it holds the write lock.
 func TestWaitingForServers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -56,7 +55,7 @@ func TestWaitingForServers(t *testing.T) {
 			o.entered()
 			calls.Go(func() { echoed.Store(call(t, c, "echo") != "") })
 			if synctest.Wait(); echoed.Load() != (list == nil) {
-				t.Errorf("beside sleep%q another call has run: %t", list, echoed.Load())
+				t.Errorf("beside sleep%q another call has run: %t, want true only without the write lock", list, echoed.Load())
 			}
 			o.resume()
 			calls.Wait()
@@ -69,7 +68,8 @@ var mayFetch = Settings{Fetch: []string{"https://api.example"}}
 // withEgress switches fetch on. The fake functions only prepare requests, and send none.
 func withEgress(c *Config) { c.Egress = egress.New(egress.Config{}) }
 
-// A call takes the turn to write for its request. It must not need an instance from a call that waits for this turn.
+// A sleeping call takes the write lock for its fetch. To wake up, it must not need the instance of a call that waits for that
+// lock, or the two would deadlock.
 func TestWriteLockHolderNeedsNoInstanceOfAWaitingCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestWriteLockHolderNeedsNoInstanceOfAWaitingCall(t *testing.T) {
 		synctest.Wait()
 		o.resume()
 		if d := took(calls.Wait); d > 0 {
-			t.Errorf("the calls have waited for %v", d)
+			t.Errorf("the calls have waited for %v, want no wait", d)
 		}
 	})
 }

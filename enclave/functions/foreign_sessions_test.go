@@ -29,7 +29,8 @@ func (w *world) deliver(to Target, function string, m wire.CallMessage) error {
 	return err
 }
 
-// deployAfterNoData deploys a project without data, and then with data. Only such a project begins at another host without an order.
+// deployAfterNoData deploys a project first without data, and then with data. Only such a project can be deployed on another host
+// without DeployAnew.
 func (w *world) deployAfterNoData() {
 	w.t.Helper()
 	if _, err := w.lone("v1", 1); err != nil {
@@ -38,8 +39,8 @@ func (w *world) deployAfterNoData() {
 	w.deploy("p", "v1", 2)
 }
 
-// A host that cannot take a call for its session does not say that the call has not happened. The host of the session may have run it, or may
-// run it later.
+// A host that gets a call for another host's session must report an unknown outcome, not a final refusal. The session's host may
+// have run the call, or may run it later.
 func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 	for name, prepare := range map[string]func(*testing.T, *world) *world{
 		"a host without the project": func(_ *testing.T, w *world) *world { return w.other(persisttest.NewFiles()) },
@@ -65,13 +66,13 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := prepare(t, w).deliver(to, "add", m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
-				t.Errorf("the caller of a call that has run is told: %v", err)
+				t.Errorf("the caller of a call that has run is told: %v, want ErrUnknown", err)
 			}
 		})
 	}
 }
 
-// Likewise a host that reaches neither the host of the session nor the database.
+// A host that reaches neither the session's host nor the database reports an unknown outcome too.
 func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -88,7 +89,7 @@ func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 		for _, later := range []bool{false, true} {
 			m := wire.CallMessage{Session: wire.Session(s.host0().session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
 			if err := other.deliver(to, "add", m); !errors.Is(err, ErrUnknown) {
-				t.Errorf("later %v: the caller of a call that will run is told: %v", later, err)
+				t.Errorf("later %v: the caller of a call that will run is told: %v, want ErrUnknown", later, err)
 			}
 			if err := s.hosts[0].deliver(to, "add", m); err != nil {
 				t.Fatal(err)
@@ -114,12 +115,12 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 		return local{o.host.Handler()}.RoundTrip(r)
 	})
 	if got := call(t, c, "version"); got != `"v2"` {
-		t.Errorf("it runs %s", got)
+		t.Errorf(`version = %s, want "v2"`, got)
 	}
 }
 
-// The owner has deployed the same code with data at one host, and without at another. A call runs at the first, and is delivered to the second,
-// too. Its caller must not hear from there that it has not happened, and make it again.
+// The same code is deployed with data on one host, and without data on another. A call runs on the first, and is also delivered to
+// the second. The second must not claim that the call has not happened, or the caller would repeat it.
 func TestSameCodeWithAndWithoutData(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
@@ -141,31 +142,31 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := o.deliver(c.Target, tc.function, m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
-			t.Errorf("%s: the caller of a call that has run is told: %v", tc.name, err)
+			t.Errorf("%s: the caller of a call that has run is told: %v, want ErrUnknown", tc.name, err)
 		}
 		accepted = Invocation(m.Invocation)
 	}
 	if _, err := c.Result(t.Context(), accepted); !errors.Is(err, ErrElsewhere) {
-		t.Errorf("the result of a call that was accepted: %v", err)
+		t.Errorf("the result of a call that was accepted: %v, want ErrElsewhere", err)
 	}
 
-	// No host with data runs the call of a caller who relies on data: none. So that caller learns what is wrong.
+	// No host with data runs a call that requires "data: none", so for such a call a final refusal is safe.
 	c.Target.Promise = DataNone
 	m := wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count")}
 	if err := w.deliver(c.Target, "add", m); !errors.Is(err, ErrPromise) {
-		t.Errorf("with data: %v", err)
+		t.Errorf("with data: %v, want ErrPromise", err)
 	}
 	if err := o.deliver(c.Target, "add", m); !errors.Is(err, ErrRefused) {
-		t.Errorf("without data: %v", err)
+		t.Errorf("without data: %v, want ErrRefused", err)
 	}
 }
 
-// Who is told that a session is over makes the call again, for another one. What was sent for the first never runs, whatever the network
-// does, and however long it waits with it.
+// After ErrStaleSession, a client may repeat its call in a new session. So the first request must never run, however late the
+// network delivers it to the session's host.
 func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 	for name, c := range map[string]struct {
-		forgotten bool          // the host has not reached the database, either
-		back      time.Duration // for how long it has reached it again
+		forgotten bool          // the host also loses the database, until its membership expires
+		back      time.Duration // how long the database is back before the late delivery
 	}{
 		"a host that others do not reach": {false, time.Minute},
 		"one that they have forgotten":    {true, 0},
@@ -201,7 +202,7 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 					time.Sleep((site.MissedExpired + 2) * site.Pulse)
 				}
 				if err := deliver(0, first); !errors.Is(err, ErrStaleSession) {
-					t.Fatalf("its session: %v", err)
+					t.Fatalf("call for the session of an unreachable host: %v, want ErrStaleSession", err)
 				}
 				again := first
 				again.Session = wire.Session(s.host0().session())
@@ -209,14 +210,14 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 					t.Fatal(err)
 				}
 				ahead.Store(int64(records.ResultsKept + time.Minute))
-				call(t, s.client("p", "v1"), "get", "count") // the result goes
+				call(t, s.client("p", "v1"), "get", "count") // removes the expired result, which would reveal the duplicate
 				table.away.Store(false)
 				time.Sleep(c.back)
 				if err := deliver(1, first); !errors.Is(err, ErrStaleSession) && !errors.Is(err, ErrBusy) {
-					t.Errorf("it is delivered later: %v", err)
+					t.Errorf("late delivery of the first request: %v, want ErrStaleSession or ErrBusy", err)
 				}
 				if got := call(t, s.client("p", "v1"), "get", "count"); got != `"x"` {
-					t.Errorf("one call has added %s", got)
+					t.Errorf(`one call has added %s, want "x"`, got)
 				}
 				time.Sleep(2 * site.Pulse)
 				next := wire.CallMessage{Session: wire.Session(s.hosts[1].host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}

@@ -30,7 +30,7 @@ const kindCall uint8 = 7
 func upgradeBare(t testing.TB, c net.Conn) net.Conn {
 	fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", frames.Path(wire.ProjectID{1}), frames.Protocol)
 	if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != http.StatusSwitchingProtocols {
-		t.Fatalf("the upgrade: %v, %v", resp, err)
+		t.Fatalf("the upgrade: %v, %v, want status 101", resp, err)
 	}
 	return c
 }
@@ -45,6 +45,7 @@ func halfFrame(length, sent int) []byte {
 	return append(append(framing.AppendHead(nil, kindCall, exchange.IDSize+length), 0, 0, 0, 1), make([]byte, sent)...)
 }
 
+// The host closes upgraded connections that stall or send invalid frames, and frees their memory.
 func TestSlowPeersInFramesEnd(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -55,7 +56,7 @@ func TestSlowPeersInFramesEnd(t *testing.T) {
 		"idle":         {after: 2 * time.Minute},
 		"half a head":  {sent: []byte{0}, after: 10 * time.Second},
 		"half a call":  {sent: halfFrame(1<<20, 1<<19), after: bodyPace.Time(1 << 20), says: `"status":408`},
-		"a large call": {sent: halfFrame(wire.MaxDocument*3/4, 0), says: `"status":413`}, // in Base64, no owner would read it
+		"a large call": {sent: halfFrame(wire.MaxDocument*3/4, 0), says: `"status":413`}, // too large to relay to the owning host in Base64
 		"another kind": {sent: exchange.AppendFrame(nil, 1, 1)},
 		"another id":   {sent: exchange.AppendFrame(nil, kindCall, 2)},
 	} {
@@ -66,7 +67,7 @@ func TestSlowPeersInFramesEnd(t *testing.T) {
 			_, _ = c.Write(tc.sent)
 			got, _ := io.ReadAll(c)
 			if took := time.Since(began); took.Truncate(time.Second) != tc.after || !strings.Contains(string(got), tc.says) || h.bodies.Used() != 0 {
-				t.Errorf("%s: %q after %v, and %d bytes are taken", name, got, took, h.bodies.Used())
+				t.Errorf("%s: got %q after %v with %d bytes reserved, want %q after %v and none", name, got, took, h.bodies.Used(), tc.says, tc.after)
 			}
 		})
 	}
@@ -83,12 +84,13 @@ func TestHostDisconnectsCallerThatReadsNoFrames(t *testing.T) {
 		_, _ = upgradeBare(t, ours).Write(exchange.AppendFrame(nil, kindCall, 1))
 		time.Sleep(bodyPace.Grace + time.Second)
 		if got, err := io.ReadAll(ours); len(got) != 0 || err != nil {
-			t.Errorf("the host has waited on: %q, %v", got, err)
+			t.Errorf("read after the grace period: %q, %v, want a closed connection", got, err)
 		}
 	})
 }
 
-// The room has three places, or the bytes of three calls that have begun. The fourth connection takes the place of the first.
+// Upgraded connections count against the server's limits. These allow three connections, or the memory of three partial calls, so
+// the fourth connection evicts the first.
 func TestFramesHaveAPlaceInTheRoom(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -110,7 +112,7 @@ func TestFramesHaveAPlaceInTheRoom(t *testing.T) {
 			}
 			for i, c := range conns {
 				if _, err := c.Write(nil); (err != nil) != (i == 0) {
-					t.Errorf("%s: connection %d: %v", name, i, err)
+					t.Errorf("%s: write to connection %d: %v, want only connection 0 closed", name, i, err)
 				}
 			}
 		})
@@ -138,7 +140,7 @@ func FuzzHostInFrames(f *testing.F) {
 				}
 			}
 			if len(h.permits) != 0 || h.bodies.Used() != 0 {
-				t.Errorf("%d permits and %d bytes are taken", len(h.permits), h.bodies.Used())
+				t.Errorf("%d permits and %d bytes are still reserved, want none", len(h.permits), h.bodies.Used())
 			}
 		})
 	})

@@ -30,7 +30,7 @@ import (
 type framesServer struct {
 	address  string
 	posted   atomic.Int64 // requests with POST
-	upgrades atomic.Int64 // that were asked for
+	upgrades atomic.Int64 // requests for an upgrade
 	framed   atomic.Int64 // calls in frames that were answered
 	unready  atomic.Bool
 	stop     context.CancelFunc
@@ -61,14 +61,15 @@ func serveWithFrames(t testing.TB, h http.Handler, l net.Listener, limits httpse
 
 // serveInMemory is serveWithFrames for fake time.
 func serveInMemory(t *testing.T, h http.Handler, limits httpserver.Server) *framesServer {
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // the process counts a client's connection until its time is over
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // the process counts a client's connection until it times out
 	network := new(faulttest.Network)
 	s := serveWithFrames(t, h, must(network.Listen("127.0.0.1:0")), limits)
 	s.network = network
 	return s
 }
 
-// silentSocket lends a connection in memory the descriptor of an empty pipe. So a client never sees beforehand that the host has closed.
+// silentSocket gives an in-memory connection the file descriptor of an empty pipe. So the client's check before a call never
+// detects that the host has closed the connection.
 type silentSocket struct {
 	net.Conn
 	empty *os.File
@@ -76,7 +77,7 @@ type silentSocket struct {
 
 func (s silentSocket) SyscallConn() (syscall.RawConn, error) { return s.empty.SyscallConn() }
 
-// connect leads a client to a server in memory.
+// connect points a client at this in-memory server.
 func (s *framesServer) connect(t *testing.T, c *Client) *Client {
 	empty, other, err := os.Pipe()
 	if err != nil {
@@ -91,7 +92,7 @@ func (s *framesServer) connect(t *testing.T, c *Client) *Client {
 	return c
 }
 
-// warm makes the two calls after which a client has a connection in frames.
+// warm makes two calls, after which the client has upgraded a connection to frames.
 func warm(t *testing.T, c *Client) *Client {
 	t.Helper()
 	for range 2 {
@@ -129,17 +130,17 @@ func TestFramesCarryLargeBodies(t *testing.T) {
 		large := strings.Repeat("x", 200_000)
 		s.expect(t, "a large call", 1, 0, func() {
 			if got := call(t, c, "echo", large); got != `["`+large+`"]` {
-				t.Errorf("the result has %d bytes", len(got))
+				t.Errorf("the result has %d bytes, want the 200000 bytes echoed", len(got))
 			}
 		})
 		if n := w.host.bodies.Used(); n != 0 || !w.host.bodies.Reserve(bodyBudgetBytes) {
-			t.Fatalf("%d bytes are still taken", n)
+			t.Fatalf("%d bytes of the body budget are still reserved, want 0", n)
 		}
 		defer w.host.bodies.Release(bodyBudgetBytes)
 		s.expect(t, "without room for bodies", 2, 0, func() {
 			call(t, c, "echo", "small")
 			if _, err := c.Call(t.Context(), "echo", args(large)); !errors.Is(err, ErrBusy) {
-				t.Errorf("the large call: %v", err)
+				t.Errorf("the large call: %v, want ErrBusy", err)
 			}
 		})
 		s.expect(t, "after a call that was not read to its end", 0, 1, func() { call(t, c, "echo") })
@@ -157,12 +158,12 @@ func TestFramesEndACallWhoseCallerHasLeft(t *testing.T) {
 			ctx, leave := context.WithCancel(t.Context())
 			go func() { w.entered(); leave() }()
 			if _, err := c.Call(ctx, "wait", args()); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnknown) {
-				t.Errorf("the caller: %v", err)
+				t.Errorf("cancelled call: %v, want context.Canceled and ErrUnknown", err)
 			}
 			time.Sleep(100 * time.Millisecond)
 		})
 		if len(w.host.permits) != 0 {
-			t.Error("the call keeps its permit")
+			t.Error("the cancelled call still holds its permit")
 		}
 	})
 }
@@ -174,7 +175,7 @@ func TestFramesKeepTheClientsTimeout(t *testing.T) {
 			began := time.Now()
 			_, err := c.Call(t.Context(), "wait", args())
 			if failed, ok := errors.AsType[*url.Error](err); !ok || !failed.Timeout() || !errors.Is(err, ErrUnknown) || time.Since(began) != time.Second {
-				t.Errorf("after %v: %v", time.Since(began), err)
+				t.Errorf("the call ended after %v with %v, want a timeout with ErrUnknown after 1s", time.Since(began), err)
 			}
 		})
 	})
@@ -196,7 +197,8 @@ func TestFramesFinishACallAtTheStop(t *testing.T) {
 	})
 }
 
-// A load balancer can move only requests. So calls return to HTTP if the host is not ready, or may have frozen since the last call.
+// A load balancer can reroute HTTP requests, but not frames. So the client falls back to HTTP if the host is not ready, or may
+// have frozen since the last call.
 func TestCallsReturnToHTTP(t *testing.T) {
 	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
 		echo := func() { call(t, c, "echo") }
@@ -208,7 +210,7 @@ func TestCallsReturnToHTTP(t *testing.T) {
 		s.unready.Store(true)
 		ran := w.runner.ran.Load()
 		if s.expect(t, "at a host that is not ready", 0, 1, echo); w.runner.ran.Load() != ran+1 {
-			t.Error("the call did not run once")
+			t.Error("the call that fell back to HTTP did not run exactly once")
 		}
 		s.unready.Store(false)
 		time.Sleep(4 * time.Second)
@@ -245,7 +247,7 @@ func TestReleasedClientsCallBesideFrames(t *testing.T) {
 				call(t, released, "add", "k")
 			}
 			if got := call(t, released, "get", "k"); got != `"xxxxxx"` {
-				t.Errorf("the value is %s", got)
+				t.Errorf(`the value is %s, want "xxxxxx"`, got)
 			}
 		})
 	})
@@ -282,8 +284,8 @@ func TestCallsStayOnHTTPWithoutAnUpgrade(t *testing.T) {
 					time.Sleep(time.Second)
 				}
 			})
-			if s.upgrades.Load() != 3 || w.runner.ran.Load() != calls { // with pauses of 4 and 16 seconds
-				t.Errorf("%s: %d upgrades, and %d runs", name, s.upgrades.Load(), w.runner.ran.Load())
+			if s.upgrades.Load() != 3 || w.runner.ran.Load() != calls { // the client retries the upgrade after 4 and 16 seconds
+				t.Errorf("%s: %d upgrades, and %d runs, want 3 and 60", name, s.upgrades.Load(), w.runner.ran.Load())
 			}
 		})
 	}
@@ -309,11 +311,11 @@ func TestFramesAreRelayed(t *testing.T) {
 		relayed.Store(0)
 		s.expect(t, "at the other host", 4, 0, func() {
 			if got := call(t, c, "echo", large); got != `["`+large+`"]` {
-				t.Errorf("the result has %d bytes", len(got))
+				t.Errorf("the result has %d bytes, want the 200000 bytes echoed", len(got))
 			}
 			lose.Store(true)
 			if _, err := c.Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
-				t.Errorf("the call whose answer is lost: %v", err)
+				t.Errorf("the call whose answer is lost: %v, want ErrUnknown", err)
 			}
 			call(t, c, "echo")
 			ctx, leave := context.WithCancel(t.Context())
@@ -322,7 +324,7 @@ func TestFramesAreRelayed(t *testing.T) {
 			time.Sleep(100 * time.Millisecond) // the owner ends this call too
 		})
 		if n, taken := relayed.Load(), hosts.hosts[other].host.bodies.Used(); n != 4 || taken != 0 {
-			t.Errorf("%d calls were relayed, and %d bytes are taken", n, taken)
+			t.Errorf("%d calls were relayed and %d bytes are reserved, want 4 and 0", n, taken)
 		}
 	})
 }
@@ -367,7 +369,7 @@ func serveOnLoopback(t testing.TB, h *Host) *framesServer {
 	return serveWithFrames(t, h.Handler(), must(net.Listen("tcp", "127.0.0.1:0")), httpserver.Server{Bounds: httpserver.Bounds{Conns: 4096}})
 }
 
-// The proxy has TLS and HTTP/2. It closes the idle connections in frames without a word.
+// Frames work through a proxy with TLS and HTTP/2, and calls succeed after the proxy silently closes idle upgraded connections.
 func TestFramesBehindAProxy(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
@@ -392,7 +394,8 @@ func TestFramesBehindAProxy(t *testing.T) {
 	}
 }
 
-// With the tag aot, these calls run in kept coroutines. One that outlives the connections fails the bubble.
+// Each call starts with fresh script state. With the build tag aot, these calls run in reused coroutines, and synctest fails the
+// test if one outlives the connections.
 func TestScriptsInFramesStartClean(t *testing.T) {
 	t.Parallel()
 	const code = `let calls = 0; export const echo = () => ++calls`
@@ -406,7 +409,7 @@ func TestScriptsInFramesStartClean(t *testing.T) {
 		s.expect(t, "calls of a script", 3, 0, func() {
 			for range 3 {
 				if res, err := c.Call(t.Context(), "echo", []byte("[]")); err != nil || string(res.Value) != "1" {
-					t.Errorf("%s, %v", res.Value, err)
+					t.Errorf("the script's call counter = %s, %v, want 1", res.Value, err)
 				}
 			}
 		})

@@ -16,7 +16,7 @@ const (
 	policyRuntime = "POLICY:91c0"
 )
 
-// bound are the keys and registers of one constraint in a cluster.
+// bound holds the keys and rollback registers that a cluster has for one runtime constraint.
 type bound struct {
 	runtime   string
 	keys      testKeys
@@ -42,7 +42,7 @@ func (b *bound) binding(fresh bool) Binding {
 	return is
 }
 
-// estate is a function host that was bound to its build, and what becomes of it.
+// estate is a function host whose keys are bound to its build, and which hands its projects over to a policy.
 type estate struct {
 	*world
 	fresh                 bool
@@ -88,7 +88,8 @@ func (e *estate) hands(files persist.Files) (moved, left int, err error) {
 
 func (e *estate) files() *persisttest.Files { return e.cfg.Files.(*persisttest.Files) }
 
-// TestHandover: a host without a policy gets one. Its projects go on with all that they have, and the host cannot bring back what was before.
+// A handover from a build to a policy preserves each project's data, keys, results, sequence number, schedules and log. With
+// rollback registers, the files from before the handover become unusable.
 func TestHandover(t *testing.T) {
 	t.Parallel()
 	for name, fresh := range map[string]bool{"with registers": true, "without": false} {
@@ -116,59 +117,60 @@ func handsOver(t *testing.T, fresh bool) {
 	}
 	old := e.files().Clone()
 	if moved, left, err := e.hands(e.files()); err != nil || left != 0 || moved < 2 {
-		t.Fatalf("%d moved, %d left, %v", moved, left, err)
+		t.Fatalf("handover: %d moved, %d left, %v, want at least 2 moved and 0 left", moved, left, err)
 	}
 	if moved, left, err := e.hands(e.files()); err != nil || moved+left != 0 {
-		t.Errorf("again: %d moved, %d left, %v", moved, left, err)
+		t.Errorf("second handover: %d moved, %d left, %v, want nothing to do", moved, left, err)
 	}
 	e.boots(e.files(), e.policy)
 	c = e.client("p", "v1")
 	if got := call(t, c, "get", "k"); got != `"one"` {
-		t.Errorf("data: %s", got)
+		t.Errorf(`value after the handover = %s, want "one"`, got)
 	}
 	if got := call(t, c, "codeKey"); got != codeKey {
-		t.Error("the code has another key")
+		t.Error("the code key changed in the handover")
 	}
 	if got := call(t, e.client("q", "v1"), "get", "k") + call(t, e.client("q", "v1"), "key"); got != `"two"`+key {
 		t.Error("the other project has another key, or other data")
 	}
 	if res, err := c.Result(t.Context(), job); err != nil || string(res.Value) != `"v1"` {
-		t.Errorf("a result of before: %s, %v", res.Value, err)
+		t.Errorf(`result from before the handover: %s, %v, want "v1"`, res.Value, err)
 	}
 	if _, err := e.client("q", "v2").Deploy(t.Context(), e.owner, "q", []byte("v2"), 3); !errors.Is(err, ErrStaleSequence) {
-		t.Errorf("a number of before: %v", err)
+		t.Errorf("deploy with a sequence number from before the handover: %v, want ErrStaleSequence", err)
 	}
 	e.deploy("q", "v2", 4)
 	e.boots(e.files(), e.policy)
 	if got := call(t, e.client("q", "v2"), "get", "k"); got != `"two"` {
-		t.Errorf("after a deployment for the policy: %s", got)
+		t.Errorf(`after a deployment for the policy: %s, want "two"`, got)
 	}
 	time.Sleep(time.Hour + time.Minute)
 	if got := call(t, e.client("p", "v1"), "get", "often"); got != `"x"` {
-		t.Errorf("the schedule has left %s", got)
+		t.Errorf(`schedule counter = %s, want "x"`, got)
 	}
 	entries, err := e.client("p", "v1").OwnerLog(t.Context(), e.owner, "p", 0)
 	if err != nil || len(entries) == 0 {
-		t.Errorf("the owner's log: %v, %v", entries, err)
+		t.Errorf("the owner's log: %v, %v, want some entries", entries, err)
 	}
-	if !fresh { // the host may put back what it likes
+	if !fresh { // without registers, nothing prevents a rollback
 		return
 	}
 
-	// The host puts the old files back: for the old build, for the policy, for another handover, and says that there are no registers.
+	// The untrusted host tries the old files with the old build, with the policy, in a second handover, and with registers turned
+	// off.
 	e.boots(old.Clone(), e.build)
 	refused(t, e.client("p", "v1"), CodeStorage, "get", "k")
 	e.boots(old.Clone(), e.policy)
 	refused(t, e.client("p", "v1"), CodeStorage, "get", "k")
 	again := old.Clone()
 	if moved, left, err := e.hands(again); err != nil || moved != 0 || left < 2 {
-		t.Errorf("the files of before: %d moved, %d left, %v", moved, left, err)
+		t.Errorf("handover of the old files: %d moved, %d left, %v, want all left", moved, left, err)
 	}
 	e.fresh = false
 	e.boots(old.Clone(), e.build)
 	refused(t, e.client("p", "v1"), CodeStorageRolledBack, "get", "k")
 	if moved, left, err := e.hands(old.Clone()); err != nil || moved != 0 || left < 2 {
-		t.Errorf("the files of before, without registers: %d moved, %d left, %v", moved, left, err)
+		t.Errorf("handover of the old files without registers: %d moved, %d left, %v, want all left", moved, left, err)
 	}
 }
 
@@ -181,18 +183,18 @@ func TestOldBuildCannotWriteAfterHandover(t *testing.T) {
 	call(t, c, "put", "k", "one")
 	files := e.files().Clone()
 	if moved, left, err := e.hands(files); err != nil || moved != 1 || left != 0 {
-		t.Fatalf("%d moved, %d left, %v", moved, left, err)
+		t.Fatalf("handover: %d moved, %d left, %v, want 1 moved and 0 left", moved, left, err)
 	}
 	if res, err := c.Call(t.Context(), "put", args("k", "fork")); err == nil {
-		t.Errorf("the old host takes data: %s", res.Value)
+		t.Errorf("put on the old build returned %s, want an error", res.Value)
 	}
 	e.boots(files, e.policy)
 	if got := call(t, e.client("p", "v1"), "get", "k"); got != `"one"` {
-		t.Errorf("data: %s", got)
+		t.Errorf(`value after the handover = %s, want "one"`, got)
 	}
 }
 
-// TestHandoverStopsAnywhere ends the process at each change of the disk. Nothing is lost, and no half of a copy passes for the whole.
+// The handover crashes at each disk write in turn. No data is lost, and a partial copy is never served as if it were complete.
 func TestHandoverStopsAnywhere(t *testing.T) {
 	t.Parallel()
 	for name, fresh := range map[string]bool{"with registers": true, "without": false} {
@@ -207,14 +209,14 @@ func TestHandoverStopsAnywhere(t *testing.T) {
 				}
 			}
 			if stops < 10 || halves < 5 {
-				t.Errorf("%d stops and %d halves are no test", stops, halves)
+				t.Errorf("covered %d crashes and %d unconfirmed copies, want at least 10 and 5", stops, halves)
 			}
 		})
 	}
 }
 
-// stopAt ends a handover at the nth change of the disk, and goes on with it. It reports whether the handover has come so far, and whether there
-// was a copy that nobody had confirmed.
+// stopAt crashes a handover at the nth disk write, and then resumes it. It reports whether the handover reached that write, and
+// whether the crash left an unconfirmed copy.
 func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
 	e := newEstate(t, fresh)
 	e.deploy("p", "v1", 1)
@@ -235,6 +237,7 @@ func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
 	}
 	copied := disk.Bytes(arrivingPrefix + store)
 	if half = copied != nil && version == 0; half {
+		// The untrusted host passes the unconfirmed copy off as the project's store.
 		forged := disk.Clone()
 		forged.Set(store, copied)
 		e.boots(forged, e.policy)
@@ -248,7 +251,7 @@ func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
 	}
 	e.boots(disk, e.policy)
 	if got := call(t, e.client("p", "v1"), "get", "k"); got != `"one"` {
-		t.Errorf("after a stop at change %d: %s", n, got)
+		t.Errorf(`after a stop at change %d: %s, want "one"`, n, got)
 	}
 	return stopped, half
 }
@@ -263,7 +266,7 @@ func TestHandedProjectKeepsItsRegister(t *testing.T) {
 			t.Fatal(err)
 		}
 		if moved, _, err := e.hands(e.files()); err != nil || moved != 1 {
-			t.Fatalf("%d moved, %v", moved, err)
+			t.Fatalf("handover: %d moved, %v, want 1", moved, err)
 		}
 		kept := e.files().Clone()
 		e.boots(e.files(), e.policy)
@@ -272,12 +275,13 @@ func TestHandedProjectKeepsItsRegister(t *testing.T) {
 		e.fresh = false // no_freshness_unsafe
 		e.boots(kept, e.policy)
 		if got, err := e.client("p", "v1").Call(t.Context(), "get", args("tries left")); err == nil {
-			t.Errorf("no tries are left, and the function reads %s", got.Value)
+			t.Errorf("a host without registers served the rolled-back value %s, want an error", got.Value)
 		}
 	})
 }
 
-// A host with files stops to serve a project that has gone on elsewhere, as one without data does after a minute.
+// A host with files stops serving an open project that has since changed on another host, just as it does after a minute for a
+// project without data.
 func TestOpenCopyOfAProjectThatHasMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kept := newLocalWorld(t, withRegisters)
@@ -295,7 +299,7 @@ func TestOpenCopyOfAProjectThatHasMoved(t *testing.T) {
 		c := kept.client("p", "v1")
 		c.Target.Registered = true
 		if got, err := c.Call(t.Context(), "get", args("mallory")); err == nil {
-			t.Errorf("an hour after both were replaced, the old code reads %s", got.Value)
+			t.Errorf("an hour after code and data were replaced, the old copy returned %s, want an error", got.Value)
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// A handover keeps both promises of data: none. Functions have the same project key at every host, and replaced or deleted code runs nowhere.
+// For a project with "data: none", functions keep the same project key on every host after a handover.
 func TestHandoverKeepsTheKeyOfASecondHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEstate(t, true)
@@ -30,7 +30,7 @@ func TestHandoverKeepsTheKeyOfASecondHost(t *testing.T) {
 		}
 		for i, files := range []*persisttest.Files{e.files(), files} {
 			if moved, _, err := e.hands(files); err != nil || moved != 1 {
-				t.Fatalf("%d moved, %v", moved, err)
+				t.Fatalf("handover: %d moved, %v, want 1", moved, err)
 			}
 			e.boots(files, e.policy)
 			if call(t, e.client("p", "v1"), "key") != key {
@@ -40,6 +40,7 @@ func TestHandoverKeepsTheKeyOfASecondHost(t *testing.T) {
 	})
 }
 
+// A project without data was deleted on one host. A handover on another host must not make its code run again.
 func TestHandoverBringsNoDeletedCodeBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEstate(t, true)
@@ -104,7 +105,7 @@ func TestHandoverWithoutDataAfterARecovery(t *testing.T) {
 		}
 		common.unconfirmed = true
 		if moved, left, err := e.hands(e.files()); err != nil || moved != 1 {
-			t.Fatalf("%d moved, %d left, %v", moved, left, err)
+			t.Fatalf("handover: %d moved, %d left, %v, want 1 moved", moved, left, err)
 		}
 		e.boots(e.files(), e.policy)
 		if call(t, e.client("p", "v1"), "key") != key {

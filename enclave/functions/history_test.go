@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// past is a world whose host keeps copies of its disk. Callers reach whatever runtime it has started last.
+// past is a host that a test can restart on snapshots of its disk. Its callers always reach the most recently started Host.
 type past struct {
 	*world
 	files *persisttest.Files
@@ -53,27 +53,28 @@ func (p *past) boot(files *persisttest.Files) {
 	p.start()
 }
 
-// notices makes calls that read, write, do neither, or come back later: all of them are refused before anything runs.
+// notices checks that all kinds of requests of c fail with ErrOlderState before any function runs: reads, writes, calls without
+// kv, asynchronous calls and queries for results.
 func (p *past) notices(c *Client, what string) {
 	p.t.Helper()
 	ran := p.runner.ran.Load()
 	for _, function := range []string{"get", "put", "echo"} {
 		if e := refused(p.t, c, CodeOlderState, function, "a", "b"); !errors.Is(e, ErrOlderState) {
-			p.t.Errorf("%s: %v", what, e)
+			p.t.Errorf("%s: %v, want ErrOlderState", what, e)
 		}
 	}
 	if _, err := c.Start(p.t.Context(), "get", args("a")); !errors.Is(err, ErrOlderState) {
-		p.t.Errorf("%s: a call that is not waited for: %v", what, err)
+		p.t.Errorf("%s: asynchronous call: %v, want ErrOlderState", what, err)
 	}
 	if _, err := c.Result(p.t.Context(), Invocation(wire.NewInvocation())); !errors.Is(err, ErrOlderState) {
-		p.t.Errorf("%s: a result: %v", what, err)
+		p.t.Errorf("%s: a result: %v, want ErrOlderState", what, err)
 	}
 	if n := p.runner.ran.Load() - ran; n != 0 {
-		p.t.Errorf("%s: %d functions ran", what, n)
+		p.t.Errorf("%s: %d functions ran, want 0", what, n)
 	}
 }
 
-// TestHostPutsBackOldData performs the attack on a host without freshness registers.
+// Without rollback registers, every caller that has seen newer data detects a rollback, even after further writes on the old copy.
 func TestHostPutsBackOldData(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -89,7 +90,7 @@ func TestHostPutsBackOldData(t *testing.T) {
 	p.notices(c, "who wrote")
 	p.notices(reader, "who only read")
 	want(t, call(t, late, "get", "a"), `"old"`) // has seen nothing newer
-	for range 5 {                               // as if nothing had happened
+	for range 5 {                               // write on the old copy until it has more versions than the newest one
 		call(t, p.caller(), "put", "a", "forked")
 	}
 	p.boot(p.copy())
@@ -103,6 +104,7 @@ func TestHostPutsBackOldData(t *testing.T) {
 	call(t, c, "put", "a", "newer")
 	newest = p.copy()
 
+	// A caller can accept the fork. It then rejects the original history.
 	p.boot(forked)
 	c.AcceptOlderStateUnsafe()
 	want(t, call(t, c, "get", "a"), `"forked"`)
@@ -111,7 +113,8 @@ func TestHostPutsBackOldData(t *testing.T) {
 	p.notices(c, "who has taken the older data")
 }
 
-// TestHostDeletesData: the owner has not, so the first deployment again does not begin anew.
+// The untrusted host wipes the disk and replays the first deployment. Callers detect this, because the owner never deleted the
+// project.
 func TestHostDeletesData(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -123,7 +126,8 @@ func TestHostDeletesData(t *testing.T) {
 	p.notices(c, "the first deployment again")
 }
 
-// TestCopyOfADeletedProject: what its owner has deleted on one host says nothing about what has become of a copy since.
+// The owner deletes a project on one host while a copy continues on another. The deletion does not cover the copy's later states,
+// so a caller who has seen those still detects their loss.
 func TestCopyOfADeletedProject(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -142,7 +146,7 @@ func TestCopyOfADeletedProject(t *testing.T) {
 	p.notices(c, "the first deployment again, where the project was deleted")
 }
 
-// TestHostPutsBackOldDataOfARunningHost: the runtime itself has seen newer data, whoever asks.
+// A running Host remembers the newest state itself, so it detects a rollback even for a new caller.
 func TestHostPutsBackOldDataOfARunningHost(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -153,7 +157,7 @@ func TestHostPutsBackOldDataOfARunningHost(t *testing.T) {
 	put := func(from *persisttest.Files) {
 		t.Helper()
 		if !p.host.pool.Evict() {
-			t.Fatal("the project is in use")
+			t.Fatal("cannot close the project: it is still in use")
 		}
 		for _, name := range from.Names() {
 			p.files.Set(name, from.Bytes(name))
@@ -165,14 +169,14 @@ func TestHostPutsBackOldDataOfARunningHost(t *testing.T) {
 	put(newest)
 	want(t, call(t, c, "get", "a"), `"1"`)
 	if terms := p.terms(); terms != 0 {
-		t.Errorf("%d terms have ended, and one process had the project", terms)
+		t.Errorf("%d terms have ended, want 0 because only one process had the project", terms)
 	}
 }
 
-// terms returns how many the store remembers.
+// terms returns the number of ended terms in the store. A term is the run of changes that one process has made.
 func (p *past) terms() int { return p.countKeys("p", "s/reign/") }
 
-// TestHistoriesWithoutARollback are those that must alarm nobody.
+// Ordinary events, such as restarts, redeployments and failed writes, cause no false report of a rollback.
 func TestHistoriesWithoutARollback(t *testing.T) {
 	t.Parallel()
 	for name, history := range map[string]func(t *testing.T, p *past, c *Client){
@@ -216,7 +220,7 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 		"an answer that got lost": func(t *testing.T, p *past, c *Client) {
 			c.HTTP.Transport = lossy{p}
 			if _, err := c.Call(t.Context(), "put", args("b", "1")); err == nil {
-				t.Error("the answer came")
+				t.Error("the call succeeded although its reply was dropped")
 			}
 			c.HTTP.Transport = p
 		},
@@ -227,7 +231,7 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 		"a disk that refuses a write": func(t *testing.T, p *past, c *Client) {
 			p.files.FailAt(1, false)
 			if _, err := c.Call(t.Context(), "put", args("b", "1")); err == nil {
-				t.Error("a write that failed is none")
+				t.Error("the call succeeded although the disk write failed")
 			}
 		},
 	} {
@@ -247,7 +251,7 @@ func TestHistoriesWithoutARollback(t *testing.T) {
 	}
 }
 
-// lossy delivers what is posted and loses the answers.
+// lossy delivers POST requests, and drops their responses.
 type lossy struct{ http.RoundTripper }
 
 func (l lossy) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -259,8 +263,8 @@ func (l lossy) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// TestFailedCommits: what was written and never confirmed may be there after a restart or not. Neither alarms anybody, and the
-// host cannot bring it back later in place of what callers have seen since.
+// An unconfirmed write may or may not survive a restart, and neither case counts as a rollback. But the untrusted host cannot
+// later substitute that state for what callers have seen since.
 func TestFailedCommits(t *testing.T) {
 	t.Parallel()
 	for step := 1; ; step++ {
@@ -285,14 +289,14 @@ func TestFailedCommits(t *testing.T) {
 		want(t, call(t, c, "get", "b"), `"2"`)
 		if failed == nil {
 			if step < 2 {
-				t.Error("nothing has failed")
+				t.Error("the injected disk fault never made a call fail")
 			}
 			return
 		}
 	}
 }
 
-// TestDiskFaultsDoNotEraseHistory: a host whose disk fails again and again does not make a store forget its history.
+// Repeated disk faults start no new terms, which would push older terms out of the store's bounded history.
 func TestDiskFaultsDoNotEraseHistory(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -304,11 +308,11 @@ func TestDiskFaultsDoNotEraseHistory(t *testing.T) {
 		call(t, c, "put", "a", "2")
 	}
 	if n := p.terms(); n != 0 {
-		t.Errorf("one process has made %d terms", n+1)
+		t.Errorf("one process has made %d terms, want 1", n+1)
 	}
 }
 
-// TestRollbackOfAnAsynchronousResultIsDetected: who has seen the result of a call notices when it is taken back.
+// A caller that has seen the result of an asynchronous call detects a rollback to before that result.
 func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -316,7 +320,7 @@ func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 	var before, accepted *persisttest.Files
 	var id Invocation
 	err := error(nil)
-	for !errors.Is(err, ErrPending) { // until the copy is of a moment before the call was made
+	for !errors.Is(err, ErrPending) { // retry until the snapshot was taken while the call was still pending
 		before = p.copy()
 		if id, err = c.Start(t.Context(), "put", args("a", "1")); err != nil {
 			t.Fatal(err)
@@ -336,11 +340,11 @@ func TestRollbackOfAnAsynchronousResultIsDetected(t *testing.T) {
 	p.notices(c, "a call that was taken is gone")
 	p.boot(accepted)
 	if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrOlderState) {
-		t.Errorf("the call runs again: %v", err)
+		t.Errorf("Result after a rollback to the pending call: %v, want ErrOlderState", err)
 	}
 }
 
-// TestSchedulesNeitherFakeNorHideARollback: what runs by itself alarms nobody, and does not hide that it ran on old data.
+// Scheduled runs cause no false report of a rollback, and their writes do not hide a real one.
 func TestSchedulesNeitherFakeNorHideARollback(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -370,7 +374,7 @@ func TestSchedulesNeitherFakeNorHideARollback(t *testing.T) {
 	})
 }
 
-// TestForgottenTermsRefuseNoCaller: a store remembers a bounded number, and refuses nobody for those that it has forgotten.
+// A store remembers at most MaxTerms terms. It does not refuse callers whose state is from a term that it has dropped.
 func TestForgottenTermsRefuseNoCaller(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -399,14 +403,15 @@ func TestForgottenTermsRefuseNoCaller(t *testing.T) {
 		forked := seen[len(seen)-1]
 		forked[wire.IDSize]++ // the same life and version in another term
 		if err := history.CheckHas(tx, forked); !errors.Is(err, history.ErrPutBack) {
-			t.Errorf("a state of another history is taken: %v", err)
+			t.Errorf("state from a fork: %v, want ErrPutBack", err)
 		}
 		return nil
 	})
 	call(t, c, "get", "a")
 }
 
-// TestMovedHistory: data that its owner has moved to another function host alarms nobody, and a rollback before that does.
+// After the owner has transferred a project's history to another host, callers accept that host. A rollback from before the
+// transfer is still detected.
 func TestMovedHistory(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -433,16 +438,16 @@ func TestMovedHistory(t *testing.T) {
 	call(t, c, "put", "a", "5")
 	p.notices(fooled, "rolled back before the move")
 	if err := o.Inherit(t.Context(), ownerKey(t), "p", exported); !errors.Is(err, ErrProjectNotFound) {
-		t.Errorf("a stranger: %v", err)
+		t.Errorf("Inherit by another owner: %v, want ErrProjectNotFound", err)
 	}
 	for _, bad := range [][]byte{nil, {1}, make([]byte, 2*history.MaxTerms*len(history.State{}))} {
 		if err := o.Inherit(t.Context(), p.owner, "p", bad); err == nil {
-			t.Errorf("a history of %d bytes is taken", len(bad))
+			t.Errorf("Inherit accepted an invalid history of %d bytes", len(bad))
 		}
 	}
 }
 
-// TestStoresFromBeforeHistories: such a store begins its history with the first call, also if nobody changes anything.
+// A store from a release without histories starts its history at the first call, even if that call only reads.
 func TestStoresFromBeforeHistories(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -456,7 +461,7 @@ func TestStoresFromBeforeHistories(t *testing.T) {
 	p.notices(c, "a copy of before")
 }
 
-// TestConflicts: a call that loses its commit to another host has made no state, and its caller goes on with the one that won.
+// A call that loses its commit to another host leaves the caller's mark unchanged, so the caller can continue with the winner.
 func TestConflicts(t *testing.T) {
 	t.Parallel()
 	p := newPast(t, withRegisters)
@@ -465,23 +470,23 @@ func TestConflicts(t *testing.T) {
 	call(t, c, "put", "a", "1")
 	loser := p.host
 	p.cfg.Files = p.copy()
-	p.start() // beside the first
+	p.start() // the first Host keeps running
 	call(t, p.caller(), "put", "a", "2")
 
 	winner := p.host
 	before := marksOf(c)
 	p.host = loser
-	for range 2 { // first the register says so, then the store that is opened again
+	for range 2 { // the conflict shows first at the register, and then when the store reopens
 		refused(t, c, CodeStorageRolledBack, "put", "a", "3")
 	}
 	was, _ := loser.pool.Marks.Open(wire.ProjectID(p.project("p")), before[0])
 	if is, ok := loser.pool.Marks.Open(wire.ProjectID(p.project("p")), marksOf(c)[0]); !ok || is != was || len(marksOf(c)) != 1 {
-		t.Errorf("the caller knows %x, and knew %x", is, was)
+		t.Errorf("the caller's state is %x, want only the unchanged state %x", is, was)
 	}
 	p.host = winner
 	want(t, call(t, c, "get", "a"), `"2"`)
 
-	// An outcome that nobody knows is decided when the store is opened again.
+	// A swap with an unknown outcome is resolved when the store reopens.
 	for _, lost := range []func(){func() { register.Refuse = 2 }, func() { register.LoseAnswer = 2 }} {
 		lost()
 		refused(t, c, CodeStorage, "put", "a", "4")
@@ -491,7 +496,8 @@ func TestConflicts(t *testing.T) {
 	}
 }
 
-// TestHostsWithoutCommonData: functions that keep nothing run on several hosts, and callers go from one to the other.
+// A caller can switch between independent hosts as long as its calls use no kv. Once it has read data on one, it rejects the
+// other.
 func TestHostsWithoutCommonData(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)

@@ -28,14 +28,14 @@ func TestLifeOfAProject(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	if got := call(t, c, "echo", "a", "b"); got != `["a","b"]` {
-		t.Fatalf("echo: %s", got)
+		t.Fatalf(`echo: %s, want ["a","b"]`, got)
 	}
 	call(t, c, "put", "k", "value")
 	w.deploy("p", "v2", 7) // another version keeps the data
 	refused(t, c, CodeHashMismatch, "get", "k")
 	c = w.client("p", "v2")
 	if got := call(t, c, "get", "k"); got != `"value"` {
-		t.Fatalf("after an upgrade: %s", got)
+		t.Fatalf(`after an upgrade: %s, want "value"`, got)
 	}
 	key := call(t, c, "key")
 	// Another machine: a copy of the files, the same keys, nothing else.
@@ -43,13 +43,13 @@ func TestLifeOfAProject(t *testing.T) {
 	w.restart()
 	c = w.client("p", "v2")
 	if got := call(t, c, "get", "k"); got != `"value"` {
-		t.Fatalf("on the other machine: %s", got)
+		t.Fatalf(`on the other machine: %s, want "value"`, got)
 	}
 	if got := call(t, c, "key"); got != key {
 		t.Fatal("the project's key did not move with it")
 	}
 	if got := call(t, c, "version"); got != `"v2"` {
-		t.Fatalf("version: %s", got)
+		t.Fatalf(`version: %s, want "v2"`, got)
 	}
 	w.restart()
 	if n := w.runner.open.Load(); n != 0 {
@@ -74,7 +74,7 @@ func TestProjectsAreApart(t *testing.T) {
 		call(t, p, "put", k, "")
 	}
 	if got := call(t, p, "list", "a/"); got != `["a/1","a/2"]` {
-		t.Fatalf("list: %s", got)
+		t.Fatalf(`list: %s, want ["a/1","a/2"]`, got)
 	}
 	// The host's own records are out of the functions' reach.
 	for _, k := range []string{records.KeyDeployment, records.KeyCode, "../" + records.KeyCode} {
@@ -94,16 +94,16 @@ func TestFailedCallsLeaveNothing(t *testing.T) {
 		t.Errorf("the caller does not get the error: %+v", e)
 	}
 	if n := w.runner.ran.Load(); n != 1 {
-		t.Errorf("a call that failed ran %d times", n)
+		t.Errorf("a call that failed ran %d times, want 1", n)
 	}
 	refused(t, c, CodeStorageFull, "putAndSwallow", "k", "v")
 	refused(t, c, CodeStorageFull, "put", "k", strings.Repeat("v", 30_000))
 	refused(t, c, CodeFunctionNotFound, "missing")
 	if _, err := c.Call(t.Context(), "echo", []byte("{}")); !errors.Is(err, engine.ErrArguments) {
-		t.Errorf("bad arguments: %v", err)
+		t.Errorf("bad arguments: %v, want ErrArguments", err)
 	}
 	if got := call(t, c, "get", "k"); got != "null" {
-		t.Fatalf("a failed call left %s", got)
+		t.Fatalf("a failed call left %s, want null", got)
 	}
 }
 
@@ -129,8 +129,7 @@ func TestConcurrentCallsSerialise(t *testing.T) {
 	}
 }
 
-// TestOldCodeDoesNotWriteIntoNewData deploys while a call of the old code runs
-// that has not touched kv yet.
+// A call of the old code that first touches kv after a new deployment is refused, and stores nothing.
 func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -150,7 +149,7 @@ func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 		t.Fatalf("the old call: %v, want ErrCodeHashMismatch", err)
 	}
 	if got := call(t, w.client("p", "v2"), "get", "late"); got != "null" {
-		t.Fatalf("old code wrote %s", got)
+		t.Fatalf("old code wrote %s, want null", got)
 	}
 	if n := w.runner.open.Load(); n != 1 {
 		t.Errorf("%d programs are open, want 1", n)
@@ -168,12 +167,12 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	refused(t, c, CodeStorage, "put", "k", "2")
 	files.FailAt(0, false)
 	if got := call(t, c, "get", "k"); got != `"1"` && got != `"2"` {
-		t.Fatalf("after reopening: %s", got)
+		t.Fatalf(`after reopening: %s, want "1" or "2"`, got)
 	}
 	call(t, c, "put", "k", "3")
 	files.FailAt(2, false)
 	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrStorage) {
-		t.Fatalf("a deployment on a failing store: %v", err)
+		t.Fatalf("a deployment on a failing store: %v, want ErrStorage", err)
 	}
 	files.FailAt(0, false)
 	if v, err := c.Call(t.Context(), "get", args("k")); err == nil && string(v.Value) != `"3"` || err != nil && !errors.Is(err, ErrCodeHashMismatch) {
@@ -181,6 +180,7 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	}
 }
 
+// With rollback registers, the host refuses an outdated or empty disk, and says how operators can accept the old state.
 func TestRegistersRevealAnOldStore(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -214,21 +214,21 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 		t.Errorf("the log does not say who can accept the state: %s", log.String())
 	}
 	if _, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1); !errors.Is(err, ErrStorage) {
-		t.Fatalf("a new store beside a used register: %v", err)
+		t.Fatalf("a new store beside a used register: %v, want ErrStorage", err)
 	}
 	w.cfg.Files = files
 	w.restart()
 	strict := w.client("p", "v2")
 	strict.Target.Registered = true
 	call(t, strict, "echo")
-	// The host decides whether there are registers. What has one does not open without.
+	// The untrusted host can turn registers off, but a store that has a register does not open without it.
 	w.cfg.Registers, w.cfg.NoFreshnessUnsafe = nil, true
 	for _, f := range []*persisttest.Files{files, old} {
 		w.cfg.Files = f
 		w.restart()
 		refused(t, w.client("p", "v2"), CodeStorageRolledBack, "echo")
 	}
-	// And callers can refuse what never had one.
+	// Callers can refuse a store that never had a register.
 	w.cfg.Files = persisttest.NewFiles()
 	w.restart()
 	w.deploy("p", "v2", 1)
@@ -238,7 +238,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	refused(t, strict, CodePromise, "echo")
 }
 
-// acceptor is a register whose people can accept an old state.
+// acceptor is a rollback register that gives advice on how to accept an old state.
 type acceptor struct{ persisttest.Register }
 
 func (*acceptor) HowToAccept(state [32]byte) string { return fmt.Sprintf("ask for state %x", state) }
@@ -255,7 +255,7 @@ func TestIdleProjectsAreClosed(t *testing.T) {
 	}
 	for i := range 4 {
 		if got := call(t, w.client(fmt.Sprint("p", i), "v1"), "get", "k"); got != fmt.Sprintf(`"%d"`, i) {
-			t.Errorf("project %d: %s", i, got)
+			t.Errorf("project %d: %s, want its own number", i, got)
 		}
 	}
 }
@@ -274,14 +274,14 @@ func TestUnknownProjectsCostNoKey(t *testing.T) {
 	}
 }
 
-// TestAFailedCreationIsNoProject: the project of a first deployment that failed is known by name only.
+// After a failed first deployment, the project does not exist: calls request no key for it, and it can be deployed again.
 func TestAFailedCreationIsNoProject(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	w := newWorld(t, func(c *Config) { c.Files = files })
 	files.FailAt(1, true)
 	if err := w.tryDeploy(w.owner, "p", "v1", 1); !errors.Is(err, ErrStorage) {
-		t.Fatalf("a deployment on a broken disk: %v", err)
+		t.Fatalf("a deployment on a broken disk: %v, want ErrStorage", err)
 	}
 	files.FailAt(0, false)
 	asked := w.cfg.Keys.(testKeys).asked
@@ -293,7 +293,7 @@ func TestAFailedCreationIsNoProject(t *testing.T) {
 	w.deploy("p", "v1", 1)
 }
 
-// TestCallsEndWithTheirContext: a caller who leaves and a time that is over are told alike.
+// A cancelled call and a call that times out both fail with ErrDeadline.
 func TestCallsEndWithTheirContext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -341,12 +341,12 @@ func TestTheLogTellsTheHostLittle(t *testing.T) {
 	}
 	for _, word := range []string{"secret", "echo", "script_error", "Error"} {
 		if strings.Contains(text, word) {
-			t.Errorf("the log says %q:\n%s", word, text)
+			t.Errorf("the log leaks %q:\n%s", word, text)
 		}
 	}
 }
 
-// Sessions take each invocation once, in bounded memory.
+// A session accepts each invocation once, and uses bounded memory.
 func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 	t.Parallel()
 	s := site.NewSessions(newLocalWorld(t).host.keys, 8)
@@ -365,7 +365,7 @@ func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 		t.Fatal("the session did not change when it was half full")
 	}
 	use(first, 0, 4, wire.CodeDuplicate)    // replays across the change
-	use(first, 4, 8, "")                    // stragglers
+	use(first, 4, 8, "")                    // late calls for the previous session
 	use(first, 8, 9, wire.CodeStaleSession) // beyond the limit
 	use(second, 0, 4, "")
 	use(first, 0, 1, wire.CodeStaleSession) // forgotten

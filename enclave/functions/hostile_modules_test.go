@@ -26,11 +26,11 @@ import (
 
 var attackTime = flag.Duration("modules.time", 15*time.Second, "how long TestHostileModulesStayWithinTheBudget lets each kind run")
 
-// hungryModules take as much memory as they can, each kind in another way. Callers call f.
+// hungryModules returns modules that each consume as much memory as possible, in different ways. Each exports the function f.
 func hungryModules() map[string]wasmtest.Module {
 	type function = wasmtest.Function
 	const i32, i64 = wasmtest.I32, wasmtest.I64
-	const sleep, self = "\x42\xe8\x07\x10\x00\x1a", "\x10\x03" // fetch_wait(1000); the function behind f
+	const sleep, self = "\x42\xe8\x07\x10\x00\x1a", "\x10\x03" // fetch_wait(1000); a call of the function that follows f
 	u, times := wasmtest.U, strings.Repeat
 	module := func(f string, others ...function) wasmtest.Module {
 		return wasmtest.Module{Functions: append([]function{{Name: "f", Code: f}}, others...), Imports: []function{
@@ -60,7 +60,7 @@ func hungryModules() map[string]wasmtest.Module {
 		"deep stacks":         deep,
 		"huge frames":         frames(300, 200, 200),
 		"bulky code":          module(sleep, bulk...),
-		"quick calls":         module("", bulk...), // its projects are idle, and so push each other out
+		"quick calls":         module("", bulk...), // these projects are mostly idle, so they evict each other
 		"endless starts":      starts,
 		"copies of locals":    module(sleep, slices.Repeat([]function{wasmtest.Merging(500, 500, "")}, 4)...),
 		"tables":              tables,
@@ -103,11 +103,13 @@ const (
 	hostBudget     = 512 << 20
 	hostProcessors = 2
 	mostOfOneKind  = hostBudget * 13 / 10
-	// Some kinds fill the budget, while others hold the large calls beside it. docs/reference/limits.md tells operators to plan for that:
-	// a quarter for garbage, and three times call_memory_mib for each processor. That would be twice the budget, but the peaks are near 1.5 times.
+	// Some kinds fill the budget, while others run large calls, which are outside the budget. docs/reference/limits.md tells
+	// operators to plan for that: a quarter for garbage, and three times call_memory_mib for each processor. That would be twice
+	// the budget, but the peaks are near 1.5 times.
 	mostOfAllKinds = hostBudget * 17 / 10
 )
 
+// attackWithModules deploys and calls the modules for 32 owners, and checks that resident memory grows by at most most bytes.
 func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasmtest.Module) {
 	var codes [32][]byte
 	for i := range codes {
@@ -167,14 +169,15 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	t.Logf("%d MiB, %.2f of the budget; honest deployments took up to %.1f s (script) and %.1f s (module); %v",
 		peak, float64(peak<<20)/hostBudget, script.Seconds(), module.Seconds(), outcomes)
 	if peak<<20 > most {
-		t.Errorf("that is more than %d MiB", most>>20)
+		t.Errorf("resident memory grew by %d MiB, want at most %d MiB", peak, most>>20)
 	}
 	if outcomes["deployment"]+outcomes["deployment "+string(CodeDeadline)] == 0 {
 		t.Error("no module has run")
 	}
 }
 
-// longestDeployment deploys new code every second until the end. It tries again when the host says so.
+// longestDeployment deploys new code every second until end, retrying after "busy" and timeouts. It returns the longest time that
+// one deployment took.
 func longestDeployment(t *testing.T, w *world, project string, end time.Time, codeOf func(int) string) (longest time.Duration) {
 	for n := 1; time.Now().Before(end); n++ {
 		time.Sleep(time.Second)
@@ -185,7 +188,7 @@ func longestDeployment(t *testing.T, w *world, project string, end time.Time, co
 			}
 			refusal, _ := errors.AsType[*CallError](err)
 			if code := cmp.Or(refusal, &CallError{}).Code; code != CodeBusy && code != CodeDeadline || longest > 10*time.Minute {
-				t.Errorf("an honest %s after %v: %v", project, time.Since(began), err)
+				t.Errorf("deploying the honest %s failed after %v: %v", project, time.Since(began), err)
 				return longest
 			}
 		}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// HEAD works where GET does, and a refusal for the method names those that there are.
+// HEAD works wherever GET does, and a 405 response lists the allowed methods.
 func TestMethods(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -22,7 +22,7 @@ func TestMethods(t *testing.T) {
 		rec := httptest.NewRecorder()
 		w.host.Handler().ServeHTTP(rec, httptest.NewRequest(tt.method, tt.path, nil))
 		if rec.Code != tt.status || rec.Header().Get("Allow") != tt.allow {
-			t.Errorf("%s %s: %d, allows %q", tt.method, tt.path, rec.Code, rec.Header().Get("Allow"))
+			t.Errorf("%s %s: status %d, Allow %q, want %d, %q", tt.method, tt.path, rec.Code, rec.Header().Get("Allow"), tt.status, tt.allow)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// These helpers let tests play the machine's host, which knows the names of files and registers.
+// These helpers let tests play the untrusted host, which knows the names of files and registers.
 
 var hostsID = ProjectID(catalog.HostsID)
 
@@ -18,15 +18,16 @@ func imageName(id ProjectID) string  { return catalog.ImageFile(wire.ProjectID(i
 func entryName(id ProjectID) string  { return catalog.EntryFile(wire.ProjectID(id)) }
 func branchName(id ProjectID) string { return catalog.BranchFile(wire.ProjectID(id)) }
 
-// session returns the current session of this very process.
+// session returns this Host's own current session, never that of a peer.
 func (h *Host) session() Session { return Session(h.local.Sessions.Current()) }
 
-// reacher is the engine.Host of a call. Reach does all that comes before a fetch.
+// reacher is implemented by the engine.Host of a call. Reach prepares the transaction for a fetch, so fake functions call it to
+// simulate one.
 type reacher interface {
 	Reach(context.Context) error
 }
 
-// openBehind opens a project's store behind the host's back, as another release does. Files must not be in use.
+// openBehind opens a project's store without going through the Host, as another release would. The files must not be in use.
 func (w *world) openBehind(name string, files persist.Files) *persist.Map {
 	w.t.Helper()
 	id := wire.ProjectID(w.project(name))
@@ -45,7 +46,7 @@ func (w *world) openBehind(name string, files persist.Files) *persist.Map {
 	return store
 }
 
-// edit changes a project's store behind the host's back. A host with files closes its idle projects first.
+// edit changes a project's store without going through the Host. A host with files closes its idle projects first.
 func (w *world) edit(name string, f func(*persist.Tx) error) {
 	w.t.Helper()
 	for w.host.shared.Load() == nil && w.host.pool.Evict() {

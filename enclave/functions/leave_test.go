@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Hosts come and go while callers are served, and no call fails: also not with clients that never repeat one.
+// No call fails while hosts join and leave, even for clients that never retry.
 func TestHostsLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -25,7 +25,7 @@ func TestHostsLeave(t *testing.T) {
 				c.Once = true
 				for time.Now().Before(end) {
 					if _, err := c.Call(t.Context(), "add", args("count")); err != nil {
-						t.Errorf("after %v: %v", time.Until(end), err)
+						t.Errorf("call with %v of the test left: %v", time.Until(end), err)
 						return
 					}
 					calls.Add(1)
@@ -41,7 +41,7 @@ func TestHostsLeave(t *testing.T) {
 			s.mu.Lock()
 			s.hosts[i] = nil // the balancer sends it nothing more
 			s.mu.Unlock()
-			synctest.Wait() // as a server ends: when nobody is served any more
+			synctest.Wait() // drain running requests, as a server's shutdown does
 			if err := leaving.Close(); err != nil {
 				t.Error(err)
 			}
@@ -61,7 +61,7 @@ func TestLeavingForANewHost(t *testing.T) {
 		next := s.join()
 		s.host0().Leave(t.Context())
 		if session, _ := s.host0().pool.Site().Session(t.Context(), nil); session != wire.Session(next.host.session()) {
-			t.Error("the host ends, and its callers have its session")
+			t.Error("the leaving host does not hand out its successor's session")
 		}
 	})
 }

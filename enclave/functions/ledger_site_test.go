@@ -24,14 +24,15 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// longCall is longer than a call keeps the turn to write.
+// longCall is long enough that a call yields the write lock.
 const longCall = 100 * time.Millisecond
 
-// ledgerRunner runs one program, a ledger. Each entry is the name of a call. All functions first read the ledger, and tell what they have read.
+// ledgerRunner runs one program, a ledger. Each call has a unique name, which most functions append to the ledger. Every function
+// first reads the ledger and reports what it read, so a test can check which state each call saw.
 type ledgerRunner struct {
 	mu      sync.Mutex
-	fetches map[string][]string // names of calls → the ledger that each of their requests to a server has carried
-	ran     sync.Map            // names of calls
+	fetches map[string][]string // by call name: the ledger that the call had read at each of its fetches
+	ran     sync.Map            // the names of all calls that began to run
 }
 
 func (r *ledgerRunner) Load(context.Context, []byte) (Program, error) { return r, nil }
@@ -82,13 +83,13 @@ func (r *ledgerRunner) Call(ctx context.Context, function string, raw []byte, h 
 	return res, err
 }
 
-// Faults of a machine. Each lasts until the machine is mended.
+// Faults of a machine. Each lasts until the test sets the machine to healthy again.
 const (
 	healthy       = iota
 	dead          // it refuses connections, and does nothing
-	frozen        // it accepts connections, and does nothing until it is mended
-	cutFromHosts  // clients, the database and the cluster reach it
-	losesReplies  // of other hosts
+	frozen        // it accepts connections, and does nothing until it is healthy again
+	cutFromHosts  // other hosts cannot reach it, but clients, the database and the cluster can
+	losesReplies  // the replies of other hosts to it are lost
 	noDatabase    // the database refuses its connections
 	lostCommits   // the database takes its commits, and the answers are lost
 	fullDatabase  // the database refuses its commits
@@ -99,28 +100,28 @@ const (
 
 var errNoAnswer = errors.New("no answer")
 
-// ledgerSite is hosts that run the ledger. Each has a network of its own that can fail.
+// ledgerSite is a set of hosts that run the ledger program. Each has its own simulated network, which can fail.
 type ledgerSite struct {
 	t      testing.TB
 	runner *ledgerRunner
 	owner  ed25519.PrivateKey
 	keys   testKeys
 	table  persist.Joint
-	trip   time.Duration // what a round trip takes
+	trip   time.Duration // the latency of a round trip
 	trips  atomic.Int64
-	turns  sync.Map // names of stores → a channel with the turn
+	turns  sync.Map // by store name: a channel that acts as the store's write lock
 
 	mu        sync.Mutex
 	machines  []*machine
 	registers map[ProjectID]*persisttest.Register
 }
 
-// machine is one host. It is its own Table and its own way to other hosts.
+// machine is one host. It also acts as that host's Table and peer transport, so that it can inject faults into both.
 type machine struct {
 	site  *ledgerSite
 	host  *Host
 	fault atomic.Int32
-	clock atomic.Int64 // how far it is off
+	clock atomic.Int64 // the offset of its clock, in nanoseconds
 }
 
 func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Duration) *ledgerSite {
@@ -134,7 +135,7 @@ func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Durat
 			t.Fatal(err)
 		}
 	}
-	time.Sleep(100 * trip) // the greetings arrive
+	time.Sleep(100 * trip) // until the hosts have discovered each other
 	return s
 }
 
@@ -171,7 +172,7 @@ func (s *ledgerSite) all() []*machine {
 	return slices.Clone(s.machines)
 }
 
-// client returns a client of a project that repeats nothing.
+// client returns a client of the named project. It never retries a call.
 func (s *ledgerSite) client(name string, send tripper) *Client {
 	id, _ := ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
 	target := Target{RuntimeKey: s.all()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
@@ -247,7 +248,8 @@ func (m *machine) deliver(r *http.Request) (*http.Response, error) {
 	return nil, errNoAnswer
 }
 
-// ask makes one round trip. With the fault refused it does not arrive, and with lost its answer does not.
+// ask simulates a round trip that runs do at the other end. The request is dropped if the machine's fault equals refused, and the
+// response is dropped if it equals lost.
 func (m *machine) ask(refused, lost int32, do func() error) error {
 	m.site.trips.Add(1)
 	time.Sleep(m.site.trip / 2)
@@ -299,7 +301,7 @@ func (m *machine) CommitAll(ctx context.Context, all []persist.StoreCommit) erro
 		if m.fault.Load() == fullDatabase {
 			return persist.ErrNoRoom
 		}
-		time.Sleep(3 * m.site.trip) // the disk
+		time.Sleep(3 * m.site.trip) // simulates the write to disk
 		return m.site.table.CommitAll(ctx, all)
 	})
 }
@@ -308,7 +310,7 @@ func (m *machine) Remove(ctx context.Context, store string) error {
 	return m.ask(noDatabase, lostCommits, func() error { return m.site.table.Remove(ctx, store) })
 }
 
-// Turn implements persist.Queue. Taking a turn is one round trip, and giving it back another.
+// Turn implements persist.Queue. Acquiring and releasing the lock each count as one round trip.
 func (m *machine) Turn(ctx context.Context, store string) (done func(), err error) {
 	s := m.site
 	s.trips.Add(2)
@@ -339,7 +341,7 @@ func (r machineRegister) Read(ctx context.Context) (version uint64, digest [32]b
 
 func (r machineRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	return r.machine.ask(noCluster, lostSwaps, func() error {
-		time.Sleep(3 * r.machine.site.trip) // the disks
+		time.Sleep(3 * r.machine.site.trip) // simulates the write to disk
 		return r.register.Swap(ctx, version, digest)
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 )
 
-// TestExactLimits: what is as large as it may be is taken, and one byte more is not.
+// Each limit accepts a value of exactly its size, and refuses one byte more.
 func TestExactLimits(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -26,47 +26,47 @@ func TestExactLimits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	room := wire.MaxMessage - (len(raw) - MaxCode) // for code beside the statement
+	room := wire.MaxMessage - (len(raw) - MaxCode) // the bytes that a message has left for code
 	for _, over := range []int{0, 1} {
 		ok := over == 0
 		text := func(n int) string { return strings.Repeat("x", n+over) }
 		_, err := c.Call(t.Context(), "echo", args(text(MaxArgs-4)))
 		if (err == nil) != ok {
-			t.Errorf("arguments %d over the limit: %v", over, err)
+			t.Errorf("arguments %d over the limit: %v, want success only at 0", over, err)
 		}
 		if err := wire.CheckFunction(text(MaxName)); (err == nil) != ok {
-			t.Errorf("a function's name %d over the limit: %v", over, err)
+			t.Errorf("a function's name %d over the limit: %v, want success only at 0", over, err)
 		}
 		if _, err := ProjectIDOf(make(ed25519.PublicKey, 32), text(MaxName)); (err == nil) != ok {
-			t.Errorf("a project's name %d over the limit: %v", over, err)
+			t.Errorf("a project's name %d over the limit: %v, want success only at 0", over, err)
 		}
 		if _, err := SignDeployment(w.owner, "p", text(MaxRuntime), []byte("v"), 1); (err == nil) != ok {
-			t.Errorf("a runtime %d over the limit: %v", over, err)
+			t.Errorf("a runtime %d over the limit: %v, want success only at 0", over, err)
 		}
 		if _, err := SignDeployment(w.owner, "p", testRuntime, []byte(text(MaxCode)), 1); (err == nil) != ok {
-			t.Errorf("code %d over the limit: %v", over, err)
+			t.Errorf("code %d over the limit: %v, want success only at 0", over, err)
 		}
 		if _, _, err := SealDeployment(w.target.RuntimeKey, d, make([]byte, room+over)); (err == nil) != ok {
-			t.Errorf("a sealed deployment %d over the limit: %v", over, err)
+			t.Errorf("a sealed deployment %d over the limit: %v, want success only at 0", over, err)
 		}
 		cfg := w.cfg
 		cfg.Runtime = text(MaxRuntime)
 		if h, err := New(t.Context(), cfg); (err == nil) != ok {
-			t.Errorf("a host's runtime %d over the limit: %v", over, err)
+			t.Errorf("a host's runtime %d over the limit: %v, want success only at 0", over, err)
 		} else if h != nil {
 			h.Close()
 		}
 		cfg = w.cfg
 		cfg.Budget = engine.NewBudget(64<<20 + project.StoreBytes + 2*w.runner.Largest() - int64(over))
 		if h, err := New(t.Context(), cfg); (err == nil) != ok {
-			t.Errorf("a budget %d bytes short of one project: %v", over, err)
+			t.Errorf("a budget %d bytes short of one project: %v, want success only at 0", over, err)
 		} else if h != nil {
 			h.Close()
 		}
 	}
 	for name, ok := range map[string]bool{"azAZ09_$": true, "`": false, "{": false, "@": false, "[": false, "/": false, ":": false, "-": false} {
 		if err := wire.CheckFunction(name); (err == nil) != ok {
-			t.Errorf("a function called %q: %v", name, err)
+			t.Errorf("CheckFunction(%q) = %v, want valid: %t", name, err, ok)
 		}
 	}
 }
@@ -75,12 +75,12 @@ func TestRoundUpToPowerOfTwo(t *testing.T) {
 	t.Parallel()
 	for n, want := range map[int64]int64{-1: 1, 0: 1, 1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 1 << 62: 1 << 62, 1<<63 - 1: 1 << 62} {
 		if got := wire.RoundUp(n); got != want {
-			t.Errorf("%d is told as %d, want %d", n, got, want)
+			t.Errorf("RoundUp(%d) = %d, want %d", n, got, want)
 		}
 	}
 }
 
-// TestMalformedCalls are sealed as they should be, by a caller who does not keep to the protocol.
+// A correctly encrypted call with malformed contents is refused, and does not run.
 func TestMalformedCalls(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
@@ -108,6 +108,6 @@ func TestMalformedCalls(t *testing.T) {
 		}
 	}
 	if n := w.runner.ran.Load(); n != 0 {
-		t.Errorf("%d of them ran", n)
+		t.Errorf("%d malformed calls ran, want 0", n)
 	}
 }

@@ -28,7 +28,8 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// addIdleProjects enters projects into the hosts' store, many in one transaction. Every second one has a schedule for next year.
+// addIdleProjects writes catalog entries directly into the hosts' store, 1,000 in each transaction. Every second project has a
+// schedule that is due next year.
 func (s *testSite) addIdleProjects(t testing.TB, projects int) {
 	t.Helper()
 	now, owner := time.Now(), make([]byte, ed25519.PublicKeySize)
@@ -68,7 +69,7 @@ func (s *testSite) totals() catalog.Totals {
 	return shared.Totals()
 }
 
-// Projects that have nothing to do at the moment make neither pulses nor calls dearer.
+// The allocations of a heartbeat and of a call hardly grow with the number of idle projects.
 func TestIdleProjectsCostNothing(t *testing.T) { synctest.Test(t, idleProjectsCostNothing) }
 
 func idleProjectsCostNothing(t *testing.T) {
@@ -83,9 +84,9 @@ func idleProjectsCostNothing(t *testing.T) {
 			time.Sleep(site.Pulse)
 			synctest.Wait()
 		}
-		beat() // the host and its worker learn of all
+		beat() // lets the host and its worker learn of all projects
 		got := [3]float64{
-			testing.AllocsPerRun(8, beat), // in less than a minute, after which the worker looks at the clock
+			testing.AllocsPerRun(8, beat), // stays under a minute, after which the worker would check the clock
 			testing.AllocsPerRun(20, func() { call(t, client, "add", "count") }),
 			testing.AllocsPerRun(5, func() { // a project that was closed
 				for s.host0().pool.Evict() {
@@ -98,17 +99,17 @@ func idleProjectsCostNothing(t *testing.T) {
 			continue
 		}
 		for i, what := range []string{"a pulse", "a call", "a cold call"} {
-			if got[i] > 4*first[i]+200 { // a hundred times as many: the tree of the hosts' store, which each commit changes, is higher
+			if got[i] > 4*first[i]+200 { // allows for the deeper tree of the hosts' store, which each commit changes
 				t.Errorf("%s allocates %.0f times beside %d projects, and %.0f times beside 100", what, got[i], projects, first[i])
 			}
 		}
 		if total := s.totals(); total.Projects != int64(projects)+1 {
-			t.Errorf("counted are %+v", total)
+			t.Errorf("totals = %+v, want %d projects", total, projects+1)
 		}
 	}
 }
 
-// A schedule that is far away keeps no project open, also after a start, and runs when its time has come.
+// A restarted host does not open a project whose schedule is not due yet, and still runs the schedule on time.
 func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 	for name, shared := range map[string]bool{"files": false, "table": true} {
 		t.Run(name, func(t *testing.T) {
@@ -130,12 +131,12 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 				loaded := s.runner.loaded.Load()
 				time.Sleep(50 * time.Minute)
 				if n := s.runner.loaded.Load() - loaded; n != 0 {
-					t.Errorf("the project was opened %d times", n)
+					t.Errorf("the project was opened %d times, want 0", n)
 				}
 				time.Sleep(20 * time.Minute)
 				c = s.client("p", "v1")
 				if got := call(t, c, "get", "count"); got != `"x"` {
-					t.Errorf("after an hour: %s", got)
+					t.Errorf(`after an hour: %s, want "x"`, got)
 				}
 				// A call that was accepted does not wait for the schedule.
 				if _, err := c.Start(t.Context(), "add", args("count")); err != nil {
@@ -143,14 +144,14 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 				}
 				synctest.Wait()
 				if got := call(t, c, "get", "count"); got != `"xx"` {
-					t.Errorf("after an accepted call: %s", got)
+					t.Errorf(`after an accepted call: %s, want "xx"`, got)
 				}
 			})
 		})
 	}
 }
 
-// A new deployment does not wait until the next run of the one before, whichever hosts have the project open.
+// A new deployment's schedule starts without waiting for the next run of the old schedule, whichever host has the project open.
 func TestNewSchedulesBeginAtOnce(t *testing.T) {
 	for _, deploysIt := range []bool{false, true} {
 		t.Run(fmt.Sprint("by the host that looks after it: ", deploysIt), func(t *testing.T) {
@@ -181,14 +182,14 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 				deploys("v2", 2, time.Minute)
 				time.Sleep(2*time.Minute + 30*time.Second)
 				if got := call(t, by.client("p", "v2"), "get", "count"); got != `"xx"` {
-					t.Errorf("after more than two minutes: %s", got)
+					t.Errorf(`after more than two minutes: %s, want "xx"`, got)
 				}
 			})
 		})
 	}
 }
 
-// The projects of all hosts share the room in the database. Without any left, reading and deleting go on.
+// The projects of all hosts share the quota TableBytes. When it is used up, reads and deletions still work.
 func TestRoomInTheTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 256 << 10 })
@@ -204,13 +205,13 @@ func TestRoomInTheTable(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if n < 10 || n > 25 { // half of the room at least, and no more than there is
-			t.Errorf("%d values of 10 kB fit into 256 KiB", n)
+		if n < 10 || n > 25 { // between about half of the quota and all of it
+			t.Errorf("%d values of 10 kB fit into 256 KiB, want 10 to 25", n)
 		}
 		for range 2 {
 			refused(t, c, CodeStorageFull, "put", "more", value)
 			if got := call(t, c, "get", "0"); len(got) < len(value) {
-				t.Errorf("reading: %d bytes", len(got))
+				t.Errorf("read from a full table: %d bytes, want the whole value", len(got))
 			}
 			call(t, c, "put", "0", value[1:]) // does not grow
 		}
@@ -234,15 +235,16 @@ func TestRoomInTheTable(t *testing.T) {
 			bytes += s.entry(name).Bytes
 		}
 		if total.Projects != 2 || total.Bytes != bytes || total.Bytes > s.cfg.TableBytes {
-			t.Errorf("counted are %+v, and the cards have %d bytes", total, bytes)
+			t.Errorf("totals = %+v, want 2 projects with the %d bytes of their catalog entries, within the quota", total, bytes)
 		}
 		if l, err := c.Projects(t.Context(), s.owner); err != nil || len(l.Projects) != 2 {
-			t.Errorf("the owner's list: %+v, %v", l, err)
+			t.Errorf("the owner's list: %+v, %v, want 2 projects", l, err)
 		}
 	})
 }
 
-// Room that a project gives back on one host, and others take, is not still there for it on another host.
+// A project frees quota on one host, and another project uses it. A second host must not assume that the first project still has
+// it.
 func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 200 << 10 })
@@ -286,7 +288,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 			slices.Sort(all)
 			return all[n/2]
 		}
-		pulse := median(21, func(i int) { // as a pulse does, it reads hosts and work, and changes one record
+		pulse := median(21, func(i int) { // like a heartbeat, this reads hosts and work, and changes one record
 			shared := s.host0().shared.Load()
 			err := shared.Store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("benchmark"), []byte{byte(i)}) })
 			if err := errors.Join(err, shared.Refresh(t.Context())); err != nil {
@@ -320,7 +322,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 	measure(fmt.Sprint("among ", all))
 }
 
-// deployMore deploys projects until there are so many, a hundred for each owner. It prints the cost of each tenth of them.
+// deployMore raises the number of deployed projects from from to to, with 100 for each owner. It logs the costs after each tenth.
 func (s *testSite) deployMore(t testing.TB, from, to int, url, schema string) {
 	t.Helper()
 	if to <= from {
@@ -354,7 +356,8 @@ func (s *testSite) deployMore(t testing.TB, from, to int, url, schema string) {
 	}
 }
 
-// Each store in the database counts as a project: also if its first deployment has failed, and if hosts have looked for room at the same time.
+// Each store in the database counts against MaxProjects, even if its first deployment failed, or if hosts checked the limit
+// concurrently.
 func TestEveryStoreCountsAsAProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const most = 2
@@ -373,7 +376,7 @@ func TestEveryStoreCountsAsAProject(t *testing.T) {
 				}
 			}
 			if stores != most {
-				t.Errorf("%s: %d stores, and there is room for %d", name, stores, most)
+				t.Errorf("%s: %d stores, want %d", name, stores, most)
 			}
 		}
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// TestHostMakesItsRuntimeLookOlder: a runtime that seems to know no states does not get around them.
+// The untrusted host cannot turn off rollback detection by advertising a protocol revision from before marks.
 func TestHostMakesItsRuntimeLookOlder(t *testing.T) {
 	t.Parallel()
 	for _, says := range []string{"", "2", "5"} {
@@ -27,7 +27,7 @@ func TestHostMakesItsRuntimeLookOlder(t *testing.T) {
 	}
 }
 
-// older changes the revision that a host says.
+// older replaces the protocol revision that a host advertises, or removes it if says is empty.
 type older struct {
 	http.RoundTripper
 	says string
@@ -44,7 +44,7 @@ func (o older) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// TestProjectGoesBackToAnOlderRuntime: one of revision 5 cannot read what the caller shows, and says so. The caller decides.
+// A runtime of revision 5 cannot read a caller's marks. Calls fail with ErrOutdated until the caller chooses to drop them.
 func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -68,19 +68,20 @@ func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 	call(t, c, "put", "a", "1")
 	older = true
 	if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrOutdated) {
-		t.Errorf("%v, want ErrOutdated", err)
+		t.Errorf("call with marks to a runtime of revision 5: %v, want ErrOutdated", err)
 	}
 	c.AcceptOlderStateUnsafe()
 	want(t, call(t, c, "get", "a"), `"1"`)
 }
 
+// A client that imports another's exported state detects the same rollbacks. Invalid states are rejected.
 func TestSavedStates(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
 	c := p.caller()
 	old := p.copy()
 	if err := c.ImportState(must(c.ExportState())); err != nil {
-		t.Errorf("of a client that knows nothing: %v", err)
+		t.Errorf("import the state of a new client: %v", err)
 	}
 	call(t, c, "put", "a", "1")
 	saved := must(c.ExportState())
@@ -97,7 +98,7 @@ func TestSavedStates(t *testing.T) {
 	other := p.caller()
 	other.Target.RuntimeKey = newWorld(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.PublicKey()
 	if err := other.ImportState(saved); err != nil || len(marksOf(other)) != 0 {
-		t.Errorf("states of another runtime: %v, %v", marksOf(other), err)
+		t.Errorf("states of another runtime: %v, %v, want them ignored", marksOf(other), err)
 	}
 	for name, text := range map[string]string{
 		"nothing": "", "no object": "[]", "no state": strings.Replace(string(saved), `"states":["`, `"states":["","`, 1),
@@ -105,12 +106,13 @@ func TestSavedStates(t *testing.T) {
 		"a later format":  strings.Replace(string(saved), "{", `{"version":2,`, 1), "too much": string(saved) + strings.Repeat(" ", 16<<10),
 	} {
 		if err := p.caller().ImportState([]byte(text)); err == nil {
-			t.Errorf("%s is taken", name)
+			t.Errorf("%s: ImportState succeeded, want an error", name)
 		}
 	}
 }
 
-// TestCallsAtTheSameTime: of two answers that know nothing of each other, none stands for both.
+// A client keeps the marks of two unrelated replies, because neither covers the other. The marks of concurrent calls collapse into
+// one with the next call.
 func TestCallsAtTheSameTime(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -127,7 +129,7 @@ func TestCallsAtTheSameTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(marksOf(c)) != 2 || !bytes.Equal(marksOf(c)[0], one[0]) {
-		t.Fatalf("the client knows %v", marksOf(c))
+		t.Fatalf("marks = %v, want the client's own and that of the fork", marksOf(c))
 	}
 	p.notices(c, "one of two forks")
 
@@ -141,11 +143,11 @@ func TestCallsAtTheSameTime(t *testing.T) {
 	p.boot(p.files)
 	call(t, c, "add", "n")
 	if n := len(marksOf(c)); n != 1 {
-		t.Errorf("the client knows %d states", n)
+		t.Errorf("the client has %d marks, want 1", n)
 	}
 }
 
-// TestMarksTellNothing: callers learn neither how much others change nor whether they do.
+// Marks have a fixed size and never repeat, so they do not reveal whether other callers have changed data.
 func TestMarksTellNothing(t *testing.T) {
 	t.Parallel()
 	p := newPast(t)
@@ -155,14 +157,14 @@ func TestMarksTellNothing(t *testing.T) {
 		call(t, c, "get", "a")
 		mark := marksOf(c)[0]
 		if len(mark) != history.MarkSize || seen[string(mark)] {
-			t.Errorf("after %d changes the mark is %x", i/2, mark)
+			t.Errorf("after %d changes the mark is %x, want a new mark of MarkSize bytes", i/2, mark)
 		}
 		seen[string(mark)] = true
 		if i%2 == 1 {
 			call(t, other, "put", "a", "1")
 		}
 	}
-	// One of another project, and a damaged one, are of no use.
+	// The host refuses another project's mark, and a damaged one.
 	p.deploy("q", "v1", 1)
 	q := p.client("q", "v1")
 	call(t, q, "get", "a")
@@ -173,7 +175,7 @@ func TestMarksTellNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, refused := opener.OpenReply(must(p.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed))); !errors.Is(refused, ErrOlderState) {
-			t.Errorf("a mark that is %s: %v", name, refused)
+			t.Errorf("a mark that is %s: %v, want ErrOlderState", name, refused)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 )
 
-// TestMetricsTellTheHostLittle counts calls by outcome, and does not tell what a function made of its secrets.
+// Metrics count calls by outcome, but do not reveal whether a function threw. Memory and durations are rounded.
 func TestMetricsTellTheHostLittle(t *testing.T) {
 	t.Parallel()
 	registry := prometheus.NewPedanticRegistry()
@@ -24,7 +24,7 @@ func TestMetricsTellTheHostLittle(t *testing.T) {
 	refused(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
 	for owner, sequence := range map[string]uint64{"p": 1, "q": 1} {
 		if err := w.tryDeploy(w.owner, owner, "v1", sequence); err == nil {
-			t.Errorf("deployment %s was taken", owner)
+			t.Errorf("deployment %s succeeded, want a refusal", owner)
 		}
 	}
 	want := `
@@ -59,7 +59,7 @@ claviger_fn_projects_closed_total 0
 		case "claviger_fn_memory_bytes":
 			seen++
 			if v := f.GetMetric()[0].GetGauge().GetValue(); v <= 0 || int64(v)%(1<<20) != 0 || (int64(v)-w.host.cfg.Budget.Used())>>20 != 0 {
-				t.Errorf("memory in use is given as %v", v)
+				t.Errorf("memory in use is given as %v, want the used budget rounded up to whole MiB", v)
 			}
 		case "claviger_fn_call_duration_seconds":
 			seen++
@@ -73,7 +73,7 @@ claviger_fn_projects_closed_total 0
 		t.Errorf("%d of 2 metrics are there", seen)
 	}
 	if _, err := New(t.Context(), w.cfg); err == nil {
-		t.Error("metrics that cannot be registered go unnoticed")
+		t.Error("New succeeded although its metrics are already registered")
 	}
 }
 
@@ -105,16 +105,17 @@ func TestMetricsDoNotMeasureSecrets(t *testing.T) {
 	const page = 4 << 10
 	before := w.host.cfg.Budget.Used()
 	if short, long := grows("a", 7), grows("b", 20); short != long {
-		t.Errorf("passwords of 7 and 20 letters let the metric grow by %v and %v bytes", short, long)
+		t.Errorf("passwords of 7 and 20 bytes grew the metric by %v and %v bytes, want no difference", short, long)
 	}
-	// A host that can deploy moves the sum to the edge of a MiB. So the sum itself must move in pages.
+	// An untrusted host that can deploy could push the total to a MiB boundary, and so defeat the rounding. So the total itself
+	// must change in whole pages.
 	for length := 100; length < 3000; length += 300 {
 		grows(strconv.Itoa(length), length)
 		if grown := w.host.cfg.Budget.Used() - before; grown%page != 0 {
-			t.Fatalf("the budget in use has grown by %d bytes", grown)
+			t.Fatalf("the budget in use has grown by %d bytes, want a multiple of 4 KiB", grown)
 		}
 	}
 	if grown := w.host.cfg.Budget.Used() - before; grown < 3*page {
-		t.Errorf("14 KiB of values count as %d bytes", grown)
+		t.Errorf("14 KiB of values count as %d bytes, want at least 3 pages", grown)
 	}
 }

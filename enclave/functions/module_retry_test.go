@@ -12,14 +12,14 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 )
 
-// watchedCompiler counts real compilations, and lets the caller leave if its request has needed one.
+// watchedCompiler counts real compilations. If leave is set, it cancels each request that needs a compilation.
 type watchedCompiler struct {
 	engineRunner
 	budget       *engine.Budget
 	compilations atomic.Int32
 	compiled     atomic.Bool
 	leave        context.CancelFunc // may be nil
-	inLoad       bool               // the caller leaves during the load, and not during the compilation
+	inLoad       bool               // cancel during the load, instead of during the compilation
 }
 
 func newWatchedCompiler(t *testing.T) *watchedCompiler {
@@ -68,10 +68,11 @@ func TestNewSecretNeedsNoCompilation(t *testing.T) {
 		call(t, w.client("p", code), "f")
 	}
 	if n := r.compilations.Load(); n != 1 {
-		t.Errorf("%d compilations", n)
+		t.Errorf("the module was compiled %d times, want 1", n)
 	}
 }
 
+// A caller cancels every call that needs a compilation. A retry still succeeds, because the host keeps the compiled module.
 func TestModuleOutlastsACallerWhoLeaves(t *testing.T) {
 	t.Parallel()
 	code := smallModule
@@ -92,9 +93,10 @@ func TestModuleOutlastsACallerWhoLeaves(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("never served, %d compilations: %v", r.compilations.Load(), err)
+	t.Errorf("all 5 calls failed, with %d compilations: %v", r.compilations.Load(), err)
 }
 
+// An owner cancels every deployment that needs a compilation. A retry still succeeds.
 func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
 	t.Parallel()
 	for _, place := range []string{"files", "registers", "table"} {
@@ -122,12 +124,13 @@ func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
 			}
 			r.leave = nil
 			_, called := w.client("p", code).Call(t.Context(), "f", args())
-			t.Errorf("never deployed, %d compilations: %v; a call: %v", r.compilations.Load(), err, called)
+			t.Errorf("all 5 deployments failed, with %d compilations: %v; a call returns: %v", r.compilations.Load(), err, called)
 		})
 	}
 }
 
-// These are the requests of deployNext, which "claviger fn deploy" uses without --sequence.
+// Without --sequence, "claviger fn deploy" first tries a stale sequence number and then the next one (see deployNext). The two
+// requests compile the module only once.
 func TestUpdateCompilesOnce(t *testing.T) {
 	t.Parallel()
 	r, old := newWatchedCompiler(t), smallModule
@@ -137,17 +140,18 @@ func TestUpdateCompilesOnce(t *testing.T) {
 	code := wasmtest.Module{Functions: []wasmtest.Function{{Name: "g"}}}.Bytes()
 	c := w.client("p", string(code))
 	if last, err := c.Deploy(t.Context(), w.owner, "p", code, 1); last != 1 || err == nil {
-		t.Fatal(last, err)
+		t.Fatalf("deploy with a stale sequence: got %d, %v, want a refusal that reports sequence 1", last, err)
 	}
 	if _, err := c.Deploy(t.Context(), w.owner, "p", code, 2); err != nil {
 		t.Fatal(err)
 	}
 	if n := r.compilations.Load(); n != 1 {
-		t.Errorf("%d compilations", n)
+		t.Errorf("the module was compiled %d times, want 1", n)
 	}
 }
 
-// The two modules together take more than half of the budget.
+// A call to another project between the two requests of an update does not evict the compiled module, although the old and the new
+// module together take more than half of the budget.
 func TestCallOfANeighbourUndoesNoCompilation(t *testing.T) {
 	t.Parallel()
 	large := func(name string) string { // 39 MiB in the interpreter
@@ -160,10 +164,10 @@ func TestCallOfANeighbourUndoesNoCompilation(t *testing.T) {
 	w.deploy("p", large("f"), 1)
 	r.compilations.Store(0)
 	if last, err := w.client("p", update).Deploy(t.Context(), w.owner, "p", []byte(update), 1); last != 1 || err == nil {
-		t.Fatal(last, err)
+		t.Fatalf("deploy with a stale sequence: got %d, %v, want a refusal that reports sequence 1", last, err)
 	}
 	call(t, w.client("neighbour", smallModule), "f")
 	if w.deploy("p", update, 2); r.compilations.Load() != 1 {
-		t.Errorf("%d compilations", r.compilations.Load())
+		t.Errorf("the module was compiled %d times, want 1", r.compilations.Load())
 	}
 }

@@ -68,11 +68,11 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	}
 	count("1")
 	if _, err := w.client("p", code).Call(t.Context(), "fail", []byte("[]")); err == nil || !strings.Contains(err.Error(), "the module trapped") {
-		t.Errorf("a trap: %v", err)
+		t.Errorf("a trap: %v, want an error that says that the module trapped", err)
 	}
 	invalid := wasmtest.Module{Functions: []wasmtest.Function{{Name: "f", Code: "\xfd\x0c"}}}.Bytes()
 	if _, err := w.client("p", code).Deploy(t.Context(), w.owner, "p", invalid, 2); err == nil || !strings.Contains(err.Error(), "SIMD") {
-		t.Errorf("a module with SIMD: %v", err)
+		t.Errorf("a module with SIMD: %v, want an error that names SIMD", err)
 	}
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
@@ -96,13 +96,14 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	count("4")
 }
 
-// Hosts refuse a setting that they do not know, at a deployment and when they open a project.
+// A module's deployment has the setting "webassembly". Older hosts refuse unknown settings, so they neither deploy nor open such a
+// project.
 func TestModulesAreSignedWithASetting(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
 	for code, want := range map[string]string{"\x00asm": `{"webassembly":true}`, "export {}": ""} {
 		if d := must(SignDeployment(w.owner, "p", testRuntime, []byte(code), 1)); string(d.Settings) != want {
-			t.Errorf("%q has the settings %s", code, d.Settings)
+			t.Errorf("settings for the code %q = %q, want %q", code, d.Settings, want)
 		}
 	}
 }
@@ -115,6 +116,7 @@ func packed(code []byte, level int) []byte {
 	return out.Bytes()
 }
 
+// A module has the same code hash with and without gzip. No other gzip input shares the hash of its contents.
 func TestCodeHashIsThatOfTheModule(t *testing.T) {
 	t.Parallel()
 	module, script := wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes(), []byte("export const f = () => 1")
@@ -138,7 +140,7 @@ func TestCodeHashIsThatOfTheModule(t *testing.T) {
 	}
 }
 
-// The first host has the project, so the second one relays.
+// The test deploys through both hosts, so one of them must relay a request larger than MaxCode to the owning host.
 func TestLargeModuleIsRelayed(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -205,7 +207,7 @@ func (r ownersRunner) Compile(_ context.Context, b engine.Bundle) (func(), error
 	return func() {}, nil
 }
 
-// Owners take turns at the compiler, also when a host has started again.
+// The compiler is shared fairly among owners, so it must get each bundle's owner, even after a restart.
 func TestCompilerLearnsTheOwner(t *testing.T) {
 	t.Parallel()
 	owners := make(chan string, 2)
@@ -214,11 +216,11 @@ func TestCompilerLearnsTheOwner(t *testing.T) {
 	w.restart()
 	call(t, w.client("p", "v1"), "version")
 	if len(owners) != 2 {
-		t.Fatalf("%d bundles were compiled", len(owners))
+		t.Fatalf("%d bundles were compiled, want 2", len(owners))
 	}
 	for range 2 {
 		if got := <-owners; got != string(w.owner.Public().(ed25519.PublicKey)) {
-			t.Errorf("the owner is %x", got)
+			t.Errorf("the compiler got the owner %x, want the project owner's public key", got)
 		}
 	}
 }
@@ -237,7 +239,8 @@ func (r lateCompiler) Compile(ctx context.Context, b engine.Bundle) (func(), err
 	return release, err
 }
 
-// Without this, a caller whose patience is shorter than the compilation would never get an answer.
+// A compilation is kept when its caller cancels. Otherwise a caller whose timeout is shorter than the compilation would never
+// succeed.
 func TestCompilationOutlastsItsCaller(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -252,14 +255,14 @@ func TestCompilationOutlastsItsCaller(t *testing.T) {
 	w.cfg.Runner = runner
 	w.start()
 	if _, err := w.client("p", code).Call(ctx, "f", args()); err == nil {
-		t.Error("the caller has not left")
+		t.Error("the cancelled call succeeded, want an error")
 	}
 	if call(t, w.client("p", code), "f"); runner.compilations.Load() != 1 {
-		t.Errorf("%d compilations", runner.compilations.Load())
+		t.Errorf("the module was compiled %d times, want 1", runner.compilations.Load())
 	}
 }
 
-// The module is close to the largest that the meter accepts.
+// A Go module close to the largest that the meter accepts compiles and runs within the default memory budget.
 func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	testtier.Release(t)
 	file := filepath.Join(t.TempDir(), "plugin.wasm")
@@ -270,7 +273,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	}
 	module := must(os.ReadFile(file))
 	if len(module) < 7<<20 {
-		t.Fatalf("the module has only %d bytes", len(module))
+		t.Fatalf("the module has only %d bytes, want at least 7 MiB", len(module))
 	}
 	code := string(packed(module, gzip.BestCompression))
 	for _, mode := range []engine.Mode{engine.Compiler, engine.Interpreter} {
@@ -283,7 +286,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 			return nil
 		}})
 		if err != nil || most > budget.Limit()/4*3 {
-			t.Fatalf("the compilation takes %d MiB: %v", most>>20, err)
+			t.Fatalf("the compilation takes %d MiB: %v, want at most 3/4 of the budget", most>>20, err)
 		}
 		w.deploy("p", code, 1)
 		release()
@@ -295,7 +298,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	}
 }
 
-// The code in force cannot make room for its successor.
+// The deployed module cannot be evicted for its successor, so an update needs memory for both. That must be enough.
 func TestModuleThatFitsTwiceCanBeReplaced(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// A host with files gets a table, and serves on: with all data, code, keys, schedules and accepted calls, and what callers have seen.
-// Then other hosts join.
+// A host with files restarts with a table. Its projects keep their data, code, keys, schedules, results and history, and hosts
+// that join later serve them too.
 func TestProjectsMoveIntoTheTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -44,30 +44,30 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 		s.cfg.Table, s.cfg.Address = table, "http://host-0"
 		s.start()
 		if got := call(t, c, "get", "count"); got != `"xx"` {
-			t.Errorf("at once: %s", got)
+			t.Errorf(`counter right after the restart = %s, want "xx"`, got)
 		}
 		synctest.Wait()
 		if left := s.host0().InFiles(); len(left) > 0 {
-			t.Errorf("left in files: %v", left)
+			t.Errorf("left in files: %v, want none", left)
 		}
 		s.join()
 		time.Sleep(2*time.Minute + 10*time.Second)
 		for range 3 {
 			if got := call(t, c, "get", "ticks"); got != `"xxxx"` {
-				t.Errorf("the schedule has run %s", got)
+				t.Errorf(`schedule counter = %s, want "xxxx"`, got)
 			}
 			if call(t, c, "key") != key {
-				t.Error("functions get another key")
+				t.Error("the project key changed in the migration")
 			}
 			if _, err := c.Result(t.Context(), ended); err != nil {
-				t.Errorf("the result of before: %v", err)
+				t.Errorf("result from before the migration: %v", err)
 			}
 			if got := call(t, anew, "get", "k"); got != `"v"` {
-				t.Errorf("the other project has %s", got)
+				t.Errorf(`the other project has %s, want "v"`, got)
 			}
 		}
 
-		// The files of before are old, here and on another host.
+		// Another host cannot serve a copy of the files from before the migration.
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = before, nil, ""
 		old := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
@@ -76,7 +76,8 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 	})
 }
 
-// Two hosts have had the same project, each with data of its own. When both get the table, the data of neither is removed.
+// Two hosts each have their own branch of one project, and both join a table. The first branch is served, and the files of the
+// second are set aside instead of deleted.
 func TestTwoHostsBringOneProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
@@ -111,16 +112,16 @@ func TestTwoHostsBringOneProject(t *testing.T) {
 		}
 		for i, w := range hosts {
 			if got := call(t, w.client("p", "v1"), "get", "k"); got != `"of host 0"` {
-				t.Errorf("host %d has %s", i, got)
+				t.Errorf(`host %d has %s, want "of host 0"`, i, got)
 			}
 		}
 		if there, err := persist.Exists(hosts[1].cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || !there {
-			t.Errorf("the other data is gone: %v", err)
+			t.Errorf("the second host's store was not set aside (error: %v)", err)
 		}
 	})
 }
 
-// slowToRemove is a database at which something else happens before a removal arrives.
+// slowToRemove is a table that calls a hook before each Remove.
 type slowToRemove struct {
 	*persisttest.Table
 	before func()
@@ -131,7 +132,7 @@ func (s *slowToRemove) Remove(ctx context.Context, store string) error {
 	return s.Table.Remove(ctx, store)
 }
 
-// unreachedRegister takes no swaps while it is away.
+// unreachedRegister fails each Swap while away is set.
 type unreachedRegister struct {
 	*persisttest.Register
 	away *atomic.Bool
@@ -144,7 +145,8 @@ func (r unreachedRegister) Swap(ctx context.Context, version uint64, digest [32]
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// A host removes what an interrupted move has left in the Table only when nobody can confirm that any more.
+// A host removes the remains of an interrupted migration from the table only when no other host can confirm a write to them any
+// more.
 func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
@@ -177,7 +179,7 @@ func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 		defer next.Close()
 		away.Store(true)
 		if err := next.MoveProject(t.Context(), id); err == nil {
-			t.Fatal("it has moved without the cluster")
+			t.Fatal("MoveProject succeeded without the cluster, want an error")
 		}
 		away.Store(false)
 		t.Log("the second try:", next.MoveProject(t.Context(), id))

@@ -20,13 +20,13 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// newSiteWithFiles is a site whose only host has files yet, and the table that it can move to.
+// newSiteWithFiles returns a site whose only host uses files, and an empty table to migrate to.
 func newSiteWithFiles(t *testing.T, change ...func(*Config)) (*testSite, *persisttest.Table) {
 	s := newSite(t, 1, append(change, func(c *Config) { c.Table, c.Address = nil, "" })...)
 	return s, new(persisttest.Table)
 }
 
-// agree is the decision to go on with a move.
+// agree is a callback for MoveTo that lets the migration proceed.
 func agree() error { return nil }
 
 // moveTo gives the host a table.
@@ -46,18 +46,19 @@ func (w *world) moveAll() {
 		}
 	}
 	if left := w.host.InFiles(); len(left) > 0 {
-		w.t.Errorf("left in files: %v", left)
+		w.t.Errorf("left in files: %v, want none", left)
 	}
 }
 
-// A host moves into a table with its sessions: a client that never repeats a call goes on, and a call of before does not run again.
+// A host keeps its sessions while it migrates into a table. A client that never retries keeps working, and an earlier call cannot
+// be replayed.
 func TestHostMovesWhileItServes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
 		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 		c.Once = true
 		s.deploys("idle", "v1", Settings{})
-		late := s.client("p", "v1") // it is from before the move
+		late := s.client("p", "v1") // created before the migration
 		m := wire.CallMessage{Session: wire.Session(s.host0().session()), Invocation: wire.NewInvocation(), Args: args("count")}
 		if err := s.deliver(c.Target, "add", m); err != nil {
 			t.Fatal(err)
@@ -67,35 +68,36 @@ func TestHostMovesWhileItServes(t *testing.T) {
 			t.Helper()
 			call(t, c, "add", "count")
 			if got := call(t, late, "get", "count"); got != count {
-				t.Errorf("%s: %s", when, got)
+				t.Errorf("served %s: counter = %s, want %s", when, got, count)
 			}
 			if err := s.deliver(c.Target, "add", m); !errors.Is(err, ErrDuplicate) {
-				t.Errorf("%s, a call of before: %v", when, err)
+				t.Errorf("%s, replay of an earlier call: %v, want ErrDuplicate", when, err)
 			}
 			if list, err := c.Projects(t.Context(), s.owner); err != nil || len(list.Projects) != 3 || list.Projects[0].Deployed == nil {
-				t.Errorf("%s, the owner's projects: %+v, %v", when, list, err)
+				t.Errorf("%s, the owner's projects: %+v, %v, want 3 deployed projects", when, list, err)
 			}
 		}
 		s.moveTo(table, "http://host-0")
 		s.deploys("new", "v1", Settings{})
 		if n := len(s.host0().InFiles()); n != 2 {
-			t.Errorf("%d projects are in files", n)
+			t.Errorf("%d projects are in files, want 2", n)
 		}
 		time.Sleep(time.Minute)
 		served("from files", `"xx"`)
-		call(t, c, "echo") // and it has a session that is good for some seconds
+		call(t, c, "echo") // the client now has a session that it keeps for some seconds
 		s.moveAll()
 		served("from the table", `"xxx"`)
 		s.join()
 		time.Sleep(2 * time.Minute)
 		if got := call(t, s.at(1, "p", "v1"), "get", "ticks"); got != `"xxxx"` {
-			t.Errorf("in four minutes the schedule has run %s", got)
+			t.Errorf(`in four minutes the schedule has run %s, want "xxxx"`, got)
 		}
 		call(t, s.at(1, "idle", "v1"), "echo")
 	})
 }
 
-// A long call holds up only the move of its own project. More callers wait for that than a project may have in flight, and none is refused.
+// A long call delays only the migration of its own project. More calls wait for it than MaxCalls allows in flight, and none is
+// refused.
 func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.MaxCalls = 8 })
@@ -124,10 +126,10 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 		s.resume()
 		all.Wait()
 		if got := call(t, c, "get", "count"); len(got) != crowd+3 || got[1] != 's' {
-			t.Errorf("after all calls: %s", got)
+			t.Errorf("after all calls: %s, want s followed by 20 x", got)
 		}
 		if left := s.host0().InFiles(); len(left) != 1 || left[0] != s.project("q") {
-			t.Errorf("in files: %v", left)
+			t.Errorf("in files: %v, want only project q", left)
 		}
 	})
 }
@@ -146,7 +148,7 @@ func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
 			time.Sleep(700 * time.Millisecond)
 			start := time.Now()
 			if call(t, c, "add", "count"); time.Since(start) > project.HoldTime+10*time.Millisecond {
-				t.Errorf("a call has waited for %v", time.Since(start))
+				t.Errorf("a call has waited for %v, want at most HoldTime", time.Since(start))
 			}
 		}
 		s.resume()
@@ -154,10 +156,10 @@ func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
 	})
 }
 
-// fragile is a table that fails after some commits.
+// fragile is a table that fails with ErrNoRoom after a number of commits.
 type fragile struct {
 	*persisttest.Table
-	left atomic.Int64 // commits
+	left atomic.Int64 // the commits that still succeed
 }
 
 func (f *fragile) Commit(ctx context.Context, store string, c *persist.Commit) error {
@@ -182,24 +184,24 @@ func newFragile(table *persisttest.Table, commits int64) *fragile {
 
 const manyCommits = 1 << 40
 
-// A move that is called off leaves the host as it was, but only the same table takes it later. A project that finds no room is served from its
-// files, and moves later.
+// A cancelled migration leaves the host working, but a later one must use the same table. A project that does not fit into the
+// table is served from its files, and migrates later.
 func TestMoveThatFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, empty := newSiteWithFiles(t, func(c *Config) { c.Registerer = prometheus.NewRegistry() })
 		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
 		table := newFragile(empty, manyCommits)
 		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", func() error { return errAway }); !errors.Is(err, errAway) {
-			t.Fatalf("called off: %v", err)
+			t.Fatalf("cancelled MoveTo: %v, want the callback's error", err)
 		}
 		if _, err := s.host0().MoveTo(t.Context(), new(persisttest.Table), "http://host-0", agree); !errors.Is(err, persist.ErrExists) {
-			t.Fatalf("into another table after that: %v", err)
+			t.Fatalf("into another table after that: %v, want ErrExists", err)
 		}
 		call(t, c, "add", "count")
 		s.moveTo(table, "http://host-0")
-		table.left.Store(1) // half a copy
+		table.left.Store(1) // the copy fails halfway
 		if err := s.host0().MoveProject(t.Context(), s.project("p")); !errors.Is(err, persist.ErrNoRoom) {
-			t.Errorf("without room: %v", err)
+			t.Errorf("MoveProject into a full table: %v, want ErrNoRoom", err)
 		}
 		call(t, c, "add", "count")
 		time.Sleep(70 * time.Second)
@@ -207,18 +209,19 @@ func TestMoveThatFails(t *testing.T) {
 		time.Sleep(2 * site.Pulse)
 		s.moveAll()
 		if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"xx"` || ticks != `"x"` {
-			t.Errorf("calls have added %s, and the schedule %s", count, ticks)
+			t.Errorf(`calls have added %s, and the schedule %s, want "xx" and "x"`, count, ticks)
 		}
 		if _, err := s.host0().MoveTo(t.Context(), table, "http://host-0", agree); !errors.Is(err, ErrConfig) {
-			t.Errorf("a second move: %v", err)
+			t.Errorf("a second move: %v, want ErrConfig", err)
 		}
 		if _, err := newLocalWorld(t).host.MoveTo(t.Context(), table, "http://host-1", agree); !errors.Is(err, catalog.ErrNoRegisters) {
-			t.Errorf("a host without registers: %v", err)
+			t.Errorf("a host without registers: %v, want ErrNoRegisters", err)
 		}
 	})
 }
 
-// The process ends after any commit of a move. After its next start the project is in the table, and its schedule runs although nobody calls.
+// The process stops after each commit of a migration in turn. After a restart, the project is in the table, and its schedule runs
+// without any call.
 func TestMoveEndsAtAnyStep(t *testing.T) {
 	for commits, whole := int64(0), false; !whole && !t.Failed(); commits++ {
 		synctest.Test(t, func(t *testing.T) {
@@ -233,20 +236,20 @@ func TestMoveEndsAtAnyStep(t *testing.T) {
 			whole = table.left.Load() >= 0
 			_ = s.host0().Close()
 			s.cfg.Table = empty
-			s.cfg.Peers = transport(func(*http.Request) (*http.Response, error) { return nil, errAway }) // the process of before is gone
+			s.cfg.Peers = transport(func(*http.Request) (*http.Response, error) { return nil, errAway }) // the previous process is unreachable
 			s.start()
 			time.Sleep(5*time.Minute + 10*time.Second)
 			if count, ticks := call(t, c, "get", "count"), call(t, c, "get", "ticks"); count != `"x"` || ticks != `"xxxxx"` {
-				t.Errorf("after %d commits: calls have added %s, and the schedule %s", commits, count, ticks)
+				t.Errorf(`after %d commits: calls have added %s, and the schedule %s, want "x" and "xxxxx"`, commits, count, ticks)
 			}
 			if left := s.host0().InFiles(); len(left) > 0 {
-				t.Errorf("after %d commits: left in files: %v", commits, left)
+				t.Errorf("after %d commits: left in files: %v, want none", commits, left)
 			}
 		})
 	}
 }
 
-// Two hosts have the same project without data. Both move, and no file is kept apart, because nothing is lost.
+// Two hosts migrate the same project without data. Neither sets its file aside, because there is no data to lose.
 func TestTwoHostsBringAProjectWithoutData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t)
@@ -261,16 +264,16 @@ func TestTwoHostsBringAProjectWithoutData(t *testing.T) {
 			w.moveTo(table, "http://host-"+string(rune('1'-i)))
 			w.moveAll()
 			if there, err := persist.Exists(w.cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || there {
-				t.Errorf("a file is kept apart: %v", err)
+				t.Errorf("the store was set aside (error: %v), want it removed", err)
 			}
 			if call(t, w.client("p", "v1"), "key") != key {
-				t.Error("functions get another key")
+				t.Error("the project key changed in the migration")
 			}
 		}
 	})
 }
 
-// stalling is a table that does something before each commit of a project.
+// stalling is a table that calls a hook before each commit of a project.
 type stalling struct {
 	*persisttest.Table
 	before func()
@@ -283,7 +286,8 @@ func (s *stalling) Commit(ctx context.Context, store string, c *persist.Commit) 
 	return s.Table.Commit(ctx, store, c)
 }
 
-// The cluster goes away while a project is copied, so nobody knows where it is. Its schedule goes on by itself when the cluster is back.
+// The cluster fails while a project is copied, so it is unknown whether the files or the table are current. The project's schedule
+// resumes by itself when the cluster is back.
 func TestScheduleGoesOnAfterAnOutageInTheMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := new(unsteady)
@@ -292,21 +296,22 @@ func TestScheduleGoesOnAfterAnOutageInTheMove(t *testing.T) {
 		s.moveTo(&stalling{table, sync.OnceFunc(func() { network.away.Store(true) })}, "http://host-0")
 		synctest.Wait()
 		if err := s.host0().MoveProject(t.Context(), s.project("p")); !errors.Is(err, errAway) {
-			t.Errorf("without the cluster: %v", err)
+			t.Errorf("without the cluster: %v, want the register's error", err)
 		}
 		time.Sleep(10 * time.Second)
 		network.away.Store(false)
 		time.Sleep(3 * time.Minute)
 		if left := s.host0().InFiles(); len(left) > 0 {
-			t.Errorf("left in files: %v", left)
+			t.Errorf("left in files: %v, want none", left)
 		}
 		if got := call(t, c, "get", "ticks"); got != `"xxx"` {
-			t.Errorf("in three minutes the schedule has run %s", got)
+			t.Errorf(`in three minutes the schedule has run %s, want "xxx"`, got)
 		}
 	})
 }
 
-// A host whose deployment without data is newer than that in the table does not pass that over in silence, unless both are the same.
+// A host migrates a project without data, and the table has an older deployment of it. The host sets its file aside, unless both
+// deployments have the same code and settings.
 func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 	limited := storesNothing
 	limited.Limits.Time = time.Second
@@ -331,7 +336,7 @@ func TestOlderCodeWithoutDataIsInTheTable(t *testing.T) {
 			s.moveAll()
 			_, refused := c.Call(t.Context(), "echo", args())
 			if there, err := persist.Exists(s.cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || there != newer.apart || there != (refused != nil) {
-				t.Errorf("%s: kept apart: %v, %v; a call: %v", name, there, err, refused)
+				t.Errorf("%s: set aside: %v, %v; call: %v; want set aside and refused: %t", name, there, err, refused, newer.apart)
 			}
 		})
 	}
@@ -350,7 +355,7 @@ func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		if _, err := c.Call(ctx, "add", args("count")); !errors.Is(err, ErrBusy) || ctx.Err() != nil {
-			t.Errorf("while the copy stalls: %v, %v", err, ctx.Err())
+			t.Errorf("while the copy stalls: %v, %v, want ErrBusy before the deadline", err, ctx.Err())
 		}
 		close(on)
 		all.Wait()
@@ -358,7 +363,7 @@ func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 	})
 }
 
-// The schedule of a project that is being copied takes no place from the schedules of others.
+// The schedule of a project that is being copied holds no worker slot, so other projects' schedules still run.
 func TestSchedulesGoOnBesideAStalledMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 2 })
@@ -371,7 +376,7 @@ func TestSchedulesGoOnBesideAStalledMove(t *testing.T) {
 		all.Go(func() { _ = s.host0().MoveProject(t.Context(), s.project("p")) })
 		time.Sleep(3*time.Minute + 10*time.Second)
 		if got := call(t, other, "get", "ticks"); got != `"xxx"` {
-			t.Errorf("in three minutes the other schedule has run %s", got)
+			t.Errorf(`in three minutes the other schedule has run %s, want "xxx"`, got)
 		}
 		close(on)
 		all.Wait()
@@ -416,7 +421,7 @@ func TestStatusWhileTheHostMoves(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			if is, err := s.host0().Status(t.Context()); err != nil || len(is.Projects) != 1 || is.Projects[0].Sequence != 1 || is.Projects[0].Due.IsZero() {
-				t.Errorf("%s: %+v, %v", when, is, err)
+				t.Errorf("status %s: %+v, %v, want one project with sequence 1 and a due time", when, is, err)
 			}
 		}
 		whole("before")

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// showing is a database that shows a version of a project as its newest, unless that is 0.
+// showing is a table that presents the given version of a project as its newest. Version 0 turns that off.
 type showing struct {
 	*persisttest.Table
 	version atomic.Uint64
@@ -25,7 +25,8 @@ func (s *showing) Head(ctx context.Context, store string, version uint64) (persi
 	return s.Table.Head(ctx, store, version)
 }
 
-// movedAndChanged moves a project with a balance of 100 into a database, returns a copy of that, and sets the balance to 0.
+// movedAndChanged migrates project "p" into a table, and then sets its balance to 0. It returns a snapshot of the table with the
+// old balance.
 func movedAndChanged(t *testing.T, w *world) *persisttest.Table {
 	table := new(persisttest.Table)
 	w.cfg.Table, w.cfg.Address = table, "http://host-0"
@@ -50,14 +51,15 @@ func withoutRegisters(t *testing.T, w *world, table *persisttest.Table) (*world,
 	return unsafe, shown
 }
 
-// A project that has a register is never served by a host without registers.
+// A migrated project that has a rollback register is never served by a host without registers, even if the database first presents
+// version 1 of the copy.
 func TestMovedProjectKeepsItsRegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, withRegisters)
 		w.deploy("p", "v1", 1)
 		call(t, w.client("p", "v1"), "put", "balance", "100")
 		old := movedAndChanged(t, w)
-		for round := range 2 { // as often as the machine's host likes
+		for round := range 2 { // the untrusted host can repeat the attack
 			unsafe, shown := withoutRegisters(t, w, old)
 			shown.version.Store(1)
 			_, _ = unsafe.client("p", "v1").Call(t.Context(), "echo", args()) // opens the store
@@ -66,16 +68,17 @@ func TestMovedProjectKeepsItsRegister(t *testing.T) {
 			c := unsafe.client("p", "v1")
 			c.Target.Registered = true
 			if got, err := c.Call(t.Context(), "get", args("balance")); err == nil {
-				t.Errorf("round %d: the balance is 0, and a caller who demands a register reads %s", round, got.Value)
+				t.Errorf("round %d: a caller who requires a register read the old balance %s, want an error", round, got.Value)
 			}
 			if _, err := c.Call(t.Context(), "put", args("paid", "yes")); err == nil {
-				t.Errorf("round %d: this caller's change is confirmed, and the project has %s", round, call(t, w.client("p", "v1"), "get", "paid"))
+				t.Errorf("round %d: a write to the outdated copy succeeded, want an error; the real project has %s", round, call(t, w.client("p", "v1"), "get", "paid"))
 			}
 		}
 	})
 }
 
-// A large project is copied in several versions. All but the last one have no register.
+// A large project is copied in several commits, and only the last one has a register. A host without registers must not serve an
+// earlier, partial version.
 func TestHalfACopyIsNoProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, withRegisters)
@@ -87,7 +90,7 @@ func TestHalfACopyIsNoProject(t *testing.T) {
 		unsafe, shown := withoutRegisters(t, w, movedAndChanged(t, w))
 		shown.version.Store(2)
 		if got, err := unsafe.client("p", "v1").Call(t.Context(), "get", args("balance")); err == nil {
-			t.Errorf("the balance is 0, and the function reads %s", got.Value)
+			t.Errorf("a partial copy served the old balance %s, want an error", got.Value)
 		}
 	})
 }

@@ -21,7 +21,7 @@ import (
 
 var neighbours = flag.Duration("neighbours", time.Second, "how long TestHostileNeighbours measures beside each hostile function")
 
-// hostileCode are functions of a tenant who wants to keep the others out: each runs into a limit of its own.
+// hostileCode holds function bodies with which a tenant tries to starve the others. Each runs into a different limit.
 var hostileCode = map[string]string{
 	"loop":                `for (;;) {}`,
 	"await loop":          `for (;;) await null`,
@@ -57,12 +57,12 @@ var hostileCode = map[string]string{
 	"aborted requests": `for (;;) { const c = new AbortController(); fetch("https://a", { signal: c.signal }).catch(() => {}); c.abort(); await null }`,
 }
 
-// latencies calls one function, one call after the other, until the context ends.
+// latencies calls "visit" sequentially until the context ends, and returns the duration of each call.
 func latencies(ctx context.Context, t *testing.T, c *Client) (all []time.Duration) {
 	for ctx.Err() == nil {
 		start := time.Now()
 		if res, err := c.Call(context.WithoutCancel(ctx), "visit", []byte(`["ada"]`)); err != nil || string(res.Value) != `["ada",null]` {
-			t.Errorf("the neighbour's call: %s, %v", res.Value, err)
+			t.Errorf(`the neighbour's call: %s, %v, want ["ada",null]`, res.Value, err)
 			return all
 		}
 		all = append(all, time.Since(start))
@@ -76,8 +76,8 @@ func percentile(all []time.Duration, p float64) time.Duration {
 	return all[int(float64(len(all)-1)*p)]
 }
 
-// beside calls a neighbour's function alone and beside a crowd, in turns, so that both see the same machine. It returns a line with
-// what the crowd costs the neighbour.
+// beside measures the victim's latency with and without the load of crowd. It alternates between the two, so that both see the
+// same machine conditions, and returns a line that compares them.
 func beside(t *testing.T, victim *Client, crowd ...func(context.Context)) string {
 	var alone, among []time.Duration
 	const turns = 4
@@ -107,7 +107,7 @@ func beside(t *testing.T, victim *Client, crowd ...func(context.Context)) string
 // what all of them cost at once.
 func TestHostileNeighbours(t *testing.T) {
 	testtier.Release(t)
-	budget := engine.NewBudget(512 << 20) // as the function host has it, and so is the heap's floor
+	budget := engine.NewBudget(512 << 20) // this budget and the heap floor below are those of the daemon
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Second}, Budget: budget, Code: engine.KeptCode()})
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +116,7 @@ func TestHostileNeighbours(t *testing.T) {
 	floor := make([]byte, 128<<20)
 	defer runtime.KeepAlive(floor)
 	w := newWorld(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
-	// It reads and does not write: the tail is to be the machine's, not that of a disk.
+	// The victim only reads, so that disk latency does not affect the measurement.
 	const good = `export async function visit(name) { return [name, await kv.get(name)] }`
 	w.deploy("good", good, 1)
 	victim := w.client("good", good)
@@ -145,7 +145,7 @@ func TestHostileNeighbours(t *testing.T) {
 	})
 }
 
-// Calls of one owner that wait for a server hold up no project of another owner. The hosts are cut apart, so that both write.
+// Calls that wait for a server do not block writes to other projects. The hosts are partitioned, so that both write.
 func TestFetchingCallsDoNotBlockOtherOwners(t *testing.T) {
 	testtier.Long(t) // PostgreSQL needs the real clock
 	url, schema := postgrestest.Schema(t)
@@ -177,7 +177,7 @@ func TestFetchingCallsDoNotBlockOtherOwners(t *testing.T) {
 		waiting.Go(func() { _, _ = s.at(0, name, "v1").Call(t.Context(), "askAdd", args("n")) })
 		s.entered()
 	}
-	for _, name := range names { // the other host is first once, as behind any load balancer
+	for _, name := range names { // give each project one conflict with the other host, as happens behind any load balancer
 		asks(name)
 		call(t, s.at(1, name, "v1"), "add", "other")
 		s.resume()

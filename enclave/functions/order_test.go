@@ -21,19 +21,19 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// owned is a client for the owner's orders.
+// owned returns a client for the owner's orders.
 func (w *world) owned() *Client { return w.client("p", "v1") }
 
 func (w *world) projects(owner ed25519.PrivateKey) string {
 	w.t.Helper()
 	list, err := w.owned().Projects(w.t.Context(), owner)
 	if err != nil || list.Unread != 0 {
-		w.t.Fatalf("listing: %+v, %v", list, err)
+		w.t.Fatalf("listing: %+v, %v, want no unread projects", list, err)
 	}
 	var names []string
 	for _, p := range list.Projects {
 		if p.ID != w.project(p.Name).String() || p.Deployed == nil || p.DiskBytes == 0 {
-			w.t.Errorf("in the list: %+v", p)
+			w.t.Errorf("listed project = %+v, want its id, a deployment time and a size", p)
 		}
 		names = append(names, p.Name+" "+p.CodeHash[:4])
 	}
@@ -50,41 +50,41 @@ func TestListAndDelete(t *testing.T) {
 	h1, h2 := HashCode([]byte("v1")).String()[:4], HashCode([]byte("v2")).String()[:4]
 	want := "a " + h2 + ", b " + h1
 	if got := w.projects(w.owner); got != want {
-		t.Errorf("%s, want %s", got, want)
+		t.Errorf("projects = %s, want %s", got, want)
 	}
 	w.restart()
 	if got := w.projects(w.owner); got != want || w.runner.loaded.Load() != 3 {
-		t.Errorf("after a restart: %s, %d programs loaded", got, w.runner.loaded.Load())
+		t.Errorf("after a restart: %s, %d programs loaded, want the same list and still 3 loads", got, w.runner.loaded.Load())
 	}
 	call(t, w.client("b", "v1"), "put", "k", "v")
 	if d, err := w.owned().Delete(t.Context(), w.owner, "b"); err != nil || d.Kept {
-		t.Fatalf("deleting: %+v, %v", d, err)
+		t.Fatalf("deleting: %+v, %v, want success without Kept", d, err)
 	}
 	refused(t, w.client("b", "v1"), CodeProjectNotFound, "get", "k")
 	if _, err := w.owned().Delete(t.Context(), w.owner, "b"); !errors.Is(err, ErrProjectNotFound) {
-		t.Errorf("deleting twice: %v", err)
+		t.Errorf("deleting twice: %v, want ErrProjectNotFound", err)
 	}
 	for _, name := range files.Names() {
 		if strings.HasPrefix(name, storeName(w.project("b"))) && name != entryName(w.project("b")) {
-			t.Errorf("%s is left", name)
+			t.Errorf("the file %s still exists after the deletion", name)
 		}
 	}
 	if c := w.entry("b"); c == nil || !reflect.DeepEqual(*c, catalog.Entry{Past: c.Past}) || len(c.Past) == 0 {
-		t.Errorf("the card says %+v, want nothing but that the history has ended", c)
+		t.Errorf("catalog entry = %+v, want only the ended history", c)
 	}
 	if n, _ := w.host.local.Disk.Totals(); n != 1 {
-		t.Errorf("%d projects take up places", n)
+		t.Errorf("%d projects count against the limit, want 1", n)
 	}
 	if got := w.projects(w.owner); got != "a "+h2 {
-		t.Errorf("what is left: %s", got)
+		t.Errorf("projects after the deletion = %s, want only a", got)
 	}
-	w.deploy("b", "v1", 1) // anew, and empty
+	w.deploy("b", "v1", 1) // a new, empty project
 	if got := call(t, w.client("b", "v1"), "get", "k"); got != "null" {
 		t.Errorf("the data came back: %s", got)
 	}
 }
 
-// TestListAfterAnEarlierRelease: stores without cards are looked at once, in the background and without their code.
+// The host rebuilds a missing or damaged catalog entry from the store, in the background and without loading the code.
 func TestListAfterAnEarlierRelease(t *testing.T) {
 	synctest.Test(t, listAfterAnEarlierRelease)
 }
@@ -103,7 +103,7 @@ func listAfterAnEarlierRelease(t *testing.T) {
 			t.Fatalf("with a card of %d bytes: %+v, %v", len(spoilt), list, err)
 		}
 		if n := w.runner.loaded.Load(); n != loaded {
-			t.Error("the list has loaded code")
+			t.Error("rebuilding the catalog entry loaded the project's code")
 		}
 	}
 }
@@ -113,17 +113,17 @@ func (w *world) entry(project string) *catalog.Entry {
 	return w.host.pool.Site().Read(wire.ProjectID(w.project(project)))
 }
 
-// TestOrdersAreTheOwners: nobody else sees or deletes a project, and no order works twice.
+// Only the owner can list or delete a project, and no order can be altered or replayed.
 func TestOrdersAreTheOwners(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.deploy("p", "v1", 1)
 	stranger := ownerKey(t)
 	if list, err := w.owned().Projects(t.Context(), stranger); err != nil || len(list.Projects) != 0 {
-		t.Errorf("a stranger sees %+v, %v", list, err)
+		t.Errorf("another owner lists %+v, %v, want no projects", list, err)
 	}
 	if _, err := w.owned().Delete(t.Context(), stranger, "p"); !errors.Is(err, ErrProjectNotFound) {
-		t.Errorf("a stranger deletes: %v", err)
+		t.Errorf("Delete by another owner: %v, want ErrProjectNotFound", err)
 	}
 	send := func(m wire.OrderMessage) Code {
 		t.Helper()
@@ -153,35 +153,35 @@ func TestOrdersAreTheOwners(t *testing.T) {
 	forged := signed(stranger, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	forged.Owner = w.owner.Public().(ed25519.PublicKey)
 	if got := send(forged); got != CodeBadSignature {
-		t.Errorf("signed by another: %q", got)
+		t.Errorf("signed by another: %q, want CodeBadSignature", got)
 	}
 	logs := signed(w.owner, wire.OrderMessage{Do: wire.OrderLogs, Project: "p"})
 	turned := logs
 	turned.Do = wire.OrderDelete
 	if got := send(turned); got != CodeBadSignature {
-		t.Errorf("turned into another order: %q", got)
+		t.Errorf("turned into another order: %q, want CodeBadSignature", got)
 	}
 	if got := send(logs); got != "" {
-		t.Errorf("as signed: %q", got)
+		t.Errorf("genuine order: %q, want success", got)
 	}
 	if got := send(logs); got != CodeDuplicate {
-		t.Errorf("twice: %q", got)
+		t.Errorf("replayed order: %q, want CodeDuplicate", got)
 	}
 	if got := send(signed(w.owner, wire.OrderMessage{Do: "rename", Project: "p"})); got != CodeBadOrder {
-		t.Errorf("an unknown order: %q", got)
+		t.Errorf("an unknown order: %q, want CodeBadOrder", got)
 	}
 	if got := send(signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete})); got != CodeBadOrder {
-		t.Errorf("without a project: %q", got)
+		t.Errorf("without a project: %q, want CodeBadOrder", got)
 	}
 	old := signed(w.owner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	w.restart()
 	if got := send(old); got != CodeStaleSession {
-		t.Errorf("to a later session: %q", got)
+		t.Errorf("order from before a restart: %q, want CodeStaleSession", got)
 	}
 	call(t, w.client("p", "v1"), "echo")
 }
 
-// TestSealedProjectsStaySealed: deleting such a project makes room, and lets no other code in.
+// Deleting a project with "data: sealed" removes its data, but the name still accepts no other code.
 func TestSealedProjectsStaySealed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -197,13 +197,13 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 		call(t, c, "lendMany", "k")
 	}
 	if d, err := c.Delete(t.Context(), w.owner, "p"); err != nil || !d.Kept {
-		t.Fatalf("deleting: %+v, %v", d, err)
+		t.Fatalf("deleting: %+v, %v, want success with Kept", d, err)
 	}
 	for range 2 {
 		refused(t, c, CodeProjectNotFound, "list", "")
 		list, err := c.Projects(t.Context(), w.owner)
 		if err != nil || len(list.Projects) != 1 || !list.Projects[0].Deleted {
-			t.Errorf("the list: %+v, %v", list, err)
+			t.Errorf("the list: %+v, %v, want one project marked as deleted", list, err)
 		}
 		w.restart()
 		c = w.client("p", "v1")
@@ -219,7 +219,7 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 	}
 }
 
-// TestDeletionIsFinished: a crash halfway leaves no part of the data to whoever deploys next.
+// After a crash in the middle of a deletion, the next deployment sees none of the old data.
 func TestDeletionIsFinished(t *testing.T) {
 	t.Parallel()
 	for step := 1; ; step++ {
@@ -238,10 +238,10 @@ func TestDeletionIsFinished(t *testing.T) {
 		if err != nil {
 			t.Fatalf("step %d: %v", step, err)
 		}
-		// All of it, where nothing had happened, or nothing.
+		// The data may remain only if the crash came before the deletion's first commit.
 		got := call(t, w.client("p", "v1"), "get", "k")
 		if got != "null" && (failed == nil || step > 2) {
-			t.Errorf("step %d: %s is left", step, got)
+			t.Errorf("crash at step %d: value = %s, want null", step, got)
 		}
 		if failed == nil {
 			break
@@ -249,18 +249,19 @@ func TestDeletionIsFinished(t *testing.T) {
 	}
 }
 
-// TestFilesThatCannotBeRemoved: the refusal says so, and the project goes on.
+// If the storage cannot remove files, the deletion is refused with that reason, and the project keeps working.
 func TestFilesThatCannotBeRemoved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(c *Config) { c.Files = struct{ persist.Files }{persisttest.NewFiles()} })
 	w.deploy("p", "v1", 1)
 	_, err := w.owned().Delete(t.Context(), w.owner, "p")
 	if refusal, ok := errors.AsType[*CallError](err); !ok || !strings.Contains(refusal.Message, "cannot remove") {
-		t.Errorf("deleting: %v", err)
+		t.Errorf(`deleting: %v, want a refusal with "cannot remove"`, err)
 	}
 	call(t, w.client("p", "v1"), "echo")
 }
 
+// A catalog entry is encrypted, and bound to its project.
 func TestCardsAreSealed(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -269,15 +270,15 @@ func TestCardsAreSealed(t *testing.T) {
 	w.deploy("q", "v1", 1)
 	p, q := files.Bytes(entryName(w.project("p"))), files.Bytes(entryName(w.project("q")))
 	if len(p) == 0 || bytes.Contains(p, w.owner.Public().(ed25519.PublicKey)) {
-		t.Error("the machine's host reads whose project it is")
+		t.Error("the catalog entry is empty, or has the owner's key in plaintext")
 	}
 	files.Set(entryName(w.project("p")), q)
 	if c := w.entry("p"); c != nil {
-		t.Errorf("another project's card is taken: %+v", c)
+		t.Errorf("another project's catalog entry was accepted: %+v", c)
 	}
 }
 
-// sealed seals what a client would not send.
+// sealed encrypts an arbitrary body to the host, so that tests can send what a client would not.
 func sealed(t *testing.T, w *world, info, body []byte) ([]byte, *mail.ReplyOpener) {
 	t.Helper()
 	to, err := mail.ParseRecipient(w.host.PublicKey())
@@ -312,7 +313,7 @@ func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 			return local{lone.host.Handler()}.RoundTrip(r)
 		})}
 		if _, err := owner.Delete(t.Context(), s.owner, "p"); err != nil {
-			return // the owner knows that the order is still open
+			return // the owner was told of a failure, and so knows that the order may still run
 		}
 		c := s.deploys("p", "v2", Settings{})
 		call(t, c, "put", "k", "v")
@@ -340,10 +341,10 @@ export async function revoked() {
 }
 `
 
-// withholding is a database that does not answer one question for a page of a project.
+// withholding is a table that fails one read of a project's pages.
 type withholding struct {
 	*persisttest.Table
-	left atomic.Int64 // questions until that one
+	left atomic.Int64 // counts down to the read that fails
 }
 
 func (w *withholding) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
@@ -353,7 +354,8 @@ func (w *withholding) Pages(ctx context.Context, store string, ids []persist.Pag
 	return w.Table.Pages(ctx, store, ids)
 }
 
-// A listing that could not be read is an error, as a value is that could not be read.
+// If a page cannot be read, kv.list fails like kv.get, instead of returning a partial list. Otherwise the database could hide an
+// entry of a deny list.
 func TestAListIsWholeOrAnError(t *testing.T) {
 	runner, err := realRunner()
 	if err != nil {
@@ -373,7 +375,7 @@ func TestAListIsWholeOrAnError(t *testing.T) {
 	c := s.deploys("p", denyList, Settings{Fetch: []string{server.URL}})
 	call(t, c, "fill")
 	if got := call(t, c, "send", server.URL, "mallory"); got != `"revoked"` {
-		t.Fatal(got)
+		t.Fatalf(`send to a revoked recipient = %s, want "revoked"`, got)
 	}
 	for function, list := range map[string][]string{"send": {server.URL, "mallory"}, "revoked": nil} {
 		for page := int64(1); ; page++ {
@@ -385,7 +387,7 @@ func TestAListIsWholeOrAnError(t *testing.T) {
 				t.Errorf("without page %d, the function has sent the secret to somebody who is revoked. Its caller gets: %v", page, err)
 			}
 			if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeScript {
-				t.Errorf("without page %d, the caller gets the function's word: %v", page, err)
+				t.Errorf("without page %d, the caller gets the function's exception instead of a storage error: %v", page, err)
 			}
 			if err := cold.host.Close(); err != nil {
 				t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// unsteady is a table that does not answer, or shows an older state.
+// unsteady is a table that fails while down is set, and presents an older state while old is set.
 type unsteady struct {
 	persist.Table
 	away atomic.Bool
@@ -47,8 +47,8 @@ func (u *unsteady) CommitAll(ctx context.Context, all []persist.StoreCommit) err
 	return u.Table.(persist.Joint).CommitAll(ctx, all)
 }
 
-// A host that does not reach the database says that it is busy, harms nobody, and goes on when the database is back. One that is shown an
-// older state says so, and does not go on with it.
+// While the database is down, calls fail without damage, and they succeed again when it is back. A host that is shown an older
+// state of the database reports a rollback, and refuses to use it.
 func TestDatabaseAwayOrOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &unsteady{Table: new(persisttest.Table)}
@@ -59,25 +59,25 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 		call(t, c, "add", "count")
 		table.away.Store(true)
 		for range 4 {
-			// One host has all that the call reads, and learns only from its commit.
+			// A host that has cached all that the call reads notices the outage only at the commit.
 			if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrBusy) && !errors.Is(err, ErrUnknown) {
-				t.Errorf("without the database: %v", err)
+				t.Errorf("without the database: %v, want ErrBusy or ErrUnknown", err)
 			}
 		}
 		time.Sleep(2 * site.Pulse)
 		if err := s.hosts[0].host.Ready(); !errors.Is(err, errAway) {
-			t.Errorf("ready: %v", err)
+			t.Errorf("Ready during the outage = %v, want the database's error", err)
 		}
 		table.away.Store(false)
 		time.Sleep(2 * site.Pulse)
 		if err := s.hosts[0].host.Ready(); err != nil {
-			t.Errorf("ready: %v", err)
+			t.Errorf("Ready after the outage = %v, want nil", err)
 		}
 		for range 2 {
 			call(t, c, "add", "count")
 		}
 		if got := call(t, c, "get", "count"); got != `"xxxx"` {
-			t.Errorf("after the database was away: %s", got)
+			t.Errorf(`counter after the outage = %s, want "xxxx"`, got)
 		}
 		s.cutApart()
 		call(t, s.client("p", "v1"), "add", "count") // at the first host
@@ -89,20 +89,20 @@ func TestDatabaseAwayOrOld(t *testing.T) {
 		cfg := s.cfg
 		cfg.Files = persisttest.NewFiles()
 		if _, err := New(t.Context(), cfg); !errors.Is(err, persist.ErrRolledBack) {
-			t.Errorf("a host that begins with the older state: %v", err)
+			t.Errorf("a host that begins with the older state: %v, want ErrRolledBack", err)
 		}
 		table.old.Store(nil)
 		s.reconnect()
-		time.Sleep(2 * site.Pulse) // a host may have found that state with its pulse, and refuses calls until the next
+		time.Sleep(2 * site.Pulse) // a host whose heartbeat saw the old state refuses calls until its next heartbeat
 		for range 2 {
 			if got := call(t, c, "get", "count"); got != `"xxxxx"` {
-				t.Errorf("after an older state: %s", got)
+				t.Errorf(`counter after the rollback was undone = %s, want "xxxxx"`, got)
 			}
 		}
 	})
 }
 
-// cutRegister does not answer while the table does not.
+// cutRegister is a rollback register that fails whenever the table by is down.
 type cutRegister struct {
 	persist.Register
 	by *unsteady
@@ -124,7 +124,7 @@ func (r cutRegister) Swap(ctx context.Context, version uint64, digest [32]byte) 
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// cutOffBy makes all registers of a host cutRegisters.
+// cutOffBy makes all registers of a host fail while network is down.
 func cutOffBy(network *unsteady) func(*Config) {
 	return func(c *Config) {
 		registers := c.Registers
@@ -132,7 +132,7 @@ func cutOffBy(network *unsteady) func(*Config) {
 	}
 }
 
-// A schedule goes on after database and cluster were away, also if nobody had the project open.
+// A schedule resumes after an outage of the database and the cluster, even if no host had the project open.
 func TestSchedulesWaitForTheDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &unsteady{Table: new(persisttest.Table)}
@@ -149,8 +149,8 @@ func TestSchedulesWaitForTheDatabase(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		table.away.Store(false)
 		time.Sleep(2 * time.Minute)
-		if got := call(t, c, "get", "count"); len(got) < 3+2 { // what was missed runs once
-			t.Errorf("it has run %s", got)
+		if got := call(t, c, "get", "count"); len(got) < 3+2 { // three runs and two quotes; all missed runs count as one
+			t.Errorf("schedule counter = %s, want at least 3 runs", got)
 		}
 	})
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// deaf is a register that does what it is asked, and answers when nobody waits any more.
+// deaf is a rollback register that, while on is set, applies a Swap but lets the caller time out.
 type deaf struct {
 	persist.Register
 	on *atomic.Bool
@@ -36,7 +36,7 @@ func (d deaf) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	return err
 }
 
-// A call whose changes may be there is not refused: its caller would make it again.
+// A call whose changes may have been stored gets an unknown outcome. After a refusal, its caller would repeat it.
 func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -56,16 +56,16 @@ func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 			_, err := c.Call(t.Context(), "add", args("count"))
 			on.Store(false)
 			if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
-				t.Errorf("shared %v: %v", shared, err)
+				t.Errorf("shared table: %v; call with an unconfirmed commit: %v, want ErrUnknown and no refusal", shared, err)
 			}
 			if got := call(t, c, "get", "count"); got != `"x"` {
-				t.Errorf("shared %v: it has added %s", shared, got)
+				t.Errorf(`shared table: %v; counter = %s, want "x"`, shared, got)
 			}
 		})
 	}
 }
 
-// forked is a register whose answer comes when others have gone on.
+// forked is a rollback register that applies a Swap, runs the hook once, and then reports a conflict.
 type forked struct {
 	persist.Register
 	on *func()
@@ -81,7 +81,8 @@ func (f forked) Swap(ctx context.Context, version uint64, digest [32]byte) error
 	return err
 }
 
-// The machine's host copies the files when a call has changed them, and lets another runtime go on with the copy. The call has happened there.
+// The untrusted host copies the files during a call's commit, and lets another runtime continue on the copy. The call has taken
+// effect there, so the first runtime must report an unknown outcome.
 func TestForkedCallsAreUnknown(t *testing.T) {
 	t.Parallel()
 	var others func()
@@ -102,14 +103,14 @@ func TestForkedCallsAreUnknown(t *testing.T) {
 		call(t, other, "put", "k", "v")
 	}
 	if _, err := w.client("p", "v1").Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
-		t.Errorf("its caller is told %v", err)
+		t.Errorf("forked call: %v, want ErrUnknown and no refusal", err)
 	}
 	if got := call(t, other, "get", "count"); got != `"x"` {
-		t.Errorf("there it has added %s", got)
+		t.Errorf(`counter on the copy = %s, want "x"`, got)
 	}
 }
 
-// A call that is in the store runs, also if its host never learnt that the commit had happened.
+// A stored asynchronous call runs, even if its host never learnt that the commit succeeded.
 func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
@@ -122,17 +123,17 @@ func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 		id, err := c.Start(t.Context(), "add", args("count"))
 		registers.takes.Store(0)
 		if !errors.Is(err, ErrUnknown) {
-			t.Fatal("the outcome is known:", err)
+			t.Fatalf("Start during a slow swap: %v, want ErrUnknown", err)
 		}
 		time.Sleep(time.Hour)
 		if _, err := c.Result(t.Context(), id); errors.Is(err, ErrPending) {
-			t.Errorf("an hour later: %v", err)
+			t.Errorf("Result an hour later: %v, want the call to have ended", err)
 		}
 	})
 }
 
-// A call of which Result has said that it was never accepted is not accepted afterwards. Start sends its callers to Result after an unknown
-// outcome.
+// After an unknown outcome of Start, callers ask Result. If Result says that the call was never accepted, a late delivery must not
+// run it.
 func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -148,7 +149,7 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 		})}
 		id, err := c.Start(t.Context(), "add", args("paid"))
 		if !errors.Is(err, ErrUnknown) {
-			t.Fatal(err)
+			t.Fatalf("withheld Start: %v, want ErrUnknown", err)
 		}
 		_, told := c.Result(t.Context(), id)
 		if !errors.Is(told, ErrRefused) || errors.Is(told, ErrUnknown) {
@@ -162,24 +163,24 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if got := call(t, c, "get", "paid"); got != `"x"` {
-			t.Errorf("the caller was told %q, has started the call again, and the data has %s", told, got)
+			t.Errorf(`the caller was told %q, has started the call again, and the data has %s, want "x"`, told, got)
 		}
 	})
 }
 
 var badDays = flag.Int("bad-days", 6, "seeds of TestOutcomesOnBadDays")
 
-// toldRequest is a call, with all that its sender was told.
+// toldRequest records a call, and everything that its caller learnt.
 type toldRequest struct {
 	name, function string
 	outcome        Outcome
 	err            error
-	job            Invocation // of a start
+	job            Invocation // set for an asynchronous call
 	saw            []string   // ledgers in the result, the exception and the logs
-	after          []string   // entries that had happened before it began
+	after          []string   // calls that were confirmed before this one began
 }
 
-// badDay is a site whose machines fail, behind a hostile balancer.
+// badDay is one run of fault injection: a site whose machines fail, behind a hostile load balancer.
 type badDay struct {
 	*ledgerSite
 	mu       sync.Mutex
@@ -200,7 +201,7 @@ func (d *badDay) anyMachine() *machine {
 	return live[d.roll(len(live))]
 }
 
-// hostile keeps each request. It withholds some, delivers some twice, and makes up refusals.
+// hostile acts as the load balancer. It records each POST for a later replay, drops some, duplicates some, and forges refusals.
 func (d *badDay) hostile(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
 		return d.anyMachine().deliver(r)
@@ -288,8 +289,8 @@ func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
 	}
 }
 
-// endedAsRefused reports whether a started call has run and has ended without success. A full database ends it so, and so does any fault
-// after a day. The clocks may have let its result expire since.
+// endedAsRefused reports whether an asynchronous call ran and then failed for good. A full database causes that, as does any fault
+// that lasts a day. Its result may since have expired through a clock jump.
 func (d *badDay) endedAsRefused(r *toldRequest) bool {
 	if _, ran := d.runner.ran.Load(r.name); !ran || r.function != "start" {
 		return false
@@ -306,6 +307,7 @@ func (d *badDay) check(t *testing.T, ledger []string) {
 		stored := len(slices.DeleteFunc(slices.Clone(ledger), func(name string) bool { return name != r.name }))
 		fetched := d.runner.fetches[r.name]
 		throws := strings.Contains(strings.ToLower(r.function), "throw") || r.function == "endless"
+		// A call takes effect at most once, stores nothing if it fails, and has the effect that its reported outcome promises.
 		switch {
 		case stored > 1 || len(fetched) > 1, throws && stored > 0,
 			r.outcome == OutcomeHappened && r.function != "read" && stored != 1 && !d.endedAsRefused(r),
@@ -314,7 +316,7 @@ func (d *badDay) check(t *testing.T, ledger []string) {
 		}
 		for _, saw := range append(r.saw, fetched...) {
 			if !strings.HasPrefix(whole, saw) {
-				t.Errorf("%s of %s has shown a state that never came to be (%v)", r.function, r.name, r.err)
+				t.Errorf("%s of %s saw a state that was never committed (%v)", r.function, r.name, r.err)
 			}
 			if i := slices.IndexFunc(r.after, func(name string) bool { return !strings.Contains(" "+saw, " "+name+" ") }); i >= 0 {
 				t.Errorf("%s of %s has shown a state without %s, which had happened before (%v)", r.function, r.name, r.after[i], r.err)
@@ -353,6 +355,7 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			callers.Wait()
 			end()
 			breaker.Wait()
+			// The faults are over. Let pending jobs finish, and replay every request.
 			for _, m := range s.all() {
 				m.clock.Store(int64(90 * time.Hour)) // jobs that were put off are due
 			}
@@ -366,7 +369,7 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			for i, outcome := range deletions {
 				_, err := s.client(fmt.Sprint("doomed", i), s.balancer()).Call(t.Context(), "read", args(""))
 				if gone := errors.Is(err, ErrProjectNotFound); outcome == OutcomeHappened && !gone || outcome == OutcomeNotHappened && err != nil {
-					t.Errorf("a deletion was told %s, and a call gets: %v", outcome, err)
+					t.Errorf("a deletion reported the outcome %s, which contradicts a later call's result: %v", outcome, err)
 				}
 			}
 			for _, r := range d.told {
@@ -380,6 +383,6 @@ func TestOutcomesOnBadDays(t *testing.T) {
 		})
 	}
 	if t.Logf("%v; %d commits with an open end", words, openCommits); len(words) != 3 {
-		t.Error("too little has gone wrong")
+		t.Error("the injected faults did not produce all three outcomes")
 	}
 }

@@ -33,7 +33,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 			return err
 		}, replaced},
 	}
-	// saysBusy refuses requests of one method in the clear. It delivers a refused POST all the same.
+	// saysBusy delivers each request, but answers those of one HTTP method with an unencrypted "busy".
 	saysBusy := func(method string, host http.RoundTripper) tripper {
 		return func(r *http.Request) (*http.Response, error) {
 			resp, err := host.RoundTrip(r)
@@ -66,14 +66,14 @@ func TestOutcomesAreTrue(t *testing.T) {
 				synctest.Wait()
 				effect := request.effect(t, w)
 				if OutcomeOf(err) != host.want || effect != (host.want != OutcomeNotHappened) {
-					t.Errorf("%s, host %s: %s (%v), with effect: %t", kind, name, OutcomeOf(err), err, effect)
+					t.Errorf("%s, host %s: outcome %s (%v), with effect: %t, want outcome %s", kind, name, OutcomeOf(err), err, effect, host.want)
 				}
 			})
 		}
 	}
 }
 
-// The outcome of Result is that of the started call, and not that of the question.
+// The outcome of an error from Result describes the asynchronous call, not the query for its result.
 func TestOutcomeOfAResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -83,21 +83,21 @@ func TestOutcomeOfAResult(t *testing.T) {
 		failed, done := must(c.Start(t.Context(), "putThenThrow", args("n", "y"))), must(c.Start(t.Context(), "add", args("n")))
 		synctest.Wait()
 		if _, err := c.Result(t.Context(), failed); OutcomeOf(err) != OutcomeNotHappened {
-			t.Errorf("a call that has thrown: %s, %v", OutcomeOf(err), err)
+			t.Errorf("a call that has thrown: %s, %v, want OutcomeNotHappened", OutcomeOf(err), err)
 		}
 		lied := w.client("p", "v1")
 		lied.HTTP = &http.Client{Transport: forged(local{w.host.Handler()})}
 		if _, err := lied.Delete(t.Context(), w.owner, "p"); OutcomeOf(err) != OutcomeNotHappened || !errors.Is(err, ErrReply) {
-			t.Errorf("a deletion that has not learned of its copy: %s, %v", OutcomeOf(err), err)
+			t.Errorf("deletion whose lookup of the copy got a forged reply: %s, %v, want OutcomeNotHappened and ErrReply", OutcomeOf(err), err)
 		}
 		must(c.Delete(t.Context(), w.owner, "p"))
 		if _, err := c.Result(t.Context(), done); OutcomeOf(err) != OutcomeUnknown {
-			t.Errorf("a call in a deleted project: %s, %v", OutcomeOf(err), err)
+			t.Errorf("a call in a deleted project: %s, %v, want OutcomeUnknown", OutcomeOf(err), err)
 		}
 		away := w.client("p", "v1")
 		away.HTTP = &http.Client{Transport: tripper(func(*http.Request) (*http.Response, error) { return nil, errors.New("no route") })}
 		if _, err := away.Result(t.Context(), done); OutcomeOf(err) != OutcomeUnknown {
-			t.Errorf("without a host: %s, %v", OutcomeOf(err), err)
+			t.Errorf("without a host: %s, %v, want OutcomeUnknown", OutcomeOf(err), err)
 		}
 	})
 }

@@ -17,8 +17,8 @@ import (
 
 // The host promises these bounds.
 const (
-	waitTurn = 250 * time.Millisecond // a call that may only read waits for a writer
-	someRuns = 2                      // a slow function runs, before a run that nobody can overtake
+	waitTurn = 250 * time.Millisecond // the longest that a call which might only read waits for the write lock
+	someRuns = 2                      // how often a slow function can lose to other writers before it keeps the lock
 )
 
 // took returns how long something takes.
@@ -28,7 +28,7 @@ func took(do func()) time.Duration {
 	return time.Since(start)
 }
 
-// Calls that compute for long hold up no other call of their project on one host, and lose nothing.
+// Long computations do not block other calls of the same project, and no update is lost.
 func TestLongCallsHoldUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t)
@@ -42,9 +42,10 @@ func TestLongCallsHoldUpNobody(t *testing.T) {
 		}
 		for _, f := range []struct{ function, key string }{{"get", "a"}, {"add", "b"}, {"add", "a"}, {"get", "a"}, {"add", "a"}} {
 			if d := took(func() { call(t, c, f.function, f.key) }); d > waitTurn {
-				t.Errorf("%s %s waits for %v", f.function, f.key, d)
+				t.Errorf("%s %s waited %v, want at most %v", f.function, f.key, d, waitTurn)
 			}
 		}
+		// Let the slow calls finish, and count how often conflicts make them run again.
 		runs := 2
 		ended := make(chan struct{})
 		go func() {
@@ -62,7 +63,7 @@ func TestLongCallsHoldUpNobody(t *testing.T) {
 			}
 		}
 		if got := call(t, c, "get", "a"); got != `"xxxss"` {
-			t.Errorf("in the end: %s", got)
+			t.Errorf(`final value = %s, want "xxxss"`, got)
 		}
 		if most := 2 * (someRuns + 1); runs > most {
 			t.Errorf("two calls have run %d times, more than %d", runs, most)
@@ -70,7 +71,8 @@ func TestLongCallsHoldUpNobody(t *testing.T) {
 	})
 }
 
-// A call is done again without its function when others have changed what it has not read.
+// If other calls have changed only keys that a call did not read, the host replays its kv operations without rerunning the
+// function.
 func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 	for name, hosts := range map[string]int{"one host": 0, "two hosts": 2} {
 		t.Run(name, func(t *testing.T) {
@@ -100,14 +102,15 @@ func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 				w.runner.resume <- struct{}{}
 				<-ended
 				if got := call(t, c, "get", "a") + call(t, c, "get", "b"); got != `"s""xxxxxxxxxx"` {
-					t.Errorf("in the end: %s", got)
+					t.Errorf("final values of a and b = %s, want one s and ten x", got)
 				}
 			})
 		})
 	}
 }
 
-// A call on a host whose memory idle projects have is done again like others.
+// If idle projects fill the memory budget, the host evicts them to replay a call's kv operations, instead of rerunning the
+// function.
 func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes, c.Budget = 1<<20, engine.NewBudget(8<<20) })
@@ -118,7 +121,7 @@ func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 		call(t, c, "get", "a")
 		full := w.host.cfg.Budget.Limit() - w.host.cfg.Budget.Used()
 		if !w.host.cfg.Budget.Reserve(full) {
-			t.Fatal("the budget changes")
+			t.Fatal("cannot reserve the rest of the budget")
 		}
 		ended := make(chan struct{})
 		go func() {
@@ -132,7 +135,7 @@ func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 		for more := true; more; {
 			select {
 			case <-w.runner.inside:
-				t.Error("the function runs again")
+				t.Error("the function ran again, want only its kv operations replayed")
 				w.runner.resume <- struct{}{}
 			case <-ended:
 				more = false
@@ -142,7 +145,7 @@ func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 	})
 }
 
-// Who only reads does not wait for who writes, whatever that one waits for.
+// A function that is known to only read does not wait for the write lock.
 func TestReadersDoNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t)
@@ -151,7 +154,7 @@ func TestReadersDoNotWait(t *testing.T) {
 		call(t, c, "put", "a", "x")
 		var writer sync.WaitGroup
 		defer writer.Wait()
-		writer.Go(func() { call(t, w.client("p", "v1"), "askAdd", "b") }) // keeps the turn, because it has asked a server
+		writer.Go(func() { call(t, w.client("p", "v1"), "askAdd", "b") }) // keeps the write lock, because it has fetched
 		w.entered()
 		for _, want := range []time.Duration{waitTurn, 0, 0} { // the first call shows that the function only reads
 			if d := took(func() { call(t, c, "get", "a") }); d != want {
@@ -160,23 +163,23 @@ func TestReadersDoNotWait(t *testing.T) {
 		}
 		time.AfterFunc(time.Second, w.resume)
 		if d := took(func() { call(t, c, "add", "a") }); d != time.Second {
-			t.Errorf("a writer has waited for %v", d)
+			t.Errorf("a writer has waited for %v, want 1s", d)
 		}
 		if got := call(t, c, "get", "a"); got != `"xx"` {
-			t.Errorf("in the end: %s", got)
+			t.Errorf(`final value = %s, want "xx"`, got)
 		}
 	})
 }
 
-// A call that goes on with newer data, because it asks another server, counts as one that was made on these: its caller's mark is theirs, and it
-// deletes what was not there before.
+// Before a fetch, a call switches to the newest data. It then behaves as if it had begun there: its caller gets the mark of that
+// data, and its earlier delete removes a key that was created in between.
 func TestNewerDataBeforeRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t)
 		w.deploy("p", "v1", 1)
 		c, other := w.client("p", "v1"), w.client("p", "v1")
 		call(t, c, "put", "b", "old")
-		call(t, c, "deleteAskGet", "a", "b") // shows that the function only reads
+		call(t, c, "deleteAskGet", "a", "b") // teaches the host that the function only reads
 		for _, puts := range []string{"a", "c"} {
 			got := make(chan string)
 			go func() {
@@ -188,7 +191,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 			call(t, other, "put", puts, "x")
 			w.runner.resume <- struct{}{}
 			if got := <-got; got != `"new"` {
-				t.Errorf("it reads %s", got)
+				t.Errorf(`the call read %s, want "new"`, got)
 			}
 			if puts == "a" {
 				if got := call(t, other, "get", "a"); got != "null" {
@@ -200,7 +203,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 				t.Helper()
 				s, ok := w.host.pool.Marks.Open(wire.ProjectID(c.Target.Project), marksOf(c)[len(marksOf(c))-1])
 				if !ok {
-					t.Fatal("not a mark")
+					t.Fatal("the client's newest mark does not decrypt")
 				}
 				return s
 			}
@@ -211,7 +214,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 	})
 }
 
-// A call that has asked another server cannot run again. So no call through any host changes what it has read.
+// A call that has fetched cannot be rerun, so writers on all hosts wait until it ends.
 func TestFetchingCallExcludesOtherWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -231,7 +234,8 @@ func TestFetchingCallExcludesOtherWriters(t *testing.T) {
 	})
 }
 
-// A call that computes for long among a stream of quick ones on another host ends after a few runs, and the stream goes on.
+// A long computation competes with a stream of quick writes through another host. It finishes after a bounded number of runs, and
+// delays a quick call by about one run at most.
 func TestSlowCallAmongQuickOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -267,7 +271,7 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 				}
 			}
 			if runs > someRuns+1 {
-				t.Errorf("the slow call has run %d times", runs)
+				t.Errorf("the slow call ran %d times, want at most %d", runs, someRuns+1)
 			}
 		}
 		over.Store(true)
@@ -277,13 +281,13 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 			t.Errorf("%d quick and 3 slow calls have added %d and %d", calls, x, slow)
 		}
 		if most := run + time.Second; longest > most {
-			t.Errorf("a quick call has waited for %v", longest)
+			t.Errorf("a quick call waited %v, want at most %v", longest, most)
 		}
 		t.Logf("%d quick calls beside 3 slow ones, the longest took %v", calls, longest)
 	})
 }
 
-// A writer whose host is gone holds up no other host.
+// A call that holds the write lock on a crashed host does not block writers on other hosts.
 func TestWriterOfADeadHostHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -301,7 +305,7 @@ func TestWriterOfADeadHostHoldsUpNobody(t *testing.T) {
 		s.entered()
 		s.kill(owner)
 		if d := took(func() { call(t, c, "add", "a") }); d > time.Second {
-			t.Errorf("a writer has waited for %v", d)
+			t.Errorf("a writer has waited for %v, want at most 1s", d)
 		}
 		s.resume()
 		writer.Wait()

@@ -56,16 +56,17 @@ func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
 			ledger := entries(t, c)
 			for _, name := range ledger {
 				if n := len(s.runner.fetches[name]); n != 1 {
-					t.Errorf("%d hosts: %s was charged %d times", hosts, name, n)
+					t.Errorf("%d hosts: %s was charged %d times, want once", hosts, name, n)
 				}
 			}
 			if len(ledger) != 80 || len(s.runner.fetches) != 80 || len(s.serving(c)) != 1 {
-				t.Errorf("%d hosts: %d entries for %d charges, from %d hosts", hosts, len(ledger), len(s.runner.fetches), len(s.serving(c)))
+				t.Errorf("%d hosts: %d entries for %d charges, from %d hosts, want 80 entries and 80 charges from 1 host", hosts, len(ledger), len(s.runner.fetches), len(s.serving(c)))
 			}
 		})
 	}
 }
 
+// When a project's owning host fails, another host takes over within seconds. The project returns when the host recovers.
 func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 	for name, c := range map[string]struct {
 		fault  int32
@@ -88,7 +89,7 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 					time.Sleep(100 * time.Millisecond)
 				}
 				if took := time.Since(began); took > c.within {
-					t.Errorf("the first call has succeeded after %v", took)
+					t.Errorf("the first call succeeded %v after the fault, want at most %v", took, c.within)
 				}
 
 				if owner.fault.CompareAndSwap(dead, dead) {
@@ -101,7 +102,7 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 					}
 				}
 				if got := entries(t, caller); got[0] != "before" || got[1] != "relayed" || !slices.Equal(s.serving(caller), []*machine{owner}) {
-					t.Errorf("the ledger has %q, and %d hosts serve it", got, len(s.serving(caller)))
+					t.Errorf("the ledger has %q, and %d hosts serve it, want both early entries, served only by the original owner", got, len(s.serving(caller)))
 				}
 			})
 		})
@@ -118,14 +119,15 @@ func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 		call(t, caller, "add", "first")
 		time.AfterFunc(longCall/2, func() { owner.fault.Store(dead) })
 		if _, err := caller.Call(t.Context(), "slow", args("second")); OutcomeOf(err) != OutcomeUnknown {
-			t.Errorf("the owner has died during the call: %v", err)
+			t.Errorf("the owner has died during the call: %v, want an unknown outcome", err)
 		}
 		if got := entries(t, caller); !slices.Equal(got, []string{"first"}) {
-			t.Errorf("the ledger has %q", got)
+			t.Errorf(`the ledger has %q, want only "first"`, got)
 		}
 	})
 }
 
+// A forged relay header does not make other hosts serve a call, which would bypass the caller's rate limit.
 func TestCallerCannotChooseItsHost(t *testing.T) {
 	inLedgerSite(t, 4, func(t *testing.T, s *ledgerSite) {
 		key := bytes.Repeat([]byte{1}, CallerKeySize)
@@ -160,7 +162,7 @@ func TestProjectWithoutDataRunsOnAllHosts(t *testing.T) {
 	})
 }
 
-// writeLoad lets 16 callers write to some projects for a while.
+// writeLoad lets 16 callers write to the given number of projects for the duration last.
 func writeLoad(t testing.TB, s *ledgerSite, projects int, last time.Duration) (tripsPerWrite, writesPerSecond float64) {
 	var clients []*Client
 	for i := range 16 {
@@ -170,7 +172,7 @@ func writeLoad(t testing.TB, s *ledgerSite, projects int, last time.Duration) (t
 		}
 		clients = append(clients, s.client(name, s.balancer()))
 		call(t, clients[i], "count", "first")
-		call(t, clients[i], "count", "second") // the store has moved under the heads
+		call(t, clients[i], "count", "second") // by now, the store uses the site's shared register
 	}
 	var writes atomic.Int64
 	var callers sync.WaitGroup
@@ -193,7 +195,7 @@ func TestRoundTripsForEachWrite(t *testing.T) {
 	for _, hosts := range []int{1, 2, 4} {
 		inLedgerSite(t, hosts, func(t *testing.T, s *ledgerSite) {
 			if trips, _ := writeLoad(t, s, 8, 100*time.Millisecond); trips > 2.5 {
-				t.Errorf("%d hosts make %.1f round trips for each write", hosts, trips)
+				t.Errorf("%d hosts make %.1f round trips for each write, want at most 2.5", hosts, trips)
 			}
 		})
 	}
@@ -220,7 +222,7 @@ func BenchmarkRoundTrips(b *testing.B) {
 	}
 }
 
-// Hosts that do not reach each other refuse what they cannot know, and run nothing twice.
+// A host refuses a call for the session of a host that it cannot reach, so that no call runs twice.
 func TestHostsThatDoNotReachEachOther(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
@@ -246,6 +248,6 @@ func TestHostsThatDoNotReachEachOther(t *testing.T) {
 		ran++
 	}
 	if got := call(t, s.client("p", "v1"), "get", "count"); len(got) != ran+2 {
-		t.Errorf("%d calls have added %s", ran, got)
+		t.Errorf("%d calls have added %s, want one x for each", ran, got)
 	}
 }

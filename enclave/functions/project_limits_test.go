@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// TestLimitsOfAProject: a project gets what its owner signed, within what the machine's operator allows, and others the defaults.
+// A project gets the limits that its owner signed, up to the operator's maximum. Unset limits have their defaults.
 func TestLimitsOfAProject(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner()}
@@ -42,20 +42,20 @@ func TestLimitsOfAProject(t *testing.T) {
 	o.refusedWith(ErrTooLarge, long, Settings{})
 	c = o.deploys(long, Settings{Limits: Limits{Bundle: 2 << 20, Arguments: 2 << 20}})
 	if _, err := c.Call(t.Context(), "echo", args(long)); err == nil {
-		t.Error("a caller who does not know of them sends large arguments")
+		t.Error("a client without Target.Arguments sent arguments above the default limit")
 	}
 	o.restarts()
 	c.HTTP.Transport = o
 	c.Target.Arguments = 2 << 20
 	if got := call(t, c, "echo", long); len(got) != len(long)+4 {
-		t.Errorf("%d bytes came back", len(got))
+		t.Errorf("echo returned %d bytes, want %d", len(got), len(long)+4)
 	}
 	c.Target.Code = HashCode([]byte("1"))
 	o.deploys("1", Settings{})
 	refused(t, c, CodeBadArguments, "echo", long)
 }
 
-// TestLimitsOfTheRunner: where the operator says nothing, projects get what the runner has, as ever.
+// Without Config.Largest, limits that a project does not set are left to the runner, and it cannot exceed the defaults.
 func TestLimitsOfTheRunner(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner()}

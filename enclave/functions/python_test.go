@@ -38,10 +38,10 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 	}
 	w.start()
 	if got := call(t, w.client("p", code), "one"); got != "1" {
-		t.Errorf("after a restart: %s", got)
+		t.Errorf("after a restart: %s, want 1", got)
 	}
 	if _, err := SignDeploymentWith(w.owner, "p", testRuntime, []byte(code), 2, Settings{Limits: Limits{Bundle: MaxCode}}); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("with a lower limit: %v", err)
+		t.Errorf("with a lower limit: %v, want ErrTooLarge", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 	w.deploy("p", code, 2)
 	count("12")
 	if _, err := w.client("new", code).Deploy(t.Context(), w.owner, "new", []byte(code), 1); !errors.Is(err, ErrQuota) || !strings.Contains(err.Error(), python.HashOf(archive).String()) {
-		t.Errorf("a new project with an interpreter that the host does not have: %v", err)
+		t.Errorf("a new project with an interpreter that the host does not have: %v, want ErrQuota with the interpreter's hash", err)
 	}
 
 	w.moveTo(new(persisttest.Table), "http://moved")

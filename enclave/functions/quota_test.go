@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// tryDeploy deploys and returns the enclave's refusal, if it is one.
+// tryDeploy deploys as the given owner, and returns the error instead of failing the test.
 func (w *world) tryDeploy(owner ed25519.PrivateKey, project, code string, sequence uint64) error {
 	w.t.Helper()
 	id, err := ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
@@ -48,7 +48,7 @@ func TestOnlyListedOwnersDeploy(t *testing.T) {
 	w.restart()
 	err := w.tryDeploy(w.owner, "p", "v1", 1)
 	if !errors.Is(err, ErrOwnerNotAllowed) || !strings.Contains(err.Error(), fmt.Sprintf("%x", w.owner.Public())) {
-		t.Errorf("a stranger: %v, want ErrOwnerNotAllowed with the key", err)
+		t.Errorf("an unlisted owner: %v, want ErrOwnerNotAllowed with the key", err)
 	}
 	if n := w.runner.loaded.Load(); n != 0 {
 		t.Errorf("the code of refused owners was loaded %d times", n)
@@ -58,11 +58,11 @@ func TestOnlyListedOwnersDeploy(t *testing.T) {
 	}
 	w.owner = listed
 	w.deploy("p", "v1", 1)
-	// Who leaves the list keeps the project and deploys no more.
+	// An owner who is removed from the list keeps the project, but cannot deploy any more.
 	w.cfg.Owners = w.cfg.Owners[:1]
 	w.restart()
 	if got := call(t, w.client("p", "v1"), "echo", "a"); got != `["a"]` {
-		t.Errorf("echo: %s", got)
+		t.Errorf(`echo: %s, want ["a"]`, got)
 	}
 	if err := w.tryDeploy(listed, "p", "v2", 2); !errors.Is(err, ErrOwnerNotAllowed) {
 		t.Errorf("after leaving the list: %v, want ErrOwnerNotAllowed", err)
@@ -83,9 +83,9 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 	}
 	w.deploy("a", "v2", 2)
 	if n := w.runner.loaded.Load(); n > 5 {
-		t.Errorf("%d programs were loaded: those of refused projects too", n)
+		t.Errorf("%d programs were loaded, want at most 5: refused deployments must load nothing", n)
 	}
-	// Another machine's project, moved here, takes a place as well.
+	// A project whose files were copied from another machine counts too.
 	other := newWorld(t)
 	other.owner = w.owner
 	other.deploy("moved", "v1", 1)
@@ -101,14 +101,14 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 	}
 	move(other.cfg.Files.(*persisttest.Files), files, "moved")
 	refused(t, w.client("moved", "v1"), CodeQuota, "echo")
-	// One that is moved away leaves its place at the next start.
+	// A project whose files were removed stops counting at the next start.
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
 	move(files, persisttest.NewFiles(), "b")
 	w.restart()
 	if got := call(t, w.client("moved", "v1"), "version"); got != `"v1"` {
-		t.Errorf("the moved project: %s", got)
+		t.Errorf(`the moved project: %s, want "v1"`, got)
 	}
 	w.restart()
 	refused(t, w.client("b", "v1"), CodeProjectNotFound, "echo")
@@ -117,6 +117,7 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 	}
 }
 
+// The host repairs a damaged list of projects, and refuses to start with an oversized one.
 func TestCatalogueIsParsedStrictly(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -124,10 +125,10 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 	w.deploy("a", "v1", 1)
 	good := files.Bytes(catalog.ListFile)
 	if len(good) != 32 {
-		t.Fatalf("the catalogue has %d bytes", len(good))
+		t.Fatalf("the catalogue has %d bytes, want 32 for one project id", len(good))
 	}
 	if worst := files.Crash(func(int) int { return 0 }); !bytes.Equal(worst.Bytes(catalog.ListFile), good) {
-		t.Error("a power loss takes the catalogue")
+		t.Error("the catalog's list did not survive a power loss")
 	}
 	for name, raw := range map[string][]byte{
 		"torn": append(good[:32:32], 1, 2, 3), "twice": append(good[:32:32], good...), "gone": nil, "a stranger's": make([]byte, 64),
@@ -135,14 +136,14 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 		files.Set(catalog.ListFile, raw)
 		w.restart()
 		if got := call(t, w.client("a", "v1"), "echo"); got != "[]" {
-			t.Errorf("%s: echo gives %s", name, got)
+			t.Errorf("%s: echo gives %s, want []", name, got)
 		}
 		w.restart()
 		if n, bytes := w.host.local.Disk.Totals(); n != 1 || bytes != fileBytes(files) {
 			t.Errorf("%s: %d projects of %d bytes, want one of %d", name, n, bytes, fileBytes(files))
 		}
-		if got := files.Bytes(catalog.ListFile); !bytes.HasPrefix(got, good) || len(got) >= 64 { // the next record covers a torn one
-			t.Errorf("%s: the catalogue is left with %d bytes", name, len(got))
+		if got := files.Bytes(catalog.ListFile); !bytes.HasPrefix(got, good) || len(got) >= 64 { // the next record overwrites a partial one
+			t.Errorf("%s: the catalogue is left with %d bytes, want only the record of project a", name, len(got))
 		}
 	}
 	files.Set(catalog.ListFile, make([]byte, 32*catalog.MaxListed+32))
@@ -151,7 +152,7 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 	}
 }
 
-// fileBytes is what the projects' files take, without the cards.
+// fileBytes returns the size of the projects' files, without their catalog entries.
 func fileBytes(files *persisttest.Files) (n int64) {
 	for _, name := range files.Names() {
 		if strings.HasPrefix(name, "project-") && !strings.HasSuffix(name, ".card") {
@@ -179,16 +180,16 @@ func TestDiskIsBounded(t *testing.T) {
 		written++
 	}
 	if n := fileBytes(files); written != 4 || n > 340_000 {
-		t.Errorf("%d values of 60 kB were written, the files have %d bytes of 340,000", written, n)
+		t.Errorf("%d values of 60 kB were written and the files have %d bytes, want 4 and at most 340000", written, n)
 	}
 	refused(t, greedy, CodeStorageFull, "put", "more", fill)
 	if got := call(t, greedy, "get", "3"); got != `"`+fill+`"` {
-		t.Error("a full disk took the project's data")
+		t.Error("a stored value changed when the disk became full")
 	}
 	if n := w.host.local.Disk.Size(wire.ProjectID(w.project("greedy"))); n < 240_000 || w.host.local.Disk.Size(wire.ProjectID(w.project("unknown"))) != 0 {
-		t.Errorf("the project's files are accounted for with %d bytes", n)
+		t.Errorf("the project's files are accounted for with %d bytes, want at least 240000, and 0 for an unknown project", n)
 	}
-	// A write that fails midway counts with what it left, and with nothing once that is undone.
+	// After a write has failed midway, the accounting still matches the files.
 	files.FailAt(1, false)
 	refused(t, w.client("other", "v1"), CodeStorage, "put", "k", fill[:2000])
 	files.FailAt(0, false)
@@ -203,8 +204,8 @@ func TestDiskIsBounded(t *testing.T) {
 	refused(t, w.client("greedy", "v1"), CodeStorageFull, "put", "more", fill)
 }
 
-// TestMemoryIsBounded: projects close by bytes, the longest unused first; what a call works with stays, and all that was
-// taken is given back.
+// When the memory budget is full, the host closes the least recently used projects, but none with a running call. All memory
+// returns to the budget in the end.
 func TestMemoryIsBounded(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -216,7 +217,7 @@ func TestMemoryIsBounded(t *testing.T) {
 		w.deploy(name, "v1", 1)
 		call(t, w.client(name, "v1"), "put", "k", big)
 		if used := budget.Used(); used > budget.Limit() || used < 900_000 {
-			t.Errorf("%d bytes of %d are in use", used, budget.Limit())
+			t.Errorf("%d bytes of %d are in use, want at least 900000, within the limit", used, budget.Limit())
 		}
 	}
 	if n := len(w.host.pool.Open()); n >= 6 || n < 2 {
@@ -224,10 +225,10 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 	for i := range 6 {
 		if got := call(t, w.client(fmt.Sprint("p", i), "v1"), "get", "k"); len(got) != 900_002 {
-			t.Errorf("project %d has %d bytes", i, len(got))
+			t.Errorf("project %d has %d bytes, want 900002", i, len(got))
 		}
 	}
-	// Two calls in flight that together leave no room: a third project waits its turn, and neither of the two suffers.
+	// Two projects with running calls fill the budget. A third is refused as busy, and the two stay open.
 	for _, name := range []string{"p0", "p1"} {
 		c := w.client(name, "v1")
 		call(t, c, "put", "k2", big)
@@ -236,15 +237,16 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 	e := refused(t, w.client("p2", "v1"), CodeBusy, "get", "k")
 	if !errors.Is(e, ErrBusy) {
-		t.Errorf("busy is %v", e)
+		t.Errorf("the refusal %v does not match ErrBusy", e)
 	}
 	for _, name := range []string{"p0", "p1"} {
 		if !slices.Contains(w.host.pool.Open(), wire.ProjectID(w.project(name))) {
-			t.Errorf("%s was closed under its call", name)
+			t.Errorf("%s was closed during its call", name)
 		}
 	}
 	w.resume()
 	w.resume()
+	// Failed calls and deployments must release their memory too. The last check shows that.
 	for _, function := range []string{"putThenThrow", "putAndSwallow", "put"} {
 		_, _ = w.client("p3", "v1").Call(t.Context(), function, args("k", big))
 	}
@@ -252,26 +254,26 @@ func TestMemoryIsBounded(t *testing.T) {
 		t.Error("broken code was deployed")
 	}
 	if err := w.tryDeploy(w.owner, "p3", "old", 1); !errors.Is(err, ErrStaleSequence) {
-		t.Errorf("an old deployment: %v", err)
+		t.Errorf("an old deployment: %v, want ErrStaleSequence", err)
 	}
-	// A store from the time of a higher limit counts with all it has.
+	// A store that exceeds a lowered limit stays readable, and counts with its full size.
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
 	w.cfg.ProjectBytes = 1 << 20
 	w.restart()
 	if got := call(t, w.client("p0", "v1"), "get", "k2"); len(got) != 900_002 || budget.Used() < 2*900_000 {
-		t.Errorf("a store over the limit: %d bytes read, %d accounted for", len(got), budget.Used())
+		t.Errorf("a store over the limit: %d bytes read, %d accounted for, want 900002 and at least 1800000", len(got), budget.Used())
 	}
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if used := budget.Used(); used != 0 {
-		t.Errorf("%d bytes are in use after the end", used)
+		t.Errorf("%d bytes are in use after Close, want 0", used)
 	}
 }
 
-// TestMoreProgramsLoadThanFitTheBudget: more programs are loaded at once than the budget has room for, as after a start, and each gets its turn.
+// If more programs load at once than fit into the budget, as after a start, they wait for each other and all succeed.
 func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -291,27 +293,27 @@ func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 			})
 		}
 		if err := crowd.Wait(); err != nil || w.host.cfg.Budget.Used() != 0 {
-			t.Errorf("%v, and %d bytes stay in use", err, w.host.cfg.Budget.Used())
+			t.Errorf("concurrent loads: %v, with %d bytes still in use, want success and 0", err, w.host.cfg.Budget.Used())
 		}
 	})
 }
 
-// TestWholeBudgetIsAvailableWhenIdle: all of the budget can be had when nothing is in use, and not a byte more.
+// A reservation of the whole budget evicts idle projects and succeeds. One byte more fails, without evicting anything.
 func TestWholeBudgetIsAvailableWhenIdle(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
 	w.deploy("p", "v1", 1)
 	all := w.host.cfg.Budget.Limit()
 	if err := w.host.pool.Reserve(t.Context(), all+1); err == nil || len(w.host.pool.Open()) != 1 {
-		t.Errorf("more than there is: %v, %d projects are open", err, len(w.host.pool.Open()))
+		t.Errorf("reserve more than the budget: %v, %d projects are open, want an error and 1", err, len(w.host.pool.Open()))
 	}
 	if err := w.host.pool.Reserve(t.Context(), all); err != nil || len(w.host.pool.Open()) != 0 {
-		t.Errorf("all there is: %v, %d projects are open", err, len(w.host.pool.Open()))
+		t.Errorf("reserve the whole budget: %v, %d projects are open, want success and 0", err, len(w.host.pool.Open()))
 	}
 	w.host.cfg.Budget.Release(all)
 }
 
-// TestOneProjectGetsHalfThePermits fills a project's share with calls that wait.
+// One project can hold at most half of the call permits, so other projects and deployments still get one.
 func TestOneProjectGetsHalfThePermits(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, func(c *Config) { c.MaxCalls = 4 })
@@ -327,13 +329,13 @@ func TestOneProjectGetsHalfThePermits(t *testing.T) {
 		t.Errorf("a third call of the project: %v, want busy", err)
 	}
 	call(t, w.client("q", "v1"), "echo")
-	w.deploy("p", "v2", 2) // its owner is not kept out
+	w.deploy("p", "v2", 2) // its owner can still deploy
 	w.resume()
 	w.resume()
 }
 
-// TestOneProjectRunsInHalfTheInstances: calls of one project wait for each other, and not those of another for them. What
-// waits and is given up never runs.
+// One project runs in at most half of the engine's instances, so its queue does not block other projects. A call that is cancelled
+// while it waits never runs.
 func TestOneProjectRunsInHalfTheInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -382,8 +384,8 @@ func TestOneProjectRunsInHalfTheInstances(t *testing.T) {
 	})
 }
 
-// TestStrangersStayWithinTheBudget: 64 strangers deploy small bundles that fill as much memory as a snapshot may hold, call
-// them so that instances stay, and the live heap is measured. Not parallel: it measures the heap.
+// The live heap stays near the budget while 64 owners deploy small bundles with the largest snapshots, and call them so that
+// instances stay. The test is not parallel, because it measures the heap.
 func TestStrangersStayWithinTheBudget(t *testing.T) {
 	testtier.Long(t)
 	if testing.Short() {
@@ -398,9 +400,9 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 	defer e.Close(t.Context())
 	w := newWorld(t, func(c *Config) {
 		c.Runner, c.Budget, c.ProjectBytes = NewRunner(e), budget, 32<<20
-		c.Files = persist.Dir(t.TempDir()) // in memory they would count
+		c.Files = persist.Dir(t.TempDir()) // files in memory would count as heap
 	})
-	w.host.pool.WorthKeeping = time.Hour // on slow machines too, nothing but the projects is written
+	w.host.pool.WorthKeeping = time.Hour // no images are written, even on slow machines
 	before := liveHeap()
 	if err := w.tryDeploy(w.owner, "p", `globalThis.x = new Uint8Array(56 << 20).fill(1); export function f() {}`, 1); !errors.Is(err, engine.ErrSnapshot) ||
 		!strings.Contains(err.Error(), "8 MiB") {
@@ -413,23 +415,23 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 		owners = append(owners, w.owner)
 		w.deploy("p", code, 1)
 		if got := call(t, w.client("p", code), "f"); got != fmt.Sprint(7<<20) {
-			t.Fatalf("stranger %d: %s", i, got)
+			t.Fatalf("call of owner %d = %s, want the array's length", i, got)
 		}
 		if used := budget.Used(); used > limit {
 			t.Fatalf("%d bytes of %d are in use", used, limit)
 		}
 	}
 	grown := liveHeap() - before
-	t.Logf("64 strangers: %d MiB of live heap, %d MiB of the budget's %d MiB", grown>>20, budget.Used()>>20, limit>>20)
+	t.Logf("64 owners: %d MiB of live heap, %d MiB of the budget's %d MiB", grown>>20, budget.Used()>>20, limit>>20)
 	if grown > limit+limit/4 {
-		t.Errorf("64 strangers hold %d bytes of live heap under a budget of %d", grown, limit)
+		t.Errorf("64 owners hold %d bytes of live heap, want at most a quarter above the budget of %d", grown, limit)
 	}
 	if grown < 8<<20 {
 		t.Errorf("only %d bytes are held: this does not measure what it should", grown)
 	}
-	w.owner = owners[0] // and the first is served again
+	w.owner = owners[0] // the first project was evicted, and must load again
 	if got := call(t, w.client("p", code), "f"); got != fmt.Sprint(7<<20) {
-		t.Fatalf("the first stranger: %s", got)
+		t.Fatalf("second call of the first owner = %s, want the array's length", got)
 	}
 }
 
@@ -441,7 +443,7 @@ func liveHeap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// TestCodeThatNoLongerLoadsIsReplaced: a lowered limit stops the code, not its owner.
+// If deployed code no longer loads, for example after a limit was lowered, the owner can still replace it and keep the data.
 func TestCodeThatNoLongerLoadsIsReplaced(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -451,7 +453,7 @@ func TestCodeThatNoLongerLoadsIsReplaced(t *testing.T) {
 	w.restart()
 	refused(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
 	if err := w.tryDeploy(w.owner, "p", "v2", 2); !errors.Is(err, engine.ErrSnapshot) {
-		t.Errorf("code that does not load: %v", err)
+		t.Errorf("code that does not load: %v, want ErrSnapshot", err)
 	}
 	w.runner.fail.Store(false)
 	w.restart()
@@ -462,6 +464,6 @@ func TestCodeThatNoLongerLoadsIsReplaced(t *testing.T) {
 	refused(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
 	w.deploy("p", "v2", 2)
 	if got := call(t, w.client("p", "v2"), "get", "k"); got != `"kept"` {
-		t.Errorf("the data: %s", got)
+		t.Errorf(`value after the replacement = %s, want "kept"`, got)
 	}
 }

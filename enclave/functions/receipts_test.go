@@ -41,14 +41,14 @@ func TestPresentReceiptsReopensAStoreThatHasStopped(t *testing.T) {
 
 		diverged.Store(true)
 		if err := s.host0().pool.PresentReceipts(t.Context(), id); !errors.Is(err, persist.ErrConflict) {
-			t.Fatalf("while the register has another state: %v", err)
+			t.Fatalf("while the register has another state: %v, want ErrConflict", err)
 		}
 		diverged.Store(false)
 		if err := s.host0().pool.PresentReceipts(t.Context(), id); err != nil {
 			t.Fatalf("after the register agrees again: %v", err)
 		}
 		if got := call(t, s.client("p", "v1"), "get", "k"); got != `"v"` {
-			t.Errorf("the project has %s", got)
+			t.Errorf(`the project has %s, want "v"`, got)
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// tripper is a host that does what it wants with requests.
+// tripper adapts a function to http.RoundTripper. Tests use it to play the untrusted host.
 type tripper func(*http.Request) (*http.Response, error)
 
 func (t tripper) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
@@ -55,21 +55,22 @@ func TestOutcomes(t *testing.T) {
 			c.HTTP = &http.Client{Transport: tc.host}
 			err := (&Project{Client: c}).Call(t.Context(), tc.function, []any{"a"}, nil)
 			if (err == nil) != (tc.want == nil) {
-				t.Fatal(err)
+				t.Fatalf("Call = %v, want the errors %v", err, tc.want)
 			}
 			for _, e := range all {
 				if errors.Is(err, e) != slices.Contains(tc.want, e) {
-					t.Errorf("%v: matches %q: %v", err, e, errors.Is(err, e))
+					t.Errorf("errors.Is(%v, %q) = %t, want matches for exactly %v", err, e, errors.Is(err, e), tc.want)
 				}
 			}
 		})
 	}
 	sealed := &CallError{Code: CodeBusy}
 	if !errors.Is(sealed, ErrBusy) || errors.Is(sealed, ErrUnknown) || errors.Is(sealed, ErrRefused) {
-		t.Error("the runtime's own word that it is busy is not what it says")
+		t.Error("an encrypted busy refusal must match ErrBusy, and neither ErrUnknown nor ErrRefused")
 	}
 }
 
+// forged delivers each POST, and replaces its reply with one that does not decrypt.
 func forged(host http.RoundTripper) tripper {
 	return func(r *http.Request) (*http.Response, error) {
 		resp, err := host.RoundTrip(r)
@@ -80,6 +81,7 @@ func forged(host http.RoundTripper) tripper {
 	}
 }
 
+// twice delivers each POST twice, and returns the second response.
 func twice(host http.RoundTripper) tripper {
 	return func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodPost {
@@ -96,8 +98,8 @@ func twice(host http.RoundTripper) tripper {
 	}
 }
 
-// TestRefusedAfterItRan: a host delivers a call that has run once more, when there is another reason to refuse it. The refusal does not say
-// that nothing has happened.
+// The untrusted host replays a call that has run, after other code was deployed. The reply must report an unknown outcome, not a
+// code mismatch, which would imply that nothing happened.
 func TestRefusedAfterItRan(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
@@ -117,12 +119,11 @@ func TestRefusedAfterItRan(t *testing.T) {
 	}
 	w.deploy("p", "v2", 2)
 	if err := deliver(); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
-		t.Errorf("a call that has run is refused with %v", err)
+		t.Errorf("a call that has run is refused with %v, want ErrUnknown", err)
 	}
 }
 
-// TestRefusedForGood: a host has a call refused, and delivers it again when nothing speaks against it any more. Whoever was told that it has not
-// happened may have made it again.
+// A refused call stays refused, even if it is replayed after the reason has gone. Its caller may have repeated it in the meantime.
 func TestRefusedForGood(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
@@ -139,18 +140,18 @@ func TestRefusedForGood(t *testing.T) {
 	}
 	w.deploy("p", "v2", 2)
 	if err := deliver(); !errors.Is(err, ErrCodeHashMismatch) || !errors.Is(err, ErrRefused) {
-		t.Fatalf("other code is in force: %v", err)
+		t.Fatalf("call while other code is deployed: %v, want a refusal with ErrCodeHashMismatch", err)
 	}
 	w.deploy("p", "v1", 3)
 	if err := deliver(); !errors.Is(err, ErrDuplicate) {
 		t.Errorf("a refused call, delivered again: %v, want ErrDuplicate", err)
 	}
 	if got := call(t, c, "get", "n"); got != "null" {
-		t.Errorf("a refused call has left %s", got)
+		t.Errorf("a refused call has left %s, want null", got)
 	}
 }
 
-// relapsing is a host that lets the first call run, waits, starts the runtime again, and delivers the call once more.
+// relapsing returns a transport that delivers the first POST, calls wait, restarts the runtime, and delivers that POST again.
 func relapsing(t *testing.T, w *world, wait func()) tripper {
 	done := false
 	return func(r *http.Request) (*http.Response, error) {
@@ -171,8 +172,7 @@ func relapsing(t *testing.T, w *world, wait func()) tripper {
 	}
 }
 
-// TestRestartMakesNoSecondCall: a runtime that was started again does not know what has run before. The client does not take its refusal for a
-// word that nothing has happened.
+// A restarted runtime does not know which calls ran before. So the client treats its stale-session refusal as an unknown outcome.
 func TestRestartMakesNoSecondCall(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t)
@@ -183,18 +183,18 @@ func TestRestartMakesNoSecondCall(t *testing.T) {
 		return c
 	}
 	if err := (&Project{Client: open(true)}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v, want ErrUnknown", err)
+		t.Errorf("call that was replayed after a restart: %v, want ErrUnknown", err)
 	}
 	if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
-		t.Errorf("one call has left %s", got)
+		t.Errorf(`one call has left %s, want "x"`, got)
 	}
-	// A client that repeats it says at least that the refusal of the second time is not about the first.
+	// If a client retries and the retry is refused, the outcome of the first attempt is still unknown.
 	if _, err := open(false).Call(t.Context(), "putThenThrow", args("n", "y")); !errors.Is(err, ErrUnknown) {
 		t.Errorf("a refusal after a repetition: %v, want ErrUnknown", err)
 	}
 }
 
-// TestRestartStartsNothingTwice: what a runtime has accepted for later, it knows after a restart.
+// A runtime remembers accepted asynchronous calls across a restart, so a retry starts no second one.
 func TestRestartStartsNothingTwice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -205,14 +205,14 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 			c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() { time.Sleep(time.Second) })}
 			id, err := c.Start(t.Context(), "add", args("n"))
 			if errors.Is(err, ErrUnknown) != once || err != nil && !once {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: Start = %v, want ErrUnknown with Once, and success without", name, err)
 			}
 			synctest.Wait()
 			if _, err := c.Result(t.Context(), id); err != nil {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: Result: %v", name, err)
 			}
 			if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
-				t.Errorf("%s: one call has left %s", name, got)
+				t.Errorf(`%s: one call has left %s, want "x"`, name, got)
 			}
 		}
 	})
@@ -247,7 +247,7 @@ func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 			t.Errorf("an accepted call is refused the second time: %v, want ErrUnknown", err)
 		}
 		if got := call(t, w.client("p", "v2"), "get", "n"); got != `"xx"` {
-			t.Errorf("two calls have left %s", got)
+			t.Errorf(`two calls have left %s, want "xx"`, got)
 		}
 	})
 }

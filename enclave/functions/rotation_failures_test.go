@@ -26,7 +26,7 @@ func TestRotationReopensAStoreThatHasStopped(t *testing.T) {
 				t.Fatalf("after a failure of step %d, the rotation has not finished: %v", step, err)
 			}
 			if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
-				t.Errorf("after a failure of step %d, the project has %s", step, got)
+				t.Errorf(`after a failure of step %d, the project has %s, want "v"`, step, got)
 			}
 		})
 	}

@@ -40,6 +40,7 @@ type rotating struct {
 	policy *workloadkeystest.Policy
 }
 
+// inFilesAndTable runs a test twice in fake time: with projects in files, and in a table.
 func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
 	for _, place := range []string{"files", "table"} {
 		t.Run(place, func(t *testing.T) {
@@ -60,7 +61,8 @@ func newRotating(t *testing.T, table bool) *rotating {
 	return r
 }
 
-// settle lets the hosts notice what approvers have done, and finish. Callers then have the newest key.
+// settle waits until the hosts have noticed changes of the key versions and have re-encrypted their projects. New clients then use
+// the newest invocation key.
 func (r *rotating) settle() {
 	time.Sleep(3 * time.Minute)
 	for _, w := range r.hosts {
@@ -96,7 +98,7 @@ func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
 		r.deploy("p", "v2", 2)
 		r.deploy("idle", "v1", 1)
 		call(t, r.client("idle", "v1"), "put", "k", "sleeps")
-		for i := range 6 { // more than calls wait for
+		for i := range 6 { // more data than the host re-encrypts while it holds calls back
 			call(t, r.client("p", "v2"), "put", fmt.Sprint(i), strings.Repeat("x", 800_000))
 		}
 		keys := func() string { return call(t, r.client("p", "v2"), "key") + call(t, r.client("p", "v2"), "codeKey") }
@@ -107,7 +109,7 @@ func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
 		second := call(t, r.client("p", "v2"), "keyAt", "2")
 		r.rotateAndRetire()
 		if keys() != before || !strings.HasPrefix(before, call(t, r.client("p", "v2"), "keyAt", "1")) {
-			t.Error("the functions have other keys")
+			t.Error("the project key or the code key changed in the rotations")
 		}
 		if got := call(t, r.client("p", "v2"), "keyAt", "2"); got != second || strings.Contains(before, got) {
 			t.Error("version 2 of the project's key has changed, or is version 1")
@@ -130,7 +132,7 @@ func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
 		}
 		r.policy.Rotate()
 		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), "store functions/") {
-			t.Fatalf("a retirement while the host is down: %v", err)
+			t.Fatalf("a retirement while the host is down: %v, want an error that names the host's store", err)
 		}
 		r.boot()
 		if err := r.policy.Retire(); err != nil {
@@ -139,7 +141,7 @@ func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
 	})
 }
 
-// A project that cannot move keeps the old version alive, and moves when it can.
+// A project that cannot be re-encrypted blocks the retirement of its key version. Re-encryption resumes when the disk works again.
 func TestFullDiskHoldsUpARetirement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -150,7 +152,7 @@ func TestFullDiskHoldsUpARetirement(t *testing.T) {
 		r.policy.Rotate()
 		r.settle()
 		if r.policy.Retire() == nil {
-			t.Fatal("the version is retired although the project has not moved")
+			t.Fatal("the version was retired before the project was re-encrypted")
 		}
 		files.FailAt(0, false)
 		r.settle()
@@ -159,12 +161,13 @@ func TestFullDiskHoldsUpARetirement(t *testing.T) {
 		}
 		r.boot()
 		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
-			t.Error(got)
+			t.Errorf(`value after the retirement = %s, want "v"`, got)
 		}
 	})
 }
 
-// People accept a copy from before a rotation that has finished. The host takes the old version back, and moves the copy.
+// Operators accept a restored copy from before a finished rotation. The host holds the old key version again, and re-encrypts the
+// copy.
 func TestRestoredProjectMovesAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -182,30 +185,32 @@ func TestRestoredProjectMovesAgain(t *testing.T) {
 		r.cfg.Files = old
 		r.boot()
 		if err := r.policy.Retire(); err != nil || len(r.policy.Holds()) != 1 {
-			t.Fatal(err, r.policy.Holds())
+			t.Fatalf("Retire = %v with the holds %v, want success and one hold", err, r.policy.Holds())
 		}
 		r.boot()
 		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"old"` {
-			t.Error(got)
+			t.Errorf(`restored value after the retirement = %s, want "old"`, got)
 		}
 	})
 }
 
+// After a forced retirement, a function that asks for the lost project key gets an error, never a different key.
 func TestForcedRetirementGivesNoOtherKey(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		r.deploy("p", "v1", 1)
 		r.policy.Rotate()
-		r.policy.RetireUnsafe() // the project is open, and gets to version 2 with the key in its memory
+		r.policy.RetireUnsafe() // the open project is still re-encrypted, with the store key in memory
 		r.settle()
 		r.boot()
 		if res, err := r.client("p", "v1").Call(t.Context(), "key", args()); err == nil {
-			t.Errorf("the key is retired, and the call gives %s", res.Value)
+			t.Errorf("the key is retired, and the call gives %s, want an error", res.Value)
 		}
 		call(t, r.client("p", "v1"), "keyAt", "2")
 	})
 }
 
-// Each host has a store of its own for such a project, so only the cluster can tell a new host the version.
+// Each host has its own store for a project without data, so the cluster pins the project key's version for new hosts. The pin
+// blocks a retirement until the project is deleted.
 func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -221,7 +226,7 @@ func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 			t.Error("the new host gives another key")
 		}
 		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), records.ProjectKeyName(wire.ProjectID(r.project("p")))) {
-			t.Errorf("a retirement: %v", err)
+			t.Errorf("Retire = %v, want an error that names the pinned key", err)
 		}
 		if _, err := r.owned().Delete(t.Context(), r.owner, "p"); err != nil {
 			t.Fatal(err)
@@ -232,14 +237,15 @@ func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 	})
 }
 
-// otherHost starts a host of the same runtime on other files, and returns the files of the one before.
+// otherHost replaces the host with one of the same runtime on other files, and returns the previous files.
 func (r *rotating) otherHost(files persist.Files) (before persist.Files) {
 	before, r.cfg.Files = r.cfg.Files, files
 	r.boot()
 	return before
 }
 
-// The second host's store begins with version 2, and its functions get version 1. The next rotation must copy that one.
+// The second host's store is created under version 2, while its functions get the pinned version 1. The next rotation must
+// preserve the pinned keys.
 func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -261,7 +267,8 @@ func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
 	})
 }
 
-// No function has asked for a key, or one has under a release without pins. The first call after the rotation goes to a new host.
+// A rotation pins the keys of a project that has no pins yet: no function has asked for a key, or only under a release without
+// pins. So a new host that gets the first call returns the same keys as the old one.
 func TestProjectWithoutDataGetsItsPinsInARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const code = "getProjectKey getCodeKey"
@@ -311,17 +318,17 @@ func TestUnreadableProjectHoldsUpARetirement(t *testing.T) {
 		r.policy.Rotate()
 		r.settle()
 		if r.policy.Retire() == nil {
-			t.Fatal("the version is retired although the project has not moved")
+			t.Fatal("the version was retired before the project was re-encrypted")
 		}
 		files.broken.Store(false)
 		r.rotateAndRetire()
 		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
-			t.Error(got)
+			t.Errorf(`value after the retirement = %s, want "v"`, got)
 		}
 	})
 }
 
-// The catalogue learns of a copied project at its first call. The rotation comes before that.
+// A rotation re-encrypts a project whose files were copied in, even before its first call has added it to the catalog.
 func TestCopiedProjectFollowsARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, dir := newRotating(t, false), t.TempDir()
@@ -339,12 +346,13 @@ func TestCopiedProjectFollowsARotation(t *testing.T) {
 		}
 		r.otherHost(second)
 		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
-			t.Error(got)
+			t.Errorf(`value after the retirement = %s, want "v"`, got)
 		}
 	})
 }
 
-// The store is under version 2 from its next commit on. But it has no copy of the functions' keys yet.
+// A backup during a rotation still needs version 1. The store uses version 2 from its next commit on, but has no copy of the
+// functions' keys yet.
 func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		oldestKey := func() uint64 {
@@ -361,16 +369,17 @@ func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
 		}
 		call(t, r.client("p", "v1"), "put", "k", "v")
 		if got := oldestKey(); got != 1 {
-			t.Errorf("during the rotation, the backup ends with version %d", got)
+			t.Errorf("during the rotation, the backup's oldest key version is %d, want 1", got)
 		}
 		r.settle()
 		if got := oldestKey(); got != 2 {
-			t.Errorf("after the rotation, the backup ends with version %d", got)
+			t.Errorf("after the rotation, the backup's oldest key version is %d, want 2", got)
 		}
 	})
 }
 
-// A build that has handed its projects over runs the handover at each start, with keys that have not asked the cluster yet.
+// The handover runs again at each start, with a key source that has not contacted the cluster yet. That must work after version 1
+// is retired.
 func TestHandoverAfterARetirement(t *testing.T) {
 	t.Parallel()
 	policy := workloadkeystest.NewPolicy("p")
@@ -382,7 +391,8 @@ func TestHandoverAfterARetirement(t *testing.T) {
 	}
 }
 
-// The project "beside" has no data, and began at another host.
+// A handover preserves versioned project keys, and the key of a project without data ("beside") that was first deployed on another
+// host.
 func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newEstate(t, true)
@@ -398,7 +408,7 @@ func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
 			t.Fatal(err)
 		}
 		if moved, left, err := e.hands(e.files()); err != nil || moved != 2 || left != 0 {
-			t.Fatalf("%d moved, %d left, %v", moved, left, err)
+			t.Fatalf("handover: %d moved, %d left, %v, want 2 moved and 0 left", moved, left, err)
 		}
 		e.boots(e.files(), e.policy)
 		if call(t, e.client("p", "v1"), "keyAt", "1") != key {
@@ -425,7 +435,7 @@ func TestMoveIntoATableDuringARotation(t *testing.T) {
 		r.settle()
 		want := map[workloadkeys.Holder]uint64{{Kind: workloadkeys.Store, Name: tableHolder}: 2}
 		if err := r.policy.Retire(); err != nil || fmt.Sprint(r.policy.Holds()) != fmt.Sprint(want) {
-			t.Fatal(err, r.policy.Holds())
+			t.Fatalf("Retire = %v with the holds %v, want success with %v", err, r.policy.Holds(), want)
 		}
 		r.boot()
 		if call(t, r.client("p", "v1"), "key") != key {
@@ -434,7 +444,8 @@ func TestMoveIntoATableDuringARotation(t *testing.T) {
 	})
 }
 
-// A host that is down has put a project into the Table. Another host has that project in its files still. Those files are not the Table's store.
+// A stopped host has put a project into the table, and another host still has a project with the same id in files. The rotation
+// must not mistake those files for the table's store, which still needs version 1.
 func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, table := newRotating(t, false), new(persisttest.Table)
@@ -452,12 +463,12 @@ func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
 		r.settle()
 		holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: tableHolder}
 		if needs := r.policy.Holds()[holder]; needs != 1 {
-			t.Errorf("the Table has a store on version 1, and holds version %d", needs)
+			t.Errorf("the table holds version %d, want 1 because one of its stores still needs it", needs)
 		}
 		r.moveAll()
 		r.settle()
 		if needs := r.policy.Holds()[holder]; needs != 2 {
-			t.Errorf("after the move, the Table holds version %d", needs)
+			t.Errorf("after the move, the Table holds version %d, want 2", needs)
 		}
 	})
 }
@@ -489,7 +500,8 @@ func (f *failingTable) Remove(ctx context.Context, store string) error {
 	return f.Table.Remove(ctx, store)
 }
 
-// The hosts of a build have their projects in a database. The handover is stopped at each change of the database and of the disk, and goes on.
+// The handover of projects in a database is interrupted at each write to the database or the disk, and then resumed. Data and keys
+// survive, and the old build cannot open the old database.
 func TestHandoverOfATable(t *testing.T) {
 	t.Parallel()
 	for stop, stopped := 1, true; stopped; stop++ {
@@ -526,7 +538,7 @@ func TestHandoverOfATable(t *testing.T) {
 				got += call(t, e.client(name, "v1"), "get", "k") + call(t, e.client(name, "v1"), "key")
 			}
 			if got != want || len(e.host.InFiles()) > 0 {
-				t.Errorf("after a stop at %d: %s, and %d projects are in files", stop, got, len(e.host.InFiles()))
+				t.Errorf("after a stop at %d: got %s with %d projects in files, want %s and none", stop, got, len(e.host.InFiles()), want)
 			}
 			build := catalog.Config{Keys: workloadkeys.Of(e.build.keys), Registers: byWireID(e.build.register)}
 			if _, err := catalog.OpenTable(t.Context(), &build, before, false); !stores.WentOn(err) {
@@ -536,7 +548,8 @@ func TestHandoverOfATable(t *testing.T) {
 	}
 }
 
-// Somebody mounts a snapshot from before a retirement. The real disk is on version 2, and must keep it.
+// A host runs on a disk snapshot from before a retirement. It must not report the next rotation as finished, because the real disk
+// still needs version 2.
 func TestOldSnapshotFinishesNoRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -548,12 +561,13 @@ func TestOldSnapshotFinishesNoRotation(t *testing.T) {
 		r.policy.Rotate()
 		r.settle()
 		if r.policy.Retire() == nil {
-			t.Error("version 2 is retired, and no store has moved")
+			t.Error("version 2 was retired although no store was re-encrypted")
 		}
 	})
 }
 
-// A rotation pins a key only if the code has the text "getProjectKey". Python and modules say project_key, and later code is not known yet.
+// All hosts agree on the project key even if the rotation did not pin it. A rotation pins a key only if the code has the text
+// "getProjectKey", but Python and modules say project_key, and later code is not known yet.
 func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
 	for name, c := range map[string]struct{ before, after string }{
 		"control":            {"getProjectKey", "getProjectKey"},
@@ -582,7 +596,8 @@ func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
 	}
 }
 
-// Its functions have had the key without a pin, and callers may keep what they have encrypted.
+// A project that switches to "data: none" keeps its key on all hosts. Its functions used that key without a pin, and callers may
+// still have data encrypted with it.
 func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotating(t, false)
@@ -603,7 +618,7 @@ func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 	})
 }
 
-// unpinnable is a cluster that records no pins for now.
+// unpinnable is a key source whose Pin always fails with ErrWaiting.
 type unpinnable struct{ *workloadkeystest.Keys }
 
 func (unpinnable) Pin(context.Context, string, uint64) (uint64, error) {

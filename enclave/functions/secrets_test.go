@@ -51,7 +51,8 @@ func (w *world) wantSecret(project, code, want string) {
 	}
 }
 
-// secretOrder seals an order to set KEY, and returns the function that delivers it. Change runs after the signing.
+// secretOrder seals an order to set the secret KEY, and returns a function that delivers it. If change is not nil, it alters the
+// order after signing.
 func (w *world) secretOrder(value string, version uint64, change func(*wire.OrderMessage)) (deliver func() Code) {
 	m := must(wire.SignOrder(w.owner, testRuntime, wire.Session(w.host.session()),
 		wire.OrderMessage{Do: wire.OrderPutSecrets, Project: "p", After: version, Secrets: []wire.Secret{{Name: "KEY", Value: []byte(value)}}}))
@@ -72,7 +73,7 @@ func TestSecretsOfAProject(t *testing.T) {
 		c.Files, c.Logger = persist.Dir(dir), slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrProjectNotFound) {
-		t.Errorf("before a deployment: %v", err)
+		t.Errorf("before a deployment: %v, want ErrProjectNotFound", err)
 	}
 	w.deploy("p", "v1", 1)
 	w.deploy("q", "v1", 1)
@@ -84,7 +85,7 @@ func TestSecretsOfAProject(t *testing.T) {
 	w.restart()
 	w.wantSecret("p", "v2", `"hunter2"`)
 	if list, err := w.owned().Secrets(t.Context(), w.owner, "p"); err != nil || len(list) != 1 || list[0].Name != "KEY" || list[0].Bytes != 7 {
-		t.Errorf("the list: %+v, %v", list, err)
+		t.Errorf("Secrets = %+v, %v, want only KEY with 7 bytes", list, err)
 	}
 	for _, name := range must(filepath.Glob(filepath.Join(dir, "*"))) {
 		if raw := must(os.ReadFile(name)); bytes.Contains(raw, []byte("hunter2")) || bytes.Contains(raw, []byte("secret/KEY")) {
@@ -92,7 +93,7 @@ func TestSecretsOfAProject(t *testing.T) {
 		}
 	}
 	if err := w.owned().DeleteSecrets(t.Context(), w.owner, "p", "KEY", "TYPO"); OutcomeOf(err) != OutcomeNotHappened {
-		t.Errorf("deleting a secret that is not there: %v", err)
+		t.Errorf("deleting a secret that is not there: %v, want OutcomeNotHappened", err)
 	}
 	w.wantSecret("p", "v2", `"hunter2"`)
 	if err := w.owned().DeleteSecrets(t.Context(), w.owner, "p", "KEY"); err != nil {
@@ -100,7 +101,7 @@ func TestSecretsOfAProject(t *testing.T) {
 	}
 	w.wantSecret("p", "v2", `null`)
 	if w.host.Close(); strings.Contains(log.String(), "hunter2") || strings.Contains(log.String(), "KEY") {
-		t.Errorf("the host's log: %s", &log)
+		t.Errorf("the host's log leaks the secret's name or value: %s", &log)
 	}
 }
 
@@ -111,14 +112,14 @@ func TestLimitsOfSecrets(t *testing.T) {
 	large := strings.Repeat("x", client.MaxSecret)
 	for _, name := range []string{"", "1A", "A-B", "A/B", "é", strings.Repeat("A", 129)} {
 		if err := w.putSecret(name, "x"); !errors.Is(err, ErrFormat) {
-			t.Errorf("the name %q: %v", name, err)
+			t.Errorf("the name %q: %v, want ErrFormat", name, err)
 		}
 	}
 	if err := w.putSecret("A", large+"x"); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("one byte too many: %v", err)
+		t.Errorf("one byte too many: %v, want ErrTooLarge", err)
 	}
 	if code := w.secretOrder(large+"x", 1, nil)(); code != CodeBadOrder {
-		t.Errorf("one byte too many, from a client that does not check: %s", code)
+		t.Errorf("one byte too many, from a client that does not check: %s, want CodeBadOrder", code)
 	}
 	for _, name := range []string{"A", "B", "C", "D", "D"} {
 		if err := w.putSecret(name, large); err != nil {
@@ -126,7 +127,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 		}
 	}
 	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrQuota) {
-		t.Errorf("one byte too many for the project: %v", err)
+		t.Errorf("one byte too many for the project: %v, want ErrQuota", err)
 	}
 	w.wantSecret("p", "v1", `null`)
 	empty := map[string][]byte{}
@@ -134,17 +135,18 @@ func TestLimitsOfSecrets(t *testing.T) {
 		empty[fmt.Sprint("N", i)] = nil
 	}
 	if err := w.owned().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, ErrQuota) {
-		t.Errorf("one name too many: %v", err)
+		t.Errorf("one name too many: %v, want ErrQuota", err)
 	}
 }
 
+// The untrusted host cannot set a secret by replaying, delaying or altering the owner's orders.
 func TestHostCannotChooseASecret(t *testing.T) {
 	t.Parallel()
 	w := newSite(t, 1).world
 	w.deploy("p", "v1", 1)
 	held, first := w.secretOrder("held back", 1, nil), w.secretOrder("first", 1, nil)
 	if code := first(); code != "" {
-		t.Fatal(code)
+		t.Fatalf("the first order was refused with %s, want success", code)
 	}
 	w.setSecret("second")
 	for _, attack := range []struct {
@@ -158,12 +160,12 @@ func TestHostCannotChooseASecret(t *testing.T) {
 		{w.secretOrder("x", 1, func(m *wire.OrderMessage) { m.After = 3 }), CodeBadSignature},
 	} {
 		if code := attack.deliver(); code != attack.want {
-			t.Errorf("got %q, want %s", code, attack.want)
+			t.Errorf("replayed, delayed or altered order: got %q, want %s", code, attack.want)
 		}
 	}
 	stranger := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	if err := w.owned().PutSecrets(t.Context(), stranger, "p", map[string][]byte{"KEY": {1}}); !errors.Is(err, ErrProjectNotFound) {
-		t.Errorf("another owner: %v", err)
+		t.Errorf("another owner: %v, want ErrProjectNotFound", err)
 	}
 	w.wantSecret("p", "v1", `"second"`)
 
@@ -171,7 +173,7 @@ func TestHostCannotChooseASecret(t *testing.T) {
 	must(w.owned().Delete(t.Context(), w.owner, "p"))
 	w.deploy("p", "v1", 2)
 	if code := held(); code != CodeStaleSequence {
-		t.Errorf("an order from before the deletion: %q", code)
+		t.Errorf("an order from before the deletion: %q, want CodeStaleSequence", code)
 	}
 	w.wantSecret("p", "v1", `null`)
 }
@@ -189,7 +191,7 @@ func TestOldSecretIsNotPutBack(t *testing.T) {
 	refused(t, w.client("p", "v1"), CodeStorageRolledBack, "secret", "KEY")
 }
 
-// A function that writes begins on a guess of the state, and must get the new value, too.
+// Every host sees a changed secret at once. That includes writing functions, which start optimistically on cached state.
 func TestSecretChangesOnEveryHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
@@ -199,7 +201,7 @@ func TestSecretChangesOnEveryHost(t *testing.T) {
 			s.hosts[i%3].setSecret(fmt.Sprint(i))
 			for _, w := range s.hosts {
 				if got := w.callAt("p", "v1", function, "KEY"); got != fmt.Sprintf(`"%d"`, i) {
-					t.Errorf("%s after change %d: %s", function, i, got)
+					t.Errorf("%s after change %d: %s, want the number of that change", function, i, got)
 				}
 			}
 		}
@@ -217,16 +219,16 @@ func TestSecretsNeedDataAndNewCode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := w.putSecret("KEY", "x"); !strings.Contains(fmt.Sprint(err), "data: none") {
-		t.Errorf("a secret for a project without data: %v", err)
+		t.Errorf(`a secret for a project without data: %v, want an error that names "data: none"`, err)
 	}
 	w.deploy("p", "v1", 2)
 	w.setSecret("x")
 	if err := withoutData(3); !strings.Contains(fmt.Sprint(err), "data: none") {
-		t.Errorf("a project with secrets gives up its data: %v", err)
+		t.Errorf(`deploy a project with secrets without data: %v, want an error that names "data: none"`, err)
 	}
 	w.edit("p", func(tx *persist.Tx) error { return tx.Delete([]byte(records.KeyEnv)) }) // as an earlier release deploys
 	if err := w.putSecret("KEY", "y"); !strings.Contains(fmt.Sprint(err), "deploy it again") {
-		t.Errorf("a secret for code without env: %v", err)
+		t.Errorf("a secret for code without env: %v, want advice to deploy it again", err)
 	}
 }
 
@@ -247,7 +249,7 @@ func TestSecretsFollowTheirProject(t *testing.T) {
 		e.setSecret("x")
 		e.host.Close()
 		if moved, _, err := e.hands(e.files()); err != nil || moved != 1 {
-			t.Fatal(moved, err)
+			t.Fatalf("handover: %d moved, %v, want 1", moved, err)
 		}
 		e.boots(e.files(), e.policy)
 		e.wantSecret("p", "v1", `"x"`)

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// A caller who gives all calls the same invocation, each for the session of another host, stays within its limits.
+// A caller cannot bypass AtOnce by using one invocation id with the sessions of several hosts.
 func TestLimitsHoldForOneInvocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
@@ -35,7 +35,7 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 					_, err = opener.OpenReply(reply)
 				}
 				if err != nil && !errors.Is(err, ErrRate) {
-					t.Error(err)
+					t.Errorf("concurrent call: %v, want success or ErrRate", err)
 				}
 			})
 		}
@@ -57,7 +57,8 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 	})
 }
 
-// A call that a host has accepted runs at another one when that host dies, whatever the others have written about the project.
+// If a host crashes with an accepted asynchronous call, another host runs it, even if that host earlier recorded that the project
+// has no jobs.
 func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
@@ -70,7 +71,7 @@ func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		call(t, s.at(0, "p", "v1"), "echo") // it finds that nothing waits
+		call(t, s.at(0, "p", "v1"), "echo") // this host finds no pending job
 		call(t, s.at(2, "p", "v1"), "echo")
 		if _, err := c.Start(t.Context(), "wait", args()); err != nil {
 			t.Fatal(err)
@@ -82,12 +83,12 @@ func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 		case <-s.runner.inside:
 			s.runner.resume <- struct{}{}
 		default:
-			t.Error("nobody runs it")
+			t.Error("no host has taken over the accepted call 5 minutes after the crash")
 		}
 	})
 }
 
-// One call fails to load what another host has deployed. The next call is not told that there is no project.
+// A host fails to load code that another host has deployed. Later calls must not report that the project does not exist.
 func TestFailedLoadHidesNoProject(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
@@ -99,11 +100,11 @@ func TestFailedLoadHidesNoProject(t *testing.T) {
 	s.runner.fail.Store(true)
 	for range 2 {
 		if _, err := c.Call(t.Context(), "version", args()); err == nil || errors.Is(err, ErrProjectNotFound) {
-			t.Fatalf("the code does not load: %v", err)
+			t.Fatalf("call while the code does not load: %v, want an error other than ErrProjectNotFound", err)
 		}
 	}
 	s.runner.fail.Store(false)
 	if got := call(t, c, "version"); got != `"v2"` {
-		t.Errorf("%s is in force", got)
+		t.Errorf(`version = %s, want "v2"`, got)
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/ratiotest"
 )
 
-// seeing counts what hosts ask of a table, and may change the images there.
+// seeing is a table that counts queries. If images is set, it can alter the pages of program images.
 type seeing struct {
 	*persisttest.Table
 	heads, asks, pages atomic.Int64
@@ -42,7 +42,8 @@ func (s *seeing) Pages(ctx context.Context, store string, ids []persist.PageID) 
 	return pages, err
 }
 
-// One host evaluates a program, and the others take its image. What the database makes of an image costs another evaluation, and changes no code.
+// One host evaluates a program, and the others load its image from the database. A tampered image only causes another evaluation,
+// and never changes the code that runs.
 func TestHostsShareImages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
@@ -56,7 +57,7 @@ func TestHostsShareImages(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		// cold calls on a host that is new.
+		// cold calls the project on a newly added host, and checks how often that host evaluates the code.
 		cold := func(name, project, code string, evaluations int64) {
 			t.Helper()
 			before := runner.loaded.Load()
@@ -108,7 +109,7 @@ func TestHostsShareImages(t *testing.T) {
 			t.Fatal(err)
 		}
 		if left := s.images(); len(left) != 1 {
-			t.Errorf("%d images are left of one project", len(left))
+			t.Errorf("%d images are left after the deletion, want only that of project q", len(left))
 		}
 	})
 }
@@ -126,7 +127,7 @@ func (s *testSite) images() (list [][]byte) {
 	return list
 }
 
-// A host that opens a project which others have open asks little: each question takes time.
+// The first call of a project on a second host needs only a few round trips to the cluster and the database.
 func TestRoundTripsOfAColdCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, by := &seeing{Table: new(persisttest.Table)}, new(counts)
@@ -145,12 +146,12 @@ func TestRoundTripsOfAColdCall(t *testing.T) {
 		call(t, s.at(1, "p", "v1"), "echo")
 		got := []int64{by.reads.Load() - reads, table.heads.Load() - heads, table.asks.Load() - asks, keys.Load() - before}
 		if most := []int64{6, 5, 2, 1}; slices.ContainsFunc([]int{0, 1, 2, 3}, func(i int) bool { return got[i] > most[i] }) {
-			t.Errorf("a cold call reads registers, heads and pages, and asks for keys: %d, want at most %d", got, most)
+			t.Errorf("register reads, head queries, page queries and key requests of a cold call = %d, want at most %d", got, most)
 		}
 	})
 }
 
-// BenchmarkColdCall measures how many times as long the first call of a large program takes if the host has to evaluate it, as with the image of
+// BenchmarkColdCall compares the first call of a large program that the host must evaluate with one that uses the image of
 // another host: go test -run '^$' -bench ColdCall -benchtime 1x -v ./enclave/functions
 func BenchmarkColdCall(b *testing.B) {
 	var code strings.Builder
@@ -168,7 +169,7 @@ func BenchmarkColdCall(b *testing.B) {
 	if _, err := c.Deploy(b.Context(), s.owner, "p", []byte(code.String()), 1); err != nil {
 		b.Fatal(err)
 	}
-	if err := s.host0().Close(); err != nil { // it leaves the image
+	if err := s.host0().Close(); err != nil { // the image stays in the table
 		b.Fatal(err)
 	}
 	s.start()
@@ -192,7 +193,7 @@ func BenchmarkColdCall(b *testing.B) {
 // imagingRunner keeps images of its programs, as the engine does.
 type imagingRunner struct {
 	*fakeRunner
-	build  string // images of another one are refused
+	build  string // LoadImage refuses the images of other builds
 	images atomic.Int64
 	given  engine.Limits
 }
@@ -232,8 +233,8 @@ func (r *imagingRunner) LoadImage(b engine.Bundle, image []byte) (project.Progra
 	return imagedProgram{fakeProgram{r.fakeRunner, string(b.Code)}, image}, nil
 }
 
-// TestRestartsEvaluateNothing: what a deployment has evaluated is there after a restart, unless the machine's host has touched it,
-// or the runtime is another build.
+// After a restart, the host loads a program from its image. It evaluates the code again only if the image was tampered with, or is
+// from another build.
 func TestRestartsEvaluateNothing(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
@@ -265,7 +266,7 @@ func TestRestartsEvaluateNothing(t *testing.T) {
 	restart("another build", 1, 0)
 	restart("the same build", 0, 1)
 	if _, bytes := o.host.local.Disk.Totals(); bytes != o.sizes() {
-		t.Errorf("the books say %d bytes, the disk %d", bytes, o.sizes())
+		t.Errorf("the host accounts for %d bytes, want the %d on disk", bytes, o.sizes())
 	}
 }
 

@@ -15,12 +15,12 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// clusterRegisters are the registers of a site, with what is asked of them.
+// clusterRegisters holds the rollback registers of a site, and counts their swaps.
 type clusterRegisters struct {
 	mu    sync.Mutex
 	all   map[ProjectID]*persisttest.Register
 	swaps map[ProjectID]int
-	takes atomic.Int64 // nanoseconds of each swap; pulses read it at any time
+	takes atomic.Int64 // the duration of each swap in nanoseconds; heartbeats read it concurrently
 }
 
 type countedRegister struct {
@@ -50,7 +50,7 @@ func (c *clusterRegisters) register(id ProjectID) persist.Register {
 	return countedRegister{c.all[id], id, c}
 }
 
-// counted returns the swaps of the hosts' store and those of all others since the last time.
+// counted returns and resets the number of swaps of the hosts' shared register, and of all other registers.
 func (c *clusterRegisters) counted() (common, others int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,7 +65,7 @@ func (c *clusterRegisters) counted() (common, others int) {
 	return common, others
 }
 
-// removed reports whether the register of a project has ended.
+// removed reports whether a project's own register was removed.
 func (c *clusterRegisters) removed(t *testing.T, id ProjectID) bool {
 	t.Helper()
 	_, _, err := c.register(id).Read(t.Context())
@@ -77,7 +77,7 @@ func newCountedSite(t *testing.T, hosts int, change ...func(*Config)) (*testSite
 	return newSite(t, hosts, append([]func(*Config){func(cfg *Config) { cfg.Registers = c.register }}, change...)...), c
 }
 
-// Projects have one register in common, which changes less often than they do.
+// The projects of a site share one rollback register, and one swap of it covers several commits.
 func TestProjectsShareARegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
@@ -103,29 +103,29 @@ func TestProjectsShareARegister(t *testing.T) {
 		}
 		all.Wait()
 		if common, others := registers.counted(); others != 0 || common > projects*rounds/2 {
-			t.Errorf("%d calls of %d projects have made %d swaps, and %d of registers of their own", projects*rounds, projects, common, others)
+			t.Errorf("%d calls of %d projects swapped the shared register %d times and others %d times, want at most one for two calls, and 0", projects*rounds, projects, common, others)
 		}
 		for i, c := range clients {
 			if got := call(t, c, "get", "count"); len(got) != rounds+3 {
-				t.Errorf("project %d has %s", i, got)
+				t.Errorf("project %d has the counter %s, want %d additions", i, got, rounds+1)
 			}
 			if !registers.removed(t, c.Target.Project) {
 				t.Errorf("project %d has a register of its own", i)
 			}
 		}
 
-		// A function host with files has none of the projects, and says so.
+		// A host with files cannot create one of these projects a second time.
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
 		lone := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
 		lone.start()
 		if _, err := lone.client("p0", "v1").Deploy(t.Context(), s.owner, "p0", []byte("v1"), 9); !errors.Is(err, ErrElsewhere) {
-			t.Errorf("the project is begun a second time: %v", err)
+			t.Errorf("deploy on a host outside the site: %v, want ErrElsewhere", err)
 		}
 	})
 }
 
-// A host that puts back an older state of a project, of the hosts' store, or of both, is refused before anything runs.
+// A rollback of a project's store, of the hosts' store, or of both is detected before any function runs.
 func TestHostPutsBackTheHostsStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
@@ -155,20 +155,20 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 				call(t, w.client("q", "v1"), "echo")
 				ran++
 				err = host.Close()
-				newest = shown.Clone() // the hosts' store has gone on
+				newest = shown.Clone() // this host has changed the hosts' store
 				newest.PutBack(store, table)
 			} else if !errors.Is(err, persist.ErrRolledBack) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("start after a rollback of %s: %v, want success or ErrRolledBack", name, err)
 			}
 			if len(back) == 1 && back[0] == store && err != nil {
 				t.Errorf("%s: the other project is not served: %v", name, err)
 			}
 			if s.runner.ran.Load() != ran {
-				t.Errorf("%s: something has run", name)
+				t.Errorf("after a rollback of %s, a function ran on the old state", name)
 			}
 		}
 
-		// People accept the older state of the project.
+		// Operators accept the project's older state, using the register and the state that the refusal names.
 		shown := newest.Clone()
 		shown.PutBack(store, old)
 		s.cfg.Table, s.cfg.Files = shown, persisttest.NewFiles()
@@ -183,18 +183,18 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 		}
 		named, err := ParseProjectID(register)
 		if err != nil || named == s.project("p") || len(state) != 32 {
-			t.Fatalf("nobody is told how to accept it: %s", got.Message)
+			t.Fatalf("the refusal does not name a state and a new register to accept it in: %s", got.Message)
 		}
 		if err := registers.register(named).Swap(t.Context(), 1, [32]byte(state)); err != nil {
 			t.Fatal(err)
 		}
 		if got := call(t, w.client("p", "v1"), "get", "balance"); got != `"100"` {
-			t.Errorf("the accepted state has %s", got)
+			t.Errorf(`the accepted state has %s, want "100"`, got)
 		}
 	})
 }
 
-// A host without registers does not start on a database whose hosts' store has one.
+// Starting a host without registers on a database that has them does not disturb the other hosts.
 func TestHostWithoutRegistersStopsNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -203,18 +203,18 @@ func TestHostWithoutRegistersStopsNoOthers(t *testing.T) {
 
 		cfg := s.cfg
 		cfg.Registers, cfg.NoFreshnessUnsafe, cfg.Files, cfg.Address = nil, true, persisttest.NewFiles(), "http://host-9"
-		if host, err := New(t.Context(), cfg); err == nil { // the operator notices the wrong line, and stops it
+		if host, err := New(t.Context(), cfg); err == nil { // the operator notices the wrong setting, and stops the host
 			_ = host.Close()
 		}
 		time.Sleep(10 * time.Minute)
 		if _, err := c.Call(t.Context(), "add", args("count")); err != nil {
-			t.Errorf("ten minutes later: %v", err)
+			t.Errorf("call ten minutes after the misconfigured start: %v", err)
 		}
 		cfg = s.cfg
 		cfg.Files = persisttest.NewFiles()
 		host, err := New(t.Context(), cfg)
 		if err != nil {
-			t.Fatalf("a host that starts: %v", err)
+			t.Fatalf("start a correctly configured host: %v", err)
 		}
 		_ = host.Close()
 	})

@@ -23,7 +23,7 @@ func TestEveryHostServesAProject(t *testing.T) {
 	for i := range 6 {
 		call(t, c, "add", "count")
 		if got := call(t, c, "get", "count"); len(got) != i+3 {
-			t.Fatalf("after %d calls: %s", i+1, got)
+			t.Fatalf("counter after %d calls = %s, want one x for each", i+1, got)
 		}
 		if call(t, c, "key") != key {
 			t.Fatal("hosts give functions different keys")
@@ -32,7 +32,7 @@ func TestEveryHostServesAProject(t *testing.T) {
 	next := s.deploys("p", "v2", Settings{})
 	for range 3 {
 		if got := call(t, next, "version"); got != `"v2"` {
-			t.Errorf("it runs %s", got)
+			t.Errorf(`version = %s, want "v2"`, got)
 		}
 		refused(t, c, CodeHashMismatch, "version")
 	}
@@ -41,11 +41,11 @@ func TestEveryHostServesAProject(t *testing.T) {
 		call(t, next, "add", "count")
 	}
 	if got := call(t, next, "get", "count"); len(got) != 12 {
-		t.Errorf("a host has joined: %s", got)
+		t.Errorf("counter after a host joined = %s, want 10 additions", got)
 	}
 	list, err := next.Projects(t.Context(), s.owner)
 	if err != nil || len(list.Projects) != 1 || list.Projects[0].Sequence != 2 || list.Unread != 0 {
-		t.Errorf("the owner's projects: %+v, %v", list, err)
+		t.Errorf("the owner's projects: %+v, %v, want one project with sequence 2", list, err)
 	}
 	if _, err := next.Delete(t.Context(), s.owner, "p"); err != nil {
 		t.Fatal(err)
@@ -74,18 +74,18 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 			if _, err := opener.OpenReply(reply); err == nil {
 				ran++
 			} else if !errors.Is(err, ErrDuplicate) {
-				t.Errorf("delivered again: %v", err)
+				t.Errorf("delivered again: %v, want ErrDuplicate", err)
 			}
 		}
 		if ran != 1 {
-			t.Errorf("it ran %d times", ran)
+			t.Errorf("the call ran %d times, want 1", ran)
 		}
 	}
 	if got := call(t, c, "get", "count"); got != `"xxx"` {
-		t.Errorf("after three calls: %s", got)
+		t.Errorf(`after three calls: %s, want "xxx"`, got)
 	}
 
-	// Nobody else knows what a host knew that is gone.
+	// No other host knows which calls a crashed host has run, so they refuse its session.
 	sealed, opener, err := SealCall(c.Target, s.hosts[2].host.session(), "add", args("count"))
 	if err != nil {
 		t.Fatal(err)
@@ -96,9 +96,9 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := opener.OpenReply(reply); !errors.Is(err, ErrStaleSession) {
-		t.Errorf("the session of a host that is gone: %v", err)
+		t.Errorf("the session of a host that is gone: %v, want ErrStaleSession", err)
 	}
-	call(t, c, "add", "count") // a client asks for another one
+	call(t, c, "add", "count") // the client gets a new session
 }
 
 // Hosts that change the same data at the same time lose no change.
@@ -124,7 +124,7 @@ func TestHostsChangeTheSameData(t *testing.T) {
 	}
 }
 
-// What a caller may do counts on all hosts together.
+// A caller's limits apply to its calls through all hosts together.
 func TestCallersLimitsOnAllHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
@@ -155,24 +155,24 @@ func TestCallersLimitsOnAllHosts(t *testing.T) {
 	})
 }
 
-// Each run of a schedule happens once, and goes on when the host that looks after it dies.
+// Each run of a schedule happens once, and the schedule continues after its owning host has crashed.
 func TestSchedulesOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 4)
 		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
 		time.Sleep(10*time.Minute + 10*time.Second)
 		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxx"` {
-			t.Errorf("after ten minutes: %s", got)
+			t.Errorf("after ten minutes: %s, want 10 runs", got)
 		}
 		s.kill(s.ownerIndex("p"))
 		time.Sleep(5 * time.Minute)
 		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxxxxxxx"` {
-			t.Errorf("a host has died: %s", got)
+			t.Errorf("five minutes after the owning host crashed: %s, want 15 runs", got)
 		}
 	})
 }
 
-// A call that nobody waits for ends once, whichever host has taken it, and also if that dies.
+// An asynchronous call completes once, whichever host accepted it, and even if the host that runs it crashes.
 func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
@@ -194,21 +194,21 @@ func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 		<-s.runner.inside
 		s.kill(s.ownerIndex("p"))
 		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrPending) {
-			t.Errorf("the host that ran it has died: %v", err)
+			t.Errorf("Result after the running host crashed: %v, want ErrPending", err)
 		}
-		<-s.runner.inside // at another one
+		<-s.runner.inside // another host has started the call
 		s.runner.resume <- struct{}{}
 		synctest.Wait()
 		if _, err := c.Result(t.Context(), id); err != nil {
-			t.Errorf("another host has run it: %v", err)
+			t.Errorf("Result after another host took over: %v", err)
 		}
 		if got := call(t, c, "get", "count"); got != `"xxxx"` {
-			t.Errorf("after four calls: %s", got)
+			t.Errorf(`after four calls: %s, want "xxxx"`, got)
 		}
 	})
 }
 
-// counts counts what hosts ask of the table and of registers.
+// counts wraps a table, and counts its commits. A requestCountingRegister adds register reads and swaps.
 type counts struct {
 	persist.Table
 	reads, swaps, commits atomic.Int64
@@ -237,7 +237,7 @@ func (r countsRegister) Swap(ctx context.Context, version uint64, digest [32]byt
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// countsJoint is one that takes several stores in one step.
+// countsJoint is a requestCounter that can commit several stores at once.
 type countsJoint struct{ *counts }
 
 // CommitAll implements persist.Joint.
@@ -251,7 +251,8 @@ func (r countsRegister) Remove(ctx context.Context, version uint64, digest [32]b
 	return r.Register.(persist.RemovableRegister).Remove(ctx, version, digest)
 }
 
-// Questions to the cluster and the database are what a call costs beyond the function itself. They are as many where projects share a register.
+// The overhead of a call is its round trips to the cluster and the database. Their number is the same whether or not projects
+// share a register.
 func TestRoundTripsOfACall(t *testing.T) {
 	t.Run("registers of their own", func(t *testing.T) { whatACallAsks(t, func(c *counts) persist.Table { return c }) })
 	t.Run("one register", func(t *testing.T) { whatACallAsks(t, func(c *counts) persist.Table { return countsJoint{c} }) })
@@ -275,12 +276,12 @@ func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
 			after                time.Duration
 			reads, swaps, commit int64
 		}{{"echo", 0, 1, 0, 0}, {"get", 0, 1, 0, 0}, {"add", 0, 0, 1, 1}, {"add", 1500 * time.Millisecond, 1, 1, 1}} {
-			for range 2 { // hosts
-				time.Sleep(want.after) // but not until the first pulse
+			for range 2 { // once through each host
+				time.Sleep(want.after) // ends before the first heartbeat
 				reads, swaps, commits := by.reads.Load(), by.swaps.Load(), by.commits.Load()
 				call(t, c, want.function, "count")
 				if r, s, k := by.reads.Load()-reads, by.swaps.Load()-swaps, by.commits.Load()-commits; r != want.reads || s != want.swaps || k != want.commit {
-					t.Errorf("%s: %d reads and %d swaps of registers, %d commits", want.function, r, s, k)
+					t.Errorf("%s: %d register reads, %d swaps and %d commits, want %d, %d and %d", want.function, r, s, k, want.reads, want.swaps, want.commit)
 				}
 			}
 		}

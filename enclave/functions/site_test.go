@@ -13,11 +13,11 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// testSite is several hosts on one table, behind a balancer that sends each request to another one.
+// testSite is several hosts that share one table, behind a round-robin load balancer. It embeds the first host.
 type testSite struct {
 	*world
 	mu       sync.Mutex
-	hosts    []*world // nil: it is gone
+	hosts    []*world // nil for a host that has stopped
 	requests int
 	cut      map[string]bool // hosts that others do not reach
 }
@@ -70,7 +70,7 @@ func (s *testSite) start() {
 	s.world.host = next.host
 }
 
-// kill ends a host without a word to the others.
+// kill stops a host as a crash would, without notifying the others.
 func (s *testSite) kill(i int) {
 	s.mu.Lock()
 	w := s.hosts[i]
@@ -102,7 +102,7 @@ func (s *testSite) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// peersOf leads hosts to each other.
+// peersOf routes requests between the hosts of a site.
 type peersOf struct{ *testSite }
 
 func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -119,13 +119,14 @@ func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, errors.New("no route to host")
 }
 
-// balanced returns a client of all hosts.
+// balanced returns a client that goes through the load balancer.
 func (s *testSite) balanced(project, code string) *Client {
 	c := s.client(project, code)
 	c.HTTP = &http.Client{Transport: s}
 	return c
 }
 
+// deploys deploys code under the project's next sequence number, and returns a load-balanced client of it.
 func (s *testSite) deploys(project, code string, settings Settings) *Client {
 	s.t.Helper()
 	c := s.balanced(project, code)
@@ -153,7 +154,7 @@ func (s *testSite) cutApart() {
 	}
 }
 
-// reconnect undoes all cuts. Hosts notice it within a second.
+// reconnect lets all hosts reach each other again. They notice it within a second.
 func (s *testSite) reconnect() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -165,7 +166,7 @@ func (s *testSite) ownerIndex(project string) int {
 	return slices.IndexFunc(s.hosts, func(w *world) bool { return w != nil && w.host.pool.Site().Owns(wire.ProjectID(s.project(project))) })
 }
 
-// callAt makes a call that must succeed on this very host, also if another one owns the project.
+// callAt makes a call that must succeed. This host runs it without relaying, even if another one owns the project.
 func (w *world) callAt(project, code, function string, list ...string) string {
 	w.t.Helper()
 	c := w.client(project, code)

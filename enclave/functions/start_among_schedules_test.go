@@ -60,7 +60,7 @@ func TestStartAmongDistantSchedulesIsCheap(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if table.heads.Load() > projects/4 || reads.Load() > projects/4 {
-			t.Errorf("a start among %d projects with nothing due made %d queries and %d reads of a register", projects, table.heads.Load(), reads.Load())
+			t.Errorf("a start among %d projects with nothing due made %d queries and %d reads of a register, want at most 50 of each", projects, table.heads.Load(), reads.Load())
 		}
 	})
 }

@@ -26,8 +26,7 @@ func (w *world) status(prefixes ...string) *Status {
 	return s
 }
 
-// The machine's host reads the status, so it has nothing of what the enclave keeps from it: names, keys, settings, and what functions made of
-// their secrets.
+// The untrusted host reads the status. So it must not reveal names, keys, settings, or whether a function threw.
 func TestStatusTellsTheHostLittle(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -44,13 +43,13 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 		}
 		c.Target.Key = key[:]
 		synctest.Wait()
-		// A function that throws looks like one that answers, and so does one that there is not.
+		// The status is the same whether a function returns, throws or does not exist.
 		var told []string
 		for _, f := range []string{"echo", "putThenThrow", "missing"} {
 			before := w.status()
 			_, err := c.Call(t.Context(), f, args("salary", "1000"))
 			if (err == nil) != (f == "echo") {
-				t.Fatal(err)
+				t.Fatalf("call %s: %v, want success only for echo", f, err)
 			}
 			after := w.status()
 			after.Calls.Outcomes["answered"] -= before.Calls.Outcomes["answered"]
@@ -67,7 +66,7 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 		shown := strings.ReplaceAll(told[2], w.project("payroll").String(), "") // random digits can spell "add" and "1000"
 		for _, secret := range []string{"payroll", "alice", "bank", "add", "bonus", "salary", "1000", hex.EncodeToString(w.owner[32:]), hex.EncodeToString(key[:])} {
 			if strings.Contains(shown, secret) {
-				t.Errorf("the status has %q: %s", secret, told[2])
+				t.Errorf("the status leaks %q: %s", secret, told[2])
 			}
 		}
 		p := w.status().Projects[0]
@@ -94,7 +93,7 @@ func TestStatusOfCalls(t *testing.T) {
 		id := w.project("p").String()
 		s := w.status()
 		if want := []RunningCall{{Project: id, Function: "wait", Millis: 600}, {Project: id, Function: "wait", Millis: 300, Waits: true}}; !slices.Equal(s.Calls.Longest, want) || s.Calls.InFlight != 2 || s.Calls.Limit != 8 {
-			t.Errorf("two calls, one after the other: %+v", s.Calls)
+			t.Errorf("calls = %+v, want 2 of 8 in flight: %+v", s.Calls, want)
 		}
 		for range 2 {
 			w.entered()
@@ -107,10 +106,10 @@ func TestStatusOfCalls(t *testing.T) {
 		s = w.status()
 		want := map[string]int{"answered": 2, "code_hash_mismatch": 1}
 		if !maps.Equal(s.Calls.Outcomes, want) || s.Calls.Most != 1024 || len(s.Calls.Longest) != 0 {
-			t.Errorf("they have ended: %+v", s.Calls)
+			t.Errorf("calls after all have ended = %+v, want the outcomes %v, Most 1024 and none running", s.Calls, want)
 		}
 		if p := s.Projects[0]; p.Calls != 3 || p.Refused != 1 || p.Refusal != CodeHashMismatch || p.RefusedAt.IsZero() {
-			t.Errorf("the project: %+v", p)
+			t.Errorf("the project: %+v, want 3 calls, of which 1 was refused for its code hash", p)
 		}
 		time.Sleep(status.Period)
 		s = w.status()
@@ -120,7 +119,7 @@ func TestStatusOfCalls(t *testing.T) {
 	})
 }
 
-// Of any number of projects there are some: those with trouble first, then those with calls, then the large ones.
+// The status lists at most MostStatus projects: first those with errors, then those with calls, then the largest.
 func TestStatusIsBounded(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, func(c *Config) { c.MaxProjects = 1 << 20 })
@@ -140,7 +139,7 @@ func TestStatusIsBounded(t *testing.T) {
 		w.host.calls.Overtaken(wire.ProjectID{0xff, byte(i >> 8), byte(i)})
 	}
 	if n := len(w.host.calls.Projects()); n > status.MostProjects {
-		t.Errorf("it remembers %d projects", n)
+		t.Errorf("the host tracks calls of %d projects, want at most MostProjects", n)
 	}
 	w.host.calls.Ended(busy, "")
 	w.host.calls.Ended(bad, wire.CodeStorage)
@@ -149,29 +148,29 @@ func TestStatusIsBounded(t *testing.T) {
 		t.Errorf("%d projects of %d: %+v", len(s.Projects), s.Count, s.Projects[:3])
 	}
 	if s := w.status("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 1+0x12f {
-		t.Errorf("%d projects with these ids: %+v", len(s.Projects), s.Projects)
+		t.Errorf("filter by id prefixes: %d projects: %+v, want 17, with the busy one first and then the largest", len(s.Projects), s.Projects)
 	}
 	if s := w.status("5"); len(s.Projects) != 0 {
-		t.Errorf("nothing begins so: %+v", s.Projects)
+		t.Errorf("filter by an unused prefix: %+v, want no projects", s.Projects)
 	}
 	for _, wrong := range []string{"0A", "x", "%", strings.Repeat("0", 65)} {
 		if _, err := w.host.Status(t.Context(), wrong); !errors.Is(err, ErrFormat) {
-			t.Errorf("%q: %v", wrong, err)
+			t.Errorf("invalid prefix %q: %v, want ErrFormat", wrong, err)
 		}
 	}
 	if _, err := w.host.Status(t.Context(), make([]string, MostStatus+1)...); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("too many: %v", err)
+		t.Errorf("too many prefixes: %v, want ErrTooLarge", err)
 	}
 }
 
-// Each host says of the others whether it hears from them, and finds projects that only they have served.
+// A host's status shows which peers are alive, and includes projects that only other hosts have served.
 func TestStatusOfSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
 		s.deploys("p", "v1", Settings{})
 		time.Sleep(3 * site.Pulse)
 		if got := s.status().Hosts; !slices.Equal(got, []PeerStatus{{Address: "http://host-1"}, {Address: "http://host-2"}}) {
-			t.Errorf("all are there: %+v", got)
+			t.Errorf("peers = %+v, want host-1 and host-2, both alive", got)
 		}
 		s.kill(2)
 		time.Sleep((site.MissedGone+1)*site.Pulse + site.Pulse/2)
@@ -182,7 +181,7 @@ func TestStatusOfSeveralHosts(t *testing.T) {
 		id := s.project("p").String()
 		for i, w := range s.hosts[:2] {
 			if got := w.status(id[:5]).Projects; len(got) != 1 || got[0].ID != id || got[0].Sequence != 1 {
-				t.Errorf("host %d: %+v", i, got)
+				t.Errorf("host %d lists %+v, want project p with sequence 1", i, got)
 			}
 		}
 		c := s.balanced("p", "v1")
@@ -198,9 +197,9 @@ func TestStatusOfSeveralHosts(t *testing.T) {
 			}
 		}
 		s.runner.resume <- struct{}{}
-		time.Sleep(time.Second) // hosts may get in each other's way
+		time.Sleep(time.Second) // allows for retries after conflicts between hosts
 		if _, err := c.Result(t.Context(), inv); err != nil || waits != 1 {
-			t.Errorf("an accepted call waits at %d hosts; %v", waits, err)
+			t.Errorf("%d hosts showed the pending call, and Result returned %v, want 1 host and success", waits, err)
 		}
 	})
 }

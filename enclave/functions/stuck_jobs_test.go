@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// fillWithSmallEntries writes as any function does, until the project refuses.
+// fillWithSmallEntries stores the large entry "old", and then small entries until the project is full.
 func fillWithSmallEntries(t *testing.T, c *Client) {
 	t.Helper()
 	call(t, c, "put", "old", strings.Repeat("v", 5000))
@@ -30,7 +30,7 @@ func fillWithSmallEntries(t *testing.T, c *Client) {
 	}
 }
 
-// A schedule can make room in a full project.
+// A schedule still runs in a full project, so that it can delete data.
 func TestFullProjectRunsItsSchedule(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -47,7 +47,7 @@ func TestFullProjectRunsItsSchedule(t *testing.T) {
 	})
 }
 
-// A job that finds no room ends with that refusal, and the next one runs.
+// A job whose write does not fit ends with that refusal instead of being retried, so the next job runs.
 func TestFullProjectEndsItsJobs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestFullProjectEndsItsJobs(t *testing.T) {
 		start(t, c, "wait")
 		w.entered()
 		time.Sleep(time.Second)
-		start(t, c, "delete", "old") // it would make room
+		start(t, c, "delete", "old") // this job frees space
 		fillWithSmallEntries(t, c)
 		runs, ended := 1, time.After(48*time.Hour)
 		w.resume()
@@ -71,12 +71,12 @@ func TestFullProjectEndsItsJobs(t *testing.T) {
 			}
 		}
 		if runs > 3 || call(t, c, "get", "old") != "null" {
-			t.Errorf("in two days, one accepted call has run %d times; the call behind it has deleted the entry: %v", runs, call(t, c, "get", "old") == "null")
+			t.Errorf("in two days, one accepted call has run %d times; the call behind it has deleted the entry: %v, want at most 3 runs and true", runs, call(t, c, "get", "old") == "null")
 		}
 	})
 }
 
-// slowOnceRunner runs out of time in one load.
+// slowOnceRunner fails one Load with ErrDeadline.
 type slowOnceRunner struct {
 	Runner
 	slow *atomic.Bool
@@ -89,7 +89,7 @@ func (r slowOnceRunner) Load(ctx context.Context, code []byte) (Program, error) 
 	return r.Runner.Load(ctx, code)
 }
 
-// A project that has only schedules gets no call that would wake it.
+// The worker retries a load that timed out, because a project that has only schedules gets no call that would load it.
 func TestScheduleOutlivesOneSlowLoad(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]bool{"control": false, "the first load is too slow": true} {
@@ -103,14 +103,14 @@ func TestScheduleOutlivesOneSlowLoad(t *testing.T) {
 				w.reboot(t)
 				time.Sleep(24*time.Hour + time.Minute)
 				if runs := strings.Count(call(t, w.client("p", "v1"), "get", "runs"), "x"); runs < 270 {
-					t.Errorf("a schedule for each 5 minutes has run %d times in a day", runs)
+					t.Errorf("a schedule for each 5 minutes has run %d times in a day, want at least 270", runs)
 				}
 			})
 		})
 	}
 }
 
-// A schedule has at most one run that waits.
+// A schedule has at most one pending run, so failures cause no burst of runs afterwards.
 func TestFailingScheduleDoesNotPileUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -124,12 +124,13 @@ func TestFailingScheduleDoesNotPileUp(t *testing.T) {
 		fail.Store(false)
 		time.Sleep(40 * time.Second)
 		if burst := w.runner.ran.Load() - tries; burst > 2 || tries > 200 {
-			t.Errorf("in an hour, a schedule for each minute was tried %d times, and %d runs wait; afterwards it has run %d times in 40 s", tries, waiting, burst)
+			t.Errorf("in an hour, a schedule for each minute was tried %d times, and %d runs wait; afterwards it has run %d times in 40 s, want at most 200 tries and 2 runs", tries, waiting, burst)
 		}
 	})
 }
 
-// The operator has lowered the limit far below the project's size, so no result has room.
+// The operator lowers the limit far below the project's size, so no result can be stored. Jobs still end, without a result, and
+// schedules still run.
 func TestJobsEndFarAboveTheLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -146,7 +147,7 @@ func TestJobsEndFarAboveTheLimit(t *testing.T) {
 		synctest.Wait()
 		c = w.client("p", "v1")
 		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrNoInvocation) {
-			t.Errorf("the result: %v", err)
+			t.Errorf("the result: %v, want ErrNoInvocation", err)
 		}
 		time.Sleep(time.Hour + time.Minute)
 		if call(t, c, "get", "old") != "null" {
@@ -155,7 +156,7 @@ func TestJobsEndFarAboveTheLimit(t *testing.T) {
 	})
 }
 
-// The log of a full project has the newest runs, and leaves the reserve to results, moves and rotations.
+// The log of a full project keeps only the newest runs, so that the store's reserve stays free for results, moves and rotations.
 func TestLogOfAFullProjectStopsGrowing(t *testing.T) {
 	t.Parallel()
 	for _, function := range []string{"echo", "missing"} {
@@ -169,13 +170,13 @@ func TestLogOfAFullProjectStopsGrowing(t *testing.T) {
 			time.Sleep(runs*time.Minute + time.Second)
 			entries, err := c.OwnerLog(t.Context(), w.owner, "p", 0)
 			if err != nil || len(entries) < 10 || len(entries) > runs/2 || entries[len(entries)-1].Number != runs {
-				t.Errorf("%s: %d entries, %v", function, len(entries), err)
+				t.Errorf("%s: %d entries, %v, want 10 to 100 that end with the last run", function, len(entries), err)
 			}
 		})
 	}
 }
 
-// Code that never loads is tried less and less often, and its schedule goes on when it does.
+// The worker backs off while a project's code does not load, and the schedule resumes once it does.
 func TestPauseGrowsWhileCodeDoesNotLoad(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -191,7 +192,7 @@ func TestPauseGrowsWhileCodeDoesNotLoad(t *testing.T) {
 		tries := loads.Load()
 		time.Sleep(16 * time.Minute)
 		if ran := w.runner.ran.Load(); tries < 20 || tries > 30 || ran == 0 {
-			t.Errorf("%d loads in five hours, and %d runs afterwards", tries, ran)
+			t.Errorf("%d loads in five hours, and %d runs afterwards, want 20 to 30 loads and some runs", tries, ran)
 		}
 	})
 }
@@ -219,12 +220,12 @@ func TestSchedulesOfOneFunctionAllRun(t *testing.T) {
 		w.scheduled("v1", 2, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}})
 		synctest.Wait()
 		if n := w.countKeys("p", records.PrefixRan); n != 1 {
-			t.Errorf("the store remembers %d schedules, and one is in force", n)
+			t.Errorf("the store tracks %d schedules, want only the deployed one", n)
 		}
 	})
 }
 
-// A run that a wrong clock has put off for weeks does not stop its schedule.
+// A retry that was planned while the clock was weeks ahead does not block the schedule after the clock is corrected.
 func TestRunOfAWrongClockStopsNoSchedule(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -243,12 +244,13 @@ func TestRunOfAWrongClockStopsNoSchedule(t *testing.T) {
 		tries := w.runner.ran.Load()
 		time.Sleep(2*time.Hour + 2*time.Minute)
 		if runs := w.runner.ran.Load() - tries; tries == 0 || runs != 2 {
-			t.Errorf("%d tries with the wrong clock, and %d runs in two hours afterwards", tries, runs)
+			t.Errorf("%d tries with the wrong clock, and %d runs in two hours afterwards, want some tries and 2 runs", tries, runs)
 		}
 	})
 }
 
-// Each run of one job ends the process. The job behind it runs soon, and the job itself is given up.
+// A job crashes its host each time it runs. The job behind it still runs soon, and the crashing job is abandoned after six
+// attempts.
 func TestJobThatEndsItsHostIsGivenUp(t *testing.T) {
 	t.Parallel()
 	for _, shared := range []bool{false, true} {
@@ -274,7 +276,7 @@ func TestJobThatEndsItsHostIsGivenUp(t *testing.T) {
 				select {
 				case <-w.runner.inside:
 					if runs++; runs == 4 && call(t, w.client("p", "v1"), "get", "n") != `"x"` {
-						t.Error("the job behind it still waits")
+						t.Error("the second job has not run after three crashes of the first")
 					}
 					crash()
 				case <-ended:
@@ -283,13 +285,13 @@ func TestJobThatEndsItsHostIsGivenUp(t *testing.T) {
 			}
 			_, err := w.client("p", "v1").Result(t.Context(), deadly)
 			if refusal, ok := errors.AsType[*CallError](err); runs != 6 || !ok || refusal.Code != CodeInternal {
-				t.Errorf("with a table: %t; %d runs, and the result: %v", shared, runs, err)
+				t.Errorf("with a table: %t; %d runs, and the result: %v, want 6 runs and CodeInternal", shared, runs, err)
 			}
 		})
 	}
 }
 
-// failingEntries cannot write the entries of the catalog while they fail.
+// failingEntries fails to write one catalog entry while fail is set.
 type failingEntries struct {
 	persist.Files
 	entry string
@@ -303,7 +305,7 @@ func (f failingEntries) Create(name string) (persist.File, error) {
 	return f.Files.Create(name)
 }
 
-// The next process learns of a schedule only from the project's entry.
+// The host retries a failed write of the catalog entry, because after a restart it finds the schedule only there.
 func TestScheduleOutlivesAFailedEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -315,7 +317,7 @@ func TestScheduleOutlivesAFailedEntry(t *testing.T) {
 		fail.Store(true)
 		hourly := Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}}
 		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, hourly); OutcomeOf(err) != OutcomeUnknown {
-			t.Errorf("the deployment: %v", err)
+			t.Errorf("deploy with a failing catalog entry: %v, want an unknown outcome", err)
 		}
 		time.Sleep(10 * time.Minute)
 		fail.Store(false)
@@ -323,7 +325,7 @@ func TestScheduleOutlivesAFailedEntry(t *testing.T) {
 		w.reboot(t)
 		time.Sleep(3 * time.Hour)
 		if runs := w.runner.ran.Load(); runs != 3 {
-			t.Errorf("%d runs in three hours", runs)
+			t.Errorf("%d runs in three hours, want 3", runs)
 		}
 	})
 }

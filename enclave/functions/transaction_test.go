@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 )
 
-// A call that asks another server cannot run again. So it begins with the newest data, and not with those that admitted it.
+// A call that fetches cannot be rerun. So it must start on the newest data, not on the data from when it was admitted.
 func TestRequestsBeginWithTheNewestData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -24,7 +24,7 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 			_, err := s.at(0, "p", "v1").Call(t.Context(), "askAdd", args("a"))
 			ended <- err
 		}()
-		synctest.Wait() // it is admitted, and waits for the writer before it
+		synctest.Wait() // the second call is admitted, and waits for the first one's write lock
 		call(t, s.at(1, "p", "v1"), "add", "a")
 		s.resume()
 		s.entered()
@@ -35,14 +35,14 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 	})
 }
 
-// A reader sees the commit of another host while a writer is under way. That writer is late, and nobody has put back anything.
+// A reader sees another host's commit while a local writer still works on older data. That must not count as a rollback.
 func TestLateWriterReportsNoRollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		s.cutApart()
 		s.deploys("p", "v1", Settings{})
 		call(t, s.at(0, "p", "v1"), "add", "a")
-		call(t, s.at(0, "p", "v1"), "get", "b") // shows that the function only reads
+		call(t, s.at(0, "p", "v1"), "get", "b") // teaches the host that the function only reads
 		ended := make(chan error)
 		go func() {
 			_, err := s.at(0, "p", "v1").Call(t.Context(), "addSlowly", args("a"))
@@ -58,7 +58,7 @@ func TestLateWriterReportsNoRollback(t *testing.T) {
 	})
 }
 
-// A writer begins without a look at the newest deployment. The limits of a replaced one must not refuse it.
+// A writing call starts without checking for a newer deployment. It must not be refused under the caller limits of a replaced one.
 func TestReplacedLimitsRefuseNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)

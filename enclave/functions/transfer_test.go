@@ -29,7 +29,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// twoSites has the project "p" at the old site.
+// twoSites is the source and the destination of a project move. The project "p" starts at the old site.
 type twoSites struct {
 	t        *testing.T
 	old, new *rotating
@@ -62,6 +62,7 @@ func withSecondSite(t *testing.T, old *rotating, runtime string) *twoSites {
 	return s
 }
 
+// betweenSites runs a test with two sites of the same runtime: once with files, and once with tables.
 func betweenSites(t *testing.T, test func(*testing.T, *twoSites)) {
 	inFilesAndTable(t, func(t *testing.T, r *rotating) { test(t, withSecondSite(t, r, testRuntime)) })
 }
@@ -82,6 +83,7 @@ func (s *twoSites) inspect() (*client.Move, error) {
 	return m, m.Inspect(s.t.Context())
 }
 
+// begin starts the move, unless the old copy is already frozen.
 func (s *twoSites) begin() (*client.Move, error) {
 	m, err := s.inspect()
 	if err == nil && m.Old.Role != client.RoleFrozen {
@@ -118,21 +120,21 @@ func (s *twoSites) cutAfter(n int, deliver bool) {
 	}
 }
 
-// halfway leaves the first of three pages at the new site.
+// halfway starts a move, and interrupts it after the first of three pages has arrived.
 func (s *twoSites) halfway() {
 	s.t.Helper()
 	m := must(s.begin())
 	s.cutAfter(2, false)
 	if m.Finish(s.t.Context()) == nil {
-		s.t.Fatal("the move has ended")
+		s.t.Fatal("the move finished although the network was cut")
 	}
 	s.network = nil
 	if m, err := s.inspect(); err != nil || !m.Joined() || m.New.Entries != 2 {
-		s.t.Fatalf("half a move: %+v, %v", m.New, err)
+		s.t.Fatalf("new copy after one page = %+v, %v, want an unfinished move with 2 entries", m.New, err)
 	}
 }
 
-// fill stores three pages, and returns all that functions can tell of the project.
+// fill stores enough data for three pages of a move, and returns the result of readContents.
 func (s *twoSites) fill() string {
 	c := s.old.client("p", "v1")
 	s.old.setSecret("hunter2")
@@ -143,6 +145,7 @@ func (s *twoSites) fill() string {
 	return s.contents(s.old)
 }
 
+// contents returns the data, the secret and the keys that the project's functions see at a site, as one string.
 func (s *twoSites) contents(r *rotating) (all string) {
 	s.t.Helper()
 	c := r.client("p", "v1")
@@ -155,7 +158,7 @@ func (s *twoSites) contents(r *rotating) (all string) {
 func (s *twoSites) has(r *rotating, want string) {
 	s.t.Helper()
 	if got := s.contents(r); got != want {
-		s.t.Fatalf("the project has %s, and had %s", got, want)
+		s.t.Fatalf("project contents = %s, want %s", got, want)
 	}
 }
 
@@ -168,6 +171,7 @@ func (s *twoSites) rotateAndRetire() {
 	s.new.boot()
 }
 
+// A move carries data, secrets, all key versions, expiry times, results, pending calls and the history behind callers' marks.
 func TestMoveBringsAllOfAProject(t *testing.T) {
 	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
@@ -202,16 +206,16 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 		early.HTTP, early.Target = c.HTTP, c.Target
 		call(t, early, "get", "a")
 		if res, err := c.Result(t.Context(), ended); err != nil || string(res.Value) != `["result"]` {
-			t.Errorf("the result: %s, %v", res.Value, err)
+			t.Errorf(`the result: %s, %v, want ["result"]`, res.Value, err)
 		}
 		if _, err := c.Result(t.Context(), running); err != nil || call(t, c, "get", "once") != `"s"` || call(t, c, "get", "lent") != `"v"` {
-			t.Errorf("the accepted call, or the entry with a date: %v", err)
+			t.Errorf("after the move, the pending call did not run exactly once, or the expiring entry is missing (Result: %v)", err)
 		}
 		time.Sleep(time.Hour)
 		s.rotateAndRetire()
 		s.has(s.new, want)
 		if c = s.new.client("p", "v1"); call(t, c, "keyAt", "2") != second || call(t, c, "get", "lent") != "null" {
-			t.Error("version 2 has changed, or an entry has lost its date")
+			t.Error("key version 2 has changed, or an entry has lost its expiry time")
 		}
 		if call(t, s.new.deploys("p", "earlier", Settings{}), "codeKey") != earlierKey {
 			t.Error("earlier code has another key")
@@ -219,6 +223,7 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 	})
 }
 
+// A move is interrupted at each request in turn. The two sites never serve at once, and the move can be resumed or undone.
 func TestMoveIsCutAtEachRequest(t *testing.T) {
 	testtier.Long(t)
 	for _, how := range []struct{ table, deliver, back bool }{{false, true, false}, {true, true, true}, {true, false, false}, {false, false, true}} {
@@ -266,7 +271,7 @@ func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
 	})
 }
 
-// The project is frozen before any key has left it.
+// A retirement comes after the project was frozen, but before any key was exported. The move still carries all keys.
 func TestFrozenProjectKeepsItsKeysInARetirement(t *testing.T) {
 	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
@@ -278,7 +283,7 @@ func TestFrozenProjectKeepsItsKeysInARetirement(t *testing.T) {
 	})
 }
 
-// restore puts a site's backup on a new disk, whose states people have accepted.
+// restore backs up a site and restores it to a new disk. It sets the registers as if operators had accepted the restored states.
 func (s *twoSites) restore(r *rotating) {
 	var out bytes.Buffer
 	w := backup.NewWriter(&out, backup.Manifest{Cluster: api.ID{1}, Constraint: testRuntime})
@@ -309,13 +314,13 @@ func TestOpenMoveOutlivesRestoredBackups(t *testing.T) {
 	})
 }
 
-// withFullProject has two sites with the same limit. Size is that of the only value.
+// withFullProject returns two sites with the same size limit, and a project that one value of the returned size fills completely.
 func withFullProject(t *testing.T, r *rotating) (s *twoSites, size int) {
 	r.cfg.ProjectBytes = 1 << 20
 	r.boot()
 	s = withSecondSite(t, r, testRuntime)
 	c := r.client("p", "v1")
-	for step := 1 << 19; step > 0; step /= 2 { // to the last byte
+	for step := 1 << 19; step > 0; step /= 2 { // binary search for the largest value that fits
 		if _, err := c.Call(t.Context(), "put", args("a", strings.Repeat("x", size+step))); err == nil {
 			size += step
 		}
@@ -337,7 +342,8 @@ func TestFullProjectMovesAndRotates(t *testing.T) {
 	})
 }
 
-// A rotation and a thaw leave the store above its limit. 'fn move' ends with a deployment, and advises one after --back.
+// A rotation, or unfreezing after an undone move, can push a full store above its limit. The same code must still deploy, because
+// 'fn move' ends with a deployment, and advises one after --back.
 func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
 	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
@@ -348,7 +354,7 @@ func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
 		}
 		s.must(must(s.begin()).Back(t.Context()))
 		if err := deploy(s.old, "v1", 10); err != nil {
-			t.Errorf("the deployment after a thaw: %v", err)
+			t.Errorf("deploy after undoing the move: %v", err)
 		}
 		s.rotateAndRetire()
 		s.must(s.move())
@@ -356,12 +362,12 @@ func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
 			t.Errorf("the deployment after the move: %v", err)
 		}
 		if err := deploy(s.new, "larger", 21); err == nil || !strings.Contains(err.Error(), "storage_full") {
-			t.Errorf("other code, beyond the limit: %v", err)
+			t.Errorf("other code, beyond the limit: %v, want storage_full", err)
 		}
 	})
 }
 
-// The owner has seen the keys of the old runtime. A later project of the same name must not get them.
+// In a move between runtimes, the owner sees the old runtime's keys. A later project of the same name must not get them.
 func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := withSecondSite(t, newRotating(t, false), policyRuntime)
@@ -376,7 +382,7 @@ func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
 	})
 }
 
-// The owner asks for the copy before and after a caller stores a password, or leaves it in a result.
+// The size that the owner sees for a copy is rounded, so it does not reveal the length of a password that a caller stores.
 func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
 	for _, data := range []string{DataSealed, DataProject} {
 		synctest.Test(t, func(t *testing.T) {
@@ -387,19 +393,20 @@ func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
 				sizes[must(s.inspect()).Old.Bytes] = true
 			}
 			if len(sizes) == 3 {
-				t.Errorf("with data: %s the owner sees the sizes %v", data, sizes)
+				t.Errorf("with data: %s the owner sees the sizes %v, want them rounded", data, sizes)
 			}
 		})
 	}
 }
 
+// A move to a host whose size limit is too low fails, and the old site keeps serving.
 func TestSmallerHostStopsNoProject(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		want := s.fill()
 		s.new.cfg.ProjectBytes = 1 << 20
 		s.new.boot()
 		if err := s.move(); err == nil || !strings.Contains(err.Error(), "allows 1048576") {
-			t.Errorf("the move says: %v", err)
+			t.Errorf("move to a smaller host: %v, want an error that names its limit", err)
 		}
 		s.has(s.old, want)
 	})
@@ -421,7 +428,7 @@ func TestMoveToAnotherRuntimeKeepsVersionsApart(t *testing.T) {
 		want := versions(r)
 		s.must(s.move())
 		if got := call(t, s.new.client("p", "v1"), "newestKey"); got != "3" {
-			t.Errorf("the newest version is %s", got)
+			t.Errorf("the newest version is %s, want 3", got)
 		}
 		s.new.rotateAndRetire()
 		c := s.new.deploys("p", "v1", Settings{})
@@ -433,7 +440,7 @@ func TestMoveToAnotherRuntimeKeepsVersionsApart(t *testing.T) {
 	})
 }
 
-// give is an order of an owner who does not keep to the protocol.
+// give signs and sends a move order directly, as an owner could who does not follow the protocol.
 func give(r *rotating, do string, o wire.MoveOrder) (*wire.ReplyMessage, error) {
 	runtime := r.target.Runtime
 	m := must(wire.SignOrder(r.owner, runtime, wire.Session(r.host0().session()), wire.OrderMessage{Do: do, Project: "p", Move: &o}))
@@ -450,7 +457,7 @@ func (s *twoSites) page(m *client.Move) (page []byte) {
 	return page
 }
 
-// Results belong to their callers, and the key of a code to that code. The owner sees all pages and cursors.
+// The owner sees all pages and cursors of a move. They must reveal neither callers' results and invocation ids, nor code keys.
 func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
@@ -459,7 +466,7 @@ func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
 			var codeKey []byte
 			s.must(json.Unmarshal([]byte(call(t, c, "codeKey")), &codeKey))
 			secrets := [][]byte{codeKey, []byte("for the caller")}
-			for range 2 { // a page ends behind a result
+			for range 2 { // large enough that a cursor points at a result
 				id := must(c.Start(t.Context(), "echo", args(strings.Repeat("for the caller", 50_000))))
 				secrets = append(secrets, id[:])
 				synctest.Wait()
@@ -477,6 +484,7 @@ func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
 	}
 }
 
+// An owner who forges pages cannot import code keys, the private data of code, or the host's own records.
 func TestOwnerPlantsNothingForCode(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
@@ -485,7 +493,7 @@ func TestOwnerPlantsNothingForCode(t *testing.T) {
 			receive := must(s.inspect())
 			for _, data := range []string{DataCode, DataSealed, DataNone} {
 				if receive.Begin(t.Context(), []byte("v1"), client.Settings{Data: data}) == nil {
-					t.Fatalf("a project arrives with data: %s", data)
+					t.Fatalf("the new site accepted a move with data: %s, want a refusal", data)
 				}
 			}
 			m := must(s.begin())
@@ -496,16 +504,18 @@ func TestOwnerPlantsNothingForCode(t *testing.T) {
 			}
 			for _, place := range []string{string(records.CodeKeyCopy(code)), records.PrefixCode + string(code[:]) + "/k", records.KeyCode, "v/9", "j/1", "l/", "secret/a b"} {
 				if plant(place) == nil {
-					t.Fatalf("%s takes the entry %q", runtime, place)
+					t.Fatalf("%s imported the forged entry %q, want a refusal", runtime, place)
 				}
 			}
 			if err := plant("u/k"); (err == nil) != (runtime == policyRuntime) {
-				t.Errorf("%s, an entry of the project: %v", runtime, err)
+				t.Errorf("%s, import of a forged kv entry: %v, want success only in another runtime", runtime, err)
 			}
 		})
 	}
 }
 
+// A project cannot be frozen for a move while it has a data promise, private data of some code, or pending calls that another
+// runtime could not read.
 func TestDataOfCodeDoesNotMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := withSecondSite(t, newRotating(t, false), testRuntime)
@@ -513,10 +523,10 @@ func TestDataOfCodeDoesNotMove(t *testing.T) {
 			t.Helper()
 			m := must(s.inspect())
 			if _, err := give(s.old, wire.OrderFreeze, wire.MoveOrder{Copy: m.Old.Name, ID: "x"}); err == nil || !strings.Contains(err.Error(), why) {
-				t.Errorf("want %q: %v", why, err)
+				t.Errorf("want the freeze refused with %q, got: %v", why, err)
 			}
 			if _, err := give(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name}); err == nil {
-				t.Error("a copy that is not frozen gives a page")
+				t.Error("a copy that is not frozen exported a page")
 			}
 		}
 		s.old.deploys("p", "own", Settings{Data: DataNone})
@@ -550,18 +560,19 @@ func TestPagesComeOnceAndInOrder(t *testing.T) {
 				return err == nil
 			}
 			if takes(first[:len(first)-1]) || !takes(first) || takes(first) {
-				t.Fatal("the first page does not count whole and once")
+				t.Fatal("want the first page refused when truncated, accepted when whole, and refused when repeated")
 			}
 			second := s.page(must(s.inspect()))
 			s.must(must(s.inspect()).Back(t.Context()))
 			if m = must(s.begin()); takes(second) {
-				t.Error("the second page counts without the first")
+				t.Error("the second page was accepted without the first")
 			}
 		})
 	}
 }
 
-// Both operators keep one request of a move that is then given up. They deliver it to both sites during the next move.
+// The untrusted hosts withhold one request of a move, which the owner then undoes. Delivering that request to both sites during
+// the next move changes nothing.
 func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -579,7 +590,7 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 				path, kept = r.URL.Path, must(io.ReadAll(r.Body))
 				return nil, errNoAnswer
 			}
-			_ = s.move() // one request of these fails
+			_ = s.move() // request n is withheld here, or while the move is undone below
 			for done := false; !done; {
 				m, err := s.inspect()
 				if done = err == nil && m.Back(t.Context()) == nil; done && m.New.Role == client.RoleArrived {
@@ -614,15 +625,16 @@ func TestCallThatOutlastsAFreezeStoresNothing(t *testing.T) {
 		s.must(s.move())
 		s.old.resume()
 		if err := <-failed; OutcomeOf(err) != OutcomeNotHappened {
-			t.Errorf("the call says: %v", err)
+			t.Errorf("call that overlaps the freeze: %v, want OutcomeNotHappened", err)
 		}
 		if err := s.old.putSecret("LATE", "x"); OutcomeOf(err) != OutcomeNotHappened {
-			t.Errorf("a secret for the frozen copy: %v", err)
+			t.Errorf("a secret for the frozen copy: %v, want OutcomeNotHappened", err)
 		}
 	})
 }
 
-// Each release parses the stored deployment before it serves, replaces or deletes a project.
+// Every release parses the stored deployment before it serves, replaces or deletes a project. A frozen copy's record does not
+// parse as a deployment, so releases without moves cannot use it.
 func TestEarlierHostsCannotUseACopyThatMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := withSecondSite(t, newRotating(t, false), testRuntime)
@@ -630,14 +642,15 @@ func TestEarlierHostsCannotUseACopyThatMoves(t *testing.T) {
 		s.old.edit("p", func(tx *persist.Tx) error {
 			raw, _, err := tx.Get([]byte(records.KeyDeployment))
 			if _, perr := wire.DecodeOpen[wire.Deployment](raw); perr == nil {
-				t.Error("the deployment parses")
+				t.Error("the frozen copy's record parses as a plain deployment")
 			}
 			return err
 		})
 	})
 }
 
-// The old host says that it is of an earlier release, and passes the deletion on.
+// The untrusted host could advertise an old revision, so that the client's deletion names no copy. The runtime accepts such a
+// deletion only from a client that is really that old.
 func TestHostCannotStripADeletionOfItsCopy(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		m := must(wire.SignOrder(s.old.owner, testRuntime, wire.Session(s.old.host0().session()), wire.OrderMessage{Do: wire.OrderDelete, Project: "p"}))
@@ -650,7 +663,7 @@ func TestHostCannotStripADeletionOfItsCopy(t *testing.T) {
 			sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(s.old.host0().PublicKey())), wire.OrderInfo(testRuntime), nil, must(wire.Codec.Marshal(m)))
 			s.must(err)
 			if err := must(wire.OpenReply(opener, must(s.old.host0().Order(t.Context(), sealed)))).Err(); (err == nil) != c.deletes {
-				t.Errorf("a deletion without a copy from a client of revision %d: %v", c.reader, err)
+				t.Errorf("deletion that names no copy, from a client of revision %d: %v, want success: %t", c.reader, err, c.deletes)
 			}
 		}
 	})

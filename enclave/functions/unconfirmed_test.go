@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// script is a function of a test. Its result is also its only log line.
+// script is a project function that a test writes in Go. Its result is also its only log line.
 type script func(ctx context.Context, h engine.Host) (string, error)
 
 // scriptRunner runs scripts by their names.
@@ -70,7 +70,7 @@ func behindCommit(t *testing.T, result error, limits func(*Config), scripts map[
 	defer first.Wait()
 	first.Go(func() {
 		if _, err := s.client("p", "v1").Call(t.Context(), "first", args()); (err == nil) != (result == nil) {
-			t.Errorf("the first call: %v", err)
+			t.Errorf("the first call returned %v, although its commit ended with %v", err, result)
 		}
 	})
 	time.Sleep(100 * time.Millisecond)
@@ -94,7 +94,8 @@ func TestFailedCommitUsesUpNoQuota(t *testing.T) {
 	})
 }
 
-// The second call has room only after the first. When it does its steps again, the store is full before the read is compared.
+// The second call's write fits only on top of the first call's, whose commit then fails. When the host replays the second call's
+// operations, the store is full before it compares the read. The reply must still not reveal the value that was never stored.
 func TestFullStoreShowsNoFailedCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := behindCommit(t, errNoAnswer, func(c *Config) { c.ProjectBytes = 1 << 20 }, map[string]script{
@@ -111,7 +112,7 @@ func TestFullStoreShowsNoFailedCommit(t *testing.T) {
 			},
 		})
 		if refusal, ok := errors.AsType[*CallError](err); !ok || refusal.Code != CodeStorageFull || len(refusal.Logs) != 1 || refusal.Logs[0].Text != "no room" {
-			t.Errorf("the caller gets %#v", err)
+			t.Errorf(`the caller gets %#v, want CodeStorageFull with only the log line "no room"`, err)
 		}
 	})
 }
@@ -126,6 +127,7 @@ func (k noCodeKeys) Key(ctx context.Context, name, purpose string) (secret.Key, 
 	return k.KeySource.Key(ctx, name, purpose)
 }
 
+// The second call fails only because it read an entry whose commit then fails. It must be rerun, instead of reporting that error.
 func TestMissingKeyShowsNoFailedCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := behindCommit(t, errNoAnswer, func(c *Config) { c.Keys = noCodeKeys{c.Keys} }, map[string]script{
@@ -156,12 +158,13 @@ func TestEntryExpiresDuringItsCommit(t *testing.T) {
 			},
 		})
 		if err != nil || string(res.Value) != `""` {
-			t.Errorf("the call reads %s, %v", res.Value, err)
+			t.Errorf("the call reads %s, %v, want an empty value because the entry has expired", res.Value, err)
 		}
 	})
 }
 
-// A function that has only read and fetched so far runs without the turn. If it writes before a fetch, it needs the turn after all.
+// A function that has so far only read and fetched runs without the write lock. Once it writes before a fetch it must take the
+// lock, or two concurrent calls would both pay.
 func TestFirstWriteBeforeFetchTakesTheTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var open atomic.Bool
@@ -191,12 +194,12 @@ func TestFirstWriteBeforeFetchTakesTheTurn(t *testing.T) {
 			})
 		}
 		if calls.Wait(); payments.Load() != 1 {
-			t.Errorf("%d payments", payments.Load())
+			t.Errorf("two concurrent calls made %d payments, want 1", payments.Load())
 		}
 	})
 }
 
-// A job writes its result. So it needs the turn also if its function only reads and fetches.
+// A job writes its result, so it needs the write lock even if its function only reads and fetches.
 func TestReadingJobFetchesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mails atomic.Int64
@@ -219,7 +222,7 @@ func TestReadingJobFetchesOnce(t *testing.T) {
 		synctest.Wait()
 		call(t, c, "put")
 		if time.Sleep(time.Minute); mails.Load() != 1 {
-			t.Errorf("the job has fetched %d times", mails.Load())
+			t.Errorf("the job has fetched %d times, want 1", mails.Load())
 		}
 	})
 }

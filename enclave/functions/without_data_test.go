@@ -17,7 +17,7 @@ import (
 
 var storesNothing = Settings{Data: DataNone}
 
-// balancer sends each request to another host.
+// balancer sends requests to its hosts in turn.
 type balancer struct {
 	hosts []*world
 	next  int
@@ -36,7 +36,7 @@ func (w *world) lone(code string, sequence uint64) (*Client, error) {
 	return c, err
 }
 
-// A project that stores nothing is served by all hosts, behind a balancer that knows nothing of them.
+// Independent hosts behind a plain load balancer all serve a project with "data: none", with the same project key.
 func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
@@ -57,10 +57,10 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 	}
 	c.Target.Promise = DataNone
 	if refusal := refused(t, c, CodeScript, "put", "k", "v"); refusal.Name != "Error" {
-		t.Errorf("kv: %v", refusal)
+		t.Errorf("put in a project without data: %v, want an exception named Error", refusal)
 	}
 	if _, err := c.Start(t.Context(), "echo", args()); err == nil {
-		t.Error("a call for later was taken, and its result would be at one host")
+		t.Error("Start succeeded, want a refusal because only one host would have the result")
 	}
 
 	if err := hosts.hosts[1].host.Close(); err != nil {
@@ -69,20 +69,21 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 	hosts.hosts[1] = w.other(files)
 	for range len(hosts.hosts) {
 		if got := call(t, c, "key"); got != key {
-			t.Fatal("another key after a restart")
+			t.Fatal("the project key changed after a restart")
 		}
 	}
 
-	// Data would be at one host, unseen by the others.
+	// Only the first host may switch the project to having data, because hosts would not see each other's data.
 	beside := hosts.hosts[1].client("p", "v2")
 	if _, err := beside.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrElsewhere) {
-		t.Errorf("a second host stores data: %v", err)
+		t.Errorf("deploy with data on a second host: %v, want ErrElsewhere", err)
 	}
 	w.deploy("p", "v2", 2)
 	call(t, w.client("p", "v2"), "put", "k", "v")
 }
 
-// A host that calls a project's replaced code back, on an empty disk or on one of its own, would give it the project's key.
+// Replaced code stops running on all hosts, and cannot be deployed to an empty disk. Otherwise the untrusted host could give it
+// the project key again.
 func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, withRegisters)
@@ -108,7 +109,7 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 		o = w.other(files)
 		refused(t, o.client("p", "v1"), CodeElsewhere, "key")
 		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
-			t.Errorf("an empty disk took the old deployment: %v", err)
+			t.Errorf("deploy the outdated code to an empty disk: %v, want ErrStaleSequence", err)
 		}
 		next, err := o.lone("v2", 2)
 		if err != nil {
@@ -117,14 +118,15 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 		if call(t, next, "key") != call(t, w.client("p", "v2"), "key") {
 			t.Error("the hosts give functions different keys")
 		}
-		// The first host stores data again: the others end.
+		// When the first host deploys the project with data, the other hosts stop serving it.
 		w.deploy("p", "v2", 3)
 		time.Sleep(project.LookAgain)
 		refused(t, next, CodeElsewhere, "key")
 	})
 }
 
-// A call that reaches other servers happens once, so only the host that gave the session takes it.
+// Any host accepts another host's session for a project without data, unless the project can fetch. A fetch must happen only once,
+// so then only the session's own host runs the call.
 func TestForeignSessions(t *testing.T) {
 	t.Parallel()
 	w := newLocalWorld(t, withRegisters)
@@ -149,22 +151,23 @@ func TestForeignSessions(t *testing.T) {
 			return err
 		}
 		if err := answer(o); errors.Is(err, ErrStaleSession) != (name == "fetches") {
-			t.Errorf("%s, at another host: %v", name, err)
+			t.Errorf("%s, at another host: %v, want ErrStaleSession only if the project can fetch", name, err)
 		}
 		if err := answer(w); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s, on the session's host: %v", name, err)
 		}
 		if err := answer(w); !errors.Is(err, ErrDuplicate) {
-			t.Errorf("%s, again: %v", name, err)
+			t.Errorf("%s, again: %v, want ErrDuplicate", name, err)
 		}
 	}
 	invented := wire.CallMessage{Session: wire.Session(wire.NewInvocation()), Invocation: wire.NewInvocation(), Args: args()}
 	if err := o.deliver(w.client("quiet", "v1").Target, "echo", invented); !errors.Is(err, ErrStaleSession) {
-		t.Errorf("a session that no host has given: %v", err)
+		t.Errorf("a session that no host has given: %v, want ErrStaleSession", err)
 	}
 }
 
-// A host that delivers the deployment of a deleted project again, to an empty disk, would give its code the project's key.
+// The code of a deleted project stops running on all hosts, and its deployment cannot be replayed to an empty disk. Otherwise that
+// code would get the project key again.
 func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, withRegisters)
@@ -180,7 +183,7 @@ func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
-			t.Errorf("an empty disk took the deleted deployment: %v", err)
+			t.Errorf("deploy the outdated code to an empty disk: %v, want ErrStaleSequence", err)
 		}
 		time.Sleep(project.LookAgain)
 		refused(t, beside, CodeElsewhere, "key")
@@ -194,7 +197,8 @@ func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 	})
 }
 
-// A host that is cut off from the cluster cannot know whether its code was replaced. It says that it is busy, and goes on when it knows.
+// A host that is cut off from the cluster cannot know whether its code was replaced. After LookAgain, it refuses calls as busy
+// until it reaches the cluster again.
 func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalWorld(t, withRegisters)
@@ -230,7 +234,7 @@ func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 	})
 }
 
-// The owner's log is written while the cluster is away, and that stops the store. The project goes on when the cluster is back.
+// Writing the owner's log during a cluster outage stops the store. The project serves again when the cluster is back.
 func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := new(unsteady)
@@ -250,7 +254,8 @@ func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 	})
 }
 
-// Code that a later deployment has replaced gets the project's key nowhere, also if the machine's host has kept its deployment back.
+// The untrusted host withholds a deployment, and delivers it to another host after the owner has deployed newer code. The old code
+// must not get the project key.
 func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 	w := newLocalWorld(t, withRegisters)
 	var held *http.Request
@@ -264,7 +269,7 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 		return nil, errors.New("the connection broke")
 	})}
 	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("with a hole"), 1, storesNothing); err == nil {
-		t.Fatal("it was delivered")
+		t.Fatal("the withheld deployment succeeded, want an error")
 	}
 	w.deploy("p", "mended", 2)
 	key := call(t, w.client("p", "mended"), "key")
@@ -278,7 +283,8 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 	}
 }
 
-// What a call from Start stores happens once, whatever the clock says.
+// An asynchronous call runs once, even if the untrusted host advances the clock until the result expires, restarts the runtime,
+// and replays the request.
 func TestStartHappensOnceWhateverTheClockSays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ahead atomic.Int64
@@ -299,7 +305,7 @@ func TestStartHappensOnceWhateverTheClockSays(t *testing.T) {
 		took := time.Since(began)
 		synctest.Wait()
 		if got := call(t, w.client("p", "v1"), "get", "paid"); got != `"x"` {
-			t.Errorf("one Start, which returned %v after %v, has left %s", err, took, got)
+			t.Errorf(`one Start, which returned %v after %v, has left %s, want "x"`, err, took, got)
 		}
 	})
 }

@@ -58,10 +58,10 @@ func TestWorkersAnswerAsUnderWorkerd(t *testing.T) {
 		{"empty", "204"},
 	} {
 		if got, _ := ask(tc.name); got != tc.want {
-			t.Errorf("%s: %q, and workerd has %q", tc.name, got, tc.want)
+			t.Errorf("%s: got %q, want %q as under workerd", tc.name, got, tc.want)
 		}
 	}
-	// workerd compresses. To remove the header is right too, as for gzip.
+	// workerd compresses the body. Removing the header instead is correct too, as is done for gzip.
 	if got, header := ask("brotli"); got == "plain" && header.Get("Content-Encoding") != "" {
 		t.Errorf("a plain body has Content-Encoding: %s", header.Get("Content-Encoding"))
 	}

@@ -29,7 +29,7 @@ type fakeRuntime struct {
 	identity *mail.Identity
 	target   Target
 	reply    wire.ReplyMessage
-	requests []string // methods
+	requests []string // the HTTP method of each request
 	query    string   // of the last GET
 }
 
@@ -143,17 +143,17 @@ func TestCallThatHasFetchedIsNotRepeated(t *testing.T) {
 	c.Target.Codes = []CodeHash{next}
 	_, err := c.Call(t.Context(), "pay", []byte("[]"))
 	if OutcomeOf(err) != OutcomeUnknown || !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "fetch") || len(f.requests) != 2 {
-		t.Errorf("%v after %v", err, f.requests)
+		t.Errorf("call = %v after the requests %v, want a refusal with an unknown outcome that mentions fetch, after 2 requests", err, f.requests)
 	}
 }
 
-// A newer runtime with the same key may have run the call that an older one cannot read.
+// A client with Once does not retry after CodeOutdated, because a newer runtime with the same key may have run the call.
 func TestOnceHoldsForAnOlderRuntime(t *testing.T) {
 	t.Parallel()
 	f, c := newFake(t, wire.ReplyMessage{Code: CodeOutdated})
 	c.Once = true
 	if _, err := c.Call(t.Context(), "pay", []byte("[]")); OutcomeOf(err) != OutcomeUnknown || len(f.requests) != 2 {
-		t.Errorf("%v after %v", err, f.requests)
+		t.Errorf("call = %v after the requests %v, want an unknown outcome after 2 requests", err, f.requests)
 	}
 }
 
@@ -162,15 +162,15 @@ func TestSessionIsAskedForTheProject(t *testing.T) {
 	f, c := newFake(t, wire.ReplyMessage{})
 	c.Target.KeyVersion = 2
 	if _, err := c.Call(t.Context(), "echo", []byte("[]")); err != nil || f.query != "key_version=2&project="+c.Target.Project.String() {
-		t.Errorf("query %q, %v", f.query, err)
+		t.Errorf("session query = %q, %v, want the key version and the project", f.query, err)
 	}
 	c.Target.Project, c.Target.KeyVersion = ProjectID{}, 0
 	if _, err := c.currentRuntime(t.Context(), true); err != nil || f.query != "" {
-		t.Errorf("without a project: query %q, %v", f.query, err)
+		t.Errorf("without a project: query %q, %v, want an empty query", f.query, err)
 	}
 }
 
-// Two calls show the same mark. Neither answer stands for the other one.
+// Two concurrent calls send the same mark. Neither reply's mark covers the other, so the client keeps both.
 func TestConcurrentAnswersKeepBothMarks(t *testing.T) {
 	t.Parallel()
 	var c markSet
@@ -182,11 +182,11 @@ func TestConcurrentAnswersKeepBothMarks(t *testing.T) {
 		}
 	}
 	if got := string(bytes.Join(c.snapshot(), []byte(" "))); got != "one two" {
-		t.Errorf("the client knows %q", got)
+		t.Errorf(`marks = %q, want "one two"`, got)
 	}
 }
 
-// stalling keeps the first request until its caller gives up.
+// stalling blocks the first request until its context ends.
 type stalling struct {
 	next    http.RoundTripper
 	stalled chan struct{}
@@ -202,7 +202,7 @@ func (s *stalling) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, r.Context().Err()
 }
 
-// A host that keeps one caller's question for a session holds up no other caller beyond that caller's own deadline.
+// While the host stalls one call's session request, another call of the same client still returns when its own context ends.
 func TestCallerWaitsNoLongerThanItsContext(t *testing.T) {
 	f, c := newFake(t, wire.ReplyMessage{Value: []byte("1")})
 	host := &stalling{next: f, stalled: make(chan struct{})}
@@ -220,10 +220,10 @@ func TestCallerWaitsNoLongerThanItsContext(t *testing.T) {
 	select {
 	case err := <-call(hasty):
 		if !errors.Is(err, context.Canceled) || OutcomeOf(err) != OutcomeNotHappened {
-			t.Errorf("the call that has given up: %v", err)
+			t.Errorf("cancelled call: %v, want context.Canceled and OutcomeNotHappened", err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("a call that has given up waits for another call")
+		t.Error("a cancelled call still waits for another call's session request")
 	}
 	giveUp()
 	<-first
@@ -232,7 +232,8 @@ func TestCallerWaitsNoLongerThanItsContext(t *testing.T) {
 	}
 }
 
-// A gateway answers in place of the host. Calls, deployments and orders name its answer, and say that they may have run.
+// A gateway answers in place of the host. The errors of calls, deployments and orders describe that answer, and say that the
+// request may have run.
 func TestClientBehindAGateway(t *testing.T) {
 	t.Parallel()
 	owner := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
@@ -262,13 +263,13 @@ func TestClientBehindAGateway(t *testing.T) {
 		_, order := c.DeleteCopy(t.Context(), owner, "shop", "name")
 		for _, err := range []error{call, deployment, order} {
 			if !errors.Is(err, ErrUnknown) || strings.Count(err.Error(), "may have run") != 1 || !strings.Contains(err.Error(), want) {
-				t.Errorf("status %d: %v", status, err)
+				t.Errorf("status %d: %v, want ErrUnknown with %q and one warning that it may have run", status, err, want)
 			}
 		}
 		front.Close()
 		c.HTTP = &http.Client{Transport: &http.Transport{Proxy: func(*http.Request) (*url.URL, error) { return nil, errors.New("no route") }}}
 		if _, err := c.Call(t.Context(), "add", []byte("[]")); err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("without an answer: %v", err)
+			t.Errorf("unreachable host: %v, want an error without the URL's password", err)
 		}
 	}
 }

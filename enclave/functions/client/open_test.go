@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// TestPinnedValuesOverrideDeploymentFile: the owner writes the file that callers open. Callers who do not trust the owner choose code and runtime, and the
-// owner does not read the logs of their calls.
+// The owner writes the deployment file that callers open. A caller's own pins of code and runtime override it, and a caller who
+// pins both does not share its logs with the owner.
 func TestPinnedValuesOverrideDeploymentFile(t *testing.T) {
 	t.Parallel()
 	good, evil := strings.Repeat("1", 64), strings.Repeat("e", 64)
@@ -32,13 +32,13 @@ func TestPinnedValuesOverrideDeploymentFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if to.TellOwner != c.tells {
-			t.Errorf("%s: the owner reads the logs: %t", name, to.TellOwner)
+			t.Errorf("%s: TellOwner = %t, want %t", name, to.TellOwner, c.tells)
 		}
 		if c.code != "" && (to.Code.String() != good || to.acceptsCode(HashCode(nil)) || len(to.Codes) > 0) {
 			t.Errorf("%s: calls go to code that the caller has not named: %+v", name, to)
 		}
 		if c.runtime != "" && !strings.Contains(to.Runtime, good) {
-			t.Errorf("%s: calls go to runtime %s", name, to.Runtime)
+			t.Errorf("%s: calls go to runtime %s, want the pinned one", name, to.Runtime)
 		}
 	}
 }

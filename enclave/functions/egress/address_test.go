@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// notPublic has an address of each kind that no name of a stranger's may lead to.
+// notPublic has one address of each kind that a function must not reach by default.
 var notPublic = []string{
 	"127.0.0.1", "127.9.9.9", "0.0.0.0", "10.0.0.1", "172.31.0.1", "192.168.1.1", "100.64.0.1", "169.254.169.254", "168.63.129.16",
 	"100.100.100.200", "192.0.0.192", "198.18.0.1", "192.0.2.1", "224.0.0.1", "255.255.255.255", "::", "::1", "fe80::1", "fc00::1", "fd00:ec2::254",
@@ -16,9 +16,8 @@ var notPublic = []string{
 	"2001:db8::1", "fe80::1%eth0",
 }
 
-// TestPrivateAddresses: DNS is the host's, or a stranger's. Whatever it answers, no
-// function reaches an address that is not public, unless the operator and the project
-// list the same origin.
+// The untrusted host or an attacker controls DNS. Whatever it answers, no function reaches an address that is not public, unless
+// the operator and the project list the same origin.
 func TestPrivateAddresses(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, map[string]http.Handler{"a.example": text("public"), "x.star.example": text("public")})
@@ -34,22 +33,22 @@ func TestPrivateAddresses(t *testing.T) {
 		if strings.Contains(address, "%") {
 			continue
 		}
-		// By its number, too.
+		// A literal address in the URL is refused too.
 		host := origin{Scheme: "https", Host: address, Port: 443}.String()
 		_, err := get(t, w.call(t, cfg, host), host)
 		refused(t, err, "has no public address")
 	}
 	sameList(t, "dialled", w.took(), nil)
 
-	// Public addresses beside others are used.
+	// If a name has both kinds of address, only the public one is dialled.
 	w.names["a.example"] = []string{"127.0.0.1", "::ffff:1.2.3.1", "10.0.0.1"}
 	w.servers["1.2.3.1:443"] = w.servers["1.2.3.2:443"]
 	_, _ = get(t, w.call(t, cfg, list...), "https://a.example")
 	sameList(t, "dialled", w.took(), []string{"1.2.3.1:443"})
 }
 
-// TestRebinding: a name that leads to a public address when it is looked up first, and
-// to the machine itself afterwards, is judged each time, and what was judged is dialled.
+// DNS rebinding fails: a name resolves first to a public address and then to loopback. Each lookup is checked, and exactly the
+// checked address is dialled.
 func TestRebinding(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -66,11 +65,11 @@ func TestRebinding(t *testing.T) {
 	refused(t, err, "has no public address")
 	sameList(t, "dialled", w.took(), w.namesOf("a.example", 443))
 	if turns.asked != 2 {
-		t.Errorf("the name was looked up %d times for two requests", turns.asked)
+		t.Errorf("the name was looked up %d times for two requests, want 2", turns.asked)
 	}
 }
 
-// rebinding answers truly once.
+// rebinding answers the first lookup correctly, and all later ones with loopback.
 type rebinding struct {
 	*world
 	asked int
@@ -83,8 +82,7 @@ func (r *rebinding) LookupNetIP(ctx context.Context, network, host string) ([]ne
 	return r.world.LookupNetIP(ctx, network, host)
 }
 
-// TestOperatorAllows: plain HTTP and addresses that are not public, where both the
-// project and the operator list the origin.
+// Plain HTTP and private addresses are allowed only if both the project and the operator list the origin.
 func TestOperatorAllows(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -110,8 +108,8 @@ func TestOperatorAllows(t *testing.T) {
 		refused(t, err, "fetch.plain")
 	}
 	w.took()
-	// Another port is another server; and a name that the operator trusts leads into
-	// a network only, whatever DNS says.
+	// The permission covers only the listed port. A listed name may resolve into a private network, but not to loopback or a
+	// metadata service, whatever DNS says.
 	for _, url := range []string{"http://inner.example", "http://localhost", "http://224.0.0.1"} {
 		_, err := get(t, w.call(t, cfg, all...), url)
 		refused(t, err, "fetch.private")

@@ -15,7 +15,7 @@ import (
 
 var silent = log.New(io.Discard, "", 0)
 
-// mirror answers with what it was asked.
+// mirror responds with the request's method, URL, selected headers and body.
 var mirror = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	w.Header()["X-Latin"] = []string{"caf\xe9"}
@@ -59,18 +59,18 @@ func TestFetch(t *testing.T) {
 			t.Errorf("%s: %q, %v; want %q", name, raw, err, test.want)
 		}
 		if r.Status != 201 || r.StatusText != "Created" || r.URL != test.r.URL || r.Redirected {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: response = %+v, want 201 Created from the requested URL, without a redirect", name, r)
 		}
 		for _, field := range [][2]string{{"x-latin", "caf\u00e9"}, {"set-cookie", "a=1"}, {"set-cookie", "b=2"}} {
 			if !slices.Contains(r.Header, field) {
-				t.Errorf("%s: no %q in %q", name, field, r.Header)
+				t.Errorf("%s: the header %q is missing from %q", name, field, r.Header)
 			}
 		}
 		r.Body.Close()
 	}
 }
 
-// TestRefusedRequests: nothing of these reaches the network.
+// Unlisted, oversized and malformed requests are refused before anything is dialled.
 func TestRefusedRequests(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, map[string]http.Handler{"a.example": mirror, "b.example": mirror})
@@ -99,7 +99,7 @@ func TestRefusedRequests(t *testing.T) {
 	sameList(t, "dialled", w.took(), nil)
 }
 
-// redirects answers /STATUS/URL with a redirect to the URL, and else mirrors.
+// redirects answers /STATUS/URL with a redirect to the URL, and echoes all other requests.
 var redirects = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	var status int
 	var to string
@@ -132,10 +132,10 @@ func TestRedirects(t *testing.T) {
 	for path, want := range map[string][2]string{
 		"307//x": {"https://a.example/x", "POST a.example /x\n" + kept + "Authorization=[\"Bearer t\"]\nContent-Length=[\"6\"]\nContent-Type=[\"text/plain\"]\nCookie=[\"c\"]\n" + end + "secret"},
 		"302//x": {"https://a.example/x", "GET a.example /x\n" + kept + "Authorization=[\"Bearer t\"]\nCookie=[\"c\"]\n" + end},
-		// What was meant for one server is not told the other.
+		// Credentials are not sent to another origin.
 		"308/https://b.example/x": {"https://b.example/x", "POST b.example /x\n" + kept + "Content-Length=[\"6\"]\nContent-Type=[\"text/plain\"]\n" + end + "secret"},
 		"303/https://b.example/x": {"https://b.example/x", "GET b.example /x\n" + kept + end},
-		// Nor does it come back.
+		// They stay removed after a redirect back to the first origin.
 		"303/https://b.example/303/" + start + "x": {"https://a.example/x", "GET a.example /x\n" + kept + end},
 	} {
 		r, body, err := post(path, "follow")
@@ -144,7 +144,7 @@ func TestRedirects(t *testing.T) {
 		}
 	}
 	if r, _, err := post("302/https://evil.example/x", "manual"); err != nil || r.Status != 302 || r.Redirected || !slices.Contains(r.Header, [2]string{"location", "https://evil.example/x"}) {
-		t.Errorf("manual: %+v, %v", r, err)
+		t.Errorf("redirect mode manual: %+v, %v, want the 302 response itself", r, err)
 	}
 	w.took()
 	for path, want := range map[string]string{
@@ -163,7 +163,7 @@ func TestRedirects(t *testing.T) {
 	refused(t, err, "which the request forbids")
 	for _, address := range w.took() {
 		if address != w.names["a.example"][0]+":443" && address != w.names["b.example"][0]+":443" {
-			t.Errorf("dialled %s", address)
+			t.Errorf("dialled %s, want only the listed servers", address)
 		}
 	}
 }
@@ -187,8 +187,7 @@ func TestEndlessRedirects(t *testing.T) {
 	}
 }
 
-// TestUnreadBodies: small answers that nobody reads hold up nothing; large ones hold
-// up their own call only.
+// Small unread responses block nothing. Large ones block further fetches of the same call only.
 func TestUnreadBodies(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -221,6 +220,6 @@ func TestUnreadBodies(t *testing.T) {
 		t.Errorf("after one was closed: %v", err)
 	}
 	if n, err := io.Copy(io.Discard, held[1].Body); err != nil || n != 4*readAheadBytes+1 {
-		t.Errorf("the body that waited: %d bytes, %v", n, err)
+		t.Errorf("read a large body late: %d bytes, %v, want all of it", n, err)
 	}
 }

@@ -22,9 +22,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// TestInterceptedTLS: the machine's host answers in the place of the server, with all
-// that it has: its own authority in the machine's trust store, a proxy in the
-// environment, a certificate for another name, and one that has expired.
+// The untrusted host cannot impersonate a server: not with its own CA in the system trust store, a proxy in the environment, an
+// expired certificate, or a certificate for another name.
 func TestInterceptedTLS(t *testing.T) {
 	w := newWorld(t, map[string]http.Handler{"a.example": text("intercepted")})
 	store := filepath.Join(t.TempDir(), "roots.pem")
@@ -55,7 +54,7 @@ func TestInterceptedTLS(t *testing.T) {
 	refused(t, err, "does not speak TLS")
 
 	if body, err := get(t, w.call(t, w.config(), "https://a.example"), "https://a.example"); err != nil || body != "intercepted" {
-		t.Errorf("with the authority among the roots: %q, %v", body, err)
+		t.Errorf("with the authority among the roots: %q, %v, want success", body, err)
 	}
 	for _, address := range w.took() {
 		if strings.HasPrefix(address, "9.") {
@@ -64,7 +63,7 @@ func TestInterceptedTLS(t *testing.T) {
 	}
 }
 
-// TestEmbeddedRoots: there are some, and they are parsed.
+// The embedded root certificates parse into a pool that is not empty.
 func TestEmbeddedRoots(t *testing.T) {
 	t.Parallel()
 	if bundledRoots().Equal(x509.NewCertPool()) {
@@ -72,7 +71,7 @@ func TestEmbeddedRoots(t *testing.T) {
 	}
 }
 
-// endless gives a byte again and again.
+// endless is a reader that repeats one byte forever.
 type endless byte
 
 func (e endless) Read(p []byte) (int, error) {
@@ -114,7 +113,7 @@ func TestHugeAnswers(t *testing.T) {
 	}
 }
 
-// TestSilentServer: each phase has its time, and everything ends with the call.
+// Each phase of a request to a stalling server has its own timeout, and also ends with the call's context.
 func TestSilentServer(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -146,7 +145,7 @@ func TestSilentServer(t *testing.T) {
 	}
 }
 
-// TestSlowBody: a body that comes without end, a byte a second, ends with the call.
+// Reading an endless body that arrives at one byte per second ends with the call's context.
 func TestSlowBody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -167,7 +166,8 @@ func TestSlowBody(t *testing.T) {
 	})
 }
 
-// silentServer takes a request, begins an answer, and goes on with a dot a second.
+// silentServer returns a dial function for a server that sends answer, and then one dot per second. With an empty answer, it sends
+// nothing.
 func silentServer(answer string) func(context.Context, string, string) (net.Conn, error) {
 	return func(context.Context, string, string) (net.Conn, error) {
 		client, server := net.Pipe()
@@ -180,7 +180,7 @@ func silentServer(answer string) func(context.Context, string, string) (net.Conn
 			_, _ = io.Copy(io.Discard, server)
 		}()
 		go func() {
-			<-asked // an answer before the question would be another fault
+			<-asked // a response before the request would cause a different error
 			_, err := io.WriteString(server, answer)
 			for err == nil && answer != "" {
 				select {

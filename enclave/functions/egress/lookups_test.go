@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// slowNames takes ten seconds for each answer and cannot be interrupted, as a C library.
+// slowNames takes ten seconds for each lookup and cannot be interrupted, like the C library's resolver.
 type slowNames struct{ now, most atomic.Int32 }
 
 func (s *slowNames) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
@@ -23,8 +23,8 @@ func (s *slowNames) LookupNetIP(context.Context, string, string) ([]netip.Addr, 
 	return []netip.Addr{netip.MustParseAddr("192.0.2.1")}, nil
 }
 
-// Callers that give up and come again hold no more threads than those that wait, and
-// leave as many to others.
+// A lookup keeps its slot after its caller has timed out. So retries use no extra threads, and half of the slots stay free for
+// others.
 func TestFewLookups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		names := new(slowNames)
@@ -35,13 +35,13 @@ func TestFewLookups(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				if _, err := few.LookupNetIP(ctx, "ip", "slow.example"); !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("got %v", err)
+					t.Errorf("slow lookup: %v, want DeadlineExceeded", err)
 				}
 			})
 		}
 		wg.Wait()
 		if a, err := few.LookupNetIP(t.Context(), "ip", "slow.example"); err != nil || len(a) != 1 {
-			t.Errorf("%v, %v", a, err)
+			t.Errorf("lookup without a deadline = %v, %v, want one address", a, err)
 		}
 		if names.most.Load() != maxLookups/2 {
 			t.Errorf("%d lookups at a time, want %d", names.most.Load(), maxLookups/2)
@@ -49,7 +49,7 @@ func TestFewLookups(t *testing.T) {
 	})
 }
 
-// Projects whose servers of names are silent do not keep another from its own.
+// Projects with many slow DNS lookups do not delay the lookup of another project.
 func TestSilentNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		few, start := FewLookups(new(slowNames)), time.Now()
@@ -66,7 +66,7 @@ func TestSilentNames(t *testing.T) {
 			synctest.Wait()
 		}
 		if err := lookUp(new(Project)); err != nil || time.Since(start) != 10*time.Second {
-			t.Errorf("another project has its answer after %v, %v", time.Since(start), err)
+			t.Errorf("another project's lookup took %v, %v, want success after 10s", time.Since(start), err)
 		}
 		all.Wait()
 	})

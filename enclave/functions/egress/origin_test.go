@@ -51,7 +51,7 @@ func TestParseList(t *testing.T) {
 		}
 	}
 	if _, err := ParseList(slices.Repeat([]string{"https://a.example"}, MaxOrigins+1)); !errors.Is(err, ErrList) {
-		t.Errorf("too many entries: %v", err)
+		t.Errorf("too many entries: %v, want ErrList", err)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestListFinds(t *testing.T) {
 	}
 }
 
-// FuzzURL: whatever a script or a server writes, what is checked is what is asked.
+// FuzzURL checks that for any URL or redirect target, the origin that is checked is the one that is requested.
 func FuzzURL(f *testing.F) {
 	for _, seed := range []string{"https://a.example/x?y#z", "//b.example", `\\b.example\x`, "/a%2Fb|c", "?q", "https://a.example@b.example/", "https:b", "http://[::1]:80/%", "ü"} {
 		f.Add(seed)
@@ -97,13 +97,13 @@ func FuzzURL(f *testing.F) {
 		}
 		again, same, err := parseURL(nil, u.String())
 		if len(u.String()) <= MaxURL && (err != nil || same != to || again.String() != u.String()) {
-			t.Errorf("%q is %s, which reads as %v, %v", text, u, again, err)
+			t.Errorf("%q resolves to %s, which parses again as %v, %v, want the same URL and origin", text, u, again, err)
 		}
 		if u.Host != to.Authority() || u.Scheme != to.Scheme || u.User != nil || strings.ContainsAny(u.RequestURI(), " \r\n") || u.RequestURI()[0] != '/' {
 			t.Errorf("%q: %s for %s", text, u, to)
 		}
 		if !strings.ContainsAny(text, `/\:`) && to != from {
-			t.Errorf("%q leads to %s", text, to)
+			t.Errorf("the relative URL %q has the origin %s, want that of the base", text, to)
 		}
 	})
 }

@@ -6,13 +6,13 @@ import (
 	"testing/synctest"
 )
 
-// flood has bytes for ever, and counts those that were taken.
+// flood is an endless body that counts the bytes read from it.
 type flood struct{ taken int }
 
 func (e *flood) Read(p []byte) (int, error) { e.taken += len(p); return len(p), nil }
 func (*flood) Close() error                 { return nil }
 
-// TestReadingAheadEnds: what nobody reads is taken from the server up to the limit, and what is read makes room for as much.
+// Read-ahead stops at its limit, and continues by as many bytes as the consumer reads.
 func TestReadingAheadEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -24,17 +24,17 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// world is a network that a test makes up: names, and which server answers at which
-// address. Whatever else is dialled is noted and fails, and reaches no socket.
+// world is a simulated network, with DNS names and test servers at made-up addresses. It records each dial. A dial to any other
+// address fails without opening a socket.
 type world struct {
 	authority
 	mu      sync.Mutex
 	names   map[string][]string
-	servers map[string]string // "1.2.3.4:443" to the address of a server of the test's
+	servers map[string]string // maps a made-up address such as "1.2.3.4:443" to a test server's real one
 	dialled []string
 }
 
-// newWorld has a name and an address for each handler, and TLS.
+// newWorld gives each handler a DNS name, an address and a TLS server.
 func newWorld(t testing.TB, hosts map[string]http.Handler) *world {
 	w := &world{authority: newAuthority(t), names: map[string][]string{}, servers: map[string]string{}}
 	for host, handler := range hosts {
@@ -82,7 +82,7 @@ func (w *world) dial(ctx context.Context, network, address string) (net.Conn, er
 	return new(net.Dialer).DialContext(ctx, network, server)
 }
 
-// took returns what was dialled since the last time.
+// took returns and clears the list of dialled addresses.
 func (w *world) took() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -93,7 +93,7 @@ func (w *world) took() []string {
 
 func (w *world) config() Config { return Config{Resolver: w, Dial: w.dial, Roots: w.roots} }
 
-// call begins a call of a project with this list.
+// call begins a call of a project that may fetch the listed origins.
 func (w *world) call(t testing.TB, cfg Config, list ...string) *Call {
 	p := New(cfg).Project(mustList(t, list...))
 	t.Cleanup(p.Close)
@@ -119,11 +119,11 @@ func get(t testing.TB, c *Call, url string) (string, error) {
 	return string(raw), err
 }
 
-// refused checks that a script learns a reason with this in it.
+// refused checks that err is a FetchError, which scripts can see, and that its reason contains want.
 func refused(t testing.TB, err error, want string) {
 	t.Helper()
 	if refusal, ok := errors.AsType[*engine.FetchError](err); !ok || !strings.Contains(refusal.Reason, want) {
-		t.Errorf("%v; want a FetchError with %q", err, want)
+		t.Errorf("fetch error = %v, want a FetchError with %q", err, want)
 	}
 }
 

@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestDiskLimitsNumberOfProjects: a project that has its place keeps it, and the last place is given once.
+// At the project limit, a Disk still admits a known project, but no new one. Abandon frees a slot only if the project has no
+// files.
 func TestDiskLimitsNumberOfProjects(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -31,7 +32,7 @@ func TestDiskLimitsNumberOfProjects(t *testing.T) {
 	}
 	full.listed = MaxListed
 	if _, err := full.Admit(wire.ProjectID{1}); !errors.Is(err, ErrProjects) {
-		t.Errorf("a catalogue without room: %v, want ErrProjects", err)
+		t.Errorf("Admit with a full list file: %v, want ErrProjects", err)
 	}
 	quota, err := d.Admit(wire.ProjectID{1})
 	if err != nil {
@@ -40,15 +41,15 @@ func TestDiskLimitsNumberOfProjects(t *testing.T) {
 	store := StoreName(wire.ProjectID{1}) + ".a"
 	files.Set(store, make([]byte, 5))
 	if quota.Abandon(); d.Size(wire.ProjectID{1}) != 5 {
-		t.Error("a project that has files is forgotten")
+		t.Error("after Abandon, the Disk does not account for the project's 5 bytes")
 	}
 	files.Set(store, nil)
 	if quota.Abandon(); len(d.Projects()) != 0 {
-		t.Error("a project without files keeps its place")
+		t.Error("after Abandon, the Disk still lists a project without files")
 	}
 }
 
-// TestDiskEnforcesByteQuotas takes exactly what there is, of one project and of all.
+// The project quota and the total quota each allow exactly their size. Bytes that are already written always count.
 func TestDiskEnforcesByteQuotas(t *testing.T) {
 	t.Parallel()
 	d := &Disk{projectQuota: 100, totalQuota: 150}
@@ -67,11 +68,11 @@ func TestDiskEnforcesByteQuotas(t *testing.T) {
 		}
 	}
 	if d.used != one.total+two.total || d.used != 100 {
-		t.Errorf("%d bytes are in use", d.used)
+		t.Errorf("%d bytes are in use, want 100, the sum of both projects", d.used)
 	}
 }
 
-// halfFile takes half of what it is given, and then fails.
+// halfFile writes half of the data, and then fails.
 type halfFile struct{ persist.File }
 
 func (f halfFile) WriteAt(b []byte, at int64) (int, error) {
@@ -79,7 +80,7 @@ func (f halfFile) WriteAt(b []byte, at int64) (int, error) {
 	return n, ErrDisk
 }
 
-// TestFailedWritesAreMeasured: the books say what a failed write left on the disk, and not what it was to write.
+// After a failed write, the quota counts the bytes that reached the disk, not those that were requested.
 func TestFailedWritesAreMeasured(t *testing.T) {
 	t.Parallel()
 	file, err := persisttest.NewFiles().Create("a")
@@ -89,6 +90,6 @@ func TestFailedWritesAreMeasured(t *testing.T) {
 	d := &Disk{projectQuota: 100, totalQuota: 100}
 	q := &quotaFile{File: halfFile{file}, files: &QuotaFiles{disk: d, usage: &usage{}}}
 	if n, err := q.WriteAt(make([]byte, 80), 0); n != 40 || err == nil || d.used != 40 || q.size != 40 {
-		t.Errorf("after %d bytes, %v: %d in use, a file of %d", n, err, d.used, q.size)
+		t.Errorf("WriteAt = %d, %v, with %d bytes in use and a file size of %d, want an error and 40 for each", n, err, d.used, q.size)
 	}
 }

@@ -41,11 +41,11 @@ func TestImagesEvictLeastRecentlyUsed(t *testing.T) {
 	want := []ImageKey{key(0, 1), key(0, 2), key(4, 0), key(5, 0), key(6, 0), key(7, 0), key(8, 0), key(9, 0), key(10, 0)}
 	all, err := images.readRecords(t.Context(), prefixImage)
 	if left := slices.Sorted(maps.Keys(all)); err != nil || !slices.Equal(left, want) {
-		t.Errorf("left are\n%q, %v; want\n%q", left, err, want)
+		t.Errorf("remaining images:\n%q, %v; want\n%q", left, err, want)
 	}
 	for _, gone := range []ImageKey{key(0, 0), key(1, 0)} {
 		if head, err := table.Head(t.Context(), gone.Store(), 0); err != nil || head.Version != 0 {
-			t.Errorf("%s is still there: %v", gone.Store(), err)
+			t.Errorf("the evicted image %s is still in the table (error: %v)", gone.Store(), err)
 		}
 	}
 }

@@ -16,7 +16,7 @@ type unopenableFiles struct {
 
 func (f unopenableFiles) Open(string) (persist.File, error) { return nil, f.err }
 
-// A host releases the key version of its files when no project is left in them.
+// An unreadable store must count as present, because a host gives up the key version of its files when no project is left in them.
 func TestUnreadableStoreIsNotAbsent(t *testing.T) {
 	if !mayHaveStore(unopenableFiles{err: fs.ErrPermission}, wire.ProjectID{1}) {
 		t.Error("an unreadable store counts as absent")

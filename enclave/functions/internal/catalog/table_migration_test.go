@@ -13,6 +13,6 @@ func TestOpenErrorDoesNotSetProjectAside(t *testing.T) {
 	_, cause := from.Deployment(t.Context(), wire.ProjectID{1})
 	err := new(Table).checkNothingLost(t.Context(), from, wire.ProjectID{1})
 	if cause == nil || errors.Is(err, ErrElsewhere) || !errors.Is(err, cause) {
-		t.Errorf("the files fail with %v, and the check returns %v", cause, err)
+		t.Errorf("the files fail with %v, and the check returns %v, want that same error and not ErrElsewhere", cause, err)
 	}
 }

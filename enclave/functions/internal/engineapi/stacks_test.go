@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 )
 
-// A bubble of synctest fails if a goroutine stays. So each test in one also shows that no coroutine leaks.
+// synctest fails a test that leaves a goroutine behind, so the tests that use it also show that no coroutine leaks.
 
-// goroutineOf returns the number of the goroutine that runs a task.
+// goroutineOf runs a task with OnOwnStack, and returns the id of its goroutine. small is whether the task reports a small stack.
 func goroutineOf(ctx context.Context, small bool) (id string) {
 	OnOwnStack(ctx, func() bool {
 		trace := make([]byte, 64)
@@ -21,6 +21,7 @@ func goroutineOf(ctx context.Context, small bool) (id string) {
 	return id
 }
 
+// A coroutine is reused only for contexts from Stacks.Use, only while its stack is small, and only until the last user leaves.
 func TestOnlySmallStacksOfUsersAreKept(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -28,7 +29,7 @@ func TestOnlySmallStacksOfUsersAreKept(t *testing.T) {
 		ctx, leave := s.Use(t.Context())
 		first := goroutineOf(ctx, true)
 		if goroutineOf(t.Context(), true) == first {
-			t.Error("a call of no user got the kept coroutine")
+			t.Error("a context that is not from Use got the kept coroutine")
 		}
 		if goroutineOf(ctx, false) != first {
 			t.Error("the coroutine was not kept")
@@ -75,17 +76,17 @@ func TestOnOwnStackPassesPanics(t *testing.T) {
 		kept := goroutineOf(ctx, true)
 		defer func() {
 			if cause := recover(); cause != "inside" {
-				t.Errorf("recovered %v", cause)
+				t.Errorf(`recovered %v, want the task's panic "inside"`, cause)
 			}
 			if next := goroutineOf(ctx, true); next == "" || next == kept {
-				t.Errorf("the next task ran in goroutine %q, and the panic was in %s", next, kept)
+				t.Errorf("the next task ran in goroutine %q, and the panic was in %s, want a new goroutine", next, kept)
 			}
 		}()
 		OnOwnStack(ctx, func() bool { panic("inside") })
 	})
 }
 
-// Go would end the process if this caller got a kept coroutine, or left one for the user.
+// A caller that is locked to its OS thread shares no coroutine with others. The Go runtime would end the process if it did.
 func TestCallerOnALockedThread(t *testing.T) {
 	t.Parallel()
 	ctx, leave := new(Stacks).Use(t.Context())

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// FuzzFrames: a call that parses has one encoding, and a client takes no answer that is longer than what has come.
+// FuzzFrames checks that a call has only one encoding, and that a client never returns a reply longer than its input.
 func FuzzFrames(f *testing.F) {
 	const contentsAt = framing.HeadSize + exchange.IDSize
 	call := appendCall(nil, 1, wire.CodeHash{1}, "echo", []byte("sealed"))[contentsAt:]

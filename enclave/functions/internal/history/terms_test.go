@@ -31,7 +31,8 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// A transaction builds on a group that loses against another host. It lacks the winner's state, and that is no rollback.
+// A transaction builds on a group commit that then loses a conflict with another host. It lacks the winner's state, so it must be
+// aborted, not reported as a rollback.
 func TestConflictingGroupCommitIsNotARollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, project, table := t.Context(), wire.ProjectID{1}, heldTable{new(persisttest.Table), make(chan struct{})}
@@ -48,18 +49,20 @@ func TestConflictingGroupCommitIsNotARollback(t *testing.T) {
 		here := must(persist.Open(ctx, options))
 		defer here.Close()
 
+		// The first commit stalls in the table, and the second transaction begins on top of it.
 		first := must(here.BeginGrouped(ctx))
 		must(ours.Advance(ctx, project, first))
 		go first.Commit(ctx)
 		synctest.Wait()
 		second := must(here.BeginGrouped(ctx))
 		defer second.Rollback()
+		// Meanwhile the other host commits twice, and this host learns of those states.
 		ours.Confirmed(project, must(advance(other, &theirs)))
 		ours.Confirmed(project, must(advance(other, &theirs)))
 		close(table.released)
 		synctest.Wait()
 		if _, err := ours.Advance(ctx, project, second); !errors.Is(err, persist.ErrAborted) {
-			t.Errorf("%v, want %v", err, persist.ErrAborted)
+			t.Errorf("Advance after the lost conflict: %v, want %v", err, persist.ErrAborted)
 		}
 	})
 }

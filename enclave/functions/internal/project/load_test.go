@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// crowdedCompiler is a Runner whose compilation ends while others take all free bytes of the budget.
+// crowdedCompiler is a Runner that reserves all free memory when its compilation ends, as concurrent requests could.
 type crowdedCompiler struct {
 	stub
 	budget *engine.Budget
@@ -33,9 +33,9 @@ func TestCompiledModuleKeepsMemoryForItsLoad(t *testing.T) {
 	}
 	free()
 	if left := pl.Budget.Used() - crowd.taken - before; left != 0 {
-		t.Errorf("%d bytes of the budget stay reserved", left)
+		t.Errorf("%d bytes of the budget stay reserved, want 0", left)
 	}
 	if !pl.newCode.TryAcquire(pl.Budget.Limit() / 2) {
-		t.Error("the room for new code is not free again")
+		t.Error("the load did not release its share of newCode")
 	}
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// These tests hold work up at points that no request can choose. Package functions tests the rest through a host.
+// These tests delay work at points that no request can control. Package functions tests the rest through a host.
 
 // stub is a key source, a Runner, and a Program whose functions do nothing.
 type stub struct{}
@@ -74,17 +74,17 @@ func testProject(t *testing.T) *Project {
 	return must(pl.Acquire(t.Context(), must(wire.ProjectIDOf(testOwner.Public().(ed25519.PublicKey), "p")), 1))
 }
 
-// deploy returns the new code in force.
+// deploy deploys code, and returns the project's new current deployment.
 func deploy(t *testing.T, p *Project, code string, sequence uint64, s wire.Settings) *deployed {
 	t.Helper()
 	d := must(client.SignDeploymentWith(testOwner, "p", "test", []byte(code), sequence, s))
 	if reply := p.Deploy(t.Context(), &wire.DeployMessage{Deployment: d, Code: []byte(code)}, nil); reply.Code != "" {
-		t.Fatalf("%+v", reply)
+		t.Fatalf("the deployment was refused: %+v", reply)
 	}
 	return p.current
 }
 
-// Code that is out of force discards and takes over nothing, however long its host was held up.
+// Replaced code neither discards nor takes over data, however long its host was stalled.
 func TestReplacedCodeDiscardsNoData(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
@@ -93,16 +93,16 @@ func TestReplacedCodeDiscardsNoData(t *testing.T) {
 	if err := p.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put(key, nil) }); err != nil {
 		t.Fatal(err)
 	}
-	old.dataTakenOver = false // as if it had been held up since
+	old.dataTakenOver = false // as if its takeover had stalled until now
 	if err := old.takeOverData(t.Context()); !errors.Is(err, errRedeployed) {
-		t.Errorf("old code settles: %v", err)
+		t.Errorf("takeOverData of replaced code: %v, want errRedeployed", err)
 	}
 	if !must(records.Read(t.Context(), p.store.Map, func(tx *persist.Tx) (bool, error) { return tx.Has(key) })) {
-		t.Error("the code in force has lost its data")
+		t.Error("replaced code discarded the data of the current code")
 	}
 }
 
-// Jobs and schedules that get the store after a deletion bring nothing back.
+// Jobs and schedules that reach the store after a deletion write nothing.
 func TestJobsAfterDeletionStoreNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
@@ -112,19 +112,19 @@ func TestJobsAfterDeletionStoreNothing(t *testing.T) {
 	}
 	late := &records.Job{Function: "f", Code: current.CodeHash, ID: wire.NewInvocation(), TellOwner: true}
 	if reply := acceptJob(t.Context(), current, late); reply.Code != wire.CodeHashMismatch {
-		t.Errorf("a call is accepted: %+v", reply)
+		t.Errorf("acceptJob after the deletion: %+v, want CodeHashMismatch", reply)
 	}
 	r := &jobRunner{project: p, current: current, store: p.store, clock: time.Now}
 	if err := r.runJob(t.Context(), late); !errors.Is(err, errJobTaken) {
-		t.Errorf("a job runs: %v", err)
+		t.Errorf("runJob after the deletion: %v, want errJobTaken", err)
 	}
 	if _, err := r.enqueueSchedules(t.Context()); !errors.Is(err, errRedeployed) {
-		t.Errorf("the schedules begin: %v", err)
+		t.Errorf("enqueueSchedules after the deletion: %v, want errRedeployed", err)
 	}
 	err := p.store.View(t.Context(), func(tx *persist.Tx) error {
 		for key := range tx.Keys(nil) {
 			if !strings.HasPrefix(string(key), "s/") || strings.HasPrefix(string(key), records.KeyCode) {
-				t.Errorf("%q is left", key)
+				t.Errorf("the key %q is in the store after the deletion", key)
 			}
 		}
 		return nil
@@ -146,7 +146,7 @@ func TestFailedCallReleasesWriteLock(t *testing.T) {
 	tx.err = persist.ErrFailed
 	tx.finish(t.Context(), &wire.ReplyMessage{}, nil)
 	if _, _, err := tx.tx.Get([]byte("k")); !errors.Is(err, persist.ErrTxDone) {
-		t.Errorf("the transaction goes on: %v", err)
+		t.Errorf("Get after the failed call: %v, want ErrTxDone", err)
 	}
 }
 
@@ -167,14 +167,14 @@ func TestOwnersLogIsBounded(t *testing.T) {
 	reply := &wire.ReplyMessage{Message: strings.Repeat("ü", 10_000), Logs: slices.Repeat([]wire.LogMessage{{Level: "log", Text: strings.Repeat("x", 1000)}}, 100)}
 	large := logEntry("f", wire.CodeHash{}, reply, time.Now(), 0, engine.Caller{})
 	if n := textBytes(large); n > maxEntryText || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {
-		t.Errorf("a large entry has %d bytes", n)
+		t.Errorf("a large entry has %d bytes, want it truncated to maxEntryText at a character boundary", n)
 	}
 	for _, e := range []wire.LogEntry{large, {Function: "f"}} {
 		for range 500 {
 			p.log.add(e)
 		}
 		if waiting := p.log.takeEntries(); len(waiting) == 0 || textBytes(waiting...)+256*len(waiting) > maxUnwritten {
-			t.Errorf("%d entries of %d bytes wait", len(waiting), textBytes(waiting...))
+			t.Errorf("%d entries of %d bytes are buffered, want some, within maxUnwritten", len(waiting), textBytes(waiting...))
 		}
 		for range 8 {
 			if err := store.Update(t.Context(), func(tx *persist.Tx) error { return records.AppendLog(tx, slices.Repeat([]wire.LogEntry{e}, 150)...) }); err != nil {
@@ -183,7 +183,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		}
 		entries := must(records.Read(t.Context(), store.Map, func(tx *persist.Tx) ([]wire.LogEntry, error) { return records.ReadLog(tx, 0) }))
 		if n := textBytes(entries...); len(entries) > records.MaxLogEntries || n > records.MaxLogBytes || len(entries) < 50 || entries[len(entries)-1].Number < 1200 {
-			t.Errorf("%d entries of %d bytes", len(entries), n)
+			t.Errorf("the stored log has %d entries of %d bytes, want at least the newest 50, within both limits", len(entries), n)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Data that a version takes over comes whole, also when another host is first and a step begins again.
+// A takeover moves all entries even if each transaction runs twice, as it does after a conflict with another host.
 func TestTakeOverSurvivesRepeatedTransactions(t *testing.T) {
 	t.Parallel()
 	key, err := secret.New(make([]byte, 32))
@@ -20,7 +20,7 @@ func TestTakeOverSurvivesRepeatedTransactions(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer store.Close()
-	const entries = 5 // in several steps
+	const entries = 5 // enough for several transactions
 	err = store.Update(t.Context(), func(tx *persist.Tx) error {
 		for i := range entries {
 			if err := tx.Put([]byte{'a', byte(i)}, make([]byte, stepBytes/2)); err != nil {
@@ -50,7 +50,7 @@ func TestTakeOverSurvivesRepeatedTransactions(t *testing.T) {
 	err = store.View(t.Context(), func(tx *persist.Tx) error {
 		for i := range entries {
 			if there, err := tx.Has([]byte{'b', byte(i)}); err != nil || !there {
-				t.Errorf("entry %d is left behind: %v", i, err)
+				t.Errorf("entry %d is missing under the new prefix (error: %v)", i, err)
 			}
 		}
 		return nil

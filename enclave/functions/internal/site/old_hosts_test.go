@@ -21,18 +21,20 @@ func (n *network) joinOld() *Shared {
 	return s
 }
 
-// An old host gives its own sessions to other hosts until it ends. Calls with those would have an unknown outcome after each step of an update.
+// No project is assigned to a host of an old release. Such a host hands out its own sessions until it stops, so each step of a
+// rolling update would leave calls with an unknown outcome.
 func TestOldHostOwnsNoProject(t *testing.T) {
 	n := newNetwork(t)
 	n.joinOld()
 	s := n.join()
 	id := foreignProject(s)
 	if session, _ := s.Session(t.Context(), &id); session != s.sessions.Current() || s.ownerOf(t.Context(), id) != nil {
-		t.Error("callers of a new host depend on an old one")
+		t.Error("the new host uses the old host's session or relays to it, want it to serve the project itself")
 	}
 }
 
-// askAbout returns a function by which an old host asks about the calls of one caller, which may have one in flight.
+// askAbout returns a function with which the old host reports the begin or end of a call to the counting host, and checks the
+// verdict. All calls are from one caller with AtOnce 1.
 func askAbout(t *testing.T, old, counting *Shared, perMinute int) func(do string, call byte, want wire.Code) {
 	return func(do string, call byte, want wire.Code) {
 		t.Helper()
@@ -45,14 +47,14 @@ func askAbout(t *testing.T, old, counting *Shared, perMinute int) func(do string
 	}
 }
 
-// Old hosts ask another host before each call of a caller with limits.
+// Old hosts ask another host before each call of a caller with limits. A new host still enforces the limits for them.
 func TestCountsForOldHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		counting := n.join()
 		ask := askAbout(t, n.joinOld(), counting, 3)
 		ask(askBegin, 1, "")
-		ask(askBegin, 1, "") // the network repeats it
+		ask(askBegin, 1, "") // a duplicate from the network
 		ask(askBegin, 2, wire.CodeRate)
 		ask(askEnd, 1, "")
 		for call := byte(3); call <= 4; call++ {
@@ -62,7 +64,7 @@ func TestCountsForOldHosts(t *testing.T) {
 		ask(askBegin, 5, wire.CodeRate)
 		time.Sleep(time.Minute)
 		ask(askBegin, 6, "")
-		time.Sleep(inFlightExpiry + time.Second) // its end is never told
+		time.Sleep(inFlightExpiry + time.Second) // the end of call 6 is never reported
 		ask(askBegin, 7, "")
 	})
 }
@@ -72,9 +74,9 @@ func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 	ask := askAbout(t, n.joinOld(), n.join(), 2)
 	ask(askBegin, 1, "")
 	ask(askEnd, 1, "")
-	ask(askBegin, 1, wire.CodeBusy) // the network repeats it
+	ask(askBegin, 1, wire.CodeBusy) // a duplicate from the network
 	ask(askEnd, 2, "")
-	ask(askBegin, 2, wire.CodeBusy) // its end has overtaken it
+	ask(askBegin, 2, wire.CodeBusy) // arrives after its own end
 	ask(askBegin, 3, "")
 }
 

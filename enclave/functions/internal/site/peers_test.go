@@ -19,7 +19,7 @@ func cannotOpen(err error) bool {
 	return ok && p.Code == wire.CodeCannotOpen
 }
 
-// A stranger can neither ask hosts nor answer them. The network cannot use an answer twice.
+// Only hosts with the runtime's keys can exchange peer messages. A reply cannot be replayed, or come from a different host.
 func TestPeersAreTheRuntime(t *testing.T) {
 	n := newNetwork(t)
 	one, two := n.join(), n.join()
@@ -36,21 +36,21 @@ func TestPeersAreTheRuntime(t *testing.T) {
 		return resp, nil
 	}))
 	if v, err := ask(repeating, memberOf(two)); err != nil || v[0].Code != "" {
-		t.Fatalf("%+v, %v", v, err)
+		t.Fatalf("genuine request = %+v, %v, want it accepted", v, err)
 	}
 	if _, err := ask(repeating, memberOf(two)); !errors.Is(err, wire.ErrCannotOpen) {
-		t.Errorf("the answer to another question: %v", err)
+		t.Errorf("replayed reply: %v, want ErrCannotOpen", err)
 	}
 	if _, err := ask(one.peers, &member{id: two.sessions.self, address: one.address}); err == nil || !strings.Contains(err.Error(), "its own address") {
-		t.Errorf("another host answers: %v", err)
+		t.Errorf("request that reaches the wrong host: %v, want advice to give each host its own address", err)
 	}
 	stranger := newPeers(must(keyring.Open(t.Context(), workloadkeystest.NewPolicy("other").Keys())), n)
 	if _, err := ask(stranger, memberOf(two)); !cannotOpen(err) {
-		t.Errorf("a stranger asks: %v", err)
+		t.Errorf("request with another policy's keys: %v, want CodeCannotOpen", err)
 	}
 }
 
-// The network between hosts sends no host elsewhere, such as to a server that only hosts reach.
+// A peer request follows no redirect, which could point it at a server that only hosts can reach.
 func TestPeersFollowNoRedirect(t *testing.T) {
 	s, asked := newNetwork(t).join(), 0
 	s.peers.http.Transport = transport(func(r *http.Request) (*http.Response, error) {
@@ -58,11 +58,12 @@ func TestPeersFollowNoRedirect(t *testing.T) {
 		return &http.Response{StatusCode: http.StatusTemporaryRedirect, Header: http.Header{"Location": {"http://inside/"}}, Body: http.NoBody, Request: r}, nil
 	})
 	if _, err := s.peers.askQuestions(t.Context(), memberOf(s), []question{{Do: askSession}}); err == nil || asked != 1 {
-		t.Errorf("%d requests, %v", asked, err)
+		t.Errorf("redirected peer request: %d requests, %v, want 1 request and an error", asked, err)
 	}
 }
 
-// A host that has noticed a rotation refuses the old key, which a shut-out build still has. A host that is only late gets the new one.
+// A host that has noticed a rotation refuses the old key, which a revoked build still has. A host that is merely late fetches the
+// new key and succeeds.
 func TestPeersAfterARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -70,13 +71,13 @@ func TestPeersAfterARotation(t *testing.T) {
 		old := late.sessions.keys.Newest()
 		n.cluster.Rotate()
 		if err := early.sessions.keys.Refresh(t.Context()); err != nil || late.sessions.keys.Newest() != old {
-			t.Fatal(err)
+			t.Fatalf("refresh the early host: %v; the late host has version %d, want still %d", err, late.sessions.keys.Newest().Version, old.Version)
 		}
 		if _, err := late.peers.exchangeWithKey(t.Context(), old, memberOf(early), peerRequest{To: early.sessions.self}); !cannotOpen(err) {
-			t.Errorf("a shut-out build asks: %v", err)
+			t.Errorf("request with the old key: %v, want CodeCannotOpen", err)
 		}
 		if _, err := late.peers.askQuestions(t.Context(), memberOf(early), []question{{Do: askSession}}); err != nil {
-			t.Errorf("the late host asks: %v", err)
+			t.Errorf("request of the late host: %v, want success with the new key", err)
 		}
 	})
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// Clients with Once cannot repeat a call, so a busy host must take their session as long as they keep it.
+// Clients with Once cannot retry a call. So even a busy host must accept a replaced session for as long as clients cache it
+// (AskAgain).
 func TestSessionOutlastsBusyClients(t *testing.T) {
 	const callsPerSecond = 50_000
 	s, calls := newNetwork(t).join().sessions, uint64(0)
@@ -17,7 +18,7 @@ func TestSessionOutlastsBusyClients(t *testing.T) {
 		calls++
 		binary.BigEndian.PutUint64(id[:], calls)
 		if refused := s.Use(kept, id); refused != nil {
-			t.Fatalf("call %d: %v", calls, refused)
+			t.Fatalf("call %d with the cached session was refused: %v", calls, refused)
 		}
 	}
 	for s.Current() == kept {

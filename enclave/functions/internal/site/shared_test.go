@@ -28,7 +28,7 @@ type transport func(*http.Request) (*http.Response, error)
 
 func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-// network is the hosts of one Table. They give no signs of life after they have joined.
+// network connects the hosts of one Table. They send no heartbeats by themselves after joining.
 type network struct {
 	t       *testing.T
 	cluster *workloadkeystest.Policy
@@ -73,17 +73,17 @@ func (n *network) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func memberOf(s *Shared) *member { return &member{id: s.sessions.self, address: s.address} }
 
-// A host that has just joined is found, also when a host has looked for another one a moment ago.
+// A host accepts the session of a peer that has just joined, even right after a failed lookup of another peer.
 func TestNewHostsAreFound(t *testing.T) {
 	n := newNetwork(t)
 	first := n.join()
 	for range 2 {
 		gone := NewSessions(first.sessions.keys, SessionCalls)
 		if refused, ours := first.Take(t.Context(), gone.Current(), wire.NewInvocation(), true); refused == nil || !ours {
-			t.Errorf("the session of a host that is gone: %v, %v", refused, ours)
+			t.Errorf("the session of a host that is gone: %v, %v, want a refusal of a session that is recognised as this runtime's", refused, ours)
 		}
 		if refused, _ := first.Take(t.Context(), n.join().sessions.Current(), wire.NewInvocation(), true); refused != nil {
-			t.Errorf("the session of a new host: %v", refused)
+			t.Errorf("the session of a new host: %v, want it accepted", refused)
 		}
 	}
 }
@@ -97,13 +97,13 @@ func TestLeavingHostGivesTheSessionOfAnother(t *testing.T) {
 		leaving.Leave(t.Context())
 		for _, project := range []*wire.ProjectID{nil, {1}, {2}} {
 			if session, _ := leaving.Session(t.Context(), project); session != next.sessions.Current() {
-				t.Errorf("callers of project %v have the session of the host that ends", project)
+				t.Errorf("for project %v, the leaving host does not hand out its successor's session", project)
 			}
 		}
 	})
 }
 
-// A lost answer leaves the project with its owner, if the owner still answers questions.
+// After a relayed response is lost, the project stays with its owning host if that host still answers peer requests.
 func TestLostResponseDoesNotReassignProject(t *testing.T) {
 	for name, lose := range map[string]func() (*http.Response, error){
 		"a reset": func() (*http.Response, error) { return nil, io.ErrUnexpectedEOF },
@@ -124,10 +124,10 @@ func TestLostResponseDoesNotReassignProject(t *testing.T) {
 				return lose()
 			})
 			if relayed, err := s.Relay(httptest.NewRequest(http.MethodPost, "/call", nil), id, []byte("{}"), nil); !relayed || !errors.Is(err, errOwnerLost) {
-				t.Errorf("%s: relayed %v, %v", name, relayed, err)
+				t.Errorf("%s: relayed %v, %v, want true and errOwnerLost", name, relayed, err)
 			}
 			if moved := s.ownerOf(t.Context(), id) == nil; moved != dead {
-				t.Errorf("%s: the owner is dead: %v; the project has moved: %v", name, dead, moved)
+				t.Errorf("%s: the owner is dead: %v; the project has moved: %v, want both the same", name, dead, moved)
 			}
 		}
 	}
@@ -141,7 +141,8 @@ func foreignProject(s *Shared) (id wire.ProjectID) {
 	return id
 }
 
-// A header that does not open lets a host ask the cluster for a newer key. A caller can send more of them than may wait for that answer.
+// A relay header that does not decrypt makes a host ask the cluster for a newer key. Even if more forged headers arrive than may
+// wait for that answer, only the owning host serves the requests.
 func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
@@ -164,12 +165,12 @@ func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 		}
 		crowd.Wait()
 		if servedHere.Load() > 0 {
-			t.Errorf("a host that is not the owner serves %d requests", servedHere.Load())
+			t.Errorf("a host that is not the owner serves %d requests, want 0", servedHere.Load())
 		}
 	})
 }
 
-// A caller that closes its side of the connection chooses no host either.
+// A caller cannot make another host than the owning one serve a request by closing its side of the connection.
 func TestCancelledRequestStaysWithOwner(t *testing.T) {
 	n := newNetwork(t)
 	n.join()
@@ -182,6 +183,6 @@ func TestCancelledRequestStaysWithOwner(t *testing.T) {
 		t.Error("a host that is not the owner serves the request")
 	}
 	if s.ownerOf(t.Context(), id) == nil {
-		t.Error("the project has moved")
+		t.Error("the cancelled request reassigned the project")
 	}
 }

@@ -30,7 +30,7 @@ func TestAllFunctionsHaveTheStandardTypes(t *testing.T) {
 	defer r.Close(t.Context())
 	m, err := standard.NewBuilder(r).Compile(t.Context())
 	if err != nil || len(m.ExportedFunctions()) != len(Functions) {
-		t.Fatalf("%d functions, %v", len(Functions), err)
+		t.Fatalf("compare our %d functions with wazero's WASI module: %v, want as many and no error", len(Functions), err)
 	}
 	for name, f := range m.ExportedFunctions() {
 		want := ""
@@ -43,6 +43,7 @@ func TestAllFunctionsHaveTheStandardTypes(t *testing.T) {
 	}
 }
 
+// The file system is read-only and confined to its root. A cloned process keeps its own read offsets.
 func TestFiles(t *testing.T) {
 	p, memory := newProcess(t), make([]byte, 512)
 	run := func(p *Process, name string, args ...uint64) errno {
@@ -53,28 +54,28 @@ func TestFiles(t *testing.T) {
 	}
 	for path, want := range map[string]errno{"../lib/a": errNoent, "etc/passwd": errNoent, "lib/../../lib/a": errNoent} {
 		if got := open(path, 0); got != want {
-			t.Errorf("%s: %d", path, got)
+			t.Errorf("path_open(%q) = errno %d, want %d", path, got, want)
 		}
 	}
 	if got := open("new", 1); got != errRofs {
-		t.Errorf("creating a file: %d", got)
+		t.Errorf("creating a file: %d, want errRofs", got)
 	}
 	if got := open("lib/./a", 0); got != success {
-		t.Fatal(got)
+		t.Fatalf("path_open of an existing file = errno %d, want success", got)
 	}
 	fd, snapshot := uint64(memory[0]), p.Clone()
-	le.PutUint64(memory[8:], 3<<32|200) // three bytes at 200
+	le.PutUint64(memory[8:], 3<<32|200) // an iovec for three bytes at address 200
 	for i, want := range []string{"hel", "lo", "", "hel"} {
 		if i == 3 {
 			p = snapshot
 		}
 		if run(&p, "fd_read", fd, 8, 1, 0); string(memory[200:][:memory[0]]) != want {
-			t.Errorf("read %d: %q", i, memory[200:][:memory[0]])
+			t.Errorf("read %d = %q, want %q", i, memory[200:][:memory[0]], want)
 		}
 	}
 	for _, bad := range []map[string][]byte{{"../a": nil}, {"a": nil, "a/b": nil}, {".": nil}} {
 		if _, err := NewFiles(bad); err == nil {
-			t.Errorf("%v is accepted", bad)
+			t.Errorf("NewFiles accepted the invalid paths %v", bad)
 		}
 	}
 }

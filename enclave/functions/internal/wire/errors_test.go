@@ -15,12 +15,12 @@ func TestTextsOfErrors(t *testing.T) {
 		"functions: script_error: TypeError: no (line 2, column 3)": {Code: CodeScript, Name: "TypeError", Message: "no", Stack: "    at f (bundle:2:3)"},
 	} {
 		if got := e.Error(); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("Error() = %q, want %q", got, want)
 		}
 	}
 }
 
-// TestProblemsAreBounded: the host's documents may have 64 KiB, and 1 KiB of each text is shown.
+// A problem document from the untrusted host is parsed only up to 64 KiB, and each of its texts is cut to 1 KiB.
 func TestProblemsAreBounded(t *testing.T) {
 	t.Parallel()
 	const head = `{"code":"busy","detail":"`
@@ -32,9 +32,9 @@ func TestProblemsAreBounded(t *testing.T) {
 		}
 	}
 	if p := ParseProblem(http.StatusTeapot, []byte(`{"detail":"no code"}`)).(*Problem); p.Code != "unknown" {
-		t.Errorf("a document without a code: %v", p)
+		t.Errorf("a document without a code: %v, want the code unknown", p)
 	}
 	if got := sanitizeText(strings.Repeat("é", 600)); !strings.HasPrefix(got, "éé") || len(got) > 1<<10+2 {
-		t.Errorf("%d bytes are shown", len(got))
+		t.Errorf("sanitizeText kept %d bytes, want about the first KiB", len(got))
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestPlainText: a string is taken as it stands only if JSON would read the same from it.
+// The fast path accepts a string only if a JSON parser would read the same bytes from it.
 func TestPlainText(t *testing.T) {
 	t.Parallel()
 	for raw, want := range map[string]struct {
@@ -21,15 +21,14 @@ func TestPlainText(t *testing.T) {
 	} {
 		text, rest, ok := cutPlainString([]byte(raw))
 		if ok != want.ok || string(text) != want.text || string(rest) != want.rest {
-			t.Errorf("%q is read as %q and %q, %t", raw, text, rest, ok)
+			t.Errorf("cutPlainString(%q) = %q, %q, %t, want %+v", raw, text, rest, ok, want)
 		}
 	}
 }
 
 const testRuntime = "S:4924 PROD:1"
 
-// TestKnownAnswers freezes what is hashed and signed; a change breaks every
-// project there is.
+// TestKnownAnswers pins what is hashed and signed. A change would break every existing project.
 func TestKnownAnswers(t *testing.T) {
 	t.Parallel()
 	owner := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, 32))
@@ -52,7 +51,7 @@ func TestKnownAnswers(t *testing.T) {
 		}
 	}
 	if refused := VerifyDeployment(&d, id, testRuntime, []byte("export function f(){}")); refused != nil {
-		t.Error(refused)
+		t.Errorf("VerifyDeployment refused the known deployment: %v", refused)
 	}
 }
 
@@ -64,20 +63,20 @@ func TestIDsParseStrictly(t *testing.T) {
 	}
 	for _, bad := range []string{"", good[1:], good + "0", strings.ToUpper(good), strings.Repeat("g", 64), " " + good[1:]} {
 		if _, err := ParseCodeHash(bad); !errors.Is(err, ErrFormat) {
-			t.Errorf("ParseCodeHash(%q): %v", bad, err)
+			t.Errorf("ParseCodeHash(%q): %v, want ErrFormat", bad, err)
 		}
 		if _, err := ParseProjectID(bad); !errors.Is(err, ErrFormat) {
-			t.Errorf("ParseProjectID(%q): %v", bad, err)
+			t.Errorf("ParseProjectID(%q): %v, want ErrFormat", bad, err)
 		}
 	}
 	pub := make(ed25519.PublicKey, ed25519.PublicKeySize)
 	for _, name := range []string{"", strings.Repeat("n", MaxName+1)} {
 		if _, err := ProjectIDOf(pub, name); !errors.Is(err, ErrFormat) {
-			t.Errorf("a name of %d bytes: %v", len(name), err)
+			t.Errorf("a name of %d bytes: %v, want ErrFormat", len(name), err)
 		}
 	}
 	if _, err := ProjectIDOf(nil, "p"); !errors.Is(err, ErrFormat) {
-		t.Errorf("no key: %v", err)
+		t.Errorf("no key: %v, want ErrFormat", err)
 	}
 }
 
@@ -99,7 +98,7 @@ func TestDecodeIsStrict(t *testing.T) {
 		"indefinite map": append(append([]byte{0xbf}, good[1:]...), 0xff),
 	} {
 		if m, err := Decode[CallMessage](raw); !errors.Is(err, ErrFormat) {
-			t.Errorf("%s: %+v, %v", name, m, err)
+			t.Errorf("%s: %+v, %v, want ErrFormat", name, m, err)
 		}
 	}
 }
@@ -117,19 +116,19 @@ func FuzzParseDocument(f *testing.F) {
 		var a, b string
 		err := ParseDocument(raw, map[string]*string{"request": &a, "code_hash": &b}, false)
 		if err == nil && len(raw) < 29 {
-			t.Fatalf("%q lacks a member", raw)
+			t.Fatalf("%q was accepted, but is too short to have both members", raw)
 		}
 		var x, y string
 		if members := map[string]*string{"request": &x, "code_hash": &y}; parsePlain(raw, members) {
 			if err := parseAny(raw, members, false); err != nil || x != a || y != b {
-				t.Fatalf("%q reads otherwise in short: %v", raw, err)
+				t.Fatalf("the fast and the general parser disagree on %q: %v", raw, err)
 			}
 		} else if x != "" || y != "" {
-			t.Fatalf("%q is half read", raw)
+			t.Fatalf("the fast parser rejected %q, but set a member", raw)
 		}
 		var c, d string
 		if open := ParseDocument(raw, map[string]*string{"request": &c, "code_hash": &d}, true); err == nil && (open != nil || a != c || b != d) {
-			t.Fatalf("%q reads otherwise where it may grow: %v", raw, open)
+			t.Fatalf("%q parses differently when unknown members are allowed: %v", raw, open)
 		}
 	})
 }
@@ -159,6 +158,6 @@ func FuzzDecode(f *testing.F) {
 func same(t *testing.T, raw []byte, m any) {
 	t.Helper()
 	if again, err := Codec.Marshal(m); err != nil || !bytes.Equal(again, raw) {
-		t.Fatalf("two encodings of one message (%v)", err)
+		t.Fatalf("a decoded message encodes to different bytes (error: %v)", err)
 	}
 }

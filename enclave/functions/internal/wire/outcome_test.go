@@ -27,10 +27,10 @@ func TestOutcomeVectors(t *testing.T) {
 			t.Errorf("%s is %s, want %s", code, got, want)
 		}
 		if got := OutcomeOf(RefusalOf(&ReplyMessage{Code: code, Fetched: true}, KindCall)); got != OutcomeUnknown {
-			t.Errorf("%s after fetch is %s", code, got)
+			t.Errorf("%s after fetch is %s, want OutcomeUnknown", code, got)
 		}
 		if got := OutcomeOf(&Problem{Code: code}); got != OutcomeUnknown {
-			t.Errorf("%s in the clear is %s", code, got)
+			t.Errorf("%s in the clear is %s, want OutcomeUnknown", code, got)
 		}
 	}
 }
@@ -43,8 +43,8 @@ func TestEverySealedCodeHasAnOutcome(t *testing.T) {
 	}
 	sealed, _, _ := strings.Cut(string(source), "CodeBadRequest")
 	codes := regexp.MustCompile(`Code = "(\w+)"`).FindAllStringSubmatch(sealed, -1)
-	if len(codes)+1 != len(outcomes) { // busy is declared with the codes in the clear
-		t.Errorf("%d sealed codes, and %d outcomes", len(codes)+1, len(outcomes))
+	if len(codes)+1 != len(outcomes) { // CodeBusy is declared among the unencrypted codes
+		t.Errorf("%d sealed codes, and %d outcomes, want one outcome for each code", len(codes)+1, len(outcomes))
 	}
 	for _, code := range codes {
 		if _, ok := outcomes[Code(code[1])]; !ok {

@@ -6,7 +6,7 @@ import (
 	"github.com/claviger/claviger/internal/revision/revisiontest"
 )
 
-// What the first release knows of each message. Nothing is ever added here.
+// firstFields lists the message fields that the first release knows. Never add to it.
 const firstFields = `
 CallMessage.1 CallMessage.2 CallMessage.3 DeployMessage.1 DeployMessage.2
 Deployment.1 Deployment.2 Deployment.3 Deployment.4 Deployment.5 Deployment.6

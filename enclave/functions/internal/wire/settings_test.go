@@ -28,7 +28,7 @@ func TestDeploymentWithoutSettings(t *testing.T) {
 		t.Errorf("the encoding of a deployment has changed: %s", got)
 	}
 	if d, err := SignDeploymentWith(owner, "p", testRuntime, []byte("v1"), 7, Settings{Continues: []CodeHash{}}); err != nil || d.Settings != nil {
-		t.Errorf("empty settings are none: %s, %v", d.Settings, err)
+		t.Errorf("empty settings encode as %s, %v, want nil", d.Settings, err)
 	}
 }
 
@@ -37,7 +37,7 @@ var fullSettings = Settings{
 	Discards: []CodeHash{HashCode([]byte("c"))}, Fetch: []string{"https://b.example", "HTTPS://a.example:443/", "https://b.example"},
 }
 
-// TestSettingsEncoding: settings have one encoding, and whatever is not it is refused.
+// Settings have one canonical encoding, and ParseSettings refuses all others.
 func TestSettingsEncoding(t *testing.T) {
 	t.Parallel()
 	raw, err := fullSettings.Encode()
@@ -48,11 +48,11 @@ func TestSettingsEncoding(t *testing.T) {
 	want := `{"data":"code","continues":["` + min(a, b) + `","` + max(a, b) + `","project"],"discards":["` + HashCode([]byte("c")).String() +
 		`"],"fetch":["https://a.example","https://b.example"]}`
 	if string(raw) != want {
-		t.Errorf("%s", raw)
+		t.Errorf("Encode = %s, want %s", raw, want)
 	}
 	s, err := ParseSettings(raw)
 	if err != nil || len(s.Continues) != 3 || s.Continues[2] != (CodeHash{}) || s.Data != DataCode || len(s.Discards) != 1 {
-		t.Fatalf("%+v, %v", s, err)
+		t.Fatalf("ParseSettings = %+v, %v, want the encoded settings back", s, err)
 	}
 	for _, text := range []string{
 		`{}`, ` {"data":"code"}`, `{"data":"code"} `, `{"data":"code","data":"code"}`, `{"Data":"code"}`, `{"data":""}`, `{"data":"mine"}`,
@@ -62,12 +62,12 @@ func TestSettingsEncoding(t *testing.T) {
 		`{"discards":["` + strings.Repeat("a", MaxSettings) + `"]}`,
 	} {
 		if s, err := ParseSettings([]byte(text)); err == nil {
-			t.Errorf("%.80s was taken as %+v", text, s)
+			t.Errorf("ParseSettings accepted %.80s as %+v, want an error", text, s)
 		}
 	}
 }
 
-// TestSettingsHaveALimit: they may be as large as it says, and not a byte larger.
+// Encoded settings may have exactly MaxSettings bytes, but not one more.
 func TestSettingsHaveALimit(t *testing.T) {
 	t.Parallel()
 	of := func(size int) ([]byte, error) {
@@ -82,13 +82,13 @@ func TestSettingsHaveALimit(t *testing.T) {
 	}
 	raw, err := of(MaxSettings)
 	if err != nil || len(raw) != MaxSettings {
-		t.Fatalf("%d bytes: %v", len(raw), err)
+		t.Fatalf("encode the largest settings: %d bytes, %v, want MaxSettings bytes", len(raw), err)
 	}
 	if _, err := ParseSettings(raw); err != nil {
-		t.Errorf("%d bytes: %v", len(raw), err)
+		t.Errorf("parse the largest settings, of %d bytes: %v", len(raw), err)
 	}
 	if _, err := of(MaxSettings + 1); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("one byte more: %v", err)
+		t.Errorf("one byte more: %v, want ErrTooLarge", err)
 	}
 }
 
@@ -102,7 +102,7 @@ func FuzzParseSettings(f *testing.F) {
 			return
 		}
 		if again, err := s.Encode(); err != nil || string(again) != string(raw) {
-			t.Errorf("%s became %s, %v", raw, again, err)
+			t.Errorf("%s encodes again as %s, %v, want the same bytes", raw, again, err)
 		}
 	})
 }
