@@ -129,7 +129,8 @@ func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 				}
 			})
 			time.Sleep(wait)
-			if o.resume(); want == nil {
+			o.resume()
+			if want == nil {
 				o.entered()
 				o.resume()
 			}

@@ -78,7 +78,8 @@ func TestSchedulesRunBesideAHostThatKeepsDying(t *testing.T) {
 				all, few := 0, 0
 				for _, c := range clients {
 					runs := strings.Count(call(t, c, "get", "runs"), "x") // calls are served
-					if all += runs; runs < minutes-2 {
+					all += runs
+					if runs < minutes-2 {
 						few++
 					}
 				}

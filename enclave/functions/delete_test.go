@@ -181,7 +181,8 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 			for done := false; !done; stops++ {
 				files := persisttest.NewFiles()
 				w := newLocalWorld(t, func(c *Config) {
-					if c.Files = files; registered {
+					c.Files = files
+					if registered {
 						withRegisters(c)
 					}
 				})

@@ -99,8 +99,15 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		r.deploy("new", "v1", 1)
-		if log.mu.Lock(); !strings.Contains(log.text.String(), enableCommand) || !strings.Contains(r.asked(), r.project("p").String()) || string(files.Bytes(store)) != stored {
-			t.Errorf("the log lacks the command, the store has changed, or the cluster knows only of %s", r.asked())
+		log.mu.Lock()
+		if !strings.Contains(log.text.String(), enableCommand) {
+			t.Errorf("the host's log does not name %s:\n%s", enableCommand, log.text.String())
+		}
+		if asked := r.asked(); !strings.Contains(asked, r.project("p").String()) {
+			t.Errorf("refused key requests = %q, want a key of project p among them", asked)
+		}
+		if string(files.Bytes(store)) != stored {
+			t.Error("the store changed while its key version was disabled")
 		}
 		log.mu.Unlock()
 
@@ -147,13 +154,16 @@ func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 		r.policy.Disable()
 		r.otherHost(persisttest.NewFiles())
 		c := r.deploys("p", "v1", Settings{Data: DataNone})
-		if call(t, c, "keyAt", "2"); r.asked() != "" {
+		call(t, c, "keyAt", "2")
+		if r.asked() != "" {
 			t.Errorf("for version 2 the host asks for %s, want no request for a disabled key", r.asked())
 		}
-		if waitsFor(t, enableCommand, c, "key"); !strings.Contains(r.asked(), "functions/project/") {
+		waitsFor(t, enableCommand, c, "key")
+		if !strings.Contains(r.asked(), "functions/project/") {
 			t.Errorf("refused key requests = %q, want the project key among them", r.asked())
 		}
-		if r.policy.Enable(); call(t, c, "key") != key {
+		r.policy.Enable()
+		if call(t, c, "key") != key {
 			t.Error("the project has another key")
 		}
 	})

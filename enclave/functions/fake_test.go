@@ -69,7 +69,8 @@ func (r *fakeRunner) Load(_ context.Context, code []byte) (Program, error) {
 	if string(code) == "broken" {
 		return nil, &engine.ScriptError{Name: "SyntaxError", Message: "broken"}
 	}
-	if only := r.failOnly.Load(); r.fail.Load() || only != nil && *only == string(code) {
+	only := r.failOnly.Load()
+	if r.fail.Load() || (only != nil && *only == string(code)) {
 		return nil, fmt.Errorf("%w: it has 2 bytes of 1", engine.ErrSnapshot)
 	}
 	r.loaded.Add(1)

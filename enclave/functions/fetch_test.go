@@ -54,7 +54,8 @@ func TestWaitingForServers(t *testing.T) {
 			calls.Go(func() { call(t, c, "sleep", list...) })
 			o.entered()
 			calls.Go(func() { echoed.Store(call(t, c, "echo") != "") })
-			if synctest.Wait(); echoed.Load() != (list == nil) {
+			synctest.Wait()
+			if echoed.Load() != (list == nil) {
 				t.Errorf("beside sleep%q another call has run: %t, want true only without the write lock", list, echoed.Load())
 			}
 			o.resume()

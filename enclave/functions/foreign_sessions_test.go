@@ -198,7 +198,8 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 				s.mu.Lock()
 				s.cut["host-1"] = true
 				s.mu.Unlock()
-				if table.away.Store(c.forgotten); c.forgotten {
+				table.away.Store(c.forgotten)
+				if c.forgotten {
 					time.Sleep((site.MissedExpired + 2) * site.Pulse)
 				}
 				if err := deliver(0, first); !errors.Is(err, ErrStaleSession) {

@@ -135,8 +135,17 @@ func FuzzHostInFrames(f *testing.F) {
 			_, _ = c.Write(raw)
 			for got := bytes.NewBuffer(must(io.ReadAll(c))); got.Len() > 0; {
 				kind, n, err := framing.ReadHead[uint8](got)
-				if err != nil || kind <= exchange.KindPing || kind == kindCall || n < exchange.IDSize || len(got.Next(int(n))) != int(n) {
-					t.Fatalf("a frame of kind %d with %d bytes: %v", kind, n, err)
+				if err != nil {
+					t.Fatalf("read the head of a frame from the host: %v", err)
+				}
+				if kind <= exchange.KindPing || kind == kindCall {
+					t.Fatalf("the host sent a frame of kind %d, want a kind of response", kind)
+				}
+				if n < exchange.IDSize {
+					t.Fatalf("a frame of kind %d has %d bytes, too few for an id", kind, n)
+				}
+				if body := got.Next(int(n)); len(body) != int(n) {
+					t.Fatalf("a frame of kind %d ends after %d bytes, want %d", kind, len(body), n)
 				}
 			}
 			if len(h.permits) != 0 || h.bodies.Used() != 0 {

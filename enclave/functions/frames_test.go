@@ -209,7 +209,8 @@ func TestCallsReturnToHTTP(t *testing.T) {
 
 		s.unready.Store(true)
 		ran := w.runner.ran.Load()
-		if s.expect(t, "at a host that is not ready", 0, 1, echo); w.runner.ran.Load() != ran+1 {
+		s.expect(t, "at a host that is not ready", 0, 1, echo)
+		if w.runner.ran.Load() != ran+1 {
 			t.Error("the call that fell back to HTTP did not run exactly once")
 		}
 		s.unready.Store(false)
@@ -358,7 +359,8 @@ func (s *framesServer) awaitFrames(t testing.TB, c *Client) {
 	t.Helper()
 	for began := time.Now(); time.Since(began) < patience; {
 		posted := s.posted.Load()
-		if call(t, c, "echo"); s.posted.Load() == posted {
+		call(t, c, "echo")
+		if s.posted.Load() == posted {
 			return
 		}
 	}

@@ -175,8 +175,13 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 		t.Fatalf("a deployment on a failing store: %v, want ErrStorage", err)
 	}
 	files.FailAt(0, false)
-	if v, err := c.Call(t.Context(), "get", args("k")); err == nil && string(v.Value) != `"3"` || err != nil && !errors.Is(err, ErrCodeHashMismatch) {
-		t.Fatalf("after reopening: %s, %v", v.Value, err)
+	// The failed deployment may or may not have been stored.
+	v, err := c.Call(t.Context(), "get", args("k"))
+	if err == nil && string(v.Value) != `"3"` {
+		t.Fatalf(`value after reopening = %s, want "3"`, v.Value)
+	}
+	if err != nil && !errors.Is(err, ErrCodeHashMismatch) {
+		t.Fatalf("call after reopening: %v, want success or ErrCodeHashMismatch", err)
 	}
 }
 

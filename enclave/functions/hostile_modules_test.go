@@ -183,11 +183,14 @@ func longestDeployment(t *testing.T, w *world, project string, end time.Time, co
 		time.Sleep(time.Second)
 		for began, code := time.Now(), codeOf(n); ; time.Sleep(100 * time.Millisecond) {
 			_, err := w.client(project, code).Deploy(t.Context(), w.owner, project, []byte(code), uint64(n))
-			if longest = max(longest, time.Since(began)); err == nil {
+			longest = max(longest, time.Since(began))
+			if err == nil {
 				break
 			}
 			refusal, _ := errors.AsType[*CallError](err)
-			if code := cmp.Or(refusal, &CallError{}).Code; code != CodeBusy && code != CodeDeadline || longest > 10*time.Minute {
+			reason := cmp.Or(refusal, &CallError{}).Code
+			retryable := reason == CodeBusy || reason == CodeDeadline
+			if !retryable || longest > 10*time.Minute {
 				t.Errorf("deploying the honest %s failed after %v: %v", project, time.Since(began), err)
 				return longest
 			}

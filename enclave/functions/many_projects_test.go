@@ -339,7 +339,8 @@ func (s *testSite) deployMore(t testing.TB, from, to int, url, schema string) {
 		if i%100 == 0 {
 			s.owner = ed25519.NewKeyFromSeed(fmt.Appendf(nil, "%032d", i))
 		}
-		if s.deploy(fmt.Sprint(i), "v1", 1); (i+1)%part > 0 {
+		s.deploy(fmt.Sprint(i), "v1", 1)
+		if (i+1)%part > 0 {
 			continue
 		}
 		each := time.Since(start) / time.Duration(part)

@@ -39,7 +39,8 @@ func (r *watchedCompiler) Compile(ctx context.Context, b engine.Bundle) (func(),
 		err := reserve(kept, compiling)
 		if kept > 0 && compiling > 0 {
 			r.compilations.Add(1)
-			if r.compiled.Store(true); r.leave != nil && !r.inLoad {
+			r.compiled.Store(true)
+			if r.leave != nil && !r.inLoad {
 				r.leave()
 			}
 		}
@@ -167,7 +168,8 @@ func TestCallOfANeighbourUndoesNoCompilation(t *testing.T) {
 		t.Fatalf("deploy with a stale sequence: got %d, %v, want a refusal that reports sequence 1", last, err)
 	}
 	call(t, w.client("neighbour", smallModule), "f")
-	if w.deploy("p", update, 2); r.compilations.Load() != 1 {
+	w.deploy("p", update, 2)
+	if r.compilations.Load() != 1 {
 		t.Errorf("the module was compiled %d times, want 1", r.compilations.Load())
 	}
 }

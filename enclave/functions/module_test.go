@@ -190,8 +190,20 @@ func TestCompiledCodeCountsInTheBudget(t *testing.T) {
 		budget := engine.NewBudget(160 << 20)
 		w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = largeRunner{c.Runner, size}, budget })
 		_, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1)
-		if fits && (err != nil || budget.Used() < size) || !fits && (err == nil || !strings.Contains(err.Error(), "memory_mib") || budget.Used() > 1<<20) {
-			t.Errorf("%d bytes: %v, and %d are counted", size, err, budget.Used())
+		if fits {
+			if err != nil {
+				t.Errorf("deploy a program of %d bytes: %v", size, err)
+			}
+			if used := budget.Used(); used < size {
+				t.Errorf("the budget counts %d bytes, want at least the program's %d", used, size)
+			}
+			continue
+		}
+		if err == nil || !strings.Contains(err.Error(), "memory_mib") {
+			t.Errorf("deploy a program of %d bytes: %v, want an error that names memory_mib", size, err)
+		}
+		if used := budget.Used(); used > 1<<20 {
+			t.Errorf("the budget counts %d bytes after the refusal, want at most 1 MiB", used)
 		}
 	}
 }
@@ -257,7 +269,8 @@ func TestCompilationOutlastsItsCaller(t *testing.T) {
 	if _, err := w.client("p", code).Call(ctx, "f", args()); err == nil {
 		t.Error("the cancelled call succeeded, want an error")
 	}
-	if call(t, w.client("p", code), "f"); runner.compilations.Load() != 1 {
+	call(t, w.client("p", code), "f")
+	if runner.compilations.Load() != 1 {
 		t.Errorf("the module was compiled %d times, want 1", runner.compilations.Load())
 	}
 }

@@ -147,7 +147,8 @@ func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
 		for range 30 {
 			time.Sleep(700 * time.Millisecond)
 			start := time.Now()
-			if call(t, c, "add", "count"); time.Since(start) > project.HoldTime+10*time.Millisecond {
+			call(t, c, "add", "count")
+			if time.Since(start) > project.HoldTime+10*time.Millisecond {
 				t.Errorf("a call has waited for %v, want at most HoldTime", time.Since(start))
 			}
 		}

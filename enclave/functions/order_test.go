@@ -99,8 +99,14 @@ func listAfterAnEarlierRelease(t *testing.T) {
 		w.reboot(t)
 		synctest.Wait()
 		list, err := w.owned().Projects(t.Context(), w.owner)
-		if err != nil || list.Unread != 0 || len(list.Projects) != 1 || list.Projects[0].Name != "p" || list.Projects[0].Deployed != nil {
-			t.Fatalf("with a card of %d bytes: %+v, %v", len(spoilt), list, err)
+		if err != nil {
+			t.Fatalf("list with a damaged entry of %d bytes: %v", len(spoilt), err)
+		}
+		if list.Unread != 0 || len(list.Projects) != 1 {
+			t.Fatalf("list with a damaged entry of %d bytes = %+v, want one project and none unread", len(spoilt), list)
+		}
+		if p := list.Projects[0]; p.Name != "p" || p.Deployed != nil {
+			t.Fatalf("project with a damaged entry of %d bytes = %+v, want p without a deployment time", len(spoilt), p)
 		}
 		if n := w.runner.loaded.Load(); n != loaded {
 			t.Error("rebuilding the catalog entry loaded the project's code")

@@ -271,7 +271,8 @@ func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
 		r.saw = []string{strings.Trim(string(res.Value), `"`)}
 	}
 	if thrown, ok := errors.AsType[*CallError](r.err); ok {
-		if res.Logs = thrown.Logs; thrown.Code == CodeScript {
+		res.Logs = thrown.Logs
+		if thrown.Code == CodeScript {
 			r.saw = []string{thrown.Message}
 		}
 	}
@@ -368,12 +369,16 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			d.check(t, entries(t, s.client("p", s.balancer())))
 			for i, outcome := range deletions {
 				_, err := s.client(fmt.Sprint("doomed", i), s.balancer()).Call(t.Context(), "read", args(""))
-				if gone := errors.Is(err, ErrProjectNotFound); outcome == OutcomeHappened && !gone || outcome == OutcomeNotHappened && err != nil {
-					t.Errorf("a deletion reported the outcome %s, which contradicts a later call's result: %v", outcome, err)
+				if outcome == OutcomeHappened && !errors.Is(err, ErrProjectNotFound) {
+					t.Errorf("call after a confirmed deletion: %v, want ErrProjectNotFound", err)
+				}
+				if outcome == OutcomeNotHappened && err != nil {
+					t.Errorf("call after a deletion that reported no effect: %v, want success", err)
 				}
 			}
 			for _, r := range d.told {
-				if words[r.outcome]++; errors.Is(r.err, ErrStorage) && r.outcome == OutcomeUnknown {
+				words[r.outcome]++
+				if errors.Is(r.err, ErrStorage) && r.outcome == OutcomeUnknown {
 					openCommits++
 				}
 			}
@@ -382,7 +387,8 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			}
 		})
 	}
-	if t.Logf("%v; %d commits with an open end", words, openCommits); len(words) != 3 {
+	t.Logf("%v; %d commits with an unknown outcome", words, openCommits)
+	if len(words) != 3 {
 		t.Error("the injected faults did not produce all three outcomes")
 	}
 }

@@ -204,8 +204,11 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 			c := w.client("p", "v1")
 			c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() { time.Sleep(time.Second) })}
 			id, err := c.Start(t.Context(), "add", args("n"))
-			if errors.Is(err, ErrUnknown) != once || err != nil && !once {
-				t.Errorf("%s: Start = %v, want ErrUnknown with Once, and success without", name, err)
+			if errors.Is(err, ErrUnknown) != once {
+				t.Errorf("%s: Start = %v, want ErrUnknown: %t", name, err, once)
+			}
+			if err != nil && !once {
+				t.Errorf("%s: Start = %v, want its retry to succeed", name, err)
 			}
 			synctest.Wait()
 			if _, err := c.Result(t.Context(), id); err != nil {

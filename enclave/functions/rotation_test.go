@@ -53,7 +53,8 @@ func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
 func newRotating(t *testing.T, table bool) *rotating {
 	r := &rotating{policy: workloadkeystest.NewPolicy("p")}
 	r.testSite = newSite(t, 1, func(c *Config) {
-		if c.Keys = r.policy.Keys(); !table {
+		c.Keys = r.policy.Keys()
+		if !table {
 			c.Table, c.Address = nil, ""
 		}
 	})
@@ -604,7 +605,8 @@ func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 		key := call(t, r.deploys("p", "v1", Settings{}), "key")
 		r.deploys("p", "v1", Settings{Data: DataNone})
 		r.policy.Rotate()
-		if r.settle(); r.policy.Retire() == nil {
+		r.settle()
+		if r.policy.Retire() == nil {
 			t.Fatal("the version that other hosts need was retired")
 		}
 		first := r.otherHost(persisttest.NewFiles())
@@ -612,7 +614,8 @@ func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 			t.Error("a new host has another key")
 		}
 		r.policy.RetireUnsafe()
-		if r.otherHost(first); call(t, r.client("p", "v1"), "key") != key {
+		r.otherHost(first)
+		if call(t, r.client("p", "v1"), "key") != key {
 			t.Error("the project has another key")
 		}
 	})

@@ -100,7 +100,8 @@ func TestSecretsOfAProject(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.wantSecret("p", "v2", `null`)
-	if w.host.Close(); strings.Contains(log.String(), "hunter2") || strings.Contains(log.String(), "KEY") {
+	w.host.Close()
+	if strings.Contains(log.String(), "hunter2") || strings.Contains(log.String(), "KEY") {
 		t.Errorf("the host's log leaks the secret's name or value: %s", &log)
 	}
 }

@@ -70,8 +70,17 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 			}
 		}
 		p := w.status().Projects[0]
-		if p.ID != w.project("payroll").String() || p.Sequence != 1 || p.Calls != 3 || p.Refused != 0 || p.Bytes == 0 || !p.Due.Equal(p.Deployed.Truncate(time.Second).Add(time.Hour)) {
-			t.Errorf("the project: %+v", p)
+		if p.ID != w.project("payroll").String() || p.Sequence != 1 {
+			t.Errorf("project = %+v, want payroll's id and sequence 1", p)
+		}
+		if p.Calls != 3 || p.Refused != 0 {
+			t.Errorf("the project has %d calls and %d refusals, want 3 and 0", p.Calls, p.Refused)
+		}
+		if p.Bytes == 0 {
+			t.Error("the status shows no size for the project")
+		}
+		if !p.Due.Equal(p.Deployed.Truncate(time.Second).Add(time.Hour)) {
+			t.Errorf("the schedule is due at %v, want an hour after the deployment at %v", p.Due, p.Deployed)
 		}
 	})
 }
@@ -113,8 +122,15 @@ func TestStatusOfCalls(t *testing.T) {
 		}
 		time.Sleep(status.Period)
 		s = w.status()
-		if p := s.Projects[0]; len(s.Calls.Outcomes) != 0 || s.Calls.Most != 0 || p.Calls != 0 || p.Refused != 0 || p.Last.IsZero() {
-			t.Errorf("later: %+v", s)
+		p := s.Projects[0]
+		if len(s.Calls.Outcomes) != 0 || s.Calls.Most != 0 {
+			t.Errorf("calls after an idle period = %+v, want the counters reset", s.Calls)
+		}
+		if p.Calls != 0 || p.Refused != 0 {
+			t.Errorf("after an idle period, the project has %d calls and %d refusals, want none", p.Calls, p.Refused)
+		}
+		if p.Last.IsZero() {
+			t.Error("after an idle period, the project has lost the time of its last call")
 		}
 	})
 }
@@ -144,8 +160,17 @@ func TestStatusIsBounded(t *testing.T) {
 	w.host.calls.Ended(busy, "")
 	w.host.calls.Ended(bad, wire.CodeStorage)
 	s := w.status()
-	if len(s.Projects) != MostStatus || s.Count != projects || s.Projects[0].ID != bad.String() || s.Projects[1].ID != busy.String() || s.Projects[2].Bytes != projects {
-		t.Errorf("%d projects of %d: %+v", len(s.Projects), s.Count, s.Projects[:3])
+	if len(s.Projects) != MostStatus || s.Count != projects {
+		t.Fatalf("the status lists %d of %d projects, want %d of %d", len(s.Projects), s.Count, MostStatus, projects)
+	}
+	if s.Projects[0].ID != bad.String() {
+		t.Errorf("first project = %+v, want the one with an error", s.Projects[0])
+	}
+	if s.Projects[1].ID != busy.String() {
+		t.Errorf("second project = %+v, want the one with calls", s.Projects[1])
+	}
+	if s.Projects[2].Bytes != projects {
+		t.Errorf("third project = %+v, want the largest, with %d bytes", s.Projects[2], projects)
 	}
 	if s := w.status("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 1+0x12f {
 		t.Errorf("filter by id prefixes: %d projects: %+v, want 17, with the busy one first and then the largest", len(s.Projects), s.Projects)
@@ -175,8 +200,17 @@ func TestStatusOfSeveralHosts(t *testing.T) {
 		s.kill(2)
 		time.Sleep((site.MissedGone+1)*site.Pulse + site.Pulse/2)
 		got := s.status()
-		if len(got.Hosts) != 2 || got.Hosts[0].Gone || !got.Hosts[1].Gone || got.Hosts[1].Silent < site.MissedGone*5 || got.Address != "http://host-0" {
-			t.Errorf("one has died: %+v", got.Hosts)
+		if len(got.Hosts) != 2 {
+			t.Fatalf("peers after a crash = %+v, want 2", got.Hosts)
+		}
+		if got.Hosts[0].Gone {
+			t.Errorf("running peer = %+v, want it alive", got.Hosts[0])
+		}
+		if crashed := got.Hosts[1]; !crashed.Gone || crashed.Silent < site.MissedGone*5 {
+			t.Errorf("crashed peer = %+v, want it gone and silent for at least %d seconds", crashed, site.MissedGone*5)
+		}
+		if got.Address != "http://host-0" {
+			t.Errorf("the host's own address = %s, want http://host-0", got.Address)
 		}
 		id := s.project("p").String()
 		for i, w := range s.hosts[:2] {

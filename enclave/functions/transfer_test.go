@@ -44,7 +44,9 @@ func withSecondSite(t *testing.T, old *rotating, runtime string) *twoSites {
 		s.new.policy = workloadkeystest.NewPolicy(runtime)
 	}
 	s.new.testSite = newSite(t, 1, func(c *Config) {
-		if c.Keys, c.Runtime, c.ProjectBytes = s.new.policy.Keys(), runtime, old.cfg.ProjectBytes; old.cfg.Table == nil {
+		c.Keys, c.Runtime = s.new.policy.Keys(), runtime
+		c.ProjectBytes = old.cfg.ProjectBytes
+		if old.cfg.Table == nil {
 			c.Table, c.Address = nil, ""
 		}
 		if runtime == testRuntime {
@@ -564,7 +566,8 @@ func TestPagesComeOnceAndInOrder(t *testing.T) {
 			}
 			second := s.page(must(s.inspect()))
 			s.must(must(s.inspect()).Back(t.Context()))
-			if m = must(s.begin()); takes(second) {
+			m = must(s.begin())
+			if takes(second) {
 				t.Error("the second page was accepted without the first")
 			}
 		})
@@ -598,7 +601,9 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 					must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
 				}
 			}
-			if more, s.network = kept != nil, nil; !more {
+			more = kept != nil
+			s.network = nil
+			if !more {
 				return
 			}
 			call(t, s.old.client("p", "v1"), "put", "a", "newer")

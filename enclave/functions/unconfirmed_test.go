@@ -49,7 +49,8 @@ func (s *stallingTable) Commit(ctx context.Context, store string, c *persist.Com
 func (s *stallingTable) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
 	if slices.ContainsFunc(all, func(c persist.StoreCommit) bool { return strings.HasPrefix(c.Store, "project-") }) {
 		if result := s.next.Swap(nil); result != nil {
-			if time.Sleep(time.Second); *result != nil {
+			time.Sleep(time.Second)
+			if *result != nil {
 				return *result
 			}
 		}
@@ -193,7 +194,8 @@ func TestFirstWriteBeforeFetchTakesTheTurn(t *testing.T) {
 				}
 			})
 		}
-		if calls.Wait(); payments.Load() != 1 {
+		calls.Wait()
+		if payments.Load() != 1 {
 			t.Errorf("two concurrent calls made %d payments, want 1", payments.Load())
 		}
 	})
@@ -221,7 +223,8 @@ func TestReadingJobFetchesOnce(t *testing.T) {
 		must(c.Start(t.Context(), "mail", args()))
 		synctest.Wait()
 		call(t, c, "put")
-		if time.Sleep(time.Minute); mails.Load() != 1 {
+		time.Sleep(time.Minute)
+		if mails.Load() != 1 {
 			t.Errorf("the job has fetched %d times, want 1", mails.Load())
 		}
 	})

@@ -99,8 +99,14 @@ func FuzzURL(f *testing.F) {
 		if len(u.String()) <= MaxURL && (err != nil || same != to || again.String() != u.String()) {
 			t.Errorf("%q resolves to %s, which parses again as %v, %v, want the same URL and origin", text, u, again, err)
 		}
-		if u.Host != to.Authority() || u.Scheme != to.Scheme || u.User != nil || strings.ContainsAny(u.RequestURI(), " \r\n") || u.RequestURI()[0] != '/' {
-			t.Errorf("%q: %s for %s", text, u, to)
+		if u.Host != to.Authority() || u.Scheme != to.Scheme {
+			t.Errorf("%q requests %s, but the checked origin is %s", text, u, to)
+		}
+		if u.User != nil {
+			t.Errorf("%q requests %s, want no user name", text, u)
+		}
+		if uri := u.RequestURI(); strings.ContainsAny(uri, " \r\n") || uri[0] != '/' {
+			t.Errorf("%q has the request URI %q, want an absolute path without spaces or line breaks", text, uri)
 		}
 		if !strings.ContainsAny(text, `/\:`) && to != from {
 			t.Errorf("the relative URL %q has the origin %s, want that of the base", text, to)

@@ -40,11 +40,13 @@ func TestDiskLimitsNumberOfProjects(t *testing.T) {
 	}
 	store := StoreName(wire.ProjectID{1}) + ".a"
 	files.Set(store, make([]byte, 5))
-	if quota.Abandon(); d.Size(wire.ProjectID{1}) != 5 {
+	quota.Abandon()
+	if d.Size(wire.ProjectID{1}) != 5 {
 		t.Error("after Abandon, the Disk does not account for the project's 5 bytes")
 	}
 	files.Set(store, nil)
-	if quota.Abandon(); len(d.Projects()) != 0 {
+	quota.Abandon()
+	if len(d.Projects()) != 0 {
 		t.Error("after Abandon, the Disk still lists a project without files")
 	}
 }

@@ -32,8 +32,14 @@ func FuzzFrames(f *testing.F) {
 		c := &clientConn{in: exchange.NewInput(ours, time.Second), lastID: 1}
 		c.in.Reset(bytes.NewReader(raw))
 		reply, err := c.readAnswer()
-		if len(reply) > len(raw) || err != nil && reply != nil || err == ErrNotTaken && raw[4] != exchange.KindClosing {
-			t.Errorf("%d bytes, %v", len(reply), err)
+		if len(reply) > len(raw) {
+			t.Errorf("readAnswer returned %d bytes from an input of only %d", len(reply), len(raw))
+		}
+		if err != nil && reply != nil {
+			t.Errorf("readAnswer returned %d bytes together with the error %v", len(reply), err)
+		}
+		if err == ErrNotTaken && raw[4] != exchange.KindClosing {
+			t.Errorf("readAnswer returned ErrNotTaken for a frame of kind %d, want it only for KindClosing", raw[4])
 		}
 	})
 }

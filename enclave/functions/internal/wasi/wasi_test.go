@@ -69,7 +69,8 @@ func TestFiles(t *testing.T) {
 		if i == 3 {
 			p = snapshot
 		}
-		if run(&p, "fd_read", fd, 8, 1, 0); string(memory[200:][:memory[0]]) != want {
+		run(&p, "fd_read", fd, 8, 1, 0)
+		if string(memory[200:][:memory[0]]) != want {
 			t.Errorf("read %d = %q, want %q", i, memory[200:][:memory[0]], want)
 		}
 	}

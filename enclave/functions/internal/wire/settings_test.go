@@ -51,8 +51,17 @@ func TestSettingsEncoding(t *testing.T) {
 		t.Errorf("Encode = %s, want %s", raw, want)
 	}
 	s, err := ParseSettings(raw)
-	if err != nil || len(s.Continues) != 3 || s.Continues[2] != (CodeHash{}) || s.Data != DataCode || len(s.Discards) != 1 {
-		t.Fatalf("ParseSettings = %+v, %v, want the encoded settings back", s, err)
+	if err != nil {
+		t.Fatalf("parse the encoded settings: %v", err)
+	}
+	if len(s.Continues) != 3 || s.Continues[2] != (CodeHash{}) {
+		t.Fatalf("Continues = %v, want two hashes and then the zero hash", s.Continues)
+	}
+	if s.Data != DataCode {
+		t.Fatalf("Data = %q, want %q", s.Data, DataCode)
+	}
+	if len(s.Discards) != 1 {
+		t.Fatalf("Discards = %v, want one hash", s.Discards)
 	}
 	for _, text := range []string{
 		`{}`, ` {"data":"code"}`, `{"data":"code"} `, `{"data":"code","data":"code"}`, `{"Data":"code"}`, `{"data":""}`, `{"data":"mine"}`,
