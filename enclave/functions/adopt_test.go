@@ -13,36 +13,36 @@ import (
 func TestAdoptedKeys(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newTestHost(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
-	own := call(t, w.client("p", "v1"), "key")
+	own := mustCall(t, w.client("p", "v1"), "key")
 	key := bytes.Repeat([]byte{7}, project.ProjectKeySize)
-	if err := w.owned().Adopt(t.Context(), ownerKey(t), "p", key); !errors.Is(err, ErrProjectNotFound) {
+	if err := w.ownerClient().Adopt(t.Context(), newOwnerKey(t), "p", key); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("Adopt by another owner: %v, want ErrProjectNotFound", err)
 	}
-	if err := w.owned().Adopt(t.Context(), w.owner, "p", key[1:]); !badOrder(err) {
+	if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", key[1:]); !isBadOrder(err) {
 		t.Errorf("Adopt with a short key: %v, want CodeBadOrder", err)
 	}
 	for range 2 {
-		if err := w.owned().Adopt(t.Context(), w.owner, "p", key); err != nil {
+		if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", key); err != nil {
 			t.Fatal(err)
 		}
 	}
-	adopted := call(t, w.client("p", "v1"), "key")
+	adopted := mustCall(t, w.client("p", "v1"), "key")
 	if adopted == own {
 		t.Error("after Adopt, functions still get this runtime's key, want the adopted key")
 	}
-	call(t, w.client("p", "v1"), "put", "k", "v")
-	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{8}, project.ProjectKeySize)); !badOrder(err) {
+	mustCall(t, w.client("p", "v1"), "put", "k", "v")
+	if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{8}, project.ProjectKeySize)); !isBadOrder(err) {
 		t.Errorf("Adopt of a second key after data was stored: %v, want CodeBadOrder", err)
 	}
 	w.restart()
-	if got := call(t, w.client("p", "v1"), "key"); got != adopted {
+	if got := mustCall(t, w.client("p", "v1"), "key"); got != adopted {
 		t.Error("the key is lost with a restart")
 	}
 	w.deploy("q", "v1", 1)
-	call(t, w.client("q", "v1"), "put", "k", "v")
-	if err := w.owned().Adopt(t.Context(), w.owner, "q", key); !badOrder(err) {
+	mustCall(t, w.client("q", "v1"), "put", "k", "v")
+	if err := w.ownerClient().Adopt(t.Context(), w.owner, "q", key); !isBadOrder(err) {
 		t.Errorf("first Adopt in a project that has data: %v, want CodeBadOrder", err)
 	}
 }
@@ -51,36 +51,36 @@ func TestAdoptedKeys(t *testing.T) {
 // refused as busy, and a retry succeeds.
 func TestAdoptDuringACall(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	ended := make(chan error, 1)
 	go func() {
 		_, err := w.client("p", "v1").Call(t.Context(), "keyThenWait", args())
 		ended <- err
 	}()
-	w.entered()
-	if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
+	w.awaitPausedCall()
+	if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
 		t.Fatal(err)
 	}
-	w.resume()
+	w.resumeCall()
 	if refused, ok := errors.AsType[*CallError](<-ended); !ok || refused.Code != CodeBusy {
 		t.Errorf("call that overlaps Adopt: %v, want CodeBusy", refused)
 	}
-	if got := call(t, w.client("p", "v1"), "get", "late"); got != "null" {
+	if got := mustCall(t, w.client("p", "v1"), "get", "late"); got != "null" {
 		t.Errorf("the refused call stored %s, want null", got)
 	}
 	go func() {
 		_, err := w.client("p", "v1").Call(t.Context(), "keyThenWait", args())
 		ended <- err
 	}()
-	w.entered()
-	w.resume()
+	w.awaitPausedCall()
+	w.resumeCall()
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
 }
 
-func badOrder(err error) bool {
+func isBadOrder(err error) bool {
 	refused, ok := errors.AsType[*CallError](err)
 	return ok && refused.Code == CodeBadOrder
 }

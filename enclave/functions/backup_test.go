@@ -28,7 +28,7 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 	t.Parallel()
 	const projects, callers = 6, 3
 	registers, mu := map[ProjectID]*persisttest.Register{}, sync.Mutex{}
-	w := newWorld(t, func(c *Config) {
+	w := newTestHost(t, func(c *Config) {
 		c.MaxOpen, c.NoFreshnessUnsafe = 3, false
 		c.Registers = func(id ProjectID) persist.Register {
 			mu.Lock()
@@ -42,29 +42,29 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 	name := func(i int) string { return fmt.Sprint("p", i) }
 	for i := range projects {
 		w.deploy(name(i), "v1", 1)
-		call(t, w.client(name(i), "v1"), "put", "first", name(i))
+		mustCall(t, w.client(name(i), "v1"), "put", "first", name(i))
 	}
 	// Damage the files of the last project.
-	damaged := storeName(w.project(name(projects - 1)))
+	damaged := storeName(w.projectID(name(projects - 1)))
 	disk := w.cfg.Files.(*persisttest.Files)
 	raw := disk.Bytes(damaged + ".a")
 	for at := 4 * 4096; at < len(raw); at += 4096 {
 		raw[at] ^= 1
 	}
-	call(t, w.client(name(0), "v1"), "get", "first") // opening three other projects closes the damaged one
-	call(t, w.client(name(1), "v1"), "get", "first")
-	call(t, w.client(name(2), "v1"), "get", "first")
+	mustCall(t, w.client(name(0), "v1"), "get", "first") // opening three other projects closes the damaged one
+	mustCall(t, w.client(name(1), "v1"), "get", "first")
+	mustCall(t, w.client(name(2), "v1"), "get", "first")
 	disk.Set(damaged+".a", raw)
 
 	// Take the backup while the callers write.
 	ctx, stop := context.WithCancel(t.Context())
 	var running, begun sync.WaitGroup
 	begun.Add(callers)
-	for who := range callers {
+	for caller := range callers {
 		first, second := w.client(name(0), "v1"), w.client(name(1), "v1")
 		running.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
-				key := fmt.Sprintf("order/%d/%d", who, n)
+				key := fmt.Sprintf("order/%d/%d", caller, n)
 				for _, c := range []*Client{first, second} {
 					if _, err := c.Call(context.WithoutCancel(ctx), "put", args(key, "1")); err != nil {
 						t.Errorf("a call beside the backup: %v", err)
@@ -123,29 +123,29 @@ func TestBackupWhileCallsGoOn(t *testing.T) {
 	w.cfg.Files, w.cfg.MaxOpen = persist.Dir(dir), 64
 	w.restart()
 	for i := range projects - 1 {
-		if got := call(t, w.client(name(i), "v1"), "get", "first"); got != `"`+name(i)+`"` {
+		if got := mustCall(t, w.client(name(i), "v1"), "get", "first"); got != `"`+name(i)+`"` {
 			t.Errorf("restored project %d has the value %s, want its own name", i, got)
 		}
 	}
-	has := func(project, who, n int) bool {
-		return call(t, w.client(name(project), "v1"), "get", fmt.Sprintf("order/%d/%d", who, n)) != "null"
+	hasOrder := func(project, caller, n int) bool {
+		return mustCall(t, w.client(name(project), "v1"), "get", fmt.Sprintf("order/%d/%d", caller, n)) != "null"
 	}
-	for who := range callers {
+	for caller := range callers {
 		n := 0
-		for ; has(1, who, n); n++ {
-			if !has(0, who, n) {
-				t.Errorf("order %d of caller %d is in the second project only", n, who)
+		for ; hasOrder(1, caller, n); n++ {
+			if !hasOrder(0, caller, n) {
+				t.Errorf("order %d of caller %d is in the second project only", n, caller)
 			}
 		}
 		if n == 0 {
-			t.Errorf("the orders of caller %d are not there", who)
+			t.Errorf("the orders of caller %d are not there", caller)
 		}
 	}
-	refused(t, w.client(name(projects-1), "v1"), CodeProjectNotFound, "get", "first")
+	expectRefusal(t, w.client(name(projects-1), "v1"), CodeProjectNotFound, "get", "first")
 }
 
-// backupOf makes a backup at a host, and reads it.
-func backupOf(t *testing.T, h *Host) *backup.Backup {
+// takeBackup makes a backup at a host, and reads it.
+func takeBackup(t *testing.T, h *Host) *backup.Backup {
 	t.Helper()
 	var out bytes.Buffer
 	w, file := backup.NewWriter(&out, backup.Manifest{Cluster: api.ID{1}, Constraint: testRuntime}), filepath.Join(t.TempDir(), "b")
@@ -163,15 +163,15 @@ func backupOf(t *testing.T, h *Host) *backup.Backup {
 	return b
 }
 
-// inFiles deploys a project on a host that uses files, and stops that host. At its next start, the host joins the site.
-func (s *testSite) inFiles(project string) *world {
+// newStoppedFileHost deploys a project on a host that uses files, and stops that host. At its next start, the host joins the site.
+func (s *testSite) newStoppedFileHost(project string) *testHost {
 	s.t.Helper()
 	cfg := s.cfg
 	cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
-	w := &world{t: s.t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-	w.start()
+	w := &testHost{t: s.t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+	w.startHost()
 	w.deploy(project, "v1", 1)
-	call(s.t, w.client(project, "v1"), "put", "k", project)
+	mustCall(s.t, w.client(project, "v1"), "put", "k", project)
 	if err := w.host.Close(); err != nil {
 		s.t.Fatal(err)
 	}
@@ -184,46 +184,46 @@ func (s *testSite) inFiles(project string) *world {
 func TestBackupOfASite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
-		call(t, s.deploys("plain", "v1", Settings{}), "put", "k", "plain")
-		s.inFiles("anew") // this host never starts again
-		c := s.balanced("anew", "v1")
+		mustCall(t, s.deployNext("plain", "v1", Settings{}), "put", "k", "plain")
+		s.newStoppedFileHost("anew") // this host never starts again
+		c := s.balancedClient("anew", "v1")
 		if _, err := c.DeployAnew(t.Context(), s.owner, "anew", []byte("v1"), 2, Settings{}); err != nil {
 			t.Fatal(err)
 		}
-		call(t, c, "put", "k", "anew")
-		moved := s.inFiles("moved")
-		moved.start()
+		mustCall(t, c, "put", "k", "anew")
+		moved := s.newStoppedFileHost("moved")
+		moved.startHost()
 		synctest.Wait()
 
-		b := backupOf(t, s.hosts[1].host)
+		b := takeBackup(t, s.hosts[1].host)
 		if b.Database.Stores != 4 || len(b.Left) != 0 || len(b.Stores) != 1 || b.Stores[0].Register != "functions/store/"+hostsID.String() {
 			t.Fatalf("the backup has %d stores and the registers %+v, and omits %+v; want 4 stores, the hosts' register and no omission", b.Database.Stores, b.Stores, b.Left)
 		}
 		// Make changes that the backup lacks, stop all hosts, and restore into an empty table.
 		projects := []string{"plain", "anew", "moved"}
 		for _, project := range projects {
-			call(t, s.balanced(project, "v1"), "put", "k", "lost")
+			mustCall(t, s.balancedClient(project, "v1"), "put", "k", "lost")
 		}
-		s.deploys("later", "v1", Settings{})
+		s.deployNext("later", "v1", Settings{})
 		for _, w := range append(s.hosts, moved) {
 			if err := w.host.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
 		table := new(persisttest.Table)
-		n, _, err := registers.register(hostsID).Read(t.Context())
-		if err := errors.Join(err, b.Fill(t.Context(), table, "b"), registers.register(hostsID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
+		n, _, err := registers.registerFor(hostsID).Read(t.Context())
+		if err := errors.Join(err, b.Fill(t.Context(), table, "b"), registers.registerFor(hostsID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
 			t.Fatal(err)
 		}
 		s.cfg.Table, s.hosts = table, nil
-		s.join()
+		s.addHost()
 		for _, project := range projects {
-			if got := call(t, s.balanced(project, "v1"), "get", "k"); got != `"`+project+`"` {
+			if got := mustCall(t, s.balancedClient(project, "v1"), "get", "k"); got != `"`+project+`"` {
 				t.Errorf("restored project %s has the value %s, want its own name", project, got)
 			}
-			call(t, s.balanced(project, "v1"), "put", "k", "goes on")
+			mustCall(t, s.balancedClient(project, "v1"), "put", "k", "goes on")
 		}
-		c = s.balanced("later", "v1")
+		c = s.balancedClient("later", "v1")
 		if _, err := c.DeployWith(t.Context(), s.owner, "later", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
 			t.Errorf("a project from after the backup: %v, want ErrElsewhere", err)
 		}
@@ -238,21 +238,21 @@ func TestBackupOfASite(t *testing.T) {
 func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		s.deploys("whole", "v1", Settings{})
-		s.deploys("hidden", "v1", Settings{})
-		hidden, stuck := storeName(s.project("hidden")), storeName(s.project("stuck"))
+		s.deployNext("whole", "v1", Settings{})
+		s.deployNext("hidden", "v1", Settings{})
+		hidden, stuck := storeName(s.projectID("hidden")), storeName(s.projectID("stuck"))
 		if err := s.cfg.Table.Remove(t.Context(), hidden); err != nil {
 			t.Fatal(err)
 		}
-		w := s.inFiles("stuck")
+		w := s.newStoppedFileHost("stuck")
 		disk := w.cfg.Files.(*persisttest.Files)
 		whole := disk.Bytes(stuck + ".a")
 		disk.Set(stuck+".a", whole[:100])
-		w.start()
+		w.startHost()
 		synctest.Wait()
-		lacks := func(h *Host, want map[string]string) {
+		checkOmissions := func(h *Host, want map[string]string) {
 			t.Helper()
-			b := backupOf(t, h)
+			b := takeBackup(t, h)
 			for _, l := range b.Left {
 				if want[l.Name] == "" || !strings.Contains(l.Reason, want[l.Name]) {
 					t.Errorf("the backup omits %+v, want only the omissions %v", l, want)
@@ -262,11 +262,11 @@ func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 				t.Errorf("the backup has %d stores and omits %+v, want 4 in total with the omissions %v", b.Database.Stores, b.Left, want)
 			}
 		}
-		lacks(s.host0(), map[string]string{hidden: "missing in the database", stuck: "files of the host at http://with-files"})
-		lacks(w.host, map[string]string{hidden: "missing in the database", stuck: "this host's files"})
+		checkOmissions(s.firstHost(), map[string]string{hidden: "missing in the database", stuck: "files of the host at http://with-files"})
+		checkOmissions(w.host, map[string]string{hidden: "missing in the database", stuck: "this host's files"})
 		disk.Set(stuck+".a", whole)
-		lacks(w.host, map[string]string{hidden: "missing in the database"})
-		lacks(s.host0(), map[string]string{hidden: "missing in the database"})
+		checkOmissions(w.host, map[string]string{hidden: "missing in the database"})
+		checkOmissions(s.firstHost(), map[string]string{hidden: "missing in the database"})
 	})
 }
 
@@ -274,15 +274,15 @@ func TestBackupOfASiteNamesWhatItLacks(t *testing.T) {
 func TestBackupAfterTheLossOfAHostWithFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		w := s.inFiles("lost")
-		w.cfg.Files.(*persisttest.Files).Set(storeName(s.project("lost"))+".a", []byte("damaged"))
+		w := s.newStoppedFileHost("lost")
+		w.cfg.Files.(*persisttest.Files).Set(storeName(s.projectID("lost"))+".a", []byte("damaged"))
 		for _, left := range []int{1, 0} {
-			w.start()
+			w.startHost()
 			synctest.Wait()
 			if err := w.host.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if b := backupOf(t, s.host0()); len(b.Left) != left {
+			if b := takeBackup(t, s.firstHost()); len(b.Left) != left {
 				t.Errorf("left out %+v, want %d", b.Left, left)
 			}
 			w.cfg.Files = persisttest.NewFiles()
@@ -295,24 +295,24 @@ func TestBackupAfterTheLossOfAHostWithFiles(t *testing.T) {
 func TestBackupDuringAMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		w := s.inFiles("p")
+		w := s.newStoppedFileHost("p")
 		w.cfg.Table, w.cfg.Address = nil, ""
-		w.start()
-		call(t, w.client("p", "v1"), "get", "k")
+		w.startHost()
+		mustCall(t, w.client("p", "v1"), "get", "k")
 		next, err := w.host.MoveTo(t.Context(), s.cfg.Table, "http://with-files", func() error { return nil })
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer next.Close()
 		synctest.Wait()
-		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Database.Stores != 1 {
+		if b := takeBackup(t, s.firstHost()); len(b.Left) != 1 || b.Database.Stores != 1 {
 			t.Errorf("at another host: %d stores, left out %+v, want 1 store and 1 omission", b.Database.Stores, b.Left)
 		}
-		if b := backupOf(t, next); len(b.Left) != 0 || b.Database.Stores != 2 {
+		if b := takeBackup(t, next); len(b.Left) != 0 || b.Database.Stores != 2 {
 			t.Errorf("at the host: %d stores, left out %+v, want 2 stores and no omission", b.Database.Stores, b.Left)
 		}
 		w.host = next
-		if got := call(t, w.client("p", "v1"), "get", "k"); got != `"p"` {
+		if got := mustCall(t, w.client("p", "v1"), "get", "k"); got != `"p"` {
 			t.Errorf(`value after the backup = %s, want "p"`, got)
 		}
 	})
@@ -323,21 +323,21 @@ func TestBackupDuringAMove(t *testing.T) {
 func TestBackupAfterARefusedDeployment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		s.inFiles("apart")
-		if _, err := s.balanced("apart", "v1").DeployWith(t.Context(), s.owner, "apart", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
+		s.newStoppedFileHost("apart")
+		if _, err := s.balancedClient("apart", "v1").DeployWith(t.Context(), s.owner, "apart", []byte("v1"), 2, Settings{}); !errors.Is(err, ErrElsewhere) {
 			t.Fatalf("deploy a project that lives on another host: %v, want ErrElsewhere", err)
 		}
-		if b := backupOf(t, s.host0()); len(b.Left) != 0 {
+		if b := takeBackup(t, s.firstHost()); len(b.Left) != 0 {
 			t.Errorf("the backup omits %+v, want no omission", b.Left)
 		}
 
 		// A real project with an equally empty catalog entry is still reported, because the head of its store is recorded.
-		s.deploys("hidden", "v1", Settings{})
-		id := s.project("hidden")
-		if err := errors.Join(s.host0().pool.Site().Write(wire.ProjectID(id), &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
+		s.deployNext("hidden", "v1", Settings{})
+		id := s.projectID("hidden")
+		if err := errors.Join(s.firstHost().pool.Site().Write(wire.ProjectID(id), &catalog.Entry{}), s.cfg.Table.Remove(t.Context(), storeName(id))); err != nil {
 			t.Fatal(err)
 		}
-		if b := backupOf(t, s.host0()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {
+		if b := takeBackup(t, s.firstHost()); len(b.Left) != 1 || b.Left[0].Name != storeName(id) {
 			t.Errorf("the backup omits %+v, want exactly the hidden project", b.Left)
 		}
 	})
@@ -347,19 +347,19 @@ func TestBackupAfterARefusedDeployment(t *testing.T) {
 func TestBackupAfterAMoveWasCalledOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		w := s.inFiles("p")
+		w := s.newStoppedFileHost("p")
 		w.cfg.Table, w.cfg.Address = nil, ""
-		w.start()
+		w.startHost()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		_, err := w.host.MoveTo(ctx, s.cfg.Table, "http://with-files", func() error {
 			cancel() // the cleanup must work without the context
-			return errAway
+			return errUnavailable
 		})
-		if !errors.Is(err, errAway) {
+		if !errors.Is(err, errUnavailable) {
 			t.Fatalf("cancelled MoveTo: %v, want the callback's error", err)
 		}
-		if b := backupOf(t, s.host0()); len(b.Left) != 0 {
+		if b := takeBackup(t, s.firstHost()); len(b.Left) != 0 {
 			t.Errorf("the backup omits %+v, want no omission", b.Left)
 		}
 	})

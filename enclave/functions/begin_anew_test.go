@@ -12,13 +12,13 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// other starts another function host of the same cluster on the given files.
-func (w *world) other(files *persisttest.Files) *world {
+// startOtherHost starts another function host of the same cluster on the given files.
+func (w *testHost) startOtherHost(files *persisttest.Files) *testHost {
 	w.t.Helper()
 	cfg := w.cfg
 	cfg.Files = files
-	o := &world{t: w.t, cfg: cfg, runner: w.runner, owner: w.owner, target: w.target}
-	o.start()
+	o := &testHost{t: w.t, cfg: cfg, runner: w.runner, owner: w.owner, target: w.target}
+	o.startHost()
 	return o
 }
 
@@ -26,11 +26,11 @@ func (w *world) other(files *persisttest.Files) *world {
 // data, project key and rollback protection.
 func TestProjectBeginsAnewElsewhere(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
+	w := newLocalTestHost(t, withRegisters)
 	w.deploy("p", "v1", 1)
-	call(t, w.client("p", "v1"), "put", "k", "here")
+	mustCall(t, w.client("p", "v1"), "put", "k", "here")
 	files := persisttest.NewFiles()
-	o := w.other(files)
+	o := w.startOtherHost(files)
 	c := o.client("p", "v1")
 	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, ErrElsewhere) {
 		t.Fatalf("plain deployment on a second host: %v, want ErrElsewhere", err)
@@ -38,15 +38,15 @@ func TestProjectBeginsAnewElsewhere(t *testing.T) {
 	if _, err := c.DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 2, Settings{}); err != nil {
 		t.Fatal(err)
 	}
-	if got := call(t, c, "get", "k"); got != "null" {
+	if got := mustCall(t, c, "get", "k"); got != "null" {
 		t.Errorf("value in the new branch = %s, want null", got)
 	}
-	call(t, c, "put", "k", "there")
+	mustCall(t, c, "put", "k", "there")
 	// Code that was never deployed on the first host must not get that host's project key.
-	if call(t, c, "key") == call(t, w.client("p", "v1"), "key") {
+	if mustCall(t, c, "key") == mustCall(t, w.client("p", "v1"), "key") {
 		t.Error("both hosts give functions the same project key")
 	}
-	if got := call(t, w.client("p", "v1"), "get", "k"); got != `"here"` {
+	if got := mustCall(t, w.client("p", "v1"), "get", "k"); got != `"here"` {
 		t.Errorf(`the first host has %s, want "here"`, got)
 	}
 
@@ -54,26 +54,26 @@ func TestProjectBeginsAnewElsewhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := files.Clone()
-	o = w.other(files)
-	if got := call(t, o.client("p", "v1"), "get", "k"); got != `"there"` {
+	o = w.startOtherHost(files)
+	if got := mustCall(t, o.client("p", "v1"), "get", "k"); got != `"there"` {
 		t.Errorf(`after a restart: %s, want "there"`, got)
 	}
-	call(t, o.client("p", "v1"), "put", "k", "newer")
+	mustCall(t, o.client("p", "v1"), "put", "k", "newer")
 	if err := o.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	refused(t, w.other(before).client("p", "v1"), CodeStorageRolledBack, "get", "k")
+	expectRefusal(t, w.startOtherHost(before).client("p", "v1"), CodeStorageRolledBack, "get", "k")
 }
 
 // DeployAnew of a project that does not exist yet acts like a plain deployment, so other hosts notice the project.
 func TestDeployAnewOfANewProject(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
+	w := newLocalTestHost(t, withRegisters)
 	if _, err := w.client("p", "v1").DeployAnew(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{}); err != nil {
 		t.Fatal(err)
 	}
-	call(t, w.client("p", "v1"), "put", "k", "here")
-	o := w.other(persisttest.NewFiles())
+	mustCall(t, w.client("p", "v1"), "put", "k", "here")
+	o := w.startOtherHost(persisttest.NewFiles())
 	if _, err := o.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 2); !errors.Is(err, ErrElsewhere) {
 		t.Errorf("plain deployment on a second host: %v, want ErrElsewhere", err)
 	}
@@ -83,11 +83,11 @@ func TestDeployAnewOfANewProject(t *testing.T) {
 // would run again under the project's name, without its data.
 func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
+	w := newLocalTestHost(t, withRegisters)
 	w.deploy("p", "v1", 1)
-	files, mallory := persisttest.NewFiles(), ownerKey(t)
-	o := w.other(files)
-	session := o.host.session()
+	files, mallory := persisttest.NewFiles(), newOwnerKey(t)
+	o := w.startOtherHost(files)
+	session := o.host.currentSession()
 	message := func(sequence uint64, by ed25519.PrivateKey, order wire.OrderMessage) wire.DeployMessage {
 		t.Helper()
 		d, err := client.SignDeployment(w.owner, "p", testRuntime, []byte("v1"), sequence)
@@ -103,13 +103,13 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 		}
 		return wire.DeployMessage{Deployment: d, Code: []byte("v1"), Anew: raw}
 	}
-	deliver := func(to *world, m wire.DeployMessage) error {
+	deliver := func(to *testHost, m wire.DeployMessage) error {
 		t.Helper()
 		sealed, opener, err := sealDeployment(w.target.RuntimeKey, m)
 		if err != nil {
 			t.Fatal(err)
 		}
-		reply, err := to.host.Deploy(t.Context(), w.project("p"), sealed)
+		reply, err := to.host.Deploy(t.Context(), w.projectID("p"), sealed)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -132,13 +132,13 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 	if err := deliver(o, good); err != nil {
 		t.Fatal(err)
 	}
-	branch := files.Bytes(branchName(w.project("p")))
+	branch := files.Bytes(branchName(w.projectID("p")))
 	for name, kept := range map[string][]byte{"an empty disk": nil, "only the branch is left": branch} {
 		empty := persisttest.NewFiles()
 		if kept != nil {
-			empty.Set(branchName(w.project("p")), kept)
+			empty.Set(branchName(w.projectID("p")), kept)
 		}
-		next := w.other(empty)
+		next := w.startOtherHost(empty)
 		if err := deliver(next, good); !errors.Is(err, ErrStaleSession) {
 			t.Errorf("%s, and the same order: %v, want ErrStaleSession", name, err)
 		}
@@ -154,7 +154,7 @@ func TestNobodyElseBeginsAProjectAnew(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, other := range [][]byte{make([]byte, len(branch)), branch[1:], {}} {
-		files.Set(branchName(w.project("p")), other)
-		refused(t, w.other(files).client("p", "v1"), CodeStorage, "echo")
+		files.Set(branchName(w.projectID("p")), other)
+		expectRefusal(t, w.startOtherHost(files).client("p", "v1"), CodeStorage, "echo")
 	}
 }

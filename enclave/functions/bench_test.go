@@ -24,7 +24,7 @@ func BenchmarkSealedEcho(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	w := newWorld(b, func(c *Config) { c.Runner = runner })
+	w := newTestHost(b, func(c *Config) { c.Runner = runner })
 	w.deploy("p", code, 1)
 	c := w.client("p", code)
 	b.Run("engine", func(b *testing.B) {
@@ -47,7 +47,7 @@ func BenchmarkSealedEcho(b *testing.B) {
 			if len(sealed) == 0 {
 				b.StopTimer()
 				for range 1000 {
-					request, _ := w.capture(c, "echo", "hello, world")
+					request, _ := w.captureCall(c, "echo", "hello, world")
 					sealed = append(sealed, request)
 				}
 				b.StartTimer()
@@ -59,13 +59,13 @@ func BenchmarkSealedEcho(b *testing.B) {
 		}
 	})
 	b.Run("caller", func(b *testing.B) {
-		sealed, opener := w.capture(c, "echo", "hello, world")
+		sealed, opener := w.captureCall(c, "echo", "hello, world")
 		reply, err := w.host.Call(b.Context(), c.Target.Project, "echo", c.Target.Code, sealed)
 		if err != nil {
 			b.Fatal(err)
 		}
 		for b.Loop() {
-			w.capture(c, "echo", "hello, world")
+			w.captureCall(c, "echo", "hello, world")
 			if _, err := opener.OpenReply(reply); err != nil {
 				b.Fatal(err)
 			}
@@ -86,21 +86,21 @@ func (bareHost) Random(p []byte) error {
 // BenchmarkCall measures what sealing, opening and bookkeeping add to a function:
 // the fake engine costs nothing, and the call has no kv operations.
 func BenchmarkCall(b *testing.B) {
-	benchmark(b, "echo")
+	benchmarkSealedCall(b, "echo")
 }
 
 // BenchmarkPut adds one commit to a store whose fsync costs nothing.
 func BenchmarkPut(b *testing.B) {
-	benchmark(b, "put", "k", "v")
+	benchmarkSealedCall(b, "put", "k", "v")
 }
 
-func benchmark(b *testing.B, function string, list ...string) {
-	w := newWorld(b)
+func benchmarkSealedCall(b *testing.B, function string, list ...string) {
+	w := newTestHost(b)
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	b.ReportAllocs()
 	for b.Loop() {
-		sealed, opener := w.capture(c, function, list...)
+		sealed, opener := w.captureCall(c, function, list...)
 		reply, err := w.host.Call(b.Context(), c.Target.Project, function, c.Target.Code, sealed)
 		if err != nil {
 			b.Fatal(err)
@@ -119,29 +119,29 @@ func BenchmarkHTTP(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	w := newWorld(b, func(c *Config) { c.Runner = runner })
+	w := newTestHost(b, func(c *Config) { c.Runner = runner })
 	w.deploy("p", code, 1)
 	c := w.client("p", code)
-	sealed, _ := w.capture(c, "echo", "hello, world")
+	sealed, _ := w.captureCall(c, "echo", "hello, world")
 	answer, err := w.host.Call(b.Context(), c.Target.Project, "echo", c.Target.Code, sealed)
 	if err != nil {
 		b.Fatal(err)
 	}
-	asks, err := json.Marshal(wire.CallDocument{CodeHash: c.Target.Code.String(), Request: sealed})
+	requestBody, err := json.Marshal(wire.CallDocument{CodeHash: c.Target.Code.String(), Request: sealed})
 	if err != nil {
 		b.Fatal(err)
 	}
-	says, err := json.Marshal(wire.ReplyDocument{Reply: answer})
+	responseBody, err := json.Marshal(wire.ReplyDocument{Reply: answer})
 	if err != nil {
 		b.Fatal(err)
 	}
 	constant := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		_, _ = w.Write(says)
+		_, _ = w.Write(responseBody)
 	}))
 	b.Cleanup(constant.Close)
 	ask := func() error {
-		r, err := c.HTTP.Post(constant.URL, "application/json", bytes.NewReader(asks))
+		r, err := c.HTTP.Post(constant.URL, "application/json", bytes.NewReader(requestBody))
 		if err != nil {
 			return err
 		}

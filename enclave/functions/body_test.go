@@ -28,7 +28,7 @@ func halfRequest(length, sent int) string {
 // Connections that declare the largest body and then stall hold neither a call permit nor memory, so other calls succeed.
 func TestIdleConnectionsTakeNoPermit(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, func(c *Config) { c.MaxCalls = 2 })
+	w := newTestHost(t, func(c *Config) { c.MaxCalls = 2 })
 	w.deploy("p", "v1", 1)
 	for i := range 64 {
 		conn, err := net.Dial("tcp", strings.TrimPrefix(w.server.URL, "http://"))
@@ -42,7 +42,7 @@ func TestIdleConnectionsTakeNoPermit(t *testing.T) {
 	}
 	c := w.client("p", "v1")
 	for range 4 {
-		if got := call(t, c, "echo", "a"); got != `["a"]` {
+		if got := mustCall(t, c, "echo", "a"); got != `["a"]` {
 			t.Fatalf(`echo: %s, want ["a"]`, got)
 		}
 	}
@@ -92,7 +92,7 @@ func (l *pipeListener) Close() error {
 }
 func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
 
-func newHost(t *testing.T) *Host {
+func newBareHost(t *testing.T) *Host {
 	t.Helper()
 	h, err := New(t.Context(), Config{
 		Keys: newKeys(t, 'r'), Runtime: testRuntime, Runner: newRunner(), Files: persisttest.NewFiles(),
@@ -111,7 +111,7 @@ func TestSlowBodiesEnd(t *testing.T) {
 		length, sent int
 	}{{100, 1}, {wire.MaxDocument, 0}, {wire.MaxDocument, 3 << 20}} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newHost(t)
+			h := newBareHost(t)
 			c := pipeServer(t, h)()
 			defer c.Close()
 			began := time.Now()
@@ -143,13 +143,13 @@ func TestSlowBodiesEnd(t *testing.T) {
 // While the body budget is exhausted, small calls succeed and large calls are refused as busy.
 func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	if !w.host.bodies.Reserve(bodyBudgetBytes) {
 		t.Fatal("cannot reserve the whole body budget of an idle host")
 	}
 	c := w.client("p", "v1")
-	if got := call(t, c, "echo", "a"); got != `["a"]` {
+	if got := mustCall(t, c, "echo", "a"); got != `["a"]` {
 		t.Errorf(`echo: %s, want ["a"]`, got)
 	}
 	_, err := c.Call(t.Context(), "echo", args(strings.Repeat("x", 200_000)))
@@ -157,7 +157,7 @@ func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 		t.Errorf("a large call: %v, want busy", err)
 	}
 	w.host.bodies.Release(bodyBudgetBytes)
-	if got := call(t, c, "echo", strings.Repeat("x", 200_000)); len(got) != 200_004 {
+	if got := mustCall(t, c, "echo", strings.Repeat("x", 200_000)); len(got) != 200_004 {
 		t.Errorf("a large call afterwards: %d bytes, want 200004", len(got))
 	}
 	if n := w.host.bodies.Used(); n != 0 {
@@ -167,7 +167,7 @@ func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 
 func TestBodiesSayTheirLength(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	target := w.server.URL + "/v1/functions/" + strings.Repeat("0", 64) + "/x"
 	for name, tc := range map[string]struct {
 		body io.Reader
@@ -197,9 +197,9 @@ func TestBodiesSayTheirLength(t *testing.T) {
 func TestDeafCallersHoldNoPermit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		h := newHost(t)
+		h := newBareHost(t)
 		dial := pipeServer(t, h)
-		owner := ownerKey(t)
+		owner := newOwnerKey(t)
 		code := []byte("v1")
 		d, err := SignDeployment(owner, "p", testRuntime, code, 1)
 		if err != nil {
@@ -224,21 +224,21 @@ func TestDeafCallersHoldNoPermit(t *testing.T) {
 				Target: Target{RuntimeKey: h.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode(code)},
 			}
 		}
-		deaf := dial()
-		session, large := h.session(), args(strings.Repeat("x", 500_000))
-		request, _, err := SealCall(client(deaf).Target, session, "echo", large)
+		unread := dial()
+		session, large := h.currentSession(), args(strings.Repeat("x", 500_000))
+		request, _, err := SealCall(client(unread).Target, session, "echo", large)
 		if err != nil {
 			t.Fatal(err)
 		}
 		body := fmt.Sprintf(`{"code_hash":%q,"request":%q}`, HashCode(code), wire.Base64Strict.EncodeToString(request))
-		go fmt.Fprintf(deaf, "POST /v1/functions/%s/echo HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", id, len(body), body)
+		go fmt.Fprintf(unread, "POST /v1/functions/%s/echo HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", id, len(body), body)
 		synctest.Wait() // until the reply waits for its reader
 		if n := h.bodies.Used(); n == 0 {
 			t.Error("a reply that waits takes nothing from the budget")
 		}
-		listening := dial()
-		defer listening.Close()
-		if res, err := client(listening).Call(t.Context(), "echo", args("a")); err != nil || string(res.Value) != `["a"]` {
+		reading := dial()
+		defer reading.Close()
+		if res, err := client(reading).Call(t.Context(), "echo", args("a")); err != nil || string(res.Value) != `["a"]` {
 			t.Errorf(`echo while another caller does not read: %s, %v, want ["a"]`, res.Value, err)
 		}
 		time.Sleep(bodyPace.Time(2 << 20))
@@ -246,6 +246,6 @@ func TestDeafCallersHoldNoPermit(t *testing.T) {
 		if n := h.bodies.Used(); n != 0 {
 			t.Errorf("after its timeout, the unread reply still takes %d bytes, want 0", n)
 		}
-		deaf.Close()
+		unread.Close()
 	})
 }

@@ -48,10 +48,10 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 	s := newSite(t, 2, func(c *Config) {
 		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	s.deploys("p", payments, Settings{Fetch: []string{bank.URL}})
-	clients := []*Client{s.at(0, "p", payments), s.at(1, "p", payments)}
+	s.deployNext("p", payments, Settings{Fetch: []string{bank.URL}})
+	clients := []*Client{s.clientAt(0, "p", payments), s.clientAt(1, "p", payments)}
 	for _, c := range clients {
-		refused(t, c, CodeFunctionNotFound, "none") // makes the host load the code
+		expectRefusal(t, c, CodeFunctionNotFound, "none") // makes the host load the code
 	}
 	var all sync.WaitGroup
 	for i, order := range []string{"first", "second"} {
@@ -75,7 +75,7 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 	testtier.Long(t)
 	const code = payments
-	runner, err := hurriedRunner() // a call has one second
+	runner, err := oneSecondRunner() // a call has one second
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,11 +89,11 @@ func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := newWorld(t, func(c *Config) {
+	w := newTestHost(t, func(c *Config) {
 		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	w.scheduled(code, 1, Settings{Fetch: []string{bank.URL}})
-	call(t, w.client("p", code), "pay", bank.URL) // alone it succeeds
+	w.deployWithSettings(code, 1, Settings{Fetch: []string{bank.URL}})
+	mustCall(t, w.client("p", code), "pay", bank.URL) // alone it succeeds
 	charged.Store(0)
 
 	var callers sync.WaitGroup
@@ -117,22 +117,22 @@ func TestLongWaitIsRefusedBeforeTheFetch(t *testing.T) {
 	t.Parallel()
 	for wait, want := range map[time.Duration]error{20 * time.Second: nil, 30 * time.Second: ErrBusy} {
 		synctest.Test(t, func(t *testing.T) {
-			o := newOwner(t, withEgress)
-			c := o.deploys("v1", mayFetch)
+			o := newProjectOwner(t, withEgress)
+			c := o.deployNext("v1", mayFetch)
 			var calls sync.WaitGroup
-			calls.Go(func() { call(t, c, "askAdd", "a") })
-			o.entered()
-			calls.Go(func() { call(t, c, "add", "b") })
+			calls.Go(func() { mustCall(t, c, "askAdd", "a") })
+			o.awaitPausedCall()
+			calls.Go(func() { mustCall(t, c, "add", "b") })
 			calls.Go(func() {
 				if _, err := c.Call(t.Context(), "askAdd", args("c")); !errors.Is(err, want) || OutcomeOf(err) == OutcomeUnknown {
 					t.Errorf("call after a wait of %v: %v, want %v and a known outcome", wait, err, want)
 				}
 			})
 			time.Sleep(wait)
-			o.resume()
+			o.resumeCall()
 			if want == nil {
-				o.entered()
-				o.resume()
+				o.awaitPausedCall()
+				o.resumeCall()
 			}
 			calls.Wait()
 		})
@@ -145,8 +145,8 @@ func TestQueueAfterTheFetchCutsNoCallOff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 30
-		o := newOwner(t, withEgress, func(c *Config) { c.Runner.(*fakeRunner).parallel = 2 * callers })
-		c := o.deploys("v1", mayFetch)
+		o := newProjectOwner(t, withEgress, func(c *Config) { c.Runner.(*fakeRunner).parallel = 2 * callers })
+		c := o.deployNext("v1", mayFetch)
 		var calls sync.WaitGroup
 		for range callers {
 			calls.Go(func() {
@@ -155,7 +155,7 @@ func TestQueueAfterTheFetchCutsNoCallOff(t *testing.T) {
 				}
 			})
 		}
-		if d := took(calls.Wait); d < callers*4*time.Second {
+		if d := measureDuration(calls.Wait); d < callers*4*time.Second {
 			t.Errorf("the calls have not waited for each other: %v", d)
 		}
 	})

@@ -14,15 +14,15 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 )
 
-// oneAtOnce deploys a project whose caller may have one call in flight. It returns the host that owns the project, and the other one.
-func oneAtOnce(t *testing.T, change ...func(*Config)) (s *testSite, client func(host int) *Client, owner, other int) {
+// newSiteWithCallerLimit deploys a project whose caller may have one call in flight. It returns the host that owns the project, and the other one.
+func newSiteWithCallerLimit(t *testing.T, change ...func(*Config)) (s *testSite, client func(host int) *Client, owner, other int) {
 	s = newSite(t, 2, change...)
 	time.Sleep(2 * site.Pulse) // until they know each other
 	key := make([]byte, CallerKeySize)
-	s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
+	s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
 	owner = s.ownerIndex("p")
 	return s, func(host int) *Client {
-		c := s.at(host, "p", "v1")
+		c := s.clientAt(host, "p", "v1")
 		c.Target.Key = key
 		return c
 	}, owner, 1 - owner
@@ -31,14 +31,14 @@ func oneAtOnce(t *testing.T, change ...func(*Config)) (s *testSite, client func(
 // A call that was running on a crashed host no longer counts against its caller's AtOnce limit.
 func TestCallsOfADeadHostDoNotCountAgainstCallerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, client, owner, other := oneAtOnce(t)
+		s, client, owner, other := newSiteWithCallerLimit(t)
 		c := client(owner)
 		go func() { _, _ = c.Call(t.Context(), "sleep", args()) }()
-		s.entered()
-		defer s.resume()
-		refused(t, client(other), CodeRate, "echo")
-		s.kill(owner)
-		call(t, client(other), "echo")
+		s.awaitPausedCall()
+		defer s.resumeCall()
+		expectRefusal(t, client(other), CodeRate, "echo")
+		s.killHost(owner)
+		mustCall(t, client(other), "echo")
 	})
 }
 
@@ -46,7 +46,7 @@ func TestCallsOfADeadHostDoNotCountAgainstCallerLimit(t *testing.T) {
 func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lost atomic.Bool
-		_, client, owner, other := oneAtOnce(t, func(c *Config) {
+		_, client, owner, other := newSiteWithCallerLimit(t, func(c *Config) {
 			network := c.Peers
 			c.Peers = transport(func(r *http.Request) (*http.Response, error) {
 				resp, err := network.RoundTrip(r)
@@ -59,17 +59,17 @@ func TestCallWithLostReplyDoesNotCountAgainstCallerLimit(t *testing.T) {
 		if _, err := client(other).Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
 			t.Errorf("the call whose answer is lost: %v, want ErrUnknown", err)
 		}
-		call(t, client(owner), "echo")
+		mustCall(t, client(owner), "echo")
 		c := client(other)
 		c.Once = true
-		call(t, c, "echo")
+		mustCall(t, c, "echo")
 	})
 }
 
 // The network delivers each relayed call three times. The copies count against neither PerMinute nor AtOnce.
 func TestRepeatedRelaysCountOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, client, _, other := oneAtOnce(t, func(c *Config) {
+		s, client, _, other := newSiteWithCallerLimit(t, func(c *Config) {
 			network := c.Peers
 			c.Peers = transport(func(r *http.Request) (*http.Response, error) {
 				if !strings.HasSuffix(r.URL.Path, "/echo") {
@@ -87,10 +87,10 @@ func TestRepeatedRelaysCountOnce(t *testing.T) {
 			})
 		})
 		c := client(other)
-		s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), AtOnce: 1, PerMinute: 3}}})
+		s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), AtOnce: 1, PerMinute: 3}}})
 		for range 3 {
-			call(t, c, "echo")
+			mustCall(t, c, "echo")
 		}
-		refused(t, c, CodeRate, "echo")
+		expectRefusal(t, c, CodeRate, "echo")
 	})
 }

@@ -26,12 +26,12 @@ func TestHostsStopServingAProjectThatNeedsAnOwner(t *testing.T) {
 		const hosts, perMinute = 5, 10
 		s := newSite(t, hosts)
 		synctest.Wait()
-		c := s.deploys("p", "v1", Settings{Data: DataNone})
+		c := s.deployNext("p", "v1", Settings{Data: DataNone})
 		for range 3 * hosts {
-			call(t, c, "echo")
+			mustCall(t, c, "echo")
 		}
 		key := bytes.Repeat([]byte{1}, CallerKeySize)
-		c = s.deploys("p", "v1", Settings{Data: DataNone, Callers: []Caller{{Name: "ada", Key: HashCallerKey(key), PerMinute: perMinute}}})
+		c = s.deployNext("p", "v1", Settings{Data: DataNone, Callers: []Caller{{Name: "ada", Key: HashCallerKey(key), PerMinute: perMinute}}})
 		c.Target.Key = key
 		served := 0
 		for range 20 * hosts {
@@ -56,7 +56,7 @@ func TestSchedulesRunBesideAHostThatKeepsDying(t *testing.T) {
 				s := newSite(t, 2)
 				var clients []*Client
 				for i := range projects {
-					clients = append(clients, s.deploys(fmt.Sprint("p", i), "v1", Settings{Schedules: []Schedule{{Cron: "* * * * *", Function: "add", Args: args("runs")}}}))
+					clients = append(clients, s.deployNext(fmt.Sprint("p", i), "v1", Settings{Schedules: []Schedule{{Cron: "* * * * *", Function: "add", Args: args("runs")}}}))
 				}
 				time.Sleep(10 * time.Second)
 				s.mu.Lock()
@@ -66,18 +66,18 @@ func TestSchedulesRunBesideAHostThatKeepsDying(t *testing.T) {
 					if !dying {
 						continue
 					}
-					w := &world{t: t, cfg: s.cfg, runner: s.runner, owner: s.owner, target: s.target}
+					w := &testHost{t: t, cfg: s.cfg, runner: s.runner, owner: s.owner, target: s.target}
 					w.cfg.Files, w.cfg.Address = persisttest.NewFiles(), "http://host-2"
-					w.start()
+					w.startHost()
 					s.mu.Lock()
 					s.hosts[2] = w
 					s.mu.Unlock()
 					time.Sleep(time.Second)
-					s.kill(2)
+					s.killHost(2)
 				}
 				all, few := 0, 0
 				for _, c := range clients {
-					runs := strings.Count(call(t, c, "get", "runs"), "x") // calls are served
+					runs := strings.Count(mustCall(t, c, "get", "runs"), "x") // calls are served
 					all += runs
 					if runs < minutes-2 {
 						few++
@@ -110,7 +110,7 @@ func TestRelayingHostStatesTheOwnersRevision(t *testing.T) {
 			var s *testSite
 			s = newSite(t, 1, func(c *Config) {
 				c.Peers = transport(func(r *http.Request) (*http.Response, error) { // fakes the session reply of a host of another release
-					key := s.host0().keys.Newest().Peers
+					key := s.firstHost().keys.Newest().Peers
 					var doc wire.DeployDocument
 					if err := json.Unmarshal(must(io.ReadAll(r.Body)), &doc); err != nil {
 						return nil, err
@@ -124,10 +124,10 @@ func TestRelayingHostStatesTheOwnersRevision(t *testing.T) {
 					return rec.Result(), nil
 				})
 			})
-			s.join()
+			s.addHost()
 			time.Sleep(time.Minute)
 			rec := httptest.NewRecorder()
-			s.host(1-s.ownerIndex("p")).ServeHTTP(rec, httptest.NewRequest(http.MethodGet, "/v1/runtime?project="+s.project("p").String(), nil))
+			s.handlerOf(1-s.ownerIndex("p")).ServeHTTP(rec, httptest.NewRequest(http.MethodGet, "/v1/runtime?project="+s.projectID("p").String(), nil))
 			if got := rec.Header().Get(revision.Header); rec.Code != http.StatusOK || got != fmt.Sprint(want) {
 				t.Errorf("the owner says %d: status %d and revision %s, want %d", says, rec.Code, got, want)
 			}

@@ -14,13 +14,13 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// silent is a rollback register whose operations hang until their context ends, while on is set.
-type silent struct {
+// hangingRegister is a rollback register whose operations hang until their context ends, while on is set.
+type hangingRegister struct {
 	persist.Register
 	on *atomic.Bool
 }
 
-func (s silent) Read(ctx context.Context) (uint64, [32]byte, error) {
+func (s hangingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	if s.on.Load() {
 		<-ctx.Done()
 		return 0, [32]byte{}, ctx.Err()
@@ -28,7 +28,7 @@ func (s silent) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return s.Register.Read(ctx)
 }
 
-func (s silent) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (s hangingRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	if s.on.Load() {
 		<-ctx.Done()
 		return ctx.Err()
@@ -43,11 +43,11 @@ func TestCallsWhileTheClusterIsAway(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Registers = func(id ProjectID) persist.Register { return silent{registers(id), &on} }
+			c.Registers = func(id ProjectID) persist.Register { return hangingRegister{registers(id), &on} }
 		})
 		time.Sleep(2 * site.Pulse) // until they know each other
-		c := s.deploys("p", "v1", Settings{})
-		call(t, c, "add", "count")
+		c := s.deployNext("p", "v1", Settings{})
+		mustCall(t, c, "add", "count")
 		time.Sleep(2 * time.Second) // a write right after another one asks the cluster only with its commit
 		on.Store(true)
 		for _, most := range []time.Duration{catalog.LookupTimeout, 0} {
@@ -58,24 +58,24 @@ func TestCallsWhileTheClusterIsAway(t *testing.T) {
 			}
 			time.Sleep(site.Pulse + catalog.StoreTimeout)
 		}
-		if err := s.host0().Ready(); !errors.Is(err, persist.ErrRegister) {
+		if err := s.firstHost().Ready(); !errors.Is(err, persist.ErrRegister) {
 			t.Errorf("Ready without the cluster = %v, want ErrRegister", err)
 		}
 		on.Store(false)
 		time.Sleep(site.Pulse + catalog.StoreTimeout)
-		if got := call(t, c, "get", "count"); got != `"x"` {
+		if got := mustCall(t, c, "get", "count"); got != `"x"` {
 			t.Errorf(`counter = %s, want "x": refused calls must have no effect`, got)
 		}
 	})
 }
 
-// cramped is a table that refuses commits with ErrNoRoom while on is set.
-type cramped struct {
+// fullTable is a table that refuses commits with ErrNoRoom while on is set.
+type fullTable struct {
 	persist.Table
 	on *atomic.Bool
 }
 
-func (c cramped) Commit(ctx context.Context, store string, next *persist.Commit) error {
+func (c fullTable) Commit(ctx context.Context, store string, next *persist.Commit) error {
 	if c.on.Load() {
 		return persist.ErrNoRoom
 	}
@@ -87,9 +87,9 @@ func (c cramped) Commit(ctx context.Context, store string, next *persist.Commit)
 func TestCallsWhileTheTableIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool
-		s := newSite(t, 1, func(c *Config) { c.Table = cramped{c.Table, &on} })
-		c := s.deploys("p", "v1", Settings{})
-		call(t, c, "add", "count")
+		s := newSite(t, 1, func(c *Config) { c.Table = fullTable{c.Table, &on} })
+		c := s.deployNext("p", "v1", Settings{})
+		mustCall(t, c, "add", "count")
 		on.Store(true)
 		if _, err := c.Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "it is full") {
 			t.Errorf("the first write: %v, want ErrUnknown with its cause", err)
@@ -99,16 +99,16 @@ func TestCallsWhileTheTableIsFull(t *testing.T) {
 			t.Errorf("the next write: %v, want ErrRefused", err)
 		}
 		time.Sleep(2 * site.Pulse)
-		if err := s.host0().Ready(); !errors.Is(err, persist.ErrNoRoom) {
+		if err := s.firstHost().Ready(); !errors.Is(err, persist.ErrNoRoom) {
 			t.Errorf("Ready with a full database = %v, want ErrNoRoom", err)
 		}
-		if got := call(t, c, "get", "count"); got != `"x"` {
+		if got := mustCall(t, c, "get", "count"); got != `"x"` {
 			t.Errorf(`counter while the database is full = %s, want "x"`, got)
 		}
 		on.Store(false)
 		time.Sleep(2 * site.Pulse)
-		call(t, c, "add", "count")
-		if got := call(t, c, "get", "count"); got != `"xx"` {
+		mustCall(t, c, "add", "count")
+		if got := mustCall(t, c, "get", "count"); got != `"xx"` {
 			t.Errorf(`counter after space was freed = %s, want "xx"`, got)
 		}
 	})

@@ -19,13 +19,13 @@ import (
 
 // byCommitRank returns the hosts in the order in which they are tried as the committer, which commits for all hosts. Released
 // hosts use the same hash.
-func (s *testSite) byCommitRank() []*world {
+func (s *testSite) byCommitRank() []*testHost {
 	time.Sleep(site.Pulse + time.Second) // until they know each other
-	rank := func(w *world) []byte {
+	rank := func(w *testHost) []byte {
 		hash := sha256.Sum256(slices.Concat(w.host.pool.Site().Self(), []byte("commits")))
 		return hash[:]
 	}
-	return slices.SortedFunc(slices.Values(s.hosts), func(a, b *world) int { return bytes.Compare(rank(b), rank(a)) })
+	return slices.SortedFunc(slices.Values(s.hosts), func(a, b *testHost) int { return bytes.Compare(rank(b), rank(a)) })
 }
 
 // evenlyOwnedProjects returns names of projects of which each host owns the same number. Owners depend on random process ids,
@@ -50,27 +50,27 @@ func TestWriteLatencyDoesNotGrowWithHosts(t *testing.T) {
 			s, registers := newCountedSite(t, hosts)
 			var clients []*Client
 			for _, name := range s.evenlyOwnedProjects(projects) {
-				c := s.deploys(name, "v1", Settings{})
+				c := s.deployNext(name, "v1", Settings{})
 				for range hosts { // a project opens under a mutex, where fake time stands still
-					call(t, c, "add", "count")
+					mustCall(t, c, "add", "count")
 				}
 				clients = append(clients, c)
 			}
-			registers.takes.Store(int64(10 * time.Millisecond))
+			registers.swapDelay.Store(int64(10 * time.Millisecond))
 			start := time.Now()
 			var all sync.WaitGroup
 			for _, c := range clients {
 				all.Go(func() {
 					for range rounds {
-						call(t, c, "add", "count")
+						mustCall(t, c, "add", "count")
 					}
 				})
 			}
 			all.Wait()
 			took[hosts] = time.Since(start)
-			registers.takes.Store(0)
+			registers.swapDelay.Store(0)
 			for i, c := range clients {
-				if got := call(t, c, "get", "count"); len(got) != hosts+rounds+2 {
+				if got := mustCall(t, c, "get", "count"); len(got) != hosts+rounds+2 {
 					t.Errorf("project %d has the counter %s, want %d additions", i, got, hosts+rounds)
 				}
 			}
@@ -122,7 +122,7 @@ func TestCommitterFails(t *testing.T) {
 						return resp, err
 					})
 				})
-				s.deploys("p", "v1", Settings{})
+				s.deployNext("p", "v1", Settings{})
 				committer.Store(strings.TrimPrefix(s.byCommitRank()[0].cfg.Address, "http://"))
 				calls := 0
 				write := func(when string, want int64) {
@@ -169,14 +169,14 @@ func TestNoCommitterIsReached(t *testing.T) {
 				return nil, r.Context().Err()
 			})
 		})
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		last := s.byCommitRank()[11]
 		write := func() { last.callAt("p", "v1", "add", "count") }
 		write()
 		cut.Store(true)
 		waited := 0
 		for range 20 {
-			if took(write) >= site.PeerTime {
+			if measureDuration(write) >= site.PeerTime {
 				waited++
 			}
 		}

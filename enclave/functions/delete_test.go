@@ -34,9 +34,9 @@ func withRegisters(c *Config) {
 	}
 }
 
-func (w *world) deletes(name string) {
+func (w *testHost) deleteProject(name string) {
 	w.t.Helper()
-	if _, err := w.owned().Delete(w.t.Context(), w.owner, name); err != nil {
+	if _, err := w.ownerClient().Delete(w.t.Context(), w.owner, name); err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -44,15 +44,15 @@ func (w *world) deletes(name string) {
 // The untrusted host cannot bring a deleted project back by replaying its recorded deployment.
 func TestDeletedProjectIsNotReplayed(t *testing.T) {
 	t.Parallel()
-	for name, before := range map[string]func(w *world){
-		"at once":               func(*world) {},
-		"after a restart":       func(w *world) { w.restart() },
-		"after two deletions":   func(w *world) { w.deletes("p"); w.restart() },
-		"after another release": func(w *world) { w.deploy("p", "new", 3); w.deletes("p") },
+	for name, before := range map[string]func(w *testHost){
+		"at once":               func(*testHost) {},
+		"after a restart":       func(w *testHost) { w.restart() },
+		"after two deletions":   func(w *testHost) { w.deleteProject("p"); w.restart() },
+		"after another release": func(w *testHost) { w.deploy("p", "new", 3); w.deleteProject("p") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, withRegisters)
+			w := newTestHost(t, withRegisters)
 			d, err := SignDeployment(w.owner, "p", testRuntime, []byte("old"), 2)
 			if err != nil {
 				t.Fatal(err)
@@ -62,7 +62,7 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 				t.Fatal(err)
 			}
 			deliver := func() error {
-				reply, err := w.host.Deploy(t.Context(), w.project("p"), sealed)
+				reply, err := w.host.Deploy(t.Context(), w.projectID("p"), sealed)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -72,13 +72,13 @@ func TestDeletedProjectIsNotReplayed(t *testing.T) {
 			if err := deliver(); err != nil {
 				t.Fatal(err)
 			}
-			w.deletes("p")
+			w.deleteProject("p")
 			before(w)
 			if err := deliver(); !errors.Is(err, ErrStaleSequence) {
 				t.Errorf("replayed deployment: %v, want ErrStaleSequence", err)
 			}
-			refused(t, w.client("p", "old"), CodeProjectNotFound, "version")
-			if got := w.projects(w.owner); got != "" {
+			expectRefusal(t, w.client("p", "old"), CodeProjectNotFound, "version")
+			if got := w.listProjects(w.owner); got != "" {
 				t.Errorf("the owner's projects = %s, want none", got)
 			}
 			w.deploy("p", "old", 4)
@@ -98,14 +98,14 @@ func TestStaleDeploymentAfterDeletionReportsSequence(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, tc.change)
-			c := w.owned()
+			w := newTestHost(t, tc.change)
+			c := w.ownerClient()
 			for n := range uint64(2) {
 				if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), n+1, tc.settings); err != nil {
 					t.Fatal(err)
 				}
 			}
-			w.deletes("p")
+			w.deleteProject("p")
 			answer, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, tc.settings)
 			if !errors.Is(err, ErrStaleSequence) || answer.Sequence != 2 {
 				t.Errorf("the number to exceed is %d, want 2: %v", answer.Sequence, err)
@@ -124,22 +124,22 @@ func TestDeletionForgetsAdoptedKey(t *testing.T) {
 	for name, change := range map[string]func(*Config){"without registers": func(*Config) {}, "with registers": withRegisters} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, change)
+			w := newTestHost(t, change)
 			w.deploy("p", "v1", 1)
-			own := call(t, w.client("p", "v1"), "key")
-			if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
+			own := mustCall(t, w.client("p", "v1"), "key")
+			if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
 				t.Fatal(err)
 			}
-			if adopted := call(t, w.client("p", "v1"), "key"); adopted == own {
+			if adopted := mustCall(t, w.client("p", "v1"), "key"); adopted == own {
 				t.Fatal("the key was not adopted")
 			}
-			w.deletes("p")
+			w.deleteProject("p")
 			w.deploy("p", "v1", 2)
-			if now := call(t, w.client("p", "v1"), "key"); now != own {
+			if now := mustCall(t, w.client("p", "v1"), "key"); now != own {
 				t.Error("functions go on with the key of the deleted project")
 			}
 			w.restart()
-			if later := call(t, w.client("p", "v1"), "key"); later != own {
+			if later := mustCall(t, w.client("p", "v1"), "key"); later != own {
 				t.Error("functions have another key after a restart")
 			}
 		})
@@ -150,15 +150,15 @@ func TestDeletionForgetsAdoptedKey(t *testing.T) {
 func TestDeletionLeavesNothing(t *testing.T) {
 	t.Parallel()
 	files, runner := persisttest.NewFiles(), &imagingRunner{fakeRunner: newRunner(), build: "a"}
-	w := newLocalWorld(t, withRegisters, func(c *Config) { c.Files, c.Runner = files, runner })
+	w := newLocalTestHost(t, withRegisters, func(c *Config) { c.Files, c.Runner = files, runner })
 	w.host.pool.WorthKeeping = 0
-	w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["x"]`)}}})
-	call(t, w.client("p", "v1"), "put", "k", "v")
-	if !slices.Contains(files.Names(), imageName(w.project("p"))) {
+	w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["x"]`)}}})
+	mustCall(t, w.client("p", "v1"), "put", "k", "v")
+	if !slices.Contains(files.Names(), imageName(w.projectID("p"))) {
 		t.Fatal("the deployment wrote no image, so its removal cannot be tested")
 	}
-	w.deletes("p")
-	w.edit("p", func(tx *persist.Tx) error {
+	w.deleteProject("p")
+	w.editStore("p", func(tx *persist.Tx) error {
 		for key := range tx.Keys(nil) {
 			if !strings.HasPrefix(string(key), "s/") || strings.HasPrefix(string(key), records.KeyCode) {
 				t.Errorf("the key %q is still in the store after the deletion", key)
@@ -166,7 +166,7 @@ func TestDeletionLeavesNothing(t *testing.T) {
 		}
 		return nil
 	})
-	if slices.Contains(files.Names(), imageName(w.project("p"))) {
+	if slices.Contains(files.Names(), imageName(w.projectID("p"))) {
 		t.Error("the image file still exists after the deletion")
 	}
 }
@@ -180,37 +180,37 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 			stops := 1 // the step that fails
 			for done := false; !done; stops++ {
 				files := persisttest.NewFiles()
-				w := newLocalWorld(t, func(c *Config) {
+				w := newLocalTestHost(t, func(c *Config) {
 					c.Files = files
 					if registered {
 						withRegisters(c)
 					}
 				})
 				w.deploy("p", "v1", 2)
-				if err := w.owned().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
+				if err := w.ownerClient().Adopt(t.Context(), w.owner, "p", bytes.Repeat([]byte{7}, project.ProjectKeySize)); err != nil {
 					t.Fatal(err)
 				}
-				call(t, w.client("p", "v1"), "put", "k", "v")
-				key := call(t, w.client("p", "v1"), "key")
+				mustCall(t, w.client("p", "v1"), "put", "k", "v")
+				key := mustCall(t, w.client("p", "v1"), "key")
 				files.FailAt(stops, true)
-				_, err := w.owned().Delete(t.Context(), w.owner, "p")
+				_, err := w.ownerClient().Delete(t.Context(), w.owner, "p")
 				done = err == nil
 				w.cfg.Files = files.Crash(func(int) int { return 0 }) // what a power loss leaves now
-				w.start()
+				w.startHost()
 				c := w.client("p", "v1")
-				if r, err := c.Call(t.Context(), "get", args("k")); err == nil && (done || string(r.Value) != `"v"` || call(t, c, "key") != key) {
+				if r, err := c.Call(t.Context(), "get", args("k")); err == nil && (done || string(r.Value) != `"v"` || mustCall(t, c, "key") != key) {
 					t.Errorf("crash at step %d (deletion confirmed: %t): got %s, want the project gone, or intact if unconfirmed", stops, done, r.Value)
 				} else if err != nil && !errors.Is(err, ErrProjectNotFound) {
 					t.Errorf("stopped at step %d: %v, want success or ErrProjectNotFound", stops, err)
 				}
-				if _, err := w.owned().Delete(t.Context(), w.owner, "p"); err != nil && !errors.Is(err, ErrProjectNotFound) {
+				if _, err := w.ownerClient().Delete(t.Context(), w.owner, "p"); err != nil && !errors.Is(err, ErrProjectNotFound) {
 					t.Errorf("stopped at step %d, and deleted again: %v, want success or ErrProjectNotFound", stops, err)
 				}
 				if err := w.tryDeploy(w.owner, "p", "v1", 2); registered != errors.Is(err, ErrStaleSequence) {
 					t.Errorf("stopped at step %d, and deployed again: %v, want ErrStaleSequence exactly if there are registers", stops, err)
 				}
 				w.deploy("p", "v1", 3)
-				if got := call(t, w.client("p", "v1"), "get", "k"); got != "null" || call(t, w.client("p", "v1"), "key") == key {
+				if got := mustCall(t, w.client("p", "v1"), "get", "k"); got != "null" || mustCall(t, w.client("p", "v1"), "key") == key {
 					t.Errorf("stopped at step %d: the next project has %s, want null and another project key", stops, got)
 				}
 			}
@@ -225,7 +225,7 @@ func TestDeletionSurvivesCrashes(t *testing.T) {
 // delete a newer project of the same name.
 func TestKeptDeletionSparesALaterProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newSite(t, 1).world
+		w := newSite(t, 1).testHost
 		w.deploy("p", "v1", 1)
 
 		// Delete may send several orders, of which the last one deletes. Count those of a first Delete, and withhold the last one
@@ -240,7 +240,7 @@ func TestKeptDeletionSparesALaterProject(t *testing.T) {
 					return nil, errors.New("no answer")
 				}
 			}
-			return local{w.host.Handler()}.RoundTrip(r)
+			return handlerTransport{w.host.Handler()}.RoundTrip(r)
 		})}
 		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil {
 			t.Fatal(err)
@@ -255,7 +255,7 @@ func TestKeptDeletionSparesALaterProject(t *testing.T) {
 		}
 
 		w.deploy("p", "v2", 3)
-		call(t, w.client("p", "v2"), "put", "balance", "100")
+		mustCall(t, w.client("p", "v2"), "put", "balance", "100")
 		time.Sleep(6 * time.Hour)
 		w.host.Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/v1/orders", bytes.NewReader(kept)))
 		if res, err := w.client("p", "v2").Call(t.Context(), "get", args("balance")); err != nil || string(res.Value) != `"100"` {

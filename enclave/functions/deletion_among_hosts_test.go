@@ -13,21 +13,21 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// heldRegister calls a hook after each Read.
-type heldRegister struct {
+// hookedRegister calls a hook after each Read.
+type hookedRegister struct {
 	persist.Register
 	after func()
 }
 
 // Read implements persist.Register.
-func (r heldRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+func (r hookedRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	defer r.after()
 	return r.Register.Read(ctx)
 }
 
-// atEachLook explores the interleavings of two hosts. It runs test repeatedly, and in run n it pauses the second host at its nth
+// forEachRegisterRead explores the interleavings of two hosts. It runs test repeatedly, and in run n it pauses the second host at its nth
 // read of the register of project "p". The test passes to hold what the first host does during that pause.
-func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(meanwhile func()))) {
+func forEachRegisterRead(t *testing.T, test func(t *testing.T, s *testSite, hold func(meanwhile func()))) {
 	for look, held := int64(1), true; held; look++ {
 		held = false
 		synctest.Test(t, func(t *testing.T) {
@@ -36,15 +36,15 @@ func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(mea
 			var meanwhile func()
 			registers := s.cfg.Registers
 			s.cfg.Registers = func(id ProjectID) persist.Register {
-				return heldRegister{registers(id), func() {
-					if id == s.project("p") && left.Add(-1) == 0 {
+				return hookedRegister{registers(id), func() {
+					if id == s.projectID("p") && left.Add(-1) == 0 {
 						held = true
 						meanwhile()
 					}
 				}}
 			}
-			s.join()
-			s.cutApart()
+			s.addHost()
+			s.partitionHosts()
 			test(t, s, func(f func()) {
 				meanwhile = f
 				left.Store(look)
@@ -59,10 +59,10 @@ func atEachLook(t *testing.T, test func(t *testing.T, s *testSite, hold func(mea
 // A deletion races with a deployment on another host. If the deletion is refused, the deployment stays, and a second deletion
 // removes it. In no case can the deployment be replayed afterwards, or the sealed project get other code.
 func TestDeletionBesideADeployment(t *testing.T) {
-	atEachLook(t, func(t *testing.T, s *testSite, hold func(func())) {
-		first, second := s.at(0, "p", "v2"), s.at(1, "p", "v1")
+	forEachRegisterRead(t, func(t *testing.T, s *testSite, hold func(func())) {
+		first, second := s.clientAt(0, "p", "v2"), s.clientAt(1, "p", "v1")
 		s.deploy("p", "v1", 1)
-		call(t, second, "echo")
+		mustCall(t, second, "echo")
 		deploy := func() error {
 			_, err := first.DeployWith(t.Context(), s.owner, "p", []byte("v2"), 2, Settings{Data: DataSealed})
 			return err
@@ -71,7 +71,7 @@ func TestDeletionBesideADeployment(t *testing.T) {
 		hold(func() { deployed = deploy() == nil })
 		_, err := second.Delete(t.Context(), s.owner, "p")
 		if err != nil && deployed && OutcomeOf(err) == OutcomeNotHappened {
-			call(t, first, "echo")
+			mustCall(t, first, "echo")
 			_, err = second.Delete(t.Context(), s.owner, "p")
 		}
 		if err != nil {
@@ -91,12 +91,12 @@ func TestDeletionBesideADeployment(t *testing.T) {
 
 // A host that is slow to finish one deletion must not mark a later deletion as finished while its data still exists.
 func TestLateHostEndsNoOtherDeletion(t *testing.T) {
-	atEachLook(t, func(t *testing.T, s *testSite, hold func(func())) {
+	forEachRegisterRead(t, func(t *testing.T, s *testSite, hold func(func())) {
 		s.deploy("p", "v1", 1)
 		var stores [2]*persist.Map
 		for i := range stores {
-			call(t, s.at(i, "p", "v1"), "echo")
-			stores[i] = s.hosts[i].openBehind("p", nil)
+			mustCall(t, s.clientAt(i, "p", "v1"), "echo")
+			stores[i] = s.hosts[i].openStoreDirectly("p", nil)
 		}
 		key := []byte(records.PrefixUser + "k")
 		begin := func() error { // stores an entry, and marks the project as being deleted
@@ -123,21 +123,21 @@ func TestLateHostEndsNoOtherDeletion(t *testing.T) {
 func TestDeletedProjectsStayEmpty(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.cutApart()
+		s.partitionHosts()
 		settings := Settings{Data: DataSealed, Logs: LogsOwner}
-		s.deploys("p", "v1", settings)
-		first, second := s.at(0, "p", "v1"), s.at(1, "p", "v1")
+		s.deployNext("p", "v1", settings)
+		first, second := s.clientAt(0, "p", "v1"), s.clientAt(1, "p", "v1")
 		second.Target.TellOwner = true
 		done := make(chan error)
 		go func() {
 			_, err := second.Call(t.Context(), "wait", args())
 			done <- err
 		}()
-		s.entered()
+		s.awaitPausedCall()
 		if _, err := first.Delete(t.Context(), s.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
-		s.resume()
+		s.resumeCall()
 		if err := <-done; !errors.Is(err, ErrRefused) {
 			t.Errorf("a call that writes after the deletion: %v, want ErrRefused", err)
 		}
@@ -145,22 +145,22 @@ func TestDeletedProjectsStayEmpty(t *testing.T) {
 		if lines, err := first.OwnerLog(t.Context(), s.owner, "p", 0); err != nil || len(lines) > 0 {
 			t.Errorf("the log of a deleted project: %+v, %v, want no entries", lines, err)
 		}
-		s.deploys("p", "v1", settings)
-		if got := call(t, first, "get", "late"); got != "null" {
+		s.deployNext("p", "v1", settings)
+		if got := mustCall(t, first, "get", "late"); got != "null" {
 			t.Errorf("the next instance of the project finds %s, want null", got)
 		}
 	})
 }
 
-// held is a table that pauses one commit of a store. It sends on at when it pauses, and continues when it receives from on.
-type held struct {
+// pausingTable is a table that pauses one commit of a store. It sends on at when it pauses, and continues when it receives from on.
+type pausingTable struct {
 	persist.Table
 	store   string
 	commits atomic.Int64 // counts down to the commit that pauses
 	at, on  chan struct{}
 }
 
-func (h *held) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (h *pausingTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	if store == h.store && h.commits.Add(-1) == 0 {
 		h.at <- struct{}{}
 		<-h.on
@@ -174,23 +174,23 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 	for _, open := range []bool{false, true} {
 		t.Run(fmt.Sprint("open ", open), func(t *testing.T) {
 			t.Parallel()
-			table := &held{Table: new(persisttest.Table), at: make(chan struct{}), on: make(chan struct{})}
+			table := &pausingTable{Table: new(persisttest.Table), at: make(chan struct{}), on: make(chan struct{})}
 			s := newSite(t, 1, func(c *Config) { c.Table = table })
-			id := s.project("p")
+			id := s.projectID("p")
 			table.store = storeName(id)
 			s.cfg.Table = struct{ persist.Table }{table.Table} // hides persist.Joint, which the first host's table lacks too
-			s.join()
-			s.cutApart()
+			s.addHost()
+			s.partitionHosts()
 			s.deploy("p", "v1", 1)
-			s.edit("p", func(tx *persist.Tx) (err error) {
+			s.editStore("p", func(tx *persist.Tx) (err error) {
 				for i := range 2 * records.SweepBatch {
 					err = errors.Join(err, tx.Put(fmt.Appendf(nil, "%s%d", records.PrefixUser, i), nil))
 				}
 				return err
 			})
-			other := s.at(1, "p", "v1")
+			other := s.clientAt(1, "p", "v1")
 			if open {
-				call(t, other, "get", "k")
+				mustCall(t, other, "get", "k")
 			}
 			table.commits.Store(3) // pause after the deletion marker and the first batch
 			deleted := make(chan error)
@@ -202,15 +202,15 @@ func TestDeletionsEndWithTheNextDeployment(t *testing.T) {
 			if _, err := other.Deploy(t.Context(), s.owner, "p", []byte("v1"), 2); err != nil {
 				t.Fatal(err)
 			}
-			call(t, other, "put", "k", "new")
+			mustCall(t, other, "put", "k", "new")
 			table.on <- struct{}{}
 			if err := <-deleted; err != nil {
 				t.Logf("the deletion: %v", err)
 			}
-			if got := call(t, other, "get", "k"); got != `"new"` {
+			if got := mustCall(t, other, "get", "k"); got != `"new"` {
 				t.Errorf(`the new data: %s, want "new"`, got)
 			}
-			if got := call(t, other, "get", "7"); got != "null" {
+			if got := mustCall(t, other, "get", "7"); got != "null" {
 				t.Errorf("the old data: %s, want null", got)
 			}
 		})

@@ -20,8 +20,8 @@ import (
 
 const enableCommand = "'claviger key enable p'"
 
-// asked lists the keys that the cluster has refused as disabled.
-func (r *rotating) asked() (names string) {
+// listRefusedKeys lists the keys that the cluster has refused as disabled.
+func (r *rotatingSite) listRefusedKeys() (names string) {
 	for h := range r.policy.Holds() {
 		if h.Kind == api.HolderAsked {
 			names += h.Name + " "
@@ -30,10 +30,10 @@ func (r *rotating) asked() (names string) {
 	return names
 }
 
-// waitsFor checks that a call is refused as busy, with a message that names the command which fixes it.
-func waitsFor(t *testing.T, command string, c *Client, function string, list ...string) {
+// expectBusyWithAdvice checks that a call is refused as busy, with a message that names the command which fixes it.
+func expectBusyWithAdvice(t *testing.T, command string, c *Client, function string, list ...string) {
 	t.Helper()
-	if err := refused(t, c, CodeBusy, function, list...); !strings.Contains(err.Message, command) {
+	if err := expectRefusal(t, c, CodeBusy, function, list...); !strings.Contains(err.Message, command) {
 		t.Fatalf("want a refusal that names %s, got: %v", command, err)
 	}
 }
@@ -51,25 +51,25 @@ func (l *logText) Write(p []byte) (int, error) {
 
 // Once a host has re-encrypted its projects, disabling the old key version changes nothing, and the host never requests it.
 func TestMovedHostAsksForNoDisabledVersion(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
-		c := r.deploys("p", "v1", Settings{})
-		r.deploys("none", "v1", Settings{Data: DataNone})
-		call(t, c, "put", "k", "v")
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
+		c := r.deployNext("p", "v1", Settings{})
+		r.deployNext("none", "v1", Settings{Data: DataNone})
+		mustCall(t, c, "put", "k", "v")
 		all := func() string {
 			p := r.client("p", "v1")
-			return call(t, p, "get", "k") + call(t, p, "key") + call(t, p, "keyAt", "1") + call(t, p, "codeKey") + call(t, r.client("none", "v1"), "key")
+			return mustCall(t, p, "get", "k") + mustCall(t, p, "key") + mustCall(t, p, "keyAt", "1") + mustCall(t, p, "codeKey") + mustCall(t, r.client("none", "v1"), "key")
 		}
 		before := all()
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		r.policy.Disable()
-		r.boot()
-		c.HTTP, c.Target = r.owned().HTTP, r.owned().Target
-		call(t, c, "get", "k") // with a mark of version 1
+		r.restartHost()
+		c.HTTP, c.Target = r.ownerClient().HTTP, r.ownerClient().Target
+		mustCall(t, c, "get", "k") // with a mark of version 1
 		r.policy.Rotate()
-		r.settle()
-		if all() != before || r.asked() != "" {
-			t.Errorf("the projects have changed, or the host has asked for %s", r.asked())
+		r.awaitKeyChange()
+		if all() != before || r.listRefusedKeys() != "" {
+			t.Errorf("the projects have changed, or the host has asked for %s", r.listRefusedKeys())
 		}
 	})
 }
@@ -78,22 +78,22 @@ func TestMovedHostAsksForNoDisabledVersion(t *testing.T) {
 // projects are refused as busy and stay unchanged until the version is enabled.
 func TestProjectWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, log := newRotating(t, false), new(logText)
-		early := r.deploys("p", "v1", Settings{})
-		r.deploys("ticks", "v1", Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("n")}}})
-		call(t, early, "put", "k", "v")
-		key := call(t, early, "key")
+		r, log := newRotatingSite(t, false), new(logText)
+		early := r.deployNext("p", "v1", Settings{})
+		r.deployNext("ticks", "v1", Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("n")}}})
+		mustCall(t, early, "put", "k", "v")
+		key := mustCall(t, early, "key")
 		synctest.Wait()
-		if err := r.host0().Close(); err != nil {
+		if err := r.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 		r.policy.Rotate()
 		r.policy.Disable()
-		files, store := r.cfg.Files.(*persisttest.Files), storeName(r.project("p"))+".a"
+		files, store := r.cfg.Files.(*persisttest.Files), storeName(r.projectID("p"))+".a"
 		stored := string(files.Bytes(store))
 		r.cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
-		r.boot()
-		waitsFor(t, enableCommand, r.client("p", "v1"), "get", "k")
+		r.restartHost()
+		expectBusyWithAdvice(t, enableCommand, r.client("p", "v1"), "get", "k")
 		if err := r.tryDeploy(r.owner, "p", "v2", 9); err == nil || !strings.Contains(err.Error(), enableCommand) {
 			t.Errorf("deploy under a disabled version: %v, want an error that names the enable command", err)
 		}
@@ -103,7 +103,7 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 		if !strings.Contains(log.text.String(), enableCommand) {
 			t.Errorf("the host's log does not name %s:\n%s", enableCommand, log.text.String())
 		}
-		if asked := r.asked(); !strings.Contains(asked, r.project("p").String()) {
+		if asked := r.listRefusedKeys(); !strings.Contains(asked, r.projectID("p").String()) {
 			t.Errorf("refused key requests = %q, want a key of project p among them", asked)
 		}
 		if string(files.Bytes(store)) != stored {
@@ -112,14 +112,14 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 		log.mu.Unlock()
 
 		r.policy.Enable()
-		r.settle()
-		if got := call(t, r.client("ticks", "v1"), "get", "n"); got != `"x"` {
+		r.awaitKeyChange()
+		if got := mustCall(t, r.client("ticks", "v1"), "get", "n"); got != `"x"` {
 			t.Errorf(`schedule counter = %s, want "x" for one run`, got)
 		}
 		r.policy.RetireUnsafe() // the refused key requests would block a plain Retire
-		r.boot()
-		early.HTTP, early.Target = r.owned().HTTP, r.owned().Target
-		if call(t, early, "get", "k") != `"v"` || call(t, early, "key") != key {
+		r.restartHost()
+		early.HTTP, early.Target = r.ownerClient().HTTP, r.ownerClient().Target
+		if mustCall(t, early, "get", "k") != `"v"` || mustCall(t, early, "key") != key {
 			t.Error("the project's data or key changed while its version was disabled")
 		}
 	})
@@ -127,19 +127,19 @@ func TestProjectWaitsForADisabledVersion(t *testing.T) {
 
 // The approvers disable the version before the host has copied the keys of an open project.
 func TestKeyOfAnOpenProjectWaitsForADisabledVersion(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
-		key := call(t, r.deploys("p", "v1", Settings{}), "key")
-		r.deploys("p", "v2", Settings{})
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
+		key := mustCall(t, r.deployNext("p", "v1", Settings{}), "key")
+		r.deployNext("p", "v2", Settings{})
 		r.policy.Rotate()
 		r.policy.Disable()
-		r.settle()
-		waitsFor(t, enableCommand, r.client("p", "v2"), "key")
-		call(t, r.client("p", "v2"), "keyAt", "2")
+		r.awaitKeyChange()
+		expectBusyWithAdvice(t, enableCommand, r.client("p", "v2"), "key")
+		mustCall(t, r.client("p", "v2"), "keyAt", "2")
 		r.policy.Enable()
-		r.settle()
+		r.awaitKeyChange()
 		r.policy.RetireUnsafe()
-		r.boot()
-		if call(t, r.client("p", "v2"), "key") != key {
+		r.restartHost()
+		if mustCall(t, r.client("p", "v2"), "key") != key {
 			t.Error("the project has another key")
 		}
 	})
@@ -147,23 +147,23 @@ func TestKeyOfAnOpenProjectWaitsForADisabledVersion(t *testing.T) {
 
 func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
-		key := call(t, r.deploys("p", "v1", Settings{Data: DataNone}), "key")
+		r := newRotatingSite(t, false)
+		key := mustCall(t, r.deployNext("p", "v1", Settings{Data: DataNone}), "key")
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		r.policy.Disable()
-		r.otherHost(persisttest.NewFiles())
-		c := r.deploys("p", "v1", Settings{Data: DataNone})
-		call(t, c, "keyAt", "2")
-		if r.asked() != "" {
-			t.Errorf("for version 2 the host asks for %s, want no request for a disabled key", r.asked())
+		r.restartOnFiles(persisttest.NewFiles())
+		c := r.deployNext("p", "v1", Settings{Data: DataNone})
+		mustCall(t, c, "keyAt", "2")
+		if r.listRefusedKeys() != "" {
+			t.Errorf("for version 2 the host asks for %s, want no request for a disabled key", r.listRefusedKeys())
 		}
-		waitsFor(t, enableCommand, c, "key")
-		if !strings.Contains(r.asked(), "functions/project/") {
-			t.Errorf("refused key requests = %q, want the project key among them", r.asked())
+		expectBusyWithAdvice(t, enableCommand, c, "key")
+		if !strings.Contains(r.listRefusedKeys(), "functions/project/") {
+			t.Errorf("refused key requests = %q, want the project key among them", r.listRefusedKeys())
 		}
 		r.policy.Enable()
-		if call(t, c, "key") != key {
+		if mustCall(t, c, "key") != key {
 			t.Error("the project has another key")
 		}
 	})
@@ -173,19 +173,19 @@ func TestPinnedKeyWaitsForADisabledVersion(t *testing.T) {
 // own key version is disabled.
 func TestOldKeysOutlastADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.rotateAndRetire()
-		want := r.host0().local.OldMarkKeys()
-		if err := r.host0().Close(); err != nil {
+		want := r.firstHost().local.OldMarkKeys()
+		if err := r.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 		r.policy.Rotate()
 		r.policy.Disable()
 		r.policy.Rotate()
-		r.boot()
+		r.restartHost()
 		r.policy.Enable()
-		r.boot()
-		if len(want) == 0 || !strings.Contains(string(r.host0().local.OldMarkKeys()), string(want)) {
+		r.restartHost()
+		if len(want) == 0 || !strings.Contains(string(r.firstHost().local.OldMarkKeys()), string(want)) {
 			t.Error("the key of old marks is gone")
 		}
 	})
@@ -193,20 +193,20 @@ func TestOldKeysOutlastADisabledVersion(t *testing.T) {
 
 func TestTableWaitsForADisabledVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, true)
-		call(t, r.deploys("p", "v1", Settings{}), "put", "k", "v")
-		if err := r.host0().Close(); err != nil {
+		r := newRotatingSite(t, true)
+		mustCall(t, r.deployNext("p", "v1", Settings{}), "put", "k", "v")
+		if err := r.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 		r.policy.Rotate()
 		r.policy.Disable()
 		r.cfg.Keys, r.cfg.Registerer = r.policy.Keys(), prometheus.NewRegistry()
-		if _, err := New(t.Context(), r.cfg); !errors.Is(err, workloadkeys.ErrDisabled) || r.asked() == "" {
+		if _, err := New(t.Context(), r.cfg); !errors.Is(err, workloadkeys.ErrDisabled) || r.listRefusedKeys() == "" {
 			t.Fatalf("start under a disabled version: %v, want ErrDisabled and a refusal that the cluster records", err)
 		}
 		r.policy.Enable()
-		r.boot()
-		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+		r.restartHost()
+		if got := mustCall(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
 			t.Errorf(`value after enabling the version = %s, want "v"`, got)
 		}
 	})
@@ -216,30 +216,30 @@ func TestTableWaitsForADisabledVersion(t *testing.T) {
 // The store of "read" is not, but its caller has a mark of that version.
 func TestLostRotationIsNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.cfg.Registers, r.cfg.NoFreshnessUnsafe, r.cfg.Runtime, r.target.Runtime = nil, true, policyRuntime, policyRuntime
-		r.boot()
-		call(t, r.deploys("read", "v1", Settings{}), "put", "k", "v")
-		files, store := r.cfg.Files.(*persisttest.Files), storeName(r.project("read"))
+		r.restartHost()
+		mustCall(t, r.deployNext("read", "v1", Settings{}), "put", "k", "v")
+		files, store := r.cfg.Files.(*persisttest.Files), storeName(r.projectID("read"))
 		before := files.Clone()
-		call(t, r.deploys("p", "v1", Settings{}), "put", "k", "v")
+		mustCall(t, r.deployNext("p", "v1", Settings{}), "put", "k", "v")
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		r.deploy("later", "v1", 1)
 		reader := r.client("read", "v1")
 		reader.Target.KeyVersion = 2
-		call(t, reader, "get", "k")
+		mustCall(t, reader, "get", "k")
 		seen := must(reader.ExportState())
 
 		// Put "read" back to version 1, and make the cluster forget the rotation.
-		if err := errors.Join(r.host0().Close(), persist.Remove(files, store)); err != nil {
+		if err := errors.Join(r.firstHost().Close(), persist.Remove(files, store)); err != nil {
 			t.Fatal(err)
 		}
 		files.Set(store+".a", before.Bytes(store+".a"))
 		r.policy = workloadkeystest.NewPolicy("p")
-		r.boot()
-		waitsFor(t, "'claviger repair'", r.client("p", "v1"), "get", "k")
-		if err := refused(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger repair'") {
+		r.restartHost()
+		expectBusyWithAdvice(t, "'claviger repair'", r.client("p", "v1"), "get", "k")
+		if err := expectRefusal(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger repair'") {
 			t.Errorf("a project that began under the lost version: %v, want advice to run claviger repair", err)
 		}
 		for range 2 { // a refusal does not make the caller forget
@@ -248,13 +248,13 @@ func TestLostRotationIsNamed(t *testing.T) {
 			if err := reader.ImportState(seen); err != nil {
 				t.Fatal(err)
 			}
-			waitsFor(t, "'claviger repair'", reader, "get", "k")
+			expectBusyWithAdvice(t, "'claviger repair'", reader, "get", "k")
 			seen = must(reader.ExportState())
 		}
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		reader.Target = r.client("read", "v1").Target
-		if got := call(t, reader, "get", "k") + call(t, r.client("p", "v1"), "get", "k"); got != `"v""v"` {
+		if got := mustCall(t, reader, "get", "k") + mustCall(t, r.client("p", "v1"), "get", "k"); got != `"v""v"` {
 			t.Errorf(`values after repeating the rotation = %s, want "v" in both projects`, got)
 		}
 	})

@@ -24,29 +24,29 @@ func (c *fakeClock) advance(d time.Duration) { c.ms.Add(d.Milliseconds()) }
 func TestEntriesExpire(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	w := newLocalWorld(t, func(c *Config) { c.Clock = clock.now })
+	w := newLocalTestHost(t, func(c *Config) { c.Clock = clock.now })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	empty := w.records("p")
+	empty := w.countRecords("p")
 	want := func(key, value string) {
 		t.Helper()
-		if got := call(t, c, "get", key); got != value {
+		if got := mustCall(t, c, "get", key); got != value {
 			t.Errorf("%s is %s, want %s", key, got, value)
 		}
 	}
-	call(t, c, "lend", "a", "1", "10s")
-	call(t, c, "lend", "b", "1", "10s")
-	call(t, c, "lend", "c", "1", "10s")
-	call(t, c, "lend", "c", "2", "20s") // extends the expiry
-	call(t, c, "lend", "kept", "1", "10s")
-	call(t, c, "put", "kept", "2") // does not expire any more
-	call(t, c, "lend", "gone", "1", "10s")
-	call(t, c, "delete", "gone")
-	call(t, c, "put", "gone", "2")
+	mustCall(t, c, "lend", "a", "1", "10s")
+	mustCall(t, c, "lend", "b", "1", "10s")
+	mustCall(t, c, "lend", "c", "1", "10s")
+	mustCall(t, c, "lend", "c", "2", "20s") // extends the expiry
+	mustCall(t, c, "lend", "kept", "1", "10s")
+	mustCall(t, c, "put", "kept", "2") // does not expire any more
+	mustCall(t, c, "lend", "gone", "1", "10s")
+	mustCall(t, c, "delete", "gone")
+	mustCall(t, c, "put", "gone", "2")
 	clock.advance(10*time.Second - time.Millisecond)
 	want("a", `"1"`)
 	clock.advance(time.Millisecond)
-	refused(t, c, CodeScript, "putThenThrow", "x", "y") // a failed call must not bring expired entries back
+	expectRefusal(t, c, CodeScript, "putThenThrow", "x", "y") // a failed call must not bring expired entries back
 	want("a", "null")
 	want("b", "null")
 	want("c", `"2"`)
@@ -56,7 +56,7 @@ func TestEntriesExpire(t *testing.T) {
 	want("a", "null")
 	clock.advance(2 * time.Hour)
 	want("c", "null")
-	if n := w.records("p"); n != empty+2 {
+	if n := w.countRecords("p"); n != empty+2 {
 		t.Errorf("%d records of expired entries are left, want 0", n-empty-2)
 	}
 }
@@ -65,16 +65,16 @@ func TestEntriesExpire(t *testing.T) {
 func TestManyEntriesExpireAtOnce(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	w := newLocalWorld(t, func(c *Config) { c.Clock = clock.now })
+	w := newLocalTestHost(t, func(c *Config) { c.Clock = clock.now })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	before, used := w.records("p"), w.host.cfg.Budget.Used()
-	call(t, c, "lendMany", strings.Repeat("k", 900))
+	before, used := w.countRecords("p"), w.host.cfg.Budget.Used()
+	mustCall(t, c, "lendMany", strings.Repeat("k", 900))
 	clock.advance(time.Minute)
-	if got := call(t, c, "get", "k"); got != "null" {
+	if got := mustCall(t, c, "get", "k"); got != "null" {
 		t.Errorf("get of a missing key = %s, want null", got)
 	}
-	if n := w.records("p"); n != before {
+	if n := w.countRecords("p"); n != before {
 		t.Errorf("%d records of expired entries are left, want 0", n-before)
 	}
 	if n := w.host.cfg.Budget.Used(); n != used {
@@ -86,22 +86,22 @@ func TestManyEntriesExpireAtOnce(t *testing.T) {
 func TestExpiryAmongReleases(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	w := newLocalWorld(t, func(c *Config) { c.Clock = clock.now })
+	w := newLocalTestHost(t, func(c *Config) { c.Clock = clock.now })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	call(t, c, "lend", "a", "new", "1s")
-	w.edit("p", func(tx *persist.Tx) error {
+	mustCall(t, c, "lend", "a", "new", "1s")
+	w.editStore("p", func(tx *persist.Tx) error {
 		if v, ok, err := tx.Get([]byte("u/a")); err != nil || !ok || string(v) != "new" {
 			t.Errorf(`the first release reads %q, %v, %v, want "new"`, v, ok, err)
 		}
 		return tx.Put([]byte("u/a"), []byte("old")) // a put as the first release does it
 	})
 	clock.advance(time.Minute)
-	if got := call(t, c, "get", "a"); got != `"old"` {
+	if got := mustCall(t, c, "get", "a"); got != `"old"` {
 		t.Errorf(`what the first release wrote is %s, want "old"`, got)
 	}
 	clock.advance(time.Minute)
-	if got := call(t, c, "get", "a"); got != `"old"` {
+	if got := mustCall(t, c, "get", "a"); got != `"old"` {
 		t.Errorf(`value another minute later = %s, want "old"`, got)
 	}
 }

@@ -15,22 +15,22 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// failedOver simulates a database after a failover. Its former primary still answers, but has no projects.
-type failedOver struct {
+// failoverTable simulates a database after a failover. Its former primary still answers, but has no projects.
+type failoverTable struct {
 	*persisttest.Table
 	old    atomic.Bool // makes Head ask the former primary
 	stays  atomic.Bool // makes Lasting reach it too, and so fail
 	writes atomic.Int64
 }
 
-func (f *failedOver) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (f *failoverTable) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	if f.old.Load() && strings.HasPrefix(store, "project-") {
 		return persist.Head{}, nil
 	}
 	return f.Table.Head(ctx, store, version)
 }
 
-func (f *failedOver) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (f *failoverTable) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	f.writes.Add(1)
 	if f.stays.Load() {
 		return persist.Head{}, errors.New("no standby answers")
@@ -41,23 +41,23 @@ func (f *failedOver) Lasting(ctx context.Context, store string, version uint64) 
 // A project was deployed after a failover. A host that still reaches the replaced primary does not say that there is no such project.
 func TestReplacedPrimaryDoesNotReportNewProjectMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table := &failedOver{Table: new(persisttest.Table)}
+		table := &failoverTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table = table })
-		call(t, s.deploys("p", "v1", Settings{}), "add", "a")
-		c := s.join().client("p", "v1")
-		s.cutApart()
+		mustCall(t, s.deployNext("p", "v1", Settings{}), "add", "a")
+		c := s.addHost().client("p", "v1")
+		s.partitionHosts()
 		table.old.Store(true)
 		table.stays.Store(true)
 		if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrBusy) {
 			t.Errorf("while only the replaced primary answers: %v, want ErrBusy", err)
 		}
 		before := table.writes.Load()
-		refused(t, s.at(1, "invented", "v1"), CodeProjectNotFound, "get", "a")
+		expectRefusal(t, s.clientAt(1, "invented", "v1"), CodeProjectNotFound, "get", "a")
 		if table.writes.Load() != before {
 			t.Error("a call to a nonexistent project caused a database write")
 		}
 		table.stays.Store(false)
-		call(t, c, "get", "a")
+		mustCall(t, c, "get", "a")
 	})
 }
 
@@ -67,8 +67,8 @@ func TestInventedProjectWhileTheClusterIsAway(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 1, func(c *Config) {
 			registers := c.Registers
-			c.Table = &failedOver{Table: new(persisttest.Table)}
-			c.Registers = func(id ProjectID) persist.Register { return silent{registers(id), &on} }
+			c.Table = &failoverTable{Table: new(persisttest.Table)}
+			c.Registers = func(id ProjectID) persist.Register { return hangingRegister{registers(id), &on} }
 		})
 		c := s.client("invented", "v1")
 		on.Store(true)

@@ -52,12 +52,12 @@ type fakeRunner struct {
 	failOnly atomic.Pointer[string] // makes Load fail for this code only
 	parallel int                    // the result of Concurrency, if positive
 	large    atomic.Bool            // makes each program as large as Largest allows
-	inside   chan struct{}          // functions such as "wait" send on it when they pause
+	paused   chan struct{}          // functions such as "wait" send on it when they pause
 	resume   chan struct{}          // a paused function continues when it receives from this
 }
 
 func newRunner() *fakeRunner {
-	return &fakeRunner{inside: make(chan struct{}), resume: make(chan struct{})}
+	return &fakeRunner{paused: make(chan struct{}), resume: make(chan struct{})}
 }
 
 type fakeProgram struct {
@@ -104,16 +104,16 @@ func (p fakeProgram) Call(ctx context.Context, function string, raw []byte, h en
 	if json.Unmarshal(raw, &args) != nil {
 		return res, engine.ErrArguments
 	}
-	value, err := p.run(ctx, function, args, h)
+	value, err := p.runFunction(ctx, function, args, h)
 	if err == nil {
 		res.Value, err = json.Marshal(value)
 	}
 	return res, err
 }
 
-// run implements the functions that tests call. The most common one is "add", which appends an x to a value. So the value "xxx"
+// runFunction implements the functions that tests call. The most common one is "add", which appends an x to a value. So the value "xxx"
 // means that three calls were committed.
-func (p fakeProgram) run(ctx context.Context, function string, args []string, h engine.Host) (any, error) {
+func (p fakeProgram) runFunction(ctx context.Context, function string, args []string, h engine.Host) (any, error) {
 	switch function {
 	case "caller":
 		return h.(engine.Callers).Caller().Name, nil
@@ -157,13 +157,13 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 			return nil, err
 		}
 		if len(args) > 2 {
-			p.r.inside <- struct{}{}
+			p.r.paused <- struct{}{}
 			<-p.r.resume
 			if err := h.(reacher).Reach(ctx); err != nil {
 				return nil, err
 			}
 		}
-		return p.run(ctx, "get", args[1:], h)
+		return p.runFunction(ctx, "get", args[1:], h)
 	case "askAdd": // reads, fetches, pauses, and then writes
 		v, _, err := h.KVGet(ctx, args[0])
 		if err == nil {
@@ -172,7 +172,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		if err != nil {
 			return nil, err
 		}
-		p.r.inside <- struct{}{}
+		p.r.paused <- struct{}{}
 		<-p.r.resume
 		return nil, h.KVPut(ctx, args[0], append(v, 'a'))
 	case "askAddAsk": // fetches, writes, and then holds the write lock during a second, slow fetch
@@ -200,7 +200,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		time.Sleep(time.Second) // the call yields the write lock
 		wake := h.(engine.Sleeper).Sleep()
 		err := h.(reacher).Reach(ctx)
-		p.r.inside <- struct{}{}
+		p.r.paused <- struct{}{}
 		<-p.r.resume
 		if err == nil && wake != nil {
 			err = wake(ctx)
@@ -212,7 +212,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 			return nil, err
 		}
 		select {
-		case p.r.inside <- struct{}{}:
+		case p.r.paused <- struct{}{}:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -249,7 +249,7 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		if (wake == nil) != (len(args) > 0) {
 			return nil, errors.New("wrong about the call's turn")
 		}
-		p.r.inside <- struct{}{}
+		p.r.paused <- struct{}{}
 		<-p.r.resume
 		if wake == nil {
 			return nil, nil
@@ -267,11 +267,11 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 		if _, err := h.ProjectKey(ctx); err != nil {
 			return nil, err
 		}
-		return p.run(ctx, "wait", args, h)
+		return p.runFunction(ctx, "wait", args, h)
 	case "wait":
 		// Both waits end with the context, so that the call does not outlive its test.
 		select {
-		case p.r.inside <- struct{}{}:
+		case p.r.paused <- struct{}{}:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -285,31 +285,31 @@ func (p fakeProgram) run(ctx context.Context, function string, args []string, h 
 	return nil, engine.ErrNoFunction
 }
 
-// patience limits how long a test waits for an event, so that it fails with a message instead of hanging.
-const patience = time.Minute
+// waitTimeout limits how long a test waits for an event, so that it fails with a message instead of hanging.
+const waitTimeout = time.Minute
 
-// entered waits until a call has paused inside a function such as "wait".
-func (w *world) entered() {
+// awaitPausedCall waits until a call has paused inside a function such as "wait".
+func (w *testHost) awaitPausedCall() {
 	w.t.Helper()
 	select {
-	case <-w.runner.inside:
-	case <-time.After(patience):
+	case <-w.runner.paused:
+	case <-time.After(waitTimeout):
 		w.t.Fatal("timed out waiting for a call to pause in its function")
 	}
 }
 
-// resume lets one paused call continue.
-func (w *world) resume() {
+// resumeCall lets one paused call continue.
+func (w *testHost) resumeCall() {
 	w.t.Helper()
 	select {
 	case w.runner.resume <- struct{}{}:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		w.t.Fatal("timed out: there is no paused call to resume")
 	}
 }
 
-// world is one function host, with a project owner's key and the target that clients need to call it.
-type world struct {
+// testHost is one function host, with a project owner's key and the target that clients need to call it.
+type testHost struct {
 	t      testing.TB
 	cfg    Config
 	runner *fakeRunner
@@ -319,7 +319,7 @@ type world struct {
 	target Target
 }
 
-func ownerKey(t testing.TB) ed25519.PrivateKey {
+func newOwnerKey(t testing.TB) ed25519.PrivateKey {
 	t.Helper()
 	_, key, err := ed25519.GenerateKey(nil)
 	if err != nil {
@@ -328,19 +328,19 @@ func ownerKey(t testing.TB) ed25519.PrivateKey {
 	return key
 }
 
-// newWorld starts a host with files in memory and no rollback registers, behind an HTTP server.
-func newWorld(t testing.TB, change ...func(*Config)) *world {
+// newTestHost starts a host with files in memory and no rollback registers, behind an HTTP server.
+func newTestHost(t testing.TB, change ...func(*Config)) *testHost {
 	t.Helper()
-	w := newLocalWorld(t, change...)
-	w.listen()
+	w := newLocalTestHost(t, change...)
+	w.startServer()
 	return w
 }
 
-// newLocalWorld starts a host without a server. Clients call the handler directly, so a call returns only after the host has
+// newLocalTestHost starts a host without a server. Clients call the handler directly, so a call returns only after the host has
 // finished with it, and everything works inside a synctest bubble.
-func newLocalWorld(t testing.TB, change ...func(*Config)) *world {
+func newLocalTestHost(t testing.TB, change ...func(*Config)) *testHost {
 	t.Helper()
-	w := &world{t: t, runner: newRunner(), owner: ownerKey(t)}
+	w := &testHost{t: t, runner: newRunner(), owner: newOwnerKey(t)}
 	w.cfg = Config{
 		Keys: newKeys(t, 'r'), Runtime: testRuntime, Runner: w.runner,
 		Files: persisttest.NewFiles(), NoFreshnessUnsafe: true,
@@ -349,13 +349,13 @@ func newLocalWorld(t testing.TB, change ...func(*Config)) *world {
 	for _, f := range change {
 		f(&w.cfg)
 	}
-	w.start()
-	w.target = Target{RuntimeKey: w.host.PublicKey(), Runtime: testRuntime, Project: w.project("p")}
+	w.startHost()
+	w.target = Target{RuntimeKey: w.host.PublicKey(), Runtime: testRuntime, Project: w.projectID("p")}
 	return w
 }
 
-// start starts a new Host with the current w.cfg.
-func (w *world) start() {
+// startHost starts a new Host with the current w.cfg.
+func (w *testHost) startHost() {
 	w.t.Helper()
 	host, err := New(w.t.Context(), w.cfg)
 	if err != nil {
@@ -365,33 +365,33 @@ func (w *world) start() {
 	w.t.Cleanup(func() { host.Close() })
 }
 
-func (w *world) listen() {
+func (w *testHost) startServer() {
 	server := httptest.NewServer(w.host.Handler())
 	w.server = server
 	w.t.Cleanup(server.Close)
 }
 
-// local calls a handler in place of a server.
-type local struct{ http.Handler }
+// handlerTransport calls a handler in place of a server.
+type handlerTransport struct{ http.Handler }
 
-func (l local) RoundTrip(r *http.Request) (*http.Response, error) {
+func (l handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	defer r.Body.Close()
 	rec := httptest.NewRecorder()
 	l.ServeHTTP(rec, r)
 	return rec.Result(), nil
 }
 
-func (w *world) restart() {
+func (w *testHost) restart() {
 	w.t.Helper()
 	w.server.Close()
 	if err := w.host.Close(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.start()
-	w.listen()
+	w.startHost()
+	w.startServer()
 }
 
-func (w *world) project(name string) ProjectID {
+func (w *testHost) projectID(name string) ProjectID {
 	w.t.Helper()
 	id, err := ProjectIDOf(w.owner.Public().(ed25519.PublicKey), name)
 	if err != nil {
@@ -401,17 +401,17 @@ func (w *world) project(name string) ProjectID {
 }
 
 // client returns a client that pins code in the project of that name.
-func (w *world) client(project, code string) *Client {
+func (w *testHost) client(project, code string) *Client {
 	w.t.Helper()
 	target := w.target
-	target.Project, target.Code = w.project(project), HashCode([]byte(code))
+	target.Project, target.Code = w.projectID(project), HashCode([]byte(code))
 	if w.server == nil {
-		return &Client{Endpoint: "http://local", HTTP: &http.Client{Transport: local{w.host.Handler()}}, Target: target}
+		return &Client{Endpoint: "http://local", HTTP: &http.Client{Transport: handlerTransport{w.host.Handler()}}, Target: target}
 	}
-	return &Client{Endpoint: w.server.URL, HTTP: &http.Client{Timeout: patience}, Target: target}
+	return &Client{Endpoint: w.server.URL, HTTP: &http.Client{Timeout: waitTimeout}, Target: target}
 }
 
-func (w *world) deploy(project, code string, sequence uint64) {
+func (w *testHost) deploy(project, code string, sequence uint64) {
 	w.t.Helper()
 	n, err := w.client(project, code).Deploy(w.t.Context(), w.owner, project, []byte(code), sequence)
 	if err != nil || n != sequence {
@@ -431,8 +431,8 @@ func args(list ...string) []byte {
 	return raw
 }
 
-// call makes a call that must succeed and returns the result's JSON.
-func call(t testing.TB, c *Client, function string, list ...string) string {
+// mustCall makes a call that must succeed and returns the result's JSON.
+func mustCall(t testing.TB, c *Client, function string, list ...string) string {
 	t.Helper()
 	res, err := c.Call(t.Context(), function, args(list...))
 	if err != nil {
@@ -441,8 +441,8 @@ func call(t testing.TB, c *Client, function string, list ...string) string {
 	return string(res.Value)
 }
 
-// refused makes a call that the enclave must refuse with a code.
-func refused(t testing.TB, c *Client, want Code, function string, list ...string) *CallError {
+// expectRefusal makes a call that the enclave must refuse with a code.
+func expectRefusal(t testing.TB, c *Client, want Code, function string, list ...string) *CallError {
 	t.Helper()
 	res, err := c.Call(t.Context(), function, args(list...))
 	refusal, ok := errors.AsType[*CallError](err)

@@ -23,42 +23,42 @@ func TestFetchFollowsTheSettings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := newOwner(t, func(c *Config) { c.Egress = egress.New(egress.Config{Permissions: egress.Permissions{Private: own}}) })
+	o := newProjectOwner(t, func(c *Config) { c.Egress = egress.New(egress.Config{Permissions: egress.Permissions{Private: own}}) })
 	fails := func(c *Client, want string) {
 		t.Helper()
-		if got := call(t, c, "fetch", server.URL); !strings.Contains(got, want) {
+		if got := mustCall(t, c, "fetch", server.URL); !strings.Contains(got, want) {
 			t.Errorf("fetch returned %s, want a refusal with %q", got, want)
 		}
 	}
-	fails(o.deploys("1", Settings{}), "is not listed")
-	c := o.deploys("1", Settings{Fetch: []string{server.URL}})
-	want(t, call(t, c, "fetch", server.URL), `"hello"`)
-	o.restarts()
+	fails(o.deployNext("1", Settings{}), "is not listed")
+	c := o.deployNext("1", Settings{Fetch: []string{server.URL}})
+	checkResult(t, mustCall(t, c, "fetch", server.URL), `"hello"`)
+	o.restartHost()
 	c = o.client("p", "1")
-	want(t, call(t, c, "fetch", server.URL), `"hello"`)
-	fails(o.deploys("1", Settings{Fetch: []string{"https://other.example"}}), "is not listed")
-	o.refusedWith(ErrFormat, "1", Settings{Fetch: []string{"other.example"}})
+	checkResult(t, mustCall(t, c, "fetch", server.URL), `"hello"`)
+	fails(o.deployNext("1", Settings{Fetch: []string{"https://other.example"}}), "is not listed")
+	o.expectDeployError(ErrFormat, "1", Settings{Fetch: []string{"other.example"}})
 
-	fails(newOwner(t).deploys("1", Settings{Fetch: []string{server.URL}}), "disabled fetch")
+	fails(newProjectOwner(t).deployNext("1", Settings{Fetch: []string{server.URL}}), "disabled fetch")
 }
 
 // A call that waits for a server frees its engine instance for other calls, unless it holds the write lock.
 func TestWaitingForServers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o := newOwner(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
-		c := o.deploys("1", Settings{})
+		o := newProjectOwner(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
+		c := o.deployNext("1", Settings{})
 		for _, list := range [][]string{nil, {"key"}} {
 			var calls sync.WaitGroup
 			var echoed atomic.Bool
-			calls.Go(func() { call(t, c, "sleep", list...) })
-			o.entered()
-			calls.Go(func() { echoed.Store(call(t, c, "echo") != "") })
+			calls.Go(func() { mustCall(t, c, "sleep", list...) })
+			o.awaitPausedCall()
+			calls.Go(func() { echoed.Store(mustCall(t, c, "echo") != "") })
 			synctest.Wait()
 			if echoed.Load() != (list == nil) {
 				t.Errorf("beside sleep%q another call has run: %t, want true only without the write lock", list, echoed.Load())
 			}
-			o.resume()
+			o.resumeCall()
 			calls.Wait()
 		}
 	})
@@ -74,16 +74,16 @@ func withEgress(c *Config) { c.Egress = egress.New(egress.Config{}) }
 func TestWriteLockHolderNeedsNoInstanceOfAWaitingCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o := newOwner(t, withEgress, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
-		c := o.deploys("1", mayFetch)
-		call(t, c, "add", "a")
+		o := newProjectOwner(t, withEgress, func(c *Config) { c.Runner.(*fakeRunner).parallel = 1 })
+		c := o.deployNext("1", mayFetch)
+		mustCall(t, c, "add", "a")
 		var calls sync.WaitGroup
-		calls.Go(func() { call(t, c, "askWhileAsleep", "a") })
-		o.entered()
-		calls.Go(func() { call(t, c, "add", "a") })
+		calls.Go(func() { mustCall(t, c, "askWhileAsleep", "a") })
+		o.awaitPausedCall()
+		calls.Go(func() { mustCall(t, c, "add", "a") })
 		synctest.Wait()
-		o.resume()
-		if d := took(calls.Wait); d > 0 {
+		o.resumeCall()
+		if d := measureDuration(calls.Wait); d > 0 {
 			t.Errorf("the calls have waited for %v, want no wait", d)
 		}
 	})
@@ -110,10 +110,10 @@ func TestOnlySentRequestsMakeTheOutcomeUnknown(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := newOwner(t, func(c *Config) {
+	o := newProjectOwner(t, func(c *Config) {
 		c.Runner, c.Egress = runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	c := o.deploys(`export async function f(...urls) { for (const url of urls) await fetch(url).catch(() => {}); throw new Error("no") }`,
+	c := o.deployNext(`export async function f(...urls) { for (const url of urls) await fetch(url).catch(() => {}); throw new Error("no") }`,
 		Settings{Fetch: []string{server.URL, withoutTLS, "http://127.0.0.1:1", "https://127.0.0.1:1"}})
 	for outcome, cases := range map[Outcome][][]string{
 		OutcomeNotHappened: {{unlisted}, {"http://127.0.0.1:1"}, {"https://127.0.0.1:1"}, {withoutTLS}, {unlisted, withoutTLS}},

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// deliver seals a call, gives it to this host, and returns what its caller is told.
-func (w *world) deliver(to Target, function string, m wire.CallMessage) error {
+// deliverCall seals a call, gives it to this host, and returns what its caller is told.
+func (w *testHost) deliverCall(to Target, function string, m wire.CallMessage) error {
 	w.t.Helper()
 	sealed, opener, err := sealCall(to, function, m, wire.Speaks)
 	if err != nil {
@@ -31,9 +31,9 @@ func (w *world) deliver(to Target, function string, m wire.CallMessage) error {
 
 // deployAfterNoData deploys a project first without data, and then with data. Only such a project can be deployed on another host
 // without DeployAnew.
-func (w *world) deployAfterNoData() {
+func (w *testHost) deployAfterNoData() {
 	w.t.Helper()
-	if _, err := w.lone("v1", 1); err != nil {
+	if _, err := w.deployWithoutData("v1", 1); err != nil {
 		w.t.Fatal(err)
 	}
 	w.deploy("p", "v1", 2)
@@ -42,16 +42,16 @@ func (w *world) deployAfterNoData() {
 // A host that gets a call for another host's session must report an unknown outcome, not a final refusal. The session's host may
 // have run the call, or may run it later.
 func TestOtherHostsRefuseNothingForGood(t *testing.T) {
-	for name, prepare := range map[string]func(*testing.T, *world) *world{
-		"a host without the project": func(_ *testing.T, w *world) *world { return w.other(persisttest.NewFiles()) },
-		"a host whose code does not load": func(t *testing.T, w *world) *world {
-			o := w.other(w.cfg.Files.(*persisttest.Files).Clone())
+	for name, prepare := range map[string]func(*testing.T, *testHost) *testHost{
+		"a host without the project": func(_ *testing.T, w *testHost) *testHost { return w.startOtherHost(persisttest.NewFiles()) },
+		"a host whose code does not load": func(t *testing.T, w *testHost) *testHost {
+			o := w.startOtherHost(w.cfg.Files.(*persisttest.Files).Clone())
 			o.runner.fail.Store(true)
 			return o
 		},
-		"a host with other code that stores nothing": func(t *testing.T, w *world) *world {
-			o := w.other(persisttest.NewFiles())
-			if _, err := o.lone("v2", 3); err != nil {
+		"a host with other code that stores nothing": func(t *testing.T, w *testHost) *testHost {
+			o := w.startOtherHost(persisttest.NewFiles())
+			if _, err := o.deployWithoutData("v2", 3); err != nil {
 				t.Fatal(err)
 			}
 			return o
@@ -59,13 +59,13 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newLocalWorld(t, withRegisters)
+			w := newLocalTestHost(t, withRegisters)
 			w.deployAfterNoData()
-			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count")}
-			if err := w.deliver(to, "add", m); err != nil {
+			to, m := w.client("p", "v1").Target, wire.CallMessage{Session: wire.Session(w.host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count")}
+			if err := w.deliverCall(to, "add", m); err != nil {
 				t.Fatal(err)
 			}
-			if err := prepare(t, w).deliver(to, "add", m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+			if err := prepare(t, w).deliverCall(to, "add", m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
 				t.Errorf("the caller of a call that has run is told: %v, want ErrUnknown", err)
 			}
 		})
@@ -76,22 +76,22 @@ func TestOtherHostsRefuseNothingForGood(t *testing.T) {
 func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		table := &unsteady{Table: s.cfg.Table}
+		table := &unreliableTable{Table: s.cfg.Table}
 		s.cfg.Table = table
-		other := s.join()
-		to := s.deploys("p", "v1", Settings{}).Target
+		other := s.addHost()
+		to := s.deployNext("p", "v1", Settings{}).Target
 		other.callAt("p", "v1", "echo")
 		s.mu.Lock()
 		s.cut["host-0"] = true
 		s.mu.Unlock()
-		table.away.Store(true)
+		table.down.Store(true)
 		time.Sleep(2 * site.Pulse)
 		for _, later := range []bool{false, true} {
-			m := wire.CallMessage{Session: wire.Session(s.host0().session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
-			if err := other.deliver(to, "add", m); !errors.Is(err, ErrUnknown) {
+			m := wire.CallMessage{Session: wire.Session(s.firstHost().currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: later}
+			if err := other.deliverCall(to, "add", m); !errors.Is(err, ErrUnknown) {
 				t.Errorf("later %v: the caller of a call that will run is told: %v, want ErrUnknown", later, err)
 			}
-			if err := s.hosts[0].deliver(to, "add", m); err != nil {
+			if err := s.hosts[0].deliverCall(to, "add", m); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -101,20 +101,20 @@ func TestHostThatIsCutOffRefusesNothingForGood(t *testing.T) {
 // A caller who trusts the next version finds it at any host of a project without data.
 func TestNextVersionAtAnotherHost(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
-	o := w.other(persisttest.NewFiles())
-	if _, err := o.lone("v2", 2); err != nil {
+	w := newLocalTestHost(t, withRegisters)
+	o := w.startOtherHost(persisttest.NewFiles())
+	if _, err := o.deployWithoutData("v2", 2); err != nil {
 		t.Fatal(err)
 	}
 	c := w.client("p", "v1")
 	c.Target.Codes = []CodeHash{HashCode([]byte("v2"))}
 	c.HTTP.Transport = transport(func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodGet {
-			return local{w.host.Handler()}.RoundTrip(r)
+			return handlerTransport{w.host.Handler()}.RoundTrip(r)
 		}
-		return local{o.host.Handler()}.RoundTrip(r)
+		return handlerTransport{o.host.Handler()}.RoundTrip(r)
 	})
-	if got := call(t, c, "version"); got != `"v2"` {
+	if got := mustCall(t, c, "version"); got != `"v2"` {
 		t.Errorf(`version = %s, want "v2"`, got)
 	}
 }
@@ -123,9 +123,9 @@ func TestNextVersionAtAnotherHost(t *testing.T) {
 // the second. The second must not claim that the call has not happened, or the caller would repeat it.
 func TestSameCodeWithAndWithoutData(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
+	w := newLocalTestHost(t, withRegisters)
 	w.deployAfterNoData()
-	o, key := w.other(persisttest.NewFiles()), make([]byte, CallerKeySize)
+	o, key := w.startOtherHost(persisttest.NewFiles()), make([]byte, CallerKeySize)
 	c := o.client("p", "v1")
 	none := Settings{Data: DataNone, Callers: []Caller{{Name: "a", Key: HashCallerKey(key), Functions: []string{"add", "fetch", "result"}}}}
 	if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 3, none); err != nil {
@@ -137,11 +137,11 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 		name, function string
 		later          bool
 	}{{"kv", "add", false}, {"fetch", "fetch", false}, {"another list of callers", "delete", false}, {"for later", "add", true}} {
-		m := wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
-		if err := w.deliver(c.Target, tc.function, m); err != nil {
+		m := wire.CallMessage{Session: wire.Session(w.host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: tc.later}
+		if err := w.deliverCall(c.Target, tc.function, m); err != nil {
 			t.Fatal(err)
 		}
-		if err := o.deliver(c.Target, tc.function, m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
+		if err := o.deliverCall(c.Target, tc.function, m); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
 			t.Errorf("%s: the caller of a call that has run is told: %v, want ErrUnknown", tc.name, err)
 		}
 		accepted = Invocation(m.Invocation)
@@ -152,11 +152,11 @@ func TestSameCodeWithAndWithoutData(t *testing.T) {
 
 	// No host with data runs a call that requires "data: none", so for such a call a final refusal is safe.
 	c.Target.Promise = DataNone
-	m := wire.CallMessage{Session: wire.Session(w.host.session()), Invocation: wire.NewInvocation(), Args: args("count")}
-	if err := w.deliver(c.Target, "add", m); !errors.Is(err, ErrPromise) {
+	m := wire.CallMessage{Session: wire.Session(w.host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count")}
+	if err := w.deliverCall(c.Target, "add", m); !errors.Is(err, ErrPromise) {
 		t.Errorf("with data: %v, want ErrPromise", err)
 	}
-	if err := o.deliver(c.Target, "add", m); !errors.Is(err, ErrRefused) {
+	if err := o.deliverCall(c.Target, "add", m); !errors.Is(err, ErrRefused) {
 		t.Errorf("without data: %v, want ErrRefused", err)
 	}
 }
@@ -176,10 +176,10 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var ahead atomic.Int64 // the machine's host sets the clock
 				s := newSite(t, 1, func(c *Config) { c.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } })
-				table := &unsteady{Table: s.cfg.Table}
+				table := &unreliableTable{Table: s.cfg.Table}
 				s.cfg.Table = table
-				s.join()
-				to := s.deploys("p", "v1", Settings{}).Target
+				s.addHost()
+				to := s.deployNext("p", "v1", Settings{}).Target
 				s.hosts[1].callAt("p", "v1", "echo")
 				time.Sleep(2 * site.Pulse)
 				deliver := func(host int, m wire.CallMessage) error {
@@ -194,11 +194,11 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 					synctest.Wait()
 					return err
 				}
-				first := wire.CallMessage{Session: wire.Session(s.hosts[1].host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
+				first := wire.CallMessage{Session: wire.Session(s.hosts[1].host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				s.mu.Lock()
 				s.cut["host-1"] = true
 				s.mu.Unlock()
-				table.away.Store(c.forgotten)
+				table.down.Store(c.forgotten)
 				if c.forgotten {
 					time.Sleep((site.MissedExpired + 2) * site.Pulse)
 				}
@@ -206,22 +206,22 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 					t.Fatalf("call for the session of an unreachable host: %v, want ErrStaleSession", err)
 				}
 				again := first
-				again.Session = wire.Session(s.host0().session())
+				again.Session = wire.Session(s.firstHost().currentSession())
 				if err := deliver(0, again); err != nil {
 					t.Fatal(err)
 				}
 				ahead.Store(int64(records.ResultsKept + time.Minute))
-				call(t, s.client("p", "v1"), "get", "count") // removes the expired result, which would reveal the duplicate
-				table.away.Store(false)
+				mustCall(t, s.client("p", "v1"), "get", "count") // removes the expired result, which would reveal the duplicate
+				table.down.Store(false)
 				time.Sleep(c.back)
 				if err := deliver(1, first); !errors.Is(err, ErrStaleSession) && !errors.Is(err, ErrBusy) {
 					t.Errorf("late delivery of the first request: %v, want ErrStaleSession or ErrBusy", err)
 				}
-				if got := call(t, s.client("p", "v1"), "get", "count"); got != `"x"` {
+				if got := mustCall(t, s.client("p", "v1"), "get", "count"); got != `"x"` {
 					t.Errorf(`one call has added %s, want "x"`, got)
 				}
 				time.Sleep(2 * site.Pulse)
-				next := wire.CallMessage{Session: wire.Session(s.hosts[1].host.session()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
+				next := wire.CallMessage{Session: wire.Session(s.hosts[1].host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				if err := deliver(1, next); err != nil {
 					t.Errorf("the next session: %v", err)
 				}

@@ -35,7 +35,7 @@ func upgradeBare(t testing.TB, c net.Conn) net.Conn {
 	return c
 }
 
-func (s *framesServer) dial(t *testing.T) net.Conn {
+func (s *framesServer) dialRaw(t *testing.T) net.Conn {
 	defer synctest.Wait()
 	return must(s.network.DialContext(t.Context(), "tcp", s.address))
 }
@@ -61,9 +61,9 @@ func TestSlowPeersInFramesEnd(t *testing.T) {
 		"another id":   {sent: exchange.AppendFrame(nil, kindCall, 2)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newHost(t)
+			h := newBareHost(t)
 			defer h.Close()
-			c, began := upgradeBare(t, serveInMemory(t, h.Handler(), httpserver.Server{}).dial(t)), time.Now()
+			c, began := upgradeBare(t, serveInMemory(t, h.Handler(), httpserver.Server{}).dialRaw(t)), time.Now()
 			_, _ = c.Write(tc.sent)
 			got, _ := io.ReadAll(c)
 			if took := time.Since(began); took.Truncate(time.Second) != tc.after || !strings.Contains(string(got), tc.says) || h.bodies.Used() != 0 {
@@ -76,7 +76,7 @@ func TestSlowPeersInFramesEnd(t *testing.T) {
 func TestHostDisconnectsCallerThatReadsNoFrames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		h, l := newHost(t), &pipeListener{conns: make(chan net.Conn), done: make(chan struct{})}
+		h, l := newBareHost(t), &pipeListener{conns: make(chan net.Conn), done: make(chan struct{})}
 		defer h.Close()
 		serveWithFrames(t, h.Handler(), l, httpserver.Server{})
 		ours, theirs := net.Pipe()
@@ -101,12 +101,12 @@ func TestFramesHaveAPlaceInTheRoom(t *testing.T) {
 		"bytes":       {httpserver.Server{Memory: 350 << 10}, halfFrame(1<<20, 1)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h := newHost(t)
+			h := newBareHost(t)
 			defer h.Close()
 			s := serveInMemory(t, h.Handler(), tc.limits)
 			var conns []net.Conn
 			for i := range 4 {
-				conns = append(conns, upgradeBare(t, s.dial(t)))
+				conns = append(conns, upgradeBare(t, s.dialRaw(t)))
 				_, _ = conns[i].Write(tc.sent)
 				synctest.Wait()
 			}
@@ -129,9 +129,9 @@ func FuzzHostInFrames(f *testing.F) {
 	f.Add([]byte{255, 255, 255, 255, kindCall, 0, 0, 0, 1})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		synctest.Test(t, func(t *testing.T) {
-			h := newHost(t)
+			h := newBareHost(t)
 			defer h.Close()
-			c := upgradeBare(t, serveInMemory(t, h.Handler(), httpserver.Server{}).dial(t))
+			c := upgradeBare(t, serveInMemory(t, h.Handler(), httpserver.Server{}).dialRaw(t))
 			_, _ = c.Write(raw)
 			for got := bytes.NewBuffer(must(io.ReadAll(c))); got.Len() > 0; {
 				kind, n, err := framing.ReadHead[uint8](got)
@@ -157,7 +157,7 @@ func FuzzHostInFrames(f *testing.F) {
 
 // BenchmarkFrames compares a call in frames with one over HTTP, for host and client together. The engine costs nothing.
 func BenchmarkFrames(b *testing.B) {
-	w := newLocalWorld(b)
+	w := newLocalTestHost(b)
 	w.deploy("p", "v1", 1)
 	s, framed, plain := serveOnLoopback(b, w.host), w.client("p", "v1"), w.client("p", "v1")
 	framed.Endpoint, framed.HTTP = "http://"+s.address, nil
@@ -191,7 +191,7 @@ func BenchmarkIdleConnections(b *testing.B) {
 	} {
 		b.Run(kind.name, func(b *testing.B) {
 			for b.Loop() {
-				s, conns := serveOnLoopback(b, newLocalWorld(b).host), make([]net.Conn, idle)
+				s, conns := serveOnLoopback(b, newLocalTestHost(b).host), make([]net.Conn, idle)
 				before := inUse()
 				for i := range conns {
 					conns[i] = must(net.Dial("tcp", s.address))

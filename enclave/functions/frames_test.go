@@ -77,8 +77,8 @@ type silentSocket struct {
 
 func (s silentSocket) SyscallConn() (syscall.RawConn, error) { return s.empty.SyscallConn() }
 
-// connect points a client at this in-memory server.
-func (s *framesServer) connect(t *testing.T, c *Client) *Client {
+// connectClient points a client at this in-memory server.
+func (s *framesServer) connectClient(t *testing.T, c *Client) *Client {
 	empty, other, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -92,18 +92,18 @@ func (s *framesServer) connect(t *testing.T, c *Client) *Client {
 	return c
 }
 
-// warm makes two calls, after which the client has upgraded a connection to frames.
-func warm(t *testing.T, c *Client) *Client {
+// warmUpFrames makes two calls, after which the client has upgraded a connection to frames.
+func warmUpFrames(t *testing.T, c *Client) *Client {
 	t.Helper()
 	for range 2 {
-		call(t, c, "echo")
+		mustCall(t, c, "echo")
 		synctest.Wait()
 	}
 	return c
 }
 
-// expect checks how many calls f makes in frames and over HTTP.
-func (s *framesServer) expect(t *testing.T, what string, framed, posted int64, f func()) {
+// expectCallCounts checks how many calls f makes in frames and over HTTP.
+func (s *framesServer) expectCallCounts(t *testing.T, what string, framed, posted int64, f func()) {
 	t.Helper()
 	synctest.Wait()
 	wasFramed, wasPosted := s.framed.Load(), s.posted.Load()
@@ -115,21 +115,21 @@ func (s *framesServer) expect(t *testing.T, what string, framed, posted int64, f
 }
 
 // inFrames runs a test in fake time, with a client whose next call goes in a frame.
-func inFrames(t *testing.T, test func(*testing.T, *world, *framesServer, *Client)) {
+func inFrames(t *testing.T, test func(*testing.T, *testHost, *framesServer, *Client)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		s := serveInMemory(t, w.host.Handler(), httpserver.Server{})
-		test(t, w, s, warm(t, s.connect(t, w.client("p", "v1"))))
+		test(t, w, s, warmUpFrames(t, s.connectClient(t, w.client("p", "v1"))))
 	})
 }
 
 func TestFramesCarryLargeBodies(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
 		large := strings.Repeat("x", 200_000)
-		s.expect(t, "a large call", 1, 0, func() {
-			if got := call(t, c, "echo", large); got != `["`+large+`"]` {
+		s.expectCallCounts(t, "a large call", 1, 0, func() {
+			if got := mustCall(t, c, "echo", large); got != `["`+large+`"]` {
 				t.Errorf("the result has %d bytes, want the 200000 bytes echoed", len(got))
 			}
 		})
@@ -137,26 +137,26 @@ func TestFramesCarryLargeBodies(t *testing.T) {
 			t.Fatalf("%d bytes of the body budget are still reserved, want 0", n)
 		}
 		defer w.host.bodies.Release(bodyBudgetBytes)
-		s.expect(t, "without room for bodies", 2, 0, func() {
-			call(t, c, "echo", "small")
+		s.expectCallCounts(t, "without room for bodies", 2, 0, func() {
+			mustCall(t, c, "echo", "small")
 			if _, err := c.Call(t.Context(), "echo", args(large)); !errors.Is(err, ErrBusy) {
 				t.Errorf("the large call: %v, want ErrBusy", err)
 			}
 		})
-		s.expect(t, "after a call that was not read to its end", 0, 1, func() { call(t, c, "echo") })
+		s.expectCallCounts(t, "after a call that was not read to its end", 0, 1, func() { mustCall(t, c, "echo") })
 	})
 }
 
 func TestFramesEndACallWhoseCallerHasLeft(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
-		s.expect(t, "a caller that waits", 2, 0, func() {
-			go func() { w.entered(); time.Sleep(time.Second); w.resume() }()
-			call(t, c, "wait")
-			call(t, c, "echo")
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+		s.expectCallCounts(t, "a caller that waits", 2, 0, func() {
+			go func() { w.awaitPausedCall(); time.Sleep(time.Second); w.resumeCall() }()
+			mustCall(t, c, "wait")
+			mustCall(t, c, "echo")
 		})
-		s.expect(t, "a caller that leaves", 1, 0, func() {
+		s.expectCallCounts(t, "a caller that leaves", 1, 0, func() {
 			ctx, leave := context.WithCancel(t.Context())
-			go func() { w.entered(); leave() }()
+			go func() { w.awaitPausedCall(); leave() }()
 			if _, err := c.Call(ctx, "wait", args()); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnknown) {
 				t.Errorf("cancelled call: %v, want context.Canceled and ErrUnknown", err)
 			}
@@ -169,9 +169,9 @@ func TestFramesEndACallWhoseCallerHasLeft(t *testing.T) {
 }
 
 func TestFramesKeepTheClientsTimeout(t *testing.T) {
-	inFrames(t, func(t *testing.T, _ *world, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, _ *testHost, s *framesServer, c *Client) {
 		c.HTTP.Timeout = time.Second
-		s.expect(t, "a slow call", 1, 0, func() {
+		s.expectCallCounts(t, "a slow call", 1, 0, func() {
 			began := time.Now()
 			_, err := c.Call(t.Context(), "wait", args())
 			if failed, ok := errors.AsType[*url.Error](err); !ok || !failed.Timeout() || !errors.Is(err, ErrUnknown) || time.Since(began) != time.Second {
@@ -182,53 +182,53 @@ func TestFramesKeepTheClientsTimeout(t *testing.T) {
 }
 
 func TestFramesFinishACallAtTheStop(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
 		go func() {
-			w.entered()
+			w.awaitPausedCall()
 			s.stop()
 			select {
 			case <-s.ended:
 				t.Error("the server has not waited for the call")
 			case <-time.After(time.Second):
 			}
-			w.resume()
+			w.resumeCall()
 		}()
-		s.expect(t, "the last call", 1, 0, func() { call(t, c, "wait") })
+		s.expectCallCounts(t, "the last call", 1, 0, func() { mustCall(t, c, "wait") })
 	})
 }
 
 // A load balancer can reroute HTTP requests, but not frames. So the client falls back to HTTP if the host is not ready, or may
 // have frozen since the last call.
 func TestCallsReturnToHTTP(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
-		echo := func() { call(t, c, "echo") }
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+		echo := func() { mustCall(t, c, "echo") }
 		time.Sleep(2 * time.Second)
-		s.expect(t, "after a rest", 0, 1, echo)
-		warm(t, c)
-		s.expect(t, "frequent calls", 1, 0, echo)
+		s.expectCallCounts(t, "after a rest", 0, 1, echo)
+		warmUpFrames(t, c)
+		s.expectCallCounts(t, "frequent calls", 1, 0, echo)
 
 		s.unready.Store(true)
 		ran := w.runner.ran.Load()
-		s.expect(t, "at a host that is not ready", 0, 1, echo)
+		s.expectCallCounts(t, "at a host that is not ready", 0, 1, echo)
 		if w.runner.ran.Load() != ran+1 {
 			t.Error("the call that fell back to HTTP did not run exactly once")
 		}
 		s.unready.Store(false)
 		time.Sleep(4 * time.Second)
-		warm(t, c)
-		s.expect(t, "when the host is ready again", 1, 0, echo)
+		warmUpFrames(t, c)
+		s.expectCallCounts(t, "when the host is ready again", 1, 0, echo)
 	})
 }
 
 func TestRareCallsAndCookiesStayOnHTTP(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
 		withLogin := w.client("p", "v1")
 		withLogin.Endpoint, withLogin.HTTP = c.Endpoint, &http.Client{Transport: c.HTTP.Transport, Jar: must(cookiejar.New(nil))}
-		s.expect(t, "with cookies", 0, 4, func() { warm(t, warm(t, withLogin)) })
-		s.expect(t, "rare calls", 0, 3, func() {
+		s.expectCallCounts(t, "with cookies", 0, 4, func() { warmUpFrames(t, warmUpFrames(t, withLogin)) })
+		s.expectCallCounts(t, "rare calls", 0, 3, func() {
 			for range 3 {
 				time.Sleep(3 * time.Second)
-				call(t, c, "echo")
+				mustCall(t, c, "echo")
 			}
 		})
 		if n := s.upgrades.Load(); n != 1 {
@@ -239,15 +239,15 @@ func TestRareCallsAndCookiesStayOnHTTP(t *testing.T) {
 
 // Released clients send POST only. They share sessions, data and the check for duplicates with clients in frames.
 func TestReleasedClientsCallBesideFrames(t *testing.T) {
-	inFrames(t, func(t *testing.T, w *world, s *framesServer, c *Client) {
-		released := s.connect(t, w.client("p", "v1"))
+	inFrames(t, func(t *testing.T, w *testHost, s *framesServer, c *Client) {
+		released := s.connectClient(t, w.client("p", "v1"))
 		released.HTTP.Transport = transport(released.HTTP.Transport.RoundTrip)
-		s.expect(t, "in turns", 3, 4, func() {
+		s.expectCallCounts(t, "in turns", 3, 4, func() {
 			for range 3 {
-				call(t, c, "add", "k")
-				call(t, released, "add", "k")
+				mustCall(t, c, "add", "k")
+				mustCall(t, released, "add", "k")
 			}
-			if got := call(t, released, "get", "k"); got != `"xxxxxx"` {
+			if got := mustCall(t, released, "get", "k"); got != `"xxxxxx"` {
 				t.Errorf(`the value is %s, want "xxxxxx"`, got)
 			}
 		})
@@ -268,7 +268,7 @@ func TestCallsStayOnHTTPWithoutAnUpgrade(t *testing.T) {
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newLocalWorld(t)
+			w := newLocalTestHost(t)
 			w.deploy("p", "v1", 1)
 			s := serveInMemory(t, http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 				if r.Header.Get("Upgrade") == "" {
@@ -277,11 +277,11 @@ func TestCallsStayOnHTTPWithoutAnUpgrade(t *testing.T) {
 					answer(w.host.Handler(), out, r)
 				}
 			}), httpserver.Server{})
-			c := s.connect(t, w.client("p", "v1"))
+			c := s.connectClient(t, w.client("p", "v1"))
 			const calls = 60
-			s.expect(t, name, 0, calls, func() {
+			s.expectCallCounts(t, name, 0, calls, func() {
 				for range calls {
-					call(t, c, "echo")
+					mustCall(t, c, "echo")
 					time.Sleep(time.Second)
 				}
 			})
@@ -297,7 +297,7 @@ func TestFramesAreRelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var relayed atomic.Int64
 		var lose atomic.Bool
-		hosts, client, _, other := oneAtOnce(t, func(c *Config) {
+		hosts, client, _, other := newSiteWithCallerLimit(t, func(c *Config) {
 			network := c.Peers
 			c.Peers = transport(func(r *http.Request) (*http.Response, error) {
 				resp, err := network.RoundTrip(r)
@@ -307,20 +307,20 @@ func TestFramesAreRelayed(t *testing.T) {
 				return resp, err
 			})
 		})
-		s := serveInMemory(t, hosts.host(other), httpserver.Server{})
-		c, large := warm(t, s.connect(t, client(other))), strings.Repeat("x", 200_000)
+		s := serveInMemory(t, hosts.handlerOf(other), httpserver.Server{})
+		c, large := warmUpFrames(t, s.connectClient(t, client(other))), strings.Repeat("x", 200_000)
 		relayed.Store(0)
-		s.expect(t, "at the other host", 4, 0, func() {
-			if got := call(t, c, "echo", large); got != `["`+large+`"]` {
+		s.expectCallCounts(t, "at the other host", 4, 0, func() {
+			if got := mustCall(t, c, "echo", large); got != `["`+large+`"]` {
 				t.Errorf("the result has %d bytes, want the 200000 bytes echoed", len(got))
 			}
 			lose.Store(true)
 			if _, err := c.Call(t.Context(), "echo", args()); !errors.Is(err, ErrUnknown) {
 				t.Errorf("the call whose answer is lost: %v, want ErrUnknown", err)
 			}
-			call(t, c, "echo")
+			mustCall(t, c, "echo")
 			ctx, leave := context.WithCancel(t.Context())
-			go func() { hosts.entered(); leave() }()
+			go func() { hosts.awaitPausedCall(); leave() }()
 			_, _ = c.Call(ctx, "wait", args())
 			time.Sleep(100 * time.Millisecond) // the owner ends this call too
 		})
@@ -334,22 +334,22 @@ func TestFramesAreRelayed(t *testing.T) {
 func TestFramesKeepTheLimitsOfACaller(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		hosts, client, owner, other := oneAtOnce(t)
+		hosts, client, owner, other := newSiteWithCallerLimit(t)
 		for _, at := range []int{owner, other} {
-			s := serveInMemory(t, hosts.host(at), httpserver.Server{})
-			c := warm(t, s.connect(t, client(at)))
+			s := serveInMemory(t, hosts.handlerOf(at), httpserver.Server{})
+			c := warmUpFrames(t, s.connectClient(t, client(at)))
 			go func() { _, _ = client(owner).Call(t.Context(), "sleep", args()) }()
-			hosts.entered()
-			s.expect(t, "beside a call over HTTP", 1, 0, func() { refused(t, c, CodeRate, "echo") })
-			hosts.resume()
-			s.expect(t, "before a call over HTTP", 1, 0, func() {
+			hosts.awaitPausedCall()
+			s.expectCallCounts(t, "beside a call over HTTP", 1, 0, func() { expectRefusal(t, c, CodeRate, "echo") })
+			hosts.resumeCall()
+			s.expectCallCounts(t, "before a call over HTTP", 1, 0, func() {
 				go func() { _, _ = c.Call(t.Context(), "sleep", args()) }()
-				hosts.entered()
-				refused(t, client(owner), CodeRate, "echo")
-				hosts.resume()
+				hosts.awaitPausedCall()
+				expectRefusal(t, client(owner), CodeRate, "echo")
+				hosts.resumeCall()
 			})
 			c.Target.Key = []byte(strings.Repeat("x", CallerKeySize))
-			s.expect(t, "with another key", 1, 0, func() { refused(t, c, CodeCaller, "echo") })
+			s.expectCallCounts(t, "with another key", 1, 0, func() { expectRefusal(t, c, CodeCaller, "echo") })
 		}
 	})
 }
@@ -357,9 +357,9 @@ func TestFramesKeepTheLimitsOfACaller(t *testing.T) {
 // awaitFrames makes calls on a real network until one goes in a frame.
 func (s *framesServer) awaitFrames(t testing.TB, c *Client) {
 	t.Helper()
-	for began := time.Now(); time.Since(began) < patience; {
+	for began := time.Now(); time.Since(began) < waitTimeout; {
 		posted := s.posted.Load()
-		call(t, c, "echo")
+		mustCall(t, c, "echo")
 		if s.posted.Load() == posted {
 			return
 		}
@@ -374,7 +374,7 @@ func serveOnLoopback(t testing.TB, h *Host) *framesServer {
 // Frames work through a proxy with TLS and HTTP/2, and calls succeed after the proxy silently closes idle upgraded connections.
 func TestFramesBehindAProxy(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	s, c := serveOnLoopback(t, w.host), w.client("p", "v1")
 	front := httptest.NewUnstartedServer(httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.address}))
@@ -392,7 +392,7 @@ func TestFramesBehindAProxy(t *testing.T) {
 		for len(upgraded) > 0 {
 			(<-upgraded).Close()
 		}
-		call(t, c, "echo")
+		mustCall(t, c, "echo")
 	}
 }
 
@@ -404,11 +404,11 @@ func TestScriptsInFramesStartClean(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := must(engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Code: engine.KeptCode()}))
 		t.Cleanup(func() { _ = e.Close(context.Background()) })
-		w := newLocalWorld(t, func(c *Config) { c.Runner = NewRunner(e) })
+		w := newLocalTestHost(t, func(c *Config) { c.Runner = NewRunner(e) })
 		w.deploy("p", code, 1)
 		s := serveInMemory(t, w.host.Handler(), httpserver.Server{})
-		c := warm(t, s.connect(t, w.client("p", code)))
-		s.expect(t, "calls of a script", 3, 0, func() {
+		c := warmUpFrames(t, s.connectClient(t, w.client("p", code)))
+		s.expectCallCounts(t, "calls of a script", 3, 0, func() {
 			for range 3 {
 				if res, err := c.Call(t.Context(), "echo", []byte("[]")); err != nil || string(res.Value) != "1" {
 					t.Errorf("the script's call counter = %s, %v, want 1", res.Value, err)

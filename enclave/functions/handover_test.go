@@ -16,121 +16,121 @@ const (
 	policyRuntime = "POLICY:91c0"
 )
 
-// bound holds the keys and rollback registers that a cluster has for one runtime constraint.
-type bound struct {
+// fakeBinding holds the keys and rollback registers that a cluster has for one runtime constraint.
+type fakeBinding struct {
 	runtime   string
 	keys      testKeys
 	registers map[ProjectID]persist.Register
 }
 
-func newBound(t testing.TB, runtime string, b byte) *bound {
-	return &bound{runtime, newKeys(t, b), map[ProjectID]persist.Register{}}
+func newFakeBinding(t testing.TB, runtime string, b byte) *fakeBinding {
+	return &fakeBinding{runtime, newKeys(t, b), map[ProjectID]persist.Register{}}
 }
 
-func (b *bound) register(id ProjectID) persist.Register {
+func (b *fakeBinding) registerFor(id ProjectID) persist.Register {
 	if b.registers[id] == nil {
 		b.registers[id] = new(persisttest.Register)
 	}
 	return b.registers[id]
 }
 
-func (b *bound) binding(fresh bool) Binding {
+func (b *fakeBinding) makeBinding(fresh bool) Binding {
 	is := Binding{Runtime: b.runtime, Keys: b.keys}
 	if fresh {
-		is.Registers = b.register
+		is.Registers = b.registerFor
 	}
 	return is
 }
 
-// estate is a function host whose keys are bound to its build, and which hands its projects over to a policy.
-type estate struct {
-	*world
-	fresh                 bool
-	build, policy, copied *bound
+// handoverFixture is a function host whose keys are bound to its build, and which hands its projects over to a policy.
+type handoverFixture struct {
+	*testHost
+	hasRegisters          bool
+	build, policy, copied *fakeBinding
 }
 
-func newEstate(t testing.TB, fresh bool) *estate {
-	e := &estate{fresh: fresh, build: newBound(t, buildRuntime, 'b'), policy: newBound(t, policyRuntime, 'p'), copied: newBound(t, "", 'c')}
-	e.world = newLocalWorld(t, func(c *Config) { e.configure(c, e.build) })
-	e.pin()
+func newHandoverFixture(t testing.TB, fresh bool) *handoverFixture {
+	e := &handoverFixture{hasRegisters: fresh, build: newFakeBinding(t, buildRuntime, 'b'), policy: newFakeBinding(t, policyRuntime, 'p'), copied: newFakeBinding(t, "", 'c')}
+	e.testHost = newLocalTestHost(t, func(c *Config) { e.configureHost(c, e.build) })
+	e.pinRuntime()
 	return e
 }
 
-func (e *estate) configure(c *Config, to *bound) {
-	is := to.binding(e.fresh)
-	c.Runtime, c.Keys, c.Registers, c.NoFreshnessUnsafe = is.Runtime, is.Keys, is.Registers, !e.fresh
+func (e *handoverFixture) configureHost(c *Config, to *fakeBinding) {
+	is := to.makeBinding(e.hasRegisters)
+	c.Runtime, c.Keys, c.Registers, c.NoFreshnessUnsafe = is.Runtime, is.Keys, is.Registers, !e.hasRegisters
 }
 
-func (e *estate) pin() {
+func (e *handoverFixture) pinRuntime() {
 	e.target.Runtime, e.target.RuntimeKey = e.cfg.Runtime, e.host.PublicKey()
 }
 
-// boots starts a host on the files, with the keys of a constraint.
-func (e *estate) boots(files *persisttest.Files, as *bound) {
+// restartAs starts a host on the files, with the keys of a constraint.
+func (e *handoverFixture) restartAs(files *persisttest.Files, as *fakeBinding) {
 	e.t.Helper()
 	if err := e.host.Close(); err != nil {
 		e.t.Fatal(err)
 	}
-	e.configure(&e.cfg, as)
+	e.configureHost(&e.cfg, as)
 	e.cfg.Files = files
-	e.start()
-	e.pin()
+	e.startHost()
+	e.pinRuntime()
 }
 
-// hands runs the handover on the files.
-func (e *estate) hands(files persist.Files) (moved, left int, err error) {
-	h := &Handover{Files: files, From: e.build.binding(e.fresh), To: e.policy.binding(e.fresh), Logger: slog.New(slog.DiscardHandler)}
-	if e.fresh {
-		h.Copied = e.copied.register
+// runHandover runs the handover on the files.
+func (e *handoverFixture) runHandover(files persist.Files) (moved, left int, err error) {
+	h := &Handover{Files: files, From: e.build.makeBinding(e.hasRegisters), To: e.policy.makeBinding(e.hasRegisters), Logger: slog.New(slog.DiscardHandler)}
+	if e.hasRegisters {
+		h.Copied = e.copied.registerFor
 	}
 	return h.Run(e.t.Context())
 }
 
-func (e *estate) files() *persisttest.Files { return e.cfg.Files.(*persisttest.Files) }
+func (e *handoverFixture) currentFiles() *persisttest.Files { return e.cfg.Files.(*persisttest.Files) }
 
 // A handover from a build to a policy preserves each project's data, keys, results, sequence number, schedules and log. With
 // rollback registers, the files from before the handover become unusable.
 func TestHandover(t *testing.T) {
 	t.Parallel()
 	for name, fresh := range map[string]bool{"with registers": true, "without": false} {
-		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { handsOver(t, fresh) }) })
+		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { checkHandover(t, fresh) }) })
 	}
 }
 
-func handsOver(t *testing.T, fresh bool) {
-	e := newEstate(t, fresh)
-	e.scheduled("v1", 1, Settings{Data: DataCode, Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["often"]`)}}})
+func checkHandover(t *testing.T, fresh bool) {
+	e := newHandoverFixture(t, fresh)
+	e.deployWithSettings("v1", 1, Settings{Data: DataCode, Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: []byte(`["often"]`)}}})
 	c := e.client("p", "v1")
-	call(t, c, "put", "k", "one")
-	codeKey := call(t, c, "codeKey")
+	mustCall(t, c, "put", "k", "one")
+	codeKey := mustCall(t, c, "codeKey")
 	e.deploy("q", "v1", 3)
-	call(t, e.client("q", "v1"), "put", "k", "two")
-	key := call(t, e.client("q", "v1"), "key")
+	mustCall(t, e.client("q", "v1"), "put", "k", "two")
+	key := mustCall(t, e.client("q", "v1"), "key")
 	e.deploy("gone", "v1", 1)
-	if _, err := e.owned().Delete(t.Context(), e.owner, "gone"); err != nil {
+	if _, err := e.ownerClient().Delete(t.Context(), e.owner, "gone"); err != nil {
 		t.Fatal(err)
 	}
-	job := start(t, c, "version")
+	job := startAsyncCall(t, c, "version")
 	synctest.Wait()
 	if err := e.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	old := e.files().Clone()
-	if moved, left, err := e.hands(e.files()); err != nil || left != 0 || moved < 2 {
+	old := e.currentFiles().Clone()
+	if moved, left, err := e.runHandover(e.currentFiles()); err != nil || left != 0 || moved < 2 {
 		t.Fatalf("handover: %d moved, %d left, %v, want at least 2 moved and 0 left", moved, left, err)
 	}
-	if moved, left, err := e.hands(e.files()); err != nil || moved+left != 0 {
+	if moved, left, err := e.runHandover(e.currentFiles()); err != nil || moved+left != 0 {
 		t.Errorf("second handover: %d moved, %d left, %v, want nothing to do", moved, left, err)
 	}
-	e.boots(e.files(), e.policy)
+	e.restartAs(e.currentFiles(), e.policy)
 	c = e.client("p", "v1")
-	if got := call(t, c, "get", "k"); got != `"one"` {
+	if got := mustCall(t, c, "get", "k"); got != `"one"` {
 		t.Errorf(`value after the handover = %s, want "one"`, got)
 	}
-	if got := call(t, c, "codeKey"); got != codeKey {
+	if got := mustCall(t, c, "codeKey"); got != codeKey {
 		t.Error("the code key changed in the handover")
 	}
-	if got := call(t, e.client("q", "v1"), "get", "k") + call(t, e.client("q", "v1"), "key"); got != `"two"`+key {
+	if got := mustCall(t, e.client("q", "v1"), "get", "k") + mustCall(t, e.client("q", "v1"), "key"); got != `"two"`+key {
 		t.Error("the other project has another key, or other data")
 	}
 	if res, err := c.Result(t.Context(), job); err != nil || string(res.Value) != `"v1"` {
@@ -140,12 +140,12 @@ func handsOver(t *testing.T, fresh bool) {
 		t.Errorf("deploy with a sequence number from before the handover: %v, want ErrStaleSequence", err)
 	}
 	e.deploy("q", "v2", 4)
-	e.boots(e.files(), e.policy)
-	if got := call(t, e.client("q", "v2"), "get", "k"); got != `"two"` {
+	e.restartAs(e.currentFiles(), e.policy)
+	if got := mustCall(t, e.client("q", "v2"), "get", "k"); got != `"two"` {
 		t.Errorf(`after a deployment for the policy: %s, want "two"`, got)
 	}
 	time.Sleep(time.Hour + time.Minute)
-	if got := call(t, e.client("p", "v1"), "get", "often"); got != `"x"` {
+	if got := mustCall(t, e.client("p", "v1"), "get", "often"); got != `"x"` {
 		t.Errorf(`schedule counter = %s, want "x"`, got)
 	}
 	entries, err := e.client("p", "v1").OwnerLog(t.Context(), e.owner, "p", 0)
@@ -158,18 +158,18 @@ func handsOver(t *testing.T, fresh bool) {
 
 	// The untrusted host tries the old files with the old build, with the policy, in a second handover, and with registers turned
 	// off.
-	e.boots(old.Clone(), e.build)
-	refused(t, e.client("p", "v1"), CodeStorage, "get", "k")
-	e.boots(old.Clone(), e.policy)
-	refused(t, e.client("p", "v1"), CodeStorage, "get", "k")
+	e.restartAs(old.Clone(), e.build)
+	expectRefusal(t, e.client("p", "v1"), CodeStorage, "get", "k")
+	e.restartAs(old.Clone(), e.policy)
+	expectRefusal(t, e.client("p", "v1"), CodeStorage, "get", "k")
 	again := old.Clone()
-	if moved, left, err := e.hands(again); err != nil || moved != 0 || left < 2 {
+	if moved, left, err := e.runHandover(again); err != nil || moved != 0 || left < 2 {
 		t.Errorf("handover of the old files: %d moved, %d left, %v, want all left", moved, left, err)
 	}
-	e.fresh = false
-	e.boots(old.Clone(), e.build)
-	refused(t, e.client("p", "v1"), CodeStorageRolledBack, "get", "k")
-	if moved, left, err := e.hands(old.Clone()); err != nil || moved != 0 || left < 2 {
+	e.hasRegisters = false
+	e.restartAs(old.Clone(), e.build)
+	expectRefusal(t, e.client("p", "v1"), CodeStorageRolledBack, "get", "k")
+	if moved, left, err := e.runHandover(old.Clone()); err != nil || moved != 0 || left < 2 {
 		t.Errorf("handover of the old files without registers: %d moved, %d left, %v, want all left", moved, left, err)
 	}
 }
@@ -177,19 +177,19 @@ func handsOver(t *testing.T, fresh bool) {
 // TestOldBuildCannotWriteAfterHandover: the old build runs on a copy of the files while another process hands them over. It cannot write any more.
 func TestOldBuildCannotWriteAfterHandover(t *testing.T) {
 	t.Parallel()
-	e := newEstate(t, true)
+	e := newHandoverFixture(t, true)
 	e.deploy("p", "v1", 1)
 	c := e.client("p", "v1")
-	call(t, c, "put", "k", "one")
-	files := e.files().Clone()
-	if moved, left, err := e.hands(files); err != nil || moved != 1 || left != 0 {
+	mustCall(t, c, "put", "k", "one")
+	files := e.currentFiles().Clone()
+	if moved, left, err := e.runHandover(files); err != nil || moved != 1 || left != 0 {
 		t.Fatalf("handover: %d moved, %d left, %v, want 1 moved and 0 left", moved, left, err)
 	}
 	if res, err := c.Call(t.Context(), "put", args("k", "fork")); err == nil {
 		t.Errorf("put on the old build returned %s, want an error", res.Value)
 	}
-	e.boots(files, e.policy)
-	if got := call(t, e.client("p", "v1"), "get", "k"); got != `"one"` {
+	e.restartAs(files, e.policy)
+	if got := mustCall(t, e.client("p", "v1"), "get", "k"); got != `"one"` {
 		t.Errorf(`value after the handover = %s, want "one"`, got)
 	}
 }
@@ -203,7 +203,7 @@ func TestHandoverStopsAnywhere(t *testing.T) {
 			stops, halves := 0, 0
 			for stopped := true; stopped; stops++ {
 				var half bool
-				stopped, half = stopAt(t, fresh, stops+1)
+				stopped, half = interruptHandoverAt(t, fresh, stops+1)
 				if half {
 					halves++
 				}
@@ -215,23 +215,23 @@ func TestHandoverStopsAnywhere(t *testing.T) {
 	}
 }
 
-// stopAt crashes a handover at the nth disk write, and then resumes it. It reports whether the handover reached that write, and
+// interruptHandoverAt crashes a handover at the nth disk write, and then resumes it. It reports whether the handover reached that write, and
 // whether the crash left an unconfirmed copy.
-func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
-	e := newEstate(t, fresh)
+func interruptHandoverAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
+	e := newHandoverFixture(t, fresh)
 	e.deploy("p", "v1", 1)
-	call(t, e.client("p", "v1"), "put", "k", "one")
+	mustCall(t, e.client("p", "v1"), "put", "k", "one")
 	if err := e.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	id := e.project("p")
+	id := e.projectID("p")
 	store := storeName(id) + ".a"
-	files := e.files().Clone()
+	files := e.currentFiles().Clone()
 	files.FailAt(n, true)
-	_, left, err := e.hands(files)
+	_, left, err := e.runHandover(files)
 	stopped = left > 0 || err != nil
 	disk := files.Crash(func(n int) int { return n - 1 })
-	version, _, err := e.copied.register(id).Read(t.Context())
+	version, _, err := e.copied.registerFor(id).Read(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -240,17 +240,17 @@ func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
 		// The untrusted host passes the unconfirmed copy off as the project's store.
 		forged := disk.Clone()
 		forged.Set(store, copied)
-		e.boots(forged, e.policy)
+		e.restartAs(forged, e.policy)
 		res, err := e.client("p", "v1").Call(t.Context(), "get", args("k"))
 		if err == nil && (fresh || string(res.Value) != `"one"`) {
 			t.Errorf("change %d: a copy that nobody has confirmed answers %s", n, res.Value)
 		}
 	}
-	if _, left, err := e.hands(disk); left != 0 || err != nil {
+	if _, left, err := e.runHandover(disk); left != 0 || err != nil {
 		t.Fatalf("after a stop at change %d: %d left, %v", n, left, err)
 	}
-	e.boots(disk, e.policy)
-	if got := call(t, e.client("p", "v1"), "get", "k"); got != `"one"` {
+	e.restartAs(disk, e.policy)
+	if got := mustCall(t, e.client("p", "v1"), "get", "k"); got != `"one"` {
 		t.Errorf(`after a stop at change %d: %s, want "one"`, n, got)
 	}
 	return stopped, half
@@ -259,21 +259,21 @@ func stopAt(t *testing.T, fresh bool, n int) (stopped, half bool) {
 // A project that has a register is never served by a host without registers.
 func TestHandedProjectKeepsItsRegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEstate(t, true)
+		e := newHandoverFixture(t, true)
 		e.deploy("p", "v1", 1)
-		call(t, e.client("p", "v1"), "put", "tries left", "3")
+		mustCall(t, e.client("p", "v1"), "put", "tries left", "3")
 		if err := e.host.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if moved, _, err := e.hands(e.files()); err != nil || moved != 1 {
+		if moved, _, err := e.runHandover(e.currentFiles()); err != nil || moved != 1 {
 			t.Fatalf("handover: %d moved, %v, want 1", moved, err)
 		}
-		kept := e.files().Clone()
-		e.boots(e.files(), e.policy)
-		call(t, e.client("p", "v1"), "put", "tries left", "0")
+		kept := e.currentFiles().Clone()
+		e.restartAs(e.currentFiles(), e.policy)
+		mustCall(t, e.client("p", "v1"), "put", "tries left", "0")
 
-		e.fresh = false // no_freshness_unsafe
-		e.boots(kept, e.policy)
+		e.hasRegisters = false // no_freshness_unsafe
+		e.restartAs(kept, e.policy)
 		if got, err := e.client("p", "v1").Call(t.Context(), "get", args("tries left")); err == nil {
 			t.Errorf("a host without registers served the rolled-back value %s, want an error", got.Value)
 		}
@@ -284,15 +284,15 @@ func TestHandedProjectKeepsItsRegister(t *testing.T) {
 // project without data.
 func TestOpenCopyOfAProjectThatHasMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		kept := newLocalWorld(t, withRegisters)
+		kept := newLocalTestHost(t, withRegisters)
 		kept.deploy("p", "v1", 1)
-		call(t, kept.client("p", "v1"), "put", "mallory", "allowed")
+		mustCall(t, kept.client("p", "v1"), "put", "mallory", "allowed")
 
 		cfg := kept.cfg
 		cfg.Files, cfg.Table, cfg.Address = cfg.Files.(*persisttest.Files).Clone(), new(persisttest.Table), "http://host-0"
-		moved := &world{t: t, cfg: cfg, runner: kept.runner, owner: kept.owner, target: kept.target}
-		moved.start()
-		call(t, moved.client("p", "v1"), "put", "mallory", "revoked")
+		moved := &testHost{t: t, cfg: cfg, runner: kept.runner, owner: kept.owner, target: kept.target}
+		moved.startHost()
+		mustCall(t, moved.client("p", "v1"), "put", "mallory", "revoked")
 		moved.deploy("p", "v2", 2)
 
 		time.Sleep(time.Hour)

@@ -14,26 +14,26 @@ import (
 // For a project with "data: none", functions keep the same project key on every host after a handover.
 func TestHandoverKeepsTheKeyOfASecondHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEstate(t, true)
+		e := newHandoverFixture(t, true)
 		files := persisttest.NewFiles()
-		second := e.other(files)
+		second := e.startOtherHost(files)
 		var key string
-		for _, host := range []*world{e.world, second} {
-			c, err := host.lone("v1", 1)
+		for _, host := range []*testHost{e.testHost, second} {
+			c, err := host.deployWithoutData("v1", 1)
 			if err != nil {
 				t.Fatal(err)
 			}
-			key = call(t, c, "key")
+			key = mustCall(t, c, "key")
 			if err := host.host.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		for i, files := range []*persisttest.Files{e.files(), files} {
-			if moved, _, err := e.hands(files); err != nil || moved != 1 {
+		for i, files := range []*persisttest.Files{e.currentFiles(), files} {
+			if moved, _, err := e.runHandover(files); err != nil || moved != 1 {
 				t.Fatalf("handover: %d moved, %v, want 1", moved, err)
 			}
-			e.boots(files, e.policy)
-			if call(t, e.client("p", "v1"), "key") != key {
+			e.restartAs(files, e.policy)
+			if mustCall(t, e.client("p", "v1"), "key") != key {
 				t.Errorf("at host %d, functions have another project key than before", i+1)
 			}
 		}
@@ -43,24 +43,24 @@ func TestHandoverKeepsTheKeyOfASecondHost(t *testing.T) {
 // A project without data was deleted on one host. A handover on another host must not make its code run again.
 func TestHandoverBringsNoDeletedCodeBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEstate(t, true)
-		second := e.other(persisttest.NewFiles())
-		for _, host := range []*world{e.world, second} {
-			if _, err := host.lone("v1", 1); err != nil {
+		e := newHandoverFixture(t, true)
+		second := e.startOtherHost(persisttest.NewFiles())
+		for _, host := range []*testHost{e.testHost, second} {
+			if _, err := host.deployWithoutData("v1", 1); err != nil {
 				t.Fatal(err)
 			}
 		}
-		key := call(t, e.client("p", "v1"), "key")
-		second.deletes("p")
-		e.reboot(t)
-		refused(t, e.client("p", "v1"), CodeElsewhere, "key")
+		key := mustCall(t, e.client("p", "v1"), "key")
+		second.deleteProject("p")
+		e.restartLocal(t)
+		expectRefusal(t, e.client("p", "v1"), CodeElsewhere, "key")
 		if err := e.host.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := e.hands(e.files()); err != nil {
+		if _, _, err := e.runHandover(e.currentFiles()); err != nil {
 			t.Fatal(err)
 		}
-		e.boots(e.files(), e.policy)
+		e.restartAs(e.currentFiles(), e.policy)
 		if got, err := e.client("p", "v1").Call(t.Context(), "key", args()); err == nil {
 			t.Errorf("deleted code runs again; it has the project's key: %v", string(got.Value) == key)
 		}
@@ -93,22 +93,22 @@ func (r *recoveredRegister) Prove(_ context.Context, receipt []byte) error {
 // No Host opens the project before a handover, so the handover must confirm the common register itself.
 func TestHandoverWithoutDataAfterARecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e, common := newEstate(t, true), new(recoveredRegister)
-		e.build.registers[ProjectID(lastdeploy.ID(wire.ProjectID(e.project("p"))))] = common
-		c, err := e.lone("v1", 1)
+		e, common := newHandoverFixture(t, true), new(recoveredRegister)
+		e.build.registers[ProjectID(lastdeploy.ID(wire.ProjectID(e.projectID("p"))))] = common
+		c, err := e.deployWithoutData("v1", 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		key := call(t, c, "key")
+		key := mustCall(t, c, "key")
 		if err := e.host.Close(); err != nil {
 			t.Fatal(err)
 		}
 		common.unconfirmed = true
-		if moved, left, err := e.hands(e.files()); err != nil || moved != 1 {
+		if moved, left, err := e.runHandover(e.currentFiles()); err != nil || moved != 1 {
 			t.Fatalf("handover: %d moved, %d left, %v, want 1 moved", moved, left, err)
 		}
-		e.boots(e.files(), e.policy)
-		if call(t, e.client("p", "v1"), "key") != key {
+		e.restartAs(e.currentFiles(), e.policy)
+		if mustCall(t, e.client("p", "v1"), "key") != key {
 			t.Error("functions have another project key than before")
 		}
 	})

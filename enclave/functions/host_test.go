@@ -23,32 +23,32 @@ import (
 
 func TestLifeOfAProject(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	refused(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
+	w := newTestHost(t)
+	expectRefusal(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	if got := call(t, c, "echo", "a", "b"); got != `["a","b"]` {
+	if got := mustCall(t, c, "echo", "a", "b"); got != `["a","b"]` {
 		t.Fatalf(`echo: %s, want ["a","b"]`, got)
 	}
-	call(t, c, "put", "k", "value")
+	mustCall(t, c, "put", "k", "value")
 	w.deploy("p", "v2", 7) // another version keeps the data
-	refused(t, c, CodeHashMismatch, "get", "k")
+	expectRefusal(t, c, CodeHashMismatch, "get", "k")
 	c = w.client("p", "v2")
-	if got := call(t, c, "get", "k"); got != `"value"` {
+	if got := mustCall(t, c, "get", "k"); got != `"value"` {
 		t.Fatalf(`after an upgrade: %s, want "value"`, got)
 	}
-	key := call(t, c, "key")
+	key := mustCall(t, c, "key")
 	// Another machine: a copy of the files, the same keys, nothing else.
 	w.cfg.Files = w.cfg.Files.(*persisttest.Files).Clone()
 	w.restart()
 	c = w.client("p", "v2")
-	if got := call(t, c, "get", "k"); got != `"value"` {
+	if got := mustCall(t, c, "get", "k"); got != `"value"` {
 		t.Fatalf(`on the other machine: %s, want "value"`, got)
 	}
-	if got := call(t, c, "key"); got != key {
+	if got := mustCall(t, c, "key"); got != key {
 		t.Fatal("the project's key did not move with it")
 	}
-	if got := call(t, c, "version"); got != `"v2"` {
+	if got := mustCall(t, c, "version"); got != `"v2"` {
 		t.Fatalf(`version: %s, want "v2"`, got)
 	}
 	w.restart()
@@ -59,26 +59,26 @@ func TestLifeOfAProject(t *testing.T) {
 
 func TestProjectsAreApart(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "same code", 1)
 	w.deploy("q", "same code", 1)
 	p, q := w.client("p", "same code"), w.client("q", "same code")
-	call(t, p, "put", "k", "p's")
-	if got := call(t, q, "get", "k"); got != "null" {
+	mustCall(t, p, "put", "k", "p's")
+	if got := mustCall(t, q, "get", "k"); got != "null" {
 		t.Fatalf("q reads p's data: %s", got)
 	}
-	if call(t, p, "key") == call(t, q, "key") {
+	if mustCall(t, p, "key") == mustCall(t, q, "key") {
 		t.Fatal("two projects share a key")
 	}
 	for _, k := range []string{"a/1", "a/2", "a/3", "b"} {
-		call(t, p, "put", k, "")
+		mustCall(t, p, "put", k, "")
 	}
-	if got := call(t, p, "list", "a/"); got != `["a/1","a/2"]` {
+	if got := mustCall(t, p, "list", "a/"); got != `["a/1","a/2"]` {
 		t.Fatalf(`list: %s, want ["a/1","a/2"]`, got)
 	}
 	// The host's own records are out of the functions' reach.
 	for _, k := range []string{records.KeyDeployment, records.KeyCode, "../" + records.KeyCode} {
-		if got := call(t, p, "get", k); got != "null" {
+		if got := mustCall(t, p, "get", k); got != "null" {
 			t.Fatalf("kv reads the record %s", k)
 		}
 	}
@@ -86,30 +86,30 @@ func TestProjectsAreApart(t *testing.T) {
 
 func TestFailedCallsLeaveNothing(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
+	w := newTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	e := refused(t, c, CodeScript, "putThenThrow", "k", "v")
+	e := expectRefusal(t, c, CodeScript, "putThenThrow", "k", "v")
 	if e.Name != "Error" || e.Message != "secret text" || e.Stack != "at f" || len(e.Logs) != 1 {
 		t.Errorf("the caller does not get the error: %+v", e)
 	}
 	if n := w.runner.ran.Load(); n != 1 {
 		t.Errorf("a call that failed ran %d times, want 1", n)
 	}
-	refused(t, c, CodeStorageFull, "putAndSwallow", "k", "v")
-	refused(t, c, CodeStorageFull, "put", "k", strings.Repeat("v", 30_000))
-	refused(t, c, CodeFunctionNotFound, "missing")
+	expectRefusal(t, c, CodeStorageFull, "putAndSwallow", "k", "v")
+	expectRefusal(t, c, CodeStorageFull, "put", "k", strings.Repeat("v", 30_000))
+	expectRefusal(t, c, CodeFunctionNotFound, "missing")
 	if _, err := c.Call(t.Context(), "echo", []byte("{}")); !errors.Is(err, engine.ErrArguments) {
 		t.Errorf("bad arguments: %v, want ErrArguments", err)
 	}
-	if got := call(t, c, "get", "k"); got != "null" {
+	if got := mustCall(t, c, "get", "k"); got != "null" {
 		t.Fatalf("a failed call left %s, want null", got)
 	}
 }
 
 func TestConcurrentCallsSerialise(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	const callers, rounds = 8, 12
 	var wg sync.WaitGroup
@@ -124,7 +124,7 @@ func TestConcurrentCallsSerialise(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if got := call(t, w.client("p", "v1"), "get", "n"); got != `"`+strings.Repeat("x", callers*rounds)+`"` {
+	if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"`+strings.Repeat("x", callers*rounds)+`"` {
 		t.Fatalf("lost updates: %d of %d", len(got)-2, callers*rounds)
 	}
 }
@@ -132,23 +132,23 @@ func TestConcurrentCallsSerialise(t *testing.T) {
 // A call of the old code that first touches kv after a new deployment is refused, and stores nothing.
 func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	done := make(chan error)
 	go func() {
 		_, err := w.client("p", "v1").Call(t.Context(), "wait", args())
 		done <- err
 	}()
-	w.entered()
+	w.awaitPausedCall()
 	w.deploy("p", "v2", 2)
 	if n := w.runner.open.Load(); n != 2 {
 		t.Errorf("%d programs are open while an old call runs, want 2", n)
 	}
-	w.resume()
+	w.resumeCall()
 	if err := <-done; !errors.Is(err, ErrCodeHashMismatch) {
 		t.Fatalf("the old call: %v, want ErrCodeHashMismatch", err)
 	}
-	if got := call(t, w.client("p", "v2"), "get", "late"); got != "null" {
+	if got := mustCall(t, w.client("p", "v2"), "get", "late"); got != "null" {
 		t.Fatalf("old code wrote %s, want null", got)
 	}
 	if n := w.runner.open.Load(); n != 1 {
@@ -159,17 +159,17 @@ func TestOldCodeDoesNotWriteIntoNewData(t *testing.T) {
 func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newTestHost(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	call(t, c, "put", "k", "1")
+	mustCall(t, c, "put", "k", "1")
 	files.FailAt(2, false) // the fsync of the commit: its outcome is unknown
-	refused(t, c, CodeStorage, "put", "k", "2")
+	expectRefusal(t, c, CodeStorage, "put", "k", "2")
 	files.FailAt(0, false)
-	if got := call(t, c, "get", "k"); got != `"1"` && got != `"2"` {
+	if got := mustCall(t, c, "get", "k"); got != `"1"` && got != `"2"` {
 		t.Fatalf(`after reopening: %s, want "1" or "2"`, got)
 	}
-	call(t, c, "put", "k", "3")
+	mustCall(t, c, "put", "k", "3")
 	files.FailAt(2, false)
 	if _, err := c.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrStorage) {
 		t.Fatalf("a deployment on a failing store: %v, want ErrStorage", err)
@@ -189,16 +189,16 @@ func TestStoreFailureIsReportedAndTemporary(t *testing.T) {
 func TestRegistersRevealAnOldStore(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	registers := map[ProjectID]*acceptor{}
+	registers := map[ProjectID]*advisingRegister{}
 	var mu sync.Mutex
 	var log bytes.Buffer
-	w := newWorld(t, func(c *Config) {
+	w := newTestHost(t, func(c *Config) {
 		c.Files, c.NoFreshnessUnsafe, c.Logger = files, false, slog.New(slog.NewTextHandler(&log, nil))
 		c.Registers = func(id ProjectID) persist.Register {
 			mu.Lock()
 			defer mu.Unlock()
 			if registers[id] == nil {
-				registers[id] = new(acceptor)
+				registers[id] = new(advisingRegister)
 			}
 			return registers[id]
 		}
@@ -209,7 +209,7 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	w.cfg.Files = old
 	w.restart()
 	const advice = "ask for state "
-	if got := refused(t, w.client("p", "v1"), CodeStorageRolledBack, "echo"); !strings.Contains(got.Message, advice) {
+	if got := expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "echo"); !strings.Contains(got.Message, advice) {
 		t.Errorf("the caller is not told who can accept the state: %v", got)
 	}
 	// An empty disk and the old deployment again do not start over either.
@@ -225,41 +225,43 @@ func TestRegistersRevealAnOldStore(t *testing.T) {
 	w.restart()
 	strict := w.client("p", "v2")
 	strict.Target.Registered = true
-	call(t, strict, "echo")
+	mustCall(t, strict, "echo")
 	// The untrusted host can turn registers off, but a store that has a register does not open without it.
 	w.cfg.Registers, w.cfg.NoFreshnessUnsafe = nil, true
 	for _, f := range []*persisttest.Files{files, old} {
 		w.cfg.Files = f
 		w.restart()
-		refused(t, w.client("p", "v2"), CodeStorageRolledBack, "echo")
+		expectRefusal(t, w.client("p", "v2"), CodeStorageRolledBack, "echo")
 	}
 	// Callers can refuse a store that never had a register.
 	w.cfg.Files = persisttest.NewFiles()
 	w.restart()
 	w.deploy("p", "v2", 1)
-	call(t, w.client("p", "v2"), "echo")
+	mustCall(t, w.client("p", "v2"), "echo")
 	strict = w.client("p", "v2")
 	strict.Target.Registered = true
-	refused(t, strict, CodePromise, "echo")
+	expectRefusal(t, strict, CodePromise, "echo")
 }
 
-// acceptor is a rollback register that gives advice on how to accept an old state.
-type acceptor struct{ persisttest.Register }
+// advisingRegister is a rollback register that gives advice on how to accept an old state.
+type advisingRegister struct{ persisttest.Register }
 
-func (*acceptor) HowToAccept(state [32]byte) string { return fmt.Sprintf("ask for state %x", state) }
+func (*advisingRegister) HowToAccept(state [32]byte) string {
+	return fmt.Sprintf("ask for state %x", state)
+}
 
 func TestIdleProjectsAreClosed(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, func(c *Config) { c.MaxOpen = 2 })
+	w := newTestHost(t, func(c *Config) { c.MaxOpen = 2 })
 	for i := range 4 {
 		w.deploy(fmt.Sprint("p", i), "v1", 1)
-		call(t, w.client(fmt.Sprint("p", i), "v1"), "put", "k", fmt.Sprint(i))
+		mustCall(t, w.client(fmt.Sprint("p", i), "v1"), "put", "k", fmt.Sprint(i))
 	}
 	if n := w.runner.open.Load(); n != 2 {
 		t.Errorf("%d programs are open, want 2", n)
 	}
 	for i := range 4 {
-		if got := call(t, w.client(fmt.Sprint("p", i), "v1"), "get", "k"); got != fmt.Sprintf(`"%d"`, i) {
+		if got := mustCall(t, w.client(fmt.Sprint("p", i), "v1"), "get", "k"); got != fmt.Sprintf(`"%d"`, i) {
 			t.Errorf("project %d: %s, want its own number", i, got)
 		}
 	}
@@ -267,10 +269,10 @@ func TestIdleProjectsAreClosed(t *testing.T) {
 
 func TestUnknownProjectsCostNoKey(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	asked := w.cfg.Keys.(testKeys).asked
 	before := asked.Load()
-	refused(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
 	if asked.Load() != before {
 		t.Error("the key service was asked for a project that is not there")
 	}
@@ -283,7 +285,7 @@ func TestUnknownProjectsCostNoKey(t *testing.T) {
 func TestAFailedCreationIsNoProject(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newTestHost(t, func(c *Config) { c.Files = files })
 	files.FailAt(1, true)
 	if err := w.tryDeploy(w.owner, "p", "v1", 1); !errors.Is(err, ErrStorage) {
 		t.Fatalf("a deployment on a broken disk: %v, want ErrStorage", err)
@@ -291,7 +293,7 @@ func TestAFailedCreationIsNoProject(t *testing.T) {
 	files.FailAt(0, false)
 	asked := w.cfg.Keys.(testKeys).asked
 	before := asked.Load()
-	refused(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
 	if asked.Load() != before {
 		t.Error("the key service was asked for a project that is not there")
 	}
@@ -302,7 +304,7 @@ func TestAFailedCreationIsNoProject(t *testing.T) {
 func TestCallsEndWithTheirContext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		for name, end := range map[string]func(context.Context) (context.Context, context.CancelFunc){
 			"left": context.WithCancel,
@@ -316,7 +318,7 @@ func TestCallsEndWithTheirContext(t *testing.T) {
 				_, err := w.client("p", "v1").Call(ctx, "wait", args())
 				done <- err
 			}()
-			w.entered()
+			w.awaitPausedCall()
 			if name == "left" {
 				cancel()
 			}
@@ -332,13 +334,13 @@ func TestTheLogTellsTheHostLittle(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
 	var level slog.LevelVar
-	w := newWorld(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: &level})) })
+	w := newTestHost(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: &level})) })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	call(t, c, "echo", "no line above debug")
+	mustCall(t, c, "echo", "no line above debug")
 	level.Set(slog.LevelDebug)
-	call(t, c, "echo", "secret argument")
-	refused(t, c, CodeScript, "putThenThrow", "secret key", "secret value")
+	mustCall(t, c, "echo", "secret argument")
+	expectRefusal(t, c, CodeScript, "putThenThrow", "secret key", "secret value")
 	w.server.Close()
 	text := log.String()
 	if !strings.Contains(text, w.target.Project.String()) || strings.Count(text, "msg=call") != 2 {
@@ -354,7 +356,7 @@ func TestTheLogTellsTheHostLittle(t *testing.T) {
 // A session accepts each invocation once, and uses bounded memory.
 func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 	t.Parallel()
-	s := site.NewSessions(newLocalWorld(t).host.keys, 8)
+	s := site.NewSessions(newLocalTestHost(t).host.keys, 8)
 	use := func(session wire.Session, from, to byte, want wire.Code) {
 		t.Helper()
 		for i := from; i < to; i++ {
@@ -379,7 +381,7 @@ func TestSessionsAcceptEachInvocationOnce(t *testing.T) {
 
 func TestConfigDenies(t *testing.T) {
 	t.Parallel()
-	good := newWorld(t).cfg
+	good := newTestHost(t).cfg
 	for name, change := range map[string]func(*Config){
 		"zero":            func(c *Config) { *c = Config{} },
 		"no keys":         func(c *Config) { c.Keys = nil },

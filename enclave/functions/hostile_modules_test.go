@@ -115,7 +115,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	for i := range codes {
 		m := kinds[i%len(kinds)]
 		m.Globals = []string{"\x7f\x00\x41" + wasmtest.U(i) + "\x0b"} // so that no two share their code
-		codes[i] = packed(m.Bytes(), 1)
+		codes[i] = gzipCode(m.Bytes(), 1)
 	}
 	debug.FreeOSMemory()
 	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil { // resets the peak
@@ -124,7 +124,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	before, budget, largest := residentMiB(t, "VmRSS"), engine.NewBudget(hostBudget), Limits{Snapshot: 24 << 20}
 	e := must(engine.New(t.Context(), engine.Config{Mode: mode, Budget: budget, Limits: largest.Engine(), Code: engine.KeptCode()}))
 	defer e.Close(context.Background())
-	w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget, c.Largest = NewRunner(e), budget, largest })
+	w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget, c.Largest = NewRunner(e), budget, largest })
 
 	attack, stop := context.WithCancel(t.Context())
 	var attackers, honest sync.WaitGroup
@@ -141,7 +141,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 	}
 	for _, code := range codes {
 		owner := *w
-		owner.owner = ownerKey(t)
+		owner.owner = newOwnerKey(t)
 		c := owner.client("p", string(code))
 		attackers.Go(func() {
 			_, err := c.Deploy(attack, owner.owner, "p", code, 1)
@@ -178,7 +178,7 @@ func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasm
 
 // longestDeployment deploys new code every second until end, retrying after "busy" and timeouts. It returns the longest time that
 // one deployment took.
-func longestDeployment(t *testing.T, w *world, project string, end time.Time, codeOf func(int) string) (longest time.Duration) {
+func longestDeployment(t *testing.T, w *testHost, project string, end time.Time, codeOf func(int) string) (longest time.Duration) {
 	for n := 1; time.Now().Before(end); n++ {
 		time.Sleep(time.Second)
 		for began, code := time.Now(), codeOf(n); ; time.Sleep(100 * time.Millisecond) {

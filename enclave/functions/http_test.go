@@ -9,7 +9,7 @@ import (
 // HEAD works wherever GET does, and a 405 response lists the allowed methods.
 func TestMethods(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	for _, tt := range []struct {
 		method, path string
 		status       int

@@ -18,8 +18,8 @@ func imageName(id ProjectID) string  { return catalog.ImageFile(wire.ProjectID(i
 func entryName(id ProjectID) string  { return catalog.EntryFile(wire.ProjectID(id)) }
 func branchName(id ProjectID) string { return catalog.BranchFile(wire.ProjectID(id)) }
 
-// session returns this Host's own current session, never that of a peer.
-func (h *Host) session() Session { return Session(h.local.Sessions.Current()) }
+// currentSession returns this Host's own current session, never that of a peer.
+func (h *Host) currentSession() Session { return Session(h.local.Sessions.Current()) }
 
 // reacher is implemented by the engine.Host of a call. Reach prepares the transaction for a fetch, so fake functions call it to
 // simulate one.
@@ -27,10 +27,10 @@ type reacher interface {
 	Reach(context.Context) error
 }
 
-// openBehind opens a project's store without going through the Host, as another release would. The files must not be in use.
-func (w *world) openBehind(name string, files persist.Files) *persist.Map {
+// openStoreDirectly opens a project's store without going through the Host, as another release would. The files must not be in use.
+func (w *testHost) openStoreDirectly(name string, files persist.Files) *persist.Map {
 	w.t.Helper()
-	id := wire.ProjectID(w.project(name))
+	id := wire.ProjectID(w.projectID(name))
 	at, _ := w.host.pool.SiteOf(id)
 	named, err := at.Locate(w.t.Context(), id, catalog.MustExist)
 	if err != nil {
@@ -46,12 +46,12 @@ func (w *world) openBehind(name string, files persist.Files) *persist.Map {
 	return store
 }
 
-// edit changes a project's store without going through the Host. A host with files closes its idle projects first.
-func (w *world) edit(name string, f func(*persist.Tx) error) {
+// editStore changes a project's store without going through the Host. A host with files closes its idle projects first.
+func (w *testHost) editStore(name string, f func(*persist.Tx) error) {
 	w.t.Helper()
 	for w.host.shared.Load() == nil && w.host.pool.Evict() {
 	}
-	store := w.openBehind(name, w.cfg.Files)
+	store := w.openStoreDirectly(name, w.cfg.Files)
 	defer store.Close()
 	if err := store.Update(w.t.Context(), f); err != nil {
 		w.t.Fatal(err)
@@ -59,9 +59,9 @@ func (w *world) edit(name string, f func(*persist.Tx) error) {
 }
 
 // countKeys counts the keys with a prefix in a copy of a project's files.
-func (w *world) countKeys(name, prefix string) (n int) {
+func (w *testHost) countKeys(name, prefix string) (n int) {
 	w.t.Helper()
-	store := w.openBehind(name, w.cfg.Files.(*persisttest.Files).Clone())
+	store := w.openStoreDirectly(name, w.cfg.Files.(*persisttest.Files).Clone())
 	defer store.Close()
 	err := store.View(w.t.Context(), func(tx *persist.Tx) error {
 		for range tx.Keys([]byte(prefix)) {
@@ -75,5 +75,5 @@ func (w *world) countKeys(name, prefix string) (n int) {
 	return n
 }
 
-// records counts the entries of a project's store.
-func (w *world) records(name string) int { return w.countKeys(name, "") }
+// countRecords counts the entries of a project's store.
+func (w *testHost) countRecords(name string) int { return w.countKeys(name, "") }

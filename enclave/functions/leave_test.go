@@ -15,13 +15,13 @@ import (
 func TestHostsLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		end := time.Now().Add(5 * time.Minute)
 		var callers sync.WaitGroup
 		var calls atomic.Int64
 		for range 4 {
 			callers.Go(func() {
-				c := s.balanced("p", "v1")
+				c := s.balancedClient("p", "v1")
 				c.Once = true
 				for time.Now().Before(end) {
 					if _, err := c.Call(t.Context(), "add", args("count")); err != nil {
@@ -34,7 +34,7 @@ func TestHostsLeave(t *testing.T) {
 			})
 		}
 		for i := range 5 {
-			s.join()
+			s.addHost()
 			time.Sleep(2 * site.Pulse)
 			leaving := s.hosts[i].host
 			leaving.Leave(t.Context())
@@ -47,8 +47,8 @@ func TestHostsLeave(t *testing.T) {
 			}
 		}
 		callers.Wait()
-		c := s.balanced("p", "v1")
-		if got := call(t, c, "get", "count"); int64(len(got)-2) != calls.Load() {
+		c := s.balancedClient("p", "v1")
+		if got := mustCall(t, c, "get", "count"); int64(len(got)-2) != calls.Load() {
 			t.Errorf("%d calls have added %d", calls.Load(), len(got)-2)
 		}
 	})
@@ -58,9 +58,9 @@ func TestHostsLeave(t *testing.T) {
 func TestLeavingForANewHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
-		next := s.join()
-		s.host0().Leave(t.Context())
-		if session, _ := s.host0().pool.Site().Session(t.Context(), nil); session != wire.Session(next.host.session()) {
+		next := s.addHost()
+		s.firstHost().Leave(t.Context())
+		if session, _ := s.firstHost().pool.Site().Session(t.Context(), nil); session != wire.Session(next.host.currentSession()) {
 			t.Error("the leaving host does not hand out its successor's session")
 		}
 	})

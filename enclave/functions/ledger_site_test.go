@@ -127,11 +127,11 @@ type machine struct {
 func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Duration) *ledgerSite {
 	t.Helper()
 	s := &ledgerSite{
-		t: t, runner: &ledgerRunner{fetches: map[string][]string{}}, owner: ownerKey(t), keys: newKeys(t, 'r'), table: table, trip: trip,
+		t: t, runner: &ledgerRunner{fetches: map[string][]string{}}, owner: newOwnerKey(t), keys: newKeys(t, 'r'), table: table, trip: trip,
 		registers: map[ProjectID]*persisttest.Register{},
 	}
 	for range hosts {
-		if err := s.start(); err != nil {
+		if err := s.addMachine(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -139,12 +139,12 @@ func newLedgerSite(t testing.TB, hosts int, table persist.Joint, trip time.Durat
 	return s
 }
 
-// start adds a machine.
-func (s *ledgerSite) start() (err error) {
+// addMachine adds a machine.
+func (s *ledgerSite) addMachine() (err error) {
 	m := &machine{site: s}
 	m.host, err = New(s.t.Context(), Config{
 		Keys: s.keys, Runtime: testRuntime, Runner: s.runner, Files: persisttest.NewFiles(), OpenToAnyOwner: true,
-		Table: m, Peers: m, Address: fmt.Sprintf("http://host-%d", len(s.all())),
+		Table: m, Peers: m, Address: fmt.Sprintf("http://host-%d", len(s.listMachines())),
 		Clock: func() time.Time { return time.Now().Add(time.Duration(m.clock.Load())) },
 		Registers: func(id ProjectID) persist.Register {
 			s.mu.Lock()
@@ -166,43 +166,43 @@ func (s *ledgerSite) start() (err error) {
 	return nil
 }
 
-func (s *ledgerSite) all() []*machine {
+func (s *ledgerSite) listMachines() []*machine {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.machines)
 }
 
-// client returns a client of the named project. It never retries a call.
-func (s *ledgerSite) client(name string, send tripper) *Client {
+// newClient returns a client of the named project. It never retries a call.
+func (s *ledgerSite) newClient(name string, send tripper) *Client {
 	id, _ := ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
-	target := Target{RuntimeKey: s.all()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
+	target := Target{RuntimeKey: s.listMachines()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
 	return &Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target, Once: true}
 }
 
-// balancer sends each request to the next machine that is not dead.
-func (s *ledgerSite) balancer() tripper {
+// newBalancer sends each request to the next machine that is not dead.
+func (s *ledgerSite) newBalancer() tripper {
 	var sent atomic.Int64
 	return func(r *http.Request) (*http.Response, error) {
-		for all := s.all(); ; {
+		for all := s.listMachines(); ; {
 			if m := all[int(sent.Add(1))%len(all)]; m.fault.Load() != dead {
-				return m.deliver(r)
+				return m.deliverRequest(r)
 			}
 		}
 	}
 }
 
-func (s *ledgerSite) deploy(name string, settings Settings) *Client {
+func (s *ledgerSite) deployLedger(name string, settings Settings) *Client {
 	s.t.Helper()
-	c := s.client(name, s.balancer())
+	c := s.newClient(name, s.newBalancer())
 	if _, err := c.DeployWith(s.t.Context(), s.owner, name, []byte("ledger"), 1, settings); err != nil {
 		s.t.Fatal(err)
 	}
 	return c
 }
 
-// serving returns the machines that have a project open.
-func (s *ledgerSite) serving(c *Client) (list []*machine) {
-	for _, m := range s.all() {
+// findServingMachines returns the machines that have a project open.
+func (s *ledgerSite) findServingMachines(c *Client) (list []*machine) {
+	for _, m := range s.listMachines() {
 		if m.fault.Load() != dead && slices.Contains(m.host.pool.Open(), wire.ProjectID(c.Target.Project)) {
 			list = append(list, m)
 		}
@@ -210,8 +210,8 @@ func (s *ledgerSite) serving(c *Client) (list []*machine) {
 	return list
 }
 
-// thaw waits while the machine is frozen.
-func (m *machine) thaw(ctx context.Context) error {
+// waitWhileFrozen waits while the machine is frozen.
+func (m *machine) waitWhileFrozen(ctx context.Context) error {
 	for m.fault.Load() == frozen {
 		if err := pause.For(ctx, 50*time.Millisecond); err != nil {
 			return err
@@ -220,8 +220,8 @@ func (m *machine) thaw(ctx context.Context) error {
 	return nil
 }
 
-// deliver gives a request to the machine's host.
-func (m *machine) deliver(r *http.Request) (*http.Response, error) {
+// deliverRequest gives a request to the machine's host.
+func (m *machine) deliverRequest(r *http.Request) (*http.Response, error) {
 	if m.fault.Load() == dead {
 		return nil, errNoAnswer
 	}
@@ -233,9 +233,9 @@ func (m *machine) deliver(r *http.Request) (*http.Response, error) {
 	request, answered := r.Clone(context.WithoutCancel(r.Context())), make(chan *http.Response, 1)
 	request.Body = io.NopCloser(bytes.NewReader(body))
 	go func() {
-		_ = m.thaw(context.Background())
-		resp, _ := local{m.host.Handler()}.RoundTrip(request)
-		_ = m.thaw(context.Background())
+		_ = m.waitWhileFrozen(context.Background())
+		resp, _ := handlerTransport{m.host.Handler()}.RoundTrip(request)
+		_ = m.waitWhileFrozen(context.Background())
 		answered <- resp
 	}()
 	select {
@@ -248,12 +248,12 @@ func (m *machine) deliver(r *http.Request) (*http.Response, error) {
 	return nil, errNoAnswer
 }
 
-// ask simulates a round trip that runs do at the other end. The request is dropped if the machine's fault equals refused, and the
+// simulateRoundTrip simulates a round trip that runs do at the other end. The request is dropped if the machine's fault equals refused, and the
 // response is dropped if it equals lost.
-func (m *machine) ask(refused, lost int32, do func() error) error {
+func (m *machine) simulateRoundTrip(refused, lost int32, do func() error) error {
 	m.site.trips.Add(1)
 	time.Sleep(m.site.trip / 2)
-	_ = m.thaw(context.Background())
+	_ = m.waitWhileFrozen(context.Background())
 	if fault := m.fault.Load(); fault == dead || fault == refused {
 		return errNoAnswer
 	}
@@ -269,9 +269,9 @@ func (m *machine) ask(refused, lost int32, do func() error) error {
 func (m *machine) RoundTrip(r *http.Request) (resp *http.Response, err error) {
 	var i int
 	_, _ = fmt.Sscanf(r.URL.Host, "host-%d", &i)
-	err = m.ask(cutFromHosts, losesReplies, func() (err error) {
-		if all := m.site.all(); i < len(all) && all[i].fault.Load() != cutFromHosts {
-			resp, err = all[i].deliver(r)
+	err = m.simulateRoundTrip(cutFromHosts, losesReplies, func() (err error) {
+		if all := m.site.listMachines(); i < len(all) && all[i].fault.Load() != cutFromHosts {
+			resp, err = all[i].deliverRequest(r)
 			return err
 		}
 		return errNoAnswer
@@ -283,12 +283,12 @@ func (m *machine) RoundTrip(r *http.Request) (resp *http.Response, err error) {
 }
 
 func (m *machine) Head(ctx context.Context, store string, version uint64) (h persist.Head, err error) {
-	err = m.ask(noDatabase, noDatabase, func() (err error) { h, err = m.site.table.Head(ctx, store, version); return err })
+	err = m.simulateRoundTrip(noDatabase, noDatabase, func() (err error) { h, err = m.site.table.Head(ctx, store, version); return err })
 	return h, err
 }
 
 func (m *machine) Pages(ctx context.Context, store string, ids []persist.PageID) (pages [][]byte, err error) {
-	err = m.ask(noDatabase, noDatabase, func() (err error) { pages, err = m.site.table.Pages(ctx, store, ids); return err })
+	err = m.simulateRoundTrip(noDatabase, noDatabase, func() (err error) { pages, err = m.site.table.Pages(ctx, store, ids); return err })
 	return pages, err
 }
 
@@ -297,7 +297,7 @@ func (m *machine) Commit(ctx context.Context, store string, c *persist.Commit) e
 }
 
 func (m *machine) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
-	return m.ask(noDatabase, lostCommits, func() error {
+	return m.simulateRoundTrip(noDatabase, lostCommits, func() error {
 		if m.fault.Load() == fullDatabase {
 			return persist.ErrNoRoom
 		}
@@ -307,7 +307,7 @@ func (m *machine) CommitAll(ctx context.Context, all []persist.StoreCommit) erro
 }
 
 func (m *machine) Remove(ctx context.Context, store string) error {
-	return m.ask(noDatabase, lostCommits, func() error { return m.site.table.Remove(ctx, store) })
+	return m.simulateRoundTrip(noDatabase, lostCommits, func() error { return m.site.table.Remove(ctx, store) })
 }
 
 // Turn implements persist.Queue. Acquiring and releasing the lock each count as one round trip.
@@ -335,17 +335,17 @@ type machineRegister struct {
 }
 
 func (r machineRegister) Read(ctx context.Context) (version uint64, digest [32]byte, err error) {
-	err = r.machine.ask(noCluster, noCluster, func() (err error) { version, digest, err = r.register.Read(ctx); return err })
+	err = r.machine.simulateRoundTrip(noCluster, noCluster, func() (err error) { version, digest, err = r.register.Read(ctx); return err })
 	return version, digest, err
 }
 
 func (r machineRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
-	return r.machine.ask(noCluster, lostSwaps, func() error {
+	return r.machine.simulateRoundTrip(noCluster, lostSwaps, func() error {
 		time.Sleep(3 * r.machine.site.trip) // simulates the write to disk
 		return r.register.Swap(ctx, version, digest)
 	})
 }
 
 func (r machineRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
-	return r.machine.ask(noCluster, lostSwaps, func() error { return r.register.Remove(ctx, version, digest) })
+	return r.machine.simulateRoundTrip(noCluster, lostSwaps, func() error { return r.register.Remove(ctx, version, digest) })
 }

@@ -15,7 +15,7 @@ import (
 // Each limit accepts a value of exactly its size, and refuses one byte more.
 func TestExactLimits(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	d, err := SignDeployment(w.owner, "p", testRuntime, []byte("v"), 1)
@@ -26,7 +26,7 @@ func TestExactLimits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	room := wire.MaxMessage - (len(raw) - MaxCode) // the bytes that a message has left for code
+	maxCode := wire.MaxMessage - (len(raw) - MaxCode) // the bytes that a message has left for code
 	for _, over := range []int{0, 1} {
 		ok := over == 0
 		text := func(n int) string { return strings.Repeat("x", n+over) }
@@ -46,7 +46,7 @@ func TestExactLimits(t *testing.T) {
 		if _, err := SignDeployment(w.owner, "p", testRuntime, []byte(text(MaxCode)), 1); (err == nil) != ok {
 			t.Errorf("code %d over the limit: %v, want success only at 0", over, err)
 		}
-		if _, _, err := SealDeployment(w.target.RuntimeKey, d, make([]byte, room+over)); (err == nil) != ok {
+		if _, _, err := SealDeployment(w.target.RuntimeKey, d, make([]byte, maxCode+over)); (err == nil) != ok {
 			t.Errorf("a sealed deployment %d over the limit: %v, want success only at 0", over, err)
 		}
 		cfg := w.cfg
@@ -83,17 +83,17 @@ func TestRoundUpToPowerOfTwo(t *testing.T) {
 // A correctly encrypted call with malformed contents is refused, and does not run.
 func TestMalformedCalls(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	to, err := mail.ParseRecipient(w.target.RuntimeKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.session(), Args: args(strings.Repeat("x", MaxArgs))})
+	large, err := wire.Codec.Marshal(wire.CallMessage{Session: w.host.currentSession(), Args: args(strings.Repeat("x", MaxArgs))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, code := w.project("p"), HashCode([]byte("v1"))
+	id, code := w.projectID("p"), HashCode([]byte("v1"))
 	for name, body := range map[string][]byte{"nothing": nil, "text": []byte("call echo"), "arguments over the limit": large} {
 		sealed, opener, err := mail.SealRequest(to, wire.CallInfo(testRuntime, wire.ProjectID(id), "echo", wire.CodeHash(code)), nil, body)
 		if err != nil {

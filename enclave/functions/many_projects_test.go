@@ -34,7 +34,7 @@ func (s *testSite) addIdleProjects(t testing.TB, projects int) {
 	t.Helper()
 	now, owner := time.Now(), make([]byte, ed25519.PublicKeySize)
 	for from := 0; from < projects; from += 1000 {
-		err := s.host0().shared.Load().Store.Update(t.Context(), func(tx *persist.Tx) error {
+		err := s.firstHost().shared.Load().Store.Update(t.Context(), func(tx *persist.Tx) error {
 			news, err := catalog.ReadNews(tx, nil)
 			for i := from; i < min(projects, from+1000); i++ {
 				var id ProjectID
@@ -59,10 +59,10 @@ func (s *testSite) addIdleProjects(t testing.TB, projects int) {
 	}
 }
 
-// totals returns what the hosts' store counts now.
-func (s *testSite) totals() catalog.Totals {
+// readTotals returns what the hosts' store counts now.
+func (s *testSite) readTotals() catalog.Totals {
 	s.t.Helper()
-	shared := s.host0().shared.Load()
+	shared := s.firstHost().shared.Load()
 	if err := shared.Refresh(s.t.Context()); err != nil {
 		s.t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func TestIdleProjectsCostNothing(t *testing.T) { synctest.Test(t, idleProjectsCo
 func idleProjectsCostNothing(t *testing.T) {
 	var first [3]float64
 	for _, projects := range []int{100, 10_000} {
-		table := &seeing{Table: new(persisttest.Table)}
+		table := &observedTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table, c.MaxProjects = table, 1<<20 })
 		s.addIdleProjects(t, projects)
 		s.deploy("p", "v1", 1)
@@ -87,11 +87,11 @@ func idleProjectsCostNothing(t *testing.T) {
 		beat() // lets the host and its worker learn of all projects
 		got := [3]float64{
 			testing.AllocsPerRun(8, beat), // stays under a minute, after which the worker would check the clock
-			testing.AllocsPerRun(20, func() { call(t, client, "add", "count") }),
+			testing.AllocsPerRun(20, func() { mustCall(t, client, "add", "count") }),
 			testing.AllocsPerRun(5, func() { // a project that was closed
-				for s.host0().pool.Evict() {
+				for s.firstHost().pool.Evict() {
 				}
-				call(t, client, "echo")
+				mustCall(t, client, "echo")
 			}),
 		}
 		if first[0] == 0 {
@@ -103,7 +103,7 @@ func idleProjectsCostNothing(t *testing.T) {
 				t.Errorf("%s allocates %.0f times beside %d projects, and %.0f times beside 100", what, got[i], projects, first[i])
 			}
 		}
-		if total := s.totals(); total.Projects != int64(projects)+1 {
+		if total := s.readTotals(); total.Projects != int64(projects)+1 {
 			t.Errorf("totals = %+v, want %d projects", total, projects+1)
 		}
 	}
@@ -124,10 +124,10 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 					t.Fatal(err)
 				}
 				synctest.Wait()
-				if err := s.host0().Close(); err != nil {
+				if err := s.firstHost().Close(); err != nil {
 					t.Fatal(err)
 				}
-				s.start()
+				s.startHost()
 				loaded := s.runner.loaded.Load()
 				time.Sleep(50 * time.Minute)
 				if n := s.runner.loaded.Load() - loaded; n != 0 {
@@ -135,7 +135,7 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 				}
 				time.Sleep(20 * time.Minute)
 				c = s.client("p", "v1")
-				if got := call(t, c, "get", "count"); got != `"x"` {
+				if got := mustCall(t, c, "get", "count"); got != `"x"` {
 					t.Errorf(`after an hour: %s, want "x"`, got)
 				}
 				// A call that was accepted does not wait for the schedule.
@@ -143,7 +143,7 @@ func TestDistantScheduleKeepsNoProjectOpen(t *testing.T) {
 					t.Fatal(err)
 				}
 				synctest.Wait()
-				if got := call(t, c, "get", "count"); got != `"xx"` {
+				if got := mustCall(t, c, "get", "count"); got != `"xx"` {
 					t.Errorf(`after an accepted call: %s, want "xx"`, got)
 				}
 			})
@@ -157,10 +157,10 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 		t.Run(fmt.Sprint("by the host that looks after it: ", deploysIt), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSite(t, 2)
-				s.cutApart()
+				s.partitionHosts()
 				time.Sleep(2 * site.Pulse)
 				by, other := s.hosts[0], s.hosts[1]
-				if by.host.pool.Site().Owns(wire.ProjectID(s.project("p"))) != deploysIt {
+				if by.host.pool.Site().Owns(wire.ProjectID(s.projectID("p"))) != deploysIt {
 					by, other = other, by
 				}
 				deploys := func(code string, sequence uint64, every time.Duration) {
@@ -172,16 +172,16 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 				}
 				deploys("v1", 1, 24*time.Hour)
 				time.Sleep(time.Minute)
-				for _, w := range []*world{by, other} { // both know when it runs next
+				for _, w := range []*testHost{by, other} { // both know when it runs next
 					for w.host.pool.Evict() {
 					}
-					call(t, w.client("p", "v1"), "echo")
+					mustCall(t, w.client("p", "v1"), "echo")
 				}
 				for other.host.pool.Evict() {
 				}
 				deploys("v2", 2, time.Minute)
 				time.Sleep(2*time.Minute + 30*time.Second)
-				if got := call(t, by.client("p", "v2"), "get", "count"); got != `"xx"` {
+				if got := mustCall(t, by.client("p", "v2"), "get", "count"); got != `"xx"` {
 					t.Errorf(`after more than two minutes: %s, want "xx"`, got)
 				}
 			})
@@ -193,7 +193,7 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 func TestRoomInTheTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 256 << 10 })
-		c, other := s.deploys("p", "v1", Settings{}), s.deploys("q", "v1", Settings{})
+		c, other := s.deployNext("p", "v1", Settings{}), s.deployNext("q", "v1", Settings{})
 		value := strings.Repeat("v", 10_000)
 		n := 0
 		for ; n < 100; n++ {
@@ -209,11 +209,11 @@ func TestRoomInTheTable(t *testing.T) {
 			t.Errorf("%d values of 10 kB fit into 256 KiB, want 10 to 25", n)
 		}
 		for range 2 {
-			refused(t, c, CodeStorageFull, "put", "more", value)
-			if got := call(t, c, "get", "0"); len(got) < len(value) {
+			expectRefusal(t, c, CodeStorageFull, "put", "more", value)
+			if got := mustCall(t, c, "get", "0"); len(got) < len(value) {
 				t.Errorf("read from a full table: %d bytes, want the whole value", len(got))
 			}
-			call(t, c, "put", "0", value[1:]) // does not grow
+			mustCall(t, c, "put", "0", value[1:]) // does not grow
 		}
 		fill := func() error {
 			var err error
@@ -224,15 +224,15 @@ func TestRoomInTheTable(t *testing.T) {
 			return err
 		}
 		for i := range n {
-			call(t, c, "delete", fmt.Sprint(i))
+			mustCall(t, c, "delete", fmt.Sprint(i))
 		}
 		if err := fill(); err != nil {
 			t.Errorf("after a deletion: %v", err)
 		}
-		total := s.totals()
+		total := s.readTotals()
 		var bytes int64
 		for _, name := range []string{"p", "q"} {
-			bytes += s.entry(name).Bytes
+			bytes += s.readCatalogEntry(name).Bytes
 		}
 		if total.Projects != 2 || total.Bytes != bytes || total.Bytes > s.cfg.TableBytes {
 			t.Errorf("totals = %+v, want 2 projects with the %d bytes of their catalog entries, within the quota", total, bytes)
@@ -248,16 +248,16 @@ func TestRoomInTheTable(t *testing.T) {
 func TestRoomGivenBackOnAnotherHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 200 << 10 })
-		s.cutApart()
-		s.deploys("p", "v1", Settings{})
-		s.deploys("q", "v1", Settings{})
+		s.partitionHosts()
+		s.deployNext("p", "v1", Settings{})
+		s.deployNext("q", "v1", Settings{})
 		value := strings.Repeat("v", 100_000)
-		first, second := s.at(0, "p", "v1"), s.at(1, "p", "v1")
-		call(t, second, "put", "a", value)
-		call(t, first, "delete", "a")
-		call(t, first, "put", "b", "small")
-		call(t, s.at(0, "q", "v1"), "put", "a", value)
-		refused(t, second, CodeStorageFull, "put", "a", value)
+		first, second := s.clientAt(0, "p", "v1"), s.clientAt(1, "p", "v1")
+		mustCall(t, second, "put", "a", value)
+		mustCall(t, first, "delete", "a")
+		mustCall(t, first, "put", "b", "small")
+		mustCall(t, s.clientAt(0, "q", "v1"), "put", "a", value)
+		expectRefusal(t, second, CodeStorageFull, "put", "a", value)
 	})
 }
 
@@ -278,26 +278,26 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 	measure := func(what string) {
 		t.Helper()
 		for i := range busy {
-			call(t, s.client(fmt.Sprint(i), "v1"), "add", "count") // opens it
+			mustCall(t, s.client(fmt.Sprint(i), "v1"), "add", "count") // opens it
 		}
 		median := func(n int, do func(int)) time.Duration {
 			var all []time.Duration
 			for i := range n {
-				all = append(all, took(func() { do(i) }))
+				all = append(all, measureDuration(func() { do(i) }))
 			}
 			slices.Sort(all)
 			return all[n/2]
 		}
 		pulse := median(21, func(i int) { // like a heartbeat, this reads hosts and work, and changes one record
-			shared := s.host0().shared.Load()
+			shared := s.firstHost().shared.Load()
 			err := shared.Store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("benchmark"), []byte{byte(i)}) })
 			if err := errors.Join(err, shared.Refresh(t.Context())); err != nil {
 				t.Error(err)
 			}
 		})
-		add := median(50, func(i int) { call(t, s.client(fmt.Sprint(i%busy), "v1"), "add", "count") })
-		cold := median(20, func(i int) { call(t, s.client(fmt.Sprint(busy+i), "v1"), "echo") })
-		list := took(func() {
+		add := median(50, func(i int) { mustCall(t, s.client(fmt.Sprint(i%busy), "v1"), "add", "count") })
+		cold := median(20, func(i int) { mustCall(t, s.client(fmt.Sprint(busy+i), "v1"), "echo") })
+		list := measureDuration(func() {
 			if l, err := s.client("0", "v1").Projects(t.Context(), s.owner); err != nil || len(l.Projects) != deployed {
 				t.Errorf("%d projects of the owner: %v", len(l.Projects), err)
 			}
@@ -315,10 +315,10 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 	measure("beside none")
 	s.deployMore(t, deployed, *deployedProjects, url, schema)
 	s.addIdleProjects(t, all-max(deployed, *deployedProjects))
-	if err := s.host0().Close(); err != nil {
+	if err := s.firstHost().Close(); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("a host starts in %v", took(s.start))
+	t.Logf("a host starts in %v", measureDuration(s.startHost))
 	measure(fmt.Sprint("among ", all))
 }
 
@@ -367,12 +367,12 @@ func TestEveryStoreCountsAsAProject(t *testing.T) {
 			var all sync.WaitGroup
 			for i := range 3 * most {
 				project := fmt.Sprint("p", i)
-				all.Go(func() { _, _ = s.at(i%2, project, code).Deploy(t.Context(), s.owner, project, []byte(code), 1) })
+				all.Go(func() { _, _ = s.clientAt(i%2, project, code).Deploy(t.Context(), s.owner, project, []byte(code), 1) })
 			}
 			all.Wait()
 			stores := 0
 			for i := range 3 * most {
-				if there, err := s.host0().pool.Site().Known(t.Context(), wire.ProjectID(s.project(fmt.Sprint("p", i)))); err != nil || there {
+				if there, err := s.firstHost().pool.Site().Known(t.Context(), wire.ProjectID(s.projectID(fmt.Sprint("p", i)))); err != nil || there {
 					stores++
 				}
 			}

@@ -16,24 +16,24 @@ import (
 func TestHostMakesItsRuntimeLookOlder(t *testing.T) {
 	t.Parallel()
 	for _, says := range []string{"", "2", "5"} {
-		p := newPast(t)
-		c := p.caller()
-		c.HTTP.Transport = older{p, says}
-		old := p.copy()
-		call(t, c, "put", "a", "1")
-		call(t, c, "put", "a", "2")
-		p.boot(old)
-		p.notices(c, "revision "+says)
+		p := newRollbackHost(t)
+		c := p.newCaller()
+		c.HTTP.Transport = revisionOverride{p, says}
+		old := p.snapshotDisk()
+		mustCall(t, c, "put", "a", "1")
+		mustCall(t, c, "put", "a", "2")
+		p.restartOnDisk(old)
+		p.expectRollbackDetected(c, "revision "+says)
 	}
 }
 
-// older replaces the protocol revision that a host advertises, or removes it if says is empty.
-type older struct {
+// revisionOverride replaces the protocol revision that a host advertises, or removes it if says is empty.
+type revisionOverride struct {
 	http.RoundTripper
 	says string
 }
 
-func (o older) RoundTrip(r *http.Request) (*http.Response, error) {
+func (o revisionOverride) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := o.RoundTripper.RoundTrip(r)
 	if err == nil {
 		resp.Header.Del("Claviger-Revision")
@@ -47,13 +47,13 @@ func (o older) RoundTrip(r *http.Request) (*http.Response, error) {
 // A runtime of revision 5 cannot read a caller's marks. Calls fail with ErrOutdated until the caller chooses to drop them.
 func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
 	older := false
 	var c *Client
-	c = hostile(t, w, func(rw http.ResponseWriter, r *http.Request, honest http.Handler) {
+	c = newInterceptedClient(t, w, func(rw http.ResponseWriter, r *http.Request, honest http.Handler) {
 		if older && r.Method == http.MethodPost {
-			message, sealer := w.open(t, r, c)
+			message, sealer := w.openRequest(t, r, c)
 			if m, err := wire.Decode[wire.CallMessage](message); err != nil || len(m.Seen) > 0 {
 				reply, err := wire.SealReply(sealer, wire.ReplyOf(wire.Refuse(wire.CodeOutdated, "this runtime speaks revision 5")), wire.CallMessage{Reader: 5})
 				if err != nil {
@@ -65,47 +65,47 @@ func TestProjectGoesBackToAnOlderRuntime(t *testing.T) {
 		}
 		honest.ServeHTTP(rw, r)
 	})
-	call(t, c, "put", "a", "1")
+	mustCall(t, c, "put", "a", "1")
 	older = true
 	if _, err := c.Call(t.Context(), "get", args("a")); !errors.Is(err, ErrOutdated) {
 		t.Errorf("call with marks to a runtime of revision 5: %v, want ErrOutdated", err)
 	}
 	c.AcceptOlderStateUnsafe()
-	want(t, call(t, c, "get", "a"), `"1"`)
+	checkResult(t, mustCall(t, c, "get", "a"), `"1"`)
 }
 
 // A client that imports another's exported state detects the same rollbacks. Invalid states are rejected.
 func TestSavedStates(t *testing.T) {
 	t.Parallel()
-	p := newPast(t)
-	c := p.caller()
-	old := p.copy()
+	p := newRollbackHost(t)
+	c := p.newCaller()
+	old := p.snapshotDisk()
 	if err := c.ImportState(must(c.ExportState())); err != nil {
 		t.Errorf("import the state of a new client: %v", err)
 	}
-	call(t, c, "put", "a", "1")
+	mustCall(t, c, "put", "a", "1")
 	saved := must(c.ExportState())
-	again := p.caller()
+	again := p.newCaller()
 	for _, text := range [][]byte{saved, append([]byte("\ufeff"), saved...), bytes.Replace(saved, []byte("{"), []byte(`{"later":1,`), 1)} {
 		if err := again.ImportState(text); err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
 	}
-	call(t, again, "get", "a")
-	p.boot(old)
-	p.notices(again, "after a restart of the caller")
+	mustCall(t, again, "get", "a")
+	p.restartOnDisk(old)
+	p.expectRollbackDetected(again, "after a restart of the caller")
 
-	other := p.caller()
-	other.Target.RuntimeKey = newWorld(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.PublicKey()
+	other := p.newCaller()
+	other.Target.RuntimeKey = newTestHost(t, func(c *Config) { c.Keys = newKeys(t, 'm') }).host.PublicKey()
 	if err := other.ImportState(saved); err != nil || len(marksOf(other)) != 0 {
 		t.Errorf("states of another runtime: %v, %v, want them ignored", marksOf(other), err)
 	}
 	for name, text := range map[string]string{
 		"nothing": "", "no object": "[]", "no state": strings.Replace(string(saved), `"states":["`, `"states":["","`, 1),
-		"another project": strings.Replace(string(saved), p.project("p").String(), p.project("q").String(), 1),
+		"another project": strings.Replace(string(saved), p.projectID("p").String(), p.projectID("q").String(), 1),
 		"a later format":  strings.Replace(string(saved), "{", `{"version":2,`, 1), "too much": string(saved) + strings.Repeat(" ", 16<<10),
 	} {
-		if err := p.caller().ImportState([]byte(text)); err == nil {
+		if err := p.newCaller().ImportState([]byte(text)); err == nil {
 			t.Errorf("%s: ImportState succeeded, want an error", name)
 		}
 	}
@@ -115,15 +115,15 @@ func TestSavedStates(t *testing.T) {
 // one with the next call.
 func TestCallsAtTheSameTime(t *testing.T) {
 	t.Parallel()
-	p := newPast(t)
-	c := p.caller()
-	call(t, c, "put", "a", "0")
-	old := p.copy()
-	call(t, c, "put", "a", "1")
+	p := newRollbackHost(t)
+	c := p.newCaller()
+	mustCall(t, c, "put", "a", "0")
+	old := p.snapshotDisk()
+	mustCall(t, c, "put", "a", "1")
 	one := marksOf(c)
-	p.boot(old)
-	fork := p.caller()
-	call(t, fork, "put", "a", "2")
+	p.restartOnDisk(old)
+	fork := p.newCaller()
+	mustCall(t, fork, "put", "a", "2")
 	// The client learns of the fork, too.
 	if err := c.ImportState(must(fork.ExportState())); err != nil {
 		t.Fatal(err)
@@ -131,17 +131,17 @@ func TestCallsAtTheSameTime(t *testing.T) {
 	if len(marksOf(c)) != 2 || !bytes.Equal(marksOf(c)[0], one[0]) {
 		t.Fatalf("marks = %v, want the client's own and that of the fork", marksOf(c))
 	}
-	p.notices(c, "one of two forks")
+	p.expectRollbackDetected(c, "one of two forks")
 
-	p = newPast(t)
-	c = p.caller()
+	p = newRollbackHost(t)
+	c = p.newCaller()
 	var all sync.WaitGroup
 	for range 20 {
-		all.Go(func() { call(t, c, "add", "n") })
+		all.Go(func() { mustCall(t, c, "add", "n") })
 	}
 	all.Wait()
-	p.boot(p.files)
-	call(t, c, "add", "n")
+	p.restartOnDisk(p.files)
+	mustCall(t, c, "add", "n")
 	if n := len(marksOf(c)); n != 1 {
 		t.Errorf("the client has %d marks, want 1", n)
 	}
@@ -150,26 +150,26 @@ func TestCallsAtTheSameTime(t *testing.T) {
 // Marks have a fixed size and never repeat, so they do not reveal whether other callers have changed data.
 func TestMarksTellNothing(t *testing.T) {
 	t.Parallel()
-	p := newPast(t)
-	c, other := p.caller(), p.caller()
+	p := newRollbackHost(t)
+	c, other := p.newCaller(), p.newCaller()
 	seen := map[string]bool{}
 	for i := range 4 {
-		call(t, c, "get", "a")
+		mustCall(t, c, "get", "a")
 		mark := marksOf(c)[0]
 		if len(mark) != history.MarkSize || seen[string(mark)] {
 			t.Errorf("after %d changes the mark is %x, want a new mark of MarkSize bytes", i/2, mark)
 		}
 		seen[string(mark)] = true
 		if i%2 == 1 {
-			call(t, other, "put", "a", "1")
+			mustCall(t, other, "put", "a", "1")
 		}
 	}
 	// The host refuses another project's mark, and a damaged one.
 	p.deploy("q", "v1", 1)
 	q := p.client("q", "v1")
-	call(t, q, "get", "a")
+	mustCall(t, q, "get", "a")
 	for name, mark := range map[string][]byte{"of another project": marksOf(q)[0], "damaged": append(marksOf(c)[0][1:], 0), "short": {1}} {
-		m := wire.CallMessage{Session: p.host.session(), Invocation: wire.NewInvocation(), Args: args(), Seen: [][]byte{mark}}
+		m := wire.CallMessage{Session: p.host.currentSession(), Invocation: wire.NewInvocation(), Args: args(), Seen: [][]byte{mark}}
 		sealed, opener, err := sealCall(c.Target, "echo", m, wire.Speaks)
 		if err != nil {
 			t.Fatal(err)

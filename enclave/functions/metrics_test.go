@@ -13,15 +13,15 @@ import (
 func TestMetricsTellTheHostLittle(t *testing.T) {
 	t.Parallel()
 	registry := prometheus.NewPedanticRegistry()
-	w := newWorld(t, func(c *Config) { c.Registerer, c.MaxProjects = registry, 1 })
+	w := newTestHost(t, func(c *Config) { c.Registerer, c.MaxProjects = registry, 1 })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	call(t, c, "echo")
-	call(t, c, "put", "k", "v")
-	refused(t, c, CodeScript, "putThenThrow", "k", "v")
-	refused(t, c, CodeFunctionNotFound, "missing")
-	refused(t, w.client("p", "v2"), CodeHashMismatch, "echo")
-	refused(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
+	mustCall(t, c, "echo")
+	mustCall(t, c, "put", "k", "v")
+	expectRefusal(t, c, CodeScript, "putThenThrow", "k", "v")
+	expectRefusal(t, c, CodeFunctionNotFound, "missing")
+	expectRefusal(t, w.client("p", "v2"), CodeHashMismatch, "echo")
+	expectRefusal(t, w.client("unknown", "v1"), CodeProjectNotFound, "echo")
 	for owner, sequence := range map[string]uint64{"p": 1, "q": 1} {
 		if err := w.tryDeploy(w.owner, owner, "v1", sequence); err == nil {
 			t.Errorf("deployment %s succeeded, want a refusal", owner)
@@ -80,7 +80,7 @@ claviger_fn_projects_closed_total 0
 // The padding of calls and pages hides the length of a stored secret from the host. The metrics must hide it too.
 func TestMetricsDoNotMeasureSecrets(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
-	w := newWorld(t, func(c *Config) { c.Registerer = registry })
+	w := newTestHost(t, func(c *Config) { c.Registerer = registry })
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	memory := func() float64 {
@@ -95,11 +95,11 @@ func TestMetricsDoNotMeasureSecrets(t *testing.T) {
 		}
 		return 0
 	}
-	call(t, c, "put", "first", "the project is open now")
-	call(t, c, "put", "second", "and has settled")
+	mustCall(t, c, "put", "first", "the project is open now")
+	mustCall(t, c, "put", "second", "and has settled")
 	grows := func(key string, length int) float64 {
 		before := memory()
-		call(t, c, "put", key, strings.Repeat("x", length))
+		mustCall(t, c, "put", key, strings.Repeat("x", length))
 		return memory() - before
 	}
 	const page = 4 << 10

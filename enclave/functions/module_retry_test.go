@@ -29,8 +29,8 @@ func newWatchedCompiler(t *testing.T) *watchedCompiler {
 	return &watchedCompiler{engineRunner: NewRunner(e).(engineRunner), budget: budget}
 }
 
-// configure lets host and engine share one budget, as the daemon does.
-func (r *watchedCompiler) configure(c *Config) { c.Runner, c.Budget = r, r.budget }
+// configureHost lets host and engine share one budget, as the daemon does.
+func (r *watchedCompiler) configureHost(c *Config) { c.Runner, c.Budget = r, r.budget }
 
 func (r *watchedCompiler) Compile(ctx context.Context, b engine.Bundle) (func(), error) {
 	reserve := b.Reserve
@@ -62,11 +62,11 @@ var smallModule = string(wasmtest.Module{Functions: []wasmtest.Function{{Name: "
 func TestNewSecretNeedsNoCompilation(t *testing.T) {
 	t.Parallel()
 	r, code := newWatchedCompiler(t), smallModule
-	w := newLocalWorld(t, r.configure)
+	w := newLocalTestHost(t, r.configureHost)
 	w.deploy("p", code, 1)
 	for _, v := range []string{"a", "b", "c"} {
 		w.setSecret(v)
-		call(t, w.client("p", code), "f")
+		mustCall(t, w.client("p", code), "f")
 	}
 	if n := r.compilations.Load(); n != 1 {
 		t.Errorf("the module was compiled %d times, want 1", n)
@@ -77,15 +77,15 @@ func TestNewSecretNeedsNoCompilation(t *testing.T) {
 func TestModuleOutlastsACallerWhoLeaves(t *testing.T) {
 	t.Parallel()
 	code := smallModule
-	w := newLocalWorld(t, newWatchedCompiler(t).configure)
+	w := newLocalTestHost(t, newWatchedCompiler(t).configureHost)
 	w.deploy("p", code, 1)
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
 	r := newWatchedCompiler(t)
-	r.configure(&w.cfg)
+	r.configureHost(&w.cfg)
 	r.inLoad = true
-	w.start()
+	w.startHost()
 	var err error
 	for range 5 {
 		var ctx context.Context
@@ -103,17 +103,17 @@ func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
 	for _, place := range []string{"files", "registers", "table"} {
 		t.Run(place, func(t *testing.T) {
 			r, code := newWatchedCompiler(t), smallModule
-			var w *world
+			var w *testHost
 			switch place {
 			case "files":
-				w = newLocalWorld(t, r.configure)
+				w = newLocalTestHost(t, r.configureHost)
 			case "registers":
 				w = newSite(t, 1, func(c *Config) {
-					r.configure(c)
+					r.configureHost(c)
 					c.Table, c.Address = nil, ""
-				}).world
+				}).testHost
 			default:
-				w = newSite(t, 1, r.configure).world
+				w = newSite(t, 1, r.configureHost).testHost
 			}
 			var err error
 			for i := range 5 {
@@ -135,7 +135,7 @@ func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
 func TestUpdateCompilesOnce(t *testing.T) {
 	t.Parallel()
 	r, old := newWatchedCompiler(t), smallModule
-	w := newLocalWorld(t, r.configure)
+	w := newLocalTestHost(t, r.configureHost)
 	w.deploy("p", old, 1)
 	r.compilations.Store(0)
 	code := wasmtest.Module{Functions: []wasmtest.Function{{Name: "g"}}}.Bytes()
@@ -157,17 +157,17 @@ func TestCallOfANeighbourUndoesNoCompilation(t *testing.T) {
 	t.Parallel()
 	large := func(name string) string { // 39 MiB in the interpreter
 		bulk := slices.Repeat([]wasmtest.Function{{Params: wasmtest.I32, Code: "\x20\x00" + strings.Repeat("\x67", 20_000) + "\x1a"}}, 30)
-		return string(packed(wasmtest.Module{Functions: append(bulk, wasmtest.Function{Name: name})}.Bytes(), 1))
+		return string(gzipCode(wasmtest.Module{Functions: append(bulk, wasmtest.Function{Name: name})}.Bytes(), 1))
 	}
 	r, update := newWatchedCompiler(t), large("g")
-	w := newLocalWorld(t, r.configure)
+	w := newLocalTestHost(t, r.configureHost)
 	w.deploy("neighbour", smallModule, 1)
 	w.deploy("p", large("f"), 1)
 	r.compilations.Store(0)
 	if last, err := w.client("p", update).Deploy(t.Context(), w.owner, "p", []byte(update), 1); last != 1 || err == nil {
 		t.Fatalf("deploy with a stale sequence: got %d, %v, want a refusal that reports sequence 1", last, err)
 	}
-	call(t, w.client("neighbour", smallModule), "f")
+	mustCall(t, w.client("neighbour", smallModule), "f")
 	w.deploy("p", update, 2)
 	if r.compilations.Load() != 1 {
 		t.Errorf("the module was compiled %d times, want 1", r.compilations.Load())

@@ -51,18 +51,18 @@ func counterModule(heir CodeHash) string {
 		Functions: []wasmtest.Function{{Name: "count", Code: count}, {Name: "fail", Code: count + "\x00"}, {Name: "release", Code: release}},
 		Data:      []string{"\x00\x41\x00\x0b" + wasmtest.Sized("n0"+heir.String()), "\x01" + wasmtest.Sized(string(filler))},
 	}
-	return string(packed(m.Bytes(), gzip.DefaultCompression))
+	return string(gzipCode(m.Bytes(), gzip.DefaultCompression))
 }
 
 func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s, registers := newCountedSite(t, 1, func(c *Config) { c.Runner, c.Table, c.Address = must(runnerWith(time.Minute)), nil, "" })
-	w, code := s.world, counterModule(CodeHash{})
+	w, code := s.testHost, counterModule(CodeHash{})
 	w.deploy("p", code, 1)
 	count := func(want string) {
 		t.Helper()
-		if got := call(t, w.client("p", code), "count"); got != want {
+		if got := mustCall(t, w.client("p", code), "count"); got != want {
 			t.Fatalf("count is %s, want %s", got, want)
 		}
 	}
@@ -77,22 +77,22 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	w.start()
+	w.startHost()
 	count("2")
 	w.moveTo(new(persisttest.Table), "http://moved")
 	w.moveAll()
 	count("3")
-	b, restored := backupOf(t, w.host), new(persisttest.Table)
+	b, restored := takeBackup(t, w.host), new(persisttest.Table)
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	hosts := registers.register(hostsID)
+	hosts := registers.registerFor(hostsID)
 	n, _, err := hosts.Read(t.Context())
 	if err := errors.Join(err, b.Fill(t.Context(), restored, "b"), hosts.Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
 		t.Fatal(err)
 	}
 	w.cfg.Table, w.cfg.Files = restored, persisttest.NewFiles()
-	w.start()
+	w.startHost()
 	count("4")
 }
 
@@ -100,7 +100,7 @@ func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
 // project.
 func TestModulesAreSignedWithASetting(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	for code, want := range map[string]string{"\x00asm": `{"webassembly":true}`, "export {}": ""} {
 		if d := must(SignDeployment(w.owner, "p", testRuntime, []byte(code), 1)); string(d.Settings) != want {
 			t.Errorf("settings for the code %q = %q, want %q", code, d.Settings, want)
@@ -108,7 +108,7 @@ func TestModulesAreSignedWithASetting(t *testing.T) {
 	}
 }
 
-func packed(code []byte, level int) []byte {
+func gzipCode(code []byte, level int) []byte {
 	var out bytes.Buffer
 	w := must(gzip.NewWriterLevel(&out, level))
 	_, _ = w.Write(code)
@@ -120,19 +120,19 @@ func packed(code []byte, level int) []byte {
 func TestCodeHashIsThatOfTheModule(t *testing.T) {
 	t.Parallel()
 	module, script := wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes(), []byte("export const f = () => 1")
-	fast, best := packed(module, gzip.NoCompression), packed(module, gzip.BestCompression)
-	w := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	fast, best := gzipCode(module, gzip.NoCompression), gzipCode(module, gzip.BestCompression)
+	w := newLocalTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
 	w.deploy("p", string(fast), 1)
 	for _, code := range [][]byte{module, best} {
-		call(t, w.client("p", string(code)), "f")
+		mustCall(t, w.client("p", string(code)), "f")
 	}
 	long := append(bytes.Clone(module), make([]byte, 16<<20)...)
 	for name, pair := range map[string][2][]byte{
-		"a script":       {script, packed(script, 1)},
-		"gzip in gzip":   {best, packed(best, 1)},
+		"a script":       {script, gzipCode(script, 1)},
+		"gzip in gzip":   {best, gzipCode(best, 1)},
 		"no checksum":    {module, best[:len(best)-8]},
-		"a second part":  {module, append(bytes.Clone(best), packed([]byte{0}, 1)...)},
-		"beyond the end": {long[:16<<20], packed(long, 1)},
+		"a second part":  {module, append(bytes.Clone(best), gzipCode([]byte{0}, 1)...)},
+		"beyond the end": {long[:16<<20], gzipCode(long, 1)},
 	} {
 		if HashCode(pair[0]) == HashCode(pair[1]) {
 			t.Errorf("%s has the hash of other code", name)
@@ -155,9 +155,9 @@ func TestLargeModuleIsRelayed(t *testing.T) {
 		})
 	})
 	code := counterModule(CodeHash{})
-	for i, h := range []*world{s.hosts[0], s.hosts[1], s.hosts[0]} {
+	for i, h := range []*testHost{s.hosts[0], s.hosts[1], s.hosts[0]} {
 		h.deploy("p", code, uint64(i+1))
-		if got, want := call(t, s.hosts[1].client("p", code), "count"), strconv.Itoa(i+1); got != want {
+		if got, want := mustCall(t, s.hosts[1].client("p", code), "count"), strconv.Itoa(i+1); got != want {
 			t.Fatalf("count is %s, want %s", got, want)
 		}
 	}
@@ -188,7 +188,7 @@ func TestCompiledCodeCountsInTheBudget(t *testing.T) {
 	t.Parallel()
 	for size, fits := range map[int64]bool{100 << 20: true, 200 << 20: false} {
 		budget := engine.NewBudget(160 << 20)
-		w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = largeRunner{c.Runner, size}, budget })
+		w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget = largeRunner{c.Runner, size}, budget })
 		_, err := w.client("p", "v1").Deploy(t.Context(), w.owner, "p", []byte("v1"), 1)
 		if fits {
 			if err != nil {
@@ -223,10 +223,10 @@ func (r ownersRunner) Compile(_ context.Context, b engine.Bundle) (func(), error
 func TestCompilerLearnsTheOwner(t *testing.T) {
 	t.Parallel()
 	owners := make(chan string, 2)
-	w := newWorld(t, func(c *Config) { c.Runner = ownersRunner{c.Runner, owners} })
+	w := newTestHost(t, func(c *Config) { c.Runner = ownersRunner{c.Runner, owners} })
 	w.deploy("p", "v1", 1)
 	w.restart()
-	call(t, w.client("p", "v1"), "version")
+	mustCall(t, w.client("p", "v1"), "version")
 	if len(owners) != 2 {
 		t.Fatalf("%d bundles were compiled, want 2", len(owners))
 	}
@@ -256,7 +256,7 @@ func (r lateCompiler) Compile(ctx context.Context, b engine.Bundle) (func(), err
 func TestCompilationOutlastsItsCaller(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	w := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	w := newLocalTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
 	code := string(wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes())
 	w.deploy("p", code, 1)
 	if err := w.host.Close(); err != nil {
@@ -265,11 +265,11 @@ func TestCompilationOutlastsItsCaller(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	runner := lateCompiler{must(runnerWith(time.Minute)).(engineRunner), new(atomic.Int32), leave}
 	w.cfg.Runner = runner
-	w.start()
+	w.startHost()
 	if _, err := w.client("p", code).Call(ctx, "f", args()); err == nil {
 		t.Error("the cancelled call succeeded, want an error")
 	}
-	call(t, w.client("p", code), "f")
+	mustCall(t, w.client("p", code), "f")
 	if runner.compilations.Load() != 1 {
 		t.Errorf("the module was compiled %d times, want 1", runner.compilations.Load())
 	}
@@ -288,11 +288,11 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	if len(module) < 7<<20 {
 		t.Fatalf("the module has only %d bytes, want at least 7 MiB", len(module))
 	}
-	code := string(packed(module, gzip.BestCompression))
+	code := string(gzipCode(module, gzip.BestCompression))
 	for _, mode := range []engine.Mode{engine.Compiler, engine.Interpreter} {
 		budget, largest := engine.NewBudget(512<<20), Limits{Snapshot: 24 << 20, Time: 5 * time.Minute}
 		e := must(engine.New(t.Context(), engine.Config{Mode: mode, Budget: budget, Limits: largest.Engine(), Code: engine.KeptCode()}))
-		w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
+		w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
 		var most int64 // it compiles ahead, because a busy machine can take longer than a deployment waits
 		release, err := e.Compile(t.Context(), engine.Bundle{Code: []byte(code), Reserve: func(kept, compiling int64) error {
 			most = max(most, kept+compiling)
@@ -303,7 +303,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 		}
 		w.deploy("p", code, 1)
 		release()
-		call(t, w.client("p", code), "f")
+		mustCall(t, w.client("p", code), "f")
 		t.Logf("mode %d: %d KiB count as %d MiB, and as %d while they compile", mode, len(module)>>10, budget.Used()>>20, most>>20)
 		if err := errors.Join(w.host.Close(), e.Close(t.Context())); err != nil {
 			t.Error(err)
@@ -318,12 +318,12 @@ func TestModuleThatFitsTwiceCanBeReplaced(t *testing.T) {
 	budget := engine.NewBudget(32 << 20)
 	e := must(engine.New(t.Context(), engine.Config{Mode: engine.Interpreter, Budget: budget, Limits: engine.Limits{Snapshot: 1 << 20, Deadline: time.Minute}}))
 	defer e.Close(context.Background())
-	w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget, c.ProjectBytes = NewRunner(e), budget, 4<<20 })
+	w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget, c.ProjectBytes = NewRunner(e), budget, 4<<20 })
 	bulk := wasmtest.Function{Params: wasmtest.I32, Code: "\x20\x00" + strings.Repeat("\x67", 75_000) + "\x1a"} // 4.6 MiB of the interpreter's code
 	for i, name := range []string{"f", "g"} {
 		code := string(wasmtest.Module{Functions: []wasmtest.Function{{Name: name}, bulk, bulk}}.Bytes())
 		w.deploy("p", code, uint64(i+1))
-		call(t, w.client("p", code), name)
+		mustCall(t, w.client("p", code), name)
 	}
 }
 
@@ -338,7 +338,7 @@ func TestModulesThatLoadCountInTheBudget(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer e.Close(context.Background())
-	w := newLocalWorld(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
+	w := newLocalTestHost(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
 	live := func() int64 {
 		var m runtime.MemStats
 		runtime.GC()
@@ -353,7 +353,7 @@ func TestModulesThatLoadCountInTheBudget(t *testing.T) {
 		// About 40 MiB of the interpreter's code. The start function never ends.
 		bulk := wasmtest.Function{Params: wasmtest.I32, Code: "\x20\x00" + strings.Repeat("\x67", 20_000) + "\x1a"}
 		m := wasmtest.Module{Start: "\x00", Functions: append([]wasmtest.Function{{Name: fmt.Sprint("f", i), Code: "\x03\x40\x0c\x00\x0b"}}, slices.Repeat([]wasmtest.Function{bulk}, 32)...)}
-		code, name := packed(m.Bytes(), 9), fmt.Sprint("p", i)
+		code, name := gzipCode(m.Bytes(), 9), fmt.Sprint("p", i)
 		c := w.client(name, string(code))
 		deployments.Go(func() {
 			if _, err := c.Deploy(ctx, w.owner, name, code, 1); ctx.Err() == nil {

@@ -20,49 +20,49 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		table := s.cfg.Table
-		if err := s.host0().Close(); err != nil {
+		if err := s.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 		files := persisttest.NewFiles()
 		s.cfg.Files, s.cfg.Table, s.cfg.Address = files, nil, ""
-		s.start()
-		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
-		anew := s.deploys("q", "v1", Settings{})
-		call(t, anew, "put", "k", "v")
-		call(t, c, "add", "count")
-		key := call(t, c, "key")
+		s.startHost()
+		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
+		anew := s.deployNext("q", "v1", Settings{})
+		mustCall(t, anew, "put", "k", "v")
+		mustCall(t, c, "add", "count")
+		key := mustCall(t, c, "key")
 		ended, err := c.Start(t.Context(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(150 * time.Second)
 		before := files.Clone()
-		if err := s.host0().Close(); err != nil {
+		if err := s.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 
 		s.cfg.Table, s.cfg.Address = table, "http://host-0"
-		s.start()
-		if got := call(t, c, "get", "count"); got != `"xx"` {
+		s.startHost()
+		if got := mustCall(t, c, "get", "count"); got != `"xx"` {
 			t.Errorf(`counter right after the restart = %s, want "xx"`, got)
 		}
 		synctest.Wait()
-		if left := s.host0().InFiles(); len(left) > 0 {
+		if left := s.firstHost().InFiles(); len(left) > 0 {
 			t.Errorf("left in files: %v, want none", left)
 		}
-		s.join()
+		s.addHost()
 		time.Sleep(2*time.Minute + 10*time.Second)
 		for range 3 {
-			if got := call(t, c, "get", "ticks"); got != `"xxxx"` {
+			if got := mustCall(t, c, "get", "ticks"); got != `"xxxx"` {
 				t.Errorf(`schedule counter = %s, want "xxxx"`, got)
 			}
-			if call(t, c, "key") != key {
+			if mustCall(t, c, "key") != key {
 				t.Error("the project key changed in the migration")
 			}
 			if _, err := c.Result(t.Context(), ended); err != nil {
 				t.Errorf("result from before the migration: %v", err)
 			}
-			if got := call(t, anew, "get", "k"); got != `"v"` {
+			if got := mustCall(t, anew, "get", "k"); got != `"v"` {
 				t.Errorf(`the other project has %s, want "v"`, got)
 			}
 		}
@@ -70,9 +70,9 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 		// Another host cannot serve a copy of the files from before the migration.
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = before, nil, ""
-		old := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-		old.start()
-		refused(t, old.client("p", "v1"), CodeStorage, "get", "count")
+		old := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+		old.startHost()
+		expectRefusal(t, old.client("p", "v1"), CodeStorage, "get", "count")
 	})
 }
 
@@ -82,15 +82,15 @@ func TestTwoHostsBringOneProject(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 1)
 		table := s.cfg.Table
-		if err := s.host0().Close(); err != nil {
+		if err := s.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
-		var hosts []*world
+		var hosts []*testHost
 		for i := range 2 {
 			cfg := s.cfg
 			cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
-			w := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-			w.start()
+			w := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+			w.startHost()
 			c := w.client("p", "v1")
 			_, err := c.DeployWith(t.Context(), s.owner, "p", []byte("v1"), 1, Settings{})
 			if errors.Is(err, ErrElsewhere) && i == 1 {
@@ -99,7 +99,7 @@ func TestTwoHostsBringOneProject(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			call(t, c, "put", "k", fmt.Sprint("of host ", i))
+			mustCall(t, c, "put", "k", fmt.Sprint("of host ", i))
 			if err := w.host.Close(); err != nil {
 				t.Fatal(err)
 			}
@@ -107,27 +107,27 @@ func TestTwoHostsBringOneProject(t *testing.T) {
 		}
 		for i, w := range hosts {
 			w.cfg.Table, w.cfg.Address = table, fmt.Sprintf("http://host-%d", i)
-			w.start()
+			w.startHost()
 			synctest.Wait()
 		}
 		for i, w := range hosts {
-			if got := call(t, w.client("p", "v1"), "get", "k"); got != `"of host 0"` {
+			if got := mustCall(t, w.client("p", "v1"), "get", "k"); got != `"of host 0"` {
 				t.Errorf(`host %d has %s, want "of host 0"`, i, got)
 			}
 		}
-		if there, err := persist.Exists(hosts[1].cfg.Files, catalog.Apart+storeName(s.project("p"))); err != nil || !there {
+		if there, err := persist.Exists(hosts[1].cfg.Files, catalog.Apart+storeName(s.projectID("p"))); err != nil || !there {
 			t.Errorf("the second host's store was not set aside (error: %v)", err)
 		}
 	})
 }
 
-// slowToRemove is a table that calls a hook before each Remove.
-type slowToRemove struct {
+// removeHookTable is a table that calls a hook before each Remove.
+type removeHookTable struct {
 	*persisttest.Table
 	before func()
 }
 
-func (s *slowToRemove) Remove(ctx context.Context, store string) error {
+func (s *removeHookTable) Remove(ctx context.Context, store string) error {
 	s.before()
 	return s.Table.Remove(ctx, store)
 }
@@ -151,7 +151,7 @@ func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
 		s := newSite(t, 1, func(c *Config) { c.Table = table })
-		id, other := s.project("p"), s.client("p", "v1")
+		id, other := s.projectID("p"), s.client("p", "v1")
 
 		var away atomic.Bool
 		cfg := s.cfg
@@ -162,13 +162,13 @@ func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 			}
 			return unreachedRegister{s.cfg.Registers(named).(*persisttest.Register), &away}
 		}
-		w := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-		w.start()
+		w := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+		w.startHost()
 		w.deploy("p", "v1", 1)
-		call(t, w.client("p", "v1"), "put", "k", "old")
+		mustCall(t, w.client("p", "v1"), "put", "k", "old")
 
 		want := `"old"`
-		next, err := w.host.MoveTo(t.Context(), &slowToRemove{table, func() {
+		next, err := w.host.MoveTo(t.Context(), &removeHookTable{table, func() {
 			if _, err := other.Call(t.Context(), "put", args("k", "confirmed")); err == nil {
 				want = `"confirmed"`
 			}
@@ -185,7 +185,7 @@ func TestSecondTryOfAMoveRemovesNothingConfirmed(t *testing.T) {
 		t.Log("the second try:", next.MoveProject(t.Context(), id))
 		synctest.Wait()
 
-		got, err := s.join().client("p", "v1").Call(t.Context(), "get", args("k"))
+		got, err := s.addHost().client("p", "v1").Call(t.Context(), "get", args("k"))
 		if err != nil || string(got.Value) != want {
 			t.Errorf("the project has %s, %v; want %s", got.Value, err, want)
 		}

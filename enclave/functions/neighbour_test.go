@@ -57,8 +57,8 @@ var hostileCode = map[string]string{
 	"aborted requests": `for (;;) { const c = new AbortController(); fetch("https://a", { signal: c.signal }).catch(() => {}); c.abort(); await null }`,
 }
 
-// latencies calls "visit" sequentially until the context ends, and returns the duration of each call.
-func latencies(ctx context.Context, t *testing.T, c *Client) (all []time.Duration) {
+// measureLatencies calls "visit" sequentially until the context ends, and returns the duration of each call.
+func measureLatencies(ctx context.Context, t *testing.T, c *Client) (all []time.Duration) {
 	for ctx.Err() == nil {
 		start := time.Now()
 		if res, err := c.Call(context.WithoutCancel(ctx), "visit", []byte(`["ada"]`)); err != nil || string(res.Value) != `["ada",null]` {
@@ -76,14 +76,14 @@ func percentile(all []time.Duration, p float64) time.Duration {
 	return all[int(float64(len(all)-1)*p)]
 }
 
-// beside measures the victim's latency with and without the load of crowd. It alternates between the two, so that both see the
+// measureSlowdown measures the victim's latency with and without the load of crowd. It alternates between the two, so that both see the
 // same machine conditions, and returns a line that compares them.
-func beside(t *testing.T, victim *Client, crowd ...func(context.Context)) string {
+func measureSlowdown(t *testing.T, victim *Client, crowd ...func(context.Context)) string {
 	var alone, among []time.Duration
 	const turns = 4
 	for range turns {
 		ctx, cancel := context.WithTimeout(t.Context(), *neighbours/turns)
-		alone = append(alone, latencies(ctx, t, victim)...)
+		alone = append(alone, measureLatencies(ctx, t, victim)...)
 		cancel()
 		ctx, cancel = context.WithTimeout(t.Context(), *neighbours/turns)
 		var all sync.WaitGroup
@@ -94,7 +94,7 @@ func beside(t *testing.T, victim *Client, crowd ...func(context.Context)) string
 				}
 			})
 		}
-		among = append(among, latencies(ctx, t, victim)...)
+		among = append(among, measureLatencies(ctx, t, victim)...)
 		cancel()
 		all.Wait()
 	}
@@ -115,7 +115,7 @@ func TestHostileNeighbours(t *testing.T) {
 	t.Cleanup(func() { e.Close(context.Background()) })
 	floor := make([]byte, 128<<20)
 	defer runtime.KeepAlive(floor)
-	w := newWorld(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
+	w := newTestHost(t, func(c *Config) { c.Runner, c.Budget = NewRunner(e), budget })
 	// The victim only reads, so that disk latency does not affect the measurement.
 	const good = `export async function visit(name) { return [name, await kv.get(name)] }`
 	w.deploy("good", good, 1)
@@ -137,11 +137,11 @@ func TestHostileNeighbours(t *testing.T) {
 			} else if err != nil {
 				t.Error(err)
 			}
-			t.Logf("%-16s %5.0f ms  %s", outcome, took.Seconds()*1000, beside(t, victim, slices.Repeat([]func(context.Context){attack}, 8)...))
+			t.Logf("%-16s %5.0f ms  %s", outcome, took.Seconds()*1000, measureSlowdown(t, victim, slices.Repeat([]func(context.Context){attack}, 8)...))
 		})
 	}
 	t.Run("all at once", func(t *testing.T) {
-		t.Logf("%d functions, one caller each  %s", len(everybody), beside(t, victim, everybody...))
+		t.Logf("%d functions, one caller each  %s", len(everybody), measureSlowdown(t, victim, everybody...))
 	})
 }
 
@@ -159,40 +159,40 @@ func TestFetchingCallsDoNotBlockOtherOwners(t *testing.T) {
 	}
 	s := newSite(t, 1, connect)
 	connect(&s.cfg)
-	s.join()
-	s.cutApart()
+	s.addHost()
+	s.partitionHosts()
 
 	names := []string{"victim"}
 	for i := range 8 {
 		names = append(names, fmt.Sprint("greedy", i))
 	}
 	for _, name := range names {
-		s.deploys(name, "v1", Settings{})
+		s.deployNext(name, "v1", Settings{})
 		for host := range 2 {
-			call(t, s.at(host, name, "v1"), "add", "n")
+			mustCall(t, s.clientAt(host, name, "v1"), "add", "n")
 		}
 	}
 	var waiting sync.WaitGroup
 	asks := func(name string) { // reads, and waits for a server
-		waiting.Go(func() { _, _ = s.at(0, name, "v1").Call(t.Context(), "askAdd", args("n")) })
-		s.entered()
+		waiting.Go(func() { _, _ = s.clientAt(0, name, "v1").Call(t.Context(), "askAdd", args("n")) })
+		s.awaitPausedCall()
 	}
 	for _, name := range names { // give each project one conflict with the other host, as happens behind any load balancer
 		asks(name)
-		call(t, s.at(1, name, "v1"), "add", "other")
-		s.resume()
+		mustCall(t, s.clientAt(1, name, "v1"), "add", "other")
+		s.resumeCall()
 		waiting.Wait()
 	}
 	for _, name := range names[1:] {
 		asks(name)
 	}
 	began := time.Now()
-	_, err := s.at(0, "victim", "v1").Call(t.Context(), "add", args("n"))
+	_, err := s.clientAt(0, "victim", "v1").Call(t.Context(), "add", args("n"))
 	if took := time.Since(began); err != nil || took > DefaultLimits.Time {
 		t.Errorf("a write of another project has taken %v, and a call may take %v: %v", took.Round(time.Second), DefaultLimits.Time, err)
 	}
 	for range names[1:] {
-		s.resume()
+		s.resumeCall()
 	}
 	waiting.Wait()
 }

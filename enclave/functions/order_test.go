@@ -21,18 +21,18 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// owned returns a client for the owner's orders.
-func (w *world) owned() *Client { return w.client("p", "v1") }
+// ownerClient returns a client for the owner's orders.
+func (w *testHost) ownerClient() *Client { return w.client("p", "v1") }
 
-func (w *world) projects(owner ed25519.PrivateKey) string {
+func (w *testHost) listProjects(owner ed25519.PrivateKey) string {
 	w.t.Helper()
-	list, err := w.owned().Projects(w.t.Context(), owner)
+	list, err := w.ownerClient().Projects(w.t.Context(), owner)
 	if err != nil || list.Unread != 0 {
 		w.t.Fatalf("listing: %+v, %v, want no unread projects", list, err)
 	}
 	var names []string
 	for _, p := range list.Projects {
-		if p.ID != w.project(p.Name).String() || p.Deployed == nil || p.DiskBytes == 0 {
+		if p.ID != w.projectID(p.Name).String() || p.Deployed == nil || p.DiskBytes == 0 {
 			w.t.Errorf("listed project = %+v, want its id, a deployment time and a size", p)
 		}
 		names = append(names, p.Name+" "+p.CodeHash[:4])
@@ -43,43 +43,43 @@ func (w *world) projects(owner ed25519.PrivateKey) string {
 func TestListAndDelete(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newTestHost(t, func(c *Config) { c.Files = files })
 	w.deploy("b", "v1", 1)
 	w.deploy("a", "v1", 1)
 	w.deploy("a", "v2", 2)
 	h1, h2 := HashCode([]byte("v1")).String()[:4], HashCode([]byte("v2")).String()[:4]
 	want := "a " + h2 + ", b " + h1
-	if got := w.projects(w.owner); got != want {
+	if got := w.listProjects(w.owner); got != want {
 		t.Errorf("projects = %s, want %s", got, want)
 	}
 	w.restart()
-	if got := w.projects(w.owner); got != want || w.runner.loaded.Load() != 3 {
+	if got := w.listProjects(w.owner); got != want || w.runner.loaded.Load() != 3 {
 		t.Errorf("after a restart: %s, %d programs loaded, want the same list and still 3 loads", got, w.runner.loaded.Load())
 	}
-	call(t, w.client("b", "v1"), "put", "k", "v")
-	if d, err := w.owned().Delete(t.Context(), w.owner, "b"); err != nil || d.Kept {
+	mustCall(t, w.client("b", "v1"), "put", "k", "v")
+	if d, err := w.ownerClient().Delete(t.Context(), w.owner, "b"); err != nil || d.Kept {
 		t.Fatalf("deleting: %+v, %v, want success without Kept", d, err)
 	}
-	refused(t, w.client("b", "v1"), CodeProjectNotFound, "get", "k")
-	if _, err := w.owned().Delete(t.Context(), w.owner, "b"); !errors.Is(err, ErrProjectNotFound) {
+	expectRefusal(t, w.client("b", "v1"), CodeProjectNotFound, "get", "k")
+	if _, err := w.ownerClient().Delete(t.Context(), w.owner, "b"); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("deleting twice: %v, want ErrProjectNotFound", err)
 	}
 	for _, name := range files.Names() {
-		if strings.HasPrefix(name, storeName(w.project("b"))) && name != entryName(w.project("b")) {
+		if strings.HasPrefix(name, storeName(w.projectID("b"))) && name != entryName(w.projectID("b")) {
 			t.Errorf("the file %s still exists after the deletion", name)
 		}
 	}
-	if c := w.entry("b"); c == nil || !reflect.DeepEqual(*c, catalog.Entry{Past: c.Past}) || len(c.Past) == 0 {
+	if c := w.readCatalogEntry("b"); c == nil || !reflect.DeepEqual(*c, catalog.Entry{Past: c.Past}) || len(c.Past) == 0 {
 		t.Errorf("catalog entry = %+v, want only the ended history", c)
 	}
 	if n, _ := w.host.local.Disk.Totals(); n != 1 {
 		t.Errorf("%d projects count against the limit, want 1", n)
 	}
-	if got := w.projects(w.owner); got != "a "+h2 {
+	if got := w.listProjects(w.owner); got != "a "+h2 {
 		t.Errorf("projects after the deletion = %s, want only a", got)
 	}
 	w.deploy("b", "v1", 1) // a new, empty project
-	if got := call(t, w.client("b", "v1"), "get", "k"); got != "null" {
+	if got := mustCall(t, w.client("b", "v1"), "get", "k"); got != "null" {
 		t.Errorf("the data came back: %s", got)
 	}
 }
@@ -91,22 +91,22 @@ func TestListAfterAnEarlierRelease(t *testing.T) {
 
 func listAfterAnEarlierRelease(t *testing.T) {
 	files := persisttest.NewFiles()
-	w := newLocalWorld(t, func(c *Config) { c.Files = files })
+	w := newLocalTestHost(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
-	for _, spoilt := range [][]byte{nil, {}, []byte("card"), make([]byte, 1<<20)} {
-		files.Set(entryName(w.project("p")), spoilt)
+	for _, damaged := range [][]byte{nil, {}, []byte("card"), make([]byte, 1<<20)} {
+		files.Set(entryName(w.projectID("p")), damaged)
 		loaded := w.runner.loaded.Load()
-		w.reboot(t)
+		w.restartLocal(t)
 		synctest.Wait()
-		list, err := w.owned().Projects(t.Context(), w.owner)
+		list, err := w.ownerClient().Projects(t.Context(), w.owner)
 		if err != nil {
-			t.Fatalf("list with a damaged entry of %d bytes: %v", len(spoilt), err)
+			t.Fatalf("list with a damaged entry of %d bytes: %v", len(damaged), err)
 		}
 		if list.Unread != 0 || len(list.Projects) != 1 {
-			t.Fatalf("list with a damaged entry of %d bytes = %+v, want one project and none unread", len(spoilt), list)
+			t.Fatalf("list with a damaged entry of %d bytes = %+v, want one project and none unread", len(damaged), list)
 		}
 		if p := list.Projects[0]; p.Name != "p" || p.Deployed != nil {
-			t.Fatalf("project with a damaged entry of %d bytes = %+v, want p without a deployment time", len(spoilt), p)
+			t.Fatalf("project with a damaged entry of %d bytes = %+v, want p without a deployment time", len(damaged), p)
 		}
 		if n := w.runner.loaded.Load(); n != loaded {
 			t.Error("rebuilding the catalog entry loaded the project's code")
@@ -114,21 +114,21 @@ func listAfterAnEarlierRelease(t *testing.T) {
 	}
 }
 
-// entry returns what the host's catalog has of a project.
-func (w *world) entry(project string) *catalog.Entry {
-	return w.host.pool.Site().Read(wire.ProjectID(w.project(project)))
+// readCatalogEntry returns what the host's catalog has of a project.
+func (w *testHost) readCatalogEntry(project string) *catalog.Entry {
+	return w.host.pool.Site().Read(wire.ProjectID(w.projectID(project)))
 }
 
 // Only the owner can list or delete a project, and no order can be altered or replayed.
 func TestOrdersAreTheOwners(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
-	stranger := ownerKey(t)
-	if list, err := w.owned().Projects(t.Context(), stranger); err != nil || len(list.Projects) != 0 {
+	otherOwner := newOwnerKey(t)
+	if list, err := w.ownerClient().Projects(t.Context(), otherOwner); err != nil || len(list.Projects) != 0 {
 		t.Errorf("another owner lists %+v, %v, want no projects", list, err)
 	}
-	if _, err := w.owned().Delete(t.Context(), stranger, "p"); !errors.Is(err, ErrProjectNotFound) {
+	if _, err := w.ownerClient().Delete(t.Context(), otherOwner, "p"); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("Delete by another owner: %v, want ErrProjectNotFound", err)
 	}
 	send := func(m wire.OrderMessage) Code {
@@ -137,7 +137,7 @@ func TestOrdersAreTheOwners(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed, opener := sealed(t, w, wire.OrderInfo(testRuntime), body)
+		sealed, opener := sealRawRequest(t, w, wire.OrderInfo(testRuntime), body)
 		raw, err := w.host.Order(t.Context(), sealed)
 		if err != nil {
 			t.Fatal(err)
@@ -150,21 +150,21 @@ func TestOrdersAreTheOwners(t *testing.T) {
 	}
 	signed := func(owner ed25519.PrivateKey, m wire.OrderMessage) wire.OrderMessage {
 		t.Helper()
-		m, err := wire.SignOrder(owner, testRuntime, wire.Session(w.host.session()), m)
+		m, err := wire.SignOrder(owner, testRuntime, wire.Session(w.host.currentSession()), m)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return m
 	}
-	forged := signed(stranger, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
+	forged := signed(otherOwner, wire.OrderMessage{Do: wire.OrderDelete, Project: "p"})
 	forged.Owner = w.owner.Public().(ed25519.PublicKey)
 	if got := send(forged); got != CodeBadSignature {
 		t.Errorf("signed by another: %q, want CodeBadSignature", got)
 	}
 	logs := signed(w.owner, wire.OrderMessage{Do: wire.OrderLogs, Project: "p"})
-	turned := logs
-	turned.Do = wire.OrderDelete
-	if got := send(turned); got != CodeBadSignature {
+	altered := logs
+	altered.Do = wire.OrderDelete
+	if got := send(altered); got != CodeBadSignature {
 		t.Errorf("turned into another order: %q, want CodeBadSignature", got)
 	}
 	if got := send(logs); got != "" {
@@ -184,13 +184,13 @@ func TestOrdersAreTheOwners(t *testing.T) {
 	if got := send(old); got != CodeStaleSession {
 		t.Errorf("order from before a restart: %q, want CodeStaleSession", got)
 	}
-	call(t, w.client("p", "v1"), "echo")
+	mustCall(t, w.client("p", "v1"), "echo")
 }
 
 // Deleting a project with "data: sealed" removes its data, but the name still accepts no other code.
 func TestSealedProjectsStaySealed(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	deploy := func(code string, sequence uint64, s Settings) error {
 		_, err := w.client("p", code).DeployWith(t.Context(), w.owner, "p", []byte(code), sequence, s)
 		return err
@@ -200,13 +200,13 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 	}
 	c := w.client("p", "v1")
 	for range 3 {
-		call(t, c, "lendMany", "k")
+		mustCall(t, c, "lendMany", "k")
 	}
 	if d, err := c.Delete(t.Context(), w.owner, "p"); err != nil || !d.Kept {
 		t.Fatalf("deleting: %+v, %v, want success with Kept", d, err)
 	}
 	for range 2 {
-		refused(t, c, CodeProjectNotFound, "list", "")
+		expectRefusal(t, c, CodeProjectNotFound, "list", "")
 		list, err := c.Projects(t.Context(), w.owner)
 		if err != nil || len(list.Projects) != 1 || !list.Projects[0].Deleted {
 			t.Errorf("the list: %+v, %v, want one project marked as deleted", list, err)
@@ -220,7 +220,7 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 	if err := deploy("v1", 2, Settings{Data: DataSealed}); err != nil {
 		t.Fatal(err)
 	}
-	if got := call(t, c, "list", ""); got != "[]" {
+	if got := mustCall(t, c, "list", ""); got != "[]" {
 		t.Errorf("the data came back: %s", got)
 	}
 }
@@ -230,13 +230,13 @@ func TestDeletionIsFinished(t *testing.T) {
 	t.Parallel()
 	for step := 1; ; step++ {
 		files := persisttest.NewFiles()
-		w := newWorld(t, func(c *Config) { c.Files = files })
+		w := newTestHost(t, func(c *Config) { c.Files = files })
 		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{Data: DataSealed}); err != nil {
 			t.Fatal(err)
 		}
-		call(t, w.client("p", "v1"), "put", "k", "v")
+		mustCall(t, w.client("p", "v1"), "put", "k", "v")
 		files.FailAt(step, true)
-		_, failed := w.owned().Delete(t.Context(), w.owner, "p")
+		_, failed := w.ownerClient().Delete(t.Context(), w.owner, "p")
 		files.FailAt(0, false)
 		w.cfg.Files = files.Clone()
 		w.restart()
@@ -245,7 +245,7 @@ func TestDeletionIsFinished(t *testing.T) {
 			t.Fatalf("step %d: %v", step, err)
 		}
 		// The data may remain only if the crash came before the deletion's first commit.
-		got := call(t, w.client("p", "v1"), "get", "k")
+		got := mustCall(t, w.client("p", "v1"), "get", "k")
 		if got != "null" && (failed == nil || step > 2) {
 			t.Errorf("crash at step %d: value = %s, want null", step, got)
 		}
@@ -258,34 +258,34 @@ func TestDeletionIsFinished(t *testing.T) {
 // If the storage cannot remove files, the deletion is refused with that reason, and the project keeps working.
 func TestFilesThatCannotBeRemoved(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, func(c *Config) { c.Files = struct{ persist.Files }{persisttest.NewFiles()} })
+	w := newTestHost(t, func(c *Config) { c.Files = struct{ persist.Files }{persisttest.NewFiles()} })
 	w.deploy("p", "v1", 1)
-	_, err := w.owned().Delete(t.Context(), w.owner, "p")
+	_, err := w.ownerClient().Delete(t.Context(), w.owner, "p")
 	if refusal, ok := errors.AsType[*CallError](err); !ok || !strings.Contains(refusal.Message, "cannot remove") {
 		t.Errorf(`deleting: %v, want a refusal with "cannot remove"`, err)
 	}
-	call(t, w.client("p", "v1"), "echo")
+	mustCall(t, w.client("p", "v1"), "echo")
 }
 
 // A catalog entry is encrypted, and bound to its project.
 func TestCardsAreSealed(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newTestHost(t, func(c *Config) { c.Files = files })
 	w.deploy("p", "v1", 1)
 	w.deploy("q", "v1", 1)
-	p, q := files.Bytes(entryName(w.project("p"))), files.Bytes(entryName(w.project("q")))
+	p, q := files.Bytes(entryName(w.projectID("p"))), files.Bytes(entryName(w.projectID("q")))
 	if len(p) == 0 || bytes.Contains(p, w.owner.Public().(ed25519.PublicKey)) {
 		t.Error("the catalog entry is empty, or has the owner's key in plaintext")
 	}
-	files.Set(entryName(w.project("p")), q)
-	if c := w.entry("p"); c != nil {
+	files.Set(entryName(w.projectID("p")), q)
+	if c := w.readCatalogEntry("p"); c != nil {
 		t.Errorf("another project's catalog entry was accepted: %+v", c)
 	}
 }
 
-// sealed encrypts an arbitrary body to the host, so that tests can send what a client would not.
-func sealed(t *testing.T, w *world, info, body []byte) ([]byte, *mail.ReplyOpener) {
+// sealRawRequest encrypts an arbitrary body to the host, so that tests can send what a client would not.
+func sealRawRequest(t *testing.T, w *testHost, info, body []byte) ([]byte, *mail.ReplyOpener) {
 	t.Helper()
 	to, err := mail.ParseRecipient(w.host.PublicKey())
 	if err != nil {
@@ -302,27 +302,27 @@ func sealed(t *testing.T, w *world, info, body []byte) ([]byte, *mail.ReplyOpene
 func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
-		lone := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-		lone.start()
+		lone := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+		lone.startHost()
 
 		var first *http.Request
-		owner := s.balanced("p", "v1")
+		owner := s.balancedClient("p", "v1")
 		owner.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
 			if first != nil || r.Method != http.MethodPost {
 				return s.RoundTrip(r)
 			}
 			first = r.Clone(t.Context())
 			first.Body, _ = r.GetBody()
-			return local{lone.host.Handler()}.RoundTrip(r)
+			return handlerTransport{lone.host.Handler()}.RoundTrip(r)
 		})}
 		if _, err := owner.Delete(t.Context(), s.owner, "p"); err != nil {
 			return // the owner was told of a failure, and so knows that the order may still run
 		}
-		c := s.deploys("p", "v2", Settings{})
-		call(t, c, "put", "k", "v")
+		c := s.deployNext("p", "v2", Settings{})
+		mustCall(t, c, "put", "k", "v")
 		if _, err := s.RoundTrip(first); err != nil {
 			t.Fatal(err)
 		}
@@ -347,13 +347,13 @@ export async function revoked() {
 }
 `
 
-// withholding is a table that fails one read of a project's pages.
-type withholding struct {
+// pageFailingTable is a table that fails one read of a project's pages.
+type pageFailingTable struct {
 	*persisttest.Table
 	left atomic.Int64 // counts down to the read that fails
 }
 
-func (w *withholding) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
+func (w *pageFailingTable) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
 	if strings.HasPrefix(store, "project-") && w.left.Add(-1) == 0 {
 		return nil, errors.New("the connection broke")
 	}
@@ -374,18 +374,18 @@ func TestAListIsWholeOrAnError(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	table := &withholding{Table: new(persisttest.Table)}
+	table := &pageFailingTable{Table: new(persisttest.Table)}
 	s := newSite(t, 1, func(c *Config) {
 		c.Table, c.Runner, c.Egress = table, runner, egress.New(egress.Config{Permissions: egress.Permissions{Private: own}})
 	})
-	c := s.deploys("p", denyList, Settings{Fetch: []string{server.URL}})
-	call(t, c, "fill")
-	if got := call(t, c, "send", server.URL, "mallory"); got != `"revoked"` {
+	c := s.deployNext("p", denyList, Settings{Fetch: []string{server.URL}})
+	mustCall(t, c, "fill")
+	if got := mustCall(t, c, "send", server.URL, "mallory"); got != `"revoked"` {
 		t.Fatalf(`send to a revoked recipient = %s, want "revoked"`, got)
 	}
 	for function, list := range map[string][]string{"send": {server.URL, "mallory"}, "revoked": nil} {
 		for page := int64(1); ; page++ {
-			cold := s.join()
+			cold := s.addHost()
 			table.left.Store(page)
 			_, err := cold.client("p", denyList).Call(t.Context(), function, args(list...))
 			missed := table.left.Swap(0) <= 0

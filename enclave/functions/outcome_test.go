@@ -21,13 +21,13 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// deaf is a rollback register that, while on is set, applies a Swap but lets the caller time out.
-type deaf struct {
+// lostReplyRegister is a rollback register that, while on is set, applies a Swap but lets the caller time out.
+type lostReplyRegister struct {
 	persist.Register
 	on *atomic.Bool
 }
 
-func (d deaf) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (d lostReplyRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	err := d.Register.Swap(ctx, version, digest)
 	if d.on.Load() {
 		<-ctx.Done()
@@ -43,7 +43,7 @@ func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 			var on atomic.Bool
 			s := newSite(t, 1, func(c *Config) {
 				registers := c.Registers
-				c.Registers = func(id ProjectID) persist.Register { return deaf{registers(id), &on} }
+				c.Registers = func(id ProjectID) persist.Register { return lostReplyRegister{registers(id), &on} }
 				if !shared {
 					c.Table, c.Address = nil, ""
 				}
@@ -58,20 +58,20 @@ func TestUnconfirmedCallsAreUnknown(t *testing.T) {
 			if !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
 				t.Errorf("shared table: %v; call with an unconfirmed commit: %v, want ErrUnknown and no refusal", shared, err)
 			}
-			if got := call(t, c, "get", "count"); got != `"x"` {
+			if got := mustCall(t, c, "get", "count"); got != `"x"` {
 				t.Errorf(`shared table: %v; counter = %s, want "x"`, shared, got)
 			}
 		})
 	}
 }
 
-// forked is a rollback register that applies a Swap, runs the hook once, and then reports a conflict.
-type forked struct {
+// forkingRegister is a rollback register that applies a Swap, runs the hook once, and then reports a conflict.
+type forkingRegister struct {
 	persist.Register
 	on *func()
 }
 
-func (f forked) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (f forkingRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	err := f.Register.Swap(ctx, version, digest)
 	if others := *f.on; others != nil && err == nil {
 		*f.on = nil
@@ -90,22 +90,22 @@ func TestForkedCallsAreUnknown(t *testing.T) {
 	w := newSite(t, 1, func(c *Config) {
 		registers := c.Registers
 		c.Files, c.Table, c.Address = files, nil, ""
-		c.Registers = func(id ProjectID) persist.Register { return forked{registers(id), &others} }
-	}).world
+		c.Registers = func(id ProjectID) persist.Register { return forkingRegister{registers(id), &others} }
+	}).testHost
 	w.deploy("p", "v1", 1)
 	var other *Client
 	others = func() {
 		cfg := w.cfg
 		cfg.Files = files.Clone()
-		next := &world{t: t, cfg: cfg, runner: w.runner, owner: w.owner, target: w.target}
-		next.start()
+		next := &testHost{t: t, cfg: cfg, runner: w.runner, owner: w.owner, target: w.target}
+		next.startHost()
 		other = next.client("p", "v1")
-		call(t, other, "put", "k", "v")
+		mustCall(t, other, "put", "k", "v")
 	}
 	if _, err := w.client("p", "v1").Call(t.Context(), "add", args("count")); !errors.Is(err, ErrUnknown) || errors.Is(err, ErrRefused) {
 		t.Errorf("forked call: %v, want ErrUnknown and no refusal", err)
 	}
-	if got := call(t, other, "get", "count"); got != `"x"` {
+	if got := mustCall(t, other, "get", "count"); got != `"x"` {
 		t.Errorf(`counter on the copy = %s, want "x"`, got)
 	}
 }
@@ -114,14 +114,14 @@ func TestForkedCallsAreUnknown(t *testing.T) {
 func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, registers := newCountedSite(t, 2)
-		c := s.deploys("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", Settings{})
 		for range 2 {
-			call(t, c, "add", "count")
+			mustCall(t, c, "add", "count")
 		}
 		synctest.Wait()
-		registers.takes.Store(int64(16 * time.Second)) // the cluster has no leader for a while
+		registers.swapDelay.Store(int64(16 * time.Second)) // the cluster has no leader for a while
 		id, err := c.Start(t.Context(), "add", args("count"))
-		registers.takes.Store(0)
+		registers.swapDelay.Store(0)
 		if !errors.Is(err, ErrUnknown) {
 			t.Fatalf("Start during a slow swap: %v, want ErrUnknown", err)
 		}
@@ -137,7 +137,7 @@ func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		c := s.deploys("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", Settings{})
 		var held *http.Request
 		c.Once, c.HTTP = true, &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
 			if r.Method != http.MethodPost || held != nil {
@@ -162,7 +162,7 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
-		if got := call(t, c, "get", "paid"); got != `"x"` {
+		if got := mustCall(t, c, "get", "paid"); got != `"x"` {
 			t.Errorf(`the caller was told %q, has started the call again, and the data has %s, want "x"`, told, got)
 		}
 	})
@@ -170,8 +170,8 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 
 var badDays = flag.Int("bad-days", 6, "seeds of TestOutcomesOnBadDays")
 
-// toldRequest records a call, and everything that its caller learnt.
-type toldRequest struct {
+// recordedCall records a call, and everything that its caller learnt.
+type recordedCall struct {
 	name, function string
 	outcome        Outcome
 	err            error
@@ -180,41 +180,41 @@ type toldRequest struct {
 	after          []string   // calls that were confirmed before this one began
 }
 
-// badDay is one run of fault injection: a site whose machines fail, behind a hostile load balancer.
-type badDay struct {
+// chaosRun is one run of fault injection: a site whose machines fail, behind a hostile load balancer.
+type chaosRun struct {
 	*ledgerSite
 	mu       sync.Mutex
 	random   *rand.Rand
 	kept     []func(*machine) // each delivers a request once more
-	told     []*toldRequest
+	told     []*recordedCall
 	happened []string
 }
 
-func (d *badDay) roll(n int) int {
+func (d *chaosRun) randomBelow(n int) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.random.IntN(n)
 }
 
-func (d *badDay) anyMachine() *machine {
-	live := slices.DeleteFunc(d.all(), func(m *machine) bool { return m.fault.Load() == dead })
-	return live[d.roll(len(live))]
+func (d *chaosRun) anyMachine() *machine {
+	live := slices.DeleteFunc(d.listMachines(), func(m *machine) bool { return m.fault.Load() == dead })
+	return live[d.randomBelow(len(live))]
 }
 
-// hostile acts as the load balancer. It records each POST for a later replay, drops some, duplicates some, and forges refusals.
-func (d *badDay) hostile(r *http.Request) (*http.Response, error) {
+// deliverUnreliably acts as the load balancer. It records each POST for a later replay, drops some, duplicates some, and forges refusals.
+func (d *chaosRun) deliverUnreliably(r *http.Request) (*http.Response, error) {
 	if r.Method == http.MethodGet {
-		return d.anyMachine().deliver(r)
+		return d.anyMachine().deliverRequest(r)
 	}
 	deliver := func(ctx context.Context, m *machine) (*http.Response, error) {
 		again := r.Clone(ctx)
 		again.Body, _ = r.GetBody()
-		return m.deliver(again)
+		return m.deliverRequest(again)
 	}
 	d.mu.Lock()
 	d.kept = append(d.kept, func(m *machine) { _, _ = deliver(d.t.Context(), m) })
 	d.mu.Unlock()
-	switch d.roll(25) {
+	switch d.randomBelow(25) {
 	case 0:
 		return nil, errNoAnswer
 	case 1:
@@ -229,36 +229,36 @@ func (d *badDay) hostile(r *http.Request) (*http.Response, error) {
 }
 
 // breakMachines gives a fault to one machine after the other, and sets their clocks.
-func (d *badDay) breakMachines(ctx context.Context) {
+func (d *chaosRun) breakMachines(ctx context.Context) {
 	for ctx.Err() == nil {
-		m, fault := d.anyMachine(), int32(d.roll(machineFaults))
-		if owners := d.serving(d.client("p", nil)); len(owners) > 0 && d.roll(2) == 0 {
-			m = owners[d.roll(len(owners))]
+		m, fault := d.anyMachine(), int32(d.randomBelow(machineFaults))
+		if owners := d.findServingMachines(d.newClient("p", nil)); len(owners) > 0 && d.randomBelow(2) == 0 {
+			m = owners[d.randomBelow(len(owners))]
 		}
-		if fault == dead && d.start() != nil {
+		if fault == dead && d.addMachine() != nil {
 			continue
 		}
-		d.anyMachine().clock.Store(int64(time.Duration(d.roll(5)-2) * 30 * time.Hour))
+		d.anyMachine().clock.Store(int64(time.Duration(d.randomBelow(5)-2) * 30 * time.Hour))
 		broken := []*machine{m}
-		if fault >= noDatabase && d.roll(2) == 0 { // the database or the cluster fails for all
-			broken = d.all()
+		if fault >= noDatabase && d.randomBelow(2) == 0 { // the database or the cluster fails for all
+			broken = d.listMachines()
 		}
 		for _, m := range broken {
 			m.fault.CompareAndSwap(healthy, fault)
 		}
-		time.Sleep(time.Duration(1<<d.roll(8+6*(d.roll(5)/4))) * time.Millisecond) // one fault in five may last for seconds
+		time.Sleep(time.Duration(1<<d.randomBelow(8+6*(d.randomBelow(5)/4))) * time.Millisecond) // one fault in five may last for seconds
 		for _, m := range broken {
 			if fault != dead {
 				m.fault.CompareAndSwap(fault, healthy)
 			}
 		}
-		time.Sleep(time.Duration(d.roll(60)) * time.Millisecond)
+		time.Sleep(time.Duration(d.randomBelow(60)) * time.Millisecond)
 	}
 }
 
-func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
+func (d *chaosRun) callOnce(ctx context.Context, c *Client, name string) {
 	functions := []string{"add", "add", "add", "add", "read", "pay", "pay", "throw", "payAndThrow", "slow", "endless", "start"}
-	r := &toldRequest{name: name, function: functions[d.roll(len(functions))]}
+	r := &recordedCall{name: name, function: functions[d.randomBelow(len(functions))]}
 	d.mu.Lock()
 	r.after = slices.Clip(d.happened)
 	d.mu.Unlock()
@@ -292,17 +292,17 @@ func (d *badDay) callOnce(ctx context.Context, c *Client, name string) {
 
 // endedAsRefused reports whether an asynchronous call ran and then failed for good. A full database causes that, as does any fault
 // that lasts a day. Its result may since have expired through a clock jump.
-func (d *badDay) endedAsRefused(r *toldRequest) bool {
+func (d *chaosRun) endedAsRefused(r *recordedCall) bool {
 	if _, ran := d.runner.ran.Load(r.name); !ran || r.function != "start" {
 		return false
 	}
-	_, err := d.client("p", d.balancer()).Result(d.t.Context(), r.job)
+	_, err := d.newClient("p", d.newBalancer()).Result(d.t.Context(), r.job)
 	refused, ok := errors.AsType[*CallError](err)
 	return ok && refused.Code != CodePending
 }
 
-// check compares what each caller was told with the ledger, and with the requests that other servers have got.
-func (d *badDay) check(t *testing.T, ledger []string) {
+// checkOutcomes compares what each caller was told with the ledger, and with the requests that other servers have got.
+func (d *chaosRun) checkOutcomes(t *testing.T, ledger []string) {
 	whole := strings.Join(ledger, " ") + " "
 	for _, r := range d.told {
 		stored := len(slices.DeleteFunc(slices.Clone(ledger), func(name string) bool { return name != r.name }))
@@ -329,25 +329,25 @@ func (d *badDay) check(t *testing.T, ledger []string) {
 // TestOutcomesOnBadDays checks each answer against what has really happened. Machines die, freeze and are cut off in the middle of commits, the
 // database and the cluster fail, clocks jump, and the machines' host withholds and repeats requests. In the end it delivers all of them again.
 func TestOutcomesOnBadDays(t *testing.T) {
-	words, openCommits := map[Outcome]int{}, 0
+	outcomeCounts, openCommits := map[Outcome]int{}, 0
 	for seed := range uint64(*badDays) {
 		inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
-			d := &badDay{ledgerSite: s, random: rand.New(rand.NewPCG(seed, 0))}
-			s.deploy("p", Settings{})
+			d := &chaosRun{ledgerSite: s, random: rand.New(rand.NewPCG(seed, 0))}
+			s.deployLedger("p", Settings{})
 			deletions := make([]Outcome, 4)
 			for i := range deletions {
-				s.deploy(fmt.Sprint("doomed", i), Settings{})
+				s.deployLedger(fmt.Sprint("doomed", i), Settings{})
 			}
 			during, end := context.WithCancel(t.Context())
 			var callers, breaker sync.WaitGroup
 			breaker.Go(func() { d.breakMachines(during) })
 			for i := range 8 {
-				c := s.client("p", d.hostile)
+				c := s.newClient("p", d.deliverUnreliably)
 				callers.Go(func() {
 					for n := range 25 {
 						d.callOnce(t.Context(), c, fmt.Sprint(i, "-", n))
 						if name := fmt.Sprint("doomed", i); i < len(deletions) && n == 5*i+2 {
-							_, err := s.client(name, d.hostile).Delete(t.Context(), s.owner, name)
+							_, err := s.newClient(name, d.deliverUnreliably).Delete(t.Context(), s.owner, name)
 							deletions[i] = OutcomeOf(err)
 						}
 					}
@@ -357,7 +357,7 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			end()
 			breaker.Wait()
 			// The faults are over. Let pending jobs finish, and replay every request.
-			for _, m := range s.all() {
+			for _, m := range s.listMachines() {
 				m.clock.Store(int64(90 * time.Hour)) // jobs that were put off are due
 			}
 			time.Sleep(3 * time.Minute)
@@ -366,9 +366,9 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			}
 			time.Sleep(2 * time.Minute)
 
-			d.check(t, entries(t, s.client("p", s.balancer())))
+			d.checkOutcomes(t, readLedger(t, s.newClient("p", s.newBalancer())))
 			for i, outcome := range deletions {
-				_, err := s.client(fmt.Sprint("doomed", i), s.balancer()).Call(t.Context(), "read", args(""))
+				_, err := s.newClient(fmt.Sprint("doomed", i), s.newBalancer()).Call(t.Context(), "read", args(""))
 				if outcome == OutcomeHappened && !errors.Is(err, ErrProjectNotFound) {
 					t.Errorf("call after a confirmed deletion: %v, want ErrProjectNotFound", err)
 				}
@@ -377,7 +377,7 @@ func TestOutcomesOnBadDays(t *testing.T) {
 				}
 			}
 			for _, r := range d.told {
-				words[r.outcome]++
+				outcomeCounts[r.outcome]++
 				if errors.Is(r.err, ErrStorage) && r.outcome == OutcomeUnknown {
 					openCommits++
 				}
@@ -387,8 +387,8 @@ func TestOutcomesOnBadDays(t *testing.T) {
 			}
 		})
 	}
-	t.Logf("%v; %d commits with an unknown outcome", words, openCommits)
-	if len(words) != 3 {
+	t.Logf("%v; %d commits with an unknown outcome", outcomeCounts, openCommits)
+	if len(outcomeCounts) != 3 {
 		t.Error("the injected faults did not produce all three outcomes")
 	}
 }

@@ -13,23 +13,23 @@ import (
 // TestOutcomesAreTrue compares the outcome of each kind of request with its real effect, behind hosts that lie, forge and repeat.
 func TestOutcomesAreTrue(t *testing.T) {
 	t.Parallel()
-	counted := func(t *testing.T, w *world) bool { return call(t, w.client("p", "v1"), "get", "n") != "null" }
-	replaced := func(t *testing.T, w *world) bool {
+	counted := func(t *testing.T, w *testHost) bool { return mustCall(t, w.client("p", "v1"), "get", "n") != "null" }
+	replaced := func(t *testing.T, w *testHost) bool {
 		_, err := w.client("p", "v1").Call(t.Context(), "echo", args())
 		return err != nil
 	}
 	requests := map[string]struct {
-		send   func(*world, *Client) error
-		effect func(*testing.T, *world) bool
+		send   func(*testHost, *Client) error
+		effect func(*testing.T, *testHost) bool
 	}{
-		"call":  {func(w *world, c *Client) error { _, err := c.Call(w.t.Context(), "add", args("n")); return err }, counted},
-		"start": {func(w *world, c *Client) error { _, err := c.Start(w.t.Context(), "add", args("n")); return err }, counted},
-		"deploy": {func(w *world, c *Client) error {
+		"call":  {func(w *testHost, c *Client) error { _, err := c.Call(w.t.Context(), "add", args("n")); return err }, counted},
+		"start": {func(w *testHost, c *Client) error { _, err := c.Start(w.t.Context(), "add", args("n")); return err }, counted},
+		"deploy": {func(w *testHost, c *Client) error {
 			_, err := c.Deploy(w.t.Context(), w.owner, "p", []byte("v2"), 2)
 			return err
 		}, replaced},
-		"delete": {func(w *world, c *Client) error {
-			_, err := c.DeleteCopy(w.t.Context(), w.owner, "p", must(w.owned().Copy(w.t.Context(), w.owner, "p")).Name)
+		"delete": {func(w *testHost, c *Client) error {
+			_, err := c.DeleteCopy(w.t.Context(), w.owner, "p", must(w.ownerClient().Copy(w.t.Context(), w.owner, "p")).Name)
 			return err
 		}, replaced},
 	}
@@ -46,22 +46,22 @@ func TestOutcomesAreTrue(t *testing.T) {
 		}
 	}
 	hosts := map[string]struct {
-		of   func(honest local) http.RoundTripper
+		of   func(honest handlerTransport) http.RoundTripper
 		want Outcome
 	}{
-		"honest":           {func(h local) http.RoundTripper { return h }, OutcomeHappened},
-		"gives no session": {func(h local) http.RoundTripper { return saysBusy(http.MethodGet, h) }, OutcomeNotHappened},
-		"says busy":        {func(h local) http.RoundTripper { return saysBusy(http.MethodPost, h) }, OutcomeUnknown},
-		"forges":           {func(h local) http.RoundTripper { return forged(h) }, OutcomeUnknown},
-		"delivers twice":   {func(h local) http.RoundTripper { return twice(h) }, OutcomeUnknown},
+		"honest":           {func(h handlerTransport) http.RoundTripper { return h }, OutcomeHappened},
+		"gives no session": {func(h handlerTransport) http.RoundTripper { return saysBusy(http.MethodGet, h) }, OutcomeNotHappened},
+		"says busy":        {func(h handlerTransport) http.RoundTripper { return saysBusy(http.MethodPost, h) }, OutcomeUnknown},
+		"forges":           {func(h handlerTransport) http.RoundTripper { return forgeReplies(h) }, OutcomeUnknown},
+		"delivers twice":   {func(h handlerTransport) http.RoundTripper { return deliverTwice(h) }, OutcomeUnknown},
 	}
 	for kind, request := range requests {
 		for name, host := range hosts {
 			synctest.Test(t, func(t *testing.T) {
-				w := newLocalWorld(t)
+				w := newLocalTestHost(t)
 				w.deploy("p", "v1", 1)
 				c := w.client("p", "v1")
-				c.Once, c.HTTP = true, &http.Client{Transport: host.of(local{w.host.Handler()})}
+				c.Once, c.HTTP = true, &http.Client{Transport: host.of(handlerTransport{w.host.Handler()})}
 				err := request.send(w, c)
 				synctest.Wait()
 				effect := request.effect(t, w)
@@ -77,7 +77,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 func TestOutcomeOfAResult(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
 		failed, done := must(c.Start(t.Context(), "putThenThrow", args("n", "y"))), must(c.Start(t.Context(), "add", args("n")))
@@ -86,7 +86,7 @@ func TestOutcomeOfAResult(t *testing.T) {
 			t.Errorf("a call that has thrown: %s, %v, want OutcomeNotHappened", OutcomeOf(err), err)
 		}
 		lied := w.client("p", "v1")
-		lied.HTTP = &http.Client{Transport: forged(local{w.host.Handler()})}
+		lied.HTTP = &http.Client{Transport: forgeReplies(handlerTransport{w.host.Handler()})}
 		if _, err := lied.Delete(t.Context(), w.owner, "p"); OutcomeOf(err) != OutcomeNotHappened || !errors.Is(err, ErrReply) {
 			t.Errorf("deletion whose lookup of the copy got a forged reply: %s, %v, want OutcomeNotHappened and ErrReply", OutcomeOf(err), err)
 		}

@@ -17,12 +17,12 @@ import (
 
 // The host promises these bounds.
 const (
-	waitTurn = 250 * time.Millisecond // the longest that a call which might only read waits for the write lock
-	someRuns = 2                      // how often a slow function can lose to other writers before it keeps the lock
+	readerLockWait = 250 * time.Millisecond // the longest that a call which might only read waits for the write lock
+	optimisticRuns = 2                      // how often a slow function can lose to other writers before it keeps the lock
 )
 
-// took returns how long something takes.
-func took(do func()) time.Duration {
+// measureDuration returns how long something takes.
+func measureDuration(do func()) time.Duration {
 	start := time.Now()
 	do()
 	return time.Since(start)
@@ -31,18 +31,18 @@ func took(do func()) time.Duration {
 // Long computations do not block other calls of the same project, and no update is lost.
 func TestLongCallsHoldUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		call(t, c, "put", "a", "x")
+		mustCall(t, c, "put", "a", "x")
 		var slow sync.WaitGroup
 		for range 2 {
-			slow.Go(func() { call(t, c, "addSlowly", "a") })
-			<-w.runner.inside
+			slow.Go(func() { mustCall(t, c, "addSlowly", "a") })
+			<-w.runner.paused
 		}
 		for _, f := range []struct{ function, key string }{{"get", "a"}, {"add", "b"}, {"add", "a"}, {"get", "a"}, {"add", "a"}} {
-			if d := took(func() { call(t, c, f.function, f.key) }); d > waitTurn {
-				t.Errorf("%s %s waited %v, want at most %v", f.function, f.key, d, waitTurn)
+			if d := measureDuration(func() { mustCall(t, c, f.function, f.key) }); d > readerLockWait {
+				t.Errorf("%s %s waited %v, want at most %v", f.function, f.key, d, readerLockWait)
 			}
 		}
 		// Let the slow calls finish, and count how often conflicts make them run again.
@@ -56,16 +56,16 @@ func TestLongCallsHoldUpNobody(t *testing.T) {
 			time.Sleep(time.Second)
 			select {
 			case w.runner.resume <- struct{}{}:
-			case <-w.runner.inside:
+			case <-w.runner.paused:
 				runs++
 			case <-ended:
 				more = false
 			}
 		}
-		if got := call(t, c, "get", "a"); got != `"xxxss"` {
+		if got := mustCall(t, c, "get", "a"); got != `"xxxss"` {
 			t.Errorf(`final value = %s, want "xxxss"`, got)
 		}
-		if most := 2 * (someRuns + 1); runs > most {
+		if most := 2 * (optimisticRuns + 1); runs > most {
 			t.Errorf("two calls have run %d times, more than %d", runs, most)
 		}
 	})
@@ -77,31 +77,31 @@ func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 	for name, hosts := range map[string]int{"one host": 0, "two hosts": 2} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var w, other *world
+				var w, other *testHost
 				if hosts == 0 {
-					w = newLocalWorld(t)
+					w = newLocalTestHost(t)
 					w.deploy("p", "v1", 1)
 					other = w
 				} else {
 					s := newSite(t, hosts)
-					s.cutApart()
-					s.deploys("p", "v1", Settings{})
+					s.partitionHosts()
+					s.deployNext("p", "v1", Settings{})
 					w, other = s.hosts[0], s.hosts[1]
 				}
 				c := w.client("p", "v1")
 				ended := make(chan struct{})
 				go func() {
 					defer close(ended)
-					call(t, c, "addSlowly", "a")
+					mustCall(t, c, "addSlowly", "a")
 				}()
-				<-w.runner.inside
+				<-w.runner.paused
 				for range 10 {
-					call(t, other.client("p", "v1"), "add", "b")
+					mustCall(t, other.client("p", "v1"), "add", "b")
 				}
 				time.Sleep(time.Second)
 				w.runner.resume <- struct{}{}
 				<-ended
-				if got := call(t, c, "get", "a") + call(t, c, "get", "b"); got != `"s""xxxxxxxxxx"` {
+				if got := mustCall(t, c, "get", "a") + mustCall(t, c, "get", "b"); got != `"s""xxxxxxxxxx"` {
 					t.Errorf("final values of a and b = %s, want one s and ten x", got)
 				}
 			})
@@ -113,12 +113,12 @@ func TestUnrelatedChangesRunNothingAgain(t *testing.T) {
 // function.
 func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes, c.Budget = 1<<20, engine.NewBudget(8<<20) })
+		w := newLocalTestHost(t, func(c *Config) { c.ProjectBytes, c.Budget = 1<<20, engine.NewBudget(8<<20) })
 		w.runner.large.Store(true)
 		w.deploy("idle", "v1", 1)
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		call(t, c, "get", "a")
+		mustCall(t, c, "get", "a")
 		full := w.host.cfg.Budget.Limit() - w.host.cfg.Budget.Used()
 		if !w.host.cfg.Budget.Reserve(full) {
 			t.Fatal("cannot reserve the rest of the budget")
@@ -126,15 +126,15 @@ func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			call(t, c, "addSlowly", "a")
+			mustCall(t, c, "addSlowly", "a")
 		}()
-		<-w.runner.inside
-		call(t, c, "add", "b")
+		<-w.runner.paused
+		mustCall(t, c, "add", "b")
 		time.Sleep(time.Second)
 		w.runner.resume <- struct{}{}
 		for more := true; more; {
 			select {
-			case <-w.runner.inside:
+			case <-w.runner.paused:
 				t.Error("the function ran again, want only its kv operations replayed")
 				w.runner.resume <- struct{}{}
 			case <-ended:
@@ -148,24 +148,24 @@ func TestRetriedCallEvictsIdleProjects(t *testing.T) {
 // A function that is known to only read does not wait for the write lock.
 func TestReadersDoNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		call(t, c, "put", "a", "x")
+		mustCall(t, c, "put", "a", "x")
 		var writer sync.WaitGroup
 		defer writer.Wait()
-		writer.Go(func() { call(t, w.client("p", "v1"), "askAdd", "b") }) // keeps the write lock, because it has fetched
-		w.entered()
-		for _, want := range []time.Duration{waitTurn, 0, 0} { // the first call shows that the function only reads
-			if d := took(func() { call(t, c, "get", "a") }); d != want {
+		writer.Go(func() { mustCall(t, w.client("p", "v1"), "askAdd", "b") }) // keeps the write lock, because it has fetched
+		w.awaitPausedCall()
+		for _, want := range []time.Duration{readerLockWait, 0, 0} { // the first call shows that the function only reads
+			if d := measureDuration(func() { mustCall(t, c, "get", "a") }); d != want {
 				t.Errorf("a reader has waited for %v, want %v", d, want)
 			}
 		}
-		time.AfterFunc(time.Second, w.resume)
-		if d := took(func() { call(t, c, "add", "a") }); d != time.Second {
+		time.AfterFunc(time.Second, w.resumeCall)
+		if d := measureDuration(func() { mustCall(t, c, "add", "a") }); d != time.Second {
 			t.Errorf("a writer has waited for %v, want 1s", d)
 		}
-		if got := call(t, c, "get", "a"); got != `"xx"` {
+		if got := mustCall(t, c, "get", "a"); got != `"xx"` {
 			t.Errorf(`final value = %s, want "xx"`, got)
 		}
 	})
@@ -175,26 +175,26 @@ func TestReadersDoNotWait(t *testing.T) {
 // data, and its earlier delete removes a key that was created in between.
 func TestNewerDataBeforeRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		c, other := w.client("p", "v1"), w.client("p", "v1")
-		call(t, c, "put", "b", "old")
-		call(t, c, "deleteAskGet", "a", "b") // teaches the host that the function only reads
+		mustCall(t, c, "put", "b", "old")
+		mustCall(t, c, "deleteAskGet", "a", "b") // teaches the host that the function only reads
 		for _, puts := range []string{"a", "c"} {
 			got := make(chan string)
 			go func() {
 				defer close(got)
-				got <- call(t, c, "deleteAskGet", "a", "b", "ask")
+				got <- mustCall(t, c, "deleteAskGet", "a", "b", "ask")
 			}()
-			<-w.runner.inside
-			call(t, other, "put", "b", "new")
-			call(t, other, "put", puts, "x")
+			<-w.runner.paused
+			mustCall(t, other, "put", "b", "new")
+			mustCall(t, other, "put", puts, "x")
 			w.runner.resume <- struct{}{}
 			if got := <-got; got != `"new"` {
 				t.Errorf(`the call read %s, want "new"`, got)
 			}
 			if puts == "a" {
-				if got := call(t, other, "get", "a"); got != "null" {
+				if got := mustCall(t, other, "get", "a"); got != "null" {
 					t.Errorf("a deleted key has %s", got)
 				}
 				continue
@@ -219,17 +219,17 @@ func TestFetchingCallExcludesOtherWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		for asks := range s.hosts {
 			key := fmt.Sprint("a", asks)
 			var calls sync.WaitGroup
-			calls.Go(func() { call(t, s.at(asks, "p", "v1"), "askAdd", key) })
-			s.entered()
-			calls.Go(func() { call(t, s.at(1-asks, "p", "v1"), "add", key) })
+			calls.Go(func() { mustCall(t, s.clientAt(asks, "p", "v1"), "askAdd", key) })
+			s.awaitPausedCall()
+			calls.Go(func() { mustCall(t, s.clientAt(1-asks, "p", "v1"), "add", key) })
 			time.Sleep(time.Second)
-			s.resume()
+			s.resumeCall()
 			calls.Wait()
-			want(t, call(t, s.at(0, "p", "v1"), "get", key), `"ax"`)
+			checkResult(t, mustCall(t, s.clientAt(0, "p", "v1"), "get", key), `"ax"`)
 		}
 	})
 }
@@ -240,20 +240,20 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse) // until they know each other
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		const run = 2 * time.Second
 		var over atomic.Bool
 		var quick sync.WaitGroup
 		calls, longest := 0, time.Duration(0)
 		quick.Go(func() {
-			for c := s.at(1, "p", "v1"); !over.Load(); calls++ {
-				longest = max(longest, took(func() { call(t, c, "add", "a") }))
+			for c := s.clientAt(1, "p", "v1"); !over.Load(); calls++ {
+				longest = max(longest, measureDuration(func() { mustCall(t, c, "add", "a") }))
 				time.Sleep(10 * time.Millisecond)
 			}
 		})
 		var slow sync.WaitGroup
 		for range 3 { // one after the other
-			slow.Go(func() { call(t, s.at(0, "p", "v1"), "addSlowly", "a") })
+			slow.Go(func() { mustCall(t, s.clientAt(0, "p", "v1"), "addSlowly", "a") })
 			runs := 0
 			ended := make(chan struct{})
 			go func() {
@@ -262,7 +262,7 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 			}()
 			for more := true; more; {
 				select {
-				case <-s.runner.inside:
+				case <-s.runner.paused:
 					runs++
 					time.Sleep(run)
 					s.runner.resume <- struct{}{}
@@ -270,13 +270,13 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 					more = false
 				}
 			}
-			if runs > someRuns+1 {
-				t.Errorf("the slow call ran %d times, want at most %d", runs, someRuns+1)
+			if runs > optimisticRuns+1 {
+				t.Errorf("the slow call ran %d times, want at most %d", runs, optimisticRuns+1)
 			}
 		}
 		over.Store(true)
 		quick.Wait()
-		got := call(t, s.at(0, "p", "v1"), "get", "a")
+		got := mustCall(t, s.clientAt(0, "p", "v1"), "get", "a")
 		if x, slow := strings.Count(got, "x"), strings.Count(got, "s"); x != calls || slow != 3 {
 			t.Errorf("%d quick and 3 slow calls have added %d and %d", calls, x, slow)
 		}
@@ -292,9 +292,9 @@ func TestWriterOfADeadHostHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		owner := s.ownerIndex("p")
-		c, lost := s.at(1-owner, "p", "v1"), s.at(owner, "p", "v1")
+		c, lost := s.clientAt(1-owner, "p", "v1"), s.clientAt(owner, "p", "v1")
 		var writer sync.WaitGroup
 		defer writer.Wait()
 		writer.Go(func() {
@@ -302,13 +302,13 @@ func TestWriterOfADeadHostHoldsUpNobody(t *testing.T) {
 				t.Error("the overtaken writer has succeeded")
 			}
 		})
-		s.entered()
-		s.kill(owner)
-		if d := took(func() { call(t, c, "add", "a") }); d > time.Second {
+		s.awaitPausedCall()
+		s.killHost(owner)
+		if d := measureDuration(func() { mustCall(t, c, "add", "a") }); d > time.Second {
 			t.Errorf("a writer has waited for %v, want at most 1s", d)
 		}
-		s.resume()
+		s.resumeCall()
 		writer.Wait()
-		want(t, call(t, c, "get", "a"), `"x"`)
+		checkResult(t, mustCall(t, c, "get", "a"), `"x"`)
 	})
 }

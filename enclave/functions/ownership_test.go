@@ -27,11 +27,11 @@ func inLedgerSite(t *testing.T, hosts int, test func(t *testing.T, s *ledgerSite
 	synctest.Test(t, func(t *testing.T) { test(t, newLedgerSite(t, hosts, new(persisttest.Table), fakeTrip)) })
 }
 
-// entries returns the ledger of a project.
-func entries(t testing.TB, c *Client) []string {
+// readLedger returns the ledger of a project.
+func readLedger(t testing.TB, c *Client) []string {
 	t.Helper()
 	var ledger string
-	if err := json.Unmarshal([]byte(call(t, c, "read", "")), &ledger); err != nil {
+	if err := json.Unmarshal([]byte(mustCall(t, c, "read", "")), &ledger); err != nil {
 		t.Fatal(err)
 	}
 	return strings.Fields(ledger)
@@ -40,10 +40,10 @@ func entries(t testing.TB, c *Client) []string {
 func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
 	for _, hosts := range []int{1, 16} {
 		inLedgerSite(t, hosts, func(t *testing.T, s *ledgerSite) {
-			c := s.deploy("p", Settings{})
+			c := s.deployLedger("p", Settings{})
 			var callers sync.WaitGroup
 			for i := range 16 {
-				c := s.client("p", s.balancer())
+				c := s.newClient("p", s.newBalancer())
 				callers.Go(func() {
 					for n := range 5 {
 						if _, err := c.Call(t.Context(), "pay", args(fmt.Sprint(i, "-", n))); err != nil {
@@ -53,14 +53,14 @@ func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
 				})
 			}
 			callers.Wait()
-			ledger := entries(t, c)
+			ledger := readLedger(t, c)
 			for _, name := range ledger {
 				if n := len(s.runner.fetches[name]); n != 1 {
 					t.Errorf("%d hosts: %s was charged %d times, want once", hosts, name, n)
 				}
 			}
-			if len(ledger) != 80 || len(s.runner.fetches) != 80 || len(s.serving(c)) != 1 {
-				t.Errorf("%d hosts: %d entries for %d charges, from %d hosts, want 80 entries and 80 charges from 1 host", hosts, len(ledger), len(s.runner.fetches), len(s.serving(c)))
+			if len(ledger) != 80 || len(s.runner.fetches) != 80 || len(s.findServingMachines(c)) != 1 {
+				t.Errorf("%d hosts: %d entries for %d charges, from %d hosts, want 80 entries and 80 charges from 1 host", hosts, len(ledger), len(s.runner.fetches), len(s.findServingMachines(c)))
 			}
 		})
 	}
@@ -74,11 +74,11 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 	}{"dead": {dead, time.Second}, "frozen": {frozen, 8 * time.Second}, "cut off": {cutFromHosts, time.Second}, "without its database": {noDatabase, 7 * time.Second}} {
 		t.Run(name, func(t *testing.T) {
 			inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
-				call(t, s.deploy("p", Settings{}), "add", "before")
-				owner := s.serving(s.client("p", nil))[0]
-				other := s.all()[(slices.Index(s.all(), owner)+1)%3]
-				caller := s.client("p", other.deliver)
-				call(t, caller, "add", "relayed")
+				mustCall(t, s.deployLedger("p", Settings{}), "add", "before")
+				owner := s.findServingMachines(s.newClient("p", nil))[0]
+				other := s.listMachines()[(slices.Index(s.listMachines(), owner)+1)%3]
+				caller := s.newClient("p", other.deliverRequest)
+				mustCall(t, caller, "add", "relayed")
 
 				owner.fault.Store(c.fault)
 				began := time.Now()
@@ -97,12 +97,12 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 				}
 				owner.fault.Store(healthy)
 				time.Sleep(3 * site.Pulse)
-				for _, m := range s.all() {
+				for _, m := range s.listMachines() {
 					for m.host.pool.Evict() {
 					}
 				}
-				if got := entries(t, caller); got[0] != "before" || got[1] != "relayed" || !slices.Equal(s.serving(caller), []*machine{owner}) {
-					t.Errorf("the ledger has %q, and %d hosts serve it, want both early entries, served only by the original owner", got, len(s.serving(caller)))
+				if got := readLedger(t, caller); got[0] != "before" || got[1] != "relayed" || !slices.Equal(s.findServingMachines(caller), []*machine{owner}) {
+					t.Errorf("the ledger has %q, and %d hosts serve it, want both early entries, served only by the original owner", got, len(s.findServingMachines(caller)))
 				}
 			})
 		})
@@ -112,16 +112,16 @@ func TestOwnerIsReplacedWithinSeconds(t *testing.T) {
 // A client without Once repeats a call after stale_session. So the owner's successor must not get a call that the owner may have run.
 func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 	inLedgerSite(t, 3, func(t *testing.T, s *ledgerSite) {
-		c := s.deploy("p", Settings{})
-		owner := s.serving(c)[0]
-		caller := s.client("p", s.all()[(slices.Index(s.all(), owner)+1)%3].deliver)
+		c := s.deployLedger("p", Settings{})
+		owner := s.findServingMachines(c)[0]
+		caller := s.newClient("p", s.listMachines()[(slices.Index(s.listMachines(), owner)+1)%3].deliverRequest)
 		caller.Once = false
-		call(t, caller, "add", "first")
+		mustCall(t, caller, "add", "first")
 		time.AfterFunc(longCall/2, func() { owner.fault.Store(dead) })
 		if _, err := caller.Call(t.Context(), "slow", args("second")); OutcomeOf(err) != OutcomeUnknown {
 			t.Errorf("the owner has died during the call: %v, want an unknown outcome", err)
 		}
-		if got := entries(t, caller); !slices.Equal(got, []string{"first"}) {
+		if got := readLedger(t, caller); !slices.Equal(got, []string{"first"}) {
 			t.Errorf(`the ledger has %q, want only "first"`, got)
 		}
 	})
@@ -131,18 +131,18 @@ func TestCallThatTheOwnerHasTakenGoesToNoOtherHost(t *testing.T) {
 func TestCallerCannotChooseItsHost(t *testing.T) {
 	inLedgerSite(t, 4, func(t *testing.T, s *ledgerSite) {
 		key := bytes.Repeat([]byte{1}, CallerKeySize)
-		s.deploy("p", Settings{Callers: []Caller{{Name: "ada", Key: HashCallerKey(key), PerMinute: 3}}})
-		balancer := s.balancer()
-		c := s.client("p", func(r *http.Request) (*http.Response, error) {
+		s.deployLedger("p", Settings{Callers: []Caller{{Name: "ada", Key: HashCallerKey(key), PerMinute: 3}}})
+		balancer := s.newBalancer()
+		c := s.newClient("p", func(r *http.Request) (*http.Response, error) {
 			r.Header.Set(site.RelayHeader, base64.StdEncoding.EncodeToString(make([]byte, 41)))
 			return balancer(r)
 		})
 		c.Target.Key = key
 		for range 3 {
-			call(t, c, "add", "n")
+			mustCall(t, c, "add", "n")
 		}
 		for range 4 {
-			refused(t, c, CodeRate, "add", "n")
+			expectRefusal(t, c, CodeRate, "add", "n")
 		}
 	})
 }
@@ -150,9 +150,9 @@ func TestCallerCannotChooseItsHost(t *testing.T) {
 func TestProjectWithoutDataRunsOnAllHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		c := s.deploys("p", "v1", Settings{Data: DataNone})
+		c := s.deployNext("p", "v1", Settings{Data: DataNone})
 		for range 9 {
-			call(t, c, "echo")
+			mustCall(t, c, "echo")
 		}
 		for i, w := range s.hosts {
 			if len(w.host.pool.Open()) != 1 {
@@ -168,11 +168,11 @@ func writeLoad(t testing.TB, s *ledgerSite, projects int, last time.Duration) (t
 	for i := range 16 {
 		name := fmt.Sprint("p", projects, "-", i%projects)
 		if i < projects {
-			s.deploy(name, Settings{})
+			s.deployLedger(name, Settings{})
 		}
-		clients = append(clients, s.client(name, s.balancer()))
-		call(t, clients[i], "count", "first")
-		call(t, clients[i], "count", "second") // by now, the store uses the site's shared register
+		clients = append(clients, s.newClient(name, s.newBalancer()))
+		mustCall(t, clients[i], "count", "first")
+		mustCall(t, clients[i], "count", "second") // by now, the store uses the site's shared register
 	}
 	var writes atomic.Int64
 	var callers sync.WaitGroup
@@ -226,13 +226,13 @@ func BenchmarkRoundTrips(b *testing.B) {
 func TestHostsThatDoNotReachEachOther(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
-	c := s.deploys("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", Settings{})
 	s.mu.Lock()
 	s.cut["host-1"] = true
 	s.mu.Unlock()
 	ran := 0
 	for range 3 {
-		sealed, opener, err := SealCall(c.Target, s.hosts[1].host.session(), "add", args("count"))
+		sealed, opener, err := SealCall(c.Target, s.hosts[1].host.currentSession(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -247,7 +247,7 @@ func TestHostsThatDoNotReachEachOther(t *testing.T) {
 		}
 		ran++
 	}
-	if got := call(t, s.client("p", "v1"), "get", "count"); len(got) != ran+2 {
+	if got := mustCall(t, s.client("p", "v1"), "get", "count"); len(got) != ran+2 {
 		t.Errorf("%d calls have added %s, want one x for each", ran, got)
 	}
 }

@@ -13,56 +13,56 @@ func TestLimitsOfAProject(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner()}
 	largest := Limits{Memory: 128 << 20, Time: time.Minute, Arguments: 2 << 20, Bundle: 2 << 20}
-	o := newOwner(t, func(c *Config) { c.Runner, c.Largest = runner, largest })
+	o := newProjectOwner(t, func(c *Config) { c.Runner, c.Largest = runner, largest })
 	given := func(want engine.Limits) {
 		t.Helper()
 		if runner.given != want {
 			t.Errorf("the runner got %+v, want %+v", runner.given, want)
 		}
 	}
-	usual := engine.Limits{Memory: 64 << 20, Deadline: 5 * time.Second, Request: 1 << 20, Response: 1 << 20}
-	o.deploys("1", Settings{})
-	given(usual)
-	c := o.deploys("1", Settings{Limits: Limits{Memory: 128 << 20, Time: time.Minute, Arguments: 2 << 20, Snapshot: 20 << 20}})
-	more := engine.Limits{Snapshot: 20 << 20, Memory: 128 << 20, Deadline: time.Minute, Request: 2 << 20, Response: 1 << 20}
-	given(more)
+	defaults := engine.Limits{Memory: 64 << 20, Deadline: 5 * time.Second, Request: 1 << 20, Response: 1 << 20}
+	o.deployNext("1", Settings{})
+	given(defaults)
+	c := o.deployNext("1", Settings{Limits: Limits{Memory: 128 << 20, Time: time.Minute, Arguments: 2 << 20, Snapshot: 20 << 20}})
+	raised := engine.Limits{Snapshot: 20 << 20, Memory: 128 << 20, Deadline: time.Minute, Request: 2 << 20, Response: 1 << 20}
+	given(raised)
 	runner.given = engine.Limits{}
-	o.restarts()
+	o.restartHost()
 	c.HTTP.Transport = o
-	call(t, c, "echo")
-	given(more)
+	mustCall(t, c, "echo")
+	given(raised)
 	for _, l := range []Limits{{Memory: 129 << 20}, {Time: time.Minute + time.Second}, {Arguments: 3 << 20}, {Result: 2 << 20}, {Bundle: 3 << 20}, {Snapshot: 25 << 20}} {
-		o.refusedWith(ErrQuota, "1", Settings{Limits: l})
+		o.expectDeployError(ErrQuota, "1", Settings{Limits: l})
 	}
 	for _, l := range []Limits{{Memory: 1 << 40}, {Time: time.Hour}, {Time: time.Microsecond}, {Memory: -1}, {Memory: 9<<20 + 1}, {Bundle: 4 << 20}, {Snapshot: 65 << 20}, {Snapshot: 1}} {
-		o.refusedWith(ErrFormat, "1", Settings{Limits: l})
+		o.expectDeployError(ErrFormat, "1", Settings{Limits: l})
 	}
 	// Code and arguments beyond the defaults.
 	long := strings.Repeat("x", 1<<20+1)
-	o.refusedWith(ErrTooLarge, long, Settings{})
-	c = o.deploys(long, Settings{Limits: Limits{Bundle: 2 << 20, Arguments: 2 << 20}})
+	o.expectDeployError(ErrTooLarge, long, Settings{})
+	c = o.deployNext(long, Settings{Limits: Limits{Bundle: 2 << 20, Arguments: 2 << 20}})
 	if _, err := c.Call(t.Context(), "echo", args(long)); err == nil {
 		t.Error("a client without Target.Arguments sent arguments above the default limit")
 	}
-	o.restarts()
+	o.restartHost()
 	c.HTTP.Transport = o
 	c.Target.Arguments = 2 << 20
-	if got := call(t, c, "echo", long); len(got) != len(long)+4 {
+	if got := mustCall(t, c, "echo", long); len(got) != len(long)+4 {
 		t.Errorf("echo returned %d bytes, want %d", len(got), len(long)+4)
 	}
 	c.Target.Code = HashCode([]byte("1"))
-	o.deploys("1", Settings{})
-	refused(t, c, CodeBadArguments, "echo", long)
+	o.deployNext("1", Settings{})
+	expectRefusal(t, c, CodeBadArguments, "echo", long)
 }
 
 // Without Config.Largest, limits that a project does not set are left to the runner, and it cannot exceed the defaults.
 func TestLimitsOfTheRunner(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner()}
-	o := newOwner(t, func(c *Config) { c.Runner = runner })
-	o.deploys("1", Settings{Limits: Limits{Time: time.Second}})
+	o := newProjectOwner(t, func(c *Config) { c.Runner = runner })
+	o.deployNext("1", Settings{Limits: Limits{Time: time.Second}})
 	if want := (engine.Limits{Deadline: time.Second}); runner.given != want {
 		t.Errorf("the runner got %+v, want %+v", runner.given, want)
 	}
-	o.refusedWith(ErrQuota, "1", Settings{Limits: Limits{Time: 6 * time.Second}})
+	o.expectDeployError(ErrQuota, "1", Settings{Limits: Limits{Time: 6 * time.Second}})
 }

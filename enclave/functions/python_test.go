@@ -23,7 +23,7 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	archive := pythontest.Archive(t)
-	w := newLocalWorld(t, func(c *Config) {
+	w := newLocalTestHost(t, func(c *Config) {
 		var err error
 		if c.Runner, err = runnerWith(time.Minute); err != nil {
 			t.Fatal(err)
@@ -36,8 +36,8 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	w.start()
-	if got := call(t, w.client("p", code), "one"); got != "1" {
+	w.startHost()
+	if got := mustCall(t, w.client("p", code), "one"); got != "1" {
 		t.Errorf("after a restart: %s, want 1", got)
 	}
 	if _, err := SignDeploymentWith(w.owner, "p", testRuntime, []byte(code), 2, Settings{Limits: Limits{Bundle: MaxCode}}); !errors.Is(err, ErrTooLarge) {
@@ -64,11 +64,11 @@ func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 	code := pythonBundle(archive, "from claviger import kv\ndef count(): return kv.increment('n')")
 	install(archive)
 	s, registers := newCountedSite(t, 1, freshEngine, func(c *Config) { c.Python, c.Table, c.Address = []string{folder}, nil, "" })
-	w := s.world
+	w := s.testHost
 	w.deploy("p", code, 1)
 	count := func(want string) {
 		t.Helper()
-		if got := call(t, w.client("p", code), "count"); got != want {
+		if got := mustCall(t, w.client("p", code), "count"); got != want {
 			t.Fatalf("count is %s, want %s", got, want)
 		}
 	}
@@ -78,7 +78,7 @@ func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 			t.Fatal(err)
 		}
 		freshEngine(&w.cfg)
-		w.start()
+		w.startHost()
 	}
 	count("1")
 
@@ -95,12 +95,12 @@ func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
 
 	w.moveTo(new(persisttest.Table), "http://moved")
 	w.moveAll()
-	b, restored := backupOf(t, w.host), new(persisttest.Table)
+	b, restored := takeBackup(t, w.host), new(persisttest.Table)
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	n, _, err := registers.register(hostsID).Read(t.Context())
-	if err := errors.Join(err, b.Fill(t.Context(), restored, "b"), registers.register(hostsID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
+	n, _, err := registers.registerFor(hostsID).Read(t.Context())
+	if err := errors.Join(err, b.Fill(t.Context(), restored, "b"), registers.registerFor(hostsID).Swap(t.Context(), n+1, b.Stores[0].State)); err != nil {
 		t.Fatal(err)
 	}
 	w.cfg.Table, w.cfg.Files = restored, persisttest.NewFiles()

@@ -25,7 +25,7 @@ import (
 )
 
 // tryDeploy deploys as the given owner, and returns the error instead of failing the test.
-func (w *world) tryDeploy(owner ed25519.PrivateKey, project, code string, sequence uint64) error {
+func (w *testHost) tryDeploy(owner ed25519.PrivateKey, project, code string, sequence uint64) error {
 	w.t.Helper()
 	id, err := ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
 	if err != nil {
@@ -39,12 +39,12 @@ func (w *world) tryDeploy(owner ed25519.PrivateKey, project, code string, sequen
 
 func TestOnlyListedOwnersDeploy(t *testing.T) {
 	t.Parallel()
-	listed := ownerKey(t)
-	w := newWorld(t, func(c *Config) { c.OpenToAnyOwner = false })
+	listed := newOwnerKey(t)
+	w := newTestHost(t, func(c *Config) { c.OpenToAnyOwner = false })
 	if err := w.tryDeploy(listed, "p", "v1", 1); !errors.Is(err, ErrOwnerNotAllowed) {
 		t.Fatalf("without a list: %v, want ErrOwnerNotAllowed", err)
 	}
-	w.cfg.Owners = []ed25519.PublicKey{ownerKey(t).Public().(ed25519.PublicKey), listed.Public().(ed25519.PublicKey)}
+	w.cfg.Owners = []ed25519.PublicKey{newOwnerKey(t).Public().(ed25519.PublicKey), listed.Public().(ed25519.PublicKey)}
 	w.restart()
 	err := w.tryDeploy(w.owner, "p", "v1", 1)
 	if !errors.Is(err, ErrOwnerNotAllowed) || !strings.Contains(err.Error(), fmt.Sprintf("%x", w.owner.Public())) {
@@ -61,7 +61,7 @@ func TestOnlyListedOwnersDeploy(t *testing.T) {
 	// An owner who is removed from the list keeps the project, but cannot deploy any more.
 	w.cfg.Owners = w.cfg.Owners[:1]
 	w.restart()
-	if got := call(t, w.client("p", "v1"), "echo", "a"); got != `["a"]` {
+	if got := mustCall(t, w.client("p", "v1"), "echo", "a"); got != `["a"]` {
 		t.Errorf(`echo: %s, want ["a"]`, got)
 	}
 	if err := w.tryDeploy(listed, "p", "v2", 2); !errors.Is(err, ErrOwnerNotAllowed) {
@@ -72,11 +72,11 @@ func TestOnlyListedOwnersDeploy(t *testing.T) {
 func TestNumberOfProjectsIsBounded(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.MaxProjects, c.Files = 2, files })
+	w := newTestHost(t, func(c *Config) { c.MaxProjects, c.Files = 2, files })
 	w.deploy("a", "v1", 1)
 	w.deploy("b", "v1", 1)
 	for _, when := range []string{"before", "after"} {
-		if err := w.tryDeploy(ownerKey(t), "c", "v1", 1); !errors.Is(err, ErrQuota) {
+		if err := w.tryDeploy(newOwnerKey(t), "c", "v1", 1); !errors.Is(err, ErrQuota) {
 			t.Errorf("a third project %s a restart: %v, want ErrQuota", when, err)
 		}
 		w.restart()
@@ -86,12 +86,12 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 		t.Errorf("%d programs were loaded, want at most 5: refused deployments must load nothing", n)
 	}
 	// A project whose files were copied from another machine counts too.
-	other := newWorld(t)
+	other := newTestHost(t)
 	other.owner = w.owner
 	other.deploy("moved", "v1", 1)
 	move := func(from, to *persisttest.Files, name string) {
 		for _, suffix := range []string{".a", ".b"} {
-			file := storeName(w.project(name)) + suffix
+			file := storeName(w.projectID(name)) + suffix
 			to.Set(file, from.Bytes(file))
 			from.Set(file, nil)
 		}
@@ -100,18 +100,18 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	move(other.cfg.Files.(*persisttest.Files), files, "moved")
-	refused(t, w.client("moved", "v1"), CodeQuota, "echo")
+	expectRefusal(t, w.client("moved", "v1"), CodeQuota, "echo")
 	// A project whose files were removed stops counting at the next start.
 	if err := w.host.Close(); err != nil {
 		t.Fatal(err)
 	}
 	move(files, persisttest.NewFiles(), "b")
 	w.restart()
-	if got := call(t, w.client("moved", "v1"), "version"); got != `"v1"` {
+	if got := mustCall(t, w.client("moved", "v1"), "version"); got != `"v1"` {
 		t.Errorf(`the moved project: %s, want "v1"`, got)
 	}
 	w.restart()
-	refused(t, w.client("b", "v1"), CodeProjectNotFound, "echo")
+	expectRefusal(t, w.client("b", "v1"), CodeProjectNotFound, "echo")
 	if n, _ := w.host.local.Disk.Totals(); n != 2 {
 		t.Errorf("%d projects are known, want 2", n)
 	}
@@ -121,7 +121,7 @@ func TestNumberOfProjectsIsBounded(t *testing.T) {
 func TestCatalogueIsParsedStrictly(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files = files })
+	w := newTestHost(t, func(c *Config) { c.Files = files })
 	w.deploy("a", "v1", 1)
 	good := files.Bytes(catalog.ListFile)
 	if len(good) != 32 {
@@ -135,7 +135,7 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 	} {
 		files.Set(catalog.ListFile, raw)
 		w.restart()
-		if got := call(t, w.client("a", "v1"), "echo"); got != "[]" {
+		if got := mustCall(t, w.client("a", "v1"), "echo"); got != "[]" {
 			t.Errorf("%s: echo gives %s, want []", name, got)
 		}
 		w.restart()
@@ -165,7 +165,7 @@ func fileBytes(files *persisttest.Files) (n int64) {
 func TestDiskIsBounded(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	w := newWorld(t, func(c *Config) { c.Files, c.DiskBytes = files, 340_000 })
+	w := newTestHost(t, func(c *Config) { c.Files, c.DiskBytes = files, 340_000 })
 	w.deploy("greedy", "v1", 1)
 	w.deploy("other", "v1", 1)
 	greedy := w.client("greedy", "v1")
@@ -182,26 +182,26 @@ func TestDiskIsBounded(t *testing.T) {
 	if n := fileBytes(files); written != 4 || n > 340_000 {
 		t.Errorf("%d values of 60 kB were written and the files have %d bytes, want 4 and at most 340000", written, n)
 	}
-	refused(t, greedy, CodeStorageFull, "put", "more", fill)
-	if got := call(t, greedy, "get", "3"); got != `"`+fill+`"` {
+	expectRefusal(t, greedy, CodeStorageFull, "put", "more", fill)
+	if got := mustCall(t, greedy, "get", "3"); got != `"`+fill+`"` {
 		t.Error("a stored value changed when the disk became full")
 	}
-	if n := w.host.local.Disk.Size(wire.ProjectID(w.project("greedy"))); n < 240_000 || w.host.local.Disk.Size(wire.ProjectID(w.project("unknown"))) != 0 {
+	if n := w.host.local.Disk.Size(wire.ProjectID(w.projectID("greedy"))); n < 240_000 || w.host.local.Disk.Size(wire.ProjectID(w.projectID("unknown"))) != 0 {
 		t.Errorf("the project's files are accounted for with %d bytes, want at least 240000, and 0 for an unknown project", n)
 	}
 	// After a write has failed midway, the accounting still matches the files.
 	files.FailAt(1, false)
-	refused(t, w.client("other", "v1"), CodeStorage, "put", "k", fill[:2000])
+	expectRefusal(t, w.client("other", "v1"), CodeStorage, "put", "k", fill[:2000])
 	files.FailAt(0, false)
 	if _, n := w.host.local.Disk.Totals(); n != fileBytes(files) {
 		t.Errorf("after a failed write %d bytes are accounted for, there are %d", n, fileBytes(files))
 	}
-	call(t, w.client("other", "v1"), "put", "k", "small")
+	mustCall(t, w.client("other", "v1"), "put", "k", "small")
 	w.restart()
 	if _, bytes := w.host.local.Disk.Totals(); bytes != fileBytes(files) {
 		t.Errorf("after a restart %d bytes are accounted for, there are %d", bytes, fileBytes(files))
 	}
-	refused(t, w.client("greedy", "v1"), CodeStorageFull, "put", "more", fill)
+	expectRefusal(t, w.client("greedy", "v1"), CodeStorageFull, "put", "more", fill)
 }
 
 // When the memory budget is full, the host closes the least recently used projects, but none with a running call. All memory
@@ -210,12 +210,12 @@ func TestMemoryIsBounded(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	budget := engine.NewBudget(5 << 20)
-	w := newWorld(t, func(c *Config) { c.Budget, c.ProjectBytes = budget, 2<<20 })
+	w := newTestHost(t, func(c *Config) { c.Budget, c.ProjectBytes = budget, 2<<20 })
 	big := strings.Repeat("v", 900_000)
 	for i := range 6 {
 		name := fmt.Sprint("p", i)
 		w.deploy(name, "v1", 1)
-		call(t, w.client(name, "v1"), "put", "k", big)
+		mustCall(t, w.client(name, "v1"), "put", "k", big)
 		if used := budget.Used(); used > budget.Limit() || used < 900_000 {
 			t.Errorf("%d bytes of %d are in use, want at least 900000, within the limit", used, budget.Limit())
 		}
@@ -224,28 +224,28 @@ func TestMemoryIsBounded(t *testing.T) {
 		t.Errorf("%d projects are open, want some but not all", n)
 	}
 	for i := range 6 {
-		if got := call(t, w.client(fmt.Sprint("p", i), "v1"), "get", "k"); len(got) != 900_002 {
+		if got := mustCall(t, w.client(fmt.Sprint("p", i), "v1"), "get", "k"); len(got) != 900_002 {
 			t.Errorf("project %d has %d bytes, want 900002", i, len(got))
 		}
 	}
 	// Two projects with running calls fill the budget. A third is refused as busy, and the two stay open.
 	for _, name := range []string{"p0", "p1"} {
 		c := w.client(name, "v1")
-		call(t, c, "put", "k2", big)
+		mustCall(t, c, "put", "k2", big)
 		go func() { _, _ = c.Call(t.Context(), "wait", args()) }()
-		w.entered()
+		w.awaitPausedCall()
 	}
-	e := refused(t, w.client("p2", "v1"), CodeBusy, "get", "k")
+	e := expectRefusal(t, w.client("p2", "v1"), CodeBusy, "get", "k")
 	if !errors.Is(e, ErrBusy) {
 		t.Errorf("the refusal %v does not match ErrBusy", e)
 	}
 	for _, name := range []string{"p0", "p1"} {
-		if !slices.Contains(w.host.pool.Open(), wire.ProjectID(w.project(name))) {
+		if !slices.Contains(w.host.pool.Open(), wire.ProjectID(w.projectID(name))) {
 			t.Errorf("%s was closed during its call", name)
 		}
 	}
-	w.resume()
-	w.resume()
+	w.resumeCall()
+	w.resumeCall()
 	// Failed calls and deployments must release their memory too. The last check shows that.
 	for _, function := range []string{"putThenThrow", "putAndSwallow", "put"} {
 		_, _ = w.client("p3", "v1").Call(t.Context(), function, args("k", big))
@@ -262,7 +262,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 	w.cfg.ProjectBytes = 1 << 20
 	w.restart()
-	if got := call(t, w.client("p0", "v1"), "get", "k2"); len(got) != 900_002 || budget.Used() < 2*900_000 {
+	if got := mustCall(t, w.client("p0", "v1"), "get", "k2"); len(got) != 900_002 || budget.Used() < 2*900_000 {
 		t.Errorf("a store over the limit: %d bytes read, %d accounted for, want 900002 and at least 1800000", len(got), budget.Used())
 	}
 	if err := w.host.Close(); err != nil {
@@ -277,10 +277,10 @@ func TestMemoryIsBounded(t *testing.T) {
 func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
-		places := w.host.cfg.Budget.Limit() / w.runner.Largest()
+		w := newLocalTestHost(t)
+		capacity := w.host.cfg.Budget.Limit() / w.runner.Largest()
 		var crowd errgroup.Group
-		for range 2 * places {
+		for range 2 * capacity {
 			crowd.Go(func() error {
 				_, free, err := w.host.pool.Load(t.Context(), func() (project.Program, error) {
 					time.Sleep(time.Second)
@@ -301,7 +301,7 @@ func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 // A reservation of the whole budget evicts idle projects and succeeds. One byte more fails, without evicting anything.
 func TestWholeBudgetIsAvailableWhenIdle(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	all := w.host.cfg.Budget.Limit()
 	if err := w.host.pool.Reserve(t.Context(), all+1); err == nil || len(w.host.pool.Open()) != 1 {
@@ -316,22 +316,22 @@ func TestWholeBudgetIsAvailableWhenIdle(t *testing.T) {
 // One project can hold at most half of the call permits, so other projects and deployments still get one.
 func TestOneProjectGetsHalfThePermits(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, func(c *Config) { c.MaxCalls = 4 })
+	w := newTestHost(t, func(c *Config) { c.MaxCalls = 4 })
 	w.deploy("p", "v1", 1)
 	w.deploy("q", "v1", 1)
 	for range 2 {
 		c := w.client("p", "v1")
 		go func() { _, _ = c.Call(t.Context(), "wait", args()) }()
-		w.entered()
+		w.awaitPausedCall()
 	}
 	_, err := w.client("p", "v1").Call(t.Context(), "echo", args())
 	if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodeBusy {
 		t.Errorf("a third call of the project: %v, want busy", err)
 	}
-	call(t, w.client("q", "v1"), "echo")
+	mustCall(t, w.client("q", "v1"), "echo")
 	w.deploy("p", "v2", 2) // its owner can still deploy
-	w.resume()
-	w.resume()
+	w.resumeCall()
+	w.resumeCall()
 }
 
 // One project runs in at most half of the engine's instances, so its queue does not block other projects. A call that is cancelled
@@ -339,7 +339,7 @@ func TestOneProjectGetsHalfThePermits(t *testing.T) {
 func TestOneProjectRunsInHalfTheInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 4 })
+		w := newLocalTestHost(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 4 })
 		w.deploy("p", "v1", 1)
 		w.deploy("q", "v1", 1)
 		begin := func(ctx context.Context, function string) chan error {
@@ -351,30 +351,30 @@ func TestOneProjectRunsInHalfTheInstances(t *testing.T) {
 			return done
 		}
 		running := []chan error{begin(t.Context(), "wait"), begin(t.Context(), "wait")}
-		w.entered()
-		w.entered()
-		impatient, giveUp := context.WithCancel(t.Context())
+		w.awaitPausedCall()
+		w.awaitPausedCall()
+		cancellable, giveUp := context.WithCancel(t.Context())
 		defer giveUp()
-		waiting := begin(impatient, "echo")
+		waiting := begin(cancellable, "echo")
 		synctest.Wait()
 		if n := w.runner.ran.Load(); n != 2 || len(waiting) != 0 {
 			t.Fatalf("%d calls of the project run in 4 instances, want 2", n)
 		}
-		call(t, w.client("q", "v1"), "echo")
+		mustCall(t, w.client("q", "v1"), "echo")
 		giveUp()
 		if err := <-waiting; !errors.Is(err, engine.ErrDeadline) {
 			t.Errorf("a call that was given up: %v, want ErrDeadline", err)
 		}
-		w.resume()
-		w.resume()
+		w.resumeCall()
+		w.resumeCall()
 		for _, done := range running {
 			if err := <-done; err != nil {
 				t.Error(err)
 			}
 		}
-		call(t, w.client("p", "v1"), "echo")
+		mustCall(t, w.client("p", "v1"), "echo")
 		for range 20 { // with free instances too
-			if err := <-begin(impatient, "echo"); !errors.Is(err, engine.ErrDeadline) {
+			if err := <-begin(cancellable, "echo"); !errors.Is(err, engine.ErrDeadline) {
 				t.Errorf("a call that was given up before it began: %v, want ErrDeadline", err)
 			}
 		}
@@ -398,7 +398,7 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer e.Close(t.Context())
-	w := newWorld(t, func(c *Config) {
+	w := newTestHost(t, func(c *Config) {
 		c.Runner, c.Budget, c.ProjectBytes = NewRunner(e), budget, 32<<20
 		c.Files = persist.Dir(t.TempDir()) // files in memory would count as heap
 	})
@@ -411,10 +411,10 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 	const code = `globalThis.x = new Uint8Array(7 << 20).fill(1); export async function f() { await kv.put("k", "v".repeat(200000)); return x.length }`
 	var owners []ed25519.PrivateKey
 	for i := range 64 {
-		w.owner = ownerKey(t)
+		w.owner = newOwnerKey(t)
 		owners = append(owners, w.owner)
 		w.deploy("p", code, 1)
-		if got := call(t, w.client("p", code), "f"); got != fmt.Sprint(7<<20) {
+		if got := mustCall(t, w.client("p", code), "f"); got != fmt.Sprint(7<<20) {
 			t.Fatalf("call of owner %d = %s, want the array's length", i, got)
 		}
 		if used := budget.Used(); used > limit {
@@ -430,7 +430,7 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 		t.Errorf("only %d bytes are held: this does not measure what it should", grown)
 	}
 	w.owner = owners[0] // the first project was evicted, and must load again
-	if got := call(t, w.client("p", code), "f"); got != fmt.Sprint(7<<20) {
+	if got := mustCall(t, w.client("p", code), "f"); got != fmt.Sprint(7<<20) {
 		t.Fatalf("second call of the first owner = %s, want the array's length", got)
 	}
 }
@@ -446,12 +446,12 @@ func liveHeap() int64 {
 // If deployed code no longer loads, for example after a limit was lowered, the owner can still replace it and keep the data.
 func TestCodeThatNoLongerLoadsIsReplaced(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
-	call(t, w.client("p", "v1"), "put", "k", "kept")
+	mustCall(t, w.client("p", "v1"), "put", "k", "kept")
 	w.runner.fail.Store(true)
 	w.restart()
-	refused(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
+	expectRefusal(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
 	if err := w.tryDeploy(w.owner, "p", "v2", 2); !errors.Is(err, engine.ErrSnapshot) {
 		t.Errorf("code that does not load: %v, want ErrSnapshot", err)
 	}
@@ -461,9 +461,9 @@ func TestCodeThatNoLongerLoadsIsReplaced(t *testing.T) {
 	if err := w.tryDeploy(w.owner, "p", "v0", 1); !errors.Is(err, ErrStaleSequence) {
 		t.Errorf("an old sequence: %v, want ErrStaleSequence", err)
 	}
-	refused(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
+	expectRefusal(t, w.client("p", "v1"), CodeSnapshot, "get", "k")
 	w.deploy("p", "v2", 2)
-	if got := call(t, w.client("p", "v2"), "get", "k"); got != `"kept"` {
+	if got := mustCall(t, w.client("p", "v2"), "get", "k"); got != `"kept"` {
 		t.Errorf(`value after the replacement = %s, want "kept"`, got)
 	}
 }

@@ -35,19 +35,19 @@ func TestPresentReceiptsReopensAStoreThatHasStopped(t *testing.T) {
 			c.Registers = func(id ProjectID) persist.Register { return divergingRegister{registers(id), &diverged} }
 		})
 		s.deploy("p", "v1", 1)
-		call(t, s.client("p", "v1"), "put", "k", "v")
+		mustCall(t, s.client("p", "v1"), "put", "k", "v")
 		synctest.Wait()
-		id := wire.ProjectID(s.project("p"))
+		id := wire.ProjectID(s.projectID("p"))
 
 		diverged.Store(true)
-		if err := s.host0().pool.PresentReceipts(t.Context(), id); !errors.Is(err, persist.ErrConflict) {
+		if err := s.firstHost().pool.PresentReceipts(t.Context(), id); !errors.Is(err, persist.ErrConflict) {
 			t.Fatalf("while the register has another state: %v, want ErrConflict", err)
 		}
 		diverged.Store(false)
-		if err := s.host0().pool.PresentReceipts(t.Context(), id); err != nil {
+		if err := s.firstHost().pool.PresentReceipts(t.Context(), id); err != nil {
 			t.Fatalf("after the register agrees again: %v", err)
 		}
-		if got := call(t, s.client("p", "v1"), "get", "k"); got != `"v"` {
+		if got := mustCall(t, s.client("p", "v1"), "get", "k"); got != `"v"` {
 			t.Errorf(`the project has %s, want "v"`, got)
 		}
 	})

@@ -22,9 +22,9 @@ func (t tripper) RoundTrip(r *http.Request) (*http.Response, error) { return t(r
 // TestOutcomes: callers can tell a refusal, a busy service and an unknown outcome apart, whatever a host shows them.
 func TestOutcomes(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
-	honest := local{w.host.Handler()}
+	honest := handlerTransport{w.host.Handler()}
 	busy := func(method string) tripper {
 		return func(r *http.Request) (*http.Response, error) {
 			if r.Method != method {
@@ -45,9 +45,9 @@ func TestOutcomes(t *testing.T) {
 		"no such function":                  {honest, "nothing", []error{ErrRefused}},
 		"busy before anything was sent":     {busy(http.MethodGet), "echo", []error{ErrBusy}},
 		"the host says that it is busy":     {busy(http.MethodPost), "echo", []error{ErrBusy, ErrUnknown}},
-		"the answer is lost":                {lossy{honest}, "echo", []error{ErrUnknown}},
-		"the host answers in place of it":   {forged(honest), "echo", []error{ErrUnknown}},
-		"the answer to the second delivery": {twice(honest), "echo", []error{ErrUnknown}},
+		"the answer is lost":                {replyDropper{honest}, "echo", []error{ErrUnknown}},
+		"the host answers in place of it":   {forgeReplies(honest), "echo", []error{ErrUnknown}},
+		"the answer to the second delivery": {deliverTwice(honest), "echo", []error{ErrUnknown}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -70,8 +70,8 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// forged delivers each POST, and replaces its reply with one that does not decrypt.
-func forged(host http.RoundTripper) tripper {
+// forgeReplies delivers each POST, and replaces its reply with one that does not decrypt.
+func forgeReplies(host http.RoundTripper) tripper {
 	return func(r *http.Request) (*http.Response, error) {
 		resp, err := host.RoundTrip(r)
 		if err == nil && r.Method == http.MethodPost {
@@ -81,8 +81,8 @@ func forged(host http.RoundTripper) tripper {
 	}
 }
 
-// twice delivers each POST twice, and returns the second response.
-func twice(host http.RoundTripper) tripper {
+// deliverTwice delivers each POST twice, and returns the second response.
+func deliverTwice(host http.RoundTripper) tripper {
 	return func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodPost {
 			again := r.Clone(r.Context())
@@ -102,10 +102,10 @@ func twice(host http.RoundTripper) tripper {
 // code mismatch, which would imply that nothing happened.
 func TestRefusedAfterItRan(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	sealed, opener := w.capture(c, "echo", "a")
+	sealed, opener := w.captureCall(c, "echo", "a")
 	deliver := func() error {
 		reply, err := w.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed)
 		if err != nil {
@@ -126,10 +126,10 @@ func TestRefusedAfterItRan(t *testing.T) {
 // A refused call stays refused, even if it is replayed after the reason has gone. Its caller may have repeated it in the meantime.
 func TestRefusedForGood(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
-	sealed, opener := w.capture(c, "add", "n")
+	sealed, opener := w.captureCall(c, "add", "n")
 	deliver := func() error {
 		reply, err := w.host.Call(t.Context(), c.Target.Project, "add", c.Target.Code, sealed)
 		if err != nil {
@@ -146,13 +146,13 @@ func TestRefusedForGood(t *testing.T) {
 	if err := deliver(); !errors.Is(err, ErrDuplicate) {
 		t.Errorf("a refused call, delivered again: %v, want ErrDuplicate", err)
 	}
-	if got := call(t, c, "get", "n"); got != "null" {
+	if got := mustCall(t, c, "get", "n"); got != "null" {
 		t.Errorf("a refused call has left %s, want null", got)
 	}
 }
 
-// relapsing returns a transport that delivers the first POST, calls wait, restarts the runtime, and delivers that POST again.
-func relapsing(t *testing.T, w *world, wait func()) tripper {
+// replayAfterRestart returns a transport that delivers the first POST, calls wait, restarts the runtime, and delivers that POST again.
+func replayAfterRestart(t *testing.T, w *testHost, wait func()) tripper {
 	done := false
 	return func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodPost && !done {
@@ -162,30 +162,30 @@ func relapsing(t *testing.T, w *world, wait func()) tripper {
 			if again.Body, err = r.GetBody(); err != nil {
 				return nil, err
 			}
-			if _, err := (local{w.host.Handler()}).RoundTrip(again); err != nil {
+			if _, err := (handlerTransport{w.host.Handler()}).RoundTrip(again); err != nil {
 				return nil, err
 			}
 			wait()
-			w.reboot(t)
+			w.restartLocal(t)
 		}
-		return local{w.host.Handler()}.RoundTrip(r)
+		return handlerTransport{w.host.Handler()}.RoundTrip(r)
 	}
 }
 
 // A restarted runtime does not know which calls ran before. So the client treats its stale-session refusal as an unknown outcome.
 func TestRestartMakesNoSecondCall(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	open := func(once bool) *Client {
 		c := w.client("p", "v1")
-		c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() {})}
+		c.Once, c.HTTP = once, &http.Client{Transport: replayAfterRestart(t, w, func() {})}
 		return c
 	}
 	if err := (&Project{Client: open(true)}).Call(t.Context(), "add", []any{"n"}, nil); !errors.Is(err, ErrUnknown) {
 		t.Errorf("call that was replayed after a restart: %v, want ErrUnknown", err)
 	}
-	if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
+	if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
 		t.Errorf(`one call has left %s, want "x"`, got)
 	}
 	// If a client retries and the retry is refused, the outcome of the first attempt is still unknown.
@@ -199,10 +199,10 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		for name, once := range map[string]bool{"a client that repeats": false, "a client that does not": true} {
-			w := newLocalWorld(t)
+			w := newLocalTestHost(t)
 			w.deploy("p", "v1", 1)
 			c := w.client("p", "v1")
-			c.Once, c.HTTP = once, &http.Client{Transport: relapsing(t, w, func() { time.Sleep(time.Second) })}
+			c.Once, c.HTTP = once, &http.Client{Transport: replayAfterRestart(t, w, func() { time.Sleep(time.Second) })}
 			id, err := c.Start(t.Context(), "add", args("n"))
 			if errors.Is(err, ErrUnknown) != once {
 				t.Errorf("%s: Start = %v, want ErrUnknown: %t", name, err, once)
@@ -214,7 +214,7 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 			if _, err := c.Result(t.Context(), id); err != nil {
 				t.Errorf("%s: Result: %v", name, err)
 			}
-			if got := call(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
+			if got := mustCall(t, w.client("p", "v1"), "get", "n"); got != `"x"` {
 				t.Errorf(`%s: one call has left %s, want "x"`, name, got)
 			}
 		}
@@ -226,13 +226,13 @@ func TestRestartStartsNothingTwice(t *testing.T) {
 func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		host, posted := relapsing(t, w, func() {}), false
+		host, posted := replayAfterRestart(t, w, func() {}), false
 		c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
 			if posted {
-				return nil, errAway
+				return nil, errUnavailable
 			}
 			posted = r.Method == http.MethodPost
 			return host(r)
@@ -242,14 +242,14 @@ func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 		}
 
 		c = w.client("p", "v1")
-		c.Once, c.HTTP = true, &http.Client{Transport: relapsing(t, w, func() {
+		c.Once, c.HTTP = true, &http.Client{Transport: replayAfterRestart(t, w, func() {
 			synctest.Wait()
 			w.deploy("p", "v2", 2)
 		})}
 		if _, err := c.Start(t.Context(), "add", args("n")); !errors.Is(err, ErrUnknown) {
 			t.Errorf("an accepted call is refused the second time: %v, want ErrUnknown", err)
 		}
-		if got := call(t, w.client("p", "v2"), "get", "n"); got != `"xx"` {
+		if got := mustCall(t, w.client("p", "v2"), "get", "n"); got != `"xx"` {
 			t.Errorf(`two calls have left %s, want "xx"`, got)
 		}
 	})

@@ -54,27 +54,27 @@ func TestSchedulesRunOnTimeAfterATakeover(t *testing.T) {
 				var ids []wire.ProjectID
 				for i := range projects {
 					project := fmt.Sprint("p", i)
-					s.deploys(project, "v1", Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}})
-					ids = append(ids, wire.ProjectID(s.project(project)))
+					s.deployNext(project, "v1", Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("count")}}})
+					ids = append(ids, wire.ProjectID(s.projectID(project)))
 					synctest.Wait()
 				}
 				time.Sleep(3 * site.Pulse)
 				synctest.Wait()
-				for s.host0().pool.Evict() {
+				for s.firstHost().pool.Evict() {
 				}
-				s.kill(1)
+				s.killHost(1)
 				time.Sleep(8 * site.Pulse)
 
 				offset.Store(int64(tc.jump))
 				if tc.outage {
 					table.failing.Store(true)
-					s.host0().pool.Worker.Resume(ids)
+					s.firstHost().pool.Worker.Resume(ids)
 					time.Sleep(time.Minute)
 					table.failing.Store(false)
 				}
 				time.Sleep(time.Until(start.Add(tc.checkAt)))
 				for i := range projects {
-					if got := call(t, s.client(fmt.Sprint("p", i), "v1"), "get", "count"); got != `"x"` {
+					if got := mustCall(t, s.client(fmt.Sprint("p", i), "v1"), "get", "count"); got != `"x"` {
 						t.Errorf(`after %v, project %d has the count %s, want "x" for one run`, tc.checkAt, i, got)
 					}
 				}

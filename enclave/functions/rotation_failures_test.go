@@ -12,20 +12,20 @@ func TestRotationReopensAStoreThatHasStopped(t *testing.T) {
 	t.Parallel()
 	for step, reached := 1, true; reached; step++ {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRotating(t, false)
+			r := newRotatingSite(t, false)
 			files := r.cfg.Files.(*persisttest.Files)
 			r.deploy("p", "v1", 1)
-			call(t, r.client("p", "v1"), "put", "k", "v")
+			mustCall(t, r.client("p", "v1"), "put", "k", "v")
 			const onlyOnce = false
 			files.FailAt(step, onlyOnce)
 			r.policy.Rotate()
-			r.settle()
+			r.awaitKeyChange()
 			reached = files.Ops() >= step
 			files.FailAt(0, onlyOnce) // no more failures
 			if err := r.policy.Retire(); err != nil {
 				t.Fatalf("after a failure of step %d, the rotation has not finished: %v", step, err)
 			}
-			if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+			if got := mustCall(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
 				t.Errorf(`after a failure of step %d, the project has %s, want "v"`, step, got)
 			}
 		})
@@ -36,19 +36,19 @@ func TestProjectWithoutDataServesAfterAFailedRotation(t *testing.T) {
 	t.Parallel()
 	for step, reached := 1, true; reached; step++ {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRotating(t, false)
+			r := newRotatingSite(t, false)
 			files := r.cfg.Files.(*persisttest.Files)
-			r.deploys("p", "v1", Settings{Data: DataNone})
-			call(t, r.client("p", "v1"), "echo")
+			r.deployNext("p", "v1", Settings{Data: DataNone})
+			mustCall(t, r.client("p", "v1"), "echo")
 			const forGood = true
 			files.FailAt(step, forGood)
 			r.policy.Rotate()
-			r.settle()
+			r.awaitKeyChange()
 			reached = files.Ops() >= step
 			for _, name := range files.Names() {
 				files.Set(name, nil) // so that the store cannot be opened again
 			}
-			call(t, r.client("p", "v1"), "echo")
+			mustCall(t, r.client("p", "v1"), "echo")
 			files.FailAt(0, forGood) // no more failures
 		})
 	}

@@ -34,24 +34,24 @@ func keyAtVersion(ctx context.Context, h engine.Host, version string) (any, erro
 	return h.(engine.KeyVersions).ProjectKeyAt(ctx, n)
 }
 
-// rotating is a site whose keys are those of a policy.
-type rotating struct {
+// rotatingSite is a site whose keys are those of a policy.
+type rotatingSite struct {
 	*testSite
 	policy *workloadkeystest.Policy
 }
 
 // inFilesAndTable runs a test twice in fake time: with projects in files, and in a table.
-func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
+func inFilesAndTable(t *testing.T, test func(*testing.T, *rotatingSite)) {
 	for _, place := range []string{"files", "table"} {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { test(t, newRotating(t, place == "table")) })
+			synctest.Test(t, func(t *testing.T) { test(t, newRotatingSite(t, place == "table")) })
 		})
 	}
 }
 
-func newRotating(t *testing.T, table bool) *rotating {
-	r := &rotating{policy: workloadkeystest.NewPolicy("p")}
+func newRotatingSite(t *testing.T, table bool) *rotatingSite {
+	r := &rotatingSite{policy: workloadkeystest.NewPolicy("p")}
 	r.testSite = newSite(t, 1, func(c *Config) {
 		c.Keys = r.policy.Keys()
 		if !table {
@@ -62,80 +62,82 @@ func newRotating(t *testing.T, table bool) *rotating {
 	return r
 }
 
-// settle waits until the hosts have noticed changes of the key versions and have re-encrypted their projects. New clients then use
+// awaitKeyChange waits until the hosts have noticed changes of the key versions and have re-encrypted their projects. New clients then use
 // the newest invocation key.
-func (r *rotating) settle() {
+func (r *rotatingSite) awaitKeyChange() {
 	time.Sleep(3 * time.Minute)
 	for _, w := range r.hosts {
 		w.target.RuntimeKey = w.host.PublicKey()
 	}
 }
 
-func (r *rotating) rotateAndRetire() {
+func (r *rotatingSite) rotateAndRetire() {
 	r.t.Helper()
 	r.policy.Rotate()
-	r.settle()
+	r.awaitKeyChange()
 	if err := r.policy.Retire(); err != nil {
 		r.t.Fatal(err)
 	}
-	r.boot()
+	r.restartHost()
 }
 
-// boot starts the first host again.
-func (r *rotating) boot() {
+// restartHost starts the first host again.
+func (r *rotatingSite) restartHost() {
 	r.t.Helper()
-	if err := r.host0().Close(); err != nil {
+	if err := r.firstHost().Close(); err != nil {
 		r.t.Fatal(err)
 	}
 	r.cfg.Keys = r.policy.Keys()
-	r.start()
-	r.settle()
+	r.startHost()
+	r.awaitKeyChange()
 }
 
 func TestProjectsOutliveRotationsAndRetirements(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		r.deploy("p", "v1", 1)
-		earlierCodeKey := call(t, r.client("p", "v1"), "codeKey")
+		earlierCodeKey := mustCall(t, r.client("p", "v1"), "codeKey")
 		r.deploy("p", "v2", 2)
 		r.deploy("idle", "v1", 1)
-		call(t, r.client("idle", "v1"), "put", "k", "sleeps")
+		mustCall(t, r.client("idle", "v1"), "put", "k", "sleeps")
 		for i := range 6 { // more data than the host re-encrypts while it holds calls back
-			call(t, r.client("p", "v2"), "put", fmt.Sprint(i), strings.Repeat("x", 800_000))
+			mustCall(t, r.client("p", "v2"), "put", fmt.Sprint(i), strings.Repeat("x", 800_000))
 		}
-		keys := func() string { return call(t, r.client("p", "v2"), "key") + call(t, r.client("p", "v2"), "codeKey") }
+		keys := func() string {
+			return mustCall(t, r.client("p", "v2"), "key") + mustCall(t, r.client("p", "v2"), "codeKey")
+		}
 		before := keys()
-		r.boot()
+		r.restartHost()
 
 		r.rotateAndRetire()
-		second := call(t, r.client("p", "v2"), "keyAt", "2")
+		second := mustCall(t, r.client("p", "v2"), "keyAt", "2")
 		r.rotateAndRetire()
-		if keys() != before || !strings.HasPrefix(before, call(t, r.client("p", "v2"), "keyAt", "1")) {
+		if keys() != before || !strings.HasPrefix(before, mustCall(t, r.client("p", "v2"), "keyAt", "1")) {
 			t.Error("the project key or the code key changed in the rotations")
 		}
-		if got := call(t, r.client("p", "v2"), "keyAt", "2"); got != second || strings.Contains(before, got) {
+		if got := mustCall(t, r.client("p", "v2"), "keyAt", "2"); got != second || strings.Contains(before, got) {
 			t.Error("version 2 of the project's key has changed, or is version 1")
 		}
-		if got := call(t, r.client("idle", "v1"), "get", "k"); got != `"sleeps"` || len(call(t, r.client("p", "v2"), "get", "5")) != 800_002 {
+		if got := mustCall(t, r.client("idle", "v1"), "get", "k"); got != `"sleeps"` || len(mustCall(t, r.client("p", "v2"), "get", "5")) != 800_002 {
 			t.Errorf("the data has changed: %s", got)
 		}
 		r.deploy("p", "v1", 3)
-		if call(t, r.client("p", "v1"), "codeKey") != earlierCodeKey {
+		if mustCall(t, r.client("p", "v1"), "codeKey") != earlierCodeKey {
 			t.Error("code that is deployed again has another key")
 		}
 	})
 }
 
 func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		r.deploy("p", "v1", 1)
-		if err := r.host0().Close(); err != nil {
+		if err := r.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 		r.policy.Rotate()
 		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), "store functions/") {
 			t.Fatalf("a retirement while the host is down: %v, want an error that names the host's store", err)
 		}
-		r.boot()
+		r.restartHost()
 		if err := r.policy.Retire(); err != nil {
 			t.Error(err)
 		}
@@ -145,23 +147,23 @@ func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
 // A project that cannot be re-encrypted blocks the retirement of its key version. Re-encryption resumes when the disk works again.
 func TestFullDiskHoldsUpARetirement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)
-		call(t, r.client("p", "v1"), "put", "k", "v")
+		mustCall(t, r.client("p", "v1"), "put", "k", "v")
 		files := r.cfg.Files.(*persisttest.Files)
 		files.FailAt(1, true)
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		if r.policy.Retire() == nil {
 			t.Fatal("the version was retired before the project was re-encrypted")
 		}
 		files.FailAt(0, false)
-		r.settle()
+		r.awaitKeyChange()
 		if err := r.policy.Retire(); err != nil {
 			t.Fatal(err)
 		}
-		r.boot()
-		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+		r.restartHost()
+		if got := mustCall(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
 			t.Errorf(`value after the retirement = %s, want "v"`, got)
 		}
 	})
@@ -171,25 +173,25 @@ func TestFullDiskHoldsUpARetirement(t *testing.T) {
 // copy.
 func TestRestoredProjectMovesAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)
-		call(t, r.client("p", "v1"), "put", "k", "old")
-		register := r.cfg.Registers(r.project("p"))
+		mustCall(t, r.client("p", "v1"), "put", "k", "old")
+		register := r.cfg.Registers(r.projectID("p"))
 		_, state, _ := register.Read(t.Context())
 		old := r.cfg.Files.(*persisttest.Files).Clone()
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		n, _, _ := register.Read(t.Context())
 		if err := register.Swap(t.Context(), n+1, state); err != nil {
 			t.Fatal(err)
 		}
 		r.cfg.Files = old
-		r.boot()
+		r.restartHost()
 		if err := r.policy.Retire(); err != nil || len(r.policy.Holds()) != 1 {
 			t.Fatalf("Retire = %v with the holds %v, want success and one hold", err, r.policy.Holds())
 		}
-		r.boot()
-		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"old"` {
+		r.restartHost()
+		if got := mustCall(t, r.client("p", "v1"), "get", "k"); got != `"old"` {
 			t.Errorf(`restored value after the retirement = %s, want "old"`, got)
 		}
 	})
@@ -197,16 +199,16 @@ func TestRestoredProjectMovesAgain(t *testing.T) {
 
 // After a forced retirement, a function that asks for the lost project key gets an error, never a different key.
 func TestForcedRetirementGivesNoOtherKey(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		r.deploy("p", "v1", 1)
 		r.policy.Rotate()
 		r.policy.RetireUnsafe() // the open project is still re-encrypted, with the store key in memory
-		r.settle()
-		r.boot()
+		r.awaitKeyChange()
+		r.restartHost()
 		if res, err := r.client("p", "v1").Call(t.Context(), "key", args()); err == nil {
 			t.Errorf("the key is retired, and the call gives %s, want an error", res.Value)
 		}
-		call(t, r.client("p", "v1"), "keyAt", "2")
+		mustCall(t, r.client("p", "v1"), "keyAt", "2")
 	})
 }
 
@@ -214,22 +216,22 @@ func TestForcedRetirementGivesNoOtherKey(t *testing.T) {
 // blocks a retirement until the project is deleted.
 func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
-		r.deploys("p", "v1", Settings{Data: DataNone})
-		key := call(t, r.client("p", "v1"), "key")
+		r := newRotatingSite(t, false)
+		r.deployNext("p", "v1", Settings{Data: DataNone})
+		key := mustCall(t, r.client("p", "v1"), "key")
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		r.cfg.Keys = r.policy.Keys()
 		r.cfg.Files = persisttest.NewFiles()
-		r.boot()
-		r.deploys("p", "v1", Settings{Data: DataNone})
-		if call(t, r.client("p", "v1"), "key") != key {
+		r.restartHost()
+		r.deployNext("p", "v1", Settings{Data: DataNone})
+		if mustCall(t, r.client("p", "v1"), "key") != key {
 			t.Error("the new host gives another key")
 		}
-		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), records.ProjectKeyName(wire.ProjectID(r.project("p")))) {
+		if err := r.policy.Retire(); err == nil || !strings.Contains(err.Error(), records.ProjectKeyName(wire.ProjectID(r.projectID("p")))) {
 			t.Errorf("Retire = %v, want an error that names the pinned key", err)
 		}
-		if _, err := r.owned().Delete(t.Context(), r.owner, "p"); err != nil {
+		if _, err := r.ownerClient().Delete(t.Context(), r.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.policy.Retire(); err != nil {
@@ -238,10 +240,10 @@ func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 	})
 }
 
-// otherHost replaces the host with one of the same runtime on other files, and returns the previous files.
-func (r *rotating) otherHost(files persist.Files) (before persist.Files) {
+// restartOnFiles replaces the host with one of the same runtime on other files, and returns the previous files.
+func (r *rotatingSite) restartOnFiles(files persist.Files) (before persist.Files) {
 	before, r.cfg.Files = r.cfg.Files, files
-	r.boot()
+	r.restartHost()
 	return before
 }
 
@@ -249,19 +251,21 @@ func (r *rotating) otherHost(files persist.Files) (before persist.Files) {
 // preserve the pinned keys.
 func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
-		keys := func() string { return call(t, r.client("p", "v1"), "key") + call(t, r.client("p", "v1"), "codeKey") }
-		r.deploys("p", "v1", Settings{Data: DataNone})
+		r := newRotatingSite(t, false)
+		keys := func() string {
+			return mustCall(t, r.client("p", "v1"), "key") + mustCall(t, r.client("p", "v1"), "codeKey")
+		}
+		r.deployNext("p", "v1", Settings{Data: DataNone})
 		before := keys()
 		r.policy.Rotate()
-		r.otherHost(persisttest.NewFiles())
-		r.deploys("p", "v1", Settings{Data: DataNone})
+		r.restartOnFiles(persisttest.NewFiles())
+		r.deployNext("p", "v1", Settings{Data: DataNone})
 		if keys() != before {
 			t.Fatal("the new host gives other keys")
 		}
 		r.policy.Rotate()
-		r.settle()
-		r.boot()
+		r.awaitKeyChange()
+		r.restartHost()
 		if got := keys(); got != before {
 			t.Errorf("after the next rotation the keys are %s, and were %s", got, before)
 		}
@@ -273,20 +277,22 @@ func TestProjectWithoutDataKeepsPinnedKeysInTheNextRotation(t *testing.T) {
 func TestProjectWithoutDataGetsItsPinsInARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const code = "getProjectKey getCodeKey"
-		r := newRotating(t, false)
-		keys := func() string { return call(t, r.client("p", code), "key") + call(t, r.client("p", code), "codeKey") }
-		r.deploys("p", code, Settings{Data: DataNone})
-		r.deploys("keyless", "v1", Settings{Data: DataNone})
+		r := newRotatingSite(t, false)
+		keys := func() string {
+			return mustCall(t, r.client("p", code), "key") + mustCall(t, r.client("p", code), "codeKey")
+		}
+		r.deployNext("p", code, Settings{Data: DataNone})
+		r.deployNext("keyless", "v1", Settings{Data: DataNone})
 		r.policy.Rotate()
-		r.settle()
-		first := r.otherHost(persisttest.NewFiles())
-		r.deploys("p", code, Settings{Data: DataNone})
+		r.awaitKeyChange()
+		first := r.restartOnFiles(persisttest.NewFiles())
+		r.deployNext("p", code, Settings{Data: DataNone})
 		there := keys()
-		r.otherHost(first)
+		r.restartOnFiles(first)
 		if here := keys(); here != there {
 			t.Errorf("one host gives %s, and the other one %s", here, there)
 		}
-		if _, err := r.owned().Delete(t.Context(), r.owner, "p"); err != nil {
+		if _, err := r.ownerClient().Delete(t.Context(), r.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.policy.Retire(); err != nil {
@@ -310,20 +316,20 @@ func (f *unreadableFiles) Open(name string) (persist.File, error) {
 
 func TestUnreadableProjectHoldsUpARetirement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)
-		call(t, r.client("p", "v1"), "put", "k", "v")
+		mustCall(t, r.client("p", "v1"), "put", "k", "v")
 		files := &unreadableFiles{Files: r.cfg.Files}
-		r.otherHost(files)
+		r.restartOnFiles(files)
 		files.broken.Store(true)
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		if r.policy.Retire() == nil {
 			t.Fatal("the version was retired before the project was re-encrypted")
 		}
 		files.broken.Store(false)
 		r.rotateAndRetire()
-		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+		if got := mustCall(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
 			t.Errorf(`value after the retirement = %s, want "v"`, got)
 		}
 	})
@@ -332,21 +338,21 @@ func TestUnreadableProjectHoldsUpARetirement(t *testing.T) {
 // A rotation re-encrypts a project whose files were copied in, even before its first call has added it to the catalog.
 func TestCopiedProjectFollowsARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, dir := newRotating(t, false), t.TempDir()
+		r, dir := newRotatingSite(t, false), t.TempDir()
 		r.deploy("p", "v1", 1)
-		call(t, r.client("p", "v1"), "put", "k", "v")
-		first, file := r.otherHost(persist.Dir(dir)).(*persisttest.Files), storeName(r.project("p"))+".a"
+		mustCall(t, r.client("p", "v1"), "put", "k", "v")
+		first, file := r.restartOnFiles(persist.Dir(dir)).(*persisttest.Files), storeName(r.projectID("p"))+".a"
 		if err := errors.Join(os.WriteFile(filepath.Join(dir, file), first.Bytes(file), 0o600), first.Remove(file)); err != nil {
 			t.Fatal(err)
 		}
 		r.policy.Rotate()
-		r.settle()
-		second := r.otherHost(first)
+		r.awaitKeyChange()
+		second := r.restartOnFiles(first)
 		if err := r.policy.Retire(); err != nil {
 			t.Fatal(err)
 		}
-		r.otherHost(second)
-		if got := call(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
+		r.restartOnFiles(second)
+		if got := mustCall(t, r.client("p", "v1"), "get", "k"); got != `"v"` {
 			t.Errorf(`value after the retirement = %s, want "v"`, got)
 		}
 	})
@@ -355,24 +361,24 @@ func TestCopiedProjectFollowsARotation(t *testing.T) {
 // A backup during a rotation still needs version 1. The store uses version 2 from its next commit on, but has no copy of the
 // functions' keys yet.
 func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		oldestKey := func() uint64 {
 			w := backup.NewWriter(io.Discard, backup.Manifest{Cluster: api.ID{1}, Constraint: "POLICY:" + api.ID{2}.String()})
-			if err := errors.Join(r.host0().Backup(t.Context(), w), w.Close(r.owner, 2)); err != nil {
+			if err := errors.Join(r.firstHost().Backup(t.Context(), w), w.Close(r.owner, 2)); err != nil {
 				t.Fatal(err)
 			}
 			return w.OldestKey()
 		}
 		r.deploy("p", "v1", 1)
 		r.policy.Rotate()
-		if _, err := r.host0().local.Keys.Refresh(t.Context()); err != nil {
+		if _, err := r.firstHost().local.Keys.Refresh(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		call(t, r.client("p", "v1"), "put", "k", "v")
+		mustCall(t, r.client("p", "v1"), "put", "k", "v")
 		if got := oldestKey(); got != 1 {
 			t.Errorf("during the rotation, the backup's oldest key version is %d, want 1", got)
 		}
-		r.settle()
+		r.awaitKeyChange()
 		if got := oldestKey(); got != 2 {
 			t.Errorf("after the rotation, the backup's oldest key version is %d, want 2", got)
 		}
@@ -384,7 +390,7 @@ func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
 func TestHandoverAfterARetirement(t *testing.T) {
 	t.Parallel()
 	policy := workloadkeystest.NewPolicy("p")
-	h := &Handover{Files: persisttest.NewFiles(), From: newBound(t, buildRuntime, 'b').binding(false), To: Binding{Runtime: policyRuntime, Keys: policy.Keys()}}
+	h := &Handover{Files: persisttest.NewFiles(), From: newFakeBinding(t, buildRuntime, 'b').makeBinding(false), To: Binding{Runtime: policyRuntime, Keys: policy.Keys()}}
 	policy.Rotate()
 	policy.RetireUnsafe()
 	if _, _, err := h.Run(t.Context()); err != nil {
@@ -396,26 +402,26 @@ func TestHandoverAfterARetirement(t *testing.T) {
 // host.
 func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEstate(t, true)
+		e := newHandoverFixture(t, true)
 		for sequence := range uint64(2) {
-			e.boots(persisttest.NewFiles(), e.build)
+			e.restartAs(persisttest.NewFiles(), e.build)
 			if _, err := e.client("beside", "v1").DeployWith(t.Context(), e.owner, "beside", []byte("v1"), sequence+1, Settings{Data: DataNone}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		e.deploy("p", "v1", 1)
-		key, beside := call(t, e.client("p", "v1"), "keyAt", "1"), call(t, e.client("beside", "v1"), "key")
+		key, beside := mustCall(t, e.client("p", "v1"), "keyAt", "1"), mustCall(t, e.client("beside", "v1"), "key")
 		if err := e.host.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if moved, left, err := e.hands(e.files()); err != nil || moved != 2 || left != 0 {
+		if moved, left, err := e.runHandover(e.currentFiles()); err != nil || moved != 2 || left != 0 {
 			t.Fatalf("handover: %d moved, %d left, %v, want 2 moved and 0 left", moved, left, err)
 		}
-		e.boots(e.files(), e.policy)
-		if call(t, e.client("p", "v1"), "keyAt", "1") != key {
+		e.restartAs(e.currentFiles(), e.policy)
+		if mustCall(t, e.client("p", "v1"), "keyAt", "1") != key {
 			t.Error("version 1 of the project's key has changed")
 		}
-		if call(t, e.client("beside", "v1"), "key") != beside {
+		if mustCall(t, e.client("beside", "v1"), "key") != beside {
 			t.Error("the project without data has another key")
 		}
 	})
@@ -423,23 +429,23 @@ func TestHandoverKeepsAllKeysOfFunctions(t *testing.T) {
 
 func TestMoveIntoATableDuringARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)
-		key := call(t, r.client("p", "v1"), "key")
+		key := mustCall(t, r.client("p", "v1"), "key")
 		r.moveTo(new(persisttest.Table), "http://host-0")
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		if r.policy.Retire() == nil {
 			t.Fatal("the version is retired while a project is in the files")
 		}
 		r.moveAll()
-		r.settle()
+		r.awaitKeyChange()
 		want := map[workloadkeys.Holder]uint64{{Kind: workloadkeys.Store, Name: tableHolder}: 2}
 		if err := r.policy.Retire(); err != nil || fmt.Sprint(r.policy.Holds()) != fmt.Sprint(want) {
 			t.Fatalf("Retire = %v with the holds %v, want success with %v", err, r.policy.Holds(), want)
 		}
-		r.boot()
-		if call(t, r.client("p", "v1"), "key") != key {
+		r.restartHost()
+		if mustCall(t, r.client("p", "v1"), "key") != key {
 			t.Error("the project has another key")
 		}
 	})
@@ -449,9 +455,9 @@ func TestMoveIntoATableDuringARotation(t *testing.T) {
 // must not mistake those files for the table's store, which still needs version 1.
 func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, table := newRotating(t, false), new(persisttest.Table)
+		r, table := newRotatingSite(t, false), new(persisttest.Table)
 		r.deploy("p", "v1", 1)
-		other := r.other(persisttest.NewFiles())
+		other := r.startOtherHost(persisttest.NewFiles())
 		other.moveTo(table, "http://host-1")
 		if _, err := other.client("p", "v1").DeployAnew(t.Context(), r.owner, "p", []byte("v1"), 2, Settings{}); err != nil {
 			t.Fatal(err)
@@ -461,13 +467,13 @@ func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
 		}
 		r.moveTo(table, "http://host-0")
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: tableHolder}
 		if needs := r.policy.Holds()[holder]; needs != 1 {
 			t.Errorf("the table holds version %d, want 1 because one of its stores still needs it", needs)
 		}
 		r.moveAll()
-		r.settle()
+		r.awaitKeyChange()
 		if needs := r.policy.Holds()[holder]; needs != 2 {
 			t.Errorf("after the move, the Table holds version %d, want 2", needs)
 		}
@@ -480,7 +486,7 @@ type failingTable struct {
 	left int
 }
 
-func (f *failingTable) change() error {
+func (f *failingTable) countChange() error {
 	if f.left--; f.left == 0 {
 		return errors.New("no answer")
 	}
@@ -488,14 +494,14 @@ func (f *failingTable) change() error {
 }
 
 func (f *failingTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
-	if err := f.change(); err != nil {
+	if err := f.countChange(); err != nil {
 		return err
 	}
 	return f.Table.Commit(ctx, store, c)
 }
 
 func (f *failingTable) Remove(ctx context.Context, store string) error {
-	if err := f.change(); err != nil {
+	if err := f.countChange(); err != nil {
 		return err
 	}
 	return f.Table.Remove(ctx, store)
@@ -508,40 +514,40 @@ func TestHandoverOfATable(t *testing.T) {
 	for stop, stopped := 1, true; stopped; stop++ {
 		synctest.Test(t, func(t *testing.T) {
 			table := new(persisttest.Table)
-			e := &estate{fresh: true, build: newBound(t, buildRuntime, 'b'), policy: newBound(t, policyRuntime, 'p'), copied: newBound(t, "", 'c')}
-			e.world = newLocalWorld(t, func(c *Config) { e.configure(c, e.build); c.Table, c.Address = table, "http://host" })
-			e.pin()
+			e := &handoverFixture{hasRegisters: true, build: newFakeBinding(t, buildRuntime, 'b'), policy: newFakeBinding(t, policyRuntime, 'p'), copied: newFakeBinding(t, "", 'c')}
+			e.testHost = newLocalTestHost(t, func(c *Config) { e.configureHost(c, e.build); c.Table, c.Address = table, "http://host" })
+			e.pinRuntime()
 			var want string
 			for _, name := range []string{"p", "q"} {
 				e.deploy(name, "v1", 1)
-				call(t, e.client(name, "v1"), "put", "k", name)
-				want += `"` + name + `"` + call(t, e.client(name, "v1"), "key")
+				mustCall(t, e.client(name, "v1"), "put", "k", name)
+				want += `"` + name + `"` + mustCall(t, e.client(name, "v1"), "key")
 			}
 			if err := e.host.Close(); err != nil {
 				t.Fatal(err)
 			}
 			before := table.Clone()
 			run := func(table persist.Table) (int, error) {
-				h := &Handover{Files: e.files(), Table: table, From: e.build.binding(true), To: e.policy.binding(true), Copied: e.copied.register, Logger: slog.New(slog.DiscardHandler)}
+				h := &Handover{Files: e.currentFiles(), Table: table, From: e.build.makeBinding(true), To: e.policy.makeBinding(true), Copied: e.copied.registerFor, Logger: slog.New(slog.DiscardHandler)}
 				_, left, err := h.Run(t.Context())
 				return left, err
 			}
-			e.files().FailAt(stop, true)
+			e.currentFiles().FailAt(stop, true)
 			left, err := run(&failingTable{table, stop})
 			stopped = left > 0 || err != nil
-			e.cfg.Files = e.files().Clone()
+			e.cfg.Files = e.currentFiles().Clone()
 			if left, err := run(table); left > 0 || err != nil {
 				t.Fatalf("after a stop at %d: %d left, %v", stop, left, err)
 			}
-			e.boots(e.files(), e.policy)
+			e.restartAs(e.currentFiles(), e.policy)
 			got := ""
 			for _, name := range []string{"p", "q"} {
-				got += call(t, e.client(name, "v1"), "get", "k") + call(t, e.client(name, "v1"), "key")
+				got += mustCall(t, e.client(name, "v1"), "get", "k") + mustCall(t, e.client(name, "v1"), "key")
 			}
 			if got != want || len(e.host.InFiles()) > 0 {
 				t.Errorf("after a stop at %d: got %s with %d projects in files, want %s and none", stop, got, len(e.host.InFiles()), want)
 			}
-			build := catalog.Config{Keys: workloadkeys.Of(e.build.keys), Registers: byWireID(e.build.register)}
+			build := catalog.Config{Keys: workloadkeys.Of(e.build.keys), Registers: byWireID(e.build.registerFor)}
 			if _, err := catalog.OpenTable(t.Context(), &build, before, false); !stores.WentOn(err) {
 				t.Errorf("the build opens the database of before the handover: %v", err)
 			}
@@ -553,14 +559,14 @@ func TestHandoverOfATable(t *testing.T) {
 // still needs version 2.
 func TestOldSnapshotFinishesNoRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
+		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)
 		snapshot := r.cfg.Files.(*persisttest.Files).Clone()
 		r.rotateAndRetire()
 		r.cfg.Files = snapshot
-		r.boot()
+		r.restartHost()
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		if r.policy.Retire() == nil {
 			t.Error("version 2 was retired although no store was re-encrypted")
 		}
@@ -577,19 +583,19 @@ func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRotating(t, false)
-				r.deploys("p", c.before, Settings{Data: DataNone})
+				r := newRotatingSite(t, false)
+				r.deployNext("p", c.before, Settings{Data: DataNone})
 				r.policy.Rotate()
-				r.settle()
-				first := r.otherHost(persisttest.NewFiles())
-				r.deploys("p", c.after, Settings{Data: DataNone})
-				there := call(t, r.client("p", c.after), "key")
+				r.awaitKeyChange()
+				first := r.restartOnFiles(persisttest.NewFiles())
+				r.deployNext("p", c.after, Settings{Data: DataNone})
+				there := mustCall(t, r.client("p", c.after), "key")
 
-				r.otherHost(first)
+				r.restartOnFiles(first)
 				if c.after != c.before {
-					r.deploys("p", c.after, Settings{Data: DataNone})
+					r.deployNext("p", c.after, Settings{Data: DataNone})
 				}
-				if here := call(t, r.client("p", c.after), "key"); here != there {
+				if here := mustCall(t, r.client("p", c.after), "key"); here != there {
 					t.Errorf("the first host gives %s, and a new host %s", here, there)
 				}
 			})
@@ -601,36 +607,36 @@ func TestProjectWithoutDataAsksForItsKeyLater(t *testing.T) {
 // still have data encrypted with it.
 func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRotating(t, false)
-		key := call(t, r.deploys("p", "v1", Settings{}), "key")
-		r.deploys("p", "v1", Settings{Data: DataNone})
+		r := newRotatingSite(t, false)
+		key := mustCall(t, r.deployNext("p", "v1", Settings{}), "key")
+		r.deployNext("p", "v1", Settings{Data: DataNone})
 		r.policy.Rotate()
-		r.settle()
+		r.awaitKeyChange()
 		if r.policy.Retire() == nil {
 			t.Fatal("the version that other hosts need was retired")
 		}
-		first := r.otherHost(persisttest.NewFiles())
-		if call(t, r.deploys("p", "v1", Settings{Data: DataNone}), "key") != key {
+		first := r.restartOnFiles(persisttest.NewFiles())
+		if mustCall(t, r.deployNext("p", "v1", Settings{Data: DataNone}), "key") != key {
 			t.Error("a new host has another key")
 		}
 		r.policy.RetireUnsafe()
-		r.otherHost(first)
-		if call(t, r.client("p", "v1"), "key") != key {
+		r.restartOnFiles(first)
+		if mustCall(t, r.client("p", "v1"), "key") != key {
 			t.Error("the project has another key")
 		}
 	})
 }
 
-// unpinnable is a key source whose Pin always fails with ErrWaiting.
-type unpinnable struct{ *workloadkeystest.Keys }
+// unpinnableKeys is a key source whose Pin always fails with ErrWaiting.
+type unpinnableKeys struct{ *workloadkeystest.Keys }
 
-func (unpinnable) Pin(context.Context, string, uint64) (uint64, error) {
+func (unpinnableKeys) Pin(context.Context, string, uint64) (uint64, error) {
 	return 0, workloadkeys.ErrWaiting
 }
 
 func TestProjectWithoutDataGetsNoKeyWithoutAPin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnable{workloadkeystest.NewPolicy("p").Keys()} })
-		refused(t, s.deploys("p", "v1", Settings{Data: DataNone}), CodeInternal, "key")
+		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnableKeys{workloadkeystest.NewPolicy("p").Keys()} })
+		expectRefusal(t, s.deployNext("p", "v1", Settings{Data: DataNone}), CodeInternal, "key")
 	})
 }

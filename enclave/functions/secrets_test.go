@@ -33,18 +33,18 @@ func fakeSecret(ctx context.Context, h engine.Host, function, name string) (_ an
 	return string(value), err
 }
 
-func (w *world) putSecret(name, value string) error {
-	return w.owned().PutSecrets(w.t.Context(), w.owner, "p", map[string][]byte{name: []byte(value)})
+func (w *testHost) putSecret(name, value string) error {
+	return w.ownerClient().PutSecrets(w.t.Context(), w.owner, "p", map[string][]byte{name: []byte(value)})
 }
 
-func (w *world) setSecret(value string) {
+func (w *testHost) setSecret(value string) {
 	w.t.Helper()
 	if err := w.putSecret("KEY", value); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-func (w *world) wantSecret(project, code, want string) {
+func (w *testHost) wantSecret(project, code, want string) {
 	w.t.Helper()
 	if got := w.callAt(project, code, "secret", "KEY"); got != want {
 		w.t.Errorf("project %s has the secret %s, want %s", project, got, want)
@@ -53,13 +53,13 @@ func (w *world) wantSecret(project, code, want string) {
 
 // secretOrder seals an order to set the secret KEY, and returns a function that delivers it. If change is not nil, it alters the
 // order after signing.
-func (w *world) secretOrder(value string, version uint64, change func(*wire.OrderMessage)) (deliver func() Code) {
-	m := must(wire.SignOrder(w.owner, testRuntime, wire.Session(w.host.session()),
+func (w *testHost) secretOrder(value string, version uint64, change func(*wire.OrderMessage)) (deliver func() Code) {
+	m := must(wire.SignOrder(w.owner, testRuntime, wire.Session(w.host.currentSession()),
 		wire.OrderMessage{Do: wire.OrderPutSecrets, Project: "p", After: version, Secrets: []wire.Secret{{Name: "KEY", Value: []byte(value)}}}))
 	if change != nil {
 		change(&m)
 	}
-	request, opener := sealed(w.t.(*testing.T), w, wire.OrderInfo(testRuntime), must(wire.Codec.Marshal(m)))
+	request, opener := sealRawRequest(w.t.(*testing.T), w, wire.OrderInfo(testRuntime), must(wire.Codec.Marshal(m)))
 	return func() Code {
 		return Code(must(wire.OpenReply(opener, must(w.host.Order(w.t.Context(), request)))).Code)
 	}
@@ -69,7 +69,7 @@ func TestSecretsOfAProject(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
 	dir := t.TempDir()
-	w := newWorld(t, func(c *Config) {
+	w := newTestHost(t, func(c *Config) {
 		c.Files, c.Logger = persist.Dir(dir), slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	if err := w.putSecret("KEY", "x"); !errors.Is(err, ErrProjectNotFound) {
@@ -84,7 +84,7 @@ func TestSecretsOfAProject(t *testing.T) {
 	w.wantSecret("p", "v2", `"hunter2"`)
 	w.restart()
 	w.wantSecret("p", "v2", `"hunter2"`)
-	if list, err := w.owned().Secrets(t.Context(), w.owner, "p"); err != nil || len(list) != 1 || list[0].Name != "KEY" || list[0].Bytes != 7 {
+	if list, err := w.ownerClient().Secrets(t.Context(), w.owner, "p"); err != nil || len(list) != 1 || list[0].Name != "KEY" || list[0].Bytes != 7 {
 		t.Errorf("Secrets = %+v, %v, want only KEY with 7 bytes", list, err)
 	}
 	for _, name := range must(filepath.Glob(filepath.Join(dir, "*"))) {
@@ -92,11 +92,11 @@ func TestSecretsOfAProject(t *testing.T) {
 			t.Errorf("%s shows the secret", name)
 		}
 	}
-	if err := w.owned().DeleteSecrets(t.Context(), w.owner, "p", "KEY", "TYPO"); OutcomeOf(err) != OutcomeNotHappened {
+	if err := w.ownerClient().DeleteSecrets(t.Context(), w.owner, "p", "KEY", "TYPO"); OutcomeOf(err) != OutcomeNotHappened {
 		t.Errorf("deleting a secret that is not there: %v, want OutcomeNotHappened", err)
 	}
 	w.wantSecret("p", "v2", `"hunter2"`)
-	if err := w.owned().DeleteSecrets(t.Context(), w.owner, "p", "KEY"); err != nil {
+	if err := w.ownerClient().DeleteSecrets(t.Context(), w.owner, "p", "KEY"); err != nil {
 		t.Fatal(err)
 	}
 	w.wantSecret("p", "v2", `null`)
@@ -108,7 +108,7 @@ func TestSecretsOfAProject(t *testing.T) {
 
 func TestLimitsOfSecrets(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	large := strings.Repeat("x", client.MaxSecret)
 	for _, name := range []string{"", "1A", "A-B", "A/B", "é", strings.Repeat("A", 129)} {
@@ -135,7 +135,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 	for i := range wire.MaxSecrets - 3 {
 		empty[fmt.Sprint("N", i)] = nil
 	}
-	if err := w.owned().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, ErrQuota) {
+	if err := w.ownerClient().PutSecrets(t.Context(), w.owner, "p", empty); !errors.Is(err, ErrQuota) {
 		t.Errorf("one name too many: %v, want ErrQuota", err)
 	}
 }
@@ -143,7 +143,7 @@ func TestLimitsOfSecrets(t *testing.T) {
 // The untrusted host cannot set a secret by replaying, delaying or altering the owner's orders.
 func TestHostCannotChooseASecret(t *testing.T) {
 	t.Parallel()
-	w := newSite(t, 1).world
+	w := newSite(t, 1).testHost
 	w.deploy("p", "v1", 1)
 	held, first := w.secretOrder("held back", 1, nil), w.secretOrder("first", 1, nil)
 	if code := first(); code != "" {
@@ -164,14 +164,14 @@ func TestHostCannotChooseASecret(t *testing.T) {
 			t.Errorf("replayed, delayed or altered order: got %q, want %s", code, attack.want)
 		}
 	}
-	stranger := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	if err := w.owned().PutSecrets(t.Context(), stranger, "p", map[string][]byte{"KEY": {1}}); !errors.Is(err, ErrProjectNotFound) {
+	otherOwner := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	if err := w.ownerClient().PutSecrets(t.Context(), otherOwner, "p", map[string][]byte{"KEY": {1}}); !errors.Is(err, ErrProjectNotFound) {
 		t.Errorf("another owner: %v, want ErrProjectNotFound", err)
 	}
 	w.wantSecret("p", "v1", `"second"`)
 
 	held = w.secretOrder("from the life before", 3, nil)
-	must(w.owned().Delete(t.Context(), w.owner, "p"))
+	must(w.ownerClient().Delete(t.Context(), w.owner, "p"))
 	w.deploy("p", "v1", 2)
 	if code := held(); code != CodeStaleSequence {
 		t.Errorf("an order from before the deletion: %q, want CodeStaleSequence", code)
@@ -181,23 +181,23 @@ func TestHostCannotChooseASecret(t *testing.T) {
 
 func TestOldSecretIsNotPutBack(t *testing.T) {
 	t.Parallel()
-	w := newSite(t, 1, func(c *Config) { c.Table, c.Address = nil, "" }).world
+	w := newSite(t, 1, func(c *Config) { c.Table, c.Address = nil, "" }).testHost
 	w.deploy("p", "v1", 1)
 	w.setSecret("leaked")
 	old := w.cfg.Files.(*persisttest.Files).Clone()
 	w.setSecret("new")
 	w.host.Close()
 	w.cfg.Files = old
-	w.start()
-	refused(t, w.client("p", "v1"), CodeStorageRolledBack, "secret", "KEY")
+	w.startHost()
+	expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "secret", "KEY")
 }
 
 // Every host sees a changed secret at once. That includes writing functions, which start optimistically on cached state.
 func TestSecretChangesOnEveryHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		s.deploys("p", "v1", Settings{})
-		s.cutApart()
+		s.deployNext("p", "v1", Settings{})
+		s.partitionHosts()
 		for i, function := range []string{"secret", "secret", "secretAndAdd", "secretAndAdd", "secretAndAdd", "secretAndAdd"} {
 			s.hosts[i%3].setSecret(fmt.Sprint(i))
 			for _, w := range s.hosts {
@@ -211,9 +211,9 @@ func TestSecretChangesOnEveryHost(t *testing.T) {
 
 func TestSecretsNeedDataAndNewCode(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t)
+	w := newLocalTestHost(t)
 	withoutData := func(sequence uint64) error {
-		_, err := w.owned().DeployWith(t.Context(), w.owner, "p", []byte("v1"), sequence, Settings{Data: DataNone})
+		_, err := w.ownerClient().DeployWith(t.Context(), w.owner, "p", []byte("v1"), sequence, Settings{Data: DataNone})
 		return err
 	}
 	if err := withoutData(1); err != nil {
@@ -227,14 +227,14 @@ func TestSecretsNeedDataAndNewCode(t *testing.T) {
 	if err := withoutData(3); !strings.Contains(fmt.Sprint(err), "data: none") {
 		t.Errorf(`deploy a project with secrets without data: %v, want an error that names "data: none"`, err)
 	}
-	w.edit("p", func(tx *persist.Tx) error { return tx.Delete([]byte(records.KeyEnv)) }) // as an earlier release deploys
+	w.editStore("p", func(tx *persist.Tx) error { return tx.Delete([]byte(records.KeyEnv)) }) // as an earlier release deploys
 	if err := w.putSecret("KEY", "y"); !strings.Contains(fmt.Sprint(err), "deploy it again") {
 		t.Errorf("a secret for code without env: %v, want advice to deploy it again", err)
 	}
 }
 
 func TestSecretsOutliveRotations(t *testing.T) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		r.deploy("p", "v1", 1)
 		r.setSecret("x")
 		r.rotateAndRetire()
@@ -245,35 +245,35 @@ func TestSecretsOutliveRotations(t *testing.T) {
 
 func TestSecretsFollowTheirProject(t *testing.T) {
 	t.Run("through a handover", func(t *testing.T) {
-		e := newEstate(t, true)
+		e := newHandoverFixture(t, true)
 		e.deploy("p", "v1", 1)
 		e.setSecret("x")
 		e.host.Close()
-		if moved, _, err := e.hands(e.files()); err != nil || moved != 1 {
+		if moved, _, err := e.runHandover(e.currentFiles()); err != nil || moved != 1 {
 			t.Fatalf("handover: %d moved, %v, want 1", moved, err)
 		}
-		e.boots(e.files(), e.policy)
+		e.restartAs(e.currentFiles(), e.policy)
 		e.wantSecret("p", "v1", `"x"`)
 	})
 	t.Run("from files into a database", func(t *testing.T) {
 		s := newSite(t, 1, func(c *Config) { c.Table, c.Address = nil, "" })
 		s.deploy("p", "v1", 1)
 		s.setSecret("x")
-		s.host0().Close()
+		s.firstHost().Close()
 		s.cfg.Table, s.cfg.Address = new(persisttest.Table), "http://host-0"
-		s.start()
+		s.startHost()
 		s.wantSecret("p", "v1", `"x"`)
-		s.join().wantSecret("p", "v1", `"x"`)
+		s.addHost().wantSecret("p", "v1", `"x"`)
 	})
 	t.Run("into a backup", func(t *testing.T) {
-		w, dir := newLocalWorld(t), t.TempDir()
+		w, dir := newLocalTestHost(t), t.TempDir()
 		w.deploy("p", "v1", 1)
 		w.setSecret("x")
-		if err := backupOf(t, w.host).Restore(t.Context(), dir); err != nil {
+		if err := takeBackup(t, w.host).Restore(t.Context(), dir); err != nil {
 			t.Fatal(err)
 		}
 		w.cfg.Files = persist.Dir(dir)
-		w.start()
+		w.startHost()
 		w.wantSecret("p", "v1", `"x"`)
 	})
 }

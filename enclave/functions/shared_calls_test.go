@@ -18,19 +18,19 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 		s := newSite(t, 3)
 		time.Sleep(2 * site.Pulse) // until they know each other
 		key := make([]byte, CallerKeySize)
-		c := s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
+		c := s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), AtOnce: 1}}})
 		c.Target.Key = key
 		invocation := wire.NewInvocation()
 		var began atomic.Int64
 		var all sync.WaitGroup
 		for _, host := range s.hosts {
-			m := wire.CallMessage{Session: wire.Session(host.host.session()), Invocation: invocation, Args: args()}
+			m := wire.CallMessage{Session: wire.Session(host.host.currentSession()), Invocation: invocation, Args: args()}
 			sealed, opener, err := sealCall(c.Target, "wait", m, wire.Speaks)
 			if err != nil {
 				t.Fatal(err)
 			}
 			all.Go(func() {
-				reply, err := s.host0().Call(t.Context(), c.Target.Project, "wait", c.Target.Code, sealed)
+				reply, err := s.firstHost().Call(t.Context(), c.Target.Project, "wait", c.Target.Code, sealed)
 				if err == nil {
 					_, err = opener.OpenReply(reply)
 				}
@@ -42,7 +42,7 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 		synctest.Wait()
 		for more := true; more; {
 			select {
-			case <-s.runner.inside:
+			case <-s.runner.paused:
 				began.Add(1)
 				synctest.Wait()
 			default:
@@ -62,8 +62,8 @@ func TestLimitsHoldForOneInvocation(t *testing.T) {
 func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		s.cutApart()
-		c := s.at(1, "p", "v1")
+		s.partitionHosts()
+		c := s.clientAt(1, "p", "v1")
 		if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
 			t.Fatal(err)
 		}
@@ -71,16 +71,16 @@ func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		call(t, s.at(0, "p", "v1"), "echo") // this host finds no pending job
-		call(t, s.at(2, "p", "v1"), "echo")
+		mustCall(t, s.clientAt(0, "p", "v1"), "echo") // this host finds no pending job
+		mustCall(t, s.clientAt(2, "p", "v1"), "echo")
 		if _, err := c.Start(t.Context(), "wait", args()); err != nil {
 			t.Fatal(err)
 		}
-		<-s.runner.inside
-		s.kill(1)
+		<-s.runner.paused
+		s.killHost(1)
 		time.Sleep(5 * time.Minute)
 		select {
-		case <-s.runner.inside:
+		case <-s.runner.paused:
 			s.runner.resume <- struct{}{}
 		default:
 			t.Error("no host has taken over the accepted call 5 minutes after the crash")
@@ -92,11 +92,11 @@ func TestAcceptedCallsOutliveTheirHost(t *testing.T) {
 func TestFailedLoadHidesNoProject(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
-	s.cutApart()
+	s.partitionHosts()
 	s.deploy("p", "v1", 1)
-	call(t, s.at(1, "p", "v1"), "echo")
+	mustCall(t, s.clientAt(1, "p", "v1"), "echo")
 	s.deploy("p", "v2", 2)
-	c := s.at(1, "p", "v2")
+	c := s.clientAt(1, "p", "v2")
 	s.runner.fail.Store(true)
 	for range 2 {
 		if _, err := c.Call(t.Context(), "version", args()); err == nil || errors.Is(err, ErrProjectNotFound) {
@@ -104,7 +104,7 @@ func TestFailedLoadHidesNoProject(t *testing.T) {
 		}
 	}
 	s.runner.fail.Store(false)
-	if got := call(t, c, "version"); got != `"v2"` {
+	if got := mustCall(t, c, "version"); got != `"v2"` {
 		t.Errorf(`version = %s, want "v2"`, got)
 	}
 }

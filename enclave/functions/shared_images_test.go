@@ -20,19 +20,19 @@ import (
 	"github.com/claviger/claviger/internal/testing/ratiotest"
 )
 
-// seeing is a table that counts queries. If images is set, it can alter the pages of program images.
-type seeing struct {
+// observedTable is a table that counts queries. If images is set, it can alter the pages of program images.
+type observedTable struct {
 	*persisttest.Table
 	heads, asks, pages atomic.Int64
 	images             func(store string, pages [][]byte) [][]byte
 }
 
-func (s *seeing) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (s *observedTable) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	s.heads.Add(1)
 	return s.Table.Head(ctx, store, version)
 }
 
-func (s *seeing) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
+func (s *observedTable) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
 	s.asks.Add(1)
 	s.pages.Add(int64(len(ids)))
 	pages, err := s.Table.Pages(ctx, store, ids)
@@ -47,12 +47,12 @@ func (s *seeing) Pages(ctx context.Context, store string, ids []persist.PageID) 
 func TestHostsShareImages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
-		table := &seeing{Table: new(persisttest.Table)}
+		table := &observedTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Runner, c.Table = runner, table })
-		s.host0().pool.WorthKeeping = 0
+		s.firstHost().pool.WorthKeeping = 0
 		deploy := func(project, code string, sequence uint64) {
 			t.Helper()
-			if _, err := s.at(0, project, code).Deploy(t.Context(), s.owner, project, []byte(code), sequence); err != nil {
+			if _, err := s.clientAt(0, project, code).Deploy(t.Context(), s.owner, project, []byte(code), sequence); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
@@ -61,10 +61,10 @@ func TestHostsShareImages(t *testing.T) {
 		cold := func(name, project, code string, evaluations int64) {
 			t.Helper()
 			before := runner.loaded.Load()
-			s.cutApart() // or it would relay the call
-			w := s.join()
+			s.partitionHosts() // or it would relay the call
+			w := s.addHost()
 			w.host.pool.WorthKeeping = 0
-			want(t, call(t, w.client(project, code), "version"), fmt.Sprintf("%q", code))
+			checkResult(t, mustCall(t, w.client(project, code), "version"), fmt.Sprintf("%q", code))
 			synctest.Wait()
 			if n := runner.loaded.Load() - before; n != evaluations {
 				t.Errorf("%s: %d evaluations, want %d", name, n, evaluations)
@@ -105,19 +105,19 @@ func TestHostsShareImages(t *testing.T) {
 		cold("another build, again", "p", "2", 0)
 		runner.build = "a"
 		cold("both builds", "p", "2", 0)
-		if _, err := s.at(0, "p", "2").Delete(t.Context(), s.owner, "p"); err != nil {
+		if _, err := s.clientAt(0, "p", "2").Delete(t.Context(), s.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
-		if left := s.images(); len(left) != 1 {
+		if left := s.listImages(); len(left) != 1 {
 			t.Errorf("%d images are left after the deletion, want only that of project q", len(left))
 		}
 	})
 }
 
-// images returns the keys of all images that the hosts' store lists.
-func (s *testSite) images() (list [][]byte) {
+// listImages returns the keys of all images that the hosts' store lists.
+func (s *testSite) listImages() (list [][]byte) {
 	s.t.Helper()
-	err := s.host0().shared.Load().Store.View(s.t.Context(), func(tx *persist.Tx) error {
+	err := s.firstHost().shared.Load().Store.View(s.t.Context(), func(tx *persist.Tx) error {
 		list = slices.Collect(tx.Keys([]byte("i/")))
 		return nil
 	})
@@ -130,20 +130,20 @@ func (s *testSite) images() (list [][]byte) {
 // The first call of a project on a second host needs only a few round trips to the cluster and the database.
 func TestRoundTripsOfAColdCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table, by := &seeing{Table: new(persisttest.Table)}, new(counts)
+		table, by := &observedTable{Table: new(persisttest.Table)}, new(requestCounter)
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Table, c.Registers = table, func(id ProjectID) persist.Register { return countsRegister{registers(id), by} }
+			c.Table, c.Registers = table, func(id ProjectID) persist.Register { return requestCountingRegister{registers(id), by} }
 		})
-		s.cutApart()
-		c := s.at(0, "p", "v1")
+		s.partitionHosts()
+		c := s.clientAt(0, "p", "v1")
 		if _, err := c.Deploy(t.Context(), s.owner, "p", []byte("v1"), 1); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait() // each host reads a register in the background after its start
 		keys := s.cfg.Keys.(testKeys).asked
 		reads, heads, asks, before := by.reads.Load(), table.heads.Load(), table.asks.Load(), keys.Load()
-		call(t, s.at(1, "p", "v1"), "echo")
+		mustCall(t, s.clientAt(1, "p", "v1"), "echo")
 		got := []int64{by.reads.Load() - reads, table.heads.Load() - heads, table.asks.Load() - asks, keys.Load() - before}
 		if most := []int64{6, 5, 2, 1}; slices.ContainsFunc([]int{0, 1, 2, 3}, func(i int) bool { return got[i] > most[i] }) {
 			t.Errorf("register reads, head queries, page queries and key requests of a cold call = %d, want at most %d", got, most)
@@ -163,23 +163,23 @@ func BenchmarkColdCall(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	table := &seeing{Table: new(persisttest.Table)}
+	table := &observedTable{Table: new(persisttest.Table)}
 	s := newSite(b, 1, func(c *Config) { c.Runner, c.Table = runner, table })
 	c := s.client("p", code.String())
 	if _, err := c.Deploy(b.Context(), s.owner, "p", []byte(code.String()), 1); err != nil {
 		b.Fatal(err)
 	}
-	if err := s.host0().Close(); err != nil { // the image stays in the table
+	if err := s.firstHost().Close(); err != nil { // the image stays in the table
 		b.Fatal(err)
 	}
-	s.start()
-	s.host0().pool.WorthKeeping = time.Hour
+	s.startHost()
+	s.firstHost().pool.WorthKeeping = time.Hour
 	c = s.client("p", code.String())
 	cold := func(images func(string, [][]byte) [][]byte) func() error {
 		return func() error {
-			for s.host0().pool.Evict() {
+			for s.firstHost().pool.Evict() {
 			}
-			if err := catalog.RemoveFile(s.cfg.Files, imageName(s.project("p"))); err != nil {
+			if err := catalog.RemoveFile(s.cfg.Files, imageName(s.projectID("p"))); err != nil {
 				return err
 			}
 			table.images = images
@@ -238,21 +238,21 @@ func (r *imagingRunner) LoadImage(b engine.Bundle, image []byte) (project.Progra
 func TestRestartsEvaluateNothing(t *testing.T) {
 	t.Parallel()
 	runner := &imagingRunner{fakeRunner: newRunner(), build: "a"}
-	o := newOwner(t, func(c *Config) { c.Runner = runner })
+	o := newProjectOwner(t, func(c *Config) { c.Runner = runner })
 	o.host.pool.WorthKeeping = 0
 	restart := func(name string, evaluations, images int64) {
 		t.Helper()
 		before, had := runner.loaded.Load(), runner.images.Load()
-		o.restarts()
+		o.restartHost()
 		o.host.pool.WorthKeeping = 0
-		want(t, call(t, o.client("p", "1"), "version"), `"1"`)
+		checkResult(t, mustCall(t, o.client("p", "1"), "version"), `"1"`)
 		if e, i := runner.loaded.Load()-before, runner.images.Load()-had; e != evaluations || i != images {
 			t.Errorf("%s: %d evaluations and %d images, want %d and %d", name, e, i, evaluations, images)
 		}
 	}
-	o.deploys("0", Settings{})
+	o.deployNext("0", Settings{})
 	old := o.readImage()
-	o.deploys("1", Settings{})
+	o.deployNext("1", Settings{})
 	restart("as it was", 0, 1)
 	raw := o.readImage()
 	changed := slices.Clone(raw)
@@ -265,14 +265,14 @@ func TestRestartsEvaluateNothing(t *testing.T) {
 	runner.build = "b"
 	restart("another build", 1, 0)
 	restart("the same build", 0, 1)
-	if _, bytes := o.host.local.Disk.Totals(); bytes != o.sizes() {
-		t.Errorf("the host accounts for %d bytes, want the %d on disk", bytes, o.sizes())
+	if _, bytes := o.host.local.Disk.Totals(); bytes != o.measureFileBytes() {
+		t.Errorf("the host accounts for %d bytes, want the %d on disk", bytes, o.measureFileBytes())
 	}
 }
 
-func (o *owner) readImage() []byte {
+func (o *projectOwner) readImage() []byte {
 	o.t.Helper()
-	f, err := o.cfg.Files.Open(imageName(o.project("p")))
+	f, err := o.cfg.Files.Open(imageName(o.projectID("p")))
 	if err != nil {
 		o.t.Fatal(err)
 	}
@@ -285,9 +285,9 @@ func (o *owner) readImage() []byte {
 	return raw
 }
 
-func (o *owner) writeImage(raw []byte) {
+func (o *projectOwner) writeImage(raw []byte) {
 	o.t.Helper()
-	f, err := o.cfg.Files.Create(imageName(o.project("p")))
+	f, err := o.cfg.Files.Create(imageName(o.projectID("p")))
 	if err != nil {
 		o.t.Fatal(err)
 	}
@@ -297,9 +297,9 @@ func (o *owner) writeImage(raw []byte) {
 	}
 }
 
-func (o *owner) sizes() int64 {
+func (o *projectOwner) measureFileBytes() int64 {
 	o.t.Helper()
-	n, _, err := persist.Size(o.cfg.Files, storeName(o.project("p")))
+	n, _, err := persist.Size(o.cfg.Files, storeName(o.projectID("p")))
 	if err != nil {
 		o.t.Fatal(err)
 	}

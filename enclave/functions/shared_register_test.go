@@ -17,10 +17,10 @@ import (
 
 // clusterRegisters holds the rollback registers of a site, and counts their swaps.
 type clusterRegisters struct {
-	mu    sync.Mutex
-	all   map[ProjectID]*persisttest.Register
-	swaps map[ProjectID]int
-	takes atomic.Int64 // the duration of each swap in nanoseconds; heartbeats read it concurrently
+	mu        sync.Mutex
+	all       map[ProjectID]*persisttest.Register
+	swaps     map[ProjectID]int
+	swapDelay atomic.Int64 // the duration of each swap in nanoseconds; heartbeats read it concurrently
 }
 
 type countedRegister struct {
@@ -33,7 +33,7 @@ func (r countedRegister) Swap(ctx context.Context, version uint64, digest [32]by
 	r.of.mu.Lock()
 	r.of.swaps[r.id]++
 	r.of.mu.Unlock()
-	time.Sleep(time.Duration(r.of.takes.Load()))
+	time.Sleep(time.Duration(r.of.swapDelay.Load()))
 	return r.Register.Swap(ctx, version, digest)
 }
 
@@ -41,7 +41,7 @@ func (r countedRegister) HowToAccept(state [32]byte) string {
 	return fmt.Sprintf("ask for state %x of %s", state, r.id)
 }
 
-func (c *clusterRegisters) register(id ProjectID) persist.Register {
+func (c *clusterRegisters) registerFor(id ProjectID) persist.Register {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.all[id] == nil {
@@ -50,8 +50,8 @@ func (c *clusterRegisters) register(id ProjectID) persist.Register {
 	return countedRegister{c.all[id], id, c}
 }
 
-// counted returns and resets the number of swaps of the hosts' shared register, and of all other registers.
-func (c *clusterRegisters) counted() (common, others int) {
+// takeSwapCounts returns and resets the number of swaps of the hosts' shared register, and of all other registers.
+func (c *clusterRegisters) takeSwapCounts() (common, others int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, n := range c.swaps {
@@ -65,16 +65,16 @@ func (c *clusterRegisters) counted() (common, others int) {
 	return common, others
 }
 
-// removed reports whether a project's own register was removed.
-func (c *clusterRegisters) removed(t *testing.T, id ProjectID) bool {
+// isRemoved reports whether a project's own register was removed.
+func (c *clusterRegisters) isRemoved(t *testing.T, id ProjectID) bool {
 	t.Helper()
-	_, _, err := c.register(id).Read(t.Context())
+	_, _, err := c.registerFor(id).Read(t.Context())
 	return errors.Is(err, persist.ErrRemoved)
 }
 
 func newCountedSite(t *testing.T, hosts int, change ...func(*Config)) (*testSite, *clusterRegisters) {
 	c := &clusterRegisters{all: map[ProjectID]*persisttest.Register{}, swaps: map[ProjectID]int{}}
-	return newSite(t, hosts, append([]func(*Config){func(cfg *Config) { cfg.Registers = c.register }}, change...)...), c
+	return newSite(t, hosts, append([]func(*Config){func(cfg *Config) { cfg.Registers = c.registerFor }}, change...)...), c
 }
 
 // The projects of a site share one rollback register, and one swap of it covers several commits.
@@ -85,31 +85,31 @@ func TestProjectsShareARegister(t *testing.T) {
 		var clients []*Client
 		for i := range projects {
 			name := fmt.Sprint("p", i)
-			s.deploys(name, "v1", Settings{})
-			c := s.balanced(name, "v1")
+			s.deployNext(name, "v1", Settings{})
+			c := s.balancedClient(name, "v1")
 			c.Target.Registered = true
-			call(t, c, "add", "count")
+			mustCall(t, c, "add", "count")
 			clients = append(clients, c)
 		}
-		registers.takes.Store(int64(10 * time.Millisecond))
-		registers.counted()
+		registers.swapDelay.Store(int64(10 * time.Millisecond))
+		registers.takeSwapCounts()
 		var all sync.WaitGroup
 		for _, c := range clients {
 			all.Go(func() {
 				for range rounds {
-					call(t, c, "add", "count")
+					mustCall(t, c, "add", "count")
 				}
 			})
 		}
 		all.Wait()
-		if common, others := registers.counted(); others != 0 || common > projects*rounds/2 {
+		if common, others := registers.takeSwapCounts(); others != 0 || common > projects*rounds/2 {
 			t.Errorf("%d calls of %d projects swapped the shared register %d times and others %d times, want at most one for two calls, and 0", projects*rounds, projects, common, others)
 		}
 		for i, c := range clients {
-			if got := call(t, c, "get", "count"); len(got) != rounds+3 {
+			if got := mustCall(t, c, "get", "count"); len(got) != rounds+3 {
 				t.Errorf("project %d has the counter %s, want %d additions", i, got, rounds+1)
 			}
-			if !registers.removed(t, c.Target.Project) {
+			if !registers.isRemoved(t, c.Target.Project) {
 				t.Errorf("project %d has a register of its own", i)
 			}
 		}
@@ -117,8 +117,8 @@ func TestProjectsShareARegister(t *testing.T) {
 		// A host with files cannot create one of these projects a second time.
 		cfg := s.cfg
 		cfg.Files, cfg.Table, cfg.Address = persisttest.NewFiles(), nil, ""
-		lone := &world{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-		lone.start()
+		lone := &testHost{t: t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+		lone.startHost()
 		if _, err := lone.client("p0", "v1").Deploy(t.Context(), s.owner, "p0", []byte("v1"), 9); !errors.Is(err, ErrElsewhere) {
 			t.Errorf("deploy on a host outside the site: %v, want ErrElsewhere", err)
 		}
@@ -130,16 +130,16 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
 		s, registers := newCountedSite(t, 1, func(c *Config) { c.Table = table })
-		c, other := s.deploys("p", "v1", Settings{}), s.deploys("q", "v1", Settings{})
-		call(t, c, "put", "balance", "100")
-		call(t, other, "put", "k", "v")
+		c, other := s.deployNext("p", "v1", Settings{}), s.deployNext("q", "v1", Settings{})
+		mustCall(t, c, "put", "balance", "100")
+		mustCall(t, other, "put", "k", "v")
 		old := table.Clone()
-		call(t, c, "put", "balance", "0")
+		mustCall(t, c, "put", "balance", "0")
 		time.Sleep(time.Second)
 		if err := s.hosts[0].host.Close(); err != nil {
 			t.Fatal(err)
 		}
-		newest, store := table.Clone(), storeName(s.project("p"))
+		newest, store := table.Clone(), storeName(s.projectID("p"))
 		for name, back := range map[string][]string{"the project": {store}, "the hosts' store": {catalog.HostsStore}, "both": {store, catalog.HostsStore}} {
 			shown := newest.Clone()
 			for _, store := range back {
@@ -150,9 +150,9 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 			ran := s.runner.ran.Load()
 			host, err := New(t.Context(), cfg)
 			if err == nil {
-				w := &world{t: t, cfg: cfg, host: host, runner: s.runner, owner: s.owner, target: s.target}
-				refused(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
-				call(t, w.client("q", "v1"), "echo")
+				w := &testHost{t: t, cfg: cfg, host: host, runner: s.runner, owner: s.owner, target: s.target}
+				expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
+				mustCall(t, w.client("q", "v1"), "echo")
 				ran++
 				err = host.Close()
 				newest = shown.Clone() // this host has changed the hosts' store
@@ -172,8 +172,8 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 		shown := newest.Clone()
 		shown.PutBack(store, old)
 		s.cfg.Table, s.cfg.Files = shown, persisttest.NewFiles()
-		w := s.join()
-		got := refused(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
+		w := s.addHost()
+		got := expectRefusal(t, w.client("p", "v1"), CodeStorageRolledBack, "get", "balance")
 		var state []byte
 		var register string
 		for at := range got.Message {
@@ -182,13 +182,13 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 			}
 		}
 		named, err := ParseProjectID(register)
-		if err != nil || named == s.project("p") || len(state) != 32 {
+		if err != nil || named == s.projectID("p") || len(state) != 32 {
 			t.Fatalf("the refusal does not name a state and a new register to accept it in: %s", got.Message)
 		}
-		if err := registers.register(named).Swap(t.Context(), 1, [32]byte(state)); err != nil {
+		if err := registers.registerFor(named).Swap(t.Context(), 1, [32]byte(state)); err != nil {
 			t.Fatal(err)
 		}
-		if got := call(t, w.client("p", "v1"), "get", "balance"); got != `"100"` {
+		if got := mustCall(t, w.client("p", "v1"), "get", "balance"); got != `"100"` {
 			t.Errorf(`the accepted state has %s, want "100"`, got)
 		}
 	})
@@ -198,8 +198,8 @@ func TestHostPutsBackTheHostsStore(t *testing.T) {
 func TestHostWithoutRegistersStopsNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		c := s.deploys("p", "v1", Settings{})
-		call(t, c, "add", "count")
+		c := s.deployNext("p", "v1", Settings{})
+		mustCall(t, c, "add", "count")
 
 		cfg := s.cfg
 		cfg.Registers, cfg.NoFreshnessUnsafe, cfg.Files, cfg.Address = nil, true, persisttest.NewFiles(), "http://host-9"

@@ -18,29 +18,29 @@ import (
 func TestEveryHostServesAProject(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
-	c := s.deploys("p", "v1", Settings{})
-	key := call(t, c, "key")
+	c := s.deployNext("p", "v1", Settings{})
+	key := mustCall(t, c, "key")
 	for i := range 6 {
-		call(t, c, "add", "count")
-		if got := call(t, c, "get", "count"); len(got) != i+3 {
+		mustCall(t, c, "add", "count")
+		if got := mustCall(t, c, "get", "count"); len(got) != i+3 {
 			t.Fatalf("counter after %d calls = %s, want one x for each", i+1, got)
 		}
-		if call(t, c, "key") != key {
+		if mustCall(t, c, "key") != key {
 			t.Fatal("hosts give functions different keys")
 		}
 	}
-	next := s.deploys("p", "v2", Settings{})
+	next := s.deployNext("p", "v2", Settings{})
 	for range 3 {
-		if got := call(t, next, "version"); got != `"v2"` {
+		if got := mustCall(t, next, "version"); got != `"v2"` {
 			t.Errorf(`version = %s, want "v2"`, got)
 		}
-		refused(t, c, CodeHashMismatch, "version")
+		expectRefusal(t, c, CodeHashMismatch, "version")
 	}
-	s.join()
+	s.addHost()
 	for range 4 {
-		call(t, next, "add", "count")
+		mustCall(t, next, "add", "count")
 	}
-	if got := call(t, next, "get", "count"); len(got) != 12 {
+	if got := mustCall(t, next, "get", "count"); len(got) != 12 {
 		t.Errorf("counter after a host joined = %s, want 10 additions", got)
 	}
 	list, err := next.Projects(t.Context(), s.owner)
@@ -51,7 +51,7 @@ func TestEveryHostServesAProject(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 4 {
-		refused(t, next, CodeProjectNotFound, "version")
+		expectRefusal(t, next, CodeProjectNotFound, "version")
 	}
 }
 
@@ -59,9 +59,9 @@ func TestEveryHostServesAProject(t *testing.T) {
 func TestCallsRunOnceOnAllHosts(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 3)
-	c := s.deploys("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", Settings{})
 	for i := range 3 {
-		sealed, opener, err := SealCall(c.Target, s.hosts[i].host.session(), "add", args("count"))
+		sealed, opener, err := SealCall(c.Target, s.hosts[i].host.currentSession(), "add", args("count"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -81,36 +81,36 @@ func TestCallsRunOnceOnAllHosts(t *testing.T) {
 			t.Errorf("the call ran %d times, want 1", ran)
 		}
 	}
-	if got := call(t, c, "get", "count"); got != `"xxx"` {
+	if got := mustCall(t, c, "get", "count"); got != `"xxx"` {
 		t.Errorf(`after three calls: %s, want "xxx"`, got)
 	}
 
 	// No other host knows which calls a crashed host has run, so they refuse its session.
-	sealed, opener, err := SealCall(c.Target, s.hosts[2].host.session(), "add", args("count"))
+	sealed, opener, err := SealCall(c.Target, s.hosts[2].host.currentSession(), "add", args("count"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.kill(2)
-	reply, err := s.host0().Call(t.Context(), c.Target.Project, "add", c.Target.Code, sealed)
+	s.killHost(2)
+	reply, err := s.firstHost().Call(t.Context(), c.Target.Project, "add", c.Target.Code, sealed)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := opener.OpenReply(reply); !errors.Is(err, ErrStaleSession) {
 		t.Errorf("the session of a host that is gone: %v, want ErrStaleSession", err)
 	}
-	call(t, c, "add", "count") // the client gets a new session
+	mustCall(t, c, "add", "count") // the client gets a new session
 }
 
 // Hosts that change the same data at the same time lose no change.
 func TestHostsChangeTheSameData(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 4)
-	s.deploys("p", "v1", Settings{})
+	s.deployNext("p", "v1", Settings{})
 	const clients, calls = 8, 5
 	var all sync.WaitGroup
 	for range clients {
 		all.Go(func() {
-			c := s.balanced("p", "v1")
+			c := s.balancedClient("p", "v1")
 			for range calls {
 				if _, err := c.Call(t.Context(), "add", args("count")); err != nil {
 					t.Error(err)
@@ -119,7 +119,7 @@ func TestHostsChangeTheSameData(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if got := call(t, s.balanced("p", "v1"), "get", "count"); len(got) != clients*calls+2 {
+	if got := mustCall(t, s.balancedClient("p", "v1"), "get", "count"); len(got) != clients*calls+2 {
 		t.Errorf("%d calls have added %d", clients*calls, len(got)-2)
 	}
 }
@@ -130,28 +130,28 @@ func TestCallersLimitsOnAllHosts(t *testing.T) {
 		s := newSite(t, 3)
 		time.Sleep(2 * site.Pulse) // until they know each other
 		key := make([]byte, CallerKeySize)
-		c := s.deploys("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), PerMinute: 6, AtOnce: 2}}})
+		c := s.deployNext("p", "v1", Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(key), PerMinute: 6, AtOnce: 2}}})
 		c.Target.Key = key
 		for range 6 {
-			call(t, c, "echo")
+			mustCall(t, c, "echo")
 		}
 		for range 3 {
-			refused(t, c, CodeRate, "echo")
+			expectRefusal(t, c, CodeRate, "echo")
 		}
 		time.Sleep(time.Minute)
 		var waiting sync.WaitGroup
 		for range 2 {
-			waiting.Go(func() { call(t, c, "sleep") })
-			<-s.runner.inside
+			waiting.Go(func() { mustCall(t, c, "sleep") })
+			<-s.runner.paused
 		}
 		for range 3 {
-			refused(t, c, CodeRate, "echo")
+			expectRefusal(t, c, CodeRate, "echo")
 		}
 		s.runner.resume <- struct{}{}
 		s.runner.resume <- struct{}{}
 		waiting.Wait()
 		synctest.Wait()
-		call(t, c, "echo")
+		mustCall(t, c, "echo")
 	})
 }
 
@@ -159,14 +159,14 @@ func TestCallersLimitsOnAllHosts(t *testing.T) {
 func TestSchedulesOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 4)
-		c := s.deploys("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
+		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("count")}}})
 		time.Sleep(10*time.Minute + 10*time.Second)
-		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxx"` {
+		if got := mustCall(t, c, "get", "count"); got != `"xxxxxxxxxx"` {
 			t.Errorf("after ten minutes: %s, want 10 runs", got)
 		}
-		s.kill(s.ownerIndex("p"))
+		s.killHost(s.ownerIndex("p"))
 		time.Sleep(5 * time.Minute)
-		if got := call(t, c, "get", "count"); got != `"xxxxxxxxxxxxxxx"` {
+		if got := mustCall(t, c, "get", "count"); got != `"xxxxxxxxxxxxxxx"` {
 			t.Errorf("five minutes after the owning host crashed: %s, want 15 runs", got)
 		}
 	})
@@ -176,7 +176,7 @@ func TestSchedulesOnSeveralHosts(t *testing.T) {
 func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		c := s.deploys("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", Settings{})
 		for range 4 {
 			id, err := c.Start(t.Context(), "add", args("count"))
 			if err != nil {
@@ -191,84 +191,86 @@ func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		<-s.runner.inside
-		s.kill(s.ownerIndex("p"))
+		<-s.runner.paused
+		s.killHost(s.ownerIndex("p"))
 		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrPending) {
 			t.Errorf("Result after the running host crashed: %v, want ErrPending", err)
 		}
-		<-s.runner.inside // another host has started the call
+		<-s.runner.paused // another host has started the call
 		s.runner.resume <- struct{}{}
 		synctest.Wait()
 		if _, err := c.Result(t.Context(), id); err != nil {
 			t.Errorf("Result after another host took over: %v", err)
 		}
-		if got := call(t, c, "get", "count"); got != `"xxxx"` {
+		if got := mustCall(t, c, "get", "count"); got != `"xxxx"` {
 			t.Errorf(`after four calls: %s, want "xxxx"`, got)
 		}
 	})
 }
 
-// counts wraps a table, and counts its commits. A requestCountingRegister adds register reads and swaps.
-type counts struct {
+// requestCounter wraps a table, and counts its commits. A requestCountingRegister adds register reads and swaps.
+type requestCounter struct {
 	persist.Table
 	reads, swaps, commits atomic.Int64
 }
 
 // Commit implements persist.Table.
-func (c *counts) Commit(ctx context.Context, store string, k *persist.Commit) error {
+func (c *requestCounter) Commit(ctx context.Context, store string, k *persist.Commit) error {
 	c.commits.Add(1)
 	return c.Table.Commit(ctx, store, k)
 }
 
-type countsRegister struct {
+type requestCountingRegister struct {
 	persist.Register
-	by *counts
+	by *requestCounter
 }
 
 // Read implements persist.Register.
-func (r countsRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+func (r requestCountingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	r.by.reads.Add(1)
 	return r.Register.Read(ctx)
 }
 
 // Swap implements persist.Register.
-func (r countsRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (r requestCountingRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	r.by.swaps.Add(1)
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// countsJoint is a requestCounter that can commit several stores at once.
-type countsJoint struct{ *counts }
+// jointRequestCounter is a requestCounter that can commit several stores at once.
+type jointRequestCounter struct{ *requestCounter }
 
 // CommitAll implements persist.Joint.
-func (c countsJoint) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+func (c jointRequestCounter) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
 	c.commits.Add(1)
 	return c.Table.(persist.Joint).CommitAll(ctx, all)
 }
 
 // Remove implements persist.RemovableRegister.
-func (r countsRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
+func (r requestCountingRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
 	return r.Register.(persist.RemovableRegister).Remove(ctx, version, digest)
 }
 
 // The overhead of a call is its round trips to the cluster and the database. Their number is the same whether or not projects
 // share a register.
 func TestRoundTripsOfACall(t *testing.T) {
-	t.Run("registers of their own", func(t *testing.T) { whatACallAsks(t, func(c *counts) persist.Table { return c }) })
-	t.Run("one register", func(t *testing.T) { whatACallAsks(t, func(c *counts) persist.Table { return countsJoint{c} }) })
+	t.Run("registers of their own", func(t *testing.T) { checkRoundTripsOfCall(t, func(c *requestCounter) persist.Table { return c }) })
+	t.Run("one register", func(t *testing.T) {
+		checkRoundTripsOfCall(t, func(c *requestCounter) persist.Table { return jointRequestCounter{c} })
+	})
 }
 
-func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
+func checkRoundTripsOfCall(t *testing.T, as func(*requestCounter) persist.Table) {
 	synctest.Test(t, func(t *testing.T) {
-		by := &counts{Table: new(persisttest.Table)}
+		by := &requestCounter{Table: new(persisttest.Table)}
 		s := newSite(t, 2, func(c *Config) {
 			registers := c.Registers
-			c.Table, c.Registers = as(by), func(id ProjectID) persist.Register { return countsRegister{registers(id), by} }
+			c.Table, c.Registers = as(by), func(id ProjectID) persist.Register { return requestCountingRegister{registers(id), by} }
 		})
 		synctest.Wait() // until the hosts have greeted each other, and agree on the owner
-		c := s.deploys("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", Settings{})
 		for range 4 {
-			call(t, c, "add", "count")
+			mustCall(t, c, "add", "count")
 		}
 		synctest.Wait()
 		for _, want := range []struct {
@@ -279,7 +281,7 @@ func whatACallAsks(t *testing.T, as func(*counts) persist.Table) {
 			for range 2 { // once through each host
 				time.Sleep(want.after) // ends before the first heartbeat
 				reads, swaps, commits := by.reads.Load(), by.swaps.Load(), by.commits.Load()
-				call(t, c, want.function, "count")
+				mustCall(t, c, want.function, "count")
 				if r, s, k := by.reads.Load()-reads, by.swaps.Load()-swaps, by.commits.Load()-commits; r != want.reads || s != want.swaps || k != want.commit {
 					t.Errorf("%s: %d register reads, %d swaps and %d commits, want %d, %d and %d", want.function, r, s, k, want.reads, want.swaps, want.commit)
 				}

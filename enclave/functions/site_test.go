@@ -15,9 +15,9 @@ import (
 
 // testSite is several hosts that share one table, behind a round-robin load balancer. It embeds the first host.
 type testSite struct {
-	*world
+	*testHost
 	mu       sync.Mutex
-	hosts    []*world // nil for a host that has stopped
+	hosts    []*testHost // nil for a host that has stopped
 	requests int
 	cut      map[string]bool // hosts that others do not reach
 }
@@ -27,8 +27,8 @@ func newSite(t testing.TB, hosts int, change ...func(*Config)) *testSite {
 	s := &testSite{cut: map[string]bool{}}
 	var mu sync.Mutex
 	registers := map[ProjectID]persist.Register{}
-	s.world = newLocalWorld(t, append([]func(*Config){func(c *Config) {
-		c.NoFreshnessUnsafe, c.Table, c.Peers, c.Address = false, new(persisttest.Table), peersOf{s}, "http://host-0"
+	s.testHost = newLocalTestHost(t, append([]func(*Config){func(c *Config) {
+		c.NoFreshnessUnsafe, c.Table, c.Peers, c.Address = false, new(persisttest.Table), peerTransport{s}, "http://host-0"
 		c.Registers = func(id ProjectID) persist.Register {
 			mu.Lock()
 			defer mu.Unlock()
@@ -38,40 +38,40 @@ func newSite(t testing.TB, hosts int, change ...func(*Config)) *testSite {
 			return registers[id]
 		}
 	}}, change...)...)
-	s.hosts = []*world{s.world}
+	s.hosts = []*testHost{s.testHost}
 	for range hosts - 1 {
-		s.join()
+		s.addHost()
 	}
 	return s
 }
 
-// join adds a host.
-func (s *testSite) join() *world {
+// addHost adds a host.
+func (s *testSite) addHost() *testHost {
 	s.t.Helper()
 	cfg := s.cfg
 	s.mu.Lock()
 	cfg.Files, cfg.Address = persisttest.NewFiles(), fmt.Sprintf("http://host-%d", len(s.hosts))
 	s.mu.Unlock()
-	w := &world{t: s.t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
-	w.start()
+	w := &testHost{t: s.t, cfg: cfg, runner: s.runner, owner: s.owner, target: s.target}
+	w.startHost()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hosts = append(s.hosts, w)
 	return w
 }
 
-// start boots the first host again, while others may send it requests.
-func (s *testSite) start() {
+// startHost boots the first host again, while others may send it requests.
+func (s *testSite) startHost() {
 	s.t.Helper()
-	next := *s.world
-	next.start()
+	next := *s.testHost
+	next.startHost()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.world.host = next.host
+	s.testHost.host = next.host
 }
 
-// kill stops a host as a crash would, without notifying the others.
-func (s *testSite) kill(i int) {
+// killHost stops a host as a crash would, without notifying the others.
+func (s *testSite) killHost(i int) {
 	s.mu.Lock()
 	w := s.hosts[i]
 	s.hosts[i] = nil
@@ -80,7 +80,7 @@ func (s *testSite) kill(i int) {
 	w.host.pool.Worker.Close()
 }
 
-func (s *testSite) host(i int) http.Handler {
+func (s *testSite) handlerOf(i int) http.Handler {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if i >= len(s.hosts) || s.hosts[i] == nil {
@@ -96,16 +96,16 @@ func (s *testSite) RoundTrip(r *http.Request) (*http.Response, error) {
 		s.requests++
 		i := s.requests % len(s.hosts)
 		s.mu.Unlock()
-		if h := s.host(i); h != nil {
-			return local{h}.RoundTrip(r)
+		if h := s.handlerOf(i); h != nil {
+			return handlerTransport{h}.RoundTrip(r)
 		}
 	}
 }
 
-// peersOf routes requests between the hosts of a site.
-type peersOf struct{ *testSite }
+// peerTransport routes requests between the hosts of a site.
+type peerTransport struct{ *testSite }
 
-func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
+func (p peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	var i int
 	if _, err := fmt.Sscanf(r.URL.Host, "host-%d", &i); err != nil {
 		return nil, err
@@ -113,23 +113,23 @@ func (p peersOf) RoundTrip(r *http.Request) (*http.Response, error) {
 	p.mu.Lock()
 	cut := p.cut[r.URL.Host]
 	p.mu.Unlock()
-	if h := p.host(i); h != nil && !cut {
-		return local{h}.RoundTrip(r)
+	if h := p.handlerOf(i); h != nil && !cut {
+		return handlerTransport{h}.RoundTrip(r)
 	}
 	return nil, errors.New("no route to host")
 }
 
-// balanced returns a client that goes through the load balancer.
-func (s *testSite) balanced(project, code string) *Client {
+// balancedClient returns a client that goes through the load balancer.
+func (s *testSite) balancedClient(project, code string) *Client {
 	c := s.client(project, code)
 	c.HTTP = &http.Client{Transport: s}
 	return c
 }
 
-// deploys deploys code under the project's next sequence number, and returns a load-balanced client of it.
-func (s *testSite) deploys(project, code string, settings Settings) *Client {
+// deployNext deploys code under the project's next sequence number, and returns a load-balanced client of it.
+func (s *testSite) deployNext(project, code string, settings Settings) *Client {
 	s.t.Helper()
-	c := s.balanced(project, code)
+	c := s.balancedClient(project, code)
 	d, err := c.DeployWith(s.t.Context(), s.owner, project, []byte(code), 1, settings)
 	if errors.Is(err, ErrStaleSequence) {
 		_, err = c.DeployWith(s.t.Context(), s.owner, project, []byte(code), d.Sequence+1, settings)
@@ -140,13 +140,13 @@ func (s *testSite) deploys(project, code string, settings Settings) *Client {
 	return c
 }
 
-// at returns a client of one host.
-func (s *testSite) at(host int, project, code string) *Client {
+// clientAt returns a client of one host.
+func (s *testSite) clientAt(host int, project, code string) *Client {
 	return s.hosts[host].client(project, code)
 }
 
-// cutApart keeps all hosts from reaching each other. Each then serves the requests that it gets, and gives its own sessions.
-func (s *testSite) cutApart() {
+// partitionHosts keeps all hosts from reaching each other. Each then serves the requests that it gets, and gives its own sessions.
+func (s *testSite) partitionHosts() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.hosts {
@@ -154,8 +154,8 @@ func (s *testSite) cutApart() {
 	}
 }
 
-// reconnect lets all hosts reach each other again. They notice it within a second.
-func (s *testSite) reconnect() {
+// healPartition lets all hosts reach each other again. They notice it within a second.
+func (s *testSite) healPartition() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.cut)
@@ -163,14 +163,16 @@ func (s *testSite) reconnect() {
 
 // ownerIndex returns the host that owns a project. The hosts must know each other.
 func (s *testSite) ownerIndex(project string) int {
-	return slices.IndexFunc(s.hosts, func(w *world) bool { return w != nil && w.host.pool.Site().Owns(wire.ProjectID(s.project(project))) })
+	return slices.IndexFunc(s.hosts, func(w *testHost) bool {
+		return w != nil && w.host.pool.Site().Owns(wire.ProjectID(s.projectID(project)))
+	})
 }
 
 // callAt makes a call that must succeed. This host runs it without relaying, even if another one owns the project.
-func (w *world) callAt(project, code, function string, list ...string) string {
+func (w *testHost) callAt(project, code, function string, list ...string) string {
 	w.t.Helper()
 	c := w.client(project, code)
-	sealed, opener := w.capture(c, function, list...)
+	sealed, opener := w.captureCall(c, function, list...)
 	reply, err := w.host.Call(w.t.Context(), c.Target.Project, function, c.Target.Code, sealed)
 	if err != nil {
 		w.t.Fatal(err)
@@ -182,7 +184,7 @@ func (w *world) callAt(project, code, function string, list ...string) string {
 	return string(res.Value)
 }
 
-func (s *testSite) host0() *Host {
+func (s *testSite) firstHost() *Host {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.hosts[0].host

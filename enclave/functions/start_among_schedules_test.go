@@ -48,15 +48,15 @@ func TestStartAmongDistantSchedulesIsCheap(t *testing.T) {
 			}
 		})
 		for i := range projects {
-			s.deploys(fmt.Sprint("p", i), "v1", Settings{Schedules: []Schedule{{Every: 24 * time.Hour, Function: "add", Args: args("count")}}})
+			s.deployNext(fmt.Sprint("p", i), "v1", Settings{Schedules: []Schedule{{Every: 24 * time.Hour, Function: "add", Args: args("count")}}})
 			synctest.Wait()
 		}
-		if err := s.host0().Close(); err != nil {
+		if err := s.firstHost().Close(); err != nil {
 			t.Fatal(err)
 		}
 		table.heads.Store(0)
 		reads.Store(0)
-		s.start()
+		s.startHost()
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if table.heads.Load() > projects/4 || reads.Load() > projects/4 {
@@ -75,10 +75,10 @@ func TestHostTakesOverDistantSchedulesCheaply(t *testing.T) {
 		synctest.Wait()
 		table.heads.Store(0)
 		leaving := s.hosts[1].host.pool.Site().Self()
-		s.kill(1)
+		s.killHost(1)
 		time.Sleep(8 * site.Pulse)
 		synctest.Wait()
-		if s.host0().pool.Site().Alive(leaving) {
+		if s.firstHost().pool.Site().Alive(leaving) {
 			t.Fatal("the remaining host has not noticed that the other one has left")
 		}
 		if queries := table.heads.Load(); queries > projects/20 {
@@ -108,18 +108,18 @@ func TestNewJobOvertakesResumedProjects(t *testing.T) {
 		const projects = 2000
 		table := &slowLookupTable{Table: new(persisttest.Table)}
 		s := newSite(t, 1, func(c *Config) { c.Table = table })
-		c := s.deploys("p", "v1", Settings{})
+		c := s.deployNext("p", "v1", Settings{})
 		table.slow.Store(true)
 		ids := make([]wire.ProjectID, projects) // they have no entries, so the worker must look at each
 		for i := range ids {
 			copy(ids[i][:], fmt.Sprint(i))
 		}
-		s.host0().pool.Worker.Resume(ids)
+		s.firstHost().pool.Worker.Resume(ids)
 		synctest.Wait()
 		if _, err := c.Start(t.Context(), "add", args("count")); err != nil {
 			t.Fatalf("start a job: %v", err)
 		}
-		for i := 0; i < projects && call(t, c, "get", "count") != `"x"`; i++ {
+		for i := 0; i < projects && mustCall(t, c, "get", "count") != `"x"`; i++ {
 			time.Sleep(time.Second)
 		}
 		if ahead := table.lookups.Load(); ahead > projects/4 {

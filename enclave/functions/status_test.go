@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-func (w *world) status(prefixes ...string) *Status {
+func (w *testHost) readStatus(prefixes ...string) *Status {
 	w.t.Helper()
 	s, err := w.host.Status(w.t.Context(), prefixes...)
 	if err != nil {
@@ -30,7 +30,7 @@ func (w *world) status(prefixes ...string) *Status {
 func TestStatusTellsTheHostLittle(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		var key [32]byte
 		copy(key[:], "the key of somebody who calls it")
 		c := w.client("payroll", "v1")
@@ -46,12 +46,12 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 		// The status is the same whether a function returns, throws or does not exist.
 		var told []string
 		for _, f := range []string{"echo", "putThenThrow", "missing"} {
-			before := w.status()
+			before := w.readStatus()
 			_, err := c.Call(t.Context(), f, args("salary", "1000"))
 			if (err == nil) != (f == "echo") {
 				t.Fatalf("call %s: %v, want success only for echo", f, err)
 			}
-			after := w.status()
+			after := w.readStatus()
 			after.Calls.Outcomes["answered"] -= before.Calls.Outcomes["answered"]
 			after.Projects[0].Calls -= before.Projects[0].Calls
 			raw, err := json.Marshal(after)
@@ -63,14 +63,14 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 		if told[0] != told[1] || told[0] != told[2] || !strings.Contains(told[0], `"answered":1`) {
 			t.Errorf("the status tells how a function ended:\n%s", strings.Join(told, "\n"))
 		}
-		shown := strings.ReplaceAll(told[2], w.project("payroll").String(), "") // random digits can spell "add" and "1000"
+		shown := strings.ReplaceAll(told[2], w.projectID("payroll").String(), "") // random digits can spell "add" and "1000"
 		for _, secret := range []string{"payroll", "alice", "bank", "add", "bonus", "salary", "1000", hex.EncodeToString(w.owner[32:]), hex.EncodeToString(key[:])} {
 			if strings.Contains(shown, secret) {
 				t.Errorf("the status leaks %q: %s", secret, told[2])
 			}
 		}
-		p := w.status().Projects[0]
-		if p.ID != w.project("payroll").String() || p.Sequence != 1 {
+		p := w.readStatus().Projects[0]
+		if p.ID != w.projectID("payroll").String() || p.Sequence != 1 {
 			t.Errorf("project = %+v, want payroll's id and sequence 1", p)
 		}
 		if p.Calls != 3 || p.Refused != 0 {
@@ -88,7 +88,7 @@ func TestStatusTellsTheHostLittle(t *testing.T) {
 func TestStatusOfCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, func(c *Config) { c.MaxCalls, c.Runner.(*fakeRunner).parallel = 8, 1 })
+		w := newLocalTestHost(t, func(c *Config) { c.MaxCalls, c.Runner.(*fakeRunner).parallel = 8, 1 })
 		w.deploy("p", "v1", 1)
 		c, done := w.client("p", "v1"), make(chan error, 2)
 		for range 2 {
@@ -99,20 +99,20 @@ func TestStatusOfCalls(t *testing.T) {
 			synctest.Wait()
 			time.Sleep(300 * time.Millisecond)
 		}
-		id := w.project("p").String()
-		s := w.status()
+		id := w.projectID("p").String()
+		s := w.readStatus()
 		if want := []RunningCall{{Project: id, Function: "wait", Millis: 600}, {Project: id, Function: "wait", Millis: 300, Waits: true}}; !slices.Equal(s.Calls.Longest, want) || s.Calls.InFlight != 2 || s.Calls.Limit != 8 {
 			t.Errorf("calls = %+v, want 2 of 8 in flight: %+v", s.Calls, want)
 		}
 		for range 2 {
-			w.entered()
-			w.resume()
+			w.awaitPausedCall()
+			w.resumeCall()
 			if err := <-done; err != nil {
 				t.Error(err)
 			}
 		}
-		refused(t, w.client("p", "v2"), CodeHashMismatch, "echo")
-		s = w.status()
+		expectRefusal(t, w.client("p", "v2"), CodeHashMismatch, "echo")
+		s = w.readStatus()
 		want := map[string]int{"answered": 2, "code_hash_mismatch": 1}
 		if !maps.Equal(s.Calls.Outcomes, want) || s.Calls.Most != 1024 || len(s.Calls.Longest) != 0 {
 			t.Errorf("calls after all have ended = %+v, want the outcomes %v, Most 1024 and none running", s.Calls, want)
@@ -121,7 +121,7 @@ func TestStatusOfCalls(t *testing.T) {
 			t.Errorf("the project: %+v, want 3 calls, of which 1 was refused for its code hash", p)
 		}
 		time.Sleep(status.Period)
-		s = w.status()
+		s = w.readStatus()
 		p := s.Projects[0]
 		if len(s.Calls.Outcomes) != 0 || s.Calls.Most != 0 {
 			t.Errorf("calls after an idle period = %+v, want the counters reset", s.Calls)
@@ -138,7 +138,7 @@ func TestStatusOfCalls(t *testing.T) {
 // The status lists at most MostStatus projects: first those with errors, then those with calls, then the largest.
 func TestStatusIsBounded(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, func(c *Config) { c.MaxProjects = 1 << 20 })
+	w := newLocalTestHost(t, func(c *Config) { c.MaxProjects = 1 << 20 })
 	const projects = 1000
 	for i := range projects {
 		id := wire.ProjectID{byte(i >> 16), byte(i >> 8), byte(i)}
@@ -159,7 +159,7 @@ func TestStatusIsBounded(t *testing.T) {
 	}
 	w.host.calls.Ended(busy, "")
 	w.host.calls.Ended(bad, wire.CodeStorage)
-	s := w.status()
+	s := w.readStatus()
 	if len(s.Projects) != MostStatus || s.Count != projects {
 		t.Fatalf("the status lists %d of %d projects, want %d of %d", len(s.Projects), s.Count, MostStatus, projects)
 	}
@@ -172,10 +172,10 @@ func TestStatusIsBounded(t *testing.T) {
 	if s.Projects[2].Bytes != projects {
 		t.Errorf("third project = %+v, want the largest, with %d bytes", s.Projects[2], projects)
 	}
-	if s := w.status("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 1+0x12f {
+	if s := w.readStatus("00012", busy.String()); len(s.Projects) != 17 || s.Projects[0].ID != busy.String() || s.Projects[1].Bytes != 1+0x12f {
 		t.Errorf("filter by id prefixes: %d projects: %+v, want 17, with the busy one first and then the largest", len(s.Projects), s.Projects)
 	}
-	if s := w.status("5"); len(s.Projects) != 0 {
+	if s := w.readStatus("5"); len(s.Projects) != 0 {
 		t.Errorf("filter by an unused prefix: %+v, want no projects", s.Projects)
 	}
 	for _, wrong := range []string{"0A", "x", "%", strings.Repeat("0", 65)} {
@@ -192,14 +192,14 @@ func TestStatusIsBounded(t *testing.T) {
 func TestStatusOfSeveralHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 3)
-		s.deploys("p", "v1", Settings{})
+		s.deployNext("p", "v1", Settings{})
 		time.Sleep(3 * site.Pulse)
-		if got := s.status().Hosts; !slices.Equal(got, []PeerStatus{{Address: "http://host-1"}, {Address: "http://host-2"}}) {
+		if got := s.readStatus().Hosts; !slices.Equal(got, []PeerStatus{{Address: "http://host-1"}, {Address: "http://host-2"}}) {
 			t.Errorf("peers = %+v, want host-1 and host-2, both alive", got)
 		}
-		s.kill(2)
+		s.killHost(2)
 		time.Sleep((site.MissedGone+1)*site.Pulse + site.Pulse/2)
-		got := s.status()
+		got := s.readStatus()
 		if len(got.Hosts) != 2 {
 			t.Fatalf("peers after a crash = %+v, want 2", got.Hosts)
 		}
@@ -212,21 +212,21 @@ func TestStatusOfSeveralHosts(t *testing.T) {
 		if got.Address != "http://host-0" {
 			t.Errorf("the host's own address = %s, want http://host-0", got.Address)
 		}
-		id := s.project("p").String()
+		id := s.projectID("p").String()
 		for i, w := range s.hosts[:2] {
-			if got := w.status(id[:5]).Projects; len(got) != 1 || got[0].ID != id || got[0].Sequence != 1 {
+			if got := w.readStatus(id[:5]).Projects; len(got) != 1 || got[0].ID != id || got[0].Sequence != 1 {
 				t.Errorf("host %d lists %+v, want project p with sequence 1", i, got)
 			}
 		}
-		c := s.balanced("p", "v1")
+		c := s.balancedClient("p", "v1")
 		inv, err := c.Start(t.Context(), "wait", args())
 		if err != nil {
 			t.Fatal(err)
 		}
-		<-s.runner.inside
+		<-s.runner.paused
 		waits := 0
 		for _, w := range s.hosts[:2] {
-			if p := w.status().Projects; len(p) > 0 && p[0].Accepted == 1 && !p[0].Oldest.IsZero() {
+			if p := w.readStatus().Projects; len(p) > 0 && p[0].Accepted == 1 && !p[0].Oldest.IsZero() {
 				waits++
 			}
 		}

@@ -19,7 +19,7 @@ import (
 // fillWithSmallEntries stores the large entry "old", and then small entries until the project is full.
 func fillWithSmallEntries(t *testing.T, c *Client) {
 	t.Helper()
-	call(t, c, "put", "old", strings.Repeat("v", 5000))
+	mustCall(t, c, "put", "old", strings.Repeat("v", 5000))
 	for i := 0; ; i++ {
 		_, err := c.Call(t.Context(), "put", args(fmt.Sprint("k", i), "v"))
 		if refusal, ok := errors.AsType[*CallError](err); ok && refusal.Code == CodeStorageFull {
@@ -34,13 +34,13 @@ func fillWithSmallEntries(t *testing.T, c *Client) {
 func TestFullProjectRunsItsSchedule(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
-		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: 15 * time.Minute, Function: "delete", Args: args("old")}}})
+		w := newLocalTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
+		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: 15 * time.Minute, Function: "delete", Args: args("old")}}})
 		synctest.Wait()
 		c := w.client("p", "v1")
 		fillWithSmallEntries(t, c)
 		time.Sleep(3 * time.Hour)
-		if call(t, c, "get", "old") != "null" {
+		if mustCall(t, c, "get", "old") != "null" {
 			entries, _ := c.OwnerLog(t.Context(), w.owner, "p", 0)
 			t.Errorf("the schedule that deletes old data has not run in 3 hours; the owner's log has %d entries", len(entries))
 		}
@@ -51,27 +51,27 @@ func TestFullProjectRunsItsSchedule(t *testing.T) {
 func TestFullProjectEndsItsJobs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
+		w := newLocalTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		start(t, c, "wait")
-		w.entered()
+		startAsyncCall(t, c, "wait")
+		w.awaitPausedCall()
 		time.Sleep(time.Second)
-		start(t, c, "delete", "old") // this job frees space
+		startAsyncCall(t, c, "delete", "old") // this job frees space
 		fillWithSmallEntries(t, c)
 		runs, ended := 1, time.After(48*time.Hour)
-		w.resume()
+		w.resumeCall()
 		for waiting := true; waiting; {
 			select {
-			case <-w.runner.inside:
+			case <-w.runner.paused:
 				runs++
-				w.resume()
+				w.resumeCall()
 			case <-ended:
 				waiting = false
 			}
 		}
-		if runs > 3 || call(t, c, "get", "old") != "null" {
-			t.Errorf("in two days, one accepted call has run %d times; the call behind it has deleted the entry: %v, want at most 3 runs and true", runs, call(t, c, "get", "old") == "null")
+		if runs > 3 || mustCall(t, c, "get", "old") != "null" {
+			t.Errorf("in two days, one accepted call has run %d times; the call behind it has deleted the entry: %v, want at most 3 runs and true", runs, mustCall(t, c, "get", "old") == "null")
 		}
 	})
 }
@@ -96,13 +96,13 @@ func TestScheduleOutlivesOneSlowLoad(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var slow atomic.Bool
-				w := newLocalWorld(t, func(c *Config) { c.Runner = slowOnceRunner{c.Runner, &slow} })
-				w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: 5 * time.Minute, Function: "add", Args: args("runs")}}})
+				w := newLocalTestHost(t, func(c *Config) { c.Runner = slowOnceRunner{c.Runner, &slow} })
+				w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: 5 * time.Minute, Function: "add", Args: args("runs")}}})
 				synctest.Wait()
 				slow.Store(fault)
-				w.reboot(t)
+				w.restartLocal(t)
 				time.Sleep(24*time.Hour + time.Minute)
-				if runs := strings.Count(call(t, w.client("p", "v1"), "get", "runs"), "x"); runs < 270 {
+				if runs := strings.Count(mustCall(t, w.client("p", "v1"), "get", "runs"), "x"); runs < 270 {
 					t.Errorf("a schedule for each 5 minutes has run %d times in a day, want at least 270", runs)
 				}
 			})
@@ -116,8 +116,8 @@ func TestFailingScheduleDoesNotPileUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var fail atomic.Bool // the cluster refuses the project's key, for example for a quota
 		fail.Store(true)
-		w := newLocalWorld(t, func(c *Config) { c.Keys = failingKeys{c.Keys, &fail} })
-		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "key"}}})
+		w := newLocalTestHost(t, func(c *Config) { c.Keys = failingKeys{c.Keys, &fail} })
+		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "key"}}})
 		time.Sleep(time.Hour + time.Second)
 		synctest.Wait()
 		tries, waiting := w.runner.ran.Load(), w.countKeys("p", records.PrefixJob)
@@ -134,23 +134,23 @@ func TestFailingScheduleDoesNotPileUp(t *testing.T) {
 func TestJobsEndFarAboveTheLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
-		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "delete", Args: args("old")}}})
+		w := newLocalTestHost(t)
+		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "delete", Args: args("old")}}})
 		c := w.client("p", "v1")
-		call(t, c, "put", "old", strings.Repeat("v", 2*records.Reserve))
-		id := start(t, c, "wait")
-		w.entered()
+		mustCall(t, c, "put", "old", strings.Repeat("v", 2*records.Reserve))
+		id := startAsyncCall(t, c, "wait")
+		w.awaitPausedCall()
 		w.cfg.ProjectBytes = 20_000
-		w.reboot(t)
-		w.entered()
-		w.resume()
+		w.restartLocal(t)
+		w.awaitPausedCall()
+		w.resumeCall()
 		synctest.Wait()
 		c = w.client("p", "v1")
 		if _, err := c.Result(t.Context(), id); !errors.Is(err, ErrNoInvocation) {
 			t.Errorf("the result: %v, want ErrNoInvocation", err)
 		}
 		time.Sleep(time.Hour + time.Minute)
-		if call(t, c, "get", "old") != "null" {
+		if mustCall(t, c, "get", "old") != "null" {
 			t.Error("the schedule has not run")
 		}
 	})
@@ -162,8 +162,8 @@ func TestLogOfAFullProjectStopsGrowing(t *testing.T) {
 	for _, function := range []string{"echo", "missing"} {
 		synctest.Test(t, func(t *testing.T) {
 			const runs = 200
-			w := newLocalWorld(t, func(c *Config) { c.ProjectBytes = 20_000 })
-			w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: function}}})
+			w := newLocalTestHost(t, func(c *Config) { c.ProjectBytes = 20_000 })
+			w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: function}}})
 			synctest.Wait()
 			c := w.client("p", "v1")
 			fillWithSmallEntries(t, c)
@@ -180,13 +180,13 @@ func TestLogOfAFullProjectStopsGrowing(t *testing.T) {
 func TestPauseGrowsWhileCodeDoesNotLoad(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
-		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "echo"}}})
+		w := newLocalTestHost(t)
+		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Minute, Function: "echo"}}})
 		synctest.Wait()
 		var loads atomic.Int64
 		w.cfg.Runner = loadCounter{w.runner, &loads}
 		w.runner.fail.Store(true)
-		w.reboot(t)
+		w.restartLocal(t)
 		time.Sleep(5 * time.Hour)
 		w.runner.fail.Store(false)
 		tries := loads.Load()
@@ -211,13 +211,13 @@ func (r loadCounter) Load(ctx context.Context, code []byte) (Program, error) {
 func TestSchedulesOfOneFunctionAllRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t)
-		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("a")}, {Every: time.Hour, Function: "add", Args: args("b")}}})
+		w := newLocalTestHost(t)
+		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "add", Args: args("a")}, {Every: time.Hour, Function: "add", Args: args("b")}}})
 		time.Sleep(time.Hour + time.Minute)
-		if c := w.client("p", "v1"); call(t, c, "get", "a")+call(t, c, "get", "b") != `"x""x"` {
+		if c := w.client("p", "v1"); mustCall(t, c, "get", "a")+mustCall(t, c, "get", "b") != `"x""x"` {
 			t.Error("a schedule has not run")
 		}
-		w.scheduled("v1", 2, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}})
+		w.deployWithSettings("v1", 2, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}})
 		synctest.Wait()
 		if n := w.countKeys("p", records.PrefixRan); n != 1 {
 			t.Errorf("the store tracks %d schedules, want only the deployed one", n)
@@ -231,10 +231,10 @@ func TestRunOfAWrongClockStopsNoSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ahead atomic.Int64
 		var fail atomic.Bool
-		w := newLocalWorld(t, func(c *Config) {
+		w := newLocalTestHost(t, func(c *Config) {
 			c.Keys, c.Clock = failingKeys{c.Keys, &fail}, func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 		})
-		w.scheduled("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "key"}}})
+		w.deployWithSettings("v1", 1, Settings{Schedules: []Schedule{{Every: time.Hour, Function: "key"}}})
 		synctest.Wait()
 		fail.Store(true)
 		ahead.Store(int64(1000 * time.Hour))
@@ -255,27 +255,27 @@ func TestJobThatEndsItsHostIsGivenUp(t *testing.T) {
 	t.Parallel()
 	for _, shared := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			var w *world
+			var w *testHost
 			var crash func()
 			if shared {
 				s := newSite(t, 1)
-				w, crash = s.world, func() { s.kill(len(s.hosts) - 1); w = s.join() }
+				w, crash = s.testHost, func() { s.killHost(len(s.hosts) - 1); w = s.addHost() }
 			} else {
-				w = newLocalWorld(t)
+				w = newLocalTestHost(t)
 				crash = func() {
 					w.cfg.Files = w.cfg.Files.(*persisttest.Files).Crash(func(int) int { return 0 })
-					w.reboot(t)
+					w.restartLocal(t)
 				}
 			}
 			w.deploy("p", "v1", 1)
-			deadly := start(t, w.client("p", "v1"), "wait")
+			deadly := startAsyncCall(t, w.client("p", "v1"), "wait")
 			time.Sleep(time.Second)
-			start(t, w.client("p", "v1"), "add", "n")
+			startAsyncCall(t, w.client("p", "v1"), "add", "n")
 			runs := 0
 			for ended, waiting := time.After(time.Hour), true; waiting && runs < 20; {
 				select {
-				case <-w.runner.inside:
-					if runs++; runs == 4 && call(t, w.client("p", "v1"), "get", "n") != `"x"` {
+				case <-w.runner.paused:
+					if runs++; runs == 4 && mustCall(t, w.client("p", "v1"), "get", "n") != `"x"` {
 						t.Error("the second job has not run after three crashes of the first")
 					}
 					crash()
@@ -310,10 +310,10 @@ func TestScheduleOutlivesAFailedEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var fail atomic.Bool
-		w := newLocalWorld(t)
+		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
-		w.cfg.Files = failingEntries{w.cfg.Files, entryName(w.project("p")), &fail}
-		w.reboot(t)
+		w.cfg.Files = failingEntries{w.cfg.Files, entryName(w.projectID("p")), &fail}
+		w.restartLocal(t)
 		fail.Store(true)
 		hourly := Settings{Schedules: []Schedule{{Every: time.Hour, Function: "echo"}}}
 		if _, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, hourly); OutcomeOf(err) != OutcomeUnknown {
@@ -322,7 +322,7 @@ func TestScheduleOutlivesAFailedEntry(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		fail.Store(false)
 		time.Sleep(time.Minute)
-		w.reboot(t)
+		w.restartLocal(t)
 		time.Sleep(3 * time.Hour)
 		if runs := w.runner.ran.Load(); runs != 3 {
 			t.Errorf("%d runs in three hours, want 3", runs)

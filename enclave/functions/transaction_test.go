@@ -10,25 +10,25 @@ import (
 func TestRequestsBeginWithTheNewestData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.cutApart()
-		s.deploys("p", "v1", Settings{Fetch: []string{"https://api.example"}})
-		call(t, s.at(0, "p", "v1"), "add", "a")
+		s.partitionHosts()
+		s.deployNext("p", "v1", Settings{Fetch: []string{"https://api.example"}})
+		mustCall(t, s.clientAt(0, "p", "v1"), "add", "a")
 		before := make(chan error)
 		go func() {
-			_, err := s.at(0, "p", "v1").Call(t.Context(), "askAdd", args("b"))
+			_, err := s.clientAt(0, "p", "v1").Call(t.Context(), "askAdd", args("b"))
 			before <- err
 		}()
-		s.entered()
+		s.awaitPausedCall()
 		ended := make(chan error)
 		go func() {
-			_, err := s.at(0, "p", "v1").Call(t.Context(), "askAdd", args("a"))
+			_, err := s.clientAt(0, "p", "v1").Call(t.Context(), "askAdd", args("a"))
 			ended <- err
 		}()
 		synctest.Wait() // the second call is admitted, and waits for the first one's write lock
-		call(t, s.at(1, "p", "v1"), "add", "a")
-		s.resume()
-		s.entered()
-		s.resume()
+		mustCall(t, s.clientAt(1, "p", "v1"), "add", "a")
+		s.resumeCall()
+		s.awaitPausedCall()
+		s.resumeCall()
 		if err := errors.Join(<-before, <-ended); err != nil {
 			t.Error(err)
 		}
@@ -39,19 +39,19 @@ func TestRequestsBeginWithTheNewestData(t *testing.T) {
 func TestLateWriterReportsNoRollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.cutApart()
-		s.deploys("p", "v1", Settings{})
-		call(t, s.at(0, "p", "v1"), "add", "a")
-		call(t, s.at(0, "p", "v1"), "get", "b") // teaches the host that the function only reads
+		s.partitionHosts()
+		s.deployNext("p", "v1", Settings{})
+		mustCall(t, s.clientAt(0, "p", "v1"), "add", "a")
+		mustCall(t, s.clientAt(0, "p", "v1"), "get", "b") // teaches the host that the function only reads
 		ended := make(chan error)
 		go func() {
-			_, err := s.at(0, "p", "v1").Call(t.Context(), "addSlowly", args("a"))
+			_, err := s.clientAt(0, "p", "v1").Call(t.Context(), "addSlowly", args("a"))
 			ended <- err
 		}()
-		s.entered()
-		call(t, s.at(1, "p", "v1"), "add", "b")
-		call(t, s.at(0, "p", "v1"), "get", "b")
-		s.resume()
+		s.awaitPausedCall()
+		mustCall(t, s.clientAt(1, "p", "v1"), "add", "b")
+		mustCall(t, s.clientAt(0, "p", "v1"), "get", "b")
+		s.resumeCall()
 		if err := <-ended; err != nil {
 			t.Error(err)
 		}
@@ -62,13 +62,13 @@ func TestLateWriterReportsNoRollback(t *testing.T) {
 func TestReplacedLimitsRefuseNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
-		s.cutApart()
-		c := s.at(0, "p", "v1")
+		s.partitionHosts()
+		c := s.clientAt(0, "p", "v1")
 		c.Target.Key = make([]byte, CallerKeySize)
 		for i, perMinute := range []int{1, 100} {
 			settings := Settings{Callers: []Caller{{Name: "a", Key: HashCallerKey(c.Target.Key), PerMinute: perMinute}}}
-			must(s.at(1, "p", "v1").DeployWith(t.Context(), s.owner, "p", []byte("v1"), uint64(i+1), settings))
-			call(t, c, "add", "a")
+			must(s.clientAt(1, "p", "v1").DeployWith(t.Context(), s.owner, "p", []byte("v1"), uint64(i+1), settings))
+			mustCall(t, c, "add", "a")
 		}
 	})
 }

@@ -32,14 +32,14 @@ import (
 // twoSites is the source and the destination of a project move. The project "p" starts at the old site.
 type twoSites struct {
 	t        *testing.T
-	old, new *rotating
+	old, new *rotatingSite
 	// network carries the owner's orders and deployments, if it is set.
 	network func(to http.RoundTripper, r *http.Request) (*http.Response, error)
 }
 
 // withSecondSite adds a site of the same kind. With another runtime, it has a policy and registers of its own.
-func withSecondSite(t *testing.T, old *rotating, runtime string) *twoSites {
-	s := &twoSites{t: t, old: old, new: &rotating{policy: old.policy}}
+func withSecondSite(t *testing.T, old *rotatingSite, runtime string) *twoSites {
+	s := &twoSites{t: t, old: old, new: &rotatingSite{policy: old.policy}}
 	if runtime != testRuntime {
 		s.new.policy = workloadkeystest.NewPolicy(runtime)
 	}
@@ -66,12 +66,12 @@ func withSecondSite(t *testing.T, old *rotating, runtime string) *twoSites {
 
 // betweenSites runs a test with two sites of the same runtime: once with files, and once with tables.
 func betweenSites(t *testing.T, test func(*testing.T, *twoSites)) {
-	inFilesAndTable(t, func(t *testing.T, r *rotating) { test(t, withSecondSite(t, r, testRuntime)) })
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) { test(t, withSecondSite(t, r, testRuntime)) })
 }
 
-// inspect returns a move whose requests go to the hosts of a site in turn.
-func (s *twoSites) inspect() (*client.Move, error) {
-	at := func(r *rotating) *client.Client {
+// inspectMove returns a move whose requests go to the hosts of a site in turn.
+func (s *twoSites) inspectMove() (*client.Move, error) {
+	at := func(r *rotatingSite) *client.Client {
 		c := r.client("p", "v1")
 		c.HTTP = &http.Client{Transport: tripper(func(req *http.Request) (*http.Response, error) {
 			if s.network == nil || req.Method == http.MethodGet {
@@ -85,24 +85,24 @@ func (s *twoSites) inspect() (*client.Move, error) {
 	return m, m.Inspect(s.t.Context())
 }
 
-// begin starts the move, unless the old copy is already frozen.
-func (s *twoSites) begin() (*client.Move, error) {
-	m, err := s.inspect()
+// beginMove starts the move, unless the old copy is already frozen.
+func (s *twoSites) beginMove() (*client.Move, error) {
+	m, err := s.inspectMove()
 	if err == nil && m.Old.Role != client.RoleFrozen {
 		err = m.Begin(s.t.Context(), []byte("v1"), client.Settings{})
 	}
 	return m, err
 }
 
-func (s *twoSites) move() error {
-	m, err := s.begin()
+func (s *twoSites) moveProject() error {
+	m, err := s.beginMove()
 	if err != nil {
 		return err
 	}
 	return m.Finish(s.t.Context())
 }
 
-func (s *twoSites) must(err error) {
+func (s *twoSites) requireNoError(err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
@@ -122,44 +122,44 @@ func (s *twoSites) cutAfter(n int, deliver bool) {
 	}
 }
 
-// halfway starts a move, and interrupts it after the first of three pages has arrived.
-func (s *twoSites) halfway() {
+// moveFirstPage starts a move, and interrupts it after the first of three pages has arrived.
+func (s *twoSites) moveFirstPage() {
 	s.t.Helper()
-	m := must(s.begin())
+	m := must(s.beginMove())
 	s.cutAfter(2, false)
 	if m.Finish(s.t.Context()) == nil {
 		s.t.Fatal("the move finished although the network was cut")
 	}
 	s.network = nil
-	if m, err := s.inspect(); err != nil || !m.Joined() || m.New.Entries != 2 {
+	if m, err := s.inspectMove(); err != nil || !m.Joined() || m.New.Entries != 2 {
 		s.t.Fatalf("new copy after one page = %+v, %v, want an unfinished move with 2 entries", m.New, err)
 	}
 }
 
-// fill stores enough data for three pages of a move, and returns the result of readContents.
-func (s *twoSites) fill() string {
+// fillProject stores enough data for three pages of a move, and returns the result of readContents.
+func (s *twoSites) fillProject() string {
 	c := s.old.client("p", "v1")
 	s.old.setSecret("hunter2")
-	call(s.t, c, "put", "a", "small")
+	mustCall(s.t, c, "put", "a", "small")
 	for _, key := range []string{"b", "c", "d"} {
-		call(s.t, c, "put", key, strings.Repeat(key, 600_000))
+		mustCall(s.t, c, "put", key, strings.Repeat(key, 600_000))
 	}
-	return s.contents(s.old)
+	return s.readContents(s.old)
 }
 
-// contents returns the data, the secret and the keys that the project's functions see at a site, as one string.
-func (s *twoSites) contents(r *rotating) (all string) {
+// readContents returns the data, the secret and the keys that the project's functions see at a site, as one string.
+func (s *twoSites) readContents(r *rotatingSite) (all string) {
 	s.t.Helper()
 	c := r.client("p", "v1")
 	for _, key := range []string{"a", "b", "c", "d"} {
-		all += HashCode([]byte(call(s.t, c, "get", key))).String()[:8]
+		all += HashCode([]byte(mustCall(s.t, c, "get", key))).String()[:8]
 	}
-	return all + call(s.t, c, "secret", "KEY") + call(s.t, c, "key") + call(s.t, c, "keyAt", "1") + call(s.t, c, "codeKey")
+	return all + mustCall(s.t, c, "secret", "KEY") + mustCall(s.t, c, "key") + mustCall(s.t, c, "keyAt", "1") + mustCall(s.t, c, "codeKey")
 }
 
-func (s *twoSites) has(r *rotating, want string) {
+func (s *twoSites) checkContents(r *rotatingSite, want string) {
 	s.t.Helper()
-	if got := s.contents(r); got != want {
+	if got := s.readContents(r); got != want {
 		s.t.Fatalf("project contents = %s, want %s", got, want)
 	}
 }
@@ -167,10 +167,10 @@ func (s *twoSites) has(r *rotating, want string) {
 func (s *twoSites) rotateAndRetire() {
 	s.t.Helper()
 	s.old.policy.Rotate()
-	s.old.settle()
-	s.must(s.old.policy.Retire())
-	s.old.boot()
-	s.new.boot()
+	s.old.awaitKeyChange()
+	s.requireNoError(s.old.policy.Retire())
+	s.old.restartHost()
+	s.new.restartHost()
 }
 
 // A move carries data, secrets, all key versions, expiry times, results, pending calls and the history behind callers' marks.
@@ -178,48 +178,48 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		s.old.deploy("p", "earlier", 2)
-		earlierKey := call(t, s.old.client("p", "earlier"), "codeKey")
+		earlierKey := mustCall(t, s.old.client("p", "earlier"), "codeKey")
 		s.old.deploy("p", "v1", 3)
-		want, early := s.fill(), s.old.client("p", "v1")
-		call(t, early, "get", "a") // its mark is under a version that gets retired
+		want, early := s.fillProject(), s.old.client("p", "v1")
+		mustCall(t, early, "get", "a") // its mark is under a version that gets retired
 		s.rotateAndRetire()
 		if s.old.cfg.Table != nil {
-			s.old.join()
-			s.new.join()
+			s.old.addHost()
+			s.new.addHost()
 		}
 		c := s.old.client("p", "v1")
-		second := call(t, c, "keyAt", "2")
-		call(t, c, "lend", "lent", "v", "1h")
+		second := mustCall(t, c, "keyAt", "2")
+		mustCall(t, c, "lend", "lent", "v", "1h")
 		ended := must(c.Start(t.Context(), "echo", args("result")))
 		synctest.Wait()
 		running := must(c.Start(t.Context(), "addSlowly", args("once")))
-		s.old.entered()
+		s.old.awaitPausedCall()
 		time.Sleep(time.Second)
 
-		s.must(s.move())
-		s.old.resume()
-		s.new.entered()
-		s.new.resume()
+		s.requireNoError(s.moveProject())
+		s.old.resumeCall()
+		s.new.awaitPausedCall()
+		s.new.resumeCall()
 		synctest.Wait()
 		for i := range s.old.hosts {
-			refused(t, s.old.at(i, "p", "v1"), CodeElsewhere, "echo")
+			expectRefusal(t, s.old.clientAt(i, "p", "v1"), CodeElsewhere, "echo")
 		}
 		c = s.new.client("p", "v1")
 		early.HTTP, early.Target = c.HTTP, c.Target
-		call(t, early, "get", "a")
+		mustCall(t, early, "get", "a")
 		if res, err := c.Result(t.Context(), ended); err != nil || string(res.Value) != `["result"]` {
 			t.Errorf(`the result: %s, %v, want ["result"]`, res.Value, err)
 		}
-		if _, err := c.Result(t.Context(), running); err != nil || call(t, c, "get", "once") != `"s"` || call(t, c, "get", "lent") != `"v"` {
+		if _, err := c.Result(t.Context(), running); err != nil || mustCall(t, c, "get", "once") != `"s"` || mustCall(t, c, "get", "lent") != `"v"` {
 			t.Errorf("after the move, the pending call did not run exactly once, or the expiring entry is missing (Result: %v)", err)
 		}
 		time.Sleep(time.Hour)
 		s.rotateAndRetire()
-		s.has(s.new, want)
-		if c = s.new.client("p", "v1"); call(t, c, "keyAt", "2") != second || call(t, c, "get", "lent") != "null" {
+		s.checkContents(s.new, want)
+		if c = s.new.client("p", "v1"); mustCall(t, c, "keyAt", "2") != second || mustCall(t, c, "get", "lent") != "null" {
 			t.Error("key version 2 has changed, or an entry has lost its expiry time")
 		}
-		if call(t, s.new.deploys("p", "earlier", Settings{}), "codeKey") != earlierKey {
+		if mustCall(t, s.new.deployNext("p", "earlier", Settings{}), "codeKey") != earlierKey {
 			t.Error("earlier code has another key")
 		}
 	})
@@ -233,26 +233,26 @@ func TestMoveIsCutAtEachRequest(t *testing.T) {
 			t.Parallel()
 			for n, cut := 0, true; cut; n++ {
 				synctest.Test(t, func(t *testing.T) {
-					s := withSecondSite(t, newRotating(t, how.table), testRuntime)
-					want := s.fill()
+					s := withSecondSite(t, newRotatingSite(t, how.table), testRuntime)
+					want := s.fillProject()
 					s.cutAfter(n, how.deliver)
-					cut, s.network = s.move() != nil, nil
-					m, err := s.inspect()
-					s.must(err)
+					cut, s.network = s.moveProject() != nil, nil
+					m, err := s.inspectMove()
+					s.requireNoError(err)
 					if _, err := s.new.client("p", "v1").Call(t.Context(), "echo", args()); err == nil && m.Old.Role != client.RoleFrozen {
 						t.Fatalf("after request %d both sites serve", n)
 					} else if err == nil {
-						s.has(s.new, want)
+						s.checkContents(s.new, want)
 					}
 					if how.back {
-						s.must(m.Back(t.Context()))
-						s.has(s.old, want)
+						s.requireNoError(m.Back(t.Context()))
+						s.checkContents(s.old, want)
 						if m.New.Role == client.RoleArrived {
 							must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
 						}
 					}
-					s.must(s.move())
-					s.has(s.new, want)
+					s.requireNoError(s.moveProject())
+					s.checkContents(s.new, want)
 				})
 			}
 		})
@@ -262,14 +262,14 @@ func TestMoveIsCutAtEachRequest(t *testing.T) {
 func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
 	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
-		want := s.fill()
-		s.halfway()
+		want := s.fillProject()
+		s.moveFirstPage()
 		s.rotateAndRetire()
-		refused(t, s.new.client("p", "v1"), CodeElsewhere, "get", "a")
-		s.must(s.move())
-		s.has(s.new, want)
-		s.must(must(s.inspect()).Back(t.Context()))
-		s.has(s.old, want)
+		expectRefusal(t, s.new.client("p", "v1"), CodeElsewhere, "get", "a")
+		s.requireNoError(s.moveProject())
+		s.checkContents(s.new, want)
+		s.requireNoError(must(s.inspectMove()).Back(t.Context()))
+		s.checkContents(s.old, want)
 	})
 }
 
@@ -277,49 +277,49 @@ func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
 func TestFrozenProjectKeepsItsKeysInARetirement(t *testing.T) {
 	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
-		want := s.fill()
-		must(s.begin())
+		want := s.fillProject()
+		must(s.beginMove())
 		s.rotateAndRetire()
-		s.must(s.move())
-		s.has(s.new, want)
+		s.requireNoError(s.moveProject())
+		s.checkContents(s.new, want)
 	})
 }
 
-// restore backs up a site and restores it to a new disk. It sets the registers as if operators had accepted the restored states.
-func (s *twoSites) restore(r *rotating) {
+// backUpAndRestore backs up a site and restores it to a new disk. It sets the registers as if operators had accepted the restored states.
+func (s *twoSites) backUpAndRestore(r *rotatingSite) {
 	var out bytes.Buffer
 	w := backup.NewWriter(&out, backup.Manifest{Cluster: api.ID{1}, Constraint: testRuntime})
 	file, dir := filepath.Join(s.t.TempDir(), "b"), s.t.TempDir()
-	s.must(errors.Join(r.host0().Backup(s.t.Context(), w), w.Close(r.owner, 1), os.WriteFile(file, out.Bytes(), 0o600)))
+	s.requireNoError(errors.Join(r.firstHost().Backup(s.t.Context(), w), w.Close(r.owner, 1), os.WriteFile(file, out.Bytes(), 0o600)))
 	read := must(backup.Open(file))
 	defer read.Close()
-	s.must(read.Restore(s.t.Context(), dir))
+	s.requireNoError(read.Restore(s.t.Context(), dir))
 	for _, store := range read.Stores {
 		register := r.cfg.Registers(must(ParseProjectID(strings.TrimPrefix(store.Register, "functions/store/"))))
 		n, _, err := register.Read(s.t.Context())
-		s.must(errors.Join(err, register.Swap(s.t.Context(), n+1, store.State)))
+		s.requireNoError(errors.Join(err, register.Swap(s.t.Context(), n+1, store.State)))
 	}
-	r.otherHost(persist.Dir(dir))
+	r.restartOnFiles(persist.Dir(dir))
 }
 
 func TestOpenMoveOutlivesRestoredBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := withSecondSite(t, newRotating(t, false), testRuntime)
-		want := s.fill()
-		s.halfway()
-		for _, r := range []*rotating{s.old, s.new} {
-			s.restore(r)
-			refused(t, r.client("p", "v1"), CodeElsewhere, "get", "a")
+		s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
+		want := s.fillProject()
+		s.moveFirstPage()
+		for _, r := range []*rotatingSite{s.old, s.new} {
+			s.backUpAndRestore(r)
+			expectRefusal(t, r.client("p", "v1"), CodeElsewhere, "get", "a")
 		}
-		s.must(s.move())
-		s.has(s.new, want)
+		s.requireNoError(s.moveProject())
+		s.checkContents(s.new, want)
 	})
 }
 
 // withFullProject returns two sites with the same size limit, and a project that one value of the returned size fills completely.
-func withFullProject(t *testing.T, r *rotating) (s *twoSites, size int) {
+func withFullProject(t *testing.T, r *rotatingSite) (s *twoSites, size int) {
 	r.cfg.ProjectBytes = 1 << 20
-	r.boot()
+	r.restartHost()
 	s = withSecondSite(t, r, testRuntime)
 	c := r.client("p", "v1")
 	for step := 1 << 19; step > 0; step /= 2 { // binary search for the largest value that fits
@@ -327,18 +327,18 @@ func withFullProject(t *testing.T, r *rotating) (s *twoSites, size int) {
 			size += step
 		}
 	}
-	refused(t, c, CodeStorageFull, "put", "b", "")
+	expectRefusal(t, c, CodeStorageFull, "put", "b", "")
 	return s, size
 }
 
 func TestFullProjectMovesAndRotates(t *testing.T) {
 	testtier.Long(t)
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		s, size := withFullProject(t, r)
-		must(s.begin())
+		must(s.beginMove())
 		s.rotateAndRetire()
-		s.must(s.move())
-		if got := call(t, s.new.client("p", "v1"), "get", "a"); len(got) != size+2 {
+		s.requireNoError(s.moveProject())
+		if got := mustCall(t, s.new.client("p", "v1"), "get", "a"); len(got) != size+2 {
 			t.Errorf("%d of %d bytes have arrived", len(got)-2, size)
 		}
 	})
@@ -348,18 +348,18 @@ func TestFullProjectMovesAndRotates(t *testing.T) {
 // 'fn move' ends with a deployment, and advises one after --back.
 func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
 	testtier.Long(t)
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		s, _ := withFullProject(t, r)
-		deploy := func(r *rotating, code string, sequence uint64) error {
+		deploy := func(r *rotatingSite, code string, sequence uint64) error {
 			_, err := r.client("p", code).Deploy(t.Context(), r.owner, "p", []byte(code), sequence)
 			return err
 		}
-		s.must(must(s.begin()).Back(t.Context()))
+		s.requireNoError(must(s.beginMove()).Back(t.Context()))
 		if err := deploy(s.old, "v1", 10); err != nil {
 			t.Errorf("deploy after undoing the move: %v", err)
 		}
 		s.rotateAndRetire()
-		s.must(s.move())
+		s.requireNoError(s.moveProject())
 		if err := deploy(s.new, "v1", 20); err != nil {
 			t.Errorf("the deployment after the move: %v", err)
 		}
@@ -372,13 +372,13 @@ func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
 // In a move between runtimes, the owner sees the old runtime's keys. A later project of the same name must not get them.
 func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := withSecondSite(t, newRotating(t, false), policyRuntime)
-		brought := call(t, s.old.client("p", "v1"), "key")
-		s.must(s.move())
-		m := must(s.inspect())
+		s := withSecondSite(t, newRotatingSite(t, false), policyRuntime)
+		brought := mustCall(t, s.old.client("p", "v1"), "key")
+		s.requireNoError(s.moveProject())
+		m := must(s.inspectMove())
 		must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
 		s.new.deploy("p", "v1", 10)
-		if c := s.new.client("p", "v1"); call(t, c, "key") == brought || call(t, c, "keyAt", "1") == brought {
+		if c := s.new.client("p", "v1"); mustCall(t, c, "key") == brought || mustCall(t, c, "keyAt", "1") == brought {
 			t.Error("the next project has a key of the deleted one")
 		}
 	})
@@ -388,11 +388,11 @@ func TestDeletionEndsTheKeysThatAMoveHasBrought(t *testing.T) {
 func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
 	for _, data := range []string{DataSealed, DataProject} {
 		synctest.Test(t, func(t *testing.T) {
-			s := withSecondSite(t, newRotating(t, false), testRuntime)
-			c, sizes := s.old.deploys("p", "v1", Settings{Data: data}), map[int64]bool{}
+			s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
+			c, sizes := s.old.deployNext("p", "v1", Settings{Data: data}), map[int64]bool{}
 			for _, password := range []string{"short", "longer", "the longest"} {
-				call(t, c, "put", "ada", password)
-				sizes[must(s.inspect()).Old.Bytes] = true
+				mustCall(t, c, "put", "ada", password)
+				sizes[must(s.inspectMove()).Old.Bytes] = true
 			}
 			if len(sizes) == 3 {
 				t.Errorf("with data: %s the owner sees the sizes %v, want them rounded", data, sizes)
@@ -404,58 +404,58 @@ func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
 // A move to a host whose size limit is too low fails, and the old site keeps serving.
 func TestSmallerHostStopsNoProject(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
-		want := s.fill()
+		want := s.fillProject()
 		s.new.cfg.ProjectBytes = 1 << 20
-		s.new.boot()
-		if err := s.move(); err == nil || !strings.Contains(err.Error(), "allows 1048576") {
+		s.new.restartHost()
+		if err := s.moveProject(); err == nil || !strings.Contains(err.Error(), "allows 1048576") {
 			t.Errorf("move to a smaller host: %v, want an error that names its limit", err)
 		}
-		s.has(s.old, want)
+		s.checkContents(s.old, want)
 	})
 }
 
 // The old runtime has three versions, and the new one has one. Its next rotation must give a key that the owner has not seen.
 func TestMoveToAnotherRuntimeKeepsVersionsApart(t *testing.T) {
 	testtier.Long(t)
-	inFilesAndTable(t, func(t *testing.T, r *rotating) {
+	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		s := withSecondSite(t, r, policyRuntime)
-		versions := func(r *rotating) (all string) {
+		versions := func(r *rotatingSite) (all string) {
 			for _, version := range []string{"1", "2", "3"} {
-				all += call(t, r.client("p", "v1"), "keyAt", version)
+				all += mustCall(t, r.client("p", "v1"), "keyAt", version)
 			}
-			return all + call(t, r.client("p", "v1"), "key")
+			return all + mustCall(t, r.client("p", "v1"), "key")
 		}
 		r.rotateAndRetire()
 		r.rotateAndRetire()
 		want := versions(r)
-		s.must(s.move())
-		if got := call(t, s.new.client("p", "v1"), "newestKey"); got != "3" {
+		s.requireNoError(s.moveProject())
+		if got := mustCall(t, s.new.client("p", "v1"), "newestKey"); got != "3" {
 			t.Errorf("the newest version is %s, want 3", got)
 		}
 		s.new.rotateAndRetire()
-		c := s.new.deploys("p", "v1", Settings{})
-		fourth := call(t, c, "keyAt", call(t, c, "newestKey"))
+		c := s.new.deployNext("p", "v1", Settings{})
+		fourth := mustCall(t, c, "keyAt", mustCall(t, c, "newestKey"))
 		s.new.rotateAndRetire()
-		if versions(s.new) != want || strings.Contains(want, fourth) || call(t, s.new.client("p", "v1"), "keyAt", "4") != fourth {
+		if versions(s.new) != want || strings.Contains(want, fourth) || mustCall(t, s.new.client("p", "v1"), "keyAt", "4") != fourth {
 			t.Error("a version has changed, or the rotation has given an old key")
 		}
 	})
 }
 
-// give signs and sends a move order directly, as an owner could who does not follow the protocol.
-func give(r *rotating, do string, o wire.MoveOrder) (*wire.ReplyMessage, error) {
+// sendRawOrder signs and sends a move order directly, as an owner could who does not follow the protocol.
+func sendRawOrder(r *rotatingSite, do string, o wire.MoveOrder) (*wire.ReplyMessage, error) {
 	runtime := r.target.Runtime
-	m := must(wire.SignOrder(r.owner, runtime, wire.Session(r.host0().session()), wire.OrderMessage{Do: do, Project: "p", Move: &o}))
-	sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(r.host0().PublicKey())), wire.OrderInfo(runtime), nil, must(wire.Codec.Marshal(m)))
+	m := must(wire.SignOrder(r.owner, runtime, wire.Session(r.firstHost().currentSession()), wire.OrderMessage{Do: do, Project: "p", Move: &o}))
+	sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(r.firstHost().PublicKey())), wire.OrderInfo(runtime), nil, must(wire.Codec.Marshal(m)))
 	if err != nil {
 		return nil, err
 	}
-	reply := must(wire.OpenReply(opener, must(r.host0().Order(r.t.Context(), sealed))))
+	reply := must(wire.OpenReply(opener, must(r.firstHost().Order(r.t.Context(), sealed))))
 	return reply, reply.Err()
 }
 
-func (s *twoSites) page(m *client.Move) (page []byte) {
-	s.must(json.Unmarshal(must(give(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name, Cursor: m.New.Cursor})).Value, &page))
+func (s *twoSites) exportPage(m *client.Move) (page []byte) {
+	s.requireNoError(json.Unmarshal(must(sendRawOrder(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name, Cursor: m.New.Cursor})).Value, &page))
 	return page
 }
 
@@ -463,24 +463,24 @@ func (s *twoSites) page(m *client.Move) (page []byte) {
 func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
-			s := withSecondSite(t, newRotating(t, false), runtime)
+			s := withSecondSite(t, newRotatingSite(t, false), runtime)
 			c := s.old.client("p", "v1")
 			var codeKey []byte
-			s.must(json.Unmarshal([]byte(call(t, c, "codeKey")), &codeKey))
+			s.requireNoError(json.Unmarshal([]byte(mustCall(t, c, "codeKey")), &codeKey))
 			secrets := [][]byte{codeKey, []byte("for the caller")}
 			for range 2 { // large enough that a cursor points at a result
 				id := must(c.Start(t.Context(), "echo", args(strings.Repeat("for the caller", 50_000))))
 				secrets = append(secrets, id[:])
 				synctest.Wait()
 			}
-			for m := must(s.begin()); m.New.Role == client.RoleArriving; m = must(s.inspect()) {
-				page := s.page(m)
+			for m := must(s.beginMove()); m.New.Role == client.RoleArriving; m = must(s.inspectMove()) {
+				page := s.exportPage(m)
 				for i, secret := range secrets {
 					if bytes.Contains(page, secret) || bytes.Contains(m.New.Cursor, secret) {
 						t.Errorf("on the way to %s, the owner reads secret %d", runtime, i)
 					}
 				}
-				must(give(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page}))
+				must(sendRawOrder(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page}))
 			}
 		})
 	}
@@ -490,18 +490,18 @@ func TestOwnerReadsNoResultsOrCodeKeys(t *testing.T) {
 func TestOwnerPlantsNothingForCode(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
-			s := withSecondSite(t, newRotating(t, false), runtime)
+			s := withSecondSite(t, newRotatingSite(t, false), runtime)
 			code, key := wire.HashCode([]byte("v1")), make([]byte, records.KeySize)
-			receive := must(s.inspect())
+			receive := must(s.inspectMove())
 			for _, data := range []string{DataCode, DataSealed, DataNone} {
 				if receive.Begin(t.Context(), []byte("v1"), client.Settings{Data: data}) == nil {
 					t.Fatalf("the new site accepted a move with data: %s, want a refusal", data)
 				}
 			}
-			m := must(s.begin())
+			m := must(s.beginMove())
 			plant := func(place string) error {
 				page := transfer.Page{Last: true, ProjectKey: key, Entries: []transfer.Entry{{Key: []byte(place), Value: key}}}
-				_, err := give(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: must(wire.Codec.Marshal(page))})
+				_, err := sendRawOrder(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: must(wire.Codec.Marshal(page))})
 				return err
 			}
 			for _, place := range []string{string(records.CodeKeyCopy(code)), records.PrefixCode + string(code[:]) + "/k", records.KeyCode, "v/9", "j/1", "l/", "secret/a b"} {
@@ -520,54 +520,54 @@ func TestOwnerPlantsNothingForCode(t *testing.T) {
 // runtime could not read.
 func TestDataOfCodeDoesNotMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := withSecondSite(t, newRotating(t, false), testRuntime)
-		stays := func(why string) {
+		s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
+		expectFreezeRefused := func(why string) {
 			t.Helper()
-			m := must(s.inspect())
-			if _, err := give(s.old, wire.OrderFreeze, wire.MoveOrder{Copy: m.Old.Name, ID: "x"}); err == nil || !strings.Contains(err.Error(), why) {
+			m := must(s.inspectMove())
+			if _, err := sendRawOrder(s.old, wire.OrderFreeze, wire.MoveOrder{Copy: m.Old.Name, ID: "x"}); err == nil || !strings.Contains(err.Error(), why) {
 				t.Errorf("want the freeze refused with %q, got: %v", why, err)
 			}
-			if _, err := give(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name}); err == nil {
+			if _, err := sendRawOrder(s.old, wire.OrderExport, wire.MoveOrder{Copy: m.Old.Name}); err == nil {
 				t.Error("a copy that is not frozen exported a page")
 			}
 		}
-		s.old.deploys("p", "own", Settings{Data: DataNone})
-		stays("data: none")
-		call(t, s.old.deploys("p", "own", Settings{Data: DataCode}), "put", "k", "v")
-		stays("data: code")
-		s.old.deploys("p", "v1", Settings{})
-		stays(HashCode([]byte("own")).String() + " has private data")
-		s.old.deploys("p", "v1", Settings{Discards: []CodeHash{HashCode([]byte("own"))}})
+		s.old.deployNext("p", "own", Settings{Data: DataNone})
+		expectFreezeRefused("data: none")
+		mustCall(t, s.old.deployNext("p", "own", Settings{Data: DataCode}), "put", "k", "v")
+		expectFreezeRefused("data: code")
+		s.old.deployNext("p", "v1", Settings{})
+		expectFreezeRefused(HashCode([]byte("own")).String() + " has private data")
+		s.old.deployNext("p", "v1", Settings{Discards: []CodeHash{HashCode([]byte("own"))}})
 		must(s.old.client("p", "v1").Start(t.Context(), "wait", args()))
-		s.old.entered()
-		stays("pending asynchronous calls")
-		s.old.resume()
+		s.old.awaitPausedCall()
+		expectFreezeRefused("pending asynchronous calls")
+		s.old.resumeCall()
 		synctest.Wait()
-		s.must(s.move())
+		s.requireNoError(s.moveProject())
 		s.old, s.new = s.new, s.old
-		s.old.deploys("p", "v1", Settings{Data: DataSealed})
-		stays("data: sealed")
+		s.old.deployNext("p", "v1", Settings{Data: DataSealed})
+		expectFreezeRefused("data: sealed")
 	})
 }
 
 func TestPagesComeOnceAndInOrder(t *testing.T) {
 	for _, runtime := range []string{testRuntime, policyRuntime} {
 		synctest.Test(t, func(t *testing.T) {
-			s := withSecondSite(t, newRotating(t, false), runtime)
-			s.fill()
-			m := must(s.begin())
-			first := s.page(m)
-			takes := func(page []byte) bool {
-				_, err := give(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page})
+			s := withSecondSite(t, newRotatingSite(t, false), runtime)
+			s.fillProject()
+			m := must(s.beginMove())
+			first := s.exportPage(m)
+			importsPage := func(page []byte) bool {
+				_, err := sendRawOrder(s.new, wire.OrderImport, wire.MoveOrder{Copy: m.New.Name, Page: page})
 				return err == nil
 			}
-			if takes(first[:len(first)-1]) || !takes(first) || takes(first) {
+			if importsPage(first[:len(first)-1]) || !importsPage(first) || importsPage(first) {
 				t.Fatal("want the first page refused when truncated, accepted when whole, and refused when repeated")
 			}
-			second := s.page(must(s.inspect()))
-			s.must(must(s.inspect()).Back(t.Context()))
-			m = must(s.begin())
-			if takes(second) {
+			second := s.exportPage(must(s.inspectMove()))
+			s.requireNoError(must(s.inspectMove()).Back(t.Context()))
+			m = must(s.beginMove())
+			if importsPage(second) {
 				t.Error("the second page was accepted without the first")
 			}
 		})
@@ -581,8 +581,8 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 	t.Parallel()
 	for n, more := 0, true; more; n++ {
 		synctest.Test(t, func(t *testing.T) {
-			s := withSecondSite(t, newRotating(t, false), testRuntime)
-			s.fill()
+			s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
+			s.fillProject()
 			left := n
 			var path string
 			var kept []byte
@@ -593,9 +593,9 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 				path, kept = r.URL.Path, must(io.ReadAll(r.Body))
 				return nil, errNoAnswer
 			}
-			_ = s.move() // request n is withheld here, or while the move is undone below
+			_ = s.moveProject() // request n is withheld here, or while the move is undone below
 			for done := false; !done; {
-				m, err := s.inspect()
+				m, err := s.inspectMove()
 				if done = err == nil && m.Back(t.Context()) == nil; done && m.New.Role == client.RoleArrived {
 					s.network = nil
 					must(m.To.DeleteCopy(t.Context(), m.Owner, "p", m.New.Name))
@@ -606,15 +606,15 @@ func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
 			if !more {
 				return
 			}
-			call(t, s.old.client("p", "v1"), "put", "a", "newer")
-			want := s.contents(s.old)
-			s.halfway()
-			for _, r := range []*rotating{s.old, s.new} {
-				r.host0().Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, path, bytes.NewReader(kept)))
+			mustCall(t, s.old.client("p", "v1"), "put", "a", "newer")
+			want := s.readContents(s.old)
+			s.moveFirstPage()
+			for _, r := range []*rotatingSite{s.old, s.new} {
+				r.firstHost().Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, path, bytes.NewReader(kept)))
 			}
-			s.must(s.move())
-			s.has(s.new, want)
-			refused(t, s.old.client("p", "v1"), CodeElsewhere, "echo")
+			s.requireNoError(s.moveProject())
+			s.checkContents(s.new, want)
+			expectRefusal(t, s.old.client("p", "v1"), CodeElsewhere, "echo")
 		})
 	}
 }
@@ -626,9 +626,9 @@ func TestCallThatOutlastsAFreezeStoresNothing(t *testing.T) {
 			_, err := s.old.client("p", "v1").Call(t.Context(), "addSlowly", args("k"))
 			failed <- err
 		}()
-		s.old.entered()
-		s.must(s.move())
-		s.old.resume()
+		s.old.awaitPausedCall()
+		s.requireNoError(s.moveProject())
+		s.old.resumeCall()
 		if err := <-failed; OutcomeOf(err) != OutcomeNotHappened {
 			t.Errorf("call that overlaps the freeze: %v, want OutcomeNotHappened", err)
 		}
@@ -642,9 +642,9 @@ func TestCallThatOutlastsAFreezeStoresNothing(t *testing.T) {
 // parse as a deployment, so releases without moves cannot use it.
 func TestEarlierHostsCannotUseACopyThatMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := withSecondSite(t, newRotating(t, false), testRuntime)
-		must(s.begin())
-		s.old.edit("p", func(tx *persist.Tx) error {
+		s := withSecondSite(t, newRotatingSite(t, false), testRuntime)
+		must(s.beginMove())
+		s.old.editStore("p", func(tx *persist.Tx) error {
 			raw, _, err := tx.Get([]byte(records.KeyDeployment))
 			if _, perr := wire.DecodeOpen[wire.Deployment](raw); perr == nil {
 				t.Error("the frozen copy's record parses as a plain deployment")
@@ -658,16 +658,16 @@ func TestEarlierHostsCannotUseACopyThatMoves(t *testing.T) {
 // deletion only from a client that is really that old.
 func TestHostCannotStripADeletionOfItsCopy(t *testing.T) {
 	betweenSites(t, func(t *testing.T, s *twoSites) {
-		m := must(wire.SignOrder(s.old.owner, testRuntime, wire.Session(s.old.host0().session()), wire.OrderMessage{Do: wire.OrderDelete, Project: "p"}))
+		m := must(wire.SignOrder(s.old.owner, testRuntime, wire.Session(s.old.firstHost().currentSession()), wire.OrderMessage{Do: wire.OrderDelete, Project: "p"}))
 		for _, c := range []struct {
 			reader  uint64
 			deletes bool
 		}{{wire.SinceMoves, false}, {wire.SinceMoves - 1, true}} {
 			m.Reader, m.Invocation = c.reader, wire.NewInvocation()
 			m.Signature = ed25519.Sign(s.old.owner, m.Signed(testRuntime))
-			sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(s.old.host0().PublicKey())), wire.OrderInfo(testRuntime), nil, must(wire.Codec.Marshal(m)))
-			s.must(err)
-			if err := must(wire.OpenReply(opener, must(s.old.host0().Order(t.Context(), sealed)))).Err(); (err == nil) != c.deletes {
+			sealed, opener, err := mail.SealRequest(must(mail.ParseRecipient(s.old.firstHost().PublicKey())), wire.OrderInfo(testRuntime), nil, must(wire.Codec.Marshal(m)))
+			s.requireNoError(err)
+			if err := must(wire.OpenReply(opener, must(s.old.firstHost().Order(t.Context(), sealed)))).Err(); (err == nil) != c.deletes {
 				t.Errorf("deletion that names no copy, from a client of revision %d: %v, want success: %t", c.reader, err, c.deletes)
 			}
 		}

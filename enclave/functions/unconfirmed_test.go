@@ -58,13 +58,13 @@ func (s *stallingTable) CommitAll(ctx context.Context, all []persist.StoreCommit
 	return s.Table.CommitAll(ctx, all)
 }
 
-// behindCommit calls the script "second" while the commit of "first" is under way. That commit ends with the given result.
-func behindCommit(t *testing.T, result error, limits func(*Config), scripts map[string]script) (Result, error) {
+// callDuringCommit calls the script "second" while the commit of "first" is under way. That commit ends with the given result.
+func callDuringCommit(t *testing.T, result error, limits func(*Config), scripts map[string]script) (Result, error) {
 	table := &stallingTable{Table: new(persisttest.Table)}
 	s := newSite(t, 1, limits, func(c *Config) { c.Table, c.Runner = table, scriptRunner{scripts: scripts} })
-	c := s.deploys("p", "v1", Settings{})
+	c := s.deployNext("p", "v1", Settings{})
 	if scripts["before"] != nil {
-		call(t, c, "before")
+		mustCall(t, c, "before")
 	}
 	table.next.Store(&result)
 	var first sync.WaitGroup
@@ -78,7 +78,7 @@ func behindCommit(t *testing.T, result error, limits func(*Config), scripts map[
 	return c.Call(t.Context(), "second", args())
 }
 
-func putting(key string, size int) script {
+func newPutScript(key string, size int) script {
 	return func(ctx context.Context, h engine.Host) (string, error) {
 		return "", h.KVPut(ctx, key, make([]byte, size))
 	}
@@ -86,8 +86,8 @@ func putting(key string, size int) script {
 
 func TestFailedCommitUsesUpNoQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, err := behindCommit(t, errNoAnswer, func(c *Config) { c.TableBytes = 200 << 10 }, map[string]script{
-			"first": putting("a", 100<<10), "second": putting("b", 60<<10),
+		_, err := callDuringCommit(t, errNoAnswer, func(c *Config) { c.TableBytes = 200 << 10 }, map[string]script{
+			"first": newPutScript("a", 100<<10), "second": newPutScript("b", 60<<10),
 		})
 		if err != nil {
 			t.Errorf("refused for data that was never stored: %v", err)
@@ -99,13 +99,13 @@ func TestFailedCommitUsesUpNoQuota(t *testing.T) {
 // operations, the store is full before it compares the read. The reply must still not reveal the value that was never stored.
 func TestFullStoreShowsNoFailedCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, err := behindCommit(t, errNoAnswer, func(c *Config) { c.ProjectBytes = 1 << 20 }, map[string]script{
-			"before": putting("a", 600<<10),
+		_, err := callDuringCommit(t, errNoAnswer, func(c *Config) { c.ProjectBytes = 1 << 20 }, map[string]script{
+			"before": newPutScript("a", 600<<10),
 			"first": func(ctx context.Context, h engine.Host) (string, error) {
 				return "", h.KVPut(ctx, "a", []byte("never stored"))
 			},
 			"second": func(ctx context.Context, h engine.Host) (string, error) {
-				if _, err := putting("b", 600<<10)(ctx, h); err != nil {
+				if _, err := newPutScript("b", 600<<10)(ctx, h); err != nil {
 					return "no room", err
 				}
 				a, _, err := h.KVGet(ctx, "a")
@@ -131,8 +131,8 @@ func (k noCodeKeys) Key(ctx context.Context, name, purpose string) (secret.Key, 
 // The second call fails only because it read an entry whose commit then fails. It must be rerun, instead of reporting that error.
 func TestMissingKeyShowsNoFailedCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, err := behindCommit(t, errNoAnswer, func(c *Config) { c.Keys = noCodeKeys{c.Keys} }, map[string]script{
-			"first": putting("a", 1),
+		_, err := callDuringCommit(t, errNoAnswer, func(c *Config) { c.Keys = noCodeKeys{c.Keys} }, map[string]script{
+			"first": newPutScript("a", 1),
 			"second": func(ctx context.Context, h engine.Host) (string, error) {
 				_, there, err := h.KVGet(ctx, "a")
 				if there {
@@ -149,7 +149,7 @@ func TestMissingKeyShowsNoFailedCommit(t *testing.T) {
 
 func TestEntryExpiresDuringItsCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		res, err := behindCommit(t, nil, func(*Config) {}, map[string]script{
+		res, err := callDuringCommit(t, nil, func(*Config) {}, map[string]script{
 			"first": func(ctx context.Context, h engine.Host) (string, error) {
 				return "", h.(engine.Expirer).KVPutUntil(ctx, "a", []byte("expired"), h.Now().Add(time.Millisecond))
 			},
@@ -182,9 +182,9 @@ func TestFirstWriteBeforeFetchTakesTheTurn(t *testing.T) {
 			time.Sleep(time.Second) // the other server answers
 			return "", err
 		}
-		w := newLocalWorld(t, func(c *Config) { c.Runner = scriptRunner{scripts: map[string]script{"pay": pay}} })
+		w := newLocalTestHost(t, func(c *Config) { c.Runner = scriptRunner{scripts: map[string]script{"pay": pay}} })
 		w.deploy("p", "v1", 1)
-		call(t, w.client("p", "v1"), "pay")
+		mustCall(t, w.client("p", "v1"), "pay")
 		open.Store(true)
 		var calls sync.WaitGroup
 		for range 2 {
@@ -213,16 +213,16 @@ func TestReadingJobFetchesOnce(t *testing.T) {
 			time.Sleep(time.Second) // the other server answers
 			return "", err
 		}
-		w := newLocalWorld(t, func(c *Config) {
-			c.Runner = scriptRunner{scripts: map[string]script{"mail": mail, "put": putting("a", 1)}}
+		w := newLocalTestHost(t, func(c *Config) {
+			c.Runner = scriptRunner{scripts: map[string]script{"mail": mail, "put": newPutScript("a", 1)}}
 		})
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
-		call(t, c, "mail")
+		mustCall(t, c, "mail")
 		mails.Store(0)
 		must(c.Start(t.Context(), "mail", args()))
 		synctest.Wait()
-		call(t, c, "put")
+		mustCall(t, c, "put")
 		time.Sleep(time.Minute)
 		if mails.Load() != 1 {
 			t.Errorf("the job has fetched %d times, want 1", mails.Load())

@@ -19,17 +19,17 @@ var storesNothing = Settings{Data: DataNone}
 
 // balancer sends requests to its hosts in turn.
 type balancer struct {
-	hosts []*world
+	hosts []*testHost
 	next  int
 }
 
 func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
 	b.next++
-	return local{b.hosts[b.next%len(b.hosts)].host.Handler()}.RoundTrip(r)
+	return handlerTransport{b.hosts[b.next%len(b.hosts)].host.Handler()}.RoundTrip(r)
 }
 
-// lone deploys code that stores nothing, and returns a client of that host.
-func (w *world) lone(code string, sequence uint64) (*Client, error) {
+// deployWithoutData deploys code that stores nothing, and returns a client of that host.
+func (w *testHost) deployWithoutData(code string, sequence uint64) (*Client, error) {
 	w.t.Helper()
 	c := w.client("p", code)
 	_, err := c.DeployWith(w.t.Context(), w.owner, "p", []byte(code), sequence, storesNothing)
@@ -39,24 +39,24 @@ func (w *world) lone(code string, sequence uint64) (*Client, error) {
 // Independent hosts behind a plain load balancer all serve a project with "data: none", with the same project key.
 func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
+	w := newLocalTestHost(t, withRegisters)
 	files := persisttest.NewFiles()
-	hosts := &balancer{hosts: []*world{w, w.other(files), w.other(persisttest.NewFiles())}}
+	hosts := &balancer{hosts: []*testHost{w, w.startOtherHost(files), w.startOtherHost(persisttest.NewFiles())}}
 	for i, host := range hosts.hosts {
-		if _, err := host.lone("v1", 1); err != nil {
+		if _, err := host.deployWithoutData("v1", 1); err != nil {
 			t.Fatalf("host %d: %v", i, err)
 		}
 	}
 	c := w.client("p", "v1")
 	c.HTTP = &http.Client{Transport: hosts}
-	key := call(t, c, "key")
+	key := mustCall(t, c, "key")
 	for range 2 * len(hosts.hosts) {
-		if got := call(t, c, "key"); got != key {
+		if got := mustCall(t, c, "key"); got != key {
 			t.Fatal("the hosts give functions different keys")
 		}
 	}
 	c.Target.Promise = DataNone
-	if refusal := refused(t, c, CodeScript, "put", "k", "v"); refusal.Name != "Error" {
+	if refusal := expectRefusal(t, c, CodeScript, "put", "k", "v"); refusal.Name != "Error" {
 		t.Errorf("put in a project without data: %v, want an exception named Error", refusal)
 	}
 	if _, err := c.Start(t.Context(), "echo", args()); err == nil {
@@ -66,62 +66,62 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 	if err := hosts.hosts[1].host.Close(); err != nil {
 		t.Fatal(err)
 	}
-	hosts.hosts[1] = w.other(files)
+	hosts.hosts[1] = w.startOtherHost(files)
 	for range len(hosts.hosts) {
-		if got := call(t, c, "key"); got != key {
+		if got := mustCall(t, c, "key"); got != key {
 			t.Fatal("the project key changed after a restart")
 		}
 	}
 
 	// Only the first host may switch the project to having data, because hosts would not see each other's data.
-	beside := hosts.hosts[1].client("p", "v2")
-	if _, err := beside.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrElsewhere) {
+	secondHost := hosts.hosts[1].client("p", "v2")
+	if _, err := secondHost.Deploy(t.Context(), w.owner, "p", []byte("v2"), 2); !errors.Is(err, ErrElsewhere) {
 		t.Errorf("deploy with data on a second host: %v, want ErrElsewhere", err)
 	}
 	w.deploy("p", "v2", 2)
-	call(t, w.client("p", "v2"), "put", "k", "v")
+	mustCall(t, w.client("p", "v2"), "put", "k", "v")
 }
 
 // Replaced code stops running on all hosts, and cannot be deployed to an empty disk. Otherwise the untrusted host could give it
 // the project key again.
 func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, withRegisters)
-		if _, err := w.lone("v1", 1); err != nil {
+		w := newLocalTestHost(t, withRegisters)
+		if _, err := w.deployWithoutData("v1", 1); err != nil {
 			t.Fatal(err)
 		}
 		files := persisttest.NewFiles()
-		o := w.other(files)
-		old, err := o.lone("v1", 1)
+		o := w.startOtherHost(files)
+		old, err := o.deployWithoutData("v1", 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		call(t, old, "key")
-		if _, err := w.lone("v2", 2); err != nil {
+		mustCall(t, old, "key")
+		if _, err := w.deployWithoutData("v2", 2); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(project.LookAgain)
-		refused(t, old, CodeElsewhere, "key")
-		refused(t, old, CodeElsewhere, "key")
+		expectRefusal(t, old, CodeElsewhere, "key")
+		expectRefusal(t, old, CodeElsewhere, "key")
 		if err := o.host.Close(); err != nil {
 			t.Fatal(err)
 		}
-		o = w.other(files)
-		refused(t, o.client("p", "v1"), CodeElsewhere, "key")
-		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
+		o = w.startOtherHost(files)
+		expectRefusal(t, o.client("p", "v1"), CodeElsewhere, "key")
+		if _, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1); !errors.Is(err, ErrStaleSequence) {
 			t.Errorf("deploy the outdated code to an empty disk: %v, want ErrStaleSequence", err)
 		}
-		next, err := o.lone("v2", 2)
+		next, err := o.deployWithoutData("v2", 2)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if call(t, next, "key") != call(t, w.client("p", "v2"), "key") {
+		if mustCall(t, next, "key") != mustCall(t, w.client("p", "v2"), "key") {
 			t.Error("the hosts give functions different keys")
 		}
 		// When the first host deploys the project with data, the other hosts stop serving it.
 		w.deploy("p", "v2", 3)
 		time.Sleep(project.LookAgain)
-		refused(t, next, CodeElsewhere, "key")
+		expectRefusal(t, next, CodeElsewhere, "key")
 	})
 }
 
@@ -129,20 +129,20 @@ func TestReplacedCodeStaysReplacedEverywhere(t *testing.T) {
 // so then only the session's own host runs the call.
 func TestForeignSessions(t *testing.T) {
 	t.Parallel()
-	w := newLocalWorld(t, withRegisters)
-	o := w.other(persisttest.NewFiles())
+	w := newLocalTestHost(t, withRegisters)
+	o := w.startOtherHost(persisttest.NewFiles())
 	for name, s := range map[string]Settings{"fetches": {Data: DataNone, Fetch: []string{"https://example.org"}}, "quiet": storesNothing} {
-		for _, host := range []*world{w, o} {
+		for _, host := range []*testHost{w, o} {
 			if _, err := host.client(name, "v1").DeployWith(t.Context(), w.owner, name, []byte("v1"), 1, s); err != nil {
 				t.Fatal(err)
 			}
 		}
 		c := w.client(name, "v1")
-		sealed, opener, err := SealCall(c.Target, w.host.session(), "echo", args())
+		sealed, opener, err := SealCall(c.Target, w.host.currentSession(), "echo", args())
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer := func(host *world) error {
+		answer := func(host *testHost) error {
 			reply, err := host.host.Call(t.Context(), c.Target.Project, "echo", c.Target.Code, sealed)
 			if err != nil {
 				t.Fatal(err)
@@ -161,7 +161,7 @@ func TestForeignSessions(t *testing.T) {
 		}
 	}
 	invented := wire.CallMessage{Session: wire.Session(wire.NewInvocation()), Invocation: wire.NewInvocation(), Args: args()}
-	if err := o.deliver(w.client("quiet", "v1").Target, "echo", invented); !errors.Is(err, ErrStaleSession) {
+	if err := o.deliverCall(w.client("quiet", "v1").Target, "echo", invented); !errors.Is(err, ErrStaleSession) {
 		t.Errorf("a session that no host has given: %v, want ErrStaleSession", err)
 	}
 }
@@ -170,30 +170,30 @@ func TestForeignSessions(t *testing.T) {
 // code would get the project key again.
 func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, withRegisters)
-		c, err := w.lone("v1", 1)
+		w := newLocalTestHost(t, withRegisters)
+		c, err := w.deployWithoutData("v1", 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		beside, err := w.other(persisttest.NewFiles()).lone("v1", 1)
+		secondHost, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := c.Delete(t.Context(), w.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := w.other(persisttest.NewFiles()).lone("v1", 1); !errors.Is(err, ErrStaleSequence) {
+		if _, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1); !errors.Is(err, ErrStaleSequence) {
 			t.Errorf("deploy the outdated code to an empty disk: %v, want ErrStaleSequence", err)
 		}
 		time.Sleep(project.LookAgain)
-		refused(t, beside, CodeElsewhere, "key")
-		if _, err := beside.Delete(t.Context(), w.owner, "p"); err != nil {
+		expectRefusal(t, secondHost, CodeElsewhere, "key")
+		if _, err := secondHost.Delete(t.Context(), w.owner, "p"); err != nil {
 			t.Fatal(err)
 		}
-		if c, err = w.lone("v1", 2); err != nil {
+		if c, err = w.deployWithoutData("v1", 2); err != nil {
 			t.Fatal(err)
 		}
-		call(t, c, "key")
+		mustCall(t, c, "key")
 	})
 }
 
@@ -201,68 +201,68 @@ func TestDeletedCodeStaysDeletedEverywhere(t *testing.T) {
 // until it reaches the cluster again.
 func TestCutOffHostRunsNoCodeWithoutData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newLocalWorld(t, withRegisters)
-		if _, err := w.lone("v1", 1); err != nil {
+		w := newLocalTestHost(t, withRegisters)
+		if _, err := w.deployWithoutData("v1", 1); err != nil {
 			t.Fatal(err)
 		}
-		network := new(unsteady)
+		network := new(unreliableTable)
 		cutOffBy(network)(&w.cfg)
-		old, err := w.other(persisttest.NewFiles()).lone("v1", 1)
+		old, err := w.startOtherHost(persisttest.NewFiles()).deployWithoutData("v1", 1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		network.away.Store(true)
-		call(t, old, "key")
+		network.down.Store(true)
+		mustCall(t, old, "key")
 		time.Sleep(project.LookAgain)
-		refused(t, old, CodeBusy, "key")
-		network.away.Store(false)
+		expectRefusal(t, old, CodeBusy, "key")
+		network.down.Store(false)
 		time.Sleep(site.Pulse)
-		call(t, old, "key")
+		mustCall(t, old, "key")
 
-		network.away.Store(true)
-		if _, err := w.lone("v2", 2); err != nil {
+		network.down.Store(true)
+		if _, err := w.deployWithoutData("v2", 2); err != nil {
 			t.Fatal(err)
 		}
 		for range 3 {
 			time.Sleep(project.LookAgain)
-			refused(t, old, CodeBusy, "key")
-			refused(t, old, CodeBusy, "key")
+			expectRefusal(t, old, CodeBusy, "key")
+			expectRefusal(t, old, CodeBusy, "key")
 		}
-		network.away.Store(false)
+		network.down.Store(false)
 		time.Sleep(site.Pulse)
-		refused(t, old, CodeElsewhere, "key")
+		expectRefusal(t, old, CodeElsewhere, "key")
 	})
 }
 
 // Writing the owner's log during a cluster outage stops the store. The project serves again when the cluster is back.
 func TestProjectWithoutDataOutlivesItsStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network := new(unsteady)
-		w := newLocalWorld(t, withRegisters, cutOffBy(network))
+		network := new(unreliableTable)
+		w := newLocalTestHost(t, withRegisters, cutOffBy(network))
 		c := w.client("p", "v1")
 		if _, err := c.DeployWith(t.Context(), w.owner, "p", []byte("v1"), 1, Settings{Data: DataNone, Logs: LogsOwner}); err != nil {
 			t.Fatal(err)
 		}
 		c.Target.TellOwner = true
-		network.away.Store(true)
-		call(t, c, "echo")
+		network.down.Store(true)
+		mustCall(t, c, "echo")
 		time.Sleep(project.LookAgain)
-		refused(t, c, CodeBusy, "echo")
-		network.away.Store(false)
+		expectRefusal(t, c, CodeBusy, "echo")
+		network.down.Store(false)
 		time.Sleep(site.Pulse)
-		call(t, c, "echo")
+		mustCall(t, c, "echo")
 	})
 }
 
 // The untrusted host withholds a deployment, and delivers it to another host after the owner has deployed newer code. The old code
 // must not get the project key.
 func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
-	w := newLocalWorld(t, withRegisters)
+	w := newLocalTestHost(t, withRegisters)
 	var held *http.Request
 	c := w.client("p", "with a hole")
 	c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
 		if r.Method != http.MethodPost {
-			return local{w.host.Handler()}.RoundTrip(r)
+			return handlerTransport{w.host.Handler()}.RoundTrip(r)
 		}
 		held = r.Clone(t.Context())
 		held.Body, _ = r.GetBody()
@@ -272,10 +272,10 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 		t.Fatal("the withheld deployment succeeded, want an error")
 	}
 	w.deploy("p", "mended", 2)
-	key := call(t, w.client("p", "mended"), "key")
+	key := mustCall(t, w.client("p", "mended"), "key")
 
-	o := w.other(persisttest.NewFiles())
-	if _, err := (local{o.host.Handler()}).RoundTrip(held); err != nil {
+	o := w.startOtherHost(persisttest.NewFiles())
+	if _, err := (handlerTransport{o.host.Handler()}).RoundTrip(held); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := o.client("p", "with a hole").Call(t.Context(), "key", args()); err == nil && string(got.Value) == key {
@@ -288,23 +288,23 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 func TestStartHappensOnceWhateverTheClockSays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ahead atomic.Int64
-		w := newLocalWorld(t, withRegisters, func(c *Config) {
+		w := newLocalTestHost(t, withRegisters, func(c *Config) {
 			c.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 		})
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
 		c.Once, c.Target.Registered = true, true
-		c.HTTP = &http.Client{Transport: relapsing(t, w, func() {
+		c.HTTP = &http.Client{Transport: replayAfterRestart(t, w, func() {
 			synctest.Wait() // the call has run
 			ahead.Store(int64(records.ResultsKept + time.Hour))
-			w.host.pool.Worker.Wake(wire.ProjectID(w.project("p"))) // as a schedule does, or any call that uses kv
+			w.host.pool.Worker.Wake(wire.ProjectID(w.projectID("p"))) // as a schedule does, or any call that uses kv
 			synctest.Wait()
 		})}
 		began := time.Now()
 		_, err := c.Start(t.Context(), "add", args("paid"))
 		took := time.Since(began)
 		synctest.Wait()
-		if got := call(t, w.client("p", "v1"), "get", "paid"); got != `"x"` {
+		if got := mustCall(t, w.client("p", "v1"), "get", "paid"); got != `"x"` {
 			t.Errorf(`one Start, which returned %v after %v, has left %s, want "x"`, err, took, got)
 		}
 	})

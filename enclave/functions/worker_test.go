@@ -41,7 +41,7 @@ func TestWorkersAnswerAsUnderWorkerd(t *testing.T) {
 		t.Fatal(err)
 	}
 	code := string(must(bundle.Build(bundle.Options{Dir: dir, Entry: "index.js", Worker: &bundle.Worker{}})).Code)
-	w := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
+	w := newLocalTestHost(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
 	w.deploy("p", code, 1)
 	ask := func(name string) (string, http.Header) {
 		req := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://shop.example/"+name, strings.NewReader("body")))

@@ -212,13 +212,13 @@ func TestCallerWaitsNoLongerThanItsContext(t *testing.T) {
 		go func() { _, err := c.Call(ctx, "f", []byte("[]")); done <- err }()
 		return done
 	}
-	patient, giveUp := context.WithCancel(t.Context())
-	first := call(patient)
+	firstCtx, giveUp := context.WithCancel(t.Context())
+	first := call(firstCtx)
 	<-host.stalled
-	hasty, cancel := context.WithCancel(t.Context())
+	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	select {
-	case err := <-call(hasty):
+	case err := <-call(cancelled):
 		if !errors.Is(err, context.Canceled) || OutcomeOf(err) != OutcomeNotHappened {
 			t.Errorf("cancelled call: %v, want context.Canceled and OutcomeNotHappened", err)
 		}

@@ -20,77 +20,77 @@ var notPublic = []string{
 // the operator and the project list the same origin.
 func TestPrivateAddresses(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, map[string]http.Handler{"a.example": text("public"), "x.star.example": text("public")})
-	cfg := w.config()
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": newTextHandler("public"), "x.star.example": newTextHandler("public")})
+	cfg := w.newConfig()
 	cfg.Private = mustList(t, "https://*.star.example", "https://inner.example")
 	list := []string{"https://a.example", "https://*.star.example", "http://a.example"}
 	for _, address := range notPublic {
 		for _, name := range []string{"a.example", "x.star.example"} {
 			w.names[name] = []string{address}
-			_, err := get(t, w.call(t, cfg, list...), "https://"+name)
-			refused(t, err, "has no public address")
+			_, err := fetchBody(t, w.beginCall(t, cfg, list...), "https://"+name)
+			expectFetchError(t, err, "has no public address")
 		}
 		if strings.Contains(address, "%") {
 			continue
 		}
 		// A literal address in the URL is refused too.
 		host := origin{Scheme: "https", Host: address, Port: 443}.String()
-		_, err := get(t, w.call(t, cfg, host), host)
-		refused(t, err, "has no public address")
+		_, err := fetchBody(t, w.beginCall(t, cfg, host), host)
+		expectFetchError(t, err, "has no public address")
 	}
-	sameList(t, "dialled", w.took(), nil)
+	checkList(t, "dialled", w.takeDialled(), nil)
 
 	// If a name has both kinds of address, only the public one is dialled.
 	w.names["a.example"] = []string{"127.0.0.1", "::ffff:1.2.3.1", "10.0.0.1"}
 	w.servers["1.2.3.1:443"] = w.servers["1.2.3.2:443"]
-	_, _ = get(t, w.call(t, cfg, list...), "https://a.example")
-	sameList(t, "dialled", w.took(), []string{"1.2.3.1:443"})
+	_, _ = fetchBody(t, w.beginCall(t, cfg, list...), "https://a.example")
+	checkList(t, "dialled", w.takeDialled(), []string{"1.2.3.1:443"})
 }
 
 // DNS rebinding fails: a name resolves first to a public address and then to loopback. Each lookup is checked, and exactly the
 // checked address is dialled.
 func TestRebinding(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Connection", "close")
 	})})
-	turns := &rebinding{world: w}
-	cfg := w.config()
+	turns := &rebindingResolver{fakeNetwork: w}
+	cfg := w.newConfig()
 	cfg.Resolver = turns
-	c := w.call(t, cfg, "https://a.example")
-	if _, err := get(t, c, "https://a.example"); err != nil {
+	c := w.beginCall(t, cfg, "https://a.example")
+	if _, err := fetchBody(t, c, "https://a.example"); err != nil {
 		t.Error(err)
 	}
-	_, err := get(t, c, "https://a.example")
-	refused(t, err, "has no public address")
-	sameList(t, "dialled", w.took(), w.namesOf("a.example", 443))
+	_, err := fetchBody(t, c, "https://a.example")
+	expectFetchError(t, err, "has no public address")
+	checkList(t, "dialled", w.takeDialled(), w.addressesOf("a.example", 443))
 	if turns.asked != 2 {
 		t.Errorf("the name was looked up %d times for two requests, want 2", turns.asked)
 	}
 }
 
-// rebinding answers the first lookup correctly, and all later ones with loopback.
-type rebinding struct {
-	*world
+// rebindingResolver answers the first lookup correctly, and all later ones with loopback.
+type rebindingResolver struct {
+	*fakeNetwork
 	asked int
 }
 
-func (r *rebinding) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
+func (r *rebindingResolver) LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error) {
 	if r.asked++; r.asked > 1 {
 		return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 	}
-	return r.world.LookupNetIP(ctx, network, host)
+	return r.fakeNetwork.LookupNetIP(ctx, network, host)
 }
 
 // Plain HTTP and private addresses are allowed only if both the project and the operator list the origin.
 func TestOperatorAllows(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, nil)
+	w := newFakeNetwork(t, nil)
 	w.names = map[string][]string{"plain.example": {"1.2.3.9"}, "inner.example": {"10.1.1.1"}, "localhost": {"127.0.0.1"}}
 	for _, address := range []string{"1.2.3.9:80", "10.1.1.1:8080", "127.0.0.1:8080", "10.1.1.1:80", "127.0.0.1:80"} {
-		w.serve(t, address, text(address))
+		w.addServer(t, address, newTextHandler(address))
 	}
-	cfg := w.config()
+	cfg := w.newConfig()
 	cfg.Plain = mustList(t, "http://plain.example", "http://localhost", "http://inner.example")
 	cfg.Private = mustList(t, "http://inner.example:8080", "http://localhost:8080", "http://127.0.0.1:8080", "http://224.0.0.1")
 	all := []string{"http://plain.example", "http://inner.example:8080", "http://localhost:8080", "http://127.0.0.1:8080",
@@ -99,25 +99,25 @@ func TestOperatorAllows(t *testing.T) {
 		"http://plain.example": "1.2.3.9:80", "http://inner.example:8080": "10.1.1.1:8080",
 		"http://localhost:8080": "127.0.0.1:8080", "http://127.0.0.1:8080": "127.0.0.1:8080",
 	} {
-		if body, err := get(t, w.call(t, cfg, all...), url); err != nil || body != want {
+		if body, err := fetchBody(t, w.beginCall(t, cfg, all...), url); err != nil || body != want {
 			t.Errorf("%s: %q, %v; want %q", url, body, err, want)
 		}
-		_, err := get(t, w.call(t, cfg, "https://a.example"), url)
-		refused(t, err, "is not listed")
-		_, err = get(t, w.call(t, w.config(), all...), url)
-		refused(t, err, "fetch.plain")
+		_, err := fetchBody(t, w.beginCall(t, cfg, "https://a.example"), url)
+		expectFetchError(t, err, "is not listed")
+		_, err = fetchBody(t, w.beginCall(t, w.newConfig(), all...), url)
+		expectFetchError(t, err, "fetch.plain")
 	}
-	w.took()
+	w.takeDialled()
 	// The permission covers only the listed port. A listed name may resolve into a private network, but not to loopback or a
 	// metadata service, whatever DNS says.
 	for _, url := range []string{"http://inner.example", "http://localhost", "http://224.0.0.1"} {
-		_, err := get(t, w.call(t, cfg, all...), url)
-		refused(t, err, "fetch.private")
+		_, err := fetchBody(t, w.beginCall(t, cfg, all...), url)
+		expectFetchError(t, err, "fetch.private")
 	}
 	for _, address := range []string{"127.0.0.1", "169.254.169.254", "100.100.100.200", "fd00:ec2::254", "0.0.0.0", "64:ff9b::a9fe:a9fe"} {
 		w.names["inner.example"] = []string{address}
-		_, err := get(t, w.call(t, cfg, all...), "http://inner.example:8080")
-		refused(t, err, "fetch.private")
+		_, err := fetchBody(t, w.beginCall(t, cfg, all...), "http://inner.example:8080")
+		expectFetchError(t, err, "fetch.private")
 	}
-	sameList(t, "dialled", w.took(), nil)
+	checkList(t, "dialled", w.takeDialled(), nil)
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-var silent = log.New(io.Discard, "", 0)
+var discardLog = log.New(io.Discard, "", 0)
 
-// mirror responds with the request's method, URL, selected headers and body.
-var mirror = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+// echoHandler responds with the request's method, URL, selected headers and body.
+var echoHandler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	w.Header()["X-Latin"] = []string{"caf\xe9"}
 	w.Header().Add("Set-Cookie", "a=1")
@@ -33,8 +33,8 @@ var mirror = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 
 func TestFetch(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, map[string]http.Handler{"a.example": mirror})
-	c := w.call(t, w.config(), "https://a.example")
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": echoHandler})
+	c := w.beginCall(t, w.newConfig(), "https://a.example")
 	for name, test := range map[string]struct {
 		r    engine.FetchRequest
 		want string
@@ -73,8 +73,8 @@ func TestFetch(t *testing.T) {
 // Unlisted, oversized and malformed requests are refused before anything is dialled.
 func TestRefusedRequests(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, map[string]http.Handler{"a.example": mirror, "b.example": mirror})
-	c := w.call(t, w.config(), "https://a.example", "http://a.example")
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": echoHandler, "b.example": echoHandler})
+	c := w.beginCall(t, w.newConfig(), "https://a.example", "http://a.example")
 	for want, r := range map[string]engine.FetchRequest{
 		"add it to `fetch` in project.yaml, as in `fetch: [https://b.example]`": {URL: "https://b.example/"},
 		"https://a.example:444 is not listed":                                   {URL: "https://a.example:444/"},
@@ -90,13 +90,13 @@ func TestRefusedRequests(t *testing.T) {
 		"must be follow":                                                        {URL: "https://a.example/", Redirect: "x"},
 	} {
 		_, err := c.Fetch(t.Context(), &r)
-		refused(t, err, want)
+		expectFetchError(t, err, want)
 	}
-	off := w.config()
+	off := w.newConfig()
 	off.Off = true
-	_, err := get(t, w.call(t, off, "https://a.example"), "https://a.example")
-	refused(t, err, "disabled fetch")
-	sameList(t, "dialled", w.took(), nil)
+	_, err := fetchBody(t, w.beginCall(t, off, "https://a.example"), "https://a.example")
+	expectFetchError(t, err, "disabled fetch")
+	checkList(t, "dialled", w.takeDialled(), nil)
 }
 
 // redirects answers /STATUS/URL with a redirect to the URL, and echoes all other requests.
@@ -104,7 +104,7 @@ var redirects = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 	var status int
 	var to string
 	if n, _ := fmt.Sscanf(r.RequestURI, "/%3d/%s", &status, &to); n != 2 {
-		mirror(w, r)
+		echoHandler(w, r)
 		return
 	}
 	w.Header().Set("Location", to)
@@ -113,9 +113,9 @@ var redirects = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 
 func TestRedirects(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, map[string]http.Handler{"a.example": redirects, "b.example": redirects, "evil.example": mirror})
-	w.serve(t, "1.2.3.1:80", mirror)
-	c := w.call(t, w.config(), "https://a.example", "https://b.example")
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": redirects, "b.example": redirects, "evil.example": echoHandler})
+	w.addServer(t, "1.2.3.1:80", echoHandler)
+	c := w.beginCall(t, w.newConfig(), "https://a.example", "https://b.example")
 	const start = "https://a.example/"
 	post := func(path, mode string) (*engine.FetchResponse, string, error) {
 		r, err := c.Fetch(t.Context(), &engine.FetchRequest{Method: "POST", URL: start + path, Redirect: mode, Body: []byte("secret"),
@@ -146,7 +146,7 @@ func TestRedirects(t *testing.T) {
 	if r, _, err := post("302/https://evil.example/x", "manual"); err != nil || r.Status != 302 || r.Redirected || !slices.Contains(r.Header, [2]string{"location", "https://evil.example/x"}) {
 		t.Errorf("redirect mode manual: %+v, %v, want the 302 response itself", r, err)
 	}
-	w.took()
+	w.takeDialled()
 	for path, want := range map[string]string{
 		"307/https://evil.example/x":                       "https://evil.example, to which https://a.example redirects, is not listed",
 		"307/https://b.example/307/https://evil.example/x": "to which https://b.example redirects",
@@ -157,11 +157,11 @@ func TestRedirects(t *testing.T) {
 		"307/https://169.254.169.254/latest/meta-data/":    "is not listed",
 	} {
 		_, _, err := post(path, "")
-		refused(t, err, want)
+		expectFetchError(t, err, want)
 	}
 	_, _, err := post("302//x", "error")
-	refused(t, err, "which the request forbids")
-	for _, address := range w.took() {
+	expectFetchError(t, err, "which the request forbids")
+	for _, address := range w.takeDialled() {
 		if address != w.names["a.example"][0]+":443" && address != w.names["b.example"][0]+":443" {
 			t.Errorf("dialled %s, want only the listed servers", address)
 		}
@@ -171,17 +171,17 @@ func TestRedirects(t *testing.T) {
 func TestEndlessRedirects(t *testing.T) {
 	t.Parallel()
 	asked := 0
-	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked++
 		http.Redirect(w, r, "/", http.StatusFound)
 	})})
-	c := w.call(t, w.config(), "https://a.example")
+	c := w.beginCall(t, w.newConfig(), "https://a.example")
 	for range MaxRequests / (MaxRedirects + 1) {
-		_, err := get(t, c, "https://a.example")
-		refused(t, err, "more than 20 redirects")
+		_, err := fetchBody(t, c, "https://a.example")
+		expectFetchError(t, err, "more than 20 redirects")
 	}
-	_, err := get(t, c, "https://a.example")
-	refused(t, err, "at most 256 requests")
+	_, err := fetchBody(t, c, "https://a.example")
+	expectFetchError(t, err, "at most 256 requests")
 	if asked != MaxRequests {
 		t.Errorf("the server was asked %d times, want %d", asked, MaxRequests)
 	}
@@ -190,10 +190,10 @@ func TestEndlessRedirects(t *testing.T) {
 // Small unread responses block nothing. Large ones block further fetches of the same call only.
 func TestUnreadBodies(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write(make([]byte, 4*r.ContentLength*readAheadBytes+1))
 	})})
-	c := w.call(t, w.config(), "https://a.example")
+	c := w.beginCall(t, w.newConfig(), "https://a.example")
 	for range 3 * maxCallRequests {
 		if _, err := c.Fetch(t.Context(), &engine.FetchRequest{URL: "https://a.example"}); err != nil {
 			t.Fatal(err)
@@ -211,12 +211,12 @@ func TestUnreadBodies(t *testing.T) {
 	given, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := c.Fetch(given, large)
-	refused(t, err, "waited too long")
-	if _, err := get(t, c.project.Call(), "https://a.example"); err != nil {
+	expectFetchError(t, err, "waited too long")
+	if _, err := fetchBody(t, c.project.Call(), "https://a.example"); err != nil {
 		t.Errorf("another call: %v", err)
 	}
 	held[0].Body.Close()
-	if _, err := get(t, c, "https://a.example"); err != nil {
+	if _, err := fetchBody(t, c, "https://a.example"); err != nil {
 		t.Errorf("after one was closed: %v", err)
 	}
 	if n, err := io.Copy(io.Discard, held[1].Body); err != nil || n != 4*readAheadBytes+1 {

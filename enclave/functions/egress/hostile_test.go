@@ -25,7 +25,7 @@ import (
 // The untrusted host cannot impersonate a server: not with its own CA in the system trust store, a proxy in the environment, an
 // expired certificate, or a certificate for another name.
 func TestInterceptedTLS(t *testing.T) {
-	w := newWorld(t, map[string]http.Handler{"a.example": text("intercepted")})
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": newTextHandler("intercepted")})
 	store := filepath.Join(t.TempDir(), "roots.pem")
 	if err := os.WriteFile(store, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: w.own.Raw}), 0o600); err != nil {
 		t.Fatal(err)
@@ -35,28 +35,28 @@ func TestInterceptedTLS(t *testing.T) {
 	for _, name := range []string{"HTTPS_PROXY", "https_proxy", "ALL_PROXY"} {
 		t.Setenv(name, "http://9.9.9.9:3128")
 	}
-	cfg := w.config()
+	cfg := w.newConfig()
 	cfg.Roots = nil // the embedded ones
-	_, err := get(t, w.call(t, cfg, "https://a.example"), "https://a.example")
-	refused(t, err, "not signed by a public authority")
+	_, err := fetchBody(t, w.beginCall(t, cfg, "https://a.example"), "https://a.example")
+	expectFetchError(t, err, "not signed by a public authority")
 
-	cfg = w.config()
+	cfg = w.newConfig()
 	cfg.Clock = func() time.Time { return time.Now().Add(2 * time.Hour) }
-	_, err = get(t, w.call(t, cfg, "https://a.example"), "https://a.example")
-	refused(t, err, "expired")
+	_, err = fetchBody(t, w.beginCall(t, cfg, "https://a.example"), "https://a.example")
+	expectFetchError(t, err, "expired")
 
 	w.names["b.example"] = w.names["a.example"]
-	_, err = get(t, w.call(t, w.config(), "https://b.example"), "https://b.example")
-	refused(t, err, "for another name")
-	w.serve(t, "1.2.3.8:443", text("no TLS"))
+	_, err = fetchBody(t, w.beginCall(t, w.newConfig(), "https://b.example"), "https://b.example")
+	expectFetchError(t, err, "for another name")
+	w.addServer(t, "1.2.3.8:443", newTextHandler("no TLS"))
 	w.names["b.example"] = []string{"1.2.3.8"}
-	_, err = get(t, w.call(t, w.config(), "https://b.example"), "https://b.example")
-	refused(t, err, "does not speak TLS")
+	_, err = fetchBody(t, w.beginCall(t, w.newConfig(), "https://b.example"), "https://b.example")
+	expectFetchError(t, err, "does not speak TLS")
 
-	if body, err := get(t, w.call(t, w.config(), "https://a.example"), "https://a.example"); err != nil || body != "intercepted" {
+	if body, err := fetchBody(t, w.beginCall(t, w.newConfig(), "https://a.example"), "https://a.example"); err != nil || body != "intercepted" {
 		t.Errorf("with the authority among the roots: %q, %v, want success", body, err)
 	}
-	for _, address := range w.took() {
+	for _, address := range w.takeDialled() {
 		if strings.HasPrefix(address, "9.") {
 			t.Error("the proxy of the environment was used")
 		}
@@ -71,10 +71,10 @@ func TestEmbeddedRoots(t *testing.T) {
 	}
 }
 
-// endless is a reader that repeats one byte forever.
-type endless byte
+// endlessReader is a reader that repeats one byte forever.
+type endlessReader byte
 
-func (e endless) Read(p []byte) (int, error) {
+func (e endlessReader) Read(p []byte) (int, error) {
 	for i := range p {
 		p[i] = byte(e)
 	}
@@ -85,14 +85,14 @@ func TestHugeAnswers(t *testing.T) {
 	t.Parallel()
 	var bomb bytes.Buffer
 	z := gzip.NewWriter(&bomb)
-	if _, err := io.CopyN(z, endless(0), MaxResponseBody+1); err != nil {
+	if _, err := io.CopyN(z, endlessReader(0), MaxResponseBody+1); err != nil {
 		t.Fatal(err)
 	}
 	z.Close()
-	w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	w := newFakeNetwork(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/endless":
-			_, _ = io.Copy(w, endless('x'))
+			_, _ = io.Copy(w, endlessReader('x'))
 		case "/bomb":
 			w.Header().Set("Content-Encoding", "gzip")
 			_, _ = w.Write(bomb.Bytes())
@@ -104,12 +104,12 @@ func TestHugeAnswers(t *testing.T) {
 			}
 		}
 	})})
-	c := w.call(t, w.config(), "https://a.example")
+	c := w.beginCall(t, w.newConfig(), "https://a.example")
 	for path, want := range map[string]string{
 		"endless": "body exceeds 64 MiB", "bomb": "body exceeds 64 MiB", "header": "at most 64 KiB of headers", "headers": "at most 64 KiB of headers",
 	} {
-		_, err := get(t, c, "https://a.example/"+path)
-		refused(t, err, want)
+		_, err := fetchBody(t, c, "https://a.example/"+path)
+		expectFetchError(t, err, want)
 	}
 }
 
@@ -125,13 +125,13 @@ func TestSilentServer(t *testing.T) {
 		"an endless header": {"http://a.example", "HTTP/1.1 200 OK\r\nX: ", headerTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			w := &world{names: map[string][]string{"a.example": {"1.2.3.4"}}}
+			w := &fakeNetwork{names: map[string][]string{"a.example": {"1.2.3.4"}}}
 			cfg := Config{Resolver: w, Dial: silentServer(test.answer)}
 			cfg.Plain = mustList(t, "http://a.example")
-			c := w.call(t, cfg, "https://a.example", "http://a.example")
+			c := w.beginCall(t, cfg, "https://a.example", "http://a.example")
 			start := time.Now()
-			_, err := get(t, c, test.url)
-			refused(t, err, "did not respond in time")
+			_, err := fetchBody(t, c, test.url)
+			expectFetchError(t, err, "did not respond in time")
 			if took := time.Since(start); took != test.most {
 				t.Errorf("%s: ended after %v, want %v", name, took, test.most)
 			}
@@ -149,12 +149,12 @@ func TestSilentServer(t *testing.T) {
 func TestSlowBody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{names: map[string][]string{"a.example": {"1.2.3.4"}}}
+		w := &fakeNetwork{names: map[string][]string{"a.example": {"1.2.3.4"}}}
 		cfg := Config{Resolver: w, Dial: silentServer("HTTP/1.1 200 OK\r\n\r\nbegin")}
 		cfg.Plain = mustList(t, "http://a.example")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		r, err := w.call(t, cfg, "http://a.example").Fetch(ctx, &engine.FetchRequest{URL: "http://a.example"})
+		r, err := w.beginCall(t, cfg, "http://a.example").Fetch(ctx, &engine.FetchRequest{URL: "http://a.example"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -215,13 +215,13 @@ func TestCompressed(t *testing.T) {
 		"gzip, gzip, gzip": {pack(gz, pack(gz, pack(gz, plain))), "", "more than twice"},
 		" gzip":            {plain, "", "does not decompress"}, "gzip ": {pack(gz, plain)[:30], "", "before its response was complete"},
 	} {
-		w := newWorld(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w := newFakeNetwork(t, map[string]http.Handler{"a.example": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Encoding", coding)
 			_, _ = io.WriteString(w, test.sent)
 		})})
-		body, err := get(t, w.call(t, w.config(), "https://a.example"), "https://a.example")
+		body, err := fetchBody(t, w.beginCall(t, w.newConfig(), "https://a.example"), "https://a.example")
 		if test.fault != "" {
-			refused(t, err, test.fault)
+			expectFetchError(t, err, test.fault)
 		} else if err != nil || body != test.want {
 			t.Errorf("%q: %q, %v; want %q", coding, body, err, test.want)
 		}

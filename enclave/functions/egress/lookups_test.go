@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// slowNames takes ten seconds for each lookup and cannot be interrupted, like the C library's resolver.
-type slowNames struct{ now, most atomic.Int32 }
+// slowResolver takes ten seconds for each lookup and cannot be interrupted, like the C library's resolver.
+type slowResolver struct{ now, most atomic.Int32 }
 
-func (s *slowNames) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
+func (s *slowResolver) LookupNetIP(context.Context, string, string) ([]netip.Addr, error) {
 	if n := s.now.Add(1); n > s.most.Load() {
 		s.most.Store(n)
 	}
@@ -27,7 +27,7 @@ func (s *slowNames) LookupNetIP(context.Context, string, string) ([]netip.Addr, 
 // others.
 func TestFewLookups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		names := new(slowNames)
+		names := new(slowResolver)
 		few := FewLookups(names)
 		var wg sync.WaitGroup
 		for range 10 * maxLookups {
@@ -52,7 +52,7 @@ func TestFewLookups(t *testing.T) {
 // Projects with many slow DNS lookups do not delay the lookup of another project.
 func TestSilentNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		few, start := FewLookups(new(slowNames)), time.Now()
+		few, start := FewLookups(new(slowResolver)), time.Now()
 		lookUp := func(p *Project) error {
 			_, err := few.LookupNetIP(context.WithValue(t.Context(), dialTargetKey{}, dialTarget{project: p}), "ip", "slow.example")
 			return err

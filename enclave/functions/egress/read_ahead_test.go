@@ -6,17 +6,17 @@ import (
 	"testing/synctest"
 )
 
-// flood is an endless body that counts the bytes read from it.
-type flood struct{ taken int }
+// countingSource is an endless body that counts the bytes read from it.
+type countingSource struct{ taken int }
 
-func (e *flood) Read(p []byte) (int, error) { e.taken += len(p); return len(p), nil }
-func (*flood) Close() error                 { return nil }
+func (e *countingSource) Read(p []byte) (int, error) { e.taken += len(p); return len(p), nil }
+func (*countingSource) Close() error                 { return nil }
 
 // Read-ahead stops at its limit, and continues by as many bytes as the consumer reads.
 func TestReadingAheadEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		from := &flood{}
+		from := &countingSource{}
 		a := startReadAhead(from, func() {}, func() {})
 		synctest.Wait()
 		if from.taken != readAheadBytes {

@@ -24,9 +24,9 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// world is a simulated network, with DNS names and test servers at made-up addresses. It records each dial. A dial to any other
+// fakeNetwork is a simulated network, with DNS names and test servers at made-up addresses. It records each dial. A dial to any other
 // address fails without opening a socket.
-type world struct {
+type fakeNetwork struct {
 	authority
 	mu      sync.Mutex
 	names   map[string][]string
@@ -34,21 +34,21 @@ type world struct {
 	dialled []string
 }
 
-// newWorld gives each handler a DNS name, an address and a TLS server.
-func newWorld(t testing.TB, hosts map[string]http.Handler) *world {
-	w := &world{authority: newAuthority(t), names: map[string][]string{}, servers: map[string]string{}}
+// newFakeNetwork gives each handler a DNS name, an address and a TLS server.
+func newFakeNetwork(t testing.TB, hosts map[string]http.Handler) *fakeNetwork {
+	w := &fakeNetwork{authority: newAuthority(t), names: map[string][]string{}, servers: map[string]string{}}
 	for host, handler := range hosts {
 		address := "1.2.3." + string(rune('1'+len(w.names)))
 		w.names[host] = []string{address}
-		w.serve(t, address+":443", handler, w.issue(t, host, time.Now().Add(time.Hour)))
+		w.addServer(t, address+":443", handler, w.issueCertificate(t, host, time.Now().Add(time.Hour)))
 	}
 	return w
 }
 
-// serve puts a server behind an address, without TLS if there is no certificate.
-func (w *world) serve(t testing.TB, address string, handler http.Handler, certificate ...tls.Certificate) {
+// addServer puts a server behind an address, without TLS if there is no certificate.
+func (w *fakeNetwork) addServer(t testing.TB, address string, handler http.Handler, certificate ...tls.Certificate) {
 	s := httptest.NewUnstartedServer(handler)
-	s.Config.ErrorLog = silent
+	s.Config.ErrorLog = discardLog
 	if len(certificate) > 0 {
 		s.TLS = &tls.Config{Certificates: certificate}
 		s.StartTLS()
@@ -59,7 +59,7 @@ func (w *world) serve(t testing.TB, address string, handler http.Handler, certif
 	w.servers[address] = s.Listener.Addr().String()
 }
 
-func (w *world) LookupNetIP(_ context.Context, _, host string) (found []netip.Addr, err error) {
+func (w *fakeNetwork) LookupNetIP(_ context.Context, _, host string) (found []netip.Addr, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, text := range w.names[host] {
@@ -71,7 +71,7 @@ func (w *world) LookupNetIP(_ context.Context, _, host string) (found []netip.Ad
 	return found, nil
 }
 
-func (w *world) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (w *fakeNetwork) dialServer(ctx context.Context, network, address string) (net.Conn, error) {
 	w.mu.Lock()
 	w.dialled = append(w.dialled, address)
 	server, ok := w.servers[address]
@@ -82,8 +82,8 @@ func (w *world) dial(ctx context.Context, network, address string) (net.Conn, er
 	return new(net.Dialer).DialContext(ctx, network, server)
 }
 
-// took returns and clears the list of dialled addresses.
-func (w *world) took() []string {
+// takeDialled returns and clears the list of dialled addresses.
+func (w *fakeNetwork) takeDialled() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	list := w.dialled
@@ -91,10 +91,12 @@ func (w *world) took() []string {
 	return list
 }
 
-func (w *world) config() Config { return Config{Resolver: w, Dial: w.dial, Roots: w.roots} }
+func (w *fakeNetwork) newConfig() Config {
+	return Config{Resolver: w, Dial: w.dialServer, Roots: w.roots}
+}
 
-// call begins a call of a project that may fetch the listed origins.
-func (w *world) call(t testing.TB, cfg Config, list ...string) *Call {
+// beginCall begins a call of a project that may fetch the listed origins.
+func (w *fakeNetwork) beginCall(t testing.TB, cfg Config, list ...string) *Call {
 	p := New(cfg).Project(mustList(t, list...))
 	t.Cleanup(p.Close)
 	return p.Call()
@@ -108,8 +110,8 @@ func mustList(t testing.TB, list ...string) List {
 	return l
 }
 
-// get fetches a URL and returns the body.
-func get(t testing.TB, c *Call, url string) (string, error) {
+// fetchBody fetches a URL and returns the body.
+func fetchBody(t testing.TB, c *Call, url string) (string, error) {
 	r, err := c.Fetch(t.Context(), &engine.FetchRequest{URL: url})
 	if err != nil {
 		return "", err
@@ -119,15 +121,15 @@ func get(t testing.TB, c *Call, url string) (string, error) {
 	return string(raw), err
 }
 
-// refused checks that err is a FetchError, which scripts can see, and that its reason contains want.
-func refused(t testing.TB, err error, want string) {
+// expectFetchError checks that err is a FetchError, which scripts can see, and that its reason contains want.
+func expectFetchError(t testing.TB, err error, want string) {
 	t.Helper()
 	if refusal, ok := errors.AsType[*engine.FetchError](err); !ok || !strings.Contains(refusal.Reason, want) {
 		t.Errorf("fetch error = %v, want a FetchError with %q", err, want)
 	}
 }
 
-func text(s string) http.Handler {
+func newTextHandler(s string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, s) })
 }
 
@@ -157,7 +159,7 @@ func newAuthority(t testing.TB) authority {
 	return a
 }
 
-func (a *authority) issue(t testing.TB, host string, until time.Time) tls.Certificate {
+func (a *authority) issueCertificate(t testing.TB, host string, until time.Time) tls.Certificate {
 	c := &x509.Certificate{SerialNumber: big.NewInt(2), NotBefore: a.own.NotBefore, NotAfter: until}
 	if ip := net.ParseIP(host); ip != nil {
 		c.IPAddresses = []net.IP{ip}
@@ -171,14 +173,14 @@ func (a *authority) issue(t testing.TB, host string, until time.Time) tls.Certif
 	return tls.Certificate{Certificate: [][]byte{raw}, PrivateKey: a.key}
 }
 
-func sameList(t testing.TB, what string, got, want []string) {
+func checkList(t testing.TB, what string, got, want []string) {
 	t.Helper()
 	if !slices.Equal(got, want) {
 		t.Errorf("%s: %q, want %q", what, got, want)
 	}
 }
 
-func (w *world) namesOf(host string, port uint16) (list []string) {
+func (w *fakeNetwork) addressesOf(host string, port uint16) (list []string) {
 	for _, address := range w.names[host] {
 		list = append(list, netip.AddrPortFrom(netip.MustParseAddr(address), port).String())
 	}

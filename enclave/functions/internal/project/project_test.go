@@ -74,8 +74,8 @@ func testProject(t *testing.T) *Project {
 	return must(pl.Acquire(t.Context(), must(wire.ProjectIDOf(testOwner.Public().(ed25519.PublicKey), "p")), 1))
 }
 
-// deploy deploys code, and returns the project's new current deployment.
-func deploy(t *testing.T, p *Project, code string, sequence uint64, s wire.Settings) *deployed {
+// deployCode deploys code, and returns the project's new current deployment.
+func deployCode(t *testing.T, p *Project, code string, sequence uint64, s wire.Settings) *deployed {
 	t.Helper()
 	d := must(client.SignDeploymentWith(testOwner, "p", "test", []byte(code), sequence, s))
 	if reply := p.Deploy(t.Context(), &wire.DeployMessage{Deployment: d, Code: []byte(code)}, nil); reply.Code != "" {
@@ -88,8 +88,8 @@ func deploy(t *testing.T, p *Project, code string, sequence uint64, s wire.Setti
 func TestReplacedCodeDiscardsNoData(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
-	old := deploy(t, p, "v2", 1, wire.Settings{Data: wire.DataCode, Discards: []wire.CodeHash{wire.HashCode([]byte("v1"))}})
-	key := []byte(deploy(t, p, "v1", 2, wire.Settings{Data: wire.DataCode}).keyPrefix + "k")
+	old := deployCode(t, p, "v2", 1, wire.Settings{Data: wire.DataCode, Discards: []wire.CodeHash{wire.HashCode([]byte("v1"))}})
+	key := []byte(deployCode(t, p, "v1", 2, wire.Settings{Data: wire.DataCode}).keyPrefix + "k")
 	if err := p.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put(key, nil) }); err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func TestReplacedCodeDiscardsNoData(t *testing.T) {
 func TestJobsAfterDeletionStoreNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
-	current := deploy(t, p, "v1", 1, wire.Settings{Data: wire.DataSealed, Schedules: []wire.Schedule{{Every: time.Hour, Function: "f"}}})
+	current := deployCode(t, p, "v1", 1, wire.Settings{Data: wire.DataSealed, Schedules: []wire.Schedule{{Every: time.Hour, Function: "f"}}})
 	if _, err := (order{OrderMessage: &wire.OrderMessage{}, project: p, store: p.store}).deleteProject(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +138,7 @@ func TestJobsAfterDeletionStoreNothing(t *testing.T) {
 func TestFailedCallReleasesWriteLock(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
-	tx := &transaction{execution: &execution{project: p, current: deploy(t, p, "v1", 1, wire.Settings{})}, lastRun: true}
+	tx := &transaction{execution: &execution{project: p, current: deployCode(t, p, "v1", 1, wire.Settings{})}, lastRun: true}
 	defer tx.release()
 	if _, err := tx.doStep(t.Context(), &step{key: "k"}); err != nil {
 		t.Fatal(err)
@@ -163,7 +163,7 @@ func textBytes(entries ...wire.LogEntry) (n int) {
 func TestOwnersLogIsBounded(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
-	store := deploy(t, p, "v1", 1, wire.Settings{Logs: wire.LogsOwner}).store
+	store := deployCode(t, p, "v1", 1, wire.Settings{Logs: wire.LogsOwner}).store
 	reply := &wire.ReplyMessage{Message: strings.Repeat("ü", 10_000), Logs: slices.Repeat([]wire.LogMessage{{Level: "log", Text: strings.Repeat("x", 1000)}}, 100)}
 	large := logEntry("f", wire.CodeHash{}, reply, time.Now(), 0, engine.Caller{})
 	if n := textBytes(large); n > maxEntryText || !large.Truncated || strings.ContainsRune(large.Message, '\uFFFD') {

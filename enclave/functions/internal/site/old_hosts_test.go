@@ -10,9 +10,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// joinOld adds a host with the record that releases up to 0.7.0 write.
-func (n *network) joinOld() *Shared {
-	s := n.join()
+// addOldHost adds a host with the record that releases up to 0.7.0 write.
+func (n *network) addOldHost() *Shared {
+	s := n.addHost()
 	if err := s.Store.Update(n.t.Context(), func(tx *persist.Tx) error {
 		return records.Put(tx, memberKey(s.sessions.self), memberRecord{Address: s.address, Beat: 1})
 	}); err != nil {
@@ -25,8 +25,8 @@ func (n *network) joinOld() *Shared {
 // rolling update would leave calls with an unknown outcome.
 func TestOldHostOwnsNoProject(t *testing.T) {
 	n := newNetwork(t)
-	n.joinOld()
-	s := n.join()
+	n.addOldHost()
+	s := n.addHost()
 	id := foreignProject(s)
 	if session, _ := s.Session(t.Context(), &id); session != s.sessions.Current() || s.ownerOf(t.Context(), id) != nil {
 		t.Error("the new host uses the old host's session or relays to it, want it to serve the project itself")
@@ -51,8 +51,8 @@ func askAbout(t *testing.T, old, counting *Shared, perMinute int) func(do string
 func TestCountsForOldHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		counting := n.join()
-		ask := askAbout(t, n.joinOld(), counting, 3)
+		counting := n.addHost()
+		ask := askAbout(t, n.addOldHost(), counting, 3)
 		ask(askBegin, 1, "")
 		ask(askBegin, 1, "") // a duplicate from the network
 		ask(askBegin, 2, wire.CodeRate)
@@ -71,7 +71,7 @@ func TestCountsForOldHosts(t *testing.T) {
 
 func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 	n := newNetwork(t)
-	ask := askAbout(t, n.joinOld(), n.join(), 2)
+	ask := askAbout(t, n.addOldHost(), n.addHost(), 2)
 	ask(askBegin, 1, "")
 	ask(askEnd, 1, "")
 	ask(askBegin, 1, wire.CodeBusy) // a duplicate from the network
@@ -92,12 +92,12 @@ func TestCallsOfDepartedOldHostStopCounting(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNetwork(t)
-			old, counting := n.joinOld(), n.join()
+			old, counting := n.addOldHost(), n.addHost()
 			askAbout(t, old, counting, 0)(askBegin, 1, "")
 			if err := end(old, counting); err != nil {
 				t.Fatal(err)
 			}
-			askAbout(t, n.joinOld(), counting, 0)(askBegin, 1, "")
+			askAbout(t, n.addOldHost(), counting, 0)(askBegin, 1, "")
 		})
 	}
 }

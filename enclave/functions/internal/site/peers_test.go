@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 )
 
-func cannotOpen(err error) bool {
+func isCannotOpen(err error) bool {
 	p, ok := errors.AsType[*wire.Problem](err)
 	return ok && p.Code == wire.CodeCannotOpen
 }
@@ -22,7 +22,7 @@ func cannotOpen(err error) bool {
 // Only hosts with the runtime's keys can exchange peer messages. A reply cannot be replayed, or come from a different host.
 func TestPeersAreTheRuntime(t *testing.T) {
 	n := newNetwork(t)
-	one, two := n.join(), n.join()
+	one, two := n.addHost(), n.addHost()
 	ask := func(from *peers, to *member) ([]verdict, error) {
 		return from.askQuestions(t.Context(), to, []question{{Do: askUse, Session: two.sessions.Current(), Invocation: wire.NewInvocation()}})
 	}
@@ -44,15 +44,15 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	if _, err := ask(one.peers, &member{id: two.sessions.self, address: one.address}); err == nil || !strings.Contains(err.Error(), "its own address") {
 		t.Errorf("request that reaches the wrong host: %v, want advice to give each host its own address", err)
 	}
-	stranger := newPeers(must(keyring.Open(t.Context(), workloadkeystest.NewPolicy("other").Keys())), n)
-	if _, err := ask(stranger, memberOf(two)); !cannotOpen(err) {
+	otherRuntime := newPeers(must(keyring.Open(t.Context(), workloadkeystest.NewPolicy("other").Keys())), n)
+	if _, err := ask(otherRuntime, memberOf(two)); !isCannotOpen(err) {
 		t.Errorf("request with another policy's keys: %v, want CodeCannotOpen", err)
 	}
 }
 
 // A peer request follows no redirect, which could point it at a server that only hosts can reach.
 func TestPeersFollowNoRedirect(t *testing.T) {
-	s, asked := newNetwork(t).join(), 0
+	s, asked := newNetwork(t).addHost(), 0
 	s.peers.http.Transport = transport(func(r *http.Request) (*http.Response, error) {
 		asked++
 		return &http.Response{StatusCode: http.StatusTemporaryRedirect, Header: http.Header{"Location": {"http://inside/"}}, Body: http.NoBody, Request: r}, nil
@@ -67,13 +67,13 @@ func TestPeersFollowNoRedirect(t *testing.T) {
 func TestPeersAfterARotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		early, late := n.join(), n.join()
+		early, late := n.addHost(), n.addHost()
 		old := late.sessions.keys.Newest()
 		n.cluster.Rotate()
 		if err := early.sessions.keys.Refresh(t.Context()); err != nil || late.sessions.keys.Newest() != old {
 			t.Fatalf("refresh the early host: %v; the late host has version %d, want still %d", err, late.sessions.keys.Newest().Version, old.Version)
 		}
-		if _, err := late.peers.exchangeWithKey(t.Context(), old, memberOf(early), peerRequest{To: early.sessions.self}); !cannotOpen(err) {
+		if _, err := late.peers.exchangeWithKey(t.Context(), old, memberOf(early), peerRequest{To: early.sessions.self}); !isCannotOpen(err) {
 			t.Errorf("request with the old key: %v, want CodeCannotOpen", err)
 		}
 		if _, err := late.peers.askQuestions(t.Context(), memberOf(early), []question{{Do: askSession}}); err != nil {

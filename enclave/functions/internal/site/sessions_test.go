@@ -11,7 +11,7 @@ import (
 // (AskAgain).
 func TestSessionOutlastsBusyClients(t *testing.T) {
 	const callsPerSecond = 50_000
-	s, calls := newNetwork(t).join().sessions, uint64(0)
+	s, calls := newNetwork(t).addHost().sessions, uint64(0)
 	kept := s.Current()
 	call := func() {
 		var id wire.Invocation

@@ -47,7 +47,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func (n *network) join() *Shared {
+func (n *network) addHost() *Shared {
 	source, name := n.cluster.Keys(), fmt.Sprint("host-", len(n.hosts))
 	keys := must(keyring.Open(n.t.Context(), source))
 	files := must(catalog.OpenFiles(catalog.Config{Files: persisttest.NewFiles(), Keys: source, Clock: time.Now, Logger: slog.New(slog.DiscardHandler)}, keys))
@@ -76,13 +76,13 @@ func memberOf(s *Shared) *member { return &member{id: s.sessions.self, address: 
 // A host accepts the session of a peer that has just joined, even right after a failed lookup of another peer.
 func TestNewHostsAreFound(t *testing.T) {
 	n := newNetwork(t)
-	first := n.join()
+	first := n.addHost()
 	for range 2 {
 		gone := NewSessions(first.sessions.keys, SessionCalls)
 		if refused, ours := first.Take(t.Context(), gone.Current(), wire.NewInvocation(), true); refused == nil || !ours {
 			t.Errorf("the session of a host that is gone: %v, %v, want a refusal of a session that is recognised as this runtime's", refused, ours)
 		}
-		if refused, _ := first.Take(t.Context(), n.join().sessions.Current(), wire.NewInvocation(), true); refused != nil {
+		if refused, _ := first.Take(t.Context(), n.addHost().sessions.Current(), wire.NewInvocation(), true); refused != nil {
 			t.Errorf("the session of a new host: %v, want it accepted", refused)
 		}
 	}
@@ -92,7 +92,7 @@ func TestNewHostsAreFound(t *testing.T) {
 func TestLeavingHostGivesTheSessionOfAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		leaving, next := n.join(), n.join()
+		leaving, next := n.addHost(), n.addHost()
 		leaving.anyHost.add(wire.ProjectID{2})
 		leaving.Leave(t.Context())
 		for _, project := range []*wire.ProjectID{nil, {1}, {2}} {
@@ -113,8 +113,8 @@ func TestLostResponseDoesNotReassignProject(t *testing.T) {
 	} {
 		for _, dead := range []bool{false, true} {
 			n := newNetwork(t)
-			n.join()
-			s := n.join()
+			n.addHost()
+			s := n.addHost()
 			id := foreignProject(s)
 			s.peers.http.Transport = transport(func(r *http.Request) (*http.Response, error) {
 				if r.URL.Path == PeersPath && !dead {
@@ -146,8 +146,8 @@ func foreignProject(s *Shared) (id wire.ProjectID) {
 func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
-		n.join()
-		s := n.join()
+		n.addHost()
+		s := n.addHost()
 		id := foreignProject(s)
 		s.peers.http.Transport = transport(func(*http.Request) (*http.Response, error) {
 			return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
@@ -173,8 +173,8 @@ func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 // A caller cannot make another host than the owning one serve a request by closing its side of the connection.
 func TestCancelledRequestStaysWithOwner(t *testing.T) {
 	n := newNetwork(t)
-	n.join()
-	s := n.join()
+	n.addHost()
+	s := n.addHost()
 	id := foreignProject(s)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

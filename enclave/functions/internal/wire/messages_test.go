@@ -143,19 +143,19 @@ func FuzzDecode(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if m, err := Decode[CallMessage](raw); err == nil {
-			same(t, raw, m)
+			checkCanonicalEncoding(t, raw, m)
 		}
 		if m, err := Decode[DeployMessage](raw); err == nil {
-			same(t, raw, m)
+			checkCanonicalEncoding(t, raw, m)
 			_ = VerifyDeployment(&m.Deployment, ProjectID{}, testRuntime, m.Code)
 		}
 		if m, err := Decode[ReplyMessage](raw); err == nil {
-			same(t, raw, m)
+			checkCanonicalEncoding(t, raw, m)
 		}
 	})
 }
 
-func same(t *testing.T, raw []byte, m any) {
+func checkCanonicalEncoding(t *testing.T, raw []byte, m any) {
 	t.Helper()
 	if again, err := Codec.Marshal(m); err != nil || !bytes.Equal(again, raw) {
 		t.Fatalf("a decoded message encodes to different bytes (error: %v)", err)

@@ -79,7 +79,7 @@ func TestSettingsEncoding(t *testing.T) {
 // Encoded settings may have exactly MaxSettings bytes, but not one more.
 func TestSettingsHaveALimit(t *testing.T) {
 	t.Parallel()
-	of := func(size int) ([]byte, error) {
+	encodeWithSize := func(size int) ([]byte, error) {
 		s := Settings{}
 		for left := size - len(`{"schedules":[]}`) + len(","); left > 0; {
 			n := min(left, 2000)
@@ -89,14 +89,14 @@ func TestSettingsHaveALimit(t *testing.T) {
 		}
 		return s.Encode()
 	}
-	raw, err := of(MaxSettings)
+	raw, err := encodeWithSize(MaxSettings)
 	if err != nil || len(raw) != MaxSettings {
 		t.Fatalf("encode the largest settings: %d bytes, %v, want MaxSettings bytes", len(raw), err)
 	}
 	if _, err := ParseSettings(raw); err != nil {
 		t.Errorf("parse the largest settings, of %d bytes: %v", len(raw), err)
 	}
-	if _, err := of(MaxSettings + 1); !errors.Is(err, ErrTooLarge) {
+	if _, err := encodeWithSize(MaxSettings + 1); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("one byte more: %v, want ErrTooLarge", err)
 	}
 }
