@@ -183,7 +183,7 @@ func TestBodiesSayTheirLength(t *testing.T) {
 		}
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: send the request: %v", name, err)
 		}
 		resp.Body.Close()
 		if resp.StatusCode != tc.want {

@@ -436,7 +436,7 @@ func mustCall(t testing.TB, c *Client, function string, list ...string) string {
 	t.Helper()
 	res, err := c.Call(t.Context(), function, args(list...))
 	if err != nil {
-		t.Fatalf("%s%q: %v", function, list, err)
+		t.Fatalf("call %s%q: %v", function, list, err)
 	}
 	return string(res.Value)
 }

@@ -223,7 +223,7 @@ func TestCallRefusedForItsSessionNeverRuns(t *testing.T) {
 				time.Sleep(2 * site.Pulse)
 				next := wire.CallMessage{Session: wire.Session(s.hosts[1].host.currentSession()), Invocation: wire.NewInvocation(), Args: args("count"), Later: true}
 				if err := deliver(1, next); err != nil {
-					t.Errorf("the next session: %v", err)
+					t.Errorf("call in the host's next session: %v", err)
 				}
 			})
 		})

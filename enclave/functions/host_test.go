@@ -118,7 +118,7 @@ func TestConcurrentCallsSerialise(t *testing.T) {
 		wg.Go(func() {
 			for range rounds {
 				if _, err := c.Call(t.Context(), "add", args("n")); err != nil {
-					t.Errorf("caller %d: %v", i, err)
+					t.Errorf("concurrent add by caller %d: %v", i, err)
 				}
 			}
 		})

@@ -49,7 +49,7 @@ func TestHostsLeave(t *testing.T) {
 		callers.Wait()
 		c := s.balancedClient("p", "v1")
 		if got := mustCall(t, c, "get", "count"); int64(len(got)-2) != calls.Load() {
-			t.Errorf("%d calls have added %d", calls.Load(), len(got)-2)
+			t.Errorf("%d calls stored %d additions, want one each", calls.Load(), len(got)-2)
 		}
 	})
 }

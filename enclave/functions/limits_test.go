@@ -101,7 +101,7 @@ func TestMalformedCalls(t *testing.T) {
 		}
 		reply, err := w.host.Call(t.Context(), id, "echo", code, sealed)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: deliver the call: %v", name, err)
 		}
 		if _, err := (replyOpener{opener}).OpenReply(reply); !errors.Is(err, engine.ErrArguments) {
 			t.Errorf("%s: %v, want ErrArguments", name, err)

@@ -227,7 +227,7 @@ func TestRoomInTheTable(t *testing.T) {
 			mustCall(t, c, "delete", fmt.Sprint(i))
 		}
 		if err := fill(); err != nil {
-			t.Errorf("after a deletion: %v", err)
+			t.Errorf("write to project q after p has deleted its data: %v", err)
 		}
 		total := s.readTotals()
 		var bytes int64
@@ -299,7 +299,7 @@ func BenchmarkHundredThousandProjects(t *testing.B) {
 		cold := median(20, func(i int) { mustCall(t, s.client(fmt.Sprint(busy+i), "v1"), "echo") })
 		list := measureDuration(func() {
 			if l, err := s.client("0", "v1").Projects(t.Context(), s.owner); err != nil || len(l.Projects) != deployed {
-				t.Errorf("%d projects of the owner: %v", len(l.Projects), err)
+				t.Errorf("the owner's list has %d projects, %v, want 200", len(l.Projects), err)
 			}
 		})
 		runtime.GC()

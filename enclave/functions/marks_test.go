@@ -88,7 +88,7 @@ func TestSavedStates(t *testing.T) {
 	again := p.newCaller()
 	for _, text := range [][]byte{saved, append([]byte("\ufeff"), saved...), bytes.Replace(saved, []byte("{"), []byte(`{"later":1,`), 1)} {
 		if err := again.ImportState(text); err != nil {
-			t.Fatalf("%s: %v", text, err)
+			t.Fatalf("ImportState(%s): %v", text, err)
 		}
 	}
 	mustCall(t, again, "get", "a")

@@ -282,7 +282,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	build := exec.Command("go", "build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", file, "./engine/testdata/wasm/large")
 	build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
 	if said, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
+		t.Fatalf("build the Go module: %v\n%s", err, said)
 	}
 	module := must(os.ReadFile(file))
 	if len(module) < 7<<20 {

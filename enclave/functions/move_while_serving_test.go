@@ -118,7 +118,7 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 		}
 		all.Go(func() {
 			if _, err := c.OwnerLog(t.Context(), s.owner, "p", 0); err != nil {
-				t.Errorf("an order: %v", err)
+				t.Errorf("read the owner's log during the migration: %v", err)
 			}
 		})
 		synctest.Wait()

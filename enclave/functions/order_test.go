@@ -80,7 +80,7 @@ func TestListAndDelete(t *testing.T) {
 	}
 	w.deploy("b", "v1", 1) // a new, empty project
 	if got := mustCall(t, w.client("b", "v1"), "get", "k"); got != "null" {
-		t.Errorf("the data came back: %s", got)
+		t.Errorf("value after deleting and redeploying = %s, want null", got)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestSealedProjectsStaySealed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := mustCall(t, c, "list", ""); got != "[]" {
-		t.Errorf("the data came back: %s", got)
+		t.Errorf("keys after deleting and redeploying = %s, want none", got)
 	}
 }
 
@@ -242,7 +242,7 @@ func TestDeletionIsFinished(t *testing.T) {
 		w.restart()
 		_, err := w.client("p", "v1").DeployWith(t.Context(), w.owner, "p", []byte("v1"), 2, Settings{Data: DataSealed})
 		if err != nil {
-			t.Fatalf("step %d: %v", step, err)
+			t.Fatalf("deploy after a crash at step %d: %v", step, err)
 		}
 		// The data may remain only if the crash came before the deletion's first commit.
 		got := mustCall(t, w.client("p", "v1"), "get", "k")

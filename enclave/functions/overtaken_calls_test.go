@@ -195,7 +195,7 @@ func TestNewerDataBeforeRequests(t *testing.T) {
 			}
 			if puts == "a" {
 				if got := mustCall(t, other, "get", "a"); got != "null" {
-					t.Errorf("a deleted key has %s", got)
+					t.Errorf("value of the deleted key = %s, want null", got)
 				}
 				continue
 			}

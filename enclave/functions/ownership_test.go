@@ -47,7 +47,7 @@ func TestFetchAndKVBehaveTheSameOnSixteenHosts(t *testing.T) {
 				callers.Go(func() {
 					for n := range 5 {
 						if _, err := c.Call(t.Context(), "pay", args(fmt.Sprint(i, "-", n))); err != nil {
-							t.Errorf("%d hosts: %v", hosts, err)
+							t.Errorf("call pay with %d hosts: %v", hosts, err)
 						}
 					}
 				})

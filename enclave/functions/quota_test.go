@@ -418,7 +418,7 @@ func TestStrangersStayWithinTheBudget(t *testing.T) {
 			t.Fatalf("call of owner %d = %s, want the array's length", i, got)
 		}
 		if used := budget.Used(); used > limit {
-			t.Fatalf("%d bytes of %d are in use", used, limit)
+			t.Fatalf("%d bytes are in use, want at most the budget of %d", used, limit)
 		}
 	}
 	grown := liveHeap() - before

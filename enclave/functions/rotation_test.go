@@ -235,7 +235,7 @@ func TestProjectWithoutDataKeepsItsKeyOnNewHosts(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := r.policy.Retire(); err != nil {
-			t.Errorf("after the deletion: %v", err)
+			t.Errorf("Retire after the project was deleted: %v", err)
 		}
 	})
 }
@@ -537,7 +537,7 @@ func TestHandoverOfATable(t *testing.T) {
 			stopped = left > 0 || err != nil
 			e.cfg.Files = e.currentFiles().Clone()
 			if left, err := run(table); left > 0 || err != nil {
-				t.Fatalf("after a stop at %d: %d left, %v", stop, left, err)
+				t.Fatalf("resume the handover after a stop at %d: %d left, %v, want none left", stop, left, err)
 			}
 			e.restartAs(e.currentFiles(), e.policy)
 			got := ""

@@ -120,7 +120,7 @@ func TestHostsChangeTheSameData(t *testing.T) {
 	}
 	all.Wait()
 	if got := mustCall(t, s.balancedClient("p", "v1"), "get", "count"); len(got) != clients*calls+2 {
-		t.Errorf("%d calls have added %d", clients*calls, len(got)-2)
+		t.Errorf("%d calls stored %d additions, want one each", clients*calls, len(got)-2)
 	}
 }
 
@@ -184,7 +184,7 @@ func TestAsynchronousCallsOnSeveralHosts(t *testing.T) {
 			}
 			synctest.Wait()
 			if _, err := c.Result(t.Context(), id); err != nil {
-				t.Errorf("the result: %v", err)
+				t.Errorf("Result of a finished call: %v", err)
 			}
 		}
 		id, err := c.Start(t.Context(), "wait", args())

@@ -179,7 +179,7 @@ func (w *testHost) callAt(project, code, function string, list ...string) string
 	}
 	res, err := opener.OpenReply(reply)
 	if err != nil {
-		w.t.Fatalf("%s%q: %v", function, list, err)
+		w.t.Fatalf("call %s%q on one host: %v", function, list, err)
 	}
 	return string(res.Value)
 }

@@ -44,7 +44,7 @@ func TestEveryHostServesAProjectWithoutData(t *testing.T) {
 	hosts := &balancer{hosts: []*testHost{w, w.startOtherHost(files), w.startOtherHost(persisttest.NewFiles())}}
 	for i, host := range hosts.hosts {
 		if _, err := host.deployWithoutData("v1", 1); err != nil {
-			t.Fatalf("host %d: %v", i, err)
+			t.Fatalf("deploy on host %d: %v", i, err)
 		}
 	}
 	c := w.client("p", "v1")

@@ -51,7 +51,7 @@ func TestFetch(t *testing.T) {
 	} {
 		r, err := c.Fetch(t.Context(), &test.r)
 		if err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: fetch: %v", name, err)
 			continue
 		}
 		raw, err := io.ReadAll(r.Body)
@@ -213,11 +213,11 @@ func TestUnreadBodies(t *testing.T) {
 	_, err := c.Fetch(given, large)
 	expectFetchError(t, err, "waited too long")
 	if _, err := fetchBody(t, c.project.Call(), "https://a.example"); err != nil {
-		t.Errorf("another call: %v", err)
+		t.Errorf("fetch in another call of the project: %v", err)
 	}
 	held[0].Body.Close()
 	if _, err := fetchBody(t, c, "https://a.example"); err != nil {
-		t.Errorf("after one was closed: %v", err)
+		t.Errorf("fetch after one large body was closed: %v", err)
 	}
 	if n, err := io.Copy(io.Discard, held[1].Body); err != nil || n != 4*readAheadBytes+1 {
 		t.Errorf("read a large body late: %d bytes, %v, want all of it", n, err)
