@@ -30,7 +30,8 @@ func TestRehearsal(t *testing.T) {
 	first := maps.Clone(r.machines)
 
 	// A pending change of the VPC must not postpone the module's check.
-	r.runAside(`aws ec2 create-tags --tags Key=Owner,Value=alice --resources "$(grep -om 1 'vpc-[0-9a-f]\{8,\}' deploy/aws/terraform.tfstate)"`)
+	vpc := regexp.MustCompile(`vpc-[0-9a-f]{8,}`).FindString(readFile(t, r.home+"/claviger/deploy/aws/terraform.tfstate"))
+	r.runAside("aws ec2 create-tags --tags Key=Owner,Value=alice --resources " + vpc)
 	r.expectHarmlessFailure("a forgotten variable", `tofu -chdir=deploy/aws apply -var 'operators=["203.0.113.7/32"]'`, "would delete the data disk")
 	r.expectHarmlessFailure("a hook without saved settings", replaceNodeA, "No value for required variable")
 	readNote := r.lines[indexOfLine(t, r.lines, "curl ")]
