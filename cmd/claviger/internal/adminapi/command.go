@@ -36,7 +36,7 @@ func Command(s *cli.Streams) *cobra.Command {
 		Long: `Accepts plain HTTP requests on this machine, attests the cluster, and signs with your key. Each change is first a plan, which shows
 who loses access. The server signs it only when a caller approves its hash. Each approver runs their own server.
 
-Each request needs the header 'Authorization: Bearer' with the content of the token file, which is new after each start. Whoever has the
+Each request needs the header 'Authorization: Bearer' with the content of the token file, which is new after each start. A caller with the
 token can sign as you, but cannot change a policy's approvers or writers. Browsers are refused.
 
 GET /v1/openapi.json describes the routes. --timeout limits each exchange with the cluster. See docs/how-to/automate.md.`,

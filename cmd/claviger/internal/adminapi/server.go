@@ -138,7 +138,7 @@ func (srv *server) serveRoute(w http.ResponseWriter, r *http.Request, rt route) 
 		p := problemOf(err)
 		result, outcome = p, p.Code
 	}
-	// These warnings are about the journal, which whoever runs the server must repair.
+	// These warnings are about the journal, which the server's operator must repair.
 	for _, warning := range req.notices.warnings() {
 		srv.log.Warn(warning)
 		result.addWarnings(warning)
