@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # The part of deploy/image/build that builds a guest from a user's folder. docs/reference/guest.md describes the folder.
-declare -A settings
+declare -gA settings
 settings_table=$(realpath "${BASH_SOURCE[0]%/*}/settings")
 
 # read_settings reads image.conf. The values of a repeated setting become separate lines.
