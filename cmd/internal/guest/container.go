@@ -22,7 +22,7 @@ func ContainerCommand(s *cli.Streams) *cobra.Command {
 		}
 	}
 	cmd := &cobra.Command{
-		Use: "container SERVICE", Short: "Run a container of this guest's image",
+		Use: "container [SERVICE]", Short: "Run a container of this guest's image",
 		Long:    "Runs a service of the Compose file from which 'claviger guest' built this image. The unit container-SERVICE.service calls this command.",
 		Example: "  claviger container web",
 		Hidden:  true,
