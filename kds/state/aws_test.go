@@ -80,7 +80,8 @@ func TestAWSStaysOnWhileNodesNeedIt(t *testing.T) {
 	operate(t, m, &api.RemoveSlot{Slot: "b"})
 	rejected(t, "with a line in the policy", m, signed(statement(t, m, disallow)), ErrStatement)
 	operate(t, m, &api.NodePolicyChange{Parent: 3, Constraints: []string{"C:aa"}})
-	if operate(t, m, disallow); m.AllowsAWS() {
+	operate(t, m, disallow)
+	if m.AllowsAWS() {
 		t.Error("AWS is still on")
 	}
 }
@@ -102,7 +103,8 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
 	for _, on := range []bool{false, true} {
 		m := run(t, genesis(t), put(1), admit())
-		if operate(t, m, &api.AWSSwitch{Allow: on}); on {
+		operate(t, m, &api.AWSSwitch{Allow: on})
+		if on {
 			accept(t, m, awsDocument(5000))
 			accept(t, m, instance("b", 2))
 		}

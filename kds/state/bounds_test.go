@@ -197,7 +197,7 @@ func TestEntryBounds(t *testing.T) {
 		"recovery, no approvals":    {opening(func(e *Recover) { e.Approvals = nil }), false},
 	}) {
 		raw, err := Encode(c.e)
-		if (err == nil) != c.ok || err != nil && !errors.Is(err, ErrEntry) {
+		if (err == nil) != c.ok || (err != nil && !errors.Is(err, ErrEntry)) {
 			t.Errorf("%s: %v, want accepted %t", name, err, c.ok)
 		}
 		if c.ok {

@@ -152,8 +152,20 @@ func TestPolicyLife(t *testing.T) {
 	}
 	accept(t, m, by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, carol))
 	p = theirs(t, m)
-	if p.Counter != 3 || p.Retired != 2 || p.Accepted != 5 || len(p.Past) != 4 || p.InForce.Number != 2 {
-		t.Errorf("after two rotations and one retirement: %+v", p)
+	if p.Counter != 3 {
+		t.Errorf("key counter after two rotations = %d, want 3", p.Counter)
+	}
+	if p.Retired != 2 {
+		t.Errorf("retired counter = %d, want 2", p.Retired)
+	}
+	if p.Accepted != 5 {
+		t.Errorf("%d accepted statements, want 5", p.Accepted)
+	}
+	if len(p.Past) != 4 {
+		t.Errorf("%d statements in the history, want 4", len(p.Past))
+	}
+	if p.InForce.Number != 2 {
+		t.Errorf("statement %d is in force, want 2", p.InForce.Number)
 	}
 	fresh := New()
 	if err := fresh.Restore(bytes.NewReader(snap(t, m))); err != nil {

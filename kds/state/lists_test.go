@@ -135,7 +135,8 @@ func TestListsAreBounded(t *testing.T) {
 	}
 	crowded := &Machine{knownLevel: m.knownLevel, data: m.data}
 	crowded.data.registers.live.count = MaxRegisters + 1
-	if accept(t, crowded, put(1)); len(crowded.data.partialLists) != 1 || crowded.data.partialLists[0].Hash != full[maxLists-1].Hash {
+	accept(t, crowded, put(1))
+	if len(crowded.data.partialLists) != 1 || crowded.data.partialLists[0].Hash != full[maxLists-1].Hash {
 		t.Errorf("%d lists are kept where registers need the room", len(crowded.data.partialLists))
 	}
 	for name, e := range map[string]*StatesPart{

@@ -33,8 +33,9 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 		for size := 1; size <= len(leaves); size++ {
 			for index := range size {
 				proof, ok := m.Prove(uint64(index), uint64(size))
-				if !ok && (first == 0 || first < 58 && index >= 64 || index >= 128) {
-					t.Fatalf("from %d: leaf %d of %d: %t", first, index, size, ok)
+				peakInTail := first == 0 || (first < 58 && index >= 64) || index >= 128
+				if !ok && peakInTail {
+					t.Fatalf("tail from %d: no proof of leaf %d of %d, want one", first, index, size)
 				}
 				if !ok {
 					continue
@@ -67,7 +68,8 @@ func TestProveRefusesLeavesOlderThanTheTail(t *testing.T) {
 	for i := range 3 * maxTail {
 		before := m.data.log
 		m.data.log, _ = before.appendAndProve([32]byte{byte(i), byte(i >> 8), byte(i >> 16), 1})
-		if m.updateTail(before, nil); len(m.tail.leaves) > 2*maxTail {
+		m.updateTail(before, nil)
+		if len(m.tail.leaves) > 2*maxTail {
 			t.Fatalf("%d leaves are kept of %d", len(m.tail.leaves), i)
 		}
 	}

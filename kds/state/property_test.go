@@ -181,7 +181,7 @@ func TestPropertyDeterministic(t *testing.T) {
 			before := one.View()
 			a, b := one.Apply(uint64(i+1), raw), two.Apply(uint64(i+1), raw)
 			if fmt.Sprintf("%T %v", a, a) != fmt.Sprintf("%T %v", b, b) {
-				rt.Fatalf("entry %d: %v and %v", i, a, b)
+				rt.Fatalf("entry %d: the machines returned %v and %v, want equal results", i, a, b)
 			}
 			after := one.View()
 			if after.TimeFloor.Before(before.TimeFloor) || after.Log.Size < before.Log.Size {

@@ -110,11 +110,44 @@ func TestRecovery(t *testing.T) {
 			t.Fatal(err)
 		}
 		log, _ := source.data.log.appendAndProve(leaf)
-		if v.Epoch != 2 || v.Generation != 2 || v.Ended || v.Recovering || v.Log != (Head{old.Log.Size + 1, log.root()}) ||
-			v.Sequence != old.Sequence || v.NodePolicy != 2 || !slices.Equal(v.NodePolicyText, old.NodePolicyText) ||
-			len(v.Members) != 2 || len(v.Tickets) != 0 || !slices.Equal(v.Removed, old.Removed) || !v.TimeFloor.Equal(old.TimeFloor) ||
-			string(v.RecoveryKey) != "public half" || v.Members[0].Admitted != 0 {
-			t.Fatalf("after the recovery: %+v", v)
+		if v.Epoch != 2 {
+			t.Fatalf("recovered epoch = %d, want 2", v.Epoch)
+		}
+		if v.Generation != 2 {
+			t.Fatalf("recovered generation = %d, want 2", v.Generation)
+		}
+		if v.Ended || v.Recovering {
+			t.Fatalf("ended = %t, recovering = %t, want a running epoch", v.Ended, v.Recovering)
+		}
+		if v.Log != (Head{old.Log.Size + 1, log.root()}) {
+			t.Fatalf("recovered log = %+v, want the old log and the new epoch's leaf", v.Log)
+		}
+		if v.Sequence != old.Sequence {
+			t.Fatalf("recovered sequence = %d, want %d", v.Sequence, old.Sequence)
+		}
+		if v.NodePolicy != 2 {
+			t.Fatalf("recovered node policy version = %d, want 2", v.NodePolicy)
+		}
+		if !slices.Equal(v.NodePolicyText, old.NodePolicyText) {
+			t.Fatalf("recovered node policy = %q, want %q", v.NodePolicyText, old.NodePolicyText)
+		}
+		if len(v.Members) != 2 {
+			t.Fatalf("%d recovered members, want 2", len(v.Members))
+		}
+		if len(v.Tickets) != 0 {
+			t.Fatalf("%d tickets after the recovery, want none", len(v.Tickets))
+		}
+		if !slices.Equal(v.Removed, old.Removed) {
+			t.Fatalf("removed boots = %x, want %x", v.Removed, old.Removed)
+		}
+		if !v.TimeFloor.Equal(old.TimeFloor) {
+			t.Fatalf("recovered time floor = %v, want %v", v.TimeFloor, old.TimeFloor)
+		}
+		if string(v.RecoveryKey) != "public half" {
+			t.Fatalf("recovery key = %q, want that of the old epoch", string(v.RecoveryKey))
+		}
+		if v.Members[0].Admitted != 0 {
+			t.Fatalf("admission index of an old member = %d, want 0", v.Members[0].Admitted)
 		}
 		raw, err := api.NewAdmin(v.ClusterID, 1, v.Sequence+1, &api.Stop{})
 		if err != nil {

@@ -203,7 +203,7 @@ func TestStepsLeaveSnapshotsAlone(t *testing.T) {
 	}
 	for i, w := range taken {
 		var got bytes.Buffer
-		if _, err := w.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want[i]) || i > 0 && bytes.Equal(want[i], want[i-1]) {
+		if _, err := w.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want[i]) || (i > 0 && bytes.Equal(want[i], want[i-1])) {
 			t.Errorf("snapshot %d has changed since it was taken: %v", i, err)
 		}
 	}
@@ -279,8 +279,13 @@ func TestRegistersAfterALoss(t *testing.T) {
 		}
 	}
 	r := makes(t, lost, basis(lost), step(StepProve, id, "db", 4, 4), step(StepSwap, id, "db", 5, 5), step(StepProve, id, "db", 9, 9), step(StepProve, id, "later", 7, 7))
-	if r[0].Err != nil || r[1].Err != nil || r[2].Err != nil || r[2].Register.Version != 5 || r[3].Err != nil {
-		t.Errorf("a newer receipt: %+v", r)
+	for i, result := range r {
+		if result.Err != nil {
+			t.Errorf("step %d with newer receipts: %v, want no error", i, result.Err)
+		}
+	}
+	if r[2].Register.Version != 5 {
+		t.Errorf("version after a proof for a confirmed register = %d, want it to stay 5", r[2].Register.Version)
 	}
 	// What was said before the loss is older than what the new epoch says, whatever its version.
 	again := after(t, lost, api.AcceptEntriesSentence)

@@ -88,7 +88,7 @@ func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 		}
 		out, ok := many.Apply(start+uint64(len(list)), encode(t, together(t, list...))).(ReleasedTogether)
 		if !ok || len(out.Results) != len(list) {
-			rt.Fatalf("%+v", out)
+			rt.Fatalf("apply the batch: %+v, want %d results", out, len(list))
 		}
 		if !bytes.Equal(snap(t, alone), snap(t, many.Machine)) {
 			rt.Fatal("the states differ")
@@ -114,10 +114,10 @@ func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 				checkProof(rt, proofs(r.Index), out.Head, r.Index, leafOf(list[i]))
 				again, ok := many.Prove(r.Index, out.Size)
 				if !ok || !slices.Equal(again, proofs(r.Index)) {
-					rt.Fatalf("the machine proves release %d by %x", i, again)
+					rt.Fatalf("the machine proves release %d by %x, want the same proof as the batch's", i, again)
 				}
 			default:
-				rt.Fatalf("%v", want)
+				rt.Fatalf("single release = %v, want Released or Rejected", want)
 			}
 		}
 	})

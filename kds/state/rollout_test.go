@@ -58,8 +58,20 @@ func TestRollout(t *testing.T) {
 			t.Fatal(err)
 		}
 		p, err := api.ParseNodePolicy(manifest, v.ClusterID, v.NodePolicySigned)
-		if err != nil || p.Version != 3 || !slices.Equal(p.Constraints, newBuild) || v.NextNodePolicy != nil || v.Sequence != sequence+1 {
-			t.Errorf("proved %+v, %v; next %q, sequence %d", p, err, v.NextNodePolicy, v.Sequence)
+		if err != nil {
+			t.Fatalf("verify the signed node policy: %v", err)
+		}
+		if p.Version != 3 {
+			t.Errorf("node policy version = %d, want 3", p.Version)
+		}
+		if !slices.Equal(p.Constraints, newBuild) {
+			t.Errorf("node policy = %q, want %q", p.Constraints, newBuild)
+		}
+		if v.NextNodePolicy != nil {
+			t.Errorf("pending policy after the rollout = %q, want none", v.NextNodePolicy)
+		}
+		if v.Sequence != sequence+1 {
+			t.Errorf("sequence after the rollout = %d, want %d", v.Sequence, sequence+1)
 		}
 	}
 }

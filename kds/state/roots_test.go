@@ -125,7 +125,7 @@ func TestLostEntriesNeedTheirLevel(t *testing.T) {
 	for _, level := range []uint64{LevelRoots - 1, LevelRoots} {
 		p := recovery(t, run(t, low, put(1), admit()))
 		p.level, p.statement.Accept = level, api.AcceptSentence(false, true)
-		if err, bad := p.open(New(), MaxPart).(error); bad != (level < LevelRoots) || bad && !errors.Is(err, ErrRecovery) {
+		if err, bad := p.open(New(), MaxPart).(error); bad != (level < LevelRoots) || (bad && !errors.Is(err, ErrRecovery)) {
 			t.Errorf("at level %d: %v", level, err)
 		}
 	}

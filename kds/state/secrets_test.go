@@ -47,8 +47,24 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 	for accepted, confirmed := range map[string]bool{"": true, api.AcceptSentence(false, true): false} {
 		next := restored(t, after(t, again, accepted))
 		got, ok := next.Secret(id, "db")
-		if a := next.Authority("a"); ok != confirmed || got.Generation != 1 || !bytes.Equal(got.Ciphertext, want.Ciphertext) || !a.Agreed.IsZero() || a.Oldest != 1 || a.Lead != 100*time.Hour {
-			t.Errorf("after a recovery with %q: %+v, confirmed %t, %+v", accepted, got, ok, a)
+		a := next.Authority("a")
+		if ok != confirmed {
+			t.Errorf("secret confirmed = %t after a recovery with %q, want %t", ok, accepted, confirmed)
+		}
+		if got.Generation != 1 {
+			t.Errorf("generation of the recovered secret = %d, want 1", got.Generation)
+		}
+		if !bytes.Equal(got.Ciphertext, want.Ciphertext) {
+			t.Errorf("recovered ciphertext = %x, want %x", got.Ciphertext, want.Ciphertext)
+		}
+		if !a.Agreed.IsZero() {
+			t.Errorf("agreed time after a recovery = %v, want none", a.Agreed)
+		}
+		if a.Oldest != 1 {
+			t.Errorf("oldest CA after a recovery = %d, want 1", a.Oldest)
+		}
+		if a.Lead != 100*time.Hour {
+			t.Errorf("clock lead after a recovery = %v, want 100 hours", a.Lead)
 		}
 	}
 	for name, spoil := range map[string]func(*data, *Secret){
@@ -103,7 +119,8 @@ func TestAgreedTimeIsThatOfAMajority(t *testing.T) {
 		slot       string
 		time, want int64
 	}{{"a", 900, 0}, {"b", 800, 0}, {"c", 100, 100}, {"d", 700, 700}, {"d", 50, 100}} {
-		if accept(t, m, &TellClock{Slot: step.slot, Time: step.time}); m.data.agreedTime() != step.want {
+		accept(t, m, &TellClock{Slot: step.slot, Time: step.time})
+		if m.data.agreedTime() != step.want {
 			t.Errorf("after %+v: %d", step, m.data.agreedTime())
 		}
 	}
@@ -172,7 +189,8 @@ func TestSecretRowsStaySorted(t *testing.T) {
 			t.Fatalf("step %d: %s is %v", i, s.Name, got)
 		}
 		rows.put(s)
-		if want[key] = s; i == 100 {
+		want[key] = s
+		if i == 100 {
 			frozen = rows
 		}
 	}

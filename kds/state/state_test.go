@@ -112,8 +112,21 @@ func TestResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if v := m.View(); v.ClusterID != id || v.Epoch != 1 || v.NodePolicy != 1 || v.Log.Size != 1 || !v.TimeFloor.IsZero() {
-		t.Errorf("after genesis: %+v", v)
+	initial := m.View()
+	if initial.ClusterID != id {
+		t.Errorf("cluster id after genesis = %s, want %s", initial.ClusterID, id)
+	}
+	if initial.Epoch != 1 {
+		t.Errorf("epoch after genesis = %d, want 1", initial.Epoch)
+	}
+	if initial.NodePolicy != 1 {
+		t.Errorf("node policy version after genesis = %d, want 1", initial.NodePolicy)
+	}
+	if initial.Log.Size != 1 {
+		t.Errorf("log size after genesis = %d, want 1", initial.Log.Size)
+	}
+	if !initial.TimeFloor.IsZero() {
+		t.Errorf("time floor after genesis = %v, want none", initial.TimeFloor)
 	}
 	if got := next(t, m, put(1)); got != (Put{1}) {
 		t.Errorf("put: %v", got)
@@ -326,7 +339,7 @@ func TestStateIsBounded(t *testing.T) {
 	for i := range MaxCollateralSets + 1 {
 		e := put(1)
 		e.Key.FMSPC[4], e.Key.FMSPC[5] = byte(i>>8), byte(i) // the first is the key of admit
-		if err := apply(e); (err != nil) != (i == MaxCollateralSets) || err != nil && !errors.Is(err, ErrFull) {
+		if err := apply(e); (err != nil) != (i == MaxCollateralSets) || (err != nil && !errors.Is(err, ErrFull)) {
 			t.Fatalf("set %d: %v", i, err)
 		}
 	}
@@ -337,7 +350,7 @@ func TestStateIsBounded(t *testing.T) {
 			operate(t, m, &api.Ticket{Slot: e.Slot, ServerID: e.ServerID, PlatformID: e.PlatformID})
 			index++
 		}
-		if err := apply(e); (err != nil) != (i == maxSlots) || err != nil && !errors.Is(err, ErrFull) {
+		if err := apply(e); (err != nil) != (i == maxSlots) || (err != nil && !errors.Is(err, ErrFull)) {
 			t.Fatalf("slot %d: %v", i, err)
 		}
 	}

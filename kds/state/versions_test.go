@@ -59,8 +59,15 @@ func TestDisableAndEnable(t *testing.T) {
 		{govern.RetireKeys, 3, 0, ""},
 	} {
 		err, _ := next(t, m, counting(t, m, step.kind, step.counter, 0)).(error)
-		if m = fromItsSnapshot(t, m); (err == nil) != (step.refusal == "") || err != nil && !strings.Contains(err.Error(), step.refusal) || theirs(t, m).Disabled() != step.disabled {
-			t.Fatalf("%+v: %v, and %d is disabled", step, err, theirs(t, m).Disabled())
+		m = fromItsSnapshot(t, m)
+		if (err == nil) != (step.refusal == "") {
+			t.Fatalf("%+v: got error %v, want one only if the step names a refusal", step, err)
+		}
+		if err != nil && !strings.Contains(err.Error(), step.refusal) {
+			t.Fatalf("%+v: refused with %v, want %q", step, err, step.refusal)
+		}
+		if got := theirs(t, m).Disabled(); got != step.disabled {
+			t.Fatalf("%+v: disabled counter = %d, want %d", step, got, step.disabled)
 		}
 	}
 }
@@ -77,14 +84,27 @@ func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 	accept(t, m, refusal)
 	accept(t, m, &OfferKeys{Basis: b, Name: "old", Hold: Hold{Generation: 1, Counter: 2, Wrapped: []byte("keys")}, Hashes: "hash ", By: who})
 	for seconds, news := range map[int64]bool{refusalIntervalSeconds - 1: false, refusalIntervalSeconds: true} {
-		if refusal.By.Time = who.Time + seconds; m.IsNews(refusal) != news {
+		refusal.By.Time = who.Time + seconds
+		if m.IsNews(refusal) != news {
 			t.Errorf("the same refusal after %d s: news is not %t", seconds, news)
 		}
 	}
 	m = after(t, fromItsSnapshot(t, m), "")
 	needs := m.Needs(theirs(t, m))
-	if len(needs) != 2 || needs[0].Holder.Kind != api.HolderAsked || needs[0].By.Platform != who.Platform || needs[1].Offer.IsZero() || theirs(t, m).Disabled() != 1 {
-		t.Errorf("after a recovery: %+v", needs)
+	if len(needs) != 2 {
+		t.Fatalf("%d needs after a recovery, want the refusal and the offer", len(needs))
+	}
+	if needs[0].Holder.Kind != api.HolderAsked {
+		t.Errorf("holder kind of the refusal = %v, want %v", needs[0].Holder.Kind, api.HolderAsked)
+	}
+	if needs[0].By.Platform != who.Platform {
+		t.Errorf("platform of the refusal = %x, want %x", needs[0].By.Platform, who.Platform)
+	}
+	if needs[1].Offer.IsZero() {
+		t.Error("the recovery lost the offer")
+	}
+	if theirs(t, m).Disabled() != 1 {
+		t.Errorf("disabled counter after a recovery = %d, want 1", theirs(t, m).Disabled())
 	}
 }
 
