@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// holding reads a register that must be confirmed.
+// holding checks that a rollback register is confirmed, and has the given version and digest.
 func holding(t *testing.T, m *Machine, binding [32]byte, name string, governed bool, version uint64, digest byte) {
 	t.Helper()
 	want := Register{Version: version, Digest: [32]byte{digest}, Epoch: m.View().Epoch, Confirmed: true}
@@ -19,7 +19,8 @@ func holding(t *testing.T, m *Machine, binding [32]byte, name string, governed b
 	}
 }
 
-// Operators let a register take the state of a backup. Their word counts for this register, in place of this version, once.
+// The operators can set a rollback register to the state of a backup. Their statement applies once, to one register at one
+// version.
 func TestOperatorsAcceptAState(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -61,7 +62,7 @@ func TestOperatorsAcceptAState(t *testing.T) {
 	holding(t, m, two, "db", false, 5, 5)
 	m = restored(t, m)
 	if r := makes(t, m, basis(m), step(StepSwap, one, "db", 6, 6), step(StepSwap, one, "db", 7, 7)); !errors.Is(r[0].Err, ErrRegister) || r[1].Err != nil {
-		t.Errorf("who went on from version 5: %v; who went on from the backup: %v", r[0].Err, r[1].Err)
+		t.Errorf("swap from version 5: %v, want ErrRegister; swap from the backup: %v, want no error", r[0].Err, r[1].Err)
 	}
 	rejected(t, "the same statement again", m, accepted, ErrSequence)
 	rejected(t, "the same words again", m, signed(statement(t, m, word(same))), ErrRegister)
@@ -77,12 +78,12 @@ func TestOperatorsAcceptAState(t *testing.T) {
 		"the end of all versions":       func(w *api.RegistersConfirmation) { w.Version = math.MaxUint64 },
 	} {
 		if err := word(change).Check(); !errors.Is(err, api.ErrAdmin) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want api.ErrAdmin", name, err)
 		}
 	}
 }
 
-// What the cluster signed before people accepted a state proves nothing after a loss, when the register has to be confirmed.
+// After a recovery with data loss, a receipt from before an accepted backup cannot confirm the rollback register.
 func TestAcceptedStateAfterALoss(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -95,7 +96,7 @@ func TestAcceptedStateAfterALoss(t *testing.T) {
 	accept(t, m, old)
 	m = after(t, m, api.AcceptEntriesSentence)
 	if r := makes(t, m, basis(m), step(StepProve, id, "db", 5, 5)); !errors.Is(r[0].Err, ErrUnconfirmed) {
-		t.Errorf("a receipt of what was given up: %v", r[0].Err)
+		t.Errorf("proof with a receipt of the abandoned state: %v, want ErrUnconfirmed", r[0].Err)
 	}
 	rejected(t, "a statement of before the loss", m, old, ErrEpoch)
 	word.Accept, word.Version = api.ID{3}, 6
@@ -103,7 +104,8 @@ func TestAcceptedStateAfterALoss(t *testing.T) {
 	holding(t, m, id, "db", false, 7, 3)
 }
 
-// Approvers do the same for their policy. Their statement stays true as long as the policy does not change, and counts once all the same.
+// Approvers can set a rollback register of their policy to the state of a backup. The statement does not advance the policy, but
+// still takes effect only once.
 func TestApproversAcceptAState(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -129,12 +131,12 @@ func TestApproversAcceptAState(t *testing.T) {
 	}
 	rejected(t, "a stranger", m, by(t, word, mallory), ErrApprover)
 	if got := accept(t, m, by(t, word, alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
-		t.Errorf("one of two approvers: %+v", got)
+		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	holding(t, m, id, "db", true, 5, 5)
-	for range 2 { // the second time nobody got an answer
+	for range 2 { // the second round is a retry after a lost response
 		if got := accept(t, m, by(t, word, bob)); got != (Governed{Policy: p.ID, Done: true}) {
-			t.Errorf("both approvers: %+v", got)
+			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 		}
 		holding(t, m, id, "db", true, 6, 2)
 	}
@@ -143,6 +145,6 @@ func TestApproversAcceptAState(t *testing.T) {
 	holding(t, m, id, "db", true, 7, 7)
 	holding(t, m, id, "log", true, 5, 5)
 	if now := theirs(t, m); now.Last != p.Last || now.Accepted != p.Accepted || len(now.Open) != 0 {
-		t.Errorf("the policy has moved: %+v", now)
+		t.Errorf("policy after the confirmation = %+v, want it unchanged", now)
 	}
 }

@@ -11,8 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A boot that was superseded asks again for its slot: never again, however
-// many boots came after it, and the present one stays.
+// A superseded boot never gets its slot back, however many boots followed it, and also not after a snapshot.
 func TestSupersededBootCannotReturn(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -26,7 +25,7 @@ func TestSupersededBootCannotReturn(t *testing.T) {
 		back := admit() // the very first boot
 		back.Incarnation = e.Incarnation + 1
 		if err, _ := apply(back).(error); !errors.Is(err, ErrSuperseded) {
-			t.Fatalf("after %d newer boots: %v", i+1, err)
+			t.Fatalf("after %d newer boots: %v, want ErrSuperseded", i+1, err)
 		}
 		if got := m.View().Members[0]; got.ServerID != e.ServerID || got.Incarnation != e.Incarnation {
 			t.Fatalf("the slot's holder changed: %+v", got)
@@ -39,12 +38,11 @@ func TestSupersededBootCannotReturn(t *testing.T) {
 	back := admit()
 	back.Incarnation = m.View().Members[0].Incarnation + 1
 	if err, _ := restored.Apply(m.View().Applied+1, encode(t, back)).(error); !errors.Is(err, ErrSuperseded) {
-		t.Fatalf("after a snapshot: %v", err)
+		t.Fatalf("after a snapshot: %v, want ErrSuperseded", err)
 	}
 }
 
-// The list of former boots is bounded, and a state at the bound is one that
-// restores.
+// The list of a slot's former boots is bounded, and a snapshot with a full list can be restored.
 func TestFormerBootsAreBounded(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -56,27 +54,27 @@ func TestFormerBootsAreBounded(t *testing.T) {
 		}
 	}
 	if got := len(m.View().Members[0].Former); got != MaxFormer {
-		t.Errorf("%d former boots are kept", got)
+		t.Errorf("%d former boots are kept, want %v", got, MaxFormer)
 	}
 	if err := New().Restore(bytes.NewReader(snap(t, m))); err != nil {
 		t.Error(err)
 	}
 }
 
-// The holder of a slot is admitted again after an interruption: the same
-// member, and a decision by collateral of today.
+// After an interrupted admission, the same boot can be admitted again. That needs current collateral, and leaves the member
+// unchanged.
 func TestReadmittingTheCurrentBootChangesNothing(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit(), put(2))
 	before := m.View().Members
 	e := admit()
 	if err, _ := next(t, m, e).(error); !errors.Is(err, ErrCollateral) {
-		t.Fatalf("by collateral that is over: %v", err)
+		t.Fatalf("admission with outdated collateral: %v, want ErrCollateral", err)
 	}
 	e.CollateralVersion = 2
 	got, ok := next(t, m, e).(Admitted)
 	if !ok || !reflect.DeepEqual(got.Member, before[0]) || !reflect.DeepEqual(m.View().Members, before) {
-		t.Fatalf("%+v", got)
+		t.Fatalf("repeated admission = %+v, want the members unchanged: %+v", got, before)
 	}
 }
 
@@ -89,7 +87,7 @@ func TestASetIsAsOldAsItsOldestPart(t *testing.T) {
 		"QE identity": {TCBInfoIssue: 9, QEIdentityIssue: 2, PCKCRLIssue: 9, LatestIssue: 9},
 	} {
 		if m.Oldest() != 2 {
-			t.Errorf("old %s: %d", name, m.Oldest())
+			t.Errorf("Oldest with an old %s = %d, want 2", name, m.Oldest())
 		}
 	}
 }
@@ -104,15 +102,15 @@ func TestTwoClaimantsOneAdmitted(t *testing.T) {
 		return m.Apply(m.View().Applied+1, encode(t, e))
 	}
 	if got := claim(2); got.(Admitted).Member.ServerID != [32]byte{2} {
-		t.Fatalf("first: %v", got)
+		t.Fatalf("first claim: %v, want its admission", got)
 	}
 	if err, _ := claim(3).(error); !errors.Is(err, ErrIncarnation) {
-		t.Fatalf("second: %v", err)
+		t.Fatalf("second claim: %v, want ErrIncarnation", err)
 	}
 }
 
-// What runs in a TD is recorded from the level on at which all builds know it; below that its firmware is, as before, and a
-// build of before never sees more.
+// From LevelRTMRs on, the state records the RTMRs of a TDX member. Below that level it records only the MRTD, which older builds
+// can read.
 func TestMeasurementOfATD(t *testing.T) {
 	t.Parallel()
 	whole := make([]byte, lenTD)
@@ -137,20 +135,20 @@ func TestMeasurementOfATD(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err, _ := next(t, before, td("b", 2, LevelRTMRs)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
-		t.Errorf("a build of before: %v", err)
+		t.Errorf("admission with RTMRs in an older build: %v, want ErrHalted and ErrKind", err)
 	}
 	if got := next(t, m, &RaiseLevel{Epoch: 1, Level: LevelRTMRs}); got != (Raised{LevelRTMRs}) {
-		t.Fatal(got)
+		t.Fatalf("raise the level: %v, want %+v", got, Raised{LevelRTMRs})
 	}
 	if got, ok := next(t, m, td("b", 2, LevelRTMRs)).(Admitted); !ok || !bytes.Equal(got.Member.Measurement, whole) {
-		t.Errorf("at its level: %+v", got)
+		t.Errorf("at its level: %+v, want a member with the whole measurement", got)
 	}
 	if v := m.View(); !bytes.Equal(v.Members[0].Measurement, whole[:lenMRTD]) {
-		t.Errorf("the member of before: %x", v.Members[0].Measurement)
+		t.Errorf("measurement of the earlier member = %x, want only the MRTD", v.Members[0].Measurement)
 	}
 	again := New()
 	if err := again.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(again.View(), m.View()) {
-		t.Errorf("from its snapshot: %v", err)
+		t.Errorf("restore the snapshot: %v, want no error and the same view", err)
 	}
 	var form rootsSnapshot
 	if err := api.UnmarshalCanonical(snap(t, m), MaxState, &form); err != nil {
@@ -162,7 +160,7 @@ func TestMeasurementOfATD(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := New().Restore(bytes.NewReader(forged)); !errors.Is(err, ErrSnapshot) || !strings.Contains(err.Error(), "slot b") {
-		t.Errorf("a snapshot of a lower level with registers: %v", err)
+		t.Errorf("a snapshot of a lower level with registers: %v, want ErrSnapshot with %q", err, "slot b")
 	}
 }
 
@@ -173,7 +171,7 @@ func TestMeasurementLengths(t *testing.T) {
 			e := admit()
 			e.TEE, e.CollateralKey.TEE, e.Measurement = tee, tee, make([]byte, n)
 			if _, err := Encode(e); (err == nil) != slices.Contains(fits, n) {
-				t.Errorf("%s with %d bytes: %v", tee, n, err)
+				t.Errorf("%s with %d bytes: %v, want success only for the lengths %v", tee, n, err, fits)
 			}
 		}
 	}

@@ -46,7 +46,7 @@ func TestAWSNeedsItsLevelAndTheOperators(t *testing.T) {
 	}
 	rejected(t, "the switch", m, signed(statement(t, m, allow)), ErrStatement)
 	if err := buildAt(LevelAWS - 1).Restore(bytes.NewReader(snap(t, m))); err != nil {
-		t.Errorf("an earlier build reads the snapshot: %v", err)
+		t.Errorf("restore the snapshot in an older build: %v, want no error", err)
 	}
 
 	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelAWS})
@@ -63,7 +63,7 @@ func TestAWSNeedsItsLevelAndTheOperators(t *testing.T) {
 	operate(t, m, disallow)
 	rejected(t, "a release under way", m, awsRelease(), ErrAWS)
 	if out := accept(t, m, together(t, awsRelease(), release(1))).(ReleasedTogether); !errors.Is(out.Results[0].Err, ErrAWS) || out.Results[1].Err != nil {
-		t.Errorf("a batch under way: %+v", out.Results)
+		t.Errorf("a batch under way: %+v, want ErrAWS for the first release only", out.Results)
 	}
 	hold := &PutHold{Basis: Basis{Epoch: 1, NodePolicy: 1, CollateralKey: awsKey, CollateralVersion: 1}, Binding: [32]byte{1},
 		Kind: api.HolderProgram, Name: "db", TEE: teeNitro, Measurement: make([]byte, lenNitro)}
@@ -94,7 +94,7 @@ func TestAWSDocumentIsReplacedOnceADay(t *testing.T) {
 		{5000, 1, 5000}, {5001, 1, 5000}, {4000, 1, 5000}, {4999 + secondsPerDay, 1, 5000}, {5000 + secondsPerDay, 2, 5000 + secondsPerDay},
 	} {
 		if got := accept(t, m, awsDocument(step.at)); got != (Put{uint64(step.version)}) || m.TimeFloor().Unix() != step.floor {
-			t.Errorf("a document of %d: %v, time floor %d", step.at, got, m.TimeFloor().Unix())
+			t.Errorf("a document of %d: %v, time floor %d, want version %d and time floor %d", step.at, got, m.TimeFloor().Unix(), step.version, step.floor)
 		}
 	}
 }
@@ -110,7 +110,7 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 		}
 		raw, restored := snap(t, m), New()
 		if err := restored.Restore(bytes.NewReader(raw)); err != nil || !reflect.DeepEqual(restored.View(), m.View()) || restored.AllowsAWS() != on {
-			t.Errorf("restored with AWS %t: %v", on, err)
+			t.Errorf("restored with AWS %t: %v, want no error and the same view", on, err)
 		}
 		if recovered, _ := reopened(t, m); recovered.AllowsAWS() != on {
 			t.Errorf("a recovery has changed the switch from %t", on)
@@ -120,7 +120,7 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 		}
 		raw[len(raw)-emptyTrailsSize-1] = 0xf4 // false
 		if err := New().Restore(bytes.NewReader(raw)); on && (err == nil || !strings.Contains(err.Error(), "switched off")) {
-			t.Errorf("a member on AWS without the switch: %v", err)
+			t.Errorf("a member on AWS without the switch: %v, want an error that says AWS is switched off", err)
 		}
 	}
 }
@@ -131,7 +131,7 @@ func TestEnclaveOfAWSIsNoMember(t *testing.T) {
 	enclave.TEE, enclave.Measurement, short.Measurement = teeNitro, make([]byte, lenNitro), make([]byte, lenNitro)
 	for _, e := range []*Admit{enclave, short} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s with %d bytes: %v", e.TEE, len(e.Measurement), err)
+			t.Errorf("%s with %d bytes: %v, want ErrEntry", e.TEE, len(e.Measurement), err)
 		}
 	}
 }

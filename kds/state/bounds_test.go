@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// The bounds of entries are for ever: a build with another bound would halt, or
-// go on, where the others do not. Each case is at a bound, or one beyond.
+// The limits of entries must never change: a build with other limits would halt where the others continue, or the reverse. Each
+// case is at a limit, or just beyond it.
 func TestEntryBounds(t *testing.T) {
 	t.Parallel()
 	type cases = map[string]struct {
@@ -208,8 +208,7 @@ func TestEntryBounds(t *testing.T) {
 	}
 }
 
-// A full log takes no leaf more, from releases or recoveries, and its snapshot
-// still opens.
+// A full transparency log accepts no further leaf from a key release or a recovery. Its snapshot can still be restored.
 func TestFullLog(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -217,7 +216,7 @@ func TestFullLog(t *testing.T) {
 	m.data.log = frontier{size: almost, peaks: make([][32]byte, bits.OnesCount64(almost))}
 	last, ok := next(t, m, release(1)).(Released)
 	if !ok || last.Size != maxLeaves {
-		t.Fatalf("the last leaf: %v", last)
+		t.Fatalf("the last leaf: %v, want a release that fills the log", last)
 	}
 	rejected(t, "one leaf more", m, release(1), ErrFull)
 	h := NewHeads()
@@ -225,13 +224,13 @@ func TestFullLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := h.Check(maxLeaves, last.Root); err != nil {
-		t.Errorf("the last head: %v", err)
+		t.Errorf("the last head: %v, want no error", err)
 	}
 	if err := h.Check(maxLeaves+1, last.Root); !errors.Is(err, ErrOtherLog) {
-		t.Errorf("a head beyond every log: %v", err)
+		t.Errorf("a head beyond every log: %v, want ErrOtherLog", err)
 	}
 	if err, _ := recovery(t, m).open(New(), MaxPart).(error); !errors.Is(err, ErrFull) && !errors.Is(err, ErrRecovery) {
-		t.Errorf("a recovery: %v", err)
+		t.Errorf("a recovery: %v, want ErrFull or ErrRecovery", err)
 	}
 }
 
@@ -242,7 +241,7 @@ func TestFirstLeaf(t *testing.T) {
 	one := run(t, genesis(t)).View()
 	leaf, err := epochLeaf(one.ClusterID, 1, Head{})
 	if err != nil || one.Log.Root != [32]byte(tlog.RecordHash(leaf[:])) {
-		t.Errorf("the log of a new cluster begins with %x: %v", one.Log.Root, err)
+		t.Errorf("the log of a new cluster begins with %x: %v, want the hash of the epoch's leaf", one.Log.Root, err)
 	}
 	seen := map[[32]byte]bool{}
 	for _, c := range []struct {
@@ -252,13 +251,13 @@ func TestFirstLeaf(t *testing.T) {
 	}{{api.ID{1}, 1, Head{}}, {api.ID{2}, 1, Head{}}, {api.ID{1}, 2, Head{}}, {api.ID{1}, 2, Head{Size: 1}}, {api.ID{1}, 2, Head{Size: 1, Root: [32]byte{1}}}} {
 		leaf, err := epochLeaf(c.id, c.epoch, c.old)
 		if err != nil || seen[leaf] || leaf == [32]byte{} {
-			t.Errorf("%+v: %x, %v", c, leaf, err)
+			t.Errorf("epoch leaf of %+v = %x, %v, want a unique, nonzero leaf", c, leaf, err)
 		}
 		seen[leaf] = true
 	}
 }
 
-// CRL numbers are numbers: more digits are more.
+// CRL numbers are compared as integers, not as byte strings.
 func TestNewerCountsCRLNumbers(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -274,20 +273,20 @@ func TestNewerCountsCRLNumbers(t *testing.T) {
 		"longer less": {[]byte{2, 0}, []byte{1, 0xff}, false},
 	} {
 		if got := (CollateralMeta{PCKCRLNumber: c.next}).Newer(CollateralMeta{PCKCRLNumber: c.old}); got != c.want {
-			t.Errorf("PCK CRL, %s: %t", name, got)
+			t.Errorf("PCK CRL, %s: %t, want %v", name, got, c.want)
 		}
 		if got := (CollateralMeta{RootCRLNumber: c.next}).Newer(CollateralMeta{RootCRLNumber: c.old}); got != c.want {
-			t.Errorf("root CRL, %s: %t", name, got)
+			t.Errorf("root CRL, %s: %t, want %v", name, got, c.want)
 		}
 	}
 }
 
-// TestTeamBounds: a team with as many policies as there may be is whole.
+// A restored team may have MaxPolicies policies, and no more.
 func TestTeamBounds(t *testing.T) {
 	t.Parallel()
 	for created, ok := range map[uint64]bool{api.MaxPolicies: true, api.MaxPolicies + 1: false} {
 		if err := (&Team{Team: *team(alice), Created: created}).checkRestored(); (err == nil) != ok {
-			t.Errorf("a team with %d policies: %v", created, err)
+			t.Errorf("a team with %d policies: %v, want accepted: %t", created, err, ok)
 		}
 	}
 }

@@ -11,7 +11,7 @@ func TestOneHostCannotVoidTheOthersClocks(t *testing.T) {
 		accept(t, m, &TellClock{Slot: "c", Time: 100, Asks: true})
 		accept(t, m, &TellClock{Slot: pair[1], Time: 9000})
 		if got := m.Authority(pair[0]).AtLeast.Unix(); got != 9000 {
-			t.Errorf("%s has confirmed the time 9000, but %s sees %d", pair[1], pair[0], got)
+			t.Errorf("%s has confirmed the time 9000, but %s sees %d, want 9000", pair[1], pair[0], got)
 		}
 	}
 	accept(t, m, &TellClock{Slot: "c", Time: 9000, Asks: true})

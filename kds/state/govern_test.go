@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// The people of these tests. Mallory belongs to nobody.
+// Alice, Bob and Carol are approvers. Mallory is in no team and no policy.
 var alice, bob, carol, mallory = governtest.New(1), governtest.New(2), governtest.New(3), governtest.New(66)
 
-// document lets in a product from a security version on, and needs two of three approvers for a change.
+// document allows one SGX product from the given security version on. A change needs two of three approvers.
 func document(svn uint16, change ...func(*govern.Document)) *govern.Document {
 	product := uint16(1)
 	d := &govern.Document{Policy: "acme/orders", Allow: []govern.Alternative{{SGX: &govern.SGX{Signer: strings.Repeat("ab", 32), Product: &product, MinSVN: svn}}},
@@ -36,7 +36,7 @@ func clusterID(t testing.TB) api.ID {
 	return id
 }
 
-// by signs a statement and makes the entry that brings the signatures.
+// by returns an entry with a policy statement and these people's signatures.
 func by(t testing.TB, text []byte, people ...governtest.Person) *Govern {
 	t.Helper()
 	return &Govern{Time: 1_800_000_000, Statement: text, Signatures: governtest.Signatures(text, people...)} // 2027-01-15
@@ -55,7 +55,7 @@ func creation(t testing.TB, d *govern.Document) []byte {
 	return text(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: clusterID(t), Document: d})
 }
 
-// following makes a statement that follows what the machine has.
+// following returns a statement that follows the last accepted statement of the policy acme/orders.
 func following(t testing.TB, m *Machine, kind govern.Kind, fill func(*govern.Statement)) []byte {
 	t.Helper()
 	id, ok := m.PolicyNamed("acme/orders")
@@ -84,7 +84,7 @@ func team(keys ...governtest.Person) *api.Team {
 	return t
 }
 
-// governed is a cluster with team acme, Alice in it, and its policy.
+// governed returns a machine with the team acme, whose member is Alice, and the policy acme/orders.
 func governed(t testing.TB) *Machine {
 	t.Helper()
 	return governedAt(t, highestLevel)
@@ -104,7 +104,7 @@ func accept(t testing.TB, m *Machine, e Entry) any {
 	t.Helper()
 	out := next(t, m, e)
 	if err, bad := out.(error); bad {
-		t.Fatal(err)
+		t.Fatalf("apply the entry: %v, want it accepted", err)
 	}
 	return out
 }
@@ -119,33 +119,34 @@ func theirs(t testing.TB, m *Machine) *Policy {
 	return p
 }
 
-// The life of a policy: two of three approve, one after the other; the same again changes nothing.
+// A policy is created and changed, and its keys are rotated and retired. Approvals may arrive separately, and repeating one has
+// no effect.
 func TestPolicyLife(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
 	p := theirs(t, m)
 	if p.ID != p.Last || p.Accepted != 1 || p.Counter != 1 {
-		t.Fatalf("a new policy: %+v", p)
+		t.Fatalf("a new policy: %+v, want one accepted statement and key counter 1", p)
 	}
 	if got := accept(t, m, by(t, creation(t, document(3)), alice)); got != (Governed{Policy: p.ID, Done: true}) || theirs(t, m) != p {
-		t.Errorf("creating it again: %+v", got)
+		t.Errorf("creating it again: %+v, want success without a change", got)
 	}
 	change := changing(t, m, document(4))
 	if got := accept(t, m, by(t, change, bob)); got != (Governed{Policy: p.ID, Missing: 1}) {
-		t.Errorf("one of two has signed: %+v", got)
+		t.Errorf("one of two has signed: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	if got := accept(t, m, by(t, change, bob)); got != (Governed{Policy: p.ID, Missing: 1}) {
-		t.Errorf("the same one again: %+v", got)
+		t.Errorf("the same one again: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	if got := accept(t, m, by(t, change, carol)); got != (Governed{Policy: p.ID, Done: true}) {
-		t.Errorf("both have signed: %+v", got)
+		t.Errorf("both have signed: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 	}
 	d, err := theirs(t, m).Document()
 	if err != nil || d.Allow[0].SGX.MinSVN != 4 || theirs(t, m).Counter != 1 {
-		t.Errorf("the document in force is %+v, %v", d, err)
+		t.Errorf("the document in force is %+v, %v, want min_svn 4 and an unchanged key counter", d, err)
 	}
 	if got := accept(t, m, by(t, change, bob)); got != (Governed{Policy: p.ID, Done: true}) {
-		t.Errorf("a signature that comes late: %+v", got)
+		t.Errorf("a signature that comes late: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 	}
 	for counter := range uint64(2) {
 		accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = counter + 2 }), alice, bob))
@@ -176,7 +177,7 @@ func TestPolicyLife(t *testing.T) {
 	}
 }
 
-// What an approver cannot do alone, nobody else can do, and none of it leaves a trace.
+// Forged, misdirected, expired and unauthorized policy statements are rejected, and change neither policies nor teams.
 func TestPolicyAttacks(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -239,13 +240,13 @@ func TestPolicyAttacks(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, tc.want)
 		}
 		if m.data.policies.byID != before.policies.byID || !slices.EqualFunc(m.data.policies.teams, before.policies.teams, func(a, b Team) bool { return a.Created == b.Created }) {
-			t.Errorf("%s: it left something behind", name)
+			t.Errorf("%s: the rejected statement changed the policies or teams", name)
 		}
 	}
 	accept(t, m, by(t, good, alice, bob))
 }
 
-// A team has as many policies as the operators have said, and keeps those it has.
+// A team cannot create more policies than the operators allow. Its existing policies keep working when its members are removed.
 func TestTeamQuota(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -258,11 +259,11 @@ func TestTeamQuota(t *testing.T) {
 	rejected(t, "a policy by who has left", m, named("acme/three"), ErrTeam)
 	accept(t, m, by(t, changing(t, m, document(4)), alice, bob))
 	if got := m.Teams(); len(got) != 1 || got[0].Created != 2 {
-		t.Errorf("teams: %+v", got)
+		t.Errorf("teams: %+v, want one team with 2 policies", got)
 	}
 }
 
-// The document that locks the policy is the last one. Keys go on being rotated: that lets nobody in.
+// A frozen policy accepts no new document. Its keys can still be rotated, because a rotation allows no new build.
 func TestFrozenPolicy(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -279,17 +280,17 @@ func TestRacingChanges(t *testing.T) {
 	accept(t, m, by(t, a, alice))
 	accept(t, m, by(t, b, bob))
 	if got := theirs(t, m).Open; len(got) != 2 {
-		t.Fatalf("%d open proposals", len(got))
+		t.Fatalf("%d open proposals, want 2", len(got))
 	}
 	accept(t, m, by(t, b, carol))
 	rejected(t, "the change that lost", m, by(t, a, bob), ErrOvertaken)
 	if p := theirs(t, m); len(p.Open) != 0 || p.Accepted != 2 {
-		t.Errorf("after the race: %+v", p)
+		t.Errorf("after the race: %+v, want 2 accepted statements and no open proposal", p)
 	}
 }
 
-// Who proposes again, proposes that instead; who rejects what he signed takes his name from it; and what cannot be approved any
-// more is gone.
+// A proposal ends when its author proposes something else or withdraws it, when too many approvers reject it, and when it
+// expires.
 func TestProposalsEnd(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -301,7 +302,7 @@ func TestProposalsEnd(t *testing.T) {
 	accept(t, m, by(t, first, alice))
 	accept(t, m, by(t, second, alice))
 	if o := theirs(t, m).Open; len(o) != 1 || !bytes.Equal(o[0].Statement, second) {
-		t.Errorf("Alice proposes two things at a time: %d", len(o))
+		t.Errorf("%d open proposals after Alice's second one, want only the second", len(o))
 	}
 	accept(t, m, reject(second, alice))
 	if open() != 0 {
@@ -312,11 +313,11 @@ func TestProposalsEnd(t *testing.T) {
 	accept(t, m, reject(first, bob))
 	rejected(t, "an old signature of who has rejected", m, by(t, first, bob), ErrWithdrawn)
 	if open() != 1 {
-		t.Error("one of three rejects, and two could still sign")
+		t.Error("one rejection closed the proposal, although two approvers could still sign")
 	}
 	accept(t, m, reject(first, carol))
 	if open() != 0 {
-		t.Error("a proposal that nobody can carry any more stays")
+		t.Error("the proposal is still open, although it can no longer reach the threshold")
 	}
 	accept(t, m, by(t, changing(t, m, document(6)), alice)) // it expires
 	later := by(t, following(t, m, govern.Change, func(s *govern.Statement) { s.Document, s.Expires = document(5), "2027-02-20" }), bob)
@@ -334,7 +335,7 @@ func TestRevocationBetweenCheckAndRelease(t *testing.T) {
 	p := theirs(t, m)
 	r := releaseOf(p, 1, 0)
 	if got := accept(t, m, r); got.(Released).Size != m.View().Log.Size {
-		t.Errorf("released as %+v", got)
+		t.Errorf("released as %+v, want the log's current size", got)
 	}
 	if _, ok := m.Prove(m.View().Log.Size-1, m.View().Log.Size); !ok {
 		t.Error("the leaf cannot be proven")
@@ -344,7 +345,7 @@ func TestRevocationBetweenCheckAndRelease(t *testing.T) {
 	}
 	accept(t, m, releaseOf(p, 0, 2)) // by a node whose clock is behind
 	if got := theirs(t, m).Uses; len(got) != 3 || got[2].Day != 2 || got[2].Measurement[0] != 1 {
-		t.Errorf("who uses the policy: %+v", got)
+		t.Errorf("recorded uses = %+v, want 3, ending with build 1 on day 2", got)
 	}
 	accept(t, m, by(t, changing(t, m, document(4)), alice, bob))
 	rejected(t, "a release by the old document", m, r, ErrPolicyMoved)
@@ -352,7 +353,7 @@ func TestRevocationBetweenCheckAndRelease(t *testing.T) {
 	rejected(t, "a release for a policy that is none", m, r, ErrPolicy)
 }
 
-// Clusters of before the level know neither teams nor policies, and say so as they always have.
+// Below LevelPolicies, teams and policies are rejected with the same errors as in older builds.
 func TestPoliciesNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -367,7 +368,7 @@ func TestPoliciesNeedTheirLevel(t *testing.T) {
 	accept(t, m, by(t, creation(t, document(1)), alice))
 }
 
-// After a recovery the policies are there, and what waited for approvals is not: it named the epoch that was lost.
+// A recovery keeps the policies. It drops open proposals, because they name the old epoch.
 func TestPoliciesOutliveARecovery(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -377,12 +378,12 @@ func TestPoliciesOutliveARecovery(t *testing.T) {
 	fresh := New()
 	for i, e := range append([]Entry{p.entry()}, p.parts(MaxPart)...) {
 		if err, bad := fresh.Apply(uint64(i+1), encode(t, e)).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("apply a recovery entry: %v, want it accepted", err)
 		}
 	}
 	got := theirs(t, fresh)
 	if got.ID != theirs(t, m).ID || len(got.Open) != 0 || fresh.data.policies.usedBytes != got.size() || len(fresh.Teams()) != 1 {
-		t.Errorf("recovered as %+v", got)
+		t.Errorf("recovered as %+v, want the same policy and team without open proposals", got)
 	}
 	if len(theirs(t, m).Open) != 1 {
 		t.Error("the recovery changed the state that it began with")
@@ -410,14 +411,14 @@ func BenchmarkPolicies(b *testing.B) {
 		b.Run(fmt.Sprintf("release/policies=%d", n), func(b *testing.B) {
 			for b.Loop() {
 				if err, bad := m.Apply(m.data.applied+1, raw).(error); bad {
-					b.Fatal(err)
+					b.Fatalf("apply a key release: %v, want it accepted", err)
 				}
 			}
 		})
 	}
 }
 
-// A document that says how fresh evidence must be is one that older builds cannot read: below its level all refuse it alike.
+// Older builds cannot read a document with a freshness setting, so all nodes reject it below its feature level.
 func TestFreshnessNeedsItsLevel(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -432,8 +433,8 @@ func TestFreshnessNeedsItsLevel(t *testing.T) {
 	accept(t, m, fresh)
 }
 
-// Whether min_svn holds for builds that a document names is fixed when it comes into force: not by a later level, nor by another
-// statement, a snapshot or a recovery.
+// Whether min_svn also applies to builds that a document names by measurement is decided when the document takes effect. A later
+// feature level, key rotation, snapshot or recovery does not change that.
 func TestFloorsOfNamedBuilds(t *testing.T) {
 	t.Parallel()
 	first, member := genesis(t), admit()
@@ -444,7 +445,7 @@ func TestFloorsOfNamedBuilds(t *testing.T) {
 	is := func(when string, want int) {
 		t.Helper()
 		if got := theirs(t, m).Held(); len(got) != want {
-			t.Errorf("%s: %+v", when, got)
+			t.Errorf("%s: enforced minimum versions = %+v, want %d of them", when, got, want)
 		}
 	}
 	is("below the level", 0)

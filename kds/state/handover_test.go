@@ -28,7 +28,8 @@ func successors(n byte) (*api.OperatorsChange, []ed25519.PrivateKey) {
 	return c, keys[:4]
 }
 
-// Operators who take over leave room for those after them, and for a node policy: it is how code that is bad gets expelled.
+// Forty changes of the operators leave space for the largest node policy. That matters, because a node policy is how a bad build
+// is revoked.
 func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -39,7 +40,7 @@ func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 		raw := statement(t, m, abridged)
 		accept(t, m, &HandOver{Operate: Operate{Statement: raw, Approvals: api.Approve(raw, in...)}, Recipients: beside})
 		if due, recipients, _ := m.Shares(); due != uint64(n)+1 || !slices.Equal(recipients, change.Recipients) {
-			t.Fatalf("shares for %q by statement %d", recipients, due)
+			t.Fatalf("shares for %q by statement %d, want the recipients of statement %d", recipients, due, n+1)
 		}
 		in = keys
 	}
@@ -55,7 +56,7 @@ func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 	}
 }
 
-// Shares go to those whom the operators signed for, whoever brings the list.
+// The list of share recipients travels beside the signed statement, and must match the hash in it.
 func TestRecipientsAreThoseSignedFor(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -75,20 +76,20 @@ func TestRecipientsAreThoseSignedFor(t *testing.T) {
 	rejected(t, "twice", m, &HandOver{Operate: operate(change), Recipients: beside}, ErrStatement)
 	rejected(t, "beside another statement", m, &HandOver{Operate: operate(&api.Stop{}), Recipients: beside}, ErrStatement)
 	if due, _, _ := m.Shares(); due != 0 {
-		t.Errorf("statement %d asks for shares", due)
+		t.Errorf("statement %d asks for shares, want 0", due)
 	}
-	whole := operate(change) // as builds of before sign it
+	whole := operate(change) // older builds sign the whole list
 	accept(t, m, &whole)
 	if _, recipients, _ := m.Shares(); !slices.Equal(recipients, change.Recipients) {
-		t.Errorf("shares for %q", recipients)
+		t.Errorf("shares for %q, want the recipients in the statement", recipients)
 	}
 
 	before := genesis(t)
 	before.Level = LevelRecipients - 1
 	m = run(t, before, put(1), admit())
 	rejected(t, "below the level", m, &HandOver{Operate: signed, Recipients: beside}, ErrLevel)
-	accept(t, m, &signed) // as builds of before do, whose services refuse it
+	accept(t, m, &signed) // Apply accepts it in older builds too; only their API refuses it
 	if _, recipients, _ := m.Shares(); !slices.Equal(recipients, abridged.Recipients) {
-		t.Errorf("shares for %q", recipients)
+		t.Errorf("shares for %q, want the abridged list", recipients)
 	}
 }

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// Every head that was ever shown is found again in a replay; a head of a fork,
-// or of later, is not; one before the snapshot is neither, but where the
-// snapshot's peaks show it.
+// A replay confirms every log head that a receipt could show, and rejects the heads of a fork or of a longer log. A head from
+// before the snapshot cannot be checked, unless the snapshot's Merkle peaks determine it.
 func TestHeads(t *testing.T) {
 	t.Parallel()
 	start := []Entry{genesis(t), commit(1, 1), put(1), admit()}
@@ -23,7 +22,7 @@ func TestHeads(t *testing.T) {
 		e.Leaf = [32]byte{leaf, 1}
 		got, ok := m.Apply(index, encode(t, e)).(Released)
 		if !ok {
-			t.Fatal("rejected")
+			t.Fatal("the key release was rejected")
 		}
 		return Head{got.Size, got.Root}
 	}
@@ -38,22 +37,22 @@ func TestHeads(t *testing.T) {
 	forked := apply(fork, 6, 99)
 	for _, head := range append(shown, Head{1, headOf(t, start).Root}) {
 		if err := h.Check(head.Size, head.Root); err != nil {
-			t.Errorf("size %d: %v", head.Size, err)
+			t.Errorf("size %d: %v, want no error", head.Size, err)
 		}
 	}
 	if err := h.Check(forked.Size, forked.Root); !errors.Is(err, ErrOtherLog) {
-		t.Errorf("a fork: %v", err)
+		t.Errorf("a fork: %v, want ErrOtherLog", err)
 	}
 	if err := h.Check(42, [32]byte{1}); !errors.Is(err, ErrBelow) {
-		t.Errorf("newer: %v", err)
+		t.Errorf("newer: %v, want ErrBelow", err)
 	}
 	for _, size := range []uint64{0, 1 << 63} {
 		if err := h.Check(size, [32]byte{}); !errors.Is(err, ErrOtherLog) {
-			t.Errorf("a head of %d leaves: %v", size, err)
+			t.Errorf("a head of %d leaves: %v, want ErrOtherLog", size, err)
 		}
 	}
 
-	// An archive that was trimmed, and rolled back behind the last ten.
+	// This archive begins at a snapshot, and lacks the last ten releases.
 	late := NewHeads()
 	if err := late.Restore(bytes.NewReader(middle)); err != nil {
 		t.Fatal(err)
@@ -77,21 +76,21 @@ func TestHeads(t *testing.T) {
 		counts[want]++
 		head.Root[5] ^= 1
 		if err := late.Check(head.Size, head.Root); want == nil && !errors.Is(err, ErrOtherLog) {
-			t.Errorf("size %d, another root: %v", head.Size, err)
+			t.Errorf("size %d, another root: %v, want ErrOtherLog", head.Size, err)
 		}
 	}
 	if counts[nil] != 12 || counts[ErrBelow] != 10 || counts[ErrUnseen] != 18 {
-		t.Errorf("%v", counts)
+		t.Errorf("heads by result = %v, want 12 confirmed, 10 ErrBelow and 18 ErrUnseen", counts)
 	}
 	if err := late.Restore(bytes.NewReader(nil)); !errors.Is(err, ErrSnapshot) || late.Check(shown[29].Size, shown[29].Root) != nil {
-		t.Errorf("a failed restore: %v", err)
+		t.Errorf("a failed restore: %v, want ErrSnapshot and the heads kept", err)
 	}
 }
 
 // headOf is the head after the entries.
 func headOf(t *testing.T, entries []Entry) Head { return run(t, entries...).View().Log }
 
-// A log that a recovery brought begins at the head it ended with.
+// After a recovery, the known heads begin with the first leaf of the new epoch.
 func TestHeadsOfARecovery(t *testing.T) {
 	t.Parallel()
 	source := lived(t)
@@ -104,12 +103,12 @@ func TestHeadsOfARecovery(t *testing.T) {
 	}
 	now := h.View().Log
 	if err := h.Check(now.Size, now.Root); err != nil || now.Size != source.View().Log.Size+1 {
-		t.Errorf("the first leaf: %v", err)
+		t.Errorf("the first leaf: %v, want a known head, one leaf after the source's", err)
 	}
 	if err := h.Check(now.Size+1, now.Root); !errors.Is(err, ErrBelow) {
-		t.Error(err)
+		t.Errorf("check a later head: %v, want ErrBelow", err)
 	}
 	if err := h.Check(now.Size-1, [32]byte{1}); !errors.Is(err, ErrUnseen) && !errors.Is(err, ErrOtherLog) {
-		t.Error(err)
+		t.Errorf("check a wrong earlier head: %v, want ErrUnseen or ErrOtherLog", err)
 	}
 }

@@ -31,12 +31,12 @@ func TestHoldWritesNameTheirRevision(t *testing.T) {
 	created := accept(t, m, write(m, first, api.HoldRevision{})).(Holding)
 	m = restored(t, m)
 	if late := accept(t, m, remove).(Holding); !errors.Is(late.Err, ErrHoldConflict) || late.Stamp != created.Stamp || late.Stamp.KeyCheck != "check" {
-		t.Errorf("a late copy of the removal, after a snapshot: %+v", late)
+		t.Errorf("a late copy of the removal, after a snapshot: %+v, want ErrHoldConflict and the stamp of the newer write", late)
 	}
 	if h, changes, err := m.TrySwapHold(write(m, first, api.HoldRevision{})); err != nil || h.Err != nil || changes {
-		t.Errorf("a repetition of the last write: %+v, %t, %v", h, changes, err)
+		t.Errorf("a repetition of the last write: %+v, %t, %v, want success without a change", h, changes, err)
 	}
 	if h := accept(t, m, write(m, Hold{}, created.Stamp.Revision)).(Holding); h.Err != nil || h.Hold.Counter != 0 {
-		t.Errorf("a removal with the current revision: %+v", h)
+		t.Errorf("a removal with the current revision: %+v, want the hold removed", h)
 	}
 }

@@ -29,11 +29,11 @@ func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 	before := snap(t, m)
 	again := restored(t, m)
 	if !bytes.Equal(snap(t, again), before) || again.data.holds.policyBytes != m.data.holds.policyBytes {
-		t.Error("a restored state is another one")
+		t.Error("the restored state differs from the original")
 	}
 	got := putsHold(t, after(t, again, ""), "db", &Hold{Generation: 2, Counter: 1}, &Hold{})
 	if !got.Hold.equal(&want) || got.Unconfirmed || !errors.Is(got.Err, ErrHoldConflict) {
-		t.Errorf("after a recovery: %+v", got)
+		t.Errorf("after a recovery: %+v, want ErrHoldConflict and the original, confirmed hold", got)
 	}
 	for name, spoil := range map[string]func(*holdRow){
 		"a counter to come": func(r *holdRow) { r.Hold.Counter = 2 }, "no policy": func(r *holdRow) { r.Owner[0]++ },
@@ -44,43 +44,44 @@ func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 		spoil(&row)
 		bad.data.holds.addRow(&row)
 		if err := New().Restore(bytes.NewReader(snap(t, bad))); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
 
-// The lost entries may have had the first version of a name, or its move. So no name gets a version until somebody confirms.
+// Lost entries may have given a name its first key version, or changed that version. After such a recovery, holds therefore stay
+// unconfirmed until their holder or the approvers name the version.
 func TestHoldsAfterALoss(t *testing.T) {
 	t.Parallel()
 	m, newest := governed(t), &Hold{Generation: 2, Counter: 1}
 	putsHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, &Hold{})
 	m = restored(t, after(t, m, api.AcceptEntriesSentence))
 	if got := putsHold(t, m, "known", newest, &Hold{}); !got.Unconfirmed {
-		t.Errorf("a name that may have moved: %+v", got)
+		t.Errorf("a known name after the loss: %+v, want it unconfirmed", got)
 	}
 	if got := putsHold(t, m, "lost", newest, &Hold{}); !errors.Is(got.Err, ErrHoldUnconfirmed) || got.Hold.Counter != 0 {
-		t.Errorf("a name that may have been there: %+v", got)
+		t.Errorf("an unknown name after the loss: %+v, want ErrHoldUnconfirmed and no hold", got)
 	}
 	if got := putsHold(t, m, "of-an-app", &Hold{Generation: 1, Counter: 1}, &Hold{}); got.Err != nil || !got.Unconfirmed {
-		t.Errorf("the first version: %+v", got)
+		t.Errorf("the first version: %+v, want an unconfirmed hold", got)
 	}
 	if got := putsHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, nil); got.Err != nil || got.Unconfirmed {
-		t.Errorf("the holder has named its version: %+v", got)
+		t.Errorf("the holder has named its version: %+v, want a confirmed hold", got)
 	}
 	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
 	accept(t, m, by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "program:forgotten", 2 }), alice, bob))
 	if got := putsHold(t, restored(t, m), "forgotten", nil, nil); got.Hold.Counter != 2 || got.Unconfirmed {
-		t.Errorf("the approvers have named its version: %+v", got)
+		t.Errorf("the approvers have named its version: %+v, want a confirmed hold of counter 2", got)
 	}
 	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) {
 		s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app build:lost"
 	}), alice, bob)
 	if err, _ := next(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
-		t.Errorf("a retirement while holders may be missing: %v", err)
+		t.Errorf("a retirement while holders may be missing: %v, want ErrNeeded", err)
 	}
 	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
 	if got := putsHold(t, m, "lost", newest, &Hold{}); got.Err != nil || got.Unconfirmed {
-		t.Errorf("after the approvers have confirmed: %+v", got)
+		t.Errorf("after the approvers have confirmed: %+v, want a confirmed hold", got)
 	}
 	accept(t, m, retirement)
 }

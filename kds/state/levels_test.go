@@ -37,13 +37,13 @@ func TestAdminStatementsNeedTheirLevel(t *testing.T) {
 		below := data{level: c.level - 1}
 		err := below.applyAdminBody(new(Operate), c.body, attachments{})
 		if !errors.Is(err, ErrStatement) || err.Error() != ErrStatement.Error()+": unknown kind" {
-			t.Errorf("%s at level %d: %v", kind, below.level, err)
+			t.Errorf("%s at level %d: %v, want a rejection as an unknown kind", kind, below.level, err)
 		}
 
 		// The empty body may be refused for its content, but not for its kind.
 		at := data{level: c.level}
 		if err := at.applyAdminBody(new(Operate), c.body, attachments{}); errors.Is(err, errUnknownAdminKind) {
-			t.Errorf("%s at level %d: %v", kind, at.level, err)
+			t.Errorf("%s at level %d: %v, want the kind to be known", kind, at.level, err)
 		}
 	}
 

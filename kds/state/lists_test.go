@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// stores are the states of so many stores, by the names of their registers.
+// stores returns the digests of n stores, by the names of their rollback registers.
 func stores(n int) map[string]byte {
 	all := map[string]byte{}
 	for i := range n {
@@ -22,12 +22,12 @@ func stores(n int) map[string]byte {
 	return all
 }
 
-// planned returns the parts of a statement's list, and the statement.
+// planned splits an entry into the parts of its list and the final statement.
 func planned(t *testing.T, m *Machine, e Entry) (parts []Entry, last Entry) {
 	t.Helper()
 	_, plan, err := m.Plan(e)
 	if err != nil || len(plan) == 0 {
-		t.Fatalf("%d entries, %v", len(plan), err)
+		t.Fatalf("Plan = %d entries, %v, want at least one entry", len(plan), err)
 	}
 	return plan[:len(plan)-1], plan[len(plan)-1]
 }
@@ -43,7 +43,7 @@ func acceptEach(t *testing.T, m *Machine, entries []Entry) {
 func TestLongestListInParts(t *testing.T) {
 	t.Parallel()
 	if api.MaxLongList != MaxRegistersOf {
-		t.Errorf("a list has %d states, and a binding %d registers", api.MaxLongList, MaxRegistersOf)
+		t.Errorf("a list has %d states, and a binding %d registers, want %v", api.MaxLongList, MaxRegistersOf, MaxRegistersOf)
 	}
 	n := 3000
 	if testtier.Asked() {
@@ -64,10 +64,10 @@ func TestLongestListInParts(t *testing.T) {
 	for _, m := range []*Machine{m, late} {
 		acceptEach(t, m, parts[1:]) // another node has sent some of them, too
 		if n := m.Registers(id, true); n.Registers != 0 {
-			t.Fatalf("parts alone have made %d registers", n.Registers)
+			t.Fatalf("parts alone have made %d registers, want 0", n.Registers)
 		}
 		if got := accept(t, m, last).(Governed); !got.Done || len(m.data.partialLists) != 0 {
-			t.Errorf("%+v, and %d lists are kept", got, len(m.data.partialLists))
+			t.Errorf("%+v, and %d lists are kept, want the statement done and no list kept", got, len(m.data.partialLists))
 		}
 		rejected(t, "the statement again", m, last, ErrParts)
 	}
@@ -97,7 +97,7 @@ func TestAttacksOnListsInParts(t *testing.T) {
 	rejected(t, "a part that nobody has signed for", m, last, api.ErrStates)
 	again, _ := planned(t, m, whole)
 	if len(again) != 1 {
-		t.Errorf("%d parts mend one", len(again))
+		t.Errorf("Plan repairs one forged part with %d parts, want 1", len(again))
 	}
 	acceptEach(t, m, again)
 
@@ -108,15 +108,16 @@ func TestAttacksOnListsInParts(t *testing.T) {
 	makes(t, m, basis(m), step(StepSwap, one, "store1999", 1, 200))
 	rejected(t, "a store has changed after the parts", m, last, ErrRegister)
 	if n := m.Registers(one, false); n.Registers != 1 {
-		t.Errorf("refused statements have left %d registers", n.Registers)
+		t.Errorf("refused statements have left %d registers, want 1", n.Registers)
 	}
 	holding(t, m, one, "store1999", false, 1, 200)
 	if next := after(t, m, ""); len(m.data.partialLists) != 1 || len(next.data.partialLists) != 0 {
-		t.Errorf("%d lists before a recovery, and %d after it", len(m.data.partialLists), len(next.data.partialLists))
+		t.Errorf("%d lists before a recovery, and %d after it, want 1 and 0", len(m.data.partialLists), len(next.data.partialLists))
 	}
 }
 
-// Lists without a statement give way. A snapshot has room for the most that can wait.
+// The oldest list that waits for its statement is evicted when there are too many. The largest set of waiting lists fits a
+// snapshot.
 func TestListsAreBounded(t *testing.T) {
 	t.Parallel()
 	m, data := run(t, genesis(t)), make([]byte, MaxPart)
@@ -128,7 +129,7 @@ func TestListsAreBounded(t *testing.T) {
 	rejected(t, "a part of the list that gave way", m, &StatesPart{List: [32]byte{1}, Place: 1, Data: data}, ErrParts)
 	full := restored(t, m).data.partialLists
 	if len(full) != maxLists {
-		t.Errorf("%d lists are kept", len(full))
+		t.Errorf("%d lists are kept, want %v", len(full), maxLists)
 	}
 	if borrowed := maxListsSize - maxListSize; borrowed > (maxTotalRegisters-MaxRegisters)*registerRowBytes {
 		t.Errorf("lists borrow %d bytes that registers do not have", borrowed)
@@ -137,14 +138,14 @@ func TestListsAreBounded(t *testing.T) {
 	crowded.data.registers.live.count = MaxRegisters + 1
 	accept(t, crowded, put(1))
 	if len(crowded.data.partialLists) != 1 || crowded.data.partialLists[0].Hash != full[maxLists-1].Hash {
-		t.Errorf("%d lists are kept where registers need the room", len(crowded.data.partialLists))
+		t.Errorf("%d lists are kept when registers need the capacity, want only the newest", len(crowded.data.partialLists))
 	}
 	for name, e := range map[string]*StatesPart{
 		"no hash": {Data: data}, "no data": {List: [32]byte{1}}, "too long": {List: [32]byte{1}, Data: append(data, 0)},
 		"too many": {List: [32]byte{1}, Place: maxParts, Data: data},
 	} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 	small := partialList{Hash: [32]byte{1}, Parts: [][]byte{{1}}}
@@ -153,7 +154,7 @@ func TestListsAreBounded(t *testing.T) {
 	} {
 		m.data.partialLists = bad
 		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("a snapshot with a list %s: %v", name, err)
+			t.Errorf("a snapshot with a list %s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
@@ -173,14 +174,14 @@ func TestLongListsWaitForTheirLevel(t *testing.T) {
 	rejected(t, "one state too many, which fits the entry", m, accepting(api.MaxAcceptedStates+1), ErrLevel)
 	rejected(t, "a statement after parts", m, &OperateStates{Operate: accepting(1).Operate}, ErrLevel)
 	if _, plan, err := m.Plan(accepting(1000)); !errors.Is(err, ErrLevel) || plan != nil {
-		t.Errorf("%d entries, %v", len(plan), err)
+		t.Errorf("Plan below the level = %d entries, %v, want ErrLevel and no plan", len(plan), err)
 	}
 	older := buildAt(LevelLongLists - 1)
 	if err := older.Restore(bytes.NewReader(snap(t, m))); err != nil {
 		t.Fatal(err)
 	}
 	if err, _ := next(t, older, part).(error); !errors.Is(err, ErrHalted) {
-		t.Errorf("a build that knows no parts: %v", err)
+		t.Errorf("a build that knows no parts: %v, want ErrHalted", err)
 	}
 	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelLongLists})
 	m = restored(t, m)

@@ -22,7 +22,7 @@ func movingCluster(t testing.TB, moves uint64) *Machine {
 	return m
 }
 
-// moving is the next move of a slot, signed by a key.
+// moving returns the entry that reschedules a slot to another platform, signed with a join key.
 func moving(t testing.TB, m *Machine, key ed25519.PrivateKey, slot string, server, platform byte) *Move {
 	t.Helper()
 	v := m.View()
@@ -45,7 +45,7 @@ func TestMovesAreCountedAndRecorded(t *testing.T) {
 	m := movingCluster(t, 2)
 	got := accept(t, m, moving(t, m, joinKey, "b", 20, 20)).(Moved)
 	if want := (api.MoveRecord{Slot: "b", Incarnation: 2, From: api.ID{2}, To: api.ID{20}}); got.Record != want || got.Left != 1 || got.Member.PlatformID != want.To {
-		t.Errorf("the first move: %+v", got)
+		t.Errorf("the first move: %+v, want the record %+v and one move left", got, want)
 	}
 	if _, free := accept(t, m, moving(t, m, joinKey, "b", 21, 20)).(Admitted); !free || m.View().Moves.Left != 1 {
 		t.Errorf("a restart on the same machine has cost a move: %+v", m.View().Moves)
@@ -57,7 +57,7 @@ func TestMovesAreCountedAndRecorded(t *testing.T) {
 	accept(t, m, moving(t, m, joinKey, "c", 30, 30))
 	rejected(t, "a key that is used up", m, moving(t, m, joinKey, "a", 40, 40), ErrMove)
 	if v := restored(t, m).View().Moves; v.Left != 0 || v.Count != 2 || len(v.Recent) != 2 || v.Recent[1].Slot != "c" {
-		t.Errorf("at the end: %+v", v)
+		t.Errorf("at the end: %+v, want 2 recorded moves, the last of slot c, and none left", v)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestRecordOfMovesIsBounded(t *testing.T) {
 		accept(t, m, moving(t, m, joinKey, "b", 100+i, 100+i))
 	}
 	if v := restored(t, m).View().Moves; v.Count != api.MaxMoves+1 || len(v.Recent) != api.MaxMoves || v.Recent[0].Incarnation != 3 {
-		t.Errorf("%d moves, %d on record", v.Count, len(v.Recent))
+		t.Errorf("%d moves, %d on record, want %d moves, all but the oldest on record", v.Count, len(v.Recent), api.MaxMoves+1)
 	}
 }
 
@@ -108,7 +108,7 @@ func TestMovesThatAreRefused(t *testing.T) {
 	rejected(t, "a slot that was removed", m, moving(t, m, joinKey, "c", 30, 30), ErrMove)
 	rejected(t, "a machine that was removed", m, moving(t, m, joinKey, "b", 30, 3), ErrMove)
 	if left := m.View().Moves.Left; left != 8 {
-		t.Errorf("%d moves are left after one of 9", left)
+		t.Errorf("%d moves are left after one of 9, want 8", left)
 	}
 }
 
@@ -131,7 +131,7 @@ func TestJoinKeyEnds(t *testing.T) {
 	rejected(t, "an operator's key as join key", m, signed(statement(t, m, allowance(operatorKeys[0], 5))), ErrStatement)
 	for _, bad := range []*api.MovesAllowance{allowance(joinKey, 0), allowance(joinKey, api.MaxMoves+1), {Allow: 1}} {
 		if err := bad.Check(); !errors.Is(err, api.ErrAdmin) {
-			t.Errorf("%+v: %v", bad, err)
+			t.Errorf("%+v: %v, want api.ErrAdmin", bad, err)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func TestMovesWaitForTheLevel(t *testing.T) {
 	rejected(t, "a move", m, moving(t, m, joinKey, "a", 20, 20), ErrLevel)
 	rejected(t, "a rollout", m, rolloutTo(t, m, []string{"C:aa", "C:bb"}, []string{"C:bb"}), ErrLevel)
 	if raw := snap(t, m); !bytes.Contains(raw, []byte(listsLabel)) || buildAt(LevelMoves-1).Restore(bytes.NewReader(raw)) != nil {
-		t.Error("the snapshot has not the form of the level before")
+		t.Error("the snapshot is not in the format of the previous level")
 	}
 	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelMoves})
 	operate(t, m, allowance(joinKey, 5))
@@ -167,17 +167,17 @@ func TestSnapshotsWithImpossibleMoves(t *testing.T) {
 		accept(t, m, moving(t, m, joinKey, "b", 20, 20))
 		change(&m.data)
 		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
 
-// reopened is a machine in which the recovery of source waits for its first admission.
+// reopened recovers source into a new machine, which still waits for its first admission.
 func reopened(t testing.TB, source *Machine) (*Machine, *plan) {
 	t.Helper()
 	m, p := New(), recovery(t, source)
 	if err, bad := p.open(m, MaxPart).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("apply the recovery: %v, want it accepted", err)
 	}
 	accept(t, m, commit(2, 1, 2))
 	return m, p
@@ -196,7 +196,8 @@ func (p *plan) terms(change func(*api.RecoveryTerms)) *RecoverTerms {
 
 func admitFounder(t testing.TB, m *Machine) { accept(t, m, &moving(t, m, joinKey, "a", 0xee, 9).Admit) }
 
-// The host shows a history from before the key was withdrawn or used up, and the operators know of no loss.
+// A recovery invalidates the join key. Otherwise the host could show a history from before the key was withdrawn or used up,
+// without the operators noticing a loss.
 func TestRecoveryEndsTheJoinKey(t *testing.T) {
 	t.Parallel()
 	source := movingCluster(t, 5)
@@ -205,7 +206,7 @@ func TestRecoveryEndsTheJoinKey(t *testing.T) {
 	admitFounder(t, m)
 	rejected(t, "the key of the old epoch", m, moving(t, m, joinKey, "b", 20, 20), ErrMove)
 	if v := restored(t, m).View().Moves; !v.Key.IsZero() || v.Left != 0 || v.Count != 1 {
-		t.Errorf("after the recovery: %+v", v)
+		t.Errorf("after the recovery: %+v, want no join key, no moves left and one move counted", v)
 	}
 }
 
@@ -233,7 +234,7 @@ func TestRecoveryTerms(t *testing.T) {
 	} {
 		rejected(t, name, m, c.terms, c.want)
 		if _, err := source.TryTerms(&p.statement, c.terms); !errors.Is(err, c.want) {
-			t.Errorf("%s, tried before: %v", name, err)
+			t.Errorf("%s, tried before: %v, want %v", name, err, c.want)
 		}
 	}
 	good := machines(api.SlotMachine{Slot: "b", PlatformID: api.ID{3}}, api.SlotMachine{Slot: "c", PlatformID: api.ID{2}})

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// operatorKeys are three people; the manifests of the tests need one or two.
+// operatorKeys are the keys of three operators. The test manifests require one or two signatures.
 var operatorKeys = func() (keys []ed25519.PrivateKey) {
 	for i := range 3 {
 		keys = append(keys, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1, byte(i)}, 16)))
@@ -41,12 +41,11 @@ func signed(raw []byte) *Operate {
 func operate(t testing.TB, m *Machine, body api.AdminBody) {
 	t.Helper()
 	if err, bad := m.Apply(m.View().Applied+1, encode(t, signed(statement(t, m, body)))).(error); bad {
-		t.Fatalf("%s: %v", body.AdminKind(), err)
+		t.Fatalf("apply the statement %s: %v, want it accepted", body.AdminKind(), err)
 	}
 }
 
-// rejected applies an entry that must be refused for want and change nothing
-// but the index.
+// rejected checks that an entry is rejected with want, and changes nothing but the applied index.
 func rejected(t testing.TB, name string, m *Machine, e Entry, want error) {
 	t.Helper()
 	before := m.View()
@@ -61,7 +60,7 @@ func rejected(t testing.TB, name string, m *Machine, e Entry, want error) {
 	}
 }
 
-// board is a cluster whose statements need two of three operators.
+// board changes a manifest so that statements need two of three operators.
 func board(m *api.Manifest) {
 	m.Operators = api.Operators{Threshold: 2}
 	for _, k := range operatorKeys {
@@ -80,26 +79,26 @@ func TestStatementsTakeEffect(t *testing.T) {
 		return m.Apply(m.View().Applied+1, encode(t, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[2], operatorKeys[0])}))
 	}
 	if v := m.View(); v.NodePolicy != 1 || !slices.Equal(v.NodePolicyText, []string{"C:aa"}) || v.Sequence != 0 || v.Level != highestLevel {
-		t.Fatalf("at first: %+v", v)
+		t.Fatalf("at first: %+v, want the manifest's node policy, sequence 0 and the highest level", v)
 	}
 	if got := do(&api.NodePolicyChange{Parent: 1, Constraints: []string{"C:bb", "C:cc"}}); got != (Operated{1, "node-policy"}) {
-		t.Fatalf("node policy: %v", got)
+		t.Fatalf("node policy: %v, want %+v", got, Operated{1, "node-policy"})
 	}
 	if v := m.View(); v.NodePolicy != 2 || !slices.Equal(v.NodePolicyText, []string{"C:bb", "C:cc"}) || v.Sequence != 1 {
-		t.Errorf("after the change of the node policy: %+v", v)
+		t.Errorf("after the change of the node policy: %+v, want version 2 with the new constraints, at sequence 1", v)
 	}
 	rejected(t, "decided under the old policy", m, release(1), ErrNodePolicy)
 	if got := do(&api.Ticket{Slot: "b", ServerID: [32]byte{3}, PlatformID: [32]byte{7}}); got != (Operated{2, "ticket"}) {
-		t.Fatalf("ticket: %v", got)
+		t.Fatalf("ticket: %v, want %+v", got, Operated{2, "ticket"})
 	}
 	if got := do(&api.RemoveSlot{Slot: "b"}); got != (Operated{3, "remove"}) {
-		t.Fatalf("remove: %v", got)
+		t.Fatalf("remove: %v, want %+v", got, Operated{3, "remove"})
 	}
 	if v := m.View(); len(v.Members) != 1 || v.Members[0].Slot != "a" || len(v.Tickets) != 0 || !slices.Equal(v.Removed, [][32]byte{{2}}) {
-		t.Errorf("after the removal: %+v", v)
+		t.Errorf("after the removal: %+v, want only slot a, no tickets, and b's boot recorded as removed", v)
 	}
 	if got := do(&api.Stop{}); got != (Operated{4, "stop"}) || !m.View().Ended {
-		t.Fatalf("stop: %v", got)
+		t.Fatalf("stop: %v, want statement 4 to end the epoch", got)
 	}
 	raw := statement(t, m, &api.Ticket{Slot: "c", ServerID: [32]byte{3}, PlatformID: [32]byte{7}})
 	for name, e := range map[string]Entry{
@@ -110,11 +109,11 @@ func TestStatementsTakeEffect(t *testing.T) {
 	}
 	restored := New()
 	if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(restored.View(), m.View()) {
-		t.Errorf("restored: %v\n%+v\n%+v", err, restored.View(), m.View())
+		t.Errorf("restore: %v, view:\n%+v\nwant:\n%+v", err, restored.View(), m.View())
 	}
 }
 
-// malleable adds the group order to S: the same equation, another signature.
+// malleable adds the group order to S. The result is a different signature that satisfies the same equation.
 func malleable(signature []byte) []byte {
 	order, _ := hex.DecodeString("edd3f55c1a631258d69cf7a2def9de1400000000000000000000000000000010")
 	out, carry := bytes.Clone(signature), 0
@@ -133,7 +132,7 @@ func TestStatementAttacks(t *testing.T) {
 	two := func(raw []byte) []api.Approval { return api.Approve(raw, operatorKeys[0], operatorKeys[1]) }
 	used := statement(t, m, &api.RemoveSlot{Slot: "b"})
 	if err, bad := next(t, m, &Operate{Statement: used, Approvals: two(used)}).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("remove slot b: %v, want it accepted", err)
 	}
 	id := m.View().ClusterID
 	policy := &api.NodePolicyChange{Parent: 1, Constraints: []string{"C:bb"}}
@@ -210,7 +209,7 @@ func TestStatementAttacks(t *testing.T) {
 		"ticket for a second one": {ticket(func(b *api.Ticket) { b.PlatformID = [32]byte{9} }), nil, ErrOneSlot},
 	}
 	if _, err := api.NewAdmin(id, 1, 2, &api.Ticket{Slot: "c"}); !errors.Is(err, api.ErrAdmin) {
-		t.Errorf("a ticket for nobody: %v", err)
+		t.Errorf("a ticket for nobody: %v, want api.ErrAdmin", err)
 	}
 	for name, c := range cases {
 		if c.by == nil {
@@ -218,9 +217,9 @@ func TestStatementAttacks(t *testing.T) {
 		}
 		rejected(t, name, m, &Operate{Statement: c.raw, Approvals: c.by}, c.want)
 	}
-	// What was refused so far has not used the sequence up.
+	// The rejected statements have not consumed the sequence number.
 	if got := m.Apply(m.View().Applied+1, encode(t, &Operate{Statement: good, Approvals: two(good)})); got != (Operated{2, "node-policy"}) {
-		t.Fatalf("the good one: %v", got)
+		t.Fatalf("the good one: %v, want %+v", got, Operated{2, "node-policy"})
 	}
 	rejected(t, "the good one again", m, &Operate{Statement: good, Approvals: two(good)}, ErrSequence)
 	for name, e := range map[string]*Operate{
@@ -228,7 +227,7 @@ func TestStatementAttacks(t *testing.T) {
 		"short key": {Statement: good, Approvals: []api.Approval{{Key: []byte{1}, Signature: make([]byte, 64)}}},
 	} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 }
@@ -240,7 +239,7 @@ func joining(slot string, server, platform byte) *Admit {
 	return e
 }
 
-// Operators whose keys were stolen are replaced. A ticket that the thief has made before lets nobody in after that.
+// Operators whose keys were stolen are replaced. Tickets that the thief signed earlier then admit no node.
 func TestTicketsEndWithTheirOperators(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 0 }), put(1), admit())
@@ -258,11 +257,11 @@ func TestTicketsEndWithTheirOperators(t *testing.T) {
 func TestTickets(t *testing.T) {
 	t.Parallel()
 	closed := func(m *api.Manifest) { m.OpenSlots = 0 }
-	m := run(t, genesisOf(t, closed), put(1), admit()) // the founder needs none
+	m := run(t, genesisOf(t, closed), put(1), admit()) // the bootstrap node needs no ticket
 	accepted := func(name string, e *Admit) {
 		t.Helper()
 		if got, ok := m.Apply(m.View().Applied+1, encode(t, e)).(Admitted); !ok || got.Member.ServerID != e.ServerID {
-			t.Fatalf("%s: %v", name, got)
+			t.Fatalf("%s: %v, want the boot admitted", name, got)
 		}
 	}
 	rejected(t, "no ticket", m, joining("b", 2, 2), ErrTicket)
@@ -291,7 +290,7 @@ func TestTickets(t *testing.T) {
 	back.Incarnation = 4
 	rejected(t, "the old machine comes back", m, back, ErrPlatform)
 
-	// Who was removed returns with a new boot and a new ticket only.
+	// A removed machine can return only with a new boot and a new ticket.
 	operate(t, m, &api.RemoveSlot{Slot: "b"})
 	rejected(t, "a removed boot", m, joining("b", 5, 6), ErrRemoved)
 	rejected(t, "a former boot of a removed slot", m, joining("c", 2, 2), ErrRemoved)
@@ -299,7 +298,7 @@ func TestTickets(t *testing.T) {
 	operate(t, m, &api.Ticket{Slot: "c", ServerID: [32]byte{8}, PlatformID: [32]byte{6}})
 	accepted("with a ticket", joining("c", 8, 6))
 
-	// A later ticket for a boot replaces the earlier, and the oldest give way.
+	// A newer ticket for a boot replaces the older one. At the limit, the oldest tickets are evicted.
 	operate(t, m, &api.Ticket{Slot: "d", ServerID: [32]byte{9}, PlatformID: [32]byte{10}})
 	operate(t, m, &api.Ticket{Slot: "e", ServerID: [32]byte{9}, PlatformID: [32]byte{10}})
 	rejected(t, "a replaced ticket", m, joining("d", 9, 10), ErrTicket)
@@ -307,12 +306,12 @@ func TestTickets(t *testing.T) {
 		operate(t, m, &api.Ticket{Slot: "f", ServerID: [32]byte{20, byte(i)}, PlatformID: [32]byte{21}})
 	}
 	if len(m.View().Tickets) != MaxTickets {
-		t.Errorf("%d tickets are kept", len(m.View().Tickets))
+		t.Errorf("%d tickets are kept, want %v", len(m.View().Tickets), MaxTickets)
 	}
 	rejected(t, "the oldest ticket", m, joining("e", 9, 10), ErrTicket)
 	restored := New()
 	if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil || !bytes.Equal(snap(t, restored), snap(t, m)) {
-		t.Errorf("restored: %v", err)
+		t.Errorf("restored: %v, want no error and an identical snapshot", err)
 	}
 }
 
@@ -324,7 +323,7 @@ func TestOpenSlots(t *testing.T) {
 	rejected(t, "a removed machine in an open slot", m, joining("c", 3, 2), ErrTicket)
 	for i := range byte(2) {
 		if err, bad := m.Apply(m.View().Applied+1, encode(t, joining(string('c'+rune(i)), 10+i, 10+i))).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("join in an open slot: %v, want it accepted", err)
 		}
 	}
 	rejected(t, "one too many", m, joining("e", 20, 20), ErrTicket)
@@ -340,12 +339,12 @@ func TestRemovedAreBounded(t *testing.T) {
 		e.ServerID[1], e.ServerID[2], e.PlatformID[1], e.PlatformID[2] = byte(i), byte(i>>8), byte(i), byte(i>>8)
 		operate(t, m, &api.Ticket{Slot: "b", ServerID: e.ServerID, PlatformID: e.PlatformID})
 		if err, bad := m.Apply(m.View().Applied+1, encode(t, e)).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("join with a ticket: %v, want it accepted", err)
 		}
 		operate(t, m, &api.RemoveSlot{Slot: "b"})
 	}
 	if n := len(m.View().Removed); n != MaxRemoved {
-		t.Errorf("%d removed boots are kept", n)
+		t.Errorf("%d removed boots are kept, want %v", n, MaxRemoved)
 	}
 	if err := New().Restore(bytes.NewReader(snap(t, m))); err != nil {
 		t.Error(err)
@@ -370,21 +369,21 @@ func TestLevels(t *testing.T) {
 	rejected(t, "another epoch", m, &RaiseLevel{Epoch: 2, Level: 2}, ErrEpoch)
 	rejected(t, "the present level", m, &RaiseLevel{Epoch: 1, Level: highestLevel}, ErrLevel)
 	if _, err := Encode(&RaiseLevel{Epoch: 1, Level: highestLevel + 1}); !errors.Is(err, ErrKind) {
-		t.Errorf("this build proposes a level that it does not know: %v", err)
+		t.Errorf("this build proposes a level that it does not know: %v, want ErrKind", err)
 	}
 
-	// A later build, of level 3, raises it. This build halts only if the entry is accepted.
+	// A newer build raises the level beyond this build's. This build halts only if the entry is accepted.
 	raise, err := encodeAny(&RaiseLevel{Epoch: 1, Level: highestLevel + 1})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err, _ := m.Apply(m.View().Applied+1, raise).(error); !errors.Is(err, ErrLevel) || m.Halted() != nil {
-		t.Fatalf("a member does not know the level: %v", err)
+		t.Fatalf("a member does not know the level: %v, want ErrLevel without a halt", err)
 	}
 	newer := admit()
 	newer.Level, newer.Incarnation, newer.ServerID = highestLevel+1, 2, [32]byte{7}
 	if err, bad := next(t, m, newer).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("admit a newer build: %v, want it accepted", err)
 	}
 	later := buildAt(highestLevel + 1)
 	if err := later.Restore(bytes.NewReader(snap(t, m))); err != nil {
@@ -392,22 +391,22 @@ func TestLevels(t *testing.T) {
 	}
 	before := snap(t, m)
 	if got := later.Apply(m.View().Applied+1, raise); got != (Raised{highestLevel + 1}) {
-		t.Fatalf("the later build: %v", got)
+		t.Fatalf("the later build: %v, want %+v", got, Raised{highestLevel + 1})
 	}
 	if err, _ := m.Apply(m.View().Applied+1, raise).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
-		t.Fatalf("this build: %v", err)
+		t.Fatalf("this build: %v, want ErrHalted and ErrKind", err)
 	}
-	m.halted = nil // look past the halt
+	m.halted = nil // a halted machine writes no snapshot
 	if !bytes.Equal(before, snap(t, m)) {
 		t.Error("halting changed the state")
 	}
-	p := recovery(t, later) // by a build of before, or one that pretends
+	p := recovery(t, later) // at the lower level of this build
 	back := buildAt(highestLevel + 1)
 	if err, _ := p.open(back, MaxPart).(error); !errors.Is(err, ErrRecovery) {
-		t.Errorf("a recovery lowers the level: %v", err)
+		t.Errorf("a recovery lowers the level: %v, want ErrRecovery", err)
 	}
 	if err := New().Restore(bytes.NewReader(snap(t, later))); !errors.Is(err, ErrSnapshot) || !errors.Is(err, ErrKind) {
-		t.Errorf("a snapshot of a later level: %v", err)
+		t.Errorf("a snapshot of a later level: %v, want ErrSnapshot and ErrKind", err)
 	}
 }
 
@@ -420,7 +419,7 @@ func encodeAny(e Entry) ([]byte, error) {
 	return api.MarshalCanonical(envelope{Kind: e.kindNumber(), Body: body})
 }
 
-// A build of level 1 halts at what it does not know, and keeps what it had.
+// A build of level 1 halts at entries of later levels, and leaves its state unchanged.
 func TestOlderBuildHalts(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -433,11 +432,11 @@ func TestOlderBuildHalts(t *testing.T) {
 	} {
 		m := buildAt(1)
 		if err, bad := m.Apply(1, encode(t, low)).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("apply a genesis of level 1: %v, want it accepted", err)
 		}
 		before := m.View()
 		if err, _ := m.Apply(2, encode(t, e)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) || m.Halted() == nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want a halt with ErrKind", name, err)
 		}
 		if !reflect.DeepEqual(before, m.View()) {
 			t.Errorf("%s: state changed", name)
@@ -445,6 +444,6 @@ func TestOlderBuildHalts(t *testing.T) {
 	}
 	m := buildAt(1)
 	if err, _ := m.Apply(1, encode(t, genesis(t))).(error); !errors.Is(err, ErrHalted) {
-		t.Errorf("genesis of a later level: %v", err)
+		t.Errorf("genesis of a later level: %v, want ErrHalted", err)
 	}
 }

@@ -7,7 +7,8 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// Each proof is right, wherever the tail begins. Leaves in a peak that the tail has whole can be proven under every later head.
+// The tail is the newest leaves, which the machine keeps in memory. Wherever it begins, every inclusion proof verifies. A leaf
+// whose whole Merkle peak is in the tail can be proven under every later head.
 func TestProofsUnderLaterHeads(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -50,10 +51,10 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 			}
 		}
 		if _, ok := m.Prove(uint64(first), uint64(len(leaves)+1)); ok {
-			t.Errorf("from %d: a proof for a log that is to come", first)
+			t.Errorf("tail from %d: got a proof for a size beyond the log, want none", first)
 		}
 		if _, ok := m.Prove(uint64(first)+1, uint64(first)+1); ok {
-			t.Errorf("from %d: a proof of a leaf in the log before it", first)
+			t.Errorf("tail from %d: got a proof for a leaf beyond the given size, want none", first)
 		}
 	}
 }
@@ -70,7 +71,7 @@ func TestProveRefusesLeavesOlderThanTheTail(t *testing.T) {
 		m.data.log, _ = before.appendAndProve([32]byte{byte(i), byte(i >> 8), byte(i >> 16), 1})
 		m.updateTail(before, nil)
 		if len(m.tail.leaves) > 2*maxTail {
-			t.Fatalf("%d leaves are kept of %d", len(m.tail.leaves), i)
+			t.Fatalf("%d leaves are kept of %d, want at most %d", len(m.tail.leaves), i, 2*maxTail)
 		}
 	}
 	if _, ok := m.Prove(0, m.data.log.size); ok {

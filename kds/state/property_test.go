@@ -156,8 +156,8 @@ func genRecovery(t testing.TB, rt *rapid.T) [][]byte {
 	return append(out, encode(t, commit(2, 1, 2)), encode(t, founder), encode(t, later))
 }
 
-// Same entries, same bytes, on any two machines, with a restart from a
-// snapshot anywhere in between; and nothing that must not fall falls.
+// Two machines that apply the same entries return the same results and write the same snapshot, even if one restarts from a
+// snapshot at any point. The time floor and the log size never decrease.
 func TestPropertyDeterministic(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -218,7 +218,7 @@ func FuzzApply(f *testing.F) {
 				again, err = encodeAny(e) // read, never proposed
 			}
 			if err != nil || !bytes.Equal(again, raw) {
-				t.Fatalf("%x decodes, and encodes as %x: %v", raw, again, err)
+				t.Fatalf("%x decodes, and encodes as %x: %v, want identical bytes", raw, again, err)
 			}
 			if m.Halted() != nil {
 				t.Fatalf("halted on a good entry: %v", m.Halted())
@@ -230,7 +230,7 @@ func FuzzApply(f *testing.F) {
 			return
 		}
 		if err, ok := result.(error); !ok || !errors.Is(err, ErrHalted) || m.View().Applied != 4 {
-			t.Fatalf("bad entry gave %v", result)
+			t.Fatalf("bad entry gave %v, want ErrHalted and nothing applied", result)
 		}
 		m.halted = nil // look past the halt: the state itself must be untouched
 		if !bytes.Equal(before, snap(t, m)) {
@@ -254,16 +254,16 @@ func FuzzRestore(f *testing.F) {
 		m := New()
 		if err := m.Restore(bytes.NewReader(raw)); err != nil {
 			if !errors.Is(err, ErrSnapshot) || m.View().Applied != 0 {
-				t.Fatal(err)
+				t.Fatalf("failed Restore: %v, want ErrSnapshot and an empty machine", err)
 			}
 			return
 		}
 		if again := snap(t, m); !bytes.Equal(again, raw) {
-			t.Fatalf("restored from %x, written as %x", raw, again)
+			t.Fatalf("restored from %x, written as %x, want identical bytes", raw, again)
 		}
 		m.Apply(m.View().Applied+1, encode(t, put(3)))
 		if m.View().Applied != 1<<64-1 && m.Halted() != nil {
-			t.Fatal(m.Halted())
+			t.Fatalf("the restored machine halted at a valid entry: %v", m.Halted())
 		}
 	})
 }

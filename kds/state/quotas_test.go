@@ -12,26 +12,27 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// strangers are releases for constraints that a node decides at a time.
+// strangers returns n key releases for plain constraints, which any enclave can request. They count against the slot's quota at
+// the given time.
 func strangers(t testing.TB, slot string, at int64, n int) *Rationed {
 	t.Helper()
 	return &Rationed{Slot: slot, Time: at, Releases: *together(t, slices.Repeat([]Entry{release(1)}, n)...)}
 }
 
-// counted is how many releases of an entry counted.
+// counted applies an entry, and returns how many of its key releases were accepted. Only the quota may reject one.
 func counted(t testing.TB, m *Machine, e Entry) (n int) {
 	t.Helper()
 	for _, r := range accept(t, m, e).(ReleasedTogether).Results {
 		if r.Err == nil {
 			n++
 		} else if !errors.Is(r.Err, ErrQuota) {
-			t.Errorf("refused by %v", r.Err)
+			t.Errorf("refused by %v, want only ErrQuota", r.Err)
 		}
 	}
 	return n
 }
 
-// rationing is a cluster of two nodes, each with a quota of 24 keys for constraints in a day: one comes back in an hour.
+// rationing returns a cluster of two nodes. Each may release 24 keys a day for constraints, so its quota refills by one an hour.
 func rationing(t testing.TB) (m *Machine, now int64) {
 	t.Helper()
 	m = governed(t)
@@ -44,7 +45,7 @@ func rationing(t testing.TB) (m *Machine, now int64) {
 	return m, now
 }
 
-// issued moves the time floor, by collateral that no release is decided by.
+// issued advances the time floor with TDX collateral, which the tests' releases do not use.
 func issued(t testing.TB, m *Machine, step uint64, at int64) {
 	t.Helper()
 	e := put(step)
@@ -52,23 +53,23 @@ func issued(t testing.TB, m *Machine, step uint64, at int64) {
 	accept(t, m, e)
 }
 
-// Strangers ask a node for keys without end. They fill its quota and nothing more, whatever its host does with its clock, restarts and
-// snapshots. Policies and the other node go on.
+// Enclaves without a policy cannot exceed a node's quota, whatever its host does with clocks, restarts and snapshots. Policies
+// and the other node are not affected.
 func TestStrangersFillTheirQuota(t *testing.T) {
 	t.Parallel()
 	const hour = 3600
 	m, now := rationing(t)
 	if n := counted(t, m, strangers(t, "a", now, 30)); n != 24 {
-		t.Fatalf("%d keys of a quota of 24", n)
+		t.Fatalf("%d of 30 keys released, want 24", n)
 	}
 	ours := audited(t, releaseOf(theirs(t, m), 1, 0), release(1), releaseOf(theirs(t, m), 1, 0))
 	ours.Slot = "a"
 	ours.Time = now
 	if n := counted(t, m, ours); n != 2 {
-		t.Errorf("a policy got %d of 2 keys beside strangers", n)
+		t.Errorf("a policy got %d keys while the quota for constraints is exhausted, want 2", n)
 	}
 	if n := counted(t, m, strangers(t, "b", now, 1)); n != 1 {
-		t.Error("strangers of one node have used up the quota of another")
+		t.Error("releases at one node have used up the quota of another")
 	}
 	for _, step := range []struct {
 		what string
@@ -93,14 +94,14 @@ func TestStrangersFillTheirQuota(t *testing.T) {
 			t.Errorf("%s: %d keys, want %d", step.what, n, step.want)
 		}
 	}
-	issued(t, m, 2, now+2*secondsPerDay)                                         // Intel's word on the time
-	if n := counted(t, m, strangers(t, "a", now+2*secondsPerDay, 30)); n != 12 { // half a day after the last that came back
-		t.Errorf("%d keys on the next day", n)
+	issued(t, m, 2, now+2*secondsPerDay)                                         // new collateral proves that time has passed
+	if n := counted(t, m, strangers(t, "a", now+2*secondsPerDay, 30)); n != 12 { // half a day after the last refill
+		t.Errorf("%d keys on the next day, want 12", n)
 	}
 }
 
-// AMD's revocation lists are for a year, so a cluster without machines of Intel's has an old time floor. Keys come back all the same, by the clocks
-// of the nodes, and still no host gains more than a day and a half by its own.
+// AMD's revocation lists last a year, so a cluster without Intel machines has an old time floor. Quotas then refill by the
+// nodes' clocks, and one host still gains at most a day and a half by changing its own clock.
 func TestQuotasComeBackWithoutNewCollateral(t *testing.T) {
 	t.Parallel()
 	const hour = 3600
@@ -108,13 +109,13 @@ func TestQuotasComeBackWithoutNewCollateral(t *testing.T) {
 	now += 200 * secondsPerDay
 	counted(t, m, strangers(t, "b", now, 1))
 	if n := counted(t, m, strangers(t, "a", now, 30)); n != 24 {
-		t.Errorf("%d keys at first", n)
+		t.Errorf("%d keys at first, want 24", n)
 	}
-	if n := counted(t, m, strangers(t, "a", now, 30)); n != 0 { // nobody gains the time before the first key
-		t.Errorf("%d keys more", n)
+	if n := counted(t, m, strangers(t, "a", now, 30)); n != 0 { // the time before the first release earns no credit
+		t.Errorf("%d keys more, want 0", n)
 	}
 	if n := counted(t, m, strangers(t, "a", now+2*hour, 30)); n != 2 {
-		t.Errorf("%d keys after two hours", n)
+		t.Errorf("%d keys after two hours, want 2", n)
 	}
 	for i, want := range []int{24, 0} {
 		if n := counted(t, m, strangers(t, "a", now+365*secondsPerDay, 30)); n != want {
@@ -122,43 +123,44 @@ func TestQuotasComeBackWithoutNewCollateral(t *testing.T) {
 		}
 	}
 	m = restored(t, m)
-	if _, free := m.ReleaseQuotas("a", time.Unix(now+2*secondsPerDay, 0)); free != 0 { // the other node has said nothing since
-		t.Errorf("%d keys are left", free)
+	if _, free := m.ReleaseQuotas("a", time.Unix(now+2*secondsPerDay, 0)); free != 0 { // the other node has not reported a newer time
+		t.Errorf("%d keys are left, want 0", free)
 	}
 	operate(t, m, &api.RemoveSlot{Slot: "b"})
 	if n := counted(t, m, strangers(t, "a", now+3*secondsPerDay, 30)); n != 24 {
-		t.Errorf("a node without others got %d keys", n)
+		t.Errorf("a node without others got %d keys, want 24", n)
 	}
 }
 
-// What the operators say counts from then on, and what was used stays used. A slot that is given up leaves nothing.
+// A new quota applies at once, and earlier usage still counts. Removing a slot removes its usage.
 func TestOperatorsSetQuotas(t *testing.T) {
 	t.Parallel()
 	m, now := rationing(t)
 	at := time.Unix(now, 0)
 	counted(t, m, strangers(t, "b", now, 20))
 	if q, free := m.ReleaseQuotas("b", at); q.Machine != 2 || free != 4 {
-		t.Errorf("%+v with %d left", q, free)
+		t.Errorf("quotas = %+v with %d left, want 2 for each machine and 4 left", q, free)
 	}
 	if use := m.ReleaseUse(at); !slices.Equal(use, []api.ReleaseUse{{Slot: "b", Used: 20}}) {
-		t.Errorf("%+v", use)
+		t.Errorf("usage = %+v, want 20 for slot b", use)
 	}
 	operate(t, m, &api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 10})
 	if n := counted(t, m, strangers(t, "b", now, 1)); n != 0 {
-		t.Error("a lower quota gives more")
+		t.Error("a key was released although usage exceeds the lowered quota")
 	}
 	operate(t, m, &api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 21})
 	if n := counted(t, m, strangers(t, "b", now, 2)); n != 1 {
-		t.Errorf("%d keys of the last one", n)
+		t.Errorf("%d keys released with one left in the quota, want 1", n)
 	}
 	operate(t, m, &api.RemoveSlot{Slot: "b"})
 	if use := m.ReleaseUse(at); use != nil {
-		t.Errorf("%+v of a slot that was removed", use)
+		t.Errorf("usage of a removed slot = %+v, want none", use)
 	}
 	rejected(t, "no member", m, strangers(t, "b", now, 1), ErrSlot)
 }
 
-// A node proposes nothing while its quota is used up. So a quota that falls far below what was used must come back without any entry.
+// A node proposes nothing while its quota is exhausted. A quota that is lowered far below the usage must therefore refill
+// without any log entry.
 func TestLoweredQuotaComesBack(t *testing.T) {
 	t.Parallel()
 	m, now := rationing(t)
@@ -171,7 +173,7 @@ func TestLoweredQuotaComesBack(t *testing.T) {
 	}
 }
 
-// Builds of before neither count nor have anything to say about quotas, and a state of their level is theirs.
+// Below LevelQuotas there are no quotas, and older builds can read the snapshot.
 func TestQuotasNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -182,23 +184,23 @@ func TestQuotasNeedTheirLevel(t *testing.T) {
 	set := statement(t, m, &api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 1})
 	rejected(t, "a statement", m, signed(set), ErrStatement)
 	if q, _ := m.ReleaseQuotas("a", now); q != (api.ReleaseQuotas{}) {
-		t.Errorf("%+v", q)
+		t.Errorf("quotas below their level = %+v, want none", q)
 	}
 	older := buildAt(LevelQuotas - 1)
 	if err := older.Restore(bytes.NewReader(snap(t, m))); err != nil {
-		t.Errorf("a build of before cannot read the state: %v", err)
+		t.Errorf("an older build cannot read the state: %v", err)
 	}
 	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelQuotas})
 	if q, free := m.ReleaseQuotas("a", now); q != api.DefaultReleaseQuotas() || free != q.Constraints {
-		t.Errorf("%+v with %d left", q, free)
+		t.Errorf("quotas = %+v with %d left, want the unused defaults", q, free)
 	}
 	counted(t, m, strangers(t, "a", now.Unix(), 1))
 	if err := older.Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrKind) {
-		t.Errorf("a build of before reads it: %v", err)
+		t.Errorf("restore a state with quotas in an older build: %v, want ErrKind", err)
 	}
 }
 
-// Snapshots with quotas that no entries have left behind are refused.
+// Restore rejects quotas that no sequence of entries could produce.
 func TestQuotasOfASnapshot(t *testing.T) {
 	t.Parallel()
 	m, now := rationing(t)
@@ -220,12 +222,12 @@ func TestQuotasOfASnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := New().Restore(&raw); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
 
-// The largest entry of releases has room for who decided, and when.
+// The largest batch of key releases still fits an entry when the slot and the time are added.
 func TestRationedFitsAnEntry(t *testing.T) {
 	t.Parallel()
 	e := &Rationed{Slot: strings.Repeat("a", api.MaxSlot), Time: maxUnix, Releases: *largest(MaxReleases)}
@@ -239,12 +241,12 @@ func TestRationedFitsAnEntry(t *testing.T) {
 		e := strangers(t, "a", 1, 1)
 		bad(e)
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 }
 
-// The format is for ever.
+// Logs and archives store this encoding, so it must not change.
 func TestRationedEncoding(t *testing.T) {
 	t.Parallel()
 	releases := encode(t, together(t, release(1)))
@@ -264,7 +266,7 @@ func BenchmarkRationed(b *testing.B) {
 			for b.Loop() {
 				index++
 				if err, bad := m.Apply(index, raw).(error); bad {
-					b.Fatal(err)
+					b.Fatalf("apply the key releases: %v, want them accepted", err)
 				}
 			}
 		})

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// plan is a recovery that can still be spoilt.
+// plan holds the inputs of a recovery, which a test can corrupt before it applies them.
 type plan struct {
 	t         testing.TB
 	source    View
@@ -24,7 +24,7 @@ type plan struct {
 	level     uint64
 }
 
-// recovery plans to go on from a machine in epoch 2.
+// recovery prepares a valid recovery of m into the next epoch.
 func recovery(t testing.TB, m *Machine) *plan {
 	t.Helper()
 	v := m.View()
@@ -41,7 +41,7 @@ func recovery(t testing.TB, m *Machine) *plan {
 	return p
 }
 
-// entry signs the statement as it is, sound or not.
+// entry signs the statement without validating it, and returns the Recover entry.
 func (p *plan) entry() *Recover {
 	p.t.Helper()
 	raw, err := api.MarshalCanonical(p.statement)
@@ -71,7 +71,7 @@ func (p *plan) open(m *Machine, size int) (last any) {
 	return last
 }
 
-// lived is a cluster that has seen something of everything.
+// lived returns a cluster with key releases, a restarted node, a removed slot, a ticket and a changed node policy.
 func lived(t testing.TB) *Machine {
 	g := genesisOf(t, board)
 	g.RecoveryKey = []byte("public half")
@@ -79,7 +79,7 @@ func lived(t testing.TB) *Machine {
 	next := joining("b", 5, 2)
 	next.Incarnation = 2
 	if err, bad := m.Apply(m.View().Applied+1, encode(t, next)).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("admit a second boot of slot b: %v, want it accepted", err)
 	}
 	for _, b := range []api.AdminBody{
 		&api.RemoveSlot{Slot: "c"}, &api.Ticket{Slot: "d", ServerID: [32]byte{4}, PlatformID: [32]byte{4}},
@@ -87,7 +87,7 @@ func lived(t testing.TB) *Machine {
 	} {
 		raw := statement(t, m, b)
 		if err, bad := m.Apply(m.View().Applied+1, encode(t, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[:2]...)})).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("apply an operator statement: %v, want it accepted", err)
 		}
 	}
 	return m
@@ -102,7 +102,7 @@ func TestRecovery(t *testing.T) {
 		p.keys = operatorKeys[:2]
 		m := New()
 		if got := p.open(m, size); got != (Recovered{old.ClusterID, 2, 2}) {
-			t.Fatalf("parts of %d bytes: %v", size, got)
+			t.Fatalf("parts of %d bytes: %v, want %+v", size, got, Recovered{old.ClusterID, 2, 2})
 		}
 		v := m.View()
 		leaf, err := epochLeaf(old.ClusterID, 2, old.Log)
@@ -160,15 +160,15 @@ func TestRecovery(t *testing.T) {
 		rejected(t, "another recovery", m, p.entry(), ErrFounded)
 		rejected(t, "a genesis", m, genesis(t), ErrFounded)
 		rejected(t, "a part too many", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
-		// The recovering boot comes in by the operators' signature, on any machine; nobody else does.
+		// The operators' signature admits the recovering boot on any machine, and no other boot.
 		founder := joining("z", 0xee, 0xee)
 		founder.Epoch, founder.NodePolicy = 2, 2
 		other := joining("z", 0xed, 0xee)
 		other.Epoch, other.NodePolicy = 2, 2
-		if size == 300 { // by a slot of its own platform, too
+		if size == 300 { // in one round, it takes the slot that its platform had before
 			founder.Slot, founder.PlatformID, founder.Incarnation = "a", admit().PlatformID, 2
 		}
-		// A second enclave that runs the same statement gets nowhere, not even in a slot of its own machine.
+		// A second enclave with the same statement is rejected, even in its own machine's slot.
 		rejected(t, "another boot", m, other, ErrFounder)
 		rejoin := joining("a", 0xed, admit().PlatformID[0])
 		rejoin.Epoch, rejoin.NodePolicy, rejoin.Incarnation = 2, 2, 2
@@ -179,31 +179,31 @@ func TestRecovery(t *testing.T) {
 		newer := put(4)
 		newer.Epoch = 2
 		if err, bad := m.Apply(m.View().Applied+1, encode(t, newer)).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("add collateral before the first admission: %v, want it accepted", err)
 		}
 		founder.CollateralVersion, other.CollateralVersion = 2, 2
 		rejected(t, "the founder, before the new root", m, founder, ErrUncommitted)
 		if got := next(t, m, commit(2, 1, 2)); got != (Committed{2}) {
-			t.Fatalf("the roots: %v", got)
+			t.Fatalf("the roots: %v, want %+v", got, Committed{2})
 		}
-		m.data.openSlotsTaken = api.MaxOpenSlots // so nobody comes in by one of those
+		m.data.openSlotsTaken = api.MaxOpenSlots // so that no boot can use an open slot
 		if got, ok := m.Apply(m.View().Applied+1, encode(t, founder)).(Admitted); !ok {
-			t.Fatalf("the founder: %v", got)
+			t.Fatalf("admit the recovering boot: %v, want it accepted", got)
 		}
 		if m.data.awaitsFounder {
-			t.Error("the founder's right is not used up")
+			t.Error("the state still waits for the recovering boot after its admission")
 		}
 		founded()
 		other.Slot, other.PlatformID = "y", [32]byte{0xdd}
 		rejected(t, "another boot afterwards", m, other, ErrTicket)
 		restored := New()
 		if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(restored.View(), m.View()) {
-			t.Errorf("restored: %v", err)
+			t.Errorf("restored: %v, want no error and the same view", err)
 		}
 	}
 }
 
-// A new epoch can be lost, too, and a stopped epoch continued.
+// A stopped epoch can be recovered, and so can the epoch that results from that recovery.
 func TestRecoveryOfARecovery(t *testing.T) {
 	t.Parallel()
 	first := run(t, genesis(t), put(1), admit(), release(1))
@@ -212,7 +212,7 @@ func TestRecoveryOfARecovery(t *testing.T) {
 	p := recovery(t, first)
 	p.statement.Old[0].Fate = api.FateStopped
 	if got := p.open(second, MaxPart); got != (Recovered{first.View().ClusterID, 2, 2}) {
-		t.Fatal(got)
+		t.Fatalf("first recovery: %v, want %+v", got, Recovered{first.View().ClusterID, 2, 2})
 	}
 	if second.View().Ended {
 		t.Error("the new epoch has ended already")
@@ -220,26 +220,26 @@ func TestRecoveryOfARecovery(t *testing.T) {
 	founder := joining("a", 0xee, admit().PlatformID[0])
 	founder.Epoch, founder.Incarnation = 2, 2
 	if err, bad := next(t, second, commit(2, 1, 2)).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("commit the roots of epoch 2: %v, want it accepted", err)
 	}
 	if err, bad := second.Apply(second.View().Applied+1, encode(t, founder)).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("admit the recovering boot: %v, want it accepted", err)
 	}
 	e := release(1)
 	e.Epoch = 2
 	if err, bad := second.Apply(second.View().Applied+1, encode(t, e)).(error); bad {
-		t.Fatal(err)
+		t.Fatalf("release a key in epoch 2: %v, want it accepted", err)
 	}
 	third := New()
 	p = recovery(t, second)
 	p.statement.Enclave = [32]byte{0xef}
-	p.statement.Generation = 2 // whose root other enclaves have, or had
+	p.statement.Generation = 2 // this generation already has a root
 	if err, _ := p.open(third, MaxPart).(error); !errors.Is(err, ErrRecovery) {
-		t.Errorf("a generation that exists: %v", err)
+		t.Errorf("a generation that exists: %v, want ErrRecovery", err)
 	}
-	p.statement.Epoch, p.statement.Generation = 7, 4 // numbers that were signed and never opened, or lost
+	p.statement.Epoch, p.statement.Generation = 7, 4 // a recovery may skip numbers that failed or lost recoveries used
 	if got := p.open(third, MaxPart); got != (Recovered{first.View().ClusterID, 7, 4}) {
-		t.Fatal(got)
+		t.Fatalf("second recovery: %v, want %+v", got, Recovered{first.View().ClusterID, 7, 4})
 	}
 }
 
@@ -324,22 +324,22 @@ func TestRecoveryAttacks(t *testing.T) {
 		spoil(p)
 		m := New()
 		if err, _ := p.open(m, 300).(error); !errors.Is(err, ErrRecovery) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrRecovery", name, err)
 		}
 		if v := m.View(); !v.ClusterID.IsZero() || v.Recovering || m.Halted() != nil || v.Level != 0 {
-			t.Errorf("%s: something is left: %+v", name, v)
+			t.Errorf("%s: state after the failed recovery = %+v, want it empty", name, v)
 		}
 		good := recovery(t, source)
 		good.keys = operatorKeys[:2]
 		if err, bad := good.open(m, 300).(error); bad {
-			t.Errorf("%s: the good one afterwards: %v", name, err)
+			t.Errorf("%s: a valid recovery afterwards: %v, want it accepted", name, err)
 		}
 	}
 	p := recovery(t, source)
 	p.keys, p.statement.Accept = operatorKeys[:2], api.AcceptSentence(true, false)
 	p.statement.Old[0].Fate = api.FateLost
 	if err, bad := p.open(New(), MaxPart).(error); bad {
-		t.Errorf("lost, with the words: %v", err)
+		t.Errorf("recovery with a lost server that the operators accept: %v, want no error", err)
 	}
 	e := p.entry()
 	e.SHA256[0] ^= 1
@@ -351,12 +351,12 @@ func TestRecoveryAttacks(t *testing.T) {
 		"level 1": {Level: 1}, "empty": {Level: 2}, "huge": {Level: 2, Statement: []byte{1}, Size: MaxState + 1, SHA256: [32]byte{1}},
 	} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 }
 
-// More than half must sign, whatever the manifest's threshold is.
+// A recovery needs a majority of the operators, even if the manifest's threshold is lower.
 func TestRecoveryNeedsMoreThanHalf(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesisOf(t, func(m *api.Manifest) { board(m); m.Operators.Threshold = 1 }), put(1), admit())
@@ -364,7 +364,7 @@ func TestRecoveryNeedsMoreThanHalf(t *testing.T) {
 	rejected(t, "one of three", New(), p.entry(), ErrRecovery)
 	p.keys = operatorKeys[:2]
 	if err, bad := p.open(New(), MaxPart).(error); bad {
-		t.Errorf("two of three: %v", err)
+		t.Errorf("two of three: %v, want it accepted", err)
 	}
 	m = run(t, genesisOf(t, func(m *api.Manifest) {
 		board(m)
@@ -385,14 +385,14 @@ func TestRecoveryParts(t *testing.T) {
 	m := New()
 	rejected(t, "a part before the beginning", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
 	if got := m.Apply(m.View().Applied+1, encode(t, p.entry())); got != (Recovering{}) {
-		t.Fatal(got)
+		t.Fatalf("begin the recovery: %v, want %+v", got, Recovering{})
 	}
 	if v := m.View(); !v.Recovering || !v.ClusterID.IsZero() || v.Epoch != 0 {
-		t.Errorf("while recovering: %+v", v)
+		t.Errorf("while recovering: %+v, want Recovering, and no cluster or epoch yet", v)
 	}
 	parts := p.parts(300)
 	if got := m.Apply(m.View().Applied+1, encode(t, parts[0])); got != (Recovering{300}) {
-		t.Fatal(got)
+		t.Fatalf("apply the first part: %v, want %+v", got, Recovering{300})
 	}
 	stop := statement(t, source, &api.Stop{})
 	for name, c := range map[string]struct {
@@ -416,10 +416,10 @@ func TestRecoveryParts(t *testing.T) {
 	}
 	for name, e := range map[string]*RecoverPart{"empty": {}, "oversized": {Data: make([]byte, MaxPart+1)}} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
-	// A snapshot in the middle, restored elsewhere, goes on.
+	// Another machine can finish the recovery from a snapshot that was taken halfway.
 	frozen, err := m.Snapshot()
 	if err != nil {
 		t.Fatal(err)
@@ -432,7 +432,7 @@ func TestRecoveryParts(t *testing.T) {
 	for i, e := range parts[1:] {
 		a, b := m.Apply(m.View().Applied+1, encode(t, e)), other.Apply(other.View().Applied+1, encode(t, e))
 		if fmt.Sprint(a) != fmt.Sprint(b) {
-			t.Fatalf("part %d: %v and %v", i, a, b)
+			t.Fatalf("part %d: the machines returned %v and %v, want equal results", i, a, b)
 		}
 	}
 	if !bytes.Equal(snap(t, m), snap(t, other)) || m.View().Epoch != 2 {
@@ -440,11 +440,11 @@ func TestRecoveryParts(t *testing.T) {
 	}
 	var got bytes.Buffer
 	if _, err := frozen.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want) {
-		t.Errorf("the snapshot in the middle moved: %v", err)
+		t.Errorf("later parts changed the snapshot that was taken halfway (write error: %v)", err)
 	}
 }
 
-// What a snapshot of a recovery under way cannot be is refused.
+// Restore rejects inconsistent snapshots of an unfinished recovery.
 func TestRestoreOfARecovery(t *testing.T) {
 	t.Parallel()
 	p := recovery(t, lived(t))
@@ -474,14 +474,13 @@ func TestRestoreOfARecovery(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := New().Restore(bytes.NewReader(raw)); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
 
-// Freezing costs the same however much there is to freeze, and what was frozen
-// stays: every snapshot of a history, written at its end, is what it was. Not
-// parallel, for it counts allocations.
+// Taking a snapshot needs the same allocations for any size of state, and later entries do not change it. The test is not
+// parallel, because it counts allocations.
 func TestSnapshotsAreCopyOnWrite(t *testing.T) {
 	m := run(t, genesis(t), put(1), admit())
 	cost := func() float64 {
@@ -515,15 +514,15 @@ func TestSnapshotsAreCopyOnWrite(t *testing.T) {
 		}
 	}
 	if big := cost(); big != small || len(m.data.collateral) < MaxCollateralSets-1 {
-		t.Errorf("freezing %d sets takes %v allocations, one set %v", len(m.data.collateral), big, small)
+		t.Errorf("freezing %d sets takes %v allocations, one set %v, want the same number", len(m.data.collateral), big, small)
 	}
 	if len(all) < 10 {
-		t.Fatalf("only %d snapshots were taken", len(all))
+		t.Fatalf("only %d snapshots were taken, want at least 10", len(all))
 	}
 	for i, k := range all {
 		var got bytes.Buffer
 		if _, err := k.w.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), k.want) {
-			t.Errorf("snapshot %d moved: %v", i, err)
+			t.Errorf("later entries changed snapshot %d (write error: %v)", i, err)
 		}
 	}
 }

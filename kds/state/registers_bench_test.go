@@ -54,7 +54,7 @@ func BenchmarkStepRegisters(b *testing.B) {
 			for i, raw := range entries {
 				done, ok := m.Apply(index+uint64(i)+1, raw).(Stepped)
 				if !ok || done.Results[n-1].Err != nil {
-					b.Fatalf("%+v", done)
+					b.Fatalf("apply the steps: %+v, want the last one to succeed", done)
 				}
 			}
 			b.ReportMetric(float64((processorTime()-before).Nanoseconds())/float64(n*b.N), "cpu-ns/step")
@@ -136,7 +136,7 @@ func heap() int {
 	return int(s.HeapAlloc >> 20)
 }
 
-// chunks keep a snapshot as the replication does.
+// chunks stores a snapshot in pieces of 64 KiB, as replication does.
 type chunks [][]byte
 
 func (c *chunks) Write(p []byte) (int, error) {
@@ -155,7 +155,7 @@ func (c chunks) reader() io.Reader {
 	return io.MultiReader(all...)
 }
 
-// fillPolicies adds policies as people have them, each by one statement, without verifying its signature.
+// fillPolicies adds n typical policies directly to the state, without verifying signatures.
 func fillPolicies(t testing.TB, d *data, n int) {
 	for i := range n {
 		doc := document(3, func(d *govern.Document) { d.Policy = fmt.Sprintf("acme/app-%d", i) })

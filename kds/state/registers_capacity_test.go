@@ -22,19 +22,19 @@ func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
 		}
 	}
 	if s.live.count != 32768 || s.debugUse != s.constraintUse {
-		t.Fatalf("debug enclaves have made %d registers, counted as %+v of %+v", s.live.count, s.debugUse, s.constraintUse)
+		t.Fatalf("debug enclaves have made %d registers, counted as %+v of %+v, want 32768, all counted as debug use", s.live.count, s.debugUse, s.constraintUse)
 	}
 	if err := errors.Join(swap(StepSwap, 60000, 0, 1), swap(StepDebugSwap, 0, 0, 2)); err != nil {
-		t.Errorf("a production enclave, and a register in use: %v", err)
+		t.Errorf("a production enclave, and a register in use: %v, want no error", err)
 	}
 
 	s = registers{debugUse: registerUsage{bindings: MaxRegisterBindings / 2 / debugShareDivisor}}
 	if err := swap(StepDebugSwap, 0, 0, 1); !errors.Is(err, ErrNoRoom) {
-		t.Errorf("one binding too many: %v", err)
+		t.Errorf("one binding too many: %v, want ErrNoRoom", err)
 	}
 	s = registers{debugUse: registerUsage{removed: MaxRemovedRegisters / 2 / debugShareDivisor}}
 	if err := errors.Join(swap(StepDebugSwap, 0, 0, 1), swap(StepRemove, 0, 0, 1)); !errors.Is(err, ErrNoRoom) || s.live.count != 1 {
-		t.Errorf("one removed name too many: %v", err)
+		t.Errorf("one removed name too many: %v, want ErrNoRoom and the register kept", err)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestTheDebugRoomOutlastsSnapshotsAndRecoveries(t *testing.T) {
 	}
 }
 
-// A host that keeps an old copy of a store gains nothing when the operators drop its registers.
+// Dropped rollback registers cannot be created again, so a host cannot use the drop to roll a store back.
 func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
 	t.Parallel()
 	m, id, other := run(t, genesis(t), put(1), admit()), binding(t, "C:aa"), binding(t, "C:bb")
@@ -65,15 +65,15 @@ func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
 	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": recovered} {
 		s := &m.data.registers
 		if s.live.count != 1 || s.tombstones.count != 1 || s.constraintUse != (registerUsage{1, 1, 2}) || s.debugUse != (registerUsage{bindings: 1}) {
-			t.Errorf("%s: %d registers and %d removed names, counted as %+v and %+v", name, s.live.count, s.tombstones.count, s.constraintUse, s.debugUse)
+			t.Errorf("%s: %d registers and %d removed names, counted as %+v and %+v, want only the other constraint's register and removed name", name, s.live.count, s.tombstones.count, s.constraintUse, s.debugUse)
 		}
 		for i, r := range makes(t, m, basis(m), step(StepSwap, id, "0", 1, 1), step(StepSwap, id, "1", 1, 1), step(StepSwap, id, "new", 1, 1), step(StepProve, id, "0", 1, 1)) {
 			if !errors.Is(r.Err, ErrGone) || !r.Register.Dropped {
-				t.Errorf("%s, step %d: %+v", name, i, r)
+				t.Errorf("%s, step %d: %+v, want ErrGone and a dropped register", name, i, r)
 			}
 		}
 		if r := m.Register(other, api.RegisterName("0"), false); r.Version != 1 {
-			t.Errorf("%s: the register of another constraint: %+v", name, r)
+			t.Errorf("%s: the register of another constraint: %+v, want version 1", name, r)
 		}
 	}
 }
@@ -88,8 +88,8 @@ func TestDebugRoomAndDropNeedTheirLevel(t *testing.T) {
 	rejected(t, "a drop", m, signed(statement(t, m, &api.RegistersDrop{Constraint: "C:aa"})), ErrStatement)
 }
 
-// A stranger spells one constraint in many ways, and makes one register for each. The debug room is tried because it is small;
-// the constraints' half has the same rule.
+// An attacker fills the binding limit by spelling one constraint in many ways. Dropping those bindings frees the capacity. The
+// test uses the debug capacity because it is small; the capacity for constraints follows the same rule.
 func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
 	var s registers
 	swap := func(binding int) error {
@@ -105,7 +105,7 @@ func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
 	}
 	const honest = 1 << 23
 	if err := swap(honest); !errors.Is(err, ErrNoRoom) {
-		t.Fatalf("after %d bindings: %v", taken, err)
+		t.Fatalf("after %d bindings: %v, want ErrNoRoom", taken, err)
 	}
 	for binding := range taken {
 		if err := s.dropBinding([32]byte{1, byte(binding >> 16), byte(binding >> 8), byte(binding)}); err != nil {
@@ -113,7 +113,7 @@ func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
 		}
 	}
 	if err := swap(honest); err != nil {
-		t.Errorf("all %d bindings of the stranger are dropped, %d registers are left, and a new build gets: %v", taken, s.live.count, err)
+		t.Errorf("after dropping all %d bindings, %d registers are left, and a new build gets: %v, want no error", taken, s.live.count, err)
 	}
 }
 
@@ -141,6 +141,6 @@ func TestDroppedBindingsStopCountingAtLevelDisabling(t *testing.T) {
 	}
 	s := registers{constraintUse: registerUsage{bindings: MaxRegisterBindings/2 + maxUncountedDropped}, droppedBindings: MaxRegisterBindings / 2}
 	if s.hasRoomForBinding(false) {
-		t.Error("dropped bindings take the places of policies")
+		t.Error("dropped bindings use capacity that is reserved for policies")
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// basis is a decision by what is in force now.
+// basis returns the epoch, node policy and collateral version under which a node would decide a request now.
 func basis(m *Machine) Basis {
 	v := m.View()
 	c, _ := m.Collateral(key)
@@ -40,17 +40,18 @@ func step(kind uint64, binding [32]byte, name string, version uint64, digest byt
 	return s
 }
 
-// makes applies steps by one decision.
+// makes applies rollback register steps that share one basis, and returns their results.
 func makes(t testing.TB, m *Machine, b Basis, steps ...RegisterStep) []StepResult {
 	t.Helper()
 	out, ok := accept(t, m, &StepRegisters{Bases: []Basis{b}, Steps: steps}).(Stepped)
 	if !ok || len(out.Results) != len(steps) {
-		t.Fatalf("%+v", out)
+		t.Fatalf("apply the steps: %+v, want %d results", out, len(steps))
 	}
 	return out.Results
 }
 
-// after is a machine in the epoch after a recovery, in which the operators accepted a loss or not.
+// after recovers m into a new machine that is ready to serve. accept is the sentence with which the operators accept data loss,
+// or empty.
 func after(t testing.TB, m *Machine, accept string) *Machine {
 	t.Helper()
 	p := recovery(t, m)
@@ -58,7 +59,7 @@ func after(t testing.TB, m *Machine, accept string) *Machine {
 	p.statement.Accept, p.statement.Enclave = accept, [32]byte{enclave}
 	next := New()
 	if got, ok := p.open(next, MaxPart).(Recovered); !ok {
-		t.Fatal(got)
+		t.Fatalf("apply the recovery: %v, want a result of type Recovered", got)
 	}
 	v := next.View()
 	founder := joining("z"+string(rune('0'+p.statement.Epoch)), enclave, enclave)
@@ -69,13 +70,13 @@ func after(t testing.TB, m *Machine, accept string) *Machine {
 	}
 	for _, e := range []Entry{commit(v.Epoch, generations...), founder} {
 		if err, bad := next.Apply(next.View().Applied+1, encode(t, e)).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("begin the new epoch: %v, want the entry accepted", err)
 		}
 	}
 	return next
 }
 
-// What registers do, in one map: the state has to do the same, in whatever batches, also after a restart from a snapshot.
+// Rollback registers behave like a simple map model, for any batching of steps and across restarts from a snapshot.
 func TestPropertyRegisters(t *testing.T) {
 	t.Parallel()
 	type place struct {
@@ -156,11 +157,11 @@ func TestPropertyRegisters(t *testing.T) {
 		}
 	})
 	if swapped == 0 || refused == 0 {
-		t.Errorf("%d steps were made, %d refused: this has shown nothing", swapped, refused)
+		t.Errorf("%d steps succeeded and %d were refused, want some of each", swapped, refused)
 	}
 }
 
-// restored is another machine with the same snapshot.
+// restored returns a new machine that is restored from a snapshot of m.
 func restored(t testing.TB, m *Machine) *Machine {
 	t.Helper()
 	next, want := New(), snap(t, m)
@@ -173,7 +174,7 @@ func restored(t testing.TB, m *Machine) *Machine {
 	return next
 }
 
-// Steps of one entry change the rows that the entry has made in place. What a snapshot was taken of, before it or after, stays as it was.
+// Within one entry, steps update rows in place. That must not change a snapshot taken before or after the entry.
 func TestStepsLeaveSnapshotsAlone(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -209,7 +210,8 @@ func TestStepsLeaveSnapshotsAlone(t *testing.T) {
 	}
 }
 
-// A step counts only while what it was decided under is in force, and one that does not harms no other in its entry.
+// A step is void if its epoch, node policy, collateral or policy is no longer current. Other steps of the same entry still
+// apply.
 func TestVoidSteps(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -246,13 +248,13 @@ func TestVoidSteps(t *testing.T) {
 			t.Errorf("decision %d: %+v, want %v", i, r, want[i])
 		}
 		if got := m.Register(id, e.Steps[i].Name, false); (got.Version == 1) != (want[i] == nil) {
-			t.Errorf("decision %d left %+v", i, got)
+			t.Errorf("decision %d left %+v, want version 1 only if the step is not void", i, got)
 		}
 	}
 }
 
-// After a recovery that lost entries nothing is taken for the newest that was written before, also what nobody has heard of. A newer word of
-// the cluster counts, an older one and the same do not.
+// After a recovery that lost entries, every rollback register is unconfirmed, including those that the state does not know. Only
+// a receipt that is newer than the register's state confirms it.
 func TestRegistersAfterALoss(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -260,14 +262,14 @@ func TestRegistersAfterALoss(t *testing.T) {
 	makes(t, m, basis(m), step(StepSwap, id, "db", 1, 1), step(StepSwap, id, "db", 2, 2), step(StepSwap, id, "quiet", 1, 1))
 	same := after(t, m, "")
 	if r := makes(t, same, basis(same), step(StepSwap, id, "db", 3, 3), step(StepSwap, id, "new", 1, 1)); r[0].Err != nil || r[1].Err != nil {
-		t.Fatalf("after a recovery that lost nothing: %+v", r)
+		t.Fatalf("after a recovery that lost nothing: %+v, want both swaps to succeed", r)
 	}
 	lost := after(t, m, api.AcceptEntriesSentence)
 	if n := lost.Registers(id, false); n != (RegisterCount{Registers: 2, Unconfirmed: 2}) {
-		t.Errorf("%+v", n)
+		t.Errorf("register counts after the loss = %+v, want %+v", n, RegisterCount{Registers: 2, Unconfirmed: 2})
 	}
 	if r := lost.Register(id, api.RegisterName("db"), false); r.Confirmed || r.Version != 2 {
-		t.Errorf("a read: %+v", r)
+		t.Errorf("a read: %+v, want version 2, unconfirmed", r)
 	}
 	for name, s := range map[string]RegisterStep{
 		"swap": step(StepSwap, id, "db", 3, 3), "the same again": step(StepSwap, id, "db", 2, 2), "remove": step(StepRemove, id, "db", 2, 2),
@@ -275,7 +277,7 @@ func TestRegistersAfterALoss(t *testing.T) {
 		"an old receipt":                       step(StepProve, id, "db", 1, 1), "the receipt of what it holds": step(StepProve, id, "db", 2, 2),
 	} {
 		if r := makes(t, lost, basis(lost), s)[0]; !errors.Is(r.Err, ErrUnconfirmed) || r.Register.Confirmed {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: %+v, want ErrUnconfirmed", name, r)
 		}
 	}
 	r := makes(t, lost, basis(lost), step(StepProve, id, "db", 4, 4), step(StepSwap, id, "db", 5, 5), step(StepProve, id, "db", 9, 9), step(StepProve, id, "later", 7, 7))
@@ -287,12 +289,12 @@ func TestRegistersAfterALoss(t *testing.T) {
 	if r[2].Register.Version != 5 {
 		t.Errorf("version after a proof for a confirmed register = %d, want it to stay 5", r[2].Register.Version)
 	}
-	// What was said before the loss is older than what the new epoch says, whatever its version.
+	// A receipt of an earlier epoch is older than any of a later epoch, whatever its version.
 	again := after(t, lost, api.AcceptEntriesSentence)
 	old, newer := step(StepProve, id, "db", 99, 99), step(StepProve, id, "db", 6, 6)
 	newer.Epoch = 2
 	if r := makes(t, again, basis(again), old, newer); !errors.Is(r[0].Err, ErrUnconfirmed) || r[1].Err != nil || r[1].Register.Version != 6 {
-		t.Errorf("after another loss: %+v", r)
+		t.Errorf("after another loss: %+v, want ErrUnconfirmed for the old receipt, and version 6 from the new one", r)
 	}
 	if more := after(t, restored(t, again), ""); more.Registers(id, false).Unconfirmed != 2 {
 		t.Errorf("a recovery that lost nothing confirmed something: %+v", more.Registers(id, false))
@@ -340,37 +342,37 @@ func TestPeopleConfirmRegisters(t *testing.T) {
 		return m.Register(id, api.RegisterName("db"), true).Confirmed
 	}
 	if !later("acme/new", 2) {
-		t.Error("a policy that was signed after the loss waits for people")
+		t.Error("a policy that was signed after the loss has unconfirmed registers")
 	}
 	operate(t, m, &api.RegistersConfirmation{})
 	unconfirmed(0, 0, 2)
 	if later("acme/old", 1) || later("acme/undated", 0) {
-		t.Error("a policy that may have been there before the loss has new registers")
+		t.Error("a policy that may predate the loss has confirmed registers")
 	}
 	confirm := func(register string) []byte {
 		return following(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Register = register })
 	}
 	if got := accept(t, m, by(t, confirm("db"), alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
-		t.Errorf("one of two approvers: %+v", got)
+		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	unconfirmed(0, 0, 2)
 	rejected(t, "a stranger", m, by(t, confirm(""), mallory), ErrApprover)
-	for range 2 { // the second time nobody got an answer
+	for range 2 { // the second round is a retry after a lost response
 		if got := accept(t, m, by(t, confirm("db"), bob)); got != (Governed{Policy: p.ID, Done: true}) {
-			t.Errorf("both approvers: %+v", got)
+			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 		}
 		unconfirmed(0, 0, 1)
 	}
 	accept(t, m, by(t, confirm(""), alice, bob))
 	unconfirmed(0, 0, 0)
 	if now := theirs(t, m); now.Last != p.Last || now.Accepted != p.Accepted || len(now.Open) != 0 {
-		t.Errorf("the policy has moved: %+v", now)
+		t.Errorf("policy after the confirmation = %+v, want it unchanged", now)
 	}
 	m = restored(t, m)
 	ours = basis(m)
 	ours.Policy, ours.Last = p.ID, p.Last
 	if r := makes(t, m, ours, step(StepSwap, theirBinding, "db", 2, 2), step(StepSwap, theirBinding, "new", 1, 1)); r[0].Err != nil || r[1].Err != nil {
-		t.Errorf("%+v", r)
+		t.Errorf("swaps after the confirmation: %+v, want both to succeed", r)
 	}
 }
 
@@ -401,7 +403,7 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 	} {
 		fresh := New()
 		if err := fresh.Restore(bytes.NewReader(spoil(bytes.Clone(good)))); !errors.Is(err, ErrSnapshot) || fresh.View().Applied != 0 {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot and an empty machine", name, err)
 		}
 	}
 }
@@ -419,16 +421,16 @@ func TestRegistersNeedTheirLevel(t *testing.T) {
 	rejected(t, "approvers", m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob), ErrStatement)
 	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelRegisters})
 	if r := makes(t, restored(t, m), basis(m), step(StepSwap, [32]byte{1}, "db", 1, 1)); r[0].Err != nil {
-		t.Errorf("at its level: %+v", r)
+		t.Errorf("at its level: %+v, want the swap to succeed", r)
 	}
 	old := buildAt(LevelPolicies)
 	if err := old.Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
-		t.Errorf("an older build reads it: %v", err)
+		t.Errorf("an older build reads it: %v, want ErrSnapshot", err)
 	}
 }
 
-// The host has the text and the signature of a creation. After a recovery to a time before it, the same policy does not begin again with
-// registers at 0: the host could lead an old copy of each store through all versions.
+// After a recovery that lost a policy, the host can replay its signed creation. The policy's rollback registers must then be
+// unconfirmed. If they began at 0, the host could roll each store back and replay its versions.
 func TestRecreatedPoliciesHaveNoNewRegisters(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -458,7 +460,8 @@ func TestRecreatedPoliciesHaveNoNewRegisters(t *testing.T) {
 	}
 }
 
-// A creation can name the epoch that it is signed in, and no later one. Builds of before cannot read that: below its level all refuse it alike.
+// A policy's creation may name the current epoch, but no later one. Older builds cannot read that field, so all nodes reject it
+// below its level.
 func TestCreationNamesItsEpoch(t *testing.T) {
 	t.Parallel()
 	low, first := genesis(t), admit()

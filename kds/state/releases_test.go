@@ -30,7 +30,7 @@ func together(t testing.TB, list ...Entry) *Releases {
 	return Together(joining)
 }
 
-// genReleases draws releases of a constraint and of a policy. What some were decided under is not in force, and some are repeated.
+// genReleases draws key releases for a constraint and for a policy. Some have an outdated basis, and some are duplicates.
 func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
 	for i := range rapid.IntRange(1, 30).Draw(rt, "releases") {
 		if i > 0 && rapid.IntRange(0, 9).Draw(rt, "again") == 0 {
@@ -68,8 +68,8 @@ func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
 	return list
 }
 
-// Releases in one entry come to what they come to one by one: the same state, log and results, and each that counted is proven under the
-// one head.
+// A batch of key releases gives the same state, log and results as the same releases in separate entries. Each accepted release
+// has an inclusion proof under the batch's head.
 func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 	t.Parallel()
 	m := governedAt(t, LevelAudit-1) // the last level with single releases under a policy
@@ -140,7 +140,7 @@ func checkProof(t interface{ Fatalf(string, ...any) }, proof [][32]byte, head He
 	}
 }
 
-// Each release has its own result, whatever becomes of its neighbours. The order of the log is theirs.
+// Each key release of a batch succeeds or fails independently. Accepted releases enter the log in the batch's order.
 func TestReleasesHaveTheirOwnResults(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -156,17 +156,17 @@ func TestReleasesHaveTheirOwnResults(t *testing.T) {
 		t.Errorf("%+v, want %+v", out, want)
 	}
 	if uses := theirs(t, m).Uses; len(uses) != 1 || uses[0].Day != 5 || !bytes.Equal(uses[0].Measurement, good.Use.Measurement) {
-		t.Errorf("the policy was used by %+v", uses)
+		t.Errorf("the policy was used by %+v, want only the accepted release", uses)
 	}
-	// An entry in which nothing counts is no fault of the log.
+	// A batch is still a valid entry if all its releases fail.
 	if out := accept(t, m, together(t, old, late)).(ReleasedTogether); out.Size != size+3 || out.Results[0].Err == nil || out.Results[1].Err == nil {
-		t.Errorf("%+v", out)
+		t.Errorf("batch of outdated releases: %+v, want two errors and no new leaf", out)
 	}
 	operate(t, m, &api.Stop{})
 	rejected(t, "after the end", m, together(t, first), ErrEnded)
 }
 
-// The last place in a log is for one.
+// If the log has space for one more leaf, only the first release of a batch succeeds.
 func TestReleasesFillTheLog(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -174,11 +174,11 @@ func TestReleasesFillTheLog(t *testing.T) {
 	m.data.log = frontier{size: almost, peaks: make([][32]byte, bits.OnesCount64(almost))}
 	out := accept(t, m, together(t, release(1), release(1))).(ReleasedTogether)
 	if out.Size != maxLeaves || out.Results[0].Err != nil || !errors.Is(out.Results[1].Err, ErrFull) {
-		t.Errorf("%+v", out)
+		t.Errorf("two releases for the last leaf: %+v, want one success and then ErrFull", out)
 	}
 }
 
-// One that nobody could decode is refused before it joins the others.
+// Join rejects a malformed release, which would otherwise make its whole batch undecodable.
 func TestJoinRefusesMalformed(t *testing.T) {
 	t.Parallel()
 	bad := func(change func(*ReleaseGoverned)) Entry {
@@ -195,12 +195,12 @@ func TestJoinRefusesMalformed(t *testing.T) {
 		"a short build":  bad(func(e *ReleaseGoverned) { e.Use.Measurement = []byte{1} }),
 	} {
 		if _, err := Join(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 }
 
-// largest is an entry of so many releases that are as different, and as long, as can be.
+// largest returns the largest possible batch of n releases: each has its own decision, with the longest fields.
 func largest(n int) *Releases {
 	e := &Releases{}
 	for i := range n {
@@ -212,22 +212,22 @@ func largest(n int) *Releases {
 	return e
 }
 
-// The number of releases bounds the bytes: who gathers them needs to look at nothing else.
+// Any batch of MaxReleases fits an entry, so the batcher only has to count releases.
 func TestReleasesFitAnEntry(t *testing.T) {
 	t.Parallel()
 	if _, err := Decode(encode(t, largest(MaxReleases))); err != nil {
 		t.Error(err)
 	}
 	if _, err := Encode(largest(MaxReleases + 1)); !errors.Is(err, ErrEntry) {
-		t.Errorf("one more: %v", err)
+		t.Errorf("one more: %v, want ErrEntry", err)
 	}
 	one := encode(t, together(t, slices.Repeat([]Entry{release(1)}, MaxReleases)...))
 	if len(one) > 300+38*MaxReleases {
-		t.Errorf("releases by one decision take %d bytes", len(one))
+		t.Errorf("releases by one decision take %d bytes, want at most %d", len(one), 300+38*MaxReleases)
 	}
 }
 
-// A node of before halts at the entry, so nobody writes it until the level says that there is none.
+// An older build halts at a batch, so batches are rejected until the feature level shows that no such node is left.
 func TestReleasesNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -243,11 +243,11 @@ func TestReleasesNeedTheirLevel(t *testing.T) {
 		older.Apply(uint64(i+1), encode(t, e))
 	}
 	if err, _ := older.Apply(9, encode(t, together(t, release(1)))).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
-		t.Errorf("a build of before: %v", err)
+		t.Errorf("a batch in an older build: %v, want ErrHalted and ErrKind", err)
 	}
 }
 
-// The format is for ever: a node that writes another one forks the log.
+// This encoding must not change: a node that used another one would fork the log.
 func TestReleasesEncoding(t *testing.T) {
 	t.Parallel()
 	zeros := func(n int) string { return strings.Repeat("00", n) }
@@ -274,7 +274,7 @@ func BenchmarkReleases(b *testing.B) {
 			for b.Loop() {
 				index++
 				if err, bad := m.Apply(index, raw).(error); bad {
-					b.Fatal(err)
+					b.Fatalf("apply the key releases: %v, want them accepted", err)
 				}
 			}
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(n*b.N), "ns/release")

@@ -27,7 +27,8 @@ func finishing(m *Machine) *FinishRollout {
 	return e
 }
 
-// The policy that follows is proved to clients like any other, also when later operators have signed it.
+// A rollout activates its second node policy once the leader has checked every member. Clients can verify that policy like any
+// other, also after a change of the operators.
 func TestRollout(t *testing.T) {
 	t.Parallel()
 	for _, handedOver := range []bool{false, true} {
@@ -41,7 +42,7 @@ func TestRollout(t *testing.T) {
 		accept(t, m, begin)
 		rejected(t, "the second policy alone, after", m, &begin.Then, ErrSequence)
 		if v := m.View(); !slices.Equal(v.NodePolicyText, bothBuilds) || !slices.Equal(v.NextNodePolicy, newBuild) {
-			t.Fatalf("in force %q, next %q", v.NodePolicyText, v.NextNodePolicy)
+			t.Fatalf("in force %q, next %q, want %q and %q", v.NodePolicyText, v.NextNodePolicy, bothBuilds, newBuild)
 		}
 		operate(t, m, &api.Ticket{Slot: "d", ServerID: api.ID{4}, PlatformID: api.ID{4}}) // other statements may come in between
 		decided, restart := finishing(m), joining("b", 20, 2)
@@ -76,14 +77,14 @@ func TestRollout(t *testing.T) {
 	}
 }
 
-// One statement makes two versions of the policy, and a snapshot takes that.
+// A rollout makes two policy versions from one statement. Restore accepts such a state.
 func TestRolloutAsFirstStatement(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
 	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
 	accept(t, m, finishing(m))
 	if v := restored(t, m).View(); v.NodePolicy != 3 || v.Sequence != 2 {
-		t.Errorf("version %d at sequence %d", v.NodePolicy, v.Sequence)
+		t.Errorf("version %d at sequence %d, want version 3 at sequence 2", v.NodePolicy, v.Sequence)
 	}
 }
 
@@ -138,12 +139,12 @@ func TestRolloutOutlivesARecovery(t *testing.T) {
 	accept(t, m, founder)
 	accept(t, m, finishing(m))
 	if v := restored(t, m).View(); !slices.Equal(v.NodePolicyText, newBuild) {
-		t.Errorf("in force: %q", v.NodePolicyText)
+		t.Errorf("in force: %q, want %q", v.NodePolicyText, newBuild)
 	}
 }
 
-// The operators sign the next update while a removal waits, and the host lets that removal finish first. The second policy of the next
-// update then has the version in force as its parent. Alone, it would shut out the build that all members run.
+// The operators sign the next update while a rollout is pending, and the host lets that rollout finish first. The next update's
+// second policy then has the current version as its parent. Submitted alone, it would revoke the build that all members run.
 func TestSecondPolicyOfARolloutCannotBeSubmittedAlone(t *testing.T) {
 	t.Parallel()
 	m := movingCluster(t, 1)

@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// A policy forgets its oldest statements, never the document in force, and the state has an end.
+// A policy drops its oldest statements, but never the document in force. When the shared capacity is full, no policy can be
+// created.
 func TestPolicyRoom(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -23,19 +24,19 @@ func TestPolicyRoom(t *testing.T) {
 		size += p.Past[i].size()
 	}
 	if size > maxPast || size < maxPast/2 || p.Past[len(p.Past)-1].Number != p.Accepted || p.InForce.Number != 1 {
-		t.Errorf("%d bytes of the past in %d steps, the last of them %d of %d", size, len(p.Past), p.Past[len(p.Past)-1].Number, p.Accepted)
+		t.Errorf("%d bytes of the past in %d steps, the last of them %d of %d, want a history within its limit that keeps the newest statement and the document in force", size, len(p.Past), p.Past[len(p.Past)-1].Number, p.Accepted)
 	}
-	m.data.policies.usedBytes = MaxGoverned + 2000 // others have taken it all, and more than this policy could free by its oldest step
+	m.data.policies.usedBytes = MaxGoverned + 2000 // over capacity by more than the size of this policy's oldest statement
 	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 82 }), alice, bob))
 	if p := theirs(t, m); len(p.Past) != 0 || p.Counter != 82 {
-		t.Errorf("where there is no room, the policy keeps %d steps", len(p.Past))
+		t.Errorf("at full capacity, the policy keeps %d statements, want none and a successful rotation", len(p.Past))
 	}
 	m.data.policies.usedBytes = MaxGoverned
 	rejected(t, "a policy without room", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
 }
 
-// One team has filled the room that policies share. The approvers of all others can still propose, reject and carry out a change that
-// shuts a build out; new policies get nothing of what is kept for that, and neither do large ones.
+// When one team has filled the capacity for policies, other approvers can still propose, reject and approve a change that
+// revokes a build. New policies and large ones cannot use the reserve for that.
 func TestRoomForRevocations(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -51,7 +52,7 @@ func TestRoomForRevocations(t *testing.T) {
 	}
 	accept(t, m, by(t, creation(t, document(3, large(31), func(d *govern.Document) { d.Policy = "acme/large" })), alice))
 	m.data.policies.usedBytes = MaxGoverned
-	for svn := range uint16(40) { // as often as it takes, and with all that is said on the way
+	for svn := range uint16(40) { // many changes, each with a proposal and a rejection
 		change := changing(t, m, document(svn+4))
 		accept(t, m, by(t, change, alice))
 		accept(t, m, rejecting(t, m, change, carol))
@@ -59,7 +60,7 @@ func TestRoomForRevocations(t *testing.T) {
 	}
 	p := theirs(t, m)
 	if d, err := p.Document(); err != nil || d.Allow[0].SGX.MinSVN != 43 || p.size() > maxSizeInReserve || m.data.policies.usedBytes > MaxGoverned+maxSizeInReserve {
-		t.Errorf("the policy takes %d bytes, and lets in %+v, %v", p.size(), d.Allow, err)
+		t.Errorf("the policy takes %d bytes and allows %+v, %v, want min_svn 43 within the reserve", p.size(), d.Allow, err)
 	}
 	rejected(t, "a new policy", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrTeam)
 	more := team(alice)
@@ -68,7 +69,7 @@ func TestRoomForRevocations(t *testing.T) {
 	rejected(t, "a new policy", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
 	accept(t, m, audited(t, releaseOf(p, 2, 1)))
 	if theirs(t, m) != p {
-		t.Error("the use of a key takes room")
+		t.Error("a key release changed the policy although the capacity is full")
 	}
 	accept(t, m, by(t, changing(t, m, document(100, large(1))), alice))
 	rejected(t, "a policy that grows and grows", m, by(t, changing(t, m, document(101, large(2))), bob), ErrFull)
@@ -80,7 +81,7 @@ func TestRoomForRevocations(t *testing.T) {
 	accept(t, m, by(t, shut, alice, bob))
 }
 
-// Nobody can take all the room, and constraints, which everybody can make up, leave half of it to policies.
+// No binding can use all rollback registers. Constraints, which anybody can invent, leave half of the capacity to policies.
 func TestRoomForRegisters(t *testing.T) {
 	t.Parallel()
 	var s registers
@@ -95,33 +96,33 @@ func TestRoomForRegisters(t *testing.T) {
 		}
 	}
 	if err := swaps(0, MaxRegistersOf, false); !errors.Is(err, ErrNoRoom) {
-		t.Errorf("one more: %v", err)
+		t.Errorf("one more: %v, want ErrNoRoom", err)
 	}
 	s.constraintUse.registers = MaxRegisters/2 - 80 // as if others had made them
 	for i := range 11 {
 		if err := swaps(1, i, false); (err == nil) != (i < 9) {
-			t.Errorf("number %d, while 80 are left: %v", i, err)
+			t.Errorf("number %d, while 80 are left: %v, want only the first 9 to succeed", i, err)
 		}
 	}
 	s.constraintUse.registers = MaxRegisters / 2
 	if err := swaps(2, 0, false); !errors.Is(err, ErrNoRoom) {
-		t.Errorf("a constraint beyond the half: %v", err)
+		t.Errorf("a constraint beyond the half: %v, want ErrNoRoom", err)
 	}
 	if err := swaps(3, 0, true); err != nil {
-		t.Errorf("a policy: %v", err)
+		t.Errorf("a policy: %v, want no error", err)
 	}
 
-	// Policies take all that there is, and then constraints their half. A snapshot of the most that this makes can be restored.
+	// Policies fill the whole capacity, and then constraints fill their half. Restore accepts that total, and no more.
 	s.constraintUse.registers, s.live.count = 0, MaxRegisters
 	if err := swaps(4, 0, true); !errors.Is(err, ErrNoRoom) {
-		t.Errorf("a policy, where policies have all: %v", err)
+		t.Errorf("a policy, where policies have all: %v, want ErrNoRoom", err)
 	}
 	s.constraintUse.registers, s.live.count = MaxRegisters/2-1, maxTotalRegisters-1
 	if err := swaps(5, 0, false); err != nil || s.live.count != maxTotalRegisters {
-		t.Errorf("the last of the half: %v", err)
+		t.Errorf("the last of the half: %v, want it accepted and the total at its maximum", err)
 	}
 	if err := swaps(6, 0, false); !errors.Is(err, ErrNoRoom) {
-		t.Errorf("one more than there can be: %v", err)
+		t.Errorf("one more than there can be: %v, want ErrNoRoom", err)
 	}
 	for n, want := range map[uint64]error{maxTotalRegisters: errRegisterRows, maxTotalRegisters + 1: ErrFull} { // no rows follow
 		if _, err := restoreRegisters(&registersSnapshot{Cells: n}, 1, bytes.NewReader(nil)); !errors.Is(err, want) {
@@ -133,7 +134,8 @@ func TestRoomForRegisters(t *testing.T) {
 	}
 }
 
-// A team with some hundred policies takes most registers. Of the last ones each policy gets a few, so others still make their first.
+// When most rollback registers are taken, each policy gets only a few more, so that other policies can still create their first
+// ones.
 func TestRegistersForNewcomers(t *testing.T) {
 	t.Parallel()
 	for level, want := range map[uint64]int{LevelRegisters: 20, LevelKeptRoom: smallBindingRegisters} {
@@ -148,7 +150,7 @@ func TestRegistersForNewcomers(t *testing.T) {
 			}
 			for i, r := range makes(t, m, ours, steps...) {
 				if (r.Err == nil) != (i < want) {
-					t.Errorf("level %d: register %d of policy %d: %v", level, i+1, policy, r.Err)
+					t.Errorf("level %d: register %d of policy %d: %v, want only the first %d to succeed", level, i+1, policy, r.Err, want)
 				}
 			}
 		}

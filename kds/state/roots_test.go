@@ -9,14 +9,14 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A cluster says once which root each generation is. Nobody is admitted and nothing is released before, and no later entry
-// makes a generation another root.
+// A cluster commits once to the id of each generation's root. Until then it admits no node and releases no key, and afterwards
+// no entry can change an id.
 func TestRootsAreCommittedOnce(t *testing.T) {
 	t.Parallel()
 	m := New()
 	rejected(t, "before there is a cluster", m, commit(1, 1), ErrNoCluster)
 	if got := next(t, m, genesis(t)); got != (Founded{m.View().ClusterID}) {
-		t.Fatal(got)
+		t.Fatalf("apply the genesis: %v, want %+v", got, Founded{m.View().ClusterID})
 	}
 	next(t, m, put(1))
 	rejected(t, "an admission", m, admit(), ErrUncommitted)
@@ -25,15 +25,15 @@ func TestRootsAreCommittedOnce(t *testing.T) {
 	rejected(t, "more than there are", m, commit(1, 1, 2), ErrGeneration)
 	for range 2 {
 		if got := next(t, m, commit(1, 1)); got != (Committed{1}) {
-			t.Fatal(got)
+			t.Fatalf("commit the roots: %v, want %+v", got, Committed{1})
 		}
 		if ids := m.View().GenerationIDs; !reflect.DeepEqual(ids, commit(1, 1).IDs) {
-			t.Fatalf("%x", ids)
+			t.Fatalf("root ids = %x, want the committed id", ids)
 		}
 	}
 	rejected(t, "another root", m, commit(1, 7), ErrRoots)
 	if got, ok := next(t, m, admit()).(Admitted); !ok {
-		t.Fatal(got)
+		t.Fatalf("admission after the commitment: %v, want it accepted", got)
 	}
 	many := &CommitRoots{Epoch: 1}
 	for i := range MaxGenerations + 1 {
@@ -41,12 +41,12 @@ func TestRootsAreCommittedOnce(t *testing.T) {
 	}
 	for name, e := range map[string]*CommitRoots{"none": commit(1), "no epoch": commit(0, 1), "a zero": {Epoch: 1, IDs: [][32]byte{{}}}, "one twice": commit(1, 2, 2), "too many": many} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 }
 
-// Two recoveries go on from before an epoch that is lost, and make the same generation: by its id it is two.
+// Two recoveries from the same state both create generation 2. The root ids tell the two apart.
 func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 	t.Parallel()
 	source := run(t, genesis(t), put(1), admit(), release(1))
@@ -56,21 +56,21 @@ func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 		p := recovery(t, source)
 		p.statement.Epoch, p.statement.Enclave = epoch, [32]byte{0xee, byte(epoch)}
 		if got := p.open(m, MaxPart); got != (Recovered{m.View().ClusterID, epoch, 2}) {
-			t.Fatal(got)
+			t.Fatalf("apply the recovery: %v, want %+v", got, Recovered{m.View().ClusterID, epoch, 2})
 		}
 		rejected(t, "without the old root", m, commit(epoch, 9, byte(epoch)), ErrRoots)
 		rejected(t, "the old root alone", m, commit(epoch, 1), ErrGeneration)
 		if got := next(t, m, commit(epoch, 1, byte(epoch))); got != (Committed{2}) {
-			t.Fatal(got)
+			t.Fatalf("commit the roots: %v, want %+v", got, Committed{2})
 		}
 		v := m.View()
 		if v.Generation != 2 || v.GenerationIDs[0] != source.View().GenerationIDs[0] {
-			t.Errorf("epoch %d: %x", epoch, v.GenerationIDs)
+			t.Errorf("epoch %d: %x, want two root ids, the first from the source", epoch, v.GenerationIDs)
 		}
 		ids = append(ids, v.GenerationIDs[1])
 		again := New()
 		if err := again.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(again.View(), v) {
-			t.Errorf("epoch %d from its snapshot: %v", epoch, err)
+			t.Errorf("epoch %d from its snapshot: %v, want no error and the same view", epoch, err)
 		}
 	}
 	if ids[0] == ids[1] {
@@ -78,8 +78,8 @@ func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 	}
 }
 
-// A cluster of before goes on without ids, in the form that builds of before read; once its level is raised, it commits to its
-// roots before anything else is released. A build of before halts there.
+// Below LevelRoots a cluster has no root ids, and older builds can read its snapshots. Once the level rises, it must commit to
+// its roots before it releases a key. An older build halts at that entry.
 func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -89,35 +89,35 @@ func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 	old := snap(t, m)
 	var form snapshot
 	if err := api.UnmarshalCanonical(old, MaxState, &form); err != nil || form.Label != snapshotLabel {
-		t.Fatalf("the form of before: %v", err)
+		t.Fatalf("decode the snapshot: %v, want the older format", err)
 	}
 	before := buildAt(LevelRoots - 1)
 	if err := before.Restore(bytes.NewReader(old)); err != nil {
 		t.Fatal(err)
 	}
 	if err, _ := next(t, before, commit(1, 1)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
-		t.Errorf("a build of before: %v", err)
+		t.Errorf("root ids in an older build: %v, want ErrHalted and ErrKind", err)
 	}
 	if got := next(t, m, &RaiseLevel{Epoch: 1, Level: LevelRoots}); got != (Raised{LevelRoots}) {
-		t.Fatal(got)
+		t.Fatalf("raise the level: %v, want %+v", got, Raised{LevelRoots})
 	}
 	rejected(t, "a release", m, release(1), ErrUncommitted)
 	between := New()
 	if err := between.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(between.View(), m.View()) {
-		t.Errorf("a snapshot between level and roots: %v", err)
+		t.Errorf("a snapshot between level and roots: %v, want no error and the same view", err)
 	}
 	if got := next(t, m, commit(1, 1)); got != (Committed{1}) {
-		t.Fatal(got)
+		t.Fatalf("commit the roots: %v, want %+v", got, Committed{1})
 	}
 	if got, ok := next(t, m, release(1)).(Released); !ok {
-		t.Error(got)
+		t.Errorf("release after the commitment: %v, want it accepted", got)
 	}
 	if err := buildAt(LevelRoots - 1).Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) || !errors.Is(err, ErrKind) {
-		t.Errorf("a build of before reads a state with roots: %v", err)
+		t.Errorf("restore a state with root ids in an older build: %v, want ErrSnapshot and ErrKind", err)
 	}
 }
 
-// Words that builds of before do not know open no epoch that they could be in.
+// Older builds do not know the sentence that accepts lost entries, so a recovery at their level must not contain it.
 func TestLostEntriesNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -126,7 +126,7 @@ func TestLostEntriesNeedTheirLevel(t *testing.T) {
 		p := recovery(t, run(t, low, put(1), admit()))
 		p.level, p.statement.Accept = level, api.AcceptSentence(false, true)
 		if err, bad := p.open(New(), MaxPart).(error); bad != (level < LevelRoots) || (bad && !errors.Is(err, ErrRecovery)) {
-			t.Errorf("at level %d: %v", level, err)
+			t.Errorf("at level %d: %v, want ErrRecovery below LevelRoots, and no error from there on", level, err)
 		}
 	}
 }

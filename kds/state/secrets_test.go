@@ -42,7 +42,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 	again := restored(t, m)
 	use, _ := again.TeamUse("acme")
 	if !bytes.Equal(snap(t, again), snap(t, m)) || use.Used != m.data.secrets.usedBytes || use.Rights.SecretQuota != 5 || again.Authority("a") != m.Authority("a") {
-		t.Errorf("a restored state is another one: %+v", use)
+		t.Errorf("the restored state differs from the original; its team usage is %+v", use)
 	}
 	for accepted, confirmed := range map[string]bool{"": true, api.AcceptSentence(false, true): false} {
 		next := restored(t, after(t, again, accepted))
@@ -79,7 +79,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 		spoil(&spoilt.data, &s)
 		spoilt.data.secrets.rows.put(&s)
 		if err := New().Restore(bytes.NewReader(snap(t, spoilt))); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestEntriesOfSecretsNeedTheirLevel(t *testing.T) {
 	}
 	for _, e := range []Entry{secretEntry(t, m, "db", 1), &TellClock{Slot: "a", Time: 1}, debugHold(m, 1, "db"), noKey, Together([]Joining{joined})} {
 		if _, err := decodeAtLevel(encode(t, e), LevelSecrets-1); !errors.Is(err, ErrKind) {
-			t.Errorf("%T: %v", e, err)
+			t.Errorf("%T: %v, want ErrKind", e, err)
 		}
 	}
 	m.data.level = LevelSecrets - 1
@@ -121,12 +121,12 @@ func TestAgreedTimeIsThatOfAMajority(t *testing.T) {
 	}{{"a", 900, 0}, {"b", 800, 0}, {"c", 100, 100}, {"d", 700, 700}, {"d", 50, 100}} {
 		accept(t, m, &TellClock{Slot: step.slot, Time: step.time})
 		if m.data.agreedTime() != step.want {
-			t.Errorf("after %+v: %d", step, m.data.agreedTime())
+			t.Errorf("after %+v: %d, want %v", step, m.data.agreedTime(), step.want)
 		}
 	}
 	operate(t, m, &api.RemoveSlot{Slot: "d"})
 	if got := restored(t, m).data.agreedTime(); got != 800 {
-		t.Errorf("without a member: %d", got)
+		t.Errorf("without a member: %d, want 800", got)
 	}
 	rejected(t, "the clock of a removed node", m, &TellClock{Slot: "d", Time: 1}, ErrSlot)
 }
@@ -136,7 +136,7 @@ func debugHold(m *Machine, binding int, name string) *PutDebugHold {
 		Set: &Hold{Generation: 1, Counter: 1, Wrapped: make([]byte, api.MaxWrapped)}, TEE: "sgx", Measurement: make([]byte, 32)}}
 }
 
-// Debug enclaves invent constraints until their room is full.
+// Debug enclaves that invent constraints fill only their own capacity for holds. Production enclaves still get holds.
 func TestDebugEnclavesLeaveRoomForHolds(t *testing.T) {
 	t.Parallel()
 	m, binding := governed(t), 0
@@ -145,10 +145,10 @@ func TestDebugEnclavesLeaveRoomForHolds(t *testing.T) {
 	}
 	m = restored(t, m)
 	if got := accept(t, m, debugHold(m, binding, "db")).(Holding); binding == 0 || !errors.Is(got.Err, ErrHoldRoom) || m.data.holds.constraintBytes > debugHoldsCapacity {
-		t.Errorf("%d debug bindings take %d bytes, then %v", binding, m.data.holds.constraintBytes, got.Err)
+		t.Errorf("%d debug bindings take %d bytes, then %v, want ErrHoldRoom within the debug capacity", binding, m.data.holds.constraintBytes, got.Err)
 	}
 	if got := accept(t, m, &debugHold(m, binding, "db").PutHold).(Holding); got.Err != nil {
-		t.Errorf("a production enclave: %v", got.Err)
+		t.Errorf("a production enclave: %v, want no error", got.Err)
 	}
 }
 
@@ -161,7 +161,7 @@ func TestOperatorsDropBindingsByTheirIDs(t *testing.T) {
 	page := m.Bindings(api.ID{})
 	rest := m.Bindings(page.Next)
 	if len(page.Bindings) != api.MaxBindings || len(rest.Bindings) != 2 || !rest.Next.IsZero() {
-		t.Fatalf("%d bindings, then %+v", len(page.Bindings), rest)
+		t.Fatalf("%d bindings, then %+v, want a full page and a last page of 2", len(page.Bindings), rest)
 	}
 	var drop api.BindingsDrop
 	for _, b := range page.Bindings {
@@ -172,11 +172,11 @@ func TestOperatorsDropBindingsByTheirIDs(t *testing.T) {
 	operate(t, m, &drop)
 	m = restored(t, m)
 	if used, _ := m.RegisterUse(); used.Registers != 2 || len(m.Bindings(api.ID{}).Bindings) != 0 || !m.Register(drop.IDs[7], api.RegisterName("db"), false).Dropped {
-		t.Errorf("%d registers stay", used.Registers)
+		t.Errorf("%d registers stay, want 2, and the listed bindings dropped", used.Registers)
 	}
 }
 
-// Names that begin with other names, in several policies, beside a map.
+// The rows behave like a sorted map, also for names that are prefixes of each other and for several policies.
 func TestSecretRowsStaySorted(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -186,7 +186,7 @@ func TestSecretRowsStaySorted(t *testing.T) {
 		s := &Secret{Policy: [32]byte{31: byte(random.IntN(3))}, Name: strconv.FormatInt(random.Int64N(1<<random.IntN(12)), 2)}
 		key := string(secretKey(s.Policy, s.Name))
 		if got := rows.get(s.Policy, s.Name); got != want[key] {
-			t.Fatalf("step %d: %s is %v", i, s.Name, got)
+			t.Fatalf("step %d: %s is %v, want %v", i, s.Name, got, want[key])
 		}
 		rows.put(s)
 		want[key] = s
@@ -198,7 +198,7 @@ func TestSecretRowsStaySorted(t *testing.T) {
 	for at := 0; at < len(keys); at += 37 {
 		got := slices.Collect(rows.iterateFrom(want[keys[at]].Policy, want[keys[at]].Name+"\x00"))
 		if !slices.EqualFunc(got, keys[at+1:], func(s *Secret, key string) bool { return s == want[key] }) {
-			t.Fatalf("after row %d: %d rows of %d", at, len(got), len(keys))
+			t.Fatalf("after row %d: %d rows of %d, want all later rows in order", at, len(got), len(keys))
 		}
 	}
 	if n := len(slices.Collect(frozen.iterateFrom([32]byte{}, ""))); n != frozen.count || rows.count != len(keys) {

@@ -6,7 +6,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Shares are of a key, for somebody, in answer to a statement.
+// A ShareOut entry needs an epoch, a statement's sequence number, a recovery key and at least one share, all within their
+// limits.
 func TestIncompleteShareOutIsMalformed(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -27,7 +28,7 @@ func TestIncompleteShareOutIsMalformed(t *testing.T) {
 		e := &ShareOut{Epoch: 1, Sequence: 1, RecoveryKey: []byte{1}, Files: filesOf(1)}
 		c.change(e)
 		if err := e.checkWellFormed(); (err == nil) != c.good {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want well-formed: %t", name, err, c.good)
 		}
 	}
 }

@@ -9,20 +9,19 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The state keeps what proves its node policy, and a snapshot whose policy is
-// not what the operators signed is refused.
+// The state keeps the operators' signatures of its node policy. Restore rejects a policy that does not match them.
 func TestNodePolicyKeepsItsProof(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
 	if v := m.View(); len(v.NodePolicySigned) != 0 || v.LastStatement != [32]byte{} {
-		t.Fatalf("before any statement: %x, %x", v.NodePolicySigned, v.LastStatement)
+		t.Fatalf("before any statement: %x, %x, want no signed policy and no statement hash", v.NodePolicySigned, v.LastStatement)
 	}
 	change := &api.NodePolicyChange{Parent: 1, Constraints: []string{"C:aa", "C:bb"}}
 	raw := statement(t, m, change)
 	operate(t, m, change)
 	v := m.View()
 	if v.LastStatement != sha256.Sum256(raw) {
-		t.Error("the last statement is another one")
+		t.Error("LastStatement is not the hash of the applied statement")
 	}
 	manifest, err := api.ParseManifest(v.Manifest)
 	if err != nil {
@@ -30,7 +29,7 @@ func TestNodePolicyKeepsItsProof(t *testing.T) {
 	}
 	p, err := api.ParseNodePolicy(manifest, v.ClusterID, v.NodePolicySigned)
 	if err != nil || p.Version != 2 || p.Epoch != v.Epoch || len(p.Constraints) != 2 {
-		t.Fatalf("the proof says %+v, %v", p, err)
+		t.Fatalf("the proof says %+v, %v, want version 2 of this epoch, with 2 constraints", p, err)
 	}
 	good := snap(t, m)
 	restored := New()
@@ -57,12 +56,12 @@ func TestNodePolicyKeepsItsProof(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := New().Restore(&b); !errors.Is(err, ErrSnapshot) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
 }
 
-// Entitled says what Apply says.
+// Entitled predicts whether Apply accepts an admission, with the same errors.
 func TestEntitledIsWhatApplySays(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
@@ -79,7 +78,7 @@ func TestEntitledIsWhatApplySays(t *testing.T) {
 		"the boot of another one": {"zz", first.ServerID, other, ErrServerID},
 	} {
 		if err := m.Entitled(c.slot, c.server, c.platform); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 		e := admit()
 		e.Slot, e.ServerID, e.PlatformID, e.Incarnation = c.slot, c.server, c.platform, 1
@@ -89,14 +88,14 @@ func TestEntitledIsWhatApplySays(t *testing.T) {
 		copied := &Machine{knownLevel: m.knownLevel, data: m.data}
 		err, _ := copied.Apply(copied.data.applied+1, encode(t, e)).(error)
 		if !errors.Is(err, c.want) {
-			t.Errorf("%s: Apply says %v", name, err)
+			t.Errorf("%s: Apply says %v, want %v", name, err, c.want)
 		}
 	}
 	operate(t, m, &api.Ticket{Slot: first.Slot, ServerID: api.ID{50}, PlatformID: api.ID(other)})
 	if err := m.Entitled(first.Slot, [32]byte{50}, other); err != nil {
-		t.Errorf("with a ticket: %v", err)
+		t.Errorf("with a ticket: %v, want no error", err)
 	}
 	if err := m.Entitled(first.Slot, [32]byte{51}, other); !errors.Is(err, ErrTicket) {
-		t.Errorf("another boot with the same ticket: %v", err)
+		t.Errorf("another boot with the same ticket: %v, want ErrTicket", err)
 	}
 }

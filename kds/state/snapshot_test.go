@@ -23,7 +23,7 @@ func snap(t testing.TB, m *Machine) []byte {
 	return b.Bytes()
 }
 
-// distinct are ids that nobody has.
+// distinct returns n different ids that no member uses.
 func distinct(n int) (ids [][32]byte) {
 	for i := range n {
 		ids = append(ids, [32]byte{0xdd, byte(i), byte(i >> 8)})
@@ -157,7 +157,7 @@ func TestRestoreRefusals(t *testing.T) {
 	}
 	m := New()
 	if err := m.Restore(bytes.NewReader(good)); err != nil || !bytes.Equal(good, snap(t, m)) {
-		t.Errorf("the good snapshot: %v", err)
+		t.Errorf("the good snapshot: %v, want it restored exactly", err)
 	}
 }
 
@@ -177,11 +177,11 @@ func TestSnapshotIsFrozen(t *testing.T) {
 	next(t, m, release(2))
 	var got bytes.Buffer
 	if _, err := w.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want) {
-		t.Fatalf("the snapshot moved: %v", err)
+		t.Fatalf("later entries changed the snapshot (write error: %v)", err)
 	}
 }
 
-// What replication waits for at a snapshot, and what runs beside it.
+// BenchmarkSnapshot measures freezing the state, which blocks replication, and writing it, which does not.
 func BenchmarkSnapshot(b *testing.B) {
 	for _, sets := range []int{1, MaxCollateralSets} {
 		m := run(b, genesis(b))

@@ -44,17 +44,20 @@ func genesisOf(t testing.TB, change func(*api.Manifest)) *Genesis {
 
 var key = CollateralKey{TEE: "sgx", FMSPC: [6]byte{1}, CA: "platform"}
 
+// admit returns the admission of the first boot of slot a.
 func admit() *Admit {
 	return &Admit{Epoch: 1, NodePolicy: 1, CollateralKey: key, CollateralVersion: 1, Slot: "a", Incarnation: 1, ServerID: [32]byte{1}, PlatformID: [32]byte{9}, RaftAddr: "h:1", APIAddr: "h:2",
 		Level: highestLevel, TEE: "sgx", Measurement: make([]byte, 32), TCBStatus: "UpToDate"}
 }
 
+// put returns a collateral set. A higher step gives a newer set.
 func put(step uint64) *PutCollateral {
 	return &PutCollateral{Epoch: 1, Key: key, Bundle: fmt.Appendf(nil, "bundle %d", step), Meta: CollateralMeta{
 		TCBEvaluation: step, QEEvaluation: 1, TCBInfoIssue: 1000 + int64(step), QEIdentityIssue: 1000, PCKCRLIssue: 1000, RootCRLIssue: 1000,
 		RootCRLNumber: []byte{1}, PCKCRLNumber: []byte{1}, LatestIssue: 1000 + int64(step), CollateralSHA256: [32]byte{byte(step), 1}}}
 }
 
+// release returns a key release that was decided with the given collateral version.
 func release(version uint64) *Release {
 	return &Release{Epoch: 1, Generation: 1, NodePolicy: 1, CollateralKey: key, CollateralVersion: version, Leaf: [32]byte{byte(version), 7}}
 }
@@ -75,19 +78,18 @@ func run(t testing.TB, entries ...Entry) *Machine {
 	m := New()
 	for i, e := range entries {
 		if err, bad := next(t, m, e).(error); bad {
-			t.Fatalf("entry %d: %v", i, err)
+			t.Fatalf("entry %d: %v, want it accepted", i, err)
 		}
 		if g, ok := e.(*Genesis); ok && g.Level >= LevelRoots {
 			if err, bad := next(t, m, commit(1, 1)).(error); bad {
-				t.Fatal(err)
+				t.Fatalf("commit the first root: %v", err)
 			}
 		}
 	}
 	return m
 }
 
-// buildAt is the machine of a build whose highest feature level is level: it
-// does not know what came later.
+// buildAt returns the state machine of an older build, which knows no feature level above the given one.
 func buildAt(level uint64) *Machine { return &Machine{knownLevel: level} }
 
 // next applies an entry at the next index.
@@ -129,26 +131,26 @@ func TestResults(t *testing.T) {
 		t.Errorf("time floor after genesis = %v, want none", initial.TimeFloor)
 	}
 	if got := next(t, m, put(1)); got != (Put{1}) {
-		t.Errorf("put: %v", got)
+		t.Errorf("put: %v, want %+v", got, Put{1})
 	}
 	if got := next(t, m, admit()); got.(Admitted).Member.Slot != "a" {
-		t.Errorf("admit: %v", got)
+		t.Errorf("admit: %v, want a member in slot a", got)
 	}
 	if got := next(t, m, put(1)); got != (Put{1}) {
-		t.Errorf("the same set again: %v", got)
+		t.Errorf("the same set again: %v, want %+v", got, Put{1})
 	}
 	if got := next(t, m, put(2)); got != (Put{2}) {
-		t.Errorf("a newer set: %v", got)
+		t.Errorf("a newer set: %v, want %+v", got, Put{2})
 	}
 	got, ok := next(t, m, release(2)).(Released)
 	if !ok || got.Index != 1 || got.Size != 2 {
-		t.Errorf("release: %+v", got)
+		t.Errorf("release: %+v, want index 1 in a log of 2 leaves", got)
 	}
 	if v := m.View(); v.Log != (Head{2, got.Root}) || v.Applied != 7 || !v.TimeFloor.Equal(time.Unix(1002, 0)) || len(v.Members) != 1 {
-		t.Errorf("at the end: %+v", v)
+		t.Errorf("at the end: %+v, want 2 leaves, 7 applied entries, time floor 1002 and one member", v)
 	}
 	if c, ok := m.Collateral(key); !ok || c.Version != 2 || string(c.Bundle) != "bundle 2" {
-		t.Errorf("collateral: %+v", c)
+		t.Errorf("collateral: %+v, want version 2 with the second bundle", c)
 	}
 }
 
@@ -226,8 +228,7 @@ func TestRejections(t *testing.T) {
 	}
 }
 
-// An entry of a later build, or damage, stops the node for good, and keeps
-// what it had.
+// An entry from a newer build, or a damaged entry, halts the state machine permanently and leaves its state unchanged.
 func TestHalt(t *testing.T) {
 	t.Parallel()
 	unknown, err := api.MarshalCanonical([]any{99, []byte{}})
@@ -266,24 +267,24 @@ func TestHalt(t *testing.T) {
 		before := m.View()
 		got, _ := m.Apply(before.Applied+1, c.raw).(error)
 		if !errors.Is(got, ErrHalted) || !errors.Is(got, c.want) || !errors.Is(m.Halted(), ErrHalted) {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("%s: %v, want a halt because of %v", name, got, c.want)
 		}
 		if again, _ := m.Apply(before.Applied+2, good).(error); !errors.Is(again, ErrHalted) {
-			t.Errorf("%s: applied on: %v", name, again)
+			t.Errorf("%s: Apply after the halt: %v, want ErrHalted", name, again)
 		}
 		if !reflect.DeepEqual(before, m.View()) {
 			t.Errorf("%s: state changed", name)
 		}
 		if _, err := m.Snapshot(); !errors.Is(err, ErrHalted) {
-			t.Errorf("%s: snapshot of a halted machine: %v", name, err)
+			t.Errorf("%s: snapshot of a halted machine: %v, want ErrHalted", name, err)
 		}
 		if err := m.Restore(bytes.NewReader(snap(t, run(t, genesis(t))))); !errors.Is(err, ErrHalted) {
-			t.Errorf("%s: restored a halted machine: %v", name, err)
+			t.Errorf("%s: restored a halted machine: %v, want ErrHalted", name, err)
 		}
 	}
 	m := run(t, genesis(t))
 	if err, _ := m.Apply(m.Applied(), good).(error); !errors.Is(err, ErrHalted) {
-		t.Errorf("an index applied twice: %v", err)
+		t.Errorf("an index applied twice: %v, want ErrHalted", err)
 	}
 }
 
@@ -340,22 +341,22 @@ func TestStateIsBounded(t *testing.T) {
 		e := put(1)
 		e.Key.FMSPC[4], e.Key.FMSPC[5] = byte(i>>8), byte(i) // the first is the key of admit
 		if err := apply(e); (err != nil) != (i == MaxCollateralSets) || (err != nil && !errors.Is(err, ErrFull)) {
-			t.Fatalf("set %d: %v", i, err)
+			t.Fatalf("set %d: %v, want ErrFull for the first one above the limit, and no error before", i, err)
 		}
 	}
 	for i := range maxSlots + 1 {
 		e := admit()
 		e.Slot, e.ServerID[1], e.PlatformID[1] = fmt.Sprintf("s%d", i), byte(i+1), byte(i+1)
-		if i > api.MaxOpenSlots { // the founder's and the open ones need none
+		if i > api.MaxOpenSlots { // the bootstrap node and the open slots need no ticket
 			operate(t, m, &api.Ticket{Slot: e.Slot, ServerID: e.ServerID, PlatformID: e.PlatformID})
 			index++
 		}
 		if err := apply(e); (err != nil) != (i == maxSlots) || (err != nil && !errors.Is(err, ErrFull)) {
-			t.Fatalf("slot %d: %v", i, err)
+			t.Fatalf("slot %d: %v, want ErrFull for the first one above the limit, and no error before", i, err)
 		}
 	}
 	if _, err := Encode(&PutCollateral{Epoch: 1, Key: key, Meta: put(1).Meta, Bundle: make([]byte, api.MaxCollateral+1)}); !errors.Is(err, ErrEntry) {
-		t.Errorf("oversized bundle: %v", err)
+		t.Errorf("oversized bundle: %v, want ErrEntry", err)
 	}
 	restored := New()
 	if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil {
@@ -363,8 +364,8 @@ func TestStateIsBounded(t *testing.T) {
 	}
 }
 
-// atLevel applies entries to a machine whose state is at a level, and returns results and snapshots as bytes: nodes of different builds
-// that differ in one of them have forked.
+// atLevel applies entries, and records each result and snapshot as bytes. Two builds whose records differ would fork the
+// cluster.
 type atLevel struct {
 	t   testing.TB
 	m   *Machine
@@ -381,8 +382,8 @@ func (a *atLevel) apply(e Entry) {
 	a.out = fmt.Appendf(a.out, "%T %t\n%s", result, err != nil, snap(a.t, a.m))
 }
 
-// Below a feature level the state is what builds of before have, which run beside this one: every outcome, and every byte of a snapshot.
-// The hash was made by a released build, whose highest level is 6.
+// At an earlier feature level, this build must behave exactly like the older builds that run beside it: every result and every
+// snapshot byte is the same. The expected hash comes from a released build whose highest level is 6.
 func TestEarlierLevelMatchesAReleasedBuild(t *testing.T) {
 	t.Parallel()
 	const level = LevelRegisters
@@ -398,7 +399,7 @@ func TestEarlierLevelMatchesAReleasedBuild(t *testing.T) {
 	rejecting := func(of []byte, who governtest.Person) *Govern {
 		return by(t, following(t, a.m, govern.Reject, func(s *govern.Statement) { s.Proposal = govern.Hash(of) }), who)
 	}
-	// Approvals that were withdrawn count again.
+	// At this level, a withdrawn approval can be submitted again.
 	change, other := changing(t, a.m, document(4)), changing(t, a.m, document(5))
 	a.apply(by(t, change, alice))
 	a.apply(by(t, other, alice))
@@ -409,7 +410,7 @@ func TestEarlierLevelMatchesAReleasedBuild(t *testing.T) {
 	a.apply(by(t, change, bob))
 	a.apply(by(t, change, carol))
 	a.apply(releaseOf(theirs(t, a.m), 1, 0))
-	// Others have taken all the room: a policy gives up its past, and then nothing more fits.
+	// Other policies use all the capacity. This policy drops its history, and then nothing more fits.
 	others := MaxGoverned - a.m.data.policies.usedBytes
 	a.m.data.policies.usedBytes += others
 	a.apply(by(t, changing(t, a.m, document(6)), alice))
@@ -418,12 +419,12 @@ func TestEarlierLevelMatchesAReleasedBuild(t *testing.T) {
 	a.apply(releaseOf(theirs(t, a.m), 2, 1))
 	a.apply(by(t, creation(t, document(3, func(d *govern.Document) { d.Policy = "acme/two" })), alice))
 	a.m.data.policies.usedBytes -= others
-	// Operators hand over, and again before there are shares.
+	// The operators change twice before the shares of the first change exist.
 	who := api.Operators{Threshold: 1, Keys: [][]byte{operatorKeys[0].Public().(ed25519.PublicKey)}}
 	a.apply(signed(statement(t, a.m, &api.OperatorsChange{Operators: who, Recipients: []string{"age1a"}})))
 	a.apply(signed(statement(t, a.m, &api.OperatorsChange{Operators: who})))
 	a.apply(&ShareOut{Epoch: 1, Sequence: 2, RecoveryKey: []byte("public"), Files: [][]byte{[]byte("share")}})
-	// A policy that was created in what a recovery has lost is created again, after the operators' word on all registers.
+	// A recovery loses the policy. The operators confirm all rollback registers, and the policy is created again.
 	before.level, before.statement.Accept = level, api.AcceptEntriesSentence
 	a.m = New()
 	for _, e := range append([]Entry{before.entry()}, before.parts(MaxPart)...) {

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// listed encodes the states that registers take in place of a version.
+// listed encodes a list of states that replace the given version of their rollback registers.
 func listed(t testing.TB, version uint64, states map[string]byte) (raw []byte, hash api.ID) {
 	t.Helper()
 	var list []api.AcceptedState
@@ -40,7 +40,7 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 			holding(t, m, one, r, false, 5, 5)
 		}
 		if t.Failed() {
-			t.Fatal(name)
+			t.Fatalf("%s: the test has failed, want the registers unchanged and no earlier failure", name)
 		}
 	}
 	states, hash := listed(t, 5, map[string]byte{"a": 2, "b": 3})
@@ -73,7 +73,7 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 	makes(t, m, basis(m), step(StepSwap, one, "a", 7, 7))
 	rejected(t, "the same words again", m, &OperateStates{Operate: *word(hash), States: states}, ErrRegister)
 	if err := (&api.RegistersConfirmation{Accept: hash}).Check(); !errors.Is(err, api.ErrAdmin) {
-		t.Errorf("states of every constraint: %v", err)
+		t.Errorf("states of every constraint: %v, want api.ErrAdmin", err)
 	}
 
 	before := genesis(t)
@@ -83,7 +83,8 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 	rejected(t, "below the level, without a list", m, word(hash), ErrStatement)
 }
 
-// Approvers do the same for their policy, as many as it asks for.
+// Approvers can accept a whole backup for their policy. That needs the policy's threshold of signatures, and the list with each
+// of them.
 func TestApproversAcceptManyStates(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -111,15 +112,15 @@ func TestApproversAcceptManyStates(t *testing.T) {
 	rejected(t, "another policy", m, with(by(t, following(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept, s.Policy = hash, api.ID{9} }), alice, bob), states), ErrPolicy)
 	rejected(t, "states beside another statement", m, with(by(t, changing(t, m, document(4)), alice, bob), states), ErrStatement)
 	if got := accept(t, m, with(by(t, word, alice), states)); got != (Governed{Policy: p.ID, Missing: 1}) {
-		t.Errorf("one of two approvers: %+v", got)
+		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	if r := m.Register(id, api.RegisterName("store1"), true); r.Version != 0 {
-		t.Errorf("too few signatures, and the register is at version %d", r.Version)
+		t.Errorf("too few signatures, and the register is at version %d, want 0", r.Version)
 	}
 	rejected(t, "the last signature without the list", m, by(t, word, bob), ErrStatement)
-	for range 2 { // the second time nobody got an answer
+	for range 2 { // the second round is a retry after a lost response
 		if got := accept(t, m, with(by(t, word, bob), states)); got != (Governed{Policy: p.ID, Done: true}) {
-			t.Errorf("both approvers: %+v", got)
+			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 		}
 	}
 	for name, digest := range most {
@@ -130,7 +131,7 @@ func TestApproversAcceptManyStates(t *testing.T) {
 	makes(t, m, ours, step(StepSwap, id, "store1", 2, 7))
 	rejected(t, "the same statement again", m, with(by(t, word, alice, bob), states), ErrRegister)
 	if now := theirs(t, m); now.Last != p.Last || len(now.Open) != 0 {
-		t.Errorf("the policy has moved: %+v", now)
+		t.Errorf("policy after the confirmation = %+v, want it unchanged", now)
 	}
 
 	before := genesis(t)

@@ -2,7 +2,7 @@ package state
 
 import "testing"
 
-// TestTail: a machine has the newest leaves in a row, and forgets those before a gap and the oldest of many.
+// A machine keeps the newest consecutive leaves. It drops those before a gap, and the oldest ones at its limit.
 func TestTail(t *testing.T) {
 	t.Parallel()
 	var m Machine
@@ -21,7 +21,7 @@ func TestTail(t *testing.T) {
 		}
 		for i, leaf := range leaves {
 			if at := first + uint64(i) + 1; leaf != [32]byte{byte(at), byte(at >> 8)} {
-				t.Fatalf("leaf %d is %x", at-1, leaf)
+				t.Fatalf("leaf %d is %x, want the number %d in its first bytes", at-1, leaf, at)
 			}
 		}
 	}

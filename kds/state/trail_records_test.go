@@ -54,7 +54,7 @@ func TestLargestRecordOfEachTEEFitsTheTrail(t *testing.T) {
 		}
 		known := decision.knownValues(clusterID)
 		if got := known.expand(known.shorten(whole)); !bytes.Equal(got, whole) {
-			t.Errorf("%s: a record of %d bytes is expanded to %d", tee, len(whole), len(got))
+			t.Errorf("%s: a record of %d bytes is expanded to %d, want the original record", tee, len(whole), len(got))
 		}
 	}
 }
@@ -64,12 +64,12 @@ func FuzzShortRecords(f *testing.F) {
 	f.Add([]byte("\x00\x01a\xff\xff\x00\x09b"))
 	f.Fuzz(func(t *testing.T, input []byte) {
 		if record := exampleValues.expand(input); len(record) > maxTrailRecord {
-			t.Errorf("a record of %d bytes", len(record))
+			t.Errorf("a record of %d bytes, want at most %d", len(record), maxTrailRecord)
 		}
 		record := input[:min(len(input), maxTrailRecord)]
 		short := exampleValues.shorten(record)
 		if got := exampleValues.expand(short); len(short) > maxShortRecord || !bytes.Equal(got, record) {
-			t.Errorf("%q became %q, and then %q", record, short, got)
+			t.Errorf("%q became %q, and then %q, want the original record", record, short, got)
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestReleaseWithAMalformedShortRecordIsRejected(t *testing.T) {
 		e := audited(t, releaseOf(theirs(t, m), 1, 0))
 		e.Records[0] = []byte(short)
 		if out := accept(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
-			t.Errorf("%s: %+v", name, out.Results)
+			t.Errorf("%s: %+v, want errNoRecord", name, out.Results)
 		}
 	}
 	expectTrail(t, m, fromStart, "")

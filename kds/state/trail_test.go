@@ -93,12 +93,12 @@ func TestTrailHasOnlyAcceptedReleases(t *testing.T) {
 	out := accept(t, m, audited(t, release(1), outdated, releaseOf(theirs(t, m), 1, 0))).(ReleasedTogether)
 	page, err := m.TrailPage(theirs(t, m), fromStart)
 	if err != nil || len(page.Lines) != 1 || page.Lines[0].Index != out.Results[2].Index {
-		t.Fatalf("%+v, %v", page, err)
+		t.Fatalf("trail page = %+v, %v, want only the line of the accepted policy release", page, err)
 	}
 	expectTrail(t, m, page.Next, "")
 	for _, cursor := range []api.AuditCursor{{Number: 2}, {Number: 1<<64 - 1}, {Epoch: 2}} {
 		if _, err := m.TrailPage(theirs(t, m), cursor); !errors.Is(err, errCursorBeyondEnd) {
-			t.Errorf("%+v: %v", cursor, err)
+			t.Errorf("%+v: %v, want errCursorBeyondEnd", cursor, err)
 		}
 	}
 }
@@ -120,7 +120,7 @@ func TestNoReleaseWithoutALineFromTheLevelOn(t *testing.T) {
 	withoutRecord.Records[0] = nil
 	for _, e := range []Entry{together(t, r), &Rationed{Slot: "a", Time: 1, Releases: *together(t, r)}, withoutRecord} {
 		if out := accept(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
-			t.Errorf("%T: %+v", e, out.Results)
+			t.Errorf("%T: %+v, want errNoRecord", e, out.Results)
 		}
 	}
 	cursor := expectTrail(t, m, fromStart, "before_trail")
@@ -142,7 +142,7 @@ func TestMalformedAuditedReleases(t *testing.T) {
 		e := audited(t, r, release(1))
 		spoil(e)
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
 	}
 }
@@ -223,7 +223,7 @@ func TestBusyPolicyEvictsItsOwnLines(t *testing.T) {
 	expectTrail(t, m, fromStart, "1a 2b")
 	used, capacity, evicted := m.TrailUse()
 	if used > capacity || used < capacity-2*evictionBytes {
-		t.Errorf("the trails use %d of %d bytes", used, capacity)
+		t.Errorf("the trails use %d of %d bytes, want them nearly full", used, capacity)
 	}
 	page, err := m.TrailPage(busy, fromStart)
 	want := []api.AuditGap{{Reason: api.GapEvicted, First: 1, Last: evicted}}
@@ -231,7 +231,7 @@ func TestBusyPolicyEvictsItsOwnLines(t *testing.T) {
 		t.Fatalf("gaps %+v, want %+v: %v", page.Gaps, want, err)
 	}
 	if raw, err := api.MarshalFor(page, api.KnownRevision()); err != nil || len(raw) > api.MaxReplyBody {
-		t.Errorf("the largest page has %d bytes: %v", len(raw), err)
+		t.Errorf("the largest page has %d bytes: %v, want at most MaxReplyBody", len(raw), err)
 	}
 }
 
@@ -255,7 +255,7 @@ func TestTeamGainsNoTrailSpaceFromMorePolicies(t *testing.T) {
 		kept[each.team] += each.lines.len()
 	}
 	if kept["quiet"] != 40 || kept["busy"] != 60 {
-		t.Errorf("kept lines: %v", kept)
+		t.Errorf("kept lines: %v, want 40 of the quiet team and 60 of the busy one", kept)
 	}
 }
 
@@ -278,7 +278,7 @@ func TestRestoreRefusesTrails(t *testing.T) {
 		spoil(spoiled, &m.data.trails.recoveries[0])
 		m.data.trails.storeTrail(spoiled)
 		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, errTrailRows) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want errTrailRows", name, err)
 		}
 	}
 }

@@ -7,7 +7,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Entries about machines of AMD's and on Azure are refused by all nodes alike while a build of before may be among them. It would halt at some.
+// All nodes reject entries about AMD and Azure machines while an older build may be a member, because that build would halt at
+// some of them.
 func TestOtherMakersNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
@@ -22,7 +23,7 @@ func TestOtherMakersNeedTheirLevel(t *testing.T) {
 	guest := admit()
 	guest.Slot, guest.ServerID, guest.PlatformID, guest.Level = "b", [32]byte{9}, [32]byte{9}, LevelMakers
 	guest.TEE, guest.CollateralKey, guest.Measurement = "snp", amd, make([]byte, lenSNP)
-	// All builds know the collateral of a TD, and not of what is on Azure above it.
+	// All builds know TDX collateral, but older ones do not know Azure's TDX measurements.
 	vm := *guest
 	vm.TEE, vm.CollateralKey, vm.Measurement = "azure-tdx", CollateralKey{TEE: "tdx", CA: "platform"}, make([]byte, lenAzure)
 	used := releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1)

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// counting is a statement about a counter, signed by all approvers.
+// counting returns a statement about a key counter, signed by enough approvers.
 func counting(t *testing.T, m *Machine, kind govern.Kind, counter, generation uint64) *Govern {
 	return by(t, following(t, m, kind, func(s *govern.Statement) { s.Counter, s.Generation = counter, generation }), alice, bob)
 }
@@ -29,7 +29,7 @@ func fromItsSnapshot(t *testing.T, m *Machine) *Machine {
 	t.Helper()
 	again := restored(t, m)
 	if !bytes.Equal(snap(t, again), snap(t, m)) || again.data.holds.policyBytes != m.data.holds.policyBytes || again.data.policies.usedBytes != m.data.policies.usedBytes {
-		t.Fatal("a restored state is another one")
+		t.Fatal("the restored state differs from the original")
 	}
 	return again
 }
@@ -86,7 +86,7 @@ func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 	for seconds, news := range map[int64]bool{refusalIntervalSeconds - 1: false, refusalIntervalSeconds: true} {
 		refusal.By.Time = who.Time + seconds
 		if m.IsNews(refusal) != news {
-			t.Errorf("the same refusal after %d s: news is not %t", seconds, news)
+			t.Errorf("IsNews is wrong for the same refusal after %d s, want %t", seconds, news)
 		}
 	}
 	m = after(t, fromItsSnapshot(t, m), "")
@@ -108,6 +108,8 @@ func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 	}
 }
 
+// Each key counter belongs to one root generation. After a loss, a rotation keeps the previous root, because it may repeat a
+// lost rotation. The approvers can name another root.
 func TestRootsOfCounters(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
@@ -119,7 +121,7 @@ func TestRootsOfCounters(t *testing.T) {
 			got = append(got, theirs(t, m).RootOf(counter+1))
 		}
 		if !slices.Equal(got, roots) {
-			t.Fatalf("%s: the counters have the roots %v", when, got)
+			t.Fatalf("%s: the counters have the roots %v, want %v", when, got, roots)
 		}
 	}
 	m = after(t, m, "")
@@ -147,7 +149,7 @@ func TestRootsOfCounters(t *testing.T) {
 		return by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = theirs(t, m).Retired+1, gone }), alice, bob)
 	}
 	if err, _ := next(t, m, retirement("")).(error); !errors.Is(err, ErrNeeded) || !strings.Contains(err.Error(), "build:lost") {
-		t.Errorf("a retirement after a confirmed loss: %v", err)
+		t.Errorf("a retirement after a confirmed loss: %v, want ErrNeeded with %q", err, "build:lost")
 	}
 	accept(t, m, retirement("build:lost"))
 	accept(t, m, retirement(""))
@@ -196,10 +198,11 @@ func TestRotationStaysOnARootThatApproversChose(t *testing.T) {
 	accept(t, m, counting(t, m, govern.RotateKeys, 2, 2))
 	rotates(t, m)
 	if p := theirs(t, m); p.RootOf(3) < p.RootOf(2) {
-		t.Errorf("counter 2 has root %d, and counter 3 has root %d", p.RootOf(2), p.RootOf(3))
+		t.Errorf("counter 2 has root %d, and counter 3 has root %d, want no older root", p.RootOf(2), p.RootOf(3))
 	}
 }
 
+// Applies random statements, holds and recoveries, and checks after each that the state can be restored from its snapshot.
 func TestEveryStateOfHoldsRestores(t *testing.T) {
 	carried := map[string]int{}
 	for seed := range uint64(6) {
@@ -281,7 +284,7 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 		}
 	}
 	if len(carried) < 15 {
-		t.Errorf("some kinds of entries never counted: %v", carried)
+		t.Errorf("accepted entries by kind = %v, want all 15 kinds", carried)
 	}
 }
 
@@ -293,7 +296,7 @@ func TestNewNamesAfterALoss(t *testing.T) {
 	lost := m.FirstCounter(theirs(t, m))
 	accept(t, m, by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:lost", 2 }), alice, bob))
 	if listed := m.FirstCounter(theirs(t, fromItsSnapshot(t, m))); lost != 1 || listed != 2 {
-		t.Errorf("a name without a hold gets counter %d while its hold may be lost, and %d afterwards", lost, listed)
+		t.Errorf("a name without a hold gets counter %d while its hold may be lost, and %d afterwards, want 1 and 2", lost, listed)
 	}
 }
 
