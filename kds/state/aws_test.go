@@ -23,64 +23,64 @@ func awsDocument(at int64) *PutCollateral {
 		TCBInfoIssue: at, QEIdentityIssue: at, PCKCRLIssue: at, RootCRLIssue: at, LatestIssue: at, CollateralSHA256: [32]byte{1, byte(at), byte(at >> 8), byte(at >> 16)}}}
 }
 
-func instance(slot string, id byte) *Admit {
-	e := joining(slot, id, id)
+func awsAdmitEntry(slot string, id byte) *Admit {
+	e := joinEntry(slot, id, id)
 	e.TEE, e.CollateralKey, e.Measurement = teeNitroTPM, awsKey, make([]byte, lenNitroTPM)
 	return e
 }
 
 func awsRelease() *Release {
-	e := release(1)
+	e := releaseEntry(1)
 	e.CollateralKey = awsKey
 	return e
 }
 
 func TestAWSNeedsItsLevelAndTheOperators(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = LevelAWS - 1
-	m := run(t, low, put(1), admit())
-	entries := map[string]Entry{"a document": awsDocument(5000), "a node": instance("b", 2), "a release": awsRelease()}
+	m := machineWith(t, low, collateralEntry(1), admitEntry())
+	entries := map[string]Entry{"a document": awsDocument(5000), "a node": awsAdmitEntry("b", 2), "a release": awsRelease()}
 	for name, e := range entries {
-		rejected(t, name, m, e, ErrLevel)
+		expectRejected(t, name, m, e, ErrLevel)
 	}
-	rejected(t, "the switch", m, signed(statement(t, m, allow)), ErrStatement)
-	if err := buildAt(LevelAWS - 1).Restore(bytes.NewReader(snap(t, m))); err != nil {
+	expectRejected(t, "the switch", m, operatorSigned(adminStatement(t, m, allow)), ErrStatement)
+	if err := buildAt(LevelAWS - 1).Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Errorf("restore the snapshot in an older build: %v, want no error", err)
 	}
 
-	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelAWS})
+	mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelAWS})
 	for name, e := range entries {
-		rejected(t, name+" after the update", m, e, ErrAWS)
+		expectRejected(t, name+" after the update", m, e, ErrAWS)
 	}
-	rejected(t, "a node policy", m, signed(statement(t, m, &api.NodePolicyChange{Parent: 1, Constraints: []string{awsLine}})), ErrAWS)
+	expectRejected(t, "a node policy", m, operatorSigned(adminStatement(t, m, &api.NodePolicyChange{Parent: 1, Constraints: []string{awsLine}})), ErrAWS)
 
-	operate(t, m, allow)
-	accept(t, m, awsDocument(5000))
-	accept(t, m, awsRelease())
+	mustOperate(t, m, allow)
+	mustApply(t, m, awsDocument(5000))
+	mustApply(t, m, awsRelease())
 
 	// The switch also stops the decisions that a node has made before it.
-	operate(t, m, disallow)
-	rejected(t, "a release under way", m, awsRelease(), ErrAWS)
-	if out := accept(t, m, together(t, awsRelease(), release(1))).(ReleasedTogether); !errors.Is(out.Results[0].Err, ErrAWS) || out.Results[1].Err != nil {
+	mustOperate(t, m, disallow)
+	expectRejected(t, "a release under way", m, awsRelease(), ErrAWS)
+	if out := mustApply(t, m, batchReleases(t, awsRelease(), releaseEntry(1))).(ReleasedTogether); !errors.Is(out.Results[0].Err, ErrAWS) || out.Results[1].Err != nil {
 		t.Errorf("a batch under way: %+v, want ErrAWS for the first release only", out.Results)
 	}
 	hold := &PutHold{Basis: Basis{Epoch: 1, NodePolicy: 1, CollateralKey: awsKey, CollateralVersion: 1}, Binding: [32]byte{1},
 		Kind: api.HolderProgram, Name: "db", TEE: teeNitro, Measurement: make([]byte, lenNitro)}
-	rejected(t, "a hold under way", m, hold, ErrAWS)
+	expectRejected(t, "a hold under way", m, hold, ErrAWS)
 }
 
 func TestAWSStaysOnWhileNodesNeedIt(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesisOf(t, func(m *api.Manifest) { m.NodePolicy = []string{"C:aa", awsLine} }), put(1), admit(), awsDocument(5000), instance("b", 2))
-	rejected(t, "with a member", m, signed(statement(t, m, disallow)), ErrStatement)
-	operate(t, m, &api.NodePolicyChange{Parent: 1, Constraints: []string{"C:aa"}})
-	rejected(t, "with a member that the policy does not name", m, signed(statement(t, m, disallow)), ErrStatement)
-	operate(t, m, &api.NodePolicyChange{Parent: 2, Constraints: []string{"C:aa", awsLine}})
-	operate(t, m, &api.RemoveSlot{Slot: "b"})
-	rejected(t, "with a line in the policy", m, signed(statement(t, m, disallow)), ErrStatement)
-	operate(t, m, &api.NodePolicyChange{Parent: 3, Constraints: []string{"C:aa"}})
-	operate(t, m, disallow)
+	m := machineWith(t, genesisOf(t, func(m *api.Manifest) { m.NodePolicy = []string{"C:aa", awsLine} }), collateralEntry(1), admitEntry(), awsDocument(5000), awsAdmitEntry("b", 2))
+	expectRejected(t, "with a member", m, operatorSigned(adminStatement(t, m, disallow)), ErrStatement)
+	mustOperate(t, m, &api.NodePolicyChange{Parent: 1, Constraints: []string{"C:aa"}})
+	expectRejected(t, "with a member that the policy does not name", m, operatorSigned(adminStatement(t, m, disallow)), ErrStatement)
+	mustOperate(t, m, &api.NodePolicyChange{Parent: 2, Constraints: []string{"C:aa", awsLine}})
+	mustOperate(t, m, &api.RemoveSlot{Slot: "b"})
+	expectRejected(t, "with a line in the policy", m, operatorSigned(adminStatement(t, m, disallow)), ErrStatement)
+	mustOperate(t, m, &api.NodePolicyChange{Parent: 3, Constraints: []string{"C:aa"}})
+	mustOperate(t, m, disallow)
 	if m.AllowsAWS() {
 		t.Error("AWS is still on")
 	}
@@ -88,12 +88,12 @@ func TestAWSStaysOnWhileNodesNeedIt(t *testing.T) {
 
 func TestAWSDocumentIsReplacedOnceADay(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	operate(t, m, allow)
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	mustOperate(t, m, allow)
 	for _, step := range []struct{ at, version, floor int64 }{
 		{5000, 1, 5000}, {5001, 1, 5000}, {4000, 1, 5000}, {4999 + secondsPerDay, 1, 5000}, {5000 + secondsPerDay, 2, 5000 + secondsPerDay},
 	} {
-		if got := accept(t, m, awsDocument(step.at)); got != (Put{uint64(step.version)}) || m.TimeFloor().Unix() != step.floor {
+		if got := mustApply(t, m, awsDocument(step.at)); got != (Put{uint64(step.version)}) || m.TimeFloor().Unix() != step.floor {
 			t.Errorf("a document of %d: %v, time floor %d, want version %d and time floor %d", step.at, got, m.TimeFloor().Unix(), step.version, step.floor)
 		}
 	}
@@ -102,17 +102,17 @@ func TestAWSDocumentIsReplacedOnceADay(t *testing.T) {
 func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
 	for _, on := range []bool{false, true} {
-		m := run(t, genesis(t), put(1), admit())
-		operate(t, m, &api.AWSSwitch{Allow: on})
+		m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+		mustOperate(t, m, &api.AWSSwitch{Allow: on})
 		if on {
-			accept(t, m, awsDocument(5000))
-			accept(t, m, instance("b", 2))
+			mustApply(t, m, awsDocument(5000))
+			mustApply(t, m, awsAdmitEntry("b", 2))
 		}
-		raw, restored := snap(t, m), New()
+		raw, restored := snapshotBytes(t, m), New()
 		if err := restored.Restore(bytes.NewReader(raw)); err != nil || !reflect.DeepEqual(restored.View(), m.View()) || restored.AllowsAWS() != on {
 			t.Errorf("restored with AWS %t: %v, want no error and the same view", on, err)
 		}
-		if recovered, _ := reopened(t, m); recovered.AllowsAWS() != on {
+		if recovered, _ := recoverUntilAdmission(t, m); recovered.AllowsAWS() != on {
 			t.Errorf("a recovery has changed the switch from %t", on)
 		}
 		if err := New().Restore(bytes.NewReader(raw[:len(raw)-emptyTrailsSize-1])); err == nil {
@@ -127,7 +127,7 @@ func TestAWSSwitchSurvivesSnapshotAndRecovery(t *testing.T) {
 
 func TestEnclaveOfAWSIsNoMember(t *testing.T) {
 	t.Parallel()
-	enclave, short := instance("b", 2), instance("b", 2)
+	enclave, short := awsAdmitEntry("b", 2), awsAdmitEntry("b", 2)
 	enclave.TEE, enclave.Measurement, short.Measurement = teeNitro, make([]byte, lenNitro), make([]byte, lenNitro)
 	for _, e := range []*Admit{enclave, short} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {

@@ -23,8 +23,8 @@ func TestEntryBounds(t *testing.T) {
 		ok bool
 	}
 	change := func(e *Admit, f func(*Admit)) *Admit { f(e); return e }
-	set := func(f func(*PutCollateral)) *PutCollateral { e := put(1); f(e); return e }
-	first := func(f func(*Genesis)) *Genesis { e := genesis(t); f(e); return e }
+	set := func(f func(*PutCollateral)) *PutCollateral { e := collateralEntry(1); f(e); return e }
+	first := func(f func(*Genesis)) *Genesis { e := genesisEntry(t); f(e); return e }
 	approvals := func(n int) (list []api.Approval) {
 		for range n {
 			list = append(list, api.Approval{Key: make([]byte, 32), Signature: make([]byte, 64)})
@@ -37,7 +37,7 @@ func TestEntryBounds(t *testing.T) {
 		return e
 	}
 	opening := func(f func(*Recover)) *Recover {
-		e := &Recover{Level: 2, Manifest: manifest(t), IdentityKey: identity, Statement: []byte{1}, Approvals: approvals(1), Size: 1, SHA256: [32]byte{1}}
+		e := &Recover{Level: 2, Manifest: defaultManifest(t), IdentityKey: identity, Statement: []byte{1}, Approvals: approvals(1), Size: 1, SHA256: [32]byte{1}}
 		f(e)
 		return e
 	}
@@ -49,15 +49,15 @@ func TestEntryBounds(t *testing.T) {
 		return e
 	}
 	steps := func(n int, change func(*StepRegisters)) *StepRegisters {
-		e := &StepRegisters{Bases: []Basis{{Epoch: 1, CollateralKey: key}}}
+		e := &StepRegisters{Bases: []Basis{{Epoch: 1, CollateralKey: sgxCollateralKey}}}
 		for range n {
-			e.Steps = append(e.Steps, step(StepSwap, [32]byte{1}, "db", 1, 1))
+			e.Steps = append(e.Steps, newStep(StepSwap, [32]byte{1}, "db", 1, 1))
 		}
 		change(e)
 		return e
 	}
 	releases := func(n int, change func(*Releases)) *Releases {
-		e := together(t, release(1))
+		e := batchReleases(t, releaseEntry(1))
 		e.Leaves = slices.Repeat(e.Leaves, n)
 		change(e)
 		return e
@@ -107,18 +107,18 @@ func TestEntryBounds(t *testing.T) {
 		"genesis, recovery key":      {first(func(e *Genesis) { e.RecoveryKey = make([]byte, api.MaxRecoveryKey) }), true},
 		"genesis, long recovery key": {first(func(e *Genesis) { e.RecoveryKey = make([]byte, api.MaxRecoveryKey+1) }), false},
 
-		"admission":                 {admit(), true},
-		"admission, incarnation 0":  {change(admit(), func(e *Admit) { e.Incarnation = 0 }), false},
-		"admission, no server id":   {change(admit(), func(e *Admit) { e.ServerID = [32]byte{} }), false},
-		"admission, no platform id": {change(admit(), func(e *Admit) { e.PlatformID = [32]byte{} }), false},
-		"admission, no raft addr":   {change(admit(), func(e *Admit) { e.RaftAddr = "" }), false},
-		"admission, no API addr":    {change(admit(), func(e *Admit) { e.APIAddr = "" }), false},
-		"admission, level 0":        {change(admit(), func(e *Admit) { e.Level = 0 }), false},
-		"admission, status":         {change(admit(), func(e *Admit) { e.TCBStatus = strings.Repeat("x", 64) }), true},
-		"admission, long status":    {change(admit(), func(e *Admit) { e.TCBStatus = strings.Repeat("x", 65) }), false},
-		"admission, no status":      {change(admit(), func(e *Admit) { e.TCBStatus = "" }), false},
-		"admission, other TEE":      {change(admit(), func(e *Admit) { e.TEE = "tdx" }), false},
-		"admission, unknown TEE":    {change(admit(), func(e *Admit) { e.TEE, e.CollateralKey.TEE = "sev", "sev" }), false},
+		"admission":                 {admitEntry(), true},
+		"admission, incarnation 0":  {change(admitEntry(), func(e *Admit) { e.Incarnation = 0 }), false},
+		"admission, no server id":   {change(admitEntry(), func(e *Admit) { e.ServerID = [32]byte{} }), false},
+		"admission, no platform id": {change(admitEntry(), func(e *Admit) { e.PlatformID = [32]byte{} }), false},
+		"admission, no raft addr":   {change(admitEntry(), func(e *Admit) { e.RaftAddr = "" }), false},
+		"admission, no API addr":    {change(admitEntry(), func(e *Admit) { e.APIAddr = "" }), false},
+		"admission, level 0":        {change(admitEntry(), func(e *Admit) { e.Level = 0 }), false},
+		"admission, status":         {change(admitEntry(), func(e *Admit) { e.TCBStatus = strings.Repeat("x", 64) }), true},
+		"admission, long status":    {change(admitEntry(), func(e *Admit) { e.TCBStatus = strings.Repeat("x", 65) }), false},
+		"admission, no status":      {change(admitEntry(), func(e *Admit) { e.TCBStatus = "" }), false},
+		"admission, other TEE":      {change(admitEntry(), func(e *Admit) { e.TEE = "tdx" }), false},
+		"admission, unknown TEE":    {change(admitEntry(), func(e *Admit) { e.TEE, e.CollateralKey.TEE = "sev", "sev" }), false},
 
 		"collateral":                     {set(func(*PutCollateral) {}), true},
 		"collateral, unknown TEE":        {set(func(e *PutCollateral) { e.Key.TEE = "sev" }), false},
@@ -149,7 +149,7 @@ func TestEntryBounds(t *testing.T) {
 		"mandate, long": {mandated(api.MaxSignedAdmin + 1), false},
 		"mandate, none": {mandated(0), false},
 
-		"release, no leaf":    {&Release{CollateralKey: key}, false},
+		"release, no leaf":    {&Release{CollateralKey: sgxCollateralKey}, false},
 		"release, no key":     {&Release{Leaf: [32]byte{1}}, false},
 		"level 2":             {&RaiseLevel{Epoch: 1, Level: 2}, true},
 		"level 1":             {&RaiseLevel{Epoch: 1, Level: 1}, false},
@@ -211,16 +211,16 @@ func TestEntryBounds(t *testing.T) {
 // A full transparency log accepts no further leaf from a key release or a recovery. Its snapshot can still be restored.
 func TestFullLog(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	almost := uint64(maxLeaves - 1)
 	m.data.log = frontier{size: almost, peaks: make([][32]byte, bits.OnesCount64(almost))}
-	last, ok := next(t, m, release(1)).(Released)
+	last, ok := applyNext(t, m, releaseEntry(1)).(Released)
 	if !ok || last.Size != maxLeaves {
 		t.Fatalf("the last leaf: %v, want a release that fills the log", last)
 	}
-	rejected(t, "one leaf more", m, release(1), ErrFull)
+	expectRejected(t, "one leaf more", m, releaseEntry(1), ErrFull)
 	h := NewHeads()
-	if err := h.Restore(bytes.NewReader(snap(t, m))); err != nil {
+	if err := h.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Fatal(err)
 	}
 	if err := h.Check(maxLeaves, last.Root); err != nil {
@@ -229,7 +229,7 @@ func TestFullLog(t *testing.T) {
 	if err := h.Check(maxLeaves+1, last.Root); !errors.Is(err, ErrOtherLog) {
 		t.Errorf("a head beyond every log: %v, want ErrOtherLog", err)
 	}
-	if err, _ := recovery(t, m).open(New(), MaxPart).(error); !errors.Is(err, ErrFull) && !errors.Is(err, ErrRecovery) {
+	if err, _ := planRecovery(t, m).applyAll(New(), MaxPart).(error); !errors.Is(err, ErrFull) && !errors.Is(err, ErrRecovery) {
 		t.Errorf("a recovery: %v, want ErrFull or ErrRecovery", err)
 	}
 }
@@ -238,7 +238,7 @@ func TestFullLog(t *testing.T) {
 // histories begin alike.
 func TestFirstLeaf(t *testing.T) {
 	t.Parallel()
-	one := run(t, genesis(t)).View()
+	one := machineWith(t, genesisEntry(t)).View()
 	leaf, err := epochLeaf(one.ClusterID, 1, Head{})
 	if err != nil || one.Log.Root != [32]byte(tlog.RecordHash(leaf[:])) {
 		t.Errorf("the log of a new cluster begins with %x: %v, want the hash of the epoch's leaf", one.Log.Root, err)
@@ -285,7 +285,7 @@ func TestNewerCountsCRLNumbers(t *testing.T) {
 func TestTeamBounds(t *testing.T) {
 	t.Parallel()
 	for created, ok := range map[uint64]bool{api.MaxPolicies: true, api.MaxPolicies + 1: false} {
-		if err := (&Team{Team: *team(alice), Created: created}).checkRestored(); (err == nil) != ok {
+		if err := (&Team{Team: *acmeTeam(alice), Created: created}).checkRestored(); (err == nil) != ok {
 			t.Errorf("a team with %d policies: %v, want accepted: %t", created, err, ok)
 		}
 	}

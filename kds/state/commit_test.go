@@ -22,16 +22,16 @@ func TestCommit(t *testing.T) {
 	if _, err := Commit[Founded](t.Context(), submit(nil), new(Genesis)); !errors.Is(err, ErrEntry) || m.Applied() != 0 {
 		t.Errorf("commit a malformed entry: %v, want ErrEntry and nothing applied", err)
 	}
-	if _, err := Commit[Founded](t.Context(), submit(down), genesis(t)); !errors.Is(err, down) {
+	if _, err := Commit[Founded](t.Context(), submit(down), genesisEntry(t)); !errors.Is(err, down) {
 		t.Errorf("a proposal that fails: %v, want %v", err, down)
 	}
-	if got, err := Commit[Founded](t.Context(), submit(nil), genesis(t)); err != nil || got.ClusterID != m.View().ClusterID {
+	if got, err := Commit[Founded](t.Context(), submit(nil), genesisEntry(t)); err != nil || got.ClusterID != m.View().ClusterID {
 		t.Errorf("commit the genesis: %v, %v, want the cluster's id", got, err)
 	}
-	if _, err := Commit[Founded](t.Context(), submit(nil), genesis(t)); !errors.Is(err, ErrFounded) {
+	if _, err := Commit[Founded](t.Context(), submit(nil), genesisEntry(t)); !errors.Is(err, ErrFounded) {
 		t.Errorf("a rejected entry: %v, want ErrFounded", err)
 	}
-	if got, err := Commit[Put](t.Context(), submit(nil), commit(1, 1)); err == nil {
+	if got, err := Commit[Put](t.Context(), submit(nil), rootsEntry(1, 1)); err == nil {
 		t.Errorf("Commit with the wrong result type = %v, want an error", got)
 	}
 }

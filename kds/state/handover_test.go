@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// successors are seven operators, four of whom must sign, with recipients as long as age's with post-quantum keys.
-func successors(n byte) (*api.OperatorsChange, []ed25519.PrivateKey) {
+// newOperators are seven operators, four of whom must sign, with recipients as long as age's with post-quantum keys.
+func newOperators(n byte) (*api.OperatorsChange, []ed25519.PrivateKey) {
 	c := &api.OperatorsChange{Operators: api.Operators{Threshold: 4}}
 	var keys []ed25519.PrivateKey
 	for i := range byte(7) {
@@ -32,13 +32,13 @@ func successors(n byte) (*api.OperatorsChange, []ed25519.PrivateKey) {
 // is revoked.
 func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	in := []ed25519.PrivateKey{operatorKeys[0]}
 	for n := range byte(40) {
-		change, keys := successors(n + 1)
+		change, keys := newOperators(n + 1)
 		abridged, beside := change.Abridged()
-		raw := statement(t, m, abridged)
-		accept(t, m, &HandOver{Operate: Operate{Statement: raw, Approvals: api.Approve(raw, in...)}, Recipients: beside})
+		raw := adminStatement(t, m, abridged)
+		mustApply(t, m, &HandOver{Operate: Operate{Statement: raw, Approvals: api.Approve(raw, in...)}, Recipients: beside})
 		if due, recipients, _ := m.Shares(); due != uint64(n)+1 || !slices.Equal(recipients, change.Recipients) {
 			t.Fatalf("shares for %q by statement %d, want the recipients of statement %d", recipients, due, n+1)
 		}
@@ -48,10 +48,10 @@ func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 	for i := range api.MaxNodePolicy {
 		list = append(list, fmt.Sprintf("C:%064x", i+1))
 	}
-	raw := statement(t, m, &api.NodePolicyChange{Parent: m.View().NodePolicy, Constraints: list})
-	accept(t, m, &Operate{Statement: raw, Approvals: api.Approve(raw, in...)})
+	raw := adminStatement(t, m, &api.NodePolicyChange{Parent: m.View().NodePolicy, Constraints: list})
+	mustApply(t, m, &Operate{Statement: raw, Approvals: api.Approve(raw, in...)})
 	fresh := New()
-	if err := fresh.Restore(bytes.NewReader(snap(t, m))); err != nil || !bytes.Equal(snap(t, fresh), snap(t, m)) {
+	if err := fresh.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || !bytes.Equal(snapshotBytes(t, fresh), snapshotBytes(t, m)) {
 		t.Errorf("the snapshot does not restore: %v", err)
 	}
 }
@@ -59,36 +59,36 @@ func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 // The list of share recipients travels beside the signed statement, and must match the hash in it.
 func TestRecipientsAreThoseSignedFor(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	change, _ := successors(1)
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	change, _ := newOperators(1)
 	abridged, beside := change.Abridged()
 	operate := func(body api.AdminBody) Operate {
-		raw := statement(t, m, body)
+		raw := adminStatement(t, m, body)
 		return Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[0])}
 	}
 	signed := operate(abridged)
 	other := slices.Clone(beside)
 	other[6] = "age1mallory"
-	rejected(t, "another recipient", m, &HandOver{Operate: signed, Recipients: other}, ErrStatement)
-	rejected(t, "in another order", m, &HandOver{Operate: signed, Recipients: append(slices.Clone(beside[1:]), beside[0])}, ErrStatement)
-	rejected(t, "one less", m, &HandOver{Operate: signed, Recipients: beside[:6]}, ErrStatement)
-	rejected(t, "a hash alone", m, &signed, ErrStatement)
-	rejected(t, "twice", m, &HandOver{Operate: operate(change), Recipients: beside}, ErrStatement)
-	rejected(t, "beside another statement", m, &HandOver{Operate: operate(&api.Stop{}), Recipients: beside}, ErrStatement)
+	expectRejected(t, "another recipient", m, &HandOver{Operate: signed, Recipients: other}, ErrStatement)
+	expectRejected(t, "in another order", m, &HandOver{Operate: signed, Recipients: append(slices.Clone(beside[1:]), beside[0])}, ErrStatement)
+	expectRejected(t, "one less", m, &HandOver{Operate: signed, Recipients: beside[:6]}, ErrStatement)
+	expectRejected(t, "a hash alone", m, &signed, ErrStatement)
+	expectRejected(t, "twice", m, &HandOver{Operate: operate(change), Recipients: beside}, ErrStatement)
+	expectRejected(t, "beside another statement", m, &HandOver{Operate: operate(&api.Stop{}), Recipients: beside}, ErrStatement)
 	if due, _, _ := m.Shares(); due != 0 {
 		t.Errorf("statement %d asks for shares, want 0", due)
 	}
 	whole := operate(change) // older builds sign the whole list
-	accept(t, m, &whole)
+	mustApply(t, m, &whole)
 	if _, recipients, _ := m.Shares(); !slices.Equal(recipients, change.Recipients) {
 		t.Errorf("shares for %q, want the recipients in the statement", recipients)
 	}
 
-	before := genesis(t)
+	before := genesisEntry(t)
 	before.Level = LevelRecipients - 1
-	m = run(t, before, put(1), admit())
-	rejected(t, "below the level", m, &HandOver{Operate: signed, Recipients: beside}, ErrLevel)
-	accept(t, m, &signed) // Apply accepts it in older builds too; only their API refuses it
+	m = machineWith(t, before, collateralEntry(1), admitEntry())
+	expectRejected(t, "below the level", m, &HandOver{Operate: signed, Recipients: beside}, ErrLevel)
+	mustApply(t, m, &signed) // Apply accepts it in older builds too; only their API refuses it
 	if _, recipients, _ := m.Shares(); !slices.Equal(recipients, abridged.Recipients) {
 		t.Errorf("shares for %q, want the abridged list", recipients)
 	}

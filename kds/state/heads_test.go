@@ -10,17 +10,17 @@ import (
 // before the snapshot cannot be checked, unless the snapshot's Merkle peaks determine it.
 func TestHeads(t *testing.T) {
 	t.Parallel()
-	start := []Entry{genesis(t), commit(1, 1), put(1), admit()}
+	start := []Entry{genesisEntry(t), rootsEntry(1, 1), collateralEntry(1), admitEntry()}
 	h, fork := NewHeads(), NewHeads()
 	for i, e := range start {
-		h.Apply(uint64(i+1), encode(t, e))
-		fork.Apply(uint64(i+1), encode(t, e))
+		h.Apply(uint64(i+1), mustEncode(t, e))
+		fork.Apply(uint64(i+1), mustEncode(t, e))
 	}
 	var shown []Head // as receipts have them
 	apply := func(m interface{ Apply(uint64, []byte) any }, index uint64, leaf byte) Head {
-		e := release(1)
+		e := releaseEntry(1)
 		e.Leaf = [32]byte{leaf, 1}
-		got, ok := m.Apply(index, encode(t, e)).(Released)
+		got, ok := m.Apply(index, mustEncode(t, e)).(Released)
 		if !ok {
 			t.Fatal("the key release was rejected")
 		}
@@ -30,7 +30,7 @@ func TestHeads(t *testing.T) {
 	for i := range uint64(40) {
 		shown = append(shown, apply(h, 5+i, byte(i)))
 		if i == 20 {
-			middle = snap(t, h.Machine)
+			middle = snapshotBytes(t, h.Machine)
 		}
 	}
 	apply(fork, 5, 0)
@@ -88,18 +88,18 @@ func TestHeads(t *testing.T) {
 }
 
 // headOf is the head after the entries.
-func headOf(t *testing.T, entries []Entry) Head { return run(t, entries...).View().Log }
+func headOf(t *testing.T, entries []Entry) Head { return machineWith(t, entries...).View().Log }
 
 // After a recovery, the known heads begin with the first leaf of the new epoch.
 func TestHeadsOfARecovery(t *testing.T) {
 	t.Parallel()
-	source := lived(t)
-	p := recovery(t, source)
+	source := machineWithHistory(t)
+	p := planRecovery(t, source)
 	p.keys = operatorKeys[:2]
 	h := NewHeads()
-	h.Apply(1, encode(t, p.entry()))
-	for i, e := range p.parts(300) {
-		h.Apply(uint64(i+2), encode(t, e))
+	h.Apply(1, mustEncode(t, p.recoverEntry()))
+	for i, e := range p.partEntries(300) {
+		h.Apply(uint64(i+2), mustEncode(t, e))
 	}
 	now := h.View().Log
 	if err := h.Check(now.Size, now.Root); err != nil || now.Size != source.View().Log.Size+1 {

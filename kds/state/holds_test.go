@@ -10,28 +10,28 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// putsHold applies a hold of a program under the policy.
-func putsHold(t *testing.T, m *Machine, name string, set, condition *Hold) Holding {
+// applyProgramHold applies a hold of a program under the policy.
+func applyProgramHold(t *testing.T, m *Machine, name string, set, condition *Hold) Holding {
 	t.Helper()
-	p, b := theirs(t, m), basis(m)
+	p, b := ordersPolicy(t, m), currentBasis(m)
 	b.Policy, b.Last = p.ID, p.Last
 	id, err := derive.Registers(derive.Simulated, derive.Policy(p.ID))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return accept(t, m, &PutHold{Basis: b, Binding: id, Kind: api.HolderProgram, Name: name, Set: set, If: condition, TEE: "sgx", Measurement: make([]byte, 32)}).(Holding)
+	return mustApply(t, m, &PutHold{Basis: b, Binding: id, Kind: api.HolderProgram, Name: name, Set: set, If: condition, TEE: "sgx", Measurement: make([]byte, 32)}).(Holding)
 }
 
 func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
-	m, want := governed(t), Hold{Generation: 1, Counter: 1, Kept: true}
-	putsHold(t, m, "db", &want, &Hold{})
-	before := snap(t, m)
-	again := restored(t, m)
-	if !bytes.Equal(snap(t, again), before) || again.data.holds.policyBytes != m.data.holds.policyBytes {
+	m, want := machineWithPolicy(t), Hold{Generation: 1, Counter: 1, Kept: true}
+	applyProgramHold(t, m, "db", &want, &Hold{})
+	before := snapshotBytes(t, m)
+	again := restoreCopy(t, m)
+	if !bytes.Equal(snapshotBytes(t, again), before) || again.data.holds.policyBytes != m.data.holds.policyBytes {
 		t.Error("the restored state differs from the original")
 	}
-	got := putsHold(t, after(t, again, ""), "db", &Hold{Generation: 2, Counter: 1}, &Hold{})
+	got := applyProgramHold(t, recoverMachine(t, again, ""), "db", &Hold{Generation: 2, Counter: 1}, &Hold{})
 	if !got.Hold.equal(&want) || got.Unconfirmed || !errors.Is(got.Err, ErrHoldConflict) {
 		t.Errorf("after a recovery: %+v, want ErrHoldConflict and the original, confirmed hold", got)
 	}
@@ -39,11 +39,11 @@ func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 		"a counter to come": func(r *holdRow) { r.Hold.Counter = 2 }, "no policy": func(r *holdRow) { r.Owner[0]++ },
 		"an epoch to come": func(r *holdRow) { r.Epoch = 2 }, "no kind": func(r *holdRow) { r.Kind = "other" },
 	} {
-		bad := restored(t, m)
-		row := holdRow{Owner: theirs(t, m).ID, Governed: true, Kind: api.HolderDisk, Name: "data", Hold: Hold{Generation: 1, Counter: 1}}
+		bad := restoreCopy(t, m)
+		row := holdRow{Owner: ordersPolicy(t, m).ID, Governed: true, Kind: api.HolderDisk, Name: "data", Hold: Hold{Generation: 1, Counter: 1}}
 		spoil(&row)
 		bad.data.holds.addRow(&row)
-		if err := New().Restore(bytes.NewReader(snap(t, bad))); !errors.Is(err, ErrSnapshot) {
+		if err := New().Restore(bytes.NewReader(snapshotBytes(t, bad))); !errors.Is(err, ErrSnapshot) {
 			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
@@ -53,35 +53,35 @@ func TestHoldsOutliveSnapshotAndRecovery(t *testing.T) {
 // unconfirmed until their holder or the approvers name the version.
 func TestHoldsAfterALoss(t *testing.T) {
 	t.Parallel()
-	m, newest := governed(t), &Hold{Generation: 2, Counter: 1}
-	putsHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, &Hold{})
-	m = restored(t, after(t, m, api.AcceptEntriesSentence))
-	if got := putsHold(t, m, "known", newest, &Hold{}); !got.Unconfirmed {
+	m, newest := machineWithPolicy(t), &Hold{Generation: 2, Counter: 1}
+	applyProgramHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, &Hold{})
+	m = restoreCopy(t, recoverMachine(t, m, api.AcceptEntriesSentence))
+	if got := applyProgramHold(t, m, "known", newest, &Hold{}); !got.Unconfirmed {
 		t.Errorf("a known name after the loss: %+v, want it unconfirmed", got)
 	}
-	if got := putsHold(t, m, "lost", newest, &Hold{}); !errors.Is(got.Err, ErrHoldUnconfirmed) || got.Hold.Counter != 0 {
+	if got := applyProgramHold(t, m, "lost", newest, &Hold{}); !errors.Is(got.Err, ErrHoldUnconfirmed) || got.Hold.Counter != 0 {
 		t.Errorf("an unknown name after the loss: %+v, want ErrHoldUnconfirmed and no hold", got)
 	}
-	if got := putsHold(t, m, "of-an-app", &Hold{Generation: 1, Counter: 1}, &Hold{}); got.Err != nil || !got.Unconfirmed {
+	if got := applyProgramHold(t, m, "of-an-app", &Hold{Generation: 1, Counter: 1}, &Hold{}); got.Err != nil || !got.Unconfirmed {
 		t.Errorf("the first version: %+v, want an unconfirmed hold", got)
 	}
-	if got := putsHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, nil); got.Err != nil || got.Unconfirmed {
+	if got := applyProgramHold(t, m, "known", &Hold{Generation: 1, Counter: 1}, nil); got.Err != nil || got.Unconfirmed {
 		t.Errorf("the holder has named its version: %+v, want a confirmed hold", got)
 	}
-	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
-	accept(t, m, by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "program:forgotten", 2 }), alice, bob))
-	if got := putsHold(t, restored(t, m), "forgotten", nil, nil); got.Hold.Counter != 2 || got.Unconfirmed {
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "program:forgotten", 2 }), alice, bob))
+	if got := applyProgramHold(t, restoreCopy(t, m), "forgotten", nil, nil); got.Hold.Counter != 2 || got.Unconfirmed {
 		t.Errorf("the approvers have named its version: %+v, want a confirmed hold of counter 2", got)
 	}
-	retirement := by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) {
+	retirement := approvedBy(t, nextPolicyStatement(t, m, govern.RetireKeys, func(s *govern.Statement) {
 		s.Counter, s.Gone = 1, "program:known program:lost program:of-an-app build:lost"
 	}), alice, bob)
-	if err, _ := next(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
+	if err, _ := applyNext(t, m, retirement).(error); !errors.Is(err, ErrNeeded) {
 		t.Errorf("a retirement while holders may be missing: %v, want ErrNeeded", err)
 	}
-	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
-	if got := putsHold(t, m, "lost", newest, &Hold{}); got.Err != nil || got.Unconfirmed {
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
+	if got := applyProgramHold(t, m, "lost", newest, &Hold{}); got.Err != nil || got.Unconfirmed {
 		t.Errorf("after the approvers have confirmed: %+v, want a confirmed hold", got)
 	}
-	accept(t, m, retirement)
+	mustApply(t, m, retirement)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// stores returns the digests of n stores, by the names of their rollback registers.
-func stores(n int) map[string]byte {
+// storeDigests returns the digests of n stores, by the names of their rollback registers.
+func storeDigests(n int) map[string]byte {
 	all := map[string]byte{}
 	for i := range n {
 		all[fmt.Sprint("store", i)] = byte(i%100 + 1)
@@ -22,8 +22,8 @@ func stores(n int) map[string]byte {
 	return all
 }
 
-// planned splits an entry into the parts of its list and the final statement.
-func planned(t *testing.T, m *Machine, e Entry) (parts []Entry, last Entry) {
+// planParts splits an entry into the parts of its list and the final statement.
+func planParts(t *testing.T, m *Machine, e Entry) (parts []Entry, last Entry) {
 	t.Helper()
 	_, plan, err := m.Plan(e)
 	if err != nil || len(plan) == 0 {
@@ -35,7 +35,7 @@ func planned(t *testing.T, m *Machine, e Entry) (parts []Entry, last Entry) {
 func acceptEach(t *testing.T, m *Machine, entries []Entry) {
 	t.Helper()
 	for _, e := range entries {
-		accept(t, m, e)
+		mustApply(t, m, e)
 	}
 }
 
@@ -49,53 +49,53 @@ func TestLongestListInParts(t *testing.T) {
 	if testtier.Asked() {
 		n = MaxRegistersOf
 	}
-	m, all := governed(t), stores(n)
-	id, err := derive.Registers(derive.Simulated, derive.Policy(theirs(t, m).ID))
+	m, all := machineWithPolicy(t), storeDigests(n)
+	id, err := derive.Registers(derive.Simulated, derive.Policy(ordersPolicy(t, m).ID))
 	if err != nil {
 		t.Fatal(err)
 	}
-	states, hash := listed(t, 0, all)
-	word := following(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
-	parts, last := planned(t, m, &GovernStates{Govern: *by(t, word, alice, bob), States: states})
+	states, hash := encodeStateList(t, 0, all)
+	word := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
+	parts, last := planParts(t, m, &GovernStates{Govern: *approvedBy(t, word, alice, bob), States: states})
 	acceptEach(t, m, parts[:2])
-	rejected(t, "half of the list", m, last, api.ErrStates)
-	rejected(t, "a part out of order", m, parts[3], ErrParts)
-	late := restored(t, m)
+	expectRejected(t, "half of the list", m, last, api.ErrStates)
+	expectRejected(t, "a part out of order", m, parts[3], ErrParts)
+	late := restoreCopy(t, m)
 	for _, m := range []*Machine{m, late} {
 		acceptEach(t, m, parts[1:]) // another node has sent some of them, too
 		if n := m.Registers(id, true); n.Registers != 0 {
 			t.Fatalf("parts alone have made %d registers, want 0", n.Registers)
 		}
-		if got := accept(t, m, last).(Governed); !got.Done || len(m.data.partialLists) != 0 {
+		if got := mustApply(t, m, last).(Governed); !got.Done || len(m.data.partialLists) != 0 {
 			t.Errorf("%+v, and %d lists are kept, want the statement done and no list kept", got, len(m.data.partialLists))
 		}
-		rejected(t, "the statement again", m, last, ErrParts)
+		expectRejected(t, "the statement again", m, last, ErrParts)
 	}
-	if !bytes.Equal(snap(t, m), snap(t, late)) {
+	if !bytes.Equal(snapshotBytes(t, m), snapshotBytes(t, late)) {
 		t.Error("two nodes have different states")
 	}
 	for name, digest := range all {
-		holding(t, late, id, name, true, 1, digest)
+		expectRegister(t, late, id, name, true, 1, digest)
 	}
 }
 
 // Apply does not trust the node that has proposed the parts.
 func TestAttacksOnListsInParts(t *testing.T) {
 	t.Parallel()
-	m, one := run(t, genesis(t), put(1), admit()), binding(t, "C:aa")
-	states, hash := listed(t, 0, stores(2000))
-	word := signed(statement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
+	m, one := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), bindingOfConstraint(t, "C:aa")
+	states, hash := encodeStateList(t, 0, storeDigests(2000))
+	word := operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
 	whole := &OperateStates{Operate: *word, States: states}
-	parts, last := planned(t, m, whole)
-	rejected(t, "no parts", m, last, ErrParts)
+	parts, last := planParts(t, m, whole)
+	expectRejected(t, "no parts", m, last, ErrParts)
 	acceptEach(t, m, parts)
 
 	forged := *parts[1].(*StatesPart)
 	forged.Data = bytes.Clone(forged.Data)
 	forged.Data[40] ^= 1
-	accept(t, m, &forged)
-	rejected(t, "a part that nobody has signed for", m, last, api.ErrStates)
-	again, _ := planned(t, m, whole)
+	mustApply(t, m, &forged)
+	expectRejected(t, "a part that nobody has signed for", m, last, api.ErrStates)
+	again, _ := planParts(t, m, whole)
 	if len(again) != 1 {
 		t.Errorf("Plan repairs one forged part with %d parts, want 1", len(again))
 	}
@@ -103,15 +103,15 @@ func TestAttacksOnListsInParts(t *testing.T) {
 
 	stranger := *word
 	stranger.Approvals = api.Approve(stranger.Statement, operatorKeys[2])
-	rejected(t, "a stranger's signature", m, &OperateStates{Operate: stranger}, ErrStatement)
-	rejected(t, "a statement that accepts no list", m, &OperateStates{Operate: *signed(statement(t, m, &api.Stop{}))}, ErrParts)
-	makes(t, m, basis(m), step(StepSwap, one, "store1999", 1, 200))
-	rejected(t, "a store has changed after the parts", m, last, ErrRegister)
+	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: stranger}, ErrStatement)
+	expectRejected(t, "a statement that accepts no list", m, &OperateStates{Operate: *operatorSigned(adminStatement(t, m, &api.Stop{}))}, ErrParts)
+	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "store1999", 1, 200))
+	expectRejected(t, "a store has changed after the parts", m, last, ErrRegister)
 	if n := m.Registers(one, false); n.Registers != 1 {
 		t.Errorf("refused statements have left %d registers, want 1", n.Registers)
 	}
-	holding(t, m, one, "store1999", false, 1, 200)
-	if next := after(t, m, ""); len(m.data.partialLists) != 1 || len(next.data.partialLists) != 0 {
+	expectRegister(t, m, one, "store1999", false, 1, 200)
+	if next := recoverMachine(t, m, ""); len(m.data.partialLists) != 1 || len(next.data.partialLists) != 0 {
 		t.Errorf("%d lists before a recovery, and %d after it, want 1 and 0", len(m.data.partialLists), len(next.data.partialLists))
 	}
 }
@@ -120,14 +120,14 @@ func TestAttacksOnListsInParts(t *testing.T) {
 // snapshot.
 func TestListsAreBounded(t *testing.T) {
 	t.Parallel()
-	m, data := run(t, genesis(t)), make([]byte, MaxPart)
+	m, data := machineWith(t, genesisEntry(t)), make([]byte, MaxPart)
 	for i := range byte(maxLists + 1) {
 		for place := range uint64(maxParts) {
-			accept(t, m, &StatesPart{List: [32]byte{i + 1}, Place: place, Data: data})
+			mustApply(t, m, &StatesPart{List: [32]byte{i + 1}, Place: place, Data: data})
 		}
 	}
-	rejected(t, "a part of the list that gave way", m, &StatesPart{List: [32]byte{1}, Place: 1, Data: data}, ErrParts)
-	full := restored(t, m).data.partialLists
+	expectRejected(t, "a part of the list that gave way", m, &StatesPart{List: [32]byte{1}, Place: 1, Data: data}, ErrParts)
+	full := restoreCopy(t, m).data.partialLists
 	if len(full) != maxLists {
 		t.Errorf("%d lists are kept, want %v", len(full), maxLists)
 	}
@@ -136,7 +136,7 @@ func TestListsAreBounded(t *testing.T) {
 	}
 	crowded := &Machine{knownLevel: m.knownLevel, data: m.data}
 	crowded.data.registers.live.count = MaxRegisters + 1
-	accept(t, crowded, put(1))
+	mustApply(t, crowded, collateralEntry(1))
 	if len(crowded.data.partialLists) != 1 || crowded.data.partialLists[0].Hash != full[maxLists-1].Hash {
 		t.Errorf("%d lists are kept when registers need the capacity, want only the newest", len(crowded.data.partialLists))
 	}
@@ -153,7 +153,7 @@ func TestListsAreBounded(t *testing.T) {
 		"twice": {small, small}, "empty": {{Hash: [32]byte{1}}}, "too many parts": {{Hash: [32]byte{1}, Parts: slices.Repeat(small.Parts, maxParts+1)}},
 	} {
 		m.data.partialLists = bad
-		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
+		if err := New().Restore(bytes.NewReader(snapshotBytes(t, m))); !errors.Is(err, ErrSnapshot) {
 			t.Errorf("a snapshot with a list %s: %v, want ErrSnapshot", name, err)
 		}
 	}
@@ -162,28 +162,28 @@ func TestListsAreBounded(t *testing.T) {
 // At level 10 this build applies entries as release 0.5.0 does, and that release reads its snapshots.
 func TestLongListsWaitForTheirLevel(t *testing.T) {
 	t.Parallel()
-	before := genesis(t)
+	before := genesisEntry(t)
 	before.Level = LevelLongLists - 1
-	m := run(t, before, put(1), admit())
+	m := machineWith(t, before, collateralEntry(1), admitEntry())
 	accepting := func(n int) *OperateStates {
-		states, hash := listed(t, 0, stores(n))
-		return &OperateStates{Operate: *signed(statement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash})), States: states}
+		states, hash := encodeStateList(t, 0, storeDigests(n))
+		return &OperateStates{Operate: *operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash})), States: states}
 	}
 	part := &StatesPart{List: [32]byte{1}, Data: []byte{1}}
-	rejected(t, "a part", m, part, ErrLevel)
-	rejected(t, "one state too many, which fits the entry", m, accepting(api.MaxAcceptedStates+1), ErrLevel)
-	rejected(t, "a statement after parts", m, &OperateStates{Operate: accepting(1).Operate}, ErrLevel)
+	expectRejected(t, "a part", m, part, ErrLevel)
+	expectRejected(t, "one state too many, which fits the entry", m, accepting(api.MaxAcceptedStates+1), ErrLevel)
+	expectRejected(t, "a statement after parts", m, &OperateStates{Operate: accepting(1).Operate}, ErrLevel)
 	if _, plan, err := m.Plan(accepting(1000)); !errors.Is(err, ErrLevel) || plan != nil {
 		t.Errorf("Plan below the level = %d entries, %v, want ErrLevel and no plan", len(plan), err)
 	}
 	older := buildAt(LevelLongLists - 1)
-	if err := older.Restore(bytes.NewReader(snap(t, m))); err != nil {
+	if err := older.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Fatal(err)
 	}
-	if err, _ := next(t, older, part).(error); !errors.Is(err, ErrHalted) {
+	if err, _ := applyNext(t, older, part).(error); !errors.Is(err, ErrHalted) {
 		t.Errorf("a build that knows no parts: %v, want ErrHalted", err)
 	}
-	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelLongLists})
-	m = restored(t, m)
-	accept(t, m, accepting(api.MaxAcceptedStates+1))
+	mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelLongLists})
+	m = restoreCopy(t, m)
+	mustApply(t, m, accepting(api.MaxAcceptedStates+1))
 }

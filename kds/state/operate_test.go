@@ -21,8 +21,8 @@ var operatorKeys = func() (keys []ed25519.PrivateKey) {
 	return keys
 }()
 
-// statement encodes the next statement for a machine.
-func statement(t testing.TB, m *Machine, body api.AdminBody) []byte {
+// adminStatement encodes the next statement for a machine.
+func adminStatement(t testing.TB, m *Machine, body api.AdminBody) []byte {
 	t.Helper()
 	v := m.View()
 	raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, body)
@@ -32,24 +32,24 @@ func statement(t testing.TB, m *Machine, body api.AdminBody) []byte {
 	return raw
 }
 
-// signed is an entry with the signatures that the manifest of the tests needs.
-func signed(raw []byte) *Operate {
+// operatorSigned is an entry with the signatures that the manifest of the tests needs.
+func operatorSigned(raw []byte) *Operate {
 	return &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[0])}
 }
 
-// operate applies a statement of the operators.
-func operate(t testing.TB, m *Machine, body api.AdminBody) {
+// mustOperate applies a statement of the operators.
+func mustOperate(t testing.TB, m *Machine, body api.AdminBody) {
 	t.Helper()
-	if err, bad := m.Apply(m.View().Applied+1, encode(t, signed(statement(t, m, body)))).(error); bad {
+	if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, operatorSigned(adminStatement(t, m, body)))).(error); bad {
 		t.Fatalf("apply the statement %s: %v, want it accepted", body.AdminKind(), err)
 	}
 }
 
-// rejected checks that an entry is rejected with want, and changes nothing but the applied index.
-func rejected(t testing.TB, name string, m *Machine, e Entry, want error) {
+// expectRejected checks that an entry is rejected with want, and changes nothing but the applied index.
+func expectRejected(t testing.TB, name string, m *Machine, e Entry, want error) {
 	t.Helper()
 	before := m.View()
-	err, _ := m.Apply(before.Applied+1, encode(t, e)).(error)
+	err, _ := m.Apply(before.Applied+1, mustEncode(t, e)).(error)
 	if _, ok := errors.AsType[*Rejected](err); !ok || !errors.Is(err, want) {
 		t.Errorf("%s: %v, want %v", name, err, want)
 	}
@@ -60,8 +60,8 @@ func rejected(t testing.TB, name string, m *Machine, e Entry, want error) {
 	}
 }
 
-// board changes a manifest so that statements need two of three operators.
-func board(m *api.Manifest) {
+// requireTwoOfThree changes a manifest so that statements need two of three operators.
+func requireTwoOfThree(m *api.Manifest) {
 	m.Operators = api.Operators{Threshold: 2}
 	for _, k := range operatorKeys {
 		m.Operators.Keys = append(m.Operators.Keys, k.Public().(ed25519.PublicKey))
@@ -71,12 +71,12 @@ func board(m *api.Manifest) {
 
 func TestStatementsTakeEffect(t *testing.T) {
 	t.Parallel()
-	second := admit()
+	second := admitEntry()
 	second.Slot, second.ServerID, second.PlatformID = "b", [32]byte{2}, [32]byte{8}
-	m := run(t, genesisOf(t, board), put(1), admit(), second)
+	m := machineWith(t, genesisOf(t, requireTwoOfThree), collateralEntry(1), admitEntry(), second)
 	do := func(body api.AdminBody) any {
-		raw := statement(t, m, body)
-		return m.Apply(m.View().Applied+1, encode(t, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[2], operatorKeys[0])}))
+		raw := adminStatement(t, m, body)
+		return m.Apply(m.View().Applied+1, mustEncode(t, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[2], operatorKeys[0])}))
 	}
 	if v := m.View(); v.NodePolicy != 1 || !slices.Equal(v.NodePolicyText, []string{"C:aa"}) || v.Sequence != 0 || v.Level != highestLevel {
 		t.Fatalf("at first: %+v, want the manifest's node policy, sequence 0 and the highest level", v)
@@ -87,7 +87,7 @@ func TestStatementsTakeEffect(t *testing.T) {
 	if v := m.View(); v.NodePolicy != 2 || !slices.Equal(v.NodePolicyText, []string{"C:bb", "C:cc"}) || v.Sequence != 1 {
 		t.Errorf("after the change of the node policy: %+v, want version 2 with the new constraints, at sequence 1", v)
 	}
-	rejected(t, "decided under the old policy", m, release(1), ErrNodePolicy)
+	expectRejected(t, "decided under the old policy", m, releaseEntry(1), ErrNodePolicy)
 	if got := do(&api.Ticket{Slot: "b", ServerID: [32]byte{3}, PlatformID: [32]byte{7}}); got != (Operated{2, "ticket"}) {
 		t.Fatalf("ticket: %v, want %+v", got, Operated{2, "ticket"})
 	}
@@ -100,21 +100,21 @@ func TestStatementsTakeEffect(t *testing.T) {
 	if got := do(&api.Stop{}); got != (Operated{4, "stop"}) || !m.View().Ended {
 		t.Fatalf("stop: %v, want statement 4 to end the epoch", got)
 	}
-	raw := statement(t, m, &api.Ticket{Slot: "c", ServerID: [32]byte{3}, PlatformID: [32]byte{7}})
+	raw := adminStatement(t, m, &api.Ticket{Slot: "c", ServerID: [32]byte{3}, PlatformID: [32]byte{7}})
 	for name, e := range map[string]Entry{
-		"a release": release(1), "an admission": admit(), "collateral": put(9), "a level": &RaiseLevel{Epoch: 1, Level: highestLevel},
+		"a release": releaseEntry(1), "an admission": admitEntry(), "collateral": collateralEntry(9), "a level": &RaiseLevel{Epoch: 1, Level: highestLevel},
 		"a ticket": &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[0], operatorKeys[1])},
 	} {
-		rejected(t, name+" after the end", m, e, ErrEnded)
+		expectRejected(t, name+" after the end", m, e, ErrEnded)
 	}
 	restored := New()
-	if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(restored.View(), m.View()) {
+	if err := restored.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || !reflect.DeepEqual(restored.View(), m.View()) {
 		t.Errorf("restore: %v, view:\n%+v\nwant:\n%+v", err, restored.View(), m.View())
 	}
 }
 
-// malleable adds the group order to S. The result is a different signature that satisfies the same equation.
-func malleable(signature []byte) []byte {
+// malleateSignature adds the group order to S. The result is a different signature that satisfies the same equation.
+func malleateSignature(signature []byte) []byte {
 	order, _ := hex.DecodeString("edd3f55c1a631258d69cf7a2def9de1400000000000000000000000000000010")
 	out, carry := bytes.Clone(signature), 0
 	for i := range 32 {
@@ -126,17 +126,17 @@ func malleable(signature []byte) []byte {
 
 func TestStatementAttacks(t *testing.T) {
 	t.Parallel()
-	second := admit()
+	second := admitEntry()
 	second.Slot, second.ServerID, second.PlatformID = "b", [32]byte{2}, [32]byte{8}
-	m := run(t, genesisOf(t, board), put(1), admit(), second)
+	m := machineWith(t, genesisOf(t, requireTwoOfThree), collateralEntry(1), admitEntry(), second)
 	two := func(raw []byte) []api.Approval { return api.Approve(raw, operatorKeys[0], operatorKeys[1]) }
-	used := statement(t, m, &api.RemoveSlot{Slot: "b"})
-	if err, bad := next(t, m, &Operate{Statement: used, Approvals: two(used)}).(error); bad {
+	used := adminStatement(t, m, &api.RemoveSlot{Slot: "b"})
+	if err, bad := applyNext(t, m, &Operate{Statement: used, Approvals: two(used)}).(error); bad {
 		t.Fatalf("remove slot b: %v, want it accepted", err)
 	}
 	id := m.View().ClusterID
 	policy := &api.NodePolicyChange{Parent: 1, Constraints: []string{"C:bb"}}
-	good := statement(t, m, policy)
+	good := adminStatement(t, m, policy)
 	admin := func(change func(*api.AdminStatement)) []byte {
 		s, err := api.ParseAdmin(good)
 		if err != nil {
@@ -161,7 +161,7 @@ func TestStatementAttacks(t *testing.T) {
 	bad[1].Signature = bytes.Clone(bad[1].Signature)
 	bad[1].Signature[3] ^= 1
 	other := two(good)
-	other[0].Signature = malleable(other[0].Signature)
+	other[0].Signature = malleateSignature(other[0].Signature)
 	reversed := two(good)
 	slices.Reverse(reversed)
 	one := api.Approve(good, operatorKeys[0])
@@ -169,7 +169,7 @@ func TestStatementAttacks(t *testing.T) {
 	ticket := func(change func(*api.Ticket)) []byte {
 		b := &api.Ticket{Slot: "c", ServerID: [32]byte{5}, PlatformID: [32]byte{5}}
 		change(b)
-		return statement(t, m, b)
+		return adminStatement(t, m, b)
 	}
 	cases := map[string]struct {
 		raw  []byte
@@ -202,8 +202,8 @@ func TestStatementAttacks(t *testing.T) {
 		"policy, unsorted":        {body(&api.NodePolicyChange{Parent: 1, Constraints: []string{"C:bb", "C:aa"}}), nil, api.ErrNodePolicy},
 		"policy, empty":           {body(&api.NodePolicyChange{Parent: 1}), nil, api.ErrNodePolicy},
 		"policy, long":            {body(&api.NodePolicyChange{Parent: 1, Constraints: []string{strings.Repeat("x", api.MaxConstraint+1)}}), nil, api.ErrNodePolicy},
-		"removal of no slot":      {statement(t, m, &api.RemoveSlot{Slot: "c"}), nil, ErrSlot},
-		"removal of the last":     {statement(t, m, &api.RemoveSlot{Slot: "a"}), nil, ErrLastSlot},
+		"removal of no slot":      {adminStatement(t, m, &api.RemoveSlot{Slot: "c"}), nil, ErrSlot},
+		"removal of the last":     {adminStatement(t, m, &api.RemoveSlot{Slot: "a"}), nil, ErrLastSlot},
 		"ticket for a member":     {ticket(func(b *api.Ticket) { b.ServerID = [32]byte{1} }), nil, ErrServerID},
 		"ticket for who left":     {ticket(func(b *api.Ticket) { b.ServerID = [32]byte{2} }), nil, ErrRemoved},
 		"ticket for a second one": {ticket(func(b *api.Ticket) { b.PlatformID = [32]byte{9} }), nil, ErrOneSlot},
@@ -215,13 +215,13 @@ func TestStatementAttacks(t *testing.T) {
 		if c.by == nil {
 			c.by = two(c.raw)
 		}
-		rejected(t, name, m, &Operate{Statement: c.raw, Approvals: c.by}, c.want)
+		expectRejected(t, name, m, &Operate{Statement: c.raw, Approvals: c.by}, c.want)
 	}
 	// The rejected statements have not consumed the sequence number.
-	if got := m.Apply(m.View().Applied+1, encode(t, &Operate{Statement: good, Approvals: two(good)})); got != (Operated{2, "node-policy"}) {
+	if got := m.Apply(m.View().Applied+1, mustEncode(t, &Operate{Statement: good, Approvals: two(good)})); got != (Operated{2, "node-policy"}) {
 		t.Fatalf("the good one: %v, want %+v", got, Operated{2, "node-policy"})
 	}
-	rejected(t, "the good one again", m, &Operate{Statement: good, Approvals: two(good)}, ErrSequence)
+	expectRejected(t, "the good one again", m, &Operate{Statement: good, Approvals: two(good)}, ErrSequence)
 	for name, e := range map[string]*Operate{
 		"no approvals": {Statement: good}, "no statement": {Approvals: one}, "long": {Statement: make([]byte, api.MaxAdmin+1), Approvals: one},
 		"short key": {Statement: good, Approvals: []api.Approval{{Key: []byte{1}, Signature: make([]byte, 64)}}},
@@ -232,9 +232,9 @@ func TestStatementAttacks(t *testing.T) {
 	}
 }
 
-// joining is an Admit for a new slot.
-func joining(slot string, server, platform byte) *Admit {
-	e := admit()
+// joinEntry is an Admit for a new slot.
+func joinEntry(slot string, server, platform byte) *Admit {
+	e := admitEntry()
 	e.Slot, e.ServerID, e.PlatformID = slot, [32]byte{server}, [32]byte{platform}
 	return e
 }
@@ -242,75 +242,75 @@ func joining(slot string, server, platform byte) *Admit {
 // Operators whose keys were stolen are replaced. Tickets that the thief signed earlier then admit no node.
 func TestTicketsEndWithTheirOperators(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 0 }), put(1), admit())
+	m := machineWith(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 0 }), collateralEntry(1), admitEntry())
 	in := func(body api.AdminBody, key ed25519.PrivateKey) *Operate {
-		raw := statement(t, m, body)
+		raw := adminStatement(t, m, body)
 		return &Operate{Statement: raw, Approvals: api.Approve(raw, key)}
 	}
-	accept(t, m, in(&api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}}, operatorKeys[0]))
-	accept(t, m, in(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: [][]byte{operatorKeys[1].Public().(ed25519.PublicKey)}}}, operatorKeys[0]))
-	rejected(t, "a ticket of before", m, joining("b", 2, 2), ErrTicket)
-	accept(t, m, in(&api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}}, operatorKeys[1]))
-	accept(t, m, joining("b", 2, 2))
+	mustApply(t, m, in(&api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}}, operatorKeys[0]))
+	mustApply(t, m, in(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: [][]byte{operatorKeys[1].Public().(ed25519.PublicKey)}}}, operatorKeys[0]))
+	expectRejected(t, "a ticket of before", m, joinEntry("b", 2, 2), ErrTicket)
+	mustApply(t, m, in(&api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}}, operatorKeys[1]))
+	mustApply(t, m, joinEntry("b", 2, 2))
 }
 
 func TestTickets(t *testing.T) {
 	t.Parallel()
 	closed := func(m *api.Manifest) { m.OpenSlots = 0 }
-	m := run(t, genesisOf(t, closed), put(1), admit()) // the bootstrap node needs no ticket
+	m := machineWith(t, genesisOf(t, closed), collateralEntry(1), admitEntry()) // the bootstrap node needs no ticket
 	accepted := func(name string, e *Admit) {
 		t.Helper()
-		if got, ok := m.Apply(m.View().Applied+1, encode(t, e)).(Admitted); !ok || got.Member.ServerID != e.ServerID {
+		if got, ok := m.Apply(m.View().Applied+1, mustEncode(t, e)).(Admitted); !ok || got.Member.ServerID != e.ServerID {
 			t.Fatalf("%s: %v, want the boot admitted", name, got)
 		}
 	}
-	rejected(t, "no ticket", m, joining("b", 2, 2), ErrTicket)
-	operate(t, m, &api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}})
-	rejected(t, "another slot", m, joining("c", 2, 2), ErrTicket)
-	rejected(t, "another platform", m, joining("b", 2, 3), ErrTicket)
-	rejected(t, "another boot", m, joining("b", 3, 2), ErrTicket)
+	expectRejected(t, "no ticket", m, joinEntry("b", 2, 2), ErrTicket)
+	mustOperate(t, m, &api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}})
+	expectRejected(t, "another slot", m, joinEntry("c", 2, 2), ErrTicket)
+	expectRejected(t, "another platform", m, joinEntry("b", 2, 3), ErrTicket)
+	expectRejected(t, "another boot", m, joinEntry("b", 3, 2), ErrTicket)
 	if len(m.View().Tickets) != 1 {
 		t.Fatal("a refused admission used the ticket up")
 	}
-	accepted("with its ticket", joining("b", 2, 2))
+	accepted("with its ticket", joinEntry("b", 2, 2))
 	if len(m.View().Tickets) != 0 {
 		t.Fatal("the ticket was not used up")
 	}
-	rejoin := joining("b", 4, 2)
+	rejoin := joinEntry("b", 4, 2)
 	rejoin.Incarnation = 2
 	accepted("its platform rejoins without one", rejoin)
 
 	// Another machine takes the slot over, and then the old one has no right to it.
-	moved := joining("b", 5, 6)
+	moved := joinEntry("b", 5, 6)
 	moved.Incarnation = 3
-	rejected(t, "another machine without a ticket", m, moved, ErrTicket)
-	operate(t, m, &api.Ticket{Slot: "b", ServerID: [32]byte{5}, PlatformID: [32]byte{6}})
+	expectRejected(t, "another machine without a ticket", m, moved, ErrTicket)
+	mustOperate(t, m, &api.Ticket{Slot: "b", ServerID: [32]byte{5}, PlatformID: [32]byte{6}})
 	accepted("another machine with one", moved)
-	back := joining("b", 7, 2)
+	back := joinEntry("b", 7, 2)
 	back.Incarnation = 4
-	rejected(t, "the old machine comes back", m, back, ErrPlatform)
+	expectRejected(t, "the old machine comes back", m, back, ErrPlatform)
 
 	// A removed machine can return only with a new boot and a new ticket.
-	operate(t, m, &api.RemoveSlot{Slot: "b"})
-	rejected(t, "a removed boot", m, joining("b", 5, 6), ErrRemoved)
-	rejected(t, "a former boot of a removed slot", m, joining("c", 2, 2), ErrRemoved)
-	rejected(t, "the machine's next boot", m, joining("b", 8, 6), ErrTicket)
-	operate(t, m, &api.Ticket{Slot: "c", ServerID: [32]byte{8}, PlatformID: [32]byte{6}})
-	accepted("with a ticket", joining("c", 8, 6))
+	mustOperate(t, m, &api.RemoveSlot{Slot: "b"})
+	expectRejected(t, "a removed boot", m, joinEntry("b", 5, 6), ErrRemoved)
+	expectRejected(t, "a former boot of a removed slot", m, joinEntry("c", 2, 2), ErrRemoved)
+	expectRejected(t, "the machine's next boot", m, joinEntry("b", 8, 6), ErrTicket)
+	mustOperate(t, m, &api.Ticket{Slot: "c", ServerID: [32]byte{8}, PlatformID: [32]byte{6}})
+	accepted("with a ticket", joinEntry("c", 8, 6))
 
 	// A newer ticket for a boot replaces the older one. At the limit, the oldest tickets are evicted.
-	operate(t, m, &api.Ticket{Slot: "d", ServerID: [32]byte{9}, PlatformID: [32]byte{10}})
-	operate(t, m, &api.Ticket{Slot: "e", ServerID: [32]byte{9}, PlatformID: [32]byte{10}})
-	rejected(t, "a replaced ticket", m, joining("d", 9, 10), ErrTicket)
+	mustOperate(t, m, &api.Ticket{Slot: "d", ServerID: [32]byte{9}, PlatformID: [32]byte{10}})
+	mustOperate(t, m, &api.Ticket{Slot: "e", ServerID: [32]byte{9}, PlatformID: [32]byte{10}})
+	expectRejected(t, "a replaced ticket", m, joinEntry("d", 9, 10), ErrTicket)
 	for i := range MaxTickets {
-		operate(t, m, &api.Ticket{Slot: "f", ServerID: [32]byte{20, byte(i)}, PlatformID: [32]byte{21}})
+		mustOperate(t, m, &api.Ticket{Slot: "f", ServerID: [32]byte{20, byte(i)}, PlatformID: [32]byte{21}})
 	}
 	if len(m.View().Tickets) != MaxTickets {
 		t.Errorf("%d tickets are kept, want %v", len(m.View().Tickets), MaxTickets)
 	}
-	rejected(t, "the oldest ticket", m, joining("e", 9, 10), ErrTicket)
+	expectRejected(t, "the oldest ticket", m, joinEntry("e", 9, 10), ErrTicket)
 	restored := New()
-	if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil || !bytes.Equal(snap(t, restored), snap(t, m)) {
+	if err := restored.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || !bytes.Equal(snapshotBytes(t, restored), snapshotBytes(t, m)) {
 		t.Errorf("restored: %v, want no error and an identical snapshot", err)
 	}
 }
@@ -318,56 +318,56 @@ func TestTickets(t *testing.T) {
 // Open slots are given once, and not to machines that the operators removed.
 func TestOpenSlots(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 3 }), put(1), admit(), joining("b", 2, 2))
-	operate(t, m, &api.RemoveSlot{Slot: "b"})
-	rejected(t, "a removed machine in an open slot", m, joining("c", 3, 2), ErrTicket)
+	m := machineWith(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 3 }), collateralEntry(1), admitEntry(), joinEntry("b", 2, 2))
+	mustOperate(t, m, &api.RemoveSlot{Slot: "b"})
+	expectRejected(t, "a removed machine in an open slot", m, joinEntry("c", 3, 2), ErrTicket)
 	for i := range byte(2) {
-		if err, bad := m.Apply(m.View().Applied+1, encode(t, joining(string('c'+rune(i)), 10+i, 10+i))).(error); bad {
+		if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, joinEntry(string('c'+rune(i)), 10+i, 10+i))).(error); bad {
 			t.Fatalf("join in an open slot: %v, want it accepted", err)
 		}
 	}
-	rejected(t, "one too many", m, joining("e", 20, 20), ErrTicket)
-	operate(t, m, &api.RemoveSlot{Slot: "c"})
-	rejected(t, "a removal opens no slot", m, joining("e", 20, 20), ErrTicket)
+	expectRejected(t, "one too many", m, joinEntry("e", 20, 20), ErrTicket)
+	mustOperate(t, m, &api.RemoveSlot{Slot: "c"})
+	expectRejected(t, "a removal opens no slot", m, joinEntry("e", 20, 20), ErrTicket)
 }
 
 func TestRemovedAreBounded(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 0 }), put(1), admit())
+	m := machineWith(t, genesisOf(t, func(m *api.Manifest) { m.OpenSlots = 0 }), collateralEntry(1), admitEntry())
 	for i := range MaxRemoved + 5 {
-		e := joining("b", 2, 3)
+		e := joinEntry("b", 2, 3)
 		e.ServerID[1], e.ServerID[2], e.PlatformID[1], e.PlatformID[2] = byte(i), byte(i>>8), byte(i), byte(i>>8)
-		operate(t, m, &api.Ticket{Slot: "b", ServerID: e.ServerID, PlatformID: e.PlatformID})
-		if err, bad := m.Apply(m.View().Applied+1, encode(t, e)).(error); bad {
+		mustOperate(t, m, &api.Ticket{Slot: "b", ServerID: e.ServerID, PlatformID: e.PlatformID})
+		if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, e)).(error); bad {
 			t.Fatalf("join with a ticket: %v, want it accepted", err)
 		}
-		operate(t, m, &api.RemoveSlot{Slot: "b"})
+		mustOperate(t, m, &api.RemoveSlot{Slot: "b"})
 	}
 	if n := len(m.View().Removed); n != MaxRemoved {
 		t.Errorf("%d removed boots are kept, want %v", n, MaxRemoved)
 	}
-	if err := New().Restore(bytes.NewReader(snap(t, m))); err != nil {
+	if err := New().Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestLevels(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = 1
-	old := joining("b", 2, 2)
+	old := joinEntry("b", 2, 2)
 	old.Level = 1
-	start := []Entry{low, put(1), admit(), old}
+	start := []Entry{low, collateralEntry(1), admitEntry(), old}
 
-	m := run(t, start...)
-	raw := statement(t, m, &api.Stop{})
-	rejected(t, "a statement below its level", m, signed(raw), ErrLevel)
-	rejected(t, "a level below its level", m, &RaiseLevel{Epoch: 1, Level: 2}, ErrLevel) // the kind came with level 2
+	m := machineWith(t, start...)
+	raw := adminStatement(t, m, &api.Stop{})
+	expectRejected(t, "a statement below its level", m, operatorSigned(raw), ErrLevel)
+	expectRejected(t, "a level below its level", m, &RaiseLevel{Epoch: 1, Level: 2}, ErrLevel) // the kind came with level 2
 
-	m = run(t, genesis(t), put(1), admit())
-	rejected(t, "an old build joins", m, old, ErrLevel)
-	rejected(t, "another epoch", m, &RaiseLevel{Epoch: 2, Level: 2}, ErrEpoch)
-	rejected(t, "the present level", m, &RaiseLevel{Epoch: 1, Level: highestLevel}, ErrLevel)
+	m = machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	expectRejected(t, "an old build joins", m, old, ErrLevel)
+	expectRejected(t, "another epoch", m, &RaiseLevel{Epoch: 2, Level: 2}, ErrEpoch)
+	expectRejected(t, "the present level", m, &RaiseLevel{Epoch: 1, Level: highestLevel}, ErrLevel)
 	if _, err := Encode(&RaiseLevel{Epoch: 1, Level: highestLevel + 1}); !errors.Is(err, ErrKind) {
 		t.Errorf("this build proposes a level that it does not know: %v, want ErrKind", err)
 	}
@@ -380,16 +380,16 @@ func TestLevels(t *testing.T) {
 	if err, _ := m.Apply(m.View().Applied+1, raise).(error); !errors.Is(err, ErrLevel) || m.Halted() != nil {
 		t.Fatalf("a member does not know the level: %v, want ErrLevel without a halt", err)
 	}
-	newer := admit()
+	newer := admitEntry()
 	newer.Level, newer.Incarnation, newer.ServerID = highestLevel+1, 2, [32]byte{7}
-	if err, bad := next(t, m, newer).(error); bad {
+	if err, bad := applyNext(t, m, newer).(error); bad {
 		t.Fatalf("admit a newer build: %v, want it accepted", err)
 	}
 	later := buildAt(highestLevel + 1)
-	if err := later.Restore(bytes.NewReader(snap(t, m))); err != nil {
+	if err := later.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Fatal(err)
 	}
-	before := snap(t, m)
+	before := snapshotBytes(t, m)
 	if got := later.Apply(m.View().Applied+1, raise); got != (Raised{highestLevel + 1}) {
 		t.Fatalf("the later build: %v, want %+v", got, Raised{highestLevel + 1})
 	}
@@ -397,15 +397,15 @@ func TestLevels(t *testing.T) {
 		t.Fatalf("this build: %v, want ErrHalted and ErrKind", err)
 	}
 	m.halted = nil // a halted machine writes no snapshot
-	if !bytes.Equal(before, snap(t, m)) {
+	if !bytes.Equal(before, snapshotBytes(t, m)) {
 		t.Error("halting changed the state")
 	}
-	p := recovery(t, later) // at the lower level of this build
+	p := planRecovery(t, later) // at the lower level of this build
 	back := buildAt(highestLevel + 1)
-	if err, _ := p.open(back, MaxPart).(error); !errors.Is(err, ErrRecovery) {
+	if err, _ := p.applyAll(back, MaxPart).(error); !errors.Is(err, ErrRecovery) {
 		t.Errorf("a recovery lowers the level: %v, want ErrRecovery", err)
 	}
-	if err := New().Restore(bytes.NewReader(snap(t, later))); !errors.Is(err, ErrSnapshot) || !errors.Is(err, ErrKind) {
+	if err := New().Restore(bytes.NewReader(snapshotBytes(t, later))); !errors.Is(err, ErrSnapshot) || !errors.Is(err, ErrKind) {
 		t.Errorf("a snapshot of a later level: %v, want ErrSnapshot and ErrKind", err)
 	}
 }
@@ -422,20 +422,20 @@ func encodeAny(e Entry) ([]byte, error) {
 // A build of level 1 halts at entries of later levels, and leaves its state unchanged.
 func TestOlderBuildHalts(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = 1
 	for name, e := range map[string]Entry{
 		"raise":   &RaiseLevel{Epoch: 1, Level: 2},
-		"operate": signed(statement(t, run(t, genesis(t)), &api.Stop{})),
-		"recover": recovery(t, run(t, genesis(t), put(1), admit())).entry(),
+		"operate": operatorSigned(adminStatement(t, machineWith(t, genesisEntry(t)), &api.Stop{})),
+		"recover": planRecovery(t, machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())).recoverEntry(),
 		"part":    &RecoverPart{Data: []byte{1}},
 	} {
 		m := buildAt(1)
-		if err, bad := m.Apply(1, encode(t, low)).(error); bad {
+		if err, bad := m.Apply(1, mustEncode(t, low)).(error); bad {
 			t.Fatalf("apply a genesis of level 1: %v, want it accepted", err)
 		}
 		before := m.View()
-		if err, _ := m.Apply(2, encode(t, e)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) || m.Halted() == nil {
+		if err, _ := m.Apply(2, mustEncode(t, e)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) || m.Halted() == nil {
 			t.Errorf("%s: %v, want a halt with ErrKind", name, err)
 		}
 		if !reflect.DeepEqual(before, m.View()) {
@@ -443,7 +443,7 @@ func TestOlderBuildHalts(t *testing.T) {
 		}
 	}
 	m := buildAt(1)
-	if err, _ := m.Apply(1, encode(t, genesis(t))).(error); !errors.Is(err, ErrHalted) {
+	if err, _ := m.Apply(1, mustEncode(t, genesisEntry(t))).(error); !errors.Is(err, ErrHalted) {
 		t.Errorf("genesis of a later level: %v, want ErrHalted", err)
 	}
 }

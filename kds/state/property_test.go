@@ -18,7 +18,7 @@ import (
 // Statements of operators are drawn for the sequence numbers that may come up.
 func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 	var out [][]byte
-	id, err := api.ClusterID(manifest(t), identity)
+	id, err := api.ClusterID(defaultManifest(t), identity)
 	if err != nil {
 		rt.Fatal(err)
 	}
@@ -26,9 +26,9 @@ func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 		var e Entry
 		switch rapid.IntRange(0, 24).Draw(rt, fmt.Sprintf("kind %d", i)) {
 		case 0:
-			e = genesis(t)
+			e = genesisEntry(t)
 		case 1, 2, 3:
-			a := admit()
+			a := admitEntry()
 			a.Slot = rapid.SampledFrom([]string{"a", "b", "c"}).Draw(rt, "slot")
 			a.Incarnation = rapid.Uint64Range(1, 3).Draw(rt, "incarnation")
 			a.ServerID[1] = rapid.ByteMax(7).Draw(rt, "server")
@@ -36,7 +36,7 @@ func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 			a.CollateralVersion = rapid.Uint64Range(0, 2).Draw(rt, "version")
 			e = a
 		case 4, 5, 6:
-			p := put(rapid.Uint64Range(1, 6).Draw(rt, "step"))
+			p := collateralEntry(rapid.Uint64Range(1, 6).Draw(rt, "step"))
 			p.Key.FMSPC[5] = rapid.ByteMax(3).Draw(rt, "fmspc")
 			p.Key.TEE = rapid.SampledFrom([]string{"sgx", "tdx"}).Draw(rt, "tee")
 			e = p
@@ -45,41 +45,41 @@ func genEntries(t testing.TB, rt *rapid.T) [][]byte {
 			if err != nil {
 				rt.Fatal(err)
 			}
-			e = signed(raw)
+			e = operatorSigned(raw)
 		case 15, 16, 17:
 			e = genGovern(t, rt)
 		case 18, 19, 20:
 			e = genSteps(t, rt)
 		case 21, 22:
-			id := govern.Hash(creation(t, document(1)))
-			e = together(t, genReleases(rt, &Policy{ID: id, Last: id})...)
+			id := govern.Hash(createStatement(t, policyDocument(1)))
+			e = batchReleases(t, genReleases(rt, &Policy{ID: id, Last: id})...)
 		case 23, 24:
-			id := govern.Hash(creation(t, document(1)))
+			id := govern.Hash(createStatement(t, policyDocument(1)))
 			e = &Rationed{Slot: rapid.SampledFrom([]string{"a", "b"}).Draw(rt, "of"), Time: rapid.Int64Range(1, 3*secondsPerDay).Draw(rt, "at"),
-				Releases: *together(t, genReleases(rt, &Policy{ID: id, Last: id})...)}
+				Releases: *batchReleases(t, genReleases(rt, &Policy{ID: id, Last: id})...)}
 		case 10:
 			e = &RaiseLevel{Epoch: 1, Level: highestLevel}
 		case 11:
-			e = commit(rapid.Uint64Range(1, 2).Draw(rt, "epoch"), rapid.SliceOfNDistinct(rapid.ByteMax(3), 1, 3, rapid.ID).Draw(rt, "generations")...)
+			e = rootsEntry(rapid.Uint64Range(1, 2).Draw(rt, "epoch"), rapid.SliceOfNDistinct(rapid.ByteMax(3), 1, 3, rapid.ID).Draw(rt, "generations")...)
 		default:
-			r := release(rapid.Uint64Range(1, 4).Draw(rt, "version"))
+			r := releaseEntry(rapid.Uint64Range(1, 4).Draw(rt, "version"))
 			r.CollateralKey.FMSPC[5] = rapid.ByteMax(3).Draw(rt, "fmspc")
 			e = r
 		}
-		out = append(out, encode(t, e))
+		out = append(out, mustEncode(t, e))
 	}
-	first := genesis(t)
+	first := genesisEntry(t)
 	if rapid.Bool().Draw(rt, "a cluster of before") {
 		first.Level--
 	}
-	return append([][]byte{encode(t, first), encode(t, commit(1, 1))}, out...)
+	return append([][]byte{mustEncode(t, first), mustEncode(t, rootsEntry(1, 1))}, out...)
 }
 
 // genSteps draws steps of two registers, by a decision that may be void.
 func genSteps(t testing.TB, rt *rapid.T) Entry {
-	e := &StepRegisters{Bases: []Basis{{Epoch: 1, NodePolicy: 1, CollateralKey: key, CollateralVersion: rapid.Uint64Range(1, 2).Draw(rt, "version")}}}
+	e := &StepRegisters{Bases: []Basis{{Epoch: 1, NodePolicy: 1, CollateralKey: sgxCollateralKey, CollateralVersion: rapid.Uint64Range(1, 2).Draw(rt, "version")}}}
 	for range rapid.IntRange(1, 5).Draw(rt, "steps") {
-		e.Steps = append(e.Steps, step(rapid.Uint64Range(StepSwap, StepRemove).Draw(rt, "kind"), binding(t, rapid.SampledFrom([]string{"C:aa", "C:bb"}).Draw(rt, "binding")),
+		e.Steps = append(e.Steps, newStep(rapid.Uint64Range(StepSwap, StepRemove).Draw(rt, "kind"), bindingOfConstraint(t, rapid.SampledFrom([]string{"C:aa", "C:bb"}).Draw(rt, "binding")),
 			"db", rapid.Uint64Range(1, 3).Draw(rt, "to"), rapid.ByteMax(1).Draw(rt, "digest")))
 	}
 	return e
@@ -87,26 +87,26 @@ func genSteps(t testing.TB, rt *rapid.T) Entry {
 
 // genGovern draws the creation of a policy, or the first change of it.
 func genGovern(t testing.TB, rt *rapid.T) Entry {
-	first := creation(t, document(1))
+	first := createStatement(t, policyDocument(1))
 	people := rapid.SampledFrom([][]governtest.Person{{alice}, {bob}, {alice, bob}}).Draw(rt, "signers")
 	s := &govern.Statement{Claviger: govern.Label, Cluster: clusterID(t), Epoch: 1, Policy: govern.Hash(first), After: govern.Hash(first), Expires: "2027-01-20"}
 	switch rapid.IntRange(0, 6).Draw(rt, "statement") {
 	case 5, 6:
 		change := *s
-		change.Kind, change.Document = govern.Change, document(rapid.Uint16Max(3).Draw(rt, "svn"))
-		s.Kind, s.Name, s.Proposal = govern.Reject, "acme/orders", govern.Hash(text(t, &change))
+		change.Kind, change.Document = govern.Change, policyDocument(rapid.Uint16Max(3).Draw(rt, "svn"))
+		s.Kind, s.Name, s.Proposal = govern.Reject, "acme/orders", govern.Hash(marshalStatement(t, &change))
 	case 4:
 		s.Kind, s.Name = govern.ConfirmRegisters, "acme/orders"
 	case 0:
-		return by(t, first, alice)
+		return approvedBy(t, first, alice)
 	case 1:
 		s.Kind, s.Name, s.Counter = govern.RotateKeys, "acme/orders", 2
 	case 2:
-		s.Kind, s.Document = govern.Change, document(rapid.Uint16Max(3).Draw(rt, "svn"))
+		s.Kind, s.Document = govern.Change, policyDocument(rapid.Uint16Max(3).Draw(rt, "svn"))
 	case 3:
-		return audited(t, releaseOf(&Policy{ID: s.Policy, Last: s.After}, rapid.Uint64Max(2).Draw(rt, "day"), rapid.ByteMax(1).Draw(rt, "build")))
+		return auditedBatch(t, releaseOf(&Policy{ID: s.Policy, Last: s.After}, rapid.Uint64Max(2).Draw(rt, "day"), rapid.ByteMax(1).Draw(rt, "build")))
 	}
-	return by(t, text(t, s), people...)
+	return approvedBy(t, marshalStatement(t, s), people...)
 }
 
 func genBody(rt *rapid.T) api.AdminBody {
@@ -123,7 +123,7 @@ func genBody(rt *rapid.T) api.AdminBody {
 	case 1, 2, 3:
 		return &api.RemoveSlot{Slot: slot}
 	case 10, 11, 12:
-		return team(alice)
+		return acmeTeam(alice)
 	case 4, 5, 6:
 		return &api.NodePolicyChange{Parent: rapid.Uint64Range(1, 3).Draw(rt, "parent"), Constraints: []string{"C:bb"}}
 	}
@@ -140,20 +140,20 @@ func genRecovery(t testing.TB, rt *rapid.T) [][]byte {
 	if len(m.View().Members) == 0 {
 		return nil
 	}
-	p := recovery(t, m)
+	p := planRecovery(t, m)
 	p.statement.Accept = rapid.SampledFrom([]string{"", api.AcceptEntriesSentence}).Draw(rt, "accept")
 	var out [][]byte
-	for _, e := range append([]Entry{p.entry()}, p.parts(rapid.IntRange(200, 4000).Draw(rt, "part"))...) {
-		out = append(out, encode(t, e))
+	for _, e := range append([]Entry{p.recoverEntry()}, p.partEntries(rapid.IntRange(200, 4000).Draw(rt, "part"))...) {
+		out = append(out, mustEncode(t, e))
 		if rapid.Bool().Draw(rt, "noise") {
-			out = append(out, encode(t, release(1)))
+			out = append(out, mustEncode(t, releaseEntry(1)))
 		}
 	}
-	founder := joining("z", 0xee, 0xee)
+	founder := joinEntry("z", 0xee, 0xee)
 	founder.Epoch, founder.NodePolicy, founder.CollateralVersion = 2, m.View().NodePolicy, 1
 	later := genSteps(t, rt).(*StepRegisters)
 	later.Bases[0].Epoch, later.Bases[0].NodePolicy = 2, founder.NodePolicy
-	return append(out, encode(t, commit(2, 1, 2)), encode(t, founder), encode(t, later))
+	return append(out, mustEncode(t, rootsEntry(2, 1, 2)), mustEncode(t, founder), mustEncode(t, later))
 }
 
 // Two machines that apply the same entries return the same results and write the same snapshot, even if one restarts from a
@@ -170,10 +170,10 @@ func TestPropertyDeterministic(t *testing.T) {
 		for i, raw := range entries {
 			if i == cut {
 				fresh := New()
-				if err := fresh.Restore(bytes.NewReader(snap(t, two))); err != nil {
+				if err := fresh.Restore(bytes.NewReader(snapshotBytes(t, two))); err != nil {
 					rt.Fatal(err)
 				}
-				if !bytes.Equal(snap(t, fresh), snap(t, two)) {
+				if !bytes.Equal(snapshotBytes(t, fresh), snapshotBytes(t, two)) {
 					rt.Fatal("a restored machine writes another snapshot")
 				}
 				two = fresh
@@ -188,29 +188,29 @@ func TestPropertyDeterministic(t *testing.T) {
 				rt.Fatalf("entry %d: time floor or log fell", i)
 			}
 		}
-		if !bytes.Equal(snap(t, one), snap(t, two)) {
+		if !bytes.Equal(snapshotBytes(t, one), snapshotBytes(t, two)) {
 			rt.Fatal("snapshots differ")
 		}
 	})
 }
 
 func FuzzApply(f *testing.F) {
-	lost := recovery(f, run(f, genesis(f), put(1), admit()))
-	for _, e := range []Entry{genesis(f), put(1), admit(), release(1), &RaiseLevel{Epoch: 1, Level: 2}, commit(1, 1), commit(2, 1, 2), lost.entry(), lost.parts(MaxPart)[0],
-		together(f, release(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1), release(2), release(1)), largest(MaxReleases),
-		audited(f, release(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1)),
-		&StepRegisters{Bases: []Basis{basis(run(f, genesis(f), put(1)))}, Steps: []RegisterStep{step(StepSwap, binding(f, "C:aa"), "db", 1, 1), step(StepProve, binding(f, "C:aa"), "db", 1, 1)}}} {
-		f.Add(encode(f, e))
+	lost := planRecovery(f, machineWith(f, genesisEntry(f), collateralEntry(1), admitEntry()))
+	for _, e := range []Entry{genesisEntry(f), collateralEntry(1), admitEntry(), releaseEntry(1), &RaiseLevel{Epoch: 1, Level: 2}, rootsEntry(1, 1), rootsEntry(2, 1, 2), lost.recoverEntry(), lost.partEntries(MaxPart)[0],
+		batchReleases(f, releaseEntry(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1), releaseEntry(2), releaseEntry(1)), largestBatch(MaxReleases),
+		auditedBatch(f, releaseEntry(1), releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1)),
+		&StepRegisters{Bases: []Basis{currentBasis(machineWith(f, genesisEntry(f), collateralEntry(1)))}, Steps: []RegisterStep{newStep(StepSwap, bindingOfConstraint(f, "C:aa"), "db", 1, 1), newStep(StepProve, bindingOfConstraint(f, "C:aa"), "db", 1, 1)}}} {
+		f.Add(mustEncode(f, e))
 	}
 	for _, b := range []api.AdminBody{&api.Stop{}, &api.RemoveSlot{Slot: "a"}, &api.Ticket{Slot: "b", ServerID: [32]byte{2}, PlatformID: [32]byte{2}}} {
-		f.Add(encode(f, signed(statement(f, run(f, genesis(f)), b))))
+		f.Add(mustEncode(f, operatorSigned(adminStatement(f, machineWith(f, genesisEntry(f)), b))))
 	}
-	f.Add(encode(f, secretEntry(f, governed(f), "db", 8)))
-	f.Add(encode(f, &TellClock{Slot: "a", Time: 1e9, Asks: true}))
+	f.Add(mustEncode(f, secretEntry(f, machineWithPolicy(f), "db", 8)))
+	f.Add(mustEncode(f, &TellClock{Slot: "a", Time: 1e9, Asks: true}))
 	f.Add([]byte{0x82, 0x18, 0x63, 0x40})
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		m := run(t, genesis(t), put(1), admit())
-		before := snap(t, m)
+		m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+		before := snapshotBytes(t, m)
 		result := m.Apply(5, raw)
 		if e, err := Decode(raw); err == nil {
 			again, err := Encode(e)
@@ -224,7 +224,7 @@ func FuzzApply(f *testing.F) {
 				t.Fatalf("halted on a good entry: %v", m.Halted())
 			}
 			fresh := New()
-			if err := fresh.Restore(bytes.NewReader(snap(t, m))); err != nil {
+			if err := fresh.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 				t.Fatalf("after %v the snapshot does not restore: %v", result, err)
 			}
 			return
@@ -233,23 +233,23 @@ func FuzzApply(f *testing.F) {
 			t.Fatalf("bad entry gave %v, want ErrHalted and nothing applied", result)
 		}
 		m.halted = nil // look past the halt: the state itself must be untouched
-		if !bytes.Equal(before, snap(t, m)) {
+		if !bytes.Equal(before, snapshotBytes(t, m)) {
 			t.Fatal("a bad entry changed the state")
 		}
 	})
 }
 
 func FuzzRestore(f *testing.F) {
-	f.Add(snap(f, lived(f)))
-	f.Add(snap(f, New()))
+	f.Add(snapshotBytes(f, machineWithHistory(f)))
+	f.Add(snapshotBytes(f, New()))
 	half := New()
-	half.Apply(1, encode(f, recovery(f, run(f, genesis(f), put(1), admit())).entry()))
-	f.Add(snap(f, half))
-	stored := governed(f)
-	accept(f, stored, secretEntry(f, stored, "db", 8))
-	accept(f, stored, &TellClock{Slot: "a", Time: 1e9, Asks: true})
-	operate(f, stored, &api.TeamRights{Name: "acme", Domains: []string{"acme.example"}})
-	f.Add(snap(f, stored))
+	half.Apply(1, mustEncode(f, planRecovery(f, machineWith(f, genesisEntry(f), collateralEntry(1), admitEntry())).recoverEntry()))
+	f.Add(snapshotBytes(f, half))
+	stored := machineWithPolicy(f)
+	mustApply(f, stored, secretEntry(f, stored, "db", 8))
+	mustApply(f, stored, &TellClock{Slot: "a", Time: 1e9, Asks: true})
+	mustOperate(f, stored, &api.TeamRights{Name: "acme", Domains: []string{"acme.example"}})
+	f.Add(snapshotBytes(f, stored))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m := New()
 		if err := m.Restore(bytes.NewReader(raw)); err != nil {
@@ -258,10 +258,10 @@ func FuzzRestore(f *testing.F) {
 			}
 			return
 		}
-		if again := snap(t, m); !bytes.Equal(again, raw) {
+		if again := snapshotBytes(t, m); !bytes.Equal(again, raw) {
 			t.Fatalf("restored from %x, written as %x, want identical bytes", raw, again)
 		}
-		m.Apply(m.View().Applied+1, encode(t, put(3)))
+		m.Apply(m.View().Applied+1, mustEncode(t, collateralEntry(3)))
 		if m.View().Applied != 1<<64-1 && m.Halted() != nil {
 			t.Fatalf("the restored machine halted at a valid entry: %v", m.Halted())
 		}

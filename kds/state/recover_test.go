@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// plan holds the inputs of a recovery, which a test can corrupt before it applies them.
-type plan struct {
+// recoveryPlan holds the inputs of a recovery, which a test can corrupt before it applies them.
+type recoveryPlan struct {
 	t         testing.TB
 	source    View
 	snapshot  []byte
@@ -24,11 +24,11 @@ type plan struct {
 	level     uint64
 }
 
-// recovery prepares a valid recovery of m into the next epoch.
-func recovery(t testing.TB, m *Machine) *plan {
+// planRecovery prepares a valid recovery of m into the next epoch.
+func planRecovery(t testing.TB, m *Machine) *recoveryPlan {
 	t.Helper()
 	v := m.View()
-	p := &plan{t: t, source: v, snapshot: snap(t, m), keys: operatorKeys[:1], level: highestLevel}
+	p := &recoveryPlan{t: t, source: v, snapshot: snapshotBytes(t, m), keys: operatorKeys[:1], level: highestLevel}
 	p.statement = api.RecoveryStatement{
 		Label: api.RecoveryLabel, ClusterID: v.ClusterID, Epoch: v.Epoch + 1, Generation: v.Generation + 1, Enclave: [32]byte{0xee},
 		Source: api.RecoverySource{Epoch: v.Epoch, ServerID: v.Members[0].ServerID, Applied: v.Applied, Term: 3, Chain: [32]byte{5},
@@ -41,8 +41,8 @@ func recovery(t testing.TB, m *Machine) *plan {
 	return p
 }
 
-// entry signs the statement without validating it, and returns the Recover entry.
-func (p *plan) entry() *Recover {
+// recoverEntry signs the statement without validating it, and returns the Recover entry.
+func (p *recoveryPlan) recoverEntry() *Recover {
 	p.t.Helper()
 	raw, err := api.MarshalCanonical(p.statement)
 	if err != nil {
@@ -52,18 +52,18 @@ func (p *plan) entry() *Recover {
 		Approvals: api.Approve(raw, p.keys...), Size: uint64(len(p.snapshot)), SHA256: p.statement.Source.StateSHA256}
 }
 
-func (p *plan) parts(size int) (out []Entry) {
+func (p *recoveryPlan) partEntries(size int) (out []Entry) {
 	for at := 0; at < len(p.snapshot); at += size {
 		out = append(out, &RecoverPart{Offset: uint64(at), Data: p.snapshot[at:min(at+size, len(p.snapshot))]})
 	}
 	return out
 }
 
-// open applies the whole recovery and returns the last result.
-func (p *plan) open(m *Machine, size int) (last any) {
+// applyAll applies the whole recovery and returns the last result.
+func (p *recoveryPlan) applyAll(m *Machine, size int) (last any) {
 	p.t.Helper()
-	for _, e := range append([]Entry{p.entry()}, p.parts(size)...) {
-		last = m.Apply(m.View().Applied+1, encode(p.t, e))
+	for _, e := range append([]Entry{p.recoverEntry()}, p.partEntries(size)...) {
+		last = m.Apply(m.View().Applied+1, mustEncode(p.t, e))
 		if _, bad := last.(error); bad {
 			return last
 		}
@@ -71,22 +71,22 @@ func (p *plan) open(m *Machine, size int) (last any) {
 	return last
 }
 
-// lived returns a cluster with key releases, a restarted node, a removed slot, a ticket and a changed node policy.
-func lived(t testing.TB) *Machine {
-	g := genesisOf(t, board)
+// machineWithHistory returns a cluster with key releases, a restarted node, a removed slot, a ticket and a changed node policy.
+func machineWithHistory(t testing.TB) *Machine {
+	g := genesisOf(t, requireTwoOfThree)
 	g.RecoveryKey = []byte("public half")
-	m := run(t, g, put(1), admit(), joining("b", 2, 2), joining("c", 3, 3), release(1), release(1))
-	next := joining("b", 5, 2)
+	m := machineWith(t, g, collateralEntry(1), admitEntry(), joinEntry("b", 2, 2), joinEntry("c", 3, 3), releaseEntry(1), releaseEntry(1))
+	next := joinEntry("b", 5, 2)
 	next.Incarnation = 2
-	if err, bad := m.Apply(m.View().Applied+1, encode(t, next)).(error); bad {
+	if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, next)).(error); bad {
 		t.Fatalf("admit a second boot of slot b: %v, want it accepted", err)
 	}
 	for _, b := range []api.AdminBody{
 		&api.RemoveSlot{Slot: "c"}, &api.Ticket{Slot: "d", ServerID: [32]byte{4}, PlatformID: [32]byte{4}},
 		&api.NodePolicyChange{Parent: 1, Constraints: []string{"C:bb"}},
 	} {
-		raw := statement(t, m, b)
-		if err, bad := m.Apply(m.View().Applied+1, encode(t, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[:2]...)})).(error); bad {
+		raw := adminStatement(t, m, b)
+		if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[:2]...)})).(error); bad {
 			t.Fatalf("apply an operator statement: %v, want it accepted", err)
 		}
 	}
@@ -95,13 +95,13 @@ func lived(t testing.TB) *Machine {
 
 func TestRecovery(t *testing.T) {
 	t.Parallel()
-	source := lived(t)
+	source := machineWithHistory(t)
 	old := source.View()
 	for _, size := range []int{1 << 16, 300, 1} {
-		p := recovery(t, source)
+		p := planRecovery(t, source)
 		p.keys = operatorKeys[:2]
 		m := New()
-		if got := p.open(m, size); got != (Recovered{old.ClusterID, 2, 2}) {
+		if got := p.applyAll(m, size); got != (Recovered{old.ClusterID, 2, 2}) {
 			t.Fatalf("parts of %d bytes: %v, want %+v", size, got, Recovered{old.ClusterID, 2, 2})
 		}
 		v := m.View()
@@ -154,40 +154,40 @@ func TestRecovery(t *testing.T) {
 			t.Fatal(err)
 		}
 		founded := func() {
-			rejected(t, "an entry of the old epoch", m, release(1), ErrEpoch)
-			rejected(t, "a statement of the old epoch", m, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[:2]...)}, ErrEpoch)
+			expectRejected(t, "an entry of the old epoch", m, releaseEntry(1), ErrEpoch)
+			expectRejected(t, "a statement of the old epoch", m, &Operate{Statement: raw, Approvals: api.Approve(raw, operatorKeys[:2]...)}, ErrEpoch)
 		}
-		rejected(t, "another recovery", m, p.entry(), ErrFounded)
-		rejected(t, "a genesis", m, genesis(t), ErrFounded)
-		rejected(t, "a part too many", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
+		expectRejected(t, "another recovery", m, p.recoverEntry(), ErrFounded)
+		expectRejected(t, "a genesis", m, genesisEntry(t), ErrFounded)
+		expectRejected(t, "a part too many", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
 		// The operators' signature admits the recovering boot on any machine, and no other boot.
-		founder := joining("z", 0xee, 0xee)
+		founder := joinEntry("z", 0xee, 0xee)
 		founder.Epoch, founder.NodePolicy = 2, 2
-		other := joining("z", 0xed, 0xee)
+		other := joinEntry("z", 0xed, 0xee)
 		other.Epoch, other.NodePolicy = 2, 2
 		if size == 300 { // in one round, it takes the slot that its platform had before
-			founder.Slot, founder.PlatformID, founder.Incarnation = "a", admit().PlatformID, 2
+			founder.Slot, founder.PlatformID, founder.Incarnation = "a", admitEntry().PlatformID, 2
 		}
 		// A second enclave with the same statement is rejected, even in its own machine's slot.
-		rejected(t, "another boot", m, other, ErrFounder)
-		rejoin := joining("a", 0xed, admit().PlatformID[0])
+		expectRejected(t, "another boot", m, other, ErrFounder)
+		rejoin := joinEntry("a", 0xed, admitEntry().PlatformID[0])
 		rejoin.Epoch, rejoin.NodePolicy, rejoin.Incarnation = 2, 2, 2
-		rejected(t, "another boot of a slot's own machine", m, rejoin, ErrFounder)
-		early := release(1)
+		expectRejected(t, "another boot of a slot's own machine", m, rejoin, ErrFounder)
+		early := releaseEntry(1)
 		early.Epoch, early.NodePolicy = 2, 2
-		rejected(t, "a release before the founder", m, early, ErrFounder)
-		newer := put(4)
+		expectRejected(t, "a release before the founder", m, early, ErrFounder)
+		newer := collateralEntry(4)
 		newer.Epoch = 2
-		if err, bad := m.Apply(m.View().Applied+1, encode(t, newer)).(error); bad {
+		if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, newer)).(error); bad {
 			t.Fatalf("add collateral before the first admission: %v, want it accepted", err)
 		}
 		founder.CollateralVersion, other.CollateralVersion = 2, 2
-		rejected(t, "the founder, before the new root", m, founder, ErrUncommitted)
-		if got := next(t, m, commit(2, 1, 2)); got != (Committed{2}) {
+		expectRejected(t, "the founder, before the new root", m, founder, ErrUncommitted)
+		if got := applyNext(t, m, rootsEntry(2, 1, 2)); got != (Committed{2}) {
 			t.Fatalf("the roots: %v, want %+v", got, Committed{2})
 		}
 		m.data.openSlotsTaken = api.MaxOpenSlots // so that no boot can use an open slot
-		if got, ok := m.Apply(m.View().Applied+1, encode(t, founder)).(Admitted); !ok {
+		if got, ok := m.Apply(m.View().Applied+1, mustEncode(t, founder)).(Admitted); !ok {
 			t.Fatalf("admit the recovering boot: %v, want it accepted", got)
 		}
 		if m.data.awaitsFounder {
@@ -195,9 +195,9 @@ func TestRecovery(t *testing.T) {
 		}
 		founded()
 		other.Slot, other.PlatformID = "y", [32]byte{0xdd}
-		rejected(t, "another boot afterwards", m, other, ErrTicket)
+		expectRejected(t, "another boot afterwards", m, other, ErrTicket)
 		restored := New()
-		if err := restored.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(restored.View(), m.View()) {
+		if err := restored.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || !reflect.DeepEqual(restored.View(), m.View()) {
 			t.Errorf("restored: %v, want no error and the same view", err)
 		}
 	}
@@ -206,86 +206,86 @@ func TestRecovery(t *testing.T) {
 // A stopped epoch can be recovered, and so can the epoch that results from that recovery.
 func TestRecoveryOfARecovery(t *testing.T) {
 	t.Parallel()
-	first := run(t, genesis(t), put(1), admit(), release(1))
-	operate(t, first, &api.Stop{})
+	first := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), releaseEntry(1))
+	mustOperate(t, first, &api.Stop{})
 	second := New()
-	p := recovery(t, first)
+	p := planRecovery(t, first)
 	p.statement.Old[0].Fate = api.FateStopped
-	if got := p.open(second, MaxPart); got != (Recovered{first.View().ClusterID, 2, 2}) {
+	if got := p.applyAll(second, MaxPart); got != (Recovered{first.View().ClusterID, 2, 2}) {
 		t.Fatalf("first recovery: %v, want %+v", got, Recovered{first.View().ClusterID, 2, 2})
 	}
 	if second.View().Ended {
 		t.Error("the new epoch has ended already")
 	}
-	founder := joining("a", 0xee, admit().PlatformID[0])
+	founder := joinEntry("a", 0xee, admitEntry().PlatformID[0])
 	founder.Epoch, founder.Incarnation = 2, 2
-	if err, bad := next(t, second, commit(2, 1, 2)).(error); bad {
+	if err, bad := applyNext(t, second, rootsEntry(2, 1, 2)).(error); bad {
 		t.Fatalf("commit the roots of epoch 2: %v, want it accepted", err)
 	}
-	if err, bad := second.Apply(second.View().Applied+1, encode(t, founder)).(error); bad {
+	if err, bad := second.Apply(second.View().Applied+1, mustEncode(t, founder)).(error); bad {
 		t.Fatalf("admit the recovering boot: %v, want it accepted", err)
 	}
-	e := release(1)
+	e := releaseEntry(1)
 	e.Epoch = 2
-	if err, bad := second.Apply(second.View().Applied+1, encode(t, e)).(error); bad {
+	if err, bad := second.Apply(second.View().Applied+1, mustEncode(t, e)).(error); bad {
 		t.Fatalf("release a key in epoch 2: %v, want it accepted", err)
 	}
 	third := New()
-	p = recovery(t, second)
+	p = planRecovery(t, second)
 	p.statement.Enclave = [32]byte{0xef}
 	p.statement.Generation = 2 // this generation already has a root
-	if err, _ := p.open(third, MaxPart).(error); !errors.Is(err, ErrRecovery) {
+	if err, _ := p.applyAll(third, MaxPart).(error); !errors.Is(err, ErrRecovery) {
 		t.Errorf("a generation that exists: %v, want ErrRecovery", err)
 	}
 	p.statement.Epoch, p.statement.Generation = 7, 4 // a recovery may skip numbers that failed or lost recoveries used
-	if got := p.open(third, MaxPart); got != (Recovered{first.View().ClusterID, 7, 4}) {
+	if got := p.applyAll(third, MaxPart); got != (Recovered{first.View().ClusterID, 7, 4}) {
 		t.Fatalf("second recovery: %v, want %+v", got, Recovered{first.View().ClusterID, 7, 4})
 	}
 }
 
 func TestRecoveryAttacks(t *testing.T) {
 	t.Parallel()
-	source := lived(t)
-	foreign := genesis(t)
+	source := machineWithHistory(t)
+	foreign := genesisEntry(t)
 	foreign.IdentityKey = operatorKeys[1].Public().(ed25519.PublicKey)
-	other := run(t, foreign, put(1), admit())
-	rolledBack := run(t, genesisOf(t, board), put(1), admit(), joining("b", 2, 2))
+	other := machineWith(t, foreign, collateralEntry(1), admitEntry())
+	rolledBack := machineWith(t, genesisOf(t, requireTwoOfThree), collateralEntry(1), admitEntry(), joinEntry("b", 2, 2))
 	begun := New()
-	half := recovery(t, source)
+	half := planRecovery(t, source)
 	half.keys = operatorKeys[:2]
-	begun.Apply(1, encode(t, half.entry()))
+	begun.Apply(1, mustEncode(t, half.recoverEntry()))
 
-	rehash := func(p *plan) { p.statement.Source.StateSHA256 = sha256.Sum256(p.snapshot) }
-	atOnce := map[string]func(*plan){
-		"signed by one": func(p *plan) { p.keys = operatorKeys[:1] },
-		"signed by strangers": func(p *plan) {
+	rehash := func(p *recoveryPlan) { p.statement.Source.StateSHA256 = sha256.Sum256(p.snapshot) }
+	atOnce := map[string]func(*recoveryPlan){
+		"signed by one": func(p *recoveryPlan) { p.keys = operatorKeys[:1] },
+		"signed by strangers": func(p *recoveryPlan) {
 			p.keys = []ed25519.PrivateKey{operatorKeys[0], ed25519.NewKeyFromSeed(make([]byte, 32))}
 		},
-		"another cluster":        func(p *plan) { p.statement.ClusterID = api.ID{1} },
-		"another label":          func(p *plan) { p.statement.Label = api.AdminLabel },
-		"the same epoch":         func(p *plan) { p.statement.Epoch = 1 },
-		"epoch zero":             func(p *plan) { p.statement.Epoch, p.statement.Source.Epoch = 0, 0 },
-		"an old epoch":           func(p *plan) { p.statement.Source.Epoch = 5 },
-		"generation one":         func(p *plan) { p.statement.Generation = 1 },
-		"no enclave":             func(p *plan) { p.statement.Enclave = api.ID{} },
-		"no old servers":         func(p *plan) { p.statement.Old = nil },
-		"lost without the words": func(p *plan) { p.statement.Old[0].Fate = api.FateLost },
-		"other words":            func(p *plan) { p.statement.Accept = "ok" },
-		"an unknown fate":        func(p *plan) { p.statement.Old[0].Fate = "asleep" },
-		"unsorted old servers":   func(p *plan) { slices.Reverse(p.statement.Old) },
-		"an old server twice":    func(p *plan) { p.statement.Old[1] = p.statement.Old[0] },
-		"an old server recovers": func(p *plan) { p.statement.Enclave = p.statement.Old[0].ServerID },
+		"another cluster":        func(p *recoveryPlan) { p.statement.ClusterID = api.ID{1} },
+		"another label":          func(p *recoveryPlan) { p.statement.Label = api.AdminLabel },
+		"the same epoch":         func(p *recoveryPlan) { p.statement.Epoch = 1 },
+		"epoch zero":             func(p *recoveryPlan) { p.statement.Epoch, p.statement.Source.Epoch = 0, 0 },
+		"an old epoch":           func(p *recoveryPlan) { p.statement.Source.Epoch = 5 },
+		"generation one":         func(p *recoveryPlan) { p.statement.Generation = 1 },
+		"no enclave":             func(p *recoveryPlan) { p.statement.Enclave = api.ID{} },
+		"no old servers":         func(p *recoveryPlan) { p.statement.Old = nil },
+		"lost without the words": func(p *recoveryPlan) { p.statement.Old[0].Fate = api.FateLost },
+		"other words":            func(p *recoveryPlan) { p.statement.Accept = "ok" },
+		"an unknown fate":        func(p *recoveryPlan) { p.statement.Old[0].Fate = "asleep" },
+		"unsorted old servers":   func(p *recoveryPlan) { slices.Reverse(p.statement.Old) },
+		"an old server twice":    func(p *recoveryPlan) { p.statement.Old[1] = p.statement.Old[0] },
+		"an old server recovers": func(p *recoveryPlan) { p.statement.Enclave = p.statement.Old[0].ServerID },
 	}
 	for name, spoil := range atOnce {
-		p := recovery(t, source)
+		p := planRecovery(t, source)
 		p.keys = operatorKeys[:2]
 		spoil(p)
-		rejected(t, name, New(), p.entry(), ErrRecovery)
+		expectRejected(t, name, New(), p.recoverEntry(), ErrRecovery)
 	}
 
-	atTheEnd := map[string]func(*plan){
-		"another state": func(p *plan) { p.snapshot = snap(t, rolledBack) },
-		"a state that fits but for its hash": func(p *plan) {
+	atTheEnd := map[string]func(*recoveryPlan){
+		"another state": func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, rolledBack) },
+		"a state that fits but for its hash": func(p *recoveryPlan) {
 			var s registersSnapshot
 			rest, err := api.UnmarshalFirst(p.snapshot, MaxState, &s)
 			if err != nil {
@@ -298,55 +298,55 @@ func TestRecoveryAttacks(t *testing.T) {
 			}
 			p.snapshot = append(raw, rest...)
 		},
-		"a former boot recovers":  func(p *plan) { p.statement.Enclave = [32]byte{2} },
-		"a flipped bit":           func(p *plan) { p.snapshot = bytes.Clone(p.snapshot); p.snapshot[len(p.snapshot)/2] ^= 1 },
-		"another cluster's state": func(p *plan) { p.snapshot = snap(t, other); rehash(p) },
-		"another cluster's, in all that it says": func(p *plan) {
-			alien := recovery(t, other)
+		"a former boot recovers":  func(p *recoveryPlan) { p.statement.Enclave = [32]byte{2} },
+		"a flipped bit":           func(p *recoveryPlan) { p.snapshot = bytes.Clone(p.snapshot); p.snapshot[len(p.snapshot)/2] ^= 1 },
+		"another cluster's state": func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, other); rehash(p) },
+		"another cluster's, in all that it says": func(p *recoveryPlan) {
+			alien := planRecovery(t, other)
 			p.snapshot, p.statement.Source, p.statement.Old = alien.snapshot, alien.statement.Source, alien.statement.Old
 		},
-		"an empty state":           func(p *plan) { p.snapshot = snap(t, New()); rehash(p) },
-		"a half recovered state":   func(p *plan) { p.snapshot = snap(t, begun); rehash(p) },
-		"no state":                 func(p *plan) { p.snapshot = []byte("rubbish"); rehash(p) },
-		"a rolled back state":      func(p *plan) { p.snapshot = snap(t, rolledBack); rehash(p) }, // with the head of the newer one
-		"an index beyond":          func(p *plan) { p.statement.Source.Applied-- },
-		"another log root":         func(p *plan) { p.statement.Source.LogRoot[0] ^= 1 },
-		"another log size":         func(p *plan) { p.statement.Source.LogSize++ },
-		"another node policy":      func(p *plan) { p.statement.Source.NodePolicy-- },
-		"another source epoch":     func(p *plan) { p.statement.Source.Epoch, p.statement.Epoch = 2, 3 },
-		"a server that is missing": func(p *plan) { p.statement.Old = p.statement.Old[:1] },
-		"a server in another slot": func(p *plan) { p.statement.Old[1].Slot = "x" },
-		"a removed boot recovers":  func(p *plan) { p.statement.Enclave = [32]byte{3} },
+		"an empty state":           func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, New()); rehash(p) },
+		"a half recovered state":   func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, begun); rehash(p) },
+		"no state":                 func(p *recoveryPlan) { p.snapshot = []byte("rubbish"); rehash(p) },
+		"a rolled back state":      func(p *recoveryPlan) { p.snapshot = snapshotBytes(t, rolledBack); rehash(p) }, // with the head of the newer one
+		"an index beyond":          func(p *recoveryPlan) { p.statement.Source.Applied-- },
+		"another log root":         func(p *recoveryPlan) { p.statement.Source.LogRoot[0] ^= 1 },
+		"another log size":         func(p *recoveryPlan) { p.statement.Source.LogSize++ },
+		"another node policy":      func(p *recoveryPlan) { p.statement.Source.NodePolicy-- },
+		"another source epoch":     func(p *recoveryPlan) { p.statement.Source.Epoch, p.statement.Epoch = 2, 3 },
+		"a server that is missing": func(p *recoveryPlan) { p.statement.Old = p.statement.Old[:1] },
+		"a server in another slot": func(p *recoveryPlan) { p.statement.Old[1].Slot = "x" },
+		"a removed boot recovers":  func(p *recoveryPlan) { p.statement.Enclave = [32]byte{3} },
 	}
 	for name, spoil := range atTheEnd {
-		p := recovery(t, source)
+		p := planRecovery(t, source)
 		p.keys = operatorKeys[:2]
 		spoil(p)
 		m := New()
-		if err, _ := p.open(m, 300).(error); !errors.Is(err, ErrRecovery) {
+		if err, _ := p.applyAll(m, 300).(error); !errors.Is(err, ErrRecovery) {
 			t.Errorf("%s: %v, want ErrRecovery", name, err)
 		}
 		if v := m.View(); !v.ClusterID.IsZero() || v.Recovering || m.Halted() != nil || v.Level != 0 {
 			t.Errorf("%s: state after the failed recovery = %+v, want it empty", name, v)
 		}
-		good := recovery(t, source)
+		good := planRecovery(t, source)
 		good.keys = operatorKeys[:2]
-		if err, bad := good.open(m, 300).(error); bad {
+		if err, bad := good.applyAll(m, 300).(error); bad {
 			t.Errorf("%s: a valid recovery afterwards: %v, want it accepted", name, err)
 		}
 	}
-	p := recovery(t, source)
+	p := planRecovery(t, source)
 	p.keys, p.statement.Accept = operatorKeys[:2], api.AcceptSentence(true, false)
 	p.statement.Old[0].Fate = api.FateLost
-	if err, bad := p.open(New(), MaxPart).(error); bad {
+	if err, bad := p.applyAll(New(), MaxPart).(error); bad {
 		t.Errorf("recovery with a lost server that the operators accept: %v, want no error", err)
 	}
-	e := p.entry()
+	e := p.recoverEntry()
 	e.SHA256[0] ^= 1
-	rejected(t, "the entry names another state", New(), e, ErrRecovery)
-	e = p.entry()
+	expectRejected(t, "the entry names another state", New(), e, ErrRecovery)
+	e = p.recoverEntry()
 	e.Manifest = other.View().Manifest
-	rejected(t, "the entry has another manifest", New(), e, ErrRecovery)
+	expectRejected(t, "the entry has another manifest", New(), e, ErrRecovery)
 	for name, e := range map[string]*Recover{
 		"level 1": {Level: 1}, "empty": {Level: 2}, "huge": {Level: 2, Statement: []byte{1}, Size: MaxState + 1, SHA256: [32]byte{1}},
 	} {
@@ -359,42 +359,42 @@ func TestRecoveryAttacks(t *testing.T) {
 // A recovery needs a majority of the operators, even if the manifest's threshold is lower.
 func TestRecoveryNeedsMoreThanHalf(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesisOf(t, func(m *api.Manifest) { board(m); m.Operators.Threshold = 1 }), put(1), admit())
-	p := recovery(t, m)
-	rejected(t, "one of three", New(), p.entry(), ErrRecovery)
+	m := machineWith(t, genesisOf(t, func(m *api.Manifest) { requireTwoOfThree(m); m.Operators.Threshold = 1 }), collateralEntry(1), admitEntry())
+	p := planRecovery(t, m)
+	expectRejected(t, "one of three", New(), p.recoverEntry(), ErrRecovery)
 	p.keys = operatorKeys[:2]
-	if err, bad := p.open(New(), MaxPart).(error); bad {
+	if err, bad := p.applyAll(New(), MaxPart).(error); bad {
 		t.Errorf("two of three: %v, want it accepted", err)
 	}
-	m = run(t, genesisOf(t, func(m *api.Manifest) {
-		board(m)
+	m = machineWith(t, genesisOf(t, func(m *api.Manifest) {
+		requireTwoOfThree(m)
 		m.Operators.Threshold, m.Operators.Keys = 1, m.Operators.Keys[:2]
-	}), put(1), admit())
+	}), collateralEntry(1), admitEntry())
 	for _, k := range operatorKeys {
-		p = recovery(t, m)
+		p = planRecovery(t, m)
 		p.keys = []ed25519.PrivateKey{k}
-		rejected(t, "one of two", New(), p.entry(), ErrRecovery)
+		expectRejected(t, "one of two", New(), p.recoverEntry(), ErrRecovery)
 	}
 }
 
 func TestRecoveryParts(t *testing.T) {
 	t.Parallel()
-	source := lived(t)
-	p := recovery(t, source)
+	source := machineWithHistory(t)
+	p := planRecovery(t, source)
 	p.keys = operatorKeys[:2]
 	m := New()
-	rejected(t, "a part before the beginning", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
-	if got := m.Apply(m.View().Applied+1, encode(t, p.entry())); got != (Recovering{}) {
+	expectRejected(t, "a part before the beginning", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
+	if got := m.Apply(m.View().Applied+1, mustEncode(t, p.recoverEntry())); got != (Recovering{}) {
 		t.Fatalf("begin the recovery: %v, want %+v", got, Recovering{})
 	}
 	if v := m.View(); !v.Recovering || !v.ClusterID.IsZero() || v.Epoch != 0 {
 		t.Errorf("while recovering: %+v, want Recovering, and no cluster or epoch yet", v)
 	}
-	parts := p.parts(300)
-	if got := m.Apply(m.View().Applied+1, encode(t, parts[0])); got != (Recovering{300}) {
+	parts := p.partEntries(300)
+	if got := m.Apply(m.View().Applied+1, mustEncode(t, parts[0])); got != (Recovering{300}) {
 		t.Fatalf("apply the first part: %v, want %+v", got, Recovering{300})
 	}
-	stop := statement(t, source, &api.Stop{})
+	stop := adminStatement(t, source, &api.Stop{})
 	for name, c := range map[string]struct {
 		e    Entry
 		want error
@@ -405,14 +405,14 @@ func TestRecoveryParts(t *testing.T) {
 		"with a gap":              {&RecoverPart{Offset: 301, Data: p.snapshot[301:500]}, ErrRecovery},
 		"beyond the end":          {&RecoverPart{Offset: 300, Data: append(bytes.Clone(p.snapshot[300:]), 0)}, ErrRecovery},
 		"an offset far out":       {&RecoverPart{Offset: 1 << 63, Data: []byte{1}}, ErrRecovery},
-		"a second recovery":       {p.entry(), ErrRecovering},
-		"a genesis":               {genesis(t), ErrRecovering},
-		"an admission":            {admit(), ErrRecovering},
-		"collateral":              {put(1), ErrRecovering},
-		"a release":               {release(1), ErrRecovering},
+		"a second recovery":       {p.recoverEntry(), ErrRecovering},
+		"a genesis":               {genesisEntry(t), ErrRecovering},
+		"an admission":            {admitEntry(), ErrRecovering},
+		"collateral":              {collateralEntry(1), ErrRecovering},
+		"a release":               {releaseEntry(1), ErrRecovering},
 		"an operators' statement": {&Operate{Statement: stop, Approvals: api.Approve(stop, operatorKeys[:2]...)}, ErrRecovering},
 	} {
-		rejected(t, name, m, c.e, c.want)
+		expectRejected(t, name, m, c.e, c.want)
 	}
 	for name, e := range map[string]*RecoverPart{"empty": {}, "oversized": {Data: make([]byte, MaxPart+1)}} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
@@ -424,18 +424,18 @@ func TestRecoveryParts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := snap(t, m)
+	want := snapshotBytes(t, m)
 	other := New()
 	if err := other.Restore(bytes.NewReader(want)); err != nil {
 		t.Fatal(err)
 	}
 	for i, e := range parts[1:] {
-		a, b := m.Apply(m.View().Applied+1, encode(t, e)), other.Apply(other.View().Applied+1, encode(t, e))
+		a, b := m.Apply(m.View().Applied+1, mustEncode(t, e)), other.Apply(other.View().Applied+1, mustEncode(t, e))
 		if fmt.Sprint(a) != fmt.Sprint(b) {
 			t.Fatalf("part %d: the machines returned %v and %v, want equal results", i, a, b)
 		}
 	}
-	if !bytes.Equal(snap(t, m), snap(t, other)) || m.View().Epoch != 2 {
+	if !bytes.Equal(snapshotBytes(t, m), snapshotBytes(t, other)) || m.View().Epoch != 2 {
 		t.Error("two machines differ after the recovery")
 	}
 	var got bytes.Buffer
@@ -447,22 +447,22 @@ func TestRecoveryParts(t *testing.T) {
 // Restore rejects inconsistent snapshots of an unfinished recovery.
 func TestRestoreOfARecovery(t *testing.T) {
 	t.Parallel()
-	p := recovery(t, lived(t))
+	p := planRecovery(t, machineWithHistory(t))
 	p.keys = operatorKeys[:2]
 	m := New()
-	m.Apply(1, encode(t, p.entry()))
-	m.Apply(2, encode(t, p.parts(300)[0]))
+	m.Apply(1, mustEncode(t, p.recoverEntry()))
+	m.Apply(2, mustEncode(t, p.partEntries(300)[0]))
 	var good snapshot
-	if err := api.UnmarshalCanonical(snap(t, m), MaxSnapshot, &good); err != nil {
+	if err := api.UnmarshalCanonical(snapshotBytes(t, m), MaxSnapshot, &good); err != nil {
 		t.Fatal(err)
 	}
-	forged := recovery(t, lived(t))
+	forged := planRecovery(t, machineWithHistory(t))
 	for name, change := range map[string]func(*snapshot){
 		"complete":       func(s *snapshot) { s.Received = p.snapshot },
 		"not announced":  func(s *snapshot) { s.Recover = nil },
-		"another entry":  func(s *snapshot) { s.Recover = encode(t, put(1)) },
+		"another entry":  func(s *snapshot) { s.Recover = mustEncode(t, collateralEntry(1)) },
 		"no entry":       func(s *snapshot) { s.Recover = []byte{1} },
-		"not signed":     func(s *snapshot) { s.Recover = encode(t, forged.entry()) },
+		"not signed":     func(s *snapshot) { s.Recover = mustEncode(t, forged.recoverEntry()) },
 		"with an epoch":  func(s *snapshot) { s.Epoch = 1 },
 		"with a cluster": func(s *snapshot) { s.Manifest, s.IdentityKey = p.source.Manifest, p.source.IdentityKey },
 		"with a member":  func(s *snapshot) { s.Members = p.source.Members },
@@ -482,7 +482,7 @@ func TestRestoreOfARecovery(t *testing.T) {
 // Taking a snapshot needs the same allocations for any size of state, and later entries do not change it. The test is not
 // parallel, because it counts allocations.
 func TestSnapshotsAreCopyOnWrite(t *testing.T) {
-	m := run(t, genesis(t), put(1), admit())
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	cost := func() float64 {
 		return testing.AllocsPerRun(20, func() {
 			if _, err := m.Snapshot(); err != nil {
@@ -497,20 +497,20 @@ func TestSnapshotsAreCopyOnWrite(t *testing.T) {
 	}
 	var all []kept
 	for i := range MaxCollateralSets {
-		e := put(uint64(i%7) + 1)
+		e := collateralEntry(uint64(i%7) + 1)
 		e.Key.FMSPC[4], e.Key.FMSPC[5] = byte(i*37>>8), byte(i*37) // in no order
-		m.Apply(m.View().Applied+1, encode(t, e))
-		m.Apply(m.View().Applied+1, encode(t, release(1)))
+		m.Apply(m.View().Applied+1, mustEncode(t, e))
+		m.Apply(m.View().Applied+1, mustEncode(t, releaseEntry(1)))
 		if i%50 == 0 {
 			w, err := m.Snapshot()
 			if err != nil {
 				t.Fatal(err)
 			}
-			all = append(all, kept{w, snap(t, m)})
-			next := joining(fmt.Sprintf("s%d", i/50%9), byte(i/50)+50, byte(i/50%9)+50)
+			all = append(all, kept{w, snapshotBytes(t, m)})
+			next := joinEntry(fmt.Sprintf("s%d", i/50%9), byte(i/50)+50, byte(i/50%9)+50)
 			next.Incarnation = uint64(i/450) + 1
-			m.Apply(m.View().Applied+1, encode(t, next))
-			operate(t, m, &api.NodePolicyChange{Parent: m.View().NodePolicy, Constraints: []string{fmt.Sprint("C:", i)}})
+			m.Apply(m.View().Applied+1, mustEncode(t, next))
+			mustOperate(t, m, &api.NodePolicyChange{Parent: m.View().NodePolicy, Constraints: []string{fmt.Sprint("C:", i)}})
 		}
 	}
 	if big := cost(); big != small || len(m.data.collateral) < MaxCollateralSets-1 {

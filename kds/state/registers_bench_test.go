@@ -22,7 +22,7 @@ func BenchmarkRegisterStep(b *testing.B) {
 			s := manyRegisters(b, many)
 			i := 0
 			for b.Loop() {
-				e := numbered(i % many)
+				e := numberedSwap(i % many)
 				e.Version = uint64(i/many) + 2
 				if _, err := s.applyStep(&e, true, 1); err != nil {
 					b.Fatal(err)
@@ -37,15 +37,15 @@ func BenchmarkRegisterStep(b *testing.B) {
 func BenchmarkStepRegisters(b *testing.B) {
 	for _, n := range []int{1, 128} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			m := run(b, genesis(b), put(1), admit())
-			by, id, entries := basis(m), binding(b, "C:aa"), make([][]byte, b.N)
+			m := machineWith(b, genesisEntry(b), collateralEntry(1), admitEntry())
+			by, id, entries := currentBasis(m), bindingOfConstraint(b, "C:aa"), make([][]byte, b.N)
 			for i := range entries {
 				e := &StepRegisters{Bases: []Basis{by}}
 				for j := range n {
 					at := i*n + j
-					e.Steps = append(e.Steps, step(StepSwap, id, fmt.Sprint("db", at%256), uint64(at/256)+1, 1))
+					e.Steps = append(e.Steps, newStep(StepSwap, id, fmt.Sprint("db", at%256), uint64(at/256)+1, 1))
 				}
-				entries[i] = encode(b, e)
+				entries[i] = mustEncode(b, e)
 			}
 			index := m.Applied()
 			b.ReportAllocs()
@@ -71,8 +71,8 @@ func processorTime() time.Duration {
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
-// numbered is the first swap of a register; every thousand belong to another binding.
-func numbered(i int) RegisterStep {
+// numberedSwap is the first swap of a register; every thousand belong to another binding.
+func numberedSwap(i int) RegisterStep {
 	e := RegisterStep{Kind: StepSwap, Version: 1, Digest: [32]byte{1}}
 	e.Binding = sha256.Sum256(binary.BigEndian.AppendUint64(nil, uint64(i/1000)))
 	e.Name = sha256.Sum256(binary.BigEndian.AppendUint64(nil, uint64(i)))
@@ -82,7 +82,7 @@ func numbered(i int) RegisterStep {
 func manyRegisters(t testing.TB, n int) *registers {
 	s := &registers{}
 	for i := range n {
-		e := numbered(i)
+		e := numberedSwap(i)
 		if _, err := s.applyStep(&e, true, 1); err != nil {
 			t.Fatal(err)
 		}
@@ -98,12 +98,12 @@ var (
 // BenchmarkMemory measures what a node keeps in memory of a large cluster, also while a snapshot in memory is restored.
 func BenchmarkMemory(b *testing.B) {
 	for b.Loop() {
-		before := heap()
-		m := run(b, genesis(b))
+		before := heapMegabytes()
+		m := machineWith(b, genesisEntry(b))
 		fillPolicies(b, &m.data, *policiesInBench)
-		policies := heap()
+		policies := heapMegabytes()
 		m.data.registers = *manyRegisters(b, *registersInBench)
-		registers := heap()
+		registers := heapMegabytes()
 		w, err := m.Snapshot()
 		if err != nil {
 			b.Fatal(err)
@@ -113,14 +113,14 @@ func BenchmarkMemory(b *testing.B) {
 		if _, err := w.WriteTo(&pieces); err != nil {
 			b.Fatal(err)
 		}
-		snapshot, took := heap(), time.Since(start)
+		snapshot, took := heapMegabytes(), time.Since(start)
 		start = time.Now()
 		other := New()
-		if err := other.Restore(pieces.reader()); err != nil {
+		if err := other.Restore(pieces.newReader()); err != nil {
 			b.Fatal(err)
 		}
 		b.Logf("%d policies take %d MB, %d registers %d MB, the snapshot %d MB, written in %v; another state read from it %d MB, in %v", *policiesInBench, policies-before,
-			*registersInBench, registers-policies, snapshot-registers, took.Round(time.Millisecond), heap()-snapshot, time.Since(start).Round(time.Millisecond))
+			*registersInBench, registers-policies, snapshot-registers, took.Round(time.Millisecond), heapMegabytes()-snapshot, time.Since(start).Round(time.Millisecond))
 		b.ReportMetric(float64(snapshot-before), "MB")
 		runtime.KeepAlive(m)
 		runtime.KeepAlive(other)
@@ -128,8 +128,8 @@ func BenchmarkMemory(b *testing.B) {
 	}
 }
 
-// heap is what is in use, in MB.
-func heap() int {
+// heapMegabytes is what is in use, in MB.
+func heapMegabytes() int {
 	runtime.GC()
 	var s runtime.MemStats
 	runtime.ReadMemStats(&s)
@@ -147,7 +147,7 @@ func (c *chunks) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (c chunks) reader() io.Reader {
+func (c chunks) newReader() io.Reader {
 	var all []io.Reader
 	for _, piece := range c {
 		all = append(all, bytes.NewReader(piece))
@@ -158,8 +158,8 @@ func (c chunks) reader() io.Reader {
 // fillPolicies adds n typical policies directly to the state, without verifying signatures.
 func fillPolicies(t testing.TB, d *data, n int) {
 	for i := range n {
-		doc := document(3, func(d *govern.Document) { d.Policy = fmt.Sprintf("acme/app-%d", i) })
-		text := creation(t, doc)
+		doc := policyDocument(3, func(d *govern.Document) { d.Policy = fmt.Sprintf("acme/app-%d", i) })
+		text := createStatement(t, doc)
 		id := govern.Hash(text)
 		floors, err := doc.Follow(nil, nil)
 		if err != nil {

@@ -13,7 +13,7 @@ func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
 	var s registers
 	s.beginBatch()
 	swap := func(kind uint64, binding, name int, version uint64) error {
-		e := step(kind, [32]byte{1, byte(binding >> 8), byte(binding)}, fmt.Sprint(name), version, 1)
+		e := newStep(kind, [32]byte{1, byte(binding >> 8), byte(binding)}, fmt.Sprint(name), version, 1)
 		_, err := s.applyStep(&e, false, 1)
 		return err
 	}
@@ -40,10 +40,10 @@ func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
 
 func TestTheDebugRoomOutlastsSnapshotsAndRecoveries(t *testing.T) {
 	t.Parallel()
-	m, id := run(t, genesis(t), put(1), admit()), [32]byte{1}
-	makes(t, m, basis(m), step(StepSwap, id, "earlier", 1, 1), step(StepDebugSwap, id, "a", 1, 1), step(StepDebugSwap, id, "b", 1, 1),
-		step(StepRemove, id, "b", 1, 1), step(StepSwap, [32]byte{2}, "a", 1, 1))
-	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": after(t, m, api.AcceptEntriesSentence)} {
+	m, id := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), [32]byte{1}
+	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "earlier", 1, 1), newStep(StepDebugSwap, id, "a", 1, 1), newStep(StepDebugSwap, id, "b", 1, 1),
+		newStep(StepRemove, id, "b", 1, 1), newStep(StepSwap, [32]byte{2}, "a", 1, 1))
+	for name, m := range map[string]*Machine{"running": m, "restored": restoreCopy(t, m), "recovered": recoverMachine(t, m, api.AcceptEntriesSentence)} {
 		if got, want := m.data.registers.debugUse, (registerUsage{registers: 2, removed: 1, bindings: 1}); got != want {
 			t.Errorf("%s: %+v, want %+v", name, got, want)
 		}
@@ -53,21 +53,21 @@ func TestTheDebugRoomOutlastsSnapshotsAndRecoveries(t *testing.T) {
 // Dropped rollback registers cannot be created again, so a host cannot use the drop to roll a store back.
 func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
 	t.Parallel()
-	m, id, other := run(t, genesis(t), put(1), admit()), binding(t, "C:aa"), binding(t, "C:bb")
+	m, id, other := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), bindingOfConstraint(t, "C:aa"), bindingOfConstraint(t, "C:bb")
 	for i := range 200 {
-		makes(t, m, basis(m), step(StepDebugSwap, id, fmt.Sprint(i), 1, 1))
+		mustApplySteps(t, m, currentBasis(m), newStep(StepDebugSwap, id, fmt.Sprint(i), 1, 1))
 	}
-	makes(t, m, basis(m), step(StepRemove, id, "1", 1, 1), step(StepSwap, other, "0", 1, 1), step(StepSwap, other, "1", 1, 1), step(StepRemove, other, "1", 1, 1))
-	rejected(t, "a constraint without registers", m, signed(statement(t, m, &api.RegistersDrop{Constraint: "C:cc"})), ErrStatement)
-	operate(t, m, &api.RegistersDrop{Constraint: "C:aa"})
-	recovered := after(t, m, api.AcceptEntriesSentence)
-	operate(t, recovered, &api.RegistersConfirmation{})
-	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": recovered} {
+	mustApplySteps(t, m, currentBasis(m), newStep(StepRemove, id, "1", 1, 1), newStep(StepSwap, other, "0", 1, 1), newStep(StepSwap, other, "1", 1, 1), newStep(StepRemove, other, "1", 1, 1))
+	expectRejected(t, "a constraint without registers", m, operatorSigned(adminStatement(t, m, &api.RegistersDrop{Constraint: "C:cc"})), ErrStatement)
+	mustOperate(t, m, &api.RegistersDrop{Constraint: "C:aa"})
+	recovered := recoverMachine(t, m, api.AcceptEntriesSentence)
+	mustOperate(t, recovered, &api.RegistersConfirmation{})
+	for name, m := range map[string]*Machine{"running": m, "restored": restoreCopy(t, m), "recovered": recovered} {
 		s := &m.data.registers
 		if s.live.count != 1 || s.tombstones.count != 1 || s.constraintUse != (registerUsage{1, 1, 2}) || s.debugUse != (registerUsage{bindings: 1}) {
 			t.Errorf("%s: %d registers and %d removed names, counted as %+v and %+v, want only the other constraint's register and removed name", name, s.live.count, s.tombstones.count, s.constraintUse, s.debugUse)
 		}
-		for i, r := range makes(t, m, basis(m), step(StepSwap, id, "0", 1, 1), step(StepSwap, id, "1", 1, 1), step(StepSwap, id, "new", 1, 1), step(StepProve, id, "0", 1, 1)) {
+		for i, r := range mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "0", 1, 1), newStep(StepSwap, id, "1", 1, 1), newStep(StepSwap, id, "new", 1, 1), newStep(StepProve, id, "0", 1, 1)) {
 			if !errors.Is(r.Err, ErrGone) || !r.Register.Dropped {
 				t.Errorf("%s, step %d: %+v, want ErrGone and a dropped register", name, i, r)
 			}
@@ -80,12 +80,12 @@ func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
 
 func TestDebugRoomAndDropNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	g := genesis(t)
+	g := genesisEntry(t)
 	g.Level = LevelDebugRoom - 1
-	m, id := run(t, g, put(1), admit()), binding(t, "C:aa")
-	makes(t, m, basis(m), step(StepSwap, id, "db", 1, 1))
-	rejected(t, "a step", m, &StepRegisters{Bases: []Basis{basis(m)}, Steps: []RegisterStep{step(StepDebugSwap, id, "db", 2, 2)}}, ErrLevel)
-	rejected(t, "a drop", m, signed(statement(t, m, &api.RegistersDrop{Constraint: "C:aa"})), ErrStatement)
+	m, id := machineWith(t, g, collateralEntry(1), admitEntry()), bindingOfConstraint(t, "C:aa")
+	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "db", 1, 1))
+	expectRejected(t, "a step", m, &StepRegisters{Bases: []Basis{currentBasis(m)}, Steps: []RegisterStep{newStep(StepDebugSwap, id, "db", 2, 2)}}, ErrLevel)
+	expectRejected(t, "a drop", m, operatorSigned(adminStatement(t, m, &api.RegistersDrop{Constraint: "C:aa"})), ErrStatement)
 }
 
 // An attacker fills the binding limit by spelling one constraint in many ways. Dropping those bindings frees the capacity. The
@@ -95,7 +95,7 @@ func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
 	swap := func(binding int) error {
 		s.beginBatch()
 		defer s.endBatch()
-		e := step(StepDebugSwap, [32]byte{1, byte(binding >> 16), byte(binding >> 8), byte(binding)}, "db", 1, 1)
+		e := newStep(StepDebugSwap, [32]byte{1, byte(binding >> 16), byte(binding >> 8), byte(binding)}, "db", 1, 1)
 		_, err := s.applyStep(&e, false, 1)
 		return err
 	}
@@ -121,17 +121,17 @@ func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
 func TestDroppedBindingsStopCountingAtLevelDisabling(t *testing.T) {
 	t.Parallel()
 	for level, want := range map[uint64]error{LevelDisabling - 1: ErrNoRoom, LevelDisabling: nil} {
-		g := genesis(t)
+		g := genesisEntry(t)
 		g.Level = level
-		m := run(t, g, put(1), admit())
-		makes(t, m, basis(m), step(StepDebugSwap, binding(t, "C:aa"), "db", 1, 1), step(StepSwap, binding(t, "C:bb"), "db", 1, 1))
+		m := machineWith(t, g, collateralEntry(1), admitEntry())
+		mustApplySteps(t, m, currentBasis(m), newStep(StepDebugSwap, bindingOfConstraint(t, "C:aa"), "db", 1, 1), newStep(StepSwap, bindingOfConstraint(t, "C:bb"), "db", 1, 1))
 		for _, text := range []string{"C:aa", "C:aa", "C:bb"} {
-			operate(t, m, &api.RegistersDrop{Constraint: text})
+			mustOperate(t, m, &api.RegistersDrop{Constraint: text})
 		}
-		for _, m := range []*Machine{restored(t, m), m} {
+		for _, m := range []*Machine{restoreCopy(t, m), m} {
 			m.data.registers.constraintUse.bindings, m.data.registers.debugUse.bindings = MaxRegisterBindings/2, MaxRegisterBindings/2/debugShareDivisor
-			got := makes(t, m, basis(m), step(StepDebugSwap, [32]byte{1}, "db", 1, 1), step(StepDebugSwap, [32]byte{2}, "db", 1, 1),
-				step(StepSwap, [32]byte{3}, "db", 1, 1), step(StepSwap, [32]byte{4}, "db", 1, 1))
+			got := mustApplySteps(t, m, currentBasis(m), newStep(StepDebugSwap, [32]byte{1}, "db", 1, 1), newStep(StepDebugSwap, [32]byte{2}, "db", 1, 1),
+				newStep(StepSwap, [32]byte{3}, "db", 1, 1), newStep(StepSwap, [32]byte{4}, "db", 1, 1))
 			for i, want := range []error{want, ErrNoRoom, want, ErrNoRoom} {
 				if !errors.Is(got[i].Err, want) {
 					t.Errorf("level %d, step %d: %v, want %v", level, i, got[i].Err, want)

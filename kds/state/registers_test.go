@@ -16,14 +16,14 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// basis returns the epoch, node policy and collateral version under which a node would decide a request now.
-func basis(m *Machine) Basis {
+// currentBasis returns the epoch, node policy and collateral version under which a node would decide a request now.
+func currentBasis(m *Machine) Basis {
 	v := m.View()
-	c, _ := m.Collateral(key)
-	return Basis{Epoch: v.Epoch, NodePolicy: v.NodePolicy, CollateralKey: key, CollateralVersion: c.Version}
+	c, _ := m.Collateral(sgxCollateralKey)
+	return Basis{Epoch: v.Epoch, NodePolicy: v.NodePolicy, CollateralKey: sgxCollateralKey, CollateralVersion: c.Version}
 }
 
-func binding(t testing.TB, constraint string) [32]byte {
+func bindingOfConstraint(t testing.TB, constraint string) [32]byte {
 	t.Helper()
 	id, err := derive.Registers(derive.Simulated, derive.Constraint(constraint))
 	if err != nil {
@@ -32,7 +32,7 @@ func binding(t testing.TB, constraint string) [32]byte {
 	return id
 }
 
-func step(kind uint64, binding [32]byte, name string, version uint64, digest byte) RegisterStep {
+func newStep(kind uint64, binding [32]byte, name string, version uint64, digest byte) RegisterStep {
 	s := RegisterStep{Kind: kind, Binding: binding, Name: api.RegisterName(name), Version: version, Digest: [32]byte{digest}}
 	if kind == StepProve {
 		s.Epoch = 1
@@ -40,36 +40,36 @@ func step(kind uint64, binding [32]byte, name string, version uint64, digest byt
 	return s
 }
 
-// makes applies rollback register steps that share one basis, and returns their results.
-func makes(t testing.TB, m *Machine, b Basis, steps ...RegisterStep) []StepResult {
+// mustApplySteps applies rollback register steps that share one basis, and returns their results.
+func mustApplySteps(t testing.TB, m *Machine, b Basis, steps ...RegisterStep) []StepResult {
 	t.Helper()
-	out, ok := accept(t, m, &StepRegisters{Bases: []Basis{b}, Steps: steps}).(Stepped)
+	out, ok := mustApply(t, m, &StepRegisters{Bases: []Basis{b}, Steps: steps}).(Stepped)
 	if !ok || len(out.Results) != len(steps) {
 		t.Fatalf("apply the steps: %+v, want %d results", out, len(steps))
 	}
 	return out.Results
 }
 
-// after recovers m into a new machine that is ready to serve. accept is the sentence with which the operators accept data loss,
+// recoverMachine recovers m into a new machine that is ready to serve. accept is the sentence with which the operators accept data loss,
 // or empty.
-func after(t testing.TB, m *Machine, accept string) *Machine {
+func recoverMachine(t testing.TB, m *Machine, accept string) *Machine {
 	t.Helper()
-	p := recovery(t, m)
+	p := planRecovery(t, m)
 	enclave := 0xe0 + byte(p.statement.Epoch)
 	p.statement.Accept, p.statement.Enclave = accept, [32]byte{enclave}
 	next := New()
-	if got, ok := p.open(next, MaxPart).(Recovered); !ok {
+	if got, ok := p.applyAll(next, MaxPart).(Recovered); !ok {
 		t.Fatalf("apply the recovery: %v, want a result of type Recovered", got)
 	}
 	v := next.View()
-	founder := joining("z"+string(rune('0'+p.statement.Epoch)), enclave, enclave)
-	founder.Epoch, founder.NodePolicy, founder.CollateralVersion = v.Epoch, v.NodePolicy, basis(next).CollateralVersion
+	founder := joinEntry("z"+string(rune('0'+p.statement.Epoch)), enclave, enclave)
+	founder.Epoch, founder.NodePolicy, founder.CollateralVersion = v.Epoch, v.NodePolicy, currentBasis(next).CollateralVersion
 	generations := make([]byte, v.Generation)
 	for i := range generations {
 		generations[i] = byte(i + 1)
 	}
-	for _, e := range []Entry{commit(v.Epoch, generations...), founder} {
-		if err, bad := next.Apply(next.View().Applied+1, encode(t, e)).(error); bad {
+	for _, e := range []Entry{rootsEntry(v.Epoch, generations...), founder} {
+		if err, bad := next.Apply(next.View().Applied+1, mustEncode(t, e)).(error); bad {
 			t.Fatalf("begin the new epoch: %v, want the entry accepted", err)
 		}
 	}
@@ -87,10 +87,10 @@ func TestPropertyRegisters(t *testing.T) {
 		version uint64
 		digest  byte
 	}
-	one, two := binding(t, "C:aa"), binding(t, "C:bb")
+	one, two := bindingOfConstraint(t, "C:aa"), bindingOfConstraint(t, "C:bb")
 	swapped, refused := 0, 0
 	rapid.Check(t, func(rt *rapid.T) {
-		m, model, removed := run(t, genesis(t), put(1), admit()), map[place]value{}, map[place]bool{}
+		m, model, removed := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), map[place]value{}, map[place]bool{}
 		for range rapid.IntRange(1, 12).Draw(rt, "entries") {
 			var steps []RegisterStep
 			var want []error
@@ -102,7 +102,7 @@ func TestPropertyRegisters(t *testing.T) {
 				if next.version == 0 {
 					next.version = 5
 				}
-				steps = append(steps, step(kind, p.binding, p.name, next.version, next.digest))
+				steps = append(steps, newStep(kind, p.binding, p.name, next.version, next.digest))
 				switch {
 				case removed[p] && kind == StepRemove, !removed[p] && kind == StepSwap && next == now:
 					want = append(want, nil)
@@ -119,7 +119,7 @@ func TestPropertyRegisters(t *testing.T) {
 					want = append(want, ErrRegister)
 				}
 			}
-			for i, r := range makes(t, m, basis(m), steps...) {
+			for i, r := range mustApplySteps(t, m, currentBasis(m), steps...) {
 				if !errors.Is(r.Err, want[i]) || (r.Err == nil) != (want[i] == nil) || r.Void {
 					rt.Fatalf("step %d, %+v: %+v, want %v", i, steps[i], r, want[i])
 				}
@@ -130,7 +130,7 @@ func TestPropertyRegisters(t *testing.T) {
 				}
 			}
 			if rapid.Bool().Draw(rt, "restart") {
-				m = restored(t, m)
+				m = restoreCopy(t, m)
 			}
 		}
 		counts := map[[32]byte]RegisterCount{one: m.Registers(one, false), two: m.Registers(two, false)}
@@ -161,14 +161,14 @@ func TestPropertyRegisters(t *testing.T) {
 	}
 }
 
-// restored returns a new machine that is restored from a snapshot of m.
-func restored(t testing.TB, m *Machine) *Machine {
+// restoreCopy returns a new machine that is restored from a snapshot of m.
+func restoreCopy(t testing.TB, m *Machine) *Machine {
 	t.Helper()
-	next, want := New(), snap(t, m)
+	next, want := New(), snapshotBytes(t, m)
 	if err := next.Restore(bytes.NewReader(want)); err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(snap(t, next), want) {
+	if !bytes.Equal(snapshotBytes(t, next), want) {
 		t.Fatal("a restored machine writes another snapshot")
 	}
 	return next
@@ -177,18 +177,18 @@ func restored(t testing.TB, m *Machine) *Machine {
 // Within one entry, steps update rows in place. That must not change a snapshot taken before or after the entry.
 func TestStepsLeaveSnapshotsAlone(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	id := binding(t, "C:aa")
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	id := bindingOfConstraint(t, "C:aa")
 	var taken []io.WriterTo
 	var want [][]byte
 	for version := uint64(1); version < 8; version += 2 {
-		steps := []RegisterStep{step(StepSwap, id, "one", version, 1)}
+		steps := []RegisterStep{newStep(StepSwap, id, "one", version, 1)}
 		for _, to := range []uint64{version, version + 1} {
 			for i := range 100 {
-				steps = append(steps, step(StepSwap, id, fmt.Sprint("db", i), to, byte(to)))
+				steps = append(steps, newStep(StepSwap, id, fmt.Sprint("db", i), to, byte(to)))
 			}
 		}
-		for _, r := range makes(t, m, basis(m), steps...) {
+		for _, r := range mustApplySteps(t, m, currentBasis(m), steps...) {
 			if r.Err != nil {
 				t.Fatal(r.Err)
 			}
@@ -197,8 +197,8 @@ func TestStepsLeaveSnapshotsAlone(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		taken, want = append(taken, w), append(want, snap(t, m))
-		if r := makes(t, m, basis(m), step(StepSwap, id, "one", version+1, 1)); r[0].Err != nil {
+		taken, want = append(taken, w), append(want, snapshotBytes(t, m))
+		if r := mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "one", version+1, 1)); r[0].Err != nil {
 			t.Fatal(r[0].Err)
 		}
 	}
@@ -214,10 +214,10 @@ func TestStepsLeaveSnapshotsAlone(t *testing.T) {
 // apply.
 func TestVoidSteps(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	id := binding(t, "C:aa")
-	p := theirs(t, m)
-	good := basis(m)
+	m := machineWithPolicy(t)
+	id := bindingOfConstraint(t, "C:aa")
+	p := ordersPolicy(t, m)
+	good := currentBasis(m)
 	bases := []Basis{good}
 	want := []error{nil}
 	for _, c := range []struct {
@@ -238,11 +238,11 @@ func TestVoidSteps(t *testing.T) {
 	}
 	e := &StepRegisters{Bases: bases}
 	for i := range bases {
-		s := step(StepSwap, id, fmt.Sprint(i), 1, 1)
+		s := newStep(StepSwap, id, fmt.Sprint(i), 1, 1)
 		s.Basis = uint64(i)
 		e.Steps = append(e.Steps, s)
 	}
-	out := accept(t, m, e).(Stepped)
+	out := mustApply(t, m, e).(Stepped)
 	for i, r := range out.Results {
 		if !errors.Is(r.Err, want[i]) || r.Void != (want[i] != nil) {
 			t.Errorf("decision %d: %+v, want %v", i, r, want[i])
@@ -257,14 +257,14 @@ func TestVoidSteps(t *testing.T) {
 // a receipt that is newer than the register's state confirms it.
 func TestRegistersAfterALoss(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	id := binding(t, "C:aa")
-	makes(t, m, basis(m), step(StepSwap, id, "db", 1, 1), step(StepSwap, id, "db", 2, 2), step(StepSwap, id, "quiet", 1, 1))
-	same := after(t, m, "")
-	if r := makes(t, same, basis(same), step(StepSwap, id, "db", 3, 3), step(StepSwap, id, "new", 1, 1)); r[0].Err != nil || r[1].Err != nil {
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	id := bindingOfConstraint(t, "C:aa")
+	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "db", 1, 1), newStep(StepSwap, id, "db", 2, 2), newStep(StepSwap, id, "quiet", 1, 1))
+	same := recoverMachine(t, m, "")
+	if r := mustApplySteps(t, same, currentBasis(same), newStep(StepSwap, id, "db", 3, 3), newStep(StepSwap, id, "new", 1, 1)); r[0].Err != nil || r[1].Err != nil {
 		t.Fatalf("after a recovery that lost nothing: %+v, want both swaps to succeed", r)
 	}
-	lost := after(t, m, api.AcceptEntriesSentence)
+	lost := recoverMachine(t, m, api.AcceptEntriesSentence)
 	if n := lost.Registers(id, false); n != (RegisterCount{Registers: 2, Unconfirmed: 2}) {
 		t.Errorf("register counts after the loss = %+v, want %+v", n, RegisterCount{Registers: 2, Unconfirmed: 2})
 	}
@@ -272,15 +272,15 @@ func TestRegistersAfterALoss(t *testing.T) {
 		t.Errorf("a read: %+v, want version 2, unconfirmed", r)
 	}
 	for name, s := range map[string]RegisterStep{
-		"swap": step(StepSwap, id, "db", 3, 3), "the same again": step(StepSwap, id, "db", 2, 2), "remove": step(StepRemove, id, "db", 2, 2),
-		"a new one, which may have been there": step(StepSwap, id, "later", 1, 1),
-		"an old receipt":                       step(StepProve, id, "db", 1, 1), "the receipt of what it holds": step(StepProve, id, "db", 2, 2),
+		"swap": newStep(StepSwap, id, "db", 3, 3), "the same again": newStep(StepSwap, id, "db", 2, 2), "remove": newStep(StepRemove, id, "db", 2, 2),
+		"a new one, which may have been there": newStep(StepSwap, id, "later", 1, 1),
+		"an old receipt":                       newStep(StepProve, id, "db", 1, 1), "the receipt of what it holds": newStep(StepProve, id, "db", 2, 2),
 	} {
-		if r := makes(t, lost, basis(lost), s)[0]; !errors.Is(r.Err, ErrUnconfirmed) || r.Register.Confirmed {
+		if r := mustApplySteps(t, lost, currentBasis(lost), s)[0]; !errors.Is(r.Err, ErrUnconfirmed) || r.Register.Confirmed {
 			t.Errorf("%s: %+v, want ErrUnconfirmed", name, r)
 		}
 	}
-	r := makes(t, lost, basis(lost), step(StepProve, id, "db", 4, 4), step(StepSwap, id, "db", 5, 5), step(StepProve, id, "db", 9, 9), step(StepProve, id, "later", 7, 7))
+	r := mustApplySteps(t, lost, currentBasis(lost), newStep(StepProve, id, "db", 4, 4), newStep(StepSwap, id, "db", 5, 5), newStep(StepProve, id, "db", 9, 9), newStep(StepProve, id, "later", 7, 7))
 	for i, result := range r {
 		if result.Err != nil {
 			t.Errorf("step %d with newer receipts: %v, want no error", i, result.Err)
@@ -290,13 +290,13 @@ func TestRegistersAfterALoss(t *testing.T) {
 		t.Errorf("version after a proof for a confirmed register = %d, want it to stay 5", r[2].Register.Version)
 	}
 	// A receipt of an earlier epoch is older than any of a later epoch, whatever its version.
-	again := after(t, lost, api.AcceptEntriesSentence)
-	old, newer := step(StepProve, id, "db", 99, 99), step(StepProve, id, "db", 6, 6)
+	again := recoverMachine(t, lost, api.AcceptEntriesSentence)
+	old, newer := newStep(StepProve, id, "db", 99, 99), newStep(StepProve, id, "db", 6, 6)
 	newer.Epoch = 2
-	if r := makes(t, again, basis(again), old, newer); !errors.Is(r[0].Err, ErrUnconfirmed) || r[1].Err != nil || r[1].Register.Version != 6 {
+	if r := mustApplySteps(t, again, currentBasis(again), old, newer); !errors.Is(r[0].Err, ErrUnconfirmed) || r[1].Err != nil || r[1].Register.Version != 6 {
 		t.Errorf("after another loss: %+v, want ErrUnconfirmed for the old receipt, and version 6 from the new one", r)
 	}
-	if more := after(t, restored(t, again), ""); more.Registers(id, false).Unconfirmed != 2 {
+	if more := recoverMachine(t, restoreCopy(t, again), ""); more.Registers(id, false).Unconfirmed != 2 {
 		t.Errorf("a recovery that lost nothing confirmed something: %+v", more.Registers(id, false))
 	}
 }
@@ -304,18 +304,18 @@ func TestRegistersAfterALoss(t *testing.T) {
 // Operators confirm the registers of constraints, and approvers those of their policy.
 func TestPeopleConfirmRegisters(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	p := theirs(t, m)
+	m := machineWithPolicy(t)
+	p := ordersPolicy(t, m)
 	theirBinding, err := derive.Registers(derive.Simulated, derive.Policy(p.ID))
 	if err != nil {
 		t.Fatal(err)
 	}
-	ours := basis(m)
+	ours := currentBasis(m)
 	ours.Policy, ours.Last = p.ID, p.Last
-	one, two := binding(t, "C:aa"), binding(t, "C:bb")
-	makes(t, m, basis(m), step(StepSwap, one, "db", 1, 1), step(StepSwap, one, "log", 1, 1), step(StepSwap, two, "db", 1, 1))
-	makes(t, m, ours, step(StepSwap, theirBinding, "db", 1, 1), step(StepSwap, theirBinding, "log", 1, 1))
-	m = after(t, m, api.AcceptEntriesSentence)
+	one, two := bindingOfConstraint(t, "C:aa"), bindingOfConstraint(t, "C:bb")
+	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "db", 1, 1), newStep(StepSwap, one, "log", 1, 1), newStep(StepSwap, two, "db", 1, 1))
+	mustApplySteps(t, m, ours, newStep(StepSwap, theirBinding, "db", 1, 1), newStep(StepSwap, theirBinding, "log", 1, 1))
+	m = recoverMachine(t, m, api.AcceptEntriesSentence)
 	unconfirmed := func(want ...uint64) {
 		t.Helper()
 		got := []uint64{m.Registers(one, false).Unconfirmed, m.Registers(two, false).Unconfirmed, m.Registers(theirBinding, true).Unconfirmed}
@@ -324,17 +324,17 @@ func TestPeopleConfirmRegisters(t *testing.T) {
 		}
 	}
 	unconfirmed(2, 1, 2)
-	operate(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Name: "db"})
+	mustOperate(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Name: "db"})
 	unconfirmed(1, 1, 2)
-	operate(t, m, &api.RegistersConfirmation{Constraint: "C:aa"})
+	mustOperate(t, m, &api.RegistersConfirmation{Constraint: "C:aa"})
 	unconfirmed(0, 1, 2)
-	more := team(alice)
+	more := acmeTeam(alice)
 	more.Policies = 4
-	operate(t, m, more)
+	mustOperate(t, m, more)
 	later := func(name string, epoch uint64) bool { // whether a policy that is created now can use registers at once
-		text := text(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: clusterID(t), Epoch: epoch,
-			Document: document(1, func(d *govern.Document) { d.Policy = name })})
-		accept(t, m, by(t, text, alice))
+		text := marshalStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: clusterID(t), Epoch: epoch,
+			Document: policyDocument(1, func(d *govern.Document) { d.Policy = name })})
+		mustApply(t, m, approvedBy(t, text, alice))
 		id, err := derive.Registers(derive.Simulated, derive.Policy(govern.Hash(text)))
 		if err != nil {
 			t.Fatal(err)
@@ -344,34 +344,34 @@ func TestPeopleConfirmRegisters(t *testing.T) {
 	if !later("acme/new", 2) {
 		t.Error("a policy that was signed after the loss has unconfirmed registers")
 	}
-	operate(t, m, &api.RegistersConfirmation{})
+	mustOperate(t, m, &api.RegistersConfirmation{})
 	unconfirmed(0, 0, 2)
 	if later("acme/old", 1) || later("acme/undated", 0) {
 		t.Error("a policy that may predate the loss has confirmed registers")
 	}
 	confirm := func(register string) []byte {
-		return following(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Register = register })
+		return nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Register = register })
 	}
-	if got := accept(t, m, by(t, confirm("db"), alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
+	if got := mustApply(t, m, approvedBy(t, confirm("db"), alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
 		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	unconfirmed(0, 0, 2)
-	rejected(t, "a stranger", m, by(t, confirm(""), mallory), ErrApprover)
+	expectRejected(t, "a stranger", m, approvedBy(t, confirm(""), mallory), ErrApprover)
 	for range 2 { // the second round is a retry after a lost response
-		if got := accept(t, m, by(t, confirm("db"), bob)); got != (Governed{Policy: p.ID, Done: true}) {
+		if got := mustApply(t, m, approvedBy(t, confirm("db"), bob)); got != (Governed{Policy: p.ID, Done: true}) {
 			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 		}
 		unconfirmed(0, 0, 1)
 	}
-	accept(t, m, by(t, confirm(""), alice, bob))
+	mustApply(t, m, approvedBy(t, confirm(""), alice, bob))
 	unconfirmed(0, 0, 0)
-	if now := theirs(t, m); now.Last != p.Last || now.Accepted != p.Accepted || len(now.Open) != 0 {
+	if now := ordersPolicy(t, m); now.Last != p.Last || now.Accepted != p.Accepted || len(now.Open) != 0 {
 		t.Errorf("policy after the confirmation = %+v, want it unchanged", now)
 	}
-	m = restored(t, m)
-	ours = basis(m)
+	m = restoreCopy(t, m)
+	ours = currentBasis(m)
 	ours.Policy, ours.Last = p.ID, p.Last
-	if r := makes(t, m, ours, step(StepSwap, theirBinding, "db", 2, 2), step(StepSwap, theirBinding, "new", 1, 1)); r[0].Err != nil || r[1].Err != nil {
+	if r := mustApplySteps(t, m, ours, newStep(StepSwap, theirBinding, "db", 2, 2), newStep(StepSwap, theirBinding, "new", 1, 1)); r[0].Err != nil || r[1].Err != nil {
 		t.Errorf("swaps after the confirmation: %+v, want both to succeed", r)
 	}
 }
@@ -379,10 +379,10 @@ func TestPeopleConfirmRegisters(t *testing.T) {
 // A snapshot whose registers no machine would have written is refused.
 func TestRestoreRefusesRegisters(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	one, two := binding(t, "C:aa"), binding(t, "C:bb")
-	makes(t, m, basis(m), step(StepSwap, one, "db", 1, 1), step(StepSwap, two, "db", 1, 1), step(StepSwap, one, "old", 1, 1), step(StepRemove, one, "old", 1, 1))
-	good := snap(t, m)
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	one, two := bindingOfConstraint(t, "C:aa"), bindingOfConstraint(t, "C:bb")
+	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "db", 1, 1), newStep(StepSwap, two, "db", 1, 1), newStep(StepSwap, one, "old", 1, 1), newStep(StepRemove, one, "old", 1, 1))
+	good := snapshotBytes(t, m)
 	const noHolds = 6 + 10 + 1 + emptyTrailsSize                                        // bytes that follow the records: no holds, no secrets, the switch for AWS, and no trails
 	at := len(good) - noHolds - tombstoneBytes - 2*registerRowBytes - 2*bindingRowBytes // where records begin
 	if err := New().Restore(bytes.NewReader(good)); err != nil {
@@ -411,20 +411,20 @@ func TestRestoreRefusesRegisters(t *testing.T) {
 // Before their level there are no registers, and no confirmations of any.
 func TestRegistersNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	g := genesis(t)
+	g := genesisEntry(t)
 	g.Level = LevelPolicies
-	m := run(t, g, put(1), admit())
-	rejected(t, "a step", m, &StepRegisters{Bases: []Basis{basis(m)}, Steps: []RegisterStep{step(StepSwap, [32]byte{1}, "db", 1, 1)}}, ErrLevel)
-	rejected(t, "a confirmation", m, signed(statement(t, m, &api.RegistersConfirmation{})), ErrStatement)
-	accept(t, m, signed(statement(t, m, team(alice))))
-	accept(t, m, by(t, creation(t, document(3)), alice))
-	rejected(t, "approvers", m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob), ErrStatement)
-	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelRegisters})
-	if r := makes(t, restored(t, m), basis(m), step(StepSwap, [32]byte{1}, "db", 1, 1)); r[0].Err != nil {
+	m := machineWith(t, g, collateralEntry(1), admitEntry())
+	expectRejected(t, "a step", m, &StepRegisters{Bases: []Basis{currentBasis(m)}, Steps: []RegisterStep{newStep(StepSwap, [32]byte{1}, "db", 1, 1)}}, ErrLevel)
+	expectRejected(t, "a confirmation", m, operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{})), ErrStatement)
+	mustApply(t, m, operatorSigned(adminStatement(t, m, acmeTeam(alice))))
+	mustApply(t, m, approvedBy(t, createStatement(t, policyDocument(3)), alice))
+	expectRejected(t, "approvers", m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob), ErrStatement)
+	mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelRegisters})
+	if r := mustApplySteps(t, restoreCopy(t, m), currentBasis(m), newStep(StepSwap, [32]byte{1}, "db", 1, 1)); r[0].Err != nil {
 		t.Errorf("at its level: %+v, want the swap to succeed", r)
 	}
 	old := buildAt(LevelPolicies)
-	if err := old.Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) {
+	if err := old.Restore(bytes.NewReader(snapshotBytes(t, m))); !errors.Is(err, ErrSnapshot) {
 		t.Errorf("an older build reads it: %v, want ErrSnapshot", err)
 	}
 }
@@ -433,29 +433,29 @@ func TestRegistersNeedTheirLevel(t *testing.T) {
 // unconfirmed. If they began at 0, the host could roll each store back and replay its versions.
 func TestRecreatedPoliciesHaveNoNewRegisters(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	accept(t, m, signed(statement(t, m, team(alice))))
-	old := restored(t, m) // an archive of this moment is all that the host will show
-	accept(t, m, by(t, creation(t, document(3)), alice))
-	p := theirs(t, m)
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	mustApply(t, m, operatorSigned(adminStatement(t, m, acmeTeam(alice))))
+	old := restoreCopy(t, m) // an archive of this moment is all that the host will show
+	mustApply(t, m, approvedBy(t, createStatement(t, policyDocument(3)), alice))
+	p := ordersPolicy(t, m)
 	id, err := derive.Registers(derive.Simulated, derive.Policy(p.ID))
 	if err != nil {
 		t.Fatal(err)
 	}
 	decision := func() Basis {
-		b := basis(m)
-		b.Policy, b.Last = theirs(t, m).ID, theirs(t, m).Last
+		b := currentBasis(m)
+		b.Policy, b.Last = ordersPolicy(t, m).ID, ordersPolicy(t, m).Last
 		return b
 	}
 	for v := range byte(5) {
-		if r := makes(t, m, decision(), step(StepSwap, id, "db", uint64(v)+1, v+1)); r[0].Err != nil {
+		if r := mustApplySteps(t, m, decision(), newStep(StepSwap, id, "db", uint64(v)+1, v+1)); r[0].Err != nil {
 			t.Fatal(r[0].Err)
 		}
 	}
-	m = after(t, old, api.AcceptEntriesSentence)
-	operate(t, m, &api.RegistersConfirmation{})
-	accept(t, m, &Govern{Time: 1_800_000_000, Statement: p.InForce.Statement, Signatures: p.InForce.Signatures}) // by the host
-	if r := makes(t, m, decision(), step(StepSwap, id, "db", 1, 1)); !errors.Is(r[0].Err, ErrUnconfirmed) {
+	m = recoverMachine(t, old, api.AcceptEntriesSentence)
+	mustOperate(t, m, &api.RegistersConfirmation{})
+	mustApply(t, m, &Govern{Time: 1_800_000_000, Statement: p.InForce.Statement, Signatures: p.InForce.Signatures}) // by the host
+	if r := mustApplySteps(t, m, decision(), newStep(StepSwap, id, "db", 1, 1)); !errors.Is(r[0].Err, ErrUnconfirmed) {
 		t.Errorf("the store was at version 5, and its register takes version 1 again: %+v", r[0])
 	}
 }
@@ -464,15 +464,15 @@ func TestRecreatedPoliciesHaveNoNewRegisters(t *testing.T) {
 // below its level.
 func TestCreationNamesItsEpoch(t *testing.T) {
 	t.Parallel()
-	low, first := genesis(t), admit()
+	low, first := genesisEntry(t), admitEntry()
 	low.Level, first.Level = LevelCreationEpoch-1, LevelCreationEpoch
-	m := run(t, low, put(1), first)
-	accept(t, m, signed(statement(t, m, team(alice))))
+	m := machineWith(t, low, collateralEntry(1), first)
+	mustApply(t, m, operatorSigned(adminStatement(t, m, acmeTeam(alice))))
 	in := func(epoch uint64) *Govern {
-		return by(t, text(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: clusterID(t), Epoch: epoch, Document: document(3)}), alice)
+		return approvedBy(t, marshalStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: clusterID(t), Epoch: epoch, Document: policyDocument(3)}), alice)
 	}
-	rejected(t, "below its level", m, in(1), ErrLevel)
-	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelCreationEpoch})
-	rejected(t, "an epoch that is still to come", m, in(2), ErrEpoch)
-	accept(t, m, in(1))
+	expectRejected(t, "below its level", m, in(1), ErrLevel)
+	mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelCreationEpoch})
+	expectRejected(t, "an epoch that is still to come", m, in(2), ErrEpoch)
+	mustApply(t, m, in(1))
 }

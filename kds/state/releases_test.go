@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// together joins releases to one entry.
-func together(t testing.TB, list ...Entry) *Releases {
+// batchReleases joins releases to one entry.
+func batchReleases(t testing.TB, list ...Entry) *Releases {
 	t.Helper()
 	joining := make([]Joining, len(list))
 	for i, e := range list {
@@ -37,7 +37,7 @@ func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
 			list = append(list, rapid.SampledFrom(list).Draw(rt, "which"))
 			continue
 		}
-		r := release(1)
+		r := releaseEntry(1)
 		r.Leaf = [32]byte{byte(i), 1}
 		switch rapid.IntRange(0, 12).Draw(rt, "fault") {
 		case 0:
@@ -72,8 +72,8 @@ func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
 // has an inclusion proof under the batch's head.
 func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 	t.Parallel()
-	m := governedAt(t, LevelAudit-1) // the last level with single releases under a policy
-	before, start, p := snap(t, m), m.Applied(), theirs(t, m)
+	m := machineWithPolicyAt(t, LevelAudit-1) // the last level with single releases under a policy
+	before, start, p := snapshotBytes(t, m), m.Applied(), ordersPolicy(t, m)
 	rapid.Check(t, func(rt *rapid.T) {
 		alone, many := New(), NewHeads()
 		for _, m := range []interface{ Restore(io.Reader) error }{alone, many} {
@@ -84,13 +84,13 @@ func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 		list := genReleases(rt, p)
 		results := make([]any, len(list))
 		for i, e := range list {
-			results[i] = alone.Apply(start+uint64(i)+1, encode(t, e))
+			results[i] = alone.Apply(start+uint64(i)+1, mustEncode(t, e))
 		}
-		out, ok := many.Apply(start+uint64(len(list)), encode(t, together(t, list...))).(ReleasedTogether)
+		out, ok := many.Apply(start+uint64(len(list)), mustEncode(t, batchReleases(t, list...))).(ReleasedTogether)
 		if !ok || len(out.Results) != len(list) {
 			rt.Fatalf("apply the batch: %+v, want %d results", out, len(list))
 		}
-		if !bytes.Equal(snap(t, alone), snap(t, many.Machine)) {
+		if !bytes.Equal(snapshotBytes(t, alone), snapshotBytes(t, many.Machine)) {
 			rt.Fatal("the states differ")
 		}
 		first, leaves := alone.Leaves(0)
@@ -143,36 +143,36 @@ func checkProof(t interface{ Fatalf(string, ...any) }, proof [][32]byte, head He
 // Each key release of a batch succeeds or fails independently. Accepted releases enter the log in the batch's order.
 func TestReleasesHaveTheirOwnResults(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	old := releaseOf(theirs(t, m), 5, 1)
-	accept(t, m, by(t, changing(t, m, document(4)), alice, bob))
-	good, late, moved := releaseOf(theirs(t, m), 5, 2), release(1), release(7)
+	m := machineWithPolicy(t)
+	old := releaseOf(ordersPolicy(t, m), 5, 1)
+	mustApply(t, m, approvedBy(t, changeStatement(t, m, policyDocument(4)), alice, bob))
+	good, late, moved := releaseOf(ordersPolicy(t, m), 5, 2), releaseEntry(1), releaseEntry(7)
 	late.Epoch, late.Leaf = 9, [32]byte{9}
-	first := release(1)
+	first := releaseEntry(1)
 	size := m.View().Log.Size
-	out := accept(t, m, audited(t, first, old, late, good, moved, first)).(ReleasedTogether)
+	out := mustApply(t, m, auditedBatch(t, first, old, late, good, moved, first)).(ReleasedTogether)
 	want := []ReleaseResult{{Index: size}, {Err: ErrPolicyMoved}, {Err: ErrEpoch}, {Index: size + 1}, {Err: ErrCollateral}, {Index: size + 2}}
 	if !slices.Equal(out.Results, want) || out.Size != size+3 || m.View().Log != out.Head {
 		t.Errorf("%+v, want %+v", out, want)
 	}
-	if uses := theirs(t, m).Uses; len(uses) != 1 || uses[0].Day != 5 || !bytes.Equal(uses[0].Measurement, good.Use.Measurement) {
+	if uses := ordersPolicy(t, m).Uses; len(uses) != 1 || uses[0].Day != 5 || !bytes.Equal(uses[0].Measurement, good.Use.Measurement) {
 		t.Errorf("the policy was used by %+v, want only the accepted release", uses)
 	}
 	// A batch is still a valid entry if all its releases fail.
-	if out := accept(t, m, together(t, old, late)).(ReleasedTogether); out.Size != size+3 || out.Results[0].Err == nil || out.Results[1].Err == nil {
+	if out := mustApply(t, m, batchReleases(t, old, late)).(ReleasedTogether); out.Size != size+3 || out.Results[0].Err == nil || out.Results[1].Err == nil {
 		t.Errorf("batch of outdated releases: %+v, want two errors and no new leaf", out)
 	}
-	operate(t, m, &api.Stop{})
-	rejected(t, "after the end", m, together(t, first), ErrEnded)
+	mustOperate(t, m, &api.Stop{})
+	expectRejected(t, "after the end", m, batchReleases(t, first), ErrEnded)
 }
 
 // If the log has space for one more leaf, only the first release of a batch succeeds.
 func TestReleasesFillTheLog(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	almost := uint64(maxLeaves - 1)
 	m.data.log = frontier{size: almost, peaks: make([][32]byte, bits.OnesCount64(almost))}
-	out := accept(t, m, together(t, release(1), release(1))).(ReleasedTogether)
+	out := mustApply(t, m, batchReleases(t, releaseEntry(1), releaseEntry(1))).(ReleasedTogether)
 	if out.Size != maxLeaves || out.Results[0].Err != nil || !errors.Is(out.Results[1].Err, ErrFull) {
 		t.Errorf("two releases for the last leaf: %+v, want one success and then ErrFull", out)
 	}
@@ -187,7 +187,7 @@ func TestJoinRefusesMalformed(t *testing.T) {
 		return e
 	}
 	for name, e := range map[string]Entry{
-		"no release": put(1), "no leaf": &Release{Epoch: 1, CollateralKey: key}, "no collateral": &Release{Epoch: 1, Leaf: [32]byte{1}},
+		"no release": collateralEntry(1), "no leaf": &Release{Epoch: 1, CollateralKey: sgxCollateralKey}, "no collateral": &Release{Epoch: 1, Leaf: [32]byte{1}},
 		"no epoch":       bad(func(e *ReleaseGoverned) { e.Release.Epoch = 0 }),
 		"half a policy":  bad(func(e *ReleaseGoverned) { e.Last = [32]byte{} }),
 		"no policy":      bad(func(e *ReleaseGoverned) { e.Policy, e.Last = [32]byte{}, [32]byte{} }),
@@ -200,8 +200,8 @@ func TestJoinRefusesMalformed(t *testing.T) {
 	}
 }
 
-// largest returns the largest possible batch of n releases: each has its own decision, with the longest fields.
-func largest(n int) *Releases {
+// largestBatch returns the largest possible batch of n releases: each has its own decision, with the longest fields.
+func largestBatch(n int) *Releases {
 	e := &Releases{}
 	for i := range n {
 		d := Decision{Generation: math.MaxUint64, Use: Use{Day: maxUnix / 86400, Counter: math.MaxUint64, TEE: "azure-snp", Measurement: make([]byte, lenAzure)}}
@@ -215,13 +215,13 @@ func largest(n int) *Releases {
 // Any batch of MaxReleases fits an entry, so the batcher only has to count releases.
 func TestReleasesFitAnEntry(t *testing.T) {
 	t.Parallel()
-	if _, err := Decode(encode(t, largest(MaxReleases))); err != nil {
+	if _, err := Decode(mustEncode(t, largestBatch(MaxReleases))); err != nil {
 		t.Error(err)
 	}
-	if _, err := Encode(largest(MaxReleases + 1)); !errors.Is(err, ErrEntry) {
+	if _, err := Encode(largestBatch(MaxReleases + 1)); !errors.Is(err, ErrEntry) {
 		t.Errorf("one more: %v, want ErrEntry", err)
 	}
-	one := encode(t, together(t, slices.Repeat([]Entry{release(1)}, MaxReleases)...))
+	one := mustEncode(t, batchReleases(t, slices.Repeat([]Entry{releaseEntry(1)}, MaxReleases)...))
 	if len(one) > 300+38*MaxReleases {
 		t.Errorf("releases by one decision take %d bytes, want at most %d", len(one), 300+38*MaxReleases)
 	}
@@ -230,19 +230,19 @@ func TestReleasesFitAnEntry(t *testing.T) {
 // An older build halts at a batch, so batches are rejected until the feature level shows that no such node is left.
 func TestReleasesNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = LevelBatches - 1
-	m := run(t, low, put(1), admit())
-	rejected(t, "together", m, together(t, release(1)), ErrLevel)
-	accept(t, m, release(1))
-	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelBatches})
-	accept(t, m, together(t, release(1)))
+	m := machineWith(t, low, collateralEntry(1), admitEntry())
+	expectRejected(t, "together", m, batchReleases(t, releaseEntry(1)), ErrLevel)
+	mustApply(t, m, releaseEntry(1))
+	mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelBatches})
+	mustApply(t, m, batchReleases(t, releaseEntry(1)))
 
 	older := buildAt(LevelBatches - 1)
-	for i, e := range []Entry{low, commit(1, 1), put(1), admit()} {
-		older.Apply(uint64(i+1), encode(t, e))
+	for i, e := range []Entry{low, rootsEntry(1, 1), collateralEntry(1), admitEntry()} {
+		older.Apply(uint64(i+1), mustEncode(t, e))
 	}
-	if err, _ := older.Apply(9, encode(t, together(t, release(1)))).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
+	if err, _ := older.Apply(9, mustEncode(t, batchReleases(t, releaseEntry(1)))).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
 		t.Errorf("a batch in an older build: %v, want ErrHalted and ErrKind", err)
 	}
 }
@@ -260,7 +260,7 @@ func TestReleasesEncoding(t *testing.T) {
 		"82" + decision(zeros(32), zeros(32), "84"+"00"+"00"+"60"+"40") + decision("ee"+zeros(31), "ff"+zeros(31), "84"+"05"+"01"+"63736778"+"5820"+"01"+zeros(31)) +
 		"83" + leaf("00") + leaf("01") + leaf("00")
 	governed := releaseOf(&Policy{ID: [32]byte{0xee}, Last: [32]byte{0xff}}, 5, 1)
-	if got := fmt.Sprintf("%x", encode(t, together(t, release(1), governed, release(1)))); got != want {
+	if got := fmt.Sprintf("%x", mustEncode(t, batchReleases(t, releaseEntry(1), governed, releaseEntry(1)))); got != want {
 		t.Errorf("%s, want\n%s", got, want)
 	}
 }
@@ -268,8 +268,8 @@ func TestReleasesEncoding(t *testing.T) {
 func BenchmarkReleases(b *testing.B) {
 	for _, n := range []int{1, 128} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			m := run(b, genesis(b), put(1), admit())
-			raw, index := encode(b, together(b, slices.Repeat([]Entry{release(1)}, n)...)), m.Applied()
+			m := machineWith(b, genesisEntry(b), collateralEntry(1), admitEntry())
+			raw, index := mustEncode(b, batchReleases(b, slices.Repeat([]Entry{releaseEntry(1)}, n)...)), m.Applied()
 			b.ReportAllocs()
 			for b.Loop() {
 				index++

@@ -13,12 +13,12 @@ var bothBuilds, newBuild = []string{"C:aa", "C:bb"}, []string{"C:bb"}
 func rolloutTo(t testing.TB, m *Machine, first, then []string) *BeginRollout {
 	version := m.View().NodePolicy
 	return &BeginRollout{
-		Operate: *signed(statement(t, m, &api.NodePolicyChange{Parent: version, Constraints: first})),
-		Then:    *signed(statement(t, m, &api.NodePolicyChange{Parent: version + 1, Constraints: then})),
+		Operate: *operatorSigned(adminStatement(t, m, &api.NodePolicyChange{Parent: version, Constraints: first})),
+		Then:    *operatorSigned(adminStatement(t, m, &api.NodePolicyChange{Parent: version + 1, Constraints: then})),
 	}
 }
 
-func finishing(m *Machine) *FinishRollout {
+func finishRolloutEntry(m *Machine) *FinishRollout {
 	v := m.View()
 	e := &FinishRollout{Epoch: v.Epoch, NodePolicy: v.NodePolicy}
 	for _, member := range v.Members {
@@ -32,28 +32,28 @@ func finishing(m *Machine) *FinishRollout {
 func TestRollout(t *testing.T) {
 	t.Parallel()
 	for _, handedOver := range []bool{false, true} {
-		m := movingCluster(t, 1)
+		m := machineWithJoinKey(t, 1)
 		if handedOver {
-			operate(t, m, &api.OperatorsChange{Operators: m.View().Operators})
+			mustOperate(t, m, &api.OperatorsChange{Operators: m.View().Operators})
 		}
-		rejected(t, "nothing waits", m, finishing(m), ErrRollout)
+		expectRejected(t, "nothing waits", m, finishRolloutEntry(m), ErrRollout)
 		begin := rolloutTo(t, m, bothBuilds, newBuild)
-		rejected(t, "the second policy alone, before", m, &begin.Then, ErrNodePolicy)
-		accept(t, m, begin)
-		rejected(t, "the second policy alone, after", m, &begin.Then, ErrSequence)
+		expectRejected(t, "the second policy alone, before", m, &begin.Then, ErrNodePolicy)
+		mustApply(t, m, begin)
+		expectRejected(t, "the second policy alone, after", m, &begin.Then, ErrSequence)
 		if v := m.View(); !slices.Equal(v.NodePolicyText, bothBuilds) || !slices.Equal(v.NextNodePolicy, newBuild) {
 			t.Fatalf("in force %q, next %q, want %q and %q", v.NodePolicyText, v.NextNodePolicy, bothBuilds, newBuild)
 		}
-		operate(t, m, &api.Ticket{Slot: "d", ServerID: api.ID{4}, PlatformID: api.ID{4}}) // other statements may come in between
-		decided, restart := finishing(m), joining("b", 20, 2)
+		mustOperate(t, m, &api.Ticket{Slot: "d", ServerID: api.ID{4}, PlatformID: api.ID{4}}) // other statements may come in between
+		decided, restart := finishRolloutEntry(m), joinEntry("b", 20, 2)
 		restart.NodePolicy, restart.Incarnation = 2, 2
-		accept(t, m, restart)
-		rejected(t, "a boot that the leader has not checked", m, decided, ErrRollout)
+		mustApply(t, m, restart)
+		expectRejected(t, "a boot that the leader has not checked", m, decided, ErrRollout)
 
-		m = restored(t, m)
+		m = restoreCopy(t, m)
 		sequence := m.View().Sequence
-		accept(t, m, finishing(m))
-		v := restored(t, m).View()
+		mustApply(t, m, finishRolloutEntry(m))
+		v := restoreCopy(t, m).View()
 		manifest, err := api.ParseManifest(v.Manifest)
 		if err != nil {
 			t.Fatal(err)
@@ -80,17 +80,17 @@ func TestRollout(t *testing.T) {
 // A rollout makes two policy versions from one statement. Restore accepts such a state.
 func TestRolloutAsFirstStatement(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
-	accept(t, m, finishing(m))
-	if v := restored(t, m).View(); v.NodePolicy != 3 || v.Sequence != 2 {
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	mustApply(t, m, rolloutTo(t, m, bothBuilds, newBuild))
+	mustApply(t, m, finishRolloutEntry(m))
+	if v := restoreCopy(t, m).View(); v.NodePolicy != 3 || v.Sequence != 2 {
 		t.Errorf("version %d at sequence %d, want version 3 at sequence 2", v.NodePolicy, v.Sequence)
 	}
 }
 
 func TestRolloutsThatAreRefused(t *testing.T) {
 	t.Parallel()
-	m := movingCluster(t, 1)
+	m := machineWithJoinKey(t, 1)
 	changed := func(change func(*BeginRollout)) *BeginRollout {
 		e := rolloutTo(t, m, bothBuilds, newBuild)
 		change(e)
@@ -105,14 +105,14 @@ func TestRolloutsThatAreRefused(t *testing.T) {
 		"it adds a build":          rolloutTo(t, m, bothBuilds, []string{"C:cc"}),
 		"it removes nothing":       rolloutTo(t, m, bothBuilds, bothBuilds),
 		"a stranger has signed it": changed(func(e *BeginRollout) { e.Then.Approvals = api.Approve(e.Then.Statement, joinKey) }),
-		"another sequence number":  changed(func(e *BeginRollout) { e.Then = *signed(later) }),
+		"another sequence number":  changed(func(e *BeginRollout) { e.Then = *operatorSigned(later) }),
 		"another parent": changed(func(e *BeginRollout) {
-			e.Then = *signed(statement(t, m, &api.NodePolicyChange{Parent: 1, Constraints: newBuild}))
+			e.Then = *operatorSigned(adminStatement(t, m, &api.NodePolicyChange{Parent: 1, Constraints: newBuild}))
 		}),
-		"a stop follows":    changed(func(e *BeginRollout) { e.Then = *signed(statement(t, m, &api.Stop{})) }),
-		"it follows a stop": changed(func(e *BeginRollout) { e.Operate = *signed(statement(t, m, &api.Stop{})) }),
+		"a stop follows":    changed(func(e *BeginRollout) { e.Then = *operatorSigned(adminStatement(t, m, &api.Stop{})) }),
+		"it follows a stop": changed(func(e *BeginRollout) { e.Operate = *operatorSigned(adminStatement(t, m, &api.Stop{})) }),
 	} {
-		rejected(t, name, m, e, ErrStatement)
+		expectRejected(t, name, m, e, ErrStatement)
 	}
 }
 
@@ -120,25 +120,25 @@ func TestRolloutIsCancelled(t *testing.T) {
 	t.Parallel()
 	for name, body := range map[string]api.AdminBody{
 		"back to the old build":     &api.NodePolicyChange{Parent: 2, Constraints: []string{"C:aa"}},
-		"a change of the operators": &api.OperatorsChange{Operators: movingCluster(t, 1).View().Operators},
+		"a change of the operators": &api.OperatorsChange{Operators: machineWithJoinKey(t, 1).View().Operators},
 	} {
-		m := movingCluster(t, 1)
-		accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
-		operate(t, m, body)
-		rejected(t, name, restored(t, m), finishing(m), ErrRollout)
+		m := machineWithJoinKey(t, 1)
+		mustApply(t, m, rolloutTo(t, m, bothBuilds, newBuild))
+		mustOperate(t, m, body)
+		expectRejected(t, name, restoreCopy(t, m), finishRolloutEntry(m), ErrRollout)
 	}
 }
 
 func TestRolloutOutlivesARecovery(t *testing.T) {
 	t.Parallel()
-	source := movingCluster(t, 1)
-	accept(t, source, rolloutTo(t, source, bothBuilds, newBuild))
-	m, _ := reopened(t, source)
-	founder := &moving(t, m, joinKey, "a", 0xee, 9).Admit
+	source := machineWithJoinKey(t, 1)
+	mustApply(t, source, rolloutTo(t, source, bothBuilds, newBuild))
+	m, _ := recoverUntilAdmission(t, source)
+	founder := &moveEntry(t, m, joinKey, "a", 0xee, 9).Admit
 	founder.NodePolicy = 2
-	accept(t, m, founder)
-	accept(t, m, finishing(m))
-	if v := restored(t, m).View(); !slices.Equal(v.NodePolicyText, newBuild) {
+	mustApply(t, m, founder)
+	mustApply(t, m, finishRolloutEntry(m))
+	if v := restoreCopy(t, m).View(); !slices.Equal(v.NodePolicyText, newBuild) {
 		t.Errorf("in force: %q, want %q", v.NodePolicyText, newBuild)
 	}
 }
@@ -147,9 +147,9 @@ func TestRolloutOutlivesARecovery(t *testing.T) {
 // second policy then has the current version as its parent. Submitted alone, it would revoke the build that all members run.
 func TestSecondPolicyOfARolloutCannotBeSubmittedAlone(t *testing.T) {
 	t.Parallel()
-	m := movingCluster(t, 1)
-	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))
+	m := machineWithJoinKey(t, 1)
+	mustApply(t, m, rolloutTo(t, m, bothBuilds, newBuild))
 	next := rolloutTo(t, m, []string{"C:aa", "C:bb", "C:cc"}, []string{"C:cc"})
-	accept(t, m, finishing(m))
-	rejected(t, "the second policy alone", m, &next.Then, ErrSequence)
+	mustApply(t, m, finishRolloutEntry(m))
+	expectRejected(t, "the second policy alone", m, &next.Then, ErrSequence)
 }

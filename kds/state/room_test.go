@@ -14,11 +14,11 @@ import (
 // created.
 func TestPolicyRoom(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := machineWithPolicy(t)
 	for n := range 80 {
-		accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = uint64(n) + 2 }), alice, bob, carol))
+		mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = uint64(n) + 2 }), alice, bob, carol))
 	}
-	p := theirs(t, m)
+	p := ordersPolicy(t, m)
 	size := 0
 	for i := range p.Past {
 		size += p.Past[i].size()
@@ -27,19 +27,19 @@ func TestPolicyRoom(t *testing.T) {
 		t.Errorf("%d bytes of the past in %d steps, the last of them %d of %d, want a history within its limit that keeps the newest statement and the document in force", size, len(p.Past), p.Past[len(p.Past)-1].Number, p.Accepted)
 	}
 	m.data.policies.usedBytes = MaxGoverned + 2000 // over capacity by more than the size of this policy's oldest statement
-	accept(t, m, by(t, following(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 82 }), alice, bob))
-	if p := theirs(t, m); len(p.Past) != 0 || p.Counter != 82 {
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.RotateKeys, func(s *govern.Statement) { s.Counter = 82 }), alice, bob))
+	if p := ordersPolicy(t, m); len(p.Past) != 0 || p.Counter != 82 {
 		t.Errorf("at full capacity, the policy keeps %d statements, want none and a successful rotation", len(p.Past))
 	}
 	m.data.policies.usedBytes = MaxGoverned
-	rejected(t, "a policy without room", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
+	expectRejected(t, "a policy without room", m, approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
 }
 
 // When one team has filled the capacity for policies, other approvers can still propose, reject and approve a change that
 // revokes a build. New policies and large ones cannot use the reserve for that.
 func TestRoomForRevocations(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := machineWithPolicy(t)
 	large := func(builds int) func(*govern.Document) {
 		return func(d *govern.Document) {
 			for i := range builds {
@@ -50,35 +50,35 @@ func TestRoomForRevocations(t *testing.T) {
 			}
 		}
 	}
-	accept(t, m, by(t, creation(t, document(3, large(31), func(d *govern.Document) { d.Policy = "acme/large" })), alice))
+	mustApply(t, m, approvedBy(t, createStatement(t, policyDocument(3, large(31), func(d *govern.Document) { d.Policy = "acme/large" })), alice))
 	m.data.policies.usedBytes = MaxGoverned
 	for svn := range uint16(40) { // many changes, each with a proposal and a rejection
-		change := changing(t, m, document(svn+4))
-		accept(t, m, by(t, change, alice))
-		accept(t, m, rejecting(t, m, change, carol))
-		accept(t, m, by(t, change, bob))
+		change := changeStatement(t, m, policyDocument(svn+4))
+		mustApply(t, m, approvedBy(t, change, alice))
+		mustApply(t, m, rejectionEntry(t, m, change, carol))
+		mustApply(t, m, approvedBy(t, change, bob))
 	}
-	p := theirs(t, m)
+	p := ordersPolicy(t, m)
 	if d, err := p.Document(); err != nil || d.Allow[0].SGX.MinSVN != 43 || p.size() > maxSizeInReserve || m.data.policies.usedBytes > MaxGoverned+maxSizeInReserve {
 		t.Errorf("the policy takes %d bytes and allows %+v, %v, want min_svn 43 within the reserve", p.size(), d.Allow, err)
 	}
-	rejected(t, "a new policy", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrTeam)
-	more := team(alice)
+	expectRejected(t, "a new policy", m, approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrTeam)
+	more := acmeTeam(alice)
 	more.Policies = 9
-	operate(t, m, more)
-	rejected(t, "a new policy", m, by(t, creation(t, document(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
-	accept(t, m, audited(t, releaseOf(p, 2, 1)))
-	if theirs(t, m) != p {
+	mustOperate(t, m, more)
+	expectRejected(t, "a new policy", m, approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
+	mustApply(t, m, auditedBatch(t, releaseOf(p, 2, 1)))
+	if ordersPolicy(t, m) != p {
 		t.Error("a key release changed the policy although the capacity is full")
 	}
-	accept(t, m, by(t, changing(t, m, document(100, large(1))), alice))
-	rejected(t, "a policy that grows and grows", m, by(t, changing(t, m, document(101, large(2))), bob), ErrFull)
+	mustApply(t, m, approvedBy(t, changeStatement(t, m, policyDocument(100, large(1))), alice))
+	expectRejected(t, "a policy that grows and grows", m, approvedBy(t, changeStatement(t, m, policyDocument(101, large(2))), bob), ErrFull)
 
 	id, _ := m.PolicyNamed("acme/large")
 	l, _ := m.Policy(id)
-	shut := text(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: clusterID(t), Epoch: 1, Policy: id, After: l.Last, Expires: "2027-01-20",
-		Document: document(3, large(25), func(d *govern.Document) { d.Policy = "acme/large" })})
-	accept(t, m, by(t, shut, alice, bob))
+	shut := marshalStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: clusterID(t), Epoch: 1, Policy: id, After: l.Last, Expires: "2027-01-20",
+		Document: policyDocument(3, large(25), func(d *govern.Document) { d.Policy = "acme/large" })})
+	mustApply(t, m, approvedBy(t, shut, alice, bob))
 }
 
 // No binding can use all rollback registers. Constraints, which anybody can invent, leave half of the capacity to policies.
@@ -86,7 +86,7 @@ func TestRoomForRegisters(t *testing.T) {
 	t.Parallel()
 	var s registers
 	swaps := func(binding uint16, name int, governed bool) error {
-		e := step(StepSwap, [32]byte{1, byte(binding >> 8), byte(binding)}, fmt.Sprint(name), 1, 1)
+		e := newStep(StepSwap, [32]byte{1, byte(binding >> 8), byte(binding)}, fmt.Sprint(name), 1, 1)
 		_, err := s.applyStep(&e, governed, 1)
 		return err
 	}
@@ -139,16 +139,16 @@ func TestRoomForRegisters(t *testing.T) {
 func TestRegistersForNewcomers(t *testing.T) {
 	t.Parallel()
 	for level, want := range map[uint64]int{LevelRegisters: 20, LevelKeptRoom: smallBindingRegisters} {
-		m := governed(t)
+		m := machineWithPolicy(t)
 		m.data.level, m.data.registers.live.count = level, MaxRegisters/8*7
-		ours := basis(m)
-		ours.Policy, ours.Last = theirs(t, m).ID, theirs(t, m).Last
+		ours := currentBasis(m)
+		ours.Policy, ours.Last = ordersPolicy(t, m).ID, ordersPolicy(t, m).Last
 		for policy := range byte(3) {
 			var steps []RegisterStep
 			for i := range 20 {
-				steps = append(steps, step(StepSwap, [32]byte{1, policy}, fmt.Sprint(i), 1, 1))
+				steps = append(steps, newStep(StepSwap, [32]byte{1, policy}, fmt.Sprint(i), 1, 1))
 			}
-			for i, r := range makes(t, m, ours, steps...) {
+			for i, r := range mustApplySteps(t, m, ours, steps...) {
 				if (r.Err == nil) != (i < want) {
 					t.Errorf("level %d: register %d of policy %d: %v, want only the first %d to succeed", level, i+1, policy, r.Err, want)
 				}

@@ -14,32 +14,32 @@ import (
 func TestRootsAreCommittedOnce(t *testing.T) {
 	t.Parallel()
 	m := New()
-	rejected(t, "before there is a cluster", m, commit(1, 1), ErrNoCluster)
-	if got := next(t, m, genesis(t)); got != (Founded{m.View().ClusterID}) {
+	expectRejected(t, "before there is a cluster", m, rootsEntry(1, 1), ErrNoCluster)
+	if got := applyNext(t, m, genesisEntry(t)); got != (Founded{m.View().ClusterID}) {
 		t.Fatalf("apply the genesis: %v, want %+v", got, Founded{m.View().ClusterID})
 	}
-	next(t, m, put(1))
-	rejected(t, "an admission", m, admit(), ErrUncommitted)
-	rejected(t, "a release", m, release(1), ErrUncommitted)
-	rejected(t, "another epoch", m, commit(2, 1), ErrEpoch)
-	rejected(t, "more than there are", m, commit(1, 1, 2), ErrGeneration)
+	applyNext(t, m, collateralEntry(1))
+	expectRejected(t, "an admission", m, admitEntry(), ErrUncommitted)
+	expectRejected(t, "a release", m, releaseEntry(1), ErrUncommitted)
+	expectRejected(t, "another epoch", m, rootsEntry(2, 1), ErrEpoch)
+	expectRejected(t, "more than there are", m, rootsEntry(1, 1, 2), ErrGeneration)
 	for range 2 {
-		if got := next(t, m, commit(1, 1)); got != (Committed{1}) {
+		if got := applyNext(t, m, rootsEntry(1, 1)); got != (Committed{1}) {
 			t.Fatalf("commit the roots: %v, want %+v", got, Committed{1})
 		}
-		if ids := m.View().GenerationIDs; !reflect.DeepEqual(ids, commit(1, 1).IDs) {
+		if ids := m.View().GenerationIDs; !reflect.DeepEqual(ids, rootsEntry(1, 1).IDs) {
 			t.Fatalf("root ids = %x, want the committed id", ids)
 		}
 	}
-	rejected(t, "another root", m, commit(1, 7), ErrRoots)
-	if got, ok := next(t, m, admit()).(Admitted); !ok {
+	expectRejected(t, "another root", m, rootsEntry(1, 7), ErrRoots)
+	if got, ok := applyNext(t, m, admitEntry()).(Admitted); !ok {
 		t.Fatalf("admission after the commitment: %v, want it accepted", got)
 	}
 	many := &CommitRoots{Epoch: 1}
 	for i := range MaxGenerations + 1 {
 		many.IDs = append(many.IDs, [32]byte{1, byte(i), byte(i >> 8)})
 	}
-	for name, e := range map[string]*CommitRoots{"none": commit(1), "no epoch": commit(0, 1), "a zero": {Epoch: 1, IDs: [][32]byte{{}}}, "one twice": commit(1, 2, 2), "too many": many} {
+	for name, e := range map[string]*CommitRoots{"none": rootsEntry(1), "no epoch": rootsEntry(0, 1), "a zero": {Epoch: 1, IDs: [][32]byte{{}}}, "one twice": rootsEntry(1, 2, 2), "too many": many} {
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
 			t.Errorf("%s: %v, want ErrEntry", name, err)
 		}
@@ -49,18 +49,18 @@ func TestRootsAreCommittedOnce(t *testing.T) {
 // Two recoveries from the same state both create generation 2. The root ids tell the two apart.
 func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 	t.Parallel()
-	source := run(t, genesis(t), put(1), admit(), release(1))
+	source := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), releaseEntry(1))
 	var ids [][32]byte
 	for _, epoch := range []uint64{2, 3} {
 		m := New()
-		p := recovery(t, source)
+		p := planRecovery(t, source)
 		p.statement.Epoch, p.statement.Enclave = epoch, [32]byte{0xee, byte(epoch)}
-		if got := p.open(m, MaxPart); got != (Recovered{m.View().ClusterID, epoch, 2}) {
+		if got := p.applyAll(m, MaxPart); got != (Recovered{m.View().ClusterID, epoch, 2}) {
 			t.Fatalf("apply the recovery: %v, want %+v", got, Recovered{m.View().ClusterID, epoch, 2})
 		}
-		rejected(t, "without the old root", m, commit(epoch, 9, byte(epoch)), ErrRoots)
-		rejected(t, "the old root alone", m, commit(epoch, 1), ErrGeneration)
-		if got := next(t, m, commit(epoch, 1, byte(epoch))); got != (Committed{2}) {
+		expectRejected(t, "without the old root", m, rootsEntry(epoch, 9, byte(epoch)), ErrRoots)
+		expectRejected(t, "the old root alone", m, rootsEntry(epoch, 1), ErrGeneration)
+		if got := applyNext(t, m, rootsEntry(epoch, 1, byte(epoch))); got != (Committed{2}) {
 			t.Fatalf("commit the roots: %v, want %+v", got, Committed{2})
 		}
 		v := m.View()
@@ -69,7 +69,7 @@ func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 		}
 		ids = append(ids, v.GenerationIDs[1])
 		again := New()
-		if err := again.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(again.View(), v) {
+		if err := again.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || !reflect.DeepEqual(again.View(), v) {
 			t.Errorf("epoch %d from its snapshot: %v, want no error and the same view", epoch, err)
 		}
 	}
@@ -82,11 +82,11 @@ func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 // its roots before it releases a key. An older build halts at that entry.
 func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = LevelRoots - 1
-	m := run(t, low, put(1), admit(), release(1))
-	rejected(t, "below its level", m, commit(1, 1), ErrLevel)
-	old := snap(t, m)
+	m := machineWith(t, low, collateralEntry(1), admitEntry(), releaseEntry(1))
+	expectRejected(t, "below its level", m, rootsEntry(1, 1), ErrLevel)
+	old := snapshotBytes(t, m)
 	var form snapshot
 	if err := api.UnmarshalCanonical(old, MaxState, &form); err != nil || form.Label != snapshotLabel {
 		t.Fatalf("decode the snapshot: %v, want the older format", err)
@@ -95,24 +95,24 @@ func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 	if err := before.Restore(bytes.NewReader(old)); err != nil {
 		t.Fatal(err)
 	}
-	if err, _ := next(t, before, commit(1, 1)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
+	if err, _ := applyNext(t, before, rootsEntry(1, 1)).(error); !errors.Is(err, ErrHalted) || !errors.Is(err, ErrKind) {
 		t.Errorf("root ids in an older build: %v, want ErrHalted and ErrKind", err)
 	}
-	if got := next(t, m, &RaiseLevel{Epoch: 1, Level: LevelRoots}); got != (Raised{LevelRoots}) {
+	if got := applyNext(t, m, &RaiseLevel{Epoch: 1, Level: LevelRoots}); got != (Raised{LevelRoots}) {
 		t.Fatalf("raise the level: %v, want %+v", got, Raised{LevelRoots})
 	}
-	rejected(t, "a release", m, release(1), ErrUncommitted)
+	expectRejected(t, "a release", m, releaseEntry(1), ErrUncommitted)
 	between := New()
-	if err := between.Restore(bytes.NewReader(snap(t, m))); err != nil || !reflect.DeepEqual(between.View(), m.View()) {
+	if err := between.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || !reflect.DeepEqual(between.View(), m.View()) {
 		t.Errorf("a snapshot between level and roots: %v, want no error and the same view", err)
 	}
-	if got := next(t, m, commit(1, 1)); got != (Committed{1}) {
+	if got := applyNext(t, m, rootsEntry(1, 1)); got != (Committed{1}) {
 		t.Fatalf("commit the roots: %v, want %+v", got, Committed{1})
 	}
-	if got, ok := next(t, m, release(1)).(Released); !ok {
+	if got, ok := applyNext(t, m, releaseEntry(1)).(Released); !ok {
 		t.Errorf("release after the commitment: %v, want it accepted", got)
 	}
-	if err := buildAt(LevelRoots - 1).Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, ErrSnapshot) || !errors.Is(err, ErrKind) {
+	if err := buildAt(LevelRoots - 1).Restore(bytes.NewReader(snapshotBytes(t, m))); !errors.Is(err, ErrSnapshot) || !errors.Is(err, ErrKind) {
 		t.Errorf("restore a state with root ids in an older build: %v, want ErrSnapshot and ErrKind", err)
 	}
 }
@@ -120,12 +120,12 @@ func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 // Older builds do not know the sentence that accepts lost entries, so a recovery at their level must not contain it.
 func TestLostEntriesNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = LevelRoots - 1
 	for _, level := range []uint64{LevelRoots - 1, LevelRoots} {
-		p := recovery(t, run(t, low, put(1), admit()))
+		p := planRecovery(t, machineWith(t, low, collateralEntry(1), admitEntry()))
 		p.level, p.statement.Accept = level, api.AcceptSentence(false, true)
-		if err, bad := p.open(New(), MaxPart).(error); bad != (level < LevelRoots) || (bad && !errors.Is(err, ErrRecovery)) {
+		if err, bad := p.applyAll(New(), MaxPart).(error); bad != (level < LevelRoots) || (bad && !errors.Is(err, ErrRecovery)) {
 			t.Errorf("at level %d: %v, want ErrRecovery below LevelRoots, and no error from there on", level, err)
 		}
 	}

@@ -20,32 +20,32 @@ import (
 // secretEntry is the first version of a secret, signed by the approvers.
 func secretEntry(t testing.TB, m *Machine, name string, size int) *PutSecret {
 	t.Helper()
-	p, ciphertext := theirs(t, m), make([]byte, size+api.SecretOverhead)
+	p, ciphertext := ordersPolicy(t, m), make([]byte, size+api.SecretOverhead)
 	s := govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: m.View().ClusterID, Epoch: m.View().Epoch, Policy: p.ID, PolicyName: p.Name, Secret: name, Version: 1,
-		Expires: time.Unix(by(t, nil).Time, 0).UTC().Format(time.DateOnly), Format: api.SecretBytes, Salt: api.ID{1}, Ciphertext: sha256.Sum256(ciphertext)}
+		Expires: time.Unix(approvedBy(t, nil).Time, 0).UTC().Format(time.DateOnly), Format: api.SecretBytes, Salt: api.ID{1}, Ciphertext: sha256.Sum256(ciphertext)}
 	text, err := s.Marshal()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &PutSecret{Signed: *by(t, text, governtest.New(1), governtest.New(2)), Ciphertext: ciphertext}
+	return &PutSecret{Signed: *approvedBy(t, text, governtest.New(1), governtest.New(2)), Ciphertext: ciphertext}
 }
 
 func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	id := theirs(t, m).ID
-	accept(t, m, secretEntry(t, m, string(bytes.Repeat([]byte("n"), api.MaxSecretName)), api.MaxSecret))
-	want := accept(t, m, secretEntry(t, m, "db", 8)).(StoredSecret).Secret
-	accept(t, m, &TellClock{Slot: "a", Time: 1e9, Asks: true})
-	operate(t, m, &api.TeamRights{Name: "acme", SecretQuota: 5, Domains: []string{"acme.example"}})
-	operate(t, m, &api.ClockLead{Hours: 100})
-	again := restored(t, m)
+	m := machineWithPolicy(t)
+	id := ordersPolicy(t, m).ID
+	mustApply(t, m, secretEntry(t, m, string(bytes.Repeat([]byte("n"), api.MaxSecretName)), api.MaxSecret))
+	want := mustApply(t, m, secretEntry(t, m, "db", 8)).(StoredSecret).Secret
+	mustApply(t, m, &TellClock{Slot: "a", Time: 1e9, Asks: true})
+	mustOperate(t, m, &api.TeamRights{Name: "acme", SecretQuota: 5, Domains: []string{"acme.example"}})
+	mustOperate(t, m, &api.ClockLead{Hours: 100})
+	again := restoreCopy(t, m)
 	use, _ := again.TeamUse("acme")
-	if !bytes.Equal(snap(t, again), snap(t, m)) || use.Used != m.data.secrets.usedBytes || use.Rights.SecretQuota != 5 || again.Authority("a") != m.Authority("a") {
+	if !bytes.Equal(snapshotBytes(t, again), snapshotBytes(t, m)) || use.Used != m.data.secrets.usedBytes || use.Rights.SecretQuota != 5 || again.Authority("a") != m.Authority("a") {
 		t.Errorf("the restored state differs from the original; its team usage is %+v", use)
 	}
 	for accepted, confirmed := range map[string]bool{"": true, api.AcceptSentence(false, true): false} {
-		next := restored(t, after(t, again, accepted))
+		next := restoreCopy(t, recoverMachine(t, again, accepted))
 		got, ok := next.Secret(id, "db")
 		a := next.Authority("a")
 		if ok != confirmed {
@@ -78,7 +78,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 		spoilt, s := &Machine{knownLevel: m.knownLevel, data: m.data}, *want
 		spoil(&spoilt.data, &s)
 		spoilt.data.secrets.rows.put(&s)
-		if err := New().Restore(bytes.NewReader(snap(t, spoilt))); !errors.Is(err, ErrSnapshot) {
+		if err := New().Restore(bytes.NewReader(snapshotBytes(t, spoilt))); !errors.Is(err, ErrSnapshot) {
 			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
 	}
@@ -86,77 +86,77 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 
 func TestAllTeamsShareTheRoomForSecrets(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := machineWithPolicy(t)
 	m.data.secrets.usedBytes = secretsCapacity - 100
-	rejected(t, "a secret in a full cluster", m, secretEntry(t, m, "db", 8), ErrSecretQuota)
+	expectRejected(t, "a secret in a full cluster", m, secretEntry(t, m, "db", 8), ErrSecretQuota)
 }
 
 // A build of level 13 must halt at each of these, and a cluster of that level must not accept them.
 func TestEntriesOfSecretsNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	noKey := releaseOf(theirs(t, m), 1, 1)
+	m := machineWithPolicy(t)
+	noKey := releaseOf(ordersPolicy(t, m), 1, 1)
 	noKey.Use.Counter = 0
 	joined, err := Join(noKey)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range []Entry{secretEntry(t, m, "db", 1), &TellClock{Slot: "a", Time: 1}, debugHold(m, 1, "db"), noKey, Together([]Joining{joined})} {
-		if _, err := decodeAtLevel(encode(t, e), LevelSecrets-1); !errors.Is(err, ErrKind) {
+		if _, err := decodeAtLevel(mustEncode(t, e), LevelSecrets-1); !errors.Is(err, ErrKind) {
 			t.Errorf("%T: %v, want ErrKind", e, err)
 		}
 	}
 	m.data.level = LevelSecrets - 1
 	for _, body := range []api.AdminBody{&api.TeamRights{Name: "acme"}, &api.ClockLead{Hours: 40}, &api.BindingsDrop{IDs: []api.ID{{1}}}} {
-		rejected(t, body.AdminKind(), m, signed(statement(t, m, body)), ErrStatement)
+		expectRejected(t, body.AdminKind(), m, operatorSigned(adminStatement(t, m, body)), ErrStatement)
 	}
 }
 
 func TestAgreedTimeIsThatOfAMajority(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit(), joining("b", 2, 2), joining("c", 3, 3), joining("d", 4, 4))
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), joinEntry("b", 2, 2), joinEntry("c", 3, 3), joinEntry("d", 4, 4))
 	for _, step := range []struct {
 		slot       string
 		time, want int64
 	}{{"a", 900, 0}, {"b", 800, 0}, {"c", 100, 100}, {"d", 700, 700}, {"d", 50, 100}} {
-		accept(t, m, &TellClock{Slot: step.slot, Time: step.time})
+		mustApply(t, m, &TellClock{Slot: step.slot, Time: step.time})
 		if m.data.agreedTime() != step.want {
 			t.Errorf("after %+v: %d, want %v", step, m.data.agreedTime(), step.want)
 		}
 	}
-	operate(t, m, &api.RemoveSlot{Slot: "d"})
-	if got := restored(t, m).data.agreedTime(); got != 800 {
+	mustOperate(t, m, &api.RemoveSlot{Slot: "d"})
+	if got := restoreCopy(t, m).data.agreedTime(); got != 800 {
 		t.Errorf("without a member: %d, want 800", got)
 	}
-	rejected(t, "the clock of a removed node", m, &TellClock{Slot: "d", Time: 1}, ErrSlot)
+	expectRejected(t, "the clock of a removed node", m, &TellClock{Slot: "d", Time: 1}, ErrSlot)
 }
 
 func debugHold(m *Machine, binding int, name string) *PutDebugHold {
-	return &PutDebugHold{PutHold: PutHold{Basis: basis(m), Binding: sha256.Sum256(fmt.Append(nil, binding)), Kind: api.HolderProgram, Name: name,
+	return &PutDebugHold{PutHold: PutHold{Basis: currentBasis(m), Binding: sha256.Sum256(fmt.Append(nil, binding)), Kind: api.HolderProgram, Name: name,
 		Set: &Hold{Generation: 1, Counter: 1, Wrapped: make([]byte, api.MaxWrapped)}, TEE: "sgx", Measurement: make([]byte, 32)}}
 }
 
 // Debug enclaves that invent constraints fill only their own capacity for holds. Production enclaves still get holds.
 func TestDebugEnclavesLeaveRoomForHolds(t *testing.T) {
 	t.Parallel()
-	m, binding := governed(t), 0
-	for accept(t, m, debugHold(m, binding, "db")).(Holding).Err == nil {
+	m, binding := machineWithPolicy(t), 0
+	for mustApply(t, m, debugHold(m, binding, "db")).(Holding).Err == nil {
 		binding++
 	}
-	m = restored(t, m)
-	if got := accept(t, m, debugHold(m, binding, "db")).(Holding); binding == 0 || !errors.Is(got.Err, ErrHoldRoom) || m.data.holds.constraintBytes > debugHoldsCapacity {
+	m = restoreCopy(t, m)
+	if got := mustApply(t, m, debugHold(m, binding, "db")).(Holding); binding == 0 || !errors.Is(got.Err, ErrHoldRoom) || m.data.holds.constraintBytes > debugHoldsCapacity {
 		t.Errorf("%d debug bindings take %d bytes, then %v, want ErrHoldRoom within the debug capacity", binding, m.data.holds.constraintBytes, got.Err)
 	}
-	if got := accept(t, m, &debugHold(m, binding, "db").PutHold).(Holding); got.Err != nil {
+	if got := mustApply(t, m, &debugHold(m, binding, "db").PutHold).(Holding); got.Err != nil {
 		t.Errorf("a production enclave: %v, want no error", got.Err)
 	}
 }
 
 func TestOperatorsDropBindingsByTheirIDs(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	for i := range api.MaxBindings + 2 {
-		makes(t, m, basis(m), step(StepSwap, sha256.Sum256(fmt.Append(nil, i)), "db", 1, 1))
+		mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, sha256.Sum256(fmt.Append(nil, i)), "db", 1, 1))
 	}
 	page := m.Bindings(api.ID{})
 	rest := m.Bindings(page.Next)
@@ -168,9 +168,9 @@ func TestOperatorsDropBindingsByTheirIDs(t *testing.T) {
 		drop.IDs = append(drop.IDs, b.ID)
 	}
 	unknown := &api.BindingsDrop{IDs: []api.ID{drop.IDs[0], api.ID(bytes.Repeat([]byte{0xff}, 32))}}
-	rejected(t, "a list with an unknown id", m, signed(statement(t, m, unknown)), ErrStatement)
-	operate(t, m, &drop)
-	m = restored(t, m)
+	expectRejected(t, "a list with an unknown id", m, operatorSigned(adminStatement(t, m, unknown)), ErrStatement)
+	mustOperate(t, m, &drop)
+	m = restoreCopy(t, m)
 	if used, _ := m.RegisterUse(); used.Registers != 2 || len(m.Bindings(api.ID{}).Bindings) != 0 || !m.Register(drop.IDs[7], api.RegisterName("db"), false).Dropped {
 		t.Errorf("%d registers stay, want 2, and the listed bindings dropped", used.Registers)
 	}

@@ -12,13 +12,13 @@ import (
 // The state keeps the operators' signatures of its node policy. Restore rejects a policy that does not match them.
 func TestNodePolicyKeepsItsProof(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	if v := m.View(); len(v.NodePolicySigned) != 0 || v.LastStatement != [32]byte{} {
 		t.Fatalf("before any statement: %x, %x, want no signed policy and no statement hash", v.NodePolicySigned, v.LastStatement)
 	}
 	change := &api.NodePolicyChange{Parent: 1, Constraints: []string{"C:aa", "C:bb"}}
-	raw := statement(t, m, change)
-	operate(t, m, change)
+	raw := adminStatement(t, m, change)
+	mustOperate(t, m, change)
 	v := m.View()
 	if v.LastStatement != sha256.Sum256(raw) {
 		t.Error("LastStatement is not the hash of the applied statement")
@@ -31,7 +31,7 @@ func TestNodePolicyKeepsItsProof(t *testing.T) {
 	if err != nil || p.Version != 2 || p.Epoch != v.Epoch || len(p.Constraints) != 2 {
 		t.Fatalf("the proof says %+v, %v, want version 2 of this epoch, with 2 constraints", p, err)
 	}
-	good := snap(t, m)
+	good := snapshotBytes(t, m)
 	restored := New()
 	if err := restored.Restore(bytes.NewReader(good)); err != nil {
 		t.Fatal(err)
@@ -64,8 +64,8 @@ func TestNodePolicyKeepsItsProof(t *testing.T) {
 // Entitled predicts whether Apply accepts an admission, with the same errors.
 func TestEntitledIsWhatApplySays(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	first := admit()
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	first := admitEntry()
 	other := [32]byte{77}
 	for name, c := range map[string]struct {
 		slot             string
@@ -80,18 +80,18 @@ func TestEntitledIsWhatApplySays(t *testing.T) {
 		if err := m.Entitled(c.slot, c.server, c.platform); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
-		e := admit()
+		e := admitEntry()
 		e.Slot, e.ServerID, e.PlatformID, e.Incarnation = c.slot, c.server, c.platform, 1
 		if c.slot == first.Slot {
 			e.Incarnation = 2
 		}
 		copied := &Machine{knownLevel: m.knownLevel, data: m.data}
-		err, _ := copied.Apply(copied.data.applied+1, encode(t, e)).(error)
+		err, _ := copied.Apply(copied.data.applied+1, mustEncode(t, e)).(error)
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s: Apply says %v, want %v", name, err, c.want)
 		}
 	}
-	operate(t, m, &api.Ticket{Slot: first.Slot, ServerID: api.ID{50}, PlatformID: api.ID(other)})
+	mustOperate(t, m, &api.Ticket{Slot: first.Slot, ServerID: api.ID{50}, PlatformID: api.ID(other)})
 	if err := m.Entitled(first.Slot, [32]byte{50}, other); err != nil {
 		t.Errorf("with a ticket: %v, want no error", err)
 	}

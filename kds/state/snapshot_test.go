@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func snap(t testing.TB, m *Machine) []byte {
+func snapshotBytes(t testing.TB, m *Machine) []byte {
 	t.Helper()
 	w, err := m.Snapshot()
 	if err != nil {
@@ -23,8 +23,8 @@ func snap(t testing.TB, m *Machine) []byte {
 	return b.Bytes()
 }
 
-// distinct returns n different ids that no member uses.
-func distinct(n int) (ids [][32]byte) {
+// distinctIDs returns n different ids that no member uses.
+func distinctIDs(n int) (ids [][32]byte) {
 	for i := range n {
 		ids = append(ids, [32]byte{0xdd, byte(i), byte(i >> 8)})
 	}
@@ -35,13 +35,13 @@ func distinct(n int) (ids [][32]byte) {
 // checked is refused and changes nothing.
 func TestRestoreRefusals(t *testing.T) {
 	t.Parallel()
-	other := put(1)
+	other := collateralEntry(1)
 	other.Key.TEE = "tdx"
-	b := admit()
+	b := admitEntry()
 	b.Slot, b.ServerID, b.PlatformID = "b", [32]byte{2}, [32]byte{8}
-	newer := admit()
+	newer := admitEntry()
 	newer.Incarnation, newer.ServerID = 2, [32]byte{3}
-	good := snap(t, run(t, genesis(t), put(1), admit(), b, newer, other, release(1)))
+	good := snapshotBytes(t, machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry(), b, newer, other, releaseEntry(1)))
 	wait := api.Ticket{Slot: "c", ServerID: [32]byte{7}, PlatformID: [32]byte{7}}
 	whole := func(f func(*governedSnapshot) any) []byte {
 		var s registersSnapshot
@@ -126,13 +126,13 @@ func TestRestoreRefusals(t *testing.T) {
 			s.Tickets, s.Sequence = []api.Ticket{{Slot: "b", ServerID: s.Members[0].ServerID, PlatformID: [32]byte{9}}}, 9
 		}),
 		"tickets, too many": change(func(s *snapshot) {
-			for _, id := range distinct(MaxTickets + 1) {
+			for _, id := range distinctIDs(MaxTickets + 1) {
 				s.Tickets = append(s.Tickets, api.Ticket{Slot: "x", ServerID: id, PlatformID: id})
 			}
 			s.Sequence = 99
 		}),
-		"removed, too many":  change(func(s *snapshot) { s.Removed, s.Sequence = distinct(MaxRemoved+1), 9999 }),
-		"expelled, too many": change(func(s *snapshot) { s.Expelled, s.Sequence = distinct(MaxRemoved+1), 9999 }),
+		"removed, too many":  change(func(s *snapshot) { s.Removed, s.Sequence = distinctIDs(MaxRemoved+1), 9999 }),
+		"expelled, too many": change(func(s *snapshot) { s.Expelled, s.Sequence = distinctIDs(MaxRemoved+1), 9999 }),
 		"a removed member":   change(func(s *snapshot) { s.Removed, s.Sequence = [][32]byte{s.Members[0].ServerID}, 9 }),
 		"removed twice":      change(func(s *snapshot) { s.Removed, s.Sequence = [][32]byte{{5}, {5}}, 9 }),
 		"expelled member":    change(func(s *snapshot) { s.Expelled, s.Sequence = [][32]byte{s.Members[0].PlatformID}, 9 }),
@@ -146,17 +146,17 @@ func TestRestoreRefusals(t *testing.T) {
 		"empty bundle":       change(func(s *snapshot) { s.Collateral[0].Bundle = nil }),
 	}
 	for name, raw := range cases {
-		m := run(t, genesis(t))
-		before := snap(t, m)
+		m := machineWith(t, genesisEntry(t))
+		before := snapshotBytes(t, m)
 		if err := m.Restore(bytes.NewReader(raw)); !errors.Is(err, ErrSnapshot) {
 			t.Errorf("%s: %v, want ErrSnapshot", name, err)
 		}
-		if !bytes.Equal(before, snap(t, m)) {
+		if !bytes.Equal(before, snapshotBytes(t, m)) {
 			t.Errorf("%s: state changed", name)
 		}
 	}
 	m := New()
-	if err := m.Restore(bytes.NewReader(good)); err != nil || !bytes.Equal(good, snap(t, m)) {
+	if err := m.Restore(bytes.NewReader(good)); err != nil || !bytes.Equal(good, snapshotBytes(t, m)) {
 		t.Errorf("the good snapshot: %v, want it restored exactly", err)
 	}
 }
@@ -164,17 +164,17 @@ func TestRestoreRefusals(t *testing.T) {
 // A snapshot taken before further entries does not see them.
 func TestSnapshotIsFrozen(t *testing.T) {
 	t.Parallel()
-	m := run(t, genesis(t), put(1), admit())
-	want := snap(t, m)
+	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
+	want := snapshotBytes(t, m)
 	w, err := m.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := admit()
+	e := admitEntry()
 	e.Incarnation, e.ServerID = 2, [32]byte{2}
-	next(t, m, e)
-	next(t, m, put(2))
-	next(t, m, release(2))
+	applyNext(t, m, e)
+	applyNext(t, m, collateralEntry(2))
+	applyNext(t, m, releaseEntry(2))
 	var got bytes.Buffer
 	if _, err := w.WriteTo(&got); err != nil || !bytes.Equal(got.Bytes(), want) {
 		t.Fatalf("later entries changed the snapshot (write error: %v)", err)
@@ -184,12 +184,12 @@ func TestSnapshotIsFrozen(t *testing.T) {
 // BenchmarkSnapshot measures freezing the state, which blocks replication, and writing it, which does not.
 func BenchmarkSnapshot(b *testing.B) {
 	for _, sets := range []int{1, MaxCollateralSets} {
-		m := run(b, genesis(b))
+		m := machineWith(b, genesisEntry(b))
 		for i := range sets {
-			e := put(1)
+			e := collateralEntry(1)
 			e.Key.FMSPC[4], e.Key.FMSPC[5] = byte(i>>8), byte(i)
 			e.Bundle = make([]byte, 16<<10)
-			m.Apply(m.View().Applied+1, encode(b, e))
+			m.Apply(m.View().Applied+1, mustEncode(b, e))
 		}
 		b.Run(fmt.Sprintf("freeze/sets=%d", sets), func(b *testing.B) {
 			b.ReportAllocs()

@@ -76,16 +76,16 @@ func FuzzShortRecords(f *testing.F) {
 
 func TestReleaseWithAMalformedShortRecordIsRejected(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := machineWithPolicy(t)
 	for name, short := range map[string]string{
 		"a missing length":        "\x00\x00\x00\x00\x00",
 		"a length beyond the end": "\x00\x00\x00\x00\x00\x02a",
 		"an empty record":         "\xff\xff\xff\xff\xff\xff",
 		"a long record":           strings.Repeat("\x00", maxTrailRecord),
 	} {
-		e := audited(t, releaseOf(theirs(t, m), 1, 0))
+		e := auditedBatch(t, releaseOf(ordersPolicy(t, m), 1, 0))
 		e.Records[0] = []byte(short)
-		if out := accept(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
+		if out := mustApply(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
 			t.Errorf("%s: %+v, want errNoRecord", name, out.Results)
 		}
 	}

@@ -16,10 +16,10 @@ import (
 // emptyTrailsSize is the size in bytes of the last section of a snapshot without trails and recoveries.
 const emptyTrailsSize = 3
 
-// audited joins releases to one entry, with a record for each release under a policy.
-func audited(t testing.TB, list ...Entry) *AuditedReleases {
+// auditedBatch joins releases to one entry, with a record for each release under a policy.
+func auditedBatch(t testing.TB, list ...Entry) *AuditedReleases {
 	t.Helper()
-	e := &AuditedReleases{Releases: *together(t, list...), Records: make([][]byte, len(list))}
+	e := &AuditedReleases{Releases: *batchReleases(t, list...), Records: make([][]byte, len(list))}
 	for i := range list {
 		if e.Releases.decisionOf(i).hasPolicy() {
 			e.Records[i] = exampleValues.shorten([]byte("record"))
@@ -34,11 +34,11 @@ func addLines(t *testing.T, m *Machine, p *Policy, records ...string) {
 	r := releaseOf(p, 1, 0)
 	r.Release.Epoch = m.View().Epoch
 	for batch := range slices.Chunk(records, 80) {
-		e := audited(t, slices.Repeat([]Entry{r}, len(batch))...)
+		e := auditedBatch(t, slices.Repeat([]Entry{r}, len(batch))...)
 		for i, record := range batch {
 			e.Records[i] = exampleValues.shorten([]byte(record))
 		}
-		if n := counted(t, m, e); n != len(batch) {
+		if n := countAccepted(t, m, e); n != len(batch) {
 			t.Fatalf("%d of %d releases were accepted", n, len(batch))
 		}
 	}
@@ -49,7 +49,7 @@ func expectTrail(t *testing.T, m *Machine, cursor api.AuditCursor, want string) 
 	t.Helper()
 	var got []string
 	for more := true; more; {
-		page, err := m.TrailPage(theirs(t, m), cursor)
+		page, err := m.TrailPage(ordersPolicy(t, m), cursor)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -87,17 +87,17 @@ var fromStart api.AuditCursor
 
 func TestTrailHasOnlyAcceptedReleases(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	outdated := releaseOf(theirs(t, m), 1, 0)
-	accept(t, m, by(t, changing(t, m, document(4)), alice, bob))
-	out := accept(t, m, audited(t, release(1), outdated, releaseOf(theirs(t, m), 1, 0))).(ReleasedTogether)
-	page, err := m.TrailPage(theirs(t, m), fromStart)
+	m := machineWithPolicy(t)
+	outdated := releaseOf(ordersPolicy(t, m), 1, 0)
+	mustApply(t, m, approvedBy(t, changeStatement(t, m, policyDocument(4)), alice, bob))
+	out := mustApply(t, m, auditedBatch(t, releaseEntry(1), outdated, releaseOf(ordersPolicy(t, m), 1, 0))).(ReleasedTogether)
+	page, err := m.TrailPage(ordersPolicy(t, m), fromStart)
 	if err != nil || len(page.Lines) != 1 || page.Lines[0].Index != out.Results[2].Index {
 		t.Fatalf("trail page = %+v, %v, want only the line of the accepted policy release", page, err)
 	}
 	expectTrail(t, m, page.Next, "")
 	for _, cursor := range []api.AuditCursor{{Number: 2}, {Number: 1<<64 - 1}, {Epoch: 2}} {
-		if _, err := m.TrailPage(theirs(t, m), cursor); !errors.Is(err, errCursorBeyondEnd) {
+		if _, err := m.TrailPage(ordersPolicy(t, m), cursor); !errors.Is(err, errCursorBeyondEnd) {
 			t.Errorf("%+v: %v, want errCursorBeyondEnd", cursor, err)
 		}
 	}
@@ -106,32 +106,32 @@ func TestTrailHasOnlyAcceptedReleases(t *testing.T) {
 // A host could delay a decision from before the level rose, in order to obtain a key without a line.
 func TestNoReleaseWithoutALineFromTheLevelOn(t *testing.T) {
 	t.Parallel()
-	m := governedAt(t, LevelAudit-1)
-	r := releaseOf(theirs(t, m), 1, 0)
-	accept(t, m, r)
-	rejected(t, "a record below the level", m, audited(t, r), ErrLevel)
-	if err := buildAt(LevelAudit - 1).Restore(bytes.NewReader(snap(t, m))); err != nil {
+	m := machineWithPolicyAt(t, LevelAudit-1)
+	r := releaseOf(ordersPolicy(t, m), 1, 0)
+	mustApply(t, m, r)
+	expectRejected(t, "a record below the level", m, auditedBatch(t, r), ErrLevel)
+	if err := buildAt(LevelAudit - 1).Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil {
 		t.Fatal(err)
 	}
 
-	accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelAudit})
-	rejected(t, "a single release", m, r, errNoRecord)
-	withoutRecord := audited(t, r)
+	mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelAudit})
+	expectRejected(t, "a single release", m, r, errNoRecord)
+	withoutRecord := auditedBatch(t, r)
 	withoutRecord.Records[0] = nil
-	for _, e := range []Entry{together(t, r), &Rationed{Slot: "a", Time: 1, Releases: *together(t, r)}, withoutRecord} {
-		if out := accept(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
+	for _, e := range []Entry{batchReleases(t, r), &Rationed{Slot: "a", Time: 1, Releases: *batchReleases(t, r)}, withoutRecord} {
+		if out := mustApply(t, m, e).(ReleasedTogether); !errors.Is(out.Results[0].Err, errNoRecord) {
 			t.Errorf("%T: %+v, want errNoRecord", e, out.Results)
 		}
 	}
 	cursor := expectTrail(t, m, fromStart, "before_trail")
-	addLines(t, m, theirs(t, m), "a")
+	addLines(t, m, ordersPolicy(t, m), "a")
 	expectTrail(t, m, cursor, "1a")
-	expectTrail(t, restored(t, m), fromStart, "before_trail 1a")
+	expectTrail(t, restoreCopy(t, m), fromStart, "before_trail 1a")
 }
 
 func TestMalformedAuditedReleases(t *testing.T) {
 	t.Parallel()
-	r := releaseOf(theirs(t, governed(t)), 1, 0)
+	r := releaseOf(ordersPolicy(t, machineWithPolicy(t)), 1, 0)
 	for name, spoil := range map[string]func(*AuditedReleases){
 		"too few records":        func(e *AuditedReleases) { e.Records = e.Records[:1] },
 		"a long record":          func(e *AuditedReleases) { e.Records[0] = make([]byte, maxShortRecord+1) },
@@ -139,7 +139,7 @@ func TestMalformedAuditedReleases(t *testing.T) {
 		"a time without a slot":  func(e *AuditedReleases) { e.Time = 1 },
 		"a decision that is not": func(e *AuditedReleases) { e.Releases.Leaves[0].Decision = 9 },
 	} {
-		e := audited(t, r, release(1))
+		e := auditedBatch(t, r, releaseEntry(1))
 		spoil(e)
 		if _, err := Encode(e); !errors.Is(err, ErrEntry) {
 			t.Errorf("%s: %v, want ErrEntry", name, err)
@@ -150,23 +150,23 @@ func TestMalformedAuditedReleases(t *testing.T) {
 // A recovery with loss uses the numbers 3 and 4 again. A reader who has seen the lost lines must still get the new ones.
 func TestCursorLosesNoLineInARecovery(t *testing.T) {
 	t.Parallel()
-	old := governed(t)
-	p := theirs(t, old)
+	old := machineWithPolicy(t)
+	p := ordersPolicy(t, old)
 	addLines(t, old, p, "a")
 	behind := expectTrail(t, old, fromStart, "1a")
 	addLines(t, old, p, "b")
-	m := after(t, old, api.AcceptEntriesSentence)
+	m := recoverMachine(t, old, api.AcceptEntriesSentence)
 	addLines(t, old, p, "c", "d")
 	ahead := expectTrail(t, old, behind, "2b 3c 4d")
 
 	expectTrail(t, m, ahead, "loss:2")
 	addLines(t, m, p, "x", "y", "z")
-	m = restored(t, m)
+	m = restoreCopy(t, m)
 	expectTrail(t, m, behind, "2b loss:2 3x 4y 5z")
 	current := expectTrail(t, m, ahead, "loss:2 3x 4y 5z")
 	expectTrail(t, m, current, "")
-	expectTrail(t, after(t, m, ""), current, "recovery:3")
-	expectTrail(t, after(t, m, ""), fromStart, "1a 2b loss:2 3x 4y 5z recovery:3")
+	expectTrail(t, recoverMachine(t, m, ""), current, "recovery:3")
+	expectTrail(t, recoverMachine(t, m, ""), fromStart, "1a 2b loss:2 3x 4y 5z recovery:3")
 
 	ofOtherRestore := current
 	ofOtherRestore.Root[0]++
@@ -180,43 +180,43 @@ func TestCursorLosesNoLineInARecovery(t *testing.T) {
 	keepLines(m, 1)
 	expectTrail(t, m, ahead, "loss:2 evicted:0-4 5z")
 	keepLines(m, 0)
-	expectTrail(t, restored(t, m), fromStart, "loss:2 evicted:1-5")
+	expectTrail(t, restoreCopy(t, m), fromStart, "loss:2 evicted:1-5")
 	expectTrail(t, m, current, "")
 }
 
 func TestRestoreOfAStateFromBeforeTheTrail(t *testing.T) {
 	t.Parallel()
-	old := governedAt(t, LevelAudit-1)
-	m := after(t, old, api.AcceptEntriesSentence)
-	accept(t, old, &RaiseLevel{Epoch: 1, Level: LevelAudit})
-	addLines(t, old, theirs(t, old), "a")
+	old := machineWithPolicyAt(t, LevelAudit-1)
+	m := recoverMachine(t, old, api.AcceptEntriesSentence)
+	mustApply(t, old, &RaiseLevel{Epoch: 1, Level: LevelAudit})
+	addLines(t, old, ordersPolicy(t, old), "a")
 	cursor := expectTrail(t, old, fromStart, "before_trail 1a")
 
-	addLines(t, m, theirs(t, m), "x", "y")
+	addLines(t, m, ordersPolicy(t, m), "x", "y")
 	expectTrail(t, m, cursor, "loss:2 1x 2y")
-	expectTrail(t, restored(t, m), fromStart, "before_trail loss:2 1x 2y")
+	expectTrail(t, restoreCopy(t, m), fromStart, "before_trail loss:2 1x 2y")
 }
 
 func TestBusyPolicyEvictsItsOwnLines(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := governed(t)
-	addLines(t, m, theirs(t, m), "a", "b")
-	text := creation(t, document(3, func(d *govern.Document) { d.Policy = "acme/busy" }))
-	accept(t, m, by(t, text, alice))
+	m := machineWithPolicy(t)
+	addLines(t, m, ordersPolicy(t, m), "a", "b")
+	text := createStatement(t, policyDocument(3, func(d *govern.Document) { d.Policy = "acme/busy" }))
+	mustApply(t, m, approvedBy(t, text, alice))
 	busy, _ := m.Policy(govern.Hash(text))
 	records := slices.Repeat([]string{strings.Repeat("x", maxTrailRecord)}, trailsCapacity/maxTrailRecord)
 	addLines(t, m, busy, records...)
 
 	frozen := &Machine{data: m.data}
-	before := snap(t, frozen)
-	other := restored(t, m)
+	before := snapshotBytes(t, frozen)
+	other := restoreCopy(t, m)
 	addLines(t, m, busy, records[:3000]...)
 	addLines(t, other, busy, records[:3000]...)
-	if !bytes.Equal(snap(t, m), snap(t, other)) {
+	if !bytes.Equal(snapshotBytes(t, m), snapshotBytes(t, other)) {
 		t.Error("a node that began with a snapshot has evicted other lines")
 	}
-	if !bytes.Equal(before, snap(t, frozen)) {
+	if !bytes.Equal(before, snapshotBytes(t, frozen)) {
 		t.Error("later entries have changed a frozen state")
 	}
 
@@ -261,8 +261,8 @@ func TestTeamGainsNoTrailSpaceFromMorePolicies(t *testing.T) {
 
 func TestRestoreRefusesTrails(t *testing.T) {
 	t.Parallel()
-	good := after(t, governed(t), "")
-	addLines(t, good, theirs(t, good), "a", "b")
+	good := recoverMachine(t, machineWithPolicy(t), "")
+	addLines(t, good, ordersPolicy(t, good), "a", "b")
 	for name, spoil := range map[string]func(*trail, *trailRecovery){
 		"an unknown policy":        func(tr *trail, _ *trailRecovery) { tr.policy[0]++ },
 		"lines out of order":       func(tr *trail, _ *trailRecovery) { slices.Reverse(tr.lines.newest) },
@@ -273,11 +273,11 @@ func TestRestoreRefusesTrails(t *testing.T) {
 		"a future recovery":        func(_ *trail, r *trailRecovery) { r.Epoch++ },
 		"a recovery without root":  func(_ *trail, r *trailRecovery) { r.Generation = 0 },
 	} {
-		m := restored(t, good)
-		spoiled := m.data.trails.copyOfTrail(theirs(t, m))
+		m := restoreCopy(t, good)
+		spoiled := m.data.trails.copyOfTrail(ordersPolicy(t, m))
 		spoil(spoiled, &m.data.trails.recoveries[0])
 		m.data.trails.storeTrail(spoiled)
-		if err := New().Restore(bytes.NewReader(snap(t, m))); !errors.Is(err, errTrailRows) {
+		if err := New().Restore(bytes.NewReader(snapshotBytes(t, m))); !errors.Is(err, errTrailRows) {
 			t.Errorf("%s: %v, want errTrailRows", name, err)
 		}
 	}

@@ -11,16 +11,16 @@ import (
 // some of them.
 func TestOtherMakersNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	low := genesis(t)
+	low := genesisEntry(t)
 	low.Level = LevelMakers - 1
-	first := admit()
+	first := admitEntry()
 	first.Level = LevelMakers
-	m := run(t, low, put(1), first)
+	m := machineWith(t, low, collateralEntry(1), first)
 
 	amd := CollateralKey{TEE: "snp", CA: "Genoa"}
-	set, key := put(1), release(1)
+	set, key := collateralEntry(1), releaseEntry(1)
 	set.Key, key.CollateralKey = amd, amd
-	guest := admit()
+	guest := admitEntry()
 	guest.Slot, guest.ServerID, guest.PlatformID, guest.Level = "b", [32]byte{9}, [32]byte{9}, LevelMakers
 	guest.TEE, guest.CollateralKey, guest.Measurement = "snp", amd, make([]byte, lenSNP)
 	// All builds know TDX collateral, but older ones do not know Azure's TDX measurements.
@@ -29,7 +29,7 @@ func TestOtherMakersNeedTheirLevel(t *testing.T) {
 	used := releaseOf(&Policy{ID: [32]byte{1}, Last: [32]byte{1}}, 1, 1)
 	used.Use.TEE, used.Use.Measurement = "azure-tdx", make([]byte, lenAzure)
 	for name, e := range map[string]Entry{"collateral": set, "a release": key, "a guest": guest, "a VM on Azure": &vm, "a use by a VM on Azure": used} {
-		rejected(t, name, m, e, ErrLevel)
+		expectRejected(t, name, m, e, ErrLevel)
 	}
 }
 
@@ -37,16 +37,16 @@ func TestOtherMakersNeedTheirLevel(t *testing.T) {
 func TestMitigationsNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	for _, least := range []string{"genoa-snp27-mit1", "genoa-aliascheck"} {
-		low, first := genesis(t), admit()
+		low, first := genesisEntry(t), admitEntry()
 		low.Level, first.Level = LevelMitigations-1, LevelMitigations
-		m := run(t, low, put(1), first)
-		accept(t, m, signed(statement(t, m, team(alice))))
-		create := by(t, creation(t, document(1, func(d *govern.Document) {
+		m := machineWith(t, low, collateralEntry(1), first)
+		mustApply(t, m, operatorSigned(adminStatement(t, m, acmeTeam(alice))))
+		create := approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) {
 			d.Allow = []govern.Alternative{{SNP: &govern.SNP{Measurement: strings.Repeat("a1", 48), KernelHashes: true, MinTCB: []string{least}}}}
 		})), alice)
-		rejected(t, least, m, create, ErrLevel)
-		accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelMitigations})
-		accept(t, m, create)
+		expectRejected(t, least, m, create, ErrLevel)
+		mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelMitigations})
+		mustApply(t, m, create)
 	}
 }
 
@@ -60,13 +60,13 @@ func TestAzureDemandsNeedTheirLevel(t *testing.T) {
 		"bound_report":  {SNP: launch, PCRs: pcrs, BoundReport: true},
 		"a bulletin":    {SNP: launch, PCRs: pcrs, TCB: &govern.TCB{Advisories: []string{"AMD-SB-3020"}}},
 	} {
-		low := genesis(t)
+		low := genesisEntry(t)
 		low.Level = LevelAzureDemands - 1
-		m := run(t, low, put(1), admit())
-		accept(t, m, signed(statement(t, m, team(alice))))
-		create := by(t, creation(t, document(1, func(d *govern.Document) { d.Allow = []govern.Alternative{a} })), alice)
-		rejected(t, name, m, create, ErrLevel)
-		accept(t, m, &RaiseLevel{Epoch: 1, Level: LevelAzureDemands})
-		accept(t, m, create)
+		m := machineWith(t, low, collateralEntry(1), admitEntry())
+		mustApply(t, m, operatorSigned(adminStatement(t, m, acmeTeam(alice))))
+		create := approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Allow = []govern.Alternative{a} })), alice)
+		expectRejected(t, name, m, create, ErrLevel)
+		mustApply(t, m, &RaiseLevel{Epoch: 1, Level: LevelAzureDemands})
+		mustApply(t, m, create)
 	}
 }

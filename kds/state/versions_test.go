@@ -15,20 +15,20 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// counting returns a statement about a key counter, signed by enough approvers.
-func counting(t *testing.T, m *Machine, kind govern.Kind, counter, generation uint64) *Govern {
-	return by(t, following(t, m, kind, func(s *govern.Statement) { s.Counter, s.Generation = counter, generation }), alice, bob)
+// counterEntry returns a statement about a key counter, signed by enough approvers.
+func counterEntry(t *testing.T, m *Machine, kind govern.Kind, counter, generation uint64) *Govern {
+	return approvedBy(t, nextPolicyStatement(t, m, kind, func(s *govern.Statement) { s.Counter, s.Generation = counter, generation }), alice, bob)
 }
 
-func rotates(t *testing.T, m *Machine) {
-	accept(t, m, counting(t, m, govern.RotateKeys, theirs(t, m).Counter+1, 0))
+func mustRotateKeys(t *testing.T, m *Machine) {
+	mustApply(t, m, counterEntry(t, m, govern.RotateKeys, ordersPolicy(t, m).Counter+1, 0))
 }
 
 // fromItsSnapshot returns the machine that a snapshot of m gives.
 func fromItsSnapshot(t *testing.T, m *Machine) *Machine {
 	t.Helper()
-	again := restored(t, m)
-	if !bytes.Equal(snap(t, again), snap(t, m)) || again.data.holds.policyBytes != m.data.holds.policyBytes || again.data.policies.usedBytes != m.data.policies.usedBytes {
+	again := restoreCopy(t, m)
+	if !bytes.Equal(snapshotBytes(t, again), snapshotBytes(t, m)) || again.data.holds.policyBytes != m.data.holds.policyBytes || again.data.policies.usedBytes != m.data.policies.usedBytes {
 		t.Fatal("the restored state differs from the original")
 	}
 	return again
@@ -36,11 +36,11 @@ func fromItsSnapshot(t *testing.T, m *Machine) *Machine {
 
 func TestDisableAndEnable(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := machineWithPolicy(t)
 	for range 3 {
-		rotates(t, m)
+		mustRotateKeys(t, m)
 	}
-	accept(t, m, counting(t, m, govern.RetireKeys, 1, 0))
+	mustApply(t, m, counterEntry(t, m, govern.RetireKeys, 1, 0))
 	for _, step := range []struct {
 		kind              govern.Kind
 		counter, disabled uint64
@@ -58,7 +58,7 @@ func TestDisableAndEnable(t *testing.T) {
 		{govern.DisableKeys, 3, 3, ""},
 		{govern.RetireKeys, 3, 0, ""},
 	} {
-		err, _ := next(t, m, counting(t, m, step.kind, step.counter, 0)).(error)
+		err, _ := applyNext(t, m, counterEntry(t, m, step.kind, step.counter, 0)).(error)
 		m = fromItsSnapshot(t, m)
 		if (err == nil) != (step.refusal == "") {
 			t.Fatalf("%+v: got error %v, want one only if the step names a refusal", step, err)
@@ -66,7 +66,7 @@ func TestDisableAndEnable(t *testing.T) {
 		if err != nil && !strings.Contains(err.Error(), step.refusal) {
 			t.Fatalf("%+v: refused with %v, want %q", step, err, step.refusal)
 		}
-		if got := theirs(t, m).Disabled(); got != step.disabled {
+		if got := ordersPolicy(t, m).Disabled(); got != step.disabled {
 			t.Fatalf("%+v: disabled counter = %d, want %d", step, got, step.disabled)
 		}
 	}
@@ -74,23 +74,23 @@ func TestDisableAndEnable(t *testing.T) {
 
 func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
-	rotates(t, m)
-	accept(t, m, counting(t, m, govern.DisableKeys, 1, 0))
-	p, b := theirs(t, m), basis(m)
+	m := machineWithPolicy(t)
+	mustRotateKeys(t, m)
+	mustApply(t, m, counterEntry(t, m, govern.DisableKeys, 1, 0))
+	p, b := ordersPolicy(t, m), currentBasis(m)
 	b.Policy, b.Last = p.ID, p.Last
 	who := Requester{Time: 1000, TEE: "sgx", Measurement: make([]byte, 32), Platform: [32]byte{7}}
 	refusal := &NoteRequest{Basis: b, Name: "db", Generation: 1, Counter: 1, By: who}
-	accept(t, m, refusal)
-	accept(t, m, &OfferKeys{Basis: b, Name: "old", Hold: Hold{Generation: 1, Counter: 2, Wrapped: []byte("keys")}, Hashes: "hash ", By: who})
+	mustApply(t, m, refusal)
+	mustApply(t, m, &OfferKeys{Basis: b, Name: "old", Hold: Hold{Generation: 1, Counter: 2, Wrapped: []byte("keys")}, Hashes: "hash ", By: who})
 	for seconds, news := range map[int64]bool{refusalIntervalSeconds - 1: false, refusalIntervalSeconds: true} {
 		refusal.By.Time = who.Time + seconds
 		if m.IsNews(refusal) != news {
 			t.Errorf("IsNews is wrong for the same refusal after %d s, want %t", seconds, news)
 		}
 	}
-	m = after(t, fromItsSnapshot(t, m), "")
-	needs := m.Needs(theirs(t, m))
+	m = recoverMachine(t, fromItsSnapshot(t, m), "")
+	needs := m.Needs(ordersPolicy(t, m))
 	if len(needs) != 2 {
 		t.Fatalf("%d needs after a recovery, want the refusal and the offer", len(needs))
 	}
@@ -103,8 +103,8 @@ func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 	if needs[1].Offer.IsZero() {
 		t.Error("the recovery lost the offer")
 	}
-	if theirs(t, m).Disabled() != 1 {
-		t.Errorf("disabled counter after a recovery = %d, want 1", theirs(t, m).Disabled())
+	if ordersPolicy(t, m).Disabled() != 1 {
+		t.Errorf("disabled counter after a recovery = %d, want 1", ordersPolicy(t, m).Disabled())
 	}
 }
 
@@ -112,48 +112,48 @@ func TestRefusalsAndOffersOutliveSnapshotAndRecovery(t *testing.T) {
 // lost rotation. The approvers can name another root.
 func TestRootsOfCounters(t *testing.T) {
 	t.Parallel()
-	m := governed(t)
+	m := machineWithPolicy(t)
 	want := func(when string, roots ...uint64) {
 		t.Helper()
 		var got []uint64
 		m = fromItsSnapshot(t, m)
-		for counter := range theirs(t, m).Counter {
-			got = append(got, theirs(t, m).RootOf(counter+1))
+		for counter := range ordersPolicy(t, m).Counter {
+			got = append(got, ordersPolicy(t, m).RootOf(counter+1))
 		}
 		if !slices.Equal(got, roots) {
 			t.Fatalf("%s: the counters have the roots %v, want %v", when, got, roots)
 		}
 	}
-	m = after(t, m, "")
-	rotates(t, m)
+	m = recoverMachine(t, m, "")
+	mustRotateKeys(t, m)
 	want("after a recovery", 1, 2)
 
-	m = after(t, after(t, m, api.AcceptEntriesSentence), "") // the approvers have not looked at the loss yet
-	rotates(t, m)
+	m = recoverMachine(t, recoverMachine(t, m, api.AcceptEntriesSentence), "") // the approvers have not looked at the loss yet
+	mustRotateKeys(t, m)
 	want("a rotation that may repeat a lost one", 1, 2, 2)
-	rotates(t, m)
-	accept(t, m, counting(t, m, govern.RotateKeys, 3, 3))
+	mustRotateKeys(t, m)
+	mustApply(t, m, counterEntry(t, m, govern.RotateKeys, 3, 3))
 	want("the lost rotation had another root", 1, 2, 3, 2)
-	accept(t, m, counting(t, m, govern.RotateKeys, 3, 2))
+	mustApply(t, m, counterEntry(t, m, govern.RotateKeys, 3, 2))
 	want("that was a mistake", 1, 2, 2, 2)
-	rejected(t, "a repeated rotation without a root", m, counting(t, m, govern.RotateKeys, 3, 0), ErrCounter)
-	rejected(t, "a root to come", m, counting(t, m, govern.RotateKeys, 5, 9), ErrGeneration)
+	expectRejected(t, "a repeated rotation without a root", m, counterEntry(t, m, govern.RotateKeys, 3, 0), ErrCounter)
+	expectRejected(t, "a root to come", m, counterEntry(t, m, govern.RotateKeys, 5, 9), ErrGeneration)
 
-	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
-	accept(t, m, counting(t, m, govern.RotateKeys, 5, 4))
-	m = after(t, m, "")
-	rotates(t, m)
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
+	mustApply(t, m, counterEntry(t, m, govern.RotateKeys, 5, 4))
+	m = recoverMachine(t, m, "")
+	mustRotateKeys(t, m)
 	want("after the confirmation", 1, 2, 2, 2, 4, 5)
 
 	retirement := func(gone string) *Govern {
-		return by(t, following(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = theirs(t, m).Retired+1, gone }), alice, bob)
+		return approvedBy(t, nextPolicyStatement(t, m, govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone = ordersPolicy(t, m).Retired+1, gone }), alice, bob)
 	}
-	if err, _ := next(t, m, retirement("")).(error); !errors.Is(err, ErrNeeded) || !strings.Contains(err.Error(), "build:lost") {
+	if err, _ := applyNext(t, m, retirement("")).(error); !errors.Is(err, ErrNeeded) || !strings.Contains(err.Error(), "build:lost") {
 		t.Errorf("a retirement after a confirmed loss: %v, want ErrNeeded with %q", err, "build:lost")
 	}
-	accept(t, m, retirement("build:lost"))
-	accept(t, m, retirement(""))
-	rejected(t, "another root for a retired counter", m, counting(t, m, govern.RotateKeys, 2, 3), ErrCounter)
+	mustApply(t, m, retirement("build:lost"))
+	mustApply(t, m, retirement(""))
+	expectRejected(t, "another root for a retired counter", m, counterEntry(t, m, govern.RotateKeys, 2, 3), ErrCounter)
 }
 
 func wrappedKeys(purposes ...string) []byte {
@@ -165,39 +165,39 @@ func wrappedKeys(purposes ...string) []byte {
 	return raw
 }
 
-func confirmsPolicy(t *testing.T, m *Machine) {
-	accept(t, m, by(t, following(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
+func confirmPolicyRegisters(t *testing.T, m *Machine) {
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(*govern.Statement) {}), alice, bob))
 }
 
 // All archives are last night's copies, so the recovery sees no loss, and refuses --accept-lost-entries.
 func TestRotationThatIsLostWithoutNoticeCanBeRepaired(t *testing.T) {
-	m := governed(t)
-	lastNight := restored(t, m)
-	rotates(t, m)
-	had := theirs(t, m).RootOf(2)
-	m = after(t, lastNight, "")
-	rotates(t, m)
-	accept(t, m, counting(t, m, govern.RotateKeys, 2, had))
-	if p := theirs(t, m); p.RootOf(2) != had || p.Counter != 2 {
+	m := machineWithPolicy(t)
+	lastNight := restoreCopy(t, m)
+	mustRotateKeys(t, m)
+	had := ordersPolicy(t, m).RootOf(2)
+	m = recoverMachine(t, lastNight, "")
+	mustRotateKeys(t, m)
+	mustApply(t, m, counterEntry(t, m, govern.RotateKeys, 2, had))
+	if p := ordersPolicy(t, m); p.RootOf(2) != had || p.Counter != 2 {
 		t.Errorf("counter 2 had root %d, and has %d after the repair", had, p.RootOf(2))
 	}
 }
 
 // recovery.md, "Repair after lost entries": sign lost handovers again, and confirm last.
 func TestLostOfferCanBeMadeAgainBeforeTheConfirmation(t *testing.T) {
-	m := after(t, governed(t), api.AcceptEntriesSentence)
-	got := putsHold(t, m, "db", &Hold{Generation: 2, Counter: 1, Wrapped: wrappedKeys("raw/32")}, &Hold{}) // as Name.HandOver
-	if got.Err != ErrHoldUnsigned {                                                                        // which the service turns into an offer
+	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
+	got := applyProgramHold(t, m, "db", &Hold{Generation: 2, Counter: 1, Wrapped: wrappedKeys("raw/32")}, &Hold{}) // as Name.HandOver
+	if got.Err != ErrHoldUnsigned {                                                                                // which the service turns into an offer
 		t.Errorf("the lost offer cannot be made again: %v", got.Err)
 	}
 }
 
 func TestRotationStaysOnARootThatApproversChose(t *testing.T) {
-	m := after(t, governed(t), api.AcceptEntriesSentence)
-	confirmsPolicy(t, m)
-	accept(t, m, counting(t, m, govern.RotateKeys, 2, 2))
-	rotates(t, m)
-	if p := theirs(t, m); p.RootOf(3) < p.RootOf(2) {
+	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
+	confirmPolicyRegisters(t, m)
+	mustApply(t, m, counterEntry(t, m, govern.RotateKeys, 2, 2))
+	mustRotateKeys(t, m)
+	if p := ordersPolicy(t, m); p.RootOf(3) < p.RootOf(2) {
 		t.Errorf("counter 2 has root %d, and counter 3 has root %d, want no older root", p.RootOf(2), p.RootOf(3))
 	}
 }
@@ -207,9 +207,9 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 	carried := map[string]int{}
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 1))
-		m := governed(t)
+		m := machineWithPolicy(t)
 		for range 120 {
-			p, b, v := theirs(t, m), basis(m), m.View()
+			p, b, v := ordersPolicy(t, m), currentBasis(m), m.View()
 			b.Policy, b.Last = p.ID, p.Last
 			binding, _ := derive.Registers(derive.Simulated, derive.Policy(p.ID))
 			name := []string{"a", "b", strings.Repeat("n", api.MaxName)}[r.IntN(3)]
@@ -223,19 +223,19 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 				}
 			}
 			sign := func(kind govern.Kind, fill func(*govern.Statement)) Entry {
-				return by(t, following(t, m, kind, fill), alice, bob)
+				return approvedBy(t, nextPolicyStatement(t, m, kind, fill), alice, bob)
 			}
 			var e Entry
 			what := r.IntN(16)
 			switch what {
 			case 0:
-				e = counting(t, m, govern.RotateKeys, p.Counter+1, r.Uint64N(v.Generation+1))
+				e = counterEntry(t, m, govern.RotateKeys, p.Counter+1, r.Uint64N(v.Generation+1))
 			case 1:
-				e = counting(t, m, govern.RotateKeys, counter, generation)
+				e = counterEntry(t, m, govern.RotateKeys, counter, generation)
 			case 2:
-				e = counting(t, m, govern.DisableKeys, counter, 0)
+				e = counterEntry(t, m, govern.DisableKeys, counter, 0)
 			case 3:
-				e = counting(t, m, govern.EnableKeys, 0, 0)
+				e = counterEntry(t, m, govern.EnableKeys, 0, 0)
 			case 4:
 				e = sign(govern.RetireKeys, func(s *govern.Statement) {
 					s.Counter, s.Gone, s.LoseDataUnsafe = counter, strings.Join(some, " "), r.IntN(3) == 0
@@ -256,7 +256,7 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 				}
 			case 8:
 				if v.Epoch < 5 {
-					m = after(t, m, []string{"", api.AcceptEntriesSentence}[r.IntN(2)])
+					m = recoverMachine(t, m, []string{"", api.AcceptEntriesSentence}[r.IntN(2)])
 				}
 			case 9:
 				e = sign(govern.ConfirmRegisters, func(*govern.Statement) {})
@@ -276,7 +276,7 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 				e = h
 			}
 			if e != nil {
-				if _, refused := m.Apply(m.View().Applied+1, encode(t, e)).(error); !refused {
+				if _, refused := m.Apply(m.View().Applied+1, mustEncode(t, e)).(error); !refused {
 					carried[fmt.Sprint(what)]++
 				}
 			}
@@ -290,12 +290,12 @@ func TestEveryStateOfHoldsRestores(t *testing.T) {
 
 func TestNewNamesAfterALoss(t *testing.T) {
 	t.Parallel()
-	m := after(t, governed(t), api.AcceptEntriesSentence)
-	confirmsPolicy(t, m)
-	rotates(t, m)
-	lost := m.FirstCounter(theirs(t, m))
-	accept(t, m, by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:lost", 2 }), alice, bob))
-	if listed := m.FirstCounter(theirs(t, fromItsSnapshot(t, m))); lost != 1 || listed != 2 {
+	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
+	confirmPolicyRegisters(t, m)
+	mustRotateKeys(t, m)
+	lost := m.FirstCounter(ordersPolicy(t, m))
+	mustApply(t, m, approvedBy(t, nextPolicyStatement(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:lost", 2 }), alice, bob))
+	if listed := m.FirstCounter(ordersPolicy(t, fromItsSnapshot(t, m))); lost != 1 || listed != 2 {
 		t.Errorf("a name without a hold gets counter %d while its hold may be lost, and %d afterwards, want 1 and 2", lost, listed)
 	}
 }
@@ -304,16 +304,16 @@ func TestNewNamesAfterALoss(t *testing.T) {
 func TestMoveOfAProjectKeyCanBeUndone(t *testing.T) {
 	t.Parallel()
 	const pin = "program:functions/project/p"
-	m := after(t, governed(t), api.AcceptEntriesSentence)
+	m := recoverMachine(t, machineWithPolicy(t), api.AcceptEntriesSentence)
 	moved := func(holders string, counter uint64) *Govern {
-		return by(t, following(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = holders, counter }), alice, bob)
+		return approvedBy(t, nextPolicyStatement(t, m, govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = holders, counter }), alice, bob)
 	}
-	accept(t, m, moved(pin, 1))
-	confirmsPolicy(t, m)
-	rotates(t, m)
-	rotates(t, m)
-	accept(t, m, moved("build:lost "+pin, 3))
-	rejected(t, "a move to a third version", m, moved(pin, 2), ErrStatement)
-	accept(t, m, moved(pin, 1))
-	rejected(t, "a move without a loss", m, moved(pin, 3), ErrStatement)
+	mustApply(t, m, moved(pin, 1))
+	confirmPolicyRegisters(t, m)
+	mustRotateKeys(t, m)
+	mustRotateKeys(t, m)
+	mustApply(t, m, moved("build:lost "+pin, 3))
+	expectRejected(t, "a move to a third version", m, moved(pin, 2), ErrStatement)
+	mustApply(t, m, moved(pin, 1))
+	expectRejected(t, "a move without a loss", m, moved(pin, 3), ErrStatement)
 }
