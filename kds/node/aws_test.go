@@ -89,7 +89,8 @@ func (a *awsSite) startInstances(change func(*Genesis), slots ...string) {
 	for i, slot := range slots {
 		cfg := a.instance(slot, "machine-"+slot)
 		if i == 0 {
-			if a.genesis(&cfg); change != nil {
+			a.genesis(&cfg)
+			if change != nil {
 				change(cfg.Genesis)
 			}
 		}
@@ -112,7 +113,7 @@ func (s *site) keyOnAWS(endpoints ...string) ([]byte, error) {
 func (s *site) wantKeyOnAWS(want []byte, endpoints ...string) []byte {
 	s.t.Helper()
 	got, err := s.keyOnAWS(endpoints...)
-	if err != nil || want != nil && !bytes.Equal(got, want) {
+	if err != nil || (want != nil && !bytes.Equal(got, want)) {
 		s.t.Fatalf("an app on AWS gets no key, or another one: %v", err)
 	}
 	return got
@@ -264,7 +265,7 @@ func TestOperatorsRefuseAnOldDocumentOfAWS(t *testing.T) {
 	document := mustQuote(t, s.launch("machine-a", awsNode))
 	for days, accepted := range map[int]bool{1: true, 29: true, 31: false, 3650: false} {
 		_, err := parseAndVerify(v, document, nil, s.now().AddDate(0, 0, days))
-		if (err == nil) != accepted || err != nil && !strings.Contains(err.Error(), "restart the node") {
+		if (err == nil) != accepted || (err != nil && !strings.Contains(err.Error(), "restart the node")) {
 			t.Errorf("after %d days: %v", days, err)
 		}
 	}
@@ -335,7 +336,8 @@ func (a *awsSite) slowRecovery(l *lostSite, r *Recovery) *Recovery {
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	if r.Approve = files.Approve; shares != nil {
+	r.Approve = files.Approve
+	if shares != nil {
 		r.Shares = files.Shares
 	}
 	return r
@@ -446,7 +448,8 @@ func TestNodeOnAWSWarnsOfItsClock(t *testing.T) {
 		cfg := s.instance("a", "machine-a")
 		s.genesis(&cfg)
 		cfg.Clock = func() time.Time { return s.now().Add(-2 * time.Minute) }
-		if s.awaitReady(s.run(cfg)); !s.warned("THE CLOCK DIFFERS") {
+		s.awaitReady(s.run(cfg))
+		if !s.warned("THE CLOCK DIFFERS") {
 			t.Error("no warning of a clock that is two minutes behind")
 		}
 	})

@@ -153,7 +153,7 @@ func TestExpiredCollateralIsNotFetchedPerConnection(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if read != 1 || after > 0 && p.collateralTimeLeft() >= 0 {
+			if read != 1 || (after > 0 && p.collateralTimeLeft() >= 0) {
 				t.Errorf("after %v: read %d times for 10 connections, %v left", after, read, p.collateralTimeLeft())
 			}
 		}

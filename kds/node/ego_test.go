@@ -167,7 +167,7 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	// Whatever else asks for evidence wants it for the channel: only keys are given by less.
 	for _, constraint := range []string{byKey, appImage.Constraint()} {
 		got, err := postTo(t, app.client(own), url+"/v1/registers", fmt.Sprintf(`{"constraint":%q,"steps":[{"kind":"read","name":"store"}]}`, constraint))
-		if err != nil || got.Code != string(api.CodeEvidenceRefused) && got.Code != string(api.CodeNotFound) {
+		if err != nil || (got.Code != string(api.CodeEvidenceRefused) && got.Code != string(api.CodeNotFound)) {
 			t.Errorf("registers: %+v, %v", got, err)
 		}
 	}

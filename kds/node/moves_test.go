@@ -58,7 +58,7 @@ func (s *site) waitsFor(words string, cfg Config) *Node {
 	var r *RefusedError
 	poll(s.t, "the leader's decision", func() bool { // a busy machine may cause an election
 		r, _ = errors.AsType[*RefusedError](s.knock(n, s.leader()))
-		return n.replica.secrets != nil || r != nil && r.Text != noLeaderText && !strings.Contains(r.Text, "could not complete")
+		return n.replica.secrets != nil || (r != nil && r.Text != noLeaderText && !strings.Contains(r.Text, "could not complete"))
 	})
 	if r == nil || !r.Retry || !strings.Contains(r.Text, words) {
 		s.t.Errorf("refused with %v, want %q", r, words)

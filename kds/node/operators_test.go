@@ -181,7 +181,10 @@ func TestExpelledCodeLeavesAndStaysOut(t *testing.T) {
 		c := s.slot("c")
 		poll(t, "the old code leads", func() bool {
 			l := s.leader()
-			return l == c || l.replica.store.Load().TransferLeadershipTo(t.Context(), c.boot.id) != nil && false
+			if l != c {
+				_ = l.replica.store.Load().TransferLeadershipTo(t.Context(), c.boot.id) // the next round checks the result
+			}
+			return l == c
 		})
 		s.operate(s.client(s.endpoints()...), policyChange(2, v2))
 		select {

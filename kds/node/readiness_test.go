@@ -176,7 +176,8 @@ func TestAClockAheadDeniesNobody(t *testing.T) {
 				for _, slot := range []string{"a", "b", "c"} {
 					clocks[slot] = &offset{}
 					cfg := s.config(slot, s.launch("machine-"+slot, nodeImage))
-					if cfg.Clock = clocks[slot].now; slot == "a" {
+					cfg.Clock = clocks[slot].now
+					if slot == "a" {
 						s.genesis(&cfg)
 					}
 					n := s.run(cfg)
@@ -197,7 +198,7 @@ func TestAClockAheadDeniesNobody(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 					_, _, err := clients[slot].Key(ctx, api.KeyRequest{Constraint: appImage.Constraint() + " EXPIRE:P2D", Name: "db", Purpose: "aes-256"})
 					cancel()
-					if want == "" && err != nil || want != "" && !errors.Is(err, &api.Problem{Code: want}) {
+					if (want == "" && err != nil) || (want != "" && !errors.Is(err, &api.Problem{Code: want})) {
 						t.Errorf("node %s says %v, want %q", slot, err, want)
 					}
 				}
@@ -314,7 +315,8 @@ func TestALeaderWithAWrongClockStopsNobody(t *testing.T) {
 			}
 			time.Sleep(3 * time.Second)
 			began := time.Now()
-			if s.key(app); time.Since(began) > 5*time.Second || s.leader() == c {
+			s.key(app)
+			if time.Since(began) > 5*time.Second || s.leader() == c {
 				t.Fatalf("the key came after %v, or the node with the wrong clock still leads", time.Since(began))
 			}
 		}

@@ -77,9 +77,29 @@ func TestRecentOfANode(t *testing.T) {
 	poll(t, "the handshake is recorded", func() bool { _, got := readRecent(t, &n.recent); return len(got.Refusals) > 1 })
 	text, got := readRecent(t, &n.recent)
 	denied, forged := got.Refusals[0], got.Refusals[1]
-	if len(got.Releases) != 1 || got.Releases[0].From == "" || denied.Code != api.CodePolicyDenied || denied.Key != "other" ||
-		!strings.Contains(denied.Reason, "want") || forged.Code != api.CodeEvidenceRefused || forged.Stage != "binding" || forged.From == "" {
-		t.Error(text)
+	if len(got.Releases) != 1 {
+		t.Fatalf("/recent has %d releases, want 1: %s", len(got.Releases), text)
+	}
+	if got.Releases[0].From == "" {
+		t.Errorf("the release has no client address: %s", text)
+	}
+	if denied.Code != api.CodePolicyDenied {
+		t.Errorf("code of the denial = %q, want CodePolicyDenied", denied.Code)
+	}
+	if denied.Key != "other" {
+		t.Errorf("key name of the denial = %q, want \"other\"", denied.Key)
+	}
+	if !strings.Contains(denied.Reason, "want") {
+		t.Errorf("reason of the denial = %q, want it to name the expected value", denied.Reason)
+	}
+	if forged.Code != api.CodeEvidenceRefused {
+		t.Errorf("code for relayed evidence = %q, want CodeEvidenceRefused", forged.Code)
+	}
+	if forged.Stage != "binding" {
+		t.Errorf("stage for relayed evidence = %q, want \"binding\"", forged.Stage)
+	}
+	if forged.From == "" {
+		t.Errorf("the refusal of relayed evidence has no client address: %s", text)
 	}
 	if want := (refusedBuild{Build: appImage.Constraint(), Unlisted: true}); denied.refusedBuild != want || forged.Build != "" {
 		t.Errorf("want the build %+v in the first refusal only: %s", want, text)

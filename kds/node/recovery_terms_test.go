@@ -143,7 +143,8 @@ func TestHostCannotDropOrSwapTheTerms(t *testing.T) {
 					return nil, err
 				}
 				other, err := earlier.Approve(ctx, report, nil)
-				if a.Terms = nil; swap {
+				a.Terms = nil
+				if swap {
 					a.Terms = other.Terms
 				}
 				return a, err

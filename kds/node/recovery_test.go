@@ -65,8 +65,20 @@ func TestRecovery(t *testing.T) {
 			t.Errorf("the archive of the leader that was cut off: %+v", a)
 		}
 		got := first.replica.machine.View()
-		if got.Epoch != 2 || got.Generation != 2 || got.NodePolicy != want.NodePolicy || got.Log.Size != want.Log.Size+1 || len(got.Members) != 5 {
-			t.Errorf("epoch %d, generation %d, policy %d, log %d after %d, %d members", got.Epoch, got.Generation, got.NodePolicy, got.Log.Size, want.Log.Size, len(got.Members))
+		if got.Epoch != 2 {
+			t.Errorf("recovered epoch = %d, want 2", got.Epoch)
+		}
+		if got.Generation != 2 {
+			t.Errorf("recovered generation = %d, want 2", got.Generation)
+		}
+		if got.NodePolicy != want.NodePolicy {
+			t.Errorf("recovered node policy version = %d, want %d", got.NodePolicy, want.NodePolicy)
+		}
+		if got.Log.Size != want.Log.Size+1 {
+			t.Errorf("recovered log has %d leaves, want %d", got.Log.Size, want.Log.Size+1)
+		}
+		if len(got.Members) != 5 {
+			t.Errorf("%d recovered members, want 5", len(got.Members))
 		}
 		sameCollateral(t, l.launch("machine-a", nodeImage).Machine().Platform().FMSPC(), dead[0].replica.machine, first.replica.machine)
 
@@ -388,7 +400,7 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 	dead := l.crash()
 	whole, uncommitted := 0, 0
 	// A busy machine changes the number of records before the state. A sweep can then miss the cut before the root's entry, and is repeated.
-	for epoch, records, sweeps := uint64(2), 1, 0; sweeps == 0 || sweeps < 4 && (uncommitted == 0 || records > 1); epoch, records = epoch+2, records+1 {
+	for epoch, records, sweeps := uint64(2), 1, 0; sweeps == 0 || (sweeps < 4 && (uncommitted == 0 || records > 1)); epoch, records = epoch+2, records+1 {
 		opened := false
 		r := l.recovery(dead)
 		r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })

@@ -132,7 +132,8 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 						time.Sleep(time.Duration(random.IntN(600)) * time.Millisecond)
 						in := cell{}
 						if random.IntN(2) == 0 {
-							if in = (cell{swaps: true, version: known.version + 1}); seed%2 == 1 { // some swaps come too early
+							in = cell{swaps: true, version: known.version + 1}
+							if seed%2 == 1 { // some swaps come too early
 								in.version += uint64(random.IntN(4))
 							}
 							binary.BigEndian.PutUint64(in.digest[:], uint64(id<<32|i))

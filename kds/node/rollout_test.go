@@ -63,7 +63,8 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 		}
 		time.Sleep(time.Second) // all members show the policy
 		fresh := s.client(s.endpoints()...)
-		if s.key(fresh); fresh.NodePolicy() != 3 {
+		s.key(fresh)
+		if fresh.NodePolicy() != 3 {
 			t.Errorf("a new client has learnt version %d", fresh.NodePolicy())
 		}
 	})

@@ -37,7 +37,8 @@ func stillKept(before int) int {
 	for range 10 { // handlers that still work leave garbage, which a collection counts as kept
 		time.Sleep(time.Second)
 		was = now
-		if runtime.ReadMemStats(&now); now.TotalAlloc-was.TotalAlloc < 1<<20 {
+		runtime.ReadMemStats(&now)
+		if now.TotalAlloc-was.TotalAlloc < 1<<20 {
 			break
 		}
 	}
@@ -119,7 +120,8 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 		c.Close()
 	}
 	for range 40 {
-		if time.Sleep(250 * time.Millisecond); heapInUse() < before+8 {
+		time.Sleep(250 * time.Millisecond)
+		if heapInUse() < before+8 {
 			break
 		}
 	}
@@ -210,7 +212,8 @@ func TestAdminTakesTheHeadersOfAProxy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if res.Body.Close(); res.StatusCode != http.StatusOK {
+	res.Body.Close()
+	if res.StatusCode != http.StatusOK {
 		t.Error(res.Status)
 	}
 }

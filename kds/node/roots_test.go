@@ -120,8 +120,20 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 		first.Close()
 		l.nodes = nil
 		second, again, versionAgain := open("b", 3) // epoch 2 is lost: its disk is not shown
-		if bytes.Equal(key, again) || version.Generation != 2 || versionAgain.Generation != 2 || version.GenerationID == versionAgain.GenerationID || version.GenerationID.IsZero() {
-			t.Fatalf("generation 2, made twice: %+v and %+v, the same key: %t", version, versionAgain, bytes.Equal(key, again))
+		if bytes.Equal(key, again) {
+			t.Fatal("two recoveries gave the same key of generation 2, want different keys")
+		}
+		if version.Generation != 2 {
+			t.Fatalf("generation in epoch 2 = %d, want 2", version.Generation)
+		}
+		if versionAgain.Generation != 2 {
+			t.Fatalf("generation in epoch 3 = %d, want 2", versionAgain.Generation)
+		}
+		if version.GenerationID == versionAgain.GenerationID {
+			t.Fatalf("both roots have the id %v, want different ids", version.GenerationID)
+		}
+		if version.GenerationID.IsZero() {
+			t.Fatal("the root of epoch 2 has no id")
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()

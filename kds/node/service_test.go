@@ -151,7 +151,7 @@ func TestFramesAndAStop(t *testing.T) {
 	var want []byte
 	for name, v := range map[string]*visitor{"HTTP/2": s.visitor(leader.APIAddr(), verify), "frames": s.framed(leader.APIAddr(), verify)} {
 		reply, err := v.ask(t.Context(), request)
-		if err != nil || len(reply.Key) != 32 || want != nil && !bytes.Equal(reply.Key, want) {
+		if err != nil || len(reply.Key) != 32 || (want != nil && !bytes.Equal(reply.Key, want)) {
 			t.Fatalf("%s: %d bytes, %v", name, len(reply.Key), err)
 		}
 		want = reply.Key

@@ -181,7 +181,7 @@ func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
 				defer n.Close()
 				change(n)
 				err = s.knock(n, l)
-				if r, ok := errors.AsType[*RefusedError](err); !ok || !strings.Contains(r.Text, "gets no answer") && !strings.Contains(r.Text, "newer build") {
+				if r, ok := errors.AsType[*RefusedError](err); !ok || (!strings.Contains(r.Text, "gets no answer") && !strings.Contains(r.Text, "newer build")) {
 					t.Errorf("%s: %v", name, err)
 				}
 				if err := errors.Join(old.checkReadiness(t.Context()), l.checkReadiness(t.Context())); err != nil || s.leader() != l {

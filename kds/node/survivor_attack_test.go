@@ -284,7 +284,7 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 		calls := 0
 		r := l.fromSurvivors(dead, []*running{alive}, nil)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-			if calls > len(refusals) || calls > 0 && !strings.Contains(refused.Error(), refusals[calls-1]) || alive.survivorServer.fence.isRaised() || report.Roots {
+			if calls > len(refusals) || (calls > 0 && !strings.Contains(refused.Error(), refusals[calls-1])) || alive.survivorServer.fence.isRaised() || report.Roots {
 				return nil, errors.Join(errOperator, refused)
 			}
 			s := l.statement(report)

@@ -107,7 +107,7 @@ func (l *lostSite) isFenced(n *running) {
 	ctx, cancel := context.WithTimeout(l.t.Context(), slow*5*time.Second)
 	defer cancel()
 	_, _, err := l.client(n.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
-	if !errors.Is(err, &api.Problem{Code: api.CodeEnded}) || !n.replica.machine.View().Ended && !strings.Contains(err.Error(), "stopped this node for a recovery") {
+	if !errors.Is(err, &api.Problem{Code: api.CodeEnded}) || (!n.replica.machine.View().Ended && !strings.Contains(err.Error(), "stopped this node for a recovery")) {
 		l.t.Errorf("a client of a stopped survivor: %v", err)
 	}
 }
@@ -174,8 +174,15 @@ func (e *claimant) ask(alive *running, s *api.RecoveryStatement, keys ...ed25519
 	shown.ServerID = api.ID(alive.ServerID())
 	v := &recovery.Survivor{Addr: alive.PeerAddr(), History: &recovery.History{Server: shown.ServerID, Outcome: &replay.Outcome{Machine: state.NewHeads(), Source: shown}}}
 	secrets, err := e.old.Stop(e.l.t.Context(), v, &recovery.Approvals{Statement: raw, Approvals: api.Approve(raw, keys...)})
-	if err != nil && secrets != nil || err == nil && s.Source.ServerID == shown.ServerID && (secrets == nil || !v.Stopped) {
-		e.l.t.Errorf("answered with %v, and secrets came: %t", err, secrets != nil)
+	if err != nil && secrets != nil {
+		e.l.t.Errorf("the survivor refused with %v, but sent its secrets", err)
+	}
+	sourceAccepted := err == nil && s.Source.ServerID == shown.ServerID
+	if sourceAccepted && secrets == nil {
+		e.l.t.Error("the source accepted the statement, but sent no secrets")
+	}
+	if sourceAccepted && !v.Stopped {
+		e.l.t.Error("the source accepted the statement, but did not stop")
 	}
 	return err
 }

@@ -77,9 +77,23 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 			t.Fatal(err)
 		}
 		e := s.foretold(a)
-		if e.Machines != 6 || e.Refused != 5 || !slices.Equal(e.Slots, []string{"a", "b", "c"}) || e.From.Sub(counts).Abs() > 48*time.Hour ||
-			!slices.Equal(e.Status, []string{"OutOfDate"}) || !slices.Contains(e.Advisories, "INTEL-SA-00828") {
-			t.Fatalf("all but one of three apps and three nodes will be refused: %+v; the evaluation counts from %s", e, counts)
+		if e.Machines != 6 {
+			t.Fatalf("the forecast covers %d machines, want 3 apps and 3 nodes", e.Machines)
+		}
+		if e.Refused != 5 {
+			t.Fatalf("the forecast refuses %d machines, want 5", e.Refused)
+		}
+		if !slices.Equal(e.Slots, []string{"a", "b", "c"}) {
+			t.Fatalf("affected slots = %q, want a, b and c", e.Slots)
+		}
+		if e.From.Sub(counts).Abs() > 48*time.Hour {
+			t.Fatalf("the forecast applies from %s, want within two days of %s", e.From, counts)
+		}
+		if !slices.Equal(e.Status, []string{"OutOfDate"}) {
+			t.Fatalf("forecast status = %q, want OutOfDate", e.Status)
+		}
+		if !slices.Contains(e.Advisories, "INTEL-SA-00828") {
+			t.Fatalf("advisories = %q, want INTEL-SA-00828 among them", e.Advisories)
 		}
 		all() // it decides nothing
 

@@ -48,7 +48,8 @@ func TestTwoBootsOfOneSlotAreNoMajority(t *testing.T) {
 		clocks := map[string]*offset{} // of the host's boots, by API address
 		boot := func(hidden bool) *running {
 			cfg, clock := l.config("c", l.launch("machine-c", nodeImage)), &offset{}
-			if cfg.Clock = clock.now; hidden {
+			cfg.Clock = clock.now
+			if hidden {
 				cfg.network = hiddenFromPeers{cfg.network, &cut}
 			}
 			n := l.run(cfg)

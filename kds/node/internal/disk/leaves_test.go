@@ -36,8 +36,10 @@ func TestLeavesAreServedFromMemoryAndDisk(t *testing.T) {
 	check := func(l *Leaves, from, first, count, history uint64) {
 		t.Helper()
 		at, leaves := l.From(from)
-		if at != first || uint64(len(leaves)) != count || count > 0 && (leaves[0] != numbered(history, first) || leaves[count-1] != numbered(history, first+count-1)) {
-			t.Errorf("from %d: %d leaves from %d on, want %d from %d on, of history %d", from, len(leaves), at, count, first, history)
+		if at != first || uint64(len(leaves)) != count {
+			t.Errorf("from %d: %d leaves from %d on, want %d from %d on", from, len(leaves), at, count, first)
+		} else if count > 0 && (leaves[0] != numbered(history, first) || leaves[count-1] != numbered(history, first+count-1)) {
+			t.Errorf("from %d: the leaves run from %x to %x, want those of history %d", from, leaves[0], leaves[count-1], history)
 		}
 	}
 	machine := &tail{history: 1, end: 1000}

@@ -54,8 +54,14 @@ func TestLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		k, body, err := ReceiveUpTo(l, limit, time.Second)
-		if (err == nil) != ok || ok && (k != kindNumber || len(body) != size) || !ok && !errors.Is(err, ErrProtocol) {
-			t.Errorf("%d bytes, up to %d: %v", size, limit, err)
+		if (err == nil) != ok {
+			t.Errorf("receive %d bytes with the limit %d: %v, want success: %t", size, limit, err, ok)
+		}
+		if ok && (k != kindNumber || len(body) != size) {
+			t.Errorf("received kind %d with %d bytes, want kind %d with %d", k, len(body), kindNumber, size)
+		}
+		if !ok && !errors.Is(err, ErrProtocol) {
+			t.Errorf("receive a message above the limit: %v, want ErrProtocol", err)
 		}
 	}
 }

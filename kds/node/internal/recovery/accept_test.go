@@ -59,8 +59,11 @@ func TestAccept(t *testing.T) {
 			signers = signers[:x.signers]
 		}
 		d, err := r.acceptApprovals(t.Context(), w.sign(s, signers...))
-		if x.say == "" && err != nil || x.say != "" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.say)) {
-			t.Errorf("%s: %v", name, err)
+		if x.say == "" && err != nil {
+			t.Errorf("%s: %v, want the statement accepted", name, err)
+		}
+		if x.say != "" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.say)) {
+			t.Errorf("%s: %v, want ErrRefused with %q", name, err, x.say)
 		}
 		if (d == nil) != (err != nil) {
 			t.Errorf("%s: a decision %t beside %v", name, d != nil, err)
@@ -82,8 +85,20 @@ func TestEpoch(t *testing.T) {
 		t.Fatal(err)
 	}
 	e, err := r.buildEpoch(d)
-	if err != nil || e.Incarnation != 2 || e.Secrets.Generation() != 2 || len(e.Evidence.Quote) == 0 || e.Statement.Epoch != 2 {
-		t.Fatalf("%+v, %v", e, err)
+	if err != nil {
+		t.Fatalf("build the epoch: %v", err)
+	}
+	if e.Incarnation != 2 {
+		t.Fatalf("incarnation = %d, want 2", e.Incarnation)
+	}
+	if e.Secrets.Generation() != 2 {
+		t.Fatalf("generation = %d, want 2", e.Secrets.Generation())
+	}
+	if len(e.Evidence.Quote) == 0 {
+		t.Fatal("the new epoch has no quote of the recovering boot")
+	}
+	if e.Statement.Epoch != 2 {
+		t.Fatalf("epoch = %d, want 2", e.Statement.Epoch)
 	}
 	m := state.New()
 	var last any
@@ -155,8 +170,11 @@ func TestFates(t *testing.T) {
 		s := w.statement(f)
 		fate(s, b, x.fate)
 		err := r.checkFates(s, findHistory(r.histories, x.source), x.asked)
-		if x.say == "" && err != nil || x.say != "" && (err == nil || !strings.Contains(err.Error(), x.say)) {
-			t.Errorf("%s: %v", name, err)
+		if x.say == "" && err != nil {
+			t.Errorf("%s: %v, want the fates accepted", name, err)
+		}
+		if x.say != "" && (err == nil || !strings.Contains(err.Error(), x.say)) {
+			t.Errorf("%s: %v, want an error with %q", name, err, x.say)
 		}
 	}
 }

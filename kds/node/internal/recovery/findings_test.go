@@ -41,14 +41,39 @@ func TestFindings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !f.Roots || f.Newest != s.id || len(f.Histories) != 3 || len(f.Finals) != 0 || len(f.Receipts) != 0 {
-		t.Errorf("%+v", f)
+	if !f.Roots {
+		t.Error("the findings say that the roots are missing")
+	}
+	if f.Newest != s.id {
+		t.Errorf("newest history = %s, want the survivor %s", f.Newest, s.id)
+	}
+	if len(f.Histories) != 3 {
+		t.Fatalf("%d histories, want 3", len(f.Histories))
+	}
+	if len(f.Finals) != 0 {
+		t.Errorf("%d final checkpoints, want none", len(f.Finals))
+	}
+	if len(f.Receipts) != 0 {
+		t.Errorf("%d receipts, want none", len(f.Receipts))
 	}
 	if h := f.Histories[2]; !strings.Contains(h.Problem, "its server is running") || shadow.Problem != "" {
 		t.Errorf("the disk of the one that lives: %+v", h)
 	}
-	if h := f.Histories[1]; h.Generation != 1 || h.HasFinalCheckpoint || h.Refused != "" || !strings.Contains(h.Loss, "is not the newest") || f.Histories[0].Loss != "" {
-		t.Errorf("the disk that is behind: %+v", h)
+	behind := f.Histories[1]
+	if behind.Generation != 1 {
+		t.Errorf("generation of the older archive = %d, want 1", behind.Generation)
+	}
+	if behind.HasFinalCheckpoint {
+		t.Error("the older archive is reported with a final checkpoint, want none")
+	}
+	if behind.Refused != "" {
+		t.Errorf("the older archive is refused with %q, want it usable", behind.Refused)
+	}
+	if !strings.Contains(behind.Loss, "is not the newest") {
+		t.Errorf("loss of the older archive = %q, want it to say that it is not the newest", behind.Loss)
+	}
+	if f.Histories[0].Loss != "" {
+		t.Errorf("loss of the survivor's history = %q, want none", f.Histories[0].Loss)
 	}
 	for _, got := range f.Servers {
 		want := Server{Slot: "a", ServerID: a, Epoch: 1, Archive: true}
@@ -84,11 +109,13 @@ func TestExpelledSurvivor(t *testing.T) {
 	r := w.survivors(s.addr)
 	r.archives, r.openedWithRoots, r.roots = []*History{w.left(a, 1, 1, 1), {Problem: "torn"}}, true, rootSets{w.secrets}
 	r.survivors.VisitAll(t.Context())
-	if r.gatherHistories(t.Context()); !r.survivors.List[0].hasUsableHistory() {
+	r.gatherHistories(t.Context())
+	if !r.survivors.List[0].hasUsableHistory() {
 		t.Fatalf("%+v", r.survivors.List[0].History)
 	}
 	r.archives = append(r.archives, w.leftOf(c, 1, 1, append(w.entries(1, 1), change)))
-	if r.gatherHistories(t.Context()); r.survivors.List[0].hasUsableHistory() || !strings.Contains(r.survivors.List[0].History.Problem, "revoked its code in version 2") {
+	r.gatherHistories(t.Context())
+	if r.survivors.List[0].hasUsableHistory() || !strings.Contains(r.survivors.List[0].History.Problem, "revoked its code in version 2") {
 		t.Errorf("%+v", r.survivors.List[0].History)
 	}
 }

@@ -143,7 +143,7 @@ func TestProofs(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = seen.checkHistory(x.h, w.secrets.Identity().Public(), w.id)
-		if (err == nil) != (x.say == "") || err != nil && (!errors.Is(err, ErrBelow) || !strings.Contains(err.Error(), x.say)) {
+		if (err == nil) != (x.say == "") || (err != nil && (!errors.Is(err, ErrBelow) || !strings.Contains(err.Error(), x.say))) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -193,7 +193,8 @@ func TestProofsAreKept(t *testing.T) {
 		}
 	}
 	count(1, 1)
-	if r.Receipts = slices.Repeat([]string{"none"}, MaxProofFiles+1); r.refreshProofs() != nil { // one name, however often
+	r.Receipts = slices.Repeat([]string{"none"}, MaxProofFiles+1)
+	if r.refreshProofs() != nil { // one name, however often
 		t.Error("a name that is repeated counts as many")
 	}
 	for i := range r.Receipts {
@@ -201,7 +202,8 @@ func TestProofsAreKept(t *testing.T) {
 	}
 	r.Finals = r.Receipts[1:]
 	many := r.Receipts
-	if r.Receipts = many[1:]; r.refreshProofs() != nil {
+	r.Receipts = many[1:]
+	if r.refreshProofs() != nil {
 		t.Error("as many as may be are too many")
 	}
 	r.Receipts = many

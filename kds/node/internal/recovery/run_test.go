@@ -137,8 +137,20 @@ func TestRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if e.Statement.Source.ServerID != a || e.Secrets.Generation() != 2 || e.Incarnation != 2 || asked != 2 || signed != 2 {
-		t.Errorf("%+v", e)
+	if e.Statement.Source.ServerID != a {
+		t.Errorf("source = %s, want server a", e.Statement.Source.ServerID)
+	}
+	if e.Secrets.Generation() != 2 {
+		t.Errorf("generation = %d, want 2", e.Secrets.Generation())
+	}
+	if e.Incarnation != 2 {
+		t.Errorf("incarnation = %d, want 2", e.Incarnation)
+	}
+	if asked != 2 {
+		t.Errorf("shares were requested %d times, want 2", asked)
+	}
+	if signed != 2 {
+		t.Errorf("signatures were requested %d times, want 2", signed)
 	}
 	if !strings.Contains(said.String(), "some wrapped roots could not be used") {
 		t.Errorf("nothing is said of the file that is missing: %s", said.String())
@@ -146,7 +158,8 @@ func TestRun(t *testing.T) {
 	for _, dirs := range [][]string{{shorter, disk}, {disk, shorter}} {
 		r := w.recover()
 		r.Archives, r.Records = dirs, file.Records
-		if r.inspectAll(t.Context(), nil); r.archives[0].Path != disk || r.archives[0].Problem != "" || r.archives[1].Problem == "" {
+		r.inspectAll(t.Context(), nil)
+		if r.archives[0].Path != disk || r.archives[0].Problem != "" || r.archives[1].Problem == "" {
 			t.Errorf("of two copies the shorter one counts: %+v", r.archives[0])
 		}
 	}

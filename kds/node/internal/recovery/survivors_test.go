@@ -112,8 +112,23 @@ func TestVisit(t *testing.T) {
 	r := w.survivors(s.addr, s.addr)
 	r.survivors.VisitAll(t.Context())
 	first, second := r.survivors.List[0], r.survivors.List[1]
-	if h := first.History; !first.hasUsableHistory() || first.Stopped || h.Kind != KindAlive || h.Server != s.id || h.Outcome.Source != s.log.Outcome.Source || first.verified == nil {
-		t.Errorf("%+v", h)
+	if !first.hasUsableHistory() {
+		t.Fatalf("the survivor's history = %+v, want it usable", first.History)
+	}
+	if first.Stopped {
+		t.Error("the survivor counts as stopped after a visit")
+	}
+	if first.History.Kind != KindAlive {
+		t.Errorf("kind of the history = %v, want KindAlive", first.History.Kind)
+	}
+	if first.History.Server != s.id {
+		t.Errorf("server of the history = %s, want %s", first.History.Server, s.id)
+	}
+	if first.History.Outcome.Source != s.log.Outcome.Source {
+		t.Errorf("head of the history = %+v, want %+v", first.History.Outcome.Source, s.log.Outcome.Source)
+	}
+	if first.verified == nil {
+		t.Error("the survivor's verified evidence was not kept")
 	}
 	if second.hasUsableHistory() || !strings.Contains(second.History.Problem, "the same server") || r.survivors.byServerID(s.id) != first || r.survivors.byServerID(a) != nil {
 		t.Errorf("the same server again: %+v", second.History)
@@ -126,7 +141,8 @@ func TestVisit(t *testing.T) {
 	before := s.asked
 	second.History = nil
 	r.survivors.List = r.survivors.List[:1]
-	if r.survivors.VisitAll(t.Context()); s.asked != before {
+	r.survivors.VisitAll(t.Context())
+	if s.asked != before {
 		t.Error("one that has stopped is asked again")
 	}
 
@@ -139,7 +155,8 @@ func TestVisit(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	fresh := w.survivors(s.addr)
-	if fresh.survivors.VisitAll(ctx); fresh.survivors.List[0].History != nil {
+	fresh.survivors.VisitAll(ctx)
+	if fresh.survivors.List[0].History != nil {
 		t.Error("visited although nobody waits")
 	}
 }

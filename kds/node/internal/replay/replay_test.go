@@ -42,7 +42,8 @@ func logOf(t *testing.T, epoch uint64, commands ...[]byte) *history.History {
 	}
 	add(history.Configuration, raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(server.String()), Address: raft.ServerAddress(server.String() + "@h:1")}}}))
 	for i, c := range commands {
-		if add(history.Command, c); i == 0 {
+		add(history.Command, c)
+		if i == 0 {
 			add(1, nil)
 		}
 	}
@@ -66,8 +67,23 @@ func TestOutcome(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s := o.Source; s.Epoch != 1 || s.ServerID != api.ID(server) || s.Applied != 4 || s.Term != 1 || !o.Has(server) || o.Has(other) {
-		t.Errorf("%+v", o.Source)
+	if o.Source.Epoch != 1 {
+		t.Errorf("replayed epoch = %d, want 1", o.Source.Epoch)
+	}
+	if o.Source.ServerID != api.ID(server) {
+		t.Errorf("replayed server = %s, want %s", o.Source.ServerID, server)
+	}
+	if o.Source.Applied != 4 {
+		t.Errorf("applied index = %d, want 4", o.Source.Applied)
+	}
+	if o.Source.Term != 1 {
+		t.Errorf("last term = %d, want 1", o.Source.Term)
+	}
+	if !o.Has(server) {
+		t.Error("the replayed configuration lacks its own server")
+	}
+	if o.Has(other) {
+		t.Error("the replayed configuration has a server that was never added")
 	}
 	chain := raftstore.ExtendChain([32]byte{}, 2, 1, first)
 	for index, want := range map[uint64][32]byte{1: {}, 2: chain, 3: chain, 4: o.Source.Chain, 9: o.Source.Chain} {

@@ -40,7 +40,8 @@ func TestBatchesFitAMessageAndKeepWhatPrecedesATear(t *testing.T) {
 	} {
 		count, records, last := 0, 0, error(nil)
 		for batch, err := range splitIntoBatches(archiveOf(x.end, x.sizes...), raftstore.ServerID{1}) {
-			if last = err; err != nil {
+			last = err
+			if err != nil {
 				continue
 			}
 			near, far := net.Pipe()
