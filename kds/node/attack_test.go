@@ -21,8 +21,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Roots go to attested nodes of this cluster only. Each joiner here is refused
-// and holds nothing afterwards; the site's refused checks that.
+// Only attested nodes of this cluster get the root secrets. Each joiner here is refused, and runRefusedNode checks that it
+// received nothing.
 func TestRootsAreForAdmittedNodesOnly(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -55,28 +55,27 @@ func TestRootsAreForAdmittedNodesOnly(t *testing.T) {
 			t.Errorf("%s: refused with %v, want %q in it", name, err, c.want)
 		}
 	}
-	// A member's slot is for a machine that the operators vouch for: it waits, and gets nothing meanwhile.
+	// Another machine needs a ticket to take a member's slot. It gets nothing while it waits.
 	stranger, err := New(s.config("a", s.launch("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer stranger.Close()
 	if err := s.knock(stranger, first); err == nil || !strings.Contains(err.Error(), "needs a ticket") {
-		t.Errorf("a member's slot: %v", err)
+		t.Errorf("a member's slot: %v, want an error with %q", err, "needs a ticket")
 	}
 	if stranger.replica.secrets != nil || stranger.replica.store.Load() != nil {
-		t.Error("the stranger holds something")
+		t.Error("the boot without a ticket has secrets or a store")
 	}
 	if members, _ := first.replica.store.Load().Members(); len(members) != 1 {
-		t.Errorf("the configuration has %d members", len(members))
+		t.Errorf("the configuration has %d members, want 1", len(members))
 	}
 	if slots := first.replica.machine.View().Members; len(slots) != 1 {
-		t.Errorf("the state has %d slots", len(slots))
+		t.Errorf("the state has %d slots, want 1", len(slots))
 	}
 }
 
-// The joiner refuses members too: a cluster of another operator under the same
-// node code, and a member whose evidence fails the pinned policy.
+// A joiner refuses the members of another cluster, even if they run the same node code.
 func TestJoinerRefusesForeignMembers(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -86,9 +85,9 @@ func TestJoinerRefusesForeignMembers(t *testing.T) {
 		cfg := ours.config("b", ours.launch("machine-b", nodeImage))
 		cfg.Join = []string{evil.PeerAddr()}
 		if err := ours.refused(cfg); !errors.Is(err, ratls.ErrClusterID) {
-			t.Errorf("a foreign cluster: %v", err)
+			t.Errorf("a foreign cluster: %v, want ratls.ErrClusterID", err)
 		}
-		// With a good address behind the bad one the node still gets in.
+		// The node still joins if a genuine member follows in its list of addresses.
 		cfg = ours.config("b", ours.launch("machine-b", nodeImage))
 		cfg.Join = append([]string{evil.PeerAddr()}, cfg.Join...)
 		ours.awaitReady(ours.run(cfg))
@@ -105,8 +104,8 @@ func dialRaft(ctx context.Context, s *site, to *running, attest func(context.Con
 	return err
 }
 
-// raft/1 is for members: genuine node code alone does not open it, nor does a
-// member's statement in another boot's hands, nor one that is superseded.
+// Only members can open raft/1. Genuine node code is not enough, nor is another member's statement, a forged one or a superseded
+// one.
 func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -157,11 +156,11 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 	})
 	err = dialRaft(t.Context(), s, a, with(old.replica.member.Load().statement), old.boot)
 	if r, ok := errors.AsType[*ratls.RefusedError](err); !ok || r.Code != codeSuperseded {
-		t.Errorf("a superseded incarnation: %v", err)
+		t.Errorf("a superseded incarnation: %v, want a refusal as superseded", err)
 	}
-	// The member itself is let in: the refusals above are not about something else.
+	// Control: a current member is accepted, so the refusals above have no other cause.
 	if err := dialRaft(t.Context(), s, a, b.prover.proveForRoots, b.boot); err != nil {
-		t.Errorf("a member: %v", err)
+		t.Errorf("a member: %v, want no error", err)
 	}
 }
 
@@ -185,7 +184,7 @@ func (k testSigner) Sign(message []byte) ([]byte, error) {
 	return ed25519.Sign(ed25519.PrivateKey(k), message), nil
 }
 
-// An old disk in place of the new one changes nothing: nothing is read from it.
+// A rolled-back disk has no effect on a restart, because a new boot reads no earlier archive.
 func TestOldDiskHasNothingToActOn(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -207,7 +206,7 @@ func TestOldDiskHasNothingToActOn(t *testing.T) {
 	}
 	first := archives()
 	if len(first) != 1 {
-		t.Fatalf("the archives are %q", first)
+		t.Fatalf("the archives are %q, want one", first)
 	}
 	// The host swaps the archive for garbage and boots the machine on it.
 	files, _ := filepath.Glob(filepath.Join(dir, first[0], "*"))
@@ -220,7 +219,7 @@ func TestOldDiskHasNothingToActOn(t *testing.T) {
 	cfg.DataDir = dir
 	s.awaitReady(s.run(cfg))
 	if second := archives(); len(second) != 2 {
-		t.Errorf("the archives after the second boot are %q: each boot has its own", second)
+		t.Errorf("archives after the second boot = %q, want one for each of the two boots", second)
 	}
 }
 
@@ -262,16 +261,16 @@ func TestGenesisNeedsTheOperators(t *testing.T) {
 			s.genesis(&cfg)
 			c.change(s, &cfg)
 			if err := s.refused(cfg); !errors.Is(err, c.want) {
-				t.Errorf("got %v", err)
+				t.Errorf("bootstrap: %v, want %v", err, c.want)
 			}
 			if !s.pins.ClusterID.IsZero() {
-				t.Error("a cluster was founded")
+				t.Error("a cluster was bootstrapped despite the refusal")
 			}
 		})
 	}
 }
 
-// An operator's eye: a statement for another enclave, key or manifest is not signed.
+// Sign refuses a genesis statement with a replaced identity key, an unrelated quote or another root of trust.
 func TestOperatorsVerifyTheStatement(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -286,10 +285,10 @@ func TestOperatorsVerifyTheStatement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := got.Verify(v, time.Now()); err != nil || m.Name != "test" {
-		t.Fatalf("the genuine statement: %v", err)
+		t.Fatalf("the genuine statement: %v, want the manifest of the cluster \"test\"", err)
 	}
 	if id, err := got.ClusterID(); err != nil || id != s.pins.ClusterID {
-		t.Fatalf("cluster id %s, %v", id, err)
+		t.Fatalf("cluster id %s, %v, want %s", id, err, s.pins.ClusterID)
 	}
 	otherKey, otherQuote := got, got
 	otherKey.IdentityKey = ed25519.NewKeyFromSeed(make([]byte, 32)).Public().(ed25519.PublicKey)
@@ -307,7 +306,7 @@ func TestOperatorsVerifyTheStatement(t *testing.T) {
 		v  *attest.Verifier
 	}{"the host's identity key": {otherKey, v}, "a quote over something else": {otherQuote, v}, "another root of trust": {got, otherWorld}, "nothing": {Statement{}, v}} {
 		if _, err := Sign(&c.st, c.v, time.Now(), s.operator); !errors.Is(err, ErrStatement) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrStatement", name, err)
 		}
 	}
 }
@@ -331,7 +330,7 @@ func TestConfigDenies(t *testing.T) {
 		cfg := good
 		change(&cfg)
 		if n, err := New(cfg); !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrConfig", name, err)
 			if n != nil {
 				n.Close()
 			}
@@ -362,8 +361,8 @@ func TestApprovalsByFile(t *testing.T) {
 	s.awaitReady(r)
 }
 
-// A member whose platform has been revoked brings the collateral of a better
-// day; the joiner asks its own source.
+// A member on a revoked platform presents collateral from before the revocation. The joiner uses its own collateral source, and
+// refuses it.
 func TestJoinerRefusesARevokedMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -375,12 +374,12 @@ func TestJoinerRefusesARevokedMember(t *testing.T) {
 	m.Revoke()
 	err = s.refused(s.config("b", s.launch("machine-b", nodeImage)))
 	if !errors.Is(err, pck.ErrRevoked) {
-		t.Errorf("a revoked member: %v", err)
+		t.Errorf("a revoked member: %v, want pck.ErrRevoked", err)
 	}
 }
 
-// A server with a genuine statement of the pinned cluster but other code: the
-// joiner checks evidence against the pinned manifest's node policy all the same.
+// A server has a genuine membership statement, but runs other code. The joiner checks its evidence against the node policy, and
+// refuses it.
 func TestJoinerRefusesAMemberOfOtherCode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -411,17 +410,17 @@ func TestJoinerRefusesAMemberOfOtherCode(t *testing.T) {
 	join := s.config("b", s.launch("machine-b", nodeImage))
 	join.Join = []string{inner.Addr().String()}
 	if err := s.refused(join); !errors.Is(err, ErrNodePolicy) {
-		t.Errorf("a member of other code: %v", err)
+		t.Errorf("a member of other code: %v, want ErrNodePolicy", err)
 	}
 	select {
 	case <-served:
-		t.Error("the joiner finished a handshake with it")
+		t.Error("the joiner completed a handshake with disallowed code")
 	default:
 	}
 }
 
-// A host leads the address of one member to another: genuine, admitted, and not the one that was asked for. What it
-// answers must not count for the other.
+// The host routes one member's address to another genuine member. The dial must fail, or that member's answers would count for
+// the first.
 func TestAddressOfAnotherServer(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -433,7 +432,7 @@ func TestAddressOfAnotherServer(t *testing.T) {
 		t.Fatal("a channel to b ends at c")
 	}
 	if !errors.Is(err, ratls.ErrPeerKey) {
-		t.Fatalf("refused for another reason: %v", err)
+		t.Fatalf("refused for another reason: %v, want ratls.ErrPeerKey", err)
 	}
 	conn, err = a.peers.Dial(t.Context(), b.ServerID(), b.PeerAddr())
 	if err != nil {

@@ -33,12 +33,13 @@ func refusalsOfThree(t *testing.T, c *client.Client, grant api.AuditRequest) []c
 	t.Helper()
 	nodes, err := c.Refusals(t.Context(), grant)
 	if err != nil || len(nodes) != 3 {
-		t.Fatalf("%+v, %v", nodes, err)
+		t.Fatalf("Refusals = %+v, %v, want the answers of 3 nodes", nodes, err)
 	}
 	return nodes
 }
 
-// The host obtains a key from a node, and then restarts it. The line stays, and the reader can tell that refusals are gone.
+// The host obtains a key from a node, and then restarts the node. The audit trail keeps the key release, and a reader can tell
+// that the node's list of refusals was reset.
 func TestRestartHidesNoRelease(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -53,26 +54,26 @@ func TestRestartHidesNoRelease(t *testing.T) {
 		}
 		_, _, err = s.clientOf(s.launch("machine-other", sim.App("other")), victim.APIAddr()).Key(t.Context(), request)
 		if !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
-			t.Fatal(err)
+			t.Fatalf("key request of another app: %v, want api.CodePolicyDenied", err)
 		}
 		reader := s.client(s.slot("a").APIAddr())
 		before := refusalsOfThree(t, reader, grant)[2]
 		if len(before.Rows) != 1 {
-			t.Fatalf("%+v", before)
+			t.Fatalf("refusals of node c = %+v, want one", before)
 		}
 
 		victim.stop()
 		<-victim.done
 		if nodes := refusalsOfThree(t, reader, grant); nodes[0].Err != nil || nodes[2].Err == nil {
-			t.Errorf("while c is down: %+v", nodes)
+			t.Errorf("while c is down: %+v, want an error for c and none for a", nodes)
 		}
 		restarted := s.restart(victim, nodeImage)
 		if now := refusalsOfThree(t, reader, grant)[2]; now.Err != nil || now.Server == before.Server || len(now.Rows) > 0 {
-			t.Errorf("after the restart: %+v", now)
+			t.Errorf("after the restart: %+v, want a new server id without refusals", now)
 		}
 		page, err := s.client(restarted.APIAddr()).Audit(t.Context(), grant)
 		if err != nil || len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
-			t.Errorf("%+v, %v", page, err)
+			t.Errorf("audit trail after the restart = %+v, %v, want the one key release", page, err)
 		}
 	})
 }

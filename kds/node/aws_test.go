@@ -52,7 +52,7 @@ func withAWS(s *site) *awsSite {
 
 func (a *awsSite) pass(d time.Duration) { a.ahead.Add(int64(d)) }
 
-// passADay outlasts each document, and the replicated one.
+// passADay advances the clock until every attestation document has expired, including the replicated one.
 func (a *awsSite) passADay() { a.pass(25 * time.Hour) }
 
 func (a *awsSite) Write(p []byte) (int, error) {
@@ -83,7 +83,7 @@ func (a *awsSite) instance(slot, machine string) Config {
 	return cfg
 }
 
-// startInstances founds a cluster. The function change may edit its genesis.
+// startInstances bootstraps a cluster on AWS instances. change may edit its genesis.
 func (a *awsSite) startInstances(change func(*Genesis), slots ...string) {
 	a.t.Helper()
 	for i, slot := range slots {
@@ -148,25 +148,25 @@ func TestMixedClusterWithAWS(t *testing.T) {
 					t.Fatalf("the app on %s at node %s: %v", app.Kind, n.slot, err)
 				}
 				if record, err := reply.CheckReceipt(s.pins.IdentityKey, s.pins.ClusterID); err != nil || record.TEE != string(app.Kind) {
-					t.Errorf("the receipt for the app on %s: %+v, %v", app.Kind, record, err)
+					t.Errorf("the receipt for the app on %s: %+v, %v, want a valid record with that TEE", app.Kind, record, err)
 				}
 				keys[string(key.Reveal())]++
 			}
 		}
 		if len(keys) != 1 {
-			t.Errorf("%d users got %d different keys", len(apps), len(keys))
+			t.Errorf("%d workloads got %d different keys, want 1", len(apps), len(keys))
 		}
 		now, err := s.client(s.endpoints()...).Cluster(t.Context())
 		if err != nil || now.CheckForm() != nil {
-			t.Fatal(err, now.CheckForm())
+			t.Fatalf("read the cluster: %v; check its form: %v; want no errors", err, now.CheckForm())
 		}
 		if m := now.Members[1]; !now.AWS || m.TEE != "nitro-tpm" || len(m.PCRs) != 6 || m.PCRs[11] != fmt.Sprintf("%x", awsNode.NitroPCR(11)) {
-			t.Errorf("AWS %t, and the member %+v", now.AWS, m)
+			t.Errorf("AWS %t, and the member %+v, want AWS allowed and a NitroTPM member with 6 PCRs", now.AWS, m)
 		}
 	})
 }
 
-// A cluster of the release before is updated, and trusts nobody new until its operators sign.
+// A cluster that was updated from a build without AWS support refuses AWS evidence until its operators allow it.
 func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -197,7 +197,7 @@ func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
 		s.operate(admin, policyChange(1, nodeImage, awsNode))
 		s.awaitReady(s.run(s.config("d", s.launch("machine-d", awsNode))))
 		if _, err := admin.Operate(t.Context(), s.sign(s.client(s.leader().APIAddr()), &api.AWSSwitch{})); err == nil || !strings.Contains(err.Error(), "node d runs on AWS") {
-			t.Errorf("the operators cut off their own node: %v", err)
+			t.Errorf("switch AWS off while a member runs there: %v, want an error with %q", err, "node d runs on AWS")
 		}
 	})
 }
@@ -214,14 +214,14 @@ func TestFoundingAllowsAWSForAppsOnly(t *testing.T) {
 			hidden := *st
 			hidden.AWS = false
 			if _, err := approve(ctx, &hidden); !errors.Is(err, ErrStatement) {
-				t.Errorf("the host hides the switch from the operators: %v", err)
+				t.Errorf("the host hides the switch from the operators: %v, want ErrStatement", err)
 			}
 			return approve(ctx, st)
 		}
 		s.awaitReady(s.run(cfg))
 		s.wantKeyOnAWS(nil, s.endpoints()...)
 		if v := s.leader().replica.view(); v.Sequence != 2 || v.Moves.Left != 1 {
-			t.Errorf("%d statements, and the join key %+v", v.Sequence, v.Moves)
+			t.Errorf("%d statements, and the join key %+v, want 2 statements and one move left", v.Sequence, v.Moves)
 		}
 	})
 }
@@ -249,12 +249,13 @@ func TestEnclaveOfAWSIsNoNode(t *testing.T) {
 	}
 	for where, err := range map[string]error{"start": started, "genesis": cfg.Genesis.Check(cfg.Root), "policy": nodepolicy.Check(s.policy, verified, s.now())} {
 		if !errors.Is(err, nodepolicy.ErrEnclave) {
-			t.Errorf("%s: %v", where, err)
+			t.Errorf("%s: %v, want nodepolicy.ErrEnclave", where, err)
 		}
 	}
 }
 
-// AWS revokes nothing. Without a limit, a key that ended years ago could still sign a request for the operators' shares.
+// AWS revokes no certificates. Without an age limit, a key that expired years ago could still sign a request for the operators'
+// shares.
 func TestOperatorsRefuseAnOldDocumentOfAWS(t *testing.T) {
 	t.Parallel()
 	s := withAWS(newSite(t))
@@ -266,12 +267,12 @@ func TestOperatorsRefuseAnOldDocumentOfAWS(t *testing.T) {
 	for days, accepted := range map[int]bool{1: true, 29: true, 31: false, 3650: false} {
 		_, err := parseAndVerify(v, document, nil, s.now().AddDate(0, 0, days))
 		if (err == nil) != accepted || (err != nil && !strings.Contains(err.Error(), "restart the node")) {
-			t.Errorf("after %d days: %v", days, err)
+			t.Errorf("after %d days: %v, want accepted: %t, or else advice to restart the node", days, err, accepted)
 		}
 	}
 }
 
-// carry is the host that takes a file to the operators, who need a day, and brings their answer back.
+// carry reads a node's request from a file, lets a day pass, and writes the operators' answer beside it.
 func carry[Q, A any](a *awsSite, from, to string, answer func(context.Context, *Q) (A, error)) {
 	var question Q
 	raw, err := os.ReadFile(from)
@@ -284,7 +285,7 @@ func carry[Q, A any](a *awsSite, from, to string, answer func(context.Context, *
 	a.passADay()
 	reply, err := answer(a.t.Context(), &question)
 	if err = errors.Join(err, ceremony.WriteJSON(filepath.Join(filepath.Dir(from), to), reply)); err != nil {
-		a.t.Errorf("%s after a day: %v", to, err)
+		a.t.Errorf("%s after a day: %v, want no error", to, err)
 	}
 }
 
@@ -363,7 +364,7 @@ func TestRehearsalAndRecoveryOnAWSWaitADay(t *testing.T) {
 			rehearsal := l.recovery(l.nodes)
 			rehearsal.Rehearse, rehearsal.Archives = true, nil
 			if err := <-start("spare", rehearsal).done; !errors.Is(err, ErrRehearsed) {
-				t.Fatal(err)
+				t.Fatalf("rehearsal: %v, want ErrRehearsed", err)
 			}
 			l.settled()
 			if alive := l.nodes[2:]; survives {
@@ -400,12 +401,13 @@ func TestRecoveryDoesNotSwitchAWSOn(t *testing.T) {
 		cfg := l.recoverConfig("a", r)
 		cfg.TEE = l.launch("instance", awsNode)
 		if err := l.refused(cfg); !strings.Contains(err.Error(), allowAWSAdvice) {
-			t.Error(err)
+			t.Errorf("recovery onto AWS: %v, want an error with %q", err, allowAWSAdvice)
 		}
 	})
 }
 
-// Two days pass. Channels and sweeps come every few seconds.
+// Nodes on AWS stay ready for two days without a warning, while channels are renewed and members verified again every few
+// seconds.
 func TestNodesOnAWSRenewTheirDocumentsWithoutAlarms(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -425,12 +427,12 @@ func TestNodesOnAWSRenewTheirDocumentsWithoutAlarms(t *testing.T) {
 		}
 		leader := s.leader()
 		if set, _ := leader.replica.machine.Collateral(state.CollateralKey{TEE: "nitro"}); set.Version != 3 || s.now().Sub(leader.replica.view().TimeFloor) > 24*time.Hour {
-			t.Errorf("without clients, the set has version %d, and the time floor is %v", set.Version, leader.replica.view().TimeFloor)
+			t.Errorf("without clients, the set has version %d, and the time floor is %v, want version 3 and a floor of at most a day ago", set.Version, leader.replica.view().TimeFloor)
 		}
 		for _, n := range s.nodes {
 			s.wantKeyOnAWS(nil, n.APIAddr())
 			if left := n.prover.collateralTimeLeft(); left != 0 {
-				t.Errorf("the metric says that collateral ends in %v", left)
+				t.Errorf("the metric says that collateral ends in %v, want 0", left)
 			}
 		}
 		for _, alarm := range []string{"COLLATERAL", "UNFIT", "CLOCK", "could not verify a member's evidence again"} {
@@ -455,7 +457,7 @@ func TestNodeOnAWSWarnsOfItsClock(t *testing.T) {
 	})
 }
 
-// The old build is shut out when the last node runs the new one.
+// The old build is revoked when the last node runs the new one.
 func TestRolloutOnAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -482,7 +484,8 @@ func TestRolloutOnAWS(t *testing.T) {
 	})
 }
 
-// Each room has two places here. The stranger's instances close each other's connections, and not that of an enclave.
+// AWS instances and enclaves have separate connection limits, of two each here. An attacker's instances evict each other's
+// connections, but not an enclave's.
 func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -491,7 +494,7 @@ func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 		s.operate(s.client(n.APIAddr()), &api.AWSSwitch{Allow: true})
 		rooms := n.servers.rooms
 		if rooms.aws.Conns > rooms.unauthenticated.Conns || rooms.aws.Bytes > rooms.unauthenticated.Bytes || rooms.aws.Each > 0 {
-			t.Error("the room for AWS is larger than that for strangers")
+			t.Error("the limits for AWS instances exceed those for unauthenticated clients")
 		}
 		rooms.aws.Conns, rooms.enclaves.Conns = 2, 2
 		visit := func(machine string, image sim.Image) func() int32 {
@@ -516,12 +519,12 @@ func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if own, first := own(), first(); own != 1 || first != 2 {
-			t.Errorf("the enclave has needed %d connections, and the first instance %d", own, first)
+			t.Errorf("the enclave has needed %d connections, and the first instance %d, want 1 and 2", own, first)
 		}
 	})
 }
 
-// AWS may hand out a document shortly before its end. An app then sees no refusal on a channel that would outlast the document.
+// AWS may issue a document shortly before it expires. The client replaces its channel in time, so the app sees no refusal.
 func TestChannelEndsBeforeItsDocumentOfAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// timedTEE and its collateral count the evidence that is made while a node rejoins.
+// timedTEE records the quotes of an enclave, and the time that they take.
 type timedTEE struct {
 	enclave.TEE
 	tally *tally
@@ -71,7 +71,7 @@ func BenchmarkRejoin(b *testing.B) {
 	}
 	var rejoin, quoting, verifying []time.Duration
 	var quotes int
-	const most = 10 // the pace of a slot allows six in a row, and two slots take turns
+	const most = 10 // the rate limit allows six boots in a row for a slot, and two slots alternate
 	for b.Loop() {
 		if len(rejoin) == most {
 			continue
@@ -105,7 +105,7 @@ func BenchmarkRejoin(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// verifying is how long it takes to verify quotes one after another.
+// verifying measures the verification of quotes, one after another.
 func (s *site) verifying(v *attest.Verifier, quotes [][]byte) (took time.Duration) {
 	s.t.Helper()
 	for _, raw := range quotes {
@@ -132,8 +132,7 @@ func slowly(e *sim.Enclave) *sim.Enclave {
 	return e
 }
 
-// BenchmarkSlowQuotes founds a cluster of three nodes in TDX guests, whose kernel takes a second for each quote: from the
-// start of the first until all serve.
+// BenchmarkSlowQuotes measures the time to bootstrap a cluster of three nodes when each quote takes a second, as in a TDX guest.
 func BenchmarkSlowQuotes(b *testing.B) {
 	for b.Loop() {
 		s := newSite(b)

@@ -8,22 +8,22 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A burst passes, then one for each refill; rest fills the bucket again, and
-// slots do not share it.
+// The boot rate limiter is a token bucket for each slot: it allows a burst, then one boot for each refill, and fills up again
+// when idle.
 func TestPaceSlowsAndNeverLocksOut(t *testing.T) {
 	t.Parallel()
 	var p bootRateLimiter
 	now := time.Unix(1000, 0)
 	for i := range 3 {
 		if wait := p.takeToken("a", now, 3, time.Second); wait != 0 {
-			t.Fatalf("boot %d of a burst of 3 has to wait %v", i+1, wait)
+			t.Fatalf("boot %d of a burst of 3 has to wait %v, want 0", i+1, wait)
 		}
 	}
 	if wait := p.takeToken("a", now, 3, time.Second); wait != time.Second {
 		t.Fatalf("the fourth boot has to wait %v, want 1 s", wait)
 	}
 	if wait := p.takeToken("b", now, 3, time.Second); wait != 0 {
-		t.Fatalf("another slot has to wait %v", wait)
+		t.Fatalf("another slot has to wait %v, want 0", wait)
 	}
 	admitted := 0
 	for i := range 100 { // a boot every 100 ms for 10 s
@@ -37,7 +37,7 @@ func TestPaceSlowsAndNeverLocksOut(t *testing.T) {
 	now = now.Add(time.Minute)
 	for i := range 3 {
 		if wait := p.takeToken("a", now, 3, time.Second); wait != 0 {
-			t.Errorf("boot %d after a rest has to wait %v", i+1, wait)
+			t.Errorf("boot %d after a rest has to wait %v, want 0", i+1, wait)
 		}
 	}
 }
@@ -54,6 +54,6 @@ func TestBootRateLimiterMemoryIsBounded(t *testing.T) {
 	}
 	p.takeToken("last", now.Add(time.Hour), 3, time.Second)
 	if len(p.slots) != 1 {
-		t.Errorf("%d slots remembered after an hour of rest", len(p.slots))
+		t.Errorf("%d slots remembered after an hour of rest, want 1", len(p.slots))
 	}
 }

@@ -47,7 +47,7 @@ func TestABurstOfReleasesCanBePublished(t *testing.T) {
 
 		time.Sleep(time.Minute)
 		if _, err := publisher.Publish(t.Context(), sources); err != nil {
-			t.Errorf("a minute after 20,000 releases in %s, with three healthy nodes: %v", took, err)
+			t.Errorf("a minute after 20,000 releases in %s, with three healthy nodes: %v, want no error", took, err)
 		}
 	})
 }

@@ -23,8 +23,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// A channel lives no longer than its age, and at least two thirds of it; one
-// that is closed before is forgotten.
+// A Raft channel is closed after two thirds to all of its maximum age. A channel that closes earlier is no longer tracked.
 func TestChannelsEndAtTheirAge(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -34,7 +33,7 @@ func TestChannelsEndAtTheirAge(t *testing.T) {
 		closed, _ := net.Pipe()
 		cs.trackChannel(raftstore.ServerID{2}, closed, 15*time.Minute).Close()
 		if n := peersOf(cs); n != 1 {
-			t.Errorf("%d peers with channels", n)
+			t.Errorf("%d peers with channels, want 1", n)
 		}
 		ended := make(chan error, 1)
 		go func() {
@@ -44,11 +43,11 @@ func TestChannelsEndAtTheirAge(t *testing.T) {
 		start := time.Now()
 		err := <-ended
 		if age := time.Since(start); err == nil || age < 10*time.Minute-time.Second || age > 15*time.Minute {
-			t.Errorf("closed after %v: %v", age, err)
+			t.Errorf("closed after %v: %v, want an error after 10 to 15 minutes", age, err)
 		}
 		synctest.Wait()
 		if n := peersOf(cs); n != 0 {
-			t.Errorf("%d peers with channels", n)
+			t.Errorf("%d peers with channels, want 0", n)
 		}
 	})
 }
@@ -70,8 +69,7 @@ func (q *quoting) Quote(ctx context.Context, reportData [64]byte) ([]byte, error
 	return q.TEE.Quote(ctx, reportData)
 }
 
-// A cluster whose channels end all the time goes on, and its members attest
-// again and again. One quote is enough for that.
+// With very short-lived channels, members attest to each other repeatedly and the cluster keeps serving. They reuse one quote.
 func TestMembersAreAttestedAgain(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -89,14 +87,14 @@ func TestMembersAreAttestedAgain(t *testing.T) {
 	quotes, before := b.quotes.Load(), shown.Load()
 	poll(t, "they have attested twelve times more", func() bool { return shown.Load() >= before+12 })
 	if n := b.quotes.Load() - quotes; n > 1 {
-		t.Errorf("%d quotes for that", n)
+		t.Errorf("the repeated attestations made %d quotes, want at most 1", n)
 	}
 	if k := s.key(s.client(s.endpoints()...)); len(k) != 32 {
-		t.Error("no key")
+		t.Errorf("key has %d bytes, want 32", len(k))
 	}
 }
 
-// hanging is a source that answers when it is let.
+// hanging is a collateral source that blocks until its gate is closed.
 type hanging struct {
 	s     *site
 	mu    sync.Mutex
@@ -123,8 +121,8 @@ func (h *hanging) get(ctx context.Context, quote []byte) (*attest.Collateral, er
 	return h.s.world.Collateral(ctx, quote)
 }
 
-// A site without a network goes on with collateral that has run out, as long as the node policy allows. Its files are still not read for each
-// connection.
+// An offline site keeps using expired collateral for as long as the node policy allows. The node still caches it, instead of
+// reading the source for each connection.
 func TestExpiredCollateralIsNotFetchedPerConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -154,15 +152,14 @@ func TestExpiredCollateralIsNotFetchedPerConnection(t *testing.T) {
 				}
 			}
 			if read != 1 || (after > 0 && p.collateralTimeLeft() >= 0) {
-				t.Errorf("after %v: read %d times for 10 connections, %v left", after, read, p.collateralTimeLeft())
+				t.Errorf("after %v: read %d times for 10 connections, %v left, want one read, and expired collateral in the second round", after, read, p.collateralTimeLeft())
 			}
 		}
 	})
 }
 
-// The source of our own collateral hangs or fails: who has a bundle in force
-// goes on with it, who has none gives up when its context says so, and nobody
-// waits behind another.
+// When the node's collateral source hangs or fails, the prover keeps using a valid cached bundle. Without one, callers share a
+// single fetch, and each waits only until its own deadline.
 func TestProverOutlivesItsSource(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -178,7 +175,7 @@ func TestProverOutlivesItsSource(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := p.proveForRoots(ctx, [64]byte{1}); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("without a bundle, and no patience: %v", err)
+			t.Fatalf("a hanging source without a cached bundle: %v, want context.DeadlineExceeded", err)
 		}
 		results := make(chan error, 5)
 		for range cap(results) {
@@ -189,7 +186,7 @@ func TestProverOutlivesItsSource(t *testing.T) {
 		}
 		synctest.Wait()
 		if h.asked != 1 || len(results) != 0 {
-			t.Errorf("asked %d times, %d answered", h.asked, len(results))
+			t.Errorf("the source was asked %d times and %d callers returned, want 1 and 0", h.asked, len(results))
 		}
 		close(h.gate)
 		for range cap(results) {
@@ -202,7 +199,7 @@ func TestProverOutlivesItsSource(t *testing.T) {
 		begun := time.Now()
 		ev, err := p.proveForRoots(t.Context(), [64]byte{1})
 		if err != nil || len(ev.Collateral) == 0 || time.Since(begun) > slowSourceTimeout {
-			t.Errorf("a hanging source and a bundle in hand: %d bytes after %v, %v", len(ev.Collateral), time.Since(begun), err)
+			t.Errorf("a hanging source and a bundle in hand: %d bytes after %v, %v, want the cached bundle within slowSourceTimeout", len(ev.Collateral), time.Since(begun), err)
 		}
 		close(h.gate)
 		synctest.Wait()
@@ -211,23 +208,23 @@ func TestProverOutlivesItsSource(t *testing.T) {
 		h.mu.Unlock()
 		time.Sleep(2 * bundleAge)
 		if ev, err = p.proveForRoots(t.Context(), [64]byte{1}); err != nil || len(ev.Collateral) == 0 {
-			t.Errorf("a failing source and a bundle in hand: %v", err)
+			t.Errorf("a failing source and a bundle in hand: %v, want the cached bundle", err)
 		}
 		time.Sleep(40 * 24 * time.Hour)
 		if _, err = p.proveForRoots(t.Context(), [64]byte{1}); err == nil || !strings.Contains(err.Error(), "unreachable") {
-			t.Errorf("a bundle that has expired: %v", err)
+			t.Errorf("a bundle that has expired: %v, want an error with %q", err, "unreachable")
 		}
 	})
 }
 
-// Intel raises the bar, and every member's platform is behind the node policy
-// at once. The alarm is raised; the cluster does not take itself apart.
+// After a TCB recovery by Intel, all members fail the node policy at once. The leader raises alarms, but keeps the connections
+// that its quorum needs.
 func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
 	s.policy = []string{strings.Replace(nodeImage.Constraint(), "SEC:STALE", "SEC:SECURE", 1)}
 	if !strings.Contains(s.policy[0], "SECURE") {
-		t.Fatalf("policy %q", s.policy[0])
+		t.Fatalf("policy %q, want it to require SEC:SECURE", s.policy[0])
 	}
 	s.start("a", "b", "c")
 	l := s.leader()
@@ -239,11 +236,11 @@ func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 	clock.advance(time.Hour)
 	l.sweeper.rejudgeMembers(t.Context())
 	if got := counterValue(t, l, "claviger_node_unfit_member_alarms_total"); got != 2 {
-		t.Errorf("%v alarms", got)
+		t.Errorf("%v alarms, want 2", got)
 	}
 	for _, n := range s.nodes {
 		if n != l {
-			// As soon as the other end has looked at its peers, too: until then it may think that it has a majority without us.
+			// Poll, because the other node may believe that it has a quorum without the leader until it has verified its own peers again.
 			poll(t, "a member that the majority needs is connected", func() bool {
 				c, err := l.peers.Dial(t.Context(), n.boot.id, n.listeners.peerAddr)
 				if err == nil {
@@ -253,13 +250,13 @@ func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 			})
 		}
 	}
-	// But nobody new gets roots below the policy.
+	// A new node with an outdated TCB still gets no root secrets.
 	if err := s.refused(s.config("d", s.launch("machine-d", nodeImage, sim.OutOfDateTCB()))); !errors.Is(err, ErrNodePolicy) && !strings.Contains(err.Error(), "node policy") {
-		t.Errorf("a new node: %v", err)
+		t.Errorf("a new node: %v, want a refusal by the node policy", err)
 	}
 }
 
-// One member is behind, the rest are a majority without it: it is cut off.
+// An outdated member is cut off only if the others are a quorum without it. Disallowed code and non-members are never tolerated.
 func TestOutdatedMemberIsCutOffWhenItCanBe(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -267,7 +264,7 @@ func TestOutdatedMemberIsCutOffWhenItCanBe(t *testing.T) {
 	a, b, c := nodes[0], nodes[1], nodes[2]
 	poll(t, "b and c have been judged", func() bool { return len(a.gate.checks.checksOfOthers()) == 2 })
 	behind := errors.Join(ErrNodePolicy, nodepolicy.ErrOutdated)
-	for _, n := range nodes { // nobody judges anybody any more
+	for _, n := range nodes { // so that no background check interferes
 		n.Close()
 	}
 	open, end := net.Pipe()
@@ -275,26 +272,26 @@ func TestOutdatedMemberIsCutOffWhenItCanBe(t *testing.T) {
 	defer a.peers.channels.trackChannel(c.boot.id, open, time.Hour).Close()
 	ev := a.gate.checks.checksOfOthers()[b.boot.id].evidence
 	if err := a.gate.checks.recordAndDecide(b.boot.id, ev, behind); !errors.Is(err, nodepolicy.ErrOutdated) {
-		t.Errorf("one of three: %v", err)
+		t.Errorf("one outdated member of three: %v, want nodepolicy.ErrOutdated", err)
 	}
 	if err := a.gate.checks.recordAndDecide(c.boot.id, ev, behind); err != nil {
-		t.Errorf("two of three: %v", err)
+		t.Errorf("a second outdated member, which the quorum needs: %v, want no error", err)
 	}
 	if err := a.gate.checks.recordAndDecide(b.boot.id, ev, behind); err != nil {
-		t.Errorf("now both are needed: %v", err)
+		t.Errorf("now both are needed: %v, want no error", err)
 	}
 	if err := a.gate.checks.recordAndDecide(c.boot.id, ev, ErrNodePolicy); err == nil {
 		t.Error("other code is tolerated")
 	}
 	if err := a.gate.checks.recordAndDecide(raftstore.ServerID{9}, ev, behind); err == nil {
-		t.Error("a stranger is tolerated")
+		t.Error("an outdated server that is no member is tolerated")
 	}
 	if err := a.gate.checks.recordAndDecide(b.boot.id, ev, nil); err != nil || a.gate.checks.checksOfOthers()[b.boot.id].unfit != nil {
-		t.Errorf("repaired: %v", err)
+		t.Errorf("repaired: %v, want the member to be fit again", err)
 	}
 }
 
-// aging is an enclave whose platform falls behind.
+// aging is an enclave whose TCB the test can make outdated.
 type aging struct {
 	*sim.Enclave
 	behind atomic.Pointer[sim.Enclave]
@@ -307,8 +304,8 @@ func (a *aging) Quote(ctx context.Context, reportData [64]byte) ([]byte, error) 
 	return a.Enclave.Quote(ctx, reportData)
 }
 
-// One member is behind and cut off, since the rest are a majority without it. Then one of these ends. Its last evidence was good,
-// and keeps nobody out: the one that is behind is needed.
+// An outdated member is cut off, because the other two are a quorum. When one of those crashes, its last good evidence must not
+// count any more, so that the outdated member is reconnected.
 func TestOutdatedMemberIsNeededWhenAnotherEnds(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Close may come twice, from a test's or a daemon's cleanup after a failure, on a node that was never run.
+// Close can be called repeatedly and concurrently on a node that never ran, as cleanup after a failure does.
 func TestCloseTwice(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -33,11 +33,11 @@ func TestCloseTwice(t *testing.T) {
 		}
 	}
 	if err := n.Run(t.Context()); !errors.Is(err, ErrClosed) {
-		t.Errorf("Run after Close: %v", err)
+		t.Errorf("Run after Close: %v, want ErrClosed", err)
 	}
 }
 
-// lingering is a listener that whoever closes it first needs a while for; others who close it learn nothing.
+// lingering is a listener whose first Close takes a while. Later calls return at once.
 type lingering struct {
 	*net.TCPListener
 	t      *testing.T
@@ -67,6 +67,6 @@ func TestCloseWaitsForTheListener(t *testing.T) {
 	a := s.start("a")[0]
 	a.Close()
 	if !a.listeners.peer.Listener.(*lingering).closed.Load() {
-		t.Error("the listener is open")
+		t.Error("the listener is still open after Close")
 	}
 }

@@ -28,14 +28,14 @@ func TestClusterLife(t *testing.T) {
 		c := s.client(s.endpoints()...)
 		first := s.key(c)
 		if len(first) != 32 {
-			t.Fatalf("a key of %d bytes", len(first))
+			t.Fatalf("a key of %d bytes, want 32", len(first))
 		}
 		checkMembers(t, s, 3)
 
 		crashed := s.leader()
 		crashed.Close()
 		if err := <-crashed.done; !errors.Is(err, ErrClosed) {
-			t.Fatalf("Run after Close: %v", err)
+			t.Fatalf("Run after Close: %v, want ErrClosed", err)
 		}
 		start := time.Now()
 		if again := s.key(c); !bytes.Equal(first, again) {
@@ -50,11 +50,11 @@ func TestClusterLife(t *testing.T) {
 		checkMembers(t, s, 3)
 		members, _ := s.leader().replica.store.Load().Members()
 		if !containsServer(members, back.ServerID()) || containsServer(members, crashed.ServerID()) || len(members) != 3 {
-			t.Fatalf("the configuration after the rejoin: %v", members)
+			t.Fatalf("the configuration after the rejoin: %v, want 3 members, with the new boot in place of the old", members)
 		}
 		for _, m := range s.leader().replica.machine.View().Members {
 			if m.Slot == crashed.slot && m.Incarnation != 2 {
-				t.Fatalf("slot %s is at incarnation %d", m.Slot, m.Incarnation)
+				t.Fatalf("slot %s is at incarnation %d, want 2", m.Slot, m.Incarnation)
 			}
 		}
 
@@ -94,8 +94,7 @@ func checkMembers(t *testing.T, s *site, n int) {
 	}
 }
 
-// A client that knows one follower only gets its key from that follower: the
-// record is committed by the leader, and nobody is sent on.
+// A follower releases keys itself. It forwards the record to the leader, and does not redirect the client.
 func TestFollowersAnswer(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -107,7 +106,7 @@ func TestFollowersAnswer(t *testing.T) {
 			continue
 		}
 		if err := n.replica.store.Load().SafeRead(t.Context()); err == nil {
-			t.Fatal("a follower admits")
+			t.Fatal("SafeRead succeeded on a follower")
 		}
 		forwarded, records := counterValue(t, n, "claviger_raft_forwarded_total"), counterValue(t, leader, "claviger_raft_forwarded_taken_total")
 		if k := s.key(s.client(n.APIAddr())); !slices.Equal(k, want) {
@@ -119,8 +118,8 @@ func TestFollowersAnswer(t *testing.T) {
 	}
 }
 
-// What the store says is told to clients as what it is: one that is full is asked again, and one that has no majority as well,
-// but people look for different things then.
+// Store errors keep their kind when they are translated for clients. Clients retry both "busy" and "no quorum", but operators
+// must be able to tell them apart.
 func TestStoreErrorsKeepTheirMeaning(t *testing.T) {
 	t.Parallel()
 	kinds := []error{kds.ErrBusy, kds.ErrNoQuorum, state.ErrHalted}
@@ -131,11 +130,11 @@ func TestStoreErrorsKeepTheirMeaning(t *testing.T) {
 		got := translateStoreError(fmt.Errorf("proposing: %w", from))
 		for _, kind := range kinds {
 			if errors.Is(got, kind) != (kind == want) {
-				t.Errorf("%v became %v", from, got)
+				t.Errorf("%v became %v, want the kind %v", from, got, want)
 			}
 		}
 		if !errors.Is(got, from) {
-			t.Errorf("%v is lost in %v", from, got)
+			t.Errorf("%v is lost in %v, want %v", from, got, from)
 		}
 	}
 }
@@ -161,7 +160,7 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 		start := time.Now()
 		k, _, err := s.client(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 		if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !k.IsZero() {
-			t.Fatalf("without a quorum: key %v, error %v", !k.IsZero(), err)
+			t.Fatalf("without a quorum: key %v, error %v, want no key and CodeNoQuorum", !k.IsZero(), err)
 		}
 		err = translateStoreError(leader.replica.store.Load().SafeRead(t.Context()))
 		if err == nil {
@@ -185,10 +184,10 @@ func TestAdminListener(t *testing.T) {
 		return res.StatusCode, string(body)
 	}
 	if code, _ := get("/healthz"); code != 200 {
-		t.Errorf("healthz: %d", code)
+		t.Errorf("healthz: %d, want 200", code)
 	}
 	if code, body := get("/readyz"); code != 200 {
-		t.Errorf("readyz: %d %s", code, body)
+		t.Errorf("readyz: %d %s, want 200", code, body)
 	}
 	code, body := get("/metrics")
 	for _, want := range []string{"claviger_raft_term", "claviger_node_clone_alarms_total", fmt.Sprint("claviger_node_feature_level ", state.KnownLevel()), "claviger_node_policy_version 1", "claviger_node_rejoin_seconds", "claviger_api_requests_total"} {
@@ -241,7 +240,7 @@ func TestCloneAlarm(t *testing.T) {
 		select {
 		case err := <-old.done:
 			if !errors.Is(err, ErrSuperseded) {
-				t.Errorf("the older boot ended with %v", err)
+				t.Errorf("the older boot ended with %v, want ErrSuperseded", err)
 			}
 		case <-time.After(patience):
 			t.Error("the older boot goes on")
@@ -262,11 +261,11 @@ func TestCloneOfTheLeader(t *testing.T) {
 	clone := s.run(s.config(leader.slot, s.launch("machine-"+leader.slot, nodeImage)))
 	s.awaitReady(clone)
 	if got := counterValue(t, leader, "claviger_node_clone_alarms_total"); got < 1 {
-		t.Errorf("%v clone alarms", got)
+		t.Errorf("%v clone alarms, want at least 1", got)
 	}
 	members, _ := s.leader().replica.store.Load().Members()
 	if containsServer(members, leader.ServerID()) || len(members) != 3 {
-		t.Errorf("members: %v", members)
+		t.Errorf("members: %v, want 3, without the former leader", members)
 	}
 }
 

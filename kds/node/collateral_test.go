@@ -18,14 +18,14 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// offset is a clock that a test moves.
+// offset is the current time plus an offset that the test controls.
 type offset struct{ by atomic.Int64 }
 
 func (o *offset) now() time.Time          { return time.Now().Add(time.Duration(o.by.Load())) }
 func (o *offset) advance(d time.Duration) { o.by.Add(int64(d)) }
 func (o *offset) days(n int)              { o.advance(time.Duration(n) * 24 * time.Hour) }
 
-// movedSite is a site whose world and nodes share a clock that moves.
+// movedSite returns a site whose world and nodes share an adjustable clock.
 func movedSite(t *testing.T) (*site, *offset) {
 	o := &offset{}
 	s := newSite(t)
@@ -36,12 +36,12 @@ func movedSite(t *testing.T) (*site, *offset) {
 	return s, o
 }
 
-// switched is a collateral source that a test breaks or makes lie.
+// switched is a collateral source that a test can take down, or set to a fixed answer.
 type switched struct {
 	s     *site
 	asked atomic.Int64
 	down  atomic.Bool
-	only  atomic.Pointer[attest.Collateral] // what it says, if not the truth
+	only  atomic.Pointer[attest.Collateral] // if set, the answer to every request
 }
 
 func (w *switched) get(ctx context.Context, quote []byte) (*attest.Collateral, error) {
@@ -68,9 +68,8 @@ func collateralOf(t *testing.T, s *site, e *sim.Enclave) *attest.Collateral {
 	return c
 }
 
-// A platform was revoked nine days ago. Its host sends the bundle of ten days
-// ago along, which is genuine and in force for three weeks more. The leader
-// asks its own source and hands over nothing.
+// A platform was revoked nine days ago. Its host presents a bundle from ten days ago, which is genuine and valid for three more
+// weeks. The leader asks its own source, and refuses the joiner.
 func TestRevokedPlatformWithAnOldBundleGetsNoRoots(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
@@ -90,11 +89,11 @@ func TestRevokedPlatformWithAnOldBundleGetsNoRoots(t *testing.T) {
 	if src.asked.Load() == before {
 		t.Error("the leader did not ask its source")
 	}
-	// What it learnt it knows for good: the source fails, and the host tries again.
+	// The leader remembers the revocation, also when its source is down.
 	src.down.Store(true)
 	tryWith(t, s, a, bad, old)
 	if slots := a.replica.machine.View().Members; len(slots) != 1 {
-		t.Errorf("%d slots are taken", len(slots))
+		t.Errorf("%d slots are taken, want 1", len(slots))
 	}
 	// An honest machine still joins.
 	src.down.Store(false)
@@ -102,8 +101,7 @@ func TestRevokedPlatformWithAnOldBundleGetsNoRoots(t *testing.T) {
 	s.awaitReady(s.run(s.config("c", s.launch("machine-c", nodeImage))))
 }
 
-// tryWith joins as the revoked machine with an old bundle, and must be refused
-// for good.
+// tryWith tries to join from the revoked machine with an old bundle, and expects a final refusal.
 func tryWith(t *testing.T, s *site, leader *running, bad *sim.Enclave, old *attest.Collateral) {
 	t.Helper()
 	n, err := New(s.config("b", bad))
@@ -113,15 +111,15 @@ func tryWith(t *testing.T, s *site, leader *running, bad *sim.Enclave, old *atte
 	defer n.Close()
 	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshal(t, old), time.Now()
 	if _, err := n.joiner.dialAndAsk(t.Context(), leader.PeerAddr()); err == nil || !isFinalRefusal(err) || !strings.Contains(err.Error(), "revoked") {
-		t.Errorf("refused with %v", err)
+		t.Errorf("refused with %v, want a final refusal that names the revocation", err)
 	}
 	if n.replica.secrets != nil {
-		t.Error("it holds the secrets")
+		t.Error("the revoked boot has the root secrets")
 	}
 }
 
-// The leader's source is down, and whatever there is of collateral is ten days
-// old: nobody gets roots by it, and the joiner keeps trying until it is up.
+// Collateral that is ten days old is not recent enough to transfer root secrets. While a source is down, the join is refused,
+// but may be retried.
 func TestRootsNeedARecentAnswer(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
@@ -144,24 +142,24 @@ func TestRootsNeedARecentAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer n.Close()
-	// The joiner asks the same of the member.
+	// The joiner needs recent collateral for the member too.
 	if _, err := n.joiner.dialAndAsk(t.Context(), a.PeerAddr()); !errors.Is(err, evidence.ErrStale) || isFinalRefusal(err) {
-		t.Errorf("the joiner takes roots by old collateral: %v", err)
+		t.Errorf("join with only old collateral for the member: %v, want a retryable ErrStale", err)
 	}
-	theirs.only.Store(nil) // now it sees today's, and sends yesterday's
+	theirs.only.Store(nil) // the joiner now verifies with current collateral, but still presents the old bundle
 	clock.advance(2 * time.Minute)
 	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshal(t, old), time.Now()
 	_, err = n.joiner.dialAndAsk(t.Context(), a.PeerAddr())
 	if err == nil || isFinalRefusal(err) || !strings.Contains(err.Error(), "too old") {
-		t.Errorf("with the leader's source down: %v", err)
+		t.Errorf("with the leader's source down: %v, want a retryable refusal because the collateral is too old", err)
 	}
 	if n.replica.secrets != nil || len(a.replica.machine.View().Members) != 1 {
-		t.Error("it was admitted")
+		t.Error("the joiner was admitted with old collateral")
 	}
 	src.down.Store(false)
 	clock.advance(2 * time.Minute)
 	if _, err := n.joiner.dialAndAsk(t.Context(), a.PeerAddr()); err != nil {
-		t.Errorf("with the leader's source up: %v", err)
+		t.Errorf("with the leader's source up: %v, want no error", err)
 	}
 }
 
@@ -174,8 +172,7 @@ func marshal(t *testing.T, c *attest.Collateral) []byte {
 	return raw
 }
 
-// An admission is decided, and before its entry commits a newer set is: the
-// entry is rejected, and the joiner gets nothing by the old decision.
+// If newer collateral is committed between the decision on an admission and its entry, the entry is rejected.
 func TestAdmissionIsBoundToItsCollateral(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
@@ -206,10 +203,10 @@ func TestAdmissionIsBoundToItsCollateral(t *testing.T) {
 	}
 	_, err = a.admissions.commitAdmission(t.Context(), [32]byte{5}, 1, decided, joinRequest{Version: 1, Slot: "b", RaftAddr: "b:1", APIAddr: "b:2", Level: state.KnownLevel()}, nil)
 	if !errors.Is(err, state.ErrCollateral) || !refusalOf(err).Retry {
-		t.Errorf("the entry of an old decision: %v", err)
+		t.Errorf("the entry of an old decision: %v, want a retryable ErrCollateral", err)
 	}
 	if slots := a.replica.machine.View().Members; len(slots) != 1 {
-		t.Errorf("%d slots are taken", len(slots))
+		t.Errorf("%d slots are taken, want 1", len(slots))
 	}
 }
 
@@ -222,8 +219,8 @@ func mustQuote(t testing.TB, e *sim.Enclave) []byte {
 	return q
 }
 
-// A boot was admitted and interrupted; then its platform is revoked. Asking
-// again it is judged again, and the grant is not repeated.
+// An admission is interrupted, and then the boot's platform is revoked. When the boot asks again, it is verified again and
+// refused.
 func TestResumedAdmissionIsJudgedAgain(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
@@ -246,10 +243,10 @@ func TestResumedAdmissionIsJudgedAgain(t *testing.T) {
 	clock.advance(time.Hour)
 	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshal(t, old), time.Now()
 	if _, err := n.joiner.dialAndAsk(t.Context(), a.PeerAddr()); err == nil || !strings.Contains(err.Error(), "revoked") {
-		t.Errorf("asked again: %v", err)
+		t.Errorf("asked again: %v, want an error with %q", err, "revoked")
 	}
 	if n.replica.secrets != nil {
-		t.Error("it holds the secrets")
+		t.Error("the revoked boot has the root secrets")
 	}
 }
 
@@ -272,18 +269,17 @@ func interrupted(t *testing.T, n *Node, member *running, slot string) error {
 	return err
 }
 
-// Another machine under the slot's name, or the machine under another name: a
-// machine has one slot and counts once.
+// A machine that has a slot cannot take a second one.
 func TestOneSlotPerPlatform(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	a := s.start("a")[0]
 	err := s.refused(s.config("b", s.launch("machine-a", nodeImage)))
 	if err == nil || !strings.Contains(err.Error(), "another slot") {
-		t.Errorf("a second slot for one machine: %v", err)
+		t.Errorf("a second slot for one machine: %v, want an error with %q", err, "another slot")
 	}
 	if slots := a.replica.machine.View().Members; len(slots) != 1 {
-		t.Errorf("%d slots are taken", len(slots))
+		t.Errorf("%d slots are taken, want 1", len(slots))
 	}
 }
 
@@ -310,27 +306,27 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 	clock.advance(time.Hour)
 	leader.sweeper.rejudgeMembers(t.Context())
 	if got := counterValue(t, leader, "claviger_node_unfit_member_alarms_total"); got != 1 {
-		t.Errorf("%v alarms", got)
+		t.Errorf("%v alarms, want 1", got)
 	}
 	if n := leader.peers.channels.closeChannelsTo(bad.boot.id); n != 0 {
-		t.Errorf("%d channels were still open", n)
+		t.Errorf("%d channels were still open, want 0", n)
 	}
 	if c, err := leader.peers.Dial(t.Context(), bad.boot.id, bad.listeners.peerAddr); !errors.Is(err, pck.ErrRevoked) {
-		t.Errorf("the leader dials it again: %v", err)
+		t.Errorf("dial the revoked member from the leader: %v, want pck.ErrRevoked", err)
 		if err == nil {
 			c.Close()
 		}
 	}
 	err := dialRaft(t.Context(), s, leader, bad.prover.proveForRoots, bad.boot)
 	if err == nil || !strings.Contains(err.Error(), "revoked") {
-		t.Errorf("it dials the leader: %v", err)
+		t.Errorf("dial the leader from the revoked member: %v, want an error with %q", err, "revoked")
 	}
-	// The leader has replicated the list: the other follower judges alike.
+	// The leader has replicated the revocation list, so the other follower reaches the same verdict.
 	poll(t, "the other follower has cut it off", func() bool {
 		return counterValue(t, good, "claviger_node_unfit_member_alarms_total") == 1
 	})
 	if members, _ := leader.replica.store.Load().Members(); !containsServer(members, bad.boot.id) {
-		t.Error("it was taken out of the configuration without anybody's decision")
+		t.Error("the revoked member was removed from the configuration without an operator statement")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -339,7 +335,7 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 	}
 }
 
-// With GRACE in the node policy, a node whose source is down goes on showing itself by the bundle in hand for as long as the others take it.
+// With GRACE in the node policy, a node whose source is down keeps presenting its cached bundle until the grace period ends.
 func TestNodeUsesItsBundleDuringTheGracePeriod(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -358,17 +354,17 @@ func TestNodeUsesItsBundleDuringTheGracePeriod(t *testing.T) {
 		s.key(s.client(a.APIAddr()))
 		src.down.Store(true)
 		past := 0
-		for _, day := range []int{20, 35, 50} { // in force, in the grace, after it
+		for _, day := range []int{20, 35, 50} { // valid, in the grace period, and after it
 			clock.days(day - past)
 			past = day
 			a.prover.mu.Lock()
-			a.prover.fetchedAt = time.Now().Add(-time.Hour) // a bundle serves for a minute without another look, and this test takes seconds
+			a.prover.fetchedAt = time.Now().Add(-time.Hour) // expire the cache, which would otherwise last a minute
 			a.prover.mu.Unlock()
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			_, err := s.client(a.APIAddr()).Cluster(ctx)
 			cancel()
 			if (err == nil) != (day < 44) {
-				t.Errorf("day %d: %v", day, err)
+				t.Errorf("day %d: %v, want success only before day 44", day, err)
 			}
 		}
 	})

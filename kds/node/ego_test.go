@@ -59,7 +59,7 @@ func (a *egoApp) client(certificates ...tls.Certificate) *http.Client {
 	return &http.Client{Transport: transport}
 }
 
-// answer is what any JSON library makes of a reply.
+// answer is a response as a client without Claviger's types would decode it.
 type answer struct {
 	status   int
 	Key      []byte        `json:"key"`
@@ -85,7 +85,7 @@ func postTo(t *testing.T, c *http.Client, url, body string) (answer, error) {
 	return out, errors.Join(err, json.Unmarshal(raw, &out))
 }
 
-// policyWith founds a policy that lets in these images, or the app of these tests.
+// policyWith creates a policy that allows these images, or else the test app, and returns its constraint.
 func (s *site) policyWith(n *running, name, freshness string, images ...sim.Image) string {
 	s.t.Helper()
 	allow := []govern.Alternative{allowing(appImage)}
@@ -119,8 +119,8 @@ func (s *site) policyWith(n *running, name, freshness string, images ...sim.Imag
 	return policy.Governed(govern.Hash(text)).String()
 }
 
-// An app that has EGo's own helpers and nothing of ours gets its key, the same that an app with our client gets; and nobody gets one whose
-// evidence is bound to a key where the policy wants more.
+// An app that uses only EGo's helpers gets the same key as one with Claviger's client. EGo binds evidence to a key instead of
+// the channel, so the policy must allow that kind of freshness.
 func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -145,15 +145,15 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got.status != 200 || !bytes.Equal(got.Key, key.Reveal()) || got.Cluster != reply.ClusterID.String() {
-		t.Errorf("with EGo's helpers: %+v; with our client: cluster %s", got, reply.ClusterID)
+		t.Errorf("with EGo's helpers: %+v; with our client: cluster %s, want status 200 and the same key and cluster", got, reply.ClusterID)
 	}
 
 	refused := func(what string, c *http.Client, constraint, code string) {
 		t.Helper()
 		if got, err := post(t, c, url, constraint); err != nil || got.status == 200 || got.Code != code || len(got.Key) > 0 {
-			t.Errorf("%s: %+v, %v", what, got, err)
+			t.Errorf("%s: %+v, %v, want the code %s and no key", what, got, err, code)
 		} else if code == string(api.CodePolicyDenied) && what != "other code" && (len(got.Failures) != 1 || got.Failures[0].Clause != "freshness") {
-			t.Errorf("%s: explained by %+v", what, got.Failures)
+			t.Errorf("%s: explained by %+v, want only the freshness clause", what, got.Failures)
 		}
 	}
 	refused("a policy that wants evidence for the channel", app.client(own), byChannel, string(api.CodePolicyDenied))
@@ -164,38 +164,38 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	other.Version = "of somebody else"
 	refused("other code", app.client(s.egoApp(other).certificate(egotest.HashPublicKey)), byKey, string(api.CodePolicyDenied))
 
-	// Whatever else asks for evidence wants it for the channel: only keys are given by less.
+	// Key-bound evidence is accepted only for keys. Other routes need evidence for the channel.
 	for _, constraint := range []string{byKey, appImage.Constraint()} {
 		got, err := postTo(t, app.client(own), url+"/v1/registers", fmt.Sprintf(`{"constraint":%q,"steps":[{"kind":"read","name":"store"}]}`, constraint))
 		if err != nil || (got.Code != string(api.CodeEvidenceRefused) && got.Code != string(api.CodeNotFound)) {
-			t.Errorf("registers: %+v, %v", got, err)
+			t.Errorf("registers: %+v, %v, want CodeEvidenceRefused or CodeNotFound", got, err)
 		}
 	}
 
-	// Certificates are public: whoever connects to the app has its certificate, and not the key.
+	// Anybody who connects to the app gets its certificate, but not its private key.
 	mallory := s.egoApp(other).certificate(egotest.HashPublicKey)
 	if got, err := post(t, app.client(tls.Certificate{Certificate: own.Certificate, PrivateKey: mallory.PrivateKey}), url, byKey); err == nil {
-		t.Errorf("a replayed certificate: %+v", got)
+		t.Errorf("a replayed certificate: %+v, want a failed handshake", got)
 	}
 	// Another enclave's evidence in a certificate for one's own key.
 	another := app.certificate(func(any) ([]byte, error) { return egotest.HashPublicKey(own.PrivateKey.(crypto.Signer).Public()) })
 	if got, err := post(t, app.client(another), url, byKey); err == nil {
-		t.Errorf("another enclave's evidence: %+v", got)
+		t.Errorf("another enclave's evidence: %+v, want a failed handshake", got)
 	}
-	// What EGo makes is no evidence on the channel of our own protocol.
+	// Claviger's own attested listener does not accept EGo's certificates.
 	if got, err := post(t, app.client(own), "https://"+n.APIAddr(), byKey); err == nil {
-		t.Errorf("on the attested listener: %+v", got)
+		t.Errorf("on the attested listener: %+v, want a failed handshake", got)
 	}
 }
 
-// A TDX guest has nothing that EGo could verify, and says so before it starts.
+// EGo cannot verify a TDX guest, so such a node refuses to start with an EGo listener.
 func TestNoEGoListenerInTDX(t *testing.T) {
 	t.Parallel()
 	s := &site{t: t, world: sim.NewWorld([32]byte{2}, nil)}
 	cfg := s.config("a", tdxGuest{s.launch("m", nodeImage)})
 	cfg.EGoListen, cfg.ClusterID, cfg.Join = "127.0.0.1:0", api.ID{1}, []string{"127.0.0.1:1"}
 	if _, err := New(cfg); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "SGX only") {
-		t.Error(err)
+		t.Errorf("New with an EGo listener on TDX: %v, want ErrConfig with %q", err, "SGX only")
 	}
 }
 

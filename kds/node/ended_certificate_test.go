@@ -54,7 +54,7 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 			return time.Until(got.Chain[0].NotAfter).Round(time.Second)
 		}
 		if d := left(people); d < 9*time.Minute { // the nodes tell their clocks now, and again in half an hour
-			t.Fatalf("control: %v", d)
+			t.Fatalf("control: a new certificate has %v left, want at least 9 minutes", d)
 		}
 		people.Close()
 		time.Sleep(15 * time.Minute)
@@ -83,12 +83,12 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 		s.key(app)
 		all.Store(true)
 		var got []time.Duration
-		for range 5 { // as the agent, which asks again after a certificate that has ended
+		for range 5 { // like the agent, which asks again after an expired certificate
 			got = append(got, left(app))
 			time.Sleep(30 * time.Second)
 		}
 		if slices.Min(got) <= 0 {
-			t.Errorf("five certificates of ten minutes, beside two healthy nodes, had this much time left: %v", got)
+			t.Errorf("five certificates of ten minutes, beside two healthy nodes, had this much time left: %v, want all to be valid", got)
 		}
 	})
 }

@@ -52,7 +52,7 @@ func readyz(t *testing.T, n *running) (int, string) {
 	return res.StatusCode, string(body)
 }
 
-// Two of three nodes are gone. The third says so, and which page helps, in its log and to the host's probes.
+// When two of three nodes are down, the third reports the lost quorum and names the recovery guide, in its log and in /readyz.
 func TestLostQuorumIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -72,11 +72,12 @@ func TestLostQuorumIsReported(t *testing.T) {
 		return strings.Contains(text, "QUORUM LOST") && strings.Contains(text, "docs/how-to/recovery.md") && strings.Contains(text, "voters=3 answer=1")
 	})
 	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
-		t.Errorf("readiness: %d %q", code, body)
+		t.Errorf("readiness: %d %q, want a failure that names the recovery guide", code, body)
 	}
 }
 
-// A power cut restarts all nodes at the same time: none is a member any more, and each waits for the others. Each says so.
+// After a power failure restarts all nodes at once, none is a member, and each waits for the others. Each reports the lost
+// quorum.
 func TestRestartOfAllNodesIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -98,13 +99,13 @@ func TestRestartOfAllNodesIsReported(t *testing.T) {
 			return strings.Contains(logs[i].String(), "the quorum is lost") && strings.Contains(logs[i].String(), "docs/how-to/recovery.md")
 		})
 		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
-			t.Errorf("readiness: %d %q", code, body)
+			t.Errorf("readiness: %d %q, want a failure that names the recovery guide", code, body)
 		}
 	}
 }
 
-// The attack: the host fills the disks of a majority. The nodes must stop
-// serving and must not end: their memory is where the roots are.
+// The host fills the disks of a quorum. Those nodes must stop serving but keep running, because the root secrets are in their
+// memory.
 func TestFullDisksEndServiceAndNotTheRoots(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -132,7 +133,7 @@ func TestFullDisksEndServiceAndNotTheRoots(t *testing.T) {
 			}
 		}
 		if ae, ok := errors.AsType[*raftstore.ArchiveError](n.replica.store.Load().Err()); !ok || !errors.Is(ae, syscall.ENOSPC) {
-			t.Fatalf("the store's reason: %v", n.replica.store.Load().Err())
+			t.Fatalf("the store's reason: %v, want an ArchiveError with ENOSPC", n.replica.store.Load().Err())
 		}
 		<-n.replica.store.Load().Done()
 	}
@@ -143,17 +144,17 @@ func TestFullDisksEndServiceAndNotTheRoots(t *testing.T) {
 		default:
 		}
 		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "keeps its roots") {
-			t.Errorf("readiness of a failed node: %d %q", code, body)
+			t.Errorf("readiness of a failed node: %d %q, want a failure which says that the node keeps its roots", code, body)
 		}
 		if err := n.replica.store.Load().SafeRead(t.Context()); err == nil {
 			t.Error("a failed node answered a read")
 		}
 		if _, err := n.replica.secrets.Reveal(); err != nil {
-			t.Errorf("the roots are gone: %v", err)
+			t.Errorf("read the roots of the failed node: %v, want no error", err)
 		}
-		n.stop() // what is left to the operator
+		n.stop() // an operator can still stop it
 		if err := <-n.done; err != nil {
-			t.Errorf("an ordinary stop of a failed node: %v", err)
+			t.Errorf("an ordinary stop of a failed node: %v, want no error", err)
 		}
 	}
 }

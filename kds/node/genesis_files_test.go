@@ -9,9 +9,8 @@ import (
 	"testing"
 )
 
-// Operators bring their approvals one after the other, as their editors save
-// them. Nothing that does not suffice ends the ceremony: all would have to sign a
-// new cluster.
+// Operators deliver their approvals one at a time, possibly with a byte order mark. A malformed or insufficient file must not
+// abort the bootstrap, or all of them would have to sign again.
 func TestApprovalsArriveOneByOne(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -66,7 +65,7 @@ func TestApprovalsArriveOneByOne(t *testing.T) {
 		} {
 			bring("\ufeff", step.content)
 			if reason := <-reasons; !strings.Contains(reason.Error(), step.says) {
-				t.Errorf("%v: the node waits because of %v", step.content, reason)
+				t.Errorf("%v: the node waits because of %v, want an error with %q", step.content, reason, step.says)
 			}
 		}
 		bring("", by(second, message))

@@ -24,7 +24,7 @@ func TestGenesisWithAJoinKey(t *testing.T) {
 	founder := s.run(cfg)
 	s.awaitReady(founder)
 	if moves := founder.replica.view().Moves; moves.Key != (api.ID{7}) || moves.Left != 20 {
-		t.Errorf("in force: %+v", moves)
+		t.Errorf("join key in force = %+v, want the genesis key with 20 moves", moves)
 	}
 	v, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
 	if err != nil {
@@ -34,23 +34,23 @@ func TestGenesisWithAJoinKey(t *testing.T) {
 		forged := got
 		forged.Moves = moves
 		if _, err := Sign(&forged, v, time.Now(), s.operator); !errors.Is(err, ErrStatement) {
-			t.Errorf("the host's %+v: %v", moves, err)
+			t.Errorf("the host's %+v: %v, want ErrStatement", moves, err)
 		}
 	}
 	signed, err := Sign(&got, v, time.Now(), s.operator)
 	if err != nil || len(signed) != 2 {
-		t.Fatalf("%d signatures, %v", len(signed), err)
+		t.Fatalf("%d signatures, %v, want 2", len(signed), err)
 	}
 	for _, half := range [][]Approval{signed[:1], signed[1:]} {
 		if err := got.checkApprovals(cfg.Genesis.Operators, half); !errors.Is(err, ErrApproval) {
-			t.Errorf("one of two signatures: %v", err)
+			t.Errorf("one of two signatures: %v, want ErrApproval", err)
 		}
 	}
 	for _, moves := range []api.MovesAllowance{{}, {Key: api.ID{7}}, {Key: api.ID(s.operator.Public().(ed25519.PublicKey)), Allow: 1}} {
 		g := *cfg.Genesis
 		g.Moves = &moves
 		if err := g.Check(s.world.Root()); !errors.Is(err, ErrConfig) {
-			t.Errorf("%+v: %v", moves, err)
+			t.Errorf("%+v: %v, want ErrConfig", moves, err)
 		}
 	}
 }

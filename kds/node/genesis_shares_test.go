@@ -22,13 +22,14 @@ func recipient(t *testing.T) string {
 	return id.Recipient().String()
 }
 
-// The host writes the configuration of the founding node, and carries what the operators sign. It wants a share, or all.
+// The host configures the bootstrap node and relays the statement. It names itself as a recipient of recovery shares, and gets
+// none, whatever it shows the operator.
 func TestHostWantsShares(t *testing.T) {
 	mine, hosts := recipient(t), recipient(t)
 	for name, attack := range map[string]struct {
 		founded []string                // in the host's configuration
 		shown   func(s *Statement)      // what the operator gets to see
-		refuses func(s *Statement) bool // what the operator, who reads it, does
+		refuses func(s *Statement) bool // whether the operator notices and refuses
 	}{
 		"its own recipient is shown": {[]string{hosts}, func(*Statement) {}, func(s *Statement) bool { return s.Recipients[0] != mine }},
 		"the operator's is shown":    {[]string{hosts}, func(s *Statement) { s.Recipients[0] = mine }, nil},
@@ -53,7 +54,7 @@ func TestHostWantsShares(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := n.Run(t.Context()); !errors.Is(err, ErrApproval) && !errors.Is(err, ErrStatement) {
-				t.Errorf("the node ended with %v", err)
+				t.Errorf("the node ended with %v, want ErrApproval or ErrStatement", err)
 			}
 		})
 	}
@@ -76,7 +77,7 @@ func TestApprovalNamesRecipients(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := n.Run(t.Context()); !errors.Is(err, ErrApproval) {
-		t.Errorf("the node ended with %v", err)
+		t.Errorf("the node ended with %v, want ErrApproval", err)
 	}
 }
 
@@ -95,7 +96,7 @@ func TestRecipientsOfOperators(t *testing.T) {
 		"in the clear": {Genesis{Operators: operators, Recipients: []string{one, two}, ShareFiles: files, Shares: func([]kds.Share) error { return nil }}, "cannot be used with Shares"},
 	} {
 		if err := c.g.checkRecipients(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrConfig with %q", name, err, c.says)
 		}
 	}
 	g := Genesis{Operators: operators, Recipients: []string{two, one}, ShareFiles: files}

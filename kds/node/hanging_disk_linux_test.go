@@ -60,7 +60,7 @@ func TestHangingDiskDoesNotBlockAStop(t *testing.T) {
 		began := time.Now()
 		n.finishBackgroundWork()
 		if took := time.Since(began); took != maxBackgroundWait {
-			t.Errorf("the stop took %v", took)
+			t.Errorf("the stop took %v, want %v", took, maxBackgroundWait)
 		}
 	})
 }

@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// site is one simulated world with the operator of one cluster in it.
+// site is a simulated world with one cluster and its operator.
 type site struct {
 	t         testing.TB
 	memory    *faulttest.Network // nil in real time
@@ -46,7 +46,7 @@ type site struct {
 	openSlots uint64
 	clock     func() time.Time // of nodes, clients and operators; nil means time.Now
 	pins      Pins
-	tune      func(*Node) // what a test changes before Run
+	tune      func(*Node) // changes each node before it runs
 
 	mu    sync.Mutex
 	nodes []*running
@@ -91,7 +91,7 @@ func newSite(t testing.TB) *site {
 // timeouts are those of production, except under the race detector.
 var timeouts = raftstore.Timeouts{Scale: (slow + 1) / 2}
 
-// patience bounds each wait of a test for what must happen. It is no measure of speed: it only ends a test that hangs.
+// waitTimeout limits each wait for something that must happen. It does not measure speed: it only ends a test that hangs.
 const patience = 2 * time.Minute
 
 // sites bounds how many clusters run at a time: each has several nodes that elect by the clock.
@@ -132,7 +132,7 @@ func (s *site) config(slot string, tee enclave.TEE) Config {
 	return cfg
 }
 
-// address is the site's alone until the test ends, whether a node listens there or not: restart uses it again.
+// address returns an address that stays reserved until the test ends, so that a restarted node can use it again.
 func (s *site) address() string {
 	s.t.Helper()
 	if s.memory != nil {
@@ -204,7 +204,7 @@ func (s *site) awaitReady(r *running) {
 	s.mu.Unlock()
 }
 
-// start runs nodes a, b, c… until each is ready, the first by genesis.
+// start starts a node in each slot, and waits until it is ready. The first node of a site bootstraps the cluster.
 func (s *site) start(slots ...string) []*running {
 	s.t.Helper()
 	for i, slot := range slots {
@@ -217,20 +217,20 @@ func (s *site) start(slots ...string) []*running {
 	return s.nodes
 }
 
-// refused runs a node that must not get in and returns why.
+// refused runs a node that must be refused, checks that it received no secrets, and returns its error.
 func (s *site) refused(cfg Config) error {
 	s.t.Helper()
 	r := s.run(cfg)
 	select {
 	case <-r.Ready():
-		s.t.Fatal("the node was let in")
+		s.t.Fatal("the node became ready, want a refusal")
 	case err := <-r.done:
 		if r.replica.secrets != nil || r.replica.member.Load() != nil || r.replica.store.Load() != nil {
 			s.t.Fatal("the refused node holds secrets, a statement or a store")
 		}
 		return err
 	case <-time.After(patience):
-		s.t.Fatalf("neither let in nor refused within %v", patience)
+		s.t.Fatalf("the node was neither admitted nor refused within %v", patience)
 	}
 	return nil
 }
@@ -262,7 +262,7 @@ func (s *site) endpoints() (list []string) {
 	return list
 }
 
-// key asks until it is served or the time is over.
+// key returns the test app's key. The client retries until waitTimeout.
 func (s *site) key(c *client.Client) []byte {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
@@ -289,7 +289,7 @@ func (s *site) leader() *running {
 	return leader
 }
 
-// poll is for what has no channel to wait on.
+// poll polls f until it is true, and fails the test after waitTimeout.
 func poll(t testing.TB, what string, f func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
@@ -304,7 +304,7 @@ func poll(t testing.TB, what string, f func() bool) {
 
 var errOperator = errors.New("the operator says no")
 
-// signFile is what an operator's tool does with the statement's file.
+// signFile verifies and signs a genesis statement as an operator would, and writes the approvals to out.
 func signFile(statement []byte, out string, s *site) error {
 	var st Statement
 	if err := json.Unmarshal(statement, &st); err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// keptWrite is a connection whose far host, once told so, passes some messages, keeps the next one for later, and loses the rest.
+// keptWrite simulates a host that delays a request. Once keeping is set, it forwards keptMessage writes, and only records the
+// later ones.
 type keptWrite struct {
 	net.Conn
 	mu       sync.Mutex
@@ -38,7 +39,7 @@ func (c *keptWrite) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// A copy of a write that one node's host has kept back does not undo a newer write.
+// A hold request that one node's host delivers late does not undo a newer one.
 func TestALateCopyUndoesNoHold(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -101,7 +102,7 @@ func TestALateCopyUndoesNoHold(t *testing.T) {
 
 		// The store has moved to version 2. Node c is silent, so the client repeats the write elsewhere. Then a backup of version 1 is restored.
 		if err := errors.Join(keys.Hold(ctx, store, 2), keys.Hold(ctx, store, 1)); err != nil || holders() != 1 {
-			t.Fatalf("control: %d holders of version 1: %v", holders(), err)
+			t.Fatalf("control: %d holders of version 1: %v, want 1", holders(), err)
 		}
 		toC.mu.Lock()
 		_, err = toC.Conn.Write(toC.messages[keptMessage])

@@ -45,7 +45,7 @@ func TestPruningAfterSeventyRestarts(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second) // the last boot's predecessor leaves the configuration
 		if left, err := pruneAndCount(); left != 3 || err != nil {
-			t.Fatalf("%d archives are left: %v", left, err)
+			t.Fatalf("%d archives are left: %v, want 3 and no error", left, err)
 		}
 		if _, err := os.Stat(uploaded); err == nil {
 			t.Error("the uploaded copy is still there")
@@ -61,7 +61,7 @@ func TestPruningAfterSeventyRestarts(t *testing.T) {
 			}
 		}
 		if left, err := pruneAndCount(); left != 4 || err == nil {
-			t.Fatalf("%d archives are left: %v", left, err)
+			t.Fatalf("%d archives are left: %v, want 4 and an error without a quorum", left, err)
 		}
 
 		recovered := l.recoverOn(n.slot, l.recovery(l.crash()))
@@ -93,7 +93,7 @@ func TestResolvedLinkLocalAddressIsRefused(t *testing.T) {
 	t.Parallel()
 	for address, refused := range map[string]bool{"169.254.0.7:1": true, "[::ffff:169.254.0.7]:1": true, "[fe80::7%eth0]:1": true, "192.0.2.7:1": false} {
 		if err := refuseLinkLocal("tcp", address, nil); (err != nil) != refused {
-			t.Errorf("%s: %v", address, err)
+			t.Errorf("dial check of %s: %v, want refused: %t", address, err, refused)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func dialJoin(t testing.TB, n *Node, member *running) *ratls.Conn {
 		}
 		c, err = ratls.Client(t.Context(), raw, n.joiner.channelConfig(protocolJoin))
 		if err != nil && isFinalRefusal(err) { // else the machine is slow
-			t.Fatal(err)
+			t.Fatalf("open join/1: %v, want no final refusal", err)
 		}
 		return err == nil
 	})
@@ -69,7 +69,7 @@ func TestInterruptedAdmissionIsResumed(t *testing.T) {
 	}
 }
 
-// An attested joiner that speaks nonsense gets nothing and harms nobody.
+// Malformed join requests from an attested node are refused, and take no slot.
 func TestMalformedJoinRequests(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -100,7 +100,7 @@ func TestMalformedJoinRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		if k, body, err := frame.Receive(c); err == nil {
-			t.Errorf("%s: answered with kind %d, %d bytes", name, k, len(body))
+			t.Errorf("%s: answered with kind %d, %d bytes, want the connection closed", name, k, len(body))
 		}
 	}
 	for name, req := range map[string]joinRequest{
@@ -116,11 +116,11 @@ func TestMalformedJoinRequests(t *testing.T) {
 		}
 		var g joinGrant
 		if r, ok := errors.AsType[*frame.Refusal](frame.Expect(c, kindGrant, &g)); !ok || r.Retry {
-			t.Errorf("%s: not refused for good", name)
+			t.Errorf("%s: got no final refusal", name)
 		}
 	}
 	if slots := a.replica.machine.View().Members; len(slots) != 1 {
-		t.Errorf("%d slots", len(slots))
+		t.Errorf("%d slots, want 1", len(slots))
 	}
 }
 
@@ -191,8 +191,8 @@ func FuzzJoinMessages(f *testing.F) {
 	})
 }
 
-// The only member that a joiner knows is cut off and has not heard that the operators take the joiner's code in. A refusal for
-// good would end the boot; it is told to ask again, and is admitted when the member is back.
+// The joiner's only contact is partitioned, and has missed the node policy that allows the joiner's build. A final refusal would
+// end the boot, so the member tells it to retry. It is admitted after the partition heals.
 func TestLaggingMemberDoesNotEndAJoiner(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -218,8 +218,8 @@ func TestLaggingMemberDoesNotEndAJoiner(t *testing.T) {
 	})
 }
 
-// The leader that raised the level died before it committed to the roots, and a boot asks the next one to join before that has
-// looked: it is told to ask again. A refusal for good would end it, for what passes in a second.
+// A leader can crash between raising the feature level and committing the root ids. Until the next leader commits them, a joiner
+// must be told to retry: a final refusal would end it over a condition that lasts a second.
 func TestJoinerWaitsForTheRoots(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -236,10 +236,10 @@ func TestJoinerWaitsForTheRoots(t *testing.T) {
 		}
 		err, _ = m.Apply(uint64(i+1), raw).(error)
 		if (i == 0) != (err == nil) {
-			t.Fatalf("%T: %v", e, err)
+			t.Fatalf("apply %T: %v, want only the genesis accepted", e, err)
 		}
 		if i == 1 && (!errors.Is(err, state.ErrUncommitted) || !refusalOf(err).Retry) {
-			t.Errorf("an admission before the roots are committed to: %v, told to ask again: %t", err, refusalOf(err).Retry)
+			t.Errorf("an admission before the roots are committed to: %v, told to ask again: %t, want a retryable ErrUncommitted", err, refusalOf(err).Retry)
 		}
 	}
 }

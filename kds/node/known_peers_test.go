@@ -18,7 +18,7 @@ func TestJoinByKnownPeers(t *testing.T) {
 		s.start("c", "d", "e")
 		poll(t, "b remembers four peers", func() bool { return len(cfg.peerBook(cfg.ClusterID).Load()) == 4 })
 		if !slices.Equal(cfg.Join, []string{a.PeerAddr()}) {
-			t.Fatalf("b joins by %v", cfg.Join)
+			t.Fatalf("b joins by %v, want only the address of a", cfg.Join)
 		}
 		a.Close()
 		b.Close()
@@ -27,7 +27,7 @@ func TestJoinByKnownPeers(t *testing.T) {
 	})
 }
 
-// A remembered address that is gone does not keep a node waiting that the cluster refuses for good.
+// An unreachable remembered peer does not keep a node retrying after the cluster has finally refused it.
 func TestKnownPeersDoNotHideARefusal(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -40,7 +40,7 @@ func TestKnownPeersDoNotHideARefusal(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := s.refused(cfg); !memberAnswered(err) && !errors.Is(err, ErrNodePolicy) {
-			t.Errorf("the reason is lost: %v", err)
+			t.Errorf("the node ended with %v, want the member's refusal", err)
 		}
 	})
 }

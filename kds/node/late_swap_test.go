@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// keptRequest is a connection whose far host, once told so, keeps the next message for later, and loses all after it.
+// keptRequest simulates a host that delays a request. Once keeping is set, it stores the next write, and drops all later ones.
 type keptRequest struct {
 	net.Conn
 	mu      sync.Mutex

@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// The newer boot of the last old slot was admitted, and the admission broke off. The older boot is still a voter, its build does
-// not know the next level, and its roots may be the last: the level waits for the boot that takes its place.
+// The admission of the last slot's new build is interrupted, so its older boot is still a voter. That boot would halt at the
+// next feature level, and may hold the last copy of the roots. The level rises only after it is replaced.
 func TestLevelWaitsForTheOlderBootOfASlot(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -47,7 +47,7 @@ func TestLevelWaitsForTheOlderBootOfASlot(t *testing.T) {
 	})
 }
 
-// Members send each other the largest state that there can be.
+// The largest possible state fits the store's limit for snapshots.
 func TestLargestStateFitsTheStore(t *testing.T) {
 	t.Parallel()
 	if size := state.SnapshotLimit() + raftstore.SnapshotHeaderSize; size > raftstore.SnapshotLimit() {

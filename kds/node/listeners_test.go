@@ -54,7 +54,7 @@ func TestNodeThatWaitsForItsAPIPortEndsWhenRemoved(t *testing.T) {
 		s.operate(operators, &api.RemoveSlot{Slot: "c"})
 		poll(t, "the end of the removed node", func() bool { return isClosed(n.life.finished) })
 		if cause := context.Cause(n.life.ctx); !errors.Is(cause, ErrRemoved) {
-			t.Errorf("the node has ended with %v", cause)
+			t.Errorf("the node has ended with %v, want ErrRemoved", cause)
 		}
 	})
 }

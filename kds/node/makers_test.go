@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// kinds are those of machines that a node or an app can run on.
+// kinds are the TEEs on which both nodes and apps can run.
 var kinds = []enclave.Kind{enclave.SGX, enclave.TDX, enclave.AzureTDX, enclave.SNP, enclave.AzureSNP}
 
 func of(kind enclave.Kind, image sim.Image) sim.Image {
@@ -56,7 +56,7 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 		}
 		for _, m := range now.Members {
 			if want := kinds[m.Slot[0]-'a']; m.TEE != string(want) || (len(m.PCRs) > 0) != strings.HasPrefix(m.TEE, "azure-") || (len(m.RTMR) > 0) != (want == enclave.TDX) {
-				t.Errorf("member %s on %s: %+v", m.Slot, want, m)
+				t.Errorf("member %s on %s: %+v, want that TEE, with PCRs only on Azure and RTMRs only on plain TDX", m.Slot, want, m)
 			}
 		}
 
@@ -71,7 +71,7 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 			}
 			record, err := reply.CheckReceipt(s.pins.IdentityKey, s.pins.ClusterID)
 			if err != nil || record.TEE != string(app.Kind) || api.ID(record.Platform) != s.platformOf(tee) {
-				t.Errorf("the receipt for the app on %s: %+v, %v", app.Kind, record, err)
+				t.Errorf("the receipt for the app on %s: %+v, %v, want that TEE and platform", app.Kind, record, err)
 			}
 			register, err := c.Register(constraint, "db")
 			if err != nil {
@@ -105,8 +105,8 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 	})
 }
 
-// A cluster of an earlier release goes on to give keys while its nodes are updated one by one. Other kinds of machines have to wait until the
-// last one is.
+// A cluster keeps releasing keys during a rolling update to a build that supports SEV-SNP. It refuses SEV-SNP apps and node
+// policies until the last node is updated.
 func TestOtherKindsWaitForAnUpdate(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -127,10 +127,10 @@ func TestOtherKindsWaitForAnUpdate(t *testing.T) {
 		t.Helper()
 		_, _, err := s.clientOf(app, s.endpoints()...).Key(t.Context(), ask)
 		if err == nil || !strings.Contains(err.Error(), "update all nodes") {
-			t.Errorf("%s, an app on SEV-SNP: %v", when, err)
+			t.Errorf("%s, an app on SEV-SNP: %v, want an error with %q", when, err, "update all nodes")
 		}
 		if _, err = admin.Operate(t.Context(), s.sign(admin, wider)); err == nil || !strings.Contains(err.Error(), "update all nodes first") {
-			t.Errorf("%s, a node policy with SEV-SNP: %v", when, err)
+			t.Errorf("%s, a node policy with SEV-SNP: %v, want an error with %q", when, err, "update all nodes first")
 		}
 	}
 	refused("before the update")
@@ -147,14 +147,15 @@ func TestOtherKindsWaitForAnUpdate(t *testing.T) {
 	}
 	poll(t, "the level rises", func() bool { return s.leader().replica.machine.View().Level == state.KnownLevel() })
 	if _, _, err := s.clientOf(app, s.endpoints()...).Key(t.Context(), ask); err != nil {
-		t.Errorf("after the update: %v", err)
+		t.Errorf("after the update: %v, want no error", err)
 	}
 	s.operate(admin, wider)
 	s.awaitReady(s.run(s.config("d", s.launch("machine-d", of(enclave.SNP, nodeImage)))))
 	l.report(t, "update to the release with other makers", time.Since(start))
 }
 
-// The provider replaces the firmware without an announcement. Other code on that firmware still ends.
+// When a provider replaces the firmware, a node waits until the operators allow it. Other code on that firmware still gets a
+// final refusal.
 func TestNodeOnNewFirmwareWaitsForTheOperators(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []enclave.Kind{enclave.TDX, enclave.SNP} {
@@ -169,7 +170,7 @@ func TestNodeOnNewFirmwareWaitsForTheOperators(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := s.refused(s.config("b", s.launch("machine-b", of(enclave.TDX, appImage)))); !strings.Contains(err.Error(), "node policy") {
-				t.Errorf("other code: %v", err)
+				t.Errorf("other code: %v, want an error with %q", err, "node policy")
 			}
 			n := s.run(s.config("b", s.launch("machine-b", image)))
 			poll(t, "the refusal", func() bool { return strings.Contains(n.whyNotVoter().Error(), "claviger cluster firmware") })

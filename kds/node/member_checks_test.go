@@ -23,9 +23,9 @@ func TestAMDsRevocationMakesAMemberUnfit(t *testing.T) {
 	clock.advance(time.Hour)
 	_, err = a.gate.judge.Assess(t.Context(), quote, nil, evidence.ForMembers)
 	if !errors.Is(err, snp.ErrRevoked) && !provesUnfit(err) {
-		t.Fatalf("it is not revoked: %v", err)
+		t.Fatalf("assess a revoked AMD platform: %v, want ErrRevoked", err)
 	}
 	if !provesUnfit(err) {
-		t.Errorf("this does not speak against a member: %v", err)
+		t.Errorf("provesUnfit(%v) = false, want true", err)
 	}
 }

@@ -38,7 +38,7 @@ func (s *site) mover(slot, machine string, key ed25519.PrivateKey) Config {
 	return cfg
 }
 
-// crashFollower ends a node that does not lead, and returns when the leader has missed it.
+// crashFollower crashes a follower, and waits until the leader has noticed its silence.
 func (s *site) crashFollower() *running {
 	s.t.Helper()
 	leader := s.leader()
@@ -51,7 +51,7 @@ func (s *site) crashFollower() *running {
 	return n
 }
 
-// waitsFor wants a boot to be told to ask again, with these words, and to get nothing.
+// waitsFor checks that a boot gets a retryable refusal with the given text, receives no secrets and uses up no move.
 func (s *site) waitsFor(words string, cfg Config) *Node {
 	s.t.Helper()
 	n, before := s.boot(cfg.Slot, cfg), s.leader().replica.view().Moves
@@ -102,21 +102,21 @@ func TestJoinKeyMovesASilentNode(t *testing.T) {
 		otherCode := s.mover(slot, "cloud-1", testJoinKey)
 		otherCode.TEE = s.launch("cloud-1", appImage)
 		if err := s.refused(otherCode); !strings.Contains(err.Error(), "node policy") {
-			t.Errorf("a join key on a machine that fails the node policy: %v", err)
+			t.Errorf("a join key on a machine that fails the node policy: %v, want an error with %q", err, "node policy")
 		}
 
 		moved := s.run(s.mover(slot, "cloud-1", testJoinKey))
 		s.awaitReady(moved)
 		moves := s.leader().replica.view().Moves
 		if moves.Left != 1 || len(moves.Recent) != 1 || moves.Recent[0].To != s.platformOf(s.launch("cloud-1", nodeImage)) {
-			t.Errorf("after one move: %+v", moves)
+			t.Errorf("after one move: %+v, want one move left, and one recorded to cloud-1", moves)
 		}
 		if !bytes.Equal(s.key(s.client(moved.APIAddr())), key) {
 			t.Error("the node that has moved gives another key")
 		}
 		poll(t, "the node knows of its vote", moved.replica.isVoter)
 		if with, without := movesLeftOf(t, moved), movesLeftOf(t, s.nodes[0]); with != 1 || without != -1 {
-			t.Errorf("the metric is %v with a join key, and %v without", with, without)
+			t.Errorf("the metric is %v with a join key, and %v without, want 1 and -1 (absent)", with, without)
 		}
 		s.operate(s.client(s.endpoints()...), &api.MovesAllowance{})
 		poll(t, "the metric shows the withdrawal", func() bool { return movesLeftOf(t, moved) == 0 })
@@ -124,7 +124,8 @@ func TestJoinKeyMovesASilentNode(t *testing.T) {
 	})
 }
 
-// A stranger's machine satisfies the node policy, and reaches the leader before the cluster's own nodes.
+// While a join key is in force, an open slot needs that key or a ticket. Otherwise an attacker's machine that satisfies the node
+// policy could take the slot first.
 func TestOpenSlotNeedsTheJoinKeyInForce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -146,7 +147,7 @@ func TestOpenSlotNeedsTheJoinKeyInForce(t *testing.T) {
 	})
 }
 
-// The leader names a boot that waits, until a ticket has let it in.
+// When the join key is used up, the leader lists the waiting boot for the operators, until a ticket admits it.
 func TestUsedUpJoinKeyLeavesTheTicket(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -162,7 +163,7 @@ func TestUsedUpJoinKeyLeavesTheTicket(t *testing.T) {
 		s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: slot, ServerID: want.ServerID, PlatformID: want.PlatformID})
 		s.awaitReady(s.runNode(n))
 		if got := leader.reportForOperators().Waiting; len(got) > 0 {
-			t.Errorf("waiting after the admission: %+v", got)
+			t.Errorf("waiting after the admission: %+v, want none", got)
 		}
 	})
 }
@@ -197,13 +198,13 @@ func TestTwoMoversClaimOneSlot(t *testing.T) {
 			return why != nil && strings.Contains((*why).Error(), "still answers")
 		})
 		if moves := s.leader().replica.view().Moves; moves.Count != 1 || loser.replica.member.Load() != nil {
-			t.Errorf("%d moves, or both are members", moves.Count)
+			t.Errorf("%d moves, or both are members, want one move and one new member", moves.Count)
 		}
 		poll(t, "the first one votes", winner.replica.isVoter)
 	})
 }
 
-// The first mover is admitted, and then its host holds it up.
+// While the host delays one node's rescheduling, no second node can be rescheduled.
 func TestOneMoveAtATime(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -233,7 +234,7 @@ func TestOneMoveAtATime(t *testing.T) {
 		}
 		s.awaitReady(s.run(s.mover(second, "cloud-2", testJoinKey)))
 		if moves := s.leader().replica.view().Moves; moves.Count != 2 {
-			t.Errorf("%d moves of two nodes", moves.Count)
+			t.Errorf("%d moves of two nodes, want 2", moves.Count)
 		}
 	})
 }

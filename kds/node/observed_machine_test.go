@@ -17,6 +17,6 @@ func TestReplayedEntriesRaiseNoAlarm(t *testing.T) {
 	w.observeAdmission(state.Member{Slot: "b", ServerID: w.replica.id})
 	w.logEvent(slog.LevelInfo, "after its admission")
 	if got := log.String(); strings.Contains(got, "before this boot") || !strings.Contains(got, `msg="after its admission"`) {
-		t.Errorf("the log says:\n%s", got)
+		t.Errorf("the log is:\n%s\nwant only the event after this boot's admission", got)
 	}
 }

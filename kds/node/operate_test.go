@@ -13,8 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// sign makes the next statement of the operators, as they would: they look at
-// the cluster first.
+// sign reads the cluster's sequence number, and signs the next operator statement.
 func (s *site) sign(c *client.Client, body api.AdminBody) api.AdminRequest {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
@@ -30,7 +29,7 @@ func (s *site) sign(c *client.Client, body api.AdminBody) api.AdminRequest {
 	return api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, s.operator)}
 }
 
-// operate has the operators change the cluster.
+// operate signs and submits an operator statement.
 func (s *site) operate(c *client.Client, body api.AdminBody) api.AdminReply {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
@@ -72,7 +71,7 @@ func (s *site) restart(old *running, image sim.Image) *running {
 	return r
 }
 
-// load asks for keys without a pause until stop.
+// load requests keys continuously until stop is called.
 type load struct {
 	constraint     string
 	stop           func()

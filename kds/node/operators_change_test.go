@@ -47,8 +47,8 @@ func successors(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.Id
 	return keys, people, change
 }
 
-// Operators hand over to others, who get shares of a new recovery key. From then on only the new ones sign, apps of every build find
-// the cluster, and when it is lost the new ones bring it back.
+// After a change of the operators, only the new ones can sign, and they get shares of a new recovery key. Old and new clients
+// still verify the cluster, and the new operators can recover it.
 func TestOperatorsHandOver(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestOperatorsHandOver(t *testing.T) {
 		}
 		keys, people, change := successors(t, 3)
 		if err := submit(change, keys[0], keys[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("strangers make themselves operators: %v", err)
+			t.Errorf("a change that only the new operators signed: %v, want api.CodeStatement", err)
 		}
 		if err := submit(change, old[0], old[1]); err != nil {
 			t.Fatal(err)
@@ -79,21 +79,21 @@ func TestOperatorsHandOver(t *testing.T) {
 		slices.Sort(both)
 		policy := &api.NodePolicyChange{Parent: 1, Constraints: both}
 		if err := submit(policy, old[0], old[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("the operators of before still sign: %v", err)
+			t.Errorf("a statement of the former operators: %v, want api.CodeStatement", err)
 		}
 		if err := submit(policy, keys[0], keys[2]); err != nil {
 			t.Fatal(err)
 		}
 
-		// New apps, and nodes that join, follow the operators from the manifest on.
+		// New clients and joiners verify the chain of operators, beginning with the manifest.
 		again, _ := l.keyOf(l.client(l.endpoints()...), 0)
 		if !bytes.Equal(before, again) {
-			t.Error("another key")
+			t.Error("the cluster now releases a different key, want the original one")
 		}
 		l.awaitReady(l.run(l.config("c", l.launch("machine-c", newer))))
 		l.showsOldApps()
 
-		// Every node has the shares on its disk, each for one pair of eyes.
+		// Every node writes the shares to its disk, each encrypted to one operator.
 		var shares []kds.Share
 		for i, id := range people {
 			for _, n := range l.nodes {
@@ -119,7 +119,7 @@ func TestOperatorsHandOver(t *testing.T) {
 		r.Wrapped = files
 		r.Shares = l.returnShares(shares[0], shares[2])
 		if err := l.refusedRecovery("a", r); err == nil {
-			t.Error("the operators of before recover the cluster")
+			t.Error("the former operators could recover the cluster")
 		}
 		l.keys = keys
 		r = l.recovery(dead)
@@ -128,7 +128,7 @@ func TestOperatorsHandOver(t *testing.T) {
 		approve := r.Approve
 		r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if o := report.Archive(report.Newest).Operators; o == nil || o.Threshold != 2 || len(o.Keys) != 3 || o.Keys[0] != api.ID(change.Operators.Keys[0]) {
-				t.Errorf("the report names the operators %+v", o)
+				t.Errorf("the report names the operators %+v, want the new operators", o)
 			}
 			return approve(ctx, report, refused)
 		}
@@ -138,13 +138,13 @@ func TestOperatorsHandOver(t *testing.T) {
 			t.Error("the recovered cluster has another key")
 		}
 		if v := first.replica.machine.View(); v.Operators.Equal(&api.Operators{}) || !v.Operators.Equal(&change.Operators) {
-			t.Errorf("the operators of the new epoch: %+v", v.Operators)
+			t.Errorf("the operators of the new epoch: %+v, want the new operators", v.Operators)
 		}
 	})
 }
 
-// Operators hand over twice before the leader has made the shares of the first time. The shares keep the threshold of the
-// statement that names their recipients, and the names of its operators: who has left opens nothing alone.
+// The operators change twice before the leader has made the shares of the first change. Those shares keep the threshold and
+// operators of the statement that names their recipients, so no former operator can decrypt the roots alone.
 func TestSharesOfAnEarlierHandover(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -184,7 +184,7 @@ func TestSharesOfAnEarlierHandover(t *testing.T) {
 		}
 		wrapped, err := filepath.Glob(filepath.Join(n.cfg.DataDir, "roots-1-*-*.wrapped"))
 		if err != nil || len(wrapped) != 1 {
-			t.Fatalf("wrapped roots: %v, %v", wrapped, err)
+			t.Fatalf("wrapped roots: %v, %v, want one file", wrapped, err)
 		}
 		raw, err := os.ReadFile(wrapped[0])
 		if err != nil {
@@ -194,7 +194,7 @@ func TestSharesOfAnEarlierHandover(t *testing.T) {
 			t.Error("one share opens the roots of the cluster, and the statement said two")
 		}
 		if _, err := kds.UnwrapSecrets(raw, shares[:2], l.pins.IdentityKey); err != nil {
-			t.Errorf("two shares: %v", err)
+			t.Errorf("two shares: %v, want no error", err)
 		}
 	})
 }
@@ -225,7 +225,8 @@ func openShare(t *testing.T, name string, id age.Identity) kds.Share {
 	return share
 }
 
-// showsOldApps wants a node to show apps of earlier builds what those understand: nothing but the manifest's operators has signed.
+// showsOldApps checks that a node shows clients of older builds only what they can verify: no policy that later operators have
+// signed.
 func (l *lostSite) showsOldApps() {
 	l.t.Helper()
 	key, err := ratls.NewKey()
@@ -255,12 +256,12 @@ func (l *lostSite) showsOldApps() {
 	}
 	defer c.Close()
 	if shown != "" {
-		l.t.Errorf("an app of an earlier build is shown %x", shown)
+		l.t.Errorf("an app of an earlier build is shown %x, want no signed policy", shown)
 	}
 	v := l.leader().replica.machine.View()
 	if m, err := api.ParseManifest(l.pins.Manifest); err != nil {
 		l.t.Fatal(err)
 	} else if p, err := api.ParseNodePolicy(m, l.pins.ClusterID, api.OldMandate(v.NodePolicySigned)); err != nil || p.Version != 1 {
-		l.t.Errorf("what is left for them: %+v, %v", p, err)
+		l.t.Errorf("node policy for older clients = %+v, %v, want version 1", p, err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// knock asks a member for admission once, as a boot that is nobody yet. Without an answer it asks again.
+// knock asks a member to admit a new boot, and retries until it gets an answer.
 func (s *site) knock(n *Node, at *running) (err error) {
 	s.t.Helper()
 	poll(s.t, "an answer", func() bool {
@@ -38,9 +38,8 @@ func (s *site) boot(slot string, cfg Config) *Node {
 	return n
 }
 
-// A stranger with genuine measured code takes no slot and writes nothing; a
-// ticket is for one boot on one platform, once, in one slot; whoever was
-// removed does not come back, and neither does its machine without a ticket.
+// Without a ticket, genuine node code takes no slot and writes no log entry. A ticket is valid once, for one boot, platform and
+// slot. A removed boot cannot return, and its machine needs a new ticket.
 func TestTicketsAreForOneBootOnce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -57,10 +56,10 @@ func TestTicketsAreForOneBootOnce(t *testing.T) {
 			err := s.knock(n, a)
 			r, ok := errors.AsType[*RefusedError](err)
 			if !ok || !r.Retry || !strings.Contains(r.Text, "claviger cluster join --slot "+n.cfg.Slot+" --server "+api.ID(n.boot.id).String()) {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s: %v, want a retryable refusal with the command for a ticket", what, err)
 			}
 			if after := a.replica.machine.View(); after.Applied != before.Applied || len(after.Members) != len(before.Members) || n.replica.secrets != nil {
-				t.Errorf("%s: the stranger wrote %d entries, %d slots are taken", what, after.Applied-before.Applied, len(after.Members))
+				t.Errorf("%s: the refused boot wrote %d entries and %d slots are taken, want no change and no secrets", what, after.Applied-before.Applied, len(after.Members))
 			}
 		}
 		waits("no ticket", b)
@@ -76,35 +75,35 @@ func TestTicketsAreForOneBootOnce(t *testing.T) {
 		joined := s.runNode(b)
 		s.awaitReady(joined)
 		if tickets := a.replica.machine.View().Tickets; len(tickets) != 0 {
-			t.Errorf("%d tickets are left: they are used once", len(tickets))
+			t.Errorf("%d tickets are left after the admission, want 0", len(tickets))
 		}
 
-		// The ticket again: word for word it is what has been done; later it is refused.
+		// Repeating the last statement succeeds without effect. After another statement, it is refused.
 		before := a.replica.machine.View().Applied
 		if _, err := admin.Operate(t.Context(), ticket); err != nil || a.replica.machine.View().Applied != before {
-			t.Errorf("the last statement once more: %v", err)
+			t.Errorf("the last statement once more: %v, want success without a new entry", err)
 		}
 		s.operate(admin, &api.RemoveSlot{Slot: "b"})
 		if err := <-joined.done; !errors.Is(err, ErrRemoved) {
-			t.Errorf("the removed node ended with %v", err)
+			t.Errorf("the removed node ended with %v, want ErrRemoved", err)
 		}
 		if _, err := admin.Operate(t.Context(), ticket); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "sequence") {
-			t.Errorf("a ticket from before the removal: %v", err)
+			t.Errorf("a ticket from before the removal: %v, want api.CodeStatement with %q", err, "sequence")
 		}
 		returned := s.boot("b", s.config("b", tee))
 		*returned.boot, returned.replica.id = *b.boot, b.boot.id // a host that kept the boot's process alive
 		if err := s.knock(returned, a); !errors.Is(err, ErrSuperseded) {
-			t.Errorf("the removed boot asks again: %v", err)
+			t.Errorf("the removed boot asks again: %v, want ErrSuperseded", err)
 		}
 		waits("another boot on the removed machine", s.boot("b", s.config("b", tee)))
 		if members, _ := a.replica.store.Load().Members(); len(members) != 1 {
-			t.Errorf("the configuration: %v", members)
+			t.Errorf("the configuration: %v, want one member", members)
 		}
 	})
 }
 
-// Statements count here, in this epoch, at this place in their order, with the
-// operators' signatures, or not at all; nothing of them reaches the log.
+// An operator statement needs the right cluster, epoch, sequence number and signatures. Otherwise it is refused before it
+// reaches the log.
 func TestStatementsCountOnceAndHere(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -148,21 +147,21 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 		if got := a.replica.machine.View(); got.Applied != before || got.Ended {
 			t.Errorf("refused statements wrote %d entries", got.Applied-before)
 		}
-		// What only Apply can judge is refused there, and uses no number up.
+		// Statements that only Apply can reject consume no sequence number.
 		for name, body := range map[string]api.AdminBody{"a slot that is none": &api.RemoveSlot{Slot: "z"}, "the last slot": &api.RemoveSlot{Slot: "a"},
 			"a policy over another version": policyChange(7, nodeImage)} {
 			if _, err := admin.Operate(t.Context(), s.sign(admin, body)); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "content") {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: %v, want api.CodeStatement with %q", name, err, "content")
 			}
 		}
 		if got := a.replica.machine.View().Sequence; got != 0 {
-			t.Errorf("refused statements used %d numbers up", got)
+			t.Errorf("refused statements used %d numbers up, want 0", got)
 		}
 	})
 }
 
-// Code that the policy no longer names leaves, the leader too, which hands over
-// first; it does not come back, and its slot takes the new code.
+// A node whose build is revoked leaves the cluster, after transferring leadership if it leads. That build cannot rejoin, but the
+// new build can take its slot.
 func TestExpelledCodeLeavesAndStaysOut(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -190,7 +189,7 @@ func TestExpelledCodeLeavesAndStaysOut(t *testing.T) {
 		select {
 		case err := <-c.done:
 			if !errors.Is(err, ErrExpelled) {
-				t.Errorf("the node of the old code ended with %v", err)
+				t.Errorf("the node of the old code ended with %v, want ErrExpelled", err)
 			}
 		case <-time.After(patience):
 			t.Fatal("the node of the old code goes on")
@@ -198,13 +197,13 @@ func TestExpelledCodeLeavesAndStaysOut(t *testing.T) {
 		s.nodes = s.others(c)
 		l := s.leader()
 		if members, _ := l.replica.store.Load().Members(); len(members) != 2 || containsServer(members, c.boot.id) {
-			t.Errorf("the configuration: %v", members)
+			t.Errorf("the configuration: %v, want 2 members, without the expelled node", members)
 		}
 		if got := counterValue(t, s.nodes[0], "claviger_node_expulsions_total") + counterValue(t, s.nodes[1], "claviger_node_expulsions_total"); got != 1 {
-			t.Errorf("%v expulsions", got)
+			t.Errorf("%v expulsions, want 1", got)
 		}
 		if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); err == nil || !strings.Contains(err.Error(), "node policy") {
-			t.Errorf("the old code boots again: %v", err)
+			t.Errorf("the old code boots again: %v, want an error with %q", err, "node policy")
 		}
 		s.awaitReady(s.run(s.config("c", s.launch("machine-c", v2))))
 	})
@@ -219,7 +218,7 @@ func (s *site) slot(name string) *running {
 	return s.nodes[i]
 }
 
-// anyMember is a client of the operators.
+// anyMember returns an operator's client, which also accepts members that fail the node policy.
 func (s *site) anyMember() *client.Client {
 	s.t.Helper()
 	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: s.world.Root(), Clock: s.clock, Net: s.dial, AnyMember: true})
@@ -230,8 +229,8 @@ func (s *site) anyMember() *client.Client {
 	return c
 }
 
-// A policy that none of the members satisfies takes no roots from the cluster:
-// it says so, goes on, and can be corrected.
+// A node policy that no member satisfies removes nobody, so the roots survive. The nodes report that they are not ready, and the
+// operators can correct the policy.
 func TestPolicyThatNobodySatisfiesDestroysNothing(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -245,11 +244,11 @@ func TestPolicyThatNobodySatisfiesDestroysNothing(t *testing.T) {
 			return !slices.ContainsFunc(s.nodes, func(n *running) bool { return !errors.Is(n.checkReadiness(t.Context()), ErrExpelled) })
 		})
 		poll(t, "the leader finds that nobody may leave", func() bool { return errors.Is(s.leader().reconciler.reconcile(t.Context()), errMinority) })
-		time.Sleep(2 * time.Second) // past the grace, with several looks at the configuration
+		time.Sleep(2 * time.Second) // beyond the grace period, and several rounds of the reconciler
 		if members, _ := s.leader().replica.store.Load().Members(); len(members) != 3 {
-			t.Errorf("the configuration: %v", members)
+			t.Errorf("the configuration: %v, want all 3 members", members)
 		}
-		// Nobody new believes them: an app that has seen the policy takes no keys from them. The operators reach them all the same.
+		// An app that has seen the policy refuses these nodes. The operators can still reach them.
 		app := s.client(s.endpoints()...)
 		app.Cluster(t.Context())
 		if _, err := app.Cluster(t.Context()); !strings.Contains(fmt.Sprint(err), "node policy") {
@@ -260,13 +259,12 @@ func TestPolicyThatNobodySatisfiesDestroysNothing(t *testing.T) {
 			return !slices.ContainsFunc(s.nodes, func(n *running) bool { return n.checkReadiness(t.Context()) != nil })
 		})
 		if again := s.key(s.client(s.endpoints()...)); !bytes.Equal(first, again) {
-			t.Error("another key")
+			t.Error("the cluster now releases a different key, want the original one")
 		}
 	})
 }
 
-// A policy that nobody satisfies keeps everybody, and keeps nobody whom the operators have removed: neither a follower
-// nor the leader waits for those who cannot leave.
+// While a node policy that nobody satisfies blocks all expulsions, the operators can still remove a follower or the leader.
 func TestRemovalDoesNotWaitForAnExpulsion(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -292,7 +290,7 @@ func TestRemovalDoesNotWaitForAnExpulsion(t *testing.T) {
 			select {
 			case err := <-n.done:
 				if !errors.Is(err, ErrRemoved) {
-					t.Errorf("the removed node %s ended with %v", n.slot, err)
+					t.Errorf("the removed node %s ended with %v, want ErrRemoved", n.slot, err)
 				}
 			case <-time.After(patience):
 				t.Fatalf("node %s, which the operators have removed, stays", n.slot)
@@ -367,8 +365,7 @@ func TestLevelRisesWithTheLastMember(t *testing.T) {
 	}
 }
 
-// The policy that a node shows is the operators' word or nothing, and nobody
-// goes back behind one.
+// A node accepts a policy from a peer only if the operators signed it, and never returns to an older one.
 func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -400,34 +397,33 @@ func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 		} {
 			st.Policy = raw
 			if p, err := a.gate.policies.policyForPeer(m.manifest, st); err == nil {
-				t.Errorf("%s: believed, version %d", name, p.Version)
+				t.Errorf("%s: accepted as version %d, want an error", name, p.Version)
 			}
 		}
 		newer := sign(s.operator, 1, 2, policyChange(2, nodeImage))
 		st.Policy = newer
 		p, err := a.gate.policies.policyForPeer(m.manifest, st)
 		if err != nil || p.Version != 3 {
-			t.Fatalf("the operators' own: version %d, %v", p.Version, err)
+			t.Fatalf("the operators' own: version %d, %v, want version 3", p.Version, err)
 		}
 		a.gate.policies.adoptIfNewer(p, newer)
 		st.Policy = sign(s.operator, 1, 1, policyChange(1, appImage))
 		if p, err := a.gate.policies.policyForPeer(m.manifest, st); err != nil || p.Version != 3 {
-			t.Errorf("shown an older policy, it judges by version %d, %v", p.Version, err)
+			t.Errorf("shown an older policy, it judges by version %d, %v, want version 3", p.Version, err)
 		}
 		if mine, err := api.ParseNodeStatement(a.prover.attachment); err != nil || !bytes.Equal(mine.Policy, newer) {
-			t.Errorf("it shows another policy than it has learnt: %v", err)
+			t.Errorf("the node does not present the policy that it adopted (parse error: %v)", err)
 		}
 		a.gate.policies.minVersion = 4
 		if _, err := a.gate.policies.policyForPeer(m.manifest, st); !errors.Is(err, ErrNotMember) || isFinalRefusal(err) {
-			t.Errorf("a member behind the version that was asked for: %v, final for a joiner: %t", err, isFinalRefusal(err))
+			t.Errorf("a member behind the version that was asked for: %v, final for a joiner: %t, want a retryable ErrNotMember", err, isFinalRefusal(err))
 		}
 	})
 }
 
-// Operators have signed a wide policy, another statement came first, and they have
-// signed again, a narrower one. The host kept the first. A member of code that is
-// not accepted any more shows it: whoever knows that it was never carried out
-// does not believe it, and whoever believed it comes back with the log.
+// The operators sign a permissive node policy, but another statement takes its sequence number, and they then sign a stricter
+// one. A peer presents the first policy. A node may adopt it while it could still take effect, and drops it permanently once the
+// log has passed its sequence number.
 func TestSignedPoliciesThatWereOvertakenCountForNothing(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -446,30 +442,30 @@ func TestSignedPoliciesThatWereOvertakenCountForNothing(t *testing.T) {
 	st.Policy = signed
 	p, err := a.gate.policies.policyForPeer(m.manifest, st)
 	if err != nil || p.Version != 2 {
-		t.Fatalf("what may still be carried out: version %d, %v", p.Version, err)
+		t.Fatalf("a policy that may still take effect: version %d, %v, want version 2", p.Version, err)
 	}
 	a.gate.policies.adoptIfNewer(p, signed)
 	if len(a.gate.policies.current(m.manifest).Constraints) != 2 {
-		t.Fatal("it was not learnt")
+		t.Fatal("the node did not adopt the presented policy")
 	}
 
 	s.operate(admin, &api.Ticket{Slot: "x", ServerID: api.ID{1}, PlatformID: api.ID{2}}) // comes first
 	if got := a.gate.policies.current(m.manifest); got.Version != 1 || len(got.Constraints) != 1 {
-		t.Errorf("the log has passed it by, and it is in force: version %d, %q", got.Version, got.Constraints)
+		t.Errorf("after the log overtook the policy: version %d, %q, want the manifest's", got.Version, got.Constraints)
 	}
 	if mine, err := api.ParseNodeStatement(a.prover.attachment); err != nil || len(mine.Policy) != 0 {
-		t.Errorf("it is still shown to others: %v", err)
+		t.Errorf("the node still presents the overtaken policy (parse error: %v)", err)
 	}
 	s.operate(admin, policyChange(1, nodeImage)) // the narrower one, of the same version
 	for range 2 {
 		p, err = a.gate.policies.policyForPeer(m.manifest, st)
 		if err != nil || len(p.Constraints) != 1 || p.Version != 2 {
-			t.Errorf("shown again, it is believed: version %d, %q, %v", p.Version, p.Constraints, err)
+			t.Errorf("the overtaken policy presented again gives version %d, %q, %v, want the stricter version 2", p.Version, p.Constraints, err)
 		}
 		a.gate.policies.adoptIfNewer(p, signed)
 	}
 	if got := a.gate.policies.current(m.manifest); len(got.Constraints) != 1 || got.Sequence != 2 {
-		t.Errorf("in force: %+v", got)
+		t.Errorf("in force: %+v, want the stricter policy at sequence 2", got)
 	}
 }
 
@@ -488,65 +484,64 @@ func TestOlderBootStaysWhileItsVoteIsNeeded(t *testing.T) {
 	newer := s.boot(older.slot, s.config(older.slot, s.launch("machine-"+older.slot, nodeImage)))
 	err := s.knock(newer, leader)
 	if r, ok := errors.AsType[*RefusedError](err); !ok || !r.Retry || !strings.Contains(r.Text, "needs the vote") {
-		t.Errorf("the newer boot: %v", err)
+		t.Errorf("the newer boot: %v, want a retryable refusal because the older boot's vote is needed", err)
 	}
 	members, _ := leader.replica.store.Load().Members()
 	if !containsServer(members, older.boot.id) {
 		t.Fatalf("the older boot is out: %v", members)
 	}
 	if again := s.key(s.client(leader.APIAddr())); !bytes.Equal(first, again) {
-		t.Error("another key")
+		t.Error("the cluster now releases a different key, want the original one")
 	}
 	s.restart(down, nodeImage) // now there is a majority without the older boot
 	s.awaitReady(s.runNode(newer))
 	members, _ = s.leader().replica.store.Load().Members()
 	if containsServer(members, older.boot.id) || !containsServer(members, newer.boot.id) || len(members) != 3 {
-		t.Errorf("the configuration: %v", members)
+		t.Errorf("the configuration: %v, want 3 members, with the newer boot in place of the older", members)
 	}
 }
 
-// The operators remove a slot that has changed hands, and let a new boot take it
-// again. Its count begins anew: older boots in the log are none that supersede it,
-// neither for itself nor for a member that has not heard of the removal.
+// A removed slot can be taken again, and its incarnations then restart at 1. Earlier boots with higher incarnations must not
+// count as superseding the new boot, neither in its own view nor for a member that has missed the removal.
 func TestASlotThatWasRemovedCanBeTakenAgain(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		b := s.start("a", "c", "b")[2]
-		for range 2 { // b changes hands
+		for range 2 { // slot b reaches incarnation 3
 			b.Close()
 			b = s.restart(b, nodeImage)
 		}
 		admin := s.anyMember()
-		behind := b.replica.machine.View() // what a member knows that hears of nothing from now on
+		behind := b.replica.machine.View() // the view of a member that misses everything from here on
 		s.operate(admin, &api.RemoveSlot{Slot: "b"})
 		if err := <-b.done; !errors.Is(err, ErrRemoved) {
-			t.Fatal(err)
+			t.Fatalf("the removed node ended with %v, want ErrRemoved", err)
 		}
 		tee := s.launch("machine-b", nodeImage)
 		again := s.boot("b", s.config("b", tee))
 		s.operate(admin, &api.Ticket{Slot: "b", ServerID: api.ID(again.boot.id), PlatformID: s.platformOf(tee)})
 		s.awaitReady(s.runNode(again))
 		if m := again.replica.member.Load(); m.Incarnation != 1 {
-			t.Fatalf("incarnation %d", m.Incarnation)
+			t.Fatalf("incarnation %d, want 1", m.Incarnation)
 		}
 		for limit := time.Now().Add(10 * time.Second); again.checkReadiness(t.Context()) != nil && time.Now().Before(limit); {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if err := again.checkReadiness(t.Context()); err != nil || again.departure.reasonToLeave() != nil {
-			t.Errorf("the new boot of the slot: %v, %v", err, again.departure.reasonToLeave())
+			t.Errorf("the new boot of the slot: %v, %v, want it ready and without a reason to leave", err, again.departure.reasonToLeave())
 		}
 		st, err := api.ParseNodeStatement(again.prover.attachment)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := refuseFormerMember(behind, again.boot.id, st.Membership); err != nil {
-			t.Errorf("a member that is behind refuses it: %v", err)
+			t.Errorf("check the new boot with an outdated view: %v, want no error", err)
 		}
 		former := behind.Members[1].Former
 		if len(former) != 2 {
-			t.Fatalf("%d boots held the slot before", len(former))
+			t.Fatalf("%d boots held the slot before, want 2", len(former))
 		}
 		older := api.Membership{Slot: "b", Incarnation: 1, ServerID: former[0]}
 		if err := refuseFormerMember(behind, former[0], older); err == nil {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestNobodyWaitsForABootThatIsNoMember: until it serves, a boot's addresses send everybody away, instead of letting them wait
-// in the kernel's queue. Otherwise a leader that restarts quickly would be redirected to itself, and wait there for ten seconds.
+// Until a boot serves, its listeners close connections instead of leaving them in the kernel's queue. Otherwise a leader that
+// restarts quickly would be redirected to itself, and wait there for ten seconds.
 func TestNobodyWaitsForABootThatIsNoMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -34,7 +34,7 @@ func TestNobodyWaitsForABootThatIsNoMember(t *testing.T) {
 	}
 }
 
-// TestPendingListenerOpens: from then on connections are served, and the listener closes as before.
+// After startServing, the listener accepts connections and reports its closure like an ordinary one.
 func TestPendingListenerOpens(t *testing.T) {
 	t.Parallel()
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
@@ -55,11 +55,11 @@ func TestPendingListenerOpens(t *testing.T) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(patience))
 	if got, err := io.ReadAll(conn); string(got) != "hello" {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("read %q, %v, want \"hello\"", got, err)
 	}
 	closed := newPendingListener(inner, nil)
 	inner.Close()
 	if _, err := closed.startServing().Accept(); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("a closed listener: %v", err)
+		t.Errorf("a closed listener: %v, want net.ErrClosed", err)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave"
 )
 
-// oneASecond makes quotes as slowly as a TDX guest, and remembers for whom.
+// oneASecond takes a second for each quote, like a TDX guest, and records their order.
 type oneASecond struct {
 	enclave.TEE
 	mu   sync.Mutex
@@ -38,9 +38,8 @@ func (s *oneASecond) Quote(_ context.Context, data [64]byte) ([]byte, error) {
 	return data[:1], nil
 }
 
-// A crowd of strangers waits behind the members, and those behind who hands over
-// roots. Who gives up costs no quote, and who would not be served in time is told
-// so at once.
+// Quotes for root transfers go first, then those for members, then those for clients. A cancelled request costs no quote, and
+// one that would miss its deadline is refused at once.
 func TestQuoteQueueRespectsPrioritiesAndDeadlines(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -61,12 +60,12 @@ func TestQuoteQueueRespectsPrioritiesAndDeadlines(t *testing.T) {
 		}
 		ask(forClients, 'a', time.Minute, time.Second, nil)
 		ask(forClients, 'b', time.Minute, 5*time.Second, nil)
-		ask(forClients, 'c', 1500*time.Millisecond, 1500*time.Millisecond, context.DeadlineExceeded) // nobody knows yet how long one takes
+		ask(forClients, 'c', 1500*time.Millisecond, 1500*time.Millisecond, context.DeadlineExceeded) // the queue does not know the duration of a quote yet
 		ask(forClients, 'd', time.Minute, 6*time.Second, nil)
 		ask(forMembers, 'e', time.Minute, 3*time.Second, nil)
 		ask(forRoots, 'f', time.Minute, 2*time.Second, nil)
 		if n := testutil.ToFloat64(q.waiting); n != 5 {
-			t.Errorf("%v wait", n)
+			t.Errorf("%v requests wait, want 5", n)
 		}
 		time.Sleep(2500 * time.Millisecond)
 		ask(forClients, 'g', 100*time.Millisecond, 2500*time.Millisecond, ratls.ErrBusy)
@@ -76,7 +75,7 @@ func TestQuoteQueueRespectsPrioritiesAndDeadlines(t *testing.T) {
 			t.Errorf("quotes for %s, want %s; %d at a time", tee.made, want, tee.most)
 		}
 		if n, m := testutil.ToFloat64(q.waiting), testutil.ToFloat64(q.refused); n != 0 || m != 1 {
-			t.Errorf("%v wait, %v were refused", n, m)
+			t.Errorf("%v wait, %v were refused, want 0 and 1", n, m)
 		}
 		ask(forClients, 'i', time.Minute, time.Since(start)+time.Second, nil)
 		wg.Wait()

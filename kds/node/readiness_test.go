@@ -19,7 +19,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// A node whose source of collateral is away goes on until what it has runs out. Then nobody can verify it, and it says so before that.
+// A node whose collateral source is down stays ready until its bundle expires. It reports the time left, and afterwards the
+// expiry.
 func TestExpiringCollateralIsReported(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
@@ -32,15 +33,16 @@ func TestExpiringCollateralIsReported(t *testing.T) {
 	src.down.Store(true)
 	clock.days(20)
 	if code, body := readyz(t, a); code != http.StatusOK || a.prover.collateralTimeLeft() <= 0 || a.prover.collateralTimeLeft() > 10*24*time.Hour {
-		t.Errorf("20 days without a source: %d %s, %s left", code, body, a.prover.collateralTimeLeft())
+		t.Errorf("20 days without a source: %d %s, %s left, want ready with at most 10 days left", code, body, a.prover.collateralTimeLeft())
 	}
 	clock.days(20)
 	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "expired 2") || !strings.HasPrefix(body, "not ready: collateral: ") || a.prover.collateralTimeLeft() >= 0 {
-		t.Errorf("40 days without a source: %d %s, %s left", code, body, a.prover.collateralTimeLeft())
+		t.Errorf("40 days without a source: %d %s, %s left, want not ready because the collateral expired", code, body, a.prover.collateralTimeLeft())
 	}
 }
 
-// A boot that cannot prove itself, or cannot write, is told so. Whoever reads that the majority is gone would begin a recovery.
+// A joiner without collateral or disk space reports that cause. If it reported a lost quorum, operators might begin a needless
+// recovery.
 func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -60,11 +62,11 @@ func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	c := s.run(cfg)
 	poll(t, "it has tried to write", func() bool { return c.archiveMaker.lastError() != nil })
 	if code, body := readyz(t, c); code == http.StatusOK || !strings.Contains(body, "cannot write its archive: ") || !strings.HasPrefix(body, "not ready: disk: ") {
-		t.Errorf("a full disk: %d %s", code, body)
+		t.Errorf("a full disk: %d %s, want not ready because of the disk", code, body)
 	}
 }
 
-// A boot that comes to a cluster without a majority waits for other nodes, and for no word of the operators.
+// A boot that joins a cluster without a quorum reports the missing quorum, and does not ask for an operator's action.
 func TestABootWithoutALeaderLacksAQuorum(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -116,16 +118,17 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 		return code != http.StatusOK && strings.HasPrefix(body, "not ready: disk: a write to the archive is stalled")
 	})
 	if r := c.reportForOperators(); r.Disk != api.DiskHangs {
-		t.Errorf("it reports %+v", r)
+		t.Errorf("report for operators = %+v, want DiskHangs", r)
 	}
 	if err := s.commits(c)(); !errors.Is(err, errDiskUnresponsive) {
-		t.Errorf("it does not send its callers on: %v", err)
+		t.Errorf("commit through the node with the hanging disk: %v, want errDiskUnresponsive", err)
 	}
 	answer()
 	poll(t, "it is ready again", func() bool { code, _ := readyz(t, c); return code == http.StatusOK })
 }
 
-// A follower whose clock jumps ahead takes all collateral for expired. It says that it cannot judge, and the others serve.
+// A follower whose clock jumps ahead considers all collateral expired. It answers "busy" instead of refusing, so clients use the
+// other nodes.
 func TestAWrongClockRefusesNobody(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -150,14 +153,15 @@ func TestAWrongClockRefusesNobody(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, _, err := alone.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
-			t.Errorf("the node with the wrong clock says: %v", err)
+			t.Errorf("the node with the wrong clock says: %v, want api.CodeBusy", err)
 		}
 		clock.days(-40)
 		s.key(alone)
 	})
 }
 
-// A clock that is some days ahead leaves the collateral valid, but too old for EXPIRE. Only nodes whose clocks agree with the others' say so.
+// A clock that is three days ahead makes valid collateral too old for EXPIRE. A node denies the request only if most clocks
+// agree with its own, and otherwise answers "busy".
 func TestAClockAheadDeniesNobody(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -243,7 +247,7 @@ func TestClocksOfOneSlotCountOnce(t *testing.T) {
 		clock.advance(2 * clockMargin) // both boots of c stay behind
 		for _, n := range honest {
 			if got := n.peers.countAnswering(t.Context(), n.replica.members()); got != 4 {
-				t.Fatalf("%d servers answer node %s", got, n.slot)
+				t.Fatalf("%d servers answer node %s, want 4", got, n.slot)
 			}
 			if err := n.cannotJudge(); err != nil {
 				t.Errorf("node %s withholds refusals: it is %v", n.slot, err)
@@ -252,7 +256,7 @@ func TestClocksOfOneSlotCountOnce(t *testing.T) {
 	})
 }
 
-// A member of an older build tells no time. That gives the clock of another member no more weight.
+// A member of an older build reports no time. Its clock does not count as behind, so other members' clocks gain no weight.
 func TestAnUnknownClockIsNotBehind(t *testing.T) {
 	t.Parallel()
 	var clocks peerClocks
@@ -260,7 +264,7 @@ func TestAnUnknownClockIsNotBehind(t *testing.T) {
 	for i, want := range []bool{false, true} {
 		clocks.recordClock(slots[i].ServerID, now.Add(-time.Hour))
 		if got := clocks.mostAreBehind(now, slots); got != want {
-			t.Errorf("%d of 3 clocks are behind: %t", i+1, got)
+			t.Errorf("%d of 3 clocks are behind: %t, want %v", i+1, got, want)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestOnlyAnUnlistedBuildFailsOnCode(t *testing.T) {
 		{[]api.Failure{{Clause: "NITRO_PCR3"}}, false},
 	} {
 		if got := failsOnlyOnCode(c.failures); got != c.want {
-			t.Errorf("%+v: got %v", c.failures, got)
+			t.Errorf("failsOnlyOnCode(%+v) = %v, want %v", c.failures, got, c.want)
 		}
 	}
 }

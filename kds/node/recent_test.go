@@ -37,7 +37,7 @@ func TestRecentHidesNamesFromTheHost(t *testing.T) {
 	r.add(decision{From: "10.0.0.2:2"}, req, denied)
 	text, got := readRecent(t, &r)
 	if strings.Contains(text, "hidden") || len(got.Releases) != 1 || len(got.Refusals) != 1 || got.Refusals[0].Code != api.CodePolicyDenied {
-		t.Error(text)
+		t.Errorf("/recent = %s, want one release and one denial, without names or details", text)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestRecentIsBounded(t *testing.T) {
 	}
 	text, got := readRecent(t, &r)
 	if len(got.Releases) != maxRecent || got.Releases[maxRecent-1].Key != "999" || len(got.Refusals) != 1 || len(text) > 4096 {
-		t.Errorf("%.5000s", text)
+		t.Errorf("/recent = %.5000s, want only the newest releases and one shortened refusal", text)
 	}
 }
 

@@ -65,7 +65,7 @@ func checkBuildMatches(t *testing.T, build api.Build, image sim.Image) {
 	}
 	isTDXPod := image.Kind == enclave.TDX && image.InitData != [48]byte{}
 	if isTDXPod && build.ConfigID != hex.EncodeToString(image.InitData[:]) {
-		t.Errorf("a pod has the MRCONFIGID %q", build.ConfigID)
+		t.Errorf("a pod has the MRCONFIGID %q, want its init data", build.ConfigID)
 	}
 	if strings.HasPrefix(build.TEE, "azure-") && build.PCRs[2] == "" {
 		t.Errorf("the record of %s lacks PCR2", image.Kind)

@@ -20,7 +20,7 @@ func TestRecordingServiceKeepsEverySignature(t *testing.T) {
 		name := service.Type().Method(i).Name
 		want := service.Method(i).Type()
 		if got := wrapper.MethodByName(name).Type(); got != want {
-			t.Errorf("%s is %v in the wrapper, and %v in the service", name, got, want)
+			t.Errorf("%s is %v in the wrapper, and %v in the service, want %v", name, got, want, want)
 		}
 	}
 }

@@ -19,8 +19,7 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// lostCluster is three dead nodes, an old copy of one archive, and the receipt
-// of the last release.
+// lostCluster has three crashed nodes, an outdated copy of one archive, and the receipt of the last key release.
 type lostCluster struct {
 	*lostSite
 	dead    []*running
@@ -28,8 +27,7 @@ type lostCluster struct {
 	receipt api.Receipt
 }
 
-// copiedCluster is three nodes that live, with an old copy and the receipt of a
-// release after it.
+// copiedCluster starts three nodes, copies one archive, and then releases a key, so that the copy is outdated.
 func copiedCluster(t *testing.T) *lostCluster {
 	c := &lostCluster{lostSite: newLostSite(t)}
 	c.found("a", "b", "c")
@@ -51,7 +49,7 @@ func loseCluster(t *testing.T) *lostCluster {
 	return c
 }
 
-// withOld is a recovery of what is dead, with the old copy in the place of its archive.
+// withOld returns a recovery in which the outdated copy replaces that node's archive.
 func (c *lostCluster) withOld() *Recovery {
 	r := c.recovery(c.dead)
 	for i, dir := range r.Archives {
@@ -62,13 +60,13 @@ func (c *lostCluster) withOld() *Recovery {
 	return r
 }
 
-// final is a checkpoint as the first dead node would have signed it.
+// final writes a final checkpoint of the first dead node, and returns its path.
 func (c *lostCluster) final(change func(*api.FinalCheckpoint)) string {
 	c.t.Helper()
 	return c.finalOf(c.dead[0], change)
 }
 
-// finalOf is the checkpoint that a node signs, after change has had its way.
+// finalOf writes a node's final checkpoint, edited by change and then signed, and returns its path.
 func (c *lostSite) finalOf(n *running, change func(*api.FinalCheckpoint)) string {
 	c.t.Helper()
 	v := n.replica.machine.View()
@@ -83,7 +81,7 @@ func (c *lostSite) finalOf(n *running, change func(*api.FinalCheckpoint)) string
 	return c.write("final.json", signed)
 }
 
-// Each of these is a recovery that a host, or a mistake, would have us open.
+// A recovery refuses rolled-back archives, wrong statements and bad shares, whether they come from the host or from a mistake.
 func TestRecoveryRefuses(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -111,7 +109,7 @@ func TestRecoveryRefuses(t *testing.T) {
 						t.Errorf("the report knows the receipt already: %+v", report.Receipts)
 					}
 					if err := os.Rename(c.write("receipt.json", c.receipt), late); refused == nil && err != nil {
-						t.Error(err)
+						t.Errorf("add the receipt after the report: %v", err)
 					}
 					return approve(ctx, report, refused)
 				}
@@ -133,7 +131,7 @@ func TestRecoveryRefuses(t *testing.T) {
 				approve := r.Approve
 				r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 					if err := os.Remove(r.Receipts[0]); refused == nil && err != nil {
-						t.Error(err)
+						t.Errorf("remove the receipt after the report: %v", err)
 					}
 					return approve(ctx, report, refused)
 				}
@@ -241,8 +239,8 @@ func (l *lostSite) approveBy(keys ...ed25519.PrivateKey) func(context.Context, *
 	}
 }
 
-// Two enclaves, one manifest: the one that the operators named opens it, the
-// other does not, and neither does the same machine after a restart.
+// A recovery statement opens its epoch once, in the enclave that it names. Another enclave cannot use it, even on the same
+// machine.
 func TestOneManifestOpensOnce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -267,10 +265,10 @@ func TestOneManifestOpensOnce(t *testing.T) {
 		}
 		for _, slot := range []string{"b", "a"} {
 			if err := c.refusedRecovery(slot, replay); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "the operators have signed for enclave") {
-				t.Errorf("the manifest in a second enclave, on machine %s: %v", slot, err)
+				t.Errorf("the manifest in a second enclave, on machine %s: %v, want ErrRecovery with %q", slot, err, "the operators have signed for enclave")
 			}
 		}
-		// The archive of the new epoch says that epoch 2 has been.
+		// The new epoch's archive proves that epoch 2 was used.
 		first.Close()
 		again := c.recovery(c.dead)
 		again.Archives = append(again.Archives, archiveDir(first))
@@ -284,12 +282,12 @@ func TestOneManifestOpensOnce(t *testing.T) {
 			}
 		})
 		if err := c.refusedRecovery("a", again); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "epoch 2 was already used") {
-			t.Errorf("epoch 2 a second time: %v", err)
+			t.Errorf("epoch 2 a second time: %v, want ErrRecovery with %q", err, "epoch 2 was already used")
 		}
 	})
 }
 
-// What cannot be read is reported, and what is torn is used up to the tear.
+// The report lists unreadable archives with their problem. A truncated archive is used up to the damage.
 func TestRecoveryReportsBrokenArchives(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -312,11 +310,11 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 			return nil, errOperator
 		}
 		if err := c.refusedRecovery("a", r); !errors.Is(err, ErrApproval) {
-			t.Fatalf("an operator who says no: %v", err)
+			t.Fatalf("an operator who says no: %v, want ErrApproval", err)
 		}
 		showReport(t, report)
 		if a := report.Archives[0]; a.Problem != "" || a.Torn == "" || a.LogSize == 0 || a.ServerID != report.Newest {
-			t.Errorf("the torn archive: %+v", a)
+			t.Errorf("the torn archive: %+v, want it usable, marked as torn, and the newest", a)
 		}
 		for i, want := range map[int]string{1: "same server", 2: "another cluster", 3: "another cluster or server", 4: "named after its server id", 5: "no such file"} {
 			if a := report.Archives[i]; !strings.Contains(a.Problem, want) || a.LogSize != 0 || !a.ServerID.IsZero() {
@@ -324,9 +322,9 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 			}
 		}
 		if len(report.Servers) != 3 {
-			t.Errorf("%d servers to account for", len(report.Servers))
+			t.Errorf("%d servers to account for, want 3", len(report.Servers))
 		}
-		// And it is what the epoch continues, if the operators say so.
+		// The operators can recover from the truncated archive.
 		r = c.recovery(c.dead)
 		r.Archives = []string{torn}
 		c.awaitReady(c.recoverOn("a", r))
@@ -345,7 +343,7 @@ func cutTail(t *testing.T, dir string, bytes int64) {
 	}
 	names, err := filepath.Glob(filepath.Join(dir, "*.records"))
 	if err != nil || len(names) == 0 || n < 10 {
-		t.Fatalf("%d files, %d records, %v", len(names), n, err)
+		t.Fatalf("the archive has %d files and %d records, %v, want at least 10 records", len(names), n, err)
 	}
 	last := names[len(names)-1]
 	info, err := os.Stat(last)
@@ -357,8 +355,8 @@ func cutTail(t *testing.T, dir string, bytes int64) {
 	}
 }
 
-// An old majority is kept alive behind a partition while the cluster is recovered
-// without it. It has no part in the new epoch, and who saw that never returns.
+// The host keeps an old quorum running behind a partition while the cluster is recovered without it. It cannot take part in the
+// new epoch, and clients and nodes that have seen the new epoch refuse it.
 func TestOldEpochBehindAPartition(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -387,33 +385,33 @@ func TestOldEpochBehindAPartition(t *testing.T) {
 		first := l.recoverOn(dead.slot, disks)
 		l.awaitReady(first)
 
-		// Who saw epoch 2 never takes an answer of epoch 1 again, and hears why.
+		// A client that has seen epoch 2 refuses answers of epoch 1, and reports why.
 		if k, reply := l.keyOf(l.client(first.APIAddr()), 1); string(k) != string(before) || reply.Epoch != 2 {
-			t.Errorf("epoch %d", reply.Epoch)
+			t.Errorf("the recovered cluster answers from epoch %d, want epoch 2 and the original key", reply.Epoch)
 		}
 		behind := l.clientAt(2, lead.APIAddr())
 		ctx, cancel := context.WithTimeout(t.Context(), slow*5*time.Second)
 		defer cancel()
 		_, _, err := behind.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 		if !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "recovered into epoch 2") {
-			t.Errorf("a client of epoch 2 at the old leader: %v", err)
+			t.Errorf("a client of epoch 2 at the old leader: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}
-		// Who never saw it is answered: that is the fork that was accepted in words.
+		// A client that never saw epoch 2 is still served. This is the fork that the operators explicitly accepted.
 		if k, reply := l.keyOf(l.client(lead.APIAddr()), 0); string(k) != string(before) || reply.Epoch != 1 {
-			t.Errorf("the old majority answers from epoch %d", reply.Epoch)
+			t.Errorf("the old majority answers from epoch %d, want epoch 1 and the original key", reply.Epoch)
 		}
-		// Old server to new server, and new to old.
+		// Servers of the two epochs cannot connect in either direction.
 		if _, err := lead.peers.Dial(t.Context(), first.ServerID(), first.PeerAddr()); err == nil || !strings.Contains(err.Error(), "recovered into epoch 2") {
-			t.Errorf("an old server at a new one: %v", err)
+			t.Errorf("an old server at a new one: %v, want an error with %q", err, "recovered into epoch 2")
 		}
 		if _, err := first.peers.Dial(t.Context(), lead.ServerID(), lead.PeerAddr()); !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "recovered into epoch 2") {
-			t.Errorf("a new server at an old one: %v", err)
+			t.Errorf("a new server at an old one: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}
 		// A joiner that knows of epoch 2 does not join the old majority.
 		cfg := l.config("d", l.launch("machine-d", nodeImage))
 		cfg.Join, cfg.MinEpoch = []string{lead.PeerAddr()}, 2
 		if err := l.refused(cfg); !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "recovered into epoch 2") {
-			t.Errorf("a joiner of epoch 2 at the old leader: %v", err)
+			t.Errorf("a joiner of epoch 2 at the old leader: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}
 	})
 }
@@ -431,8 +429,8 @@ func (l *lostSite) clientAt(epoch uint64, endpoints ...string) *client.Client {
 	return c
 }
 
-// What an enclave says in files is worth its quote: a host that changes a word is
-// found out by whoever verifies, and enclaves of other code are not believed.
+// The recovery request and report are bound to a quote. Verification detects any change by the host, and refuses an enclave with
+// other code.
 func TestRecoveryFilesAreQuoted(t *testing.T) {
 	t.Parallel()
 	c := loseCluster(t)
@@ -453,7 +451,7 @@ func TestRecoveryFilesAreQuoted(t *testing.T) {
 		return nil, errOperator
 	}
 	if err := c.refusedRecovery("a", r); !errors.Is(err, ErrApproval) {
-		t.Fatal(err)
+		t.Fatalf("recovery that the operators decline: %v, want ErrApproval", err)
 	}
 	if _, err := request.Verify(Judge{Verifier: v, Now: c.now()}); err != nil {
 		t.Fatal(err)
@@ -462,7 +460,7 @@ func TestRecoveryFilesAreQuoted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := request.Verify(Judge{Verifier: v, Constraints: []string{appImage.Constraint()}, Now: c.now()}); !errors.Is(err, ErrNodePolicy) {
-		t.Errorf("an enclave that the policy in force does not name: %v", err)
+		t.Errorf("an enclave that the policy in force does not name: %v, want ErrNodePolicy", err)
 	}
 	for name, change := range map[string]func(*RecoveryRequest){
 		"a key of the host's": func(q *RecoveryRequest) { q.HPKEKey = append([]byte{q.HPKEKey[0] ^ 1}, q.HPKEKey[1:]...) },
@@ -472,7 +470,7 @@ func TestRecoveryFilesAreQuoted(t *testing.T) {
 		q := *request
 		change(&q)
 		if _, err := q.Verify(Judge{Verifier: v, Now: c.now()}); !errors.Is(err, ErrRecovery) {
-			t.Errorf("request with %s: %v", name, err)
+			t.Errorf("request with %s: %v, want ErrRecovery", name, err)
 		}
 	}
 	for name, change := range map[string]func(*RecoveryReport){
@@ -486,13 +484,13 @@ func TestRecoveryFilesAreQuoted(t *testing.T) {
 		q.Archives, q.Servers = slices.Clone(q.Archives), slices.Clone(q.Servers)
 		change(&q)
 		if _, err := q.Verify(Judge{Verifier: v, Now: c.now()}); !errors.Is(err, ErrRecovery) {
-			t.Errorf("report with %s: %v", name, err)
+			t.Errorf("report with %s: %v, want ErrRecovery", name, err)
 		}
 	}
-	// Other code never gets as far as asking.
+	// Other code cannot recover the cluster.
 	cfg := c.recoverConfig("a", c.recovery(c.dead))
 	cfg.TEE = c.launch("machine-a", appImage)
 	if err := c.refused(cfg); !errors.Is(err, ErrNodePolicy) {
-		t.Errorf("an app that recovers the cluster: %v", err)
+		t.Errorf("an app that recovers the cluster: %v, want ErrNodePolicy", err)
 	}
 }

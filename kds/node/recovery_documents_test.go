@@ -13,9 +13,9 @@ import (
 	"github.com/claviger/claviger/kds/evidence"
 )
 
-// A machine is revoked, and its host sends the collateral of a better day beside the request for shares. It counts for as
-// long as with anybody who hands over roots; a holder who brings a bundle of their own sees the revocation at once, and can
-// judge an enclave that has waited for longer.
+// The host could send collateral from before a revocation with its request for shares. That collateral therefore has the same
+// age limit as for any transfer of roots. An operator with fresh collateral of their own sees a revocation at once, and can also
+// verify an older request.
 func TestRequestsAreJudgedByRecentCollateral(t *testing.T) {
 	t.Parallel()
 	clock := &offset{}
@@ -53,19 +53,19 @@ func TestRequestsAreJudgedByRecentCollateral(t *testing.T) {
 	}
 	for _, own := range []bool{false, true} {
 		if err := judge(own); err != nil {
-			t.Errorf("today, by a bundle of the holder's own %t: %v", own, err)
+			t.Errorf("today, by a bundle of the holder's own %t: %v, want no error", own, err)
 		}
 	}
 	clock.advance(evidence.RootsAge + 24*time.Hour)
 	if err := judge(false); !errors.Is(err, ErrOldCollateral) {
-		t.Errorf("after four days, by what the host sent then: %v", err)
+		t.Errorf("after four days, by what the host sent then: %v, want ErrOldCollateral", err)
 	}
 	if err := judge(true); err != nil {
-		t.Errorf("after four days, by a bundle of the holder's own: %v", err)
+		t.Errorf("after four days, by a bundle of the holder's own: %v, want no error", err)
 	}
 	x.n.cfg.TEE.(*sim.Enclave).Machine().Revoke()
 	clock.days(1)
 	if err := judge(true); !errors.Is(err, pck.ErrRevoked) {
-		t.Errorf("a revoked machine: %v", err)
+		t.Errorf("a revoked machine: %v, want pck.ErrRevoked", err)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// What refused a statement may pass: a survivor that did not answer, a source of collateral that was away. Operators who bring
-// the very same statement again are heard; the file that was refused is not taken twice.
+// A refusal may have a temporary cause, such as a silent survivor or collateral source. The node therefore reads the same
+// statement again once its file is rewritten, but not before.
 func TestRewrittenApprovalsFileIsReadAgain(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -51,7 +51,7 @@ func TestRewrittenApprovalsFileIsReadAgain(t *testing.T) {
 		}
 		bring(time.Unix(2, 0))
 		if err := ask(errors.New("a survivor did not answer")); err != nil {
-			t.Errorf("the same statement, brought again: %v", err)
+			t.Errorf("the same statement, brought again: %v, want no error", err)
 		}
 	})
 }
@@ -83,18 +83,17 @@ func TestAMalformedRecoveryFileIsReported(t *testing.T) {
 		}
 		for i, text := range []string{"[{", "[{", "", `[{"unknown": 1}]`, strings.Repeat(" ", MaxRecoveryFile+1)} {
 			if shares, err := bring(text); err == nil || shares != nil || len(reasons) != i+1 || !strings.Contains(reasons[i].Error(), RecoverySharesFile) {
-				t.Fatalf("%.20q gives %v, %v, and the reports are %v", text, shares, err, reasons)
+				t.Fatalf("%.20q gives %v, %v, and the reports are %v, want an error and one more report that names the file", text, shares, err, reasons)
 			}
 		}
 		reasons = nil
 		if shares, err := bring(`[{"sealed": "AQ=="}]`); err != nil || len(shares) != 1 || reasons != nil {
-			t.Errorf("a good file gives %v, %v, and the reports are %v", shares, err, reasons)
+			t.Errorf("a good file gives %v, %v, and the reports are %v, want one share and no report", shares, err, reasons)
 		}
 	})
 }
 
-// What lies in the files of a recovery is anybody's: it is refused or understood,
-// and never believed without its quote or its signatures.
+// Anybody can write the files of a recovery. No content is accepted without a valid quote or valid signatures.
 func FuzzRecoveryFiles(f *testing.F) {
 	world := sim.NewWorld([32]byte{'f'}, nil)
 	v, err := attest.NewVerifier(attest.Config{Root: world.Root()})
@@ -136,7 +135,7 @@ func FuzzRecoveryFiles(f *testing.F) {
 		var a RecoveryApprovals
 		if api.DecodeJSON(text, MaxRecoveryFile, &a) == nil {
 			if s, err := api.ParseRecovery(a.Statement); err == nil && s.Check(s.ClusterID, &m.Operators, a.Approvals) == nil {
-				t.Fatal("approvals of nobody are believed")
+				t.Fatal("forged approvals were accepted")
 			}
 		}
 	})
@@ -159,7 +158,7 @@ func TestAMalformedRecoveryFileLeavesNoFields(t *testing.T) {
 			t.Fatal(err)
 		}
 		if a, err := f.Approve(t.Context(), &RecoveryReport{}, nil); err != nil || a.Terms != nil {
-			t.Errorf("the second file gives %+v, %v", a, err)
+			t.Errorf("the second file gives %+v, %v, want no terms left over from the first", a, err)
 		}
 	})
 }

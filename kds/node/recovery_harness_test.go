@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// lostSite is a cluster with three operators, of whom two must sign and two
-// shares give back the roots.
+// lostSite is a cluster for recovery tests. Two of its three operators must sign, and two of their shares decrypt the root
+// secrets.
 type lostSite struct {
 	*site
 	keys   []ed25519.PrivateKey
@@ -42,7 +42,7 @@ func newLostSite(t *testing.T) *lostSite {
 	return l
 }
 
-// found starts the first node; further ones join it.
+// found bootstraps the cluster in the first slot, and lets the other slots join.
 func (l *lostSite) found(slots ...string) []*running {
 	l.t.Helper()
 	for i, slot := range slots {
@@ -75,8 +75,8 @@ func (l *lostSite) crash() []*running {
 
 func archiveDir(n *running) string { return filepath.Join(n.cfg.DataDir, n.ServerID().String()) }
 
-// recovery is a Recovery from these dead nodes, by the first two operators, who
-// say that all servers are destroyed.
+// recovery returns a recovery from the disks of dead nodes. The first two operators return their shares, and declare all servers
+// destroyed.
 func (l *lostSite) recovery(dead []*running) *Recovery {
 	r := &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey}
 	for _, n := range dead {
@@ -88,13 +88,13 @@ func (l *lostSite) recovery(dead []*running) *Recovery {
 	return r
 }
 
-// wrappedOf is the file that a node has written with the roots that it holds.
+// wrappedOf returns the path of the file with the node's current wrapped roots.
 func wrappedOf(n *running) string {
 	ids := n.replica.secrets.GenerationIDs()
 	return filepath.Join(n.cfg.DataDir, WrappedFile(uint64(len(ids)), ids[len(ids)-1]))
 }
 
-// returnShares seals shares to whoever asks, and gives up when refused.
+// returnShares returns a callback that verifies the request and encrypts the shares to it. It gives up after a refusal.
 func (l *lostSite) returnShares(shares ...kds.Share) func(context.Context, *RecoveryRequest, error) ([]SealedShare, error) {
 	return func(_ context.Context, r *RecoveryRequest, refused error) ([]SealedShare, error) {
 		if refused != nil {
@@ -126,8 +126,8 @@ func sealShares(r *RecoveryRequest, shares ...kds.Share) (out []SealedShare, err
 	return out, nil
 }
 
-// approve signs the newest archive as operators would, after change has had its
-// way with the statement, and gives up when refused.
+// approve returns a callback that signs for the newest archive, after change has edited the statement. It gives up after a
+// refusal.
 func (l *lostSite) approve(change func(*RecoveryReport, *api.RecoveryStatement)) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
 	return func(_ context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		if refused != nil {
@@ -174,7 +174,7 @@ func (l *lostSite) recoverConfig(slot string, r *Recovery) Config {
 	return cfg
 }
 
-// refusedRecovery runs a recovery that must open nothing, and returns why.
+// refusedRecovery runs a recovery that must fail, and returns its error.
 func (l *lostSite) refusedRecovery(slot string, r *Recovery) error {
 	l.t.Helper()
 	return l.refused(l.recoverConfig(slot, r))
@@ -209,7 +209,7 @@ func (l *lostSite) write(name string, v any) string {
 	return path
 }
 
-// copyDir is what a hostile or careless host does with disks.
+// copyDir replaces the directory to with a copy of from, as a host does in a rollback.
 func copyDir(t *testing.T, from, to string) {
 	t.Helper()
 	if err := os.RemoveAll(to); err != nil {
@@ -230,7 +230,7 @@ func (l *lostSite) settled() {
 	})
 }
 
-// fabric cuts nodes off from each other.
+// fabric can partition the nodes' Raft connections.
 type fabric struct {
 	mu    sync.Mutex
 	cut   map[raftstore.ServerID]bool
@@ -276,14 +276,14 @@ func (d fabricDialer) Dial(ctx context.Context, id raftstore.ServerID, addr stri
 	return c, nil
 }
 
-// isCut: nodes on one side of the cut still reach each other.
+// isCut reports whether the partition separates two nodes.
 func (f *fabric) isCut(a, b raftstore.ServerID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.cut[a] != f.cut[b]
 }
 
-// partition puts nodes on the other side.
+// partition cuts these nodes off from the rest. They still reach each other.
 func (f *fabric) partition(nodes ...*running) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -297,7 +297,7 @@ func (f *fabric) partition(nodes ...*running) {
 	}
 }
 
-// showReport is for the log of a test: what the operators see, in short.
+// showReport logs a summary of the archives in a recovery report.
 func showReport(t *testing.T, r *RecoveryReport) {
 	t.Helper()
 	list := slices.Clone(r.Archives)

@@ -18,9 +18,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// A host cuts the archive of a later epoch so short that no state is in it, and
-// hides that epoch's roots: the epoch has been all the same, and its server is one
-// that the operators must account for.
+// The host truncates a later epoch's archive until it holds no state, and hides that epoch's roots. The archive still proves
+// that the epoch existed, so the operators must accept its loss and declare its server's fate.
 func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -32,7 +31,7 @@ func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
 		copyDir(t, archiveDir(first), cut)
 		segments, err := filepath.Glob(filepath.Join(cut, "*.records"))
 		if err != nil || len(segments) != 1 {
-			t.Fatalf("%v %v", segments, err)
+			t.Fatalf("archive segments = %v, %v, want one", segments, err)
 		}
 		if err := os.Truncate(segments[0], 1024); err != nil {
 			t.Fatal(err)
@@ -54,20 +53,19 @@ func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
 			r.Approve = c.approve(func(report *RecoveryReport, s *api.RecoveryStatement) {
 				last := report.Archives[len(report.Archives)-1]
 				if last.Problem == "" || last.Epoch != 2 || report.Archive(api.ID(first.ServerID())) != nil {
-					t.Errorf("%s: the cut archive is reported as %+v", name, last)
+					t.Errorf("%s: the cut archive is reported as %+v, want an unusable archive of epoch 2", name, last)
 				}
 				s.Accept = api.AcceptSentence(false, true)
 				attack.change(s)
 			})
 			if err := c.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), attack.say) {
-				t.Errorf("%s: refused with %v", name, err)
+				t.Errorf("%s: refused with %v, want ErrRecovery with %q", name, err, attack.say)
 			}
 		}
 	})
 }
 
-// A host names an old copy of a server's archive before the newer one: the newer
-// one is what the server wrote.
+// Of two copies of one server's archive, the longer one is used, in whichever order the host lists them.
 func TestTheLongerOfTwoCopiesCounts(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -87,14 +85,14 @@ func TestTheLongerOfTwoCopiesCounts(t *testing.T) {
 			r.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
 				a := report.Archive(id)
 				if a == nil || a.Verdict == "" || a.Path == c.old {
-					t.Errorf("old copy first %t: %+v", oldFirst, a)
+					t.Errorf("old copy first %t: %+v, want the longer copy", oldFirst, a)
 					return nil, errOperator
 				}
 				seen = append(seen, a.Head)
 				return nil, errOperator
 			}
 			if err := c.refusedRecovery("a", r); !errors.Is(err, errOperator) {
-				t.Error(err)
+				t.Errorf("recovery that the operators decline: %v, want errOperator", err)
 			}
 		}
 		if len(seen) != 2 || seen[0] != seen[1] {
@@ -103,8 +101,8 @@ func TestTheLongerOfTwoCopiesCounts(t *testing.T) {
 	})
 }
 
-// The disk takes no final checkpoint when the epoch ends; people mend it, and the
-// server can be named as stopped with proof all the same.
+// If the final checkpoint cannot be written when the epoch ends, the node retries until the disk is repaired. The operators can
+// then prove that it stopped.
 func TestTheFinalCheckpointIsWrittenOnceTheDiskTakesIt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -118,7 +116,7 @@ func TestTheFinalCheckpointIsWrittenOnceTheDiskTakesIt(t *testing.T) {
 		poll(t, "the end has been applied", func() bool { return errors.Is(a.checkReadiness(t.Context()), ErrEnded) })
 		time.Sleep(300 * time.Millisecond)
 		if at, err := os.Stat(name); err != nil || !at.IsDir() {
-			t.Fatal("it was written all the same")
+			t.Fatal("the directory that should block the checkpoint is gone")
 		}
 		if err := os.Remove(name); err != nil {
 			t.Fatal(err)
@@ -127,8 +125,8 @@ func TestTheFinalCheckpointIsWrittenOnceTheDiskTakesIt(t *testing.T) {
 	})
 }
 
-// An old copy is chosen beside newer archives. That a lost server may go on is accepted, in words, and does not stand for
-// what the newer ones hold; the words for that do, and then the epoch opens, without it.
+// The operators choose an outdated archive beside newer ones. Accepting a lost server does not cover lost entries: the epoch
+// opens only after they accept that loss explicitly.
 func TestWordsAreForOneLoss(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -143,7 +141,7 @@ func TestWordsAreForOneLoss(t *testing.T) {
 			calls++
 			a := report.Archive(old)
 			if a == nil || a.Refused != "" || !strings.Contains(a.Leaves, "is not the newest") || report.Archive(report.Newest).Leaves != "" {
-				t.Errorf("the old copy in the report: %+v", a)
+				t.Errorf("the old copy in the report: %+v, want it usable, with a loss that the newest archive does not have", a)
 			}
 			s := c.statement(report)
 			s.Source = a.Source()
@@ -153,7 +151,7 @@ func TestWordsAreForOneLoss(t *testing.T) {
 				s.Old[at].Fate, s.Accept = api.FateLost, api.AcceptSentence(true, false)
 			case 2:
 				if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "is not the newest") {
-					t.Errorf("words about something else: %v", refused)
+					t.Errorf("statement that accepts only a lost server: %v, want ErrRecovery with %q", refused, "is not the newest")
 				}
 				s.Accept = api.AcceptSentence(false, true)
 			default:
@@ -164,14 +162,14 @@ func TestWordsAreForOneLoss(t *testing.T) {
 		first := c.recoverOn("a", r)
 		c.awaitReady(first)
 		if v := first.replica.machine.View(); v.Epoch != 2 || v.Log.Size >= c.receipt.TreeSize+1 || calls != 2 {
-			t.Errorf("epoch %d with %d releases after %d statements; the receipt is of %d", v.Epoch, v.Log.Size, calls, c.receipt.TreeSize)
+			t.Errorf("epoch %d with %d releases after %d statements; the receipt is of %d, want epoch 2 without the receipt's release, after 2 statements", v.Epoch, v.Log.Size, calls, c.receipt.TreeSize)
 		}
 	})
 }
 
-// Epoch 2 is lost with its root, and its archive is shown: the first root tells its epoch, and does not open it. The operators
-// go back to epoch 1, in words. The report names every server that they must account for then, also those of epoch 1 whose
-// slot a boot of epoch 2 has taken: whoever signs can name no others.
+// The root of epoch 2 is lost, so its archive reveals only its epoch. The operators accept the loss and continue from epoch 1.
+// They can declare fates only for servers in the report, so it must also list those of epoch 1 whose slots were taken in epoch
+// 2.
 func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -191,7 +189,7 @@ func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 				return nil, errors.Join(errOperator, refused)
 			}
 			if a := report.Archives[len(report.Archives)-1]; a.Epoch != 2 || !strings.Contains(a.Problem, "node's newest roots-") {
-				t.Errorf("the newest: %+v", a)
+				t.Errorf("archive of the lost epoch = %+v, want epoch 2 and advice about its missing roots", a)
 			}
 			s := l.statement(report)
 			a := report.Archive(api.ID(dead[0].ServerID()))
@@ -201,19 +199,19 @@ func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 		n := l.recoverOn("b", r)
 		l.awaitReady(n)
 		if v := n.replica.machine.View(); v.Epoch != 3 || v.Generation != 2 {
-			t.Errorf("epoch %d, generation %d", v.Epoch, v.Generation)
+			t.Errorf("epoch %d, generation %d, want 3 and 2", v.Epoch, v.Generation)
 		}
 	})
 }
 
-// Two archives go on to an entry that only a newer build understands, and the third is an old copy from before a release. A
-// recovery by this build can use the old copy alone: that the others go on is told, and what they hold is lost in words only.
+// Two archives contain an entry that only a newer build understands, and the third is outdated. This build can use only the
+// outdated one. It reports that the others are longer, and the operators must accept the loss.
 func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := copiedCluster(t)
 		if _, _, err := c.leader().replica.store.Load().Propose(t.Context(), []byte{0xff}); !errors.Is(translateStoreError(err), state.ErrHalted) {
-			t.Fatalf("an entry that nobody here understands: %v", err)
+			t.Fatalf("propose an unknown entry: %v, want ErrHalted", err)
 		}
 		poll(t, "all have the entry, and halt", func() bool {
 			return !slices.ContainsFunc(c.nodes, func(n *running) bool { return !n.replica.store.Load().Halted() })
@@ -224,7 +222,7 @@ func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			a := report.Archive(report.Newest)
 			if a == nil || a.LogSize >= c.receipt.TreeSize || !strings.Contains(a.Leaves, "cannot be used") {
-				t.Errorf("the old copy in the report: %+v", a)
+				t.Errorf("the old copy in the report: %+v, want it to lack the last release, and to name the unusable archives as a loss", a)
 			}
 			s := c.statement(report)
 			switch calls++; {
@@ -239,14 +237,14 @@ func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 		first := c.recoverOn("a", r)
 		c.awaitReady(first)
 		if calls != 2 {
-			t.Errorf("the epoch was opened after %d statements", calls)
+			t.Errorf("the epoch was opened after %d statements, want 2", calls)
 		}
 	})
 }
 
-// Epoch 2 expels the code of all nodes and is lost; epoch 3 goes on from before it, and operators let that code run on. Its last
-// server lives. Whoever shows archive and roots of epoch 2 beside it finds that server expelled: it is told by which epoch, and that
-// it may leave that one away. Then the new epoch continues what lives.
+// Epoch 2 revokes the nodes' build, and is then lost. Epoch 3 continues from epoch 1 with that build, and has one survivor. A
+// recovery that also reads epoch 2 refuses the survivor, names that epoch, and advises leaving it out. Without it, the recovery
+// succeeds.
 func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -277,23 +275,24 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 		both.Shares, both.Wrapped = shares.Shares, shares.Wrapped
 		both.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
 			if why := report.Archives[0].Problem; !words("revoked its code", "version 2", "of epoch 2", "do not name its archives")(errors.New(why)) {
-				t.Errorf("a survivor that a policy of before expels: %q", why)
+				t.Errorf("problem of the survivor = %q, want the revocation in epoch 2 and advice to omit its archives", why)
 			}
 			return nil, errOperator
 		}
 		if err := l.refusedRecovery("a", both); !errors.Is(err, errOperator) {
-			t.Error(err)
+			t.Errorf("recovery that the operators decline: %v, want errOperator", err)
 		}
 		without := l.fromSurvivors([]*running{other}, []*running{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 5 })
 		n := l.recoverOn("a", without)
 		l.awaitReady(n)
 		if v := n.replica.machine.View(); v.Epoch != 5 || v.NodePolicy != 1 {
-			t.Errorf("epoch %d, node policy %d", v.Epoch, v.NodePolicy)
+			t.Errorf("epoch %d, node policy %d, want 5 and 1", v.Epoch, v.NodePolicy)
 		}
 	})
 }
 
-// A recovery cannot make its archive, as when the archive server is down. It must leave no roots: they would tell of a lost epoch.
+// A recovery that cannot create its archive, as when the archive server is down, must write no wrapped roots. They would look
+// like a lost epoch.
 func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -304,7 +303,7 @@ func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
 	down := errors.New("the archive server is down")
 	cfg.Archive = func(string, raftstore.ServerID) (raftstore.Archive, error) { return nil, down }
 	if err := <-l.run(cfg).done; !errors.Is(err, down) {
-		t.Fatal(err)
+		t.Fatalf("recovery without an archive: %v, want %v", err, down)
 	}
 	l.crash()
 	left, err := filepath.Glob(filepath.Join(cfg.DataDir, WrappedPattern))
@@ -334,7 +333,7 @@ func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 	l.crash()
 	left, err := filepath.Glob(filepath.Join(cfg.DataDir, WrappedPattern))
 	if err != nil || len(left) != 1 {
-		t.Fatal(left, err)
+		t.Fatalf("wrapped roots = %v, %v, want one file", left, err)
 	}
 	third := func(wrapped ...string) *Recovery {
 		r := l.recovery(dead)
@@ -343,12 +342,12 @@ func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 		return r
 	}
 	if err := l.refusedRecovery("a", third(left...)); !words("epoch 2 has been opened", filepath.Base(left[0]))(err) {
-		t.Errorf("with the roots of epoch 2: %v", err)
+		t.Errorf("with the roots of epoch 2: %v, want a refusal that names their file", err)
 	}
 	n := l.recoverOn("a", third())
 	l.awaitReady(n)
 	if got, _ := l.keyOf(l.client(n.APIAddr()), 1); !bytes.Equal(got, want) {
-		t.Error("the key is another")
+		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 }
 
@@ -378,14 +377,14 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 		return nil, errors.New(report.Archives[0].Problem)
 	}
 	if err := l.refusedRecovery("a", r); !words("start again without", filepath.Base(wrappedOf(givenUp[0])))(err) {
-		t.Errorf("with the roots that were given up: %v", err)
+		t.Errorf("with the roots that were given up: %v, want a refusal that names their file", err)
 	}
 	r = l.recovery(slices.Concat(third, givenUp))
 	r.Wrapped = r.Wrapped[:1]
 	n := l.recoverOn("a", r)
 	l.awaitReady(n)
 	if got, _ := l.keyOf(l.client(n.APIAddr()), 2); !bytes.Equal(got, want) {
-		t.Error("the key of epoch 3 is another")
+		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 }
 
@@ -413,6 +412,6 @@ func TestStoppedSurvivorShowsItsRootAgain(t *testing.T) {
 	n := l.recoverOn("a", r)
 	l.awaitReady(n)
 	if got, _ := l.keyOf(l.client(n.APIAddr()), 2); !bytes.Equal(got, want) {
-		t.Error("the key of epoch 2 is another")
+		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 }

@@ -59,7 +59,7 @@ func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
 		l.awaitReady(l.run(l.mover("b", "cloud-b", testJoinKey)))
 		l.awaitReady(l.run(l.config("c", named)))
 		if v := l.leader().replica.view(); *rounds != 1 || v.Sequence != 0 || v.Moves.Count != 1 {
-			t.Errorf("%d rounds, %d statements, %d moves", *rounds, v.Sequence, v.Moves.Count)
+			t.Errorf("%d rounds, %d statements, %d moves, want 1, 0 and 1", *rounds, v.Sequence, v.Moves.Count)
 		}
 		if got, _ := l.keyOf(l.client(l.endpoints()...), 1); !bytes.Equal(got, key) {
 			t.Error("the key has changed")
@@ -85,7 +85,7 @@ func TestRecoveryDoesNotBringAJoinKeyBack(t *testing.T) {
 		r := l.recovery(l.crash())
 		r.Approve = l.approve(func(report *RecoveryReport, _ *api.RecoveryStatement) {
 			if shown := report.Archive(report.Newest).JoinKey; shown == nil || *shown != *allowMoves(5) {
-				t.Errorf("the report shows the join key %+v", shown)
+				t.Errorf("the report shows the join key %+v, want that of the old epoch", shown)
 			}
 		})
 		l.awaitReady(l.recoverOn("a", r))
@@ -102,7 +102,7 @@ func TestBadTermsStopNoSurvivor(t *testing.T) {
 		r := l.fromSurvivors(l.lose(alive), []*running{alive}, nil)
 		l.withTerms(r, api.MovesAllowance{}, api.SlotMachine{Slot: "z", PlatformID: api.ID{1}})
 		if err := l.refusedRecovery("b", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "no such slot") || alive.survivorServer.fence.isRaised() {
-			t.Errorf("refused with %v; the survivor is stopped: %t", err, alive.survivorServer.fence.isRaised())
+			t.Errorf("refused with %v; the survivor is stopped: %t, want a refusal of the unknown slot before any stop", err, alive.survivorServer.fence.isRaised())
 		}
 	})
 }
@@ -150,14 +150,14 @@ func TestHostCannotDropOrSwapTheTerms(t *testing.T) {
 				return a, err
 			}
 			if err := l.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "terms") {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: %v, want ErrRecovery with %q", name, err, "terms")
 			}
 		}
 	})
 }
 
-// A recovery needs no word on replaced boots. The host keeps two of the first three alive, and lets them talk to each other only. They
-// were a majority once, and must not be one again.
+// A recovery needs no declared fate for replaced boots. That is safe: two such boots, which the host keeps running and
+// connected, were a quorum once but cannot be one again.
 func TestReplacedBootsAreNoMajority(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -187,8 +187,8 @@ func TestReplacedBootsAreNoMajority(t *testing.T) {
 	})
 }
 
-// A cluster is lost, and only a newer build is there, which no policy names. The operators let it in with the recovery, and the same
-// keys are there. What else they might have signed by then does not do.
+// A lost cluster can be recovered by a newer build, with the same keys, if the operators also sign a node policy that allows it.
+// That policy must be the very next statement of the new epoch.
 func TestRecoveryByANewerBuild(t *testing.T) {
 	t.Parallel()
 	l := newLostSite(t)
@@ -204,7 +204,7 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 	let := Judge{Verifier: verifier, Admit: []string{newer.Constraint()}, Now: l.now()}
 	shares := func(_ context.Context, q *RecoveryRequest, refused error) ([]SealedShare, error) {
 		if _, err := q.Verify(Judge{Verifier: verifier, Now: l.now()}); !errors.Is(err, ErrNodePolicy) {
-			t.Errorf("a build that nobody has let in gets shares: %v", err)
+			t.Errorf("verify the request of a build that is not allowed: %v, want ErrNodePolicy", err)
 		}
 		if _, err := q.Verify(let); err != nil || refused != nil {
 			return nil, errors.Join(err, refused)
@@ -231,7 +231,7 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 				return nil, errors.Join(err, refused)
 			}
 			if a := r.Archive(r.Newest); a.Admit != 1 {
-				t.Errorf("the report does not say that this build has to be let in: %+v", a)
+				t.Errorf("the report does not ask for a policy that allows this build: %+v", a)
 			}
 			s := l.statement(r)
 			out, err := l.sign(s, l.keys[:2]...)
@@ -255,18 +255,18 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 	} {
 		err := l.refused(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest { return policy(r, s, tc.change) }))
 		if err == nil || !strings.Contains(err.Error(), tc.want) {
-			t.Errorf("a policy %s: %v", name, err)
+			t.Errorf("a policy %s: %v, want an error with %q", name, err, tc.want)
 		}
 	}
 	if err := l.refused(attempt(func(*RecoveryReport, *api.RecoveryStatement) *api.AdminRequest { return nil })); !errors.Is(err, ErrNodePolicy) {
-		t.Errorf("without a policy: %v", err)
+		t.Errorf("without a policy: %v, want ErrNodePolicy", err)
 	}
 	if err := l.refused(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest {
 		p := policy(r, s, func(*api.AdminStatement, *api.NodePolicyChange) {})
 		p.Approvals = p.Approvals[:1]
 		return p
 	})); err == nil || !strings.Contains(err.Error(), "1 operators have signed") {
-		t.Errorf("signed by one operator: %v", err)
+		t.Errorf("signed by one operator: %v, want a refusal for too few signatures", err)
 	}
 
 	first := l.run(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest {
@@ -274,18 +274,18 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 	}))
 	l.awaitReady(first)
 	if v := first.replica.machine.View(); v.NodePolicy != 2 || v.Epoch != 2 || v.Sequence != 1 || v.NodePolicyText[0] != newer.Constraint() {
-		t.Errorf("node policy version %d by statement %d: %q", v.NodePolicy, v.Sequence, v.NodePolicyText)
+		t.Errorf("node policy version %d by statement %d: %q, want version 2 by statement 1, with the newer build", v.NodePolicy, v.Sequence, v.NodePolicyText)
 	}
 	if after, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(before, after) {
-		t.Error("the key is another one")
+		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 	joiner := l.config("b", l.launch("machine-b", newer))
 	joiner.MinEpoch = 2
 	l.awaitReady(l.run(joiner))
 }
 
-// A boot has the roots and no vote yet when the cluster is lost, and the operators go back to before its admission. It has no place
-// in the new epoch, and ends, so that the next boot of its slot can join.
+// A joiner has the roots but no vote when the cluster is lost, and the recovery continues from before its admission. The joiner
+// must exit, so that the next boot of its slot can join.
 func TestJoinerOfAnEpochThatIsLost(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -312,10 +312,10 @@ func TestJoinerOfAnEpochThatIsLost(t *testing.T) {
 		select {
 		case err := <-joiner.done:
 			if !errors.Is(err, ErrJoin) {
-				t.Errorf("it ended with %v", err)
+				t.Errorf("the joiner ended with %v, want ErrJoin", err)
 			}
 		case <-time.After(patience):
-			t.Error("it goes on to ask")
+			t.Error("the joiner of the lost epoch still retries, want it to exit")
 		}
 		l.awaitReady(l.run(l.config("c", l.launch("machine-c", nodeImage))))
 	})

@@ -20,9 +20,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// The whole of it: five nodes die; one archive is an old copy, one is of a leader
-// that was cut off and went on writing. The enclave says which is which, operators
-// sign, and epoch 2 goes on where epoch 1 was.
+// A complete recovery of five crashed nodes. One archive is rolled back, and one belongs to a partitioned leader that kept
+// writing. The report identifies both, the operators sign, and epoch 2 continues the newest history.
 func TestRecovery(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -59,10 +58,10 @@ func TestRecovery(t *testing.T) {
 
 		showReport(t, report)
 		if a := report.Archive(api.ID(rolled.ServerID())); a == nil || !strings.HasPrefix(a.Verdict, "behind") {
-			t.Errorf("the archive that was rolled back: %+v", a)
+			t.Errorf("the archive that was rolled back: %+v, want the verdict \"behind\"", a)
 		}
 		if a := report.Archive(api.ID(forked.ServerID())); a == nil || !strings.HasPrefix(a.Verdict, "diverged") {
-			t.Errorf("the archive of the leader that was cut off: %+v", a)
+			t.Errorf("the archive of the leader that was cut off: %+v, want the verdict \"diverged\"", a)
 		}
 		got := first.replica.machine.View()
 		if got.Epoch != 2 {
@@ -82,7 +81,7 @@ func TestRecovery(t *testing.T) {
 		}
 		sameCollateral(t, l.launch("machine-a", nodeImage).Machine().Platform().FMSPC(), dead[0].replica.machine, first.replica.machine)
 
-		// Others join the new epoch, on machines of the old one and with its floor.
+		// Other nodes join the new epoch on their old machines.
 		for _, n := range dead {
 			if n == home || n == rolled {
 				continue
@@ -93,16 +92,16 @@ func TestRecovery(t *testing.T) {
 		}
 		again := l.client(l.endpoints()...)
 		if k, reply := l.keyOf(again, 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
-			t.Errorf("generation 1 in epoch %d: the same bytes %t", reply.Epoch, bytes.Equal(k, before))
+			t.Errorf("generation 1 in epoch %d: the same bytes %t, want the original key in epoch 2", reply.Epoch, bytes.Equal(k, before))
 		}
 		if k, reply := l.keyOf(again, 0); bytes.Equal(k, before) || reply.Version.Generation != 2 {
-			t.Errorf("a new release: generation %d", reply.Version.Generation)
+			t.Errorf("a new release: generation %d, want a new key of generation 2", reply.Version.Generation)
 		}
 		l.restartsInTheNewEpoch(t)
 	})
 }
 
-// restartsInTheNewEpoch: one node dies and comes back, as in any epoch.
+// restartsInTheNewEpoch checks that a follower can crash and rejoin after the recovery.
 func (l *lostSite) restartsInTheNewEpoch(t *testing.T) {
 	t.Helper()
 	leader := l.leader()
@@ -114,7 +113,7 @@ func (l *lostSite) restartsInTheNewEpoch(t *testing.T) {
 	back := l.run(cfg)
 	l.awaitReady(back)
 	if back.replica.member.Load().Epoch != 2 || back.replica.secrets.Generation() != 2 {
-		t.Errorf("back in epoch %d with generation %d", back.replica.member.Load().Epoch, back.replica.secrets.Generation())
+		t.Errorf("back in epoch %d with generation %d, want 2 and 2", back.replica.member.Load().Epoch, back.replica.secrets.Generation())
 	}
 }
 
@@ -127,7 +126,7 @@ func sameCollateral(t *testing.T, fmspc [6]byte, old, now *state.Machine) {
 			if set, ok := old.Collateral(key); ok {
 				n++
 				if again, ok := now.Collateral(key); !ok || again.Version < set.Version || again.Meta.Oldest() < set.Meta.Oldest() {
-					t.Errorf("collateral %v: version %d, was %d", key, again.Version, set.Version)
+					t.Errorf("collateral %v: version %d, was %d, want it no older than before", key, again.Version, set.Version)
 				}
 			}
 		}
@@ -189,8 +188,8 @@ func (l *lostSite) settledBut(out *running) {
 	l.nodes = all
 }
 
-// A planned stop: every node signs a final checkpoint, operators name all servers
-// as stopped with that proof, and nothing is accepted in words.
+// In a planned stop, every node signs a final checkpoint. With those, the operators can declare all servers stopped, and need
+// accept no loss.
 func TestPlannedStop(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, testPlannedStop)
@@ -210,7 +209,7 @@ func testPlannedStop(t *testing.T) {
 	}
 	dead := l.crash()
 
-	// Said to be stopped, and its checkpoint is not there: refused.
+	// A server cannot be declared stopped without its checkpoint.
 	stopped := func(_ *RecoveryReport, s *api.RecoveryStatement) {
 		for i := range s.Old {
 			s.Old[i].Fate = api.FateStopped
@@ -219,9 +218,9 @@ func testPlannedStop(t *testing.T) {
 	r := l.recovery(dead)
 	r.Finals, r.Approve = finals[1:], l.approve(stopped)
 	if err := l.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "final checkpoint is missing") {
-		t.Errorf("stopped without proof: %v", err)
+		t.Errorf("stopped without proof: %v, want ErrRecovery with %q", err, "final checkpoint is missing")
 	}
-	// An archive that misses an entry which a stopped server had applied, or has another.
+	// An archive that contradicts a final checkpoint is refused.
 	for say, change := range map[string]func(*api.FinalCheckpoint){
 		"had applied entry":                   func(f *api.FinalCheckpoint) { f.Applied++ },
 		"different entries than this history": func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 },
@@ -230,7 +229,7 @@ func testPlannedStop(t *testing.T) {
 		r = l.recovery(dead)
 		r.Finals, r.Approve = []string{l.finalOf(dead[0], change)}, l.approve(nil)
 		if err := l.refusedRecovery("a", r); !errors.Is(err, ErrBelow) || !strings.Contains(err.Error(), say) {
-			t.Errorf("%s: %v", say, err)
+			t.Errorf("%s: %v, want ErrBelow with %q", say, err, say)
 		}
 	}
 	r = l.recovery(dead)
@@ -238,7 +237,7 @@ func testPlannedStop(t *testing.T) {
 	first := l.recoverOn("a", r)
 	l.awaitReady(first)
 	if v := first.replica.machine.View(); v.Epoch != 2 || v.Ended {
-		t.Errorf("epoch %d, ended %t", v.Epoch, v.Ended)
+		t.Errorf("epoch %d, ended %t, want a running epoch 2", v.Epoch, v.Ended)
 	}
 	if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
 		t.Error("another key after the stop")
@@ -282,7 +281,7 @@ func TestRecoveryOnAnotherMachine(t *testing.T) {
 		cfg := c.recoverConfig("a", c.recovery(c.dead))
 		cfg.TEE = c.launch("machine-b", nodeImage)
 		if err := c.refused(cfg); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "this machine has slot b") {
-			t.Errorf("a second slot for a machine: %v", err)
+			t.Errorf("a second slot for a machine: %v, want ErrRecovery with %q", err, "this machine has slot b")
 		}
 		tee := c.launch("machine-new", nodeImage)
 		cfg = c.recoverConfig("a", c.recovery(c.dead))
@@ -291,7 +290,7 @@ func TestRecoveryOnAnotherMachine(t *testing.T) {
 		c.awaitReady(first)
 		for _, m := range first.replica.machine.View().Members {
 			if m.Slot == "a" && (m.PlatformID != tee.Machine().PlatformID() || m.Incarnation != 2 || m.ServerID != [32]byte(first.ServerID())) {
-				t.Errorf("slot a: incarnation %d of %x", m.Incarnation, m.PlatformID)
+				t.Errorf("slot a: incarnation %d of %x, want incarnation 2 on the new machine", m.Incarnation, m.PlatformID)
 			}
 		}
 		// The others come back to slots of their own, without tickets.
@@ -320,7 +319,7 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 		}
 		dead := l.crash()
 		if err := l.refusedRecovery("a", l.recovery(dead)); !errors.Is(err, ErrNodePolicy) || !strings.Contains(err.Error(), "version 2") {
-			t.Errorf("expelled code recovers the cluster: %v", err)
+			t.Errorf("expelled code recovers the cluster: %v, want ErrNodePolicy with %q", err, "version 2")
 		}
 		r := l.recovery(dead)
 		r.MinNodePolicy = 2
@@ -330,7 +329,7 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 				return nil, errors.Join(err, refused)
 			}
 			if _, err := q.Verify(Judge{Verifier: verifier, Now: l.now()}); !errors.Is(err, ErrNodePolicy) {
-				t.Errorf("by the manifest's policy: %v", err)
+				t.Errorf("by the manifest's policy: %v, want ErrNodePolicy", err)
 			}
 			if _, err := q.Verify(Judge{Verifier: verifier, Constraints: []string{newer.Constraint()}, Now: l.now()}); err != nil {
 				return nil, err
@@ -342,19 +341,19 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 		first := l.run(cfg)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.NodePolicy != 2 || v.Epoch != 2 || len(v.NodePolicyText) != 1 || v.NodePolicyText[0] != newer.Constraint() {
-			t.Errorf("node policy version %d: %q", v.NodePolicy, v.NodePolicyText)
+			t.Errorf("node policy version %d: %q, want version 2 with only the newer build", v.NodePolicy, v.NodePolicyText)
 		}
 		// A joiner pins the manifest alone; the new epoch still shows what the operators signed in the old one.
 		joiner := l.config("b", l.launch("machine-b", newer))
 		joiner.MinEpoch = 2
 		l.awaitReady(l.run(joiner))
 		if err := l.refused(l.config("c", l.launch("machine-c", nodeImage))); !errors.Is(err, ErrNodePolicy) && !strings.Contains(err.Error(), "node policy") {
-			t.Errorf("expelled code joins the new epoch: %v", err)
+			t.Errorf("expelled code joins the new epoch: %v, want a refusal by the node policy", err)
 		}
 	})
 }
 
-// The archives of a bolt database, as simulated nodes have them, do as well.
+// A recovery also reads bolt archives, which simulated nodes use.
 func TestRecoveryFromBolt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -369,7 +368,7 @@ func TestRecoveryFromBolt(t *testing.T) {
 		first := l.recoverOn("b", r)
 		l.awaitReady(first)
 		if again, _ := l.keyOf(l.client(first.APIAddr()), 1); string(again) != string(before) {
-			t.Error("another key")
+			t.Error("the recovered cluster releases a different key, want the original one")
 		}
 	})
 }
@@ -387,9 +386,9 @@ func (a *shortArchive) Append(record []byte) error {
 	return a.Archive.Append(record)
 }
 
-// The host ends a recovery at each record of its log, before and after the state is whole and its new root committed to. What is
-// on disk stands in nobody's way: the next recovery is shown it, too, and the old keys are there. Of a whole state it goes on;
-// where less is left, the operators must say that they leave that epoch behind.
+// The host interrupts a recovery at each record of its new log. The next recovery reads what was written, and still yields the
+// old keys. It continues the interrupted epoch if its state is complete. Otherwise the operators must accept the loss of that
+// epoch.
 func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -419,7 +418,7 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 
 		wrapped, err := filepath.Glob(filepath.Join(cfg.DataDir, WrappedPattern))
 		if err != nil || len(wrapped) != 1 {
-			t.Fatalf("%d records: %v, %v", records, wrapped, err)
+			t.Fatalf("%d records: %v, %v, want one file of wrapped roots", records, wrapped, err)
 		}
 		r = l.recovery(dead)
 		r.Archives, r.Wrapped = append(r.Archives, archiveDir(begun)), append(r.Wrapped, wrapped...)
@@ -433,7 +432,7 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 				uncommitted++
 			}
 			if refused != nil || (a.Epoch == epoch) != (a.Leaves == "") || a.Generation != 2 {
-				t.Errorf("%d records: refused with %v, the newest is of epoch %d, generation %d, and leaves %q", records, refused, a.Epoch, a.Generation, a.Leaves)
+				t.Errorf("%d records: refused with %v, the newest is of epoch %d, generation %d, and leaves %q, want no refusal, generation 2, and a loss only if the interrupted epoch is unusable", records, refused, a.Epoch, a.Generation, a.Leaves)
 				return nil, errors.Join(errOperator, refused)
 			}
 			return l.sign(s, l.keys[:2]...)
@@ -442,7 +441,7 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 		l.awaitReady(n)
 		v := n.replica.machine.View()
 		if k, _ := l.keyOf(l.client(n.APIAddr()), 1); !bytes.Equal(k, want) || v.Epoch != epoch+1 || v.Generation != 3 || len(v.GenerationIDs) != 3 {
-			t.Errorf("%d records: epoch %d, generation %d with %d ids, the same key: %t", records, v.Epoch, v.Generation, len(v.GenerationIDs), bytes.Equal(k, want))
+			t.Errorf("%d records: epoch %d, generation %d with %d ids, the same key: %t, want epoch %d, generation 3 with 3 ids, and the same key", records, v.Epoch, v.Generation, len(v.GenerationIDs), bytes.Equal(k, want), epoch+1)
 		}
 		l.crash()
 		if opened {
@@ -450,6 +449,6 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 		}
 	}
 	if whole == 0 || uncommitted == 0 {
-		t.Errorf("%d epochs ended with a whole state, %d of them before their root was committed to", whole, uncommitted)
+		t.Errorf("%d epochs ended with a whole state, %d of them before their root was committed to, want at least one of each", whole, uncommitted)
 	}
 }

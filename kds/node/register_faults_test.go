@@ -96,7 +96,8 @@ func (n lateNetworkOf) DialContext(ctx context.Context, _, addr string) (net.Con
 	return n.dial(ctx, n.slot, addr)
 }
 
-// Reads and swaps of a register have one order while nodes are silent for up to 20 seconds, requests are held, and clients ask two nodes.
+// Reads and swaps of a rollback register are linearizable while nodes pause for up to 20 seconds, requests are delayed, and
+// clients ask two nodes.
 func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 	testtier.Long(t)
 	for seed := *pauseFirst; seed < *pauseFirst+*pauseSeeds; seed++ {
@@ -127,7 +128,7 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 				defer c.Close()
 				r, random := s.register(c, "db"), rand.New(rand.NewPCG(uint64(seed), uint64(id)))
 				users.Go(func() {
-					var known cell // that the register has held
+					var known cell // a value that the register has had
 					for i := 1; time.Now().Before(end); i++ {
 						time.Sleep(time.Duration(random.IntN(600)) * time.Millisecond)
 						in := cell{}
@@ -188,7 +189,7 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 		say := fmt.Sprintf("seed %d: %d operations, %d late, %d swaps, %d conflicts, %d ErrOutcome, %d unknown, term %d", seed, len(ops), late.Load(), swapped.Load(),
 			conflicts.Load(), outcomes.Load(), unknown.Load(), terms)
 		if err := faulttest.Check(oneRegister, ops); err != nil || late.Load() == 0 || swapped.Load() == 0 {
-			t.Errorf("%s: %v", say, err)
+			t.Errorf("%s: %v, want a linearizable history with delays and swaps", say, err)
 		} else {
 			t.Log(say)
 		}

@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// register is one of the app of these tests.
+// register returns a rollback register of the test app.
 func (s *site) register(c *client.Client, name string) *client.Register {
 	s.t.Helper()
 	r, err := c.Register(appImage.Constraint(), name)
@@ -34,7 +34,7 @@ func (s *site) register(c *client.Client, name string) *client.Register {
 	return r
 }
 
-// holds wants a register to hold a version with its digest.
+// holds checks the version and digest of a rollback register.
 func (s *site) holds(r *client.Register, version uint64, digest byte) {
 	s.t.Helper()
 	if v, d, err := r.Read(s.t.Context()); v != version || d != [32]byte{digest} || err != nil {
@@ -59,8 +59,8 @@ func write(t *testing.T, m *persist.Map, value string) {
 	}
 }
 
-// The host puts last week's files back. The store does not open on them, also when the app asks another node, and neither does one that
-// was deleted: its register was removed.
+// A store refuses rolled-back files, whichever node the app asks. The files of a deleted store do not open either, because its
+// rollback register was removed.
 func TestOldFilesDoNotOpen(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -80,7 +80,7 @@ func TestOldFilesDoNotOpen(t *testing.T) {
 		}
 		for _, n := range s.nodes {
 			if m, err := s.store(old.Clone(), s.register(s.client(n.APIAddr()), "db"), persist.Open); !errors.Is(err, persist.ErrRolledBack) {
-				t.Errorf("old files by node %s: %v, %v", n.slot, m, err)
+				t.Errorf("old files by node %s: %v, %v, want persist.ErrRolledBack", n.slot, m, err)
 			}
 		}
 		r := s.register(s.client(s.endpoints()...), "db")
@@ -95,7 +95,7 @@ func TestOldFilesDoNotOpen(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := r.Remove(t.Context(), version, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
-			t.Errorf("removed by who does not know it: %v", err)
+			t.Errorf("remove with the wrong digest: %v, want persist.ErrConflict", err)
 		}
 		for range 2 {
 			if err := r.Remove(t.Context(), version, digest); err != nil {
@@ -103,12 +103,12 @@ func TestOldFilesDoNotOpen(t *testing.T) {
 			}
 		}
 		if _, err := s.store(first, r, persist.Open); !errors.Is(err, client.ErrRegisterRemoved) {
-			t.Errorf("the first files of a store that is gone: %v", err)
+			t.Errorf("the first files of a store that is gone: %v, want client.ErrRegisterRemoved", err)
 		}
 	})
 }
 
-// Only who gets keys of a constraint uses its registers.
+// Only enclaves that satisfy a constraint can use its rollback registers.
 func TestRegistersBelongToTheirApp(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -128,7 +128,7 @@ func TestRegistersBelongToTheirApp(t *testing.T) {
 		"prove":  func(r *client.Register) error { return r.Prove(ctx, ours.Receipt()) },
 	} {
 		if err := call(s.register(stranger, "db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
-			t.Errorf("%s by another enclave: %v", name, err)
+			t.Errorf("%s by another enclave: %v, want api.CodePolicyDenied", name, err)
 		}
 	}
 	debug := appImage
@@ -149,7 +149,7 @@ func TestRegistersBelongToTheirApp(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := ours.Swap(ctx, 1, [32]byte{1}); !errors.Is(err, persist.ErrConflict) { // a host that kept it sends it again
-		t.Errorf("an old swap: %v", err)
+		t.Errorf("an old swap: %v, want persist.ErrConflict", err)
 	}
 	s.holds(ours, 2, 2)
 }
@@ -170,8 +170,7 @@ func (l *lostSite) decide(c *client.Client, body api.AdminBody) {
 	}
 }
 
-// A node that the others have gone on without is asked, and asked again when the operators have removed it. It knows the old value, and
-// does not say it.
+// A partitioned former leader serves no outdated value of a rollback register, neither before nor after the operators remove it.
 func TestCutOffNodeTellsNoRegister(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -195,10 +194,10 @@ func TestCutOffNodeTellsNoRegister(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			defer cancel()
 			if v, _, err := stale.Read(ctx); err == nil {
-				t.Errorf("the node that was %s says version %d", what, v)
+				t.Errorf("the node that was %s says version %d, want an error", what, v)
 			}
 			if err := stale.Swap(ctx, 2, [32]byte{9}); err == nil {
-				t.Errorf("the node that was %s swaps", what)
+				t.Errorf("the node that was %s swaps, want an error", what)
 			}
 		}
 		silent("cut off")
@@ -208,8 +207,8 @@ func TestCutOffNodeTellsNoRegister(t *testing.T) {
 	})
 }
 
-// The cluster is led back to before some swaps. A register that may have been further says so, until its store shows the cluster's own
-// word for more, or the operators say that this is all there is.
+// A recovery loses some swaps. Rollback registers are then unconfirmed, until the store presents a newer receipt or the
+// operators confirm them.
 func TestRegistersAfterLostEntries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -237,18 +236,18 @@ func TestRegistersAfterLostEntries(t *testing.T) {
 	db = c.register(cl, "db")
 	quiet := c.register(cl, "quiet")
 	if v, _, err := db.Read(t.Context()); v != 0 || !errors.Is(err, persist.ErrUnconfirmed) {
-		t.Errorf("what the cluster knows: version %d, %v", v, err)
+		t.Errorf("read after the loss: version %d, %v, want version 0 and ErrUnconfirmed", v, err)
 	}
 	if err := db.Swap(t.Context(), 1, [32]byte{9}); !errors.Is(err, persist.ErrUnconfirmed) {
-		t.Errorf("an old copy of the store begins anew: %v", err)
+		t.Errorf("an old copy of the store begins anew: %v, want persist.ErrUnconfirmed", err)
 	}
 	if err := quiet.Prove(t.Context(), receipt); !errors.Is(err, persist.ErrUnconfirmed) {
-		t.Errorf("a receipt of another register: %v", err)
+		t.Errorf("a receipt of another register: %v, want persist.ErrUnconfirmed", err)
 	}
 	spoilt := slices.Clone(receipt)
 	spoilt[len(spoilt)-1] ^= 1
 	if err := db.Prove(t.Context(), spoilt); !errors.Is(err, persist.ErrUnconfirmed) {
-		t.Errorf("a receipt that nobody has signed: %v", err)
+		t.Errorf("a receipt that nobody has signed: %v, want persist.ErrUnconfirmed", err)
 	}
 	if err := db.Prove(t.Context(), receipt); err != nil {
 		t.Fatal(err)
@@ -258,11 +257,11 @@ func TestRegistersAfterLostEntries(t *testing.T) {
 		t.Error(err)
 	}
 	if n, err := cl.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: appImage.Constraint(), Name: "quiet"}); err != nil || n.Registers != 1 || n.Confirmed {
-		t.Errorf("%+v, %v", n, err)
+		t.Errorf("CountRegisters = %+v, %v, want one register, and the requested name unconfirmed", n, err)
 	}
 	c.decide(cl, &api.RegistersConfirmation{Constraint: appImage.Constraint()})
 	if err := quiet.Swap(t.Context(), 1, [32]byte{1}); err != nil {
-		t.Errorf("by the word of the operators: %v", err)
+		t.Errorf("swap after the operators' confirmation: %v, want no error", err)
 	}
 }
 
@@ -279,7 +278,7 @@ func TestRegistersComeWithTheLastNode(t *testing.T) {
 	r := s.register(c, "db")
 	for i, slot := range []string{"a", "b", "c"} {
 		if err := r.Swap(t.Context(), 1, [32]byte{1}); !errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}) {
-			t.Errorf("with %d new nodes: %v", i, err)
+			t.Errorf("with %d new nodes: %v, want api.CodeNodeOutdated", i, err)
 		}
 		n := s.slot(slot)
 		n.stop()
@@ -323,8 +322,7 @@ var oneRegister = porcupine.Model{
 	},
 }
 
-// Clients of all nodes swap one register while its leader changes. What they are told has one order, in which every swap built on the one
-// before it.
+// Concurrent swaps of one rollback register through all nodes are linearizable while the leader changes.
 func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -374,7 +372,7 @@ func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 		}
 		t.Logf("%d swaps, %d conflicts, %d unknown", swapped, conflicts, unknown)
 		if swapped == 0 || conflicts == 0 {
-			t.Error("nobody was in another's way: this has shown nothing")
+			t.Error("the run had no successful swap or no conflict, so it proves nothing")
 		}
 		if err := faulttest.Check(oneRegister, history.Operations()); err != nil {
 			t.Error(err)

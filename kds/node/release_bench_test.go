@@ -49,9 +49,9 @@ func (c constant) Release(context.Context, api.Evidence, api.KeyRequest) (api.Ke
 
 const overNew = "release over a new channel"
 
-// BenchmarkRelease asks the leader of three nodes for keys, over warm channels with one request each at a time, and over
-// new ones, in HTTP/2 and in frames. Beside it, in turns: the same server with a service that answers a constant, the same after a Raft commit, which is
-// what no release can be faster than, and the commits alone of as many callers, with entries of the same kind. All of them, and the clients, share the processors.
+// BenchmarkRelease requests keys from the leader of three nodes, over warm and new channels, in HTTP/2 and in frames. Each
+// channel has one request at a time. Three baselines alternate with it: the same server with a constant response, that response
+// after a Raft commit (the lower bound for a key release), and bare commits. Nodes and clients share the processors.
 func BenchmarkRelease(b *testing.B) {
 	s := newSite(b)
 	s.start("a", "b", "c")
@@ -189,7 +189,7 @@ func percentile(took []time.Duration, p int) float64 {
 	return float64(took[len(took)*p/100].Microseconds()) / 1000
 }
 
-// commits writes releases of nothing to the log.
+// commits returns a function that commits a dummy key release.
 func (s *site) commits(n *running) func() error {
 	view := n.replica.view()
 	kind := state.CollateralKey{TEE: "sgx", FMSPC: [6]byte(s.launch("machine-app", appImage).Machine().Platform().FMSPC()), CA: "platform"}
@@ -222,7 +222,7 @@ func (s *site) constantly(n *running, service constant) string {
 	return inner.Addr().String()
 }
 
-// verifier judges the other end of a channel, and remembers as much as a node does.
+// verifier verifies the peer of a channel, with the same caches as a node.
 type verifier func(context.Context, ratls.Hello, ratls.Evidence) (*attest.Verified, error)
 
 func (s *site) verify() verifier {
@@ -243,7 +243,7 @@ func (s *site) verify() verifier {
 	}
 }
 
-// visitor is a client that does not check what it is told: the processors are the server's.
+// visitor is a minimal client that verifies no receipts, so that the server gets most of the processor time.
 type visitor struct {
 	http *http.Client
 	url  string
@@ -253,7 +253,7 @@ func (s *site) visitor(address string, verify verifier) *visitor {
 	return &visitor{&http.Client{Transport: s.dialer(protocolApp, verify).HTTP2Transport()}, "https://" + address + "/v1/keys"}
 }
 
-// framed is a visitor whose requests are in frames.
+// framed returns a rawClient that sends its requests in frames.
 func (s *site) framed(address string, verify verifier) *visitor {
 	return framedVisitor(address, s.dialer(protocolFrames, verify))
 }
@@ -358,7 +358,7 @@ func BenchmarkPolicies(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// policies makes policies of one team, which let in the app of these tests.
+// policies creates policies of one team that allow the test app.
 func (s *site) policies(n *running, count int) []api.ID {
 	s.t.Helper()
 	alice, view := governtest.New(1), n.replica.view()
@@ -384,7 +384,7 @@ func (s *site) policies(n *running, count int) []api.ID {
 					_, err = state.Commit[state.Governed](s.t.Context(), submit, &state.Govern{Time: s.now().Unix(), Statement: text, Signatures: governtest.Signatures(text, alice)})
 				}
 				if err != nil && !errors.Is(err, s.t.Context().Err()) {
-					s.t.Error(err)
+					s.t.Errorf("create policy: %v", err)
 				}
 				ids[i] = govern.Hash(text)
 			}
@@ -398,7 +398,7 @@ func (s *site) policies(n *running, count int) []api.ID {
 	return ids
 }
 
-// allowing lets in exactly one image.
+// allowing returns a policy entry that allows exactly one image.
 func allowing(image sim.Image) govern.Alternative {
 	c, err := policy.ParseConstraint(image.Constraint())
 	if err != nil {

@@ -21,7 +21,8 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// Text in a revocation list that nobody has signed does not make one node's refusal a verdict.
+// One host forges a revocation list whose issuer name reads like the error for a revocation. The client must not take that
+// node's refusal as final.
 func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 	for _, name := range []string{"somebody", pck.ErrRevoked.Error()} { // the first is the control
 		inFakeTime(t, func(t *testing.T) {
@@ -67,7 +68,7 @@ func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
-				t.Errorf("a list of %q at one node ends the call (a verdict: %t): %v", name, refusal.KindOf(err).IsVerdict(), err)
+				t.Errorf("a list of %q at one node ends the call (a verdict: %t): %v, want no error", name, refusal.KindOf(err).IsVerdict(), err)
 			}
 		})
 	}

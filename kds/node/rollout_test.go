@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// One request lets the new build in and ends the old one. That waits for the last member, also if it is down.
+// One request allows the new build and revokes the old one. The revocation waits until the last member is updated, even if that
+// member is down.
 func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -24,7 +25,7 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 		request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: api.Approve(then.Statement, testJoinKey)}
 		before := s.leader().replica.view().Applied
 		if _, err := admin.Operate(t.Context(), request); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || s.leader().replica.view().Applied != before {
-			t.Errorf("a second policy that the operators have not signed: %v", err)
+			t.Errorf("a second policy that the operators have not signed: %v, want CodeStatement and no log entry", err)
 		}
 		request.Then.Approvals = then.Approvals
 		for range 2 { // an answer may be lost
@@ -43,7 +44,7 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 			l := s.leader()
 			look := &rollout{replica: l.replica, judge: l.gate.judge, checks: l.gate.checks, prover: l.prover, log: l.log}
 			if err := look.finishIfAllSatisfy(t.Context()); err != nil || l.replica.view().NodePolicy != 2 {
-				t.Fatalf("%s: version %d is in force, %v", when, l.replica.view().NodePolicy, err)
+				t.Fatalf("%s: version %d is in force, %v, want version 2", when, l.replica.view().NodePolicy, err)
 			}
 		}
 		stays("one member runs the old build")
@@ -53,19 +54,19 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 		s.restart(last, next)
 		poll(t, "the old build ends", func() bool { return s.leader().replica.view().NodePolicy == 3 })
 		if v := s.leader().replica.view(); v.Sequence != 2 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
-			t.Errorf("%q is in force at sequence %d", v.NodePolicyText, v.Sequence)
+			t.Errorf("%q is in force at sequence %d, want only the new build at sequence 2", v.NodePolicyText, v.Sequence)
 		}
 		if _, err := admin.Operate(t.Context(), request); err != nil {
-			t.Errorf("the same request after the update: %v", err)
+			t.Errorf("the same request after the update: %v, want no error", err)
 		}
 		if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); !strings.Contains(err.Error(), "node policy") {
-			t.Errorf("the old build: %v", err)
+			t.Errorf("the old build: %v, want an error with %q", err, "node policy")
 		}
 		time.Sleep(time.Second) // all members show the policy
 		fresh := s.client(s.endpoints()...)
 		s.key(fresh)
 		if fresh.NodePolicy() != 3 {
-			t.Errorf("a new client has learnt version %d", fresh.NodePolicy())
+			t.Errorf("a new client has learnt version %d, want 3", fresh.NodePolicy())
 		}
 	})
 }
@@ -84,7 +85,7 @@ func TestRolloutWithoutItsSecondPolicy(t *testing.T) {
 		}
 		request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: then.Approvals}
 		if _, err := admin.Operate(t.Context(), request); err == nil || !strings.Contains(err.Error(), "without its follow-up policy") {
-			t.Errorf("the whole request afterwards: %v", err)
+			t.Errorf("the whole request afterwards: %v, want an error with %q", err, "without its follow-up policy")
 		}
 	})
 }

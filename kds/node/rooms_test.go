@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// heapInUse is what the process keeps, in MiB.
+// heapInUse returns the live heap in MiB.
 func heapInUse() int {
 	var m runtime.MemStats
 	runtime.GC()
@@ -29,7 +29,7 @@ func heapInUse() int {
 	return int(m.HeapAlloc >> 20)
 }
 
-// stillKept is by how much the heap has grown, when the handlers have done their work and no time limit has ended a connection yet.
+// stillKept returns the heap's growth in MiB, after the handlers have gone idle and before any timeout has closed a connection.
 func stillKept(before int) int {
 	time.Sleep(2 * time.Second)
 	var was, now runtime.MemStats
@@ -42,7 +42,7 @@ func stillKept(before int) int {
 			break
 		}
 	}
-	runtime.GC() // pools give up what they have at the second time
+	runtime.GC() // a sync.Pool is emptied only by the second collection
 	return heapInUse() - before
 }
 
@@ -77,7 +77,8 @@ func requestFrame(id uint32, method, target string, body []byte) []byte {
 	return append(framing.AppendHead(nil, uint8(1), len(contents)), contents...)
 }
 
-// Sixteen clients ask for leaves of the log, and are slow to read the answers.
+// Sixteen clients request leaves of the transparency log, and never read the responses. All those responses share one memory
+// limit.
 func TestUnreadAnswersShareARoom(t *testing.T) {
 	const clients, room = 16, 48 // MiB
 	testtier.Long(t)
@@ -145,14 +146,14 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 		}
 	}
 	if kept := stillKept(before) - clients; kept > room { // the clients have up to 512 KiB each
-		t.Errorf("in HTTP/2: the node keeps %d MiB for %d clients without evidence", kept, clients)
+		t.Errorf("in HTTP/2: the node keeps %d MiB for %d clients without evidence, want at most %d MiB", kept, clients, room)
 	}
 }
 
-// Clients send most of a long body, to an endpoint that takes none.
+// Clients send all but the last byte of a long frame. Such incomplete requests share the memory limit for bodies.
 func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 	const clients = 128
-	const room = clients*(256+128)>>10 + 32 // MiB: own room, the connection at both ends, and what all share
+	const room = clients*(256+128)>>10 + 32 // MiB: each client's allowance, both ends of its connection, and the shared limit
 	testtier.Long(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
@@ -185,7 +186,7 @@ func TestFramesNeedEvidence(t *testing.T) {
 	addr := s.start("a")[0].APIAddr()
 	_, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
 	if r, ok := errors.AsType[*ratls.RefusedError](err); !ok || r.Code != ratls.CodeProtocol {
-		t.Fatalf("frames without evidence: %v", err)
+		t.Fatalf("frames without evidence: %v, want a refusal with CodeProtocol", err)
 	}
 	c := &http.Client{Transport: s.withoutEvidence(protocolFrames).FramesTransport(s.withoutEvidence(protocolApp))}
 	res, err := c.Get("https://" + addr + "/v1/cluster")
@@ -194,7 +195,7 @@ func TestFramesNeedEvidence(t *testing.T) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		t.Errorf("a released client gets %s", res.Status)
+		t.Errorf("a released client gets %s, want status 200", res.Status)
 	}
 }
 
@@ -214,11 +215,11 @@ func TestAdminTakesTheHeadersOfAProxy(t *testing.T) {
 	}
 	res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		t.Error(res.Status)
+		t.Errorf("/healthz with a 30 KiB cookie: %s, want status 200", res.Status)
 	}
 }
 
-// This is TestUnreadAnswersShareARoom with one bit changed: the stranger launches his own code without debug mode.
+// The same limit as in TestUnreadAnswersShareARoom applies to production enclaves that no policy allows.
 func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
 	const clients, room = 16, 64 // MiB
 	testtier.Long(t)
@@ -277,8 +278,9 @@ func (c heldRequest) RemoteAddr() net.Addr {
 
 func (heldRequest) Close() error { return nil }
 
-// The strangers enter the API's room directly, because a test has no thousand networks. Each counts as a POST does whose short body
-// has not come yet. One /48 of IPv6 has 65,536 such sources.
+// Unauthenticated clients that exhaust the API's memory limit do not block the health probes. The test registers them with the
+// limiter directly, because it cannot connect from a thousand networks. Each counts like a POST whose short body is pending. One
+// IPv6 /48 has 65,536 such sources.
 func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
 	const request = 32<<10 + 100
 	n := newSite(t).start("a")[0]
@@ -295,7 +297,7 @@ func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
 	paths := []string{"/healthz", "/readyz", "/metrics"}
 	for _, path := range paths {
 		if err := probe(path); err != nil {
-			t.Fatal("without strangers:", err)
+			t.Fatalf("probe before the load: %v", err)
 		}
 	}
 	room := n.servers.rooms.roomOf(t.Context())
@@ -306,12 +308,13 @@ func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
 	}
 	for _, path := range paths {
 		if err := probe(path); err != nil {
-			t.Errorf("beside %d strangers at the API: %v", room.Bytes/request, err)
+			t.Errorf("probe beside %d unauthenticated clients at the API: %v, want no error", room.Bytes/request, err)
 		}
 	}
 }
 
-// The room has one place, so each newcomer closes the connection before it.
+// The limit for enclaves is one connection here, so each new one evicts the previous. Only a connection that a policy has
+// allowed is exempt.
 func TestOnlyAPolicyTakesAConnectionOutOfItsRoom(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -328,14 +331,14 @@ func TestOnlyAPolicyTakesAConnectionOutOfItsRoom(t *testing.T) {
 		app := &visitor{&http.Client{Transport: counted.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
 		req := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
 		if _, err := app.ask(t.Context(), req); (err != nil) != (constraint == foreign) {
-			t.Fatalf("%s: %v", constraint, err)
+			t.Fatalf("key request for %s: %v, want only the foreign policy to refuse", constraint, err)
 		}
 		req.Constraint = appImage.Constraint()
 		if _, err := s.framed(n.APIAddr(), s.verify()).ask(t.Context(), req); err != nil {
 			t.Fatal("a newcomer:", err)
 		}
 		if _, err := app.ask(t.Context(), req); (err == nil && dials.Load() == 1) != stays {
-			t.Errorf("%s: %d connections, and %v", constraint, dials.Load(), err)
+			t.Errorf("%s: %d connections, and %v, want the first connection kept: %t", constraint, dials.Load(), err, stays)
 		}
 	}
 }

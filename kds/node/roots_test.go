@@ -20,7 +20,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// otherRoots are secrets with the identity key of a node and another newest root, as somebody makes them who has held that key.
+// otherRoots returns secrets with the node's identity key but another newest root, as a former holder of that key could make
+// them.
 func otherRoots(t *testing.T, n *running) *kds.Secrets {
 	t.Helper()
 	raw, err := n.replica.secrets.Reveal()
@@ -30,13 +31,13 @@ func otherRoots(t *testing.T, n *running) *kds.Secrets {
 	raw[len(raw)-1] ^= 1 // the last byte of the last root
 	s, err := kds.ParseSecrets(raw, n.replica.secrets.Identity().Public())
 	if err != nil || slices.Equal(s.GenerationIDs(), n.replica.secrets.GenerationIDs()) {
-		t.Fatalf("other roots: %v", err)
+		t.Fatalf("parse the forged secrets: %v, want other root ids", err)
 	}
 	return s
 }
 
-// A member hands other roots to a joiner. The joiner holds them against the state, serves nothing, gets no vote, and ends: its
-// keys would be nobody's, and what was sealed with them would be lost when it is gone.
+// A member sends forged roots to a joiner. The joiner compares them with the committed ids, and exits without serving or voting.
+// Otherwise it would release keys that no other node can derive, and their data would be lost with it.
 func TestJoinerRefusesOtherRoots(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -48,7 +49,7 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 		select {
 		case err := <-b.done:
 			if !errors.Is(err, kds.ErrRoots) || !errors.Is(err, ErrJoin) {
-				t.Errorf("a joiner with other roots ends with %v", err)
+				t.Errorf("a joiner with other roots ends with %v, want kds.ErrRoots and ErrJoin", err)
 			}
 		case <-b.Ready():
 			t.Fatal("a joiner with other roots is ready")
@@ -58,7 +59,7 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 		members, _ := a.replica.store.Load().Members()
 		for _, m := range members {
 			if m.ID == b.boot.id && m.Voter {
-				t.Error("it has a vote")
+				t.Error("the joiner with forged roots is a voter")
 			}
 		}
 		a.replica.secrets = good
@@ -66,7 +67,7 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 	})
 }
 
-// A survivor hands over other roots than those of its own history.
+// A recovery refuses a survivor's roots if they do not match that survivor's history.
 func TestSurvivorWithOtherRoots(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -87,18 +88,18 @@ func TestSurvivorWithOtherRoots(t *testing.T) {
 		good := alive.replica.secrets
 		alive.replica.secrets = otherRoots(t, alive)
 		if secrets, err := x.old.Stop(t.Context(), v, brought); !errors.Is(err, kds.ErrRoots) || secrets != nil {
-			t.Errorf("other roots: %v, taken: %t", err, secrets != nil)
+			t.Errorf("other roots: %v, taken: %t, want ErrRoots and no secrets", err, secrets != nil)
 		}
 		alive.replica.secrets = good
 		if secrets, err := x.old.Stop(t.Context(), v, brought); err != nil || secrets == nil {
-			t.Errorf("its own: %v", err)
+			t.Errorf("stop with the genuine roots: %v, want the secrets", err)
 		}
 	})
 }
 
-// A recovered epoch is lost with its root, and the next recovery goes on from before it: generation 2 is made twice. Clients
-// tell the two apart, and are never given a key of one for the other; and whoever recovers the second epoch with the roots of
-// the first is refused, unless the right ones are there, too.
+// A recovered epoch is lost with its root, and the next recovery starts from before it, so generation 2 exists twice. Clients
+// can tell the two apart, and never get a key of one for the other. The second epoch can be recovered only if its own roots are
+// supplied.
 func TestOneGenerationMadeTwice(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -140,7 +141,7 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 		for _, v := range []api.Version{version, {GenerationID: version.GenerationID}} {
 			_, _, err := l.client(second.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Version: v})
 			if !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
-				t.Errorf("a key of the lost root: %v", err)
+				t.Errorf("a key of the lost root: %v, want api.CodeNotFound", err)
 			}
 		}
 		second.Close()
@@ -155,7 +156,7 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 		r := third(lost)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if a := report.Archives[len(r.Archives)-1]; a.Epoch != 3 || a.Problem == "" {
-				t.Errorf("the newest, with the roots of another epoch: %+v", a)
+				t.Errorf("the newest, with the roots of another epoch: %+v, want an unusable archive of epoch 3", a)
 			}
 			s := l.statement(report)
 			s.Epoch = 4
@@ -165,19 +166,19 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 			return l.sign(s, l.keys[:2]...)
 		}
 		if err := l.refusedRecovery("c", r); !words("epoch 3 has been opened", "node's newest roots-")(err) {
-			t.Errorf("the roots of another epoch: %v", err)
+			t.Errorf("the roots of another epoch: %v, want a refusal that asks for the roots of epoch 3", err)
 		}
 		last := l.recoverOn("c", third(lost, held))
 		l.awaitReady(last)
 		c := l.client(last.APIAddr())
 		if k, reply := l.keyOf(c, 2); !bytes.Equal(k, again) || reply.Version != versionAgain {
-			t.Errorf("generation 2 of epoch 3 in epoch 4: %+v, the same key: %t", reply.Version, bytes.Equal(k, again))
+			t.Errorf("generation 2 of epoch 3 in epoch 4: %+v, the same key: %t, want the same version and key", reply.Version, bytes.Equal(k, again))
 		}
 		if k, _ := l.keyOf(c, 1); !bytes.Equal(k, old) {
-			t.Error("generation 1 is another")
+			t.Error("the cluster now releases a different key, want the original one")
 		}
 		if v := last.replica.machine.View(); v.Generation != 3 || len(v.GenerationIDs) != 3 {
-			t.Errorf("generation %d, ids %x", v.Generation, v.GenerationIDs)
+			t.Errorf("generation %d, ids %x, want generation 3 with 3 ids", v.Generation, v.GenerationIDs)
 		}
 		last.Close()
 		l.nodes = nil
@@ -186,8 +187,8 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 	})
 }
 
-// carriesOnOne recovers once more from before two epochs that made one generation, with the roots of both: one is carried
-// on, and the log names the other.
+// carriesOnOne recovers from epoch 1 with both roots of generation 2. It checks that one is kept, and that the log names the
+// other as abandoned.
 func (l *lostSite) carriesOnOne(dead []*running, keys map[string][]byte) {
 	l.t.Helper()
 	r := l.recovery(dead)
@@ -212,7 +213,7 @@ func (l *lostSite) carriesOnOne(dead []*running, keys map[string][]byte) {
 		}
 	}
 	if carried != 1 {
-		l.t.Errorf("%d of the two roots are carried on", carried)
+		l.t.Errorf("%d of the two roots are carried on, want 1", carried)
 	}
 }
 
@@ -234,8 +235,8 @@ func (l *logged) String() string {
 	return l.b.String()
 }
 
-// A cluster of builds that know no ids is updated node by node. With the last one its level rises, and its roots are committed
-// to, without anybody's help; keys stay what they were.
+// A cluster without root ids is updated node by node. After the last node, it raises its feature level and commits the ids by
+// itself. Keys do not change.
 func TestUpdatedClusterCommitsItsRoots(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -245,7 +246,7 @@ func TestUpdatedClusterCommitsItsRoots(t *testing.T) {
 		nodes := slices.Clone(s.start("a", "b", "c"))
 		want := s.key(s.client(s.endpoints()...))
 		if v := s.leader().replica.machine.View(); v.Level != state.LevelRoots-1 || len(v.GenerationIDs) != 0 {
-			t.Fatalf("level %d, ids %x", v.Level, v.GenerationIDs)
+			t.Fatalf("level %d, ids %x, want a level below LevelRoots and no ids", v.Level, v.GenerationIDs)
 		}
 		s.tune = nil
 		for _, old := range nodes {
@@ -258,14 +259,14 @@ func TestUpdatedClusterCommitsItsRoots(t *testing.T) {
 			return v.Level == state.KnownLevel() && slices.Equal(v.GenerationIDs, s.nodes[0].replica.secrets.GenerationIDs())
 		})
 		if got := s.key(s.client(s.endpoints()...)); !bytes.Equal(got, want) {
-			t.Error("another key")
+			t.Error("the cluster now releases a different key, want the original one")
 		}
 	})
 }
 
-// The leader that raised the level died before it committed to the roots, and the next one has a removal to do that waits for a
-// node that is down. The roots are committed to all the same: until then nobody is given a key, and nobody admitted, so that the
-// node which the removal waits for could not come back either.
+// The feature level rises without the root ids, as after a leader's crash, while a removal waits for a node that is down. The
+// leader must commit the ids anyway. Until then it releases no key and admits no node, including the one that the removal waits
+// for.
 func TestRootsAreCommittedWhileARemovalWaits(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -292,11 +293,11 @@ func TestRootsAreCommittedWhileARemovalWaits(t *testing.T) {
 			return slices.Equal(c.replica.machine.View().GenerationIDs, c.replica.secrets.GenerationIDs())
 		})
 		if got := s.key(s.client(c.APIAddr())); !bytes.Equal(got, want) {
-			t.Error("another key")
+			t.Error("the cluster now releases a different key, want the original one")
 		}
 		told, err := s.client(c.APIAddr()).Cluster(t.Context())
 		if err != nil || len(told.Members) != 2 || len(told.Voters) != 3 || !slices.Contains(told.Voters, api.ID(nodes[0].ServerID())) {
-			t.Errorf("the removal does not wait, or the cluster does not say so: %d slots, %d voters, %v", len(told.Members), len(told.Voters), err)
+			t.Errorf("the removal does not wait, or the cluster does not say so: %d slots, %d voters, %v, want 2 slots and 3 voters", len(told.Members), len(told.Voters), err)
 		}
 	})
 }

@@ -22,7 +22,7 @@ import (
 
 var secretWriter = governtest.New(1)
 
-// shop makes the policy acme/shop, which lets the app in, and returns its id.
+// shop creates the policy acme/shop, which allows the test app, and returns its id.
 func (s *site) shop(c *client.Client) api.ID {
 	s.t.Helper()
 	s.operate(c, &api.Team{Name: "acme", Keys: [][]byte{secretWriter.Wire()}, Policies: 1})
@@ -53,7 +53,8 @@ func (s *site) putSecret(c *client.Client, id api.ID, name, format string, value
 	return err
 }
 
-// The app knows one follower only. The other nodes tell their clocks by themselves.
+// An app gets secrets and certificates through a single follower. The other nodes report their clocks without being contacted by
+// it.
 func TestSecretsAndCertificatesThroughOneNode(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -68,23 +69,23 @@ func TestSecretsAndCertificatesThroughOneNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := app.Secret(ctx, constraint, "large"); err != nil || !bytes.Equal(got.Value, large) {
-			t.Fatalf("%v: %v", got, err)
+			t.Fatalf("read the largest secret: %v, %v, want the stored value", got, err)
 		}
 		env, err := app.Secret(ctx, constraint, "app/env")
 		if err != nil {
 			t.Fatal(err)
 		}
 		if fields, err := env.Fields(); err != nil || fields["TOKEN"] != "hidden" {
-			t.Errorf("fields %v: %v", fields, err)
+			t.Errorf("fields %v: %v, want the stored TOKEN", fields, err)
 		}
 		if shown := fmt.Sprintf("%v %+v %#v %s %q", env, *env, env, env, env); strings.Contains(shown, "hidden") || strings.Contains(shown, "104 105") {
-			t.Errorf("a secret prints as %s", shown)
+			t.Errorf("a secret prints as %s, want its value redacted", shown)
 		}
 		if _, err := app.Secret(ctx, constraint, "none"); !errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) {
-			t.Errorf("a missing secret: %v", err)
+			t.Errorf("a missing secret: %v, want api.CodeNoSecret", err)
 		}
 		if list, err := app.Secrets(ctx, api.SecretListRequest{Constraint: constraint}); err != nil || len(list.Secrets) != 2 || list.Secrets[1].Size != api.MaxSecret {
-			t.Errorf("%+v: %v", list, err)
+			t.Errorf("list the secrets: %+v, %v, want both, with their sizes", list, err)
 		}
 		key, err := ecdsa.GenerateKey(elliptic.P256(), nil)
 		if err != nil {
@@ -95,7 +96,7 @@ func TestSecretsAndCertificatesThroughOneNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		if bundle, err := c.Bundle(ctx); err != nil || len(bundle) != 1 || !bundle[0].Equal(certificate.Bundle[0]) {
-			t.Errorf("%d CAs: %v", len(bundle), err)
+			t.Errorf("%d CAs: %v, want only the certificate's CA", len(bundle), err)
 		}
 	})
 }

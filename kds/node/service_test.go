@@ -43,14 +43,14 @@ func TestAttestationResultOutlivesTheCluster(t *testing.T) {
 	req.Quote, req.Collateral = s.evidence(app, bound)
 	verdict, err := c.Attest(ctx, req)
 	if err != nil || !verdict.OK {
-		t.Fatalf("%+v %v", verdict, err)
+		t.Fatalf("Attest = %+v, %v, want OK", verdict, err)
 	}
 	debugImage := appImage
 	debugImage.Debug = true
 	req.Quote, req.Collateral = s.evidence(s.launch("machine-app", debugImage), bound)
 	debugged, err := c.Attest(ctx, req)
 	if err != nil || debugged.OK || debugged.Code != api.CodePolicyDenied {
-		t.Fatalf("a debug enclave: %+v %v", debugged, err)
+		t.Fatalf("a debug enclave: %+v %v, want CodePolicyDenied", debugged, err)
 	}
 	verifier, err := c.TokenVerifier(ctx)
 	if err != nil {
@@ -64,15 +64,15 @@ func TestAttestationResultOutlivesTheCluster(t *testing.T) {
 	want := client.Expect{Nonce: nonce, Constraint: appImage.Constraint(), ReportData: &bound, MinEpoch: verdict.Epoch}
 	r, err := verifier.Verify(verdict.Token, now, want)
 	if err != nil || r.Appraisal.Status != ear.Affirming || r.Evidence.SGX.MREnclave != appImage.MREnclave() || !r.Evidence.Simulated {
-		t.Errorf("our client: %+v %v", r, err)
+		t.Errorf("our client: %+v %v, want an affirming result for the simulated app", r, err)
 	}
 	if r, err := verifier.Verify(debugged.Token, now, want); err != nil || r.Appraisal.Status != ear.Contraindicated || !r.Evidence.Debug {
-		t.Errorf("our client, a debug enclave: %+v %v", r, err)
+		t.Errorf("our client, a debug enclave: %+v %v, want a contraindicated result with the debug flag", r, err)
 	}
 
 	pinned, err := json.Marshal(verifier.KeySet())
 	if err != nil || string(pinned) != string(published) {
-		t.Errorf("published %s, pinned %s", published, pinned)
+		t.Errorf("published %s, pinned %s, want equal key sets", published, pinned)
 	}
 	var set jose.JSONWebKeySet
 	if err := json.Unmarshal(published, &set); err != nil {
@@ -92,7 +92,7 @@ func TestAttestationResultOutlivesTheCluster(t *testing.T) {
 	}
 	text, _ := nonce.MarshalText()
 	if err := standard.Validate(jwt.Expected{Issuer: api.ClusterURN(s.pins.ClusterID), Time: now}); err != nil || claims.Status != "affirming" || claims.Nonce != string(text) {
-		t.Errorf("a generic library: %+v %v", claims, err)
+		t.Errorf("a generic library: %+v %v, want an affirming result with the nonce", claims, err)
 	}
 }
 
@@ -136,7 +136,7 @@ func (s *site) keySet(ctx context.Context, n *running) []byte {
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
 	if err != nil || res.StatusCode != http.StatusOK {
-		s.t.Fatalf("%s %s %v", res.Status, body, err)
+		s.t.Fatalf("get the JWKS: %s %s, %v, want status 200", res.Status, body, err)
 	}
 	return body
 }
@@ -152,7 +152,7 @@ func TestFramesAndAStop(t *testing.T) {
 	for name, v := range map[string]*visitor{"HTTP/2": s.visitor(leader.APIAddr(), verify), "frames": s.framed(leader.APIAddr(), verify)} {
 		reply, err := v.ask(t.Context(), request)
 		if err != nil || len(reply.Key) != 32 || (want != nil && !bytes.Equal(reply.Key, want)) {
-			t.Fatalf("%s: %d bytes, %v", name, len(reply.Key), err)
+			t.Fatalf("%s: %d bytes, %v, want the same 32-byte key over both protocols", name, len(reply.Key), err)
 		}
 		want = reply.Key
 		v.http.CloseIdleConnections()
@@ -174,7 +174,7 @@ func TestFramesAndAStop(t *testing.T) {
 				}
 				key, _, err := c.Key(t.Context(), request)
 				if err != nil || !bytes.Equal(key.Reveal(), want) {
-					t.Errorf("while a node stops: %v", err)
+					t.Errorf("while a node stops: %v, want the same key", err)
 					return
 				}
 				key.Destroy()
@@ -185,7 +185,7 @@ func TestFramesAndAStop(t *testing.T) {
 	asked.Wait()
 	leader.stop()
 	if err := <-leader.done; err != nil {
-		t.Errorf("a graceful stop: %v", err)
+		t.Errorf("a graceful stop: %v, want no error", err)
 	}
 	close(stopped)
 	apps.Wait()
@@ -197,15 +197,15 @@ func TestHandshakeRefusalsUseCodesOfTheFirstRelease(t *testing.T) {
 	for code, want := range map[api.Code]ratls.Code{api.CodeNoQuorum: "no_quorum", api.CodeNodeOutdated: "bad_request"} {
 		r, ok := errors.AsType[*ratls.RefusedError](asRefusal(api.NewProblem(code, "why")))
 		if !ok || r.Code != want {
-			t.Errorf("%s is refused as %+v", code, r)
+			t.Errorf("%s is refused as %+v, want the code %s", code, r, want)
 		}
 	}
 	if err := errors.New("a fault"); asRefusal(err) != err {
-		t.Error("an error that is no problem has changed")
+		t.Error("asRefusal changed an error that is not an api.Problem")
 	}
 }
 
-// What an app has sealed on one machine it opens on another, also after its policy's keys were rotated; another app does not.
+// An app can unseal its data on another machine, also after a key rotation. Another app cannot.
 func TestSealedBlobsAgainstACluster(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -226,7 +226,7 @@ func TestSealedBlobsAgainstACluster(t *testing.T) {
 		s.rotate(n, "acme/app")
 		elsewhere := box("server", appImage)
 		if got, err := elsewhere.Unseal(t.Context(), sealed, nil); err != nil || string(got) != "buy milk" {
-			t.Errorf("on another machine: %q, %v", got, err)
+			t.Errorf("on another machine: %q, %v, want the plaintext", got, err)
 		}
 		again, err := elsewhere.Seal(t.Context(), nil, nil)
 		if err != nil || string(again[:100]) == string(sealed[:100]) {
@@ -236,7 +236,7 @@ func TestSealedBlobsAgainstACluster(t *testing.T) {
 		other.Version = "of somebody else"
 		_, err = box("laptop", other).Unseal(t.Context(), sealed, nil)
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodePolicyDenied {
-			t.Errorf("another app: %v", err)
+			t.Errorf("another app: %v, want CodePolicyDenied", err)
 		}
 	})
 }
@@ -258,8 +258,8 @@ func (s *site) rotate(n *running, name string) {
 	}
 }
 
-// A stranger has used up what a node releases for constraints in a day. Neither a restart of that node nor another leader gives any of it back,
-// and an app with a policy gets keys there all the time. The other nodes have their own.
+// A node's daily quota for constraints stays exhausted after a restart and after a change of leader. Apps with a policy still
+// get keys there, and other nodes have their own quotas.
 func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -278,10 +278,10 @@ func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 	refused := func(when string) {
 		t.Helper()
 		if err := ask("a", inline); err == nil || !strings.Contains(err.Error(), "claviger cluster quotas") {
-			t.Errorf("%s: %v", when, err)
+			t.Errorf("%s: %v, want an error with %q", when, err, "claviger cluster quotas")
 		}
 		if err := ask("a", ours); err != nil {
-			t.Errorf("%s, by a policy: %v", when, err)
+			t.Errorf("%s, by a policy: %v, want no error", when, err)
 		}
 	}
 	poll(t, "the quotas are known everywhere", func() bool {
@@ -309,6 +309,6 @@ func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 	s.leader()
 	refused("with another leader")
 	if err := ask("b", inline); err != nil {
-		t.Errorf("another node: %v", err)
+		t.Errorf("another node: %v, want no error", err)
 	}
 }

@@ -63,10 +63,10 @@ func TestAClockAheadRefusesNoStatement(t *testing.T) {
 		}
 		clock.days(1)
 		if _, err := c.Policies(ctx, list); err != nil {
-			t.Errorf("a list of policies, beside a node that is one day ahead: %v", err)
+			t.Errorf("a list of policies, beside a node that is one day ahead: %v, want no error", err)
 		}
 
-		// A change is open for 14 days by default. This one shuts the build out.
+		// A change is valid for 14 days by default. This one revokes the build.
 		clock.days(15)
 		if wrong.cannotJudge() == nil {
 			t.Fatal("control: the node does not know that its clock is ahead")
@@ -75,7 +75,7 @@ func TestAClockAheadRefusesNoStatement(t *testing.T) {
 			Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: strings.Repeat("ab", 32)}}}, Approvers: govern.Approvers{Threshold: 1, Keys: []string{secretWriter.Text()}}}}, 14)
 		change := api.StatementRequest{Statement: text, Signatures: signatures}
 		if _, err := c.Govern(ctx, change); err != nil {
-			t.Errorf("a shut-out, beside a node that is 16 days ahead: %v", err)
+			t.Errorf("a revocation, beside a node that is 16 days ahead: %v, want no error", err)
 		}
 		if _, err := s.client(s.nodes[0].APIAddr()).Govern(ctx, change); err != nil {
 			t.Fatalf("control, at a healthy node: %v", err)

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// asks has a new boot of a slot admitted, up to a message of the leader, which it does not answer.
+// asks runs a new boot's admission up to the given message from the leader, and leaves that message unanswered.
 func (s *site) asks(slot string, image sim.Image, l *running, until frame.Kind) *ratls.Conn {
 	s.t.Helper()
 	n, err := New(s.config(slot, s.launch("machine-"+slot, image)))
@@ -35,7 +35,7 @@ func (s *site) asks(slot string, image sim.Image, l *running, until frame.Kind) 
 			err = errors.Join(frame.Send(c, kindAck, joinIndex{}), frame.Expect(c, kindTarget, &joinIndex{}))
 		}
 		if r, ok := errors.AsType[*frame.Refusal](err); ok && !r.Retry {
-			s.t.Fatal(r)
+			s.t.Fatalf("admission: %v, want no final refusal", r)
 		}
 		if err != nil {
 			c.Close()
@@ -45,8 +45,8 @@ func (s *site) asks(slot string, image sim.Image, l *running, until frame.Kind) 
 	return c
 }
 
-// The host of one machine starts boot after boot in its own slot, and ends each before it has a vote. What they leave in the
-// configuration, which has room for raftstore.MaxServers, keeps nobody of another slot out.
+// One host repeatedly starts boots in its own slot, and kills each before it votes. They must not fill the Raft configuration,
+// whose limit is raftstore.MaxServers, and so block other slots.
 func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -56,7 +56,7 @@ func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 		s.start("a", "b", "c")
 		l := s.leader()
 		victim, bad := s.others(l)[0], s.others(l)[1]
-		for range raftstore.MaxServers / slow { // fewer fill nothing, and show races
+		for range raftstore.MaxServers / slow { // under the race detector, too few to fill it, but enough to find races
 			s.asks(bad.slot, nodeImage, l, kindTarget).Close()
 		}
 		victim.stop()
@@ -66,7 +66,7 @@ func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 	})
 }
 
-// A joiner that is silent, or whose host keeps it silent, holds up nobody else's admission, wherever it stops.
+// A joiner that stalls at any step does not delay the admission of another slot.
 func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -103,7 +103,7 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 			}
 			t.Cleanup(func() { conn.Close() })
 			if err := s.knock(s.boot(bad, s.config(bad, s.launch("machine-"+bad, nodeImage))), l); err == nil || !strings.Contains(err.Error(), "in progress") {
-				t.Errorf("another boot of that machine: %v", err)
+				t.Errorf("another boot of that machine: %v, want an error with %q", err, "in progress")
 			}
 			return c
 		}},
@@ -112,7 +112,7 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 		s.asks(other, nodeImage, l, kindGrant)
 		c.SetDeadline(time.Now().Add(10 * time.Millisecond))
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("silent %s: the other node had to wait for the end of its admission: %v", silent.where, err)
+			t.Errorf("silent %s: the other node had to wait for the end of its admission: %v, want os.ErrDeadlineExceeded", silent.where, err)
 		}
 		c.Close()
 	}
@@ -143,7 +143,7 @@ func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
 		select {
 		case err := <-c.done:
 			if !errors.Is(err, ErrExpelled) && !errors.Is(err, ErrSuperseded) {
-				t.Errorf("it ended with %v", err)
+				t.Errorf("the revoked node ended with %v, want ErrExpelled or ErrSuperseded", err)
 			}
 		case <-time.After(patience):
 			t.Fatal("the node of the old code goes on")
@@ -151,7 +151,7 @@ func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
 	})
 }
 
-// A start that cannot serve takes no slot from a node that does, and no lead from a leader.
+// A boot that cannot serve replaces no healthy node, and causes no change of leader.
 func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -182,13 +182,13 @@ func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
 				change(n)
 				err = s.knock(n, l)
 				if r, ok := errors.AsType[*RefusedError](err); !ok || (!strings.Contains(r.Text, "gets no answer") && !strings.Contains(r.Text, "newer build")) {
-					t.Errorf("%s: %v", name, err)
+					t.Errorf("%s: %v, want a refusal for its address or its build", name, err)
 				}
 				if err := errors.Join(old.checkReadiness(t.Context()), l.checkReadiness(t.Context())); err != nil || s.leader() != l {
-					t.Fatalf("%s: the healthy nodes: %v", name, err)
+					t.Fatalf("%s: the healthy nodes: %v, want them ready under the same leader", name, err)
 				}
 				if name == "it has no archive" && slot == old.slot {
-					defer func() { // the same boot gets in when its disk is mended
+					defer func() { // the same boot joins once its disk is repaired
 						if err := os.Remove(noDirectory); err != nil {
 							t.Fatal(err)
 						}
@@ -198,12 +198,12 @@ func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
 			}
 		}
 		if n := counterValue(t, l, "claviger_node_clone_alarms_total"); n != 0 {
-			t.Errorf("%v clone alarms", n)
+			t.Errorf("%v clone alarms, want 0", n)
 		}
 	})
 }
 
-// Joiners of builds that prove nothing at their address get in, if somebody listens there.
+// Joiners of older builds cannot prove their key at their peer address. They are admitted if something listens there.
 func TestJoinerThatProvesNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -234,14 +234,14 @@ func TestJoinerThatProvesNothing(t *testing.T) {
 		return frame.Expect(c, kindGrant, &joinGrant{})
 	}
 	if r, ok := errors.AsType[*frame.Refusal](ask(s.address())); !ok || !r.Retry {
-		t.Error("it was granted a place at an address where nobody listens")
+		t.Error("got no retryable refusal for a peer address where nothing listens")
 	}
 	if err := ask(n.PeerAddr()); err != nil {
-		t.Errorf("at its own address: %v", err)
+		t.Errorf("at its own address: %v, want no error", err)
 	}
 }
 
-// A firewall between the nodes lets TLS pass, and nothing else.
+// A node can join through a firewall that forwards only TLS.
 func TestJoinThroughATLSOnlyFirewall(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -282,7 +282,7 @@ func TestJoinThroughATLSOnlyFirewall(t *testing.T) {
 	s.awaitReady(s.run(cfg))
 }
 
-// Silent visitors of a joiner's address do not keep the leader's question out.
+// Idle connections to a joiner's peer address do not block the leader's check of that address.
 func TestCrowdAtAJoinersAddress(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

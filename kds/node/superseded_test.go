@@ -17,8 +17,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// halfway is a boot that was granted a place, holds the secrets, and whose
-// admission then broke off.
+// halfway returns a boot that has received its grant and the secrets, and whose admission was then interrupted.
 func (s *site) halfway(slot string, member *running) *Node {
 	s.t.Helper()
 	n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
@@ -58,8 +57,8 @@ func (s *site) halfway(slot string, member *running) *Node {
 	return n
 }
 
-// X is admitted and interrupted, Y supersedes it, X asks again. It never gets
-// the slot back, ends, and Y goes on: no duel.
+// Boot x's admission is interrupted, and boot y supersedes it. When x asks again it must exit, so that the two do not keep
+// displacing each other.
 func TestSupersededBootGivesUp(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -75,26 +74,25 @@ func TestSupersededBootGivesUp(t *testing.T) {
 			t.Fatal("the superseded boot got the slot back")
 		case err := <-xr.done:
 			if !errors.Is(err, ErrSuperseded) {
-				t.Errorf("it ended with %v", err)
+				t.Errorf("the superseded boot ended with %v, want ErrSuperseded", err)
 			}
 		case <-time.After(patience):
-			t.Fatal("it goes on asking")
+			t.Fatal("the superseded boot still retries, want it to exit")
 		}
 		for _, m := range a.replica.machine.View().Members {
 			if m.Slot == "b" && (m.ServerID != y.ServerID() || m.Incarnation != 2) {
-				t.Errorf("the slot is at incarnation %d", m.Incarnation)
+				t.Errorf("the slot is at incarnation %d, want 2, held by the newer boot", m.Incarnation)
 			}
 		}
 		members, _ := a.replica.store.Load().Members()
 		if containsServer(members, x.ServerID()) || !containsServer(members, y.ServerID()) || len(members) != 3 {
-			t.Errorf("members: %v", members)
+			t.Errorf("members: %v, want 3, with y and without x", members)
 		}
 		poll(t, "the newer boot serves", func() bool { return y.checkReadiness(t.Context()) == nil })
 	})
 }
 
-// A grant that is repeated with another place is refused; with the same place
-// it changes nothing.
+// Repeating the same grant has no effect. A second grant with another incarnation is refused.
 func TestRepeatedGrant(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -103,12 +101,12 @@ func TestRepeatedGrant(t *testing.T) {
 		x := s.halfway("b", a)
 		had := x.replica.member.Load()
 		if err := x.becomeMember(x.replica.secrets, had); err != nil {
-			t.Errorf("the same grant: %v", err)
+			t.Errorf("the same grant: %v, want no error", err)
 		}
 		other := *had
 		other.Incarnation++
 		if err := x.becomeMember(x.replica.secrets, &other); !errors.Is(err, ErrJoin) {
-			t.Errorf("another incarnation: %v", err)
+			t.Errorf("another incarnation: %v, want ErrJoin", err)
 		}
 		if x.replica.member.Load() != had {
 			t.Error("the membership changed")
@@ -116,9 +114,8 @@ func TestRepeatedGrant(t *testing.T) {
 	})
 }
 
-// A restart of a follower got no further than the grant; then nobody leads.
-// The follower is superseded and still a voter, its roots may be the last: no
-// length of silence makes it give them up.
+// A follower is superseded by a boot that never votes, and then the other nodes crash. It may hold the last copy of the roots,
+// so it must keep running however long its peers are silent.
 func TestSilenceDestroysNoRoots(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -150,8 +147,7 @@ func TestSilenceDestroysNoRoots(t *testing.T) {
 	})
 }
 
-// A superseded voter that nobody has removed asks a peer that lives: no answer
-// makes it end either.
+// As long as a superseded boot is a voter, no peer tells it that it was removed.
 func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -172,8 +168,7 @@ func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
 	})
 }
 
-// A host answers in the peer's place, with the very words that would end a
-// superseded boot.
+// The host impersonates a peer, and sends the refusal that would make a superseded boot exit. The node does not accept it.
 func TestForgedRemovalIsNotBelieved(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -195,12 +190,11 @@ func TestForgedRemovalIsNotBelieved(t *testing.T) {
 	go l.Accept()
 	_, err = nodes[0].peers.Dial(t.Context(), nodes[1].boot.id, ln.Addr().String())
 	if _, believed := errors.AsType[*ratls.RefusedError](err); err == nil || believed {
-		t.Errorf("the host's answer: %v", err)
+		t.Errorf("the host's answer: %v, want a failed handshake that does not count as a refusal", err)
 	}
 }
 
-// The store cannot be opened at first: nothing is half done, and the next
-// attempt takes a directory of its own.
+// If the store fails to open, the joiner keeps no partial state, and retries with a new archive directory.
 func TestJoinSurvivesAStoreThatDoesNotOpen(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -216,10 +210,10 @@ func TestJoinSurvivesAStoreThatDoesNotOpen(t *testing.T) {
 		r := s.runNode(n)
 		s.awaitReady(r)
 		if attempts != 2 {
-			t.Errorf("%d attempts", attempts)
+			t.Errorf("%d attempts, want 2", attempts)
 		}
 		if dirs = archivesBelow(t, n.cfg.DataDir); len(dirs) != 2 {
-			t.Errorf("archives: %v", dirs)
+			t.Errorf("archives: %v, want 2", dirs)
 		}
 	})
 }
@@ -232,19 +226,19 @@ func TestHaltedNode(t *testing.T) {
 	a := s.start("a")[0]
 	_, _, err := a.replica.store.Load().Propose(t.Context(), []byte{0xff})
 	if !errors.Is(translateStoreError(err), state.ErrHalted) {
-		t.Errorf("an entry that nobody understands: %v", err)
+		t.Errorf("propose an unknown entry: %v, want ErrHalted", err)
 	}
 	if !a.observedMachine.Halted() || !a.replica.store.Load().Halted() {
 		t.Error("the store does not halt with its machine")
 	}
 	if err := translateStoreError(a.replica.store.Load().SafeRead(t.Context())); !errors.Is(err, state.ErrHalted) {
-		t.Errorf("a read: %v", err)
+		t.Errorf("a read: %v, want state.ErrHalted", err)
 	}
 	if err := a.checkReadiness(t.Context()); err == nil {
-		t.Error("it is ready")
+		t.Error("the halted node is ready")
 	}
 	if err := a.joiner.reportProgress(t.Context(), nil, 1); !errors.Is(err, state.ErrHalted) || !isFinalRefusal(err) {
-		t.Errorf("progress: %v", err)
+		t.Errorf("progress: %v, want a final ErrHalted", err)
 	}
 	select {
 	case err := <-a.done:
@@ -260,7 +254,7 @@ func TestHaltedNode(t *testing.T) {
 func failFirst(t *testing.T, n *Node, open func(raftstore.Config) (*raftstore.Store, error), attempts *int) func(raftstore.Config) (*raftstore.Store, error) {
 	return func(c raftstore.Config) (*raftstore.Store, error) {
 		if n.replica.secrets != nil || n.replica.member.Load() != nil || n.replica.store.Load() != nil {
-			t.Error("something is in place before the store is open")
+			t.Error("the node has secrets, a membership or a store before the store is open")
 		}
 		if *attempts++; *attempts == 1 {
 			return nil, errors.New("no threads left")
@@ -285,7 +279,7 @@ func archivesBelow(t *testing.T, dir string) (list []string) {
 	return list
 }
 
-// delayed is a roster whose host lets something happen between two looks at it.
+// delayed calls between before it reads the configuration, as if the host paused the node there.
 type delayed struct {
 	roster
 	between func()
@@ -296,9 +290,8 @@ func (d delayed) inConfiguration(id raftstore.ServerID) bool {
 	return d.roster.inConfiguration(id)
 }
 
-// A member judges a boot that it has not heard of yet, and its host keeps it from going on until the boot has become a voter and
-// a newer one was admitted to its slot. The answer that it is superseded would be final, and the boot is a voter, whose roots may
-// be the last: it is not given.
+// The host pauses a member while it checks a boot. Meanwhile the boot becomes a voter, and is superseded. The member must not
+// answer "superseded": that would end a voter that may hold the last copy of the roots.
 func TestVoterIsNeverRefusedAsSuperseded(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -317,7 +310,7 @@ func TestVoterIsNeverRefusedAsSuperseded(t *testing.T) {
 			happened = true
 		}
 		if err := checkStillMember(delayed{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
-			t.Errorf("a voter hears: %v", err)
+			t.Errorf("membership check of the voter: %v, want no error", err)
 		}
 		if !judge.replica.inConfiguration(x.boot.id) || !happened {
 			t.Error("the boot is no voter, or nothing happened in between")

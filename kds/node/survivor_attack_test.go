@@ -46,15 +46,14 @@ func (l *lostSite) claimantOf(machine string, image sim.Image, minPolicy uint64)
 	return l.claim(cfg)
 }
 
-// wantNothing: neither a look nor a statement gets anything out of a survivor, or
-// anything into it, and the survivor keeps its place.
+// wantNothing checks that both a request for the log and a signed statement fail as wanted, and that the survivor keeps running.
 func (e *claimant) wantNothing(what string, alive *running, want func(error) bool) {
 	e.l.t.Helper()
 	if v, err := e.look(alive); !want(err) || !v.History.Server.IsZero() {
-		e.l.t.Errorf("%s looks: %v", what, err)
+		e.l.t.Errorf("%s: request the log: %v, want the expected refusal and no history", what, err)
 	}
 	if err := e.ask(alive, e.statement(alive, nil), e.l.keys[:2]...); !want(err) {
-		e.l.t.Errorf("%s, with the operators' signatures: %v", what, err)
+		e.l.t.Errorf("%s, with the operators' signatures: %v, want the expected refusal", what, err)
 	}
 	if alive.survivorServer.fence.isRaised() || alive.replica.store.Load().Err() != nil {
 		e.l.t.Fatalf("%s stopped the survivor", what)
@@ -67,8 +66,8 @@ func words(want ...string) func(error) bool {
 	}
 }
 
-// The operators have expelled the code of all nodes, and the last of them lives on. Neither does that code take over as
-// the recovering enclave, nor does code that is accepted take anything from it. The operators' signatures do not help.
+// The operators have revoked the build of all nodes, and one of them survives. That build cannot be the recovering enclave, and
+// an allowed build takes nothing from that survivor, even with the operators' signatures.
 func TestExpelledCodeOnEitherSideOfASurvivor(t *testing.T) {
 	t.Parallel()
 	l := survivorSite(t)
@@ -100,7 +99,7 @@ func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 		bad.n.cfg.TEE.(*sim.Enclave).Machine().Revoke()
 		clock.advance(time.Hour)
 		bad.wantNothing("a revoked platform", alive, words("revoked"))
-		if _, err := good.look(alive); err != nil { // it is not about the day
+		if _, err := good.look(alive); err != nil { // control: the date is not the cause
 			t.Fatal(err)
 		}
 		alive.cfg.TEE.(*sim.Enclave).Machine().Revoke()
@@ -109,9 +108,9 @@ func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 	})
 }
 
-// A survivor of old code was cut off while the operators expelled that code, so that it shows a policy of before. Who
-// remembers the newer one refuses it at once. Who does not learns of it when it has the roots: then neither what the
-// survivor holds counts, nor that it has stopped, and the recovery goes on from the archives.
+// A survivor was partitioned while the operators revoked its build, so it presents an older node policy. A recovery with
+// MinNodePolicy refuses it at once. Otherwise the recovery learns of the revocation from the archives, trusts neither the
+// survivor's log nor its stop, and continues from an archive.
 func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -139,16 +138,16 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 				stopAlive(report, s)
 			case 2: // as if its stop were proof
 				if !words("declared stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
-					t.Errorf("an expelled survivor has handed over: %v; %s", refused, report.Archives[0].Problem)
+					t.Errorf("first statement refused with %v, survivor's problem %q, want its stop and history refused by the node policy", refused, report.Archives[0].Problem)
 				}
 				if a := report.Archive(report.Newest); a == nil || a.Kind != KindArchive || a.NodePolicy != 2 || report.Archive(api.ID(alive.ServerID())) != nil {
-					t.Errorf("the newest: %+v", a)
+					t.Errorf("the newest: %+v, want an archive with node policy 2, and the survivor unusable", a)
 				}
 				s.Epoch = 3
 				setFate(s, api.ID(alive.ServerID()), api.FateStopped)
 			case 3:
 				if !words("declared stopped")(refused) {
-					t.Errorf("the word of an expelled survivor that it has stopped: %v", refused)
+					t.Errorf("statement that declares the revoked survivor stopped: %v, want that fate refused", refused)
 				}
 				s.Epoch = 4
 			default:
@@ -161,16 +160,16 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 		first := l.run(cfg)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.Epoch != 4 || v.NodePolicy != 2 || calls != 3 {
-			t.Errorf("epoch %d, node policy %d after %d statements", v.Epoch, v.NodePolicy, calls)
+			t.Errorf("epoch %d, node policy %d after %d statements, want 4, 2 and 3", v.Epoch, v.NodePolicy, calls)
 		}
 		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
-			t.Error("another key")
+			t.Error("the cluster now releases a different key, want the original one")
 		}
 	})
 }
 
-// The host leads the address of a survivor that has stopped to another one, which has not (raftstore/model, "a stop is
-// remembered by address"): that one would count as stopped, and go on to acknowledge what the new epoch does not have.
+// The host routes a stopped survivor's address to one that still runs (raftstore/model, "a stop is remembered by address"). If
+// that one counted as stopped, it could acknowledge entries that the new epoch lacks.
 func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -188,7 +187,7 @@ func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 		}
 		e.old.VisitAll(t.Context())
 		if v.History.Problem != "" || !v.Stopped || v.History.Kind != KindStopped {
-			t.Fatalf("the one that has stopped: %+v", v)
+			t.Fatalf("the stopped survivor = %+v, want it usable and stopped", v)
 		}
 		v.History = nil // so that it is asked again
 		v.Addr = second.PeerAddr()
@@ -202,7 +201,7 @@ func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 	})
 }
 
-// A fence is the will to stop. Between it and the end of the store, which the host can make long, entries are taken.
+// A raised fence does not prove a stop. The store accepts entries until it has shut down, and the host can delay that.
 func TestFenceAloneIsNoStop(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -213,17 +212,17 @@ func TestFenceAloneIsNoStop(t *testing.T) {
 		e := l.claimant(l.lose(alive)[0].slot)
 		alive.survivorServer.fence.raise([]byte("a statement"), 2)
 		if v, err := e.look(alive); err != nil || v.Stopped {
-			t.Errorf("a survivor whose store still runs: stopped %v, %v", v.Stopped, err)
+			t.Errorf("a survivor whose store still runs: stopped %v, %v, want false", v.Stopped, err)
 		}
 		alive.replica.store.Load().Shutdown()
 		if v, err := e.look(alive); err != nil || !v.Stopped {
-			t.Errorf("a survivor whose store has ended: stopped %v, %v", v.Stopped, err)
+			t.Errorf("a survivor whose store has ended: stopped %v, %v, want true", v.Stopped, err)
 		}
 	})
 }
 
-// The operators accept that entries are lost while the archives are closed. The roots of the survivor open these, and one
-// has more: what they accepted is not about that, and nothing opens before they have seen it.
+// The operators accept lost entries while the archives are still encrypted. The survivor's roots then reveal a longer archive.
+// The acceptance does not cover that loss, so the operators must sign again.
 func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -245,21 +244,22 @@ func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 			stopAlive(report, s)
 			if calls == 2 {
 				if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "more data would be lost than was known") || !report.Roots {
-					t.Errorf("refused with %v, roots: %v", refused, report.Roots)
+					t.Errorf("refused with %v, roots: %v, want a refusal because of the greater loss, with the roots present", refused, report.Roots)
 				}
-				s.Epoch = 3 // they have seen it, and mean it
+				s.Epoch = 3 // the operators have now seen the loss, and accept it
 			}
 			return l.sign(s, l.keys[:2]...)
 		}
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if epoch := first.replica.machine.View().Epoch; calls != 2 || epoch != 3 {
-			t.Errorf("%d statements, epoch %d", calls, epoch)
+			t.Errorf("%d statements, epoch %d, want 2 and 3", calls, epoch)
 		}
 	})
 }
 
-// shownAfterStop is a host that shows empty archives until the survivor has stopped. They stay closed, as with an earlier release.
+// shownAfterStop simulates a host that shows empty archives until the survivor has stopped. As with a survivor of an older
+// build, they cannot be read before.
 func shownAfterStop(alive *running) Records {
 	return func(dir string) iter.Seq2[[]byte, error] {
 		if alive.survivorServer.fence.isRaised() {
@@ -269,8 +269,8 @@ func shownAfterStop(alive *running) Records {
 	}
 }
 
-// The dead have more on their disks than the survivor, and there are no shares. Statements that are refused stop nothing, and the first
-// right one opens the epoch.
+// The crashed nodes' archives are newer than the survivor's log, and there are no shares. Refused statements do not stop the
+// survivor, and the first correct one opens the epoch.
 func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -301,7 +301,7 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if v := first.replica.view(); calls != 3 || v.Epoch != 2 || v.Log.Size <= reply.Receipt.TreeSize {
-			t.Errorf("%d statements, epoch %d, log %d, the receipt says %d", calls, v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
+			t.Errorf("%d statements, epoch %d, log %d, the receipt says %d, want 3 statements, epoch 2 and a longer log than the receipt's", calls, v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
 		}
 		if got, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(got, key) {
 			t.Error("the key has changed")
@@ -348,7 +348,8 @@ func TestNewerArchiveWithOtherOperators(t *testing.T) {
 	})
 }
 
-// Any genuine boot may ask a survivor to open archives. It gets no roots without the operators, and nothing from a cluster that lives.
+// Any genuine boot may ask a survivor to decrypt archives. It gets no roots without the operators' signatures, and nothing at
+// all from a cluster with a quorum.
 func TestOpeningArchivesGivesNothingElse(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -395,11 +396,11 @@ func TestOpeningArchivesGivesNothingElse(t *testing.T) {
 		}
 		chain := raftstore.Chain{ClusterID: l.pins.ClusterID, Epoch: 1, Server: dead.ServerID()}
 		if h, err := opener.Inspect(file.Records(archiveDir(dead)), chain); err != nil || h.Torn != nil {
-			t.Errorf("an archive of this epoch: %v", err)
+			t.Errorf("an archive of this epoch: %v, want it read completely", err)
 		}
 		chain.Server[0]++
 		if _, err := opener.Inspect(file.Records(archiveDir(dead)), chain); !errors.Is(err, history.ErrEmpty) || opener.Err() != nil {
-			t.Errorf("an archive under another name: %v", err)
+			t.Errorf("an archive under another name: %v, want ErrEmpty on an intact channel", err)
 		}
 		if alive.survivorServer.fence.isRaised() {
 			t.Error("the survivor has stopped")

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// survivorSite is a lostSite whose survivors do not look long for a majority.
+// survivorSite returns a recoverySite whose survivors give up quickly when they probe for a quorum.
 func survivorSite(t *testing.T) *lostSite {
 	l := newLostSite(t)
 	l.tune = func(n *Node) {
@@ -27,7 +27,7 @@ func survivorSite(t *testing.T) *lostSite {
 	return l
 }
 
-// lose kills all nodes but some, as a loss of power would.
+// lose crashes all nodes except the given ones, and returns the crashed nodes.
 func (l *lostSite) lose(alive ...*running) (dead []*running) {
 	l.t.Helper()
 	for _, n := range l.nodes {
@@ -49,8 +49,8 @@ func (l *lostSite) lagging() *running {
 	return alive
 }
 
-// fromSurvivors is a recovery without shares: who lives is stopped, and who is
-// dead is destroyed, unless change says something else.
+// fromSurvivors returns a recovery without shares. Its statement declares live servers stopped and dead ones destroyed, unless
+// change edits it.
 func (l *lostSite) fromSurvivors(dead, alive []*running, change func(*RecoveryReport, *api.RecoveryStatement)) *Recovery {
 	r := &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey}
 	for _, n := range dead {
@@ -84,35 +84,35 @@ func setFate(s *api.RecoveryStatement, id api.ID, fate string) {
 	}
 }
 
-// isFenced: no vote, no acknowledgement, no read, no release, not ready, and the process lives.
+// isFenced checks that a stopped survivor is not ready, has stopped its store and serves nothing, while its process still runs.
 func (l *lostSite) isFenced(n *running) {
 	l.t.Helper()
 	if err := n.checkReadiness(l.t.Context()); !errors.Is(err, ErrFenced) {
-		l.t.Errorf("readiness of a stopped survivor: %v", err)
+		l.t.Errorf("readiness of a stopped survivor: %v, want ErrFenced", err)
 	}
 	s := n.replica.store.Load()
 	select {
 	case <-s.Done():
 	default:
-		l.t.Error("its store runs")
+		l.t.Error("the store of a stopped survivor still runs")
 	}
 	if s.Read(l.t.Context()) == nil || s.SafeRead(l.t.Context()) == nil {
-		l.t.Error("it reads")
+		l.t.Error("a stopped survivor still answers reads")
 	}
 	select {
 	case err := <-n.done:
-		l.t.Errorf("its process has ended: %v", err)
+		l.t.Errorf("the process of a stopped survivor has ended: %v", err)
 	default:
 	}
 	ctx, cancel := context.WithTimeout(l.t.Context(), slow*5*time.Second)
 	defer cancel()
 	_, _, err := l.client(n.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 	if !errors.Is(err, &api.Problem{Code: api.CodeEnded}) || (!n.replica.machine.View().Ended && !strings.Contains(err.Error(), "stopped this node for a recovery")) {
-		l.t.Errorf("a client of a stopped survivor: %v", err)
+		l.t.Errorf("a client of a stopped survivor: %v, want CodeEnded with the reason", err)
 	}
 }
 
-// claimant is a recovering boot that a test speaks for.
+// claimant is a recovering boot whose requests to survivors the test makes by hand.
 type claimant struct {
 	l   *lostSite
 	n   *Node
@@ -139,12 +139,12 @@ func (l *lostSite) claim(cfg Config) *claimant {
 	return &claimant{l, n, recovery.NewSurvivors(&c)}
 }
 
-// look asks a survivor what it holds.
+// look asks a survivor for its log.
 func (e *claimant) look(alive *running) (*recovery.Survivor, error) {
 	return e.old.Visit(e.l.t.Context(), alive.PeerAddr())
 }
 
-// statement continues what a survivor holds now, or what it held when it could last say so.
+// statement returns a recovery statement that continues the survivor's log, and declares it stopped.
 func (e *claimant) statement(alive *running, change func(*api.RecoveryStatement)) *api.RecoveryStatement {
 	e.l.t.Helper()
 	head, err := alive.survivorServer.replayOwnLog()
@@ -194,14 +194,15 @@ func (e *claimant) wantRefusal(what string, err error, say string) {
 	}
 }
 
-// heal lets everybody reach everybody again.
+// heal ends the partition.
 func (f *fabric) heal() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	clear(f.cut)
 }
 
-// proxy stands before a survivor and cuts connections.
+// proxy forwards connections to a survivor. It closes one when cut, given its number and the bytes that the survivor has sent,
+// returns true.
 type proxy struct {
 	addr  string
 	cut   func(conn, told int) bool

@@ -20,9 +20,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// Two of three die. The third hands over to the enclave that the operators have
-// named, without a single share; it is stopped for good and says so; old keys are
-// what they were; and it comes back as a new boot in the new epoch.
+// Two of three nodes crash. The survivor hands its roots to the enclave that the operators name, so no shares are needed. It is
+// then fenced permanently, old keys are unchanged, and its machine can join the new epoch.
 func TestSurvivorComesFirst(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -41,19 +40,19 @@ func TestSurvivorComesFirst(t *testing.T) {
 		l.awaitReady(first)
 		showReport(t, report)
 		if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Kind != KindAlive || a.Verdict != "newest" || report.Roots {
-			t.Errorf("the survivor in the report: %+v", a)
+			t.Errorf("the survivor in the report: %+v, want it alive and the newest, before the roots are transferred", a)
 		}
 		for _, a := range report.Archives[1:] {
 			if a.Kind != KindArchive || a.Problem != "" || a.Verdict != "equal to the newest" {
-				t.Errorf("an archive without the roots: %+v", a)
+				t.Errorf("an archive without the roots: %+v, want it readable and equal to the newest", a)
 			}
 		}
 		got := first.replica.machine.View()
 		if got.Epoch != 2 || got.Generation != 2 || got.Log.Size != want.Log.Size+1 || len(got.Members) != 3 {
-			t.Errorf("epoch %d, generation %d, log %d after %d, %d members", got.Epoch, got.Generation, got.Log.Size, want.Log.Size, len(got.Members))
+			t.Errorf("epoch %d, generation %d, log %d after %d, %d members, want epoch 2, generation 2, one more leaf and 3 members", got.Epoch, got.Generation, got.Log.Size, want.Log.Size, len(got.Members))
 		}
 		if k, reply := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
-			t.Errorf("generation 1 in epoch %d: the same bytes %t", reply.Epoch, bytes.Equal(k, before))
+			t.Errorf("generation 1 in epoch %d: the same bytes %t, want the original key in epoch 2", reply.Epoch, bytes.Equal(k, before))
 		}
 		l.isFenced(alive)
 
@@ -74,7 +73,7 @@ func TestSurvivorComesFirst(t *testing.T) {
 	})
 }
 
-// What a host, or a mistake, brings to a survivor. None of it costs the survivor its place.
+// A survivor refuses wrong recovery statements, and keeps running.
 func TestSurvivorRefuses(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -112,14 +111,14 @@ func TestSurvivorRefuses(t *testing.T) {
 		app := l.recoverConfig(other.slot, l.fromSurvivors(nil, []*running{alive}, nil))
 		app.TEE = l.launch("machine-"+other.slot, appImage)
 		if _, err := l.claim(app).look(alive); err == nil || !strings.Contains(err.Error(), "node policy") {
-			t.Errorf("other code looks at a survivor: %v", err)
+			t.Errorf("other code looks at a survivor: %v, want an error with %q", err, "node policy")
 		}
 		if alive.survivorServer.fence.isRaised() || alive.replica.store.Load().Err() != nil {
 			t.Fatal("a refused statement stopped the survivor")
 		}
 
-		// The right one stops it; the same again is answered again, as after a lost
-		// connection; and no other, unless its epoch is higher.
+		// The correct statement stops the survivor, and may be repeated, as after a lost connection. Another statement needs a higher
+		// epoch.
 		for range 2 {
 			if err := x.ask(alive, good, two...); err != nil {
 				t.Fatal(err)
@@ -129,16 +128,16 @@ func TestSurvivorRefuses(t *testing.T) {
 		y.wantRefusal("the same statement in another enclave", y.ask(alive, good, two...), "have signed for enclave")
 		y.wantRefusal("another statement of the same epoch", y.ask(alive, y.statement(alive, nil), two...), "was stopped for epoch 2 by another statement")
 		if err := y.ask(alive, y.statement(alive, func(s *api.RecoveryStatement) { s.Epoch = 3 }), two...); err != nil {
-			t.Errorf("a higher epoch, after the first enclave was lost: %v", err)
+			t.Errorf("a higher epoch, after the first enclave was lost: %v, want no error", err)
 		}
 		x.wantRefusal("back to the first", x.ask(alive, good, two...), "was stopped for epoch 3 by another statement")
 		s, err := y.look(alive)
 		if err != nil || !s.Stopped || s.History.Kind != KindStopped {
-			t.Fatalf("a look at a stopped survivor: %+v, %v", s, err)
+			t.Fatalf("inspect a stopped survivor: %+v, %v, want it reported as stopped", s, err)
 		}
 
-		// Who is not the source gives no secrets; and one that holds something else
-		// than the report says is stopped, and looked at again.
+		// A survivor that is not the source sends no secrets. One whose log differs from the report counts as stopped, but must be
+		// inspected again.
 		aside := y.statement(alive, func(s *api.RecoveryStatement) {
 			s.Epoch, s.Source.ServerID = 4, api.ID(other.ServerID())
 		})
@@ -148,18 +147,17 @@ func TestSurvivorRefuses(t *testing.T) {
 		}
 		brought := &recovery.Approvals{Statement: raw, Approvals: api.Approve(raw, two...)}
 		if secrets, err := y.old.Stop(t.Context(), s, brought); err != nil || secrets != nil {
-			t.Errorf("one that is not the source: %v, secrets %t", err, secrets != nil)
+			t.Errorf("one that is not the source: %v, secrets %t, want a stop without secrets", err, secrets != nil)
 		}
 		s.Stopped = false
 		s.History.Outcome.Source.Applied--
 		if _, err := y.old.Stop(t.Context(), s, brought); !errors.Is(err, recovery.ErrMoved) || !s.Stopped || s.History.Problem == "" {
-			t.Errorf("one that went on: %v, %+v", err, s)
+			t.Errorf("a survivor whose log has grown: %v, %+v, want ErrMoved, and it stopped with an unusable history", err, s)
 		}
 	})
 }
 
-// Two of three live: there is nothing to recover, whoever has signed. Nor from one
-// that has no place any more, or does not understand its log.
+// Nodes with a quorum refuse a recovery, even a signed one. So do a removed node and a halted node.
 func TestNothingToRecover(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -186,15 +184,14 @@ func TestNothingToRecover(t *testing.T) {
 		unknown := []byte{0xff}
 		leader.replica.machine.Apply(leader.replica.machine.Applied()+1, unknown)
 		if leader.replica.machine.Halted() == nil {
-			t.Fatal("not halted")
+			t.Fatal("the state machine did not halt at an unknown entry")
 		}
 		x.wantRefusal("a server that has halted", x.ask(leader, s, l.keys[:2]...), "has halted")
 	})
 }
 
-// The leader is cut off and goes on writing; then it is all that is left, and a
-// newer boot of its slot was about to take its place. What it took is in its log
-// and may have been acknowledged, so it is in the new epoch.
+// The only survivor is a partitioned, superseded leader with uncommitted entries. Entries in a log may have been acknowledged,
+// so the new epoch includes them.
 func TestSurvivorWithUncommittedEntries(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -220,15 +217,14 @@ func TestSurvivorWithUncommittedEntries(t *testing.T) {
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Applied <= applied {
-			t.Errorf("%d was applied, and the survivor's log ends at %+v", applied, a)
+			t.Errorf("%d was applied, and the survivor's log ends at %+v, want a later index", applied, a)
 		}
 		l.isFenced(alive)
 	})
 }
 
-// The survivor lagged, and the dead have on their disks what was acknowledged
-// without it. The host shows those only after the survivor has stopped. The statement is
-// refused, and a second one goes on from the archive, with the survivor's stop as proof.
+// The survivor lacks entries that the crashed nodes acknowledged, and the host shows their archives only after it has stopped.
+// The first statement is refused. A second one continues from an archive, and the survivor's stop still counts as proven.
 func TestSurvivorBehindAnArchive(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -254,18 +250,18 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 			switch calls {
 			case 1: // below the receipt: refused before the survivor gives up anything
 				if a.Refused == "" || alive.survivorServer.fence.isRaised() {
-					t.Errorf("the survivor is below a receipt: %+v", a)
+					t.Errorf("the survivor is below a receipt: %+v, want it refused as a source and not stopped", a)
 				}
-			case 2: // a host that hides the receipt from the start; an operator who believes it
+			case 2: // the operators give up; the next recovery runs without the receipt
 				if !errors.Is(refused, ErrBelow) || alive.survivorServer.fence.isRaised() {
-					t.Errorf("below a receipt: %v", refused)
+					t.Errorf("below a receipt: %v, want ErrBelow before the survivor stops", refused)
 				}
 				return nil, errOperator
 			}
 			return l.sign(s, l.keys[:2]...)
 		}
 		if err := l.refusedRecovery(dead[0].slot, r); !errors.Is(err, errOperator) {
-			t.Fatal(err)
+			t.Fatalf("recovery that the operators abandon: %v, want errOperator", err)
 		}
 
 		calls = 0
@@ -278,10 +274,10 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 			if calls == 2 {
 				newest := report.Archive(report.Newest)
 				if !errors.Is(refused, ErrRecovery) || !strings.Contains(refused.Error(), "is not the newest") || !report.Roots || newest.Kind != KindArchive {
-					t.Errorf("refused with %v; the newest is %+v", refused, newest)
+					t.Errorf("refused with %v; the newest is %+v, want a refusal because an archive is newer", refused, newest)
 				}
 				if a := report.Archive(api.ID(alive.ServerID())); a.Kind != KindStopped || !strings.HasPrefix(a.Verdict, "behind") {
-					t.Errorf("the stopped survivor: %+v", a)
+					t.Errorf("the stopped survivor: %+v, want it stopped and behind", a)
 				}
 				s.Epoch = 3
 			}
@@ -293,15 +289,14 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.Epoch != 3 || v.Log.Size < reply.Receipt.TreeSize {
-			t.Errorf("epoch %d, log %d, the receipt says %d", v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
+			t.Errorf("epoch %d, log %d, the receipt says %d, want epoch 3 and a log that covers the receipt", v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
 		}
 		l.isFenced(alive)
 	})
 }
 
-// Two of five live. Both are asked to stop, the source last; the connection is cut
-// at every step, and once after the source has stopped: the same statement is
-// brought again.
+// Two of five nodes survive, and both are stopped, the source last. The connection to the source is cut at every step, including
+// after its stop. The recovery retries with the same statement.
 func TestSurvivorConnectionsAreCut(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -313,7 +308,7 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 	dead := l.lose(source, second)
 	proxy := newProxy(t, source.PeerAddr(), func(conn, told int) bool {
 		switch conn {
-		case 0: // the first look, in the handshake
+		case 0: // the first inspection, during the handshake
 			return told > 1000
 		case 3, 4: // the statement: at once, and in the handshake
 			return conn == 3 || told > 1000
@@ -331,12 +326,12 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 		a := report.Archive(api.ID(source.ServerID()))
 		if calls == 1 {
 			if a != nil {
-				t.Error("a look that was cut shows something")
+				t.Error("the report has the survivor's history although the connection was cut")
 			}
 			return &RecoveryApprovals{}, nil
 		}
 		if calls > 3 || a == nil {
-			t.Errorf("call %d: %v", calls, refused)
+			t.Errorf("approval round %d after the refusal %v, want at most 3 rounds with the source in the report", calls, refused)
 			return nil, errOperator
 		}
 		s := l.statement(report)
@@ -345,23 +340,23 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 		if calls == 2 { // one of the two is declared destroyed, but answers
 			setFate(s, api.ID(second.ServerID()), api.FateDestroyed)
 		} else if !strings.Contains(refused.Error(), "declared destroyed, but answers") || source.survivorServer.fence.isRaised() || second.survivorServer.fence.isRaised() {
-			t.Errorf("a live server was called destroyed: %v", refused)
+			t.Errorf("a live server was called destroyed: %v, want a refusal before any survivor stops", refused)
 		}
 		return l.sign(s, l.keys[:2]...)
 	}
 	first := l.recoverOn(dead[0].slot, r)
 	l.awaitReady(first)
 	if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
-		t.Error("another key")
+		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 	if proxy.count() != 7 {
-		t.Errorf("%d connections to the source", proxy.count())
+		t.Errorf("%d connections to the source, want 7", proxy.count())
 	}
 	l.isFenced(source)
 	l.isFenced(second)
 }
 
-// slowJudge lets something happen while it judges a recovering boot, once.
+// slowJudge runs a callback once, right after it has verified a recovering boot.
 type slowJudge struct {
 	recoveringBootVerifier
 	then *atomic.Pointer[func()]
@@ -375,10 +370,9 @@ func (j slowJudge) verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) erro
 	return err
 }
 
-// A host keeps a live majority away, has the operators sign, and lets it through
-// while the survivor stops: what the survivor has acknowledged then is not in the
-// statement. Nothing is handed over, it stays stopped, and a new look and a
-// statement for a higher epoch bring all of it.
+// The host hides a live quorum until the operators have signed, and reconnects it while the survivor stops. The survivor then
+// has entries beyond the statement, so it hands nothing over, but stays stopped. A new statement for a higher epoch includes
+// those entries.
 func TestSurvivorThatWentOn(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -410,17 +404,16 @@ func TestSurvivorThatWentOn(t *testing.T) {
 		x.wantRefusal("the same again", x.ask(alive, s, l.keys[:2]...), "another state of this server")
 		v, err := x.look(alive)
 		if err != nil || !v.Stopped || v.History.Outcome.Source.Applied <= s.Source.Applied {
-			t.Fatalf("a new look: %+v, %v", v, err)
+			t.Fatalf("inspect the survivor again: %+v, %v, want it stopped with a longer log", v, err)
 		}
 		if err := x.ask(alive, x.statement(alive, func(s *api.RecoveryStatement) { s.Epoch, s.Source = 3, v.History.Outcome.Source }), l.keys[:2]...); err != nil {
-			t.Errorf("a new statement: %v", err)
+			t.Errorf("a new statement: %v, want no error", err)
 		}
 	})
 }
 
-// The operators end the epoch. A majority that still runs does not stand in the
-// way of a recovery then, and one node that is left running is all it takes: every
-// server is stopped with proof, no share is needed, and no fork accepted.
+// After the operators have ended the epoch, a running quorum does not prevent a recovery, and one running node is enough for it.
+// Every stop is proven, so the operators need no shares and accept no fork.
 func TestPlannedStopFromMemory(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -432,7 +425,7 @@ func TestPlannedStopFromMemory(t *testing.T) {
 		x := l.claimant("d")
 		for _, n := range l.nodes {
 			if s, err := x.look(n); err != nil || !s.History.Outcome.Machine.View().Ended {
-				t.Errorf("a look at node %s of an epoch that has ended: %v", n.slot, err)
+				t.Errorf("inspect node %s after the planned stop: %v, want an ended epoch", n.slot, err)
 			}
 		}
 		alive := l.nodes[1]
@@ -446,7 +439,7 @@ func TestPlannedStopFromMemory(t *testing.T) {
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.Epoch != 2 || v.Ended {
-			t.Errorf("epoch %d, ended %t", v.Epoch, v.Ended)
+			t.Errorf("epoch %d, ended %t, want a running epoch 2", v.Epoch, v.Ended)
 		}
 		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
 			t.Error("another key after the stop")
@@ -455,8 +448,8 @@ func TestPlannedStopFromMemory(t *testing.T) {
 	})
 }
 
-// The host fills all disks, and then two of the machines are gone. The third
-// has served nothing since, and its memory is what the cluster goes on from.
+// The host fills all disks, and then two nodes crash. The cluster is recovered from the memory of the third, whose store has
+// failed.
 func TestSurvivorWithAFullDisk(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
@@ -481,10 +474,10 @@ func TestSurvivorWithAFullDisk(t *testing.T) {
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
-			t.Error("another key")
+			t.Error("the recovered cluster releases a different key, want the original one")
 		}
 		if err := alive.checkReadiness(t.Context()); err == nil || !strings.Contains(err.Error(), "for a recovery") {
-			t.Errorf("readiness: %v", err)
+			t.Errorf("readiness: %v, want an error with %q", err, "for a recovery")
 		}
 	})
 }

@@ -30,8 +30,8 @@ func (s *site) foretold(n *running) api.NextEvaluation {
 	return now.NextEvaluations[0] // all machines of the simulator are of one kind
 }
 
-// Intel publishes an evaluation that counts in a year. The cluster says today which machines will get no keys then. People update one after
-// the other, and the warning goes with the last. When the evaluation counts, nobody who was updated is refused.
+// Intel announces a TCB evaluation that takes effect in a year. The cluster reports today which machines it will refuse then.
+// The count falls as they are updated, and no updated machine is refused when the date comes.
 func TestNextEvaluationIsForetold(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -68,7 +68,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 		}
 		all()
 		if e := s.foretold(a); e.Machines != 0 {
-			t.Fatalf("nothing is published, and yet %+v", e)
+			t.Fatalf("forecast before any announcement = %+v, want none", e)
 		}
 
 		published := clock.now()
@@ -95,14 +95,14 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 		if !slices.Contains(e.Advisories, "INTEL-SA-00828") {
 			t.Fatalf("advisories = %q, want INTEL-SA-00828 among them", e.Advisories)
 		}
-		all() // it decides nothing
+		all() // the forecast refuses nobody yet
 
-		// The simulated firmware is the newest where a machine is made anew.
+		// Launching a simulated machine again gives it the newest firmware.
 		for i, machine := range []string{"strict-1", "strict-2"} {
 			apps[machine] = s.launch(machine, appImage)
 			all()
 			if e := s.foretold(a); e.Machines != 6 || e.Refused != 4-i {
-				t.Errorf("after the update of %s: %+v", machine, e)
+				t.Errorf("after the update of %s: %+v, want %d of 6 machines refused", machine, e, 4-i)
 			}
 		}
 		for i, slot := range []string{"b", "c", "a"} {
@@ -114,7 +114,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 				a = last
 			}
 			if e := s.foretold(a); e.Refused != 2-i || len(e.Slots) != 2-i {
-				t.Errorf("after the update of node %s: %+v", slot, e)
+				t.Errorf("after the update of node %s: %+v, want %d nodes refused", slot, e, 2-i)
 			}
 		}
 		clock.advance(counts.Sub(clock.now()) + time.Hour)
@@ -123,7 +123,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 			t.Error("a machine without the update got a key")
 		}
 		if e := s.foretold(a); e.Machines != 0 {
-			t.Errorf("the evaluation counts, and there is no other: %+v", e)
+			t.Errorf("forecast after the evaluation took effect = %+v, want none", e)
 		}
 	})
 }

@@ -39,7 +39,7 @@ func (c clockAtEvidence) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Two boots of one slot are one host's word, so their refusals are no majority and end no call.
+// Two boots of one slot belong to one host. A client must not count their refusals as a quorum and give up.
 func TestTwoBootsOfOneSlotAreNoMajority(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		l := newLostSite(t)
@@ -100,7 +100,7 @@ func TestTwoBootsOfOneSlotAreNoMajority(t *testing.T) {
 			t.Fatalf("control, without a hiccup: %v", err)
 		}
 		if err := start(true); err != nil {
-			t.Errorf("one host has ended the call, and two healthy nodes of three were only late: %v", err)
+			t.Errorf("key request while two healthy nodes are slow and one host's boots refuse: %v, want no error", err)
 		}
 	})
 }

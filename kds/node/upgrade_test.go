@@ -26,7 +26,7 @@ var (
 	upgradeHold    = flag.Duration("upgrade.hold", 100*time.Millisecond, "time between two steps of an upgrade")
 )
 
-// requestPatience is how long an app waits for one key during an upgrade.
+// requestTimeout is how long an app waits for one key during an upgrade.
 const requestPatience = slow * 30 * time.Second
 
 func newImage() sim.Image {
@@ -49,9 +49,8 @@ func (l *load) report(t *testing.T, what string, took time.Duration) {
 	}
 }
 
-// Three nodes of one measurement become three of the next, under load: the
-// policy takes the new one in, each slot restarts with it, the policy lets the
-// old one go, and nobody boots it again.
+// A rolling upgrade under load: the node policy allows the new build, each slot restarts with it, and the old build is revoked.
+// No request fails, and the old build cannot rejoin.
 func TestRollingUpgrade(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -87,9 +86,9 @@ func TestRollingUpgrade(t *testing.T) {
 	checkMembers(t, s, 3)
 	err := s.refused(s.config("a", s.launch("machine-a", nodeImage)))
 	if err == nil || !strings.Contains(err.Error(), "node policy") {
-		t.Errorf("a boot of the old measurement: %v", err)
+		t.Errorf("a boot of the old measurement: %v, want an error with %q", err, "node policy")
 	}
-	// A new machine that pins the manifest alone, whose policy names the old code only, gets in.
+	// A new machine can join although it pins only the manifest, whose policy names the old build.
 	s.awaitReady(s.run(s.config("d", s.launch("machine-d", v2))))
 }
 
@@ -126,7 +125,7 @@ func TestSurgeUpgrade(t *testing.T) {
 	select {
 	case err := <-a.done:
 		if !errors.Is(err, ErrRemoved) {
-			t.Errorf("the removed node ended with %v", err)
+			t.Errorf("the removed node ended with %v, want ErrRemoved", err)
 		}
 	case <-time.After(patience):
 		t.Fatal("the removed node goes on")
@@ -141,7 +140,7 @@ func TestSurgeUpgrade(t *testing.T) {
 	checkMembers(t, s, 3)
 }
 
-// platformOf is what a node's host, or its refusal, tells the operators.
+// platformOf returns the platform id that a ticket for this enclave needs.
 func (s *site) platformOf(tee *sim.Enclave) api.ID {
 	s.t.Helper()
 	q, err := attest.ParseEvidence(mustQuote(s.t, tee))
@@ -155,8 +154,8 @@ func (s *site) platformOf(tee *sim.Enclave) api.ID {
 	return api.ID(platform.ID())
 }
 
-// A cluster of TDs goes from one build of the node to the next, and from a level at which only firmware is recorded: in the end
-// the cluster says of every member which build it runs.
+// A TDX cluster is updated from a feature level that records only the firmware's measurement. Afterwards it reports each
+// member's RTMRs, which identify the build.
 func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -184,7 +183,7 @@ func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 		}
 		for _, m := range members() {
 			if mrtd := old.MRTD(); m.Measurement != hex.EncodeToString(mrtd[:]) || len(m.RTMR) != 0 {
-				t.Errorf("below the level: %+v", m)
+				t.Errorf("below the level: %+v, want only the MRTD", m)
 			}
 		}
 		s.tune = nil
@@ -206,13 +205,13 @@ func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 				ok = ok && m.RTMR[i] == hex.EncodeToString(r[:])
 			}
 			if !ok {
-				t.Errorf("of build 2: %+v", m)
+				t.Errorf("updated member = %+v, want the MRTD and RTMRs of build 2", m)
 			}
 		}
 	})
 }
 
-// alone is the machine of a build that does not know releases which share an entry: it halts at one.
+// alone simulates a build without batched key releases: it halts at a batch.
 type alone struct {
 	*observedMachine
 	met *atomic.Int64
@@ -228,8 +227,8 @@ func (a alone) Apply(index uint64, entry []byte) any {
 	return a.observedMachine.Apply(index, entry)
 }
 
-// Nodes are updated one by one to a build that records releases together. Keys of constraints and policies are given all the time, whichever
-// build leads, and no node of before meets an entry that it cannot read. Once all are updated, what arrives together shares entries.
+// Nodes are updated one by one to a build that batches key releases. Keys are released throughout, whichever build leads, and no
+// old node receives a batch. After the update, concurrent releases share log entries.
 func TestReleasesGoOnUntilTheyShareEntries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -255,7 +254,7 @@ func TestReleasesGoOnUntilTheyShareEntries(t *testing.T) {
 			t.Fatalf("a graceful stop of %s: %v", slot, err)
 		}
 		if v := s.leader().replica.view(); v.Level != state.LevelBatches-1 {
-			t.Errorf("the level is %d before %s is updated", v.Level, slot)
+			t.Errorf("the level is %d before %s is updated, want %d", v.Level, slot, state.LevelBatches-1)
 		}
 		s.restart(old, nodeImage)
 	}
@@ -275,6 +274,6 @@ func TestReleasesGoOnUntilTheyShareEntries(t *testing.T) {
 		loads[i].report(t, what+" during an update", time.Since(start))
 	}
 	if n := met.Load(); n > 0 {
-		t.Errorf("nodes of before met %d entries that they cannot read", n)
+		t.Errorf("old nodes received %d entries that they cannot read", n)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestPorts: a server starts and ends on a port that was taken, and nobody else can take it meanwhile.
+// A server can listen repeatedly on a reserved port, and nobody else can reserve it meanwhile.
 func TestPorts(t *testing.T) {
 	t.Parallel()
 	offsets := []int{1, 2, 101}

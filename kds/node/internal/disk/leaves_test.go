@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// tail is what a machine remembers of a log whose leaves are numbers.
+// tail simulates the newest leaves that a state machine keeps in memory. Each leaf encodes its index.
 type tail struct{ history, first, end uint64 }
 
 func numbered(history, n uint64) [32]byte {
@@ -50,14 +50,14 @@ func TestLeavesAreServedFromMemoryAndDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	machine.first = 8000 // it forgets
+	machine.first = 8000 // the machine drops older leaves from memory
 	check(one, 10, 10, api.MaxLeaves, 1)
 	check(one, 7999, 7999, 1, 1)
 	check(one, 8500, 8500, 500, 1)
 	check(one, 9000, 9000, 0, 1)
 	check(one, 1<<62, 9000, 0, 1)
 
-	// The next boot begins with a snapshot: what it has not seen itself is on the disk, or nowhere.
+	// The next boot begins with a snapshot. It serves earlier leaves from the disk, and skips those that were never written.
 	machine = &tail{history: 1, first: 9500, end: 9700}
 	two := boot(machine)
 	check(two, 100, 100, api.MaxLeaves, 1)
@@ -68,7 +68,7 @@ func TestLeavesAreServedFromMemoryAndDisk(t *testing.T) {
 	check(two, 8990, 8990, 10, 1)
 	check(two, 9100, 9500, 200, 1)
 
-	// A disk that the host has lost, or filled with something else, stops nothing.
+	// With a damaged directory, the leaves in memory are still served.
 	if err := os.RemoveAll(filepath.Join(dir, segmentDir)); err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +131,7 @@ func TestOnlyLeavesBeyondTheAllowanceAreDropped(t *testing.T) {
 	}
 	segments, _ := os.ReadDir(filepath.Join(l.Dir, segmentDir))
 	if _, err := os.Stat(filepath.Join(l.Dir, LegacyFile)); err == nil || len(segments) != 4 || l.Missed.Load() > 0 {
-		t.Errorf("%d segments, %d missed leaves, and the legacy file: %v", len(segments), l.Missed.Load(), err)
+		t.Errorf("%d segments, %d missed leaves, and the legacy file: %v, want 4 segments, none missed, and no legacy file", len(segments), l.Missed.Load(), err)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestLeavesWaitForTheDiskAndGapsAreCounted(t *testing.T) {
 	wantRange(t, leavesIn(l.Dir, machine), 0, 30000)
 	machine.first, machine.end = 30500, 30600 // a snapshot
 	if err := l.Flush(); err != nil || l.Missed.Load() != 500 {
-		t.Errorf("%d missed leaves, %v", l.Missed.Load(), err)
+		t.Errorf("%d missed leaves, %v, want 500", l.Missed.Load(), err)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 
 const kindNumber Kind = 7
 
-// line is a channel of which one end says something and the other listens.
+// line is a connection that reads back what was written to it.
 type line struct {
 	net.Conn
 	bytes.Buffer
@@ -31,12 +31,12 @@ func TestMessagesArriveAsTheyWereSent(t *testing.T) {
 	}
 	var got Index
 	if err := Expect(l, kindNumber, &got); err != nil || got.Index != 42 || l.Len() != 0 {
-		t.Errorf("%d, %v, %d bytes left", got.Index, err, l.Len())
+		t.Errorf("received index %d, %v, with %d bytes left, want 42 and none left", got.Index, err, l.Len())
 	}
 	Refuse(l, &Refusal{Retry: true, Superseded: true, Text: "no\x1b[2J\nyes~"})
 	r, ok := errors.AsType[*Refusal](Expect(l, kindNumber, &got))
 	if !ok || !r.Retry || !r.Superseded || r.Text != "no [2J yes~" {
-		t.Errorf("a refusal: %+v", r)
+		t.Errorf("a refusal: %+v, want both flags and a text without control characters", r)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestLimits(t *testing.T) {
 	blob := make([]byte, 100)
 	const size = 102 // with the head of a CBOR string of 100 bytes
 	if err := SendUpTo(l, kindNumber, blob, size-1); !errors.Is(err, ErrProtocol) || l.Len() != 0 {
-		t.Errorf("a message above its limit: %v, %d bytes sent", err, l.Len())
+		t.Errorf("a message above its limit: %v, %d bytes sent, want ErrProtocol and nothing sent", err, l.Len())
 	}
 	for limit, ok := range map[int]bool{size - 1: false, size: true} {
 		l.Reset()
@@ -66,7 +66,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// What a peer says is a message of the kind that is due, whole and in its one encoding, or an error.
+// Expect accepts only a complete, canonically encoded message of the expected kind.
 func TestBrokenMessages(t *testing.T) {
 	t.Parallel()
 	framed := func(k Kind, body ...byte) []byte {
@@ -88,24 +88,24 @@ func TestBrokenMessages(t *testing.T) {
 		l.Write(c.raw)
 		var got Index
 		if err := Expect(l, kindNumber, &got); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 	}
-	// Who waits for a refusal gets it as a message.
+	// A caller that expects a refusal receives it as an ordinary message.
 	l := &line{}
 	Refuse(l, &Refusal{Text: "no"})
 	var r refusalMessage
 	if err := Expect(l, Refused, &r); err != nil || r.Text != "no" {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("Expect(Refused) = %+v, %v, want the text \"no\"", r, err)
 	}
 }
 
 func TestPrintable(t *testing.T) {
 	t.Parallel()
 	if got := Printable("\x00 a!~\x7f\xff\n"); got != "  a!~   " {
-		t.Errorf("%q", got)
+		t.Errorf("Printable = %q, want spaces for unprintable bytes", got)
 	}
 	if got := Printable(strings.Repeat("a", 1000)); len(got) != 512 {
-		t.Errorf("%d bytes", len(got))
+		t.Errorf("Printable kept %d bytes, want 512", len(got))
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Each of these is a statement that a host, or a mistake, would have this enclave act on.
+// A recovery accepts a statement only if its signatures, enclave, source, generation and fates agree with the findings.
 func TestAccept(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -66,7 +66,7 @@ func TestAccept(t *testing.T) {
 			t.Errorf("%s: %v, want ErrRefused with %q", name, err, x.say)
 		}
 		if (d == nil) != (err != nil) {
-			t.Errorf("%s: a decision %t beside %v", name, d != nil, err)
+			t.Errorf("%s: a decision %t beside %v, want either a decision or an error", name, d != nil, err)
 		}
 	}
 }
@@ -110,11 +110,11 @@ func TestEpoch(t *testing.T) {
 		last = m.Apply(uint64(i+1), raw)
 	}
 	if got, ok := last.(state.Recovered); !ok || got.Epoch != 2 || m.View().Log.Size != d.sourceView.Log.Size+1 {
-		t.Errorf("the log of the new epoch comes to %+v, %d releases", last, m.View().Log.Size)
+		t.Errorf("the log of the new epoch comes to %+v, %d releases, want epoch 2 with one more leaf than the source", last, m.View().Log.Size)
 	}
 }
 
-// A machine has one slot. Any slot will do that no living machine has.
+// A machine that has a slot must recover in that slot. A new machine may take any slot.
 func TestIncarnation(t *testing.T) {
 	t.Parallel()
 	members := []state.Member{{Slot: "a", PlatformID: [32]byte{1}, Incarnation: 4}, {Slot: "b", PlatformID: [32]byte{2}, Incarnation: 7}}
@@ -125,12 +125,12 @@ func TestIncarnation(t *testing.T) {
 	}{{"a", 1, 5}, {"b", 9, 8}, {"new", 9, 1}, {"a", 2, 0}, {"new", 1, 0}} {
 		got, err := incarnationIn(members, x.slot, [32]byte{x.platform})
 		if got != x.want || (err == nil) != (x.want > 0) {
-			t.Errorf("machine %d in slot %s: incarnation %d, %v", x.platform, x.slot, got, err)
+			t.Errorf("machine %d in slot %s: incarnation %d, %v, want %d (0 means an error)", x.platform, x.slot, got, err, x.want)
 		}
 	}
 }
 
-// What live servers say, and final checkpoints prove, is held against what the operators say.
+// The fates that operators declare are checked against live servers and final checkpoints.
 func TestFates(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -140,9 +140,9 @@ func TestFates(t *testing.T) {
 	for name, x := range map[string]struct {
 		source  api.ID
 		alive   api.ID
-		stopped bool // the one that lives
+		stopped bool // whether the live server has stopped
 		asked   bool
-		fate    string // of the one that lives
+		fate    string // declared for server b
 		final   bool
 		say     string
 	}{
@@ -179,7 +179,7 @@ func TestFates(t *testing.T) {
 	}
 }
 
-// Operators accept a loss in words. Archives that were closed then may show another one, and their words are not about that.
+// The operators' acceptance covers only the loss in the report. Archives that are decrypted later may reveal a different loss.
 func TestOnlyTheReportedLossIsAccepted(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -192,18 +192,18 @@ func TestOnlyTheReportedLossIsAccepted(t *testing.T) {
 	older.Source, older.Accept = findHistory(r.archives, b).Outcome.Source, api.AcceptEntriesSentence
 	d := &acceptedStatement{statement: older, approvals: w.sign(older)}
 	if err := errors.Join(r.checkStatement(t.Context(), d, false), r.checkStatement(t.Context(), d, true)); err != nil || d.loss == "" {
-		t.Errorf("the same loss, %q: %v", d.loss, err)
+		t.Errorf("the same loss, %q: %v, want it recorded and accepted", d.loss, err)
 	}
 	d.loss = "less"
 	if err := r.checkStatement(t.Context(), d, true); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "more data would be lost than was known") {
-		t.Errorf("another loss: %v", err)
+		t.Errorf("another loss: %v, want ErrRefused with %q", err, "more data would be lost than was known")
 	}
 	d = &acceptedStatement{statement: newest, approvals: w.sign(newest), loss: "something"}
 	if err := r.checkStatement(t.Context(), d, true); err != nil || d.loss != "" {
-		t.Errorf("nothing is lost any more: %v", err)
+		t.Errorf("nothing is lost any more: %v, want success with no loss recorded", err)
 	}
 	r.roots = nil
 	if err := r.checkStatement(t.Context(), d, true); err == nil || !strings.Contains(err.Error(), "have not been restored") {
-		t.Errorf("without the roots: %v", err)
+		t.Errorf("without the roots: %v, want an error with %q", err, "have not been restored")
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// The first record of an archive is of a host's making, as long as a record can
-// be: the search for its epoch ends, and ends with the context.
+// The host supplies garbage of the maximum size as an archive's first record. The search for its epoch terminates, and respects
+// cancellation.
 func TestTheSearchForAnEpochEnds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -33,9 +33,9 @@ func TestTheSearchForAnEpochEnds(t *testing.T) {
 		}
 	}}
 	if _, err := i.findEpoch(ctx, "", key, [32]byte{2}, archiveRoot{firstEpoch: 1, lastEpoch: maxEpochs}); !errors.Is(err, context.Canceled) {
-		t.Errorf("a search that nobody waits for: %v", err)
+		t.Errorf("a cancelled search: %v, want context.Canceled", err)
 	}
 	if epoch, err := i.findEpoch(t.Context(), "", key, [32]byte{2}, archiveRoot{firstEpoch: 1, lastEpoch: maxEpochs}); err == nil || epoch != 0 {
-		t.Errorf("garbage is of epoch %d", epoch)
+		t.Errorf("garbage is of epoch %d, want an error", epoch)
 	}
 }

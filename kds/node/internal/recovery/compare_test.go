@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
-// historyOf is a log of commands in one term, whose text a world decides, up to last; its entries begin at first, and what is
-// before them is in a snapshot, if snapshot is not 0.
+// historyOf builds a history with the entries first to last in one term. world determines their content, so different worlds are
+// forks. If snapshot is not 0, a snapshot covers the entries up to that index.
 func historyOf(t *testing.T, world string, term, first, last, snapshot uint64) *History {
 	t.Helper()
 	var records []raftstore.Record
@@ -43,8 +43,8 @@ func historyOf(t *testing.T, world string, term, first, last, snapshot uint64) *
 	return &History{log: h, Epoch: 1}
 }
 
-// The newest history has compacted away where another parted from it, and a third shows that they did: something was committed
-// beside it, which the operators must accept in words.
+// The newest history has compacted the entries where another one forked from it, but a third history reveals the fork. The
+// operators must then accept the loss explicitly.
 func TestForkThatAnotherHistoryShows(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -60,19 +60,19 @@ func TestForkThatAnotherHistoryShows(t *testing.T) {
 		}
 		newest := compareHistories(list)
 		if newest != list[0] || list[1].comparison.relation != history.Behind || list[2].comparison.relation != history.Unknown {
-			t.Fatalf("%s: %v, %v, newest %v", name, list[1].comparison, list[2].comparison, newest.Server)
+			t.Fatalf("%s: %v, %v, newest %v, want Behind, Unknown and the first server", name, list[1].comparison, list[2].comparison, newest.Server)
 		}
 		loss := list[0].describeLoss(newest, list)
 		if (loss != "") != c.lost {
-			t.Errorf("%s: the newest leaves %q", name, loss)
+			t.Errorf("%s: loss of the newest history = %q, want a loss: %t", name, loss, c.lost)
 		}
 		if c.lost && checkLoss(&api.RecoveryStatement{}, loss) == nil {
-			t.Errorf("%s: nobody is asked for words", name)
+			t.Errorf("%s: a statement that accepts no loss passed", name)
 		}
 	}
 }
 
-// What cannot be used is no loss, unless it shows that more was written than the source has.
+// An unusable history counts as a loss only if it is newer than the source.
 func TestUnusableHistoryIsALossOnlyIfItIsNewer(t *testing.T) {
 	t.Parallel()
 	source := &History{Server: api.ID{1}, Epoch: 2, LastEntry: LogPosition{Index: 5, Term: 3}}
@@ -87,7 +87,7 @@ func TestUnusableHistoryIsALossOnlyIfItIsNewer(t *testing.T) {
 		"a later epoch":                 {History{Problem: "cut", Epoch: 3}, true},
 	} {
 		if loss := source.describeLoss(source, []*History{source, &x.other}); (loss != "") != x.lost {
-			t.Errorf("%s: %q", name, loss)
+			t.Errorf("%s: loss = %q, want a loss: %t", name, loss, x.lost)
 		}
 	}
 }

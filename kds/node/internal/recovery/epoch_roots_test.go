@@ -55,8 +55,9 @@ func (w *world) signNewest(r *recovery, f *Findings, change func(*api.RecoverySt
 	return r.acceptApprovals(context.Background(), w.sign(s, w.operators[:2]...))
 }
 
-// The operators of the manifest have been replaced, and the new ones have opened epochs 2 and 3. The former ones have old secrets, the
-// identity key and the host. They write an archive in which they still rule, and sign the recovery from it themselves.
+// The manifest's operators were replaced, and their successors opened epochs 2 and 3. The former operators have old roots, the
+// identity key and the host. They forge an archive in which they are still the operators, and sign its recovery. It must not get
+// the newest root.
 func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -81,7 +82,7 @@ func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 		r, f := w.open(dir, third, x.writer) // anybody can wrap roots to the public recovery key
 		h := f.Histories[0]
 		if !strings.Contains(h.Problem+h.Refused, x.why) {
-			t.Errorf("%s: the report says %q, %q", name, h.Problem, h.Refused)
+			t.Errorf("%s: the report says %q, %q, want %q", name, h.Problem, h.Refused, x.why)
 		}
 		if h.Problem != "" {
 			continue
@@ -90,17 +91,18 @@ func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 			s.Epoch, s.Generation, s.Accept = 9, 4, api.AcceptSentence(false, true)
 		})
 		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.why) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrRefused with %q", name, err, x.why)
 		}
 	}
 	// A history that names old roots only gets old roots only.
 	r, f := w.open(w.archiveOf(w.secrets, 1, a, w.entries(1, 0)), third, w.secrets)
 	if got := r.roots.secretsFor(f.Histories[0]); got != w.secrets {
-		t.Errorf("a history of the former operators gets %d roots", got.Generation())
+		t.Errorf("a history of the former operators gets %d roots, want only the first", got.Generation())
 	}
 }
 
-// A host hides the newest epoch. Its roots tell of it, so the operators must accept the loss, and cannot use its number again.
+// The host hides the newest epoch's archives. Its roots still prove that it existed, so the operators must accept the loss, and
+// cannot reuse its number.
 func TestRootsTellOfAHiddenEpoch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -120,7 +122,7 @@ func TestRootsTellOfAHiddenEpoch(t *testing.T) {
 		t.Fatal(err)
 	}
 	if e, err := r.buildEpoch(d); err != nil || e.Secrets.Generation() != 3 || newestRootEpoch(e.Secrets) != 3 {
-		t.Errorf("%+v, %v", e, err)
+		t.Errorf("buildEpoch = %+v, %v, want generation 3 for epoch 3", e, err)
 	}
 }
 
@@ -138,11 +140,11 @@ func TestArchivesOfAllEpochsOpen(t *testing.T) {
 		epoch := uint64(i + 1)
 		dir := w.archiveOf(s, epoch, a, w.epochOf(s, epoch))
 		if _, f := w.open(dir, fourth); f.Histories[0].Problem+f.Histories[0].Refused != "" || f.Histories[0].Epoch != epoch {
-			t.Errorf("epoch %d: %+v", epoch, f.Histories[0])
+			t.Errorf("epoch %d: %+v, want a usable history of that epoch", epoch, f.Histories[0])
 		}
-		// Older roots do not open the archive of a later root. They still learn that its epoch has been.
+		// Older roots cannot decrypt a later root's archive, but still reveal its epoch.
 		if _, f := w.open(dir, w.secrets); (f.Histories[0].Problem != "") != (epoch >= 3) || f.Histories[0].Epoch != epoch {
-			t.Errorf("epoch %d with the first root: %+v", epoch, f.Histories[0])
+			t.Errorf("epoch %d with the first root: %+v, want that epoch, and a problem from epoch 3 on", epoch, f.Histories[0])
 		}
 	}
 }
@@ -158,7 +160,7 @@ func TestSurvivorMustShowTheRootOfItsEpoch(t *testing.T) {
 	for root, want := range map[api.ID]error{{}: ErrRefused, newestRoot(w.secrets): ErrRefused, newestRoot(second): nil} {
 		r.handedOver = map[api.ID]api.ID{a: root}
 		if err := r.checkHandover(second, h); !errors.Is(err, want) {
-			t.Errorf("root %.8s: %v", root, err)
+			t.Errorf("root %.8s: %v, want %v", root, err, want)
 		}
 	}
 }

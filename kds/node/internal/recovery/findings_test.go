@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// The newest history has a server in its configuration whose slot was removed; an older one, which may be the source, knows its
-// slot. The statement must name that slot: the state that the source brings has it there, and refuses an epoch opened without.
+// The newest history lists a server without a slot, because the slot was removed. An older history, which may become the source,
+// still has that slot. The report must name it, because that state rejects a statement without it.
 func TestSlotThatOneHistoryKnows(t *testing.T) {
 	t.Parallel()
 	x := raftstore.ServerID{9}
@@ -23,12 +23,12 @@ func TestSlotThatOneHistoryKnows(t *testing.T) {
 		r := &recovery{histories: list, proofs: &proofs{}, survivors: &Survivors{}}
 		servers := r.knownServers()
 		if at := slices.IndexFunc(servers, func(s Server) bool { return s.ServerID == api.ID(x) }); at < 0 || servers[at].Slot != "c" || len(servers) != 3 {
-			t.Errorf("%+v", servers)
+			t.Errorf("known servers = %+v, want 3, with the removed one in slot c", servers)
 		}
 	}
 }
 
-// What people are shown of three servers: one has left a disk, one nothing, and one lives.
+// The findings describe three servers: one with an archive, one without, and one that still runs.
 func TestFindings(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -57,7 +57,7 @@ func TestFindings(t *testing.T) {
 		t.Errorf("%d receipts, want none", len(f.Receipts))
 	}
 	if h := f.Histories[2]; !strings.Contains(h.Problem, "its server is running") || shadow.Problem != "" {
-		t.Errorf("the disk of the one that lives: %+v", h)
+		t.Errorf("archive of the live server = %+v, want it set aside in the findings only", h)
 	}
 	behind := f.Histories[1]
 	if behind.Generation != 1 {
@@ -89,16 +89,16 @@ func TestFindings(t *testing.T) {
 	}
 	r.archives = []*History{{Path: "cut", Problem: "cut", Server: api.ID{8}, Epoch: 2}}
 	if f, err = r.collectFindings(t.Context()); err != nil || !slices.Contains(f.Servers, Server{Slot: noSlot, ServerID: api.ID{8}, Epoch: 2}) {
-		t.Errorf("a later epoch of which only a record opens: %+v, %v", f.Servers, err)
+		t.Errorf("a later epoch of which only a record opens: %+v, %v, want its server listed without a slot", f.Servers, err)
 	}
 	for epoch, counts := range map[uint64]bool{1: true, 2: true, 3: false} {
 		if s := (Server{Epoch: 2}); NeedsFate(s, epoch) != counts {
-			t.Errorf("a server of epoch 2, for a history of epoch %d", epoch)
+			t.Errorf("NeedsFate is wrong for a server of epoch 2 and a source of epoch %d, want %t", epoch, counts)
 		}
 	}
 }
 
-// A history shows a newer policy, signed, that a survivor hides: neither what that holds counts nor its stop.
+// If an archive has a newer signed node policy that revokes a survivor's build, that survivor's history becomes unusable.
 func TestExpelledSurvivor(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -111,12 +111,12 @@ func TestExpelledSurvivor(t *testing.T) {
 	r.survivors.VisitAll(t.Context())
 	r.gatherHistories(t.Context())
 	if !r.survivors.List[0].hasUsableHistory() {
-		t.Fatalf("%+v", r.survivors.List[0].History)
+		t.Fatalf("survivor before the revocation = %+v, want it usable", r.survivors.List[0].History)
 	}
 	r.archives = append(r.archives, w.leftOf(c, 1, 1, append(w.entries(1, 1), change)))
 	r.gatherHistories(t.Context())
 	if r.survivors.List[0].hasUsableHistory() || !strings.Contains(r.survivors.List[0].History.Problem, "revoked its code in version 2") {
-		t.Errorf("%+v", r.survivors.List[0].History)
+		t.Errorf("survivor after the revocation = %+v, want it refused by version 2", r.survivors.List[0].History)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestEndsAreOrderedAsElectionsDo(t *testing.T) {
 	e := LogPosition{Index: 5, Term: 5}
 	for other, behind := range map[LogPosition]bool{{5, 5}: false, {6, 5}: true, {4, 5}: false, {1, 6}: true, {9, 4}: false} {
 		if e.isBehind(other) != behind {
-			t.Errorf("%+v behind %+v: %t", e, other, !behind)
+			t.Errorf("%+v behind %+v: %t, want %t", e, other, !behind, behind)
 		}
 	}
 }
@@ -136,7 +136,7 @@ func TestPlaceOfAFormerBoot(t *testing.T) {
 	members := []state.Member{{Slot: "x", ServerID: api.ID{7}, Incarnation: 9}, {Slot: "a", ServerID: c, Incarnation: 5, Former: [][32]byte{a, b}}}
 	for id, want := range map[api.ID]uint64{a: 3, b: 4, c: 5, self: 0} {
 		if slot, incarnation := slotOf(members, id); incarnation != want || (slot == "a") != (want > 0) {
-			t.Errorf("server %.4s: incarnation %d of slot %q", id, incarnation, slot)
+			t.Errorf("server %.4s: incarnation %d of slot %q, want %d of slot a (0 means no slot)", id, incarnation, slot, want)
 		}
 	}
 }

@@ -14,8 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// A host names the files that a recovery reads: what it writes into their names is
-// not a second row of the report that operators sign by.
+// The host chooses file names. Control characters in them must not forge a line in the report that the operators read.
 func TestNamesOfProofsAreOneLine(t *testing.T) {
 	t.Parallel()
 	evil := filepath.Join(t.TempDir(), "r.json\nreceipt   epoch 9, 900 releases: \x1b[2J")
@@ -26,15 +25,15 @@ func TestNamesOfProofsAreOneLine(t *testing.T) {
 	receipts, finals := w.describeProofs()
 	for _, r := range append(receipts, finals...) {
 		if strings.ContainsAny(r.Path+r.Problem, "\n\x1b") || !strings.Contains(r.Path, "r.json receipt") {
-			t.Errorf("%q: %q", r.Path, r.Problem)
+			t.Errorf("path %q with problem %q, want both on one line without escapes", r.Path, r.Problem)
 		}
 	}
 	if len(receipts) != 1 || len(finals) != 1 {
-		t.Errorf("%d receipts, %d final checkpoints", len(receipts), len(finals))
+		t.Errorf("%d receipts, %d final checkpoints, want one of each", len(receipts), len(finals))
 	}
 }
 
-// release is one more release, in an entry with another one, and the receipt that its app has kept.
+// release returns a batch of two key releases that follows the given entries, and the receipt of the first.
 func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
 	w.t.Helper()
 	record, err := (&api.Record{Label: api.RecordLabel, ClusterID: w.id, Epoch: 1, Measurement: []byte{1}}).Marshal()
@@ -62,7 +61,7 @@ func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
 	}
 	at, ok := last.(state.ReleasedTogether)
 	if !ok || at.Results[0].Err != nil {
-		w.t.Fatalf("%+v", last)
+		w.t.Fatalf("apply the batch: %+v, want the first release accepted", last)
 	}
 	r.Index, r.TreeSize, r.RootHash = at.Results[0].Index, at.Size, at.Root
 	for _, h := range at.Proofs()(r.Index) {
@@ -101,7 +100,7 @@ func put(t *testing.T, dir, name string, v any) string {
 	return path
 }
 
-// A history that lacks what a receipt or a final checkpoint proves is no source, and what proves nothing is no hindrance.
+// A history is refused if it lacks what a receipt or final checkpoint proves. Forged proofs are ignored.
 func TestProofs(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -144,12 +143,13 @@ func TestProofs(t *testing.T) {
 		}
 		err = seen.checkHistory(x.h, w.secrets.Identity().Public(), w.id)
 		if (err == nil) != (x.say == "") || (err != nil && (!errors.Is(err, ErrBelow) || !strings.Contains(err.Error(), x.say))) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want ErrBelow with %q, or no error if that is empty", name, err, x.say)
 		}
 	}
 }
 
-// Directories are listed at every look. What was proved once counts for ever, and only once.
+// Directories of proofs are read again each time. A proof that was seen once still counts after its file is removed, and is not
+// duplicated.
 func TestProofsAreKept(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -180,11 +180,11 @@ func TestProofsAreKept(t *testing.T) {
 	}
 	for _, s := range f.Servers {
 		if s.Final != (s.ServerID == c) {
-			t.Errorf("the checkpoint is of server c: %+v", s)
+			t.Errorf("server %+v, want a final checkpoint for c only", s)
 		}
 	}
 	if !f.Histories[0].HasFinalCheckpoint {
-		t.Error("nor is it told of its history")
+		t.Error("the history is reported without its final checkpoint")
 	}
 	count(1, 1)
 	for _, file := range []string{name, final} {
@@ -204,15 +204,15 @@ func TestProofsAreKept(t *testing.T) {
 	many := r.Receipts
 	r.Receipts = many[1:]
 	if r.refreshProofs() != nil {
-		t.Error("as many as may be are too many")
+		t.Error("exactly MaxProofFiles files were refused")
 	}
 	r.Receipts = many
 	if err := r.refreshProofs(); !errors.Is(err, ErrRefused) {
-		t.Errorf("too many: %v", err)
+		t.Errorf("too many: %v, want ErrRefused", err)
 	}
 }
 
-// What an earlier look has proved is added unless it is there: one that differs in anything is another one.
+// Merging keeps the earlier valid proofs, unless an identical valid one is present.
 func TestMergeKeepsDistinctProofs(t *testing.T) {
 	t.Parallel()
 	old := api.Receipt{TreeSize: 1, RootHash: api.ID{1}, Epoch: 1}
@@ -224,7 +224,7 @@ func TestMergeKeepsDistinctProofs(t *testing.T) {
 	}{{receiptFile{receipt: old}, 1}, {receiptFile{receipt: size}, 2}, {receiptFile{receipt: root}, 2}, {receiptFile{receipt: epoch}, 2}, {receiptFile{receipt: old, err: ErrBelow}, 2}} {
 		w := &proofs{receipts: []receiptFile{x.now}}
 		if err := w.mergeEarlierProofs(&proofs{receipts: []receiptFile{{receipt: old}, {err: ErrBelow}}}); err != nil || len(w.receipts) != x.want {
-			t.Errorf("%+v: %d receipts, %v", x.now, len(w.receipts), err)
+			t.Errorf("%+v: %d receipts, %v, want %d", x.now, len(w.receipts), err, x.want)
 		}
 	}
 	one, other := api.SignedFinal{Checkpoint: api.FinalCheckpoint{Applied: 1}}, api.SignedFinal{Checkpoint: api.FinalCheckpoint{Applied: 2}}
@@ -234,13 +234,13 @@ func TestMergeKeepsDistinctProofs(t *testing.T) {
 	}{{finalFile{final: one}, 1}, {finalFile{final: other}, 2}, {finalFile{final: one, err: ErrBelow}, 2}} {
 		w := &proofs{finals: []finalFile{x.now}}
 		if err := w.mergeEarlierProofs(&proofs{finals: []finalFile{{final: one}, {err: ErrBelow}}}); err != nil || len(w.finals) != x.want {
-			t.Errorf("%+v: %d final checkpoints, %v", x.now, len(w.finals), err)
+			t.Errorf("%+v: %d final checkpoints, %v, want %d", x.now, len(w.finals), err, x.want)
 		}
 	}
 	for extra, ok := range []bool{true, false} {
 		full := &proofs{receipts: make([]receiptFile, maxProofs+extra), finals: make([]finalFile, maxProofs)}
 		if err := full.mergeEarlierProofs(&proofs{}); (err == nil) != ok {
-			t.Errorf("%d more than count: %v", extra, err)
+			t.Errorf("%d proofs above the limit: %v, want accepted: %t", extra, err, ok)
 		}
 	}
 }

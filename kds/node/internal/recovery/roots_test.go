@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// What is missing is asked for by its name, where the history knows that: not where the epoch ended before it committed to its root.
+// The error names the exact file of missing roots if the history has committed their id, and otherwise the pattern of such
+// files.
 func TestMissingRootsAreNamed(t *testing.T) {
 	t.Parallel()
 	first, err := kds.GenerateSecrets()
@@ -28,10 +29,10 @@ func TestMissingRootsAreNamed(t *testing.T) {
 	}{{ids, wrapped.File(2, ids[1])}, {ids[:1], wrapped.Pattern}, {nil, wrapped.Pattern}} {
 		view := state.View{Generation: 2, GenerationIDs: c.committed}
 		if err := checkRootsFit(first, view); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "copy "+c.bring) {
-			t.Errorf("generation 1 where 2 is needed, %d ids: %v", len(c.committed), err)
+			t.Errorf("generation 1 where 2 is needed, %d ids: %v, want advice to copy %s", len(c.committed), err, c.bring)
 		}
 		if err := checkRootsFit(second, view); err != nil {
-			t.Errorf("what is needed: %v", err)
+			t.Errorf("the matching roots: %v, want no error", err)
 		}
 	}
 }

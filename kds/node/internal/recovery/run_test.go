@@ -32,7 +32,7 @@ func (w *world) archive(id api.ID, entries []state.Entry) (dir string) {
 	return w.archiveOf(w.secrets, 1, id, entries)
 }
 
-// archiveOf is archive for any epoch, written by a holder of these secrets.
+// archiveOf writes such an archive for any epoch, with the given secrets.
 func (w *world) archiveOf(secrets *kds.Secrets, epoch uint64, id api.ID, entries []state.Entry) (dir string) {
 	w.t.Helper()
 	root, server := w.t.TempDir(), raftstore.ServerID(id)
@@ -63,7 +63,7 @@ func (w *world) archiveOf(secrets *kds.Secrets, epoch uint64, id api.ID, entries
 		if result, err := state.Commit[any](w.t.Context(), s.Propose, e); err != nil {
 			w.t.Fatal(err)
 		} else if err, bad := result.(error); bad {
-			w.t.Fatal(err)
+			w.t.Fatalf("apply an entry: %v, want it accepted", err)
 		}
 	}
 	return filepath.Join(root, server.String())
@@ -73,7 +73,7 @@ func cutTail(t *testing.T, dir string) {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, "*.records"))
 	if err != nil || len(names) == 0 {
-		t.Fatal(names, err)
+		t.Fatalf("archive files = %v, %v, want at least one", names, err)
 	}
 	last := names[len(names)-1]
 	info, err := os.Stat(last)
@@ -85,8 +85,8 @@ func cutTail(t *testing.T, dir string) {
 	}
 }
 
-// A cluster of one dies. Shares open the wrapped roots, these the archive, and what the operators sign becomes an epoch. What did
-// not suffice is told, and asked for again.
+// Recovers a cluster of one node. Shares decrypt the roots, the roots decrypt the archive, and the signed statement becomes an
+// epoch. Too few shares or signatures are reported, and requested again.
 func TestRun(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -116,14 +116,14 @@ func TestRun(t *testing.T) {
 	asked := 0
 	c.Shares = func(_ context.Context, refused error) ([]kds.Share, error) {
 		if asked++; errors.Is(refused, ErrShares) != (asked == 2) {
-			t.Errorf("asked for shares, %d: %v", asked, refused)
+			t.Errorf("asked for shares, %d: %v, want ErrShares in the second round only", asked, refused)
 		}
 		return shares[:asked], nil // one does not suffice
 	}
 	signed := 0
 	c.Approve = func(_ context.Context, f *Findings, refused error) (*Approvals, error) {
 		if signed++; errors.Is(refused, api.ErrApprovals) != (signed == 2) || signed > 2 {
-			t.Errorf("asked for signatures, %d: %v", signed, refused)
+			t.Errorf("asked for signatures, %d: %v, want two rounds, with ErrApprovals in the second", signed, refused)
 			return nil, errors.New("the operators give up")
 		}
 		for i, say := range []string{"", "has no newer entries", "named after its server id", "the recovering node's own", "no such file"} {
@@ -168,11 +168,11 @@ func TestRun(t *testing.T) {
 	asked = 1
 	c.Shares = func(context.Context, error) ([]kds.Share, error) { return shares[:2], nil }
 	if _, err := Run(gone, c); err == nil {
-		t.Error("it goes on although nobody waits")
+		t.Error("Run succeeded after its context was cancelled")
 	}
 }
 
-// Of several sets the one that fits counts; what fits too, and is not carried on, is named.
+// The recovery uses the newest set of roots that matches the history, and logs other matching sets that it abandons.
 func TestRoots(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -189,25 +189,25 @@ func TestRoots(t *testing.T) {
 		rs.addOnce(s)
 	}
 	if len(rs) != 3 || rs[2] != w.secrets {
-		t.Errorf("%d sets are held, the newest first %t", len(rs), rs[2] == w.secrets)
+		t.Errorf("%d sets are held, the newest first %t, want 3 and true", len(rs), rs[2] == w.secrets)
 	}
 	h := w.left(a, 1, 1, 1)
 	if rs.checkHasRootsOf(h) != nil || rs.secretsFor(h) != one || rs.generationFor(h) != 2 {
-		t.Errorf("the newest that fit: generation %d, %v", rs.generationFor(h), rs.checkHasRootsOf(h))
+		t.Errorf("the newest that fit: generation %d, %v, want the first set of generation 2", rs.generationFor(h), rs.checkHasRootsOf(h))
 	}
 	if none := (rootSets{}); none.checkHasRootsOf(h) != nil || none.secretsFor(h) != nil || none.generationFor(h) != 1 {
-		t.Error("before any are held, the survivor has them")
+		t.Error("an empty list of roots must pass the check and use the history's generation, because a survivor supplies them later")
 	}
 	strange := rootSets{newWorld(t).secrets}
 	if err := strange.checkHasRootsOf(h); !errors.Is(err, ErrRefused) || strange.secretsFor(h) != nil || strange.generationFor(h) != 0 {
-		t.Errorf("another cluster's: %v", err)
+		t.Errorf("another cluster's: %v, want ErrRefused and no secrets", err)
 	}
 	var said strings.Builder
 	rs.logAbandonedRoots(slog.New(slog.NewTextHandler(&said, nil)), h.Outcome.Machine.View(), one)
 	if text := said.String(); !strings.Contains(text, wrapped.FileOf(two)) || strings.Contains(text, wrapped.FileOf(one)) || strings.Contains(text, wrapped.FileOf(w.secrets)) {
-		t.Errorf("%s", text)
+		t.Errorf("the log says %s, want only the abandoned set named", text)
 	}
 	if !slices.Equal(one.GenerationIDs()[:1], w.secrets.GenerationIDs()) {
-		t.Error("the first root is another")
+		t.Error("the next generation changed the id of the first root")
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/kds/node/internal/survivor"
 )
 
-// alive is an old server that lives, in slot b. It says what a test has it say.
+// alive is a running old server in slot b, whose answers the test controls.
 type alive struct {
 	w       *world
 	id      api.ID
@@ -131,33 +131,33 @@ func TestVisit(t *testing.T) {
 		t.Error("the survivor's verified evidence was not kept")
 	}
 	if second.hasUsableHistory() || !strings.Contains(second.History.Problem, "the same server") || r.survivors.byServerID(s.id) != first || r.survivors.byServerID(a) != nil {
-		t.Errorf("the same server again: %+v", second.History)
+		t.Errorf("the same server again: %+v, want it refused as a duplicate", second.History)
 	}
 	s.stopped = true
 	r.survivors.VisitAll(t.Context())
 	if !first.Stopped || first.History.Kind != KindStopped {
-		t.Errorf("after its stop: %+v", first.History)
+		t.Errorf("after its stop: %+v, want KindStopped", first.History)
 	}
 	before := s.asked
 	second.History = nil
 	r.survivors.List = r.survivors.List[:1]
 	r.survivors.VisitAll(t.Context())
 	if s.asked != before {
-		t.Error("one that has stopped is asked again")
+		t.Error("a stopped survivor was visited again")
 	}
 
 	w.servers[1] = b // the cluster went on without it
 	out := w.survivors(s.addr)
 	out.survivors.VisitAll(t.Context())
 	if v := out.survivors.List[0]; v.hasUsableHistory() || !strings.Contains(v.History.Problem, "continued without it") || v.History.Server != s.id {
-		t.Errorf("a server that was taken out: %+v", v.History)
+		t.Errorf("a server that was taken out: %+v, want it refused as no longer a member", v.History)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	fresh := w.survivors(s.addr)
 	fresh.survivors.VisitAll(ctx)
 	if fresh.survivors.List[0].History != nil {
-		t.Error("visited although nobody waits")
+		t.Error("a survivor was visited after the context was cancelled")
 	}
 }
 
@@ -175,32 +175,32 @@ func TestStop(t *testing.T) {
 		return r.survivors.List[0], secrets, err
 	}
 	if v, secrets, err := stop(); err != nil || secrets == nil || !v.Stopped || v.History.Kind != KindStopped {
-		t.Errorf("the source: %+v, secrets %t, %v", v, secrets != nil, err)
+		t.Errorf("the source: %+v, secrets %t, %v, want a stop with secrets", v, secrets != nil, err)
 	}
 	s.secrets = newWorld(t).secrets
 	r.Node = final{r.Node}
 	if _, secrets, err := stop(); secrets != nil || err == nil {
-		t.Errorf("secrets of another cluster: taken %t, %v", secrets != nil, err)
+		t.Errorf("secrets of another cluster: taken %t, %v, want an error", secrets != nil, err)
 	}
 	s.secrets = nil
 	if v, secrets, err := stop(); err != nil || secrets != nil || !v.Stopped {
-		t.Errorf("one that is not the source: %v", err)
+		t.Errorf("one that is not the source: %v, want a stop without secrets", err)
 	}
 	r.survivors.List[0].History = nil
 	r.survivors.List[0].Stopped, s.stopped = false, false
 	r.survivors.VisitAll(t.Context())
-	r.survivors.List[0].History.Outcome.Source.Applied-- // what people have seen
+	r.survivors.List[0].History.Outcome.Source.Applied-- // the operators saw a shorter log
 	if _, err := r.survivors.Stop(t.Context(), r.survivors.List[0], brought); !errors.Is(err, ErrMoved) || r.survivors.List[0].hasUsableHistory() || !r.survivors.List[0].Stopped {
-		t.Errorf("one that went on: %v", err)
+		t.Errorf("a survivor whose log has grown: %v, want ErrMoved, and it stopped with an unusable history", err)
 	}
 }
 
-// final gives up at once.
+// final treats every error as permanent.
 type final struct{ Node }
 
 func (final) IsPermanent(error) bool { return true }
 
-// A connection that is lost is made again, a few times; what another attempt cannot cure is told.
+// Stop retries a few times after a lost connection, but returns a permanent refusal at once.
 func TestStopIsAskedForAgain(t *testing.T) {
 	t.Parallel()
 	for name, x := range map[string]struct {
@@ -212,13 +212,13 @@ func TestStopIsAskedForAgain(t *testing.T) {
 			cfg := Config{Log: discard, Node: &boot{dial: func(string, *[32]byte) (*ratls.Conn, error) { tries++; return nil, x.err }}}
 			_, err := NewSurvivors(&cfg).Stop(t.Context(), &Survivor{History: &History{Server: b}}, &Approvals{})
 			if !errors.Is(err, x.err) || tries != x.tries {
-				t.Errorf("%s: %v after %d tries", name, err, tries)
+				t.Errorf("%s: %v after %d tries, want %v after %d", name, err, tries, x.err, x.tries)
 			}
 		})
 	}
 }
 
-// The whole way with one old server that lives: no share is needed, and it hands over the roots.
+// A complete recovery from one survivor, which hands over the roots, so that no shares are needed.
 func TestAcceptWithASurvivor(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -235,10 +235,10 @@ func TestAcceptWithASurvivor(t *testing.T) {
 	}
 	f, st := find()
 	if f.Roots || f.Newest != s.id || len(f.Servers) != 3 {
-		t.Errorf("%+v", f)
+		t.Errorf("findings = %+v, want no roots yet, the survivor as the newest, and 3 servers", f)
 	}
 	if _, err := r.acceptApprovals(t.Context(), w.sign(st, w.operators[:2]...)); err == nil || s.stopped {
-		t.Errorf("a living source is said to be destroyed: %v", err)
+		t.Errorf("a living source is said to be destroyed: %v, want a refusal without a stop", err)
 	}
 	for i := range st.Old {
 		if st.Old[i].ServerID == s.id {
@@ -247,14 +247,14 @@ func TestAcceptWithASurvivor(t *testing.T) {
 	}
 	d, err := r.acceptApprovals(t.Context(), w.sign(st, w.operators[:2]...))
 	if err != nil || d.secrets == nil || !s.stopped {
-		t.Fatalf("%v", err)
+		t.Fatalf("accept the statement: %v, want the survivor stopped and its secrets", err)
 	}
 	if e, err := r.buildEpoch(d); err != nil || e.Secrets.Generation() != 2 {
-		t.Errorf("%+v, %v", e, err)
+		t.Errorf("buildEpoch = %+v, %v, want generation 2", e, err)
 	}
 }
 
-// Who is called destroyed and answers is neither stopped nor passed over.
+// A server that still answers cannot be declared destroyed.
 func TestDestroyedAndAnswers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -263,20 +263,20 @@ func TestDestroyedAndAnswers(t *testing.T) {
 	r.survivors.VisitAll(t.Context())
 	st := &api.RecoveryStatement{Old: []api.OldServer{{ServerID: s.id, Fate: api.FateDestroyed}}}
 	if err := r.survivors.checkDestroyed(t.Context(), st); !errors.Is(err, ErrRefused) {
-		t.Errorf("it answers: %v", err)
+		t.Errorf("a live server declared destroyed: %v, want ErrRefused", err)
 	}
 	st.Old[0].Fate = api.FateLost
 	if err := r.survivors.checkDestroyed(t.Context(), st); err != nil {
-		t.Errorf("it is lost: %v", err)
+		t.Errorf("a live server declared lost: %v, want no error", err)
 	}
 	st.Old[0].Fate = api.FateDestroyed
 	r.survivors.List[0].Addr = "127.0.0.1:1"
 	if err := r.survivors.checkDestroyed(t.Context(), st); err != nil {
-		t.Errorf("it does not answer: %v", err)
+		t.Errorf("a silent server declared destroyed: %v, want no error", err)
 	}
 }
 
-// Who is not the source stops first, and the source is asked for as long as its roots are missing.
+// The source is stopped last, and is asked again for as long as its roots are missing.
 func TestStopAll(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -292,14 +292,14 @@ func TestStopAll(t *testing.T) {
 		t.Helper()
 		before := s.asked
 		if err := r.stopSurvivors(t.Context(), &Approvals{Statement: []byte{1}}, st); errors.Is(err, errSurvivor) != fails || s.asked != before+asked {
-			t.Errorf("%s: %v, and the source was asked %d times", what, err, s.asked-before)
+			t.Errorf("%s: %v, and the source was asked %d times, want failure: %t, and %d times", what, err, s.asked-before, fails, asked)
 		}
 	}
 	stop("the other one does not answer", 0, true)
 	other.Stopped = true
 	stop("the other one has stopped", 1, false)
 	if len(r.roots) != 1 {
-		t.Fatalf("%d sets of roots", len(r.roots))
+		t.Fatalf("%d sets of roots, want 1", len(r.roots))
 	}
 	stop("nobody is left", 0, false)
 	r.roots = nil

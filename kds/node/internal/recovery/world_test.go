@@ -25,7 +25,7 @@ import (
 
 var image = sim.Image{Kind: enclave.SGX, Name: "node", Version: "1", Signer: "claviger", ProdID: 1, SVN: 1}
 
-// world is a cluster of servers a, b and c that are dead, without their disks: tests make up what is left of each.
+// world is a lost cluster with the servers a, b and c. Tests construct the history that each has left.
 type world struct {
 	t         *testing.T
 	sim       *sim.World
@@ -106,7 +106,7 @@ func (w *world) records(term uint64, entries []state.Entry) (log []raftstore.Rec
 	return log
 }
 
-// left is what a server has left: an epoch with some releases, written in a term.
+// left returns the history of a server's archive, with some key releases in one epoch and term.
 func (w *world) left(id api.ID, epoch, term uint64, releases int) *History {
 	w.t.Helper()
 	return w.leftOf(id, epoch, term, w.entries(epoch, releases))
@@ -135,7 +135,7 @@ func each(list []raftstore.Record) func(func(raftstore.Record, error) bool) {
 	}
 }
 
-// recover is a recovery from these archives, whose roots are held.
+// recover returns a recovery from these histories that already has the roots.
 func (w *world) recover(disks ...*History) *recovery {
 	w.t.Helper()
 	m, err := api.ParseManifest(w.manifest)
@@ -176,7 +176,7 @@ func (n *boot) Evidence(ctx context.Context) (ratls.Evidence, *attest.Verified, 
 	return n.w.evidence(n.machine, image, [64]byte{})
 }
 
-// evidence is genuine, of an image on a machine.
+// evidence returns genuine evidence of an image on a machine.
 func (w *world) evidence(machine string, i sim.Image, reportData [64]byte) (ratls.Evidence, *attest.Verified, error) {
 	m, err := w.sim.Machine(machine)
 	if err != nil {
@@ -224,7 +224,7 @@ func (w *world) statement(f *Findings) *api.RecoveryStatement {
 	return s
 }
 
-// operate is a statement of the operators, as the log has it.
+// operate returns the log entry of a signed operator statement.
 func (w *world) operate(sequence uint64, body api.AdminBody) state.Entry {
 	w.t.Helper()
 	raw, err := api.NewAdmin(w.id, 1, sequence, body)

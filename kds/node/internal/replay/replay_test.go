@@ -88,18 +88,18 @@ func TestOutcome(t *testing.T) {
 	chain := raftstore.ExtendChain([32]byte{}, 2, 1, first)
 	for index, want := range map[uint64][32]byte{1: {}, 2: chain, 3: chain, 4: o.Source.Chain, 9: o.Source.Chain} {
 		if got, known := o.ChainAt(index); got != want || !known {
-			t.Errorf("up to entry %d: %x, known %t", index, got[:4], known)
+			t.Errorf("up to entry %d: %x, known %t, want %x", index, got[:4], known, want[:4])
 		}
 	}
 }
 
-// What a snapshot covers can be neither confirmed nor refused.
+// The running hash is unknown for entries before a snapshot.
 func TestChainBehindASnapshot(t *testing.T) {
 	t.Parallel()
 	o := &Outcome{runningHashes: []chainPoint{{5, [32]byte{5}}, {7, [32]byte{7}}}}
 	for index, want := range map[uint64]byte{4: 0, 5: 5, 6: 5, 7: 7, 8: 7} {
 		if got, known := o.ChainAt(index); got != [32]byte{want} || known != (want != 0) {
-			t.Errorf("up to entry %d: %d, known %t", index, got[0], known)
+			t.Errorf("up to entry %d: %d, known %t, want %d (0 means unknown)", index, got[0], known, want)
 		}
 	}
 }
@@ -120,7 +120,7 @@ func TestUnusableLogsAreRefused(t *testing.T) {
 		"a log that has lost its start": {h: &history.History{Entries: logOf(t, 1, first).Entries[1:]}, id: id, unread: true},
 	} {
 		if o, err := Of(x.h, x.id); err == nil || o != nil || errors.Is(err, ErrUnread) != x.unread {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v, want an error that is ErrUnread: %t", name, err, x.unread)
 		}
 	}
 }

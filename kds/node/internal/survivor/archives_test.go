@@ -47,13 +47,13 @@ func TestBatchesFitAMessageAndKeepWhatPrecedesATear(t *testing.T) {
 			near, far := net.Pipe()
 			go io.Copy(io.Discard, far)
 			if err := frame.SendUpTo(near, kindSealed, batch, maxRecordsMessage); err != nil || batch.First != (count == 0) {
-				t.Errorf("%s: batch %d: first %t, %v", name, count, batch.First, err)
+				t.Errorf("%s: batch %d: first %t, %v, want it to fit a message, and only batch 0 marked first", name, count, batch.First, err)
 			}
 			near.Close()
 			count, records = count+1, records+len(batch.Records)
 		}
 		if count != x.batches || records != x.records || !errors.Is(last, x.want) {
-			t.Errorf("%s: %d records in %d batches, %v", name, records, count, last)
+			t.Errorf("%s: %d records in %d batches, %v, want %d in %d, %v", name, records, count, last, x.records, x.batches, x.want)
 		}
 	}
 }
@@ -65,6 +65,6 @@ func TestOpenerReportsACutChannel(t *testing.T) {
 	far.Close()
 	o := &Opener{c: near}
 	if _, err := o.Inspect(archiveOf(nil, 64), raftstore.Chain{}); err == nil || o.Err() == nil {
-		t.Errorf("%v, the channel: %v", err, o.Err())
+		t.Errorf("Inspect on a closed channel: %v, channel error: %v, want both errors", err, o.Err())
 	}
 }

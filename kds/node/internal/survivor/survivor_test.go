@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
-// told is a channel on which somebody has said something, and no more comes.
+// told is a connection that delivers fixed bytes, and discards writes.
 type told struct {
 	net.Conn
 	io.Reader
@@ -23,8 +23,8 @@ func (c told) Read(b []byte) (int, error) { return c.Reader.Read(b) }
 func (told) SetDeadline(time.Time) error  { return nil }
 func (told) Write(b []byte) (int, error)  { return len(b), nil }
 
-// Whoever speaks recover/1 is attested, and may still be broken: what is not whole
-// and in order is refused, within bounds.
+// A peer on recover/1 is attested, but may still be faulty. Incomplete or misordered messages are refused, with bounded
+// resources.
 func FuzzSurvivorMessages(f *testing.F) {
 	var out bytes.Buffer
 	w := sink{&out}
@@ -43,11 +43,11 @@ func FuzzSurvivorMessages(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		c := told{Reader: bytes.NewReader(raw)}
 		if h, err := history.Collect(receiveRecords(c), raftstore.Chain{Epoch: 1}); err == nil && h.Complete() != nil {
-			t.Fatal("half a history is taken")
+			t.Fatal("an incomplete history was accepted")
 		}
 		if req, err := ReadRequest(told{Reader: bytes.NewReader(raw)}); err == nil {
 			if s, err := api.ParseRecovery(req.Statement); err == nil && s.Check(s.ClusterID, &api.Operators{Threshold: 1, Keys: [][]byte{make([]byte, 32)}}, req.Approvals) == nil {
-				t.Fatal("approvals of nobody are believed")
+				t.Fatal("forged approvals were accepted")
 			}
 		}
 		_, _, _ = Look(told{Reader: bytes.NewReader(raw)})
@@ -55,7 +55,7 @@ func FuzzSurvivorMessages(f *testing.F) {
 	})
 }
 
-// sink is a channel that keeps what is said.
+// sink is a connection that records what is written.
 type sink struct{ *bytes.Buffer }
 
 func (sink) Close() error                     { return nil }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// talk runs a survivor's end beside the recovering boot's.
+// talk runs the survivor's side of a connection in the background, and returns the recovering boot's side.
 func talk(t *testing.T, survivor func(net.Conn, *Request) error) net.Conn {
 	t.Helper()
 	near, far := net.Pipe()
@@ -28,13 +28,13 @@ func talk(t *testing.T, survivor func(net.Conn, *Request) error) net.Conn {
 	t.Cleanup(func() {
 		near.Close()
 		if err := <-done; err != nil {
-			t.Errorf("the survivor: %v", err)
+			t.Errorf("the survivor: %v, want no error", err)
 		}
 	})
 	return near
 }
 
-// A log arrives whole, whatever it takes in batches.
+// A log arrives complete, however many batches it takes.
 func TestLook(t *testing.T) {
 	t.Parallel()
 	big := func(n, size int) (log []raftstore.Record) {
@@ -50,13 +50,13 @@ func TestLook(t *testing.T) {
 		for _, stopped := range []bool{false, true} {
 			c := talk(t, func(c net.Conn, r *Request) error {
 				if r.Version != 1 || len(r.Statement) != 0 {
-					t.Errorf("%s: asked %+v", name, r)
+					t.Errorf("%s: asked %+v, want version 1 without a statement", name, r)
 				}
 				return Show(c, stopped, log)
 			})
 			said, records, err := Look(c)
 			if err != nil || said != stopped {
-				t.Fatalf("%s: stopped %t, %v", name, said, err)
+				t.Fatalf("%s: stopped %t, %v, want %t", name, said, err, stopped)
 			}
 			var got []raftstore.Record
 			for r, err := range records {
@@ -66,7 +66,7 @@ func TestLook(t *testing.T) {
 				got = append(got, r)
 			}
 			if !slices.EqualFunc(got, log, func(a, b raftstore.Record) bool { return a.Index == b.Index && bytes.Equal(a.Data, b.Data) }) {
-				t.Errorf("%s: %d records of %d", name, len(got), len(log))
+				t.Errorf("%s: %d records of %d, want an identical log", name, len(got), len(log))
 			}
 		}
 	}
@@ -94,7 +94,7 @@ func TestLogThatIsNotWhole(t *testing.T) {
 			count++
 		}
 		if count != 2 || last == nil {
-			t.Errorf("%s: %d records, the last with %v", name, count, last)
+			t.Errorf("%s: %d records, the last with %v, want one record and then an error", name, count, last)
 		}
 	}
 }
@@ -104,12 +104,12 @@ func TestStop(t *testing.T) {
 	want := Stopped{Head: api.RecoverySource{Epoch: 1, Applied: 7}, Secrets: []byte("secrets")}
 	got, err := Stop(talk(t, func(c net.Conn, r *Request) error {
 		if r.Version != 1 || string(r.Statement) != "statement" || len(r.Approvals) != 1 {
-			t.Errorf("asked %+v", r)
+			t.Errorf("asked %+v, want version 1 with the statement and its approval", r)
 		}
 		return want.Answer(c)
 	}), VersionLog, []byte("statement"), []api.Approval{{Key: []byte{1}}})
 	if err != nil || got.Head != want.Head || string(got.Secrets) != "secrets" {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("Stop = %+v, %v, want the survivor's head and secrets", got, err)
 	}
 	refuse := func(c net.Conn, _ *Request) error {
 		frame.Refuse(c, &frame.Refusal{Retry: true, Text: "no"})
@@ -119,7 +119,7 @@ func TestStop(t *testing.T) {
 	_, _, look := Look(talk(t, refuse))
 	for _, err := range []error{err, look} {
 		if r, ok := errors.AsType[*frame.Refusal](err); !ok || !r.Retry || err.Error() != "it refuses: no" {
-			t.Errorf("refused with %v", err)
+			t.Errorf("refused with %v, want the survivor's retryable refusal", err)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestOneFileForEachRoot(t *testing.T) {
 		}
 	}
 	if files, err := filepath.Glob(filepath.Join(dir, Pattern)); err != nil || len(files) != 2 {
-		t.Errorf("%v, %v", files, err)
+		t.Errorf("wrapped roots = %v, %v, want two files", files, err)
 	}
 }
 
@@ -52,9 +52,9 @@ func TestWithoutARecoveryKeyNothingIsWritten(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("the directory: %v", err)
+		t.Errorf("the directory: %v, want it not to exist", err)
 	}
 	if _, err := Write(dir, s, []byte("no key")); err == nil {
-		t.Error("wrapped to a key that is none")
+		t.Error("Write accepted a malformed recovery key")
 	}
 }
