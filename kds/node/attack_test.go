@@ -26,11 +26,11 @@ import (
 func TestRootsAreForAdmittedNodesOnly(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	first := s.start("a")[0]
+	first := s.startNodes("a")[0]
 	otherCode, debug := nodeImage, nodeImage
 	otherCode.Version = "1-patched"
 	debug.Debug = true
-	revoked := s.launch("machine-revoked", nodeImage)
+	revoked := s.launchEnclave("machine-revoked", nodeImage)
 	revoked.Machine().Revoke()
 	for name, c := range map[string]struct {
 		slot   string
@@ -38,30 +38,30 @@ func TestRootsAreForAdmittedNodesOnly(t *testing.T) {
 		change func(*Config)
 		want   string
 	}{
-		"another measurement":   {"b", s.launch("machine-b", otherCode), nil, "node policy"},
-		"a debug enclave":       {"b", s.launch("machine-b", debug), nil, "debug"},
-		"a revoked TCB":         {"b", s.launch("machine-tcb", nodeImage, sim.WithTCB(attest.StatusRevoked)), nil, "node policy"},
+		"another measurement":   {"b", s.launchEnclave("machine-b", otherCode), nil, "node policy"},
+		"a debug enclave":       {"b", s.launchEnclave("machine-b", debug), nil, "debug"},
+		"a revoked TCB":         {"b", s.launchEnclave("machine-tcb", nodeImage, sim.WithTCB(attest.StatusRevoked)), nil, "node policy"},
 		"a revoked platform":    {"b", revoked, nil, "revoked"},
-		"an app enclave":        {"b", s.launch("machine-b", appImage), nil, "node policy"},
-		"the wrong cluster id":  {"b", s.launch("machine-b", nodeImage), func(c *Config) { c.ClusterID = api.ID{7} }, "another cluster"},
-		"an epoch that is over": {"b", s.launch("machine-b", nodeImage), func(c *Config) { c.MinEpoch = 2 }, "epoch"},
+		"an app enclave":        {"b", s.launchEnclave("machine-b", appImage), nil, "node policy"},
+		"the wrong cluster id":  {"b", s.launchEnclave("machine-b", nodeImage), func(c *Config) { c.ClusterID = api.ID{7} }, "another cluster"},
+		"an epoch that is over": {"b", s.launchEnclave("machine-b", nodeImage), func(c *Config) { c.MinEpoch = 2 }, "epoch"},
 	} {
-		cfg := s.config(c.slot, c.tee)
+		cfg := s.nodeConfig(c.slot, c.tee)
 		if c.change != nil {
 			c.change(&cfg)
 		}
-		err := s.refused(cfg)
+		err := s.runRefusedNode(cfg)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: refused with %v, want %q in it", name, err, c.want)
 		}
 	}
 	// Another machine needs a ticket to take a member's slot. It gets nothing while it waits.
-	stranger, err := New(s.config("a", s.launch("machine-b", nodeImage)))
+	stranger, err := New(s.nodeConfig("a", s.launchEnclave("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer stranger.Close()
-	if err := s.knock(stranger, first); err == nil || !strings.Contains(err.Error(), "needs a ticket") {
+	if err := s.requestAdmission(stranger, first); err == nil || !strings.Contains(err.Error(), "needs a ticket") {
 		t.Errorf("a member's slot: %v, want an error with %q", err, "needs a ticket")
 	}
 	if stranger.replica.secrets != nil || stranger.replica.store.Load() != nil {
@@ -80,22 +80,22 @@ func TestJoinerRefusesForeignMembers(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		ours, theirs := newSite(t), newSite(t)
-		ours.start("a")
-		evil := theirs.start("a")[0]
-		cfg := ours.config("b", ours.launch("machine-b", nodeImage))
+		ours.startNodes("a")
+		evil := theirs.startNodes("a")[0]
+		cfg := ours.nodeConfig("b", ours.launchEnclave("machine-b", nodeImage))
 		cfg.Join = []string{evil.PeerAddr()}
-		if err := ours.refused(cfg); !errors.Is(err, ratls.ErrClusterID) {
+		if err := ours.runRefusedNode(cfg); !errors.Is(err, ratls.ErrClusterID) {
 			t.Errorf("a foreign cluster: %v, want ratls.ErrClusterID", err)
 		}
 		// The node still joins if a genuine member follows in its list of addresses.
-		cfg = ours.config("b", ours.launch("machine-b", nodeImage))
+		cfg = ours.nodeConfig("b", ours.launchEnclave("machine-b", nodeImage))
 		cfg.Join = append([]string{evil.PeerAddr()}, cfg.Join...)
-		ours.awaitReady(ours.run(cfg))
+		ours.awaitReady(ours.runNewNode(cfg))
 	})
 }
 
 // dialRaft opens raft/1 to a node with the evidence given.
-func dialRaft(ctx context.Context, s *site, to *running, attest func(context.Context, [64]byte) (ratls.Evidence, error), b *boot) error {
+func dialRaft(ctx context.Context, s *site, to *runningNode, attest func(context.Context, [64]byte) (ratls.Evidence, error), b *boot) error {
 	c, err := (&ratls.Dialer{Config: &ratls.Config{Protocols: []string{protocolRaft}, ClusterID: s.pins.ClusterID, Epoch: 1, Key: b.key,
 		PeerKey: (*[32]byte)(&to.boot.id), Attest: attest}}).DialContext(ctx, "tcp", to.PeerAddr())
 	if err == nil {
@@ -109,13 +109,13 @@ func dialRaft(ctx context.Context, s *site, to *running, attest func(context.Con
 func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	nodes := s.start("a", "b", "c")
+	nodes := s.startNodes("a", "b", "c")
 	a, b := nodes[0], nodes[1]
 	stranger, err := newBoot()
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := s.config("x", s.launch("machine-x", nodeImage))
+	cfg := s.nodeConfig("x", s.launchEnclave("machine-x", nodeImage))
 	genuine := &prover{cfg: &cfg, quotes: newQuoteQueue(cfg.TEE, prometheus.NewRegistry())}
 	with := func(attachment []byte) func(context.Context, [64]byte) (ratls.Evidence, error) {
 		return func(ctx context.Context, rd [64]byte) (ratls.Evidence, error) {
@@ -125,7 +125,7 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 		}
 	}
 	forger := ed25519.NewKeyFromSeed(make([]byte, 32))
-	forged, err := forge(b.replica.member.Load(), forger, stranger.id)
+	forged, err := forgeMembership(b.replica.member.Load(), forger, stranger.id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,8 +149,8 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 	old := nodes[2]
 	old.Close()
 	s.nodes = nodes[:2]
-	s.start("c")
-	poll(t, "the older boot of slot c is out", func() bool {
+	s.startNodes("c")
+	waitUntil(t, "the older boot of slot c is out", func() bool {
 		members, _ := a.replica.store.Load().Members()
 		return !containsServer(members, old.ServerID())
 	})
@@ -164,7 +164,7 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 	}
 }
 
-func forge(m *membership, key ed25519.PrivateKey, id raftstore.ServerID) ([]byte, error) {
+func forgeMembership(m *membership, key ed25519.PrivateKey, id raftstore.ServerID) ([]byte, error) {
 	mm := m.Membership
 	mm.ServerID = id
 	sig, err := api.SignMembership(testSigner(key), mm)
@@ -188,7 +188,7 @@ func (k testSigner) Sign(message []byte) ([]byte, error) {
 func TestOldDiskHasNothingToActOn(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
+	s.startNodes("a", "b", "c")
 	victim := s.nodes[2]
 	dir := victim.cfg.DataDir
 	victim.Close()
@@ -215,9 +215,9 @@ func TestOldDiskHasNothingToActOn(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	cfg := s.config("c", s.launch("machine-c", nodeImage))
+	cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 	cfg.DataDir = dir
-	s.awaitReady(s.run(cfg))
+	s.awaitReady(s.runNewNode(cfg))
 	if second := archives(); len(second) != 2 {
 		t.Errorf("archives after the second boot = %q, want one for each of the two boots", second)
 	}
@@ -257,10 +257,10 @@ func TestGenesisNeedsTheOperators(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
-			cfg := s.config("a", s.launch("machine-a", nodeImage))
-			s.genesis(&cfg)
+			cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+			s.configureGenesis(&cfg)
 			c.change(s, &cfg)
-			if err := s.refused(cfg); !errors.Is(err, c.want) {
+			if err := s.runRefusedNode(cfg); !errors.Is(err, c.want) {
 				t.Errorf("bootstrap: %v, want %v", err, c.want)
 			}
 			if !s.pins.ClusterID.IsZero() {
@@ -274,12 +274,12 @@ func TestGenesisNeedsTheOperators(t *testing.T) {
 func TestOperatorsVerifyTheStatement(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
 	var got Statement
 	approve := cfg.Genesis.Approve
 	cfg.Genesis.Approve = func(ctx context.Context, st *Statement) ([]Approval, error) { got = *st; return approve(ctx, st) }
-	s.awaitReady(s.run(cfg))
+	s.awaitReady(s.runNewNode(cfg))
 	v, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
 	if err != nil {
 		t.Fatal(err)
@@ -292,7 +292,7 @@ func TestOperatorsVerifyTheStatement(t *testing.T) {
 	}
 	otherKey, otherQuote := got, got
 	otherKey.IdentityKey = ed25519.NewKeyFromSeed(make([]byte, 32)).Public().(ed25519.PublicKey)
-	quote, err := s.launch("machine-a", nodeImage).Quote(t.Context(), [64]byte{1})
+	quote, err := s.launchEnclave("machine-a", nodeImage).Quote(t.Context(), [64]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -314,7 +314,7 @@ func TestOperatorsVerifyTheStatement(t *testing.T) {
 func TestConfigDenies(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	good := s.config("a", s.launch("machine-a", nodeImage))
+	good := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 	good.ClusterID, good.Join = api.ID{1}, []string{"127.0.0.1:1"}
 	for name, change := range map[string]func(*Config){
 		"zero":                func(c *Config) { *c = Config{} },
@@ -346,11 +346,11 @@ func TestApprovalsByFile(t *testing.T) {
 	if err := os.WriteFile(stale, []byte("[]"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
 	written := make(chan string, 1)
 	cfg.Genesis.Approve = NewGenesisFiles(dir, func(path string) { written <- path }).Approve
-	r := s.run(cfg)
+	r := s.runNewNode(cfg)
 	raw, err := os.ReadFile(<-written)
 	if err != nil {
 		t.Fatal(err)
@@ -366,13 +366,13 @@ func TestApprovalsByFile(t *testing.T) {
 func TestJoinerRefusesARevokedMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a")
+	s.startNodes("a")
 	m, err := s.world.Machine("machine-a")
 	if err != nil {
 		t.Fatal(err)
 	}
 	m.Revoke()
-	err = s.refused(s.config("b", s.launch("machine-b", nodeImage)))
+	err = s.runRefusedNode(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 	if !errors.Is(err, pck.ErrRevoked) {
 		t.Errorf("a revoked member: %v, want pck.ErrRevoked", err)
 	}
@@ -383,7 +383,7 @@ func TestJoinerRefusesARevokedMember(t *testing.T) {
 func TestJoinerRefusesAMemberOfOtherCode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
+	a := s.startNodes("a")[0]
 	evil, err := newBoot()
 	if err != nil {
 		t.Fatal(err)
@@ -392,7 +392,7 @@ func TestJoinerRefusesAMemberOfOtherCode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := s.config("evil", s.launch("machine-evil", appImage))
+	cfg := s.nodeConfig("evil", s.launchEnclave("machine-evil", appImage))
 	p := &prover{cfg: &cfg, quotes: newQuoteQueue(cfg.TEE, prometheus.NewRegistry()), attachment: statement}
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -407,9 +407,9 @@ func TestJoinerRefusesAMemberOfOtherCode(t *testing.T) {
 			served <- struct{}{}
 		}
 	}()
-	join := s.config("b", s.launch("machine-b", nodeImage))
+	join := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
 	join.Join = []string{inner.Addr().String()}
-	if err := s.refused(join); !errors.Is(err, ErrNodePolicy) {
+	if err := s.runRefusedNode(join); !errors.Is(err, ErrNodePolicy) {
 		t.Errorf("a member of other code: %v, want ErrNodePolicy", err)
 	}
 	select {
@@ -424,7 +424,7 @@ func TestJoinerRefusesAMemberOfOtherCode(t *testing.T) {
 func TestAddressOfAnotherServer(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	nodes := s.start("a", "b", "c")
+	nodes := s.startNodes("a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
 	conn, err := a.peers.Dial(t.Context(), b.ServerID(), c.PeerAddr())
 	if err == nil {

@@ -29,12 +29,12 @@ type trailSite struct {
 }
 
 func newTrailSite(b *testing.B, level uint64, slots ...string) *trailSite {
-	s := &trailSite{site: newSite(b), app: of(enclave.Kind(*trailTEE), appImage)}
+	s := &trailSite{site: newSite(b), app: imageOn(enclave.Kind(*trailTEE), appImage)}
 	s.tune = func(n *Node) { n.replica.level = level }
-	s.start(slots...)
-	s.operate(s.client(s.endpoints()...), &api.ReleaseQuotas{Machine: 1e9, Binding: 1e9, Constraints: 1e9})
-	s.request = api.KeyRequest{Constraint: s.policyWith(s.leader(), "orders", "", s.app), Name: "db", Purpose: "aes-256"}
-	if got := s.leader().replica.machine.Level(); got != level {
+	s.startNodes(slots...)
+	s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.ReleaseQuotas{Machine: 1e9, Binding: 1e9, Constraints: 1e9})
+	s.request = api.KeyRequest{Constraint: s.createPolicy(s.awaitLeader(), "orders", "", s.app), Name: "db", Purpose: "aes-256"}
+	if got := s.awaitLeader().replica.machine.Level(); got != level {
 		b.Fatalf("the cluster is at level %d, want %d", got, level)
 	}
 	return s
@@ -42,12 +42,12 @@ func newTrailSite(b *testing.B, level uint64, slots ...string) *trailSite {
 
 // connectClients returns calls that each ask the leader for a key, in frames over a channel of their own.
 func (s *trailSite) connectClients(clients int) (calls []func() error, disconnect func()) {
-	dial := s.dialerOf(s.app, protocolFrames, s.verify())
-	var visitors []*visitor
+	dial := s.dialerOf(s.app, protocolFrames, s.newPeerVerifier())
+	var visitors []*rawClient
 	for range clients {
-		v := framedVisitor(s.leader().APIAddr(), dial)
+		v := framesClientWith(s.awaitLeader().APIAddr(), dial)
 		visitors = append(visitors, v)
-		calls = append(calls, v.again(s.t.Context(), s.request))
+		calls = append(calls, v.keyRequester(s.t.Context(), s.request))
 	}
 	return calls, func() {
 		for _, v := range visitors {
@@ -79,7 +79,7 @@ func (s *trailSite) releaseKeys(count int64) {
 func (s *trailSite) measureReleases(b *testing.B, clients int) (rate, cpu float64) {
 	calls, disconnect := s.connectClients(clients)
 	defer disconnect()
-	took, rate, used := measure(b, calls, 2*time.Second)
+	took, rate, used := measureCalls(b, calls, 2*time.Second)
 	return rate, float64(used.Microseconds()) / float64(len(took))
 }
 
@@ -92,7 +92,7 @@ func BenchmarkTrailCost(b *testing.B) {
 	with := newTrailSite(b, state.LevelAudit, "a", "b", "c")
 	for evicted := uint64(0); evicted == 0 && !b.Failed(); {
 		with.releaseKeys(30_000)
-		_, _, evicted = with.leader().replica.machine.TrailUse()
+		_, _, evicted = with.awaitLeader().replica.machine.TrailUse()
 	}
 	for _, clients := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(clients), func(b *testing.B) {
@@ -136,7 +136,7 @@ func measureTrailMemory(b *testing.B, level uint64) {
 			largestHeap = max(largestHeap, memory.HeapAlloc)
 		}
 	}
-	machine := s.leader().replica.machine
+	machine := s.awaitLeader().replica.machine
 	snapshot, err := machine.Snapshot()
 	if err != nil {
 		b.Fatal(err)

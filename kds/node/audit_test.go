@@ -17,7 +17,7 @@ import (
 
 // auditedPolicy creates a policy, and returns a request for one of its keys and a request for its trail.
 func (s *site) auditedPolicy() (api.KeyRequest, api.AuditRequest) {
-	id := s.policies(s.leader(), 1)[0]
+	id := s.createPolicies(s.awaitLeader(), 1)[0]
 	st := govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: s.pins.ClusterID, Epoch: 1, Policy: id, Name: "acme/app-0"}
 	st.Expires = s.now().UTC().AddDate(0, 0, 7).Format(time.DateOnly)
 	text, err := st.Marshal()
@@ -45,18 +45,18 @@ func TestRestartHidesNoRelease(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
+		s.startNodes("a", "b", "c")
 		request, grant := s.auditedPolicy()
-		victim := s.slot("c")
-		_, reply, err := s.client(victim.APIAddr()).Key(t.Context(), request)
+		victim := s.nodeInSlot("c")
+		_, reply, err := s.newAppClient(victim.APIAddr()).Key(t.Context(), request)
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, _, err = s.clientOf(s.launch("machine-other", sim.App("other")), victim.APIAddr()).Key(t.Context(), request)
+		_, _, err = s.clientOf(s.launchEnclave("machine-other", sim.App("other")), victim.APIAddr()).Key(t.Context(), request)
 		if !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
 			t.Fatalf("key request of another app: %v, want api.CodePolicyDenied", err)
 		}
-		reader := s.client(s.slot("a").APIAddr())
+		reader := s.newAppClient(s.nodeInSlot("a").APIAddr())
 		before := refusalsOfThree(t, reader, grant)[2]
 		if len(before.Rows) != 1 {
 			t.Fatalf("refusals of node c = %+v, want one", before)
@@ -67,11 +67,11 @@ func TestRestartHidesNoRelease(t *testing.T) {
 		if nodes := refusalsOfThree(t, reader, grant); nodes[0].Err != nil || nodes[2].Err == nil {
 			t.Errorf("while c is down: %+v, want an error for c and none for a", nodes)
 		}
-		restarted := s.restart(victim, nodeImage)
+		restarted := s.restartNode(victim, nodeImage)
 		if now := refusalsOfThree(t, reader, grant)[2]; now.Err != nil || now.Server == before.Server || len(now.Rows) > 0 {
 			t.Errorf("after the restart: %+v, want a new server id without refusals", now)
 		}
-		page, err := s.client(restarted.APIAddr()).Audit(t.Context(), grant)
+		page, err := s.newAppClient(restarted.APIAddr()).Audit(t.Context(), grant)
 		if err != nil || len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
 			t.Errorf("audit trail after the restart = %+v, %v, want the one key release", page, err)
 		}

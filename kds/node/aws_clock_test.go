@@ -19,25 +19,25 @@ func TestRebootedNodeJoinsNodesWhoseClocksAreBehindAWS(t *testing.T) {
 				s := withAWS(newSite(t))
 				var behind atomic.Int64
 				for i, slot := range []string{"a", "b", "c"} {
-					cfg := s.instance(slot, "machine-"+slot)
+					cfg := s.instanceConfig(slot, "machine-"+slot)
 					cfg.Clock = func() time.Time { return s.now().Add(-time.Duration(behind.Load())) }
 					if i == 0 {
-						s.genesis(&cfg)
+						s.configureGenesis(&cfg)
 					}
-					s.awaitReady(s.run(cfg))
+					s.awaitReady(s.runNewNode(cfg))
 				}
-				s.wantKeyOnAWS(nil, s.endpoints()...)
+				s.wantKeyOnAWS(nil, s.apiEndpoints()...)
 
 				// Half an hour passes at AWS, and less on the nodes. No clock goes back.
-				s.pass(30 * time.Minute)
+				s.advanceClock(30 * time.Minute)
 				behind.Store(int64(drift))
 				time.Sleep(time.Minute)
 
 				old := s.crashFollower()
-				cfg := s.instance(old.slot, "machine-"+old.slot)
+				cfg := s.instanceConfig(old.slot, "machine-"+old.slot)
 				cfg.PeerListen, cfg.APIListen = old.PeerAddr(), old.APIAddr()
 				cfg.Join = slices.DeleteFunc(cfg.Join, func(a string) bool { return a == old.PeerAddr() })
-				rebooted := s.run(cfg)
+				rebooted := s.runNewNode(cfg)
 				select {
 				case <-rebooted.Ready():
 				case err := <-rebooted.done:
@@ -57,14 +57,14 @@ func TestIdleNodeFollowsAWSTime(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := withAWS(newSite(t))
 		var ahead atomic.Int64
-		cfg := s.instance("a", "machine-a")
-		s.genesis(&cfg)
+		cfg := s.instanceConfig("a", "machine-a")
+		s.configureGenesis(&cfg)
 		cfg.Clock = func() time.Time { return s.now().Add(time.Duration(ahead.Load())) }
-		n := s.run(cfg)
+		n := s.runNewNode(cfg)
 		s.awaitReady(n)
 		wantSeen := func(want time.Duration) {
 			t.Helper()
-			c := s.client(n.APIAddr())
+			c := s.newAppClient(n.APIAddr())
 			if _, err := c.Cluster(t.Context()); err != nil || (c.NodeClockAhead()-want).Abs() > time.Second {
 				t.Errorf("the node is %v ahead, want %v: %v", c.NodeClockAhead(), want, err)
 			}

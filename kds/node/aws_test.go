@@ -31,7 +31,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-var awsNode, awsApp = of(enclave.NitroTPM, nodeImage), of(enclave.NitroTPM, appImage)
+var awsNode, awsApp = imageOn(enclave.NitroTPM, nodeImage), imageOn(enclave.NitroTPM, appImage)
 
 const allowAWSAdvice = "claviger cluster aws --allow"
 
@@ -50,10 +50,10 @@ func withAWS(s *site) *awsSite {
 	return a
 }
 
-func (a *awsSite) pass(d time.Duration) { a.ahead.Add(int64(d)) }
+func (a *awsSite) advanceClock(d time.Duration) { a.ahead.Add(int64(d)) }
 
 // passADay advances the clock until every attestation document has expired, including the replicated one.
-func (a *awsSite) passADay() { a.pass(25 * time.Hour) }
+func (a *awsSite) passADay() { a.advanceClock(25 * time.Hour) }
 
 func (a *awsSite) Write(p []byte) (int, error) {
 	a.mu.Lock()
@@ -61,14 +61,14 @@ func (a *awsSite) Write(p []byte) (int, error) {
 	return a.warnings.Write(p)
 }
 
-func (a *awsSite) warned(words string) bool {
+func (a *awsSite) hasWarning(words string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return strings.Contains(a.warnings.String(), words)
 }
 
-// instance configures a node on a machine. Its documents have 80 minutes left, as one genuine document had.
-func (a *awsSite) instance(slot, machine string) Config {
+// instanceConfig configures a node on a machine. Its documents have 80 minutes left, as one genuine document had.
+func (a *awsSite) instanceConfig(slot, machine string) Config {
 	m, err := a.world.Machine(machine)
 	if err != nil {
 		a.t.Fatal(err)
@@ -78,7 +78,7 @@ func (a *awsSite) instance(slot, machine string) Config {
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	cfg := a.config(slot, tee)
+	cfg := a.nodeConfig(slot, tee)
 	cfg.Logger = slog.New(slog.NewTextHandler(a, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	return cfg
 }
@@ -87,22 +87,22 @@ func (a *awsSite) instance(slot, machine string) Config {
 func (a *awsSite) startInstances(change func(*Genesis), slots ...string) {
 	a.t.Helper()
 	for i, slot := range slots {
-		cfg := a.instance(slot, "machine-"+slot)
+		cfg := a.instanceConfig(slot, "machine-"+slot)
 		if i == 0 {
-			a.genesis(&cfg)
+			a.configureGenesis(&cfg)
 			if change != nil {
 				change(cfg.Genesis)
 			}
 		}
-		a.awaitReady(a.run(cfg))
+		a.awaitReady(a.runNewNode(cfg))
 	}
 }
 
 // keyOnAWS asks for the first key of a new app on an instance.
 func (s *site) keyOnAWS(endpoints ...string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
-	k, _, err := s.clientOf(s.launch("machine-app", awsApp), endpoints...).Key(ctx,
+	k, _, err := s.clientOf(s.launchEnclave("machine-app", awsApp), endpoints...).Key(ctx,
 		api.KeyRequest{Constraint: awsApp.Constraint(), Name: "db", Purpose: "aes-256", Version: api.Version{Generation: 1}})
 	if err != nil {
 		return nil, err
@@ -126,24 +126,24 @@ func TestMixedClusterWithAWS(t *testing.T) {
 		s, nodeKinds := newSite(t), []enclave.Kind{enclave.TDX, enclave.NitroTPM, enclave.SNP}
 		s.policy = nil
 		for _, kind := range nodeKinds {
-			s.policy = append(s.policy, of(kind, nodeImage).Constraint())
+			s.policy = append(s.policy, imageOn(kind, nodeImage).Constraint())
 		}
 		for i, kind := range nodeKinds {
-			cfg := s.config(string(rune('a'+i)), s.launch(fmt.Sprint("machine-", i), of(kind, nodeImage)))
+			cfg := s.nodeConfig(string(rune('a'+i)), s.launchEnclave(fmt.Sprint("machine-", i), imageOn(kind, nodeImage)))
 			if i == 0 {
-				s.genesis(&cfg)
+				s.configureGenesis(&cfg)
 			}
-			s.awaitReady(s.run(cfg))
+			s.awaitReady(s.runNewNode(cfg))
 		}
 		checkMembers(t, s, len(nodeKinds))
 		var apps []sim.Image
 		for _, kind := range append(slices.Clone(kinds), enclave.NitroTPM, enclave.Nitro) {
-			apps = append(apps, of(kind, appImage))
+			apps = append(apps, imageOn(kind, appImage))
 		}
-		ask, keys := api.KeyRequest{Constraint: s.policyWith(s.leader(), "shared", "", apps...), Name: "db", Purpose: "aes-256"}, map[string]int{}
+		ask, keys := api.KeyRequest{Constraint: s.createPolicy(s.awaitLeader(), "shared", "", apps...), Name: "db", Purpose: "aes-256"}, map[string]int{}
 		for _, app := range apps {
 			for _, n := range s.nodes {
-				key, reply, err := s.clientOf(s.launch("machine-app-"+string(app.Kind), app), n.APIAddr()).Key(t.Context(), ask)
+				key, reply, err := s.clientOf(s.launchEnclave("machine-app-"+string(app.Kind), app), n.APIAddr()).Key(t.Context(), ask)
 				if err != nil {
 					t.Fatalf("the app on %s at node %s: %v", app.Kind, n.slot, err)
 				}
@@ -156,7 +156,7 @@ func TestMixedClusterWithAWS(t *testing.T) {
 		if len(keys) != 1 {
 			t.Errorf("%d workloads got %d different keys, want 1", len(apps), len(keys))
 		}
-		now, err := s.client(s.endpoints()...).Cluster(t.Context())
+		now, err := s.newAppClient(s.apiEndpoints()...).Cluster(t.Context())
 		if err != nil || now.CheckForm() != nil {
 			t.Fatalf("read the cluster: %v; check its form: %v; want no errors", err, now.CheckForm())
 		}
@@ -173,13 +173,13 @@ func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.replica.level = state.LevelAWS - 1 }
-		old := s.start("a")[0]
+		old := s.startNodes("a")[0]
 		s.tune = nil
-		admin := s.client(s.start("b", "c")[1].APIAddr())
+		admin := s.newAppClient(s.startNodes("b", "c")[1].APIAddr())
 		refused := func(words string) {
 			t.Helper()
-			_, noKey := s.keyOnAWS(s.endpoints()...)
-			for who, err := range map[string]error{"an app": noKey, "a node": s.refused(s.config("d", s.launch("machine-d", awsNode)))} {
+			_, noKey := s.keyOnAWS(s.apiEndpoints()...)
+			for who, err := range map[string]error{"an app": noKey, "a node": s.runRefusedNode(s.nodeConfig("d", s.launchEnclave("machine-d", awsNode)))} {
 				if err == nil || !strings.Contains(err.Error(), words) {
 					t.Errorf("%s on AWS: %v, want %q", who, err, words)
 				}
@@ -188,15 +188,15 @@ func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
 		refused("update all nodes")
 		old.stop()
 		<-old.done
-		s.restart(old, nodeImage)
-		poll(t, "the level rises", func() bool { return s.leader().replica.view().Level >= state.LevelAWS })
+		s.restartNode(old, nodeImage)
+		waitUntil(t, "the level rises", func() bool { return s.awaitLeader().replica.view().Level >= state.LevelAWS })
 		refused(allowAWSAdvice)
 
-		s.operate(admin, &api.AWSSwitch{Allow: true})
-		s.wantKeyOnAWS(nil, s.endpoints()...)
-		s.operate(admin, policyChange(1, nodeImage, awsNode))
-		s.awaitReady(s.run(s.config("d", s.launch("machine-d", awsNode))))
-		if _, err := admin.Operate(t.Context(), s.sign(s.client(s.leader().APIAddr()), &api.AWSSwitch{})); err == nil || !strings.Contains(err.Error(), "node d runs on AWS") {
+		s.mustOperate(admin, &api.AWSSwitch{Allow: true})
+		s.wantKeyOnAWS(nil, s.apiEndpoints()...)
+		s.mustOperate(admin, policyChange(1, nodeImage, awsNode))
+		s.awaitReady(s.runNewNode(s.nodeConfig("d", s.launchEnclave("machine-d", awsNode))))
+		if _, err := admin.Operate(t.Context(), s.signAdmin(s.newAppClient(s.awaitLeader().APIAddr()), &api.AWSSwitch{})); err == nil || !strings.Contains(err.Error(), "node d runs on AWS") {
 			t.Errorf("switch AWS off while a member runs there: %v, want an error with %q", err, "node d runs on AWS")
 		}
 	})
@@ -206,8 +206,8 @@ func TestFoundingAllowsAWSForAppsOnly(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		cfg := s.config("a", s.launch("machine-a", nodeImage))
-		s.genesis(&cfg)
+		cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+		s.configureGenesis(&cfg)
 		approve := cfg.Genesis.Approve
 		cfg.Genesis.AWS, cfg.Genesis.Moves = true, allowMoves(1)
 		cfg.Genesis.Approve = func(ctx context.Context, st *Statement) ([]Approval, error) {
@@ -218,9 +218,9 @@ func TestFoundingAllowsAWSForAppsOnly(t *testing.T) {
 			}
 			return approve(ctx, st)
 		}
-		s.awaitReady(s.run(cfg))
-		s.wantKeyOnAWS(nil, s.endpoints()...)
-		if v := s.leader().replica.view(); v.Sequence != 2 || v.Moves.Left != 1 {
+		s.awaitReady(s.runNewNode(cfg))
+		s.wantKeyOnAWS(nil, s.apiEndpoints()...)
+		if v := s.awaitLeader().replica.view(); v.Sequence != 2 || v.Moves.Left != 1 {
 			t.Errorf("%d statements, and the join key %+v, want 2 statements and one move left", v.Sequence, v.Moves)
 		}
 	})
@@ -233,11 +233,11 @@ func (realEnclave) Kind() enclave.Kind { return enclave.Nitro }
 
 func TestEnclaveOfAWSIsNoNode(t *testing.T) {
 	t.Parallel()
-	s, image := newSite(t), of(enclave.Nitro, nodeImage)
-	tee := s.launch("machine-a", image)
-	cfg := s.config("a", realEnclave{tee})
+	s, image := newSite(t), imageOn(enclave.Nitro, nodeImage)
+	tee := s.launchEnclave("machine-a", image)
+	cfg := s.nodeConfig("a", realEnclave{tee})
 	s.policy = []string{image.Constraint()}
-	s.genesis(&cfg)
+	s.configureGenesis(&cfg)
 	_, started := New(cfg)
 	v, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
 	if err != nil {
@@ -263,7 +263,7 @@ func TestOperatorsRefuseAnOldDocumentOfAWS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	document := mustQuote(t, s.launch("machine-a", awsNode))
+	document := mustQuote(t, s.launchEnclave("machine-a", awsNode))
 	for days, accepted := range map[int]bool{1: true, 29: true, 31: false, 3650: false} {
 		_, err := parseAndVerify(v, document, nil, s.now().AddDate(0, 0, days))
 		if (err == nil) != accepted || (err != nil && !strings.Contains(err.Error(), "restart the node")) {
@@ -272,8 +272,8 @@ func TestOperatorsRefuseAnOldDocumentOfAWS(t *testing.T) {
 	}
 }
 
-// carry reads a node's request from a file, lets a day pass, and writes the operators' answer beside it.
-func carry[Q, A any](a *awsSite, from, to string, answer func(context.Context, *Q) (A, error)) {
+// answerAfterADay reads a node's request from a file, lets a day pass, and writes the operators' answer beside it.
+func answerAfterADay[Q, A any](a *awsSite, from, to string, answer func(context.Context, *Q) (A, error)) {
 	var question Q
 	raw, err := os.ReadFile(from)
 	if err == nil {
@@ -296,36 +296,36 @@ func TestFoundingJoinAndMoveOnAWSWaitADay(t *testing.T) {
 		s.openSlots, s.tune = 1, func(n *Node) { n.tune.moveSilence = slow * 500 * time.Millisecond }
 		s.startInstances(func(g *Genesis) {
 			approve := g.Approve
-			g.Approve = NewGenesisFiles(t.TempDir(), func(path string) { carry(s, path, ApprovalsFile, approve) }).Approve
+			g.Approve = NewGenesisFiles(t.TempDir(), func(path string) { answerAfterADay(s, path, ApprovalsFile, approve) }).Approve
 		}, "a", "b")
-		key := s.wantKeyOnAWS(nil, s.endpoints()...)
-		signAfterADay := func(n *running, body api.AdminBody) {
+		key := s.wantKeyOnAWS(nil, s.apiEndpoints()...)
+		signAfterADay := func(n *runningNode, body api.AdminBody) {
 			t.Helper()
-			poll(t, "the boot waits for the operators", func() bool { return strings.Contains(n.whyNotVoter().Error(), "needs a ticket") })
+			waitUntil(t, "the boot waits for the operators", func() bool { return strings.Contains(n.whyNotVoter().Error(), "needs a ticket") })
 			s.passADay()
-			s.operate(s.client(s.endpoints()...), body)
+			s.mustOperate(s.newAppClient(s.apiEndpoints()...), body)
 			s.awaitReady(n)
 			s.wantKeyOnAWS(key, n.APIAddr())
 		}
-		c := s.run(s.instance("c", "machine-c"))
-		signAfterADay(c, &api.Ticket{Slot: "c", ServerID: api.ID(c.ServerID()), PlatformID: s.platformOf(s.launch("machine-c", awsNode))})
-		mover := s.mover(s.crashFollower().slot, "unused", testJoinKey)
-		mover.TEE = s.launch("new-instance", awsNode)
-		signAfterADay(s.run(mover), allowMoves(1))
+		c := s.runNewNode(s.instanceConfig("c", "machine-c"))
+		signAfterADay(c, &api.Ticket{Slot: "c", ServerID: api.ID(c.ServerID()), PlatformID: s.platformOf(s.launchEnclave("machine-c", awsNode))})
+		mover := s.joinKeyConfig(s.crashFollower().slot, "unused", testJoinKey)
+		mover.TEE = s.launchEnclave("new-instance", awsNode)
+		signAfterADay(s.runNewNode(mover), allowMoves(1))
 	})
 }
 
 // slowRecovery lets the operators answer by files, a day after each question.
-func (a *awsSite) slowRecovery(l *lostSite, r *Recovery) *Recovery {
+func (a *awsSite) slowRecovery(l *recoverySite, r *Recovery) *Recovery {
 	shares, approve := r.Shares, r.Approve
 	files, err := NewRecoveryFiles(a.t.TempDir(), func(path, next string, refused error) {
 		switch {
 		case refused != nil:
 			a.t.Error(refused)
 		case filepath.Base(next) == RecoverySharesFile:
-			carry(a, path, RecoverySharesFile, func(ctx context.Context, q *RecoveryRequest) ([]SealedShare, error) { return shares(ctx, q, nil) })
+			answerAfterADay(a, path, RecoverySharesFile, func(ctx context.Context, q *RecoveryRequest) ([]SealedShare, error) { return shares(ctx, q, nil) })
 		default:
-			carry(a, path, RecoveryApprovalsFile, func(ctx context.Context, q *RecoveryReport) (*RecoveryApprovals, error) {
+			answerAfterADay(a, path, RecoveryApprovalsFile, func(ctx context.Context, q *RecoveryReport) (*RecoveryApprovals, error) {
 				v, _ := attest.NewVerifier(attest.Config{Root: l.world.Root()})
 				if _, err := q.Verify(Judge{Verifier: v, Now: l.now()}); err != nil || !q.Archive(q.Newest).AWS {
 					return nil, errors.Join(err, errOperator)
@@ -349,30 +349,30 @@ func TestRehearsalAndRecoveryOnAWSWaitADay(t *testing.T) {
 	t.Parallel()
 	for _, survives := range []bool{false, true} {
 		inFakeTime(t, func(t *testing.T) {
-			l := survivorSite(t)
+			l := newSurvivorSite(t)
 			s := withAWS(l.site)
 			s.startInstances(func(g *Genesis) {
 				g.Operators = api.Operators{Threshold: 2, Keys: [][]byte{l.keys[0].Public().(ed25519.PublicKey), l.keys[1].Public().(ed25519.PublicKey)}}
 				g.Approve, g.Shares = ApproveWith(l.world.Root(), l.now, l.keys[:2]...), func(shares []kds.Share) error { l.shares = shares; return nil }
 			}, "a", "b", "c")
-			key := s.wantKeyOnAWS(nil, s.endpoints()...)
-			start := func(slot string, r *Recovery) *running {
-				cfg := s.instance(slot, "machine-"+slot)
+			key := s.wantKeyOnAWS(nil, s.apiEndpoints()...)
+			start := func(slot string, r *Recovery) *runningNode {
+				cfg := s.instanceConfig(slot, "machine-"+slot)
 				cfg.Join, cfg.Recovery = nil, s.slowRecovery(l, r)
-				return s.run(cfg)
+				return s.runNewNode(cfg)
 			}
-			rehearsal := l.recovery(l.nodes)
+			rehearsal := l.recoveryFromDisks(l.nodes)
 			rehearsal.Rehearse, rehearsal.Archives = true, nil
 			if err := <-start("spare", rehearsal).done; !errors.Is(err, ErrRehearsed) {
 				t.Fatalf("rehearsal: %v, want ErrRehearsed", err)
 			}
-			l.settled()
+			l.awaitReplication()
 			if alive := l.nodes[2:]; survives {
-				s.awaitReady(start("a", l.fromSurvivors(l.lose(alive...), alive, nil)))
+				s.awaitReady(start("a", l.fromSurvivors(l.crashAllExcept(alive...), alive, nil)))
 			} else {
-				s.awaitReady(start("a", l.recovery(l.crash())))
+				s.awaitReady(start("a", l.recoveryFromDisks(l.crashAll())))
 			}
-			s.awaitReady(s.run(s.instance("b", "machine-b")))
+			s.awaitReady(s.runNewNode(s.instanceConfig("b", "machine-b")))
 			s.wantKeyOnAWS(key, s.nodes[1].APIAddr())
 		})
 	}
@@ -382,9 +382,9 @@ func TestRehearsalAndRecoveryOnAWSWaitADay(t *testing.T) {
 func TestRecoveryDoesNotSwitchAWSOn(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a")
-		r := l.recovery(l.crash())
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a")
+		r := l.recoveryFromDisks(l.crashAll())
 		approve := r.Approve
 		r.Shares = func(_ context.Context, q *RecoveryRequest, _ error) ([]SealedShare, error) {
 			return sealShares(q, l.shares[:2]...)
@@ -399,8 +399,8 @@ func TestRecoveryDoesNotSwitchAWSOn(t *testing.T) {
 			return a, err
 		}
 		cfg := l.recoverConfig("a", r)
-		cfg.TEE = l.launch("instance", awsNode)
-		if err := l.refused(cfg); !strings.Contains(err.Error(), allowAWSAdvice) {
+		cfg.TEE = l.launchEnclave("instance", awsNode)
+		if err := l.runRefusedNode(cfg); !strings.Contains(err.Error(), allowAWSAdvice) {
 			t.Errorf("recovery onto AWS: %v, want an error with %q", err, allowAWSAdvice)
 		}
 	})
@@ -419,13 +419,13 @@ func TestNodesOnAWSRenewTheirDocumentsWithoutAlarms(t *testing.T) {
 			n.peers.countAnswering(t.Context(), n.replica.members()) // so followers have each other's evidence, and get no newer one
 		}
 		for range 25 {
-			s.pass(2 * time.Hour)
+			s.advanceClock(2 * time.Hour)
 			time.Sleep(4 * time.Second)
 			for _, n := range s.nodes {
-				poll(t, "the node is ready", func() bool { return n.checkReadiness(t.Context()) == nil })
+				waitUntil(t, "the node is ready", func() bool { return n.checkReadiness(t.Context()) == nil })
 			}
 		}
-		leader := s.leader()
+		leader := s.awaitLeader()
 		if set, _ := leader.replica.machine.Collateral(state.CollateralKey{TEE: "nitro"}); set.Version != 3 || s.now().Sub(leader.replica.view().TimeFloor) > 24*time.Hour {
 			t.Errorf("without clients, the set has version %d, and the time floor is %v, want version 3 and a floor of at most a day ago", set.Version, leader.replica.view().TimeFloor)
 		}
@@ -436,7 +436,7 @@ func TestNodesOnAWSRenewTheirDocumentsWithoutAlarms(t *testing.T) {
 			}
 		}
 		for _, alarm := range []string{"COLLATERAL", "UNFIT", "CLOCK", "could not verify a member's evidence again"} {
-			if s.warned(alarm) {
+			if s.hasWarning(alarm) {
 				t.Errorf("a node warns: %s", alarm)
 			}
 		}
@@ -447,11 +447,11 @@ func TestNodeOnAWSWarnsOfItsClock(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := withAWS(newSite(t))
-		cfg := s.instance("a", "machine-a")
-		s.genesis(&cfg)
+		cfg := s.instanceConfig("a", "machine-a")
+		s.configureGenesis(&cfg)
 		cfg.Clock = func() time.Time { return s.now().Add(-2 * time.Minute) }
-		s.awaitReady(s.run(cfg))
-		if !s.warned("THE CLOCK DIFFERS") {
+		s.awaitReady(s.runNewNode(cfg))
+		if !s.hasWarning("THE CLOCK DIFFERS") {
 			t.Error("no warning of a clock that is two minutes behind")
 		}
 	})
@@ -465,21 +465,21 @@ func TestRolloutOnAWS(t *testing.T) {
 		s, next := withAWS(newSite(t)), awsNode
 		next.Version = "2"
 		s.startInstances(nil, "a", "b", "c")
-		admin := s.client(s.leader().APIAddr())
-		first, then := s.sign(admin, policyChange(1, awsNode, next)), s.sign(admin, policyChange(2, next))
+		admin := s.newAppClient(s.awaitLeader().APIAddr())
+		first, then := s.signAdmin(admin, policyChange(1, awsNode, next)), s.signAdmin(admin, policyChange(2, next))
 		first.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: then.Approvals}
 		if _, err := admin.Operate(t.Context(), first); err != nil {
 			t.Fatal(err)
 		}
 		for _, slot := range []string{"a", "b", "c"} {
 			s.passADay()
-			old := s.slot(slot)
+			old := s.nodeInSlot(slot)
 			old.stop()
 			<-old.done
-			s.restart(old, next)
+			s.restartNode(old, next)
 		}
-		poll(t, "the old build is shut out", func() bool {
-			return slices.Equal(s.leader().replica.view().NodePolicyText, []string{next.Constraint()})
+		waitUntil(t, "the old build is shut out", func() bool {
+			return slices.Equal(s.awaitLeader().replica.view().NodePolicyText, []string{next.Constraint()})
 		})
 	})
 }
@@ -490,8 +490,8 @@ func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		n := s.start("a")[0]
-		s.operate(s.client(n.APIAddr()), &api.AWSSwitch{Allow: true})
+		n := s.startNodes("a")[0]
+		s.mustOperate(s.newAppClient(n.APIAddr()), &api.AWSSwitch{Allow: true})
 		rooms := n.servers.rooms
 		if rooms.aws.Conns > rooms.unauthenticated.Conns || rooms.aws.Bytes > rooms.unauthenticated.Bytes || rooms.aws.Each > 0 {
 			t.Error("the limits for AWS instances exceed those for unauthenticated clients")
@@ -501,11 +501,11 @@ func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 			var dials atomic.Int32
 			dial := dialFunc(&ratls.Dialer{Net: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				dials.Add(1)
-				return s.dial(ctx, network, addr)
-			}, Config: &ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.verify(), Attest: s.attest(s.launch(machine, image))}})
-			app := &visitor{&http.Client{Transport: dial.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
+				return s.dialNode(ctx, network, addr)
+			}, Config: &ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.newPeerVerifier(), Attest: s.attesterFor(s.launchEnclave(machine, image))}})
+			app := &rawClient{&http.Client{Transport: dial.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
 			ask := func() int32 {
-				if _, err := app.ask(t.Context(), api.KeyRequest{Constraint: image.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: image.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
 					t.Fatal(machine, err)
 				}
 				return dials.Load()
@@ -540,7 +540,7 @@ func TestChannelEndsBeforeItsDocumentOfAWS(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c := s.clientOf(app, s.endpoints()...)
+		c := s.clientOf(app, s.apiEndpoints()...)
 		for i := range 12 {
 			request := api.KeyRequest{Constraint: awsApp.Constraint(), Name: "db", Purpose: "aes-256", Version: api.Version{Generation: 1}}
 			if _, _, err := c.Key(t.Context(), request); err != nil {

@@ -37,8 +37,8 @@ func (t timedTEE) Quote(ctx context.Context, data [enclave.ReportDataSize]byte) 
 	return quote, err
 }
 
-// take empties the tally.
-func (t *tally) take() (quotes [][]byte, quoting time.Duration) {
+// takeQuotes empties the tally.
+func (t *tally) takeQuotes() (quotes [][]byte, quoting time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	quotes, quoting = t.quotes, t.quoting
@@ -53,12 +53,12 @@ func (t *tally) take() (quotes [][]byte, quoting time.Duration) {
 func BenchmarkRejoin(b *testing.B) {
 	s := newSite(b)
 	seen := &tally{}
-	boot := func(slot string) *running {
-		cfg := s.config(slot, timedTEE{s.launch("machine-"+slot, nodeImage), seen})
+	boot := func(slot string) *runningNode {
+		cfg := s.nodeConfig(slot, timedTEE{s.launchEnclave("machine-"+slot, nodeImage), seen})
 		if s.pins.ClusterID.IsZero() {
-			s.genesis(&cfg)
+			s.configureGenesis(&cfg)
 		}
-		r := s.run(cfg)
+		r := s.runNewNode(cfg)
 		s.awaitReady(r)
 		return r
 	}
@@ -76,21 +76,21 @@ func BenchmarkRejoin(b *testing.B) {
 		if len(rejoin) == most {
 			continue
 		}
-		leader := s.leader()
-		i := slices.IndexFunc(s.nodes, func(n *running) bool { return n != leader }) // the one that has been up longest
+		leader := s.awaitLeader()
+		i := slices.IndexFunc(s.nodes, func(n *runningNode) bool { return n != leader }) // the one that has been up longest
 		dead := s.nodes[i]
 		dead.Close()
 		<-dead.done
 		s.mu.Lock()
 		s.nodes = slices.Delete(s.nodes, i, i+1)
 		s.mu.Unlock()
-		seen.take()
+		seen.takeQuotes()
 		start := time.Now()
 		boot(dead.slot)
 		rejoin = append(rejoin, time.Since(start))
-		made, took := seen.take()
+		made, took := seen.takeQuotes()
 		quotes += len(made)
-		quoting, verifying = append(quoting, took), append(verifying, s.verifying(verifier, made))
+		quoting, verifying = append(quoting, took), append(verifying, s.timeVerification(verifier, made))
 	}
 	median := func(list []time.Duration) float64 {
 		slices.Sort(list)
@@ -105,8 +105,8 @@ func BenchmarkRejoin(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// verifying measures the verification of quotes, one after another.
-func (s *site) verifying(v *attest.Verifier, quotes [][]byte) (took time.Duration) {
+// timeVerification measures the verification of quotes, one after another.
+func (s *site) timeVerification(v *attest.Verifier, quotes [][]byte) (took time.Duration) {
 	s.t.Helper()
 	for _, raw := range quotes {
 		c, err := s.world.Collateral(s.t.Context(), raw)
@@ -126,8 +126,8 @@ func (s *site) verifying(v *attest.Verifier, quotes [][]byte) (took time.Duratio
 	return took
 }
 
-// slowly lets an enclave's machine take as long for a quote as a TDX guest under Linux.
-func slowly(e *sim.Enclave) *sim.Enclave {
+// withSlowQuotes lets an enclave's machine take as long for a quote as a TDX guest under Linux.
+func withSlowQuotes(e *sim.Enclave) *sim.Enclave {
 	e.Machine().SetQuoteTime(1020 * time.Millisecond)
 	return e
 }
@@ -138,15 +138,15 @@ func BenchmarkSlowQuotes(b *testing.B) {
 		s := newSite(b)
 		start := time.Now()
 		for i, slot := range []string{"a", "b", "c"} {
-			cfg := s.config(slot, slowly(s.launch("machine-"+slot, nodeImage)))
+			cfg := s.nodeConfig(slot, withSlowQuotes(s.launchEnclave("machine-"+slot, nodeImage)))
 			if i == 0 {
-				s.genesis(&cfg)
+				s.configureGenesis(&cfg)
 			}
-			s.awaitReady(s.run(cfg))
+			s.awaitReady(s.runNewNode(cfg))
 			b.Logf("node %s serves after %.1f s", slot, time.Since(start).Seconds())
 		}
 		b.ReportMetric(time.Since(start).Seconds(), "s-until-ready")
-		s.key(s.client(s.endpoints()...))
+		s.mustGetKey(s.newAppClient(s.apiEndpoints()...))
 	}
 	b.ReportMetric(0, "ns/op")
 }
@@ -156,15 +156,15 @@ func BenchmarkCrowd(b *testing.B) {
 	const crowd = 1000
 	s := newSite(b)
 	for i, slot := range []string{"a", "b", "c"} {
-		cfg := s.config(slot, slowly(s.launch("machine-"+slot, nodeImage)))
+		cfg := s.nodeConfig(slot, withSlowQuotes(s.launchEnclave("machine-"+slot, nodeImage)))
 		if i == 0 {
-			s.genesis(&cfg)
+			s.configureGenesis(&cfg)
 		}
-		s.awaitReady(s.run(cfg))
+		s.awaitReady(s.runNewNode(cfg))
 	}
 	clients := make([]*client.Client, crowd)
 	for i := range clients {
-		clients[i] = s.clientOf(slowly(s.launch(fmt.Sprint("app-", i), appImage)), s.endpoints()...)
+		clients[i] = s.clientOf(withSlowQuotes(s.launchEnclave(fmt.Sprint("app-", i), appImage)), s.apiEndpoints()...)
 	}
 	for b.Loop() {
 		var wg sync.WaitGroup
@@ -185,6 +185,6 @@ func BenchmarkCrowd(b *testing.B) {
 				b.Log(err)
 			}
 		}
-		b.Logf("%d of %d got their key: p50 %.0f ms, p99 %.0f ms", crowd-failed, crowd, percentile(took, 50), percentile(took, 99))
+		b.Logf("%d of %d got their key: p50 %.0f ms, p99 %.0f ms", crowd-failed, crowd, percentileMillis(took, 50), percentileMillis(took, 99))
 	}
 }

@@ -14,13 +14,13 @@ func TestABurstOfReleasesCanBePublished(t *testing.T) {
 	testtier.Long(t)
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		nodes := s.start("a", "b", "c")
-		app := s.client(s.leader().APIAddr())
+		nodes := s.startNodes("a", "b", "c")
+		app := s.newAppClient(s.awaitLeader().APIAddr())
 		var sources []tiles.Node
 		for _, n := range nodes {
-			sources = append(sources, s.client(n.APIAddr()))
+			sources = append(sources, s.newAppClient(n.APIAddr()))
 		}
-		s.key(app)
+		s.mustGetKey(app)
 		cluster, err := app.Cluster(t.Context())
 		if err != nil {
 			t.Fatal(err)

@@ -28,8 +28,8 @@ func BenchmarkNewChannel(b *testing.B) {
 	const clients = 240 // a node lets 256 handshakes of one address wait
 	const turns = 6     // of each scene in a round; they are short, because the machine's speed changes within seconds
 	s := newSite(b)
-	s.start("a", "b", "c")
-	address, verify, app := s.leader().APIAddr(), s.verify(), s.attestWithoutDownload(s.launch("machine-app", appImage))
+	s.startNodes("a", "b", "c")
+	address, verify, app := s.awaitLeader().APIAddr(), s.newPeerVerifier(), s.attestWithoutDownload(s.launchEnclave("machine-app", appImage))
 	newProcess := func() *ratls.Dialer {
 		return &ratls.Dialer{Config: &ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: verify,
 			HandshakeTimeout: time.Minute, Boot: &ratls.Boot{Attest: app}}}
@@ -47,38 +47,38 @@ func BenchmarkNewChannel(b *testing.B) {
 		"channel":      func() error { return openAndClose(newProcess()) },
 		"first-channel": func() error { // the other scenes share a verifier, which knows the node's quote and collateral
 			d := newProcess()
-			d.Config.Verify = s.verify()
+			d.Config.Verify = s.newPeerVerifier()
 			return openAndClose(d)
 		},
 		"channel-and-key": func() error {
-			v := &visitor{&http.Client{Transport: dialFunc(newProcess()).FramesTransport(nil)}, "https://" + address + "/v1/keys"}
+			v := &rawClient{&http.Client{Transport: dialFunc(newProcess()).FramesTransport(nil)}, "https://" + address + "/v1/keys"}
 			defer v.http.CloseIdleConnections()
-			_, err := v.post(b.Context(), request)
+			_, err := v.postRequest(b.Context(), request)
 			return err
 		},
 	}
 	for _, scene := range scenes {
-		storm(b, clients, scene) // fills the caches
+		timeConcurrentCalls(b, clients, scene) // fills the caches
 	}
 	all := rounds{}
 	for b.Loop() {
 		each := map[string]float64{}
 		for range turns {
 			for name, scene := range scenes {
-				each[name] += float64(storm(b, clients, scene).Microseconds()) / (turns * clients)
+				each[name] += float64(timeConcurrentCalls(b, clients, scene).Microseconds()) / (turns * clients)
 			}
 		}
 		for name, used := range each {
-			all.add("µs-"+name, used)
+			all.addFigure("µs-"+name, used)
 		}
-		all.add("channel-of-cryptography", each["channel"]/each["cryptography"])
-		all.add("with-key-of-cryptography", each["channel-and-key"]/each["cryptography"])
+		all.addFigure("channel-of-cryptography", each["channel"]/each["cryptography"])
+		all.addFigure("with-key-of-cryptography", each["channel-and-key"]/each["cryptography"])
 	}
-	all.report(b)
+	all.reportMedians(b)
 }
 
-// storm makes so many calls at once, and returns the processor time that this process has used for them.
-func storm(b *testing.B, clients int, call func() error) time.Duration {
+// timeConcurrentCalls makes so many calls at once, and returns the processor time that this process has used for them.
+func timeConcurrentCalls(b *testing.B, clients int, call func() error) time.Duration {
 	before := processorTime()
 	var done sync.WaitGroup
 	for range clients {
@@ -94,7 +94,7 @@ func storm(b *testing.B, clients int, call func() error) time.Duration {
 
 // attestWithoutDownload makes new quotes, and sends each with the same collateral. Its download is no part of a channel.
 func (s *site) attestWithoutDownload(app enclave.TEE) func(context.Context, [64]byte) (ratls.Evidence, error) {
-	first, err := s.attest(app)(s.t.Context(), [64]byte{})
+	first, err := s.attesterFor(app)(s.t.Context(), [64]byte{})
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -81,21 +81,21 @@ func TestMembersAreAttestedAgain(t *testing.T) {
 			return n.prover.completeEvidence(ctx, ev)
 		}
 	}
-	s.start("a")
-	b := &quoting{TEE: s.launch("machine-b", nodeImage)}
-	s.awaitReady(s.run(s.config("b", b)))
+	s.startNodes("a")
+	b := &quoting{TEE: s.launchEnclave("machine-b", nodeImage)}
+	s.awaitReady(s.runNewNode(s.nodeConfig("b", b)))
 	quotes, before := b.quotes.Load(), shown.Load()
-	poll(t, "they have attested twelve times more", func() bool { return shown.Load() >= before+12 })
+	waitUntil(t, "they have attested twelve times more", func() bool { return shown.Load() >= before+12 })
 	if n := b.quotes.Load() - quotes; n > 1 {
 		t.Errorf("the repeated attestations made %d quotes, want at most 1", n)
 	}
-	if k := s.key(s.client(s.endpoints()...)); len(k) != 32 {
+	if k := s.mustGetKey(s.newAppClient(s.apiEndpoints()...)); len(k) != 32 {
 		t.Errorf("key has %d bytes, want 32", len(k))
 	}
 }
 
-// hanging is a collateral source that blocks until its gate is closed.
-type hanging struct {
+// blockingSource is a collateral source that blocks until its gate is closed.
+type blockingSource struct {
 	s     *site
 	mu    sync.Mutex
 	asked int
@@ -103,7 +103,7 @@ type hanging struct {
 	err   error
 }
 
-func (h *hanging) get(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+func (h *blockingSource) getCollateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	h.mu.Lock()
 	h.asked++
 	gate, err := h.gate, h.err
@@ -127,7 +127,7 @@ func TestExpiredCollateralIsNotFetchedPerConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
-		cfg := s.config("a", s.launch("machine-a", nodeImage))
+		cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 		cfg.ClusterID, cfg.Join = api.ID{1}, []string{"127.0.0.1:1"}
 		var carried *attest.Collateral
 		read := 0
@@ -164,9 +164,9 @@ func TestProverOutlivesItsSource(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)
-		h := &hanging{s: s, gate: make(chan struct{})}
-		cfg := s.config("a", s.launch("machine-a", nodeImage))
-		cfg.ClusterID, cfg.Join, cfg.Collateral = api.ID{1}, []string{"127.0.0.1:1"}, h.get
+		h := &blockingSource{s: s, gate: make(chan struct{})}
+		cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+		cfg.ClusterID, cfg.Join, cfg.Collateral = api.ID{1}, []string{"127.0.0.1:1"}, h.getCollateral
 		verifier, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
 		if err != nil {
 			t.Fatal(err)
@@ -221,19 +221,19 @@ func TestProverOutlivesItsSource(t *testing.T) {
 // that its quorum needs.
 func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
+	s, clock := newSiteWithClock(t)
 	s.policy = []string{strings.Replace(nodeImage.Constraint(), "SEC:STALE", "SEC:SECURE", 1)}
 	if !strings.Contains(s.policy[0], "SECURE") {
 		t.Fatalf("policy %q, want it to require SEC:SECURE", s.policy[0])
 	}
-	s.start("a", "b", "c")
-	l := s.leader()
-	poll(t, "the leader has judged both", func() bool { return len(l.gate.checks.checksOfOthers()) == 2 })
-	clock.days(1)
+	s.startNodes("a", "b", "c")
+	l := s.awaitLeader()
+	waitUntil(t, "the leader has judged both", func() bool { return len(l.gate.checks.checksOfOthers()) == 2 })
+	clock.advanceDays(1)
 	if err := s.world.PKI().Recover(clock.now()); err != nil {
 		t.Fatal(err)
 	}
-	clock.advance(time.Hour)
+	clock.advanceBy(time.Hour)
 	l.sweeper.rejudgeMembers(t.Context())
 	if got := counterValue(t, l, "claviger_node_unfit_member_alarms_total"); got != 2 {
 		t.Errorf("%v alarms, want 2", got)
@@ -241,7 +241,7 @@ func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 	for _, n := range s.nodes {
 		if n != l {
 			// Poll, because the other node may believe that it has a quorum without the leader until it has verified its own peers again.
-			poll(t, "a member that the majority needs is connected", func() bool {
+			waitUntil(t, "a member that the majority needs is connected", func() bool {
 				c, err := l.peers.Dial(t.Context(), n.boot.id, n.listeners.peerAddr)
 				if err == nil {
 					c.Close()
@@ -251,7 +251,7 @@ func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 		}
 	}
 	// A new node with an outdated TCB still gets no root secrets.
-	if err := s.refused(s.config("d", s.launch("machine-d", nodeImage, sim.OutOfDateTCB()))); !errors.Is(err, ErrNodePolicy) && !strings.Contains(err.Error(), "node policy") {
+	if err := s.runRefusedNode(s.nodeConfig("d", s.launchEnclave("machine-d", nodeImage, sim.OutOfDateTCB()))); !errors.Is(err, ErrNodePolicy) && !strings.Contains(err.Error(), "node policy") {
 		t.Errorf("a new node: %v, want a refusal by the node policy", err)
 	}
 }
@@ -260,9 +260,9 @@ func TestOutdatedMembersKeepTheMajority(t *testing.T) {
 func TestOutdatedMemberIsCutOffWhenItCanBe(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	nodes := s.start("a", "b", "c")
+	nodes := s.startNodes("a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	poll(t, "b and c have been judged", func() bool { return len(a.gate.checks.checksOfOthers()) == 2 })
+	waitUntil(t, "b and c have been judged", func() bool { return len(a.gate.checks.checksOfOthers()) == 2 })
 	behind := errors.Join(ErrNodePolicy, nodepolicy.ErrOutdated)
 	for _, n := range nodes { // so that no background check interferes
 		n.Close()
@@ -291,13 +291,13 @@ func TestOutdatedMemberIsCutOffWhenItCanBe(t *testing.T) {
 	}
 }
 
-// aging is an enclave whose TCB the test can make outdated.
-type aging struct {
+// agingEnclave is an enclave whose TCB the test can make outdated.
+type agingEnclave struct {
 	*sim.Enclave
 	behind atomic.Pointer[sim.Enclave]
 }
 
-func (a *aging) Quote(ctx context.Context, reportData [64]byte) ([]byte, error) {
+func (a *agingEnclave) Quote(ctx context.Context, reportData [64]byte) ([]byte, error) {
 	if e := a.behind.Load(); e != nil {
 		return e.Quote(ctx, reportData)
 	}
@@ -308,34 +308,34 @@ func (a *aging) Quote(ctx context.Context, reportData [64]byte) ([]byte, error) 
 // count any more, so that the outdated member is reconnected.
 func TestOutdatedMemberIsNeededWhenAnotherEnds(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
+	s, clock := newSiteWithClock(t)
 	s.policy = []string{strings.Replace(nodeImage.Constraint(), "SEC:STALE", "SEC:SECURE", 1)}
-	s.start("a", "c")
-	machine := &aging{Enclave: s.launch("machine-b", nodeImage)}
-	b := s.run(s.config("b", machine))
+	s.startNodes("a", "c")
+	machine := &agingEnclave{Enclave: s.launchEnclave("machine-b", nodeImage)}
+	b := s.runNewNode(s.nodeConfig("b", machine))
 	s.awaitReady(b)
-	for s.leader() == b {
+	for s.awaitLeader() == b {
 		b.handOverLeadership()
 	}
-	l := s.leader()
-	machine.behind.Store(s.launch("machine-b", nodeImage, sim.OutOfDateTCB()))
-	clock.advance(time.Hour) // quotes are made anew
-	for _, n := range s.others(b) {
+	l := s.awaitLeader()
+	machine.behind.Store(s.launchEnclave("machine-b", nodeImage, sim.OutOfDateTCB()))
+	clock.advanceBy(time.Hour) // quotes are made anew
+	for _, n := range s.nodesExcept(b) {
 		n.peers.channels.closeChannelsTo(b.boot.id)
 	}
-	poll(t, "the member that is behind is cut off", func() bool {
+	waitUntil(t, "the member that is behind is cut off", func() bool {
 		c, err := l.peers.Dial(t.Context(), b.boot.id, b.PeerAddr())
 		if err == nil {
 			c.Close()
 		}
 		return errors.Is(err, nodepolicy.ErrOutdated)
 	})
-	for _, n := range s.others(l) {
+	for _, n := range s.nodesExcept(l) {
 		if n != b {
 			n.Close()
 		}
 	}
-	poll(t, "two of three are a majority", func() bool {
+	waitUntil(t, "two of three are a majority", func() bool {
 		return l.replica.store.Load().SafeRead(t.Context()) == nil || b.replica.store.Load().SafeRead(t.Context()) == nil
 	})
 }

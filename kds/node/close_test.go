@@ -12,8 +12,8 @@ import (
 func TestCloseTwice(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
 	n, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -28,7 +28,7 @@ func TestCloseTwice(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("Close of a node that was never run does not return")
 		}
 	}
@@ -37,15 +37,15 @@ func TestCloseTwice(t *testing.T) {
 	}
 }
 
-// lingering is a listener whose first Close takes a while. Later calls return at once.
-type lingering struct {
+// slowCloseListener is a listener whose first Close takes a while. Later calls return at once.
+type slowCloseListener struct {
 	*net.TCPListener
 	t      *testing.T
 	n      *Node
 	closed atomic.Bool
 }
 
-func (l *lingering) Close() error {
+func (l *slowCloseListener) Close() error {
 	if l.closed.Swap(true) {
 		return net.ErrClosed
 	}
@@ -62,11 +62,11 @@ func TestCloseWaitsForTheListener(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) {
-		n.listeners.peer.Listener = &lingering{TCPListener: n.listeners.peer.Listener.(*net.TCPListener), t: t, n: n}
+		n.listeners.peer.Listener = &slowCloseListener{TCPListener: n.listeners.peer.Listener.(*net.TCPListener), t: t, n: n}
 	}
-	a := s.start("a")[0]
+	a := s.startNodes("a")[0]
 	a.Close()
-	if !a.listeners.peer.Listener.(*lingering).closed.Load() {
+	if !a.listeners.peer.Listener.(*slowCloseListener).closed.Load() {
 		t.Error("the listener is still open after Close")
 	}
 }

@@ -24,47 +24,47 @@ func TestClusterLife(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
-		c := s.client(s.endpoints()...)
-		first := s.key(c)
+		s.startNodes("a", "b", "c")
+		c := s.newAppClient(s.apiEndpoints()...)
+		first := s.mustGetKey(c)
 		if len(first) != 32 {
 			t.Fatalf("a key of %d bytes, want 32", len(first))
 		}
 		checkMembers(t, s, 3)
 
-		crashed := s.leader()
+		crashed := s.awaitLeader()
 		crashed.Close()
 		if err := <-crashed.done; !errors.Is(err, ErrClosed) {
 			t.Fatalf("Run after Close: %v, want ErrClosed", err)
 		}
 		start := time.Now()
-		if again := s.key(c); !bytes.Equal(first, again) {
+		if again := s.mustGetKey(c); !bytes.Equal(first, again) {
 			t.Fatal("another key after the leader's crash")
 		}
 		t.Logf("the same key %v after the leader's crash", time.Since(start).Round(time.Millisecond))
 
 		// The same machine boots again: another server, the next incarnation.
-		back := s.run(s.config(crashed.slot, s.launch("machine-"+crashed.slot, nodeImage)))
+		back := s.runNewNode(s.nodeConfig(crashed.slot, s.launchEnclave("machine-"+crashed.slot, nodeImage)))
 		s.awaitReady(back)
-		s.nodes = slices.DeleteFunc(s.nodes, func(n *running) bool { return n == crashed })
+		s.nodes = slices.DeleteFunc(s.nodes, func(n *runningNode) bool { return n == crashed })
 		checkMembers(t, s, 3)
-		members, _ := s.leader().replica.store.Load().Members()
+		members, _ := s.awaitLeader().replica.store.Load().Members()
 		if !containsServer(members, back.ServerID()) || containsServer(members, crashed.ServerID()) || len(members) != 3 {
 			t.Fatalf("the configuration after the rejoin: %v, want 3 members, with the new boot in place of the old", members)
 		}
-		for _, m := range s.leader().replica.machine.View().Members {
+		for _, m := range s.awaitLeader().replica.machine.View().Members {
 			if m.Slot == crashed.slot && m.Incarnation != 2 {
 				t.Fatalf("slot %s is at incarnation %d, want 2", m.Slot, m.Incarnation)
 			}
 		}
 
 		// A graceful stop of the leader hands over; then the key is still the same.
-		leader := s.leader()
+		leader := s.awaitLeader()
 		leader.stop()
 		if err := <-leader.done; err != nil {
 			t.Fatalf("a graceful stop: %v", err)
 		}
-		if again := s.key(c); !bytes.Equal(first, again) {
+		if again := s.mustGetKey(c); !bytes.Equal(first, again) {
 			t.Fatal("another key after the leader's stop")
 		}
 	})
@@ -77,8 +77,8 @@ func checkMembers(t *testing.T, s *site, n int) {
 		if node.life.ctx.Err() != nil {
 			continue
 		}
-		c := s.client(node.APIAddr())
-		poll(t, "all voters known", func() bool {
+		c := s.newAppClient(node.APIAddr())
+		waitUntil(t, "all voters known", func() bool {
 			cluster, err := c.Cluster(t.Context())
 			voters, leaders := 0, 0
 			for _, m := range cluster.Members {
@@ -98,9 +98,9 @@ func checkMembers(t *testing.T, s *site, n int) {
 func TestFollowersAnswer(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
-	leader := s.leader()
-	want := s.key(s.client(leader.APIAddr()))
+	s.startNodes("a", "b", "c")
+	leader := s.awaitLeader()
+	want := s.mustGetKey(s.newAppClient(leader.APIAddr()))
 	for _, n := range s.nodes {
 		if n == leader {
 			continue
@@ -109,7 +109,7 @@ func TestFollowersAnswer(t *testing.T) {
 			t.Fatal("SafeRead succeeded on a follower")
 		}
 		forwarded, records := counterValue(t, n, "claviger_raft_forwarded_total"), counterValue(t, leader, "claviger_raft_forwarded_taken_total")
-		if k := s.key(s.client(n.APIAddr())); !slices.Equal(k, want) {
+		if k := s.mustGetKey(s.newAppClient(n.APIAddr())); !slices.Equal(k, want) {
 			t.Fatal("another key through a follower")
 		}
 		if counterValue(t, n, "claviger_raft_forwarded_total") <= forwarded || counterValue(t, leader, "claviger_raft_forwarded_taken_total") <= records {
@@ -143,22 +143,22 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
-		leader := s.leader()
-		s.key(s.client(leader.APIAddr()))
+		s.startNodes("a", "b", "c")
+		leader := s.awaitLeader()
+		s.mustGetKey(s.newAppClient(leader.APIAddr()))
 		for _, n := range s.nodes {
 			if n != leader {
 				n.Close()
 			}
 		}
-		poll(t, "the leader has noticed", func() bool {
+		waitUntil(t, "the leader has noticed", func() bool {
 			return errors.Is(translateStoreError(leader.replica.store.Load().SafeRead(t.Context())), kds.ErrNoQuorum)
 		})
 		time.Sleep(time.Minute) // at first a node holds requests, because a leader may come
 		ctx, cancel := context.WithTimeout(t.Context(), slow*4*time.Second)
 		defer cancel()
 		start := time.Now()
-		k, _, err := s.client(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+		k, _, err := s.newAppClient(leader.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 		if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !k.IsZero() {
 			t.Fatalf("without a quorum: key %v, error %v, want no key and CodeNoQuorum", !k.IsZero(), err)
 		}
@@ -173,7 +173,7 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 func TestAdminListener(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	n := s.start("a")[0]
+	n := s.startNodes("a")[0]
 	get := func(path string) (int, string) {
 		res, err := http.Get("http://" + n.AdminAddr() + path)
 		if err != nil {
@@ -201,10 +201,10 @@ func TestNotReadyBeforePromotion(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.pins.ClusterID = api.ID{9}
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 	cfg.Join = []string{"127.0.0.1:1"} // nobody there
-	r := s.run(cfg)
-	poll(t, "the admin listener says not ready", func() bool {
+	r := s.runNewNode(cfg)
+	waitUntil(t, "the admin listener says not ready", func() bool {
 		res, err := http.Get("http://" + r.AdminAddr() + "/readyz")
 		if err != nil {
 			return false
@@ -224,25 +224,25 @@ func TestCloneAlarm(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.tune = func(n *Node) { n.tune.supersedeGrace, n.tune.cloneProbeTimeout = 200*time.Millisecond, patience }
-		s.start("a", "b", "c")
-		leader := s.leader()
-		var old *running
+		s.tune = func(n *Node) { n.tune.supersedeGrace, n.tune.cloneProbeTimeout = 200*time.Millisecond, waitTimeout }
+		s.startNodes("a", "b", "c")
+		leader := s.awaitLeader()
+		var old *runningNode
 		for _, n := range s.nodes {
 			if n != leader {
 				old = n
 				break
 			}
 		}
-		clone := s.run(s.config(old.slot, s.launch("machine-"+old.slot, nodeImage)))
+		clone := s.runNewNode(s.nodeConfig(old.slot, s.launchEnclave("machine-"+old.slot, nodeImage)))
 		s.awaitReady(clone)
-		poll(t, "one clone alarm", func() bool { return counterValue(t, leader, "claviger_node_clone_alarms_total") == 1 })
+		waitUntil(t, "one clone alarm", func() bool { return counterValue(t, leader, "claviger_node_clone_alarms_total") == 1 })
 		select {
 		case err := <-old.done:
 			if !errors.Is(err, ErrSuperseded) {
 				t.Errorf("the older boot ended with %v, want ErrSuperseded", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Error("the older boot goes on")
 		}
 		members, _ := leader.replica.store.Load().Members()
@@ -256,20 +256,20 @@ func TestCloneAlarm(t *testing.T) {
 func TestCloneOfTheLeader(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
-	leader := s.leader()
-	clone := s.run(s.config(leader.slot, s.launch("machine-"+leader.slot, nodeImage)))
+	s.startNodes("a", "b", "c")
+	leader := s.awaitLeader()
+	clone := s.runNewNode(s.nodeConfig(leader.slot, s.launchEnclave("machine-"+leader.slot, nodeImage)))
 	s.awaitReady(clone)
 	if got := counterValue(t, leader, "claviger_node_clone_alarms_total"); got < 1 {
 		t.Errorf("%v clone alarms, want at least 1", got)
 	}
-	members, _ := s.leader().replica.store.Load().Members()
+	members, _ := s.awaitLeader().replica.store.Load().Members()
 	if containsServer(members, leader.ServerID()) || len(members) != 3 {
 		t.Errorf("members: %v, want 3, without the former leader", members)
 	}
 }
 
-func counterValue(t *testing.T, n *running, name string) float64 {
+func counterValue(t *testing.T, n *runningNode, name string) float64 {
 	t.Helper()
 	families, err := n.registry.Gather()
 	if err != nil {

@@ -18,16 +18,16 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// offset is the current time plus an offset that the test controls.
-type offset struct{ by atomic.Int64 }
+// offsetClock is the current time plus an offset that the test controls.
+type offsetClock struct{ by atomic.Int64 }
 
-func (o *offset) now() time.Time          { return time.Now().Add(time.Duration(o.by.Load())) }
-func (o *offset) advance(d time.Duration) { o.by.Add(int64(d)) }
-func (o *offset) days(n int)              { o.advance(time.Duration(n) * 24 * time.Hour) }
+func (o *offsetClock) now() time.Time            { return time.Now().Add(time.Duration(o.by.Load())) }
+func (o *offsetClock) advanceBy(d time.Duration) { o.by.Add(int64(d)) }
+func (o *offsetClock) advanceDays(n int)         { o.advanceBy(time.Duration(n) * 24 * time.Hour) }
 
-// movedSite returns a site whose world and nodes share an adjustable clock.
-func movedSite(t *testing.T) (*site, *offset) {
-	o := &offset{}
+// newSiteWithClock returns a site whose world and nodes share an adjustable clock.
+func newSiteWithClock(t *testing.T) (*site, *offsetClock) {
+	o := &offsetClock{}
 	s := newSite(t)
 	seed := [32]byte{2}
 	copy(seed[1:], t.Name())
@@ -36,15 +36,15 @@ func movedSite(t *testing.T) (*site, *offset) {
 	return s, o
 }
 
-// switched is a collateral source that a test can take down, or set to a fixed answer.
-type switched struct {
+// faultySource is a collateral source that a test can take down, or set to a fixed answer.
+type faultySource struct {
 	s     *site
 	asked atomic.Int64
 	down  atomic.Bool
 	only  atomic.Pointer[attest.Collateral] // if set, the answer to every request
 }
 
-func (w *switched) get(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+func (w *faultySource) getCollateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	w.asked.Add(1)
 	if w.down.Load() {
 		return nil, errors.New("unreachable")
@@ -72,44 +72,44 @@ func collateralOf(t *testing.T, s *site, e *sim.Enclave) *attest.Collateral {
 // weeks. The leader asks its own source, and refuses the joiner.
 func TestRevokedPlatformWithAnOldBundleGetsNoRoots(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	src := &switched{s: s}
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	cfg.Collateral = src.get
-	s.genesis(&cfg)
-	a := s.run(cfg)
+	s, clock := newSiteWithClock(t)
+	src := &faultySource{s: s}
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	cfg.Collateral = src.getCollateral
+	s.configureGenesis(&cfg)
+	a := s.runNewNode(cfg)
 	s.awaitReady(a)
-	bad := s.launch("machine-bad", nodeImage)
+	bad := s.launchEnclave("machine-bad", nodeImage)
 	old := collateralOf(t, s, bad)
-	clock.days(1)
+	clock.advanceDays(1)
 	bad.Machine().Revoke()
-	clock.days(9)
+	clock.advanceDays(9)
 	before := src.asked.Load()
-	tryWith(t, s, a, bad, old)
+	expectRevokedJoinFails(t, s, a, bad, old)
 	if src.asked.Load() == before {
 		t.Error("the leader did not ask its source")
 	}
 	// The leader remembers the revocation, also when its source is down.
 	src.down.Store(true)
-	tryWith(t, s, a, bad, old)
+	expectRevokedJoinFails(t, s, a, bad, old)
 	if slots := a.replica.machine.View().Members; len(slots) != 1 {
 		t.Errorf("%d slots are taken, want 1", len(slots))
 	}
 	// An honest machine still joins.
 	src.down.Store(false)
-	clock.advance(time.Hour)
-	s.awaitReady(s.run(s.config("c", s.launch("machine-c", nodeImage))))
+	clock.advanceBy(time.Hour)
+	s.awaitReady(s.runNewNode(s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))))
 }
 
-// tryWith tries to join from the revoked machine with an old bundle, and expects a final refusal.
-func tryWith(t *testing.T, s *site, leader *running, bad *sim.Enclave, old *attest.Collateral) {
+// expectRevokedJoinFails tries to join from the revoked machine with an old bundle, and expects a final refusal.
+func expectRevokedJoinFails(t *testing.T, s *site, leader *runningNode, bad *sim.Enclave, old *attest.Collateral) {
 	t.Helper()
-	n, err := New(s.config("b", bad))
+	n, err := New(s.nodeConfig("b", bad))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer n.Close()
-	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshal(t, old), time.Now()
+	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshalCollateral(t, old), time.Now()
 	if _, err := n.joiner.dialAndAsk(t.Context(), leader.PeerAddr()); err == nil || !isFinalRefusal(err) || !strings.Contains(err.Error(), "revoked") {
 		t.Errorf("refused with %v, want a final refusal that names the revocation", err)
 	}
@@ -122,21 +122,21 @@ func tryWith(t *testing.T, s *site, leader *running, bad *sim.Enclave, old *atte
 // but may be retried.
 func TestRootsNeedARecentAnswer(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	src := &switched{s: s}
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	cfg.Collateral = src.get
-	s.genesis(&cfg)
-	a := s.run(cfg)
+	s, clock := newSiteWithClock(t)
+	src := &faultySource{s: s}
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	cfg.Collateral = src.getCollateral
+	s.configureGenesis(&cfg)
+	a := s.runNewNode(cfg)
 	s.awaitReady(a)
-	b := s.launch("machine-b", nodeImage)
+	b := s.launchEnclave("machine-b", nodeImage)
 	old := collateralOf(t, s, b)
-	clock.days(10)
+	clock.advanceDays(10)
 	src.down.Store(true)
-	theirs := &switched{s: s}
+	theirs := &faultySource{s: s}
 	theirs.only.Store(old)
-	join := s.config("b", b)
-	join.Collateral = theirs.get
+	join := s.nodeConfig("b", b)
+	join.Collateral = theirs.getCollateral
 	n, err := New(join)
 	if err != nil {
 		t.Fatal(err)
@@ -147,8 +147,8 @@ func TestRootsNeedARecentAnswer(t *testing.T) {
 		t.Errorf("join with only old collateral for the member: %v, want a retryable ErrStale", err)
 	}
 	theirs.only.Store(nil) // the joiner now verifies with current collateral, but still presents the old bundle
-	clock.advance(2 * time.Minute)
-	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshal(t, old), time.Now()
+	clock.advanceBy(2 * time.Minute)
+	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshalCollateral(t, old), time.Now()
 	_, err = n.joiner.dialAndAsk(t.Context(), a.PeerAddr())
 	if err == nil || isFinalRefusal(err) || !strings.Contains(err.Error(), "too old") {
 		t.Errorf("with the leader's source down: %v, want a retryable refusal because the collateral is too old", err)
@@ -157,13 +157,13 @@ func TestRootsNeedARecentAnswer(t *testing.T) {
 		t.Error("the joiner was admitted with old collateral")
 	}
 	src.down.Store(false)
-	clock.advance(2 * time.Minute)
+	clock.advanceBy(2 * time.Minute)
 	if _, err := n.joiner.dialAndAsk(t.Context(), a.PeerAddr()); err != nil {
 		t.Errorf("with the leader's source up: %v, want no error", err)
 	}
 }
 
-func marshal(t *testing.T, c *attest.Collateral) []byte {
+func marshalCollateral(t *testing.T, c *attest.Collateral) []byte {
 	t.Helper()
 	raw, err := c.Marshal()
 	if err != nil {
@@ -175,12 +175,12 @@ func marshal(t *testing.T, c *attest.Collateral) []byte {
 // If newer collateral is committed between the decision on an admission and its entry, the entry is rejected.
 func TestAdmissionIsBoundToItsCollateral(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
-	a := s.run(cfg)
+	s, clock := newSiteWithClock(t)
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
+	a := s.runNewNode(cfg)
 	s.awaitReady(a)
-	b := s.launch("machine-b", nodeImage)
+	b := s.launchEnclave("machine-b", nodeImage)
 	q, err := b.Quote(t.Context(), [64]byte{})
 	if err != nil {
 		t.Fatal(err)
@@ -192,7 +192,7 @@ func TestAdmissionIsBoundToItsCollateral(t *testing.T) {
 	if err := decided.Replicate(t.Context(), a.replica.store.Load().Propose, 1); err != nil {
 		t.Fatal(err)
 	}
-	clock.days(1)
+	clock.advanceDays(1)
 	b.Machine().Revoke()
 	newer, err := a.gate.judge.Assess(t.Context(), mustQuote(t, a.cfg.TEE.(*sim.Enclave)), nil, evidence.ForMembers)
 	if err != nil {
@@ -223,25 +223,25 @@ func mustQuote(t testing.TB, e *sim.Enclave) []byte {
 // refused.
 func TestResumedAdmissionIsJudgedAgain(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
-	a := s.run(cfg)
+	s, clock := newSiteWithClock(t)
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
+	a := s.runNewNode(cfg)
 	s.awaitReady(a)
-	b := s.launch("machine-b", nodeImage)
-	n, err := New(s.config("b", b))
+	b := s.launchEnclave("machine-b", nodeImage)
+	n, err := New(s.nodeConfig("b", b))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer n.Close()
-	if err := interrupted(t, n, a, "b"); err != nil {
+	if err := abortAfterGrant(t, n, a, "b"); err != nil {
 		t.Fatal(err)
 	}
 	old := collateralOf(t, s, b)
-	clock.days(1)
+	clock.advanceDays(1)
 	b.Machine().Revoke()
-	clock.advance(time.Hour)
-	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshal(t, old), time.Now()
+	clock.advanceBy(time.Hour)
+	n.prover.bundle, n.prover.rawBundle, n.prover.fetchedAt = old, marshalCollateral(t, old), time.Now()
 	if _, err := n.joiner.dialAndAsk(t.Context(), a.PeerAddr()); err == nil || !strings.Contains(err.Error(), "revoked") {
 		t.Errorf("asked again: %v, want an error with %q", err, "revoked")
 	}
@@ -250,11 +250,11 @@ func TestResumedAdmissionIsJudgedAgain(t *testing.T) {
 	}
 }
 
-// interrupted asks for admission and breaks off after the grant.
-func interrupted(t *testing.T, n *Node, member *running, slot string) error {
+// abortAfterGrant asks for admission and breaks off after the grant.
+func abortAfterGrant(t *testing.T, n *Node, member *runningNode, slot string) error {
 	t.Helper()
 	var err error
-	poll(t, "the admission before is over", func() bool {
+	waitUntil(t, "the admission before is over", func() bool {
 		c := dialJoin(t, n, member)
 		defer c.Close()
 		if err = frame.Send(c, kindRequest, joinRequest{Version: 1, Slot: slot, RaftAddr: n.listeners.peerAddr, APIAddr: n.listeners.apiAddr, Level: state.KnownLevel()}); err != nil {
@@ -265,7 +265,7 @@ func interrupted(t *testing.T, n *Node, member *running, slot string) error {
 		r, ok := errors.AsType[*frame.Refusal](err)
 		return !ok || !r.Retry
 	})
-	poll(t, "the member has noticed", func() bool { return len(member.admissions.configLock) == 0 })
+	waitUntil(t, "the member has noticed", func() bool { return len(member.admissions.configLock) == 0 })
 	return err
 }
 
@@ -273,8 +273,8 @@ func interrupted(t *testing.T, n *Node, member *running, slot string) error {
 func TestOneSlotPerPlatform(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
-	err := s.refused(s.config("b", s.launch("machine-a", nodeImage)))
+	a := s.startNodes("a")[0]
+	err := s.runRefusedNode(s.nodeConfig("b", s.launchEnclave("machine-a", nodeImage)))
 	if err == nil || !strings.Contains(err.Error(), "another slot") {
 		t.Errorf("a second slot for one machine: %v, want an error with %q", err, "another slot")
 	}
@@ -287,10 +287,10 @@ func TestOneSlotPerPlatform(t *testing.T) {
 // ones, raise an alarm, and go on without it; it stays in the configuration.
 func TestRevokedMemberIsCutOff(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	s.start("a", "b", "c")
-	leader := s.leader()
-	var bad, good *running
+	s, clock := newSiteWithClock(t)
+	s.startNodes("a", "b", "c")
+	leader := s.awaitLeader()
+	var bad, good *runningNode
 	for _, n := range s.nodes {
 		switch {
 		case n == leader:
@@ -300,10 +300,10 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 			good = n
 		}
 	}
-	poll(t, "the leader has judged both", func() bool { return len(leader.gate.checks.checksOfOthers()) == 2 })
-	clock.days(1)
+	waitUntil(t, "the leader has judged both", func() bool { return len(leader.gate.checks.checksOfOthers()) == 2 })
+	clock.advanceDays(1)
 	bad.cfg.TEE.(*sim.Enclave).Machine().Revoke()
-	clock.advance(time.Hour)
+	clock.advanceBy(time.Hour)
 	leader.sweeper.rejudgeMembers(t.Context())
 	if got := counterValue(t, leader, "claviger_node_unfit_member_alarms_total"); got != 1 {
 		t.Errorf("%v alarms, want 1", got)
@@ -322,15 +322,15 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 		t.Errorf("dial the leader from the revoked member: %v, want an error with %q", err, "revoked")
 	}
 	// The leader has replicated the revocation list, so the other follower reaches the same verdict.
-	poll(t, "the other follower has cut it off", func() bool {
+	waitUntil(t, "the other follower has cut it off", func() bool {
 		return counterValue(t, good, "claviger_node_unfit_member_alarms_total") == 1
 	})
 	if members, _ := leader.replica.store.Load().Members(); !containsServer(members, bad.boot.id) {
 		t.Error("the revoked member was removed from the configuration without an operator statement")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if _, _, err := s.client(leader.APIAddr(), good.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+	if _, _, err := s.newAppClient(leader.APIAddr(), good.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
 		t.Errorf("the cluster does not go on: %v", err)
 	}
 }
@@ -339,29 +339,29 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 func TestNodeUsesItsBundleDuringTheGracePeriod(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		s, clock := movedSite(t)
+		s, clock := newSiteWithClock(t)
 		c, err := policy.ParseConstraint(nodeImage.Constraint() + " GRACE:P14D")
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.policy = []string{c.String()}
-		src := &switched{s: s}
-		cfg := s.config("a", s.launch("machine-a", nodeImage))
-		cfg.Collateral = src.get
-		s.genesis(&cfg)
-		a := s.run(cfg)
+		src := &faultySource{s: s}
+		cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+		cfg.Collateral = src.getCollateral
+		s.configureGenesis(&cfg)
+		a := s.runNewNode(cfg)
 		s.awaitReady(a)
-		s.key(s.client(a.APIAddr()))
+		s.mustGetKey(s.newAppClient(a.APIAddr()))
 		src.down.Store(true)
 		past := 0
 		for _, day := range []int{20, 35, 50} { // valid, in the grace period, and after it
-			clock.days(day - past)
+			clock.advanceDays(day - past)
 			past = day
 			a.prover.mu.Lock()
 			a.prover.fetchedAt = time.Now().Add(-time.Hour) // expire the cache, which would otherwise last a minute
 			a.prover.mu.Unlock()
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-			_, err := s.client(a.APIAddr()).Cluster(ctx)
+			_, err := s.newAppClient(a.APIAddr()).Cluster(ctx)
 			cancel()
 			if (err == nil) != (day < 44) {
 				t.Errorf("day %d: %v, want success only before day 44", day, err)

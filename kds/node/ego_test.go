@@ -31,11 +31,11 @@ type egoApp struct {
 }
 
 func (s *site) egoApp(image sim.Image) *egoApp {
-	return &egoApp{s.t, egotest.On(s.launch("machine-app", image))}
+	return &egoApp{s.t, egotest.On(s.launchEnclave("machine-app", image))}
 }
 
-// certificate has the app's evidence.
-func (a *egoApp) certificate(hash egotest.Hash) tls.Certificate {
+// attestedCertificate has the app's evidence.
+func (a *egoApp) attestedCertificate(hash egotest.Hash) tls.Certificate {
 	a.t.Helper()
 	cfg, err := a.ServerConfig(hash)
 	if err != nil {
@@ -44,8 +44,8 @@ func (a *egoApp) certificate(hash egotest.Hash) tls.Certificate {
 	return cfg.Certificates[0]
 }
 
-// client connects to nodes of the cluster's build, as EGo's documentation shows it, with a certificate of the app's.
-func (a *egoApp) client(certificates ...tls.Certificate) *http.Client {
+// newHTTPClient connects to nodes of the cluster's build, as EGo's documentation shows it, with a certificate of the app's.
+func (a *egoApp) newHTTPClient(certificates ...tls.Certificate) *http.Client {
 	node := nodeImage.MREnclave()
 	cfg := a.ClientConfig(func(r attestation.Report) error {
 		if !bytes.Equal(r.UniqueID, node[:]) {
@@ -68,7 +68,7 @@ type answer struct {
 	Failures []api.Failure `json:"failures"`
 }
 
-func post(t *testing.T, c *http.Client, url, constraint string) (answer, error) {
+func postKeyRequest(t *testing.T, c *http.Client, url, constraint string) (answer, error) {
 	t.Helper()
 	return postTo(t, c, url+"/v1/keys", fmt.Sprintf(`{"constraint":%q,"name":"db","purpose":"aes-256"}`, constraint))
 }
@@ -85,14 +85,14 @@ func postTo(t *testing.T, c *http.Client, url, body string) (answer, error) {
 	return out, errors.Join(err, json.Unmarshal(raw, &out))
 }
 
-// policyWith creates a policy that allows these images, or else the test app, and returns its constraint.
-func (s *site) policyWith(n *running, name, freshness string, images ...sim.Image) string {
+// createPolicy creates a policy that allows these images, or else the test app, and returns its constraint.
+func (s *site) createPolicy(n *runningNode, name, freshness string, images ...sim.Image) string {
 	s.t.Helper()
-	allow := []govern.Alternative{allowing(appImage)}
+	allow := []govern.Alternative{allowImage(appImage)}
 	if len(images) > 0 {
 		allow = nil
 		for _, image := range images {
-			allow = append(allow, allowing(image))
+			allow = append(allow, allowImage(image))
 		}
 	}
 	alice, view := governtest.New(1), n.replica.view()
@@ -124,23 +124,23 @@ func (s *site) policyWith(n *running, name, freshness string, images ...sim.Imag
 func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 	cfg.EGoListen = "127.0.0.1:0"
-	s.genesis(&cfg)
-	n := s.run(cfg)
+	s.configureGenesis(&cfg)
+	n := s.runNewNode(cfg)
 	s.awaitReady(n)
 	url := "https://" + n.EGoAddr()
-	byKey, byChannel := s.policyWith(n, "ego", govern.FreshKey), s.policyWith(n, "strict", "")
+	byKey, byChannel := s.createPolicy(n, "ego", govern.FreshKey), s.createPolicy(n, "strict", "")
 
 	app := s.egoApp(appImage)
-	own := app.certificate(egotest.HashPublicKey)
+	own := app.attestedCertificate(egotest.HashPublicKey)
 	var got answer
-	poll(t, "the listener is open", func() bool { // it waits for a quote of its own
+	waitUntil(t, "the listener is open", func() bool { // it waits for a quote of its own
 		var err error
-		got, err = post(t, app.client(own), url, byKey)
+		got, err = postKeyRequest(t, app.newHTTPClient(own), url, byKey)
 		return err == nil
 	})
-	key, reply, err := s.client(n.APIAddr()).Key(t.Context(), api.KeyRequest{Constraint: byKey, Name: "db", Purpose: "aes-256"})
+	key, reply, err := s.newAppClient(n.APIAddr()).Key(t.Context(), api.KeyRequest{Constraint: byKey, Name: "db", Purpose: "aes-256"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,40 +150,40 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 
 	refused := func(what string, c *http.Client, constraint, code string) {
 		t.Helper()
-		if got, err := post(t, c, url, constraint); err != nil || got.status == 200 || got.Code != code || len(got.Key) > 0 {
+		if got, err := postKeyRequest(t, c, url, constraint); err != nil || got.status == 200 || got.Code != code || len(got.Key) > 0 {
 			t.Errorf("%s: %+v, %v, want the code %s and no key", what, got, err, code)
 		} else if code == string(api.CodePolicyDenied) && what != "other code" && (len(got.Failures) != 1 || got.Failures[0].Clause != "freshness") {
 			t.Errorf("%s: explained by %+v, want only the freshness clause", what, got.Failures)
 		}
 	}
-	refused("a policy that wants evidence for the channel", app.client(own), byChannel, string(api.CodePolicyDenied))
-	refused("a constraint", app.client(own), appImage.Constraint(), string(api.CodePolicyDenied))
-	refused("a policy of another cluster", app.client(own), policy.Governed(api.ID{7}).String(), string(api.CodeNotFound))
-	refused("no certificate", app.client(), byKey, string(api.CodeEvidenceMissing))
+	refused("a policy that wants evidence for the channel", app.newHTTPClient(own), byChannel, string(api.CodePolicyDenied))
+	refused("a constraint", app.newHTTPClient(own), appImage.Constraint(), string(api.CodePolicyDenied))
+	refused("a policy of another cluster", app.newHTTPClient(own), policy.Governed(api.ID{7}).String(), string(api.CodeNotFound))
+	refused("no certificate", app.newHTTPClient(), byKey, string(api.CodeEvidenceMissing))
 	other := appImage
 	other.Version = "of somebody else"
-	refused("other code", app.client(s.egoApp(other).certificate(egotest.HashPublicKey)), byKey, string(api.CodePolicyDenied))
+	refused("other code", app.newHTTPClient(s.egoApp(other).attestedCertificate(egotest.HashPublicKey)), byKey, string(api.CodePolicyDenied))
 
 	// Key-bound evidence is accepted only for keys. Other routes need evidence for the channel.
 	for _, constraint := range []string{byKey, appImage.Constraint()} {
-		got, err := postTo(t, app.client(own), url+"/v1/registers", fmt.Sprintf(`{"constraint":%q,"steps":[{"kind":"read","name":"store"}]}`, constraint))
+		got, err := postTo(t, app.newHTTPClient(own), url+"/v1/registers", fmt.Sprintf(`{"constraint":%q,"steps":[{"kind":"read","name":"store"}]}`, constraint))
 		if err != nil || (got.Code != string(api.CodeEvidenceRefused) && got.Code != string(api.CodeNotFound)) {
 			t.Errorf("registers: %+v, %v, want CodeEvidenceRefused or CodeNotFound", got, err)
 		}
 	}
 
 	// Anybody who connects to the app gets its certificate, but not its private key.
-	mallory := s.egoApp(other).certificate(egotest.HashPublicKey)
-	if got, err := post(t, app.client(tls.Certificate{Certificate: own.Certificate, PrivateKey: mallory.PrivateKey}), url, byKey); err == nil {
+	mallory := s.egoApp(other).attestedCertificate(egotest.HashPublicKey)
+	if got, err := postKeyRequest(t, app.newHTTPClient(tls.Certificate{Certificate: own.Certificate, PrivateKey: mallory.PrivateKey}), url, byKey); err == nil {
 		t.Errorf("a replayed certificate: %+v, want a failed handshake", got)
 	}
 	// Another enclave's evidence in a certificate for one's own key.
-	another := app.certificate(func(any) ([]byte, error) { return egotest.HashPublicKey(own.PrivateKey.(crypto.Signer).Public()) })
-	if got, err := post(t, app.client(another), url, byKey); err == nil {
+	another := app.attestedCertificate(func(any) ([]byte, error) { return egotest.HashPublicKey(own.PrivateKey.(crypto.Signer).Public()) })
+	if got, err := postKeyRequest(t, app.newHTTPClient(another), url, byKey); err == nil {
 		t.Errorf("another enclave's evidence: %+v, want a failed handshake", got)
 	}
 	// Claviger's own attested listener does not accept EGo's certificates.
-	if got, err := post(t, app.client(own), "https://"+n.APIAddr(), byKey); err == nil {
+	if got, err := postKeyRequest(t, app.newHTTPClient(own), "https://"+n.APIAddr(), byKey); err == nil {
 		t.Errorf("on the attested listener: %+v, want a failed handshake", got)
 	}
 }
@@ -192,7 +192,7 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 func TestNoEGoListenerInTDX(t *testing.T) {
 	t.Parallel()
 	s := &site{t: t, world: sim.NewWorld([32]byte{2}, nil)}
-	cfg := s.config("a", tdxGuest{s.launch("m", nodeImage)})
+	cfg := s.nodeConfig("a", tdxGuest{s.launchEnclave("m", nodeImage)})
 	cfg.EGoListen, cfg.ClusterID, cfg.Join = "127.0.0.1:0", api.ID{1}, []string{"127.0.0.1:1"}
 	if _, err := New(cfg); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), "SGX only") {
 		t.Errorf("New with an EGo listener on TDX: %v, want ErrConfig with %q", err, "SGX only")

@@ -22,10 +22,10 @@ import (
 // A client of three nodes gets a certificate that is valid now, also if one node has started with a clock that is behind.
 func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
-		s, clock := newSite(t), &offset{}
-		nodes := slices.Clone(s.start("a", "b", "c"))
-		people := s.client(nodes[0].APIAddr())
-		id := s.shop(people)
+		s, clock := newSite(t), &offsetClock{}
+		nodes := slices.Clone(s.startNodes("a", "b", "c"))
+		people := s.newAppClient(nodes[0].APIAddr())
+		id := s.createShopPolicy(people)
 		p, err := people.Policy(t.Context(), id.String())
 		if err != nil {
 			t.Fatal(err)
@@ -62,25 +62,25 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 		// Node c starts again, and its clock is 14 minutes behind.
 		nodes[2].Close()
 		s.nodes = slices.Clone(nodes[:2])
-		clock.advance(-14 * time.Minute)
-		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		clock.advanceBy(-14 * time.Minute)
+		cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 		cfg.Clock = clock.now
-		behind := s.run(cfg)
+		behind := s.runNewNode(cfg)
 		s.awaitReady(behind)
 
 		var all atomic.Bool
-		app, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: s.world.Root(), Attest: s.attest(s.launch("machine-app", appImage)),
+		app, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(), Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
 				if addr != behind.APIAddr() && !all.Load() { // a client begins at a random node
 					return nil, errors.New("not yet")
 				}
-				return s.dial(ctx, kind, addr)
+				return s.dialNode(ctx, kind, addr)
 			}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer app.Close()
-		s.key(app)
+		s.mustGetKey(app)
 		all.Store(true)
 		var got []time.Duration
 		for range 5 { // like the agent, which asks again after an expired certificate

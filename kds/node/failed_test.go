@@ -29,7 +29,7 @@ func (d fullDisk) Sync() error {
 	return d.Archive.Sync()
 }
 
-func onDisk(cfg *Config) *atomic.Bool {
+func useFillableDisk(cfg *Config) *atomic.Bool {
 	full := new(atomic.Bool)
 	cfg.Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 		a, err := file.Create(dir, id)
@@ -38,7 +38,7 @@ func onDisk(cfg *Config) *atomic.Bool {
 	return full
 }
 
-func readyz(t *testing.T, n *running) (int, string) {
+func getReadyz(t *testing.T, n *runningNode) (int, string) {
 	t.Helper()
 	res, err := http.Get("http://" + n.AdminAddr() + "/readyz")
 	if err != nil {
@@ -57,21 +57,21 @@ func TestLostQuorumIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) { n.tune.supersedeGrace = 200 * time.Millisecond }
-	var said logged
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
+	var said logBuffer
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 	cfg.Logger = slog.New(slog.NewTextHandler(&said, nil))
-	s.genesis(&cfg)
-	a := s.run(cfg)
+	s.configureGenesis(&cfg)
+	a := s.runNewNode(cfg)
 	s.awaitReady(a)
-	s.start("b", "c")
-	for _, n := range s.others(a) {
+	s.startNodes("b", "c")
+	for _, n := range s.nodesExcept(a) {
 		n.Close()
 	}
-	poll(t, "the log says so", func() bool {
+	waitUntil(t, "the log says so", func() bool {
 		text := said.String()
 		return strings.Contains(text, "QUORUM LOST") && strings.Contains(text, "docs/how-to/recovery.md") && strings.Contains(text, "voters=3 answer=1")
 	})
-	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
+	if code, body := getReadyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
 		t.Errorf("readiness: %d %q, want a failure that names the recovery guide", code, body)
 	}
 }
@@ -81,24 +81,24 @@ func TestLostQuorumIsReported(t *testing.T) {
 func TestRestartOfAllNodesIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	before := s.start("a", "b", "c")
+	before := s.startNodes("a", "b", "c")
 	for _, n := range before {
 		n.Close()
 	}
 	s.tune = func(n *Node) { n.tune.joinWarnAfter = 200 * time.Millisecond }
-	logs := make([]logged, len(before))
-	var again []*running
+	logs := make([]logBuffer, len(before))
+	var again []*runningNode
 	for i, old := range before {
-		cfg := s.config(old.slot, s.launch("machine-"+old.slot, nodeImage))
+		cfg := s.nodeConfig(old.slot, s.launchEnclave("machine-"+old.slot, nodeImage))
 		cfg.PeerListen, cfg.APIListen = old.PeerAddr(), old.APIAddr()
 		cfg.Logger = slog.New(slog.NewTextHandler(&logs[i], nil))
-		again = append(again, s.run(cfg))
+		again = append(again, s.runNewNode(cfg))
 	}
 	for i, n := range again {
-		poll(t, "the log says so", func() bool {
+		waitUntil(t, "the log says so", func() bool {
 			return strings.Contains(logs[i].String(), "the quorum is lost") && strings.Contains(logs[i].String(), "docs/how-to/recovery.md")
 		})
-		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
+		if code, body := getReadyz(t, n); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {
 			t.Errorf("readiness: %d %q, want a failure that names the recovery guide", code, body)
 		}
 	}
@@ -111,12 +111,12 @@ func TestFullDisksEndServiceAndNotTheRoots(t *testing.T) {
 	s := newSite(t)
 	var disks []*atomic.Bool
 	for i, slot := range []string{"a", "b", "c"} {
-		cfg := s.config(slot, s.launch("machine-"+slot, nodeImage))
-		disks = append(disks, onDisk(&cfg))
+		cfg := s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage))
+		disks = append(disks, useFillableDisk(&cfg))
 		if i == 0 {
-			s.genesis(&cfg)
+			s.configureGenesis(&cfg)
 		}
-		n := s.run(cfg)
+		n := s.runNewNode(cfg)
 		s.awaitReady(n)
 	}
 	for _, d := range disks[:2] {
@@ -143,7 +143,7 @@ func TestFullDisksEndServiceAndNotTheRoots(t *testing.T) {
 			t.Fatalf("the process of node %s has ended, and its roots with it: %v", n.slot, err)
 		default:
 		}
-		if code, body := readyz(t, n); code == http.StatusOK || !strings.Contains(body, "keeps its roots") {
+		if code, body := getReadyz(t, n); code == http.StatusOK || !strings.Contains(body, "keeps its roots") {
 			t.Errorf("readiness of a failed node: %d %q, want a failure which says that the node keeps its roots", code, body)
 		}
 		if err := n.replica.store.Load().SafeRead(t.Context()); err == nil {

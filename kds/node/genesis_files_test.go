@@ -16,15 +16,15 @@ func TestApprovalsArriveOneByOne(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		second, stranger := ed25519.NewKeyFromSeed([]byte("the second operator has 32 bytes")), ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
-		cfg := s.config("a", s.launch("machine-a", nodeImage))
-		s.genesis(&cfg)
+		cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+		s.configureGenesis(&cfg)
 		cfg.Genesis.Operators.Threshold = 2
 		cfg.Genesis.Operators.Keys = append(cfg.Genesis.Operators.Keys, second.Public().(ed25519.PublicKey))
 		dir, written, reasons := t.TempDir(), make(chan string, 1), make(chan error, 1)
 		files := NewGenesisFiles(dir, func(path string) { written <- path })
 		files.Waiting = func(reason error) { reasons <- reason }
 		cfg.Genesis.Approve = files.Approve
-		r := s.run(cfg)
+		r := s.runNewNode(cfg)
 		raw, err := os.ReadFile(<-written)
 		if err != nil {
 			t.Fatal(err)

@@ -15,13 +15,13 @@ import (
 func TestGenesisWithAJoinKey(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
 	cfg.Genesis.Moves = &api.MovesAllowance{Key: api.ID{7}, Allow: 20}
 	var got Statement
 	approve := cfg.Genesis.Approve
 	cfg.Genesis.Approve = func(ctx context.Context, st *Statement) ([]Approval, error) { got = *st; return approve(ctx, st) }
-	founder := s.run(cfg)
+	founder := s.runNewNode(cfg)
 	s.awaitReady(founder)
 	if moves := founder.replica.view().Moves; moves.Key != (api.ID{7}) || moves.Left != 20 {
 		t.Errorf("join key in force = %+v, want the genesis key with 20 moves", moves)

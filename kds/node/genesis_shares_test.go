@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func recipient(t *testing.T) string {
+func newAgeRecipient(t *testing.T) string {
 	t.Helper()
 	id, err := age.GenerateX25519Identity()
 	if err != nil {
@@ -25,7 +25,7 @@ func recipient(t *testing.T) string {
 // The host configures the bootstrap node and relays the statement. It names itself as a recipient of recovery shares, and gets
 // none, whatever it shows the operator.
 func TestHostWantsShares(t *testing.T) {
-	mine, hosts := recipient(t), recipient(t)
+	mine, hosts := newAgeRecipient(t), newAgeRecipient(t)
 	for name, attack := range map[string]struct {
 		founded []string                // in the host's configuration
 		shown   func(s *Statement)      // what the operator gets to see
@@ -37,8 +37,8 @@ func TestHostWantsShares(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t)
-			cfg := s.config("a", s.launch("machine-a", nodeImage))
-			s.genesis(&cfg)
+			cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+			s.configureGenesis(&cfg)
 			cfg.Genesis.Recipients = attack.founded
 			cfg.Genesis.ShareFiles = func(f []ShareFile) error { t.Errorf("%d shares have left the enclave", len(f)); return nil }
 			sign := cfg.Genesis.Approve
@@ -63,9 +63,9 @@ func TestHostWantsShares(t *testing.T) {
 // An approval without shares, signed for the same enclave, does not approve recipients.
 func TestApprovalNamesRecipients(t *testing.T) {
 	s := newSite(t)
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	s.genesis(&cfg)
-	cfg.Genesis.Recipients = []string{recipient(t)}
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	s.configureGenesis(&cfg)
+	cfg.Genesis.Recipients = []string{newAgeRecipient(t)}
 	cfg.Genesis.ShareFiles = func(f []ShareFile) error { t.Errorf("%d shares have left the enclave", len(f)); return nil }
 	cfg.Genesis.Approve = func(_ context.Context, st *Statement) ([]Approval, error) {
 		plain := Statement{Manifest: st.Manifest, IdentityKey: st.IdentityKey}
@@ -82,7 +82,7 @@ func TestApprovalNamesRecipients(t *testing.T) {
 }
 
 func TestRecipientsOfOperators(t *testing.T) {
-	one, two := recipient(t), recipient(t)
+	one, two := newAgeRecipient(t), newAgeRecipient(t)
 	files := func([]ShareFile) error { return nil }
 	operators := api.Operators{Threshold: 2, Keys: [][]byte{{2}, {1}}}
 	for name, c := range map[string]struct {

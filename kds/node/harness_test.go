@@ -49,10 +49,10 @@ type site struct {
 	tune      func(*Node) // changes each node before it runs
 
 	mu    sync.Mutex
-	nodes []*running
+	nodes []*runningNode
 }
 
-type running struct {
+type runningNode struct {
 	*Node
 	slot string
 	done chan error
@@ -70,7 +70,7 @@ func inFakeTime(t *testing.T, test func(*testing.T)) {
 		networks.Store(t, new(faulttest.Network))
 		t.Cleanup(func() {
 			networks.Delete(t)
-			time.Sleep(patience) // goroutines that only wait for a time-out end
+			time.Sleep(waitTimeout) // goroutines that only wait for a time-out end
 		})
 		test(t)
 	})
@@ -92,7 +92,7 @@ func newSite(t testing.TB) *site {
 var timeouts = raftstore.Timeouts{Scale: (slow + 1) / 2}
 
 // waitTimeout limits each wait for something that must happen. It does not measure speed: it only ends a test that hangs.
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // sites bounds how many clusters run at a time: each has several nodes that elect by the clock.
 var sites = make(chan struct{}, 6)
@@ -104,7 +104,7 @@ func testLog() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelInfo}))
 }
 
-func (s *site) launch(machine string, image sim.Image, options ...sim.MachineOption) *sim.Enclave {
+func (s *site) launchEnclave(machine string, image sim.Image, options ...sim.MachineOption) *sim.Enclave {
 	s.t.Helper()
 	m, err := s.world.Machine(machine, options...)
 	if err != nil {
@@ -117,9 +117,9 @@ func (s *site) launch(machine string, image sim.Image, options ...sim.MachineOpt
 	return e
 }
 
-func (s *site) config(slot string, tee enclave.TEE) Config {
+func (s *site) nodeConfig(slot string, tee enclave.TEE) Config {
 	cfg := Config{TEE: tee, Root: s.world.Root(), Collateral: s.world.Collateral, EarlyCollateral: s.world.EarlyCollateral, Slot: slot, ClusterID: s.pins.ClusterID,
-		PeerListen: s.address(), APIListen: s.address(), AdminListen: "127.0.0.1:0", DataDir: s.t.TempDir(),
+		PeerListen: s.reserveAddress(), APIListen: s.reserveAddress(), AdminListen: "127.0.0.1:0", DataDir: s.t.TempDir(),
 		Timeouts: timeouts, Logger: testLog(), Clock: s.clock}
 	if s.memory != nil {
 		cfg.network = s.memory
@@ -132,8 +132,8 @@ func (s *site) config(slot string, tee enclave.TEE) Config {
 	return cfg
 }
 
-// address returns an address that stays reserved until the test ends, so that a restarted node can use it again.
-func (s *site) address() string {
+// reserveAddress returns an address that stays reserved until the test ends, so that a restarted node can use it again.
+func (s *site) reserveAddress() string {
 	s.t.Helper()
 	if s.memory != nil {
 		return s.memory.Address().String()
@@ -146,15 +146,15 @@ func (s *site) address() string {
 	return "127.0.0.1:" + strconv.Itoa(port)
 }
 
-// dial connects to a node of the site.
-func (s *site) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+// dialNode connects to a node of the site.
+func (s *site) dialNode(ctx context.Context, network, addr string) (net.Conn, error) {
 	if s.memory != nil {
 		return s.memory.DialContext(ctx, network, addr)
 	}
 	return new(net.Dialer).DialContext(ctx, network, addr)
 }
 
-func (s *site) genesis(cfg *Config) {
+func (s *site) configureGenesis(cfg *Config) {
 	cfg.ClusterID, cfg.Join = api.ID{}, nil
 	cfg.Genesis = &Genesis{Name: "test", NodePolicy: s.policy, OpenSlots: s.openSlots,
 		Operators: api.Operators{Threshold: 1, Keys: [][]byte{s.operator.Public().(ed25519.PublicKey)}},
@@ -169,8 +169,8 @@ func (s *site) now() time.Time {
 	return time.Now()
 }
 
-// run starts a node and kills it at the end of the test.
-func (s *site) run(cfg Config) *running {
+// runNewNode starts a node and kills it at the end of the test.
+func (s *site) runNewNode(cfg Config) *runningNode {
 	s.t.Helper()
 	n, err := New(cfg)
 	if err != nil {
@@ -182,45 +182,45 @@ func (s *site) run(cfg Config) *running {
 	return s.runNode(n)
 }
 
-func (s *site) runNode(n *Node) *running {
+func (s *site) runNode(n *Node) *runningNode {
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &running{Node: n, slot: n.cfg.Slot, done: make(chan error, 1), stop: cancel}
+	r := &runningNode{Node: n, slot: n.cfg.Slot, done: make(chan error, 1), stop: cancel}
 	go func() { r.done <- n.Run(ctx) }()
 	s.t.Cleanup(func() { n.Close(); cancel() })
 	return r
 }
 
-func (s *site) awaitReady(r *running) {
+func (s *site) awaitReady(r *runningNode) {
 	s.t.Helper()
 	select {
 	case <-r.Ready():
 	case err := <-r.done:
 		s.t.Fatalf("node %s ended before it was ready: %v", r.slot, err)
-	case <-time.After(patience):
-		s.t.Fatalf("node %s is not ready after %v", r.slot, patience)
+	case <-time.After(waitTimeout):
+		s.t.Fatalf("node %s is not ready after %v", r.slot, waitTimeout)
 	}
 	s.mu.Lock()
 	s.nodes = append(s.nodes, r)
 	s.mu.Unlock()
 }
 
-// start starts a node in each slot, and waits until it is ready. The first node of a site bootstraps the cluster.
-func (s *site) start(slots ...string) []*running {
+// startNodes starts a node in each slot, and waits until it is ready. The first node of a site bootstraps the cluster.
+func (s *site) startNodes(slots ...string) []*runningNode {
 	s.t.Helper()
 	for i, slot := range slots {
-		cfg := s.config(slot, s.launch("machine-"+slot, nodeImage))
+		cfg := s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage))
 		if i == 0 && s.pins.ClusterID.IsZero() {
-			s.genesis(&cfg)
+			s.configureGenesis(&cfg)
 		}
-		s.awaitReady(s.run(cfg))
+		s.awaitReady(s.runNewNode(cfg))
 	}
 	return s.nodes
 }
 
-// refused runs a node that must be refused, checks that it received no secrets, and returns its error.
-func (s *site) refused(cfg Config) error {
+// runRefusedNode runs a node that must be refused, checks that it received no secrets, and returns its error.
+func (s *site) runRefusedNode(cfg Config) error {
 	s.t.Helper()
-	r := s.run(cfg)
+	r := s.runNewNode(cfg)
 	select {
 	case <-r.Ready():
 		s.t.Fatal("the node became ready, want a refusal")
@@ -229,20 +229,20 @@ func (s *site) refused(cfg Config) error {
 			s.t.Fatal("the refused node holds secrets, a statement or a store")
 		}
 		return err
-	case <-time.After(patience):
-		s.t.Fatalf("the node was neither admitted nor refused within %v", patience)
+	case <-time.After(waitTimeout):
+		s.t.Fatalf("the node was neither admitted nor refused within %v", waitTimeout)
 	}
 	return nil
 }
 
-func (s *site) client(endpoints ...string) *client.Client {
+func (s *site) newAppClient(endpoints ...string) *client.Client {
 	s.t.Helper()
-	return s.clientOf(s.launch("machine-app", appImage), endpoints...)
+	return s.clientOf(s.launchEnclave("machine-app", appImage), endpoints...)
 }
 
 func (s *site) clientOf(app enclave.TEE, endpoints ...string) *client.Client {
 	s.t.Helper()
-	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: endpoints, Root: s.world.Root(), Clock: s.clock, Net: s.dial, Attest: s.attest(app)})
+	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: endpoints, Root: s.world.Root(), Clock: s.clock, Net: s.dialNode, Attest: s.attesterFor(app)})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -250,22 +250,22 @@ func (s *site) clientOf(app enclave.TEE, endpoints ...string) *client.Client {
 	return c
 }
 
-// attest makes the evidence of an app.
-func (s *site) attest(app enclave.TEE) func(context.Context, [64]byte) (ratls.Evidence, error) {
+// attesterFor makes the evidence of an app.
+func (s *site) attesterFor(app enclave.TEE) func(context.Context, [64]byte) (ratls.Evidence, error) {
 	return ratls.Attester(app.Quote, s.world.Collateral)
 }
 
-func (s *site) endpoints() (list []string) {
+func (s *site) apiEndpoints() (list []string) {
 	for _, n := range s.nodes {
 		list = append(list, n.APIAddr())
 	}
 	return list
 }
 
-// key returns the test app's key. The client retries until waitTimeout.
-func (s *site) key(c *client.Client) []byte {
+// mustGetKey returns the test app's key. The client retries until waitTimeout.
+func (s *site) mustGetKey(c *client.Client) []byte {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	k, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 	if err != nil {
@@ -274,10 +274,10 @@ func (s *site) key(c *client.Client) []byte {
 	return k.Reveal()
 }
 
-func (s *site) leader() *running {
+func (s *site) awaitLeader() *runningNode {
 	s.t.Helper()
-	var leader *running
-	poll(s.t, "a leader", func() bool {
+	var leader *runningNode
+	waitUntil(s.t, "a leader", func() bool {
 		for _, n := range s.nodes {
 			if n.life.ctx.Err() == nil && n.IsLeader() && n.replica.store.Load().SafeRead(s.t.Context()) == nil {
 				leader = n
@@ -289,17 +289,17 @@ func (s *site) leader() *running {
 	return leader
 }
 
-// poll polls f until it is true, and fails the test after waitTimeout.
-func poll(t testing.TB, what string, f func() bool) {
+// waitUntil polls f until it is true, and fails the test after waitTimeout.
+func waitUntil(t testing.TB, what string, f func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for start := time.Now(); time.Since(start) < patience; <-tick.C {
+	for start := time.Now(); time.Since(start) < waitTimeout; <-tick.C {
 		if f() {
 			return
 		}
 	}
-	t.Fatalf("did not happen within %v: %s", patience, what)
+	t.Fatalf("did not happen within %v: %s", waitTimeout, what)
 }
 
 var errOperator = errors.New("the operator says no")

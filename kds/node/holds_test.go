@@ -43,11 +43,11 @@ func (c *keptWrite) Write(b []byte) (int, error) {
 func TestALateCopyUndoesNoHold(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		nodes := s.start("a", "b", "c")
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		nodes := s.startNodes("a", "b", "c")
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
-		people := s.client(nodes[0].APIAddr())
-		id := s.shop(people)
+		people := s.newAppClient(nodes[0].APIAddr())
+		id := s.createShopPolicy(people)
 		sign := func(st govern.Statement) error {
 			p, err := people.Policy(ctx, id.String())
 			if err != nil {
@@ -67,13 +67,13 @@ func TestALateCopyUndoesNoHold(t *testing.T) {
 		}
 
 		var toC *keptWrite
-		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), NoMembers: true, Root: s.world.Root(),
-			Attest: s.attest(s.launch("machine-app", appImage)),
+		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), NoMembers: true, Root: s.world.Root(),
+			Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
 				if addr != nodes[2].APIAddr() && toC == nil { // a client begins at a random node
 					return nil, errors.New("not yet")
 				}
-				conn, err := s.dial(ctx, kind, addr)
+				conn, err := s.dialNode(ctx, kind, addr)
 				if err == nil && addr == nodes[2].APIAddr() {
 					toC = &keptWrite{Conn: conn}
 					conn = toC

@@ -15,12 +15,12 @@ import (
 )
 
 // restartOnItsDisk replaces a node by a new boot with the same data directory.
-func (l *lostSite) restartOnItsDisk(old *running) *running {
+func (l *recoverySite) restartOnItsDisk(old *runningNode) *runningNode {
 	old.Close()
-	l.nodes = slices.DeleteFunc(l.nodes, func(n *running) bool { return n == old })
-	cfg := l.config(old.slot, old.cfg.TEE)
+	l.nodes = slices.DeleteFunc(l.nodes, func(n *runningNode) bool { return n == old })
+	cfg := l.nodeConfig(old.slot, old.cfg.TEE)
 	cfg.DataDir = old.cfg.DataDir
-	n := l.run(cfg)
+	n := l.runNewNode(cfg)
 	l.awaitReady(n)
 	return n
 }
@@ -29,10 +29,10 @@ func TestPruningAfterSeventyRestarts(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b", "c")
-		before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-		n, copies := l.follower(), t.TempDir()
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		before, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		n, copies := l.pickFollower(), t.TempDir()
 		uploaded := filepath.Join(copies, "a", n.ServerID().String())
 		copyDir(t, archiveDir(n), uploaded)
 		for range 70 {
@@ -54,7 +54,7 @@ func TestPruningAfterSeventyRestarts(t *testing.T) {
 		// Nothing is deleted without a quorum.
 		n = l.restartOnItsDisk(n)
 		time.Sleep(5 * time.Second)
-		l.settled()
+		l.awaitReplication()
 		for _, other := range l.nodes {
 			if other != n {
 				other.Close()
@@ -64,9 +64,9 @@ func TestPruningAfterSeventyRestarts(t *testing.T) {
 			t.Fatalf("%d archives are left: %v, want 4 and an error without a quorum", left, err)
 		}
 
-		recovered := l.recoverOn(n.slot, l.recovery(l.crash()))
+		recovered := l.recoverOn(n.slot, l.recoveryFromDisks(l.crashAll()))
 		l.awaitReady(recovered)
-		if after, _ := l.keyOf(l.client(recovered.APIAddr()), 1); !bytes.Equal(before, after) {
+		if after, _ := l.keyOf(l.newAppClient(recovered.APIAddr()), 1); !bytes.Equal(before, after) {
 			t.Error("the recovered cluster has another key")
 		}
 		checkRecoveryFiles(t, recovered.Node, "roots-2-")

@@ -17,10 +17,10 @@ import (
 )
 
 // dialJoin opens join/1 to a member as an attested node that may then misbehave.
-func dialJoin(t testing.TB, n *Node, member *running) *ratls.Conn {
+func dialJoin(t testing.TB, n *Node, member *runningNode) *ratls.Conn {
 	t.Helper()
 	var c *ratls.Conn
-	poll(t, "a channel to a member", func() bool {
+	waitUntil(t, "a channel to a member", func() bool {
 		raw, err := n.cfg.dial(t.Context(), member.PeerAddr(), 0)
 		if err != nil {
 			t.Fatal(err)
@@ -40,8 +40,8 @@ func dialJoin(t testing.TB, n *Node, member *running) *ratls.Conn {
 func TestInterruptedAdmissionIsResumed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
-	n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
+	a := s.startNodes("a")[0]
+	n, err := New(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func TestInterruptedAdmissionIsResumed(t *testing.T) {
 		t.Fatalf("a joiner that acknowledged nothing is in the configuration: %v", members)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &running{Node: n, slot: "b", done: make(chan error, 1), stop: cancel}
+	r := &runningNode{Node: n, slot: "b", done: make(chan error, 1), stop: cancel}
 	go func() { r.done <- n.Run(ctx) }()
 	t.Cleanup(func() { n.Close(); cancel() })
 	s.awaitReady(r)
@@ -73,8 +73,8 @@ func TestInterruptedAdmissionIsResumed(t *testing.T) {
 func TestMalformedJoinRequests(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
-	n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
+	a := s.startNodes("a")[0]
+	n, err := New(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestMalformedJoinRequests(t *testing.T) {
 		"not CBOR":      framed(kindRequest, []byte("request")),
 	} {
 		c := dialJoin(t, n, a)
-		c.SetDeadline(time.Now().Add(patience))
+		c.SetDeadline(time.Now().Add(waitTimeout))
 		if _, err := c.Write(raw); err != nil {
 			t.Fatal(err)
 		}
@@ -129,10 +129,10 @@ func TestSlotsAreBounded(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		a := s.start("a")[0]
+		a := s.startNodes("a")[0]
 		for i := range MaxSlots - 1 { // admitted, never finished: the slots are taken all the same
 			slot := "s" + string(rune('0'+i))
-			n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
+			n, err := New(s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -153,8 +153,8 @@ func TestSlotsAreBounded(t *testing.T) {
 			}
 			c.Close()
 		}
-		poll(t, "the last admission is over", func() bool { return len(a.admissions.configLock) == 0 })
-		if err := s.refused(s.config("one-more", s.launch("machine-more", nodeImage))); err == nil {
+		waitUntil(t, "the last admission is over", func() bool { return len(a.admissions.configLock) == 0 })
+		if err := s.runRefusedNode(s.nodeConfig("one-more", s.launchEnclave("machine-more", nodeImage))); err == nil {
 			t.Error("one more slot was given")
 		}
 	})
@@ -197,23 +197,23 @@ func TestLaggingMemberDoesNotEndAJoiner(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		network := &fabric{cut: map[raftstore.ServerID]bool{}}
-		s.tune = network.attach
-		s.start("a", "b", "c")
-		behind := s.others(s.leader())[0]
-		network.partition(behind)
+		network := &raftNetwork{cut: map[raftstore.ServerID]bool{}}
+		s.tune = network.attachNode
+		s.startNodes("a", "b", "c")
+		behind := s.nodesExcept(s.awaitLeader())[0]
+		network.isolateNodes(behind)
 		var endpoints []string
-		for _, n := range s.others(behind) {
+		for _, n := range s.nodesExcept(behind) {
 			endpoints = append(endpoints, n.APIAddr())
 		}
-		s.operate(s.client(endpoints...), policyChange(1, nodeImage, newImage()))
+		s.mustOperate(s.newAppClient(endpoints...), policyChange(1, nodeImage, newImage()))
 
-		cfg := s.config("d", s.launch("machine-d", newImage()))
+		cfg := s.nodeConfig("d", s.launchEnclave("machine-d", newImage()))
 		cfg.Join = []string{behind.PeerAddr()}
 		before := testutil.ToFloat64(behind.metrics.refused)
-		joiner := s.run(cfg)
-		poll(t, "the joiner is refused", func() bool { return testutil.ToFloat64(behind.metrics.refused) > before })
-		network.heal()
+		joiner := s.runNewNode(cfg)
+		waitUntil(t, "the joiner is refused", func() bool { return testutil.ToFloat64(behind.metrics.refused) > before })
+		network.healPartition()
 		s.awaitReady(joiner)
 	})
 }
@@ -223,7 +223,7 @@ func TestLaggingMemberDoesNotEndAJoiner(t *testing.T) {
 func TestJoinerWaitsForTheRoots(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
+	a := s.startNodes("a")[0]
 	m := state.New()
 	for i, e := range []state.Entry{
 		&state.Genesis{Level: state.LevelRoots, Manifest: s.pins.Manifest, IdentityKey: s.pins.IdentityKey, Epoch: 1, Generation: 1},

@@ -11,19 +11,19 @@ func TestJoinByKnownPeers(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		a := s.start("a")[0]
-		cfg := s.config("b", s.launch("machine-b", nodeImage))
-		b := s.run(cfg)
+		a := s.startNodes("a")[0]
+		cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
+		b := s.runNewNode(cfg)
 		s.awaitReady(b)
-		s.start("c", "d", "e")
-		poll(t, "b remembers four peers", func() bool { return len(cfg.peerBook(cfg.ClusterID).Load()) == 4 })
+		s.startNodes("c", "d", "e")
+		waitUntil(t, "b remembers four peers", func() bool { return len(cfg.peerBook(cfg.ClusterID).Load()) == 4 })
 		if !slices.Equal(cfg.Join, []string{a.PeerAddr()}) {
 			t.Fatalf("b joins by %v, want only the address of a", cfg.Join)
 		}
 		a.Close()
 		b.Close()
-		cfg.TEE = s.launch("machine-b", nodeImage)
-		s.awaitReady(s.run(cfg))
+		cfg.TEE = s.launchEnclave("machine-b", nodeImage)
+		s.awaitReady(s.runNewNode(cfg))
 	})
 }
 
@@ -32,14 +32,14 @@ func TestKnownPeersDoNotHideARefusal(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a")
+		s.startNodes("a")
 		other := nodeImage
 		other.Name += "-with-a-leak"
-		cfg := s.config("b", s.launch("machine-b", other))
-		if err := cfg.peerBook(cfg.ClusterID).Save([]string{s.address()}); err != nil {
+		cfg := s.nodeConfig("b", s.launchEnclave("machine-b", other))
+		if err := cfg.peerBook(cfg.ClusterID).Save([]string{s.reserveAddress()}); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.refused(cfg); !memberAnswered(err) && !errors.Is(err, ErrNodePolicy) {
+		if err := s.runRefusedNode(cfg); !memberAnswered(err) && !errors.Is(err, ErrNodePolicy) {
 			t.Errorf("the node ended with %v, want the member's refusal", err)
 		}
 	})

@@ -36,15 +36,15 @@ func (c *keptRequest) Write(b []byte) (int, error) {
 func TestASwapThatGotAConflictNeverHappens(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		nodes := s.start("a", "b", "c")
+		nodes := s.startNodes("a", "b", "c")
 		var toC *keptRequest
-		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), NoMembers: true, Root: s.world.Root(),
-			Attest: s.attest(s.launch("machine-app", appImage)),
+		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), NoMembers: true, Root: s.world.Root(),
+			Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
 				if addr != nodes[2].APIAddr() && toC == nil { // a client begins at a random node
 					return nil, errors.New("not yet")
 				}
-				conn, err := s.dial(ctx, kind, addr)
+				conn, err := s.dialNode(ctx, kind, addr)
 				if err == nil && addr == nodes[2].APIAddr() {
 					toC = &keptRequest{Conn: conn}
 					conn = toC
@@ -55,7 +55,7 @@ func TestASwapThatGotAConflictNeverHappens(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		early, other := s.register(c, "db"), s.register(s.client(nodes[0].APIAddr()), "db")
+		early, other := s.appRegister(c, "db"), s.appRegister(s.newAppClient(nodes[0].APIAddr()), "db")
 		if err := early.Swap(t.Context(), 1, [32]byte{1}); err != nil {
 			t.Fatal(err)
 		}

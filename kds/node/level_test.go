@@ -17,20 +17,20 @@ func TestLevelWaitsForTheOlderBootOfASlot(t *testing.T) {
 		s := newSite(t)
 		older := uint64(state.KnownLevel() - 1)
 		s.tune = func(n *Node) { n.replica.level, n.tune.reconcileEvery = older, 50*time.Millisecond }
-		s.start("a", "b", "c")
+		s.startNodes("a", "b", "c")
 		s.tune = func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
 		for _, slot := range []string{"a", "b"} {
-			n := s.slot(slot)
+			n := s.nodeInSlot(slot)
 			n.stop()
 			<-n.done
-			s.restart(n, nodeImage)
+			s.restartNode(n, nodeImage)
 		}
-		old, l := s.slot("c"), s.leader()
+		old, l := s.nodeInSlot("c"), s.awaitLeader()
 		for l == old {
 			old.handOverLeadership()
-			l = s.leader()
+			l = s.awaitLeader()
 		}
-		s.halfway("c", l)
+		s.halfAdmittedBoot("c", l)
 		if slices.ContainsFunc(l.replica.machine.View().Members, func(m state.Member) bool { return m.Level < state.KnownLevel() }) {
 			t.Fatal("a slot is still of the old build")
 		}
@@ -42,8 +42,8 @@ func TestLevelWaitsForTheOlderBootOfASlot(t *testing.T) {
 		if level := l.replica.machine.View().Level; level != older {
 			t.Errorf("the level rose to %d while a voter of a build that knows %d was there", level, older)
 		}
-		s.awaitReady(s.run(s.config("c", s.launch("machine-c", nodeImage))))
-		poll(t, "the level rises", func() bool { return s.leader().replica.machine.View().Level == state.KnownLevel() })
+		s.awaitReady(s.runNewNode(s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))))
+		waitUntil(t, "the level rises", func() bool { return s.awaitLeader().replica.machine.View().Level == state.KnownLevel() })
 	})
 }
 

@@ -14,8 +14,8 @@ func TestNewVoterWaitsForItsAPIPort(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a")
-		cfg := s.config("b", s.launch("machine-b", nodeImage))
+		s.startNodes("a")
+		cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
 		setupEndpoint, err := s.memory.Listen(cfg.APIListen)
 		if err != nil {
 			t.Fatal(err)
@@ -25,8 +25,8 @@ func TestNewVoterWaitsForItsAPIPort(t *testing.T) {
 			time.AfterFunc(time.Second, func() { setupEndpoint.Close() })
 			return nil
 		}
-		s.awaitReady(s.run(cfg))
-		s.start("c") // needs the vote of b
+		s.awaitReady(s.runNewNode(cfg))
+		s.startNodes("c") // needs the vote of b
 	})
 }
 
@@ -34,9 +34,9 @@ func TestNodeThatWaitsForItsAPIPortEndsWhenRemoved(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b")
-		operators := s.client(s.endpoints()...)
-		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		s.startNodes("a", "b")
+		operators := s.newAppClient(s.apiEndpoints()...)
+		cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 		otherProgram, err := s.memory.Listen(cfg.APIListen)
 		if err != nil {
 			t.Fatal(err)
@@ -48,11 +48,11 @@ func TestNodeThatWaitsForItsAPIPortEndsWhenRemoved(t *testing.T) {
 			close(votes)
 			return nil
 		}
-		n := s.run(cfg)
+		n := s.runNewNode(cfg)
 		<-votes
 
-		s.operate(operators, &api.RemoveSlot{Slot: "c"})
-		poll(t, "the end of the removed node", func() bool { return isClosed(n.life.finished) })
+		s.mustOperate(operators, &api.RemoveSlot{Slot: "c"})
+		waitUntil(t, "the end of the removed node", func() bool { return isClosed(n.life.finished) })
 		if cause := context.Cause(n.life.ctx); !errors.Is(cause, ErrRemoved) {
 			t.Errorf("the node has ended with %v, want ErrRemoved", cause)
 		}

@@ -18,7 +18,7 @@ import (
 // kinds are the TEEs on which both nodes and apps can run.
 var kinds = []enclave.Kind{enclave.SGX, enclave.TDX, enclave.AzureTDX, enclave.SNP, enclave.AzureSNP}
 
-func of(kind enclave.Kind, image sim.Image) sim.Image {
+func imageOn(kind enclave.Kind, image sim.Image) sim.Image {
 	image.Kind = kind
 	return image
 }
@@ -33,24 +33,24 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 		s.policy, s.openSlots = nil, 2
 		var apps []sim.Image
 		for _, kind := range kinds {
-			s.policy = append(s.policy, of(kind, nodeImage).Constraint())
-			apps = append(apps, of(kind, appImage))
+			s.policy = append(s.policy, imageOn(kind, nodeImage).Constraint())
+			apps = append(apps, imageOn(kind, appImage))
 		}
 		for i, kind := range kinds {
 			slot := string(rune('a' + i))
-			tee := s.launch("machine-"+slot, of(kind, nodeImage))
-			cfg := s.config(slot, tee)
+			tee := s.launchEnclave("machine-"+slot, imageOn(kind, nodeImage))
+			cfg := s.nodeConfig(slot, tee)
 			if i == 0 {
-				s.genesis(&cfg)
+				s.configureGenesis(&cfg)
 			}
-			n := s.run(cfg)
+			n := s.runNewNode(cfg)
 			if i > int(s.openSlots) { // the operators name the machine
-				s.operate(s.client(s.endpoints()...), &api.Ticket{Slot: slot, ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(tee)})
+				s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.Ticket{Slot: slot, ServerID: api.ID(n.ServerID()), PlatformID: s.platformOf(tee)})
 			}
 			s.awaitReady(n)
 		}
 		checkMembers(t, s, len(kinds))
-		now, err := s.client(s.endpoints()...).Cluster(t.Context())
+		now, err := s.newAppClient(s.apiEndpoints()...).Cluster(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -60,10 +60,10 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 			}
 		}
 
-		constraint := s.policyWith(s.leader(), "moving", "", apps...)
+		constraint := s.createPolicy(s.awaitLeader(), "moving", "", apps...)
 		files, open, before := persisttest.NewFiles(), persist.Create, ""
 		for i, app := range apps {
-			tee := s.launch("machine-app-"+string(app.Kind), app)
+			tee := s.launchEnclave("machine-app-"+string(app.Kind), app)
 			c := s.clientOf(tee, s.nodes[(i+1)%len(kinds)].APIAddr())
 			key, reply, err := c.Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
 			if err != nil {
@@ -92,14 +92,14 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 				t.Fatal(err)
 			}
 			before = string(app.Kind)
-			write(t, m, before)
+			writeValue(t, m, before)
 			if err := m.Close(); err != nil {
 				t.Fatal(err)
 			}
 			open = persist.Open
 		}
-		other := s.launch("machine-app-snp", sim.Image{Kind: enclave.SNP, Name: "another app", Version: "1"})
-		if _, _, err := s.clientOf(other, s.endpoints()...).Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}); err == nil {
+		other := s.launchEnclave("machine-app-snp", sim.Image{Kind: enclave.SNP, Name: "another app", Version: "1"})
+		if _, _, err := s.clientOf(other, s.apiEndpoints()...).Key(t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}); err == nil {
 			t.Error("another app has got the key")
 		}
 	})
@@ -114,44 +114,44 @@ func TestOtherKindsWaitForAnUpdate(t *testing.T) {
 	older := func(n *Node) { n.replica.level, n.tune.reconcileEvery = state.LevelMakers-1, 50*time.Millisecond }
 	newer := func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
 	s.tune = older
-	s.start("a", "b", "c")
+	s.startNodes("a", "b", "c")
 	s.tune = newer
-	admin := s.client(s.endpoints()...)
-	l := newLoad(t, s, *upgradeClients, requestPatience)
+	admin := s.newAppClient(s.apiEndpoints()...)
+	l := newLoad(t, s, *upgradeClients, requestTimeout)
 	start := time.Now()
 
-	app := s.launch("machine-guest", of(enclave.SNP, appImage))
-	ask := api.KeyRequest{Constraint: of(enclave.SNP, appImage).Constraint(), Name: "db", Purpose: "aes-256"}
-	wider := policyChange(1, nodeImage, of(enclave.SNP, nodeImage))
+	app := s.launchEnclave("machine-guest", imageOn(enclave.SNP, appImage))
+	ask := api.KeyRequest{Constraint: imageOn(enclave.SNP, appImage).Constraint(), Name: "db", Purpose: "aes-256"}
+	wider := policyChange(1, nodeImage, imageOn(enclave.SNP, nodeImage))
 	refused := func(when string) {
 		t.Helper()
-		_, _, err := s.clientOf(app, s.endpoints()...).Key(t.Context(), ask)
+		_, _, err := s.clientOf(app, s.apiEndpoints()...).Key(t.Context(), ask)
 		if err == nil || !strings.Contains(err.Error(), "update all nodes") {
 			t.Errorf("%s, an app on SEV-SNP: %v, want an error with %q", when, err, "update all nodes")
 		}
-		if _, err = admin.Operate(t.Context(), s.sign(admin, wider)); err == nil || !strings.Contains(err.Error(), "update all nodes first") {
+		if _, err = admin.Operate(t.Context(), s.signAdmin(admin, wider)); err == nil || !strings.Contains(err.Error(), "update all nodes first") {
 			t.Errorf("%s, a node policy with SEV-SNP: %v, want an error with %q", when, err, "update all nodes first")
 		}
 	}
 	refused("before the update")
 	for i, slot := range []string{"a", "b", "c"} {
-		old := s.slot(slot)
+		old := s.nodeInSlot(slot)
 		old.stop()
 		if err := <-old.done; err != nil {
 			t.Fatalf("a graceful stop of %s: %v", slot, err)
 		}
-		s.restart(old, nodeImage)
+		s.restartNode(old, nodeImage)
 		if i == 0 {
 			refused("with one new node")
 		}
 	}
-	poll(t, "the level rises", func() bool { return s.leader().replica.machine.View().Level == state.KnownLevel() })
-	if _, _, err := s.clientOf(app, s.endpoints()...).Key(t.Context(), ask); err != nil {
+	waitUntil(t, "the level rises", func() bool { return s.awaitLeader().replica.machine.View().Level == state.KnownLevel() })
+	if _, _, err := s.clientOf(app, s.apiEndpoints()...).Key(t.Context(), ask); err != nil {
 		t.Errorf("after the update: %v, want no error", err)
 	}
-	s.operate(admin, wider)
-	s.awaitReady(s.run(s.config("d", s.launch("machine-d", of(enclave.SNP, nodeImage)))))
-	l.report(t, "update to the release with other makers", time.Since(start))
+	s.mustOperate(admin, wider)
+	s.awaitReady(s.runNewNode(s.nodeConfig("d", s.launchEnclave("machine-d", imageOn(enclave.SNP, nodeImage)))))
+	l.stopAndReport(t, "update to the release with other makers", time.Since(start))
 }
 
 // When a provider replaces the firmware, a node waits until the operators allow it. Other code on that firmware still gets a
@@ -160,27 +160,27 @@ func TestNodeOnNewFirmwareWaitsForTheOperators(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []enclave.Kind{enclave.TDX, enclave.SNP} {
 		inFakeTime(t, func(t *testing.T) {
-			s, image := newSite(t), of(kind, nodeImage)
+			s, image := newSite(t), imageOn(kind, nodeImage)
 			s.policy = []string{image.Constraint()}
-			first := s.config("a", s.launch("machine-a", image))
-			s.genesis(&first)
-			s.awaitReady(s.run(first))
+			first := s.nodeConfig("a", s.launchEnclave("machine-a", image))
+			s.configureGenesis(&first)
+			s.awaitReady(s.runNewNode(first))
 			firmware, err := s.world.UpdateVMFirmware("machine-b")
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := s.refused(s.config("b", s.launch("machine-b", of(enclave.TDX, appImage)))); !strings.Contains(err.Error(), "node policy") {
+			if err := s.runRefusedNode(s.nodeConfig("b", s.launchEnclave("machine-b", imageOn(enclave.TDX, appImage)))); !strings.Contains(err.Error(), "node policy") {
 				t.Errorf("other code: %v, want an error with %q", err, "node policy")
 			}
-			n := s.run(s.config("b", s.launch("machine-b", image)))
-			poll(t, "the refusal", func() bool { return strings.Contains(n.whyNotVoter().Error(), "claviger cluster firmware") })
+			n := s.runNewNode(s.nodeConfig("b", s.launchEnclave("machine-b", image)))
+			waitUntil(t, "the refusal", func() bool { return strings.Contains(n.whyNotVoter().Error(), "claviger cluster firmware") })
 			if n.replica.member.Load() != nil {
 				t.Fatal("the node is a member before the operators have signed")
 			}
 			image.Firmware = firmware
 			both := []string{s.policy[0], image.Constraint()}
 			slices.Sort(both)
-			s.operate(s.client(s.endpoints()...), &api.NodePolicyChange{Parent: 1, Constraints: both})
+			s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.NodePolicyChange{Parent: 1, Constraints: both})
 			s.awaitReady(n)
 		})
 	}

@@ -12,15 +12,15 @@ import (
 
 func TestAMDsRevocationMakesAMemberUnfit(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	a := s.start("a")[0]
-	quote, err := s.launch("machine-b", of(enclave.SNP, nodeImage)).Quote(t.Context(), [64]byte{1})
+	s, clock := newSiteWithClock(t)
+	a := s.startNodes("a")[0]
+	quote, err := s.launchEnclave("machine-b", imageOn(enclave.SNP, nodeImage)).Quote(t.Context(), [64]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	clock.days(1)
+	clock.advanceDays(1)
 	s.world.PKI().RevokeAMD(clock.now())
-	clock.advance(time.Hour)
+	clock.advanceBy(time.Hour)
 	_, err = a.gate.judge.Assess(t.Context(), quote, nil, evidence.ForMembers)
 	if !errors.Is(err, snp.ErrRevoked) && !provesUnfit(err) {
 		t.Fatalf("assess a revoked AMD platform: %v, want ErrRevoked", err)

@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// sign reads the cluster's sequence number, and signs the next operator statement.
-func (s *site) sign(c *client.Client, body api.AdminBody) api.AdminRequest {
+// signAdmin reads the cluster's sequence number, and signs the next operator statement.
+func (s *site) signAdmin(c *client.Client, body api.AdminBody) api.AdminRequest {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	now, err := c.Cluster(ctx)
 	if err != nil {
@@ -29,14 +29,14 @@ func (s *site) sign(c *client.Client, body api.AdminBody) api.AdminRequest {
 	return api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, s.operator)}
 }
 
-// operate signs and submits an operator statement.
-func (s *site) operate(c *client.Client, body api.AdminBody) api.AdminReply {
+// mustOperate signs and submits an operator statement.
+func (s *site) mustOperate(c *client.Client, body api.AdminBody) api.AdminReply {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	// What one node shows may be a moment behind what another has accepted.
 	for {
-		reply, err := c.Operate(ctx, s.sign(c, body))
+		reply, err := c.Operate(ctx, s.signAdmin(c, body))
 		if err != nil && strings.Contains(err.Error(), "at stage sequence") {
 			time.Sleep(20 * time.Millisecond)
 			continue
@@ -57,16 +57,16 @@ func policyChange(parent uint64, images ...sim.Image) *api.NodePolicyChange {
 	return c
 }
 
-// restart starts another boot of a node's slot at its addresses.
-func (s *site) restart(old *running, image sim.Image) *running {
+// restartNode starts another boot of a node's slot at its addresses.
+func (s *site) restartNode(old *runningNode, image sim.Image) *runningNode {
 	s.t.Helper()
-	cfg := s.config(old.slot, s.launch("machine-"+old.slot, image))
+	cfg := s.nodeConfig(old.slot, s.launchEnclave("machine-"+old.slot, image))
 	cfg.PeerListen, cfg.APIListen = old.PeerAddr(), old.APIAddr()
 	cfg.Join = slices.DeleteFunc(cfg.Join, func(a string) bool { return a == old.PeerAddr() })
 	s.mu.Lock()
-	s.nodes = slices.DeleteFunc(s.nodes, func(n *running) bool { return n == old })
+	s.nodes = slices.DeleteFunc(s.nodes, func(n *runningNode) bool { return n == old })
 	s.mu.Unlock()
-	r := s.run(cfg)
+	r := s.runNewNode(cfg)
 	s.awaitReady(r)
 	return r
 }
@@ -95,11 +95,11 @@ func newLoadOf(t *testing.T, s *site, constraint string, clients int, wait time.
 	done := make(chan struct{}, clients)
 	l.last.Store(time.Now().UnixNano())
 	for range clients {
-		c := s.client(s.endpoints()...)
+		c := s.newAppClient(s.apiEndpoints()...)
 		go func() {
 			defer func() { done <- struct{}{} }()
 			for ctx.Err() == nil {
-				l.ask(ctx, c, wait)
+				l.requestKey(ctx, c, wait)
 			}
 		}()
 	}
@@ -112,7 +112,7 @@ func newLoadOf(t *testing.T, s *site, constraint string, clients int, wait time.
 	return l
 }
 
-func (l *load) ask(ctx context.Context, c *client.Client, wait time.Duration) {
+func (l *load) requestKey(ctx context.Context, c *client.Client, wait time.Duration) {
 	limited, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	start := time.Now()
@@ -128,11 +128,11 @@ func (l *load) ask(ctx context.Context, c *client.Client, wait time.Duration) {
 		return
 	}
 	now := time.Now()
-	raise(&l.longest, now.UnixNano()-l.last.Swap(now.UnixNano()))
-	raise(&l.longestRequest, int64(now.Sub(start)))
+	storeMax(&l.longest, now.UnixNano()-l.last.Swap(now.UnixNano()))
+	storeMax(&l.longestRequest, int64(now.Sub(start)))
 }
 
-func raise(v *atomic.Int64, to int64) {
+func storeMax(v *atomic.Int64, to int64) {
 	for old := v.Load(); to > old && !v.CompareAndSwap(old, to); old = v.Load() {
 	}
 }

@@ -23,8 +23,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// successors are operators who come after the first ones, with the age identities of their shares, in the order of their keys.
-func successors(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.Identity, change *api.OperatorsChange) {
+// newOperators are operators who come after the first ones, with the age identities of their shares, in the order of their keys.
+func newOperators(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.Identity, change *api.OperatorsChange) {
 	t.Helper()
 	change = &api.OperatorsChange{Operators: api.Operators{Threshold: 2}}
 	for i := range n {
@@ -52,13 +52,13 @@ func successors(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.Id
 func TestOperatorsHandOver(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b")
-		app := l.client(l.endpoints()...)
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b")
+		app := l.newAppClient(l.apiEndpoints()...)
 		before, _ := l.keyOf(app, 0)
 		old := l.keys
 		submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) error {
-			v := l.leader().replica.machine.View()
+			v := l.awaitLeader().replica.machine.View()
 			raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, body)
 			if err != nil {
 				t.Fatal(err)
@@ -66,7 +66,7 @@ func TestOperatorsHandOver(t *testing.T) {
 			_, err = app.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)})
 			return err
 		}
-		keys, people, change := successors(t, 3)
+		keys, people, change := newOperators(t, 3)
 		if err := submit(change, keys[0], keys[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 			t.Errorf("a change that only the new operators signed: %v, want api.CodeStatement", err)
 		}
@@ -86,25 +86,25 @@ func TestOperatorsHandOver(t *testing.T) {
 		}
 
 		// New clients and joiners verify the chain of operators, beginning with the manifest.
-		again, _ := l.keyOf(l.client(l.endpoints()...), 0)
+		again, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
 		if !bytes.Equal(before, again) {
 			t.Error("the cluster now releases a different key, want the original one")
 		}
-		l.awaitReady(l.run(l.config("c", l.launch("machine-c", newer))))
-		l.showsOldApps()
+		l.awaitReady(l.runNewNode(l.nodeConfig("c", l.launchEnclave("machine-c", newer))))
+		l.checkOldClientsView()
 
 		// Every node writes the shares to its disk, each encrypted to one operator.
 		var shares []kds.Share
 		for i, id := range people {
 			for _, n := range l.nodes {
 				names := filepath.Join(n.cfg.DataDir, SharesDir(1), "share-*.age")
-				poll(t, "the shares are written", func() bool { files, _ := filepath.Glob(names); return len(files) == 3 })
+				waitUntil(t, "the shares are written", func() bool { files, _ := filepath.Glob(names); return len(files) == 3 })
 			}
 			name := filepath.Join(l.nodes[0].cfg.DataDir, SharesDir(1), "share-"+string(rune('1'+i))+"-"+hex.EncodeToString(change.Operators.Keys[i][:4])+".age")
 			shares = append(shares, openShare(t, name, id))
 		}
-		wrapped := func(n *running) (name string) {
-			poll(t, "the roots are wrapped to the new key", func() bool {
+		wrapped := func(n *runningNode) (name string) {
+			waitUntil(t, "the roots are wrapped to the new key", func() bool {
 				files, _ := filepath.Glob(filepath.Join(n.cfg.DataDir, "roots-1-*-*.wrapped"))
 				name = slices.Concat(files, []string{""})[0]
 				return name != ""
@@ -112,17 +112,17 @@ func TestOperatorsHandOver(t *testing.T) {
 			return name
 		}
 		files := []string{wrapped(l.nodes[0]), wrapped(l.nodes[1]), wrapped(l.nodes[2])}
-		l.settled()
-		dead := l.crash()
+		l.awaitReplication()
+		dead := l.crashAll()
 
-		r := l.recovery(dead)
+		r := l.recoveryFromDisks(dead)
 		r.Wrapped = files
 		r.Shares = l.returnShares(shares[0], shares[2])
 		if err := l.refusedRecovery("a", r); err == nil {
 			t.Error("the former operators could recover the cluster")
 		}
 		l.keys = keys
-		r = l.recovery(dead)
+		r = l.recoveryFromDisks(dead)
 		r.Wrapped = files
 		r.Shares = l.returnShares(shares[1], shares[2])
 		approve := r.Approve
@@ -134,7 +134,7 @@ func TestOperatorsHandOver(t *testing.T) {
 		}
 		first := l.recoverOn("a", r)
 		l.awaitReady(first)
-		if got, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(got, before) {
+		if got, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(got, before) {
 			t.Error("the recovered cluster has another key")
 		}
 		if v := first.replica.machine.View(); v.Operators.Equal(&api.Operators{}) || !v.Operators.Equal(&change.Operators) {
@@ -148,9 +148,9 @@ func TestOperatorsHandOver(t *testing.T) {
 func TestSharesOfAnEarlierHandover(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.tune = func(n *Node) { l.net.attach(n); n.tune.reconcileEvery = time.Hour } // the test looks, not the leader
-		l.found("a")
+		l := newRecoverySite(t)
+		l.tune = func(n *Node) { l.net.attachNode(n); n.tune.reconcileEvery = time.Hour } // the test looks, not the leader
+		l.bootstrapCluster("a")
 		n := l.nodes[0]
 		submit := func(body api.AdminBody, keys ...ed25519.PrivateKey) {
 			t.Helper()
@@ -159,11 +159,11 @@ func TestSharesOfAnEarlierHandover(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := l.client(l.endpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)}); err != nil {
+			if _, err := l.newAppClient(l.apiEndpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		keys, people, change := successors(t, 3) // two of three
+		keys, people, change := newOperators(t, 3) // two of three
 		submit(change, l.keys[0], l.keys[1])
 		submit(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: change.Operators.Keys[2:]}}, keys[0], keys[1])
 
@@ -225,15 +225,15 @@ func openShare(t *testing.T, name string, id age.Identity) kds.Share {
 	return share
 }
 
-// showsOldApps checks that a node shows clients of older builds only what they can verify: no policy that later operators have
+// checkOldClientsView checks that a node shows clients of older builds only what they can verify: no policy that later operators have
 // signed.
-func (l *lostSite) showsOldApps() {
+func (l *recoverySite) checkOldClientsView() {
 	l.t.Helper()
 	key, err := ratls.NewKey()
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	raw, err := l.dial(l.t.Context(), "tcp", l.nodes[0].APIAddr())
+	raw, err := l.dialNode(l.t.Context(), "tcp", l.nodes[0].APIAddr())
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -258,7 +258,7 @@ func (l *lostSite) showsOldApps() {
 	if shown != "" {
 		l.t.Errorf("an app of an earlier build is shown %x, want no signed policy", shown)
 	}
-	v := l.leader().replica.machine.View()
+	v := l.awaitLeader().replica.machine.View()
 	if m, err := api.ParseManifest(l.pins.Manifest); err != nil {
 		l.t.Fatal(err)
 	} else if p, err := api.ParseNodePolicy(m, l.pins.ClusterID, api.OldMandate(v.NodePolicySigned)); err != nil || p.Version != 1 {

@@ -16,10 +16,10 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// knock asks a member to admit a new boot, and retries until it gets an answer.
-func (s *site) knock(n *Node, at *running) (err error) {
+// requestAdmission asks a member to admit a new boot, and retries until it gets an answer.
+func (s *site) requestAdmission(n *Node, at *runningNode) (err error) {
 	s.t.Helper()
-	poll(s.t, "an answer", func() bool {
+	waitUntil(s.t, "an answer", func() bool {
 		_, err = n.joiner.dialAndAsk(s.t.Context(), at.PeerAddr())
 		_, refused := errors.AsType[*RefusedError](err)
 		return err == nil || refused || isFinalRefusal(err)
@@ -27,7 +27,7 @@ func (s *site) knock(n *Node, at *running) (err error) {
 	return err
 }
 
-func (s *site) boot(slot string, cfg Config) *Node {
+func (s *site) newIdleNode(slot string, cfg Config) *Node {
 	s.t.Helper()
 	cfg.Slot = slot
 	n, err := New(cfg)
@@ -45,15 +45,15 @@ func TestTicketsAreForOneBootOnce(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.openSlots = 0
-		a := s.start("a")[0]
-		admin := s.client(a.APIAddr())
-		tee := s.launch("machine-b", nodeImage)
+		a := s.startNodes("a")[0]
+		admin := s.newAppClient(a.APIAddr())
+		tee := s.launchEnclave("machine-b", nodeImage)
 		platform := s.platformOf(tee)
-		b, twin := s.boot("b", s.config("b", tee)), s.boot("b", s.config("b", tee))
+		b, twin := s.newIdleNode("b", s.nodeConfig("b", tee)), s.newIdleNode("b", s.nodeConfig("b", tee))
 		waits := func(what string, n *Node) {
 			t.Helper()
 			before := a.replica.machine.View()
-			err := s.knock(n, a)
+			err := s.requestAdmission(n, a)
 			r, ok := errors.AsType[*RefusedError](err)
 			if !ok || !r.Retry || !strings.Contains(r.Text, "claviger cluster join --slot "+n.cfg.Slot+" --server "+api.ID(n.boot.id).String()) {
 				t.Errorf("%s: %v, want a retryable refusal with the command for a ticket", what, err)
@@ -63,11 +63,11 @@ func TestTicketsAreForOneBootOnce(t *testing.T) {
 			}
 		}
 		waits("no ticket", b)
-		s.operate(admin, &api.Ticket{Slot: "b", ServerID: api.ID(b.boot.id), PlatformID: api.ID{7}})
+		s.mustOperate(admin, &api.Ticket{Slot: "b", ServerID: api.ID(b.boot.id), PlatformID: api.ID{7}})
 		waits("a ticket for another platform", b)
-		s.operate(admin, &api.Ticket{Slot: "c", ServerID: api.ID(b.boot.id), PlatformID: platform})
+		s.mustOperate(admin, &api.Ticket{Slot: "c", ServerID: api.ID(b.boot.id), PlatformID: platform})
 		waits("a ticket for another slot", b)
-		ticket := s.sign(admin, &api.Ticket{Slot: "b", ServerID: api.ID(b.boot.id), PlatformID: platform})
+		ticket := s.signAdmin(admin, &api.Ticket{Slot: "b", ServerID: api.ID(b.boot.id), PlatformID: platform})
 		if _, err := admin.Operate(t.Context(), ticket); err != nil {
 			t.Fatal(err)
 		}
@@ -83,19 +83,19 @@ func TestTicketsAreForOneBootOnce(t *testing.T) {
 		if _, err := admin.Operate(t.Context(), ticket); err != nil || a.replica.machine.View().Applied != before {
 			t.Errorf("the last statement once more: %v, want success without a new entry", err)
 		}
-		s.operate(admin, &api.RemoveSlot{Slot: "b"})
+		s.mustOperate(admin, &api.RemoveSlot{Slot: "b"})
 		if err := <-joined.done; !errors.Is(err, ErrRemoved) {
 			t.Errorf("the removed node ended with %v, want ErrRemoved", err)
 		}
 		if _, err := admin.Operate(t.Context(), ticket); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "sequence") {
 			t.Errorf("a ticket from before the removal: %v, want api.CodeStatement with %q", err, "sequence")
 		}
-		returned := s.boot("b", s.config("b", tee))
+		returned := s.newIdleNode("b", s.nodeConfig("b", tee))
 		*returned.boot, returned.replica.id = *b.boot, b.boot.id // a host that kept the boot's process alive
-		if err := s.knock(returned, a); !errors.Is(err, ErrSuperseded) {
+		if err := s.requestAdmission(returned, a); !errors.Is(err, ErrSuperseded) {
 			t.Errorf("the removed boot asks again: %v, want ErrSuperseded", err)
 		}
-		waits("another boot on the removed machine", s.boot("b", s.config("b", tee)))
+		waits("another boot on the removed machine", s.newIdleNode("b", s.nodeConfig("b", tee)))
 		if members, _ := a.replica.store.Load().Members(); len(members) != 1 {
 			t.Errorf("the configuration: %v, want one member", members)
 		}
@@ -108,8 +108,8 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		a := s.start("a")[0]
-		admin := s.client(a.APIAddr())
+		a := s.startNodes("a")[0]
+		admin := s.newAppClient(a.APIAddr())
 		stranger := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, 32))
 		make := func(id api.ID, epoch, sequence uint64, body api.AdminBody, key ed25519.PrivateKey) api.AdminRequest {
 			raw, err := api.NewAdmin(id, epoch, sequence, body)
@@ -150,7 +150,7 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 		// Statements that only Apply can reject consume no sequence number.
 		for name, body := range map[string]api.AdminBody{"a slot that is none": &api.RemoveSlot{Slot: "z"}, "the last slot": &api.RemoveSlot{Slot: "a"},
 			"a policy over another version": policyChange(7, nodeImage)} {
-			if _, err := admin.Operate(t.Context(), s.sign(admin, body)); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "content") {
+			if _, err := admin.Operate(t.Context(), s.signAdmin(admin, body)); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "content") {
 				t.Errorf("%s: %v, want api.CodeStatement with %q", name, err, "content")
 			}
 		}
@@ -168,50 +168,50 @@ func TestExpelledCodeLeavesAndStaysOut(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		v2 := newImage()
-		s.start("a", "b", "c")
-		admin := s.client(s.endpoints()...)
-		s.operate(admin, policyChange(1, nodeImage, v2))
+		s.startNodes("a", "b", "c")
+		admin := s.newAppClient(s.apiEndpoints()...)
+		s.mustOperate(admin, policyChange(1, nodeImage, v2))
 		for _, slot := range []string{"a", "b"} {
-			old := s.slot(slot)
+			old := s.nodeInSlot(slot)
 			old.stop()
 			<-old.done
-			s.restart(old, v2)
+			s.restartNode(old, v2)
 		}
-		c := s.slot("c")
-		poll(t, "the old code leads", func() bool {
-			l := s.leader()
+		c := s.nodeInSlot("c")
+		waitUntil(t, "the old code leads", func() bool {
+			l := s.awaitLeader()
 			if l != c {
 				_ = l.replica.store.Load().TransferLeadershipTo(t.Context(), c.boot.id) // the next round checks the result
 			}
 			return l == c
 		})
-		s.operate(s.client(s.endpoints()...), policyChange(2, v2))
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), policyChange(2, v2))
 		select {
 		case err := <-c.done:
 			if !errors.Is(err, ErrExpelled) {
 				t.Errorf("the node of the old code ended with %v, want ErrExpelled", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the node of the old code goes on")
 		}
-		s.nodes = s.others(c)
-		l := s.leader()
+		s.nodes = s.nodesExcept(c)
+		l := s.awaitLeader()
 		if members, _ := l.replica.store.Load().Members(); len(members) != 2 || containsServer(members, c.boot.id) {
 			t.Errorf("the configuration: %v, want 2 members, without the expelled node", members)
 		}
 		if got := counterValue(t, s.nodes[0], "claviger_node_expulsions_total") + counterValue(t, s.nodes[1], "claviger_node_expulsions_total"); got != 1 {
 			t.Errorf("%v expulsions, want 1", got)
 		}
-		if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); err == nil || !strings.Contains(err.Error(), "node policy") {
+		if err := s.runRefusedNode(s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))); err == nil || !strings.Contains(err.Error(), "node policy") {
 			t.Errorf("the old code boots again: %v, want an error with %q", err, "node policy")
 		}
-		s.awaitReady(s.run(s.config("c", s.launch("machine-c", v2))))
+		s.awaitReady(s.runNewNode(s.nodeConfig("c", s.launchEnclave("machine-c", v2))))
 	})
 }
 
-func (s *site) slot(name string) *running {
+func (s *site) nodeInSlot(name string) *runningNode {
 	s.t.Helper()
-	i := slices.IndexFunc(s.nodes, func(n *running) bool { return n.slot == name })
+	i := slices.IndexFunc(s.nodes, func(n *runningNode) bool { return n.slot == name })
 	if i < 0 {
 		s.t.Fatalf("no node runs in slot %s", name)
 	}
@@ -221,7 +221,7 @@ func (s *site) slot(name string) *running {
 // anyMember returns an operator's client, which also accepts members that fail the node policy.
 func (s *site) anyMember() *client.Client {
 	s.t.Helper()
-	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: s.world.Root(), Clock: s.clock, Net: s.dial, AnyMember: true})
+	c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(), Clock: s.clock, Net: s.dialNode, AnyMember: true})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -236,29 +236,29 @@ func TestPolicyThatNobodySatisfiesDestroysNothing(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.tune.expelGrace, n.tune.reconcileEvery = 300*time.Millisecond, 100*time.Millisecond }
-		s.start("a", "b", "c")
-		admin := s.client(s.endpoints()...)
-		first := s.key(admin)
-		s.operate(admin, policyChange(1, newImage()))
-		poll(t, "everybody knows that it is not accepted", func() bool {
-			return !slices.ContainsFunc(s.nodes, func(n *running) bool { return !errors.Is(n.checkReadiness(t.Context()), ErrExpelled) })
+		s.startNodes("a", "b", "c")
+		admin := s.newAppClient(s.apiEndpoints()...)
+		first := s.mustGetKey(admin)
+		s.mustOperate(admin, policyChange(1, newImage()))
+		waitUntil(t, "everybody knows that it is not accepted", func() bool {
+			return !slices.ContainsFunc(s.nodes, func(n *runningNode) bool { return !errors.Is(n.checkReadiness(t.Context()), ErrExpelled) })
 		})
-		poll(t, "the leader finds that nobody may leave", func() bool { return errors.Is(s.leader().reconciler.reconcile(t.Context()), errMinority) })
+		waitUntil(t, "the leader finds that nobody may leave", func() bool { return errors.Is(s.awaitLeader().reconciler.reconcile(t.Context()), errMinority) })
 		time.Sleep(2 * time.Second) // beyond the grace period, and several rounds of the reconciler
-		if members, _ := s.leader().replica.store.Load().Members(); len(members) != 3 {
+		if members, _ := s.awaitLeader().replica.store.Load().Members(); len(members) != 3 {
 			t.Errorf("the configuration: %v, want all 3 members", members)
 		}
 		// An app that has seen the policy refuses these nodes. The operators can still reach them.
-		app := s.client(s.endpoints()...)
+		app := s.newAppClient(s.apiEndpoints()...)
 		app.Cluster(t.Context())
 		if _, err := app.Cluster(t.Context()); !strings.Contains(fmt.Sprint(err), "node policy") {
 			t.Errorf("an app is served by code that the operators do not accept: %v", err)
 		}
-		s.operate(s.anyMember(), policyChange(2, nodeImage))
-		poll(t, "everybody is ready again", func() bool {
-			return !slices.ContainsFunc(s.nodes, func(n *running) bool { return n.checkReadiness(t.Context()) != nil })
+		s.mustOperate(s.anyMember(), policyChange(2, nodeImage))
+		waitUntil(t, "everybody is ready again", func() bool {
+			return !slices.ContainsFunc(s.nodes, func(n *runningNode) bool { return n.checkReadiness(t.Context()) != nil })
 		})
-		if again := s.key(s.client(s.endpoints()...)); !bytes.Equal(first, again) {
+		if again := s.mustGetKey(s.newAppClient(s.apiEndpoints()...)); !bytes.Equal(first, again) {
 			t.Error("the cluster now releases a different key, want the original one")
 		}
 	})
@@ -270,29 +270,29 @@ func TestRemovalDoesNotWaitForAnExpulsion(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.tune.expelGrace, n.tune.reconcileEvery = 300*time.Millisecond, 100*time.Millisecond }
-		s.start("a", "b", "c")
-		s.operate(s.client(s.endpoints()...), policyChange(1, newImage()))
-		l := s.leader()
-		poll(t, "the leader knows that it may accept nobody", func() bool {
-			return !slices.ContainsFunc(s.nodes, func(n *running) bool { return !l.gate.checks.isExpelled(n.ServerID()) })
+		s.startNodes("a", "b", "c")
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), policyChange(1, newImage()))
+		l := s.awaitLeader()
+		waitUntil(t, "the leader knows that it may accept nobody", func() bool {
+			return !slices.ContainsFunc(s.nodes, func(n *runningNode) bool { return !l.gate.checks.isExpelled(n.ServerID()) })
 		})
-		var last *running // the follower that the configuration lists behind the other one
+		var last *runningNode // the follower that the configuration lists behind the other one
 		members, _ := l.replica.store.Load().Members()
 		for _, m := range members {
-			for _, n := range s.others(l) {
+			for _, n := range s.nodesExcept(l) {
 				if m.ID == n.ServerID() {
 					last = n
 				}
 			}
 		}
-		for _, n := range []*running{last, l} {
-			s.operate(s.anyMember(), &api.RemoveSlot{Slot: n.slot})
+		for _, n := range []*runningNode{last, l} {
+			s.mustOperate(s.anyMember(), &api.RemoveSlot{Slot: n.slot})
 			select {
 			case err := <-n.done:
 				if !errors.Is(err, ErrRemoved) {
 					t.Errorf("the removed node %s ended with %v, want ErrRemoved", n.slot, err)
 				}
-			case <-time.After(patience):
+			case <-time.After(waitTimeout):
 				t.Fatalf("node %s, which the operators have removed, stays", n.slot)
 			}
 		}
@@ -306,14 +306,14 @@ func TestFlappingSlotIsSlowedAndAlarmed(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		clock := &offset{}
+		clock := &offsetClock{}
 		s.tune = func(n *Node) {
-			n.tune.bootBurst, n.tune.bootRefill, n.tune.cloneProbeTimeout = 2, 24*time.Hour, patience
+			n.tune.bootBurst, n.tune.bootRefill, n.tune.cloneProbeTimeout = 2, 24*time.Hour, waitTimeout
 			n.admissions.slots.clock = clock.now
 		}
-		nodes := s.start("a", "b", "c")
-		leader := s.leader()
-		victim := s.others(leader)[0]
+		nodes := s.startNodes("a", "b", "c")
+		leader := s.awaitLeader()
+		victim := s.nodesExcept(leader)[0]
 		counted := func(name string) (sum float64) {
 			for _, n := range nodes {
 				sum += counterValue(t, n, "claviger_node_"+name)
@@ -322,14 +322,14 @@ func TestFlappingSlotIsSlowedAndAlarmed(t *testing.T) {
 		}
 		for i := range 4 {
 			before := counted("admissions_slowed_total")
-			next := s.run(s.config(victim.slot, s.launch("machine-"+victim.slot, nodeImage)))
+			next := s.runNewNode(s.nodeConfig(victim.slot, s.launchEnclave("machine-"+victim.slot, nodeImage)))
 			if i >= 2 { // the burst is over
-				poll(t, "the boot has to wait", func() bool { return counted("admissions_slowed_total") > before })
-				clock.days(1)
+				waitUntil(t, "the boot has to wait", func() bool { return counted("admissions_slowed_total") > before })
+				clock.advanceDays(1)
 			}
 			s.awaitReady(next)
 		}
-		poll(t, "each take-over raises the alarm", func() bool { return counted("clone_alarms_total") >= 4 })
+		waitUntil(t, "each take-over raises the alarm", func() bool { return counted("clone_alarms_total") >= 4 })
 	})
 }
 
@@ -370,7 +370,7 @@ func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		a := s.start("a")[0]
+		a := s.startNodes("a")[0]
 		m := a.replica.member.Load()
 		sign := func(key ed25519.PrivateKey, epoch, sequence uint64, c api.AdminBody) []byte {
 			raw, err := api.NewAdmin(s.pins.ClusterID, epoch, sequence, c)
@@ -427,14 +427,14 @@ func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 func TestSignedPoliciesThatWereOvertakenCountForNothing(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
-	admin := s.client(a.APIAddr())
+	a := s.startNodes("a")[0]
+	admin := s.newAppClient(a.APIAddr())
 	m := a.replica.member.Load()
 	st, err := api.ParseNodeStatement(m.statement)
 	if err != nil {
 		t.Fatal(err)
 	}
-	wide := s.sign(admin, policyChange(1, nodeImage, appImage))
+	wide := s.signAdmin(admin, policyChange(1, nodeImage, appImage))
 	signed, err := (&api.SignedAdmin{Statement: wide.Statement, Approvals: wide.Approvals}).Marshal()
 	if err != nil {
 		t.Fatal(err)
@@ -449,14 +449,14 @@ func TestSignedPoliciesThatWereOvertakenCountForNothing(t *testing.T) {
 		t.Fatal("the node did not adopt the presented policy")
 	}
 
-	s.operate(admin, &api.Ticket{Slot: "x", ServerID: api.ID{1}, PlatformID: api.ID{2}}) // comes first
+	s.mustOperate(admin, &api.Ticket{Slot: "x", ServerID: api.ID{1}, PlatformID: api.ID{2}}) // comes first
 	if got := a.gate.policies.current(m.manifest); got.Version != 1 || len(got.Constraints) != 1 {
 		t.Errorf("after the log overtook the policy: version %d, %q, want the manifest's", got.Version, got.Constraints)
 	}
 	if mine, err := api.ParseNodeStatement(a.prover.attachment); err != nil || len(mine.Policy) != 0 {
 		t.Errorf("the node still presents the overtaken policy (parse error: %v)", err)
 	}
-	s.operate(admin, policyChange(1, nodeImage)) // the narrower one, of the same version
+	s.mustOperate(admin, policyChange(1, nodeImage)) // the narrower one, of the same version
 	for range 2 {
 		p, err = a.gate.policies.policyForPeer(m.manifest, st)
 		if err != nil || len(p.Constraints) != 1 || p.Version != 2 {
@@ -475,14 +475,14 @@ func TestOlderBootStaysWhileItsVoteIsNeeded(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
-	leader := s.leader()
-	rest := s.others(leader)
+	s.startNodes("a", "b", "c")
+	leader := s.awaitLeader()
+	rest := s.nodesExcept(leader)
 	older, down := rest[0], rest[1]
-	first := s.key(s.client(s.endpoints()...))
+	first := s.mustGetKey(s.newAppClient(s.apiEndpoints()...))
 	down.Close()
-	newer := s.boot(older.slot, s.config(older.slot, s.launch("machine-"+older.slot, nodeImage)))
-	err := s.knock(newer, leader)
+	newer := s.newIdleNode(older.slot, s.nodeConfig(older.slot, s.launchEnclave("machine-"+older.slot, nodeImage)))
+	err := s.requestAdmission(newer, leader)
 	if r, ok := errors.AsType[*RefusedError](err); !ok || !r.Retry || !strings.Contains(r.Text, "needs the vote") {
 		t.Errorf("the newer boot: %v, want a retryable refusal because the older boot's vote is needed", err)
 	}
@@ -490,12 +490,12 @@ func TestOlderBootStaysWhileItsVoteIsNeeded(t *testing.T) {
 	if !containsServer(members, older.boot.id) {
 		t.Fatalf("the older boot is out: %v", members)
 	}
-	if again := s.key(s.client(leader.APIAddr())); !bytes.Equal(first, again) {
+	if again := s.mustGetKey(s.newAppClient(leader.APIAddr())); !bytes.Equal(first, again) {
 		t.Error("the cluster now releases a different key, want the original one")
 	}
-	s.restart(down, nodeImage) // now there is a majority without the older boot
+	s.restartNode(down, nodeImage) // now there is a majority without the older boot
 	s.awaitReady(s.runNode(newer))
-	members, _ = s.leader().replica.store.Load().Members()
+	members, _ = s.awaitLeader().replica.store.Load().Members()
 	if containsServer(members, older.boot.id) || !containsServer(members, newer.boot.id) || len(members) != 3 {
 		t.Errorf("the configuration: %v, want 3 members, with the newer boot in place of the older", members)
 	}
@@ -508,20 +508,20 @@ func TestASlotThatWasRemovedCanBeTakenAgain(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		b := s.start("a", "c", "b")[2]
+		b := s.startNodes("a", "c", "b")[2]
 		for range 2 { // slot b reaches incarnation 3
 			b.Close()
-			b = s.restart(b, nodeImage)
+			b = s.restartNode(b, nodeImage)
 		}
 		admin := s.anyMember()
 		behind := b.replica.machine.View() // the view of a member that misses everything from here on
-		s.operate(admin, &api.RemoveSlot{Slot: "b"})
+		s.mustOperate(admin, &api.RemoveSlot{Slot: "b"})
 		if err := <-b.done; !errors.Is(err, ErrRemoved) {
 			t.Fatalf("the removed node ended with %v, want ErrRemoved", err)
 		}
-		tee := s.launch("machine-b", nodeImage)
-		again := s.boot("b", s.config("b", tee))
-		s.operate(admin, &api.Ticket{Slot: "b", ServerID: api.ID(again.boot.id), PlatformID: s.platformOf(tee)})
+		tee := s.launchEnclave("machine-b", nodeImage)
+		again := s.newIdleNode("b", s.nodeConfig("b", tee))
+		s.mustOperate(admin, &api.Ticket{Slot: "b", ServerID: api.ID(again.boot.id), PlatformID: s.platformOf(tee)})
 		s.awaitReady(s.runNode(again))
 		if m := again.replica.member.Load(); m.Incarnation != 1 {
 			t.Fatalf("incarnation %d, want 1", m.Incarnation)

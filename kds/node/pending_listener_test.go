@@ -14,8 +14,8 @@ import (
 func TestNobodyWaitsForABootThatIsNoMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	cfg := s.config("a", s.launch("kds-a", nodeImage))
-	s.genesis(&cfg)
+	cfg := s.nodeConfig("a", s.launchEnclave("kds-a", nodeImage))
+	s.configureGenesis(&cfg)
 	n, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -26,7 +26,7 @@ func TestNobodyWaitsForABootThatIsNoMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		conn.SetDeadline(time.Now().Add(patience))
+		conn.SetDeadline(time.Now().Add(waitTimeout))
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("%s: %v, want the end of the connection", addr, err)
 		}
@@ -53,7 +53,7 @@ func TestPendingListenerOpens(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(waitTimeout))
 	if got, err := io.ReadAll(conn); string(got) != "hello" {
 		t.Errorf("read %q, %v, want \"hello\"", got, err)
 	}

@@ -23,20 +23,20 @@ import (
 // expiry.
 func TestExpiringCollateralIsReported(t *testing.T) {
 	t.Parallel()
-	s, clock := movedSite(t)
-	src := &switched{s: s}
-	cfg := s.config("a", s.launch("machine-a", nodeImage))
-	cfg.Collateral = src.get
-	s.genesis(&cfg)
-	a := s.run(cfg)
+	s, clock := newSiteWithClock(t)
+	src := &faultySource{s: s}
+	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
+	cfg.Collateral = src.getCollateral
+	s.configureGenesis(&cfg)
+	a := s.runNewNode(cfg)
 	s.awaitReady(a)
 	src.down.Store(true)
-	clock.days(20)
-	if code, body := readyz(t, a); code != http.StatusOK || a.prover.collateralTimeLeft() <= 0 || a.prover.collateralTimeLeft() > 10*24*time.Hour {
+	clock.advanceDays(20)
+	if code, body := getReadyz(t, a); code != http.StatusOK || a.prover.collateralTimeLeft() <= 0 || a.prover.collateralTimeLeft() > 10*24*time.Hour {
 		t.Errorf("20 days without a source: %d %s, %s left, want ready with at most 10 days left", code, body, a.prover.collateralTimeLeft())
 	}
-	clock.days(20)
-	if code, body := readyz(t, a); code == http.StatusOK || !strings.Contains(body, "expired 2") || !strings.HasPrefix(body, "not ready: collateral: ") || a.prover.collateralTimeLeft() >= 0 {
+	clock.advanceDays(20)
+	if code, body := getReadyz(t, a); code == http.StatusOK || !strings.Contains(body, "expired 2") || !strings.HasPrefix(body, "not ready: collateral: ") || a.prover.collateralTimeLeft() >= 0 {
 		t.Errorf("40 days without a source: %d %s, %s left, want not ready because the collateral expired", code, body, a.prover.collateralTimeLeft())
 	}
 }
@@ -46,22 +46,22 @@ func TestExpiringCollateralIsReported(t *testing.T) {
 func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a")
+	s.startNodes("a")
 	s.tune = func(n *Node) { n.tune.joinWarnAfter = 100 * time.Millisecond }
-	src := &switched{s: s}
+	src := &faultySource{s: s}
 	src.down.Store(true)
-	cfg := s.config("b", s.launch("machine-b", nodeImage))
-	cfg.Collateral = src.get
-	b := s.run(cfg)
-	poll(t, "it says what is missing, also after its patience", func() bool {
-		code, body := readyz(t, b)
+	cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
+	cfg.Collateral = src.getCollateral
+	b := s.runNewNode(cfg)
+	waitUntil(t, "it says what is missing, also after its patience", func() bool {
+		code, body := getReadyz(t, b)
 		return src.asked.Load() > 4 && code != http.StatusOK && strings.HasPrefix(body, "not ready: collateral: ") && strings.Contains(body, "collateral for this node's platform: unreachable")
 	})
-	cfg = s.config("c", s.launch("machine-c", nodeImage))
-	onDisk(&cfg).Store(true)
-	c := s.run(cfg)
-	poll(t, "it has tried to write", func() bool { return c.archiveMaker.lastError() != nil })
-	if code, body := readyz(t, c); code == http.StatusOK || !strings.Contains(body, "cannot write its archive: ") || !strings.HasPrefix(body, "not ready: disk: ") {
+	cfg = s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
+	useFillableDisk(&cfg).Store(true)
+	c := s.runNewNode(cfg)
+	waitUntil(t, "it has tried to write", func() bool { return c.archiveMaker.lastError() != nil })
+	if code, body := getReadyz(t, c); code == http.StatusOK || !strings.Contains(body, "cannot write its archive: ") || !strings.HasPrefix(body, "not ready: disk: ") {
 		t.Errorf("a full disk: %d %s, want not ready because of the disk", code, body)
 	}
 }
@@ -70,15 +70,15 @@ func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 func TestABootWithoutALeaderLacksAQuorum(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
-	b, c := s.slot("b"), s.slot("c")
-	for _, n := range []*running{b, c} {
+	s.startNodes("a", "b", "c")
+	b, c := s.nodeInSlot("b"), s.nodeInSlot("c")
+	for _, n := range []*runningNode{b, c} {
 		n.Close()
 		<-n.done
 	}
-	again := s.run(s.config("c", s.launch("machine-c", nodeImage)))
-	poll(t, "it says that too few nodes are up", func() bool {
-		code, body := readyz(t, again)
+	again := s.runNewNode(s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage)))
+	waitUntil(t, "it says that too few nodes are up", func() bool {
+		code, body := getReadyz(t, again)
 		return code != http.StatusOK && strings.HasPrefix(body, "not ready: quorum: ") && strings.Contains(body, noLeaderText)
 	})
 }
@@ -100,31 +100,31 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b")
+	s.startNodes("a", "b")
 	var held sync.Mutex
-	cfg := s.config("c", s.launch("machine-c", nodeImage))
+	cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 	cfg.Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 		a, err := file.Create(dir, id)
 		return hangingDisk{a, &held}, err
 	}
-	c := s.run(cfg)
+	c := s.runNewNode(cfg)
 	s.awaitReady(c)
 	held.Lock()
 	answer := sync.OnceFunc(held.Unlock)
 	defer answer()
-	poll(t, "an entry for its disk", func() bool { return s.commits(s.leader())() == nil })
-	poll(t, "it names the disk", func() bool {
-		code, body := readyz(t, c)
+	waitUntil(t, "an entry for its disk", func() bool { return s.dummyCommitter(s.awaitLeader())() == nil })
+	waitUntil(t, "it names the disk", func() bool {
+		code, body := getReadyz(t, c)
 		return code != http.StatusOK && strings.HasPrefix(body, "not ready: disk: a write to the archive is stalled")
 	})
 	if r := c.reportForOperators(); r.Disk != api.DiskHangs {
 		t.Errorf("report for operators = %+v, want DiskHangs", r)
 	}
-	if err := s.commits(c)(); !errors.Is(err, errDiskUnresponsive) {
+	if err := s.dummyCommitter(c)(); !errors.Is(err, errDiskUnresponsive) {
 		t.Errorf("commit through the node with the hanging disk: %v, want errDiskUnresponsive", err)
 	}
 	answer()
-	poll(t, "it is ready again", func() bool { code, _ := readyz(t, c); return code == http.StatusOK })
+	waitUntil(t, "it is ready again", func() bool { code, _ := getReadyz(t, c); return code == http.StatusOK })
 }
 
 // A follower whose clock jumps ahead considers all collateral expired. It answers "busy" instead of refusing, so clients use the
@@ -132,31 +132,31 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 func TestAWrongClockRefusesNobody(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		s, clock := newSite(t), &offset{}
-		s.start("a", "b")
-		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		s, clock := newSite(t), &offsetClock{}
+		s.startNodes("a", "b")
+		cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 		cfg.Clock = clock.now
-		c := s.run(cfg)
+		c := s.runNewNode(cfg)
 		s.awaitReady(c)
-		follows := s.client(c.APIAddr())
+		follows := s.newAppClient(c.APIAddr())
 		alone, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: []string{c.APIAddr()}, NoMembers: true, Root: s.world.Root(),
-			Net: s.dial, Attest: s.attest(s.launch("machine-app", appImage))})
+			Net: s.dialNode, Attest: s.attesterFor(s.launchEnclave("machine-app", appImage))})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer alone.Close()
-		s.key(follows)
-		s.key(alone)
+		s.mustGetKey(follows)
+		s.mustGetKey(alone)
 		time.Sleep(2 * time.Second) // the first client learns the members
-		clock.days(40)
-		s.key(follows)
+		clock.advanceDays(40)
+		s.mustGetKey(follows)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, _, err := alone.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
 			t.Errorf("the node with the wrong clock says: %v, want api.CodeBusy", err)
 		}
-		clock.days(-40)
-		s.key(alone)
+		clock.advanceDays(-40)
+		s.mustGetKey(alone)
 	})
 }
 
@@ -176,27 +176,27 @@ func TestAClockAheadDeniesNobody(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			inFakeTime(t, func(t *testing.T) {
-				s, clocks, clients := newSite(t), map[string]*offset{}, map[string]*client.Client{}
+				s, clocks, clients := newSite(t), map[string]*offsetClock{}, map[string]*client.Client{}
 				for _, slot := range []string{"a", "b", "c"} {
-					clocks[slot] = &offset{}
-					cfg := s.config(slot, s.launch("machine-"+slot, nodeImage))
+					clocks[slot] = &offsetClock{}
+					cfg := s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage))
 					cfg.Clock = clocks[slot].now
 					if slot == "a" {
-						s.genesis(&cfg)
+						s.configureGenesis(&cfg)
 					}
-					n := s.run(cfg)
+					n := s.runNewNode(cfg)
 					s.awaitReady(n)
 					alone, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: []string{n.APIAddr()}, NoMembers: true,
-						Root: s.world.Root(), Net: s.dial, Attest: s.attest(s.launch("machine-app", appImage))})
+						Root: s.world.Root(), Net: s.dialNode, Attest: s.attesterFor(s.launchEnclave("machine-app", appImage))})
 					if err != nil {
 						t.Fatal(err)
 					}
 					defer alone.Close()
-					s.key(alone)
+					s.mustGetKey(alone)
 					clients[slot] = alone
 				}
 				for slot, days := range c.days {
-					clocks[slot].days(days)
+					clocks[slot].advanceDays(days)
 				}
 				for slot, want := range c.want {
 					ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -229,11 +229,11 @@ func (a heldArchive) Sync() error {
 func TestClocksOfOneSlotCountOnce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		s, clock := newSite(t), &offset{}
+		s, clock := newSite(t), &offsetClock{}
 		s.clock = clock.now
-		honest := s.start("a", "b")
+		honest := s.startNodes("a", "b")
 		s.clock = nil
-		s.start("c")
+		s.startNodes("c")
 		s.tune = func(n *Node) {
 			n.openStore = func(cfg raftstore.Config) (*raftstore.Store, error) {
 				var held atomic.Bool
@@ -242,9 +242,9 @@ func TestClocksOfOneSlotCountOnce(t *testing.T) {
 				return raftstore.Open(cfg)
 			}
 		}
-		s.run(s.config("c", s.launch("machine-c", nodeImage)))
-		poll(t, "both boots are members", func() bool { return len(honest[0].replica.members()) == 4 && len(honest[1].replica.members()) == 4 })
-		clock.advance(2 * clockMargin) // both boots of c stay behind
+		s.runNewNode(s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage)))
+		waitUntil(t, "both boots are members", func() bool { return len(honest[0].replica.members()) == 4 && len(honest[1].replica.members()) == 4 })
+		clock.advanceBy(2 * clockMargin) // both boots of c stay behind
 		for _, n := range honest {
 			if got := n.peers.countAnswering(t.Context(), n.replica.members()); got != 4 {
 				t.Fatalf("%d servers answer node %s, want 4", got, n.slot)
@@ -278,19 +278,19 @@ func TestAWrongClockEndsNoJoiner(t *testing.T) {
 			t.Run(fmt.Sprint(wrong, days), func(t *testing.T) {
 				t.Parallel()
 				inFakeTime(t, func(t *testing.T) {
-					s, clocks := newSite(t), map[string]*offset{"leader": {}, "joiner": {}}
-					cfg := s.config("a", s.launch("machine-a", nodeImage))
+					s, clocks := newSite(t), map[string]*offsetClock{"leader": {}, "joiner": {}}
+					cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 					cfg.Clock = clocks["leader"].now
-					s.genesis(&cfg)
-					s.awaitReady(s.run(cfg))
-					s.start("b")
+					s.configureGenesis(&cfg)
+					s.awaitReady(s.runNewNode(cfg))
+					s.startNodes("b")
 
-					clocks[wrong].days(days)
-					cfg = s.config("c", s.launch("machine-c", nodeImage))
+					clocks[wrong].advanceDays(days)
+					cfg = s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 					cfg.Clock = clocks["joiner"].now
-					joiner := s.run(cfg)
+					joiner := s.runNewNode(cfg)
 					time.Sleep(20 * time.Second)
-					clocks[wrong].days(-days)
+					clocks[wrong].advanceDays(-days)
 					s.awaitReady(joiner)
 				})
 			})
@@ -303,24 +303,24 @@ func TestALeaderWithAWrongClockStopsNobody(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		s, clock := newSite(t), &offset{}
-		s.start("a", "b")
-		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		s, clock := newSite(t), &offsetClock{}
+		s.startNodes("a", "b")
+		cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 		cfg.Clock = clock.now
-		c := s.run(cfg)
+		c := s.runNewNode(cfg)
 		s.awaitReady(c)
-		app := s.client(s.endpoints()...)
-		s.key(app)
+		app := s.newAppClient(s.apiEndpoints()...)
+		s.mustGetKey(app)
 		time.Sleep(time.Minute)
-		clock.days(40)
+		clock.advanceDays(40)
 		for range 2 { // it can win again
-			if err := s.leader().replica.store.Load().TransferLeadershipTo(t.Context(), c.replica.id); err != nil {
+			if err := s.awaitLeader().replica.store.Load().TransferLeadershipTo(t.Context(), c.replica.id); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(3 * time.Second)
 			began := time.Now()
-			s.key(app)
-			if time.Since(began) > 5*time.Second || s.leader() == c {
+			s.mustGetKey(app)
+			if time.Since(began) > 5*time.Second || s.awaitLeader() == c {
 				t.Fatalf("the key came after %v, or the node with the wrong clock still leads", time.Since(began))
 			}
 		}

@@ -57,15 +57,15 @@ func TestRecentIsBounded(t *testing.T) {
 func TestRecentOfANode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	n := s.start("a")[0]
-	c := s.client(s.endpoints()...)
-	s.key(c)
+	n := s.startNodes("a")[0]
+	c := s.newAppClient(s.apiEndpoints()...)
+	s.mustGetKey(c)
 	other := api.KeyRequest{Constraint: "C:" + strings.Repeat("ab", 32), Name: "other", Purpose: "aes-256"}
 	if _, _, err := c.Key(t.Context(), other); err == nil {
 		t.Fatal("the key of other code was released")
 	}
-	relayed := s.attest(s.launch("relay", sim.App("relay")))
-	forger, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: n.cfg.Root, Clock: s.clock, Net: s.dial,
+	relayed := s.attesterFor(s.launchEnclave("relay", sim.App("relay")))
+	forger, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: n.cfg.Root, Clock: s.clock, Net: s.dialNode,
 		Attest: func(ctx context.Context, _ [64]byte) (ratls.Evidence, error) { return relayed(ctx, [64]byte{1}) }})
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func TestRecentOfANode(t *testing.T) {
 	if _, _, err := forger.Key(t.Context(), other); err == nil {
 		t.Fatal("evidence of another channel got a key")
 	}
-	poll(t, "the handshake is recorded", func() bool { _, got := readRecent(t, &n.recent); return len(got.Refusals) > 1 })
+	waitUntil(t, "the handshake is recorded", func() bool { _, got := readRecent(t, &n.recent); return len(got.Refusals) > 1 })
 	text, got := readRecent(t, &n.recent)
 	denied, forged := got.Refusals[0], got.Refusals[1]
 	if len(got.Releases) != 1 {
@@ -106,7 +106,7 @@ func TestRecentOfANode(t *testing.T) {
 	}
 
 	// The same denial of genuine evidence names no build on hardware, and neither does a denial of a changed quote.
-	genuine, err := s.attest(s.launch("app", appImage))(t.Context(), [64]byte{1})
+	genuine, err := s.attesterFor(s.launchEnclave("app", appImage))(t.Context(), [64]byte{1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -28,11 +28,11 @@ func TestRecordIdentifiesTheBuildOnEveryPlatform(t *testing.T) {
 	}
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a")
-		s.operate(s.client(s.endpoints()...), &api.AWSSwitch{Allow: true})
+		s.startNodes("a")
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.AWSSwitch{Allow: true})
 		seen := map[string]bool{}
 		for _, image := range images {
-			c := s.clientOf(s.launch("machine-"+string(image.Kind), image), s.endpoints()...)
+			c := s.clientOf(s.launchEnclave("machine-"+string(image.Kind), image), s.apiEndpoints()...)
 			_, reply, err := c.Key(t.Context(), api.KeyRequest{Constraint: image.Constraint(), Name: "db", Purpose: "aes-256"})
 			if err != nil {
 				t.Fatalf("%+v: %v", image, err)

@@ -21,20 +21,20 @@ import (
 
 // lostCluster has three crashed nodes, an outdated copy of one archive, and the receipt of the last key release.
 type lostCluster struct {
-	*lostSite
-	dead    []*running
+	*recoverySite
+	dead    []*runningNode
 	old     string // directory of the old copy, named as the archive is
 	receipt api.Receipt
 }
 
 // copiedCluster starts three nodes, copies one archive, and then releases a key, so that the copy is outdated.
 func copiedCluster(t *testing.T) *lostCluster {
-	c := &lostCluster{lostSite: newLostSite(t)}
-	c.found("a", "b", "c")
-	cl := c.client(c.endpoints()...)
+	c := &lostCluster{recoverySite: newRecoverySite(t)}
+	c.bootstrapCluster("a", "b", "c")
+	cl := c.newAppClient(c.apiEndpoints()...)
 	c.keyOf(cl, 0)
-	c.settled()
-	rolled := c.follower()
+	c.awaitReplication()
+	rolled := c.pickFollower()
 	c.old = filepath.Join(t.TempDir(), rolled.ServerID().String())
 	copyDir(t, archiveDir(rolled), c.old)
 	_, reply := c.keyOf(cl, 0)
@@ -44,14 +44,14 @@ func copiedCluster(t *testing.T) *lostCluster {
 
 func loseCluster(t *testing.T) *lostCluster {
 	c := copiedCluster(t)
-	c.settled()
-	c.dead = c.crash()
+	c.awaitReplication()
+	c.dead = c.crashAll()
 	return c
 }
 
-// withOld returns a recovery in which the outdated copy replaces that node's archive.
-func (c *lostCluster) withOld() *Recovery {
-	r := c.recovery(c.dead)
+// recoveryWithRollback returns a recovery in which the outdated copy replaces that node's archive.
+func (c *lostCluster) recoveryWithRollback() *Recovery {
+	r := c.recoveryFromDisks(c.dead)
 	for i, dir := range r.Archives {
 		if filepath.Base(dir) == filepath.Base(c.old) {
 			r.Archives[i] = c.old
@@ -60,14 +60,14 @@ func (c *lostCluster) withOld() *Recovery {
 	return r
 }
 
-// final writes a final checkpoint of the first dead node, and returns its path.
-func (c *lostCluster) final(change func(*api.FinalCheckpoint)) string {
+// writeFirstFinal writes a final checkpoint of the first dead node, and returns its path.
+func (c *lostCluster) writeFirstFinal(change func(*api.FinalCheckpoint)) string {
 	c.t.Helper()
 	return c.finalOf(c.dead[0], change)
 }
 
 // finalOf writes a node's final checkpoint, edited by change and then signed, and returns its path.
-func (c *lostSite) finalOf(n *running, change func(*api.FinalCheckpoint)) string {
+func (c *recoverySite) finalOf(n *runningNode, change func(*api.FinalCheckpoint)) string {
 	c.t.Helper()
 	v := n.replica.machine.View()
 	_, chain := n.replica.store.Load().Chain()
@@ -78,7 +78,7 @@ func (c *lostSite) finalOf(n *running, change func(*api.FinalCheckpoint)) string
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return c.write("final.json", signed)
+	return c.writeTempJSON("final.json", signed)
 }
 
 // A recovery refuses rolled-back archives, wrong statements and bad shares, whether they come from the host or from a mistake.
@@ -98,7 +98,7 @@ func TestRecoveryRefuses(t *testing.T) {
 		for name, a := range map[string]attack{
 			"an archive below a receipt": {func(r *Recovery) {
 				oldOnly(r)
-				r.Receipts = []string{c.write("receipt.json", c.receipt)}
+				r.Receipts = []string{c.writeTempJSON("receipt.json", c.receipt)}
 			}, ErrBelow, "leaves"},
 			"a receipt that comes between report and opening": {func(r *Recovery) {
 				oldOnly(r)
@@ -108,7 +108,7 @@ func TestRecoveryRefuses(t *testing.T) {
 					if refused == nil && (len(report.Receipts) != 1 || report.Receipts[0].Problem == "" || report.Archives[0].Refused != "") {
 						t.Errorf("the report knows the receipt already: %+v", report.Receipts)
 					}
-					if err := os.Rename(c.write("receipt.json", c.receipt), late); refused == nil && err != nil {
+					if err := os.Rename(c.writeTempJSON("receipt.json", c.receipt), late); refused == nil && err != nil {
 						t.Errorf("add the receipt after the report: %v", err)
 					}
 					return approve(ctx, report, refused)
@@ -116,10 +116,10 @@ func TestRecoveryRefuses(t *testing.T) {
 			}, ErrBelow, "leaves"},
 			"a receipt in a directory": {func(r *Recovery) {
 				oldOnly(r)
-				r.Receipts = []string{filepath.Dir(c.write("receipt.json", c.receipt))}
+				r.Receipts = []string{filepath.Dir(c.writeTempJSON("receipt.json", c.receipt))}
 			}, ErrBelow, "leaves"},
 			"a final checkpoint in a directory": {func(r *Recovery) {
-				name := c.final(func(f *api.FinalCheckpoint) { f.Epoch = 7 })
+				name := c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Epoch = 7 })
 				if err := os.Rename(name, filepath.Join(filepath.Dir(name), "final-x.json")); err != nil {
 					t.Error(err)
 				}
@@ -127,7 +127,7 @@ func TestRecoveryRefuses(t *testing.T) {
 			}, ErrBelow, "epoch 7"},
 			"a receipt that is taken away after the report": {func(r *Recovery) {
 				oldOnly(r)
-				r.Receipts = []string{c.write("receipt.json", c.receipt)}
+				r.Receipts = []string{c.writeTempJSON("receipt.json", c.receipt)}
 				approve := r.Approve
 				r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 					if err := os.Remove(r.Receipts[0]); refused == nil && err != nil {
@@ -137,37 +137,37 @@ func TestRecoveryRefuses(t *testing.T) {
 				}
 			}, ErrBelow, "leaves"},
 			"an archive below a final checkpoint": {func(r *Recovery) {
-				r.Finals = []string{c.final(func(f *api.FinalCheckpoint) { f.Applied++ })}
+				r.Finals = []string{c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Applied++ })}
 			}, ErrBelow, "the end of epoch 1"},
 			"another history than a final checkpoint's": {func(r *Recovery) {
-				r.Finals = []string{c.final(func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 })}
+				r.Finals = []string{c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 })}
 			}, ErrBelow, "the end of epoch 1"},
 			"a final checkpoint of a later epoch": {func(r *Recovery) {
-				r.Finals = []string{c.final(func(f *api.FinalCheckpoint) { f.Epoch = 7 })}
+				r.Finals = []string{c.writeFirstFinal(func(f *api.FinalCheckpoint) { f.Epoch = 7 })}
 			}, ErrBelow, "epoch 7"},
 			"a node policy below the last one seen": {func(r *Recovery) { r.MinNodePolicy = 2 }, ErrRecovery, "the operators have seen version 2"},
 			"an epoch that is not above": {func(r *Recovery) {
 				r.Approve = c.approveRaw(func(s *api.RecoveryStatement) { s.Epoch = 1 })
 			}, api.ErrRecovery, "does not follow"},
 			"a generation out of order": {func(r *Recovery) {
-				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Generation = 3 })
+				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Generation = 3 })
 			}, ErrRecovery, "generation 2 is next"},
 			"one operator of two":    {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0]) }, api.ErrApprovals, "1 operators have signed"},
 			"a stranger's signature": {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0], stranger) }, api.ErrApprovals, "is not an operator's"},
 			"a statement for another cluster": {func(r *Recovery) {
-				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 })
+				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 })
 			}, api.ErrRecovery, "cluster"},
 			"a source that was not shown": {func(r *Recovery) {
-				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Source.ServerID = api.ID{9} })
+				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Source.ServerID = api.ID{9} })
 			}, ErrRecovery, "no history of server"},
 			"a source with another state": {func(r *Recovery) {
-				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 })
+				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 })
 			}, ErrRecovery, "not the one that the operators have signed"},
 			"a server that nobody speaks of": {func(r *Recovery) {
-				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Old = s.Old[1:] })
+				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Old = s.Old[1:] })
 			}, ErrRecovery, "does not declare the fate"},
 			"stopped without proof": {func(r *Recovery) {
-				r.Approve = c.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Old[0].Fate = api.FateStopped })
+				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Old[0].Fate = api.FateStopped })
 			}, ErrRecovery, "final checkpoint is missing"},
 			"a lost server, and no word of a fork": {func(r *Recovery) {
 				r.Approve = c.approveRaw(func(s *api.RecoveryStatement) { s.Old[0].Fate = api.FateLost })
@@ -179,7 +179,7 @@ func TestRecoveryRefuses(t *testing.T) {
 				if err != nil {
 					t.Error(err)
 				}
-				r.Approve = c.approve(func(report *RecoveryReport, s *api.RecoveryStatement) { s.Source = report.Archive(id).Source() })
+				r.Approve = c.approveNewest(func(report *RecoveryReport, s *api.RecoveryStatement) { s.Source = report.Archive(id).Source() })
 			}, ErrRecovery, "is not the newest"},
 			"shares below the threshold": {func(r *Recovery) { r.Shares = c.returnShares(c.shares[0]) }, ErrShares, ""},
 			"one share twice":            {func(r *Recovery) { r.Shares = c.returnShares(c.shares[0], c.shares[0]) }, ErrShares, ""},
@@ -207,7 +207,7 @@ func TestRecoveryRefuses(t *testing.T) {
 				r.Wrapped = []string{name}
 			}, ErrShares, ""},
 		} {
-			r := c.recovery(c.dead)
+			r := c.recoveryFromDisks(c.dead)
 			a.change(r)
 			err := c.refusedRecovery("a", r)
 			if !errors.Is(err, a.want) || !strings.Contains(err.Error(), a.say) {
@@ -218,24 +218,24 @@ func TestRecoveryRefuses(t *testing.T) {
 }
 
 // approveRaw signs what Marshal would refuse to encode.
-func (l *lostSite) approveRaw(change func(*api.RecoveryStatement)) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
+func (l *recoverySite) approveRaw(change func(*api.RecoveryStatement)) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
 	return func(_ context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		if refused != nil {
 			return nil, errOperator
 		}
-		s := l.statement(r)
+		s := l.statementForNewest(r)
 		change(s)
 		raw, err := api.MarshalCanonical(s)
 		return &RecoveryApprovals{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}, err
 	}
 }
 
-func (l *lostSite) approveBy(keys ...ed25519.PrivateKey) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
+func (l *recoverySite) approveBy(keys ...ed25519.PrivateKey) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
 	return func(_ context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		if refused != nil {
 			return nil, errOperator
 		}
-		return l.sign(l.statement(r), keys...)
+		return l.signRecovery(l.statementForNewest(r), keys...)
 	}
 }
 
@@ -246,17 +246,17 @@ func TestOneManifestOpensOnce(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
 		var signed *RecoveryApprovals
-		r := c.recovery(c.dead)
+		r := c.recoveryFromDisks(c.dead)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (_ *RecoveryApprovals, err error) {
 			if refused != nil {
 				return nil, errOperator
 			}
-			signed, err = c.sign(c.statement(report), c.keys[:2]...)
+			signed, err = c.signRecovery(c.statementForNewest(report), c.keys[:2]...)
 			return signed, err
 		}
 		first := c.recoverOn("a", r)
 		c.awaitReady(first)
-		replay := c.recovery(c.dead)
+		replay := c.recoveryFromDisks(c.dead)
 		replay.Approve = func(_ context.Context, _ *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if refused != nil {
 				return nil, errOperator
@@ -270,10 +270,10 @@ func TestOneManifestOpensOnce(t *testing.T) {
 		}
 		// The new epoch's archive proves that epoch 2 was used.
 		first.Close()
-		again := c.recovery(c.dead)
+		again := c.recoveryFromDisks(c.dead)
 		again.Archives = append(again.Archives, archiveDir(first))
 		again.Wrapped = append(again.Wrapped, wrappedOf(first))
-		again.Approve = c.approve(func(report *RecoveryReport, s *api.RecoveryStatement) {
+		again.Approve = c.approveNewest(func(report *RecoveryReport, s *api.RecoveryStatement) {
 			s.Epoch, s.Accept = 2, api.AcceptSentence(false, true)
 			for _, a := range report.Archives {
 				if a.Epoch == 1 {
@@ -294,7 +294,7 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
 		torn := filepath.Join(t.TempDir(), filepath.Base(c.old))
-		copyDir(t, archiveDir(c.dead[slices.IndexFunc(c.dead, func(n *running) bool { return n.ServerID().String() == filepath.Base(c.old) })]), torn)
+		copyDir(t, archiveDir(c.dead[slices.IndexFunc(c.dead, func(n *runningNode) bool { return n.ServerID().String() == filepath.Base(c.old) })]), torn)
 		cutTail(t, torn, 200)
 		twin := filepath.Join(t.TempDir(), filepath.Base(torn))
 		copyDir(t, torn, twin)
@@ -303,7 +303,7 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 		copyDir(t, archiveDir(c.dead[2]), renamed)
 
 		var report *RecoveryReport
-		r := c.recovery(c.dead)
+		r := c.recoveryFromDisks(c.dead)
 		r.Archives = []string{torn, twin, archiveDir(other.dead[0]), renamed, t.TempDir(), filepath.Join(t.TempDir(), strings.Repeat("ab", 32))}
 		r.Approve = func(_ context.Context, got *RecoveryReport, _ error) (*RecoveryApprovals, error) {
 			report = got
@@ -325,7 +325,7 @@ func TestRecoveryReportsBrokenArchives(t *testing.T) {
 			t.Errorf("%d servers to account for, want 3", len(report.Servers))
 		}
 		// The operators can recover from the truncated archive.
-		r = c.recovery(c.dead)
+		r = c.recoveryFromDisks(c.dead)
 		r.Archives = []string{torn}
 		c.awaitReady(c.recoverOn("a", r))
 	})
@@ -360,22 +360,22 @@ func cutTail(t *testing.T, dir string, bytes int64) {
 func TestOldEpochBehindAPartition(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b", "c")
-		c := l.client(l.endpoints()...)
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		c := l.newAppClient(l.apiEndpoints()...)
 		before, _ := l.keyOf(c, 0)
-		l.settled()
+		l.awaitReplication()
 		old := l.nodes
 		disks := &Recovery{}
-		*disks = *l.recovery(old)
+		*disks = *l.recoveryFromDisks(old)
 		for i, n := range old {
 			disks.Archives[i] = filepath.Join(t.TempDir(), n.ServerID().String())
 			copyDir(t, archiveDir(n), disks.Archives[i])
 		}
-		lead := l.leader()
-		dead := l.nodes[slices.IndexFunc(l.nodes, func(n *running) bool { return n != lead })]
+		lead := l.awaitLeader()
+		dead := l.nodes[slices.IndexFunc(l.nodes, func(n *runningNode) bool { return n != lead })]
 		dead.Close()
-		disks.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) {
+		disks.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) {
 			for i := range s.Old {
 				s.Old[i].Fate = api.FateLost
 			}
@@ -386,7 +386,7 @@ func TestOldEpochBehindAPartition(t *testing.T) {
 		l.awaitReady(first)
 
 		// A client that has seen epoch 2 refuses answers of epoch 1, and reports why.
-		if k, reply := l.keyOf(l.client(first.APIAddr()), 1); string(k) != string(before) || reply.Epoch != 2 {
+		if k, reply := l.keyOf(l.newAppClient(first.APIAddr()), 1); string(k) != string(before) || reply.Epoch != 2 {
 			t.Errorf("the recovered cluster answers from epoch %d, want epoch 2 and the original key", reply.Epoch)
 		}
 		behind := l.clientAt(2, lead.APIAddr())
@@ -397,7 +397,7 @@ func TestOldEpochBehindAPartition(t *testing.T) {
 			t.Errorf("a client of epoch 2 at the old leader: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}
 		// A client that never saw epoch 2 is still served. This is the fork that the operators explicitly accepted.
-		if k, reply := l.keyOf(l.client(lead.APIAddr()), 0); string(k) != string(before) || reply.Epoch != 1 {
+		if k, reply := l.keyOf(l.newAppClient(lead.APIAddr()), 0); string(k) != string(before) || reply.Epoch != 1 {
 			t.Errorf("the old majority answers from epoch %d, want epoch 1 and the original key", reply.Epoch)
 		}
 		// Servers of the two epochs cannot connect in either direction.
@@ -408,20 +408,20 @@ func TestOldEpochBehindAPartition(t *testing.T) {
 			t.Errorf("a new server at an old one: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}
 		// A joiner that knows of epoch 2 does not join the old majority.
-		cfg := l.config("d", l.launch("machine-d", nodeImage))
+		cfg := l.nodeConfig("d", l.launchEnclave("machine-d", nodeImage))
 		cfg.Join, cfg.MinEpoch = []string{lead.PeerAddr()}, 2
-		if err := l.refused(cfg); !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "recovered into epoch 2") {
+		if err := l.runRefusedNode(cfg); !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "recovered into epoch 2") {
 			t.Errorf("a joiner of epoch 2 at the old leader: %v, want ratls.ErrEpoch with %q", err, "recovered into epoch 2")
 		}
 	})
 }
 
 // clientAt is a client that has seen an epoch.
-func (l *lostSite) clientAt(epoch uint64, endpoints ...string) *client.Client {
+func (l *recoverySite) clientAt(epoch uint64, endpoints ...string) *client.Client {
 	l.t.Helper()
-	app := l.launch("machine-app", appImage)
-	c, err := client.New(client.Config{ClusterID: l.pins.ClusterID, Endpoints: endpoints, Root: l.world.Root(), Net: l.dial, MinEpoch: epoch,
-		Attest: l.attest(app)})
+	app := l.launchEnclave("machine-app", appImage)
+	c, err := client.New(client.Config{ClusterID: l.pins.ClusterID, Endpoints: endpoints, Root: l.world.Root(), Net: l.dialNode, MinEpoch: epoch,
+		Attest: l.attesterFor(app)})
 	if err != nil {
 		l.t.Fatal(err)
 	}
@@ -440,7 +440,7 @@ func TestRecoveryFilesAreQuoted(t *testing.T) {
 	}
 	var request *RecoveryRequest
 	var report *RecoveryReport
-	r := c.recovery(c.dead)
+	r := c.recoveryFromDisks(c.dead)
 	seal := r.Shares
 	r.Shares = func(ctx context.Context, q *RecoveryRequest, refused error) ([]SealedShare, error) {
 		request = q
@@ -488,9 +488,9 @@ func TestRecoveryFilesAreQuoted(t *testing.T) {
 		}
 	}
 	// Other code cannot recover the cluster.
-	cfg := c.recoverConfig("a", c.recovery(c.dead))
-	cfg.TEE = c.launch("machine-a", appImage)
-	if err := c.refused(cfg); !errors.Is(err, ErrNodePolicy) {
+	cfg := c.recoverConfig("a", c.recoveryFromDisks(c.dead))
+	cfg.TEE = c.launchEnclave("machine-a", appImage)
+	if err := c.runRefusedNode(cfg); !errors.Is(err, ErrNodePolicy) {
 		t.Errorf("an app that recovers the cluster: %v, want ErrNodePolicy", err)
 	}
 }

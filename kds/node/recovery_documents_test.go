@@ -18,12 +18,12 @@ import (
 // verify an older request.
 func TestRequestsAreJudgedByRecentCollateral(t *testing.T) {
 	t.Parallel()
-	clock := &offset{}
-	l := newLostSite(t)
+	clock := &offsetClock{}
+	l := newRecoverySite(t)
 	l.world, l.clock = sim.NewWorld([32]byte{4}, clock.now), clock.now
-	l.found("a")
-	l.crash()
-	x := l.claimant("a")
+	l.bootstrapCluster("a")
+	l.crashAll()
+	x := l.newManualRecovery("a")
 	key, err := kds.NewShareRecipient()
 	if err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestRequestsAreJudgedByRecentCollateral(t *testing.T) {
 			t.Errorf("today, by a bundle of the holder's own %t: %v, want no error", own, err)
 		}
 	}
-	clock.advance(evidence.RootsAge + 24*time.Hour)
+	clock.advanceBy(evidence.RootsAge + 24*time.Hour)
 	if err := judge(false); !errors.Is(err, ErrOldCollateral) {
 		t.Errorf("after four days, by what the host sent then: %v, want ErrOldCollateral", err)
 	}
@@ -64,7 +64,7 @@ func TestRequestsAreJudgedByRecentCollateral(t *testing.T) {
 		t.Errorf("after four days, by a bundle of the holder's own: %v, want no error", err)
 	}
 	x.n.cfg.TEE.(*sim.Enclave).Machine().Revoke()
-	clock.days(1)
+	clock.advanceDays(1)
 	if err := judge(true); !errors.Is(err, pck.ErrRevoked) {
 		t.Errorf("a revoked machine: %v, want pck.ErrRevoked", err)
 	}

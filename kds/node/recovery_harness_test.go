@@ -20,36 +20,36 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// lostSite is a cluster for recovery tests. Two of its three operators must sign, and two of their shares decrypt the root
+// recoverySite is a cluster for recovery tests. Two of its three operators must sign, and two of their shares decrypt the root
 // secrets.
-type lostSite struct {
+type recoverySite struct {
 	*site
 	keys   []ed25519.PrivateKey
 	shares []kds.Share
-	net    *fabric
+	net    *raftNetwork
 	// archive makes the nodes' archives; nil means files
 	archive func(string, raftstore.ServerID) (raftstore.Archive, error)
 }
 
-func newLostSite(t *testing.T) *lostSite {
-	l := &lostSite{site: newSite(t), net: &fabric{cut: map[raftstore.ServerID]bool{}}}
+func newRecoverySite(t *testing.T) *recoverySite {
+	l := &recoverySite{site: newSite(t), net: &raftNetwork{cut: map[raftstore.ServerID]bool{}}}
 	for i := range 3 {
 		seed := make([]byte, ed25519.SeedSize)
 		seed[0] = byte(i + 1)
 		l.keys = append(l.keys, ed25519.NewKeyFromSeed(seed))
 	}
-	l.tune = l.net.attach
+	l.tune = l.net.attachNode
 	return l
 }
 
-// found bootstraps the cluster in the first slot, and lets the other slots join.
-func (l *lostSite) found(slots ...string) []*running {
+// bootstrapCluster bootstraps the cluster in the first slot, and lets the other slots join.
+func (l *recoverySite) bootstrapCluster(slots ...string) []*runningNode {
 	l.t.Helper()
 	for i, slot := range slots {
-		cfg := l.config(slot, l.launch("machine-"+slot, nodeImage))
+		cfg := l.nodeConfig(slot, l.launchEnclave("machine-"+slot, nodeImage))
 		cfg.Archive = l.archive
 		if i == 0 {
-			l.genesis(&cfg)
+			l.configureGenesis(&cfg)
 			g := cfg.Genesis
 			g.Operators = api.Operators{Threshold: 2}
 			for _, k := range l.keys {
@@ -58,13 +58,13 @@ func (l *lostSite) found(slots ...string) []*running {
 			g.Approve = ApproveWith(l.world.Root(), l.now, l.keys[0], l.keys[1])
 			g.Shares = func(shares []kds.Share) error { l.shares = shares; return nil }
 		}
-		l.awaitReady(l.run(cfg))
+		l.awaitReady(l.runNewNode(cfg))
 	}
 	return l.nodes
 }
 
-// crash closes every node, as a loss of power would, and forgets them.
-func (l *lostSite) crash() []*running {
+// crashAll closes every node, as a loss of power would, and forgets them.
+func (l *recoverySite) crashAll() []*runningNode {
 	dead := l.nodes
 	for _, n := range dead {
 		n.Close()
@@ -73,29 +73,29 @@ func (l *lostSite) crash() []*running {
 	return dead
 }
 
-func archiveDir(n *running) string { return filepath.Join(n.cfg.DataDir, n.ServerID().String()) }
+func archiveDir(n *runningNode) string { return filepath.Join(n.cfg.DataDir, n.ServerID().String()) }
 
-// recovery returns a recovery from the disks of dead nodes. The first two operators return their shares, and declare all servers
+// recoveryFromDisks returns a recovery from the disks of dead nodes. The first two operators return their shares, and declare all servers
 // destroyed.
-func (l *lostSite) recovery(dead []*running) *Recovery {
+func (l *recoverySite) recoveryFromDisks(dead []*runningNode) *Recovery {
 	r := &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey}
 	for _, n := range dead {
 		r.Archives = append(r.Archives, archiveDir(n))
 		r.Wrapped = append(r.Wrapped, wrappedOf(n))
 	}
 	r.Shares = l.returnShares(l.shares[:2]...)
-	r.Approve = l.approve(nil)
+	r.Approve = l.approveNewest(nil)
 	return r
 }
 
 // wrappedOf returns the path of the file with the node's current wrapped roots.
-func wrappedOf(n *running) string {
+func wrappedOf(n *runningNode) string {
 	ids := n.replica.secrets.GenerationIDs()
 	return filepath.Join(n.cfg.DataDir, WrappedFile(uint64(len(ids)), ids[len(ids)-1]))
 }
 
 // returnShares returns a callback that verifies the request and encrypts the shares to it. It gives up after a refusal.
-func (l *lostSite) returnShares(shares ...kds.Share) func(context.Context, *RecoveryRequest, error) ([]SealedShare, error) {
+func (l *recoverySite) returnShares(shares ...kds.Share) func(context.Context, *RecoveryRequest, error) ([]SealedShare, error) {
 	return func(_ context.Context, r *RecoveryRequest, refused error) ([]SealedShare, error) {
 		if refused != nil {
 			return nil, errOperator
@@ -126,23 +126,23 @@ func sealShares(r *RecoveryRequest, shares ...kds.Share) (out []SealedShare, err
 	return out, nil
 }
 
-// approve returns a callback that signs for the newest archive, after change has edited the statement. It gives up after a
+// approveNewest returns a callback that signs for the newest archive, after change has edited the statement. It gives up after a
 // refusal.
-func (l *lostSite) approve(change func(*RecoveryReport, *api.RecoveryStatement)) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
+func (l *recoverySite) approveNewest(change func(*RecoveryReport, *api.RecoveryStatement)) func(context.Context, *RecoveryReport, error) (*RecoveryApprovals, error) {
 	return func(_ context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		if refused != nil {
 			return nil, errOperator
 		}
-		s := l.statement(r)
+		s := l.statementForNewest(r)
 		if change != nil {
 			change(r, s)
 		}
-		return l.sign(s, l.keys[:2]...)
+		return l.signRecovery(s, l.keys[:2]...)
 	}
 }
 
-// statement continues the newest archive and calls every server destroyed.
-func (l *lostSite) statement(r *RecoveryReport) *api.RecoveryStatement {
+// statementForNewest continues the newest archive and calls every server destroyed.
+func (l *recoverySite) statementForNewest(r *RecoveryReport) *api.RecoveryStatement {
 	s := &api.RecoveryStatement{Label: api.RecoveryLabel, ClusterID: l.pins.ClusterID, Epoch: 2, Enclave: r.Enclave}
 	if a := r.Archive(r.Newest); a != nil {
 		s.Epoch, s.Generation, s.Source = a.Epoch+1, a.Generation+1, a.Source()
@@ -154,7 +154,7 @@ func (l *lostSite) statement(r *RecoveryReport) *api.RecoveryStatement {
 	return s
 }
 
-func (l *lostSite) sign(s *api.RecoveryStatement, keys ...ed25519.PrivateKey) (*RecoveryApprovals, error) {
+func (l *recoverySite) signRecovery(s *api.RecoveryStatement, keys ...ed25519.PrivateKey) (*RecoveryApprovals, error) {
 	raw, err := s.Marshal()
 	if err != nil {
 		return nil, err
@@ -163,27 +163,27 @@ func (l *lostSite) sign(s *api.RecoveryStatement, keys ...ed25519.PrivateKey) (*
 }
 
 // recoverOn runs a recovering boot on the machine of a slot.
-func (l *lostSite) recoverOn(slot string, r *Recovery) *running {
+func (l *recoverySite) recoverOn(slot string, r *Recovery) *runningNode {
 	l.t.Helper()
-	return l.run(l.recoverConfig(slot, r))
+	return l.runNewNode(l.recoverConfig(slot, r))
 }
 
-func (l *lostSite) recoverConfig(slot string, r *Recovery) Config {
-	cfg := l.config(slot, l.launch("machine-"+slot, nodeImage))
+func (l *recoverySite) recoverConfig(slot string, r *Recovery) Config {
+	cfg := l.nodeConfig(slot, l.launchEnclave("machine-"+slot, nodeImage))
 	cfg.Join, cfg.Recovery = nil, r
 	return cfg
 }
 
 // refusedRecovery runs a recovery that must fail, and returns its error.
-func (l *lostSite) refusedRecovery(slot string, r *Recovery) error {
+func (l *recoverySite) refusedRecovery(slot string, r *Recovery) error {
 	l.t.Helper()
-	return l.refused(l.recoverConfig(slot, r))
+	return l.runRefusedNode(l.recoverConfig(slot, r))
 }
 
 // keyOf asks for the key of a generation; 0 is the current one.
-func (l *lostSite) keyOf(c *client.Client, generation uint64) ([]byte, api.KeyReply) {
+func (l *recoverySite) keyOf(c *client.Client, generation uint64) ([]byte, api.KeyReply) {
 	l.t.Helper()
-	ctx, cancel := context.WithTimeout(l.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(l.t.Context(), waitTimeout)
 	defer cancel()
 	req := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
 	if generation > 0 {
@@ -196,7 +196,7 @@ func (l *lostSite) keyOf(c *client.Client, generation uint64) ([]byte, api.KeyRe
 	return k.Reveal(), reply
 }
 
-func (l *lostSite) write(name string, v any) string {
+func (l *recoverySite) writeTempJSON(name string, v any) string {
 	l.t.Helper()
 	raw, err := json.Marshal(v)
 	if err != nil {
@@ -220,45 +220,45 @@ func copyDir(t *testing.T, from, to string) {
 	}
 }
 
-// settled waits until all nodes have applied what the leader has.
-func (l *lostSite) settled() {
+// awaitReplication waits until all nodes have applied what the leader has.
+func (l *recoverySite) awaitReplication() {
 	l.t.Helper()
-	leader := l.leader()
-	poll(l.t, "all nodes have applied everything", func() bool {
+	leader := l.awaitLeader()
+	waitUntil(l.t, "all nodes have applied everything", func() bool {
 		want := leader.replica.store.Load().AppliedIndex()
-		return !slices.ContainsFunc(l.nodes, func(n *running) bool { return n.replica.store.Load().AppliedIndex() < want })
+		return !slices.ContainsFunc(l.nodes, func(n *runningNode) bool { return n.replica.store.Load().AppliedIndex() < want })
 	})
 }
 
-// fabric can partition the nodes' Raft connections.
-type fabric struct {
+// raftNetwork can partition the nodes' Raft connections.
+type raftNetwork struct {
 	mu    sync.Mutex
 	cut   map[raftstore.ServerID]bool
-	conns []fabricConn
+	conns []trackedRaftConn
 }
 
-type fabricConn struct {
+type trackedRaftConn struct {
 	net.Conn
 	a, b raftstore.ServerID
 }
 
-func (f *fabric) attach(n *Node) {
+func (f *raftNetwork) attachNode(n *Node) {
 	open := n.openStore
 	n.openStore = func(cfg raftstore.Config) (*raftstore.Store, error) {
-		cfg.Dialer = fabricDialer{f, cfg.ID, cfg.Dialer}
+		cfg.Dialer = partitionDialer{f, cfg.ID, cfg.Dialer}
 		return open(cfg)
 	}
 }
 
-type fabricDialer struct {
-	f    *fabric
+type partitionDialer struct {
+	f    *raftNetwork
 	self raftstore.ServerID
 	next raftstore.Dialer
 }
 
 var errCut = errors.New("the network is cut")
 
-func (d fabricDialer) Dial(ctx context.Context, id raftstore.ServerID, addr string) (net.Conn, error) {
+func (d partitionDialer) Dial(ctx context.Context, id raftstore.ServerID, addr string) (net.Conn, error) {
 	if d.f.isCut(d.self, id) {
 		return nil, errCut
 	}
@@ -272,19 +272,19 @@ func (d fabricDialer) Dial(ctx context.Context, id raftstore.ServerID, addr stri
 		c.Close()
 		return nil, errCut
 	}
-	d.f.conns = append(d.f.conns, fabricConn{c, d.self, id})
+	d.f.conns = append(d.f.conns, trackedRaftConn{c, d.self, id})
 	return c, nil
 }
 
 // isCut reports whether the partition separates two nodes.
-func (f *fabric) isCut(a, b raftstore.ServerID) bool {
+func (f *raftNetwork) isCut(a, b raftstore.ServerID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.cut[a] != f.cut[b]
 }
 
-// partition cuts these nodes off from the rest. They still reach each other.
-func (f *fabric) partition(nodes ...*running) {
+// isolateNodes cuts these nodes off from the rest. They still reach each other.
+func (f *raftNetwork) isolateNodes(nodes ...*runningNode) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range nodes {

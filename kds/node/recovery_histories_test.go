@@ -24,7 +24,7 @@ func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
-		first := c.recoverOn("a", c.recovery(c.dead))
+		first := c.recoverOn("a", c.recoveryFromDisks(c.dead))
 		c.awaitReady(first)
 		first.Close()
 		cut := filepath.Join(t.TempDir(), first.ServerID().String())
@@ -48,9 +48,9 @@ func TestACutArchiveStillSaysThatItsEpochWas(t *testing.T) {
 				s.Old = slices.DeleteFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(first.ServerID()) })
 			}, "does not declare the fate of server " + first.ServerID().String()[:16]},
 		} {
-			r := c.recovery(c.dead)
+			r := c.recoveryFromDisks(c.dead)
 			r.Archives = append(r.Archives, cut)
-			r.Approve = c.approve(func(report *RecoveryReport, s *api.RecoveryStatement) {
+			r.Approve = c.approveNewest(func(report *RecoveryReport, s *api.RecoveryStatement) {
 				last := report.Archives[len(report.Archives)-1]
 				if last.Problem == "" || last.Epoch != 2 || report.Archive(api.ID(first.ServerID())) != nil {
 					t.Errorf("%s: the cut archive is reported as %+v, want an unusable archive of epoch 2", name, last)
@@ -76,7 +76,7 @@ func TestTheLongerOfTwoCopiesCounts(t *testing.T) {
 		}
 		var seen []api.ID
 		for _, oldFirst := range []bool{true, false} {
-			r := c.recovery(c.dead)
+			r := c.recoveryFromDisks(c.dead)
 			if oldFirst {
 				r.Archives = append([]string{c.old}, r.Archives...)
 			} else {
@@ -106,14 +106,14 @@ func TestTheLongerOfTwoCopiesCounts(t *testing.T) {
 func TestTheFinalCheckpointIsWrittenOnceTheDiskTakesIt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		a := l.found("a")[0]
+		l := newRecoverySite(t)
+		a := l.bootstrapCluster("a")[0]
 		name := filepath.Join(a.cfg.DataDir, FinalFile(api.ID(a.ServerID())))
 		if err := os.Mkdir(name, 0o700); err != nil {
 			t.Fatal(err)
 		}
-		l.stop()
-		poll(t, "the end has been applied", func() bool { return errors.Is(a.checkReadiness(t.Context()), ErrEnded) })
+		l.endEpoch()
+		waitUntil(t, "the end has been applied", func() bool { return errors.Is(a.checkReadiness(t.Context()), ErrEnded) })
 		time.Sleep(300 * time.Millisecond)
 		if at, err := os.Stat(name); err != nil || !at.IsDir() {
 			t.Fatal("the directory that should block the checkpoint is gone")
@@ -135,7 +135,7 @@ func TestWordsAreForOneLoss(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := c.withOld()
+		r := c.recoveryWithRollback()
 		calls := 0
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			calls++
@@ -143,7 +143,7 @@ func TestWordsAreForOneLoss(t *testing.T) {
 			if a == nil || a.Refused != "" || !strings.Contains(a.Leaves, "is not the newest") || report.Archive(report.Newest).Leaves != "" {
 				t.Errorf("the old copy in the report: %+v, want it usable, with a loss that the newest archive does not have", a)
 			}
-			s := c.statement(report)
+			s := c.statementForNewest(report)
 			s.Source = a.Source()
 			switch calls {
 			case 1:
@@ -157,7 +157,7 @@ func TestWordsAreForOneLoss(t *testing.T) {
 			default:
 				return nil, errors.Join(errOperator, refused)
 			}
-			return c.sign(s, c.keys[:2]...)
+			return c.signRecovery(s, c.keys[:2]...)
 		}
 		first := c.recoverOn("a", r)
 		c.awaitReady(first)
@@ -173,16 +173,16 @@ func TestWordsAreForOneLoss(t *testing.T) {
 func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b", "c")
-		l.settled()
-		dead := l.crash()
-		first := l.recoverOn("a", l.recovery(dead))
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		l.awaitReplication()
+		dead := l.crashAll()
+		first := l.recoverOn("a", l.recoveryFromDisks(dead))
 		l.awaitReady(first)
 		first.Close()
 		l.nodes = nil
 
-		r := l.recovery(dead)
+		r := l.recoveryFromDisks(dead)
 		r.Archives = append(r.Archives, archiveDir(first))
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if refused != nil {
@@ -191,10 +191,10 @@ func TestReportNamesTheServersOfOlderEpochs(t *testing.T) {
 			if a := report.Archives[len(report.Archives)-1]; a.Epoch != 2 || !strings.Contains(a.Problem, "node's newest roots-") {
 				t.Errorf("archive of the lost epoch = %+v, want epoch 2 and advice about its missing roots", a)
 			}
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			a := report.Archive(api.ID(dead[0].ServerID()))
 			s.Epoch, s.Source, s.Generation, s.Accept = 3, a.Source(), a.Generation+1, api.AcceptSentence(false, true)
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		n := l.recoverOn("b", r)
 		l.awaitReady(n)
@@ -210,21 +210,21 @@ func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := copiedCluster(t)
-		if _, _, err := c.leader().replica.store.Load().Propose(t.Context(), []byte{0xff}); !errors.Is(translateStoreError(err), state.ErrHalted) {
+		if _, _, err := c.awaitLeader().replica.store.Load().Propose(t.Context(), []byte{0xff}); !errors.Is(translateStoreError(err), state.ErrHalted) {
 			t.Fatalf("propose an unknown entry: %v, want ErrHalted", err)
 		}
-		poll(t, "all have the entry, and halt", func() bool {
-			return !slices.ContainsFunc(c.nodes, func(n *running) bool { return !n.replica.store.Load().Halted() })
+		waitUntil(t, "all have the entry, and halt", func() bool {
+			return !slices.ContainsFunc(c.nodes, func(n *runningNode) bool { return !n.replica.store.Load().Halted() })
 		})
-		c.dead = c.crash()
-		r := c.withOld()
+		c.dead = c.crashAll()
+		r := c.recoveryWithRollback()
 		calls := 0
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			a := report.Archive(report.Newest)
 			if a == nil || a.LogSize >= c.receipt.TreeSize || !strings.Contains(a.Leaves, "cannot be used") {
 				t.Errorf("the old copy in the report: %+v, want it to lack the last release, and to name the unusable archives as a loss", a)
 			}
-			s := c.statement(report)
+			s := c.statementForNewest(report)
 			switch calls++; {
 			case calls == 1:
 			case calls == 2 && errors.Is(refused, ErrRecovery) && strings.Contains(refused.Error(), "the build that wrote it"):
@@ -232,7 +232,7 @@ func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 			default:
 				return nil, errors.Join(errOperator, refused)
 			}
-			return c.sign(s, c.keys[:2]...)
+			return c.signRecovery(s, c.keys[:2]...)
 		}
 		first := c.recoverOn("a", r)
 		c.awaitReady(first)
@@ -249,13 +249,13 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		l.settled()
-		dead := l.crash()
-		open := func(slot string, epoch uint64) *running {
-			r := l.recovery(dead)
-			r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		l.awaitReplication()
+		dead := l.crashAll()
+		open := func(slot string, epoch uint64) *runningNode {
+			r := l.recoveryFromDisks(dead)
+			r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })
 			n := l.recoverOn(slot, r)
 			l.awaitReady(n)
 			return n
@@ -265,16 +265,16 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 		lost.Close()
 		l.nodes = nil
 		alive := open("b", 3)
-		other := l.run(l.config("c", l.launch("machine-c", nodeImage)))
+		other := l.runNewNode(l.nodeConfig("c", l.launchEnclave("machine-c", nodeImage)))
 		l.awaitReady(other)
-		l.settled()
-		l.lose(alive)
+		l.awaitReplication()
+		l.crashAllExcept(alive)
 
-		both := l.fromSurvivors([]*running{lost, other}, []*running{alive}, nil)
-		shares := l.recovery([]*running{lost, other})
+		both := l.fromSurvivors([]*runningNode{lost, other}, []*runningNode{alive}, nil)
+		shares := l.recoveryFromDisks([]*runningNode{lost, other})
 		both.Shares, both.Wrapped = shares.Shares, shares.Wrapped
 		both.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
-			if why := report.Archives[0].Problem; !words("revoked its code", "version 2", "of epoch 2", "do not name its archives")(errors.New(why)) {
+			if why := report.Archives[0].Problem; !errorContaining("revoked its code", "version 2", "of epoch 2", "do not name its archives")(errors.New(why)) {
 				t.Errorf("problem of the survivor = %q, want the revocation in epoch 2 and advice to omit its archives", why)
 			}
 			return nil, errOperator
@@ -282,7 +282,7 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 		if err := l.refusedRecovery("a", both); !errors.Is(err, errOperator) {
 			t.Errorf("recovery that the operators decline: %v, want errOperator", err)
 		}
-		without := l.fromSurvivors([]*running{other}, []*running{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 5 })
+		without := l.fromSurvivors([]*runningNode{other}, []*runningNode{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 5 })
 		n := l.recoverOn("a", without)
 		l.awaitReady(n)
 		if v := n.replica.machine.View(); v.Epoch != 5 || v.NodePolicy != 1 {
@@ -296,23 +296,23 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a")
-	dead := l.crash()
-	cfg := l.recoverConfig("a", l.recovery(dead))
+	l := newRecoverySite(t)
+	l.bootstrapCluster("a")
+	dead := l.crashAll()
+	cfg := l.recoverConfig("a", l.recoveryFromDisks(dead))
 	down := errors.New("the archive server is down")
 	cfg.Archive = func(string, raftstore.ServerID) (raftstore.Archive, error) { return nil, down }
-	if err := <-l.run(cfg).done; !errors.Is(err, down) {
+	if err := <-l.runNewNode(cfg).done; !errors.Is(err, down) {
 		t.Fatalf("recovery without an archive: %v, want %v", err, down)
 	}
-	l.crash()
+	l.crashAll()
 	left, err := filepath.Glob(filepath.Join(cfg.DataDir, WrappedPattern))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := l.recovery(dead)
+	r := l.recoveryFromDisks(dead)
 	r.Wrapped = append(r.Wrapped, left...)
-	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
+	r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
 	l.awaitReady(l.recoverOn("a", r))
 }
 
@@ -320,33 +320,33 @@ func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
 func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a")
-	want, _ := l.keyOf(l.client(l.endpoints()...), 1)
-	dead := l.crash()
-	cfg := l.recoverConfig("a", l.recovery(dead))
+	l := newRecoverySite(t)
+	l.bootstrapCluster("a")
+	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 1)
+	dead := l.crashAll()
+	cfg := l.recoverConfig("a", l.recoveryFromDisks(dead))
 	cfg.Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 		a, err := file.Create(dir, id)
 		return &shortArchive{a, 0}, err
 	}
-	<-l.run(cfg).done
-	l.crash()
+	<-l.runNewNode(cfg).done
+	l.crashAll()
 	left, err := filepath.Glob(filepath.Join(cfg.DataDir, WrappedPattern))
 	if err != nil || len(left) != 1 {
 		t.Fatalf("wrapped roots = %v, %v, want one file", left, err)
 	}
 	third := func(wrapped ...string) *Recovery {
-		r := l.recovery(dead)
+		r := l.recoveryFromDisks(dead)
 		r.Wrapped = append(r.Wrapped, wrapped...)
-		r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
+		r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
 		return r
 	}
-	if err := l.refusedRecovery("a", third(left...)); !words("epoch 2 has been opened", filepath.Base(left[0]))(err) {
+	if err := l.refusedRecovery("a", third(left...)); !errorContaining("epoch 2 has been opened", filepath.Base(left[0]))(err) {
 		t.Errorf("with the roots of epoch 2: %v, want a refusal that names their file", err)
 	}
 	n := l.recoverOn("a", third())
 	l.awaitReady(n)
-	if got, _ := l.keyOf(l.client(n.APIAddr()), 1); !bytes.Equal(got, want) {
+	if got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 1); !bytes.Equal(got, want) {
 		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 }
@@ -355,35 +355,35 @@ func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLostSite(t)
+	l := newRecoverySite(t)
 	withLevel := func(level uint64) { l.tune = func(n *Node) { n.replica.level = level } }
 	withLevel(13)
-	l.found("a")
-	first := l.crash()
-	l.tune = l.net.attach
-	l.awaitReady(l.recoverOn("a", l.recovery(first)))
-	givenUp := l.crash()
+	l.bootstrapCluster("a")
+	first := l.crashAll()
+	l.tune = l.net.attachNode
+	l.awaitReady(l.recoverOn("a", l.recoveryFromDisks(first)))
+	givenUp := l.crashAll()
 
 	withLevel(13)
-	r := l.recovery(first)
-	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
+	r := l.recoveryFromDisks(first)
+	r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 3 })
 	l.awaitReady(l.recoverOn("a", r))
-	want, _ := l.keyOf(l.client(l.endpoints()...), 2)
-	third := l.crash()
+	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 2)
+	third := l.crashAll()
 
-	l.tune = l.net.attach
-	r = l.recovery(slices.Concat(third, givenUp))
+	l.tune = l.net.attachNode
+	r = l.recoveryFromDisks(slices.Concat(third, givenUp))
 	r.Approve = func(_ context.Context, report *RecoveryReport, _ error) (*RecoveryApprovals, error) {
 		return nil, errors.New(report.Archives[0].Problem)
 	}
-	if err := l.refusedRecovery("a", r); !words("start again without", filepath.Base(wrappedOf(givenUp[0])))(err) {
+	if err := l.refusedRecovery("a", r); !errorContaining("start again without", filepath.Base(wrappedOf(givenUp[0])))(err) {
 		t.Errorf("with the roots that were given up: %v, want a refusal that names their file", err)
 	}
-	r = l.recovery(slices.Concat(third, givenUp))
+	r = l.recoveryFromDisks(slices.Concat(third, givenUp))
 	r.Wrapped = r.Wrapped[:1]
 	n := l.recoverOn("a", r)
 	l.awaitReady(n)
-	if got, _ := l.keyOf(l.client(n.APIAddr()), 2); !bytes.Equal(got, want) {
+	if got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2); !bytes.Equal(got, want) {
 		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 }
@@ -392,26 +392,26 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 func TestStoppedSurvivorShowsItsRootAgain(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b")
-	l.settled()
-	first := l.crash()
-	l.awaitReady(l.recoverOn("a", l.recovery(first)))
-	l.awaitReady(l.run(l.config("b", l.launch("machine-b", nodeImage))))
-	want, _ := l.keyOf(l.client(l.endpoints()...), 2)
-	l.settled()
+	l := newSurvivorSite(t)
+	l.bootstrapCluster("a", "b")
+	l.awaitReplication()
+	first := l.crashAll()
+	l.awaitReady(l.recoverOn("a", l.recoveryFromDisks(first)))
+	l.awaitReady(l.runNewNode(l.nodeConfig("b", l.launchEnclave("machine-b", nodeImage))))
+	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 2)
+	l.awaitReplication()
 	alive := l.nodes[1]
-	dead := l.lose(alive)
-	broken := l.claimant("a")
-	if err := broken.ask(alive, broken.statement(alive, func(s *api.RecoveryStatement) { s.Generation = 3 }), l.keys[:2]...); err != nil {
+	dead := l.crashAllExcept(alive)
+	broken := l.newManualRecovery("a")
+	if err := broken.requestStop(alive, broken.statementForSurvivor(alive, func(s *api.RecoveryStatement) { s.Generation = 3 }), l.keys[:2]...); err != nil {
 		t.Fatal(err)
 	}
-	r := l.fromSurvivors(first, []*running{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 4 })
-	shares := l.recovery(slices.Concat(first, dead))
+	r := l.fromSurvivors(first, []*runningNode{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = 4 })
+	shares := l.recoveryFromDisks(slices.Concat(first, dead))
 	r.Shares, r.Wrapped = shares.Shares, shares.Wrapped
 	n := l.recoverOn("a", r)
 	l.awaitReady(n)
-	if got, _ := l.keyOf(l.client(n.APIAddr()), 2); !bytes.Equal(got, want) {
+	if got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2); !bytes.Equal(got, want) {
 		t.Error("the recovered cluster releases a different key, want the original one")
 	}
 }

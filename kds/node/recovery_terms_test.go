@@ -15,7 +15,7 @@ import (
 )
 
 // withTerms lets the operators sign terms together with the statement. It counts their rounds.
-func (l *lostSite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...api.SlotMachine) (rounds *int) {
+func (l *recoverySite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...api.SlotMachine) (rounds *int) {
 	approve, rounds := r.Approve, new(int)
 	r.Approve = func(ctx context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		a, err := approve(ctx, report, refused)
@@ -33,7 +33,7 @@ func (l *lostSite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...
 			return nil, err
 		}
 		s.BindTerms(raw)
-		if a, err = l.sign(s, l.keys[:2]...); err != nil {
+		if a, err = l.signRecovery(s, l.keys[:2]...); err != nil {
 			return nil, err
 		}
 		a.Terms = &api.SignedAdmin{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}
@@ -46,22 +46,22 @@ func (l *lostSite) withTerms(r *Recovery, moves api.MovesAllowance, machines ...
 func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
+		l := newRecoverySite(t)
 		l.openSlots = 2
-		l.found("a", "b", "c")
-		key := l.key(l.client(l.endpoints()...))
-		l.settled()
-		r, named := l.recovery(l.crash()), l.launch("cloud-c", nodeImage)
+		l.bootstrapCluster("a", "b", "c")
+		key := l.mustGetKey(l.newAppClient(l.apiEndpoints()...))
+		l.awaitReplication()
+		r, named := l.recoveryFromDisks(l.crashAll()), l.launchEnclave("cloud-c", nodeImage)
 		rounds := l.withTerms(r, *allowMoves(1), api.SlotMachine{Slot: "c", PlatformID: l.platformOf(named)})
 		cfg := l.recoverConfig("a", r)
-		cfg.TEE = l.launch("cloud-a", nodeImage)
-		l.awaitReady(l.run(cfg))
-		l.awaitReady(l.run(l.mover("b", "cloud-b", testJoinKey)))
-		l.awaitReady(l.run(l.config("c", named)))
-		if v := l.leader().replica.view(); *rounds != 1 || v.Sequence != 0 || v.Moves.Count != 1 {
+		cfg.TEE = l.launchEnclave("cloud-a", nodeImage)
+		l.awaitReady(l.runNewNode(cfg))
+		l.awaitReady(l.runNewNode(l.joinKeyConfig("b", "cloud-b", testJoinKey)))
+		l.awaitReady(l.runNewNode(l.nodeConfig("c", named)))
+		if v := l.awaitLeader().replica.view(); *rounds != 1 || v.Sequence != 0 || v.Moves.Count != 1 {
 			t.Errorf("%d rounds, %d statements, %d moves, want 1, 0 and 1", *rounds, v.Sequence, v.Moves.Count)
 		}
-		if got, _ := l.keyOf(l.client(l.endpoints()...), 1); !bytes.Equal(got, key) {
+		if got, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 1); !bytes.Equal(got, key) {
 			t.Error("the key has changed")
 		}
 	})
@@ -71,35 +71,35 @@ func TestRecoveryOnOtherMachinesInOneRound(t *testing.T) {
 func TestRecoveryDoesNotBringAJoinKeyBack(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
+		l := newRecoverySite(t)
 		l.openSlots = 1
-		l.found("a", "b")
+		l.bootstrapCluster("a", "b")
 		raw, err := api.NewAdmin(l.pins.ClusterID, 1, 1, allowMoves(5))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := l.client(l.endpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}); err != nil {
+		if _, err := l.newAppClient(l.apiEndpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}); err != nil {
 			t.Fatal(err)
 		}
-		l.settled()
-		r := l.recovery(l.crash())
-		r.Approve = l.approve(func(report *RecoveryReport, _ *api.RecoveryStatement) {
+		l.awaitReplication()
+		r := l.recoveryFromDisks(l.crashAll())
+		r.Approve = l.approveNewest(func(report *RecoveryReport, _ *api.RecoveryStatement) {
 			if shown := report.Archive(report.Newest).JoinKey; shown == nil || *shown != *allowMoves(5) {
 				t.Errorf("the report shows the join key %+v, want that of the old epoch", shown)
 			}
 		})
 		l.awaitReady(l.recoverOn("a", r))
-		l.waitsFor("no join key is in force", l.mover("b", "cloud-b", testJoinKey))
+		l.expectRetryRefusal("no join key is in force", l.joinKeyConfig("b", "cloud-b", testJoinKey))
 	})
 }
 
 func TestBadTermsStopNoSurvivor(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		alive := l.found("a", "b")[0]
-		l.settled()
-		r := l.fromSurvivors(l.lose(alive), []*running{alive}, nil)
+		l := newSurvivorSite(t)
+		alive := l.bootstrapCluster("a", "b")[0]
+		l.awaitReplication()
+		r := l.fromSurvivors(l.crashAllExcept(alive), []*runningNode{alive}, nil)
 		l.withTerms(r, api.MovesAllowance{}, api.SlotMachine{Slot: "z", PlatformID: api.ID{1}})
 		if err := l.refusedRecovery("b", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "no such slot") || alive.survivorServer.fence.isRaised() {
 			t.Errorf("refused with %v; the survivor is stopped: %t, want a refusal of the unknown slot before any stop", err, alive.survivorServer.fence.isRaised())
@@ -111,13 +111,13 @@ func TestBadTermsStopNoSurvivor(t *testing.T) {
 func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		nodes := l.found("a", "b", "c")
+		l := newSurvivorSite(t)
+		nodes := l.bootstrapCluster("a", "b", "c")
 		alive, earlier := nodes[0], nodes[1]
 		earlier.Close()
-		l.restart(earlier, nodeImage)
-		l.settled()
-		r := l.fromSurvivors(append(l.lose(alive), earlier), []*running{alive}, nil) // the operators give up at the first refusal
+		l.restartNode(earlier, nodeImage)
+		l.awaitReplication()
+		r := l.fromSurvivors(append(l.crashAllExcept(alive), earlier), []*runningNode{alive}, nil) // the operators give up at the first refusal
 		r.Records = shownAfterStop(alive)
 		l.awaitReady(l.recoverOn("c", r))
 	})
@@ -128,12 +128,12 @@ func TestArchivesOfEarlierBootsNeedNoSecondRound(t *testing.T) {
 func TestHostCannotDropOrSwapTheTerms(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b")
-		l.settled()
-		dead := l.crash()
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b")
+		l.awaitReplication()
+		dead := l.crashAll()
 		for name, swap := range map[string]bool{"dropped": false, "swapped": true} {
-			r, earlier := l.recovery(dead), l.recovery(dead)
+			r, earlier := l.recoveryFromDisks(dead), l.recoveryFromDisks(dead)
 			l.withTerms(r, api.MovesAllowance{}, api.SlotMachine{Slot: "b", PlatformID: api.ID{1}})
 			l.withTerms(earlier, *allowMoves(1))
 			approve := r.Approve
@@ -161,19 +161,19 @@ func TestHostCannotDropOrSwapTheTerms(t *testing.T) {
 func TestReplacedBootsAreNoMajority(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
+		l := newSurvivorSite(t)
 		l.tune = func(n *Node) {
-			l.net.attach(n)
+			l.net.attachNode(n)
 			n.tune.supersedeGrace = time.Hour // they do not ask whether they are out
 		}
-		replaced := slices.Clone(l.found("a", "b", "c")[:2])
+		replaced := slices.Clone(l.bootstrapCluster("a", "b", "c")[:2])
 		for _, old := range replaced {
-			l.settled()
-			l.net.partition(old)
-			l.nodes = slices.DeleteFunc(l.nodes, func(n *running) bool { return n == old })
-			l.awaitReady(l.run(l.config(old.slot, l.launch("machine-"+old.slot, nodeImage))))
+			l.awaitReplication()
+			l.net.isolateNodes(old)
+			l.nodes = slices.DeleteFunc(l.nodes, func(n *runningNode) bool { return n == old })
+			l.awaitReady(l.runNewNode(l.nodeConfig(old.slot, l.launchEnclave("machine-"+old.slot, nodeImage))))
 		}
-		l.lose()
+		l.crashAllExcept()
 		time.Sleep(time.Minute) // many elections
 		for _, old := range replaced {
 			store := old.replica.store.Load()
@@ -191,10 +191,10 @@ func TestReplacedBootsAreNoMajority(t *testing.T) {
 // That policy must be the very next statement of the new epoch.
 func TestRecoveryByANewerBuild(t *testing.T) {
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a")
-	before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-	dead := l.crash()
+	l := newRecoverySite(t)
+	l.bootstrapCluster("a")
+	before, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+	dead := l.crashAll()
 	newer := nodeImage
 	newer.Version = "2"
 	verifier, err := attest.NewVerifier(attest.Config{Root: l.world.Root()})
@@ -224,7 +224,7 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 		return &api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}
 	}
 	attempt := func(with func(*RecoveryReport, *api.RecoveryStatement) *api.AdminRequest) Config {
-		r := l.recovery(dead)
+		r := l.recoveryFromDisks(dead)
 		r.Shares = shares
 		r.Approve = func(_ context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if _, err := r.Verify(let); err != nil || refused != nil {
@@ -233,15 +233,15 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 			if a := r.Archive(r.Newest); a.Admit != 1 {
 				t.Errorf("the report does not ask for a policy that allows this build: %+v", a)
 			}
-			s := l.statement(r)
-			out, err := l.sign(s, l.keys[:2]...)
+			s := l.statementForNewest(r)
+			out, err := l.signRecovery(s, l.keys[:2]...)
 			if err == nil {
 				out.NodePolicy = with(r, s)
 			}
 			return out, err
 		}
 		cfg := l.recoverConfig("a", r)
-		cfg.TEE = l.launch("machine-a", newer)
+		cfg.TEE = l.launchEnclave("machine-a", newer)
 		return cfg
 	}
 	for name, tc := range map[string]struct {
@@ -253,15 +253,15 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 		"of another version":  {func(_ *api.AdminStatement, b *api.NodePolicyChange) { b.Parent++ }, "comes next"},
 		"that names old code": {func(_ *api.AdminStatement, b *api.NodePolicyChange) { b.Constraints = []string{nodeImage.Constraint()} }, "the code is not allowed"},
 	} {
-		err := l.refused(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest { return policy(r, s, tc.change) }))
+		err := l.runRefusedNode(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest { return policy(r, s, tc.change) }))
 		if err == nil || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("a policy %s: %v, want an error with %q", name, err, tc.want)
 		}
 	}
-	if err := l.refused(attempt(func(*RecoveryReport, *api.RecoveryStatement) *api.AdminRequest { return nil })); !errors.Is(err, ErrNodePolicy) {
+	if err := l.runRefusedNode(attempt(func(*RecoveryReport, *api.RecoveryStatement) *api.AdminRequest { return nil })); !errors.Is(err, ErrNodePolicy) {
 		t.Errorf("without a policy: %v, want ErrNodePolicy", err)
 	}
-	if err := l.refused(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest {
+	if err := l.runRefusedNode(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest {
 		p := policy(r, s, func(*api.AdminStatement, *api.NodePolicyChange) {})
 		p.Approvals = p.Approvals[:1]
 		return p
@@ -269,19 +269,19 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 		t.Errorf("signed by one operator: %v, want a refusal for too few signatures", err)
 	}
 
-	first := l.run(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest {
+	first := l.runNewNode(attempt(func(r *RecoveryReport, s *api.RecoveryStatement) *api.AdminRequest {
 		return policy(r, s, func(*api.AdminStatement, *api.NodePolicyChange) {})
 	}))
 	l.awaitReady(first)
 	if v := first.replica.machine.View(); v.NodePolicy != 2 || v.Epoch != 2 || v.Sequence != 1 || v.NodePolicyText[0] != newer.Constraint() {
 		t.Errorf("node policy version %d by statement %d: %q, want version 2 by statement 1, with the newer build", v.NodePolicy, v.Sequence, v.NodePolicyText)
 	}
-	if after, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(before, after) {
+	if after, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(before, after) {
 		t.Error("the recovered cluster releases a different key, want the original one")
 	}
-	joiner := l.config("b", l.launch("machine-b", newer))
+	joiner := l.nodeConfig("b", l.launchEnclave("machine-b", newer))
 	joiner.MinEpoch = 2
-	l.awaitReady(l.run(joiner))
+	l.awaitReady(l.runNewNode(joiner))
 }
 
 // A joiner has the roots but no vote when the cluster is lost, and the recovery continues from before its admission. The joiner
@@ -289,34 +289,34 @@ func TestRecoveryByANewerBuild(t *testing.T) {
 func TestJoinerOfAnEpochThatIsLost(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b")
-		l.settled()
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b")
+		l.awaitReplication()
 		old := filepath.Join(t.TempDir(), l.nodes[0].ServerID().String())
 		copyDir(t, archiveDir(l.nodes[0]), old)
-		cfg := l.config("c", l.launch("machine-c", nodeImage)) // it also asks b, which never returns
+		cfg := l.nodeConfig("c", l.launchEnclave("machine-c", nodeImage)) // it also asks b, which never returns
 		n, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
-		l.net.partition(&running{Node: n}) // so it never catches up
+		l.net.isolateNodes(&runningNode{Node: n}) // so it never catches up
 		joiner := l.runNode(n)
-		poll(t, "the joiner has the roots", func() bool { return n.replica.store.Load() != nil })
+		waitUntil(t, "the joiner has the roots", func() bool { return n.replica.store.Load() != nil })
 
-		dead := l.crash()
-		r := l.recovery(dead)
+		dead := l.crashAll()
+		r := l.recoveryFromDisks(dead)
 		r.Archives = []string{old}
 		cfg = l.recoverConfig("a", r)
 		cfg.PeerListen = dead[0].cfg.PeerListen
-		l.awaitReady(l.run(cfg))
+		l.awaitReady(l.runNewNode(cfg))
 		select {
 		case err := <-joiner.done:
 			if !errors.Is(err, ErrJoin) {
 				t.Errorf("the joiner ended with %v, want ErrJoin", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Error("the joiner of the lost epoch still retries, want it to exit")
 		}
-		l.awaitReady(l.run(l.config("c", l.launch("machine-c", nodeImage))))
+		l.awaitReady(l.runNewNode(l.nodeConfig("c", l.launchEnclave("machine-c", nodeImage))))
 	})
 }

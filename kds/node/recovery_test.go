@@ -25,32 +25,32 @@ import (
 func TestRecovery(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b", "c", "d", "e")
-		c := l.client(l.endpoints()...)
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c", "d", "e")
+		c := l.newAppClient(l.apiEndpoints()...)
 		before, _ := l.keyOf(c, 0)
-		l.settled()
+		l.awaitReplication()
 
-		rolled := l.follower()
+		rolled := l.pickFollower()
 		old := t.TempDir()
 		copyDir(t, archiveDir(rolled), old+"/copy")
 		l.keyOf(c, 0)
 		forked := l.forkLeader()
-		_, last := l.keyOf(l.client(l.endpointsBut(forked)...), 0)
-		l.settledBut(forked)
-		want := l.leader().replica.machine.View()
+		_, last := l.keyOf(l.newAppClient(l.endpointsBut(forked)...), 0)
+		l.awaitReplicationExcept(forked)
+		want := l.awaitLeader().replica.machine.View()
 
-		dead := l.crash()
+		dead := l.crashAll()
 		copyDir(t, old+"/copy", archiveDir(rolled))
-		r := l.recovery(dead)
-		r.Receipts = []string{l.write("receipt.json", last.Receipt)}
+		r := l.recoveryFromDisks(dead)
+		r.Receipts = []string{l.writeTempJSON("receipt.json", last.Receipt)}
 		var report *RecoveryReport
 		approve := r.Approve
 		r.Approve = func(ctx context.Context, got *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			report = got
 			return approve(ctx, got, refused)
 		}
-		home := dead[slices.IndexFunc(dead, func(n *running) bool { return n != rolled && n != forked })]
+		home := dead[slices.IndexFunc(dead, func(n *runningNode) bool { return n != rolled && n != forked })]
 		start := time.Now()
 		first := l.recoverOn(home.slot, r)
 		l.awaitReady(first)
@@ -79,18 +79,18 @@ func TestRecovery(t *testing.T) {
 		if len(got.Members) != 5 {
 			t.Errorf("%d recovered members, want 5", len(got.Members))
 		}
-		sameCollateral(t, l.launch("machine-a", nodeImage).Machine().Platform().FMSPC(), dead[0].replica.machine, first.replica.machine)
+		sameCollateral(t, l.launchEnclave("machine-a", nodeImage).Machine().Platform().FMSPC(), dead[0].replica.machine, first.replica.machine)
 
 		// Other nodes join the new epoch on their old machines.
 		for _, n := range dead {
 			if n == home || n == rolled {
 				continue
 			}
-			cfg := l.config(n.slot, l.launch("machine-"+n.slot, nodeImage))
+			cfg := l.nodeConfig(n.slot, l.launchEnclave("machine-"+n.slot, nodeImage))
 			cfg.MinEpoch = 2
-			l.awaitReady(l.run(cfg))
+			l.awaitReady(l.runNewNode(cfg))
 		}
-		again := l.client(l.endpoints()...)
+		again := l.newAppClient(l.apiEndpoints()...)
 		if k, reply := l.keyOf(again, 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
 			t.Errorf("generation 1 in epoch %d: the same bytes %t, want the original key in epoch 2", reply.Epoch, bytes.Equal(k, before))
 		}
@@ -102,15 +102,15 @@ func TestRecovery(t *testing.T) {
 }
 
 // restartsInTheNewEpoch checks that a follower can crash and rejoin after the recovery.
-func (l *lostSite) restartsInTheNewEpoch(t *testing.T) {
+func (l *recoverySite) restartsInTheNewEpoch(t *testing.T) {
 	t.Helper()
-	leader := l.leader()
-	n := l.nodes[slices.IndexFunc(l.nodes, func(n *running) bool { return n != leader })]
+	leader := l.awaitLeader()
+	n := l.nodes[slices.IndexFunc(l.nodes, func(n *runningNode) bool { return n != leader })]
 	n.Close()
-	l.nodes = slices.DeleteFunc(l.nodes, func(m *running) bool { return m == n })
-	cfg := l.config(n.slot, l.launch("machine-"+n.slot, nodeImage))
+	l.nodes = slices.DeleteFunc(l.nodes, func(m *runningNode) bool { return m == n })
+	cfg := l.nodeConfig(n.slot, l.launchEnclave("machine-"+n.slot, nodeImage))
 	cfg.MinEpoch = 2
-	back := l.run(cfg)
+	back := l.runNewNode(cfg)
 	l.awaitReady(back)
 	if back.replica.member.Load().Epoch != 2 || back.replica.secrets.Generation() != 2 {
 		t.Errorf("back in epoch %d with generation %d, want 2 and 2", back.replica.member.Load().Epoch, back.replica.secrets.Generation())
@@ -136,12 +136,12 @@ func sameCollateral(t *testing.T, fmspc [6]byte, old, now *state.Machine) {
 	}
 }
 
-func (l *lostSite) follower() *running {
-	leader := l.leader()
-	return l.nodes[slices.IndexFunc(l.nodes, func(n *running) bool { return n != leader })]
+func (l *recoverySite) pickFollower() *runningNode {
+	leader := l.awaitLeader()
+	return l.nodes[slices.IndexFunc(l.nodes, func(n *runningNode) bool { return n != leader })]
 }
 
-func (l *lostSite) endpointsBut(out *running) (list []string) {
+func (l *recoverySite) endpointsBut(out *runningNode) (list []string) {
 	for _, n := range l.nodes {
 		if n != out {
 			list = append(list, n.APIAddr())
@@ -152,10 +152,10 @@ func (l *lostSite) endpointsBut(out *running) (list []string) {
 
 // forkLeader cuts the leader off while it goes on writing, and returns it once
 // the others have another.
-func (l *lostSite) forkLeader() *running {
+func (l *recoverySite) forkLeader() *runningNode {
 	l.t.Helper()
-	leader := l.leader()
-	l.net.partition(leader)
+	leader := l.awaitLeader()
+	l.net.isolateNodes(leader)
 	ctx, cancel := context.WithTimeout(l.t.Context(), 5*time.Second)
 	defer cancel()
 	at := leader.replica.store.Load().AppliedIndex()
@@ -169,7 +169,7 @@ func (l *lostSite) forkLeader() *running {
 	if leader.replica.store.Load().AppliedIndex() != at {
 		l.t.Fatal("a leader alone applied")
 	}
-	poll(l.t, "another leader", func() bool {
+	waitUntil(l.t, "another leader", func() bool {
 		for _, n := range l.nodes {
 			if n != leader && n.IsLeader() && n.replica.store.Load().SafeRead(l.t.Context()) == nil {
 				return true
@@ -180,11 +180,11 @@ func (l *lostSite) forkLeader() *running {
 	return leader
 }
 
-func (l *lostSite) settledBut(out *running) {
+func (l *recoverySite) awaitReplicationExcept(out *runningNode) {
 	l.t.Helper()
 	all := l.nodes
-	l.nodes = slices.DeleteFunc(slices.Clone(all), func(n *running) bool { return n == out })
-	l.settled()
+	l.nodes = slices.DeleteFunc(slices.Clone(all), func(n *runningNode) bool { return n == out })
+	l.awaitReplication()
 	l.nodes = all
 }
 
@@ -196,18 +196,18 @@ func TestPlannedStop(t *testing.T) {
 }
 
 func testPlannedStop(t *testing.T) {
-	l := newLostSite(t)
-	l.found("a", "b", "c")
-	c := l.client(l.endpoints()...)
+	l := newRecoverySite(t)
+	l.bootstrapCluster("a", "b", "c")
+	c := l.newAppClient(l.apiEndpoints()...)
 	before, _ := l.keyOf(c, 0)
-	l.stop()
+	l.endEpoch()
 	finals := l.awaitFinals()
 	ctx, cancel := context.WithTimeout(t.Context(), slow*3*time.Second)
 	defer cancel()
 	if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err == nil {
 		t.Error("a key after the end of the epoch")
 	}
-	dead := l.crash()
+	dead := l.crashAll()
 
 	// A server cannot be declared stopped without its checkpoint.
 	stopped := func(_ *RecoveryReport, s *api.RecoveryStatement) {
@@ -215,8 +215,8 @@ func testPlannedStop(t *testing.T) {
 			s.Old[i].Fate = api.FateStopped
 		}
 	}
-	r := l.recovery(dead)
-	r.Finals, r.Approve = finals[1:], l.approve(stopped)
+	r := l.recoveryFromDisks(dead)
+	r.Finals, r.Approve = finals[1:], l.approveNewest(stopped)
 	if err := l.refusedRecovery("a", r); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "final checkpoint is missing") {
 		t.Errorf("stopped without proof: %v, want ErrRecovery with %q", err, "final checkpoint is missing")
 	}
@@ -226,28 +226,28 @@ func testPlannedStop(t *testing.T) {
 		"different entries than this history": func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 },
 		"log does not match":                  func(f *api.FinalCheckpoint) { f.LogRoot[0] ^= 1 },
 	} {
-		r = l.recovery(dead)
-		r.Finals, r.Approve = []string{l.finalOf(dead[0], change)}, l.approve(nil)
+		r = l.recoveryFromDisks(dead)
+		r.Finals, r.Approve = []string{l.finalOf(dead[0], change)}, l.approveNewest(nil)
 		if err := l.refusedRecovery("a", r); !errors.Is(err, ErrBelow) || !strings.Contains(err.Error(), say) {
 			t.Errorf("%s: %v, want ErrBelow with %q", say, err, say)
 		}
 	}
-	r = l.recovery(dead)
-	r.Finals, r.Approve = finals, l.approve(stopped)
+	r = l.recoveryFromDisks(dead)
+	r.Finals, r.Approve = finals, l.approveNewest(stopped)
 	first := l.recoverOn("a", r)
 	l.awaitReady(first)
 	if v := first.replica.machine.View(); v.Epoch != 2 || v.Ended {
 		t.Errorf("epoch %d, ended %t, want a running epoch 2", v.Epoch, v.Ended)
 	}
-	if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
+	if k, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(k, before) {
 		t.Error("another key after the stop")
 	}
 }
 
-// stop has the operators end the epoch.
-func (l *lostSite) stop() {
+// endEpoch has the operators end the epoch.
+func (l *recoverySite) endEpoch() {
 	l.t.Helper()
-	leader := l.leader()
+	leader := l.awaitLeader()
 	v := leader.replica.machine.View()
 	raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, &api.Stop{})
 	if err != nil {
@@ -259,11 +259,11 @@ func (l *lostSite) stop() {
 }
 
 // awaitFinals waits until every node has written its final checkpoint.
-func (l *lostSite) awaitFinals() (files []string) {
+func (l *recoverySite) awaitFinals() (files []string) {
 	l.t.Helper()
 	for _, n := range l.nodes {
 		name := filepath.Join(n.cfg.DataDir, FinalFile(api.ID(n.ServerID())))
-		poll(l.t, "the final checkpoint of "+n.slot, func() bool {
+		waitUntil(l.t, "the final checkpoint of "+n.slot, func() bool {
 			_, err := os.Stat(name)
 			return err == nil
 		})
@@ -278,15 +278,15 @@ func TestRecoveryOnAnotherMachine(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
-		cfg := c.recoverConfig("a", c.recovery(c.dead))
-		cfg.TEE = c.launch("machine-b", nodeImage)
-		if err := c.refused(cfg); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "this machine has slot b") {
+		cfg := c.recoverConfig("a", c.recoveryFromDisks(c.dead))
+		cfg.TEE = c.launchEnclave("machine-b", nodeImage)
+		if err := c.runRefusedNode(cfg); !errors.Is(err, ErrRecovery) || !strings.Contains(err.Error(), "this machine has slot b") {
 			t.Errorf("a second slot for a machine: %v, want ErrRecovery with %q", err, "this machine has slot b")
 		}
-		tee := c.launch("machine-new", nodeImage)
-		cfg = c.recoverConfig("a", c.recovery(c.dead))
+		tee := c.launchEnclave("machine-new", nodeImage)
+		cfg = c.recoverConfig("a", c.recoveryFromDisks(c.dead))
 		cfg.TEE = tee
-		first := c.run(cfg)
+		first := c.runNewNode(cfg)
 		c.awaitReady(first)
 		for _, m := range first.replica.machine.View().Members {
 			if m.Slot == "a" && (m.PlatformID != tee.Machine().PlatformID() || m.Incarnation != 2 || m.ServerID != [32]byte(first.ServerID())) {
@@ -294,7 +294,7 @@ func TestRecoveryOnAnotherMachine(t *testing.T) {
 			}
 		}
 		// The others come back to slots of their own, without tickets.
-		c.awaitReady(c.run(c.config("b", c.launch("machine-b", nodeImage))))
+		c.awaitReady(c.runNewNode(c.nodeConfig("b", c.launchEnclave("machine-b", nodeImage))))
 	})
 }
 
@@ -303,12 +303,12 @@ func TestRecoveryOnAnotherMachine(t *testing.T) {
 func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a")
-		l.keyOf(l.client(l.endpoints()...), 0)
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a")
+		l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
 		newer := nodeImage
 		newer.Version = "2"
-		leader := l.leader()
+		leader := l.awaitLeader()
 		v := leader.replica.machine.View()
 		raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, &api.NodePolicyChange{Parent: 1, Constraints: []string{newer.Constraint()}})
 		if err != nil {
@@ -317,11 +317,11 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 		if _, err := leader.replica.propose(t.Context(), &state.Operate{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}); err != nil {
 			t.Fatal(err)
 		}
-		dead := l.crash()
-		if err := l.refusedRecovery("a", l.recovery(dead)); !errors.Is(err, ErrNodePolicy) || !strings.Contains(err.Error(), "version 2") {
+		dead := l.crashAll()
+		if err := l.refusedRecovery("a", l.recoveryFromDisks(dead)); !errors.Is(err, ErrNodePolicy) || !strings.Contains(err.Error(), "version 2") {
 			t.Errorf("expelled code recovers the cluster: %v, want ErrNodePolicy with %q", err, "version 2")
 		}
-		r := l.recovery(dead)
+		r := l.recoveryFromDisks(dead)
 		r.MinNodePolicy = 2
 		r.Shares = func(_ context.Context, q *RecoveryRequest, refused error) ([]SealedShare, error) {
 			verifier, err := attest.NewVerifier(attest.Config{Root: l.world.Root()})
@@ -337,17 +337,17 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 			return sealShares(q, l.shares[1:]...)
 		}
 		cfg := l.recoverConfig("a", r)
-		cfg.TEE = l.launch("machine-a", newer)
-		first := l.run(cfg)
+		cfg.TEE = l.launchEnclave("machine-a", newer)
+		first := l.runNewNode(cfg)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.NodePolicy != 2 || v.Epoch != 2 || len(v.NodePolicyText) != 1 || v.NodePolicyText[0] != newer.Constraint() {
 			t.Errorf("node policy version %d: %q, want version 2 with only the newer build", v.NodePolicy, v.NodePolicyText)
 		}
 		// A joiner pins the manifest alone; the new epoch still shows what the operators signed in the old one.
-		joiner := l.config("b", l.launch("machine-b", newer))
+		joiner := l.nodeConfig("b", l.launchEnclave("machine-b", newer))
 		joiner.MinEpoch = 2
-		l.awaitReady(l.run(joiner))
-		if err := l.refused(l.config("c", l.launch("machine-c", nodeImage))); !errors.Is(err, ErrNodePolicy) && !strings.Contains(err.Error(), "node policy") {
+		l.awaitReady(l.runNewNode(joiner))
+		if err := l.runRefusedNode(l.nodeConfig("c", l.launchEnclave("machine-c", nodeImage))); !errors.Is(err, ErrNodePolicy) && !strings.Contains(err.Error(), "node policy") {
 			t.Errorf("expelled code joins the new epoch: %v, want a refusal by the node policy", err)
 		}
 	})
@@ -357,17 +357,17 @@ func TestRecoveryKeepsTheNodePolicy(t *testing.T) {
 func TestRecoveryFromBolt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
+		l := newRecoverySite(t)
 		l.archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) { return bolt.Create(dir, id) }
-		l.found("a", "b")
-		before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		dead := l.crash()
-		r := l.recovery(dead)
+		l.bootstrapCluster("a", "b")
+		before, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		dead := l.crashAll()
+		r := l.recoveryFromDisks(dead)
 		r.Records = bolt.Records
 		first := l.recoverOn("b", r)
 		l.awaitReady(first)
-		if again, _ := l.keyOf(l.client(first.APIAddr()), 1); string(again) != string(before) {
+		if again, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); string(again) != string(before) {
 			t.Error("the recovered cluster releases a different key, want the original one")
 		}
 	})
@@ -392,23 +392,23 @@ func (a *shortArchive) Append(record []byte) error {
 func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLostSite(t)
-	l.found("a", "b", "c")
-	want, _ := l.keyOf(l.client(l.endpoints()...), 1)
-	l.settled()
-	dead := l.crash()
+	l := newRecoverySite(t)
+	l.bootstrapCluster("a", "b", "c")
+	want, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 1)
+	l.awaitReplication()
+	dead := l.crashAll()
 	whole, uncommitted := 0, 0
 	// A busy machine changes the number of records before the state. A sweep can then miss the cut before the root's entry, and is repeated.
 	for epoch, records, sweeps := uint64(2), 1, 0; sweeps == 0 || (sweeps < 4 && (uncommitted == 0 || records > 1)); epoch, records = epoch+2, records+1 {
 		opened := false
-		r := l.recovery(dead)
-		r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })
+		r := l.recoveryFromDisks(dead)
+		r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })
 		cfg := l.recoverConfig("a", r)
 		cfg.Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 			a, err := file.Create(dir, id)
 			return &shortArchive{a, records}, err
 		}
-		begun := l.run(cfg)
+		begun := l.runNewNode(cfg)
 		select {
 		case <-begun.done:
 		case <-begun.Ready():
@@ -420,10 +420,10 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 		if err != nil || len(wrapped) != 1 {
 			t.Fatalf("%d records: %v, %v, want one file of wrapped roots", records, wrapped, err)
 		}
-		r = l.recovery(dead)
+		r = l.recoveryFromDisks(dead)
 		r.Archives, r.Wrapped = append(r.Archives, archiveDir(begun)), append(r.Wrapped, wrapped...)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-			s, a := l.statement(report), report.Archive(report.Newest)
+			s, a := l.statementForNewest(report), report.Archive(report.Newest)
 			s.Epoch, s.Accept = epoch+1, api.AcceptSentence(false, a.Leaves != "")
 			if a.Epoch == epoch {
 				whole++
@@ -435,15 +435,15 @@ func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
 				t.Errorf("%d records: refused with %v, the newest is of epoch %d, generation %d, and leaves %q, want no refusal, generation 2, and a loss only if the interrupted epoch is unusable", records, refused, a.Epoch, a.Generation, a.Leaves)
 				return nil, errors.Join(errOperator, refused)
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		n := l.recoverOn("b", r)
 		l.awaitReady(n)
 		v := n.replica.machine.View()
-		if k, _ := l.keyOf(l.client(n.APIAddr()), 1); !bytes.Equal(k, want) || v.Epoch != epoch+1 || v.Generation != 3 || len(v.GenerationIDs) != 3 {
+		if k, _ := l.keyOf(l.newAppClient(n.APIAddr()), 1); !bytes.Equal(k, want) || v.Epoch != epoch+1 || v.Generation != 3 || len(v.GenerationIDs) != 3 {
 			t.Errorf("%d records: epoch %d, generation %d with %d ids, the same key: %t, want epoch %d, generation 3 with 3 ids, and the same key", records, v.Epoch, v.Generation, len(v.GenerationIDs), bytes.Equal(k, want), epoch+1)
 		}
-		l.crash()
+		l.crashAll()
 		if opened {
 			records, sweeps = 0, sweeps+1
 		}

@@ -35,7 +35,7 @@ type lateNetwork struct {
 	until        map[string]time.Time // by "to a", "from a", "api to a" and "api from a"
 }
 
-func (n *lateNetwork) hold(d time.Duration, what ...string) {
+func (n *lateNetwork) delayLinks(d time.Duration, what ...string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, w := range what {
@@ -43,7 +43,7 @@ func (n *lateNetwork) hold(d time.Duration, what ...string) {
 	}
 }
 
-func (n *lateNetwork) await(what ...string) {
+func (n *lateNetwork) awaitLinks(what ...string) {
 	for _, w := range what {
 		n.mu.Lock()
 		d := time.Until(n.until[w])
@@ -53,8 +53,8 @@ func (n *lateNetwork) await(what ...string) {
 	time.Sleep(5 * time.Millisecond)
 }
 
-// dial connects a slot, or a client if from is empty.
-func (n *lateNetwork) dial(ctx context.Context, from, addr string) (net.Conn, error) {
+// dialFrom connects a slot, or a client if from is empty.
+func (n *lateNetwork) dialFrom(ctx context.Context, from, addr string) (net.Conn, error) {
 	far, err := n.inner.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (n *lateNetwork) dial(ctx context.Context, from, addr string) (net.Conn, er
 		defer dst.Close()
 		for b := make([]byte, 32<<10); ; {
 			k, err := src.Read(b)
-			n.await(gates...)
+			n.awaitLinks(gates...)
 			if _, lost := dst.Write(b[:k]); err != nil || lost != nil {
 				return
 			}
@@ -93,7 +93,7 @@ type lateNetworkOf struct {
 
 func (n lateNetworkOf) Listen(addr string) (net.Listener, error) { return n.inner.Listen(addr) }
 func (n lateNetworkOf) DialContext(ctx context.Context, _, addr string) (net.Conn, error) {
-	return n.dial(ctx, n.slot, addr)
+	return n.dialFrom(ctx, n.slot, addr)
 }
 
 // Reads and swaps of a rollback register are linearizable while nodes pause for up to 20 seconds, requests are delayed, and
@@ -108,25 +108,25 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 			s := newSite(t)
 			links := &lateNetwork{inner: s.memory, pairs: new(faulttest.Network), owner: map[string]string{}, until: map[string]time.Time{}}
 			for i, slot := range []string{"a", "b", "c"} {
-				cfg := s.config(slot, s.launch("machine-"+slot, nodeImage))
+				cfg := s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage))
 				links.mu.Lock()
 				links.owner[cfg.PeerListen], links.owner[cfg.APIListen], cfg.network = slot, slot, lateNetworkOf{links, slot}
 				links.mu.Unlock()
 				if i == 0 {
-					s.genesis(&cfg)
+					s.configureGenesis(&cfg)
 				}
-				s.awaitReady(s.run(cfg))
+				s.awaitReady(s.runNewNode(cfg))
 			}
 			end := time.Now().Add(3 * time.Minute)
 			var users sync.WaitGroup
 			for id := range 5 {
-				c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: s.world.Root(),
-					Attest: s.attest(s.launch("machine-app", appImage)), Net: lateNetworkOf{links, ""}.DialContext})
+				c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(),
+					Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)), Net: lateNetworkOf{links, ""}.DialContext})
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer c.Close()
-				r, random := s.register(c, "db"), rand.New(rand.NewPCG(uint64(seed), uint64(id)))
+				r, random := s.appRegister(c, "db"), rand.New(rand.NewPCG(uint64(seed), uint64(id)))
 				users.Go(func() {
 					var known cell // a value that the register has had
 					for i := 1; time.Now().Before(end); i++ {
@@ -141,7 +141,7 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 						}
 						ctx, cancel := context.WithTimeout(t.Context(), []time.Duration{1500 * time.Millisecond, 40 * time.Second, 40 * time.Second}[random.IntN(3)])
 						op, began, seen := porcupine.Operation{ClientId: id, Input: in, Call: history.Tick()}, time.Now(), cell{}
-						out := use(ctx, r, in, &seen)
+						out := readOrSwap(ctx, r, in, &seen)
 						op.Output, op.Return = out, history.Tick()
 						cancel()
 						if time.Since(began) > time.Second {
@@ -178,12 +178,12 @@ func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
 				d := []time.Duration{300, 1000, 1500, 3000, 3000, 5000, 12000, 20000}[random.IntN(8)] * time.Millisecond
 				ways := [][]string{{"to ", "from ", "api to ", "api from "}, {"to ", "from "}, {"to "}, {"from "}, {"api to "}, {"api from "}}[random.IntN(6)]
 				for _, way := range ways {
-					links.hold(d, way+slot)
+					links.delayLinks(d, way+slot)
 				}
 				time.Sleep(d/2 + time.Duration(random.IntN(4000))*time.Millisecond) // so that two can overlap
 			}
 			users.Wait()
-			terms = s.leader().replica.store.Load().Term()
+			terms = s.awaitLeader().replica.store.Load().Term()
 		})
 		ops := history.Operations()
 		say := fmt.Sprintf("seed %d: %d operations, %d late, %d swaps, %d conflicts, %d ErrOutcome, %d unknown, term %d", seed, len(ops), late.Load(), swapped.Load(),

@@ -24,8 +24,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// register returns a rollback register of the test app.
-func (s *site) register(c *client.Client, name string) *client.Register {
+// appRegister returns a rollback register of the test app.
+func (s *site) appRegister(c *client.Client, name string) *client.Register {
 	s.t.Helper()
 	r, err := c.Register(appImage.Constraint(), name)
 	if err != nil {
@@ -34,16 +34,16 @@ func (s *site) register(c *client.Client, name string) *client.Register {
 	return r
 }
 
-// holds checks the version and digest of a rollback register.
-func (s *site) holds(r *client.Register, version uint64, digest byte) {
+// expectRegister checks the version and digest of a rollback register.
+func (s *site) expectRegister(r *client.Register, version uint64, digest byte) {
 	s.t.Helper()
 	if v, d, err := r.Read(s.t.Context()); v != version || d != [32]byte{digest} || err != nil {
 		s.t.Fatalf("it holds version %d, digest %x, %v; want %d, %d", v, d[:4], err, version, digest)
 	}
 }
 
-// store opens a store of an app, or makes it, on its register in the cluster.
-func (s *site) store(files persist.Files, r *client.Register, open func(context.Context, persist.Options) (*persist.Map, error)) (*persist.Map, error) {
+// openAppStore opens a store of an app, or makes it, on its register in the cluster.
+func (s *site) openAppStore(files persist.Files, r *client.Register, open func(context.Context, persist.Options) (*persist.Map, error)) (*persist.Map, error) {
 	s.t.Helper()
 	key, err := secret.New(make([]byte, 32))
 	if err != nil {
@@ -52,7 +52,7 @@ func (s *site) store(files persist.Files, r *client.Register, open func(context.
 	return open(s.t.Context(), persist.Options{Files: files, Name: "db", Key: key, Register: r})
 }
 
-func write(t *testing.T, m *persist.Map, value string) {
+func writeValue(t *testing.T, m *persist.Map, value string) {
 	t.Helper()
 	if err := m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("k"), []byte(value)) }); err != nil {
 		t.Fatal(err)
@@ -65,26 +65,26 @@ func TestOldFilesDoNotOpen(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
+		s.startNodes("a", "b", "c")
 		files := persisttest.NewFiles()
-		m, err := s.store(files, s.register(s.client(s.endpoints()...), "db"), persist.Create)
+		m, err := s.openAppStore(files, s.appRegister(s.newAppClient(s.apiEndpoints()...), "db"), persist.Create)
 		if err != nil {
 			t.Fatal(err)
 		}
 		first := files.Clone()
-		write(t, m, "1")
+		writeValue(t, m, "1")
 		old := files.Clone()
-		write(t, m, "2")
+		writeValue(t, m, "2")
 		if err := m.Close(); err != nil {
 			t.Fatal(err)
 		}
 		for _, n := range s.nodes {
-			if m, err := s.store(old.Clone(), s.register(s.client(n.APIAddr()), "db"), persist.Open); !errors.Is(err, persist.ErrRolledBack) {
+			if m, err := s.openAppStore(old.Clone(), s.appRegister(s.newAppClient(n.APIAddr()), "db"), persist.Open); !errors.Is(err, persist.ErrRolledBack) {
 				t.Errorf("old files by node %s: %v, %v, want persist.ErrRolledBack", n.slot, m, err)
 			}
 		}
-		r := s.register(s.client(s.endpoints()...), "db")
-		if m, err = s.store(files, r, persist.Open); err != nil {
+		r := s.appRegister(s.newAppClient(s.apiEndpoints()...), "db")
+		if m, err = s.openAppStore(files, r, persist.Open); err != nil {
 			t.Fatalf("the newest files: %v", err)
 		}
 		if err := m.Close(); err != nil {
@@ -102,7 +102,7 @@ func TestOldFilesDoNotOpen(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := s.store(first, r, persist.Open); !errors.Is(err, client.ErrRegisterRemoved) {
+		if _, err := s.openAppStore(first, r, persist.Open); !errors.Is(err, client.ErrRegisterRemoved) {
 			t.Errorf("the first files of a store that is gone: %v, want client.ErrRegisterRemoved", err)
 		}
 	})
@@ -112,50 +112,50 @@ func TestOldFilesDoNotOpen(t *testing.T) {
 func TestRegistersBelongToTheirApp(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a")
+	s.startNodes("a")
 	ctx := t.Context()
-	ours := s.register(s.client(s.endpoints()...), "db")
+	ours := s.appRegister(s.newAppClient(s.apiEndpoints()...), "db")
 	if err := ours.Swap(ctx, 1, [32]byte{1}); err != nil {
 		t.Fatal(err)
 	}
 	other := appImage
 	other.Name = "other"
-	stranger := s.clientOf(s.launch("machine-app", other), s.endpoints()...)
+	stranger := s.clientOf(s.launchEnclave("machine-app", other), s.apiEndpoints()...)
 	for name, call := range map[string]func(*client.Register) error{
 		"read":   func(r *client.Register) error { _, _, err := r.Read(ctx); return err },
 		"swap":   func(r *client.Register) error { return r.Swap(ctx, 2, [32]byte{2}) },
 		"remove": func(r *client.Register) error { return r.Remove(ctx, 1, [32]byte{1}) },
 		"prove":  func(r *client.Register) error { return r.Prove(ctx, ours.Receipt()) },
 	} {
-		if err := call(s.register(stranger, "db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
+		if err := call(s.appRegister(stranger, "db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
 			t.Errorf("%s by another enclave: %v, want api.CodePolicyDenied", name, err)
 		}
 	}
 	debug := appImage
 	debug.Debug = true
-	insecure, err := s.clientOf(s.launch("machine-app", debug), s.endpoints()...).Register(debug.Constraint(), "db")
+	insecure, err := s.clientOf(s.launchEnclave("machine-app", debug), s.apiEndpoints()...).Register(debug.Constraint(), "db")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.holds(insecure, 0, 0)
+	s.expectRegister(insecure, 0, 0)
 	theirs, err := stranger.Register(other.Constraint(), "db")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.holds(theirs, 0, 0)
-	s.holds(s.register(s.client(s.endpoints()...), "log"), 0, 0)
-	s.holds(ours, 1, 1)
+	s.expectRegister(theirs, 0, 0)
+	s.expectRegister(s.appRegister(s.newAppClient(s.apiEndpoints()...), "log"), 0, 0)
+	s.expectRegister(ours, 1, 1)
 	if err := ours.Swap(ctx, 2, [32]byte{2}); err != nil {
 		t.Fatal(err)
 	}
 	if err := ours.Swap(ctx, 1, [32]byte{1}); !errors.Is(err, persist.ErrConflict) { // a host that kept it sends it again
 		t.Errorf("an old swap: %v, want persist.ErrConflict", err)
 	}
-	s.holds(ours, 2, 2)
+	s.expectRegister(ours, 2, 2)
 }
 
-// decide submits a statement that two of the operators sign.
-func (l *lostSite) decide(c *client.Client, body api.AdminBody) {
+// operateWithTwo submits a statement that two of the operators sign.
+func (l *recoverySite) operateWithTwo(c *client.Client, body api.AdminBody) {
 	l.t.Helper()
 	now, err := c.Cluster(l.t.Context())
 	if err != nil {
@@ -174,21 +174,21 @@ func (l *lostSite) decide(c *client.Client, body api.AdminBody) {
 func TestCutOffNodeTellsNoRegister(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b", "c")
-		r := l.register(l.client(l.endpoints()...), "db")
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		r := l.appRegister(l.newAppClient(l.apiEndpoints()...), "db")
 		if err := r.Swap(t.Context(), 1, [32]byte{1}); err != nil {
 			t.Fatal(err)
 		}
-		l.settled()
-		old := l.leader()
-		l.net.partition(old)
-		rest := l.others(old)
-		others := l.client(rest[0].APIAddr(), rest[1].APIAddr())
-		if err := l.register(others, "db").Swap(t.Context(), 2, [32]byte{2}); err != nil {
+		l.awaitReplication()
+		old := l.awaitLeader()
+		l.net.isolateNodes(old)
+		rest := l.nodesExcept(old)
+		others := l.newAppClient(rest[0].APIAddr(), rest[1].APIAddr())
+		if err := l.appRegister(others, "db").Swap(t.Context(), 2, [32]byte{2}); err != nil {
 			t.Fatal(err)
 		}
-		stale := l.register(l.client(old.APIAddr()), "db")
+		stale := l.appRegister(l.newAppClient(old.APIAddr()), "db")
 		silent := func(what string) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -201,9 +201,9 @@ func TestCutOffNodeTellsNoRegister(t *testing.T) {
 			}
 		}
 		silent("cut off")
-		l.decide(others, &api.RemoveSlot{Slot: old.slot})
+		l.operateWithTwo(others, &api.RemoveSlot{Slot: old.slot})
 		silent("removed")
-		l.holds(l.register(others, "db"), 2, 2)
+		l.expectRegister(l.appRegister(others, "db"), 2, 2)
 	})
 }
 
@@ -213,28 +213,28 @@ func TestRegistersAfterLostEntries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	c := copiedCluster(t)
-	cl := c.client(c.endpoints()...)
-	db := c.register(cl, "db")
+	cl := c.newAppClient(c.apiEndpoints()...)
+	db := c.appRegister(cl, "db")
 	for v := range uint64(3) {
 		if err := db.Swap(t.Context(), v+1, [32]byte{byte(v + 1)}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	receipt := db.Receipt()
-	c.settled()
-	c.dead = c.crash()
-	r := c.withOld()
+	c.awaitReplication()
+	c.dead = c.crashAll()
+	r := c.recoveryWithRollback()
 	old, err := api.ParseID(filepath.Base(c.old))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Approve = c.approve(func(report *RecoveryReport, s *api.RecoveryStatement) {
+	r.Approve = c.approveNewest(func(report *RecoveryReport, s *api.RecoveryStatement) {
 		s.Source, s.Accept = report.Archive(old).Source(), api.AcceptEntriesSentence
 	})
 	c.awaitReady(c.recoverOn("a", r))
-	cl = c.client(c.endpoints()...)
-	db = c.register(cl, "db")
-	quiet := c.register(cl, "quiet")
+	cl = c.newAppClient(c.apiEndpoints()...)
+	db = c.appRegister(cl, "db")
+	quiet := c.appRegister(cl, "quiet")
 	if v, _, err := db.Read(t.Context()); v != 0 || !errors.Is(err, persist.ErrUnconfirmed) {
 		t.Errorf("read after the loss: version %d, %v, want version 0 and ErrUnconfirmed", v, err)
 	}
@@ -252,14 +252,14 @@ func TestRegistersAfterLostEntries(t *testing.T) {
 	if err := db.Prove(t.Context(), receipt); err != nil {
 		t.Fatal(err)
 	}
-	c.holds(db, 3, 3)
+	c.expectRegister(db, 3, 3)
 	if err := db.Swap(t.Context(), 4, [32]byte{4}); err != nil {
 		t.Error(err)
 	}
 	if n, err := cl.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: appImage.Constraint(), Name: "quiet"}); err != nil || n.Registers != 1 || n.Confirmed {
 		t.Errorf("CountRegisters = %+v, %v, want one register, and the requested name unconfirmed", n, err)
 	}
-	c.decide(cl, &api.RegistersConfirmation{Constraint: appImage.Constraint()})
+	c.operateWithTwo(cl, &api.RegistersConfirmation{Constraint: appImage.Constraint()})
 	if err := quiet.Swap(t.Context(), 1, [32]byte{1}); err != nil {
 		t.Errorf("swap after the operators' confirmation: %v, want no error", err)
 	}
@@ -272,21 +272,21 @@ func TestRegistersComeWithTheLastNode(t *testing.T) {
 	s := newSite(t)
 	fast := func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
 	s.tune = func(n *Node) { fast(n); n.replica.level = state.LevelPolicies }
-	s.start("a", "b", "c")
+	s.startNodes("a", "b", "c")
 	s.tune = fast
-	c := s.client(s.endpoints()...)
-	r := s.register(c, "db")
+	c := s.newAppClient(s.apiEndpoints()...)
+	r := s.appRegister(c, "db")
 	for i, slot := range []string{"a", "b", "c"} {
 		if err := r.Swap(t.Context(), 1, [32]byte{1}); !errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}) {
 			t.Errorf("with %d new nodes: %v, want api.CodeNodeOutdated", i, err)
 		}
-		n := s.slot(slot)
+		n := s.nodeInSlot(slot)
 		n.stop()
 		<-n.done
-		s.restart(n, nodeImage)
+		s.restartNode(n, nodeImage)
 	}
-	poll(t, "registers", func() bool { return r.Swap(t.Context(), 1, [32]byte{1}) == nil })
-	s.holds(r, 1, 1)
+	waitUntil(t, "registers", func() bool { return r.Swap(t.Context(), 1, [32]byte{1}) == nil })
+	s.expectRegister(r, 1, 1)
 }
 
 // cell is what a register holds, and what a client swaps in (swaps) or reads.
@@ -328,13 +328,13 @@ func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
+		s.startNodes("a", "b", "c")
 		var done atomic.Int64
 		var history faulttest.History
 		var swappers sync.WaitGroup
 		const each = 30
 		for id := range 6 {
-			r := s.register(s.client(s.nodes[id%3].APIAddr(), s.nodes[(id+1)%3].APIAddr()), "db")
+			r := s.appRegister(s.newAppClient(s.nodes[id%3].APIAddr(), s.nodes[(id+1)%3].APIAddr()), "db")
 			swappers.Go(func() {
 				var last cell
 				for i := range each {
@@ -344,7 +344,7 @@ func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 						binary.BigEndian.PutUint64(last.digest[:], uint64(id*each+i+1))
 						op.Input = last
 					}
-					op.Output = use(t.Context(), r, op.Input.(cell), &last)
+					op.Output = readOrSwap(t.Context(), r, op.Input.(cell), &last)
 					op.Return = history.Tick()
 					if err := op.Output.(outcome).err; err != nil && !errors.Is(err, persist.ErrConflict) {
 						op.Return = math.MaxInt64
@@ -355,8 +355,8 @@ func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 			})
 		}
 		for n := range int64(3) {
-			poll(t, "some swaps", func() bool { return done.Load() > (n+1)*30 })
-			s.leader().handOverLeadership()
+			waitUntil(t, "some swaps", func() bool { return done.Load() > (n+1)*30 })
+			s.awaitLeader().handOverLeadership()
 		}
 		swappers.Wait()
 		swapped, conflicts, unknown := 0, 0, 0
@@ -380,8 +380,8 @@ func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
 	})
 }
 
-// use reads or swaps, and remembers what the register holds.
-func use(ctx context.Context, r *client.Register, in cell, last *cell) (out outcome) {
+// readOrSwap reads or swaps, and remembers what the register holds.
+func readOrSwap(ctx context.Context, r *client.Register, in cell, last *cell) (out outcome) {
 	if in.swaps {
 		if out.err = r.Swap(ctx, in.version, in.digest); out.err == nil {
 			last.swaps = false

@@ -31,14 +31,14 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// constant is a service that answers every request for a key with the same reply, after a commit if there is one to make.
-type constant struct {
+// constantService is a service that answers every request for a key with the same reply, after a commit if there is one to make.
+type constantService struct {
 	httpapi.Service
 	reply  api.KeyReply
 	commit func() error
 }
 
-func (c constant) Release(context.Context, api.Evidence, api.KeyRequest) (api.KeyReply, error) {
+func (c constantService) Release(context.Context, api.Evidence, api.KeyRequest) (api.KeyReply, error) {
 	if c.commit != nil {
 		if err := c.commit(); err != nil {
 			return api.KeyReply{}, err
@@ -54,37 +54,37 @@ const overNew = "release over a new channel"
 // after a Raft commit (the lower bound for a key release), and bare commits. Nodes and clients share the processors.
 func BenchmarkRelease(b *testing.B) {
 	s := newSite(b)
-	s.start("a", "b", "c")
-	leader := s.leader()
+	s.startNodes("a", "b", "c")
+	leader := s.awaitLeader()
 	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
-	verify := s.verify()
-	var open []*visitor // of this scene: a node takes only so many connections from one address
-	keep := func(v *visitor) *visitor { open = append(open, v); return v }
-	framed := func(address string) *visitor { return keep(s.framed(address, verify)) }
-	visitor := func(address string) *visitor { return keep(s.visitor(address, verify)) }
-	reply, err := visitor(leader.APIAddr()).ask(b.Context(), request)
+	verify := s.newPeerVerifier()
+	var open []*rawClient // of this scene: a node takes only so many connections from one address
+	keep := func(v *rawClient) *rawClient { open = append(open, v); return v }
+	framed := func(address string) *rawClient { return keep(s.newFramesClient(address, verify)) }
+	visitor := func(address string) *rawClient { return keep(s.newHTTP2Client(address, verify)) }
+	reply, err := visitor(leader.APIAddr()).requestKey(b.Context(), request)
 	if err != nil {
 		b.Fatal(err)
 	}
-	steady := s.constantly(leader, constant{reply: reply})
+	steady := s.serveConstant(leader, constantService{reply: reply})
 	scenes := []struct {
 		name string
 		make func(int) func() error // what caller i does again and again
 	}{
-		{"commit", func(int) func() error { return s.commits(leader) }},
-		{"constant", func(int) func() error { return visitor(steady).again(b.Context(), request) }},
-		{"constant in frames", func(int) func() error { return framed(steady).again(b.Context(), request) }},
+		{"commit", func(int) func() error { return s.dummyCommitter(leader) }},
+		{"constant", func(int) func() error { return visitor(steady).keyRequester(b.Context(), request) }},
+		{"constant in frames", func(int) func() error { return framed(steady).keyRequester(b.Context(), request) }},
 		{"commit and constant", func() func(int) func() error {
-			address := s.constantly(leader, constant{reply: reply, commit: s.commits(leader)})
-			return func(int) func() error { return visitor(address).again(b.Context(), request) }
+			address := s.serveConstant(leader, constantService{reply: reply, commit: s.dummyCommitter(leader)})
+			return func(int) func() error { return visitor(address).keyRequester(b.Context(), request) }
 		}()},
-		{"release", func(int) func() error { return visitor(leader.APIAddr()).again(b.Context(), request) }},
-		{"release in frames", func(int) func() error { return framed(leader.APIAddr()).again(b.Context(), request) }},
+		{"release", func(int) func() error { return visitor(leader.APIAddr()).keyRequester(b.Context(), request) }},
+		{"release in frames", func(int) func() error { return framed(leader.APIAddr()).keyRequester(b.Context(), request) }},
 		{overNew, func(int) func() error {
 			return func() error {
-				v := s.visitor(leader.APIAddr(), verify)
+				v := s.newHTTP2Client(leader.APIAddr(), verify)
 				defer v.http.CloseIdleConnections()
-				_, err := v.ask(b.Context(), request)
+				_, err := v.requestKey(b.Context(), request)
 				return err
 			}
 		}},
@@ -102,22 +102,22 @@ func BenchmarkRelease(b *testing.B) {
 					for i := range calls {
 						calls[i] = scene.make(i)
 					}
-					took, rate, used := measure(b, calls, 2*time.Second)
+					took, rate, used := measureCalls(b, calls, 2*time.Second)
 					for _, v := range open {
 						v.http.CloseIdleConnections()
 					}
 					open = nil
-					rates[scene.name], p50[scene.name] = rate, percentile(took, 50)
-					b.Logf("%-26s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms, %4.0f µs of processor time each", scene.name, rate, p50[scene.name], percentile(took, 99),
+					rates[scene.name], p50[scene.name] = rate, percentileMillis(took, 50)
+					b.Logf("%-26s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms, %4.0f µs of processor time each", scene.name, rate, p50[scene.name], percentileMillis(took, 99),
 						float64(used.Microseconds())/float64(len(took)))
 				}
-				all.add("of-constant", rates["release"]/rates["constant"])
-				all.add("of-constant-in-frames", rates["release in frames"]/rates["constant in frames"])
-				all.add("in-frames-of-constant", rates["release in frames"]/rates["constant"])
-				all.add("of-constant-at-most", rates["commit and constant"]/rates["constant"])
-				all.add("ms-beyond-commit", p50["release in frames"]-p50["commit"])
+				all.addFigure("of-constant", rates["release"]/rates["constant"])
+				all.addFigure("of-constant-in-frames", rates["release in frames"]/rates["constant in frames"])
+				all.addFigure("in-frames-of-constant", rates["release in frames"]/rates["constant"])
+				all.addFigure("of-constant-at-most", rates["commit and constant"]/rates["constant"])
+				all.addFigure("ms-beyond-commit", p50["release in frames"]-p50["commit"])
 			}
-			all.report(b)
+			all.reportMedians(b)
 		})
 	}
 }
@@ -125,10 +125,10 @@ func BenchmarkRelease(b *testing.B) {
 // rounds has the figure of each round of a benchmark, by unit.
 type rounds map[string][]float64
 
-func (r rounds) add(unit string, figure float64) { r[unit] = append(r[unit], figure) }
+func (r rounds) addFigure(unit string, figure float64) { r[unit] = append(r[unit], figure) }
 
-// report gives the median of each unit as a metric, and logs its range.
-func (r rounds) report(b *testing.B) {
+// reportMedians gives the median of each unit as a metric, and logs its range.
+func (r rounds) reportMedians(b *testing.B) {
 	for _, unit := range slices.Sorted(maps.Keys(r)) {
 		all := slices.Sorted(slices.Values(r[unit]))
 		b.ReportMetric(all[len(all)/2], unit)
@@ -137,9 +137,9 @@ func (r rounds) report(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// measure runs all calls at once, again and again, after one of each that does not count. It also returns the processor time that this
+// measureCalls runs all calls at once, again and again, after one of each that does not count. It also returns the processor time that this
 // process has used.
-func measure(b *testing.B, calls []func() error, d time.Duration) (took []time.Duration, rate float64, used time.Duration) {
+func measureCalls(b *testing.B, calls []func() error, d time.Duration) (took []time.Duration, rate float64, used time.Duration) {
 	var mu sync.Mutex
 	var warm, done sync.WaitGroup
 	begin := make(chan time.Time)
@@ -180,8 +180,8 @@ func processorTime() time.Duration {
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
-// percentile is in milliseconds.
-func percentile(took []time.Duration, p int) float64 {
+// percentileMillis is in milliseconds.
+func percentileMillis(took []time.Duration, p int) float64 {
 	if len(took) == 0 {
 		return 0
 	}
@@ -189,10 +189,10 @@ func percentile(took []time.Duration, p int) float64 {
 	return float64(took[len(took)*p/100].Microseconds()) / 1000
 }
 
-// commits returns a function that commits a dummy key release.
-func (s *site) commits(n *running) func() error {
+// dummyCommitter returns a function that commits a dummy key release.
+func (s *site) dummyCommitter(n *runningNode) func() error {
 	view := n.replica.view()
-	kind := state.CollateralKey{TEE: "sgx", FMSPC: [6]byte(s.launch("machine-app", appImage).Machine().Platform().FMSPC()), CA: "platform"}
+	kind := state.CollateralKey{TEE: "sgx", FMSPC: [6]byte(s.launchEnclave("machine-app", appImage).Machine().Platform().FMSPC()), CA: "platform"}
 	known, _ := n.gate.judge.Machine().Collateral(kind)
 	submit := forwardingStore{n.replica.store.Load(), n.survivorServer.fence, n.disk}.Submit
 	return func() error {
@@ -202,8 +202,8 @@ func (s *site) commits(n *running) func() error {
 	}
 }
 
-// constantly serves the API as a node does, channels and their evidence included, without a service behind it.
-func (s *site) constantly(n *running, service constant) string {
+// serveConstant serves the API as a node does, channels and their evidence included, without a service behind it.
+func (s *site) serveConstant(n *runningNode, service constantService) string {
 	s.t.Helper()
 	silent := slog.New(slog.DiscardHandler)
 	handler, err := httpapi.New(httpapi.Config{Service: service, Logger: silent})
@@ -217,7 +217,7 @@ func (s *site) constantly(n *running, service constant) string {
 	member := n.replica.member.Load()
 	server := httpapi.InFrames(httpapi.Server(handler, silent), protocolFrames)
 	go server.Serve(ratls.NewListener(inner, &ratls.Config{Protocols: []string{protocolApp, protocolFrames}, ClusterID: member.clusterID, Epoch: member.Epoch,
-		Attest: n.prover.proveForRoots, Verify: s.verify(), PeerOptional: true}))
+		Attest: n.prover.proveForRoots, Verify: s.newPeerVerifier(), PeerOptional: true}))
 	s.t.Cleanup(func() { server.Close() })
 	return inner.Addr().String()
 }
@@ -225,7 +225,7 @@ func (s *site) constantly(n *running, service constant) string {
 // verifier verifies the peer of a channel, with the same caches as a node.
 type verifier func(context.Context, ratls.Hello, ratls.Evidence) (*attest.Verified, error)
 
-func (s *site) verify() verifier {
+func (s *site) newPeerVerifier() verifier {
 	known, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})
 	if err != nil {
 		s.t.Fatal(err)
@@ -243,33 +243,33 @@ func (s *site) verify() verifier {
 	}
 }
 
-// visitor is a minimal client that verifies no receipts, so that the server gets most of the processor time.
-type visitor struct {
+// rawClient is a minimal client that verifies no receipts, so that the server gets most of the processor time.
+type rawClient struct {
 	http *http.Client
 	url  string
 }
 
-func (s *site) visitor(address string, verify verifier) *visitor {
-	return &visitor{&http.Client{Transport: s.dialer(protocolApp, verify).HTTP2Transport()}, "https://" + address + "/v1/keys"}
+func (s *site) newHTTP2Client(address string, verify verifier) *rawClient {
+	return &rawClient{&http.Client{Transport: s.appDialer(protocolApp, verify).HTTP2Transport()}, "https://" + address + "/v1/keys"}
 }
 
-// framed returns a rawClient that sends its requests in frames.
-func (s *site) framed(address string, verify verifier) *visitor {
-	return framedVisitor(address, s.dialer(protocolFrames, verify))
+// newFramesClient returns a rawClient that sends its requests in frames.
+func (s *site) newFramesClient(address string, verify verifier) *rawClient {
+	return framesClientWith(address, s.appDialer(protocolFrames, verify))
 }
 
-func framedVisitor(address string, dial ratls.DialFunc) *visitor {
-	return &visitor{&http.Client{Transport: dial.FramesTransport(nil)}, "https://" + address + "/v1/keys"}
+func framesClientWith(address string, dial ratls.DialFunc) *rawClient {
+	return &rawClient{&http.Client{Transport: dial.FramesTransport(nil)}, "https://" + address + "/v1/keys"}
 }
 
-// dialer opens channels for an app of its own.
-func (s *site) dialer(protocol string, verify verifier) ratls.DialFunc {
+// appDialer opens channels for an app of its own.
+func (s *site) appDialer(protocol string, verify verifier) ratls.DialFunc {
 	return s.dialerOf(appImage, protocol, verify)
 }
 
 func (s *site) dialerOf(app sim.Image, protocol string, verify verifier) ratls.DialFunc {
 	return dialFunc(&ratls.Dialer{Config: &ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: verify,
-		Attest: s.attest(s.launch("machine-app", app))}})
+		Attest: s.attesterFor(s.launchEnclave("machine-app", app))}})
 }
 
 func dialFunc(d *ratls.Dialer) ratls.DialFunc {
@@ -282,22 +282,22 @@ func dialFunc(d *ratls.Dialer) ratls.DialFunc {
 	}
 }
 
-func (v *visitor) ask(ctx context.Context, req api.KeyRequest) (reply api.KeyReply, err error) {
-	body, err := v.post(ctx, req)
+func (v *rawClient) requestKey(ctx context.Context, req api.KeyRequest) (reply api.KeyReply, err error) {
+	body, err := v.postRequest(ctx, req)
 	if err == nil {
 		err = json.Unmarshal(body, &reply)
 	}
 	return reply, err
 }
 
-func (v *visitor) again(ctx context.Context, req api.KeyRequest) func() error {
+func (v *rawClient) keyRequester(ctx context.Context, req api.KeyRequest) func() error {
 	return func() error {
-		_, err := v.post(ctx, req)
+		_, err := v.postRequest(ctx, req)
 		return err
 	}
 }
 
-func (v *visitor) post(ctx context.Context, req api.KeyRequest) ([]byte, error) {
+func (v *rawClient) postRequest(ctx context.Context, req api.KeyRequest) ([]byte, error) {
 	raw, err := json.Marshal(req)
 	if err != nil {
 		return nil, err
@@ -325,19 +325,19 @@ var policiesInBench = flag.Int("policies", 1000, "how many policies BenchmarkPol
 // one each time.
 func BenchmarkPolicies(b *testing.B) {
 	s := newSite(b)
-	s.start("a", "b", "c")
-	leader, verify := s.leader(), s.verify()
+	s.startNodes("a", "b", "c")
+	leader, verify := s.awaitLeader(), s.newPeerVerifier()
 	inline := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
 	var ids []api.ID
 	round := func(name string, request func() api.KeyRequest) {
 		for _, callers := range []int{1, 16, 256} {
 			calls := make([]func() error, callers)
 			for i := range calls {
-				v := s.visitor(leader.APIAddr(), verify)
-				calls[i] = func() error { return v.again(b.Context(), request())() }
+				v := s.newHTTP2Client(leader.APIAddr(), verify)
+				calls[i] = func() error { return v.keyRequester(b.Context(), request())() }
 			}
-			took, rate, _ := measure(b, calls, 2*time.Second)
-			b.Logf("%6d policies, %-13s %3d callers: %6.0f/s, p50 %7.2f ms, p99 %7.2f ms", len(ids), name, callers, rate, percentile(took, 50), percentile(took, 99))
+			took, rate, _ := measureCalls(b, calls, 2*time.Second)
+			b.Logf("%6d policies, %-13s %3d callers: %6.0f/s, p50 %7.2f ms, p99 %7.2f ms", len(ids), name, callers, rate, percentileMillis(took, 50), percentileMillis(took, 99))
 		}
 	}
 	for b.Loop() {
@@ -346,7 +346,7 @@ func BenchmarkPolicies(b *testing.B) {
 		}
 		round("by constraint", func() api.KeyRequest { return inline })
 		start := time.Now()
-		ids = s.policies(leader, *policiesInBench)
+		ids = s.createPolicies(leader, *policiesInBench)
 		b.Logf("%d policies made in %s", len(ids), time.Since(start).Round(time.Millisecond))
 		round("by constraint", func() api.KeyRequest { return inline })
 		round("by policy", func() api.KeyRequest {
@@ -358,8 +358,8 @@ func BenchmarkPolicies(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// policies creates policies of one team that allow the test app.
-func (s *site) policies(n *running, count int) []api.ID {
+// createPolicies creates policies of one team that allow the test app.
+func (s *site) createPolicies(n *runningNode, count int) []api.ID {
 	s.t.Helper()
 	alice, view := governtest.New(1), n.replica.view()
 	submit := forwardingStore{n.replica.store.Load(), n.survivorServer.fence, n.disk}.Submit
@@ -377,7 +377,7 @@ func (s *site) policies(n *running, count int) []api.ID {
 		makers.Go(func() {
 			for i := range next {
 				text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: view.ClusterID, Document: &govern.Document{
-					Policy: fmt.Sprintf("acme/app-%d", i), Allow: []govern.Alternative{allowing(appImage)},
+					Policy: fmt.Sprintf("acme/app-%d", i), Allow: []govern.Alternative{allowImage(appImage)},
 					Approvers: govern.Approvers{Threshold: 1, Keys: []string{alice.Text()}},
 				}}).Marshal()
 				if err == nil {
@@ -398,8 +398,8 @@ func (s *site) policies(n *running, count int) []api.ID {
 	return ids
 }
 
-// allowing returns a policy entry that allows exactly one image.
-func allowing(image sim.Image) govern.Alternative {
+// allowImage returns a policy entry that allows exactly one image.
+func allowImage(image sim.Image) govern.Alternative {
 	c, err := policy.ParseConstraint(image.Constraint())
 	if err != nil {
 		panic(err)
@@ -416,23 +416,23 @@ func allowing(image sim.Image) govern.Alternative {
 // processors, the clients too, which verify every receipt.
 func BenchmarkRegisters(b *testing.B) {
 	s := newSite(b)
-	s.start("a", "b", "c")
-	leader, round := s.leader(), 0
+	s.startNodes("a", "b", "c")
+	leader, round := s.awaitLeader(), 0
 	swaps := func(c *client.Client, i int) func() error {
-		r, version := s.register(c, fmt.Sprintf("db-%d-%d", round, i)), uint64(0)
+		r, version := s.appRegister(c, fmt.Sprintf("db-%d-%d", round, i)), uint64(0)
 		return func() error {
 			version++
 			return r.Swap(b.Context(), version, [32]byte{1})
 		}
 	}
-	one := s.client(leader.APIAddr())
+	one := s.newAppClient(leader.APIAddr())
 	scenes := []struct {
 		name string
 		make func(int) func() error
 	}{
-		{"commit", func(int) func() error { return s.commits(leader) }},
+		{"commit", func(int) func() error { return s.dummyCommitter(leader) }},
 		{"swap, one enclave", func(i int) func() error { return swaps(one, i) }},
-		{"swap, many enclaves", func(i int) func() error { return swaps(s.client(leader.APIAddr()), i) }},
+		{"swap, many enclaves", func(i int) func() error { return swaps(s.newAppClient(leader.APIAddr()), i) }},
 	}
 	for _, callers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(callers), func(b *testing.B) {
@@ -445,14 +445,14 @@ func BenchmarkRegisters(b *testing.B) {
 					for i := range calls {
 						calls[i] = scene.make(i)
 					}
-					took, rate, _ := measure(b, calls, time.Second)
+					took, rate, _ := measureCalls(b, calls, time.Second)
 					rates[scene.name] = rate
-					b.Logf("%-20s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms", scene.name, rate, percentile(took, 50), percentile(took, 99))
+					b.Logf("%-20s %7.0f/s, p50 %7.2f ms, p99 %7.2f ms", scene.name, rate, percentileMillis(took, 50), percentileMillis(took, 99))
 				}
-				all.add("commits/swap", rates["commit"]/rates["swap, one enclave"])
-				all.add("commits/swap-of-many", rates["commit"]/rates["swap, many enclaves"])
+				all.addFigure("commits/swap", rates["commit"]/rates["swap, one enclave"])
+				all.addFigure("commits/swap-of-many", rates["commit"]/rates["swap, many enclaves"])
 			}
-			all.report(b)
+			all.reportMedians(b)
 		})
 	}
 }

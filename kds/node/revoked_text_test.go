@@ -35,10 +35,10 @@ func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s, clock := newSite(t), &offset{}
-			s.start("a", "b")
+			s, clock := newSite(t), &offsetClock{}
+			s.startNodes("a", "b")
 			var lying, all atomic.Bool
-			cfg := s.config("c", s.launch("machine-c", nodeImage))
+			cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 			cfg.Clock, cfg.Collateral = clock.now, func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 				set, err := s.world.Collateral(ctx, quote)
 				if err != nil || !lying.Load() {
@@ -48,23 +48,23 @@ func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 				forged.RootCRL = list
 				return &forged, nil
 			}
-			wrong := s.run(cfg)
+			wrong := s.runNewNode(cfg)
 			s.awaitReady(wrong)
-			c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: s.world.Root(), Attest: s.attest(s.launch("machine-app", appImage)),
+			c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(), Attest: s.attesterFor(s.launchEnclave("machine-app", appImage)),
 				Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
 					if addr != wrong.APIAddr() && !all.Load() { // a client begins at a random node
 						return nil, errors.New("not yet")
 					}
-					return s.dial(ctx, kind, addr)
+					return s.dialNode(ctx, kind, addr)
 				}})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer c.Close()
-			s.key(c)
+			s.mustGetKey(c)
 			all.Store(true)
 			lying.Store(true)
-			clock.days(40)
+			clock.advanceDays(40)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {

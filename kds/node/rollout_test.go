@@ -17,14 +17,14 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
-		s.start("a", "b", "c")
+		s.startNodes("a", "b", "c")
 		next := nodeImage
 		next.Version = "2"
-		admin := s.client(s.endpoints()...)
-		request, then := s.sign(admin, policyChange(1, nodeImage, next)), s.sign(admin, policyChange(2, next))
+		admin := s.newAppClient(s.apiEndpoints()...)
+		request, then := s.signAdmin(admin, policyChange(1, nodeImage, next)), s.signAdmin(admin, policyChange(2, next))
 		request.Then = &api.FollowingPolicy{Statement: then.Statement, Approvals: api.Approve(then.Statement, testJoinKey)}
-		before := s.leader().replica.view().Applied
-		if _, err := admin.Operate(t.Context(), request); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || s.leader().replica.view().Applied != before {
+		before := s.awaitLeader().replica.view().Applied
+		if _, err := admin.Operate(t.Context(), request); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || s.awaitLeader().replica.view().Applied != before {
 			t.Errorf("a second policy that the operators have not signed: %v, want CodeStatement and no log entry", err)
 		}
 		request.Then.Approvals = then.Approvals
@@ -34,37 +34,37 @@ func TestOldBuildEndsWhenNoMemberRunsIt(t *testing.T) {
 			}
 		}
 		for _, slot := range []string{"a", "b"} {
-			n := s.slot(slot)
+			n := s.nodeInSlot(slot)
 			n.stop()
 			<-n.done
-			s.restart(n, next)
+			s.restartNode(n, next)
 		}
 		stays := func(when string) {
 			t.Helper()
-			l := s.leader()
+			l := s.awaitLeader()
 			look := &rollout{replica: l.replica, judge: l.gate.judge, checks: l.gate.checks, prover: l.prover, log: l.log}
 			if err := look.finishIfAllSatisfy(t.Context()); err != nil || l.replica.view().NodePolicy != 2 {
 				t.Fatalf("%s: version %d is in force, %v, want version 2", when, l.replica.view().NodePolicy, err)
 			}
 		}
 		stays("one member runs the old build")
-		last := s.slot("c")
+		last := s.nodeInSlot("c")
 		last.Close()
 		stays("that member is down")
-		s.restart(last, next)
-		poll(t, "the old build ends", func() bool { return s.leader().replica.view().NodePolicy == 3 })
-		if v := s.leader().replica.view(); v.Sequence != 2 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
+		s.restartNode(last, next)
+		waitUntil(t, "the old build ends", func() bool { return s.awaitLeader().replica.view().NodePolicy == 3 })
+		if v := s.awaitLeader().replica.view(); v.Sequence != 2 || !slices.Equal(v.NodePolicyText, []string{next.Constraint()}) {
 			t.Errorf("%q is in force at sequence %d, want only the new build at sequence 2", v.NodePolicyText, v.Sequence)
 		}
 		if _, err := admin.Operate(t.Context(), request); err != nil {
 			t.Errorf("the same request after the update: %v, want no error", err)
 		}
-		if err := s.refused(s.config("c", s.launch("machine-c", nodeImage))); !strings.Contains(err.Error(), "node policy") {
+		if err := s.runRefusedNode(s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))); !strings.Contains(err.Error(), "node policy") {
 			t.Errorf("the old build: %v, want an error with %q", err, "node policy")
 		}
 		time.Sleep(time.Second) // all members show the policy
-		fresh := s.client(s.endpoints()...)
-		s.key(fresh)
+		fresh := s.newAppClient(s.apiEndpoints()...)
+		s.mustGetKey(fresh)
 		if fresh.NodePolicy() != 3 {
 			t.Errorf("a new client has learnt version %d, want 3", fresh.NodePolicy())
 		}
@@ -76,10 +76,10 @@ func TestRolloutWithoutItsSecondPolicy(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		admin := s.client(s.start("a")[0].APIAddr())
+		admin := s.newAppClient(s.startNodes("a")[0].APIAddr())
 		next := nodeImage
 		next.Version = "2"
-		request, then := s.sign(admin, policyChange(1, nodeImage, next)), s.sign(admin, policyChange(2, next))
+		request, then := s.signAdmin(admin, policyChange(1, nodeImage, next)), s.signAdmin(admin, policyChange(2, next))
 		if _, err := admin.Operate(t.Context(), request); err != nil {
 			t.Fatal(err)
 		}

@@ -29,8 +29,8 @@ func heapInUse() int {
 	return int(m.HeapAlloc >> 20)
 }
 
-// stillKept returns the heap's growth in MiB, after the handlers have gone idle and before any timeout has closed a connection.
-func stillKept(before int) int {
+// retainedHeap returns the heap's growth in MiB, after the handlers have gone idle and before any timeout has closed a connection.
+func retainedHeap(before int) int {
 	time.Sleep(2 * time.Second)
 	var was, now runtime.MemStats
 	runtime.ReadMemStats(&now)
@@ -48,18 +48,18 @@ func stillKept(before int) int {
 
 // withoutEvidence opens channels as anybody can.
 func (s *site) withoutEvidence(protocol string) ratls.DialFunc {
-	return s.channels(&ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: s.verify()})
+	return s.channelDialer(&ratls.Config{Protocols: []string{protocol}, ClusterID: s.pins.ClusterID, Verify: s.newPeerVerifier()})
 }
 
 // asDebugEnclave opens channels for frames, as anybody with a machine can.
 func (s *site) asDebugEnclave() ratls.DialFunc {
 	image := appImage
 	image.Debug = true
-	return s.channels(&ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.verify(),
-		Attest: s.attest(s.launch("machine-stranger", image))})
+	return s.channelDialer(&ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.newPeerVerifier(),
+		Attest: s.attesterFor(s.launchEnclave("machine-stranger", image))})
 }
 
-func (s *site) channels(config *ratls.Config) ratls.DialFunc {
+func (s *site) channelDialer(config *ratls.Config) ratls.DialFunc {
 	return func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
 		raw, err := (&net.Dialer{}).DialContext(ctx, network, addr)
 		if err != nil {
@@ -83,13 +83,13 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 	const clients, room = 16, 48 // MiB
 	testtier.Long(t)
 	s := newSite(t)
-	addr := s.start("a")[0].APIAddr()
-	app := s.framed(addr, s.verify())
+	addr := s.startNodes("a")[0].APIAddr()
+	app := s.newFramesClient(addr, s.newPeerVerifier())
 	var apps sync.WaitGroup
 	for range 32 { // the log of any cluster that has served for a while
 		apps.Go(func() {
 			for range api.MaxLeaves / 32 {
-				if _, err := app.ask(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
 					t.Error(err)
 					return
 				}
@@ -113,7 +113,7 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 			sent += n
 		}
 	}
-	if kept := stillKept(before); kept > room {
+	if kept := retainedHeap(before); kept > room {
 		t.Errorf("in frames: %d debug enclaves have sent %d KiB, and the node keeps %d MiB for them; it takes %d clients of one address",
 			clients, sent>>10, kept, apiBounds.PerSource)
 	}
@@ -145,7 +145,7 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 			}()
 		}
 	}
-	if kept := stillKept(before) - clients; kept > room { // the clients have up to 512 KiB each
+	if kept := retainedHeap(before) - clients; kept > room { // the clients have up to 512 KiB each
 		t.Errorf("in HTTP/2: the node keeps %d MiB for %d clients without evidence, want at most %d MiB", kept, clients, room)
 	}
 }
@@ -156,7 +156,7 @@ func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 	const room = clients*(256+128)>>10 + 32 // MiB: each client's allowance, both ends of its connection, and the shared limit
 	testtier.Long(t)
 	s := newSite(t)
-	addr := s.start("a")[0].APIAddr()
+	addr := s.startNodes("a")[0].APIAddr()
 	frame := requestFrame(1, http.MethodGet, "/v1/cluster", make([]byte, exchange.MaxBody))
 	before := heapInUse()
 	var conns []net.Conn
@@ -175,7 +175,7 @@ func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 		})
 	}
 	writers.Wait()
-	if kept := stillKept(before); kept > room {
+	if kept := retainedHeap(before); kept > room {
 		t.Errorf("the node keeps %d MiB for %d bodies of debug enclaves, want at most %d", kept, clients, room)
 	}
 }
@@ -183,7 +183,7 @@ func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 // Released clients try frames first, with or without evidence.
 func TestFramesNeedEvidence(t *testing.T) {
 	s := newSite(t)
-	addr := s.start("a")[0].APIAddr()
+	addr := s.startNodes("a")[0].APIAddr()
 	_, err := s.withoutEvidence(protocolFrames)(t.Context(), "tcp", addr)
 	if r, ok := errors.AsType[*ratls.RefusedError](err); !ok || r.Code != ratls.CodeProtocol {
 		t.Fatalf("frames without evidence: %v, want a refusal with CodeProtocol", err)
@@ -202,7 +202,7 @@ func TestFramesNeedEvidence(t *testing.T) {
 // A proxy with a login adds long tokens and cookies. Earlier releases took 32 KiB of headers.
 func TestAdminTakesTheHeadersOfAProxy(t *testing.T) {
 	t.Parallel()
-	n := newSite(t).start("a")[0]
+	n := newSite(t).startNodes("a")[0]
 	req, err := http.NewRequest(http.MethodGet, "http://"+n.AdminAddr()+"/healthz", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -224,13 +224,13 @@ func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
 	const clients, room = 16, 64 // MiB
 	testtier.Long(t)
 	s := newSite(t)
-	addr := s.start("a")[0].APIAddr()
-	app := s.framed(addr, s.verify())
+	addr := s.startNodes("a")[0].APIAddr()
+	app := s.newFramesClient(addr, s.newPeerVerifier())
 	var apps sync.WaitGroup
 	for range 32 { // the log of any cluster that has served for a while
 		apps.Go(func() {
 			for range api.MaxLeaves / 32 {
-				if _, err := app.ask(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
+				if _, err := app.requestKey(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); err != nil {
 					t.Error(err)
 					return
 				}
@@ -241,8 +241,8 @@ func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
 
 	image := appImage
 	image.Name, image.Signer = "stranger", "stranger"
-	dial := s.channels(&ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.verify(),
-		Attest: s.attest(s.launch("machine-stranger", image))})
+	dial := s.channelDialer(&ratls.Config{Protocols: []string{protocolFrames}, ClusterID: s.pins.ClusterID, Verify: s.newPeerVerifier(),
+		Attest: s.attesterFor(s.launchEnclave("machine-stranger", image))})
 	before, sent := heapInUse(), 0
 	var conns []net.Conn
 	for range clients {
@@ -259,9 +259,9 @@ func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
 		}
 	}
 	for range 3 { // a busy machine needs a while for the answers
-		if kept := stillKept(before); kept > room {
+		if kept := retainedHeap(before); kept > room {
 			t.Fatalf("%d connections of an unknown enclave have sent %d KiB, and the node keeps %d MiB for them; it takes %d of one address",
-				clients, sent>>10, max(kept, stillKept(before)), apiBounds.PerSource)
+				clients, sent>>10, max(kept, retainedHeap(before)), apiBounds.PerSource)
 		}
 	}
 }
@@ -283,7 +283,7 @@ func (heldRequest) Close() error { return nil }
 // IPv6 /48 has 65,536 such sources.
 func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
 	const request = 32<<10 + 100
-	n := newSite(t).start("a")[0]
+	n := newSite(t).startNodes("a")[0]
 	probe := func(path string) error {
 		c := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 		res, err := c.Get("http://" + n.AdminAddr() + path)
@@ -318,26 +318,26 @@ func TestStrangersAtTheAPILeaveTheProbesAlone(t *testing.T) {
 func TestOnlyAPolicyTakesAConnectionOutOfItsRoom(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	n := s.start("a")[0]
+	n := s.startNodes("a")[0]
 	n.servers.rooms.enclaves.Conns = 1
-	governed, foreign := s.policyWith(n, "shop", ""), s.policyWith(n, "bank", "", nodeImage)
+	governed, foreign := s.createPolicy(n, "shop", ""), s.createPolicy(n, "bank", "", nodeImage)
 	for constraint, stays := range map[string]bool{governed: true, foreign: false, appImage.Constraint(): false} {
 		var dials atomic.Int32
-		dial := s.dialer(protocolFrames, s.verify())
+		dial := s.appDialer(protocolFrames, s.newPeerVerifier())
 		counted := ratls.DialFunc(func(ctx context.Context, network, addr string) (*ratls.Conn, error) {
 			dials.Add(1)
 			return dial(ctx, network, addr)
 		})
-		app := &visitor{&http.Client{Transport: counted.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
+		app := &rawClient{&http.Client{Transport: counted.FramesTransport(nil)}, "https://" + n.APIAddr() + "/v1/keys"}
 		req := api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
-		if _, err := app.ask(t.Context(), req); (err != nil) != (constraint == foreign) {
+		if _, err := app.requestKey(t.Context(), req); (err != nil) != (constraint == foreign) {
 			t.Fatalf("key request for %s: %v, want only the foreign policy to refuse", constraint, err)
 		}
 		req.Constraint = appImage.Constraint()
-		if _, err := s.framed(n.APIAddr(), s.verify()).ask(t.Context(), req); err != nil {
+		if _, err := s.newFramesClient(n.APIAddr(), s.newPeerVerifier()).requestKey(t.Context(), req); err != nil {
 			t.Fatal("a newcomer:", err)
 		}
-		if _, err := app.ask(t.Context(), req); (err == nil && dials.Load() == 1) != stays {
+		if _, err := app.requestKey(t.Context(), req); (err == nil && dials.Load() == 1) != stays {
 			t.Errorf("%s: %d connections, and %v, want the first connection kept: %t", constraint, dials.Load(), err, stays)
 		}
 	}

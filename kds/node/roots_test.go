@@ -22,7 +22,7 @@ import (
 
 // otherRoots returns secrets with the node's identity key but another newest root, as a former holder of that key could make
 // them.
-func otherRoots(t *testing.T, n *running) *kds.Secrets {
+func otherRoots(t *testing.T, n *runningNode) *kds.Secrets {
 	t.Helper()
 	raw, err := n.replica.secrets.Reveal()
 	if err != nil {
@@ -42,10 +42,10 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		a := s.start("a")[0]
+		a := s.startNodes("a")[0]
 		good := a.replica.secrets
 		a.replica.secrets = otherRoots(t, a)
-		b := s.run(s.config("b", s.launch("machine-b", nodeImage)))
+		b := s.runNewNode(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 		select {
 		case err := <-b.done:
 			if !errors.Is(err, kds.ErrRoots) || !errors.Is(err, ErrJoin) {
@@ -53,7 +53,7 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 			}
 		case <-b.Ready():
 			t.Fatal("a joiner with other roots is ready")
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("a joiner with other roots goes on")
 		}
 		members, _ := a.replica.store.Load().Members()
@@ -63,7 +63,7 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 			}
 		}
 		a.replica.secrets = good
-		s.start("c")
+		s.startNodes("c")
 	})
 }
 
@@ -71,16 +71,16 @@ func TestJoinerRefusesOtherRoots(t *testing.T) {
 func TestSurvivorWithOtherRoots(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		alive := l.follower()
-		l.lose(alive)
-		x := l.claimant("d")
-		v, err := x.look(alive)
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		alive := l.pickFollower()
+		l.crashAllExcept(alive)
+		x := l.newManualRecovery("d")
+		v, err := x.inspectSurvivor(alive)
 		if err != nil {
 			t.Fatal(err)
 		}
-		raw, err := x.statement(alive, nil).Marshal()
+		raw, err := x.statementForSurvivor(alive, nil).Marshal()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -104,17 +104,17 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b", "c")
-		old, _ := l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		dead := l.crash()
-		open := func(slot string, epoch uint64) (*running, []byte, api.Version) {
-			r := l.recovery(dead)
-			r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b", "c")
+		old, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		dead := l.crashAll()
+		open := func(slot string, epoch uint64) (*runningNode, []byte, api.Version) {
+			r := l.recoveryFromDisks(dead)
+			r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Epoch = epoch })
 			n := l.recoverOn(slot, r)
 			l.awaitReady(n)
-			k, reply := l.keyOf(l.client(n.APIAddr()), 2)
+			k, reply := l.keyOf(l.newAppClient(n.APIAddr()), 2)
 			return n, k, reply.Version
 		}
 		first, key, version := open("a", 2)
@@ -136,10 +136,10 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 		if version.GenerationID.IsZero() {
 			t.Fatal("the root of epoch 2 has no id")
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		for _, v := range []api.Version{version, {GenerationID: version.GenerationID}} {
-			_, _, err := l.client(second.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Version: v})
+			_, _, err := l.newAppClient(second.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256", Version: v})
 			if !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 				t.Errorf("a key of the lost root: %v, want api.CodeNotFound", err)
 			}
@@ -149,7 +149,7 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 
 		lost, held := wrappedOf(first), wrappedOf(second)
 		third := func(wrapped ...string) *Recovery {
-			r := l.recovery(dead)
+			r := l.recoveryFromDisks(dead)
 			r.Archives, r.Wrapped = append(r.Archives, archiveDir(second)), wrapped
 			return r
 		}
@@ -158,19 +158,19 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 			if a := report.Archives[len(r.Archives)-1]; a.Epoch != 3 || a.Problem == "" {
 				t.Errorf("the newest, with the roots of another epoch: %+v, want an unusable archive of epoch 3", a)
 			}
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			s.Epoch = 4
 			if refused != nil {
 				return nil, errors.Join(errOperator, refused)
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
-		if err := l.refusedRecovery("c", r); !words("epoch 3 has been opened", "node's newest roots-")(err) {
+		if err := l.refusedRecovery("c", r); !errorContaining("epoch 3 has been opened", "node's newest roots-")(err) {
 			t.Errorf("the roots of another epoch: %v, want a refusal that asks for the roots of epoch 3", err)
 		}
 		last := l.recoverOn("c", third(lost, held))
 		l.awaitReady(last)
-		c := l.client(last.APIAddr())
+		c := l.newAppClient(last.APIAddr())
 		if k, reply := l.keyOf(c, 2); !bytes.Equal(k, again) || reply.Version != versionAgain {
 			t.Errorf("generation 2 of epoch 3 in epoch 4: %+v, the same key: %t, want the same version and key", reply.Version, bytes.Equal(k, again))
 		}
@@ -183,25 +183,25 @@ func TestOneGenerationMadeTwice(t *testing.T) {
 		last.Close()
 		l.nodes = nil
 
-		l.carriesOnOne(dead, map[string][]byte{lost: key, held: again})
+		l.expectOneRootKept(dead, map[string][]byte{lost: key, held: again})
 	})
 }
 
-// carriesOnOne recovers from epoch 1 with both roots of generation 2. It checks that one is kept, and that the log names the
+// expectOneRootKept recovers from epoch 1 with both roots of generation 2. It checks that one is kept, and that the log names the
 // other as abandoned.
-func (l *lostSite) carriesOnOne(dead []*running, keys map[string][]byte) {
+func (l *recoverySite) expectOneRootKept(dead []*runningNode, keys map[string][]byte) {
 	l.t.Helper()
-	r := l.recovery(dead)
+	r := l.recoveryFromDisks(dead)
 	r.Wrapped = slices.Collect(maps.Keys(keys))
-	r.Approve = l.approve(func(_ *RecoveryReport, s *api.RecoveryStatement) {
+	r.Approve = l.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) {
 		s.Epoch, s.Accept = 5, api.AcceptSentence(false, true)
 	})
 	cfg := l.recoverConfig("a", r)
-	var said logged
+	var said logBuffer
 	cfg.Logger = slog.New(slog.NewTextHandler(&said, nil))
-	n := l.run(cfg)
+	n := l.runNewNode(cfg)
 	l.awaitReady(n)
-	got, _ := l.keyOf(l.client(n.APIAddr()), 2)
+	got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2)
 	text, carried := said.String(), 0
 	for file, key := range keys {
 		named := strings.Contains(text, "ROOTS ARE LEFT BEHIND") && strings.Contains(text, filepath.Base(file))
@@ -217,19 +217,19 @@ func (l *lostSite) carriesOnOne(dead []*running, keys map[string][]byte) {
 	}
 }
 
-// logged is what a node has logged.
-type logged struct {
+// logBuffer is what a node has logged.
+type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *logged) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *logged) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
@@ -243,22 +243,22 @@ func TestUpdatedClusterCommitsItsRoots(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.replica.level = state.LevelRoots - 1 }
-		nodes := slices.Clone(s.start("a", "b", "c"))
-		want := s.key(s.client(s.endpoints()...))
-		if v := s.leader().replica.machine.View(); v.Level != state.LevelRoots-1 || len(v.GenerationIDs) != 0 {
+		nodes := slices.Clone(s.startNodes("a", "b", "c"))
+		want := s.mustGetKey(s.newAppClient(s.apiEndpoints()...))
+		if v := s.awaitLeader().replica.machine.View(); v.Level != state.LevelRoots-1 || len(v.GenerationIDs) != 0 {
 			t.Fatalf("level %d, ids %x, want a level below LevelRoots and no ids", v.Level, v.GenerationIDs)
 		}
 		s.tune = nil
 		for _, old := range nodes {
 			old.stop()
 			<-old.done
-			s.restart(old, nodeImage)
+			s.restartNode(old, nodeImage)
 		}
-		poll(t, "the level has risen and the roots are committed to", func() bool {
-			v := s.leader().replica.machine.View()
+		waitUntil(t, "the level has risen and the roots are committed to", func() bool {
+			v := s.awaitLeader().replica.machine.View()
 			return v.Level == state.KnownLevel() && slices.Equal(v.GenerationIDs, s.nodes[0].replica.secrets.GenerationIDs())
 		})
-		if got := s.key(s.client(s.endpoints()...)); !bytes.Equal(got, want) {
+		if got := s.mustGetKey(s.newAppClient(s.apiEndpoints()...)); !bytes.Equal(got, want) {
 			t.Error("the cluster now releases a different key, want the original one")
 		}
 	})
@@ -276,26 +276,26 @@ func TestRootsAreCommittedWhileARemovalWaits(t *testing.T) {
 				n.replica.level = state.LevelRoots - 1
 			}
 		}
-		nodes := slices.Clone(s.start("a", "b", "c"))
+		nodes := slices.Clone(s.startNodes("a", "b", "c"))
 		b, c := nodes[1], nodes[2]
-		admin := s.client(nodes[0].APIAddr(), c.APIAddr())
-		want := s.key(admin)
+		admin := s.newAppClient(nodes[0].APIAddr(), c.APIAddr())
+		want := s.mustGetKey(admin)
 		b.Close()
 		<-b.done
-		s.nodes = slices.DeleteFunc(s.nodes, func(n *running) bool { return n == b })
-		s.operate(admin, &api.RemoveSlot{Slot: "a"})
-		poll(t, "the level is raised", func() bool {
-			leader := s.leader()
+		s.nodes = slices.DeleteFunc(s.nodes, func(n *runningNode) bool { return n == b })
+		s.mustOperate(admin, &api.RemoveSlot{Slot: "a"})
+		waitUntil(t, "the level is raised", func() bool {
+			leader := s.awaitLeader()
 			_, err := leader.replica.propose(t.Context(), &state.RaiseLevel{Epoch: 1, Level: state.LevelRoots})
 			return err == nil
 		})
-		poll(t, "the roots are committed to", func() bool {
+		waitUntil(t, "the roots are committed to", func() bool {
 			return slices.Equal(c.replica.machine.View().GenerationIDs, c.replica.secrets.GenerationIDs())
 		})
-		if got := s.key(s.client(c.APIAddr())); !bytes.Equal(got, want) {
+		if got := s.mustGetKey(s.newAppClient(c.APIAddr())); !bytes.Equal(got, want) {
 			t.Error("the cluster now releases a different key, want the original one")
 		}
-		told, err := s.client(c.APIAddr()).Cluster(t.Context())
+		told, err := s.newAppClient(c.APIAddr()).Cluster(t.Context())
 		if err != nil || len(told.Members) != 2 || len(told.Voters) != 3 || !slices.Contains(told.Voters, api.ID(nodes[0].ServerID())) {
 			t.Errorf("the removal does not wait, or the cluster does not say so: %d slots, %d voters, %v, want 2 slots and 3 voters", len(told.Members), len(told.Voters), err)
 		}

@@ -22,11 +22,11 @@ import (
 
 var secretWriter = governtest.New(1)
 
-// shop creates the policy acme/shop, which allows the test app, and returns its id.
-func (s *site) shop(c *client.Client) api.ID {
+// createShopPolicy creates the policy acme/shop, which allows the test app, and returns its id.
+func (s *site) createShopPolicy(c *client.Client) api.ID {
 	s.t.Helper()
-	s.operate(c, &api.Team{Name: "acme", Keys: [][]byte{secretWriter.Wire()}, Policies: 1})
-	s.operate(c, &api.TeamRights{Name: "acme", SecretQuota: api.MaxSecretQuota})
+	s.mustOperate(c, &api.Team{Name: "acme", Keys: [][]byte{secretWriter.Wire()}, Policies: 1})
+	s.mustOperate(c, &api.TeamRights{Name: "acme", SecretQuota: api.MaxSecretQuota})
 	code, _, _ := strings.Cut(strings.TrimPrefix(appImage.Constraint(), "C:"), " ")
 	if _, err := hex.DecodeString(code); err != nil {
 		s.t.Fatal(err)
@@ -59,11 +59,11 @@ func TestSecretsAndCertificatesThroughOneNode(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		nodes := s.start("a", "b", "c")
-		c, app := s.client(nodes[0].APIAddr()), s.client(nodes[2].APIAddr())
-		id := s.shop(c)
+		nodes := s.startNodes("a", "b", "c")
+		c, app := s.newAppClient(nodes[0].APIAddr()), s.newAppClient(nodes[2].APIAddr())
+		id := s.createShopPolicy(c)
 		constraint, large := policy.Governed(id).String(), bytes.Repeat([]byte{0, 0xff}, api.MaxSecret/2)
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
 		if err := errors.Join(s.putSecret(c, id, "large", api.SecretBytes, large), s.putSecret(c, id, "app/env", api.SecretFields, []byte(`{"TOKEN":"hidden"}`))); err != nil {
 			t.Fatal(err)
@@ -106,11 +106,11 @@ func TestSecretsAndCertificatesThroughOneNode(t *testing.T) {
 func BenchmarkSecrets(b *testing.B) {
 	const stored = 1000
 	s := newSite(b)
-	s.start("a", "b", "c")
-	address := s.leader().APIAddr()
-	c := s.client(address)
-	id := s.shop(c)
-	s.operate(c, &api.ReleaseQuotas{Machine: 1 << 28, Binding: 1 << 28, Constraints: 1 << 28})
+	s.startNodes("a", "b", "c")
+	address := s.awaitLeader().APIAddr()
+	c := s.newAppClient(address)
+	id := s.createShopPolicy(c)
+	s.mustOperate(c, &api.ReleaseQuotas{Machine: 1 << 28, Binding: 1 << 28, Constraints: 1 << 28})
 	for i := range stored {
 		if err := s.putSecret(c, id, fmt.Sprint("secret-", i), api.SecretBytes, make([]byte, 200)); err != nil {
 			b.Fatal(err)
@@ -123,7 +123,7 @@ func BenchmarkSecrets(b *testing.B) {
 		b.Run(fmt.Sprint(callers), func(b *testing.B) {
 			keys, secrets := make([]func() error, callers), make([]func() error, callers)
 			for i := range callers {
-				app := s.client(address)
+				app := s.newAppClient(address)
 				defer app.Close()
 				keys[i] = func() error {
 					_, _, err := app.Key(b.Context(), api.KeyRequest{Constraint: constraint, Name: name(), Purpose: "aes-256"})
@@ -136,12 +136,12 @@ func BenchmarkSecrets(b *testing.B) {
 			}
 			all := rounds{}
 			for b.Loop() {
-				_, keyRate, _ := measure(b, keys, time.Second)
-				_, secretRate, _ := measure(b, secrets, time.Second)
+				_, keyRate, _ := measureCalls(b, keys, time.Second)
+				_, secretRate, _ := measureCalls(b, secrets, time.Second)
 				b.Logf("%.0f keys/s, %.0f secrets/s", keyRate, secretRate)
-				all.add("of-keys", secretRate/keyRate)
+				all.addFigure("of-keys", secretRate/keyRate)
 			}
-			all.report(b)
+			all.reportMedians(b)
 		})
 	}
 }

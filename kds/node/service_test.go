@@ -32,22 +32,22 @@ import (
 func TestAttestationResultOutlivesTheCluster(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	n := s.start("a")[0]
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	n := s.startNodes("a")[0]
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	c := s.client(n.APIAddr())
+	c := s.newAppClient(n.APIAddr())
 
 	nonce, bound := api.Nonce("a relying party's nonce"), api.ReportData{4, 2}
-	app := s.launch("machine-app", appImage)
+	app := s.launchEnclave("machine-app", appImage)
 	req := api.AttestRequest{Nonce: nonce, Constraint: appImage.Constraint(), ReportData: &bound}
-	req.Quote, req.Collateral = s.evidence(app, bound)
+	req.Quote, req.Collateral = s.quoteWithCollateral(app, bound)
 	verdict, err := c.Attest(ctx, req)
 	if err != nil || !verdict.OK {
 		t.Fatalf("Attest = %+v, %v, want OK", verdict, err)
 	}
 	debugImage := appImage
 	debugImage.Debug = true
-	req.Quote, req.Collateral = s.evidence(s.launch("machine-app", debugImage), bound)
+	req.Quote, req.Collateral = s.quoteWithCollateral(s.launchEnclave("machine-app", debugImage), bound)
 	debugged, err := c.Attest(ctx, req)
 	if err != nil || debugged.OK || debugged.Code != api.CodePolicyDenied {
 		t.Fatalf("a debug enclave: %+v %v, want CodePolicyDenied", debugged, err)
@@ -96,8 +96,8 @@ func TestAttestationResultOutlivesTheCluster(t *testing.T) {
 	}
 }
 
-// evidence is a quote of a simulated enclave and the collateral for it.
-func (s *site) evidence(e *sim.Enclave, reportData [64]byte) (quote, bundle []byte) {
+// quoteWithCollateral is a quote of a simulated enclave and the collateral for it.
+func (s *site) quoteWithCollateral(e *sim.Enclave, reportData [64]byte) (quote, bundle []byte) {
 	s.t.Helper()
 	quote, err := e.Quote(s.t.Context(), reportData)
 	if err != nil {
@@ -114,7 +114,7 @@ func (s *site) evidence(e *sim.Enclave, reportData [64]byte) (quote, bundle []by
 }
 
 // keySet gets the JWKS with plain HTTP over a channel of which only the node's key is checked.
-func (s *site) keySet(ctx context.Context, n *running) []byte {
+func (s *site) keySet(ctx context.Context, n *runningNode) []byte {
 	s.t.Helper()
 	transport := &http.Transport{DialTLSContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		raw, err := new(net.Dialer).DialContext(ctx, network, addr)
@@ -145,12 +145,12 @@ func (s *site) keySet(ctx context.Context, n *running) []byte {
 func TestFramesAndAStop(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
-	leader, verify := s.leader(), s.verify()
+	s.startNodes("a", "b", "c")
+	leader, verify := s.awaitLeader(), s.newPeerVerifier()
 	request := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
 	var want []byte
-	for name, v := range map[string]*visitor{"HTTP/2": s.visitor(leader.APIAddr(), verify), "frames": s.framed(leader.APIAddr(), verify)} {
-		reply, err := v.ask(t.Context(), request)
+	for name, v := range map[string]*rawClient{"HTTP/2": s.newHTTP2Client(leader.APIAddr(), verify), "frames": s.newFramesClient(leader.APIAddr(), verify)} {
+		reply, err := v.requestKey(t.Context(), request)
 		if err != nil || len(reply.Key) != 32 || (want != nil && !bytes.Equal(reply.Key, want)) {
 			t.Fatalf("%s: %d bytes, %v, want the same 32-byte key over both protocols", name, len(reply.Key), err)
 		}
@@ -161,7 +161,7 @@ func TestFramesAndAStop(t *testing.T) {
 	var apps, asked sync.WaitGroup
 	stopped := make(chan struct{})
 	for range 4 {
-		c := s.client(s.endpoints()...)
+		c := s.newAppClient(s.apiEndpoints()...)
 		asked.Add(1)
 		apps.Go(func() {
 			first := sync.OnceFunc(asked.Done)
@@ -210,10 +210,10 @@ func TestSealedBlobsAgainstACluster(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		n := s.start("a")[0]
-		constraint := s.policyWith(n, "app", "")
+		n := s.startNodes("a")[0]
+		constraint := s.createPolicy(n, "app", "")
 		box := func(machine string, image sim.Image) *seal.Sealer {
-			b, err := seal.New(seal.Config{Keys: s.clientOf(s.launch(machine, image), n.APIAddr()), Constraints: []string{constraint}})
+			b, err := seal.New(seal.Config{Keys: s.clientOf(s.launchEnclave(machine, image), n.APIAddr()), Constraints: []string{constraint}})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -223,7 +223,7 @@ func TestSealedBlobsAgainstACluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.rotate(n, "acme/app")
+		s.rotatePolicyKeys(n, "acme/app")
 		elsewhere := box("server", appImage)
 		if got, err := elsewhere.Unseal(t.Context(), sealed, nil); err != nil || string(got) != "buy milk" {
 			t.Errorf("on another machine: %q, %v, want the plaintext", got, err)
@@ -241,8 +241,8 @@ func TestSealedBlobsAgainstACluster(t *testing.T) {
 	})
 }
 
-// rotate gives the keys of a policy a new version.
-func (s *site) rotate(n *running, name string) {
+// rotatePolicyKeys gives the keys of a policy a new version.
+func (s *site) rotatePolicyKeys(n *runningNode, name string) {
 	s.t.Helper()
 	alice, view := governtest.New(1), n.replica.view()
 	id, _ := n.replica.machine.PolicyNamed(name)
@@ -263,16 +263,16 @@ func (s *site) rotate(n *running, name string) {
 func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.start("a", "b", "c")
-	s.operate(s.client(s.endpoints()...), &api.ReleaseQuotas{Machine: 3, Binding: 3, Constraints: 3})
+	s.startNodes("a", "b", "c")
+	s.mustOperate(s.newAppClient(s.apiEndpoints()...), &api.ReleaseQuotas{Machine: 3, Binding: 3, Constraints: 3})
 	inline := api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}
 	ours := inline
-	ours.Constraint = s.policyWith(s.leader(), "orders", "")
-	verify := s.verify()
+	ours.Constraint = s.createPolicy(s.awaitLeader(), "orders", "")
+	verify := s.newPeerVerifier()
 	ask := func(slot string, req api.KeyRequest) error {
-		v := s.visitor(s.slot(slot).APIAddr(), verify)
+		v := s.newHTTP2Client(s.nodeInSlot(slot).APIAddr(), verify)
 		defer v.http.CloseIdleConnections()
-		_, err := v.ask(t.Context(), req)
+		_, err := v.requestKey(t.Context(), req)
 		return err
 	}
 	refused := func(when string) {
@@ -284,7 +284,7 @@ func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 			t.Errorf("%s, by a policy: %v, want no error", when, err)
 		}
 	}
-	poll(t, "the quotas are known everywhere", func() bool {
+	waitUntil(t, "the quotas are known everywhere", func() bool {
 		for _, n := range s.nodes {
 			if q, _ := n.replica.machine.ReleaseQuotas(n.slot, s.now()); q.Machine != 3 {
 				return false
@@ -298,15 +298,15 @@ func TestQuotasOutlastProcessesAndLeaders(t *testing.T) {
 		}
 	}
 	refused("at first")
-	old := s.slot("a")
+	old := s.nodeInSlot("a")
 	old.stop()
 	if err := <-old.done; err != nil {
 		t.Fatal(err)
 	}
-	s.restart(old, nodeImage)
+	s.restartNode(old, nodeImage)
 	refused("after a restart")
-	s.leader().handOverLeadership()
-	s.leader()
+	s.awaitLeader().handOverLeadership()
+	s.awaitLeader()
 	refused("with another leader")
 	if err := ask("b", inline); err != nil {
 		t.Errorf("another node: %v, want no error", err)

@@ -18,27 +18,27 @@ import (
 // A node whose clock is ahead does not refuse a statement as expired; it answers busy, and the client asks another node.
 func TestAClockAheadRefusesNoStatement(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
-		s, clock := newSite(t), &offset{}
-		s.start("a", "b")
-		cfg := s.config("c", s.launch("machine-c", nodeImage))
+		s, clock := newSite(t), &offsetClock{}
+		s.startNodes("a", "b")
+		cfg := s.nodeConfig("c", s.launchEnclave("machine-c", nodeImage))
 		cfg.Clock = clock.now
-		wrong := s.run(cfg)
+		wrong := s.runNewNode(cfg)
 		s.awaitReady(wrong)
 
 		// A person's client knows all three nodes. It has met node c first, as one client in three does.
 		var all atomic.Bool
-		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.endpoints(), Root: s.world.Root(),
+		c, err := client.New(client.Config{ClusterID: s.pins.ClusterID, Endpoints: s.apiEndpoints(), Root: s.world.Root(),
 			Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
 				if addr != wrong.APIAddr() && !all.Load() {
 					return nil, errors.New("not yet")
 				}
-				return s.dial(ctx, kind, addr)
+				return s.dialNode(ctx, kind, addr)
 			}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		id := s.shop(c)
+		id := s.createShopPolicy(c)
 		all.Store(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -61,13 +61,13 @@ func TestAClockAheadRefusesNoStatement(t *testing.T) {
 		if _, err := c.Policies(ctx, list); err != nil {
 			t.Fatalf("control, with right clocks: %v", err)
 		}
-		clock.days(1)
+		clock.advanceDays(1)
 		if _, err := c.Policies(ctx, list); err != nil {
 			t.Errorf("a list of policies, beside a node that is one day ahead: %v, want no error", err)
 		}
 
 		// A change is valid for 14 days by default. This one revokes the build.
-		clock.days(15)
+		clock.advanceDays(15)
 		if wrong.cannotJudge() == nil {
 			t.Fatal("control: the node does not know that its clock is ahead")
 		}
@@ -77,7 +77,7 @@ func TestAClockAheadRefusesNoStatement(t *testing.T) {
 		if _, err := c.Govern(ctx, change); err != nil {
 			t.Errorf("a revocation, beside a node that is 16 days ahead: %v, want no error", err)
 		}
-		if _, err := s.client(s.nodes[0].APIAddr()).Govern(ctx, change); err != nil {
+		if _, err := s.newAppClient(s.nodes[0].APIAddr()).Govern(ctx, change); err != nil {
 			t.Fatalf("control, at a healthy node: %v", err)
 		}
 	})

@@ -19,16 +19,16 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// asks runs a new boot's admission up to the given message from the leader, and leaves that message unanswered.
-func (s *site) asks(slot string, image sim.Image, l *running, until frame.Kind) *ratls.Conn {
+// stallAdmission runs a new boot's admission up to the given message from the leader, and leaves that message unanswered.
+func (s *site) stallAdmission(slot string, image sim.Image, l *runningNode, until frame.Kind) *ratls.Conn {
 	s.t.Helper()
-	n, err := New(s.config(slot, s.launch("machine-"+slot, image)))
+	n, err := New(s.nodeConfig(slot, s.launchEnclave("machine-"+slot, image)))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { n.Close() })
 	var c *ratls.Conn
-	poll(s.t, "the boot is admitted", func() bool {
+	waitUntil(s.t, "the boot is admitted", func() bool {
 		c = dialJoin(s.t, n, l)
 		err := errors.Join(frame.Send(c, kindRequest, n.joiner.newJoinRequest()), frame.Expect(c, kindGrant, &joinGrant{}))
 		if err == nil && until == kindTarget {
@@ -53,16 +53,16 @@ func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.tune.bootRefill = time.Millisecond }
-		s.start("a", "b", "c")
-		l := s.leader()
-		victim, bad := s.others(l)[0], s.others(l)[1]
+		s.startNodes("a", "b", "c")
+		l := s.awaitLeader()
+		victim, bad := s.nodesExcept(l)[0], s.nodesExcept(l)[1]
 		for range raftstore.MaxServers / slow { // under the race detector, too few to fill it, but enough to find races
-			s.asks(bad.slot, nodeImage, l, kindTarget).Close()
+			s.stallAdmission(bad.slot, nodeImage, l, kindTarget).Close()
 		}
 		victim.stop()
 		<-victim.done
-		s.restart(victim, nodeImage)
-		poll(t, "only the newest of them is left", func() bool { return len(l.replica.members()) == 4 })
+		s.restartNode(victim, nodeImage)
+		waitUntil(t, "only the newest of them is left", func() bool { return len(l.replica.members()) == 4 })
 	})
 }
 
@@ -71,10 +71,10 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	s.tune = func(n *Node) { n.tune.reachTimeout = patience }
-	s.start("a", "b", "c")
-	l := s.leader()
-	bad, other := s.others(l)[0].slot, s.others(l)[1].slot
+	s.tune = func(n *Node) { n.tune.reachTimeout = waitTimeout }
+	s.startNodes("a", "b", "c")
+	l := s.awaitLeader()
+	bad, other := s.nodesExcept(l)[0].slot, s.nodesExcept(l)[1].slot
 	host, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -84,10 +84,10 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 		where string
 		ask   func() *ratls.Conn
 	}{
-		{"after the grant", func() *ratls.Conn { return s.asks(bad, nodeImage, l, kindGrant) }},
-		{"as a nonvoter", func() *ratls.Conn { return s.asks(bad, nodeImage, l, kindTarget) }},
+		{"after the grant", func() *ratls.Conn { return s.stallAdmission(bad, nodeImage, l, kindGrant) }},
+		{"as a nonvoter", func() *ratls.Conn { return s.stallAdmission(bad, nodeImage, l, kindTarget) }},
 		{"at its peer address", func() *ratls.Conn {
-			n, err := New(s.config(bad, s.launch("machine-"+bad, nodeImage)))
+			n, err := New(s.nodeConfig(bad, s.launchEnclave("machine-"+bad, nodeImage)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -102,14 +102,14 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { conn.Close() })
-			if err := s.knock(s.boot(bad, s.config(bad, s.launch("machine-"+bad, nodeImage))), l); err == nil || !strings.Contains(err.Error(), "in progress") {
+			if err := s.requestAdmission(s.newIdleNode(bad, s.nodeConfig(bad, s.launchEnclave("machine-"+bad, nodeImage))), l); err == nil || !strings.Contains(err.Error(), "in progress") {
 				t.Errorf("another boot of that machine: %v, want an error with %q", err, "in progress")
 			}
 			return c
 		}},
 	} {
 		c := silent.ask()
-		s.asks(other, nodeImage, l, kindGrant)
+		s.stallAdmission(other, nodeImage, l, kindGrant)
 		c.SetDeadline(time.Now().Add(10 * time.Millisecond))
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("silent %s: the other node had to wait for the end of its admission: %v, want os.ErrDeadlineExceeded", silent.where, err)
@@ -126,26 +126,26 @@ func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		v2 := newImage()
-		s.start("a", "b", "c")
-		s.operate(s.client(s.endpoints()...), policyChange(1, nodeImage, v2))
+		s.startNodes("a", "b", "c")
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), policyChange(1, nodeImage, v2))
 		for _, slot := range []string{"a", "b"} {
-			old := s.slot(slot)
+			old := s.nodeInSlot(slot)
 			old.stop()
 			<-old.done
-			s.restart(old, v2)
+			s.restartNode(old, v2)
 		}
-		c := s.slot("c")
-		for s.leader() == c {
+		c := s.nodeInSlot("c")
+		for s.awaitLeader() == c {
 			c.handOverLeadership()
 		}
-		s.asks("c", v2, s.leader(), kindTarget).Close()
-		s.operate(s.client(s.endpoints()...), policyChange(2, v2))
+		s.stallAdmission("c", v2, s.awaitLeader(), kindTarget).Close()
+		s.mustOperate(s.newAppClient(s.apiEndpoints()...), policyChange(2, v2))
 		select {
 		case err := <-c.done:
 			if !errors.Is(err, ErrExpelled) && !errors.Is(err, ErrSuperseded) {
 				t.Errorf("the revoked node ended with %v, want ErrExpelled or ErrSuperseded", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the node of the old code goes on")
 		}
 	})
@@ -157,34 +157,34 @@ func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
-		l := s.leader()
-		old, other := s.others(l)[0], s.others(l)[1]
+		s.startNodes("a", "b", "c")
+		l := s.awaitLeader()
+		old, other := s.nodesExcept(l)[0], s.nodesExcept(l)[1]
 		noDirectory := filepath.Join(t.TempDir(), "data")
 		if err := os.WriteFile(noDirectory, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		joiner := s.boot("d", s.config("d", s.launch("machine-d", nodeImage)))
+		joiner := s.newIdleNode("d", s.nodeConfig("d", s.launchEnclave("machine-d", nodeImage)))
 		for name, change := range map[string]func(*Node){
-			"nobody listens at its address": func(n *Node) { n.listeners.peerAddr = s.address() },
+			"nobody listens at its address": func(n *Node) { n.listeners.peerAddr = s.reserveAddress() },
 			"another node has its address":  func(n *Node) { n.listeners.peerAddr = other.PeerAddr() },
 			"another joiner has it":         func(n *Node) { n.listeners.peerAddr = joiner.PeerAddr() },
 			"it has no archive":             func(n *Node) { n.cfg.DataDir = noDirectory },
-			"its disk is full":              func(n *Node) { onDisk(&n.cfg).Store(true) },
+			"its disk is full":              func(n *Node) { useFillableDisk(&n.cfg).Store(true) },
 			"its build is too old":          func(n *Node) { n.replica.level = state.KnownLevel() - 1 },
 		} {
 			for _, slot := range []string{old.slot, l.slot} {
-				n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
+				n, err := New(s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage)))
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer n.Close()
 				change(n)
-				err = s.knock(n, l)
+				err = s.requestAdmission(n, l)
 				if r, ok := errors.AsType[*RefusedError](err); !ok || (!strings.Contains(r.Text, "gets no answer") && !strings.Contains(r.Text, "newer build")) {
 					t.Errorf("%s: %v, want a refusal for its address or its build", name, err)
 				}
-				if err := errors.Join(old.checkReadiness(t.Context()), l.checkReadiness(t.Context())); err != nil || s.leader() != l {
+				if err := errors.Join(old.checkReadiness(t.Context()), l.checkReadiness(t.Context())); err != nil || s.awaitLeader() != l {
 					t.Fatalf("%s: the healthy nodes: %v, want them ready under the same leader", name, err)
 				}
 				if name == "it has no archive" && slot == old.slot {
@@ -208,8 +208,8 @@ func TestJoinerThatProvesNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
-	n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
+	a := s.startNodes("a")[0]
+	n, err := New(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -233,7 +233,7 @@ func TestJoinerThatProvesNothing(t *testing.T) {
 		}
 		return frame.Expect(c, kindGrant, &joinGrant{})
 	}
-	if r, ok := errors.AsType[*frame.Refusal](ask(s.address())); !ok || !r.Retry {
+	if r, ok := errors.AsType[*frame.Refusal](ask(s.reserveAddress())); !ok || !r.Retry {
 		t.Error("got no retryable refusal for a peer address where nothing listens")
 	}
 	if err := ask(n.PeerAddr()); err != nil {
@@ -246,8 +246,8 @@ func TestJoinThroughATLSOnlyFirewall(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	s.start("a")
-	cfg := s.config("b", s.launch("machine-b", nodeImage))
+	s.startNodes("a")
+	cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
 	firewall, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -279,7 +279,7 @@ func TestJoinThroughATLSOnlyFirewall(t *testing.T) {
 			}()
 		}
 	}()
-	s.awaitReady(s.run(cfg))
+	s.awaitReady(s.runNewNode(cfg))
 }
 
 // Idle connections to a joiner's peer address do not block the leader's check of that address.
@@ -287,8 +287,8 @@ func TestCrowdAtAJoinersAddress(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
-	n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
+	a := s.startNodes("a")[0]
+	n, err := New(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}

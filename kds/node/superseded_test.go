@@ -17,10 +17,10 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// halfway returns a boot that has received its grant and the secrets, and whose admission was then interrupted.
-func (s *site) halfway(slot string, member *running) *Node {
+// halfAdmittedBoot returns a boot that has received its grant and the secrets, and whose admission was then interrupted.
+func (s *site) halfAdmittedBoot(slot string, member *runningNode) *Node {
 	s.t.Helper()
-	n, err := New(s.config(slot, s.launch("machine-"+slot, nodeImage)))
+	n, err := New(s.nodeConfig(slot, s.launchEnclave("machine-"+slot, nodeImage)))
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func (s *site) halfway(slot string, member *running) *Node {
 			store.Shutdown()
 		}
 	})
-	poll(s.t, "the admission before is over", func() bool {
+	waitUntil(s.t, "the admission before is over", func() bool {
 		c := dialJoin(s.t, n, member)
 		defer c.Close()
 		if err := frame.Send(c, kindRequest, joinRequest{Version: 1, Slot: slot, RaftAddr: n.listeners.peerAddr, APIAddr: n.listeners.apiAddr, Level: state.KnownLevel()}); err != nil {
@@ -53,7 +53,7 @@ func (s *site) halfway(slot string, member *running) *Node {
 		}
 		return true
 	})
-	poll(s.t, "the member has noticed", func() bool { return len(member.admissions.configLock) == 0 })
+	waitUntil(s.t, "the member has noticed", func() bool { return len(member.admissions.configLock) == 0 })
 	return n
 }
 
@@ -63,10 +63,10 @@ func TestSupersededBootGivesUp(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "c")
-		a := s.leader()
-		x := s.halfway("b", a)
-		y := s.run(s.config("b", s.launch("machine-b", nodeImage)))
+		s.startNodes("a", "c")
+		a := s.awaitLeader()
+		x := s.halfAdmittedBoot("b", a)
+		y := s.runNewNode(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 		s.awaitReady(y)
 		xr := s.runNode(x)
 		select {
@@ -76,7 +76,7 @@ func TestSupersededBootGivesUp(t *testing.T) {
 			if !errors.Is(err, ErrSuperseded) {
 				t.Errorf("the superseded boot ended with %v, want ErrSuperseded", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("the superseded boot still retries, want it to exit")
 		}
 		for _, m := range a.replica.machine.View().Members {
@@ -88,7 +88,7 @@ func TestSupersededBootGivesUp(t *testing.T) {
 		if containsServer(members, x.ServerID()) || !containsServer(members, y.ServerID()) || len(members) != 3 {
 			t.Errorf("members: %v, want 3, with y and without x", members)
 		}
-		poll(t, "the newer boot serves", func() bool { return y.checkReadiness(t.Context()) == nil })
+		waitUntil(t, "the newer boot serves", func() bool { return y.checkReadiness(t.Context()) == nil })
 	})
 }
 
@@ -97,8 +97,8 @@ func TestRepeatedGrant(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		a := s.start("a")[0]
-		x := s.halfway("b", a)
+		a := s.startNodes("a")[0]
+		x := s.halfAdmittedBoot("b", a)
 		had := x.replica.member.Load()
 		if err := x.becomeMember(x.replica.secrets, had); err != nil {
 			t.Errorf("the same grant: %v, want no error", err)
@@ -121,19 +121,19 @@ func TestSilenceDestroysNoRoots(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		s.tune = func(n *Node) { n.tune.supersedeGrace = 30 * time.Millisecond }
-		s.start("a", "b", "c")
-		l := s.leader()
-		var f []*running
+		s.startNodes("a", "b", "c")
+		l := s.awaitLeader()
+		var f []*runningNode
 		for _, n := range s.nodes {
 			if n != l {
 				f = append(f, n)
 			}
 		}
-		s.halfway(f[0].slot, l)
-		poll(t, "the follower knows", func() bool { return errors.Is(f[0].checkReadiness(t.Context()), ErrSuperseded) })
+		s.halfAdmittedBoot(f[0].slot, l)
+		waitUntil(t, "the follower knows", func() bool { return errors.Is(f[0].checkReadiness(t.Context()), ErrSuperseded) })
 		l.Close()
 		f[1].Close()
-		poll(t, "it has asked in vain, three times", func() bool {
+		waitUntil(t, "it has asked in vain, three times", func() bool {
 			return counterValue(t, f[0], "claviger_node_superseded_waits_total") >= 3
 		})
 		select {
@@ -152,16 +152,16 @@ func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b", "c")
-		l := s.leader()
-		var f *running
+		s.startNodes("a", "b", "c")
+		l := s.awaitLeader()
+		var f *runningNode
 		for _, n := range s.nodes {
 			if n != l {
 				f = n
 			}
 		}
-		s.halfway(f.slot, l)
-		poll(t, "the follower knows", func() bool { return errors.Is(f.checkReadiness(t.Context()), ErrSuperseded) })
+		s.halfAdmittedBoot(f.slot, l)
+		waitUntil(t, "the follower knows", func() bool { return errors.Is(f.checkReadiness(t.Context()), ErrSuperseded) })
 		if f.departure.askPeersIfRemoved(t.Context()) != nil {
 			t.Error("a peer says that a voter is out")
 		}
@@ -172,7 +172,7 @@ func TestPeerOfAVoterDoesNotSayRemoved(t *testing.T) {
 func TestForgedRemovalIsNotBelieved(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	nodes := s.start("a", "b")
+	nodes := s.startNodes("a", "b")
 	host, err := newBoot()
 	if err != nil {
 		t.Fatal(err)
@@ -199,9 +199,9 @@ func TestJoinSurvivesAStoreThatDoesNotOpen(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a")
+		s.startNodes("a")
 		var dirs []string
-		n, err := New(s.config("b", s.launch("machine-b", nodeImage)))
+		n, err := New(s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage)))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -223,7 +223,7 @@ func TestJoinSurvivesAStoreThatDoesNotOpen(t *testing.T) {
 func TestHaltedNode(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	a := s.start("a")[0]
+	a := s.startNodes("a")[0]
 	_, _, err := a.replica.store.Load().Propose(t.Context(), []byte{0xff})
 	if !errors.Is(translateStoreError(err), state.ErrHalted) {
 		t.Errorf("propose an unknown entry: %v, want ErrHalted", err)
@@ -279,13 +279,13 @@ func archivesBelow(t *testing.T, dir string) (list []string) {
 	return list
 }
 
-// delayed calls between before it reads the configuration, as if the host paused the node there.
-type delayed struct {
+// pausedRoster calls between before it reads the configuration, as if the host paused the node there.
+type pausedRoster struct {
 	roster
 	between func()
 }
 
-func (d delayed) inConfiguration(id raftstore.ServerID) bool {
+func (d pausedRoster) inConfiguration(id raftstore.ServerID) bool {
 	d.between()
 	return d.roster.inConfiguration(id)
 }
@@ -296,20 +296,20 @@ func TestVoterIsNeverRefusedAsSuperseded(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.start("a", "b")
-		l := s.leader()
-		judge := s.others(l)[0]
-		x := s.halfway("c", l)
+		s.startNodes("a", "b")
+		l := s.awaitLeader()
+		judge := s.nodesExcept(l)[0]
+		x := s.halfAdmittedBoot("c", l)
 		happened := false
 		between := func() {
 			s.awaitReady(s.runNode(x))
-			s.halfway("c", l)
-			poll(t, "the newer boot is known", func() bool {
+			s.halfAdmittedBoot("c", l)
+			waitUntil(t, "the newer boot is known", func() bool {
 				return slices.ContainsFunc(judge.replica.view().Members, func(m state.Member) bool { return slices.Contains(m.Former, [32]byte(x.boot.id)) })
 			})
 			happened = true
 		}
-		if err := checkStillMember(delayed{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
+		if err := checkStillMember(pausedRoster{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
 			t.Errorf("membership check of the voter: %v, want no error", err)
 		}
 		if !judge.replica.inConfiguration(x.boot.id) || !happened {

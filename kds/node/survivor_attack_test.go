@@ -24,9 +24,9 @@ import (
 )
 
 // changePolicy has the operators sign a node policy, and a leader commit it.
-func (l *lostSite) changePolicy(images ...sim.Image) {
+func (l *recoverySite) changePolicy(images ...sim.Image) {
 	l.t.Helper()
-	leader := l.leader()
+	leader := l.awaitLeader()
 	v := leader.replica.machine.View()
 	raw, err := api.NewAdmin(v.ClusterID, v.Epoch, v.Sequence+1, policyChange(v.NodePolicy, images...))
 	if err != nil {
@@ -37,22 +37,22 @@ func (l *lostSite) changePolicy(images ...sim.Image) {
 	}
 }
 
-// claimantOf is a recovering boot of an image on a machine.
-func (l *lostSite) claimantOf(machine string, image sim.Image, minPolicy uint64) *claimant {
+// manualRecoveryOn is a recovering boot of an image on a machine.
+func (l *recoverySite) manualRecoveryOn(machine string, image sim.Image, minPolicy uint64) *manualRecovery {
 	l.t.Helper()
-	r := &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey, Survivors: []string{"127.0.0.1:1"}, Approve: l.approve(nil)}
+	r := &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey, Survivors: []string{"127.0.0.1:1"}, Approve: l.approveNewest(nil)}
 	cfg := l.recoverConfig("d", r)
-	cfg.TEE, cfg.MinNodePolicy = l.launch(machine, image), minPolicy
-	return l.claim(cfg)
+	cfg.TEE, cfg.MinNodePolicy = l.launchEnclave(machine, image), minPolicy
+	return l.manualRecoveryWith(cfg)
 }
 
-// wantNothing checks that both a request for the log and a signed statement fail as wanted, and that the survivor keeps running.
-func (e *claimant) wantNothing(what string, alive *running, want func(error) bool) {
+// expectAllRefused checks that both a request for the log and a signed statement fail as wanted, and that the survivor keeps running.
+func (e *manualRecovery) expectAllRefused(what string, alive *runningNode, want func(error) bool) {
 	e.l.t.Helper()
-	if v, err := e.look(alive); !want(err) || !v.History.Server.IsZero() {
+	if v, err := e.inspectSurvivor(alive); !want(err) || !v.History.Server.IsZero() {
 		e.l.t.Errorf("%s: request the log: %v, want the expected refusal and no history", what, err)
 	}
-	if err := e.ask(alive, e.statement(alive, nil), e.l.keys[:2]...); !want(err) {
+	if err := e.requestStop(alive, e.statementForSurvivor(alive, nil), e.l.keys[:2]...); !want(err) {
 		e.l.t.Errorf("%s, with the operators' signatures: %v, want the expected refusal", what, err)
 	}
 	if alive.survivorServer.fence.isRaised() || alive.replica.store.Load().Err() != nil {
@@ -60,7 +60,7 @@ func (e *claimant) wantNothing(what string, alive *running, want func(error) boo
 	}
 }
 
-func words(want ...string) func(error) bool {
+func errorContaining(want ...string) func(error) bool {
 	return func(err error) bool {
 		return err != nil && !slices.ContainsFunc(want, func(w string) bool { return !strings.Contains(err.Error(), w) })
 	}
@@ -70,41 +70,41 @@ func words(want ...string) func(error) bool {
 // an allowed build takes nothing from that survivor, even with the operators' signatures.
 func TestExpelledCodeOnEitherSideOfASurvivor(t *testing.T) {
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c")
+	l := newSurvivorSite(t)
+	l.bootstrapCluster("a", "b", "c")
 	l.changePolicy(newImage())
-	alive := l.follower()
-	poll(t, "the survivor knows the policy", func() bool { return alive.replica.machine.View().NodePolicy == 2 })
-	l.lose(alive)
-	l.claimantOf("machine-d", nodeImage, 0).wantNothing("expelled code", alive, words("node policy"))
-	l.claimantOf("machine-d", newImage(), 0).wantNothing("accepted code, and an expelled survivor", alive, words("node policy"))
+	alive := l.pickFollower()
+	waitUntil(t, "the survivor knows the policy", func() bool { return alive.replica.machine.View().NodePolicy == 2 })
+	l.crashAllExcept(alive)
+	l.manualRecoveryOn("machine-d", nodeImage, 0).expectAllRefused("expelled code", alive, errorContaining("node policy"))
+	l.manualRecoveryOn("machine-d", newImage(), 0).expectAllRefused("accepted code, and an expelled survivor", alive, errorContaining("node policy"))
 }
 
 // A platform is revoked, that of the recovering enclave or that of the survivor: no history, no roots, and nobody stops.
 func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		clock := &offset{}
-		l := survivorSite(t)
+		clock := &offsetClock{}
+		l := newSurvivorSite(t)
 		l.world, l.clock = sim.NewWorld([32]byte{3}, clock.now), clock.now
-		l.found("a", "b", "c")
-		alive := l.follower()
-		dead := l.lose(alive)
-		good := l.claimantOf("machine-"+dead[0].slot, nodeImage, 0)
-		if _, err := good.look(alive); err != nil {
+		l.bootstrapCluster("a", "b", "c")
+		alive := l.pickFollower()
+		dead := l.crashAllExcept(alive)
+		good := l.manualRecoveryOn("machine-"+dead[0].slot, nodeImage, 0)
+		if _, err := good.inspectSurvivor(alive); err != nil {
 			t.Fatal(err)
 		}
-		bad := l.claimantOf("machine-d", nodeImage, 0)
-		clock.days(1)
+		bad := l.manualRecoveryOn("machine-d", nodeImage, 0)
+		clock.advanceDays(1)
 		bad.n.cfg.TEE.(*sim.Enclave).Machine().Revoke()
-		clock.advance(time.Hour)
-		bad.wantNothing("a revoked platform", alive, words("revoked"))
-		if _, err := good.look(alive); err != nil { // control: the date is not the cause
+		clock.advanceBy(time.Hour)
+		bad.expectAllRefused("a revoked platform", alive, errorContaining("revoked"))
+		if _, err := good.inspectSurvivor(alive); err != nil { // control: the date is not the cause
 			t.Fatal(err)
 		}
 		alive.cfg.TEE.(*sim.Enclave).Machine().Revoke()
-		clock.advance(time.Hour)
-		good.wantNothing("a good platform, and a revoked survivor", alive, func(err error) bool { return errors.Is(err, pck.ErrRevoked) })
+		clock.advanceBy(time.Hour)
+		good.expectAllRefused("a good platform, and a revoked survivor", alive, func(err error) bool { return errors.Is(err, pck.ErrRevoked) })
 	})
 }
 
@@ -114,30 +114,30 @@ func TestRevokedPlatformOnEitherSideOfASurvivor(t *testing.T) {
 func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
+		l := newSurvivorSite(t)
 		l.policy = policyChange(0, nodeImage, newImage()).Constraints
-		l.found("a", "b", "c")
-		before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		alive := l.follower()
-		l.net.partition(alive)
-		l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n *running) bool { return n == alive })
+		l.bootstrapCluster("a", "b", "c")
+		before, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		alive := l.pickFollower()
+		l.net.isolateNodes(alive)
+		l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n *runningNode) bool { return n == alive })
 		l.changePolicy(newImage())
-		l.settled()
-		dead := l.lose()
-		l.claimantOf("machine-d", newImage(), 2).wantNothing("who remembers version 2", alive, words("up to version 1", "wants 2"))
+		l.awaitReplication()
+		dead := l.crashAllExcept()
+		l.manualRecoveryOn("machine-d", newImage(), 2).expectAllRefused("who remembers version 2", alive, errorContaining("up to version 1", "wants 2"))
 
 		calls := 0
-		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r := l.fromSurvivors(dead, []*runningNode{alive}, nil)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			calls++
 			showReport(t, report)
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			switch calls {
 			case 1:
 				stopAlive(report, s)
 			case 2: // as if its stop were proof
-				if !words("declared stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
+				if !errorContaining("declared stopped")(refused) || !strings.Contains(report.Archives[0].Problem, "node policy") {
 					t.Errorf("first statement refused with %v, survivor's problem %q, want its stop and history refused by the node policy", refused, report.Archives[0].Problem)
 				}
 				if a := report.Archive(report.Newest); a == nil || a.Kind != KindArchive || a.NodePolicy != 2 || report.Archive(api.ID(alive.ServerID())) != nil {
@@ -146,23 +146,23 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 				s.Epoch = 3
 				setFate(s, api.ID(alive.ServerID()), api.FateStopped)
 			case 3:
-				if !words("declared stopped")(refused) {
+				if !errorContaining("declared stopped")(refused) {
 					t.Errorf("statement that declares the revoked survivor stopped: %v, want that fate refused", refused)
 				}
 				s.Epoch = 4
 			default:
 				return nil, errors.Join(errOperator, refused)
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		cfg := l.recoverConfig(dead[0].slot, r)
-		cfg.TEE = l.launch("machine-"+dead[0].slot, newImage())
-		first := l.run(cfg)
+		cfg.TEE = l.launchEnclave("machine-"+dead[0].slot, newImage())
+		first := l.runNewNode(cfg)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.Epoch != 4 || v.NodePolicy != 2 || calls != 3 {
 			t.Errorf("epoch %d, node policy %d after %d statements, want 4, 2 and 3", v.Epoch, v.NodePolicy, calls)
 		}
-		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
+		if k, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(k, before) {
 			t.Error("the cluster now releases a different key, want the original one")
 		}
 	})
@@ -174,15 +174,15 @@ func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c", "d", "e")
-		l.settled()
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c", "d", "e")
+		l.awaitReplication()
 		first, second := l.nodes[1], l.nodes[3]
-		dead := l.lose(first, second)
-		e := l.claimant(dead[0].slot)
+		dead := l.crashAllExcept(first, second)
+		e := l.newManualRecovery(dead[0].slot)
 		v := &recovery.Survivor{Addr: first.PeerAddr()}
 		e.old.List = []*recovery.Survivor{v}
-		if err := e.ask(first, e.statement(first, nil), l.keys[:2]...); err != nil {
+		if err := e.requestStop(first, e.statementForSurvivor(first, nil), l.keys[:2]...); err != nil {
 			t.Fatal(err)
 		}
 		e.old.VisitAll(t.Context())
@@ -205,17 +205,17 @@ func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
 func TestFenceAloneIsNoStop(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		l.settled()
-		alive := l.follower()
-		e := l.claimant(l.lose(alive)[0].slot)
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		l.awaitReplication()
+		alive := l.pickFollower()
+		e := l.newManualRecovery(l.crashAllExcept(alive)[0].slot)
 		alive.survivorServer.fence.raise([]byte("a statement"), 2)
-		if v, err := e.look(alive); err != nil || v.Stopped {
+		if v, err := e.inspectSurvivor(alive); err != nil || v.Stopped {
 			t.Errorf("a survivor whose store still runs: stopped %v, %v, want false", v.Stopped, err)
 		}
 		alive.replica.store.Load().Shutdown()
-		if v, err := e.look(alive); err != nil || !v.Stopped {
+		if v, err := e.inspectSurvivor(alive); err != nil || !v.Stopped {
 			t.Errorf("a survivor whose store has ended: stopped %v, %v, want true", v.Stopped, err)
 		}
 	})
@@ -226,20 +226,20 @@ func TestFenceAloneIsNoStop(t *testing.T) {
 func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		alive := l.lagging()
-		l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		dead := l.lose()
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		alive := l.isolateFollower()
+		l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		dead := l.crashAllExcept()
 		calls := 0
-		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r := l.fromSurvivors(dead, []*runningNode{alive}, nil)
 		r.Records = shownAfterStop(alive)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if calls++; calls > 2 {
 				return nil, errOperator
 			}
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			s.Source, s.Accept = report.Archive(api.ID(alive.ServerID())).Source(), api.AcceptEntriesSentence
 			stopAlive(report, s)
 			if calls == 2 {
@@ -248,7 +248,7 @@ func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 				}
 				s.Epoch = 3 // the operators have now seen the loss, and accept it
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
@@ -260,7 +260,7 @@ func TestWordsOfALossAreAboutWhatWasShown(t *testing.T) {
 
 // shownAfterStop simulates a host that shows empty archives until the survivor has stopped. As with a survivor of an older
 // build, they cannot be read before.
-func shownAfterStop(alive *running) Records {
+func shownAfterStop(alive *runningNode) Records {
 	return func(dir string) iter.Seq2[[]byte, error] {
 		if alive.survivorServer.fence.isRaised() {
 			return file.Records(dir)
@@ -274,20 +274,20 @@ func shownAfterStop(alive *running) Records {
 func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		alive := l.lagging()
-		key, reply := l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		dead, id := l.lose(), api.ID(alive.ServerID())
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		alive := l.isolateFollower()
+		key, reply := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		dead, id := l.crashAllExcept(), api.ID(alive.ServerID())
 		refusals := []string{"is not the newest", "has the roots"}
 		calls := 0
-		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r := l.fromSurvivors(dead, []*runningNode{alive}, nil)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			if calls > len(refusals) || (calls > 0 && !strings.Contains(refused.Error(), refusals[calls-1])) || alive.survivorServer.fence.isRaised() || report.Roots {
 				return nil, errors.Join(errOperator, refused)
 			}
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			stopAlive(report, s)
 			switch calls++; calls {
 			case 1:
@@ -296,17 +296,17 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 				setFate(s, id, api.FateLost)
 				s.Accept = api.AcceptServersSentence
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if v := first.replica.view(); calls != 3 || v.Epoch != 2 || v.Log.Size <= reply.Receipt.TreeSize {
 			t.Errorf("%d statements, epoch %d, log %d, the receipt says %d, want 3 statements, epoch 2 and a longer log than the receipt's", calls, v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
 		}
-		if got, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(got, key) {
+		if got, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(got, key) {
 			t.Error("the key has changed")
 		}
-		l.isFenced(alive)
+		l.expectFenced(alive)
 	})
 }
 
@@ -314,29 +314,29 @@ func TestNewerArchiveWithoutSharesInOneRound(t *testing.T) {
 func TestNewerArchiveWithOtherOperators(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		alive := l.lagging()
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		alive := l.isolateFollower()
 		key := testJoinKey // any key that is no operator's yet
 		raw, err := api.NewAdmin(l.pins.ClusterID, 1, 1, &api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: [][]byte{key[32:]}}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := l.client(l.endpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}); err != nil {
+		if _, err := l.newAppClient(l.apiEndpoints()...).Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, l.keys[:2]...)}); err != nil {
 			t.Fatal(err)
 		}
-		l.settled()
-		dead, calls := l.lose(), 0
-		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		l.awaitReplication()
+		dead, calls := l.crashAllExcept(), 0
+		r := l.fromSurvivors(dead, []*runningNode{alive}, nil)
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			stopAlive(report, s)
 			switch calls++; calls {
 			case 1:
-				return l.sign(s, l.keys[:2]...)
+				return l.signRecovery(s, l.keys[:2]...)
 			case 2:
 				s.Epoch = 3
-				return l.sign(s, key)
+				return l.signRecovery(s, key)
 			}
 			return nil, errors.Join(errOperator, refused)
 		}
@@ -353,10 +353,10 @@ func TestNewerArchiveWithOtherOperators(t *testing.T) {
 func TestOpeningArchivesGivesNothingElse(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		alive := l.found("a", "b", "c")[0]
-		l.settled()
-		x := l.claimant("b")
+		l := newSurvivorSite(t)
+		alive := l.bootstrapCluster("a", "b", "c")[0]
+		l.awaitReplication()
+		x := l.newManualRecovery("b")
 		config, err := x.n.recoveryConfig()
 		if err != nil {
 			t.Fatal(err)
@@ -372,7 +372,7 @@ func TestOpeningArchivesGivesNothingElse(t *testing.T) {
 		_, err = survivor.AskToOpen(dial())
 		x.wantRefusal("a cluster that lives", err, "the cluster is alive")
 
-		dead := l.lose(alive)[0]
+		dead := l.crashAllExcept(alive)[0]
 		for words, change := range map[string]func(*api.RecoveryStatement){
 			"have signed for enclave": func(s *api.RecoveryStatement) { s.Enclave[0]++ },
 			"name it with --stopped":  func(s *api.RecoveryStatement) { setFate(s, s.Source.ServerID, api.FateDestroyed) },
@@ -382,7 +382,7 @@ func TestOpeningArchivesGivesNothingElse(t *testing.T) {
 			if change == nil {
 				keys = keys[:1]
 			}
-			a, err := l.sign(x.statement(alive, change), keys...)
+			a, err := l.signRecovery(x.statementForSurvivor(alive, change), keys...)
 			if err != nil {
 				t.Fatal(err)
 			}

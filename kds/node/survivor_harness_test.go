@@ -17,18 +17,18 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// survivorSite returns a recoverySite whose survivors give up quickly when they probe for a quorum.
-func survivorSite(t *testing.T) *lostSite {
-	l := newLostSite(t)
+// newSurvivorSite returns a recoverySite whose survivors give up quickly when they probe for a quorum.
+func newSurvivorSite(t *testing.T) *recoverySite {
+	l := newRecoverySite(t)
 	l.tune = func(n *Node) {
-		l.net.attach(n)
+		l.net.attachNode(n)
 		n.tune.majorityProbeTimeout = slow * time.Second
 	}
 	return l
 }
 
-// lose crashes all nodes except the given ones, and returns the crashed nodes.
-func (l *lostSite) lose(alive ...*running) (dead []*running) {
+// crashAllExcept crashes all nodes except the given ones, and returns the crashed nodes.
+func (l *recoverySite) crashAllExcept(alive ...*runningNode) (dead []*runningNode) {
 	l.t.Helper()
 	for _, n := range l.nodes {
 		if !slices.Contains(alive, n) {
@@ -40,18 +40,18 @@ func (l *lostSite) lose(alive ...*running) (dead []*running) {
 	return dead
 }
 
-// lagging cuts a follower off, so that what the others do from here on is not in its log.
-func (l *lostSite) lagging() *running {
-	l.settled()
-	alive := l.follower()
-	l.net.partition(alive)
-	l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n *running) bool { return n == alive })
+// isolateFollower cuts a follower off, so that what the others do from here on is not in its log.
+func (l *recoverySite) isolateFollower() *runningNode {
+	l.awaitReplication()
+	alive := l.pickFollower()
+	l.net.isolateNodes(alive)
+	l.nodes = slices.DeleteFunc(slices.Clone(l.nodes), func(n *runningNode) bool { return n == alive })
 	return alive
 }
 
 // fromSurvivors returns a recovery without shares. Its statement declares live servers stopped and dead ones destroyed, unless
 // change edits it.
-func (l *lostSite) fromSurvivors(dead, alive []*running, change func(*RecoveryReport, *api.RecoveryStatement)) *Recovery {
+func (l *recoverySite) fromSurvivors(dead, alive []*runningNode, change func(*RecoveryReport, *api.RecoveryStatement)) *Recovery {
 	r := &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey}
 	for _, n := range dead {
 		r.Archives = append(r.Archives, archiveDir(n))
@@ -59,7 +59,7 @@ func (l *lostSite) fromSurvivors(dead, alive []*running, change func(*RecoveryRe
 	for _, n := range alive {
 		r.Survivors = append(r.Survivors, n.PeerAddr())
 	}
-	r.Approve = l.approve(func(report *RecoveryReport, s *api.RecoveryStatement) {
+	r.Approve = l.approveNewest(func(report *RecoveryReport, s *api.RecoveryStatement) {
 		stopAlive(report, s)
 		if change != nil {
 			change(report, s)
@@ -84,8 +84,8 @@ func setFate(s *api.RecoveryStatement, id api.ID, fate string) {
 	}
 }
 
-// isFenced checks that a stopped survivor is not ready, has stopped its store and serves nothing, while its process still runs.
-func (l *lostSite) isFenced(n *running) {
+// expectFenced checks that a stopped survivor is not ready, has stopped its store and serves nothing, while its process still runs.
+func (l *recoverySite) expectFenced(n *runningNode) {
 	l.t.Helper()
 	if err := n.checkReadiness(l.t.Context()); !errors.Is(err, ErrFenced) {
 		l.t.Errorf("readiness of a stopped survivor: %v, want ErrFenced", err)
@@ -106,26 +106,26 @@ func (l *lostSite) isFenced(n *running) {
 	}
 	ctx, cancel := context.WithTimeout(l.t.Context(), slow*5*time.Second)
 	defer cancel()
-	_, _, err := l.client(n.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
+	_, _, err := l.newAppClient(n.APIAddr()).Key(ctx, api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 	if !errors.Is(err, &api.Problem{Code: api.CodeEnded}) || (!n.replica.machine.View().Ended && !strings.Contains(err.Error(), "stopped this node for a recovery")) {
 		l.t.Errorf("a client of a stopped survivor: %v, want CodeEnded with the reason", err)
 	}
 }
 
-// claimant is a recovering boot whose requests to survivors the test makes by hand.
-type claimant struct {
-	l   *lostSite
+// manualRecovery is a recovering boot whose requests to survivors the test makes by hand.
+type manualRecovery struct {
+	l   *recoverySite
 	n   *Node
 	old *recovery.Survivors
 }
 
-func (l *lostSite) claimant(slot string) *claimant {
+func (l *recoverySite) newManualRecovery(slot string) *manualRecovery {
 	l.t.Helper()
-	return l.claim(l.recoverConfig(slot, &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey,
-		Survivors: []string{"127.0.0.1:1"}, Approve: l.approve(nil)}))
+	return l.manualRecoveryWith(l.recoverConfig(slot, &Recovery{Manifest: l.pins.Manifest, IdentityKey: l.pins.IdentityKey,
+		Survivors: []string{"127.0.0.1:1"}, Approve: l.approveNewest(nil)}))
 }
 
-func (l *lostSite) claim(cfg Config) *claimant {
+func (l *recoverySite) manualRecoveryWith(cfg Config) *manualRecovery {
 	l.t.Helper()
 	n, err := New(cfg)
 	if err != nil {
@@ -136,16 +136,16 @@ func (l *lostSite) claim(cfg Config) *claimant {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	return &claimant{l, n, recovery.NewSurvivors(&c)}
+	return &manualRecovery{l, n, recovery.NewSurvivors(&c)}
 }
 
-// look asks a survivor for its log.
-func (e *claimant) look(alive *running) (*recovery.Survivor, error) {
+// inspectSurvivor asks a survivor for its log.
+func (e *manualRecovery) inspectSurvivor(alive *runningNode) (*recovery.Survivor, error) {
 	return e.old.Visit(e.l.t.Context(), alive.PeerAddr())
 }
 
-// statement returns a recovery statement that continues the survivor's log, and declares it stopped.
-func (e *claimant) statement(alive *running, change func(*api.RecoveryStatement)) *api.RecoveryStatement {
+// statementForSurvivor returns a recovery statement that continues the survivor's log, and declares it stopped.
+func (e *manualRecovery) statementForSurvivor(alive *runningNode, change func(*api.RecoveryStatement)) *api.RecoveryStatement {
 	e.l.t.Helper()
 	head, err := alive.survivorServer.replayOwnLog()
 	if err != nil {
@@ -163,8 +163,8 @@ func (e *claimant) statement(alive *running, change func(*api.RecoveryStatement)
 	return s
 }
 
-// ask presents a statement, with these signatures, to a survivor.
-func (e *claimant) ask(alive *running, s *api.RecoveryStatement, keys ...ed25519.PrivateKey) error {
+// requestStop presents a statement, with these signatures, to a survivor.
+func (e *manualRecovery) requestStop(alive *runningNode, s *api.RecoveryStatement, keys ...ed25519.PrivateKey) error {
 	e.l.t.Helper()
 	raw, err := api.MarshalCanonical(s)
 	if err != nil {
@@ -187,15 +187,15 @@ func (e *claimant) ask(alive *running, s *api.RecoveryStatement, keys ...ed25519
 	return err
 }
 
-func (e *claimant) wantRefusal(what string, err error, say string) {
+func (e *manualRecovery) wantRefusal(what string, err error, say string) {
 	e.l.t.Helper()
 	if _, ok := errors.AsType[*frame.Refusal](err); !ok || !strings.Contains(err.Error(), say) {
 		e.l.t.Errorf("%s: %v, want a refusal with %q in it", what, err, say)
 	}
 }
 
-// heal ends the partition.
-func (f *fabric) heal() {
+// healPartition ends the partition.
+func (f *raftNetwork) healPartition() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	clear(f.cut)
@@ -223,15 +223,15 @@ func newProxy(t *testing.T, to string, cut func(conn, told int) bool) *proxy {
 				return
 			}
 			d.conns <- struct{}{}
-			go d.pass(i, in, to)
+			go d.forwardConn(i, in, to)
 		}
 	}()
 	return d
 }
 
-func (d *proxy) count() int { return len(d.conns) }
+func (d *proxy) connectionCount() int { return len(d.conns) }
 
-func (d *proxy) pass(i int, in net.Conn, to string) {
+func (d *proxy) forwardConn(i int, in net.Conn, to string) {
 	defer in.Close()
 	out, err := net.Dial("tcp", to)
 	if err != nil || d.cut(i, 0) {

@@ -25,17 +25,17 @@ import (
 func TestSurvivorComesFirst(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		c := l.client(l.endpoints()...)
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		c := l.newAppClient(l.apiEndpoints()...)
 		before, _ := l.keyOf(c, 0)
-		l.settled()
-		alive := l.follower()
+		l.awaitReplication()
+		alive := l.pickFollower()
 		want := alive.replica.machine.View()
-		dead := l.lose(alive)
+		dead := l.crashAllExcept(alive)
 
 		var report *RecoveryReport
-		r := l.fromSurvivors(dead, []*running{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
+		r := l.fromSurvivors(dead, []*runningNode{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		showReport(t, report)
@@ -51,25 +51,25 @@ func TestSurvivorComesFirst(t *testing.T) {
 		if got.Epoch != 2 || got.Generation != 2 || got.Log.Size != want.Log.Size+1 || len(got.Members) != 3 {
 			t.Errorf("epoch %d, generation %d, log %d after %d, %d members, want epoch 2, generation 2, one more leaf and 3 members", got.Epoch, got.Generation, got.Log.Size, want.Log.Size, len(got.Members))
 		}
-		if k, reply := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
+		if k, reply := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(k, before) || reply.Epoch != 2 {
 			t.Errorf("generation 1 in epoch %d: the same bytes %t, want the original key in epoch 2", reply.Epoch, bytes.Equal(k, before))
 		}
-		l.isFenced(alive)
+		l.expectFenced(alive)
 
 		// A statement of the earlier recovery is of no use against the new epoch.
-		x := l.claimant("b")
-		old := x.statement(alive, nil)
+		x := l.newManualRecovery("b")
+		old := x.statementForSurvivor(alive, nil)
 		old.Source.ServerID, old.Old[0].ServerID = api.ID(first.ServerID()), api.ID(first.ServerID())
 		old.Old = old.Old[:1]
-		x.wantRefusal("an old statement", x.ask(first, old, l.keys[:2]...), "belongs to epoch 2 already")
+		x.wantRefusal("an old statement", x.requestStop(first, old, l.keys[:2]...), "belongs to epoch 2 already")
 
 		alive.stop()
 		if err := <-alive.done; err != nil {
 			t.Errorf("the stopped node ends with %v", err)
 		}
-		cfg := l.config(alive.slot, l.launch("machine-"+alive.slot, nodeImage))
+		cfg := l.nodeConfig(alive.slot, l.launchEnclave("machine-"+alive.slot, nodeImage))
 		cfg.MinEpoch = 2
-		l.awaitReady(l.run(cfg))
+		l.awaitReady(l.runNewNode(cfg))
 	})
 }
 
@@ -77,13 +77,13 @@ func TestSurvivorComesFirst(t *testing.T) {
 func TestSurvivorRefuses(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		alive := l.leader()
-		other := l.lose(alive)[0]
-		x, y := l.claimant(other.slot), l.claimant(other.slot)
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		alive := l.awaitLeader()
+		other := l.crashAllExcept(alive)[0]
+		x, y := l.newManualRecovery(other.slot), l.newManualRecovery(other.slot)
 		stranger := ed25519.NewKeyFromSeed(make([]byte, 32))
 		two := l.keys[:2]
 		for name, a := range map[string]struct {
@@ -104,13 +104,13 @@ func TestSurvivorRefuses(t *testing.T) {
 				s.Old = slices.DeleteFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == api.ID(alive.ServerID()) })
 			}, two, "name it with --stopped"},
 		} {
-			x.wantRefusal(name, x.ask(alive, x.statement(alive, a.change), a.keys...), a.say)
+			x.wantRefusal(name, x.requestStop(alive, x.statementForSurvivor(alive, a.change), a.keys...), a.say)
 		}
-		good := x.statement(alive, nil)
-		y.wantRefusal("a statement that another enclave relays", y.ask(alive, good, two...), "have signed for enclave")
-		app := l.recoverConfig(other.slot, l.fromSurvivors(nil, []*running{alive}, nil))
-		app.TEE = l.launch("machine-"+other.slot, appImage)
-		if _, err := l.claim(app).look(alive); err == nil || !strings.Contains(err.Error(), "node policy") {
+		good := x.statementForSurvivor(alive, nil)
+		y.wantRefusal("a statement that another enclave relays", y.requestStop(alive, good, two...), "have signed for enclave")
+		app := l.recoverConfig(other.slot, l.fromSurvivors(nil, []*runningNode{alive}, nil))
+		app.TEE = l.launchEnclave("machine-"+other.slot, appImage)
+		if _, err := l.manualRecoveryWith(app).inspectSurvivor(alive); err == nil || !strings.Contains(err.Error(), "node policy") {
 			t.Errorf("other code looks at a survivor: %v, want an error with %q", err, "node policy")
 		}
 		if alive.survivorServer.fence.isRaised() || alive.replica.store.Load().Err() != nil {
@@ -120,25 +120,25 @@ func TestSurvivorRefuses(t *testing.T) {
 		// The correct statement stops the survivor, and may be repeated, as after a lost connection. Another statement needs a higher
 		// epoch.
 		for range 2 {
-			if err := x.ask(alive, good, two...); err != nil {
+			if err := x.requestStop(alive, good, two...); err != nil {
 				t.Fatal(err)
 			}
 		}
-		l.isFenced(alive)
-		y.wantRefusal("the same statement in another enclave", y.ask(alive, good, two...), "have signed for enclave")
-		y.wantRefusal("another statement of the same epoch", y.ask(alive, y.statement(alive, nil), two...), "was stopped for epoch 2 by another statement")
-		if err := y.ask(alive, y.statement(alive, func(s *api.RecoveryStatement) { s.Epoch = 3 }), two...); err != nil {
+		l.expectFenced(alive)
+		y.wantRefusal("the same statement in another enclave", y.requestStop(alive, good, two...), "have signed for enclave")
+		y.wantRefusal("another statement of the same epoch", y.requestStop(alive, y.statementForSurvivor(alive, nil), two...), "was stopped for epoch 2 by another statement")
+		if err := y.requestStop(alive, y.statementForSurvivor(alive, func(s *api.RecoveryStatement) { s.Epoch = 3 }), two...); err != nil {
 			t.Errorf("a higher epoch, after the first enclave was lost: %v, want no error", err)
 		}
-		x.wantRefusal("back to the first", x.ask(alive, good, two...), "was stopped for epoch 3 by another statement")
-		s, err := y.look(alive)
+		x.wantRefusal("back to the first", x.requestStop(alive, good, two...), "was stopped for epoch 3 by another statement")
+		s, err := y.inspectSurvivor(alive)
 		if err != nil || !s.Stopped || s.History.Kind != KindStopped {
 			t.Fatalf("inspect a stopped survivor: %+v, %v, want it reported as stopped", s, err)
 		}
 
 		// A survivor that is not the source sends no secrets. One whose log differs from the report counts as stopped, but must be
 		// inspected again.
-		aside := y.statement(alive, func(s *api.RecoveryStatement) {
+		aside := y.statementForSurvivor(alive, func(s *api.RecoveryStatement) {
 			s.Epoch, s.Source.ServerID = 4, api.ID(other.ServerID())
 		})
 		raw, err := aside.Marshal()
@@ -161,32 +161,32 @@ func TestSurvivorRefuses(t *testing.T) {
 func TestNothingToRecover(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		l.settled()
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		l.awaitReplication()
 		nodes := l.nodes
-		leader, follower := l.leader(), l.follower()
-		dead := nodes[slices.IndexFunc(nodes, func(n *running) bool { return n != leader && n != follower })]
+		leader, follower := l.awaitLeader(), l.pickFollower()
+		dead := nodes[slices.IndexFunc(nodes, func(n *runningNode) bool { return n != leader && n != follower })]
 		dead.Close()
-		x := l.claimant(dead.slot)
-		for _, n := range []*running{leader, follower} {
-			_, err := x.look(n)
+		x := l.newManualRecovery(dead.slot)
+		for _, n := range []*runningNode{leader, follower} {
+			_, err := x.inspectSurvivor(n)
 			x.wantRefusal("a look at a cluster that lives", err, "the cluster is alive")
-			x.wantRefusal("a cluster that lives", x.ask(n, x.statement(n, nil), l.keys[:2]...), "the cluster is alive")
+			x.wantRefusal("a cluster that lives", x.requestStop(n, x.statementForSurvivor(n, nil), l.keys[:2]...), "the cluster is alive")
 			if n.survivorServer.fence.isRaised() {
 				t.Fatal("a live majority was stopped")
 			}
 		}
 		follower.Close()
-		s := x.statement(leader, nil)
+		s := x.statementForSurvivor(leader, nil)
 		leader.departure.markSlotLost(ErrRemoved)
-		x.wantRefusal("a server whose slot was removed", x.ask(leader, s, l.keys[:2]...), "no longer a member")
+		x.wantRefusal("a server whose slot was removed", x.requestStop(leader, s, l.keys[:2]...), "no longer a member")
 		unknown := []byte{0xff}
 		leader.replica.machine.Apply(leader.replica.machine.Applied()+1, unknown)
 		if leader.replica.machine.Halted() == nil {
 			t.Fatal("the state machine did not halt at an unknown entry")
 		}
-		x.wantRefusal("a server that has halted", x.ask(leader, s, l.keys[:2]...), "has halted")
+		x.wantRefusal("a server that has halted", x.requestStop(leader, s, l.keys[:2]...), "has halted")
 	})
 }
 
@@ -195,11 +195,11 @@ func TestNothingToRecover(t *testing.T) {
 func TestSurvivorWithUncommittedEntries(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		l.settled()
-		alive := l.leader()
-		l.net.partition(alive)
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		l.awaitReplication()
+		alive := l.awaitLeader()
+		l.net.isolateNodes(alive)
 		raw, err := state.Encode(&state.RaiseLevel{Epoch: 1, Level: state.KnownLevel()}) // rejected, wherever it is applied
 		if err != nil {
 			t.Fatal(err)
@@ -210,16 +210,16 @@ func TestSurvivorWithUncommittedEntries(t *testing.T) {
 			t.Fatal("a leader alone committed")
 		}
 		applied := alive.replica.machine.Applied()
-		dead := l.lose(alive)
+		dead := l.crashAllExcept(alive)
 		alive.departure.markSlotLost(ErrSuperseded)
 		var report *RecoveryReport
-		r := l.fromSurvivors(nil, []*running{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
+		r := l.fromSurvivors(nil, []*runningNode{alive}, func(got *RecoveryReport, _ *api.RecoveryStatement) { report = got })
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if a := report.Archive(api.ID(alive.ServerID())); a == nil || a.Applied <= applied {
 			t.Errorf("%d was applied, and the survivor's log ends at %+v, want a later index", applied, a)
 		}
-		l.isFenced(alive)
+		l.expectFenced(alive)
 	})
 }
 
@@ -228,23 +228,23 @@ func TestSurvivorWithUncommittedEntries(t *testing.T) {
 func TestSurvivorBehindAnArchive(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		c := l.client(l.endpoints()...)
-		alive := l.lagging()
-		_, reply := l.keyOf(l.client(l.endpoints()...), 0)
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		c := l.newAppClient(l.apiEndpoints()...)
+		alive := l.isolateFollower()
+		_, reply := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
 		c.Close()
-		l.settled()
-		dead := l.lose()
+		l.awaitReplication()
+		dead := l.crashAllExcept()
 
 		calls := 0
-		r := l.fromSurvivors(dead, []*running{alive}, nil)
+		r := l.fromSurvivors(dead, []*runningNode{alive}, nil)
 		r.Records = shownAfterStop(alive)
-		r.Receipts = []string{l.write("receipt.json", reply.Receipt)}
+		r.Receipts = []string{l.writeTempJSON("receipt.json", reply.Receipt)}
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			calls++
 			showReport(t, report)
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			stopAlive(report, s)
 			a := report.Archive(api.ID(alive.ServerID()))
 			switch calls {
@@ -258,7 +258,7 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 				}
 				return nil, errOperator
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		if err := l.refusedRecovery(dead[0].slot, r); !errors.Is(err, errOperator) {
 			t.Fatalf("recovery that the operators abandon: %v, want errOperator", err)
@@ -269,7 +269,7 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 		r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 			calls++
 			showReport(t, report)
-			s := l.statement(report)
+			s := l.statementForNewest(report)
 			stopAlive(report, s)
 			if calls == 2 {
 				newest := report.Archive(report.Newest)
@@ -284,14 +284,14 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 			if calls > 2 {
 				return nil, errOperator
 			}
-			return l.sign(s, l.keys[:2]...)
+			return l.signRecovery(s, l.keys[:2]...)
 		}
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
 		if v := first.replica.machine.View(); v.Epoch != 3 || v.Log.Size < reply.Receipt.TreeSize {
 			t.Errorf("epoch %d, log %d, the receipt says %d, want epoch 3 and a log that covers the receipt", v.Epoch, v.Log.Size, reply.Receipt.TreeSize)
 		}
-		l.isFenced(alive)
+		l.expectFenced(alive)
 	})
 }
 
@@ -300,12 +300,12 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 func TestSurvivorConnectionsAreCut(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := survivorSite(t)
-	l.found("a", "b", "c", "d", "e")
-	before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-	l.settled()
+	l := newSurvivorSite(t)
+	l.bootstrapCluster("a", "b", "c", "d", "e")
+	before, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+	l.awaitReplication()
 	source, second := l.nodes[1], l.nodes[3]
-	dead := l.lose(source, second)
+	dead := l.crashAllExcept(source, second)
 	proxy := newProxy(t, source.PeerAddr(), func(conn, told int) bool {
 		switch conn {
 		case 0: // the first inspection, during the handshake
@@ -318,7 +318,7 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 		return false
 	})
 	calls := 0
-	r := l.fromSurvivors(nil, []*running{second}, nil)
+	r := l.fromSurvivors(nil, []*runningNode{second}, nil)
 	r.Survivors = append(r.Survivors, proxy.addr)
 	r.Approve = func(_ context.Context, report *RecoveryReport, refused error) (*RecoveryApprovals, error) {
 		calls++
@@ -334,7 +334,7 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 			t.Errorf("approval round %d after the refusal %v, want at most 3 rounds with the source in the report", calls, refused)
 			return nil, errOperator
 		}
-		s := l.statement(report)
+		s := l.statementForNewest(report)
 		stopAlive(report, s)
 		s.Source = a.Source()
 		if calls == 2 { // one of the two is declared destroyed, but answers
@@ -342,18 +342,18 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 		} else if !strings.Contains(refused.Error(), "declared destroyed, but answers") || source.survivorServer.fence.isRaised() || second.survivorServer.fence.isRaised() {
 			t.Errorf("a live server was called destroyed: %v, want a refusal before any survivor stops", refused)
 		}
-		return l.sign(s, l.keys[:2]...)
+		return l.signRecovery(s, l.keys[:2]...)
 	}
 	first := l.recoverOn(dead[0].slot, r)
 	l.awaitReady(first)
-	if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
+	if k, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(k, before) {
 		t.Error("the recovered cluster releases a different key, want the original one")
 	}
-	if proxy.count() != 7 {
-		t.Errorf("%d connections to the source, want 7", proxy.count())
+	if proxy.connectionCount() != 7 {
+		t.Errorf("%d connections to the source, want 7", proxy.connectionCount())
 	}
-	l.isFenced(source)
-	l.isFenced(second)
+	l.expectFenced(source)
+	l.expectFenced(second)
 }
 
 // slowJudge runs a callback once, right after it has verified a recovering boot.
@@ -376,37 +376,37 @@ func (j slowJudge) verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) erro
 func TestSurvivorThatWentOn(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
+		l := newSurvivorSite(t)
 		var judged atomic.Pointer[func()]
 		tune := l.tune
 		l.tune = func(n *Node) {
 			tune(n)
 			n.survivorServer.verifier = slowJudge{n.survivorServer.verifier, &judged}
 		}
-		l.found("a", "b", "c")
-		l.settled()
-		alive := l.follower()
-		l.net.partition(alive)
+		l.bootstrapCluster("a", "b", "c")
+		l.awaitReplication()
+		alive := l.pickFollower()
+		l.net.isolateNodes(alive)
 		all := l.nodes
-		l.nodes = slices.DeleteFunc(slices.Clone(all), func(n *running) bool { return n == alive })
-		l.keyOf(l.client(l.endpoints()...), 0)
-		x := l.claimant("d")
-		s := x.statement(alive, nil)
+		l.nodes = slices.DeleteFunc(slices.Clone(all), func(n *runningNode) bool { return n == alive })
+		l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		x := l.newManualRecovery("d")
+		s := x.statementForSurvivor(alive, nil)
 		judged.Store(new(func() {
-			l.net.heal()
-			poll(t, "the majority reaches the survivor", func() bool {
+			l.net.healPartition()
+			waitUntil(t, "the majority reaches the survivor", func() bool {
 				head, err := alive.survivorServer.replayOwnLog()
 				return err == nil && head.Applied > s.Source.Applied
 			})
 		}))
-		x.wantRefusal("a head that moved", x.ask(alive, s, l.keys[:2]...), "has acknowledged new entries since")
-		l.isFenced(alive)
-		x.wantRefusal("the same again", x.ask(alive, s, l.keys[:2]...), "another state of this server")
-		v, err := x.look(alive)
+		x.wantRefusal("a head that moved", x.requestStop(alive, s, l.keys[:2]...), "has acknowledged new entries since")
+		l.expectFenced(alive)
+		x.wantRefusal("the same again", x.requestStop(alive, s, l.keys[:2]...), "another state of this server")
+		v, err := x.inspectSurvivor(alive)
 		if err != nil || !v.Stopped || v.History.Outcome.Source.Applied <= s.Source.Applied {
 			t.Fatalf("inspect the survivor again: %+v, %v, want it stopped with a longer log", v, err)
 		}
-		if err := x.ask(alive, x.statement(alive, func(s *api.RecoveryStatement) { s.Epoch, s.Source = 3, v.History.Outcome.Source }), l.keys[:2]...); err != nil {
+		if err := x.requestStop(alive, x.statementForSurvivor(alive, func(s *api.RecoveryStatement) { s.Epoch, s.Source = 3, v.History.Outcome.Source }), l.keys[:2]...); err != nil {
 			t.Errorf("a new statement: %v, want no error", err)
 		}
 	})
@@ -417,20 +417,20 @@ func TestSurvivorThatWentOn(t *testing.T) {
 func TestPlannedStopFromMemory(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
-		l.found("a", "b", "c")
-		before, _ := l.keyOf(l.client(l.endpoints()...), 0)
-		l.stop()
+		l := newSurvivorSite(t)
+		l.bootstrapCluster("a", "b", "c")
+		before, _ := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.endEpoch()
 		finals := l.awaitFinals()
-		x := l.claimant("d")
+		x := l.newManualRecovery("d")
 		for _, n := range l.nodes {
-			if s, err := x.look(n); err != nil || !s.History.Outcome.Machine.View().Ended {
+			if s, err := x.inspectSurvivor(n); err != nil || !s.History.Outcome.Machine.View().Ended {
 				t.Errorf("inspect node %s after the planned stop: %v, want an ended epoch", n.slot, err)
 			}
 		}
 		alive := l.nodes[1]
-		dead := l.lose(alive)
-		r := l.fromSurvivors(dead, []*running{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) {
+		dead := l.crashAllExcept(alive)
+		r := l.fromSurvivors(dead, []*runningNode{alive}, func(_ *RecoveryReport, s *api.RecoveryStatement) {
 			for i := range s.Old {
 				s.Old[i].Fate = api.FateStopped
 			}
@@ -441,10 +441,10 @@ func TestPlannedStopFromMemory(t *testing.T) {
 		if v := first.replica.machine.View(); v.Epoch != 2 || v.Ended {
 			t.Errorf("epoch %d, ended %t, want a running epoch 2", v.Epoch, v.Ended)
 		}
-		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
+		if k, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(k, before) {
 			t.Error("another key after the stop")
 		}
-		l.isFenced(alive)
+		l.expectFenced(alive)
 	})
 }
 
@@ -453,27 +453,27 @@ func TestPlannedStopFromMemory(t *testing.T) {
 func TestSurvivorWithAFullDisk(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
-		l := survivorSite(t)
+		l := newSurvivorSite(t)
 		full := new(atomic.Bool)
 		l.archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 			a, err := file.Create(dir, id)
 			return fullDisk{a, full}, err
 		}
-		l.found("a", "b", "c")
-		before, reply := l.keyOf(l.client(l.endpoints()...), 0)
-		l.settled()
-		alive := l.leader()
+		l.bootstrapCluster("a", "b", "c")
+		before, reply := l.keyOf(l.newAppClient(l.apiEndpoints()...), 0)
+		l.awaitReplication()
+		alive := l.awaitLeader()
 		full.Store(true)
 		if _, err := alive.replica.propose(t.Context(), &state.RaiseLevel{Epoch: 1, Level: state.KnownLevel()}); err == nil {
 			t.Fatal("written to a full disk")
 		}
-		poll(t, "its store fails", func() bool { return alive.replica.store.Load().Err() != nil })
-		dead := l.lose(alive)
-		r := l.fromSurvivors(nil, []*running{alive}, nil)
-		r.Receipts = []string{l.write("receipt.json", reply.Receipt)}
+		waitUntil(t, "its store fails", func() bool { return alive.replica.store.Load().Err() != nil })
+		dead := l.crashAllExcept(alive)
+		r := l.fromSurvivors(nil, []*runningNode{alive}, nil)
+		r.Receipts = []string{l.writeTempJSON("receipt.json", reply.Receipt)}
 		first := l.recoverOn(dead[0].slot, r)
 		l.awaitReady(first)
-		if k, _ := l.keyOf(l.client(first.APIAddr()), 1); !bytes.Equal(k, before) {
+		if k, _ := l.keyOf(l.newAppClient(first.APIAddr()), 1); !bytes.Equal(k, before) {
 			t.Error("the recovered cluster releases a different key, want the original one")
 		}
 		if err := alive.checkReadiness(t.Context()); err == nil || !strings.Contains(err.Error(), "for a recovery") {

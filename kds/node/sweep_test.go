@@ -13,12 +13,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// foretold asks a node what Intel's next evaluation will do.
-func (s *site) foretold(n *running) api.NextEvaluation {
+// forecastEvaluation asks a node what Intel's next evaluation will do.
+func (s *site) forecastEvaluation(n *runningNode) api.NextEvaluation {
 	s.t.Helper()
 	n.sweeper.rejudgeMembers(s.t.Context())
 	n.gate.judge.Foretell(s.t.Context())
-	c := s.client(n.APIAddr())
+	c := s.newAppClient(n.APIAddr())
 	defer c.Close()
 	now, err := c.Cluster(s.t.Context())
 	if err != nil {
@@ -37,22 +37,22 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		secure := func(i sim.Image) string { return strings.Replace(i.Constraint(), "SEC:STALE", "SEC:SECURE", 1) }
-		s, clock := movedSite(t)
+		s, clock := newSiteWithClock(t)
 		s.policy = []string{secure(nodeImage)}
-		s.start("a", "b", "c")
-		a := s.slot("a")
+		s.startNodes("a", "b", "c")
+		a := s.nodeInSlot("a")
 		ask := func(app enclave.TEE, constraint string) error {
 			t.Helper()
 			c := s.clientOf(app, a.APIAddr())
 			defer c.Close()
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 			defer cancel()
 			_, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
 			return err
 		}
 		apps := map[string]*sim.Enclave{}
 		for _, machine := range []string{"strict-1", "strict-2", "patient"} {
-			apps[machine] = s.launch(machine, appImage)
+			apps[machine] = s.launchEnclave(machine, appImage)
 		}
 		all := func() {
 			t.Helper()
@@ -67,7 +67,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 			}
 		}
 		all()
-		if e := s.foretold(a); e.Machines != 0 {
+		if e := s.forecastEvaluation(a); e.Machines != 0 {
 			t.Fatalf("forecast before any announcement = %+v, want none", e)
 		}
 
@@ -76,7 +76,7 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 		if err := s.world.PKI().Announce(published, counts); err != nil {
 			t.Fatal(err)
 		}
-		e := s.foretold(a)
+		e := s.forecastEvaluation(a)
 		if e.Machines != 6 {
 			t.Fatalf("the forecast covers %d machines, want 3 apps and 3 nodes", e.Machines)
 		}
@@ -99,30 +99,30 @@ func TestNextEvaluationIsForetold(t *testing.T) {
 
 		// Launching a simulated machine again gives it the newest firmware.
 		for i, machine := range []string{"strict-1", "strict-2"} {
-			apps[machine] = s.launch(machine, appImage)
+			apps[machine] = s.launchEnclave(machine, appImage)
 			all()
-			if e := s.foretold(a); e.Machines != 6 || e.Refused != 4-i {
+			if e := s.forecastEvaluation(a); e.Machines != 6 || e.Refused != 4-i {
 				t.Errorf("after the update of %s: %+v, want %d of 6 machines refused", machine, e, 4-i)
 			}
 		}
 		for i, slot := range []string{"b", "c", "a"} {
-			n := s.slot(slot)
+			n := s.nodeInSlot(slot)
 			n.stop()
 			<-n.done
-			last := s.restart(n, nodeImage)
+			last := s.restartNode(n, nodeImage)
 			if slot == "a" {
 				a = last
 			}
-			if e := s.foretold(a); e.Refused != 2-i || len(e.Slots) != 2-i {
+			if e := s.forecastEvaluation(a); e.Refused != 2-i || len(e.Slots) != 2-i {
 				t.Errorf("after the update of node %s: %+v, want %d nodes refused", slot, e, 2-i)
 			}
 		}
-		clock.advance(counts.Sub(clock.now()) + time.Hour)
+		clock.advanceBy(counts.Sub(clock.now()) + time.Hour)
 		all()
-		if err := ask(s.launch("late", appImage, sim.OutOfDateTCB()), secure(appImage)); err == nil {
+		if err := ask(s.launchEnclave("late", appImage, sim.OutOfDateTCB()), secure(appImage)); err == nil {
 			t.Error("a machine without the update got a key")
 		}
-		if e := s.foretold(a); e.Machines != 0 {
+		if e := s.forecastEvaluation(a); e.Machines != 0 {
 			t.Errorf("forecast after the evaluation took effect = %+v, want none", e)
 		}
 	})

@@ -29,7 +29,7 @@ func (h hiddenFromPeers) DialContext(ctx context.Context, kind, addr string) (ne
 // clockAtEvidence is a connection whose far host sets its node's clock an hour ahead when it sees a message as large as evidence.
 type clockAtEvidence struct {
 	net.Conn
-	clock *offset
+	clock *offsetClock
 }
 
 func (c clockAtEvidence) Write(b []byte) (int, error) {
@@ -42,34 +42,34 @@ func (c clockAtEvidence) Write(b []byte) (int, error) {
 // Two boots of one slot belong to one host. A client must not count their refusals as a quorum and give up.
 func TestTwoBootsOfOneSlotAreNoMajority(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
-		l := newLostSite(t)
-		l.found("a", "b")
+		l := newRecoverySite(t)
+		l.bootstrapCluster("a", "b")
 		var cut atomic.Bool
-		clocks := map[string]*offset{} // of the host's boots, by API address
-		boot := func(hidden bool) *running {
-			cfg, clock := l.config("c", l.launch("machine-c", nodeImage)), &offset{}
+		clocks := map[string]*offsetClock{} // of the host's boots, by API address
+		boot := func(hidden bool) *runningNode {
+			cfg, clock := l.nodeConfig("c", l.launchEnclave("machine-c", nodeImage)), &offsetClock{}
 			cfg.Clock = clock.now
 			if hidden {
 				cfg.network = hiddenFromPeers{cfg.network, &cut}
 			}
-			n := l.run(cfg)
+			n := l.runNewNode(cfg)
 			l.awaitReady(n)
 			clocks[n.APIAddr()] = clock
 			return n
 		}
 		old := boot(true)
-		configured, members := l.endpoints(), filepath.Join(t.TempDir(), "members.json")
+		configured, members := l.apiEndpoints(), filepath.Join(t.TempDir(), "members.json")
 
 		// start is one start of an app. With a hiccup, a and b answer after 5 seconds, and the host of c plays with its clocks.
 		start := func(hiccup bool) error {
 			c, err := client.New(client.Config{ClusterID: l.pins.ClusterID, Endpoints: configured, MembersFile: members, Root: l.world.Root(),
-				Attest: l.attest(l.launch("machine-app", appImage)),
+				Attest: l.attesterFor(l.launchEnclave("machine-app", appImage)),
 				Net: func(ctx context.Context, kind, addr string) (net.Conn, error) {
 					clock := clocks[addr]
 					if hiccup && clock == nil {
 						time.Sleep(5 * time.Second)
 					}
-					conn, err := l.dial(ctx, kind, addr)
+					conn, err := l.dialNode(ctx, kind, addr)
 					if err == nil && hiccup && clock != nil {
 						clock.by.Store(0)
 						conn = clockAtEvidence{conn, clock}
@@ -94,7 +94,7 @@ func TestTwoBootsOfOneSlotAreNoMajority(t *testing.T) {
 
 		// The host starts a second boot at another address, and keeps the first one from hearing of it.
 		cut.Store(true)
-		l.net.partition(old)
+		l.net.isolateNodes(old)
 		boot(false)
 		if err := start(false); err != nil { // the app learns the new address
 			t.Fatalf("control, without a hiccup: %v", err)

@@ -27,7 +27,7 @@ var (
 )
 
 // requestTimeout is how long an app waits for one key during an upgrade.
-const requestPatience = slow * 30 * time.Second
+const requestTimeout = slow * 30 * time.Second
 
 func newImage() sim.Image {
 	v2 := nodeImage
@@ -35,8 +35,8 @@ func newImage() sim.Image {
 	return v2
 }
 
-// report says what an upgrade cost, and fails the test if a request failed.
-func (l *load) report(t *testing.T, what string, took time.Duration) {
+// stopAndReport says what an upgrade cost, and fails the test if a request failed.
+func (l *load) stopAndReport(t *testing.T, what string, took time.Duration) {
 	t.Helper()
 	l.stop()
 	t.Logf("%s: %v, %d clients, %d requests sent, %d failed, longest gap between two answers %v, longest request %v", what, took.Round(time.Millisecond),
@@ -56,44 +56,44 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	v2 := newImage()
-	s.start("a", "b", "c")
-	admin := s.client(s.endpoints()...)
-	first := s.key(admin)
+	s.startNodes("a", "b", "c")
+	admin := s.newAppClient(s.apiEndpoints()...)
+	first := s.mustGetKey(admin)
 
-	l := newLoad(t, s, *upgradeClients, requestPatience)
+	l := newLoad(t, s, *upgradeClients, requestTimeout)
 	start := time.Now()
 	hold := func() { time.Sleep(*upgradeHold) }
 	hold()
-	s.operate(admin, policyChange(1, nodeImage, v2))
-	leader := s.leader()
-	order := append(s.others(leader), leader) // the leader last: one election less
+	s.mustOperate(admin, policyChange(1, nodeImage, v2))
+	leader := s.awaitLeader()
+	order := append(s.nodesExcept(leader), leader) // the leader last: one election less
 	for _, old := range order {
 		hold()
 		old.stop()
 		if err := <-old.done; err != nil {
 			t.Fatalf("a graceful stop of %s: %v", old.slot, err)
 		}
-		s.restart(old, v2)
+		s.restartNode(old, v2)
 	}
 	hold()
-	s.operate(admin, policyChange(2, v2))
+	s.mustOperate(admin, policyChange(2, v2))
 	hold()
-	l.report(t, "rolling upgrade of three nodes", time.Since(start))
+	l.stopAndReport(t, "rolling upgrade of three nodes", time.Since(start))
 
-	if again := s.key(admin); string(again) != string(first) {
+	if again := s.mustGetKey(admin); string(again) != string(first) {
 		t.Error("another key after the upgrade")
 	}
 	checkMembers(t, s, 3)
-	err := s.refused(s.config("a", s.launch("machine-a", nodeImage)))
+	err := s.runRefusedNode(s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage)))
 	if err == nil || !strings.Contains(err.Error(), "node policy") {
 		t.Errorf("a boot of the old measurement: %v, want an error with %q", err, "node policy")
 	}
 	// A new machine can join although it pins only the manifest, whose policy names the old build.
-	s.awaitReady(s.run(s.config("d", s.launch("machine-d", v2))))
+	s.awaitReady(s.runNewNode(s.nodeConfig("d", s.launchEnclave("machine-d", v2))))
 }
 
-// others are the nodes but one.
-func (s *site) others(not *running) (list []*running) {
+// nodesExcept are the nodes but one.
+func (s *site) nodesExcept(not *runningNode) (list []*runningNode) {
 	for _, n := range s.nodes {
 		if n != not {
 			list = append(list, n)
@@ -108,33 +108,33 @@ func TestSurgeUpgrade(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.openSlots = 2 // for b and c
-	nodes := s.start("a", "b", "c")
+	nodes := s.startNodes("a", "b", "c")
 	a := nodes[0]
-	admin := s.client(nodes[1].APIAddr(), nodes[2].APIAddr())
-	l := newLoad(t, s, *upgradeClients, requestPatience)
+	admin := s.newAppClient(nodes[1].APIAddr(), nodes[2].APIAddr())
+	l := newLoad(t, s, *upgradeClients, requestTimeout)
 	start := time.Now()
 	hold := func() { time.Sleep(*upgradeHold) }
 	hold()
 
-	tee := s.launch("machine-d", nodeImage)
-	d := s.run(s.config("d", tee))
-	s.operate(admin, &api.Ticket{Slot: "d", ServerID: api.ID(d.ServerID()), PlatformID: s.platformOf(tee)})
+	tee := s.launchEnclave("machine-d", nodeImage)
+	d := s.runNewNode(s.nodeConfig("d", tee))
+	s.mustOperate(admin, &api.Ticket{Slot: "d", ServerID: api.ID(d.ServerID()), PlatformID: s.platformOf(tee)})
 	s.awaitReady(d)
 	hold()
-	s.operate(admin, &api.RemoveSlot{Slot: "a"})
+	s.mustOperate(admin, &api.RemoveSlot{Slot: "a"})
 	select {
 	case err := <-a.done:
 		if !errors.Is(err, ErrRemoved) {
 			t.Errorf("the removed node ended with %v, want ErrRemoved", err)
 		}
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatal("the removed node goes on")
 	}
 	hold()
-	l.report(t, "surge: d in, a out", time.Since(start))
-	s.nodes = s.others(a)
-	poll(t, "three voters without a", func() bool {
-		members, _ := s.leader().replica.store.Load().Members()
+	l.stopAndReport(t, "surge: d in, a out", time.Since(start))
+	s.nodes = s.nodesExcept(a)
+	waitUntil(t, "three voters without a", func() bool {
+		members, _ := s.awaitLeader().replica.store.Load().Members()
 		return len(members) == 3 && !containsServer(members, a.ServerID())
 	})
 	checkMembers(t, s, 3)
@@ -168,14 +168,14 @@ func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 		s.policy = []string{old.Constraint(), updated.Constraint()}
 		s.tune = func(n *Node) { n.replica.level = state.LevelRTMRs - 1 }
 		for i, slot := range []string{"a", "b", "c"} {
-			cfg := s.config(slot, s.launch("machine-"+slot, old))
+			cfg := s.nodeConfig(slot, s.launchEnclave("machine-"+slot, old))
 			if i == 0 {
-				s.genesis(&cfg)
+				s.configureGenesis(&cfg)
 			}
-			s.awaitReady(s.run(cfg))
+			s.awaitReady(s.runNewNode(cfg))
 		}
 		members := func() []api.Member {
-			c, err := s.client(s.endpoints()...).Cluster(t.Context())
+			c, err := s.newAppClient(s.apiEndpoints()...).Cluster(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -191,11 +191,11 @@ func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 			for _, n := range slices.Clone(s.nodes) {
 				n.stop()
 				<-n.done
-				s.restart(n, updated)
+				s.restartNode(n, updated)
 			}
 		}
 		restart()
-		poll(t, "the level has risen", func() bool { return s.leader().replica.machine.View().Level == state.KnownLevel() })
+		waitUntil(t, "the level has risen", func() bool { return s.awaitLeader().replica.machine.View().Level == state.KnownLevel() })
 		restart()
 		for _, m := range members() {
 			mrtd := updated.MRTD()
@@ -211,13 +211,13 @@ func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
 	})
 }
 
-// alone simulates a build without batched key releases: it halts at a batch.
-type alone struct {
+// unbatchedMachine simulates a build without batched key releases: it halts at a batch.
+type unbatchedMachine struct {
 	*observedMachine
 	met *atomic.Int64
 }
 
-func (a alone) Apply(index uint64, entry []byte) any {
+func (a unbatchedMachine) Apply(index uint64, entry []byte) any {
 	if e, err := state.Decode(entry); err == nil {
 		if _, ok := e.(*state.Releases); ok {
 			a.met.Add(1)
@@ -238,40 +238,40 @@ func TestReleasesGoOnUntilTheyShareEntries(t *testing.T) {
 		n.replica.level, n.tune.reconcileEvery = state.LevelBatches-1, 50*time.Millisecond
 		open := n.openStore
 		n.openStore = func(cfg raftstore.Config) (*raftstore.Store, error) {
-			cfg.Machine = alone{n.observedMachine, &met}
+			cfg.Machine = unbatchedMachine{n.observedMachine, &met}
 			return open(cfg)
 		}
 	}
-	s.start("a", "b", "c")
+	s.startNodes("a", "b", "c")
 	s.tune = func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
-	loads := []*load{newLoad(t, s, *upgradeClients, requestPatience),
-		newLoadOf(t, s, s.policyWith(s.leader(), "orders", ""), *upgradeClients, requestPatience)}
+	loads := []*load{newLoad(t, s, *upgradeClients, requestTimeout),
+		newLoadOf(t, s, s.createPolicy(s.awaitLeader(), "orders", ""), *upgradeClients, requestTimeout)}
 	start := time.Now()
 	for _, slot := range []string{"a", "b", "c"} {
-		old := s.slot(slot)
+		old := s.nodeInSlot(slot)
 		old.stop()
 		if err := <-old.done; err != nil {
 			t.Fatalf("a graceful stop of %s: %v", slot, err)
 		}
-		if v := s.leader().replica.view(); v.Level != state.LevelBatches-1 {
+		if v := s.awaitLeader().replica.view(); v.Level != state.LevelBatches-1 {
 			t.Errorf("the level is %d before %s is updated, want %d", v.Level, slot, state.LevelBatches-1)
 		}
-		s.restart(old, nodeImage)
+		s.restartNode(old, nodeImage)
 	}
-	poll(t, "the level rises", func() bool { return s.leader().replica.view().Level == state.KnownLevel() })
-	c := s.client(s.leader().APIAddr())
-	poll(t, "releases share an entry", func() bool {
-		before := s.leader().replica.view()
+	waitUntil(t, "the level rises", func() bool { return s.awaitLeader().replica.view().Level == state.KnownLevel() })
+	c := s.newAppClient(s.awaitLeader().APIAddr())
+	waitUntil(t, "releases share an entry", func() bool {
+		before := s.awaitLeader().replica.view()
 		var asks sync.WaitGroup
 		for range 16 {
-			asks.Go(func() { s.key(c) })
+			asks.Go(func() { s.mustGetKey(c) })
 		}
 		asks.Wait()
-		after := s.leader().replica.view()
+		after := s.awaitLeader().replica.view()
 		return after.Log.Size-before.Log.Size > after.Applied-before.Applied
 	})
 	for i, what := range []string{"keys of a constraint", "keys of a policy"} {
-		loads[i].report(t, what+" during an update", time.Since(start))
+		loads[i].stopAndReport(t, what+" during an update", time.Since(start))
 	}
 	if n := met.Load(); n > 0 {
 		t.Errorf("old nodes received %d entries that they cannot read", n)

@@ -14,7 +14,7 @@ import (
 // tail simulates the newest leaves that a state machine keeps in memory. Each leaf encodes its index.
 type tail struct{ history, first, end uint64 }
 
-func numbered(history, n uint64) [32]byte {
+func numberedLeaf(history, n uint64) [32]byte {
 	return [32]byte{byte(history), byte(n), byte(n >> 8), byte(n >> 16), 1}
 }
 
@@ -22,7 +22,7 @@ func (t *tail) Leaves(from uint64) (uint64, [][32]byte) {
 	from = max(t.first, min(from, t.end))
 	var leaves [][32]byte
 	for n := from; n < t.end; n++ {
-		leaves = append(leaves, numbered(t.history, n))
+		leaves = append(leaves, numberedLeaf(t.history, n))
 	}
 	return from, leaves
 }
@@ -38,7 +38,7 @@ func TestLeavesAreServedFromMemoryAndDisk(t *testing.T) {
 		at, leaves := l.From(from)
 		if at != first || uint64(len(leaves)) != count {
 			t.Errorf("from %d: %d leaves from %d on, want %d from %d on", from, len(leaves), at, count, first)
-		} else if count > 0 && (leaves[0] != numbered(history, first) || leaves[count-1] != numbered(history, first+count-1)) {
+		} else if count > 0 && (leaves[0] != numberedLeaf(history, first) || leaves[count-1] != numberedLeaf(history, first+count-1)) {
 			t.Errorf("from %d: the leaves run from %x to %x, want those of history %d", from, leaves[0], leaves[count-1], history)
 		}
 	}
@@ -103,7 +103,7 @@ func wantRange(t *testing.T, l *Leaves, next, end uint64) {
 			t.Fatalf("%d leaves from %d on, want leaf %d", len(leaves), first, next)
 		}
 		for _, leaf := range leaves {
-			if next++; leaf != numbered(0, next-1) {
+			if next++; leaf != numberedLeaf(0, next-1) {
 				t.Fatalf("leaf %d is wrong", next-1)
 			}
 		}
@@ -116,7 +116,7 @@ func TestOnlyLeavesBeyondTheAllowanceAreDropped(t *testing.T) {
 	l := leavesIn(t.TempDir(), machine)
 	var legacy []byte
 	for n := range machine.end {
-		leaf := numbered(0, n)
+		leaf := numberedLeaf(0, n)
 		legacy = append(legacy, leaf[:]...)
 	}
 	if err := os.WriteFile(filepath.Join(l.Dir, LegacyFile), legacy, 0o600); err != nil {

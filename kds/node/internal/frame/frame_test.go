@@ -13,19 +13,19 @@ import (
 
 const kindNumber Kind = 7
 
-// line is a connection that reads back what was written to it.
-type line struct {
+// loopbackConn is a connection that reads back what was written to it.
+type loopbackConn struct {
 	net.Conn
 	bytes.Buffer
 }
 
-func (l *line) Read(b []byte) (int, error)  { return l.Buffer.Read(b) }
-func (l *line) Write(b []byte) (int, error) { return l.Buffer.Write(b) }
-func (*line) SetDeadline(time.Time) error   { return nil }
+func (l *loopbackConn) Read(b []byte) (int, error)  { return l.Buffer.Read(b) }
+func (l *loopbackConn) Write(b []byte) (int, error) { return l.Buffer.Write(b) }
+func (*loopbackConn) SetDeadline(time.Time) error   { return nil }
 
 func TestMessagesArriveAsTheyWereSent(t *testing.T) {
 	t.Parallel()
-	l := &line{}
+	l := &loopbackConn{}
 	if err := Send(l, kindNumber, Index{Index: 42}); err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestMessagesArriveAsTheyWereSent(t *testing.T) {
 
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	l := &line{}
+	l := &loopbackConn{}
 	blob := make([]byte, 100)
 	const size = 102 // with the head of a CBOR string of 100 bytes
 	if err := SendUpTo(l, kindNumber, blob, size-1); !errors.Is(err, ErrProtocol) || l.Len() != 0 {
@@ -84,7 +84,7 @@ func TestBrokenMessages(t *testing.T) {
 		"a cut head":                 {framed(kindNumber, 0x81, 1)[:4], io.ErrUnexpectedEOF},
 		"a cut body":                 {framed(kindNumber, 0x81, 1)[:6], io.ErrUnexpectedEOF},
 	} {
-		l := &line{}
+		l := &loopbackConn{}
 		l.Write(c.raw)
 		var got Index
 		if err := Expect(l, kindNumber, &got); !errors.Is(err, c.want) {
@@ -92,7 +92,7 @@ func TestBrokenMessages(t *testing.T) {
 		}
 	}
 	// A caller that expects a refusal receives it as an ordinary message.
-	l := &line{}
+	l := &loopbackConn{}
 	Refuse(l, &Refusal{Text: "no"})
 	var r refusalMessage
 	if err := Expect(l, Refused, &r); err != nil || r.Text != "no" {

@@ -42,7 +42,7 @@ func TestAccept(t *testing.T) {
 		"other roots": {prepare: func(r *recovery) { r.roots = rootSets{newWorld(t).secrets} }, change: func(_ *recovery, s *api.RecoveryStatement) { s.Generation = 2 },
 			say: "do not belong to this history"},
 	} {
-		r := w.recover(w.left(a, 1, 1, 3), w.left(b, 1, 1, 2), w.left(c, 1, 1, 3))
+		r := w.newRecovery(w.archivedHistory(a, 1, 1, 3), w.archivedHistory(b, 1, 1, 2), w.archivedHistory(c, 1, 1, 3))
 		if x.prepare != nil {
 			x.prepare(r)
 		}
@@ -50,7 +50,7 @@ func TestAccept(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := w.statement(f)
+		s := w.statementForNewest(f)
 		if x.change != nil {
 			x.change(r, s)
 		}
@@ -58,7 +58,7 @@ func TestAccept(t *testing.T) {
 		if x.signers > 0 {
 			signers = signers[:x.signers]
 		}
-		d, err := r.acceptApprovals(t.Context(), w.sign(s, signers...))
+		d, err := r.acceptApprovals(t.Context(), w.signStatement(s, signers...))
 		if x.say == "" && err != nil {
 			t.Errorf("%s: %v, want the statement accepted", name, err)
 		}
@@ -75,12 +75,12 @@ func TestAccept(t *testing.T) {
 func TestEpoch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	r := w.recover(w.left(a, 1, 1, 3))
+	r := w.newRecovery(w.archivedHistory(a, 1, 1, 3))
 	f, err := r.collectFindings(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := r.acceptApprovals(t.Context(), w.sign(w.statement(f), w.operators[:2]...))
+	d, err := r.acceptApprovals(t.Context(), w.signStatement(w.statementForNewest(f), w.operators[:2]...))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +156,7 @@ func TestFates(t *testing.T) {
 		"the dead have a checkpoint":              {source: a, fate: api.FateStopped, final: true},
 		"the dead have none":                      {source: a, fate: api.FateStopped, say: "checkpoint is missing"},
 	} {
-		r := w.recover(w.left(a, 1, 1, 1), w.left(b, 1, 1, 1))
+		r := w.newRecovery(w.archivedHistory(a, 1, 1, 1), w.archivedHistory(b, 1, 1, 1))
 		r.proofs = &proofs{}
 		if x.final {
 			r.proofs.finals = []finalFile{{final: api.SignedFinal{Checkpoint: api.FinalCheckpoint{ServerID: b}}}}
@@ -167,7 +167,7 @@ func TestFates(t *testing.T) {
 		r.histories = r.archives
 		r.newest = compareHistories(r.histories)
 		f := &Findings{Histories: r.histories, Newest: x.source, Servers: r.knownServers()}
-		s := w.statement(f)
+		s := w.statementForNewest(f)
 		fate(s, b, x.fate)
 		err := r.checkFates(s, findHistory(r.histories, x.source), x.asked)
 		if x.say == "" && err != nil {
@@ -183,14 +183,14 @@ func TestFates(t *testing.T) {
 func TestOnlyTheReportedLossIsAccepted(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	r := w.recover(w.left(a, 1, 1, 3), w.left(b, 1, 1, 2))
+	r := w.newRecovery(w.archivedHistory(a, 1, 1, 3), w.archivedHistory(b, 1, 1, 2))
 	f, err := r.collectFindings(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	newest, older := w.statement(f), w.statement(f)
+	newest, older := w.statementForNewest(f), w.statementForNewest(f)
 	older.Source, older.Accept = findHistory(r.archives, b).Outcome.Source, api.AcceptEntriesSentence
-	d := &acceptedStatement{statement: older, approvals: w.sign(older)}
+	d := &acceptedStatement{statement: older, approvals: w.signStatement(older)}
 	if err := errors.Join(r.checkStatement(t.Context(), d, false), r.checkStatement(t.Context(), d, true)); err != nil || d.loss == "" {
 		t.Errorf("the same loss, %q: %v, want it recorded and accepted", d.loss, err)
 	}
@@ -198,7 +198,7 @@ func TestOnlyTheReportedLossIsAccepted(t *testing.T) {
 	if err := r.checkStatement(t.Context(), d, true); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "more data would be lost than was known") {
 		t.Errorf("another loss: %v, want ErrRefused with %q", err, "more data would be lost than was known")
 	}
-	d = &acceptedStatement{statement: newest, approvals: w.sign(newest), loss: "something"}
+	d = &acceptedStatement{statement: newest, approvals: w.signStatement(newest), loss: "something"}
 	if err := r.checkStatement(t.Context(), d, true); err != nil || d.loss != "" {
 		t.Errorf("nothing is lost any more: %v, want success with no loss recorded", err)
 	}

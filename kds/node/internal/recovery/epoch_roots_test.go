@@ -17,7 +17,7 @@ import (
 func (w *world) nextEpoch(from *kds.Secrets, epoch uint64, by *api.Operators) *kds.Secrets {
 	w.t.Helper()
 	if by == nil {
-		by = &w.recover().manifest.Operators
+		by = &w.newRecovery().manifest.Operators
 	}
 	s, err := from.NextEpoch(epoch, by)
 	if err != nil {
@@ -28,16 +28,16 @@ func (w *world) nextEpoch(from *kds.Secrets, epoch uint64, by *api.Operators) *k
 
 // epochOf are the entries of an epoch that names the roots of s. Their ids are public.
 func (w *world) epochOf(s *kds.Secrets, epoch uint64) []state.Entry {
-	list := w.entries(epoch, 0)
+	list := w.epochEntries(epoch, 0)
 	list[0].(*state.Genesis).Generation = s.Generation()
 	list[1].(*state.CommitRoots).IDs = s.GenerationIDs()
 	return list
 }
 
-// open is a recovery that holds these roots, and has read one archive.
-func (w *world) open(dir string, held ...*kds.Secrets) (*recovery, *Findings) {
+// recoverFromArchive is a recovery that holds these roots, and has read one archive.
+func (w *world) recoverFromArchive(dir string, held ...*kds.Secrets) (*recovery, *Findings) {
 	w.t.Helper()
-	r := w.recover()
+	r := w.newRecovery()
 	r.Level, r.roots, r.openedWithRoots, r.Archives, r.Records = levelEpochRoots, nil, false, []string{dir}, file.Records
 	for _, s := range held {
 		r.roots.addOnce(s)
@@ -50,9 +50,9 @@ func (w *world) open(dir string, held ...*kds.Secrets) (*recovery, *Findings) {
 }
 
 func (w *world) signNewest(r *recovery, f *Findings, change func(*api.RecoveryStatement)) (*acceptedStatement, error) {
-	s := w.statement(f)
+	s := w.statementForNewest(f)
 	change(s)
-	return r.acceptApprovals(context.Background(), w.sign(s, w.operators[:2]...))
+	return r.acceptApprovals(context.Background(), w.signStatement(s, w.operators[:2]...))
 }
 
 // The manifest's operators were replaced, and their successors opened epochs 2 and 3. The former operators have old roots, the
@@ -78,8 +78,8 @@ func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 		"the first root, for its own epoch":  {w.secrets, third, 1, "different operators"},
 		"the second root, for its own epoch": {second, third, 2, "different operators"},
 	} {
-		dir := w.archiveOf(x.writer, x.epoch, a, w.epochOf(x.names, x.epoch))
-		r, f := w.open(dir, third, x.writer) // anybody can wrap roots to the public recovery key
+		dir := w.writeArchiveWith(x.writer, x.epoch, a, w.epochOf(x.names, x.epoch))
+		r, f := w.recoverFromArchive(dir, third, x.writer) // anybody can wrap roots to the public recovery key
 		h := f.Histories[0]
 		if !strings.Contains(h.Problem+h.Refused, x.why) {
 			t.Errorf("%s: the report says %q, %q, want %q", name, h.Problem, h.Refused, x.why)
@@ -95,7 +95,7 @@ func TestFormerOperatorsCannotForgeAnArchive(t *testing.T) {
 		}
 	}
 	// A history that names old roots only gets old roots only.
-	r, f := w.open(w.archiveOf(w.secrets, 1, a, w.entries(1, 0)), third, w.secrets)
+	r, f := w.recoverFromArchive(w.writeArchiveWith(w.secrets, 1, a, w.epochEntries(1, 0)), third, w.secrets)
 	if got := r.roots.secretsFor(f.Histories[0]); got != w.secrets {
 		t.Errorf("a history of the former operators gets %d roots, want only the first", got.Generation())
 	}
@@ -107,7 +107,7 @@ func TestRootsTellOfAHiddenEpoch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.servers = []api.ID{a}
-	r, f := w.open(w.archiveOf(w.secrets, 1, a, w.entries(1, 1)), w.nextEpoch(w.secrets, 2, nil))
+	r, f := w.recoverFromArchive(w.writeArchiveWith(w.secrets, 1, a, w.epochEntries(1, 1)), w.nextEpoch(w.secrets, 2, nil))
 	lost := api.AcceptSentence(false, true)
 	for why, change := range map[string]func(*api.RecoveryStatement){
 		"epoch 2 has been opened":    func(s *api.RecoveryStatement) { s.Epoch = 3 },
@@ -138,12 +138,12 @@ func TestArchivesOfAllEpochsOpen(t *testing.T) {
 	fourth := w.nextEpoch(third, 4, nil)
 	for i, s := range []*kds.Secrets{w.secrets, released, third, fourth} {
 		epoch := uint64(i + 1)
-		dir := w.archiveOf(s, epoch, a, w.epochOf(s, epoch))
-		if _, f := w.open(dir, fourth); f.Histories[0].Problem+f.Histories[0].Refused != "" || f.Histories[0].Epoch != epoch {
+		dir := w.writeArchiveWith(s, epoch, a, w.epochOf(s, epoch))
+		if _, f := w.recoverFromArchive(dir, fourth); f.Histories[0].Problem+f.Histories[0].Refused != "" || f.Histories[0].Epoch != epoch {
 			t.Errorf("epoch %d: %+v, want a usable history of that epoch", epoch, f.Histories[0])
 		}
 		// Older roots cannot decrypt a later root's archive, but still reveal its epoch.
-		if _, f := w.open(dir, w.secrets); (f.Histories[0].Problem != "") != (epoch >= 3) || f.Histories[0].Epoch != epoch {
+		if _, f := w.recoverFromArchive(dir, w.secrets); (f.Histories[0].Problem != "") != (epoch >= 3) || f.Histories[0].Epoch != epoch {
 			t.Errorf("epoch %d with the first root: %+v, want that epoch, and a problem from epoch 3 on", epoch, f.Histories[0])
 		}
 	}
@@ -154,9 +154,9 @@ func TestSurvivorMustShowTheRootOfItsEpoch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	second := w.nextEpoch(w.secrets, 2, nil)
-	h := w.leftOf(a, 2, 1, w.epochOf(second, 2))
+	h := w.historyWithEntries(a, 2, 1, w.epochOf(second, 2))
 	h.Kind = KindStopped
-	r := w.recover()
+	r := w.newRecovery()
 	for root, want := range map[api.ID]error{{}: ErrRefused, newestRoot(w.secrets): ErrRefused, newestRoot(second): nil} {
 		r.handedOver = map[api.ID]api.ID{a: root}
 		if err := r.checkHandover(second, h); !errors.Is(err, want) {

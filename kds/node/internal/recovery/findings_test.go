@@ -32,10 +32,10 @@ func TestSlotThatOneHistoryKnows(t *testing.T) {
 func TestFindings(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 1, 2)
-	disk := w.left(a, 1, 1, 1)
-	shadow := w.left(s.id, 1, 1, 1)
-	r := w.survivors(s.addr)
+	s := w.startSurvivor(1, 1, 2)
+	disk := w.archivedHistory(a, 1, 1, 1)
+	shadow := w.archivedHistory(s.id, 1, 1, 1)
+	r := w.recoverFromSurvivors(s.addr)
 	r.archives, r.openedWithRoots, r.roots = []*History{disk, shadow}, true, rootSets{w.secrets}
 	f, err := r.collectFindings(t.Context())
 	if err != nil {
@@ -102,18 +102,18 @@ func TestFindings(t *testing.T) {
 func TestExpelledSurvivor(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 1, 2)
+	s := w.startSurvivor(1, 1, 2)
 	other := image
 	other.Version = "2"
-	change := w.operate(1, &api.NodePolicyChange{Parent: 1, Constraints: []string{other.Constraint()}})
-	r := w.survivors(s.addr)
-	r.archives, r.openedWithRoots, r.roots = []*History{w.left(a, 1, 1, 1), {Problem: "torn"}}, true, rootSets{w.secrets}
+	change := w.operatorEntry(1, &api.NodePolicyChange{Parent: 1, Constraints: []string{other.Constraint()}})
+	r := w.recoverFromSurvivors(s.addr)
+	r.archives, r.openedWithRoots, r.roots = []*History{w.archivedHistory(a, 1, 1, 1), {Problem: "torn"}}, true, rootSets{w.secrets}
 	r.survivors.VisitAll(t.Context())
 	r.gatherHistories(t.Context())
 	if !r.survivors.List[0].hasUsableHistory() {
 		t.Fatalf("survivor before the revocation = %+v, want it usable", r.survivors.List[0].History)
 	}
-	r.archives = append(r.archives, w.leftOf(c, 1, 1, append(w.entries(1, 1), change)))
+	r.archives = append(r.archives, w.historyWithEntries(c, 1, 1, append(w.epochEntries(1, 1), change)))
 	r.gatherHistories(t.Context())
 	if r.survivors.List[0].hasUsableHistory() || !strings.Contains(r.survivors.List[0].History.Problem, "revoked its code in version 2") {
 		t.Errorf("survivor after the revocation = %+v, want it refused by version 2", r.survivors.List[0].History)

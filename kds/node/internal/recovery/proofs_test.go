@@ -33,8 +33,8 @@ func TestNamesOfProofsAreOneLine(t *testing.T) {
 	}
 }
 
-// release returns a batch of two key releases that follows the given entries, and the receipt of the first.
-func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
+// releaseWithReceipt returns a batch of two key releases that follows the given entries, and the receipt of the first.
+func (w *world) releaseWithReceipt(before []state.Entry) (state.Entry, api.Receipt) {
 	w.t.Helper()
 	record, err := (&api.Record{Label: api.RecordLabel, ClusterID: w.id, Epoch: 1, Measurement: []byte{1}}).Marshal()
 	if err != nil {
@@ -73,7 +73,7 @@ func (w *world) release(before []state.Entry) (state.Entry, api.Receipt) {
 	return entry, r
 }
 
-func (w *world) final(h *History, change func(*api.FinalCheckpoint)) *api.SignedFinal {
+func (w *world) signFinalCheckpoint(h *History, change func(*api.FinalCheckpoint)) *api.SignedFinal {
 	w.t.Helper()
 	s := h.Outcome.Source
 	f := api.FinalCheckpoint{ClusterID: w.id, Epoch: s.Epoch, ServerID: h.Server, Applied: s.Applied, Chain: s.Chain, StateSHA256: s.StateSHA256, LogSize: s.LogSize, LogRoot: s.LogRoot}
@@ -87,7 +87,7 @@ func (w *world) final(h *History, change func(*api.FinalCheckpoint)) *api.Signed
 	return signed
 }
 
-func put(t *testing.T, dir, name string, v any) string {
+func writeJSONFile(t *testing.T, dir, name string, v any) string {
 	t.Helper()
 	raw, err := json.Marshal(v)
 	if err != nil {
@@ -104,11 +104,11 @@ func put(t *testing.T, dir, name string, v any) string {
 func TestProofs(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	before := w.entries(1, 1)
-	entry, receipt := w.release(before)
+	before := w.epochEntries(1, 1)
+	entry, receipt := w.releaseWithReceipt(before)
 	all := append(slices.Clone(before), entry)
-	ended := append(slices.Clone(all), w.operate(1, &api.Stop{}))
-	whole, old, end := w.leftOf(a, 1, 1, all), w.leftOf(b, 1, 1, before), w.leftOf(c, 1, 1, ended)
+	ended := append(slices.Clone(all), w.operatorEntry(1, &api.Stop{}))
+	whole, old, end := w.historyWithEntries(a, 1, 1, all), w.historyWithEntries(b, 1, 1, before), w.historyWithEntries(c, 1, 1, ended)
 	later := *end
 	later.Epoch++
 	forged := receipt
@@ -122,20 +122,20 @@ func TestProofs(t *testing.T) {
 		"a receipt that it contains":     {receipt: receipt, h: whole},
 		"a receipt that it lacks":        {receipt: receipt, h: old, say: "receipt "},
 		"a forged receipt":               {receipt: forged, h: old},
-		"a checkpoint of the end":        {final: w.final(end, nil), h: end},
-		"an end that it lacks":           {final: w.final(end, nil), h: whole, say: "the end of epoch 1"},
-		"an entry more":                  {final: w.final(end, func(f *api.FinalCheckpoint) { f.Applied++ }), h: end, say: "this history ends at"},
-		"another entry":                  {final: w.final(end, func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 }), h: end, say: "different entries than this history"},
-		"an entry more, an epoch before": {final: w.final(end, func(f *api.FinalCheckpoint) { f.Applied++ }), h: &later},
-		"a checkpoint of another's hand": {final: &api.SignedFinal{Checkpoint: w.final(end, nil).Checkpoint}, h: whole},
+		"a checkpoint of the end":        {final: w.signFinalCheckpoint(end, nil), h: end},
+		"an end that it lacks":           {final: w.signFinalCheckpoint(end, nil), h: whole, say: "the end of epoch 1"},
+		"an entry more":                  {final: w.signFinalCheckpoint(end, func(f *api.FinalCheckpoint) { f.Applied++ }), h: end, say: "this history ends at"},
+		"another entry":                  {final: w.signFinalCheckpoint(end, func(f *api.FinalCheckpoint) { f.Chain[0] ^= 1 }), h: end, say: "different entries than this history"},
+		"an entry more, an epoch before": {final: w.signFinalCheckpoint(end, func(f *api.FinalCheckpoint) { f.Applied++ }), h: &later},
+		"a checkpoint of another's hand": {final: &api.SignedFinal{Checkpoint: w.signFinalCheckpoint(end, nil).Checkpoint}, h: whole},
 	} {
 		dir := t.TempDir()
 		var receipts, finals []string
 		if x.receipt != nil {
-			receipts = append(receipts, put(t, dir, "r.json", x.receipt))
+			receipts = append(receipts, writeJSONFile(t, dir, "r.json", x.receipt))
 		}
 		if x.final != nil {
-			finals = append(finals, put(t, dir, "final-x.json", x.final))
+			finals = append(finals, writeJSONFile(t, dir, "final-x.json", x.final))
 		}
 		seen, err := readProofs(receipts, finals, w.secrets.Identity().Public(), w.id)
 		if err != nil {
@@ -154,9 +154,9 @@ func TestProofsAreKept(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	dir := t.TempDir()
-	entry, receipt := w.release(w.entries(1, 1))
-	end := w.leftOf(c, 1, 1, append(w.entries(1, 1), entry, w.operate(1, &api.Stop{})))
-	r := w.recover(end)
+	entry, receipt := w.releaseWithReceipt(w.epochEntries(1, 1))
+	end := w.historyWithEntries(c, 1, 1, append(w.epochEntries(1, 1), entry, w.operatorEntry(1, &api.Stop{})))
+	r := w.newRecovery(end)
 	r.Receipts, r.Finals = []string{dir}, []string{dir}
 	count := func(receipts, finals int) {
 		t.Helper()
@@ -171,8 +171,8 @@ func TestProofsAreKept(t *testing.T) {
 		}
 	}
 	count(0, 0)
-	name, final := put(t, dir, "r.json", receipt), put(t, dir, "final-c.json", w.final(end, nil))
-	put(t, dir, "r.txt", receipt)
+	name, final := writeJSONFile(t, dir, "r.json", receipt), writeJSONFile(t, dir, "final-c.json", w.signFinalCheckpoint(end, nil))
+	writeJSONFile(t, dir, "r.txt", receipt)
 	count(1, 1)
 	f, err := r.collectFindings(t.Context())
 	if err != nil {

@@ -20,20 +20,20 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-type nobody struct{}
+type noPeersDialer struct{}
 
-func (nobody) Dial(context.Context, raftstore.ServerID, string) (net.Conn, error) {
+func (noPeersDialer) Dial(context.Context, raftstore.ServerID, string) (net.Conn, error) {
 	return nil, errors.New("there is nobody else")
 }
 
-// archive is the disk of a server that was alone in its cluster, with these entries.
-func (w *world) archive(id api.ID, entries []state.Entry) (dir string) {
+// writeArchive is the disk of a server that was alone in its cluster, with these entries.
+func (w *world) writeArchive(id api.ID, entries []state.Entry) (dir string) {
 	w.t.Helper()
-	return w.archiveOf(w.secrets, 1, id, entries)
+	return w.writeArchiveWith(w.secrets, 1, id, entries)
 }
 
-// archiveOf writes such an archive for any epoch, with the given secrets.
-func (w *world) archiveOf(secrets *kds.Secrets, epoch uint64, id api.ID, entries []state.Entry) (dir string) {
+// writeArchiveWith writes such an archive for any epoch, with the given secrets.
+func (w *world) writeArchiveWith(secrets *kds.Secrets, epoch uint64, id api.ID, entries []state.Entry) (dir string) {
 	w.t.Helper()
 	root, server := w.t.TempDir(), raftstore.ServerID(id)
 	disk, err := file.Create(root, server)
@@ -48,7 +48,7 @@ func (w *world) archiveOf(secrets *kds.Secrets, epoch uint64, id api.ID, entries
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	s, err := raftstore.Open(raftstore.Config{MarkKey: markKey, ID: server, Address: "h:1", ClusterID: w.id, Epoch: epoch, Machine: state.New(), Dialer: nobody{}, Archive: disk, ArchiveKey: key})
+	s, err := raftstore.Open(raftstore.Config{MarkKey: markKey, ID: server, Address: "h:1", ClusterID: w.id, Epoch: epoch, Machine: state.New(), Dialer: noPeersDialer{}, Archive: disk, ArchiveKey: key})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func TestRun(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.servers = []api.ID{a}
-	disk, other := w.archive(a, w.entries(1, 2)), t.TempDir()
+	disk, other := w.writeArchive(a, w.epochEntries(1, 2)), t.TempDir()
 	public, shares, err := kds.NewRecoveryKey(2, 3)
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	cutTail(t, shorter)
-	c := w.recover().Config
+	c := w.newRecovery().Config
 	var said strings.Builder
 	c.Log = slog.New(slog.NewTextHandler(&said, nil))
 	c.Archives, c.Records = []string{disk, copied, other, filepath.Join(other, self.String()), filepath.Join(other, b.String())}, file.Records
@@ -131,7 +131,7 @@ func TestRun(t *testing.T) {
 				t.Errorf("archive %d: %q, want %q", i, h.Problem, say)
 			}
 		}
-		return w.sign(w.statement(f), w.operators[:signed]...), nil
+		return w.signStatement(w.statementForNewest(f), w.operators[:signed]...), nil
 	}
 	e, err := Run(t.Context(), c)
 	if err != nil {
@@ -156,7 +156,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("nothing is said of the file that is missing: %s", said.String())
 	}
 	for _, dirs := range [][]string{{shorter, disk}, {disk, shorter}} {
-		r := w.recover()
+		r := w.newRecovery()
 		r.Archives, r.Records = dirs, file.Records
 		r.inspectAll(t.Context(), nil)
 		if r.archives[0].Path != disk || r.archives[0].Problem != "" || r.archives[1].Problem == "" {
@@ -191,7 +191,7 @@ func TestRoots(t *testing.T) {
 	if len(rs) != 3 || rs[2] != w.secrets {
 		t.Errorf("%d sets are held, the newest first %t, want 3 and true", len(rs), rs[2] == w.secrets)
 	}
-	h := w.left(a, 1, 1, 1)
+	h := w.archivedHistory(a, 1, 1, 1)
 	if rs.checkHasRootsOf(h) != nil || rs.secretsFor(h) != one || rs.generationFor(h) != 2 {
 		t.Errorf("the newest that fit: generation %d, %v, want the first set of generation 2", rs.generationFor(h), rs.checkHasRootsOf(h))
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/node/internal/survivor"
 )
 
-// alive is a running old server in slot b, whose answers the test controls.
-type alive struct {
+// fakeSurvivor is a running old server in slot b, whose answers the test controls.
+type fakeSurvivor struct {
 	w       *world
 	id      api.ID
 	addr    string
@@ -28,7 +28,7 @@ type alive struct {
 	asked   int
 }
 
-func (w *world) alive(epoch, term uint64, releases int) *alive {
+func (w *world) startSurvivor(epoch, term uint64, releases int) *fakeSurvivor {
 	w.t.Helper()
 	key, err := ratls.NewKey()
 	if err != nil {
@@ -38,9 +38,9 @@ func (w *world) alive(epoch, term uint64, releases int) *alive {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	s := &alive{w: w, id: sha256.Sum256(spki), secrets: w.secrets}
+	s := &fakeSurvivor{w: w, id: sha256.Sum256(spki), secrets: w.secrets}
 	w.servers[1] = s.id
-	s.log = w.left(s.id, epoch, term, releases)
+	s.log = w.archivedHistory(s.id, epoch, term, releases)
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		w.t.Fatal(err)
@@ -48,7 +48,7 @@ func (w *world) alive(epoch, term uint64, releases int) *alive {
 	s.addr = inner.Addr().String()
 	l := ratls.NewListener(inner, &ratls.Config{Protocols: []string{"recover/1"}, ClusterID: w.id, Epoch: epoch, Key: key,
 		Attest: func(_ context.Context, reportData [64]byte) (ratls.Evidence, error) {
-			ev, _, err := w.evidence("alive", image, reportData)
+			ev, _, err := w.makeEvidence("alive", image, reportData)
 			return ev, err
 		}})
 	w.t.Cleanup(func() { l.Close() })
@@ -58,21 +58,21 @@ func (w *world) alive(epoch, term uint64, releases int) *alive {
 			if err != nil {
 				return
 			}
-			s.answer(c)
+			s.serveRequest(c)
 			c.Close()
 		}
 	}()
 	return s
 }
 
-func (s *alive) answer(c net.Conn) {
+func (s *fakeSurvivor) serveRequest(c net.Conn) {
 	req, err := survivor.ReadRequest(c)
 	if err != nil {
 		return
 	}
 	s.asked++
 	if len(req.Statement) == 0 {
-		_ = survivor.Show(c, s.stopped, s.w.records(s.log.LastEntry.Term, s.w.entries(s.log.Epoch, int(s.log.Outcome.Source.LogSize)-1)))
+		_ = survivor.Show(c, s.stopped, s.w.logRecords(s.log.LastEntry.Term, s.w.epochEntries(s.log.Epoch, int(s.log.Outcome.Source.LogSize)-1)))
 		return
 	}
 	s.stopped = true
@@ -85,22 +85,22 @@ func (s *alive) answer(c net.Conn) {
 	_ = answer.Answer(c)
 }
 
-// reach has the recovering boot dial over the network.
-func (n *boot) reach(addr string, key *[32]byte) (*ratls.Conn, error) {
+// dialSurvivor has the recovering boot dial over the network.
+func (n *boot) dialSurvivor(addr string, key *[32]byte) (*ratls.Conn, error) {
 	raw, err := net.Dial("tcp", addr)
 	if err != nil {
 		return nil, err
 	}
 	return ratls.Client(context.Background(), raw, &ratls.Config{Protocols: []string{"recover/1"}, ClusterID: n.w.id, Epoch: 1, PeerKey: key,
 		Verify: func(_ context.Context, _ ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
-			return n.w.verify(ev.Quote)
+			return n.w.verifyQuote(ev.Quote)
 		}})
 }
 
-func (w *world) survivors(addrs ...string) *recovery {
-	r := w.recover()
+func (w *world) recoverFromSurvivors(addrs ...string) *recovery {
+	r := w.newRecovery()
 	r.Survivors = addrs
-	r.Node.(*boot).dial = r.Node.(*boot).reach
+	r.Node.(*boot).dial = r.Node.(*boot).dialSurvivor
 	r.survivors, r.roots = NewSurvivors(&r.Config), nil
 	return r
 }
@@ -108,8 +108,8 @@ func (w *world) survivors(addrs ...string) *recovery {
 func TestVisit(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 3, 2)
-	r := w.survivors(s.addr, s.addr)
+	s := w.startSurvivor(1, 3, 2)
+	r := w.recoverFromSurvivors(s.addr, s.addr)
 	r.survivors.VisitAll(t.Context())
 	first, second := r.survivors.List[0], r.survivors.List[1]
 	if !first.hasUsableHistory() {
@@ -147,14 +147,14 @@ func TestVisit(t *testing.T) {
 	}
 
 	w.servers[1] = b // the cluster went on without it
-	out := w.survivors(s.addr)
+	out := w.recoverFromSurvivors(s.addr)
 	out.survivors.VisitAll(t.Context())
 	if v := out.survivors.List[0]; v.hasUsableHistory() || !strings.Contains(v.History.Problem, "continued without it") || v.History.Server != s.id {
 		t.Errorf("a server that was taken out: %+v, want it refused as no longer a member", v.History)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	fresh := w.survivors(s.addr)
+	fresh := w.recoverFromSurvivors(s.addr)
 	fresh.survivors.VisitAll(ctx)
 	if fresh.survivors.List[0].History != nil {
 		t.Error("a survivor was visited after the context was cancelled")
@@ -164,8 +164,8 @@ func TestVisit(t *testing.T) {
 func TestStop(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 1, 2)
-	r := w.survivors(s.addr)
+	s := w.startSurvivor(1, 1, 2)
+	r := w.recoverFromSurvivors(s.addr)
 	brought := &Approvals{Statement: []byte("statement")}
 	stop := func() (*Survivor, *kds.Secrets, error) {
 		s.stopped = false
@@ -178,7 +178,7 @@ func TestStop(t *testing.T) {
 		t.Errorf("the source: %+v, secrets %t, %v, want a stop with secrets", v, secrets != nil, err)
 	}
 	s.secrets = newWorld(t).secrets
-	r.Node = final{r.Node}
+	r.Node = noRetryNode{r.Node}
 	if _, secrets, err := stop(); secrets != nil || err == nil {
 		t.Errorf("secrets of another cluster: taken %t, %v, want an error", secrets != nil, err)
 	}
@@ -195,10 +195,10 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// final treats every error as permanent.
-type final struct{ Node }
+// noRetryNode treats every error as permanent.
+type noRetryNode struct{ Node }
 
-func (final) IsPermanent(error) bool { return true }
+func (noRetryNode) IsPermanent(error) bool { return true }
 
 // Stop retries a few times after a lost connection, but returns a permanent refusal at once.
 func TestStopIsAskedForAgain(t *testing.T) {
@@ -222,8 +222,8 @@ func TestStopIsAskedForAgain(t *testing.T) {
 func TestAcceptWithASurvivor(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 1, 2)
-	r := w.survivors(s.addr)
+	s := w.startSurvivor(1, 1, 2)
+	r := w.recoverFromSurvivors(s.addr)
 	r.openedWithRoots = false
 	find := func() (*Findings, *api.RecoveryStatement) {
 		t.Helper()
@@ -231,13 +231,13 @@ func TestAcceptWithASurvivor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return f, w.statement(f)
+		return f, w.statementForNewest(f)
 	}
 	f, st := find()
 	if f.Roots || f.Newest != s.id || len(f.Servers) != 3 {
 		t.Errorf("findings = %+v, want no roots yet, the survivor as the newest, and 3 servers", f)
 	}
-	if _, err := r.acceptApprovals(t.Context(), w.sign(st, w.operators[:2]...)); err == nil || s.stopped {
+	if _, err := r.acceptApprovals(t.Context(), w.signStatement(st, w.operators[:2]...)); err == nil || s.stopped {
 		t.Errorf("a living source is said to be destroyed: %v, want a refusal without a stop", err)
 	}
 	for i := range st.Old {
@@ -245,7 +245,7 @@ func TestAcceptWithASurvivor(t *testing.T) {
 			st.Old[i].Fate = api.FateStopped
 		}
 	}
-	d, err := r.acceptApprovals(t.Context(), w.sign(st, w.operators[:2]...))
+	d, err := r.acceptApprovals(t.Context(), w.signStatement(st, w.operators[:2]...))
 	if err != nil || d.secrets == nil || !s.stopped {
 		t.Fatalf("accept the statement: %v, want the survivor stopped and its secrets", err)
 	}
@@ -258,8 +258,8 @@ func TestAcceptWithASurvivor(t *testing.T) {
 func TestDestroyedAndAnswers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 1, 2)
-	r := w.survivors(s.addr)
+	s := w.startSurvivor(1, 1, 2)
+	r := w.recoverFromSurvivors(s.addr)
 	r.survivors.VisitAll(t.Context())
 	st := &api.RecoveryStatement{Old: []api.OldServer{{ServerID: s.id, Fate: api.FateDestroyed}}}
 	if err := r.survivors.checkDestroyed(t.Context(), st); !errors.Is(err, ErrRefused) {
@@ -280,12 +280,12 @@ func TestDestroyedAndAnswers(t *testing.T) {
 func TestStopAll(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	s := w.alive(1, 1, 2)
-	r := w.survivors(s.addr)
-	r.Node = final{r.Node}
+	s := w.startSurvivor(1, 1, 2)
+	r := w.recoverFromSurvivors(s.addr)
+	r.Node = noRetryNode{r.Node}
 	r.survivors.VisitAll(t.Context())
 	source := r.survivors.List[0]
-	other := &Survivor{Addr: "127.0.0.1:1", History: w.left(c, 1, 1, 2)}
+	other := &Survivor{Addr: "127.0.0.1:1", History: w.archivedHistory(c, 1, 1, 2)}
 	r.survivors.List = append(r.survivors.List, other, &Survivor{Addr: "127.0.0.1:1"})
 	st := &api.RecoveryStatement{Source: source.History.Outcome.Source, Old: []api.OldServer{{ServerID: s.id, Fate: api.FateStopped}, {ServerID: c, Fate: api.FateStopped}}}
 	stop := func(what string, asked int, fails bool) {

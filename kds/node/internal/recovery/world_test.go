@@ -67,8 +67,8 @@ func newWorld(t *testing.T) *world {
 
 var collateral = state.CollateralKey{TEE: "sgx", FMSPC: [6]byte{1}, CA: "platform"}
 
-// entries are those of an epoch with all three servers and some releases.
-func (w *world) entries(epoch uint64, releases int) []state.Entry {
+// epochEntries are those of an epoch with all three servers and some releases.
+func (w *world) epochEntries(epoch uint64, releases int) []state.Entry {
 	list := []state.Entry{
 		&state.Genesis{Level: state.KnownLevel(), Manifest: w.manifest, IdentityKey: w.secrets.Identity().Public(), Epoch: epoch, Generation: 1},
 		&state.CommitRoots{Epoch: epoch, IDs: w.secrets.GenerationIDs()},
@@ -85,8 +85,8 @@ func (w *world) entries(epoch uint64, releases int) []state.Entry {
 	return list
 }
 
-// records are a log in one term: a configuration with all three servers, and these entries.
-func (w *world) records(term uint64, entries []state.Entry) (log []raftstore.Record) {
+// logRecords are a log in one term: a configuration with all three servers, and these entries.
+func (w *world) logRecords(term uint64, entries []state.Entry) (log []raftstore.Record) {
 	w.t.Helper()
 	add := func(kind uint8, data []byte) {
 		log = append(log, raftstore.Record{Kind: raftstore.RecordLog, Index: uint64(len(log) + 1), Term: term, Type: kind, Data: data})
@@ -106,17 +106,17 @@ func (w *world) records(term uint64, entries []state.Entry) (log []raftstore.Rec
 	return log
 }
 
-// left returns the history of a server's archive, with some key releases in one epoch and term.
-func (w *world) left(id api.ID, epoch, term uint64, releases int) *History {
+// archivedHistory returns the history of a server's archive, with some key releases in one epoch and term.
+func (w *world) archivedHistory(id api.ID, epoch, term uint64, releases int) *History {
 	w.t.Helper()
-	return w.leftOf(id, epoch, term, w.entries(epoch, releases))
+	return w.historyWithEntries(id, epoch, term, w.epochEntries(epoch, releases))
 }
 
-func (w *world) leftOf(id api.ID, epoch, term uint64, entries []state.Entry) *History {
+func (w *world) historyWithEntries(id api.ID, epoch, term uint64, entries []state.Entry) *History {
 	w.t.Helper()
 	h := &History{Path: "old/" + id.String(), Kind: KindArchive, Epoch: epoch, Server: id}
 	var err error
-	if h.log, err = history.Collect(each(w.records(term, entries)), raftstore.Chain{ClusterID: w.id, Epoch: epoch, Server: raftstore.ServerID(id)}); err != nil {
+	if h.log, err = history.Collect(iterateRecords(w.logRecords(term, entries)), raftstore.Chain{ClusterID: w.id, Epoch: epoch, Server: raftstore.ServerID(id)}); err != nil {
 		w.t.Fatal(err)
 	}
 	if err := h.replayLog(w.id); err != nil {
@@ -125,7 +125,7 @@ func (w *world) leftOf(id api.ID, epoch, term uint64, entries []state.Entry) *Hi
 	return h
 }
 
-func each(list []raftstore.Record) func(func(raftstore.Record, error) bool) {
+func iterateRecords(list []raftstore.Record) func(func(raftstore.Record, error) bool) {
 	return func(yield func(raftstore.Record, error) bool) {
 		for _, r := range list {
 			if !yield(r, nil) {
@@ -135,8 +135,8 @@ func each(list []raftstore.Record) func(func(raftstore.Record, error) bool) {
 	}
 }
 
-// recover returns a recovery from these histories that already has the roots.
-func (w *world) recover(disks ...*History) *recovery {
+// newRecovery returns a recovery from these histories that already has the roots.
+func (w *world) newRecovery(disks ...*History) *recovery {
 	w.t.Helper()
 	m, err := api.ParseManifest(w.manifest)
 	if err != nil {
@@ -173,11 +173,11 @@ func (n *boot) Learn(p api.NodePolicy, signed []byte) {
 }
 
 func (n *boot) Evidence(ctx context.Context) (ratls.Evidence, *attest.Verified, error) {
-	return n.w.evidence(n.machine, image, [64]byte{})
+	return n.w.makeEvidence(n.machine, image, [64]byte{})
 }
 
-// evidence returns genuine evidence of an image on a machine.
-func (w *world) evidence(machine string, i sim.Image, reportData [64]byte) (ratls.Evidence, *attest.Verified, error) {
+// makeEvidence returns genuine evidence of an image on a machine.
+func (w *world) makeEvidence(machine string, i sim.Image, reportData [64]byte) (ratls.Evidence, *attest.Verified, error) {
 	m, err := w.sim.Machine(machine)
 	if err != nil {
 		return ratls.Evidence{}, nil, err
@@ -190,11 +190,11 @@ func (w *world) evidence(machine string, i sim.Image, reportData [64]byte) (ratl
 	if err != nil {
 		return ratls.Evidence{}, nil, err
 	}
-	v, err := w.verify(quote)
+	v, err := w.verifyQuote(quote)
 	return ratls.Evidence{Quote: quote}, v, err
 }
 
-func (w *world) verify(quote []byte) (*attest.Verified, error) {
+func (w *world) verifyQuote(quote []byte) (*attest.Verified, error) {
 	q, err := attest.Parse(quote)
 	if err != nil {
 		return nil, err
@@ -210,8 +210,8 @@ func (w *world) verify(quote []byte) (*attest.Verified, error) {
 	return v.Verify(q, c, w.sim.Now())
 }
 
-// statement goes on from the newest history and calls all servers destroyed.
-func (w *world) statement(f *Findings) *api.RecoveryStatement {
+// statementForNewest goes on from the newest history and calls all servers destroyed.
+func (w *world) statementForNewest(f *Findings) *api.RecoveryStatement {
 	s := &api.RecoveryStatement{Label: api.RecoveryLabel, ClusterID: w.id, Epoch: 2, Generation: 2, Enclave: self}
 	for _, h := range f.Histories {
 		if h.Server == f.Newest && h.Problem == "" {
@@ -224,8 +224,8 @@ func (w *world) statement(f *Findings) *api.RecoveryStatement {
 	return s
 }
 
-// operate returns the log entry of a signed operator statement.
-func (w *world) operate(sequence uint64, body api.AdminBody) state.Entry {
+// operatorEntry returns the log entry of a signed operator statement.
+func (w *world) operatorEntry(sequence uint64, body api.AdminBody) state.Entry {
 	w.t.Helper()
 	raw, err := api.NewAdmin(w.id, 1, sequence, body)
 	if err != nil {
@@ -234,7 +234,7 @@ func (w *world) operate(sequence uint64, body api.AdminBody) state.Entry {
 	return &state.Operate{Statement: raw, Approvals: api.Approve(raw, w.operators[:2]...)}
 }
 
-func (w *world) sign(s *api.RecoveryStatement, keys ...ed25519.PrivateKey) *Approvals {
+func (w *world) signStatement(s *api.RecoveryStatement, keys ...ed25519.PrivateKey) *Approvals {
 	w.t.Helper()
 	raw, err := api.MarshalCanonical(s)
 	if err != nil {

@@ -18,7 +18,7 @@ var (
 	other  = raftstore.ServerID{2}
 )
 
-func genesis(t *testing.T) (*state.Genesis, api.ID) {
+func genesisEntry(t *testing.T) (*state.Genesis, api.ID) {
 	t.Helper()
 	identity := ed25519.NewKeyFromSeed(make([]byte, 32)).Public().(ed25519.PublicKey)
 	manifest, err := (&api.Manifest{Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}}, NodePolicy: []string{"C:aa"},
@@ -50,7 +50,7 @@ func logOf(t *testing.T, epoch uint64, commands ...[]byte) *history.History {
 	return h
 }
 
-func encode(t *testing.T, e state.Entry) []byte {
+func mustEncode(t *testing.T, e state.Entry) []byte {
 	t.Helper()
 	raw, err := state.Encode(e)
 	if err != nil {
@@ -61,8 +61,8 @@ func encode(t *testing.T, e state.Entry) []byte {
 
 func TestOutcome(t *testing.T) {
 	t.Parallel()
-	g, id := genesis(t)
-	first, second := encode(t, g), encode(t, &state.CommitRoots{Epoch: 1, IDs: [][32]byte{{7}}})
+	g, id := genesisEntry(t)
+	first, second := mustEncode(t, g), mustEncode(t, &state.CommitRoots{Epoch: 1, IDs: [][32]byte{{7}}})
 	o, err := Of(logOf(t, 1, first, second), id)
 	if err != nil {
 		t.Fatal(err)
@@ -106,8 +106,8 @@ func TestChainBehindASnapshot(t *testing.T) {
 
 func TestUnusableLogsAreRefused(t *testing.T) {
 	t.Parallel()
-	g, id := genesis(t)
-	first := encode(t, g)
+	g, id := genesisEntry(t)
+	first := mustEncode(t, g)
 	for name, x := range map[string]struct {
 		h      *history.History
 		id     api.ID

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// talk runs the survivor's side of a connection in the background, and returns the recovering boot's side.
-func talk(t *testing.T, survivor func(net.Conn, *Request) error) net.Conn {
+// connectToSurvivor runs the survivor's side of a connection in the background, and returns the recovering boot's side.
+func connectToSurvivor(t *testing.T, survivor func(net.Conn, *Request) error) net.Conn {
 	t.Helper()
 	near, far := net.Pipe()
 	done := make(chan error, 1)
@@ -48,7 +48,7 @@ func TestLook(t *testing.T) {
 		"by size": big(5, batchBytes/2), "an entry above a batch": big(2, batchBytes+1),
 	} {
 		for _, stopped := range []bool{false, true} {
-			c := talk(t, func(c net.Conn, r *Request) error {
+			c := connectToSurvivor(t, func(c net.Conn, r *Request) error {
 				if r.Version != 1 || len(r.Statement) != 0 {
 					t.Errorf("%s: asked %+v, want version 1 without a statement", name, r)
 				}
@@ -82,7 +82,7 @@ func TestLogThatIsNotWhole(t *testing.T) {
 		"no end":           func(net.Conn) error { return nil },
 		"another kind":     func(c net.Conn) error { return frame.Send(c, kindHead, logHeader{}) },
 	} {
-		_, list, err := Look(talk(t, func(c net.Conn, _ *Request) error {
+		_, list, err := Look(connectToSurvivor(t, func(c net.Conn, _ *Request) error {
 			return errors.Join(frame.Send(c, kindHead, logHeader{}), frame.Send(c, kindRecords, one), say(c))
 		}))
 		if err != nil {
@@ -102,7 +102,7 @@ func TestLogThatIsNotWhole(t *testing.T) {
 func TestStop(t *testing.T) {
 	t.Parallel()
 	want := Stopped{Head: api.RecoverySource{Epoch: 1, Applied: 7}, Secrets: []byte("secrets")}
-	got, err := Stop(talk(t, func(c net.Conn, r *Request) error {
+	got, err := Stop(connectToSurvivor(t, func(c net.Conn, r *Request) error {
 		if r.Version != 1 || string(r.Statement) != "statement" || len(r.Approvals) != 1 {
 			t.Errorf("asked %+v, want version 1 with the statement and its approval", r)
 		}
@@ -115,8 +115,8 @@ func TestStop(t *testing.T) {
 		frame.Refuse(c, &frame.Refusal{Retry: true, Text: "no"})
 		return nil
 	}
-	_, err = Stop(talk(t, refuse), VersionLog, []byte{1}, nil)
-	_, _, look := Look(talk(t, refuse))
+	_, err = Stop(connectToSurvivor(t, refuse), VersionLog, []byte{1}, nil)
+	_, _, look := Look(connectToSurvivor(t, refuse))
 	for _, err := range []error{err, look} {
 		if r, ok := errors.AsType[*frame.Refusal](err); !ok || !r.Retry || err.Error() != "it refuses: no" {
 			t.Errorf("refused with %v, want the survivor's retryable refusal", err)
