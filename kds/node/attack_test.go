@@ -56,15 +56,15 @@ func TestRootsAreForAdmittedNodesOnly(t *testing.T) {
 		}
 	}
 	// Another machine needs a ticket to take a member's slot. It gets nothing while it waits.
-	stranger, err := New(s.nodeConfig("a", s.launchEnclave("machine-b", nodeImage)))
+	unauthorized, err := New(s.nodeConfig("a", s.launchEnclave("machine-b", nodeImage)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer stranger.Close()
-	if err := s.requestAdmission(stranger, first); err == nil || !strings.Contains(err.Error(), "needs a ticket") {
+	defer unauthorized.Close()
+	if err := s.requestAdmission(unauthorized, first); err == nil || !strings.Contains(err.Error(), "needs a ticket") {
 		t.Errorf("a member's slot: %v, want an error with %q", err, "needs a ticket")
 	}
-	if stranger.replica.secrets != nil || stranger.replica.store.Load() != nil {
+	if unauthorized.replica.secrets != nil || unauthorized.replica.store.Load() != nil {
 		t.Error("the boot without a ticket has secrets or a store")
 	}
 	if members, _ := first.replica.store.Load().Members(); len(members) != 1 {
@@ -111,7 +111,7 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 	s := newSite(t)
 	nodes := s.startNodes("a", "b", "c")
 	a, b := nodes[0], nodes[1]
-	stranger, err := newBoot()
+	unauthorized, err := newBoot()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +125,7 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 		}
 	}
 	forger := ed25519.NewKeyFromSeed(make([]byte, 32))
-	forged, err := forgeMembership(b.replica.member.Load(), forger, stranger.id)
+	forged, err := forgeMembership(b.replica.member.Load(), forger, unauthorized.id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +141,7 @@ func TestRaftChannelsAreForMembersOnly(t *testing.T) {
 		"an oversized statement":      {make([]byte, api.MaxStatement+1), "not a member"},
 		"the manifest as a statement": {b.replica.member.Load().rawManifest, "not a member"},
 	} {
-		err := dialRaft(t.Context(), s, a, with(c.attach), stranger)
+		err := dialRaft(t.Context(), s, a, with(c.attach), unauthorized)
 		if r, ok := errors.AsType[*ratls.RefusedError](err); !ok || !strings.Contains(r.Message, c.want) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
@@ -225,7 +225,7 @@ func TestOldDiskHasNothingToActOn(t *testing.T) {
 
 func TestGenesisNeedsTheOperators(t *testing.T) {
 	t.Parallel()
-	stranger := ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
+	unauthorized := ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
 	for name, c := range map[string]struct {
 		change func(s *site, c *Config)
 		want   error
@@ -237,11 +237,11 @@ func TestGenesisNeedsTheOperators(t *testing.T) {
 			c.Genesis.Approve = func(context.Context, *Statement) ([]Approval, error) { return nil, nil }
 		}, ErrApproval},
 		"a stranger signs": {func(s *site, c *Config) {
-			c.Genesis.Approve = ApproveWith(s.world.Root(), time.Now, stranger)
+			c.Genesis.Approve = ApproveWith(s.world.Root(), time.Now, unauthorized)
 		}, ErrApproval},
 		"one operator signs twice for two": {func(s *site, c *Config) {
 			c.Genesis.Operators.Threshold = 2
-			c.Genesis.Operators.Keys = append(c.Genesis.Operators.Keys, stranger.Public().(ed25519.PublicKey))
+			c.Genesis.Operators.Keys = append(c.Genesis.Operators.Keys, unauthorized.Public().(ed25519.PublicKey))
 			c.Genesis.Approve = ApproveWith(s.world.Root(), time.Now, s.operator, s.operator)
 		}, ErrApproval},
 		"a signature of something else": {func(s *site, c *Config) {

@@ -24,9 +24,9 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s, clock := newSite(t), &offsetClock{}
 		nodes := slices.Clone(s.startNodes("a", "b", "c"))
-		people := s.newAppClient(nodes[0].APIAddr())
-		id := s.createShopPolicy(people)
-		p, err := people.Policy(t.Context(), id.String())
+		approverClient := s.newAppClient(nodes[0].APIAddr())
+		id := s.createShopPolicy(approverClient)
+		p, err := approverClient.Policy(t.Context(), id.String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -37,7 +37,7 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := people.Govern(t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, secretWriter)}); err != nil {
+		if _, err := approverClient.Govern(t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, secretWriter)}); err != nil {
 			t.Fatal(err)
 		}
 		key, err := ecdsa.GenerateKey(elliptic.P256(), nil)
@@ -53,10 +53,10 @@ func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 			}
 			return time.Until(got.Chain[0].NotAfter).Round(time.Second)
 		}
-		if d := left(people); d < 9*time.Minute { // the nodes tell their clocks now, and again in half an hour
+		if d := left(approverClient); d < 9*time.Minute { // the nodes tell their clocks now, and again in half an hour
 			t.Fatalf("control: a new certificate has %v left, want at least 9 minutes", d)
 		}
-		people.Close()
+		approverClient.Close()
 		time.Sleep(15 * time.Minute)
 
 		// Node c starts again, and its clock is 14 minutes behind.

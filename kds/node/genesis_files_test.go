@@ -15,7 +15,7 @@ func TestApprovalsArriveOneByOne(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		second, stranger := ed25519.NewKeyFromSeed([]byte("the second operator has 32 bytes")), ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
+		second, unauthorized := ed25519.NewKeyFromSeed([]byte("the second operator has 32 bytes")), ed25519.NewKeyFromSeed([]byte("a stranger's seed of 32 bytes!!!"))
 		cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 		s.configureGenesis(&cfg)
 		cfg.Genesis.Operators.Threshold = 2
@@ -59,7 +59,7 @@ func TestApprovalsArriveOneByOne(t *testing.T) {
 			says    string
 		}{
 			{"soon", ApprovalsFile},
-			{by(stranger, message), "0 of 2"},
+			{by(unauthorized, message), "0 of 2"},
 			{by(s.operator, message), "1 of 2"},
 			{[]int{1}, ApprovalsFile},
 		} {

@@ -46,10 +46,10 @@ func TestALateCopyUndoesNoHold(t *testing.T) {
 		nodes := s.startNodes("a", "b", "c")
 		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		defer cancel()
-		people := s.newAppClient(nodes[0].APIAddr())
-		id := s.createShopPolicy(people)
+		approverClient := s.newAppClient(nodes[0].APIAddr())
+		id := s.createShopPolicy(approverClient)
 		sign := func(st govern.Statement) error {
-			p, err := people.Policy(ctx, id.String())
+			p, err := approverClient.Policy(ctx, id.String())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -59,7 +59,7 @@ func TestALateCopyUndoesNoHold(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = people.Govern(ctx, api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, secretWriter)})
+			_, err = approverClient.Govern(ctx, api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, secretWriter)})
 			return err
 		}
 		if err := sign(govern.Statement{Kind: govern.RotateKeys, Counter: 2}); err != nil {
@@ -87,7 +87,7 @@ func TestALateCopyUndoesNoHold(t *testing.T) {
 		constraint := policy.Governed(id).String()
 		keys, store := workloadkeys.New(c, constraint), workloadkeys.Holder{Kind: workloadkeys.Store, Name: "db"}
 		holders := func() uint64 {
-			v, err := people.Versions(ctx, api.VersionsRequest{Constraint: constraint, Retire: 1})
+			v, err := approverClient.Versions(ctx, api.VersionsRequest{Constraint: constraint, Retire: 1})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -110,7 +110,7 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 		s := newSite(t)
 		a := s.startNodes("a")[0]
 		admin := s.newAppClient(a.APIAddr())
-		stranger := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, 32))
+		unauthorized := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, 32))
 		make := func(id api.ID, epoch, sequence uint64, body api.AdminBody, key ed25519.PrivateKey) api.AdminRequest {
 			raw, err := api.NewAdmin(id, epoch, sequence, body)
 			if err != nil {
@@ -133,7 +133,7 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 			"another cluster's":        {make(api.ID{1}, 1, 1, stop, s.operator), "cluster"},
 			"another epoch's":          {make(id, 2, 1, stop, s.operator), "epoch"},
 			"a later one":              {make(id, 1, 2, stop, s.operator), "sequence"},
-			"a stranger's":             {make(id, 1, 1, stop, stranger), "signatures"},
+			"a stranger's":             {make(id, 1, 1, stop, unauthorized), "signatures"},
 			"nobody's":                 {unsigned, "signatures"},
 			"signatures of another":    {tampered, "signatures"},
 			"a policy for debug nodes": {make(id, 1, 1, debug, s.operator), "content"},
@@ -387,9 +387,9 @@ func TestShownPoliciesAreProvenAndNeverOlder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		stranger := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, 32))
+		unauthorized := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, 32))
 		for name, raw := range map[string][]byte{
-			"a stranger's":     sign(stranger, 1, 1, policyChange(1, appImage)),
+			"a stranger's":     sign(unauthorized, 1, 1, policyChange(1, appImage)),
 			"another kind":     sign(s.operator, 1, 1, &api.Stop{}),
 			"of a later epoch": sign(s.operator, 2, 1, policyChange(1, appImage)),
 			"garbage":          []byte("garbage"),

@@ -94,7 +94,7 @@ func TestRecoveryRefuses(t *testing.T) {
 		}
 		oldOnly := func(r *Recovery) { r.Archives = []string{c.old} }
 		late := filepath.Join(t.TempDir(), "late.json")
-		stranger := ed25519.NewKeyFromSeed(make([]byte, 32))
+		unauthorized := ed25519.NewKeyFromSeed(make([]byte, 32))
 		for name, a := range map[string]attack{
 			"an archive below a receipt": {func(r *Recovery) {
 				oldOnly(r)
@@ -153,7 +153,7 @@ func TestRecoveryRefuses(t *testing.T) {
 				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.Generation = 3 })
 			}, ErrRecovery, "generation 2 is next"},
 			"one operator of two":    {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0]) }, api.ErrApprovals, "1 operators have signed"},
-			"a stranger's signature": {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0], stranger) }, api.ErrApprovals, "is not an operator's"},
+			"a stranger's signature": {func(r *Recovery) { r.Approve = c.approveBy(c.keys[0], unauthorized) }, api.ErrApprovals, "is not an operator's"},
 			"a statement for another cluster": {func(r *Recovery) {
 				r.Approve = c.approveNewest(func(_ *RecoveryReport, s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 })
 			}, api.ErrRecovery, "cluster"},

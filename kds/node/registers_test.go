@@ -120,14 +120,14 @@ func TestRegistersBelongToTheirApp(t *testing.T) {
 	}
 	other := appImage
 	other.Name = "other"
-	stranger := s.clientOf(s.launchEnclave("machine-app", other), s.apiEndpoints()...)
+	unauthorized := s.clientOf(s.launchEnclave("machine-app", other), s.apiEndpoints()...)
 	for name, call := range map[string]func(*client.Register) error{
 		"read":   func(r *client.Register) error { _, _, err := r.Read(ctx); return err },
 		"swap":   func(r *client.Register) error { return r.Swap(ctx, 2, [32]byte{2}) },
 		"remove": func(r *client.Register) error { return r.Remove(ctx, 1, [32]byte{1}) },
 		"prove":  func(r *client.Register) error { return r.Prove(ctx, ours.Receipt()) },
 	} {
-		if err := call(s.appRegister(stranger, "db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
+		if err := call(s.appRegister(unauthorized, "db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
 			t.Errorf("%s by another enclave: %v, want api.CodePolicyDenied", name, err)
 		}
 	}
@@ -138,7 +138,7 @@ func TestRegistersBelongToTheirApp(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.expectRegister(insecure, 0, 0)
-	theirs, err := stranger.Register(other.Constraint(), "db")
+	theirs, err := unauthorized.Register(other.Constraint(), "db")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -205,11 +205,11 @@ func (f *raftNetwork) healPartition() {
 // returns true.
 type proxy struct {
 	addr  string
-	cut   func(conn, told int) bool
+	cut   func(conn, sentBytes int) bool
 	conns chan struct{}
 }
 
-func newProxy(t *testing.T, to string, cut func(conn, told int) bool) *proxy {
+func newProxy(t *testing.T, to string, cut func(conn, sentBytes int) bool) *proxy {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -251,9 +251,9 @@ func (d *proxy) forwardConn(i int, in net.Conn, to string) {
 		}
 	}()
 	buf := make([]byte, 4096)
-	for told := 0; ; {
+	for sentBytes := 0; ; {
 		n, err := out.Read(buf)
-		if told += n; err != nil || d.cut(i, told) {
+		if sentBytes += n; err != nil || d.cut(i, sentBytes) {
 			return
 		}
 		if _, err := in.Write(buf[:n]); err != nil {

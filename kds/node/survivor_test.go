@@ -84,7 +84,7 @@ func TestSurvivorRefuses(t *testing.T) {
 		alive := l.awaitLeader()
 		other := l.crashAllExcept(alive)[0]
 		x, y := l.newManualRecovery(other.slot), l.newManualRecovery(other.slot)
-		stranger := ed25519.NewKeyFromSeed(make([]byte, 32))
+		unauthorized := ed25519.NewKeyFromSeed(make([]byte, 32))
 		two := l.keys[:2]
 		for name, a := range map[string]struct {
 			change func(*api.RecoveryStatement)
@@ -94,7 +94,7 @@ func TestSurvivorRefuses(t *testing.T) {
 			"another enclave":                       {func(s *api.RecoveryStatement) { s.Enclave[0] ^= 1 }, two, "have signed for enclave"},
 			"one signature of two":                  {nil, l.keys[:1], "1 operators have signed"},
 			"no signature":                          {nil, nil, "operators have signed"},
-			"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], stranger}, "is not an operator's"},
+			"a stranger's signature":                {nil, []ed25519.PrivateKey{l.keys[0], unauthorized}, "is not an operator's"},
 			"another cluster":                       {func(s *api.RecoveryStatement) { s.ClusterID[0] ^= 1 }, two, "it belongs to cluster"},
 			"the epoch that is":                     {func(s *api.RecoveryStatement) { s.Epoch = 1 }, two, "does not follow"},
 			"another state":                         {func(s *api.RecoveryStatement) { s.Source.StateSHA256[0] ^= 1 }, two, "another state of this server"},
@@ -306,12 +306,12 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 	l.awaitReplication()
 	source, second := l.nodes[1], l.nodes[3]
 	dead := l.crashAllExcept(source, second)
-	proxy := newProxy(t, source.PeerAddr(), func(conn, told int) bool {
+	proxy := newProxy(t, source.PeerAddr(), func(conn, sentBytes int) bool {
 		switch conn {
 		case 0: // the first inspection, during the handshake
-			return told > 1000
+			return sentBytes > 1000
 		case 3, 4: // the statement: at once, and in the handshake
-			return conn == 3 || told > 1000
+			return conn == 3 || sentBytes > 1000
 		case 5: // and when the source has stopped
 			return source.survivorServer.fence.isRaised()
 		}

@@ -28,7 +28,7 @@ func TestOperatorsAcceptAState(t *testing.T) {
 	for v := range uint64(5) {
 		mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "db", v+1, byte(v+1)), newStep(StepSwap, one, "log", v+1, byte(v+1)), newStep(StepSwap, two, "db", v+1, byte(v+1)))
 	}
-	word := func(change func(*api.RegistersConfirmation)) *api.RegistersConfirmation {
+	confirmation := func(change func(*api.RegistersConfirmation)) *api.RegistersConfirmation {
 		w := &api.RegistersConfirmation{Constraint: "C:aa", Name: "db", Accept: api.ID{2}, Version: 5}
 		change(w)
 		return w
@@ -39,11 +39,11 @@ func TestOperatorsAcceptAState(t *testing.T) {
 		"a version that is still to come":    func(w *api.RegistersConfirmation) { w.Version = 6 },
 		"a register that was never used":     func(w *api.RegistersConfirmation) { w.Name = "new" },
 	} {
-		expectRejected(t, name, m, operatorSigned(adminStatement(t, m, word(change))), ErrRegister)
+		expectRejected(t, name, m, operatorSigned(adminStatement(t, m, confirmation(change))), ErrRegister)
 	}
 	v := m.View()
 	elsewhere := func(cluster api.ID, epoch uint64) *Operate {
-		raw, err := api.NewAdmin(cluster, epoch, v.Sequence+1, word(same))
+		raw, err := api.NewAdmin(cluster, epoch, v.Sequence+1, confirmation(same))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -51,11 +51,11 @@ func TestOperatorsAcceptAState(t *testing.T) {
 	}
 	expectRejected(t, "another cluster", m, elsewhere(api.ID{9}, v.Epoch), ErrStatement)
 	expectRejected(t, "another epoch", m, elsewhere(v.ClusterID, v.Epoch+1), ErrEpoch)
-	other := operatorSigned(adminStatement(t, m, word(same)))
-	other.Approvals = operatorSigned(adminStatement(t, m, word(func(w *api.RegistersConfirmation) { w.Accept = api.ID{3} }))).Approvals
+	other := operatorSigned(adminStatement(t, m, confirmation(same)))
+	other.Approvals = operatorSigned(adminStatement(t, m, confirmation(func(w *api.RegistersConfirmation) { w.Accept = api.ID{3} }))).Approvals
 	expectRejected(t, "the signature of another state", m, other, ErrStatement)
 
-	accepted := operatorSigned(adminStatement(t, m, word(same)))
+	accepted := operatorSigned(adminStatement(t, m, confirmation(same)))
 	mustApply(t, m, accepted)
 	expectRegister(t, m, one, "db", false, 6, 2)
 	expectRegister(t, m, one, "log", false, 5, 5)
@@ -65,19 +65,19 @@ func TestOperatorsAcceptAState(t *testing.T) {
 		t.Errorf("swap from version 5: %v, want ErrRegister; swap from the backup: %v, want no error", r[0].Err, r[1].Err)
 	}
 	expectRejected(t, "the same statement again", m, accepted, ErrSequence)
-	expectRejected(t, "the same words again", m, operatorSigned(adminStatement(t, m, word(same))), ErrRegister)
+	expectRejected(t, "the same words again", m, operatorSigned(adminStatement(t, m, confirmation(same))), ErrRegister)
 	expectRegister(t, m, one, "db", false, 7, 7)
 
-	mustOperate(t, m, word(func(w *api.RegistersConfirmation) { w.Name, w.Version = "lost", 0 })) // a cluster that does not know the register
+	mustOperate(t, m, confirmation(func(w *api.RegistersConfirmation) { w.Name, w.Version = "lost", 0 })) // a cluster that does not know the register
 	expectRegister(t, m, one, "lost", false, 1, 2)
 	mustApplySteps(t, m, currentBasis(m), newStep(StepRemove, one, "lost", 1, 2))
-	expectRejected(t, "a store that was deleted", m, operatorSigned(adminStatement(t, m, word(func(w *api.RegistersConfirmation) { w.Name, w.Version = "lost", 0 }))), ErrGone)
+	expectRejected(t, "a store that was deleted", m, operatorSigned(adminStatement(t, m, confirmation(func(w *api.RegistersConfirmation) { w.Name, w.Version = "lost", 0 }))), ErrGone)
 	for name, change := range map[string]func(*api.RegistersConfirmation){
 		"all registers of a constraint": func(w *api.RegistersConfirmation) { w.Name = "" },
 		"no state":                      func(w *api.RegistersConfirmation) { w.Accept = api.ID{} },
 		"the end of all versions":       func(w *api.RegistersConfirmation) { w.Version = math.MaxUint64 },
 	} {
-		if err := word(change).Check(); !errors.Is(err, api.ErrAdmin) {
+		if err := confirmation(change).Check(); !errors.Is(err, api.ErrAdmin) {
 			t.Errorf("%s: %v, want api.ErrAdmin", name, err)
 		}
 	}
@@ -91,16 +91,16 @@ func TestAcceptedStateAfterALoss(t *testing.T) {
 	for v := range uint64(5) {
 		mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "db", v+1, byte(v+1)))
 	}
-	word := &api.RegistersConfirmation{Constraint: "C:aa", Name: "db", Accept: api.ID{2}, Version: 5}
-	old := operatorSigned(adminStatement(t, m, word))
+	confirmation := &api.RegistersConfirmation{Constraint: "C:aa", Name: "db", Accept: api.ID{2}, Version: 5}
+	old := operatorSigned(adminStatement(t, m, confirmation))
 	mustApply(t, m, old)
 	m = recoverMachine(t, m, api.AcceptEntriesSentence)
 	if r := mustApplySteps(t, m, currentBasis(m), newStep(StepProve, id, "db", 5, 5)); !errors.Is(r[0].Err, ErrUnconfirmed) {
 		t.Errorf("proof with a receipt of the abandoned state: %v, want ErrUnconfirmed", r[0].Err)
 	}
 	expectRejected(t, "a statement of before the loss", m, old, ErrEpoch)
-	word.Accept, word.Version = api.ID{3}, 6
-	mustOperate(t, m, word)
+	confirmation.Accept, confirmation.Version = api.ID{3}, 6
+	mustOperate(t, m, confirmation)
 	expectRegister(t, m, id, "db", false, 7, 3)
 }
 
@@ -119,7 +119,7 @@ func TestApproversAcceptAState(t *testing.T) {
 	for v := range uint64(5) {
 		mustApplySteps(t, m, ours, newStep(StepSwap, id, "db", v+1, byte(v+1)), newStep(StepSwap, id, "log", v+1, byte(v+1)))
 	}
-	word := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Register, s.Accept, s.Version = "db", api.ID{2}, 5 })
+	confirmation := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Register, s.Accept, s.Version = "db", api.ID{2}, 5 })
 	for name, change := range map[string]func(*govern.Statement){
 		"another version": func(s *govern.Statement) { s.Register, s.Accept, s.Version = "db", api.ID{2}, 4 },
 		"another epoch":   func(s *govern.Statement) { s.Register, s.Accept, s.Version, s.Epoch = "db", api.ID{2}, 5, 9 },
@@ -129,19 +129,19 @@ func TestApproversAcceptAState(t *testing.T) {
 		want := map[string]error{"another version": ErrRegister, "another epoch": ErrEpoch, "another cluster": ErrStatement, "another policy": ErrPolicy}[name]
 		expectRejected(t, name, m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, change), alice, bob), want)
 	}
-	expectRejected(t, "a stranger", m, approvedBy(t, word, mallory), ErrApprover)
-	if got := mustApply(t, m, approvedBy(t, word, alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
+	expectRejected(t, "a stranger", m, approvedBy(t, confirmation, mallory), ErrApprover)
+	if got := mustApply(t, m, approvedBy(t, confirmation, alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
 		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	expectRegister(t, m, id, "db", true, 5, 5)
 	for range 2 { // the second round is a retry after a lost response
-		if got := mustApply(t, m, approvedBy(t, word, bob)); got != (Governed{Policy: p.ID, Done: true}) {
+		if got := mustApply(t, m, approvedBy(t, confirmation, bob)); got != (Governed{Policy: p.ID, Done: true}) {
 			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 		}
 		expectRegister(t, m, id, "db", true, 6, 2)
 	}
 	mustApplySteps(t, m, ours, newStep(StepSwap, id, "db", 7, 7))
-	expectRejected(t, "the same statement again", m, approvedBy(t, word, alice, bob), ErrRegister)
+	expectRejected(t, "the same statement again", m, approvedBy(t, confirmation, alice, bob), ErrRegister)
 	expectRegister(t, m, id, "db", true, 7, 7)
 	expectRegister(t, m, id, "log", true, 5, 5)
 	if now := ordersPolicy(t, m); now.Last != p.Last || now.Accepted != p.Accepted || len(now.Open) != 0 {

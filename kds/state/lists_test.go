@@ -55,8 +55,8 @@ func TestLongestListInParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	states, hash := encodeStateList(t, 0, all)
-	word := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
-	parts, last := planParts(t, m, &GovernStates{Govern: *approvedBy(t, word, alice, bob), States: states})
+	confirmation := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
+	parts, last := planParts(t, m, &GovernStates{Govern: *approvedBy(t, confirmation, alice, bob), States: states})
 	acceptEach(t, m, parts[:2])
 	expectRejected(t, "half of the list", m, last, api.ErrStates)
 	expectRejected(t, "a part out of order", m, parts[3], ErrParts)
@@ -84,8 +84,8 @@ func TestAttacksOnListsInParts(t *testing.T) {
 	t.Parallel()
 	m, one := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), bindingOfConstraint(t, "C:aa")
 	states, hash := encodeStateList(t, 0, storeDigests(2000))
-	word := operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
-	whole := &OperateStates{Operate: *word, States: states}
+	confirmation := operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
+	whole := &OperateStates{Operate: *confirmation, States: states}
 	parts, last := planParts(t, m, whole)
 	expectRejected(t, "no parts", m, last, ErrParts)
 	acceptEach(t, m, parts)
@@ -101,9 +101,9 @@ func TestAttacksOnListsInParts(t *testing.T) {
 	}
 	acceptEach(t, m, again)
 
-	stranger := *word
-	stranger.Approvals = api.Approve(stranger.Statement, operatorKeys[2])
-	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: stranger}, ErrStatement)
+	unauthorized := *confirmation
+	unauthorized.Approvals = api.Approve(unauthorized.Statement, operatorKeys[2])
+	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: unauthorized}, ErrStatement)
 	expectRejected(t, "a statement that accepts no list", m, &OperateStates{Operate: *operatorSigned(adminStatement(t, m, &api.Stop{}))}, ErrParts)
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "store1999", 1, 200))
 	expectRejected(t, "a store has changed after the parts", m, last, ErrRegister)

@@ -219,13 +219,13 @@ func TestRecoveryTerms(t *testing.T) {
 	machines := func(list ...api.SlotMachine) *RecoverTerms {
 		return p.termsEntry(func(t *api.RecoveryTerms) { t.Moves, t.Machines = *allowMoves(joinKey, 1), list })
 	}
-	stranger := machines()
-	stranger.Approvals = api.Approve(stranger.Terms, joinKey)
+	unauthorized := machines()
+	unauthorized.Approvals = api.Approve(unauthorized.Terms, joinKey)
 	for name, c := range map[string]struct {
 		terms *RecoverTerms
 		want  error
 	}{
-		"of a stranger":        {stranger, ErrRecovery},
+		"of a stranger":        {unauthorized, ErrRecovery},
 		"of another cluster":   {p.termsEntry(func(t *api.RecoveryTerms) { t.ClusterID[0]++ }), ErrRecovery},
 		"of another epoch":     {p.termsEntry(func(t *api.RecoveryTerms) { t.Epoch++ }), ErrRecovery},
 		"of another enclave":   {p.termsEntry(func(t *api.RecoveryTerms) { t.Enclave[0]++ }), ErrRecovery},

@@ -156,7 +156,7 @@ func TestStatementAttacks(t *testing.T) {
 		}
 		return admin(func(s *api.AdminStatement) { s.Body = raw })
 	}
-	stranger := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{99}, 32))
+	unauthorized := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{99}, 32))
 	bad := two(good)
 	bad[1].Signature = bytes.Clone(bad[1].Signature)
 	bad[1].Signature[3] ^= 1
@@ -190,9 +190,9 @@ func TestStatementAttacks(t *testing.T) {
 		"cut":                     {good[:len(good)-1], nil, api.ErrMalformed},
 		"signed by one":           {good, one, api.ErrApprovals},
 		"by one, twice":           {good, append(slices.Clone(one), one...), api.ErrApprovals},
-		"by one and a stranger":   {good, api.Approve(good, operatorKeys[0], stranger), api.ErrApprovals},
-		"by two and a stranger":   {good, api.Approve(good, operatorKeys[0], operatorKeys[1], stranger), api.ErrApprovals},
-		"by too many":             {good, api.Approve(good, append(slices.Clone(operatorKeys), stranger)...), api.ErrApprovals},
+		"by one and a stranger":   {good, api.Approve(good, operatorKeys[0], unauthorized), api.ErrApprovals},
+		"by two and a stranger":   {good, api.Approve(good, operatorKeys[0], operatorKeys[1], unauthorized), api.ErrApprovals},
+		"by too many":             {good, api.Approve(good, append(slices.Clone(operatorKeys), unauthorized)...), api.ErrApprovals},
 		"unsorted":                {good, reversed, api.ErrApprovals},
 		"for another statement":   {good, two(used), api.ErrSignature},
 		"a changed signature":     {good, bad, api.ErrSignature},

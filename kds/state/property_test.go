@@ -149,11 +149,11 @@ func genRecovery(t testing.TB, rt *rapid.T) [][]byte {
 			out = append(out, mustEncode(t, releaseEntry(1)))
 		}
 	}
-	founder := joinEntry("z", 0xee, 0xee)
-	founder.Epoch, founder.NodePolicy, founder.CollateralVersion = 2, m.View().NodePolicy, 1
+	recoveringBoot := joinEntry("z", 0xee, 0xee)
+	recoveringBoot.Epoch, recoveringBoot.NodePolicy, recoveringBoot.CollateralVersion = 2, m.View().NodePolicy, 1
 	later := genSteps(t, rt).(*StepRegisters)
-	later.Bases[0].Epoch, later.Bases[0].NodePolicy = 2, founder.NodePolicy
-	return append(out, mustEncode(t, rootsEntry(2, 1, 2)), mustEncode(t, founder), mustEncode(t, later))
+	later.Bases[0].Epoch, later.Bases[0].NodePolicy = 2, recoveringBoot.NodePolicy
+	return append(out, mustEncode(t, rootsEntry(2, 1, 2)), mustEncode(t, recoveringBoot), mustEncode(t, later))
 }
 
 // Two machines that apply the same entries return the same results and write the same snapshot, even if one restarts from a

@@ -161,12 +161,12 @@ func TestRecovery(t *testing.T) {
 		expectRejected(t, "a genesis", m, genesisEntry(t), ErrFounded)
 		expectRejected(t, "a part too many", m, &RecoverPart{Data: []byte{1}}, ErrRecovery)
 		// The operators' signature admits the recovering boot on any machine, and no other boot.
-		founder := joinEntry("z", 0xee, 0xee)
-		founder.Epoch, founder.NodePolicy = 2, 2
+		recoveringBoot := joinEntry("z", 0xee, 0xee)
+		recoveringBoot.Epoch, recoveringBoot.NodePolicy = 2, 2
 		other := joinEntry("z", 0xed, 0xee)
 		other.Epoch, other.NodePolicy = 2, 2
 		if size == 300 { // in one round, it takes the slot that its platform had before
-			founder.Slot, founder.PlatformID, founder.Incarnation = "a", admitEntry().PlatformID, 2
+			recoveringBoot.Slot, recoveringBoot.PlatformID, recoveringBoot.Incarnation = "a", admitEntry().PlatformID, 2
 		}
 		// A second enclave with the same statement is rejected, even in its own machine's slot.
 		expectRejected(t, "another boot", m, other, ErrFounder)
@@ -181,13 +181,13 @@ func TestRecovery(t *testing.T) {
 		if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, newer)).(error); bad {
 			t.Fatalf("add collateral before the first admission: %v, want it accepted", err)
 		}
-		founder.CollateralVersion, other.CollateralVersion = 2, 2
-		expectRejected(t, "the founder, before the new root", m, founder, ErrUncommitted)
+		recoveringBoot.CollateralVersion, other.CollateralVersion = 2, 2
+		expectRejected(t, "the founder, before the new root", m, recoveringBoot, ErrUncommitted)
 		if got := applyNext(t, m, rootsEntry(2, 1, 2)); got != (Committed{2}) {
 			t.Fatalf("the roots: %v, want %+v", got, Committed{2})
 		}
 		m.data.openSlotsTaken = api.MaxOpenSlots // so that no boot can use an open slot
-		if got, ok := m.Apply(m.View().Applied+1, mustEncode(t, founder)).(Admitted); !ok {
+		if got, ok := m.Apply(m.View().Applied+1, mustEncode(t, recoveringBoot)).(Admitted); !ok {
 			t.Fatalf("admit the recovering boot: %v, want it accepted", got)
 		}
 		if m.data.awaitsFounder {
@@ -217,12 +217,12 @@ func TestRecoveryOfARecovery(t *testing.T) {
 	if second.View().Ended {
 		t.Error("the new epoch has ended already")
 	}
-	founder := joinEntry("a", 0xee, admitEntry().PlatformID[0])
-	founder.Epoch, founder.Incarnation = 2, 2
+	recoveringBoot := joinEntry("a", 0xee, admitEntry().PlatformID[0])
+	recoveringBoot.Epoch, recoveringBoot.Incarnation = 2, 2
 	if err, bad := applyNext(t, second, rootsEntry(2, 1, 2)).(error); bad {
 		t.Fatalf("commit the roots of epoch 2: %v, want it accepted", err)
 	}
-	if err, bad := second.Apply(second.View().Applied+1, mustEncode(t, founder)).(error); bad {
+	if err, bad := second.Apply(second.View().Applied+1, mustEncode(t, recoveringBoot)).(error); bad {
 		t.Fatalf("admit the recovering boot: %v, want it accepted", err)
 	}
 	e := releaseEntry(1)

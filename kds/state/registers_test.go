@@ -62,13 +62,13 @@ func recoverMachine(t testing.TB, m *Machine, accept string) *Machine {
 		t.Fatalf("apply the recovery: %v, want a result of type Recovered", got)
 	}
 	v := next.View()
-	founder := joinEntry("z"+string(rune('0'+p.statement.Epoch)), enclave, enclave)
-	founder.Epoch, founder.NodePolicy, founder.CollateralVersion = v.Epoch, v.NodePolicy, currentBasis(next).CollateralVersion
+	recoveringBoot := joinEntry("z"+string(rune('0'+p.statement.Epoch)), enclave, enclave)
+	recoveringBoot.Epoch, recoveringBoot.NodePolicy, recoveringBoot.CollateralVersion = v.Epoch, v.NodePolicy, currentBasis(next).CollateralVersion
 	generations := make([]byte, v.Generation)
 	for i := range generations {
 		generations[i] = byte(i + 1)
 	}
-	for _, e := range []Entry{rootsEntry(v.Epoch, generations...), founder} {
+	for _, e := range []Entry{rootsEntry(v.Epoch, generations...), recoveringBoot} {
 		if err, bad := next.Apply(next.View().Applied+1, mustEncode(t, e)).(error); bad {
 			t.Fatalf("begin the new epoch: %v, want the entry accepted", err)
 		}

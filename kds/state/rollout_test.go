@@ -134,9 +134,9 @@ func TestRolloutOutlivesARecovery(t *testing.T) {
 	source := machineWithJoinKey(t, 1)
 	mustApply(t, source, rolloutTo(t, source, bothBuilds, newBuild))
 	m, _ := recoverUntilAdmission(t, source)
-	founder := &moveEntry(t, m, joinKey, "a", 0xee, 9).Admit
-	founder.NodePolicy = 2
-	mustApply(t, m, founder)
+	recoveringBoot := &moveEntry(t, m, joinKey, "a", 0xee, 9).Admit
+	recoveringBoot.NodePolicy = 2
+	mustApply(t, m, recoveringBoot)
 	mustApply(t, m, finishRolloutEntry(m))
 	if v := restoreCopy(t, m).View(); !slices.Equal(v.NodePolicyText, newBuild) {
 		t.Errorf("in force: %q, want %q", v.NodePolicyText, newBuild)

@@ -430,10 +430,10 @@ func TestEarlierLevelMatchesAReleasedBuild(t *testing.T) {
 	for _, e := range append([]Entry{before.recoverEntry()}, before.partEntries(MaxPart)...) {
 		a.applyAndRecord(e)
 	}
-	founder := joinEntry("z", 0xee, 0xee)
-	founder.Epoch, founder.Level = 2, level
+	recoveringBoot := joinEntry("z", 0xee, 0xee)
+	recoveringBoot.Epoch, recoveringBoot.Level = 2, level
 	a.applyAndRecord(rootsEntry(2, 1, 2))
-	a.applyAndRecord(founder)
+	a.applyAndRecord(recoveringBoot)
 	a.applyAndRecord(operatorSigned(adminStatement(t, a.m, &api.RegistersConfirmation{})))
 	a.applyAndRecord(created)
 	id, err := derive.Registers(derive.Simulated, derive.Policy(ordersPolicy(t, a.m).ID))

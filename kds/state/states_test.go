@@ -44,25 +44,25 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 		}
 	}
 	states, hash := encodeStateList(t, 5, map[string]byte{"a": 2, "b": 3})
-	word := func(hash api.ID) *Operate {
+	confirmation := func(hash api.ID) *Operate {
 		return operatorSigned(adminStatement(t, m, &api.RegistersConfirmation{Constraint: "C:aa", Accept: hash}))
 	}
 	other, _ := encodeStateList(t, 5, map[string]byte{"a": 2, "b": 2}) // of two backups
 	late, lateHash := encodeStateList(t, 4, map[string]byte{"a": 2, "b": 3})
-	expectRejected(t, "no list", m, word(hash), ErrStatement)
-	expectRejected(t, "another list than that of the signers", m, &OperateStates{Operate: *word(hash), States: other}, ErrStatement)
-	expectRejected(t, "a version that was given up before", m, &OperateStates{Operate: *word(lateHash), States: late}, ErrRegister)
+	expectRejected(t, "no list", m, confirmation(hash), ErrStatement)
+	expectRejected(t, "another list than that of the signers", m, &OperateStates{Operate: *confirmation(hash), States: other}, ErrStatement)
+	expectRejected(t, "a version that was given up before", m, &OperateStates{Operate: *confirmation(lateHash), States: late}, ErrRegister)
 	expectRejected(t, "states beside another statement", m, &OperateStates{Operate: *operatorSigned(adminStatement(t, m, &api.Stop{})), States: states}, ErrStatement)
-	stranger := *word(hash)
-	stranger.Approvals = api.Approve(stranger.Statement, operatorKeys[2])
-	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: stranger, States: states}, ErrStatement)
+	unauthorized := *confirmation(hash)
+	unauthorized.Approvals = api.Approve(unauthorized.Statement, operatorKeys[2])
+	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: unauthorized, States: states}, ErrStatement)
 	unchanged("after refusals")
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "b", 6, 6))
-	expectRejected(t, "one of them has moved on since", m, &OperateStates{Operate: *word(hash), States: states}, ErrRegister)
+	expectRejected(t, "one of them has moved on since", m, &OperateStates{Operate: *confirmation(hash), States: states}, ErrRegister)
 	expectRegister(t, m, one, "a", false, 5, 5)
 
 	states, hash = encodeStateList(t, 5, map[string]byte{"a": 2, "c": 3})
-	accepted := &OperateStates{Operate: *word(hash), States: states}
+	accepted := &OperateStates{Operate: *confirmation(hash), States: states}
 	mustApply(t, m, accepted)
 	m = restoreCopy(t, m)
 	expectRegister(t, m, one, "a", false, 6, 2)
@@ -71,7 +71,7 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 	expectRegister(t, m, two, "a", false, 5, 5)
 	expectRejected(t, "the same statement again", m, accepted, ErrSequence)
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "a", 7, 7))
-	expectRejected(t, "the same words again", m, &OperateStates{Operate: *word(hash), States: states}, ErrRegister)
+	expectRejected(t, "the same words again", m, &OperateStates{Operate: *confirmation(hash), States: states}, ErrRegister)
 	if err := (&api.RegistersConfirmation{Accept: hash}).Check(); !errors.Is(err, api.ErrAdmin) {
 		t.Errorf("states of every constraint: %v, want api.ErrAdmin", err)
 	}
@@ -79,8 +79,8 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 	before := genesisEntry(t)
 	before.Level = LevelQuotas - 1
 	m = machineWith(t, before, collateralEntry(1), admitEntry())
-	expectRejected(t, "below the level", m, &OperateStates{Operate: *word(hash), States: states}, ErrLevel)
-	expectRejected(t, "below the level, without a list", m, word(hash), ErrStatement)
+	expectRejected(t, "below the level", m, &OperateStates{Operate: *confirmation(hash), States: states}, ErrLevel)
+	expectRejected(t, "below the level, without a list", m, confirmation(hash), ErrStatement)
 }
 
 // Approvers can accept a whole backup for their policy. That needs the policy's threshold of signatures, and the list with each
@@ -102,24 +102,24 @@ func TestApproversAcceptManyStates(t *testing.T) {
 	mustApplySteps(t, m, ours, newStep(StepSwap, id, "store0", 1, 200), newStep(StepSwap, id, "log", 1, 5))
 	delete(most, "store0")
 	states, hash := encodeStateList(t, 0, most)
-	word := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
+	confirmation := nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept = hash })
 	with := func(g *Govern, states []byte) *GovernStates { return &GovernStates{Govern: *g, States: states} }
 	other := bytes.Clone(states)
 	other[len(other)-10] ^= 1
-	expectRejected(t, "a stranger", m, with(approvedBy(t, word, mallory), states), ErrApprover)
-	expectRejected(t, "no list", m, approvedBy(t, word, alice, bob), ErrStatement)
-	expectRejected(t, "another list", m, with(approvedBy(t, word, alice, bob), other), ErrStatement)
+	expectRejected(t, "a stranger", m, with(approvedBy(t, confirmation, mallory), states), ErrApprover)
+	expectRejected(t, "no list", m, approvedBy(t, confirmation, alice, bob), ErrStatement)
+	expectRejected(t, "another list", m, with(approvedBy(t, confirmation, alice, bob), other), ErrStatement)
 	expectRejected(t, "another policy", m, with(approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept, s.Policy = hash, api.ID{9} }), alice, bob), states), ErrPolicy)
 	expectRejected(t, "states beside another statement", m, with(approvedBy(t, changeStatement(t, m, policyDocument(4)), alice, bob), states), ErrStatement)
-	if got := mustApply(t, m, with(approvedBy(t, word, alice), states)); got != (Governed{Policy: p.ID, Missing: 1}) {
+	if got := mustApply(t, m, with(approvedBy(t, confirmation, alice), states)); got != (Governed{Policy: p.ID, Missing: 1}) {
 		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	if r := m.Register(id, api.RegisterName("store1"), true); r.Version != 0 {
 		t.Errorf("too few signatures, and the register is at version %d, want 0", r.Version)
 	}
-	expectRejected(t, "the last signature without the list", m, approvedBy(t, word, bob), ErrStatement)
+	expectRejected(t, "the last signature without the list", m, approvedBy(t, confirmation, bob), ErrStatement)
 	for range 2 { // the second round is a retry after a lost response
-		if got := mustApply(t, m, with(approvedBy(t, word, bob), states)); got != (Governed{Policy: p.ID, Done: true}) {
+		if got := mustApply(t, m, with(approvedBy(t, confirmation, bob), states)); got != (Governed{Policy: p.ID, Done: true}) {
 			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})
 		}
 	}
@@ -129,7 +129,7 @@ func TestApproversAcceptManyStates(t *testing.T) {
 	expectRegister(t, m, id, "log", true, 1, 5)
 	expectRegister(t, m, id, "store0", true, 1, 200)
 	mustApplySteps(t, m, ours, newStep(StepSwap, id, "store1", 2, 7))
-	expectRejected(t, "the same statement again", m, with(approvedBy(t, word, alice, bob), states), ErrRegister)
+	expectRejected(t, "the same statement again", m, with(approvedBy(t, confirmation, alice, bob), states), ErrRegister)
 	if now := ordersPolicy(t, m); now.Last != p.Last || len(now.Open) != 0 {
 		t.Errorf("policy after the confirmation = %+v, want it unchanged", now)
 	}
@@ -137,6 +137,6 @@ func TestApproversAcceptManyStates(t *testing.T) {
 	before := genesisEntry(t)
 	before.Level = LevelQuotas - 1
 	m = machineWith(t, before, collateralEntry(1), admitEntry())
-	expectRejected(t, "below the level", m, with(approvedBy(t, word, alice), states), ErrLevel)
-	expectRejected(t, "below the level, without a list", m, approvedBy(t, word, alice), ErrStatement)
+	expectRejected(t, "below the level", m, with(approvedBy(t, confirmation, alice), states), ErrLevel)
+	expectRejected(t, "below the level, without a list", m, approvedBy(t, confirmation, alice), ErrStatement)
 }
