@@ -14,15 +14,14 @@ import (
 
 var operatorKey = ed25519.NewKeyFromSeed(make([]byte, 32))
 
-// signed is a statement with the one operator's approval.
+// signed returns a statement that the cluster's only operator has approved.
 func signed(t *testing.T, cluster api.ID, epoch, sequence uint64, body api.AdminBody) api.AdminRequest {
 	t.Helper()
 	raw := must[[]byte](t)(api.NewAdmin(cluster, epoch, sequence, body))
 	return api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, operatorKey)}
 }
 
-// Whoever sends a statement is told what is wrong with it, and nothing of it
-// reaches the log.
+// Operate refuses an invalid statement, names the stage that failed, and changes no state.
 func TestOperateSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -55,12 +54,12 @@ func TestOperateSaysWhatIsWrong(t *testing.T) {
 		t.Errorf("a refused statement was carried out: %+v", v)
 	}
 	if reply, err := w.service.Operate(t.Context(), signed(t, w.id, 1, 1, policy(constraint))); err != nil || reply.Sequence != 1 || w.machine.View().NodePolicy != 2 {
-		t.Errorf("a good one: %+v, %v", reply, err)
+		t.Errorf("a good one: got %+v, %v; want sequence 1 and node policy 2", reply, err)
 	}
 }
 
-// Two statements with one place in the order are under way at once. The second
-// is refused, and not taken for the first.
+// Two statements with the same sequence number are in flight at once. The second is refused, and is not mistaken for a retry of
+// the first.
 func TestSecondStatementWithTheSameSequenceIsRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -71,14 +70,14 @@ func TestSecondStatementWithTheSameSequenceIsRefused(t *testing.T) {
 	}
 	late := signed(t, w.id, 1, 1, &api.Ticket{Slot: "c", ServerID: api.ID{3}, PlatformID: api.ID{4}})
 	if reply, err := w.service.Operate(t.Context(), late); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-		t.Errorf("%+v, %v", reply, err)
+		t.Errorf("the second statement: got %+v, %v; want CodeStatement", reply, err)
 	}
 	if v := w.machine.View(); v.Sequence != 1 || len(v.Tickets) != 1 || v.Tickets[0].Slot != "b" {
-		t.Errorf("sequence %d, tickets %v", v.Sequence, v.Tickets)
+		t.Errorf("sequence %d, tickets %v; want sequence 1 and only the ticket for slot b", v.Sequence, v.Tickets)
 	}
 }
 
-// A statement that has the hash of its recipients needs them beside it, and a cluster whose nodes all know that.
+// A statement that contains only the hash of its recipients must be sent with the full list, and needs LevelRecipients.
 func TestAbridgedStatementNeedsItsRecipients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -91,23 +90,23 @@ func TestAbridgedStatementNeedsItsRecipients(t *testing.T) {
 		"none": req, "of somebody else": with(req, "age1mallory"), "beside a ticket": with(signed(t, w.id, 1, 1, &api.Stop{}), beside...),
 	} {
 		if _, err := w.service.Operate(t.Context(), bad); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("recipients, %s: %v", name, err)
+			t.Errorf("recipients, %s: got %v, want CodeStatement", name, err)
 		}
 	}
 	before := w.machine.View()
 	before.Level = state.LevelRecipients - 1
 	for name, recipients := range map[string][]string{"with the recipients": beside, "with their hash": nil} {
 		if _, err := checkStatement(before, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, recipients); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("below the level, %s: %v", name, err)
+			t.Errorf("below the level, %s: got %v, want CodeStatement", name, err)
 		}
 	}
 	before.Level = state.LevelRecipients
 	if _, err := checkStatement(before, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, beside); err != nil {
-		t.Errorf("at the level: %v", err)
+		t.Errorf("at the level: got %v, want success", err)
 	}
 	must[api.AdminReply](t)(w.service.Operate(t.Context(), with(req, beside...)))
 	must[api.AdminReply](t)(w.service.Operate(t.Context(), with(req, beside...))) // the answer was lost
 	if due, recipients, _ := w.machine.Shares(); due != 1 || !slices.Equal(recipients, change.Recipients) {
-		t.Errorf("statement %d asks for shares for %q", due, recipients)
+		t.Errorf("statement %d asks for shares for %q, want statement 1 and %q", due, recipients, change.Recipients)
 	}
 }

@@ -40,23 +40,23 @@ func TestAttestVerdicts(t *testing.T) {
 		c.change(&req)
 		v, err := w.service.Attest(t.Context(), req)
 		if err != nil || v.OK != c.ok || v.Code != c.code || v.Stage != c.stage || (len(v.Claims) > 0) != c.claims {
-			t.Errorf("%s: %+v %v", name, v, err)
+			t.Errorf("%s: got %+v %v, want the verdict of the case", name, v, err)
 		}
 		if !v.OK && v.Error == "" || v.ClusterID != w.id || !v.Time.Equal(start) {
 			t.Errorf("%s: %+v", name, v)
 		}
 		if c.code == api.CodePolicyDenied && len(v.Failures) != 1 {
-			t.Errorf("%s: failures %+v", name, v.Failures)
+			t.Errorf("%s: failures %+v, want exactly one", name, v.Failures)
 		}
 		if c.claims && v.Status != "UpToDate" {
-			t.Errorf("%s: status %s", name, v.Status)
+			t.Errorf("%s: status %s, want UpToDate", name, v.Status)
 		}
 		if raw, err := json.Marshal(v); err != nil || len(raw) > api.MaxReplyBody {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: encode the verdict: got %d bytes, %v; want at most MaxReplyBody", name, len(raw), err)
 		}
 	}
 	if len(w.store.kinds) != 0 {
-		t.Errorf("verdicts wrote %v", w.store.kinds)
+		t.Errorf("verdicts wrote %v, want no log entries", w.store.kinds)
 	}
 }
 
@@ -68,11 +68,11 @@ func TestPublicReadsNeedTheQuorum(t *testing.T) {
 	w.store.readErr = ErrNoQuorum
 	want := &api.Problem{Code: api.CodeNoQuorum}
 	if v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}); !errors.Is(err, want) || v.OK {
-		t.Errorf("attest: %+v %v", v, err)
+		t.Errorf("attest: got %+v %v, want CodeNoQuorum", v, err)
 	}
 	r, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "n", Purpose: "age"})
 	if !errors.Is(err, want) || r.PublicKey != nil {
-		t.Errorf("public: %+v %v", r, err)
+		t.Errorf("public: got %+v %v, want %v and no result", r, err, want)
 	}
 }
 
@@ -88,25 +88,25 @@ func TestAttestBadRequests(t *testing.T) {
 		"constraint": {api.AttestRequest{Quote: []byte{1}, Constraint: "C:1"}, api.CodeBadRequest},
 	} {
 		if _, err := w.service.Attest(t.Context(), c.req); !errors.Is(err, &api.Problem{Code: c.code}) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v", name, err, c.code)
 		}
 	}
 }
 
-// The handshake check: same judgement of evidence, no write.
+// Verify, which the TLS handshake calls, checks evidence as a key release does, but writes nothing to the log.
 func TestVerifyWritesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", ""), app())
 	v, err := w.service.Verify(t.Context(), ev)
 	if err != nil || v.Claims().TCB.Status != attest.StatusUpToDate {
-		t.Fatal(err)
+		t.Fatalf("verify genuine evidence: got %+v, %v; want status UpToDate", v, err)
 	}
 	ev.Binding[0]++
 	if v, err := w.service.Verify(t.Context(), ev); !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) || v != nil {
-		t.Errorf("another channel: %v", err)
+		t.Errorf("another channel: got %v, want CodeEvidenceRefused and no result", err)
 	}
 	if len(w.store.kinds) != 0 {
-		t.Errorf("wrote %v", w.store.kinds)
+		t.Errorf("wrote %v, want no log entries", w.store.kinds)
 	}
 }

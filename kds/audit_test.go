@@ -59,7 +59,7 @@ func TestEveryKindOfReleaseHasALine(t *testing.T) {
 	w := auditWorld(t)
 	for way, err := range w.waysIn(w.build(1)) {
 		if err != nil {
-			t.Fatalf("%s: %v", way, err)
+			t.Fatalf("%s: got %v, want success", way, err)
 		}
 	}
 	page := w.trail()
@@ -71,7 +71,7 @@ func TestEveryKindOfReleaseHasALine(t *testing.T) {
 		}
 	}
 	if !slices.Equal(purposes, []string{"aes-256", api.RecordSecret, api.RecordCertificate}) || len(page.Gaps) > 0 {
-		t.Errorf("lines for %q, gaps %+v", purposes, page.Gaps)
+		t.Errorf("lines for %q, gaps %+v; want a key, a secret and a certificate without gaps", purposes, page.Gaps)
 	}
 }
 
@@ -91,7 +91,7 @@ func TestLinesOutliveARotationAndARetirement(t *testing.T) {
 		}
 	}
 	if p, _ := w.machine.Policy(w.of.ID); p.Retired != 1 || !slices.Equal(counters, []uint64{1, 2}) {
-		t.Errorf("lines for the versions %v, with version %d retired", counters, p.Retired)
+		t.Errorf("lines for the versions %v, with version %d retired; want versions 1 and 2, with 1 retired", counters, p.Retired)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
 	base, p := governedAt(t, state.LevelAudit-1, orders(3))
 	w := &holdWorld{base, p}
 	if _, err := w.service.Audit(t.Context(), w.grantBy(alice)); !errors.Is(err, errNoTrails) {
-		t.Errorf("below the level: %v", err)
+		t.Errorf("below the level: got %v, want %v", err, errNoTrails)
 	}
 	w.store.before = func(e state.Entry) error {
 		if _, withoutRecord := e.(*state.ReleaseGoverned); !withoutRecord {
@@ -110,7 +110,7 @@ func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
 	}
 	reply := w.release(w.build(1), bound(p))
 	if page := w.trail(); len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
-		t.Errorf("%+v", page)
+		t.Errorf("audit trail: got %+v, want one line with the receipt's record", page)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestAuditRefusesBadGrants(t *testing.T) {
 	} {
 		for _, err := range []error{second(w.service.Audit(t.Context(), req)), second(w.service.Refusals(t.Context(), req))} {
 			if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want CodeStatement", name, err)
 			}
 		}
 	}
@@ -162,12 +162,12 @@ func TestAuditNeedsAValidCursorAndAQuorum(t *testing.T) {
 		req.After = cursor
 		_, err := w.service.Audit(t.Context(), req)
 		if !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) || !strings.Contains(err.Error(), words) {
-			t.Errorf("%s: %v", words, err)
+			t.Errorf("%s: got %v, want CodeBadRequest with that text", words, err)
 		}
 	}
 	w.store.readErr = ErrNoQuorum
 	if _, err := w.service.Audit(t.Context(), w.grantBy(alice)); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
-		t.Errorf("a node that is cut off: %v", err)
+		t.Errorf("a node that is cut off: got %v, want CodeNoQuorum", err)
 	}
 }
 
@@ -184,14 +184,14 @@ func TestGrantOnlyReadsTheTrail(t *testing.T) {
 		"secrets":  second(w.service.ListSecrets(ctx, api.Evidence{}, listing)),
 	} {
 		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("%s: %v", use, err)
+			t.Errorf("%s: got %v, want CodeStatement", use, err)
 		}
 	}
 	forTeam := must[*govern.Statement](t)(govern.Parse([]byte(g.Statement)))
 	forTeam.Policy = api.ID{}
 	forTeam.Name = "acme"
 	if _, err := forTeam.Marshal(); !errors.Is(err, govern.ErrStatement) {
-		t.Errorf("a grant for a whole team: %v", err)
+		t.Errorf("a grant for a whole team: got %v, want ErrStatement", err)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestEachRefusalCountsOnce(t *testing.T) {
 		t.Fatalf("got %q\nwant %q", got, want)
 	}
 	if !rows[0].First.Equal(start) || !rows[0].Last.Equal(w.clock) || rows[0].Platform == rows[6].Platform {
-		t.Errorf("%+v", rows[0])
+		t.Errorf("first row: got %+v, want the times of both attempts, and another platform than in the last row", rows[0])
 	}
 }
 
@@ -237,7 +237,7 @@ func TestRelayedEvidenceAndFailuresMakeNoRow(t *testing.T) {
 	w.store.err = ErrNoQuorum
 	w.refused("no quorum", w.build(1), bound(w.of), api.CodeNoQuorum)
 	if rows := w.refusals().Rows; len(rows) > 0 {
-		t.Errorf("%+v", rows)
+		t.Errorf("refusal rows: got %+v, want none", rows)
 	}
 }
 
@@ -257,7 +257,7 @@ func TestFloodOfRefusalsWritesNothingAndHidesNoOtherMachine(t *testing.T) {
 
 	list := w.refusals()
 	if len(list.Rows) != maxPolicyRefusalRows || list.Dropped != requests+2-maxPolicyRefusalRows {
-		t.Fatalf("%d rows, %d dropped", len(list.Rows), list.Dropped)
+		t.Fatalf("%d rows, %d dropped; want %d rows and the rest dropped", len(list.Rows), list.Dropped, maxPolicyRefusalRows)
 	}
 	if list.Rows[0].Name != "db" || list.Rows[len(list.Rows)-1].Name != "db" {
 		t.Error("the flood has hidden another machine")
@@ -268,7 +268,7 @@ func TestFloodOfRefusalsWritesNothingAndHidesNoOtherMachine(t *testing.T) {
 	families, err := w.registry.Gather()
 	fmt.Fprint(&hostSide, families, err)
 	if text := hostSide.String(); strings.Contains(text, "marker") || !strings.Contains(text, "audit_dropped_refusals_total") {
-		t.Errorf("the host reads %s", text)
+		t.Errorf("the host reads %s, want the metric of dropped refusals and no secret name", text)
 	}
 }
 
@@ -287,7 +287,7 @@ func TestRefusalsOfAllPoliciesAreBounded(t *testing.T) {
 		dropped += int(table.totals[id].dropped)
 	}
 	if rows != maxRefusalRows || rows+dropped != flooded*maxPolicyRefusalRows+1 || len(table.rows[quiet]) != 1 {
-		t.Errorf("%d rows, %d dropped, %d of the quiet policy", rows, dropped, len(table.rows[quiet]))
+		t.Errorf("%d rows, %d dropped, %d of the quiet policy; want %d rows, the rest dropped, and 1", rows, dropped, len(table.rows[quiet]), maxRefusalRows)
 	}
 }
 

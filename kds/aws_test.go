@@ -97,14 +97,14 @@ func TestAWSIsRefusedOnEveryWayInUntilItIsAllowed(t *testing.T) {
 		w.operates(&api.AWSSwitch{Allow: true})
 		for way, err := range w.waysIn(ev) {
 			if err != nil {
-				t.Errorf("%s, %s: %v", kind, way, err)
+				t.Errorf("%s, %s: got %v, want success", kind, way, err)
 			}
 		}
 		if !bytes.Equal(w.release(ev, bound(p)).Key, w.release(w.build(1), bound(p)).Key) {
 			t.Errorf("%s gets another key than SGX", kind)
 		}
 		if c := must[api.Cluster](t)(w.service.Cluster(t.Context())); !c.AWS || c.Firmware.Keys+c.Firmware.Policies > 0 {
-			t.Errorf("the cluster shows AWS %t, and %+v", c.AWS, c.Firmware)
+			t.Errorf("the cluster shows AWS %t, and %+v; want AWS allowed and nothing bound to firmware", c.AWS, c.Firmware)
 		}
 		for _, size := range []int{0, 32, 63, 65} {
 			other, _ := w.onAWS(kind, "instance", 0, func(d *simpki.NitroDocument) { d.UserData = slices.Concat(binding[:], binding[:])[:size] })
@@ -128,12 +128,12 @@ func TestRefusalOfAWSChecksNoSignature(t *testing.T) {
 		for _, kind := range awsKinds {
 			ev, _ := w.onAWS(kind, "instance", 0)
 			if _, err := blind.Assess(t.Context(), ev.Quote, nil, evidence.ForRoots); errors.Is(err, attest.ErrConfig) != allowed || errors.Is(err, evidence.ErrAWSOff) == allowed {
-				t.Errorf("%s, allowed %t: %v", kind, allowed, err)
+				t.Errorf("%s, allowed %t: got %v, want ErrConfig if allowed and ErrAWSOff otherwise", kind, allowed, err)
 			}
 			ev.Quote[len(ev.Quote)-1] ^= 1
 			_, err := w.service.Verify(t.Context(), ev)
 			if p, _ := errors.AsType[*api.Problem](err); p == nil || (p.Stage == string(attest.StageSignature)) != allowed {
-				t.Errorf("a changed document of %s, allowed %t: %v", kind, allowed, err)
+				t.Errorf("a changed document of %s, allowed %t: got %v, want a refusal, at the signature stage only if allowed", kind, allowed, err)
 			}
 		}
 	}
@@ -160,7 +160,7 @@ func TestNodePolicyNamesNoEnclaveOfAWS(t *testing.T) {
 	}
 }
 
-// The cluster has no node on AWS. Users bring a new document every two hours, for three days.
+// The cluster has no node on AWS. Workloads present a new document every two hours, for three days.
 func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -173,7 +173,7 @@ func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 		w.clock = w.clock.Add(2 * time.Hour)
 	}
 	if puts := len(slices.DeleteFunc(w.store.kinds, func(kind string) bool { return kind != "put" })); puts != 3 {
-		t.Errorf("%d documents were proposed in three days", puts)
+		t.Errorf("%d documents were proposed in three days, want 3", puts)
 	}
 	set, _ := w.machine.Collateral(state.CollateralKey{TEE: "nitro"})
 	report := must[*attest.CollateralReport](t)(w.service.judge.Verifier().VerifyCollateral(must[*attest.Collateral](t)(attest.ParseCollateral(set.Bundle)), nil, w.clock))
@@ -205,7 +205,8 @@ func TestDocumentOfAWSAndTheClock(t *testing.T) {
 	w.refused("an ended document whose judgement is in the cache", ev, req, api.CodeEvidenceRefused)
 }
 
-// Each of a stranger's launches is a new machine with a new build, so no quota of a machine or of a constraint stops it.
+// Each instance that an attacker launches is a new machine with a new build, so the quotas per machine and per constraint do
+// not apply. The shared quota must stop it while other workloads still get keys.
 func TestThousandInstancesOfAStranger(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -218,23 +219,23 @@ func TestThousandInstancesOfAStranger(t *testing.T) {
 		if _, err := w.service.Release(t.Context(), ev, req); err == nil {
 			got++
 		} else if !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
-			t.Fatal(err)
+			t.Fatalf("release a key: got %v, want success or CodeQuota", err)
 		}
 	}
 	if entries := w.machine.Applied() - before; got != quota-quota/(2*reserveDivisor)+1 || entries != got+1 {
-		t.Errorf("the stranger got %d keys, and has written %d entries", got, entries)
+		t.Errorf("the attacker got %d keys with %d entries, want the quota without the reserve, and one more entry than keys", got, entries)
 	}
 	if keys, incomplete := w.service.firmware.keys.count(w.clock); keys > 0 || incomplete {
-		t.Errorf("the stranger has taken %d rows of the firmware table", keys)
+		t.Errorf("the attacker has taken %d rows of the firmware table", keys)
 	}
 	own := w.platform("own", attest.StatusUpToDate)
 	w.release(w.evidence(own, app()), bound(p))
 	if err := w.take(own, 0); err != nil {
-		t.Errorf("an enclave with a constraint: %v", err)
+		t.Errorf("an enclave with a constraint: got %v, want success", err)
 	}
 }
 
-// Each instance stays within the quota of a machine. Together they ask for more than half of the constraints' room.
+// Each instance stays within the quota of a machine. Together they ask for more than half of the capacity for constraints.
 func TestAWSInstancesCannotExhaustRegistersAndHolds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -251,13 +252,13 @@ func TestAWSInstancesCannotExhaustRegistersAndHolds(t *testing.T) {
 			writes(early, req.Constraint, "old", 1)
 			fill(t, w)
 			if got := writes(early, req.Constraint, "new", 1); got != [2]string{api.RegisterFull, api.HoldFull} {
-				t.Errorf("a new name on AWS: %v", got)
+				t.Errorf("a new name on AWS: got %v, want both full", got)
 			}
 			if got := writes(early, req.Constraint, "old", 2); got != done {
-				t.Errorf("a name in use on AWS: %v", got)
+				t.Errorf("a name in use on AWS: got %v, want %v", got, done)
 			}
 			if got := writes(w.evidence(w.platform("own", attest.StatusUpToDate), app()), constraint, "new", 1); got != done {
-				t.Errorf("a new name of an SGX enclave: %v", got)
+				t.Errorf("a new name of an SGX enclave: got %v, want %v", got, done)
 			}
 		})
 	}
@@ -285,7 +286,7 @@ func fillRegistersFromAWS(t *testing.T, w *world) {
 		}
 	}
 	if half := state.MaxRegisters / 4; taken < half-1 || taken > half+len(steps) {
-		t.Errorf("the stranger has taken %d registers, and half of the room is %d", taken, half)
+		t.Errorf("the attacker took %d registers, want about half of the capacity (%d)", taken, half)
 	}
 }
 
@@ -300,7 +301,7 @@ func fillHoldsFromAWS(t *testing.T, w *world) {
 		}
 	}
 	if taken < 7<<20 || taken > 8<<20 {
-		t.Errorf("the stranger has taken %d bytes of holds, and half of the room is 8 MiB", taken)
+		t.Errorf("the attacker took %d bytes of holds, want 7 to 8 MiB (half of the capacity)", taken)
 	}
 }
 

@@ -28,15 +28,15 @@ func TestRegistersBeginAtTheirLevel(t *testing.T) {
 	for level, want := range map[uint64]error{state.LevelRegisters - 1: &api.Problem{Code: api.CodeNodeOutdated}, state.LevelRegisters: nil} {
 		w := newWorldAt(t, level)
 		if _, err := w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app()), constraint, swap("db", 1, 1)); !errors.Is(err, want) {
-			t.Errorf("a swap at level %d: %v", level, err)
+			t.Errorf("a swap at level %d: got %v, want %v", level, err, want)
 		}
 		if _, err := w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint}); !errors.Is(err, want) {
-			t.Errorf("a count at level %d: %v", level, err)
+			t.Errorf("a count at level %d: got %v, want %v", level, err, want)
 		}
 	}
 }
 
-// An approver's signature is good for reading until tomorrow, and no longer.
+// A read statement is accepted only if it expires today or tomorrow.
 func TestReadStatementExpiresAfterADay(t *testing.T) {
 	t.Parallel()
 	w, _ := governed(t, orders(3))
@@ -45,12 +45,13 @@ func TestReadStatementExpiresAfterADay(t *testing.T) {
 		text := must[[]byte](t)(st.Marshal())
 		_, _, err := w.service.verifyReadStatement(w.machine.View(), string(text), governtest.Signatures(text, alice)[0], govern.Read)
 		if (err == nil) != good {
-			t.Errorf("it expires in %d days: %v", days, err)
+			t.Errorf("it expires in %d days: got %v, want accepted: %t", days, err, good)
 		}
 	}
 }
 
-// A key that a policy mentions, but not among its approvers, opens no list. A list that is cut short is no list.
+// Only approvers can list a policy, even if another key's text occurs in its document. A cancelled request returns no partial
+// list.
 func TestListIsForApprovers(t *testing.T) {
 	t.Parallel()
 	wire := base64.StdEncoding.EncodeToString(mallory.Wire())
@@ -62,17 +63,17 @@ func TestListIsForApprovers(t *testing.T) {
 	}
 	for who, want := range map[*governtest.Person]int{&alice: 1, &bob: 1, &mallory: 0} {
 		if got, err := list(t.Context(), *who); err != nil || len(got.Policies) != want {
-			t.Errorf("%+v, %v; want %d", got.Policies, err, want)
+			t.Errorf("list the policies: got %+v, %v; want %d", got.Policies, err, want)
 		}
 	}
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	if got, err := list(gone, alice); err == nil || got.Policies != nil {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("list with a cancelled context: got %+v, %v; want an error and no policies", got, err)
 	}
 }
 
-// A reply shows as many earlier statements as fit, the newest first to be chosen.
+// A reply contains as many earlier statements as fit into maxHistoryBytes, starting with the newest.
 func TestPolicyHistoryInAReplyIsBounded(t *testing.T) {
 	t.Parallel()
 	for size, want := range map[int]int{maxHistoryBytes/2 - 1: 3, maxHistoryBytes / 2: 3, maxHistoryBytes/2 + 1: 2} {
@@ -84,7 +85,7 @@ func TestPolicyHistoryInAReplyIsBounded(t *testing.T) {
 	}
 }
 
-// Hardware keys have recipients of their own. The longest text is still read.
+// CheckRecipient accepts the recipient types of hardware keys, and parses a recipient of the maximum length.
 func TestHardwareRecipients(t *testing.T) {
 	t.Parallel()
 	point := must[*ecdh.PrivateKey](t)(ecdh.P256().GenerateKey(rand.Reader)).PublicKey().Bytes()
@@ -99,15 +100,15 @@ func TestHardwareRecipients(t *testing.T) {
 	}
 	for _, r := range []*tag.Recipient{classic, hybrid} {
 		if err := CheckRecipient(r.String()); err != nil {
-			t.Errorf("%.20s: %v", r, err)
+			t.Errorf("%.20s: got %v, want success", r, err)
 		}
 	}
 	if err := CheckRecipient("age1" + strings.Repeat("q", MaxRecipient-4)); err == nil || strings.Contains(err.Error(), "limit") {
-		t.Errorf("the longest text: %v", err)
+		t.Errorf("the longest text: got %v, want a parse error that is not about the limit", err)
 	}
 }
 
-// The leaves of the release log come from where New was told, or else from the machine.
+// The leaves of the transparency log come from Config.Leaves if it is set, and otherwise from the state machine.
 func TestLogLeavesUseTheConfiguredSource(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -116,15 +117,15 @@ func TestLogLeavesUseTheConfiguredSource(t *testing.T) {
 	c.Leaves = func(from uint64) (uint64, [][32]byte) { return from + 7, [][32]byte{{9}} }
 	archive := must[*Service](t)(New(c))
 	if got := must[api.LogLeaves](t)(archive.LogLeaves(t.Context(), 1)); got.From != 8 || len(got.Leaves) != 32 || got.Leaves[0] != 9 {
-		t.Errorf("%+v", got)
+		t.Errorf("leaves from Config.Leaves: got %+v, want one leaf at index 8 that begins with 9", got)
 	}
 	_, want := w.machine.Leaves(0)
 	if got := must[api.LogLeaves](t)(w.service.LogLeaves(t.Context(), 0)); len(want) == 0 || !bytes.Equal(got.Leaves[:32], want[0][:]) {
-		t.Errorf("%+v, want %x", got, want)
+		t.Errorf("leaves from the state machine = %+v, want %x", got, want)
 	}
 }
 
-// A node that rejoins in one process goes on with the metrics that are exported.
+// A node that rejoins within one process creates a new Service, which continues the metrics that are already registered.
 func TestStepsAreCountedOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -141,7 +142,7 @@ func TestStepsAreCountedOnce(t *testing.T) {
 	for _, f := range families {
 		if f.GetName() == "claviger_kds_register_steps" {
 			if n := f.Metric[0].Histogram.GetSampleCount(); n != 2 {
-				t.Errorf("%d entries", n)
+				t.Errorf("histogram of register steps: got %d entries, want 2", n)
 			}
 			return
 		}
@@ -149,7 +150,7 @@ func TestStepsAreCountedOnce(t *testing.T) {
 	t.Error("the steps of registers are not exported")
 }
 
-// A client that knows the first operators only is shown the newest node policy that those have signed.
+// An old client, which knows only the original operators, is shown the newest node policy that they signed.
 func TestOldReadersSeeAnOldMandate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

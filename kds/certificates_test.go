@@ -23,7 +23,7 @@ type caWorld struct {
 	*holdWorld
 	key   *ecdsa.PrivateKey
 	nodes map[string]*Service
-	ahead map[string]time.Duration // of the world's clock
+	ahead map[string]time.Duration // each node's offset from the true time
 }
 
 func newCAWorld(t *testing.T, slots ...string) *caWorld {
@@ -52,7 +52,8 @@ func (w *caWorld) on(slot string, f func(*Service)) {
 	w.clock = w.clock.Add(-w.ahead[slot])
 }
 
-// ask asks a node as a client does: again, after the other nodes have answered its question. The collateral is of the true time.
+// ask requests a certificate as a client does: after a failure it retries once, when the nodes have reported their clocks. The
+// collateral is issued at the true time.
 func (w *caWorld) ask(slot string) (reply api.CertificateReply, err error) {
 	ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](w.t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
 	for range 2 {
@@ -104,7 +105,7 @@ func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 		t.Errorf("names %v %v, until %s", leaf.URIs, leaf.DNSNames, leaf.NotAfter)
 	}
 	if record.Purpose != api.RecordCertificate || !bytes.HasSuffix(leaf.SerialNumber.Bytes(), record.RequestID[:]) {
-		t.Errorf("serial number %x, record %+v", leaf.SerialNumber, record)
+		t.Errorf("serial number %x, record %+v; want a certificate record whose request ID ends the serial number", leaf.SerialNumber, record)
 	}
 	w.rotate()
 	w.retires(w.retirement(1, "", true), "")
@@ -119,7 +120,7 @@ func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 	}
 	reply = w.issued("c")
 	if leaf = must[*x509.Certificate](t)(verified(t, reply.Chain, reply.Bundle, "www.eu.acme.example", w.clock)); leaf.NotAfter.Sub(reply.Issued) != 90*time.Minute {
-		t.Errorf("until %s", leaf.NotAfter)
+		t.Errorf("the leaf expires at %s, want 90 minutes after %s", leaf.NotAfter, reply.Issued)
 	}
 	w.operates(&api.TeamRights{Name: "acme"})
 	_, err := w.ask("a")
@@ -140,7 +141,7 @@ func TestWhatTheHostTriesWithItsClock(t *testing.T) {
 		w.ahead["a"] += time.Hour
 	}
 	if got := w.issued("b").Issued; !got.Equal(w.clock) {
-		t.Errorf("another node issues at %s", got)
+		t.Errorf("another node issues at %s, want %s", got, w.clock)
 	}
 	w.ahead["b"] = -5 * time.Hour
 	_, err := w.ask("b")
@@ -152,7 +153,7 @@ func TestWhatTheHostTriesWithItsClock(t *testing.T) {
 	isRefused(t, "all hosts advance their clocks by a week", err, "certificates need fresh collateral")
 	clear(w.ahead)
 	if got := w.issued("c").Issued; !got.Equal(w.clock) {
-		t.Errorf("with the clocks set right, a node issues at %s", got)
+		t.Errorf("with the clocks set right, a node issues at %s; want %s", got, w.clock)
 	}
 	w.operates(&api.ClockLead{Hours: 8 * 24})
 	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
@@ -181,12 +182,12 @@ func TestCertificatesOfAWrongClockAreValid(t *testing.T) {
 			}
 		}
 		if err != nil {
-			t.Errorf("a clock is off by %s: %v", w.ahead["a"], err)
+			t.Errorf("a clock is off by %s: got %v, want success", w.ahead["a"], err)
 		}
 	}
 }
 
-// The majority has told its time long ago, and a node's clock has stood still since.
+// The agreed time advances with the elapsed time, even if the quorum reported long ago and the node's wall clock has stopped.
 func TestAgreedTimeAdvancesBetweenReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c agreedClock
@@ -196,7 +197,7 @@ func TestAgreedTimeAdvancesBetweenReports(t *testing.T) {
 		c.advanceFrom(time.Time{}) // a round is under way
 		_, got := c.advanceFrom(told)
 		if _, corrected := c.advanceFrom(told.Add(-time.Minute)); got.Sub(told) != time.Hour || corrected.Sub(told) != -time.Minute {
-			t.Errorf("an hour after %s: %s, and after a correction %s", told, got, corrected)
+			t.Errorf("an hour after %s: got %s, and after a correction %s; want one hour later and one minute earlier", told, got, corrected)
 		}
 	})
 }
@@ -236,7 +237,7 @@ func TestClocksAreReportedOnlyForCertificates(t *testing.T) {
 	}
 }
 
-// confirm is the approvers' word after the first recovery.
+// confirm submits the approvers' confirmation after the first recovery.
 func (w *caWorld) confirm() {
 	must[api.StatementReply](w.t)(w.governs(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
 }
@@ -247,12 +248,12 @@ func TestCertificatesAcrossRecovery(t *testing.T) {
 	w.recover()
 	w.start("a", "b")
 	if _, err := w.ask("b"); !errors.Is(err, &api.Problem{Code: api.CodeUnconfirmed}) {
-		t.Errorf("a build whose shut-out may be lost asks before the approvers have confirmed: %v", err)
+		t.Errorf("a build whose revocation may be lost asks before the approvers have confirmed: got %v, want CodeUnconfirmed", err)
 	}
 	w.confirm()
 	fresh := w.issued("b")
 	if len(fresh.Bundle) != 2 || !bytes.Equal(fresh.Bundle[1], old.Bundle[0]) {
-		t.Fatalf("%d CAs", len(fresh.Bundle))
+		t.Fatalf("bundle after the recovery: got %d CAs, want the new CA and then the old one", len(fresh.Bundle))
 	}
 	must[*x509.Certificate](t)(verified(t, fresh.Chain, old.Bundle, "", w.clock))
 	must[*x509.Certificate](t)(verified(t, old.Chain, fresh.Bundle, "", w.clock))
@@ -262,18 +263,18 @@ func TestCertificatesAcrossRecovery(t *testing.T) {
 
 	w.clock = w.clock.Add(govern.MaxLifetime)
 	if n := len(w.issued("b").Bundle); n != 2 {
-		t.Errorf("%d CAs while old certificates can be valid", n)
+		t.Errorf("%d CAs while old certificates can be valid, want 2", n)
 	}
 	w.clock = w.clock.Add(3 * time.Hour)
 	later := w.issued("b")
 	public := must[api.Bundle](t)(w.nodes["a"].Bundle(t.Context()))
 	if len(later.Bundle) != 1 || !slices.EqualFunc(public.Certificates, fresh.Bundle[:1], bytes.Equal) {
-		t.Errorf("%d CAs after a week", len(later.Bundle))
+		t.Errorf("%d CAs after a week, want only the new one", len(later.Bundle))
 	}
 	must[*x509.Certificate](t)(verified(t, later.Chain, old.Bundle, "", w.clock))
 }
 
-// The old members keep their slots in a recovery, but only the founder runs. It releases keys alone.
+// The old members keep their slots in a recovery, but only the first node of the new epoch runs. It releases keys alone.
 func TestFirstNodeOfAnEpochIssuesCertificatesAlone(t *testing.T) {
 	w := newCAWorld(t, "a")
 	w.admit("c", 3)

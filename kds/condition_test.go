@@ -12,9 +12,9 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// White space in a value of a policy would begin further tokens of the constraint that is made of it, which let in what the approvers
-// do not read in sgx, tdx and min_svn. Such a document is refused. One that is in force, because an earlier build took it, lets in by
-// its other alternatives only, and can be mended.
+// White space inside a policy value could inject tokens into the derived constraint, and so allow builds that approvers do not
+// see in sgx, tdx and min_svn. Such a document is refused. If an earlier release has already accepted one, only its other
+// alternatives apply, and approvers can replace it.
 func TestNoTokensInsideValues(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -42,7 +42,7 @@ func TestNoTokensInsideValues(t *testing.T) {
 			})
 		})
 		if _, err := w.governs(st, alice, bob); err == nil {
-			t.Errorf("%s: taken, and approvers read %q", name, st.Document.Allow[1].String())
+			t.Errorf("%s: the document was accepted, want a refusal; approvers see only %q", name, st.Document.Allow[1].String())
 		}
 		w.carriesOut(st, alice, bob)
 		w.refused(name+", by what is in force", c.ev, bound(p), api.CodePolicyDenied)
@@ -52,7 +52,7 @@ func TestNoTokensInsideValues(t *testing.T) {
 		must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
 	}
 
-	// A blank around a value says nothing else: what was signed with one goes on.
+	// A space around a value injects nothing, so a document that was signed with one keeps working.
 	st := w.after(govern.Change, func(s *govern.Statement) {
 		s.Document = orders(3, func(d *govern.Document) { d.Allow[0].TCB = &govern.TCB{MaxAge: "P90D "} })
 	})
@@ -60,7 +60,7 @@ func TestNoTokensInsideValues(t *testing.T) {
 	w.release(good, bound(p))
 }
 
-// carriesOut commits a statement as a node does that does not look at its document.
+// carriesOut commits a statement without validating its document, as an earlier release would.
 func (w *world) carriesOut(st *govern.Statement, people ...governtest.Person) {
 	w.t.Helper()
 	st.Claviger, st.Cluster = govern.Label, w.id

@@ -36,8 +36,8 @@ func (w *world) releasedConfig() Config {
 	}
 }
 
-// A program that was written for the first release makes a service, with its
-// own Assessor or without, and asks it for keys and for judgements.
+// A program written for the first release can still create a service, with or without its own Assessor, release keys and assess
+// evidence.
 func TestDeprecatedNamesStillWork(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -53,20 +53,20 @@ func TestDeprecatedNamesStillWork(t *testing.T) {
 		change(&c)
 		s := must[*Service](t)(New(c))
 		if _, err := s.Release(t.Context(), ev, request()); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want success", name, err)
 		}
 		for _, d := range []Demand{ForChannel, ForMembers, ForRoots} {
 			a, err := s.Assessor.Assess(t.Context(), ev.Quote, nil, d)
 			if err != nil {
-				t.Errorf("%s, demand %d: %v", name, d, err)
+				t.Errorf("%s, demand %d: got %v, want success", name, d, err)
 				continue
 			}
 			if err := a.Replicate(t.Context(), replica{w.store}, 1); err != nil || a.Verified() == nil || !s.Assessor.Now().Equal(w.clock) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("replicate with %s: got %v, want success, verified evidence and the configured clock", name, err)
 			}
 		}
 		if list := s.Assessor.Pending(); len(list) != 0 {
-			t.Errorf("%s: %d sets to replicate", name, len(list))
+			t.Errorf("%s: got %d sets to replicate, want none", name, len(list))
 		}
 	}
 	if _, err := w.service.judge.Assess(t.Context(), ev.Quote, nil, evidence.ForChannel); err != nil {
@@ -74,7 +74,7 @@ func TestDeprecatedNamesStillWork(t *testing.T) {
 	}
 }
 
-// A program that was written for the first release may use the memory of a bundle again.
+// A program written for the first release may reuse a bundle's buffer, so the Assessor must read it on every call.
 func TestReleasedAssessorReadsEachBundle(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -116,16 +116,16 @@ func TestReleasedConfigRefused(t *testing.T) {
 		c := w.releasedConfig()
 		change(&c)
 		if s, err := New(c); !errors.Is(err, ErrConfig) || s != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrConfig and no result", name, err)
 		}
 	}
 	none := new(Assessor)
 	if _, err := none.Assess(t.Context(), nil, nil, ForRoots); err == nil || !none.Now().IsZero() || none.Pending() != nil {
-		t.Error("an Assessor without parts judges")
+		t.Error("a zero Assessor returned a result, want an error, the zero time and nothing pending")
 	}
 }
 
-// Whoever holds a service cannot change by what it judges.
+// Changing a service's exported fields after New does not affect how it verifies evidence.
 func TestServiceDoesNotFollowItsConfig(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -137,14 +137,14 @@ func TestServiceDoesNotFollowItsConfig(t *testing.T) {
 	s.Machine, s.Clock, s.Secrets, s.Replica, s.Peers, s.Logger = state.New(), nil, nil, nil, nil, nil
 	ev := w.evidence(w.platform("one", ""), app())
 	if _, err := s.Release(t.Context(), ev, request()); err != nil {
-		t.Errorf("honest evidence: %v", err)
+		t.Errorf("honest evidence: got %v, want success", err)
 	}
 	p := must[*simpki.Platform](t)(stranger.Platform(simpki.PlatformConfig{Name: "one"}))
 	ev.Quote = must[[]byte](t)(p.QuoteSGX(app()))
 	if _, err := s.Release(t.Context(), ev, request()); !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) {
-		t.Errorf("evidence under another root of trust: %v", err)
+		t.Errorf("evidence under another root of trust: got %v, want CodeEvidenceRefused", err)
 	}
 	if _, err := s.Cluster(t.Context()); err != nil {
-		t.Errorf("cluster: %v", err)
+		t.Errorf("cluster: got %v, want success", err)
 	}
 }

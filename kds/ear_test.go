@@ -31,7 +31,7 @@ import (
 
 var askersNonce = api.Nonce("chosen by the asker")
 
-// keys are what a relying party pins of this cluster.
+// keys returns the cluster's keys as a relying party pins them.
 func (w *world) keys() ear.Keys {
 	w.t.Helper()
 	return must[ear.Keys](w.t)(ear.NewKeys(w.secrets.Identity().Public()))
@@ -51,7 +51,7 @@ func oeReport(quote []byte) []byte {
 	return append(header, quote...)
 }
 
-// Every kind of verdict has a token that says the same.
+// For every kind of verdict, the EAR token agrees with the verdict.
 func TestTokens(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -104,25 +104,25 @@ func TestTokens(t *testing.T) {
 			t.Errorf("%s: token says %+v, verdict %+v", name, a.Verdict, v)
 		}
 		if v.Code == api.CodePolicyDenied && (len(v.Failures) == 0 || len(a.Verdict.Failures) != len(v.Failures) || a.Verdict.Failures[0].Clause != v.Failures[0].Clause) {
-			t.Errorf("%s: failures %+v and %+v", name, a.Verdict.Failures, v.Failures)
+			t.Errorf("%s: failures %+v and %+v, want the same in token and verdict", name, a.Verdict.Failures, v.Failures)
 		}
 		if (r.Evidence != nil) != (c.label == "sgx") || r.Issuer != "urn:claviger:cluster:"+w.id.String() || r.Verifier.Developer != verifierDeveloper || !r.IssuedAt.Equal(start) {
-			t.Errorf("%s: %+v", name, r)
+			t.Errorf("%s: got %+v, want this cluster's issuer, developer and time, and evidence only if it was verified", name, r)
 		}
 		if demanded := c.req.ReportData != nil && v.Stage != "binding"; demanded != (a.EvidenceNonce != nil) {
-			t.Errorf("%s: nonce of the evidence %x", name, a.EvidenceNonce)
+			t.Errorf("%s: nonce of the evidence %x, want one: %t", name, a.EvidenceNonce, demanded)
 		}
 		policies := map[bool]int{true: 1}[c.req.Constraint != "" && c.label == "sgx" && v.Stage == ""]
 		if len(a.PolicyIDs) != policies {
-			t.Errorf("%s: policies %v", name, a.PolicyIDs)
+			t.Errorf("%s: policies %v, want %d", name, a.PolicyIDs, policies)
 		}
 	}
 	if len(w.store.kinds) != 0 {
-		t.Errorf("tokens wrote %v", w.store.kinds)
+		t.Errorf("tokens wrote %v, want no log entries", w.store.kinds)
 	}
 }
 
-// A TD whose constraint pins its firmware only runs code that nobody recognises.
+// If a TD's constraint pins only its firmware, the token reports the executables as unrecognized.
 func TestTokenOfFirmwareOnly(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -138,12 +138,13 @@ func TestTokenOfFirmwareOnly(t *testing.T) {
 	} {
 		_, r := w.result(api.AttestRequest{Quote: quote, Collateral: must[[]byte](t)(c.Marshal()), Constraint: text})
 		if r.Appraisal.Status != want || (r.Appraisal.Vector.Executables == ear.Unrecognized) != (want != ear.Affirming) {
-			t.Errorf("%.30s…: %+v", text, r.Appraisal)
+			t.Errorf("%.30s…: got %+v, want status %v, with recognized executables only if affirming", text, r.Appraisal, want)
 		}
 	}
 }
 
-// So does a guest of AMD's, and a VM on Azure with another boot loader runs other code.
+// The token reports unrecognized executables for an SEV-SNP guest that is pinned only by its firmware, and for an Azure VM with
+// another boot loader.
 func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -168,12 +169,12 @@ func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 	} {
 		_, r := w.result(api.AttestRequest{Quote: c.quote, Collateral: list, Constraint: c.text})
 		if a := r.Appraisal; a.Status != c.status || a.Vector.Executables != c.code {
-			t.Errorf("%s: %v, %+v", c.text, a.Status, a.Vector)
+			t.Errorf("%s: got %v, %+v; want %v with executables %v", c.text, a.Status, a.Vector, c.status, c.code)
 		}
 	}
 }
 
-// On AWS, each register of the code counts, and so does the kind.
+// On AWS, a difference in any code PCR or in the kind of TEE makes the executables unrecognized.
 func TestTokenOfOtherCodeOnAWS(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -186,18 +187,18 @@ func TestTokenOfOtherCodeOnAWS(t *testing.T) {
 			others[fmt.Sprint("another PCR", n)], _ = w.onAWS(kind, "one", 0, func(d *simpki.NitroDocument) { d.PCRs[n][0] ^= 0x80 })
 		}
 		if _, r := w.result(api.AttestRequest{Quote: good.Quote, Constraint: named.Constraint}); r.Appraisal.Status != ear.Affirming {
-			t.Errorf("%s: %+v", kind, r.Appraisal)
+			t.Errorf("%s: got %+v, want an affirming appraisal", kind, r.Appraisal)
 		}
 		for name, ev := range others {
 			_, r := w.result(api.AttestRequest{Quote: ev.Quote, Constraint: named.Constraint})
 			if a := r.Appraisal; a.Status != ear.Contraindicated || a.Vector.Executables != ear.Unrecognized {
-				t.Errorf("%s, %s: %v, %+v", kind, name, a.Status, a.Vector)
+				t.Errorf("%s, %s: got %v, %+v; want contraindicated with unrecognized executables", kind, name, a.Status, a.Vector)
 			}
 		}
 	}
 }
 
-// A policy that accepts any kernel says no more of the code than a constraint that does.
+// A policy that accepts any kernel gives the same warning as a firmware-only constraint.
 func TestTokenOfAPolicyForAnyKernel(t *testing.T) {
 	t.Parallel()
 	measurement := "7d" + strings.Repeat("00", 47)
@@ -209,12 +210,12 @@ func TestTokenOfAPolicyForAnyKernel(t *testing.T) {
 		quote := must[[]byte](t)(w.platform("one", "").QuoteSNP(snp.Report{Measurement: [48]byte{0x7d}, VMPL: uint32(vmpl)}))
 		_, r := w.result(api.AttestRequest{Quote: quote, Collateral: list, Constraint: policy.Governed(p.ID).String()})
 		if a := r.Appraisal; a.Status != want || (a.Vector.Executables == ear.Unrecognized) != (want == ear.Warning) {
-			t.Errorf("VMPL %d: %v, %+v", vmpl, a.Status, a.Vector)
+			t.Errorf("VMPL %d: got %v, %+v; want %v", vmpl, a.Status, a.Vector, want)
 		}
 	}
 }
 
-// The relying party's side: what it pinned, and what a host could hand it instead.
+// A relying party rejects foreign, replayed, expired and modified tokens.
 func TestTokenAttacks(t *testing.T) {
 	t.Parallel()
 	w, foreign := newWorld(t), newWorld(t)
@@ -249,7 +250,7 @@ func TestTokenExpiry(t *testing.T) {
 	req := api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}
 	_, r := w.result(req)
 	if !r.Expires.Equal(start.Add(ear.DefaultLifetime)) {
-		t.Errorf("expires %s", r.Expires)
+		t.Errorf("expires %s, want the default lifetime from %s", r.Expires, start)
 	}
 	bundle := must[*attest.Collateral](t)(attest.ParseCollateral(ev.Collateral))
 	claims := must[*attest.Verified](t)(w.service.judge.Verifier().Verify(must[*attest.Quote](t)(attest.Parse(ev.Quote)), bundle, start)).Claims()
@@ -261,7 +262,7 @@ func TestTokenExpiry(t *testing.T) {
 	}
 	w.clock = end.Add(-time.Minute)
 	if _, r = w.result(req); !r.Expires.Equal(end) {
-		t.Errorf("expires %s, the collateral %s", r.Expires, end)
+		t.Errorf("expires %s, the collateral %s; want the same time", r.Expires, end)
 	}
 }
 
@@ -271,7 +272,7 @@ func TestReportHeader(t *testing.T) {
 	ev := w.evidence(w.platform("one", ""), app())
 	good := oeReport(ev.Quote)
 	if quote, err := unwrapReport(good); err != nil || !bytes.Equal(quote, ev.Quote) {
-		t.Fatal(err)
+		t.Fatalf("unwrap a valid report: got %v, want the original quote", err)
 	}
 	for name, bad := range map[string][]byte{
 		"header only": good[:oereport.HeaderSize], "half a header": good[:9], "truncated": good[:len(good)-1], "trailing": append(slices.Clone(good), 0),
@@ -279,20 +280,20 @@ func TestReportHeader(t *testing.T) {
 	} {
 		quote, err := unwrapReport(bad)
 		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageParse || !errors.Is(err, ErrReport) || quote != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrReport at the parse stage", name, err)
 		}
 		v, r := w.result(api.AttestRequest{Quote: bad, Collateral: ev.Collateral})
 		if v.OK || v.Stage != "parse" || r.Appraisal.Label != ear.LabelUnverified {
-			t.Errorf("%s: %+v", name, v)
+			t.Errorf("%s: got %+v, want a refusal at the parse stage", name, v)
 		}
 	}
-	// A report in a report is no quote.
+	// Only one report header is removed, so a nested report is refused.
 	if v, _ := w.result(api.AttestRequest{Quote: oeReport(good), Collateral: ev.Collateral}); v.OK || v.Stage != "parse" {
-		t.Errorf("nested: %+v", v)
+		t.Errorf("nested: got %+v, want a refusal at the parse stage", v)
 	}
 	for _, raw := range [][]byte{nil, {1}, {1, 0, 0}, ev.Quote} {
 		if quote, err := unwrapReport(raw); err != nil || !bytes.Equal(quote, raw) {
-			t.Errorf("%.4x: %v", raw, err)
+			t.Errorf("unwrap %.4x: got %v, want the input unchanged", raw, err)
 		}
 	}
 }
@@ -304,7 +305,7 @@ func TestBuildName(t *testing.T) {
 		"claviger v1.2.3 abc": {Version: "v1.2.3", Revision: "abc"}, "claviger unknown": {Version: "unknown"},
 	} {
 		if got := formatBuildName(o); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("build name = %q, want %q", got, want)
 		}
 	}
 }
@@ -319,7 +320,7 @@ func TestKeySet(t *testing.T) {
 	ev := w.evidence(w.platform("one", ""), app())
 	v, _ := w.result(api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: constraint, Nonce: askersNonce})
 	if r, err := ear.Verify(v.Token, must[ear.Keys](t)(ear.ParseKeys(raw)), w.clock, askersNonce); err != nil || !r.Affirms(must[string](t)(api.PolicyURN(constraint))) {
-		t.Error(err)
+		t.Errorf("verify with the published key set: got %+v, %v; want a token that affirms the constraint", r, err)
 	}
 	var set jose.JSONWebKeySet
 	if err := json.Unmarshal(raw, &set); err != nil {
@@ -328,13 +329,13 @@ func TestKeySet(t *testing.T) {
 	var claims jwt.Claims
 	parsed := must[*jwt.JSONWebToken](t)(jwt.ParseSigned(v.Token, []jose.SignatureAlgorithm{jose.EdDSA}))
 	if err := parsed.Claims(&set, &claims); err != nil || claims.Issuer != api.ClusterURN(w.id) {
-		t.Errorf("%+v %v", claims, err)
+		t.Errorf("verify with go-jose: got %+v %v, want the cluster's URN as issuer", claims, err)
 	}
 	c := w.config()
 	c.Judge = w.judge(state.New(), w.pki.Root())
 	empty := must[*Service](t)(New(c))
 	if set, err := empty.KeySet(t.Context()); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || set.Keys != nil {
-		t.Errorf("a node without a cluster: %v", err)
+		t.Errorf("a node without a cluster: got %v, want CodeNoQuorum and no result", err)
 	}
 }
 

@@ -67,14 +67,14 @@ func TestFirmwareReportFindsPinnedKeysAndPolicies(t *testing.T) {
 	w.release(enclave, bound(p))
 	w.release(w.guest("one"), api.KeyRequest{Constraint: bySigner, Name: "signed", Purpose: "aes-256"})
 	if r := w.firmwareReport(); r != (api.FirmwareReport{Since: start.UTC().Truncate(time.Minute)}) {
-		t.Errorf("enclaves and a signer's key: %+v", r)
+		t.Errorf("enclaves and a signer's key: got %+v, want an empty report", r)
 	}
 	for _, machine := range []string{"one", "two"} {
 		w.release(w.guest(machine), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
 		w.release(w.guest(machine), bound(p))
 	}
 	if r, names := w.firmwareReport(), w.firmwareNames(); r.Keys != 1 || r.Policies != 1 || !slices.Equal(names, []string{"acme/orders", "disk"}) {
-		t.Errorf("%+v: %q", r, names)
+		t.Errorf("firmware report %+v: got %q, want the policy acme/orders and the key disk", r, names)
 	}
 	const metric = "claviger_kds_firmware_lost_keys"
 	want := "# HELP " + metric + " Keys that this node has released to VMs in the last 30 days, and that one firmware update would make unavailable.\n# TYPE " + metric + " gauge\n" + metric + " 1\n"
@@ -84,11 +84,11 @@ func TestFirmwareReportFindsPinnedKeysAndPolicies(t *testing.T) {
 	signed := allowing(govern.SNP{IDKey: fmt.Sprintf("%x", guestReport.IDKeyDigest)})
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = signed }), alice, bob))
 	if names := w.firmwareNames(); !slices.Equal(names, []string{"disk"}) {
-		t.Errorf("after the policy names the signer: %q", names)
+		t.Errorf("after the policy names the signer: got %q, want only disk", names)
 	}
 	w.clock = w.clock.Add(firmwareUseLifetime + time.Hour)
 	if r := w.firmwareReport(); r.Keys != 0 || !r.Since.After(start) {
-		t.Errorf("a month later: %+v", r)
+		t.Errorf("a month later: got %+v, want no keys and a later start", r)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestNodePolicyThatNamesFirmware(t *testing.T) {
 		nodePolicy: false, "TD:a RTMR1:b": true, "SNP:a KERNEL_HASHES": true, "SNPKEY:a PCR4:b": false, "SNP:a SNPKEY:b": false, "TD:a SNPKEY:b": true,
 	} {
 		if constraintByValue(text) != want {
-			t.Errorf("%s: want %t", text, want)
+			t.Errorf("constraintByValue(%q) = %t, want %t", text, !want, want)
 		}
 	}
 }
@@ -120,12 +120,13 @@ func TestOnlyOperatorsListFirmwareUses(t *testing.T) {
 	} {
 		list, err := w.service.Firmware(t.Context(), req)
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code == api.CodeInternal || list.Uses != nil {
-			t.Errorf("%s: %+v, %v", name, list, err)
+			t.Errorf("%s: got %+v, %v; want a refusal and no list", name, list, err)
 		}
 	}
 }
 
-// A stranger's VM makes up keys. The real ones stay in the list, other machines still find room, and the report says that some are missing.
+// An attacker's VM requests many invented keys. The real keys stay listed, other machines can still add theirs, and the report
+// is marked as incomplete.
 func TestStrangerCannotHideFirmwareUses(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -151,9 +152,9 @@ func TestFirmwareUsesAreBounded(t *testing.T) {
 		table.noteUse(api.ID{byte(i), byte(i >> 8)}, "key", "age", &claims, start)
 	}
 	if n, incomplete := table.count(start); n != api.MaxFirmwareUses || !incomplete {
-		t.Errorf("%d uses, incomplete: %t", n, incomplete)
+		t.Errorf("%d uses, incomplete: got %t, want MaxFirmwareUses and true", n, incomplete)
 	}
 	if n, incomplete := table.count(start.Add(firmwareUseLifetime + time.Hour)); n != 0 || incomplete || len(table.addedByMachine) != 0 {
-		t.Errorf("a month later: %d uses of %d machines, incomplete: %t", n, len(table.addedByMachine), incomplete)
+		t.Errorf("a month later: %d uses of %d machines, incomplete: got %t, want an empty table", n, len(table.addedByMachine), incomplete)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// sameIdentity returns secrets with the identity key of s and another root: what a recovery makes that skips an epoch, or somebody
-// who has held the identity key.
+// sameIdentity returns secrets with the identity key of s and another root. Such secrets can come from a recovery that skips an
+// epoch, or from an attacker who once had the identity key.
 func sameIdentity(t *testing.T, s *Secrets) *Secrets {
 	t.Helper()
 	var form struct {
@@ -28,7 +28,8 @@ func sameIdentity(t *testing.T, s *Secrets) *Secrets {
 	return must[*Secrets](t)(ParseSecrets(must[[]byte](t)(api.MarshalCanonical(form)), s.Identity().Public()))
 }
 
-// A client names the root that it means. A number that has another root here is not found, and no key of it goes out.
+// A client can name a root by its generation ID. If the cluster has another root under that generation number, it releases no
+// key.
 func TestVersionsNameTheirRoot(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -39,12 +40,12 @@ func TestVersionsNameTheirRoot(t *testing.T) {
 		req := request()
 		req.Version = v
 		if got := w.release(ev, req); got.Version != w.version(1) || !bytes.Equal(got.Key, want.Key) {
-			t.Errorf("%+v: version %+v", v, got.Version)
+			t.Errorf("%+v: version %+v, want the first version and its key", v, got.Version)
 		}
 		req.Purpose = "x25519"
 		reply, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest(req))
 		if err != nil || reply.Version != w.version(1) || reply.Verify(w.secrets.Identity().Public(), w.id) != nil {
-			t.Errorf("%+v: public half: %+v, %v", v, reply.Version, err)
+			t.Errorf("%+v: public half: got %+v, %v; want the first version, validly signed", v, reply.Version, err)
 		}
 	}
 	for _, v := range []api.Version{{Generation: 1, GenerationID: other}, {GenerationID: other}, {Generation: 2, GenerationID: w.version(1).GenerationID}} {
@@ -53,15 +54,16 @@ func TestVersionsNameTheirRoot(t *testing.T) {
 		w.refused("another root", ev, req, api.CodeNotFound)
 		req.Purpose = "x25519"
 		if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest(req)); !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
-			t.Errorf("%+v: public half: %v", v, err)
+			t.Errorf("%+v: public half: got %v, want CodeNotFound", v, err)
 		}
 	}
 	if c, err := w.service.Cluster(t.Context()); err != nil || !slices.Equal(c.GenerationIDs, []api.ID{w.version(1).GenerationID}) {
-		t.Errorf("the cluster shows %v, %v", c.GenerationIDs, err)
+		t.Errorf("the cluster shows %v, %v; want only the first generation's ID", c.GenerationIDs, err)
 	}
 }
 
-// A node that was handed other roots under the same identity key serves nothing: its keys would be nobody's.
+// A node that was given other roots under the same identity key serves nothing, because its keys would differ from the
+// cluster's.
 func TestOtherRootsServeNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -71,7 +73,7 @@ func TestOtherRootsServeNothing(t *testing.T) {
 	w.service = must[*Service](t)(New(c))
 	w.refused("other roots", ev, request(), api.CodeInternal)
 	if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "db", Purpose: "x25519"}); err == nil {
-		t.Error("the public half of another root's key")
+		t.Error("the node served a public key that derives from another root")
 	}
 }
 
@@ -81,9 +83,9 @@ func TestVersionsBelowTheLevelOfIDs(t *testing.T) {
 	t.Parallel()
 	view := state.View{Generation: 1}
 	if v, err := resolveVersion(view, condition{counter: 1}, api.Version{}); err != nil || v != (api.Version{Generation: 1, Counter: 1}) {
-		t.Errorf("%+v, %v", v, err)
+		t.Errorf("resolve the zero version: got %+v, %v; want generation 1 and counter 1 without an ID", v, err)
 	}
 	if _, err := resolveVersion(view, condition{counter: 1}, api.Version{GenerationID: api.ID{1}}); !errors.Is(err, ErrVersion) {
-		t.Errorf("a version with an id: %v", err)
+		t.Errorf("a version with an id: got %v, want ErrVersion", err)
 	}
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Operators may let a cluster go by collateral that was due to be updated, for a while. Nobody else is told anything by it.
+// GRACE in the node policy lets the cluster release keys with expired collateral for a limited time. It does not apply to
+// attestation verdicts, and a key's constraint cannot set it.
 func TestGraceOfTheNodePolicy(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -18,15 +19,15 @@ func TestGraceOfTheNodePolicy(t *testing.T) {
 	key := w.release(ev, request())
 	w.clock = start.AddDate(0, 0, 40) // ten days after the next update was due
 	if p := w.refused("collateral that has run out", ev, request(), api.CodeEvidenceRefused); p.Stage != string(attest.StageCollateral) && p.Stage != string(attest.StageRevocation) {
-		t.Errorf("stage %q", p.Stage)
+		t.Errorf("stage %q, want collateral or revocation", p.Stage)
 	}
 	w.operates(&api.NodePolicyChange{Parent: 1, Constraints: []string{nodePolicy, nodePolicy + " GRACE:P14D"}})
 	if again := w.release(ev, request()); !slices.Equal(again.Key, key.Key) {
-		t.Error("another key")
+		t.Error("the key changed during the grace period")
 	}
 	verdict := must[api.Verdict](t)(w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}))
 	if verdict.OK || !strings.Contains(verdict.Error, "has expired") {
-		t.Errorf("a verdict by collateral that has run out: %+v", verdict)
+		t.Errorf("a verdict by collateral that has run out: got %+v, want a refusal for expiry", verdict)
 	}
 	w.clock = start.AddDate(0, 0, 50)
 	w.refused("after the grace", ev, request(), api.CodeEvidenceRefused)
@@ -42,9 +43,9 @@ func TestNewConstraintTokensNeedTheirFeatureLevel(t *testing.T) {
 	t.Parallel()
 	change := &api.NodePolicyChange{Parent: 1, Constraints: []string{nodePolicy + " EVALUATION:17"}}
 	if err := checkContent(change, 4); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "feature level 5") {
-		t.Errorf("level 4: %v", err)
+		t.Errorf("level 4: got %v, want CodeStatement that names feature level 5", err)
 	}
 	if err := checkContent(change, 5); err != nil {
-		t.Errorf("level 5: %v", err)
+		t.Errorf("level 5: got %v, want success", err)
 	}
 }

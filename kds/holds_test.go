@@ -27,7 +27,7 @@ func newHoldWorld(t *testing.T, level uint64) *holdWorld {
 	return &holdWorld{w, p}
 }
 
-// build is evidence of a build that the policy lets in.
+// build returns evidence of build n, which the policy allows.
 func (w *holdWorld) build(n byte) api.Evidence {
 	return w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0] = n }))
 }
@@ -70,7 +70,8 @@ func (w *holdWorld) retirement(counter uint64, gone string, force bool) *govern.
 	return w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone, s.LoseDataUnsafe = counter, gone, force })
 }
 
-// retires demands that a retirement is carried out, or with a name, that it is refused with that name.
+// retires submits a retirement. It must succeed if refusedFor is empty, and otherwise fail with an error that contains
+// refusedFor.
 func (w *holdWorld) retires(st *govern.Statement, refusedFor string) {
 	w.t.Helper()
 	_, err := w.governs(st, alice, bob)
@@ -92,7 +93,7 @@ func TestRetirementWaitsForHolders(t *testing.T) {
 	w.rotate()
 	now := must[api.VersionsReply](t)(w.service.Versions(t.Context(), api.VersionsRequest{Constraint: bound(w.of).Constraint, Name: "db", Retire: 1}))
 	if r := now.Retirement; r.Holders != 5 || !slices.Equal(r.Backups, []string{"notes@2026-01-01T00:00:00Z"}) || now.Pinned.Counter != 1 || now.Live.Counter != 2 {
-		t.Errorf("before the retirement: %+v, %+v", now, r)
+		t.Errorf("before the retirement: got %+v, %+v; want 5 holders, one backup, version 1 pinned and version 2 live", now, r)
 	}
 	for _, h := range holders {
 		w.retires(w.retirement(1, "", false), h)
@@ -102,7 +103,7 @@ func TestRetirementWaitsForHolders(t *testing.T) {
 	w.holds(ev, w.request("store:other", 1), api.HoldRetired)
 }
 
-// Apply decides: a hold that comes between the node's look at a retirement and its entry counts.
+// A hold that arrives after the node has checked a retirement, but before the entry is applied, still blocks the retirement.
 func TestHoldRacesRetirement(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	w.rotate()
@@ -123,7 +124,7 @@ func TestRetirementCanOverrideHolders(t *testing.T) {
 	w.retires(w.retirement(1, "store:gone", false), "program:db")
 	w.retires(w.retirement(1, "", true), "")
 	if _, err := w.service.Policy(api.WithReader(t.Context(), 10), "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
-		t.Errorf("an earlier client is told %v", err)
+		t.Errorf("an earlier client is told %v, want CodeClientOutdated", err)
 	}
 
 	pin.Set.Counter, pin.If = 2, &api.Hold{}
@@ -139,7 +140,8 @@ func TestRetirementCanOverrideHolders(t *testing.T) {
 	w.retires(w.retirement(2, "disk:gone", false), "") // holders of what was retired before do not count
 }
 
-// A newer build may be another program, or run on some machines only. So it never stands for a build that records no holds.
+// A build that records no holds blocks a retirement even if a newer build records them: the newer one may be another program,
+// or run on only some machines.
 func TestBuildsWithoutHolds(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	silent, newer := w.build(1), w.build(2)
@@ -192,7 +194,7 @@ func TestUnheldKeyGetsAHolder(t *testing.T) {
 	before := w.machine.Applied()
 	must[api.KeyReply](t)(w.asks(api.KnownRevision(), image, "blobs", 1))
 	if entries := w.machine.Applied() - before; entries != 1 {
-		t.Errorf("a key that has its holder costs %d entries", entries)
+		t.Errorf("a key that has its holder costs %d entries, want 1", entries)
 	}
 	w.rotate()
 	w.retires(w.retirement(1, "", false), "by named:blobs (version 1), named:of-curl (version 1).")
@@ -209,13 +211,13 @@ func TestListsOfRequestsAreBounded(t *testing.T) {
 	before := w.machine.Applied()
 	for i := range 3 * askers {
 		if _, err := w.asks(api.KnownRevision(), ev, fmt.Sprint("db", i%askers), 1); !errors.Is(err, &api.Problem{Code: api.CodeDisabled}) {
-			t.Fatal(err)
+			t.Fatalf("request a disabled key: got %v, want CodeDisabled", err)
 		}
 	}
 	p, _ := w.machine.Policy(w.of.ID)
 	list, _ := w.service.holdersOf(p)
 	if entries := w.machine.Applied() - before; len(list) != 33 || entries > 34 || list[32].Name != api.OtherHolders {
-		t.Fatalf("%d holders by %d entries", len(list), entries)
+		t.Fatalf("%d holders by %d entries, want 32 holders and OtherHolders, by at most 34 entries", len(list), entries)
 	}
 	var asked []string
 	for _, h := range list[:32] {
@@ -234,7 +236,7 @@ func TestNoRefusalWithoutItsRecord(t *testing.T) {
 	}
 	w.store.before = func(state.Entry) error { return ErrNoQuorum }
 	if _, err := w.asks(api.KnownRevision(), w.build(1), "db", 1); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
-		t.Errorf("a refusal that the cluster could not record: %v", err)
+		t.Errorf("a refusal that the cluster could not record: got %v, want CodeNoQuorum", err)
 	}
 }
 
@@ -242,7 +244,7 @@ func TestDisablingWaitsForAllNodes(t *testing.T) {
 	w := newHoldWorld(t, state.LevelDisabling-1)
 	w.rotate()
 	if err := w.switches(govern.DisableKeys, 1); err == nil || !strings.Contains(err.Error(), "update all nodes") {
-		t.Errorf("beside nodes of release 0.8.0: %v", err)
+		t.Errorf("beside nodes of release 0.8.0: got %v, want advice to update all nodes", err)
 	}
 	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "db", 1))
 	handed := w.request("program:handed", 2)
@@ -254,7 +256,7 @@ func TestDisablingWaitsForAllNodes(t *testing.T) {
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))
 	p, _ := w.machine.Policy(w.of.ID)
 	if list, _ := w.service.holdersOf(p); len(list) != 1 || !list[0].HandedOver || list[0].Signed {
-		t.Errorf("a handover from before the update: %+v", list)
+		t.Errorf("a handover from before the update: got %+v, want one holder that is handed over and unsigned", list)
 	}
 	handed.Holder.Name = "later"
 	w.holds(w.build(1), handed, api.HoldOffered)
@@ -270,7 +272,7 @@ func TestSameHoldCostsNoEntry(t *testing.T) {
 	w.holds(ev, w.request("store:notes", 9), api.HoldNoVersion)
 	req.Set = nil
 	if got := w.holds(ev, req, api.HoldDone).Hold; got.Counter != 1 || w.machine.Applied() != before {
-		t.Errorf("read %+v, after %d more entries", got, w.machine.Applied()-before)
+		t.Errorf("read %+v, after %d more entries; want version 1 and no new entry", got, w.machine.Applied()-before)
 	}
 }
 
@@ -297,7 +299,7 @@ func TestHoldsAreBounded(t *testing.T) {
 	}
 	preview := api.VersionsRequest{Constraint: bound(w.of).Constraint, Retire: 1}
 	if b := must[api.VersionsReply](t)(w.service.Versions(t.Context(), preview)).Retirement.Backups; len(b) != 32 || b[0] != "notes@08" {
-		t.Errorf("backups: %v", b)
+		t.Errorf("backups: got %v, want the newest 32, from notes@08", b)
 	}
 	inline := func(i int) api.HoldRequest {
 		return api.HoldRequest{Constraint: constraint, Holder: api.Holder{Kind: api.HolderProgram, Name: fmt.Sprint(i)}, Set: &api.Hold{Generation: 1, Counter: 1, Wrapped: make([]byte, api.MaxWrapped)}}
@@ -343,20 +345,20 @@ func TestNewNameBesideBuildsWithoutHolds(t *testing.T) {
 	name.Set = nil
 	for range 2 { // build:earlier, and the second build
 		if reply := w.holds(w.build(3), name, api.HoldDone); reply.First != 1 || !reply.Unrecorded {
-			t.Fatalf("beside an old build, a new name gets %+v", reply)
+			t.Fatalf("beside an old build, a new name gets %+v; want version 1, marked as unrecorded", reply)
 		}
 		p, _ := w.machine.Policy(w.of.ID)
 		list, _ := w.service.holdersOf(p)
 		must[api.StatementReply](t)(w.governs(w.after(govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:"+list[0].Name, 3 }), alice, bob))
 	}
 	if reply := w.holds(w.build(3), name, api.HoldDone); reply.First != 3 || reply.Unrecorded {
-		t.Errorf("after their move, a new name gets %+v", reply)
+		t.Errorf("after their move, a new name gets %+v; want version 3, not marked as unrecorded", reply)
 	}
 	w.gets(w.build(2), 2)
 	w.retires(w.retirement(2, "", false), "build:")
 }
 
-// The Vault door of a 0.8.0 agent reads its policy for each path like myapp/db.
+// The Vault endpoint of a 0.8.0 agent reads its policy for each path like myapp/db.
 func TestEarlierClientReadsAPolicyWithDisabledKeys(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	w.rotate()
@@ -366,11 +368,11 @@ func TestEarlierClientReadsAPolicyWithDisabledKeys(t *testing.T) {
 	earlier := api.WithReader(t.Context(), revisionSecrets)
 	p := must[api.Policy](t)(w.service.Policy(earlier, "acme/orders"))
 	if events := must[[]govern.Event](t)(govern.Trace(&p)); len(events) != 2 {
-		t.Errorf("it is shown %d statements", len(events))
+		t.Errorf("the old client is shown %d statements, want 2", len(events))
 	}
 	text := must[[]byte](t)(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Counter, s.After = govern.Label, w.id, 3, p.Last }).Marshal())
 	_, err := w.service.Govern(earlier, api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, alice)})
 	if err == nil || !strings.Contains(err.Error(), "update the client") {
-		t.Errorf("its next statement: %v", err)
+		t.Errorf("its next statement: got %v, want advice to update the client", err)
 	}
 }

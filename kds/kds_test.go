@@ -28,7 +28,7 @@ func TestReleaseToTheSameCodeAnywhere(t *testing.T) {
 		t.Fatal("the same code on another machine got another key")
 	}
 	if first.Realm != "sim" || first.Constraint != constraint || first.Version != w.version(1) {
-		t.Errorf("%v %+v", first, first.Version)
+		t.Errorf("first reply: got %v %+v, want realm sim, the canonical constraint and the first version", first, first.Version)
 	}
 	identity := w.secrets.Identity().Public()
 	for i, reply := range []api.KeyReply{first, second} {
@@ -37,7 +37,7 @@ func TestReleaseToTheSameCodeAnywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		if reply.Receipt.Index != uint64(i+1) || record.Status != "UpToDate" || hex.EncodeToString(record.Measurement) != code[2:] {
-			t.Errorf("receipt %d: index %d, %+v", i, reply.Receipt.Index, record)
+			t.Errorf("receipt %d: index %d, %+v; want index %d, UpToDate and the app's measurement", i, reply.Receipt.Index, record, i+1)
 		}
 	}
 	if got := w.store.kinds; !slices.Equal(got, []string{"put", "release", "release"}) {
@@ -59,7 +59,7 @@ func TestEachPurpose(t *testing.T) {
 		req.Purpose = purpose
 		reply := w.release(ev, req)
 		if len(reply.Key) != size || reply.Purpose != purpose {
-			t.Errorf("%s: %d bytes", purpose, len(reply.Key))
+			t.Errorf("%s: got %d bytes, want %d", purpose, len(reply.Key), size)
 		}
 		public, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest(req))
 		if size != 32 || purpose == "aes-256" {
@@ -72,13 +72,13 @@ func TestEachPurpose(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := public.Verify(w.secrets.Identity().Public(), w.id); err != nil {
-			t.Errorf("%s: %v", purpose, err)
+			t.Errorf("%s: got %v, want success", purpose, err)
 		}
 		if purpose == "ed25519" && !slices.Equal(public.PublicKey, ed25519.NewKeyFromSeed(reply.Key).Public().(ed25519.PublicKey)) {
-			t.Error("the halves do not belong together")
+			t.Error("the public key does not match the released private key")
 		}
 		if (public.Recipient != "") != (purpose == "age") || public.Realm != reply.Realm {
-			t.Errorf("%s: %+v", purpose, public)
+			t.Errorf("public key for %s: got %+v, want the private key's realm, and a recipient only for age", purpose, public)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func TestRefusals(t *testing.T) {
 	relayed := honest
 	relayed.Binding = [64]byte{9}
 	if p := w.refused("evidence of another channel", relayed, request(), api.CodeEvidenceRefused); p.Stage != "binding" {
-		t.Errorf("stage %q", p.Stage)
+		t.Errorf("stage %q, want binding", p.Stage)
 	}
 	unbound := w.evidence(good, app(func(r *sgx.Report) { r.ReportData = [64]byte{} }))
 	unbound.Binding = [64]byte{}
@@ -101,17 +101,17 @@ func TestRefusals(t *testing.T) {
 
 	p := w.refused("wrong measurement", w.evidence(good, app(func(r *sgx.Report) { r.MREnclave[0]++ })), request(), api.CodePolicyDenied)
 	if got := clauses(p); !slices.Equal(got, []string{"C"}) || p.Failures[0].Got[:4] != "a2a1" {
-		t.Errorf("failures %+v", p.Failures)
+		t.Errorf("failures %+v, want clause C with the changed measurement", p.Failures)
 	}
 	p = w.refused("debug enclave", w.evidence(good, app(debug)), request(), api.CodePolicyDenied)
 	if got := clauses(p); !slices.Equal(got, []string{"SEC:STALE"}) {
-		t.Errorf("failures %v", got)
+		t.Errorf("failures %v, want SEC:STALE", got)
 	}
 	secure := request()
 	secure.Constraint = code + " SEC:SECURE"
 	p = w.refused("out of date platform", w.evidence(w.platform("old", attest.StatusOutOfDate), app()), secure, api.CodePolicyDenied)
 	if len(p.Failures) != 1 || p.Failures[0].Got != "OutOfDate" || len(p.Failures[0].Advisories) == 0 || p.Failures[0].TCBDate.IsZero() {
-		t.Errorf("failures %+v", p.Failures)
+		t.Errorf("failures %+v, want one for OutOfDate, with advisories and a TCB date", p.Failures)
 	}
 	w.refused("revoked TCB", w.evidence(w.platform("gone", attest.StatusRevoked), app()), request(), api.CodePolicyDenied)
 	insecure := request()
@@ -121,13 +121,13 @@ func TestRefusals(t *testing.T) {
 	foreign := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)}))
 	stranger := must[*simpki.Platform](t)(foreign.Platform(simpki.PlatformConfig{Name: "good"}))
 	if p := w.refused("another root of trust", w.evidence(stranger, app()), request(), api.CodeEvidenceRefused); p.Stage != "chain" {
-		t.Errorf("stage %q", p.Stage)
+		t.Errorf("stage %q, want chain", p.Stage)
 	}
 	forged := honest
 	forged.Quote = slices.Clone(honest.Quote)
 	forged.Quote[sgx.HeaderSize+64] ^= 1 // MRENCLAVE, inside what is signed
 	if p := w.refused("changed quote", forged, request(), api.CodeEvidenceRefused); p.Stage != "signature" {
-		t.Errorf("stage %q", p.Stage)
+		t.Errorf("stage %q, want signature", p.Stage)
 	}
 	w.refused("no quote", api.Evidence{Binding: binding}, request(), api.CodeEvidenceRefused)
 	w.refused("truncated quote", api.Evidence{Quote: honest.Quote[:500], Binding: binding}, request(), api.CodeEvidenceRefused)
@@ -141,7 +141,7 @@ func TestRefusals(t *testing.T) {
 	none := honest
 	none.Collateral = nil
 	if p := w.refused("no collateral anywhere", none, request(), api.CodeEvidenceRefused); p.Stage != "collateral" {
-		t.Errorf("stage %q", p.Stage)
+		t.Errorf("stage %q, want collateral", p.Stage)
 	}
 	if len(w.store.kinds) != 0 {
 		t.Errorf("refused evidence wrote %v to the log", w.store.kinds)
@@ -180,7 +180,7 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-// No record, no key: however the record fails, the reply is empty.
+// If the key release cannot be recorded, for any reason, the reply contains no key.
 func TestNoRecordNoKey(t *testing.T) {
 	t.Parallel()
 	cases := map[string]struct {
@@ -211,7 +211,7 @@ func TestNoRecordNoKey(t *testing.T) {
 	}
 }
 
-// What clients are not told is in the node's log, and only that.
+// The node logs internal errors, which clients do not see. It logs neither key releases nor denials.
 func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -230,7 +230,7 @@ func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 	w.machine.Apply(100, []byte("an entry of the future"))
 	w.refused("halted", ev, request(), api.CodeHalted)
 	if got := log.String(); strings.Count(got, "request failed") != 2 || !strings.Contains(got, "disk on fire") || !strings.Contains(got, "index 100") {
-		t.Errorf("logged %s", got)
+		t.Errorf("logged %s, want two failed requests with their causes", got)
 	}
 }
 
@@ -243,17 +243,17 @@ func TestRealms(t *testing.T) {
 	insecure.Constraint = code + " SEC:INSECURE"
 	debugged := w.release(w.evidence(p, app(debug)), insecure)
 	if production.Realm != "sim" || debugged.Realm != "sim-debug" || slices.Equal(production.Key, debugged.Key) {
-		t.Errorf("%v and %v", production, debugged)
+		t.Errorf("replies: got %v and %v, want different keys in the realms sim and sim-debug", production, debugged)
 	}
 	req := api.PublicKeyRequest(insecure)
 	req.Purpose = "x25519"
 	public, err := w.service.PublicKey(t.Context(), req)
 	if err != nil || public.Realm != "sim-debug" {
-		t.Errorf("public half: %+v %v", public, err)
+		t.Errorf("public half: got %+v %v, want realm sim-debug", public, err)
 	}
 }
 
-// After an entry that this node does not know it answers nothing.
+// A node halts at an unknown log entry, and then refuses every request.
 func TestHaltedServesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -263,16 +263,16 @@ func TestHaltedServesNothing(t *testing.T) {
 	w.refused("halted", ev, request(), api.CodeHalted)
 	want := &api.Problem{Code: api.CodeHalted}
 	if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "n", Purpose: "age"}); !errors.Is(err, want) {
-		t.Errorf("public: %v", err)
+		t.Errorf("public: got %v, want %v", err, want)
 	}
 	if _, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote}); !errors.Is(err, want) {
-		t.Errorf("attest: %v", err)
+		t.Errorf("attest: got %v, want %v", err, want)
 	}
 	if _, err := w.service.Cluster(t.Context()); !errors.Is(err, want) {
-		t.Errorf("cluster: %v", err)
+		t.Errorf("cluster: got %v, want %v", err, want)
 	}
 	if _, err := w.service.Verify(t.Context(), ev); !errors.Is(err, want) {
-		t.Errorf("verify: %v", err)
+		t.Errorf("verify: got %v, want %v", err, want)
 	}
 }
 
@@ -287,11 +287,11 @@ func TestNotLeaderNamesTheLeader(t *testing.T) {
 	w.store.err, w.store.readErr = &NotLeaderError{Leader: leader}, &NotLeaderError{Leader: leader}
 	p := w.refused("follower", w.evidence(w.platform("one", ""), app()), request(), api.CodeNotLeader)
 	if p.Leader == nil || p.Leader.APIAddr != "b:2" || p.Leader.ServerID != leader {
-		t.Errorf("leader %+v", p.Leader)
+		t.Errorf("leader %+v, want the leader at b:2", p.Leader)
 	}
 	_, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "n", Purpose: "age"})
 	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Leader == nil || p.Leader.APIAddr != "b:2" {
-		t.Errorf("public: %v", err)
+		t.Errorf("public: got %v, want the leader at b:2", err)
 	}
 	w.peers = Peers{Leader: leader, Voters: []api.ID{leader}}
 	c, err := w.service.Cluster(t.Context())
@@ -303,30 +303,28 @@ func TestNotLeaderNamesTheLeader(t *testing.T) {
 	}
 	w.store.err = &NotLeaderError{Leader: leader, APIAddr: "said:1"}
 	if p := w.refused("the store knows the address", w.evidence(w.platform("one", ""), app()), request(), api.CodeNotLeader); p.Leader == nil || p.Leader.APIAddr != "said:1" {
-		t.Errorf("leader %+v", p.Leader)
+		t.Errorf("leader %+v, want the address said:1", p.Leader)
 	}
 	w.store.err = new(NotLeaderError)
 	if p := w.refused("no leader is known", w.evidence(w.platform("one", ""), app()), request(), api.CodeNotLeader); p.Leader != nil {
-		t.Errorf("leader %+v", p.Leader)
+		t.Errorf("leader %+v, want none", p.Leader)
 	}
 }
 
-// A follower with an old state must not refuse what the leader would allow:
-// a refusal is the leader's alone.
+// A follower with outdated state must not refuse what the leader would allow, so it redirects instead of refusing.
 func TestFollowerDoesNotRefuse(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	denied := w.evidence(w.platform("one", ""), app(debug))
 	w.store.readErr = &NotLeaderError{Leader: api.ID{7}, APIAddr: "b:2"}
 	if p := w.refused("follower", denied, request(), api.CodeNotLeader); p.Leader == nil || p.Leader.APIAddr != "b:2" {
-		t.Errorf("leader %+v", p.Leader)
+		t.Errorf("leader %+v, want the leader at b:2", p.Leader)
 	}
 	w.store.readErr = ErrNoQuorum
 	w.refused("cut off", denied, request(), api.CodeNoQuorum)
 }
 
-// A new leader refuses for want of collateral that is committed, but which it
-// had not applied yet: once it has caught up it decides again.
+// A new leader lacks collateral that is committed but not yet applied. It catches up and decides again instead of refusing.
 func TestNewLeaderCatchesUpBeforeRefusing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -335,7 +333,7 @@ func TestNewLeaderCatchesUpBeforeRefusing(t *testing.T) {
 	none.Collateral = nil
 	w.store.onRead = func() {
 		w.store.onRead = nil
-		w.release(ev, request()) // what catching up brings
+		w.release(ev, request()) // catching up applies the collateral
 	}
 	w.release(none, request())
 }
@@ -350,7 +348,7 @@ func TestConfigRefused(t *testing.T) {
 		c := w.config()
 		change(&c)
 		if s, err := New(c); !errors.Is(err, ErrConfig) || s != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrConfig and no result", name, err)
 		}
 	}
 }
@@ -375,7 +373,7 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 	if got["release ok"] != 1 || got["release policy_denied"] != 1 || len(got) != 2 {
-		t.Errorf("counted %v", got)
+		t.Errorf("counted %v, want one successful and one denied release", got)
 	}
 }
 
@@ -400,7 +398,7 @@ func concurrentReleases(t *testing.T, level uint64) {
 	leaves := map[uint64]bool{}
 	for i := range n {
 		if errs[i] != nil || !slices.Equal(replies[i].Key, replies[0].Key) {
-			t.Fatalf("%d: %v", i, errs[i])
+			t.Fatalf("release %d: got %v, want the same key as the first", i, errs[i])
 		}
 		if _, err := replies[i].CheckReceipt(w.secrets.Identity().Public(), w.id); err != nil {
 			t.Error(err)
@@ -408,7 +406,7 @@ func concurrentReleases(t *testing.T, level uint64) {
 		leaves[replies[i].Receipt.Index] = true
 	}
 	if size := w.machine.View().Log.Size; len(leaves) != n || size != n+1 {
-		t.Errorf("%d leaves, log of %d", len(leaves), size)
+		t.Errorf("%d leaves, log of %d; want %d and %d", len(leaves), size, n, n+1)
 	}
 }
 

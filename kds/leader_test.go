@@ -7,8 +7,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A leader that was cut off takes itself for one as long as its host holds its clock back. It says so to nobody: operators
-// delete archives by the leader's word. Who proves that it leads answers from all that was committed before it was asked.
+// A partitioned leader believes that it leads for as long as its host holds its clock back. Operators delete archives based on
+// the leader's report, so a node claims leadership only after a quorum has confirmed it. Its reply then includes everything
+// that was committed before the request.
 func TestOnlyProvedLeadersSayThatTheyLead(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -22,21 +23,20 @@ func TestOnlyProvedLeadersSayThatTheyLead(t *testing.T) {
 	w.peers = Peers{Leader: api.ID{1}, Voters: []api.ID{{1}}, Progress: map[api.ID]uint64{}}
 	w.store.onRead = func() { w.admit("b", 2) }
 	if yes, members := leads(); !yes || members != 2 {
-		t.Errorf("a leader that has proved it: leads %t, %d members", yes, members)
+		t.Errorf("a leader that has proved it: leads %t, %d members; want true and 2", yes, members)
 	}
 	w.store.onRead, w.store.readErr = nil, ErrNoQuorum
 	if yes, members := leads(); yes || members != 2 {
-		t.Errorf("a leader that reaches nobody: leads %t, %d members", yes, members)
+		t.Errorf("a leader that reaches nobody: leads %t, %d members; want false and 2", yes, members)
 	}
-	w.store.onRead = func() { t.Error("a follower, whose word on this counts for nothing, asks for a quorum") }
+	w.store.onRead = func() { t.Error("a follower asked for a quorum, which only a leader needs to do") }
 	w.peers.Progress = nil
 	if yes, _ := leads(); !yes {
 		t.Error("a follower does not name the leader that it knows")
 	}
 }
 
-// The leader shows how far each member is behind: itself not at all, and one
-// that it has not heard of yet is left open. Others do not know.
+// Only the leader reports each member's lag. Its own is zero, and that of a member that has not responded yet is unknown.
 func TestLag(t *testing.T) {
 	t.Parallel()
 	leader, slow, ahead, unheard := api.ID{1}, api.ID{2}, api.ID{3}, api.ID{4}

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// What a node of an earlier release does not know stays out of the log until all nodes are updated.
+// A statement that nodes of an earlier release cannot apply is refused until the cluster reaches its feature level.
 func TestStatementsWaitForTheirLevel(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -26,7 +26,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		body  api.AdminBody
-		level uint64 // from which on it is good; 0: never
+		level uint64 // the lowest level that accepts it, or 0 if none does
 	}{
 		"nodes":                        {nodes(code), 2},
 		"nodes by recent tokens":       {nodes(code + " EVALUATION:17"), state.LevelPolicies},
@@ -58,7 +58,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 	}
 }
 
-// The limit of one policy is not that of another. What is remembered of all is bounded.
+// Each policy has its own rate limiter, and the number of limiters is bounded.
 func TestRateLimitsAreSeparateAndBounded(t *testing.T) {
 	t.Parallel()
 	var p policyRateLimits
@@ -68,18 +68,18 @@ func TestRateLimitsAreSeparateAndBounded(t *testing.T) {
 	}
 	for n := range maxRateLimiters {
 		if !asks(n) {
-			t.Fatalf("policy %d pays for the others", n)
+			t.Fatalf("the first request of policy %d was rate limited", n)
 		}
 	}
 	if asks(0) || len(p.byPolicy) != maxRateLimiters {
 		t.Errorf("the first policy is forgotten, with %d remembered", len(p.byPolicy))
 	}
 	if !asks(maxRateLimiters) || len(p.byPolicy) != 1 {
-		t.Errorf("%d are remembered", len(p.byPolicy))
+		t.Errorf("one policy above the bound: %d limiters, want 1 and an allowed request", len(p.byPolicy))
 	}
 }
 
-// The older half of what was seen counts, too, unless it was seen again since.
+// usesOfPolicy includes the entries of the older map, unless the newer map has the same kind of evidence.
 func TestOlderEvidenceUses(t *testing.T) {
 	t.Parallel()
 	kind := func(policy, svn byte) evidenceKind { return evidenceKind{policy: [32]byte{policy}, svn: uint16(svn)} }
@@ -88,6 +88,6 @@ func TestOlderEvidenceUses(t *testing.T) {
 	}
 	l := evidenceUses{newer: map[evidenceKind]*evidenceUse{kind(1, 1): at(3, 7), kind(2, 1): at(4, 5)}, older: map[evidenceKind]*evidenceUse{kind(1, 1): at(1, 6), kind(1, 2): at(2, 1), kind(2, 2): at(2, 4)}}
 	if list := l.usesOfPolicy([32]byte{1}); len(list) != 2 || list[0].releases != 7 || list[1].releases != 1 {
-		t.Errorf("%+v", list)
+		t.Errorf("uses of policy 1: got %+v, want two, with 7 releases and 1", list)
 	}
 }

@@ -17,7 +17,7 @@ import (
 // longParts is how many parts a longList has.
 const longStores, longParts = 3000, 4
 
-// longList lets registers that were never used take a digest.
+// longList returns a list of accepted states that sets longStores unused registers to a digest, and the list's hash.
 func longList(t *testing.T, digest byte) (states []byte, hash api.ID) {
 	t.Helper()
 	list := make([]api.AcceptedState, longStores)
@@ -31,7 +31,7 @@ func longList(t *testing.T, digest byte) (states []byte, hash api.ID) {
 	return states, hash
 }
 
-// writes wants so many entries in the log from what work does.
+// writes checks that work appends exactly want entries to the log.
 func (w *world) writes(name string, want uint64, work func()) {
 	w.t.Helper()
 	before := w.machine.Applied()
@@ -46,7 +46,7 @@ func (w *world) registersOf(constraint string) uint64 {
 	return must[api.RegisterCount](w.t)(w.service.CountRegisters(w.t.Context(), api.RegisterCountRequest{Constraint: constraint})).Registers
 }
 
-// Each approver signs once. Whoever has the list and has seen the signatures gets nothing more into the log.
+// Each approver signs a long list of register states once. Replaying the list and the signatures adds no log entries.
 func TestApproversAcceptALongList(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -60,7 +60,7 @@ func TestApproversAcceptALongList(t *testing.T) {
 		t.Helper()
 		w.writes(name, 0, func() {
 			if _, err := w.service.Govern(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want CodeStatement", name, err)
 			}
 		})
 	}
@@ -71,7 +71,7 @@ func TestApproversAcceptALongList(t *testing.T) {
 			for range 4 {
 				all.Go(func() {
 					if reply, err := w.service.Govern(t.Context(), req); err != nil || reply.Done != done {
-						t.Errorf("%s: %+v, %v", name, reply, err)
+						t.Errorf("%s: got %+v, %v; want Done = %t", name, reply, err, done)
 					}
 				})
 			}
@@ -89,14 +89,14 @@ func TestApproversAcceptALongList(t *testing.T) {
 	}
 	copies("the second signature", 1, request(w.id, states, bob), true)
 	if n := w.registersOf(bound(p).Constraint); n != longStores {
-		t.Errorf("%d registers", n)
+		t.Errorf("%d registers, want %d", n, longStores)
 	}
 	copies("both again", 0, request(w.id, states, alice, bob), true)
 	must[api.RegisterReply](t)(w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app()), bound(p).Constraint, swap("store7", 2, 9)))
 	refused("both again, after a store has changed", request(w.id, states, alice, bob))
 }
 
-// A run that is cut off changes no register, and the same request finishes it.
+// An interrupted upload changes no register, and repeating the request completes it.
 func TestLongListIsInterrupted(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -110,23 +110,23 @@ func TestLongListIsInterrupted(t *testing.T) {
 		return nil
 	}
 	if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || w.registersOf(constraint) != 0 {
-		t.Fatalf("%v, with %d registers", err, w.registersOf(constraint))
+		t.Fatalf("interrupted upload: got %v, with %d registers; want CodeNoQuorum and no registers", err, w.registersOf(constraint))
 	}
 	w.store.before = nil
 	for _, entries := range []uint64{longParts - 2 + 1, 0} { // the second time, the answer was lost
 		w.writes("the same request", entries, func() { must[api.AdminReply](t)(w.service.Operate(t.Context(), req)) })
 	}
 	if n := w.registersOf(constraint); n != longStores {
-		t.Errorf("%d registers", n)
+		t.Errorf("%d registers, want %d", n, longStores)
 	}
 }
 
-// Something happens between the last part and the statement.
+// The state changes after the list's last part is uploaded, but before its statement is applied.
 func TestLongListIsOvertaken(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		meanwhile func(w *world)
-		says      string // empty: it is accepted
+		says      string // part of the expected error, or empty for success
 		registers uint64
 	}{
 		"a store changes": {func(w *world) {
@@ -159,7 +159,7 @@ func TestLongListIsOvertaken(t *testing.T) {
 	}
 }
 
-// A stranger's long list waits for the leader's answer. Meanwhile the node takes the operators' list.
+// While an unauthenticated client's long list waits for the leader, the node still accepts the operators' list.
 func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 	t.Parallel()
 	junk := make([]byte, api.MaxStates+1)
@@ -180,18 +180,18 @@ func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 		w.store.onRead = func() {
 			w.store.onRead = nil
 			if len(w.service.longListLock) > 0 {
-				t.Errorf("%s: the stranger has the turn while it waits", name)
+				t.Errorf("%s: the unsigned request holds the lock while it waits", name)
 				return
 			}
 			must[api.AdminReply](t)(w.service.Operate(t.Context(), req))
 		}
 		if err := stranger(w); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || w.registersOf(constraint) != longStores {
-			t.Errorf("%s: %v, with %d registers", name, err, w.registersOf(constraint))
+			t.Errorf("%s: got %v, with %d registers; want CodeStatement and %d registers", name, err, w.registersOf(constraint), longStores)
 		}
 	}
 }
 
-// Recipients and states never belong to one statement. That is a refusal, and no reason to propose it again.
+// A request with both recipients and states is refused, and the node does not propose it a second time.
 func TestStatesBesideRecipients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -199,12 +199,12 @@ func TestStatesBesideRecipients(t *testing.T) {
 	req.Recipients, req.States = []string{"somebody"}, []byte{1}
 	w.writes("both", 1, func() {
 		if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Error(err)
+			t.Errorf("a request with recipients and states: got %v, want CodeStatement", err)
 		}
 	})
 }
 
-// Nodes of release 0.5.0 would halt at a part.
+// Long lists are refused below their feature level, because nodes of release 0.5.0 would halt at a StatesPart entry.
 func TestLongListAtLevelTen(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelLongLists-1)
@@ -213,7 +213,7 @@ func TestLongListAtLevelTen(t *testing.T) {
 	req.States = states
 	w.writes("a long list", 0, func() {
 		if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "update all nodes") {
-			t.Error(err)
+			t.Errorf("a long list below its level: got %v, want CodeStatement with advice to update all nodes", err)
 		}
 	})
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// A node put together from parts of two clusters, or under another root of
-// trust, serves nothing. A root that is only half the manifest's is another one.
+// A node serves nothing if its secrets or its root of trust do not match the cluster. The root must match the manifest in both
+// its key and its Simulated flag.
 func TestMismatchedConfigServesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -42,20 +42,18 @@ func TestMismatchedConfigServesNothing(t *testing.T) {
 	}
 }
 
-// A manifest has one spelling of each constraint; a cluster with another one
-// would mean one thing to some verifiers and something else to others.
+// A node refuses a manifest whose constraints are not canonical, because verifiers could interpret them differently.
 func TestManifestWithAnotherSpelling(t *testing.T) {
 	t.Parallel()
 	for name, text := range map[string]string{"no constraint": "nonsense", "another spelling": nodePolicy + " "} {
 		w := newWorld(t, func(m *api.Manifest) { m.NodePolicy = []string{text} })
 		if _, err := w.service.Cluster(t.Context()); !errors.Is(err, &api.Problem{Code: api.CodeInternal}) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want CodeInternal", name, err)
 		}
 	}
 }
 
-// What was checked for one cluster does not count for another that a snapshot
-// brings.
+// The node checks its configuration again when a snapshot replaces the state with that of another cluster.
 func TestSnapshotOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Policy, epoch or collateral move between decision and record: Apply rejects
+// Policy, epoch or collateral change between decision and record: Apply rejects
 // the record on every node, and there is no key.
 func TestRejectedRecordGivesNoKey(t *testing.T) {
 	t.Parallel()
@@ -41,7 +41,7 @@ func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 		defer w.store.mu.Unlock()
 		w.store.index++
 		if err, bad := w.machine.Apply(w.store.index, must[[]byte](t)(state.Encode(put))).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("apply the newer collateral: %v", err)
 		}
 		return nil
 	}
@@ -51,7 +51,7 @@ func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 	}
 }
 
-// A set moves once: the release decides again by the new set and succeeds.
+// If the collateral changes once during a key release, the node decides again with the new set and succeeds.
 func TestReleaseDecidesAgain(t *testing.T) {
 	t.Parallel()
 	eachWay(t, releaseDecidesAgain)
@@ -76,7 +76,7 @@ func releaseDecidesAgain(t *testing.T, level uint64) {
 	reply := w.release(old, request())
 	record, err := reply.CheckReceipt(w.secrets.Identity().Public(), w.id)
 	if err != nil || record.Collateral != 2 || !moved {
-		t.Fatalf("%+v %v", record, err)
+		t.Fatalf("record of the release: got %+v %v, want collateral version 2", record, err)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestStaleCollateralReplay(t *testing.T) {
 	replayed.Collateral = before.Collateral
 	p := w.refused("old collateral after a TCB recovery", replayed, secure, api.CodePolicyDenied)
 	if len(p.Failures) != 1 || p.Failures[0].Got != "OutOfDate" {
-		t.Errorf("failures %+v", p.Failures)
+		t.Errorf("failures %+v, want one for OutOfDate", p.Failures)
 	}
 	none := replayed
 	none.Collateral = nil
@@ -108,8 +108,7 @@ func TestStaleCollateralReplay(t *testing.T) {
 	}
 }
 
-// Before anybody has brought newer collateral, evidence that brings its own
-// revocation is refused all the same.
+// Evidence is refused if its own collateral revokes it, even though the replicated collateral does not yet.
 func TestOfferedRevocationCounts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -118,7 +117,7 @@ func TestOfferedRevocationCounts(t *testing.T) {
 	w.clock = w.clock.AddDate(0, 0, 1)
 	w.pki.Revoke(p, w.clock)
 	if got := w.refused("revoked platform", w.evidence(p, app()), request(), api.CodeEvidenceRefused); got.Stage != "revocation" {
-		t.Errorf("stage %q", got.Stage)
+		t.Errorf("stage %q, want revocation", got.Stage)
 	}
 }
 
@@ -135,7 +134,7 @@ func TestExpiredCollateral(t *testing.T) {
 	w.release(ev, request())
 	w.clock = w.clock.AddDate(0, 0, 40)
 	if got := w.refused("everything expired", ev, request(), api.CodeEvidenceRefused); got.Stage != "revocation" && got.Stage != "collateral" {
-		t.Errorf("stage %q", got.Stage)
+		t.Errorf("stage %q, want revocation or collateral", got.Stage)
 	}
 	w.release(w.evidence(p, app()), request())
 }
@@ -162,9 +161,9 @@ func TestClockSetBack(t *testing.T) {
 	w.release(td, req) // a TD brings collateral of day 20, which moves the floor
 	w.clock = start
 	if got := clauses(w.refused("clock set back", old, expiring, api.CodePolicyDenied)); !slices.Equal(got, []string{"EXPIRE"}) {
-		t.Errorf("failures %v", got)
+		t.Errorf("failures %v, want EXPIRE", got)
 	}
 	if floor := w.machine.View().TimeFloor; floor.Before(start.AddDate(0, 0, 19)) {
-		t.Errorf("time floor %s", floor)
+		t.Errorf("time floor %s, want day 19 or later", floor)
 	}
 }

@@ -22,7 +22,7 @@ import (
 
 var alice, bob, mallory = governtest.New(1), governtest.New(2), governtest.New(66)
 
-// orders lets in the builds that the signer of these tests signs as product 7, from a security version on.
+// orders returns the document of acme/orders. It allows the test signer's product 7, from security version svn on.
 func orders(svn uint16, change ...func(*govern.Document)) *govern.Document {
 	product, signer := uint16(7), app().MRSigner
 	d := &govern.Document{Policy: "acme/orders",
@@ -42,7 +42,7 @@ func (w *world) governs(st *govern.Statement, people ...governtest.Person) (api.
 	return w.service.Govern(w.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, people...)})
 }
 
-// governed founds a cluster with team acme and its policy.
+// governed bootstraps a cluster with team acme and its policy.
 func governed(t testing.TB, d *govern.Document) (*world, *api.Policy) {
 	t.Helper()
 	return governedAt(t, state.KnownLevel(), d)
@@ -70,7 +70,7 @@ func (w *world) policy(which string) *api.Policy {
 	return &p
 }
 
-// after is a statement that follows what the cluster has.
+// after returns a statement that follows the latest one of acme/orders.
 func (w *world) after(kind govern.Kind, fill func(*govern.Statement)) *govern.Statement {
 	p := w.policy("acme/orders")
 	st := &govern.Statement{Kind: kind, Epoch: 1, Policy: p.ID, After: p.Last, Expires: w.clock.Add(24 * time.Hour).Format(time.DateOnly)}
@@ -85,8 +85,7 @@ func bound(p *api.Policy) api.KeyRequest {
 	return api.KeyRequest{Constraint: policy.Governed(p.ID).String(), Name: "db", Purpose: "aes-256"}
 }
 
-// The point of it all: another build on another machine has the same key, once the approvers have let it in, and the build that they
-// shut out has none.
+// Every build that a policy allows gets the same key on any machine. A build that the approvers revoke gets none.
 func TestKeysOutliveABuild(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -107,14 +106,14 @@ func TestKeysOutliveABuild(t *testing.T) {
 	}
 	refusal := w.refused("the build that was shut out", one, bound(p), api.CodePolicyDenied)
 	if len(refusal.Failures) != 1 || refusal.Failures[0].Clause != "REVOKE" || !strings.HasPrefix(refusal.Failures[0].Alternative, "allow 1") {
-		t.Errorf("explained by %+v", refusal.Failures)
+		t.Errorf("explained by %+v, want one REVOKE failure of allow 1", refusal.Failures)
 	}
 	if still := w.release(two, bound(p)); !bytes.Equal(key.Key, still.Key) {
 		t.Error("a change of the policy changed the key")
 	}
 }
 
-// named lets in builds by their MRENCLAVE, beside those of the signer.
+// named adds an alternative for the MRENCLAVE of each report.
 func named(reports ...sgx.Report) func(*govern.Document) {
 	return func(d *govern.Document) {
 		for _, r := range reports {
@@ -123,7 +122,8 @@ func named(reports ...sgx.Report) func(*govern.Document) {
 	}
 }
 
-// What min_svn has shut out stays out, also where a later document names the build. Its approvers see that before they sign.
+// A build that min_svn has revoked stays revoked, even if a later document names its MRENCLAVE. The usage preview shows this
+// before approvers sign.
 func TestRevokedBuildsStayRevokedByName(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(1))
@@ -141,23 +141,23 @@ func TestRevokedBuildsStayRevokedByName(t *testing.T) {
 
 	other := build(1, func(r *sgx.Report) { r.ISVProdID = 8 })
 	back := orders(3, named(build(2), build(3), other))
-	back.Allow = back.Allow[1:] // the floor stays where no alternative says it
+	back.Allow = back.Allow[1:] // the minimum SVN persists although no alternative states it
 	text := must[[]byte](t)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: w.clock.Format(time.DateOnly)}).Marshal())
 	u := must[api.Usage](t)(w.service.Usage(t.Context(), api.UsageRequest{Statement: string(text), Signature: alice.Sign(govern.Namespace, text), Document: must[[]byte](t)(json.Marshal(back))}))
 	if len(u.Evidence) != 2 || slices.ContainsFunc(u.Evidence, func(e api.PolicyWitness) bool { return e.Would != (e.SVN == 3) }) {
-		t.Errorf("before anybody signs: %+v", u.Evidence)
+		t.Errorf("before anybody signs: got %+v, want two builds, of which only SVN 3 would be allowed", u.Evidence)
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = back }), alice, bob))
 	r := w.refused("the same build, by its name", old, bound(p), api.CodePolicyDenied)
 	if at := slices.IndexFunc(r.Failures, func(f api.Failure) bool { return strings.HasPrefix(f.Alternative, "allow 1") }); at < 0 || r.Failures[at].Clause != "min_svn" ||
 		r.Failures[at].Want != "ISVSVN of at least 3" || r.Failures[at].Got != "ISVSVN 2" {
-		t.Errorf("explained by %+v", r.Failures)
+		t.Errorf("explained by %+v, want a min_svn failure of allow 1 for ISVSVN 2", r.Failures)
 	}
 	w.release(next, bound(p))
 	w.release(w.evidence(machine, other), bound(p))
 }
 
-// A document that came into force when min_svn did not hold for named builds goes on to let them in. The next one does not.
+// A document from before LevelNamedBuilds keeps allowing the builds that it names below min_svn. The next document does not.
 func TestMinSVNSparesNamedBuildsOfOlderDocuments(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelNamedBuilds-1)
@@ -168,13 +168,13 @@ func TestMinSVNSparesNamedBuildsOfOlderDocuments(t *testing.T) {
 	key := w.release(ev, bound(p))
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelNamedBuilds}))
 	if again := w.release(ev, bound(p)); !bytes.Equal(key.Key, again.Key) {
-		t.Error("another key")
+		t.Error("the key changed when the feature level rose")
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4, named(old)) }), alice, bob))
 	w.refused("after a change", ev, bound(p), api.CodePolicyDenied)
 }
 
-// Rotated keys are new, the old ones are there until they are retired, and then for nobody.
+// A rotation gives new keys. The old version stays available until it is retired.
 func TestRotateAndRetire(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -185,13 +185,13 @@ func TestRotateAndRetire(t *testing.T) {
 	old := bound(p)
 	old.Version = first.Version
 	if second.Version.Counter != 2 || bytes.Equal(first.Key, second.Key) || !bytes.Equal(w.release(ev, old).Key, first.Key) {
-		t.Errorf("after a rotation: version %+v", second.Version)
+		t.Errorf("after a rotation: version %+v, want counter 2, a new key, and the old key unchanged", second.Version)
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.LoseDataUnsafe = 1, true }), alice, bob))
 	w.refused("a retired key", ev, old, api.CodeNotFound)
 	public := api.PublicKeyRequest{Constraint: old.Constraint, Name: "mail", Purpose: "x25519", Version: first.Version}
 	if _, err := w.service.PublicKey(t.Context(), public); !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
-		t.Errorf("the public half of a retired key: %v", err)
+		t.Errorf("the public half of a retired key: got %v, want CodeNotFound", err)
 	}
 	public.Version = api.Version{}
 	reply := must[api.PublicKeyReply](t)(w.service.PublicKey(t.Context(), public))
@@ -260,18 +260,18 @@ func TestDenialListsTheFailuresOfEachAlternative(t *testing.T) {
 	mail := bound(p)
 	mail.Name = "mail"
 	if r := w.refused("a key that the policy does not have", ev, mail, api.CodePolicyDenied); !slices.Equal(clauses(r), []string{"keys"}) {
-		t.Errorf("explained by %q", clauses(r))
+		t.Errorf("explained by %q, want keys", clauses(r))
 	}
 	none := bound(p)
 	none.Constraint = policy.Governed([32]byte{9}).String()
 	w.refused("no such policy", ev, none, api.CodeNotFound)
 	v := must[api.Verdict](t)(w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: bound(p).Constraint}))
 	if v.OK || len(v.Failures) != len(want) {
-		t.Errorf("a verdict by the policy: %+v", v)
+		t.Errorf("a verdict by the policy: got %+v, want a denial with %d failures", v, len(want))
 	}
 }
 
-// Whoever sends a statement is told what is wrong with it, and nothing of it reaches the log.
+// Govern refuses an invalid statement, names the stage that failed, and writes nothing to the log.
 func TestGovernSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	w, _ := governed(t, orders(3))
@@ -305,11 +305,11 @@ func TestGovernSaysWhatIsWrong(t *testing.T) {
 		t.Error("a statement that was refused is in the log")
 	}
 	if reply, err := w.governs(change(none), bob); err != nil || reply.Done || reply.Missing != 1 {
-		t.Errorf("a good one: %+v, %v", reply, err)
+		t.Errorf("a good one: got %+v, %v; want one missing signature", reply, err)
 	}
 }
 
-// A policy's apps get as many keys in a minute as its limits say, and others are not held up.
+// A policy's releases per minute are limited as its document says. Other workloads are not affected.
 func TestLimits(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 2} }))
@@ -323,7 +323,7 @@ func TestLimits(t *testing.T) {
 	w.refused("one more", ev, bound(p), api.CodeBusy)
 }
 
-// Who uses a policy, and who would lose by a change, is for its approvers.
+// Only a policy's approvers can see which builds use it, and which would lose access through a change.
 func TestUsage(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -343,7 +343,7 @@ func TestUsage(t *testing.T) {
 	none := func(*govern.Statement) {}
 	u := must[api.Usage](t)(ask(bob, none, orders(4)))
 	if len(u.Uses) != 1 || u.Uses[0].Counter != 1 || u.Uses[0].Day != "2026-03-01" {
-		t.Errorf("uses: %+v", u.Uses)
+		t.Errorf("uses: got %+v, want one use of version 1 on 2026-03-01", u.Uses)
 	}
 	if len(u.Evidence) != 3 || u.Evidence[0].SVN != 3 || u.Evidence[0].Would || !u.Evidence[0].Allowed || len(u.Evidence[0].Failures) != 1 || !u.Evidence[1].Would {
 		t.Errorf("who would lose: %+v", u.Evidence)
@@ -358,21 +358,22 @@ func TestUsage(t *testing.T) {
 		"a document of nobody": second(ask(bob, none, &govern.Document{})),
 	} {
 		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want CodeStatement", name, err)
 		}
 	}
 	if _, err := w.governs(&govern.Statement{Kind: govern.Read, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: "2026-03-01"}, bob); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-		t.Errorf("carrying out a question: %v", err)
+		t.Errorf("carrying out a question: got %v, want CodeStatement", err)
 	}
 }
 
-// One signature lets somebody read for a day: members of a team all of its policies, approvers theirs, in parts.
+// With one signed read statement, valid for a day, team members list all of the team's policies and approvers list their own.
+// The list is paginated.
 func TestPolicyList(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
 	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 600})
 	w.operates(&api.Team{Name: "zeta", Keys: [][]byte{mallory.Wire()}, Policies: 1})
-	for n := range 300 { // which bob has no part in
+	for n := range 300 { // bob is not an approver of these
 		must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: orders(3, func(d *govern.Document) {
 			d.Policy, d.Approvers = fmt.Sprintf("acme/app-%03d", n), govern.Approvers{Threshold: 1, Keys: []string{alice.Text()}}
 		})}, alice))
@@ -401,20 +402,20 @@ func TestPolicyList(t *testing.T) {
 		return names
 	}
 	if got := all(alice); len(got) != 301 || !slices.IsSorted(got) || got[300] != "acme/orders" {
-		t.Errorf("alice sees %d policies: %q", len(got), got)
+		t.Errorf("alice sees %d policies: got %q, want 301 in sorted order", len(got), got)
 	}
 	if got := all(bob); !slices.Equal(got, []string{"acme/orders"}) {
-		t.Errorf("bob sees %q", got)
+		t.Errorf("bob sees %q, want only acme/orders", got)
 	}
 	if got := all(mallory); len(got) != 0 {
-		t.Errorf("mallory sees %q", got)
+		t.Errorf("mallory sees %q, want nothing", got)
 	}
 	usage := func(who governtest.Person, id api.ID, change ...func(*govern.Statement)) error {
 		text, signature := session(who, change...)
 		return second(w.service.Usage(t.Context(), api.UsageRequest{Statement: text, Signature: signature, Policy: id}))
 	}
 	if err := usage(bob, p.ID); err != nil {
-		t.Errorf("who uses the policy, by the same signature: %v", err)
+		t.Errorf("who uses the policy, by the same signature: got %v, want success", err)
 	}
 	one := func(s *govern.Statement) { s.Policy, s.Name = p.ID, p.Name }
 	text, signature := session(bob, one)
@@ -429,14 +430,14 @@ func TestPolicyList(t *testing.T) {
 		"a team's word of another cluster": usage(bob, p.ID, func(s *govern.Statement) { s.Cluster[0]++ }),
 	} {
 		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want CodeStatement", name, err)
 		}
 	}
 }
 
 func second[T any](_ T, err error) error { return err }
 
-// BenchmarkUsage tells an approver whom a change would shut out, after 100,000 releases to 4,000 builds of an app.
+// BenchmarkUsage previews which builds a change would revoke, after 100,000 releases to 4,000 builds of an app.
 func BenchmarkUsage(b *testing.B) {
 	w, p := governed(b, orders(3))
 	const builds, releases = 4000, 100_000
@@ -461,17 +462,18 @@ func BenchmarkUsage(b *testing.B) {
 	}
 }
 
-// Evidence that is bound to a TLS key is good for policies that say so, and approvers see whom it would concern if one no longer did.
+// Evidence that is bound to a TLS key is accepted only by a policy with 'freshness: key'. The preview shows which workloads
+// would lose access without that setting.
 func TestFreshness(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3, func(d *govern.Document) { d.Freshness = govern.FreshKey }))
 	bound, channel := bound(p), w.evidence(w.platform("one", attest.StatusUpToDate), app())
 	old := api.Evidence{Quote: channel.Quote, Collateral: channel.Collateral, KeyBinding: channel.Binding}
 	if a, b := w.release(channel, bound), w.release(old, bound); !bytes.Equal(a.Key, b.Key) {
-		t.Error("two keys")
+		t.Error("channel-bound and key-bound evidence got different keys")
 	}
 	if r := w.refused("a constraint", old, request(), api.CodePolicyDenied); len(r.Failures) != 1 || r.Failures[0].Clause != "freshness" {
-		t.Errorf("explained by %+v", r.Failures)
+		t.Errorf("explained by %+v, want one freshness failure", r.Failures)
 	}
 	strict, err := json.Marshal(orders(3))
 	if err != nil {

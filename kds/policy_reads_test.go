@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// A list names the policies that its reader has to do with, however many others there are before them.
+// A list and its cursor name only the policies that the reader may see, however many others the node has to skip.
 func TestListTellsStrangersNoNames(t *testing.T) {
 	t.Parallel()
 	w, _ := governed(t, orders(3))

@@ -12,7 +12,7 @@ func TestPollsProceedInGroups(t *testing.T) {
 		for i, poll := range []struct{ after, waits time.Duration }{{0, 0}, {10, 140}, {100, 40}, {41, 149}, {1000, 0}} {
 			time.Sleep(poll.after * time.Millisecond)
 			if got := p.nextDelay(); got != poll.waits*time.Millisecond {
-				t.Errorf("poll %d waits for %s", i, got)
+				t.Errorf("poll %d waits for %s, want %s", i, got, poll.waits*time.Millisecond)
 			}
 		}
 	})

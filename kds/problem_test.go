@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Clients and nodes know by its clauses whether a clock can have caused a denial. A node in doubt gives only the other denials.
+// A denial's clauses show whether a wrong clock could have caused it. A node that doubts its clock answers CodeBusy instead of
+// such a denial, and still returns all other denials.
 func TestNodeThatCannotJudgeAnswersBusy(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -30,7 +31,7 @@ func TestNodeThatCannotJudgeAnswersBusy(t *testing.T) {
 		ev := w.evidence(w.platform("machine", c.status), app())
 		req.Constraint, w.clock = c.constraint, w.clock.Add(c.days*24*time.Hour)
 		if p := w.refused(name, ev, req, c.code); refusal.KindOf(p).OneHostCanCause() != c.timed {
-			t.Errorf("%s: %+v", name, p)
+			t.Errorf("%s: got %+v, want OneHostCanCause = %t", name, p, c.timed)
 		}
 		w.service.cannotJudge = func() error { return errors.New("not ready") }
 		if !c.timed {
@@ -39,7 +40,7 @@ func TestNodeThatCannotJudgeAnswersBusy(t *testing.T) {
 		}
 		w.refused(name, ev, req, api.CodeBusy)
 		if v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: c.constraint}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
-			t.Errorf("%s: the verdict is %t, %v", name, v.OK, err)
+			t.Errorf("%s: the verdict is %t, %v; want CodeBusy", name, v.OK, err)
 		}
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// rationing is a cluster with a policy, whose service counts as the node in slot a, by these quotas.
+// rationing returns a cluster with a policy and the given quotas. Its service runs as the node in slot a.
 func rationing(t *testing.T, q api.ReleaseQuotas, limits ...govern.Limits) (*world, *api.Policy) {
 	t.Helper()
 	w, p := governed(t, orders(3, func(d *govern.Document) {
@@ -36,7 +36,7 @@ func rationing(t *testing.T, q api.ReleaseQuotas, limits ...govern.Limits) (*wor
 	return w, p
 }
 
-// restarts begins the node's process anew: what it has in memory is lost, and the state is there.
+// restarts simulates a restart: the node loses its memory, and keeps the replicated state.
 func (w *world) restarts() {
 	w.t.Helper()
 	config := w.config()
@@ -44,7 +44,7 @@ func (w *world) restarts() {
 	w.service = must[*Service](w.t)(New(config))
 }
 
-// take asks as build n of a machine for a key of its own constraint.
+// take requests, as build n on a machine, a key whose constraint names only that build.
 func (w *world) take(on *simpki.Platform, n int) error {
 	w.t.Helper()
 	r := app(func(r *sgx.Report) { r.MREnclave = [32]byte{0xee, byte(n >> 8), byte(n)} })
@@ -54,7 +54,7 @@ func (w *world) take(on *simpki.Platform, n int) error {
 	return err
 }
 
-// fills asks as one build after the other, until it is refused, and returns how many keys it got.
+// fills requests keys with one new build after another until it reaches a quota, and returns how many it got.
 func (w *world) fills(on *simpki.Platform) int {
 	w.t.Helper()
 	for n := 0; ; n++ {
@@ -68,9 +68,9 @@ func (w *world) fills(on *simpki.Platform) int {
 	}
 }
 
-// A stranger owns some machines, and makes a new build for each key, so that no constraint tells who it is. The log takes what the quota for
-// constraints has, and no more. The policy's apps get keys all the time, on the stranger's machines too, and so do newcomers with a constraint.
-// That the node restarts changes none of that.
+// An attacker with several machines uses a new build for each key, so no constraint identifies it. The log grows by no more
+// than the shared quota for constraints, even across restarts. The policy's workloads keep getting keys, also on the attacker's
+// machines, and so do new machines that use a constraint.
 func TestStrangersCannotFillTheLog(t *testing.T) {
 	t.Parallel()
 	w, p := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 320})
@@ -82,17 +82,17 @@ func TestStrangersCannotFillTheLog(t *testing.T) {
 	const newcomers = 2 // a hundredth of a machine's quota, and one
 	for i, want := range []int{100, 100, 320 - 200 - 320/reserveDivisor + 1, newcomers} {
 		if got := w.fills(machines[i]); got != want {
-			t.Errorf("machine %d of a stranger got %d keys, want %d", i, got, want)
+			t.Errorf("machine %d of the attacker got %d keys, want %d", i, got, want)
 		}
 	}
 	for i, on := range machines[:4] {
 		w.release(w.evidence(on, app()), bound(p))
 		if err := w.take(on, i); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
-			t.Errorf("machine %d again: %v", i, err)
+			t.Errorf("machine %d again: got %v, want CodeQuota", i, err)
 		}
 	}
 	if err := w.take(w.platform("newcomer", attest.StatusUpToDate), 0); err != nil {
-		t.Errorf("a newcomer: %v", err)
+		t.Errorf("a newcomer: got %v, want success", err)
 	}
 	for range 40 {
 		w.restarts()
@@ -102,21 +102,21 @@ func TestStrangersCannotFillTheLog(t *testing.T) {
 	}
 	governed := uint64(4)
 	if grown := w.machine.View().Log.Size - before; grown != 320+governed {
-		t.Errorf("the log has grown by %d releases", grown)
+		t.Errorf("the log has grown by %d releases, want %d", grown, 320+governed)
 	}
 	w.release(w.evidence(machines[0], app()), bound(p))
 	use := must[api.Cluster](t)(w.service.Cluster(t.Context())).ReleaseUse
 	if len(use) != 1 || use[0] != (api.ReleaseUse{Slot: "a", Used: 320}) {
-		t.Errorf("the cluster shows %+v", use)
+		t.Errorf("the cluster shows %+v, want 320 used in slot a", use)
 	}
-	// A day later all of it has come back.
+	// A day later, the quotas have refilled.
 	w.clock = w.clock.Add(24 * time.Hour)
 	if got := w.fills(machines[0]); got != 100 {
-		t.Errorf("%d keys on the next day", got)
+		t.Errorf("%d keys on the next day, want 100", got)
 	}
 }
 
-// One constraint has a quota, whichever machines ask, and a policy has its own. Who is refused learns whose quota it was.
+// Each constraint and each policy has one quota across all machines. A refusal says which quota is exhausted.
 func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
 	t.Parallel()
 	w, p := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
@@ -129,11 +129,11 @@ func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
 		w.release(one, req)
 		w.release(one, req)
 		if p := w.refused("a third key for one machine", one, req, api.CodeQuota); !strings.HasPrefix(p.Detail, "this machine has used its daily quota of 2 keys") || p.Status != 429 {
-			t.Errorf("%+v", p)
+			t.Errorf("third key: got %+v, want status 429 that names the machine's quota", p)
 		}
 		w.release(two, req)
 		if p := w.refused("a fourth key", two, req, api.CodeQuota); !strings.HasPrefix(p.Detail, who+" has used its daily quota of 3 keys") || !strings.Contains(p.Detail, "claviger cluster quotas --binding") {
-			t.Errorf("%+v", p)
+			t.Errorf("fourth key: got %+v, want a refusal that names the quota of %s and --binding", p, who)
 		}
 	}
 	w.clock = w.clock.Add(12 * time.Hour) // half of a quota is back
@@ -158,7 +158,7 @@ func TestLoweredQuotasRefillWithinADay(t *testing.T) {
 	w.refused("a third key", ev, request(), api.CodeQuota)
 }
 
-// A stranger makes up constraints until the node forgets the oldest. The node still knows what a policy has had.
+// An attacker invents constraints until the node evicts the oldest counters. A policy's counter is not evicted.
 func TestConstraintsDoNotDisplacePolicies(t *testing.T) {
 	t.Parallel()
 	w, p := rationing(t, api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 100})
@@ -171,7 +171,7 @@ func TestConstraintsDoNotDisplacePolicies(t *testing.T) {
 	w.refused("a second key of the policy", w.evidence(w.platform("two", attest.StatusUpToDate), app()), bound(p), api.CodeQuota)
 }
 
-// A machine that has used up its quota asks on. That takes nothing from the pace of the policy, so the next machine gets its key.
+// Requests of a machine above its quota do not count against the policy's rate limit, so another machine still gets its key.
 func TestRefusedMachinesDoNotSlowAPolicy(t *testing.T) {
 	t.Parallel()
 	w, p := rationing(t, api.ReleaseQuotas{Machine: 1, Binding: 10, Constraints: 10}, govern.Limits{ReleasesPerMinute: 2})
@@ -203,7 +203,7 @@ func TestRefusalsDoNotFillTheNodesLog(t *testing.T) {
 	}
 }
 
-// Others use up what is left while a release is on its way into the log.
+// Another request exhausts the shared quota while a key release is being committed. That release is refused.
 func TestQuotaRunsOutDuringARelease(t *testing.T) {
 	t.Parallel()
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 100, Constraints: 100})
@@ -218,11 +218,11 @@ func TestQuotaRunsOutDuringARelease(t *testing.T) {
 	}
 	reply, err := w.service.Release(t.Context(), ev, request())
 	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeQuota || !strings.HasPrefix(p.Detail, "the pool that all constraints share") || reply.Key != nil {
-		t.Errorf("%v, with a key: %t", err, reply.Key != nil)
+		t.Errorf("release %v, with a key: got %t, want CodeQuota for the shared pool, and no key", err, reply.Key != nil)
 	}
 }
 
-// Machines of AMD's that only their provider's key speaks for cannot be told apart. Together they have the quota of a constraint.
+// AMD machines that attest with their cloud provider's key have no chip ID. They share one quota of the size of a constraint's.
 func TestMachinesWithoutChipIDShareAQuota(t *testing.T) {
 	t.Parallel()
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 5, Constraints: 100})
@@ -247,7 +247,8 @@ func TestMachinesWithoutChipIDShareAQuota(t *testing.T) {
 	}
 }
 
-// Operators see how many were refused for a quota of their own, until that is long ago or the quotas are others.
+// The node reports how many machines and constraints have reached their quotas, until refusalWindow passes or the quotas
+// change.
 func TestTheNodeReportsWhoIsAtQuota(t *testing.T) {
 	t.Parallel()
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
@@ -279,6 +280,6 @@ func TestTheNodeReportsWhoIsAtQuota(t *testing.T) {
 		many.noteRefusal(new(spending), api.ReleaseQuotas{}, w.clock)
 	}
 	if len(many) != api.MaxAtQuota {
-		t.Errorf("%d refusals are kept", len(many))
+		t.Errorf("%d refusals are kept, want MaxAtQuota", len(many))
 	}
 }

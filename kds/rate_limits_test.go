@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// A limit of releases counts releases: not a request for a version that there is not, and a decision that is made again, because the
-// policy moved underneath it, once.
+// The rate limit ignores a request for an unknown version. A release that is decided again because the policy changed counts
+// once.
 func TestRateLimitCountsEachReleaseOnce(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 1} }))

@@ -36,15 +36,14 @@ func replay(t *testing.T, log [][]byte) *state.Heads {
 	h := state.NewHeads()
 	for i, raw := range log {
 		if err, bad := h.Apply(uint64(i+1), raw).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("replay entry %d: %v", i+1, err)
 		}
 	}
 	return h
 }
 
-// A client shows its receipt to the recovering enclave: a history that does
-// not contain that very release is refused, and the client's word is not taken
-// for more than that.
+// A client shows its receipt to the recovering enclave, which then refuses any history without that key release. A forged
+// receipt proves nothing.
 func TestReceiptsHoldARecovery(t *testing.T) {
 	t.Parallel()
 	w, log := recorded(t)
@@ -57,10 +56,10 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 	whole := replay(t, *log)
 	for i := range receipts {
 		if record, err := HoldReceipt(whole, &receipts[i], identity, w.id); err != nil || record.Name != request().Name {
-			t.Errorf("receipt %d: %v", i, err)
+			t.Errorf("receipt %d: got %v, want the record of the requested key", i, err)
 		}
 	}
-	// A disk of before the last two releases.
+	// A disk that was rolled back by two releases.
 	old := replay(t, (*log)[:len(*log)-2])
 	for i := range receipts {
 		_, err := HoldReceipt(old, &receipts[i], identity, w.id)
@@ -68,14 +67,14 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 			t.Errorf("old disk, receipt %d: %v", i, err)
 		}
 	}
-	// The history of a clone that went its own way behind the third release: as long, and another.
+	// A history of the same length that forks after the third release.
 	fork := append((*log)[:len(*log)-2:len(*log)-2], (*log)[len(*log)-1], (*log)[len(*log)-2])
 	forked := replay(t, fork)
 	if _, err := HoldReceipt(forked, &receipts[3], identity, w.id); !errors.Is(err, state.ErrOtherLog) {
-		t.Errorf("a fork: %v", err)
+		t.Errorf("a fork: got %v, want ErrOtherLog", err)
 	}
 	if _, err := HoldReceipt(forked, &receipts[2], identity, w.id); err != nil {
-		t.Errorf("a fork, before it parts: %v", err)
+		t.Errorf("a fork, before it parts: got %v, want success", err)
 	}
 	for name, change := range map[string]func(*api.Receipt){
 		"another size":    func(r *api.Receipt) { r.TreeSize++ },
@@ -88,7 +87,7 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 		change(&forged)
 		_, err := HoldReceipt(whole, &forged, identity, w.id)
 		if !errors.Is(err, api.ErrReceipt) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrReceipt", name, err)
 		}
 	}
 	other, err := GenerateSecrets()
@@ -96,7 +95,7 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := HoldReceipt(whole, &receipts[4], other.Identity().Public(), w.id); !errors.Is(err, api.ErrReceipt) {
-		t.Errorf("signed by another identity: %v", err)
+		t.Errorf("signed by another identity: got %v, want ErrReceipt", err)
 	}
 }
 
@@ -128,10 +127,10 @@ func TestFinalCheckpointHoldsARecovery(t *testing.T) {
 	}
 	good := sign(func(*api.FinalCheckpoint) {})
 	if err := HoldFinal(after, good, identity.Public(), w.id); err != nil {
-		t.Errorf("the stopped history: %v", err)
+		t.Errorf("the stopped history: got %v, want success", err)
 	}
 	if err := HoldFinal(before, good, identity.Public(), w.id); !errors.Is(err, state.ErrBelow) {
-		t.Errorf("the history before the stop: %v", err)
+		t.Errorf("the history before the stop: got %v, want ErrBelow", err)
 	}
 	for name, c := range map[string]struct {
 		f    *api.SignedFinal
@@ -142,11 +141,11 @@ func TestFinalCheckpointHoldsARecovery(t *testing.T) {
 		"another log":   {sign(func(c *api.FinalCheckpoint) { c.LogRoot[0] ^= 1 }), state.ErrOtherLog},
 	} {
 		if err := HoldFinal(after, c.f, identity.Public(), w.id); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 	}
 	good.Checkpoint.Applied++
 	if err := HoldFinal(after, good, identity.Public(), w.id); !errors.Is(err, api.ErrSignature) {
-		t.Errorf("forged: %v", err)
+		t.Errorf("forged: got %v, want ErrSignature", err)
 	}
 }

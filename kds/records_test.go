@@ -15,11 +15,11 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// held lets entries with releases wait until it is closed, and keeps them.
+// held blocks entries that record key releases until gate is closed, and notes their sizes.
 type held struct {
 	gate    chan struct{}
 	mu      sync.Mutex
-	entries []int // by the number of their releases
+	entries []int // the number of releases in each entry
 }
 
 func (h *held) before(e state.Entry) error {
@@ -40,7 +40,7 @@ func (h *held) before(e state.Entry) error {
 	return nil
 }
 
-// sizes are those of the entries, the largest first.
+// sizes returns the number of releases in each entry, largest first.
 func (h *held) sizes() (n []int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -49,8 +49,8 @@ func (h *held) sizes() (n []int) {
 	return n
 }
 
-// Releases that come while entries are under way are one entry with one signature. A policy changes meanwhile: what it decided is void, and
-// is decided again. The others have their keys, each with a receipt of its own.
+// Key releases that arrive while entries are in flight share one entry and one signature. If a policy changes meanwhile, its
+// releases are decided again. The others succeed, each with its own receipt.
 func TestReleasesShareAnEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -79,32 +79,32 @@ func TestReleasesShareAnEntry(t *testing.T) {
 		synctest.Wait()
 
 		if got := h.sizes(); !slices.Equal(got, []int{others + shutOut, 1}) {
-			t.Errorf("entries with %d releases", got)
+			t.Errorf("entries with %d releases, want 25 and 1", got)
 		}
 		leaves, signatures := map[uint64]bool{}, map[string]int{}
 		for i := range replies {
 			if i >= first+others {
 				if !errors.Is(errs[i], &api.Problem{Code: api.CodePolicyDenied}) || replies[i].Key != nil {
-					t.Errorf("a build that is shut out on the way: %v", errs[i])
+					t.Errorf("a build that is revoked during its request: got %v, want CodePolicyDenied and no result", errs[i])
 				}
 				continue
 			}
 			if errs[i] != nil || !bytes.Equal(replies[i].Key, replies[0].Key) {
-				t.Fatalf("release %d: %v", i, errs[i])
+				t.Fatalf("release %d: got %v, want the same key as the first", i, errs[i])
 			}
 			if _, err := replies[i].CheckReceipt(w.secrets.Identity().Public(), w.id); err != nil {
-				t.Errorf("release %d: %v", i, err)
+				t.Errorf("release %d: got %v, want success", i, err)
 			}
 			leaves[replies[i].Receipt.Index] = true
 			signatures[string(replies[i].Receipt.Signature)]++
 		}
 		if size := w.machine.View().Log.Size; len(leaves) != first+others || size != uint64(2+first+others) || len(signatures) != first+1 {
-			t.Errorf("%d leaves in a log of %d, %d signatures", len(leaves), size, len(signatures))
+			t.Errorf("%d leaves in a log of %d, %d signatures; want %d, %d and %d", len(leaves), size, len(signatures), first+others, 2+first+others, first+1)
 		}
 	})
 }
 
-// Who gives up takes nobody along, and an entry that fails gives nobody a key.
+// Cancelling one request does not cancel the others in its batch. If the entry fails, all its requests fail.
 func TestAnEntryFailsForAll(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -126,7 +126,7 @@ func TestAnEntryFailsForAll(t *testing.T) {
 		giveUp()
 		synctest.Wait()
 		if err := errs[len(errs)-1]; !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
-			t.Errorf("who gave up: %v", err)
+			t.Errorf("the cancelled request: got %v, want CodeNoQuorum", err)
 		}
 		w.store.mu.Lock()
 		w.store.err = ErrNoQuorum
@@ -135,11 +135,11 @@ func TestAnEntryFailsForAll(t *testing.T) {
 		synctest.Wait()
 		for i, err := range errs[:len(errs)-1] {
 			if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
-				t.Errorf("release %d: %v", i, err)
+				t.Errorf("release %d: got %v, want CodeNoQuorum", i, err)
 			}
 		}
 		if got := h.sizes(); !slices.Equal(got, []int{2, 1}) {
-			t.Errorf("entries with %d releases", got)
+			t.Errorf("entries with %d releases, want 2 and 1", got)
 		}
 	})
 }
@@ -165,6 +165,6 @@ func TestOnlyReleasesAreRepeated(t *testing.T) {
 	_, err := w.service.Registers(t.Context(), ev, api.RegisterRequest{Constraint: constraint,
 		Steps: []api.RegisterStep{{Kind: api.RegisterSwap, Name: "store", Version: 1, Digest: api.ID{1}}}})
 	if err == nil || problemOf(err).Code != api.CodeNoQuorum || lose != 0 {
-		t.Errorf("a swap was proposed %d times: %v", 1-lose, err)
+		t.Errorf("a swap was proposed %d times: got %v, want one proposal and CodeNoQuorum", 1-lose, err)
 	}
 }

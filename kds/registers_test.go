@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// steps makes steps of registers for evidence.
+// steps sends register steps with the given evidence.
 func (w *world) steps(ev api.Evidence, constraint string, steps ...api.RegisterStep) (api.RegisterReply, error) {
 	return w.service.Registers(w.t.Context(), ev, api.RegisterRequest{Constraint: constraint, Steps: steps})
 }
@@ -32,7 +32,7 @@ func swap(name string, version uint64, digest byte) api.RegisterStep {
 
 func read(name string) api.RegisterStep { return api.RegisterStep{Kind: api.RegisterRead, Name: name} }
 
-// outcomes are those of steps that the service answers.
+// outcomes sends steps under the default constraint, and returns the outcome of each.
 func (w *world) outcomes(ev api.Evidence, steps ...api.RegisterStep) (out []string) {
 	w.t.Helper()
 	for _, r := range must[api.RegisterReply](w.t)(w.steps(ev, constraint, steps...)).Results {
@@ -41,7 +41,7 @@ func (w *world) outcomes(ev api.Evidence, steps ...api.RegisterStep) (out []stri
 	return out
 }
 
-// A register is what its binding wrote into it, and each step has its own answer.
+// A register returns what its workload wrote, and each step of a request has its own outcome and receipt.
 func TestRegisters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -58,33 +58,33 @@ func TestRegisters(t *testing.T) {
 		raw := must[[]byte](t)(receipt.Marshal())
 		word := must[*api.RegisterWord](t)(api.OpenRegisterReceipt(raw, w.secrets.Identity().Public(), w.id))
 		if r := reply.Results[i]; word.Version != r.Version || word.Digest != [32]byte(r.Digest) || word.Name != api.RegisterName(asked[i].Name) {
-			t.Errorf("receipt %+v for %+v", word, r)
+			t.Errorf("receipt %+v for %+v, want the same name, version and digest", word, r)
 		}
 	}
 	again := must[api.RegisterReply](t)(w.steps(ev, constraint, read("db"), swap("db", 1, 7), swap("db", 1, 8)))
 	if r := again.Results; r[0].Version != 1 || r[0].Digest != (api.ID{7}) || r[1].Outcome != api.RegisterDone || r[2].Outcome != api.RegisterConflict {
-		t.Errorf("%+v", r)
+		t.Errorf("read, repeated swap and competing swap: got %+v, want version 1 with digest 7, done, and a conflict", r)
 	}
 	for name, version := range map[string]uint64{"": 0, "db": 1, "unwritten": 0} {
 		if n := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint, Name: name})); n.Registers != 1 || n.Version != version {
-			t.Errorf("counted with name %q: %+v", name, n)
+			t.Errorf("counted with name %q: got %+v, want 1 register and version %d", name, n, version)
 		}
 	}
 	for digest, holds := range map[byte]bool{7: true, 8: false} {
 		req := api.RegisterCountRequest{Constraint: constraint, Name: "db", State: api.ID{digest}}
 		if n := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), req)); n.Holds != holds {
-			t.Errorf("whether it holds %d: %+v", digest, n)
+			t.Errorf("whether it holds %d: got %+v, want %t", digest, n, holds)
 		}
 	}
 	if _, err := w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint, State: api.ID{7}}); !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) {
-		t.Errorf("a state of no register: %v", err)
+		t.Errorf("a state of no register: got %v, want CodeBadRequest", err)
 	}
 	if _, err := w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0]++ })), constraint, read("db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
-		t.Errorf("another enclave: %v", err)
+		t.Errorf("another enclave: got %v, want CodePolicyDenied", err)
 	}
 }
 
-// A receipt proves what its register was, if that was written: of no other register, and to nobody else.
+// A receipt proves a register's state only for that register and binding, and only if the register has been written.
 func TestReceiptsProveTheirRegister(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -109,12 +109,12 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 		"of another register": {u, proof("other", 0)}, "of another enclave": {&stranger, proof("db", 0)}, "of nothing": {u, proof("unwritten", 1)},
 	} {
 		if step, ok := w.service.toLogStep(tc.u, tc.step); ok {
-			t.Errorf("a receipt %s is taken: %+v", name, step)
+			t.Errorf("a receipt %s is accepted: %+v", name, step)
 		}
 	}
 }
 
-// What was decided by a policy that changes on the way does not count, and is decided again.
+// If the policy changes while a step is in flight, the step has no effect and is decided again.
 func TestRegistersAreJudgedAnew(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -129,15 +129,15 @@ func TestRegistersAreJudgedAnew(t *testing.T) {
 	}
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
 	if _, err := w.steps(ev, bound(p).Constraint, swap("db", 1, 1)); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
-		t.Errorf("a build that is shut out on the way: %v", err)
+		t.Errorf("a build that is revoked during its request: got %v, want CodePolicyDenied", err)
 	}
 	next := w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 4 }))
 	if r := must[api.RegisterReply](t)(w.steps(next, bound(p).Constraint, read("db"))); r.Results[0].Version != 0 {
-		t.Errorf("its swap counted: %+v", r)
+		t.Errorf("the revoked build's swap took effect: %+v", r)
 	}
 }
 
-// The collateral moves while the steps of a request are on their way. All of them are void, and are made again together.
+// If the collateral changes while a request's steps are in flight, none takes effect, and all are proposed again together.
 func TestVoidStepsAreRepeatedTogether(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -154,14 +154,14 @@ func TestVoidStepsAreRepeatedTogether(t *testing.T) {
 		return nil
 	}
 	if got := w.outcomes(ev, swap("a", 1, 1), swap("b", 1, 1)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone}) || !slices.Equal(entries, []int{2, 2}) {
-		t.Errorf("%q after entries of %d steps", got, entries)
+		t.Errorf("%q after entries of %d steps, want both done after two entries of 2", got, entries)
 	}
 	if got := w.outcomes(ev, swap("a", 2, 1), swap("b", 1, 1), swap("b", 1, 2)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone, api.RegisterConflict}) {
-		t.Errorf("afterwards: %q", got)
+		t.Errorf("afterwards: got %q, want done, done and a conflict", got)
 	}
 }
 
-// Without a majority nothing is said of registers.
+// Without a quorum, the node answers no request about registers.
 func TestRegistersNeedTheQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -170,20 +170,20 @@ func TestRegistersNeedTheQuorum(t *testing.T) {
 	w.store.readErr = ErrNoQuorum
 	for name, steps := range map[string][]api.RegisterStep{"read": {read("db")}, "among others": {swap("db", 2, 1), read("db")}, "prove": {{Kind: api.RegisterProve, Name: "db", Receipt: []byte{1}}}} {
 		if r, err := w.steps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || r.Results != nil {
-			t.Errorf("%s: %+v, %v", name, r, err)
+			t.Errorf("%s: got %+v, %v; want CodeNoQuorum and no result", name, r, err)
 		}
 	}
 	if _, err := w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint}); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
-		t.Errorf("count: %v", err)
+		t.Errorf("count: got %v, want CodeNoQuorum", err)
 	}
 	w.store.readErr = nil
 	if n := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint})); n.Registers != 1 || !n.Confirmed {
-		t.Errorf("%+v", n)
+		t.Errorf("count with a quorum: got %+v, want one confirmed register", n)
 	}
 }
 
-// The cluster was recovered, and entries were lost. The operators' word on all registers is good for those of a constraint. Those of a
-// policy wait for its approvers, also where nobody has written them yet.
+// After a recovery that lost entries, the operators' confirmation covers the registers of constraints. A policy's registers,
+// including unwritten ones, need its approvers' confirmation.
 func TestWhoConfirmsLostRegisters(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3))
@@ -194,15 +194,15 @@ func TestWhoConfirmsLostRegisters(t *testing.T) {
 	w.operates(&api.RegistersConfirmation{})
 	for text, confirmed := range map[string]bool{constraint: true, bound(p).Constraint: false} {
 		if n := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: text, Name: "db"})); n.Confirmed != confirmed {
-			t.Errorf("%s: %+v", text, n)
+			t.Errorf("count for %s: got %+v, want Confirmed = %t", text, n, confirmed)
 		}
 		if r := must[api.RegisterReply](t)(w.steps(ev, text, read("db"))); r.Results[0].Confirmed != confirmed {
-			t.Errorf("%s: %+v", text, r.Results)
+			t.Errorf("read for %s: got %+v, want Confirmed = %t", text, r.Results, confirmed)
 		}
 	}
 }
 
-// recover opens the next epoch from what the machine holds, with entries lost.
+// recover starts the next epoch from the current state, with a statement that accepts lost entries.
 func (w *world) recover() {
 	w.t.Helper()
 	var snapshot bytes.Buffer
@@ -252,7 +252,7 @@ func TestStepsNameTheCollateralThatTheyBring(t *testing.T) {
 	}
 	w.outcomes(w.evidence(w.platform("one", attest.StatusUpToDate), app()), swap("db", 1, 1))
 	if len(versions) != 1 {
-		t.Errorf("one swap took entries with the versions %v of the collateral", versions)
+		t.Errorf("one swap took entries with the versions %v of the collateral, want one entry", versions)
 	}
 }
 
@@ -290,7 +290,7 @@ func TestBusyStepsHaveChangedNothing(t *testing.T) {
 		synctest.Wait()
 		a := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint, Name: "a"}))
 		if errors.Is(err, &api.Problem{Code: api.CodeBusy}) && a.Version != 0 {
-			t.Errorf("register a is at version %d, and the answer is: %v", a.Version, err)
+			t.Errorf("register a is at version %d, and the answer is: got %v, want no change after CodeBusy", a.Version, err)
 		}
 	})
 }
@@ -302,7 +302,7 @@ func TestWorkloadCannotApproveItsOwnHandover(t *testing.T) {
 	for _, name := range []string{"enclave/app/readable-by-policy/shop", "enclave/functions/readable-by-policy"} {
 		for _, step := range []api.RegisterStep{swap(name, 1, 7), {Kind: api.RegisterRemove, Name: name, Version: 1, Digest: api.ID{7}}} {
 			if _, err := w.steps(ev, constraint, read("db"), step); err == nil || err.Error() != errHandoverRegister.Error() {
-				t.Errorf("%+v: %v", step, err)
+				t.Errorf("step %+v: got %v, want errHandoverRegister", step, err)
 			}
 		}
 		if r := must[api.RegisterReply](t)(w.steps(ev, constraint, read(name))).Results[0]; r.Version != 0 {

@@ -73,7 +73,7 @@ func (w *holdWorld) put(name string, value []byte) {
 	}
 }
 
-// reads demands a value and its version, with a receipt for both.
+// reads reads a secret, and checks its value, its version and its receipt.
 func (w *holdWorld) reads(ev api.Evidence, name string, version uint64, want string) api.SecretReply {
 	w.t.Helper()
 	reply := must[api.SecretReply](w.t)(w.service.ReadSecret(w.t.Context(), ev, w.secret(name)))
@@ -95,7 +95,7 @@ func (w *holdWorld) cannotRead(ev api.Evidence, name string, code api.Code) erro
 	return err
 }
 
-// isRefused demands an error with some words, and logs it.
+// isRefused checks that err contains the given words, and logs it.
 func isRefused(t testing.TB, attempt string, err error, words string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), words) {
@@ -121,7 +121,7 @@ func TestSecretVersionsOnlyRise(t *testing.T) {
 	var snapshot bytes.Buffer
 	must[int64](t)(must[io.WriterTo](t)(w.machine.Snapshot()).WriteTo(&snapshot))
 	if bytes.Contains(snapshot.Bytes(), []byte("third")) {
-		t.Error("the state has the value")
+		t.Error("the snapshot contains the secret in plaintext")
 	}
 }
 
@@ -176,7 +176,7 @@ func TestWhatTheHostTriesWithSecrets(t *testing.T) {
 	applied := w.machine.Applied()
 	for range 2 {
 		if err := w.sends(first, one, writer); err != nil || w.machine.Applied() != applied+1 {
-			t.Fatalf("a write that is sent twice: %v, in %d entries", err, w.machine.Applied()-applied)
+			t.Fatalf("a write that is sent twice: got %v, in %d entries; want success with one entry", err, w.machine.Applied()-applied)
 		}
 	}
 	leaked := w.reads(ev, "db", 1, "one")
@@ -230,7 +230,7 @@ func TestANodeThatIsBehindGivesNoOldSecret(t *testing.T) {
 	w.reads(ev, "db", 2, "new")
 	catchUp(nil)
 	if _, err := w.service.ReadSecret(t.Context(), ev, w.secret("db")); !errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) {
-		t.Errorf("a deleted secret: %v", err)
+		t.Errorf("a deleted secret: got %v, want CodeNoSecret", err)
 	}
 	w.store.onRead = func() { w.store.onRead = nil; w.put("db", []byte("again")) }
 	w.reads(ev, "db", 4, "again")
@@ -258,12 +258,12 @@ func TestSecretsWaitAfterARecoveryWithLoss(t *testing.T) {
 	}
 	isRefused(t, "a write of the old epoch", w.sends(before, ciphertext, writer), "another epoch")
 	w.put("db", []byte("new"))
-	w.cannotRead(w.build(1), "db", api.CodeUnconfirmed) // the recovery may have lost a shut-out, too
+	w.cannotRead(w.build(1), "db", api.CodeUnconfirmed) // the recovery may have lost a revocation, too
 	w.put("lost", nil)
 	isRefused(t, "a second deletion", w.tryPut("lost", nil), "has no secret lost")
 	list := must[api.SecretList](t)(w.service.ListSecrets(t.Context(), w.build(1), api.SecretListRequest{Constraint: bound(w.of).Constraint}))
 	if !list.Unconfirmed || !list.Secrets[0].Unconfirmed || !list.Secrets[1].Unconfirmed {
-		t.Errorf("%+v", list)
+		t.Errorf("list after the recovery: got %+v, want everything unconfirmed", list)
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
 	w.reads(w.build(1), "db", 2, "new")
@@ -282,7 +282,7 @@ func TestQuotaForSecrets(t *testing.T) {
 	w.put("large", make([]byte, api.MaxSecret)) // a value can still change
 	w.put("large", nil)
 	if use := must[api.TeamUse](t)(w.service.Team(t.Context(), "acme")); use.Used != 165 {
-		t.Errorf("a deleted secret counts %d bytes", use.Used)
+		t.Errorf("a deleted secret counts %d bytes, want 165", use.Used)
 	}
 }
 
@@ -322,7 +322,7 @@ func TestKeyBoundEvidenceListsSecretsOnlyIfAllowed(t *testing.T) {
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = document }), alice, bob))
 	w.reads(ev, "db", 1, "password")
 	if list, err := w.service.ListSecrets(t.Context(), ev, req); err != nil || len(list.Secrets) != 1 {
-		t.Errorf("%+v: %v", list, err)
+		t.Errorf("list with key-bound evidence %+v: got %v, want one secret", list, err)
 	}
 	ev.KeyBinding[0]++
 	_, err = w.service.ListSecrets(t.Context(), ev, req)
@@ -348,11 +348,11 @@ func TestEarlierClientsAreToldOfWriters(t *testing.T) {
 	w.rotate()
 	earlier := api.WithReader(t.Context(), revisionSecrets-1)
 	if _, err := w.service.Policy(earlier, "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
-		t.Errorf("%v", err)
+		t.Errorf("an old client reads a policy with writers: got %v, want CodeClientOutdated", err)
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
 	p := must[api.Policy](t)(w.service.Policy(earlier, "acme/orders"))
 	if must[[]govern.Event](t)(govern.Trace(&p)); len(p.Steps) != 2 {
-		t.Errorf("%d statements", len(p.Steps))
+		t.Errorf("history for the old client: got %d statements, want 2", len(p.Steps))
 	}
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// One debug enclave shows one quote. It makes up constraints by naming other builds beside its own. The quotas are the default ones.
+// One debug enclave invents constraints by naming other builds beside its own. With the default quotas, it cannot use up the
+// registers that other workloads need.
 func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 	w, _ := rationing(t, api.DefaultReleaseQuotas())
 	stranger := w.evidence(w.platform("stranger", attest.StatusUpToDate), app(debug))
@@ -30,9 +31,9 @@ func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 			}
 			reply, err := w.steps(stranger, text, steps...)
 			if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
-				t.Fatal(err)
+				t.Fatalf("create registers: got %v, want success or CodeQuota", err)
 			}
-			requests, full = requests+1, err != nil || taken >= state.MaxRegisters/2*7/8 // of the last eighth a binding gets 16
+			requests, full = requests+1, err != nil || taken >= state.MaxRegisters/2*7/8 // a binding gets only 16 registers of the last eighth
 			for _, r := range reply.Results {
 				if r.Outcome == api.RegisterDone {
 					got, taken = got+1, taken+1
@@ -50,7 +51,7 @@ func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 	}
 }
 
-// A machine that may have ten keys in a day sends steps that cannot count.
+// A machine with a quota of ten keys a day cannot flood the log with steps that always conflict.
 func TestRefusedStepsHaveAQuota(t *testing.T) {
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	stranger := w.evidence(w.platform("stranger", attest.StatusUpToDate), app(debug))
@@ -66,7 +67,7 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 	const requests = 200
 	for range requests {
 		if reply, err := w.steps(stranger, code+" SEC:INSECURE", steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
-			t.Fatalf("%+v", reply.Results[0])
+			t.Fatalf("swap at a wrong version: got %+v, want a conflict", reply.Results[0])
 		}
 	}
 	if written > 1<<20 {
@@ -74,7 +75,8 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 	}
 }
 
-// A debug enclave uses its machine's quota up. Its registers go on, and so do production enclaves on the machine.
+// After a debug enclave has exhausted its machine's quota, its existing registers still work, and so do production enclaves on
+// that machine.
 func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	machine, text := w.platform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
@@ -86,20 +88,20 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	atQuota := func() int { return must[api.Cluster](t)(w.service.Cluster(t.Context())).Node.MachinesAtQuota }
 	before := atQuota()
 	if reply, err := w.steps(stranger, text, swap("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
-		t.Errorf("a new register: %+v, %v", reply.Results, err)
+		t.Errorf("a new register: got %+v, %v; want RegisterFull", reply.Results, err)
 	}
 	if counted := testutil.ToFloat64(w.service.metrics.stepsOverQuota); before != 0 || atQuota() != 1 || counted != 1 {
-		t.Errorf("machines at their quota: %d, then %d; %v steps counted", before, atQuota(), counted)
+		t.Errorf("machines at their quota: got %d, then %d; %v steps counted; want 0, 1 and 1", before, atQuota(), counted)
 	}
 	hold := api.HoldRequest{Constraint: text, Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}, Set: &api.Hold{Generation: 1, Counter: 1}}
 	if _, err := w.service.Hold(t.Context(), stranger, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
-		t.Errorf("a new hold: %v", err)
+		t.Errorf("a new hold: got %v, want CodeQuota", err)
 	}
 	if reply, err := w.steps(stranger, text, swap("a", 2, 2)); err != nil || reply.Results[0].Outcome != api.RegisterDone {
-		t.Errorf("a register in use: %+v, %v", reply, err)
+		t.Errorf("a register in use: got %+v, %v; want RegisterDone", reply, err)
 	}
 	if got := w.outcomes(w.evidence(machine, app()), swap("db", 1, 1)); got[0] != api.RegisterDone {
-		t.Errorf("a production enclave: %s", got[0])
+		t.Errorf("a production enclave: got %s, want RegisterDone", got[0])
 	}
 }
 
@@ -122,18 +124,18 @@ func TestANewRegisterAboveTheQuotaStopsNoOtherStep(t *testing.T) {
 	}
 }
 
-// Hosts of one store lose races, and repeat swaps whose answers were lost.
+// Hosts that share a store lose races, and repeat swaps whose replies were lost. Neither counts against the quota.
 func TestLostRacesTakeNoQuota(t *testing.T) {
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
 	w.outcomes(ev, swap("db", 1, 1))
 	for range minStepQuota {
 		if got := w.outcomes(ev, swap("db", 1, 1), swap("db", 1, 2)); got[0] != api.RegisterDone || got[1] != api.RegisterConflict {
-			t.Fatal(got)
+			t.Fatalf("repeated and competing swap: got %v, want done and a conflict", got)
 		}
 	}
 	if got := w.outcomes(ev, swap("new", 1, 1)); got[0] != api.RegisterDone {
-		t.Errorf("a new register: %s", got[0])
+		t.Errorf("a new register: got %s, want RegisterDone", got[0])
 	}
 }
 
@@ -146,12 +148,12 @@ func TestTheDefaultQuotaCoversAllRegistersOfAConstraint(t *testing.T) {
 			steps[i] = swap(fmt.Sprint(made+i), 1, 1)
 		}
 		if got := w.outcomes(ev, steps...); got[len(got)-1] != api.RegisterDone {
-			t.Fatalf("after %d registers: %s", made, got[len(got)-1])
+			t.Fatalf("after %d registers: got %s, want RegisterDone", made, got[len(got)-1])
 		}
 	}
 }
 
-// Stores take a removed register for proof that their move is complete. A dropped one must not pass for that.
+// A store treats a removed register as proof that its migration is complete, so a dropped register must not look removed.
 func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
 	w, _ := rationing(t, api.DefaultReleaseQuotas())
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
@@ -161,7 +163,7 @@ func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
 	remove.Kind = api.RegisterRemove
 	for _, step := range []api.RegisterStep{{Kind: api.RegisterRead, Name: "db"}, swap("db", 1, 1), swap("new", 1, 1), remove} {
 		if reply, err := w.steps(ev, constraint, step); err == nil || !strings.Contains(err.Error(), "dropped") {
-			t.Errorf("%s %s: %+v, %v", step.Kind, step.Name, reply, err)
+			t.Errorf("%s %s: got %+v, %v; want an error that says dropped", step.Kind, step.Name, reply, err)
 		}
 	}
 }
@@ -183,7 +185,7 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	const requests = 200
 	for range requests {
 		if reply, err := w.steps(stranger, text, steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
-			t.Fatalf("%+v", reply.Results[0])
+			t.Fatalf("swap at a wrong version: got %+v, want a conflict", reply.Results[0])
 		}
 	}
 	if written > 1<<20 {
@@ -197,12 +199,12 @@ func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
 	ev := w.evidence(on, app())
 	w.outcomes(ev, swap("db", 1, 1))
 	for _, one := range w.service.quotas.stepRates.newer {
-		one.used += 711_000 // a minute of its pace has 711,111
+		one.used += 711_000 // the limit for one minute is 711,111
 	}
 	steps := slices.Repeat([]api.RegisterStep{swap("db", 9, 1)}, 100)
 	w.outcomes(ev, steps...)
 	if _, err := w.steps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
-		t.Errorf("above the pace: %v", err)
+		t.Errorf("above the rate limit: got %v, want CodeQuota", err)
 	}
 	w.outcomes(w.evidence(w.platform("other", attest.StatusUpToDate), app()), steps...)
 	w.clock = w.clock.Add(time.Second)
@@ -219,6 +221,6 @@ func TestOneMachineMakesFewBindings(t *testing.T) {
 		}
 	}
 	if made != 260 {
-		t.Errorf("one machine has made %d bindings in a day", made)
+		t.Errorf("one machine has made %d bindings in a day, want 260", made)
 	}
 }

@@ -82,7 +82,7 @@ func TestEvidenceOfAWS(t *testing.T) {
 			want.PCRs[n] = fmt.Sprintf("%x", image.NitroPCR(n))
 		}
 		if got := compareVerdicts(evidenceUse{evidence: v}, nobody, nobody, world.Now()).Build; !reflect.DeepEqual(got, want) {
-			t.Errorf("%+v is listed as %+v", image, got)
+			t.Errorf("%+v is listed as %+v, want %+v", image, got, want)
 		}
 	}
 	if len(kinds) != 3 {

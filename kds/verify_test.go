@@ -7,8 +7,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A node that lags behind must not refuse in the handshake what the cluster knows to be genuine: clients take a refusal for
-// the last word, and do not ask another node.
+// A lagging node must catch up before it refuses a handshake, because clients treat a refusal as final and ask no other node.
 func TestHandshakeRefusalCountsByStateThatIsNotOld(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -17,17 +16,17 @@ func TestHandshakeRefusalCountsByStateThatIsNotOld(t *testing.T) {
 	bare.Collateral = nil
 	w.store.readErr = ErrNoQuorum
 	if v, err := w.service.Verify(t.Context(), bare); v != nil || !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
-		t.Errorf("cut off: %v", err)
+		t.Errorf("cut off: got %v, want CodeNoQuorum and no result", err)
 	}
 	w.store.readErr = nil
 	if v, err := w.service.Verify(t.Context(), bare); v != nil || !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) {
-		t.Errorf("nobody knows collateral: %v", err)
+		t.Errorf("nobody knows collateral: got %v, want CodeEvidenceRefused and no result", err)
 	}
-	w.store.onRead = func() { // what another node has replicated arrives
+	w.store.onRead = func() { // collateral arrives from another node
 		w.store.onRead = nil
 		w.release(w.evidence(p, app()), request())
 	}
 	if v, err := w.service.Verify(t.Context(), bare); v == nil || err != nil {
-		t.Errorf("behind by one entry: %v", err)
+		t.Errorf("behind by one entry: got %v, want verified evidence", err)
 	}
 }

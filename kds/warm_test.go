@@ -10,13 +10,13 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// asked is how often the node has verified something about quotes.
+// asked returns how many quotes and certificate chains the verifier has been asked to check.
 func (w *world) asked() uint64 {
 	s := w.service.judge.Verifier().Stats()
 	return s.Chains.Hits + s.Chains.Misses + s.Quotes.Hits + s.Quotes.Misses
 }
 
-// warm releases until the node knows the evidence of the channel, and proves that it does not verify it again.
+// warm releases keys until the evidence is cached, and checks that it is not verified again.
 func (w *world) warm(ev api.Evidence, req api.KeyRequest) {
 	w.t.Helper()
 	w.release(ev, req) // replicates the collateral
@@ -24,11 +24,12 @@ func (w *world) warm(ev api.Evidence, req api.KeyRequest) {
 	before := w.asked()
 	w.release(ev, req)
 	if after := w.asked(); after != before {
-		w.t.Errorf("the same evidence was verified again: %d questions", after-before)
+		w.t.Errorf("the same evidence was verified again: %d verifications", after-before)
 	}
 }
 
-// Between two requests of one channel something changes that the first answer hung on. The second request is refused, for that reason.
+// A cached verification does not outlive its basis. If the collateral or the time changes between two requests on one channel,
+// the second is refused for that reason.
 func TestWarmChannelIsJudgedForEachRelease(t *testing.T) {
 	t.Parallel()
 	today := func(w *world, name string) api.Evidence {
@@ -87,11 +88,11 @@ func TestWarmChannelAfterAStatement(t *testing.T) {
 	w.warm(ev, bound(p))
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) }), alice, bob))
 	if got := clauses(w.refused("the next request", ev, bound(p), api.CodePolicyDenied)); !slices.Equal(got, []string{"REVOKE"}) {
-		t.Errorf("clauses %q", got)
+		t.Errorf("clauses %q, want REVOKE", got)
 	}
 }
 
-// The node policy says how old collateral may be. Operators take their grace back while a channel lives by it.
+// When operators remove GRACE from the node policy, an open channel that relied on it gets no more keys.
 func TestWarmChannelAfterANodePolicy(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -103,11 +104,11 @@ func TestWarmChannelAfterANodePolicy(t *testing.T) {
 	w.release(ev, request())
 	w.operates(&api.NodePolicyChange{Parent: 2, Constraints: []string{nodePolicy}})
 	if p := w.refused("the next request", ev, request(), api.CodeEvidenceRefused); p.Stage != "revocation" {
-		t.Errorf("stage %q: %s", p.Stage, p.Detail)
+		t.Errorf("stage %q: got %s, want stage revocation", p.Stage, p.Detail)
 	}
 }
 
-// What the node remembers of one channel is of no use on another, nor with other bytes.
+// A cached verification applies neither to another channel nor to modified evidence.
 func TestCachedVerdictAppliesOnlyToItsEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -121,7 +122,7 @@ func TestCachedVerdictAppliesOnlyToItsEvidence(t *testing.T) {
 	w.refused("without a channel", relayed, request(), api.CodeEvidenceRefused)
 	relayed.KeyBinding = ev.Binding
 	if got := clauses(w.refused("as if it were of a TLS key", relayed, request(), api.CodePolicyDenied)); !slices.Equal(got, []string{"freshness"}) {
-		t.Errorf("clauses %q", got)
+		t.Errorf("clauses %q, want freshness", got)
 	}
 	for _, at := range []int{60, 440, len(ev.Quote) - 200} { // in the report, its signature, and the chain
 		forged := ev
@@ -132,11 +133,11 @@ func TestCachedVerdictAppliesOnlyToItsEvidence(t *testing.T) {
 	other := request()
 	other.Constraint = "C:" + string(bytes.Repeat([]byte("b2"), 32))
 	if got := clauses(w.refused("a key of other code", ev, other, api.CodePolicyDenied)); !slices.Equal(got, []string{"C"}) {
-		t.Errorf("clauses %q", got)
+		t.Errorf("clauses %q, want C", got)
 	}
 	before := w.asked()
 	w.release(ev, request())
 	if after := w.asked(); after != before {
-		t.Error("the attacks have displaced what is known of the channel")
+		t.Error("the refused requests evicted the channel's cached verification")
 	}
 }

@@ -23,14 +23,14 @@ var start = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 var binding = [64]byte{1, 2, 3}
 
-// store applies to one machine at once, and fails when told to.
+// store is a fake Raft store. It applies entries to one state machine immediately, and can inject failures.
 type store struct {
 	mu      sync.Mutex
 	machine *state.Machine
 	index   uint64
-	err     error                     // of every Submit
-	readErr error                     // of every Read
-	onRead  func()                    // during the next Read
+	err     error                     // returned by every Submit
+	readErr error                     // returned by every Read
+	onRead  func()                    // called during each Read
 	lose    bool                      // commit, and then lose the answer
 	before  func(e state.Entry) error // before an entry is applied
 	kinds   []string                  // what was proposed
@@ -97,7 +97,7 @@ type world struct {
 	store    *store
 	machine  *state.Machine
 	service  *Service
-	peers    Peers // what the replication says of them
+	peers    Peers // the peers as Raft would report them
 	secrets  *Secrets
 	registry *prometheus.Registry
 	clock    time.Time
@@ -120,13 +120,13 @@ var platformKey = state.CollateralKey{TEE: "sgx", FMSPC: simpki.DefaultFMSPC, CA
 
 const nodePolicy = "C:4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e4e SEC:STALE"
 
-// newWorld founds a cluster, of another manifest where change says so.
+// newWorld bootstraps a cluster. The change functions edit its manifest.
 func newWorld(t testing.TB, change ...func(*api.Manifest)) *world {
 	t.Helper()
 	return newWorldAt(t, state.KnownLevel(), change...)
 }
 
-// newWorldAt founds a cluster at a feature level.
+// newWorldAt bootstraps a cluster at a feature level.
 func newWorldAt(t testing.TB, level uint64, change ...func(*api.Manifest)) *world {
 	t.Helper()
 	w := &world{t: t, level: level, clock: start, machine: state.New(), registry: prometheus.NewRegistry()}
@@ -216,12 +216,13 @@ func request() api.KeyRequest {
 	return api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
 }
 
-// version is the first one of a generation that the world's roots have.
+// version returns the first key version of a generation.
 func (w *world) version(generation uint64) api.Version {
 	return api.Version{Generation: generation, Counter: 1, GenerationID: w.secrets.GenerationIDs()[generation-1]}
 }
 
-// refused releases, and demands the code, an empty reply and an untouched log.
+// refused requests a key, and checks that the request fails with code, returns nothing and leaves the transparency log
+// unchanged.
 func (w *world) refused(name string, ev api.Evidence, req api.KeyRequest, code api.Code) *api.Problem {
 	w.t.Helper()
 	before := w.machine.View().Log
