@@ -55,7 +55,7 @@ func TestManifestRoundTrip(t *testing.T) {
 		t.Fatal("accepted a trailing byte")
 	}
 	if _, err := ParseManifest(make([]byte, MaxManifest+1)); !errors.Is(err, ErrTooLarge) {
-		t.Fatalf("oversized: %v", err)
+		t.Fatalf("oversized: got %v, want ErrTooLarge", err)
 	}
 }
 
@@ -144,13 +144,13 @@ func TestNodeStatement(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := got.Verify(ID{1}, 3, [32]byte{5}); !errors.Is(err, ErrMembership) {
-		t.Errorf("another cluster: %v", err)
+		t.Errorf("another cluster: got %v, want ErrMembership", err)
 	}
 	if _, err := got.Verify(id, 4, [32]byte{5}); !errors.Is(err, ErrMembership) {
-		t.Errorf("fallen epoch: %v", err)
+		t.Errorf("fallen epoch: got %v, want ErrMembership", err)
 	}
 	if _, err := got.Verify(id, 3, [32]byte{6}); !errors.Is(err, ErrMembership) {
-		t.Errorf("another peer's key: %v", err)
+		t.Errorf("another peer's key: got %v, want ErrMembership", err)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestForgedStatementRefused(t *testing.T) {
 		forged := *st
 		edit(&forged.Membership)
 		if _, err := forged.Verify(id, 1, [32]byte{5}); !errors.Is(err, ErrSignature) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrSignature", name, err)
 		}
 	}
 	of := *st // a membership of another cluster, which the same key has signed
@@ -182,7 +182,7 @@ func TestForgedStatementRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := of.Verify(id, 1, [32]byte{5}); !errors.Is(err, ErrMembership) {
-		t.Errorf("a membership of another cluster: %v", err)
+		t.Errorf("a membership of another cluster: got %v, want ErrMembership", err)
 	}
 	for _, bad := range []Membership{
 		{}, {Epoch: 1, Slot: "a", Incarnation: 1, ServerID: [32]byte{1}}, {ClusterID: id, Epoch: 1, Slot: "a", Incarnation: 1},
@@ -191,7 +191,7 @@ func TestForgedStatementRefused(t *testing.T) {
 		{ClusterID: id, Epoch: 1, Slot: "a", Incarnation: 0, ServerID: [32]byte{1}},
 	} {
 		if _, err := SignMembership(signer(1), bad); !errors.Is(err, ErrMembership) {
-			t.Errorf("signed %+v: %v", bad, err)
+			t.Errorf("signed %+v: got %v, want ErrMembership", bad, err)
 		}
 	}
 }
@@ -301,7 +301,7 @@ func TestProblem(t *testing.T) {
 	for code := range statusOf {
 		p := NewProblem(code, "do this")
 		if p.Status != code.Status() || p.Status == 0 || !errors.Is(fmt.Errorf("w: %w", p), &Problem{Code: code}) {
-			t.Errorf("%s: %+v", code, p)
+			t.Errorf("%s: got %+v, want a problem that has the code's status and matches it when wrapped", code, p)
 		}
 	}
 	if other := Code("other"); other.Status() != 500 || other.Known() || other.Retry() {
@@ -315,13 +315,13 @@ func TestProblem(t *testing.T) {
 	}
 	var back Problem
 	if err := DecodeJSON(raw, MaxReplyBody, &back); err != nil || back.Failures[0].Hint != "update" {
-		t.Fatalf("%+v %v", back, err)
+		t.Fatalf("decode the problem: got %+v %v, want the hint update", back, err)
 	}
 	if got := p.Error(); got != "policy denied: d (update); SEC: want SECURE, got OutOfDate" {
-		t.Error(got)
+		t.Errorf("text of a denial: got %v, want title, detail, hint and failure", got)
 	}
 	if got := (&Problem{Title: "evidence refused", Stage: "tcb"}).Error(); got != "evidence refused at stage tcb" {
-		t.Error(got)
+		t.Errorf("text of a refusal: got %v, want title and stage", got)
 	}
 }
 
@@ -330,24 +330,24 @@ func TestIDText(t *testing.T) {
 	id := ID{1, 0xab}
 	got, err := ParseID(id.String())
 	if err != nil || got != id {
-		t.Fatalf("%v %v", got, err)
+		t.Fatalf("parse an ID's text: got %v %v, want %v", got, err, id)
 	}
 	for _, bad := range []string{"", "00", strings.ToUpper(id.String()), strings.Repeat("g", 64), id.String() + "0"} {
 		if _, err := ParseID(bad); !errors.Is(err, ErrHex) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("%q: got %v, want ErrHex", bad, err)
 		}
 	}
 	if got, err := ParseID(strings.Repeat("09af", 16)); err != nil || got[0] != 0x09 || got[31] != 0xaf {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("parse 09af repeated: got %v, %v; want those bytes", got, err)
 	}
 	for _, c := range "/:`g@G" {
 		if _, err := ParseID(strings.Repeat(string(c), 64)); !errors.Is(err, ErrHex) {
-			t.Errorf("digit %q: %v", c, err)
+			t.Errorf("digit %q: got %v, want ErrHex", c, err)
 		}
 	}
 	var rd ReportData
 	if err := json.Unmarshal([]byte(`"`+strings.Repeat("0a", 64)+`"`), &rd); err != nil || rd[63] != 10 {
-		t.Errorf("report data: %v", err)
+		t.Errorf("report data: got %v, want 64 bytes of 0x0a", err)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// constraints are n of a node policy, of size bytes each.
+// constraints returns n distinct constraints of size bytes each.
 func constraints(n, size int) []string {
 	out := make([]string, n)
 	for i := range out {
@@ -26,7 +26,7 @@ func operatorKeys(n int) [][]byte {
 	return out
 }
 
-// What is exactly as large as it may be is taken, and one more is not.
+// Each value is accepted at its limit, and rejected just beyond it.
 func TestBounds(t *testing.T) {
 	t.Parallel()
 	x := func(n int) string { return strings.Repeat("x", n) }
@@ -90,7 +90,7 @@ func TestBounds(t *testing.T) {
 		"visible":         {valid(ValidName, "!~"), valid(ValidName, "\x7f"), ErrMalformed},
 	} {
 		if err := tt.fits(); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want success", name, err)
 		}
 		if err := tt.exceeds(); !errors.Is(err, tt.want) {
 			t.Errorf("%s, too much: %v, want %v", name, err, tt.want)
@@ -98,12 +98,12 @@ func TestBounds(t *testing.T) {
 	}
 	for _, c := range "/:`{A_. " {
 		if ValidSlot(string(c)) {
-			t.Errorf("%q is a slot", c)
+			t.Errorf("%q is accepted as a slot name", c)
 		}
 	}
 }
 
-// pad returns what make encodes when the number that it is given brings the size to limit.
+// pad returns an encoding of exactly limit bytes, and checks that one more byte is rejected. encode adds n bytes of padding.
 func pad(t *testing.T, limit int, encode func(n int) ([]byte, error)) []byte {
 	t.Helper()
 	short, err := encode(0)
@@ -115,12 +115,12 @@ func pad(t *testing.T, limit int, encode func(n int) ([]byte, error)) []byte {
 		t.Fatalf("%d bytes where %d fit: %v", len(raw), limit, err)
 	}
 	if _, err := encode(limit - len(short) + 1); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("a byte more than %d: %v", limit, err)
+		t.Errorf("a byte more than %d: got %v, want ErrTooLarge", limit, err)
 	}
 	return raw
 }
 
-// Encodings may be as large as their limit, and are read then.
+// An encoding of exactly the maximum size can be written and parsed.
 func TestLargestEncodings(t *testing.T) {
 	t.Parallel()
 	long := func(n int) []string {
@@ -169,11 +169,11 @@ func TestLargestEncodings(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := ParseRecord(record(fits + 1)); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("a large record: %v", err)
+		t.Errorf("a large record: got %v, want ErrTooLarge", err)
 	}
 }
 
-// The largest recovery statement that passes all other bounds is far below its own.
+// A recovery statement with every field at its maximum fits into MaxRecovery.
 func TestLargestRecovery(t *testing.T) {
 	t.Parallel()
 	s := testRecovery()
@@ -187,25 +187,25 @@ func TestLargestRecovery(t *testing.T) {
 	s.Epoch, s.Source.Epoch = MaxEpoch, MaxEpoch-1
 	raw, err := s.Marshal()
 	if err != nil || len(raw) > MaxRecovery {
-		t.Fatalf("%d bytes, %v", len(raw), err)
+		t.Fatalf("encode the largest statement: got %d bytes, %v; want at most MaxRecovery", len(raw), err)
 	}
 	if _, err := ParseRecovery(raw); err != nil {
 		t.Error(err)
 	}
 	s.Old = append(s.Old, OldServer{Slot: "a", ServerID: ID{2}, Fate: FateStopped})
 	if _, err := s.Marshal(); !errors.Is(err, ErrRecovery) {
-		t.Errorf("a server too many: %v", err)
+		t.Errorf("a server too many: got %v, want ErrRecovery", err)
 	}
 }
 
-// A node policy of a later epoch replaces those of earlier ones, and then the version counts, and then the place in the order.
+// Node policies are ordered by epoch, then by version, and then by sequence number.
 func TestNewerNodePolicy(t *testing.T) {
 	t.Parallel()
 	order := []NodePolicy{{0, 1, 0, nil}, {1, 2, 1, nil}, {1, 2, 3, nil}, {1, 3, 2, nil}, {2, 2, 1, nil}}
 	for i, p := range order {
 		for j, q := range order {
 			if p.Newer(q) != (i > j) {
-				t.Errorf("%+v and %+v", p, q)
+				t.Errorf("%+v.Newer(%+v) = %t, want %t", p, q, i <= j, i > j)
 			}
 		}
 	}
@@ -225,7 +225,7 @@ func TestLatestNodePolicyOfAStatement(t *testing.T) {
 			t.Fatal(err)
 		}
 		if p, err := st.NodePolicy(m); (err == nil) != good || good != (p.Version == 2) {
-			t.Errorf("epoch %d: %+v, %v", epoch, p, err)
+			t.Errorf("epoch %d: got %+v, %v; want version 2 accepted: %t", epoch, p, err, good)
 		}
 	}
 	stop, err := NewAdmin(id, 1, 1, &Stop{})
@@ -243,10 +243,10 @@ func TestLatestNodePolicyOfAStatement(t *testing.T) {
 			t.Fatal(err)
 		}
 		if p, err := ParseNodePolicy(m, id, raw); err == nil || p.Version != 0 {
-			t.Errorf("%s: %+v", name, p)
+			t.Errorf("%s: got %+v, want an error and no policy", name, p)
 		}
 	}
 	if !slices.Equal(m.FirstNodePolicy().Constraints, m.NodePolicy) {
-		t.Error("the manifest's own policy is the first")
+		t.Error("FirstNodePolicy differs from the manifest's node policy")
 	}
 }

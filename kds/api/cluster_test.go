@@ -45,7 +45,7 @@ func TestDescriptionOfAnotherCluster(t *testing.T) {
 	c, id := described(t)
 	m, err := c.Verify(id)
 	if err != nil || m.Name != "test" {
-		t.Fatal(err)
+		t.Fatalf("verify a genuine description: got %+v, %v; want the manifest named test", m, err)
 	}
 	other := testManifest()
 	other.Nonce[0]++
@@ -69,15 +69,15 @@ func TestDescriptionOfAnotherCluster(t *testing.T) {
 		c, id := described(t)
 		tt.change(c)
 		if m, err := c.Verify(id); !errors.Is(err, tt.want) || m != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no result", name, err, tt.want)
 		}
 	}
 	if _, err := c.Verify(ID{1}); !errors.Is(err, ErrMembership) {
-		t.Errorf("another pinned id: %v", err)
+		t.Errorf("another pinned id: got %v, want ErrMembership", err)
 	}
 }
 
-// The node policy that a description shows is the one that the operators have signed, in number and words.
+// A description's node policy must have the version and the constraints that the operators signed.
 func TestDescribedNodePolicy(t *testing.T) {
 	t.Parallel()
 	c, _ := described(t)
@@ -93,16 +93,16 @@ func TestDescribedNodePolicy(t *testing.T) {
 		c, _ := described(t)
 		change(c)
 		if p, err := c.Policy(testManifest()); err == nil || p.Version != 0 {
-			t.Errorf("%s: %+v", name, p)
+			t.Errorf("%s: got %+v, want an error and no policy", name, p)
 		}
 	}
 	first := Cluster{NodePolicy: 1, NodePolicyNow: testManifest().NodePolicy}
 	if p, err := first.Policy(testManifest()); err != nil || p.Version != 1 {
-		t.Errorf("the manifest's own: %+v, %v", p, err)
+		t.Errorf("the manifest's own: got %+v, %v; want version 1", p, err)
 	}
 }
 
-// What members are called ends up on terminals.
+// CheckForm bounds a description and rejects unsafe text, because commands print it on terminals.
 func TestCheckForm(t *testing.T) {
 	t.Parallel()
 	most := func(c *Cluster) {

@@ -12,13 +12,13 @@ func TestDecodeJSON(t *testing.T) {
 	good := `{"constraint":"c","name":"n","purpose":"age","version":{"generation":1,"counter":2}}`
 	var r KeyRequest
 	if err := DecodeJSON([]byte(good), MaxKeyBody, &r); err != nil || r.Version.Counter != 2 {
-		t.Fatalf("%+v %v", r, err)
+		t.Fatalf("decode a valid request: got %+v %v, want counter 2", r, err)
 	}
 	if err := DecodeJSON([]byte(good), len(good), new(KeyRequest)); err != nil {
-		t.Errorf("as long as it may be: %v", err)
+		t.Errorf("as long as it may be: got %v, want success", err)
 	}
 	if err := DecodeJSON([]byte(good), len(good)-1, new(KeyRequest)); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("a byte too long: %v", err)
+		t.Errorf("a byte too long: got %v, want ErrTooLarge", err)
 	}
 	bad := map[string]string{
 		"unknown key":      `{"constraint":"c","extra":1}`,
@@ -41,7 +41,7 @@ func TestDecodeJSON(t *testing.T) {
 		}
 	}
 	if err := DecodeJSON(make([]byte, 11), 10, &r); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("oversized: %v", err)
+		t.Errorf("oversized: got %v, want ErrTooLarge", err)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestPublicKeyMessage(t *testing.T) {
 		}
 		sum := sha256.Sum256(message)
 		if got := hex.EncodeToString(sum[:]); got != want {
-			t.Errorf("with generation %s: %s", generation, got)
+			t.Errorf("with generation %s: got %s, want %s", generation, got, want)
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestKeyStatement: only what the cluster with the pinned id has signed, for exactly what was asked, gives a key.
+// A key statement yields a key only if the pinned cluster signed it for exactly the requested key.
 func TestKeyStatement(t *testing.T) {
 	t.Parallel()
 	manifest, err := testManifest().Marshal()
@@ -48,7 +48,7 @@ func TestKeyStatement(t *testing.T) {
 	}
 	raw := sign("production")
 	if key, err := verify(raw, nil, id, asked); err != nil || string(key) != "key" {
-		t.Fatalf("%q, %v", key, err)
+		t.Fatalf("verify a genuine statement: got %q, %v; want its key", key, err)
 	}
 	for name, change := range map[string]func(*KeyStatement){
 		"key": func(k *KeyStatement) { k.Key.PublicKey = []byte("own") }, "constraint": func(k *KeyStatement) { k.Key.Constraint = "C:cd" },
@@ -57,7 +57,7 @@ func TestKeyStatement(t *testing.T) {
 		"signer": func(k *KeyStatement) { _ = k.Key.Sign(signer(2)) }, "cluster": func(k *KeyStatement) { k.Key.ClusterID = ID{1} },
 	} {
 		if key, err := verify(raw, change, id, asked); err == nil {
-			t.Errorf("with another %s: %q", name, key)
+			t.Errorf("with another %s: got %q, want an error", name, key)
 		}
 	}
 	for name, other := range map[string]PublicKeyRequest{
@@ -65,13 +65,13 @@ func TestKeyStatement(t *testing.T) {
 		"purpose": {Constraint: "C:ab", Name: "n", Purpose: "age"}, "generation": {Constraint: "C:ab", Name: "n", Purpose: "x25519", Version: Version{Generation: 2}},
 	} {
 		if key, err := verify(raw, nil, id, other); err == nil {
-			t.Errorf("asked for another %s: %q", name, key)
+			t.Errorf("asked for another %s: got %q, want an error", name, key)
 		}
 	}
 	if key, err := verify(raw, nil, ID{1}, asked); err == nil {
-		t.Errorf("pinned another cluster: %q", key)
+		t.Errorf("pinned another cluster: got %q, want an error", key)
 	}
 	if key, err := verify(sign("production-debug"), nil, id, asked); err == nil {
-		t.Errorf("of debug enclaves: %q", key)
+		t.Errorf("of debug enclaves: got %q, want an error", key)
 	}
 }

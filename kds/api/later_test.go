@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
-// Messages of revisions that nobody has decided on, from 1001: they have more in them at every depth.
+// These types simulate messages of future revisions (1001 and later), with additional fields at every depth.
 type (
 	laterKeyReply struct {
 		KeyReply
@@ -103,7 +103,7 @@ func fill(v reflect.Value, r *rand.Rand) {
 	}
 }
 
-// released says what the first release reads each message as.
+// released pairs each message with the type into which the first release decodes it.
 var released = []struct{ message, first any }{
 	{KeyReply{}, releasedtest.KeyReply{}}, {PublicKeyReply{}, releasedtest.PublicKeyReply{}}, {Verdict{}, releasedtest.Verdict{}},
 	{Cluster{}, releasedtest.Cluster{}}, {AdminReply{}, releasedtest.AdminReply{}}, {KeySet{}, releasedtest.KeySet{}},
@@ -112,8 +112,8 @@ var released = []struct{ message, first any }{
 	{laterKeyReply{}, releasedtest.KeyReply{}}, {laterCluster{}, releasedtest.Cluster{}}, {laterProblem{}, releasedtest.Problem{}},
 }
 
-// FuzzMarshalFor: whatever messages hold, the first release reads what is made for it, and reads the values that are there. It
-// would refuse the whole message, if that has anything later in it.
+// FuzzMarshalFor checks that the first release decodes any message that is encoded for revision 1, with the same values. That
+// release rejects a whole message if it contains a later field.
 func FuzzMarshalFor(f *testing.F) {
 	for seed := range uint64(64) {
 		f.Add(seed)
@@ -125,26 +125,26 @@ func FuzzMarshalFor(f *testing.F) {
 			fill(v.Elem(), r)
 			raw, err := MarshalFor(v.Interface(), 1)
 			if err != nil {
-				t.Fatalf("%T: %v", m.message, err)
+				t.Fatalf("%T: got %v, want success", m.message, err)
 			}
 			if err := releasedtest.Decode(raw, first.Interface()); err != nil {
-				t.Fatalf("%T: %v: %s", m.message, err, raw)
+				t.Fatalf("the first release cannot decode %T: %v: %s", m.message, err, raw)
 			}
 			full, err := json.Marshal(v.Interface())
 			if err != nil {
 				t.Fatal(err)
 			}
 			if err := json.Unmarshal(full, whole.Interface()); err != nil || !reflect.DeepEqual(first.Interface(), whole.Interface()) {
-				t.Fatalf("%T: %v: it reads %s for %s", m.message, err, raw, full)
+				t.Fatalf("%T: %v: the first release gets %s, want the values of %s", m.message, err, raw, full)
 			}
 			if again, err := MarshalFor(v.Interface(), 1<<32); err != nil || string(again) != string(full) {
-				t.Fatalf("%T: %v: who knows everything reads %s for %s", m.message, err, again, full)
+				t.Fatalf("%T: %v: the latest revision gets %s, want %s", m.message, err, again, full)
 			}
 		}
 	})
 }
 
-// Each reader gets what it knows, and today's client takes more than that.
+// Each reader gets only the fields of its revision. The current client also tolerates later fields.
 func TestRepliesOmitFieldsOfLaterRevisions(t *testing.T) {
 	t.Parallel()
 	witness := []laterWitness{{Name: "w", Seen: 9}}
@@ -175,15 +175,15 @@ func TestRepliesOmitFieldsOfLaterRevisions(t *testing.T) {
 		var today Cluster
 		err = DecodeJSON(raw, MaxReplyBody, &today)
 		if (reader > 1000) != errors.Is(err, ErrMalformed) {
-			t.Errorf("revision %d: a strict reader of today: %v", reader, err)
+			t.Errorf("revision %d: a strict reader of today: got %v, want ErrMalformed only above revision 1000", reader, err)
 		}
 		if err := DecodeOpen(raw, MaxReplyBody, &today); err != nil || today.Epoch != 7 || today.Members[1].Slot != "b" {
-			t.Errorf("revision %d: today's client reads %+v, %v", reader, today, err)
+			t.Errorf("revision %d: today's client reads %+v, %v; want epoch 7 and member b", reader, today, err)
 		}
 	}
 }
 
-// What is signed in a reply, or has no older word, is not changed on the way out.
+// MarshalFor fails instead of dropping a signed field, or replacing a code that a token also states.
 func TestMarshalForRefuses(t *testing.T) {
 	t.Parallel()
 	type signed struct {
@@ -193,15 +193,15 @@ func TestMarshalForRefuses(t *testing.T) {
 	for name, m := range map[string]any{"signed": signed{Usage: "x"}, "a later code beside a token": Verdict{Code: CodeNodeOutdated, Token: "t"}} {
 		raw, err := MarshalFor(m, 1)
 		if !errors.Is(err, &Problem{Code: CodeClientOutdated}) || raw != nil {
-			t.Errorf("%s: %s, %v", name, raw, err)
+			t.Errorf("%s: got %s, %v; want CodeClientOutdated and no result", name, raw, err)
 		}
 		if _, err := MarshalFor(m, 1001); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want success", name, err)
 		}
 	}
 }
 
-// Verified claims travel as they are, in a verdict. The first release takes any member in them, as long as its name is plain.
+// A verdict embeds the claims unchanged. The first release accepts any field in them, provided that its name is plain.
 func TestClaimsHavePlainNames(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
@@ -219,7 +219,7 @@ func TestClaimsHavePlainNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := releasedtest.Decode(raw, new(releasedtest.Verdict)); err != nil {
-			t.Fatalf("%v: %s", err, raw)
+			t.Fatalf("the first release cannot decode the verdict: %v: %s", err, raw)
 		}
 	}
 }

@@ -25,9 +25,9 @@ func TestLogHead(t *testing.T) {
 	}
 	head, err := h.Open(key.Public(), id)
 	if err != nil || head.Epoch != 3 || head.N != 70 || ID(head.Hash) != root {
-		t.Fatalf("%+v, %v", head, err)
+		t.Fatalf("open the head: got %+v, %v; want epoch 3, size 70 and the signed root", head, err)
 	}
-	// Whoever has the key that people are given needs nothing of this package.
+	// The standard note package can verify the head with the published key.
 	text, err := LogKey(key.Public(), id, 3)
 	if err != nil {
 		t.Fatal(err)
@@ -55,14 +55,14 @@ func TestLogHead(t *testing.T) {
 		"a line more": signed(origin + "\n7\n" + strings.Repeat("A", 43) + "=\nmore\n"),
 	} {
 		if _, err := (LogHead{text}).Open(key.Public(), id); !errors.Is(err, ErrLogHead) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrLogHead", name, err)
 		}
 	}
 	if _, err := h.Open(other.Public(), id); !errors.Is(err, ErrLogHead) {
-		t.Errorf("another key: %v", err)
+		t.Errorf("another key: got %v, want ErrLogHead", err)
 	}
 	if _, err := h.Open(key.Public(), ID{9}); !errors.Is(err, ErrLogHead) {
-		t.Errorf("another cluster: %v", err)
+		t.Errorf("another cluster: got %v, want ErrLogHead", err)
 	}
 }
 

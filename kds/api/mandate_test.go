@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// people are operators with the keys of some numbers, all of whom must sign.
+// people returns operators whose keys are seeded with the given numbers, and who must all sign.
 func people(numbers ...byte) (o Operators, keys []ed25519.PrivateKey) {
 	for _, n := range numbers {
 		keys = append(keys, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)))
@@ -19,8 +19,8 @@ func people(numbers ...byte) (o Operators, keys []ed25519.PrivateKey) {
 	return o, keys
 }
 
-// Operators follow each other, and each node policy is that of its time. Who has left proves nothing any more, and builds of before are
-// shown what the first ones have signed.
+// As operators change, each node policy must be signed by those in office at the time. Former operators' signatures no longer
+// count. Older releases are shown the last policy that the original operators signed.
 func TestMandates(t *testing.T) {
 	t.Parallel()
 	first, firstKeys := people(1, 2)
@@ -53,17 +53,17 @@ func TestMandates(t *testing.T) {
 		t.Helper()
 		got, err := ParseMandate(m, id, signed)
 		if err != nil || got.Policy.Version != version || !got.Operators.Equal(&who) {
-			t.Errorf("after statement %d: %+v, %v", sequence, got, err)
+			t.Errorf("after statement %d: got %+v, %v; want version %d and operators %+v", sequence, got, err, version, who)
 		}
 		if list, err := parseMandates(signed); err != nil || len(list) != statements {
 			t.Errorf("after statement %d: %d statements prove it, want %d, %v", sequence, len(list), statements, err)
 		}
 		before := OldMandate(signed)
 		if len(before) > 0 && before[0] == cborArrayOfOne {
-			t.Errorf("after statement %d: builds of before are shown what they cannot read", sequence)
+			t.Errorf("after statement %d: older releases are shown what they cannot read", sequence)
 		}
 		if p, err := ParseNodePolicy(m, id, before); err != nil || p.Version != old {
-			t.Errorf("after statement %d: builds of before see version %d, want %d, %v", sequence, p.Version, old, err)
+			t.Errorf("after statement %d: older releases see version %d, want %d, %v", sequence, p.Version, old, err)
 		}
 	}
 	check(1, first, 0, 1)
@@ -116,12 +116,12 @@ func TestMandates(t *testing.T) {
 	check(1, second, 1, 1)
 }
 
-// TestOldMandateIsEmptyWithoutStatements: a mandate without statements, or none at all, tells builds of before nothing.
+// OldMandate returns nothing for a mandate that is missing, empty or malformed.
 func TestOldMandateIsEmptyWithoutStatements(t *testing.T) {
 	t.Parallel()
 	for _, signed := range [][]byte{nil, {cborArrayOfOne, 0x80}, {cborArrayOfOne}, {cborArrayOfOne, 0xff}} {
 		if old := OldMandate(signed); len(old) != 0 {
-			t.Errorf("%x becomes %x", signed, old)
+			t.Errorf("%x becomes %x, want nothing", signed, old)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func TestReceipt(t *testing.T) {
 	}
 	for name, key := range map[string]ed25519.PublicKey{"another": signer(2).Public(), "a short": s.Public()[:31], "no": nil} {
 		if _, err := r.Verify(key, id); !errors.Is(err, ErrReceipt) {
-			t.Errorf("%s identity key: %v", name, err)
+			t.Errorf("%s identity key: got %v, want ErrReceipt", name, err)
 		}
 	}
 }
@@ -141,13 +141,13 @@ func TestReceiptWithARecordFromElsewhere(t *testing.T) {
 		}
 	}
 	if _, err := (&Record{Label: "claviger/record/v2"}).Marshal(); !errors.Is(err, ErrMalformed) {
-		t.Errorf("another label: %v", err)
+		t.Errorf("another label: got %v, want ErrMalformed", err)
 	}
 	raw, err := MarshalCanonical(&Record{Label: "claviger/record/v2"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ParseRecord(raw); !errors.Is(err, ErrMalformed) {
-		t.Errorf("another label is read: %v", err)
+		t.Errorf("another label is read: got %v, want ErrMalformed", err)
 	}
 }

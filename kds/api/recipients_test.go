@@ -7,20 +7,21 @@ import (
 	"testing"
 )
 
-// A hash stands for recipients that are long. Builds of before read the statement, and the list beside it is the one that was signed for.
+// A statement replaces long recipients with their hash, so that older releases can still parse it. Full accepts only the list
+// that was hashed.
 func TestAbridgedRecipients(t *testing.T) {
 	t.Parallel()
 	who, _ := people(1, 2)
 	short := &OperatorsChange{Operators: who, Recipients: []string{"age1a", "age1b"}}
 	for _, c := range []*OperatorsChange{short, {Operators: who}} {
 		if signed, beside := c.Abridged(); signed != c || beside != nil {
-			t.Errorf("%q becomes %q beside %q", c.Recipients, signed.Recipients, beside)
+			t.Errorf("%q becomes %q beside %q, want no change", c.Recipients, signed.Recipients, beside)
 		}
 	}
 	long := &OperatorsChange{Operators: who, Recipients: []string{"age1a", "age1pq1" + strings.Repeat("q", 1950)}}
 	signed, beside := long.Abridged()
 	if err := signed.Check(); err != nil || !slices.Equal(beside, long.Recipients) || len(signed.Recipients) != 2 || len(strings.Join(signed.Recipients, "")) != 72 {
-		t.Errorf("%q, %v", signed.Recipients, err)
+		t.Errorf("abridge long recipients: got %q, %v; want two entries of 72 bytes in all, and the full list separately", signed.Recipients, err)
 	}
 	for name, tt := range map[string]struct {
 		c      *OperatorsChange
@@ -44,9 +45,9 @@ func TestAbridgedRecipients(t *testing.T) {
 	twice := &OperatorsChange{Operators: who, Recipients: []string{beside[1], beside[1]}}
 	signed, beside = twice.Abridged()
 	if _, err := signed.Full(beside); !errors.Is(err, ErrAdmin) {
-		t.Errorf("two shares in one hand: %v", err)
+		t.Errorf("the same recipient twice: got %v, want ErrAdmin", err)
 	}
 	if err := (&AdminRequest{Statement: []byte{1}, Recipients: []string{strings.Repeat("q", MaxAdmin+1)}}).Check(); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("long beyond the limit: %v", err)
+		t.Errorf("long beyond the limit: got %v, want ErrTooLarge", err)
 	}
 }

@@ -13,7 +13,7 @@ func TestBuildOfShortMeasurements(t *testing.T) {
 	earlier := Record{TEE: "tdx", Measurement: bytes.Repeat([]byte{0xab}, 48)}
 	want := Build{TEE: "tdx", Measurement: strings.Repeat("ab", 48)}
 	if got := earlier.Build(); !reflect.DeepEqual(got, want) {
-		t.Errorf("a record with only MRTD gives %+v", got)
+		t.Errorf("a record with only MRTD gives %+v, want %+v", got, want)
 	}
 	for _, tee := range []string{"sgx", "tdx", "snp", "azure-snp", "azure-tdx", "nitro-tpm", "nitro", "later"} {
 		for size := range 300 {

@@ -26,16 +26,16 @@ func TestApprovals(t *testing.T) {
 	o, keys := operatorsOf(2, 1, 2, 3)
 	msg := []byte("a statement")
 	if err := o.Check(msg, Approve(msg, keys[2], keys[0])); err != nil {
-		t.Errorf("two of three: %v", err)
+		t.Errorf("two of three: got %v, want success", err)
 	}
 	if err := o.Check(msg, Approve(msg, keys...)); err != nil {
-		t.Errorf("all of them: %v", err)
+		t.Errorf("all of them: got %v, want success", err)
 	}
-	// What comes from several hands, with rubbish in it, is put in order.
+	// Collect merges and sorts approvals, and drops invalid and duplicate ones.
 	wrong := Approve([]byte("another"), keys[1])
 	gathered := o.Collect(msg, Approve(msg, keys[2]), wrong, nil, Approve(msg, signer(7).PrivateKey), Approve(msg, keys[0], keys[2]))
 	if err := o.Check(msg, gathered); err != nil || len(gathered) != 2 {
-		t.Errorf("gathered %d: %v", len(gathered), err)
+		t.Errorf("gathered %d: got %v, want 2 valid approvals", len(gathered), err)
 	}
 	reversed := slices.Clone(gathered)
 	slices.Reverse(reversed)
@@ -45,23 +45,23 @@ func TestApprovals(t *testing.T) {
 		"another message": Approve([]byte("another"), keys...), "no keys": make([]Approval, 2), "too many": make([]Approval, 4),
 	} {
 		if err := o.Check(msg, list); !errors.Is(err, ErrApprovals) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrApprovals", name, err)
 		}
 	}
 	if err := (&Operators{}).Check(msg, nil); !errors.Is(err, ErrApprovals) {
-		t.Errorf("nobody approves nothing: %v", err)
+		t.Errorf("no operators and no approvals: got %v, want ErrApprovals", err)
 	}
 	if err := (&Operators{Keys: o.Keys}).Check(msg, Approve(msg, keys...)); !errors.Is(err, ErrApprovals) {
-		t.Errorf("a threshold of nobody: %v", err)
+		t.Errorf("a threshold of zero: got %v, want ErrApprovals", err)
 	}
-	// The file that operators pass on keeps its form.
+	// The JSON format in which operators exchange approvals is stable.
 	raw, err := json.Marshal(gathered)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var back []Approval
 	if err := DecodeJSON(raw, 4096, &back); err != nil || o.Check(msg, back) != nil || !strings.HasPrefix(string(raw), `[{"key":"`) {
-		t.Errorf("%s: %v", raw, err)
+		t.Errorf("decode %s: got %v, want valid approvals that begin with the key field", raw, err)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestAdminRoundTrip(t *testing.T) {
 		"ticket for no slot": &Ticket{ServerID: ID{1}, PlatformID: ID{2}}, "removal of nothing": &RemoveSlot{},
 	} {
 		if _, err := NewAdmin(ID{1}, 1, 1, body); !errors.Is(err, ErrAdmin) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrAdmin", name, err)
 		}
 	}
 	for name, f := range map[string]func() ([]byte, error){
@@ -108,7 +108,7 @@ func TestAdminRoundTrip(t *testing.T) {
 		"no sequence": func() ([]byte, error) { return NewAdmin(ID{1}, 1, 0, &Stop{}) },
 	} {
 		if _, err := f(); !errors.Is(err, ErrAdmin) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrAdmin", name, err)
 		}
 	}
 	long := &NodePolicyChange{Parent: 1}
@@ -116,7 +116,7 @@ func TestAdminRoundTrip(t *testing.T) {
 		long.Constraints = append(long.Constraints, strings.Repeat(string('a'+rune(i)), MaxConstraint))
 	}
 	if _, err := NewAdmin(ID{1}, 1, 1, long); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("a long policy: %v", err)
+		t.Errorf("a long policy: got %v, want ErrTooLarge", err)
 	}
 }
 
@@ -135,25 +135,25 @@ func TestRecoveryStatement(t *testing.T) {
 	}
 	back, err := ParseRecovery(raw)
 	if err != nil || !back.Names("a", ID{3}) || back.Names("b", ID{3}) || back.Names("c", ID{5}) {
-		t.Fatalf("%+v, %v", back, err)
+		t.Fatalf("parse the statement: got %+v, %v; want one that names each old server only in its own slot", back, err)
 	}
 	o, keys := operatorsOf(2, 1, 2, 3)
 	if err := s.Check(ID{1}, o, Approve(raw, keys[:2]...)); err != nil {
-		t.Errorf("two of three: %v", err)
+		t.Errorf("two of three: got %v, want success", err)
 	}
 	if err := s.Check(ID{2}, o, Approve(raw, keys[:2]...)); !errors.Is(err, ErrRecovery) {
-		t.Errorf("another cluster: %v", err)
+		t.Errorf("another cluster: got %v, want ErrRecovery", err)
 	}
 	o.Threshold = 1
 	if err := s.Check(ID{1}, o, Approve(raw, keys[0])); !errors.Is(err, ErrRecovery) {
-		t.Errorf("one of three, whose threshold is one: %v", err)
+		t.Errorf("one of three, whose threshold is one: got %v, want ErrRecovery", err)
 	}
 	four, keys := operatorsOf(1, 1, 2, 3, 4)
 	if err := s.Check(ID{1}, four, Approve(raw, keys[:2]...)); !errors.Is(err, ErrRecovery) {
-		t.Errorf("half of the operators: the other half can open the epoch too: %v", err)
+		t.Errorf("half of the operators: the other half can open the epoch too: got %v, want ErrRecovery", err)
 	}
 	if err := s.Check(ID{1}, four, Approve(raw, keys[:3]...)); err != nil {
-		t.Errorf("more than half: %v", err)
+		t.Errorf("more than half: got %v, want success", err)
 	}
 	for name, change := range map[string]func(*RecoveryStatement){
 		"label": func(s *RecoveryStatement) { s.Label = AdminLabel }, "cluster": func(s *RecoveryStatement) { s.ClusterID = ID{} },
@@ -175,21 +175,21 @@ func TestRecoveryStatement(t *testing.T) {
 		s := testRecovery()
 		change(s)
 		if _, err := s.Marshal(); !errors.Is(err, ErrRecovery) {
-			t.Errorf("%s: Marshal: %v", name, err)
+			t.Errorf("%s: Marshal: got %v, want ErrRecovery", name, err)
 		}
 		raw, err := MarshalCanonical(s)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := ParseRecovery(raw); !errors.Is(err, ErrRecovery) {
-			t.Errorf("%s: ParseRecovery: %v", name, err)
+			t.Errorf("%s: ParseRecovery: got %v, want ErrRecovery", name, err)
 		}
 	}
 	s.Old[0].Fate = FateLost
 	for _, entries := range []bool{false, true} {
 		s.Accept = AcceptSentence(true, entries)
 		if _, err := s.Marshal(); err != nil || !s.AcceptsServers() || s.AcceptsEntries() != entries {
-			t.Errorf("lost, in words: %v", err)
+			t.Errorf("a lost server with %q: got %v, want a valid statement that accepts exactly these losses", s.Accept, err)
 		}
 	}
 }
@@ -205,10 +205,10 @@ func TestFinalCheckpoint(t *testing.T) {
 		t.Error(err)
 	}
 	if err := f.Verify(signer(2).Public(), ID{1}); !errors.Is(err, ErrSignature) {
-		t.Errorf("another key: %v", err)
+		t.Errorf("another key: got %v, want ErrSignature", err)
 	}
 	if err := f.Verify(signer(1).Public(), ID{2}); !errors.Is(err, ErrRecovery) {
-		t.Errorf("another cluster: %v", err)
+		t.Errorf("another cluster: got %v, want ErrRecovery", err)
 	}
 	for name, change := range map[string]func(*FinalCheckpoint){
 		"epoch": func(c *FinalCheckpoint) { c.Epoch++ }, "server": func(c *FinalCheckpoint) { c.ServerID[0]++ }, "index": func(c *FinalCheckpoint) { c.Applied++ },
@@ -218,7 +218,7 @@ func TestFinalCheckpoint(t *testing.T) {
 		forged := *f
 		change(&forged.Checkpoint)
 		if err := forged.Verify(signer(1).Public(), ID{1}); !errors.Is(err, ErrSignature) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrSignature", name, err)
 		}
 	}
 	for name, empty := range map[string]func(*FinalCheckpoint){
@@ -228,7 +228,7 @@ func TestFinalCheckpoint(t *testing.T) {
 		c := c
 		empty(&c)
 		if _, err := SignFinal(signer(1), c); !errors.Is(err, ErrRecovery) {
-			t.Errorf("no %s: %v", name, err)
+			t.Errorf("no %s: got %v, want ErrRecovery", name, err)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// said is a signed reply about so many registers, of which every third was removed.
+// said returns a signed reply for n registers, of which every third was removed.
 func said(t testing.TB, n int) (*RegisterReply, []RegisterStep, ed25519.PrivateKey) {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, 32))
@@ -27,7 +27,7 @@ func said(t testing.TB, n int) (*RegisterReply, []RegisterStep, ed25519.PrivateK
 	return r, steps, key
 }
 
-// Every register of a reply has a receipt that others can check, and stores have room for.
+// Every existing register in a reply has a receipt that verifies on its own and fits into MaxRegisterReceipt.
 func TestRegisterReceipts(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 2, 3, 7, MaxRegisterSteps} {
@@ -45,7 +45,7 @@ func TestRegisterReceipts(t *testing.T) {
 			}
 			raw, err := receipt.Marshal()
 			if err != nil || len(raw) > MaxRegisterReceipt {
-				t.Fatalf("%d bytes, %v", len(raw), err)
+				t.Fatalf("encode a receipt: got %d bytes, %v; want at most MaxRegisterReceipt", len(raw), err)
 			}
 			w, err := OpenRegisterReceipt(raw, key.Public().(ed25519.PublicKey), ID{1})
 			if err != nil || w.Name != RegisterName(steps[i].Name) || w.Version != r.Results[i].Version || w.Digest != [32]byte(r.Results[i].Digest) || w.Epoch != 1024 {
@@ -55,7 +55,7 @@ func TestRegisterReceipts(t *testing.T) {
 	}
 }
 
-// Nothing of a reply or a receipt can be changed, and neither holds for another cluster, binding or register.
+// A reply or receipt is rejected if it is modified, or presented for another cluster, binding or register.
 func TestRegisterReceiptsRefused(t *testing.T) {
 	t.Parallel()
 	_, steps, key := said(t, 5)
@@ -75,7 +75,7 @@ func TestRegisterReceiptsRefused(t *testing.T) {
 		binding := [32]byte{2}
 		change(r, steps, &binding)
 		if got, err := r.Verify(public, binding, steps); !errors.Is(err, ErrRegisterReceipt) || got != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrRegisterReceipt and no result", name, err)
 		}
 	}
 	r, _, _ := said(t, 5)
@@ -91,11 +91,11 @@ func TestRegisterReceiptsRefused(t *testing.T) {
 		spoilt := bytes.Clone(raw)
 		spoilt[i] ^= 1
 		if _, err := OpenRegisterReceipt(spoilt, public, ID{1}); !errors.Is(err, ErrRegisterReceipt) {
-			t.Fatalf("byte %d of the receipt can be changed: %v", i, err)
+			t.Fatalf("byte %d of the receipt can be changed: got %v, want ErrRegisterReceipt", i, err)
 		}
 	}
 	if _, err := OpenRegisterReceipt(raw, public, ID{2}); !errors.Is(err, ErrRegisterReceipt) {
-		t.Errorf("for another cluster: %v", err)
+		t.Errorf("for another cluster: got %v, want ErrRegisterReceipt", err)
 	}
 }
 

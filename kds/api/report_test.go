@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A node writes no text of its own choice on the terminal of an operator.
+// CheckForm rejects a node report that could put arbitrary text on an operator's terminal.
 func TestFormOfReports(t *testing.T) {
 	t.Parallel()
 	public := []CertificateEnd{{Use: CertificatePublic}}
@@ -19,7 +19,7 @@ func TestFormOfReports(t *testing.T) {
 		{Certificates: []CertificateEnd{{CertificatePCCS, time.Unix(0, 0).In(time.FixedZone("", 24*3600))}}},
 	} {
 		if err := (&Cluster{Node: r}).CheckForm(); !errors.Is(err, ErrMalformed) {
-			t.Errorf("%+v: %v", r, err)
+			t.Errorf("%+v: got %v, want ErrMalformed", r, err)
 		}
 	}
 }

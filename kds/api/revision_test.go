@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/revision/revisiontest"
 )
 
-// What the first release knows. Nothing is ever added here.
+// The fields and codes of the first release. Never add to them.
 var (
 	//go:embed testdata/revision-1.txt
 	firstFields string
@@ -32,13 +32,13 @@ func TestNewFieldsDeclareTheirRevision(t *testing.T) {
 	revisiontest.Fields(t, firstFields, KnownRevision(), messages...)
 }
 
-// A client never gets a code that it does not know: it would take a refusal that passes for a final one.
+// A client never gets a code that it does not know, because it would treat a temporary refusal as final.
 func TestNewCodesDeclareTheirRevision(t *testing.T) {
 	t.Parallel()
 	for _, code := range slices.Sorted(maps.Keys(statusOf)) {
 		first, since := slices.Contains(firstCodes, code), code.Since()
 		if first != (since == 1) || since > KnownRevision() {
-			t.Errorf("%s: it came with revision %d", code, since)
+			t.Errorf("%s: it came with revision %d, want a known revision, and 1 only for firstCodes", code, since)
 		}
 		p := NewProblem(code, "why")
 		p.Stage, p.Leader = "stage", &Leader{APIAddr: "a:1"}
@@ -48,7 +48,7 @@ func TestNewCodesDeclareTheirRevision(t *testing.T) {
 				t.Errorf("%s at revision %d: %+v", code, reader, got)
 			}
 			if got.Status != got.Code.Status() || !strings.HasSuffix(got.Type, string(got.Code)) || (since <= reader) != (got == p) {
-				t.Errorf("%s at revision %d: %+v", code, reader, got)
+				t.Errorf("%s at revision %d: got %+v, want the code's status and type, and a copy only for older readers", code, reader, got)
 			}
 		}
 	}
@@ -65,19 +65,19 @@ func TestParseRevision(t *testing.T) {
 		}
 	}
 	if got, err := ParseRevision(nil); got != 1 || err != nil {
-		t.Errorf("no header: %d, %v", got, err)
+		t.Errorf("no header: got %d, %v; want 1", got, err)
 	}
 	if _, err := ParseRevision([]string{"2", "2"}); !errors.Is(err, ErrMalformed) {
-		t.Errorf("twice: %v", err)
+		t.Errorf("twice: got %v, want ErrMalformed", err)
 	}
 }
 
 func TestReader(t *testing.T) {
 	t.Parallel()
 	if got := Reader(t.Context()); got != KnownRevision() {
-		t.Errorf("a caller in this process understands revision %d", got)
+		t.Errorf("a caller in this process understands revision %d, want KnownRevision", got)
 	}
 	if got := Reader(WithReader(t.Context(), 1)); got != 1 {
-		t.Errorf("revision %d", got)
+		t.Errorf("revision %d, want 1", got)
 	}
 }
