@@ -30,7 +30,7 @@ func failed(t *testing.T, err error) (clauses []string) {
 	return clauses
 }
 
-// Evidence is admitted by one alternative that it satisfies in full, and by nothing else.
+// Evidence is allowed only if it satisfies one alternative completely.
 func TestAdmit(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -111,7 +111,7 @@ func TestAdmit(t *testing.T) {
 			t.Errorf("%s: failed %q, want %q", name, got, c.want)
 		}
 	}
-	// A first document holds the builds that it names to the floor that it sets for their product.
+	// Even in a policy's first document, a product's min_svn also applies to the builds that it names by MRENCLAVE.
 	rules, err := document(func(d *govern.Document) { d.Allow[0].SGX.MinSVN, d.Allow = 3, append(d.Allow, named) }).Rules()
 	if err != nil {
 		t.Fatal(err)
@@ -120,11 +120,11 @@ func TestAdmit(t *testing.T) {
 		t.Errorf("below the floor of its own document: failed %q, want %q", got, want)
 	}
 	if r, err := document(func(d *govern.Document) { d.Allow[0].SGX = nil }).Rules(); !errors.Is(err, govern.ErrDocument) || r != nil {
-		t.Errorf("a document that cannot be used: %v", err)
+		t.Errorf("a document that cannot be used: got %v, want ErrDocument and no result", err)
 	}
 }
 
-// Evidence that is bound to a TLS key may be old. Only a policy that says so takes it.
+// Evidence that is bound to a TLS key may be old. Only a policy with 'freshness: key' accepts it.
 func TestFresh(t *testing.T) {
 	t.Parallel()
 	strict, loose := document(), document(func(d *govern.Document) { d.Freshness = govern.FreshKey })

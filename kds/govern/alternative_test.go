@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// An alternative is judged by the inline constraint that says the same.
+// Each alternative converts to the equivalent inline constraint.
 func TestConstraintOfAnAlternative(t *testing.T) {
 	t.Parallel()
 	product := uint16(7)

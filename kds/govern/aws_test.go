@@ -43,7 +43,7 @@ func shown(t *testing.T, world *sim.World, image sim.Image) (*attest.Quote, *att
 	return q, v
 }
 
-// A policy that is made from a document lets in that build, also after new firmware at AWS. It lets in nothing else.
+// A policy that is made from an attestation document allows only that build, also after AWS updates its firmware.
 func TestPolicyFromAWSDocument(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{'a'}, nil)
@@ -52,7 +52,7 @@ func TestPolicyFromAWSDocument(t *testing.T) {
 		q, _ := shown(t, world, image)
 		c, err := policy.Recommended(q, false)
 		if own, _ := policy.Of(q, false); err != nil || own != c {
-			t.Fatalf("%s: %q and %q: %v", kind, c, own, err)
+			t.Fatalf("%s: %q and %q: got %v, want the same constraint from Recommended and Of", kind, c, own, err)
 		}
 		a, err := govern.AlternativeOf(c)
 		if err != nil {
@@ -60,7 +60,7 @@ func TestPolicyFromAWSDocument(t *testing.T) {
 		}
 		d := &govern.Document{Allow: []govern.Alternative{a}}
 		if !d.NamesAWS() || d.FeatureLevel() != 16 || d.OtherMakers() {
-			t.Errorf("%s: level %d", kind, d.FeatureLevel())
+			t.Errorf("%s: level %d, want 16, with AWS as the only vendor", kind, d.FeatureLevel())
 		}
 		images := map[sim.Image]bool{image: true, {Kind: kind, Name: "app", Version: "2"}: false, {Kind: other, Name: "app", Version: "1"}: false}
 		if _, err := world.UpdateVMFirmware(); err != nil {
@@ -73,7 +73,7 @@ func TestPolicyFromAWSDocument(t *testing.T) {
 		for image, want := range images {
 			q, v := shown(t, world, image)
 			if err := d.Enforce().Admit(v, world.Now()); (err == nil) != want {
-				t.Errorf("policy for %s, %+v: %v", kind, image, err)
+				t.Errorf("policy for %s, %+v: got %v, want allowed: %t", kind, image, err, want)
 			}
 			if own, err := policy.Of(q, false); (own == c) != want || (err != nil) != image.Debug {
 				t.Errorf("%+v has the constraint %q: %v", image, own, err)
@@ -87,7 +87,7 @@ func TestAWSInYAML(t *testing.T) {
 	m := strings.Repeat("a1", 48)
 	registers := strings.NewReplacer("$", m, "UPPER", "0x"+strings.ToUpper(m))
 	const instance, nitro = "nitro_tpm: {pcr2: $, pcr4: $, pcr8: $, pcr9: $, pcr11: $, pcr12: UPPER}", "nitro: {pcr0: $, pcr1: $, pcr2: $}"
-	for text, want := range map[string]string{ // in the description or the refusal
+	for text, want := range map[string]string{ // want is part of the description or of the error
 		instance: "EC2 instances with NitroTPM and PCR2 $ PCR4 $ PCR8 $ PCR9 $ PCR11 $ PCR12 $",
 		nitro:    "Nitro Enclaves with PCR0 $ PCR1 $ PCR2 $ under any IAM role",
 
@@ -114,7 +114,7 @@ func TestAWSInYAML(t *testing.T) {
 			said = err.Error()
 		}
 		if !strings.Contains(said, registers.Replace(want)) || (err == nil) != strings.Contains(want, " with ") {
-			t.Errorf("%s: %s", text, said)
+			t.Errorf("%s: got %s, want text that contains %q", text, said, want)
 		}
 		if d.Allow[0].String() != before {
 			t.Errorf("%s: Normal changed its argument", text)

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// As many as the limit are taken, and one more is refused.
+// Each field of a document is accepted at its limit, and rejected just beyond it.
 func TestDocumentBounds(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -43,10 +43,10 @@ func TestDocumentBounds(t *testing.T) {
 		}},
 	} {
 		if err := document(func(d *govern.Document) { c.fill(d, c.most) }).Check(); err != nil {
-			t.Errorf("%s: %d: %v", name, c.most, err)
+			t.Errorf("%s: %d: got %v, want success", name, c.most, err)
 		}
 		if err := document(func(d *govern.Document) { c.fill(d, c.most+1) }).Check(); !errors.Is(err, govern.ErrDocument) {
-			t.Errorf("%s: %d: %v", name, c.most+1, err)
+			t.Errorf("%s: %d: got %v, want ErrDocument", name, c.most+1, err)
 		}
 	}
 	for name, spoil := range map[string]func(*govern.Document){
@@ -57,7 +57,7 @@ func TestDocumentBounds(t *testing.T) {
 		"nobody has to":     func(d *govern.Document) { d.Approvers.Threshold = 0 },
 	} {
 		if err := document(spoil).Check(); !errors.Is(err, govern.ErrDocument) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrDocument", name, err)
 		}
 	}
 }
@@ -77,12 +77,12 @@ func TestCovers(t *testing.T) {
 		{d, "mail", "age", true}, {d, "mailbox", "age", false}, {all, "whatever", "age", true}, {document(), "whatever", "age", true},
 	} {
 		if err := c.d.Covers(c.name, c.purpose); (err == nil) != c.want {
-			t.Errorf("%s for %s: %v", c.name, c.purpose, err)
+			t.Errorf("%s for %s: got %v, want covered: %t", c.name, c.purpose, err, c.want)
 		}
 	}
 }
 
-// A statement says all that its kind needs, and nothing else.
+// A statement must have all the fields of its kind, and no others.
 func TestStatementRefusals(t *testing.T) {
 	t.Parallel()
 	at := func(kind govern.Kind, change func(*govern.Statement)) *govern.Statement {
@@ -103,7 +103,7 @@ func TestStatementRefusals(t *testing.T) {
 		"a creation in an epoch": {Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Epoch: 2, Document: document()},
 	} {
 		if _, err := s.Marshal(); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want success", name, err)
 		}
 	}
 	for name, s := range map[string]*govern.Statement{
@@ -121,7 +121,7 @@ func TestStatementRefusals(t *testing.T) {
 		"a reader with rules": at(govern.Read, both(read, func(s *govern.Statement) { s.Document = document() })),
 	} {
 		if _, err := s.Marshal(); !errors.Is(err, govern.ErrStatement) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrStatement", name, err)
 		}
 	}
 }

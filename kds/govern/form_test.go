@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// A statement holds to what the state machine goes by, also where its document was never checked.
+// Marshal enforces the limits on which the state machine relies, even if the document was never checked.
 func TestStatementOfADocument(t *testing.T) {
 	t.Parallel()
 	people := func(n int) (keys []string) {
@@ -81,7 +81,7 @@ func TestStatementFields(t *testing.T) {
 	}
 }
 
-// A statement of the greatest size is written and read. One byte more is neither.
+// A statement of MaxStatement bytes can be encoded and parsed. One more byte is rejected by both.
 func TestStatementSize(t *testing.T) {
 	t.Parallel()
 	sized := func(n int) ([]byte, error) {
@@ -95,16 +95,16 @@ func TestStatementSize(t *testing.T) {
 	}
 	text, err := sized(govern.MaxStatement)
 	if err != nil || len(text) != govern.MaxStatement {
-		t.Fatalf("%d bytes, %v", len(text), err)
+		t.Fatalf("encode the largest statement: got %d bytes, %v; want MaxStatement bytes", len(text), err)
 	}
 	if _, err := govern.Parse(text); err != nil {
 		t.Error(err)
 	}
 	if _, err := sized(govern.MaxStatement + 1); !errors.Is(err, govern.ErrStatement) {
-		t.Errorf("a byte more is written: %v", err)
+		t.Errorf("a byte more is written: got %v, want ErrStatement", err)
 	}
 	if _, err := govern.Parse(bytes.Replace(text, []byte("xx"), []byte("xxx"), 1)); !errors.Is(err, govern.ErrStatement) {
-		t.Errorf("a byte more is read: %v", err)
+		t.Errorf("a byte more is read: got %v, want ErrStatement", err)
 	}
 }
 
@@ -113,12 +113,12 @@ func TestExpiryBeyondMaxOpenIsTooLong(t *testing.T) {
 	now := time.Date(2026, 10, 1, 12, 0, 0, 0, time.UTC)
 	for expires, want := range map[string]bool{now.Add(govern.MaxOpen).Format(time.DateOnly): false, now.Add(govern.MaxOpen + 24*time.Hour).Format(time.DateOnly): true} {
 		if s := (&govern.Statement{Expires: expires}); s.TooLong(now) != want {
-			t.Errorf("open until %s is too long: %t", expires, !want)
+			t.Errorf("open until %s is too long: got %t, want %t", expires, !want, want)
 		}
 	}
 }
 
-// Only the floors of signed products are remembered, up to their limit.
+// Follow keeps a minimum SVN (a floor) only for products that are allowed by signer, and at most MaxFloors of them.
 func TestFloors(t *testing.T) {
 	t.Parallel()
 	d := document(func(d *govern.Document) {
@@ -126,17 +126,17 @@ func TestFloors(t *testing.T) {
 	})
 	floors, err := d.Follow(nil, nil)
 	if want := []govern.Floor{{Signer: signer, Product: 0, MinSVN: 2}}; err != nil || !slices.Equal(floors, want) {
-		t.Errorf("%+v, %v, want %+v", floors, err, want)
+		t.Errorf("floors = %+v, %v; want %+v", floors, err, want)
 	}
 	many := make([]govern.Floor, govern.MaxFloors)
 	for i := range many {
 		many[i] = govern.Floor{Signer: signer, Product: uint16(i + 1)}
 	}
 	if floors, err := d.Follow(nil, many[1:]); err != nil || len(floors) != govern.MaxFloors {
-		t.Errorf("as many products as there may be: %d, %v", len(floors), err)
+		t.Errorf("as many products as there may be: got %d, %v; want MaxFloors", len(floors), err)
 	}
 	if _, err := d.Follow(nil, many); !errors.Is(err, govern.ErrDocument) {
-		t.Errorf("a product more: %v", err)
+		t.Errorf("a product more: got %v, want ErrDocument", err)
 	}
 }
 
@@ -147,20 +147,20 @@ func TestOtherMakers(t *testing.T) {
 	} {
 		for _, a := range a {
 			if d := document(func(d *govern.Document) { d.Allow = append(d.Allow, a) }); d.OtherMakers() != want {
-				t.Errorf("%+v: %t", a, !want)
+				t.Errorf("OtherMakers with %+v: got %t, want %t", a, !want, want)
 			}
 		}
 	}
 }
 
-// An enclave that is named has nothing beside it that would not be asked for.
+// An alternative that names an MRENCLAVE cannot also have signer, product or min_svn, which would not be checked.
 func TestNamedEnclaveExcludesSignerFields(t *testing.T) {
 	t.Parallel()
 	for name, x := range map[string]govern.SGX{"signer": {Signer: signer}, "product": {Product: product(1)}, "min_svn": {MinSVN: 1}} {
 		x.Enclave = enclave
 		err := document(func(d *govern.Document) { d.Allow[0].SGX = &x }).Check()
 		if !errors.Is(err, govern.ErrDocument) || !strings.Contains(err.Error(), "enclave names one build") {
-			t.Errorf("with %s: %v", name, err)
+			t.Errorf("with %s: got %v, want ErrDocument that says that enclave names one build", name, err)
 		}
 	}
 }
@@ -169,7 +169,7 @@ func TestPurposes(t *testing.T) {
 	t.Parallel()
 	for purpose, good := range map[string]bool{"aes-256": true, "raw/64": true, "raw/65": false, "raw/064": false, "AES-256": false} {
 		if err := document(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{purpose}}} }).Check(); (err == nil) != good {
-			t.Errorf("%s: %v", purpose, err)
+			t.Errorf("%s: got %v, want accepted: %t", purpose, err, good)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func securityKey(n int) []byte {
 	return wire(n - len(wire(0)))
 }
 
-// A key in binary is one that may approve, in its one encoding.
+// ParseWire accepts only the key types that approvers may use, in their canonical encoding.
 func TestParseWireAcceptsOnlySupportedCanonicalKeys(t *testing.T) {
 	t.Parallel()
 	modulus := new(big.Int).SetBit(big.NewInt(1), 2047, 1)
@@ -227,7 +227,7 @@ func TestParseKeyRefusesLongTextAndHiddenCharacters(t *testing.T) {
 		"a hidden character in front of the comment": {alice.Text() + " \u202eAlice", false},
 	} {
 		if _, err := govern.ParseKey(c.text); (err == nil) != c.good {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.good)
 		}
 	}
 }
@@ -235,7 +235,7 @@ func TestParseKeyRefusesLongTextAndHiddenCharacters(t *testing.T) {
 // Signatures are bounded, in binary and as ssh-keygen writes them.
 func TestSizeOfSignatures(t *testing.T) {
 	t.Parallel()
-	// The size is that of the application in the key, which may say anything.
+	// The key's application string is arbitrary, so it pads the signature to n bytes.
 	binary := func(n int) []byte {
 		rest := func(application int) []byte {
 			return slices.Concat([]byte("SSHSIG"), ssh.Marshal(struct {
@@ -261,15 +261,15 @@ func TestSizeOfSignatures(t *testing.T) {
 		most int
 	}{"binary": {binary, govern.MaxSignature}, "a file": {armored, 8 * govern.MaxSignature}} {
 		if _, err := govern.ParseSignature(c.make(c.most)); err != nil {
-			t.Errorf("%s of %d bytes: %v", name, c.most, err)
+			t.Errorf("%s of %d bytes: got %v, want success", name, c.most, err)
 		}
 		if _, err := govern.ParseSignature(c.make(c.most + 1)); !errors.Is(err, govern.ErrSignature) {
-			t.Errorf("%s of %d bytes: %v", name, c.most+1, err)
+			t.Errorf("%s of %d bytes: got %v, want ErrSignature", name, c.most+1, err)
 		}
 	}
 }
 
-// A first document is told in full, and a platform by what is asked of it alone.
+// Describe lists everything in a new document, and mentions only the platform requirements that are set.
 func TestDescribe(t *testing.T) {
 	t.Parallel()
 	rest := []string{"approver  " + alice.Text(), "approver  " + bob.Text(), "changes   need 1 of 2 approvers"}

@@ -38,7 +38,7 @@ func document(change ...func(*govern.Document)) *govern.Document {
 	return d
 }
 
-// What people write has one form, in whatever way they write it.
+// Normal maps different spellings of a document to one canonical form.
 func TestNormalGivesOneCanonicalForm(t *testing.T) {
 	t.Parallel()
 	written := document(func(d *govern.Document) {
@@ -61,7 +61,7 @@ func TestNormalGivesOneCanonicalForm(t *testing.T) {
 		t.Errorf("written as\n%s\nwant\n%s", a, b)
 	}
 	if again, err := n.Normal(); err != nil || !bytes.Equal(creation(t, again), a) {
-		t.Errorf("the normal form has another one: %v", err)
+		t.Errorf("normalize a normal document: error %v, want the same document", err)
 	}
 }
 
@@ -74,7 +74,7 @@ func creation(t testing.TB, d *govern.Document) []byte {
 	return text
 }
 
-// Each mistake is refused with its place.
+// Each mistake in a document is refused with a message that locates it.
 func TestDocumentRefusals(t *testing.T) {
 	t.Parallel()
 	td := func(change func(*govern.TDX)) func(*govern.Document) {
@@ -120,7 +120,7 @@ func TestDocumentRefusals(t *testing.T) {
 	}
 }
 
-// certificate is a key that an authority speaks for: nobody could say who holds it next year.
+// certificate returns an SSH certificate. Policies refuse these, because its CA could later certify somebody else.
 func certificate(t *testing.T) string {
 	t.Helper()
 	_, private, err := ed25519.GenerateKey(rand.Reader)
@@ -138,7 +138,7 @@ func certificate(t *testing.T) string {
 	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(c)))
 }
 
-// A security version never falls, also not by way of a document in between that does not name the product.
+// A minimum SVN can never be lowered, not even through an intermediate document that omits the product.
 func TestRatchet(t *testing.T) {
 	t.Parallel()
 	at := func(svn uint16) *govern.Document {
@@ -182,7 +182,7 @@ func TestRatchet(t *testing.T) {
 	}
 }
 
-// A security key signs for who touches it. The same signature without the touch is none.
+// A security key's signature is valid only if its user presence flag (the touch) is set.
 func TestSecurityKeys(t *testing.T) {
 	t.Parallel()
 	text := []byte("what was read")
@@ -204,10 +204,10 @@ func TestSecurityKeys(t *testing.T) {
 		return s.Marshal()
 	}
 	if who, err := govern.Verify(text, signed(1)); err != nil || !bytes.Equal(who.Wire, wire) {
-		t.Errorf("with a touch: %v", err)
+		t.Errorf("with a touch: got %v, want the key as the signer", err)
 	}
 	if _, err := govern.Verify(text, signed(0)); !errors.Is(err, govern.ErrSignature) {
-		t.Errorf("without a touch: %v", err)
+		t.Errorf("without a touch: got %v, want ErrSignature", err)
 	}
 }
 
@@ -237,7 +237,7 @@ func TestSSHKeygen(t *testing.T) {
 	for _, kind := range []string{"ed25519", "ecdsa"} {
 		file := filepath.Join(t.TempDir(), kind)
 		if out, err := exec.CommandContext(t.Context(), program, "-q", "-t", kind, "-N", "", "-f", file).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("generate a key with ssh-keygen: %v: %s", err, out)
 		}
 		sign := exec.CommandContext(t.Context(), program, "-Y", "sign", "-n", govern.Namespace, "-f", file)
 		sign.Stdin = bytes.NewReader(text)
@@ -250,10 +250,10 @@ func TestSSHKeygen(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := govern.Verify(text, signature); err != nil {
-			t.Errorf("%s: %v", kind, err)
+			t.Errorf("%s: got %v, want success", kind, err)
 		}
 		if _, err := govern.Verify(append(text, '\n'), signature); !errors.Is(err, govern.ErrSignature) {
-			t.Errorf("%s: another text: %v", kind, err)
+			t.Errorf("%s: another text: got %v, want ErrSignature", kind, err)
 		}
 	}
 }
@@ -267,13 +267,12 @@ func TestSignatureRefusals(t *testing.T) {
 		"for files": alice.Sign("file", text), "of another text": alice.Sign(govern.Namespace, text[1:]), "too long": make([]byte, govern.MaxSignature+1),
 	} {
 		if _, err := govern.Verify(text, raw); !errors.Is(err, govern.ErrSignature) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrSignature", name, err)
 		}
 	}
 }
 
-// Statements have one text, and it says when they end.
-// A statement that went through an editor or a mail is the one that was signed.
+// ReadStatement recovers the signed text from a statement that an editor or a mail program has reformatted.
 func TestStatementsAsTheyAreSaved(t *testing.T) {
 	t.Parallel()
 	text := creation(t, document())
@@ -287,11 +286,11 @@ func TestStatementsAsTheyAreSaved(t *testing.T) {
 	} {
 		s, signed, err := govern.ReadStatement(raw)
 		if err != nil || !bytes.Equal(signed, text) || s.Kind != govern.Create {
-			t.Errorf("%s: %q, %v", name, signed, err)
+			t.Errorf("%s: got %q, %v; want the original text", name, signed, err)
 		}
 	}
 	if _, _, err := govern.ReadStatement(bytes.Replace(text, []byte("{"), []byte(`{"more": 1,`), 1)); !errors.Is(err, govern.ErrStatement) {
-		t.Errorf("an unknown member: %v", err)
+		t.Errorf("an unknown member: got %v, want ErrStatement", err)
 	}
 }
 
@@ -305,7 +304,7 @@ func TestStatements(t *testing.T) {
 		"with a null": bytes.Replace(text, []byte(`"kind"`), []byte(`"after": null, "kind"`), 1),
 	} {
 		if _, err := govern.Parse(other); !errors.Is(err, govern.ErrStatement) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrStatement", name, err)
 		}
 	}
 	s := &govern.Statement{Expires: "2027-01-15"}
@@ -317,14 +316,14 @@ func TestStatements(t *testing.T) {
 		return at
 	}
 	if s.Expired(day("2027-01-15T23:59:59Z")) || !s.Expired(day("2027-01-16T00:00:00Z")) || s.Expired(day("2027-01-16T00:30:00+01:00")) {
-		t.Error("it does not end with its last day in UTC")
+		t.Error("the statement does not expire at the end of 2027-01-15 UTC")
 	}
 	if s.TooLong(day("2026-11-01T00:00:00Z")) || !s.TooLong(day("2026-10-01T00:00:00Z")) {
-		t.Error("it may stay open for too long, or not long enough")
+		t.Error("TooLong must accept 75 days before the expiry, and reject 106")
 	}
 }
 
-// Whatever parses has exactly that text, and is no statement for any other.
+// Any statement that parses encodes to the same bytes again, and a valid document in it is already normal.
 func FuzzParse(f *testing.F) {
 	f.Add(creation(f, document()))
 	f.Add([]byte(`{"claviger":"claviger/policy/v1"}`))

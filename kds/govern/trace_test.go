@@ -43,17 +43,17 @@ func life(t *testing.T) *api.Policy {
 	return p
 }
 
-// Whoever is shown a policy can tell that its approvers have made it what it is.
+// Trace verifies that a policy's history was signed by its approvers, and rejects every forged history.
 func TestTrace(t *testing.T) {
 	t.Parallel()
 	p := life(t)
 	events, err := govern.Trace(p)
 	if err != nil || len(events) != 3 || govern.InForce(events).Allow[0].SGX.MinSVN != 3 || len(events[2].By) != 2 {
-		t.Fatalf("%d events, %v", len(events), err)
+		t.Fatalf("trace a genuine history: got %d events, %v; want 3 events, min_svn 3 and two signers of the rotation", len(events), err)
 	}
 	p.Steps = p.Steps[1:] // a cluster forgets the oldest ones
 	if _, err := govern.Trace(p); err != nil {
-		t.Errorf("without the first statement: %v", err)
+		t.Errorf("without the first statement: got %v, want success", err)
 	}
 	sign := func(step *api.PolicyStep, by ...governtest.Person) {
 		step.Signatures = governtest.Signatures([]byte(step.Statement), by...)
@@ -78,12 +78,12 @@ func TestTrace(t *testing.T) {
 		p := life(t)
 		forge(p)
 		if events, err := govern.Trace(p); err == nil {
-			t.Errorf("%s: it was believed, with %d events", name, len(events))
+			t.Errorf("%s: the forged history was accepted, with %d events", name, len(events))
 		}
 	}
 }
 
-// What approvers read names each thing that a document changes.
+// Differences shows approvers each change between two documents.
 func TestDifferences(t *testing.T) {
 	t.Parallel()
 	old := document()

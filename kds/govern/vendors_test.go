@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// A build that people copy from a log becomes one alternative, and that says no more and no less.
+// AlternativeOf converts a build's constraint, as copied from a log, only if one alternative expresses it exactly.
 func TestAlternativeOf(t *testing.T) {
 	t.Parallel()
 	m, r := strings.Repeat("a1", 48), strings.Repeat("b2", 32)
@@ -43,12 +43,12 @@ func TestAlternativeOf(t *testing.T) {
 		}
 		a, err := govern.AlternativeOf(c)
 		if (err == nil) != one {
-			t.Errorf("%s: %+v, %v", text, a, err)
+			t.Errorf("%s: got %+v, %v; want converted: %t", text, a, err, one)
 		}
 	}
 }
 
-// Who approves a change reads whom it lets in, whatever the maker of the machine.
+// The description that approvers read names the measurements of AMD and Azure builds.
 func TestDescriptionNamesAMDAndAzureMeasurements(t *testing.T) {
 	t.Parallel()
 	m, r := strings.Repeat("a1", 48), strings.Repeat("b2", 32)
@@ -72,7 +72,7 @@ func TestDescriptionNamesAMDAndAzureMeasurements(t *testing.T) {
 	}
 }
 
-// Whoever approves a policy reads all that it says of a machine of AMD's or on Azure.
+// Every field of an SNP alternative affects the description that approvers read.
 func TestDescriptionShowsEverySNPField(t *testing.T) {
 	t.Parallel()
 	full := govern.SNP{Measurement: "m1", IDKey: "k1", MinGuestSVN: 7, KernelHashes: true, HostData: "h1", VMPL: 2, FirmwareOnly: true,
@@ -87,7 +87,7 @@ func TestDescriptionShowsEverySNPField(t *testing.T) {
 	}
 }
 
-// An alternative that lets in any kernel does not name the code of a guest.
+// An alternative that allows any kernel does not name the code of a guest.
 func TestKnowsIgnoresFirmwareOnlyAlternatives(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -111,7 +111,7 @@ func TestKnowsIgnoresFirmwareOnlyAlternatives(t *testing.T) {
 	} {
 		rules := (&govern.Document{Allow: []govern.Alternative{c.allow}}).Enforce()
 		if err := rules.Admit(c.evidence, now); err != nil || rules.Knows(c.evidence, now) != c.known {
-			t.Errorf("%s: known is not %t, or %v", name, c.known, err)
+			t.Errorf("%s: Admit returned %v, want success and Knows = %t", name, err, c.known)
 		}
 		if rules.Knows(&attest.Verified{}, now) {
 			t.Errorf("%s: known without evidence", name)
@@ -134,13 +134,13 @@ func TestDemandsOnAzure(t *testing.T) {
 		a := must(govern.AlternativeOf(must(policy.ParseConstraint(build + " " + token))))
 		d := &govern.Document{Allow: []govern.Alternative{a}}
 		if a.StatelessTPM == a.BoundReport || !strings.Contains(a.String(), says) || d.FeatureLevel() != 13 {
-			t.Errorf("%s: level %d, %s", token, d.FeatureLevel(), &a)
+			t.Errorf("%s: level %d, %s; want level 13 and only the requirement %q", token, d.FeatureLevel(), &a, says)
 		}
-		// Approvers see when a demand is dropped.
+		// Approvers see when a requirement is dropped.
 		a.StatelessTPM, a.BoundReport = false, false
 		changes := strings.Join(govern.Differences(d, &govern.Document{Allow: []govern.Alternative{a}}), "\n")
 		if !strings.Contains(changes, "revokes") || strings.Count(changes, says) != 1 {
-			t.Errorf("%s is dropped: %s", token, changes)
+			t.Errorf("%s is dropped: got %s, want a revocation that mentions %q once", token, changes, says)
 		}
 	}
 }
