@@ -19,7 +19,7 @@ func TestPublishingAfterNodesHaveDroppedLeaves(t *testing.T) {
 	node.from = 600
 	node.log.add(t, "", 900)
 	if done := publish(t, p, node); done.Witnessed != 1 || look(t, watcherOf(t, p), seen.Note).New != 200 {
-		t.Errorf("after the drop: %+v", done)
+		t.Errorf("after the drop: got %+v, want one witness and 200 new leaves", done)
 	}
 	for _, fork := range []struct {
 		at, size int
@@ -32,11 +32,11 @@ func TestPublishingAfterNodesHaveDroppedLeaves(t *testing.T) {
 		}
 	}
 	if _, err := newPublisher(t).Publish(t.Context(), []Node{node}); !errors.Is(err, ErrLeaves) || !strings.Contains(err.Error(), "leaves_mib") {
-		t.Errorf("an empty folder: %v", err)
+		t.Errorf("an empty folder: got %v, want ErrLeaves that mentions leaves_mib", err)
 	}
 	node.epoch, node.log = 2, node.log.cut(850).add(t, "recovered", 950)
 	if done := publish(t, p, node); done.Size != 950 {
-		t.Errorf("after a recovery: %+v", done)
+		t.Errorf("after a recovery: got %+v, want 950 leaves", done)
 	}
 }
 
@@ -48,6 +48,6 @@ func TestOneNodeWithWrongOldLeavesCannotStopPublishing(t *testing.T) {
 	node.log.add(t, "", 90)
 	liar := &fakeNode{t: t, epoch: 2, log: node.log, lies: true}
 	if done, err := p.Publish(t.Context(), []Node{node, liar, node}); err != nil || done.Size != 90 {
-		t.Errorf("after a recovery: %+v, %v", done, err)
+		t.Errorf("after a recovery: got %+v, %v; want 90 leaves", done, err)
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A publisher that ended between the head of a new epoch and the file latest names that epoch in its next round.
+// A publisher stops after it has written a new epoch's head, but before it updates the file "latest". Its next round updates
+// that file.
 func TestLatestAfterAnInterruption(t *testing.T) {
 	l := (&log{}).add(t, "", 50)
 	p := newPublisher(t)

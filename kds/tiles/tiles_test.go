@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// What is published is read by a client that others have written for logs of this form, over HTTP, at every size.
+// An independent client for tiled logs (torchwood) reads the published log over HTTP, at sizes around the tile boundaries.
 func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 	t.Parallel()
 	p, l := newPublisher(t), &log{}
@@ -30,7 +30,7 @@ func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 		l.add(t, "", size)
 		done := publish(t, p, node)
 		if done.Size != int64(size) || publish(t, p, node).New != 0 {
-			t.Fatalf("%d leaves: %+v", size, done)
+			t.Fatalf("%d leaves: got %+v, want that size, and nothing new in a second round", size, done)
 		}
 		fetcher, err := torchwood.NewTileFetcher(server.URL + "/epoch-1")
 		if err != nil {
@@ -44,7 +44,7 @@ func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// Who still has the head of before reads its log, too.
+		// A reader who still has the previous head can read its log, too.
 		for _, raw := range [][]byte{before, raw} {
 			if raw == nil {
 				continue
@@ -55,12 +55,12 @@ func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 				t.Fatal(err)
 			}
 			if head.Origin != api.LogOrigin(clusterID, 1) {
-				t.Errorf("origin %q", head.Origin)
+				t.Errorf("origin %q, want that of the cluster's epoch 1", head.Origin)
 			}
 			last := head.N - 1
 			entry, proof, err := reader.Entry(t.Context(), head.Tree, last)
 			if err != nil {
-				t.Fatalf("%d leaves: %v", head.N, err)
+				t.Fatalf("%d leaves: got %v, want success", head.N, err)
 			}
 			if [32]byte(entry) != l.leaves[last] || tlog.CheckRecord(proof, head.N, head.Hash, last, tlog.RecordHash(entry)) != nil {
 				t.Errorf("%d leaves: the last one is not proven", head.N)
@@ -79,7 +79,7 @@ func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 		before = raw
 	}
 	if old, _ := filepath.Glob(filepath.Join(p.Dir, "epoch-1/tile/0/000.p")); len(old) != 0 {
-		t.Errorf("partial tiles of long ago: %v", old)
+		t.Errorf("outdated partial tiles remain: %v", old)
 	}
 }
 
@@ -90,25 +90,25 @@ func TestNodesThatLackOrLie(t *testing.T) {
 	late, liar, honest := &fakeNode{t: t, epoch: 1, log: l, from: 8000}, &fakeNode{t: t, epoch: 1, log: l, lies: true}, &fakeNode{t: t, epoch: 1, log: l}
 	down, behind := &fakeNode{t: t, down: true}, &fakeNode{t: t, epoch: 1, log: l.cut(500)}
 	if done := publish(t, newPublisher(t), down, behind, late, liar, honest); done.Size != 9000 {
-		t.Errorf("%+v", done)
+		t.Errorf("publish with one honest node: got %+v, want 9000 leaves", done)
 	}
 	for name, nodes := range map[string][]*fakeNode{"late": {late}, "liar": {liar}, "late and liar": {late, liar}} {
 		if _, err := newPublisher(t).Publish(t.Context(), nodesOf(nodes)); !errors.Is(err, ErrLeaves) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrLeaves", name, err)
 		}
 	}
 	if _, err := newPublisher(t).Publish(t.Context(), []Node{down}); !errors.Is(err, ErrSilent) || !errors.Is(err, errDown) {
-		t.Errorf("down: %v", err)
+		t.Errorf("down: got %v, want ErrSilent and the node's error", err)
 	}
-	// The log grows between the question for its head and that for its leaves.
+	// The log grows between the request for its head and that for its leaves.
 	if done := publish(t, newPublisher(t), &fakeNode{t: t, epoch: 1, log: l, since: 10}); done.Size != 8990 {
-		t.Errorf("%+v", done)
+		t.Errorf("publish a growing log: got %+v, want the 8990 leaves of the signed head", done)
 	}
-	// A node that is behind takes nothing back.
+	// A lagging node does not shrink the published log.
 	p := newPublisher(t)
 	publish(t, p, honest)
 	if done := publish(t, p, behind); done.Size != 9000 || done.New != 0 {
-		t.Errorf("behind: %+v", done)
+		t.Errorf("behind: got %+v, want 9000 leaves and nothing new", done)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestFork(t *testing.T) {
 		_, err := p.Publish(t.Context(), nodesOf(nodes))
 		fork, ok := errors.AsType[*ForkError](err)
 		if !ok {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: got %v, want a ForkError", name, err)
 		}
 		proof, _ := filepath.Glob(filepath.Join(p.Dir, "fork-1-*.txt"))
 		if len(proof) == 0 {
@@ -140,21 +140,21 @@ func TestFork(t *testing.T) {
 	if again := look(t, watcherOf(t, p), seen.Note); again.New != 0 || again.Root != seen.Root {
 		t.Errorf("what is published has changed: %+v", again)
 	}
-	// Who watches sees it without the publisher.
+	// A watcher detects the fork without the publisher's help.
 	other := newPublisher(t)
 	publish(t, other, theirs)
 	if _, err := watcherOf(t, other).Look(t.Context(), seen.Note); !errors.Is(err, ErrBack) {
-		t.Errorf("a shorter log of another history: %v", err)
+		t.Errorf("a shorter log of another history: got %v, want ErrBack", err)
 	}
 	theirs.log.add(t, "copy", 400)
 	publish(t, other, theirs)
 	_, err := watcherOf(t, other).Look(t.Context(), seen.Note)
 	if _, ok := errors.AsType[*ForkError](err); !ok {
-		t.Errorf("a longer log of another history: %v", err)
+		t.Errorf("a longer log of another history: got %v, want a ForkError", err)
 	}
 }
 
-// Nobody who has seen more takes a log that was put back from a backup.
+// A watcher that has seen a longer log rejects one that was restored from a backup.
 func TestBack(t *testing.T) {
 	t.Parallel()
 	l := (&log{}).add(t, "", 300)
@@ -163,11 +163,11 @@ func TestBack(t *testing.T) {
 	publish(t, old, &fakeNode{t: t, epoch: 1, log: l.cut(100)})
 	seen := look(t, watcherOf(t, p), api.LogHead{})
 	if _, err := watcherOf(t, old).Look(t.Context(), seen.Note); !errors.Is(err, ErrBack) {
-		t.Errorf("%v", err)
+		t.Errorf("watch a rolled back log: got %v, want ErrBack", err)
 	}
 }
 
-// An altered file is noticed by who watches, and mended by who publishes.
+// A watcher detects a damaged tile, and the publisher's next round succeeds despite it.
 func TestAlteredFiles(t *testing.T) {
 	t.Parallel()
 	l := (&log{}).add(t, "", 700)
@@ -193,15 +193,15 @@ func TestAlteredFiles(t *testing.T) {
 			}
 			if size > 0 {
 				if err := watcherOf(t, p).Check(t.Context(), receiptOf(t, l, size)); err == nil || errors.Is(err, ErrOtherLog) {
-					t.Errorf("%s, %s: a receipt was compared with it: %v", name, change, err)
+					t.Errorf("%s, %s: check a receipt: got %v, want an error other than ErrOtherLog", name, change, err)
 				}
 			}
 			node.log = l.cut(700).add(t, "", 701)
 			if done := publish(t, p, node); done.Size != 701 {
-				t.Errorf("%s, %s: %+v", name, change, done)
+				t.Errorf("%s, %s: got %+v, want 701 published leaves", name, change, done)
 			}
 			if now := look(t, watcherOf(t, p), seen.Note); now.New != 1 {
-				t.Errorf("%s, %s: %+v", name, change, now)
+				t.Errorf("%s, %s: got %+v, want one new leaf", name, change, now)
 			}
 		}
 	}
@@ -214,28 +214,29 @@ func TestRecovery(t *testing.T) {
 	p := newPublisher(t)
 	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
 	seen := look(t, watcherOf(t, p), api.LogHead{})
-	// The new nodes have nothing of before; an old disk remembers what was given up.
+	// The new nodes have no earlier leaves. A node with an old disk still has the lost ones.
 	next := l.cut(4500).add(t, "epoch 2", 4550)
 	stale := &fakeNode{t: t, epoch: 1, log: l}
 	if done := publish(t, p, stale, &fakeNode{t: t, epoch: 2, log: next, from: 4500}); done.Epoch != 2 || done.Size != 4550 {
-		t.Errorf("%+v", done)
+		t.Errorf("publish after the recovery: got %+v, want epoch 2 with 4550 leaves", done)
 	}
 	now := look(t, watcherOf(t, p), seen.Note)
 	if r := now.Recovered; r == nil || *r != (Recovered{From: 1, Kept: 4500, Lost: 500}) || now.New != 50 {
-		t.Errorf("%+v, %+v", now, r)
+		t.Errorf("watch the recovery: got %+v, %+v; want 4500 kept, 500 lost and 50 new leaves", now, r)
 	}
 	if again := look(t, watcherOf(t, p), now.Note); again.Recovered != nil || again.New != 0 {
-		t.Errorf("%+v", again)
+		t.Errorf("watch again: got %+v, want no recovery and nothing new", again)
 	}
 	if err := os.WriteFile(filepath.Join(p.Dir, latestFile), []byte("epoch-1\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := watcherOf(t, p).Look(t.Context(), now.Note); !errors.Is(err, ErrBack) {
-		t.Errorf("the epoch before: %v", err)
+		t.Errorf("the epoch before: got %v, want ErrBack", err)
 	}
 }
 
-// What was lost is counted from all that was published, and not from what the watcher saw last. It has grown since, and not gone back.
+// Lost leaves are counted from the old epoch's last published head, not from the head that the watcher last saw. That published
+// head must not be rolled back.
 func TestLossSinceTheLastLook(t *testing.T) {
 	t.Parallel()
 	l := (&log{}).add(t, "", 100)
@@ -251,17 +252,17 @@ func TestLossSinceTheLastLook(t *testing.T) {
 	publish(t, p, &fakeNode{t: t, epoch: 2, log: l.cut(4500).add(t, "epoch 2", 4550)})
 	now := look(t, watcherOf(t, p), seen.Note)
 	if r := now.Recovered; r == nil || *r != (Recovered{From: 1, Kept: 4500, Lost: 500}) || now.New != 4450 {
-		t.Errorf("%+v, %+v", now, r)
+		t.Errorf("watch the recovery: got %+v, %+v; want 4500 kept, 500 lost and 4450 new leaves", now, r)
 	}
 	if err := os.WriteFile(filepath.Join(p.Dir, epochDir(1), checkpointFile), early, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := watcherOf(t, p).Look(t.Context(), late.Note); !errors.Is(err, ErrBack) {
-		t.Errorf("the old epoch went back: %v", err)
+		t.Errorf("the old epoch went back: got %v, want ErrBack", err)
 	}
 }
 
-// The nodes of the new epoch do not answer for a moment; a server of the old majority does, and has gone on.
+// The publisher does not return to an old epoch when the new nodes are down and a node of the old epoch still answers.
 func TestPublisherStaysInTheNewestEpoch(t *testing.T) {
 	t.Parallel()
 	l := (&log{}).add(t, "", 100)
@@ -269,14 +270,14 @@ func TestPublisherStaysInTheNewestEpoch(t *testing.T) {
 	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
 	publish(t, p, &fakeNode{t: t, epoch: 2, log: l.cut(90).add(t, "epoch 2", 95)})
 	if _, err := p.Publish(t.Context(), []Node{&fakeNode{t: t, down: true}, &fakeNode{t: t, epoch: 1, log: l.add(t, "", 101)}}); !errors.Is(err, ErrSilent) {
-		t.Errorf("an epoch that has ended: %v", err)
+		t.Errorf("an epoch that has ended: got %v, want ErrSilent", err)
 	}
 	if now := look(t, watcherOf(t, p), api.LogHead{}); now.Epoch != 2 || now.Size != 95 {
-		t.Errorf("%+v", now)
+		t.Errorf("published head: got %+v, want epoch 2 with 95 leaves", now)
 	}
 }
 
-// Signatures of witnesses that are ready for quantum computers are long. A head with many of them is read again, and goes on.
+// Post-quantum witness signatures are long. A head keeps as many as fit, stays readable, and can be extended.
 func TestHeadsWithLongSignatures(t *testing.T) {
 	t.Parallel()
 	var witnesses []*fakeWitness
@@ -288,7 +289,7 @@ func TestHeadsWithLongSignatures(t *testing.T) {
 	p.Witnesses = policyOf(t, 5, witnesses...)
 	for size := 20; size <= 30; size += 10 {
 		if done := publish(t, p, node); done.Witnessed < 5 || done.Witnessed == len(witnesses) {
-			t.Errorf("%+v", done)
+			t.Errorf("publish with 21 witnesses: got %+v, want 5 to 20 signatures", done)
 		}
 		w := watcherOf(t, p)
 		w.Witnesses = p.Witnesses
@@ -297,7 +298,7 @@ func TestHeadsWithLongSignatures(t *testing.T) {
 	}
 	p.Witnesses = policyOf(t, len(witnesses), witnesses...)
 	if _, err := p.Publish(t.Context(), []Node{node}); !errors.Is(err, ErrWitnesses) {
-		t.Errorf("more than a head has room for: %v", err)
+		t.Errorf("more required signatures than fit: got %v, want ErrWitnesses", err)
 	}
 }
 
@@ -308,58 +309,58 @@ func TestWitnesses(t *testing.T) {
 	node, p := &fakeNode{t: t, epoch: 1, log: l}, newPublisher(t)
 	p.Witnesses = policyOf(t, 2, one, two, three)
 	if done := publish(t, p, node); done.Witnessed != 3 || len(done.Silent) != 0 {
-		t.Errorf("%+v", done)
+		t.Errorf("all witnesses answer: got %+v, want 3 signatures", done)
 	}
 	three.sulks = true
 	l.add(t, "", 300)
 	if done := publish(t, p, node); done.Witnessed != 2 || len(done.Silent) != 1 || !strings.Contains(done.Silent[0], three.server.URL) {
-		t.Errorf("%+v", done)
+		t.Errorf("one witness refuses: got %+v, want 2 signatures, and the third reported as silent", done)
 	}
 	seen := look(t, watcherOf(t, p), api.LogHead{})
 	two.sulks = true
 	l.add(t, "", 400)
 	if _, err := p.Publish(t.Context(), []Node{node}); !errors.Is(err, ErrWitnesses) {
-		t.Errorf("one of three: %v", err)
+		t.Errorf("one of three: got %v, want ErrWitnesses", err)
 	}
 	if now := look(t, watcherOf(t, p), seen.Note); now.New != 0 {
 		t.Errorf("a head was published with too few witnesses: %+v", now)
 	}
-	// The witness that has seen more than is published is shown the way from there.
+	// A witness that has signed an unpublished head gets a consistency proof from that head.
 	two.sulks, three.sulks = false, false
 	if done := publish(t, p, node); done.Witnessed != 3 || done.New != 100 {
-		t.Errorf("%+v", done)
+		t.Errorf("all witnesses are back: got %+v, want 3 signatures and 100 new leaves", done)
 	}
-	// One who is asked later signs what is published already.
+	// A newly added witness signs the head that is already published.
 	p.Witnesses = policyOf(t, 2, one, newWitness(t, "five.example"))
 	if done := publish(t, p, node); done.Witnessed != 2 || done.New != 0 {
-		t.Errorf("%+v", done)
+		t.Errorf("add a witness: got %+v, want 2 signatures and nothing new", done)
 	}
 	if now := look(t, watcherOf(t, p), seen.Note); now.New != 100 {
-		t.Errorf("%+v", now)
+		t.Errorf("watch with the new witness: got %+v, want 100 new leaves", now)
 	}
 	strict := watcherOf(t, p)
 	strict.Witnesses = policyOf(t, 1, newWitness(t, "four.example"))
 	if _, err := strict.Look(t.Context(), api.LogHead{}); !errors.Is(err, ErrWitnesses) {
-		t.Errorf("another witness: %v", err)
+		t.Errorf("another witness: got %v, want ErrWitnesses", err)
 	}
-	// None signs another history.
+	// No witness signs a forked history.
 	copied := newPublisher(t)
 	copied.Witnesses = p.Witnesses
 	other := &fakeNode{t: t, epoch: 1, log: (&log{}).add(t, "copy", 500)}
 	if _, err := copied.Publish(t.Context(), []Node{other}); !errors.Is(err, ErrWitnesses) {
-		t.Errorf("a copy of the cluster: %v", err)
+		t.Errorf("a copy of the cluster: got %v, want ErrWitnesses", err)
 	}
-	// Its host publishes it without them, and gives a receipt from there.
+	// The fork's host publishes it without witnesses. A watcher that requires them rejects its receipts.
 	copied.Witnesses = nil
 	publish(t, copied, other)
 	misled := watcherOf(t, copied)
 	misled.Witnesses = p.Witnesses
 	if err := misled.Check(t.Context(), receiptOf(t, other.log, 500)); !errors.Is(err, ErrWitnesses) {
-		t.Errorf("a receipt of a copy: %v", err)
+		t.Errorf("a receipt of a copy: got %v, want ErrWitnesses", err)
 	}
 	strict.Witnesses = p.Witnesses
 	if err := strict.Check(t.Context(), receiptOf(t, l, 400)); err != nil {
-		t.Errorf("a receipt of the cluster: %v", err)
+		t.Errorf("a receipt of the cluster: got %v, want success", err)
 	}
 }
 
@@ -390,7 +391,7 @@ func TestPlaces(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"", "https://", "https://example.com/log?x=1", "http://[::1"} {
 		if _, err := At(name, nil); !errors.Is(err, ErrPlace) {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("%q: got %v, want ErrPlace", name, err)
 		}
 	}
 	endless := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -404,6 +405,6 @@ func TestPlaces(t *testing.T) {
 	}
 	w := &Watcher{ClusterID: clusterID, IdentityKey: identity.Public(), Place: place}
 	if _, err := w.Look(t.Context(), api.LogHead{}); err == nil || !strings.Contains(err.Error(), "more than 64 bytes") {
-		t.Errorf("a file without end: %v", err)
+		t.Errorf("a file without end: got %v, want an error about the limit of 64 bytes", err)
 	}
 }

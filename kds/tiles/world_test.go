@@ -56,7 +56,7 @@ func (l *log) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	return out, nil
 }
 
-// add appends leaves whose content depends on their place and the name of the history.
+// add appends leaves until the log has upTo. Each depends on its index and on the name of the history.
 func (l *log) add(t testing.TB, history string, upTo int) *log {
 	t.Helper()
 	for n := len(l.leaves); n < upTo; n++ {
@@ -120,7 +120,7 @@ func (n *fakeNode) LogLeaves(_ context.Context, from uint64) (uint64, [][32]byte
 	return from, n.log.leaves[from:min(from+api.MaxLeaves, uint64(len(n.log.leaves)))], nil
 }
 
-// fakeWitness signs what extends what it has signed, by the protocol that witnesses have.
+// fakeWitness implements the witness protocol: it cosigns a head only if that extends the last one it signed.
 type fakeWitness struct {
 	key    note.Signer
 	public string // for policies
@@ -206,7 +206,7 @@ func (w *fakeWitness) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	io.WriteString(rw, lines2)
 }
 
-// policyOf asks for so many of the witnesses.
+// policyOf returns a witness policy that requires quorum of the witnesses.
 func policyOf(t testing.TB, quorum int, witnesses ...*fakeWitness) *witness.Group {
 	t.Helper()
 	var text, names strings.Builder
@@ -261,7 +261,7 @@ func look(t testing.TB, w *Watcher, seen api.LogHead) *Sight {
 	return s
 }
 
-// receiptOf is what Check looks at of a receipt that came with a head.
+// receiptOf returns a receipt for the log at a size, with only the fields that Check reads.
 func receiptOf(t testing.TB, l *log, size int) *api.Receipt {
 	t.Helper()
 	head, err := l.head(t, 1, size).Open(identity.Public(), clusterID)
