@@ -27,5 +27,5 @@ func TestChannelKeepsItsJudgementUntilItEnds(t *testing.T) {
 			return
 		}
 	}
-	t.Error("the facts outlive the channel")
+	t.Error("the cache entry remains after the quote's memory was released")
 }

@@ -25,11 +25,11 @@ func TestConfigRefused(t *testing.T) {
 		c := good
 		change(&c)
 		if j, err := NewJudge(c); !errors.Is(err, ErrConfig) || j != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrConfig and no result", name, err)
 		}
 	}
 	if j, err := NewJudge(good); err != nil || j.Machine() != w.machine {
-		t.Error(err)
+		t.Errorf("NewJudge with a valid config: got %v, want a judge of that state machine", err)
 	}
 }
 
@@ -43,41 +43,41 @@ func TestNewestSetDecides(t *testing.T) {
 	old := w.bundle()
 	a := w.accept("the first set", q, old, ForChannel)
 	if key, version := a.Collateral(); key != sgxKind || version != 1 || !a.Now().Equal(start) || a.TCBStatus() != "UpToDate" {
-		t.Errorf("%v %d at %v: %s", key, version, a.Now(), a.TCBStatus())
+		t.Errorf("first assessment %v %d at %v: got %s, want SGX collateral version 1 at the start time, and UpToDate", key, version, a.Now(), a.TCBStatus())
 	}
 	w.pass(2 * day)
 	if _, version := w.accept("a newer one", q, w.bundle(), ForChannel).Collateral(); version != 2 {
-		t.Errorf("version %d", version)
+		t.Errorf("with newer collateral: version %d, want 2", version)
 	}
 	entries := w.index
 	for name, bundle := range map[string][]byte{"none": nil, "an old one": old, "the same": w.bundle()} {
 		if _, version := w.accept(name, q, bundle, ForChannel).Collateral(); version != 2 || w.index != entries {
-			t.Errorf("%s: judged by version %d, %d more entries", name, version, w.index-entries)
+			t.Errorf("%s: judged by version %d, %d more entries; want version 2 and no entries", name, version, w.index-entries)
 		}
 	}
 	w.pass(40 * day)
 	w.refuse("all that is known has expired", q, old, ForChannel, attest.StageRevocation)
 	if _, version := w.accept("a bundle of today", q, w.bundle(), ForChannel).Collateral(); version != 3 {
-		t.Errorf("version %d", version)
+		t.Errorf("with today's collateral: version %d, want 3", version)
 	}
 }
 
-// A set that is not the cluster's yet has no version, and gets none if it cannot be replicated.
+// A collateral set gets its version only when it has been replicated.
 func TestReplicate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	a := must[*Assessment](t)(w.judge.Assess(t.Context(), quote(t, w.platform("one")), w.bundle(), ForChannel))
 	if err := a.Replicate(t.Context(), w.submit, 2); !errors.Is(err, state.ErrEpoch) {
-		t.Errorf("in another epoch: %v", err)
+		t.Errorf("in another epoch: got %v, want ErrEpoch", err)
 	}
 	if _, version := a.Collateral(); version != 0 {
-		t.Errorf("version %d", version)
+		t.Errorf("after a failed replication: version %d, want 0", version)
 	}
 	if err := a.Replicate(t.Context(), w.submit, 1); err != nil {
 		t.Error(err)
 	}
 	if _, version := a.Collateral(); version != 1 || w.set().Version != 1 {
-		t.Errorf("version %d", version)
+		t.Errorf("after the replication: version %d, want 1", version)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestBounds(t *testing.T) {
 	} {
 		a, err := w.judge.Assess(t.Context(), c.quote, c.bundle, ForChannel)
 		if a != nil || err == nil || errors.Is(err, api.ErrTooLarge) != c.tooLarge {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error (ErrTooLarge: %t)", name, err, c.tooLarge)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestClockSetBack(t *testing.T) {
 	w.accept("today", q, w.bundle(), ForChannel)
 	floor := w.machine.View().TimeFloor
 	if floor.IsZero() || !floor.Before(start) {
-		t.Fatalf("time floor %v", floor)
+		t.Fatalf("time floor %v, want a time before %v", floor, start)
 	}
 	w.pass(-10 * day)
 	if got := w.judge.Now(); !got.Equal(floor) {
@@ -132,7 +132,7 @@ func TestMeasurement(t *testing.T) {
 	w := newWorld(t, nil)
 	p := w.platform("one")
 	if got := w.accept("SGX", quote(t, p), w.bundle(), ForChannel).Measurement(); !bytes.Equal(got, append([]byte{0xa1}, make([]byte, 31)...)) {
-		t.Errorf("SGX: %x", got)
+		t.Errorf("SGX: got %x, want MRENCLAVE", got)
 	}
 	body := tdx.Body{MRTD: [48]byte{1}, RTMR: [4][48]byte{{2}, {3}, {4}, {5}}}
 	body.TDAttributes[3] = 1 << 4 // SEPT_VE_DISABLE
@@ -143,12 +143,11 @@ func TestMeasurement(t *testing.T) {
 	c := must[*attest.Collateral](t)(w.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, w.clock))
 	a := w.accept("TDX", must[[]byte](t)(p.QuoteTDX(body)), must[[]byte](t)(c.Marshal()), ForChannel)
 	if key, _ := a.Collateral(); key.TEE != "tdx" || !slices.Equal(a.Measurement(), want) {
-		t.Errorf("TDX: %x", a.Measurement())
+		t.Errorf("TDX: got %x, want %x and TDX collateral", a.Measurement(), want)
 	}
 }
 
-// A set whose numbers cannot be compared, or that no machine would take, is no
-// candidate.
+// collateralEntry rejects a set whose numbers cannot be compared, or that the state machine would reject.
 func TestSetsThatCannotBeReplicated(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -172,13 +171,12 @@ func TestSetsThatCannotBeReplicated(t *testing.T) {
 		claims := good
 		c.change(&claims)
 		if _, err := collateralEntry(sgxKind, claims, w.collateral()); (err == nil) != c.ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.ok)
 		}
 	}
 }
 
-// The source serves a set that is too large for the log. The bundle that came
-// with the evidence does.
+// If the source's set is too large for the log, the judge uses the bundle that came with the evidence.
 func TestLargeSetIsPassedOver(t *testing.T) {
 	t.Parallel()
 	w, _ := newSourcedWorld(t)
@@ -188,7 +186,7 @@ func TestLargeSetIsPassedOver(t *testing.T) {
 		w.pki.Revoke(revoked, start.Add(-day))
 	}
 	if large := w.bundle(); len(large) <= api.MaxCollateral {
-		t.Fatalf("a bundle of %d bytes", len(large))
+		t.Fatalf("a bundle of %d bytes, want more than MaxCollateral", len(large))
 	}
 	w.refuse("the source's alone", q, nil, ForChannel, attest.StageCollateral)
 	w.accept("the bundle's", q, bundle, ForChannel)

@@ -14,8 +14,8 @@ func (w *world) verifications() uint64 {
 	return s.Hits + s.Misses
 }
 
-// A client's clock is ahead of the node's, and so is the set that it brings. The set counts from its issue on, also on a channel
-// whose evidence the node knows.
+// A client brings collateral that is issued in the node's future. It applies from its issue time on, even on a channel whose
+// evidence is cached.
 func TestFutureSetAppliesFromItsIssueTime(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -26,16 +26,16 @@ func TestFutureSetAppliesFromItsIssueTime(t *testing.T) {
 	w.pass(-2 * day)
 	for range 2 {
 		if _, version := w.accept("too early", q, ahead, ForChannel).Collateral(); version != 1 {
-			t.Errorf("decided by version %d", version)
+			t.Errorf("decided by version %d, want 1", version)
 		}
 	}
 	w.pass(2 * day)
 	if _, version := w.accept("in time", q, ahead, ForChannel).Collateral(); version != 2 {
-		t.Errorf("decided by version %d", version)
+		t.Errorf("decided by version %d, want 2", version)
 	}
 }
 
-// One boot's quote serves many channels, each with a copy of the same bundle. Another bundle is looked at.
+// One boot's quote is verified once for many channels that have copies of one bundle. A different bundle is still examined.
 func TestSameEvidenceOnAnotherChannel(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -47,18 +47,18 @@ func TestSameEvidenceOnAnotherChannel(t *testing.T) {
 		w.accept("on another channel", bytes.Clone(q), bytes.Clone(bundle), ForChannel)
 	}
 	if after := w.verifications(); after != before {
-		t.Errorf("verified %d more times", after-before)
+		t.Errorf("verified %d more times, want 0", after-before)
 	}
 	w.pass(day)
 	if _, version := w.accept("with a newer bundle", q, w.bundle(), ForChannel).Collateral(); version != 2 {
-		t.Errorf("decided by version %d", version)
+		t.Errorf("decided by version %d, want 2", version)
 	}
 	if a, err := w.judge.Assess(t.Context(), q, []byte("{}"), ForChannel); err == nil || a != nil {
-		t.Errorf("a malformed bundle: %v", err)
+		t.Errorf("a malformed bundle: got %v, want an error", err)
 	}
 }
 
-// A channel does not keep the node from asking its source, which alone may know of a revocation.
+// Even for cached evidence, the node queries its collateral source, which may be the only one to know of a revocation.
 func TestWarmChannelAsksTheSource(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -72,11 +72,11 @@ func TestWarmChannelAsksTheSource(t *testing.T) {
 	w.pki.Revoke(p, w.clock)
 	w.refuse("revoked", q, nil, ForChannel, "revocation")
 	if src.asked != before+1 {
-		t.Errorf("the source was asked %d times", src.asked-before)
+		t.Errorf("the source was asked %d times, want once", src.asked-before)
 	}
 }
 
-// Many channels of one boot ask at once, while collateral changes. Each answer is by the set of before or after.
+// Many channels present one quote concurrently while the collateral changes. No channel sees the version go backwards.
 func TestManyChannelsAtOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -96,7 +96,7 @@ func TestManyChannelsAtOnce(t *testing.T) {
 				}
 				_, version := a.Collateral()
 				if version < last || a.Verified().Claims().Collateral.Hash == [32]byte{} {
-					t.Errorf("version %d after %d", version, last)
+					t.Errorf("version %d after %d, want no decrease, and a collateral hash", version, last)
 				}
 				last = version
 			}
@@ -105,11 +105,11 @@ func TestManyChannelsAtOnce(t *testing.T) {
 	w.accept("brings a newer set", quote(t, w.platform("two")), newer, ForChannel)
 	channels.Wait()
 	if _, version := w.accept("afterwards", q, bundle, ForChannel).Collateral(); version != 2 {
-		t.Errorf("decided by version %d", version)
+		t.Errorf("decided by version %d, want 2", version)
 	}
 }
 
-// A bundle is known by where it lies. Its memory is freed, and another bundle comes to lie there: it is another one.
+// The cache identifies a bundle by its address. A new bundle that reuses freed memory must get a different identity.
 func TestReusedAddressIsNotTheSameBundle(t *testing.T) {
 	t.Parallel()
 	seen, again := map[uintptr]sliceAddress{}, 0
@@ -122,7 +122,7 @@ func TestReusedAddressIsNotTheSameBundle(t *testing.T) {
 		if before, known := seen[at]; known {
 			again++
 			if before == here {
-				t.Fatal("another bundle passes for the one before")
+				t.Fatal("a new bundle has the identity of the freed one")
 			}
 		}
 		if seen[at] = here; i%50 == 0 {

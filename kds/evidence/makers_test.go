@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// The cluster keeps AMD's lists as it keeps Intel's collateral: the newest decides, none comes back, and what a list revokes stays so.
+// AMD's revocation lists are replicated like Intel's collateral: the newest applies, and an older one cannot undo a revocation.
 func TestAMDListsAreReplicatedLikeIntelCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -30,19 +30,19 @@ func TestAMDListsAreReplicatedLikeIntelCollateral(t *testing.T) {
 	old := list(attest.SNP)
 	a := w.accept("with AMD's list", guest, old, ForRoots)
 	if key, version := a.Collateral(); key.TEE != "snp" || key.CA != "Genoa" || version != 1 || len(a.Measurement()) != 80 {
-		t.Errorf("%v %d: %x", key, version, a.Measurement())
+		t.Errorf("SEV-SNP assessment %v %d: got %x, want version 1 of Genoa's list and a measurement of 80 bytes", key, version, a.Measurement())
 	}
 	w.accept("from the cluster's own list", guest, nil, ForRoots)
 
 	vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}}, SNP: &snp.Report{Measurement: [48]byte{2}}}
 	onAzure := must[[]byte](t)(p.QuoteAzure(vm, [64]byte{}))
 	if a := w.accept("on Azure, by the same list", onAzure, nil, ForChannel); len(a.Measurement()) != 240 {
-		t.Errorf("%x", a.Measurement())
+		t.Errorf("measurement on Azure: got %x, want 240 bytes", a.Measurement())
 	}
 	vm.SNP, vm.TD = nil, &tdx.Body{MRTD: [48]byte{3}}
 	td := must[[]byte](t)(p.QuoteAzure(vm, [64]byte{}))
 	if key, _ := w.accept("on Azure with TDX", td, list(attest.AzureTDX), ForChannel).Collateral(); key.TEE != "tdx" {
-		t.Errorf("%v", key)
+		t.Errorf("collateral key of a TD on Azure: got %v, want that of tdx", key)
 	}
 
 	w.pass(2 * day)
@@ -52,8 +52,8 @@ func TestAMDListsAreReplicatedLikeIntelCollateral(t *testing.T) {
 	w.refuse("revoked, on Azure", onAzure, old, ForChannel, attest.StageRevocation)
 }
 
-// While a node of an earlier release is left, nothing goes into the log that it cannot read. A node that is behind still has to believe the members
-// that it hears the rest from.
+// Below LevelMakers, no AMD or Azure evidence reaches the log, because older nodes could not read it. A lagging node must still
+// accept such members, so that it can catch up from them.
 func TestOtherVendorsAreNotReplicatedUntilAllNodesAreUpdated(t *testing.T) {
 	t.Parallel()
 	src := &amdSource{}
@@ -67,20 +67,20 @@ func TestOtherVendorsAreNotReplicatedUntilAllNodesAreUpdated(t *testing.T) {
 		entries := w.index
 		a, err := w.judge.Assess(t.Context(), raw, nil, ForMembers)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: got %v, want success", name, err)
 		}
 		if err := a.Replicate(t.Context(), w.submit, 1); !errors.Is(err, attest.ErrUnsupported) || w.index != entries {
-			t.Errorf("%s: %v, %d entries", name, err, w.index-entries)
+			t.Errorf("%s: got %v, %d entries; want ErrUnsupported and no entries", name, err, w.index-entries)
 		}
 	}
 	for _, put := range w.judge.Pending() {
 		if put.Key.TEE == "snp" {
-			t.Errorf("%v waits for the leader", put.Key)
+			t.Errorf("%v is pending replication below its level", put.Key)
 		}
 	}
 }
 
-// AMD's lists are weeks old, and that is no reason to let every app wait for its service.
+// AMD's lists are normally weeks old. That must not make every request wait for AMD's service.
 func TestOldAMDListsDoNotCauseAQueryPerRequest(t *testing.T) {
 	t.Parallel()
 	src := &amdSource{}
@@ -95,7 +95,7 @@ func TestOldAMDListsDoNotCauseAQueryPerRequest(t *testing.T) {
 		w.accept("later", guest, nil, ForChannel)
 	}
 	if src.asked != 0 {
-		t.Errorf("asked %d times in an hour", src.asked)
+		t.Errorf("asked %d times in an hour, want 0", src.asked)
 	}
 	w.pass(time.Minute)
 	w.accept("an hour later", guest, nil, ForChannel)

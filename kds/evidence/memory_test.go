@@ -7,9 +7,8 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// The same evidence comes again with every request. It is not verified again while the
-// replicated set decides, and is judged all the same: by the time, by the lists, by the
-// collateral that has come since.
+// Repeated evidence is not verified again while the replicated set applies. It is still checked against the time, revocation
+// lists and newer collateral.
 func TestCachedEvidenceIsRecheckedWhenInputsChange(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -19,7 +18,7 @@ func TestCachedEvidenceIsRecheckedWhenInputsChange(t *testing.T) {
 		w.accept("again", q, bundle, ForChannel)
 	}
 	if s := w.judge.verifier.Stats(); s.Quotes.Misses != 1 || s.Quotes.Hits != 1 { // by the bundle, and by the replicated set
-		t.Errorf("verified for three requests: %+v", s.Quotes)
+		t.Errorf("verified for three requests: got %+v, want one miss and one hit", s.Quotes)
 	}
 	changed := bytes.Clone(q)
 	changed[60] ^= 1 // in the report
@@ -32,16 +31,16 @@ func TestCachedEvidenceIsRecheckedWhenInputsChange(t *testing.T) {
 	w.refuse("revoked, without the list", q, bundle, ForChannel, attest.StageRevocation)
 }
 
-// Platforms that do not exist take no room.
+// Evidence with a forged certificate chain takes no space in the cache.
 func TestForgedPlatformsAreNotCached(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	q := bytes.Clone(quote(t, w.platform("one")))
 	q[len(q)-200] ^= 1 // in the chain
 	if _, err := w.judge.Assess(t.Context(), q, w.bundle(), ForChannel); err == nil {
-		t.Fatal("accepted")
+		t.Fatal("a quote with a forged chain was accepted")
 	}
 	if n, m := w.judge.memory.quotes.Stats().Entries, w.judge.memory.bundles.Stats().Entries; n != 0 || m != 0 {
-		t.Errorf("%d quotes and %d bundles are remembered", n, m)
+		t.Errorf("%d quotes and %d bundles are remembered, want none", n, m)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// A bulletin refuses a machine only from its deadline on, and the outlook says so before.
+// An AMD bulletin makes a machine out of date only from its deadline on, and the outlook predicts this.
 func TestOutlookOfAMD(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -39,7 +39,7 @@ func TestOutlookOfAMD(t *testing.T) {
 		}
 		w.judge.Foretell(t.Context())
 		if got := w.judge.Outlook(); len(got) != 1 || !reflect.DeepEqual(got[0], want) {
-			t.Errorf("%+v, want %+v", got, want)
+			t.Errorf("outlook = %+v, want %+v", got, want)
 		}
 	}
 	good := snp.Report{Measurement: [48]byte{1}}
@@ -56,7 +56,7 @@ func TestOutlookOfAMD(t *testing.T) {
 	see(guest("two", good), "SECURE")
 	expect(time.Time{}, 0)
 
-	// A remembered judgement ends with the deadline.
+	// A cached assessment expires at the deadline.
 	for _, c := range []struct {
 		at   time.Time
 		want string

@@ -20,10 +20,10 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// nowhere is a source that nobody asks.
+// nowhere is a source that panics if it is queried.
 type nowhere struct{ Source }
 
-// Any genuine enclave may ask, so what is remembered of machines is bounded, and those that were silent for longest make room.
+// Any genuine enclave can add a sighting, so their number is bounded. The least recently seen are evicted first.
 func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 	start := time.Unix(1_800_000_000, 0)
 	at := func(machine int) *Assessment {
@@ -33,7 +33,7 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 	admits := func(*attest.Verified, time.Time) error { return nil }
 	var j Judge
 	if j.Unseen(at(0), "x") {
-		t.Error("without a source of the next evaluation there is nothing to remember")
+		t.Error("Unseen = true without a source of the next evaluation, want false")
 	}
 	j.outlook.earlySource = nowhere{}
 	for i := range maxSightings + 10 {
@@ -43,7 +43,7 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 		j.See(at(i), "x", admits)
 	}
 	if n := len(j.outlook.sightings); n != maxSightings*3/4+10 {
-		t.Errorf("%d are remembered", n)
+		t.Errorf("%d sightings remain, want %d", n, maxSightings*3/4+10)
 	}
 	for _, old := range []int{0, 9} {
 		if _, known := j.outlook.sightings[sightingKey{at(old).facts.machine, "x"}]; known {
@@ -53,21 +53,21 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 	last := at(maxSightings)
 	j.See(last, "x", admits)
 	if j.Unseen(last, "x") || !j.Unseen(last, "y") {
-		t.Error("a machine is seen once for each thing that it asks for")
+		t.Error("want the machine seen for constraint x, and unseen for y")
 	}
 	if n := testing.AllocsPerRun(100, func() { j.Unseen(last, "x") }); n != 0 {
 		t.Errorf("each release of a key allocates %v times more", n)
 	}
 	if last.now = last.now.Add(sightingRefresh); !j.Unseen(last, "x") {
-		t.Error("the rule of an hour ago counts")
+		t.Error("Unseen = false after sightingRefresh, want true")
 	}
 	last.key = state.CollateralKey{TEE: "snp", CA: "Milan"}
 	if j.outlook.earlySource = nil; !j.Unseen(last, "z") {
-		t.Error("AMD's bulletins need no source")
+		t.Error("Unseen = false for an AMD machine, want true: bulletins need no source")
 	}
 }
 
-// One machine asks with constraints that it makes up. It displaces what is known of itself.
+// A machine that invents constraints evicts only its own sightings.
 func TestOneMachineCannotEvictOtherSightings(t *testing.T) {
 	t.Parallel()
 	j, start := Judge{outlook: outlook{earlySource: nowhere{}}}, time.Unix(1_800_000_000, 0)
@@ -87,11 +87,12 @@ func TestOneMachineCannotEvictOtherSightings(t *testing.T) {
 		}
 	}
 	if n := len(j.outlook.sightings); n > maxSightings {
-		t.Errorf("%d are remembered", n)
+		t.Errorf("%d sightings remain, want at most %d", n, maxSightings)
 	}
 }
 
-// The certificates in a quote may have any white space behind them, which no signature covers. Such evidence is not kept for a month.
+// A quote can be padded with unsigned white space after its certificates. The outlook does not store such a large quote for a
+// month.
 func TestOutlookKeepsNoPaddedEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -126,7 +127,7 @@ func (w *world) admitted(platforms ...*simpki.Platform) {
 	}
 }
 
-// One machine was revoked since it got its keys. The others of its kind are foretold all the same.
+// A machine that has been revoked since it got its keys does not prevent the forecast for others of its kind.
 func TestOneMachineHidesNoOther(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -139,7 +140,7 @@ func TestOneMachineHidesNoOther(t *testing.T) {
 	}
 	w.judge.Foretell(t.Context())
 	if o := w.judge.Outlook(); len(o) != 1 || o[0].Machines != 1 || o[0].Refused != 1 {
-		t.Errorf("%+v", o)
+		t.Errorf("outlook: got %+v, want one machine, which will be refused", o)
 	}
 }
 
@@ -156,7 +157,7 @@ func (s slowOnce) Collateral(ctx context.Context, quote []byte) (*attest.Collate
 	return s.Source.Collateral(ctx, quote)
 }
 
-// A look at the machines waits for its source, and a later look knows more machines. The later one stands.
+// A forecast that waits for a slow source does not overwrite a later one that covers more machines.
 func TestLaterForecastWins(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -174,12 +175,12 @@ func TestLaterForecastWins(t *testing.T) {
 		w.judge.Foretell(t.Context())
 		looks.Wait()
 		if o := w.judge.Outlook(); len(o) != 1 || o[0].Machines != 2 {
-			t.Errorf("%+v", o)
+			t.Errorf("outlook: got %+v, want one entry for 2 machines", o)
 		}
 	})
 }
 
-// Whatever is foretold, clients take the reply that it stands in.
+// The forecast for a machine without any TCB level still passes the clients' CheckForm.
 func TestOutlookIsAcceptedByClients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -192,7 +193,7 @@ func TestOutlookIsAcceptedByClients(t *testing.T) {
 	w.judge.Foretell(t.Context())
 	reply := api.Cluster{NextEvaluations: w.judge.Outlook()}
 	if err := reply.CheckForm(); err != nil || len(reply.NextEvaluations) != 1 || reply.NextEvaluations[0].Refused != 1 || reply.NextEvaluations[0].From.Before(w.clock) {
-		t.Errorf("%+v: %v", reply.NextEvaluations, err)
+		t.Errorf("outlook %+v: got %v, want one valid entry with one machine that will be refused", reply.NextEvaluations, err)
 	}
 }
 
@@ -206,7 +207,7 @@ func TestForecastWarnsOnceAndSurvivesAnOutage(t *testing.T) {
 		t.Helper()
 		w.judge.Foretell(t.Context())
 		if o, n := w.judge.Outlook(), strings.Count(log.String(), "REFUSES MACHINES"); len(o) != kinds || n != warnings {
-			t.Errorf("%s: %d warnings, %+v", when, n, o)
+			t.Errorf("%s: got %d warnings, %+v; want %d warnings and %d entries", when, n, o, warnings, kinds)
 		}
 	}
 	p := w.platform("one")
@@ -230,17 +231,17 @@ func TestForecastWarnsOnceAndSurvivesAnOutage(t *testing.T) {
 	foretell("forgotten", 0, 1)
 }
 
-// A machine that was updated shows other evidence, which counts at once.
+// An updated machine presents different evidence, which replaces its sighting at once.
 func TestNewEvidenceIsUnseen(t *testing.T) {
 	t.Parallel()
 	j := Judge{outlook: outlook{earlySource: nowhere{}}}
 	j.See(&Assessment{facts: new(quoteFacts), key: sgxKind}, "x", nil)
 	if !j.Unseen(&Assessment{facts: &quoteFacts{hash: 1}, key: sgxKind}, "x") {
-		t.Error("the evidence of before counts")
+		t.Error("Unseen = false for new evidence, want true")
 	}
 }
 
-// The first level that a machine has not reached gives the day, in whichever order the levels stand.
+// The earliest TCB level that a machine has not reached determines the date, in whatever order the levels are listed.
 func TestEstimateRefusalDate(t *testing.T) {
 	t.Parallel()
 	set := &attest.Collateral{TCBInfo: []byte(`{"tcbInfo":{

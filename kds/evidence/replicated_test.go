@@ -24,7 +24,7 @@ func TestGraceFollowsTheNodePolicy(t *testing.T) {
 		w.index++
 		if err, bad := w.machine.Apply(w.index, must[[]byte](t)(state.Encode(&state.Operate{
 			Statement: raw, Approvals: api.Approve(raw, ed25519.NewKeyFromSeed(make([]byte, 32)))}))).(error); bad {
-			t.Fatal(err)
+			t.Fatalf("apply the node policy: %v", err)
 		}
 		want := map[string]time.Duration{"": 0, " GRACE:P7D": 7 * day, " GRACE:P3D": 3 * day}[grace]
 		for range 2 { // also when the judge remembers it
@@ -35,7 +35,7 @@ func TestGraceFollowsTheNodePolicy(t *testing.T) {
 	}
 }
 
-// What the judge remembers of another epoch or version of the node policy does not count, also where the other number is the same.
+// The cached grace period applies only if both the epoch and the node policy's version match.
 func TestGraceOfAnotherPolicy(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -58,7 +58,7 @@ func TestIntelEvidenceNeedsNoNewFeatureLevel(t *testing.T) {
 	w.accept("SGX at the level before", quote(t, w.platform("one")), w.bundle(), ForChannel)
 }
 
-// AMD's evidence counts as soon as all nodes know it.
+// AMD evidence is accepted from LevelMakers on.
 func TestAMDCountsFromItsLevel(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelMakers, nil)
@@ -66,7 +66,7 @@ func TestAMDCountsFromItsLevel(t *testing.T) {
 	w.accept("a guest", must[[]byte](t)(w.platform("one").QuoteSNP(snp.Report{})), must[[]byte](t)(list.Marshal()), ForChannel)
 }
 
-// A revoked machine of AMD's cannot replicate the list that revokes it either.
+// A revoked AMD machine cannot replicate the list that revokes it, so the list waits for the leader.
 func TestAMDListThatRevokesIsPending(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelMakers, nil) // the first level that knows AMD
@@ -75,6 +75,6 @@ func TestAMDListThatRevokesIsPending(t *testing.T) {
 	list := must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
 	w.refuse("with the list", guest, must[[]byte](t)(list.Marshal()), ForChannel, attest.StageRevocation)
 	if pending := w.judge.Pending(); len(pending) != 1 || pending[0].Key.TEE != "snp" {
-		t.Errorf("%d sets to replicate", len(pending))
+		t.Errorf("%d sets to replicate, want one for snp", len(pending))
 	}
 }

@@ -42,15 +42,14 @@ func TestFirstSightAsksTheSource(t *testing.T) {
 		w.refuse("revoked, first sight", q, before, ForChannel, attest.StageRevocation)
 	}
 	if src.asked != 1 {
-		t.Errorf("the source was asked %d times", src.asked)
+		t.Errorf("the source was asked %d times, want once", src.asked)
 	}
-	src.err = errDown // what was learnt stays
+	src.err = errDown // the node remembers the revocation without its source
 	w.pass(time.Hour)
 	w.refuse("revoked, remembered", q, before, ForChannel, attest.StageRevocation)
 }
 
-// A list that revokes came with somebody's evidence once. The evidence comes
-// back without it.
+// A revocation that arrived with one request still applies when the evidence returns without that list.
 func TestRevocationIsRemembered(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -81,7 +80,7 @@ func TestListThatRevokesIsPending(t *testing.T) {
 	w.refuse("with the list", q, w.bundle(), ForChannel, attest.StageRevocation)
 	pending := w.judge.Pending()
 	if len(pending) != 1 || pending[0].Key != sgxKind {
-		t.Fatalf("%d sets to replicate", len(pending))
+		t.Fatalf("%d sets to replicate, want one for SGX", len(pending))
 	}
 	pending[0].Epoch = 1
 	if _, err := commit(w, pending[0]); err != nil {
@@ -90,11 +89,11 @@ func TestListThatRevokesIsPending(t *testing.T) {
 	w.anotherNode(nil)
 	w.refuse("another node", q, nil, ForChannel, attest.StageRevocation)
 	if pending := w.judge.Pending(); len(pending) != 0 {
-		t.Errorf("%d sets to replicate again", len(pending))
+		t.Errorf("%d sets to replicate again, want none", len(pending))
 	}
 }
 
-// An expired list still names who was revoked.
+// An expired revocation list still revokes, but is not replicated.
 func TestExpiredListRevokes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -105,13 +104,13 @@ func TestExpiredListRevokes(t *testing.T) {
 	w.refuse("an expired list", quote(t, p), expired, ForChannel, attest.StageRevocation)
 	w.refuse("remembered", quote(t, p), nil, ForChannel, attest.StageRevocation)
 	if pending := w.judge.Pending(); len(pending) != 0 {
-		t.Errorf("%d expired sets to replicate", len(pending))
+		t.Errorf("%d expired sets to replicate, want none", len(pending))
 	}
 	w.refuse("another platform", quote(t, w.platform("two")), nil, ForChannel, attest.StageCollateral)
 }
 
-// Mixed into a set of another kind of platform, the list that revokes a
-// platform counts. The set is not kept as that of the platform's own kind.
+// A revocation list applies even inside the collateral of another kind of platform. That set is not stored for the revoked
+// platform's kind.
 func TestListInAForeignSet(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
@@ -129,8 +128,8 @@ func TestListInAForeignSet(t *testing.T) {
 	}
 }
 
-// A host keeps the leader's source away and sends today's TCB info beside the
-// lists of ten days ago: the list that the cluster has stays, on every node.
+// A host blocks the leader's source, and sends today's TCB info with revocation lists that are ten days old. Every node keeps
+// the cluster's newer list.
 func TestReplicatedListNeverGoesBack(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -178,9 +177,8 @@ func TestRevokedSignerLocksNobodyOut(t *testing.T) {
 	w.accept("afterwards", victim, nil, ForChannel)
 }
 
-// An app follows a TCB recovery early, the cluster's source does not. The early
-// numbers would keep the source's sets out until it catches up, and the
-// cluster's members with them.
+// A workload brings the collateral of a TCB recovery before the cluster's source serves it. Its higher evaluation numbers are
+// not replicated, because they would lock out the source's sets, and thus the cluster's members.
 func TestEarlySetKeepsNobodyOut(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -204,7 +202,7 @@ func TestEarlySetKeepsNobodyOut(t *testing.T) {
 	w.pki = recovered
 	w.accept("early, with the source down", app, w.bundle(), ForChannel)
 	if w.set().Version != before.Version {
-		t.Error("a set that came along raised the evaluation numbers")
+		t.Error("a set from a workload raised the evaluation numbers")
 	}
 	src.err = nil
 	w.pass(day)
@@ -214,8 +212,8 @@ func TestEarlySetKeepsNobodyOut(t *testing.T) {
 	}
 }
 
-// Each evaluation number alone makes a set an early one, but only where there
-// is a source whose set does instead.
+// A set from evidence is early if either evaluation number is higher, but only if there is a source and another set has
+// verified.
 func TestWhichSetsAreEarly(t *testing.T) {
 	t.Parallel()
 	known := state.CollateralMeta{TCBEvaluation: 5, QEEvaluation: 5}
@@ -239,7 +237,7 @@ func TestWhichSetsAreEarly(t *testing.T) {
 			h.verified = new(attest.Verified)
 		}
 		if got := h.raisesEvaluationEarly(&candidate{fromEvidence: c.foreign}, state.CollateralMeta{TCBEvaluation: c.tcb, QEEvaluation: c.qe}); got != c.want {
-			t.Errorf("%+v: %t", c, got)
+			t.Errorf("raisesEvaluationEarly for %+v: got %t, want %t", c, got, c.want)
 		}
 	}
 }
@@ -269,7 +267,7 @@ func TestRevokedPlatformBringsNoEarlySet(t *testing.T) {
 	w.accept("a member, four days later", member, nil, ForRoots)
 }
 
-// A platform under another root of trust makes nobody ask for its collateral.
+// Evidence under another root of trust causes no query to the source.
 func TestMadeUpPlatformAsksNobody(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -278,7 +276,7 @@ func TestMadeUpPlatformAsksNobody(t *testing.T) {
 		w.refuse("made up", quote(t, made), nil, d, attest.StageChain)
 	}
 	if src.asked != 0 {
-		t.Errorf("the source was asked %d times", src.asked)
+		t.Errorf("the source was asked %d times, want 0", src.asked)
 	}
 }
 
@@ -300,6 +298,6 @@ func TestMixedSetIsOld(t *testing.T) {
 		t.Errorf("the source was asked %d times: the list is ten days old", src.asked)
 	}
 	if _, err := w.judge.Assess(t.Context(), q, bundle, ForRoots); !errors.Is(err, ErrStale) {
-		t.Errorf("for roots: %v", err)
+		t.Errorf("for roots: got %v, want ErrStale", err)
 	}
 }

@@ -16,8 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// When the source is asked: each step lets time pass, judges, and says how
-// often the source has been asked by then.
+// Each step advances the clock, assesses a quote, and checks how often the collateral source has been queried so far.
 func TestWhenTheSourceIsAsked(t *testing.T) {
 	t.Parallel()
 	type step struct {
@@ -58,8 +57,7 @@ func TestWhenTheSourceIsAsked(t *testing.T) {
 	}
 }
 
-// A node that has heard nothing from its source yet asks again soon, and takes
-// what the cluster has meanwhile.
+// A node whose source has never answered retries soon, and uses the replicated collateral meanwhile.
 func TestSourceThatNeverAnswered(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -68,7 +66,7 @@ func TestSourceThatNeverAnswered(t *testing.T) {
 	w.refuse("nothing is known", q, nil, ForChannel, attest.StageCollateral)
 	w.refuse("nothing is known, at once again", q, nil, ForChannel, attest.StageCollateral)
 	if src.asked != 2 {
-		t.Errorf("asked %d times: where nothing is known everybody asks", src.asked)
+		t.Errorf("the source was asked %d times, want 2: without any collateral, each request asks", src.asked)
 	}
 	w.anotherNode(nil)
 	w.accept("another node brings a set", q, w.bundle(), ForChannel)
@@ -82,7 +80,7 @@ func TestSourceThatNeverAnswered(t *testing.T) {
 	}
 }
 
-// What the source said and the cluster does not hold yet is fresh all the same.
+// A set from the source counts as fresh even before it is replicated.
 func TestPendingSetCountsAsFresh(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -96,15 +94,14 @@ func TestPendingSetCountsAsFresh(t *testing.T) {
 		w.pass(time.Minute)
 	}
 	if src.asked != 2 {
-		t.Errorf("asked %d times", src.asked)
+		t.Errorf("source: asked %d times, want 2", src.asked)
 	}
 	if pending := w.judge.Pending(); len(pending) != 1 || !pending[0].Meta.Newer(w.set().Meta) {
-		t.Errorf("%d sets to replicate", len(pending))
+		t.Errorf("%d sets to replicate, want one newer set", len(pending))
 	}
 }
 
-// Whoever is to hold roots is judged by collateral of the last three days, or
-// not at all. Without a source nobody can demand that.
+// A node that is to receive root secrets needs collateral from the last three days, unless no source is configured.
 func TestRootsNeedRecentCollateral(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -143,8 +140,7 @@ func (s *gated) Collateral(context.Context, []byte) (*attest.Collateral, error) 
 	return s.w.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, s.w.clock)
 }
 
-// While a refresh is under way nobody is judged by the old set: all who come
-// meanwhile wait for the one question.
+// During a refresh, no request is assessed with the old set. All wait for the same query.
 func TestParallelRequestsWaitForTheRefresh(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -165,19 +161,18 @@ func TestParallelRequestsWaitForTheRefresh(t *testing.T) {
 		}
 		synctest.Wait() // everybody waits for the source
 		if len(outcomes) != 0 || s.asked.Load() != 1 {
-			t.Errorf("%d answered before the source did; it was asked %d times", len(outcomes), s.asked.Load())
+			t.Errorf("%d answered before the source did; it was asked %d times, want 0 and 1", len(outcomes), s.asked.Load())
 		}
 		close(s.open)
 		for range cap(outcomes) {
 			if e, ok := errors.AsType[*attest.Error](<-outcomes); !ok || e.Stage != attest.StageRevocation {
-				t.Errorf("outcome %v", e)
+				t.Errorf("outcome %v, want a refusal at the revocation stage", e)
 			}
 		}
 	})
 }
 
-// A request does not wait longer than it wants to. The question goes on for
-// the others.
+// A request stops waiting for the source at its own deadline. The query continues for other requests.
 func TestWaitersKeepTheirOwnTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -185,21 +180,21 @@ func TestWaitersKeepTheirOwnTime(t *testing.T) {
 		w := newWorld(t, s)
 		s.w = w
 		q, bundle := quote(t, w.platform("one")), w.bundle()
-		for name, patience := range map[string]time.Duration{"a request of one second": time.Second, "a source that ignores its context": fetchTimeout} {
-			ctx, cancel := context.WithTimeout(t.Context(), patience+time.Nanosecond)
+		for name, timeout := range map[string]time.Duration{"a request of one second": time.Second, "a source that ignores its context": fetchTimeout} {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout+time.Nanosecond)
 			begun := time.Now()
 			if _, err := w.judge.Assess(ctx, q, bundle, ForChannel); err != nil {
-				t.Errorf("%s: the bundle must do where the source is silent: %v", name, err)
+				t.Errorf("%s: the bundle must suffice while the source is silent: got %v, want success", name, err)
 			}
-			if waited := time.Since(begun); waited > patience+time.Nanosecond {
-				t.Errorf("%s: waited %v", name, waited)
+			if waited := time.Since(begun); waited > timeout+time.Nanosecond {
+				t.Errorf("%s: waited %v, want at most %v", name, waited, timeout)
 			}
 			cancel()
 		}
 		close(s.open)
 		synctest.Wait()
 		if _, err := w.judge.Assess(t.Context(), q, nil, ForMembers); err != nil || s.asked.Load() != 1 {
-			t.Errorf("the answer was lost with the one who asked: %v, asked %d times", err, s.asked.Load())
+			t.Errorf("after the first requests timed out: got %v and %d queries, want success and 1", err, s.asked.Load())
 		}
 	})
 }
@@ -232,12 +227,11 @@ func TestFailureDoesNotSilenceTheSource(t *testing.T) {
 	w.refuse("decoy", src.not, nil, ForChannel, attest.StageCollateral)
 	w.refuse("revoked", q, before, ForChannel, attest.StageRevocation)
 	if src.asked != 2 {
-		t.Errorf("asked %d times", src.asked)
+		t.Errorf("source: asked %d times, want 2", src.asked)
 	}
 }
 
-// Evidence with a forged signature asks for a kind of platform first. What the
-// source says to that is verified again, with the evidence of those who come after.
+// Forged evidence triggers the first query for a kind of platform. The source's answer remains usable for genuine evidence.
 func TestForgedEvidenceDoesNotSpoilTheAnswer(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
@@ -247,11 +241,11 @@ func TestForgedEvidenceDoesNotSpoilTheAnswer(t *testing.T) {
 	w.refuse("forged", forged, nil, ForMembers, attest.StageSignature)
 	w.accept("genuine", q, nil, ForMembers)
 	if src.asked != 1 {
-		t.Errorf("asked %d times", src.asked)
+		t.Errorf("source: asked %d times, want once", src.asked)
 	}
 }
 
-// silent knows nothing and does not say so.
+// silent returns neither collateral nor an error.
 type silent struct{}
 
 func (silent) Collateral(context.Context, []byte) (*attest.Collateral, error) { return nil, nil }
@@ -265,12 +259,12 @@ func TestSourceThatKnowsNothing(t *testing.T) {
 	q := quote(t, w.platform("one"))
 	w.refuse("nothing is known", q, nil, ForChannel, attest.StageCollateral)
 	if !strings.Contains(log.String(), ErrNoCollateral.Error()) {
-		t.Errorf("logged %q", log.String())
+		t.Errorf("logged %q, want ErrNoCollateral", log.String())
 	}
 	w.accept("the bundle does", q, w.bundle(), ForChannel)
 }
 
-// Memory is bounded, and what is newer than the cluster's set is not pushed out.
+// The caches of answers, pending sets and revoked keys are bounded. Pending sets are not evicted.
 func TestAnswersAreBounded(t *testing.T) {
 	t.Parallel()
 	var m memory
@@ -284,23 +278,22 @@ func TestAnswersAreBounded(t *testing.T) {
 		m.noteAnswer(kind(i), nil, start)
 		m.keepIfNewer(set(i, 5), new(candidate), state.CollateralMeta{})
 		if len(m.answers) > maxPlatformKinds || len(m.pendingSets) != min(i+1, maxPlatformKinds) {
-			t.Fatalf("%d answers, %d sets after %d kinds", len(m.answers), len(m.pendingSets), i+1)
+			t.Fatalf("%d answers, %d sets after %d kinds; want at most %d of each, and no set evicted", len(m.answers), len(m.pendingSets), i+1, maxPlatformKinds)
 		}
 	}
 	m.keepIfNewer(set(0, 6), new(candidate), state.CollateralMeta{})
 	if k, _ := m.pendingSetAndAnswer(kind(0), state.CollateralMeta{}); k.put.Meta.TCBInfoIssue != 6 {
-		t.Error("a full memory takes no newer set of a kind that it knows")
+		t.Error("a full cache did not update the set of a known kind")
 	}
 	for i := range 2 * maxRevoked {
 		m.noteRevoked([32]byte{byte(i), byte(i >> 8), 1})
 	}
 	if len(m.revoked) != maxRevoked || !m.isRevoked([32]byte{0, 0, 1}) || m.isRevoked([32]byte{}) {
-		t.Errorf("%d revoked keys", len(m.revoked))
+		t.Errorf("%d revoked keys, want the first %d", len(m.revoked), maxRevoked)
 	}
 }
 
-// What a node has learnt replaces what it remembers only if it is newer, both
-// than that and than what the cluster holds.
+// A set replaces the pending one only if it is newer than both that and the replicated set.
 func TestOnlyNewerSetsAreKept(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ known, kept, next, want int64 }{

@@ -16,7 +16,7 @@ import (
 
 var start = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// sgxKind is the kind of every platform in these tests that says nothing else.
+// sgxKind is the collateral key of the default platform in these tests.
 var sgxKind = state.CollateralKey{TEE: "sgx", FMSPC: simpki.DefaultFMSPC, CA: "platform"}
 
 // world is a simulated Intel, the replicated state of a cluster, and one node's judge.
@@ -44,13 +44,13 @@ func newIntel(t testing.TB, seed byte) *simpki.PKI {
 	return must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{seed}, Now: start.AddDate(0, -6, 0)}))
 }
 
-// newWorld founds a cluster. The judge's source is nil unless there is one.
+// newWorld bootstraps a cluster. The collateral source may be nil.
 func newWorld(t testing.TB, source Source) *world {
 	t.Helper()
 	return newWorldAt(t, state.KnownLevel(), source)
 }
 
-// newWorldAt founds the cluster at a feature level.
+// newWorldAt bootstraps the cluster at a feature level.
 func newWorldAt(t testing.TB, level uint64, source Source) *world {
 	t.Helper()
 	w := &world{t: t, clock: start, machine: state.New(), pki: newIntel(t, 1)}
@@ -65,7 +65,7 @@ func newWorldAt(t testing.TB, level uint64, source Source) *world {
 	return w
 }
 
-// anotherNode replaces the judge by one that remembers nothing.
+// anotherNode simulates another node: it installs a judge with empty caches.
 func (w *world) anotherNode(source Source) {
 	w.t.Helper()
 	w.judge = must[*Judge](w.t)(NewJudge(Config{
@@ -103,20 +103,20 @@ func (w *world) collateral() *attest.Collateral {
 
 func (w *world) bundle() []byte { return must[[]byte](w.t)(w.collateral().Marshal()) }
 
-// accept demands that the evidence is accepted, and replicates what decided, as a release does.
+// accept checks that the evidence is accepted, and replicates its collateral as a key release does.
 func (w *world) accept(name string, quote, bundle []byte, d Demand) *Assessment {
 	w.t.Helper()
 	a, err := w.judge.Assess(context.Background(), quote, bundle, d)
 	if err != nil {
-		w.t.Fatalf("%s: %v", name, err)
+		w.t.Fatalf("%s: got %v, want success", name, err)
 	}
 	if err := a.Replicate(context.Background(), w.submit, 1); err != nil {
-		w.t.Fatalf("%s: %v", name, err)
+		w.t.Fatalf("%s: got %v, want success", name, err)
 	}
 	return a
 }
 
-// refuse demands a refusal at this stage, and for its reason where one is given.
+// refuse checks that the evidence is refused at the given stage.
 func (w *world) refuse(name string, quote, bundle []byte, d Demand, stage attest.Stage) {
 	w.t.Helper()
 	a, err := w.judge.Assess(context.Background(), quote, bundle, d)
@@ -131,7 +131,7 @@ func (w *world) set() state.Collateral {
 	return c
 }
 
-// source serves what the world's Intel says at its time, and counts.
+// source serves the simulated Intel's current collateral, and counts the queries.
 type source struct {
 	w     *world
 	err   error
