@@ -24,7 +24,7 @@ func TestCAsStayTheSame(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprintf("%x", sha256.Sum256(append(ca.Certificate.Raw, ca.Link...))); got != want {
-			t.Errorf("generation %d: %s", i+1, got)
+			t.Errorf("hash of the CA of generation %d: got %s, want %s", i+1, got, want)
 		}
 		before = ca
 	}
