@@ -23,7 +23,7 @@ func TestArchiveKeysFollowTheRootOfTheEpoch(t *testing.T) {
 	raw := must[[]byte](t)(third.Reveal())
 	back := secrets(ParseSecrets(raw, first.Identity().Public()))
 	if !bytes.Equal(key(back), key(third)) || !slices.Equal(back.RootEpochs(), []uint64{0, 0, 5}) || !back.OpenedBy(operators) || back.OpenedBy(&api.Operators{}) {
-		t.Errorf("the origins do not come back: %v", back.RootEpochs())
+		t.Errorf("after a round trip: root epochs %v, want [0 0 5] with the same archive key and operators", back.RootEpochs())
 	}
 	// Earlier releases decode secretsForm only. They must not take the new roots for roots without an archive key.
 	if api.UnmarshalCanonical(raw, maxSecrets, new(secretsForm)) == nil || api.UnmarshalCanonical(must[[]byte](t)(second.Reveal()), maxSecrets, new(secretsForm)) != nil {
@@ -31,7 +31,7 @@ func TestArchiveKeysFollowTheRootOfTheEpoch(t *testing.T) {
 	}
 	for _, epoch := range []uint64{4, 5, api.MaxEpoch + 1} {
 		if _, err := third.NextEpoch(epoch, operators); !errors.Is(err, ErrSecrets) {
-			t.Errorf("epoch %d after epoch 5: %v", epoch, err)
+			t.Errorf("epoch %d after epoch 5: got %v, want ErrSecrets", epoch, err)
 		}
 	}
 	for epoch := uint64(api.MaxEpoch - maxGenerations); third.Generation() < maxGenerations; epoch++ {

@@ -33,24 +33,24 @@ func TestOpeningsAndArchiveKeysAreFrozen(t *testing.T) {
 	request := [16]byte{1, 2, 3}
 	opening := must[[32]byte](t)(DeriveOpening(s, 2, request))
 	if want := derive32(derive32(second, "claviger/log-key/v1"), "claviger/log-opening/v1/"+hex.EncodeToString(request[:])); !bytes.Equal(opening[:], want) {
-		t.Errorf("the opening is %x", opening)
+		t.Errorf("the opening is %x, want %x", opening, want)
 	}
 	server := [32]byte{9}
 	archive, err := s.ArchiveKey(server)
 	if want := derive32(first, "claviger/archive/v1/"+hex.EncodeToString(server[:])); err != nil || !bytes.Equal(archive.Reveal(), want) {
-		t.Errorf("the archive key is %x, %v", archive.Reveal(), err)
+		t.Errorf("the archive key is %x, %v; want %x", archive.Reveal(), err, want)
 	}
 	for _, generation := range []uint64{0, 3} {
 		if _, err := DeriveOpening(s, generation, request); !errors.Is(err, ErrSecrets) {
-			t.Errorf("an opening of generation %d: %v", generation, err)
+			t.Errorf("an opening of generation %d: got %v, want ErrSecrets", generation, err)
 		}
 	}
 	if _, err := new(Secrets).ArchiveKey(server); !errors.Is(err, ErrSecrets) {
-		t.Errorf("an archive key without roots: %v", err)
+		t.Errorf("an archive key without roots: got %v, want ErrSecrets", err)
 	}
 }
 
-// Keys follow from the root and the cluster that are asked for, whatever was asked for before.
+// A key depends only on the requested root and cluster, and not on earlier requests.
 func TestRootOfEachCluster(t *testing.T) {
 	t.Parallel()
 	s := sameIdentity(t, must[*Secrets](t)(GenerateSecrets()), 7, 8)
@@ -59,13 +59,13 @@ func TestRootOfEachCluster(t *testing.T) {
 		for i, root := range s.roots {
 			got := must[secret.Key](t)(must[derive.Root](t)(DerivationRoot(s, cluster, uint64(i)+1)).Key(p))
 			if want := must[secret.Key](t)(derive.Key(root, cluster, p)); !got.Equal(want) {
-				t.Errorf("cluster %d, generation %d: another key", cluster[0], i+1)
+				t.Errorf("cluster %d, generation %d: the key differs from that of derive.Key", cluster[0], i+1)
 			}
 		}
 	}
 	for _, generation := range []uint64{0, 3} {
 		if _, err := DerivationRoot(s, api.ID{1}, generation); !errors.Is(err, ErrSecrets) {
-			t.Errorf("a root of generation %d: %v", generation, err)
+			t.Errorf("a root of generation %d: got %v, want ErrSecrets", generation, err)
 		}
 	}
 }
@@ -98,10 +98,10 @@ func TestParseSecretsRefuses(t *testing.T) {
 		}
 	}
 	if _, err := ParseSecrets(nil, identity); !errors.Is(err, ErrSecrets) {
-		t.Errorf("nothing: %v", err)
+		t.Errorf("nothing: got %v, want ErrSecrets", err)
 	}
 	if _, err := new(Secrets).Reveal(); !errors.Is(err, ErrSecrets) {
-		t.Errorf("no secrets are sent: %v", err)
+		t.Errorf("no secrets are sent: got %v, want ErrSecrets", err)
 	}
 }
 
@@ -120,30 +120,30 @@ func TestSecretsHandOver(t *testing.T) {
 	}
 	stranger := must[*Secrets](t)(GenerateSecrets())
 	if s, err := ParseSecrets(raw, stranger.Identity().Public()); !errors.Is(err, ErrSecrets) || s != nil {
-		t.Errorf("secrets of another cluster: %v", err)
+		t.Errorf("secrets of another cluster: got %v, want ErrSecrets and no result", err)
 	}
 	for name, bad := range map[string][]byte{"empty": nil, "cut": raw[:len(raw)-1], "trailing": append(slices.Clone(raw), 0)} {
 		if s, err := ParseSecrets(bad, one.Identity().Public()); !errors.Is(err, ErrSecrets) || s != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrSecrets and no result", name, err)
 		}
 	}
 	zero := new(Secrets)
 	if _, err := zero.Reveal(); !errors.Is(err, ErrSecrets) {
-		t.Errorf("zero secrets reveal: %v", err)
+		t.Errorf("zero secrets reveal: got %v, want ErrSecrets", err)
 	}
 	if _, err := zero.Identity().Sign(message); !errors.Is(err, ErrSecrets) {
-		t.Errorf("zero secrets sign: %v", err)
+		t.Errorf("zero secrets sign: got %v, want ErrSecrets", err)
 	}
 	if _, err := Root(one, 0); !errors.Is(err, ErrSecrets) {
-		t.Errorf("generation 0: %v", err)
+		t.Errorf("generation 0: got %v, want ErrSecrets", err)
 	}
 	if _, err := Root(one, 2); !errors.Is(err, ErrSecrets) {
-		t.Errorf("generation 2: %v", err)
+		t.Errorf("generation 2: got %v, want ErrSecrets", err)
 	}
 }
 
-// sameIdentity are secrets of the same identity key with other roots: what a recovery makes that skips an epoch, or somebody
-// who has held the identity key.
+// sameIdentity returns secrets with the identity key of s and other roots. Such secrets can come from a recovery that skips an
+// epoch, or from an attacker who once had the identity key.
 func sameIdentity(t *testing.T, s *Secrets, roots ...byte) *Secrets {
 	t.Helper()
 	var list []secret.Key
@@ -153,17 +153,17 @@ func sameIdentity(t *testing.T, s *Secrets, roots ...byte) *Secrets {
 	return must[*Secrets](t)(newSecrets(s.identitySeed, list...))
 }
 
-// The id of a root is what HKDF-Expand makes of it under a label of its own, computed here from HMAC alone: it is kept beside
-// sealed data for ever.
+// A root's ID is its HKDF-Expand under a dedicated label, computed here from HMAC alone. It must never change, because it is
+// stored beside encrypted data.
 func TestGenerationIDIsFrozen(t *testing.T) {
 	t.Parallel()
 	s := sameIdentity(t, must[*Secrets](t)(GenerateSecrets()), 7)
 	if got := s.GenerationIDs()[0]; !bytes.Equal(got[:], derive32(bytes.Repeat([]byte{7}, rootSize), "claviger/root-id/v1")) {
-		t.Errorf("the id is %x", got)
+		t.Errorf("the id is %x, want the independently computed one", got)
 	}
 }
 
-// Ids come along with the roots, and tell those apart that have the same number.
+// Generation IDs survive a transfer of the roots, and distinguish roots that have the same generation number.
 func TestGenerationIDsTellRootsApart(t *testing.T) {
 	t.Parallel()
 	s := must[*Secrets](t)(GenerateSecrets())
@@ -171,9 +171,9 @@ func TestGenerationIDsTellRootsApart(t *testing.T) {
 	again := must[*Secrets](t)(ParseSecrets(must[[]byte](t)(one.Reveal()), one.Identity().Public()))
 	ids := one.GenerationIDs()
 	if !slices.Equal(ids, again.GenerationIDs()) || len(ids) != 2 || ids[0] != s.GenerationIDs()[0] {
-		t.Errorf("%x", ids)
+		t.Errorf("generation IDs: got %x, want two that survive a round trip, with the first unchanged", ids)
 	}
-	ids[0][0]++ // a copy
+	ids[0][0]++ // this must change only a copy
 	for name, c := range map[string]struct {
 		held      *Secrets
 		committed [][32]byte

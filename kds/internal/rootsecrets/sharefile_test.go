@@ -31,7 +31,7 @@ func ageKeys(t *testing.T) map[string]struct {
 	}{"x25519": {classic.Recipient().String(), classic}, "post-quantum": {hybrid.Recipient().String(), hybrid}}
 }
 
-// What age decrypts is the share, and nobody else reads it.
+// The age library decrypts a share file with the recipient's identity, and with no other.
 func TestEncryptedShares(t *testing.T) {
 	_, shares, err := NewRecoveryKey(2, 3)
 	if err != nil {
@@ -44,14 +44,14 @@ func TestEncryptedShares(t *testing.T) {
 	for name, key := range ageKeys(t) {
 		file, err := shares[1].Encrypt(key.recipient)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: got %v, want success", name, err)
 		}
 		if _, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), stranger); err == nil {
-			t.Errorf("%s: a stranger reads it", name)
+			t.Errorf("%s: another identity decrypted the share", name)
 		}
 		r, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), key.identity)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: got %v, want success", name, err)
 		}
 		text, err := io.ReadAll(r)
 		if err != nil {
@@ -59,10 +59,10 @@ func TestEncryptedShares(t *testing.T) {
 		}
 		raw, err := hex.DecodeString(strings.TrimSuffix(string(text), "\n"))
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: got %v, want success", name, err)
 		}
 		if got, err := ParseShare(raw); err != nil || got.Index != 2 || !got.value.Equal(shares[1].value) {
-			t.Errorf("%s: share %d, %v", name, got.Index, err)
+			t.Errorf("%s: share %d, %v; want the original share 2", name, got.Index, err)
 		}
 	}
 }
@@ -91,15 +91,15 @@ func TestRecipients(t *testing.T) {
 			t.Error("an error repeats a secret key")
 		}
 		if file, err := (Share{}).Encrypt(text); err == nil || file != nil {
-			t.Errorf("%.30q: encrypted", text)
+			t.Errorf("%.30q: encrypted, want an error", text)
 		}
 	}
 	for name, key := range keys {
 		if err := CheckRecipient(key.recipient); err != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want success", name, err)
 		}
 		if file, err := (Share{}).Encrypt(key.recipient); !errors.Is(err, ErrShares) || file != nil {
-			t.Errorf("an empty share: %v", err)
+			t.Errorf("an empty share: got %v, want ErrShares and no result", err)
 		}
 	}
 }

@@ -74,12 +74,12 @@ func TestThreshold(t *testing.T) {
 			got, err := UnwrapSecrets(wrapped, chosen, identity)
 			if uint64(len(chosen)) < c.threshold {
 				if !errors.Is(err, ErrShares) || got != nil {
-					t.Fatalf("%d shares of threshold %d: %v", len(chosen), c.threshold, err)
+					t.Fatalf("%d shares of threshold %d: got %v, want ErrShares and no result", len(chosen), c.threshold, err)
 				}
 				continue
 			}
 			if err != nil || !sameSecrets(t, got, s) {
-				t.Fatalf("%d of %d, set %b: %v", c.threshold, c.n, set, err)
+				t.Fatalf("%d of %d, set %b: got %v, want the original secrets", c.threshold, c.n, set, err)
 			}
 			ran++
 		}
@@ -92,7 +92,7 @@ func TestThreshold(t *testing.T) {
 	}
 	for _, c := range []struct{ threshold, n uint64 }{{0, 0}, {0, 3}, {4, 3}, {1, 65}, {1 << 63, 1 << 63}} {
 		if _, _, err := NewRecoveryKey(c.threshold, c.n); !errors.Is(err, ErrShares) {
-			t.Errorf("%d of %d: %v", c.threshold, c.n, err)
+			t.Errorf("%d of %d: got %v, want ErrShares", c.threshold, c.n, err)
 		}
 	}
 }
@@ -139,21 +139,21 @@ func TestSharesAttacks(t *testing.T) {
 			want = ErrWrapped
 		}
 		if got != nil || !errors.Is(err, want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want %v and no result", name, err, want)
 		}
 	}
 	if _, err := UnwrapSecrets(wrapped, shares[:2], other.Identity().Public()); !errors.Is(err, ErrWrapped) {
-		t.Errorf("another cluster's identity: %v", err)
+		t.Errorf("another cluster's identity: got %v, want ErrWrapped", err)
 	}
 	if _, err := UnwrapSecrets(wrap(t, s, public2), shares[:2], identity); !errors.Is(err, ErrWrapped) {
-		t.Errorf("wrapped to another key: %v", err)
+		t.Errorf("wrapped to another key: got %v, want ErrWrapped", err)
 	}
 	refused := 0
 	for i := 0; i < len(wrapped); i += 7 {
 		bad := bytes.Clone(wrapped)
 		bad[i] ^= 1
 		if got, err := UnwrapSecrets(bad, shares[:2], identity); got != nil || err == nil {
-			t.Fatalf("byte %d of %d was changed: %v", i, len(wrapped), err)
+			t.Fatalf("byte %d of %d was changed: got %v, want an error", i, len(wrapped), err)
 		}
 		refused++
 	}
@@ -164,21 +164,20 @@ func TestSharesAttacks(t *testing.T) {
 		"empty": nil, "cut": wrapped[:len(wrapped)-1], "trailing": append(bytes.Clone(wrapped), 0), "huge": make([]byte, maxWrapped+1),
 	} {
 		if _, err := UnwrapSecrets(raw, shares[:2], identity); !errors.Is(err, ErrWrapped) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrWrapped", name, err)
 		}
 	}
 	for name, key := range map[string][]byte{"no key": nil, "a short key": public[1:], "a bad key": bytes.Repeat([]byte{0xff}, len(public))} {
 		if _, err := WrapSecrets(s, key); !errors.Is(err, ErrWrapped) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrWrapped", name, err)
 		}
 	}
 	if len(public) > api.MaxRecoveryKey {
-		t.Errorf("the public key has %d bytes", len(public))
+		t.Errorf("the public key has %d bytes, want at most MaxRecoveryKey", len(public))
 	}
 }
 
-// Whoever mixes up shares is told which one belongs elsewhere, not just that
-// something is wrong.
+// When shares of different sets are mixed, the error names the share that does not belong.
 func TestSharesOfDifferentKeys(t *testing.T) {
 	t.Parallel()
 	_, shares := sharesOf(t, 2, 3)
@@ -188,12 +187,12 @@ func TestSharesOfDifferentKeys(t *testing.T) {
 	for name, stray := range map[string]Share{"of another key": others[1], "of another threshold": higher} {
 		_, _, err := combineShares([]Share{shares[0], stray})
 		if !errors.Is(err, ErrShares) || !strings.Contains(err.Error(), "share 2 belongs to another set than share 1") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrShares that names share 2", name, err)
 		}
 	}
 }
 
-// Each part of a share has its range, whatever the others are.
+// A share's index, threshold and value are each checked for their range.
 func TestShareRanges(t *testing.T) {
 	t.Parallel()
 	_, shares := sharesOf(t, 1, 1)
@@ -221,7 +220,7 @@ func TestShareRanges(t *testing.T) {
 		}
 		if c.ok {
 			if again, err := ParseShare(raw); err != nil || again.Index != s.Index || again.Threshold != s.Threshold {
-				t.Errorf("%s: read again: %v", name, err)
+				t.Errorf("%s: read again: got %v, want the same index and threshold", name, err)
 			}
 		}
 	}
@@ -230,11 +229,11 @@ func TestShareRanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := ParseShare(later); !errors.Is(err, ErrShares) {
-		t.Errorf("a share of another version: %v", err)
+		t.Errorf("a share of another version: got %v, want ErrShares", err)
 	}
 }
 
-// A share travels sealed to one enclave, under one info.
+// An encrypted share opens only in the enclave that it was sent to, and only with the same info.
 func TestSealedShares(t *testing.T) {
 	t.Parallel()
 	s := secretsFor(t)
@@ -252,7 +251,7 @@ func TestSealedShares(t *testing.T) {
 	for _, share := range shares[1:] {
 		sealed, err := share.Seal(enclave.Public(), info)
 		if err != nil || len(sealed) > maxSealed {
-			t.Fatal(err)
+			t.Fatalf("encrypt a share: got %d bytes, %v; want at most %d", len(sealed), err, maxSealed)
 		}
 		opened, err := enclave.Open(sealed, info)
 		if err != nil {
@@ -267,19 +266,19 @@ func TestSealedShares(t *testing.T) {
 			"huge":            func() (Share, error) { return enclave.Open(make([]byte, maxSealed+1), info) },
 		} {
 			if _, err := f(); !errors.Is(err, ErrShares) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want ErrShares", name, err)
 			}
 		}
 	}
 	back, err := UnwrapSecrets(wrap(t, s, public), got, s.Identity().Public())
 	if err != nil || !sameSecrets(t, s, back) {
-		t.Error(err)
+		t.Errorf("unwrap with the transferred shares: got %v, want the original secrets", err)
 	}
 	if _, err := shares[0].Seal([]byte("no key"), info); !errors.Is(err, ErrShares) {
-		t.Errorf("sealed to no key: %v", err)
+		t.Errorf("sealed to no key: got %v, want ErrShares", err)
 	}
 	if _, err := (Share{Index: 1, Threshold: 1}).Seal(enclave.Public(), info); !errors.Is(err, ErrShares) {
-		t.Errorf("an empty share was sealed: %v", err)
+		t.Errorf("an empty share was sealed: got %v, want ErrShares", err)
 	}
 }
 
@@ -291,18 +290,18 @@ func TestNextGeneration(t *testing.T) {
 	public, shares := sharesOf(t, 1, 1)
 	next, err := s.NextGeneration()
 	if err != nil || next.Generation() != 2 || s.Generation() != 1 || !next.Identity().Public().Equal(s.Identity().Public()) {
-		t.Fatalf("%v", err)
+		t.Fatalf("NextGeneration: got %v, want generation 2 with the same identity, and the original unchanged", err)
 	}
 	twin, err := s.NextGeneration()
 	if err != nil || sameSecrets(t, next, twin) {
 		t.Errorf("two new generations have one root: %v", err)
 	}
 	if !next.roots[0].Equal(s.roots[0]) || next.roots[1].Equal(next.roots[0]) {
-		t.Error("the roots are mixed up")
+		t.Error("want the first root unchanged, and a different second root")
 	}
 	back, err := UnwrapSecrets(wrap(t, next, public), shares, s.Identity().Public())
 	if err != nil || back.Generation() != 2 || !sameSecrets(t, next, back) {
-		t.Errorf("unwrapped: %v", err)
+		t.Errorf("unwrapped: got %v, want both generations", err)
 	}
 	for range maxGenerations - 1 {
 		if s, err = s.NextGeneration(); err != nil {
@@ -310,7 +309,7 @@ func TestNextGeneration(t *testing.T) {
 		}
 	}
 	if _, err := s.NextGeneration(); !errors.Is(err, ErrSecrets) {
-		t.Errorf("generation %d: %v", maxGenerations+1, err)
+		t.Errorf("generation %d: got %v, want ErrSecrets", maxGenerations+1, err)
 	}
 	if raw := wrap(t, s, public); len(raw) > maxWrapped {
 		t.Errorf("%d generations are %d bytes wrapped", maxGenerations, len(raw))
@@ -318,7 +317,7 @@ func TestNextGeneration(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := new(Secrets).NextGeneration(); !errors.Is(err, ErrSecrets) {
-		t.Errorf("of no secrets: %v", err)
+		t.Errorf("of no secrets: got %v, want ErrSecrets", err)
 	}
 }
 
@@ -345,7 +344,7 @@ func TestSharesDoNotPrint(t *testing.T) {
 	slog.New(slog.NewTextHandler(&out, nil)).Info("x", "share", shares[0], "all", shares)
 	slog.New(slog.NewJSONHandler(&out, nil)).Info("x", "share", shares[0], "all", shares)
 	if _, err := json.Marshal(shares); err == nil {
-		t.Error("shares marshal")
+		t.Error("json.Marshal of shares succeeded, want an error")
 	}
 	for _, form := range forms {
 		if strings.Contains(out.String(), form) {
@@ -409,7 +408,7 @@ func FuzzUnwrapSecrets(f *testing.F) {
 	identity := ed25519.PublicKey(s.Identity().Public())
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if _, err := UnwrapSecrets(raw, shares, identity); (err == nil) != bytes.Equal(raw, good) {
-			t.Fatalf("%x: %v", raw, err)
+			t.Fatalf("unwrap %x: got %v, want success only for the original bytes", raw, err)
 		}
 	})
 }
