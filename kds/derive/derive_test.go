@@ -46,7 +46,7 @@ func TestEachFieldChangesTheKey(t *testing.T) {
 	record := func(name string, root secret.Key, id [32]byte, p Params) {
 		k, err := Key(root, id, p)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("%s: got %v, want success", name, err)
 		}
 		got := string(k.Reveal()[:min(k.Len(), 32)])
 		if other, dup := seen[got]; dup {
@@ -118,17 +118,17 @@ func TestParamsRefused(t *testing.T) {
 	longest := base()
 	longest.Binding, longest.Name = Constraint(strings.Repeat("x", 4096)), strings.Repeat("x", 256)
 	if _, err := Key(newRoot(t, 1), [32]byte{1}, longest); err != nil {
-		t.Errorf("the longest binding and name: %v", err)
+		t.Errorf("the longest binding and name: got %v, want success", err)
 	}
 	if _, err := Key(newRoot(t, 1), [32]byte{1}, Params{}); err == nil {
 		t.Error("zero Params gave a key")
 	}
 	if _, err := Public(newRoot(t, 1), [32]byte{1}, base()); !errors.Is(err, ErrNoHalf) {
-		t.Errorf("public half of a symmetric key: %v", err)
+		t.Errorf("public half of a symmetric key: got %v, want ErrNoHalf", err)
 	}
 }
 
-// A Root gives the keys that its root and cluster give alone, as often as it is asked. The zero Root gives none.
+// A Root's methods give the same keys as the functions Key and Public, also on repeated calls. The zero Root gives none.
 func TestRoot(t *testing.T) {
 	t.Parallel()
 	for _, id := range [][32]byte{{1}, {2}} {
@@ -144,19 +144,19 @@ func TestRoot(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got, err := r.Key(p); err != nil || !got.Equal(want) {
-				t.Errorf("cluster %d, %s: another key, %v", id[0], purpose, err)
+				t.Errorf("cluster %d, %s: Root.Key differs from Key, %v", id[0], purpose, err)
 			}
 			half, err := Public(newRoot(t, 1), id, p)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if got, err := r.Public(p); err != nil || !bytes.Equal(got, half) {
-				t.Errorf("cluster %d, %s: another public half, %v", id[0], purpose, err)
+				t.Errorf("cluster %d, %s: Root.Public differs from Public, %v", id[0], purpose, err)
 			}
 		}
 	}
 	if k, err := (Root{}).Key(base()); !errors.Is(err, ErrParams) || !k.IsZero() {
-		t.Errorf("the zero root: %v; key usable: %v", err, !k.IsZero())
+		t.Errorf("the zero root: %v; key usable: got %v, want ErrParams and no key", err, !k.IsZero())
 	}
 }
 
@@ -164,18 +164,18 @@ func TestParsePurpose(t *testing.T) {
 	t.Parallel()
 	for n, text := range map[int]string{1: "raw/1", 64: "raw/64", 32: "raw/32"} {
 		if p, err := ParsePurpose(text); err != nil || p.Size() != n || p.String() != text || p.Asymmetric() {
-			t.Errorf("%s: %v %v", text, p, err)
+			t.Errorf("%s: got %v %v, want a symmetric purpose of %d bytes", text, p, err, n)
 		}
 	}
 	for p, halves := range map[Purpose]bool{AES256: false, X25519: true, Ed25519: true, Age: true} {
 		if got, err := ParsePurpose(p.String()); err != nil || got != p || p.Asymmetric() != halves {
-			t.Errorf("%s: %v %v, a public half: %t", p, got, err, p.Asymmetric())
+			t.Errorf("%s: %v %v, a public half: got %t, want the same purpose and %t", p, got, err, p.Asymmetric(), halves)
 		}
 	}
 	for _, bad := range []string{"", "raw", "raw/", "raw/0", "raw/65", "raw/01", "raw/+1", "raw/-1", "raw/ 1", "RAW/1",
 		"aes-128", "AES-256", "x25519 ", "raw/99999999999999999999"} {
 		if p, err := ParsePurpose(bad); !errors.Is(err, ErrPurpose) || p != (Purpose{}) {
-			t.Errorf("%q: %v %v", bad, p, err)
+			t.Errorf("%q: got %v %v, want ErrPurpose and the zero purpose", bad, p, err)
 		}
 	}
 }
@@ -188,7 +188,7 @@ func TestRealmOf(t *testing.T) {
 	}
 }
 
-// What anyone encrypts to the recipient of a policy, the enclave's identity opens.
+// The derived age identity decrypts a file that was encrypted to the derived public recipient.
 func TestAgeEndToEnd(t *testing.T) {
 	t.Parallel()
 	p := base()
@@ -225,13 +225,13 @@ func TestAgeEndToEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(r); err != nil || string(got) != "to whatever code this policy allows" {
-		t.Fatalf("%q %v", got, err)
+		t.Fatalf("decrypt: got %q %v, want the original text", got, err)
 	}
 	if _, err := AgeIdentity(secret.Key{}); !errors.Is(err, ErrParams) {
-		t.Errorf("zero scalar: %v", err)
+		t.Errorf("zero scalar: got %v, want ErrParams", err)
 	}
 	if _, err := AgeRecipient(nil); !errors.Is(err, ErrParams) {
-		t.Errorf("no public key: %v", err)
+		t.Errorf("no public key: got %v, want ErrParams", err)
 	}
 }
 
@@ -289,7 +289,7 @@ func TestP256(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := hex.EncodeToString(key.Reveal()); got != "9c7dc18d50e3d04c53d904d8b22a15b71f633dcb74ff4a99399962cdaa1d4b6c" {
-		t.Errorf("scalar %s", got)
+		t.Errorf("scalar %s, want the independently computed one", got)
 	}
 	private, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), key.Reveal())
 	if err != nil {
@@ -297,6 +297,6 @@ func TestP256(t *testing.T) {
 	}
 	point, _ := private.PublicKey.Bytes()
 	if public, err := Public(root, [32]byte{3}, p); err != nil || !bytes.Equal(public, point) {
-		t.Errorf("public half %x: %v", public, err)
+		t.Errorf("public half %x: got %v, want %x", public, err, point)
 	}
 }

@@ -201,7 +201,7 @@ func checkVector(t *testing.T, i int, v vector) {
 	id := [32]byte(unhex(t, v.ClusterID))
 	info, err := p.hkdfInfo()
 	if err != nil || hex.EncodeToString(info) != v.Info {
-		t.Errorf("vector %d: info %x %v", i, info, err)
+		t.Errorf("vector %d: info %x %v, want %s", i, info, err, v.Info)
 	}
 	key, err := Key(root, id, p)
 	if err != nil || hex.EncodeToString(key.Reveal()) != v.Key {
@@ -212,14 +212,14 @@ func checkVector(t *testing.T, i int, v vector) {
 	}
 	public, err := Public(root, id, p)
 	if err != nil || hex.EncodeToString(public) != v.Public {
-		t.Errorf("vector %d: public %x %v", i, public, err)
+		t.Errorf("vector %d: public %x %v, want %s", i, public, err, v.Public)
 	}
 	if purpose != Age {
 		return
 	}
 	recipient, err := AgeRecipient(public)
 	if err != nil || recipient.String() != v.Recipient {
-		t.Errorf("vector %d: recipient %v %v", i, recipient, err)
+		t.Errorf("vector %d: recipient %v %v, want %s", i, recipient, err, v.Recipient)
 	}
 	identity, err := AgeIdentity(key)
 	if err != nil || identity.String() != v.AgeSecret || identity.Recipient().String() != v.Recipient {
