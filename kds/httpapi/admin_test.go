@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Probe, metrics and log say the same thing, and the log only when it changes.
+// The readiness probe, the metrics and the log report the same failure. The log gets a line only when the failing part changes.
 func TestReadinessNamesWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	var lines bytes.Buffer
@@ -42,7 +42,7 @@ func TestReadinessNamesWhatIsMissing(t *testing.T) {
 		for range 2 {
 			code, text := get("/readyz")
 			if text != c.says || (code == http.StatusOK) != (c.err == nil) {
-				t.Errorf("%v: %d %q", c.err, code, text)
+				t.Errorf("/readyz with %v: got %d %q, want %q, and status 200 only if ready", c.err, code, text, c.says)
 			}
 		}
 		ready := "claviger_ready 1\n"
@@ -50,13 +50,13 @@ func TestReadinessNamesWhatIsMissing(t *testing.T) {
 			ready = "claviger_ready 0\n"
 		}
 		if _, metrics := get("/metrics"); !strings.Contains(metrics, ready) || !strings.Contains(metrics, c.part) || strings.Count(metrics, "claviger_missing{") != 10 || !strings.Contains(metrics, "claviger_build_info{") {
-			t.Errorf("%v: %s", c.err, metrics)
+			t.Errorf("/metrics with %v: got %s, want %q, %q, 10 parts and the build info", c.err, metrics, ready, c.part)
 		}
 		if n := strings.Count(lines.String(), "\n"); n != c.logged {
-			t.Errorf("%v: %d lines: %s", c.err, n, &lines)
+			t.Errorf("%v: got %d log lines, want %d: %s", c.err, n, c.logged, &lines)
 		}
 	}
 	if !errors.Is(&Lack{Part: PartQuorum, Err: gone}, gone) {
-		t.Error("the reason is lost")
+		t.Error("Lack does not unwrap to its cause")
 	}
 }

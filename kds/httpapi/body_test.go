@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Strangers send many long bodies at once. These share a bounded room, and shorter requests need none of it.
+// Long bodies from unauthenticated clients share a bounded amount of memory. Short requests need none of it.
 func TestLongBodiesShareTheirRoom(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -24,14 +24,14 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const others = sharedBodyBytes - 5*beyond/2 // they leave room for two
+		const others = sharedBodyBytes - 5*beyond/2 // leaves capacity for two long bodies
 		h.sharedBytes.Store(others)
 		s, long := &stand{handler: h.newRouter(routes)}, short+strings.Repeat(" ", perRequestBodyBytes+beyond-len(short))
 		var all sync.WaitGroup
 		served := func(body string) {
 			all.Go(func() {
 				if w := s.ask("POST", path, body, nil); w.Code != http.StatusOK {
-					t.Errorf("%d: %s", w.Code, w.Body)
+					t.Errorf("POST within the limit: got %d %s, want 200", w.Code, w.Body)
 				}
 			})
 			synctest.Wait()
@@ -43,17 +43,17 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 		close(release)
 		all.Wait()
 		if taken := h.sharedBytes.Load(); taken != others {
-			t.Errorf("%d bytes are taken after the requests have ended", taken)
+			t.Errorf("%d bytes are taken after the requests have ended, want %d", taken, others)
 		}
 		wantProblem(t, s.ask("POST", path, strings.Repeat(" ", api.MaxLongListBody+1), nil), http.StatusRequestEntityTooLarge, api.CodeTooLarge)
 		if err := (&api.AdminRequest{Statement: []byte{1}, States: make([]byte, api.MaxLongStates+1)}).Check(); !errors.Is(err, api.ErrTooLarge) {
-			t.Errorf("a list that is too long: %v", err)
+			t.Errorf("a list that is too long: got %v, want ErrTooLarge", err)
 		}
 	})
 }
 
-// A stranger fills a long body with empty members, each of which would take far more memory than its three bytes. The test counts all memory of
-// the process, so it runs alone.
+// An unauthenticated client fills a long body with empty elements, each of which would take far more memory than its three
+// bytes. The test measures the whole process, so it is not parallel.
 func TestLongBodiesOfManyMembers(t *testing.T) {
 	h, err := New(Config{Service: &fake{}, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -69,7 +69,7 @@ func TestLongBodiesOfManyMembers(t *testing.T) {
 		w := (&stand{handler: h}).ask("POST", path, body, nil)
 		runtime.ReadMemStats(&after)
 		if used := after.TotalAlloc - before.TotalAlloc; used > 8*api.MaxLongListBody {
-			t.Errorf("%s: a body of %d bytes has taken %d", path, len(body), used)
+			t.Errorf("%s: a body of %d bytes has taken %d, want at most %d", path, len(body), used, 8*api.MaxLongListBody)
 		}
 		wantProblem(t, w, http.StatusRequestEntityTooLarge, api.CodeTooLarge)
 	}

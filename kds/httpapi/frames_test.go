@@ -20,7 +20,7 @@ import (
 // way sends a request and returns the whole answer.
 type way func(method, path, body string) string
 
-// ways serves a handler in HTTP/2 and in frames, to clients that are peer.
+// ways serves a handler over HTTP/2 and over frames. Each connection appears to come from peer.
 func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
 	t.Helper()
 	s := Server(h, slog.New(slog.DiscardHandler))
@@ -59,7 +59,7 @@ func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
 			r.Header.Set(api.RevisionHeader, own)
 			res, err := send(r, body)
 			if err != nil {
-				t.Fatalf("%s %s: %v", method, path, err)
+				t.Fatalf("%s %s: got %v, want success", method, path, err)
 			}
 			return whole(t, res)
 		}
@@ -68,7 +68,7 @@ func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
 		make("https", framed, func(r *http.Request, body string) (*http.Response, error) { return pool.Do(r, []byte(body)) })
 }
 
-// whole is an answer in one text, but for the headers with which HTTP frames it.
+// whole returns a response as text, without the headers Content-Length and Date.
 func whole(t *testing.T, res *http.Response) string {
 	t.Helper()
 	defer res.Body.Close()
@@ -78,14 +78,14 @@ func whole(t *testing.T, res *http.Response) string {
 	}
 	header := maps.Clone(res.Header)
 	if said := header.Get("Content-Length"); said != "" && said != strconv.FormatInt(res.ContentLength, 10) {
-		t.Errorf("%s bytes and %d", said, res.ContentLength)
+		t.Errorf("Content-Length header = %s, want %d", said, res.ContentLength)
 	}
 	delete(header, "Content-Length")
 	delete(header, "Date")
 	return fmt.Sprintln(res.Status, header, string(body))
 }
 
-// Every route answers the same in frames as in HTTP/2: with a key, a refusal, a redirect or a fault, to enclaves and to strangers.
+// Every route answers the same in frames as in HTTP/2: with a key, a refusal, a redirect or a fault, with or without evidence.
 func TestFramesAndHTTPGiveTheSameAnswers(t *testing.T) {
 	t.Parallel()
 	bodies := map[string]string{
@@ -127,7 +127,7 @@ func TestFramesAndHTTPGiveTheSameAnswers(t *testing.T) {
 					}
 				}
 				if name == "answers" && peer != nil && served < len(routes) {
-					t.Errorf("%d answers from %d routes", served, len(routes))
+					t.Errorf("%d answers from %d routes, want at least one success for each", served, len(routes))
 				}
 			})
 		}

@@ -152,7 +152,7 @@ func wantProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code ap
 		t.Errorf("got %d %+v, want %d %s and a detail", w.Code, p, status, code)
 	}
 	if got := w.Header().Get("Content-Type"); got != api.ProblemType {
-		t.Errorf("content type %q", got)
+		t.Errorf("content type %q, want %q", got, api.ProblemType)
 	}
 	if w.Header().Get("Cache-Control") != "no-store" {
 		t.Error("a refusal may be cached")
@@ -191,14 +191,14 @@ func TestServes(t *testing.T) {
 	for _, tt := range tests {
 		w := s.ask(tt.method, tt.path, tt.body, &attested)
 		if w.Code != 200 || !strings.Contains(w.Body.String(), tt.want) || w.Header().Get("Cache-Control") != "no-store" {
-			t.Errorf("%s: %d %s", tt.path, w.Code, w.Body)
+			t.Errorf("%s: got %d %s, want 200 with %s and no-store", tt.path, w.Code, w.Body, tt.want)
 		}
 	}
 	if got := string(s.fake.evidence.Quote) + string(s.fake.evidence.Collateral); got != "quotebundle" || s.fake.evidence.Binding != attested.ReportData {
-		t.Errorf("the service saw evidence %q, binding %x", got, s.fake.evidence.Binding[:2])
+		t.Errorf("the service saw evidence %q, binding %x; want those of the channel", got, s.fake.evidence.Binding[:2])
 	}
 	if s.fake.request.Constraint != "C:00" || s.fake.request.Name != "db" {
-		t.Errorf("the service saw %+v", s.fake.request)
+		t.Errorf("the service saw %+v, want key db of C:00", s.fake.request)
 	}
 }
 
@@ -221,12 +221,12 @@ func TestEvidenceIsRequired(t *testing.T) {
 			}
 			closed++
 			wantProblem(t, w, 401, api.CodeEvidenceMissing)
-			// The body of a stranger is not even read.
+			// The body of an unauthenticated client is not even read.
 			w = s.ask(rt.method, rt.path, strings.Repeat("x", api.MaxAttestBody+1), peer)
 			wantProblem(t, w, 401, api.CodeEvidenceMissing)
 		}
 		if closed != 5 || slices.Contains(s.fake.asked, "release") {
-			t.Errorf("%s: %d closed routes, service saw %v", name, closed, s.fake.asked)
+			t.Errorf("%s: got %d closed routes, service saw %v; want 5 routes and no release", name, closed, s.fake.asked)
 		}
 	}
 }
@@ -237,7 +237,7 @@ func TestReleaseChecksEvidenceItself(t *testing.T) {
 	h := &handler{service: &fake{}}
 	_, err := routeAt(t, "/v1/keys").serve(h, httptest.NewRequest("POST", "/v1/keys", nil), []byte(keyBody))
 	if !errors.Is(err, &api.Problem{Code: api.CodeEvidenceMissing}) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want CodeEvidenceMissing", err)
 	}
 }
 
@@ -286,13 +286,13 @@ func TestBadRequests(t *testing.T) {
 			s := newStand(t, nil)
 			wantProblem(t, s.ask(tt.method, tt.path, tt.body, &attested), tt.status, tt.code)
 			if len(s.fake.asked) != 0 {
-				t.Errorf("the service was asked %v", s.fake.asked)
+				t.Errorf("the service was asked %v, want no call", s.fake.asked)
 			}
 		})
 	}
 }
 
-// Who sends too much learns how much may come.
+// The refusal of an oversized body states the limit.
 func TestTooLargeSaysHowMuch(t *testing.T) {
 	t.Parallel()
 	s := newStand(t, nil)
@@ -316,14 +316,14 @@ func TestNotLeader(t *testing.T) {
 	w := s.ask("POST", "/v1/keys", keyBody, &attested)
 	p := wantProblem(t, w, 307, api.CodeNotLeader)
 	if got := w.Header().Get("Location"); got != "https://10.0.0.2:9000/v1/keys" {
-		t.Errorf("Location %q", got)
+		t.Errorf("Location %q, want /v1/keys at the leader's address", got)
 	}
 	if p.Leader == nil || *p.Leader != *leader {
-		t.Errorf("leader %+v", p.Leader)
+		t.Errorf("leader %+v, want %+v", p.Leader, leader)
 	}
-	// The leader's address speaks attested TLS: who came another way would find nothing there.
+	// The leader's address serves only attested TLS, so other clients are not redirected to it.
 	if w := s.ask("GET", "/v1/cluster", "", nil); w.Code != 503 || w.Header().Get("Location") != "" {
-		t.Errorf("without a channel: %d to %q", w.Code, w.Header().Get("Location"))
+		t.Errorf("without a channel: got %d to %q, want 503 without a redirect", w.Code, w.Header().Get("Location"))
 	}
 	for _, bad := range []*api.Leader{nil, {}, {APIAddr: "a b\r\nX: y"}} {
 		leader = bad
@@ -335,7 +335,7 @@ func TestNotLeader(t *testing.T) {
 	}
 }
 
-// What another moment may cure says when to ask again.
+// A temporary refusal has a Retry-After header.
 func TestTemporaryRefusalsSetRetryAfter(t *testing.T) {
 	t.Parallel()
 	for code, status := range map[api.Code]int{api.CodeNoQuorum: 503, api.CodeBusy: 503, api.CodeQuota: 429} {
@@ -346,7 +346,7 @@ func TestTemporaryRefusalsSetRetryAfter(t *testing.T) {
 		s.handler.ServeHTTP(w, r.WithContext(ratls.NewContext(r.Context(), attested)))
 		wantProblem(t, w, status, code)
 		if w.Header().Get("Retry-After") != "1" {
-			t.Errorf("%s: Retry-After %q", code, w.Header().Get("Retry-After"))
+			t.Errorf("%s: Retry-After %q, want 1", code, w.Header().Get("Retry-After"))
 		}
 	}
 }
@@ -362,12 +362,12 @@ func TestTimeout(t *testing.T) {
 		start := time.Now()
 		wantProblem(t, s.ask("POST", "/v1/keys", keyBody, &attested), 503, api.CodeNoQuorum)
 		if d := time.Since(start); d != DefaultTimeout {
-			t.Errorf("answered after %v", d)
+			t.Errorf("answered after %v, want %v", d, DefaultTimeout)
 		}
 	})
 }
 
-// A refusal has the status that the service chose, as long as it looks like a refusal.
+// A refusal keeps the status that the service chose if that is from 300 to 599. Otherwise its code determines the status.
 func TestStatusOfRefusals(t *testing.T) {
 	t.Parallel()
 	for chosen, want := range map[int]int{0: 403, 200: 403, 299: 403, 300: 300, 422: 422, 599: 599, 600: 403} {
@@ -392,11 +392,11 @@ func TestDenialIsComplete(t *testing.T) {
 	})
 	p := wantProblem(t, s.ask("POST", "/v1/keys", keyBody, &attested), 403, api.CodePolicyDenied)
 	if len(p.Failures) != 1 || p.Failures[0].Hint != "deploy the current version" {
-		t.Errorf("failures %+v", p.Failures)
+		t.Errorf("failures %+v, want the service's failure with its hint", p.Failures)
 	}
 }
 
-// Faults are for the log; the client learns that there was one. What panics may hold a key: its value goes nowhere.
+// Internal errors are logged, and the client gets only status 500. A panic's value may contain a key, so it is not even logged.
 func TestFaultsDoNotLeak(t *testing.T) {
 	t.Parallel()
 	const detail = "root secret 5ec2e7"
@@ -416,7 +416,7 @@ func TestFaultsDoNotLeak(t *testing.T) {
 		s := newStand(t, do)
 		w := s.ask("POST", "/v1/keys", keyBody, &attested)
 		if strings.Contains(w.Body.String(), detail) || strings.Contains(w.Body.String(), "goroutine") || w.Code != 500 {
-			t.Errorf("%s: %d %s", name, w.Code, w.Body)
+			t.Errorf("%s: got %d %s, want 500 without internal details", name, w.Code, w.Body)
 		}
 		if strings.Contains(w.Body.String(), "azN5") {
 			t.Errorf("%s: a key came with the error", name)
@@ -460,7 +460,7 @@ claviger_api_requests_total{code="other",route="GET /v1/cluster"} 1
 	}
 	for name, cfg := range map[string]Config{"zero": {}, "no logger": {Service: s.fake}, "no service": {Logger: slog.Default()}} {
 		if _, err := New(cfg); !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrConfig", name, err)
 		}
 	}
 }

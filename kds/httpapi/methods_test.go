@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// HEAD works wherever GET does. A refusal for the method names those that there are, one for want of evidence where it belongs.
+// HEAD works wherever GET does. A wrong method gets an Allow header, and missing evidence a WWW-Authenticate header.
 func TestMethods(t *testing.T) {
 	t.Parallel()
 	s := newStand(t, nil)
@@ -25,22 +25,22 @@ func TestMethods(t *testing.T) {
 		}
 		path := strings.ReplaceAll(rt.path, "{from}", "7")
 		if w := s.ask("HEAD", path, "", nil); w.Code != 200 {
-			t.Errorf("HEAD %s: %d", path, w.Code)
+			t.Errorf("HEAD %s: got %d, want 200", path, w.Code)
 		}
 		w := s.ask("PUT", path, "", nil)
 		wantProblem(t, w, 405, api.CodeNotFound)
 		if got := w.Header().Get("Allow"); got != "GET, HEAD" {
-			t.Errorf("%s allows %q", rt.path, got)
+			t.Errorf("%s allows %q, want GET and HEAD", rt.path, got)
 		}
 	}
 	if got := s.ask("GET", "/v1/keys", "", nil).Header().Get("Allow"); got != "POST" {
-		t.Errorf("/v1/keys allows %q", got)
+		t.Errorf("/v1/keys allows %q, want POST", got)
 	}
 	if got := s.ask("POST", "/v1/keys", keyBody, nil).Header().Get("WWW-Authenticate"); !strings.Contains(got, "claviger/1") {
-		t.Errorf("without evidence: %q", got)
+		t.Errorf("WWW-Authenticate without evidence: got %q, want claviger/1", got)
 	}
 	if got := s.ask("POST", "/v1/keys", "", &attested).Header().Get("WWW-Authenticate"); got != "" {
-		t.Errorf("with evidence: %q", got)
+		t.Errorf("WWW-Authenticate with evidence: got %q, want none", got)
 	}
 }
 
@@ -60,29 +60,29 @@ func TestAdmin(t *testing.T) {
 	}
 	for path, want := range map[string]string{"/healthz": "ok\n", "/readyz": "ready\n"} {
 		if code, body := get("GET", path); code != 200 || body != want {
-			t.Errorf("%s: %d %q", path, code, body)
+			t.Errorf("%s: got %d %q, want 200 %q", path, code, body, want)
 		}
 		if code, _ := get("HEAD", path); code != 200 {
-			t.Errorf("HEAD %s, as load balancers ask: %d", path, code)
+			t.Errorf("HEAD %s, as load balancers ask: got %d, want 200", path, code)
 		}
 	}
 	w := httptest.NewRecorder()
 	if h.ServeHTTP(w, httptest.NewRequest("POST", "/healthz", nil)); w.Code != 405 || w.Header().Get("Allow") != "GET, HEAD" {
-		t.Errorf("POST /healthz: %d, allows %q", w.Code, w.Header().Get("Allow"))
+		t.Errorf("POST /healthz: got %d, allows %q; want 405 that allows GET and HEAD", w.Code, w.Header().Get("Allow"))
 	}
 	notReady = errors.New("not admitted yet")
 	if code, body := get("GET", "/readyz"); code != 503 || body != "not admitted yet\n" {
-		t.Errorf("unready: %d %q", code, body)
+		t.Errorf("unready: got %d %q, want 503 with the reason", code, body)
 	}
 	if code, _ := get("GET", "/healthz"); code != 200 {
-		t.Errorf("unready is not unhealthy: %d", code)
+		t.Errorf("unready is not unhealthy: got %d, want 200", code)
 	}
 	if code, _ := get("GET", "/metrics"); code != 200 {
-		t.Errorf("metrics: %d", code)
+		t.Errorf("metrics: got %d, want 200", code)
 	}
 	for _, bad := range [][2]string{{"POST", "/healthz"}, {"GET", "/v1/keys"}, {"GET", "/"}} {
 		if code, _ := get(bad[0], bad[1]); code != 404 && code != 405 {
-			t.Errorf("%v: %d", bad, code)
+			t.Errorf("%v: got %d, want 404 or 405", bad, code)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// plainAPI is the plain side of an API.
+// plainAPI is the handler of the listener without attestation, over a fake service.
 type plainAPI struct {
 	*fake
 	handler http.Handler
@@ -45,7 +45,7 @@ func (d *plainAPI) ask(method, path, body string, header ...string) *httptest.Re
 	return w
 }
 
-// Strangers get what is public, and nothing else of the API, whatever they bring.
+// The plain listener serves only public routes, whatever evidence a request carries.
 func TestPlainIsPublicOnly(t *testing.T) {
 	t.Parallel()
 	served := 0
@@ -63,15 +63,15 @@ func TestPlainIsPublicOnly(t *testing.T) {
 		if _, open := plainRouteOf(path); open {
 			served++
 			if !slices.Contains(Public, rt.methodAndPath()) || rt.path == "/v1/keys" || strings.Contains(rt.path, "admin") {
-				t.Errorf("%s is open to strangers", rt.methodAndPath())
+				t.Errorf("%s is open to unauthenticated clients", rt.methodAndPath())
 			}
 			if w.Code != 200 {
-				t.Errorf("%s: %d %s", rt.methodAndPath(), w.Code, w.Body)
+				t.Errorf("%s: got %d %s, want 200", rt.methodAndPath(), w.Code, w.Body)
 			}
 			continue
 		}
 		if p := wantProblem(t, w, 404, api.CodeNotFound); !strings.Contains(p.Detail, "attested TLS") || len(d.asked) != 0 {
-			t.Errorf("%s: %q, the service was asked %v", rt.methodAndPath(), p.Detail, d.asked)
+			t.Errorf("%s: got %q, the service was asked %v; want a hint at attested TLS and no call", rt.methodAndPath(), p.Detail, d.asked)
 		}
 	}
 	unseen := Plain(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -88,7 +88,7 @@ func TestPlainIsPublicOnly(t *testing.T) {
 	}
 	for _, path := range []string{"/v1/cluster/", "/v1//keys", "/v1/keys/public/../../keys", "/v1/log/leaves", "/", "/metrics"} {
 		if w := newPlain(t, nil).ask("GET", path, ""); w.Code != 404 {
-			t.Errorf("%s: %d", path, w.Code)
+			t.Errorf("%s: got %d, want 404", path, w.Code)
 		}
 	}
 }
@@ -97,31 +97,31 @@ func TestPlainMethods(t *testing.T) {
 	t.Parallel()
 	d := newPlain(t, nil)
 	if w := d.ask("HEAD", "/v1/cluster", ""); w.Code != 200 || w.Header().Get("Content-Length") == "" {
-		t.Errorf("HEAD: %d %v", w.Code, w.Header())
+		t.Errorf("HEAD: got %d %v, want 200 with Content-Length", w.Code, w.Header())
 	}
 	for path, allow := range map[string]string{"/v1/cluster": "GET, HEAD", "/v1/keys/public": "POST"} {
 		if w := d.ask("PUT", path, ""); w.Code != 405 || w.Header().Get("Allow") != allow {
-			t.Errorf("%s: %d, allows %q", path, w.Code, w.Header().Get("Allow"))
+			t.Errorf("%s: got %d, allows %q; want 405 and %q", path, w.Code, w.Header().Get("Allow"), allow)
 		}
 	}
 	if w := d.ask("POST", "/v1/keys/public", strings.Repeat(" ", api.MaxKeyBody+2)); w.Code != 413 {
-		t.Errorf("a large body: %d", w.Code)
+		t.Errorf("a large body: got %d, want 413", w.Code)
 	}
 	if w := d.ask("GET", "/v1/cluster?"+strings.Repeat("x", 300), ""); w.Code != 400 {
-		t.Errorf("a long address: %d", w.Code)
+		t.Errorf("a long address: got %d, want 400", w.Code)
 	}
 	if w := d.ask("GET", "/v1/log/leaves/-1", ""); w.Code != 400 {
-		t.Errorf("no leaf: %d", w.Code)
+		t.Errorf("no leaf: got %d, want 400", w.Code)
 	}
 }
 
-// A page of any origin may read, and a cache may keep what does not change at once.
+// The plain listener supports CORS for any origin, compression and caching. Refusals are not cacheable.
 func TestPlainForBrowsers(t *testing.T) {
 	t.Parallel()
 	d := newPlain(t, nil)
 	w := d.ask("GET", "/v1/openapi.json", "", "Origin", "https://app.example", "Accept-Encoding", "br, gzip")
 	if w.Header().Get("Access-Control-Allow-Origin") != "*" || w.Header().Get("Cache-Control") != "public, max-age=3600" {
-		t.Errorf("headers %v", w.Header())
+		t.Errorf("headers %v, want any origin and caching for an hour", w.Header())
 	}
 	z, err := gzip.NewReader(w.Body)
 	if err != nil {
@@ -129,22 +129,22 @@ func TestPlainForBrowsers(t *testing.T) {
 	}
 	plain := d.ask("GET", "/v1/openapi.json", "")
 	if body, err := io.ReadAll(z); err != nil || len(body) < 10_000 || string(body) != plain.Body.String() || plain.Header().Get("ETag") == w.Header().Get("ETag") {
-		t.Errorf("%d bytes, without compression %d, %v", len(body), plain.Body.Len(), err)
+		t.Errorf("gzip body: got %d bytes, without compression %d, %v; want the same document under another ETag", len(body), plain.Body.Len(), err)
 	}
 	if again := d.ask("GET", "/v1/openapi.json", "", "Accept-Encoding", "gzip", "If-None-Match", w.Header().Get("ETag")); again.Code != 304 || again.Body.Len() != 0 {
-		t.Errorf("what the client has: %d", again.Code)
+		t.Errorf("GET with a matching ETag: got %d, want 304 without a body", again.Code)
 	}
 	pre := d.ask("OPTIONS", "/v1/keys/public", "", "Origin", "https://app.example", "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "content-type")
 	if pre.Code != 204 || pre.Header().Get("Access-Control-Allow-Methods") != "POST" {
-		t.Errorf("preflight: %d %v", pre.Code, pre.Header())
+		t.Errorf("preflight: got %d %v, want 204 that allows POST", pre.Code, pre.Header())
 	}
 	d.do = func(context.Context) error { return api.NewProblem(api.CodeNoQuorum, "not now") }
 	if w := d.ask("GET", "/v1/log/leaves/9", ""); w.Code != 503 || w.Header().Get("Cache-Control") == "public, max-age=5" {
-		t.Errorf("a refusal that caches keep: %d %v", w.Code, w.Header())
+		t.Errorf("a refusal: got %d %v, want 503 that is not cacheable", w.Code, w.Header())
 	}
 }
 
-// A crowd that asks the same costs the service one question, and one that asks different things takes few of its turns.
+// Identical requests share one call to the service. Different requests make at most maxPlainRequests concurrent calls.
 func TestPlainCrowd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -168,7 +168,7 @@ func TestPlainCrowd(t *testing.T) {
 			all.Go(func() { codes <- d.ask("GET", "/v1/cluster", "").Code })
 			all.Go(func() { codes <- d.ask("GET", fmt.Sprint("/v1/log/leaves/", i), "").Code })
 		}
-		time.Sleep(2 * time.Second) // the patience of those who wait is over
+		time.Sleep(2 * time.Second) // the waiting requests time out
 		close(release)
 		all.Wait()
 		close(codes)
@@ -177,18 +177,18 @@ func TestPlainCrowd(t *testing.T) {
 			got[c]++
 		}
 		if most > maxPlainRequests || got[200]+got[503] != 1000 || got[200] < maxPlainRequests {
-			t.Errorf("%d at a time, answers %v", most, got)
+			t.Errorf("%d at a time, answers %v; want at most %d at a time, at least as many 200s, and otherwise 503", most, got, maxPlainRequests)
 		}
 		before := len(d.asked)
 		for range 50 {
 			d.ask("GET", "/v1/cluster", "")
 		}
 		if n := len(d.asked) - before; n > 1 {
-			t.Errorf("50 readers asked the service %d times", n)
+			t.Errorf("50 readers asked the service %d times, want at most once", n)
 		}
 		time.Sleep(3 * time.Second)
 		if d.ask("GET", "/v1/cluster", ""); len(d.asked)-before == 0 {
-			t.Error("an old answer is given for ever")
+			t.Error("the cached answer did not expire after three seconds")
 		}
 	})
 }

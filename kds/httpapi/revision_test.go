@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
-// Messages of a revision 1001 that nobody has decided on.
+// These types simulate messages of a future revision 1001.
 type (
 	laterCluster struct {
 		api.Cluster
@@ -66,7 +66,7 @@ func laterNode(t *testing.T, keys *int) http.Handler {
 	})
 }
 
-// revise asks with headers: those that are empty are not sent.
+// revise sends a request with the revision and needs headers, unless they are empty.
 func revise(h http.Handler, method, path, body, revision, needs string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	for name, value := range map[string]string{api.RevisionHeader: revision, api.NeedsHeader: needs} {
@@ -79,7 +79,7 @@ func revise(h http.Handler, method, path, body, revision, needs string) *httptes
 	return w
 }
 
-// A node that is newer than its client says what the client knows, at every depth.
+// A newer node omits the fields that its client's revision does not know, at every depth.
 func TestNodeNewerThanClient(t *testing.T) {
 	t.Parallel()
 	h := laterNode(t, new(int))
@@ -91,15 +91,15 @@ func TestNodeNewerThanClient(t *testing.T) {
 			t.Errorf("revision %q: the first release reads %+v, %v", revision, first, err)
 		}
 		if has := strings.Contains(w.Body.String(), `"shards":5`) && strings.Count(w.Body.String(), `"zone":"z"`) == 2; has != later {
-			t.Errorf("revision %q: %s", revision, w.Body)
+			t.Errorf("revision %q: got %s, want later fields: %t", revision, w.Body, later)
 		}
 		if got := w.Header().Get(api.RevisionHeader); got != "1001" {
-			t.Errorf("the node says revision %q", got)
+			t.Errorf("the node says revision %q, want 1001", got)
 		}
 	}
 }
 
-// A node that is older than its client refuses what it does not know, and does nothing of it.
+// An older node refuses a request with fields that it does not know, without calling the service.
 func TestClientNewerThanNode(t *testing.T) {
 	t.Parallel()
 	const plain, nested = `,"policy":"p"}`, `,"version":{"generation":1,"counter":1,"branch":2}}`
@@ -124,16 +124,16 @@ func TestClientNewerThanNode(t *testing.T) {
 			wantProblem(t, revise(s.handler, "POST", path, body, tt.revision, tt.needs), tt.status, tt.code)
 		}
 		if len(s.fake.asked) != 0 {
-			t.Errorf("%s: the service was asked %v", name, s.fake.asked)
+			t.Errorf("%s: the service was asked %v, want no call", name, s.fake.asked)
 		}
 	}
 	s := newStand(t, nil)
 	if w := revise(s.handler, "POST", "/v1/keys", keyBody, "1001", own); w.Code != 200 {
-		t.Errorf("a later client that needs nothing later: %d %s", w.Code, w.Body)
+		t.Errorf("a later client that needs nothing later: got %d %s, want 200", w.Code, w.Body)
 	}
 }
 
-// Who knows a field takes it, from whomever.
+// A node accepts a field that it knows, whatever revision the client declares.
 func TestNodeTakesLaterFields(t *testing.T) {
 	t.Parallel()
 	keys := 0
@@ -143,12 +143,12 @@ func TestNodeTakesLaterFields(t *testing.T) {
 		var reply api.PublicKeyReply
 		w := revise(h, "POST", "/v1/keys/public", body, revision, "")
 		if err := json.Unmarshal(w.Body.Bytes(), &reply); err != nil || w.Code != 200 || reply.Name != "dbp" {
-			t.Errorf("revision %q: %d %s", revision, w.Code, w.Body)
+			t.Errorf("revision %q: got %d %s, want 200 with the name dbp", revision, w.Code, w.Body)
 		}
 	}
 	wantProblem(t, revise(h, "POST", "/v1/keys/public", strings.Replace(body, "policy", "origin", 1), "1002", ""), 501, api.CodeNodeOutdated)
 	if keys != 3 {
-		t.Errorf("%d keys", keys)
+		t.Errorf("the node served %d keys, want 3", keys)
 	}
 }
 
@@ -159,14 +159,14 @@ func TestSignedFieldsAreNotLeftOut(t *testing.T) {
 	wantProblem(t, revise(h, "GET", "/.well-known/jwks.json", "", "1000", ""), 406, api.CodeClientOutdated)
 	p := wantProblem(t, revise(h, "GET", "/.well-known/jwks.json", "", "", ""), 400, api.CodeBadRequest)
 	if !strings.Contains(p.Detail, "update the client") {
-		t.Errorf("the first release is told %q", p.Detail)
+		t.Errorf("the first release is told %q, want advice to update the client", p.Detail)
 	}
 	if w := revise(h, "GET", "/.well-known/jwks.json", "", "1001", ""); w.Code != 200 || !strings.Contains(w.Body.String(), `"usage":"u"`) {
-		t.Errorf("%d %s", w.Code, w.Body)
+		t.Errorf("a client of revision 1001: got %d %s, want 200 with the signed field", w.Code, w.Body)
 	}
 }
 
-// Every answer has the revision, and the service learns whom a reply is for.
+// Every response states the node's revision, and the service finds the client's revision in the context.
 func TestRevisionIsInEveryAnswerAndInTheContext(t *testing.T) {
 	t.Parallel()
 	var reader uint64
@@ -186,7 +186,7 @@ func TestRevisionIsInEveryAnswerAndInTheContext(t *testing.T) {
 		reader = 0
 		w := revise(s.handler, tt.method, tt.path, "", tt.revision, tt.needs)
 		if w.Code != tt.status || w.Header().Get(api.RevisionHeader) != own || reader != tt.reader {
-			t.Errorf("%+v: %d, revision %q, reader %d", tt, w.Code, w.Header().Get(api.RevisionHeader), reader)
+			t.Errorf("%+v: got %d, revision %q, reader %d; want %d, %q and %d", tt, w.Code, w.Header().Get(api.RevisionHeader), reader, tt.status, own, tt.reader)
 		}
 	}
 }

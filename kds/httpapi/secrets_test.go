@@ -42,7 +42,7 @@ func TestRequestsForSecretsAndCertificates(t *testing.T) {
 	// A list needs a signature or evidence.
 	wantProblem(t, s.ask("POST", "/v1/secrets/list", `{"constraint":"POLICY:00"}`, nil), 401, api.CodeEvidenceMissing)
 	if w := s.ask("POST", "/v1/secrets/list", `{"constraint":"POLICY:00"}`, &attested); w.Code != http.StatusOK {
-		t.Errorf("a list by evidence: %d %s", w.Code, w.Body)
+		t.Errorf("a list by evidence: got %d %s, want 200", w.Code, w.Body)
 	}
 	// No request can choose the name in a certificate, the salt of a draft, or an earlier version.
 	for path, body := range map[string]string{

@@ -24,6 +24,6 @@ func TestGrownStackIsAvailableToTheRequest(t *testing.T) {
 		used = uintptr(unsafe.Pointer(&here)) - inside
 	}
 	if used == 0 || used > stackSize/2 {
-		t.Errorf("%d bytes of the stack are in use above the handler", used)
+		t.Errorf("%d bytes of the stack are in use above the handler, want 1 to %d", used, stackSize/2)
 	}
 }
