@@ -38,7 +38,7 @@ func TestNodeEndsOldChannels(t *testing.T) {
 	}
 }
 
-// A channel that is kept open by requests which reach no endpoint gets no key in the end.
+// A channel that requests for unknown paths have kept open beyond its maximum age gets no key.
 func TestOldChannelGetsNoKey(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("a:1")

@@ -13,7 +13,7 @@ import (
 
 var tokenRequest = api.AttestRequest{Quote: []byte{1}, Nonce: api.Nonce{0xfb, 0xff, 0xbf, 0xfb, 0xff, 0xbf, 0xfb, 0xff}, Constraint: keyRequest.Constraint}
 
-// attestReleased asks a node as the first release does, and reads token and answer so.
+// attestReleased requests a verdict and parses the reply and its token as the first release does.
 func (c *Client) attestReleased(s *site, endpoint string) error {
 	text, err := tokenRequest.Nonce.MarshalText()
 	if err != nil {
@@ -27,7 +27,8 @@ func (c *Client) attestReleased(s *site, endpoint string) error {
 	return releasedtest.Token(reply.Token, s.identity.Public())
 }
 
-// Old and new clients at old and new nodes: nobody gets a token that it cannot read, or one of another name than it asked for.
+// In each combination of old and new clients and nodes, a client gets only a token that it can read, with the algorithm it
+// asked for.
 func TestTokenAlgorithms(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("new:1")
@@ -59,7 +60,7 @@ func TestTokenAlgorithms(t *testing.T) {
 	})
 }
 
-// A node that speaks the revision of a request, and refuses it, has the last word: it is not taken for one that was replaced.
+// A refusal by a node that supports the request's revision is final. The client does not assume that the node was downgraded.
 func TestRefusalByANodeOfTheSameRevision(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")
@@ -75,7 +76,7 @@ func TestRefusalByANodeOfTheSameRevision(t *testing.T) {
 	})
 }
 
-// A node that gives a token of another name than the one asked for is at fault: whoever is to read it may not.
+// The client rejects a token with another algorithm name than it requested, because the relying party may not support it.
 func TestTokenOfAnotherAlgorithm(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")

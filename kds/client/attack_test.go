@@ -50,7 +50,7 @@ func TestOtherCluster(t *testing.T) {
 	})
 }
 
-// The same, but it claims the pinned id on the channel: the id is a hash and does not follow.
+// The host's own cluster claims the pinned ID on the channel. The ID is a hash, which its manifest and key do not match.
 func TestOtherClusterUnderPinnedID(t *testing.T) {
 	inSite(t, func(s *site) {
 		other := newCluster(s.T, 2, world().Root(), nodeImage.Constraint())
@@ -64,7 +64,7 @@ func TestOtherClusterUnderPinnedID(t *testing.T) {
 	})
 }
 
-// The genuine manifest with the host's identity key, which would then sign the host's memberships.
+// The host presents the genuine manifest with its own identity key, and signs a membership with that key.
 func TestSwappedIdentityKey(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.refused(s.node("a:1", func(n *nodeConfig) {
@@ -77,7 +77,7 @@ func TestSwappedIdentityKey(t *testing.T) {
 	})
 }
 
-// The manifest widened by a measurement of the host's: another manifest is another cluster.
+// The host adds its own measurement to the manifest, which changes the cluster ID.
 func TestWidenedNodePolicy(t *testing.T) {
 	inSite(t, func(s *site) {
 		wide := newCluster(s.T, 1, world().Root(), nodeImage.Constraint(), otherImage.Constraint())
@@ -88,7 +88,7 @@ func TestWidenedNodePolicy(t *testing.T) {
 	})
 }
 
-// Genuine evidence of code that the manifest does not allow, with a stolen statement.
+// A node has a stolen statement, and genuine evidence of code that the manifest does not allow.
 func TestMeasurementNotAllowed(t *testing.T) {
 	inSite(t, func(s *site) {
 		err := s.refused(s.node("a:1", func(n *nodeConfig) { n.image = otherImage }), ErrNode)
@@ -99,7 +99,7 @@ func TestMeasurementNotAllowed(t *testing.T) {
 	})
 }
 
-// The allowed code in debug mode: the host reads its memory.
+// A node runs the allowed code in debug mode, in which the host can read its memory.
 func TestDebugNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		debug := nodeImage
@@ -111,7 +111,7 @@ func TestDebugNode(t *testing.T) {
 	})
 }
 
-// Each node that a policy entry of the other kind of TEE allows is accepted too: the refusals above are not of everything.
+// As a control for the refusals above, a node that matches the node policy's second entry is accepted.
 func TestSecondPolicyEntry(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("a:1", func(n *nodeConfig) { n.image = sim.Image{Kind: enclave.TDX, Name: "clavigerd", Version: "1"} })
@@ -121,7 +121,7 @@ func TestSecondPolicyEntry(t *testing.T) {
 	})
 }
 
-// The membership statement of an admitted node, presented by an enclave of the same code that was never admitted: a clone.
+// A clone, which runs the same code but was never admitted, presents an admitted node's membership statement.
 func TestStatementForAnotherKey(t *testing.T) {
 	inSite(t, func(s *site) {
 		admitted, err := ratls.NewKey()
@@ -158,7 +158,7 @@ func TestEditedStatement(t *testing.T) {
 	}
 }
 
-// A node that speaks for an old epoch, or for a later one than it is a member of.
+// The client rejects a node of an old epoch, and one that claims a later epoch than its membership has.
 func TestEpochs(t *testing.T) {
 	t.Run("below MinEpoch", func(t *testing.T) {
 		inSite(t, func(s *site) {
@@ -248,7 +248,7 @@ func TestHostInTheMiddle(t *testing.T) {
 	})
 }
 
-// hostTLS speaks the channel's TLS with a throwaway key and believes everything.
+// hostTLS speaks the channel's TLS with a throwaway key and verifies nothing.
 func hostTLS(s *site) *tls.Config {
 	key, err := ratls.NewKey()
 	if err != nil {
@@ -298,7 +298,8 @@ func TestEvidenceUnderAnotherRoot(t *testing.T) {
 	})
 }
 
-// A client for real hardware meets a cluster of simulated nodes, and one that trusts another simulated root likewise.
+// The client uses its own root of trust. It rejects simulated nodes if it trusts Intel's root, or if its root is not marked as
+// simulated.
 func TestRootIsTheClientsOwn(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.refused(s.node("a:1"), ErrNode, func(c *Config) { c.Root = attest.IntelRoot() })
@@ -310,8 +311,8 @@ func TestRootIsTheClientsOwn(t *testing.T) {
 	})
 }
 
-// A cluster whose manifest trusts another root than the client, shown by a node with evidence under the client's: the other
-// nodes of that cluster would be anything.
+// A node's evidence is valid under the client's root, but its manifest trusts another root. The client rejects it, because that
+// cluster could admit any node.
 func TestManifestOfAnotherRoot(t *testing.T) {
 	inSite(t, func(s *site) {
 		key, err := ratls.NewKey()
@@ -323,7 +324,8 @@ func TestManifestOfAnotherRoot(t *testing.T) {
 	})
 }
 
-// Collateral from before the platform's revocation, replayed after it expired; and none at all.
+// The client rejects a node with expired collateral, which could hide a revocation, and one without collateral, statement or
+// evidence.
 func TestOldOrNoCollateral(t *testing.T) {
 	t.Run("expired", func(t *testing.T) {
 		inSite(t, func(s *site) {
@@ -372,7 +374,7 @@ func TestClockSetBack(t *testing.T) {
 	})
 }
 
-// An impostor's words are worth nothing: a "refusal" by someone who has not proved to be a node must not end the call.
+// A refusal from a peer that has not proved to be a node must not end the call.
 func TestRefusalByImpostor(t *testing.T) {
 	inSite(t, func(s *site) {
 		l := s.net.listen("impostor:1")
@@ -392,7 +394,7 @@ func TestRefusalByImpostor(t *testing.T) {
 	})
 }
 
-// A TLS server with a certificate of any authority, but without the channel.
+// The client rejects an ordinary TLS server that does not speak the attested protocol.
 func TestPlainTLSServer(t *testing.T) {
 	inSite(t, func(s *site) {
 		l := s.net.listen("a:1")

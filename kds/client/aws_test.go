@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// A client takes a node on AWS without collateral, until its document ends. The document's time is a floor for the client's clock.
+// A client accepts a node on AWS without collateral until its document expires. The document's time is a floor for the client's clock.
 func TestNodeOnAWS(t *testing.T) {
 	inSite(t, func(s *site) {
 		image := sim.Image{Kind: enclave.NitroTPM, Name: "clavigerd", Version: "1"}

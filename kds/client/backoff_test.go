@@ -23,7 +23,7 @@ func startRefusingNodes(s *site, code ratls.Code) (accept func()) {
 	return func() { accepting.Store(true) }
 }
 
-// reachLongestBackoff returns when such a backoff has just begun.
+// reachLongestBackoff repeats refused calls until the longest backoff has just begun.
 func reachLongestBackoff(s *site, c *Client) {
 	for range 8 {
 		if _, err := s.keyWithin(c, time.Minute); refusal.KindOf(err) != refusal.Unproved {

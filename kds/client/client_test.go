@@ -82,7 +82,7 @@ func TestConfigDenies(t *testing.T) {
 		cfg := good
 		change(&cfg)
 		if _, err := New(cfg); !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrConfig", name, err)
 		}
 	}
 	c, err := New(good)
@@ -91,7 +91,7 @@ func TestConfigDenies(t *testing.T) {
 	}
 	c.Close()
 	if _, err := c.Cluster(t.Context()); !errors.Is(err, ErrClosed) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("after Close: got %v, want ErrClosed", err)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestInvalidRequestsAreNotSent(t *testing.T) {
 	})
 }
 
-// A fault of one node is not the cluster's word: another one answers. Where all have it, each is asked once.
+// After one node's internal error, the client asks another. If all nodes fail, it asks each once.
 func TestAFaultOfOneNodeIsNotFinal(t *testing.T) {
 	inSite(t, func(s *site) {
 		broken, sound := s.node("a:1"), s.node("b:1")
@@ -206,7 +206,7 @@ func TestHandshakeTroubleIsRetried(t *testing.T) {
 	})
 }
 
-// The channel's own codes read as the service's.
+// Handshake refusal codes map to the API's problem codes.
 func TestHandshakeCodes(t *testing.T) {
 	t.Parallel()
 	for from, want := range map[ratls.Code]api.Problem{
@@ -317,7 +317,7 @@ func waitsWhile(t *testing.T, code api.Code) {
 	})
 }
 
-// No quorum to the end: the caller's context decides, and the error says what was in the way.
+// If the quorum never returns, the call ends with its context, and the error also names the missing quorum.
 func TestNoQuorumUntilDeadline(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")
@@ -331,7 +331,7 @@ func TestNoQuorumUntilDeadline(t *testing.T) {
 	})
 }
 
-// silent is an endpoint that accepts and says nothing.
+// silent starts an endpoint that accepts connections and never responds.
 func (s *site) silent(address string) *pipes {
 	l := s.net.listen(address)
 	go func() {
@@ -363,8 +363,8 @@ func TestSilentEndpoint(t *testing.T) {
 	})
 }
 
-// A node that fell silent, whose host is gone, was the one that answered last. Calls that end before a second node is
-// asked must get past it: the first one is lost, and those that follow begin with others.
+// The preferred node falls silent, and each call times out before a second node is asked. Only the first call fails, because
+// later ones start with other nodes.
 func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 	inSite(t, func(s *site) {
 		defer s.silent("a:1").Close()

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// An answer to another question is refused, whatever differs; a version that was not asked for may be any.
+// A reply must match the request in every field. Parts of the version that the request left open can have any value.
 func TestReplyMustMatchTheRequestedKey(t *testing.T) {
 	t.Parallel()
 	constraint, err := policy.ParseConstraint(keyRequest.Constraint)
@@ -50,7 +50,7 @@ func TestReplyMustMatchTheRequestedKey(t *testing.T) {
 		a := good
 		tt.change(&a)
 		if err := checkSameKey(tt.question, a, constraint); (err == nil) != tt.good {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want accepted: %t", name, err, tt.good)
 		}
 	}
 }
@@ -83,17 +83,17 @@ func TestConfigDefaults(t *testing.T) {
 	for _, given := range []time.Duration{0, -1} {
 		c := Config{AttemptTimeout: given, Reattest: given}.withDefaults()
 		if c.AttemptTimeout != DefaultAttemptTimeout || c.Reattest != DefaultReattest || c.Clock == nil || c.Net == nil {
-			t.Errorf("%d: %+v", given, c)
+			t.Errorf("config with durations of %d: got %+v, want the defaults", given, c)
 		}
 	}
 	clock, dials := func() time.Time { return instant }, (&network{}).dial
 	c := Config{AttemptTimeout: 1, Reattest: 2, Clock: clock, Net: dials}.withDefaults()
 	if c.AttemptTimeout != 1 || c.Reattest != 2 || !c.Clock().Equal(instant) || fmt.Sprintf("%p", c.Net) != fmt.Sprintf("%p", dials) {
-		t.Errorf("%+v", c)
+		t.Errorf("config with explicit values: got %+v, want them unchanged", c)
 	}
 	for addr, good := range map[string]bool{"a:1": true, "[::1]:1": true, ":1": false, "a:": false, "a": false, "": false, "a b:1": false} {
 		if addressbook.Valid(addr) != good {
-			t.Errorf("endpoint %q", addr)
+			t.Errorf("Valid(%q) = %t, want %t", addr, !good, good)
 		}
 	}
 	endpoints := make([]string, MaxEndpoints)
@@ -102,7 +102,7 @@ func TestConfigDefaults(t *testing.T) {
 	}
 	cfg := Config{ClusterID: api.ID{1}, Endpoints: endpoints, Root: world().Root()}
 	if err := cfg.check(); err != nil {
-		t.Errorf("as many endpoints as may be: %v", err)
+		t.Errorf("as many endpoints as may be: got %v, want success", err)
 	}
 }
 
@@ -125,12 +125,12 @@ func TestHandshakeErrorsAreClassified(t *testing.T) {
 			err = newRefusedError(r, r, api.ID{})
 		}
 		if got := classifyError(fmt.Errorf("a:1: %w", err)); got != tt.want {
-			t.Errorf("%s, proved %v: %v", tt.code, tt.proved, got)
+			t.Errorf("%s, proved %v: got %v, want %v", tt.code, tt.proved, got, tt.want)
 		}
 	}
 	for err, want := range map[error]errorClass{ErrReply: endsCall, ErrClosed: endsCall, ratls.ErrAttest: endsCall, ErrNode: skipEndpoint, ErrOutdated: skipEndpoint, context.DeadlineExceeded: retryLater} {
 		if got := classifyError(err); got != want {
-			t.Errorf("%v: %v", err, got)
+			t.Errorf("class of %v: got %v, want %v", err, got, want)
 		}
 	}
 }
@@ -141,7 +141,7 @@ func notLeader(to string) error {
 	return p
 }
 
-// A hint is followed out of turn, unless it leads nowhere, back, to an impostor, or on and on.
+// A leader hint is followed at once, unless it is invalid, names the same node or an impostor, or exceeds maxHops.
 func TestLeaderHintsAreFollowed(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -162,7 +162,7 @@ func TestLeaderHintsAreFollowed(t *testing.T) {
 		tr.nextEndpoint()
 		tr.noteFailure("a:1", tt.err)
 		if got, pause, ok := tr.nextEndpoint(); got != tt.want || pause != 0 || !ok {
-			t.Errorf("%s: %s after %v", name, got, pause)
+			t.Errorf("%s: got %s after %v, want %s at once", name, got, pause, tt.want)
 		}
 	}
 	tr := newEndpointPicker([]string{"a:1"}, nil)
@@ -189,25 +189,25 @@ func TestEachEndpointIsAskedOncePerRound(t *testing.T) {
 	}{{"b:1", false}, {"a:1", true}, {"b:1", false}, {"a:1", true}} {
 		endpoint, pause, ok := tr.nextEndpoint()
 		if endpoint != want.endpoint || (pause > 0) != want.pause || !ok {
-			t.Errorf("%d: %s after %v", i, endpoint, pause)
+			t.Errorf("attempt %d: got %s after %v, want %+v", i, endpoint, pause, want)
 		}
 		tr.noteFailure(endpoint, errors.New("lost"))
 	}
 }
 
-// The error of a call that ended early says why it ended and, if there was any, what stood in the way.
+// The error of a cancelled call names the cause of the cancellation, and the last failure if there was one.
 func TestContextErrorIncludesTheLastFailure(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(ErrClosed)
 	if err := contextError(ctx, nil); !errors.Is(err, ErrClosed) || err.Error() != "kds client: "+ErrClosed.Error() {
-		t.Errorf("%v", err)
+		t.Errorf("without a failure: got %v, want only ErrClosed", err)
 	}
 	if err := contextError(ctx, ErrNode); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrNode) {
-		t.Errorf("%v", err)
+		t.Errorf("after a failure: got %v, want ErrClosed and ErrNode", err)
 	}
 	if err := pause.For(ctx, 0); !errors.Is(err, context.Canceled) {
-		t.Errorf("no pause, and the call is over: %v", err)
+		t.Errorf("no pause, and the call is over: got %v, want Canceled", err)
 	}
 }
 
@@ -218,23 +218,23 @@ func TestOrder(t *testing.T) {
 	for range 20 {
 		c.preferred, c.silent = "b:1", map[string]bool{"a:1": true}
 		if got, _ := c.orderForCall(); !slices.Equal(got, []string{"b:1", "c:1", "a:1"}) {
-			t.Fatalf("order %v", got)
+			t.Fatalf("order %v, want b, c, a", got)
 		}
 	}
 	c.putLast("c:1")
 	if c.preferred != "b:1" || !c.silent["c:1"] {
-		t.Errorf("preferred %q, mute %v", c.preferred, c.silent)
+		t.Errorf("preferred %q, silent %v; want b preferred and c silent", c.preferred, c.silent)
 	}
 	c.putLast("b:1")
 	if got, _ := c.orderForCall(); c.preferred != "" || len(got) != 3 {
-		t.Errorf("preferred %q, order %v", c.preferred, got)
+		t.Errorf("preferred %q, order %v; want no preference and 3 endpoints", c.preferred, got)
 	}
 	if c.putLast("leader:1"); c.silent["leader:1"] {
-		t.Error("an address that a node named is remembered")
+		t.Error("an address that is not an endpoint was marked as silent")
 	}
 }
 
-// A problem document without a code is none, and neither is anything else beside a status that is not 200.
+// An error status whose body is not a problem document with a code gives ErrReply.
 func TestAnswersWithoutAProblem(t *testing.T) {
 	for name, text := range map[string]string{"no code": `{"title":"x"}`, "a page": `<html>`, "nothing": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -255,7 +255,7 @@ func TestAnswersWithoutAProblem(t *testing.T) {
 	}
 }
 
-// A swap whose answer says or leaves open that it may have been made is asked about again; one that was refused is not.
+// mayHaveExecuted separates errors after which a swap may have been applied from definite refusals.
 func TestMayHaveExecuted(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[api.Code]bool{
@@ -263,14 +263,14 @@ func TestMayHaveExecuted(t *testing.T) {
 		api.CodeNotLeader: false, api.CodePolicyDenied: false, api.CodeBusy: false,
 	} {
 		if got := mayHaveExecuted(fmt.Errorf("a:1: %w", api.NewProblem(code, "why"))); got != want {
-			t.Errorf("%s: %v", code, got)
+			t.Errorf("mayHaveExecuted for %s: got %v, want %t", code, got, want)
 		}
 	}
 	for err, want := range map[error]bool{
 		&net.OpError{Op: "dial", Err: io.EOF}: false, &net.OpError{Op: "read", Err: io.EOF}: true, context.DeadlineExceeded: true, ErrNode: false,
 	} {
 		if got := mayHaveExecuted(err); got != want {
-			t.Errorf("%v: %v", err, got)
+			t.Errorf("mayHaveExecuted for %v: got %v, want %t", err, got, want)
 		}
 	}
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 )
 
-// protocols remembers for what the channels of requests were opened.
+// protocols records the channel protocol of each request.
 type protocols struct {
-	work time.Duration // that a request takes
+	work time.Duration // how long each request takes
 	mu   sync.Mutex
 	seen []string
 }
@@ -31,13 +31,13 @@ func (p *protocols) node(c *nodeConfig) {
 	}
 }
 
-// released makes a node one that knows no frames.
+// released configures a node of an earlier release, which does not support frames.
 func (p *protocols) released(c *nodeConfig) {
 	p.node(c)
 	c.channel = func(r *ratls.Config) { r.Protocols = []string{Protocol} }
 }
 
-// ask asks for a key, which must come, and returns the protocols that it came by.
+// ask gets a key, and returns the protocols of the requests that this took.
 func (p *protocols) ask(s *site, c *Client) []string {
 	s.Helper()
 	key, _, err := c.Key(s.Context(), keyRequest)
@@ -51,7 +51,7 @@ func (p *protocols) ask(s *site, c *Client) []string {
 	return p.seen
 }
 
-// Clients and nodes of both builds get on, also when a node is replaced at its address by one of the other build.
+// Client and node use frames if both support them, and HTTP otherwise, also when a node is replaced by another release.
 func TestFramesWhereBothKnowThem(t *testing.T) {
 	inSite(t, func(s *site) {
 		var p protocols

@@ -38,7 +38,8 @@ func TestHoldsAtAnEarlierNode(t *testing.T) {
 	})
 }
 
-// A node from before the update still runs, cut off from the others. Its word would give programs another version of their keys.
+// A node from before the update still runs, cut off from the others. The client must not conclude from it that there are no
+// holds, because programs would get another key version.
 func TestLeftOverNodeHidesNoHolds(t *testing.T) {
 	inSite(t, func(s *site) {
 		left, member := s.node("old:1", withoutHolds, func(cfg *nodeConfig) {

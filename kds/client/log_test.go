@@ -22,7 +22,7 @@ func (l logged) LogHead(context.Context) (api.LogHead, error) { return l.head, n
 
 func (l logged) LogLeaves(context.Context, uint64) (api.LogLeaves, error) { return l.leaves, nil }
 
-// serving has a node answer with another service.
+// serving makes a node use the given service.
 func (s *site) serving(other httpapi.Service) func(*nodeConfig) {
 	return func(c *nodeConfig) {
 		c.build = func(http.Handler) http.Handler {
@@ -35,7 +35,7 @@ func (s *site) serving(other httpapi.Service) func(*nodeConfig) {
 	}
 }
 
-// TestLogHeads: the head of the log is signed by the cluster, for itself and not for an epoch before the node's own.
+// The client accepts a log head only if the pinned cluster signed it, for the node's epoch or a later one.
 func TestLogHeads(t *testing.T) {
 	for name, tc := range map[string]struct {
 		signer  byte
@@ -63,12 +63,12 @@ func TestLogHeads(t *testing.T) {
 	}
 }
 
-// TestLogLeaves: a node may begin later than it was asked to, and end early, but it can neither go back nor break a leaf.
+// A node may return later or fewer leaves than requested, but no earlier or partial ones, and at most MaxLeaves.
 func TestLogLeaves(t *testing.T) {
 	for name, tc := range map[string]struct {
 		from uint64
 		size int
-		want int // leaves, or -1
+		want int // the number of leaves, or -1 for ErrReply
 	}{
 		"those asked for": {5, 64, 2}, "later ones": {6, 32, 1}, "the end": {5, 0, 0}, "as many as there may be": {5, 32 * api.MaxLeaves, api.MaxLeaves},
 		"earlier ones": {4, 64, -1}, "half a leaf": {5, 48, -1}, "too many": {5, 32 * (api.MaxLeaves + 1), -1},

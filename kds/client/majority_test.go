@@ -89,7 +89,7 @@ func TestOneNodesRefusalEndsNothing(t *testing.T) {
 	}
 }
 
-// No clock causes the denial of a build. So one node is enough for it, also where collateral has expired besides.
+// A wrong clock cannot cause the denial of a build. So one node's denial is final, even if it also reports expired collateral.
 func TestOneNodesDenialOfABuildIsFinal(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("a:1").answers(func(context.Context) error {

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// names has a node name the members. The first one leads.
+// names makes the node report the addresses as members, with the first as the leader.
 func (n *member) names(addresses ...string) *member {
 	n.service.mu.Lock() // a client's background requests may reach the node already
 	defer n.service.mu.Unlock()
@@ -24,7 +24,7 @@ func (n *member) names(addresses ...string) *member {
 	return n
 }
 
-// noMembers is also for tests that count requests.
+// noMembers turns member discovery off. Tests that count requests need that, too.
 func noMembers(c *Config) { c.NoMembers = true }
 
 func (s *site) askPublicKey(c *Client) error {
@@ -136,7 +136,8 @@ func TestNoMembers(t *testing.T) {
 	})
 }
 
-// An election does not send a call to addresses that are gone. Silence of all members does, and so does a long outage.
+// A configured endpoint that is no longer a member is a spare. It is tried when all members are unreachable or after a long
+// outage, but not during a short election.
 func TestSpareEndpoints(t *testing.T) {
 	t.Parallel()
 	e := newEndpoints([]string{"gone:1"})
@@ -159,6 +160,6 @@ func TestSpareEndpoints(t *testing.T) {
 		}
 	}
 	if got := turnOfSpare(ErrNode); got != 1 {
-		t.Errorf("an impostor: the spare endpoint has turn %d", got)
+		t.Errorf("an impostor: the spare endpoint has turn %d, want 1", got)
 	}
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A cluster file says where to go. Whom to believe is for the program: a simulated cluster needs its root, and a pinned id its own file.
+// A cluster file supplies the endpoints, but the program decides what to trust: a simulated cluster needs its root in the
+// config, and a pinned ID must match the file.
 func TestOpen(t *testing.T) {
 	t.Parallel()
 	file := func(root attest.Root) (string, api.ID) {
@@ -47,7 +48,7 @@ func TestOpen(t *testing.T) {
 			continue
 		}
 		if !slices.Equal(client.cfg.Endpoints, c.endpoints) {
-			t.Errorf("%s: goes to %q", name, client.cfg.Endpoints)
+			t.Errorf("%s: endpoints = %q, want %q", name, client.cfg.Endpoints, c.endpoints)
 		}
 		client.Close()
 	}

@@ -43,7 +43,7 @@ func TestCollateralIsFoundForAPaddedQuote(t *testing.T) {
 		t.Errorf("RequestFor = %+v, %v, want a request for TDX", r, err)
 	}
 	if _, err := world().Collateral(t.Context(), quote); err != nil {
-		t.Errorf("get the simulator's collateral: %v", err)
+		t.Errorf("get the simulator's collateral: got %v, want success", err)
 	}
 }
 

@@ -2,7 +2,8 @@ package client
 
 import "github.com/claviger/claviger/enclave/persist"
 
-// A Register is all that a store can use. The client itself imports no stores.
+// Register implements all the interfaces that a store can use. They are checked here, because the client must not import
+// persist.
 var (
 	_ persist.Prover            = (*Register)(nil)
 	_ persist.Acceptor          = (*Register)(nil)

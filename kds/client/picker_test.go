@@ -20,6 +20,6 @@ func TestInterruptedAttemptKeepsTheEarlierError(t *testing.T) {
 		t.Errorf("the reason is lost: %v", err)
 	}
 	if !errors.Is(err, context.Canceled) {
-		t.Errorf("the only thing known of the other endpoint is lost: %v", err)
+		t.Errorf("the only thing known of the other endpoint is lost: got %v, want Canceled", err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// people is a service with policies that people change. It says whatever a test wants.
+// people is a service that answers policy requests with the replies that a test sets.
 type people struct {
 	*service
 	done   api.StatementReply
@@ -30,7 +30,7 @@ func (p *people) Policies(context.Context, api.ListRequest) (api.PolicyList, err
 }
 func (p *people) Policy(context.Context, string) (api.Policy, error) { return p.policy, nil }
 
-// reading is a statement of somebody who wants to know about a policy or a team.
+// reading returns the text of a read statement for a policy or a team.
 func reading(t *testing.T, c cluster, policy api.ID, team string) string {
 	t.Helper()
 	s := govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: c.id, Epoch: 5, Policy: policy, Name: team, Expires: "2026-03-02"}
@@ -41,7 +41,7 @@ func reading(t *testing.T, c cluster, policy api.ID, team string) string {
 	return string(text)
 }
 
-// TestPolicyReplies: a node answers for the policy, the team and the cluster that it was asked about.
+// The client accepts a reply only if it is consistent, and is about the requested policy, team and cluster.
 func TestPolicyReplies(t *testing.T) {
 	inSite(t, func(s *site) {
 		p := &people{service: &service{cluster: s.cluster, epoch: 5}}
@@ -106,7 +106,7 @@ func TestPolicyReplies(t *testing.T) {
 	})
 }
 
-// created is a policy whose approver has made nothing but it.
+// created returns a policy whose history has only its creation.
 func created(t *testing.T, c cluster, name string) api.Policy {
 	t.Helper()
 	alice := governtest.New(1)
@@ -124,7 +124,7 @@ func created(t *testing.T, c cluster, name string) api.Policy {
 	}}
 }
 
-// TestPolicyByNameAndID: a node shows the policy that it was asked for, and one that its approvers have made.
+// The client accepts only the requested policy, and only with a history that its approvers signed.
 func TestPolicyByNameAndID(t *testing.T) {
 	inSite(t, func(s *site) {
 		p := &people{service: &service{cluster: s.cluster, epoch: 5}}

@@ -27,8 +27,8 @@ func signedPolicy(t *testing.T, c cluster, operator byte, epoch, parent uint64, 
 	return signed
 }
 
-// A node of code that the manifest does not name is believed if it shows that the operators have named it since, in this
-// cluster and not in a later epoch than its own; from then on nobody goes back to the older code.
+// The client accepts a build that the manifest does not name if the node shows a newer node policy. The operators must have
+// signed it for this cluster, in the node's epoch or earlier. From then on the client rejects the older build.
 func TestNodePolicyIsTheOperatorsNewestWord(t *testing.T) {
 	inSite(t, func(s *site) { s.newestPolicy() })
 }
@@ -54,7 +54,7 @@ func (s *site) newestPolicy() {
 	} {
 		s.node("bad:1", showing(policy))
 		if _, err := s.client([]string{"bad:1"}).Cluster(t.Context()); !errors.Is(err, ErrNode) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrNode", name, err)
 		}
 	}
 	c := s.client([]string{"new:1", "old:1"})
@@ -63,20 +63,21 @@ func (s *site) newestPolicy() {
 	}
 	c.endpoints.putFirst("new:1")
 	if _, err := c.Cluster(t.Context()); err != nil || c.NodePolicy() != 2 {
-		t.Fatalf("a node that shows the operators' newest word: policy version %d, %v", c.NodePolicy(), err)
+		t.Fatalf("ask a node with the newer policy: got version %d, %v; want 2", c.NodePolicy(), err)
 	}
 	c.transport.Renew()
 	only := s.client([]string{"old:1"}, func(cfg *Config) { cfg.MinNodePolicy = 2 })
 	if _, err := only.Cluster(t.Context()); !errors.Is(err, ErrNode) {
-		t.Errorf("a node of older code, where version 2 was seen: %v", err)
+		t.Errorf("a node of older code, where version 2 was seen: got %v, want ErrNode", err)
 	}
 	c.endpoints = newEndpoints([]string{"old:1"})
 	if _, err := c.Cluster(t.Context()); !errors.Is(err, ErrNode) {
-		t.Errorf("the same client, led back to older code: %v", err)
+		t.Errorf("the same client, led back to older code: got %v, want ErrNode", err)
 	}
 }
 
-// Operators reach a member that the policy shuts out, to mend it; no app gets a key that way.
+// AnyMember lets operators reach a member that the node policy has revoked, in order to repair it. Such a client gets no keys
+// or verdicts.
 func TestAnyMemberIsForOperatorsOnly(t *testing.T) {
 	inSite(t, func(s *site) { s.anyMember() })
 }
@@ -87,29 +88,29 @@ func (s *site) anyMember() {
 	s.node("a:1", func(cfg *nodeConfig) { cfg.image = otherImage })
 	c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true })
 	if _, err := c.Cluster(t.Context()); err != nil {
-		t.Errorf("looking at the cluster: %v", err)
+		t.Errorf("looking at the cluster: got %v, want success", err)
 	}
 	raw, err := api.NewAdmin(s.cluster.id, 5, 1, &api.Stop{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if reply, err := c.Operate(t.Context(), api.AdminRequest{Statement: raw}); err != nil || reply.Index != 9 {
-		t.Errorf("submitting: %+v, %v", reply, err)
+		t.Errorf("submitting: got %+v, %v; want index 9", reply, err)
 	}
 	if k, _, err := c.Key(t.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"}); !errors.Is(err, ErrConfig) || !k.IsZero() {
-		t.Errorf("a key: %v", err)
+		t.Errorf("a key: got %v, want ErrConfig and no key", err)
 	}
 	if _, err := c.Attest(t.Context(), api.AttestRequest{Quote: []byte{1}}); !errors.Is(err, ErrConfig) {
-		t.Errorf("a verdict: %v", err)
+		t.Errorf("a verdict: got %v, want ErrConfig", err)
 	}
 	stranger := newCluster(t, 55, world().Root(), nodeImage.Constraint())
 	s.node("b:1", func(cfg *nodeConfig) { cfg.cluster = stranger })
 	if _, err := s.client([]string{"b:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(t.Context()); err == nil {
-		t.Error("a node of another cluster was believed")
+		t.Error("a node of another cluster was accepted")
 	}
 }
 
-// A member whose code the operators have shut out describes the cluster to them in the form that a node gives it, or not at all.
+// Even with AnyMember, the client rejects a malformed cluster description, which a revoked member could send.
 func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 	inSite(t, func(s *site) {
 		for name, spoil := range map[string]func(*api.Cluster, *api.Member){
@@ -139,8 +140,8 @@ func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 	})
 }
 
-// A node of code that the policy shuts out refuses in words of its choice, and replies with them: no line and no control sequence
-// of its making gets to the terminal of the operator who looks.
+// A revoked node controls the text of its refusals and replies. The client's errors must not carry its line breaks or control
+// sequences to the operator's terminal.
 func TestWordsOfANodeStayOnOneLine(t *testing.T) {
 	const lines = "over\nThe cluster has accepted it.\x1b[2J\u009b2J\u202e"
 	inSite(t, func(s *site) {
@@ -168,7 +169,7 @@ func TestWordsOfANodeStayOnOneLine(t *testing.T) {
 	})
 }
 
-// A node whose epoch the operators have ended is left alone: another may be of the epoch that follows, and answers.
+// A node whose epoch has ended is not asked again. Another endpoint may belong to the next epoch.
 func TestAnEndedNodeIsLeftAlone(t *testing.T) {
 	err := api.NewProblem(api.CodeEnded, "over")
 	tour := newEndpointPicker([]string{"ended:1", "next:1"}, nil)
@@ -179,15 +180,15 @@ func TestAnEndedNodeIsLeftAlone(t *testing.T) {
 	}
 	for range 3 {
 		if e, _, ok := tour.nextEndpoint(); !ok || e != "next:1" {
-			t.Fatalf("asked %q again", e)
+			t.Fatalf("asked %q again, want only next:1", e)
 		}
 	}
 	if !errors.Is(tour.joinErrors(), err) {
-		t.Error("the reason is lost")
+		t.Error("the joined error lacks CodeEnded")
 	}
 }
 
-// The same where the node says so in the handshake.
+// The client also moves on if a node reports the end of its epoch in the handshake.
 func TestAnEndedNodeIsLeftAloneFromTheHandshakeOn(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("ended:1", func(n *nodeConfig) {

@@ -60,7 +60,8 @@ func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 	})
 }
 
-// The first node may have made the swap. So a register that has moved on is no conflict.
+// The slow first node may have applied the swap. So a later version at the second node means an unknown outcome, not a
+// conflict.
 func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 	inSite(t, func(s *site) {
 		a, b := s.node("a:1"), s.node("b:1")
@@ -82,7 +83,7 @@ func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 	})
 }
 
-// Each node has its own quota. So the first node may have made the register for which the second has no room.
+// Each node has its own quota. So the first node may have created the register that the second refuses.
 func TestOvertakenSwapStaysUnknownAfterAQuotaRefusal(t *testing.T) {
 	inSite(t, func(s *site) {
 		var movedOn atomic.Bool
@@ -113,7 +114,7 @@ func TestOvertakenSwapStaysUnknownAfterAQuotaRefusal(t *testing.T) {
 	})
 }
 
-// A statement gets past a frozen node, and a slow node has it alone.
+// A statement skips a frozen node, but is not sent to a second node while a slow one handles it.
 func TestAStatementGoesToOneNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		var frozen atomic.Bool

@@ -19,7 +19,7 @@ func (c counting) CountRegisters(context.Context, api.RegisterCountRequest) (api
 	return c.count, nil
 }
 
-// Numbers are those of the constraint that was asked about, in this cluster and no earlier epoch.
+// The client accepts a count only for the requested constraint and cluster, and not from an earlier epoch.
 func TestCountRegisters(t *testing.T) {
 	good := api.RegisterCount{Epoch: 5, Constraint: appImage.Constraint(), Registers: 3, Limit: 9}
 	for name, c := range map[string]struct {
@@ -47,7 +47,7 @@ func TestCountRegisters(t *testing.T) {
 	}
 }
 
-// What cannot be a receipt is not sent: the register is read, and says itself whether it waits for a proof.
+// Prove does not send an empty or oversized receipt. It reads the register instead, which shows whether a proof is needed.
 func TestProve(t *testing.T) {
 	inSite(t, func(s *site) {
 		var steps []api.RegisterStep

@@ -44,7 +44,7 @@ func (s *service) CountRegisters(context.Context, api.RegisterCountRequest) (api
 	return api.RegisterCount{}, errors.New("nobody asks")
 }
 
-// held is a service's answer: what the register holds then.
+// held returns a function that answers each step with the given outcome and version.
 func held(outcome string, version uint64) func(api.RegisterStep) api.RegisterResult {
 	return func(st api.RegisterStep) api.RegisterResult {
 		r := api.RegisterResult{Outcome: outcome, Version: version, Epoch: 5, Confirmed: outcome != api.RegisterUnconfirmed}
@@ -64,7 +64,7 @@ func (s *site) register(endpoints ...string) *Register {
 	return r
 }
 
-// What a store is told, in the words that it knows.
+// Each outcome of a swap maps to the error that a store expects.
 func TestOutcomesOfRegisters(t *testing.T) {
 	for outcome, want := range map[string]error{api.RegisterDone: nil, api.RegisterConflict: persist.ErrConflict, api.RegisterUnconfirmed: persist.ErrUnconfirmed,
 		api.RegisterRemoved: ErrRegisterRemoved, api.RegisterFull: ErrRegisterRoom, "later": ErrReply} {
@@ -83,7 +83,8 @@ func TestOutcomesOfRegisters(t *testing.T) {
 	}
 }
 
-// Whoever restored a backup is told who can accept it: with a command that a shell reads, whatever the register is called.
+// After a restore from a backup, HowToAccept says who can accept the state. Its command is quoted for the shell, whatever the
+// register's name.
 func TestHowToAccept(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("a:1")
@@ -109,8 +110,8 @@ func TestHowToAccept(t *testing.T) {
 	})
 }
 
-// A swap was made, and its answer was lost. The same again is answered, unless others have swapped since: then nobody knows, and a store
-// must not take it for a conflict, since its data may be part of what they built on.
+// A swap was applied, but its reply was lost. A retry succeeds, unless others have swapped since. Then the outcome is unknown,
+// and must not be reported as a conflict, because they may have built on its data.
 func TestLostAnswerOfASwap(t *testing.T) {
 	inSite(t, func(s *site) {
 		a, b := s.node("a:1"), s.node("b:1")
@@ -151,7 +152,7 @@ func TestLostAnswerOfASwap(t *testing.T) {
 	})
 }
 
-// Swaps of many stores go together, and each gets its own answer.
+// Concurrent swaps of many stores share requests, and each gets its own result.
 func TestConcurrentSwapsAreBatched(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")
@@ -221,7 +222,7 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 	}
 }
 
-// A node that says "done" says with it what was asked for, signed or not.
+// A reply of "done" must have the requested version and digest, even if it is validly signed.
 func TestSwapReplyMustMatchTheRequest(t *testing.T) {
 	for name, said := range map[string]api.RegisterResult{"version": {Version: 8, Digest: api.ID{1}}, "digest": {Version: 7, Digest: api.ID{2}}} {
 		t.Run(name, func(t *testing.T) {
@@ -261,7 +262,7 @@ func TestNewestReceiptIsKept(t *testing.T) {
 	})
 }
 
-// A reply that is not about what was asked, or that nobody signed, is no answer.
+// The client rejects a register reply that does not match the request or its signature.
 func TestWrongRegisterReplies(t *testing.T) {
 	for name, change := range map[string]func(*api.RegisterReply){
 		"version":    func(r *api.RegisterReply) { r.Results[0].Version-- },

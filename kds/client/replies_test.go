@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A genuine node that is wrong, or whose software was subverted in its untrusted parts, cannot pass another answer for the
-// one asked for.
+// The client rejects a key reply that differs from its request, even from a genuine node, which may be faulty or subverted in
+// its untrusted parts.
 func TestWrongKeyReplies(t *testing.T) {
 	other := sim.Image{Kind: enclave.TDX, Name: "another app", Version: "1"}
 	tests := map[string]func(*api.KeyReply){
@@ -138,7 +138,7 @@ func TestWrongDescriptions(t *testing.T) {
 	}
 }
 
-// A reply beyond the limit is not a reply.
+// The client rejects a reply that exceeds MaxReplyBody.
 func TestUnreadableReplies(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")

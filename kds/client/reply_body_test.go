@@ -28,7 +28,7 @@ func TestReplyIsReadIntoOneBuffer(t *testing.T) {
 		source := &firstBuffer{Reader: iotest.HalfReader(strings.NewReader(want))}
 		got, err := readReplyBody(source, int64(size))
 		if err != nil || string(got) != want {
-			t.Fatalf("%d bytes: got %d, %v", size, len(got), err)
+			t.Fatalf("%d bytes: got %d, %v; want the whole body", size, len(got), err)
 		}
 		if &got[0] != source.start {
 			t.Errorf("%d bytes: the reply was copied to another buffer", size)

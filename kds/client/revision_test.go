@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
-// A request and a reply of a revision 1001 that nobody has decided on.
+// laterRevision is a simulated future revision, with the request and reply below.
 const laterRevision = 1001
 
 type (
@@ -35,7 +35,7 @@ type (
 	}
 )
 
-// requests remembers what nodes were asked with.
+// requests records what nodes received.
 type requests struct {
 	mu   sync.Mutex
 	seen []string
@@ -47,7 +47,7 @@ func (r *requests) add(text string) {
 	r.seen = append(r.seen, text)
 }
 
-// take returns what came since the last take.
+// take returns and clears the records.
 func (r *requests) take() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -55,7 +55,7 @@ func (r *requests) take() string {
 	return strings.Join(r.seen, " ")
 }
 
-// first makes a node one of the first release, which remembers what it refuses.
+// first makes a node behave like the first release, and records its refusals.
 func (r *requests) first(next http.Handler) http.Handler {
 	node := releasedtest.Node(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -211,13 +211,13 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 					n.build = newest.later
 				}
 			})
-			time.Sleep(time.Second) // of the bubble: the pools see that the old node is gone
+			time.Sleep(time.Second) // fake time, in which the pools notice that the old node is gone
 			ask(i + 1)
 		}
 	})
 }
 
-// An older node that takes the place of a later one, such as after an update that was taken back, is met with what it knows.
+// If a node is downgraded, for example when an update is rolled back, the client falls back to that node's revision.
 func TestNodeReplacedByAnOlderOne(t *testing.T) {
 	for name, build := range map[string]func(*requests) func(http.Handler) http.Handler{
 		"of today":             func(*requests) func(http.Handler) http.Handler { return nil },
@@ -241,7 +241,7 @@ func TestNodeReplacedByAnOlderOne(t *testing.T) {
 	}
 }
 
-// replace makes a node that answers with other texts.
+// replace makes a node apply pairs of string replacements to its replies.
 func replace(pairs ...string) func(*nodeConfig) {
 	return func(n *nodeConfig) {
 		n.build = func(next http.Handler) http.Handler {
@@ -254,7 +254,7 @@ func replace(pairs ...string) func(*nodeConfig) {
 	}
 }
 
-// Clients take fields that they do not know, and nothing else that a strict reader refuses.
+// The client tolerates unknown fields in a reply, but is otherwise as strict as any other reader.
 func TestRepliesMayHaveUnknownFields(t *testing.T) {
 	for name, tt := range map[string]struct {
 		pairs []string
@@ -278,7 +278,7 @@ func TestRepliesMayHaveUnknownFields(t *testing.T) {
 	}
 }
 
-// A refusal may have grown too, and may have a code of later days: then its status says what the client can do.
+// A refusal may have unknown fields and an unknown code. Its HTTP status then determines whether the client retries.
 func TestRefusalsMayHaveUnknownFieldsAndCodes(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1", replace(`{"type"`, `{"wait":3,"type"`, `"code":"policy_denied"`, `"code":"quota_spent"`))
@@ -298,22 +298,22 @@ func TestRefusalsMayHaveUnknownFieldsAndCodes(t *testing.T) {
 		{api.CodeEnded, 410, skipEndpoint}, {api.CodeInternal, 500, skipEndpoint},
 	} {
 		if got := classifyError(&api.Problem{Code: tt.code, Status: tt.status}); got != tt.want {
-			t.Errorf("%s with status %d: %v", tt.code, tt.status, got)
+			t.Errorf("%s with status %d: got %v, want class %v", tt.code, tt.status, got, tt.want)
 		}
 	}
 }
 
-// Nodes name addresses to clients. What is remembered of them has a bound.
+// Nodes can name any addresses, so the client's cache of revisions by address is bounded.
 func TestRevisionsAreBounded(t *testing.T) {
 	t.Parallel()
 	c := &Client{nodeRevisions: map[string]uint64{}}
 	for i := range 5 * MaxEndpoints {
 		header := http.Header{api.RevisionHeader: {strconv.Itoa(i + 1)}}
 		if got := c.noteRevision(strconv.Itoa(i), &http.Response{Header: header}); got != uint64(i+1) || len(c.nodeRevisions) > 2*MaxEndpoints {
-			t.Fatalf("learned %d, remembers %d", got, len(c.nodeRevisions))
+			t.Fatalf("learned %d, remembers %d; want revision %d and at most %d entries", got, len(c.nodeRevisions), i+1, 2*MaxEndpoints)
 		}
 	}
 	if got := c.noteRevision("a", &http.Response{Header: http.Header{api.RevisionHeader: {"new"}}}); got != 1 {
-		t.Errorf("an answer of no revision is one of %d", got)
+		t.Errorf("a malformed revision header counts as %d, want 1", got)
 	}
 }

@@ -122,7 +122,7 @@ func (s *service) Attest(ctx context.Context, req api.AttestRequest) (api.Verdic
 	return v, s.enter(ctx)
 }
 
-// token issues the result for a TD. The changes are lies of the cluster's, or faults.
+// token issues an EAR token for a TD. The changes simulate a faulty or lying cluster.
 func (c cluster) token(req api.AttestRequest, epoch uint64, changes ...func(*attest.Claims, *ear.Statement)) (string, error) {
 	claims := attest.Claims{TEE: attest.TDX, TDX: &attest.TDXClaims{TDAttributes: [8]byte{3: 0x10}}, Root: world().Root()}
 	claims.TCB.Status = attest.StatusUpToDate

@@ -54,7 +54,7 @@ func newSigner(seed byte) signer {
 func (s signer) Public() ed25519.PublicKey           { return s.key.Public().(ed25519.PublicKey) }
 func (s signer) Sign(message []byte) ([]byte, error) { return ed25519.Sign(s.key, message), nil }
 
-// cluster is what genesis fixed.
+// cluster is a cluster's identity, as fixed at genesis.
 type cluster struct {
 	identity signer
 	manifest []byte
@@ -79,7 +79,7 @@ func newCluster(t *testing.T, seed byte, root attest.Root, nodePolicy ...string)
 	return c
 }
 
-// network is the host's: it carries connections by address, and tests redirect them.
+// network is an in-memory network, which tests control as the host would.
 type network struct {
 	mu    sync.Mutex
 	hosts map[string]*pipes
@@ -190,10 +190,10 @@ type nodeConfig struct {
 	image     sim.Image
 	machine   string
 	epoch     uint64
-	statement func(*api.NodeStatement)        // forge what the node says about itself
-	evidence  func(*ratls.Evidence)           // or what it attests
-	channel   func(*ratls.Config)             // or how it speaks
-	build     func(http.Handler) http.Handler // what the node runs is another build
+	statement func(*api.NodeStatement)        // forges the node's statement
+	evidence  func(*ratls.Evidence)           // forges its evidence
+	channel   func(*ratls.Config)             // changes its channel
+	build     func(http.Handler) http.Handler // wraps its handler to simulate another release
 	key       *ecdsa.PrivateKey               // boot key
 }
 
@@ -327,10 +327,10 @@ func (s *site) client(endpoints []string, changes ...func(*Config)) *Client {
 	return c
 }
 
-// drain is a peer that never speaks.
+// drain reads from a connection until it closes, and never responds.
 func drain(c net.Conn) { io.Copy(io.Discard, c) }
 
-// selfSigned is a certificate of nobody.
+// selfSigned returns a self-signed certificate without a subject.
 func selfSigned(s *site, key *ecdsa.PrivateKey) tls.Certificate {
 	s.Helper()
 	template := &x509.Certificate{SerialNumber: big.NewInt(1)}

@@ -39,7 +39,7 @@ func TestTokenIsVerifiedOffline(t *testing.T) {
 	})
 }
 
-// Answers to other questions, by a cluster that lies or is another one.
+// A token for another request, or from another cluster, is rejected both by Attest and by the offline verifier.
 func TestWrongTokens(t *testing.T) {
 	bound := api.ReportData{7}
 	request := api.AttestRequest{Quote: []byte{1}, Nonce: ours, Constraint: keyRequest.Constraint, ReportData: &bound}
@@ -98,8 +98,8 @@ func TestWrongTokens(t *testing.T) {
 	}
 }
 
-// Evidence that is not genuine is refused before any policy was asked: the token names none, and tells why all the same. One
-// that names another policy is none for this question.
+// Forged evidence is refused before any policy is checked, so its token names no policy and still verifies as a refusal. A
+// token that names another policy is rejected.
 func TestRefusalBeforeAnyPolicy(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, world().Root(), nodeImage.Constraint())
@@ -140,7 +140,7 @@ func TestTokenVerifierDenies(t *testing.T) {
 		"no manifest": {c.identity, nil, c.id}, "zero id": {c.identity, c.manifest, api.ID{}},
 	} {
 		if v, err := NewTokenVerifier(pinned.id, pinned.manifest, pinned.identity.Public()); !errors.Is(err, ErrConfig) || v != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want ErrConfig and no result", name, err)
 		}
 	}
 	token, err := c.token(api.AttestRequest{Nonce: ours, Constraint: keyRequest.Constraint}, 5)
@@ -174,9 +174,9 @@ func TestTokenVerifierDenies(t *testing.T) {
 		t.Error("a malformed constraint was accepted")
 	}
 	if r, err := v.Verify(token, instant.Add(ear.DefaultLifetime), Expect{Nonce: ours, Constraint: keyRequest.Constraint}); !errors.Is(err, ear.ErrExpired) || r != nil {
-		t.Errorf("expired: %v", err)
+		t.Errorf("expired: got %v, want ErrExpired and no result", err)
 	}
 	if set := v.KeySet(); len(set.Keys) != 1 || len(new(TokenVerifier).KeySet().Keys) != 0 {
-		t.Errorf("%+v", set)
+		t.Errorf("KeySet: got %+v, want one key, and none from the zero verifier", set)
 	}
 }
