@@ -84,9 +84,9 @@ func TestCheckSNP(t *testing.T) {
 		{good + " AMDTCB:genoa-snp24", nil, []string{"AMDTCB"}},
 		{good + " AMDTCB:milan-snp255", nil, nil}, // a minimum for another product
 		{good + " AMDTCB:genoa-snp23", report(func(r *snp.Report) { r.CommittedTCB = snp.TCB{} }), []string{"AMDTCB"}},
-		// Firmware that had a hole launched the guest, and was updated below it.
+		// Vulnerable firmware launched the guest, and was updated while the guest ran.
 		{good + " AMDTCB:genoa-snp23", report(func(r *snp.Report) { r.LaunchTCB = snp.TCB{} }), []string{"AMDTCB"}},
-		{good + " C:" + codeA + " EVALUATION:99", nil, nil}, // of Intel's
+		{good + " C:" + codeA + " EVALUATION:99", nil, nil}, // EVALUATION applies only to Intel
 		{good + " EXPIRE:P9D", nil, []string{"EXPIRE"}},
 		{"TD:" + mrtd + " RTMR1:" + rtmr + " RTMR2:" + rtmr, nil, []string{"TD"}},
 	} {
@@ -100,29 +100,30 @@ func TestCheckSNP(t *testing.T) {
 	}
 }
 
-// Machines under a cloud provider's key have no identity: the ticket of one would admit everybody's.
+// A machine that attests with its cloud provider's key has no chip ID. It cannot be a node, because its ticket would admit any
+// such machine.
 func TestNodesNeedAChip(t *testing.T) {
 	t.Parallel()
 	c, claims := mustParse(t, "SNP:"+launch+" KERNEL_HASHES"), snpClaims()
 	claims.SNP.Provider = "cc-us-east-2.amazonaws.com"
 	if got := clausesOf(t, c.checkClaims(claims, now, true)); !slices.Equal(got, []string{"CHIP_ID"}) {
-		t.Errorf("a node: %v", got)
+		t.Errorf("a node: got %v, want a CHIP_ID failure", got)
 	}
 	if got := clausesOf(t, c.checkClaims(claims, now, false)); got != nil {
-		t.Errorf("an app: %v", got)
+		t.Errorf("an app: got %v, want no failures", got)
 	}
 	claims.Platform.ChipID = snp.ChipID{1}
 	if got := clausesOf(t, c.checkClaims(claims, now, true)); got != nil {
-		t.Errorf("a node on a chip that is known: %v", got)
+		t.Errorf("a node on a chip that is known: got %v, want no failures", got)
 	}
 }
 
-// vm are the registers that measure what a VM on Azure has booted.
+// vm returns the constraint tokens for the PCRs that measure an Azure VM's boot.
 func vm(pcr4, pcr8, pcr9, pcr11, pcr12 string) string {
 	return " PCR4:" + pcr4 + " PCR8:" + pcr8 + " PCR9:" + pcr9 + " PCR11:" + pcr11 + " PCR12:" + pcr12
 }
 
-// A register has to measure what was booted, or the constraint lets in whatever the host boots.
+// A constraint for Azure must pin a PCR that measures the kernel. Otherwise it would allow whatever the host boots.
 func TestRegistersOfAVM(t *testing.T) {
 	t.Parallel()
 	for text, good := range map[string]bool{
@@ -155,7 +156,7 @@ func TestCheckAzure(t *testing.T) {
 		{"SNPKEY:" + idKey + vm(pcr, nothing, nothing, pcr, nothing), nil, nil},
 		{"SNP:" + launch + vm(pcr, mrtd[:64], nothing, pcr, nothing), nil, []string{"PCR8"}},
 		{good + " PCR7:" + pcr, nil, []string{"PCR7"}}, // not quoted
-		// The paravisor's measurement is that of every VM there: alone it lets in any of them.
+		// All Azure VMs share the paravisor's measurement, so it alone would allow any of them.
 		{"SNP:" + launch + " KERNEL_HASHES", nil, []string{"PCR4"}},
 		{"SNP:" + launch + " FIRMWARE_ONLY_UNSAFE", nil, []string{"PCR4"}},
 		{good, func(c *attest.Claims) { c.Azure = nil }, []string{"TEE"}},
@@ -173,10 +174,10 @@ func TestCheckAzure(t *testing.T) {
 	td := tdxClaims()
 	td.TEE, td.Azure = attest.AzureTDX, azureClaims().Azure
 	if got := denied(t, "TD:"+mrtd+vm(pcr, nothing, nothing, pcr, nothing), td); got != nil {
-		t.Errorf("a TD on Azure: %v", got)
+		t.Errorf("a TD on Azure: got %v, want no failures", got)
 	}
 	if got := denied(t, "TD:"+mrtd+" RTMR1:"+rtmr+" RTMR2:"+rtmr, td); !slices.Equal(got, []string{"PCR4"}) {
-		t.Errorf("a TD on Azure by its registers, which are the paravisor's: %v", got)
+		t.Errorf("a TD on Azure by its registers, which are the paravisor's: got %v, want a PCR4 failure", got)
 	}
 }
 
@@ -193,13 +194,13 @@ func TestOtherMakersForm(t *testing.T) {
 		}
 	}
 	if mustParse(t, "C:"+codeA).OtherMakers() {
-		t.Error("a constraint for SGX is for other makers")
+		t.Error("OtherMakers = true for an SGX constraint, want false")
 	}
 	for text, reason := range map[string]error{
 		"SNP:" + launch:                                                                ErrMissing,
-		"SNP:" + launch + " HOSTDATA:" + pcr:                                           ErrMissing, // the host gives them to any kernel
+		"SNP:" + launch + " HOSTDATA:" + pcr:                                           ErrMissing, // the host can give the same data to any kernel
 		"SNP:" + launch + " KERNEL_HASHES EVALUATION:20":                               ErrUnused,
-		"SNP:" + launch + " PCR4:" + pcr + " PCR11:" + pcr:                             ErrMissing, // of command lines from outside
+		"SNP:" + launch + " PCR4:" + pcr + " PCR11:" + pcr:                             ErrMissing, // an external command line is not pinned
 		"SNP:" + launch + " KERNEL_HASHES FIRMWARE_ONLY_UNSAFE":                        ErrUnused,
 		"SNP:" + strings.Repeat("0", 96) + " KERNEL_HASHES":                            ErrValue,
 		"KERNEL_HASHES:1 SNP:" + launch:                                                ErrValue,
@@ -224,8 +225,8 @@ func TestOtherMakersForm(t *testing.T) {
 		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp1-snp2":                      ErrValue,
 		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp1 AMDTCB:genoa-microcode2":   ErrDuplicate,
 		"SNP:" + launch + " KERNEL_HASHES VMPL:4":                                      ErrValue,
-		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES":                             ErrMissing, // of the TD's kernel
-		"TD:" + mrtd + " SNP:" + launch + " RTMR1:" + rtmr + " RTMR2:" + rtmr:          ErrMissing, // of the SNP guest's
+		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES":                             ErrMissing, // the TD's kernel is not pinned
+		"TD:" + mrtd + " SNP:" + launch + " RTMR1:" + rtmr + " RTMR2:" + rtmr:          ErrMissing, // the SNP guest's kernel is not pinned
 		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES FIRMWARE_ONLY_UNSAFE AMDX:1": ErrUnknown,
 	} {
 		if _, err := ParseConstraint(text); !errors.Is(err, reason) {
@@ -235,7 +236,7 @@ func TestOtherMakersForm(t *testing.T) {
 }
 
 // Firmware that measures no kernel leaves the registers at zero, as Azure's paravisor does. A constraint that was made from such a
-// quote would let in whatever the host boots.
+// quote would allow whatever the host boots.
 func TestRegistersOfZeros(t *testing.T) {
 	t.Parallel()
 	zeros := strings.Repeat("0", 96)
@@ -249,10 +250,10 @@ func TestRegistersOfZeros(t *testing.T) {
 			claims.TDX.RTMR[1] = [48]byte{}
 		}
 		if got := denied(t, text, claims); len(got) != 1 || !strings.Contains(got[0], "RTMR2") {
-			t.Errorf("%s: %v", text, got)
+			t.Errorf("%s: got %v, want one failure for RTMR2", text, got)
 		}
 		if _, err := ReadConstraint(text); !errors.Is(err, ErrValue) || !strings.Contains(err.Error(), "prove nothing") {
-			t.Errorf("typed: %v", err)
+			t.Errorf("ReadConstraint: got %v, want ErrValue that says that zeros prove nothing", err)
 		}
 	}
 }
@@ -271,7 +272,7 @@ func TestTokensOfLevel13(t *testing.T) {
 	} {
 		c, err := ReadConstraint(strings.ToLower(text))
 		if err != nil || c.FeatureLevel() != level || !strings.Contains(c.String(), text[strings.LastIndex(text, " ")+1:]) {
-			t.Errorf("%s: read as %s, level %d, %v", text, c, c.FeatureLevel(), err)
+			t.Errorf("%s: read as %s, level %d, %v; want level %d with the last token kept", text, c, c.FeatureLevel(), err, level)
 		}
 	}
 	for text, reason := range map[string]error{
@@ -289,7 +290,7 @@ func TestTokensOfLevel13(t *testing.T) {
 	}
 }
 
-// A machine may lack the bulletins that a constraint names, and no others.
+// A machine may be affected by the bulletins that a constraint names, but by no others.
 func TestBulletinsAsAdvisories(t *testing.T) {
 	t.Parallel()
 	claims := snpClaims()
@@ -303,6 +304,6 @@ func TestBulletinsAsAdvisories(t *testing.T) {
 	}
 	claims.TCB.Advisories = []string{"AMD-SB-3020", "AMD-SB-3027"}
 	if err := c.checkClaims(claims, time.Unix(1, 0), false); err == nil || !strings.Contains(err.Error(), "got AMD-SB-3027") {
-		t.Errorf("another bulletin is open: %v", err)
+		t.Errorf("another bulletin is open: got %v, want a denial that names AMD-SB-3027", err)
 	}
 }

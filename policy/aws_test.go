@@ -45,16 +45,16 @@ func TestAWSForm(t *testing.T) {
 		slices.Reverse(tokens)
 		c := mustParse(t, strings.Join(tokens, " "))
 		if c.String() != text+" SEC:STALE" || c.AWSKind() != kind || c.FeatureLevel() != 16 || c.Weaknesses() != nil {
-			t.Errorf("%s: kind %q, level %d, weaknesses %v", c, c.AWSKind(), c.FeatureLevel(), c.Weaknesses())
+			t.Errorf("%s: kind %q, level %d, weaknesses %v; want the canonical text, kind %q, level 16 and no weaknesses", c, c.AWSKind(), c.FeatureLevel(), c.Weaknesses(), kind)
 		}
 		pasted := strings.NewReplacer(":", " = 0x", register(2), register(2)[:60]+"\n"+register(2)[60:]).Replace(strings.ToLower(text))
 		if read, err := ReadConstraint(pasted); err != nil || read != c {
-			t.Errorf("%q is read as %q: %v", pasted, read, err)
+			t.Errorf("%q is read as %q: got %v, want %q", pasted, read, err, c)
 		}
 	}
 	for _, c := range []Constraint{{}, mustParse(t, "C:"+codeA), Governed([32]byte{1})} {
 		if kind := c.AWSKind(); kind != "" {
-			t.Errorf("%q is for %s", c, kind)
+			t.Errorf("%q is for %s, want no AWS kind", c, kind)
 		}
 	}
 }
@@ -99,7 +99,8 @@ func TestAWSRefusals(t *testing.T) {
 	}
 }
 
-// Each named register decides, and no other. So new firmware at AWS, in an instance's PCR0, PCR1 and PCR7, changes nothing.
+// Only the PCRs that a constraint names are checked. So new firmware at AWS, which changes an instance's PCR0, PCR1 and PCR7,
+// has no effect.
 func TestAWSRegisters(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -148,14 +149,14 @@ func TestKindsNeverMix(t *testing.T) {
 		for kind, text := range texts {
 			err := mustParse(t, text).checkClaims(claims, now, false)
 			if (err == nil) != (kind == tee) {
-				t.Errorf("%s evidence, constraint for %s: %v", tee, kind, err)
+				t.Errorf("%s evidence, constraint for %s: got %v, want success only for the same kind", tee, kind, err)
 			} else if err != nil && (kind.OnAWS() || tee.OnAWS()) && (!strings.Contains(err.Error(), fmt.Sprintf("got %s evidence", tee)) || !strings.Contains(err.Error(), hintKind)) {
 				t.Errorf("%s evidence, constraint for %s, without the reason: %v", tee, kind, err)
 			}
 		}
 	}
 	if got := denied(t, instance, attest.Claims{TEE: attest.NitroTPM}); !slices.Contains(got, "TEE") {
-		t.Errorf("claims without a document: %v", got)
+		t.Errorf("claims without a document: got %v, want a TEE failure", got)
 	}
 }
 
@@ -163,15 +164,15 @@ func TestEnclavesThatAreAlwaysDenied(t *testing.T) {
 	t.Parallel()
 	claims := awsClaims(attest.Nitro)
 	if got := clausesOf(t, mustParse(t, enclaveText).checkClaims(claims, now, true)); !slices.Equal(got, []string{"TEE"}) {
-		t.Errorf("an enclave as a node: %v", got)
+		t.Errorf("an enclave as a node: got %v, want a TEE failure", got)
 	}
 	if err := mustParse(t, instance).checkClaims(awsClaims(attest.NitroTPM), now, true); err != nil {
-		t.Errorf("an instance as a node: %v", err)
+		t.Errorf("an instance as a node: got %v, want success", err)
 	}
 	claims.Debug = true
 	for _, text := range []string{enclaveText, instance, "C:" + codeA + " SEC:INSECURE"} {
 		if got := denied(t, text, claims); !slices.Contains(got, "DEBUG") {
-			t.Errorf("%s, an enclave in debug mode: %v", text, got)
+			t.Errorf("%s, an enclave in debug mode: got %v, want a DEBUG failure", text, got)
 		}
 	}
 }

@@ -150,20 +150,20 @@ func TestSecurityLevels(t *testing.T) {
 			claims.TCB.Status, claims.Debug = status, sec == Insecure
 			got := denied(t, "C:"+codeA+" SEC:"+string(sec), claims)
 			if (got == nil) != pass {
-				t.Errorf("%s with status %q: %v", sec, status, got)
+				t.Errorf("%s with status %q: got %v, want allowed: %t", sec, status, got, pass)
 			}
 		}
 	}
 }
 
-// A status that Intel invented after this version is named, and the hint is not to blame the platform.
+// A denial names a TCB status that this version does not know, and its hint does not blame the platform.
 func TestDenialNamesUnknownStatus(t *testing.T) {
 	t.Parallel()
 	claims := sgxClaims()
 	claims.TCB.Status, claims.TCB.Unknown = attest.StatusNotSupported, "AlmostUpToDate"
 	err := mustParse(t, "C:"+codeA).checkClaims(claims, now, false)
 	if err == nil || !strings.Contains(err.Error(), "AlmostUpToDate") || !strings.Contains(err.Error(), "update it") {
-		t.Error(err)
+		t.Errorf("check an unknown status: got %v, want a denial that names it and advises an update", err)
 	}
 }
 
@@ -176,11 +176,11 @@ func TestDenialNamesAdvisories(t *testing.T) {
 	err := mustParse(t, "C:"+codeA+" SEC:SECURE").checkClaims(claims, now, false)
 	d, ok := errors.AsType[*Denied](err)
 	if !ok || len(d.Failures) != 1 {
-		t.Fatalf("%v", err)
+		t.Fatalf("check an outdated platform: got %v, want a denial with one failure", err)
 	}
 	f := d.Failures[0]
 	if f.Want != "UpToDate" || f.Got != "OutOfDate" || !slices.Equal(f.Advisories, []string{"INTEL-SA-00615"}) || !f.TCBDate.Equal(claims.TCB.Date) {
-		t.Errorf("%+v", f)
+		t.Errorf("failure: got %+v, want OutOfDate instead of UpToDate, with the advisory and the TCB date", f)
 	}
 	for _, part := range []string{"SEC:SECURE", "want UpToDate", "got OutOfDate", "INTEL-SA-00615", f.Hint} {
 		if !strings.Contains(err.Error(), part) {
@@ -250,11 +250,11 @@ func TestCheckTDX(t *testing.T) {
 	service(rtmr)(&claims)
 	err := mustParse(t, base+" SERVICETD:"+rtmr).checkClaims(claims, now, true)
 	if got := clausesOf(t, err); !slices.Equal(got, []string{"MIGRATABLE"}) {
-		t.Errorf("a migratable cluster node: %v", got)
+		t.Errorf("a migratable cluster node: got %v, want a MIGRATABLE failure", got)
 	}
 }
 
-// Nothing, and half of nothing, is denied.
+// A zero or nil constraint, evidence or time is denied.
 func TestZeroValuesDeny(t *testing.T) {
 	t.Parallel()
 	if err := (Constraint{}).checkClaims(sgxClaims(), now, false); err == nil {
@@ -274,7 +274,7 @@ func TestZeroValuesDeny(t *testing.T) {
 		t.Error("nil node evidence passes")
 	}
 	if got := clausesOf(t, c.checkClaims(sgxClaims(), time.Time{}, false)); !slices.Equal(got, []string{"now"}) {
-		t.Errorf("zero time: %v", got)
+		t.Errorf("zero time: got %v, want a failure of the clause now", got)
 	}
 }
 
@@ -287,7 +287,7 @@ func BenchmarkCheck(b *testing.B) {
 	}
 }
 
-// A register that systemd extends while the system runs differs for another reason than the others.
+// Only the hint for RTMR2 mentions systemd, which extends that register at run time.
 func TestHintForExtendedRegister(t *testing.T) {
 	t.Parallel()
 	c := mustParse(t, "TD:"+mrtd+" RTMR1:"+rtmr+" RTMR2:"+rtmr)
@@ -296,6 +296,6 @@ func TestHintForExtendedRegister(t *testing.T) {
 	claims.TDX.RTMR[2][0]++
 	d, ok := errors.AsType[*Denied](c.checkClaims(claims, now, false))
 	if !ok || len(d.Failures) != 2 || strings.Contains(d.Failures[0].Hint, "systemd") || !strings.Contains(d.Failures[1].Hint, "systemd-pcrphase") {
-		t.Errorf("%+v", d)
+		t.Errorf("denial: got %+v, want two failures, and a hint about systemd only in the second", d)
 	}
 }

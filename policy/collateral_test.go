@@ -41,11 +41,11 @@ func TestGrace(t *testing.T) {
 	t.Parallel()
 	code := "C:" + codeA
 	if got := GraceOf([]string{code, code + " GRACE:P3D", code + " GRACE:P2W", "what comes later"}); got != 14*24*time.Hour {
-		t.Errorf("grace of %s", got)
+		t.Errorf("grace of %s, want the longest one, 14 days", got)
 	}
 	for text, recent := range map[string]bool{code: false, code + " EXPIRE:P1D": false, code + " GRACE:P1D": true, code + " EVALUATION:2": true, code + " ADVISORY:INTEL-SA-00334": true} {
 		if c := mustParse(t, text); c.Recent() != recent {
-			t.Errorf("%s: recent %t", text, c.Recent())
+			t.Errorf("%s: recent %t, want %t", text, c.Recent(), recent)
 		}
 	}
 }

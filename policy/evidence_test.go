@@ -160,15 +160,15 @@ func TestEvidenceDenialIsActionable(t *testing.T) {
 	err = mustParse(t, "C:"+codeA+" C:"+codeB+" SEC:SECURE").Check(s.verify(raw, attest.SGX), now)
 	d, ok := errors.AsType[*Denied](err)
 	if !ok || len(d.Failures) != 3 {
-		t.Fatalf("%v", err)
+		t.Fatalf("check another build on an old platform: got %v, want a denial with 3 failures", err)
 	}
 	for i, code := range []string{codeA, codeB} {
 		f := d.Failures[i]
 		if f.Alternative != "C:"+code || f.Want != code || f.Got != hex.EncodeToString(r.MREnclave[:]) {
-			t.Errorf("alternative %d: %+v", i, f)
+			t.Errorf("alternative %d: got %+v, want the expected and the actual MRENCLAVE", i, f)
 		}
 	}
 	if f := d.Failures[2]; f.Alternative != "" || len(f.Advisories) == 0 || f.TCBDate.IsZero() {
-		t.Errorf("TCB: %+v", f)
+		t.Errorf("TCB: got %+v, want advisories and a date, and no alternative", f)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// The constraint that is read from evidence is that of the image, and what cannot name a kernel gives none.
+// Of returns the image's constraint for each kind of evidence, and fails if the evidence does not identify a kernel.
 func TestOf(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{1}, func() time.Time { return time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC) })
@@ -50,7 +50,7 @@ func TestOf(t *testing.T) {
 			t.Fatal(err)
 		}
 		if c, err := policy.Of(q, false); !errors.Is(err, policy.ErrUnknownKernel) || !c.IsZero() {
-			t.Errorf("%s: %s, %v", name, c, err)
+			t.Errorf("%s: got %s, %v; want ErrUnknownKernel and no constraint", name, c, err)
 		}
 	}
 }

@@ -23,7 +23,7 @@ func mustParse(t testing.TB, text string) Constraint {
 	t.Helper()
 	c, err := ParseConstraint(text)
 	if err != nil {
-		t.Fatalf("%s: %v", text, err)
+		t.Fatalf("%s: got %v, want success", text, err)
 	}
 	return c
 }
@@ -62,13 +62,13 @@ func TestCanonicalForm(t *testing.T) {
 	}
 }
 
-// Who writes a field's own name is told the token's.
+// If a user writes a field's name, such as MRENCLAVE, the error names the token to use.
 func TestFieldNames(t *testing.T) {
 	t.Parallel()
 	for name, token := range tokenForFieldName {
 		for _, text := range []string{name + ":" + codeA, strings.ToLower(name) + " " + codeA} {
 			if _, err := ParseConstraint(text); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "write "+token+":") {
-				t.Errorf("%s: %v", text, err)
+				t.Errorf("%s: got %v, want ErrUnknown that suggests %s", text, err, token)
 			}
 		}
 	}
@@ -179,7 +179,7 @@ func TestConstraintSize(t *testing.T) {
 	}
 	most := strings.Join(codes, " ")
 	if c := mustParse(t, most); len(c.String()) != MaxConstraint {
-		t.Fatalf("%d bytes", len(c.String()))
+		t.Fatalf("canonical form: got %d bytes, want MaxConstraint", len(c.String()))
 	}
 	for name, read := range map[string]func(string) (Constraint, error){"ParseConstraint": ParseConstraint, "ReadConstraint": ReadConstraint} {
 		for text, want := range map[string]error{
@@ -188,13 +188,13 @@ func TestConstraintSize(t *testing.T) {
 			most + " PROD:1": ErrTooLong,
 		} {
 			if c, err := read(text); !errors.Is(err, want) || c.IsZero() != (want != nil) {
-				t.Errorf("%s of %d bytes: %v", name, len(text), err)
+				t.Errorf("%s of %d bytes: got %v, want %v", name, len(text), err, want)
 			}
 		}
 	}
 }
 
-// TestErrorTexts: people read all of it.
+// Users read these error messages, so the test pins their full text.
 func TestErrorTexts(t *testing.T) {
 	t.Parallel()
 	d := &Denied{[]Failure{
@@ -208,7 +208,7 @@ func TestErrorTexts(t *testing.T) {
 		"policy: denied (change it) (update); PROD: want 1, got 2; SEC:SECURE: want UpToDate, got OutOfDate [INTEL-SA-00001 INTEL-SA-00002]": d,
 	} {
 		if err.Error() != want {
-			t.Errorf("%q, want %q", err, want)
+			t.Errorf("error text = %q, want %q", err, want)
 		}
 	}
 }
@@ -334,7 +334,7 @@ func FuzzParseConstraint(f *testing.F) {
 		c, err := ParseConstraint(text)
 		if err != nil {
 			if _, ok := errors.AsType[*ParseError](err); !ok || !c.IsZero() {
-				t.Fatalf("%q: %v beside %q", text, err, c)
+				t.Fatalf("%q: got %v beside %q, want a ParseError and no constraint", text, err, c)
 			}
 			return
 		}
@@ -348,13 +348,13 @@ func TestErrorsCutBetweenCharacters(t *testing.T) {
 	t.Parallel()
 	_, err := ParseConstraint(strings.Repeat("扳", 20) + ":1")
 	if e, ok := errors.AsType[*ParseError](err); !ok || e.Token != strings.Repeat("扳", 10) {
-		t.Errorf("%v", err)
+		t.Errorf("parse a long multibyte token: got %v, want a ParseError with its first 10 characters", err)
 	}
 }
 
 func TestPeriodErrorNamesBothLimits(t *testing.T) {
 	if _, err := parsePeriod("P100Y36525D"); err != nil {
-		t.Errorf("the longest period: %v", err)
+		t.Errorf("the longest period: got %v, want success", err)
 	}
 	for text, limit := range map[string]string{"P100Y1M": "1200 months", "P1W36519D": "36525 days"} {
 		if _, err := parsePeriod(text); err == nil || !strings.Contains(err.Error(), limit) {

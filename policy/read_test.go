@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestReadConstraint: what was pasted is the constraint that was meant, in the one canonical form.
+// ReadConstraint turns pasted text into the intended constraint, in canonical form.
 func TestReadConstraint(t *testing.T) {
 	t.Parallel()
 	const nbsp, ideographic, softHyphen, bom = "\u00a0", "\u3000", "\u00ad", "\ufeff"
@@ -58,7 +58,7 @@ func inUTF16(text string) string {
 	return string(raw)
 }
 
-// TestReadConstraintRefuses: leniency is about form. What says nothing, or something else, is refused as always.
+// ReadConstraint is lenient only about formatting. It still refuses incomplete or different content.
 func TestReadConstraintRefuses(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -91,7 +91,7 @@ func TestReadConstraintRefuses(t *testing.T) {
 	}
 }
 
-// Whatever the strict parser takes means the same here.
+// ReadConstraint gives the same result as ParseConstraint for any valid text.
 func TestPropertyReadAgreesWithParse(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -115,7 +115,7 @@ func FuzzReadConstraint(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		got, err := ReadConstraint(text)
 		if _, ok := errors.AsType[*ParseError](err); ok != got.IsZero() {
-			t.Fatalf("%q: %v beside %q", text, err, got)
+			t.Fatalf("%q: got %v beside %q, want either a ParseError or a constraint", text, err, got)
 		}
 		if want, strict := ParseConstraint(text); strict == nil && want != got {
 			t.Fatalf("%q is %q, and read as %q", text, want, got)

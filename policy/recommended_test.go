@@ -84,7 +84,7 @@ func (b azureBoot) shown(t *testing.T) (policy.Constraint, *attest.Verified) {
 		t.Fatal(err)
 	}
 	if err := c.Check(verified, time.Now()); err != nil || c.Weaknesses() != nil {
-		t.Fatal(err, c.Weaknesses())
+		t.Fatalf("check a boot against its own constraint: got %v and weaknesses %v, want neither", err, c.Weaknesses())
 	}
 	return c, verified
 }
@@ -123,7 +123,7 @@ func TestOldReportOfTheHardware(t *testing.T) {
 		old.userData = userData
 		plain, evidence := old.shown(t)
 		if err := demanding.Check(evidence, time.Now()); err == nil || !strings.Contains(err.Error(), "BOUND_REPORT: want") {
-			t.Errorf("a report %s: %v", name, err)
+			t.Errorf("a report %s: got %v, want a BOUND_REPORT failure", name, err)
 		}
 		if err := plain.Check(boundEvidence, time.Now()); err != nil {
 			t.Errorf("a constraint without the demand refuses a bound report: %v", err)
@@ -131,7 +131,8 @@ func TestOldReportOfTheHardware(t *testing.T) {
 	}
 }
 
-// PCR7 has the lists of Secure Boot. They are updated while the code stays, and there is no way back.
+// PCR7 measures the Secure Boot lists, which are updated irreversibly while the code stays the same. So the constraint omits
+// it.
 func TestSecureBootListsAreUpdated(t *testing.T) {
 	t.Parallel()
 	before, _ := usualBoot().shown(t)
@@ -154,7 +155,7 @@ func TestConstraintOfGenoaNamesIt(t *testing.T) {
 	}
 }
 
-// Data without a policy has keys that hang on this very text.
+// Keys without a policy are derived from this exact text, so it must never change.
 func TestOfTextNeverChanges(t *testing.T) {
 	t.Parallel()
 	boot := usualBoot()
@@ -164,7 +165,7 @@ func TestOfTextNeverChanges(t *testing.T) {
 	want := fmt.Sprintf("SNP:%x PCR4:%x PCR7:%x PCR8:%x PCR9:%x PCR11:%x PCR12:%x SEC:STALE",
 		[48]byte{1}, [32]byte{4}, [32]byte{7}, [32]byte{}, [32]byte{9}, [32]byte{11}, [32]byte{})
 	if err != nil || c.String() != want {
-		t.Errorf("%s, %v; want %s", c, err, want)
+		t.Errorf("Of = %s, %v; want %s", c, err, want)
 	}
 }
 
@@ -193,7 +194,7 @@ func TestWeaknesses(t *testing.T) {
 	} {
 		parsed, err := policy.ParseConstraint(c.text)
 		if got := parsed.Weaknesses(); err != nil || !slices.Equal(got, c.want) {
-			t.Errorf("%s: %v, %v", c.text, got, err)
+			t.Errorf("weaknesses of %s: got %v, %v; want %v", c.text, got, err, c.want)
 		}
 	}
 }

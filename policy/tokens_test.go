@@ -10,13 +10,13 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// A policy that people change stands alone, and gives its id back.
+// A POLICY token returns its policy ID, and cannot be combined with other tokens.
 func TestGoverned(t *testing.T) {
 	t.Parallel()
 	id := [32]byte{1, 31: 2}
 	c := Governed(id)
 	if got, ok := mustParse(t, c.String()).Governed(); !ok || got != id {
-		t.Errorf("%s: %x, %t", c, got, ok)
+		t.Errorf("policy ID of %s: got %x, %t; want %x", c, got, ok, id)
 	}
 	if _, ok := mustParse(t, "C:"+codeA).Governed(); ok {
 		t.Error("a constraint for an enclave stands for a policy")
@@ -30,7 +30,7 @@ func TestGoverned(t *testing.T) {
 	}
 }
 
-// Claims that do not agree on what made the evidence satisfy nothing.
+// Claims whose contents contradict their TEE field are denied.
 func TestClaimsThatContradictTheirTEEAreDenied(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*attest.Claims){
@@ -43,12 +43,12 @@ func TestClaimsThatContradictTheirTEEAreDenied(t *testing.T) {
 		claims := snpClaims()
 		change(&claims)
 		if got := denied(t, "SNP:"+launch+" KERNEL_HASHES", claims); len(got) == 0 || got[0] != "TEE" {
-			t.Errorf("%s: failed %q", name, got)
+			t.Errorf("%s: failed %q, want TEE first", name, got)
 		}
 	}
 }
 
-// Words are read in any case where one case alone is right.
+// ReadConstraint corrects the case of values that have only one valid spelling.
 func TestReadCase(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
@@ -57,11 +57,11 @@ func TestReadCase(t *testing.T) {
 		"snp:" + launch + " kernel_hashes amdcpu:Genoa amdtcb:GENOA-SNP23":          "SNP:" + launch + " KERNEL_HASHES AMDCPU:genoa AMDTCB:genoa-snp23",
 	} {
 		if got, err := ReadConstraint(text); err != nil || got != mustParse(t, want) {
-			t.Errorf("%s is read as %q, %v", text, got, err)
+			t.Errorf("%s is read as %q, %v; want %q", text, got, err, want)
 		}
 	}
 	if _, err := ParseConstraint("SNP:" + launch + " KERNEL_HASHES AMDTCB:rome-snp1"); !errors.Is(err, ErrValue) {
-		t.Errorf("firmware of an unknown product: %v", err)
+		t.Errorf("firmware of an unknown product: got %v, want ErrValue", err)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestOfUnmeasuredTD(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c, err := Of(q, true); !errors.Is(err, ErrUnknownKernel) || !c.IsZero() {
-		t.Errorf("%s, %v", c, err)
+		t.Errorf("Of for a TD without RTMRs: got %s, %v; want ErrUnknownKernel and no constraint", c, err)
 	}
 }
 
@@ -89,13 +89,13 @@ func TestErrorsAreShort(t *testing.T) {
 	} {
 		_, err := ParseConstraint(token)
 		if e, ok := errors.AsType[*ParseError](err); !ok || e.Token != want {
-			t.Errorf("%q: %v", token, err)
+			t.Errorf("%q: got %v, want a ParseError for the token %q", token, err, want)
 		}
 	}
 	for alternative, want := range map[string]string{"": "C: want", "C:aa": "C: want", "allow 2: C:aa": "allow 2: C: want", "allow 2: S:bb": "allow 2: S:bb: C: want"} {
 		err := &Denied{[]Failure{{Alternative: alternative, Clause: "C", Want: "aa"}}}
 		if !strings.HasPrefix(err.Error(), "policy: denied; "+want) {
-			t.Errorf("%q: %v", alternative, err)
+			t.Errorf("%q: got %v, want a failure that begins with %q", alternative, err, want)
 		}
 	}
 }
