@@ -195,7 +195,7 @@ func TestPropertyOnlyOwnTokensAcceptAWS(t *testing.T) {
 				}
 			}
 			if err := c.checkClaims(claims, now, false); (err == nil) != (c.AWSKind() == kind.tee) {
-				rt.Fatalf("%s evidence, %s: %v", kind.tee, c, err)
+				rt.Fatalf("%s evidence, %s: got %v, want success only for the constraint's own kind", kind.tee, c, err)
 			}
 		}
 	})

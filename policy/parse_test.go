@@ -290,7 +290,7 @@ func TestPropertyOneCanonicalForm(t *testing.T) {
 		tokens := genTokens(rt)
 		first, err := ParseConstraint(strings.Join(tokens, " "))
 		if err != nil {
-			rt.Fatalf("%v: %v", tokens, err)
+			rt.Fatalf("%v: got %v, want success", tokens, err)
 		}
 		if again, err := ParseConstraint(first.String()); err != nil || again != first {
 			rt.Fatalf("no round trip: %q %v", first, err)

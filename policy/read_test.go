@@ -101,7 +101,7 @@ func TestPropertyReadAgreesWithParse(t *testing.T) {
 			rt.Fatal(err)
 		}
 		if got, err := ReadConstraint(text); err != nil || got != want {
-			rt.Fatalf("%q is read as %q: %v", text, got, err)
+			rt.Fatalf("%q is read as %q: got %v, want %q", text, got, err, want)
 		}
 	})
 }

@@ -26,12 +26,12 @@ func TestNodeEndsOldChannels(t *testing.T) {
 				c.transport = transport(c)
 				for i := range 25 { // for 20 minutes
 					if got := p.ask(s, c); len(got) != 1 {
-						s.Errorf("call %d takes %d requests", i, len(got))
+						s.Errorf("call %d takes %d requests, want 1", i, len(got))
 					}
 					time.Sleep(50 * time.Second)
 				}
 				if d := s.net.dialled(); len(d) != 2 {
-					s.Errorf("%d handshakes", len(d))
+					s.Errorf("in 20 minutes: got %d handshakes, want 2", len(d))
 				}
 			})
 		})
@@ -56,10 +56,10 @@ func TestOldChannelGetsNoKey(t *testing.T) {
 			return c.fetchAnswer(ctx, "a:1", cl).decodeAndCheck(ctx, cl)
 		}
 		if p, ok := errors.AsType[*api.Problem](ask(s.Context())); !ok || classifyError(p) != retryLater {
-			s.Errorf("on the old channel: %v", p)
+			s.Errorf("on the old channel: got %v, want a retryable problem", p)
 		}
 		if err := ask(s.Context()); err != nil || len(s.net.dialled()) != 2 {
-			s.Errorf("after %d handshakes: %v", len(s.net.dialled()), err)
+			s.Errorf("after %d handshakes: got %v, want success after 2", len(s.net.dialled()), err)
 		}
 	})
 }

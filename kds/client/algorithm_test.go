@@ -36,7 +36,7 @@ func TestTokenAlgorithms(t *testing.T) {
 		for _, addr := range []string{"new:1", "old:1"} {
 			c := s.client([]string{addr})
 			if err := c.attestReleased(s, addr); err != nil {
-				s.Errorf("a client of the first release at %s: %v", addr, err)
+				s.Errorf("a client of the first release at %s: got %v, want success", addr, err)
 			}
 			for _, alg := range []string{"", api.AlgEdDSA, api.AlgEd25519} {
 				req := tokenRequest
@@ -44,16 +44,16 @@ func TestTokenAlgorithms(t *testing.T) {
 				v, err := c.Attest(s.Context(), req)
 				if alg == api.AlgEd25519 && addr == "old:1" {
 					if !errors.Is(err, ErrOutdated) || v.Token != "" {
-						s.Errorf("an old node gives %s: %v", alg, err)
+						s.Errorf("an old node gives %s: got %v, want ErrOutdated and no token", alg, err)
 					}
 					continue
 				}
 				if err != nil {
-					s.Errorf("%q at %s: %v", alg, addr, err)
+					s.Errorf("%q at %s: got %v, want success", alg, addr, err)
 					continue
 				}
 				if err := releasedtest.Token(v.Token, s.identity.Public()); (err == nil) != (alg != api.AlgEd25519) {
-					s.Errorf("%q at %s: the first release says %v", alg, addr, err)
+					s.Errorf("%q at %s: the first release says %v, want an error only for Ed25519", alg, addr, err)
 				}
 			}
 		}
@@ -71,7 +71,7 @@ func TestRefusalByANodeOfTheSameRevision(t *testing.T) {
 		req.TokenAlg = api.AlgEd25519
 		_, err := s.client([]string{"a:1"}).Attest(s.Context(), req)
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeBadRequest {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want CodeBadRequest", err)
 		}
 	})
 }
@@ -90,7 +90,7 @@ func TestTokenOfAnotherAlgorithm(t *testing.T) {
 			n.service.verdict = func(v *api.Verdict) { v.Token = token }
 			req.TokenAlg = asked
 			if v, err := s.client([]string{"a:1"}).Attest(s.Context(), req); !errors.Is(err, ErrReply) || v.Token != "" {
-				s.Errorf("%s for %s: %v", given, asked, err)
+				s.Errorf("%s for %s: got %v, want ErrReply and no token", given, asked, err)
 			}
 		}
 	})

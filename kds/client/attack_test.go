@@ -59,7 +59,7 @@ func TestOtherClusterUnderPinnedID(t *testing.T) {
 			n.channel = func(c *ratls.Config) { c.ClusterID = s.id }
 		}), ErrNode)
 		if !errors.Is(err, api.ErrMembership) {
-			s.Errorf("cause: %v", err)
+			s.Errorf("cause: got %v, want ErrMembership", err)
 		}
 	})
 }
@@ -106,7 +106,7 @@ func TestDebugNode(t *testing.T) {
 		debug.Debug = true
 		err := s.refused(s.node("a:1", func(n *nodeConfig) { n.image = debug }), ErrNode)
 		if _, ok := errors.AsType[*policy.Denied](err); !ok {
-			s.Errorf("cause: %v", err)
+			s.Errorf("cause: got %v, want a policy denial", err)
 		}
 	})
 }
@@ -190,10 +190,10 @@ func TestRolledBackEpoch(t *testing.T) {
 			return err
 		}
 		if err := ask("old:1"); err != nil || c.Epoch() != 5 { // its connection stays in the pool
-			s.Fatalf("epoch %d, %v", c.Epoch(), err)
+			s.Fatalf("ask the old node: epoch %d, %v; want success in epoch 5", c.Epoch(), err)
 		}
 		if err := ask("new:1"); err != nil || c.Epoch() != 6 {
-			s.Fatalf("epoch %d, %v", c.Epoch(), err)
+			s.Fatalf("ask the recovered node: epoch %d, %v; want success in epoch 6", c.Epoch(), err)
 		}
 		if err := ask("old:1"); err != nil { // served, but not by the old one
 			s.Fatal(err)
@@ -205,7 +205,7 @@ func TestRolledBackEpoch(t *testing.T) {
 		before := old.service.count()
 		err := ask("old:1")
 		if !errors.Is(err, context.DeadlineExceeded) {
-			s.Errorf("with only the old epoch left: %v", err)
+			s.Errorf("with only the old epoch left: got %v, want DeadlineExceeded", err)
 		}
 		if old.service.count() != before {
 			s.Error("a node of the old epoch was asked for a key")
@@ -240,7 +240,7 @@ func TestHostInTheMiddle(t *testing.T) {
 		_, _, err := s.client([]string{"middle:1"}).Key(s.Context(), keyRequest)
 		// The node's statement names the node's key, not the host's; behind it, the evidence is not bound to the channel.
 		if !errors.Is(err, ErrNode) || !errors.Is(err, api.ErrMembership) {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want ErrNode and ErrMembership", err)
 		}
 		if n.service.count() != 0 {
 			s.Error("a request got through")
@@ -293,7 +293,7 @@ func TestEvidenceUnderAnotherRoot(t *testing.T) {
 			}
 		}), ErrNode)
 		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageChain {
-			s.Errorf("cause: %v", err)
+			s.Errorf("cause: got %v, want a refusal at the chain stage", err)
 		}
 	})
 }
@@ -332,7 +332,7 @@ func TestOldOrNoCollateral(t *testing.T) {
 			late := func(c *Config) { c.Clock = func() time.Time { return instant.Add(60 * 24 * time.Hour) } }
 			err := s.refused(s.node("a:1"), ErrNode, late)
 			if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageCollateral && e.Stage != attest.StageRevocation {
-				s.Errorf("cause: %v", err)
+				s.Errorf("cause: got %v, want a refusal at the collateral or revocation stage", err)
 			}
 		})
 	})
@@ -389,7 +389,7 @@ func TestRefusalByImpostor(t *testing.T) {
 		c := s.client([]string{"impostor:1", "b:1"})
 		c.endpoints.putFirst("impostor:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
-			s.Errorf("an impostor ended the call: %v", err)
+			s.Errorf("an impostor ended the call: got %v, want success", err)
 		}
 	})
 }

@@ -29,11 +29,11 @@ func TestNodeOnAWS(t *testing.T) {
 			s.Fatal(err)
 		}
 		if !c.CollateralUntil().IsZero() || !c.CollateralIssued().IsZero() || !c.flooredNow().Equal(instant) {
-			s.Errorf("collateral from %s until %s, and it is %s", c.CollateralIssued(), c.CollateralUntil(), c.flooredNow())
+			s.Errorf("collateral from %s until %s, and it is %s; want no collateral and the time %s", c.CollateralIssued(), c.CollateralUntil(), c.flooredNow(), instant)
 		}
 		_, err = ask(3*time.Hour + time.Second)
 		if _, refused := errors.AsType[*attest.Error](err); !refused || !errors.Is(err, ErrNode) {
-			s.Errorf("a document that has ended: %v", err)
+			s.Errorf("a document that has ended: got %v, want ErrNode with an attestation error", err)
 		}
 	})
 }

@@ -27,7 +27,7 @@ func startRefusingNodes(s *site, code ratls.Code) (accept func()) {
 func reachLongestBackoff(s *site, c *Client) {
 	for range 8 {
 		if _, err := s.keyWithin(c, time.Minute); refusal.KindOf(err) != refusal.Unproved {
-			s.Fatal(err)
+			s.Fatalf("ask refusing nodes: got %v, want a refusal of kind Unproved", err)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func TestOnlyAShortCallGetsARememberedRefusal(t *testing.T) {
 		reachLongestBackoff(s, c)
 		accept()
 		if took, err := s.keyWithin(c, agentPollTimeout); !errors.As(err, new(*ratls.RefusedError)) || took > 0 {
-			s.Errorf("a poll: %v after %v", err, took)
+			s.Errorf("a poll: got %v after %v, want the remembered refusal at once", err, took)
 		}
 		if took, err := s.keyWithin(c, 29*time.Second); err != nil {
 			s.Errorf("a long call: %v after %v", err, took)
@@ -69,7 +69,7 @@ func TestChangedEvidenceIsShownAtOnce(t *testing.T) {
 				reachLongestBackoff(s, c)
 				repaired.Store(true)
 				if took, err := s.keyWithin(c, time.Second); err != nil || took > 0 {
-					s.Errorf("%v after %v", err, took)
+					s.Errorf("ask with repaired evidence: got %v after %v, want a key at once", err, took)
 				}
 			})
 		})
@@ -90,12 +90,12 @@ func TestOutageStartsNoBackoff(t *testing.T) {
 				client := s.client(c.endpoints, noMembers)
 				for range 5 {
 					if _, err := s.keyWithin(client, 100*time.Millisecond); !errors.Is(err, context.DeadlineExceeded) {
-						s.Fatal(err)
+						s.Fatalf("ask during the outage: got %v, want DeadlineExceeded", err)
 					}
 				}
 				accept()
 				if took, err := s.keyWithin(client, time.Second); err != nil || took > 0 {
-					s.Errorf("%v after %v", err, took)
+					s.Errorf("ask after the outage: got %v after %v, want a key at once", err, took)
 				}
 			})
 		})
@@ -112,7 +112,7 @@ func TestHandshakeWithAFrozenNodeCostsASecondAndIsCancelled(t *testing.T) {
 		}()
 		s.node("b:1")
 		if took, err := s.keyWithin(s.client(threeNodes[:2], noMembers), time.Minute); err != nil || took != firstHedgeDelay {
-			s.Errorf("%v after %v", err, took)
+			s.Errorf("ask beside a frozen node: got %v after %v, want a key after %v", err, took, firstHedgeDelay)
 		}
 		answeredAt := time.Now()
 		if late := (<-closedAt).Sub(answeredAt); late > 0 {
@@ -127,7 +127,7 @@ func TestClientsRenewChannelsAtDifferentTimes(t *testing.T) {
 		second := s.client(threeNodes).poolLifetime
 		inRange := min(first, second) >= 12*time.Minute && max(first, second) <= 15*time.Minute
 		if first == second || !inRange {
-			s.Errorf("after %v and %v", first, second)
+			s.Errorf("two clients renew after %v and %v, want different times from 12 to 15 minutes", first, second)
 		}
 	})
 }

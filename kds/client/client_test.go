@@ -25,13 +25,13 @@ func TestKey(t *testing.T) {
 				s.Fatal(err)
 			}
 			if !bytes.Equal(key.Reveal(), keyBytes) {
-				s.Error("another key arrived")
+				s.Error("the key differs from the one that the node sent")
 			}
 			if reply.Key != nil {
 				s.Error("the key is in the metadata too")
 			}
 			if reply.Version != firstVersion || reply.Epoch != 5 || reply.Constraint != keyRequest.Constraint {
-				s.Errorf("metadata: %+v", reply)
+				s.Errorf("metadata: got %+v, want the first version, epoch 5 and the requested constraint", reply)
 			}
 			key.Destroy()
 		}
@@ -42,7 +42,7 @@ func TestKey(t *testing.T) {
 			s.Error("the service saw no evidence")
 		}
 		if c.Epoch() != 5 {
-			s.Errorf("epoch %d", c.Epoch())
+			s.Errorf("epoch %d, want 5", c.Epoch())
 		}
 	})
 }
@@ -53,16 +53,16 @@ func TestPublicCalls(t *testing.T) {
 		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })
 		public, err := c.PublicKey(s.Context(), api.PublicKeyRequest{Constraint: keyRequest.Constraint, Name: "mail", Purpose: "x25519"})
 		if err != nil || !bytes.Equal(public.PublicKey, keyBytes) {
-			s.Errorf("public key: %v", err)
+			s.Errorf("public key: got %v, want the node's key", err)
 		}
 		if v, err := c.Attest(s.Context(), api.AttestRequest{Quote: []byte{1}}); err != nil || !v.OK {
-			s.Errorf("attest: %+v %v", v, err)
+			s.Errorf("attest: got %+v %v, want a positive verdict", v, err)
 		}
 		if cl, err := c.Cluster(s.Context()); err != nil || cl.ClusterID != s.id {
-			s.Errorf("cluster: %v", err)
+			s.Errorf("cluster: got %v, want the pinned cluster", err)
 		}
 		if _, _, err := c.Key(s.Context(), keyRequest); !errors.Is(err, ErrNoEvidence) {
-			s.Errorf("a key without evidence: %v", err)
+			s.Errorf("a key without evidence: got %v, want ErrNoEvidence", err)
 		}
 	})
 }
@@ -106,7 +106,7 @@ func TestInvalidRequestsAreNotSent(t *testing.T) {
 			"too long":      {Constraint: strings.Repeat("x", api.MaxConstraint+1), Name: "n", Purpose: "aes-256"},
 		} {
 			if key, _, err := c.Key(s.Context(), req); err == nil || !key.IsZero() {
-				s.Errorf("%s: %v", name, err)
+				s.Errorf("%s: got %v, want an error and no key", name, err)
 			}
 		}
 		if len(s.net.dialled()) != 0 || n.service.count() != 0 {
@@ -129,10 +129,10 @@ func TestAFaultOfOneNodeIsNotFinal(t *testing.T) {
 		}
 		sound.service.before = broken.service.before
 		if _, _, err := c.Key(s.Context(), keyRequest); !errors.Is(err, &api.Problem{Code: api.CodeInternal}) {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want CodeInternal", err)
 		}
 		if a, b := broken.service.count(), sound.service.count(); a != 2 || b != 3 {
-			s.Errorf("asked %d and %d times", a, b)
+			s.Errorf("asked %d and %d times, want 2 and 3", a, b)
 		}
 	})
 }
@@ -155,7 +155,7 @@ func TestRefusalIsNotRetried(t *testing.T) {
 			s.Errorf("got %v", err)
 		}
 		if n := nodes[0].service.count() + nodes[1].service.count() + nodes[2].service.count(); n != 1 {
-			s.Errorf("a refusal was asked for %d times", n)
+			s.Errorf("a refusal was asked for %d times, want once", n)
 		}
 	})
 }
@@ -175,13 +175,13 @@ func TestHandshakeRefusalIsFinal(t *testing.T) {
 		_, _, err := s.client([]string{"a:1", "b:1"}).Key(s.Context(), keyRequest)
 		r, ok := errors.AsType[*ratls.RefusedError](err)
 		if !ok || r.Code != "revoked" || r.Message != "the platform is revoked" {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want the node's refusal with the code revoked", err)
 		}
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != "revoked" || p.Detail != r.Message {
 			s.Errorf("no problem in %v", err)
 		}
 		if len(s.net.dialled()) != 1 {
-			s.Errorf("dialled %v", s.net.dialled())
+			s.Errorf("dialled %v, want one node", s.net.dialled())
 		}
 	})
 }
@@ -201,7 +201,7 @@ func TestHandshakeTroubleIsRetried(t *testing.T) {
 			}
 		})
 		if _, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil || tries != 4 {
-			s.Errorf("after %d tries: %v", tries, err)
+			s.Errorf("after %d tries: got %v, want success after 4", tries, err)
 		}
 	})
 }
@@ -242,10 +242,10 @@ func TestFollowsLeader(t *testing.T) {
 			}
 		}
 		if time.Since(start) != 0 {
-			s.Errorf("following a hint took %v", time.Since(start))
+			s.Errorf("following a hint took %v, want no delay", time.Since(start))
 		}
 		if follower.service.count() != 1 || leader.service.count() != 2 {
-			s.Errorf("follower asked %d times, leader %d", follower.service.count(), leader.service.count())
+			s.Errorf("follower asked %d times, leader %d; want 1 and 2", follower.service.count(), leader.service.count())
 		}
 	})
 }
@@ -265,10 +265,10 @@ func TestHintLoop(t *testing.T) {
 		defer cancel()
 		_, _, err := s.client([]string{"a:1", "b:1"}).Key(ctx, keyRequest)
 		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, &api.Problem{Code: api.CodeNotLeader}) {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want DeadlineExceeded and CodeNotLeader", err)
 		}
 		if n := a.service.count() + b.service.count(); n < 8 || n > 100 {
-			s.Errorf("%d requests in ten seconds", n)
+			s.Errorf("%d requests in ten seconds, want 8 to 100", n)
 		}
 	})
 }
@@ -282,7 +282,7 @@ func TestDeadEndpoints(t *testing.T) {
 			s.Fatal(err)
 		}
 		if d := time.Since(start); d != 0 {
-			s.Errorf("took %v", d)
+			s.Errorf("took %v, want no delay", d)
 		}
 	})
 }
@@ -309,10 +309,10 @@ func waitsWhile(t *testing.T, code api.Code) {
 			s.Fatal(err)
 		}
 		if d := time.Since(start); d < 20*time.Second || d > 23*time.Second {
-			s.Errorf("served after %v", d)
+			s.Errorf("served after %v, want 20 to 23 seconds", d)
 		}
 		if k := n.service.count(); k < 10 || k > 60 {
-			s.Errorf("%d attempts in twenty seconds", k)
+			s.Errorf("%d attempts in twenty seconds, want 10 to 60", k)
 		}
 	})
 }
@@ -326,7 +326,7 @@ func TestNoQuorumUntilDeadline(t *testing.T) {
 		defer cancel()
 		key, _, err := s.client([]string{"a:1"}).Key(ctx, keyRequest)
 		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !key.IsZero() {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want DeadlineExceeded and CodeNoQuorum, and no key", err)
 		}
 	})
 }
@@ -377,7 +377,7 @@ func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 			_, _, err := c.Key(ctx, keyRequest)
 			cancel()
 			if (err == nil) != (i > 0) {
-				s.Errorf("call %d: %v", i, err)
+				s.Errorf("call %d: got %v, want only call 0 to fail", i, err)
 			}
 		}
 	})
@@ -413,10 +413,10 @@ func TestCloseEndsCalls(t *testing.T) {
 		time.AfterFunc(time.Second, func() { c.Close() })
 		start := time.Now()
 		if _, _, err := c.Key(s.Context(), keyRequest); !errors.Is(err, ErrClosed) {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want ErrClosed", err)
 		}
 		if d := time.Since(start); d != time.Second {
-			s.Errorf("ended after %v", d)
+			s.Errorf("ended after %v, want one second", d)
 		}
 	})
 }

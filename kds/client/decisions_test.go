@@ -72,7 +72,7 @@ func TestWrongAdminReplies(t *testing.T) {
 		} {
 			n.service.operated = change
 			if reply, err := c.Operate(s.Context(), api.AdminRequest{Statement: raw}); !errors.Is(err, ErrReply) || reply.Index != 0 {
-				s.Errorf("%s: %v", name, err)
+				s.Errorf("%s: got %v, want ErrReply and no result", name, err)
 			}
 		}
 	})
@@ -248,7 +248,7 @@ func TestAnswersWithoutAProblem(t *testing.T) {
 					}
 				})
 				if _, err := s.client([]string{"a:1"}).Cluster(s.Context()); !errors.Is(err, ErrReply) {
-					s.Errorf("got %v", err)
+					s.Errorf("got %v, want ErrReply", err)
 				}
 			})
 		})

@@ -61,33 +61,33 @@ func TestFramesWhereBothKnowThem(t *testing.T) {
 		older.transport = older.dialerFor(Protocol).HTTP2Transport()
 		for range 2 {
 			if got := p.ask(s, c); !slices.Equal(got, []string{ProtocolFrames}) {
-				s.Errorf("both know frames: %q", got)
+				s.Errorf("both know frames: got %q, want %q", got, ProtocolFrames)
 			}
 			if got := p.ask(s, older); !slices.Equal(got, []string{Protocol}) {
-				s.Errorf("a released client: %q", got)
+				s.Errorf("a released client: got %q, want %q", got, Protocol)
 			}
 		}
 		if d := s.net.dialled(); len(d) != 2 {
-			s.Errorf("%d connections", len(d))
+			s.Errorf("%d connections, want 2", len(d))
 		}
 		n.stop()
 		n = s.node("a:1", p.released)
 		for range 2 {
 			if got := p.ask(s, c); !slices.Equal(got, []string{Protocol}) {
-				s.Errorf("a released node: %q", got)
+				s.Errorf("a released node: got %q, want %q", got, Protocol)
 			}
 		}
 		if d := s.net.dialled(); len(d) != 4 {
-			s.Errorf("%d connections: the node has to refuse frames once", len(d))
+			s.Errorf("%d connections, want 4: the node has to refuse frames once", len(d))
 		}
 		n.stop()
 		s.node("a:1", p.node)
 		if got := p.ask(s, c); !slices.Equal(got, []string{Protocol}) {
-			s.Errorf("an updated node, before the pool is renewed: %q", got)
+			s.Errorf("an updated node, before the pool is renewed: got %q, want %q", got, Protocol)
 		}
 		c.transport.Renew()
 		if got := p.ask(s, c); !slices.Equal(got, []string{ProtocolFrames}) {
-			s.Errorf("an updated node: %q", got)
+			s.Errorf("an updated node: got %q, want %q", got, ProtocolFrames)
 		}
 	})
 }
@@ -120,7 +120,7 @@ func TestUpdateFailsNoCall(t *testing.T) {
 		for _, c := range clients {
 			c.transport.Renew()
 			if got := p.ask(s, c); !slices.Equal(got, []string{ProtocolFrames}) {
-				s.Errorf("after the update: %q", got)
+				s.Errorf("after the update: got %q, want %q", got, ProtocolFrames)
 			}
 		}
 	})

@@ -69,7 +69,7 @@ func TestLeftOverNodeHidesNoHolds(t *testing.T) {
 		c := s.client([]string{left.addr, member.addr})
 		c.endpoints.putFirst(left.addr)
 		if held, err := c.Hold(s.Context(), pinRequest); err != nil || held.Outcome != api.HoldDone || held.Hold.Generation != 1 {
-			s.Errorf("%+v, %v", held, err)
+			s.Errorf("Hold: got %+v, %v; want the updated node's hold of generation 1", held, err)
 		}
 	})
 }

@@ -79,9 +79,9 @@ func TestLogLeaves(t *testing.T) {
 				from, leaves, err := s.client([]string{"a:1"}).LogLeaves(s.Context(), 5)
 				switch {
 				case tc.want < 0 && !errors.Is(err, ErrReply):
-					s.Errorf("%d leaves from %d, %v", len(leaves), from, err)
+					s.Errorf("%d leaves from %d, %v; want ErrReply", len(leaves), from, err)
 				case tc.want >= 0 && (err != nil || from != tc.from || len(leaves) != tc.want):
-					s.Errorf("%d leaves from %d, %v", len(leaves), from, err)
+					s.Errorf("%d leaves from %d, %v; want %d from %d", len(leaves), from, err, tc.want, tc.from)
 				}
 			})
 		})

@@ -63,18 +63,18 @@ func TestOneNodesRefusalEndsNothing(t *testing.T) {
 				refusing(s, "a:1")
 				c := s.client(threeNodes)
 				if _, err := s.keyWithin(c, time.Minute); !errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*api.Problem)) || errors.As(err, new(*ratls.RefusedError)) {
-					s.Errorf("one of three refuses, and two are away: %v", err)
+					s.Errorf("one of three refuses, and two are away: got %v, want only DeadlineExceeded", err)
 				}
 				if _, err := s.keyWithin(s.client([]string{"a:1"}), time.Minute); !errors.As(err, new(*api.Problem)) {
-					s.Errorf("the only known node refuses: %v", err)
+					s.Errorf("the only known node refuses: got %v, want its refusal", err)
 				}
 				s.net.hosts["alias:1"] = s.net.hosts["a:1"]
 				if _, err := s.keyWithin(s.client([]string{"a:1", "alias:1", "c:1"}), time.Minute); errors.As(err, new(*api.Problem)) {
-					s.Errorf("one node refuses at two addresses: %v", err)
+					s.Errorf("one node refuses at two addresses: got %v, want no final refusal", err)
 				}
 				refusing(s, "b:1")
 				if took, err := s.keyWithin(c, time.Minute); !errors.As(err, new(*api.Problem)) || took > 0 {
-					s.Errorf("two of three refuse: %v after %v", err, took)
+					s.Errorf("two of three refuse: got %v after %v, want the refusal at once", err, took)
 				}
 				s.node("d:1")
 				c = s.client([]string{"a:1", "c:1", "d:1"})
@@ -82,7 +82,7 @@ func TestOneNodesRefusalEndsNothing(t *testing.T) {
 					s.Errorf("one refuses, and one serves: %v", err)
 				}
 				if order, _ := c.endpoints.orderForCall(); order[0] != "d:1" {
-					s.Errorf("the next call asks %q", order)
+					s.Errorf("the next call asks %q, want d:1 first", order)
 				}
 			})
 		})
@@ -96,7 +96,7 @@ func TestOneNodesDenialOfABuildIsFinal(t *testing.T) {
 			return denial(api.Failure{Alternative: "allow 1: C:aa", Clause: "C"}, api.Failure{Alternative: "allow 1", Clause: "EXPIRE"})
 		})
 		if took, err := s.keyWithin(s.client(threeNodes), time.Minute); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) || took > 0 {
-			s.Errorf("%v after %v", err, took)
+			s.Errorf("ask as a denied build: got %v after %v, want CodePolicyDenied at once", err, took)
 		}
 	})
 }

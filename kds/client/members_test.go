@@ -100,7 +100,7 @@ func TestMembersOutliveARestart(t *testing.T) {
 		c.Close()
 		a.stop()
 		if err := s.askPublicKey(s.client([]string{"a:1"})); !errors.Is(err, context.DeadlineExceeded) {
-			s.Errorf("without the file: %v", err)
+			s.Errorf("without the file: got %v, want DeadlineExceeded", err)
 		}
 		s.mustAnswer(s.client([]string{"a:1"}, keep))
 	})
@@ -116,7 +116,7 @@ func TestLearnedAddressProvesItself(t *testing.T) {
 		time.Sleep(memberPollInterval)
 		a.stop()
 		if err := s.askPublicKey(c); !errors.Is(err, ErrNode) || leaky.service.count() != 0 {
-			s.Errorf("%v, after %d requests to the other code", err, leaky.service.count())
+			s.Errorf("%v, after %d requests to the other code; want ErrNode and no requests", err, leaky.service.count())
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestNoMembers(t *testing.T) {
 		time.Sleep(2 * memberPollInterval)
 		a.stop()
 		if err := s.askPublicKey(c); err == nil || a.service.count() != 1 || slices.Contains(s.net.dialled(), "d:1") {
-			s.Errorf("%v, after %d requests and connections to %v", err, a.service.count(), s.net.dialled())
+			s.Errorf("%v, after %d requests and connections to %v; want an error, one request, and no connection to d:1", err, a.service.count(), s.net.dialled())
 		}
 	})
 }

@@ -78,14 +78,14 @@ func checkAttestSendsNoPadding(t *testing.T, quotes ...vectortest.NamedQuote) {
 			req := tokenRequest
 			req.Quote = quote.Raw
 			if _, err := c.Attest(s.Context(), req); err != nil {
-				s.Fatalf("attest %s: %v", quote.Name, err)
+				s.Fatalf("attest %s: got %v, want success", quote.Name, err)
 			}
 			var sent api.AttestRequest
 			if err := json.Unmarshal(received.Bytes(), &sent); err != nil {
-				s.Fatalf("decode the request that the node received: %v", err)
+				s.Fatalf("decode the request that the node received: got %v, want success", err)
 			}
 			if _, err := attest.Parse(sent.Quote); err != nil {
-				s.Errorf("parse %s as the node received it: %v", quote.Name, err)
+				s.Errorf("parse %s as the node received it: got %v, want success", quote.Name, err)
 			}
 		}
 	})

@@ -66,7 +66,7 @@ func TestPolicyReplies(t *testing.T) {
 			got, err := c.Govern(s.Context(), api.StatementRequest{Statement: "s", Signatures: [][]byte{{1}}})
 			judge("a statement, "+what, tc.good, err)
 			if tc.good && got != tc.reply {
-				s.Errorf("%s: %+v", what, got)
+				s.Errorf("%s: got %+v, want %+v", what, got, tc.reply)
 			}
 		}
 
@@ -83,7 +83,7 @@ func TestPolicyReplies(t *testing.T) {
 				got, err := c.Usage(s.Context(), req)
 				judge("a usage "+what, tc.good, err)
 				if tc.good && got.More != 2 {
-					s.Errorf("%+v", got)
+					s.Errorf("Usage: got %+v, want More = 2", got)
 				}
 			}
 		}
@@ -100,7 +100,7 @@ func TestPolicyReplies(t *testing.T) {
 			got, err := c.Policies(s.Context(), api.ListRequest{Statement: byTeam, Signature: []byte{1}, After: "acme/b"})
 			judge("a list, "+what, tc.good, err)
 			if tc.good && got.After != tc.reply.After {
-				s.Errorf("%+v", got)
+				s.Errorf("Policies: got %+v, want the cursor %q", got, tc.reply.After)
 			}
 		}
 	})

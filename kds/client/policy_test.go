@@ -134,7 +134,7 @@ func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 				c.Members = append(c.Members, m)
 			}
 			if _, err := s.client([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(s.T.Context()); !errors.Is(err, ErrReply) {
-				s.T.Errorf("%s: %v", name, err)
+				s.T.Errorf("%s: got %v, want ErrReply", name, err)
 			}
 		}
 	})
@@ -149,7 +149,7 @@ func TestWordsOfANodeStayOnOneLine(t *testing.T) {
 		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true })
 		wantOneLine := func(what string, err error) {
 			if err == nil || strings.ContainsFunc(err.Error(), func(r rune) bool { return !unicode.IsPrint(r) }) {
-				s.T.Errorf("%s: %q", what, err)
+				s.T.Errorf("%s: got %q, want an error with only printable characters", what, err)
 			}
 		}
 		n.service.before = func(context.Context) error {
@@ -205,7 +205,7 @@ func TestAnEndedNodeIsLeftAloneFromTheHandshakeOn(t *testing.T) {
 			s.Error(err)
 		}
 		if got := s.net.dialled(); !slices.Equal(got, []string{"ended:1", "next:1"}) {
-			s.Errorf("dialled %v", got)
+			s.Errorf("dialled %v, want ended:1 and then next:1", got)
 		}
 	})
 }

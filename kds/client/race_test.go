@@ -22,11 +22,11 @@ func TestALateAnswerCostsASecond(t *testing.T) {
 		a, b := s.node("a:1"), s.node("b:1")
 		c := s.client([]string{"a:1", "b:1"}, func(c *Config) { c.NoMembers = true })
 		if _, err := s.keyWithin(c, time.Minute); err != nil || b.service.count() != 0 {
-			s.Fatalf("a prompt answer: %v, and %d other requests", err, b.service.count())
+			s.Fatalf("a prompt answer: got %v, and %d other requests; want success and none", err, b.service.count())
 		}
 		a.answers(taking(time.Hour))
 		if took, err := s.keyWithin(c, 2*time.Second); err != nil || took != firstHedgeDelay {
-			s.Errorf("beside a frozen node: %v after %v", err, took)
+			s.Errorf("beside a frozen node: got %v after %v, want a key after %v", err, took, firstHedgeDelay)
 		}
 		if !c.endpoints.silent["a:1"] || c.endpoints.preferred != "b:1" {
 			s.Errorf("the slow node is not avoided: %+v", c.endpoints)
@@ -34,7 +34,7 @@ func TestALateAnswerCostsASecond(t *testing.T) {
 		a.answers(taking(3 * time.Second))
 		b.answers(taking(time.Hour))
 		if took, err := s.keyWithin(c, time.Minute); err != nil || took != 3*time.Second {
-			s.Errorf("the first attempt did not go on: %v after %v", err, took)
+			s.Errorf("the first attempt did not go on: got %v after %v, want a key after 3s", err, took)
 		}
 	})
 }
@@ -55,7 +55,7 @@ func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 		})
 		// One quote is for the boot. These nodes want another one for the connection.
 		if took, err := s.keyWithin(c, time.Minute); err != nil || took > 8*time.Second {
-			s.Errorf("%v after %v", err, took)
+			s.Errorf("ask with slow quotes: got %v after %v, want a key within 8s", err, took)
 		}
 	})
 }
@@ -78,7 +78,7 @@ func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 		}
 		began := time.Now()
 		if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrOutcome) || time.Since(began) != firstHedgeDelay {
-			s.Errorf("%v after %v", err, time.Since(began))
+			s.Errorf("Swap: got %v after %v, want ErrOutcome after %v", err, time.Since(began), firstHedgeDelay)
 		}
 	})
 }
@@ -104,12 +104,12 @@ func TestOvertakenSwapStaysUnknownAfterAQuotaRefusal(t *testing.T) {
 		}
 		for range 2 {
 			if err := r.Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrRegisterRoom) {
-				s.Fatal(err)
+				s.Fatalf("swap above the quota: got %v, want ErrRegisterRoom", err)
 			}
 		}
 		movedOn.Store(true)
 		if err := r.Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrOutcome) {
-			s.Error(err)
+			s.Errorf("swap after the register has advanced: got %v, want ErrOutcome", err)
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestAStatementGoesToOneNode(t *testing.T) {
 			began := time.Now()
 			err := c.runCall(s.Context(), call{http.MethodPost, pathAdmin, api.AdminRequest{}, new(struct{}), func(uint64) error { return nil }})
 			if n := taken.Swap(0); err != nil || n != 1 || time.Since(began) != want {
-				s.Errorf("%d nodes took it: %v after %v", n, err, time.Since(began))
+				s.Errorf("%d nodes took it: got %v after %v, want one node and success after %v", n, err, time.Since(began), want)
 			}
 			frozen.Store(true)
 		}

@@ -76,7 +76,7 @@ func TestOutcomesOfRegisters(t *testing.T) {
 					s.Errorf("got %v, want %v", err, want)
 				}
 				if (r.Receipt() == nil) != (outcome == api.RegisterRemoved) {
-					s.Errorf("receipt of %d bytes", len(r.Receipt()))
+					s.Errorf("receipt of %d bytes, want one unless the register was removed", len(r.Receipt()))
 				}
 			})
 		})
@@ -99,12 +99,12 @@ func TestHowToAccept(t *testing.T) {
 				s.Fatal(err)
 			}
 			if got := r.HowToAccept([32]byte(bytes.Repeat([]byte{0xab}, 32))); !strings.HasSuffix(got, want) {
-				s.Errorf("%s\nwant %s", got, want)
+				s.Errorf("HowToAccept = %s\nwant %s", got, want)
 			}
 		}
 		for word, want := range map[string]string{"az-AZ/09:._": "az-AZ/09:._", "a b": "'a b'", "a*": "'a*'"} {
 			if got := remedy.Word(word); got != want {
-				s.Errorf("%s, want %s", got, want)
+				s.Errorf("quoted word = %s, want %s", got, want)
 			}
 		}
 	})
@@ -132,22 +132,22 @@ func TestLostAnswerOfASwap(t *testing.T) {
 			s.Fatal(err)
 		}
 		if err := r.Swap(s.Context(), 7, [32]byte{1}); err != nil {
-			s.Errorf("the same again: %v", err)
+			s.Errorf("the same again: got %v, want success", err)
 		}
 		now = 8
 		for range 2 {
 			if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
-				s.Errorf("nothing was lost: %v", err)
+				s.Errorf("nothing was lost: got %v, want ErrConflict", err)
 			}
 		}
 		c.endpoints.putFirst("a:1")
 		for range 3 { // a store asks again
 			if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrOutcome) || errors.Is(err, persist.ErrConflict) {
-				s.Errorf("others have swapped since: %v", err)
+				s.Errorf("others have swapped since: got %v, want ErrOutcome and no conflict", err)
 			}
 		}
 		if err := r.Swap(s.Context(), 7, [32]byte{2}); !errors.Is(err, persist.ErrConflict) {
-			s.Errorf("another swap: %v", err)
+			s.Errorf("another swap: got %v, want ErrConflict", err)
 		}
 	})
 }
@@ -179,7 +179,7 @@ func TestConcurrentSwapsAreBatched(t *testing.T) {
 		synctest.Wait()
 		all.Wait()
 		if n.service.count() > 2*registerRequestsInFlight+1 {
-			s.Errorf("%d requests for 100 swaps", n.service.count())
+			s.Errorf("%d requests for 100 swaps, want at most %d", n.service.count(), 2*registerRequestsInFlight+1)
 		}
 	})
 }
@@ -208,7 +208,7 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 						hurried, cancel := context.WithTimeout(s.Context(), time.Minute)
 						defer cancel()
 						if err := r.Swap(hurried, 7, [32]byte{1}); err == nil || errors.Is(err, persist.ErrConflict) {
-							s.Errorf("without an answer: %v", err)
+							s.Errorf("without an answer: got %v, want an error other than a conflict", err)
 						}
 						synctest.Wait() // the last attempt is over
 						a.holds, a.before = held(api.RegisterConflict, now), nil
@@ -232,7 +232,7 @@ func TestSwapReplyMustMatchTheRequest(t *testing.T) {
 					return said
 				}
 				if err := s.register("a:1").Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrReply) {
-					s.Errorf("got %v", err)
+					s.Errorf("got %v, want ErrReply", err)
 				}
 			})
 		})
@@ -252,7 +252,7 @@ func TestNewestReceiptIsKept(t *testing.T) {
 				return api.RegisterResult{Outcome: api.RegisterConflict, Version: step.said.version, Epoch: step.said.epoch, Confirmed: true}
 			}
 			if err := r.Swap(s.Context(), 100, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
-				s.Fatal(err)
+				s.Fatalf("swap at a wrong version: got %v, want ErrConflict", err)
 			}
 			w, err := api.OpenRegisterReceipt(r.Receipt(), n.service.cluster.identity.Public(), n.service.cluster.id)
 			if err != nil || (word{w.Epoch, w.Version}) != step.kept {
@@ -280,7 +280,7 @@ func TestWrongRegisterReplies(t *testing.T) {
 				n.service.holds, n.service.reply = held(api.RegisterDone, 7), change
 				r := s.register("a:1")
 				if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrReply) || r.Receipt() != nil {
-					s.Errorf("got %v", err)
+					s.Errorf("got %v, want ErrReply and no receipt", err)
 				}
 			})
 		})
@@ -292,12 +292,12 @@ func TestRegistersOfAnOlderCluster(t *testing.T) {
 	inSite(t, func(s *site) {
 		old := s.node("old:1", func(n *nodeConfig) { n.build = releasedtest.Node })
 		if err := s.register("old:1").Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrOutdated) || errors.Is(err, persist.ErrConflict) {
-			s.Errorf("an old cluster: %v", err)
+			s.Errorf("an old cluster: got %v, want ErrOutdated and no conflict", err)
 		}
 		s.node("new:1").service.holds = held(api.RegisterDone, 1)
 		for range 3 {
 			if err := s.register("old:1", "new:1").Swap(s.Context(), 1, [32]byte{1}); err != nil {
-				s.Errorf("half-way: %v", err)
+				s.Errorf("half-way: got %v, want success", err)
 			}
 		}
 		if old.service.count() > 0 {

@@ -40,7 +40,7 @@ func TestWrongKeyReplies(t *testing.T) {
 				req.Version = firstVersion
 				key, _, err := s.client([]string{"a:1"}).Key(s.Context(), req)
 				if !errors.Is(err, ErrReply) || !key.IsZero() || n.service.count() != 1 {
-					s.Errorf("got %v after %d calls", err, n.service.count())
+					s.Errorf("got %v after %d calls, want ErrReply and no key after one call", err, n.service.count())
 				}
 			})
 		})
@@ -54,7 +54,7 @@ func TestReceiptOfAnotherSigner(t *testing.T) {
 		n.service.cluster.identity = newSigner(66)
 		key, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest)
 		if !errors.Is(err, ErrReply) || !errors.Is(err, api.ErrReceipt) || !key.IsZero() {
-			s.Errorf("got %v", err)
+			s.Errorf("got %v, want ErrReply and ErrReceipt, and no key", err)
 		}
 	})
 }
@@ -85,7 +85,7 @@ func TestWrongPublicKeyReplies(t *testing.T) {
 				n.service.public = func(r *api.PublicKeyReply) { change(n.service, r) }
 				reply, err := s.client([]string{"a:1"}).PublicKey(s.Context(), api.PublicKeyRequest(keyRequest))
 				if !errors.Is(err, ErrReply) || reply.PublicKey != nil {
-					s.Errorf("got %v", err)
+					s.Errorf("got %v, want ErrReply and no result", err)
 				}
 			})
 		})
@@ -108,7 +108,7 @@ func TestWrongDescriptions(t *testing.T) {
 				n := s.node("a:1")
 				n.service.describe = func(c *api.Cluster) { change(n.service, c) }
 				if got, err := s.client([]string{"a:1"}).Cluster(s.Context()); !errors.Is(err, ErrReply) || got.Manifest != nil {
-					s.Errorf("got %v", err)
+					s.Errorf("got %v, want ErrReply and no result", err)
 				}
 			})
 		})
@@ -131,7 +131,7 @@ func TestWrongDescriptions(t *testing.T) {
 				s.node("a:1").service.verdict = change
 				req := api.AttestRequest{Quote: []byte{1}, Nonce: api.Nonce("a nonce of ours"), Constraint: keyRequest.Constraint}
 				if v, err := s.client([]string{"a:1"}).Attest(s.Context(), req); !errors.Is(err, ErrReply) || v.OK || v.Token != "" {
-					s.Errorf("got %v", err)
+					s.Errorf("got %v, want ErrReply and no verdict", err)
 				}
 			})
 		})
@@ -144,7 +144,7 @@ func TestUnreadableReplies(t *testing.T) {
 		n := s.node("a:1")
 		n.service.key = func(r *api.KeyReply) { r.Name = strings.Repeat("n", api.MaxReplyBody) }
 		if _, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest); !errors.Is(err, ErrReply) {
-			s.Errorf("oversized reply: %v", err)
+			s.Errorf("oversized reply: got %v, want ErrReply", err)
 		}
 	})
 }

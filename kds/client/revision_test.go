@@ -171,32 +171,32 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 		ask := func(updated int) {
 			for _, addr := range endpoints {
 				if err := today.released(s, addr); err != nil {
-					s.Errorf("%d updated: an app of the first release at %s: %v", updated, addr, err)
+					s.Errorf("%d updated: an app of the first release at %s: got %v, want success", updated, addr, err)
 				}
 				today.endpoints.putFirst(addr)
 				if _, _, err := today.Key(s.Context(), keyRequest); err != nil {
-					s.Errorf("%d updated: an app of today at %s: %v", updated, addr, err)
+					s.Errorf("%d updated: an app of today at %s: got %v, want success", updated, addr, err)
 				}
 				later.endpoints.putFirst(addr)
 				if _, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest}); err != nil {
-					s.Errorf("%d updated: a later app at %s: %v", updated, addr, err)
+					s.Errorf("%d updated: a later app at %s: got %v, want success", updated, addr, err)
 				}
 				newest.take()
 				later.endpoints.putFirst(addr)
 				if _, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest, Trace: "t"}); err != nil {
-					s.Errorf("%d updated: a later app with a hint at %s: %v", updated, addr, err)
+					s.Errorf("%d updated: a later app with a hint at %s: got %v, want success", updated, addr, err)
 				}
 				if got, knows := newest.take(), slices.Index(endpoints, addr) < updated-len(endpoints); (got == "trace=t") != knows {
-					s.Errorf("%d updated: %s got %q", updated, addr, got)
+					s.Errorf("%d updated: got %s got %q, want the hint: %t", updated, addr, got, knows)
 				}
 			}
 			reply, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest, Policy: "p"})
 			if updated <= len(endpoints) {
 				if !errors.Is(err, ErrOutdated) || reply.Key != nil {
-					s.Errorf("%d updated: a request that no node understands: %v", updated, err)
+					s.Errorf("%d updated: a request that no node understands: got %v, want ErrOutdated and no result", updated, err)
 				}
 			} else if got := newest.take(); err != nil || reply.Binding != "policy" || got != "policy=p" {
-				s.Errorf("%d updated: a request that one node understands: %q, %q, %v", updated, reply.Binding, got, err)
+				s.Errorf("%d updated: a request that one node understands: got %q, %q, %v; want the policy field in both reply and request", updated, reply.Binding, got, err)
 			}
 			if refused := first.take(); refused != "" {
 				s.Errorf("%d updated: nodes of the first release refused: %s", updated, refused)
@@ -230,11 +230,11 @@ func TestNodeReplacedByAnOlderOne(t *testing.T) {
 				c.revision = laterRevision
 				c.nodeRevisions["a:1"] = laterRevision
 				if _, err := c.keyOf(s, laterRequest{KeyRequest: keyRequest, Trace: "t"}); err != nil || n.service.count() != 1 {
-					s.Errorf("a hint: %d keys, %v", n.service.count(), err)
+					s.Errorf("a hint: got %d keys, %v; want one key", n.service.count(), err)
 				}
 				c.nodeRevisions["a:1"] = laterRevision
 				if _, err := c.keyOf(s, laterRequest{KeyRequest: keyRequest, Policy: "p"}); !errors.Is(err, ErrOutdated) || n.service.count() != 1 {
-					s.Errorf("what must be understood: %d keys, %v", n.service.count(), err)
+					s.Errorf("what must be understood: got %d keys, %v; want ErrOutdated and no second key", n.service.count(), err)
 				}
 			})
 		})
@@ -285,7 +285,7 @@ func TestRefusalsMayHaveUnknownFieldsAndCodes(t *testing.T) {
 		n.service.before = func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no") }
 		_, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest)
 		if !errors.Is(err, &api.Problem{Code: "quota_spent"}) || n.service.count() != 1 {
-			s.Errorf("after %d calls: %v", n.service.count(), err)
+			s.Errorf("after %d calls: got %v, want quota_spent after one call", n.service.count(), err)
 		}
 	})
 	for _, tt := range []struct {

@@ -31,10 +31,10 @@ func TestTokenIsVerifiedOffline(t *testing.T) {
 		c.Close()
 		r, err := v.Verify(verdict.Token, instant, Expect{Nonce: ours, Constraint: " SEC:STALE " + keyRequest.Constraint[:len(keyRequest.Constraint)-len(" SEC:STALE")], ReportData: &bound, MinEpoch: 5})
 		if err != nil || r.Appraisal.Status != ear.Affirming || r.Evidence.ReportData != bound {
-			s.Errorf("%+v %v", r, err)
+			s.Errorf("verify offline: got %+v %v, want an affirming result with the report data", r, err)
 		}
 		if _, err := c.TokenVerifier(s.Context()); !errors.Is(err, ErrClosed) {
-			s.Errorf("closed: %v", err)
+			s.Errorf("closed: got %v, want ErrClosed", err)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func TestWrongTokens(t *testing.T) {
 				}
 				n.service.verdict = func(v *api.Verdict) { v.Token = token }
 				if v, err := s.client([]string{"a:1"}).Attest(s.Context(), request); !errors.Is(err, ErrReply) || v.OK || v.Token != "" {
-					s.Errorf("online: %v", err)
+					s.Errorf("online: got %v, want ErrReply and no verdict", err)
 				}
 				v, err := NewTokenVerifier(s.id, s.manifest, s.identity.Public())
 				if err != nil {
@@ -91,7 +91,7 @@ func TestWrongTokens(t *testing.T) {
 				}
 				r, err := v.Verify(token, instant, Expect{Nonce: ours, Constraint: request.Constraint, ReportData: &bound, MinEpoch: 5})
 				if err == nil || r != nil {
-					s.Error("offline: accepted")
+					s.Error("the offline verifier accepted the token")
 				}
 			})
 		})
