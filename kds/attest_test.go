@@ -39,11 +39,26 @@ func TestAttestVerdicts(t *testing.T) {
 		req := base
 		c.change(&req)
 		v, err := w.service.Attest(t.Context(), req)
-		if err != nil || v.OK != c.ok || v.Code != c.code || v.Stage != c.stage || (len(v.Claims) > 0) != c.claims {
-			t.Errorf("%s: got %+v %v, want the verdict of the case", name, v, err)
+		if err != nil {
+			t.Fatalf("%s: Attest: %v", name, err)
 		}
-		if !v.OK && v.Error == "" || v.ClusterID != w.id || !v.Time.Equal(start) {
-			t.Errorf("%s: %+v", name, v)
+		if v.OK != c.ok {
+			t.Errorf("%s: OK = %t (%s), want %t", name, v.OK, v.Error, c.ok)
+		}
+		if v.Code != c.code || v.Stage != c.stage {
+			t.Errorf("%s: code %q at stage %q, want %q at %q", name, v.Code, v.Stage, c.code, c.stage)
+		}
+		if (len(v.Claims) > 0) != c.claims {
+			t.Errorf("%s: claims = %s, want claims: %t", name, v.Claims, c.claims)
+		}
+		if !v.OK && v.Error == "" {
+			t.Errorf("%s: the negative verdict gives no reason", name)
+		}
+		if v.ClusterID != w.id {
+			t.Errorf("%s: cluster ID = %s, want %s", name, v.ClusterID, w.id)
+		}
+		if !v.Time.Equal(start) {
+			t.Errorf("%s: time = %s, want %s", name, v.Time, start)
 		}
 		if c.code == api.CodePolicyDenied && len(v.Failures) != 1 {
 			t.Errorf("%s: failures %+v, want exactly one", name, v.Failures)

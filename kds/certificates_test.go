@@ -57,7 +57,8 @@ func (w *caWorld) on(slot string, f func(*Service)) {
 func (w *caWorld) ask(slot string) (reply api.CertificateReply, err error) {
 	ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](w.t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
 	for range 2 {
-		if w.on(slot, func(s *Service) { reply, err = s.Certificate(w.t.Context(), ev, req) }); err == nil {
+		w.on(slot, func(s *Service) { reply, err = s.Certificate(w.t.Context(), ev, req) })
+		if err == nil {
 			break
 		}
 		for other := range w.nodes {
@@ -100,9 +101,20 @@ func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 	reply := w.issued("a")
 	leaf := must[*x509.Certificate](t)(verified(t, reply.Chain, w.issued("b").Bundle, "", w.clock))
 	record := must[*api.Record](t)(reply.Receipt.Verify(w.secrets.Identity().Public(), w.id))
-	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != "spiffe://"+api.TrustDomain(w.id)+"/acme/orders" || leaf.IsCA || leaf.DNSNames != nil ||
-		!w.key.PublicKey.Equal(leaf.PublicKey) || !leaf.NotAfter.Equal(w.clock.Add(govern.DefaultLifetime)) {
-		t.Errorf("names %v %v, until %s", leaf.URIs, leaf.DNSNames, leaf.NotAfter)
+	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != "spiffe://"+api.TrustDomain(w.id)+"/acme/orders" {
+		t.Errorf("URIs = %v, want only the SPIFFE ID of acme/orders", leaf.URIs)
+	}
+	if leaf.IsCA {
+		t.Error("the leaf is a CA certificate")
+	}
+	if leaf.DNSNames != nil {
+		t.Errorf("DNS names = %q, want none", leaf.DNSNames)
+	}
+	if !w.key.PublicKey.Equal(leaf.PublicKey) {
+		t.Error("the leaf does not have the requested public key")
+	}
+	if !leaf.NotAfter.Equal(w.clock.Add(govern.DefaultLifetime)) {
+		t.Errorf("the leaf expires at %s, want the default lifetime from %s", leaf.NotAfter, w.clock)
 	}
 	if record.Purpose != api.RecordCertificate || !bytes.HasSuffix(leaf.SerialNumber.Bytes(), record.RequestID[:]) {
 		t.Errorf("serial number %x, record %+v; want a certificate record whose request ID ends the serial number", leaf.SerialNumber, record)

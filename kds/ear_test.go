@@ -97,11 +97,26 @@ func TestTokens(t *testing.T) {
 	} {
 		v, r := w.result(c.req)
 		a := r.Appraisal
-		if v.OK != c.ok || a.Verdict.OK != c.ok || a.Status != c.status || a.Vector.Executables != c.executables || a.Label != c.label {
-			t.Errorf("%s: ok %t, %s %+v %s", name, v.OK, a.Status, a.Vector, a.Label)
+		if v.OK != c.ok || a.Verdict.OK != c.ok {
+			t.Errorf("%s: OK is %t in the verdict and %t in the token, want %t", name, v.OK, a.Verdict.OK, c.ok)
 		}
-		if a.Verdict.Code != string(v.Code) || a.Verdict.Stage != v.Stage || a.Verdict.Error != v.Error || a.Verdict.Constraint != v.Constraint || a.Verdict.Epoch != v.Epoch {
-			t.Errorf("%s: token says %+v, verdict %+v", name, a.Verdict, v)
+		if a.Status != c.status {
+			t.Errorf("%s: status = %v, want %v", name, a.Status, c.status)
+		}
+		if a.Vector.Executables != c.executables {
+			t.Errorf("%s: executables = %v, want %v", name, a.Vector.Executables, c.executables)
+		}
+		if a.Label != c.label {
+			t.Errorf("%s: label = %q, want %q", name, a.Label, c.label)
+		}
+		if a.Verdict.Code != string(v.Code) || a.Verdict.Stage != v.Stage || a.Verdict.Error != v.Error {
+			t.Errorf("%s: the token has the reason %+v, want that of the verdict %+v", name, a.Verdict, v)
+		}
+		if a.Verdict.Constraint != v.Constraint {
+			t.Errorf("%s: the token's constraint = %q, want %q", name, a.Verdict.Constraint, v.Constraint)
+		}
+		if a.Verdict.Epoch != v.Epoch {
+			t.Errorf("%s: the token's epoch = %d, want %d", name, a.Verdict.Epoch, v.Epoch)
 		}
 		if v.Code == api.CodePolicyDenied && (len(v.Failures) == 0 || len(a.Verdict.Failures) != len(v.Failures) || a.Verdict.Failures[0].Clause != v.Failures[0].Clause) {
 			t.Errorf("%s: failures %+v and %+v, want the same in token and verdict", name, a.Verdict.Failures, v.Failures)
@@ -345,8 +360,14 @@ func TestAttestNonceBounds(t *testing.T) {
 	ev := w.evidence(w.platform("one", ""), app())
 	for n, ok := range map[int]bool{0: false, 7: false, 8: true, 64: true, 65: false} {
 		v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Nonce: make(api.Nonce, n)})
-		if (err == nil) != ok || (v.Token != "") != ok || !ok && !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) {
-			t.Errorf("%d bytes: %v", n, err)
+		if (err == nil) != ok {
+			t.Errorf("nonce of %d bytes: got %v, want accepted: %t", n, err, ok)
+		}
+		if (v.Token != "") != ok {
+			t.Errorf("nonce of %d bytes: token %q, want one: %t", n, v.Token, ok)
+		}
+		if !ok && !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) {
+			t.Errorf("nonce of %d bytes: got %v, want CodeBadRequest", n, err)
 		}
 	}
 }

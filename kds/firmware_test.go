@@ -139,8 +139,15 @@ func TestStrangerCannotHideFirmwareUses(t *testing.T) {
 		ask(stranger, fmt.Sprint("made-up-", i))
 	}
 	ask(own, "after")
-	if r, names := w.firmwareReport(), w.firmwareNames(); !r.Incomplete || r.Keys != usesPerMachine+2 || len(names) != r.Keys || names[0] != "after" || names[1] != "before" {
-		t.Errorf("%+v: %d names from %q", r, len(names), names[:2])
+	r, names := w.firmwareReport(), w.firmwareNames()
+	if !r.Incomplete {
+		t.Errorf("the report %+v is not marked as incomplete", r)
+	}
+	if r.Keys != usesPerMachine+2 || len(names) != r.Keys {
+		t.Fatalf("the report counts %d keys and lists %d, want %d", r.Keys, len(names), usesPerMachine+2)
+	}
+	if names[0] != "after" || names[1] != "before" {
+		t.Errorf("the list begins with %q, want after and before", names[:2])
 	}
 }
 

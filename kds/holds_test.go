@@ -76,8 +76,15 @@ func (w *holdWorld) retires(st *govern.Statement, refusedFor string) {
 	w.t.Helper()
 	_, err := w.governs(st, alice, bob)
 	done := w.policy("acme/orders").Retired == st.Counter
-	if refusedFor == "" && (err != nil || !done) || refusedFor != "" && (done || err == nil || !strings.Contains(err.Error(), refusedFor)) {
-		w.t.Fatalf("retired: %t, with %v; want a refusal for %q", done, err, refusedFor)
+	wantDone := refusedFor == ""
+	if done != wantDone {
+		w.t.Fatalf("retired = %t (%v), want %t", done, err, wantDone)
+	}
+	if wantDone && err != nil {
+		w.t.Fatalf("retire the key version: %v", err)
+	}
+	if !wantDone && (err == nil || !strings.Contains(err.Error(), refusedFor)) {
+		w.t.Fatalf("retire the key version: got %v, want a refusal for %q", err, refusedFor)
 	}
 }
 

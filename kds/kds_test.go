@@ -295,8 +295,17 @@ func TestNotLeaderNamesTheLeader(t *testing.T) {
 	}
 	w.peers = Peers{Leader: leader, Voters: []api.ID{leader}}
 	c, err := w.service.Cluster(t.Context())
-	if err != nil || len(c.Members) != 3 || c.Members[0].Leader || !c.Members[1].Leader || !c.Members[1].Voter || !slices.Equal(c.Voters, []api.ID{leader}) {
-		t.Errorf("a follower describes the cluster: %+v %v", c, err)
+	if err != nil {
+		t.Fatalf("describe the cluster on a follower: %v", err)
+	}
+	if len(c.Members) != 3 {
+		t.Fatalf("got %d members, want 3", len(c.Members))
+	}
+	if c.Members[0].Leader || !c.Members[1].Leader {
+		t.Errorf("members = %+v, want b as the leader", c.Members)
+	}
+	if !c.Members[1].Voter || !slices.Equal(c.Voters, []api.ID{leader}) {
+		t.Errorf("voters = %v with member b %+v, want b as the only voter", c.Voters, c.Members[1])
 	}
 	if _, err := c.Verify(w.id); err != nil {
 		t.Error(err)

@@ -53,8 +53,12 @@ func TestLag(t *testing.T) {
 		"not heard of":           {Peers{Leader: leader, Last: 10, Progress: progress}, unheard, nil},
 		"on a follower":          {Peers{Leader: leader, Last: 10}, leader, nil},
 	} {
-		if got := c.peers.lagOf(c.of); (got == nil) != (c.want == nil) || got != nil && *got != *c.want {
-			t.Errorf("%s: %v", name, got)
+		got := c.peers.lagOf(c.of)
+		if (got == nil) != (c.want == nil) {
+			t.Fatalf("%s: lag is known: %t, want %t", name, got != nil, c.want != nil)
+		}
+		if got != nil && *got != *c.want {
+			t.Errorf("%s: lag = %d, want %d", name, *got, *c.want)
 		}
 	}
 }

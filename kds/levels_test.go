@@ -51,8 +51,12 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 			view.Level = level
 			req := signed(t, w.id, 1, 1, c.body)
 			_, err := checkStatement(view, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, nil)
-			if good := c.level != 0 && level >= c.level; (err == nil) != good || err != nil && !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
-				t.Errorf("%s at level %d: %v", name, level, err)
+			good := c.level != 0 && level >= c.level
+			if (err == nil) != good {
+				t.Errorf("%s at level %d: got %v, want accepted: %t", name, level, err, good)
+			}
+			if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+				t.Errorf("%s at level %d: got %v, want CodeStatement", name, level, err)
 			}
 		}
 	}

@@ -152,8 +152,14 @@ func TestLongListIsOvertaken(t *testing.T) {
 				return nil
 			}
 			_, err := w.service.Operate(t.Context(), req)
-			if (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) || w.registersOf(constraint) != c.registers {
-				t.Errorf("%v, with %d registers", err, w.registersOf(constraint))
+			if (err == nil) != (c.says == "") {
+				t.Errorf("Operate: got %v, want success: %t", err, c.says == "")
+			}
+			if err != nil && !strings.Contains(err.Error(), c.says) {
+				t.Errorf("Operate: got %v, want an error with %q", err, c.says)
+			}
+			if w.registersOf(constraint) != c.registers {
+				t.Errorf("got %d registers, want %d", w.registersOf(constraint), c.registers)
 			}
 		})
 	}

@@ -345,8 +345,17 @@ func TestUsage(t *testing.T) {
 	if len(u.Uses) != 1 || u.Uses[0].Counter != 1 || u.Uses[0].Day != "2026-03-01" {
 		t.Errorf("uses: got %+v, want one use of version 1 on 2026-03-01", u.Uses)
 	}
-	if len(u.Evidence) != 3 || u.Evidence[0].SVN != 3 || u.Evidence[0].Would || !u.Evidence[0].Allowed || len(u.Evidence[0].Failures) != 1 || !u.Evidence[1].Would {
-		t.Errorf("who would lose: %+v", u.Evidence)
+	if len(u.Evidence) != 3 {
+		t.Fatalf("evidence = %+v, want 3 builds", u.Evidence)
+	}
+	if u.Evidence[0].SVN != 3 {
+		t.Errorf("the first build has SVN %d, want 3", u.Evidence[0].SVN)
+	}
+	if u.Evidence[0].Would || !u.Evidence[0].Allowed || len(u.Evidence[0].Failures) != 1 {
+		t.Errorf("first build = %+v, want it allowed now, and denied with one failure after the change", u.Evidence[0])
+	}
+	if !u.Evidence[1].Would {
+		t.Errorf("second build = %+v, want it to keep access", u.Evidence[1])
 	}
 	for name, err := range map[string]error{
 		"a stranger":           second(ask(mallory, none, nil)),
@@ -393,8 +402,17 @@ func TestPolicyList(t *testing.T) {
 			l := must[api.PolicyList](t)(w.service.Policies(t.Context(), api.ListRequest{Statement: text, Signature: signature, After: after}))
 			for _, line := range l.Policies {
 				names = append(names, line.Name)
-				if line.Name == p.Name && (line.Open != 1 || line.Accepted != 1 || line.Counter != 1 || line.ID != p.ID) {
-					t.Errorf("%+v", line)
+				if line.Name != p.Name {
+					continue
+				}
+				if line.Open != 1 || line.Accepted != 1 {
+					t.Errorf("%d open and %d accepted statements, want one of each", line.Open, line.Accepted)
+				}
+				if line.Counter != 1 {
+					t.Errorf("key version = %d, want 1", line.Counter)
+				}
+				if line.ID != p.ID {
+					t.Errorf("policy ID = %s, want %s", line.ID, p.ID)
 				}
 			}
 			after = l.After
@@ -481,8 +499,14 @@ func TestFreshness(t *testing.T) {
 	}
 	text := must[[]byte](t)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: w.clock.Format(time.DateOnly)}).Marshal())
 	u := must[api.Usage](t)(w.service.Usage(t.Context(), api.UsageRequest{Statement: string(text), Signature: alice.Sign(govern.Namespace, text), Document: strict}))
-	if len(u.Evidence) != 2 || u.Evidence[0].Would || !u.Evidence[0].Allowed || u.Evidence[0].Failures[0].Clause != "freshness" || !u.Evidence[1].Would {
-		t.Errorf("a stricter document: %+v", u.Evidence)
+	if len(u.Evidence) != 2 {
+		t.Fatalf("evidence = %+v, want 2 kinds", u.Evidence)
+	}
+	if u.Evidence[0].Would || !u.Evidence[0].Allowed || u.Evidence[0].Failures[0].Clause != "freshness" {
+		t.Errorf("key-bound evidence = %+v, want it allowed now, and denied for freshness after the change", u.Evidence[0])
+	}
+	if !u.Evidence[1].Would {
+		t.Errorf("channel-bound evidence = %+v, want it to keep access", u.Evidence[1])
 	}
 	if _, err := w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob); err != nil {
 		t.Fatal(err)

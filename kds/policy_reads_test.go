@@ -32,7 +32,8 @@ func TestListTellsStrangersNoNames(t *testing.T) {
 		seen, requests := 0, 0
 		for after := ""; requests == 0 || after != ""; requests++ {
 			list := must[api.PolicyList](t)(w.service.Policies(t.Context(), api.ListRequest{Statement: string(text), Signature: governtest.Signatures(text, c.who)[0], After: after}))
-			if seen += len(list.Policies); list.After != "" && list.After != list.Policies[len(list.Policies)-1].Name {
+			seen += len(list.Policies)
+			if list.After != "" && list.After != list.Policies[len(list.Policies)-1].Name {
 				t.Errorf("%s is told of %s", name, list.After)
 			}
 			after = list.After

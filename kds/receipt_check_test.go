@@ -63,8 +63,12 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 	old := replay(t, (*log)[:len(*log)-2])
 	for i := range receipts {
 		_, err := HoldReceipt(old, &receipts[i], identity, w.id)
-		if held := i < 3; (err == nil) != held || !held && !errors.Is(err, state.ErrBelow) {
-			t.Errorf("old disk, receipt %d: %v", i, err)
+		held := i < 3
+		if (err == nil) != held {
+			t.Errorf("old disk, receipt %d: got %v, want accepted: %t", i, err, held)
+		}
+		if !held && !errors.Is(err, state.ErrBelow) {
+			t.Errorf("old disk, receipt %d: got %v, want ErrBelow", i, err)
 		}
 	}
 	// A history of the same length that forks after the third release.

@@ -97,8 +97,18 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 		return &api.RegisterStep{Kind: api.RegisterProve, Name: name, Receipt: must[[]byte](t)(receipts[of].Marshal())}
 	}
 	step, ok := w.service.toLogStep(u, proof("db", 0))
-	if want := api.RegisterName("db"); !ok || step.Kind != state.StepProve || step.Name != want || step.Version != 1 || step.Digest != [32]byte(api.ID{7}) || step.Epoch == 0 {
-		t.Errorf("the proof is %+v, %t", step, ok)
+	want := api.RegisterName("db")
+	if !ok {
+		t.Fatal("the register's own receipt was rejected")
+	}
+	if step.Kind != state.StepProve || step.Name != want {
+		t.Errorf("step = %+v, want a proof for register db", step)
+	}
+	if step.Version != 1 || step.Digest != [32]byte(api.ID{7}) {
+		t.Errorf("step = %+v, want version 1 with digest 7", step)
+	}
+	if step.Epoch == 0 {
+		t.Error("the step has no epoch")
 	}
 	stranger := *u
 	stranger.bindingID[0] ^= 1

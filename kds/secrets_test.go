@@ -79,8 +79,14 @@ func (w *holdWorld) reads(ev api.Evidence, name string, version uint64, want str
 	reply := must[api.SecretReply](w.t)(w.service.ReadSecret(w.t.Context(), ev, w.secret(name)))
 	value := must[[]byte](w.t)(gcmOf(w.t, reply.Key).Open(nil, nil, reply.Ciphertext, nil))
 	record := must[*api.Record](w.t)(reply.Receipt.Verify(w.secrets.Identity().Public(), w.id))
-	if string(value) != want || reply.Secret.Version != version || record.Counter != version || record.Name != name || record.Purpose != api.RecordSecret {
-		w.t.Fatalf("%s is %q at version %d, with the record %+v", name, value, reply.Secret.Version, record)
+	if string(value) != want {
+		w.t.Fatalf("secret %s = %q, want %q", name, value, want)
+	}
+	if reply.Secret.Version != version || record.Counter != version {
+		w.t.Fatalf("%s has version %d in the reply and %d in the record, want %d", name, reply.Secret.Version, record.Counter, version)
+	}
+	if record.Name != name || record.Purpose != api.RecordSecret {
+		w.t.Fatalf("record = %+v, want a read of the secret %s", record, name)
 	}
 	return reply
 }
@@ -299,8 +305,15 @@ func TestWhoListsSecrets(t *testing.T) {
 	page := must[api.SecretList](t)(list(writer, "acme", ""))
 	rest := must[api.SecretList](t)(list(alice, "acme", page.Secrets[len(page.Secrets)-1].Name))
 	fingerprint := must[govern.Key](t)(govern.ParseKey(writer.Text())).Fingerprint()
-	if last := rest.Secrets[0]; !page.More || rest.More || len(rest.Secrets) != 1 || last.Name != "s/256" || last.Size != 5 || last.Writers[0] != fingerprint {
-		t.Errorf("%d secrets, then %+v", len(page.Secrets), rest)
+	last := rest.Secrets[0]
+	if !page.More || rest.More {
+		t.Errorf("More is %t on the first page and %t on the second, want true and false", page.More, rest.More)
+	}
+	if len(rest.Secrets) != 1 {
+		t.Errorf("the second page has %d secrets, want 1", len(rest.Secrets))
+	}
+	if last.Name != "s/256" || last.Size != 5 || last.Writers[0] != fingerprint {
+		t.Errorf("last secret = %+v, want s/256 with 5 bytes, written by %s", last, fingerprint)
 	}
 	_, err := list(mallory, "acme", "")
 	isRefused(t, "a stranger lists", err, "neither a writer nor an approver")
@@ -352,7 +365,8 @@ func TestEarlierClientsAreToldOfWriters(t *testing.T) {
 	}
 	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
 	p := must[api.Policy](t)(w.service.Policy(earlier, "acme/orders"))
-	if must[[]govern.Event](t)(govern.Trace(&p)); len(p.Steps) != 2 {
+	must[[]govern.Event](t)(govern.Trace(&p))
+	if len(p.Steps) != 2 {
 		t.Errorf("history for the old client: got %d statements, want 2", len(p.Steps))
 	}
 }

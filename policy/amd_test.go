@@ -137,8 +137,12 @@ func TestRegistersOfAVM(t *testing.T) {
 		" PCR4:" + pcr + " PCR12:" + fences:              false,
 		" PCR4:" + pcr + " PCR8:" + pcr + " PCR9:" + pcr: false,
 	} {
-		if _, err := ParseConstraint("SNP:" + launch + text); (err == nil) != good || !good && !errors.Is(err, ErrMissing) {
-			t.Errorf("%s: %v", text, err)
+		_, err := ParseConstraint("SNP:" + launch + text)
+		if (err == nil) != good {
+			t.Errorf("%s: got %v, want accepted: %t", text, err, good)
+		}
+		if !good && !errors.Is(err, ErrMissing) {
+			t.Errorf("%s: got %v, want ErrMissing", text, err)
 		}
 	}
 }

@@ -150,8 +150,10 @@ func TestKindsNeverMix(t *testing.T) {
 			err := mustParse(t, text).checkClaims(claims, now, false)
 			if (err == nil) != (kind == tee) {
 				t.Errorf("%s evidence, constraint for %s: got %v, want success only for the same kind", tee, kind, err)
-			} else if err != nil && (kind.OnAWS() || tee.OnAWS()) && (!strings.Contains(err.Error(), fmt.Sprintf("got %s evidence", tee)) || !strings.Contains(err.Error(), hintKind)) {
-				t.Errorf("%s evidence, constraint for %s, without the reason: %v", tee, kind, err)
+			} else if err != nil && (kind.OnAWS() || tee.OnAWS()) {
+				if !strings.Contains(err.Error(), fmt.Sprintf("got %s evidence", tee)) || !strings.Contains(err.Error(), hintKind) {
+					t.Errorf("%s evidence, constraint for %s, without the reason: %v", tee, kind, err)
+				}
 			}
 		}
 	}

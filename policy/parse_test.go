@@ -239,7 +239,7 @@ func genTokens(rt *rapid.T) []string {
 	}
 	tds := many("TD", 48, least)
 	maybe := func(label string) bool { return rapid.Bool().Draw(rt, label) }
-	if signers > 0 || codes > 0 && maybe("prod") {
+	if signers > 0 || (codes > 0 && maybe("prod")) {
 		tokens = append(tokens, fmt.Sprintf("PROD:%d", rapid.Uint16().Draw(rt, "prod value")))
 	}
 	if codes+signers > 0 && maybe("revoke") {

@@ -81,8 +81,15 @@ func TestDescriptionOfAnotherCluster(t *testing.T) {
 func TestDescribedNodePolicy(t *testing.T) {
 	t.Parallel()
 	c, _ := described(t)
-	if p, err := c.Policy(testManifest()); err != nil || p.Version != 2 || p.Constraints[0] != "C:cc" || p.Epoch != 3 || p.Sequence != 1 {
-		t.Errorf("%+v, %v", p, err)
+	p, err := c.Policy(testManifest())
+	if err != nil {
+		t.Fatalf("read the signed node policy: %v", err)
+	}
+	if p.Version != 2 || p.Constraints[0] != "C:cc" {
+		t.Errorf("node policy = %+v, want version 2 that begins with C:cc", p)
+	}
+	if p.Epoch != 3 || p.Sequence != 1 {
+		t.Errorf("epoch %d and sequence %d, want 3 and 1", p.Epoch, p.Sequence)
 	}
 	for name, change := range map[string]func(*Cluster){
 		"another version":       func(c *Cluster) { c.NodePolicy = 3 },
@@ -133,8 +140,12 @@ func TestCheckForm(t *testing.T) {
 	} {
 		c, _ := described(t)
 		tt.change(c)
-		if err := c.CheckForm(); (err == nil) != tt.good || err != nil && !errors.Is(err, ErrMalformed) {
-			t.Errorf("%s: %v", name, err)
+		err := c.CheckForm()
+		if (err == nil) != tt.good {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, tt.good)
+		}
+		if err != nil && !errors.Is(err, ErrMalformed) {
+			t.Errorf("%s: got %v, want ErrMalformed", name, err)
 		}
 	}
 }

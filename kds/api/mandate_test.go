@@ -80,8 +80,12 @@ func TestMandates(t *testing.T) {
 	check(6, third, 4, 3)
 
 	for n, want := range map[uint64]*Operators{3: &second, 6: &third, 5: nil, 7: nil, 99: nil} {
-		if got, err := HandedOver(signed, n); want != nil && (err != nil || !got.Equal(want)) || want == nil && err == nil {
-			t.Errorf("statement %d put in force %+v, %v", n, got, err)
+		got, err := HandedOver(signed, n)
+		if want != nil && (err != nil || !got.Equal(want)) {
+			t.Errorf("operators of statement %d: got %+v, %v; want %+v", n, got, err, want)
+		}
+		if want == nil && err == nil {
+			t.Errorf("operators of statement %d: got %+v, want an error", n, got)
 		}
 	}
 

@@ -136,8 +136,12 @@ func TestReceiptWithARecordFromElsewhere(t *testing.T) {
 		if r.Signature, err = SignCheckpoint(s, id, 1, 1, r.RootHash); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.Verify(s.Public(), id); (err == nil) != tt.good || err != nil && !errors.Is(err, ErrReceipt) {
-			t.Errorf("%s: %v", name, err)
+		_, err = r.Verify(s.Public(), id)
+		if (err == nil) != tt.good {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, tt.good)
+		}
+		if err != nil && !errors.Is(err, ErrReceipt) {
+			t.Errorf("%s: got %v, want ErrReceipt", name, err)
 		}
 	}
 	if _, err := (&Record{Label: "claviger/record/v2"}).Marshal(); !errors.Is(err, ErrMalformed) {

@@ -38,8 +38,12 @@ func TestAbridgedRecipients(t *testing.T) {
 		"for nobody":             {&OperatorsChange{Operators: who}, beside, nil},
 	} {
 		full, err := tt.c.Full(tt.beside)
-		if refused := tt.want == nil && name != "none"; refused != errors.Is(err, ErrAdmin) || !refused && !slices.Equal(full.Recipients, tt.want) {
-			t.Errorf("%s: %+v, %v", name, full, err)
+		refused := tt.want == nil && name != "none"
+		if refused != errors.Is(err, ErrAdmin) {
+			t.Fatalf("%s: got %v, want ErrAdmin: %t", name, err, refused)
+		}
+		if !refused && !slices.Equal(full.Recipients, tt.want) {
+			t.Errorf("%s: recipients = %q, want %q", name, full.Recipients, tt.want)
 		}
 	}
 	twice := &OperatorsChange{Operators: who, Recipients: []string{beside[1], beside[1]}}

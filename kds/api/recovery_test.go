@@ -76,8 +76,14 @@ func TestAdminRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		s, err := ParseAdmin(raw)
-		if err != nil || s.Kind != body.AdminKind() || s.ClusterID != (ID{1}) || s.Epoch != 2 || s.Sequence != 3 {
-			t.Fatalf("%s: %+v, %v", body.AdminKind(), s, err)
+		if err != nil {
+			t.Fatalf("parse %s: %v", body.AdminKind(), err)
+		}
+		if s.Kind != body.AdminKind() {
+			t.Fatalf("kind = %s, want %s", s.Kind, body.AdminKind())
+		}
+		if s.ClusterID != (ID{1}) || s.Epoch != 2 || s.Sequence != 3 {
+			t.Fatalf("parsed %+v, want cluster 1, epoch 2 and sequence 3", s)
 		}
 		got, err := s.Open()
 		if err != nil {

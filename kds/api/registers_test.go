@@ -48,8 +48,14 @@ func TestRegisterReceipts(t *testing.T) {
 				t.Fatalf("encode a receipt: got %d bytes, %v; want at most MaxRegisterReceipt", len(raw), err)
 			}
 			w, err := OpenRegisterReceipt(raw, key.Public().(ed25519.PublicKey), ID{1})
-			if err != nil || w.Name != RegisterName(steps[i].Name) || w.Version != r.Results[i].Version || w.Digest != [32]byte(r.Results[i].Digest) || w.Epoch != 1024 {
-				t.Fatalf("receipt %d of %d: %+v, %v", i, n, w, err)
+			if err != nil {
+				t.Fatalf("open receipt %d of %d: %v", i, n, err)
+			}
+			if w.Name != RegisterName(steps[i].Name) {
+				t.Fatalf("receipt %d of %d names %x, want register %q", i, n, w.Name, steps[i].Name)
+			}
+			if w.Version != r.Results[i].Version || w.Digest != [32]byte(r.Results[i].Digest) || w.Epoch != 1024 {
+				t.Fatalf("receipt %d of %d = %+v, want the version, digest and epoch of %+v", i, n, w, r.Results[i])
 			}
 		}
 	}

@@ -44,8 +44,11 @@ func TestNewCodesDeclareTheirRevision(t *testing.T) {
 		p.Stage, p.Leader = "stage", &Leader{APIAddr: "a:1"}
 		for reader := uint64(1); reader <= KnownRevision(); reader++ {
 			got := p.For(reader)
-			if got.Code.Since() > reader || !got.Code.Known() || got.Detail != p.Detail || got.Stage != p.Stage || got.Leader != p.Leader {
-				t.Errorf("%s at revision %d: %+v", code, reader, got)
+			if got.Code.Since() > reader || !got.Code.Known() {
+				t.Errorf("%s at revision %d: got %s, want a code that the reader knows", code, reader, got.Code)
+			}
+			if got.Detail != p.Detail || got.Stage != p.Stage || got.Leader != p.Leader {
+				t.Errorf("%s at revision %d: got %+v, want detail, stage and leader unchanged", code, reader, got)
 			}
 			if got.Status != got.Code.Status() || !strings.HasSuffix(got.Type, string(got.Code)) || (since <= reader) != (got == p) {
 				t.Errorf("%s at revision %d: got %+v, want the code's status and type, and a copy only for older readers", code, reader, got)
@@ -60,8 +63,15 @@ func TestNewCodesDeclareTheirRevision(t *testing.T) {
 func TestParseRevision(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]uint64{"1": 1, "2": 2, "4294967295": 4294967295, "4294967296": 0, "": 0, "0": 0, "01": 0, "+2": 0, " 2": 0, "2.0": 0, "-1": 0, "two": 0} {
-		if got, err := ParseRevision([]string{text}); got != want || (err != nil) != (want == 0) || err != nil && !errors.Is(err, ErrMalformed) {
-			t.Errorf("%q: %d, %v", text, got, err)
+		got, err := ParseRevision([]string{text})
+		if got != want {
+			t.Errorf("ParseRevision(%q) = %d, want %d", text, got, want)
+		}
+		if (err != nil) != (want == 0) {
+			t.Errorf("ParseRevision(%q): got %v, want an error: %t", text, err, want == 0)
+		}
+		if err != nil && !errors.Is(err, ErrMalformed) {
+			t.Errorf("ParseRevision(%q): got %v, want ErrMalformed", text, err)
 		}
 	}
 	if got, err := ParseRevision(nil); got != 1 || err != nil {

@@ -331,7 +331,7 @@ func TestOldOrNoCollateral(t *testing.T) {
 		inSite(t, func(s *site) {
 			late := func(c *Config) { c.Clock = func() time.Time { return instant.Add(60 * 24 * time.Hour) } }
 			err := s.refused(s.node("a:1"), ErrNode, late)
-			if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageCollateral && e.Stage != attest.StageRevocation {
+			if e, ok := errors.AsType[*attest.Error](err); !ok || (e.Stage != attest.StageCollateral && e.Stage != attest.StageRevocation) {
 				s.Errorf("cause: got %v, want a refusal at the collateral or revocation stage", err)
 			}
 		})

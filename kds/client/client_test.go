@@ -151,8 +151,14 @@ func TestRefusalIsNotRetried(t *testing.T) {
 		c := s.client([]string{"a:1", "b:1", "c:1"})
 		key, _, err := c.Key(s.Context(), keyRequest)
 		p, ok := errors.AsType[*api.Problem](err)
-		if !ok || p.Code != api.CodePolicyDenied || len(p.Failures) != 1 || p.Failures[0].Hint == "" || !key.IsZero() {
-			s.Errorf("got %v", err)
+		if !ok || p.Code != api.CodePolicyDenied {
+			s.Fatalf("got %v, want CodePolicyDenied", err)
+		}
+		if len(p.Failures) != 1 || p.Failures[0].Hint == "" {
+			s.Errorf("failures = %+v, want one with a hint", p.Failures)
+		}
+		if !key.IsZero() {
+			s.Error("a key came with the denial")
 		}
 		if n := nodes[0].service.count() + nodes[1].service.count() + nodes[2].service.count(); n != 1 {
 			s.Errorf("a refusal was asked for %d times, want once", n)
@@ -218,8 +224,14 @@ func TestHandshakeCodes(t *testing.T) {
 		r := &ratls.RefusedError{Code: from, Message: "why"}
 		err := newRefusedError(r, r, api.ID{})
 		p, ok := errors.AsType[*api.Problem](err)
-		if !ok || p.Code != want.Code || p.Status != want.Status || p.Stage != want.Stage || p.Detail != "why" {
-			t.Errorf("%s: %+v", from, p)
+		if !ok {
+			t.Fatalf("%s: got %v, want an api.Problem", from, err)
+		}
+		if p.Code != want.Code || p.Status != want.Status || p.Stage != want.Stage {
+			t.Errorf("%s: got %+v, want the code, status and stage of %+v", from, *p, want)
+		}
+		if p.Detail != "why" {
+			t.Errorf("%s: detail = %q, want the refusal's message", from, p.Detail)
 		}
 	}
 }

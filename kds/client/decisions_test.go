@@ -229,7 +229,8 @@ func TestOrder(t *testing.T) {
 	if got, _ := c.orderForCall(); c.preferred != "" || len(got) != 3 {
 		t.Errorf("preferred %q, order %v; want no preference and 3 endpoints", c.preferred, got)
 	}
-	if c.putLast("leader:1"); c.silent["leader:1"] {
+	c.putLast("leader:1")
+	if c.silent["leader:1"] {
 		t.Error("an address that is not an endpoint was marked as silent")
 	}
 }

@@ -32,8 +32,15 @@ func TestHoldsAtAnEarlierNode(t *testing.T) {
 		held, err1 := c.Hold(s.Context(), pinRequest)
 		now, err2 := c.Versions(s.Context(), api.VersionsRequest{Constraint: appImage.Constraint()})
 		want := api.LiveVersions{Generation: 1, Counter: 1}
-		if err := errors.Join(err1, err2); err != nil || held.Outcome != api.HoldUnsupported || held.Live != want || now.Holds || now.Live != want {
-			s.Errorf("%+v, %+v, %v", held, now, err)
+		err := errors.Join(err1, err2)
+		if err != nil {
+			s.Errorf("call Hold and Versions: %v", err)
+		}
+		if held.Outcome != api.HoldUnsupported || held.Live != want {
+			s.Errorf("Hold = %+v, want HoldUnsupported with live versions %+v", held, want)
+		}
+		if now.Holds || now.Live != want {
+			s.Errorf("Versions = %+v, want no holds and live versions %+v", now, want)
 		}
 	})
 }

@@ -55,8 +55,12 @@ func TestLogHeads(t *testing.T) {
 					s.Fatal(err)
 				}
 				s.node("a:1", s.serving(logged{head: head}))
-				if got, err := s.client([]string{"a:1"}).LogHead(s.Context()); tc.good && (err != nil || got != head) || !tc.good && !errors.Is(err, ErrReply) {
-					s.Errorf("%+v, %v", got, err)
+				got, err := s.client([]string{"a:1"}).LogHead(s.Context())
+				if tc.good && (err != nil || got != head) {
+					s.Errorf("LogHead = %+v, %v; want the signed head", got, err)
+				}
+				if !tc.good && !errors.Is(err, ErrReply) {
+					s.Errorf("LogHead: got %v, want ErrReply", err)
 				}
 			})
 		})

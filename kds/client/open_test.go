@@ -41,8 +41,11 @@ func TestOpen(t *testing.T) {
 		"no file":                       {genuine + "x", Config{}, nil},
 	} {
 		client, err := Open(c.file, c.cfg)
-		if (err == nil) != (c.endpoints != nil) || err != nil && !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+		if (err == nil) != (c.endpoints != nil) {
+			t.Errorf("%s: got %v, want success: %t", name, err, c.endpoints != nil)
+		}
+		if err != nil && !errors.Is(err, ErrConfig) {
+			t.Errorf("%s: got %v, want ErrConfig", name, err)
 		}
 		if err != nil {
 			continue

@@ -48,8 +48,11 @@ func TestPolicyReplies(t *testing.T) {
 		s.node("a:1", s.serving(p))
 		c, id, other := s.client([]string{"a:1"}), api.ID{7}, api.ID{8}
 		judge := func(what string, good bool, err error) {
-			if good && err != nil || !good && !errors.Is(err, ErrReply) {
-				s.Errorf("%s: %v", what, err)
+			if good && err != nil {
+				s.Errorf("%s: got %v, want success", what, err)
+			}
+			if !good && !errors.Is(err, ErrReply) {
+				s.Errorf("%s: got %v, want ErrReply", what, err)
 			}
 		}
 		mine := s.cluster.id
@@ -138,8 +141,12 @@ func TestPolicyByNameAndID(t *testing.T) {
 				good  bool
 			}{{mine, true}, {other, false}, {foreign, false}, {changed, false}} {
 				p.policy = tc.reply
-				if got, err := c.Policy(s.Context(), which); (err == nil) != tc.good || tc.good && got.ID != mine.ID {
-					s.Errorf("%s, %s of cluster %s: %v", which, tc.reply.Name, tc.reply.ClusterID, err)
+				got, err := c.Policy(s.Context(), which)
+				if (err == nil) != tc.good {
+					s.Errorf("ask for %s, reply with %s of cluster %s: got %v, want accepted: %t", which, tc.reply.Name, tc.reply.ClusterID, err, tc.good)
+				}
+				if tc.good && got.ID != mine.ID {
+					s.Errorf("ask for %s: policy ID = %s, want %s", which, got.ID, mine.ID)
 				}
 			}
 		}

@@ -39,8 +39,11 @@ func TestCountRegisters(t *testing.T) {
 				c.change(&count)
 				s.node("a:1", s.serving(counting{count: count}))
 				got, err := s.client([]string{"a:1"}).CountRegisters(s.Context(), api.RegisterCountRequest{Constraint: appImage.Constraint()})
-				if c.good && (err != nil || got != count) || !c.good && (!errors.Is(err, ErrReply) || got != api.RegisterCount{}) {
-					s.Errorf("%+v, %v", got, err)
+				if c.good && (err != nil || got != count) {
+					s.Errorf("CountRegisters = %+v, %v; want %+v", got, err, count)
+				}
+				if !c.good && (!errors.Is(err, ErrReply) || got != api.RegisterCount{}) {
+					s.Errorf("CountRegisters = %+v, %v; want ErrReply and no count", got, err)
 				}
 			})
 		})
@@ -59,8 +62,15 @@ func TestProve(t *testing.T) {
 		for size, want := range map[int]string{0: api.RegisterRead, 1: api.RegisterProve, api.MaxRegisterReceipt: api.RegisterProve, api.MaxRegisterReceipt + 1: api.RegisterRead} {
 			steps = nil
 			receipt := bytes.Repeat([]byte{1}, size)
-			if err := r.Prove(s.Context(), receipt); err != nil || len(steps) != 1 || steps[0].Kind != want || want == api.RegisterProve && !bytes.Equal(steps[0].Receipt, receipt) {
-				s.Errorf("%d bytes: %+v, %v, want to %s", size, steps, err, want)
+			err := r.Prove(s.Context(), receipt)
+			if err != nil {
+				s.Errorf("prove with %d bytes: %v", size, err)
+			}
+			if len(steps) != 1 || steps[0].Kind != want {
+				s.Fatalf("prove with %d bytes: sent %+v, want one %s step", size, steps, want)
+			}
+			if want == api.RegisterProve && !bytes.Equal(steps[0].Receipt, receipt) {
+				s.Errorf("prove with %d bytes: sent the receipt %x, want it unchanged", size, steps[0].Receipt)
 			}
 		}
 	})

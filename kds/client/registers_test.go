@@ -171,8 +171,12 @@ func TestConcurrentSwapsAreBatched(t *testing.T) {
 				s.Fatal(err)
 			}
 			all.Go(func() {
-				if err := r.Swap(s.Context(), 1, [32]byte{byte(i)}); errors.Is(err, persist.ErrConflict) != (i == 7) || err != nil && i != 7 {
-					s.Errorf("register %d: %v", i, err)
+				err := r.Swap(s.Context(), 1, [32]byte{byte(i)})
+				if errors.Is(err, persist.ErrConflict) != (i == 7) {
+					s.Errorf("swap register %d: got %v, want a conflict only for register 7", i, err)
+				}
+				if err != nil && i != 7 {
+					s.Errorf("swap register %d: got %v, want success", i, err)
 				}
 			})
 		}

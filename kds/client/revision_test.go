@@ -270,8 +270,12 @@ func TestRepliesMayHaveUnknownFields(t *testing.T) {
 			inSite(t, func(s *site) {
 				s.node("a:1", replace(tt.pairs...))
 				key, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest)
-				if good := err == nil && bytes.Equal(key.Reveal(), keyBytes); good != tt.good || !good && !errors.Is(err, ErrReply) {
-					s.Errorf("got %v", err)
+				good := err == nil && bytes.Equal(key.Reveal(), keyBytes)
+				if good != tt.good {
+					s.Errorf("got the key: %t (%v), want %t", good, err, tt.good)
+				}
+				if !good && !errors.Is(err, ErrReply) {
+					s.Errorf("got %v, want ErrReply", err)
 				}
 			})
 		})

@@ -121,8 +121,11 @@ func TestRefusalBeforeAnyPolicy(t *testing.T) {
 			continue
 		}
 		r, err := v.Verify(token, instant, Expect{Nonce: ours, Constraint: keyRequest.Constraint})
-		if (err == nil) != (policies == nil) || err == nil && r.Appraisal.Verdict.OK {
-			t.Errorf("%s: %v", name, err)
+		if (err == nil) != (policies == nil) {
+			t.Errorf("policy %s: got %v, want accepted: %t", name, err, policies == nil)
+		}
+		if err == nil && r.Appraisal.Verdict.OK {
+			t.Errorf("policy %s: the verdict is positive, want a refusal", name)
 		}
 	}
 }

@@ -13,7 +13,8 @@ func TestChannelKeepsItsJudgementUntilItEnds(t *testing.T) {
 	w.accept("replicates", q, bundle, ForChannel)
 	w.accept("is remembered", q, bundle, ForChannel)
 	before := w.verifications()
-	if w.accept("again", q, bundle, ForChannel); w.verifications() != before {
+	w.accept("again", q, bundle, ForChannel)
+	if w.verifications() != before {
 		t.Error("the quote was verified again")
 	}
 	q[200] ^= 1

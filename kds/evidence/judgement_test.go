@@ -125,7 +125,8 @@ func TestReusedAddressIsNotTheSameBundle(t *testing.T) {
 				t.Fatal("a new bundle has the identity of the freed one")
 			}
 		}
-		if seen[at] = here; i%50 == 0 {
+		seen[at] = here
+		if i%50 == 0 {
 			runtime.GC()
 		}
 	}

@@ -58,11 +58,13 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 	if n := testing.AllocsPerRun(100, func() { j.Unseen(last, "x") }); n != 0 {
 		t.Errorf("each release of a key allocates %v times more", n)
 	}
-	if last.now = last.now.Add(sightingRefresh); !j.Unseen(last, "x") {
+	last.now = last.now.Add(sightingRefresh)
+	if !j.Unseen(last, "x") {
 		t.Error("Unseen = false after sightingRefresh, want true")
 	}
 	last.key = state.CollateralKey{TEE: "snp", CA: "Milan"}
-	if j.outlook.earlySource = nil; !j.Unseen(last, "z") {
+	j.outlook.earlySource = nil
+	if !j.Unseen(last, "z") {
 		t.Error("Unseen = false for an AMD machine, want true: bulletins need no source")
 	}
 }

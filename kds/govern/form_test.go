@@ -45,8 +45,12 @@ func TestStatementOfADocument(t *testing.T) {
 		"an approver of no key": {func(d *govern.Document) { d.Approvers.Keys[0] = "alice" }, false},
 	} {
 		s := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: document(c.change)}
-		if _, err := s.Marshal(); (err == nil) != c.good || err != nil && !errors.Is(err, govern.ErrStatement) {
-			t.Errorf("%s: %v", name, err)
+		_, err := s.Marshal()
+		if (err == nil) != c.good {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.good)
+		}
+		if err != nil && !errors.Is(err, govern.ErrStatement) {
+			t.Errorf("%s: got %v, want ErrStatement", name, err)
 		}
 	}
 }
@@ -75,8 +79,12 @@ func TestStatementFields(t *testing.T) {
 		"a register of a longer name":       {with(confirm, func(s *govern.Statement) { s.Register = strings.Repeat("r", api.MaxName+1) }), false},
 		"a retirement that names registers": {with(confirm, func(s *govern.Statement) { s.Kind, s.Counter = govern.RetireKeys, 2 }), false},
 	} {
-		if _, err := c.s.Marshal(); (err == nil) != c.good || err != nil && !errors.Is(err, govern.ErrStatement) {
-			t.Errorf("%s: %v", name, err)
+		_, err := c.s.Marshal()
+		if (err == nil) != c.good {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.good)
+		}
+		if err != nil && !errors.Is(err, govern.ErrStatement) {
+			t.Errorf("%s: got %v, want ErrStatement", name, err)
 		}
 	}
 }
@@ -208,8 +216,12 @@ func TestParseWireAcceptsOnlySupportedCanonicalKeys(t *testing.T) {
 			Key         []byte
 		}{ssh.KeyAlgoECDSA256, "nistp384", curve.PublicKey().Bytes()}), false},
 	} {
-		if key, err := govern.ParseWire(c.wire); (err == nil) != c.good || !c.good && key.Wire != nil {
-			t.Errorf("%s: %v", name, err)
+		key, err := govern.ParseWire(c.wire)
+		if (err == nil) != c.good {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.good)
+		}
+		if !c.good && key.Wire != nil {
+			t.Errorf("%s: an invalid input returned a key", name)
 		}
 	}
 }

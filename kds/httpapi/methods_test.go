@@ -67,7 +67,8 @@ func TestAdmin(t *testing.T) {
 		}
 	}
 	w := httptest.NewRecorder()
-	if h.ServeHTTP(w, httptest.NewRequest("POST", "/healthz", nil)); w.Code != 405 || w.Header().Get("Allow") != "GET, HEAD" {
+	h.ServeHTTP(w, httptest.NewRequest("POST", "/healthz", nil))
+	if w.Code != 405 || w.Header().Get("Allow") != "GET, HEAD" {
 		t.Errorf("POST /healthz: got %d, allows %q; want 405 that allows GET and HEAD", w.Code, w.Header().Get("Allow"))
 	}
 	notReady = errors.New("not admitted yet")

@@ -187,7 +187,8 @@ func TestPlainCrowd(t *testing.T) {
 			t.Errorf("50 readers asked the service %d times, want at most once", n)
 		}
 		time.Sleep(3 * time.Second)
-		if d.ask("GET", "/v1/cluster", ""); len(d.asked)-before == 0 {
+		d.ask("GET", "/v1/cluster", "")
+		if len(d.asked)-before == 0 {
 			t.Error("the cached answer did not expire after three seconds")
 		}
 	})

@@ -87,8 +87,11 @@ func TestNodeNewerThanClient(t *testing.T) {
 		w := revise(h, "GET", "/v1/cluster", "", revision, "")
 		var first releasedtest.Cluster
 		_, err := releasedtest.Read(w.Code, w.Body.Bytes(), &first)
-		if (err != nil) != later || !later && (first.Epoch != 7 || len(first.Members) != 2 || first.Members[1].Slot != "a") {
-			t.Errorf("revision %q: the first release reads %+v, %v", revision, first, err)
+		if (err != nil) != later {
+			t.Errorf("revision %q: decode as the first release: got %v, want an error: %t", revision, err, later)
+		}
+		if !later && (first.Epoch != 7 || len(first.Members) != 2 || first.Members[1].Slot != "a") {
+			t.Errorf("revision %q: the first release reads %+v, want epoch 7 and two members", revision, first)
 		}
 		if has := strings.Contains(w.Body.String(), `"shards":5`) && strings.Count(w.Body.String(), `"zone":"z"`) == 2; has != later {
 			t.Errorf("revision %q: got %s, want later fields: %t", revision, w.Body, later)

@@ -27,8 +27,15 @@ func TestPublishingAfterNodesHaveDroppedLeaves(t *testing.T) {
 	}{{650, 1000, true}, {100, 800, true}, {100, 1000, false}} {
 		_, err := p.Publish(t.Context(), []Node{&fakeNode{t: t, epoch: 1, from: 600, log: node.log.cut(fork.at).add(t, "copy", fork.size)}})
 		_, unsaved := os.Stat(filepath.Join(p.Dir, "unproven-fork-1-900.txt"))
-		if _, proved := errors.AsType[*ForkError](err); err == nil || proved != fork.proved || !proved && unsaved != nil {
-			t.Errorf("%+v: %v", fork, err)
+		_, proved := errors.AsType[*ForkError](err)
+		if err == nil {
+			t.Errorf("fork %+v was published, want an error", fork)
+		}
+		if proved != fork.proved {
+			t.Errorf("fork %+v: got %v, want a ForkError: %t", fork, err, fork.proved)
+		}
+		if !proved && unsaved != nil {
+			t.Errorf("the unproven fork %+v was not saved: %v", fork, unsaved)
 		}
 	}
 	if _, err := newPublisher(t).Publish(t.Context(), []Node{node}); !errors.Is(err, ErrLeaves) || !strings.Contains(err.Error(), "leaves_mib") {

@@ -18,8 +18,12 @@ func TestFilesHaveALimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for limit, good := range map[int64]bool{99: false, 100: true, 101: true} {
-		if raw, err := p.readFile(t.Context(), "f", limit); (err == nil) != good || good && len(raw) != 100 {
-			t.Errorf("with a limit of %d: %d bytes, %v", limit, len(raw), err)
+		raw, err := p.readFile(t.Context(), "f", limit)
+		if (err == nil) != good {
+			t.Errorf("read 100 bytes with a limit of %d: got %v, want success: %t", limit, err, good)
+		}
+		if good && len(raw) != 100 {
+			t.Errorf("with a limit of %d: got %d bytes, want 100", limit, len(raw))
 		}
 	}
 }

@@ -132,8 +132,11 @@ func TestFork(t *testing.T) {
 			t.Fatalf("%s: no proof is kept", name)
 		}
 		raw, err := os.ReadFile(proof[0])
-		if err != nil || !strings.Contains(string(raw), fork.One.Note) && !strings.Contains(string(raw), fork.Other.Note) {
-			t.Errorf("%s: %v, %s", name, err, raw)
+		if err != nil {
+			t.Errorf("%s: read the proof of the fork: %v", name, err)
+		}
+		if !strings.Contains(string(raw), fork.One.Note) && !strings.Contains(string(raw), fork.Other.Note) {
+			t.Errorf("%s: the proof is %s, want a conflicting head in it", name, raw)
 		}
 		os.Remove(proof[0])
 	}

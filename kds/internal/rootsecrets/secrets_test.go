@@ -93,8 +93,14 @@ func TestParseSecretsRefuses(t *testing.T) {
 		form := secretsForm{Label: secretsLabel, Seed: s.identitySeed.Reveal(), Roots: [][]byte{root()}}
 		c.change(&form)
 		got, err := ParseSecrets(must[[]byte](t)(api.MarshalCanonical(form)), identity)
-		if (err == nil) != c.ok || (got != nil) != c.ok || err != nil && !errors.Is(err, ErrSecrets) {
-			t.Errorf("%s: %v", name, err)
+		if (err == nil) != c.ok {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.ok)
+		}
+		if (got != nil) != c.ok {
+			t.Errorf("%s: secrets returned: %t, want %t", name, got != nil, c.ok)
+		}
+		if err != nil && !errors.Is(err, ErrSecrets) {
+			t.Errorf("%s: got %v, want ErrSecrets", name, err)
 		}
 	}
 	if _, err := ParseSecrets(nil, identity); !errors.Is(err, ErrSecrets) {
@@ -189,8 +195,12 @@ func TestGenerationIDsTellRootsApart(t *testing.T) {
 		"none held, none wanted": {new(Secrets), nil, true},
 		"none held":              {new(Secrets), s.GenerationIDs(), false},
 	} {
-		if err := c.held.Check(c.committed); (err == nil) != c.ok || err != nil && !errors.Is(err, ErrRoots) {
-			t.Errorf("%s: %v", name, err)
+		err := c.held.Check(c.committed)
+		if (err == nil) != c.ok {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.ok)
+		}
+		if err != nil && !errors.Is(err, ErrRoots) {
+			t.Errorf("%s: got %v, want ErrRoots", name, err)
 		}
 	}
 }

@@ -215,8 +215,11 @@ func TestShareRanges(t *testing.T) {
 		s := shares[0]
 		c.change(&s)
 		raw, err := s.Reveal()
-		if (err == nil) != c.ok || err != nil && !errors.Is(err, ErrShares) {
-			t.Errorf("%s: %v", name, err)
+		if (err == nil) != c.ok {
+			t.Errorf("%s: got %v, want accepted: %t", name, err, c.ok)
+		}
+		if err != nil && !errors.Is(err, ErrShares) {
+			t.Errorf("%s: got %v, want ErrShares", name, err)
 		}
 		if c.ok {
 			if again, err := ParseShare(raw); err != nil || again.Index != s.Index || again.Threshold != s.Threshold {
@@ -422,8 +425,12 @@ func TestSpareShareReplacesAWrongOne(t *testing.T) {
 			shares[index-1].value = shares[3].value // a valid scalar, and not this share's
 		}
 		_, err := UnwrapSecrets(wrap(t, s, public), shares, s.Identity().Public())
-		if enough := len(wrong) <= 2; enough != (err == nil) || enough && !slices.Equal(WrongShares(shares), wrong) {
-			t.Errorf("the shares %v are wrong, and %v are named: %v", wrong, WrongShares(shares), err)
+		enough := len(wrong) <= 2
+		if enough != (err == nil) {
+			t.Errorf("unwrap with the wrong shares %v: got %v, want success: %t", wrong, err, enough)
+		}
+		if enough && !slices.Equal(WrongShares(shares), wrong) {
+			t.Errorf("WrongShares = %v, want %v", WrongShares(shares), wrong)
 		}
 	}
 }
