@@ -13,7 +13,7 @@ import (
 func TestAttestVerdicts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	honest := w.evidence(w.platform("one", ""), app())
+	honest := w.newEvidence(w.newPlatform("one", ""), appReport())
 	base := api.AttestRequest{Quote: honest.Quote, Collateral: honest.Collateral}
 	other := api.ReportData{9}
 	same := api.ReportData(binding)
@@ -79,7 +79,7 @@ func TestAttestVerdicts(t *testing.T) {
 func TestPublicReadsNeedTheQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	w.store.readErr = ErrNoQuorum
 	want := &api.Problem{Code: api.CodeNoQuorum}
 	if v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}); !errors.Is(err, want) || v.OK {
@@ -112,7 +112,7 @@ func TestAttestBadRequests(t *testing.T) {
 func TestVerifyWritesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	v, err := w.service.Verify(t.Context(), ev)
 	if err != nil || v.Claims().TCB.Status != attest.StatusUpToDate {
 		t.Fatalf("verify genuine evidence: got %+v, %v; want status UpToDate", v, err)

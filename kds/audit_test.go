@@ -22,47 +22,47 @@ import (
 
 // auditWorld has a policy with the secret "token", and a node that can issue certificates.
 func auditWorld(t *testing.T) *holdWorld {
-	base, p := governed(t, orders(3, withWriter))
+	base, p := newPolicyWorld(t, ordersDocument(3, withWriter))
 	w := &holdWorld{base, p}
-	w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), request()) // members need collateral
-	w.admit("a", 1)
-	w.restarts()
-	w.put("token", []byte("value"))
+	w.mustRelease(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), newKeyRequest()) // members need collateral
+	w.admitMember("a", 1)
+	w.restartNode()
+	w.putSecret("token", []byte("value"))
 	return w
 }
 
 // grantBy returns a request with a grant for the longest allowed time.
 func (w *holdWorld) grantBy(signer governtest.Person, changes ...func(*govern.Statement)) api.AuditRequest {
-	st := &govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: w.id, Epoch: 1, Policy: w.of.ID, Name: w.of.Name}
+	st := &govern.Statement{Claviger: govern.Label, Kind: govern.ReadAudit, Cluster: w.id, Epoch: 1, Policy: w.ordersPolicy.ID, Name: w.ordersPolicy.Name}
 	st.Expires = w.clock.Add(govern.MaxOpen).Format(time.DateOnly)
 	for _, change := range changes {
 		change(st)
 	}
 	text := must[[]byte](w.t)(st.Marshal())
-	return api.AuditRequest{Statement: string(text), Signature: signer.Sign(govern.Namespace, text), Policy: w.of.ID}
+	return api.AuditRequest{Statement: string(text), Signature: signer.Sign(govern.Namespace, text), Policy: w.ordersPolicy.ID}
 }
 
-func (w *holdWorld) trail() api.AuditPage {
+func (w *holdWorld) readTrail() api.AuditPage {
 	return must[api.AuditPage](w.t)(w.service.Audit(w.t.Context(), w.grantBy(alice)))
 }
 
-func (w *holdWorld) refusals() api.AuditRefusals {
+func (w *holdWorld) readRefusals() api.AuditRefusals {
 	return must[api.AuditRefusals](w.t)(w.service.Refusals(w.t.Context(), w.grantBy(alice)))
 }
 
 func (w *holdWorld) revokedBuildOn(machine string) api.Evidence {
-	return w.evidence(w.platform(machine, attest.StatusUpToDate), app(func(r *sgx.Report) { r.ISVSVN = 1 }))
+	return w.newEvidence(w.newPlatform(machine, attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.ISVSVN = 1 }))
 }
 
 func TestEveryKindOfReleaseHasALine(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
-	for way, err := range w.waysIn(w.build(1)) {
+	for way, err := range w.tryAllOperations(w.evidenceOfBuild(1)) {
 		if err != nil {
 			t.Fatalf("%s: got %v, want success", way, err)
 		}
 	}
-	page := w.trail()
+	page := w.readTrail()
 	var purposes []string
 	for _, line := range page.Lines {
 		purposes = append(purposes, must[*api.Record](t)(api.ParseRecord(line.Record)).Purpose)
@@ -78,26 +78,26 @@ func TestEveryKindOfReleaseHasALine(t *testing.T) {
 func TestLinesOutliveARotationAndARetirement(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
-	w.gets(w.build(1), 1)
-	w.rotate()
-	w.gets(w.build(1), 2)
+	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
+	w.rotateKeys()
+	w.releaseToOldClient(w.evidenceOfBuild(1), 2)
 	const despiteHolders = true
-	w.retires(w.retirement(1, "", despiteHolders), "")
+	w.submitRetirement(w.newRetirement(1, "", despiteHolders), "")
 	var counters []uint64
-	for _, line := range w.trail().Lines {
+	for _, line := range w.readTrail().Lines {
 		counters = append(counters, must[*api.Record](t)(api.ParseRecord(line.Record)).Counter)
 		if _, leaves := w.machine.Leaves(line.Index); leaves[0] != api.Commitment(line.Opening, line.Record) {
 			t.Errorf("line %d does not open its leaf", line.Number)
 		}
 	}
-	if p, _ := w.machine.Policy(w.of.ID); p.Retired != 1 || !slices.Equal(counters, []uint64{1, 2}) {
+	if p, _ := w.machine.Policy(w.ordersPolicy.ID); p.Retired != 1 || !slices.Equal(counters, []uint64{1, 2}) {
 		t.Errorf("lines for the versions %v, with version %d retired; want versions 1 and 2, with 1 retired", counters, p.Retired)
 	}
 }
 
 func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
 	t.Parallel()
-	base, p := governedAt(t, state.LevelAudit-1, orders(3))
+	base, p := newPolicyWorldAt(t, state.LevelAudit-1, ordersDocument(3))
 	w := &holdWorld{base, p}
 	if _, err := w.service.Audit(t.Context(), w.grantBy(alice)); !errors.Is(err, errNoTrails) {
 		t.Errorf("below the level: got %v, want %v", err, errNoTrails)
@@ -106,10 +106,10 @@ func TestReleaseWhileTheLevelRisesHasALine(t *testing.T) {
 		if _, withoutRecord := e.(*state.ReleaseGoverned); !withoutRecord {
 			return nil
 		}
-		return second(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelAudit}))
+		return errorOf(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelAudit}))
 	}
-	reply := w.release(w.build(1), bound(p))
-	if page := w.trail(); len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
+	reply := w.mustRelease(w.evidenceOfBuild(1), policyKeyRequest(p))
+	if page := w.readTrail(); len(page.Lines) != 1 || !bytes.Equal(page.Lines[0].Record, reply.Receipt.Record) {
 		t.Errorf("audit trail: got %+v, want one line with the receipt's record", page)
 	}
 }
@@ -124,11 +124,11 @@ func TestAuditRefusesBadGrants(t *testing.T) {
 	must[api.AuditPage](t)(w.service.Audit(t.Context(), w.grantBy(alice, asRead, expiresIn(1))))
 	must[api.AuditPage](t)(w.service.Audit(t.Context(), w.grantBy(bob)))
 
-	withoutBob := orders(3, func(d *govern.Document) { d.Approvers = govern.Approvers{Threshold: 1, Keys: []string{alice.Text()}} })
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = withoutBob }), alice, bob))
-	other := orders(3, func(d *govern.Document) { d.Policy = "acme/other" })
+	withoutBob := ordersDocument(3, func(d *govern.Document) { d.Approvers = govern.Approvers{Threshold: 1, Keys: []string{alice.Text()}} })
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = withoutBob }), alice, bob))
+	other := ordersDocument(3, func(d *govern.Document) { d.Policy = "acme/other" })
 	forOther := w.grantBy(alice)
-	forOther.Policy = must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: other}, alice)).Policy
+	forOther.Policy = must[api.StatementReply](t)(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: other}, alice)).Policy
 	extended := w.grantBy(alice)
 	extended.Signature = w.grantBy(alice, expiresIn(-1)).Signature
 
@@ -143,7 +143,7 @@ func TestAuditRefusesBadGrants(t *testing.T) {
 		"a former approver":     w.grantBy(bob),
 		"no approver":           w.grantBy(mallory),
 	} {
-		for _, err := range []error{second(w.service.Audit(t.Context(), req)), second(w.service.Refusals(t.Context(), req))} {
+		for _, err := range []error{errorOf(w.service.Audit(t.Context(), req)), errorOf(w.service.Refusals(t.Context(), req))} {
 			if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 				t.Errorf("%s: got %v, want CodeStatement", name, err)
 			}
@@ -156,7 +156,7 @@ func TestAuditNeedsAValidCursorAndAQuorum(t *testing.T) {
 	w := auditWorld(t)
 	for words, cursor := range map[string]api.AuditCursor{
 		"another policy": {Policy: api.ID{1}},
-		"beyond the end": {Policy: w.of.ID, Number: 1},
+		"beyond the end": {Policy: w.ordersPolicy.ID, Number: 1},
 	} {
 		req := w.grantBy(alice)
 		req.After = cursor
@@ -176,12 +176,12 @@ func TestGrantOnlyReadsTheTrail(t *testing.T) {
 	w := auditWorld(t)
 	ctx := t.Context()
 	g := w.grantBy(alice, func(s *govern.Statement) { s.Expires = w.clock.Format(time.DateOnly) })
-	listing := api.SecretListRequest{Constraint: bound(w.of).Constraint, Statement: g.Statement, Signature: g.Signature}
+	listing := api.SecretListRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Statement: g.Statement, Signature: g.Signature}
 	for use, err := range map[string]error{
-		"change":   second(w.service.Govern(ctx, api.StatementRequest{Statement: g.Statement, Signatures: [][]byte{g.Signature}})),
-		"usage":    second(w.service.Usage(ctx, api.UsageRequest{Statement: g.Statement, Signature: g.Signature})),
-		"policies": second(w.service.Policies(ctx, api.ListRequest{Statement: g.Statement, Signature: g.Signature})),
-		"secrets":  second(w.service.ListSecrets(ctx, api.Evidence{}, listing)),
+		"change":   errorOf(w.service.Govern(ctx, api.StatementRequest{Statement: g.Statement, Signatures: [][]byte{g.Signature}})),
+		"usage":    errorOf(w.service.Usage(ctx, api.UsageRequest{Statement: g.Statement, Signature: g.Signature})),
+		"policies": errorOf(w.service.Policies(ctx, api.ListRequest{Statement: g.Statement, Signature: g.Signature})),
+		"secrets":  errorOf(w.service.ListSecrets(ctx, api.Evidence{}, listing)),
 	} {
 		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 			t.Errorf("%s: got %v, want CodeStatement", use, err)
@@ -199,15 +199,15 @@ func TestEachRefusalCountsOnce(t *testing.T) {
 	t.Parallel()
 	w := auditWorld(t)
 	revoked := w.revokedBuildOn("two")
-	w.waysIn(revoked)
+	w.tryAllOperations(revoked)
 	w.clock = w.clock.Add(time.Minute)
 	w.store.onRead = func() { // the node seems to lag, so it decides again
 		must[state.Committed](t)(state.Commit[state.Committed](t.Context(), w.store.Submit, &state.CommitRoots{Epoch: 1, IDs: w.secrets.GenerationIDs()}))
 	}
-	w.waysIn(revoked)
-	w.cannotRead(w.build(1), "absent", api.CodeNoSecret)
+	w.tryAllOperations(revoked)
+	w.wantReadRefused(w.evidenceOfBuild(1), "absent", api.CodeNoSecret)
 
-	rows := w.refusals().Rows
+	rows := w.readRefusals().Rows
 	var got []string
 	for _, r := range rows {
 		got = append(got, fmt.Sprintf("%d %s:%s %s%s %.4s", r.Count, r.Kind, r.Name, r.Code, r.Clauses, r.Build.Measurement))
@@ -230,13 +230,13 @@ func TestRelayedEvidenceAndFailuresMakeNoRow(t *testing.T) {
 	w := auditWorld(t)
 	relayed := w.revokedBuildOn("two")
 	relayed.Binding[0]++
-	w.waysIn(relayed)
-	escaping := bound(w.of)
+	w.tryAllOperations(relayed)
+	escaping := policyKeyRequest(w.ordersPolicy)
 	escaping.Name = "db\x1b[2J\n"
-	w.refused("control characters", w.revokedBuildOn("two"), escaping, api.CodeBadRequest)
+	w.wantKeyRefused("control characters", w.revokedBuildOn("two"), escaping, api.CodeBadRequest)
 	w.store.err = ErrNoQuorum
-	w.refused("no quorum", w.build(1), bound(w.of), api.CodeNoQuorum)
-	if rows := w.refusals().Rows; len(rows) > 0 {
+	w.wantKeyRefused("no quorum", w.evidenceOfBuild(1), policyKeyRequest(w.ordersPolicy), api.CodeNoQuorum)
+	if rows := w.readRefusals().Rows; len(rows) > 0 {
 		t.Errorf("refusal rows: got %+v, want none", rows)
 	}
 }
@@ -248,14 +248,14 @@ func TestFloodOfRefusalsWritesNothingAndHidesNoOtherMachine(t *testing.T) {
 	var hostSide bytes.Buffer
 	w.service.logger = slog.New(slog.NewTextHandler(&hostSide, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	applied := w.machine.Applied()
-	w.refused("before the flood", w.revokedBuildOn("early"), bound(w.of), api.CodePolicyDenied)
+	w.wantKeyRefused("before the flood", w.revokedBuildOn("early"), policyKeyRequest(w.ordersPolicy), api.CodePolicyDenied)
 	flooder := w.revokedBuildOn("flooder")
 	for i := range requests {
-		w.cannotRead(flooder, fmt.Sprint("marker-", i), api.CodePolicyDenied)
+		w.wantReadRefused(flooder, fmt.Sprint("marker-", i), api.CodePolicyDenied)
 	}
-	w.refused("after the flood", w.revokedBuildOn("late"), bound(w.of), api.CodePolicyDenied)
+	w.wantKeyRefused("after the flood", w.revokedBuildOn("late"), policyKeyRequest(w.ordersPolicy), api.CodePolicyDenied)
 
-	list := w.refusals()
+	list := w.readRefusals()
 	if len(list.Rows) != maxPolicyRefusalRows || list.Dropped != requests+2-maxPolicyRefusalRows {
 		t.Fatalf("%d rows, %d dropped; want %d rows and the rest dropped", len(list.Rows), list.Dropped, maxPolicyRefusalRows)
 	}
@@ -301,8 +301,8 @@ func TestEntryOmitsTheKnownValuesOfARecord(t *testing.T) {
 		}
 		return nil
 	}
-	w.waysIn(w.build(1))
-	whole := w.trail().Lines[0].Record
+	w.tryAllOperations(w.evidenceOfBuild(1))
+	whole := w.readTrail().Lines[0].Record
 	record := must[*api.Record](t)(api.ParseRecord(whole))
 	const threeLengths = 6
 	omitted := len(record.ClusterID) + len(record.Constraint) + len(record.Measurement)
@@ -359,9 +359,9 @@ func TestRestartWithAnEarlyClockLeavesAGap(t *testing.T) {
 	w := auditWorld(t)
 	created := w.clock
 	w.clock = created.Add(-time.Minute)
-	w.restarts()
+	w.restartNode()
 	w.clock = created.Add(time.Hour)
-	if since := w.refusals().Since; !since.After(created) {
+	if since := w.readRefusals().Since; !since.After(created) {
 		t.Errorf("the node claims all refusals since %s, for a policy of %s", since, created)
 	}
 }

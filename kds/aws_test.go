@@ -35,8 +35,8 @@ func (w *world) onAWS(kind attest.TEE, machine string, build int, change ...func
 	for _, f := range change {
 		f(&d)
 	}
-	raw := must[[]byte](w.t)(w.platform(machine, attest.StatusUpToDate).QuoteNitro(d))
-	req := request()
+	raw := must[[]byte](w.t)(w.newPlatform(machine, attest.StatusUpToDate).QuoteNitro(d))
+	req := newKeyRequest()
 	req.Constraint = must[policy.Constraint](w.t)(policy.Recommended(must[*attest.Quote](w.t)(attest.ParseEvidence(raw)), false)).String()
 	return api.Evidence{Quote: raw, Binding: binding}, req
 }
@@ -48,9 +48,9 @@ func allowingAWS(t *testing.T, kind attest.TEE) func(*govern.Document) {
 	return func(d *govern.Document) { d.Allow = append(d.Allow, a) }
 }
 
-// waysIn tries every operation that takes evidence.
-func (w *holdWorld) waysIn(ev api.Evidence) map[string]error {
-	ctx, of := w.t.Context(), bound(w.of)
+// tryAllOperations tries every operation that takes evidence.
+func (w *holdWorld) tryAllOperations(ev api.Evidence) map[string]error {
+	ctx, of := w.t.Context(), policyKeyRequest(w.ordersPolicy)
 	key := must[[]byte](w.t)(x509.MarshalPKIXPublicKey(must[*ecdsa.PrivateKey](w.t)(ecdsa.GenerateKey(elliptic.P256(), nil)).Public()))
 	verdict, err := w.service.Attest(ctx, api.AttestRequest{Quote: ev.Quote, ReportData: new(api.ReportData(ev.Binding))})
 	if err == nil && !verdict.OK {
@@ -58,20 +58,20 @@ func (w *holdWorld) waysIn(ev api.Evidence) map[string]error {
 	}
 	return map[string]error{
 		"attest":      err,
-		"channel":     second(w.service.Verify(ctx, ev)),
-		"key":         second(w.service.Release(ctx, ev, of)),
-		"secret":      second(w.service.ReadSecret(ctx, ev, w.secret("token"))),
-		"list":        second(w.service.ListSecrets(ctx, ev, api.SecretListRequest{Constraint: of.Constraint})),
-		"certificate": second(w.service.Certificate(ctx, ev, api.CertificateRequest{Constraint: of.Constraint, PublicKey: key})),
-		"register":    second(w.steps(ev, of.Constraint, read("db"))),
-		"hold":        second(w.service.Hold(ctx, ev, w.request("program:db", 1))),
+		"channel":     errorOf(w.service.Verify(ctx, ev)),
+		"key":         errorOf(w.service.Release(ctx, ev, of)),
+		"secret":      errorOf(w.service.ReadSecret(ctx, ev, w.newSecretRequest("token"))),
+		"list":        errorOf(w.service.ListSecrets(ctx, ev, api.SecretListRequest{Constraint: of.Constraint})),
+		"certificate": errorOf(w.service.Certificate(ctx, ev, api.CertificateRequest{Constraint: of.Constraint, PublicKey: key})),
+		"register":    errorOf(w.sendSteps(ev, of.Constraint, readStep("db"))),
+		"hold":        errorOf(w.service.Hold(ctx, ev, w.newHoldRequest("program:db", 1))),
 	}
 }
 
-func (w *holdWorld) refusesAllWaysIn(ev api.Evidence, words string) {
+func (w *holdWorld) wantAllOperationsRefused(ev api.Evidence, words string) {
 	w.t.Helper()
 	before := w.machine.Applied()
-	for way, err := range w.waysIn(ev) {
+	for way, err := range w.tryAllOperations(ev) {
 		if !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) || !strings.Contains(err.Error(), words) {
 			w.t.Errorf("%s: %v, want a refusal with %q", way, err, words)
 		}
@@ -85,22 +85,22 @@ func TestAWSIsRefusedOnEveryWayInUntilItIsAllowed(t *testing.T) {
 	t.Parallel()
 	const advice = "'claviger cluster aws --allow'"
 	for _, kind := range awsKinds {
-		base, p := governed(t, orders(3, withWriter, allowingAWS(t, kind)))
+		base, p := newPolicyWorld(t, ordersDocument(3, withWriter, allowingAWS(t, kind)))
 		w := &holdWorld{base, p}
-		w.gets(w.build(1), 1) // members need collateral
-		w.admit("a", 1)
-		w.restarts()
-		w.put("token", []byte("value"))
+		w.releaseToOldClient(w.evidenceOfBuild(1), 1) // members need collateral
+		w.admitMember("a", 1)
+		w.restartNode()
+		w.putSecret("token", []byte("value"))
 		ev, _ := w.onAWS(kind, "instance", 0)
-		w.refusesAllWaysIn(ev, advice)
+		w.wantAllOperationsRefused(ev, advice)
 
-		w.operates(&api.AWSSwitch{Allow: true})
-		for way, err := range w.waysIn(ev) {
+		w.mustOperate(&api.AWSSwitch{Allow: true})
+		for way, err := range w.tryAllOperations(ev) {
 			if err != nil {
 				t.Errorf("%s, %s: got %v, want success", kind, way, err)
 			}
 		}
-		if !bytes.Equal(w.release(ev, bound(p)).Key, w.release(w.build(1), bound(p)).Key) {
+		if !bytes.Equal(w.mustRelease(ev, policyKeyRequest(p)).Key, w.mustRelease(w.evidenceOfBuild(1), policyKeyRequest(p)).Key) {
 			t.Errorf("%s gets another key than SGX", kind)
 		}
 		if c := must[api.Cluster](t)(w.service.Cluster(t.Context())); !c.AWS || c.Firmware.Keys+c.Firmware.Policies > 0 {
@@ -108,13 +108,13 @@ func TestAWSIsRefusedOnEveryWayInUntilItIsAllowed(t *testing.T) {
 		}
 		for _, size := range []int{0, 32, 63, 65} {
 			other, _ := w.onAWS(kind, "instance", 0, func(d *simpki.NitroDocument) { d.UserData = slices.Concat(binding[:], binding[:])[:size] })
-			w.refusesAllWaysIn(other, fmt.Sprintf("user_data does not have 64 bytes: it has %d", size))
+			w.wantAllOperationsRefused(other, fmt.Sprintf("user_data does not have 64 bytes: it has %d", size))
 			other.Binding = [64]byte{} // which equals the report data of such a document
-			w.refusesAllWaysIn(other, "user_data")
+			w.wantAllOperationsRefused(other, "user_data")
 		}
 
-		w.operates(&api.AWSSwitch{})
-		w.refusesAllWaysIn(ev, advice) // although its judgement is in the cache
+		w.mustOperate(&api.AWSSwitch{})
+		w.wantAllOperationsRefused(ev, advice) // although its judgement is in the cache
 	}
 }
 
@@ -124,7 +124,7 @@ func TestRefusalOfAWSChecksNoSignature(t *testing.T) {
 	w := newWorld(t)
 	blind := must[*evidence.Judge](t)(evidence.NewJudge(evidence.Config{Machine: w.machine, Verifier: new(attest.Verifier), Clock: func() time.Time { return w.clock }}))
 	for _, allowed := range []bool{false, true} {
-		w.operates(&api.AWSSwitch{Allow: allowed})
+		w.mustOperate(&api.AWSSwitch{Allow: allowed})
 		for _, kind := range awsKinds {
 			ev, _ := w.onAWS(kind, "instance", 0)
 			if _, err := blind.Assess(t.Context(), ev.Quote, nil, evidence.ForRoots); errors.Is(err, attest.ErrConfig) != allowed || errors.Is(err, evidence.ErrAWSOff) == allowed {
@@ -141,14 +141,14 @@ func TestRefusalOfAWSChecksNoSignature(t *testing.T) {
 
 func TestAWSWaitsForTheUpdateOfAllNodes(t *testing.T) {
 	t.Parallel()
-	w, _ := governedAt(t, state.LevelAWS-1, orders(3))
+	w, _ := newPolicyWorldAt(t, state.LevelAWS-1, ordersDocument(3))
 	ev, req := w.onAWS(attest.NitroTPM, "instance", 0)
-	isRefused(t, "a key", w.refused("a key", ev, req, api.CodeEvidenceRefused), "update all nodes")
+	wantErrorText(t, "a key", w.wantKeyRefused("a key", ev, req, api.CodeEvidenceRefused), "update all nodes")
 	for _, body := range []api.AdminBody{&api.AWSSwitch{Allow: true}, &api.NodePolicyChange{Parent: 1, Constraints: []string{req.Constraint}}} {
-		isRefused(t, body.AdminKind(), second(w.service.Operate(t.Context(), signed(t, w.id, 1, 2, body))), "update all nodes first")
+		wantErrorText(t, body.AdminKind(), errorOf(w.service.Operate(t.Context(), signAdminRequest(t, w.id, 1, 2, body))), "update all nodes first")
 	}
-	d := orders(3, allowingAWS(t, attest.Nitro), func(d *govern.Document) { d.Policy = "acme/other" })
-	isRefused(t, "a policy", second(w.governs(&govern.Statement{Kind: govern.Create, Document: d}, alice)), "update all nodes first")
+	d := ordersDocument(3, allowingAWS(t, attest.Nitro), func(d *govern.Document) { d.Policy = "acme/other" })
+	wantErrorText(t, "a policy", errorOf(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: d}, alice)), "update all nodes first")
 }
 
 func TestNodePolicyNamesNoEnclaveOfAWS(t *testing.T) {
@@ -156,7 +156,7 @@ func TestNodePolicyNamesNoEnclaveOfAWS(t *testing.T) {
 	w := newWorld(t)
 	for kind, words := range map[attest.TEE]string{attest.Nitro: "cannot be a node", attest.NitroTPM: "cluster aws --allow"} {
 		_, req := w.onAWS(kind, "instance", 0)
-		isRefused(t, string(kind), second(w.service.Operate(t.Context(), signed(t, w.id, 1, 1, &api.NodePolicyChange{Parent: 1, Constraints: []string{req.Constraint}}))), words)
+		wantErrorText(t, string(kind), errorOf(w.service.Operate(t.Context(), signAdminRequest(t, w.id, 1, 1, &api.NodePolicyChange{Parent: 1, Constraints: []string{req.Constraint}}))), words)
 	}
 }
 
@@ -164,9 +164,9 @@ func TestNodePolicyNamesNoEnclaveOfAWS(t *testing.T) {
 func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.operates(&api.AWSSwitch{Allow: true})
+	w.mustOperate(&api.AWSSwitch{Allow: true})
 	for i := range 36 {
-		w.release(w.onAWS(awsKinds[i%2], "instance", 0))
+		w.mustRelease(w.onAWS(awsKinds[i%2], "instance", 0))
 		if behind := w.clock.Sub(w.machine.TimeFloor()); behind < 0 || behind >= 24*time.Hour {
 			t.Fatalf("after %d hours the time floor is %v behind", 2*i, behind)
 		}
@@ -187,22 +187,22 @@ func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 	// The host sets the clock back, to a time at which a stolen document was valid.
 	w.clock = start
 	ev, req := w.onAWS(attest.NitroTPM, "instance", 0)
-	isRefused(t, "an old document", w.refused("an old document", ev, req, api.CodeEvidenceRefused), "new document")
+	wantErrorText(t, "an old document", w.wantKeyRefused("an old document", ev, req, api.CodeEvidenceRefused), "new document")
 }
 
 func TestDocumentOfAWSAndTheClock(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.operates(&api.AWSSwitch{Allow: true})
+	w.mustOperate(&api.AWSSwitch{Allow: true})
 	ev, req := w.onAWS(attest.NitroTPM, "instance", 0)
 	w.clock = start.Add(-10 * time.Minute) // a refusal would end the app, so this node sends it to another
-	isRefused(t, "a slow clock", w.refused("a slow clock", ev, req, api.CodeBusy), "clock is behind")
+	wantErrorText(t, "a slow clock", w.wantKeyRefused("a slow clock", ev, req, api.CodeBusy), "clock is behind")
 	for _, off := range []time.Duration{-6 * time.Second, 0, 2 * time.Hour} {
 		w.clock = start.Add(off)
-		w.release(ev, req)
+		w.mustRelease(ev, req)
 	}
 	w.clock = start.Add(3*time.Hour + time.Second)
-	w.refused("an ended document whose judgement is in the cache", ev, req, api.CodeEvidenceRefused)
+	w.wantKeyRefused("an ended document whose judgement is in the cache", ev, req, api.CodeEvidenceRefused)
 }
 
 // Each instance that an attacker launches is a new machine with a new build, so the quotas per machine and per constraint do
@@ -211,8 +211,8 @@ func TestThousandInstancesOfAStranger(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	const quota = 320
-	w, p := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: quota})
-	w.operates(&api.AWSSwitch{Allow: true})
+	w, p := newQuotaWorld(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: quota})
+	w.mustOperate(&api.AWSSwitch{Allow: true})
 	before, got := w.machine.Applied(), uint64(0)
 	for i := range 1000 {
 		ev, req := w.onAWS(attest.NitroTPM, fmt.Sprint("stranger ", i), i)
@@ -228,9 +228,9 @@ func TestThousandInstancesOfAStranger(t *testing.T) {
 	if keys, incomplete := w.service.firmware.keys.count(w.clock); keys > 0 || incomplete {
 		t.Errorf("the attacker has taken %d rows of the firmware table", keys)
 	}
-	own := w.platform("own", attest.StatusUpToDate)
-	w.release(w.evidence(own, app()), bound(p))
-	if err := w.take(own, 0); err != nil {
+	own := w.newPlatform("own", attest.StatusUpToDate)
+	w.mustRelease(w.newEvidence(own, appReport()), policyKeyRequest(p))
+	if err := w.requestOwnKey(own, 0); err != nil {
 		t.Errorf("an enclave with a constraint: got %v, want success", err)
 	}
 }
@@ -241,11 +241,11 @@ func TestAWSInstancesCannotExhaustRegistersAndHolds(t *testing.T) {
 	t.Parallel()
 	for name, fill := range map[string]func(*testing.T, *world){"registers": fillRegistersFromAWS, "holds": fillHoldsFromAWS} {
 		t.Run(name, func(t *testing.T) {
-			w, _ := rationing(t, api.DefaultReleaseQuotas())
-			w.operates(&api.AWSSwitch{Allow: true})
+			w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
+			w.mustOperate(&api.AWSSwitch{Allow: true})
 			early, req := w.onAWS(attest.NitroTPM, "early", 1000)
 			writes := func(ev api.Evidence, constraint, name string, version uint64) [2]string {
-				return [2]string{must[api.RegisterReply](t)(w.steps(ev, constraint, swap(name, version, 1))).Results[0].Outcome,
+				return [2]string{must[api.RegisterReply](t)(w.sendSteps(ev, constraint, swapStep(name, version, 1))).Results[0].Outcome,
 					w.writeHold(ev, constraint, name, bytes.Repeat([]byte{byte(version)}, 64))}
 			}
 			done := [2]string{api.RegisterDone, api.HoldDone}
@@ -257,7 +257,7 @@ func TestAWSInstancesCannotExhaustRegistersAndHolds(t *testing.T) {
 			if got := writes(early, req.Constraint, "old", 2); got != done {
 				t.Errorf("a name in use on AWS: got %v, want %v", got, done)
 			}
-			if got := writes(w.evidence(w.platform("own", attest.StatusUpToDate), app()), constraint, "new", 1); got != done {
+			if got := writes(w.newEvidence(w.newPlatform("own", attest.StatusUpToDate), appReport()), constraint, "new", 1); got != done {
 				t.Errorf("a new name of an SGX enclave: got %v, want %v", got, done)
 			}
 		})
@@ -276,9 +276,9 @@ func fillRegistersFromAWS(t *testing.T, w *world) {
 		ev, req := w.onAWS(awsKinds[i%2], fmt.Sprint("stranger ", i), i)
 		for round := range 32 {
 			for n := range steps {
-				steps[n] = swap(fmt.Sprint(round, "/", n), 1, 1)
+				steps[n] = swapStep(fmt.Sprint(round, "/", n), 1, 1)
 			}
-			for _, r := range must[api.RegisterReply](t)(w.steps(ev, req.Constraint, steps...)).Results {
+			for _, r := range must[api.RegisterReply](t)(w.sendSteps(ev, req.Constraint, steps...)).Results {
 				if r.Outcome == api.RegisterDone {
 					taken++
 				}

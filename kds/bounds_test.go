@@ -27,7 +27,7 @@ func TestRegistersBeginAtTheirLevel(t *testing.T) {
 	t.Parallel()
 	for level, want := range map[uint64]error{state.LevelRegisters - 1: &api.Problem{Code: api.CodeNodeOutdated}, state.LevelRegisters: nil} {
 		w := newWorldAt(t, level)
-		if _, err := w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app()), constraint, swap("db", 1, 1)); !errors.Is(err, want) {
+		if _, err := w.sendSteps(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), constraint, swapStep("db", 1, 1)); !errors.Is(err, want) {
 			t.Errorf("a swap at level %d: got %v, want %v", level, err, want)
 		}
 		if _, err := w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint}); !errors.Is(err, want) {
@@ -39,7 +39,7 @@ func TestRegistersBeginAtTheirLevel(t *testing.T) {
 // A read statement is accepted only if it expires today or tomorrow.
 func TestReadStatementExpiresAfterADay(t *testing.T) {
 	t.Parallel()
-	w, _ := governed(t, orders(3))
+	w, _ := newPolicyWorld(t, ordersDocument(3))
 	for days, good := range map[int]bool{-1: false, 0: true, 1: true, 2: false} {
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Name: "acme", Expires: w.clock.AddDate(0, 0, days).Format(time.DateOnly)}
 		text := must[[]byte](t)(st.Marshal())
@@ -55,7 +55,7 @@ func TestReadStatementExpiresAfterADay(t *testing.T) {
 func TestListIsForApprovers(t *testing.T) {
 	t.Parallel()
 	wire := base64.StdEncoding.EncodeToString(mallory.Wire())
-	w, _ := governed(t, orders(3, func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: wire[len(wire)-32:]}} }))
+	w, _ := newPolicyWorld(t, ordersDocument(3, func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: wire[len(wire)-32:]}} }))
 	list := func(ctx context.Context, who governtest.Person) (api.PolicyList, error) {
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Name: "acme", Expires: w.clock.Format(time.DateOnly)}
 		text := must[[]byte](t)(st.Marshal())
@@ -112,8 +112,8 @@ func TestHardwareRecipients(t *testing.T) {
 func TestLogLeavesUseTheConfiguredSource(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.release(w.evidence(w.platform("one", ""), app()), request())
-	c := w.config()
+	w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest())
+	c := w.newConfig()
 	c.Leaves = func(from uint64) (uint64, [][32]byte) { return from + 7, [][32]byte{{9}} }
 	archive := must[*Service](t)(New(c))
 	if got := must[api.LogLeaves](t)(archive.LogLeaves(t.Context(), 1)); got.From != 8 || len(got.Leaves) != 32 || got.Leaves[0] != 9 {
@@ -129,11 +129,11 @@ func TestLogLeavesUseTheConfiguredSource(t *testing.T) {
 func TestStepsAreCountedOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.release(ev, request()) // brings the collateral
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.mustRelease(ev, newKeyRequest()) // brings the collateral
 	for i := range uint64(2) {
-		w.service = must[*Service](t)(New(w.config()))
-		must[api.RegisterReply](t)(w.steps(ev, constraint, swap("db", i+1, 1)))
+		w.service = must[*Service](t)(New(w.newConfig()))
+		must[api.RegisterReply](t)(w.sendSteps(ev, constraint, swapStep("db", i+1, 1)))
 	}
 	families, err := w.registry.Gather()
 	if err != nil {
@@ -155,7 +155,7 @@ func TestOldReadersSeeAnOldMandate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	next := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, 32))
-	w.operates(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: [][]byte{next.Public().(ed25519.PublicKey)}}})
+	w.mustOperate(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: [][]byte{next.Public().(ed25519.PublicKey)}}})
 	raw := must[[]byte](t)(api.NewAdmin(w.id, 1, 2, &api.NodePolicyChange{Parent: 1, Constraints: []string{constraint}}))
 	must[api.AdminReply](t)(w.service.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, next)}))
 	for reader, want := range map[uint64]uint64{api.RevisionMandates - 1: 1, api.RevisionMandates: 2, api.KnownRevision(): 2} {

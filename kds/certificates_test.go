@@ -28,41 +28,41 @@ type caWorld struct {
 
 func newCAWorld(t *testing.T, slots ...string) *caWorld {
 	w := &caWorld{holdWorld: newSecretWorld(t), key: must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P256(), nil)), ahead: map[string]time.Duration{}}
-	w.gets(w.build(1), 1) // members need collateral
+	w.releaseToOldClient(w.evidenceOfBuild(1), 1) // members need collateral
 	for i, slot := range slots {
-		w.admit(slot, byte(i+1))
+		w.admitMember(slot, byte(i+1))
 	}
-	w.start(slots...)
+	w.startNodes(slots...)
 	return w
 }
 
-func (w *caWorld) start(slots ...string) {
+func (w *caWorld) startNodes(slots ...string) {
 	w.nodes = map[string]*Service{}
 	for _, slot := range slots {
-		c := w.config()
+		c := w.newConfig()
 		c.Slot = slot
 		w.nodes[slot] = must[*Service](w.t)(New(c))
 	}
 }
 
-// on runs f at a node's time.
-func (w *caWorld) on(slot string, f func(*Service)) {
+// runOnNode runs f at a node's time.
+func (w *caWorld) runOnNode(slot string, f func(*Service)) {
 	w.clock = w.clock.Add(w.ahead[slot])
 	f(w.nodes[slot])
 	w.clock = w.clock.Add(-w.ahead[slot])
 }
 
-// ask requests a certificate as a client does: after a failure it retries once, when the nodes have reported their clocks. The
+// requestCertificate requests a certificate as a client does: after a failure it retries once, when the nodes have reported their clocks. The
 // collateral is issued at the true time.
-func (w *caWorld) ask(slot string) (reply api.CertificateReply, err error) {
-	ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](w.t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
+func (w *caWorld) requestCertificate(slot string) (reply api.CertificateReply, err error) {
+	ev, req := w.evidenceOfBuild(1), api.CertificateRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, PublicKey: must[[]byte](w.t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
 	for range 2 {
-		w.on(slot, func(s *Service) { reply, err = s.Certificate(w.t.Context(), ev, req) })
+		w.runOnNode(slot, func(s *Service) { reply, err = s.Certificate(w.t.Context(), ev, req) })
 		if err == nil {
 			break
 		}
 		for other := range w.nodes {
-			w.on(other, func(s *Service) {
+			w.runOnNode(other, func(s *Service) {
 				if err := s.AnswerClock(w.t.Context()); err != nil {
 					w.t.Fatal(err)
 				}
@@ -72,18 +72,20 @@ func (w *caWorld) ask(slot string) (reply api.CertificateReply, err error) {
 	return reply, err
 }
 
-func (w *caWorld) issued(slot string) api.CertificateReply {
+func (w *caWorld) mustIssue(slot string) api.CertificateReply {
 	w.t.Helper()
-	return must[api.CertificateReply](w.t)(w.ask(slot))
+	return must[api.CertificateReply](w.t)(w.requestCertificate(slot))
 }
 
-func (w *caWorld) wants(c *govern.Certificates) error {
-	_, err := w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3, func(d *govern.Document) { d.Certificates = c }) }), alice, bob)
+func (w *caWorld) setCertificateRules(c *govern.Certificates) error {
+	_, err := w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) {
+		s.Document = ordersDocument(3, func(d *govern.Document) { d.Certificates = c })
+	}), alice, bob)
 	return err
 }
 
-// verified checks a chain as a TLS peer does.
-func verified(t testing.TB, chain, bundle [][]byte, name string, at time.Time) (*x509.Certificate, error) {
+// verifyLeafChain checks a chain as a TLS peer does.
+func verifyLeafChain(t testing.TB, chain, bundle [][]byte, name string, at time.Time) (*x509.Certificate, error) {
 	pool := func(list [][]byte) *x509.CertPool {
 		p := x509.NewCertPool()
 		for _, der := range list {
@@ -98,8 +100,8 @@ func verified(t testing.TB, chain, bundle [][]byte, name string, at time.Time) (
 
 func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
-	reply := w.issued("a")
-	leaf := must[*x509.Certificate](t)(verified(t, reply.Chain, w.issued("b").Bundle, "", w.clock))
+	reply := w.mustIssue("a")
+	leaf := must[*x509.Certificate](t)(verifyLeafChain(t, reply.Chain, w.mustIssue("b").Bundle, "", w.clock))
 	record := must[*api.Record](t)(reply.Receipt.Verify(w.secrets.Identity().Public(), w.id))
 	if len(leaf.URIs) != 1 || leaf.URIs[0].String() != "spiffe://"+api.TrustDomain(w.id)+"/acme/orders" {
 		t.Errorf("URIs = %v, want only the SPIFFE ID of acme/orders", leaf.URIs)
@@ -119,28 +121,28 @@ func TestCertificateHasTheNamesOfItsPolicy(t *testing.T) {
 	if record.Purpose != api.RecordCertificate || !bytes.HasSuffix(leaf.SerialNumber.Bytes(), record.RequestID[:]) {
 		t.Errorf("serial number %x, record %+v; want a certificate record whose request ID ends the serial number", leaf.SerialNumber, record)
 	}
-	w.rotate()
-	w.retires(w.retirement(1, "", true), "")
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", true), "")
 
 	names := &govern.Certificates{DNS: []string{"shop.acme.example", "*.eu.acme.example"}, Lifetime: "90m"}
-	isRefused(t, "approvers name a domain that the team lacks", w.wants(names), "may not use the DNS name")
-	w.operates(&api.TeamRights{Name: "acme", Domains: []string{"acme.example"}})
-	isRefused(t, "they name one that ends alike", w.wants(&govern.Certificates{DNS: []string{"notacme.example"}}), "may not use the DNS name")
-	isRefused(t, "they want a year", w.wants(&govern.Certificates{Lifetime: "8760h"}), "certificates.lifetime")
-	if err := w.wants(names); err != nil {
+	wantErrorText(t, "approvers name a domain that the team lacks", w.setCertificateRules(names), "may not use the DNS name")
+	w.mustOperate(&api.TeamRights{Name: "acme", Domains: []string{"acme.example"}})
+	wantErrorText(t, "they name one that ends alike", w.setCertificateRules(&govern.Certificates{DNS: []string{"notacme.example"}}), "may not use the DNS name")
+	wantErrorText(t, "they want a year", w.setCertificateRules(&govern.Certificates{Lifetime: "8760h"}), "certificates.lifetime")
+	if err := w.setCertificateRules(names); err != nil {
 		t.Fatal(err)
 	}
-	reply = w.issued("c")
-	if leaf = must[*x509.Certificate](t)(verified(t, reply.Chain, reply.Bundle, "www.eu.acme.example", w.clock)); leaf.NotAfter.Sub(reply.Issued) != 90*time.Minute {
+	reply = w.mustIssue("c")
+	if leaf = must[*x509.Certificate](t)(verifyLeafChain(t, reply.Chain, reply.Bundle, "www.eu.acme.example", w.clock)); leaf.NotAfter.Sub(reply.Issued) != 90*time.Minute {
 		t.Errorf("the leaf expires at %s, want 90 minutes after %s", leaf.NotAfter, reply.Issued)
 	}
-	w.operates(&api.TeamRights{Name: "acme"})
-	_, err := w.ask("a")
-	isRefused(t, "the operators have taken the domain back", err, "certificates.dns")
+	w.mustOperate(&api.TeamRights{Name: "acme"})
+	_, err := w.requestCertificate("a")
+	wantErrorText(t, "the operators have taken the domain back", err, "certificates.dns")
 
 	for name, key := range map[string]any{"Ed25519": operatorKey.Public().(ed25519.PublicKey), "P-384": must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P384(), nil)).Public()} {
-		_, err := w.nodes["a"].Certificate(t.Context(), w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(key))})
-		isRefused(t, "a key for "+name, err, "not for P-256")
+		_, err := w.nodes["a"].Certificate(t.Context(), w.evidenceOfBuild(1), api.CertificateRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(key))})
+		wantErrorText(t, "a key for "+name, err, "not for P-256")
 	}
 }
 
@@ -148,49 +150,49 @@ func TestWhatTheHostTriesWithItsClock(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	w.ahead["a"] = 2 * time.Hour
 	for range 3 { // asking again gains nothing
-		_, err := w.ask("a")
-		isRefused(t, "one host advances its node's clock by "+w.ahead["a"].String(), err, "no quorum has confirmed")
+		_, err := w.requestCertificate("a")
+		wantErrorText(t, "one host advances its node's clock by "+w.ahead["a"].String(), err, "no quorum has confirmed")
 		w.ahead["a"] += time.Hour
 	}
-	if got := w.issued("b").Issued; !got.Equal(w.clock) {
+	if got := w.mustIssue("b").Issued; !got.Equal(w.clock) {
 		t.Errorf("another node issues at %s, want %s", got, w.clock)
 	}
 	w.ahead["b"] = -5 * time.Hour
-	_, err := w.ask("b")
-	isRefused(t, "a host sets its node's clock back", err, "no quorum has confirmed")
+	_, err := w.requestCertificate("b")
+	wantErrorText(t, "a host sets its node's clock back", err, "no quorum has confirmed")
 
 	const week = 7 * 24 * time.Hour
 	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
-	_, err = w.ask("a")
-	isRefused(t, "all hosts advance their clocks by a week", err, "certificates need fresh collateral")
+	_, err = w.requestCertificate("a")
+	wantErrorText(t, "all hosts advance their clocks by a week", err, "certificates need fresh collateral")
 	clear(w.ahead)
-	if got := w.issued("c").Issued; !got.Equal(w.clock) {
+	if got := w.mustIssue("c").Issued; !got.Equal(w.clock) {
 		t.Errorf("with the clocks set right, a node issues at %s; want %s", got, w.clock)
 	}
-	w.operates(&api.ClockLead{Hours: 8 * 24})
+	w.mustOperate(&api.ClockLead{Hours: 8 * 24})
 	w.ahead = map[string]time.Duration{"a": week, "b": week, "c": week}
-	w.issued("a")
+	w.mustIssue("a")
 }
 
 // One node's clock is wrong. It refuses, or its certificate is valid from now until its renewal.
 func TestCertificatesOfAWrongClockAreValid(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
-	if err := w.wants(&govern.Certificates{Lifetime: "1h"}); err != nil {
+	if err := w.setCertificateRules(&govern.Certificates{Lifetime: "1h"}); err != nil {
 		t.Fatal(err)
 	}
-	w.build(1)
+	w.evidenceOfBuild(1)
 	w.clock = w.clock.Add(2 * time.Hour) // the collateral is older than all clocks
-	w.issued("b")
+	w.mustIssue("b")
 	for minutes, issues := range map[time.Duration]bool{59: true, 10: true, -10: true, -20: false, -59: false} {
 		w.ahead["a"] = minutes * time.Minute
-		reply, err := w.ask("a")
+		reply, err := w.requestCertificate("a")
 		if !issues {
-			isRefused(t, "a clock is off by "+w.ahead["a"].String(), err, "compare the nodes' clocks")
+			wantErrorText(t, "a clock is off by "+w.ahead["a"].String(), err, "compare the nodes' clocks")
 			continue
 		}
 		for _, later := range []time.Duration{-time.Minute, 30 * time.Minute} {
 			if err == nil {
-				_, err = verified(t, reply.Chain, reply.Bundle, "", w.clock.Add(later))
+				_, err = verifyLeafChain(t, reply.Chain, reply.Bundle, "", w.clock.Add(later))
 			}
 		}
 		if err != nil {
@@ -217,7 +219,7 @@ func TestAgreedTimeAdvancesBetweenReports(t *testing.T) {
 func TestFirstCertificateWaitsForClockReports(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	synctest.Test(t, func(t *testing.T) {
-		ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
+		ev, req := w.evidenceOfBuild(1), api.CertificateRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		answered := make(chan error, 1)
@@ -238,7 +240,7 @@ func TestClocksAreReportedOnlyForCertificates(t *testing.T) {
 		return nil
 	}
 	for range 20 {
-		w.issued("a")
+		w.mustIssue("a")
 		w.clock = w.clock.Add(time.Minute)
 	}
 	w.clock = w.clock.Add(time.Hour)
@@ -249,57 +251,57 @@ func TestClocksAreReportedOnlyForCertificates(t *testing.T) {
 	}
 }
 
-// confirm submits the approvers' confirmation after the first recovery.
-func (w *caWorld) confirm() {
-	must[api.StatementReply](w.t)(w.governs(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
+// confirmRecovery submits the approvers' confirmation after the first recovery.
+func (w *caWorld) confirmRecovery() {
+	must[api.StatementReply](w.t)(w.submitStatement(w.nextStatement(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
 }
 
 func TestCertificatesAcrossRecovery(t *testing.T) {
 	w := newCAWorld(t, "a")
-	old := w.issued("a")
-	w.recover()
-	w.start("a", "b")
-	if _, err := w.ask("b"); !errors.Is(err, &api.Problem{Code: api.CodeUnconfirmed}) {
+	old := w.mustIssue("a")
+	w.recoverWithLoss()
+	w.startNodes("a", "b")
+	if _, err := w.requestCertificate("b"); !errors.Is(err, &api.Problem{Code: api.CodeUnconfirmed}) {
 		t.Errorf("a build whose revocation may be lost asks before the approvers have confirmed: got %v, want CodeUnconfirmed", err)
 	}
-	w.confirm()
-	fresh := w.issued("b")
+	w.confirmRecovery()
+	fresh := w.mustIssue("b")
 	if len(fresh.Bundle) != 2 || !bytes.Equal(fresh.Bundle[1], old.Bundle[0]) {
 		t.Fatalf("bundle after the recovery: got %d CAs, want the new CA and then the old one", len(fresh.Bundle))
 	}
-	must[*x509.Certificate](t)(verified(t, fresh.Chain, old.Bundle, "", w.clock))
-	must[*x509.Certificate](t)(verified(t, old.Chain, fresh.Bundle, "", w.clock))
-	if _, err := verified(t, fresh.Chain[:1], old.Bundle, "", w.clock); err == nil {
+	must[*x509.Certificate](t)(verifyLeafChain(t, fresh.Chain, old.Bundle, "", w.clock))
+	must[*x509.Certificate](t)(verifyLeafChain(t, old.Chain, fresh.Bundle, "", w.clock))
+	if _, err := verifyLeafChain(t, fresh.Chain[:1], old.Bundle, "", w.clock); err == nil {
 		t.Error("the new generation has the old CA")
 	}
 
 	w.clock = w.clock.Add(govern.MaxLifetime)
-	if n := len(w.issued("b").Bundle); n != 2 {
+	if n := len(w.mustIssue("b").Bundle); n != 2 {
 		t.Errorf("%d CAs while old certificates can be valid, want 2", n)
 	}
 	w.clock = w.clock.Add(3 * time.Hour)
-	later := w.issued("b")
+	later := w.mustIssue("b")
 	public := must[api.Bundle](t)(w.nodes["a"].Bundle(t.Context()))
 	if len(later.Bundle) != 1 || !slices.EqualFunc(public.Certificates, fresh.Bundle[:1], bytes.Equal) {
 		t.Errorf("%d CAs after a week, want only the new one", len(later.Bundle))
 	}
-	must[*x509.Certificate](t)(verified(t, later.Chain, old.Bundle, "", w.clock))
+	must[*x509.Certificate](t)(verifyLeafChain(t, later.Chain, old.Bundle, "", w.clock))
 }
 
 // The old members keep their slots in a recovery, but only the first node of the new epoch runs. It releases keys alone.
 func TestFirstNodeOfAnEpochIssuesCertificatesAlone(t *testing.T) {
 	w := newCAWorld(t, "a")
-	w.admit("c", 3)
-	w.admit("d", 4)
-	w.recover()
-	w.start("b")
-	w.gets(w.build(1), 1)
-	w.confirm()
-	w.issued("b")
+	w.admitMember("c", 3)
+	w.admitMember("d", 4)
+	w.recoverWithLoss()
+	w.startNodes("b")
+	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
+	w.confirmRecovery()
+	w.mustIssue("b")
 
-	w.admit("e", 5)
-	w.start("b", "e")
+	w.admitMember("e", 5)
+	w.startNodes("b", "e")
 	w.ahead["b"] = 2 * time.Hour
-	_, err := w.ask("b")
-	isRefused(t, "the founder's clock is ahead of a second node's", err, "no quorum has confirmed")
+	_, err := w.requestCertificate("b")
+	wantErrorText(t, "the founder's clock is ahead of a second node's", err, "no quorum has confirmed")
 }

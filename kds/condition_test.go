@@ -17,13 +17,13 @@ import (
 // alternatives apply, and approvers can replace it.
 func TestNoTokensInsideValues(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
-	machine := w.platform("one", attest.StatusUpToDate)
-	good := w.evidence(machine, app())
-	key := w.release(good, bound(p))
-	old := w.evidence(machine, app(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 1 })) // below min_svn
-	strange := w.evidence(machine, app(func(r *sgx.Report) { r.MREnclave, r.MRSigner = [32]byte{0xee}, [32]byte{0xee} }))
-	debugged := w.evidence(machine, app(debug))
+	w, p := newPolicyWorld(t, ordersDocument(3))
+	machine := w.newPlatform("one", attest.StatusUpToDate)
+	good := w.newEvidence(machine, appReport())
+	key := w.mustRelease(good, policyKeyRequest(p))
+	old := w.newEvidence(machine, appReport(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 1 })) // below min_svn
+	strange := w.newEvidence(machine, appReport(func(r *sgx.Report) { r.MREnclave, r.MRSigner = [32]byte{0xee}, [32]byte{0xee} }))
+	debugged := w.newEvidence(machine, appReport(enableDebug))
 
 	signer, code := strings.Repeat("49", 32), "ee"+strings.Repeat("00", 31)
 	for name, c := range map[string]struct {
@@ -35,33 +35,33 @@ func TestNoTokensInsideValues(t *testing.T) {
 		"a stranger, by an advisory": {&govern.TCB{Advisories: []string{"INTEL-SA-00334 C:" + code}}, strange},
 		"a debug enclave":            {&govern.TCB{MaxAge: "P90D SEC:INSECURE"}, debugged},
 	} {
-		w.refused(name, c.ev, bound(p), api.CodePolicyDenied)
-		st := w.after(govern.Change, func(s *govern.Statement) {
-			s.Document = orders(3, func(d *govern.Document) {
+		w.wantKeyRefused(name, c.ev, policyKeyRequest(p), api.CodePolicyDenied)
+		st := w.nextStatement(govern.Change, func(s *govern.Statement) {
+			s.Document = ordersDocument(3, func(d *govern.Document) {
 				d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: strings.Repeat("a1", 32)}, TCB: c.tcb})
 			})
 		})
-		if _, err := w.governs(st, alice, bob); err == nil {
+		if _, err := w.submitStatement(st, alice, bob); err == nil {
 			t.Errorf("%s: the document was accepted, want a refusal; approvers see only %q", name, st.Document.Allow[1].String())
 		}
-		w.carriesOut(st, alice, bob)
-		w.refused(name+", by what is in force", c.ev, bound(p), api.CodePolicyDenied)
-		if again := w.release(good, bound(p)); string(again.Key) != string(key.Key) {
+		w.commitUnchecked(st, alice, bob)
+		w.wantKeyRefused(name+", by what is in force", c.ev, policyKeyRequest(p), api.CodePolicyDenied)
+		if again := w.mustRelease(good, policyKeyRequest(p)); string(again.Key) != string(key.Key) {
 			t.Errorf("%s: the good build has another key", name)
 		}
-		must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
+		must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(3) }), alice, bob))
 	}
 
 	// A space around a value injects nothing, so a document that was signed with one keeps working.
-	st := w.after(govern.Change, func(s *govern.Statement) {
-		s.Document = orders(3, func(d *govern.Document) { d.Allow[0].TCB = &govern.TCB{MaxAge: "P90D "} })
+	st := w.nextStatement(govern.Change, func(s *govern.Statement) {
+		s.Document = ordersDocument(3, func(d *govern.Document) { d.Allow[0].TCB = &govern.TCB{MaxAge: "P90D "} })
 	})
-	w.carriesOut(st, alice, bob)
-	w.release(good, bound(p))
+	w.commitUnchecked(st, alice, bob)
+	w.mustRelease(good, policyKeyRequest(p))
 }
 
-// carriesOut commits a statement without validating its document, as an earlier release would.
-func (w *world) carriesOut(st *govern.Statement, people ...governtest.Person) {
+// commitUnchecked commits a statement without validating its document, as an earlier release would.
+func (w *world) commitUnchecked(st *govern.Statement, people ...governtest.Person) {
 	w.t.Helper()
 	st.Claviger, st.Cluster = govern.Label, w.id
 	text := must[[]byte](w.t)(st.Marshal())

@@ -31,7 +31,7 @@ func (r replica) SafeRead(ctx context.Context) error { return r.store.Read(ctx) 
 
 func (w *world) releasedConfig() Config {
 	return Config{
-		Replica: replica{w.store}, Machine: w.machine, Verifier: w.judge(w.machine, w.pki.Root()).Verifier(), Secrets: w.secrets,
+		Replica: replica{w.store}, Machine: w.machine, Verifier: w.newJudge(w.machine, w.pki.Root()).Verifier(), Secrets: w.secrets,
 		Collateral: intel{w}, Clock: func() time.Time { return w.clock },
 	}
 }
@@ -41,7 +41,7 @@ func (w *world) releasedConfig() Config {
 func TestDeprecatedNamesStillWork(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	ev.Collateral = nil // the source has it
 	for name, change := range map[string]func(*Config){
 		"parts": func(*Config) {},
@@ -52,7 +52,7 @@ func TestDeprecatedNamesStillWork(t *testing.T) {
 		c := w.releasedConfig()
 		change(&c)
 		s := must[*Service](t)(New(c))
-		if _, err := s.Release(t.Context(), ev, request()); err != nil {
+		if _, err := s.Release(t.Context(), ev, newKeyRequest()); err != nil {
 			t.Errorf("%s: got %v, want success", name, err)
 		}
 		for _, d := range []Demand{ForChannel, ForMembers, ForRoots} {
@@ -79,9 +79,9 @@ func TestReleasedAssessorReadsEachBundle(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	judge := &Assessor{Machine: w.machine, Verifier: w.service.judge.Verifier(), Clock: func() time.Time { return w.clock }}
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	for version := uint64(1); version < 4; version++ {
-		if copy(ev.Collateral, w.bundle(w.clock)) != len(w.bundle(w.clock)) {
+		if copy(ev.Collateral, w.collateralAt(w.clock)) != len(w.collateralAt(w.clock)) {
 			t.Fatal("the bundle has another size")
 		}
 		for range 2 {
@@ -131,17 +131,17 @@ func TestServiceDoesNotFollowItsConfig(t *testing.T) {
 	w := newWorld(t)
 	s := must[*Service](t)(New(w.releasedConfig()))
 	stranger := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)}))
-	foreign := w.judge(w.machine, stranger.Root()).Verifier()
+	foreign := w.newJudge(w.machine, stranger.Root()).Verifier()
 	s.Verifier, s.Assessor.Verifier, s.Assessor.Source = foreign, foreign, nil
 	s.Assessor = &Assessor{Machine: w.machine, Verifier: foreign, Clock: s.Clock}
 	s.Machine, s.Clock, s.Secrets, s.Replica, s.Peers, s.Logger = state.New(), nil, nil, nil, nil, nil
-	ev := w.evidence(w.platform("one", ""), app())
-	if _, err := s.Release(t.Context(), ev, request()); err != nil {
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	if _, err := s.Release(t.Context(), ev, newKeyRequest()); err != nil {
 		t.Errorf("honest evidence: got %v, want success", err)
 	}
 	p := must[*simpki.Platform](t)(stranger.Platform(simpki.PlatformConfig{Name: "one"}))
-	ev.Quote = must[[]byte](t)(p.QuoteSGX(app()))
-	if _, err := s.Release(t.Context(), ev, request()); !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) {
+	ev.Quote = must[[]byte](t)(p.QuoteSGX(appReport()))
+	if _, err := s.Release(t.Context(), ev, newKeyRequest()); !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) {
 		t.Errorf("evidence under another root of trust: got %v, want CodeEvidenceRefused", err)
 	}
 	if _, err := s.Cluster(t.Context()); err != nil {

@@ -31,17 +31,17 @@ import (
 
 var askersNonce = api.Nonce("chosen by the asker")
 
-// keys returns the cluster's keys as a relying party pins them.
-func (w *world) keys() ear.Keys {
+// pinnedKeys returns the cluster's keys as a relying party pins them.
+func (w *world) pinnedKeys() ear.Keys {
 	w.t.Helper()
 	return must[ear.Keys](w.t)(ear.NewKeys(w.secrets.Identity().Public()))
 }
 
-// result asks for a verdict and checks its token as a relying party would.
-func (w *world) result(req api.AttestRequest) (api.Verdict, *ear.Result) {
+// attestWithToken asks for a verdict and checks its token as a relying party would.
+func (w *world) attestWithToken(req api.AttestRequest) (api.Verdict, *ear.Result) {
 	w.t.Helper()
 	v := must[api.Verdict](w.t)(w.service.Attest(w.t.Context(), req))
-	return v, must[*ear.Result](w.t)(ear.Verify(v.Token, w.keys(), w.clock, req.Nonce))
+	return v, must[*ear.Result](w.t)(ear.Verify(v.Token, w.pinnedKeys(), w.clock, req.Nonce))
 }
 
 func oeReport(quote []byte) []byte {
@@ -55,9 +55,9 @@ func oeReport(quote []byte) []byte {
 func TestTokens(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	good, old := w.platform("one", ""), w.platform("old", attest.StatusOutOfDate)
+	good, old := w.newPlatform("one", ""), w.newPlatform("old", attest.StatusOutOfDate)
 	ask := func(p *simpki.Platform, constraint string, change ...func(*sgx.Report)) api.AttestRequest {
-		ev := w.evidence(p, app(change...))
+		ev := w.newEvidence(p, appReport(change...))
 		return api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: constraint, Nonce: askersNonce}
 	}
 	with := func(req api.AttestRequest, change func(*api.AttestRequest)) api.AttestRequest {
@@ -82,10 +82,10 @@ func TestTokens(t *testing.T) {
 		"old, tolerated":       {ask(old, constraint), true, ear.Warning, ear.UnderSimulatedRoot, "sgx"},
 		"old, refused":         {ask(old, code+" SEC:SECURE"), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
 		"old, no constraint":   {ask(old, ""), true, ear.Warning, 0, "sgx"},
-		"revoked platform":     {ask(w.platform("gone", attest.StatusRevoked), constraint), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
-		"debug":                {ask(good, constraint, debug), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
-		"debug, no constraint": {ask(good, "", debug), true, ear.Contraindicated, 0, "sgx"},
-		"debug, tolerated":     {ask(good, code+" SEC:INSECURE", debug), true, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"revoked platform":     {ask(w.newPlatform("gone", attest.StatusRevoked), constraint), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"debug":                {ask(good, constraint, enableDebug), false, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
+		"debug, no constraint": {ask(good, "", enableDebug), true, ear.Contraindicated, 0, "sgx"},
+		"debug, tolerated":     {ask(good, code+" SEC:INSECURE", enableDebug), true, ear.Contraindicated, ear.UnderSimulatedRoot, "sgx"},
 		"this channel":         {with(ask(good, constraint), func(r *api.AttestRequest) { r.ReportData = &same }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
 		"another channel":      {with(ask(good, constraint), func(r *api.AttestRequest) { r.ReportData = &other }), false, ear.Contraindicated, 0, "sgx"},
 		"OE report":            {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = oeReport(r.Quote) }), true, ear.Affirming, ear.UnderSimulatedRoot, "sgx"},
@@ -95,7 +95,7 @@ func TestTokens(t *testing.T) {
 		"forged": {with(ask(good, constraint), func(r *api.AttestRequest) { r.Quote = slices.Clone(r.Quote); r.Quote[sgx.HeaderSize+64] ^= 1 }),
 			false, ear.Contraindicated, 99, "evidence"},
 	} {
-		v, r := w.result(c.req)
+		v, r := w.attestWithToken(c.req)
 		a := r.Appraisal
 		if v.OK != c.ok || a.Verdict.OK != c.ok {
 			t.Errorf("%s: OK is %t in the verdict and %t in the token, want %t", name, v.OK, a.Verdict.OK, c.ok)
@@ -143,7 +143,7 @@ func TestTokenOfFirmwareOnly(t *testing.T) {
 	w := newWorld(t)
 	body := tdx.Body{MRTD: [48]byte{0x7d}, RTMR: [4][48]byte{1: {0x71}, 2: {0x72}}}
 	body.TDAttributes[3] = 0x10 // SEPT_VE_DISABLE
-	quote := must[[]byte](t)(w.platform("one", "").QuoteTDX(body))
+	quote := must[[]byte](t)(w.newPlatform("one", "").QuoteTDX(body))
 	c := must[*attest.Collateral](t)(w.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, w.clock))
 	mrtd, zeros := "TD:7d"+strings.Repeat("00", 47), strings.Repeat("00", 47)
 	for text, want := range map[string]ear.Status{
@@ -151,7 +151,7 @@ func TestTokenOfFirmwareOnly(t *testing.T) {
 		mrtd + " RTMR1:71" + zeros + " RTMR2:72" + zeros: ear.Affirming,
 		mrtd + " RTMR1:71" + zeros + " RTMR2:73" + zeros: ear.Contraindicated,
 	} {
-		_, r := w.result(api.AttestRequest{Quote: quote, Collateral: must[[]byte](t)(c.Marshal()), Constraint: text})
+		_, r := w.attestWithToken(api.AttestRequest{Quote: quote, Collateral: must[[]byte](t)(c.Marshal()), Constraint: text})
 		if r.Appraisal.Status != want || (r.Appraisal.Vector.Executables == ear.Unrecognized) != (want != ear.Affirming) {
 			t.Errorf("%.30s…: got %+v, want status %v, with recognized executables only if affirming", text, r.Appraisal, want)
 		}
@@ -163,7 +163,7 @@ func TestTokenOfFirmwareOnly(t *testing.T) {
 func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	p := w.platform("one", "")
+	p := w.newPlatform("one", "")
 	guest := must[[]byte](t)(p.QuoteSNP(snp.Report{Measurement: [48]byte{0x7d}, GuestSVN: 1}))
 	vm := must[[]byte](t)(p.QuoteAzure(simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 11: {11}}, SNP: &snp.Report{Measurement: [48]byte{0x7d}}}, [64]byte{}))
 	list := must[[]byte](t)(must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock)).Marshal())
@@ -182,7 +182,7 @@ func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 		{vm, launch + " PCR4:04" + zeros + others, ear.Affirming, ear.UnderSimulatedRoot},
 		{vm, launch + " PCR4:05" + zeros + others, ear.Contraindicated, ear.Unrecognized},
 	} {
-		_, r := w.result(api.AttestRequest{Quote: c.quote, Collateral: list, Constraint: c.text})
+		_, r := w.attestWithToken(api.AttestRequest{Quote: c.quote, Collateral: list, Constraint: c.text})
 		if a := r.Appraisal; a.Status != c.status || a.Vector.Executables != c.code {
 			t.Errorf("%s: got %v, %+v; want %v with executables %v", c.text, a.Status, a.Vector, c.status, c.code)
 		}
@@ -193,7 +193,7 @@ func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 func TestTokenOfOtherCodeOnAWS(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.operates(&api.AWSSwitch{Allow: true})
+	w.mustOperate(&api.AWSSwitch{Allow: true})
 	for i, kind := range awsKinds {
 		good, named := w.onAWS(kind, "one", 0)
 		otherKind, _ := w.onAWS(awsKinds[1-i], "one", 0)
@@ -201,11 +201,11 @@ func TestTokenOfOtherCodeOnAWS(t *testing.T) {
 		for _, n := range map[attest.TEE][]int{attest.NitroTPM: attest.NitroTPMPCRs(), attest.Nitro: attest.NitroPCRs()}[kind] {
 			others[fmt.Sprint("another PCR", n)], _ = w.onAWS(kind, "one", 0, func(d *simpki.NitroDocument) { d.PCRs[n][0] ^= 0x80 })
 		}
-		if _, r := w.result(api.AttestRequest{Quote: good.Quote, Constraint: named.Constraint}); r.Appraisal.Status != ear.Affirming {
+		if _, r := w.attestWithToken(api.AttestRequest{Quote: good.Quote, Constraint: named.Constraint}); r.Appraisal.Status != ear.Affirming {
 			t.Errorf("%s: got %+v, want an affirming appraisal", kind, r.Appraisal)
 		}
 		for name, ev := range others {
-			_, r := w.result(api.AttestRequest{Quote: ev.Quote, Constraint: named.Constraint})
+			_, r := w.attestWithToken(api.AttestRequest{Quote: ev.Quote, Constraint: named.Constraint})
 			if a := r.Appraisal; a.Status != ear.Contraindicated || a.Vector.Executables != ear.Unrecognized {
 				t.Errorf("%s, %s: got %v, %+v; want contraindicated with unrecognized executables", kind, name, a.Status, a.Vector)
 			}
@@ -217,13 +217,13 @@ func TestTokenOfOtherCodeOnAWS(t *testing.T) {
 func TestTokenOfAPolicyForAnyKernel(t *testing.T) {
 	t.Parallel()
 	measurement := "7d" + strings.Repeat("00", 47)
-	w, p := governed(t, orders(1, func(d *govern.Document) {
+	w, p := newPolicyWorld(t, ordersDocument(1, func(d *govern.Document) {
 		d.Allow = []govern.Alternative{{SNP: &govern.SNP{Measurement: measurement, FirmwareOnly: true}}, {SNP: &govern.SNP{Measurement: measurement, VMPL: 1, KernelHashes: true}}}
 	}))
 	list := must[[]byte](t)(must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock)).Marshal())
 	for vmpl, want := range []ear.Status{ear.Warning, ear.Affirming} {
-		quote := must[[]byte](t)(w.platform("one", "").QuoteSNP(snp.Report{Measurement: [48]byte{0x7d}, VMPL: uint32(vmpl)}))
-		_, r := w.result(api.AttestRequest{Quote: quote, Collateral: list, Constraint: policy.Governed(p.ID).String()})
+		quote := must[[]byte](t)(w.newPlatform("one", "").QuoteSNP(snp.Report{Measurement: [48]byte{0x7d}, VMPL: uint32(vmpl)}))
+		_, r := w.attestWithToken(api.AttestRequest{Quote: quote, Collateral: list, Constraint: policy.Governed(p.ID).String()})
 		if a := r.Appraisal; a.Status != want || (a.Vector.Executables == ear.Unrecognized) != (want == ear.Warning) {
 			t.Errorf("VMPL %d: got %v, %+v; want %v", vmpl, a.Status, a.Vector, want)
 		}
@@ -234,10 +234,10 @@ func TestTokenOfAPolicyForAnyKernel(t *testing.T) {
 func TestTokenAttacks(t *testing.T) {
 	t.Parallel()
 	w, foreign := newWorld(t), newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	req := api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: constraint, Nonce: askersNonce}
-	v, _ := w.result(req)
-	elsewhere, _ := foreign.result(req)
+	v, _ := w.attestWithToken(req)
+	elsewhere, _ := foreign.attestWithToken(req)
 	for name, c := range map[string]struct {
 		token string
 		keys  ear.Keys
@@ -245,11 +245,11 @@ func TestTokenAttacks(t *testing.T) {
 		nonce []byte
 		want  error
 	}{
-		"another cluster's token": {elsewhere.Token, w.keys(), w.clock, askersNonce, ear.ErrKey},
-		"another cluster's keys":  {v.Token, foreign.keys(), w.clock, askersNonce, ear.ErrKey},
-		"replayed":                {v.Token, w.keys(), w.clock, []byte("chosen by another  "), ear.ErrNonce},
-		"expired":                 {v.Token, w.keys(), w.clock.Add(ear.DefaultLifetime), askersNonce, ear.ErrExpired},
-		"changed":                 {v.Token[:200] + "AAAA" + v.Token[204:], w.keys(), w.clock, askersNonce, ear.ErrSignature},
+		"another cluster's token": {elsewhere.Token, w.pinnedKeys(), w.clock, askersNonce, ear.ErrKey},
+		"another cluster's keys":  {v.Token, foreign.pinnedKeys(), w.clock, askersNonce, ear.ErrKey},
+		"replayed":                {v.Token, w.pinnedKeys(), w.clock, []byte("chosen by another  "), ear.ErrNonce},
+		"expired":                 {v.Token, w.pinnedKeys(), w.clock.Add(ear.DefaultLifetime), askersNonce, ear.ErrExpired},
+		"changed":                 {v.Token[:200] + "AAAA" + v.Token[204:], w.pinnedKeys(), w.clock, askersNonce, ear.ErrSignature},
 	} {
 		if r, err := ear.Verify(c.token, c.keys, c.at, c.nonce); !errors.Is(err, c.want) || r != nil {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
@@ -261,9 +261,9 @@ func TestTokenAttacks(t *testing.T) {
 func TestTokenExpiry(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	req := api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}
-	_, r := w.result(req)
+	_, r := w.attestWithToken(req)
 	if !r.Expires.Equal(start.Add(ear.DefaultLifetime)) {
 		t.Errorf("expires %s, want the default lifetime from %s", r.Expires, start)
 	}
@@ -276,7 +276,7 @@ func TestTokenExpiry(t *testing.T) {
 		}
 	}
 	w.clock = end.Add(-time.Minute)
-	if _, r = w.result(req); !r.Expires.Equal(end) {
+	if _, r = w.attestWithToken(req); !r.Expires.Equal(end) {
 		t.Errorf("expires %s, the collateral %s; want the same time", r.Expires, end)
 	}
 }
@@ -284,7 +284,7 @@ func TestTokenExpiry(t *testing.T) {
 func TestReportHeader(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	good := oeReport(ev.Quote)
 	if quote, err := unwrapReport(good); err != nil || !bytes.Equal(quote, ev.Quote) {
 		t.Fatalf("unwrap a valid report: got %v, want the original quote", err)
@@ -297,13 +297,13 @@ func TestReportHeader(t *testing.T) {
 		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageParse || !errors.Is(err, ErrReport) || quote != nil {
 			t.Errorf("%s: got %v, want ErrReport at the parse stage", name, err)
 		}
-		v, r := w.result(api.AttestRequest{Quote: bad, Collateral: ev.Collateral})
+		v, r := w.attestWithToken(api.AttestRequest{Quote: bad, Collateral: ev.Collateral})
 		if v.OK || v.Stage != "parse" || r.Appraisal.Label != ear.LabelUnverified {
 			t.Errorf("%s: got %+v, want a refusal at the parse stage", name, v)
 		}
 	}
 	// Only one report header is removed, so a nested report is refused.
-	if v, _ := w.result(api.AttestRequest{Quote: oeReport(good), Collateral: ev.Collateral}); v.OK || v.Stage != "parse" {
+	if v, _ := w.attestWithToken(api.AttestRequest{Quote: oeReport(good), Collateral: ev.Collateral}); v.OK || v.Stage != "parse" {
 		t.Errorf("nested: got %+v, want a refusal at the parse stage", v)
 	}
 	for _, raw := range [][]byte{nil, {1}, {1, 0, 0}, ev.Quote} {
@@ -332,8 +332,8 @@ func TestKeySet(t *testing.T) {
 	w.store.readErr = ErrNoQuorum // not needed: the cluster id names the key
 	raw := must[[]byte](t)(json.Marshal(must[api.KeySet](t)(w.service.KeySet(t.Context()))))
 	w.store.readErr = nil
-	ev := w.evidence(w.platform("one", ""), app())
-	v, _ := w.result(api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: constraint, Nonce: askersNonce})
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	v, _ := w.attestWithToken(api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: constraint, Nonce: askersNonce})
 	if r, err := ear.Verify(v.Token, must[ear.Keys](t)(ear.ParseKeys(raw)), w.clock, askersNonce); err != nil || !r.Affirms(must[string](t)(api.PolicyURN(constraint))) {
 		t.Errorf("verify with the published key set: got %+v, %v; want a token that affirms the constraint", r, err)
 	}
@@ -346,8 +346,8 @@ func TestKeySet(t *testing.T) {
 	if err := parsed.Claims(&set, &claims); err != nil || claims.Issuer != api.ClusterURN(w.id) {
 		t.Errorf("verify with go-jose: got %+v %v, want the cluster's URN as issuer", claims, err)
 	}
-	c := w.config()
-	c.Judge = w.judge(state.New(), w.pki.Root())
+	c := w.newConfig()
+	c.Judge = w.newJudge(state.New(), w.pki.Root())
 	empty := must[*Service](t)(New(c))
 	if set, err := empty.KeySet(t.Context()); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || set.Keys != nil {
 		t.Errorf("a node without a cluster: got %v, want CodeNoQuorum and no result", err)
@@ -357,7 +357,7 @@ func TestKeySet(t *testing.T) {
 func TestAttestNonceBounds(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	for n, ok := range map[int]bool{0: false, 7: false, 8: true, 64: true, 65: false} {
 		v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Nonce: make(api.Nonce, n)})
 		if (err == nil) != ok {

@@ -14,8 +14,8 @@ import (
 func TestAnEndedEpochAnswersNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	raw := must[[]byte](t)(api.NewAdmin(w.id, 1, 1, &api.Stop{}))
 	key := ed25519.NewKeyFromSeed(make([]byte, 32))
 	if _, err := w.service.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, key)}); err != nil {
@@ -23,7 +23,7 @@ func TestAnEndedEpochAnswersNothing(t *testing.T) {
 	}
 	before := w.machine.Applied()
 	ended := &api.Problem{Code: api.CodeEnded}
-	w.refused("a key", ev, request(), api.CodeEnded)
+	w.wantKeyRefused("a key", ev, newKeyRequest(), api.CodeEnded)
 	if r, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "n", Purpose: "age"}); !errors.Is(err, ended) || r.PublicKey != nil {
 		t.Errorf("public key: got %v, want %v and no result", err, ended)
 	}

@@ -24,11 +24,11 @@ var (
 	bySigner    = fmt.Sprintf("SNPKEY:%x KERNEL_HASHES", guestReport.IDKeyDigest)
 )
 
-// guest is evidence of an SEV-SNP guest on a machine.
-func (w *world) guest(machine string) api.Evidence {
+// snpEvidence is evidence of an SEV-SNP guest on a machine.
+func (w *world) snpEvidence(machine string) api.Evidence {
 	w.t.Helper()
 	c := must[*attest.Collateral](w.t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
-	quote := must[[]byte](w.t)(w.platform(machine, attest.StatusUpToDate).QuoteSNP(guestReport))
+	quote := must[[]byte](w.t)(w.newPlatform(machine, attest.StatusUpToDate).QuoteSNP(guestReport))
 	return api.Evidence{Quote: quote, Collateral: must[[]byte](w.t)(c.Marshal()), Binding: binding}
 }
 
@@ -59,19 +59,19 @@ func TestFirmwareReportFindsPinnedKeysAndPolicies(t *testing.T) {
 	t.Parallel()
 	allowing := func(x govern.SNP) *govern.Document {
 		x.KernelHashes = true
-		return orders(3, func(d *govern.Document) { d.Allow = append(d.Allow, govern.Alternative{SNP: &x}) })
+		return ordersDocument(3, func(d *govern.Document) { d.Allow = append(d.Allow, govern.Alternative{SNP: &x}) })
 	}
-	w, p := governed(t, allowing(govern.SNP{Measurement: fmt.Sprintf("%x", guestReport.Measurement)}))
-	enclave := w.evidence(w.platform("sgx", attest.StatusUpToDate), app())
-	w.release(enclave, request())
-	w.release(enclave, bound(p))
-	w.release(w.guest("one"), api.KeyRequest{Constraint: bySigner, Name: "signed", Purpose: "aes-256"})
+	w, p := newPolicyWorld(t, allowing(govern.SNP{Measurement: fmt.Sprintf("%x", guestReport.Measurement)}))
+	enclave := w.newEvidence(w.newPlatform("sgx", attest.StatusUpToDate), appReport())
+	w.mustRelease(enclave, newKeyRequest())
+	w.mustRelease(enclave, policyKeyRequest(p))
+	w.mustRelease(w.snpEvidence("one"), api.KeyRequest{Constraint: bySigner, Name: "signed", Purpose: "aes-256"})
 	if r := w.firmwareReport(); r != (api.FirmwareReport{Since: start.UTC().Truncate(time.Minute)}) {
 		t.Errorf("enclaves and a signer's key: got %+v, want an empty report", r)
 	}
 	for _, machine := range []string{"one", "two"} {
-		w.release(w.guest(machine), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
-		w.release(w.guest(machine), bound(p))
+		w.mustRelease(w.snpEvidence(machine), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
+		w.mustRelease(w.snpEvidence(machine), policyKeyRequest(p))
 	}
 	if r, names := w.firmwareReport(), w.firmwareNames(); r.Keys != 1 || r.Policies != 1 || !slices.Equal(names, []string{"acme/orders", "disk"}) {
 		t.Errorf("firmware report %+v: got %q, want the policy acme/orders and the key disk", r, names)
@@ -82,7 +82,7 @@ func TestFirmwareReportFindsPinnedKeysAndPolicies(t *testing.T) {
 		t.Error(err)
 	}
 	signed := allowing(govern.SNP{IDKey: fmt.Sprintf("%x", guestReport.IDKeyDigest)})
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = signed }), alice, bob))
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = signed }), alice, bob))
 	if names := w.firmwareNames(); !slices.Equal(names, []string{"disk"}) {
 		t.Errorf("after the policy names the signer: got %q, want only disk", names)
 	}
@@ -106,7 +106,7 @@ func TestNodePolicyThatNamesFirmware(t *testing.T) {
 func TestOnlyOperatorsListFirmwareUses(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.release(w.guest("one"), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
+	w.mustRelease(w.snpEvidence("one"), api.KeyRequest{Constraint: byValue, Name: "disk", Purpose: "aes-256"})
 	sign := func(key ed25519.PrivateKey, id api.ID, epoch uint64, age time.Duration) api.FirmwareRequest {
 		return must[api.FirmwareRequest](t)(api.NewFirmwareRequest(key, id, epoch, w.clock.Add(-age)))
 	}
@@ -131,9 +131,9 @@ func TestStrangerCannotHideFirmwareUses(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ask := func(ev api.Evidence, name string) {
-		w.release(ev, api.KeyRequest{Constraint: byValue, Name: name, Purpose: "aes-256"})
+		w.mustRelease(ev, api.KeyRequest{Constraint: byValue, Name: name, Purpose: "aes-256"})
 	}
-	own, stranger := w.guest("own"), w.guest("stranger")
+	own, stranger := w.snpEvidence("own"), w.snpEvidence("stranger")
 	ask(own, "before")
 	for i := range usesPerMachine + 1 {
 		ask(stranger, fmt.Sprint("made-up-", i))

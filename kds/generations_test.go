@@ -33,31 +33,31 @@ func sameIdentity(t *testing.T, s *Secrets) *Secrets {
 func TestVersionsNameTheirRoot(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
-	want := w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	want := w.mustRelease(ev, newKeyRequest())
 	other := sameIdentity(t, w.secrets).GenerationIDs()[0]
-	for _, v := range []api.Version{w.version(1), {GenerationID: w.version(1).GenerationID}, {Generation: 1}} {
-		req := request()
+	for _, v := range []api.Version{w.firstVersion(1), {GenerationID: w.firstVersion(1).GenerationID}, {Generation: 1}} {
+		req := newKeyRequest()
 		req.Version = v
-		if got := w.release(ev, req); got.Version != w.version(1) || !bytes.Equal(got.Key, want.Key) {
+		if got := w.mustRelease(ev, req); got.Version != w.firstVersion(1) || !bytes.Equal(got.Key, want.Key) {
 			t.Errorf("%+v: version %+v, want the first version and its key", v, got.Version)
 		}
 		req.Purpose = "x25519"
 		reply, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest(req))
-		if err != nil || reply.Version != w.version(1) || reply.Verify(w.secrets.Identity().Public(), w.id) != nil {
+		if err != nil || reply.Version != w.firstVersion(1) || reply.Verify(w.secrets.Identity().Public(), w.id) != nil {
 			t.Errorf("%+v: public half: got %+v, %v; want the first version, validly signed", v, reply.Version, err)
 		}
 	}
-	for _, v := range []api.Version{{Generation: 1, GenerationID: other}, {GenerationID: other}, {Generation: 2, GenerationID: w.version(1).GenerationID}} {
-		req := request()
+	for _, v := range []api.Version{{Generation: 1, GenerationID: other}, {GenerationID: other}, {Generation: 2, GenerationID: w.firstVersion(1).GenerationID}} {
+		req := newKeyRequest()
 		req.Version = v
-		w.refused("another root", ev, req, api.CodeNotFound)
+		w.wantKeyRefused("another root", ev, req, api.CodeNotFound)
 		req.Purpose = "x25519"
 		if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest(req)); !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 			t.Errorf("%+v: public half: got %v, want CodeNotFound", v, err)
 		}
 	}
-	if c, err := w.service.Cluster(t.Context()); err != nil || !slices.Equal(c.GenerationIDs, []api.ID{w.version(1).GenerationID}) {
+	if c, err := w.service.Cluster(t.Context()); err != nil || !slices.Equal(c.GenerationIDs, []api.ID{w.firstVersion(1).GenerationID}) {
 		t.Errorf("the cluster shows %v, %v; want only the first generation's ID", c.GenerationIDs, err)
 	}
 }
@@ -67,11 +67,11 @@ func TestVersionsNameTheirRoot(t *testing.T) {
 func TestOtherRootsServeNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
-	c := w.config()
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	c := w.newConfig()
 	c.Secrets = sameIdentity(t, w.secrets)
 	w.service = must[*Service](t)(New(c))
-	w.refused("other roots", ev, request(), api.CodeInternal)
+	w.wantKeyRefused("other roots", ev, newKeyRequest(), api.CodeInternal)
 	if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "db", Purpose: "x25519"}); err == nil {
 		t.Error("the node served a public key that derives from another root")
 	}

@@ -15,14 +15,14 @@ import (
 func TestGraceOfTheNodePolicy(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	key := w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	key := w.mustRelease(ev, newKeyRequest())
 	w.clock = start.AddDate(0, 0, 40) // ten days after the next update was due
-	if p := w.refused("collateral that has run out", ev, request(), api.CodeEvidenceRefused); p.Stage != string(attest.StageCollateral) && p.Stage != string(attest.StageRevocation) {
+	if p := w.wantKeyRefused("collateral that has run out", ev, newKeyRequest(), api.CodeEvidenceRefused); p.Stage != string(attest.StageCollateral) && p.Stage != string(attest.StageRevocation) {
 		t.Errorf("stage %q, want collateral or revocation", p.Stage)
 	}
-	w.operates(&api.NodePolicyChange{Parent: 1, Constraints: []string{nodePolicy, nodePolicy + " GRACE:P14D"}})
-	if again := w.release(ev, request()); !slices.Equal(again.Key, key.Key) {
+	w.mustOperate(&api.NodePolicyChange{Parent: 1, Constraints: []string{nodePolicy, nodePolicy + " GRACE:P14D"}})
+	if again := w.mustRelease(ev, newKeyRequest()); !slices.Equal(again.Key, key.Key) {
 		t.Error("the key changed during the grace period")
 	}
 	verdict := must[api.Verdict](t)(w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral}))
@@ -30,12 +30,12 @@ func TestGraceOfTheNodePolicy(t *testing.T) {
 		t.Errorf("a verdict by collateral that has run out: got %+v, want a refusal for expiry", verdict)
 	}
 	w.clock = start.AddDate(0, 0, 50)
-	w.refused("after the grace", ev, request(), api.CodeEvidenceRefused)
+	w.wantKeyRefused("after the grace", ev, newKeyRequest(), api.CodeEvidenceRefused)
 
 	w.clock = start.AddDate(0, 0, 41)
-	req := request()
+	req := newKeyRequest()
 	req.Constraint += " GRACE:P14D"
-	w.refused("a key with a grace of its own", ev, req, api.CodeBadRequest)
+	w.wantKeyRefused("a key with a grace of its own", ev, req, api.CodeBadRequest)
 }
 
 // Nodes of the first release know none of the newer tokens.

@@ -18,25 +18,25 @@ import (
 // holdWorld is a cluster with a policy.
 type holdWorld struct {
 	*world
-	of *api.Policy
+	ordersPolicy *api.Policy
 }
 
 func newHoldWorld(t *testing.T, level uint64) *holdWorld {
 	t.Parallel()
-	w, p := governedAt(t, level, orders(3))
+	w, p := newPolicyWorldAt(t, level, ordersDocument(3))
 	return &holdWorld{w, p}
 }
 
-// build returns evidence of build n, which the policy allows.
-func (w *holdWorld) build(n byte) api.Evidence {
-	return w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0] = n }))
+// evidenceOfBuild returns evidence of build n, which the policy allows.
+func (w *holdWorld) evidenceOfBuild(n byte) api.Evidence {
+	return w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.MREnclave[0] = n }))
 }
 
-func (w *holdWorld) request(holder string, counter uint64) api.HoldRequest {
-	return api.HoldRequest{Constraint: bound(w.of).Constraint, Holder: must[api.Holder](w.t)(api.ParseHolder(holder)), Set: &api.Hold{Generation: min(counter, 1), Counter: counter}}
+func (w *holdWorld) newHoldRequest(holder string, counter uint64) api.HoldRequest {
+	return api.HoldRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Holder: must[api.Holder](w.t)(api.ParseHolder(holder)), Set: &api.Hold{Generation: min(counter, 1), Counter: counter}}
 }
 
-func (w *holdWorld) holds(ev api.Evidence, req api.HoldRequest, outcome string) api.HoldReply {
+func (w *holdWorld) wantHoldOutcome(ev api.Evidence, req api.HoldRequest, outcome string) api.HoldReply {
 	w.t.Helper()
 	reply := must[api.HoldReply](w.t)(w.service.Hold(w.t.Context(), ev, req))
 	if reply.Outcome != outcome {
@@ -45,37 +45,37 @@ func (w *holdWorld) holds(ev api.Evidence, req api.HoldRequest, outcome string) 
 	return reply
 }
 
-// gets asks for a key as a client of release 0.8.0, which does not say whether it holds the key.
-func (w *holdWorld) gets(ev api.Evidence, counter uint64) {
-	must[api.KeyReply](w.t)(w.asks(revisionSecrets, ev, "db", counter))
+// releaseToOldClient asks for a key as a client of release 0.8.0, which does not say whether it holds the key.
+func (w *holdWorld) releaseToOldClient(ev api.Evidence, counter uint64) {
+	must[api.KeyReply](w.t)(w.requestKeyAs(revisionSecrets, ev, "db", counter))
 }
 
-func (w *holdWorld) asks(revision uint64, ev api.Evidence, name string, counter uint64) (api.KeyReply, error) {
-	req := bound(w.of)
+func (w *holdWorld) requestKeyAs(revision uint64, ev api.Evidence, name string, counter uint64) (api.KeyReply, error) {
+	req := policyKeyRequest(w.ordersPolicy)
 	req.Name, req.Version.Counter = name, counter
 	return w.service.Release(api.WithReader(w.t.Context(), revision), ev, req)
 }
 
-func (w *holdWorld) switches(kind govern.Kind, counter uint64) error {
-	_, err := w.governs(w.after(kind, func(s *govern.Statement) { s.Counter = counter }), alice, bob)
+func (w *holdWorld) switchKeyVersion(kind govern.Kind, counter uint64) error {
+	_, err := w.submitStatement(w.nextStatement(kind, func(s *govern.Statement) { s.Counter = counter }), alice, bob)
 	return err
 }
 
-func (w *holdWorld) rotate() {
-	next := w.policy("acme/orders").Counter + 1
-	must[api.StatementReply](w.t)(w.governs(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Counter = next }), alice, bob))
+func (w *holdWorld) rotateKeys() {
+	next := w.fetchPolicy("acme/orders").Counter + 1
+	must[api.StatementReply](w.t)(w.submitStatement(w.nextStatement(govern.RotateKeys, func(s *govern.Statement) { s.Counter = next }), alice, bob))
 }
 
-func (w *holdWorld) retirement(counter uint64, gone string, force bool) *govern.Statement {
-	return w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone, s.LoseDataUnsafe = counter, gone, force })
+func (w *holdWorld) newRetirement(counter uint64, gone string, force bool) *govern.Statement {
+	return w.nextStatement(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.Gone, s.LoseDataUnsafe = counter, gone, force })
 }
 
-// retires submits a retirement. It must succeed if refusedFor is empty, and otherwise fail with an error that contains
+// submitRetirement submits a retirement. It must succeed if refusedFor is empty, and otherwise fail with an error that contains
 // refusedFor.
-func (w *holdWorld) retires(st *govern.Statement, refusedFor string) {
+func (w *holdWorld) submitRetirement(st *govern.Statement, refusedFor string) {
 	w.t.Helper()
-	_, err := w.governs(st, alice, bob)
-	done := w.policy("acme/orders").Retired == st.Counter
+	_, err := w.submitStatement(st, alice, bob)
+	done := w.fetchPolicy("acme/orders").Retired == st.Counter
 	wantDone := refusedFor == ""
 	if done != wantDone {
 		w.t.Fatalf("retired = %t (%v), want %t", done, err, wantDone)
@@ -90,138 +90,138 @@ func (w *holdWorld) retires(st *govern.Statement, refusedFor string) {
 
 func TestRetirementWaitsForHolders(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	ev := w.build(1)
+	ev := w.evidenceOfBuild(1)
 	holders := []string{"disk:data@1", "disk:data@2", "named:db", "program:db", "store:notes"}
 	for _, h := range append(holders, "backup:notes@2026-01-01T00:00:00Z") {
-		w.holds(ev, w.request(h, 1), api.HoldDone)
+		w.wantHoldOutcome(ev, w.newHoldRequest(h, 1), api.HoldDone)
 	}
-	w.gets(ev, 1)
-	w.holds(ev, w.request("store:notes", 2), api.HoldNoVersion)
-	w.rotate()
-	now := must[api.VersionsReply](t)(w.service.Versions(t.Context(), api.VersionsRequest{Constraint: bound(w.of).Constraint, Name: "db", Retire: 1}))
+	w.releaseToOldClient(ev, 1)
+	w.wantHoldOutcome(ev, w.newHoldRequest("store:notes", 2), api.HoldNoVersion)
+	w.rotateKeys()
+	now := must[api.VersionsReply](t)(w.service.Versions(t.Context(), api.VersionsRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Name: "db", Retire: 1}))
 	if r := now.Retirement; r.Holders != 5 || !slices.Equal(r.Backups, []string{"notes@2026-01-01T00:00:00Z"}) || now.Pinned.Counter != 1 || now.Live.Counter != 2 {
 		t.Errorf("before the retirement: got %+v, %+v; want 5 holders, one backup, version 1 pinned and version 2 live", now, r)
 	}
 	for _, h := range holders {
-		w.retires(w.retirement(1, "", false), h)
-		w.holds(ev, w.request(h, 2), api.HoldDone)
+		w.submitRetirement(w.newRetirement(1, "", false), h)
+		w.wantHoldOutcome(ev, w.newHoldRequest(h, 2), api.HoldDone)
 	}
-	w.retires(w.retirement(1, "", false), "")
-	w.holds(ev, w.request("store:other", 1), api.HoldRetired)
+	w.submitRetirement(w.newRetirement(1, "", false), "")
+	w.wantHoldOutcome(ev, w.newHoldRequest("store:other", 1), api.HoldRetired)
 }
 
 // A hold that arrives after the node has checked a retirement, but before the entry is applied, still blocks the retirement.
 func TestHoldRacesRetirement(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	w.rotate()
+	w.rotateKeys()
 	w.store.before = func(state.Entry) error {
 		w.store.before = nil
-		w.holds(w.build(1), w.request("store:late", 1), api.HoldDone)
+		w.wantHoldOutcome(w.evidenceOfBuild(1), w.newHoldRequest("store:late", 1), api.HoldDone)
 		return nil
 	}
-	w.retires(w.retirement(1, "", false), "store:late")
+	w.submitRetirement(w.newRetirement(1, "", false), "store:late")
 }
 
 func TestRetirementCanOverrideHolders(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	ev, pin := w.build(1), w.request("program:db", 1)
-	w.holds(ev, pin, api.HoldDone)
-	w.holds(ev, w.request("store:gone", 1), api.HoldDone)
-	w.rotate()
-	w.retires(w.retirement(1, "store:gone", false), "program:db")
-	w.retires(w.retirement(1, "", true), "")
+	ev, pin := w.evidenceOfBuild(1), w.newHoldRequest("program:db", 1)
+	w.wantHoldOutcome(ev, pin, api.HoldDone)
+	w.wantHoldOutcome(ev, w.newHoldRequest("store:gone", 1), api.HoldDone)
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "store:gone", false), "program:db")
+	w.submitRetirement(w.newRetirement(1, "", true), "")
 	if _, err := w.service.Policy(api.WithReader(t.Context(), 10), "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
 		t.Errorf("an earlier client is told %v, want CodeClientOutdated", err)
 	}
 
 	pin.Set.Counter, pin.If = 2, &api.Hold{}
-	if got := w.holds(ev, pin, api.HoldConflict).Hold; got.Counter != 1 {
+	if got := w.wantHoldOutcome(ev, pin, api.HoldConflict).Hold; got.Counter != 1 {
 		t.Errorf("the name has moved to %+v by itself", got)
 	}
-	w.holds(ev, w.request("disk:gone", 2), api.HoldDone)
-	w.rotate()
+	w.wantHoldOutcome(ev, w.newHoldRequest("disk:gone", 2), api.HoldDone)
+	w.rotateKeys()
 	old := must[api.Policy](t)(w.service.Policy(api.WithReader(t.Context(), 10), "acme/orders"))
 	if events := must[[]govern.Event](t)(govern.Trace(&old)); slices.ContainsFunc(events, func(e govern.Event) bool { return e.GivesUpHolders() }) {
 		t.Error("an earlier client gets a statement that it cannot read")
 	}
-	w.retires(w.retirement(2, "disk:gone", false), "") // holders of what was retired before do not count
+	w.submitRetirement(w.newRetirement(2, "disk:gone", false), "") // holders of what was retired before do not count
 }
 
 // A build that records no holds blocks a retirement even if a newer build records them: the newer one may be another program,
 // or run on only some machines.
 func TestBuildsWithoutHolds(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	silent, newer := w.build(1), w.build(2)
-	w.gets(silent, 1)
-	w.rotate()
-	w.retires(w.retirement(1, "", false), "build:")
+	silent, newer := w.evidenceOfBuild(1), w.evidenceOfBuild(2)
+	w.releaseToOldClient(silent, 1)
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", false), "build:")
 
-	w.holds(newer, w.request("store:notes", 2), api.HoldDone)
-	w.gets(newer, 1)
-	w.retires(w.retirement(1, "", false), "build:")
-	p, _ := w.machine.Policy(w.of.ID)
+	w.wantHoldOutcome(newer, w.newHoldRequest("store:notes", 2), api.HoldDone)
+	w.releaseToOldClient(newer, 1)
+	w.submitRetirement(w.newRetirement(1, "", false), "build:")
+	p, _ := w.machine.Policy(w.ordersPolicy.ID)
 	list, _ := w.service.holdersOf(p)
-	w.retires(w.retirement(1, list[0].Kind+":"+list[0].Name, false), "")
+	w.submitRetirement(w.newRetirement(1, list[0].Kind+":"+list[0].Name, false), "")
 }
 
 // Two guests of one image open their disks before the nodes are updated. Only one of them moves to the new version.
 func TestKeysFromBeforeTheHolds(t *testing.T) {
 	w := newHoldWorld(t, state.LevelHolds-1)
-	image := w.build(1)
-	w.gets(image, 1)
+	image := w.evidenceOfBuild(1)
+	w.releaseToOldClient(image, 1)
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelHolds}))
-	w.rotate()
-	w.gets(image, 2)
-	w.holds(image, w.request("disk:data@first", 2), api.HoldDone)
-	w.retires(w.retirement(1, "", false), "build:earlier")
-	w.retires(w.retirement(1, "build:earlier", false), "")
+	w.rotateKeys()
+	w.releaseToOldClient(image, 2)
+	w.wantHoldOutcome(image, w.newHoldRequest("disk:data@first", 2), api.HoldDone)
+	w.submitRetirement(w.newRetirement(1, "", false), "build:earlier")
+	w.submitRetirement(w.newRetirement(1, "build:earlier", false), "")
 
-	w.rotate()
-	w.holds(image, w.request("disk:data@first", 3), api.HoldDone)
-	w.retires(w.retirement(2, "", false), "")
+	w.rotateKeys()
+	w.wantHoldOutcome(image, w.newHoldRequest("disk:data@first", 3), api.HoldDone)
+	w.submitRetirement(w.newRetirement(2, "", false), "")
 }
 
 func TestForgottenUseStillCounts(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	w.gets(w.build(0), 1)
-	w.rotate()
+	w.releaseToOldClient(w.evidenceOfBuild(0), 1)
+	w.rotateKeys()
 	for n := range byte(state.MaxUses) {
-		w.gets(w.build(n+1), 2)
+		w.releaseToOldClient(w.evidenceOfBuild(n+1), 2)
 	}
-	w.retires(w.retirement(1, "", false), "build:earlier")
+	w.submitRetirement(w.newRetirement(1, "", false), "build:earlier")
 }
 
 // In a VM the build is the whole image. One program in it records holds, and another does not.
 func TestUnheldKeyGetsAHolder(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	image := w.build(1)
-	w.holds(image, w.request("backup:notes@1", 1), api.HoldDone)
-	must[api.KeyReply](t)(w.asks(1, image, "of-curl", 1))
-	must[api.KeyReply](t)(w.asks(api.KnownRevision(), image, "blobs", 1))
+	image := w.evidenceOfBuild(1)
+	w.wantHoldOutcome(image, w.newHoldRequest("backup:notes@1", 1), api.HoldDone)
+	must[api.KeyReply](t)(w.requestKeyAs(1, image, "of-curl", 1))
+	must[api.KeyReply](t)(w.requestKeyAs(api.KnownRevision(), image, "blobs", 1))
 	before := w.machine.Applied()
-	must[api.KeyReply](t)(w.asks(api.KnownRevision(), image, "blobs", 1))
+	must[api.KeyReply](t)(w.requestKeyAs(api.KnownRevision(), image, "blobs", 1))
 	if entries := w.machine.Applied() - before; entries != 1 {
 		t.Errorf("a key that has its holder costs %d entries, want 1", entries)
 	}
-	w.rotate()
-	w.retires(w.retirement(1, "", false), "by named:blobs (version 1), named:of-curl (version 1).")
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", false), "by named:blobs (version 1), named:of-curl (version 1).")
 }
 
 func TestListsOfRequestsAreBounded(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	ev := w.build(1)
-	w.rotate()
-	if err := w.switches(govern.DisableKeys, 1); err != nil {
+	ev := w.evidenceOfBuild(1)
+	w.rotateKeys()
+	if err := w.switchKeyVersion(govern.DisableKeys, 1); err != nil {
 		t.Fatal(err)
 	}
 	const askers = 40
 	before := w.machine.Applied()
 	for i := range 3 * askers {
-		if _, err := w.asks(api.KnownRevision(), ev, fmt.Sprint("db", i%askers), 1); !errors.Is(err, &api.Problem{Code: api.CodeDisabled}) {
+		if _, err := w.requestKeyAs(api.KnownRevision(), ev, fmt.Sprint("db", i%askers), 1); !errors.Is(err, &api.Problem{Code: api.CodeDisabled}) {
 			t.Fatalf("request a disabled key: got %v, want CodeDisabled", err)
 		}
 	}
-	p, _ := w.machine.Policy(w.of.ID)
+	p, _ := w.machine.Policy(w.ordersPolicy.ID)
 	list, _ := w.service.holdersOf(p)
 	if entries := w.machine.Applied() - before; len(list) != 33 || entries > 34 || list[32].Name != api.OtherHolders {
 		t.Fatalf("%d holders by %d entries, want 32 holders and OtherHolders, by at most 34 entries", len(list), entries)
@@ -230,81 +230,81 @@ func TestListsOfRequestsAreBounded(t *testing.T) {
 	for _, h := range list[:32] {
 		asked = append(asked, h.Kind+":"+h.Name)
 	}
-	w.retires(w.retirement(1, strings.Join(asked, " "), false), "build:others")
-	w.retires(w.retirement(1, strings.Join(asked, " ")+" build:others", false), "")
+	w.submitRetirement(w.newRetirement(1, strings.Join(asked, " "), false), "build:others")
+	w.submitRetirement(w.newRetirement(1, strings.Join(asked, " ")+" build:others", false), "")
 }
 
 func TestNoRefusalWithoutItsRecord(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	w.gets(w.build(1), 1)
-	w.rotate()
-	if err := w.switches(govern.DisableKeys, 1); err != nil {
+	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
+	w.rotateKeys()
+	if err := w.switchKeyVersion(govern.DisableKeys, 1); err != nil {
 		t.Fatal(err)
 	}
 	w.store.before = func(state.Entry) error { return ErrNoQuorum }
-	if _, err := w.asks(api.KnownRevision(), w.build(1), "db", 1); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
+	if _, err := w.requestKeyAs(api.KnownRevision(), w.evidenceOfBuild(1), "db", 1); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
 		t.Errorf("a refusal that the cluster could not record: got %v, want CodeNoQuorum", err)
 	}
 }
 
 func TestDisablingWaitsForAllNodes(t *testing.T) {
 	w := newHoldWorld(t, state.LevelDisabling-1)
-	w.rotate()
-	if err := w.switches(govern.DisableKeys, 1); err == nil || !strings.Contains(err.Error(), "update all nodes") {
+	w.rotateKeys()
+	if err := w.switchKeyVersion(govern.DisableKeys, 1); err == nil || !strings.Contains(err.Error(), "update all nodes") {
 		t.Errorf("beside nodes of release 0.8.0: got %v, want advice to update all nodes", err)
 	}
-	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "db", 1))
-	handed := w.request("program:handed", 2)
+	must[api.KeyReply](t)(w.requestKeyAs(api.KnownRevision(), w.evidenceOfBuild(1), "db", 1))
+	handed := w.newHoldRequest("program:handed", 2)
 	handed.Set.Wrapped = []byte("the keys of an image")
-	if w.holds(w.build(1), handed, api.HoldDone).Handed != nil {
+	if w.wantHoldOutcome(w.evidenceOfBuild(1), handed, api.HoldDone).Handed != nil {
 		t.Error("a client would think that the cluster keeps these keys after a move")
 	}
 
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))
-	p, _ := w.machine.Policy(w.of.ID)
+	p, _ := w.machine.Policy(w.ordersPolicy.ID)
 	if list, _ := w.service.holdersOf(p); len(list) != 1 || !list[0].HandedOver || list[0].Signed {
 		t.Errorf("a handover from before the update: got %+v, want one holder that is handed over and unsigned", list)
 	}
 	handed.Holder.Name = "later"
-	w.holds(w.build(1), handed, api.HoldOffered)
+	w.wantHoldOutcome(w.evidenceOfBuild(1), handed, api.HoldOffered)
 }
 
 func TestSameHoldCostsNoEntry(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	ev, req := w.build(1), w.request("store:notes", 1)
-	w.holds(ev, req, api.HoldDone)
+	ev, req := w.evidenceOfBuild(1), w.newHoldRequest("store:notes", 1)
+	w.wantHoldOutcome(ev, req, api.HoldDone)
 	before := w.machine.Applied()
-	w.holds(ev, req, api.HoldDone)
-	w.holds(ev, w.request("store:never", 0), api.HoldDone)
-	w.holds(ev, w.request("store:notes", 9), api.HoldNoVersion)
+	w.wantHoldOutcome(ev, req, api.HoldDone)
+	w.wantHoldOutcome(ev, w.newHoldRequest("store:never", 0), api.HoldDone)
+	w.wantHoldOutcome(ev, w.newHoldRequest("store:notes", 9), api.HoldNoVersion)
 	req.Set = nil
-	if got := w.holds(ev, req, api.HoldDone).Hold; got.Counter != 1 || w.machine.Applied() != before {
+	if got := w.wantHoldOutcome(ev, req, api.HoldDone).Hold; got.Counter != 1 || w.machine.Applied() != before {
 		t.Errorf("read %+v, after %d more entries; want version 1 and no new entry", got, w.machine.Applied()-before)
 	}
 }
 
 func TestHoldsNeedTheKeysEvidence(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	w.holds(w.build(1), w.request("store:notes", 1), api.HoldDone)
-	shutOut := w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.ISVSVN = 2 }))
-	relayed := w.build(1)
+	w.wantHoldOutcome(w.evidenceOfBuild(1), w.newHoldRequest("store:notes", 1), api.HoldDone)
+	shutOut := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.ISVSVN = 2 }))
+	relayed := w.evidenceOfBuild(1)
 	relayed.Binding[0]++
 	for code, ev := range map[api.Code]api.Evidence{api.CodePolicyDenied: shutOut, api.CodeEvidenceRefused: relayed} {
-		if _, err := w.service.Hold(t.Context(), ev, w.request("store:notes", 0)); !errors.Is(err, &api.Problem{Code: code}) {
+		if _, err := w.service.Hold(t.Context(), ev, w.newHoldRequest("store:notes", 0)); !errors.Is(err, &api.Problem{Code: code}) {
 			t.Errorf("%v, want %s", err, code)
 		}
 	}
-	w.rotate()
-	w.retires(w.retirement(1, "", false), "store:notes")
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", false), "store:notes")
 }
 
 func TestHoldsAreBounded(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	ev := w.build(0xa1)
+	ev := w.evidenceOfBuild(0xa1)
 	for i := range 40 {
-		w.holds(ev, w.request(fmt.Sprintf("backup:notes@%02d", i), 1), api.HoldDone)
+		w.wantHoldOutcome(ev, w.newHoldRequest(fmt.Sprintf("backup:notes@%02d", i), 1), api.HoldDone)
 	}
-	preview := api.VersionsRequest{Constraint: bound(w.of).Constraint, Retire: 1}
+	preview := api.VersionsRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Retire: 1}
 	if b := must[api.VersionsReply](t)(w.service.Versions(t.Context(), preview)).Retirement.Backups; len(b) != 32 || b[0] != "notes@08" {
 		t.Errorf("backups: got %v, want the newest 32, from notes@08", b)
 	}
@@ -312,64 +312,64 @@ func TestHoldsAreBounded(t *testing.T) {
 		return api.HoldRequest{Constraint: constraint, Holder: api.Holder{Kind: api.HolderProgram, Name: fmt.Sprint(i)}, Set: &api.Hold{Generation: 1, Counter: 1, Wrapped: make([]byte, api.MaxWrapped)}}
 	}
 	for i := range 15 {
-		w.holds(ev, inline(i), api.HoldDone)
+		w.wantHoldOutcome(ev, inline(i), api.HoldDone)
 	}
-	w.holds(ev, inline(15), api.HoldFull)
-	w.holds(ev, w.request("store:notes", 1), api.HoldDone)
+	w.wantHoldOutcome(ev, inline(15), api.HoldFull)
+	w.wantHoldOutcome(ev, w.newHoldRequest("store:notes", 1), api.HoldDone)
 }
 
 func TestHoldsNeedTheirLevel(t *testing.T) {
 	w := newHoldWorld(t, state.LevelHolds-1)
-	w.gets(w.build(1), 1)
-	w.holds(w.build(1), w.request("store:notes", 1), api.HoldUnsupported)
-	w.rotate()
-	w.retires(w.retirement(1, "", true), "level")
-	w.retires(w.retirement(1, "", false), "")
+	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
+	w.wantHoldOutcome(w.evidenceOfBuild(1), w.newHoldRequest("store:notes", 1), api.HoldUnsupported)
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", true), "level")
+	w.submitRetirement(w.newRetirement(1, "", false), "")
 }
 
 // A program on the new kds/client gets keys while nodes are still being updated.
 func TestNewHoldDoesNotHideABuildsEarlierKeys(t *testing.T) {
 	w := newHoldWorld(t, state.LevelDisabling-1)
-	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "tenant-1", 1))
+	must[api.KeyReply](t)(w.requestKeyAs(api.KnownRevision(), w.evidenceOfBuild(1), "tenant-1", 1))
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))
-	w.rotate()
-	w.retires(w.retirement(1, "", false), "build:")
-	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "tenant-2", 2))
-	w.retires(w.retirement(1, "", false), "build:")
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", false), "build:")
+	must[api.KeyReply](t)(w.requestKeyAs(api.KnownRevision(), w.evidenceOfBuild(1), "tenant-2", 2))
+	w.submitRetirement(w.newRetirement(1, "", false), "build:")
 }
 
 // Earlier releases gave an app's names the oldest version. So new names get it too, until approvers say that those builds have moved.
 func TestNewNameBesideBuildsWithoutHolds(t *testing.T) {
 	w := newHoldWorld(t, state.LevelHolds-1)
-	w.gets(w.build(1), 1)
+	w.releaseToOldClient(w.evidenceOfBuild(1), 1)
 	for level := uint64(state.LevelHolds); level <= state.LevelDisabling; level++ {
 		must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: level}))
 	}
-	w.rotate()
-	w.gets(w.build(2), 2)
-	w.rotate()
-	name := w.request("program:app/key/new", 0)
+	w.rotateKeys()
+	w.releaseToOldClient(w.evidenceOfBuild(2), 2)
+	w.rotateKeys()
+	name := w.newHoldRequest("program:app/key/new", 0)
 	name.Set = nil
 	for range 2 { // build:earlier, and the second build
-		if reply := w.holds(w.build(3), name, api.HoldDone); reply.First != 1 || !reply.Unrecorded {
+		if reply := w.wantHoldOutcome(w.evidenceOfBuild(3), name, api.HoldDone); reply.First != 1 || !reply.Unrecorded {
 			t.Fatalf("beside an old build, a new name gets %+v; want version 1, marked as unrecorded", reply)
 		}
-		p, _ := w.machine.Policy(w.of.ID)
+		p, _ := w.machine.Policy(w.ordersPolicy.ID)
 		list, _ := w.service.holdersOf(p)
-		must[api.StatementReply](t)(w.governs(w.after(govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:"+list[0].Name, 3 }), alice, bob))
+		must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.MoveHolders, func(s *govern.Statement) { s.Holders, s.Counter = "build:"+list[0].Name, 3 }), alice, bob))
 	}
-	if reply := w.holds(w.build(3), name, api.HoldDone); reply.First != 3 || reply.Unrecorded {
+	if reply := w.wantHoldOutcome(w.evidenceOfBuild(3), name, api.HoldDone); reply.First != 3 || reply.Unrecorded {
 		t.Errorf("after their move, a new name gets %+v; want version 3, not marked as unrecorded", reply)
 	}
-	w.gets(w.build(2), 2)
-	w.retires(w.retirement(2, "", false), "build:")
+	w.releaseToOldClient(w.evidenceOfBuild(2), 2)
+	w.submitRetirement(w.newRetirement(2, "", false), "build:")
 }
 
 // The Vault endpoint of a 0.8.0 agent reads its policy for each path like myapp/db.
 func TestEarlierClientReadsAPolicyWithDisabledKeys(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
-	w.rotate()
-	if err := w.switches(govern.DisableKeys, 1); err != nil {
+	w.rotateKeys()
+	if err := w.switchKeyVersion(govern.DisableKeys, 1); err != nil {
 		t.Fatal(err)
 	}
 	earlier := api.WithReader(t.Context(), revisionSecrets)
@@ -377,7 +377,7 @@ func TestEarlierClientReadsAPolicyWithDisabledKeys(t *testing.T) {
 	if events := must[[]govern.Event](t)(govern.Trace(&p)); len(events) != 2 {
 		t.Errorf("the old client is shown %d statements, want 2", len(events))
 	}
-	text := must[[]byte](t)(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Counter, s.After = govern.Label, w.id, 3, p.Last }).Marshal())
+	text := must[[]byte](t)(w.nextStatement(govern.RotateKeys, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Counter, s.After = govern.Label, w.id, 3, p.Last }).Marshal())
 	_, err := w.service.Govern(earlier, api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, alice)})
 	if err == nil || !strings.Contains(err.Error(), "update the client") {
 		t.Errorf("its next statement: got %v, want advice to update the client", err)

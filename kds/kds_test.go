@@ -20,14 +20,14 @@ import (
 func TestReleaseToTheSameCodeAnywhere(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	first := w.release(w.evidence(w.platform("one", ""), app()), request())
-	messy := request()
+	first := w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest())
+	messy := newKeyRequest()
 	messy.Constraint = "\n SEC:STALE   C:A1A1A1A1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1"
-	second := w.release(w.evidence(w.platform("two", ""), app()), messy)
+	second := w.mustRelease(w.newEvidence(w.newPlatform("two", ""), appReport()), messy)
 	if len(first.Key) != 32 || !slices.Equal(first.Key, second.Key) {
 		t.Fatal("the same code on another machine got another key")
 	}
-	if first.Realm != "sim" || first.Constraint != constraint || first.Version != w.version(1) {
+	if first.Realm != "sim" || first.Constraint != constraint || first.Version != w.firstVersion(1) {
 		t.Errorf("first reply: got %v %+v, want realm sim, the canonical constraint and the first version", first, first.Version)
 	}
 	identity := w.secrets.Identity().Public()
@@ -43,9 +43,9 @@ func TestReleaseToTheSameCodeAnywhere(t *testing.T) {
 	if got := w.store.kinds; !slices.Equal(got, []string{"put", "release", "release"}) {
 		t.Errorf("proposed %v: one set of collateral serves both", got)
 	}
-	other := request()
+	other := newKeyRequest()
 	other.Name = "other"
-	if third := w.release(w.evidence(w.platform("one", ""), app()), other); slices.Equal(third.Key, first.Key) {
+	if third := w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), other); slices.Equal(third.Key, first.Key) {
 		t.Error("another name got the same key")
 	}
 }
@@ -53,11 +53,11 @@ func TestReleaseToTheSameCodeAnywhere(t *testing.T) {
 func TestEachPurpose(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	for purpose, size := range map[string]int{"raw/1": 1, "raw/64": 64, "aes-256": 32, "x25519": 32, "ed25519": 32, "age": 32} {
-		req := request()
+		req := newKeyRequest()
 		req.Purpose = purpose
-		reply := w.release(ev, req)
+		reply := w.mustRelease(ev, req)
 		if len(reply.Key) != size || reply.Purpose != purpose {
 			t.Errorf("%s: got %d bytes, want %d", purpose, len(reply.Key), size)
 		}
@@ -87,60 +87,60 @@ func TestEachPurpose(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	good := w.platform("good", "")
-	honest := w.evidence(good, app())
+	good := w.newPlatform("good", "")
+	honest := w.newEvidence(good, appReport())
 
 	relayed := honest
 	relayed.Binding = [64]byte{9}
-	if p := w.refused("evidence of another channel", relayed, request(), api.CodeEvidenceRefused); p.Stage != "binding" {
+	if p := w.wantKeyRefused("evidence of another channel", relayed, newKeyRequest(), api.CodeEvidenceRefused); p.Stage != "binding" {
 		t.Errorf("stage %q, want binding", p.Stage)
 	}
-	unbound := w.evidence(good, app(func(r *sgx.Report) { r.ReportData = [64]byte{} }))
+	unbound := w.newEvidence(good, appReport(func(r *sgx.Report) { r.ReportData = [64]byte{} }))
 	unbound.Binding = [64]byte{}
-	w.refused("no channel at all", unbound, request(), api.CodeEvidenceRefused)
+	w.wantKeyRefused("no channel at all", unbound, newKeyRequest(), api.CodeEvidenceRefused)
 
-	p := w.refused("wrong measurement", w.evidence(good, app(func(r *sgx.Report) { r.MREnclave[0]++ })), request(), api.CodePolicyDenied)
-	if got := clauses(p); !slices.Equal(got, []string{"C"}) || p.Failures[0].Got[:4] != "a2a1" {
+	p := w.wantKeyRefused("wrong measurement", w.newEvidence(good, appReport(func(r *sgx.Report) { r.MREnclave[0]++ })), newKeyRequest(), api.CodePolicyDenied)
+	if got := clausesOfProblem(p); !slices.Equal(got, []string{"C"}) || p.Failures[0].Got[:4] != "a2a1" {
 		t.Errorf("failures %+v, want clause C with the changed measurement", p.Failures)
 	}
-	p = w.refused("debug enclave", w.evidence(good, app(debug)), request(), api.CodePolicyDenied)
-	if got := clauses(p); !slices.Equal(got, []string{"SEC:STALE"}) {
+	p = w.wantKeyRefused("debug enclave", w.newEvidence(good, appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
+	if got := clausesOfProblem(p); !slices.Equal(got, []string{"SEC:STALE"}) {
 		t.Errorf("failures %v, want SEC:STALE", got)
 	}
-	secure := request()
+	secure := newKeyRequest()
 	secure.Constraint = code + " SEC:SECURE"
-	p = w.refused("out of date platform", w.evidence(w.platform("old", attest.StatusOutOfDate), app()), secure, api.CodePolicyDenied)
+	p = w.wantKeyRefused("out of date platform", w.newEvidence(w.newPlatform("old", attest.StatusOutOfDate), appReport()), secure, api.CodePolicyDenied)
 	if len(p.Failures) != 1 || p.Failures[0].Got != "OutOfDate" || len(p.Failures[0].Advisories) == 0 || p.Failures[0].TCBDate.IsZero() {
 		t.Errorf("failures %+v, want one for OutOfDate, with advisories and a TCB date", p.Failures)
 	}
-	w.refused("revoked TCB", w.evidence(w.platform("gone", attest.StatusRevoked), app()), request(), api.CodePolicyDenied)
-	insecure := request()
+	w.wantKeyRefused("revoked TCB", w.newEvidence(w.newPlatform("gone", attest.StatusRevoked), appReport()), newKeyRequest(), api.CodePolicyDenied)
+	insecure := newKeyRequest()
 	insecure.Constraint = code + " SEC:INSECURE"
-	w.refused("production enclave in the debug realm", honest, insecure, api.CodePolicyDenied)
+	w.wantKeyRefused("production enclave in the debug realm", honest, insecure, api.CodePolicyDenied)
 
 	foreign := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)}))
 	stranger := must[*simpki.Platform](t)(foreign.Platform(simpki.PlatformConfig{Name: "good"}))
-	if p := w.refused("another root of trust", w.evidence(stranger, app()), request(), api.CodeEvidenceRefused); p.Stage != "chain" {
+	if p := w.wantKeyRefused("another root of trust", w.newEvidence(stranger, appReport()), newKeyRequest(), api.CodeEvidenceRefused); p.Stage != "chain" {
 		t.Errorf("stage %q, want chain", p.Stage)
 	}
 	forged := honest
 	forged.Quote = slices.Clone(honest.Quote)
 	forged.Quote[sgx.HeaderSize+64] ^= 1 // MRENCLAVE, inside what is signed
-	if p := w.refused("changed quote", forged, request(), api.CodeEvidenceRefused); p.Stage != "signature" {
+	if p := w.wantKeyRefused("changed quote", forged, newKeyRequest(), api.CodeEvidenceRefused); p.Stage != "signature" {
 		t.Errorf("stage %q, want signature", p.Stage)
 	}
-	w.refused("no quote", api.Evidence{Binding: binding}, request(), api.CodeEvidenceRefused)
-	w.refused("truncated quote", api.Evidence{Quote: honest.Quote[:500], Binding: binding}, request(), api.CodeEvidenceRefused)
-	w.refused("oversized quote", api.Evidence{Quote: make([]byte, api.MaxQuote+1), Binding: binding}, request(), api.CodeTooLarge)
+	w.wantKeyRefused("no quote", api.Evidence{Binding: binding}, newKeyRequest(), api.CodeEvidenceRefused)
+	w.wantKeyRefused("truncated quote", api.Evidence{Quote: honest.Quote[:500], Binding: binding}, newKeyRequest(), api.CodeEvidenceRefused)
+	w.wantKeyRefused("oversized quote", api.Evidence{Quote: make([]byte, api.MaxQuote+1), Binding: binding}, newKeyRequest(), api.CodeTooLarge)
 	big := honest
 	big.Collateral = make([]byte, api.MaxCollateral+1)
-	w.refused("oversized collateral", big, request(), api.CodeTooLarge)
+	w.wantKeyRefused("oversized collateral", big, newKeyRequest(), api.CodeTooLarge)
 	garbage := honest
 	garbage.Collateral = []byte("{}")
-	w.refused("malformed collateral", garbage, request(), api.CodeEvidenceRefused)
+	w.wantKeyRefused("malformed collateral", garbage, newKeyRequest(), api.CodeEvidenceRefused)
 	none := honest
 	none.Collateral = nil
-	if p := w.refused("no collateral anywhere", none, request(), api.CodeEvidenceRefused); p.Stage != "collateral" {
+	if p := w.wantKeyRefused("no collateral anywhere", none, newKeyRequest(), api.CodeEvidenceRefused); p.Stage != "collateral" {
 		t.Errorf("stage %q, want collateral", p.Stage)
 	}
 	if len(w.store.kinds) != 0 {
@@ -151,7 +151,7 @@ func TestRefusals(t *testing.T) {
 func TestBadRequests(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	long := string(make([]byte, api.MaxConstraint+1))
 	cases := map[string]struct {
 		change func(*api.KeyRequest)
@@ -170,9 +170,9 @@ func TestBadRequests(t *testing.T) {
 		"huge version":         {func(r *api.KeyRequest) { r.Version = api.Version{Generation: 1 << 63, Counter: 1 << 63} }, api.CodeNotFound},
 	}
 	for name, c := range cases {
-		req := request()
+		req := newKeyRequest()
 		c.change(&req)
-		w.refused(name, ev, req, c.code)
+		w.wantKeyRefused(name, ev, req, c.code)
 		_, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest(req))
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != c.code {
 			t.Errorf("public, %s: %v, want %s", name, err, c.code)
@@ -196,17 +196,17 @@ func TestNoRecordNoKey(t *testing.T) {
 	}
 	for name, c := range cases {
 		w := newWorld(t)
-		ev := w.evidence(w.platform("one", ""), app())
-		w.release(ev, request()) // the collateral is replicated, so that only the record fails
+		ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+		w.mustRelease(ev, newKeyRequest()) // the collateral is replicated, so that only the record fails
 		w.store.err = c.err
-		if p := w.refused(name, ev, request(), c.code); name == "unknown fault" && p.Detail == c.err.Error() {
+		if p := w.wantKeyRefused(name, ev, newKeyRequest(), c.code); name == "unknown fault" && p.Detail == c.err.Error() {
 			t.Error("an internal error's text went outside")
 		}
 	}
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	w.store.lose = true // committed, but the leader cannot know
-	if reply, err := w.service.Release(t.Context(), ev, request()); err == nil || reply.Key != nil {
+	if reply, err := w.service.Release(t.Context(), ev, newKeyRequest()); err == nil || reply.Key != nil {
 		t.Errorf("a key without a known record: %v", err)
 	}
 }
@@ -216,19 +216,19 @@ func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	var log strings.Builder
-	c := w.config()
+	c := w.newConfig()
 	c.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	w.service = must[*Service](t)(New(c))
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
-	w.refused("denied", w.evidence(w.platform("one", ""), app(debug)), request(), api.CodePolicyDenied)
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
+	w.wantKeyRefused("denied", w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
 	if log.Len() != 0 {
 		t.Errorf("a release and a denial are logged: %s", log.String())
 	}
 	w.store.err = errors.New("disk on fire")
-	w.refused("unknown fault", ev, request(), api.CodeInternal)
+	w.wantKeyRefused("unknown fault", ev, newKeyRequest(), api.CodeInternal)
 	w.machine.Apply(100, []byte("an entry of the future"))
-	w.refused("halted", ev, request(), api.CodeHalted)
+	w.wantKeyRefused("halted", ev, newKeyRequest(), api.CodeHalted)
 	if got := log.String(); strings.Count(got, "request failed") != 2 || !strings.Contains(got, "disk on fire") || !strings.Contains(got, "index 100") {
 		t.Errorf("logged %s, want two failed requests with their causes", got)
 	}
@@ -237,11 +237,11 @@ func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 func TestRealms(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	p := w.platform("one", "")
-	production := w.release(w.evidence(p, app()), request())
-	insecure := request()
+	p := w.newPlatform("one", "")
+	production := w.mustRelease(w.newEvidence(p, appReport()), newKeyRequest())
+	insecure := newKeyRequest()
 	insecure.Constraint = code + " SEC:INSECURE"
-	debugged := w.release(w.evidence(p, app(debug)), insecure)
+	debugged := w.mustRelease(w.newEvidence(p, appReport(enableDebug)), insecure)
 	if production.Realm != "sim" || debugged.Realm != "sim-debug" || slices.Equal(production.Key, debugged.Key) {
 		t.Errorf("replies: got %v and %v, want different keys in the realms sim and sim-debug", production, debugged)
 	}
@@ -257,10 +257,10 @@ func TestRealms(t *testing.T) {
 func TestHaltedServesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	w.machine.Apply(100, []byte("an entry of the future"))
-	w.refused("halted", ev, request(), api.CodeHalted)
+	w.wantKeyRefused("halted", ev, newKeyRequest(), api.CodeHalted)
 	want := &api.Problem{Code: api.CodeHalted}
 	if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "n", Purpose: "age"}); !errors.Is(err, want) {
 		t.Errorf("public: got %v, want %v", err, want)
@@ -280,12 +280,12 @@ func TestNotLeaderNamesTheLeader(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	leader := api.ID{7}
-	w.release(w.evidence(w.platform("one", ""), app()), request()) // replicates the collateral
-	w.admit("a", 6)
-	w.admit("b", 7)
-	w.admit("c", 8)
+	w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest()) // replicates the collateral
+	w.admitMember("a", 6)
+	w.admitMember("b", 7)
+	w.admitMember("c", 8)
 	w.store.err, w.store.readErr = &NotLeaderError{Leader: leader}, &NotLeaderError{Leader: leader}
-	p := w.refused("follower", w.evidence(w.platform("one", ""), app()), request(), api.CodeNotLeader)
+	p := w.wantKeyRefused("follower", w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest(), api.CodeNotLeader)
 	if p.Leader == nil || p.Leader.APIAddr != "b:2" || p.Leader.ServerID != leader {
 		t.Errorf("leader %+v, want the leader at b:2", p.Leader)
 	}
@@ -311,11 +311,11 @@ func TestNotLeaderNamesTheLeader(t *testing.T) {
 		t.Error(err)
 	}
 	w.store.err = &NotLeaderError{Leader: leader, APIAddr: "said:1"}
-	if p := w.refused("the store knows the address", w.evidence(w.platform("one", ""), app()), request(), api.CodeNotLeader); p.Leader == nil || p.Leader.APIAddr != "said:1" {
+	if p := w.wantKeyRefused("the store knows the address", w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest(), api.CodeNotLeader); p.Leader == nil || p.Leader.APIAddr != "said:1" {
 		t.Errorf("leader %+v, want the address said:1", p.Leader)
 	}
 	w.store.err = new(NotLeaderError)
-	if p := w.refused("no leader is known", w.evidence(w.platform("one", ""), app()), request(), api.CodeNotLeader); p.Leader != nil {
+	if p := w.wantKeyRefused("no leader is known", w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest(), api.CodeNotLeader); p.Leader != nil {
 		t.Errorf("leader %+v, want none", p.Leader)
 	}
 }
@@ -324,27 +324,27 @@ func TestNotLeaderNamesTheLeader(t *testing.T) {
 func TestFollowerDoesNotRefuse(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	denied := w.evidence(w.platform("one", ""), app(debug))
+	denied := w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug))
 	w.store.readErr = &NotLeaderError{Leader: api.ID{7}, APIAddr: "b:2"}
-	if p := w.refused("follower", denied, request(), api.CodeNotLeader); p.Leader == nil || p.Leader.APIAddr != "b:2" {
+	if p := w.wantKeyRefused("follower", denied, newKeyRequest(), api.CodeNotLeader); p.Leader == nil || p.Leader.APIAddr != "b:2" {
 		t.Errorf("leader %+v, want the leader at b:2", p.Leader)
 	}
 	w.store.readErr = ErrNoQuorum
-	w.refused("cut off", denied, request(), api.CodeNoQuorum)
+	w.wantKeyRefused("cut off", denied, newKeyRequest(), api.CodeNoQuorum)
 }
 
 // A new leader lacks collateral that is committed but not yet applied. It catches up and decides again instead of refusing.
 func TestNewLeaderCatchesUpBeforeRefusing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	none := ev
 	none.Collateral = nil
 	w.store.onRead = func() {
 		w.store.onRead = nil
-		w.release(ev, request()) // catching up applies the collateral
+		w.mustRelease(ev, newKeyRequest()) // catching up applies the collateral
 	}
-	w.release(none, request())
+	w.mustRelease(none, newKeyRequest())
 }
 
 func TestConfigRefused(t *testing.T) {
@@ -354,7 +354,7 @@ func TestConfigRefused(t *testing.T) {
 		"store": func(c *Config) { c.Store = nil }, "judge": func(c *Config) { c.Judge = nil },
 		"secrets": func(c *Config) { c.Secrets = nil }, "all": func(c *Config) { *c = Config{} },
 	} {
-		c := w.config()
+		c := w.newConfig()
 		change(&c)
 		if s, err := New(c); !errors.Is(err, ErrConfig) || s != nil {
 			t.Errorf("%s: got %v, want ErrConfig and no result", name, err)
@@ -365,9 +365,9 @@ func TestConfigRefused(t *testing.T) {
 func TestMetrics(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
-	w.refused("denied", w.evidence(w.platform("one", ""), app(debug)), request(), api.CodePolicyDenied)
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
+	w.wantKeyRefused("denied", w.newEvidence(w.newPlatform("one", ""), appReport(enableDebug)), newKeyRequest(), api.CodePolicyDenied)
 	families, err := w.registry.Gather()
 	if err != nil {
 		t.Fatal(err)
@@ -390,18 +390,18 @@ func TestMetrics(t *testing.T) {
 // collateral: every one gets its key, and every receipt its own leaf.
 func TestConcurrentReleases(t *testing.T) {
 	t.Parallel()
-	eachWay(t, concurrentReleases)
+	runWithAndWithoutBatches(t, concurrentReleases)
 }
 
 func concurrentReleases(t *testing.T, level uint64) {
 	w := newWorldAt(t, level)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	const n = 32
 	var replies [n]api.KeyReply
 	var errs [n]error
 	var group sync.WaitGroup
 	for i := range n {
-		group.Go(func() { replies[i], errs[i] = w.service.Release(t.Context(), ev, request()) })
+		group.Go(func() { replies[i], errs[i] = w.service.Release(t.Context(), ev, newKeyRequest()) })
 	}
 	group.Wait()
 	leaves := map[uint64]bool{}
@@ -421,9 +421,9 @@ func concurrentReleases(t *testing.T, level uint64) {
 
 func BenchmarkRelease(b *testing.B) {
 	w := newWorld(b)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	for b.Loop() {
-		if _, err := w.service.Release(b.Context(), ev, request()); err != nil {
+		if _, err := w.service.Release(b.Context(), ev, newKeyRequest()); err != nil {
 			b.Fatal(err)
 		}
 	}

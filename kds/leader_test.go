@@ -13,15 +13,15 @@ import (
 func TestOnlyProvedLeadersSayThatTheyLead(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.release(w.evidence(w.platform("one", ""), app()), request()) // replicates the collateral
-	w.admit("a", 1)
+	w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest()) // replicates the collateral
+	w.admitMember("a", 1)
 	leads := func() (yes bool, members int) {
 		t.Helper()
 		c := must[api.Cluster](t)(w.service.Cluster(t.Context()))
 		return slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader || m.Lag != nil }), len(c.Members)
 	}
 	w.peers = Peers{Leader: api.ID{1}, Voters: []api.ID{{1}}, Progress: map[api.ID]uint64{}}
-	w.store.onRead = func() { w.admit("b", 2) }
+	w.store.onRead = func() { w.admitMember("b", 2) }
 	if yes, members := leads(); !yes || members != 2 {
 		t.Errorf("a leader that has proved it: leads %t, %d members; want true and 2", yes, members)
 	}

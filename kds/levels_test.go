@@ -49,7 +49,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 		for level := uint64(1); level <= state.KnownLevel(); level++ {
 			view := w.machine.View()
 			view.Level = level
-			req := signed(t, w.id, 1, 1, c.body)
+			req := signAdminRequest(t, w.id, 1, 1, c.body)
 			_, err := checkStatement(view, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, nil)
 			good := c.level != 0 && level >= c.level
 			if (err == nil) != good {

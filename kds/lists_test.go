@@ -31,8 +31,8 @@ func longList(t *testing.T, digest byte) (states []byte, hash api.ID) {
 	return states, hash
 }
 
-// writes checks that work appends exactly want entries to the log.
-func (w *world) writes(name string, want uint64, work func()) {
+// wantEntryCount checks that work appends exactly want entries to the log.
+func (w *world) wantEntryCount(name string, want uint64, work func()) {
 	w.t.Helper()
 	before := w.machine.Applied()
 	work()
@@ -49,16 +49,16 @@ func (w *world) registersOf(constraint string) uint64 {
 // Each approver signs a long list of register states once. Replaying the list and the signatures adds no log entries.
 func TestApproversAcceptALongList(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
+	w, p := newPolicyWorld(t, ordersDocument(3))
 	states, hash := longList(t, 1)
 	other, _ := longList(t, 2)
 	request := func(cluster api.ID, states []byte, people ...governtest.Person) api.StatementRequest {
-		text := must[[]byte](t)(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Accept = govern.Label, cluster, hash }).Marshal())
+		text := must[[]byte](t)(w.nextStatement(govern.ConfirmRegisters, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Accept = govern.Label, cluster, hash }).Marshal())
 		return api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, people...), States: states}
 	}
 	refused := func(name string, req api.StatementRequest) {
 		t.Helper()
-		w.writes(name, 0, func() {
+		w.wantEntryCount(name, 0, func() {
 			if _, err := w.service.Govern(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 				t.Errorf("%s: got %v, want CodeStatement", name, err)
 			}
@@ -66,7 +66,7 @@ func TestApproversAcceptALongList(t *testing.T) {
 	}
 	copies := func(name string, entries uint64, req api.StatementRequest, done bool) {
 		t.Helper()
-		w.writes(name, entries, func() {
+		w.wantEntryCount(name, entries, func() {
 			var all sync.WaitGroup
 			for range 4 {
 				all.Go(func() {
@@ -84,15 +84,15 @@ func TestApproversAcceptALongList(t *testing.T) {
 	refused("another cluster", request(api.ID{1}, states, alice, bob))
 	copies("the first signature", longParts+1, request(w.id, states, alice), false)
 	refused("a signature of somebody who has not seen the list", request(w.id, nil, bob))
-	if n := w.registersOf(bound(p).Constraint); n != 0 {
+	if n := w.registersOf(policyKeyRequest(p).Constraint); n != 0 {
 		t.Errorf("one of two signatures has made %d registers", n)
 	}
 	copies("the second signature", 1, request(w.id, states, bob), true)
-	if n := w.registersOf(bound(p).Constraint); n != longStores {
+	if n := w.registersOf(policyKeyRequest(p).Constraint); n != longStores {
 		t.Errorf("%d registers, want %d", n, longStores)
 	}
 	copies("both again", 0, request(w.id, states, alice, bob), true)
-	must[api.RegisterReply](t)(w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app()), bound(p).Constraint, swap("store7", 2, 9)))
+	must[api.RegisterReply](t)(w.sendSteps(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), policyKeyRequest(p).Constraint, swapStep("store7", 2, 9)))
 	refused("both again, after a store has changed", request(w.id, states, alice, bob))
 }
 
@@ -101,7 +101,7 @@ func TestLongListIsInterrupted(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	states, hash := longList(t, 1)
-	req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+	req := signAdminRequest(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
 	req.States = states
 	w.store.before = func(e state.Entry) error {
 		if part, ok := e.(*state.StatesPart); ok && part.Place == 2 {
@@ -114,7 +114,7 @@ func TestLongListIsInterrupted(t *testing.T) {
 	}
 	w.store.before = nil
 	for _, entries := range []uint64{longParts - 2 + 1, 0} { // the second time, the answer was lost
-		w.writes("the same request", entries, func() { must[api.AdminReply](t)(w.service.Operate(t.Context(), req)) })
+		w.wantEntryCount("the same request", entries, func() { must[api.AdminReply](t)(w.service.Operate(t.Context(), req)) })
 	}
 	if n := w.registersOf(constraint); n != longStores {
 		t.Errorf("%d registers, want %d", n, longStores)
@@ -130,7 +130,7 @@ func TestLongListIsOvertaken(t *testing.T) {
 		registers uint64
 	}{
 		"a store changes": {func(w *world) {
-			w.outcomes(w.evidence(w.platform("one", attest.StatusUpToDate), app()), swap("store7", 1, 9))
+			w.stepOutcomes(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), swapStep("store7", 1, 9))
 		}, "holds another version", 1},
 		"other lists take its place": {func(w *world) {
 			for i := range byte(20) {
@@ -142,7 +142,7 @@ func TestLongListIsOvertaken(t *testing.T) {
 			t.Parallel()
 			w := newWorld(t)
 			states, hash := longList(t, 1)
-			req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+			req := signAdminRequest(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
 			req.States = states
 			w.store.before = func(e state.Entry) error {
 				if _, ok := e.(*state.OperateStates); ok {
@@ -181,7 +181,7 @@ func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 	} {
 		w := newWorld(t)
 		states, hash := longList(t, 1)
-		req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+		req := signAdminRequest(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
 		req.States = states
 		w.store.onRead = func() {
 			w.store.onRead = nil
@@ -201,9 +201,9 @@ func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 func TestStatesBesideRecipients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint})
+	req := signAdminRequest(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint})
 	req.Recipients, req.States = []string{"somebody"}, []byte{1}
-	w.writes("both", 1, func() {
+	w.wantEntryCount("both", 1, func() {
 		if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 			t.Errorf("a request with recipients and states: got %v, want CodeStatement", err)
 		}
@@ -215,9 +215,9 @@ func TestLongListAtLevelTen(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelLongLists-1)
 	states, hash := longList(t, 1)
-	req := signed(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
+	req := signAdminRequest(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint, Accept: hash})
 	req.States = states
-	w.writes("a long list", 0, func() {
+	w.wantEntryCount("a long list", 0, func() {
 		if _, err := w.service.Operate(t.Context(), req); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "update all nodes") {
 			t.Errorf("a long list below its level: got %v, want CodeStatement with advice to update all nodes", err)
 		}

@@ -12,7 +12,7 @@ import (
 func TestReleaseLog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), request())
+	w.mustRelease(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), newKeyRequest())
 	log := w.machine.View().Log
 	head := must[api.LogHead](t)(w.service.LogHead(t.Context()))
 	signed, err := head.Open(w.secrets.Identity().Public(), w.id)
@@ -26,7 +26,7 @@ func TestReleaseLog(t *testing.T) {
 	}
 	// A node that has not joined has no log.
 	w.machine = state.New()
-	s := must[*Service](t)(New(func() Config { c := w.config(); c.Registerer = nil; return c }()))
+	s := must[*Service](t)(New(func() Config { c := w.newConfig(); c.Registerer = nil; return c }()))
 	if head, err := s.LogHead(t.Context()); err == nil || head.Note != "" {
 		t.Errorf("the head of no log: got %q, %v; want an error", head.Note, err)
 	}

@@ -17,7 +17,7 @@ import (
 func TestMismatchedConfigServesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	stranger := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)})).Root()
 	hardware := w.pki.Root()
 	hardware.Simulated = false
@@ -27,15 +27,15 @@ func TestMismatchedConfigServesNothing(t *testing.T) {
 	}{
 		"other secrets":          {func(c *Config) { c.Secrets = must[*Secrets](t)(GenerateSecrets()) }, api.CodeInternal},
 		"zero secrets":           {func(c *Config) { c.Secrets = new(Secrets) }, api.CodeInternal},
-		"no genesis":             {func(c *Config) { c.Judge = w.judge(state.New(), w.pki.Root()) }, api.CodeNoQuorum},
-		"Intel's root":           {func(c *Config) { c.Judge = w.judge(w.machine, attest.IntelRoot()) }, api.CodeInternal},
-		"another simulator's":    {func(c *Config) { c.Judge = w.judge(w.machine, stranger) }, api.CodeInternal},
-		"the key, as hardware's": {func(c *Config) { c.Judge = w.judge(w.machine, hardware) }, api.CodeInternal},
+		"no genesis":             {func(c *Config) { c.Judge = w.newJudge(state.New(), w.pki.Root()) }, api.CodeNoQuorum},
+		"Intel's root":           {func(c *Config) { c.Judge = w.newJudge(w.machine, attest.IntelRoot()) }, api.CodeInternal},
+		"another simulator's":    {func(c *Config) { c.Judge = w.newJudge(w.machine, stranger) }, api.CodeInternal},
+		"the key, as hardware's": {func(c *Config) { c.Judge = w.newJudge(w.machine, hardware) }, api.CodeInternal},
 	} {
-		config := w.config()
+		config := w.newConfig()
 		c.change(&config)
 		w.service = must[*Service](t)(New(config))
-		w.refused(name, ev, request(), c.code)
+		w.wantKeyRefused(name, ev, newKeyRequest(), c.code)
 		if _, err := w.service.Cluster(t.Context()); err == nil {
 			t.Errorf("%s: the node describes the cluster", name)
 		}
@@ -57,11 +57,11 @@ func TestManifestWithAnotherSpelling(t *testing.T) {
 func TestSnapshotOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	other := &world{t: t, pki: w.pki, secrets: w.secrets, machine: state.New(), level: state.KnownLevel()}
 	other.store = &store{machine: other.machine}
-	other.found(func(m *api.Manifest) { m.Root.Simulated = false })
+	other.bootstrapCluster(func(m *api.Manifest) { m.Root.Simulated = false })
 	var snapshot bytes.Buffer
 	if _, err := must[io.WriterTo](t)(other.machine.Snapshot()).WriteTo(&snapshot); err != nil {
 		t.Fatal(err)
@@ -69,5 +69,5 @@ func TestSnapshotOfAnotherCluster(t *testing.T) {
 	if err := w.machine.Restore(&snapshot); err != nil {
 		t.Fatal(err)
 	}
-	w.refused("a cluster of another root of trust", ev, request(), api.CodeInternal)
+	w.wantKeyRefused("a cluster of another root of trust", ev, newKeyRequest(), api.CodeInternal)
 }

@@ -17,17 +17,17 @@ import (
 // the record on every node, and there is no key.
 func TestRejectedRecordGivesNoKey(t *testing.T) {
 	t.Parallel()
-	eachWay(t, rejectedRecordGivesNoKey)
+	runWithAndWithoutBatches(t, rejectedRecordGivesNoKey)
 }
 
 func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 	w := newWorldAt(t, level)
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	day := w.clock
 	rounds := 0
 	w.store.before = func(e state.Entry) error {
-		if !releases(e) {
+		if !recordsReleases(e) {
 			return nil
 		}
 		rounds++ // a TCB recovery is replicated just before each record
@@ -45,7 +45,7 @@ func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 		}
 		return nil
 	}
-	w.refused("collateral moves in every round", ev, request(), api.CodeStale)
+	w.wantKeyRefused("collateral moves in every round", ev, newKeyRequest(), api.CodeStale)
 	if rounds != maxDecisionAttempts {
 		t.Errorf("%d rounds, want %d", rounds, maxDecisionAttempts)
 	}
@@ -54,26 +54,26 @@ func rejectedRecordGivesNoKey(t *testing.T, level uint64) {
 // If the collateral changes once during a key release, the node decides again with the new set and succeeds.
 func TestReleaseDecidesAgain(t *testing.T) {
 	t.Parallel()
-	eachWay(t, releaseDecidesAgain)
+	runWithAndWithoutBatches(t, releaseDecidesAgain)
 }
 
 func releaseDecidesAgain(t *testing.T, level uint64) {
 	w := newWorldAt(t, level)
-	ev := w.evidence(w.platform("one", ""), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	w.clock = w.clock.AddDate(0, 0, 2)
-	newer := w.evidence(w.platform("two", ""), app())
+	newer := w.newEvidence(w.newPlatform("two", ""), appReport())
 	moved := false
 	w.store.before = func(e state.Entry) error {
-		if releases(e) && !moved {
+		if recordsReleases(e) && !moved {
 			moved = true
-			w.release(newer, request()) // another enclave brings newer collateral in between
+			w.mustRelease(newer, newKeyRequest()) // another enclave brings newer collateral in between
 		}
 		return nil
 	}
 	old := ev
 	old.Collateral = nil
-	reply := w.release(old, request())
+	reply := w.mustRelease(old, newKeyRequest())
 	record, err := reply.CheckReceipt(w.secrets.Identity().Public(), w.id)
 	if err != nil || record.Collateral != 2 || !moved {
 		t.Fatalf("record of the release: got %+v %v, want collateral version 2", record, err)
@@ -84,25 +84,25 @@ func releaseDecidesAgain(t *testing.T, level uint64) {
 func TestStaleCollateralReplay(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	victim := w.platform("unpatched", "")
-	before := w.evidence(victim, app())
-	secure := request()
+	victim := w.newPlatform("unpatched", "")
+	before := w.newEvidence(victim, appReport())
+	secure := newKeyRequest()
 	secure.Constraint = code + " SEC:SECURE"
-	w.release(before, secure)
+	w.mustRelease(before, secure)
 	w.clock = w.clock.AddDate(0, 0, 2)
 	if err := w.pki.Recover(w.clock.AddDate(0, 0, -1)); err != nil {
 		t.Fatal(err)
 	}
-	w.release(w.evidence(w.platform("patched", ""), app()), secure) // brings the new collateral
-	replayed := w.evidence(victim, app())
+	w.mustRelease(w.newEvidence(w.newPlatform("patched", ""), appReport()), secure) // brings the new collateral
+	replayed := w.newEvidence(victim, appReport())
 	replayed.Collateral = before.Collateral
-	p := w.refused("old collateral after a TCB recovery", replayed, secure, api.CodePolicyDenied)
+	p := w.wantKeyRefused("old collateral after a TCB recovery", replayed, secure, api.CodePolicyDenied)
 	if len(p.Failures) != 1 || p.Failures[0].Got != "OutOfDate" {
 		t.Errorf("failures %+v, want one for OutOfDate", p.Failures)
 	}
 	none := replayed
 	none.Collateral = nil
-	w.refused("no collateral after a TCB recovery", none, secure, api.CodePolicyDenied)
+	w.wantKeyRefused("no collateral after a TCB recovery", none, secure, api.CodePolicyDenied)
 	if c, _ := w.machine.Collateral(state.CollateralKey{TEE: "sgx", FMSPC: simpki.DefaultFMSPC, CA: "platform"}); c.Version != 2 {
 		t.Errorf("collateral version %d: the old set came back", c.Version)
 	}
@@ -112,11 +112,11 @@ func TestStaleCollateralReplay(t *testing.T) {
 func TestOfferedRevocationCounts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	p := w.platform("one", "")
-	w.release(w.evidence(p, app()), request())
+	p := w.newPlatform("one", "")
+	w.mustRelease(w.newEvidence(p, appReport()), newKeyRequest())
 	w.clock = w.clock.AddDate(0, 0, 1)
 	w.pki.Revoke(p, w.clock)
-	if got := w.refused("revoked platform", w.evidence(p, app()), request(), api.CodeEvidenceRefused); got.Stage != "revocation" {
+	if got := w.wantKeyRefused("revoked platform", w.newEvidence(p, appReport()), newKeyRequest(), api.CodeEvidenceRefused); got.Stage != "revocation" {
 		t.Errorf("stage %q, want revocation", got.Stage)
 	}
 }
@@ -126,17 +126,17 @@ func TestOfferedRevocationCounts(t *testing.T) {
 func TestExpiredCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	p := w.platform("one", "")
-	old := w.bundle(w.clock.AddDate(0, 0, -40))
-	ev := w.evidence(p, app())
-	w.release(ev, request())
+	p := w.newPlatform("one", "")
+	old := w.collateralAt(w.clock.AddDate(0, 0, -40))
+	ev := w.newEvidence(p, appReport())
+	w.mustRelease(ev, newKeyRequest())
 	ev.Collateral = old
-	w.release(ev, request())
+	w.mustRelease(ev, newKeyRequest())
 	w.clock = w.clock.AddDate(0, 0, 40)
-	if got := w.refused("everything expired", ev, request(), api.CodeEvidenceRefused); got.Stage != "revocation" && got.Stage != "collateral" {
+	if got := w.wantKeyRefused("everything expired", ev, newKeyRequest(), api.CodeEvidenceRefused); got.Stage != "revocation" && got.Stage != "collateral" {
 		t.Errorf("stage %q, want revocation or collateral", got.Stage)
 	}
-	w.release(w.evidence(p, app()), request())
+	w.mustRelease(w.newEvidence(p, appReport()), newKeyRequest())
 }
 
 // The host sets the clock back: the time floor, moved by signed times alone,
@@ -144,10 +144,10 @@ func TestExpiredCollateral(t *testing.T) {
 func TestClockSetBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	p := w.platform("one", "")
-	expiring := request()
+	p := w.newPlatform("one", "")
+	expiring := newKeyRequest()
 	expiring.Constraint = constraint + " EXPIRE:P10D"
-	old := w.evidence(p, app())
+	old := w.newEvidence(p, appReport())
 	w.clock = w.clock.AddDate(0, 0, 20)
 	tdxQuote := tdx.Body{ReportData: binding}
 	binary.LittleEndian.PutUint64(tdxQuote.TDAttributes[:], 1<<28)
@@ -156,11 +156,11 @@ func TestClockSetBack(t *testing.T) {
 	}
 	c := must[*attest.Collateral](t)(w.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, w.clock))
 	td := api.Evidence{Quote: must[[]byte](t)(p.QuoteTDX(tdxQuote)), Collateral: must[[]byte](t)(c.Marshal()), Binding: binding}
-	req := request()
+	req := newKeyRequest()
 	req.Constraint = "TD:" + hex.EncodeToString(tdxQuote.MRTD[:]) + " FIRMWARE_ONLY_UNSAFE"
-	w.release(td, req) // a TD brings collateral of day 20, which moves the floor
+	w.mustRelease(td, req) // a TD brings collateral of day 20, which moves the floor
 	w.clock = start
-	if got := clauses(w.refused("clock set back", old, expiring, api.CodePolicyDenied)); !slices.Equal(got, []string{"EXPIRE"}) {
+	if got := clausesOfProblem(w.wantKeyRefused("clock set back", old, expiring, api.CodePolicyDenied)); !slices.Equal(got, []string{"EXPIRE"}) {
 		t.Errorf("failures %v, want EXPIRE", got)
 	}
 	if floor := w.machine.View().TimeFloor; floor.Before(start.AddDate(0, 0, 19)) {

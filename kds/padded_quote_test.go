@@ -10,7 +10,7 @@ import (
 // Attest accepts the zeros that real quote services append to a quote, and no other trailing bytes.
 func TestAttestQuoteAsItsServiceReturnsIt(t *testing.T) {
 	w := newWorld(t)
-	honest := w.evidence(w.platform("one", ""), app())
+	honest := w.newEvidence(w.newPlatform("one", ""), appReport())
 	for _, c := range []struct {
 		name string
 		tail []byte

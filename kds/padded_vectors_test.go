@@ -21,11 +21,11 @@ func newIntelWorld(t *testing.T, simulated *world, at time.Time) *world {
 	t.Helper()
 	w := &world{t: t, level: simulated.level, pki: simulated.pki, secrets: simulated.secrets, clock: at, machine: state.New()}
 	w.store = &store{machine: w.machine}
-	cfg := w.config()
-	cfg.Judge = w.judge(w.machine, attest.IntelRoot())
+	cfg := w.newConfig()
+	cfg.Judge = w.newJudge(w.machine, attest.IntelRoot())
 	cfg.Registerer = nil
 	w.service = must[*Service](t)(New(cfg))
-	w.found(func(m *api.Manifest) { m.Root = api.RootOfTrust{ID: attest.IntelRoot().ID()} })
+	w.bootstrapCluster(func(m *api.Manifest) { m.Root = api.RootOfTrust{ID: attest.IntelRoot().ID()} })
 	return w
 }
 

@@ -22,9 +22,9 @@ import (
 
 var alice, bob, mallory = governtest.New(1), governtest.New(2), governtest.New(66)
 
-// orders returns the document of acme/orders. It allows the test signer's product 7, from security version svn on.
-func orders(svn uint16, change ...func(*govern.Document)) *govern.Document {
-	product, signer := uint16(7), app().MRSigner
+// ordersDocument returns the document of acme/orders. It allows the test signer's product 7, from security version svn on.
+func ordersDocument(svn uint16, change ...func(*govern.Document)) *govern.Document {
+	product, signer := uint16(7), appReport().MRSigner
 	d := &govern.Document{Policy: "acme/orders",
 		Allow:     []govern.Alternative{{SGX: &govern.SGX{Signer: hex.EncodeToString(signer[:]), Product: &product, MinSVN: svn}}},
 		Approvers: govern.Approvers{Threshold: 2, Keys: []string{alice.Text(), bob.Text()}}}
@@ -34,45 +34,45 @@ func orders(svn uint16, change ...func(*govern.Document)) *govern.Document {
 	return d
 }
 
-// governs submits a statement with the signatures of people.
-func (w *world) governs(st *govern.Statement, people ...governtest.Person) (api.StatementReply, error) {
+// submitStatement submits a statement with the signatures of people.
+func (w *world) submitStatement(st *govern.Statement, people ...governtest.Person) (api.StatementReply, error) {
 	w.t.Helper()
 	st.Claviger, st.Cluster = govern.Label, w.id
 	text := must[[]byte](w.t)(st.Marshal())
 	return w.service.Govern(w.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, people...)})
 }
 
-// governed bootstraps a cluster with team acme and its policy.
-func governed(t testing.TB, d *govern.Document) (*world, *api.Policy) {
+// newPolicyWorld bootstraps a cluster with team acme and its policy.
+func newPolicyWorld(t testing.TB, d *govern.Document) (*world, *api.Policy) {
 	t.Helper()
-	return governedAt(t, state.KnownLevel(), d)
+	return newPolicyWorldAt(t, state.KnownLevel(), d)
 }
 
-func governedAt(t testing.TB, level uint64, d *govern.Document) (*world, *api.Policy) {
+func newPolicyWorldAt(t testing.TB, level uint64, d *govern.Document) (*world, *api.Policy) {
 	t.Helper()
 	w := newWorldAt(t, level)
-	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 5})
-	must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: d}, alice))
-	return w, w.policy("acme/orders")
+	w.mustOperate(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 5})
+	must[api.StatementReply](t)(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: d}, alice))
+	return w, w.fetchPolicy("acme/orders")
 }
 
-func (w *world) operates(body api.AdminBody) {
+func (w *world) mustOperate(body api.AdminBody) {
 	w.t.Helper()
 	v := w.machine.View()
 	raw := must[[]byte](w.t)(api.NewAdmin(w.id, v.Epoch, v.Sequence+1, body))
 	must[api.AdminReply](w.t)(w.service.Operate(w.t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, operatorKey)}))
 }
 
-func (w *world) policy(which string) *api.Policy {
+func (w *world) fetchPolicy(which string) *api.Policy {
 	w.t.Helper()
 	p := must[api.Policy](w.t)(w.service.Policy(w.t.Context(), which))
 	must[[]govern.Event](w.t)(govern.Trace(&p))
 	return &p
 }
 
-// after returns a statement that follows the latest one of acme/orders.
-func (w *world) after(kind govern.Kind, fill func(*govern.Statement)) *govern.Statement {
-	p := w.policy("acme/orders")
+// nextStatement returns a statement that follows the latest one of acme/orders.
+func (w *world) nextStatement(kind govern.Kind, fill func(*govern.Statement)) *govern.Statement {
+	p := w.fetchPolicy("acme/orders")
 	st := &govern.Statement{Kind: kind, Epoch: 1, Policy: p.ID, After: p.Last, Expires: w.clock.Add(24 * time.Hour).Format(time.DateOnly)}
 	fill(st)
 	if st.Document == nil {
@@ -81,40 +81,40 @@ func (w *world) after(kind govern.Kind, fill func(*govern.Statement)) *govern.St
 	return st
 }
 
-func bound(p *api.Policy) api.KeyRequest {
+func policyKeyRequest(p *api.Policy) api.KeyRequest {
 	return api.KeyRequest{Constraint: policy.Governed(p.ID).String(), Name: "db", Purpose: "aes-256"}
 }
 
 // Every build that a policy allows gets the same key on any machine. A build that the approvers revoke gets none.
 func TestKeysOutliveABuild(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
-	one := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	two := w.evidence(w.platform("two", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 4 }))
-	key := w.release(one, bound(p))
-	if again := w.release(two, bound(p)); !bytes.Equal(key.Key, again.Key) {
+	w, p := newPolicyWorld(t, ordersDocument(3))
+	one := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	two := w.newEvidence(w.newPlatform("two", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 4 }))
+	key := w.mustRelease(one, policyKeyRequest(p))
+	if again := w.mustRelease(two, policyKeyRequest(p)); !bytes.Equal(key.Key, again.Key) {
 		t.Error("the next build has another key")
 	}
 	if _, err := key.CheckReceipt(w.secrets.Identity().Public(), w.id); err != nil {
 		t.Error(err)
 	}
-	if inline := w.release(one, request()); bytes.Equal(inline.Key, key.Key) {
+	if inline := w.mustRelease(one, newKeyRequest()); bytes.Equal(inline.Key, key.Key) {
 		t.Error("a constraint has the key of a policy")
 	}
-	if _, err := w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) }), alice, bob); err != nil {
+	if _, err := w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4) }), alice, bob); err != nil {
 		t.Fatal(err)
 	}
-	refusal := w.refused("the build that was shut out", one, bound(p), api.CodePolicyDenied)
+	refusal := w.wantKeyRefused("the build that was shut out", one, policyKeyRequest(p), api.CodePolicyDenied)
 	if len(refusal.Failures) != 1 || refusal.Failures[0].Clause != "REVOKE" || !strings.HasPrefix(refusal.Failures[0].Alternative, "allow 1") {
 		t.Errorf("explained by %+v, want one REVOKE failure of allow 1", refusal.Failures)
 	}
-	if still := w.release(two, bound(p)); !bytes.Equal(key.Key, still.Key) {
+	if still := w.mustRelease(two, policyKeyRequest(p)); !bytes.Equal(key.Key, still.Key) {
 		t.Error("a change of the policy changed the key")
 	}
 }
 
-// named adds an alternative for the MRENCLAVE of each report.
-func named(reports ...sgx.Report) func(*govern.Document) {
+// allowEnclaves adds an alternative for the MRENCLAVE of each report.
+func allowEnclaves(reports ...sgx.Report) func(*govern.Document) {
 	return func(d *govern.Document) {
 		for _, r := range reports {
 			d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: hex.EncodeToString(r.MREnclave[:])}})
@@ -126,69 +126,69 @@ func named(reports ...sgx.Report) func(*govern.Document) {
 // before approvers sign.
 func TestRevokedBuildsStayRevokedByName(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(1))
+	w, p := newPolicyWorld(t, ordersDocument(1))
 	build := func(svn uint16, change ...func(*sgx.Report)) sgx.Report {
-		r := app(change...)
+		r := appReport(change...)
 		r.MREnclave[0], r.ISVSVN = 0xb0+byte(svn), svn
 		return r
 	}
-	machine := w.platform("one", attest.StatusUpToDate)
-	old, next := w.evidence(machine, build(2)), w.evidence(machine, build(3))
-	w.release(old, bound(p))
-	w.release(next, bound(p))
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
-	w.refused("a build below min_svn", old, bound(p), api.CodePolicyDenied)
+	machine := w.newPlatform("one", attest.StatusUpToDate)
+	old, next := w.newEvidence(machine, build(2)), w.newEvidence(machine, build(3))
+	w.mustRelease(old, policyKeyRequest(p))
+	w.mustRelease(next, policyKeyRequest(p))
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(3) }), alice, bob))
+	w.wantKeyRefused("a build below min_svn", old, policyKeyRequest(p), api.CodePolicyDenied)
 
 	other := build(1, func(r *sgx.Report) { r.ISVProdID = 8 })
-	back := orders(3, named(build(2), build(3), other))
+	back := ordersDocument(3, allowEnclaves(build(2), build(3), other))
 	back.Allow = back.Allow[1:] // the minimum SVN persists although no alternative states it
 	text := must[[]byte](t)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: w.clock.Format(time.DateOnly)}).Marshal())
 	u := must[api.Usage](t)(w.service.Usage(t.Context(), api.UsageRequest{Statement: string(text), Signature: alice.Sign(govern.Namespace, text), Document: must[[]byte](t)(json.Marshal(back))}))
 	if len(u.Evidence) != 2 || slices.ContainsFunc(u.Evidence, func(e api.PolicyWitness) bool { return e.Would != (e.SVN == 3) }) {
 		t.Errorf("before anybody signs: got %+v, want two builds, of which only SVN 3 would be allowed", u.Evidence)
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = back }), alice, bob))
-	r := w.refused("the same build, by its name", old, bound(p), api.CodePolicyDenied)
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = back }), alice, bob))
+	r := w.wantKeyRefused("the same build, by its name", old, policyKeyRequest(p), api.CodePolicyDenied)
 	if at := slices.IndexFunc(r.Failures, func(f api.Failure) bool { return strings.HasPrefix(f.Alternative, "allow 1") }); at < 0 || r.Failures[at].Clause != "min_svn" ||
 		r.Failures[at].Want != "ISVSVN of at least 3" || r.Failures[at].Got != "ISVSVN 2" {
 		t.Errorf("explained by %+v, want a min_svn failure of allow 1 for ISVSVN 2", r.Failures)
 	}
-	w.release(next, bound(p))
-	w.release(w.evidence(machine, other), bound(p))
+	w.mustRelease(next, policyKeyRequest(p))
+	w.mustRelease(w.newEvidence(machine, other), policyKeyRequest(p))
 }
 
 // A document from before LevelNamedBuilds keeps allowing the builds that it names below min_svn. The next document does not.
 func TestMinSVNSparesNamedBuildsOfOlderDocuments(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelNamedBuilds-1)
-	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1})
-	old := app(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 1 })
-	must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: orders(3, named(old))}, alice))
-	p, ev := w.policy("acme/orders"), w.evidence(w.platform("one", attest.StatusUpToDate), old)
-	key := w.release(ev, bound(p))
+	w.mustOperate(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1})
+	old := appReport(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 1 })
+	must[api.StatementReply](t)(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: ordersDocument(3, allowEnclaves(old))}, alice))
+	p, ev := w.fetchPolicy("acme/orders"), w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), old)
+	key := w.mustRelease(ev, policyKeyRequest(p))
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelNamedBuilds}))
-	if again := w.release(ev, bound(p)); !bytes.Equal(key.Key, again.Key) {
+	if again := w.mustRelease(ev, policyKeyRequest(p)); !bytes.Equal(key.Key, again.Key) {
 		t.Error("the key changed when the feature level rose")
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4, named(old)) }), alice, bob))
-	w.refused("after a change", ev, bound(p), api.CodePolicyDenied)
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4, allowEnclaves(old)) }), alice, bob))
+	w.wantKeyRefused("after a change", ev, policyKeyRequest(p), api.CodePolicyDenied)
 }
 
 // A rotation gives new keys. The old version stays available until it is retired.
 func TestRotateAndRetire(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	first := w.release(ev, bound(p))
-	must[api.StatementReply](t)(w.governs(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
-	second := w.release(ev, bound(p))
-	old := bound(p)
+	w, p := newPolicyWorld(t, ordersDocument(3))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	first := w.mustRelease(ev, policyKeyRequest(p))
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob))
+	second := w.mustRelease(ev, policyKeyRequest(p))
+	old := policyKeyRequest(p)
 	old.Version = first.Version
-	if second.Version.Counter != 2 || bytes.Equal(first.Key, second.Key) || !bytes.Equal(w.release(ev, old).Key, first.Key) {
+	if second.Version.Counter != 2 || bytes.Equal(first.Key, second.Key) || !bytes.Equal(w.mustRelease(ev, old).Key, first.Key) {
 		t.Errorf("after a rotation: version %+v, want counter 2, a new key, and the old key unchanged", second.Version)
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.LoseDataUnsafe = 1, true }), alice, bob))
-	w.refused("a retired key", ev, old, api.CodeNotFound)
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.RetireKeys, func(s *govern.Statement) { s.Counter, s.LoseDataUnsafe = 1, true }), alice, bob))
+	w.wantKeyRefused("a retired key", ev, old, api.CodeNotFound)
 	public := api.PublicKeyRequest{Constraint: old.Constraint, Name: "mail", Purpose: "x25519", Version: first.Version}
 	if _, err := w.service.PublicKey(t.Context(), public); !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		t.Errorf("the public half of a retired key: got %v, want CodeNotFound", err)
@@ -203,49 +203,49 @@ func TestRotateAndRetire(t *testing.T) {
 // A release that was decided before a change of the policy is decided again by the new one.
 func TestAPolicyChangesBetweenCheckAndRelease(t *testing.T) {
 	t.Parallel()
-	eachWay(t, aPolicyChangesBetweenCheckAndRelease)
+	runWithAndWithoutBatches(t, aPolicyChangesBetweenCheckAndRelease)
 }
 
 func aPolicyChangesBetweenCheckAndRelease(t *testing.T, level uint64) {
-	w, p := governedAt(t, level, orders(3))
-	change := w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) })
+	w, p := newPolicyWorldAt(t, level, ordersDocument(3))
+	change := w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4) })
 	w.store.before = func(e state.Entry) error {
-		if !releases(e) {
+		if !recordsReleases(e) {
 			return nil
 		}
 		w.store.before = nil
-		_, err := w.governs(change, alice, bob)
+		_, err := w.submitStatement(change, alice, bob)
 		return err
 	}
-	w.refused("a build that is shut out on the way", w.evidence(w.platform("one", attest.StatusUpToDate), app()), bound(p), api.CodePolicyDenied)
+	w.wantKeyRefused("a build that is shut out on the way", w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), policyKeyRequest(p), api.CodePolicyDenied)
 }
 
 // A node that lags asks the others before it says that there is no such policy.
 func TestAPolicyThatThisNodeHasNotSeen(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 5})
-	st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: w.id, Document: orders(3)}
+	w.mustOperate(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 5})
+	st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: w.id, Document: ordersDocument(3)}
 	text := must[[]byte](t)(st.Marshal())
 	w.store.onRead = func() {
 		w.store.onRead = nil
-		must[api.StatementReply](t)(w.governs(st, alice))
+		must[api.StatementReply](t)(w.submitStatement(st, alice))
 	}
-	w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), api.KeyRequest{Constraint: policy.Governed(govern.Hash(text)).String(), Name: "db", Purpose: "aes-256"})
+	w.mustRelease(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), api.KeyRequest{Constraint: policy.Governed(govern.Hash(text)).String(), Name: "db", Purpose: "aes-256"})
 }
 
 // Each refusal lists what failed in each alternative, with what was wanted and what to do.
 func TestDenialListsTheFailuresOfEachAlternative(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3, func(d *govern.Document) {
+	w, p := newPolicyWorld(t, ordersDocument(3, func(d *govern.Document) {
 		other := strings.Repeat("ee", 32)
 		d.Allow[0].TCB = &govern.TCB{Accept: []string{"UpToDate"}, MinEvaluation: 1000}
 		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: other}},
 			govern.Alternative{TDX: &govern.TDX{MRTD: strings.Repeat("dd", 48), FirmwareOnly: true}})
 		d.Keys = []govern.KeyRule{{Name: "db*", Purposes: []string{"aes-256"}}}
 	}))
-	ev := w.evidence(w.platform("behind", attest.StatusSWHardeningNeeded), app())
-	refusal := w.refused("a platform that is behind", ev, bound(p), api.CodePolicyDenied)
+	ev := w.newEvidence(w.newPlatform("behind", attest.StatusSWHardeningNeeded), appReport())
+	refusal := w.wantKeyRefused("a platform that is behind", ev, policyKeyRequest(p), api.CodePolicyDenied)
 	want := []string{"allow 1 EVALUATION", "allow 1 tcb.accept", "allow 2: C:" + strings.Repeat("ee", 32) + " C", "allow 3: TD:" + strings.Repeat("dd", 48) + " TD"}
 	var got []string
 	for _, f := range refusal.Failures {
@@ -257,15 +257,15 @@ func TestDenialListsTheFailuresOfEachAlternative(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("explained by\n%q, want\n%q", got, want)
 	}
-	mail := bound(p)
+	mail := policyKeyRequest(p)
 	mail.Name = "mail"
-	if r := w.refused("a key that the policy does not have", ev, mail, api.CodePolicyDenied); !slices.Equal(clauses(r), []string{"keys"}) {
-		t.Errorf("explained by %q, want keys", clauses(r))
+	if r := w.wantKeyRefused("a key that the policy does not have", ev, mail, api.CodePolicyDenied); !slices.Equal(clausesOfProblem(r), []string{"keys"}) {
+		t.Errorf("explained by %q, want keys", clausesOfProblem(r))
 	}
-	none := bound(p)
+	none := policyKeyRequest(p)
 	none.Constraint = policy.Governed([32]byte{9}).String()
-	w.refused("no such policy", ev, none, api.CodeNotFound)
-	v := must[api.Verdict](t)(w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: bound(p).Constraint}))
+	w.wantKeyRefused("no such policy", ev, none, api.CodeNotFound)
+	v := must[api.Verdict](t)(w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: policyKeyRequest(p).Constraint}))
 	if v.OK || len(v.Failures) != len(want) {
 		t.Errorf("a verdict by the policy: got %+v, want a denial with %d failures", v, len(want))
 	}
@@ -274,9 +274,9 @@ func TestDenialListsTheFailuresOfEachAlternative(t *testing.T) {
 // Govern refuses an invalid statement, names the stage that failed, and writes nothing to the log.
 func TestGovernSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
-	w, _ := governed(t, orders(3))
+	w, _ := newPolicyWorld(t, ordersDocument(3))
 	change := func(fill func(*govern.Statement)) *govern.Statement {
-		return w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4); fill(s) })
+		return w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4); fill(s) })
 	}
 	none := func(*govern.Statement) {}
 	before := w.store.index
@@ -289,14 +289,14 @@ func TestGovernSaysWhatIsWrong(t *testing.T) {
 		"of another epoch":     {change(func(s *govern.Statement) { s.Epoch = 2 }), []governtest.Person{alice}, "epoch"},
 		"overtaken":            {change(func(s *govern.Statement) { s.After[0]++ }), []governtest.Person{alice}, "sequence"},
 		"of no policy":         {change(func(s *govern.Statement) { s.Policy[0]++ }), []governtest.Person{alice}, "cluster"},
-		"a lower version":      {change(func(s *govern.Statement) { s.Document = orders(2) }), []governtest.Person{alice}, "content"},
+		"a lower version":      {change(func(s *govern.Statement) { s.Document = ordersDocument(2) }), []governtest.Person{alice}, "content"},
 		"code that is none":    {change(func(s *govern.Statement) { s.Document.Allow[0].SGX.Signer = "49" }), []governtest.Person{alice}, "content"},
 		"expired":              {change(func(s *govern.Statement) { s.Expires = "2026-02-01" }), []governtest.Person{alice}, "content"},
-		"a team that is none":  {&govern.Statement{Kind: govern.Create, Document: orders(1, func(d *govern.Document) { d.Policy = "evil/x" })}, []governtest.Person{alice}, "signatures"},
-		"creation by a guest":  {&govern.Statement{Kind: govern.Create, Document: orders(1, func(d *govern.Document) { d.Policy = "acme/x" })}, []governtest.Person{bob}, "signatures"},
-		"a name that is taken": {&govern.Statement{Kind: govern.Create, Document: orders(1)}, []governtest.Person{alice}, "content"},
+		"a team that is none":  {&govern.Statement{Kind: govern.Create, Document: ordersDocument(1, func(d *govern.Document) { d.Policy = "evil/x" })}, []governtest.Person{alice}, "signatures"},
+		"creation by a guest":  {&govern.Statement{Kind: govern.Create, Document: ordersDocument(1, func(d *govern.Document) { d.Policy = "acme/x" })}, []governtest.Person{bob}, "signatures"},
+		"a name that is taken": {&govern.Statement{Kind: govern.Create, Document: ordersDocument(1)}, []governtest.Person{alice}, "content"},
 	} {
-		_, err := w.governs(tc.st, tc.by...)
+		_, err := w.submitStatement(tc.st, tc.by...)
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeStatement || p.Stage != tc.stage {
 			t.Errorf("%s: %v, want a refusal at stage %s", name, err, tc.stage)
 		}
@@ -304,7 +304,7 @@ func TestGovernSaysWhatIsWrong(t *testing.T) {
 	if w.store.index != before {
 		t.Error("a statement that was refused is in the log")
 	}
-	if reply, err := w.governs(change(none), bob); err != nil || reply.Done || reply.Missing != 1 {
+	if reply, err := w.submitStatement(change(none), bob); err != nil || reply.Done || reply.Missing != 1 {
 		t.Errorf("a good one: got %+v, %v; want one missing signature", reply, err)
 	}
 }
@@ -312,23 +312,23 @@ func TestGovernSaysWhatIsWrong(t *testing.T) {
 // A policy's releases per minute are limited as its document says. Other workloads are not affected.
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 2} }))
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.release(ev, bound(p))
-	w.release(ev, bound(p))
-	w.refused("a third within the minute", ev, bound(p), api.CodeBusy)
-	w.release(ev, request())
+	w, p := newPolicyWorld(t, ordersDocument(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 2} }))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.mustRelease(ev, policyKeyRequest(p))
+	w.mustRelease(ev, policyKeyRequest(p))
+	w.wantKeyRefused("a third within the minute", ev, policyKeyRequest(p), api.CodeBusy)
+	w.mustRelease(ev, newKeyRequest())
 	w.clock = w.clock.Add(31 * time.Second)
-	w.release(ev, bound(p))
-	w.refused("one more", ev, bound(p), api.CodeBusy)
+	w.mustRelease(ev, policyKeyRequest(p))
+	w.wantKeyRefused("one more", ev, policyKeyRequest(p), api.CodeBusy)
 }
 
 // Only a policy's approvers can see which builds use it, and which would lose access through a change.
 func TestUsage(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
+	w, p := newPolicyWorld(t, ordersDocument(3))
 	for svn := range uint16(3) {
-		w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.ISVSVN += svn })), bound(p))
+		w.mustRelease(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.ISVSVN += svn })), policyKeyRequest(p))
 	}
 	ask := func(who governtest.Person, change func(*govern.Statement), d *govern.Document) (api.Usage, error) {
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: w.clock.Format(time.DateOnly)}
@@ -341,7 +341,7 @@ func TestUsage(t *testing.T) {
 		return w.service.Usage(t.Context(), req)
 	}
 	none := func(*govern.Statement) {}
-	u := must[api.Usage](t)(ask(bob, none, orders(4)))
+	u := must[api.Usage](t)(ask(bob, none, ordersDocument(4)))
 	if len(u.Uses) != 1 || u.Uses[0].Counter != 1 || u.Uses[0].Day != "2026-03-01" {
 		t.Errorf("uses: got %+v, want one use of version 1 on 2026-03-01", u.Uses)
 	}
@@ -358,19 +358,19 @@ func TestUsage(t *testing.T) {
 		t.Errorf("second build = %+v, want it to keep access", u.Evidence[1])
 	}
 	for name, err := range map[string]error{
-		"a stranger":           second(ask(mallory, none, nil)),
-		"another epoch":        second(ask(bob, func(s *govern.Statement) { s.Epoch = 2 }, nil)),
-		"another policy":       second(ask(bob, func(s *govern.Statement) { s.Policy[0]++ }, nil)),
-		"yesterday's question": second(ask(bob, func(s *govern.Statement) { s.Expires = "2026-02-28" }, nil)),
-		"a question for ever":  second(ask(bob, func(s *govern.Statement) { s.Expires = "2026-05-01" }, nil)),
-		"a change as question": second(ask(bob, func(s *govern.Statement) { s.Kind, s.Counter, s.After = govern.RotateKeys, 2, p.Last }, nil)),
-		"a document of nobody": second(ask(bob, none, &govern.Document{})),
+		"a stranger":           errorOf(ask(mallory, none, nil)),
+		"another epoch":        errorOf(ask(bob, func(s *govern.Statement) { s.Epoch = 2 }, nil)),
+		"another policy":       errorOf(ask(bob, func(s *govern.Statement) { s.Policy[0]++ }, nil)),
+		"yesterday's question": errorOf(ask(bob, func(s *govern.Statement) { s.Expires = "2026-02-28" }, nil)),
+		"a question for ever":  errorOf(ask(bob, func(s *govern.Statement) { s.Expires = "2026-05-01" }, nil)),
+		"a change as question": errorOf(ask(bob, func(s *govern.Statement) { s.Kind, s.Counter, s.After = govern.RotateKeys, 2, p.Last }, nil)),
+		"a document of nobody": errorOf(ask(bob, none, &govern.Document{})),
 	} {
 		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 			t.Errorf("%s: got %v, want CodeStatement", name, err)
 		}
 	}
-	if _, err := w.governs(&govern.Statement{Kind: govern.Read, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: "2026-03-01"}, bob); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
+	if _, err := w.submitStatement(&govern.Statement{Kind: govern.Read, Epoch: 1, Policy: p.ID, Name: p.Name, Expires: "2026-03-01"}, bob); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 		t.Errorf("carrying out a question: got %v, want CodeStatement", err)
 	}
 }
@@ -379,15 +379,15 @@ func TestUsage(t *testing.T) {
 // The list is paginated.
 func TestPolicyList(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
-	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 600})
-	w.operates(&api.Team{Name: "zeta", Keys: [][]byte{mallory.Wire()}, Policies: 1})
+	w, p := newPolicyWorld(t, ordersDocument(3))
+	w.mustOperate(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 600})
+	w.mustOperate(&api.Team{Name: "zeta", Keys: [][]byte{mallory.Wire()}, Policies: 1})
 	for n := range 300 { // bob is not an approver of these
-		must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: orders(3, func(d *govern.Document) {
+		must[api.StatementReply](t)(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: ordersDocument(3, func(d *govern.Document) {
 			d.Policy, d.Approvers = fmt.Sprintf("acme/app-%03d", n), govern.Approvers{Threshold: 1, Keys: []string{alice.Text()}}
 		})}, alice))
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice))
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice))
 	session := func(who governtest.Person, change ...func(*govern.Statement)) (string, []byte) {
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Name: "acme", Expires: w.clock.Format(time.DateOnly)}
 		for _, f := range change {
@@ -430,7 +430,7 @@ func TestPolicyList(t *testing.T) {
 	}
 	usage := func(who governtest.Person, id api.ID, change ...func(*govern.Statement)) error {
 		text, signature := session(who, change...)
-		return second(w.service.Usage(t.Context(), api.UsageRequest{Statement: text, Signature: signature, Policy: id}))
+		return errorOf(w.service.Usage(t.Context(), api.UsageRequest{Statement: text, Signature: signature, Policy: id}))
 	}
 	if err := usage(bob, p.ID); err != nil {
 		t.Errorf("who uses the policy, by the same signature: got %v, want success", err)
@@ -442,8 +442,8 @@ func TestPolicyList(t *testing.T) {
 		"usage for a stranger":             usage(mallory, p.ID),
 		"usage of no policy":               usage(bob, api.ID{}),
 		"usage by a word about others":     usage(bob, p.ID, func(s *govern.Statement) { s.Name = "zeta" }),
-		"a list by a word about one":       second(w.service.Policies(t.Context(), api.ListRequest{Statement: text, Signature: signature})),
-		"a signature of something else":    second(w.service.Policies(t.Context(), api.ListRequest{Statement: text, Signature: other})),
+		"a list by a word about one":       errorOf(w.service.Policies(t.Context(), api.ListRequest{Statement: text, Signature: signature})),
+		"a signature of something else":    errorOf(w.service.Policies(t.Context(), api.ListRequest{Statement: text, Signature: other})),
 		"a team's word of another epoch":   usage(bob, p.ID, func(s *govern.Statement) { s.Epoch = 2 }),
 		"a team's word of another cluster": usage(bob, p.ID, func(s *govern.Statement) { s.Cluster[0]++ }),
 	} {
@@ -453,24 +453,24 @@ func TestPolicyList(t *testing.T) {
 	}
 }
 
-func second[T any](_ T, err error) error { return err }
+func errorOf[T any](_ T, err error) error { return err }
 
 // BenchmarkUsage previews which builds a change would revoke, after 100,000 releases to 4,000 builds of an app.
 func BenchmarkUsage(b *testing.B) {
-	w, p := governed(b, orders(3))
+	w, p := newPolicyWorld(b, ordersDocument(3))
 	const builds, releases = 4000, 100_000
-	one := w.platform("one", attest.StatusUpToDate)
+	one := w.newPlatform("one", attest.StatusUpToDate)
 	evidences := make([]api.Evidence, builds)
 	for i := range evidences {
-		evidences[i] = w.evidence(one, app(func(r *sgx.Report) {
+		evidences[i] = w.newEvidence(one, appReport(func(r *sgx.Report) {
 			r.MREnclave[0], r.MREnclave[1], r.ISVSVN = byte(i), byte(i>>8), uint16(3+i%2)
 		}))
 	}
 	for i := range releases {
-		w.release(evidences[i%builds], bound(p))
+		w.mustRelease(evidences[i%builds], policyKeyRequest(p))
 	}
 	text := must[[]byte](b)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Name: "acme", Expires: w.clock.Format(time.DateOnly)}).Marshal())
-	req := api.UsageRequest{Statement: string(text), Signature: bob.Sign(govern.Namespace, text), Policy: p.ID, Document: must[[]byte](b)(json.Marshal(orders(4)))}
+	req := api.UsageRequest{Statement: string(text), Signature: bob.Sign(govern.Namespace, text), Policy: p.ID, Document: must[[]byte](b)(json.Marshal(ordersDocument(4)))}
 	var u api.Usage
 	for b.Loop() {
 		u = must[api.Usage](b)(w.service.Usage(b.Context(), req))
@@ -484,16 +484,16 @@ func BenchmarkUsage(b *testing.B) {
 // would lose access without that setting.
 func TestFreshness(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3, func(d *govern.Document) { d.Freshness = govern.FreshKey }))
-	bound, channel := bound(p), w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w, p := newPolicyWorld(t, ordersDocument(3, func(d *govern.Document) { d.Freshness = govern.FreshKey }))
+	bound, channel := policyKeyRequest(p), w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
 	old := api.Evidence{Quote: channel.Quote, Collateral: channel.Collateral, KeyBinding: channel.Binding}
-	if a, b := w.release(channel, bound), w.release(old, bound); !bytes.Equal(a.Key, b.Key) {
+	if a, b := w.mustRelease(channel, bound), w.mustRelease(old, bound); !bytes.Equal(a.Key, b.Key) {
 		t.Error("channel-bound and key-bound evidence got different keys")
 	}
-	if r := w.refused("a constraint", old, request(), api.CodePolicyDenied); len(r.Failures) != 1 || r.Failures[0].Clause != "freshness" {
+	if r := w.wantKeyRefused("a constraint", old, newKeyRequest(), api.CodePolicyDenied); len(r.Failures) != 1 || r.Failures[0].Clause != "freshness" {
 		t.Errorf("explained by %+v, want one freshness failure", r.Failures)
 	}
-	strict, err := json.Marshal(orders(3))
+	strict, err := json.Marshal(ordersDocument(3))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -508,9 +508,9 @@ func TestFreshness(t *testing.T) {
 	if !u.Evidence[1].Would {
 		t.Errorf("channel-bound evidence = %+v, want it to keep access", u.Evidence[1])
 	}
-	if _, err := w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob); err != nil {
+	if _, err := w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(3) }), alice, bob); err != nil {
 		t.Fatal(err)
 	}
-	w.refused("after the change", old, bound, api.CodePolicyDenied)
-	w.release(channel, bound)
+	w.wantKeyRefused("after the change", old, bound, api.CodePolicyDenied)
+	w.mustRelease(channel, bound)
 }

@@ -12,11 +12,11 @@ import (
 // A list and its cursor name only the policies that the reader may see, however many others the node has to skip.
 func TestListTellsStrangersNoNames(t *testing.T) {
 	t.Parallel()
-	w, _ := governed(t, orders(3))
-	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1000})
+	w, _ := newPolicyWorld(t, ordersDocument(3))
+	w.mustOperate(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1000})
 	last := policyScanBatch + 1
 	for i := range last + 1 {
-		must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: orders(3, func(d *govern.Document) {
+		must[api.StatementReply](t)(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: ordersDocument(3, func(d *govern.Document) {
 			d.Policy, d.Approvers.Keys[1] = "acme/secret-"+string(rune('a'+i/26/26))+string(rune('a'+i/26%26))+string(rune('a'+i%26)), governtest.New(7).Text()
 			if i == last {
 				d.Approvers.Keys[1] = bob.Text()

@@ -27,18 +27,18 @@ func TestNodeThatCannotJudgeAnswersBusy(t *testing.T) {
 		"no debug enclave":   {code + " SEC:INSECURE", attest.StatusUpToDate, 0, api.CodePolicyDenied, false},
 		"another build":      {"C:b" + constraint[3:] + " EXPIRE:P1D", attest.StatusUpToDate, 3, api.CodePolicyDenied, false},
 	} {
-		w, req := newWorld(t), request()
-		ev := w.evidence(w.platform("machine", c.status), app())
+		w, req := newWorld(t), newKeyRequest()
+		ev := w.newEvidence(w.newPlatform("machine", c.status), appReport())
 		req.Constraint, w.clock = c.constraint, w.clock.Add(c.days*24*time.Hour)
-		if p := w.refused(name, ev, req, c.code); refusal.KindOf(p).OneHostCanCause() != c.timed {
+		if p := w.wantKeyRefused(name, ev, req, c.code); refusal.KindOf(p).OneHostCanCause() != c.timed {
 			t.Errorf("%s: got %+v, want OneHostCanCause = %t", name, p, c.timed)
 		}
 		w.service.cannotJudge = func() error { return errors.New("not ready") }
 		if !c.timed {
-			w.refused(name, ev, req, c.code)
+			w.wantKeyRefused(name, ev, req, c.code)
 			continue
 		}
-		w.refused(name, ev, req, api.CodeBusy)
+		w.wantKeyRefused(name, ev, req, api.CodeBusy)
 		if v, err := w.service.Attest(t.Context(), api.AttestRequest{Quote: ev.Quote, Collateral: ev.Collateral, Constraint: c.constraint}); !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
 			t.Errorf("%s: the verdict is %t, %v; want CodeBusy", name, v.OK, err)
 		}

@@ -20,45 +20,45 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// rationing returns a cluster with a policy and the given quotas. Its service runs as the node in slot a.
-func rationing(t *testing.T, q api.ReleaseQuotas, limits ...govern.Limits) (*world, *api.Policy) {
+// newQuotaWorld returns a cluster with a policy and the given quotas. Its service runs as the node in slot a.
+func newQuotaWorld(t *testing.T, q api.ReleaseQuotas, limits ...govern.Limits) (*world, *api.Policy) {
 	t.Helper()
-	w, p := governed(t, orders(3, func(d *govern.Document) {
+	w, p := newPolicyWorld(t, ordersDocument(3, func(d *govern.Document) {
 		d.Approvers.Threshold = 1
 		for i := range limits {
 			d.Limits = &limits[i]
 		}
 	}))
-	w.release(w.evidence(w.platform("first", attest.StatusUpToDate), app()), bound(p)) // which brings the collateral
-	w.admit("a", 1)
-	w.restarts()
-	w.operates(&q)
+	w.mustRelease(w.newEvidence(w.newPlatform("first", attest.StatusUpToDate), appReport()), policyKeyRequest(p)) // which brings the collateral
+	w.admitMember("a", 1)
+	w.restartNode()
+	w.mustOperate(&q)
 	return w, p
 }
 
-// restarts simulates a restart: the node loses its memory, and keeps the replicated state.
-func (w *world) restarts() {
+// restartNode simulates a restart: the node loses its memory, and keeps the replicated state.
+func (w *world) restartNode() {
 	w.t.Helper()
-	config := w.config()
+	config := w.newConfig()
 	config.Slot = "a"
 	w.service = must[*Service](w.t)(New(config))
 }
 
-// take requests, as build n on a machine, a key whose constraint names only that build.
-func (w *world) take(on *simpki.Platform, n int) error {
+// requestOwnKey requests, as build n on a machine, a key whose constraint names only that build.
+func (w *world) requestOwnKey(on *simpki.Platform, n int) error {
 	w.t.Helper()
-	r := app(func(r *sgx.Report) { r.MREnclave = [32]byte{0xee, byte(n >> 8), byte(n)} })
-	req := request()
+	r := appReport(func(r *sgx.Report) { r.MREnclave = [32]byte{0xee, byte(n >> 8), byte(n)} })
+	req := newKeyRequest()
 	req.Constraint = "C:" + hex.EncodeToString(r.MREnclave[:])
-	_, err := w.service.Release(w.t.Context(), w.evidence(on, r), req)
+	_, err := w.service.Release(w.t.Context(), w.newEvidence(on, r), req)
 	return err
 }
 
-// fills requests keys with one new build after another until it reaches a quota, and returns how many it got.
-func (w *world) fills(on *simpki.Platform) int {
+// exhaustQuota requests keys with one new build after another until it reaches a quota, and returns how many it got.
+func (w *world) exhaustQuota(on *simpki.Platform) int {
 	w.t.Helper()
 	for n := 0; ; n++ {
-		err := w.take(on, n)
+		err := w.requestOwnKey(on, n)
 		if errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 			return n
 		}
@@ -73,45 +73,45 @@ func (w *world) fills(on *simpki.Platform) int {
 // machines, and so do new machines that use a constraint.
 func TestStrangersCannotFillTheLog(t *testing.T) {
 	t.Parallel()
-	w, p := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 320})
+	w, p := newQuotaWorld(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 320})
 	before := w.machine.View().Log.Size
 	machines := make([]*simpki.Platform, 5)
 	for i := range machines {
-		machines[i] = w.platform(fmt.Sprint("stranger ", i), attest.StatusUpToDate)
+		machines[i] = w.newPlatform(fmt.Sprint("stranger ", i), attest.StatusUpToDate)
 	}
 	const newcomers = 2 // a hundredth of a machine's quota, and one
 	for i, want := range []int{100, 100, 320 - 200 - 320/reserveDivisor + 1, newcomers} {
-		if got := w.fills(machines[i]); got != want {
+		if got := w.exhaustQuota(machines[i]); got != want {
 			t.Errorf("machine %d of the attacker got %d keys, want %d", i, got, want)
 		}
 	}
 	for i, on := range machines[:4] {
-		w.release(w.evidence(on, app()), bound(p))
-		if err := w.take(on, i); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+		w.mustRelease(w.newEvidence(on, appReport()), policyKeyRequest(p))
+		if err := w.requestOwnKey(on, i); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 			t.Errorf("machine %d again: got %v, want CodeQuota", i, err)
 		}
 	}
-	if err := w.take(w.platform("newcomer", attest.StatusUpToDate), 0); err != nil {
+	if err := w.requestOwnKey(w.newPlatform("newcomer", attest.StatusUpToDate), 0); err != nil {
 		t.Errorf("a newcomer: got %v, want success", err)
 	}
 	for range 40 {
-		w.restarts()
+		w.restartNode()
 		for _, on := range machines {
-			w.fills(on)
+			w.exhaustQuota(on)
 		}
 	}
 	governed := uint64(4)
 	if grown := w.machine.View().Log.Size - before; grown != 320+governed {
 		t.Errorf("the log has grown by %d releases, want %d", grown, 320+governed)
 	}
-	w.release(w.evidence(machines[0], app()), bound(p))
+	w.mustRelease(w.newEvidence(machines[0], appReport()), policyKeyRequest(p))
 	use := must[api.Cluster](t)(w.service.Cluster(t.Context())).ReleaseUse
 	if len(use) != 1 || use[0] != (api.ReleaseUse{Slot: "a", Used: 320}) {
 		t.Errorf("the cluster shows %+v, want 320 used in slot a", use)
 	}
 	// A day later, the quotas have refilled.
 	w.clock = w.clock.Add(24 * time.Hour)
-	if got := w.fills(machines[0]); got != 100 {
+	if got := w.exhaustQuota(machines[0]); got != 100 {
 		t.Errorf("%d keys on the next day, want 100", got)
 	}
 }
@@ -119,83 +119,83 @@ func TestStrangersCannotFillTheLog(t *testing.T) {
 // Each constraint and each policy has one quota across all machines. A refusal says which quota is exhausted.
 func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
 	t.Parallel()
-	w, p := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
-	one, two := w.evidence(w.platform("one", attest.StatusUpToDate), app()), w.evidence(w.platform("two", attest.StatusUpToDate), app())
-	for _, req := range []api.KeyRequest{request(), bound(p)} {
+	w, p := newQuotaWorld(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
+	one, two := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), w.newEvidence(w.newPlatform("two", attest.StatusUpToDate), appReport())
+	for _, req := range []api.KeyRequest{newKeyRequest(), policyKeyRequest(p)} {
 		who := "the constraint"
-		if req == bound(p) {
+		if req == policyKeyRequest(p) {
 			who = "policy acme/orders"
 		}
-		w.release(one, req)
-		w.release(one, req)
-		if p := w.refused("a third key for one machine", one, req, api.CodeQuota); !strings.HasPrefix(p.Detail, "this machine has used its daily quota of 2 keys") || p.Status != 429 {
+		w.mustRelease(one, req)
+		w.mustRelease(one, req)
+		if p := w.wantKeyRefused("a third key for one machine", one, req, api.CodeQuota); !strings.HasPrefix(p.Detail, "this machine has used its daily quota of 2 keys") || p.Status != 429 {
 			t.Errorf("third key: got %+v, want status 429 that names the machine's quota", p)
 		}
-		w.release(two, req)
-		if p := w.refused("a fourth key", two, req, api.CodeQuota); !strings.HasPrefix(p.Detail, who+" has used its daily quota of 3 keys") || !strings.Contains(p.Detail, "claviger cluster quotas --binding") {
+		w.mustRelease(two, req)
+		if p := w.wantKeyRefused("a fourth key", two, req, api.CodeQuota); !strings.HasPrefix(p.Detail, who+" has used its daily quota of 3 keys") || !strings.Contains(p.Detail, "claviger cluster quotas --binding") {
 			t.Errorf("fourth key: got %+v, want a refusal that names the quota of %s and --binding", p, who)
 		}
 	}
 	w.clock = w.clock.Add(12 * time.Hour) // half of a quota is back
-	w.release(one, request())
-	w.refused("one more", one, request(), api.CodeQuota)
+	w.mustRelease(one, newKeyRequest())
+	w.wantKeyRefused("one more", one, newKeyRequest(), api.CodeQuota)
 }
 
 // Operators lower the quotas after a flood, far below what was used. Keys come back within a day all the same.
 func TestLoweredQuotasRefillWithinADay(t *testing.T) {
 	t.Parallel()
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 20, Binding: 20, Constraints: 100})
-	on := w.platform("one", attest.StatusUpToDate)
-	ev := w.evidence(on, app())
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 20, Binding: 20, Constraints: 100})
+	on := w.newPlatform("one", attest.StatusUpToDate)
+	ev := w.newEvidence(on, appReport())
 	for range 20 {
-		w.release(ev, request())
+		w.mustRelease(ev, newKeyRequest())
 	}
-	w.operates(&api.ReleaseQuotas{Machine: 2, Binding: 2, Constraints: 2})
-	w.refused("at once", ev, request(), api.CodeQuota)
+	w.mustOperate(&api.ReleaseQuotas{Machine: 2, Binding: 2, Constraints: 2})
+	w.wantKeyRefused("at once", ev, newKeyRequest(), api.CodeQuota)
 	w.clock = w.clock.Add(24 * time.Hour)
-	w.release(ev, request())
-	w.release(ev, request())
-	w.refused("a third key", ev, request(), api.CodeQuota)
+	w.mustRelease(ev, newKeyRequest())
+	w.mustRelease(ev, newKeyRequest())
+	w.wantKeyRefused("a third key", ev, newKeyRequest(), api.CodeQuota)
 }
 
 // An attacker invents constraints until the node evicts the oldest counters. A policy's counter is not evicted.
 func TestConstraintsDoNotDisplacePolicies(t *testing.T) {
 	t.Parallel()
-	w, p := rationing(t, api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 100})
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.release(ev, bound(p))
+	w, p := newQuotaWorld(t, api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 100})
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.mustRelease(ev, policyKeyRequest(p))
 	a := must[*evidence.Assessment](t)(w.service.judge.Assess(t.Context(), ev.Quote, ev.Collateral, evidence.ForChannel))
 	for i := range 2*maxSpenders + 1 {
 		_ = w.service.quotas.chargeRelease(condition{binding: derive.Constraint(strconv.Itoa(i))}, a, attest.Platform{}, false) // refusals cost nothing
 	}
-	w.refused("a second key of the policy", w.evidence(w.platform("two", attest.StatusUpToDate), app()), bound(p), api.CodeQuota)
+	w.wantKeyRefused("a second key of the policy", w.newEvidence(w.newPlatform("two", attest.StatusUpToDate), appReport()), policyKeyRequest(p), api.CodeQuota)
 }
 
 // Requests of a machine above its quota do not count against the policy's rate limit, so another machine still gets its key.
 func TestRefusedMachinesDoNotSlowAPolicy(t *testing.T) {
 	t.Parallel()
-	w, p := rationing(t, api.ReleaseQuotas{Machine: 1, Binding: 10, Constraints: 10}, govern.Limits{ReleasesPerMinute: 2})
-	one := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.release(one, bound(p))
+	w, p := newQuotaWorld(t, api.ReleaseQuotas{Machine: 1, Binding: 10, Constraints: 10}, govern.Limits{ReleasesPerMinute: 2})
+	one := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.mustRelease(one, policyKeyRequest(p))
 	for range 3 {
-		w.refused("a second key for one machine", one, bound(p), api.CodeQuota)
+		w.wantKeyRefused("a second key for one machine", one, policyKeyRequest(p), api.CodeQuota)
 	}
-	w.release(w.evidence(w.platform("two", attest.StatusUpToDate), app()), bound(p))
-	w.refused("a third one in a minute", w.evidence(w.platform("three", attest.StatusUpToDate), app()), bound(p), api.CodeBusy)
+	w.mustRelease(w.newEvidence(w.newPlatform("two", attest.StatusUpToDate), appReport()), policyKeyRequest(p))
+	w.wantKeyRefused("a third one in a minute", w.newEvidence(w.newPlatform("three", attest.StatusUpToDate), appReport()), policyKeyRequest(p), api.CodeBusy)
 }
 
 // The log names each machine that asks for too much, and does not grow with its requests.
 func TestRefusalsDoNotFillTheNodesLog(t *testing.T) {
 	t.Parallel()
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 200})
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: 200})
 	var log strings.Builder
-	config := w.config()
+	config := w.newConfig()
 	config.Slot, config.Logger = "a", slog.New(slog.NewTextHandler(&log, nil))
 	w.service = must[*Service](t)(New(config))
 	for _, name := range []string{"has had all", "is kept out of the last part", "has hardly had any"} {
-		on := w.platform(name, attest.StatusUpToDate)
+		on := w.newPlatform(name, attest.StatusUpToDate)
 		for range 6 {
-			w.fills(on)
+			w.exhaustQuota(on)
 		}
 	}
 	if n := strings.Count(log.String(), "a quota for key releases is used up"); n != 3 {
@@ -206,17 +206,17 @@ func TestRefusalsDoNotFillTheNodesLog(t *testing.T) {
 // Another request exhausts the shared quota while a key release is being committed. That release is refused.
 func TestQuotaRunsOutDuringARelease(t *testing.T) {
 	t.Parallel()
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 100, Constraints: 100})
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 100, Binding: 100, Constraints: 100})
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
 	w.store.before = func(e state.Entry) error {
 		if _, ok := e.(*state.Rationed); !ok {
 			return nil
 		}
 		w.store.before = nil
-		w.operates(&api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 1})
-		return w.take(w.platform("two", attest.StatusUpToDate), 0)
+		w.mustOperate(&api.ReleaseQuotas{Machine: 1, Binding: 1, Constraints: 1})
+		return w.requestOwnKey(w.newPlatform("two", attest.StatusUpToDate), 0)
 	}
-	reply, err := w.service.Release(t.Context(), ev, request())
+	reply, err := w.service.Release(t.Context(), ev, newKeyRequest())
 	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeQuota || !strings.HasPrefix(p.Detail, "the pool that all constraints share") || reply.Key != nil {
 		t.Errorf("release %v, with a key: got %t, want CodeQuota for the shared pool, and no key", err, reply.Key != nil)
 	}
@@ -225,8 +225,8 @@ func TestQuotaRunsOutDuringARelease(t *testing.T) {
 // AMD machines that attest with their cloud provider's key have no chip ID. They share one quota of the size of a constraint's.
 func TestMachinesWithoutChipIDShareAQuota(t *testing.T) {
 	t.Parallel()
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 5, Constraints: 100})
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 2, Binding: 5, Constraints: 100})
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
 	a := must[*evidence.Assessment](t)(w.service.judge.Assess(t.Context(), ev.Quote, ev.Collateral, evidence.ForChannel))
 	known := attest.Platform{Product: "Genoa"}
 	known.ChipID[0] = 1
@@ -251,28 +251,28 @@ func TestMachinesWithoutChipIDShareAQuota(t *testing.T) {
 // change.
 func TestTheNodeReportsWhoIsAtQuota(t *testing.T) {
 	t.Parallel()
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 2, Binding: 3, Constraints: 100})
 	want := func(when string, machines, bindings int) {
 		t.Helper()
 		if r := must[api.Cluster](t)(w.service.Cluster(t.Context())).Node; r.MachinesAtQuota != machines || r.BindingsAtQuota != bindings {
 			t.Errorf("%s: %+v, want %d machines and %d constraints", when, r, machines, bindings)
 		}
 	}
-	one, two := w.evidence(w.platform("one", attest.StatusUpToDate), app()), w.evidence(w.platform("two", attest.StatusUpToDate), app())
-	w.release(one, request())
-	w.release(one, request())
+	one, two := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), w.newEvidence(w.newPlatform("two", attest.StatusUpToDate), appReport())
+	w.mustRelease(one, newKeyRequest())
+	w.mustRelease(one, newKeyRequest())
 	want("before a refusal", 0, 0)
-	w.refused("a third key", one, request(), api.CodeQuota)
-	w.refused("and again", one, request(), api.CodeQuota)
+	w.wantKeyRefused("a third key", one, newKeyRequest(), api.CodeQuota)
+	w.wantKeyRefused("and again", one, newKeyRequest(), api.CodeQuota)
 	want("one machine", 1, 0)
-	w.release(two, request())
-	w.refused("a fourth key", two, request(), api.CodeQuota)
+	w.mustRelease(two, newKeyRequest())
+	w.wantKeyRefused("a fourth key", two, newKeyRequest(), api.CodeQuota)
 	want("and its constraint", 1, 1)
 	w.clock = w.clock.Add(refusalWindow + time.Second)
 	want("later", 0, 0)
-	w.refused("once more", one, request(), api.CodeQuota)
+	w.wantKeyRefused("once more", one, newKeyRequest(), api.CodeQuota)
 	want("once more", 1, 0)
-	w.operates(&api.ReleaseQuotas{Machine: 20, Binding: 30, Constraints: 100})
+	w.mustOperate(&api.ReleaseQuotas{Machine: 20, Binding: 30, Constraints: 100})
 	want("with higher quotas", 0, 0)
 
 	var many recentRefusals

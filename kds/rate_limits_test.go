@@ -13,19 +13,19 @@ import (
 // once.
 func TestRateLimitCountsEachReleaseOnce(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 1} }))
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	later := bound(p)
+	w, p := newPolicyWorld(t, ordersDocument(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 1} }))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	later := policyKeyRequest(p)
 	later.Version.Counter = 9
-	w.refused("a counter to come", ev, later, api.CodeNotFound)
+	w.wantKeyRefused("a counter to come", ev, later, api.CodeNotFound)
 	w.store.before = func(e state.Entry) error {
-		if !releases(e) {
+		if !recordsReleases(e) {
 			return nil
 		}
 		w.store.before = nil
-		_, err := w.governs(w.after(govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob)
+		_, err := w.submitStatement(w.nextStatement(govern.RotateKeys, func(s *govern.Statement) { s.Counter = 2 }), alice, bob)
 		return err
 	}
-	w.release(ev, bound(p))
-	w.refused("the second one in a minute", ev, bound(p), api.CodeBusy)
+	w.mustRelease(ev, policyKeyRequest(p))
+	w.wantKeyRefused("the second one in a minute", ev, policyKeyRequest(p), api.CodeBusy)
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// recorded makes a world that remembers the entries it applied, from its
+// newRecordingWorld makes a world that remembers the entries it applied, from its
 // genesis on.
-func recorded(t *testing.T) (*world, *[][]byte) {
+func newRecordingWorld(t *testing.T) (*world, *[][]byte) {
 	w := newWorld(t)
 	view := w.machine.View()
 	genesis, err := state.Encode(&state.Genesis{Level: state.KnownLevel(), Manifest: view.Manifest, IdentityKey: view.IdentityKey, Epoch: 1, Generation: 1})
@@ -31,7 +31,7 @@ func recorded(t *testing.T) (*world, *[][]byte) {
 	return w, &log
 }
 
-func replay(t *testing.T, log [][]byte) *state.Heads {
+func replayLog(t *testing.T, log [][]byte) *state.Heads {
 	t.Helper()
 	h := state.NewHeads()
 	for i, raw := range log {
@@ -46,21 +46,21 @@ func replay(t *testing.T, log [][]byte) *state.Heads {
 // receipt proves nothing.
 func TestReceiptsHoldARecovery(t *testing.T) {
 	t.Parallel()
-	w, log := recorded(t)
+	w, log := newRecordingWorld(t)
 	identity := w.secrets.Identity().Public()
-	ev := w.evidence(w.platform("one", ""), app())
+	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
 	var receipts []api.Receipt
 	for range 5 {
-		receipts = append(receipts, w.release(ev, request()).Receipt)
+		receipts = append(receipts, w.mustRelease(ev, newKeyRequest()).Receipt)
 	}
-	whole := replay(t, *log)
+	whole := replayLog(t, *log)
 	for i := range receipts {
-		if record, err := HoldReceipt(whole, &receipts[i], identity, w.id); err != nil || record.Name != request().Name {
+		if record, err := HoldReceipt(whole, &receipts[i], identity, w.id); err != nil || record.Name != newKeyRequest().Name {
 			t.Errorf("receipt %d: got %v, want the record of the requested key", i, err)
 		}
 	}
 	// A disk that was rolled back by two releases.
-	old := replay(t, (*log)[:len(*log)-2])
+	old := replayLog(t, (*log)[:len(*log)-2])
 	for i := range receipts {
 		_, err := HoldReceipt(old, &receipts[i], identity, w.id)
 		held := i < 3
@@ -73,7 +73,7 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 	}
 	// A history of the same length that forks after the third release.
 	fork := append((*log)[:len(*log)-2:len(*log)-2], (*log)[len(*log)-1], (*log)[len(*log)-2])
-	forked := replay(t, fork)
+	forked := replayLog(t, fork)
 	if _, err := HoldReceipt(forked, &receipts[3], identity, w.id); !errors.Is(err, state.ErrOtherLog) {
 		t.Errorf("a fork: got %v, want ErrOtherLog", err)
 	}
@@ -106,9 +106,9 @@ func TestReceiptsHoldARecovery(t *testing.T) {
 // After a planned stop, an archive from before the stop is refused.
 func TestFinalCheckpointHoldsARecovery(t *testing.T) {
 	t.Parallel()
-	w, log := recorded(t)
+	w, log := newRecordingWorld(t)
 	identity := w.secrets.Identity()
-	w.release(w.evidence(w.platform("one", ""), app()), request())
+	w.mustRelease(w.newEvidence(w.newPlatform("one", ""), appReport()), newKeyRequest())
 	raw, err := api.NewAdmin(w.id, 1, 1, &api.Stop{})
 	if err != nil {
 		t.Fatal(err)
@@ -117,7 +117,7 @@ func TestFinalCheckpointHoldsARecovery(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, after := replay(t, *log), replay(t, append(*log, stop))
+	before, after := replayLog(t, *log), replayLog(t, append(*log, stop))
 	v := after.View()
 	sign := func(change func(*api.FinalCheckpoint)) *api.SignedFinal {
 		c := api.FinalCheckpoint{ClusterID: w.id, Epoch: 1, ServerID: api.ID{1}, Applied: v.Applied, Chain: api.ID{2}, StateSHA256: api.ID{3},

@@ -15,15 +15,15 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// held blocks entries that record key releases until gate is closed, and notes their sizes.
-type held struct {
+// releaseGate blocks entries that record key releases until gate is closed, and notes their sizes.
+type releaseGate struct {
 	gate    chan struct{}
 	mu      sync.Mutex
 	entries []int // the number of releases in each entry
 }
 
-func (h *held) before(e state.Entry) error {
-	if !releases(e) {
+func (h *releaseGate) blockEntry(e state.Entry) error {
+	if !recordsReleases(e) {
 		return nil
 	}
 	n := 1
@@ -40,8 +40,8 @@ func (h *held) before(e state.Entry) error {
 	return nil
 }
 
-// sizes returns the number of releases in each entry, largest first.
-func (h *held) sizes() (n []int) {
+// entrySizes returns the number of releases in each entry, largest first.
+func (h *releaseGate) entrySizes() (n []int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n = slices.Sorted(slices.Values(h.entries))
@@ -54,19 +54,19 @@ func (h *held) sizes() (n []int) {
 func TestReleasesShareAnEntry(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w, p := governed(t, orders(3))
-		ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-		w.release(ev, request())
-		change := w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) })
-		h := &held{gate: make(chan struct{})}
-		w.store.before = h.before
+		w, p := newPolicyWorld(t, ordersDocument(3))
+		ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+		w.mustRelease(ev, newKeyRequest())
+		change := w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4) })
+		h := &releaseGate{gate: make(chan struct{})}
+		w.store.before = h.blockEntry
 
 		const first, others, shutOut = releaseEntriesInFlight, 20, 5
 		replies, errs := make([]api.KeyReply, first+others+shutOut), make([]error, first+others+shutOut)
 		for i := range replies {
-			req := request()
+			req := newKeyRequest()
 			if i >= first+others {
-				req = bound(p)
+				req = policyKeyRequest(p)
 			}
 			go func() { replies[i], errs[i] = w.service.Release(t.Context(), ev, req) }()
 			if i < first {
@@ -74,11 +74,11 @@ func TestReleasesShareAnEntry(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		must[api.StatementReply](t)(w.governs(change, alice, bob))
+		must[api.StatementReply](t)(w.submitStatement(change, alice, bob))
 		close(h.gate)
 		synctest.Wait()
 
-		if got := h.sizes(); !slices.Equal(got, []int{others + shutOut, 1}) {
+		if got := h.entrySizes(); !slices.Equal(got, []int{others + shutOut, 1}) {
 			t.Errorf("entries with %d releases, want 25 and 1", got)
 		}
 		leaves, signatures := map[uint64]bool{}, map[string]int{}
@@ -109,10 +109,10 @@ func TestAnEntryFailsForAll(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-		w.release(ev, request())
-		h := &held{gate: make(chan struct{})}
-		w.store.before = h.before
+		ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+		w.mustRelease(ev, newKeyRequest())
+		h := &releaseGate{gate: make(chan struct{})}
+		w.store.before = h.blockEntry
 		hasty, giveUp := context.WithCancel(t.Context())
 		errs := make([]error, releaseEntriesInFlight+3)
 		for i := range errs {
@@ -120,7 +120,7 @@ func TestAnEntryFailsForAll(t *testing.T) {
 			if i == len(errs)-1 {
 				ctx = hasty
 			}
-			go func() { _, errs[i] = w.service.Release(ctx, ev, request()) }()
+			go func() { _, errs[i] = w.service.Release(ctx, ev, newKeyRequest()) }()
 			synctest.Wait()
 		}
 		giveUp()
@@ -138,7 +138,7 @@ func TestAnEntryFailsForAll(t *testing.T) {
 				t.Errorf("release %d: got %v, want CodeNoQuorum", i, err)
 			}
 		}
-		if got := h.sizes(); !slices.Equal(got, []int{2, 1}) {
+		if got := h.entrySizes(); !slices.Equal(got, []int{2, 1}) {
 			t.Errorf("entries with %d releases, want 2 and 1", got)
 		}
 	})
@@ -148,8 +148,8 @@ func TestAnEntryFailsForAll(t *testing.T) {
 func TestOnlyReleasesAreRepeated(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelBatches)
-	ev := w.evidence(w.platform("machine", attest.StatusUpToDate), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("machine", attest.StatusUpToDate), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	lose := 0
 	w.store.before = func(state.Entry) error {
 		if lose--; lose >= 0 {
@@ -158,9 +158,9 @@ func TestOnlyReleasesAreRepeated(t *testing.T) {
 		return nil
 	}
 	lose = maxDecisionAttempts - 1
-	w.release(ev, request())
+	w.mustRelease(ev, newKeyRequest())
 	lose = maxDecisionAttempts
-	w.refused("leaders that keep changing", ev, request(), api.CodeNoQuorum)
+	w.wantKeyRefused("leaders that keep changing", ev, newKeyRequest(), api.CodeNoQuorum)
 	lose = 1
 	_, err := w.service.Registers(t.Context(), ev, api.RegisterRequest{Constraint: constraint,
 		Steps: []api.RegisterStep{{Kind: api.RegisterSwap, Name: "store", Version: 1, Digest: api.ID{1}}}})

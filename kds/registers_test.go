@@ -21,21 +21,23 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// steps sends register steps with the given evidence.
-func (w *world) steps(ev api.Evidence, constraint string, steps ...api.RegisterStep) (api.RegisterReply, error) {
+// sendSteps sends register steps with the given evidence.
+func (w *world) sendSteps(ev api.Evidence, constraint string, steps ...api.RegisterStep) (api.RegisterReply, error) {
 	return w.service.Registers(w.t.Context(), ev, api.RegisterRequest{Constraint: constraint, Steps: steps})
 }
 
-func swap(name string, version uint64, digest byte) api.RegisterStep {
+func swapStep(name string, version uint64, digest byte) api.RegisterStep {
 	return api.RegisterStep{Kind: api.RegisterSwap, Name: name, Version: version, Digest: api.ID{digest}}
 }
 
-func read(name string) api.RegisterStep { return api.RegisterStep{Kind: api.RegisterRead, Name: name} }
+func readStep(name string) api.RegisterStep {
+	return api.RegisterStep{Kind: api.RegisterRead, Name: name}
+}
 
-// outcomes sends steps under the default constraint, and returns the outcome of each.
-func (w *world) outcomes(ev api.Evidence, steps ...api.RegisterStep) (out []string) {
+// stepOutcomes sends steps under the default constraint, and returns the outcome of each.
+func (w *world) stepOutcomes(ev api.Evidence, steps ...api.RegisterStep) (out []string) {
 	w.t.Helper()
-	for _, r := range must[api.RegisterReply](w.t)(w.steps(ev, constraint, steps...)).Results {
+	for _, r := range must[api.RegisterReply](w.t)(w.sendSteps(ev, constraint, steps...)).Results {
 		out = append(out, r.Outcome)
 	}
 	return out
@@ -45,9 +47,9 @@ func (w *world) outcomes(ev api.Evidence, steps ...api.RegisterStep) (out []stri
 func TestRegisters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	asked := []api.RegisterStep{read("db"), swap("db", 1, 7), swap("db", 3, 9), swap("other", 2, 1)}
-	reply := must[api.RegisterReply](t)(w.steps(ev, constraint, asked...))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	asked := []api.RegisterStep{readStep("db"), swapStep("db", 1, 7), swapStep("db", 3, 9), swapStep("other", 2, 1)}
+	reply := must[api.RegisterReply](t)(w.sendSteps(ev, constraint, asked...))
 	for i, want := range []string{api.RegisterDone, api.RegisterDone, api.RegisterConflict, api.RegisterConflict} {
 		if got := reply.Results[i]; got.Outcome != want || !got.Confirmed {
 			t.Errorf("step %d: %+v, want %s", i, got, want)
@@ -61,7 +63,7 @@ func TestRegisters(t *testing.T) {
 			t.Errorf("receipt %+v for %+v, want the same name, version and digest", word, r)
 		}
 	}
-	again := must[api.RegisterReply](t)(w.steps(ev, constraint, read("db"), swap("db", 1, 7), swap("db", 1, 8)))
+	again := must[api.RegisterReply](t)(w.sendSteps(ev, constraint, readStep("db"), swapStep("db", 1, 7), swapStep("db", 1, 8)))
 	if r := again.Results; r[0].Version != 1 || r[0].Digest != (api.ID{7}) || r[1].Outcome != api.RegisterDone || r[2].Outcome != api.RegisterConflict {
 		t.Errorf("read, repeated swap and competing swap: got %+v, want version 1 with digest 7, done, and a conflict", r)
 	}
@@ -79,7 +81,7 @@ func TestRegisters(t *testing.T) {
 	if _, err := w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint, State: api.ID{7}}); !errors.Is(err, &api.Problem{Code: api.CodeBadRequest}) {
 		t.Errorf("a state of no register: got %v, want CodeBadRequest", err)
 	}
-	if _, err := w.steps(w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0]++ })), constraint, read("db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
+	if _, err := w.sendSteps(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.MREnclave[0]++ })), constraint, readStep("db")); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
 		t.Errorf("another enclave: got %v, want CodePolicyDenied", err)
 	}
 }
@@ -88,9 +90,9 @@ func TestRegisters(t *testing.T) {
 func TestReceiptsProveTheirRegister(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	asked := []api.RegisterStep{swap("db", 1, 7), read("unwritten")}
-	reply := must[api.RegisterReply](t)(w.steps(ev, constraint, asked...))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	asked := []api.RegisterStep{swapStep("db", 1, 7), readStep("unwritten")}
+	reply := must[api.RegisterReply](t)(w.sendSteps(ev, constraint, asked...))
 	u := must[*bindingClient](t)(w.service.authorizeBindingClient(t.Context(), ev, must[policy.Constraint](t)(policy.ParseConstraint(constraint))))
 	receipts := must[[]*api.RegisterReceipt](t)(reply.Verify(w.secrets.Identity().Public(), u.bindingID, asked))
 	proof := func(name string, of int) *api.RegisterStep {
@@ -127,22 +129,22 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 // If the policy changes while a step is in flight, the step has no effect and is decided again.
 func TestRegistersAreJudgedAnew(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
-	change := w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4) })
+	w, p := newPolicyWorld(t, ordersDocument(3))
+	change := w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4) })
 	w.store.before = func(e state.Entry) error {
 		if _, ok := e.(*state.StepRegisters); !ok {
 			return nil
 		}
 		w.store.before = nil
-		_, err := w.governs(change, alice, bob)
+		_, err := w.submitStatement(change, alice, bob)
 		return err
 	}
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	if _, err := w.steps(ev, bound(p).Constraint, swap("db", 1, 1)); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	if _, err := w.sendSteps(ev, policyKeyRequest(p).Constraint, swapStep("db", 1, 1)); !errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
 		t.Errorf("a build that is revoked during its request: got %v, want CodePolicyDenied", err)
 	}
-	next := w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 4 }))
-	if r := must[api.RegisterReply](t)(w.steps(next, bound(p).Constraint, read("db"))); r.Results[0].Version != 0 {
+	next := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 4 }))
+	if r := must[api.RegisterReply](t)(w.sendSteps(next, policyKeyRequest(p).Constraint, readStep("db"))); r.Results[0].Version != 0 {
 		t.Errorf("the revoked build's swap took effect: %+v", r)
 	}
 }
@@ -151,22 +153,22 @@ func TestRegistersAreJudgedAnew(t *testing.T) {
 func TestVoidStepsAreRepeatedTogether(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.release(ev, request())
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.mustRelease(ev, newKeyRequest())
 	var entries []int
 	w.store.before = func(e state.Entry) error {
 		if steps, ok := e.(*state.StepRegisters); ok {
 			if entries = append(entries, len(steps.Steps)); len(entries) == 1 {
 				w.clock = w.clock.Add(24 * time.Hour)
-				w.release(w.evidence(w.platform("one", attest.StatusUpToDate), app()), request())
+				w.mustRelease(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), newKeyRequest())
 			}
 		}
 		return nil
 	}
-	if got := w.outcomes(ev, swap("a", 1, 1), swap("b", 1, 1)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone}) || !slices.Equal(entries, []int{2, 2}) {
+	if got := w.stepOutcomes(ev, swapStep("a", 1, 1), swapStep("b", 1, 1)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone}) || !slices.Equal(entries, []int{2, 2}) {
 		t.Errorf("%q after entries of %d steps, want both done after two entries of 2", got, entries)
 	}
-	if got := w.outcomes(ev, swap("a", 2, 1), swap("b", 1, 1), swap("b", 1, 2)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone, api.RegisterConflict}) {
+	if got := w.stepOutcomes(ev, swapStep("a", 2, 1), swapStep("b", 1, 1), swapStep("b", 1, 2)); !slices.Equal(got, []string{api.RegisterDone, api.RegisterDone, api.RegisterConflict}) {
 		t.Errorf("afterwards: got %q, want done, done and a conflict", got)
 	}
 }
@@ -175,11 +177,11 @@ func TestVoidStepsAreRepeatedTogether(t *testing.T) {
 func TestRegistersNeedTheQuorum(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	must[api.RegisterReply](t)(w.steps(ev, constraint, swap("db", 1, 1)))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	must[api.RegisterReply](t)(w.sendSteps(ev, constraint, swapStep("db", 1, 1)))
 	w.store.readErr = ErrNoQuorum
-	for name, steps := range map[string][]api.RegisterStep{"read": {read("db")}, "among others": {swap("db", 2, 1), read("db")}, "prove": {{Kind: api.RegisterProve, Name: "db", Receipt: []byte{1}}}} {
-		if r, err := w.steps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || r.Results != nil {
+	for name, steps := range map[string][]api.RegisterStep{"read": {readStep("db")}, "among others": {swapStep("db", 2, 1), readStep("db")}, "prove": {{Kind: api.RegisterProve, Name: "db", Receipt: []byte{1}}}} {
+		if r, err := w.sendSteps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || r.Results != nil {
 			t.Errorf("%s: got %+v, %v; want CodeNoQuorum and no result", name, r, err)
 		}
 	}
@@ -196,24 +198,24 @@ func TestRegistersNeedTheQuorum(t *testing.T) {
 // including unwritten ones, need its approvers' confirmation.
 func TestWhoConfirmsLostRegisters(t *testing.T) {
 	t.Parallel()
-	w, p := governed(t, orders(3))
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.release(ev, request())
-	w.admit("a", 1)
-	w.recover()
-	w.operates(&api.RegistersConfirmation{})
-	for text, confirmed := range map[string]bool{constraint: true, bound(p).Constraint: false} {
+	w, p := newPolicyWorld(t, ordersDocument(3))
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.mustRelease(ev, newKeyRequest())
+	w.admitMember("a", 1)
+	w.recoverWithLoss()
+	w.mustOperate(&api.RegistersConfirmation{})
+	for text, confirmed := range map[string]bool{constraint: true, policyKeyRequest(p).Constraint: false} {
 		if n := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: text, Name: "db"})); n.Confirmed != confirmed {
 			t.Errorf("count for %s: got %+v, want Confirmed = %t", text, n, confirmed)
 		}
-		if r := must[api.RegisterReply](t)(w.steps(ev, text, read("db"))); r.Results[0].Confirmed != confirmed {
+		if r := must[api.RegisterReply](t)(w.sendSteps(ev, text, readStep("db"))); r.Results[0].Confirmed != confirmed {
 			t.Errorf("read for %s: got %+v, want Confirmed = %t", text, r.Results, confirmed)
 		}
 	}
 }
 
-// recover starts the next epoch from the current state, with a statement that accepts lost entries.
-func (w *world) recover() {
+// recoverWithLoss starts the next epoch from the current state, with a statement that accepts lost entries.
+func (w *world) recoverWithLoss() {
 	w.t.Helper()
 	var snapshot bytes.Buffer
 	must[int64](w.t)(must[io.WriterTo](w.t)(w.machine.Snapshot()).WriteTo(&snapshot))
@@ -230,21 +232,21 @@ func (w *world) recover() {
 	w.machine = state.New()
 	w.store = &store{machine: w.machine}
 	w.secrets = must[*Secrets](w.t)(w.secrets.NextGeneration())
-	w.service = must[*Service](w.t)(New(w.config()))
+	w.service = must[*Service](w.t)(New(w.newConfig()))
 	must[state.Recovering](w.t)(state.Commit[state.Recovering](w.t.Context(), w.store.Submit, &state.Recover{Level: v.Level, Manifest: v.Manifest,
 		IdentityKey: v.IdentityKey, Statement: raw, Approvals: api.Approve(raw, operatorKey), Size: uint64(snapshot.Len()), SHA256: sum}))
 	must[state.Recovered](w.t)(state.Commit[state.Recovered](w.t.Context(), w.store.Submit, &state.RecoverPart{Data: snapshot.Bytes()}))
 	must[state.Committed](w.t)(state.Commit[state.Committed](w.t.Context(), w.store.Submit, &state.CommitRoots{Epoch: st.Epoch, IDs: w.secrets.GenerationIDs()}))
-	w.admit("b", st.Enclave[0])
+	w.admitMember("b", st.Enclave[0])
 }
 
 func BenchmarkRegisters(b *testing.B) {
 	w := newWorld(b)
-	ev, version := w.evidence(w.platform("one", attest.StatusUpToDate), app()), uint64(0)
+	ev, version := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), uint64(0)
 	b.ReportAllocs()
 	for b.Loop() {
 		version++
-		if _, err := w.steps(ev, constraint, swap("db", version, 1)); err != nil {
+		if _, err := w.sendSteps(ev, constraint, swapStep("db", version, 1)); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -260,7 +262,7 @@ func TestStepsNameTheCollateralThatTheyBring(t *testing.T) {
 		}
 		return nil
 	}
-	w.outcomes(w.evidence(w.platform("one", attest.StatusUpToDate), app()), swap("db", 1, 1))
+	w.stepOutcomes(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), swapStep("db", 1, 1))
 	if len(versions) != 1 {
 		t.Errorf("one swap took entries with the versions %v of the collateral, want one entry", versions)
 	}
@@ -269,10 +271,10 @@ func TestStepsNameTheCollateralThatTheyBring(t *testing.T) {
 func TestBusyStepsHaveChangedNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		ours := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-		other := app(func(r *sgx.Report) { r.MREnclave = [32]byte{0xee} })
-		theirs, their := w.evidence(w.platform("two", attest.StatusUpToDate), other), fmt.Sprintf("C:%x", other.MREnclave)
-		w.release(ours, request())
+		ours := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+		other := appReport(func(r *sgx.Report) { r.MREnclave = [32]byte{0xee} })
+		theirs, their := w.newEvidence(w.newPlatform("two", attest.StatusUpToDate), other), fmt.Sprintf("C:%x", other.MREnclave)
+		w.mustRelease(ours, newKeyRequest())
 		slow := make(chan struct{})
 		w.store.before = func(e state.Entry) error {
 			<-slow
@@ -287,13 +289,13 @@ func TestBusyStepsHaveChangedNothing(t *testing.T) {
 		for _, n := range []int{1, 1, state.MaxSteps - 1} { // two entries are under way, and the next one is nearly full
 			steps := make([]api.RegisterStep, n)
 			for i := range steps {
-				steps[i] = swap(fmt.Sprint("other", i), 1, 1)
+				steps[i] = swapStep(fmt.Sprint("other", i), 1, 1)
 			}
-			all.Go(func() { _, _ = w.steps(theirs, their, steps...) })
+			all.Go(func() { _, _ = w.sendSteps(theirs, their, steps...) })
 			synctest.Wait()
 		}
 		var err error
-		all.Go(func() { _, err = w.steps(ours, constraint, swap("a", 1, 1), swap("b", 1, 1)) })
+		all.Go(func() { _, err = w.sendSteps(ours, constraint, swapStep("a", 1, 1), swapStep("b", 1, 1)) })
 		synctest.Wait()
 		close(slow)
 		all.Wait()
@@ -308,14 +310,14 @@ func TestBusyStepsHaveChangedNothing(t *testing.T) {
 func TestWorkloadCannotApproveItsOwnHandover(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
 	for _, name := range []string{"enclave/app/readable-by-policy/shop", "enclave/functions/readable-by-policy"} {
-		for _, step := range []api.RegisterStep{swap(name, 1, 7), {Kind: api.RegisterRemove, Name: name, Version: 1, Digest: api.ID{7}}} {
-			if _, err := w.steps(ev, constraint, read("db"), step); err == nil || err.Error() != errHandoverRegister.Error() {
+		for _, step := range []api.RegisterStep{swapStep(name, 1, 7), {Kind: api.RegisterRemove, Name: name, Version: 1, Digest: api.ID{7}}} {
+			if _, err := w.sendSteps(ev, constraint, readStep("db"), step); err == nil || err.Error() != errHandoverRegister.Error() {
 				t.Errorf("step %+v: got %v, want errHandoverRegister", step, err)
 			}
 		}
-		if r := must[api.RegisterReply](t)(w.steps(ev, constraint, read(name))).Results[0]; r.Version != 0 {
+		if r := must[api.RegisterReply](t)(w.sendSteps(ev, constraint, readStep(name))).Results[0]; r.Version != 0 {
 			t.Errorf("%s was written: %+v", name, r)
 		}
 	}

@@ -27,7 +27,7 @@ func withWriter(d *govern.Document) { d.Writers = []string{writer.Text()} }
 // newSecretWorld has the policy acme/orders with two approvers and a writer.
 func newSecretWorld(t *testing.T) *holdWorld {
 	t.Parallel()
-	w, p := governed(t, orders(3, withWriter))
+	w, p := newPolicyWorld(t, ordersDocument(3, withWriter))
 	return &holdWorld{w, p}
 }
 
@@ -35,15 +35,15 @@ func gcmOf(t testing.TB, key []byte) cipher.AEAD {
 	return must[cipher.AEAD](t)(cipher.NewGCMWithRandomNonce(must[cipher.Block](t)(aes.NewCipher(key))))
 }
 
-func (w *holdWorld) secret(name string) api.SecretRequest {
-	return api.SecretRequest{Constraint: bound(w.of).Constraint, Name: name}
+func (w *holdWorld) newSecretRequest(name string) api.SecretRequest {
+	return api.SecretRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Name: name}
 }
 
-// draft encrypts a value for the next version. A nil value deletes.
-func (w *holdWorld) draft(name string, value []byte) (*govern.SecretStatement, []byte) {
+// draftSecret encrypts a value for the next version. A nil value deletes.
+func (w *holdWorld) draftSecret(name string, value []byte) (*govern.SecretStatement, []byte) {
 	w.t.Helper()
-	d := must[api.SecretDraft](w.t)(w.service.DraftSecret(w.t.Context(), w.secret(name)))
-	st := &govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: d.ClusterID, Epoch: d.Epoch, Policy: w.of.ID, PolicyName: d.PolicyName,
+	d := must[api.SecretDraft](w.t)(w.service.DraftSecret(w.t.Context(), w.newSecretRequest(name)))
+	st := &govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: d.ClusterID, Epoch: d.Epoch, Policy: w.ordersPolicy.ID, PolicyName: d.PolicyName,
 		Secret: name, Version: d.Version, Expires: w.clock.Format(time.DateOnly), Delete: value == nil}
 	if value == nil {
 		return st, nil
@@ -53,7 +53,7 @@ func (w *holdWorld) draft(name string, value []byte) (*govern.SecretStatement, [
 	return st, ciphertext
 }
 
-func (w *holdWorld) sends(st *govern.SecretStatement, ciphertext []byte, people ...governtest.Person) error {
+func (w *holdWorld) sendSecret(st *govern.SecretStatement, ciphertext []byte, people ...governtest.Person) error {
 	w.t.Helper()
 	text := must[[]byte](w.t)(st.Marshal())
 	_, err := w.service.WriteSecret(w.t.Context(), api.SecretWrite{Statement: string(text), Signatures: governtest.Signatures(text, people...), Ciphertext: ciphertext})
@@ -62,21 +62,21 @@ func (w *holdWorld) sends(st *govern.SecretStatement, ciphertext []byte, people 
 
 func (w *holdWorld) tryPut(name string, value []byte) error {
 	w.t.Helper()
-	st, ciphertext := w.draft(name, value)
-	return w.sends(st, ciphertext, writer)
+	st, ciphertext := w.draftSecret(name, value)
+	return w.sendSecret(st, ciphertext, writer)
 }
 
-func (w *holdWorld) put(name string, value []byte) {
+func (w *holdWorld) putSecret(name string, value []byte) {
 	w.t.Helper()
 	if err := w.tryPut(name, value); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-// reads reads a secret, and checks its value, its version and its receipt.
-func (w *holdWorld) reads(ev api.Evidence, name string, version uint64, want string) api.SecretReply {
+// wantSecret reads a secret, and checks its value, its version and its receipt.
+func (w *holdWorld) wantSecret(ev api.Evidence, name string, version uint64, want string) api.SecretReply {
 	w.t.Helper()
-	reply := must[api.SecretReply](w.t)(w.service.ReadSecret(w.t.Context(), ev, w.secret(name)))
+	reply := must[api.SecretReply](w.t)(w.service.ReadSecret(w.t.Context(), ev, w.newSecretRequest(name)))
 	value := must[[]byte](w.t)(gcmOf(w.t, reply.Key).Open(nil, nil, reply.Ciphertext, nil))
 	record := must[*api.Record](w.t)(reply.Receipt.Verify(w.secrets.Identity().Public(), w.id))
 	if string(value) != want {
@@ -91,18 +91,18 @@ func (w *holdWorld) reads(ev api.Evidence, name string, version uint64, want str
 	return reply
 }
 
-func (w *holdWorld) cannotRead(ev api.Evidence, name string, code api.Code) error {
+func (w *holdWorld) wantReadRefused(ev api.Evidence, name string, code api.Code) error {
 	w.t.Helper()
 	before := w.machine.View().Log
-	reply, err := w.service.ReadSecret(w.t.Context(), ev, w.secret(name))
+	reply, err := w.service.ReadSecret(w.t.Context(), ev, w.newSecretRequest(name))
 	if !errors.Is(err, &api.Problem{Code: code}) || reply.Key != nil || w.machine.View().Log != before {
 		w.t.Fatalf("reading %s: %v, want %s and no record", name, err, code)
 	}
 	return err
 }
 
-// isRefused checks that err contains the given words, and logs it.
-func isRefused(t testing.TB, attempt string, err error, words string) {
+// wantErrorText checks that err contains the given words, and logs it.
+func wantErrorText(t testing.TB, attempt string, err error, words string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), words) {
 		t.Errorf("%s: %v, want %q", attempt, err, words)
@@ -112,17 +112,17 @@ func isRefused(t testing.TB, attempt string, err error, words string) {
 
 func TestSecretVersionsOnlyRise(t *testing.T) {
 	w := newSecretWorld(t)
-	ev := w.build(1)
-	w.cannotRead(ev, "db", api.CodeNoSecret)
-	w.put("db", []byte("first\x00\n"))
-	w.reads(ev, "db", 1, "first\x00\n")
-	w.put("db", []byte{})
-	w.reads(ev, "db", 2, "")
-	w.put("db", nil)
-	w.cannotRead(ev, "db", api.CodeNoSecret)
-	isRefused(t, "a second deletion", w.tryPut("db", nil), "has no secret db")
-	w.put("db", []byte("third"))
-	w.reads(ev, "db", 4, "third")
+	ev := w.evidenceOfBuild(1)
+	w.wantReadRefused(ev, "db", api.CodeNoSecret)
+	w.putSecret("db", []byte("first\x00\n"))
+	w.wantSecret(ev, "db", 1, "first\x00\n")
+	w.putSecret("db", []byte{})
+	w.wantSecret(ev, "db", 2, "")
+	w.putSecret("db", nil)
+	w.wantReadRefused(ev, "db", api.CodeNoSecret)
+	wantErrorText(t, "a second deletion", w.tryPut("db", nil), "has no secret db")
+	w.putSecret("db", []byte("third"))
+	w.wantSecret(ev, "db", 4, "third")
 
 	var snapshot bytes.Buffer
 	must[int64](t)(must[io.WriterTo](t)(w.machine.Snapshot()).WriteTo(&snapshot))
@@ -133,160 +133,160 @@ func TestSecretVersionsOnlyRise(t *testing.T) {
 
 func TestWhatAWriterTries(t *testing.T) {
 	w := newSecretWorld(t)
-	w.operates(&api.Team{Name: "bank", Keys: [][]byte{mallory.Wire()}, Policies: 1})
-	theirs := orders(3, func(d *govern.Document) {
+	w.mustOperate(&api.Team{Name: "bank", Keys: [][]byte{mallory.Wire()}, Policies: 1})
+	theirs := ordersDocument(3, func(d *govern.Document) {
 		d.Policy, d.Approvers = "bank/orders", govern.Approvers{Threshold: 1, Keys: []string{mallory.Text()}}
 	})
-	must[api.StatementReply](t)(w.governs(&govern.Statement{Kind: govern.Create, Document: theirs}, mallory))
-	bank := &holdWorld{w.world, w.policy("bank/orders")}
+	must[api.StatementReply](t)(w.submitStatement(&govern.Statement{Kind: govern.Create, Document: theirs}, mallory))
+	bank := &holdWorld{w.world, w.fetchPolicy("bank/orders")}
 
-	first, ciphertext := w.draft("db", []byte("password"))
-	isRefused(t, "one of two approvers writes", w.sends(first, ciphertext, alice), "1 of the 2 approvers")
-	isRefused(t, "one approver signs twice", w.sends(first, ciphertext, alice, alice), "1 of the 2 approvers")
-	isRefused(t, "another team's approver writes", w.sends(first, ciphertext, mallory), "neither a writer nor an approver")
-	if err := w.sends(first, ciphertext, alice, bob); err != nil {
+	first, ciphertext := w.draftSecret("db", []byte("password"))
+	wantErrorText(t, "one of two approvers writes", w.sendSecret(first, ciphertext, alice), "1 of the 2 approvers")
+	wantErrorText(t, "one approver signs twice", w.sendSecret(first, ciphertext, alice, alice), "1 of the 2 approvers")
+	wantErrorText(t, "another team's approver writes", w.sendSecret(first, ciphertext, mallory), "neither a writer nor an approver")
+	if err := w.sendSecret(first, ciphertext, alice, bob); err != nil {
 		t.Fatal(err)
 	}
-	isRefused(t, "a writer writes to another team's policy", bank.tryPut("db", []byte("x")), "neither a writer nor an approver")
+	wantErrorText(t, "a writer writes to another team's policy", bank.tryPut("db", []byte("x")), "neither a writer nor an approver")
 
-	st, other := w.draft("db", []byte("x"))
+	st, other := w.draftSecret("db", []byte("x"))
 	st.Version = 3
-	isRefused(t, "a writer skips a version", w.sends(st, other, writer), "it is at version 1")
+	wantErrorText(t, "a writer skips a version", w.sendSecret(st, other, writer), "it is at version 1")
 
 	// A writer sees ciphertext on a host's disk, and wants its key.
 	for range 8 {
-		d := must[api.SecretDraft](t)(w.service.DraftSecret(t.Context(), w.secret("db")))
+		d := must[api.SecretDraft](t)(w.service.DraftSecret(t.Context(), w.newSecretRequest("db")))
 		if _, err := gcmOf(t, d.Key).Open(nil, nil, ciphertext, nil); err == nil {
 			t.Fatal("a draft opens a stored secret")
 		}
 	}
-	copied, _ := bank.draft("db", []byte("x"))
+	copied, _ := bank.draftSecret("db", []byte("x"))
 	copied.Salt, copied.Ciphertext = first.Salt, first.Ciphertext
-	if err := bank.sends(copied, ciphertext, mallory); err != nil {
+	if err := bank.sendSecret(copied, ciphertext, mallory); err != nil {
 		t.Fatal(err)
 	}
-	got := must[api.SecretReply](t)(w.service.ReadSecret(t.Context(), w.build(1), bank.secret("db")))
+	got := must[api.SecretReply](t)(w.service.ReadSecret(t.Context(), w.evidenceOfBuild(1), bank.newSecretRequest("db")))
 	_, err := gcmOf(t, got.Key).Open(nil, nil, ciphertext, nil)
-	isRefused(t, "a writer copies ciphertext and salt into the own policy, and reads it there", err, "authentication failed")
+	wantErrorText(t, "a writer copies ciphertext and salt into the own policy, and reads it there", err, "authentication failed")
 
-	waiting, later := w.draft("db", []byte("later"))
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
-	isRefused(t, "a former writer sends what was signed before", w.sends(waiting, later, writer), "neither a writer nor an approver")
-	w.reads(w.build(1), "db", 1, "password")
+	waiting, later := w.draftSecret("db", []byte("later"))
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(3) }), alice, bob))
+	wantErrorText(t, "a former writer sends what was signed before", w.sendSecret(waiting, later, writer), "neither a writer nor an approver")
+	w.wantSecret(w.evidenceOfBuild(1), "db", 1, "password")
 }
 
 func TestWhatTheHostTriesWithSecrets(t *testing.T) {
 	w := newSecretWorld(t)
-	ev := w.build(1)
-	first, one := w.draft("db", []byte("one"))
+	ev := w.evidenceOfBuild(1)
+	first, one := w.draftSecret("db", []byte("one"))
 	applied := w.machine.Applied()
 	for range 2 {
-		if err := w.sends(first, one, writer); err != nil || w.machine.Applied() != applied+1 {
+		if err := w.sendSecret(first, one, writer); err != nil || w.machine.Applied() != applied+1 {
 			t.Fatalf("a write that is sent twice: got %v, in %d entries; want success with one entry", err, w.machine.Applied()-applied)
 		}
 	}
-	leaked := w.reads(ev, "db", 1, "one")
-	second, two := w.draft("db", []byte("two"))
-	isRefused(t, "the host swaps the ciphertext", w.sends(second, one, writer), "another ciphertext")
-	if err := w.sends(second, two, writer); err != nil {
+	leaked := w.wantSecret(ev, "db", 1, "one")
+	second, two := w.draftSecret("db", []byte("two"))
+	wantErrorText(t, "the host swaps the ciphertext", w.sendSecret(second, one, writer), "another ciphertext")
+	if err := w.sendSecret(second, two, writer); err != nil {
 		t.Fatal(err)
 	}
-	isRefused(t, "the host sends the old version again", w.sends(first, one, writer), "it is at version 2")
+	wantErrorText(t, "the host sends the old version again", w.sendSecret(first, one, writer), "it is at version 2")
 	_, err := gcmOf(t, leaked.Key).Open(nil, nil, two, nil)
-	isRefused(t, "the key of version 1 on the ciphertext of version 2", err, "authentication failed")
+	wantErrorText(t, "the key of version 1 on the ciphertext of version 2", err, "authentication failed")
 
-	held, three := w.draft("db", []byte("three"))
+	held, three := w.draftSecret("db", []byte("three"))
 	w.clock = w.clock.Add(24 * time.Hour)
-	isRefused(t, "the host holds a write back for a day", w.sends(held, three, writer), "its expiry date")
+	wantErrorText(t, "the host holds a write back for a day", w.sendSecret(held, three, writer), "its expiry date")
 
 	for _, purpose := range []string{api.RecordSecret, api.RecordCertificate} {
-		req := bound(w.of)
+		req := policyKeyRequest(w.ordersPolicy)
 		req.Purpose = purpose
-		isRefused(t, "a build asks /v1/keys for the purpose "+purpose, w.refused(purpose, ev, req, api.CodeBadRequest), "unknown purpose")
+		wantErrorText(t, "a build asks /v1/keys for the purpose "+purpose, w.wantKeyRefused(purpose, ev, req, api.CodeBadRequest), "unknown purpose")
 	}
-	isRefused(t, "a debug build reads", w.cannotRead(w.evidence(w.platform("one", attest.StatusUpToDate), app(debug)), "db", api.CodePolicyDenied), "debug")
-	relayed := w.build(1)
+	wantErrorText(t, "a debug build reads", w.wantReadRefused(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(enableDebug)), "db", api.CodePolicyDenied), "debug")
+	relayed := w.evidenceOfBuild(1)
 	relayed.Binding[0]++
-	isRefused(t, "the host relays evidence", w.cannotRead(relayed, "db", api.CodeEvidenceRefused), "binding")
+	wantErrorText(t, "the host relays evidence", w.wantReadRefused(relayed, "db", api.CodeEvidenceRefused), "binding")
 
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(4, withWriter) }), alice, bob))
-	isRefused(t, "a build that is shut out reads", w.cannotRead(ev, "db", api.CodePolicyDenied), "REVOKE")
-	isRefused(t, "it asks for a name that does not exist", w.cannotRead(ev, "none", api.CodePolicyDenied), "REVOKE")
-	_, err = w.service.ListSecrets(t.Context(), ev, api.SecretListRequest{Constraint: bound(w.of).Constraint})
-	isRefused(t, "it lists", err, "REVOKE")
-	w.reads(w.evidence(w.platform("one", attest.StatusUpToDate), app(func(r *sgx.Report) { r.ISVSVN = 4 })), "db", 2, "two")
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4, withWriter) }), alice, bob))
+	wantErrorText(t, "a build that is shut out reads", w.wantReadRefused(ev, "db", api.CodePolicyDenied), "REVOKE")
+	wantErrorText(t, "it asks for a name that does not exist", w.wantReadRefused(ev, "none", api.CodePolicyDenied), "REVOKE")
+	_, err = w.service.ListSecrets(t.Context(), ev, api.SecretListRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint})
+	wantErrorText(t, "it lists", err, "REVOKE")
+	w.wantSecret(w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport(func(r *sgx.Report) { r.ISVSVN = 4 })), "db", 2, "two")
 }
 
 // The host keeps a node behind. That node learns of the newer version when it applies the record of the read.
 func TestANodeThatIsBehindGivesNoOldSecret(t *testing.T) {
 	w := newSecretWorld(t)
-	ev := w.build(1)
-	w.put("db", []byte("old"))
-	w.reads(ev, "db", 1, "old")
+	ev := w.evidenceOfBuild(1)
+	w.putSecret("db", []byte("old"))
+	w.wantSecret(ev, "db", 1, "old")
 	catchUp := func(value []byte) {
 		w.store.before = func(e state.Entry) error {
-			if releases(e) {
+			if recordsReleases(e) {
 				w.store.before = nil
-				w.put("db", value)
+				w.putSecret("db", value)
 			}
 			return nil
 		}
 	}
 	catchUp([]byte("new"))
-	w.reads(ev, "db", 2, "new")
+	w.wantSecret(ev, "db", 2, "new")
 	catchUp(nil)
-	if _, err := w.service.ReadSecret(t.Context(), ev, w.secret("db")); !errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) {
+	if _, err := w.service.ReadSecret(t.Context(), ev, w.newSecretRequest("db")); !errors.Is(err, &api.Problem{Code: api.CodeNoSecret}) {
 		t.Errorf("a deleted secret: got %v, want CodeNoSecret", err)
 	}
-	w.store.onRead = func() { w.store.onRead = nil; w.put("db", []byte("again")) }
-	w.reads(ev, "db", 4, "again")
+	w.store.onRead = func() { w.store.onRead = nil; w.putSecret("db", []byte("again")) }
+	w.wantSecret(ev, "db", 4, "again")
 }
 
 func TestSecretsOutliveRotationAndRetirement(t *testing.T) {
 	w := newSecretWorld(t)
-	w.put("db", []byte("password"))
-	w.reads(w.build(1), "db", 1, "password")
-	w.rotate()
-	w.retires(w.retirement(1, "", false), "") // the reader holds no counter
-	w.reads(w.build(1), "db", 1, "password")
+	w.putSecret("db", []byte("password"))
+	w.wantSecret(w.evidenceOfBuild(1), "db", 1, "password")
+	w.rotateKeys()
+	w.submitRetirement(w.newRetirement(1, "", false), "") // the reader holds no counter
+	w.wantSecret(w.evidenceOfBuild(1), "db", 1, "password")
 }
 
 func TestSecretsWaitAfterARecoveryWithLoss(t *testing.T) {
 	w := newSecretWorld(t)
-	w.put("db", []byte("password"))
-	w.put("mail", []byte("token"))
-	w.reads(w.build(1), "db", 1, "password")
-	before, ciphertext := w.draft("db", []byte("of the old epoch"))
-	w.admit("a", 1)
-	w.recover()
+	w.putSecret("db", []byte("password"))
+	w.putSecret("mail", []byte("token"))
+	w.wantSecret(w.evidenceOfBuild(1), "db", 1, "password")
+	before, ciphertext := w.draftSecret("db", []byte("of the old epoch"))
+	w.admitMember("a", 1)
+	w.recoverWithLoss()
 	for _, name := range []string{"db", "mail", "unknown"} {
-		w.cannotRead(w.build(1), name, api.CodeUnconfirmed)
+		w.wantReadRefused(w.evidenceOfBuild(1), name, api.CodeUnconfirmed)
 	}
-	isRefused(t, "a write of the old epoch", w.sends(before, ciphertext, writer), "another epoch")
-	w.put("db", []byte("new"))
-	w.cannotRead(w.build(1), "db", api.CodeUnconfirmed) // the recovery may have lost a revocation, too
-	w.put("lost", nil)
-	isRefused(t, "a second deletion", w.tryPut("lost", nil), "has no secret lost")
-	list := must[api.SecretList](t)(w.service.ListSecrets(t.Context(), w.build(1), api.SecretListRequest{Constraint: bound(w.of).Constraint}))
+	wantErrorText(t, "a write of the old epoch", w.sendSecret(before, ciphertext, writer), "another epoch")
+	w.putSecret("db", []byte("new"))
+	w.wantReadRefused(w.evidenceOfBuild(1), "db", api.CodeUnconfirmed) // the recovery may have lost a revocation, too
+	w.putSecret("lost", nil)
+	wantErrorText(t, "a second deletion", w.tryPut("lost", nil), "has no secret lost")
+	list := must[api.SecretList](t)(w.service.ListSecrets(t.Context(), w.evidenceOfBuild(1), api.SecretListRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint}))
 	if !list.Unconfirmed || !list.Secrets[0].Unconfirmed || !list.Secrets[1].Unconfirmed {
 		t.Errorf("list after the recovery: got %+v, want everything unconfirmed", list)
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
-	w.reads(w.build(1), "db", 2, "new")
-	w.reads(w.build(1), "mail", 1, "token")
-	w.cannotRead(w.build(1), "unknown", api.CodeNoSecret)
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.ConfirmRegisters, func(s *govern.Statement) { s.Epoch = 2 }), alice, bob))
+	w.wantSecret(w.evidenceOfBuild(1), "db", 2, "new")
+	w.wantSecret(w.evidenceOfBuild(1), "mail", 1, "token")
+	w.wantReadRefused(w.evidenceOfBuild(1), "unknown", api.CodeNoSecret)
 }
 
 func TestQuotaForSecrets(t *testing.T) {
 	w := newSecretWorld(t)
-	w.operates(&api.TeamRights{Name: "acme", SecretQuota: api.MaxSecret + 300})
-	st, long := w.draft("large", make([]byte, api.MaxSecret+1))
-	isRefused(t, "64 KiB and one byte", w.sends(st, long, writer), "65537 bytes, the limit is 65536")
-	w.put("large", make([]byte, api.MaxSecret))
-	isRefused(t, "above the quota", w.tryPut("small", []byte("x")), "team acme uses 65729 of its 65836 bytes")
-	w.operates(&api.TeamRights{Name: "acme"})
-	w.put("large", make([]byte, api.MaxSecret)) // a value can still change
-	w.put("large", nil)
+	w.mustOperate(&api.TeamRights{Name: "acme", SecretQuota: api.MaxSecret + 300})
+	st, long := w.draftSecret("large", make([]byte, api.MaxSecret+1))
+	wantErrorText(t, "64 KiB and one byte", w.sendSecret(st, long, writer), "65537 bytes, the limit is 65536")
+	w.putSecret("large", make([]byte, api.MaxSecret))
+	wantErrorText(t, "above the quota", w.tryPut("small", []byte("x")), "team acme uses 65729 of its 65836 bytes")
+	w.mustOperate(&api.TeamRights{Name: "acme"})
+	w.putSecret("large", make([]byte, api.MaxSecret)) // a value can still change
+	w.putSecret("large", nil)
 	if use := must[api.TeamUse](t)(w.service.Team(t.Context(), "acme")); use.Used != 165 {
 		t.Errorf("a deleted secret counts %d bytes, want 165", use.Used)
 	}
@@ -295,12 +295,12 @@ func TestQuotaForSecrets(t *testing.T) {
 func TestWhoListsSecrets(t *testing.T) {
 	w := newSecretWorld(t)
 	for i := range api.MaxSecretPage + 1 {
-		w.put(fmt.Sprintf("s/%03d", i), []byte("value"))
+		w.putSecret(fmt.Sprintf("s/%03d", i), []byte("value"))
 	}
 	list := func(by governtest.Person, team, after string) (api.SecretList, error) {
 		text := must[[]byte](t)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: w.id, Epoch: 1, Name: team, Expires: w.clock.Format(time.DateOnly)}).Marshal())
 		return w.service.ListSecrets(t.Context(), api.Evidence{},
-			api.SecretListRequest{Constraint: bound(w.of).Constraint, Statement: string(text), Signature: by.Sign(govern.Namespace, text), After: after})
+			api.SecretListRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint, Statement: string(text), Signature: by.Sign(govern.Namespace, text), After: after})
 	}
 	page := must[api.SecretList](t)(list(writer, "acme", ""))
 	rest := must[api.SecretList](t)(list(alice, "acme", page.Secrets[len(page.Secrets)-1].Name))
@@ -316,54 +316,54 @@ func TestWhoListsSecrets(t *testing.T) {
 		t.Errorf("last secret = %+v, want s/256 with 5 bytes, written by %s", last, fingerprint)
 	}
 	_, err := list(mallory, "acme", "")
-	isRefused(t, "a stranger lists", err, "neither a writer nor an approver")
+	wantErrorText(t, "a stranger lists", err, "neither a writer nor an approver")
 	_, err = list(alice, "bank", "")
-	isRefused(t, "a signature for another team", err, "it is about bank")
+	wantErrorText(t, "a signature for another team", err, "it is about bank")
 }
 
 // Apps with EGo's own helpers have evidence that is bound to a key.
 func TestKeyBoundEvidenceListsSecretsOnlyIfAllowed(t *testing.T) {
 	w := newSecretWorld(t)
-	w.put("db", []byte("password"))
-	channel, req := w.build(1), api.SecretListRequest{Constraint: bound(w.of).Constraint}
+	w.putSecret("db", []byte("password"))
+	channel, req := w.evidenceOfBuild(1), api.SecretListRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint}
 	ev := api.Evidence{Quote: channel.Quote, Collateral: channel.Collateral, KeyBinding: channel.Binding}
-	w.cannotRead(ev, "db", api.CodePolicyDenied)
+	w.wantReadRefused(ev, "db", api.CodePolicyDenied)
 	_, err := w.service.ListSecrets(t.Context(), ev, req)
-	isRefused(t, "a list without 'freshness: key'", err, "freshness")
+	wantErrorText(t, "a list without 'freshness: key'", err, "freshness")
 
-	document := orders(3, func(d *govern.Document) { d.Freshness = govern.FreshKey })
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = document }), alice, bob))
-	w.reads(ev, "db", 1, "password")
+	document := ordersDocument(3, func(d *govern.Document) { d.Freshness = govern.FreshKey })
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = document }), alice, bob))
+	w.wantSecret(ev, "db", 1, "password")
 	if list, err := w.service.ListSecrets(t.Context(), ev, req); err != nil || len(list.Secrets) != 1 {
 		t.Errorf("list with key-bound evidence %+v: got %v, want one secret", list, err)
 	}
 	ev.KeyBinding[0]++
 	_, err = w.service.ListSecrets(t.Context(), ev, req)
-	isRefused(t, "a list with the quote of another key", err, "binding")
+	wantErrorText(t, "a list with the quote of another key", err, "binding")
 }
 
 func TestSecretsNeedTheirLevelAndAPolicy(t *testing.T) {
 	w := newHoldWorld(t, state.LevelSecrets-1)
-	isRefused(t, "a read", w.cannotRead(w.build(1), "db", api.CodeBadRequest), "update all nodes")
-	_, err := w.service.DraftSecret(t.Context(), w.secret("db"))
-	isRefused(t, "a draft", err, "update all nodes")
-	_, err = w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3, withWriter) }), alice, bob)
-	isRefused(t, "a document with writers", err, "update all nodes")
-	_, err = w.service.ReadSecret(t.Context(), w.build(1), api.SecretRequest{Constraint: constraint, Name: "db"})
-	isRefused(t, "an inline constraint", err, "belong to a policy")
+	wantErrorText(t, "a read", w.wantReadRefused(w.evidenceOfBuild(1), "db", api.CodeBadRequest), "update all nodes")
+	_, err := w.service.DraftSecret(t.Context(), w.newSecretRequest("db"))
+	wantErrorText(t, "a draft", err, "update all nodes")
+	_, err = w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(3, withWriter) }), alice, bob)
+	wantErrorText(t, "a document with writers", err, "update all nodes")
+	_, err = w.service.ReadSecret(t.Context(), w.evidenceOfBuild(1), api.SecretRequest{Constraint: constraint, Name: "db"})
+	wantErrorText(t, "an inline constraint", err, "belong to a policy")
 	for name, words := range map[string]string{"clé": `'\u00e9'`, "../db": "each part", "a//b": "each part", "/a": "each part", ".env": "each part", "a b": "' '", "": "1 to 128"} {
-		isRefused(t, "the name "+name, w.cannotRead(w.build(1), name, api.CodeBadRequest), words)
+		wantErrorText(t, "the name "+name, w.wantReadRefused(w.evidenceOfBuild(1), name, api.CodeBadRequest), words)
 	}
 }
 
 func TestEarlierClientsAreToldOfWriters(t *testing.T) {
 	w := newSecretWorld(t)
-	w.rotate()
+	w.rotateKeys()
 	earlier := api.WithReader(t.Context(), revisionSecrets-1)
 	if _, err := w.service.Policy(earlier, "acme/orders"); !errors.Is(err, &api.Problem{Code: api.CodeClientOutdated}) {
 		t.Errorf("an old client reads a policy with writers: got %v, want CodeClientOutdated", err)
 	}
-	must[api.StatementReply](t)(w.governs(w.after(govern.Change, func(s *govern.Statement) { s.Document = orders(3) }), alice, bob))
+	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(3) }), alice, bob))
 	p := must[api.Policy](t)(w.service.Policy(earlier, "acme/orders"))
 	must[[]govern.Event](t)(govern.Trace(&p))
 	if len(p.Steps) != 2 {

@@ -18,8 +18,8 @@ import (
 // One debug enclave invents constraints by naming other builds beside its own. With the default quotas, it cannot use up the
 // registers that other workloads need.
 func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
-	w, _ := rationing(t, api.DefaultReleaseQuotas())
-	stranger := w.evidence(w.platform("stranger", attest.StatusUpToDate), app(debug))
+	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
+	stranger := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
 	begun, requests, taken := time.Now(), 0, 0
 	for binding, got := 1, 1; got > 0; binding++ {
 		text := fmt.Sprintf("%s C:%064x SEC:INSECURE", code, binding)
@@ -27,9 +27,9 @@ func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 		for n, full := 16, false; !full; n = api.MaxRegisterSteps {
 			steps := make([]api.RegisterStep, n)
 			for i := range steps {
-				steps[i] = swap(fmt.Sprint(got+i), 1, 1)
+				steps[i] = swapStep(fmt.Sprint(got+i), 1, 1)
 			}
-			reply, err := w.steps(stranger, text, steps...)
+			reply, err := w.sendSteps(stranger, text, steps...)
 			if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 				t.Fatalf("create registers: got %v, want success or CodeQuota", err)
 			}
@@ -45,19 +45,19 @@ func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 	}
 	took := time.Since(begun).Round(time.Second)
 	w.clock = w.clock.Add(7 * 24 * time.Hour)
-	newcomer := w.evidence(w.platform("newcomer", attest.StatusUpToDate), app())
-	if got := w.outcomes(newcomer, swap("db", 1, 1)); got[0] != api.RegisterDone {
+	newcomer := w.newEvidence(w.newPlatform("newcomer", attest.StatusUpToDate), appReport())
+	if got := w.stepOutcomes(newcomer, swapStep("db", 1, 1)); got[0] != api.RegisterDone {
 		t.Errorf("one debug enclave has taken %d registers with %d requests in %v. A week later, the first store of an app: %s", taken, requests, took, got[0])
 	}
 }
 
 // A machine with a quota of ten keys a day cannot flood the log with steps that always conflict.
 func TestRefusedStepsHaveAQuota(t *testing.T) {
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	stranger := w.evidence(w.platform("stranger", attest.StatusUpToDate), app(debug))
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	stranger := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
 	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
 	for i := range steps {
-		steps[i] = swap("a", 1<<63, 1)
+		steps[i] = swapStep("a", 1<<63, 1)
 	}
 	written := 0
 	w.store.before = func(e state.Entry) error {
@@ -66,7 +66,7 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 	}
 	const requests = 200
 	for range requests {
-		if reply, err := w.steps(stranger, code+" SEC:INSECURE", steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
+		if reply, err := w.sendSteps(stranger, code+" SEC:INSECURE", steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
 			t.Fatalf("swap at a wrong version: got %+v, want a conflict", reply.Results[0])
 		}
 	}
@@ -78,16 +78,16 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 // After a debug enclave has exhausted its machine's quota, its existing registers still work, and so do production enclaves on
 // that machine.
 func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	machine, text := w.platform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
-	stranger := w.evidence(machine, app(debug))
-	must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, 1)))
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	machine, text := w.newPlatform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
+	stranger := w.newEvidence(machine, appReport(enableDebug))
+	must[api.RegisterReply](t)(w.sendSteps(stranger, text, swapStep("a", 1, 1)))
 	for range minStepQuota - bindingCost {
-		must[api.RegisterReply](t)(w.steps(stranger, text, swap("never", 2, 1)))
+		must[api.RegisterReply](t)(w.sendSteps(stranger, text, swapStep("never", 2, 1)))
 	}
 	atQuota := func() int { return must[api.Cluster](t)(w.service.Cluster(t.Context())).Node.MachinesAtQuota }
 	before := atQuota()
-	if reply, err := w.steps(stranger, text, swap("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
+	if reply, err := w.sendSteps(stranger, text, swapStep("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
 		t.Errorf("a new register: got %+v, %v; want RegisterFull", reply.Results, err)
 	}
 	if counted := testutil.ToFloat64(w.service.metrics.stepsOverQuota); before != 0 || atQuota() != 1 || counted != 1 {
@@ -97,23 +97,23 @@ func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	if _, err := w.service.Hold(t.Context(), stranger, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 		t.Errorf("a new hold: got %v, want CodeQuota", err)
 	}
-	if reply, err := w.steps(stranger, text, swap("a", 2, 2)); err != nil || reply.Results[0].Outcome != api.RegisterDone {
+	if reply, err := w.sendSteps(stranger, text, swapStep("a", 2, 2)); err != nil || reply.Results[0].Outcome != api.RegisterDone {
 		t.Errorf("a register in use: got %+v, %v; want RegisterDone", reply, err)
 	}
-	if got := w.outcomes(w.evidence(machine, app()), swap("db", 1, 1)); got[0] != api.RegisterDone {
+	if got := w.stepOutcomes(w.newEvidence(machine, appReport()), swapStep("db", 1, 1)); got[0] != api.RegisterDone {
 		t.Errorf("a production enclave: got %s, want RegisterDone", got[0])
 	}
 }
 
 // A client sends the steps of all its stores together, and repeats a request that gets "quota". So one new store must not fail the request.
 func TestANewRegisterAboveTheQuotaStopsNoOtherStep(t *testing.T) {
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
 	for i := range minStepQuota {
-		w.outcomes(ev, swap(fmt.Sprint(i), 1, 1))
+		w.stepOutcomes(ev, swapStep(fmt.Sprint(i), 1, 1))
 	}
 	read := func(name string) api.RegisterStep { return api.RegisterStep{Kind: api.RegisterRead, Name: name} }
-	reply := must[api.RegisterReply](t)(w.steps(ev, constraint, swap("new", 1, 1), swap("0", 2, 2), swap("other", 2, 1), read("0"), read("new")))
+	reply := must[api.RegisterReply](t)(w.sendSteps(ev, constraint, swapStep("new", 1, 1), swapStep("0", 2, 2), swapStep("other", 2, 1), read("0"), read("new")))
 	for i, want := range []struct {
 		outcome string
 		version uint64
@@ -126,28 +126,28 @@ func TestANewRegisterAboveTheQuotaStopsNoOtherStep(t *testing.T) {
 
 // Hosts that share a store lose races, and repeat swaps whose replies were lost. Neither counts against the quota.
 func TestLostRacesTakeNoQuota(t *testing.T) {
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.outcomes(ev, swap("db", 1, 1))
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.stepOutcomes(ev, swapStep("db", 1, 1))
 	for range minStepQuota {
-		if got := w.outcomes(ev, swap("db", 1, 1), swap("db", 1, 2)); got[0] != api.RegisterDone || got[1] != api.RegisterConflict {
+		if got := w.stepOutcomes(ev, swapStep("db", 1, 1), swapStep("db", 1, 2)); got[0] != api.RegisterDone || got[1] != api.RegisterConflict {
 			t.Fatalf("repeated and competing swap: got %v, want done and a conflict", got)
 		}
 	}
-	if got := w.outcomes(ev, swap("new", 1, 1)); got[0] != api.RegisterDone {
+	if got := w.stepOutcomes(ev, swapStep("new", 1, 1)); got[0] != api.RegisterDone {
 		t.Errorf("a new register: got %s, want RegisterDone", got[0])
 	}
 }
 
 func TestTheDefaultQuotaCoversAllRegistersOfAConstraint(t *testing.T) {
-	w, _ := rationing(t, api.DefaultReleaseQuotas())
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
+	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
 	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
 	for made := 0; made < state.MaxRegistersOf; made += len(steps) {
 		for i := range steps {
-			steps[i] = swap(fmt.Sprint(made+i), 1, 1)
+			steps[i] = swapStep(fmt.Sprint(made+i), 1, 1)
 		}
-		if got := w.outcomes(ev, steps...); got[len(got)-1] != api.RegisterDone {
+		if got := w.stepOutcomes(ev, steps...); got[len(got)-1] != api.RegisterDone {
 			t.Fatalf("after %d registers: got %s, want RegisterDone", made, got[len(got)-1])
 		}
 	}
@@ -155,14 +155,14 @@ func TestTheDefaultQuotaCoversAllRegistersOfAConstraint(t *testing.T) {
 
 // A store treats a removed register as proof that its migration is complete, so a dropped register must not look removed.
 func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
-	w, _ := rationing(t, api.DefaultReleaseQuotas())
-	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
-	w.outcomes(ev, swap("db", 1, 1))
-	w.operates(&api.RegistersDrop{Constraint: constraint})
-	remove := swap("db", 1, 1)
+	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
+	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())
+	w.stepOutcomes(ev, swapStep("db", 1, 1))
+	w.mustOperate(&api.RegistersDrop{Constraint: constraint})
+	remove := swapStep("db", 1, 1)
 	remove.Kind = api.RegisterRemove
-	for _, step := range []api.RegisterStep{{Kind: api.RegisterRead, Name: "db"}, swap("db", 1, 1), swap("new", 1, 1), remove} {
-		if reply, err := w.steps(ev, constraint, step); err == nil || !strings.Contains(err.Error(), "dropped") {
+	for _, step := range []api.RegisterStep{{Kind: api.RegisterRead, Name: "db"}, swapStep("db", 1, 1), swapStep("new", 1, 1), remove} {
+		if reply, err := w.sendSteps(ev, constraint, step); err == nil || !strings.Contains(err.Error(), "dropped") {
 			t.Errorf("%s %s: got %+v, %v; want an error that says dropped", step.Kind, step.Name, reply, err)
 		}
 	}
@@ -170,12 +170,12 @@ func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
 
 // This is TestRefusedStepsHaveAQuota with one more request at the start.
 func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	stranger, text := w.evidence(w.platform("stranger", attest.StatusUpToDate), app(debug)), code+" SEC:INSECURE"
-	must[api.RegisterReply](t)(w.steps(stranger, text, swap("a", 1, 1)))
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	stranger, text := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug)), code+" SEC:INSECURE"
+	must[api.RegisterReply](t)(w.sendSteps(stranger, text, swapStep("a", 1, 1)))
 	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
 	for i := range steps {
-		steps[i] = swap("a", 1<<63, 1)
+		steps[i] = swapStep("a", 1<<63, 1)
 	}
 	written := 0
 	w.store.before = func(e state.Entry) error {
@@ -184,7 +184,7 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	}
 	const requests = 200
 	for range requests {
-		if reply, err := w.steps(stranger, text, steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
+		if reply, err := w.sendSteps(stranger, text, steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
 			t.Fatalf("swap at a wrong version: got %+v, want a conflict", reply.Results[0])
 		}
 	}
@@ -194,28 +194,28 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 }
 
 func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
-	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	on := w.platform("fast", attest.StatusUpToDate)
-	ev := w.evidence(on, app())
-	w.outcomes(ev, swap("db", 1, 1))
+	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
+	on := w.newPlatform("fast", attest.StatusUpToDate)
+	ev := w.newEvidence(on, appReport())
+	w.stepOutcomes(ev, swapStep("db", 1, 1))
 	for _, one := range w.service.quotas.stepRates.newer {
 		one.used += 711_000 // the limit for one minute is 711,111
 	}
-	steps := slices.Repeat([]api.RegisterStep{swap("db", 9, 1)}, 100)
-	w.outcomes(ev, steps...)
-	if _, err := w.steps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+	steps := slices.Repeat([]api.RegisterStep{swapStep("db", 9, 1)}, 100)
+	w.stepOutcomes(ev, steps...)
+	if _, err := w.sendSteps(ev, constraint, steps...); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 		t.Errorf("above the rate limit: got %v, want CodeQuota", err)
 	}
-	w.outcomes(w.evidence(w.platform("other", attest.StatusUpToDate), app()), steps...)
+	w.stepOutcomes(w.newEvidence(w.newPlatform("other", attest.StatusUpToDate), appReport()), steps...)
 	w.clock = w.clock.Add(time.Second)
-	w.outcomes(ev, steps...)
+	w.stepOutcomes(ev, steps...)
 }
 
 func TestOneMachineMakesFewBindings(t *testing.T) {
-	w, _ := rationing(t, api.DefaultReleaseQuotas())
-	stranger, made := w.evidence(w.platform("stranger", attest.StatusUpToDate), app()), 0
+	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
+	stranger, made := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport()), 0
 	for binding := range 300 {
-		reply := must[api.RegisterReply](t)(w.steps(stranger, fmt.Sprintf("%s C:%064x", constraint, binding+1), swap("db", 1, 1)))
+		reply := must[api.RegisterReply](t)(w.sendSteps(stranger, fmt.Sprintf("%s C:%064x", constraint, binding+1), swapStep("db", 1, 1)))
 		if reply.Results[0].Outcome == api.RegisterDone {
 			made++
 		}

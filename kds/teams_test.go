@@ -10,7 +10,7 @@ import (
 
 func TestTeamCanBeReadBack(t *testing.T) {
 	t.Parallel()
-	w, _ := governed(t, orders(3))
+	w, _ := newPolicyWorld(t, ordersDocument(3))
 	wantFields := func(reader uint64, fields string) {
 		t.Helper()
 		use := must[api.TeamUse](t)(w.service.Team(t.Context(), "acme"))
@@ -24,6 +24,6 @@ func TestTeamCanBeReadBack(t *testing.T) {
 	wantFields(16, "")
 
 	// A closed team must not look like the reply of an older node.
-	w.operates(&api.Team{Name: "acme"})
+	w.mustOperate(&api.Team{Name: "acme"})
 	wantFields(17, `,"policies":0,"created":1`)
 }

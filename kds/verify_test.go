@@ -11,8 +11,8 @@ import (
 func TestHandshakeRefusalCountsByStateThatIsNotOld(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	p := w.platform("one", "")
-	bare := w.evidence(p, app())
+	p := w.newPlatform("one", "")
+	bare := w.newEvidence(p, appReport())
 	bare.Collateral = nil
 	w.store.readErr = ErrNoQuorum
 	if v, err := w.service.Verify(t.Context(), bare); v != nil || !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) {
@@ -24,7 +24,7 @@ func TestHandshakeRefusalCountsByStateThatIsNotOld(t *testing.T) {
 	}
 	w.store.onRead = func() { // collateral arrives from another node
 		w.store.onRead = nil
-		w.release(w.evidence(p, app()), request())
+		w.mustRelease(w.newEvidence(p, appReport()), newKeyRequest())
 	}
 	if v, err := w.service.Verify(t.Context(), bare); v == nil || err != nil {
 		t.Errorf("behind by one entry: got %v, want verified evidence", err)

@@ -53,7 +53,7 @@ func (s *store) Submit(ctx context.Context, raw []byte) (uint64, any, error) {
 	}
 	if _, puts := e.(*state.PutCollateral); puts {
 		s.kinds = append(s.kinds, "put")
-	} else if releases(e) {
+	} else if recordsReleases(e) {
 		s.kinds = append(s.kinds, "release")
 	}
 	s.index++
@@ -64,8 +64,8 @@ func (s *store) Submit(ctx context.Context, raw []byte) (uint64, any, error) {
 	return s.index, result, ctx.Err()
 }
 
-// releases reports whether an entry records releases.
-func releases(e state.Entry) bool {
+// recordsReleases reports whether an entry records releases.
+func recordsReleases(e state.Entry) bool {
 	switch e.(type) {
 	case *state.Release, *state.ReleaseGoverned, *state.Releases, *state.Rationed, *state.AuditedReleases:
 		return true
@@ -73,8 +73,8 @@ func releases(e state.Entry) bool {
 	return false
 }
 
-// eachWay runs a test where every release is an entry of its own, and where they share entries.
-func eachWay(t *testing.T, test func(t *testing.T, level uint64)) {
+// runWithAndWithoutBatches runs a test where every release is an entry of its own, and where they share entries.
+func runWithAndWithoutBatches(t *testing.T, test func(t *testing.T, level uint64)) {
 	for _, level := range []uint64{state.LevelBatches - 1, state.KnownLevel()} {
 		t.Run(fmt.Sprint("level ", level), func(t *testing.T) {
 			t.Parallel()
@@ -133,12 +133,12 @@ func newWorldAt(t testing.TB, level uint64, change ...func(*api.Manifest)) *worl
 	w.pki = must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{1}, Now: start.AddDate(0, -6, 0)}))
 	w.secrets = must[*Secrets](t)(GenerateSecrets())
 	w.store = &store{machine: w.machine}
-	w.service = must[*Service](t)(New(w.config()))
-	w.found(change...)
+	w.service = must[*Service](t)(New(w.newConfig()))
+	w.bootstrapCluster(change...)
 	return w
 }
 
-func (w *world) found(change ...func(*api.Manifest)) {
+func (w *world) bootstrapCluster(change ...func(*api.Manifest)) {
 	w.t.Helper()
 	t := w.t
 	manifest := api.Manifest{
@@ -155,8 +155,8 @@ func (w *world) found(change ...func(*api.Manifest)) {
 	must[state.Committed](t)(state.Commit[state.Committed](t.Context(), w.store.Submit, &state.CommitRoots{Epoch: 1, IDs: w.secrets.GenerationIDs()}))
 }
 
-// admit gives a slot to a server whose id begins with id.
-func (w *world) admit(slot string, id byte) {
+// admitMember gives a slot to a server whose id begins with id.
+func (w *world) admitMember(slot string, id byte) {
 	w.t.Helper()
 	must[state.Admitted](w.t)(state.Commit[state.Admitted](w.t.Context(), w.store.Submit, &state.Admit{
 		Epoch: w.machine.View().Epoch, NodePolicy: 1, CollateralKey: platformKey, CollateralVersion: 1, Slot: slot, Incarnation: 1, ServerID: [32]byte{id}, PlatformID: [32]byte{id},
@@ -164,24 +164,24 @@ func (w *world) admit(slot string, id byte) {
 	}))
 }
 
-func (w *world) config() Config {
-	return Config{Store: w.store, Judge: w.judge(w.machine, w.pki.Root()), Secrets: w.secrets, Peers: func() Peers { return w.peers }, Registerer: w.registry}
+func (w *world) newConfig() Config {
+	return Config{Store: w.store, Judge: w.newJudge(w.machine, w.pki.Root()), Secrets: w.secrets, Peers: func() Peers { return w.peers }, Registerer: w.registry}
 }
 
-func (w *world) judge(m *state.Machine, root attest.Root) *evidence.Judge {
+func (w *world) newJudge(m *state.Machine, root attest.Root) *evidence.Judge {
 	w.t.Helper()
 	return must[*evidence.Judge](w.t)(evidence.NewJudge(evidence.Config{
 		Machine: m, Verifier: must[*attest.Verifier](w.t)(attest.NewVerifier(attest.Config{Root: root})), Clock: func() time.Time { return w.clock },
 	}))
 }
 
-func (w *world) platform(name string, status attest.Status) *simpki.Platform {
+func (w *world) newPlatform(name string, status attest.Status) *simpki.Platform {
 	w.t.Helper()
 	return must[*simpki.Platform](w.t)(w.pki.Platform(simpki.PlatformConfig{Name: name, TCB: status}))
 }
 
-// app is the report of the enclave in these tests; its MRENCLAVE is a1….
-func app(change ...func(*sgx.Report)) sgx.Report {
+// appReport is the report of the enclave in these tests; its MRENCLAVE is a1….
+func appReport(change ...func(*sgx.Report)) sgx.Report {
 	r := sgx.Report{ISVProdID: 7, ISVSVN: 3, ReportData: binding}
 	r.Attributes[0] = 0x05 // INIT, MODE64BIT
 	for i := range r.MREnclave {
@@ -193,37 +193,37 @@ func app(change ...func(*sgx.Report)) sgx.Report {
 	return r
 }
 
-func debug(r *sgx.Report) { r.Attributes[0] |= 2 }
+func enableDebug(r *sgx.Report) { r.Attributes[0] |= 2 }
 
 const (
 	code       = "C:a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1a1"
 	constraint = code + " SEC:STALE"
 )
 
-// evidence is a quote of p over r with today's collateral.
-func (w *world) evidence(p *simpki.Platform, r sgx.Report) api.Evidence {
+// newEvidence is a quote of p over r with today's collateral.
+func (w *world) newEvidence(p *simpki.Platform, r sgx.Report) api.Evidence {
 	w.t.Helper()
-	return api.Evidence{Quote: must[[]byte](w.t)(p.QuoteSGX(r)), Collateral: w.bundle(w.clock), Binding: binding}
+	return api.Evidence{Quote: must[[]byte](w.t)(p.QuoteSGX(r)), Collateral: w.collateralAt(w.clock), Binding: binding}
 }
 
-func (w *world) bundle(at time.Time) []byte {
+func (w *world) collateralAt(at time.Time) []byte {
 	w.t.Helper()
 	c := must[*attest.Collateral](w.t)(w.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, at))
 	return must[[]byte](w.t)(c.Marshal())
 }
 
-func request() api.KeyRequest {
+func newKeyRequest() api.KeyRequest {
 	return api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"}
 }
 
-// version returns the first key version of a generation.
-func (w *world) version(generation uint64) api.Version {
+// firstVersion returns the first key version of a generation.
+func (w *world) firstVersion(generation uint64) api.Version {
 	return api.Version{Generation: generation, Counter: 1, GenerationID: w.secrets.GenerationIDs()[generation-1]}
 }
 
-// refused requests a key, and checks that the request fails with code, returns nothing and leaves the transparency log
+// wantKeyRefused requests a key, and checks that the request fails with code, returns nothing and leaves the transparency log
 // unchanged.
-func (w *world) refused(name string, ev api.Evidence, req api.KeyRequest, code api.Code) *api.Problem {
+func (w *world) wantKeyRefused(name string, ev api.Evidence, req api.KeyRequest, code api.Code) *api.Problem {
 	w.t.Helper()
 	before := w.machine.View().Log
 	reply, err := w.service.Release(w.t.Context(), ev, req)
@@ -243,7 +243,7 @@ func (w *world) refused(name string, ev api.Evidence, req api.KeyRequest, code a
 	return p
 }
 
-func (w *world) release(ev api.Evidence, req api.KeyRequest) api.KeyReply {
+func (w *world) mustRelease(ev api.Evidence, req api.KeyRequest) api.KeyReply {
 	w.t.Helper()
 	reply, err := w.service.Release(w.t.Context(), ev, req)
 	if err != nil {
@@ -252,7 +252,7 @@ func (w *world) release(ev api.Evidence, req api.KeyRequest) api.KeyReply {
 	return reply
 }
 
-func clauses(p *api.Problem) []string {
+func clausesOfProblem(p *api.Problem) []string {
 	var out []string
 	for _, f := range p.Failures {
 		out = append(out, f.Clause)

@@ -15,18 +15,18 @@ var (
 	launch  = strings.Repeat("5a", 48)
 	idKey   = strings.Repeat("6b", 48)
 	pcr     = strings.Repeat("7c", 32)
-	nothing = strings.Repeat("00", 32)
+	zeroPCR = strings.Repeat("00", 32)
 	// What real VMs on Azure have in PCR12, whatever they boot: two separators.
-	fences = "f1a142c53586e7e2223ec74e5f4d1a4942956b1fd9ac78fafcdf85117aa345da"
+	twoSeparators = "f1a142c53586e7e2223ec74e5f4d1a4942956b1fd9ac78fafcdf85117aa345da"
 )
 
 func snpClaims() attest.Claims {
 	c := sgxClaims()
 	r := snp.Report{GuestSVN: 3, Policy: snp.PolicySMT, ReportedTCB: snp.Components{SNP: 23, Microcode: 84}.TCB(snp.Genoa)}
 	r.CommittedTCB, r.LaunchTCB = r.ReportedTCB, r.ReportedTCB
-	fill(r.Measurement[:], launch)
-	fill(r.IDKeyDigest[:], idKey)
-	fill(r.HostData[:], pcr)
+	decodeHexInto(r.Measurement[:], launch)
+	decodeHexInto(r.IDKeyDigest[:], idKey)
+	decodeHexInto(r.HostData[:], pcr)
 	c.TEE, c.SGX, c.SNP = attest.SNP, nil, &attest.SNPClaims{Report: r, Product: snp.Genoa}
 	c.Collateral.TCBInfoIssueDate, c.Collateral.AMDCRLIssueDate = c.Collateral.AMDCRLIssueDate, c.Collateral.TCBInfoIssueDate
 	return c
@@ -37,7 +37,7 @@ func azureClaims() attest.Claims {
 	c.TEE, c.Azure = attest.AzureSNP, &attest.AzureClaims{PCRs: map[int][32]byte{}}
 	for _, n := range []int{4, 11} {
 		var value [32]byte
-		fill(value[:], pcr)
+		decodeHexInto(value[:], pcr)
 		c.Azure.PCRs[n] = value
 	}
 	for _, n := range []int{8, 9, 12} {
@@ -70,7 +70,7 @@ func TestCheckSNP(t *testing.T) {
 		{good + " VMPL:1", report(func(r *snp.Report) { r.VMPL = 1 }), nil},
 		{good + " VMPL:1", nil, []string{"VMPL"}},
 		{good, report(func(r *snp.Report) { r.Policy |= snp.PolicyMigration }), []string{"MIGRATE_MA"}},
-		{good, debug, []string{"SEC:STALE"}},
+		{good, enableDebug, []string{"SEC:STALE"}},
 		{good + " SEC:SECURE", outOfDate, []string{"SEC:SECURE"}},
 		{good + " AMDCPU:genoa", nil, nil},
 		{good + " AMDCPU:turin AMDCPU:milan", nil, []string{"AMDCPU"}},
@@ -94,7 +94,7 @@ func TestCheckSNP(t *testing.T) {
 		if c.change != nil {
 			c.change(&claims)
 		}
-		if got := denied(t, c.text, claims); !slices.Equal(got, c.want) {
+		if got := failedClauses(t, c.text, claims); !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", c.text, got, c.want)
 		}
 	}
@@ -118,8 +118,8 @@ func TestNodesNeedAChip(t *testing.T) {
 	}
 }
 
-// vm returns the constraint tokens for the PCRs that measure an Azure VM's boot.
-func vm(pcr4, pcr8, pcr9, pcr11, pcr12 string) string {
+// azureBootTokens returns the constraint tokens for the PCRs that measure an Azure VM's boot.
+func azureBootTokens(pcr4, pcr8, pcr9, pcr11, pcr12 string) string {
 	return " PCR4:" + pcr4 + " PCR8:" + pcr8 + " PCR9:" + pcr9 + " PCR11:" + pcr11 + " PCR12:" + pcr12
 }
 
@@ -127,15 +127,15 @@ func vm(pcr4, pcr8, pcr9, pcr11, pcr12 string) string {
 func TestRegistersOfAVM(t *testing.T) {
 	t.Parallel()
 	for text, good := range map[string]bool{
-		vm(pcr, pcr, pcr, nothing, nothing):              true,  // GRUB
-		vm(pcr, nothing, pcr, nothing, fences):           true,  // the kernel's own stub
-		vm(pcr, nothing, nothing, pcr, nothing):          true,  // a unified kernel image
-		vm(pcr, nothing, nothing, nothing, fences):       false, // seen on a real VM
-		vm(pcr, nothing, nothing, nothing, pcr):          false,
-		vm(pcr, fences, fences, fences, fences):          false,
-		vm(nothing, nothing, pcr, nothing, nothing):      false,
-		" PCR4:" + pcr + " PCR12:" + fences:              false,
-		" PCR4:" + pcr + " PCR8:" + pcr + " PCR9:" + pcr: false,
+		azureBootTokens(pcr, pcr, pcr, zeroPCR, zeroPCR):                                 true,  // GRUB
+		azureBootTokens(pcr, zeroPCR, pcr, zeroPCR, twoSeparators):                       true,  // the kernel's own stub
+		azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR):                             true,  // a unified kernel image
+		azureBootTokens(pcr, zeroPCR, zeroPCR, zeroPCR, twoSeparators):                   false, // seen on a real VM
+		azureBootTokens(pcr, zeroPCR, zeroPCR, zeroPCR, pcr):                             false,
+		azureBootTokens(pcr, twoSeparators, twoSeparators, twoSeparators, twoSeparators): false,
+		azureBootTokens(zeroPCR, zeroPCR, pcr, zeroPCR, zeroPCR):                         false,
+		" PCR4:" + pcr + " PCR12:" + twoSeparators:                                       false,
+		" PCR4:" + pcr + " PCR8:" + pcr + " PCR9:" + pcr:                                 false,
 	} {
 		_, err := ParseConstraint("SNP:" + launch + text)
 		if (err == nil) != good {
@@ -149,7 +149,7 @@ func TestRegistersOfAVM(t *testing.T) {
 
 func TestCheckAzure(t *testing.T) {
 	t.Parallel()
-	good := "SNP:" + launch + vm(pcr, nothing, nothing, pcr, nothing)
+	good := "SNP:" + launch + azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR)
 	for _, c := range []struct {
 		text   string
 		change func(*attest.Claims)
@@ -157,8 +157,8 @@ func TestCheckAzure(t *testing.T) {
 	}{
 		{good, nil, nil},
 		{good, func(c *attest.Claims) { c.Azure.PCRs[12] = [32]byte{1} }, []string{"PCR12"}}, // the host has added to the command line
-		{"SNPKEY:" + idKey + vm(pcr, nothing, nothing, pcr, nothing), nil, nil},
-		{"SNP:" + launch + vm(pcr, mrtd[:64], nothing, pcr, nothing), nil, []string{"PCR8"}},
+		{"SNPKEY:" + idKey + azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR), nil, nil},
+		{"SNP:" + launch + azureBootTokens(pcr, mrtd[:64], zeroPCR, pcr, zeroPCR), nil, []string{"PCR8"}},
 		{good + " PCR7:" + pcr, nil, []string{"PCR7"}}, // not quoted
 		// All Azure VMs share the paravisor's measurement, so it alone would allow any of them.
 		{"SNP:" + launch + " KERNEL_HASHES", nil, []string{"PCR4"}},
@@ -171,16 +171,16 @@ func TestCheckAzure(t *testing.T) {
 		if c.change != nil {
 			c.change(&claims)
 		}
-		if got := denied(t, c.text, claims); !slices.Equal(got, c.want) {
+		if got := failedClauses(t, c.text, claims); !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", c.text, got, c.want)
 		}
 	}
 	td := tdxClaims()
 	td.TEE, td.Azure = attest.AzureTDX, azureClaims().Azure
-	if got := denied(t, "TD:"+mrtd+vm(pcr, nothing, nothing, pcr, nothing), td); got != nil {
+	if got := failedClauses(t, "TD:"+mrtd+azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR), td); got != nil {
 		t.Errorf("a TD on Azure: got %v, want no failures", got)
 	}
-	if got := denied(t, "TD:"+mrtd+" RTMR1:"+rtmr+" RTMR2:"+rtmr, td); !slices.Equal(got, []string{"PCR4"}) {
+	if got := failedClauses(t, "TD:"+mrtd+" RTMR1:"+rtmr+" RTMR2:"+rtmr, td); !slices.Equal(got, []string{"PCR4"}) {
 		t.Errorf("a TD on Azure by its registers, which are the paravisor's: got %v, want a PCR4 failure", got)
 	}
 }
@@ -190,7 +190,7 @@ func TestOtherMakersForm(t *testing.T) {
 	for text, want := range map[string]string{
 		"VMPL:2 KERNEL_HASHES SNP:" + strings.ToUpper(launch):                                                                           "SNP:" + launch + " KERNEL_HASHES VMPL:2 SEC:STALE",
 		"AMDTCB:turin-microcode71-fmc1 AMDTCB:genoa-snp23 AMDCPU:turin AMDCPU:genoa SNPKEY:" + idKey + " KERNEL_HASHES HOSTDATA:" + pcr: "SNPKEY:" + idKey + " KERNEL_HASHES HOSTDATA:" + pcr + " AMDCPU:genoa AMDCPU:turin AMDTCB:genoa-snp23 AMDTCB:turin-fmc1-microcode71 SEC:STALE",
-		"PCR12:" + nothing + " PCR11:" + pcr + " PCR9:" + nothing + " PCR8:" + nothing + " PCR4:" + pcr + " TD:" + mrtd:                 "TD:" + mrtd + vm(pcr, nothing, nothing, pcr, nothing) + " SEC:STALE",
+		"PCR12:" + zeroPCR + " PCR11:" + pcr + " PCR9:" + zeroPCR + " PCR8:" + zeroPCR + " PCR4:" + pcr + " TD:" + mrtd:                 "TD:" + mrtd + azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR) + " SEC:STALE",
 	} {
 		c := mustParse(t, text)
 		if c.String() != want || !c.OtherMakers() || mustParse(t, want) != c {
@@ -201,37 +201,37 @@ func TestOtherMakersForm(t *testing.T) {
 		t.Error("OtherMakers = true for an SGX constraint, want false")
 	}
 	for text, reason := range map[string]error{
-		"SNP:" + launch:                                                                ErrMissing,
-		"SNP:" + launch + " HOSTDATA:" + pcr:                                           ErrMissing, // the host can give the same data to any kernel
-		"SNP:" + launch + " KERNEL_HASHES EVALUATION:20":                               ErrUnused,
-		"SNP:" + launch + " PCR4:" + pcr + " PCR11:" + pcr:                             ErrMissing, // an external command line is not pinned
-		"SNP:" + launch + " KERNEL_HASHES FIRMWARE_ONLY_UNSAFE":                        ErrUnused,
-		"SNP:" + strings.Repeat("0", 96) + " KERNEL_HASHES":                            ErrValue,
-		"KERNEL_HASHES:1 SNP:" + launch:                                                ErrValue,
-		"C:" + codeA + " KERNEL_HASHES":                                                ErrUnused,
-		"C:" + codeA + " PCR4:" + pcr:                                                  ErrUnused,
-		"SNP:" + launch + " PCR4:" + pcr:                                               ErrMissing,
-		"SNP:" + launch + " PCR4:" + pcr + " PCR8:" + pcr:                              ErrMissing,
-		"SNP:" + launch + " PCR4:" + nothing + " PCR11:" + pcr:                         ErrMissing,
-		"SNP:" + launch + " PCR4:" + pcr + " PCR11:" + nothing:                         ErrMissing,
-		"SNP:" + launch + vm(pcr, nothing, nothing, pcr, nothing) + " KERNEL_HASHES":   ErrUnused,
-		"TD:" + mrtd + vm(pcr, nothing, nothing, pcr, nothing) + " RTMR1:" + rtmr:      ErrUnused,
-		"SNP:" + launch + " KERNEL_HASHES PCR24:" + pcr:                                ErrUnknown,
-		"SNP:" + launch + " KERNEL_HASHES AMDCPU:rome":                                 ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa":                                ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-mit64":                          ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-mit01":                          ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-mit1-mit1":                      ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-aliascheck-aliascheck":          ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-aliascheck1":                    ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-fmc1":                           ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp256":                         ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp1-snp2":                      ErrValue,
-		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp1 AMDTCB:genoa-microcode2":   ErrDuplicate,
-		"SNP:" + launch + " KERNEL_HASHES VMPL:4":                                      ErrValue,
-		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES":                             ErrMissing, // the TD's kernel is not pinned
-		"TD:" + mrtd + " SNP:" + launch + " RTMR1:" + rtmr + " RTMR2:" + rtmr:          ErrMissing, // the SNP guest's kernel is not pinned
-		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES FIRMWARE_ONLY_UNSAFE AMDX:1": ErrUnknown,
+		"SNP:" + launch:                                                                           ErrMissing,
+		"SNP:" + launch + " HOSTDATA:" + pcr:                                                      ErrMissing, // the host can give the same data to any kernel
+		"SNP:" + launch + " KERNEL_HASHES EVALUATION:20":                                          ErrUnused,
+		"SNP:" + launch + " PCR4:" + pcr + " PCR11:" + pcr:                                        ErrMissing, // an external command line is not pinned
+		"SNP:" + launch + " KERNEL_HASHES FIRMWARE_ONLY_UNSAFE":                                   ErrUnused,
+		"SNP:" + strings.Repeat("0", 96) + " KERNEL_HASHES":                                       ErrValue,
+		"KERNEL_HASHES:1 SNP:" + launch:                                                           ErrValue,
+		"C:" + codeA + " KERNEL_HASHES":                                                           ErrUnused,
+		"C:" + codeA + " PCR4:" + pcr:                                                             ErrUnused,
+		"SNP:" + launch + " PCR4:" + pcr:                                                          ErrMissing,
+		"SNP:" + launch + " PCR4:" + pcr + " PCR8:" + pcr:                                         ErrMissing,
+		"SNP:" + launch + " PCR4:" + zeroPCR + " PCR11:" + pcr:                                    ErrMissing,
+		"SNP:" + launch + " PCR4:" + pcr + " PCR11:" + zeroPCR:                                    ErrMissing,
+		"SNP:" + launch + azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR) + " KERNEL_HASHES": ErrUnused,
+		"TD:" + mrtd + azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR) + " RTMR1:" + rtmr:    ErrUnused,
+		"SNP:" + launch + " KERNEL_HASHES PCR24:" + pcr:                                           ErrUnknown,
+		"SNP:" + launch + " KERNEL_HASHES AMDCPU:rome":                                            ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa":                                           ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-mit64":                                     ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-mit01":                                     ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-mit1-mit1":                                 ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-aliascheck-aliascheck":                     ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-aliascheck1":                               ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-fmc1":                                      ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp256":                                    ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp1-snp2":                                 ErrValue,
+		"SNP:" + launch + " KERNEL_HASHES AMDTCB:genoa-snp1 AMDTCB:genoa-microcode2":              ErrDuplicate,
+		"SNP:" + launch + " KERNEL_HASHES VMPL:4":                                                 ErrValue,
+		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES":                                        ErrMissing, // the TD's kernel is not pinned
+		"TD:" + mrtd + " SNP:" + launch + " RTMR1:" + rtmr + " RTMR2:" + rtmr:                     ErrMissing, // the SNP guest's kernel is not pinned
+		"TD:" + mrtd + " SNP:" + launch + " KERNEL_HASHES FIRMWARE_ONLY_UNSAFE AMDX:1":            ErrUnknown,
 	} {
 		if _, err := ParseConstraint(text); !errors.Is(err, reason) {
 			t.Errorf("%s: %v, want %v", text, err, reason)
@@ -253,7 +253,7 @@ func TestRegistersOfZeros(t *testing.T) {
 		if strings.Contains(text, "RTMR1:"+zeros) {
 			claims.TDX.RTMR[1] = [48]byte{}
 		}
-		if got := denied(t, text, claims); len(got) != 1 || !strings.Contains(got[0], "RTMR2") {
+		if got := failedClauses(t, text, claims); len(got) != 1 || !strings.Contains(got[0], "RTMR2") {
 			t.Errorf("%s: got %v, want one failure for RTMR2", text, got)
 		}
 		if _, err := ReadConstraint(text); !errors.Is(err, ErrValue) || !strings.Contains(err.Error(), "prove nothing") {
@@ -264,7 +264,7 @@ func TestRegistersOfZeros(t *testing.T) {
 
 func TestTokensOfLevel13(t *testing.T) {
 	t.Parallel()
-	guest, azure := "SNP:"+launch+" KERNEL_HASHES", "TD:"+mrtd+vm(pcr, nothing, nothing, pcr, nothing)
+	guest, azure := "SNP:"+launch+" KERNEL_HASHES", "TD:"+mrtd+azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR)
 	for text, level := range map[string]uint64{
 		"C:" + codeA:                       1,
 		"C:" + codeA + " EVALUATION:17":    5,

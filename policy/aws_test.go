@@ -17,14 +17,14 @@ const separator384 = "518923b0f955d08da077c96aaba522b9decede61c599cea6c41889cfbe
 
 var zeros384 = strings.Repeat("00", 48)
 
-// register is a value that only PCR n has.
-func register(n int) string { return strings.Repeat(fmt.Sprintf("%02x", 0xa0+n), 48) }
+// pcrValue is a value that only PCR n has.
+func pcrValue(n int) string { return strings.Repeat(fmt.Sprintf("%02x", 0xa0+n), 48) }
 
 var (
-	instance = "NITROTPM:" + register(4) + " NITROTPM_PCR2:" + register(2) + " NITROTPM_PCR8:" + register(8) + " NITROTPM_PCR9:" + register(9) +
-		" NITROTPM_PCR11:" + register(11) + " NITROTPM_PCR12:" + register(12)
-	enclaveText = "NITRO:" + register(0) + " NITRO_PCR1:" + register(1) + " NITRO_PCR2:" + register(2)
-	role        = " NITRO_PCR3:" + register(3)
+	instance = "NITROTPM:" + pcrValue(4) + " NITROTPM_PCR2:" + pcrValue(2) + " NITROTPM_PCR8:" + pcrValue(8) + " NITROTPM_PCR9:" + pcrValue(9) +
+		" NITROTPM_PCR11:" + pcrValue(11) + " NITROTPM_PCR12:" + pcrValue(12)
+	enclaveText = "NITRO:" + pcrValue(0) + " NITRO_PCR1:" + pcrValue(1) + " NITRO_PCR2:" + pcrValue(2)
+	role        = " NITRO_PCR3:" + pcrValue(3)
 )
 
 // awsClaims has the same registers for both kinds, so only the kind can tell them apart.
@@ -32,7 +32,7 @@ func awsClaims(tee attest.TEE) attest.Claims {
 	c := attest.Claims{TEE: tee, TCB: attest.TCBClaims{Status: attest.StatusUpToDate}, Nitro: &attest.NitroClaims{PCRs: map[int][48]byte{}}}
 	for n := range 24 {
 		var value [48]byte
-		fill(value[:], register(n))
+		decodeHexInto(value[:], pcrValue(n))
 		c.Nitro.PCRs[n] = value
 	}
 	return c
@@ -47,7 +47,7 @@ func TestAWSForm(t *testing.T) {
 		if c.String() != text+" SEC:STALE" || c.AWSKind() != kind || c.FeatureLevel() != 16 || c.Weaknesses() != nil {
 			t.Errorf("%s: kind %q, level %d, weaknesses %v; want the canonical text, kind %q, level 16 and no weaknesses", c, c.AWSKind(), c.FeatureLevel(), c.Weaknesses(), kind)
 		}
-		pasted := strings.NewReplacer(":", " = 0x", register(2), register(2)[:60]+"\n"+register(2)[60:]).Replace(strings.ToLower(text))
+		pasted := strings.NewReplacer(":", " = 0x", pcrValue(2), pcrValue(2)[:60]+"\n"+pcrValue(2)[60:]).Replace(strings.ToLower(text))
 		if read, err := ReadConstraint(pasted); err != nil || read != c {
 			t.Errorf("%q is read as %q: got %v, want %q", pasted, read, err, c)
 		}
@@ -72,11 +72,11 @@ func TestAWSRefusals(t *testing.T) {
 		{instance + " NITROTPM_PCR0:" + launch, "NITROTPM_PCR0", ErrUnknown},
 		{instance + " NITROTPM_PCR7:" + launch, "NITROTPM_PCR7", ErrUnknown},
 		{enclaveText + " NITRO_PCR8:" + launch, "NITRO_PCR8", ErrUnknown},
-		{strings.Replace(instance, register(9), pcr, 1), "NITROTPM_PCR9", ErrValue},
-		{strings.Replace(instance, register(4), zeros384, 1), "NITROTPM", ErrMissing},
-		{strings.Replace(instance, register(4), separator384, 1), "NITROTPM", ErrMissing},
-		{strings.NewReplacer(register(9), separator384, register(11), zeros384).Replace(instance), "NITROTPM_PCR9", ErrMissing},
-		{strings.Replace(enclaveText, register(0), zeros384, 1), "NITRO", ErrValue},
+		{strings.Replace(instance, pcrValue(9), pcr, 1), "NITROTPM_PCR9", ErrValue},
+		{strings.Replace(instance, pcrValue(4), zeros384, 1), "NITROTPM", ErrMissing},
+		{strings.Replace(instance, pcrValue(4), separator384, 1), "NITROTPM", ErrMissing},
+		{strings.NewReplacer(pcrValue(9), separator384, pcrValue(11), zeros384).Replace(instance), "NITROTPM_PCR9", ErrMissing},
+		{strings.Replace(enclaveText, pcrValue(0), zeros384, 1), "NITRO", ErrValue},
 	}
 	for _, text := range []string{instance, enclaveText} {
 		for _, token := range strings.Fields(text) {
@@ -120,18 +120,18 @@ func TestAWSRegisters(t *testing.T) {
 			changed.Nitro.PCRs[n], all.Nitro.PCRs[n] = [48]byte{1}, [48]byte{1}
 			delete(absent.Nitro.PCRs, n)
 			for _, claims := range []attest.Claims{changed, absent} {
-				if got := strings.Join(denied(t, c.text, claims), " "); got != c.named[n] {
+				if got := strings.Join(failedClauses(t, c.text, claims), " "); got != c.named[n] {
 					t.Errorf("%s, PCR%d: failed %q, want %q", c.tee, n, got, c.named[n])
 				}
 			}
 		}
-		if got := denied(t, c.text, all); len(got) != len(c.named) {
+		if got := failedClauses(t, c.text, all); len(got) != len(c.named) {
 			t.Errorf("%s with other values in all registers: failed only %v", c.tee, got)
 		}
 	}
 	absent := awsClaims(attest.NitroTPM)
 	delete(absent.Nitro.PCRs, 12)
-	if got := denied(t, strings.Replace(instance, register(12), zeros384, 1), absent); got == nil {
+	if got := failedClauses(t, strings.Replace(instance, pcrValue(12), zeros384, 1), absent); got == nil {
 		t.Error("an absent register counts as zeros")
 	}
 }
@@ -141,7 +141,7 @@ func TestKindsNeverMix(t *testing.T) {
 	t.Parallel()
 	texts := map[attest.TEE]string{
 		attest.SGX: "S:" + signA + " PROD:7", attest.TDX: "TD:" + mrtd + " FIRMWARE_ONLY_UNSAFE", attest.SNP: "SNPKEY:" + idKey + " FIRMWARE_ONLY_UNSAFE",
-		attest.AzureSNP: "SNP:" + launch + vm(pcr, nothing, nothing, pcr, nothing), attest.NitroTPM: instance, attest.Nitro: enclaveText,
+		attest.AzureSNP: "SNP:" + launch + azureBootTokens(pcr, zeroPCR, zeroPCR, pcr, zeroPCR), attest.NitroTPM: instance, attest.Nitro: enclaveText,
 	}
 	for tee := range texts {
 		claims := azureClaims()
@@ -157,7 +157,7 @@ func TestKindsNeverMix(t *testing.T) {
 			}
 		}
 	}
-	if got := denied(t, instance, attest.Claims{TEE: attest.NitroTPM}); !slices.Contains(got, "TEE") {
+	if got := failedClauses(t, instance, attest.Claims{TEE: attest.NitroTPM}); !slices.Contains(got, "TEE") {
 		t.Errorf("claims without a document: got %v, want a TEE failure", got)
 	}
 }
@@ -173,7 +173,7 @@ func TestEnclavesThatAreAlwaysDenied(t *testing.T) {
 	}
 	claims.Debug = true
 	for _, text := range []string{enclaveText, instance, "C:" + codeA + " SEC:INSECURE"} {
-		if got := denied(t, text, claims); !slices.Contains(got, "DEBUG") {
+		if got := failedClauses(t, text, claims); !slices.Contains(got, "DEBUG") {
 			t.Errorf("%s, an enclave in debug mode: got %v, want a DEBUG failure", text, got)
 		}
 	}
@@ -191,7 +191,7 @@ func TestPropertyOnlyOwnTokensAcceptAWS(t *testing.T) {
 				for _, r := range slices.Concat(nitroTPM.registers, nitroEnclave.registers) {
 					if r.token == key {
 						var value [48]byte
-						fill(value[:], text)
+						decodeHexInto(value[:], text)
 						claims.Nitro.PCRs[r.number] = value
 					}
 				}

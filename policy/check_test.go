@@ -15,7 +15,7 @@ import (
 
 var now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-func fill(b []byte, text string) {
+func decodeHexInto(b []byte, text string) {
 	raw, err := hex.DecodeString(text)
 	if err != nil || len(raw) != len(b) {
 		panic("test data of the wrong size")
@@ -28,8 +28,8 @@ func sgxClaims() attest.Claims {
 		TEE: attest.SGX, QuoteVersion: 3, SGX: &attest.SGXClaims{ISVProdID: 7, ISVSVN: 3},
 		TCB: attest.TCBClaims{Status: attest.StatusUpToDate, Date: now.AddDate(-1, 0, 0)},
 	}
-	fill(c.SGX.MREnclave[:], codeA)
-	fill(c.SGX.MRSigner[:], signA)
+	decodeHexInto(c.SGX.MREnclave[:], codeA)
+	decodeHexInto(c.SGX.MRSigner[:], signA)
 	c.Collateral.TCBInfoIssueDate = now.AddDate(0, 0, -10)
 	return c
 }
@@ -37,9 +37,9 @@ func sgxClaims() attest.Claims {
 func tdxClaims() attest.Claims {
 	c := sgxClaims()
 	c.TEE, c.QuoteVersion, c.SGX, c.TDX = attest.TDX, 4, nil, &attest.TDXClaims{}
-	fill(c.TDX.MRTD[:], mrtd)
+	decodeHexInto(c.TDX.MRTD[:], mrtd)
 	for i := range c.TDX.RTMR {
-		fill(c.TDX.RTMR[i][:], rtmr)
+		decodeHexInto(c.TDX.RTMR[i][:], rtmr)
 	}
 	setAttributes(&c, tdattributes.SeptVEDisable)
 	return c
@@ -50,8 +50,8 @@ func setAttributes(c *attest.Claims, bits uint64) {
 	c.Debug = bits&tdattributes.Debug != 0
 }
 
-// denied returns the failed clauses in order, nil if the check passes.
-func denied(t *testing.T, text string, claims attest.Claims) []string {
+// failedClauses returns the failed clauses in order, nil if the check passes.
+func failedClauses(t *testing.T, text string, claims attest.Claims) []string {
 	t.Helper()
 	return clausesOf(t, mustParse(t, text).checkClaims(claims, now, false))
 }
@@ -101,9 +101,9 @@ func TestCheckSGX(t *testing.T) {
 		{a + " REVOKE:0", func(c *attest.Claims) { c.SGX.ISVSVN = 0 }, []string{"REVOKE"}},
 		{a + " " + td, nil, nil}, // the TDX clauses do not concern SGX evidence
 		{td, nil, []string{"TD"}},
-		{a, debug, []string{"SEC:STALE"}},
-		{a + " SEC:SECURE", debug, []string{"SEC:SECURE"}},
-		{a + " SEC:INSECURE", debug, nil},
+		{a, enableDebug, []string{"SEC:STALE"}},
+		{a + " SEC:SECURE", enableDebug, []string{"SEC:SECURE"}},
+		{a + " SEC:INSECURE", enableDebug, nil},
 		{a + " SEC:INSECURE", nil, []string{"SEC:INSECURE"}},
 		{a + " EXPIRE:P10D", nil, nil},
 		{a + " EXPIRE:P9D", nil, []string{"EXPIRE"}},
@@ -117,14 +117,14 @@ func TestCheckSGX(t *testing.T) {
 		if c.change != nil {
 			c.change(&claims)
 		}
-		if got := denied(t, c.text, claims); !slices.Equal(got, c.want) {
+		if got := failedClauses(t, c.text, claims); !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", c.text, got, c.want)
 		}
 	}
 }
 
-func debug(c *attest.Claims)     { c.Debug = true }
-func outOfDate(c *attest.Claims) { c.TCB.Status = attest.StatusOutOfDate }
+func enableDebug(c *attest.Claims) { c.Debug = true }
+func outOfDate(c *attest.Claims)   { c.TCB.Status = attest.StatusOutOfDate }
 
 func TestSecurityLevels(t *testing.T) {
 	t.Parallel()
@@ -148,7 +148,7 @@ func TestSecurityLevels(t *testing.T) {
 		for sec, pass := range map[Security]bool{Secure: want.secure, Stale: want.stale, Insecure: want.insecure} {
 			claims := sgxClaims()
 			claims.TCB.Status, claims.Debug = status, sec == Insecure
-			got := denied(t, "C:"+codeA+" SEC:"+string(sec), claims)
+			got := failedClauses(t, "C:"+codeA+" SEC:"+string(sec), claims)
 			if (got == nil) != pass {
 				t.Errorf("%s with status %q: got %v, want allowed: %t", sec, status, got, pass)
 			}
@@ -199,7 +199,7 @@ func TestCheckTDX(t *testing.T) {
 		return func(c *attest.Claims) {
 			setAttributes(c, tdattributes.SeptVEDisable|tdattributes.Migratable)
 			c.TDX.MRServiceTD = new([48]byte)
-			fill(c.TDX.MRServiceTD[:], text)
+			decodeHexInto(c.TDX.MRServiceTD[:], text)
 		}
 	}
 	zero48 := strings.Repeat("00", 48)
@@ -242,7 +242,7 @@ func TestCheckTDX(t *testing.T) {
 		if c.change != nil {
 			c.change(&claims)
 		}
-		if got := denied(t, c.text, claims); !slices.Equal(got, c.want) {
+		if got := failedClauses(t, c.text, claims); !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", c.text, got, c.want)
 		}
 	}

@@ -31,7 +31,7 @@ func TestCollateralTokens(t *testing.T) {
 	} {
 		claims := sgxClaims()
 		c.change(&claims)
-		if got := denied(t, c.text, claims); !slices.Equal(got, c.want) {
+		if got := failedClauses(t, c.text, claims); !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", c.text, got, c.want)
 		}
 	}

@@ -36,7 +36,7 @@ func newSimulation(t *testing.T) *simulation {
 	return &simulation{t, pki, v}
 }
 
-func (s *simulation) verify(raw []byte, tee attest.TEE) *attest.Verified {
+func (s *simulation) verifyQuote(raw []byte, tee attest.TEE) *attest.Verified {
 	s.t.Helper()
 	q, err := attest.Parse(raw)
 	if err != nil {
@@ -53,7 +53,7 @@ func (s *simulation) verify(raw []byte, tee attest.TEE) *attest.Verified {
 	return v
 }
 
-func (s *simulation) platform(config simpki.PlatformConfig) *simpki.Platform {
+func (s *simulation) newPlatform(config simpki.PlatformConfig) *simpki.Platform {
 	s.t.Helper()
 	p, err := s.pki.Platform(config)
 	if err != nil {
@@ -86,16 +86,16 @@ func TestEvidenceSGX(t *testing.T) {
 	for name, c := range cases {
 		r := sgx.Report{ISVProdID: 7, ISVSVN: 3}
 		r.Attributes[0] = 5
-		fill(r.MREnclave[:], codeA)
-		fill(r.MRSigner[:], signA)
+		decodeHexInto(r.MREnclave[:], codeA)
+		decodeHexInto(r.MRSigner[:], signA)
 		if c.change != nil {
 			c.change(&r)
 		}
-		raw, err := s.platform(c.platform).QuoteSGX(r)
+		raw, err := s.newPlatform(c.platform).QuoteSGX(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := clausesOf(t, mustParse(t, c.text).Check(s.verify(raw, attest.SGX), now))
+		got := clausesOf(t, mustParse(t, c.text).Check(s.verifyQuote(raw, attest.SGX), now))
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", name, got, c.want)
 		}
@@ -127,19 +127,19 @@ func TestEvidenceTDX(t *testing.T) {
 	}
 	for name, c := range cases {
 		var b tdx.Body
-		fill(b.MRTD[:], mrtd)
+		decodeHexInto(b.MRTD[:], mrtd)
 		for i := range b.RTMR {
-			fill(b.RTMR[i][:], rtmr)
+			decodeHexInto(b.RTMR[i][:], rtmr)
 		}
 		binary.LittleEndian.PutUint64(b.TDAttributes[:], tdattributes.SeptVEDisable)
 		if c.change != nil {
 			c.change(&b)
 		}
-		raw, err := s.platform(c.platform).QuoteTDX(b)
+		raw, err := s.newPlatform(c.platform).QuoteTDX(b)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := clausesOf(t, mustParse(t, good).Check(s.verify(raw, attest.TDX), now))
+		got := clausesOf(t, mustParse(t, good).Check(s.verifyQuote(raw, attest.TDX), now))
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %v, want %v", name, got, c.want)
 		}
@@ -153,11 +153,11 @@ func TestEvidenceDenialIsActionable(t *testing.T) {
 	r := sgx.Report{}
 	r.Attributes[0] = 5
 	r.MREnclave = [32]byte{1}
-	raw, err := s.platform(simpki.PlatformConfig{Name: "old", TCB: attest.StatusOutOfDate}).QuoteSGX(r)
+	raw, err := s.newPlatform(simpki.PlatformConfig{Name: "old", TCB: attest.StatusOutOfDate}).QuoteSGX(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = mustParse(t, "C:"+codeA+" C:"+codeB+" SEC:SECURE").Check(s.verify(raw, attest.SGX), now)
+	err = mustParse(t, "C:"+codeA+" C:"+codeB+" SEC:SECURE").Check(s.verifyQuote(raw, attest.SGX), now)
 	d, ok := errors.AsType[*Denied](err)
 	if !ok || len(d.Failures) != 3 {
 		t.Fatalf("check another build on an old platform: got %v, want a denial with 3 failures", err)

@@ -29,8 +29,8 @@ func usualBoot() azureBoot {
 	return azureBoot{pcrs: [azure.PCRs][32]byte{2: {2}, 4: {4}, 7: {7}, 9: {9}, 11: {11}}}
 }
 
-// evidence returns what a boot shows, parsed and verified.
-func (b azureBoot) evidence(t *testing.T) (*attest.Quote, *attest.Verified) {
+// newEvidence returns what a boot shows, parsed and verified.
+func (b azureBoot) newEvidence(t *testing.T) (*attest.Quote, *attest.Verified) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
@@ -75,10 +75,10 @@ func (b azureBoot) evidence(t *testing.T) (*attest.Quote, *attest.Verified) {
 	return q, verified
 }
 
-// shown returns the constraint that a new policy gets for a boot, and the verified evidence.
-func (b azureBoot) shown(t *testing.T) (policy.Constraint, *attest.Verified) {
+// recommendConstraint returns the constraint that a new policy gets for a boot, and the verified evidence.
+func (b azureBoot) recommendConstraint(t *testing.T) (policy.Constraint, *attest.Verified) {
 	t.Helper()
-	q, verified := b.evidence(t)
+	q, verified := b.newEvidence(t)
 	c, err := policy.Recommended(q, false)
 	if err != nil {
 		t.Fatal(err)
@@ -93,10 +93,10 @@ func (b azureBoot) shown(t *testing.T) (policy.Constraint, *attest.Verified) {
 // can extend the later registers to whatever it likes.
 func TestDriverBeforeTheBootLoader(t *testing.T) {
 	t.Parallel()
-	c, _ := usualBoot().shown(t)
+	c, _ := usualBoot().recommendConstraint(t)
 	other := usualBoot()
 	other.pcrs[2] = [32]byte{0xD7}
-	if _, evidence := other.shown(t); c.Check(evidence, time.Now()) == nil {
+	if _, evidence := other.recommendConstraint(t); c.Check(evidence, time.Now()) == nil {
 		t.Error("a VM that has run another driver of UEFI satisfies the constraint of one that has not")
 	}
 }
@@ -104,10 +104,10 @@ func TestDriverBeforeTheBootLoader(t *testing.T) {
 // The attestation key follows from a seed in the TPM's state. A host that brings a state of its own knows that key.
 func TestTPMWithAStateFromTheHost(t *testing.T) {
 	t.Parallel()
-	c, _ := usualBoot().shown(t)
+	c, _ := usualBoot().recommendConstraint(t)
 	other := usualBoot()
 	other.persisted = true
-	if _, evidence := other.shown(t); c.Check(evidence, time.Now()) == nil {
+	if _, evidence := other.recommendConstraint(t); c.Check(evidence, time.Now()) == nil {
 		t.Error("a VM whose TPM has its state from the host satisfies the constraint of one whose TPM is made anew at each start")
 	}
 }
@@ -117,11 +117,11 @@ func TestOldReportOfTheHardware(t *testing.T) {
 	t.Parallel()
 	bound := usualBoot()
 	bound.userData = attest.AzureUserData([64]byte{})
-	demanding, boundEvidence := bound.shown(t)
+	demanding, boundEvidence := bound.recommendConstraint(t)
 	for name, userData := range map[string][64]byte{"of a released guest": {}, "for other report data": attest.AzureUserData([64]byte{1})} {
 		old := usualBoot()
 		old.userData = userData
-		plain, evidence := old.shown(t)
+		plain, evidence := old.recommendConstraint(t)
 		if err := demanding.Check(evidence, time.Now()); err == nil || !strings.Contains(err.Error(), "BOUND_REPORT: want") {
 			t.Errorf("a report %s: got %v, want a BOUND_REPORT failure", name, err)
 		}
@@ -135,10 +135,10 @@ func TestOldReportOfTheHardware(t *testing.T) {
 // it.
 func TestSecureBootListsAreUpdated(t *testing.T) {
 	t.Parallel()
-	before, _ := usualBoot().shown(t)
+	before, _ := usualBoot().recommendConstraint(t)
 	later := usualBoot()
 	later.pcrs[7] = [32]byte{0xDB}
-	if after, _ := later.shown(t); after != before {
+	if after, _ := later.recommendConstraint(t); after != before {
 		t.Error("the same code has another constraint, and so other keys")
 	}
 }
@@ -146,7 +146,7 @@ func TestSecureBootListsAreUpdated(t *testing.T) {
 // Reports of Milan can be forged with any measurement. So Milan must not satisfy a Genoa's constraint.
 func TestConstraintOfGenoaNamesIt(t *testing.T) {
 	t.Parallel()
-	c, evidence := usualBoot().shown(t)
+	c, evidence := usualBoot().recommendConstraint(t)
 	if evidence.Claims().SNP.Product != snp.Genoa {
 		t.Fatal("the simulated processor is no Genoa")
 	}
@@ -160,7 +160,7 @@ func TestOfTextNeverChanges(t *testing.T) {
 	t.Parallel()
 	boot := usualBoot()
 	boot.userData = attest.AzureUserData([64]byte{})
-	q, _ := boot.evidence(t)
+	q, _ := boot.newEvidence(t)
 	c, err := policy.Of(q, false)
 	want := fmt.Sprintf("SNP:%x PCR4:%x PCR7:%x PCR8:%x PCR9:%x PCR11:%x PCR12:%x SEC:STALE",
 		[48]byte{1}, [32]byte{4}, [32]byte{7}, [32]byte{}, [32]byte{9}, [32]byte{11}, [32]byte{})

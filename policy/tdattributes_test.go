@@ -23,17 +23,17 @@ func TestNewerTDAttributes(t *testing.T) {
 		{"ICSSD", 16, true}, {"LASS", 27, true}, {"PKS", 30, true}, {"KL", 31, true}, {"PERFMON", 63, true},
 	} {
 		var body tdx.Body
-		fill(body.MRTD[:], mrtd)
+		decodeHexInto(body.MRTD[:], mrtd)
 		for i := range body.RTMR {
-			fill(body.RTMR[i][:], rtmr)
+			decodeHexInto(body.RTMR[i][:], rtmr)
 		}
 		const septVEDisable = 1 << 28
 		binary.LittleEndian.PutUint64(body.TDAttributes[:], septVEDisable|1<<c.bit)
-		raw, err := s.platform(simpki.PlatformConfig{Name: "a"}).QuoteTDX(body)
+		raw, err := s.newPlatform(simpki.PlatformConfig{Name: "a"}).QuoteTDX(body)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := constraint.Check(s.verify(raw, attest.TDX), now); (err == nil) != c.allowed {
+		if err := constraint.Check(s.verifyQuote(raw, attest.TDX), now); (err == nil) != c.allowed {
 			t.Errorf("%s: want allowed = %v, got %v", c.name, c.allowed, err)
 		}
 	}

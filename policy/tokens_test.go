@@ -42,7 +42,7 @@ func TestClaimsThatContradictTheirTEEAreDenied(t *testing.T) {
 	} {
 		claims := snpClaims()
 		change(&claims)
-		if got := denied(t, "SNP:"+launch+" KERNEL_HASHES", claims); len(got) == 0 || got[0] != "TEE" {
+		if got := failedClauses(t, "SNP:"+launch+" KERNEL_HASHES", claims); len(got) == 0 || got[0] != "TEE" {
 			t.Errorf("%s: failed %q, want TEE first", name, got)
 		}
 	}
@@ -68,7 +68,7 @@ func TestReadCase(t *testing.T) {
 // A TD whose firmware measured no kernel could run any.
 func TestOfUnmeasuredTD(t *testing.T) {
 	t.Parallel()
-	raw, err := newSimulation(t).platform(simpki.PlatformConfig{Name: "a"}).QuoteTDX(tdx.Body{MRTD: [48]byte{1}})
+	raw, err := newSimulation(t).newPlatform(simpki.PlatformConfig{Name: "a"}).QuoteTDX(tdx.Body{MRTD: [48]byte{1}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ func (s testSigner) Public() ed25519.PublicKey {
 }
 func (s testSigner) Sign(m []byte) ([]byte, error) { return ed25519.Sign(s.PrivateKey, m), nil }
 
-func signer(b byte) testSigner {
+func newSigner(b byte) testSigner {
 	return testSigner{ed25519.NewKeyFromSeed(bytes.Repeat([]byte{b}, 32))}
 }
 
@@ -27,7 +27,7 @@ func testManifest() *Manifest {
 	return &Manifest{
 		Version: ManifestVersion, Name: "test", Root: RootOfTrust{ID: [32]byte{1}, Simulated: true},
 		NodePolicy: []string{"C:aa", "C:bb"},
-		Operators:  Operators{Threshold: 1, Keys: [][]byte{signer(9).Public()}},
+		Operators:  Operators{Threshold: 1, Keys: [][]byte{newSigner(9).Public()}},
 		Nonce:      [32]byte{7},
 	}
 }
@@ -110,13 +110,13 @@ func TestNonCanonicalManifestRefused(t *testing.T) {
 	}
 }
 
-func statement(t *testing.T) (*NodeStatement, ID) {
+func newNodeStatement(t *testing.T) (*NodeStatement, ID) {
 	t.Helper()
 	raw, err := testManifest().Marshal()
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := signer(1)
+	s := newSigner(1)
 	id, err := ClusterID(raw, s.Public())
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +131,7 @@ func statement(t *testing.T) (*NodeStatement, ID) {
 
 func TestNodeStatement(t *testing.T) {
 	t.Parallel()
-	st, id := statement(t)
+	st, id := newNodeStatement(t)
 	raw, err := st.Marshal()
 	if err != nil {
 		t.Fatal(err)
@@ -157,9 +157,9 @@ func TestNodeStatement(t *testing.T) {
 // A host swaps the identity key, or edits what was signed.
 func TestForgedStatementRefused(t *testing.T) {
 	t.Parallel()
-	st, id := statement(t)
+	st, id := newNodeStatement(t)
 	forged := *st
-	forged.IdentityKey = signer(2).Public()
+	forged.IdentityKey = newSigner(2).Public()
 	if _, err := forged.Verify(id, 1, [32]byte{5}); err == nil {
 		t.Fatal("another identity key was accepted")
 	}
@@ -178,7 +178,7 @@ func TestForgedStatementRefused(t *testing.T) {
 	of := *st // a membership of another cluster, which the same key has signed
 	of.Membership.ClusterID[0]++
 	var err error
-	if of.Signature, err = SignMembership(signer(1), of.Membership); err != nil {
+	if of.Signature, err = SignMembership(newSigner(1), of.Membership); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := of.Verify(id, 1, [32]byte{5}); !errors.Is(err, ErrMembership) {
@@ -190,7 +190,7 @@ func TestForgedStatementRefused(t *testing.T) {
 		{ClusterID: id, Epoch: 0, Slot: "a", Incarnation: 1, ServerID: [32]byte{1}},
 		{ClusterID: id, Epoch: 1, Slot: "a", Incarnation: 0, ServerID: [32]byte{1}},
 	} {
-		if _, err := SignMembership(signer(1), bad); !errors.Is(err, ErrMembership) {
+		if _, err := SignMembership(newSigner(1), bad); !errors.Is(err, ErrMembership) {
 			t.Errorf("signed %+v: got %v, want ErrMembership", bad, err)
 		}
 	}
@@ -198,7 +198,7 @@ func TestForgedStatementRefused(t *testing.T) {
 
 func TestPublicKeyReplySignature(t *testing.T) {
 	t.Parallel()
-	s := signer(1)
+	s := newSigner(1)
 	hash, err := PolicyHash("c")
 	if err != nil {
 		t.Fatal(err)

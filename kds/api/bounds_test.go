@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// constraints returns n distinct constraints of size bytes each.
-func constraints(n, size int) []string {
+// makeConstraints returns n distinct constraints of size bytes each.
+func makeConstraints(n, size int) []string {
 	out := make([]string, n)
 	for i := range out {
 		out[i] = fmt.Sprintf("%0*d", size, i)
@@ -52,7 +52,9 @@ func TestBounds(t *testing.T) {
 			return m.Check()
 		}
 	}
-	policy := func(n, size int) func() error { return func() error { return CheckNodePolicy(constraints(n, size)) } }
+	policy := func(n, size int) func() error {
+		return func() error { return CheckNodePolicy(makeConstraints(n, size)) }
+	}
 	valid := func(f func(string) bool, s string) func() error {
 		return func() error {
 			if !f(s) {
@@ -103,8 +105,8 @@ func TestBounds(t *testing.T) {
 	}
 }
 
-// pad returns an encoding of exactly limit bytes, and checks that one more byte is rejected. encode adds n bytes of padding.
-func pad(t *testing.T, limit int, encode func(n int) ([]byte, error)) []byte {
+// padToLimit returns an encoding of exactly limit bytes, and checks that one more byte is rejected. encode adds n bytes of padding.
+func padToLimit(t *testing.T, limit int, encode func(n int) ([]byte, error)) []byte {
 	t.Helper()
 	short, err := encode(0)
 	if err != nil {
@@ -124,14 +126,14 @@ func pad(t *testing.T, limit int, encode func(n int) ([]byte, error)) []byte {
 func TestLargestEncodings(t *testing.T) {
 	t.Parallel()
 	long := func(n int) []string {
-		list := constraints(16, 3000)
+		list := makeConstraints(16, 3000)
 		for i := range list {
 			more := min(n, MaxConstraint-3000)
 			list[i], n = list[i]+strings.Repeat("x", more), n-more
 		}
 		return append(list, "x"+strings.Repeat("x", 300+n))
 	}
-	raw := pad(t, MaxManifest, func(n int) ([]byte, error) {
+	raw := padToLimit(t, MaxManifest, func(n int) ([]byte, error) {
 		m := testManifest()
 		m.NodePolicy = long(n)
 		return m.Marshal()
@@ -139,19 +141,19 @@ func TestLargestEncodings(t *testing.T) {
 	if _, err := ParseManifest(raw); err != nil {
 		t.Error(err)
 	}
-	admin := pad(t, MaxAdmin, func(n int) ([]byte, error) {
+	admin := padToLimit(t, MaxAdmin, func(n int) ([]byte, error) {
 		return NewAdmin(ID{1}, 1, 1, &NodePolicyChange{Parent: 1, Constraints: long(n)})
 	})
 	if _, err := ParseAdmin(admin); err != nil {
 		t.Error(err)
 	}
-	signed := pad(t, MaxSignedAdmin, func(n int) ([]byte, error) {
+	signed := padToLimit(t, MaxSignedAdmin, func(n int) ([]byte, error) {
 		return (&SignedAdmin{Statement: make([]byte, MaxAdmin+n), Approvals: []Approval{}}).Marshal()
 	})
 	if _, err := ParseSignedAdmin(signed); err != nil {
 		t.Error(err)
 	}
-	statement := pad(t, MaxStatement, func(n int) ([]byte, error) {
+	statement := padToLimit(t, MaxStatement, func(n int) ([]byte, error) {
 		return (&NodeStatement{Manifest: make([]byte, MaxManifest), Policy: make([]byte, MaxManifest+n)}).Marshal()
 	})
 	if _, err := ParseNodeStatement(statement); err != nil {
@@ -213,14 +215,14 @@ func TestNewerNodePolicy(t *testing.T) {
 
 func TestLatestNodePolicyOfAStatement(t *testing.T) {
 	t.Parallel()
-	st, id := statement(t)
+	st, id := newNodeStatement(t)
 	m := testManifest()
 	for epoch, good := range map[uint64]bool{1: true, 3: true, 4: false} { // the membership is of epoch 3
 		change, err := NewAdmin(id, epoch, 1, &NodePolicyChange{Parent: 1, Constraints: []string{"C:cc"}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		signed := SignedAdmin{Statement: change, Approvals: Approve(change, signer(9).PrivateKey)}
+		signed := SignedAdmin{Statement: change, Approvals: Approve(change, newSigner(9).PrivateKey)}
 		if st.Policy, err = signed.Marshal(); err != nil {
 			t.Fatal(err)
 		}
@@ -233,10 +235,10 @@ func TestLatestNodePolicyOfAStatement(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, signed := range map[string]SignedAdmin{
-		"another kind":  {Statement: stop, Approvals: Approve(stop, signer(9).PrivateKey)},
+		"another kind":  {Statement: stop, Approvals: Approve(stop, newSigner(9).PrivateKey)},
 		"not signed":    {Statement: stop},
 		"no statement":  {},
-		"of a stranger": {Statement: stop, Approvals: Approve(stop, signer(8).PrivateKey)},
+		"of a stranger": {Statement: stop, Approvals: Approve(stop, newSigner(8).PrivateKey)},
 	} {
 		raw, err := signed.Marshal()
 		if err != nil {

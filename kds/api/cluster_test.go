@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// described is a genuine description of a cluster, with a changed node policy in force.
-func described(t *testing.T) (*Cluster, ID) {
+// newClusterDescription is a genuine description of a cluster, with a changed node policy in force.
+func newClusterDescription(t *testing.T) (*Cluster, ID) {
 	t.Helper()
-	m, s := testManifest(), signer(1)
+	m, s := testManifest(), newSigner(1)
 	raw, err := m.Marshal()
 	if err != nil {
 		t.Fatal(err)
@@ -23,7 +23,7 @@ func described(t *testing.T) (*Cluster, ID) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	signed, err := (&SignedAdmin{Statement: statement, Approvals: Approve(statement, signer(9).PrivateKey)}).Marshal()
+	signed, err := (&SignedAdmin{Statement: statement, Approvals: Approve(statement, newSigner(9).PrivateKey)}).Marshal()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func described(t *testing.T) (*Cluster, ID) {
 // A node that describes another cluster than the pinned one is refused, whichever part of the document says so.
 func TestDescriptionOfAnotherCluster(t *testing.T) {
 	t.Parallel()
-	c, id := described(t)
+	c, id := newClusterDescription(t)
 	m, err := c.Verify(id)
 	if err != nil || m.Name != "test" {
 		t.Fatalf("verify a genuine description: got %+v, %v; want the manifest named test", m, err)
@@ -59,14 +59,14 @@ func TestDescriptionOfAnotherCluster(t *testing.T) {
 	}{
 		"only its id":       {func(c *Cluster) { c.ClusterID[0]++ }, ErrMembership},
 		"only the manifest": {func(c *Cluster) { c.Manifest = manifest }, ErrMembership},
-		"only the key":      {func(c *Cluster) { c.IdentityKey = signer(2).Public() }, ErrMembership},
+		"only the key":      {func(c *Cluster) { c.IdentityKey = newSigner(2).Public() }, ErrMembership},
 		"a key cut short":   {func(c *Cluster) { c.IdentityKey = c.IdentityKey[:31] }, ErrMalformed},
 		"the log's size":    {func(c *Cluster) { c.LogSize++ }, ErrSignature},
 		"the log's root":    {func(c *Cluster) { c.LogRoot[0]++ }, ErrSignature},
 		"the epoch":         {func(c *Cluster) { c.Epoch++ }, ErrSignature},
 		"no signature":      {func(c *Cluster) { c.Checkpoint = nil }, ErrSignature},
 	} {
-		c, id := described(t)
+		c, id := newClusterDescription(t)
 		tt.change(c)
 		if m, err := c.Verify(id); !errors.Is(err, tt.want) || m != nil {
 			t.Errorf("%s: got %v, want %v and no result", name, err, tt.want)
@@ -80,7 +80,7 @@ func TestDescriptionOfAnotherCluster(t *testing.T) {
 // A description's node policy must have the version and the constraints that the operators signed.
 func TestDescribedNodePolicy(t *testing.T) {
 	t.Parallel()
-	c, _ := described(t)
+	c, _ := newClusterDescription(t)
 	p, err := c.Policy(testManifest())
 	if err != nil {
 		t.Fatalf("read the signed node policy: %v", err)
@@ -97,7 +97,7 @@ func TestDescribedNodePolicy(t *testing.T) {
 		"the manifest's own":    func(c *Cluster) { c.PolicySigned = nil },
 		"signed for a stranger": func(c *Cluster) { c.ClusterID[0]++ },
 	} {
-		c, _ := described(t)
+		c, _ := newClusterDescription(t)
 		change(c)
 		if p, err := c.Policy(testManifest()); err == nil || p.Version != 0 {
 			t.Errorf("%s: got %+v, want an error and no policy", name, p)
@@ -138,7 +138,7 @@ func TestCheckForm(t *testing.T) {
 		"TCB status":           {func(c *Cluster) { c.Members[0].TCBStatus = strings.Repeat("x", MaxName+1) }, false},
 		"a ticket":             {func(c *Cluster) { c.Tickets[0].Slot = "" }, false},
 	} {
-		c, _ := described(t)
+		c, _ := newClusterDescription(t)
 		tt.change(c)
 		err := c.CheckForm()
 		if (err == nil) != tt.good {

@@ -53,7 +53,7 @@ func TestFrozenEncodings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, err := ClusterID(raw, signer(1).Public())
+	id, err := ClusterID(raw, newSigner(1).Public())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ func TestKeyStatement(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := signer(1)
+	s := newSigner(1)
 	id, err := ClusterID(manifest, s.Public())
 	if err != nil {
 		t.Fatal(err)
@@ -53,8 +53,8 @@ func TestKeyStatement(t *testing.T) {
 	for name, change := range map[string]func(*KeyStatement){
 		"key": func(k *KeyStatement) { k.Key.PublicKey = []byte("own") }, "constraint": func(k *KeyStatement) { k.Key.Constraint = "C:cd" },
 		"realm": func(k *KeyStatement) { k.Key.Realm = "x" }, "epoch": func(k *KeyStatement) { k.Key.Epoch++ }, "generation": func(k *KeyStatement) { k.Key.Version.GenerationID = ID{6} },
-		"identity": func(k *KeyStatement) { k.IdentityKey = signer(2).Public() }, "manifest": func(k *KeyStatement) { k.Manifest = k.Manifest[:1] },
-		"signer": func(k *KeyStatement) { _ = k.Key.Sign(signer(2)) }, "cluster": func(k *KeyStatement) { k.Key.ClusterID = ID{1} },
+		"identity": func(k *KeyStatement) { k.IdentityKey = newSigner(2).Public() }, "manifest": func(k *KeyStatement) { k.Manifest = k.Manifest[:1] },
+		"signer": func(k *KeyStatement) { _ = k.Key.Sign(newSigner(2)) }, "cluster": func(k *KeyStatement) { k.Key.ClusterID = ID{1} },
 	} {
 		if key, err := verify(raw, change, id, asked); err == nil {
 			t.Errorf("with another %s: got %q, want an error", name, key)

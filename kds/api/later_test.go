@@ -58,8 +58,8 @@ type (
 	}
 )
 
-// fill puts random values into everything that an encoder sees.
-func fill(v reflect.Value, r *rand.Rand) {
+// fillRandomly puts random values into everything that an encoder sees.
+func fillRandomly(v reflect.Value, r *rand.Rand) {
 	switch at := v.Addr().Interface().(type) {
 	case *time.Time:
 		*at = time.Unix(r.Int64N(1<<32), 0).UTC()
@@ -83,7 +83,7 @@ func fill(v reflect.Value, r *rand.Rand) {
 	case reflect.Pointer:
 		if r.IntN(2) == 0 {
 			v.Set(reflect.New(v.Type().Elem()))
-			fill(v.Elem(), r)
+			fillRandomly(v.Elem(), r)
 		}
 	case reflect.Slice:
 		if n := r.IntN(4); n > 0 {
@@ -92,12 +92,12 @@ func fill(v reflect.Value, r *rand.Rand) {
 		fallthrough
 	case reflect.Array:
 		for i := range v.Len() {
-			fill(v.Index(i), r)
+			fillRandomly(v.Index(i), r)
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if v.Type().Field(i).IsExported() {
-				fill(v.Field(i), r)
+				fillRandomly(v.Field(i), r)
 			}
 		}
 	}
@@ -122,7 +122,7 @@ func FuzzMarshalFor(f *testing.F) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		for _, m := range released {
 			v, first, whole := reflect.New(reflect.TypeOf(m.message)), reflect.New(reflect.TypeOf(m.first)), reflect.New(reflect.TypeOf(m.first))
-			fill(v.Elem(), r)
+			fillRandomly(v.Elem(), r)
 			raw, err := MarshalFor(v.Interface(), 1)
 			if err != nil {
 				t.Fatalf("%T: got %v, want success", m.message, err)
@@ -208,7 +208,7 @@ func TestClaimsHavePlainNames(t *testing.T) {
 		claims := attest.Claims{SGX: new(attest.SGXClaims), TDX: new(attest.TDXClaims)}
 		r := rand.New(rand.NewPCG(seed, 0))
 		for _, v := range []any{&claims, claims.SGX, claims.TDX} {
-			fill(reflect.ValueOf(v).Elem(), r)
+			fillRandomly(reflect.ValueOf(v).Elem(), r)
 		}
 		raw, err := json.Marshal(claims)
 		if err != nil {

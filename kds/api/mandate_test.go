@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// people returns operators whose keys are seeded with the given numbers, and who must all sign.
-func people(numbers ...byte) (o Operators, keys []ed25519.PrivateKey) {
+// newUnanimousOperators returns operators whose keys are seeded with the given numbers, and who must all sign.
+func newUnanimousOperators(numbers ...byte) (o Operators, keys []ed25519.PrivateKey) {
 	for _, n := range numbers {
 		keys = append(keys, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)))
 		o.Keys = append(o.Keys, keys[len(keys)-1].Public().(ed25519.PublicKey))
@@ -23,9 +23,9 @@ func people(numbers ...byte) (o Operators, keys []ed25519.PrivateKey) {
 // count. Older releases are shown the last policy that the original operators signed.
 func TestMandates(t *testing.T) {
 	t.Parallel()
-	first, firstKeys := people(1, 2)
-	second, secondKeys := people(3)
-	third, thirdKeys := people(4, 5)
+	first, firstKeys := newUnanimousOperators(1, 2)
+	second, secondKeys := newUnanimousOperators(3)
+	third, thirdKeys := newUnanimousOperators(4, 5)
 	m := testManifest()
 	m.Operators = first
 	id := ID{1}

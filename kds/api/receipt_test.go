@@ -8,10 +8,10 @@ import (
 	"golang.org/x/mod/sumdb/tlog"
 )
 
-// receipt builds a tree of n leaves with the tested record at index.
-func receipt(t *testing.T, n, index int64) (*Receipt, testSigner, ID) {
+// newReceipt builds a tree of n leaves with the tested record at index.
+func newReceipt(t *testing.T, n, index int64) (*Receipt, testSigner, ID) {
 	t.Helper()
-	s, id := signer(1), ID{3}
+	s, id := newSigner(1), ID{3}
 	rec := &Record{Label: RecordLabel, ClusterID: id, Epoch: 1, Realm: "sim", Name: "k", Purpose: "aes-256", Constraint: "c"}
 	raw, err := rec.Marshal()
 	if err != nil {
@@ -57,7 +57,7 @@ func receipt(t *testing.T, n, index int64) (*Receipt, testSigner, ID) {
 
 func TestReceipt(t *testing.T) {
 	t.Parallel()
-	r, s, id := receipt(t, 11, 6)
+	r, s, id := newReceipt(t, 11, 6)
 	if _, err := r.Verify(s.Public(), id); err != nil {
 		t.Fatal(err)
 	}
@@ -81,13 +81,13 @@ func TestReceipt(t *testing.T) {
 		"cluster":   func(r *Receipt) { r.ClusterID[0] ^= 1 },
 	}
 	for name, edit := range edits {
-		r, _, _ := receipt(t, 11, 6)
+		r, _, _ := newReceipt(t, 11, 6)
 		edit(r)
 		if _, err := r.Verify(s.Public(), id); !errors.Is(err, ErrReceipt) {
 			t.Errorf("%s: %v, want ErrReceipt", name, err)
 		}
 	}
-	for name, key := range map[string]ed25519.PublicKey{"another": signer(2).Public(), "a short": s.Public()[:31], "no": nil} {
+	for name, key := range map[string]ed25519.PublicKey{"another": newSigner(2).Public(), "a short": s.Public()[:31], "no": nil} {
 		if _, err := r.Verify(key, id); !errors.Is(err, ErrReceipt) {
 			t.Errorf("%s identity key: got %v, want ErrReceipt", name, err)
 		}
@@ -97,7 +97,7 @@ func TestReceipt(t *testing.T) {
 // A node answers with one key and the receipt of another release.
 func TestReceiptOfAnotherRelease(t *testing.T) {
 	t.Parallel()
-	r, s, id := receipt(t, 5, 2)
+	r, s, id := newReceipt(t, 5, 2)
 	reply := KeyReply{Purpose: "aes-256", Constraint: "c", Name: "k", Realm: "sim", ClusterID: id, Epoch: 1, Receipt: *r}
 	if _, err := reply.CheckReceipt(s.Public(), id); err != nil {
 		t.Fatal(err)
@@ -118,7 +118,7 @@ func TestReceiptOfAnotherRelease(t *testing.T) {
 // The record in a leaf and the signed head around it must be of one cluster and one epoch.
 func TestReceiptWithARecordFromElsewhere(t *testing.T) {
 	t.Parallel()
-	s, id := signer(1), ID{3}
+	s, id := newSigner(1), ID{3}
 	for name, tt := range map[string]struct {
 		record Record
 		good   bool

@@ -11,7 +11,7 @@ import (
 // that was hashed.
 func TestAbridgedRecipients(t *testing.T) {
 	t.Parallel()
-	who, _ := people(1, 2)
+	who, _ := newUnanimousOperators(1, 2)
 	short := &OperatorsChange{Operators: who, Recipients: []string{"age1a", "age1b"}}
 	for _, c := range []*OperatorsChange{short, {Operators: who}} {
 		if signed, beside := c.Abridged(); signed != c || beside != nil {

@@ -14,8 +14,8 @@ func operatorsOf(threshold uint64, seeds ...byte) (*Operators, []ed25519.Private
 	o := &Operators{Threshold: threshold}
 	var keys []ed25519.PrivateKey
 	for _, b := range seeds {
-		keys = append(keys, signer(b).PrivateKey)
-		o.Keys = append(o.Keys, signer(b).Public())
+		keys = append(keys, newSigner(b).PrivateKey)
+		o.Keys = append(o.Keys, newSigner(b).Public())
 	}
 	slices.SortFunc(o.Keys, bytes.Compare)
 	return o, keys
@@ -33,7 +33,7 @@ func TestApprovals(t *testing.T) {
 	}
 	// Collect merges and sorts approvals, and drops invalid and duplicate ones.
 	wrong := Approve([]byte("another"), keys[1])
-	gathered := o.Collect(msg, Approve(msg, keys[2]), wrong, nil, Approve(msg, signer(7).PrivateKey), Approve(msg, keys[0], keys[2]))
+	gathered := o.Collect(msg, Approve(msg, keys[2]), wrong, nil, Approve(msg, newSigner(7).PrivateKey), Approve(msg, keys[0], keys[2]))
 	if err := o.Check(msg, gathered); err != nil || len(gathered) != 2 {
 		t.Errorf("gathered %d: got %v, want 2 valid approvals", len(gathered), err)
 	}
@@ -41,7 +41,7 @@ func TestApprovals(t *testing.T) {
 	slices.Reverse(reversed)
 	for name, list := range map[string][]Approval{
 		"none": nil, "one": Approve(msg, keys[0]), "reversed": reversed,
-		"twice the same": append(Approve(msg, keys[0]), Approve(msg, keys[0])...), "a stranger": Approve(msg, keys[0], signer(7).PrivateKey),
+		"twice the same": append(Approve(msg, keys[0]), Approve(msg, keys[0])...), "a stranger": Approve(msg, keys[0], newSigner(7).PrivateKey),
 		"another message": Approve([]byte("another"), keys...), "no keys": make([]Approval, 2), "too many": make([]Approval, 4),
 	} {
 		if err := o.Check(msg, list); !errors.Is(err, ErrApprovals) {
@@ -203,17 +203,17 @@ func TestRecoveryStatement(t *testing.T) {
 func TestFinalCheckpoint(t *testing.T) {
 	t.Parallel()
 	c := FinalCheckpoint{ClusterID: ID{1}, Epoch: 1, ServerID: ID{2}, Applied: 3, Chain: ID{4}, StateSHA256: ID{5}, LogSize: 6, LogRoot: ID{7}}
-	f, err := SignFinal(signer(1), c)
+	f, err := SignFinal(newSigner(1), c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Verify(signer(1).Public(), ID{1}); err != nil {
+	if err := f.Verify(newSigner(1).Public(), ID{1}); err != nil {
 		t.Error(err)
 	}
-	if err := f.Verify(signer(2).Public(), ID{1}); !errors.Is(err, ErrSignature) {
+	if err := f.Verify(newSigner(2).Public(), ID{1}); !errors.Is(err, ErrSignature) {
 		t.Errorf("another key: got %v, want ErrSignature", err)
 	}
-	if err := f.Verify(signer(1).Public(), ID{2}); !errors.Is(err, ErrRecovery) {
+	if err := f.Verify(newSigner(1).Public(), ID{2}); !errors.Is(err, ErrRecovery) {
 		t.Errorf("another cluster: got %v, want ErrRecovery", err)
 	}
 	for name, change := range map[string]func(*FinalCheckpoint){
@@ -223,7 +223,7 @@ func TestFinalCheckpoint(t *testing.T) {
 	} {
 		forged := *f
 		change(&forged.Checkpoint)
-		if err := forged.Verify(signer(1).Public(), ID{1}); !errors.Is(err, ErrSignature) {
+		if err := forged.Verify(newSigner(1).Public(), ID{1}); !errors.Is(err, ErrSignature) {
 			t.Errorf("%s: got %v, want ErrSignature", name, err)
 		}
 	}
@@ -233,7 +233,7 @@ func TestFinalCheckpoint(t *testing.T) {
 	} {
 		c := c
 		empty(&c)
-		if _, err := SignFinal(signer(1), c); !errors.Is(err, ErrRecovery) {
+		if _, err := SignFinal(newSigner(1), c); !errors.Is(err, ErrRecovery) {
 			t.Errorf("no %s: got %v, want ErrRecovery", name, err)
 		}
 	}

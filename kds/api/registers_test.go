@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// said returns a signed reply for n registers, of which every third was removed.
-func said(t testing.TB, n int) (*RegisterReply, []RegisterStep, ed25519.PrivateKey) {
+// newRegisterReply returns a signed reply for n registers, of which every third was removed.
+func newRegisterReply(t testing.TB, n int) (*RegisterReply, []RegisterStep, ed25519.PrivateKey) {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, 32))
 	r, steps := &RegisterReply{ClusterID: ID{1}}, []RegisterStep{}
@@ -31,7 +31,7 @@ func said(t testing.TB, n int) (*RegisterReply, []RegisterStep, ed25519.PrivateK
 func TestRegisterReceipts(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 2, 3, 7, MaxRegisterSteps} {
-		r, steps, key := said(t, n)
+		r, steps, key := newRegisterReply(t, n)
 		receipts, err := r.Verify(key.Public().(ed25519.PublicKey), [32]byte{2}, steps)
 		if err != nil {
 			t.Fatal(err)
@@ -64,7 +64,7 @@ func TestRegisterReceipts(t *testing.T) {
 // A reply or receipt is rejected if it is modified, or presented for another cluster, binding or register.
 func TestRegisterReceiptsRefused(t *testing.T) {
 	t.Parallel()
-	_, steps, key := said(t, 5)
+	_, steps, key := newRegisterReply(t, 5)
 	public := key.Public().(ed25519.PublicKey)
 	for name, change := range map[string]func(*RegisterReply, []RegisterStep, *[32]byte){
 		"version":          func(r *RegisterReply, _ []RegisterStep, _ *[32]byte) { r.Results[1].Version++ },
@@ -77,14 +77,14 @@ func TestRegisterReceiptsRefused(t *testing.T) {
 		"another register": func(_ *RegisterReply, s []RegisterStep, _ *[32]byte) { s[0].Name = "x" },
 		"another binding":  func(_ *RegisterReply, _ []RegisterStep, b *[32]byte) { b[0]++ },
 	} {
-		r, steps, _ := said(t, 5)
+		r, steps, _ := newRegisterReply(t, 5)
 		binding := [32]byte{2}
 		change(r, steps, &binding)
 		if got, err := r.Verify(public, binding, steps); !errors.Is(err, ErrRegisterReceipt) || got != nil {
 			t.Errorf("%s: got %v, want ErrRegisterReceipt and no result", name, err)
 		}
 	}
-	r, _, _ := said(t, 5)
+	r, _, _ := newRegisterReply(t, 5)
 	receipts, err := r.Verify(public, [32]byte{2}, steps)
 	if err != nil {
 		t.Fatal(err)
@@ -139,7 +139,7 @@ func TestRegisterRequestBounds(t *testing.T) {
 }
 
 func FuzzRegisterReceipt(f *testing.F) {
-	r, steps, key := said(f, 4)
+	r, steps, key := newRegisterReply(f, 4)
 	receipts, err := r.Verify(key.Public().(ed25519.PublicKey), [32]byte{2}, steps)
 	if err != nil {
 		f.Fatal(err)

@@ -20,17 +20,17 @@ func TestNodeEndsOldChannels(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				var p protocols
-				s.node("a:1", p.node)
-				c := s.client([]string{"a:1"}, noMembers) // its clock stands still
+				var p protocolRecorder
+				s.startNode("a:1", p.configureNode)
+				c := s.newClient([]string{"a:1"}, noMembers) // its clock stands still
 				c.transport = transport(c)
 				for i := range 25 { // for 20 minutes
-					if got := p.ask(s, c); len(got) != 1 {
+					if got := p.requestKey(s, c); len(got) != 1 {
 						s.Errorf("call %d takes %d requests, want 1", i, len(got))
 					}
 					time.Sleep(50 * time.Second)
 				}
-				if d := s.net.dialled(); len(d) != 2 {
+				if d := s.net.dialledAddresses(); len(d) != 2 {
 					s.Errorf("in 20 minutes: got %d handshakes, want 2", len(d))
 				}
 			})
@@ -41,8 +41,8 @@ func TestNodeEndsOldChannels(t *testing.T) {
 // A channel that requests for unknown paths have kept open beyond its maximum age gets no key.
 func TestOldChannelGetsNoKey(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1")
-		c := s.client([]string{"a:1"})
+		s.startNode("a:1")
+		c := s.newClient([]string{"a:1"})
 		for range 25 {
 			res, _, err := c.sendRequest(s.Context(), "a:1", http.MethodGet, "/none", encodedRequest{})
 			if err != nil {
@@ -58,8 +58,8 @@ func TestOldChannelGetsNoKey(t *testing.T) {
 		if p, ok := errors.AsType[*api.Problem](ask(s.Context())); !ok || classifyError(p) != retryLater {
 			s.Errorf("on the old channel: got %v, want a retryable problem", p)
 		}
-		if err := ask(s.Context()); err != nil || len(s.net.dialled()) != 2 {
-			s.Errorf("after %d handshakes: got %v, want success after 2", len(s.net.dialled()), err)
+		if err := ask(s.Context()); err != nil || len(s.net.dialledAddresses()) != 2 {
+			s.Errorf("after %d handshakes: got %v, want success after 2", len(s.net.dialledAddresses()), err)
 		}
 	})
 }

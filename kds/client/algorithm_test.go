@@ -31,10 +31,10 @@ func (c *Client) attestReleased(s *site, endpoint string) error {
 // asked for.
 func TestTokenAlgorithms(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("new:1")
-		s.node("old:1", func(n *nodeConfig) { n.build = releasedtest.Node })
+		s.startNode("new:1")
+		s.startNode("old:1", func(n *nodeConfig) { n.build = releasedtest.Node })
 		for _, addr := range []string{"new:1", "old:1"} {
-			c := s.client([]string{addr})
+			c := s.newClient([]string{addr})
 			if err := c.attestReleased(s, addr); err != nil {
 				s.Errorf("a client of the first release at %s: got %v, want success", addr, err)
 			}
@@ -63,13 +63,13 @@ func TestTokenAlgorithms(t *testing.T) {
 // A refusal by a node that supports the request's revision is final. The client does not assume that the node was downgraded.
 func TestRefusalByANodeOfTheSameRevision(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		n.service.before = func(context.Context) error {
 			return &api.Problem{Code: api.CodeBadRequest, Status: http.StatusBadRequest}
 		}
 		req := tokenRequest
 		req.TokenAlg = api.AlgEd25519
-		_, err := s.client([]string{"a:1"}).Attest(s.Context(), req)
+		_, err := s.newClient([]string{"a:1"}).Attest(s.Context(), req)
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodeBadRequest {
 			s.Errorf("got %v, want CodeBadRequest", err)
 		}
@@ -79,17 +79,17 @@ func TestRefusalByANodeOfTheSameRevision(t *testing.T) {
 // The client rejects a token with another algorithm name than it requested, because the relying party may not support it.
 func TestTokenOfAnotherAlgorithm(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		for asked, given := range map[string]ear.Algorithm{api.AlgEdDSA: ear.Ed25519, api.AlgEd25519: ear.EdDSA} {
 			req := tokenRequest
 			req.TokenAlg = string(given)
-			token, err := s.cluster.token(req, 5)
+			token, err := s.cluster.issueToken(req, 5)
 			if err != nil {
 				s.Fatal(err)
 			}
 			n.service.verdict = func(v *api.Verdict) { v.Token = token }
 			req.TokenAlg = asked
-			if v, err := s.client([]string{"a:1"}).Attest(s.Context(), req); !errors.Is(err, ErrReply) || v.Token != "" {
+			if v, err := s.newClient([]string{"a:1"}).Attest(s.Context(), req); !errors.Is(err, ErrReply) || v.Token != "" {
 				s.Errorf("%s for %s: got %v, want ErrReply and no token", given, asked, err)
 			}
 		}

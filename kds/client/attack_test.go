@@ -19,12 +19,12 @@ import (
 // Each test is an attack by the host on a client that pins its cluster id. All end alike: no key, ErrNode or the channel's
 // error with the cause in it, and no request sent to the impostor.
 
-// refused asks for a key at one endpoint and checks the refusal's cause.
-func (s *site) refused(n *member, cause error, changes ...func(*Config)) error {
+// wantNodeRejected asks for a key at one endpoint and checks the refusal's cause.
+func (s *site) wantNodeRejected(n *member, cause error, changes ...func(*Config)) error {
 	s.Helper()
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 	defer cancel()
-	c := s.client([]string{n.addr}, changes...)
+	c := s.newClient([]string{n.addr}, changes...)
 	start := time.Now()
 	key, _, err := c.Key(ctx, keyRequest)
 	if !errors.Is(err, cause) {
@@ -33,11 +33,11 @@ func (s *site) refused(n *member, cause error, changes ...func(*Config)) error {
 	if !key.IsZero() {
 		s.Error("a key came with the error")
 	}
-	if n.service.count() != 0 {
+	if n.service.countCalls() != 0 {
 		s.Error("a request was sent to the impostor")
 	}
-	if len(s.net.dialled()) != 1 || time.Since(start) != 0 {
-		s.Errorf("an impostor was asked again: dialled %v in %v", s.net.dialled(), time.Since(start))
+	if len(s.net.dialledAddresses()) != 1 || time.Since(start) != 0 {
+		s.Errorf("an impostor was asked again: dialled %v in %v", s.net.dialledAddresses(), time.Since(start))
 	}
 	return err
 }
@@ -46,7 +46,7 @@ func (s *site) refused(n *member, cause error, changes ...func(*Config)) error {
 func TestOtherCluster(t *testing.T) {
 	inSite(t, func(s *site) {
 		other := newCluster(s.T, 2, world().Root(), nodeImage.Constraint())
-		s.refused(s.node("a:1", func(n *nodeConfig) { n.cluster = other }), ratls.ErrClusterID)
+		s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.cluster = other }), ratls.ErrClusterID)
 	})
 }
 
@@ -54,7 +54,7 @@ func TestOtherCluster(t *testing.T) {
 func TestOtherClusterUnderPinnedID(t *testing.T) {
 	inSite(t, func(s *site) {
 		other := newCluster(s.T, 2, world().Root(), nodeImage.Constraint())
-		err := s.refused(s.node("a:1", func(n *nodeConfig) {
+		err := s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 			n.cluster = other
 			n.channel = func(c *ratls.Config) { c.ClusterID = s.id }
 		}), ErrNode)
@@ -67,7 +67,7 @@ func TestOtherClusterUnderPinnedID(t *testing.T) {
 // The host presents the genuine manifest with its own identity key, and signs a membership with that key.
 func TestSwappedIdentityKey(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.refused(s.node("a:1", func(n *nodeConfig) {
+		s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 			n.statement = func(st *api.NodeStatement) {
 				own := newSigner(66)
 				st.IdentityKey = own.Public()
@@ -81,7 +81,7 @@ func TestSwappedIdentityKey(t *testing.T) {
 func TestWidenedNodePolicy(t *testing.T) {
 	inSite(t, func(s *site) {
 		wide := newCluster(s.T, 1, world().Root(), nodeImage.Constraint(), otherImage.Constraint())
-		s.refused(s.node("a:1", func(n *nodeConfig) {
+		s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 			n.image = otherImage
 			n.statement = func(st *api.NodeStatement) { st.Manifest = wide.manifest }
 		}), api.ErrMembership)
@@ -91,7 +91,7 @@ func TestWidenedNodePolicy(t *testing.T) {
 // A node has a stolen statement, and genuine evidence of code that the manifest does not allow.
 func TestMeasurementNotAllowed(t *testing.T) {
 	inSite(t, func(s *site) {
-		err := s.refused(s.node("a:1", func(n *nodeConfig) { n.image = otherImage }), ErrNode)
+		err := s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.image = otherImage }), ErrNode)
 		d, ok := errors.AsType[*policy.Denied](err)
 		if !ok || len(d.Failures) == 0 {
 			s.Errorf("no clause is named: %v", err)
@@ -104,7 +104,7 @@ func TestDebugNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		debug := nodeImage
 		debug.Debug = true
-		err := s.refused(s.node("a:1", func(n *nodeConfig) { n.image = debug }), ErrNode)
+		err := s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.image = debug }), ErrNode)
 		if _, ok := errors.AsType[*policy.Denied](err); !ok {
 			s.Errorf("cause: got %v, want a policy denial", err)
 		}
@@ -114,8 +114,8 @@ func TestDebugNode(t *testing.T) {
 // As a control for the refusals above, a node that matches the node policy's second entry is accepted.
 func TestSecondPolicyEntry(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1", func(n *nodeConfig) { n.image = sim.Image{Kind: enclave.TDX, Name: "clavigerd", Version: "1"} })
-		if _, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil {
+		s.startNode("a:1", func(n *nodeConfig) { n.image = sim.Image{Kind: enclave.TDX, Name: "clavigerd", Version: "1"} })
+		if _, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil {
 			s.Error(err)
 		}
 	})
@@ -132,7 +132,7 @@ func TestStatementForAnotherKey(t *testing.T) {
 		if err != nil {
 			s.Fatal(err)
 		}
-		s.refused(s.node("a:1", func(n *nodeConfig) {
+		s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 			n.statement = func(st *api.NodeStatement) {
 				st.Membership.ServerID = hash
 				st.Signature, _ = api.SignMembership(s.identity, st.Membership)
@@ -152,7 +152,7 @@ func TestEditedStatement(t *testing.T) {
 	for name, edit := range edits {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.refused(s.node("a:1", func(n *nodeConfig) { n.statement = edit }), api.ErrSignature)
+				s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.statement = edit }), api.ErrSignature)
 			})
 		})
 	}
@@ -162,12 +162,12 @@ func TestEditedStatement(t *testing.T) {
 func TestEpochs(t *testing.T) {
 	t.Run("below MinEpoch", func(t *testing.T) {
 		inSite(t, func(s *site) {
-			s.refused(s.node("a:1", func(n *nodeConfig) { n.epoch = 4 }), ratls.ErrEpoch, func(c *Config) { c.MinEpoch = 5 })
+			s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.epoch = 4 }), ratls.ErrEpoch, func(c *Config) { c.MinEpoch = 5 })
 		})
 	})
 	t.Run("channel claims a later epoch than the statement", func(t *testing.T) {
 		inSite(t, func(s *site) {
-			s.refused(s.node("a:1", func(n *nodeConfig) {
+			s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 				n.epoch = 4
 				n.channel = func(c *ratls.Config) { c.Epoch = 5 }
 			}), api.ErrMembership, func(c *Config) { c.MinEpoch = 4 })
@@ -179,9 +179,9 @@ func TestEpochs(t *testing.T) {
 // never goes back, neither by a new connection nor by one that it still holds.
 func TestRolledBackEpoch(t *testing.T) {
 	inSite(t, func(s *site) {
-		old := s.node("old:1")
-		recovered := s.node("new:1", func(n *nodeConfig) { n.epoch = 6 })
-		c := s.client([]string{"old:1", "new:1"})
+		old := s.startNode("old:1")
+		recovered := s.startNode("new:1", func(n *nodeConfig) { n.epoch = 6 })
+		c := s.newClient([]string{"old:1", "new:1"})
 		ask := func(endpoint string) error {
 			ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 			defer cancel()
@@ -198,16 +198,16 @@ func TestRolledBackEpoch(t *testing.T) {
 		if err := ask("old:1"); err != nil { // served, but not by the old one
 			s.Fatal(err)
 		}
-		if recovered.service.count() != 2 {
-			s.Errorf("the recovered cluster answered %d times, want 2", recovered.service.count())
+		if recovered.service.countCalls() != 2 {
+			s.Errorf("the recovered cluster answered %d times, want 2", recovered.service.countCalls())
 		}
 		recovered.stop()
-		before := old.service.count()
+		before := old.service.countCalls()
 		err := ask("old:1")
 		if !errors.Is(err, context.DeadlineExceeded) {
 			s.Errorf("with only the old epoch left: got %v, want DeadlineExceeded", err)
 		}
-		if old.service.count() != before {
+		if old.service.countCalls() != before {
 			s.Error("a node of the old epoch was asked for a key")
 		}
 	})
@@ -216,7 +216,7 @@ func TestRolledBackEpoch(t *testing.T) {
 // A host in the middle with keys of its own passes frames between client and node.
 func TestHostInTheMiddle(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("node:1")
+		n := s.startNode("node:1")
 		l := s.net.listen("middle:1")
 		defer l.Close()
 		go func() {
@@ -237,12 +237,12 @@ func TestHostInTheMiddle(t *testing.T) {
 			io.Copy(out, in)
 			toNode.Close()
 		}()
-		_, _, err := s.client([]string{"middle:1"}).Key(s.Context(), keyRequest)
+		_, _, err := s.newClient([]string{"middle:1"}).Key(s.Context(), keyRequest)
 		// The node's statement names the node's key, not the host's; behind it, the evidence is not bound to the channel.
 		if !errors.Is(err, ErrNode) || !errors.Is(err, api.ErrMembership) {
 			s.Errorf("got %v, want ErrNode and ErrMembership", err)
 		}
-		if n.service.count() != 0 {
+		if n.service.countCalls() != 0 {
 			s.Error("a request got through")
 		}
 	})
@@ -272,7 +272,7 @@ func TestEvidenceUnderAnotherRoot(t *testing.T) {
 		if err != nil {
 			s.Fatal(err)
 		}
-		err = s.refused(s.node("a:1", func(n *nodeConfig) {
+		err = s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 			n.channel = func(c *ratls.Config) {
 				genuine := c.Attest
 				c.Attest = func(ctx context.Context, rd [64]byte) (ratls.Evidence, error) {
@@ -302,11 +302,11 @@ func TestEvidenceUnderAnotherRoot(t *testing.T) {
 // simulated.
 func TestRootIsTheClientsOwn(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.refused(s.node("a:1"), ErrNode, func(c *Config) { c.Root = attest.IntelRoot() })
+		s.wantNodeRejected(s.startNode("a:1"), ErrNode, func(c *Config) { c.Root = attest.IntelRoot() })
 	})
 	t.Run("name and key right, simulation denied", func(t *testing.T) {
 		inSite(t, func(s *site) {
-			s.refused(s.node("a:1"), ErrNode, func(c *Config) { c.Root.Simulated = false })
+			s.wantNodeRejected(s.startNode("a:1"), ErrNode, func(c *Config) { c.Root.Simulated = false })
 		})
 	})
 }
@@ -320,7 +320,7 @@ func TestManifestOfAnotherRoot(t *testing.T) {
 			s.Fatal(err)
 		}
 		other := newCluster(s.T, 1, attest.SimulatedRoot(&key.PublicKey), nodeImage.Constraint())
-		s.refused(s.node("a:1", func(n *nodeConfig) { n.cluster = other }), ErrConfig, func(c *Config) { c.ClusterID = other.id })
+		s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.cluster = other }), ErrConfig, func(c *Config) { c.ClusterID = other.id })
 	})
 }
 
@@ -330,7 +330,7 @@ func TestOldOrNoCollateral(t *testing.T) {
 	t.Run("expired", func(t *testing.T) {
 		inSite(t, func(s *site) {
 			late := func(c *Config) { c.Clock = func() time.Time { return instant.Add(60 * 24 * time.Hour) } }
-			err := s.refused(s.node("a:1"), ErrNode, late)
+			err := s.wantNodeRejected(s.startNode("a:1"), ErrNode, late)
 			if e, ok := errors.AsType[*attest.Error](err); !ok || (e.Stage != attest.StageCollateral && e.Stage != attest.StageRevocation) {
 				s.Errorf("cause: got %v, want a refusal at the collateral or revocation stage", err)
 			}
@@ -338,17 +338,17 @@ func TestOldOrNoCollateral(t *testing.T) {
 	})
 	t.Run("none", func(t *testing.T) {
 		inSite(t, func(s *site) {
-			s.refused(s.node("a:1", func(n *nodeConfig) { n.evidence = func(ev *ratls.Evidence) { ev.Collateral = nil } }), ErrNode)
+			s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.evidence = func(ev *ratls.Evidence) { ev.Collateral = nil } }), ErrNode)
 		})
 	})
 	t.Run("no statement", func(t *testing.T) {
 		inSite(t, func(s *site) {
-			s.refused(s.node("a:1", func(n *nodeConfig) { n.evidence = func(ev *ratls.Evidence) { ev.Attachment = nil } }), ErrNode)
+			s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) { n.evidence = func(ev *ratls.Evidence) { ev.Attachment = nil } }), ErrNode)
 		})
 	})
 	t.Run("no evidence", func(t *testing.T) {
 		inSite(t, func(s *site) {
-			s.refused(s.node("a:1", func(n *nodeConfig) {
+			s.wantNodeRejected(s.startNode("a:1", func(n *nodeConfig) {
 				n.evidence = func(ev *ratls.Evidence) { *ev = ratls.Evidence{} }
 			}), ratls.ErrNoEvidence)
 		})
@@ -358,9 +358,9 @@ func TestOldOrNoCollateral(t *testing.T) {
 // The host sets the client's clock back, so that expired collateral counts again: signed times seen before are a floor.
 func TestClockSetBack(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1")
+		s.startNode("a:1")
 		now := instant
-		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.Clock = func() time.Time { return now } })
+		c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.Clock = func() time.Time { return now } })
 		if _, err := c.Cluster(s.Context()); err != nil {
 			s.Fatal(err)
 		}
@@ -385,8 +385,8 @@ func TestRefusalByImpostor(t *testing.T) {
 				ratls.Server(s.Context(), raw, &ratls.Config{Protocols: []string{"other/1"}})
 			}
 		}()
-		s.node("b:1")
-		c := s.client([]string{"impostor:1", "b:1"})
+		s.startNode("b:1")
+		c := s.newClient([]string{"impostor:1", "b:1"})
 		c.endpoints.putFirst("impostor:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Errorf("an impostor ended the call: got %v, want success", err)
@@ -408,12 +408,12 @@ func TestPlainTLSServer(t *testing.T) {
 			cfg.NextProtos = []string{"h2"}
 			conn := tls.Server(raw, cfg)
 			conn.Handshake()
-			drain(conn)
+			drainConn(conn)
 			raw.Close()
 		}()
 		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 		defer cancel()
-		if _, _, err := s.client([]string{"a:1"}).Key(ctx, keyRequest); err == nil {
+		if _, _, err := s.newClient([]string{"a:1"}).Key(ctx, keyRequest); err == nil {
 			s.Error("a plain TLS server was accepted")
 		}
 	})

@@ -16,11 +16,11 @@ func TestNodeOnAWS(t *testing.T) {
 	inSite(t, func(s *site) {
 		image := sim.Image{Kind: enclave.NitroTPM, Name: "clavigerd", Version: "1"}
 		s.cluster = newCluster(s.T, 1, world().Root(), image.Constraint())
-		s.node("a:1", func(n *nodeConfig) {
+		s.startNode("a:1", func(n *nodeConfig) {
 			n.image, n.evidence = image, func(ev *ratls.Evidence) { ev.Collateral = nil }
 		})
 		ask := func(ahead time.Duration) (*Client, error) {
-			c := s.client([]string{"a:1"}, noMembers, func(cfg *Config) { cfg.Clock = func() time.Time { return instant.Add(ahead) } })
+			c := s.newClient([]string{"a:1"}, noMembers, func(cfg *Config) { cfg.Clock = func() time.Time { return instant.Add(ahead) } })
 			_, _, err := c.Key(s.Context(), keyRequest)
 			return c, err
 		}

@@ -35,7 +35,7 @@ func reachLongestBackoff(s *site, c *Client) {
 func TestOnlyAShortCallGetsARememberedRefusal(t *testing.T) {
 	inSite(t, func(s *site) {
 		accept := startRefusingNodes(s, ratls.CodeEvidence)
-		c := s.client(threeNodes[:2], noMembers)
+		c := s.newClient(threeNodes[:2], noMembers)
 		reachLongestBackoff(s, c)
 		accept()
 		if took, err := s.keyWithin(c, agentPollTimeout); !errors.As(err, new(*ratls.RefusedError)) || took > 0 {
@@ -57,8 +57,8 @@ func TestChangedEvidenceIsShownAtOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1")
-				c := s.client([]string{"a:1"}, noMembers)
+				s.startNode("a:1")
+				c := s.newClient([]string{"a:1"}, noMembers)
 				var repaired atomic.Bool
 				c.boot.Complete = func(_ context.Context, ev ratls.Evidence) (ratls.Evidence, error) {
 					if !repaired.Load() {
@@ -87,7 +87,7 @@ func TestOutageStartsNoBackoff(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
 				accept := startRefusingNodes(s, c.code)
-				client := s.client(c.endpoints, noMembers)
+				client := s.newClient(c.endpoints, noMembers)
 				for range 5 {
 					if _, err := s.keyWithin(client, 100*time.Millisecond); !errors.Is(err, context.DeadlineExceeded) {
 						s.Fatalf("ask during the outage: got %v, want DeadlineExceeded", err)
@@ -107,11 +107,11 @@ func TestHandshakeWithAFrozenNodeCostsASecondAndIsCancelled(t *testing.T) {
 		frozen := s.net.listen("a:1")
 		closedAt := make(chan time.Time)
 		go func() {
-			drain(<-frozen.conns)
+			drainConn(<-frozen.conns)
 			closedAt <- time.Now()
 		}()
-		s.node("b:1")
-		if took, err := s.keyWithin(s.client(threeNodes[:2], noMembers), time.Minute); err != nil || took != firstHedgeDelay {
+		s.startNode("b:1")
+		if took, err := s.keyWithin(s.newClient(threeNodes[:2], noMembers), time.Minute); err != nil || took != firstHedgeDelay {
 			s.Errorf("ask beside a frozen node: got %v after %v, want a key after %v", err, took, firstHedgeDelay)
 		}
 		answeredAt := time.Now()
@@ -123,8 +123,8 @@ func TestHandshakeWithAFrozenNodeCostsASecondAndIsCancelled(t *testing.T) {
 
 func TestClientsRenewChannelsAtDifferentTimes(t *testing.T) {
 	inSite(t, func(s *site) {
-		first := s.client(threeNodes).poolLifetime
-		second := s.client(threeNodes).poolLifetime
+		first := s.newClient(threeNodes).poolLifetime
+		second := s.newClient(threeNodes).poolLifetime
 		inRange := min(first, second) >= 12*time.Minute && max(first, second) <= 15*time.Minute
 		if first == second || !inRange {
 			s.Errorf("two clients renew after %v and %v, want different times from 12 to 15 minutes", first, second)

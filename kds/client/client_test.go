@@ -17,8 +17,8 @@ var keyRequest = api.KeyRequest{Constraint: appImage.Constraint(), Name: "db/mai
 
 func TestKey(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
-		c := s.client([]string{"a:1"})
+		n := s.startNode("a:1")
+		c := s.newClient([]string{"a:1"})
 		for range 3 {
 			key, reply, err := c.Key(s.Context(), keyRequest)
 			if err != nil {
@@ -35,7 +35,7 @@ func TestKey(t *testing.T) {
 			}
 			key.Destroy()
 		}
-		if d := s.net.dialled(); len(d) != 1 {
+		if d := s.net.dialledAddresses(); len(d) != 1 {
 			s.Errorf("%d connections for three calls: the attested one must be kept", len(d))
 		}
 		if len(n.service.seen.Quote) == 0 || n.service.seen.Binding == [64]byte{} {
@@ -49,8 +49,8 @@ func TestKey(t *testing.T) {
 
 func TestPublicCalls(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1")
-		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })
+		s.startNode("a:1")
+		c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })
 		public, err := c.PublicKey(s.Context(), api.PublicKeyRequest{Constraint: keyRequest.Constraint, Name: "mail", Purpose: "x25519"})
 		if err != nil || !bytes.Equal(public.PublicKey, keyBytes) {
 			s.Errorf("public key: got %v, want the node's key", err)
@@ -97,8 +97,8 @@ func TestConfigDenies(t *testing.T) {
 
 func TestInvalidRequestsAreNotSent(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
-		c := s.client([]string{"a:1"})
+		n := s.startNode("a:1")
+		c := s.newClient([]string{"a:1"})
 		for name, req := range map[string]api.KeyRequest{
 			"empty":         {},
 			"bad name":      {Constraint: keyRequest.Constraint, Name: "a b", Purpose: "aes-256"},
@@ -109,7 +109,7 @@ func TestInvalidRequestsAreNotSent(t *testing.T) {
 				s.Errorf("%s: got %v, want an error and no key", name, err)
 			}
 		}
-		if len(s.net.dialled()) != 0 || n.service.count() != 0 {
+		if len(s.net.dialledAddresses()) != 0 || n.service.countCalls() != 0 {
 			s.Error("a request that cannot succeed was sent")
 		}
 	})
@@ -118,9 +118,9 @@ func TestInvalidRequestsAreNotSent(t *testing.T) {
 // After one node's internal error, the client asks another. If all nodes fail, it asks each once.
 func TestAFaultOfOneNodeIsNotFinal(t *testing.T) {
 	inSite(t, func(s *site) {
-		broken, sound := s.node("a:1"), s.node("b:1")
+		broken, sound := s.startNode("a:1"), s.startNode("b:1")
 		broken.service.before = func(context.Context) error { return errors.New("a fault of this node") }
-		c := s.client([]string{"a:1", "b:1"})
+		c := s.newClient([]string{"a:1", "b:1"})
 		c.endpoints.putFirst("a:1")
 		for range 2 {
 			if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
@@ -131,7 +131,7 @@ func TestAFaultOfOneNodeIsNotFinal(t *testing.T) {
 		if _, _, err := c.Key(s.Context(), keyRequest); !errors.Is(err, &api.Problem{Code: api.CodeInternal}) {
 			s.Errorf("got %v, want CodeInternal", err)
 		}
-		if a, b := broken.service.count(), sound.service.count(); a != 2 || b != 3 {
+		if a, b := broken.service.countCalls(), sound.service.countCalls(); a != 2 || b != 3 {
 			s.Errorf("asked %d and %d times, want 2 and 3", a, b)
 		}
 	})
@@ -144,11 +144,11 @@ func TestRefusalIsNotRetried(t *testing.T) {
 		denied.Failures = []api.Failure{{Clause: "TD", Want: "00", Got: "ff", Hint: "ask with your own constraint"}}
 		var nodes []*member
 		for _, addr := range []string{"a:1", "b:1", "c:1"} {
-			n := s.node(addr)
+			n := s.startNode(addr)
 			n.service.before = func(context.Context) error { return denied }
 			nodes = append(nodes, n)
 		}
-		c := s.client([]string{"a:1", "b:1", "c:1"})
+		c := s.newClient([]string{"a:1", "b:1", "c:1"})
 		key, _, err := c.Key(s.Context(), keyRequest)
 		p, ok := errors.AsType[*api.Problem](err)
 		if !ok || p.Code != api.CodePolicyDenied {
@@ -160,7 +160,7 @@ func TestRefusalIsNotRetried(t *testing.T) {
 		if !key.IsZero() {
 			s.Error("a key came with the denial")
 		}
-		if n := nodes[0].service.count() + nodes[1].service.count() + nodes[2].service.count(); n != 1 {
+		if n := nodes[0].service.countCalls() + nodes[1].service.countCalls() + nodes[2].service.countCalls(); n != 1 {
 			s.Errorf("a refusal was asked for %d times, want once", n)
 		}
 	})
@@ -176,9 +176,9 @@ func TestHandshakeRefusalIsFinal(t *testing.T) {
 				}
 			}
 		}
-		s.node("a:1", refuse)
-		s.node("b:1", refuse)
-		_, _, err := s.client([]string{"a:1", "b:1"}).Key(s.Context(), keyRequest)
+		s.startNode("a:1", refuse)
+		s.startNode("b:1", refuse)
+		_, _, err := s.newClient([]string{"a:1", "b:1"}).Key(s.Context(), keyRequest)
 		r, ok := errors.AsType[*ratls.RefusedError](err)
 		if !ok || r.Code != "revoked" || r.Message != "the platform is revoked" {
 			s.Errorf("got %v, want the node's refusal with the code revoked", err)
@@ -186,8 +186,8 @@ func TestHandshakeRefusalIsFinal(t *testing.T) {
 		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != "revoked" || p.Detail != r.Message {
 			s.Errorf("no problem in %v", err)
 		}
-		if len(s.net.dialled()) != 1 {
-			s.Errorf("dialled %v, want one node", s.net.dialled())
+		if len(s.net.dialledAddresses()) != 1 {
+			s.Errorf("dialled %v, want one node", s.net.dialledAddresses())
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestHandshakeRefusalIsFinal(t *testing.T) {
 func TestHandshakeTroubleIsRetried(t *testing.T) {
 	inSite(t, func(s *site) {
 		tries := 0
-		s.node("a:1", func(n *nodeConfig) {
+		s.startNode("a:1", func(n *nodeConfig) {
 			n.channel = func(c *ratls.Config) {
 				c.Verify = func(ctx context.Context, h ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
 					if tries++; tries < 4 {
@@ -206,7 +206,7 @@ func TestHandshakeTroubleIsRetried(t *testing.T) {
 				}
 			}
 		})
-		if _, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil || tries != 4 {
+		if _, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil || tries != 4 {
 			s.Errorf("after %d tries: got %v, want success after 4", tries, err)
 		}
 	})
@@ -240,13 +240,13 @@ func TestHandshakeCodes(t *testing.T) {
 // prefers it from then on.
 func TestFollowsLeader(t *testing.T) {
 	inSite(t, func(s *site) {
-		follower, leader := s.node("a:1"), s.node("leader:1")
+		follower, leader := s.startNode("a:1"), s.startNode("leader:1")
 		follower.service.before = func(context.Context) error {
 			p := api.NewProblem(api.CodeNotLeader, "ask the leader")
 			p.Leader = &api.Leader{ServerID: api.ID{1}, APIAddr: "leader:1"}
 			return p
 		}
-		c := s.client([]string{"a:1"})
+		c := s.newClient([]string{"a:1"})
 		start := time.Now()
 		for range 2 {
 			if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
@@ -256,8 +256,8 @@ func TestFollowsLeader(t *testing.T) {
 		if time.Since(start) != 0 {
 			s.Errorf("following a hint took %v, want no delay", time.Since(start))
 		}
-		if follower.service.count() != 1 || leader.service.count() != 2 {
-			s.Errorf("follower asked %d times, leader %d; want 1 and 2", follower.service.count(), leader.service.count())
+		if follower.service.countCalls() != 1 || leader.service.countCalls() != 2 {
+			s.Errorf("follower asked %d times, leader %d; want 1 and 2", follower.service.countCalls(), leader.service.countCalls())
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestFollowsLeader(t *testing.T) {
 // Two nodes that name each other as the leader must not spin the client: it pauses between rounds until its context ends.
 func TestHintLoop(t *testing.T) {
 	inSite(t, func(s *site) {
-		a, b := s.node("a:1"), s.node("b:1")
+		a, b := s.startNode("a:1"), s.startNode("b:1")
 		for n, other := range map[*member]string{a: "b:1", b: "a:1"} {
 			n.service.before = func(context.Context) error {
 				p := api.NewProblem(api.CodeNotLeader, "not me")
@@ -275,11 +275,11 @@ func TestHintLoop(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(s.Context(), 10*time.Second)
 		defer cancel()
-		_, _, err := s.client([]string{"a:1", "b:1"}).Key(ctx, keyRequest)
+		_, _, err := s.newClient([]string{"a:1", "b:1"}).Key(ctx, keyRequest)
 		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, &api.Problem{Code: api.CodeNotLeader}) {
 			s.Errorf("got %v, want DeadlineExceeded and CodeNotLeader", err)
 		}
-		if n := a.service.count() + b.service.count(); n < 8 || n > 100 {
+		if n := a.service.countCalls() + b.service.countCalls(); n < 8 || n > 100 {
 			s.Errorf("%d requests in ten seconds, want 8 to 100", n)
 		}
 	})
@@ -288,9 +288,9 @@ func TestHintLoop(t *testing.T) {
 // Two of three addresses are dead; the third answers at once.
 func TestDeadEndpoints(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("c:1")
+		s.startNode("c:1")
 		start := time.Now()
-		if _, _, err := s.client([]string{"a:1", "b:1", "c:1"}).Key(s.Context(), keyRequest); err != nil {
+		if _, _, err := s.newClient([]string{"a:1", "b:1", "c:1"}).Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
 		}
 		if d := time.Since(start); d != 0 {
@@ -309,7 +309,7 @@ func TestWaitsForTheCluster(t *testing.T) {
 
 func waitsWhile(t *testing.T, code api.Code) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		start := time.Now()
 		n.service.before = func(context.Context) error {
 			if time.Since(start) < 20*time.Second {
@@ -317,13 +317,13 @@ func waitsWhile(t *testing.T, code api.Code) {
 			}
 			return nil
 		}
-		if _, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil {
+		if _, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
 		}
 		if d := time.Since(start); d < 20*time.Second || d > 23*time.Second {
 			s.Errorf("served after %v, want 20 to 23 seconds", d)
 		}
-		if k := n.service.count(); k < 10 || k > 60 {
+		if k := n.service.countCalls(); k < 10 || k > 60 {
 			s.Errorf("%d attempts in twenty seconds, want 10 to 60", k)
 		}
 	})
@@ -332,19 +332,19 @@ func waitsWhile(t *testing.T, code api.Code) {
 // If the quorum never returns, the call ends with its context, and the error also names the missing quorum.
 func TestNoQuorumUntilDeadline(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		n.service.before = func(context.Context) error { return api.NewProblem(api.CodeNoQuorum, "two of three nodes are silent") }
 		ctx, cancel := context.WithTimeout(s.Context(), 3*time.Second)
 		defer cancel()
-		key, _, err := s.client([]string{"a:1"}).Key(ctx, keyRequest)
+		key, _, err := s.newClient([]string{"a:1"}).Key(ctx, keyRequest)
 		if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || !key.IsZero() {
 			s.Errorf("got %v, want DeadlineExceeded and CodeNoQuorum, and no key", err)
 		}
 	})
 }
 
-// silent starts an endpoint that accepts connections and never responds.
-func (s *site) silent(address string) *pipes {
+// startSilentEndpoint starts an endpoint that accepts connections and never responds.
+func (s *site) startSilentEndpoint(address string) *pipes {
 	l := s.net.listen(address)
 	go func() {
 		for {
@@ -352,7 +352,7 @@ func (s *site) silent(address string) *pipes {
 			if err != nil {
 				return
 			}
-			go drain(c)
+			go drainConn(c)
 		}
 	}()
 	return l
@@ -361,9 +361,9 @@ func (s *site) silent(address string) *pipes {
 // An endpoint that accepts and says nothing costs a second, no more.
 func TestSilentEndpoint(t *testing.T) {
 	inSite(t, func(s *site) {
-		defer s.silent("a:1").Close()
-		s.node("b:1")
-		c := s.client([]string{"a:1", "b:1"})
+		defer s.startSilentEndpoint("a:1").Close()
+		s.startNode("b:1")
+		c := s.newClient([]string{"a:1", "b:1"})
 		c.endpoints.putFirst("a:1")
 		start := time.Now()
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
@@ -379,10 +379,10 @@ func TestSilentEndpoint(t *testing.T) {
 // later ones start with other nodes.
 func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 	inSite(t, func(s *site) {
-		defer s.silent("a:1").Close()
-		s.node("b:1")
-		s.node("c:1")
-		c := s.client([]string{"a:1", "b:1", "c:1"})
+		defer s.startSilentEndpoint("a:1").Close()
+		s.startNode("b:1")
+		s.startNode("c:1")
+		c := s.newClient([]string{"a:1", "b:1", "c:1"})
 		c.endpoints.putFirst("a:1")
 		for i := range 20 {
 			ctx, cancel := context.WithTimeout(s.Context(), firstHedgeDelay/2)
@@ -398,14 +398,14 @@ func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 // The connection breaks after the request was sent; another node answers.
 func TestConnectionLostInCall(t *testing.T) {
 	inSite(t, func(s *site) {
-		a := s.node("a:1")
+		a := s.startNode("a:1")
 		a.service.before = func(ctx context.Context) error {
 			go a.server.Close()
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		s.node("b:1")
-		c := s.client([]string{"a:1", "b:1"})
+		s.startNode("b:1")
+		c := s.newClient([]string{"a:1", "b:1"})
 		c.endpoints.putFirst("a:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
@@ -416,12 +416,12 @@ func TestConnectionLostInCall(t *testing.T) {
 // Close ends a call in progress.
 func TestCloseEndsCalls(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		n.service.before = func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}
-		c := s.client([]string{"a:1"})
+		c := s.newClient([]string{"a:1"})
 		time.AfterFunc(time.Second, func() { c.Close() })
 		start := time.Now()
 		if _, _, err := c.Key(s.Context(), keyRequest); !errors.Is(err, ErrClosed) {
@@ -436,16 +436,16 @@ func TestCloseEndsCalls(t *testing.T) {
 // Connections do not outlive their proof: after Reattest the next call opens a fresh one.
 func TestReattests(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1")
+		s.startNode("a:1")
 		now := instant
-		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.Clock = func() time.Time { return now } })
+		c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.Clock = func() time.Time { return now } })
 		for _, step := range []time.Duration{0, 10 * time.Minute, 6 * time.Minute, time.Minute, -time.Hour} {
 			now = now.Add(step)
 			if _, err := c.Cluster(s.Context()); err != nil {
 				s.Fatal(err)
 			}
 		}
-		if d := s.net.dialled(); len(d) != 3 {
+		if d := s.net.dialledAddresses(); len(d) != 3 {
 			s.Errorf("%d connections, want 3: at first, after 16 minutes, and when the clock went back", len(d))
 		}
 	})

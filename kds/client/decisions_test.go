@@ -58,8 +58,8 @@ func TestReplyMustMatchTheRequestedKey(t *testing.T) {
 // The reply to a statement is for that statement and this cluster.
 func TestWrongAdminReplies(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
-		c := s.client([]string{"a:1"})
+		n := s.startNode("a:1")
+		c := s.newClient([]string{"a:1"})
 		raw, err := api.NewAdmin(s.cluster.id, 5, 1, &api.Stop{})
 		if err != nil {
 			s.Fatal(err)
@@ -240,7 +240,7 @@ func TestAnswersWithoutAProblem(t *testing.T) {
 	for name, text := range map[string]string{"no code": `{"title":"x"}`, "a page": `<html>`, "nothing": ""} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1", func(n *nodeConfig) {
+				s.startNode("a:1", func(n *nodeConfig) {
 					n.build = func(http.Handler) http.Handler {
 						return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 							w.WriteHeader(http.StatusForbidden)
@@ -248,7 +248,7 @@ func TestAnswersWithoutAProblem(t *testing.T) {
 						})
 					}
 				})
-				if _, err := s.client([]string{"a:1"}).Cluster(s.Context()); !errors.Is(err, ErrReply) {
+				if _, err := s.newClient([]string{"a:1"}).Cluster(s.Context()); !errors.Is(err, ErrReply) {
 					s.Errorf("got %v, want ErrReply", err)
 				}
 			})

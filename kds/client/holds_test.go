@@ -27,8 +27,8 @@ var pinRequest = api.HoldRequest{Constraint: appImage.Constraint(), Holder: api.
 
 func TestHoldsAtAnEarlierNode(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1", withoutHolds)
-		c := s.client([]string{"a:1"})
+		s.startNode("a:1", withoutHolds)
+		c := s.newClient([]string{"a:1"})
 		held, err1 := c.Hold(s.Context(), pinRequest)
 		now, err2 := c.Versions(s.Context(), api.VersionsRequest{Constraint: appImage.Constraint()})
 		want := api.LiveVersions{Generation: 1, Counter: 1}
@@ -49,7 +49,7 @@ func TestHoldsAtAnEarlierNode(t *testing.T) {
 // holds, because programs would get another key version.
 func TestLeftOverNodeHidesNoHolds(t *testing.T) {
 	inSite(t, func(s *site) {
-		left, member := s.node("old:1", withoutHolds, func(cfg *nodeConfig) {
+		left, member := s.startNode("old:1", withoutHolds, func(cfg *nodeConfig) {
 			old := cfg.build
 			cfg.build = func(next http.Handler) http.Handler {
 				return old(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -61,7 +61,7 @@ func TestLeftOverNodeHidesNoHolds(t *testing.T) {
 					json.NewEncoder(w).Encode(api.NewProblem(api.CodeNoQuorum, "no majority answers"))
 				}))
 			}
-		}), s.node("new:1", func(cfg *nodeConfig) {
+		}), s.startNode("new:1", func(cfg *nodeConfig) {
 			cfg.build = func(next http.Handler) http.Handler {
 				return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 					if req.URL.Path != "/v1/holds" {
@@ -73,7 +73,7 @@ func TestLeftOverNodeHidesNoHolds(t *testing.T) {
 				})
 			}
 		})
-		c := s.client([]string{left.addr, member.addr})
+		c := s.newClient([]string{left.addr, member.addr})
 		c.endpoints.putFirst(left.addr)
 		if held, err := c.Hold(s.Context(), pinRequest); err != nil || held.Outcome != api.HoldDone || held.Hold.Generation != 1 {
 			s.Errorf("Hold: got %+v, %v; want the updated node's hold of generation 1", held, err)

@@ -25,7 +25,7 @@ type countingNode struct {
 
 func (s *site) startCountingNode(addr string, changes ...func(*nodeConfig)) *countingNode {
 	n := &countingNode{}
-	n.member = s.node(addr, append(changes, func(cfg *nodeConfig) {
+	n.member = s.startNode(addr, append(changes, func(cfg *nodeConfig) {
 		id, err := ratls.KeyHash(cfg.key.Public())
 		if err != nil {
 			s.Fatal(err)
@@ -78,7 +78,7 @@ func newRouteTest(s *site, changes ...func(*Config)) *routeTest {
 	r := &routeTest{site: s, home: s.startCountingNode("home:1"), leader: s.startCountingNode("leader:1")}
 	r.home.nameLeader(r.leader)
 	r.leader.nameLeader(r.leader)
-	r.keys = s.client([]string{r.home.addr}, changes...)
+	r.keys = s.newClient([]string{r.home.addr}, changes...)
 	return r
 }
 
@@ -120,7 +120,7 @@ func (r *routeTest) moveToLeader() {
 
 func (r *routeTest) checkDials(want ...string) {
 	r.Helper()
-	if got := r.net.dialled(); !slices.Equal(got, want) {
+	if got := r.net.dialledAddresses(); !slices.Equal(got, want) {
 		r.Errorf("the client dialled %v, want %v", got, want)
 	}
 }
@@ -189,7 +189,7 @@ func TestLeavingTheLeaderTakesNoHandshake(t *testing.T) {
 				if waited := r.getKeys(10, busyGap); waited != c.wantWait {
 					s.Errorf("ten calls after the failure took %v, want %v", waited, c.wantWait)
 				}
-				if dials := s.net.dialled(); slices.Contains(dials[1:], r.home.addr) {
+				if dials := s.net.dialledAddresses(); slices.Contains(dials[1:], r.home.addr) {
 					s.Errorf("the client dialled %v, want its home node only at the start", dials)
 				}
 			})
@@ -279,7 +279,7 @@ func TestFalseLeaderGetsNoCalls(t *testing.T) {
 				if got := named.keyRequests.Load(); got != 0 {
 					s.Errorf("the false leader got %d key requests, want none", got)
 				}
-				if dials := s.net.dialled(); !slices.Contains(dials, named.addr) {
+				if dials := s.net.dialledAddresses(); !slices.Contains(dials, named.addr) {
 					s.Errorf("the client dialled %v, want a check of %s", dials, named.addr)
 				}
 			})

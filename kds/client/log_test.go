@@ -11,19 +11,19 @@ import (
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
-// logged is a service that also serves its log.
-type logged struct {
+// logService is a service that also serves its log.
+type logService struct {
 	*service
 	leaves api.LogLeaves
 	head   api.LogHead
 }
 
-func (l logged) LogHead(context.Context) (api.LogHead, error) { return l.head, nil }
+func (l logService) LogHead(context.Context) (api.LogHead, error) { return l.head, nil }
 
-func (l logged) LogLeaves(context.Context, uint64) (api.LogLeaves, error) { return l.leaves, nil }
+func (l logService) LogLeaves(context.Context, uint64) (api.LogLeaves, error) { return l.leaves, nil }
 
-// serving makes a node use the given service.
-func (s *site) serving(other httpapi.Service) func(*nodeConfig) {
+// withService makes a node use the given service.
+func (s *site) withService(other httpapi.Service) func(*nodeConfig) {
 	return func(c *nodeConfig) {
 		c.build = func(http.Handler) http.Handler {
 			h, err := httpapi.New(httpapi.Config{Service: other, Logger: slog.New(slog.DiscardHandler)})
@@ -54,8 +54,8 @@ func TestLogHeads(t *testing.T) {
 				if err != nil {
 					s.Fatal(err)
 				}
-				s.node("a:1", s.serving(logged{head: head}))
-				got, err := s.client([]string{"a:1"}).LogHead(s.Context())
+				s.startNode("a:1", s.withService(logService{head: head}))
+				got, err := s.newClient([]string{"a:1"}).LogHead(s.Context())
 				if tc.good && (err != nil || got != head) {
 					s.Errorf("LogHead = %+v, %v; want the signed head", got, err)
 				}
@@ -79,8 +79,8 @@ func TestLogLeaves(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1", s.serving(logged{leaves: api.LogLeaves{From: tc.from, Leaves: make([]byte, tc.size)}}))
-				from, leaves, err := s.client([]string{"a:1"}).LogLeaves(s.Context(), 5)
+				s.startNode("a:1", s.withService(logService{leaves: api.LogLeaves{From: tc.from, Leaves: make([]byte, tc.size)}}))
+				from, leaves, err := s.newClient([]string{"a:1"}).LogLeaves(s.Context(), 5)
 				switch {
 				case tc.want < 0 && !errors.Is(err, ErrReply):
 					s.Errorf("%d leaves from %d, %v; want ErrReply", len(leaves), from, err)

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// names makes the node report the addresses as members, with the first as the leader.
-func (n *member) names(addresses ...string) *member {
+// reportMembers makes the node report the addresses as members, with the first as the leader.
+func (n *member) reportMembers(addresses ...string) *member {
 	n.service.mu.Lock() // a client's background requests may reach the node already
 	defer n.service.mu.Unlock()
 	n.service.describe = func(c *api.Cluster) {
@@ -43,13 +43,13 @@ func (s *site) mustAnswer(c *Client) {
 
 func TestIdleClientFollowsTheMembers(t *testing.T) {
 	inSite(t, func(s *site) {
-		old := s.node("n0:1").names("n0:1", "n1:1")
-		c := s.client([]string{"n0:1"})
+		old := s.startNode("n0:1").reportMembers("n0:1", "n1:1")
+		c := s.newClient([]string{"n0:1"})
 		s.mustAnswer(c)
 		for i := 1; i <= 3; i++ {
 			time.Sleep(2 * memberPollInterval)
 			own := fmt.Sprintf("n%d:1", i)
-			next := s.node(own).names(own, fmt.Sprintf("n%d:1", i+1))
+			next := s.startNode(own).reportMembers(own, fmt.Sprintf("n%d:1", i+1))
 			old.stop()
 			old = next
 		}
@@ -60,12 +60,12 @@ func TestIdleClientFollowsTheMembers(t *testing.T) {
 // Until the client has the members, it cannot fail over from its only endpoint.
 func TestFirstPollDuringAnElectionIsRepeatedSoon(t *testing.T) {
 	inSite(t, func(s *site) {
-		a := s.node("a:1") // it names no leader yet
-		s.node("d:1")
-		c := s.client([]string{"a:1"})
+		a := s.startNode("a:1") // it names no leader yet
+		s.startNode("d:1")
+		c := s.newClient([]string{"a:1"})
 		s.mustAnswer(c)
 		time.Sleep(memberPollDelay + memberPollDelay/2)
-		a.names("a:1", "d:1")
+		a.reportMembers("a:1", "d:1")
 		time.Sleep(memberPollDelay)
 		a.stop()
 		s.mustAnswer(c)
@@ -75,13 +75,13 @@ func TestFirstPollDuringAnElectionIsRepeatedSoon(t *testing.T) {
 // A cluster that stays without a leader must not get a poll from every client each second.
 func TestEarlyPollsAreBounded(t *testing.T) {
 	inSite(t, func(s *site) {
-		a := s.node("a:1") // it never names a leader
-		s.mustAnswer(s.client([]string{"a:1"}))
-		before := a.service.count()
+		a := s.startNode("a:1") // it never names a leader
+		s.mustAnswer(s.newClient([]string{"a:1"}))
+		before := a.service.countCalls()
 		const early = 1 + maxEarlyPolls
 		time.Sleep(early*memberPollDelay + memberPollDelay/2) // so that no poll is due while the test counts
 		for intervals := range 3 {
-			if polls := a.service.count() - before; polls != early+intervals {
+			if polls := a.service.countCalls() - before; polls != early+intervals {
 				s.Errorf("%d polls after %d regular intervals, want %d", polls, intervals, early+intervals)
 			}
 			time.Sleep(memberPollInterval)
@@ -93,45 +93,45 @@ func TestMembersOutliveARestart(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "members.json")
 	inSite(t, func(s *site) {
 		keep := func(c *Config) { c.MembersFile = file }
-		a := s.node("a:1").names("a:1", "d:1")
-		s.node("d:1").names("d:1")
-		c := s.client([]string{"a:1"}, keep)
+		a := s.startNode("a:1").reportMembers("a:1", "d:1")
+		s.startNode("d:1").reportMembers("d:1")
+		c := s.newClient([]string{"a:1"}, keep)
 		s.mustAnswer(c)
 		c.Close()
 		a.stop()
-		if err := s.askPublicKey(s.client([]string{"a:1"})); !errors.Is(err, context.DeadlineExceeded) {
+		if err := s.askPublicKey(s.newClient([]string{"a:1"})); !errors.Is(err, context.DeadlineExceeded) {
 			s.Errorf("without the file: got %v, want DeadlineExceeded", err)
 		}
-		s.mustAnswer(s.client([]string{"a:1"}, keep))
+		s.mustAnswer(s.newClient([]string{"a:1"}, keep))
 	})
 }
 
 // The host puts a node of other code at a member's address.
 func TestLearnedAddressProvesItself(t *testing.T) {
 	inSite(t, func(s *site) {
-		a := s.node("a:1").names("a:1", "d:1")
-		leaky := s.node("d:1", func(c *nodeConfig) { c.image = otherImage })
-		c := s.client([]string{"a:1"})
+		a := s.startNode("a:1").reportMembers("a:1", "d:1")
+		leaky := s.startNode("d:1", func(c *nodeConfig) { c.image = otherImage })
+		c := s.newClient([]string{"a:1"})
 		s.mustAnswer(c)
 		time.Sleep(memberPollInterval)
 		a.stop()
-		if err := s.askPublicKey(c); !errors.Is(err, ErrNode) || leaky.service.count() != 0 {
-			s.Errorf("%v, after %d requests to the other code; want ErrNode and no requests", err, leaky.service.count())
+		if err := s.askPublicKey(c); !errors.Is(err, ErrNode) || leaky.service.countCalls() != 0 {
+			s.Errorf("%v, after %d requests to the other code; want ErrNode and no requests", err, leaky.service.countCalls())
 		}
 	})
 }
 
 func TestNoMembers(t *testing.T) {
 	inSite(t, func(s *site) {
-		a := s.node("a:1").names("a:1", "d:1")
-		c := s.client([]string{"a:1"}, noMembers)
+		a := s.startNode("a:1").reportMembers("a:1", "d:1")
+		c := s.newClient([]string{"a:1"}, noMembers)
 		if _, err := c.Cluster(s.Context()); err != nil {
 			s.Fatal(err)
 		}
 		time.Sleep(2 * memberPollInterval)
 		a.stop()
-		if err := s.askPublicKey(c); err == nil || a.service.count() != 1 || slices.Contains(s.net.dialled(), "d:1") {
-			s.Errorf("%v, after %d requests and connections to %v; want an error, one request, and no connection to d:1", err, a.service.count(), s.net.dialled())
+		if err := s.askPublicKey(c); err == nil || a.service.countCalls() != 1 || slices.Contains(s.net.dialledAddresses(), "d:1") {
+			s.Errorf("%v, after %d requests and connections to %v; want an error, one request, and no connection to d:1", err, a.service.countCalls(), s.net.dialledAddresses())
 		}
 	})
 }

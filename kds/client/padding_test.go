@@ -71,8 +71,8 @@ func checkAttestSendsNoPadding(t *testing.T, quotes ...vectortest.NamedQuote) {
 				next.ServeHTTP(w, r)
 			})
 		}
-		s.node("a:1", func(n *nodeConfig) { n.build = recordAttest })
-		c := s.client([]string{"a:1"})
+		s.startNode("a:1", func(n *nodeConfig) { n.build = recordAttest })
+		c := s.newClient([]string{"a:1"})
 		for _, quote := range quotes {
 			received.Reset()
 			req := tokenRequest

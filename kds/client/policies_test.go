@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// people is a service that answers policy requests with the replies that a test sets.
-type people struct {
+// policyService is a service that answers policy requests with the replies that a test sets.
+type policyService struct {
 	*service
 	done   api.StatementReply
 	usage  api.Usage
@@ -21,17 +21,19 @@ type people struct {
 	policy api.Policy
 }
 
-func (p *people) Govern(context.Context, api.StatementRequest) (api.StatementReply, error) {
+func (p *policyService) Govern(context.Context, api.StatementRequest) (api.StatementReply, error) {
 	return p.done, nil
 }
-func (p *people) Usage(context.Context, api.UsageRequest) (api.Usage, error) { return p.usage, nil }
-func (p *people) Policies(context.Context, api.ListRequest) (api.PolicyList, error) {
+func (p *policyService) Usage(context.Context, api.UsageRequest) (api.Usage, error) {
+	return p.usage, nil
+}
+func (p *policyService) Policies(context.Context, api.ListRequest) (api.PolicyList, error) {
 	return p.list, nil
 }
-func (p *people) Policy(context.Context, string) (api.Policy, error) { return p.policy, nil }
+func (p *policyService) Policy(context.Context, string) (api.Policy, error) { return p.policy, nil }
 
-// reading returns the text of a read statement for a policy or a team.
-func reading(t *testing.T, c cluster, policy api.ID, team string) string {
+// newReadStatement returns the text of a read statement for a policy or a team.
+func newReadStatement(t *testing.T, c cluster, policy api.ID, team string) string {
 	t.Helper()
 	s := govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: c.id, Epoch: 5, Policy: policy, Name: team, Expires: "2026-03-02"}
 	text, err := s.Marshal()
@@ -44,9 +46,9 @@ func reading(t *testing.T, c cluster, policy api.ID, team string) string {
 // The client accepts a reply only if it is consistent, and is about the requested policy, team and cluster.
 func TestPolicyReplies(t *testing.T) {
 	inSite(t, func(s *site) {
-		p := &people{service: &service{cluster: s.cluster, epoch: 5}}
-		s.node("a:1", s.serving(p))
-		c, id, other := s.client([]string{"a:1"}), api.ID{7}, api.ID{8}
+		p := &policyService{service: &service{cluster: s.cluster, epoch: 5}}
+		s.startNode("a:1", s.withService(p))
+		c, id, other := s.newClient([]string{"a:1"}), api.ID{7}, api.ID{8}
 		judge := func(what string, good bool, err error) {
 			if good && err != nil {
 				s.Errorf("%s: got %v, want success", what, err)
@@ -73,7 +75,7 @@ func TestPolicyReplies(t *testing.T) {
 			}
 		}
 
-		byPolicy, byTeam := reading(s.T, s.cluster, id, "acme/orders"), reading(s.T, s.cluster, api.ID{}, "acme")
+		byPolicy, byTeam := newReadStatement(s.T, s.cluster, id, "acme/orders"), newReadStatement(s.T, s.cluster, api.ID{}, "acme")
 		for what, tc := range map[string]struct {
 			reply api.Usage
 			good  bool
@@ -109,8 +111,8 @@ func TestPolicyReplies(t *testing.T) {
 	})
 }
 
-// created returns a policy whose history has only its creation.
-func created(t *testing.T, c cluster, name string) api.Policy {
+// newCreatedPolicy returns a policy whose history has only its creation.
+func newCreatedPolicy(t *testing.T, c cluster, name string) api.Policy {
 	t.Helper()
 	alice := governtest.New(1)
 	s := govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: c.id, Document: &govern.Document{
@@ -130,9 +132,9 @@ func created(t *testing.T, c cluster, name string) api.Policy {
 // The client accepts only the requested policy, and only with a history that its approvers signed.
 func TestPolicyByNameAndID(t *testing.T) {
 	inSite(t, func(s *site) {
-		p := &people{service: &service{cluster: s.cluster, epoch: 5}}
-		s.node("a:1", s.serving(p))
-		c, mine, other := s.client([]string{"a:1"}), created(s.T, s.cluster, "acme/orders"), created(s.T, s.cluster, "acme/other")
+		p := &policyService{service: &service{cluster: s.cluster, epoch: 5}}
+		s.startNode("a:1", s.withService(p))
+		c, mine, other := s.newClient([]string{"a:1"}), newCreatedPolicy(s.T, s.cluster, "acme/orders"), newCreatedPolicy(s.T, s.cluster, "acme/other")
 		foreign, changed := mine, mine
 		foreign.ClusterID, changed.Accepted = api.ID{9}, 2
 		for _, which := range []string{"acme/orders", mine.ID.String()} {

@@ -43,8 +43,8 @@ func (s *site) newestPolicy() {
 		}
 	}
 	newer := otherImage.Constraint()
-	s.node("old:1")
-	s.node("new:1", showing(signedPolicy(t, s.cluster, 99, 5, 1, newer)))
+	s.startNode("old:1")
+	s.startNode("new:1", showing(signedPolicy(t, s.cluster, 99, 5, 1, newer)))
 	for name, policy := range map[string][]byte{
 		"a stranger's signature": signedPolicy(t, s.cluster, 98, 5, 1, newer),
 		"another cluster's":      signedPolicy(t, newCluster(t, 77, world().Root(), newer), 99, 5, 1, newer),
@@ -52,12 +52,12 @@ func (s *site) newestPolicy() {
 		"garbage":                []byte("policy"),
 		"none":                   nil,
 	} {
-		s.node("bad:1", showing(policy))
-		if _, err := s.client([]string{"bad:1"}).Cluster(t.Context()); !errors.Is(err, ErrNode) {
+		s.startNode("bad:1", showing(policy))
+		if _, err := s.newClient([]string{"bad:1"}).Cluster(t.Context()); !errors.Is(err, ErrNode) {
 			t.Errorf("%s: got %v, want ErrNode", name, err)
 		}
 	}
-	c := s.client([]string{"new:1", "old:1"})
+	c := s.newClient([]string{"new:1", "old:1"})
 	if _, err := c.Cluster(t.Context()); err != nil { // either of them; now make sure of the new one
 		t.Fatal(err)
 	}
@@ -66,7 +66,7 @@ func (s *site) newestPolicy() {
 		t.Fatalf("ask a node with the newer policy: got version %d, %v; want 2", c.NodePolicy(), err)
 	}
 	c.transport.Renew()
-	only := s.client([]string{"old:1"}, func(cfg *Config) { cfg.MinNodePolicy = 2 })
+	only := s.newClient([]string{"old:1"}, func(cfg *Config) { cfg.MinNodePolicy = 2 })
 	if _, err := only.Cluster(t.Context()); !errors.Is(err, ErrNode) {
 		t.Errorf("a node of older code, where version 2 was seen: got %v, want ErrNode", err)
 	}
@@ -85,8 +85,8 @@ func TestAnyMemberIsForOperatorsOnly(t *testing.T) {
 func (s *site) anyMember() {
 	s.Helper()
 	t := s.T
-	s.node("a:1", func(cfg *nodeConfig) { cfg.image = otherImage })
-	c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true })
+	s.startNode("a:1", func(cfg *nodeConfig) { cfg.image = otherImage })
+	c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true })
 	if _, err := c.Cluster(t.Context()); err != nil {
 		t.Errorf("looking at the cluster: got %v, want success", err)
 	}
@@ -104,8 +104,8 @@ func (s *site) anyMember() {
 		t.Errorf("a verdict: got %v, want ErrConfig", err)
 	}
 	stranger := newCluster(t, 55, world().Root(), nodeImage.Constraint())
-	s.node("b:1", func(cfg *nodeConfig) { cfg.cluster = stranger })
-	if _, err := s.client([]string{"b:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(t.Context()); err == nil {
+	s.startNode("b:1", func(cfg *nodeConfig) { cfg.cluster = stranger })
+	if _, err := s.newClient([]string{"b:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(t.Context()); err == nil {
 		t.Error("a node of another cluster was accepted")
 	}
 }
@@ -128,12 +128,12 @@ func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 				}
 			},
 		} {
-			s.node("a:1").service.describe = func(c *api.Cluster) {
+			s.startNode("a:1").service.describe = func(c *api.Cluster) {
 				m := api.Member{Slot: "a", APIAddr: "h:1", TEE: "sgx", Measurement: "00", TCBStatus: "UpToDate"}
 				spoil(c, &m)
 				c.Members = append(c.Members, m)
 			}
-			if _, err := s.client([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(s.T.Context()); !errors.Is(err, ErrReply) {
+			if _, err := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(s.T.Context()); !errors.Is(err, ErrReply) {
 				s.T.Errorf("%s: got %v, want ErrReply", name, err)
 			}
 		}
@@ -145,8 +145,8 @@ func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 func TestWordsOfANodeStayOnOneLine(t *testing.T) {
 	const lines = "over\nThe cluster has accepted it.\x1b[2J\u009b2J\u202e"
 	inSite(t, func(s *site) {
-		n := s.node("a:1", func(cfg *nodeConfig) { cfg.image = otherImage })
-		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true })
+		n := s.startNode("a:1", func(cfg *nodeConfig) { cfg.image = otherImage })
+		c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.AnyMember = true })
 		wantOneLine := func(what string, err error) {
 			if err == nil || strings.ContainsFunc(err.Error(), func(r rune) bool { return !unicode.IsPrint(r) }) {
 				s.T.Errorf("%s: got %q, want an error with only printable characters", what, err)
@@ -191,20 +191,20 @@ func TestAnEndedNodeIsLeftAlone(t *testing.T) {
 // The client also moves on if a node reports the end of its epoch in the handshake.
 func TestAnEndedNodeIsLeftAloneFromTheHandshakeOn(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("ended:1", func(n *nodeConfig) {
+		s.startNode("ended:1", func(n *nodeConfig) {
 			n.channel = func(c *ratls.Config) {
 				c.Verify = func(context.Context, ratls.Hello, ratls.Evidence) (*attest.Verified, error) {
 					return nil, &ratls.RefusedError{Code: ratls.Code(api.CodeEnded), Message: "stopped for a recovery"}
 				}
 			}
 		})
-		s.node("next:1")
-		c := s.client([]string{"ended:1", "next:1"})
+		s.startNode("next:1")
+		c := s.newClient([]string{"ended:1", "next:1"})
 		c.endpoints.putFirst("ended:1")
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Error(err)
 		}
-		if got := s.net.dialled(); !slices.Equal(got, []string{"ended:1", "next:1"}) {
+		if got := s.net.dialledAddresses(); !slices.Equal(got, []string{"ended:1", "next:1"}) {
 			s.Errorf("dialled %v, want ended:1 and then next:1", got)
 		}
 	})

@@ -13,26 +13,26 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func taking(d time.Duration) func(context.Context) error {
+func delayBy(d time.Duration) func(context.Context) error {
 	return func(ctx context.Context) error { return pause.For(ctx, d) }
 }
 
 func TestALateAnswerCostsASecond(t *testing.T) {
 	inSite(t, func(s *site) {
-		a, b := s.node("a:1"), s.node("b:1")
-		c := s.client([]string{"a:1", "b:1"}, func(c *Config) { c.NoMembers = true })
-		if _, err := s.keyWithin(c, time.Minute); err != nil || b.service.count() != 0 {
-			s.Fatalf("a prompt answer: got %v, and %d other requests; want success and none", err, b.service.count())
+		a, b := s.startNode("a:1"), s.startNode("b:1")
+		c := s.newClient([]string{"a:1", "b:1"}, func(c *Config) { c.NoMembers = true })
+		if _, err := s.keyWithin(c, time.Minute); err != nil || b.service.countCalls() != 0 {
+			s.Fatalf("a prompt answer: got %v, and %d other requests; want success and none", err, b.service.countCalls())
 		}
-		a.answers(taking(time.Hour))
+		a.setRequestHook(delayBy(time.Hour))
 		if took, err := s.keyWithin(c, 2*time.Second); err != nil || took != firstHedgeDelay {
 			s.Errorf("beside a frozen node: got %v after %v, want a key after %v", err, took, firstHedgeDelay)
 		}
 		if !c.endpoints.silent["a:1"] || c.endpoints.preferred != "b:1" {
 			s.Errorf("the slow node is not avoided: %+v", c.endpoints)
 		}
-		a.answers(taking(3 * time.Second))
-		b.answers(taking(time.Hour))
+		a.setRequestHook(delayBy(3 * time.Second))
+		b.setRequestHook(delayBy(time.Hour))
 		if took, err := s.keyWithin(c, time.Minute); err != nil || took != 3*time.Second {
 			s.Errorf("the first attempt did not go on: got %v after %v, want a key after 3s", err, took)
 		}
@@ -42,10 +42,10 @@ func TestALateAnswerCostsASecond(t *testing.T) {
 func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 	inSite(t, func(s *site) {
 		for _, addr := range threeNodes {
-			s.node(addr)
+			s.startNode(addr)
 		}
 		defer time.Sleep(time.Minute) // the other handshakes end
-		c := s.client(threeNodes, func(c *Config) {
+		c := s.newClient(threeNodes, func(c *Config) {
 			quote := c.Attest
 			c.AttemptTimeout, c.NoMembers = DefaultAttemptTimeout, true
 			c.Attest = func(ctx context.Context, data [64]byte) (ratls.Evidence, error) {
@@ -64,13 +64,13 @@ func TestSlowQuotesSurviveTheSecondNode(t *testing.T) {
 // conflict.
 func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 	inSite(t, func(s *site) {
-		a, b := s.node("a:1"), s.node("b:1")
-		a.answers(taking(time.Hour))
-		a.service.holds = func(api.RegisterStep) api.RegisterResult {
+		a, b := s.startNode("a:1"), s.startNode("b:1")
+		a.setRequestHook(delayBy(time.Hour))
+		a.service.answerStep = func(api.RegisterStep) api.RegisterResult {
 			return api.RegisterResult{Outcome: api.RegisterConflict, Version: 8, Digest: api.ID{2}, Epoch: 5}
 		}
-		b.service.holds = a.service.holds
-		c := s.client([]string{"a:1", "b:1"})
+		b.service.answerStep = a.service.answerStep
+		c := s.newClient([]string{"a:1", "b:1"})
 		c.endpoints.putFirst("a:1")
 		r, err := c.Register(keyRequest.Constraint, "store")
 		if err != nil {
@@ -87,16 +87,16 @@ func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 func TestOvertakenSwapStaysUnknownAfterAQuotaRefusal(t *testing.T) {
 	inSite(t, func(s *site) {
 		var movedOn atomic.Bool
-		a, b := s.node("a:1"), s.node("b:1")
-		a.answers(taking(time.Hour))
-		a.service.holds = func(api.RegisterStep) api.RegisterResult {
+		a, b := s.startNode("a:1"), s.startNode("b:1")
+		a.setRequestHook(delayBy(time.Hour))
+		a.service.answerStep = func(api.RegisterStep) api.RegisterResult {
 			if movedOn.Load() {
 				return api.RegisterResult{Outcome: api.RegisterConflict, Version: 2, Digest: api.ID{2}, Epoch: 5}
 			}
 			return api.RegisterResult{Outcome: api.RegisterFull, Confirmed: true}
 		}
-		b.service.holds = a.service.holds
-		c := s.client([]string{"a:1", "b:1"})
+		b.service.answerStep = a.service.answerStep
+		c := s.newClient([]string{"a:1", "b:1"})
 		c.endpoints.putFirst("a:1")
 		r, err := c.Register(keyRequest.Constraint, "store")
 		if err != nil {
@@ -120,7 +120,7 @@ func TestAStatementGoesToOneNode(t *testing.T) {
 		var frozen atomic.Bool
 		var taken atomic.Int64
 		for _, addr := range threeNodes {
-			s.node(addr, func(n *nodeConfig) {
+			s.startNode(addr, func(n *nodeConfig) {
 				n.build = func(h http.Handler) http.Handler {
 					return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 						switch {
@@ -137,7 +137,7 @@ func TestAStatementGoesToOneNode(t *testing.T) {
 				}
 			})
 		}
-		c := s.client(threeNodes, func(c *Config) { c.NoMembers = true })
+		c := s.newClient(threeNodes, func(c *Config) { c.NoMembers = true })
 		for _, want := range []time.Duration{4 * time.Second, firstHedgeDelay + 4*time.Second} {
 			c.endpoints.putFirst("a:1")
 			began := time.Now()

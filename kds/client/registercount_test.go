@@ -9,13 +9,13 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// counting is a service that says how many registers there are.
-type counting struct {
+// countService is a service that says how many registers there are.
+type countService struct {
 	*service
 	count api.RegisterCount
 }
 
-func (c counting) CountRegisters(context.Context, api.RegisterCountRequest) (api.RegisterCount, error) {
+func (c countService) CountRegisters(context.Context, api.RegisterCountRequest) (api.RegisterCount, error) {
 	return c.count, nil
 }
 
@@ -37,8 +37,8 @@ func TestCountRegisters(t *testing.T) {
 				count := good
 				count.ClusterID = s.id
 				c.change(&count)
-				s.node("a:1", s.serving(counting{count: count}))
-				got, err := s.client([]string{"a:1"}).CountRegisters(s.Context(), api.RegisterCountRequest{Constraint: appImage.Constraint()})
+				s.startNode("a:1", s.withService(countService{count: count}))
+				got, err := s.newClient([]string{"a:1"}).CountRegisters(s.Context(), api.RegisterCountRequest{Constraint: appImage.Constraint()})
 				if c.good && (err != nil || got != count) {
 					s.Errorf("CountRegisters = %+v, %v; want %+v", got, err, count)
 				}
@@ -54,11 +54,11 @@ func TestCountRegisters(t *testing.T) {
 func TestProve(t *testing.T) {
 	inSite(t, func(s *site) {
 		var steps []api.RegisterStep
-		s.node("a:1").service.holds = func(st api.RegisterStep) api.RegisterResult {
+		s.startNode("a:1").service.answerStep = func(st api.RegisterStep) api.RegisterResult {
 			steps = append(steps, st)
-			return held(api.RegisterDone, 7)(st)
+			return answerWith(api.RegisterDone, 7)(st)
 		}
-		r := s.register("a:1")
+		r := s.openRegister("a:1")
 		for size, want := range map[int]string{0: api.RegisterRead, 1: api.RegisterProve, api.MaxRegisterReceipt: api.RegisterProve, api.MaxRegisterReceipt + 1: api.RegisterRead} {
 			steps = nil
 			receipt := bytes.Repeat([]byte{1}, size)

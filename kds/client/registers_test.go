@@ -22,9 +22,9 @@ import (
 func (s *service) Registers(ctx context.Context, _ api.Evidence, req api.RegisterRequest) (api.RegisterReply, error) {
 	r := api.RegisterReply{ClusterID: s.cluster.id, Epoch: s.epoch, Constraint: req.Constraint, Realm: "sim"}
 	for _, st := range req.Steps {
-		r.Results = append(r.Results, s.holds(st))
+		r.Results = append(r.Results, s.answerStep(st))
 	}
-	if err := s.enter(ctx); err != nil { // after it was done: the answer is lost
+	if err := s.beginCall(ctx); err != nil { // after it was done: the answer is lost
 		return api.RegisterReply{}, err
 	}
 	binding, err := derive.Registers(derive.Simulated, derive.Constraint(req.Constraint))
@@ -44,8 +44,8 @@ func (s *service) CountRegisters(context.Context, api.RegisterCountRequest) (api
 	return api.RegisterCount{}, errors.New("nobody asks")
 }
 
-// held returns a function that answers each step with the given outcome and version.
-func held(outcome string, version uint64) func(api.RegisterStep) api.RegisterResult {
+// answerWith returns a function that answers each step with the given outcome and version.
+func answerWith(outcome string, version uint64) func(api.RegisterStep) api.RegisterResult {
 	return func(st api.RegisterStep) api.RegisterResult {
 		r := api.RegisterResult{Outcome: outcome, Version: version, Epoch: 5, Confirmed: outcome != api.RegisterUnconfirmed}
 		if st.Kind == api.RegisterSwap && version == st.Version {
@@ -55,9 +55,9 @@ func held(outcome string, version uint64) func(api.RegisterStep) api.RegisterRes
 	}
 }
 
-func (s *site) register(endpoints ...string) *Register {
+func (s *site) openRegister(endpoints ...string) *Register {
 	s.Helper()
-	r, err := s.client(endpoints).Register(appImage.Constraint(), "db")
+	r, err := s.newClient(endpoints).Register(appImage.Constraint(), "db")
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -70,8 +70,8 @@ func TestOutcomesOfRegisters(t *testing.T) {
 		api.RegisterRemoved: ErrRegisterRemoved, api.RegisterFull: ErrRegisterRoom, "later": ErrReply} {
 		t.Run(outcome, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1").service.holds = held(outcome, 7)
-				r := s.register("a:1")
+				s.startNode("a:1").service.answerStep = answerWith(outcome, 7)
+				r := s.openRegister("a:1")
 				if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, want) || (err == nil) != (want == nil) {
 					s.Errorf("got %v, want %v", err, want)
 				}
@@ -87,8 +87,8 @@ func TestOutcomesOfRegisters(t *testing.T) {
 // register's name.
 func TestHowToAccept(t *testing.T) {
 	inSite(t, func(s *site) {
-		s.node("a:1")
-		c := s.client([]string{"a:1"})
+		s.startNode("a:1")
+		c := s.newClient([]string{"a:1"})
 		state := strings.Repeat("ab", 32)
 		for constraint, want := range map[string]string{
 			"C:" + state + " SEC:STALE": `operators can accept it: claviger cluster registers --constraint 'C:` + state + ` SEC:STALE' --name 'it'\''s;$x' --accept ` + state,
@@ -114,18 +114,18 @@ func TestHowToAccept(t *testing.T) {
 // and must not be reported as a conflict, because they may have built on its data.
 func TestLostAnswerOfASwap(t *testing.T) {
 	inSite(t, func(s *site) {
-		a, b := s.node("a:1"), s.node("b:1")
+		a, b := s.startNode("a:1"), s.startNode("b:1")
 		lost := api.NewProblem(api.CodeNoQuorum, "lost")
 		a.service.before = func(context.Context) error { return lost }
 		var now uint64 = 7
 		answer := func(st api.RegisterStep) api.RegisterResult {
 			if st.Version < now {
-				return held(api.RegisterConflict, now)(st)
+				return answerWith(api.RegisterConflict, now)(st)
 			}
-			return held(api.RegisterDone, now)(st)
+			return answerWith(api.RegisterDone, now)(st)
 		}
-		a.service.holds, b.service.holds = answer, answer
-		c := s.client([]string{"a:1", "b:1"})
+		a.service.answerStep, b.service.answerStep = answer, answer
+		c := s.newClient([]string{"a:1", "b:1"})
 		c.endpoints.putFirst("a:1")
 		r, err := c.Register(appImage.Constraint(), "db")
 		if err != nil {
@@ -155,15 +155,15 @@ func TestLostAnswerOfASwap(t *testing.T) {
 // Concurrent swaps of many stores share requests, and each gets its own result.
 func TestConcurrentSwapsAreBatched(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
-		n.service.holds = func(st api.RegisterStep) api.RegisterResult {
+		n := s.startNode("a:1")
+		n.service.answerStep = func(st api.RegisterStep) api.RegisterResult {
 			if st.Name == "7" {
-				return held(api.RegisterConflict, 9)(st)
+				return answerWith(api.RegisterConflict, 9)(st)
 			}
-			return held(api.RegisterDone, st.Version)(st)
+			return answerWith(api.RegisterDone, st.Version)(st)
 		}
 		n.service.before = func(context.Context) error { time.Sleep(time.Second); return nil }
-		c := s.client([]string{"a:1"}, noMembers)
+		c := s.newClient([]string{"a:1"}, noMembers)
 		var all sync.WaitGroup
 		for i := range 100 {
 			r, err := c.Register(appImage.Constraint(), fmt.Sprint(i))
@@ -182,8 +182,8 @@ func TestConcurrentSwapsAreBatched(t *testing.T) {
 		}
 		synctest.Wait()
 		all.Wait()
-		if n.service.count() > 2*registerRequestsInFlight+1 {
-			s.Errorf("%d requests for 100 swaps, want at most %d", n.service.count(), 2*registerRequestsInFlight+1)
+		if n.service.countCalls() > 2*registerRequestsInFlight+1 {
+			s.Errorf("%d requests for 100 swaps, want at most %d", n.service.countCalls(), 2*registerRequestsInFlight+1)
 		}
 	})
 }
@@ -195,14 +195,14 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 		for now, want := range map[uint64]error{5: ErrOutcome, 7: persist.ErrConflict, 8: ErrOutcome} {
 			t.Run(fmt.Sprintf("before=%t/now=%d", before, now), func(t *testing.T) {
 				inSite(t, func(s *site) {
-					a := s.node("a:1").service
-					a.holds, a.before = held(api.RegisterDone, 7), func(context.Context) error { return api.NewProblem(api.CodeNoQuorum, "lost") }
+					a := s.startNode("a:1").service
+					a.answerStep, a.before = answerWith(api.RegisterDone, 7), func(context.Context) error { return api.NewProblem(api.CodeNoQuorum, "lost") }
 					endpoints := []string{"a:1"}
 					if !before {
 						endpoints = append(endpoints, "b:1")
-						s.node("b:1").service.holds = held(api.RegisterConflict, now)
+						s.startNode("b:1").service.answerStep = answerWith(api.RegisterConflict, now)
 					}
-					c := s.client(endpoints)
+					c := s.newClient(endpoints)
 					c.endpoints.putFirst("a:1")
 					r, err := c.Register(appImage.Constraint(), "db")
 					if err != nil {
@@ -215,7 +215,7 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 							s.Errorf("without an answer: got %v, want an error other than a conflict", err)
 						}
 						synctest.Wait() // the last attempt is over
-						a.holds, a.before = held(api.RegisterConflict, now), nil
+						a.answerStep, a.before = answerWith(api.RegisterConflict, now), nil
 					}
 					if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, want) || errors.Is(err, ErrOutcome) != (now != 7) {
 						s.Errorf("got %v, want %v", err, want)
@@ -231,11 +231,11 @@ func TestSwapReplyMustMatchTheRequest(t *testing.T) {
 	for name, said := range map[string]api.RegisterResult{"version": {Version: 8, Digest: api.ID{1}}, "digest": {Version: 7, Digest: api.ID{2}}} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1").service.holds = func(api.RegisterStep) api.RegisterResult {
+				s.startNode("a:1").service.answerStep = func(api.RegisterStep) api.RegisterResult {
 					said.Outcome, said.Epoch, said.Confirmed = api.RegisterDone, 5, true
 					return said
 				}
-				if err := s.register("a:1").Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrReply) {
+				if err := s.openRegister("a:1").Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrReply) {
 					s.Errorf("got %v, want ErrReply", err)
 				}
 			})
@@ -246,13 +246,13 @@ func TestSwapReplyMustMatchTheRequest(t *testing.T) {
 // The receipt that is kept is the newest, by epoch and then by version, in whatever order the answers come.
 func TestNewestReceiptIsKept(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
-		r := s.register("a:1")
+		n := s.startNode("a:1")
+		r := s.openRegister("a:1")
 		type word struct{ epoch, version uint64 }
 		for _, step := range []struct{ said, kept word }{
 			{word{5, 7}, word{5, 7}}, {word{5, 8}, word{5, 8}}, {word{5, 6}, word{5, 8}}, {word{6, 2}, word{6, 2}}, {word{5, 9}, word{6, 2}}, {word{6, 3}, word{6, 3}},
 		} {
-			n.service.holds = func(api.RegisterStep) api.RegisterResult {
+			n.service.answerStep = func(api.RegisterStep) api.RegisterResult {
 				return api.RegisterResult{Outcome: api.RegisterConflict, Version: step.said.version, Epoch: step.said.epoch, Confirmed: true}
 			}
 			if err := r.Swap(s.Context(), 100, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
@@ -280,9 +280,9 @@ func TestWrongRegisterReplies(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				n := s.node("a:1")
-				n.service.holds, n.service.reply = held(api.RegisterDone, 7), change
-				r := s.register("a:1")
+				n := s.startNode("a:1")
+				n.service.answerStep, n.service.reply = answerWith(api.RegisterDone, 7), change
+				r := s.openRegister("a:1")
 				if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrReply) || r.Receipt() != nil {
 					s.Errorf("got %v, want ErrReply and no receipt", err)
 				}
@@ -294,17 +294,17 @@ func TestWrongRegisterReplies(t *testing.T) {
 // While a cluster is updated, swaps go to the nodes that know registers. Where there is none, the error says what to do.
 func TestRegistersOfAnOlderCluster(t *testing.T) {
 	inSite(t, func(s *site) {
-		old := s.node("old:1", func(n *nodeConfig) { n.build = releasedtest.Node })
-		if err := s.register("old:1").Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrOutdated) || errors.Is(err, persist.ErrConflict) {
+		old := s.startNode("old:1", func(n *nodeConfig) { n.build = releasedtest.Node })
+		if err := s.openRegister("old:1").Swap(s.Context(), 1, [32]byte{1}); !errors.Is(err, ErrOutdated) || errors.Is(err, persist.ErrConflict) {
 			s.Errorf("an old cluster: got %v, want ErrOutdated and no conflict", err)
 		}
-		s.node("new:1").service.holds = held(api.RegisterDone, 1)
+		s.startNode("new:1").service.answerStep = answerWith(api.RegisterDone, 1)
 		for range 3 {
-			if err := s.register("old:1", "new:1").Swap(s.Context(), 1, [32]byte{1}); err != nil {
+			if err := s.openRegister("old:1", "new:1").Swap(s.Context(), 1, [32]byte{1}); err != nil {
 				s.Errorf("half-way: got %v, want success", err)
 			}
 		}
-		if old.service.count() > 0 {
+		if old.service.countCalls() > 0 {
 			s.Error("an old node was asked to swap")
 		}
 	})

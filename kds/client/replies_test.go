@@ -34,13 +34,13 @@ func TestWrongKeyReplies(t *testing.T) {
 	for name, change := range tests {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				n := s.node("a:1")
+				n := s.startNode("a:1")
 				n.service.key = change
 				req := keyRequest
 				req.Version = firstVersion
-				key, _, err := s.client([]string{"a:1"}).Key(s.Context(), req)
-				if !errors.Is(err, ErrReply) || !key.IsZero() || n.service.count() != 1 {
-					s.Errorf("got %v after %d calls, want ErrReply and no key after one call", err, n.service.count())
+				key, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), req)
+				if !errors.Is(err, ErrReply) || !key.IsZero() || n.service.countCalls() != 1 {
+					s.Errorf("got %v after %d calls, want ErrReply and no key after one call", err, n.service.countCalls())
 				}
 			})
 		})
@@ -50,9 +50,9 @@ func TestWrongKeyReplies(t *testing.T) {
 // A key whose receipt is signed by a key other than the cluster's was not recorded.
 func TestReceiptOfAnotherSigner(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		n.service.cluster.identity = newSigner(66)
-		key, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest)
+		key, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest)
 		if !errors.Is(err, ErrReply) || !errors.Is(err, api.ErrReceipt) || !key.IsZero() {
 			s.Errorf("got %v, want ErrReply and ErrReceipt, and no key", err)
 		}
@@ -81,9 +81,9 @@ func TestWrongPublicKeyReplies(t *testing.T) {
 	for name, change := range tests {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				n := s.node("a:1")
+				n := s.startNode("a:1")
 				n.service.public = func(r *api.PublicKeyReply) { change(n.service, r) }
-				reply, err := s.client([]string{"a:1"}).PublicKey(s.Context(), api.PublicKeyRequest(keyRequest))
+				reply, err := s.newClient([]string{"a:1"}).PublicKey(s.Context(), api.PublicKeyRequest(keyRequest))
 				if !errors.Is(err, ErrReply) || reply.PublicKey != nil {
 					s.Errorf("got %v, want ErrReply and no result", err)
 				}
@@ -105,9 +105,9 @@ func TestWrongDescriptions(t *testing.T) {
 	for name, change := range clusters {
 		t.Run("cluster/"+name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				n := s.node("a:1")
+				n := s.startNode("a:1")
 				n.service.describe = func(c *api.Cluster) { change(n.service, c) }
-				if got, err := s.client([]string{"a:1"}).Cluster(s.Context()); !errors.Is(err, ErrReply) || got.Manifest != nil {
+				if got, err := s.newClient([]string{"a:1"}).Cluster(s.Context()); !errors.Is(err, ErrReply) || got.Manifest != nil {
 					s.Errorf("got %v, want ErrReply and no result", err)
 				}
 			})
@@ -128,9 +128,9 @@ func TestWrongDescriptions(t *testing.T) {
 	for name, change := range verdicts {
 		t.Run("verdict/"+name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1").service.verdict = change
+				s.startNode("a:1").service.verdict = change
 				req := api.AttestRequest{Quote: []byte{1}, Nonce: api.Nonce("a nonce of ours"), Constraint: keyRequest.Constraint}
-				if v, err := s.client([]string{"a:1"}).Attest(s.Context(), req); !errors.Is(err, ErrReply) || v.OK || v.Token != "" {
+				if v, err := s.newClient([]string{"a:1"}).Attest(s.Context(), req); !errors.Is(err, ErrReply) || v.OK || v.Token != "" {
 					s.Errorf("got %v, want ErrReply and no verdict", err)
 				}
 			})
@@ -141,9 +141,9 @@ func TestWrongDescriptions(t *testing.T) {
 // The client rejects a reply that exceeds MaxReplyBody.
 func TestUnreadableReplies(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
+		n := s.startNode("a:1")
 		n.service.key = func(r *api.KeyReply) { r.Name = strings.Repeat("n", api.MaxReplyBody) }
-		if _, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest); !errors.Is(err, ErrReply) {
+		if _, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest); !errors.Is(err, ErrReply) {
 			s.Errorf("oversized reply: got %v, want ErrReply", err)
 		}
 	})

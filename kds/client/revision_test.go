@@ -41,39 +41,39 @@ type requests struct {
 	seen []string
 }
 
-func (r *requests) add(text string) {
+func (r *requests) recordRequest(text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.seen = append(r.seen, text)
 }
 
-// take returns and clears the records.
-func (r *requests) take() string {
+// takeRecorded returns and clears the records.
+func (r *requests) takeRecorded() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer func() { r.seen = nil }()
 	return strings.Join(r.seen, " ")
 }
 
-// first makes a node behave like the first release, and records its refusals.
-func (r *requests) first(next http.Handler) http.Handler {
+// wrapAsFirstRelease makes a node behave like the first release, and records its refusals.
+func (r *requests) wrapAsFirstRelease(next http.Handler) http.Handler {
 	node := releasedtest.Node(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		answer := httptest.NewRecorder()
 		node.ServeHTTP(answer, req)
 		if answer.Code != http.StatusOK {
-			r.add("refused")
+			r.recordRequest("refused")
 		}
 		copyAnswer(w, answer, answer.Body.Bytes())
 	})
 }
 
-// later makes a node one of revision 1001, which understands laterRequest and answers with laterReply.
-func (r *requests) later(next http.Handler) http.Handler {
+// wrapAsLaterRevision makes a node one of revision 1001, which understands laterRequest and answers with laterReply.
+func (r *requests) wrapAsLaterRevision(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		reader, err := api.ParseRevision(req.Header.Values(api.RevisionHeader))
 		if err != nil {
-			r.add(err.Error())
+			r.recordRequest(err.Error())
 		}
 		req.Header.Del(api.NeedsHeader)
 		body, err := io.ReadAll(req.Body)
@@ -84,7 +84,7 @@ func (r *requests) later(next http.Handler) http.Handler {
 		if fields := map[string]any{}; json.Unmarshal(body, &fields) == nil && req.URL.Path == "/v1/keys" {
 			for _, name := range []string{"policy", "trace"} {
 				if value, ok := fields[name].(string); ok {
-					r.add(name + "=" + value)
+					r.recordRequest(name + "=" + value)
 					delete(fields, name)
 				}
 			}
@@ -143,8 +143,8 @@ func (c *Client) askReleased(s *site, endpoint, path string, request, reply any)
 	return nil
 }
 
-// released gets a key from one node as the first release does.
-func (c *Client) released(s *site, endpoint string) error {
+// getKeyAsFirstRelease gets a key from one node as the first release does.
+func (c *Client) getKeyAsFirstRelease(s *site, endpoint string) error {
 	var reply releasedtest.KeyReply
 	if err := c.askReleased(s, endpoint, "/v1/keys", keyRequest, &reply); err != nil {
 		return err
@@ -163,14 +163,14 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 		first, newest := &requests{}, &requests{}
 		var nodes []*member
 		for _, addr := range endpoints {
-			nodes = append(nodes, s.node(addr, func(n *nodeConfig) { n.build = first.first }))
+			nodes = append(nodes, s.startNode(addr, func(n *nodeConfig) { n.build = first.wrapAsFirstRelease }))
 		}
-		today := s.client(endpoints, noMembers)
-		later := s.client(endpoints, noMembers)
+		today := s.newClient(endpoints, noMembers)
+		later := s.newClient(endpoints, noMembers)
 		later.revision = laterRevision
 		ask := func(updated int) {
 			for _, addr := range endpoints {
-				if err := today.released(s, addr); err != nil {
+				if err := today.getKeyAsFirstRelease(s, addr); err != nil {
 					s.Errorf("%d updated: an app of the first release at %s: got %v, want success", updated, addr, err)
 				}
 				today.endpoints.putFirst(addr)
@@ -181,12 +181,12 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 				if _, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest}); err != nil {
 					s.Errorf("%d updated: a later app at %s: got %v, want success", updated, addr, err)
 				}
-				newest.take()
+				newest.takeRecorded()
 				later.endpoints.putFirst(addr)
 				if _, err := later.keyOf(s, laterRequest{KeyRequest: keyRequest, Trace: "t"}); err != nil {
 					s.Errorf("%d updated: a later app with a hint at %s: got %v, want success", updated, addr, err)
 				}
-				if got, knows := newest.take(), slices.Index(endpoints, addr) < updated-len(endpoints); (got == "trace=t") != knows {
+				if got, knows := newest.takeRecorded(), slices.Index(endpoints, addr) < updated-len(endpoints); (got == "trace=t") != knows {
 					s.Errorf("%d updated: got %s got %q, want the hint: %t", updated, addr, got, knows)
 				}
 			}
@@ -195,10 +195,10 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 				if !errors.Is(err, ErrOutdated) || reply.Key != nil {
 					s.Errorf("%d updated: a request that no node understands: got %v, want ErrOutdated and no result", updated, err)
 				}
-			} else if got := newest.take(); err != nil || reply.Binding != "policy" || got != "policy=p" {
+			} else if got := newest.takeRecorded(); err != nil || reply.Binding != "policy" || got != "policy=p" {
 				s.Errorf("%d updated: a request that one node understands: got %q, %q, %v; want the policy field in both reply and request", updated, reply.Binding, got, err)
 			}
-			if refused := first.take(); refused != "" {
+			if refused := first.takeRecorded(); refused != "" {
 				s.Errorf("%d updated: nodes of the first release refused: %s", updated, refused)
 			}
 		}
@@ -206,9 +206,9 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 		for i := range 2 * len(endpoints) {
 			at := i % len(endpoints)
 			nodes[at].stop()
-			nodes[at] = s.node(endpoints[at], func(n *nodeConfig) {
+			nodes[at] = s.startNode(endpoints[at], func(n *nodeConfig) {
 				if i >= len(endpoints) {
-					n.build = newest.later
+					n.build = newest.wrapAsLaterRevision
 				}
 			})
 			time.Sleep(time.Second) // fake time, in which the pools notice that the old node is gone
@@ -221,28 +221,28 @@ func TestRollingUpdateOfTheAPI(t *testing.T) {
 func TestNodeReplacedByAnOlderOne(t *testing.T) {
 	for name, build := range map[string]func(*requests) func(http.Handler) http.Handler{
 		"of today":             func(*requests) func(http.Handler) http.Handler { return nil },
-		"of the first release": func(r *requests) func(http.Handler) http.Handler { return r.first },
+		"of the first release": func(r *requests) func(http.Handler) http.Handler { return r.wrapAsFirstRelease },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				n := s.node("a:1", func(n *nodeConfig) { n.build = build(&requests{}) })
-				c := s.client([]string{"a:1"})
+				n := s.startNode("a:1", func(n *nodeConfig) { n.build = build(&requests{}) })
+				c := s.newClient([]string{"a:1"})
 				c.revision = laterRevision
 				c.nodeRevisions["a:1"] = laterRevision
-				if _, err := c.keyOf(s, laterRequest{KeyRequest: keyRequest, Trace: "t"}); err != nil || n.service.count() != 1 {
-					s.Errorf("a hint: got %d keys, %v; want one key", n.service.count(), err)
+				if _, err := c.keyOf(s, laterRequest{KeyRequest: keyRequest, Trace: "t"}); err != nil || n.service.countCalls() != 1 {
+					s.Errorf("a hint: got %d keys, %v; want one key", n.service.countCalls(), err)
 				}
 				c.nodeRevisions["a:1"] = laterRevision
-				if _, err := c.keyOf(s, laterRequest{KeyRequest: keyRequest, Policy: "p"}); !errors.Is(err, ErrOutdated) || n.service.count() != 1 {
-					s.Errorf("what must be understood: got %d keys, %v; want ErrOutdated and no second key", n.service.count(), err)
+				if _, err := c.keyOf(s, laterRequest{KeyRequest: keyRequest, Policy: "p"}); !errors.Is(err, ErrOutdated) || n.service.countCalls() != 1 {
+					s.Errorf("what must be understood: got %d keys, %v; want ErrOutdated and no second key", n.service.countCalls(), err)
 				}
 			})
 		})
 	}
 }
 
-// replace makes a node apply pairs of string replacements to its replies.
-func replace(pairs ...string) func(*nodeConfig) {
+// replaceInReplies makes a node apply pairs of string replacements to its replies.
+func replaceInReplies(pairs ...string) func(*nodeConfig) {
 	return func(n *nodeConfig) {
 		n.build = func(next http.Handler) http.Handler {
 			return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
@@ -268,8 +268,8 @@ func TestRepliesMayHaveUnknownFields(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				s.node("a:1", replace(tt.pairs...))
-				key, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest)
+				s.startNode("a:1", replaceInReplies(tt.pairs...))
+				key, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest)
 				good := err == nil && bytes.Equal(key.Reveal(), keyBytes)
 				if good != tt.good {
 					s.Errorf("got the key: %t (%v), want %t", good, err, tt.good)
@@ -285,11 +285,11 @@ func TestRepliesMayHaveUnknownFields(t *testing.T) {
 // A refusal may have unknown fields and an unknown code. Its HTTP status then determines whether the client retries.
 func TestRefusalsMayHaveUnknownFieldsAndCodes(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1", replace(`{"type"`, `{"wait":3,"type"`, `"code":"policy_denied"`, `"code":"quota_spent"`))
+		n := s.startNode("a:1", replaceInReplies(`{"type"`, `{"wait":3,"type"`, `"code":"policy_denied"`, `"code":"quota_spent"`))
 		n.service.before = func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no") }
-		_, _, err := s.client([]string{"a:1"}).Key(s.Context(), keyRequest)
-		if !errors.Is(err, &api.Problem{Code: "quota_spent"}) || n.service.count() != 1 {
-			s.Errorf("after %d calls: got %v, want quota_spent after one call", n.service.count(), err)
+		_, _, err := s.newClient([]string{"a:1"}).Key(s.Context(), keyRequest)
+		if !errors.Is(err, &api.Problem{Code: "quota_spent"}) || n.service.countCalls() != 1 {
+			s.Errorf("after %d calls: got %v, want quota_spent after one call", n.service.countCalls(), err)
 		}
 	})
 	for _, tt := range []struct {

@@ -17,20 +17,20 @@ type service struct {
 	cluster cluster
 	epoch   uint64
 
-	mu       sync.Mutex
-	before   func(ctx context.Context) error // runs first; an error is the answer
-	key      func(*api.KeyReply)             // changes a key reply after it is complete
-	public   func(*api.PublicKeyReply)
-	verdict  func(*api.Verdict)
-	describe func(*api.Cluster)
-	operated func(*api.AdminReply)
-	holds    func(api.RegisterStep) api.RegisterResult // registers
-	reply    func(*api.RegisterReply)
-	calls    int
-	seen     api.Evidence
+	mu         sync.Mutex
+	before     func(ctx context.Context) error // runs first; an error is the answer
+	key        func(*api.KeyReply)             // changes a key reply after it is complete
+	public     func(*api.PublicKeyReply)
+	verdict    func(*api.Verdict)
+	describe   func(*api.Cluster)
+	operated   func(*api.AdminReply)
+	answerStep func(api.RegisterStep) api.RegisterResult // registers
+	reply      func(*api.RegisterReply)
+	calls      int
+	seen       api.Evidence
 }
 
-func (s *service) enter(ctx context.Context) error {
+func (s *service) beginCall(ctx context.Context) error {
 	s.mu.Lock()
 	s.calls++
 	before := s.before
@@ -41,7 +41,7 @@ func (s *service) enter(ctx context.Context) error {
 	return nil
 }
 
-func (s *service) count() int {
+func (s *service) countCalls() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.calls
@@ -56,7 +56,7 @@ func (s *service) Release(ctx context.Context, ev api.Evidence, req api.KeyReque
 	s.mu.Lock()
 	s.seen = ev
 	s.mu.Unlock()
-	if err := s.enter(ctx); err != nil {
+	if err := s.beginCall(ctx); err != nil {
 		return api.KeyReply{}, err
 	}
 	reply := api.KeyReply{
@@ -67,12 +67,12 @@ func (s *service) Release(ctx context.Context, ev api.Evidence, req api.KeyReque
 		s.key(&reply)
 	}
 	var err error
-	reply.Receipt, err = s.receipt(reply)
+	reply.Receipt, err = s.newReceipt(reply)
 	return reply, err
 }
 
-// receipt logs the release as the only leaf of a tree.
-func (s *service) receipt(r api.KeyReply) (api.Receipt, error) {
+// newReceipt logs the release as the only leaf of a tree.
+func (s *service) newReceipt(r api.KeyReply) (api.Receipt, error) {
 	record := api.Record{
 		Label: api.RecordLabel, ClusterID: r.ClusterID, Epoch: r.Epoch, Realm: r.Realm, Constraint: r.Constraint, Name: r.Name,
 		Purpose: r.Purpose, Generation: r.Version.Generation, Counter: r.Version.Counter, TEE: "tdx",
@@ -89,7 +89,7 @@ func (s *service) receipt(r api.KeyReply) (api.Receipt, error) {
 }
 
 func (s *service) PublicKey(ctx context.Context, req api.PublicKeyRequest) (api.PublicKeyReply, error) {
-	if err := s.enter(ctx); err != nil {
+	if err := s.beginCall(ctx); err != nil {
 		return api.PublicKeyReply{}, err
 	}
 	reply := api.PublicKeyReply{
@@ -113,17 +113,17 @@ func (s *service) PublicKey(ctx context.Context, req api.PublicKeyRequest) (api.
 func (s *service) Attest(ctx context.Context, req api.AttestRequest) (api.Verdict, error) {
 	v := api.Verdict{OK: true, Status: "UpToDate", ClusterID: s.cluster.id, Epoch: s.epoch, Time: instant, Constraint: req.Constraint}
 	var err error
-	if v.Token, err = s.cluster.token(req, s.epoch); err != nil {
+	if v.Token, err = s.cluster.issueToken(req, s.epoch); err != nil {
 		return api.Verdict{}, err
 	}
 	if s.verdict != nil {
 		s.verdict(&v)
 	}
-	return v, s.enter(ctx)
+	return v, s.beginCall(ctx)
 }
 
-// token issues an EAR token for a TD. The changes simulate a faulty or lying cluster.
-func (c cluster) token(req api.AttestRequest, epoch uint64, changes ...func(*attest.Claims, *ear.Statement)) (string, error) {
+// issueToken issues an EAR token for a TD. The changes simulate a faulty or lying cluster.
+func (c cluster) issueToken(req api.AttestRequest, epoch uint64, changes ...func(*attest.Claims, *ear.Statement)) (string, error) {
 	claims := attest.Claims{TEE: attest.TDX, TDX: &attest.TDXClaims{TDAttributes: [8]byte{3: 0x10}}, Root: world().Root()}
 	claims.TCB.Status = attest.StatusUpToDate
 	if req.ReportData != nil {
@@ -157,7 +157,7 @@ func (s *service) KeySet(ctx context.Context) (api.KeySet, error) {
 	if err != nil {
 		return api.KeySet{}, err
 	}
-	return v.KeySet(), s.enter(ctx)
+	return v.KeySet(), s.beginCall(ctx)
 }
 
 func (s *service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
@@ -169,11 +169,11 @@ func (s *service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminR
 	if s.operated != nil {
 		s.operated(&reply)
 	}
-	return reply, s.enter(ctx)
+	return reply, s.beginCall(ctx)
 }
 
 func (s *service) Cluster(ctx context.Context) (api.Cluster, error) {
-	if err := s.enter(ctx); err != nil {
+	if err := s.beginCall(ctx); err != nil {
 		return api.Cluster{}, err
 	}
 	out := api.Cluster{

@@ -105,7 +105,7 @@ func (n *network) listen(addr string) *pipes {
 	return p
 }
 
-func (n *network) dialled() []string {
+func (n *network) dialledAddresses() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.dials)
@@ -197,8 +197,8 @@ type nodeConfig struct {
 	key       *ecdsa.PrivateKey               // boot key
 }
 
-// node starts a node at addr.
-func (s *site) node(addr string, changes ...func(*nodeConfig)) *member {
+// startNode starts a node at addr.
+func (s *site) startNode(addr string, changes ...func(*nodeConfig)) *member {
 	s.Helper()
 	key, err := ratls.NewKey()
 	if err != nil {
@@ -244,7 +244,7 @@ func (s *site) channelOf(cfg nodeConfig) *ratls.Config {
 	if err != nil {
 		s.Fatal(err)
 	}
-	attester := s.attester(cfg.machine, cfg.image)
+	attester := s.newAttester(cfg.machine, cfg.image)
 	channel := &ratls.Config{
 		Protocols: []string{Protocol, ProtocolFrames}, ClusterID: cfg.cluster.id, Epoch: cfg.epoch, Key: cfg.key,
 		Attest: func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
@@ -263,8 +263,8 @@ func (s *site) channelOf(cfg nodeConfig) *ratls.Config {
 	return channel
 }
 
-// attester launches an image on a machine and returns its evidence.
-func (s *site) attester(machine string, image sim.Image) func(context.Context, [64]byte) (ratls.Evidence, error) {
+// newAttester launches an image on a machine and returns its evidence.
+func (s *site) newAttester(machine string, image sim.Image) func(context.Context, [64]byte) (ratls.Evidence, error) {
 	s.Helper()
 	m, err := world().Machine(machine)
 	if err != nil {
@@ -308,12 +308,12 @@ func verifyClientWith(verifier *attest.Verifier, ev ratls.Evidence) (*attest.Ver
 	return verifier.Verify(quote, bundle, instant)
 }
 
-// client returns an app's client that pins the site's cluster.
-func (s *site) client(endpoints []string, changes ...func(*Config)) *Client {
+// newClient returns an app's client that pins the site's cluster.
+func (s *site) newClient(endpoints []string, changes ...func(*Config)) *Client {
 	s.Helper()
 	cfg := Config{
 		ClusterID: s.id, Endpoints: endpoints, Root: world().Root(),
-		Attest: s.attester("app machine", appImage), Clock: func() time.Time { return instant },
+		Attest: s.newAttester("app machine", appImage), Clock: func() time.Time { return instant },
 		Net: s.net.dial, AttemptTimeout: 5 * time.Second,
 	}
 	for _, change := range changes {
@@ -327,8 +327,8 @@ func (s *site) client(endpoints []string, changes ...func(*Config)) *Client {
 	return c
 }
 
-// drain reads from a connection until it closes, and never responds.
-func drain(c net.Conn) { io.Copy(io.Discard, c) }
+// drainConn reads from a connection until it closes, and never responds.
+func drainConn(c net.Conn) { io.Copy(io.Discard, c) }
 
 // selfSigned returns a self-signed certificate without a subject.
 func selfSigned(s *site, key *ecdsa.PrivateKey) tls.Certificate {

@@ -49,7 +49,7 @@ func TestStormModel(t *testing.T) {
 		t.Run(scene.name, func(t *testing.T) {
 			inSite(t, func(s *site) {
 				m := &storm{site: s, cores: map[string]chan struct{}{}}
-				needed := float64(m.run(scene.event))
+				needed := float64(m.runEvent(scene.event))
 				perChannel := float64(m.handshakes.Load()) / needed
 				connections := float64(m.connections.Load()) / needed
 				s.Logf("%s, MODEL of %d agents: %.2f handshakes and %.2f connections for each needed channel; %d of %d polls failed; "+
@@ -86,12 +86,12 @@ type storm struct {
 	settled   time.Duration // from the event to the end of the last poll that failed or took over a second
 }
 
-func scaled(d time.Duration) time.Duration { return d * time.Duration(*stormScale) }
+func scaleDuration(d time.Duration) time.Duration { return d * time.Duration(*stormScale) }
 
-// run returns how many channels the event has ended. Each client polls until it has been served after the event.
-func (m *storm) run(event func(*storm) int) int {
+// runEvent returns how many channels the event has ended. Each client polls until it has been served after the event.
+func (m *storm) runEvent(event func(*storm) int) int {
 	for _, address := range threeNodes {
-		m.startNode(address)
+		m.startModelNode(address)
 	}
 	var eventOver atomic.Bool
 	var unserved atomic.Int64
@@ -107,7 +107,7 @@ func (m *storm) run(event func(*storm) int) int {
 			for ticks := time.Tick(agentPollInterval); unserved.Load() > 0 && time.Now().Before(giveUp); {
 				planned := <-ticks
 				afterEvent := eventOver.Load()
-				if err := m.poll(c, planned); err == nil && afterEvent {
+				if err := m.pollAndRecord(c, planned); err == nil && afterEvent {
 					noteServed()
 				}
 			}
@@ -124,7 +124,7 @@ func (m *storm) run(event func(*storm) int) int {
 	return lost
 }
 
-func (m *storm) poll(c *Client, planned time.Time) error {
+func (m *storm) pollAndRecord(c *Client, planned time.Time) error {
 	err := pollOnce(m.site, c)
 	began := m.began.Load()
 	if began == nil || planned.Before(*began) {
@@ -143,7 +143,7 @@ func (m *storm) poll(c *Client, planned time.Time) error {
 	return err
 }
 
-func (m *storm) startNode(address string) {
+func (m *storm) startModelNode(address string) {
 	verifier, err := attest.NewVerifier(attest.Config{Root: world().Root()})
 	if err != nil {
 		m.Fatal(err)
@@ -159,7 +159,7 @@ func (m *storm) startNode(address string) {
 			return verifyClientWith(verifier, ev)
 		}
 	}
-	m.node(address, func(n *nodeConfig) { n.channel = channel }).answers(func(context.Context) error {
+	m.startNode(address, func(n *nodeConfig) { n.channel = channel }).setRequestHook(func(context.Context) error {
 		m.useCore(address, *stormPoll)
 		return nil
 	})
@@ -168,16 +168,16 @@ func (m *storm) startNode(address string) {
 func (m *storm) useCore(address string, cost time.Duration) {
 	if m.began.Load() != nil {
 		m.cores[address] <- struct{}{}
-		time.Sleep(scaled(cost))
+		time.Sleep(scaleDuration(cost))
 		<-m.cores[address]
 	}
 }
 
 func (m *storm) addClient(i int) *Client {
 	from := &net.UnixAddr{Name: fmt.Sprint("guest", i)}
-	c := m.client(threeNodes, noMembers, func(c *Config) {
+	c := m.newClient(threeNodes, noMembers, func(c *Config) {
 		c.AttemptTimeout = DefaultAttemptTimeout
-		c.Net = func(_ context.Context, _, address string) (net.Conn, error) { return m.connect(from, address) }
+		c.Net = func(_ context.Context, _, address string) (net.Conn, error) { return m.connectFrom(from, address) }
 	})
 	m.clients = append(m.clients, c)
 	return c
@@ -197,8 +197,8 @@ func (c *acceptedConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// connect succeeds at once, as TCP does while the connection waits in the kernel's backlog.
-func (m *storm) connect(from net.Addr, address string) (net.Conn, error) {
+// connectFrom succeeds at once, as TCP does while the connection waits in the kernel's backlog.
+func (m *storm) connectFrom(from net.Addr, address string) (net.Conn, error) {
 	if m.networkDown.Load() {
 		return nil, os.ErrDeadlineExceeded
 	}
@@ -255,7 +255,7 @@ func (m *storm) crashNode() int {
 func (m *storm) stopNode() int {
 	lost := m.countClientsOf(m.nodes[0])
 	m.beginCounting()
-	m.nodes[0].server.DrainSlowly(m.Context(), scaled(exchange.DrainSpacing))
+	m.nodes[0].server.DrainSlowly(m.Context(), scaleDuration(exchange.DrainSpacing))
 	if err := httpserver.End(m.nodes[0].server, 3*time.Second); err != nil {
 		m.Error(err)
 	}

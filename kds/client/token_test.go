@@ -10,15 +10,15 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-var ours = api.Nonce("a nonce of ours")
+var ourNonce = api.Nonce("a nonce of ours")
 
 // A token is fetched once over an attested channel and checked later by somebody who has only the pinned cluster.
 func TestTokenIsVerifiedOffline(t *testing.T) {
 	inSite(t, func(s *site) {
-		n := s.node("a:1")
-		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })
+		n := s.startNode("a:1")
+		c := s.newClient([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })
 		bound := api.ReportData{7}
-		req := api.AttestRequest{Quote: []byte{1}, Nonce: ours, Constraint: keyRequest.Constraint, ReportData: &bound}
+		req := api.AttestRequest{Quote: []byte{1}, Nonce: ourNonce, Constraint: keyRequest.Constraint, ReportData: &bound}
 		verdict, err := c.Attest(s.Context(), req)
 		if err != nil {
 			s.Fatal(err)
@@ -29,7 +29,7 @@ func TestTokenIsVerifiedOffline(t *testing.T) {
 		}
 		n.stop()
 		c.Close()
-		r, err := v.Verify(verdict.Token, instant, Expect{Nonce: ours, Constraint: " SEC:STALE " + keyRequest.Constraint[:len(keyRequest.Constraint)-len(" SEC:STALE")], ReportData: &bound, MinEpoch: 5})
+		r, err := v.Verify(verdict.Token, instant, Expect{Nonce: ourNonce, Constraint: " SEC:STALE " + keyRequest.Constraint[:len(keyRequest.Constraint)-len(" SEC:STALE")], ReportData: &bound, MinEpoch: 5})
 		if err != nil || r.Appraisal.Status != ear.Affirming || r.Evidence.ReportData != bound {
 			s.Errorf("verify offline: got %+v %v, want an affirming result with the report data", r, err)
 		}
@@ -42,12 +42,12 @@ func TestTokenIsVerifiedOffline(t *testing.T) {
 // A token for another request, or from another cluster, is rejected both by Attest and by the offline verifier.
 func TestWrongTokens(t *testing.T) {
 	bound := api.ReportData{7}
-	request := api.AttestRequest{Quote: []byte{1}, Nonce: ours, Constraint: keyRequest.Constraint, ReportData: &bound}
+	request := api.AttestRequest{Quote: []byte{1}, Nonce: ourNonce, Constraint: keyRequest.Constraint, ReportData: &bound}
 	asked := func(change func(*api.AttestRequest)) func(*service) (string, error) {
 		return func(s *service) (string, error) {
 			req := request
 			change(&req)
-			return s.cluster.token(req, s.epoch)
+			return s.cluster.issueToken(req, s.epoch)
 		}
 	}
 	for name, forged := range map[string]func(*service) (string, error){
@@ -56,40 +56,40 @@ func TestWrongTokens(t *testing.T) {
 		"another constraint":  asked(func(r *api.AttestRequest) { r.Constraint = otherImage.Constraint() }),
 		"no constraint":       asked(func(r *api.AttestRequest) { r.Constraint = "" }),
 		"another report data": asked(func(r *api.AttestRequest) { r.ReportData = &api.ReportData{8} }),
-		"old epoch":           func(s *service) (string, error) { return s.cluster.token(request, 4) },
+		"old epoch":           func(s *service) (string, error) { return s.cluster.issueToken(request, 4) },
 		"another cluster": func(s *service) (string, error) {
 			other := s.cluster
 			other.identity = newSigner(66)
-			return other.token(request, s.epoch)
+			return other.issueToken(request, s.epoch)
 		},
 		"another issuer": func(s *service) (string, error) {
-			return s.cluster.token(request, s.epoch, func(_ *attest.Claims, st *ear.Statement) { st.Issuer = "urn:claviger:cluster:00" })
+			return s.cluster.issueToken(request, s.epoch, func(_ *attest.Claims, st *ear.Statement) { st.Issuer = "urn:claviger:cluster:00" })
 		},
 		"another root of trust": func(s *service) (string, error) {
-			return s.cluster.token(request, s.epoch, func(c *attest.Claims, _ *ear.Statement) { c.Root = attest.IntelRoot() })
+			return s.cluster.issueToken(request, s.epoch, func(c *attest.Claims, _ *ear.Statement) { c.Root = attest.IntelRoot() })
 		},
 		"another instant": func(s *service) (string, error) {
-			return s.cluster.token(request, s.epoch, func(_ *attest.Claims, st *ear.Statement) {
+			return s.cluster.issueToken(request, s.epoch, func(_ *attest.Claims, st *ear.Statement) {
 				st.IssuedAt, st.Expires = st.IssuedAt.Add(time.Hour), st.Expires.Add(time.Hour)
 			})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
-				n := s.node("a:1")
+				n := s.startNode("a:1")
 				token, err := forged(n.service)
 				if err != nil {
 					s.Fatal(err)
 				}
 				n.service.verdict = func(v *api.Verdict) { v.Token = token }
-				if v, err := s.client([]string{"a:1"}).Attest(s.Context(), request); !errors.Is(err, ErrReply) || v.OK || v.Token != "" {
+				if v, err := s.newClient([]string{"a:1"}).Attest(s.Context(), request); !errors.Is(err, ErrReply) || v.OK || v.Token != "" {
 					s.Errorf("online: got %v, want ErrReply and no verdict", err)
 				}
 				v, err := NewTokenVerifier(s.id, s.manifest, s.identity.Public())
 				if err != nil {
 					s.Fatal(err)
 				}
-				r, err := v.Verify(token, instant, Expect{Nonce: ours, Constraint: request.Constraint, ReportData: &bound, MinEpoch: 5})
+				r, err := v.Verify(token, instant, Expect{Nonce: ourNonce, Constraint: request.Constraint, ReportData: &bound, MinEpoch: 5})
 				if err == nil || r != nil {
 					s.Error("the offline verifier accepted the token")
 				}
@@ -115,12 +115,12 @@ func TestRefusalBeforeAnyPolicy(t *testing.T) {
 		a := ear.Reject(attest.StageSignature).Refused(ear.Refusal{Code: "evidence_refused", Stage: "signature", Detail: "not genuine"})
 		a.PolicyIDs = policies
 		token, err := ear.Issue(c.identity, ear.Statement{Issuer: api.ClusterURN(c.id), Verifier: ear.VerifierID{Developer: "d", Build: "b"},
-			IssuedAt: instant, Expires: instant.Add(ear.DefaultLifetime), Nonce: ours, Appraisal: a})
+			IssuedAt: instant, Expires: instant.Add(ear.DefaultLifetime), Nonce: ourNonce, Appraisal: a})
 		if err != nil {
 			t.Logf("%s: cannot even be issued: %v", name, err)
 			continue
 		}
-		r, err := v.Verify(token, instant, Expect{Nonce: ours, Constraint: keyRequest.Constraint})
+		r, err := v.Verify(token, instant, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint})
 		if (err == nil) != (policies == nil) {
 			t.Errorf("policy %s: got %v, want accepted: %t", name, err, policies == nil)
 		}
@@ -146,7 +146,7 @@ func TestTokenVerifierDenies(t *testing.T) {
 			t.Errorf("%s: got %v, want ErrConfig and no result", name, err)
 		}
 	}
-	token, err := c.token(api.AttestRequest{Nonce: ours, Constraint: keyRequest.Constraint}, 5)
+	token, err := c.issueToken(api.AttestRequest{Nonce: ourNonce, Constraint: keyRequest.Constraint}, 5)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,28 +155,28 @@ func TestTokenVerifierDenies(t *testing.T) {
 		want     Expect
 		err      error
 	}{
-		"zero verifier":         {&TokenVerifier{}, Expect{Nonce: ours, Constraint: keyRequest.Constraint}, ear.ErrInput},
+		"zero verifier":         {&TokenVerifier{}, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint}, ear.ErrInput},
 		"zero expectation":      {v, Expect{}, ErrConfig},
-		"no constraint":         {v, Expect{Nonce: ours}, ErrConfig},
-		"both constraints":      {v, Expect{Nonce: ours, Constraint: keyRequest.Constraint, AnyConstraintUnsafe: true}, ErrConfig},
-		"both nonces":           {v, Expect{Nonce: ours, AnyNonceUnsafe: true, AnyConstraintUnsafe: true}, ErrConfig},
+		"no constraint":         {v, Expect{Nonce: ourNonce}, ErrConfig},
+		"both constraints":      {v, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint, AnyConstraintUnsafe: true}, ErrConfig},
+		"both nonces":           {v, Expect{Nonce: ourNonce, AnyNonceUnsafe: true, AnyConstraintUnsafe: true}, ErrConfig},
 		"no nonce":              {v, Expect{Constraint: keyRequest.Constraint}, ear.ErrNonce},
-		"short nonce":           {v, Expect{Nonce: ours[:3], Constraint: keyRequest.Constraint}, ear.ErrInput},
+		"short nonce":           {v, Expect{Nonce: ourNonce[:3], Constraint: keyRequest.Constraint}, ear.ErrInput},
 		"another nonce":         {v, Expect{Nonce: api.Nonce("another one"), Constraint: keyRequest.Constraint}, ear.ErrNonce},
-		"another policy":        {v, Expect{Nonce: ours, Constraint: otherImage.Constraint()}, ErrToken},
-		"other report data":     {v, Expect{Nonce: ours, Constraint: keyRequest.Constraint, ReportData: &api.ReportData{1}}, ErrToken},
-		"a later epoch":         {v, Expect{Nonce: ours, Constraint: keyRequest.Constraint, MinEpoch: 6}, ErrToken},
-		"as expected":           {v, Expect{Nonce: ours, Constraint: keyRequest.Constraint, MinEpoch: 5}, nil},
+		"another policy":        {v, Expect{Nonce: ourNonce, Constraint: otherImage.Constraint()}, ErrToken},
+		"other report data":     {v, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint, ReportData: &api.ReportData{1}}, ErrToken},
+		"a later epoch":         {v, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint, MinEpoch: 6}, ErrToken},
+		"as expected":           {v, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint, MinEpoch: 5}, nil},
 		"any nonce, constraint": {v, Expect{AnyNonceUnsafe: true, AnyConstraintUnsafe: true}, nil},
 	} {
 		if r, err := tc.verifier.Verify(token, instant, tc.want); !errors.Is(err, tc.err) || (r == nil) != (tc.err != nil) {
 			t.Errorf("%s: %v, want %v", name, err, tc.err)
 		}
 	}
-	if r, err := v.Verify(token, instant, Expect{Nonce: ours, Constraint: "not one"}); err == nil || r != nil {
+	if r, err := v.Verify(token, instant, Expect{Nonce: ourNonce, Constraint: "not one"}); err == nil || r != nil {
 		t.Error("a malformed constraint was accepted")
 	}
-	if r, err := v.Verify(token, instant.Add(ear.DefaultLifetime), Expect{Nonce: ours, Constraint: keyRequest.Constraint}); !errors.Is(err, ear.ErrExpired) || r != nil {
+	if r, err := v.Verify(token, instant.Add(ear.DefaultLifetime), Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint}); !errors.Is(err, ear.ErrExpired) || r != nil {
 		t.Errorf("expired: got %v, want ErrExpired and no result", err)
 	}
 	if set := v.KeySet(); len(set.Keys) != 1 || len(new(TokenVerifier).KeySet().Keys) != 0 {

@@ -25,11 +25,11 @@ func newRoot(t testing.TB, b byte) secret.Key {
 	return k
 }
 
-func base() Params {
+func baseParams() Params {
 	return Params{Realm: Simulated, Binding: Constraint("C:aa"), Name: "n", Purpose: AES256, Counter: 1}
 }
 
-func raw(t testing.TB, text string) Purpose {
+func mustParsePurpose(t testing.TB, text string) Purpose {
 	t.Helper()
 	p, err := ParsePurpose(text)
 	if err != nil {
@@ -54,9 +54,9 @@ func TestEachFieldChangesTheKey(t *testing.T) {
 		}
 		seen[got] = name
 	}
-	record("base", root, id, base())
-	record("root", newRoot(t, 2), id, base())
-	record("cluster", root, [32]byte{2}, base())
+	record("base", root, id, baseParams())
+	record("root", newRoot(t, 2), id, baseParams())
+	record("cluster", root, [32]byte{2}, baseParams())
 	changes := map[string]func(*Params){
 		"hw":         func(p *Params) { p.Realm = Hardware },
 		"hw-debug":   func(p *Params) { p.Realm = HardwareDebug },
@@ -65,15 +65,15 @@ func TestEachFieldChangesTheKey(t *testing.T) {
 		"name":       func(p *Params) { p.Name = "m" },
 		"moved byte": func(p *Params) { p.Binding, p.Name = Constraint("C:a"), "an" },
 		"counter":    func(p *Params) { p.Counter = 2 },
-		"raw/32":     func(p *Params) { p.Purpose = raw(t, "raw/32") },
-		"raw/33":     func(p *Params) { p.Purpose = raw(t, "raw/33") },
-		"raw/64":     func(p *Params) { p.Purpose = raw(t, "raw/64") },
+		"raw/32":     func(p *Params) { p.Purpose = mustParsePurpose(t, "raw/32") },
+		"raw/33":     func(p *Params) { p.Purpose = mustParsePurpose(t, "raw/33") },
+		"raw/64":     func(p *Params) { p.Purpose = mustParsePurpose(t, "raw/64") },
 		"x25519":     func(p *Params) { p.Purpose = X25519 },
 		"ed25519":    func(p *Params) { p.Purpose = Ed25519 },
 		"age":        func(p *Params) { p.Purpose = Age },
 	}
 	for name, change := range changes {
-		p := base()
+		p := baseParams()
 		change(&p)
 		record(name, root, id, p)
 	}
@@ -108,14 +108,14 @@ func TestParamsRefused(t *testing.T) {
 		"zero purpose":  {newRoot(t, 1), [32]byte{1}, func(p *Params) { p.Purpose = Purpose{} }, ErrPurpose},
 	}
 	for name, c := range cases {
-		p := base()
+		p := baseParams()
 		c.change(&p)
 		k, err := Key(c.root, c.id, p)
 		if !errors.Is(err, c.want) || !k.IsZero() {
 			t.Errorf("%s: %v, want %v; key usable: %v", name, err, c.want, !k.IsZero())
 		}
 	}
-	longest := base()
+	longest := baseParams()
 	longest.Binding, longest.Name = Constraint(strings.Repeat("x", 4096)), strings.Repeat("x", 256)
 	if _, err := Key(newRoot(t, 1), [32]byte{1}, longest); err != nil {
 		t.Errorf("the longest binding and name: got %v, want success", err)
@@ -123,7 +123,7 @@ func TestParamsRefused(t *testing.T) {
 	if _, err := Key(newRoot(t, 1), [32]byte{1}, Params{}); err == nil {
 		t.Error("zero Params gave a key")
 	}
-	if _, err := Public(newRoot(t, 1), [32]byte{1}, base()); !errors.Is(err, ErrNoHalf) {
+	if _, err := Public(newRoot(t, 1), [32]byte{1}, baseParams()); !errors.Is(err, ErrNoHalf) {
 		t.Errorf("public half of a symmetric key: got %v, want ErrNoHalf", err)
 	}
 }
@@ -137,7 +137,7 @@ func TestRoot(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, purpose := range []Purpose{X25519, Ed25519, X25519} {
-			p := base()
+			p := baseParams()
 			p.Purpose = purpose
 			want, err := Key(newRoot(t, 1), id, p)
 			if err != nil {
@@ -155,7 +155,7 @@ func TestRoot(t *testing.T) {
 			}
 		}
 	}
-	if k, err := (Root{}).Key(base()); !errors.Is(err, ErrParams) || !k.IsZero() {
+	if k, err := (Root{}).Key(baseParams()); !errors.Is(err, ErrParams) || !k.IsZero() {
 		t.Errorf("the zero root: %v; key usable: got %v, want ErrParams and no key", err, !k.IsZero())
 	}
 }
@@ -191,7 +191,7 @@ func TestRealmOf(t *testing.T) {
 // The derived age identity decrypts a file that was encrypted to the derived public recipient.
 func TestAgeEndToEnd(t *testing.T) {
 	t.Parallel()
-	p := base()
+	p := baseParams()
 	p.Purpose = Age
 	public, err := Public(newRoot(t, 1), [32]byte{1}, p)
 	if err != nil {
@@ -243,7 +243,7 @@ func TestInfoIsInjective(t *testing.T) {
 			Realm:   rapid.SampledFrom([]Realm{Hardware, HardwareDebug, Simulated, SimulatedDebug}).Draw(rt, label+" realm"),
 			Binding: Constraint(rapid.StringMatching(`[a-c]{1,3}`).Draw(rt, label+" binding")),
 			Name:    rapid.StringMatching(`[a-c]{1,3}`).Draw(rt, label+" name"),
-			Purpose: rapid.SampledFrom([]Purpose{AES256, X25519, Ed25519, Age, raw(t, "raw/32")}).Draw(rt, label+" purpose"),
+			Purpose: rapid.SampledFrom([]Purpose{AES256, X25519, Ed25519, Age, mustParsePurpose(t, "raw/32")}).Draw(rt, label+" purpose"),
 			Counter: rapid.Uint64Range(1, 300).Draw(rt, label+" counter"),
 		}
 	}
@@ -269,7 +269,7 @@ func BenchmarkKey(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	for p := base(); b.Loop(); {
+	for p := baseParams(); b.Loop(); {
 		if _, err := root.Key(p); err != nil {
 			b.Fatal(err)
 		}

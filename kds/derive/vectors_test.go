@@ -47,8 +47,8 @@ type vector struct {
 // curve arithmetic: CBOR by hand, HKDF of RFC 5869 and DeriveKeyPair of
 // RFC 9180 by hand. They share no code with the package.
 
-// head writes a CBOR major type with its shortest argument.
-func head(major byte, n uint64) []byte {
+// encodeCBORHead writes a CBOR major type with its shortest argument.
+func encodeCBORHead(major byte, n uint64) []byte {
 	switch {
 	case n < 24:
 		return []byte{major<<5 | byte(n)}
@@ -62,7 +62,7 @@ func head(major byte, n uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{major<<5 | 27}, n)
 }
 
-func text(s string) []byte { return append(head(3, uint64(len(s))), s...) }
+func encodeCBORText(s string) []byte { return append(encodeCBORHead(3, uint64(len(s))), s...) }
 
 func handInfo(v vector) []byte {
 	kind, bound := uint64(0), v.Constraint
@@ -70,13 +70,13 @@ func handInfo(v vector) []byte {
 		kind, bound = 1, v.Policy
 	}
 	return bytes.Join([][]byte{
-		head(4, 7), text("claviger/derive/v1"), text(v.Realm),
-		head(4, 2), head(0, kind), text(bound),
-		text(v.Name), text(v.Purpose), head(0, v.Counter), head(0, uint64(v.Length)),
+		encodeCBORHead(4, 7), encodeCBORText("claviger/derive/v1"), encodeCBORText(v.Realm),
+		encodeCBORHead(4, 2), encodeCBORHead(0, kind), encodeCBORText(bound),
+		encodeCBORText(v.Name), encodeCBORText(v.Purpose), encodeCBORHead(0, v.Counter), encodeCBORHead(0, uint64(v.Length)),
 	}, nil)
 }
 
-func mac(h func() hash.Hash, key []byte, parts ...[]byte) []byte {
+func computeHMAC(h func() hash.Hash, key []byte, parts ...[]byte) []byte {
 	m := hmac.New(h, key)
 	for _, p := range parts {
 		m.Write(p)
@@ -87,7 +87,7 @@ func mac(h func() hash.Hash, key []byte, parts ...[]byte) []byte {
 func handExpand(h func() hash.Hash, prk, info []byte, n int) []byte {
 	var out, block []byte
 	for i := byte(1); len(out) < n; i++ {
-		block = mac(h, prk, block, info, []byte{i})
+		block = computeHMAC(h, prk, block, info, []byte{i})
 		out = append(out, block...)
 	}
 	return out[:n]
@@ -97,7 +97,7 @@ func handExpand(h func() hash.Hash, prk, info []byte, n int) []byte {
 // with the scalar clamped as SerializePrivateKey asks.
 func handDeriveKeyPair(ikm []byte) []byte {
 	suite := []byte{'K', 'E', 'M', 0x00, 0x20}
-	prk := mac(sha256.New, nil, []byte("HPKE-v1"), suite, []byte("dkp_prk"), ikm)
+	prk := computeHMAC(sha256.New, nil, []byte("HPKE-v1"), suite, []byte("dkp_prk"), ikm)
 	info := bytes.Join([][]byte{{0, 32}, []byte("HPKE-v1"), suite, []byte("sk")}, nil)
 	sk := handExpand(sha256.New, prk, info, 32)
 	sk[0] &= 248
@@ -105,7 +105,7 @@ func handDeriveKeyPair(ikm []byte) []byte {
 	return sk
 }
 
-func unhex(t *testing.T, s string) []byte {
+func decodeHex(t *testing.T, s string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(s)
 	if err != nil {
@@ -114,11 +114,11 @@ func unhex(t *testing.T, s string) []byte {
 	return b
 }
 
-// compute fills in everything after the inputs of v.
-func compute(t *testing.T, v vector) vector {
+// computeVector fills in everything after the inputs of v.
+func computeVector(t *testing.T, v vector) vector {
 	t.Helper()
 	info := handInfo(v)
-	prk := mac(sha512.New, unhex(t, v.ClusterID), unhex(t, v.Root))
+	prk := computeHMAC(sha512.New, decodeHex(t, v.ClusterID), decodeHex(t, v.Root))
 	okm := handExpand(sha512.New, prk, info, v.Length)
 	key := okm
 	var public []byte
@@ -168,7 +168,7 @@ func TestVectors(t *testing.T) {
 	}
 	seen := map[string]bool{}
 	for i, v := range readVectors(t) {
-		want := compute(t, v)
+		want := computeVector(t, v)
 		want.Recipient, want.AgeSecret, want.Comment = v.Recipient, v.AgeSecret, v.Comment
 		if want != v {
 			t.Errorf("vector %d (%s): the file has\n%+v\nthe independent computation\n%+v", i, v.Comment, v, want)
@@ -186,7 +186,7 @@ func TestVectors(t *testing.T) {
 // checkVector compares the package with one published case.
 func checkVector(t *testing.T, i int, v vector) {
 	t.Helper()
-	root, err := secret.New(unhex(t, v.Root))
+	root, err := secret.New(decodeHex(t, v.Root))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -196,9 +196,9 @@ func checkVector(t *testing.T, i int, v vector) {
 	}
 	p := Params{Realm: Realm(v.Realm), Binding: Constraint(v.Constraint), Name: v.Name, Purpose: purpose, Counter: v.Counter}
 	if v.Policy != "" {
-		p.Binding = Policy([32]byte(unhex(t, v.Policy)))
+		p.Binding = Policy([32]byte(decodeHex(t, v.Policy)))
 	}
-	id := [32]byte(unhex(t, v.ClusterID))
+	id := [32]byte(decodeHex(t, v.ClusterID))
 	info, err := p.hkdfInfo()
 	if err != nil || hex.EncodeToString(info) != v.Info {
 		t.Errorf("vector %d: info %x %v, want %s", i, info, err, v.Info)
@@ -241,9 +241,9 @@ func writeVectorFile(t *testing.T) {
 		if change != nil {
 			change(&v)
 		}
-		v = compute(t, v)
+		v = computeVector(t, v)
 		if purpose == "age" {
-			scalar, err := secret.New(unhex(t, v.Key))
+			scalar, err := secret.New(decodeHex(t, v.Key))
 			if err != nil {
 				t.Fatal(err)
 			}

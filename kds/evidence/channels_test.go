@@ -9,12 +9,12 @@ import (
 func TestChannelKeepsItsJudgementUntilItEnds(t *testing.T) {
 	w := newWorld(t, nil)
 	w.judge.memory.quotes = nil // as if other evidence displaced every entry
-	q, bundle := bytes.Clone(quote(t, w.platform("one"))), w.bundle()
-	w.accept("replicates", q, bundle, ForChannel)
-	w.accept("is remembered", q, bundle, ForChannel)
-	before := w.verifications()
-	w.accept("again", q, bundle, ForChannel)
-	if w.verifications() != before {
+	q, bundle := bytes.Clone(newQuote(t, w.newPlatform("one"))), w.currentBundle()
+	w.wantAccepted("replicates", q, bundle, ForChannel)
+	w.wantAccepted("is remembered", q, bundle, ForChannel)
+	before := w.countVerifications()
+	w.wantAccepted("again", q, bundle, ForChannel)
+	if w.countVerifications() != before {
 		t.Error("the quote was verified again")
 	}
 	q[200] ^= 1

@@ -37,27 +37,27 @@ func TestConfigRefused(t *testing.T) {
 func TestNewestSetDecides(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	q := quote(t, w.platform("one"))
-	w.refuse("no collateral anywhere", q, nil, ForChannel, attest.StageCollateral)
+	q := newQuote(t, w.newPlatform("one"))
+	w.wantRefused("no collateral anywhere", q, nil, ForChannel, attest.StageCollateral)
 
-	old := w.bundle()
-	a := w.accept("the first set", q, old, ForChannel)
+	old := w.currentBundle()
+	a := w.wantAccepted("the first set", q, old, ForChannel)
 	if key, version := a.Collateral(); key != sgxKind || version != 1 || !a.Now().Equal(start) || a.TCBStatus() != "UpToDate" {
 		t.Errorf("first assessment %v %d at %v: got %s, want SGX collateral version 1 at the start time, and UpToDate", key, version, a.Now(), a.TCBStatus())
 	}
-	w.pass(2 * day)
-	if _, version := w.accept("a newer one", q, w.bundle(), ForChannel).Collateral(); version != 2 {
+	w.advanceClock(2 * day)
+	if _, version := w.wantAccepted("a newer one", q, w.currentBundle(), ForChannel).Collateral(); version != 2 {
 		t.Errorf("with newer collateral: version %d, want 2", version)
 	}
 	entries := w.index
-	for name, bundle := range map[string][]byte{"none": nil, "an old one": old, "the same": w.bundle()} {
-		if _, version := w.accept(name, q, bundle, ForChannel).Collateral(); version != 2 || w.index != entries {
+	for name, bundle := range map[string][]byte{"none": nil, "an old one": old, "the same": w.currentBundle()} {
+		if _, version := w.wantAccepted(name, q, bundle, ForChannel).Collateral(); version != 2 || w.index != entries {
 			t.Errorf("%s: judged by version %d, %d more entries; want version 2 and no entries", name, version, w.index-entries)
 		}
 	}
-	w.pass(40 * day)
-	w.refuse("all that is known has expired", q, old, ForChannel, attest.StageRevocation)
-	if _, version := w.accept("a bundle of today", q, w.bundle(), ForChannel).Collateral(); version != 3 {
+	w.advanceClock(40 * day)
+	w.wantRefused("all that is known has expired", q, old, ForChannel, attest.StageRevocation)
+	if _, version := w.wantAccepted("a bundle of today", q, w.currentBundle(), ForChannel).Collateral(); version != 3 {
 		t.Errorf("with today's collateral: version %d, want 3", version)
 	}
 }
@@ -66,17 +66,17 @@ func TestNewestSetDecides(t *testing.T) {
 func TestReplicate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	a := must[*Assessment](t)(w.judge.Assess(t.Context(), quote(t, w.platform("one")), w.bundle(), ForChannel))
-	if err := a.Replicate(t.Context(), w.submit, 2); !errors.Is(err, state.ErrEpoch) {
+	a := must[*Assessment](t)(w.judge.Assess(t.Context(), newQuote(t, w.newPlatform("one")), w.currentBundle(), ForChannel))
+	if err := a.Replicate(t.Context(), w.submitEntry, 2); !errors.Is(err, state.ErrEpoch) {
 		t.Errorf("in another epoch: got %v, want ErrEpoch", err)
 	}
 	if _, version := a.Collateral(); version != 0 {
 		t.Errorf("after a failed replication: version %d, want 0", version)
 	}
-	if err := a.Replicate(t.Context(), w.submit, 1); err != nil {
+	if err := a.Replicate(t.Context(), w.submitEntry, 1); err != nil {
 		t.Error(err)
 	}
-	if _, version := a.Collateral(); version != 1 || w.set().Version != 1 {
+	if _, version := a.Collateral(); version != 1 || w.replicatedSet().Version != 1 {
 		t.Errorf("after the replication: version %d, want 1", version)
 	}
 }
@@ -84,7 +84,7 @@ func TestReplicate(t *testing.T) {
 func TestBounds(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	q := quote(t, w.platform("one"))
+	q := newQuote(t, w.newPlatform("one"))
 	for name, c := range map[string]struct {
 		quote, bundle []byte
 		tooLarge      bool
@@ -95,7 +95,7 @@ func TestBounds(t *testing.T) {
 		"a larger one still":  {q, make([]byte, api.MaxCollateral+1), true},
 		"a malformed bundle":  {q, []byte("{}"), false},
 		"nothing":             {nil, nil, false},
-		"a quote cut in half": {q[:len(q)/2], w.bundle(), false},
+		"a quote cut in half": {q[:len(q)/2], w.currentBundle(), false},
 	} {
 		a, err := w.judge.Assess(t.Context(), c.quote, c.bundle, ForChannel)
 		if a != nil || err == nil || errors.Is(err, api.ErrTooLarge) != c.tooLarge {
@@ -108,20 +108,20 @@ func TestBounds(t *testing.T) {
 func TestClockSetBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	q := quote(t, w.platform("one"))
-	w.accept("today", q, w.bundle(), ForChannel)
+	q := newQuote(t, w.newPlatform("one"))
+	w.wantAccepted("today", q, w.currentBundle(), ForChannel)
 	floor := w.machine.View().TimeFloor
 	if floor.IsZero() || !floor.Before(start) {
 		t.Fatalf("time floor %v, want a time before %v", floor, start)
 	}
-	w.pass(-10 * day)
+	w.advanceClock(-10 * day)
 	if got := w.judge.Now(); !got.Equal(floor) {
 		t.Errorf("clock set back: %v, want %v", got, floor)
 	}
-	if a := w.accept("clock set back", q, nil, ForChannel); !a.Now().Equal(floor) {
+	if a := w.wantAccepted("clock set back", q, nil, ForChannel); !a.Now().Equal(floor) {
 		t.Errorf("judged for %v, want %v", a.Now(), floor)
 	}
-	w.pass(20 * day)
+	w.advanceClock(20 * day)
 	if got := w.judge.Now(); !got.Equal(w.clock) {
 		t.Errorf("clock that goes: %v, want %v", got, w.clock)
 	}
@@ -130,8 +130,8 @@ func TestClockSetBack(t *testing.T) {
 func TestMeasurement(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	p := w.platform("one")
-	if got := w.accept("SGX", quote(t, p), w.bundle(), ForChannel).Measurement(); !bytes.Equal(got, append([]byte{0xa1}, make([]byte, 31)...)) {
+	p := w.newPlatform("one")
+	if got := w.wantAccepted("SGX", newQuote(t, p), w.currentBundle(), ForChannel).Measurement(); !bytes.Equal(got, append([]byte{0xa1}, make([]byte, 31)...)) {
 		t.Errorf("SGX: got %x, want MRENCLAVE", got)
 	}
 	body := tdx.Body{MRTD: [48]byte{1}, RTMR: [4][48]byte{{2}, {3}, {4}, {5}}}
@@ -141,7 +141,7 @@ func TestMeasurement(t *testing.T) {
 		want = append(want, append([]byte{i + 1}, make([]byte, 47)...)...)
 	}
 	c := must[*attest.Collateral](t)(w.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, w.clock))
-	a := w.accept("TDX", must[[]byte](t)(p.QuoteTDX(body)), must[[]byte](t)(c.Marshal()), ForChannel)
+	a := w.wantAccepted("TDX", must[[]byte](t)(p.QuoteTDX(body)), must[[]byte](t)(c.Marshal()), ForChannel)
 	if key, _ := a.Collateral(); key.TEE != "tdx" || !slices.Equal(a.Measurement(), want) {
 		t.Errorf("TDX: got %x, want %x and TDX collateral", a.Measurement(), want)
 	}
@@ -151,7 +151,7 @@ func TestMeasurement(t *testing.T) {
 func TestSetsThatCannotBeReplicated(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	a := w.accept("one", quote(t, w.platform("one")), w.bundle(), ForChannel)
+	a := w.wantAccepted("one", newQuote(t, w.newPlatform("one")), w.currentBundle(), ForChannel)
 	good := a.Verified().Claims().Collateral
 	for name, c := range map[string]struct {
 		change func(*attest.CollateralClaims)
@@ -170,7 +170,7 @@ func TestSetsThatCannotBeReplicated(t *testing.T) {
 	} {
 		claims := good
 		c.change(&claims)
-		if _, err := collateralEntry(sgxKind, claims, w.collateral()); (err == nil) != c.ok {
+		if _, err := collateralEntry(sgxKind, claims, w.currentCollateral()); (err == nil) != c.ok {
 			t.Errorf("%s: got %v, want accepted: %t", name, err, c.ok)
 		}
 	}
@@ -180,14 +180,14 @@ func TestSetsThatCannotBeReplicated(t *testing.T) {
 func TestLargeSetIsPassedOver(t *testing.T) {
 	t.Parallel()
 	w, _ := newSourcedWorld(t)
-	q, bundle := quote(t, w.platform("one")), w.bundle()
-	revoked := w.platform("revoked")
+	q, bundle := newQuote(t, w.newPlatform("one")), w.currentBundle()
+	revoked := w.newPlatform("revoked")
 	for range 1000 {
 		w.pki.Revoke(revoked, start.Add(-day))
 	}
-	if large := w.bundle(); len(large) <= api.MaxCollateral {
+	if large := w.currentBundle(); len(large) <= api.MaxCollateral {
 		t.Fatalf("a bundle of %d bytes, want more than MaxCollateral", len(large))
 	}
-	w.refuse("the source's alone", q, nil, ForChannel, attest.StageCollateral)
-	w.accept("the bundle's", q, bundle, ForChannel)
+	w.wantRefused("the source's alone", q, nil, ForChannel, attest.StageCollateral)
+	w.wantAccepted("the bundle's", q, bundle, ForChannel)
 }

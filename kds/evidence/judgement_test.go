@@ -8,8 +8,8 @@ import (
 	"unsafe"
 )
 
-// verifications counts what the judge has asked its verifier about quotes.
-func (w *world) verifications() uint64 {
+// countVerifications counts what the judge has asked its verifier about quotes.
+func (w *world) countVerifications() uint64 {
 	s := w.judge.verifier.Stats().Quotes
 	return s.Hits + s.Misses
 }
@@ -19,18 +19,18 @@ func (w *world) verifications() uint64 {
 func TestFutureSetAppliesFromItsIssueTime(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	q := quote(t, w.platform("one"))
-	w.accept("today", q, w.bundle(), ForChannel)
-	w.pass(2 * day)
-	ahead := w.bundle()
-	w.pass(-2 * day)
+	q := newQuote(t, w.newPlatform("one"))
+	w.wantAccepted("today", q, w.currentBundle(), ForChannel)
+	w.advanceClock(2 * day)
+	ahead := w.currentBundle()
+	w.advanceClock(-2 * day)
 	for range 2 {
-		if _, version := w.accept("too early", q, ahead, ForChannel).Collateral(); version != 1 {
+		if _, version := w.wantAccepted("too early", q, ahead, ForChannel).Collateral(); version != 1 {
 			t.Errorf("decided by version %d, want 1", version)
 		}
 	}
-	w.pass(2 * day)
-	if _, version := w.accept("in time", q, ahead, ForChannel).Collateral(); version != 2 {
+	w.advanceClock(2 * day)
+	if _, version := w.wantAccepted("in time", q, ahead, ForChannel).Collateral(); version != 2 {
 		t.Errorf("decided by version %d, want 2", version)
 	}
 }
@@ -39,18 +39,18 @@ func TestFutureSetAppliesFromItsIssueTime(t *testing.T) {
 func TestSameEvidenceOnAnotherChannel(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	q, bundle := quote(t, w.platform("one")), w.bundle()
-	w.accept("replicates", q, bundle, ForChannel)
-	w.accept("is remembered", q, bundle, ForChannel)
-	before := w.verifications()
+	q, bundle := newQuote(t, w.newPlatform("one")), w.currentBundle()
+	w.wantAccepted("replicates", q, bundle, ForChannel)
+	w.wantAccepted("is remembered", q, bundle, ForChannel)
+	before := w.countVerifications()
 	for range 2 {
-		w.accept("on another channel", bytes.Clone(q), bytes.Clone(bundle), ForChannel)
+		w.wantAccepted("on another channel", bytes.Clone(q), bytes.Clone(bundle), ForChannel)
 	}
-	if after := w.verifications(); after != before {
+	if after := w.countVerifications(); after != before {
 		t.Errorf("verified %d more times, want 0", after-before)
 	}
-	w.pass(day)
-	if _, version := w.accept("with a newer bundle", q, w.bundle(), ForChannel).Collateral(); version != 2 {
+	w.advanceClock(day)
+	if _, version := w.wantAccepted("with a newer bundle", q, w.currentBundle(), ForChannel).Collateral(); version != 2 {
 		t.Errorf("decided by version %d, want 2", version)
 	}
 	if a, err := w.judge.Assess(t.Context(), q, []byte("{}"), ForChannel); err == nil || a != nil {
@@ -62,15 +62,15 @@ func TestSameEvidenceOnAnotherChannel(t *testing.T) {
 func TestWarmChannelAsksTheSource(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	p := w.platform("one")
-	q := quote(t, p)
+	p := w.newPlatform("one")
+	q := newQuote(t, p)
 	for range 3 {
-		w.accept("today", q, nil, ForChannel)
+		w.wantAccepted("today", q, nil, ForChannel)
 	}
 	before := src.asked
-	w.pass(day + 1)
+	w.advanceClock(day + 1)
 	w.pki.Revoke(p, w.clock)
-	w.refuse("revoked", q, nil, ForChannel, "revocation")
+	w.wantRefused("revoked", q, nil, ForChannel, "revocation")
 	if src.asked != before+1 {
 		t.Errorf("the source was asked %d times, want once", src.asked-before)
 	}
@@ -80,10 +80,10 @@ func TestWarmChannelAsksTheSource(t *testing.T) {
 func TestManyChannelsAtOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	q, bundle := quote(t, w.platform("one")), w.bundle()
-	w.accept("replicates", q, bundle, ForChannel)
+	q, bundle := newQuote(t, w.newPlatform("one")), w.currentBundle()
+	w.wantAccepted("replicates", q, bundle, ForChannel)
 	w.clock = w.clock.Add(day)
-	newer := w.bundle()
+	newer := w.currentBundle()
 	var channels sync.WaitGroup
 	for range 8 {
 		channels.Go(func() {
@@ -102,9 +102,9 @@ func TestManyChannelsAtOnce(t *testing.T) {
 			}
 		})
 	}
-	w.accept("brings a newer set", quote(t, w.platform("two")), newer, ForChannel)
+	w.wantAccepted("brings a newer set", newQuote(t, w.newPlatform("two")), newer, ForChannel)
 	channels.Wait()
-	if _, version := w.accept("afterwards", q, bundle, ForChannel).Collateral(); version != 2 {
+	if _, version := w.wantAccepted("afterwards", q, bundle, ForChannel).Collateral(); version != 2 {
 		t.Errorf("decided by version %d, want 2", version)
 	}
 }

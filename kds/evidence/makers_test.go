@@ -18,38 +18,38 @@ import (
 func TestAMDListsAreReplicatedLikeIntelCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	p := w.platform("one")
+	p := w.newPlatform("one")
 	list := func(tee attest.TEE) []byte {
 		t.Helper()
 		c := must[*attest.Collateral](t)(w.pki.Collateral(tee, simpki.DefaultFMSPC, w.clock))
 		return must[[]byte](t)(c.Marshal())
 	}
 	guest := must[[]byte](t)(p.QuoteSNP(snp.Report{Measurement: [48]byte{1}}))
-	w.refuse("without a list", guest, nil, ForChannel, attest.StageCollateral)
-	w.refuse("with Intel's collateral", guest, w.bundle(), ForChannel, attest.StageCollateral)
+	w.wantRefused("without a list", guest, nil, ForChannel, attest.StageCollateral)
+	w.wantRefused("with Intel's collateral", guest, w.currentBundle(), ForChannel, attest.StageCollateral)
 	old := list(attest.SNP)
-	a := w.accept("with AMD's list", guest, old, ForRoots)
+	a := w.wantAccepted("with AMD's list", guest, old, ForRoots)
 	if key, version := a.Collateral(); key.TEE != "snp" || key.CA != "Genoa" || version != 1 || len(a.Measurement()) != 80 {
 		t.Errorf("SEV-SNP assessment %v %d: got %x, want version 1 of Genoa's list and a measurement of 80 bytes", key, version, a.Measurement())
 	}
-	w.accept("from the cluster's own list", guest, nil, ForRoots)
+	w.wantAccepted("from the cluster's own list", guest, nil, ForRoots)
 
 	vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}}, SNP: &snp.Report{Measurement: [48]byte{2}}}
 	onAzure := must[[]byte](t)(p.QuoteAzure(vm, [64]byte{}))
-	if a := w.accept("on Azure, by the same list", onAzure, nil, ForChannel); len(a.Measurement()) != 240 {
+	if a := w.wantAccepted("on Azure, by the same list", onAzure, nil, ForChannel); len(a.Measurement()) != 240 {
 		t.Errorf("measurement on Azure: got %x, want 240 bytes", a.Measurement())
 	}
 	vm.SNP, vm.TD = nil, &tdx.Body{MRTD: [48]byte{3}}
 	td := must[[]byte](t)(p.QuoteAzure(vm, [64]byte{}))
-	if key, _ := w.accept("on Azure with TDX", td, list(attest.AzureTDX), ForChannel).Collateral(); key.TEE != "tdx" {
+	if key, _ := w.wantAccepted("on Azure with TDX", td, list(attest.AzureTDX), ForChannel).Collateral(); key.TEE != "tdx" {
 		t.Errorf("collateral key of a TD on Azure: got %v, want that of tdx", key)
 	}
 
-	w.pass(2 * day)
+	w.advanceClock(2 * day)
 	w.pki.RevokeAMD(w.clock)
-	w.refuse("revoked", guest, list(attest.SNP), ForChannel, attest.StageRevocation)
-	w.refuse("revoked, and the host sends the old list", guest, old, ForChannel, attest.StageRevocation)
-	w.refuse("revoked, on Azure", onAzure, old, ForChannel, attest.StageRevocation)
+	w.wantRefused("revoked", guest, list(attest.SNP), ForChannel, attest.StageRevocation)
+	w.wantRefused("revoked, and the host sends the old list", guest, old, ForChannel, attest.StageRevocation)
+	w.wantRefused("revoked, on Azure", onAzure, old, ForChannel, attest.StageRevocation)
 }
 
 // Below LevelMakers, no AMD or Azure evidence reaches the log, because older nodes could not read it. A lagging node must still
@@ -59,7 +59,7 @@ func TestOtherVendorsAreNotReplicatedUntilAllNodesAreUpdated(t *testing.T) {
 	src := &amdSource{}
 	w := newWorldAt(t, state.LevelMakers-1, src)
 	src.pki, src.clock = w.pki, w.clock
-	p := w.platform("one")
+	p := w.newPlatform("one")
 	vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}}, TD: &tdx.Body{MRTD: [48]byte{3}}}
 	for name, raw := range map[string][]byte{
 		"a guest of AMD's": must[[]byte](t)(p.QuoteSNP(snp.Report{})), "a TD on Azure, whose collateral all know": must[[]byte](t)(p.QuoteAzure(vm, [64]byte{})),
@@ -69,7 +69,7 @@ func TestOtherVendorsAreNotReplicatedUntilAllNodesAreUpdated(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: got %v, want success", name, err)
 		}
-		if err := a.Replicate(t.Context(), w.submit, 1); !errors.Is(err, attest.ErrUnsupported) || w.index != entries {
+		if err := a.Replicate(t.Context(), w.submitEntry, 1); !errors.Is(err, attest.ErrUnsupported) || w.index != entries {
 			t.Errorf("%s: got %v, %d entries; want ErrUnsupported and no entries", name, err, w.index-entries)
 		}
 	}
@@ -86,21 +86,21 @@ func TestOldAMDListsDoNotCauseAQueryPerRequest(t *testing.T) {
 	src := &amdSource{}
 	w := newWorld(t, src)
 	src.pki, src.clock = w.pki, w.clock
-	guest := must[[]byte](t)(w.platform("one").QuoteSNP(snp.Report{}))
-	w.pass(3 * day)
-	w.accept("first", guest, nil, ForChannel)
+	guest := must[[]byte](t)(w.newPlatform("one").QuoteSNP(snp.Report{}))
+	w.advanceClock(3 * day)
+	w.wantAccepted("first", guest, nil, ForChannel)
 	src.asked = 0
 	for range 59 {
-		w.pass(time.Minute)
-		w.accept("later", guest, nil, ForChannel)
+		w.advanceClock(time.Minute)
+		w.wantAccepted("later", guest, nil, ForChannel)
 	}
 	if src.asked != 0 {
 		t.Errorf("asked %d times in an hour, want 0", src.asked)
 	}
-	w.pass(time.Minute)
-	w.accept("an hour later", guest, nil, ForChannel)
-	w.pass(time.Minute)
-	w.accept("for roots", guest, nil, ForRoots)
+	w.advanceClock(time.Minute)
+	w.wantAccepted("an hour later", guest, nil, ForChannel)
+	w.advanceClock(time.Minute)
+	w.wantAccepted("for roots", guest, nil, ForRoots)
 	if src.asked != 2 {
 		t.Errorf("asked %d times, want one for the app and one for the roots", src.asked)
 	}

@@ -20,12 +20,12 @@ func TestOutlookOfAMD(t *testing.T) {
 	first, second := time.Date(2027, time.March, 1, 0, 0, 0, 0, time.UTC), time.Date(2027, time.November, 10, 0, 0, 0, 0, time.UTC)
 	w.clock = first.Add(-time.Hour)
 	list := must[[]byte](t)(must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock)).Marshal())
-	guest := func(machine string, r snp.Report) []byte { return must[[]byte](t)(w.platform(machine).QuoteSNP(r)) }
+	guest := func(machine string, r snp.Report) []byte { return must[[]byte](t)(w.newPlatform(machine).QuoteSNP(r)) }
 	see := func(evidence []byte, sec string) {
 		t.Helper()
 		c := must[policy.Constraint](t)(policy.ParseConstraint(fmt.Sprintf("SNP:%x FIRMWARE_ONLY_UNSAFE SEC:%s", [48]byte{1}, sec)))
 		admits := func(v *attest.Verified, now time.Time) error { return c.Check(v, now) }
-		a := w.accept("before the deadline", evidence, list, ForChannel)
+		a := w.wantAccepted("before the deadline", evidence, list, ForChannel)
 		if err := admits(a.Verified(), a.Now()); err != nil || !w.judge.Unseen(a, sec) {
 			t.Fatalf("the machine is refused, or known: %v", err)
 		}
@@ -62,7 +62,7 @@ func TestOutlookOfAMD(t *testing.T) {
 		want string
 	}{{first.Add(-time.Second), "UpToDate"}, {first, "OutOfDate"}} {
 		w.clock = c.at
-		if got := w.accept("around the deadline", old, list, ForChannel).TCBStatus(); got != c.want {
+		if got := w.wantAccepted("around the deadline", old, list, ForChannel).TCBStatus(); got != c.want {
 			t.Errorf("%s: %s, want %s", c.at, got, c.want)
 		}
 	}
@@ -77,7 +77,7 @@ func TestOutlookKeepsANodeOfOldFirmware(t *testing.T) {
 	see := func(firmware attest.Status, asks string) {
 		t.Helper()
 		machine := must[*simpki.Platform](t)(w.pki.Platform(simpki.PlatformConfig{Name: "one", TCB: firmware}))
-		a := w.accept(asks, must[[]byte](t)(machine.QuoteSNP(snp.Report{Measurement: [48]byte{1}})), list, ForChannel)
+		a := w.wantAccepted(asks, must[[]byte](t)(machine.QuoteSNP(snp.Report{Measurement: [48]byte{1}})), list, ForChannel)
 		w.judge.See(a, asks, func(v *attest.Verified, now time.Time) error { return secure.Check(v, now) })
 		w.clock = w.clock.Add(time.Second)
 	}

@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// nowhere is a source that panics if it is queried.
-type nowhere struct{ Source }
+// unusedSource is a source that panics if it is queried.
+type unusedSource struct{ Source }
 
 // Any genuine enclave can add a sighting, so their number is bounded. The least recently seen are evicted first.
 func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
@@ -35,7 +35,7 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 	if j.Unseen(at(0), "x") {
 		t.Error("Unseen = true without a source of the next evaluation, want false")
 	}
-	j.outlook.earlySource = nowhere{}
+	j.outlook.earlySource = unusedSource{}
 	for i := range maxSightings + 10 {
 		if !j.Unseen(at(i), "x") {
 			t.Fatalf("machine %d is known", i)
@@ -72,7 +72,7 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 // A machine that invents constraints evicts only its own sightings.
 func TestOneMachineCannotEvictOtherSightings(t *testing.T) {
 	t.Parallel()
-	j, start := Judge{outlook: outlook{earlySource: nowhere{}}}, time.Unix(1_800_000_000, 0)
+	j, start := Judge{outlook: outlook{earlySource: unusedSource{}}}, time.Unix(1_800_000_000, 0)
 	see := func(machine byte, asks string, at int) {
 		facts := &quoteFacts{machine: [32]byte{machine}}
 		j.See(&Assessment{facts: facts, now: start.Add(time.Duration(at) * time.Second)}, asks, nil)
@@ -98,9 +98,9 @@ func TestOneMachineCannotEvictOtherSightings(t *testing.T) {
 func TestOutlookKeepsNoPaddedEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	w.judge.outlook.earlySource = nowhere{}
-	q := quote(t, w.platform("one"))
-	if !w.judge.Unseen(w.accept("as it is", q, w.bundle(), ForChannel), "x") {
+	w.judge.outlook.earlySource = unusedSource{}
+	q := newQuote(t, w.newPlatform("one"))
+	if !w.judge.Unseen(w.wantAccepted("as it is", q, w.currentBundle(), ForChannel), "x") {
 		t.Error("a quote of the usual size is not kept")
 	}
 	const signatureSize = 48 + 384 // behind header and report
@@ -108,24 +108,24 @@ func TestOutlookKeepsNoPaddedEvidence(t *testing.T) {
 		binary.LittleEndian.PutUint32(q[at:], binary.LittleEndian.Uint32(q[at:])+maxCachedQuoteSize)
 	}
 	q = append(q, bytes.Repeat([]byte(" "), maxCachedQuoteSize)...)
-	if w.judge.Unseen(w.accept("padded", q, w.bundle(), ForChannel), "x") {
+	if w.judge.Unseen(w.wantAccepted("padded", q, w.currentBundle(), ForChannel), "x") {
 		t.Errorf("a quote of %d bytes is kept", len(q))
 	}
 }
 
-// early publishes what Intel's next evaluation says.
-type early struct{ w *world }
+// nextEvaluationSource publishes what Intel's next evaluation says.
+type nextEvaluationSource struct{ w *world }
 
-func (s early) Collateral(context.Context, []byte) (*attest.Collateral, error) {
+func (s nextEvaluationSource) Collateral(context.Context, []byte) (*attest.Collateral, error) {
 	return s.w.pki.EarlyCollateralFor(attest.SGX, simpki.DefaultFMSPC, simpki.PlatformCA, s.w.clock)
 }
 
-// admitted lets a judge see machines that were admitted as up to date.
-func (w *world) admitted(platforms ...*simpki.Platform) {
+// recordSightings lets a judge see machines that were admitted as up to date.
+func (w *world) recordSightings(platforms ...*simpki.Platform) {
 	w.t.Helper()
 	rule := must[policy.Constraint](w.t)(policy.ParseConstraint("C:a1" + strings.Repeat("00", 31) + " SEC:SECURE"))
 	for _, p := range platforms {
-		w.judge.See(w.accept("admitted", quote(w.t, p), w.bundle(), ForChannel), "x", rule.Check)
+		w.judge.See(w.wantAccepted("admitted", newQuote(w.t, p), w.currentBundle(), ForChannel), "x", rule.Check)
 	}
 }
 
@@ -133,9 +133,9 @@ func (w *world) admitted(platforms ...*simpki.Platform) {
 func TestOneMachineHidesNoOther(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	w.judge.outlook.earlySource = early{w}
-	one, two := w.platform("one"), w.platform("two")
-	w.admitted(one, two)
+	w.judge.outlook.earlySource = nextEvaluationSource{w}
+	one, two := w.newPlatform("one"), w.newPlatform("two")
+	w.recordSightings(one, two)
 	w.pki.Revoke(one, w.clock)
 	if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
 		t.Fatal(err)
@@ -164,16 +164,16 @@ func TestLaterForecastWins(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		w.judge.outlook.earlySource = slowOnce{early{w}, new(atomic.Bool)}
-		one, two := w.platform("one"), w.platform("two")
-		w.admitted(one)
+		w.judge.outlook.earlySource = slowOnce{nextEvaluationSource{w}, new(atomic.Bool)}
+		one, two := w.newPlatform("one"), w.newPlatform("two")
+		w.recordSightings(one)
 		if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
 			t.Fatal(err)
 		}
 		var looks sync.WaitGroup
 		looks.Go(func() { w.judge.Foretell(t.Context()) })
 		synctest.Wait()
-		w.admitted(two)
+		w.recordSightings(two)
 		w.judge.Foretell(t.Context())
 		looks.Wait()
 		if o := w.judge.Outlook(); len(o) != 1 || o[0].Machines != 2 {
@@ -186,9 +186,9 @@ func TestLaterForecastWins(t *testing.T) {
 func TestOutlookIsAcceptedByClients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	w.judge.outlook.earlySource = early{w}
+	w.judge.outlook.earlySource = nextEvaluationSource{w}
 	unknown := must[*simpki.Platform](t)(w.pki.Platform(simpki.PlatformConfig{Name: "of no level", TCB: attest.StatusNotSupported, QE: attest.StatusNotSupported}))
-	w.admitted(unknown)
+	w.recordSightings(unknown)
 	if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
 		t.Fatal(err)
 	}
@@ -204,7 +204,7 @@ func TestForecastWarnsOnceAndSurvivesAnOutage(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	var log strings.Builder
-	w.judge.outlook.earlySource, w.judge.logger = early{w}, slog.New(slog.NewTextHandler(&log, nil))
+	w.judge.outlook.earlySource, w.judge.logger = nextEvaluationSource{w}, slog.New(slog.NewTextHandler(&log, nil))
 	foretell := func(when string, kinds, warnings int) {
 		t.Helper()
 		w.judge.Foretell(t.Context())
@@ -212,8 +212,8 @@ func TestForecastWarnsOnceAndSurvivesAnOutage(t *testing.T) {
 			t.Errorf("%s: got %d warnings, %+v; want %d warnings and %d entries", when, n, o, warnings, kinds)
 		}
 	}
-	p := w.platform("one")
-	w.admitted(p)
+	p := w.newPlatform("one")
+	w.recordSightings(p)
 	foretell("the evaluation in force is the newest", 0, 0)
 	if err := w.pki.Announce(w.clock, w.clock.AddDate(1, 0, 0)); err != nil {
 		t.Fatal(err)
@@ -223,20 +223,20 @@ func TestForecastWarnsOnceAndSurvivesAnOutage(t *testing.T) {
 
 	w.judge.outlook.earlySource = &source{err: errDown}
 	foretell("the source is down", 1, 1)
-	other := *w.accept("a machine of another kind", quote(t, p), w.bundle(), ForChannel)
+	other := *w.wantAccepted("a machine of another kind", newQuote(t, p), w.currentBundle(), ForChannel)
 	other.facts = &quoteFacts{quote: other.facts.quote, key: state.CollateralKey{TEE: "sgx", FMSPC: [6]byte{9}}}
 	w.judge.See(&other, "x", nil)
 	foretell("nothing is known of the other kind", 1, 1)
-	w.pass(sightingLifetime)
+	w.advanceClock(sightingLifetime)
 	foretell("the last moment", 1, 1)
-	w.pass(time.Second)
+	w.advanceClock(time.Second)
 	foretell("forgotten", 0, 1)
 }
 
 // An updated machine presents different evidence, which replaces its sighting at once.
 func TestNewEvidenceIsUnseen(t *testing.T) {
 	t.Parallel()
-	j := Judge{outlook: outlook{earlySource: nowhere{}}}
+	j := Judge{outlook: outlook{earlySource: unusedSource{}}}
 	j.See(&Assessment{facts: new(quoteFacts), key: sgxKind}, "x", nil)
 	if !j.Unseen(&Assessment{facts: &quoteFacts{hash: 1}, key: sgxKind}, "x") {
 		t.Error("Unseen = false for new evidence, want true")
@@ -258,7 +258,7 @@ func TestEstimateRefusalDate(t *testing.T) {
 }
 
 func BenchmarkSeeWhereFull(b *testing.B) {
-	j, n := Judge{outlook: outlook{earlySource: nowhere{}}}, uint64(0)
+	j, n := Judge{outlook: outlook{earlySource: unusedSource{}}}, uint64(0)
 	a := &Assessment{facts: new(quoteFacts), key: state.CollateralKey{TEE: "tdx", FMSPC: [6]byte{1}}}
 	for b.Loop() {
 		n++

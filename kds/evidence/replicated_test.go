@@ -55,7 +55,7 @@ func TestGraceOfAnotherPolicy(t *testing.T) {
 func TestIntelEvidenceNeedsNoNewFeatureLevel(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelMakers-1, nil)
-	w.accept("SGX at the level before", quote(t, w.platform("one")), w.bundle(), ForChannel)
+	w.wantAccepted("SGX at the level before", newQuote(t, w.newPlatform("one")), w.currentBundle(), ForChannel)
 }
 
 // AMD evidence is accepted from LevelMakers on.
@@ -63,17 +63,17 @@ func TestAMDCountsFromItsLevel(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelMakers, nil)
 	list := must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
-	w.accept("a guest", must[[]byte](t)(w.platform("one").QuoteSNP(snp.Report{})), must[[]byte](t)(list.Marshal()), ForChannel)
+	w.wantAccepted("a guest", must[[]byte](t)(w.newPlatform("one").QuoteSNP(snp.Report{})), must[[]byte](t)(list.Marshal()), ForChannel)
 }
 
 // A revoked AMD machine cannot replicate the list that revokes it, so the list waits for the leader.
 func TestAMDListThatRevokesIsPending(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelMakers, nil) // the first level that knows AMD
-	guest := must[[]byte](t)(w.platform("one").QuoteSNP(snp.Report{}))
+	guest := must[[]byte](t)(w.newPlatform("one").QuoteSNP(snp.Report{}))
 	w.pki.RevokeAMD(w.clock)
 	list := must[*attest.Collateral](t)(w.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, w.clock))
-	w.refuse("with the list", guest, must[[]byte](t)(list.Marshal()), ForChannel, attest.StageRevocation)
+	w.wantRefused("with the list", guest, must[[]byte](t)(list.Marshal()), ForChannel, attest.StageRevocation)
 	if pending := w.judge.Pending(); len(pending) != 1 || pending[0].Key.TEE != "snp" {
 		t.Errorf("%d sets to replicate, want one for snp", len(pending))
 	}

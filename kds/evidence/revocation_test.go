@@ -15,18 +15,18 @@ import (
 func TestOldBundleCannotHideRevocation(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	p := w.platform("one")
-	q, before := quote(t, p), w.bundle()
-	w.accept("before", q, before, ForChannel)
-	w.pass(2 * day)
+	p := w.newPlatform("one")
+	q, before := newQuote(t, p), w.currentBundle()
+	w.wantAccepted("before", q, before, ForChannel)
+	w.advanceClock(2 * day)
 	w.pki.Revoke(p, w.clock.Add(-day))
 	for range 3 { // not only at the moment when the source is asked
-		w.refuse("revoked", q, before, ForChannel, attest.StageRevocation)
+		w.wantRefused("revoked", q, before, ForChannel, attest.StageRevocation)
 	}
-	w.accept("another platform, which replicates the list", quote(t, w.platform("two")), nil, ForChannel)
+	w.wantAccepted("another platform, which replicates the list", newQuote(t, w.newPlatform("two")), nil, ForChannel)
 	src.err = errDown
-	w.anotherNode(nil)
-	w.refuse("revoked, by the replicated list", q, before, ForChannel, attest.StageRevocation)
+	w.replaceJudge(nil)
+	w.wantRefused("revoked, by the replicated list", q, before, ForChannel, attest.StageRevocation)
 }
 
 // The first request of a kind of platform that the cluster has never seen
@@ -34,60 +34,60 @@ func TestOldBundleCannotHideRevocation(t *testing.T) {
 func TestFirstSightAsksTheSource(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	p := w.platform("one")
-	q, before := quote(t, p), w.bundle()
-	w.pass(10 * day)
+	p := w.newPlatform("one")
+	q, before := newQuote(t, p), w.currentBundle()
+	w.advanceClock(10 * day)
 	w.pki.Revoke(p, w.clock.Add(-9*day))
 	for range 2 {
-		w.refuse("revoked, first sight", q, before, ForChannel, attest.StageRevocation)
+		w.wantRefused("revoked, first sight", q, before, ForChannel, attest.StageRevocation)
 	}
 	if src.asked != 1 {
 		t.Errorf("the source was asked %d times, want once", src.asked)
 	}
 	src.err = errDown // the node remembers the revocation without its source
-	w.pass(time.Hour)
-	w.refuse("revoked, remembered", q, before, ForChannel, attest.StageRevocation)
+	w.advanceClock(time.Hour)
+	w.wantRefused("revoked, remembered", q, before, ForChannel, attest.StageRevocation)
 }
 
 // A revocation that arrived with one request still applies when the evidence returns without that list.
 func TestRevocationIsRemembered(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	p := w.platform("one")
-	q := quote(t, p)
-	w.accept("before", q, w.bundle(), ForChannel)
-	w.pass(day)
+	p := w.newPlatform("one")
+	q := newQuote(t, p)
+	w.wantAccepted("before", q, w.currentBundle(), ForChannel)
+	w.advanceClock(day)
 	w.pki.Revoke(p, w.clock)
-	w.refuse("with the list", q, w.bundle(), ForChannel, attest.StageRevocation)
-	w.refuse("without the list", q, nil, ForChannel, attest.StageRevocation)
-	w.accept("another platform", quote(t, w.platform("two")), nil, ForChannel)
+	w.wantRefused("with the list", q, w.currentBundle(), ForChannel, attest.StageRevocation)
+	w.wantRefused("without the list", q, nil, ForChannel, attest.StageRevocation)
+	w.wantAccepted("another platform", newQuote(t, w.newPlatform("two")), nil, ForChannel)
 	if pending := w.judge.Pending(); len(pending) != 0 {
 		t.Errorf("%d sets to replicate, after a release has replicated it", len(pending))
 	}
-	w.anotherNode(nil) // which never saw the evidence
-	w.refuse("another node", q, nil, ForChannel, attest.StageRevocation)
+	w.replaceJudge(nil) // which never saw the evidence
+	w.wantRefused("another node", q, nil, ForChannel, attest.StageRevocation)
 }
 
 // A revoked platform cannot replicate the list that revokes it. The leader does.
 func TestListThatRevokesIsPending(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	p := w.platform("one")
-	q := quote(t, p)
-	w.accept("before", q, w.bundle(), ForChannel)
-	w.pass(day)
+	p := w.newPlatform("one")
+	q := newQuote(t, p)
+	w.wantAccepted("before", q, w.currentBundle(), ForChannel)
+	w.advanceClock(day)
 	w.pki.Revoke(p, w.clock)
-	w.refuse("with the list", q, w.bundle(), ForChannel, attest.StageRevocation)
+	w.wantRefused("with the list", q, w.currentBundle(), ForChannel, attest.StageRevocation)
 	pending := w.judge.Pending()
 	if len(pending) != 1 || pending[0].Key != sgxKind {
 		t.Fatalf("%d sets to replicate, want one for SGX", len(pending))
 	}
 	pending[0].Epoch = 1
-	if _, err := commit(w, pending[0]); err != nil {
+	if _, err := commitCollateral(w, pending[0]); err != nil {
 		t.Fatal(err)
 	}
-	w.anotherNode(nil)
-	w.refuse("another node", q, nil, ForChannel, attest.StageRevocation)
+	w.replaceJudge(nil)
+	w.wantRefused("another node", q, nil, ForChannel, attest.StageRevocation)
 	if pending := w.judge.Pending(); len(pending) != 0 {
 		t.Errorf("%d sets to replicate again, want none", len(pending))
 	}
@@ -97,16 +97,16 @@ func TestListThatRevokesIsPending(t *testing.T) {
 func TestExpiredListRevokes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	p := w.platform("one")
+	p := w.newPlatform("one")
 	w.pki.Revoke(p, w.clock.Add(-day))
-	expired := w.bundle()
-	w.pass(100 * day)
-	w.refuse("an expired list", quote(t, p), expired, ForChannel, attest.StageRevocation)
-	w.refuse("remembered", quote(t, p), nil, ForChannel, attest.StageRevocation)
+	expired := w.currentBundle()
+	w.advanceClock(100 * day)
+	w.wantRefused("an expired list", newQuote(t, p), expired, ForChannel, attest.StageRevocation)
+	w.wantRefused("remembered", newQuote(t, p), nil, ForChannel, attest.StageRevocation)
 	if pending := w.judge.Pending(); len(pending) != 0 {
 		t.Errorf("%d expired sets to replicate, want none", len(pending))
 	}
-	w.refuse("another platform", quote(t, w.platform("two")), nil, ForChannel, attest.StageCollateral)
+	w.wantRefused("another platform", newQuote(t, w.newPlatform("two")), nil, ForChannel, attest.StageCollateral)
 }
 
 // A revocation list applies even inside the collateral of another kind of platform. That set is not stored for the revoked
@@ -114,14 +114,14 @@ func TestExpiredListRevokes(t *testing.T) {
 func TestListInAForeignSet(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	p := w.platform("one")
+	p := w.newPlatform("one")
 	w.pki.Revoke(p, w.clock.Add(-day))
 	for name, c := range map[string]*attest.Collateral{
 		"another FMSPC": must[*attest.Collateral](t)(w.pki.Collateral(attest.SGX, [6]byte{7}, w.clock)),
 		"another TEE":   must[*attest.Collateral](t)(w.pki.Collateral(attest.TDX, simpki.DefaultFMSPC, w.clock)),
 	} {
-		w.anotherNode(nil)
-		w.refuse(name, quote(t, p), must[[]byte](t)(c.Marshal()), ForChannel, attest.StageRevocation)
+		w.replaceJudge(nil)
+		w.wantRefused(name, newQuote(t, p), must[[]byte](t)(c.Marshal()), ForChannel, attest.StageRevocation)
 		if pending := w.judge.Pending(); len(pending) != 0 {
 			t.Errorf("%s: kept for %v", name, pending[0].Key)
 		}
@@ -134,23 +134,23 @@ func TestReplicatedListNeverGoesBack(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	src.err = errDown
-	bad, good := w.platform("bad"), w.platform("good")
-	before := w.collateral()
-	w.pass(10 * day)
+	bad, good := w.newPlatform("bad"), w.newPlatform("good")
+	before := w.currentCollateral()
+	w.advanceClock(10 * day)
 	w.pki.Revoke(bad, w.clock.Add(-5*day))
-	w.accept("replicates the list that names bad", quote(t, good), w.bundle(), ForChannel)
-	known := w.set()
+	w.wantAccepted("replicates the list that names bad", newQuote(t, good), w.currentBundle(), ForChannel)
+	known := w.replicatedSet()
 
-	w.pass(day)
-	mixed := w.collateral()
+	w.advanceClock(day)
+	mixed := w.currentCollateral()
 	mixed.PCKCRL, mixed.RootCRL = before.PCKCRL, before.RootCRL
-	w.accept("old lists beside new TCB info", quote(t, good), must[[]byte](t)(mixed.Marshal()), ForChannel)
-	if now := w.set(); now.Version != known.Version {
+	w.wantAccepted("old lists beside new TCB info", newQuote(t, good), must[[]byte](t)(mixed.Marshal()), ForChannel)
+	if now := w.replicatedSet(); now.Version != known.Version {
 		t.Errorf("the list of %d replaced that of %d", now.Meta.PCKCRLIssue, known.Meta.PCKCRLIssue)
 	}
-	w.anotherNode(src) // which has not met the revoked platform
-	w.refuse("a revoked platform", quote(t, bad), nil, ForChannel, attest.StageRevocation)
-	w.refuse("a revoked platform, for roots", quote(t, bad), nil, ForRoots, attest.StageRevocation)
+	w.replaceJudge(src) // which has not met the revoked platform
+	w.wantRefused("a revoked platform", newQuote(t, bad), nil, ForChannel, attest.StageRevocation)
+	w.wantRefused("a revoked platform, for roots", newQuote(t, bad), nil, ForRoots, attest.StageRevocation)
 }
 
 // Once a certificate that signs collateral is revoked, anybody can send a set
@@ -158,23 +158,23 @@ func TestReplicatedListNeverGoesBack(t *testing.T) {
 func TestRevokedSignerLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
-	victim := quote(t, w.platform("victim"))
-	old := w.collateral()
-	w.pass(2 * day)
+	victim := newQuote(t, w.newPlatform("victim"))
+	old := w.currentCollateral()
+	w.advanceClock(2 * day)
 	w.pki.RevokeTCBSigning(w.clock.Add(-day))
 	if err := w.pki.ReplaceTCBSigning(); err != nil {
 		t.Fatal(err)
 	}
-	w.accept("before", victim, w.bundle(), ForChannel)
-	old.RootCRL = w.collateral().RootCRL
+	w.wantAccepted("before", victim, w.currentBundle(), ForChannel)
+	old.RootCRL = w.currentCollateral().RootCRL
 	bundle := must[[]byte](t)(old.Marshal())
-	w.accept("the victim's own quote", victim, bundle, ForChannel)
+	w.wantAccepted("the victim's own quote", victim, bundle, ForChannel)
 	forged := append([]byte(nil), victim...)
 	forged[48+64] ^= 1
 	if _, err := w.judge.Assess(t.Context(), forged, bundle, ForChannel); err == nil {
 		t.Error("a forged quote is accepted")
 	}
-	w.accept("afterwards", victim, nil, ForChannel)
+	w.wantAccepted("afterwards", victim, nil, ForChannel)
 }
 
 // A workload brings the collateral of a TCB recovery before the cluster's source serves it. Its higher evaluation numbers are
@@ -182,32 +182,32 @@ func TestRevokedSignerLocksNobodyOut(t *testing.T) {
 func TestEarlySetKeepsNobodyOut(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	w.pass(2 * day)
+	w.advanceClock(2 * day)
 	standard, recovered := newIntel(t, 1), w.pki
 	if err := recovered.Recover(w.clock.Add(-day)); err != nil {
 		t.Fatal(err)
 	}
-	app, early := quote(t, w.platform("early")), w.bundle()
+	app, early := newQuote(t, w.newPlatform("early")), w.currentBundle()
 	w.pki = standard // which is what the source serves
-	w.accept("early", app, early, ForChannel)
-	member := quote(t, w.platform("member"))
+	w.wantAccepted("early", app, early, ForChannel)
+	member := newQuote(t, w.newPlatform("member"))
 	for _, after := range []time.Duration{4 * day, 30 * day} {
-		w.pass(after)
-		w.accept("a member, with a healthy source", member, nil, ForRoots)
-		w.accept("an app", member, w.bundle(), ForChannel)
+		w.advanceClock(after)
+		w.wantAccepted("a member, with a healthy source", member, nil, ForRoots)
+		w.wantAccepted("an app", member, w.currentBundle(), ForChannel)
 	}
 	src.err = errDown
-	w.pass(2 * day)
-	before := w.set()
+	w.advanceClock(2 * day)
+	before := w.replicatedSet()
 	w.pki = recovered
-	w.accept("early, with the source down", app, w.bundle(), ForChannel)
-	if w.set().Version != before.Version {
+	w.wantAccepted("early, with the source down", app, w.currentBundle(), ForChannel)
+	if w.replicatedSet().Version != before.Version {
 		t.Error("a set from a workload raised the evaluation numbers")
 	}
 	src.err = nil
-	w.pass(day)
-	w.accept("the source has caught up", app, nil, ForChannel)
-	if w.set().Meta.TCBEvaluation <= before.Meta.TCBEvaluation {
+	w.advanceClock(day)
+	w.wantAccepted("the source has caught up", app, nil, ForChannel)
+	if w.replicatedSet().Meta.TCBEvaluation <= before.Meta.TCBEvaluation {
 		t.Error("the source does not raise the evaluation numbers")
 	}
 }
@@ -231,7 +231,7 @@ func TestWhichSetsAreEarly(t *testing.T) {
 	} {
 		h := verification{judge: new(Judge), Assessment: Assessment{meta: known}}
 		if c.source {
-			h.judge.source = silent{}
+			h.judge.source = emptySource{}
 		}
 		if c.verified {
 			h.verified = new(attest.Verified)
@@ -247,24 +247,24 @@ func TestRevokedPlatformBringsNoEarlySet(t *testing.T) {
 	t.Parallel()
 	w, _ := newSourcedWorld(t)
 	early := w.pki
-	bad := w.platform("bad")
+	bad := w.newPlatform("bad")
 	w.pki = newIntel(t, 1)
-	member := quote(t, w.platform("member"))
-	w.accept("a member", member, nil, ForRoots)
-	w.pass(2 * day)
+	member := newQuote(t, w.newPlatform("member"))
+	w.wantAccepted("a member", member, nil, ForRoots)
+	w.advanceClock(2 * day)
 	if err := early.Recover(w.clock.Add(-day)); err != nil {
 		t.Fatal(err)
 	}
 	early.Revoke(bad, w.clock.Add(-day))
 	c := must[*attest.Collateral](t)(early.Collateral(attest.SGX, simpki.DefaultFMSPC, w.clock))
-	w.refuse("the revoked platform", quote(t, bad), must[[]byte](t)(c.Marshal()), ForChannel, attest.StageRevocation)
+	w.wantRefused("the revoked platform", newQuote(t, bad), must[[]byte](t)(c.Marshal()), ForChannel, attest.StageRevocation)
 	for _, put := range w.judge.Pending() {
-		if put.Meta.TCBEvaluation > w.set().Meta.TCBEvaluation {
-			t.Errorf("evaluation %d is to be replicated over the source's %d", put.Meta.TCBEvaluation, w.set().Meta.TCBEvaluation)
+		if put.Meta.TCBEvaluation > w.replicatedSet().Meta.TCBEvaluation {
+			t.Errorf("evaluation %d is to be replicated over the source's %d", put.Meta.TCBEvaluation, w.replicatedSet().Meta.TCBEvaluation)
 		}
 	}
-	w.pass(4 * day)
-	w.accept("a member, four days later", member, nil, ForRoots)
+	w.advanceClock(4 * day)
+	w.wantAccepted("a member, four days later", member, nil, ForRoots)
 }
 
 // Evidence under another root of trust causes no query to the source.
@@ -273,7 +273,7 @@ func TestMadeUpPlatformAsksNobody(t *testing.T) {
 	w, src := newSourcedWorld(t)
 	made := must[*simpki.Platform](t)(newIntel(t, 66).Platform(simpki.PlatformConfig{Name: "made up", FMSPC: [6]byte{6, 6, 6}}))
 	for _, d := range []Demand{ForChannel, ForMembers, ForRoots} {
-		w.refuse("made up", quote(t, made), nil, d, attest.StageChain)
+		w.wantRefused("made up", newQuote(t, made), nil, d, attest.StageChain)
 	}
 	if src.asked != 0 {
 		t.Errorf("the source was asked %d times, want 0", src.asked)
@@ -285,15 +285,15 @@ func TestMadeUpPlatformAsksNobody(t *testing.T) {
 func TestMixedSetIsOld(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	before := w.collateral()
-	w.pass(10 * day)
-	mixed := w.collateral()
+	before := w.currentCollateral()
+	w.advanceClock(10 * day)
+	mixed := w.currentCollateral()
 	mixed.PCKCRL = before.PCKCRL
-	q, bundle := quote(t, w.platform("one")), must[[]byte](t)(mixed.Marshal())
+	q, bundle := newQuote(t, w.newPlatform("one")), must[[]byte](t)(mixed.Marshal())
 	src.err = errDown
-	w.accept("an app", q, bundle, ForChannel) // whose constraint may demand more; the default is to go on
-	w.pass(time.Minute)
-	w.accept("an app, again", q, bundle, ForChannel)
+	w.wantAccepted("an app", q, bundle, ForChannel) // whose constraint may demand more; the default is to go on
+	w.advanceClock(time.Minute)
+	w.wantAccepted("an app, again", q, bundle, ForChannel)
 	if src.asked != 2 {
 		t.Errorf("the source was asked %d times: the list is ten days old", src.asked)
 	}

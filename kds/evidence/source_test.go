@@ -42,14 +42,14 @@ func TestWhenTheSourceIsAsked(t *testing.T) {
 			{0, false, 1}, {maxAnswerAge, true, 2}, {maxAnswerAge - time.Second, true, 2}, {time.Second, true, 3}}},
 	} {
 		w, src := newSourcedWorld(t)
-		q := quote(t, w.platform("one"))
+		q := newQuote(t, w.newPlatform("one"))
 		for i, s := range c.steps {
-			w.pass(s.after)
+			w.advanceClock(s.after)
 			src.err = nil
 			if s.down {
 				src.err = errDown
 			}
-			w.accept(name, q, nil, c.demand)
+			w.wantAccepted(name, q, nil, c.demand)
 			if src.asked != s.asked {
 				t.Errorf("%s, step %d: asked %d times, want %d", name, i, src.asked, s.asked)
 			}
@@ -62,18 +62,18 @@ func TestSourceThatNeverAnswered(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	src.err = errDown
-	q := quote(t, w.platform("one"))
-	w.refuse("nothing is known", q, nil, ForChannel, attest.StageCollateral)
-	w.refuse("nothing is known, at once again", q, nil, ForChannel, attest.StageCollateral)
+	q := newQuote(t, w.newPlatform("one"))
+	w.wantRefused("nothing is known", q, nil, ForChannel, attest.StageCollateral)
+	w.wantRefused("nothing is known, at once again", q, nil, ForChannel, attest.StageCollateral)
 	if src.asked != 2 {
 		t.Errorf("the source was asked %d times, want 2: without any collateral, each request asks", src.asked)
 	}
-	w.anotherNode(nil)
-	w.accept("another node brings a set", q, w.bundle(), ForChannel)
-	w.anotherNode(src)
+	w.replaceJudge(nil)
+	w.wantAccepted("another node brings a set", q, w.currentBundle(), ForChannel)
+	w.replaceJudge(src)
 	for i, after := range []time.Duration{0, retryAfter - time.Second, time.Second} {
-		w.pass(after)
-		w.accept("a member", q, nil, ForMembers)
+		w.advanceClock(after)
+		w.wantAccepted("a member", q, nil, ForMembers)
 		if want := []int{3, 3, 4}[i]; src.asked != want {
 			t.Errorf("step %d: asked %d times, want %d", i, src.asked, want)
 		}
@@ -84,19 +84,19 @@ func TestSourceThatNeverAnswered(t *testing.T) {
 func TestPendingSetCountsAsFresh(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	q := quote(t, w.platform("one"))
-	w.accept("first", q, nil, ForChannel)
-	w.pass(2 * day)
+	q := newQuote(t, w.newPlatform("one"))
+	w.wantAccepted("first", q, nil, ForChannel)
+	w.advanceClock(2 * day)
 	for range 2 {
 		if _, err := w.judge.Assess(t.Context(), q, nil, ForChannel); err != nil {
 			t.Fatal(err)
 		}
-		w.pass(time.Minute)
+		w.advanceClock(time.Minute)
 	}
 	if src.asked != 2 {
 		t.Errorf("source: asked %d times, want 2", src.asked)
 	}
-	if pending := w.judge.Pending(); len(pending) != 1 || !pending[0].Meta.Newer(w.set().Meta) {
+	if pending := w.judge.Pending(); len(pending) != 1 || !pending[0].Meta.Newer(w.replicatedSet().Meta) {
 		t.Errorf("%d sets to replicate, want one newer set", len(pending))
 	}
 }
@@ -105,7 +105,7 @@ func TestPendingSetCountsAsFresh(t *testing.T) {
 func TestRootsNeedRecentCollateral(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	q, bundle := quote(t, w.platform("one")), w.bundle()
+	q, bundle := newQuote(t, w.newPlatform("one")), w.currentBundle()
 	try := func(name string, want error) {
 		t.Helper()
 		if _, err := w.judge.Assess(t.Context(), q, bundle, ForRoots); !errors.Is(err, want) {
@@ -116,25 +116,25 @@ func TestRootsNeedRecentCollateral(t *testing.T) {
 	src.err = errDown
 	w.clock = start.Truncate(day).Add(RootsAge)
 	try("down over a weekend", nil)
-	w.pass(time.Second)
+	w.advanceClock(time.Second)
 	try("down for longer", ErrStale)
-	w.accept("an app, meanwhile", q, bundle, ForChannel)
+	w.wantAccepted("an app, meanwhile", q, bundle, ForChannel)
 	src.err = nil
-	w.pass(time.Minute)
+	w.advanceClock(time.Minute)
 	try("up again", nil)
-	w.anotherNode(nil)
-	w.pass(10 * day)
+	w.replaceJudge(nil)
+	w.advanceClock(10 * day)
 	try("no source", nil)
 }
 
-// gated answers only when it is told to.
-type gated struct {
+// gatedSource answers only when it is told to.
+type gatedSource struct {
 	w     *world
 	asked atomic.Int32
 	open  chan struct{}
 }
 
-func (s *gated) Collateral(context.Context, []byte) (*attest.Collateral, error) {
+func (s *gatedSource) Collateral(context.Context, []byte) (*attest.Collateral, error) {
 	s.asked.Add(1)
 	<-s.open
 	return s.w.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, s.w.clock)
@@ -145,13 +145,13 @@ func TestParallelRequestsWaitForTheRefresh(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		p := w.platform("one")
-		q, bundle := quote(t, p), w.bundle()
-		w.accept("before", q, bundle, ForChannel)
-		w.pass(10 * day)
+		p := w.newPlatform("one")
+		q, bundle := newQuote(t, p), w.currentBundle()
+		w.wantAccepted("before", q, bundle, ForChannel)
+		w.advanceClock(10 * day)
 		w.pki.Revoke(p, w.clock.Add(-9*day))
-		s := &gated{w: w, open: make(chan struct{})}
-		w.anotherNode(s)
+		s := &gatedSource{w: w, open: make(chan struct{})}
+		w.replaceJudge(s)
 		outcomes := make(chan error, 8)
 		for range cap(outcomes) {
 			go func() {
@@ -176,10 +176,10 @@ func TestParallelRequestsWaitForTheRefresh(t *testing.T) {
 func TestWaitersKeepTheirOwnTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := &gated{open: make(chan struct{})}
+		s := &gatedSource{open: make(chan struct{})}
 		w := newWorld(t, s)
 		s.w = w
-		q, bundle := quote(t, w.platform("one")), w.bundle()
+		q, bundle := newQuote(t, w.newPlatform("one")), w.currentBundle()
 		for name, timeout := range map[string]time.Duration{"a request of one second": time.Second, "a source that ignores its context": fetchTimeout} {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout+time.Nanosecond)
 			begun := time.Now()
@@ -199,14 +199,14 @@ func TestWaitersKeepTheirOwnTime(t *testing.T) {
 	})
 }
 
-// picky fails for one quote.
-type picky struct {
+// selectiveSource fails for one quote.
+type selectiveSource struct {
 	source
-	not []byte
+	failsFor []byte
 }
 
-func (s *picky) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
-	if bytes.Equal(quote, s.not) {
+func (s *selectiveSource) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
+	if bytes.Equal(quote, s.failsFor) {
 		s.asked++
 		return nil, errors.New("no such platform")
 	}
@@ -217,15 +217,15 @@ func (s *picky) Collateral(ctx context.Context, quote []byte) (*attest.Collatera
 // a revoked one of that kind is seen first: the source is asked all the same.
 func TestFailureDoesNotSilenceTheSource(t *testing.T) {
 	t.Parallel()
-	src := &picky{}
+	src := &selectiveSource{}
 	w := newWorld(t, src)
-	p := w.platform("one")
-	q, before := quote(t, p), w.bundle()
-	w.pass(10 * day)
+	p := w.newPlatform("one")
+	q, before := newQuote(t, p), w.currentBundle()
+	w.advanceClock(10 * day)
 	w.pki.Revoke(p, w.clock.Add(-9*day))
-	src.w, src.not = w, quote(t, w.platform("two"))
-	w.refuse("decoy", src.not, nil, ForChannel, attest.StageCollateral)
-	w.refuse("revoked", q, before, ForChannel, attest.StageRevocation)
+	src.w, src.failsFor = w, newQuote(t, w.newPlatform("two"))
+	w.wantRefused("decoy", src.failsFor, nil, ForChannel, attest.StageCollateral)
+	w.wantRefused("revoked", q, before, ForChannel, attest.StageRevocation)
 	if src.asked != 2 {
 		t.Errorf("source: asked %d times, want 2", src.asked)
 	}
@@ -235,33 +235,33 @@ func TestFailureDoesNotSilenceTheSource(t *testing.T) {
 func TestForgedEvidenceDoesNotSpoilTheAnswer(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
-	q := quote(t, w.platform("one"))
+	q := newQuote(t, w.newPlatform("one"))
 	forged := bytes.Clone(q)
 	forged[48+64] ^= 1
-	w.refuse("forged", forged, nil, ForMembers, attest.StageSignature)
-	w.accept("genuine", q, nil, ForMembers)
+	w.wantRefused("forged", forged, nil, ForMembers, attest.StageSignature)
+	w.wantAccepted("genuine", q, nil, ForMembers)
 	if src.asked != 1 {
 		t.Errorf("source: asked %d times, want once", src.asked)
 	}
 }
 
-// silent returns neither collateral nor an error.
-type silent struct{}
+// emptySource returns neither collateral nor an error.
+type emptySource struct{}
 
-func (silent) Collateral(context.Context, []byte) (*attest.Collateral, error) { return nil, nil }
+func (emptySource) Collateral(context.Context, []byte) (*attest.Collateral, error) { return nil, nil }
 
 func TestSourceThatKnowsNothing(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	w := newWorld(t, nil)
-	w.judge = must[*Judge](t)(NewJudge(Config{Machine: w.machine, Verifier: w.judge.Verifier(), Source: silent{},
+	w.judge = must[*Judge](t)(NewJudge(Config{Machine: w.machine, Verifier: w.judge.Verifier(), Source: emptySource{},
 		Clock: func() time.Time { return w.clock }, Logger: slog.New(slog.NewTextHandler(&log, nil))}))
-	q := quote(t, w.platform("one"))
-	w.refuse("nothing is known", q, nil, ForChannel, attest.StageCollateral)
+	q := newQuote(t, w.newPlatform("one"))
+	w.wantRefused("nothing is known", q, nil, ForChannel, attest.StageCollateral)
 	if !strings.Contains(log.String(), ErrNoCollateral.Error()) {
 		t.Errorf("logged %q, want ErrNoCollateral", log.String())
 	}
-	w.accept("the bundle does", q, w.bundle(), ForChannel)
+	w.wantAccepted("the bundle does", q, w.currentBundle(), ForChannel)
 }
 
 // The caches of answers, pending sets and revoked keys are bounded. Pending sets are not evicted.

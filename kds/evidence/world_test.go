@@ -54,19 +54,19 @@ func newWorld(t testing.TB, source Source) *world {
 func newWorldAt(t testing.TB, level uint64, source Source) *world {
 	t.Helper()
 	w := &world{t: t, clock: start, machine: state.New(), pki: newIntel(t, 1)}
-	w.anotherNode(source)
+	w.replaceJudge(source)
 	operator := ed25519.NewKeyFromSeed(make([]byte, 32)).Public().(ed25519.PublicKey)
 	manifest := api.Manifest{
 		Version: 1, Name: "test", Root: api.RootOfTrust{ID: w.pki.Root().ID(), Simulated: true}, NodePolicy: []string{"C:00"},
 		Operators: api.Operators{Threshold: 1, Keys: [][]byte{operator}}, Nonce: [32]byte{1}, OpenSlots: api.MaxOpenSlots,
 	}
-	must[state.Founded](t)(state.Commit[state.Founded](t.Context(), w.submit, &state.Genesis{
+	must[state.Founded](t)(state.Commit[state.Founded](t.Context(), w.submitEntry, &state.Genesis{
 		Level: level, Manifest: must[[]byte](t)(manifest.Marshal()), IdentityKey: operator, Epoch: 1, Generation: 1}))
 	return w
 }
 
-// anotherNode simulates another node: it installs a judge with empty caches.
-func (w *world) anotherNode(source Source) {
+// replaceJudge simulates another node: it installs a judge with empty caches.
+func (w *world) replaceJudge(source Source) {
 	w.t.Helper()
 	w.judge = must[*Judge](w.t)(NewJudge(Config{
 		Machine: w.machine, Verifier: must[*attest.Verifier](w.t)(attest.NewVerifier(attest.Config{Root: w.pki.Root()})),
@@ -74,50 +74,50 @@ func (w *world) anotherNode(source Source) {
 	}))
 }
 
-func (w *world) submit(_ context.Context, entry []byte) (uint64, any, error) {
+func (w *world) submitEntry(_ context.Context, entry []byte) (uint64, any, error) {
 	w.index++
 	return w.index, w.machine.Apply(w.index, entry), nil
 }
 
-func (w *world) pass(d time.Duration) { w.clock = w.clock.Add(d) }
+func (w *world) advanceClock(d time.Duration) { w.clock = w.clock.Add(d) }
 
 const day = 24 * time.Hour
 
-func (w *world) platform(name string) *simpki.Platform {
+func (w *world) newPlatform(name string) *simpki.Platform {
 	w.t.Helper()
 	return must[*simpki.Platform](w.t)(w.pki.Platform(simpki.PlatformConfig{Name: name}))
 }
 
-func quote(t testing.TB, p *simpki.Platform) []byte {
+func newQuote(t testing.TB, p *simpki.Platform) []byte {
 	t.Helper()
 	r := sgx.Report{MREnclave: [32]byte{0xa1}}
 	r.Attributes[0] = 0x05 // INIT, MODE64BIT
 	return must[[]byte](t)(p.QuoteSGX(r))
 }
 
-// collateral is what Intel serves for SGX at the world's time.
-func (w *world) collateral() *attest.Collateral {
+// currentCollateral is what Intel serves for SGX at the world's time.
+func (w *world) currentCollateral() *attest.Collateral {
 	w.t.Helper()
 	return must[*attest.Collateral](w.t)(w.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, w.clock))
 }
 
-func (w *world) bundle() []byte { return must[[]byte](w.t)(w.collateral().Marshal()) }
+func (w *world) currentBundle() []byte { return must[[]byte](w.t)(w.currentCollateral().Marshal()) }
 
-// accept checks that the evidence is accepted, and replicates its collateral as a key release does.
-func (w *world) accept(name string, quote, bundle []byte, d Demand) *Assessment {
+// wantAccepted checks that the evidence is accepted, and replicates its collateral as a key release does.
+func (w *world) wantAccepted(name string, quote, bundle []byte, d Demand) *Assessment {
 	w.t.Helper()
 	a, err := w.judge.Assess(context.Background(), quote, bundle, d)
 	if err != nil {
 		w.t.Fatalf("%s: got %v, want success", name, err)
 	}
-	if err := a.Replicate(context.Background(), w.submit, 1); err != nil {
+	if err := a.Replicate(context.Background(), w.submitEntry, 1); err != nil {
 		w.t.Fatalf("%s: got %v, want success", name, err)
 	}
 	return a
 }
 
-// refuse checks that the evidence is refused at the given stage.
-func (w *world) refuse(name string, quote, bundle []byte, d Demand, stage attest.Stage) {
+// wantRefused checks that the evidence is refused at the given stage.
+func (w *world) wantRefused(name string, quote, bundle []byte, d Demand, stage attest.Stage) {
 	w.t.Helper()
 	a, err := w.judge.Assess(context.Background(), quote, bundle, d)
 	if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != stage || a != nil {
@@ -125,8 +125,8 @@ func (w *world) refuse(name string, quote, bundle []byte, d Demand, stage attest
 	}
 }
 
-// set is the replicated set for SGX.
-func (w *world) set() state.Collateral {
+// replicatedSet is the replicated set for SGX.
+func (w *world) replicatedSet() state.Collateral {
 	c, _ := w.machine.Collateral(sgxKind)
 	return c
 }
@@ -157,6 +157,6 @@ func newSourcedWorld(t testing.TB) (*world, *source) {
 
 var errDown = errors.New("unreachable")
 
-func commit(w *world, put *state.PutCollateral) (state.Put, error) {
-	return state.Commit[state.Put](w.t.Context(), w.submit, put)
+func commitCollateral(w *world, put *state.PutCollateral) (state.Put, error) {
+	return state.Commit[state.Put](w.t.Context(), w.submitEntry, put)
 }

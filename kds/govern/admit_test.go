@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// failed returns the clauses of a refusal, nil if there is none.
-func failed(t *testing.T, err error) (clauses []string) {
+// failedClauses returns the clauses of a refusal, nil if there is none.
+func failedClauses(t *testing.T, err error) (clauses []string) {
 	t.Helper()
 	if err == nil {
 		return nil
@@ -71,7 +71,7 @@ func TestAdmit(t *testing.T) {
 		return v
 	}
 	current, old, revoked := evidence(2, attest.StatusUpToDate), evidence(2, attest.StatusOutOfDate), evidence(2, attest.StatusRevoked)
-	signed := document().Allow[0]
+	signed := newDocument().Allow[0]
 	named := govern.Alternative{SGX: &govern.SGX{Enclave: enclave}}
 	other := govern.Alternative{SGX: &govern.SGX{Enclave: strings.Repeat("00", 31) + "01"}}
 	td := govern.Alternative{TDX: &govern.TDX{MRTD: strings.Repeat("ab", 48), FirmwareOnly: true}}
@@ -105,21 +105,21 @@ func TestAdmit(t *testing.T) {
 		"a revoked platform":                 {[]govern.Alternative{on(named, "UpToDate")}, nil, revoked, []string{"SEC:STALE"}},
 		"no evidence":                        {[]govern.Alternative{named}, nil, &attest.Verified{}, []string{"TEE", "SEC:STALE"}},
 	} {
-		rules := document(func(d *govern.Document) { d.Allow = c.allow }).Enforce().Above(c.floors)
-		got := failed(t, rules.Admit(c.evidence, now))
+		rules := newDocument(func(d *govern.Document) { d.Allow = c.allow }).Enforce().Above(c.floors)
+		got := failedClauses(t, rules.Admit(c.evidence, now))
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: failed %q, want %q", name, got, c.want)
 		}
 	}
 	// Even in a policy's first document, a product's min_svn also applies to the builds that it names by MRENCLAVE.
-	rules, err := document(func(d *govern.Document) { d.Allow[0].SGX.MinSVN, d.Allow = 3, append(d.Allow, named) }).Rules()
+	rules, err := newDocument(func(d *govern.Document) { d.Allow[0].SGX.MinSVN, d.Allow = 3, append(d.Allow, named) }).Rules()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := failed(t, rules.Admit(current, now)), []string{"REVOKE", "min_svn"}; !slices.Equal(got, want) {
+	if got, want := failedClauses(t, rules.Admit(current, now)), []string{"REVOKE", "min_svn"}; !slices.Equal(got, want) {
 		t.Errorf("below the floor of its own document: failed %q, want %q", got, want)
 	}
-	if r, err := document(func(d *govern.Document) { d.Allow[0].SGX = nil }).Rules(); !errors.Is(err, govern.ErrDocument) || r != nil {
+	if r, err := newDocument(func(d *govern.Document) { d.Allow[0].SGX = nil }).Rules(); !errors.Is(err, govern.ErrDocument) || r != nil {
 		t.Errorf("a document that cannot be used: got %v, want ErrDocument and no result", err)
 	}
 }
@@ -127,13 +127,13 @@ func TestAdmit(t *testing.T) {
 // Evidence that is bound to a TLS key may be old. Only a policy with 'freshness: key' accepts it.
 func TestFresh(t *testing.T) {
 	t.Parallel()
-	strict, loose := document(), document(func(d *govern.Document) { d.Freshness = govern.FreshKey })
+	strict, loose := newDocument(), newDocument(func(d *govern.Document) { d.Freshness = govern.FreshKey })
 	for _, c := range []struct {
 		d        *govern.Document
 		keyBound bool
 		want     []string
 	}{{strict, false, nil}, {strict, true, []string{"freshness"}}, {loose, false, nil}, {loose, true, nil}} {
-		if got := failed(t, c.d.Fresh(c.keyBound)); !slices.Equal(got, c.want) {
+		if got := failedClauses(t, c.d.Fresh(c.keyBound)); !slices.Equal(got, c.want) {
 			t.Errorf("freshness %q, bound to a key %t: %q, want %q", c.d.Freshness, c.keyBound, got, c.want)
 		}
 	}

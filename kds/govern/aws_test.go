@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// shown returns the evidence of an image on simulated AWS.
-func shown(t *testing.T, world *sim.World, image sim.Image) (*attest.Quote, *attest.Verified) {
+// attestImage returns the evidence of an image on simulated AWS.
+func attestImage(t *testing.T, world *sim.World, image sim.Image) (*attest.Quote, *attest.Verified) {
 	t.Helper()
 	machine, err := world.Machine("m")
 	if err != nil {
@@ -49,7 +49,7 @@ func TestPolicyFromAWSDocument(t *testing.T) {
 	world := sim.NewWorld([32]byte{'a'}, nil)
 	for kind, other := range map[kinds.Kind]kinds.Kind{kinds.NitroTPM: kinds.Nitro, kinds.Nitro: kinds.NitroTPM} {
 		image := sim.Image{Kind: kind, Name: "app", Version: "1"}
-		q, _ := shown(t, world, image)
+		q, _ := attestImage(t, world, image)
 		c, err := policy.Recommended(q, false)
 		if own, _ := policy.Of(q, false); err != nil || own != c {
 			t.Fatalf("%s: %q and %q: got %v, want the same constraint from Recommended and Of", kind, c, own, err)
@@ -66,12 +66,12 @@ func TestPolicyFromAWSDocument(t *testing.T) {
 		if _, err := world.UpdateVMFirmware(); err != nil {
 			t.Fatal(err)
 		}
-		if later, _ := shown(t, world, image); kind == kinds.NitroTPM && string(later.Nitro().PCRs[0]) == string(q.Nitro().PCRs[0]) {
+		if later, _ := attestImage(t, world, image); kind == kinds.NitroTPM && string(later.Nitro().PCRs[0]) == string(q.Nitro().PCRs[0]) {
 			t.Fatal("the instance has no new firmware")
 		}
 		images[sim.Image{Kind: kinds.Nitro, Name: "app", Version: "1", Debug: true}] = false
 		for image, want := range images {
-			q, v := shown(t, world, image)
+			q, v := attestImage(t, world, image)
 			if err := d.Enforce().Admit(v, world.Now()); (err == nil) != want {
 				t.Errorf("policy for %s, %+v: got %v, want allowed: %t", kind, image, err, want)
 			}
@@ -102,7 +102,7 @@ func TestAWSInYAML(t *testing.T) {
 		instance + "\nstateless_tpm: true":                      "for no other kind",
 		strings.Replace(nitro, "$", strings.Repeat("0", 96), 1): "debug mode",
 	} {
-		d := document()
+		d := newDocument()
 		d.Allow = make([]govern.Alternative, 1)
 		if err := yaml.Unmarshal([]byte(registers.Replace(text)), &d.Allow[0]); err != nil {
 			t.Fatal(err)

@@ -42,10 +42,10 @@ func TestDocumentBounds(t *testing.T) {
 			}
 		}},
 	} {
-		if err := document(func(d *govern.Document) { c.fill(d, c.most) }).Check(); err != nil {
+		if err := newDocument(func(d *govern.Document) { c.fill(d, c.most) }).Check(); err != nil {
 			t.Errorf("%s: %d: got %v, want success", name, c.most, err)
 		}
-		if err := document(func(d *govern.Document) { c.fill(d, c.most+1) }).Check(); !errors.Is(err, govern.ErrDocument) {
+		if err := newDocument(func(d *govern.Document) { c.fill(d, c.most+1) }).Check(); !errors.Is(err, govern.ErrDocument) {
 			t.Errorf("%s: %d: got %v, want ErrDocument", name, c.most+1, err)
 		}
 	}
@@ -56,7 +56,7 @@ func TestDocumentBounds(t *testing.T) {
 		"a rule of no name": func(d *govern.Document) { d.Keys = []govern.KeyRule{{}} },
 		"nobody has to":     func(d *govern.Document) { d.Approvers.Threshold = 0 },
 	} {
-		if err := document(spoil).Check(); !errors.Is(err, govern.ErrDocument) {
+		if err := newDocument(spoil).Check(); !errors.Is(err, govern.ErrDocument) {
 			t.Errorf("%s: got %v, want ErrDocument", name, err)
 		}
 	}
@@ -64,17 +64,17 @@ func TestDocumentBounds(t *testing.T) {
 
 func TestCovers(t *testing.T) {
 	t.Parallel()
-	d := document(func(d *govern.Document) {
+	d := newDocument(func(d *govern.Document) {
 		d.Keys = []govern.KeyRule{{Name: "db/*", Purposes: []string{"aes-256"}}, {Name: "mail"}}
 	})
-	all := document(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "*"}} })
+	all := newDocument(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "*"}} })
 	for _, c := range []struct {
 		d             *govern.Document
 		name, purpose string
 		want          bool
 	}{
 		{d, "db/main", "aes-256", true}, {d, "db/", "aes-256", true}, {d, "db/main", "x25519", false}, {d, "db", "aes-256", false}, {d, "a/db/main", "aes-256", false},
-		{d, "mail", "age", true}, {d, "mailbox", "age", false}, {all, "whatever", "age", true}, {document(), "whatever", "age", true},
+		{d, "mail", "age", true}, {d, "mailbox", "age", false}, {all, "whatever", "age", true}, {newDocument(), "whatever", "age", true},
 	} {
 		if err := c.d.Covers(c.name, c.purpose); (err == nil) != c.want {
 			t.Errorf("%s for %s: got %v, want covered: %t", c.name, c.purpose, err, c.want)
@@ -99,8 +99,8 @@ func TestStatementRefusals(t *testing.T) {
 	for name, s := range map[string]*govern.Statement{
 		"a rotation": at(govern.RotateKeys, count), "a retirement": at(govern.RetireKeys, count), "a rejection": at(govern.Reject, func(s *govern.Statement) { s.Proposal = api.ID{4} }),
 		"a reader": at(govern.Read, read), "a reader of a team": at(govern.Read, both(read, func(s *govern.Statement) { s.Policy, s.Name = api.ID{}, "acme" })),
-		"a change":               at(govern.Change, func(s *govern.Statement) { s.Name, s.Document = "", document() }),
-		"a creation in an epoch": {Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Epoch: 2, Document: document()},
+		"a change":               at(govern.Change, func(s *govern.Statement) { s.Name, s.Document = "", newDocument() }),
+		"a creation in an epoch": {Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Epoch: 2, Document: newDocument()},
 	} {
 		if _, err := s.Marshal(); err != nil {
 			t.Errorf("%s: got %v, want success", name, err)
@@ -114,11 +114,11 @@ func TestStatementRefusals(t *testing.T) {
 		"nothing before": at(govern.RotateKeys, both(count, read)), "no counter": at(govern.RotateKeys, none), "no proposal": at(govern.Reject, none),
 		"a counter to reject":       at(govern.Reject, both(count, func(s *govern.Statement) { s.Proposal = api.ID{4} })),
 		"a rotation of a proposal":  at(govern.RotateKeys, both(count, func(s *govern.Statement) { s.Proposal = api.ID{4} })),
-		"a rotation with rules":     at(govern.RotateKeys, both(count, func(s *govern.Statement) { s.Document = document() })),
-		"a change without document": at(govern.Change, none), "a change with two names": at(govern.Change, func(s *govern.Statement) { s.Document = document() }),
-		"an unknown kind": at("delete", none), "a creation that follows": at(govern.Create, func(s *govern.Statement) { s.Name, s.Document = "", document() }),
+		"a rotation with rules":     at(govern.RotateKeys, both(count, func(s *govern.Statement) { s.Document = newDocument() })),
+		"a change without document": at(govern.Change, none), "a change with two names": at(govern.Change, func(s *govern.Statement) { s.Document = newDocument() }),
+		"an unknown kind": at("delete", none), "a creation that follows": at(govern.Create, func(s *govern.Statement) { s.Name, s.Document = "", newDocument() }),
 		"a reader who counts": at(govern.Read, both(read, count)), "a reader who follows": at(govern.Read, none), "a reader of nothing": at(govern.Read, both(read, func(s *govern.Statement) { s.Policy = api.ID{} })),
-		"a reader with rules": at(govern.Read, both(read, func(s *govern.Statement) { s.Document = document() })),
+		"a reader with rules": at(govern.Read, both(read, func(s *govern.Statement) { s.Document = newDocument() })),
 	} {
 		if _, err := s.Marshal(); !errors.Is(err, govern.ErrStatement) {
 			t.Errorf("%s: got %v, want ErrStatement", name, err)

@@ -44,7 +44,7 @@ func TestStatementOfADocument(t *testing.T) {
 		"an approver twice":     {func(d *govern.Document) { d.Approvers.Keys[1] = alice.Text() + " me again" }, false},
 		"an approver of no key": {func(d *govern.Document) { d.Approvers.Keys[0] = "alice" }, false},
 	} {
-		s := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: document(c.change)}
+		s := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: newDocument(c.change)}
 		_, err := s.Marshal()
 		if (err == nil) != c.good {
 			t.Errorf("%s: got %v, want accepted: %t", name, err, c.good)
@@ -58,7 +58,7 @@ func TestStatementOfADocument(t *testing.T) {
 // Each kind of statement has its own fields, and no others.
 func TestStatementFields(t *testing.T) {
 	t.Parallel()
-	first := govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: document()}
+	first := govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: newDocument()}
 	confirm := govern.Statement{Claviger: govern.Label, Kind: govern.ConfirmRegisters, Cluster: api.ID{1}, Epoch: 1, Policy: api.ID{2}, Name: "acme/orders",
 		After: api.ID{3}, Expires: "2027-01-15", Register: "orders"}
 	with := func(s govern.Statement, change func(*govern.Statement)) govern.Statement { change(&s); return s }
@@ -93,7 +93,7 @@ func TestStatementFields(t *testing.T) {
 func TestStatementSize(t *testing.T) {
 	t.Parallel()
 	sized := func(n int) ([]byte, error) {
-		s := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: document(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "x"}} })}
+		s := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: newDocument(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "x"}} })}
 		text, err := s.Marshal()
 		if err != nil {
 			t.Fatal(err)
@@ -129,7 +129,7 @@ func TestExpiryBeyondMaxOpenIsTooLong(t *testing.T) {
 // Follow keeps a minimum SVN (a floor) only for products that are allowed by signer, and at most MaxFloors of them.
 func TestFloors(t *testing.T) {
 	t.Parallel()
-	d := document(func(d *govern.Document) {
+	d := newDocument(func(d *govern.Document) {
 		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: enclave}}, govern.Alternative{TDX: &govern.TDX{MRTD: strings.Repeat("ab", 48), FirmwareOnly: true}})
 	})
 	floors, err := d.Follow(nil, nil)
@@ -154,7 +154,7 @@ func TestOtherMakers(t *testing.T) {
 		false: {{}, {SGX: &govern.SGX{}}, {TDX: &govern.TDX{}}}, true: {{SNP: &govern.SNP{}}, {TDX: &govern.TDX{}, PCRs: &govern.PCRs{}}},
 	} {
 		for _, a := range a {
-			if d := document(func(d *govern.Document) { d.Allow = append(d.Allow, a) }); d.OtherMakers() != want {
+			if d := newDocument(func(d *govern.Document) { d.Allow = append(d.Allow, a) }); d.OtherMakers() != want {
 				t.Errorf("OtherMakers with %+v: got %t, want %t", a, !want, want)
 			}
 		}
@@ -164,9 +164,9 @@ func TestOtherMakers(t *testing.T) {
 // An alternative that names an MRENCLAVE cannot also have signer, product or min_svn, which would not be checked.
 func TestNamedEnclaveExcludesSignerFields(t *testing.T) {
 	t.Parallel()
-	for name, x := range map[string]govern.SGX{"signer": {Signer: signer}, "product": {Product: product(1)}, "min_svn": {MinSVN: 1}} {
+	for name, x := range map[string]govern.SGX{"signer": {Signer: signer}, "product": {Product: productID(1)}, "min_svn": {MinSVN: 1}} {
 		x.Enclave = enclave
-		err := document(func(d *govern.Document) { d.Allow[0].SGX = &x }).Check()
+		err := newDocument(func(d *govern.Document) { d.Allow[0].SGX = &x }).Check()
 		if !errors.Is(err, govern.ErrDocument) || !strings.Contains(err.Error(), "enclave names one build") {
 			t.Errorf("with %s: got %v, want ErrDocument that says that enclave names one build", name, err)
 		}
@@ -176,7 +176,7 @@ func TestNamedEnclaveExcludesSignerFields(t *testing.T) {
 func TestPurposes(t *testing.T) {
 	t.Parallel()
 	for purpose, good := range map[string]bool{"aes-256": true, "raw/64": true, "raw/65": false, "raw/064": false, "AES-256": false} {
-		if err := document(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{purpose}}} }).Check(); (err == nil) != good {
+		if err := newDocument(func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{purpose}}} }).Check(); (err == nil) != good {
 			t.Errorf("%s: got %v, want accepted: %t", purpose, err, good)
 		}
 	}
@@ -285,7 +285,7 @@ func TestSizeOfSignatures(t *testing.T) {
 func TestDescribe(t *testing.T) {
 	t.Parallel()
 	rest := []string{"approver  " + alice.Text(), "approver  " + bob.Text(), "changes   need 1 of 2 approvers"}
-	code := "allows    " + document().Allow[0].String()
+	code := "allows    " + newDocument().Allow[0].String()
 	keys := func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "db"}} }
 	for name, c := range map[string]struct {
 		change func(*govern.Document)
@@ -295,11 +295,11 @@ func TestDescribe(t *testing.T) {
 		"a key":    {keys, []string{code, "has keys  db"}},
 		"an age":   {func(d *govern.Document) { d.Allow[0].TCB = &govern.TCB{MaxAge: "P14D"} }, []string{code + " no older than P14D"}},
 	} {
-		if got, want := document(c.change).Describe(), append(c.want, rest...); !slices.Equal(got, want) {
+		if got, want := newDocument(c.change).Describe(), append(c.want, rest...); !slices.Equal(got, want) {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
 	}
-	if got, want := govern.Differences(document(keys), document()), []string{"has keys  of every name and purpose"}; !slices.Equal(got, want) {
+	if got, want := govern.Differences(newDocument(keys), newDocument()), []string{"has keys  of every name and purpose"}; !slices.Equal(got, want) {
 		t.Errorf("a rule is gone: %q, want %q", got, want)
 	}
 }

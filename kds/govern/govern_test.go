@@ -25,12 +25,12 @@ import (
 
 var alice, bob = governtest.New(1), governtest.New(2)
 
-func product(n uint16) *uint16 { return &n }
+func productID(n uint16) *uint16 { return &n }
 
 var signer, enclave = strings.Repeat("5a", 32), strings.Repeat("ee", 32)
 
-func document(change ...func(*govern.Document)) *govern.Document {
-	d := &govern.Document{Policy: "acme/orders", Allow: []govern.Alternative{{SGX: &govern.SGX{Signer: signer, Product: product(0), MinSVN: 2}}},
+func newDocument(change ...func(*govern.Document)) *govern.Document {
+	d := &govern.Document{Policy: "acme/orders", Allow: []govern.Alternative{{SGX: &govern.SGX{Signer: signer, Product: productID(0), MinSVN: 2}}},
 		Approvers: govern.Approvers{Threshold: 1, Keys: []string{alice.Text(), bob.Text()}}}
 	for _, f := range change {
 		f(d)
@@ -41,7 +41,7 @@ func document(change ...func(*govern.Document)) *govern.Document {
 // Normal maps different spellings of a document to one canonical form.
 func TestNormalGivesOneCanonicalForm(t *testing.T) {
 	t.Parallel()
-	written := document(func(d *govern.Document) {
+	written := newDocument(func(d *govern.Document) {
 		d.Allow[0].SGX.Signer = " 0x" + strings.ToUpper(signer)
 		d.Allow[0].TCB = &govern.TCB{Accept: []string{}}
 		d.Allow = append(d.Allow, govern.Alternative{TDX: &govern.TDX{MRTD: strings.ToUpper(strings.Repeat("ab", 48)), FirmwareOnly: true}})
@@ -52,20 +52,20 @@ func TestNormalGivesOneCanonicalForm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := document(func(d *govern.Document) {
+	want := newDocument(func(d *govern.Document) {
 		d.Allow = append(d.Allow, govern.Alternative{TDX: &govern.TDX{MRTD: strings.Repeat("ab", 48), FirmwareOnly: true}})
 		d.Approvers.Keys[0] = alice.Text() + " Alice in Ålesund"
 	})
-	a, b := creation(t, n), creation(t, want)
+	a, b := marshalCreation(t, n), marshalCreation(t, want)
 	if !bytes.Equal(a, b) {
 		t.Errorf("written as\n%s\nwant\n%s", a, b)
 	}
-	if again, err := n.Normal(); err != nil || !bytes.Equal(creation(t, again), a) {
+	if again, err := n.Normal(); err != nil || !bytes.Equal(marshalCreation(t, again), a) {
 		t.Errorf("normalize a normal document: error %v, want the same document", err)
 	}
 }
 
-func creation(t testing.TB, d *govern.Document) []byte {
+func marshalCreation(t testing.TB, d *govern.Document) []byte {
 	t.Helper()
 	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: d}).Marshal()
 	if err != nil {
@@ -112,16 +112,16 @@ func TestDocumentRefusals(t *testing.T) {
 		{"one person twice", func(d *govern.Document) { d.Approvers.Keys[1] = alice.Text() + " me again" }, "approvers.keys"},
 		{"a hidden character", func(d *govern.Document) { d.Approvers.Keys[1] += " a\u202eb" }, "comment"},
 		{"options", func(d *govern.Document) { d.Approvers.Keys[1] = "no-pty " + d.Approvers.Keys[1] }, "options"},
-		{"a certificate", func(d *govern.Document) { d.Approvers.Keys[1] = certificate(t) }, "entry 2"},
+		{"a certificate", func(d *govern.Document) { d.Approvers.Keys[1] = newSSHCertificate(t) }, "entry 2"},
 	} {
-		if _, err := document(tc.spoil).Normal(); !errors.Is(err, govern.ErrDocument) || !strings.Contains(err.Error(), tc.want) {
+		if _, err := newDocument(tc.spoil).Normal(); !errors.Is(err, govern.ErrDocument) || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%s: %v, want %q", tc.name, err, tc.want)
 		}
 	}
 }
 
-// certificate returns an SSH certificate. Policies refuse these, because its CA could later certify somebody else.
-func certificate(t *testing.T) string {
+// newSSHCertificate returns an SSH certificate. Policies refuse these, because its CA could later certify somebody else.
+func newSSHCertificate(t *testing.T) string {
 	t.Helper()
 	_, private, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -142,15 +142,15 @@ func certificate(t *testing.T) string {
 func TestRatchet(t *testing.T) {
 	t.Parallel()
 	at := func(svn uint16) *govern.Document {
-		return document(func(d *govern.Document) { d.Allow[0].SGX.MinSVN = svn })
+		return newDocument(func(d *govern.Document) { d.Allow[0].SGX.MinSVN = svn })
 	}
-	none := document(func(d *govern.Document) { d.Allow = nil })
-	loose := document(func(d *govern.Document) {
+	none := newDocument(func(d *govern.Document) { d.Allow = nil })
+	loose := newDocument(func(d *govern.Document) {
 		d.Allow[0].SGX.MinSVN = 9
-		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Signer: signer, Product: product(0), MinSVN: 1}, TCB: &govern.TCB{Accept: []string{"UpToDate"}}})
+		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Signer: signer, Product: productID(0), MinSVN: 1}, TCB: &govern.TCB{Accept: []string{"UpToDate"}}})
 	})
 	guests := func(svn uint16) *govern.Document {
-		return document(func(d *govern.Document) {
+		return newDocument(func(d *govern.Document) {
 			d.Allow = []govern.Alternative{{SNP: &govern.SNP{IDKey: strings.Repeat("a1", 48), MinGuestSVN: svn, KernelHashes: true}}}
 		})
 	}
@@ -197,7 +197,7 @@ func TestSecurityKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	signed := func(flags byte) []byte {
-		s, err := sshsig.Sign(bytes.NewReader(text), touched{key, private, flags}, sshsig.HashSHA512, govern.Namespace)
+		s, err := sshsig.Sign(bytes.NewReader(text), fakeSecurityKey{key, private, flags}, sshsig.HashSHA512, govern.Namespace)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -211,16 +211,16 @@ func TestSecurityKeys(t *testing.T) {
 	}
 }
 
-// touched is a security key, in software.
-type touched struct {
+// fakeSecurityKey is a security key, in software.
+type fakeSecurityKey struct {
 	public  ssh.PublicKey
 	private ed25519.PrivateKey
 	flags   byte
 }
 
-func (k touched) PublicKey() ssh.PublicKey { return k.public }
+func (k fakeSecurityKey) PublicKey() ssh.PublicKey { return k.public }
 
-func (k touched) Sign(_ io.Reader, data []byte) (*ssh.Signature, error) {
+func (k fakeSecurityKey) Sign(_ io.Reader, data []byte) (*ssh.Signature, error) {
 	application, message := sha256.Sum256([]byte("ssh:")), sha256.Sum256(data)
 	rest := []byte{k.flags, 0, 0, 0, 7}
 	return &ssh.Signature{Format: ssh.KeyAlgoSKED25519, Blob: ed25519.Sign(k.private, slices.Concat(application[:], rest, message[:])), Rest: rest}, nil
@@ -233,7 +233,7 @@ func TestSSHKeygen(t *testing.T) {
 	if err != nil {
 		t.Skip("ssh-keygen is not installed")
 	}
-	text := creation(t, document())
+	text := marshalCreation(t, newDocument())
 	for _, kind := range []string{"ed25519", "ecdsa"} {
 		file := filepath.Join(t.TempDir(), kind)
 		if out, err := exec.CommandContext(t.Context(), program, "-q", "-t", kind, "-N", "", "-f", file).CombinedOutput(); err != nil {
@@ -275,7 +275,7 @@ func TestSignatureRefusals(t *testing.T) {
 // ReadStatement recovers the signed text from a statement that an editor or a mail program has reformatted.
 func TestStatementsAsTheyAreSaved(t *testing.T) {
 	t.Parallel()
-	text := creation(t, document())
+	text := marshalCreation(t, newDocument())
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, text); err != nil {
 		t.Fatal(err)
@@ -296,7 +296,7 @@ func TestStatementsAsTheyAreSaved(t *testing.T) {
 
 func TestStatements(t *testing.T) {
 	t.Parallel()
-	text := creation(t, document(func(d *govern.Document) { d.Approvers.Keys[0] = alice.Text() + " Alice" }))
+	text := marshalCreation(t, newDocument(func(d *govern.Document) { d.Approvers.Keys[0] = alice.Text() + " Alice" }))
 	for name, other := range map[string][]byte{
 		"not in UTF-8": bytes.Replace(text, []byte("Alice"), []byte("Al\xffce"), 1),
 		"in one line":  bytes.ReplaceAll(text, []byte("\n"), nil), "with a byte-order mark": append([]byte("\ufeff"), text...),
@@ -325,7 +325,7 @@ func TestStatements(t *testing.T) {
 
 // Any statement that parses encodes to the same bytes again, and a valid document in it is already normal.
 func FuzzParse(f *testing.F) {
-	f.Add(creation(f, document()))
+	f.Add(marshalCreation(f, newDocument()))
 	f.Add([]byte(`{"claviger":"claviger/policy/v1"}`))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		s, err := govern.Parse(raw)
@@ -339,7 +339,7 @@ func FuzzParse(f *testing.F) {
 		if s.Document == nil {
 			return
 		}
-		if n, err := s.Document.Normal(); err == nil && s.Document.Check() == nil && !bytes.Equal(creation(t, n), creation(t, s.Document)) {
+		if n, err := s.Document.Normal(); err == nil && s.Document.Check() == nil && !bytes.Equal(marshalCreation(t, n), marshalCreation(t, s.Document)) {
 			t.Fatalf("%q has another normal form", raw)
 		}
 	})

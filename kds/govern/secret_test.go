@@ -22,7 +22,7 @@ func FuzzParseSecret(f *testing.F) {
 		}
 		f.Add(text)
 	}
-	f.Add(creation(f, document()))
+	f.Add(marshalCreation(f, newDocument()))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		s, err := govern.ParseSecret(raw)
 		if err != nil {

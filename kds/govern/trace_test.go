@@ -10,12 +10,12 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// life is a policy that two of three approvers have changed, and whose keys they have rotated.
-func life(t *testing.T) *api.Policy {
+// newPolicyHistory is a policy that two of three approvers have changed, and whose keys they have rotated.
+func newPolicyHistory(t *testing.T) *api.Policy {
 	t.Helper()
 	carol := governtest.New(3)
 	d := func(svn uint16) *govern.Document {
-		return document(func(d *govern.Document) {
+		return newDocument(func(d *govern.Document) {
 			d.Allow[0].SGX.MinSVN = svn
 			d.Approvers = govern.Approvers{Threshold: 2, Keys: []string{alice.Text(), bob.Text(), carol.Text()}}
 		})
@@ -46,7 +46,7 @@ func life(t *testing.T) *api.Policy {
 // Trace verifies that a policy's history was signed by its approvers, and rejects every forged history.
 func TestTrace(t *testing.T) {
 	t.Parallel()
-	p := life(t)
+	p := newPolicyHistory(t)
 	events, err := govern.Trace(p)
 	if err != nil || len(events) != 3 || govern.InForce(events).Allow[0].SGX.MinSVN != 3 || len(events[2].By) != 2 {
 		t.Fatalf("trace a genuine history: got %d events, %v; want 3 events, min_svn 3 and two signers of the rotation", len(events), err)
@@ -75,7 +75,7 @@ func TestTrace(t *testing.T) {
 		"not counted":                func(p *api.Policy) { p.Accepted++ },
 		"no statement":               func(p *api.Policy) { p.Steps[1].Statement += " " },
 	} {
-		p := life(t)
+		p := newPolicyHistory(t)
 		forge(p)
 		if events, err := govern.Trace(p); err == nil {
 			t.Errorf("%s: the forged history was accepted, with %d events", name, len(events))
@@ -86,7 +86,7 @@ func TestTrace(t *testing.T) {
 // Differences shows approvers each change between two documents.
 func TestDifferences(t *testing.T) {
 	t.Parallel()
-	old := document()
+	old := newDocument()
 	for name, c := range map[string]struct {
 		change func(*govern.Document)
 		want   []string
@@ -111,7 +111,7 @@ func TestDifferences(t *testing.T) {
 		}, []string{"allows    " + old.Allow[0].String() + " on platforms that are UpToDate with no advisories other than INTEL-SA-00334 by collateral of evaluation 17 or later no older than P14D",
 			"revokes   " + old.Allow[0].String()}},
 	} {
-		if got := govern.Differences(old, document(c.change)); !slices.Equal(got, c.want) {
+		if got := govern.Differences(old, newDocument(c.change)); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

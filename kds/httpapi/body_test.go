@@ -26,11 +26,11 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 		}
 		const others = sharedBodyBytes - 5*beyond/2 // leaves capacity for two long bodies
 		h.sharedBytes.Store(others)
-		s, long := &stand{handler: h.newRouter(routes)}, short+strings.Repeat(" ", perRequestBodyBytes+beyond-len(short))
+		s, long := &fixture{handler: h.newRouter(routes)}, short+strings.Repeat(" ", perRequestBodyBytes+beyond-len(short))
 		var all sync.WaitGroup
 		served := func(body string) {
 			all.Go(func() {
-				if w := s.ask("POST", path, body, nil); w.Code != http.StatusOK {
+				if w := s.sendRequest("POST", path, body, nil); w.Code != http.StatusOK {
 					t.Errorf("POST within the limit: got %d %s, want 200", w.Code, w.Body)
 				}
 			})
@@ -38,14 +38,14 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 		}
 		served(long)
 		served(long)
-		wantProblem(t, s.ask("POST", path, long, nil), http.StatusServiceUnavailable, api.CodeBusy)
+		wantProblem(t, s.sendRequest("POST", path, long, nil), http.StatusServiceUnavailable, api.CodeBusy)
 		served(short)
 		close(release)
 		all.Wait()
 		if taken := h.sharedBytes.Load(); taken != others {
 			t.Errorf("%d bytes are taken after the requests have ended, want %d", taken, others)
 		}
-		wantProblem(t, s.ask("POST", path, strings.Repeat(" ", api.MaxLongListBody+1), nil), http.StatusRequestEntityTooLarge, api.CodeTooLarge)
+		wantProblem(t, s.sendRequest("POST", path, strings.Repeat(" ", api.MaxLongListBody+1), nil), http.StatusRequestEntityTooLarge, api.CodeTooLarge)
 		if err := (&api.AdminRequest{Statement: []byte{1}, States: make([]byte, api.MaxLongStates+1)}).Check(); !errors.Is(err, api.ErrTooLarge) {
 			t.Errorf("a list that is too long: got %v, want ErrTooLarge", err)
 		}
@@ -66,7 +66,7 @@ func TestLongBodiesOfManyMembers(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		w := (&stand{handler: h}).ask("POST", path, body, nil)
+		w := (&fixture{handler: h}).sendRequest("POST", path, body, nil)
 		runtime.ReadMemStats(&after)
 		if used := after.TotalAlloc - before.TotalAlloc; used > 8*api.MaxLongListBody {
 			t.Errorf("%s: a body of %d bytes has taken %d, want at most %d", path, len(body), used, 8*api.MaxLongListBody)

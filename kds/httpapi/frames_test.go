@@ -17,11 +17,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// way sends a request and returns the whole answer.
-type way func(method, path, body string) string
+// requestFunc sends a request and returns the whole answer.
+type requestFunc func(method, path, body string) string
 
-// ways serves a handler over HTTP/2 and over frames. Each connection appears to come from peer.
-func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
+// serveBothProtocols serves a handler over HTTP/2 and over frames. Each connection appears to come from peer.
+func serveBothProtocols(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames requestFunc) {
 	t.Helper()
 	s := Server(h, slog.New(slog.DiscardHandler))
 	s.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
@@ -50,26 +50,26 @@ func ways(t *testing.T, h http.Handler, peer *ratls.Peer) (http2, frames way) {
 		pool.Retire()
 		both.Close()
 	})
-	make := func(scheme string, l net.Listener, send func(r *http.Request, body string) (*http.Response, error)) way {
+	make := func(scheme string, l net.Listener, send func(r *http.Request, body string) (*http.Response, error)) requestFunc {
 		return func(method, path, body string) string {
 			r, err := http.NewRequestWithContext(t.Context(), method, scheme+"://"+l.Addr().String()+path, strings.NewReader(body))
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.Header.Set(api.RevisionHeader, own)
+			r.Header.Set(api.RevisionHeader, ownRevision)
 			res, err := send(r, body)
 			if err != nil {
 				t.Fatalf("%s %s: got %v, want success", method, path, err)
 			}
-			return whole(t, res)
+			return formatResponse(t, res)
 		}
 	}
 	return make("http", plain, func(r *http.Request, _ string) (*http.Response, error) { return transport.RoundTrip(r) }),
 		make("https", framed, func(r *http.Request, body string) (*http.Response, error) { return pool.Do(r, []byte(body)) })
 }
 
-// whole returns a response as text, without the headers Content-Length and Date.
-func whole(t *testing.T, res *http.Response) string {
+// formatResponse returns a response as text, without the headers Content-Length and Date.
+func formatResponse(t *testing.T, res *http.Response) string {
 	t.Helper()
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
@@ -109,7 +109,7 @@ func TestFramesAndHTTPGiveTheSameAnswers(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				http2, frames := ways(t, h, peer)
+				http2, frames := serveBothProtocols(t, h, peer)
 				served := 0
 				for _, rt := range routes {
 					path := strings.NewReplacer("{from}", "7", "{id}", strings.Repeat("ab", 32), "{team}", "acme", "{name}", "orders").Replace(rt.path)

@@ -33,7 +33,7 @@ type fake struct {
 	do       func(ctx context.Context) error
 }
 
-func (f *fake) called(ctx context.Context, what string) error {
+func (f *fake) recordCall(ctx context.Context, what string) error {
 	f.mu.Lock()
 	f.asked = append(f.asked, what)
 	f.mu.Unlock()
@@ -45,52 +45,52 @@ func (f *fake) called(ctx context.Context, what string) error {
 
 func (f *fake) Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	f.evidence, f.request = ev, req
-	err := f.called(ctx, "release")
+	err := f.recordCall(ctx, "release")
 	return api.KeyReply{Key: []byte("k3y"), Purpose: req.Purpose, Constraint: req.Constraint, Name: req.Name}, err
 }
 
 func (f *fake) PublicKey(ctx context.Context, req api.PublicKeyRequest) (api.PublicKeyReply, error) {
-	return api.PublicKeyReply{PublicKey: []byte{1}, Name: req.Name}, f.called(ctx, "public")
+	return api.PublicKeyReply{PublicKey: []byte{1}, Name: req.Name}, f.recordCall(ctx, "public")
 }
 
 func (f *fake) Attest(ctx context.Context, req api.AttestRequest) (api.Verdict, error) {
-	return api.Verdict{OK: true}, f.called(ctx, "attest")
+	return api.Verdict{OK: true}, f.recordCall(ctx, "attest")
 }
 
 func (f *fake) Cluster(ctx context.Context) (api.Cluster, error) {
-	return api.Cluster{Epoch: 4}, f.called(ctx, "cluster")
+	return api.Cluster{Epoch: 4}, f.recordCall(ctx, "cluster")
 }
 
 func (f *fake) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
-	return api.AdminReply{Sequence: uint64(len(req.Statement))}, f.called(ctx, "operate")
+	return api.AdminReply{Sequence: uint64(len(req.Statement))}, f.recordCall(ctx, "operate")
 }
 
 func (f *fake) Govern(ctx context.Context, req api.StatementRequest) (api.StatementReply, error) {
-	return api.StatementReply{Missing: uint64(len(req.Signatures))}, f.called(ctx, "govern")
+	return api.StatementReply{Missing: uint64(len(req.Signatures))}, f.recordCall(ctx, "govern")
 }
 
 func (f *fake) Usage(ctx context.Context, req api.UsageRequest) (api.Usage, error) {
-	return api.Usage{More: uint64(len(req.Document))}, f.called(ctx, "usage")
+	return api.Usage{More: uint64(len(req.Document))}, f.recordCall(ctx, "usage")
 }
 
 func (f *fake) Policies(ctx context.Context, req api.ListRequest) (api.PolicyList, error) {
-	return api.PolicyList{After: req.After}, f.called(ctx, "policies")
+	return api.PolicyList{After: req.After}, f.recordCall(ctx, "policies")
 }
 
 func (f *fake) Policy(ctx context.Context, which string) (api.Policy, error) {
-	return api.Policy{Name: which}, f.called(ctx, "policy")
+	return api.Policy{Name: which}, f.recordCall(ctx, "policy")
 }
 
 func (f *fake) LogHead(ctx context.Context) (api.LogHead, error) {
-	return api.LogHead{Note: "head"}, f.called(ctx, "log head")
+	return api.LogHead{Note: "head"}, f.recordCall(ctx, "log head")
 }
 
 func (f *fake) LogLeaves(ctx context.Context, from uint64) (api.LogLeaves, error) {
-	return api.LogLeaves{From: from}, f.called(ctx, "log leaves")
+	return api.LogLeaves{From: from}, f.recordCall(ctx, "log leaves")
 }
 
 func (f *fake) KeySet(ctx context.Context) (api.KeySet, error) {
-	return api.KeySet{Keys: []api.JSONWebKey{{KeyType: "OKP", KeyID: "thumbprint"}}}, f.called(ctx, "keyset")
+	return api.KeySet{Keys: []api.JSONWebKey{{KeyType: "OKP", KeyID: "thumbprint"}}}, f.recordCall(ctx, "keyset")
 }
 
 // logs collects what the handler logs.
@@ -105,16 +105,16 @@ func (l *logs) Write(p []byte) (int, error) {
 	return l.Buffer.Write(p)
 }
 
-type stand struct {
+type fixture struct {
 	fake     *fake
 	logs     *logs
 	registry *prometheus.Registry
 	handler  http.Handler
 }
 
-func newStand(t *testing.T, do func(context.Context) error) *stand {
+func newFixture(t *testing.T, do func(context.Context) error) *fixture {
 	t.Helper()
-	s := &stand{fake: &fake{do: do}, logs: &logs{}, registry: prometheus.NewRegistry()}
+	s := &fixture{fake: &fake{do: do}, logs: &logs{}, registry: prometheus.NewRegistry()}
 	var err error
 	s.handler, err = New(Config{Service: s.fake, Logger: slog.New(slog.NewTextHandler(s.logs, nil)), Registerer: s.registry})
 	if err != nil {
@@ -130,8 +130,8 @@ var attested = ratls.Peer{
 	Evidence: ratls.Evidence{Quote: []byte("quote"), Collateral: []byte("bundle")}, ReportData: [64]byte{7}, Verified: &attest.Verified{},
 }
 
-// ask sends one request; peer nil is a connection that is not attested.
-func (s *stand) ask(method, path, body string, peer *ratls.Peer) *httptest.ResponseRecorder {
+// sendRequest sends one request; peer nil is a connection that is not attested.
+func (s *fixture) sendRequest(method, path, body string, peer *ratls.Peer) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	if peer != nil {
 		r = r.WithContext(ratls.NewContext(r.Context(), *peer))
@@ -162,15 +162,15 @@ func wantProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code ap
 
 func TestLeafNumbers(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, nil)
+	s := newFixture(t, nil)
 	for _, from := range []string{"x", "-1", "+1", "01", "9223372036854775808", "1.0"} {
-		wantProblem(t, s.ask("GET", "/v1/log/leaves/"+from, "", nil), 400, api.CodeBadRequest)
+		wantProblem(t, s.sendRequest("GET", "/v1/log/leaves/"+from, "", nil), 400, api.CodeBadRequest)
 	}
 }
 
 func TestServes(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, nil)
+	s := newFixture(t, nil)
 	tests := []struct{ method, path, body, want string }{
 		{"GET", "/v1/cluster", "", `"epoch":4`},
 		{"POST", "/v1/attest", `{"quote":"AAAA"}`, `"ok":true`},
@@ -189,7 +189,7 @@ func TestServes(t *testing.T) {
 		{"GET", "/.well-known/jwks.json?alg=Ed25519", "", `"kid":"thumbprint","alg":"Ed25519"`},
 	}
 	for _, tt := range tests {
-		w := s.ask(tt.method, tt.path, tt.body, &attested)
+		w := s.sendRequest(tt.method, tt.path, tt.body, &attested)
 		if w.Code != 200 || !strings.Contains(w.Body.String(), tt.want) || w.Header().Get("Cache-Control") != "no-store" {
 			t.Errorf("%s: got %d %s, want 200 with %s and no-store", tt.path, w.Code, w.Body, tt.want)
 		}
@@ -209,10 +209,10 @@ func TestEvidenceIsRequired(t *testing.T) {
 	unverified.Verified = nil
 	empty.Evidence = ratls.Evidence{}
 	for name, peer := range map[string]*ratls.Peer{"plain connection": nil, "unverified": &unverified, "no quote": &empty} {
-		s := newStand(t, nil)
+		s := newFixture(t, nil)
 		closed := 0
 		for _, rt := range routes {
-			w := s.ask(rt.method, rt.path, map[bool]string{true: keyBody}[rt.maxBody > 0], peer)
+			w := s.sendRequest(rt.method, rt.path, map[bool]string{true: keyBody}[rt.maxBody > 0], peer)
 			if slices.Contains(Public, rt.methodAndPath()) {
 				if w.Code == http.StatusUnauthorized {
 					t.Errorf("%s: public endpoint %s asks for evidence", name, rt.methodAndPath())
@@ -222,7 +222,7 @@ func TestEvidenceIsRequired(t *testing.T) {
 			closed++
 			wantProblem(t, w, 401, api.CodeEvidenceMissing)
 			// The body of an unauthenticated client is not even read.
-			w = s.ask(rt.method, rt.path, strings.Repeat("x", api.MaxAttestBody+1), peer)
+			w = s.sendRequest(rt.method, rt.path, strings.Repeat("x", api.MaxAttestBody+1), peer)
 			wantProblem(t, w, 401, api.CodeEvidenceMissing)
 		}
 		if closed != 5 || slices.Contains(s.fake.asked, "release") {
@@ -283,8 +283,8 @@ func TestBadRequests(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newStand(t, nil)
-			wantProblem(t, s.ask(tt.method, tt.path, tt.body, &attested), tt.status, tt.code)
+			s := newFixture(t, nil)
+			wantProblem(t, s.sendRequest(tt.method, tt.path, tt.body, &attested), tt.status, tt.code)
 			if len(s.fake.asked) != 0 {
 				t.Errorf("the service was asked %v, want no call", s.fake.asked)
 			}
@@ -295,10 +295,10 @@ func TestBadRequests(t *testing.T) {
 // The refusal of an oversized body states the limit.
 func TestTooLargeSaysHowMuch(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, nil)
+	s := newFixture(t, nil)
 	for path, want := range map[string]string{"/v1/cluster": "takes no body", "/v1/keys": "exceeds 16384 bytes"} {
 		method := map[bool]string{true: "POST", false: "GET"}[path == "/v1/keys"]
-		p := wantProblem(t, s.ask(method, path, strings.Repeat("x", api.MaxKeyBody+1), &attested), 413, api.CodeTooLarge)
+		p := wantProblem(t, s.sendRequest(method, path, strings.Repeat("x", api.MaxKeyBody+1), &attested), 413, api.CodeTooLarge)
 		if !strings.Contains(p.Detail, want) {
 			t.Errorf("%s: %q, want %q", path, p.Detail, want)
 		}
@@ -308,12 +308,12 @@ func TestTooLargeSaysHowMuch(t *testing.T) {
 func TestNotLeader(t *testing.T) {
 	t.Parallel()
 	leader := &api.Leader{ServerID: api.ID{1}, APIAddr: "10.0.0.2:9000"}
-	s := newStand(t, func(context.Context) error {
+	s := newFixture(t, func(context.Context) error {
 		p := api.NewProblem(api.CodeNotLeader, "ask the leader")
 		p.Leader = leader
 		return fmt.Errorf("wrapped: %w", p)
 	})
-	w := s.ask("POST", "/v1/keys", keyBody, &attested)
+	w := s.sendRequest("POST", "/v1/keys", keyBody, &attested)
 	p := wantProblem(t, w, 307, api.CodeNotLeader)
 	if got := w.Header().Get("Location"); got != "https://10.0.0.2:9000/v1/keys" {
 		t.Errorf("Location %q, want /v1/keys at the leader's address", got)
@@ -322,12 +322,12 @@ func TestNotLeader(t *testing.T) {
 		t.Errorf("leader %+v, want %+v", p.Leader, leader)
 	}
 	// The leader's address serves only attested TLS, so other clients are not redirected to it.
-	if w := s.ask("GET", "/v1/cluster", "", nil); w.Code != 503 || w.Header().Get("Location") != "" {
+	if w := s.sendRequest("GET", "/v1/cluster", "", nil); w.Code != 503 || w.Header().Get("Location") != "" {
 		t.Errorf("without a channel: got %d to %q, want 503 without a redirect", w.Code, w.Header().Get("Location"))
 	}
 	for _, bad := range []*api.Leader{nil, {}, {APIAddr: "a b\r\nX: y"}} {
 		leader = bad
-		w := s.ask("POST", "/v1/keys", keyBody, &attested)
+		w := s.sendRequest("POST", "/v1/keys", keyBody, &attested)
 		wantProblem(t, w, 503, api.CodeNoQuorum)
 		if w.Header().Get("Location") != "" {
 			t.Errorf("%+v: a redirect to nowhere", bad)
@@ -339,9 +339,9 @@ func TestNotLeader(t *testing.T) {
 func TestTemporaryRefusalsSetRetryAfter(t *testing.T) {
 	t.Parallel()
 	for code, status := range map[api.Code]int{api.CodeNoQuorum: 503, api.CodeBusy: 503, api.CodeQuota: 429} {
-		s := newStand(t, func(context.Context) error { return api.NewProblem(code, "not now") })
+		s := newFixture(t, func(context.Context) error { return api.NewProblem(code, "not now") })
 		r := httptest.NewRequest("POST", "/v1/keys", strings.NewReader(keyBody))
-		r.Header.Set(api.RevisionHeader, own)
+		r.Header.Set(api.RevisionHeader, ownRevision)
 		w := httptest.NewRecorder()
 		s.handler.ServeHTTP(w, r.WithContext(ratls.NewContext(r.Context(), attested)))
 		wantProblem(t, w, status, code)
@@ -355,12 +355,12 @@ func TestTemporaryRefusalsSetRetryAfter(t *testing.T) {
 func TestTimeout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newStand(t, func(ctx context.Context) error {
+		s := newFixture(t, func(ctx context.Context) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})
 		start := time.Now()
-		wantProblem(t, s.ask("POST", "/v1/keys", keyBody, &attested), 503, api.CodeNoQuorum)
+		wantProblem(t, s.sendRequest("POST", "/v1/keys", keyBody, &attested), 503, api.CodeNoQuorum)
 		if d := time.Since(start); d != DefaultTimeout {
 			t.Errorf("answered after %v, want %v", d, DefaultTimeout)
 		}
@@ -371,12 +371,12 @@ func TestTimeout(t *testing.T) {
 func TestStatusOfRefusals(t *testing.T) {
 	t.Parallel()
 	for chosen, want := range map[int]int{0: 403, 200: 403, 299: 403, 300: 300, 422: 422, 599: 599, 600: 403} {
-		s := newStand(t, func(context.Context) error {
+		s := newFixture(t, func(context.Context) error {
 			p := api.NewProblem(api.CodePolicyDenied, "no")
 			p.Status = chosen
 			return p
 		})
-		if w := s.ask("POST", "/v1/keys", keyBody, &attested); w.Code != want {
+		if w := s.sendRequest("POST", "/v1/keys", keyBody, &attested); w.Code != want {
 			t.Errorf("%d went out as %d, want %d", chosen, w.Code, want)
 		}
 	}
@@ -385,12 +385,12 @@ func TestStatusOfRefusals(t *testing.T) {
 // A denial reaches the client clause by clause.
 func TestDenialIsComplete(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, func(context.Context) error {
+	s := newFixture(t, func(context.Context) error {
 		p := api.NewProblem(api.CodePolicyDenied, "ask for what your code satisfies")
 		p.Failures = []api.Failure{{Clause: "REVOKE", Want: "ISVSVN of at least 3", Got: "2", Hint: "deploy the current version"}}
 		return p
 	})
-	p := wantProblem(t, s.ask("POST", "/v1/keys", keyBody, &attested), 403, api.CodePolicyDenied)
+	p := wantProblem(t, s.sendRequest("POST", "/v1/keys", keyBody, &attested), 403, api.CodePolicyDenied)
 	if len(p.Failures) != 1 || p.Failures[0].Hint != "deploy the current version" {
 		t.Errorf("failures %+v, want the service's failure with its hint", p.Failures)
 	}
@@ -413,8 +413,8 @@ func TestFaultsDoNotLeak(t *testing.T) {
 		},
 	}
 	for name, do := range faults {
-		s := newStand(t, do)
-		w := s.ask("POST", "/v1/keys", keyBody, &attested)
+		s := newFixture(t, do)
+		w := s.sendRequest("POST", "/v1/keys", keyBody, &attested)
 		if strings.Contains(w.Body.String(), detail) || strings.Contains(w.Body.String(), "goroutine") || w.Code != 500 {
 			t.Errorf("%s: got %d %s, want 500 without internal details", name, w.Code, w.Body)
 		}
@@ -432,15 +432,15 @@ func TestFaultsDoNotLeak(t *testing.T) {
 
 func TestMetrics(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, nil)
-	s.ask("GET", "/v1/cluster", "", nil)
-	s.ask("POST", "/v1/keys", keyBody, nil)
-	s.ask("GET", "/etc/passwd", "", nil)
-	s.ask("GET", "/v1/cluster/"+strings.Repeat("y", 50), "", nil)
+	s := newFixture(t, nil)
+	s.sendRequest("GET", "/v1/cluster", "", nil)
+	s.sendRequest("POST", "/v1/keys", keyBody, nil)
+	s.sendRequest("GET", "/etc/passwd", "", nil)
+	s.sendRequest("GET", "/v1/cluster/"+strings.Repeat("y", 50), "", nil)
 	s.fake.do = func(context.Context) error { return api.NewProblem("surprise", "x") }
-	s.ask("GET", "/v1/cluster", "", nil)
+	s.sendRequest("GET", "/v1/cluster", "", nil)
 	s.fake.do = func(context.Context) error { return api.NewProblem(api.CodeEnded, "x") }
-	s.ask("GET", "/v1/cluster", "", nil)
+	s.sendRequest("GET", "/v1/cluster", "", nil)
 	want := `# HELP claviger_api_requests_total Requests answered, by route and code.
 # TYPE claviger_api_requests_total counter
 claviger_api_requests_total{code="ended",route="GET /v1/cluster"} 1

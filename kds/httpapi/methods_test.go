@@ -18,28 +18,28 @@ import (
 // HEAD works wherever GET does. A wrong method gets an Allow header, and missing evidence a WWW-Authenticate header.
 func TestMethods(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, nil)
+	s := newFixture(t, nil)
 	for _, rt := range routes {
 		if rt.method != http.MethodGet {
 			continue
 		}
 		path := strings.ReplaceAll(rt.path, "{from}", "7")
-		if w := s.ask("HEAD", path, "", nil); w.Code != 200 {
+		if w := s.sendRequest("HEAD", path, "", nil); w.Code != 200 {
 			t.Errorf("HEAD %s: got %d, want 200", path, w.Code)
 		}
-		w := s.ask("PUT", path, "", nil)
+		w := s.sendRequest("PUT", path, "", nil)
 		wantProblem(t, w, 405, api.CodeNotFound)
 		if got := w.Header().Get("Allow"); got != "GET, HEAD" {
 			t.Errorf("%s allows %q, want GET and HEAD", rt.path, got)
 		}
 	}
-	if got := s.ask("GET", "/v1/keys", "", nil).Header().Get("Allow"); got != "POST" {
+	if got := s.sendRequest("GET", "/v1/keys", "", nil).Header().Get("Allow"); got != "POST" {
 		t.Errorf("/v1/keys allows %q, want POST", got)
 	}
-	if got := s.ask("POST", "/v1/keys", keyBody, nil).Header().Get("WWW-Authenticate"); !strings.Contains(got, "claviger/1") {
+	if got := s.sendRequest("POST", "/v1/keys", keyBody, nil).Header().Get("WWW-Authenticate"); !strings.Contains(got, "claviger/1") {
 		t.Errorf("WWW-Authenticate without evidence: got %q, want claviger/1", got)
 	}
-	if got := s.ask("POST", "/v1/keys", "", &attested).Header().Get("WWW-Authenticate"); got != "" {
+	if got := s.sendRequest("POST", "/v1/keys", "", &attested).Header().Get("WWW-Authenticate"); got != "" {
 		t.Errorf("WWW-Authenticate with evidence: got %q, want none", got)
 	}
 }

@@ -35,7 +35,7 @@ func newPlain(t *testing.T, do func(context.Context) error) *plainAPI {
 	return &plainAPI{f, Plain(h)}
 }
 
-func (d *plainAPI) ask(method, path, body string, header ...string) *httptest.ResponseRecorder {
+func (d *plainAPI) sendRequest(method, path, body string, header ...string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	for i := 0; i < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
@@ -87,7 +87,7 @@ func TestPlainIsPublicOnly(t *testing.T) {
 		t.Errorf("%d routes answered, want 6", served)
 	}
 	for _, path := range []string{"/v1/cluster/", "/v1//keys", "/v1/keys/public/../../keys", "/v1/log/leaves", "/", "/metrics"} {
-		if w := newPlain(t, nil).ask("GET", path, ""); w.Code != 404 {
+		if w := newPlain(t, nil).sendRequest("GET", path, ""); w.Code != 404 {
 			t.Errorf("%s: got %d, want 404", path, w.Code)
 		}
 	}
@@ -96,21 +96,21 @@ func TestPlainIsPublicOnly(t *testing.T) {
 func TestPlainMethods(t *testing.T) {
 	t.Parallel()
 	d := newPlain(t, nil)
-	if w := d.ask("HEAD", "/v1/cluster", ""); w.Code != 200 || w.Header().Get("Content-Length") == "" {
+	if w := d.sendRequest("HEAD", "/v1/cluster", ""); w.Code != 200 || w.Header().Get("Content-Length") == "" {
 		t.Errorf("HEAD: got %d %v, want 200 with Content-Length", w.Code, w.Header())
 	}
 	for path, allow := range map[string]string{"/v1/cluster": "GET, HEAD", "/v1/keys/public": "POST"} {
-		if w := d.ask("PUT", path, ""); w.Code != 405 || w.Header().Get("Allow") != allow {
+		if w := d.sendRequest("PUT", path, ""); w.Code != 405 || w.Header().Get("Allow") != allow {
 			t.Errorf("%s: got %d, allows %q; want 405 and %q", path, w.Code, w.Header().Get("Allow"), allow)
 		}
 	}
-	if w := d.ask("POST", "/v1/keys/public", strings.Repeat(" ", api.MaxKeyBody+2)); w.Code != 413 {
+	if w := d.sendRequest("POST", "/v1/keys/public", strings.Repeat(" ", api.MaxKeyBody+2)); w.Code != 413 {
 		t.Errorf("a large body: got %d, want 413", w.Code)
 	}
-	if w := d.ask("GET", "/v1/cluster?"+strings.Repeat("x", 300), ""); w.Code != 400 {
+	if w := d.sendRequest("GET", "/v1/cluster?"+strings.Repeat("x", 300), ""); w.Code != 400 {
 		t.Errorf("a long address: got %d, want 400", w.Code)
 	}
-	if w := d.ask("GET", "/v1/log/leaves/-1", ""); w.Code != 400 {
+	if w := d.sendRequest("GET", "/v1/log/leaves/-1", ""); w.Code != 400 {
 		t.Errorf("no leaf: got %d, want 400", w.Code)
 	}
 }
@@ -119,7 +119,7 @@ func TestPlainMethods(t *testing.T) {
 func TestPlainForBrowsers(t *testing.T) {
 	t.Parallel()
 	d := newPlain(t, nil)
-	w := d.ask("GET", "/v1/openapi.json", "", "Origin", "https://app.example", "Accept-Encoding", "br, gzip")
+	w := d.sendRequest("GET", "/v1/openapi.json", "", "Origin", "https://app.example", "Accept-Encoding", "br, gzip")
 	if w.Header().Get("Access-Control-Allow-Origin") != "*" || w.Header().Get("Cache-Control") != "public, max-age=3600" {
 		t.Errorf("headers %v, want any origin and caching for an hour", w.Header())
 	}
@@ -127,19 +127,19 @@ func TestPlainForBrowsers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	plain := d.ask("GET", "/v1/openapi.json", "")
+	plain := d.sendRequest("GET", "/v1/openapi.json", "")
 	if body, err := io.ReadAll(z); err != nil || len(body) < 10_000 || string(body) != plain.Body.String() || plain.Header().Get("ETag") == w.Header().Get("ETag") {
 		t.Errorf("gzip body: got %d bytes, without compression %d, %v; want the same document under another ETag", len(body), plain.Body.Len(), err)
 	}
-	if again := d.ask("GET", "/v1/openapi.json", "", "Accept-Encoding", "gzip", "If-None-Match", w.Header().Get("ETag")); again.Code != 304 || again.Body.Len() != 0 {
+	if again := d.sendRequest("GET", "/v1/openapi.json", "", "Accept-Encoding", "gzip", "If-None-Match", w.Header().Get("ETag")); again.Code != 304 || again.Body.Len() != 0 {
 		t.Errorf("GET with a matching ETag: got %d, want 304 without a body", again.Code)
 	}
-	pre := d.ask("OPTIONS", "/v1/keys/public", "", "Origin", "https://app.example", "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "content-type")
+	pre := d.sendRequest("OPTIONS", "/v1/keys/public", "", "Origin", "https://app.example", "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "content-type")
 	if pre.Code != 204 || pre.Header().Get("Access-Control-Allow-Methods") != "POST" {
 		t.Errorf("preflight: got %d %v, want 204 that allows POST", pre.Code, pre.Header())
 	}
 	d.do = func(context.Context) error { return api.NewProblem(api.CodeNoQuorum, "not now") }
-	if w := d.ask("GET", "/v1/log/leaves/9", ""); w.Code != 503 || w.Header().Get("Cache-Control") == "public, max-age=5" {
+	if w := d.sendRequest("GET", "/v1/log/leaves/9", ""); w.Code != 503 || w.Header().Get("Cache-Control") == "public, max-age=5" {
 		t.Errorf("a refusal: got %d %v, want 503 that is not cacheable", w.Code, w.Header())
 	}
 }
@@ -165,8 +165,8 @@ func TestPlainCrowd(t *testing.T) {
 		codes := make(chan int, 1000)
 		var all sync.WaitGroup
 		for i := range 500 {
-			all.Go(func() { codes <- d.ask("GET", "/v1/cluster", "").Code })
-			all.Go(func() { codes <- d.ask("GET", fmt.Sprint("/v1/log/leaves/", i), "").Code })
+			all.Go(func() { codes <- d.sendRequest("GET", "/v1/cluster", "").Code })
+			all.Go(func() { codes <- d.sendRequest("GET", fmt.Sprint("/v1/log/leaves/", i), "").Code })
 		}
 		time.Sleep(2 * time.Second) // the waiting requests time out
 		close(release)
@@ -181,13 +181,13 @@ func TestPlainCrowd(t *testing.T) {
 		}
 		before := len(d.asked)
 		for range 50 {
-			d.ask("GET", "/v1/cluster", "")
+			d.sendRequest("GET", "/v1/cluster", "")
 		}
 		if n := len(d.asked) - before; n > 1 {
 			t.Errorf("50 readers asked the service %d times, want at most once", n)
 		}
 		time.Sleep(3 * time.Second)
-		d.ask("GET", "/v1/cluster", "")
+		d.sendRequest("GET", "/v1/cluster", "")
 		if len(d.asked)-before == 0 {
 			t.Error("the cached answer did not expire after three seconds")
 		}

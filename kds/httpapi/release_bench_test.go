@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// steady answers with a full reply.
-type steady struct{ Service }
+// fixedReplyService answers with a full reply.
+type fixedReplyService struct{ Service }
 
-func (steady) Release(_ context.Context, _ api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
+func (fixedReplyService) Release(_ context.Context, _ api.Evidence, req api.KeyRequest) (api.KeyReply, error) {
 	return api.KeyReply{Key: make([]byte, 32), Purpose: req.Purpose, Constraint: req.Constraint, Name: req.Name, Realm: "hw", Epoch: 1,
 		Version: api.Version{Generation: 1, Counter: 1}, Receipt: api.Receipt{Record: make([]byte, 300)}}, nil
 }
@@ -30,13 +30,13 @@ func (d discard) WriteHeader(int)             {}
 
 // BenchmarkRelease is what the API costs around a release: routing, JSON, headers and metrics, without connection and service.
 func BenchmarkRelease(b *testing.B) {
-	h, err := New(Config{Service: steady{}, Logger: slog.New(slog.DiscardHandler)})
+	h, err := New(Config{Service: fixedReplyService{}, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.Fatal(err)
 	}
 	r := httptest.NewRequest("POST", "/v1/keys", nil)
 	r = r.WithContext(ratls.NewContext(r.Context(), attested))
-	r.Header.Set(api.RevisionHeader, own)
+	r.Header.Set(api.RevisionHeader, ownRevision)
 	b.ReportAllocs()
 	for b.Loop() {
 		again := *r

@@ -36,8 +36,8 @@ type (
 	}
 )
 
-// own is the revision that nodes of this build speak.
-var own = strconv.FormatUint(api.KnownRevision(), 10)
+// ownRevision is the revision that nodes of this build speak.
+var ownRevision = strconv.FormatUint(api.KnownRevision(), 10)
 
 // laterNode is a node of revision 1001. It counts the keys that it gives.
 func laterNode(t *testing.T, keys *int) http.Handler {
@@ -66,8 +66,8 @@ func laterNode(t *testing.T, keys *int) http.Handler {
 	})
 }
 
-// revise sends a request with the revision and needs headers, unless they are empty.
-func revise(h http.Handler, method, path, body, revision, needs string) *httptest.ResponseRecorder {
+// sendWithRevision sends a request with the revision and needs headers, unless they are empty.
+func sendWithRevision(h http.Handler, method, path, body, revision, needs string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	for name, value := range map[string]string{api.RevisionHeader: revision, api.NeedsHeader: needs} {
 		if value != "" {
@@ -84,7 +84,7 @@ func TestNodeNewerThanClient(t *testing.T) {
 	t.Parallel()
 	h := laterNode(t, new(int))
 	for revision, later := range map[string]bool{"": false, "1": false, "1000": false, "1001": true, "1002": true} {
-		w := revise(h, "GET", "/v1/cluster", "", revision, "")
+		w := sendWithRevision(h, "GET", "/v1/cluster", "", revision, "")
 		var first releasedtest.Cluster
 		_, err := releasedtest.Read(w.Code, w.Body.Bytes(), &first)
 		if (err != nil) != later {
@@ -115,23 +115,23 @@ func TestClientNewerThanNode(t *testing.T) {
 		"a field, needs forgotten":         {plain, "1001", "", 501, api.CodeNodeOutdated},
 		"a field inside":                   {nested, "1001", "", 501, api.CodeNodeOutdated},
 		"a value":                          {"}", "1001", "1001", 501, api.CodeNodeOutdated},
-		"a field that nobody knows":        {plain, own, "", 400, api.CodeBadRequest},
+		"a field that nobody knows":        {plain, ownRevision, "", 400, api.CodeBadRequest},
 		"a field of the first release":     {plain, "", "", 400, api.CodeBadRequest},
 		"needs of a client of its own age": {"}", "", "1001", 400, api.CodeBadRequest},
 		"a key twice":                      {`,"policy":"p","name":"m"}`, "1001", "", 400, api.CodeBadRequest},
 		"another case":                     {`,"Policy":"p"}`, "1001", "", 400, api.CodeBadRequest},
 	} {
-		s := newStand(t, nil)
+		s := newFixture(t, nil)
 		body := strings.TrimSuffix(keyBody, "}") + tt.end
 		for _, path := range []string{"/v1/keys", "/v1/keys/public"} {
-			wantProblem(t, revise(s.handler, "POST", path, body, tt.revision, tt.needs), tt.status, tt.code)
+			wantProblem(t, sendWithRevision(s.handler, "POST", path, body, tt.revision, tt.needs), tt.status, tt.code)
 		}
 		if len(s.fake.asked) != 0 {
 			t.Errorf("%s: the service was asked %v, want no call", name, s.fake.asked)
 		}
 	}
-	s := newStand(t, nil)
-	if w := revise(s.handler, "POST", "/v1/keys", keyBody, "1001", own); w.Code != 200 {
+	s := newFixture(t, nil)
+	if w := sendWithRevision(s.handler, "POST", "/v1/keys", keyBody, "1001", ownRevision); w.Code != 200 {
 		t.Errorf("a later client that needs nothing later: got %d %s, want 200", w.Code, w.Body)
 	}
 }
@@ -144,12 +144,12 @@ func TestNodeTakesLaterFields(t *testing.T) {
 	body := strings.TrimSuffix(keyBody, "}") + `,"policy":"p"}`
 	for _, revision := range []string{"", "1001", "1002"} {
 		var reply api.PublicKeyReply
-		w := revise(h, "POST", "/v1/keys/public", body, revision, "")
+		w := sendWithRevision(h, "POST", "/v1/keys/public", body, revision, "")
 		if err := json.Unmarshal(w.Body.Bytes(), &reply); err != nil || w.Code != 200 || reply.Name != "dbp" {
 			t.Errorf("revision %q: got %d %s, want 200 with the name dbp", revision, w.Code, w.Body)
 		}
 	}
-	wantProblem(t, revise(h, "POST", "/v1/keys/public", strings.Replace(body, "policy", "origin", 1), "1002", ""), 501, api.CodeNodeOutdated)
+	wantProblem(t, sendWithRevision(h, "POST", "/v1/keys/public", strings.Replace(body, "policy", "origin", 1), "1002", ""), 501, api.CodeNodeOutdated)
 	if keys != 3 {
 		t.Errorf("the node served %d keys, want 3", keys)
 	}
@@ -159,12 +159,12 @@ func TestNodeTakesLaterFields(t *testing.T) {
 func TestSignedFieldsAreNotLeftOut(t *testing.T) {
 	t.Parallel()
 	h := laterNode(t, new(int))
-	wantProblem(t, revise(h, "GET", "/.well-known/jwks.json", "", "1000", ""), 406, api.CodeClientOutdated)
-	p := wantProblem(t, revise(h, "GET", "/.well-known/jwks.json", "", "", ""), 400, api.CodeBadRequest)
+	wantProblem(t, sendWithRevision(h, "GET", "/.well-known/jwks.json", "", "1000", ""), 406, api.CodeClientOutdated)
+	p := wantProblem(t, sendWithRevision(h, "GET", "/.well-known/jwks.json", "", "", ""), 400, api.CodeBadRequest)
 	if !strings.Contains(p.Detail, "update the client") {
 		t.Errorf("the first release is told %q, want advice to update the client", p.Detail)
 	}
-	if w := revise(h, "GET", "/.well-known/jwks.json", "", "1001", ""); w.Code != 200 || !strings.Contains(w.Body.String(), `"usage":"u"`) {
+	if w := sendWithRevision(h, "GET", "/.well-known/jwks.json", "", "1001", ""); w.Code != 200 || !strings.Contains(w.Body.String(), `"usage":"u"`) {
 		t.Errorf("a client of revision 1001: got %d %s, want 200 with the signed field", w.Code, w.Body)
 	}
 }
@@ -173,7 +173,7 @@ func TestSignedFieldsAreNotLeftOut(t *testing.T) {
 func TestRevisionIsInEveryAnswerAndInTheContext(t *testing.T) {
 	t.Parallel()
 	var reader uint64
-	s := newStand(t, func(ctx context.Context) error {
+	s := newFixture(t, func(ctx context.Context) error {
 		reader = api.Reader(ctx)
 		return nil
 	})
@@ -187,9 +187,9 @@ func TestRevisionIsInEveryAnswerAndInTheContext(t *testing.T) {
 		{"GET", "/v1/cluster", "two", "", 400, 0}, {"GET", "/v1/cluster", "2", "0", 400, 0},
 	} {
 		reader = 0
-		w := revise(s.handler, tt.method, tt.path, "", tt.revision, tt.needs)
-		if w.Code != tt.status || w.Header().Get(api.RevisionHeader) != own || reader != tt.reader {
-			t.Errorf("%+v: got %d, revision %q, reader %d; want %d, %q and %d", tt, w.Code, w.Header().Get(api.RevisionHeader), reader, tt.status, own, tt.reader)
+		w := sendWithRevision(s.handler, tt.method, tt.path, "", tt.revision, tt.needs)
+		if w.Code != tt.status || w.Header().Get(api.RevisionHeader) != ownRevision || reader != tt.reader {
+			t.Errorf("%+v: got %d, revision %q, reader %d; want %d, %q and %d", tt, w.Code, w.Header().Get(api.RevisionHeader), reader, tt.status, ownRevision, tt.reader)
 		}
 	}
 }

@@ -38,10 +38,10 @@ func (*fake) Team(context.Context, string) (api.TeamUse, error) { return api.Tea
 
 func TestRequestsForSecretsAndCertificates(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, nil)
+	s := newFixture(t, nil)
 	// A list needs a signature or evidence.
-	wantProblem(t, s.ask("POST", "/v1/secrets/list", `{"constraint":"POLICY:00"}`, nil), 401, api.CodeEvidenceMissing)
-	if w := s.ask("POST", "/v1/secrets/list", `{"constraint":"POLICY:00"}`, &attested); w.Code != http.StatusOK {
+	wantProblem(t, s.sendRequest("POST", "/v1/secrets/list", `{"constraint":"POLICY:00"}`, nil), 401, api.CodeEvidenceMissing)
+	if w := s.sendRequest("POST", "/v1/secrets/list", `{"constraint":"POLICY:00"}`, &attested); w.Code != http.StatusOK {
 		t.Errorf("a list by evidence: got %d %s, want 200", w.Code, w.Body)
 	}
 	// No request can choose the name in a certificate, the salt of a draft, or an earlier version.
@@ -50,7 +50,7 @@ func TestRequestsForSecretsAndCertificates(t *testing.T) {
 		"/v1/secrets/draft": `{"constraint":"POLICY:00","name":"db","salt":"00"}`,
 		"/v1/secrets/read":  `{"constraint":"POLICY:00","name":"db","version":1}`,
 	} {
-		wantProblem(t, s.ask("POST", path, body, &attested), 400, api.CodeBadRequest)
+		wantProblem(t, s.sendRequest("POST", path, body, &attested), 400, api.CodeBadRequest)
 	}
 }
 

@@ -12,20 +12,20 @@ import (
 
 func TestPublishingAfterNodesHaveDroppedLeaves(t *testing.T) {
 	t.Parallel()
-	node, p := &fakeNode{t: t, epoch: 1, log: (&log{}).add(t, "", 700)}, newPublisher(t)
+	node, p := &fakeNode{t: t, epoch: 1, log: (&log{}).growTo(t, "", 700)}, newPublisher(t)
 	p.Witnesses = policyOf(t, 1, newWitness(t, "w"))
-	publish(t, p, node)
-	seen := look(t, watcherOf(t, p), api.LogHead{})
+	mustPublish(t, p, node)
+	seen := mustLook(t, watcherOf(t, p), api.LogHead{})
 	node.from = 600
-	node.log.add(t, "", 900)
-	if done := publish(t, p, node); done.Witnessed != 1 || look(t, watcherOf(t, p), seen.Note).New != 200 {
+	node.log.growTo(t, "", 900)
+	if done := mustPublish(t, p, node); done.Witnessed != 1 || mustLook(t, watcherOf(t, p), seen.Note).New != 200 {
 		t.Errorf("after the drop: got %+v, want one witness and 200 new leaves", done)
 	}
 	for _, fork := range []struct {
 		at, size int
 		proved   bool
 	}{{650, 1000, true}, {100, 800, true}, {100, 1000, false}} {
-		_, err := p.Publish(t.Context(), []Node{&fakeNode{t: t, epoch: 1, from: 600, log: node.log.cut(fork.at).add(t, "copy", fork.size)}})
+		_, err := p.Publish(t.Context(), []Node{&fakeNode{t: t, epoch: 1, from: 600, log: node.log.copyPrefix(fork.at).growTo(t, "copy", fork.size)}})
 		_, unsaved := os.Stat(filepath.Join(p.Dir, "unproven-fork-1-900.txt"))
 		_, proved := errors.AsType[*ForkError](err)
 		if err == nil {
@@ -41,18 +41,18 @@ func TestPublishingAfterNodesHaveDroppedLeaves(t *testing.T) {
 	if _, err := newPublisher(t).Publish(t.Context(), []Node{node}); !errors.Is(err, ErrLeaves) || !strings.Contains(err.Error(), "leaves_mib") {
 		t.Errorf("an empty folder: got %v, want ErrLeaves that mentions leaves_mib", err)
 	}
-	node.epoch, node.log = 2, node.log.cut(850).add(t, "recovered", 950)
-	if done := publish(t, p, node); done.Size != 950 {
+	node.epoch, node.log = 2, node.log.copyPrefix(850).growTo(t, "recovered", 950)
+	if done := mustPublish(t, p, node); done.Size != 950 {
 		t.Errorf("after a recovery: got %+v, want 950 leaves", done)
 	}
 }
 
 func TestOneNodeWithWrongOldLeavesCannotStopPublishing(t *testing.T) {
 	t.Parallel()
-	node, p := &fakeNode{t: t, epoch: 1, log: (&log{}).add(t, "", 70)}, newPublisher(t)
-	publish(t, p, node)
+	node, p := &fakeNode{t: t, epoch: 1, log: (&log{}).growTo(t, "", 70)}, newPublisher(t)
+	mustPublish(t, p, node)
 	node.epoch, node.from = 2, 60
-	node.log.add(t, "", 90)
+	node.log.growTo(t, "", 90)
 	liar := &fakeNode{t: t, epoch: 2, log: node.log, lies: true}
 	if done, err := p.Publish(t.Context(), []Node{node, liar, node}); err != nil || done.Size != 90 {
 		t.Errorf("after a recovery: got %+v, %v; want 90 leaves", done, err)

@@ -7,12 +7,12 @@ import (
 )
 
 func TestLeafCheckerAcrossRecoveries(t *testing.T) {
-	first := (&log{}).add(t, "", 300)
-	second := first.cut(280).add(t, "epoch 2", 290) // never published
-	third := second.cut(285).add(t, "epoch 3", 310)
+	first := (&log{}).growTo(t, "", 300)
+	second := first.copyPrefix(280).growTo(t, "epoch 2", 290) // never published
+	third := second.copyPrefix(285).growTo(t, "epoch 3", 310)
 	p := newPublisher(t)
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: first})
-	publish(t, p, &fakeNode{t: t, epoch: 3, log: third})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: first})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 3, log: third})
 	checkLeaf, err := watcherOf(t, p).LeafChecker(t.Context())
 	if err != nil {
 		t.Fatal(err)

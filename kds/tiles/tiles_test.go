@@ -27,9 +27,9 @@ func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 	node := &fakeNode{t: t, epoch: 1, log: l}
 	var before []byte
 	for _, size := range []int{1, 2, 255, 256, 257, 700, 9000, 66_000, 66_001} {
-		l.add(t, "", size)
-		done := publish(t, p, node)
-		if done.Size != int64(size) || publish(t, p, node).New != 0 {
+		l.growTo(t, "", size)
+		done := mustPublish(t, p, node)
+		if done.Size != int64(size) || mustPublish(t, p, node).New != 0 {
 			t.Fatalf("%d leaves: got %+v, want that size, and nothing new in a second round", size, done)
 		}
 		fetcher, err := torchwood.NewTileFetcher(server.URL + "/epoch-1")
@@ -86,10 +86,10 @@ func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 func TestNodesThatLackOrLie(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := (&log{}).add(t, "", 9000)
+	l := (&log{}).growTo(t, "", 9000)
 	late, liar, honest := &fakeNode{t: t, epoch: 1, log: l, from: 8000}, &fakeNode{t: t, epoch: 1, log: l, lies: true}, &fakeNode{t: t, epoch: 1, log: l}
-	down, behind := &fakeNode{t: t, down: true}, &fakeNode{t: t, epoch: 1, log: l.cut(500)}
-	if done := publish(t, newPublisher(t), down, behind, late, liar, honest); done.Size != 9000 {
+	down, behind := &fakeNode{t: t, down: true}, &fakeNode{t: t, epoch: 1, log: l.copyPrefix(500)}
+	if done := mustPublish(t, newPublisher(t), down, behind, late, liar, honest); done.Size != 9000 {
 		t.Errorf("publish with one honest node: got %+v, want 9000 leaves", done)
 	}
 	for name, nodes := range map[string][]*fakeNode{"late": {late}, "liar": {liar}, "late and liar": {late, liar}} {
@@ -101,26 +101,26 @@ func TestNodesThatLackOrLie(t *testing.T) {
 		t.Errorf("down: got %v, want ErrSilent and the node's error", err)
 	}
 	// The log grows between the request for its head and that for its leaves.
-	if done := publish(t, newPublisher(t), &fakeNode{t: t, epoch: 1, log: l, since: 10}); done.Size != 8990 {
+	if done := mustPublish(t, newPublisher(t), &fakeNode{t: t, epoch: 1, log: l, since: 10}); done.Size != 8990 {
 		t.Errorf("publish a growing log: got %+v, want the 8990 leaves of the signed head", done)
 	}
 	// A lagging node does not shrink the published log.
 	p := newPublisher(t)
-	publish(t, p, honest)
-	if done := publish(t, p, behind); done.Size != 9000 || done.New != 0 {
+	mustPublish(t, p, honest)
+	if done := mustPublish(t, p, behind); done.Size != 9000 || done.New != 0 {
 		t.Errorf("behind: got %+v, want 9000 leaves and nothing new", done)
 	}
 }
 
 func TestFork(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 300)
-	ours, theirs := &fakeNode{t: t, epoch: 1, log: l}, &fakeNode{t: t, epoch: 1, log: l.cut(290).add(t, "copy", 295)}
+	l := (&log{}).growTo(t, "", 300)
+	ours, theirs := &fakeNode{t: t, epoch: 1, log: l}, &fakeNode{t: t, epoch: 1, log: l.copyPrefix(290).growTo(t, "copy", 295)}
 	p := newPublisher(t)
-	publish(t, p, ours)
-	seen := look(t, watcherOf(t, p), api.LogHead{})
+	mustPublish(t, p, ours)
+	seen := mustLook(t, watcherOf(t, p), api.LogHead{})
 	for name, nodes := range map[string][]*fakeNode{
-		"behind": {ours, theirs}, "alone, shorter": {theirs}, "alone, longer": {{t: t, epoch: 1, log: l.cut(290).add(t, "copy", 1000)}},
+		"behind": {ours, theirs}, "alone, shorter": {theirs}, "alone, longer": {{t: t, epoch: 1, log: l.copyPrefix(290).growTo(t, "copy", 1000)}},
 	} {
 		_, err := p.Publish(t.Context(), nodesOf(nodes))
 		fork, ok := errors.AsType[*ForkError](err)
@@ -140,17 +140,17 @@ func TestFork(t *testing.T) {
 		}
 		os.Remove(proof[0])
 	}
-	if again := look(t, watcherOf(t, p), seen.Note); again.New != 0 || again.Root != seen.Root {
+	if again := mustLook(t, watcherOf(t, p), seen.Note); again.New != 0 || again.Root != seen.Root {
 		t.Errorf("what is published has changed: %+v", again)
 	}
 	// A watcher detects the fork without the publisher's help.
 	other := newPublisher(t)
-	publish(t, other, theirs)
+	mustPublish(t, other, theirs)
 	if _, err := watcherOf(t, other).Look(t.Context(), seen.Note); !errors.Is(err, ErrBack) {
 		t.Errorf("a shorter log of another history: got %v, want ErrBack", err)
 	}
-	theirs.log.add(t, "copy", 400)
-	publish(t, other, theirs)
+	theirs.log.growTo(t, "copy", 400)
+	mustPublish(t, other, theirs)
 	_, err := watcherOf(t, other).Look(t.Context(), seen.Note)
 	if _, ok := errors.AsType[*ForkError](err); !ok {
 		t.Errorf("a longer log of another history: got %v, want a ForkError", err)
@@ -160,11 +160,11 @@ func TestFork(t *testing.T) {
 // A watcher that has seen a longer log rejects one that was restored from a backup.
 func TestBack(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 300)
+	l := (&log{}).growTo(t, "", 300)
 	p, old := newPublisher(t), newPublisher(t)
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
-	publish(t, old, &fakeNode{t: t, epoch: 1, log: l.cut(100)})
-	seen := look(t, watcherOf(t, p), api.LogHead{})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: l})
+	mustPublish(t, old, &fakeNode{t: t, epoch: 1, log: l.copyPrefix(100)})
+	seen := mustLook(t, watcherOf(t, p), api.LogHead{})
 	if _, err := watcherOf(t, old).Look(t.Context(), seen.Note); !errors.Is(err, ErrBack) {
 		t.Errorf("watch a rolled back log: got %v, want ErrBack", err)
 	}
@@ -173,14 +173,14 @@ func TestBack(t *testing.T) {
 // A watcher detects a damaged tile, and the publisher's next round succeeds despite it.
 func TestAlteredFiles(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 700)
+	l := (&log{}).growTo(t, "", 700)
 	for name, size := range map[string]int{"tile/0/001": 300, "tile/0/002.p/188": 600, "tile/1/000.p/2": 512, "tile/entries/002.p/188": 0} {
 		for change, alter := range map[string]func([]byte) []byte{
 			"a bit": func(raw []byte) []byte { raw[40] ^= 1; return raw }, "cut": func(raw []byte) []byte { return raw[:30] }, "gone": nil,
 		} {
 			p, node := newPublisher(t), &fakeNode{t: t, epoch: 1, log: l}
-			publish(t, p, node)
-			seen := look(t, watcherOf(t, p), api.LogHead{})
+			mustPublish(t, p, node)
+			seen := mustLook(t, watcherOf(t, p), api.LogHead{})
 			file := filepath.Join(p.Dir, "epoch-1", name)
 			raw, err := os.ReadFile(file)
 			if err != nil {
@@ -199,11 +199,11 @@ func TestAlteredFiles(t *testing.T) {
 					t.Errorf("%s, %s: check a receipt: got %v, want an error other than ErrOtherLog", name, change, err)
 				}
 			}
-			node.log = l.cut(700).add(t, "", 701)
-			if done := publish(t, p, node); done.Size != 701 {
+			node.log = l.copyPrefix(700).growTo(t, "", 701)
+			if done := mustPublish(t, p, node); done.Size != 701 {
 				t.Errorf("%s, %s: got %+v, want 701 published leaves", name, change, done)
 			}
-			if now := look(t, watcherOf(t, p), seen.Note); now.New != 1 {
+			if now := mustLook(t, watcherOf(t, p), seen.Note); now.New != 1 {
 				t.Errorf("%s, %s: got %+v, want one new leaf", name, change, now)
 			}
 		}
@@ -213,21 +213,21 @@ func TestAlteredFiles(t *testing.T) {
 // A recovery gives the log a new epoch, which begins with what is left of the old one.
 func TestRecovery(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 5000)
+	l := (&log{}).growTo(t, "", 5000)
 	p := newPublisher(t)
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
-	seen := look(t, watcherOf(t, p), api.LogHead{})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: l})
+	seen := mustLook(t, watcherOf(t, p), api.LogHead{})
 	// The new nodes have no earlier leaves. A node with an old disk still has the lost ones.
-	next := l.cut(4500).add(t, "epoch 2", 4550)
+	next := l.copyPrefix(4500).growTo(t, "epoch 2", 4550)
 	stale := &fakeNode{t: t, epoch: 1, log: l}
-	if done := publish(t, p, stale, &fakeNode{t: t, epoch: 2, log: next, from: 4500}); done.Epoch != 2 || done.Size != 4550 {
+	if done := mustPublish(t, p, stale, &fakeNode{t: t, epoch: 2, log: next, from: 4500}); done.Epoch != 2 || done.Size != 4550 {
 		t.Errorf("publish after the recovery: got %+v, want epoch 2 with 4550 leaves", done)
 	}
-	now := look(t, watcherOf(t, p), seen.Note)
+	now := mustLook(t, watcherOf(t, p), seen.Note)
 	if r := now.Recovered; r == nil || *r != (Recovered{From: 1, Kept: 4500, Lost: 500}) || now.New != 50 {
 		t.Errorf("watch the recovery: got %+v, %+v; want 4500 kept, 500 lost and 50 new leaves", now, r)
 	}
-	if again := look(t, watcherOf(t, p), now.Note); again.Recovered != nil || again.New != 0 {
+	if again := mustLook(t, watcherOf(t, p), now.Note); again.Recovered != nil || again.New != 0 {
 		t.Errorf("watch again: got %+v, want no recovery and nothing new", again)
 	}
 	if err := os.WriteFile(filepath.Join(p.Dir, latestFile), []byte("epoch-1\n"), 0o600); err != nil {
@@ -242,18 +242,18 @@ func TestRecovery(t *testing.T) {
 // head must not be rolled back.
 func TestLossSinceTheLastLook(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 100)
+	l := (&log{}).growTo(t, "", 100)
 	p := newPublisher(t)
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
-	seen := look(t, watcherOf(t, p), api.LogHead{})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: l})
+	seen := mustLook(t, watcherOf(t, p), api.LogHead{})
 	early, err := os.ReadFile(filepath.Join(p.Dir, epochDir(1), checkpointFile))
 	if err != nil {
 		t.Fatal(err)
 	}
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: l.add(t, "", 5000)})
-	late := look(t, watcherOf(t, p), seen.Note)
-	publish(t, p, &fakeNode{t: t, epoch: 2, log: l.cut(4500).add(t, "epoch 2", 4550)})
-	now := look(t, watcherOf(t, p), seen.Note)
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: l.growTo(t, "", 5000)})
+	late := mustLook(t, watcherOf(t, p), seen.Note)
+	mustPublish(t, p, &fakeNode{t: t, epoch: 2, log: l.copyPrefix(4500).growTo(t, "epoch 2", 4550)})
+	now := mustLook(t, watcherOf(t, p), seen.Note)
 	if r := now.Recovered; r == nil || *r != (Recovered{From: 1, Kept: 4500, Lost: 500}) || now.New != 4450 {
 		t.Errorf("watch the recovery: got %+v, %+v; want 4500 kept, 500 lost and 4450 new leaves", now, r)
 	}
@@ -268,14 +268,14 @@ func TestLossSinceTheLastLook(t *testing.T) {
 // The publisher does not return to an old epoch when the new nodes are down and a node of the old epoch still answers.
 func TestPublisherStaysInTheNewestEpoch(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 100)
+	l := (&log{}).growTo(t, "", 100)
 	p := newPublisher(t)
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
-	publish(t, p, &fakeNode{t: t, epoch: 2, log: l.cut(90).add(t, "epoch 2", 95)})
-	if _, err := p.Publish(t.Context(), []Node{&fakeNode{t: t, down: true}, &fakeNode{t: t, epoch: 1, log: l.add(t, "", 101)}}); !errors.Is(err, ErrSilent) {
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: l})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 2, log: l.copyPrefix(90).growTo(t, "epoch 2", 95)})
+	if _, err := p.Publish(t.Context(), []Node{&fakeNode{t: t, down: true}, &fakeNode{t: t, epoch: 1, log: l.growTo(t, "", 101)}}); !errors.Is(err, ErrSilent) {
 		t.Errorf("an epoch that has ended: got %v, want ErrSilent", err)
 	}
-	if now := look(t, watcherOf(t, p), api.LogHead{}); now.Epoch != 2 || now.Size != 95 {
+	if now := mustLook(t, watcherOf(t, p), api.LogHead{}); now.Epoch != 2 || now.Size != 95 {
 		t.Errorf("published head: got %+v, want epoch 2 with 95 leaves", now)
 	}
 }
@@ -287,17 +287,17 @@ func TestHeadsWithLongSignatures(t *testing.T) {
 	for i := range 21 {
 		witnesses = append(witnesses, newQuantumWitness(t, fmt.Sprintf("w%d.example", i)))
 	}
-	l := (&log{}).add(t, "", 10)
+	l := (&log{}).growTo(t, "", 10)
 	node, p := &fakeNode{t: t, epoch: 1, log: l}, newPublisher(t)
 	p.Witnesses = policyOf(t, 5, witnesses...)
 	for size := 20; size <= 30; size += 10 {
-		if done := publish(t, p, node); done.Witnessed < 5 || done.Witnessed == len(witnesses) {
+		if done := mustPublish(t, p, node); done.Witnessed < 5 || done.Witnessed == len(witnesses) {
 			t.Errorf("publish with 21 witnesses: got %+v, want 5 to 20 signatures", done)
 		}
 		w := watcherOf(t, p)
 		w.Witnesses = p.Witnesses
-		look(t, w, api.LogHead{})
-		l.add(t, "", size)
+		mustLook(t, w, api.LogHead{})
+		l.growTo(t, "", size)
 	}
 	p.Witnesses = policyOf(t, len(witnesses), witnesses...)
 	if _, err := p.Publish(t.Context(), []Node{node}); !errors.Is(err, ErrWitnesses) {
@@ -308,37 +308,37 @@ func TestHeadsWithLongSignatures(t *testing.T) {
 func TestWitnesses(t *testing.T) {
 	t.Parallel()
 	one, two, three := newWitness(t, "one.example"), newWitness(t, "two.example"), newWitness(t, "three.example")
-	l := (&log{}).add(t, "", 10)
+	l := (&log{}).growTo(t, "", 10)
 	node, p := &fakeNode{t: t, epoch: 1, log: l}, newPublisher(t)
 	p.Witnesses = policyOf(t, 2, one, two, three)
-	if done := publish(t, p, node); done.Witnessed != 3 || len(done.Silent) != 0 {
+	if done := mustPublish(t, p, node); done.Witnessed != 3 || len(done.Silent) != 0 {
 		t.Errorf("all witnesses answer: got %+v, want 3 signatures", done)
 	}
-	three.sulks = true
-	l.add(t, "", 300)
-	if done := publish(t, p, node); done.Witnessed != 2 || len(done.Silent) != 1 || !strings.Contains(done.Silent[0], three.server.URL) {
+	three.refuses = true
+	l.growTo(t, "", 300)
+	if done := mustPublish(t, p, node); done.Witnessed != 2 || len(done.Silent) != 1 || !strings.Contains(done.Silent[0], three.server.URL) {
 		t.Errorf("one witness refuses: got %+v, want 2 signatures, and the third reported as silent", done)
 	}
-	seen := look(t, watcherOf(t, p), api.LogHead{})
-	two.sulks = true
-	l.add(t, "", 400)
+	seen := mustLook(t, watcherOf(t, p), api.LogHead{})
+	two.refuses = true
+	l.growTo(t, "", 400)
 	if _, err := p.Publish(t.Context(), []Node{node}); !errors.Is(err, ErrWitnesses) {
 		t.Errorf("one of three: got %v, want ErrWitnesses", err)
 	}
-	if now := look(t, watcherOf(t, p), seen.Note); now.New != 0 {
+	if now := mustLook(t, watcherOf(t, p), seen.Note); now.New != 0 {
 		t.Errorf("a head was published with too few witnesses: %+v", now)
 	}
 	// A witness that has signed an unpublished head gets a consistency proof from that head.
-	two.sulks, three.sulks = false, false
-	if done := publish(t, p, node); done.Witnessed != 3 || done.New != 100 {
+	two.refuses, three.refuses = false, false
+	if done := mustPublish(t, p, node); done.Witnessed != 3 || done.New != 100 {
 		t.Errorf("all witnesses are back: got %+v, want 3 signatures and 100 new leaves", done)
 	}
 	// A newly added witness signs the head that is already published.
 	p.Witnesses = policyOf(t, 2, one, newWitness(t, "five.example"))
-	if done := publish(t, p, node); done.Witnessed != 2 || done.New != 0 {
+	if done := mustPublish(t, p, node); done.Witnessed != 2 || done.New != 0 {
 		t.Errorf("add a witness: got %+v, want 2 signatures and nothing new", done)
 	}
-	if now := look(t, watcherOf(t, p), seen.Note); now.New != 100 {
+	if now := mustLook(t, watcherOf(t, p), seen.Note); now.New != 100 {
 		t.Errorf("watch with the new witness: got %+v, want 100 new leaves", now)
 	}
 	strict := watcherOf(t, p)
@@ -349,13 +349,13 @@ func TestWitnesses(t *testing.T) {
 	// No witness signs a forked history.
 	copied := newPublisher(t)
 	copied.Witnesses = p.Witnesses
-	other := &fakeNode{t: t, epoch: 1, log: (&log{}).add(t, "copy", 500)}
+	other := &fakeNode{t: t, epoch: 1, log: (&log{}).growTo(t, "copy", 500)}
 	if _, err := copied.Publish(t.Context(), []Node{other}); !errors.Is(err, ErrWitnesses) {
 		t.Errorf("a copy of the cluster: got %v, want ErrWitnesses", err)
 	}
 	// The fork's host publishes it without witnesses. A watcher that requires them rejects its receipts.
 	copied.Witnesses = nil
-	publish(t, copied, other)
+	mustPublish(t, copied, other)
 	misled := watcherOf(t, copied)
 	misled.Witnesses = p.Witnesses
 	if err := misled.Check(t.Context(), receiptOf(t, other.log, 500)); !errors.Is(err, ErrWitnesses) {
@@ -369,12 +369,12 @@ func TestWitnesses(t *testing.T) {
 
 func TestReceipts(t *testing.T) {
 	t.Parallel()
-	l := (&log{}).add(t, "", 500)
+	l := (&log{}).growTo(t, "", 500)
 	p := newPublisher(t)
-	publish(t, p, &fakeNode{t: t, epoch: 1, log: l})
+	mustPublish(t, p, &fakeNode{t: t, epoch: 1, log: l})
 	w := watcherOf(t, p)
-	later := l.cut(500).add(t, "", 501)
-	copied := l.cut(300).add(t, "copy", 400)
+	later := l.copyPrefix(500).growTo(t, "", 501)
+	copied := l.copyPrefix(300).growTo(t, "copy", 400)
 	for _, c := range []struct {
 		name string
 		r    *api.Receipt

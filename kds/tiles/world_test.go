@@ -56,8 +56,8 @@ func (l *log) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
 	return out, nil
 }
 
-// add appends leaves until the log has upTo. Each depends on its index and on the name of the history.
-func (l *log) add(t testing.TB, history string, upTo int) *log {
+// growTo appends leaves until the log has upTo. Each depends on its index and on the name of the history.
+func (l *log) growTo(t testing.TB, history string, upTo int) *log {
 	t.Helper()
 	for n := len(l.leaves); n < upTo; n++ {
 		leaf := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(history), uint64(n)))
@@ -70,12 +70,12 @@ func (l *log) add(t testing.TB, history string, upTo int) *log {
 	return l
 }
 
-// cut returns a copy of the first leaves.
-func (l *log) cut(n int) *log {
+// copyPrefix returns a copy of the first leaves.
+func (l *log) copyPrefix(n int) *log {
 	return &log{l.leaves[:n:n], l.hashes[:tlog.StoredHashCount(int64(n)):tlog.StoredHashCount(int64(n))]}
 }
 
-func (l *log) head(t testing.TB, epoch uint64, size int) api.LogHead {
+func (l *log) signHead(t testing.TB, epoch uint64, size int) api.LogHead {
 	t.Helper()
 	root, err := tlog.TreeHash(int64(size), l)
 	if err != nil {
@@ -105,7 +105,7 @@ func (n *fakeNode) LogHead(context.Context) (api.LogHead, error) {
 	if n.down {
 		return api.LogHead{}, errDown
 	}
-	return n.log.head(n.t, n.epoch, len(n.log.leaves)-n.since), nil
+	return n.log.signHead(n.t, n.epoch, len(n.log.leaves)-n.since), nil
 }
 
 func (n *fakeNode) LogLeaves(_ context.Context, from uint64) (uint64, [][32]byte, error) {
@@ -122,12 +122,12 @@ func (n *fakeNode) LogLeaves(_ context.Context, from uint64) (uint64, [][32]byte
 
 // fakeWitness implements the witness protocol: it cosigns a head only if that extends the last one it signed.
 type fakeWitness struct {
-	key    note.Signer
-	public string // for policies
-	server *httptest.Server
-	mu     sync.Mutex
-	seen   map[string]tlog.Tree // by origin
-	sulks  bool
+	key     note.Signer
+	public  string // for policies
+	server  *httptest.Server
+	mu      sync.Mutex
+	seen    map[string]tlog.Tree // by origin
+	refuses bool
 }
 
 func newWitness(t testing.TB, name string) *fakeWitness {
@@ -168,7 +168,7 @@ func (w *fakeWitness) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	lines := strings.Split(string(first), "\n")
 	old, err := strconv.ParseInt(strings.TrimPrefix(lines[0], "old "), 10, 64)
 	head, errHead := api.LogHead{Note: string(signed)}.Open(identity.Public(), clusterID)
-	if w.sulks || r.URL.Path != "/add-checkpoint" || err != nil || errHead != nil {
+	if w.refuses || r.URL.Path != "/add-checkpoint" || err != nil || errHead != nil {
 		http.Error(rw, fmt.Sprint(err, errHead), http.StatusForbidden)
 		return
 	}
@@ -226,7 +226,7 @@ func newPublisher(t testing.TB) *Publisher {
 	return &Publisher{ClusterID: clusterID, IdentityKey: identity.Public(), Dir: t.TempDir()}
 }
 
-func publish(t testing.TB, p *Publisher, nodes ...*fakeNode) *Published {
+func mustPublish(t testing.TB, p *Publisher, nodes ...*fakeNode) *Published {
 	t.Helper()
 	done, err := p.Publish(t.Context(), nodesOf(nodes))
 	if err != nil {
@@ -252,7 +252,7 @@ func watcherOf(t testing.TB, p *Publisher) *Watcher {
 	return &Watcher{ClusterID: clusterID, IdentityKey: identity.Public(), Place: place, Witnesses: p.Witnesses}
 }
 
-func look(t testing.TB, w *Watcher, seen api.LogHead) *Sight {
+func mustLook(t testing.TB, w *Watcher, seen api.LogHead) *Sight {
 	t.Helper()
 	s, err := w.Look(t.Context(), seen)
 	if err != nil {
@@ -264,7 +264,7 @@ func look(t testing.TB, w *Watcher, seen api.LogHead) *Sight {
 // receiptOf returns a receipt for the log at a size, with only the fields that Check reads.
 func receiptOf(t testing.TB, l *log, size int) *api.Receipt {
 	t.Helper()
-	head, err := l.head(t, 1, size).Open(identity.Public(), clusterID)
+	head, err := l.signHead(t, 1, size).Open(identity.Public(), clusterID)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,9 +14,9 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// derive32 is secret.Key.Derive of 32 bytes, written a second time: HKDF-Expand
+// deriveByHand is secret.Key.Derive of 32 bytes, written a second time: HKDF-Expand
 // with SHA-512 of one block.
-func derive32(key []byte, label string) []byte {
+func deriveByHand(key []byte, label string) []byte {
 	const outer = "claviger/secret/derive/v1"
 	info := slices.Concat([]byte{0, byte(len(outer))}, []byte(outer), []byte{0, byte(len(label))}, []byte(label), []byte{0, 32})
 	mac := hmac.New(sha512.New, key)
@@ -32,12 +32,12 @@ func TestOpeningsAndArchiveKeysAreFrozen(t *testing.T) {
 	first, second := bytes.Repeat([]byte{7}, rootSize), bytes.Repeat([]byte{8}, rootSize)
 	request := [16]byte{1, 2, 3}
 	opening := must[[32]byte](t)(DeriveOpening(s, 2, request))
-	if want := derive32(derive32(second, "claviger/log-key/v1"), "claviger/log-opening/v1/"+hex.EncodeToString(request[:])); !bytes.Equal(opening[:], want) {
+	if want := deriveByHand(deriveByHand(second, "claviger/log-key/v1"), "claviger/log-opening/v1/"+hex.EncodeToString(request[:])); !bytes.Equal(opening[:], want) {
 		t.Errorf("the opening is %x, want %x", opening, want)
 	}
 	server := [32]byte{9}
 	archive, err := s.ArchiveKey(server)
-	if want := derive32(first, "claviger/archive/v1/"+hex.EncodeToString(server[:])); err != nil || !bytes.Equal(archive.Reveal(), want) {
+	if want := deriveByHand(first, "claviger/archive/v1/"+hex.EncodeToString(server[:])); err != nil || !bytes.Equal(archive.Reveal(), want) {
 		t.Errorf("the archive key is %x, %v; want %x", archive.Reveal(), err, want)
 	}
 	for _, generation := range []uint64{0, 3} {
@@ -164,7 +164,7 @@ func sameIdentity(t *testing.T, s *Secrets, roots ...byte) *Secrets {
 func TestGenerationIDIsFrozen(t *testing.T) {
 	t.Parallel()
 	s := sameIdentity(t, must[*Secrets](t)(GenerateSecrets()), 7)
-	if got := s.GenerationIDs()[0]; !bytes.Equal(got[:], derive32(bytes.Repeat([]byte{7}, rootSize), "claviger/root-id/v1")) {
+	if got := s.GenerationIDs()[0]; !bytes.Equal(got[:], deriveByHand(bytes.Repeat([]byte{7}, rootSize), "claviger/root-id/v1")) {
 		t.Errorf("the id is %x, want the independently computed one", got)
 	}
 }

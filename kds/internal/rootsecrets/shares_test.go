@@ -35,7 +35,7 @@ func sharesOf(t *testing.T, threshold, n uint64) ([]byte, []Share) {
 	return public, shares
 }
 
-func wrap(t *testing.T, s *Secrets, public []byte) []byte {
+func mustWrap(t *testing.T, s *Secrets, public []byte) []byte {
 	t.Helper()
 	raw, err := WrapSecrets(s, public)
 	if err != nil {
@@ -62,7 +62,7 @@ func TestThreshold(t *testing.T) {
 	identity := s.Identity().Public()
 	for _, c := range []struct{ threshold, n uint64 }{{1, 1}, {1, 3}, {2, 3}, {3, 5}, {5, 5}} {
 		public, shares := sharesOf(t, c.threshold, c.n)
-		wrapped := wrap(t, s, public)
+		wrapped := mustWrap(t, s, public)
 		ran := 0
 		for set := range 1 << c.n {
 			var chosen []Share
@@ -103,7 +103,7 @@ func TestSharesAttacks(t *testing.T) {
 	identity := s.Identity().Public()
 	public, shares := sharesOf(t, 2, 3)
 	public2, shares2 := sharesOf(t, 2, 3)
-	wrapped := wrap(t, s, public)
+	wrapped := mustWrap(t, s, public)
 	with := func(change func(*Share)) Share {
 		bad := shares[1]
 		change(&bad)
@@ -145,7 +145,7 @@ func TestSharesAttacks(t *testing.T) {
 	if _, err := UnwrapSecrets(wrapped, shares[:2], other.Identity().Public()); !errors.Is(err, ErrWrapped) {
 		t.Errorf("another cluster's identity: got %v, want ErrWrapped", err)
 	}
-	if _, err := UnwrapSecrets(wrap(t, s, public2), shares[:2], identity); !errors.Is(err, ErrWrapped) {
+	if _, err := UnwrapSecrets(mustWrap(t, s, public2), shares[:2], identity); !errors.Is(err, ErrWrapped) {
 		t.Errorf("wrapped to another key: got %v, want ErrWrapped", err)
 	}
 	refused := 0
@@ -273,7 +273,7 @@ func TestSealedShares(t *testing.T) {
 			}
 		}
 	}
-	back, err := UnwrapSecrets(wrap(t, s, public), got, s.Identity().Public())
+	back, err := UnwrapSecrets(mustWrap(t, s, public), got, s.Identity().Public())
 	if err != nil || !sameSecrets(t, s, back) {
 		t.Errorf("unwrap with the transferred shares: got %v, want the original secrets", err)
 	}
@@ -302,7 +302,7 @@ func TestNextGeneration(t *testing.T) {
 	if !next.roots[0].Equal(s.roots[0]) || next.roots[1].Equal(next.roots[0]) {
 		t.Error("want the first root unchanged, and a different second root")
 	}
-	back, err := UnwrapSecrets(wrap(t, next, public), shares, s.Identity().Public())
+	back, err := UnwrapSecrets(mustWrap(t, next, public), shares, s.Identity().Public())
 	if err != nil || back.Generation() != 2 || !sameSecrets(t, next, back) {
 		t.Errorf("unwrapped: got %v, want both generations", err)
 	}
@@ -314,7 +314,7 @@ func TestNextGeneration(t *testing.T) {
 	if _, err := s.NextGeneration(); !errors.Is(err, ErrSecrets) {
 		t.Errorf("generation %d: got %v, want ErrSecrets", maxGenerations+1, err)
 	}
-	if raw := wrap(t, s, public); len(raw) > maxWrapped {
+	if raw := mustWrap(t, s, public); len(raw) > maxWrapped {
 		t.Errorf("%d generations are %d bytes wrapped", maxGenerations, len(raw))
 	} else if _, err := UnwrapSecrets(raw, shares, s.Identity().Public()); err != nil {
 		t.Error(err)
@@ -424,7 +424,7 @@ func TestSpareShareReplacesAWrongOne(t *testing.T) {
 		for _, index := range wrong {
 			shares[index-1].value = shares[3].value // a valid scalar, and not this share's
 		}
-		_, err := UnwrapSecrets(wrap(t, s, public), shares, s.Identity().Public())
+		_, err := UnwrapSecrets(mustWrap(t, s, public), shares, s.Identity().Public())
 		enough := len(wrong) <= 2
 		if enough != (err == nil) {
 			t.Errorf("unwrap with the wrong shares %v: got %v, want success: %t", wrong, err, enough)
