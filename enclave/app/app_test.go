@@ -25,7 +25,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// TestOrder: what Start makes is there before anybody is served, and Stop has the stores after the last letter was answered.
+// TestOrder checks that Start finishes before any client is served, and that Stop runs after the last response, while the
+// stores are still open.
 func TestOrder(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -104,7 +105,7 @@ func TestOrder(t *testing.T) {
 		running.Stop()
 		close(stopped)
 	}()
-	for { // until the app has begun to end: it takes no new connections then
+	for { // wait until the shutdown has begun, and the app refuses new connections
 		conn, err := net.Dial("tcp", strings.TrimPrefix(running.App.URL, "http://"))
 		if err != nil {
 			break
@@ -113,20 +114,20 @@ func TestOrder(t *testing.T) {
 	}
 	close(leave)
 	if err := <-answered; err != nil {
-		t.Errorf("a letter that was taken before the end: %v", err)
+		t.Errorf("a message that was accepted before the shutdown failed: %v", err)
 	}
 	<-stopped
 	mu.Lock()
 	defer mu.Unlock()
-	if len(events) == 5 { // the app ends to serve while the answer is on its way: either may be told first
+	if len(events) == 5 { // the early client and the handler run concurrently, so their order is not fixed
 		slices.Sort(events[2:4])
 	}
 	if want := []string{"start", "started", "answer", "served", "stop"}; !slices.Equal(events, want) {
-		t.Errorf("%q, want %q", events, want)
+		t.Errorf("events = %q, want %q", events, want)
 	}
 }
 
-// TestWithoutWebHost: an app that takes no letters listens nowhere, and ends when it is asked to.
+// An app without topics opens no listener, and stops on request.
 func TestWithoutWebHost(t *testing.T) {
 	t.Parallel()
 	m := apptest.New(t).Machine("m")
@@ -143,7 +144,7 @@ func TestWithoutWebHost(t *testing.T) {
 	}
 }
 
-// TestConfigurations: what cannot work says which field or variable to mend, and how.
+// The error for an invalid configuration names the field or variable to correct, and says how.
 func TestConfigurations(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -193,7 +194,7 @@ func TestConfigurations(t *testing.T) {
 	}
 }
 
-// TestOtherClusters: nodes of another cluster in the same world, and code that the node policy does not name, are not believed.
+// The app rejects nodes of another cluster in the same simulation, and nodes whose build the node policy does not allow.
 func TestOtherClusters(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -204,11 +205,11 @@ func TestOtherClusters(t *testing.T) {
 	}
 	site.ExpelNodes()
 	if err := m.Refused(app.Config{Name: "shop"}); !strings.Contains(err.Error(), "not allowed by the cluster's node policy") {
-		t.Errorf("nodes that the operators have shut out: %v", err)
+		t.Errorf("start with revoked nodes = %v, want an error that names the node policy", err)
 	}
 }
 
-// lines is a log that can be waited for.
+// lines is a log that closes seen once it contains the text want.
 type lines struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -227,7 +228,7 @@ func (l *lines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestWaitsForTheCluster: an app that boots before the cluster says that it waits, and starts when that is there.
+// An app that boots before the cluster logs that it is waiting, and starts once the cluster is reachable.
 func TestWaitsForTheCluster(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -255,7 +256,7 @@ func TestWaitsForTheCluster(t *testing.T) {
 	}
 }
 
-// relay hangs up on everybody until it is open.
+// relay drops all connections until the channel open is closed, and then forwards them.
 func relay(l net.Listener, to string, open <-chan struct{}) {
 	for {
 		in, err := l.Accept()
@@ -278,7 +279,7 @@ func relay(l net.Listener, to string, open <-chan struct{}) {
 	}
 }
 
-// TestEachClientGetsFreshEvidence: whoever asks gets evidence that was made for him, as long as the app runs.
+// Each client gets evidence that was made for its own challenge.
 func TestEachClientGetsFreshEvidence(t *testing.T) {
 	t.Parallel()
 	cfg := app.Config{Name: "shown", Topics: map[string]app.Topic{"a": {Handle: func(context.Context, *app.Tx, *app.Letter) error { return nil }}}}
@@ -291,7 +292,7 @@ func TestEachClientGetsFreshEvidence(t *testing.T) {
 		}
 		seen[fmt.Sprintf("%x", proof.Verified.Claims().ReportData)] = true
 		if len(seen) != i+1 {
-			t.Errorf("visitor %d is shown evidence of before", i+1)
+			t.Errorf("client %d got the evidence of an earlier client, want fresh evidence", i+1)
 		}
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// TestChangesOutsideTheLetterTransactionPersist: files and other maps keep what a letter did that failed, and its sender is not told that nothing happened. What
-// a letter wrote into files that was taken is there after a crash.
+// If a handler fails after it has changed files or another map outside its transaction, those changes remain, so the sender
+// must not be told that nothing happened. The files that a successful handler wrote survive a crash.
 func TestChangesOutsideTheLetterTransactionPersist(t *testing.T) {
 	t.Parallel()
 	var disk *files.FS
@@ -50,14 +50,14 @@ func TestChangesOutsideTheLetterTransactionPersist(t *testing.T) {
 	for _, topic := range []string{"file", "entry"} {
 		_, err := c.Call(t.Context(), topic, []byte("1"))
 		if !errors.Is(err, client.ErrUnknown) || strings.Contains(err.Error(), "nothing happened") {
-			t.Errorf("%s: %v", topic, err)
+			t.Errorf("call to %s = %v, want ErrUnknown without the claim that nothing happened", topic, err)
 		}
 		if taken, err := c.Taken(t.Context(), topic); taken || err != nil {
 			t.Errorf("%s: taken %t, %v", topic, taken, err)
 		}
 	}
 	if _, err := c.Call(t.Context(), "nothing", nil); !strings.Contains(err.Error(), "nothing happened") {
-		t.Errorf("a letter that changed nothing: %v", err)
+		t.Errorf("a message that changed nothing: %v", err)
 	}
 	if _, err := c.Call(t.Context(), "write", []byte("2")); err != nil {
 		t.Fatal(err)
@@ -77,7 +77,7 @@ func TestChangesOutsideTheLetterTransactionPersist(t *testing.T) {
 	}
 }
 
-// TestFilesCommitAtomicallyWithTheLetter: what a handler does with files of its letter happens with the letter, or not at all, also when a crash follows at once.
+// File changes inside a handler's transaction commit or roll back with it, even if a crash follows immediately.
 func TestFilesCommitAtomicallyWithTheLetter(t *testing.T) {
 	t.Parallel()
 	disks := map[string]*files.FS{"": nil, "files": nil}
@@ -130,7 +130,7 @@ func TestFilesCommitAtomicallyWithTheLetter(t *testing.T) {
 	fails := func() {
 		t.Helper()
 		if _, err := c.Call(t.Context(), "fail", []byte("never")); err == nil || !strings.Contains(err.Error(), "nothing happened") {
-			t.Errorf("a letter whose files were undone: %v", err)
+			t.Errorf("a message whose files were undone: %v", err)
 		}
 	}
 	fails()

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// TestOpeningOneStoreDoesNotBlockOthers: while the cluster does not answer for one store, others open, callers may give up, and the app can end.
+// While the opening of one store waits for the cluster, other stores can open, callers can cancel, and the app can stop.
 func TestOpeningOneStoreDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	a := newApp(t.Context(), Config{}, nil)
@@ -31,7 +31,7 @@ func TestOpeningOneStoreDoesNotBlockOthers(t *testing.T) {
 	}
 
 	if errs := a.maps.closeStores(); len(errs) != 0 {
-		t.Error(errs)
+		t.Errorf("closeStores = %v, want no errors", errs)
 	}
 	key, err := secret.New(make([]byte, 32))
 	if err != nil {

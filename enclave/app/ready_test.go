@@ -56,7 +56,7 @@ func TestNotReadyWithoutWrites(t *testing.T) {
 			go a.watchReadiness(ctx)
 			after := func(change error) error {
 				if change != nil {
-					t.Fatal(change)
+					t.Fatalf("change the data directory: %v", change)
 				}
 				time.Sleep(4 * outage.Every)
 				synctest.Wait()
@@ -67,7 +67,7 @@ func TestNotReadyWithoutWrites(t *testing.T) {
 			}
 			table.fault.Store(fault)
 			if err := after(os.Remove(a.dataDir)); err == nil || !strings.HasPrefix(err.Error(), "not ready: "+part+": this") || strings.Contains(err.Error(), "10.0.0.7") {
-				t.Errorf("%s: %v", fault, err)
+				t.Errorf("%s: Ready = %v, want an error that names the %s but no address", fault, err, part)
 			}
 			table.fault.Store("")
 			if err := after(os.Mkdir(a.dataDir, 0o700)); err != nil || strings.Count(log.String(), "\n") != 2 {

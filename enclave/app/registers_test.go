@@ -17,11 +17,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// faultyRegister refuses swaps until a time.
+// faultyRegister fails or blocks swaps until a given time.
 type faultyRegister struct {
 	persisttest.Register
 	until time.Time
-	fault error // nil: silence
+	fault error // if nil, swaps block
 }
 
 func (r *faultyRegister) Receipt() []byte                     { return nil }

@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// hungUp gets SIGHUP with the first line of the log, as from logrotate.
+// hungUp sends SIGHUP to this process at each write to the log, as logrotate might.
 type hungUp struct{ io.Writer }
 
 func (h hungUp) Write(p []byte) (int, error) {
@@ -32,6 +32,6 @@ func TestMainOutlivesItsTerminal(t *testing.T) {
 	cmd.Env = append(os.Environ(), "APP_TEST_MAIN=1")
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() != 1 || !strings.Contains(string(out), "the app has ended") {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("Main after SIGHUP: %v, want exit code 1 and its final log line; output: %s", err, out)
 	}
 }

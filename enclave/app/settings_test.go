@@ -27,14 +27,14 @@ func TestSettingsFromEnvFilesAreCleaned(t *testing.T) {
 		c := Config{Getenv: func(string) string { return name }}
 		c.applyDefaults()
 		if got, err := c.makeDataDir(); got != want || err != nil {
-			t.Errorf("%q: %q, %v", name, got, err)
+			t.Errorf("makeDataDir for %q = %q, %v; want %q", name, got, err, want)
 		}
 	}
 	for _, name := range []string{"~/data", "${HOME}/data"} {
 		c := Config{Getenv: func(string) string { return name }}
 		c.applyDefaults()
 		if got, err := c.makeDataDir(); !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("makeDataDir for %s = %q, %v; want ErrConfig", name, got, err)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// counting is an app that counts its starts in a map.
+// counting returns an app that counts its starts in a map.
 func counting(site *apptest.Site, table persist.Table, name, mapName string, starts *int) app.Config {
 	return app.Config{Name: name, Cluster: site.ClusterFile(), Table: table, Start: func(ctx context.Context, a *app.App) error {
 		m, err := a.Map(ctx, mapName)

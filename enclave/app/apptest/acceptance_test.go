@@ -22,7 +22,8 @@ func (v *vault) lockMap(name string) (unlock func()) {
 	}
 }
 
-// People restore two maps and accept one. The other is locked at that moment, which says nothing about its state.
+// Two maps are restored, and the approvers accept one. The other is locked at that moment, so its state is unknown, and the app
+// must not apply the acceptance yet.
 func TestLockedMapDecidesNoAcceptance(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
@@ -50,7 +51,7 @@ func TestLockedMapDecidesNoAcceptance(t *testing.T) {
 	v.wantVersion("db", 1, "after both maps were accepted")
 }
 
-// The app cannot see whether people have accepted a locked map, so it must not hand out a key.
+// The app cannot see whether the approvers have accepted a restore of a locked map, so it must not hand out a key.
 func TestAppDoesNotStartBesideAMapInAnUnknownState(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)

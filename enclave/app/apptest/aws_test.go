@@ -19,10 +19,10 @@ func TestAppOnAWS(t *testing.T) {
 			"echo": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return tx.Answer(l, l.Body) }},
 		}}).Client()
 		if got, err := c.Call(t.Context(), "echo", []byte(kind)); err != nil || string(got) != kind {
-			t.Fatalf("%s: %q, %v", kind, got, err)
+			t.Fatalf("echo of %s = %q, %v; want the same text", kind, got, err)
 		}
 		if proof, err := c.Connect(t.Context()); err != nil || string(proof.Verified.Claims().TEE) != kind {
-			t.Errorf("%s: %+v, %v", kind, proof, err)
+			t.Errorf("Connect on %s = %+v, %v; want evidence of that kind", kind, proof, err)
 		}
 	}
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// An app is backed up while it runs, with a map that it has not opened since its start. On another machine it waits until operators have accepted the
-// backup, and has what it had then.
+// A backup of a running app includes a map that the app has not opened since its start. Restored on another machine, the app
+// waits until the operators accept the backup, and then has the data from the time of the backup.
 func TestBackupOfAnApp(t *testing.T) {
 	t.Parallel()
 	backUpAndRestore(t, app.Config{Name: "diary"}) // without a web host
@@ -78,6 +78,7 @@ func backUpAndRestore(t *testing.T, diary app.Config) {
 	if err := b.Check(t.Context()); err != nil || len(b.Stores) != 2 || len(b.Left) != 0 {
 		t.Fatalf("%d maps, left out %+v, %v", len(b.Stores), b.Left, err)
 	}
+	// Restore on another machine. The app waits for the operators, and can be stopped meanwhile.
 	next := site.Machine("next")
 	list, err := json.Marshal(b.Manifest)
 	if err := errors.Join(err, b.Restore(t.Context(), next.Dir()), os.WriteFile(filepath.Join(next.Dir(), backup.ListName), list, 0o600)); err != nil {
@@ -91,6 +92,7 @@ func backUpAndRestore(t *testing.T, diary app.Config) {
 	if err := app.Run(ctx, interrupted); err != nil || ctx.Err() == nil {
 		t.Errorf("asked to end while it waits: %v", err)
 	}
+	// Start it again, and accept the backup while it waits.
 	var ready *Running
 	started := make(chan struct{})
 	go func() {
@@ -108,7 +110,7 @@ func backUpAndRestore(t *testing.T, diary app.Config) {
 		})
 	})
 	if accepted != nil {
-		t.Error(accepted)
+		t.Errorf("accept the backup as an operator: %v", accepted)
 	}
 	<-started
 	if err != nil {
@@ -144,7 +146,7 @@ func (o onText) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// An app whose disk takes no new file serves what it has.
+// An app that cannot create the access file for backups still starts and opens its maps.
 func TestAppWithoutBackups(t *testing.T) {
 	t.Parallel()
 	site := New(t)
@@ -164,7 +166,8 @@ func TestAppWithoutBackups(t *testing.T) {
 	}
 }
 
-// One instance backs up the maps that all have in the database. It names a file system that stays in its folder, and the map of another app.
+// A backup through one instance includes the maps of all instances in the database. It lists two stores as left out: a file
+// system in the instance's directory, and the map of another app.
 func TestBackupOfAnAppInADatabase(t *testing.T) {
 	t.Parallel()
 	site, table := New(t), new(persisttest.Table)
@@ -175,7 +178,7 @@ func TestBackupOfAnAppInADatabase(t *testing.T) {
 		err = disk.WriteFile("cat", []byte("meow"), 0o600)
 	}
 	if _, merr := running.App.Map(t.Context(), "in-files"); err != nil || merr != nil {
-		t.Fatal(err, merr)
+		t.Fatalf("write a file: %v; open a map: %v", err, merr)
 	}
 	running.Stop()
 	for name, only := range map[string]string{"diary": "elsewhere", "diary-admin": ""} {

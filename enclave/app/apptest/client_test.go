@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// Who comes while a door leads nowhere waits until it leads somewhere, or until they give up.
+// A request to a Door without a target blocks until a target is set or the request is cancelled.
 func TestDoorHoldsRequestsUntilItHasATarget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -30,7 +30,7 @@ func TestDoorHoldsRequestsUntilItHasATarget(t *testing.T) {
 			synctest.Wait()
 			d.Lead(to)
 			if url := <-found; url != to.App.URL+"/enclave" {
-				t.Errorf("it led to %s", url)
+				t.Errorf("target URL = %s, want one below %s", url, to.App.URL)
 			}
 			d.Lead(to) // again
 			d.Lead(nil)
@@ -38,7 +38,7 @@ func TestDoorHoldsRequestsUntilItHasATarget(t *testing.T) {
 			gone, cancel := context.WithCancel(t.Context())
 			cancel()
 			if _, err := d.awaitNextTarget(gone); !errors.Is(err, context.Canceled) {
-				t.Errorf("nowhere: %v", err)
+				t.Errorf("a cancelled request without a target = %v, want context.Canceled", err)
 			}
 		}
 	})
@@ -85,11 +85,11 @@ func TestClientOpenKeepsItsSenderAcrossRuns(t *testing.T) {
 		o := options
 		change(&o)
 		if c, err := client.Open(t.Context(), o); c != nil || !errors.Is(err, client.ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Open = %v, want ErrConfig and no client", name, err)
 		}
 	}
 
-	// Only the trusted code can open a letter, whatever app answers at the address.
+	// Only the trusted code can open a message, whatever app answers at the address.
 	options.Policy, options.Sender = site.Policy().Constraint(), ""
 	c, err := client.Open(t.Context(), options)
 	if err != nil {

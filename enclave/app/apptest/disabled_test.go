@@ -19,7 +19,7 @@ const disabledSentence = "version 1 of the keys is disabled, until the approvers
 func wantDisabled(t *testing.T, what string, err error) {
 	t.Helper()
 	if !errors.Is(err, workloadkeys.ErrDisabled) || !strings.Contains(err.Error(), disabledSentence) {
-		t.Errorf("%s: %v", what, err)
+		t.Errorf("%s = %v, want ErrDisabled and the command that enables the version", what, err)
 	}
 }
 
@@ -36,7 +36,8 @@ func wantAsked(t *testing.T, p *Policy, want string) {
 	}
 }
 
-// The app has its keys in memory when they are disabled. Its map is from a copy that people have accepted.
+// An app stops using a disabled version, even if it has the key in memory. A restored map under that version stays unchanged,
+// and opens once the version is enabled.
 func TestRunningAppWithADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
@@ -93,7 +94,7 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 		ended := make(chan error)
 		go func() { ended <- app.Run(ctx, cfg) }()
 		if line := <-waits; !strings.Contains(line, disabledSentence) {
-			t.Errorf("%s: %s", c.what, line)
+			t.Errorf("%s logged %s, want the command that enables the version", c.what, line)
 		}
 		if stop(); <-ended != nil {
 			t.Errorf("%s: the app fails when it is asked to end", c.what)
@@ -112,7 +113,8 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 	}
 }
 
-// The app asks for its key before it opens its map.
+// An app that is restored from a copy under a disabled version waits, and then gets the key of that copy. It asks for the key
+// before it opens its map.
 func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		first := keyOf(t, v.App, "db", "aes-256")
@@ -149,7 +151,8 @@ func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 	})
 }
 
-// Letters, maps, keys, blobs and a backup: an app whose data has moved does not hold up the retirement.
+// An app that has re-encrypted its data does not block the retirement: its mail, maps, keys, blobs and backups never request
+// the disabled version.
 func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
@@ -189,7 +192,7 @@ func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
 	})
 }
 
-// A map of a build does not say which key it has.
+// A map that is bound to a build does not record its key version. Its handover must still not request a disabled version.
 func TestHandoverToAPolicyWithADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		v.cfg.Policy = ""

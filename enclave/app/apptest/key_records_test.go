@@ -144,7 +144,7 @@ func TestRecordsRestoreLostHolds(t *testing.T) {
 	})
 }
 
-// The app has no map, and so no record. The hold alone refuses.
+// A key under another root is refused. The app has no map, and so no key record: the cluster's hold alone detects the change.
 func TestHoldRefusesAnotherRoot(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -215,7 +215,8 @@ func TestRecordsFollowTheData(t *testing.T) {
 	v.wantVersion("db", 2, "after the retirement")
 }
 
-// The map "accounts" has the data under the key, and has moved to version 2. The map "sessions" has none. Its file is damaged, and people accept last week's copy of it.
+// Restoring one map must not silently reset a key that others use. The map "accounts" has data under the key, re-encrypted to
+// version 2. The map "sessions" has none. Its file is damaged, and the approvers accept last week's copy of it.
 func TestRestoreOfOneMapKeepsTheKeyOfTheOthers(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -352,7 +353,8 @@ func TestHandoverOfMoreNamesThanTheListHolds(t *testing.T) {
 	}
 }
 
-// The agent's transit service reads in this way. Its key "cards" was first used in the lost entries.
+// Ciphertext still protects its key version after a recovery has lost the hold. The test reads as the agent's transit service
+// does, with a key "cards" that was first used in the lost entries.
 func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
@@ -456,7 +458,8 @@ func TestRetiredRecordsInADatabaseBlockNothing(t *testing.T) {
 	}
 }
 
-// People restore two maps, accept one, and then put the newest copy of the other back.
+// Two maps are restored, and the approvers accept only one, which must wait for the other. When the newest copy of the other
+// comes back, the key is in conflict.
 func TestAcceptanceWaitsForTheOtherMaps(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)

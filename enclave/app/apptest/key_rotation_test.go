@@ -42,7 +42,7 @@ func rotateLetters(t *testing.T, p *Policy) {
 	}
 }
 
-// Two instances take letters to the newest key and to the older one, right after a rotation and without a restart.
+// Two instances accept messages to both the new and the old key, right after a rotation and without a restart.
 func TestLettersFollowARotation(t *testing.T) {
 	t.Parallel()
 	site := New(t)
@@ -106,6 +106,7 @@ func TestLettersFollowARotation(t *testing.T) {
 	}
 }
 
+// mustGet wraps a call that returns a value and an error: mustGet(f())(t) returns the value, or fails the test.
 func got[T any](v T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()

@@ -45,7 +45,7 @@ func wantBlob(t *testing.T, a *app.App, blob []byte, want string) {
 	}
 }
 
-// logged returns the Config with a log, and a channel that gets each line with a text.
+// logged returns the Config with a logger, and a channel that receives each log line that contains text.
 func logged(cfg app.Config, text string) (app.Config, <-chan string) {
 	lines := make(chan string, 64)
 	cfg.Logger = slog.New(slog.NewTextHandler(linesWith{text, lines}, nil))
@@ -64,7 +64,8 @@ func (w linesWith) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// The blobs of version 1 were sessions, so the approvers give them up. What the app seals afterwards has version 2.
+// The approvers retire version 1 with an override, because its blobs were only sessions. Blobs that the app seals afterwards
+// must protect version 2 again.
 func TestSealIsHeldAgainAfterAnOverride(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -100,7 +101,8 @@ func TestSealIsHeldAgainAfterAnOverride(t *testing.T) {
 	}
 }
 
-// An instance notices a rotation within 5 seconds, or never while it does not reach the cluster. MoveSealed at another instance does not wait for it.
+// After MoveSealed on one instance, no other instance seals with the old version. MoveSealed does not wait for them, although
+// they notice a rotation only within 5 seconds, or never while the cluster is unreachable.
 func TestNoInstanceSealsBelowTheHold(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -125,7 +127,8 @@ func TestNoInstanceSealsBelowTheHold(t *testing.T) {
 	}
 }
 
-// The policy has had holds from its first day, so no earlier release can have used the name. 'claviger run' and the agent give the newest version here.
+// A name that is first used after a rotation gets the newest version, as with 'claviger run' and the agent. The policy has
+// always had holds, so no earlier software release can have used the name.
 func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 	t.Parallel()
 	site, old, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -149,7 +152,8 @@ func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 	}
 }
 
-// The app writes all records under one version, and has not left version 1 yet. A customer who comes after the rotation gets a new name.
+// KeyAt protects an old version even for a new name. Here the app still writes all records under version 1, and creates a key
+// name for a new customer after the rotation.
 func TestVersionBelowThatOfANewNameIsHeld(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
@@ -170,7 +174,7 @@ func TestVersionBelowThatOfANewNameIsHeld(t *testing.T) {
 }
 
 // docs/reference/key-versions.md lists a program that records no holds as the holder build:HASH. In a VM, the build is the whole
-// image. One disk, map or run key in it makes the cluster believe that all its programs say what they need.
+// image. One disk, map or run key in it must not make the cluster assume that all its programs record holds.
 func TestUnheldKeyOfARecordingBuildPreventsARetirement(t *testing.T) {
 	t.Parallel()
 	for _, alsoHolds := range []bool{false, true} { // the first one is the control
@@ -206,7 +210,8 @@ func TestUnheldKeyOfARecordingBuildPreventsARetirement(t *testing.T) {
 	}
 }
 
-// The first build cannot be changed to encrypt its data again: a changed build is another build.
+// App.Key returns the same key after a handover. The first build cannot be changed to re-encrypt its data, because that would
+// make it another build.
 func TestAppKeyOutlivesTheHandover(t *testing.T) {
 	t.Parallel()
 	site, first, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -242,7 +247,8 @@ func TestAppKeyOutlivesTheHandover(t *testing.T) {
 	}
 }
 
-// The build has blobs from both sides of a recovery, and a name with two purposes. It asks for none of them after the handover has begun.
+// The next build gets the first build's keys only after the approvers have signed the handover. The first build has blobs from
+// before and after a recovery, and a name with two purposes. It requests none of them after the handover has begun.
 func TestKeysWaitForTheApprovers(t *testing.T) {
 	t.Parallel()
 	site, first, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -315,7 +321,7 @@ func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 	listAt := func(m *Machine) string {
 		files, err := filepath.Glob(filepath.Join(m.Dir(), "vault.*.keys"))
 		if len(files) != 1 {
-			t.Fatal(files, err)
+			t.Fatalf("key lists on the disk = %q, %v; want exactly one", files, err)
 		}
 		return files[0]
 	}

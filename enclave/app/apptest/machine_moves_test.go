@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// journal writes all letters down in the order in which they act, and answers with all there are.
+// journal is an app that appends each message to a text, and responds with the whole text.
 var journal = app.Config{Name: "journal", Topics: map[string]app.Topic{"lines": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error {
 	text, _, err := tx.Get([]byte("text"))
 	if err != nil {
@@ -30,15 +30,15 @@ var journal = app.Config{Name: "journal", Topics: map[string]app.Topic{"lines": 
 	return errors.Join(tx.Put([]byte("text"), text), tx.Answer(l, text))
 }}}}
 
-// say sends a letter and compares the journal.
+// say sends a line to the journal app, and checks the text that it returns.
 func say(t *testing.T, c *client.Client, line, want string) {
 	t.Helper()
 	if got, err := c.Call(t.Context(), "lines", []byte(line)); err != nil || string(got) != want+" " {
-		t.Errorf("%s: %q, %v, want %q", line, got, err, want)
+		t.Errorf("append %q: journal = %q, %v; want %q", line, got, err, want)
 	}
 }
 
-// TestRestartAndRedeployment: a machine that boots again has its disk, and a new one gets the files of the old one.
+// The app keeps its data across a restart, and on a new machine with a copy of the disk.
 func TestRestartAndRedeployment(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -56,8 +56,8 @@ func TestRestartAndRedeployment(t *testing.T) {
 	say(t, running.Client(), "three", "one two three")
 }
 
-// TestClientsOutliveAMove: the app moves while clients write. They go on at its new address, and each letter acts once and in its
-// order, those whose answers were lost included.
+// The app migrates to another machine while a client writes. Each message is applied once and in order, even if its response
+// was lost.
 func TestClientsOutliveAMove(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -109,7 +109,7 @@ func TestClientsOutliveAMove(t *testing.T) {
 	}
 }
 
-// TestUpdatesUnderAPolicy: the next build finds the data once people let it in, and a build that they did not let in has no keys.
+// A new build can read the data once the policy allows it. A build that the policy does not allow gets no keys.
 func TestUpdatesUnderAPolicy(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -138,8 +138,8 @@ func TestUpdatesUnderAPolicy(t *testing.T) {
 	denied(first)
 }
 
-// TestLateAdoption: an app that began without a policy gets one. Its data moves on the word of the operators, whole, and the host cannot
-// bring back the old files.
+// An app that began without a policy adopts one. Once the operators approve, all its data is handed over, and the host cannot
+// roll back to the old files.
 func TestLateAdoption(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -158,7 +158,7 @@ func TestLateAdoption(t *testing.T) {
 	p := site.Policy(next)
 	next.Policy = p.Constraint()
 	if err := m.Refused(next); !errors.Is(err, persist.ErrWrongKey) || !strings.Contains(err.Error(), "start that build") {
-		t.Errorf("the next build, before anybody has said so: %v", err)
+		t.Errorf("the next build before the handover: %v, want ErrWrongKey and advice to start the first build", err)
 	}
 	p.Inherit(journal)
 	if err := m.Refused(journal); !strings.Contains(err.Error(), "claviger policy allow "+strings.TrimPrefix(next.Policy, "POLICY:")+" C:") {
@@ -184,8 +184,8 @@ func TestLateAdoption(t *testing.T) {
 	say(t, m.Start(journal).Client(), "four", "one two three four")
 }
 
-// TestHostSwapsMapsDuringAMove: the policy has data of its own already when a build hands over other data. The host shows its files as a copy
-// that was not finished. They stay the newest, and the approvers decide which data goes on.
+// The policy already has data when a build hands over other data. The host presents the policy's files as an unfinished copy.
+// They must remain the current state, and the approvers decide which data to keep.
 func TestHostSwapsMapsDuringAMove(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -209,7 +209,7 @@ func TestHostSwapsMapsDuringAMove(t *testing.T) {
 	say(t, n.Start(next).Client(), "two", "live two")
 }
 
-// TestHalfACopy: a build ends while it copies its data for the policy. No build takes the half for the whole, and the next start begins again.
+// A build crashes while it copies its data for a handover. No build accepts the partial copy, and the next start copies again.
 func TestHalfACopy(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -242,7 +242,7 @@ func TestHalfACopy(t *testing.T) {
 	say(t, m.Start(named).Client(), "two", "one two")
 }
 
-// TestAdoptionAfterACrash: a build moves its data to the policy that its Config names, and ends when the copy is whole and not yet in its place.
+// A handover finishes at the next start if the build crashed after completing the copy, but before moving it into place.
 func TestAdoptionAfterACrash(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -262,8 +262,8 @@ func TestAdoptionAfterACrash(t *testing.T) {
 	say(t, m.Start(named).Client(), "two", "one two")
 }
 
-// TestLossOfTheSite: all nodes of the cluster and the app's machine are gone. From their disks and the operators' shares all comes
-// back, on other machines, and no register has to be confirmed.
+// All nodes and the app's machine are lost. Their disks and the operators' shares recover everything on other machines, and no
+// rollback register needs a confirmation.
 func TestLossOfTheSite(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -290,13 +290,13 @@ func TestLossOfTheSite(t *testing.T) {
 	}
 	site.LoseCluster()
 	site.RecoverCluster()
-	say(t, running.Client(), "three", "one two three") // an app that ran on
+	say(t, running.Client(), "three", "one two three") // the app kept running during this recovery
 	if plain, err := running.App.Unseal(t.Context(), sealed, nil); err != nil || !bytes.Equal(plain, []byte("blob")) {
 		t.Errorf("a sealed blob: %q, %v", plain, err)
 	}
 }
 
-// A map gives its register 30 seconds. The app must outlast them.
+// A map's timeout for its rollback register is 30 seconds. An app's write must survive a longer outage.
 func TestAWriteOutlastsAnOutage(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
@@ -323,7 +323,7 @@ func TestAWriteOutlastsAnOutage(t *testing.T) {
 	say(t, running.Client(), "one", "one")
 }
 
-// TestTwins: the host runs the app twice from copies of one disk. Whoever writes first goes on; the other one answers nobody, and ends.
+// The host runs two instances from copies of one disk. The first to write continues. The other sends no response, and stops.
 func TestTwins(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -344,8 +344,8 @@ func TestTwins(t *testing.T) {
 	say(t, two.Client(), "three", "one two three")
 }
 
-// TestOldCollateral: the cluster knows better than a host that keeps back what Intel has said since. Clients of the app have nobody
-// else to ask, and do not believe it.
+// The host withholds Intel's current collateral. The app still starts, because the cluster has its own. Clients have no other
+// source, so they reject the app's evidence once its collateral has expired.
 func TestOldCollateral(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

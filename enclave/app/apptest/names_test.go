@@ -90,7 +90,7 @@ func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 	use(site.Machine("third"), shop, "orders", "", "abcd")
 }
 
-// A note that names another app must not hide a map from its app, a backup or a rotation.
+// A forged owner file that names another app must not hide a map from its app, a backup or a rotation.
 func TestForgedOwnerFileHidesNoMap(t *testing.T) {
 	t.Parallel()
 	site, shop := apptest.New(t), app.Config{Name: "shop"}

@@ -21,7 +21,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// The app moves its key as docs/reference/key-versions.md shows it. Its disk is lost before the next backup, and people accept the last one.
+// The app moves its key to version 2, as docs/reference/key-versions.md shows. Its disk is lost before the next backup, and the
+// approvers accept the previous one. App.Key must then return version 1 again.
 func TestRestoredAppKeepsTheKeyOfItsData(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
@@ -33,7 +34,7 @@ func TestRestoredAppKeepsTheKeyOfItsData(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// note stands for data under a version of the key.
+	// note stands for data under a key version. It returns the stored version, and replaces it unless the argument is 0.
 	note := func(a *app.App, version byte) (was byte) {
 		t.Helper()
 		store, err := a.Map(ctx, "")
@@ -221,7 +222,8 @@ func (v *vault) wantVersion(name string, want uint64, when string) {
 	}
 }
 
-// All copies are from after the rotation, so the key of the maps says nothing. The map "idle" is the same on both sides of the move.
+// A key name gets the version that it had in the accepted copy. All copies are from after the rotation, so the maps' own key
+// version does not tell them apart. The map "idle" is the same before and after MoveKey.
 func TestNamesFollowTheAcceptedCopy(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
@@ -260,7 +262,8 @@ func TestNamesFollowTheAcceptedCopy(t *testing.T) {
 	})
 }
 
-// People accept later data for one map only. The other one has got data under version 1 since.
+// The approvers accept a later copy of only one map, while the other has received data under version 1. The key is then in
+// conflict.
 func TestMapsOfTwoTimesAreAConflict(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -281,7 +284,8 @@ func TestMapsOfTwoTimesAreAConflict(t *testing.T) {
 	}
 }
 
-// The app keeps its key in memory, and opens its map later.
+// The app has version 2 of a key in memory when it opens a restored map that needs version 1. It must stop, and use version 1
+// after a restart.
 func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
@@ -324,7 +328,8 @@ func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
 	keyOf(t, v.App, "db", "aes-256")
 }
 
-// The copy is from after the rotation, and the app learns of the move in another way each time, or never.
+// A restore also undoes a move that the approvers made. The copy is from after the rotation. The cases differ in how the app
+// learns of the move.
 func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 	t.Parallel()
 	for name, notice := range map[string]func(*vault){
@@ -393,7 +398,8 @@ func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	}
 }
 
-// The key is handed over after a rotation, so version 2 encrypts it. After a move it still ends with version 1.
+// The key is handed over after a rotation, so version 2 encrypts it. After a move, retiring version 1 still destroys it, so the
+// backup needs that version.
 func TestBackupWithAHandedKeyNeedsTheOldestVersion(t *testing.T) {
 	t.Parallel()
 	v := &vault{t: t, site: New(t), cfg: app.Config{Name: "vault"}}
@@ -413,7 +419,7 @@ func (v *vault) fillRegisters() {
 	var all sync.WaitGroup
 	for i := range 512 {
 		all.Go(func() {
-			for n, err := 0, error(nil); err == nil && n < 8; n++ { // a quarter of the room
+			for n, err := 0, error(nil); err == nil && n < 8; n++ { // a quarter of the capacity
 				var r *client.Register
 				if r, err = v.App.Cluster.Register(v.cfg.Policy, fmt.Sprint("other/", i, "/", n)); err == nil {
 					err = r.Swap(v.t.Context(), 1, [32]byte{1})
@@ -424,7 +430,7 @@ func (v *vault) fillRegisters() {
 	all.Wait()
 }
 
-// Other stores take the room between two moves of a name.
+// A key's history stays correct if other stores exhaust the register quota between two moves of the key.
 func TestKeyHistoryContinuesAtTheRegisterLimit(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -81,7 +81,7 @@ func TestMapsFollowARotation(t *testing.T) {
 			running = m.Start(cfg)
 			say(t, running.Client(), "two", "one two")
 			if got := inMap(t, running.App, "closed", ""); got != "kept" {
-				t.Error(got)
+				t.Errorf("the closed map has %q after the retirement, want \"kept\"", got)
 			}
 		})
 	}
@@ -118,7 +118,7 @@ func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
 	first, err := running.App.Key(ctx, "db", "aes-256")
 	blob, serr := running.App.Seal(ctx, []byte("text"), nil)
 	if err != nil || serr != nil {
-		t.Fatal(err, serr)
+		t.Fatalf("Key: %v; Seal: %v", err, serr)
 	}
 	running.Stop()
 	p.Rotate()
@@ -150,7 +150,7 @@ func TestKeysOfAnAppStayUntilItMovesThem(t *testing.T) {
 	}
 }
 
-// The app moves while it has a letter in hand, and a second instance joins.
+// The app migrates to a database while it holds an unacknowledged message. Then a second instance joins.
 func TestAppMovesWhileItServes(t *testing.T) {
 	t.Parallel()
 	url := postgrestest.Start(t).URL()
@@ -171,10 +171,10 @@ func TestAppMovesWhileItServes(t *testing.T) {
 	}
 
 	if news := orderMove(t.Context(), m, url); !news.Ended || news.Moved != 2 || news.Reason != "" {
-		t.Fatalf("%+v", news)
+		t.Fatalf("migration = %+v, want it finished with 2 stores and no error", news)
 	}
 	if err := inHand.Acknowledge(t.Context(), nil); err != nil {
-		t.Errorf("the letter from before the move: %v", err)
+		t.Errorf("the message from before the move: %v", err)
 	}
 	say(t, ada, "two", "one two")
 	n := site.Machine("n")
@@ -183,7 +183,7 @@ func TestAppMovesWhileItServes(t *testing.T) {
 	say(t, second.Client(), "three", "one two three")
 	inMap(t, second.App, "other", "b")
 	if got := inMap(t, running.App, "other", ""); got != "ab" {
-		t.Error(got)
+		t.Errorf("the map has %q, want \"ab\" from both instances", got)
 	}
 	running.Stop()
 	say(t, m.Start(cfg).Client(), "four", "one two three four") // without CLAVIGER_STORE
@@ -202,10 +202,10 @@ func TestAppWithFilesRefusesToMove(t *testing.T) {
 	m.Start(cfg)
 	<-ready
 	if news := orderMove(t.Context(), m, "postgres://app@127.0.0.1:1/app"); news.Begun || !strings.Contains(news.Reason, "cannot be shared between instances") {
-		t.Errorf("%+v", news)
+		t.Errorf("migration = %+v, want a refusal because files cannot be shared", news)
 	}
 	if note, err := stores.ReadNote(m.Dir()); err != nil || note.Store != "" {
-		t.Errorf("%+v, %v", note, err)
+		t.Errorf("ReadNote after the refusal = %+v, %v; want no database", note, err)
 	}
 }
 

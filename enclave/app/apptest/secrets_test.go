@@ -24,7 +24,7 @@ func TestSecrets(t *testing.T) {
 	missing := func(when string, want bool) {
 		t.Helper()
 		if s, err := a.Secret(t.Context(), "db"); s != nil || err == nil || errors.Is(err, app.ErrNoSecret) != want {
-			t.Errorf("%s: %v, %v", when, s, err)
+			t.Errorf("%s: Secret = %v, %v; want an error (ErrNoSecret: %t)", when, s, err, want)
 		}
 	}
 	other.PutSecret("db", []byte("of another policy"))
@@ -34,7 +34,7 @@ func TestSecrets(t *testing.T) {
 	p.Rotate()
 	s, err := a.Secret(t.Context(), "db")
 	if err != nil || string(s.Value) != "MARKER\x00\n" || strings.Contains(fmt.Sprintf("%v %+v %#v", s, *s, s), "MARKER") {
-		t.Fatalf("%v, %v", s, err)
+		t.Fatalf("Secret after a rotation = %v, %v; want the stored value, hidden from formatting", s, err)
 	}
 	p.DeleteSecret("db")
 	missing("after a deletion", true)

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestInstancesShareADatabase: an app moves from files into a database, and several instances go on with its letters. Clients notice nothing.
+// An app migrates from files to a database, and several instances then serve the same client without an interruption.
 func TestInstancesShareADatabase(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -73,7 +73,8 @@ func TestInstancesShareADatabase(t *testing.T) {
 	}
 }
 
-// TestInterruptedMigrationToADatabaseStartsAgain: an instance ends while it moves its map. The next one begins anew, and what a stranger has under the name stays.
+// An instance fails while it migrates its map, and the next start migrates it again. A migration never replaces another app's
+// store of the same name.
 func TestInterruptedMigrationToADatabaseStartsAgain(t *testing.T) {
 	t.Parallel()
 	site, table := apptest.New(t), new(persisttest.Table)
@@ -107,7 +108,7 @@ func TestInterruptedMigrationToADatabaseStartsAgain(t *testing.T) {
 	say(t, n.Start(other).Client(), "too", "mine too")
 }
 
-// TestNameTakenWhileTheDatabaseFails: what another app has under the name stays, also when the database fails as an instance looks at it.
+// Another app's store of the same name is kept, even if the database fails while an instance inspects it.
 func TestNameTakenWhileTheDatabaseFails(t *testing.T) {
 	t.Parallel()
 	site, table := apptest.New(t), new(persisttest.Table)
@@ -125,7 +126,7 @@ func TestNameTakenWhileTheDatabaseFails(t *testing.T) {
 	say(t, site.Machine("third").Start(shared).Client(), "two", "one two")
 }
 
-// blind is a table that takes commits, and shows nothing.
+// blind is a table that accepts commits, but fails to read heads.
 type blind struct{ *persisttest.Table }
 
 var errBlind = errors.New("no answer")
@@ -134,7 +135,7 @@ func (*blind) Head(context.Context, string, uint64) (persist.Head, error) {
 	return persist.Head{}, errBlind
 }
 
-// TestFailedStartReleasesClaimedMessages: an instance that ends before it serves gives its letters back.
+// An instance whose Start fails releases the messages that it has claimed.
 func TestFailedStartReleasesClaimedMessages(t *testing.T) {
 	t.Parallel()
 	cfg := app.Config{Name: "later", Table: new(persisttest.Table), Topics: map[string]app.Topic{"later": {}}}
@@ -148,7 +149,7 @@ func TestFailedStartReleasesClaimedMessages(t *testing.T) {
 		return errors.Join(err, fmt.Errorf("no work for %s", l.Body))
 	}
 	if err := site.Machine("n").Refused(cfg); !strings.Contains(err.Error(), "no work for x") {
-		t.Fatal(err)
+		t.Fatalf("start = %v, want the error of Start about message x", err)
 	}
 	m, err := running.App.Map(t.Context(), "")
 	if err == nil {
@@ -177,7 +178,7 @@ func (i *interrupted) Commit(ctx context.Context, store string, c *persist.Commi
 	return i.Table.Commit(ctx, store, c)
 }
 
-// TestFileStoreIsNotMigratedToADatabase: what only one process can use does not move into a database, and is still there afterwards.
+// A file system can have only one writer process, so it is not migrated to a database. It remains usable after the refusal.
 func TestFileStoreIsNotMigratedToADatabase(t *testing.T) {
 	t.Parallel()
 	cfg := app.Config{Name: "files", Start: func(ctx context.Context, a *app.App) error {
@@ -198,7 +199,7 @@ func TestFileStoreIsNotMigratedToADatabase(t *testing.T) {
 	m.Start(cfg)
 }
 
-// TestPolicyInheritsADatabase: a build without a policy has its data in a database, and hands it over.
+// A build without a policy has its data in a database, and hands it over.
 func TestPolicyInheritsADatabase(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -213,7 +214,7 @@ func TestPolicyInheritsADatabase(t *testing.T) {
 	p := site.Policy(first, next)
 	next.Policy = p.Constraint()
 	if err := m.Refused(next); !errors.Is(err, persist.ErrWrongKey) {
-		t.Errorf("the next build, before anybody has said so: %v", err)
+		t.Errorf("the next build before the handover: %v, want ErrWrongKey", err)
 	}
 	p.Inherit(first)
 	running = m.Start(first)

@@ -57,7 +57,7 @@ func TestSealToSignerKeepsDataAcrossBuilds(t *testing.T) {
 		"another signer": signedShop("other", 7, 1), "another product": signedShop("acme", 8, 1), "another clause": stricter, "no signer": unbound,
 	} {
 		if err := m.Refused(build); !errors.Is(err, persist.ErrWrongKey) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: start = %v, want ErrWrongKey", name, err)
 		}
 	}
 }

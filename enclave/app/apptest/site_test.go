@@ -25,7 +25,7 @@ var shop = app.Config{Name: "shop", Topics: map[string]app.Topic{"orders": {Hand
 	return errors.Join(tx.Put(key, count), tx.Answer(l, fmt.Appendf(nil, "%s: %s", l.Body, count)))
 }}}}
 
-// TestHostAttacks: the app moves with its files, and nothing else that its host does with them goes unnoticed.
+// The host may move the app with its files. A rollback, an empty disk, another build and an outdated TCB are all refused.
 func TestHostAttacks(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
@@ -58,7 +58,7 @@ func TestHostAttacks(t *testing.T) {
 		t.Errorf("a disk that was rolled back: %v", err)
 	}
 	there.SetDisk(nil)
-	for range 2 { // the second time the empty map is there, and the command for people is the same
+	for range 2 { // the second start finds the empty map, and must print the same command
 		err := there.Refused(shop)
 		_, command, found := strings.Cut(err.Error(), "operators can accept it: ")
 		if !errors.Is(err, persist.ErrRolledBack) || !found || !strings.HasPrefix(command, "claviger cluster registers ") || accept != "" && command != accept {
