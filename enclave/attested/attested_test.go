@@ -82,7 +82,7 @@ func TestDocuments(t *testing.T) {
 	expect := w.expect(t, app)
 	proof, err := attested.Verify(raw, expect)
 	if err != nil || !bytes.Equal(proof.PublicKey, key) || proof.KeyType != "x25519" {
-		t.Fatalf("%+v, %v", proof, err)
+		t.Fatalf("Verify = %+v, %v; want a proof of the source's x25519 key", proof, err)
 	}
 	challenge := bytes.Repeat([]byte{9}, 32)
 	if expect.Challenge = challenge; err == nil {
@@ -104,7 +104,7 @@ func TestDocuments(t *testing.T) {
 	}
 }
 
-// TestHostChangesDocuments performs what whoever carries a document can do.
+// TestHostChangesDocuments checks that Verify rejects documents that the host has altered or replaced.
 func TestHostChangesDocuments(t *testing.T) {
 	t.Parallel()
 	w, app, key := newWorld(t), sim.App("shop"), bytes.Repeat([]byte{7}, 32)
@@ -182,7 +182,7 @@ func TestHostChangesDocuments(t *testing.T) {
 	}
 }
 
-// TestOneQuoteForManyChallenges lets a slow device answer a crowd.
+// Challenges that arrive while the device is busy share one quote.
 func TestOneQuoteForManyChallenges(t *testing.T) {
 	t.Parallel()
 	w, app := newWorld(t), sim.App("shop")
@@ -229,8 +229,7 @@ func TestOneQuoteForManyChallenges(t *testing.T) {
 	}
 }
 
-// TestChallengesDoNotMonopolizeTheQuotingDevice: somebody who asks without an end does not take all the time of a slow device. The times are those of
-// a bubble.
+// A client that sends challenges continuously gets only half the time of a slow device. The test runs in fake time.
 func TestChallengesDoNotMonopolizeTheQuotingDevice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -300,7 +299,7 @@ func TestDocumentsAreRenewed(t *testing.T) {
 		}
 		drop(&c)
 		if _, err := attested.NewSource(c); err == nil {
-			t.Errorf("a Config without %s is taken", what)
+			t.Errorf("NewSource accepted a Config without %s", what)
 		}
 	}
 }

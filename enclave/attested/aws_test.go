@@ -63,7 +63,7 @@ func (a *awsApp) verify(raw []byte, err error) error {
 	return err
 }
 
-// A Source shows no document that has ended: not with a long Config.Renew, not with a wrong clock, and not if AWS uses an old leaf.
+// A Source never serves an expired document, even with a long Config.Renew, a wrong clock, or an old leaf certificate from AWS.
 func TestDocumentsOfAWSAreRenewed(t *testing.T) {
 	onAWS(t, func(c *attested.Config) {
 		c.Renew, c.Clock = 24*time.Hour, func() time.Time { return time.Now().Add(-5 * time.Hour) }
@@ -99,7 +99,7 @@ func TestAWSDocumentExpires(t *testing.T) {
 			t.Error("a document of three hours ago is not refused")
 		}
 		if _, err := a.Document(t.Context()); !errors.Is(err, errNoDevice) {
-			t.Errorf("a document that has ended still serves: %v", err)
+			t.Errorf("Document after expiry, without a device = %v, want errNoDevice", err)
 		}
 		if a.broken = false; a.verify(a.Document(t.Context())) != nil {
 			t.Error("no document after the device has come back")
