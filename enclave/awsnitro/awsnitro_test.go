@@ -82,7 +82,7 @@ func TestDocuments(t *testing.T) {
 				}
 				q, _ := attest.ParseEvidence(raw) // Quote has parsed it
 				if v, err := verifier.Verify(q, nil, world.Now()); err != nil || v.Claims().ReportData != data || string(v.Claims().TEE) != string(kind) {
-					t.Errorf("%s: %v", kind, err)
+					t.Errorf("Verify on %s: %v, want claims with that kind and the requested report data", kind, err)
 				}
 			})
 		}
@@ -171,7 +171,7 @@ func TestLeftovers(t *testing.T) {
 	k := newKernel(t, newWorld(), enclave.NitroTPM)
 	k.TPM.Refusals = map[uint32]uint32{0x122: 0x101} // nothing is removed, as in a crash
 	if _, err := quoteOn(t.Context(), k, enclave.NitroTPM, [64]byte{1}); err != nil || len(k.TPM.Indexes) != 1 {
-		t.Fatal(k.TPM.Indexes, err)
+		t.Fatalf("a quote without cleanup left the indexes %v, error %v; want one index and no error", k.TPM.Indexes, err)
 	}
 	k.TPM.Refusals = nil
 	if _, err := quoteOn(t.Context(), k, enclave.NitroTPM, [64]byte{2}); err != nil || len(k.TPM.Indexes) != 0 {
