@@ -133,7 +133,7 @@ func (v *vm) azure(r *http.Request) (any, error) {
 	return nil, errors.New("unexpected request " + r.URL.String())
 }
 
-// chip plays the commands of a TPM that this package uses.
+// chip fakes the TPM commands that this package uses.
 type chip struct {
 	vm     *vm
 	answer bytes.Buffer
@@ -288,9 +288,9 @@ func TestEvidence(t *testing.T) {
 			t.Fatalf("%s: %v", kind, err)
 		}
 		if c := v.verified(t, raw); c.TEE != kind || string(tee.Kind()) != string(kind) || c.ReportData != data || c.Azure.PCRs[11] != v.state.PCRs[11] {
-			t.Errorf("%s: %+v", kind, c)
+			t.Errorf("%s: claims = %+v, want that kind, the report data and the VM's PCR 11", kind, c)
 		}
-		// What vouches for the TPM serves on while the host's services are silent.
+		// The cached hardware evidence stays in use while the host's services time out.
 		asked, late := 0, time.Now().Add(2*hardwareEvidenceTTL)
 		v.service = func(*http.Request) (any, error) {
 			asked++
@@ -308,7 +308,7 @@ func TestEvidence(t *testing.T) {
 	}
 }
 
-// The host decides how long its services take. Callers decide how long they wait.
+// A caller can cancel its Quote while another caller waits for a slow service of the host.
 func TestUnresponsiveServiceDoesNotBlockCallers(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureSNP)
@@ -355,7 +355,7 @@ func TestQuoteOfOtherTDIsRefused(t *testing.T) {
 	}
 	_, err := v.tee(t).Quote(t.Context(), [64]byte{})
 	if !errors.Is(err, ErrOtherTD) {
-		t.Errorf("%v", err)
+		t.Errorf("Quote = %v, want ErrOtherTD", err)
 	}
 	if fault, ok := errors.AsType[*tsm.Fault](err); !ok || !strings.Contains(fault.Remedy, "another host") {
 		t.Errorf("the remedy does not name the host: %v", err)
@@ -421,10 +421,10 @@ func TestWhatIsMissing(t *testing.T) {
 		}
 		fault, ok := errors.AsType[*tsm.Fault](err)
 		if !ok || fault.Need != c.need || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: got %v, want a fault with the need %s and the text %q", c.name, err, c.need, c.says)
 		}
 	}
 	if _, err := v.tee(t).SealingKey(t.Context(), "x"); !errors.Is(err, enclave.ErrUnsupported) {
-		t.Error(err)
+		t.Errorf("SealingKey = %v, want ErrUnsupported", err)
 	}
 }

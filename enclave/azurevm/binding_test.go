@@ -148,7 +148,7 @@ func TestWrongAnswerIsNotKept(t *testing.T) {
 			v.isBound(t, tee, [64]byte{}) // it verifies at once
 			v.service = wrong
 			tee.config.Clock = func() time.Time { return time.Now().Add(2 * hardwareEvidenceTTL) }
-			v.isBound(t, tee, [64]byte{}) // the good answer serves on
+			v.isBound(t, tee, [64]byte{}) // the cached good answer stays in use
 		}
 	})
 }

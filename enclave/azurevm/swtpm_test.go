@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/swtpmtest"
 )
 
-// TestSWTPM takes the path of a real VM with a TPM that others wrote: swtpm, with what Azure's paravisor puts into it.
+// TestSWTPM makes a quote with an independent TPM implementation: swtpm, provisioned as Azure's paravisor would.
 func TestSWTPM(t *testing.T) {
 	v := newVM(t, attest.AzureSNP)
 	v.open = swtpmtest.Start(t)
@@ -23,7 +23,7 @@ func TestSWTPM(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c := v.verified(t, raw); c.ReportData != data || c.TEE != attest.AzureSNP {
-		t.Errorf("%+v", c)
+		t.Errorf("claims = %+v, want Azure SEV-SNP with the requested report data", c)
 	}
 	// The first write defines the guest's index, and the second finds it. The paravisor reads it as the owner.
 	tee := v.tee(t)
