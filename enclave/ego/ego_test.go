@@ -258,7 +258,7 @@ func TestIdentityOf(t *testing.T) {
 	}
 }
 
-// FuzzStrip: whatever passes is the input behind its header, whole, and binds the report data.
+// FuzzStrip checks that an accepted quote is exactly the input without its header, and binds the report data.
 func FuzzStrip(f *testing.F) {
 	good, err := (&fake{}).RemoteReport(make([]byte, 64))
 	if err != nil {
