@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// file is what both kinds have.
+// file is the interface that encrypted and plain files have in common.
 type file interface {
 	io.ReaderAt
 	io.WriterAt

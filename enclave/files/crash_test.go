@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// history is what a life of a file system went through: a crash may leave any state since the last Sync that succeeded.
+// history counts the states that a file system goes through. A crash may leave any state since the last successful Sync.
 type history struct {
 	fs     *files.FS
 	count  int             // states so far
@@ -43,8 +43,8 @@ func (h *history) sync() error {
 	return nil
 }
 
-// life does what leaves work behind: long files, removals and cuts in steps, files without a name. Each operation is a
-// state of its own; a change that takes several commits is done by pieces that are.
+// life runs operations that need deferred cleanup: large files, stepwise removals and truncations, and unlinked open files.
+// Each operation makes one state. A change that needs several commits is split into pieces that each make one.
 func (h *history) life() error {
 	f := h.fs
 	pattern := func(n int, b byte) []byte { return slices.Repeat([]byte{b}, n) }
@@ -115,7 +115,7 @@ func TestPowerLossAtEveryStep(t *testing.T) {
 		for seed := range uint64(3) {
 			rng := rand.New(rand.NewPCG(uint64(step), seed))
 			got := reopened(t, disk.Crash(rng.IntN))
-			may := states[h.synced:min(h.count+1, len(states))] // with the one that was on its way
+			may := states[h.synced:min(h.count+1, len(states))] // including the operation in progress
 			at := slices.Index(may, got)
 			if at < 0 {
 				t.Fatalf("step %d, disk %d: none of the %d states since the last Sync:\n%s\nthese are\n%s", step, seed, len(may), got, strings.Join(may, "\n"))
@@ -131,7 +131,7 @@ func TestPowerLossAtEveryStep(t *testing.T) {
 	t.Logf("%d steps left %d states of %d", steps, len(found), len(states))
 }
 
-// reopened returns what a disk holds, and sees that nothing is lost on it.
+// reopened returns the file tree on a disk, and checks that no space has leaked.
 func reopened(t *testing.T, disk *persisttest.Files) string {
 	m, err := persist.Open(t.Context(), options(t, disk))
 	check(t, err)
@@ -152,8 +152,8 @@ func reopened(t *testing.T, disk *persisttest.Files) string {
 	return got
 }
 
-// TestCommitWithUnknownOutcome: what is durable has happened, also when the answer to its commit gets lost. If nobody can tell, the file system ends and
-// does not guess.
+// A durable commit counts even if the register's response is lost. If the outcome cannot be determined, the file system fails
+// instead of guessing.
 func TestCommitWithUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	register := &persisttest.Register{}

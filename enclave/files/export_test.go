@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Hurry makes the file system commit and step after much less than usual.
+// Hurry lowers the batch limits, so that small workloads need several commits and cleanup steps.
 func (f *FS) Hurry() {
 	f.s.sweepMu.Lock()
 	defer f.s.sweepMu.Unlock()
@@ -31,7 +31,7 @@ func (f *File) CutOnly(size int64) error {
 	return f.changeContents(func(o *op, a attr) (attr, error) { return o.resize(f.node, a, size) })
 }
 
-// Audit returns what a closed file system has in m although no name leads to it.
+// Audit lists the records of a closed file system in m that no path refers to.
 func Audit(ctx context.Context, m *persist.Map, prefix string) (lost []string, err error) {
 	kind := func(k byte) []byte { return append([]byte(prefix), k) }
 	err = m.View(ctx, func(tx *persist.Tx) error {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// FuzzRecords: what is accepted as a record is written back as it was.
+// FuzzRecords checks that each record that parses is encoded to the same bytes.
 func FuzzRecords(f *testing.F) {
 	f.Add(superblock{nextInode: 2, token: newToken()}.encode())
 	f.Add(entry{inode: 7, dir: true}.encode())
@@ -49,7 +49,7 @@ func TestFormat(t *testing.T) {
 	}
 }
 
-// TestAttributesHaveBounds: attributes that no version writes are refused, each for itself.
+// The parser rejects each attribute value that no version of the format writes.
 func TestAttributesHaveBounds(t *testing.T) {
 	t.Parallel()
 	good := attr{size: MaxSize, perm: 0o777, mtime: time.Unix(3, 999_999_999)}.encode()
@@ -66,7 +66,7 @@ func TestAttributesHaveBounds(t *testing.T) {
 		raw := bytes.Clone(good)
 		copy(raw[tc.at:], tc.bytes)
 		if a, err := parseAttr(raw); !errors.Is(err, ErrCorrupt) {
-			t.Errorf("%s: %+v, %v", name, a, err)
+			t.Errorf("%s: parseAttr = %+v, %v; want ErrCorrupt", name, a, err)
 		}
 	}
 }

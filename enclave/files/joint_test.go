@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// couple is a file system and the map whose transactions change it: the one that it lies in, or another.
+// couple is a file system and the map whose transactions change it. The files are stored in that map or in another one.
 type couple struct {
 	fs     *files.FS
 	m, own *persist.Map // the latter has the files
@@ -70,7 +70,7 @@ func (p couple) within(t testing.TB, fn func(tx *persist.Tx, f *files.FS) error)
 
 var errHandler = errors.New("the handler fails")
 
-// TestTransaction: what a transaction does to files is there when it has happened, and not before, or never.
+// A transaction's file changes become visible when it commits, and never if it fails.
 func TestTransaction(t *testing.T) {
 	t.Parallel()
 	for name, same := range whereFiles {
@@ -103,7 +103,7 @@ func TestTransaction(t *testing.T) {
 					return fail
 				})
 				if !errors.Is(err, fail) {
-					t.Fatal(err)
+					t.Fatalf("transaction = %v, want %v", err, fail)
 				}
 				return left
 			}
@@ -119,10 +119,10 @@ func TestTransaction(t *testing.T) {
 			}
 			b := make([]byte, 20)
 			if n, _ := open.ReadAt(b, 0); string(b[:n]) != "after, and" {
-				t.Errorf("who had the file open reads %q", b[:n])
+				t.Errorf("a handle from before the transaction reads %q, want \"after, and\"", b[:n])
 			}
 			if n, _ := gone.(*files.File).ReadAt(b, 2<<20); n != len(b) {
-				t.Errorf("who has a removed file open reads %d bytes", n)
+				t.Errorf("a handle of the removed file reads %d bytes, want %d", n, len(b))
 			}
 			check(t, gone.Close())
 			after := tree(t, p.fs)
@@ -172,7 +172,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 			p := newCouple(t, disk, same)
 			disk.FailAt(0, false)
 			if done := life(p); done != last {
-				t.Fatal(done)
+				t.Fatalf("%d transactions committed without faults, want %d", done, last)
 			}
 			steps, found := disk.Ops(), map[int]int{}
 			for step := 1; step <= steps; step++ {
@@ -213,7 +213,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 	}
 }
 
-// TestTransactionAndOthers: others work on beside a transaction, and wait only for what it has changed.
+// Other users of the file system continue during a transaction, and block only on the files that it has changed.
 func TestTransactionAndOthers(t *testing.T) {
 	t.Parallel()
 	for name, same := range whereFiles {
@@ -264,7 +264,7 @@ func TestTransactionAndOthers(t *testing.T) {
 	}
 }
 
-// TestTransactionLimits: what is too much fails the transaction and not the file system; transactions of other maps are refused.
+// An oversized change fails its transaction, but not the file system. Transactions of other maps are refused.
 func TestTransactionLimits(t *testing.T) {
 	t.Parallel()
 	for name, same := range whereFiles {
@@ -286,7 +286,7 @@ func TestTransactionLimits(t *testing.T) {
 	}
 }
 
-// TestTransactionFollowsOthers: what a transaction has open follows what others change, as any open file does, until it changes the file itself.
+// A file that is open in a transaction sees outside changes, like any open file, until the transaction itself changes it.
 func TestTransactionFollowsOthers(t *testing.T) {
 	t.Parallel()
 	for name, same := range whereFiles {
@@ -315,7 +315,7 @@ func TestTransactionFollowsOthers(t *testing.T) {
 				for _, name := range []string{"replaced", "removed", "d/f"} {
 					b := make([]byte, len(old)+1)
 					if n, _ := open[name].ReadAt(b, 0); string(b[:n]) != old {
-						t.Errorf("%s: who has it open reads %d bytes that begin with %.9q", name, n, b)
+						t.Errorf("%s: the open handle reads %d bytes that begin with %.9q, want the old contents", name, n, b)
 					}
 				}
 				_, err = open["log"].WriteAt([]byte("ONE"), 0)
@@ -352,8 +352,8 @@ func (r *lateRegister) Swap(ctx context.Context, version uint64, digest [32]byte
 	return err
 }
 
-// TestTransactionOfTwoEnclaves: a host delays the word that a transaction has happened, and lets a second enclave go on from it with a copy of the
-// disk. The first one, told that its version is taken, must not undo what the transaction did to files.
+// The host delays the confirmation of a commit, and lets a second enclave continue from that commit with a copy of the disk.
+// The first enclave then gets a conflict, but must not undo the transaction's file changes.
 func TestTransactionOfTwoEnclaves(t *testing.T) {
 	t.Parallel()
 	disk, register := persisttest.NewFiles(), new(lateRegister)

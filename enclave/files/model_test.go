@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// pair is one open file of both sides.
+// pair is the same open file in the file system and in the model.
 type pair struct {
 	ours   *files.File
 	theirs *os.File
@@ -58,7 +58,7 @@ func bytesOf(t *rapid.T) []byte {
 
 func (w *twins) path(name string) string { return filepath.Join(w.root, filepath.FromSlash(name)) }
 
-// class is what programs tell errors apart by.
+// class reduces an error to the sentinel that programs would test for.
 func class(err error) string {
 	for _, e := range []error{io.EOF, fs.ErrClosed, syscall.ENOTEMPTY, syscall.ENOTDIR, syscall.EISDIR, syscall.EBADF, fs.ErrNotExist, fs.ErrExist, fs.ErrInvalid, syscall.EINVAL} {
 		if errors.Is(err, e) {
@@ -187,7 +187,7 @@ func (w *twins) use(t *rapid.T) {
 		n, err := write(p.ours, p.ours)
 		m, terr := write(p.theirs, p.theirs)
 		if terr != nil && class(terr) == "os: invalid use of WriteAt on file opened with O_APPEND" {
-			terr = err // a sentence of its own on each side
+			terr = err // each side has its own wording
 		}
 		if w.same(t, op, err, terr); n != m {
 			t.Fatalf("%s: %d bytes, want %d", op, n, m)

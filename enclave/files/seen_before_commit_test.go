@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// slowFullDisk takes its time for one write, and refuses it then.
+// slowFullDisk calls meanwhile during the next write, and then fails that write.
 type slowFullDisk struct {
 	persist.Files
 	meanwhile atomic.Pointer[func()]
@@ -46,7 +46,7 @@ func (f slowFullFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.File.WriteAt(p, off)
 }
 
-// failSlowly runs a transaction whose commit fails. While the disk takes its time, another goroutine acts. That one may wait for the end.
+// failSlowly runs a transaction whose commit fails. During the commit it calls other in a goroutine, which may block.
 // The caller is in a synctest bubble.
 func failSlowly(t *testing.T, disk *slowFullDisk, m *persist.Map, f *files.FS, change func(*files.FS) error, other func()) {
 	t.Helper()
@@ -134,7 +134,7 @@ func TestNoSyncedWriteGoesToARolledBackFile(t *testing.T) {
 	})
 }
 
-// A slow commit holds up nobody who uses other files, or only reads. Files that are opened meanwhile follow the transaction afterwards.
+// A slow commit blocks neither readers nor users of other files. Files that are opened meanwhile see its changes afterwards.
 func TestOthersGoOnDuringACommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		register := new(heldSwap)
@@ -192,7 +192,7 @@ type whenDone func()
 func (whenDone) Prepare() error { return nil }
 func (f whenDone) Done(error)   { f() }
 
-// heldSwap is a register whose next Swap takes its time.
+// heldSwap is a register that calls meanwhile before its next Swap.
 type heldSwap struct {
 	persisttest.Register
 	meanwhile func()
@@ -261,7 +261,8 @@ type undecided struct {
 	with        files.Options
 }
 
-// leaveUndecided writes a letter and its file, of which nobody learns the outcome. Then it opens the file system again, as the error says.
+// leaveUndecided writes a map entry and a file in a transaction whose outcome is unknown. Then it reopens the file system, as
+// the error advises.
 func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
 	t.Helper()
 	u := &undecided{own: newMap(t), with: quiet}

@@ -63,7 +63,7 @@ func TestOpenRefuses(t *testing.T) {
 	want(t, err, files.ErrCorrupt)
 }
 
-// TestSecondProcessGetsErrTaken stands for two hosts that share a map: the second one to commit has an old state and must not write.
+// Two hosts share a map. The second one to commit has an outdated state, and must not write.
 func TestSecondProcessGetsErrTaken(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
@@ -157,7 +157,7 @@ func TestCommitParts(t *testing.T) {
 	}
 }
 
-// A file stays usable for who has it open, whatever happens to its name.
+// An open file stays usable after its name is removed.
 func TestOpenFileSurvivesRemoval(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
@@ -192,7 +192,7 @@ func TestOpenFileSurvivesRemoval(t *testing.T) {
 	want(t, err, fs.ErrClosed)
 }
 
-// TestTruncatedDataDoesNotReappear: data that a large cut has left do not come back when the file grows.
+// Chunks that an unfinished truncation has left do not reappear when the file grows.
 func TestTruncatedDataDoesNotReappear(t *testing.T) {
 	t.Parallel()
 	for name, grow := range map[string]func(*files.File) error{
@@ -249,7 +249,7 @@ func TestHugeDirectory(t *testing.T) {
 			}
 			seen++
 		}
-		check(t, f.Remove("d/"+page[0].Name())) // what was read may go
+		check(t, f.Remove("d/"+page[0].Name())) // removing an entry that was read must not disturb the listing
 	}
 	if seen != count {
 		t.Errorf("%d entries, want %d", seen, count)
@@ -257,7 +257,7 @@ func TestHugeDirectory(t *testing.T) {
 	check(t, f.RemoveAll("d"))
 }
 
-// TestFullMap: a full map refuses writes, and works again once something is removed.
+// A full map refuses writes, and works again once something is removed.
 func TestFullMap(t *testing.T) {
 	t.Parallel()
 	o := options(t, persisttest.NewFiles())
@@ -278,7 +278,7 @@ func TestFullMap(t *testing.T) {
 	}
 }
 
-// TestCommitFails: what does not become durable has not happened, and what others did meanwhile has.
+// A failed commit changes nothing, and keeps the other pending changes.
 func TestCommitFails(t *testing.T) {
 	t.Parallel()
 	disk := persisttest.NewFiles()
@@ -304,7 +304,7 @@ func TestCommitFails(t *testing.T) {
 	}
 }
 
-// TestFailedSyncCanBeRetried: a disk that fails once costs an error of Sync, no data.
+// After one disk failure, Sync returns an error, and the next Sync stores all data.
 func TestFailedSyncCanBeRetried(t *testing.T) {
 	t.Parallel()
 	disk := persisttest.NewFiles()
@@ -322,7 +322,7 @@ func TestFailedSyncCanBeRetried(t *testing.T) {
 	}
 }
 
-// TestDelay: changes reach the disk in time without Sync.
+// Changes reach the disk in time without Sync.
 func TestDelay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -355,7 +355,7 @@ func (u *unreachableTable) Head(ctx context.Context, store string, version uint6
 	return u.Table.Head(ctx, store, version)
 }
 
-// TestBackgroundCommitResumesAfterAnOutage: if the Map cannot even begin the transaction of a background commit, that commit is
+// If the Map cannot even begin the transaction of a background commit, that commit is
 // tried again.
 func TestBackgroundCommitResumesAfterAnOutage(t *testing.T) {
 	t.Parallel()
@@ -404,7 +404,7 @@ func TestLocks(t *testing.T) {
 	defer a.Close()
 	check(t, a.RLock(t.Context()))
 	if !b.TryRLock() || c.TryLock() {
-		t.Fatal("two read, nobody writes")
+		t.Fatal("with a read lock held, want TryRLock to succeed and TryLock to fail")
 	}
 	want(t, a.Lock(t.Context()), syscall.EDEADLK)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -417,7 +417,7 @@ func TestLocks(t *testing.T) {
 	check(t, b.Close()) // gives its lock back
 	check(t, <-waiting)
 	if a.TryRLock() {
-		t.Fatal("somebody writes")
+		t.Fatal("TryRLock succeeded while another handle had the write lock")
 	}
 	go func() { waiting <- a.Lock(t.Context()) }()
 	check(t, c.Close())
@@ -476,7 +476,7 @@ func TestConcurrentWritesAreAtomic(t *testing.T) {
 	log, err := f.ReadFile("log")
 	check(t, err)
 	if lines := bytes.Count(log, []byte("\n")); lines != 160 || len(log) != 160*5 {
-		t.Errorf("%d lines, %d bytes: appends met", lines, len(log))
+		t.Errorf("the log has %d lines and %d bytes after concurrent appends, want 160 and 800", lines, len(log))
 	}
 	check(t, f.Close())
 	lost, err := files.Audit(t.Context(), m, "")

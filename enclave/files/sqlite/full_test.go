@@ -15,8 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestFull fills the map. A transaction that finds no room has not happened, and the database works again once there is
-// some.
+// TestFull fills the map. A transaction that does not fit is rolled back, and the database works again once space is freed.
 func TestFull(t *testing.T) {
 	t.Parallel()
 	all := maps.Clone(modes)
@@ -55,7 +54,7 @@ func TestFull(t *testing.T) {
 			check(t, f.Remove("ballast"))
 			exec(t, db, insert)
 			if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
-				t.Error(s)
+				t.Errorf("integrity_check = %q, want ok", s)
 			}
 			if n := one[int](t, db, "SELECT count(*) FROM t"); n != rows+20 {
 				t.Errorf("%d rows, want %d", n, rows+20)
@@ -64,7 +63,7 @@ func TestFull(t *testing.T) {
 	}
 }
 
-// TestDiskFailsOnce fails one operation of the disk at a time. While the map goes on, what a commit said is true.
+// TestDiskFailsOnce fails each disk operation in turn. If the map stays usable, it has exactly the acknowledged rows.
 func TestDiskFailsOnce(t *testing.T) {
 	t.Parallel()
 	refused, survived := 0, 0

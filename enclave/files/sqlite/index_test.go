@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestNoIndexOnTheHost: several connections get no log, because the library would share its index through a file of the
-// host's that it maps.
+// WAL mode is refused with several connections, because the library would share the WAL index through a memory-mapped file on
+// the host.
 func TestNoIndexOnTheHost(t *testing.T) {
 	t.Parallel()
 	db := openDB(t, newFS(t, persisttest.NewFiles()), url.Values{"_pragma": {"busy_timeout(1000)"}})

@@ -17,12 +17,12 @@ func TestOpenOptions(t *testing.T) {
 	f := newFS(t, persisttest.NewFiles())
 	for _, name := range []string{"", ".", "/a", "../a"} {
 		if _, err := sqlite.Open(f, name, sqlite.Options{}); !errors.Is(err, fs.ErrInvalid) {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("Open(%q) = %v, want fs.ErrInvalid", name, err)
 		}
 	}
 	for _, o := range []sqlite.Options{{Memory: 1}, {Memory: 1 << 40}, {Params: url.Values{"vfs": {"os"}}}, {Params: url.Values{"_txlock": {"x"}}}} {
 		if _, err := sqlite.Open(f, "a", o); err == nil {
-			t.Errorf("%+v was taken", o)
+			t.Errorf("Open accepted the invalid options %+v", o)
 		}
 	}
 	refuse := errors.New("refused")
@@ -56,7 +56,7 @@ func TestOpenOptions(t *testing.T) {
 	}
 }
 
-// TestCloseInUse: a transaction that runs when its database is closed can still end.
+// A transaction that runs when its database is closed can still end.
 func TestCloseInUse(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())

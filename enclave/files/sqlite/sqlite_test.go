@@ -88,7 +88,7 @@ func TestDatabase(t *testing.T) {
 				t.Fatalf("%d rows", n)
 			}
 			if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
-				t.Fatal(s)
+				t.Fatalf("integrity_check = %q, want ok", s)
 			}
 		})
 	}
@@ -137,7 +137,7 @@ func TestConcurrentConnections(t *testing.T) {
 		t.Errorf("%d transactions, want %d", n, workers*each)
 	}
 	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
-		t.Error(s)
+		t.Errorf("integrity_check = %q, want ok", s)
 	}
 }
 
@@ -148,8 +148,7 @@ var modes = map[string]url.Values{
 	"log":               {"_pragma": {"locking_mode(exclusive)", "journal_mode(wal)", "synchronous(full)"}},
 }
 
-// bank moves money between two databases until the disk stops it. It returns how many transactions it was told to be
-// durable.
+// bank runs six transactions on two databases, or fewer if the disk fails. It returns how many were acknowledged.
 func bank(f *files.FS, params url.Values) (done int, err error) {
 	db, err := sqlite.Open(f, "a.db", sqlite.Options{Params: params})
 	if err != nil {
@@ -195,8 +194,8 @@ func bank(f *files.FS, params url.Values) (done int, err error) {
 	return done, nil
 }
 
-// TestPowerLoss stops the disk at many points of a database's life. What it may hold then is whole, and has every
-// transaction whose commit returned.
+// TestPowerLoss cuts the power at each disk operation. The database must then be consistent, and have every acknowledged
+// transaction.
 func TestPowerLoss(t *testing.T) {
 	t.Parallel()
 	for name, params := range modes {
@@ -206,7 +205,7 @@ func TestPowerLoss(t *testing.T) {
 			f := newFS(t, disk)
 			disk.FailAt(0, false)
 			if done, err := bank(f, params); err != nil || done != 6 {
-				t.Fatal(done, err)
+				t.Fatalf("without faults, %d transactions committed, error %v; want 6", done, err)
 			}
 			steps, lost := disk.Ops(), 0
 			for step := 1; step <= steps; step++ {
@@ -245,7 +244,7 @@ func inspect(t *testing.T, disk *persisttest.Files, params url.Values, done int,
 	}
 	for _, check := range []string{"PRAGMA main.integrity_check", "PRAGMA b.integrity_check"} {
 		if s := one[string](t, db, check); s != "ok" {
-			t.Fatalf("%s: %s", when, s)
+			t.Fatalf("%s: integrity_check = %q, want ok", when, s)
 		}
 	}
 	if one[int](t, db, "SELECT count(*) FROM b.sqlite_schema") == 0 {

@@ -115,7 +115,7 @@ func TestUpdate(t *testing.T) {
 						return errors.Join(err, errHandler)
 					})
 					if !errors.Is(err, errHandler) {
-						t.Error(err)
+						t.Errorf("Update = %v, want the handler's error", err)
 					}
 					if !same {
 						if _, err := outside.ExecContext(t.Context(), "UPDATE t SET n = 7"); err == nil {
@@ -135,21 +135,21 @@ func TestUpdate(t *testing.T) {
 				if mode != "delete" {
 					return
 				}
-				// Larger than what goes without a journal, and than the cache.
+				// This change is larger than the cache, and too large to commit without a journal.
 				const large = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 900) INSERT INTO t SELECT randomblob(10000) FROM c"
 				s.within(t, errHandler, large)
 				sum(1001)
 				s.within(t, nil, large, "DELETE FROM t WHERE typeof(n) = 'blob'")
 				sum(1001)
 				if s := one[string](t, s.db, "PRAGMA integrity_check"); s != "ok" {
-					t.Error(s)
+					t.Errorf("integrity_check = %q, want ok", s)
 				}
 			})
 		}
 	}
 }
 
-// TestUpdateTooLarge: an app that overlooks the error of a change that was cut off does not commit half of it.
+// An app that ignores the error of an oversized change cannot commit a part of it.
 func TestUpdateTooLarge(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
@@ -165,14 +165,14 @@ func TestUpdateTooLarge(t *testing.T) {
 		return nil
 	})
 	if !errors.Is(err, persist.ErrTooLarge) {
-		t.Error(err)
+		t.Errorf("the map's transaction = %v, want ErrTooLarge", err)
 	}
 	if n := one[int](t, s.db, "SELECT count(*) FROM t"); n != 1 {
 		t.Errorf("%d rows", n)
 	}
 }
 
-// TestUpdateAndReaders: a transaction does not change the pages under somebody who reads.
+// A transaction does not change pages while a reader is using them.
 func TestUpdateAndReaders(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
@@ -180,7 +180,7 @@ func TestUpdateAndReaders(t *testing.T) {
 	rows, err := s.db.Query("SELECT n FROM t")
 	check(t, err)
 	if !rows.Next() {
-		t.Fatal(rows.Err())
+		t.Fatalf("the query returned no row: %v", rows.Err())
 	}
 	impatient, giveUp := context.WithCancel(t.Context())
 	update := func(ctx context.Context) error {
@@ -199,8 +199,8 @@ func TestUpdateAndReaders(t *testing.T) {
 	}
 }
 
-// TestUpdateAfterPowerLoss: the first to open a database after a crash is a transaction of the map that it lies in. So what the crash has left
-// of a transaction with a journal ends without a commit of its own.
+// After a crash, the database is first opened inside a transaction of its own map. The rollback of a leftover journal must then
+// work without a separate commit.
 func TestUpdateAfterPowerLoss(t *testing.T) {
 	t.Parallel()
 	params := url.Values{"_pragma": {"cache_size(4)"}} // pages leave the cache before the commit
@@ -275,14 +275,14 @@ func TestUpdateRefuses(t *testing.T) {
 	exec(t, s.db, "INSERT INTO t VALUES (1)")
 }
 
-// customer sends letters to a shop, as clients do.
+// customer sends messages to a shop, as clients do.
 type customer struct {
 	*mail.Sender
 	to   *mail.Identity
 	last mail.Heading
 }
 
-// send returns whether the letter was taken, and false for known if nobody can tell.
+// send reports whether the message was accepted, and whether that outcome is known.
 func (c *customer) send(t testing.TB, box *mailbox.Box, body string) (taken, known bool) {
 	t.Helper()
 	h := mail.NewHeading("order")
@@ -306,8 +306,8 @@ func (c *customer) send(t testing.TB, box *mailbox.Box, body string) (taken, kno
 	return reply.Code == wire.OK, reply.Code == wire.OK || reply.Code == wire.Failed
 }
 
-// TestLetterPowerLoss stops the disk at each of its operations while letters change a map, a file and a database. Afterwards all three have
-// the same letters: those of which the customer was told that they were taken, perhaps one of which he was told nothing, and none that failed.
+// TestLetterPowerLoss cuts the power at each disk operation while messages change a map, a file and a database. All three must
+// then have the same messages: each acknowledged one, perhaps one with an unknown outcome, and none that failed.
 func TestLetterPowerLoss(t *testing.T) {
 	t.Parallel()
 	key, err := mail.NewIdentity(options(t, nil).Key)
@@ -316,7 +316,7 @@ func TestLetterPowerLoss(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const letters = 3
-			// day sends letters until one fails, and returns how many were taken at least and at most.
+			// day sends messages until one fails, and returns how many were taken at least and at most.
 			day := func(s *shop) (least, most int) {
 				box, err := mailbox.New(mailbox.Config{Identity: key, Store: s.m, Topics: map[string]mailbox.Topic{"order": {Handle: func(ctx context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 					f, err := s.fs.In(tx)
@@ -350,7 +350,7 @@ func TestLetterPowerLoss(t *testing.T) {
 			s := begin(disk)
 			disk.FailAt(0, false)
 			if least, _ := day(s); least != letters {
-				t.Fatal(least)
+				t.Fatalf("%d messages were accepted without faults, want %d", least, letters)
 			}
 			steps, found := disk.Ops(), map[int]int{}
 			for _, sticky := range []bool{true, false} { // without, one operation fails, and the app goes on
@@ -364,7 +364,7 @@ func TestLetterPowerLoss(t *testing.T) {
 					check(t, after.m.View(t.Context(), func(tx *persist.Tx) (err error) { entry, _, err = tx.Get([]byte("order")); return err }))
 					file, err := after.fs.ReadFile("order")
 					if err != nil && !errors.Is(err, fs.ErrNotExist) {
-						t.Fatal(err)
+						t.Fatalf("read the order file after the crash: %v, want success or ErrNotExist", err)
 					}
 					rows := one[int](t, after.db, "SELECT count(*) FROM t")
 					want := ""
@@ -372,7 +372,7 @@ func TestLetterPowerLoss(t *testing.T) {
 						want = fmt.Sprint(rows)
 					}
 					if string(entry) != want || string(file) != want || rows < least || rows > most {
-						t.Fatalf("step %d of %d, sticky %t: the map has letter %q, the file %q, the database %d; the customer knows of %d to %d", step, steps, sticky, entry, file, rows, least, most)
+						t.Fatalf("step %d of %d, sticky %t: the map has message %q, the file %q, the database %d; the customer knows of %d to %d", step, steps, sticky, entry, file, rows, least, most)
 					}
 					found[rows]++
 					after.close()
@@ -380,14 +380,14 @@ func TestLetterPowerLoss(t *testing.T) {
 				}
 			}
 			if steps < 10 || len(found) < letters {
-				t.Errorf("%d steps left these numbers of letters: %v", steps, found)
+				t.Errorf("%d steps left these numbers of messages: %v", steps, found)
 			}
-			t.Logf("%d steps left these numbers of letters: %v", steps, found)
+			t.Logf("%d steps left these numbers of messages: %v", steps, found)
 		})
 	}
 }
 
-// TestUpdateAfterWaiting: while a transaction waits for its turn to write, another connection makes the database longer.
+// A transaction sees the pages that another connection added while it waited for the write lock.
 func TestUpdateAfterWaiting(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
@@ -413,12 +413,12 @@ func TestUpdateAfterWaiting(t *testing.T) {
 		t.Errorf("%d rows, after waiting %d times", n, waited)
 	}
 	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
-		t.Error(s)
+		t.Errorf("integrity_check = %q, want ok", s)
 	}
 }
 
-// TestUpdateWithCanceledContext: package sql rolls back by itself when a context ends, such as that of a customer who hangs up, before or after Update returns.
-// The letter's transaction goes on with what it did before, and leaves nothing open.
+// Package sql rolls back by itself when a context is cancelled, as when a client disconnects. That can happen before or after
+// Update returns. In both cases the map's transaction keeps its earlier changes, and no file stays open.
 func TestUpdateWithCanceledContext(t *testing.T) {
 	t.Parallel()
 	for name, late := range map[string]bool{"it rolls back before": false, "it rolls back after": true} {
@@ -451,7 +451,7 @@ func givesUp(t *testing.T, late bool) {
 		err := sqlite.Update(ctx, tx, db, func(q *sql.Tx) error {
 			_, err := q.Exec("DELETE FROM t WHERE n != 1")
 			check(t, err)
-			if late { // package sql waits for who reads a row
+			if late { // an open row delays the rollback of package sql
 				rows, err := q.Query("SELECT 'a row'")
 				check(t, err)
 				if rows.Next() {
@@ -472,7 +472,7 @@ func givesUp(t *testing.T, late bool) {
 			return errHandler
 		})
 		if !errors.Is(err, errHandler) {
-			t.Error(err)
+			t.Errorf("Update = %v, want the handler's error", err)
 		}
 		if _, err := outside.ExecContext(t.Context(), "BEGIN IMMEDIATE"); err == nil {
 			t.Error("somebody else writes before the transaction has ended")
@@ -483,7 +483,7 @@ func givesUp(t *testing.T, late bool) {
 		t.Errorf("%d rows", n)
 	}
 	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
-		t.Error(s)
+		t.Errorf("integrity_check = %q, want ok", s)
 	}
 	check(t, errors.Join(outside.Close(), db.Close(), s.fs.Remove("db"), s.fs.Sync()))
 	check(t, s.own.View(t.Context(), func(tx *persist.Tx) error {

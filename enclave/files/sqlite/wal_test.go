@@ -46,6 +46,6 @@ func TestReadersBesideAWriter(t *testing.T) {
 		t.Errorf("%d commits, want 100", n)
 	}
 	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
-		t.Error(s)
+		t.Errorf("integrity_check = %q, want ok", s)
 	}
 }
