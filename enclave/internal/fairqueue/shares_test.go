@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// An owner gets as many places as are left for others.
+// An owner gets slots only until it holds as many as remain free.
 func TestShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewShares[string](8)
@@ -27,24 +27,24 @@ func TestShares(t *testing.T) {
 			}
 		}
 		if got := []int{take("a"), take("b"), take("c"), take("d"), take("e")}; !slices.Equal(got, []int{4, 2, 1, 1, 0}) {
-			t.Errorf("they got %v", got)
+			t.Errorf("slots of five owners = %v, want [4 2 1 1 0]", got)
 		}
 		for _, owner := range []string{"a", "d", "a", "b", "a", "c", "b", "a"} {
 			s.Leave(owner)
 		}
 		if s.free != 8 || len(s.held) != 0 || take("e") != 4 {
-			t.Errorf("%d places are free", s.free)
+			t.Errorf("after all owners left, want 8 free slots and 4 of them for a new owner; %d are free", s.free)
 		}
 		for places, want := range map[int]int{0: 0, 1: 1, 2: 1, 3: 2} {
 			s = NewShares[string](places)
 			if n := take("a"); n != want {
-				t.Errorf("of %d places one owner gets %d, want %d", places, n, want)
+				t.Errorf("of %d slots one owner gets %d, want %d", places, n, want)
 			}
 		}
 	})
 }
 
-// Who has least goes first, then who came first. Who gives up holds no place.
+// The owner with the fewest slots is served first, and ties go by arrival. A cancelled wait holds no slot.
 func TestSharesInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, order := NewShares[string](4), []string(nil)
@@ -71,7 +71,7 @@ func TestSharesInOrder(t *testing.T) {
 		hurried, cancel := context.WithCancel(t.Context())
 		all.Go(func() {
 			if err := s.Wait(hurried, "e"); !errors.Is(err, context.Canceled) {
-				t.Errorf("gave up: %v", err)
+				t.Errorf("a cancelled Wait = %v, want context.Canceled", err)
 			}
 		})
 		synctest.Wait()
@@ -81,12 +81,12 @@ func TestSharesInOrder(t *testing.T) {
 			t.Errorf("%q, want %q", order, want)
 		}
 		if err := s.Wait(hurried, "e"); !errors.Is(err, context.Canceled) || s.free != 4 || len(s.waiting) != 0 {
-			t.Errorf("%v, %d places are free, %d wait", err, s.free, len(s.waiting))
+			t.Errorf("a cancelled Wait = %v, with %d free slots and %d waiters; want context.Canceled, 4 and 0", err, s.free, len(s.waiting))
 		}
 	})
 }
 
-// At a single place, an owner waits for one claim of each other owner, however many they have.
+// With a single slot, an owner waits for only one claim of each other owner, however many they have queued.
 func TestOwnersTakeTurnsAtOnePlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, served := NewShares[rune](1), make(chan rune)
@@ -105,12 +105,12 @@ func TestOwnersTakeTurnsAtOnePlace(t *testing.T) {
 			order += string(<-served)
 		}
 		if order != "abcababa" {
-			t.Errorf("the order is %s", order)
+			t.Errorf("order = %s, want abcababa", order)
 		}
 	})
 }
 
-// An urgent claim has a place of its own, when others have all that they may have.
+// One slot is reserved for urgent claims, which are also served before others that wait.
 func TestUrgentShares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewUrgentShares[string](3)
@@ -120,10 +120,10 @@ func TestUrgentShares(t *testing.T) {
 			return wait(ctx, owner)
 		}
 		if short(s.Wait, "a") != nil || short(s.Wait, "a") == nil || short(s.Wait, "b") != nil || short(s.Wait, "c") == nil {
-			t.Error("two owners have the two places for everybody")
+			t.Error("want a and b to get one ordinary slot each, and further claims to time out")
 		}
 		if err := short(s.WaitUrgently, "a"); err != nil {
-			t.Errorf("the place for urgent claims: %v", err)
+			t.Errorf("claim the reserved slot: %v", err)
 		}
 		got := make(chan error, 2)
 		go func() { got <- s.Wait(t.Context(), "c") }()
@@ -143,7 +143,7 @@ func TestUrgentShares(t *testing.T) {
 		}
 		s.Leave("c")
 		if s.free != 2 || !s.reservedFree || len(s.held) != 0 {
-			t.Errorf("%d places are free, %v held", s.free, s.held)
+			t.Errorf("after all owners left, %d ordinary slots are free and %v held; want all slots free", s.free, s.held)
 		}
 	})
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// One at a time; who gives up returns at once. What it has begun is finished before
-// the next turn, and what it has not begun is never done.
+// Take runs one job at a time, and returns at once if its context ends. A job that has started still finishes before the next
+// one. A cancelled job that has not started never runs.
 func TestTake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, start, done := New(1), time.Now(), 0
@@ -38,7 +38,7 @@ func TestTake(t *testing.T) {
 		for range 3 {
 			wg.Go(func() {
 				if n, err := Take(t.Context(), d, work); n < 2 || !errors.Is(err, errWork) {
-					t.Errorf("%d, %v", n, err)
+					t.Errorf("Take = %d, %v; want a result of at least 2, and errWork", n, err)
 				}
 			})
 		}
@@ -47,7 +47,7 @@ func TestTake(t *testing.T) {
 			t.Errorf("%d times in %v, want 4 in 4 s", done, took)
 		}
 		if _, err := Take(hurried, d, work); !errors.Is(err, context.DeadlineExceeded) || done != 4 {
-			t.Errorf("too late: %v", err)
+			t.Errorf("Take with an expired context = %v, want DeadlineExceeded and no work", err)
 		}
 	})
 }

@@ -55,7 +55,7 @@ func content(n int) []byte {
 	return b
 }
 
-// TestFormat freezes it: blobs and letters that exist depend on it.
+// TestFormat freezes the encoding, because existing blobs and mail messages depend on it.
 func TestFormat(t *testing.T) {
 	t.Parallel()
 	for want, got := range map[string][]byte{
@@ -90,7 +90,7 @@ func TestStreams(t *testing.T) {
 	}
 }
 
-// Whoever carries a stream cuts it, changes it, and mixes it with others.
+// Readers reject a stream that was truncated, changed, reordered or mixed with another.
 func TestChangedStreams(t *testing.T) {
 	t.Parallel()
 	const whole = ChunkSize + Overhead
@@ -131,13 +131,13 @@ func TestChangedStreams(t *testing.T) {
 	}
 }
 
-// An empty chunk is only ever all there is, or a stream would have two encodings.
+// Only an empty stream may end in an empty chunk. Otherwise a stream would have two encodings.
 func TestEmptyLastChunkIsRejected(t *testing.T) {
 	t.Parallel()
 	b := box(t, 1)
 	sealed := b.Seal(b.Seal(nil, content(ChunkSize), false), nil, true)
 	if _, err := box(t, 1).OpenAll(nil, sealed); !errors.Is(err, ErrDamaged) {
-		t.Error(err)
+		t.Errorf("OpenAll with an empty last chunk = %v, want ErrDamaged", err)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestBrokenSource(t *testing.T) {
 	}
 }
 
-// FuzzPadding reads what somebody has sealed who knows the key: contents have one encoding.
+// FuzzPadding reads arbitrary padded plaintext under the right key, and checks that contents have only one encoding.
 func FuzzPadding(f *testing.F) {
 	for _, seed := range []string{"\x00\x00\x00\x03abc\x00", "\x00\x00\x00\x00", "\x00\x00\x00\x01", "\x00\x00\x00\x01ab", "abc"} {
 		f.Add([]byte(seed))
