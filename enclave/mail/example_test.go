@@ -16,7 +16,7 @@ type memory map[string][]byte
 func (m memory) Get(key []byte) ([]byte, bool, error) { v, ok := m[string(key)]; return v, ok, nil }
 func (m memory) Put(key, value []byte) error          { m[string(key)] = value; return nil }
 
-// A letter travels through a host that may read its envelope and nothing else, and is answered later.
+// A message travels through a host that may read its envelope and nothing else, and is answered later.
 func Example_letters() {
 	try := func(err error) {
 		if err != nil {
@@ -74,7 +74,7 @@ func Example_letters() {
 	// ada reads: they are on their way
 }
 
-// A letter of any length is written and read as a stream, here through a pipe.
+// A message of any length is written and read as a stream, here through a pipe.
 func ExampleSender_Write() {
 	key, _ := secret.Random(32)
 	enclave, _ := mail.NewIdentity(key)

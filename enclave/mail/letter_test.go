@@ -118,7 +118,7 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 		bad := slices.Clone(letter)
 		bad[i] ^= 0x81
 		if _, body, err := openLetter(id, bad); len(body) != 0 || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) {
-			t.Fatalf("letter byte %d: %q, %v", i, body, err)
+			t.Fatalf("message byte %d: %q, %v", i, body, err)
 		}
 	}
 	for i := range answer {
@@ -139,14 +139,14 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 		t.Errorf("with a key of another suite: %v", err)
 	}
 	if _, err := id.OpenLetter(bytes.NewReader(answer), info); !errors.Is(err, ErrFormat) {
-		t.Errorf("an answer as a letter: %v", err)
+		t.Errorf("an answer as a message: %v", err)
 	}
 	if _, err := answers.Open(bytes.NewReader(letter)); !errors.Is(err, ErrFormat) {
-		t.Errorf("a letter as an answer: %v", err)
+		t.Errorf("a message as an answer: %v", err)
 	}
 }
 
-// long returns a letter of several chunks without padding, and where its chunks begin.
+// long returns a message of several chunks without padding, and where its chunks begin.
 func long(t testing.TB, from *Sender, id *Identity) (letter []byte, front int, body []byte) {
 	t.Helper()
 	body = bytes.Repeat([]byte("0123456789abcdef"), 3*stream.ChunkSize/16)
@@ -159,7 +159,7 @@ func long(t testing.TB, from *Sender, id *Identity) (letter []byte, front int, b
 		t.Fatal(err)
 	}
 	if _, err := w.Write(body); err == nil {
-		t.Error("a closed letter takes more")
+		t.Error("a closed message takes more")
 	}
 	return out.Bytes(), 4 + 32, body
 }
@@ -189,7 +189,7 @@ func TestChunksAreNotCutMovedOrSpliced(t *testing.T) {
 	}
 }
 
-// TestLettersCannotBeForgedOrForwarded: who can open a letter knows all its secrets but the sender's key.
+// A recipient knows all secrets of a message except the sender's key. It still cannot write to others in the sender's name.
 func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
 	t.Parallel()
 	id, evil, from := identityOf(t, X25519), identityOf(t, X25519), sender(t)
@@ -207,7 +207,7 @@ func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
 		forger := must[*Sender](t)(NewSender(key))
 		forged, _ := letterOf(t, forger, id, NewHeading("vote"), "yes")
 		if _, body, err := openLetter(id, forged); !errors.Is(err, ErrSender) || body != nil {
-			t.Errorf("%s: %q, %v", name, body, err)
+			t.Errorf("a forgery %s opens as %q, %v; want ErrSender", name, body, err)
 		}
 	}
 }
@@ -241,7 +241,7 @@ func TestAnswersHaveAnOrder(t *testing.T) {
 		return err
 	}
 	if err := open(otherAnswers, 0); !errors.Is(err, ErrOpen) {
-		t.Errorf("an answer to another letter: %v", err)
+		t.Errorf("an answer to another message: %v", err)
 	}
 	for _, step := range []struct {
 		answer int
@@ -252,7 +252,7 @@ func TestAnswersHaveAnOrder(t *testing.T) {
 			t.Errorf("answer %d: %v, want %v", step.answer+1, err, step.want)
 		}
 	}
-	// Somebody who knows where answers go, and could not open the letter.
+	// This forger knows the public key for responses, but could not open the message.
 	l2, _, err := openLetter(id, other)
 	if err != nil {
 		t.Fatal(err)
@@ -298,7 +298,7 @@ func TestLimitsOfLetters(t *testing.T) {
 	}
 	for _, n := range []int{0, 1, 3, 4, 100, 4 + MaxEnvelope, 4 + MaxEnvelope + 31} {
 		if _, _, err := openLetter(id, letter[:n]); !errors.Is(err, ErrFormat) {
-			t.Errorf("%d bytes of a letter: %v", n, err)
+			t.Errorf("%d bytes of a message: %v", n, err)
 		}
 	}
 	broken := errors.New("broken")
@@ -372,7 +372,7 @@ func TestPaddingPolicies(t *testing.T) {
 	for i, size := range []int64{10, 5000, 10, 10, 10, 10} {
 		last = m.Size(size)
 		if want := []int64{1024, 5000, 5000, 5000, 1024, 1024}[i]; last != want {
-			t.Errorf("moving maximum: letter %d has %d, want %d", i, last, want)
+			t.Errorf("moving maximum: message %d has %d, want %d", i, last, want)
 		}
 	}
 	id, from := identityOf(t, X25519), sender(t)
@@ -393,8 +393,8 @@ func TestPaddingPolicies(t *testing.T) {
 	}
 }
 
-// BenchmarkLetters seals and opens letters beside plain HPKE with the same algorithms, which has no sender, order, answer or
-// padding. A letter of 1 KiB needs three more operations on curves than the three of HPKE: a key for answers, a signature and its check.
+// BenchmarkLetters seals and opens messages beside plain HPKE with the same algorithms, which has no sender, order, answer or
+// padding. A message of 1 KiB needs three more operations on curves than the three of HPKE: a key for answers, a signature and its check.
 //
 //	go test -run '^$' -bench Letters/ratio -benchtime 1x ./enclave/mail
 func BenchmarkLetters(b *testing.B) {
@@ -451,10 +451,10 @@ func TestZeroMovingMaximumRemembers100Letters(t *testing.T) {
 	m.Size(5000)
 	for i := range 99 {
 		if got := m.Size(3000); got != 5000 {
-			t.Fatalf("letter %d is padded to %d, want 5000", i+2, got)
+			t.Fatalf("message %d is padded to %d, want 5000", i+2, got)
 		}
 	}
 	if got := m.Size(10); got != 3000 {
-		t.Errorf("letter 101 is padded to %d, want the next largest size, 3000", got)
+		t.Errorf("message 101 is padded to %d, want the next largest size, 3000", got)
 	}
 }

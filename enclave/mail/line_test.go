@@ -110,7 +110,7 @@ func TestTamperingWithLinesIsRefused(t *testing.T) {
 	}
 }
 
-// TestLinesKeepMessagesApart: of the same Line too, a reply is for its request alone, and both for their info.
+// Even on the same Line, a reply opens only for its own request, and both are bound to their info.
 func TestLinesKeepMessagesApart(t *testing.T) {
 	t.Parallel()
 	id := identity(t)
@@ -135,10 +135,10 @@ func TestLinesKeepMessagesApart(t *testing.T) {
 		"another key":  func() ([]byte, *ReplySealer, error) { return identity(t).OpenRequest(info, aad, request) },
 	} {
 		if body, _, err := open(); !errors.Is(err, ErrOpen) || body != nil {
-			t.Errorf("%s: %q, %v", name, body, err)
+			t.Errorf("OpenRequest with %s = %q, %v; want ErrOpen", name, body, err)
 		}
 	}
-	// Somebody who knows the caller's reply key, and could not open the request.
+	// This forger knows the caller's reply key, but could not open the request.
 	mallory := identity(t)
 	to, err := parsePublic(l.key.PublicKey().Bytes())
 	if err != nil {
@@ -155,8 +155,8 @@ func TestLinesKeepMessagesApart(t *testing.T) {
 	}
 }
 
-// TestRepliesStaySecretAfterAKeyLeak performs the attack of one who has recorded everything and gets the enclave's key later: requests
-// open, and replies do not, once the enclave has forgotten the agreement.
+// An attacker records all traffic, and obtains the enclave's key later. The requests then open, but the replies do not, once
+// the enclave has dropped the key agreement.
 func TestRepliesStaySecretAfterAKeyLeak(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

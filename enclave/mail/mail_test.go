@@ -84,7 +84,7 @@ func TestTamperingIsRefused(t *testing.T) {
 	refused := func(what string, body []byte, err error) {
 		t.Helper()
 		if body != nil || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) && !errors.Is(err, ErrTooLarge) {
-			t.Fatalf("%s: %q, %v", what, body, err)
+			t.Fatalf("%s: opened as %q, %v; want ErrOpen, ErrFormat or ErrTooLarge", what, body, err)
 		}
 	}
 	for i := range sealed {
@@ -124,7 +124,7 @@ func TestMessagesOpenOnlyInTheirContext(t *testing.T) {
 		"another identity": func() ([]byte, *ReplySealer, error) { return identity(t).OpenRequest(info, aad, sealed) },
 	} {
 		if body, reply, err := open(); !errors.Is(err, ErrOpen) || body != nil || reply != nil {
-			t.Errorf("%s: %q, %v", name, body, err)
+			t.Errorf("OpenRequest with %s = %q, %v; want ErrOpen", name, body, err)
 		}
 	}
 	_, sealer, err := id.OpenRequest(info, aad, sealed)
@@ -150,8 +150,7 @@ func TestMessagesOpenOnlyInTheirContext(t *testing.T) {
 	}
 }
 
-// TestOnlyTheRecipientCanReply performs the forgery of one who knows the caller's
-// reply key, even so, but could not open the request.
+// An attacker who cannot open the request cannot forge a reply, even with the caller's public reply key.
 func TestOnlyTheRecipientCanReply(t *testing.T) {
 	t.Parallel()
 	id, mallory := identity(t), identity(t)
@@ -218,7 +217,7 @@ func TestPaddingIsStrict(t *testing.T) {
 		"shorter than it was": edit(keySize+3, 2),
 	} {
 		if _, body, err := unpad(b); !errors.Is(err, ErrFormat) || body != nil {
-			t.Errorf("%s: %q, %v", name, body, err)
+			t.Errorf("%s: unpad = %q, %v; want ErrFormat", name, body, err)
 		}
 	}
 }

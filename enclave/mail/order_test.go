@@ -15,7 +15,7 @@ type table map[string][]byte
 func (t table) Get(key []byte) ([]byte, bool, error) { v, ok := t[string(key)]; return v, ok, nil }
 func (t table) Put(key, value []byte) error          { t[string(key)] = bytes.Clone(value); return nil }
 
-// TestOrder takes genuine letters in any order, as a host can deliver them.
+// TestOrder checks the error for each way in which a host can reorder, replay or drop genuine messages.
 func TestOrder(t *testing.T) {
 	t.Parallel()
 	id, ada, bob := identityOf(t, X25519), sender(t), sender(t)
@@ -46,7 +46,7 @@ func TestOrder(t *testing.T) {
 			t.Errorf("%s: %v, want %v", step.name, err, step.want)
 		}
 		if step.want != nil && fmt.Sprint(state) != before {
-			t.Errorf("%s: a refused letter has changed the state", step.name)
+			t.Errorf("%s: a refused message has changed the state", step.name)
 		}
 	}
 	lost := third.Next()
@@ -57,7 +57,7 @@ func TestOrder(t *testing.T) {
 		t.Errorf("given up twice: %v", err)
 	}
 	if last, err := o.Last(state, ada.Key(), "a"); err != nil || last != (Taken{4, lost.ID, true}) {
-		t.Errorf("%+v, %v", last, err)
+		t.Errorf("Last = %+v, %v; want the voided message 4", last, err)
 	}
 	for key := range state {
 		state[key] = state[key][1:]
@@ -66,11 +66,11 @@ func TestOrder(t *testing.T) {
 		t.Errorf("a damaged state: %v", err)
 	}
 	if err := o.Accept(state, new(Letter)); !errors.Is(err, ErrSender) {
-		t.Errorf("a letter that was not opened: %v", err)
+		t.Errorf("a message that was not opened: %v", err)
 	}
 }
 
-// TestOrderOfAnyDeliveries: whatever a host does with genuine letters, each is taken once and in its order.
+// For any sequence of deliveries, each message is accepted at most once, and in order.
 func TestOrderOfAnyDeliveries(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -83,7 +83,7 @@ func TestOrderOfAnyDeliveries(t *testing.T) {
 			i := rapid.IntRange(0, 9).Draw(t, "letter")
 			err := o.Accept(state, &Letter{Heading: headings[i], Sender: SenderKey{"x"}})
 			if (err == nil) != (i == taken) {
-				t.Fatalf("letter %d after %d: %v", i+1, taken, err)
+				t.Fatalf("message %d after %d: %v", i+1, taken, err)
 			}
 			if err == nil {
 				taken++
@@ -103,7 +103,7 @@ func FuzzOpenLetter(f *testing.F) {
 			t.Fatalf("%v, %q and %v", l, body, err)
 		}
 		if err == nil && !bytes.Equal(raw, letter) {
-			t.Fatal("a second encoding of one letter opens")
+			t.Fatal("a second encoding of one message opens")
 		}
 	})
 }

@@ -22,7 +22,7 @@ import (
 
 var update = flag.Bool("update", false, "write testdata/v2.json anew: only for a format that was never released")
 
-// vectors freezes the format of letters, for this package and for clients in other languages. Messages are in
+// vectors freezes the format of messages, for this package and for clients in other languages. Messages are in
 // Base64, all other bytes in hexadecimal.
 type vectors struct {
 	Letters []letterVector  `json:"letters"`
@@ -46,7 +46,7 @@ type letterVector struct {
 	Body     string `json:"body"`
 	Repeat   int    `json:"repeat"` // the contents are so many times body
 	Letter   []byte `json:"letter"`
-	Cut      int    `json:"cut,omitempty"` // so many bytes of it are a letter that was cut off between two chunks
+	Cut      int    `json:"cut,omitempty"` // truncating to this length cuts the message between two chunks
 
 	// What the key agreement gives.
 	PayloadKey   string `json:"payload_key"`
@@ -64,7 +64,7 @@ type answerVector struct {
 	Answer   []byte `json:"answer"`
 }
 
-// refusedVector is a letter to the first key of all, with the word of its error.
+// refusedVector is an invalid message to the key of the first vector, with the name of the expected error.
 type refusedVector struct {
 	Name   string `json:"name"`
 	Why    string `json:"why"` // open, format or sender
@@ -85,7 +85,7 @@ func TestVectorsOfLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(all.Letters) != 6 || len(all.Refused) < 8 {
-		t.Fatalf("%d letters, %d refused ones", len(all.Letters), len(all.Refused))
+		t.Fatalf("%d messages, %d refused ones", len(all.Letters), len(all.Refused))
 	}
 	for _, v := range all.Letters {
 		checkVector(t, &v)
@@ -116,7 +116,7 @@ func checkVector(t *testing.T, v *letterVector) {
 	}
 	body, err := l.Body(1 << 20)
 	if err != nil || string(body) != strings.Repeat(v.Body, v.Repeat) {
-		t.Errorf("%s: %.20q, %v", v.Name, body, err)
+		t.Errorf("%s: body = %.20q, %v; want that of the vector", v.Name, body, err)
 	}
 	if l.Topic != v.Topic || l.Sequence != v.Sequence || l.ID.String() != v.ID || l.Previous.String() != v.Previous ||
 		string(l.Envelope) != v.Envelope || l.Sender.String() != v.SenderKey || hex.EncodeToString(l.returnAddr.secret) != v.AnswerSecret {
@@ -211,7 +211,7 @@ func writeVector(t *testing.T, name string, suite Suite, key crypto.Signer, seed
 	return v
 }
 
-// refusals are letters that a host has changed, and one that was signed by somebody else.
+// refusals returns messages that a host has changed, and one with a forged signature.
 func refusals(t *testing.T, short *letterVector) []refusedVector {
 	t.Helper()
 	good := short.Letter
