@@ -37,7 +37,7 @@ func (r *slowRegister) Swap(ctx context.Context, version uint64, digest [32]byte
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// counter is an app on files with a register. Its handler answers each letter with the next number.
+// counter is an app on files with a register. Its handler answers each message with the next number.
 type counter struct {
 	*office
 	register slowRegister
@@ -89,7 +89,7 @@ func (c *counter) confirmed() (n int) {
 	return n
 }
 
-// crowd lets 16 senders write one after the other, without waiting for answers.
+// crowd starts 16 senders in a fixed order, without waiting for responses in between, and returns them with their replies.
 func (c *counter) crowd(topic string) (people []*person, replies []*wire.Reply) {
 	replies = make([]*wire.Reply, 16)
 	var all sync.WaitGroup
@@ -151,7 +151,7 @@ func TestLettersShareCommits(t *testing.T) {
 				}
 			}
 			if got := c.register.swaps.Load(); got != test.swaps {
-				t.Errorf("%s: 16 letters have made %d swaps, want %d", name, got, test.swaps)
+				t.Errorf("%s: 16 messages have made %d swaps, want %d", name, got, test.swaps)
 			}
 			if c.reopen(); test.topic == "count" && (c.confirmed() != 16 || c.runs.Load() != 16) {
 				t.Errorf("%s: the store has %d after %d runs", name, c.confirmed(), c.runs.Load())
@@ -163,7 +163,7 @@ func TestLettersShareCommits(t *testing.T) {
 	}
 }
 
-// The first letter is written but not confirmed. The others have read its changes, and one is refused because of them.
+// The first message is written but not confirmed. The others have read its changes, and one is refused because of them.
 func TestFailedCommitTellsEachSenderTheTruth(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -183,16 +183,16 @@ func TestFailedCommitTellsEachSenderTheTruth(t *testing.T) {
 				t.Errorf("sender %d gets %+v, want an unknown outcome", i, r)
 			}
 			if later := people[i].poll(wire.Poll{Topic: "count"}); (later.Last == 1) != (i == 0) || len(later.Posts) != int(later.Last) {
-				t.Errorf("sender %d asks what became of its letter, and gets %+v", i, later)
+				t.Errorf("sender %d asks what became of its message, and gets %+v", i, later)
 			}
 		}
 		if n := c.confirmed(); n != 1 {
-			t.Errorf("the store has %d, want only the letter that was written", n)
+			t.Errorf("the store has %d, want only the message that was written", n)
 		}
 	})
 }
 
-// The table loses the commit of the first letter. The others run again without its changes.
+// The table loses the commit of the first message. The others run again without its changes.
 func TestLettersAfterAFailedCommitRunAgain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -209,7 +209,7 @@ func TestLettersAfterAFailedCommitRunAgain(t *testing.T) {
 			p := c.person()
 			letter, _ := p.seal(p.next("count"), wire.LetterInfo, p.front())
 			if err := c.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
-				t.Errorf("the first letter: %v", err)
+				t.Errorf("the first message: %v", err)
 			}
 		})
 		synctest.Wait()

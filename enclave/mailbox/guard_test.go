@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// TestLogHasNoContents: many errors and panics of Go's own packages quote their input, and the host reads the log.
+// Many errors and panics of Go's own packages quote their input, and the host reads the log.
 func TestLogHasNoContents(t *testing.T) {
 	t.Parallel()
 	const contents = "(4711-my-secret"
@@ -60,7 +60,7 @@ func TestLogHasNoContents(t *testing.T) {
 				t.Errorf("ada is told %+v", reply)
 			}
 			if got := log.String(); strings.Contains(got, "4711") || strings.Contains(got, ada.Key().String()) || !strings.Contains(got, c.says) {
-				t.Errorf("the host reads, and wants to see %s: %s", c.says, got)
+				t.Errorf("want a log with %s, and without the body or the sender; got: %s", c.says, got)
 			}
 			ada.send("echo", "whoever writes next is served")
 		})
@@ -75,7 +75,7 @@ func readNumber(in io.Reader) error {
 	return err
 }
 
-// TestAnswerThatPanics: the host sees that an answer is cut off, and no text of the app's.
+// If a response's reader panics, the host sees a truncated response, but not the panic's text.
 func TestAnswerThatPanics(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, func(cfg *mailbox.Config) {

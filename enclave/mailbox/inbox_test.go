@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 )
 
-// TestConcurrentNextKeepsOrder: workers take, give back and acknowledge letters while others look for theirs. Each letter acts once, in the order of its sender.
+// Workers concurrently claim, release and acknowledge messages. Each message is applied once, in its sender's order.
 func TestConcurrentNextKeepsOrder(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)
@@ -32,11 +32,11 @@ func TestConcurrentNextKeepsOrder(t *testing.T) {
 			for back := true; left.Load() > 0; back = !back {
 				l, err := o.Next(t.Context())
 				if err != nil {
-					return // the last letter is done
+					return // the last message is done
 				}
 				mu.Lock()
 				if l.Sequence != last[l.Sender]+1 {
-					t.Errorf("letter %d is handed out after letter %d", l.Sequence, last[l.Sender])
+					t.Errorf("message %d is handed out after message %d", l.Sequence, last[l.Sender])
 				}
 				mu.Unlock()
 				if back {
@@ -49,7 +49,7 @@ func TestConcurrentNextKeepsOrder(t *testing.T) {
 					last[l.Sender] = l.Sequence
 					return nil
 				}); err != nil {
-					t.Errorf("letter %d: %v", l.Sequence, err)
+					t.Errorf("message %d: %v", l.Sequence, err)
 				}
 				if left.Add(-1) == 0 {
 					o.Close()
@@ -60,7 +60,7 @@ func TestConcurrentNextKeepsOrder(t *testing.T) {
 	working.Wait()
 }
 
-// TestAcknowledgeTwice: a letter that is acknowledged twice at the same time acts once.
+// A message that is acknowledged twice concurrently is applied once.
 func TestAcknowledgeTwice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -69,7 +69,7 @@ func TestAcknowledgeTwice(t *testing.T) {
 		l, second := o.next(), make(chan error, 1)
 		if err := l.Acknowledge(t.Context(), func(*mailbox.Tx) error {
 			go func() {
-				second <- l.Acknowledge(t.Context(), func(*mailbox.Tx) error { t.Error("the letter acts again"); return nil })
+				second <- l.Acknowledge(t.Context(), func(*mailbox.Tx) error { t.Error("the message acts again"); return nil })
 			}()
 			synctest.Wait() // it waits for this transaction
 			return nil
@@ -77,7 +77,7 @@ func TestAcknowledgeTwice(t *testing.T) {
 			t.Error(err)
 		}
 		if err := <-second; !errors.Is(err, mailbox.ErrDone) {
-			t.Error(err)
+			t.Errorf("the second Acknowledge = %v, want ErrDone", err)
 		}
 	})
 }

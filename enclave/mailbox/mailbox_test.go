@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// office is an app with a mailbox, on files that its host may put back.
+// office is an app with a mailbox, on files that a test can roll back.
 type office struct {
 	*mailbox.Box
 	t     testing.TB
@@ -38,7 +38,7 @@ func random(t testing.TB) secret.Key {
 	return k
 }
 
-// echo answers each letter with its contents.
+// echo answers each message with its contents.
 func echo(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return tx.Answer(l, l.Body) }
 
 func newOffice(t testing.TB, change func(*mailbox.Config)) *office {
@@ -90,7 +90,7 @@ func (o *office) restart(files *persisttest.Files) {
 	o.open()
 }
 
-// person writes letters by hand, as clients do.
+// person speaks the mailbox protocol directly, as a client would.
 type person struct {
 	*mail.Sender
 	o    *office
@@ -98,7 +98,7 @@ type person struct {
 	had  wire.Front
 }
 
-// front is what letters have in front of their contents.
+// front returns the encoded wire.Front that precedes a message's body.
 func (p *person) front() string {
 	var out bytes.Buffer
 	p.had.At = p.o.now.Unix()
@@ -117,7 +117,7 @@ func (o *office) person() *person {
 	return &person{Sender: s, o: o}
 }
 
-// next is the heading of the next letter on the topic of the last.
+// next returns the heading that follows the sender's last message, or a first heading if the topic differs.
 func (p *person) next(topic string) mail.Heading {
 	if p.last.Topic != topic {
 		return mail.NewHeading(topic)
@@ -157,13 +157,13 @@ func (p *person) deliver(h mail.Heading, body string) *wire.Reply {
 	return p.open(answers, out.Bytes())
 }
 
-// send delivers the next letter, which has to be taken.
+// send delivers the sender's next message, and fails the test unless it is accepted.
 func (p *person) send(topic, body string) *wire.Reply {
 	p.o.t.Helper()
 	h := p.next(topic)
 	reply := p.deliver(h, body)
 	if reply.Code != wire.OK || reply.Last != h.Sequence || reply.LastID != wire.ID(h.ID) {
-		p.o.t.Fatalf("letter %d on %s: %+v", h.Sequence, topic, reply)
+		p.o.t.Fatalf("message %d on %s: %+v", h.Sequence, topic, reply)
 	}
 	p.last = h
 	return reply
@@ -204,10 +204,10 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	})
 	ada := o.person()
 	if reply := ada.send("echo", "one"); bodies(reply.Posts) != "one" || reply.Posts[0].Answers != wire.ID(ada.last.ID) {
-		t.Errorf("%+v", reply)
+		t.Errorf("echo reply = %+v, want the response \"one\" to that message", reply)
 	}
 	ada.send("moody", "good")
-	// Errors that the app has from elsewhere do not tell the sender that the letter was taken.
+	// A handler may return an error of package mail, such as ErrDuplicate. The sender must not take that for an acceptance.
 	for body, want := range map[string]wire.Code{"refuse": wire.Refused, "fail": wire.Failed, "borrow": wire.Failed, "open": wire.Failed} {
 		ada.last = ada.last.Next()
 		reply := ada.deliver(ada.last, body)
@@ -221,7 +221,7 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	}
 	if err := o.store.View(t.Context(), func(tx *persist.Tx) error {
 		if v, _, err := tx.Get([]byte("last")); err != nil || string(v) != "good" {
-			t.Errorf("a refused letter has changed something: %q, %v", v, err)
+			t.Errorf("a refused message has changed something: %q, %v", v, err)
 		}
 		return nil
 	}); err != nil {
@@ -230,7 +230,7 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	ada.send("moody", "better")
 }
 
-// TestHostPlaysWithLetters delivers genuine letters as a hostile host would.
+// The mailbox detects genuine messages that the host reorders, replays or drops.
 func TestHostPlaysWithLetters(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, func(c *mailbox.Config) {
@@ -264,10 +264,10 @@ func TestHostPlaysWithLetters(t *testing.T) {
 			t.Errorf("%s: %+v, want %q", step.name, reply, step.want)
 		}
 	}
-	// What a poll is for cannot be delivered as a letter, nor the other way round.
+	// A poll cannot be delivered as a message, nor a message as a poll.
 	letter, _ := ada.seal(mail.NewHeading("echo"), wire.PollInfo, "x")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
-		t.Errorf("a poll as a letter: %v", err)
+		t.Errorf("a poll as a message: %v", err)
 	}
 	letter, answers := ada.seal(mail.NewHeading("later"), wire.LetterInfo, "no message in front")
 	var out bytes.Buffer
@@ -278,10 +278,10 @@ func TestHostPlaysWithLetters(t *testing.T) {
 	}
 	letter, _ = ada.seal(mail.NewHeading("echo"), wire.LetterInfo, "x")
 	if err := o.Poll(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
-		t.Errorf("a letter as a poll: %v", err)
+		t.Errorf("a message as a poll: %v", err)
 	}
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter[:len(letter)-7]), io.Discard); !errors.Is(err, mail.ErrOpen) {
-		t.Errorf("half a letter: %v", err)
+		t.Errorf("half a message: %v", err)
 	}
 }
 
@@ -295,15 +295,15 @@ func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	bob.send("later", "b")
 	l := o.next()
 	if string(l.Body) != long || l.Sender != ada.Key() || l.Topic != "later" || !l.Received.Equal(o.now) {
-		t.Fatalf("the oldest letter: %d bytes from %v", len(l.Body), l.Sender)
+		t.Fatalf("the oldest message: %d bytes from %v", len(l.Body), l.Sender)
 	}
 	other := o.next()
 	if string(other.Body) != "b" {
-		t.Fatalf("ada's second letter was handed out beside her first: %q", other.Body)
+		t.Fatalf("ada's second message was handed out beside her first: %q", other.Body)
 	}
 	fail := errors.New("no")
 	if err := l.Acknowledge(t.Context(), func(*mailbox.Tx) error { return fail }); !errors.Is(err, fail) {
-		t.Fatal(err)
+		t.Fatalf("Acknowledge = %v, want the error of its callback", err)
 	}
 	if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error { return tx.Answer(l, []byte("done")) }); err != nil {
 		t.Fatal(err)
@@ -312,7 +312,7 @@ func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 		t.Errorf("acknowledged twice: %v", err)
 	}
 	if l = o.next(); string(l.Body) != "2" {
-		t.Fatalf("%q", l.Body)
+		t.Fatalf("the next message has the body %q, want \"2\"", l.Body)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -341,7 +341,7 @@ func (o *office) next() *mailbox.Letter {
 	return l
 }
 
-// TestHostPutsTheStoreBack: an older copy of the store is noticed by who wrote or read anything since.
+// A rollback of the store is detected by each sender that has written or read anything since.
 func TestHostPutsTheStoreBack(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)
@@ -358,22 +358,22 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 	deliver()
 	posts := ada.poll(wire.Poll{}).Posts
 	if bodies(posts) != "1 2" {
-		t.Fatalf("%+v", posts)
+		t.Fatalf("responses = %+v, want the bodies 1 and 2", posts)
 	}
 	o.restart(old)
 	if reply := ada.deliver(second.Next(), "3"); reply.Code != wire.Gap || reply.Last != 1 {
-		t.Errorf("the next letter: %+v", reply)
+		t.Errorf("the next message: %+v", reply)
 	}
 	if reply := ada.poll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
 		t.Errorf("the next poll: %+v", reply)
 	}
-	// It plays the same letter to the older copy, to make up for that. The app's answer is another one.
+	// The host replays the message to hide the rollback, but the new response has another ID.
 	deliver()
 	if reply := ada.poll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
 		t.Errorf("after a replay: %+v", reply)
 	}
 	if reply := ada.poll(wire.Poll{After: 1, AfterID: posts[0].ID}); reply.Code != wire.OK || bodies(reply.Posts) != "2" {
-		t.Errorf("who has not seen the other answer: %+v", reply)
+		t.Errorf("a poll from before the lost response = %+v, want OK and the response 2", reply)
 	}
 }
 
@@ -409,7 +409,7 @@ func TestKeysAreRotated(t *testing.T) {
 	stranger := newOffice(t, nil).person()
 	letter, _ := stranger.seal(mail.NewHeading("echo"), wire.LetterInfo, "x")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
-		t.Errorf("a letter to none of the keys: %v", err)
+		t.Errorf("a message to none of the keys: %v", err)
 	}
 }
 
@@ -436,7 +436,7 @@ func TestLettersThatAreGivenUp(t *testing.T) {
 	}
 }
 
-// TestForgottenLettersStayRefused: the host keeps the letters of a sender whom the mailbox forgets, and plays with its clock.
+// After the mailbox has forgotten a sender, the host cannot replay that sender's messages, however it sets the clock.
 func TestForgottenLettersStayRefused(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, func(c *mailbox.Config) { c.Limits.Remembered = 1 })
@@ -469,10 +469,10 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 		return deliver()
 	}
 	if code := again(); code != wire.OK {
-		t.Fatal(code)
+		t.Fatalf("the first delivery = %q, want OK", code)
 	}
 	if code := again(); code != wire.Duplicate {
-		t.Fatal(code)
+		t.Fatalf("the second delivery = %q, want Duplicate", code)
 	}
 	born := o.now
 	o.now = born.AddDate(0, 0, 9)
@@ -481,12 +481,12 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 	for _, day := range []int{9, 0, -9, 400} {
 		o.now = born.AddDate(0, 0, day)
 		if code := again(); code == wire.OK || code == wire.Duplicate {
-			t.Errorf("day %d: the forgotten letter: %q", day, code)
+			t.Errorf("day %d: the forgotten message: %q", day, code)
 		}
 	}
 	o.now = born.AddDate(0, 0, 9)
 	if reply := o.person().deliver(mail.NewHeading("later"), "x"); reply.Code != wire.Full {
-		t.Errorf("nobody is idle: %+v", reply)
+		t.Errorf("a new sender while no other is idle gets %+v, want Full", reply)
 	}
 	for _, want := range []string{"once", "bob"} {
 		if l := o.next(); string(l.Body) != want {
@@ -507,14 +507,14 @@ func TestSendersAndLimits(t *testing.T) {
 	friend := o.person()
 	ada = o.person()
 	if reply := friend.deliver(friend.next("echo"), "x"); reply.Code != wire.NoSender {
-		t.Errorf("a stranger: %+v", reply)
+		t.Errorf("a sender that is not allowed gets %+v, want NoSender", reply)
 	}
 	ada.send("later", "1")
 	ada.send("later", "2")
 	for body, want := range map[string]wire.Code{"3": wire.Full, strings.Repeat("x", 101): wire.TooLarge} {
 		ada.last = ada.last.Next()
 		if reply := ada.deliver(ada.last, body); reply.Code != want {
-			t.Errorf("a letter of %d bytes: %+v", len(body), reply)
+			t.Errorf("a message of %d bytes: %+v", len(body), reply)
 		}
 	}
 	ada.send("echo", "x")
@@ -522,7 +522,7 @@ func TestSendersAndLimits(t *testing.T) {
 	somebody := crowded.person()
 	letter, _ := somebody.seal(mail.NewHeading("echo"), wire.LetterInfo, somebody.front()+strings.Repeat("x", 20_000))
 	if err := crowded.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrBusy) {
-		t.Errorf("no memory for a letter: %v", err)
+		t.Errorf("no memory for a message: %v", err)
 	}
 	ada = nil
 	if reply := friend.deliver(friend.next("echo"), "x"); reply.Code != wire.Full {

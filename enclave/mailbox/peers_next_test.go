@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// TestNextAtSeveralInstances: workers of all instances share the letters that wait. No letter is in two hands, nor two of one sender.
+// Workers on all instances share the waiting messages. At most one message of each sender is claimed at a time, by one worker.
 func TestNextAtSeveralInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -45,11 +45,11 @@ func TestNextAtSeveralInstances(t *testing.T) {
 					}
 					mu.Lock()
 					if inHand[l.Sender] {
-						t.Errorf("letter %s is handed out beside another one of its sender", l.Body)
+						t.Errorf("message %s is handed out beside another one of its sender", l.Body)
 					}
 					inHand[l.Sender] = true
 					mu.Unlock()
-					time.Sleep(rand.N(20 * time.Second)) // longer than it takes to give up somebody who is silent
+					time.Sleep(rand.N(20 * time.Second)) // can exceed the timeout after which a silent instance loses its claims
 					mu.Lock()
 					inHand[l.Sender] = false
 					back := rand.IntN(4) == 0
@@ -72,7 +72,7 @@ func TestNextAtSeveralInstances(t *testing.T) {
 		working.Wait()
 		for _, p := range people {
 			if got := branches[1].text(p); got != "0 1 2 3 4 5 " {
-				t.Errorf("letters have acted as %q", got)
+				t.Errorf("messages were applied as %q", got)
 			}
 		}
 		for _, b := range branches {
@@ -91,7 +91,8 @@ func TestNextAtSeveralInstances(t *testing.T) {
 	})
 }
 
-// TestInstanceIsGone: the letters of an instance that gives no sign of life go to another one. If it was only cut off, it cannot act on them.
+// Another instance takes over the messages of one that sends no heartbeat. If the first was only disconnected, it can no longer
+// acknowledge them.
 func TestInstanceIsGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -110,18 +111,18 @@ func TestInstanceIsGone(t *testing.T) {
 		a.line.cut.Store(false)
 		act := func(tx *mailbox.Tx) error { return tx.Answer(lost, []byte("from who was cut off")) }
 		if err := lost.Acknowledge(t.Context(), act); !errors.Is(err, mailbox.ErrDone) {
-			t.Errorf("an instance acts on a letter that another one has: %v", err)
+			t.Errorf("an instance acts on a message that another one has: %v", err)
 		}
 		if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error { return tx.Answer(l, []byte("done")) }); err != nil {
 			t.Error(err)
 		}
 		if l := a.next(); string(l.Body) != "2" {
-			t.Errorf("%q", l.Body)
+			t.Errorf("the next message has the body %q, want \"2\"", l.Body)
 		}
 		if reply := ada.poll(wire.Poll{}); bodies(reply.Posts) != "done" {
-			t.Errorf("%+v", reply)
+			t.Errorf("poll = %+v, want only the response \"done\"", reply)
 		}
-		// Who ends in good order keeps nobody waiting.
+		// A clean shutdown releases the instance's messages at once.
 		start = time.Now()
 		a.Close()
 		if l, took := b.next(), time.Since(start); string(l.Body) != "2" || took > time.Second {
@@ -130,7 +131,7 @@ func TestInstanceIsGone(t *testing.T) {
 	})
 }
 
-// TestBusyInstanceTakesOverFromDeadPeer: letters of an instance that is gone do not wait until the others have nothing to do, nor until one of them waits for long.
+// An instance takes over the messages of a dead peer even if it is never idle, or calls Next only briefly.
 func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 	t.Parallel()
 	for name, work := range map[string]func(b *branch) *mailbox.Letter{
@@ -168,13 +169,13 @@ func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 						}
 					}
 				}
-				t.Errorf("after 33 s nobody has the letter of an instance that is gone")
+				t.Errorf("after 33 s nobody has the message of an instance that is gone")
 			})
 		})
 	}
 }
 
-// TestNextWhereNothingCanBeWritten: a database without room can be read. Next asks it once in a second, and gets the letter when there is room.
+// While the database is full but readable, Next retries once a second, and claims the message when commits work again.
 func TestNextWhereNothingCanBeWritten(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -188,7 +189,7 @@ func TestNextWhereNothingCanBeWritten(t *testing.T) {
 	})
 }
 
-// TestNextBehindALongTransaction: an instance that had to wait for its store before it got a letter still gives signs of life, and keeps the letter.
+// An instance that waited for its store before it claimed a message still sends heartbeats, and keeps the claim.
 func TestNextBehindALongTransaction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -205,7 +206,7 @@ func TestNextBehindALongTransaction(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := b.Next(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("another instance gets the letter, too: %v", err)
+			t.Errorf("another instance gets the message, too: %v", err)
 		}
 		if err := l.Acknowledge(t.Context(), nil); err != nil {
 			t.Error(err)

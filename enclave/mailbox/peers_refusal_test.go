@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// TestRefusedHereTakenThere: while one instance refuses a letter, another one takes it. Its sender is not told that nothing has happened.
+// While one instance refuses a message, another accepts it. The sender must get Duplicate, and not the refusal.
 func TestRefusedHereTakenThere(t *testing.T) {
 	t.Parallel()
 	first, taken := true, make(chan struct{})
@@ -46,8 +46,8 @@ func TestRefusedHereTakenThere(t *testing.T) {
 	}
 }
 
-// TestRefusalIsNotNoted: a letter is refused, and by then the store has no room to note that, or has forgotten that another instance took the letter.
-// Its sender is not told that nothing has happened, nor that nothing will.
+// A handler refuses a message. By then the store has no capacity to record that, or has forgotten that another instance
+// accepted the message. The sender must be told that the outcome is unknown.
 func TestRefusalIsNotNoted(t *testing.T) {
 	t.Parallel()
 	for name, forgotten := range map[string]bool{"no room": false, "forgotten": true} {
@@ -91,7 +91,7 @@ func TestRefusalIsNotNoted(t *testing.T) {
 	}
 }
 
-// TestHandlerRerunsAfterLostRace: when another instance commits first, what acts in the transaction runs again. A stream cannot be read again, and is not.
+// If another instance commits first, the handler's transaction runs again. A stream is read only once.
 func TestHandlerRerunsAfterLostRace(t *testing.T) {
 	t.Parallel()
 	var b *branch
@@ -125,8 +125,8 @@ func TestHandlerRerunsAfterLostRace(t *testing.T) {
 	}
 }
 
-// TestSideEffectsOfEarlierRunAreReported: a run that was overtaken has changed something elsewhere, and the next one refuses the letter. Its sender is not told that
-// nothing has happened.
+// A handler's first run has a side effect outside the transaction, and loses a race. Its second run refuses the message. The
+// sender must be told that the outcome is unknown.
 func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 	t.Parallel()
 	var b *branch
@@ -150,7 +150,7 @@ func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 	for body, want := range map[string]wire.Code{"paid": wire.Unknown, "not paid": wire.Refused} {
 		p := branches[0].person()
 		if reply := p.deliver(p.next("last chair"), body); reply.Code != want || !reply.LastVoid {
-			t.Errorf("%s: %+v", body, reply)
+			t.Errorf("%s: reply = %+v, want the code %q and a voided message", body, reply, want)
 		}
 		if err := b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Delete([]byte("sold")) }); err != nil {
 			t.Fatal(err)
@@ -158,7 +158,7 @@ func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 	}
 }
 
-// TestSideEffectsOfOtherMessagesAreNotReported: what others have changed elsewhere, while the letter waited for its turn, is not from an earlier run.
+// Side effects that others cause while a message waits for the store do not make its outcome unknown.
 func TestSideEffectsOfOtherMessagesAreNotReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -185,7 +185,7 @@ func TestSideEffectsOfOtherMessagesAreNotReported(t *testing.T) {
 			t.Fatal(err)
 		}
 		if reply := <-replies; reply.Code != wire.Refused {
-			t.Errorf("%+v", reply)
+			t.Errorf("reply = %+v, want Refused", reply)
 		}
 	})
 }

@@ -21,11 +21,11 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// line is how one instance reaches the table.
+// line is one instance's connection to the shared table, with injectable faults.
 type line struct {
 	*persisttest.Table
 	cut   atomic.Bool
-	heads atomic.Int64 // questions for the newest state
+	heads atomic.Int64 // counts the calls of Head
 	full  atomic.Int64 // commits that are refused, while reading works
 }
 
@@ -52,13 +52,13 @@ func (l *line) Commit(ctx context.Context, store string, c *persist.Commit) erro
 	return l.Table.Commit(ctx, store, c)
 }
 
-// branch is an office that shares its store with others.
+// branch is a test app that shares its store with others.
 type branch struct {
 	*office
 	line *line
 }
 
-// newBranches opens n offices on one store without a register, so that they look at the table each time.
+// newBranches opens n instances on one store. It has no register, so each transaction reads the table's head.
 func newBranches(t testing.TB, n int, change func(*mailbox.Config)) (all []*branch) {
 	t.Helper()
 	first, table := newOffice(t, change), new(persisttest.Table)
@@ -76,13 +76,13 @@ func newBranches(t testing.TB, n int, change func(*mailbox.Config)) (all []*bran
 	return all
 }
 
-// at has the person go to another branch.
+// at directs the sender's further messages to another instance.
 func (p *person) at(b *branch) *person {
 	p.o = b.office
 	return p
 }
 
-// note writes letters down in the order in which they act.
+// note is a handler that records each sender's messages in the order in which they are applied.
 func note(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	key := append([]byte("text/"), l.Sender.Bytes()...)
 	text, _, err := tx.Get(key)
@@ -104,8 +104,8 @@ func (o *office) text(p *person) (text string) {
 	return text
 }
 
-// TestLettersAtAnyInstance: a balancer gives each letter to any instance, and some to several at the same time. Each acts once, in the order of
-// its sender.
+// A load balancer delivers each message to a random instance, and some twice at once. Each is applied once, in its sender's
+// order.
 func TestLettersAtAnyInstance(t *testing.T) {
 	t.Parallel()
 	branches := newBranches(t, 3, func(c *mailbox.Config) { c.Topics["notes"] = mailbox.Topic{Handle: note} })
@@ -135,20 +135,20 @@ func TestLettersAtAnyInstance(t *testing.T) {
 							taken.Add(1)
 						case wire.Duplicate:
 						default:
-							t.Errorf("letter %d: %+v", h.Sequence, reply)
+							t.Errorf("message %d: %+v", h.Sequence, reply)
 						}
 					})
 				}
 				arriving.Wait()
 				if n := taken.Load(); n != 1 {
-					t.Errorf("letter %d was taken %d times", i, n)
+					t.Errorf("message %d was taken %d times", i, n)
 				}
 				want += fmt.Sprintf("%d ", len(want))
 				p.last = h
 			}
 			for i, b := range branches {
 				if got := b.text(p); got != want {
-					t.Errorf("at instance %d, letters have acted as %q, want %q", i, got, want)
+					t.Errorf("at instance %d, messages were applied as %q, want %q", i, got, want)
 				}
 			}
 		})
@@ -156,7 +156,8 @@ func TestLettersAtAnyInstance(t *testing.T) {
 	writing.Wait()
 }
 
-// TestPollsHearOtherInstances: a post that another instance has made ends the wait soon. Until then, all who wait cost one look in a second.
+// A long poll returns soon after another instance posts a response. Until then, all waiting polls together read the store once
+// a second.
 func TestPollsHearOtherInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -177,7 +178,7 @@ func TestPollsHearOtherInstances(t *testing.T) {
 		before := a.line.heads.Load()
 		time.Sleep(idle * time.Second)
 		if looks := a.line.heads.Load() - before; looks > idle+1 {
-			t.Errorf("%d looks at the store in %d s without a post", looks, idle)
+			t.Errorf("%d reads of the store in %d idle seconds, want one a second", looks, idle)
 		}
 		for _, p := range people[1:] {
 			posted := time.Now()
@@ -190,17 +191,17 @@ func TestPollsHearOtherInstances(t *testing.T) {
 		}
 		time.Sleep(mailbox.MaxWait)
 		if len(replies) != 0 {
-			t.Error("somebody has got a post for another one")
+			t.Error("a client received a response that was for another client")
 		}
 		before = a.line.heads.Load()
 		time.Sleep(time.Minute)
 		if looks := a.line.heads.Load() - before; looks > 1 {
-			t.Errorf("%d looks while nobody waits", looks)
+			t.Errorf("%d reads of the store while no poll waits, want at most 1", looks)
 		}
 	})
 }
 
-// TestStoreIsOutOfReach: an instance that is cut off has no answer for a letter or a question, so that its client goes to another one.
+// An instance that cannot reach its store sends no reply to a message or a poll, so that the client tries another instance.
 func TestStoreIsOutOfReach(t *testing.T) {
 	t.Parallel()
 	refuse := func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {

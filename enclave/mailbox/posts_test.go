@@ -43,7 +43,7 @@ func TestPostsAreKeptUntilTheyAreFetched(t *testing.T) {
 	if reply = ada.poll(wire.Poll{After: 3, AfterID: reply.Posts[0].ID}); bodies(reply.Posts) != "4" || reply.Posts[0].Number != 4 {
 		t.Errorf("the last one: %+v", reply)
 	}
-	// Somebody who has an older state is told what is gone.
+	// A client with an older position is told which responses were dropped.
 	if reply = ada.poll(wire.Poll{After: 2, AfterID: two.ID}); reply.Dropped != 3 || bodies(reply.Posts) != "4" {
 		t.Errorf("after what is gone: %+v", reply)
 	}
@@ -52,7 +52,7 @@ func TestPostsAreKeptUntilTheyAreFetched(t *testing.T) {
 	}
 }
 
-// keys counts what the mailbox keeps.
+// keys counts the mailbox's keys in the store.
 func (o *office) keys() (n int) {
 	o.t.Helper()
 	if err := o.store.View(o.t.Context(), func(tx *persist.Tx) error {
@@ -98,7 +98,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 	}
 	reply := ada.poll(wire.Poll{})
 	if bodies(reply.Posts) != "4" || reply.Dropped != 3 || reply.Posts[0].Number != 4 {
-		t.Errorf("%+v", reply)
+		t.Errorf("poll = %+v, want only response 4, and 3 dropped", reply)
 	}
 	// The host sets the clock back: the next post expires before the one in front of it.
 	o.now = o.now.Add(-30 * time.Minute)
@@ -114,7 +114,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 	}
 }
 
-// A post has somebody to go to, and a topic that fits into what they get.
+// Post needs a recipient, and a topic of at most mail.MaxTopic bytes.
 func TestInvalidPostsAreRefused(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestUnknownOutcome: a letter whose transaction may have happened gets no answer. Its sender sends it again, and it acts once.
+// A message whose commit has an unknown outcome gets no reply. When the sender retries, it is not applied again.
 func TestUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	o := newOffice(t, nil)
@@ -30,7 +30,7 @@ func TestUnknownOutcome(t *testing.T) {
 	register.Lose(2)
 	letter, _ := ada.seal(h, wire.LetterInfo, ada.front()+"one")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
-		t.Errorf("a letter that may have been taken: %v", err)
+		t.Errorf("a message that may have been taken: %v", err)
 	}
 	if reply := ada.deliver(h, "one"); reply.Code != wire.Duplicate {
 		t.Errorf("delivered again: %s, %s; it was taken", reply.Code, reply.Detail)

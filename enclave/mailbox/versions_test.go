@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// underOldAgreement keeps the key agreement and the signature of a recorded letter. Heading, answer key and body are new.
+// underOldAgreement keeps the key agreement and the signature of a recorded message. Heading, answer key and body are new.
 // It uses the receiver's private key, and nothing of the sender's.
 func underOldAgreement(t *testing.T, old secret.Key, recorded []byte, info string, h mail.Heading, body []byte) ([]byte, *mail.Answers) {
 	t.Helper()
@@ -62,7 +62,7 @@ func underOldAgreement(t *testing.T, old secret.Key, recorded []byte, info strin
 	return out.Bytes(), answers
 }
 
-// A build that has an old key of the app, and a recorded letter, cannot write or poll in the name of its sender.
+// A build that has an old key of the app, and a recorded message, cannot write or poll in the name of its sender.
 func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 	t.Parallel()
 	oldKey := random(t)
@@ -114,7 +114,7 @@ func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 	}
 }
 
-// rotatedOffice has two live versions of its key. Its people write to the older one.
+// rotatedOffice returns an app with two live versions of its key. Its senders use the older one.
 func rotatedOffice(t *testing.T) (o *office, newest *mail.Identity) {
 	newest = newOffice(t, nil).id
 	return newOffice(t, func(c *mailbox.Config) {
@@ -134,12 +134,12 @@ func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 		o.id = newest
 		ada.deliver(mail.NewHeading(topic), "hello")
 		if err := o.Deliver(t.Context(), bytes.NewReader(withheld), io.Discard); !errors.Is(err, mail.ErrOpen) {
-			t.Errorf("a letter to the old key, after one on the topic %q: %v", topic, err)
+			t.Errorf("a message to the old key, after one on the topic %q: %v", topic, err)
 		}
 	}
 }
 
-// The host begins a poll and a letter under the old key, and keeps both open until the sender has used the new key.
+// The host begins a poll and a message under the old key, and keeps both open until the sender has used the new key.
 func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -166,7 +166,7 @@ func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 			t.Errorf("the poll: %v", err)
 		}
 		if err := <-delivered; !errors.Is(err, mail.ErrOpen) {
-			t.Fatalf("the letter: %v", err)
+			t.Fatalf("the message: %v", err)
 		}
 		ada.send("later", "the refused letter has not used up this sequence number")
 	})

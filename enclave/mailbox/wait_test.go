@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 )
 
-// The times in this file are those of a bubble.
+// The tests that wait run in the fake time of testing/synctest.
 
 func TestPollsWaitForPosts(t *testing.T) {
 	t.Parallel()

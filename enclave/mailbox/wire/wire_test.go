@@ -55,17 +55,17 @@ func TestStreams(t *testing.T) {
 	whole := out.String() + "behind it"
 	in := strings.NewReader(whole)
 	if r, err := ReadReply(in); err != nil || r.Last != math.MaxUint64 {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("ReadReply = %+v, %v; want Last = MaxUint64", r, err)
 	}
 	if rest, err := io.ReadAll(in); err != nil || string(rest) != "behind it" {
-		t.Errorf("%q, %v", rest, err)
+		t.Errorf("bytes after the reply = %q, %v; want \"behind it\"", rest, err)
 	}
 	for n := range out.Len() {
 		if _, err := ReadReply(strings.NewReader(whole[:n])); !errors.Is(err, ErrMessage) {
 			t.Errorf("%d bytes of a reply: %v", n, err)
 		}
 	}
-	// A reply may have grown, a request may not.
+	// Unknown fields are allowed in a reply, but not in a request.
 	later, err := hex.DecodeString("00000003" + "a11863f5")
 	if err != nil {
 		t.Fatal(err)
