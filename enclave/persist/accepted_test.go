@@ -33,7 +33,7 @@ func refused(t *testing.T, o persist.Options) [32]byte {
 	return [32]byte(digest)
 }
 
-// letTake does what people do: the register takes a state under its next number.
+// letTake accepts a state as approvers do: it stores the digest as the register's next version.
 func letTake(t *testing.T, r persist.Register, state [32]byte) {
 	t.Helper()
 	n, _, err := r.Read(t.Context())
@@ -42,8 +42,8 @@ func letTake(t *testing.T, r persist.Register, state [32]byte) {
 	}
 }
 
-// TestAcceptedBackup: a backup goes on once the register has taken its state, and no other state passes for it: none from before or after
-// the backup, not what followed it in the life that was given up, and not the backup itself a second time.
+// A backup opens once its state is accepted, and no other copy does: neither an earlier or later state of the abandoned
+// history, nor the backup itself a second time.
 func TestAcceptedBackup(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*testing.T, *persisttest.Files, *persisttest.Register){
@@ -76,7 +76,7 @@ func TestAcceptedBackup(t *testing.T) {
 		}
 		register.Refuse = 2 // the machine stops between disk and register
 		if err := put(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: a write that the register refuses = %v, want ErrFailed", name, err)
 		}
 		m.Close()
 		m = mustOpen(t, freshOptions(t, files, register))
@@ -96,7 +96,7 @@ func TestAcceptedBackup(t *testing.T) {
 	}
 }
 
-// TestAcceptedWithoutARegister: a store that had no register, or went on without its own, comes back to one by the word of people only.
+// A store that had no register, or ran without its register, opens with one only after its state is accepted.
 func TestAcceptedWithoutARegister(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]persist.Options{
@@ -149,7 +149,7 @@ func (r *restorable) restore(t *testing.T, version int) {
 	r.commits = r.commits[:version]
 }
 
-// TestAcceptedBackupOfATable: several hosts go on with a restored database, also one that has been idle since the backup and does not
+// Several hosts go on with a restored database, also one that has been idle since the backup and does not
 // know that the register has another number now.
 func TestAcceptedBackupOfATable(t *testing.T) {
 	t.Parallel()
@@ -172,7 +172,7 @@ func TestAcceptedBackupOfATable(t *testing.T) {
 	b := mustOpen(t, tableOptions(t, table, register))
 	mustPut(t, b, "b", "5")
 	mustPut(t, idle, "idle", "6")
-	for _, m := range []*persist.Map{a, b, idle} { // a has been overtaken now
+	for _, m := range []*persist.Map{a, b, idle} { // the store is now ahead of the version that a has seen
 		if got := contents(t, m); got != "a=1 b=5 idle=6" {
 			t.Errorf("they go on with %q", got)
 		}

@@ -30,7 +30,7 @@ func with(file []byte) *persisttest.Files {
 	return f
 }
 
-// TestHostileHost: whatever a host makes of all that he has ever seen, the store refuses or gives its newest contents.
+// However the host recombines the data that it has seen, the store either fails or returns its newest contents.
 func TestHostileHost(t *testing.T) {
 	t.Parallel()
 	files, table := persisttest.NewFiles(), new(persisttest.Table)
@@ -78,8 +78,8 @@ func TestWrongKeyAndName(t *testing.T) {
 	wantOpen(t, o, persist.ErrWrongKey)
 }
 
-// TestTornCommitIsDropped: after a crash, a newest version whose pages or head did not reach the disk is as if it had never been,
-// unless a register knows it. In a store that was closed it is damage.
+// After a crash, a last commit with a torn page or head is dropped, unless the register has confirmed it. In a store that was
+// closed cleanly, the same damage is corruption.
 func TestTornCommitIsDropped(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
@@ -185,7 +185,7 @@ func TestRegisterRevealsRollback(t *testing.T) {
 	}
 }
 
-// TestRegisterMissedTheCreation: a store that was made and never confirmed is confirmed when it is opened.
+// A store that was made and never confirmed is confirmed when it is opened.
 func TestRegisterMissedTheCreation(t *testing.T) {
 	t.Parallel()
 	for _, o := range []persist.Options{{Files: persisttest.NewFiles()}, {Table: new(persisttest.Table)}} {
@@ -200,7 +200,7 @@ func TestRegisterMissedTheCreation(t *testing.T) {
 	}
 }
 
-// TestAdoptRegister: a store that never had a register gets one by that word only, and is safe from then on.
+// A store that never had a register gets one only with AdoptRegister, and needs that option only once.
 func TestAdoptRegister(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]persist.Options{
@@ -214,7 +214,7 @@ func TestAdoptRegister(t *testing.T) {
 		o.AdoptRegister = true
 		m := mustOpen(t, o)
 		if got := contents(t, m); got != "a=3" {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: contents after the adoption = %q, want a=3", name, got)
 		}
 		if n, _, err := register.Read(t.Context()); n != 1 || err != nil {
 			t.Errorf("%s: the register is at version %d, %v", name, n, err)
@@ -265,11 +265,11 @@ func TestRegisterUnknownOutcome(t *testing.T) {
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
 	o := freshOptions(t, files, register)
 	m := mustCreate(t, o)
-	register.LoseAnswer = 1 // it happened; asking again settles it
+	register.LoseAnswer = 1 // the swap succeeds, and the retry learns that
 	mustPut(t, m, "a", "1")
-	register.Refuse = 1 // it did not happen; asking again makes it
+	register.Refuse = 1 // the swap fails, and the retry succeeds
 	mustPut(t, m, "a", "2")
-	register.LoseAnswer = 2 // it happened and nobody says so
+	register.LoseAnswer = 2 // the swap succeeds, but the retry's response is lost too
 	if err := put(t.Context(), m, "a", "3"); !errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("unknown outcome: %v, want ErrFailed", err)
 	}
@@ -288,16 +288,16 @@ func TestRegisterUnknownOutcome(t *testing.T) {
 	m.Close()
 	mustOpen(t, o).Close() // confirms the version it found
 	if got := contents(t, mustOpen(t, o)); got != "a=4" {
-		t.Fatalf("%q", got)
+		t.Fatalf("contents = %q, want a=4 from the unconfirmed commit", got)
 	}
 }
 
-// acceptable is a register whose people can accept an older state.
+// acceptable is a register that says how to accept an older state.
 type acceptable struct{ persist.Register }
 
 func (acceptable) HowToAccept([32]byte) string { return "type this" }
 
-// TestOpenMapsDetectRollback puts back an older state while hosts have the store open. Whatever they do next, they say that it is old.
+// The table is rolled back while hosts have the store open. Each kind of access must then report the rollback.
 func TestOpenMapsDetectRollback(t *testing.T) {
 	t.Parallel()
 	table, register := new(persisttest.Table), acceptable{new(persisttest.Register)}
@@ -319,7 +319,7 @@ func TestOpenMapsDetectRollback(t *testing.T) {
 	wantOld := func(what string, err error) {
 		t.Helper()
 		if !errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrCorrupt) || !strings.Contains(err.Error(), "type this") {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s = %v, want ErrRolledBack with the register's advice, and not ErrCorrupt", what, err)
 		}
 	}
 	wantOld("reading a page that the old state lacks", err)
@@ -369,7 +369,7 @@ func FuzzOpen(f *testing.F) {
 		}
 		defer m.Close()
 		if got := contents(t, m); !slices.Contains(written, got) {
-			t.Fatalf("%.80q", got)
+			t.Fatalf("contents = %.80q, want a state that was written", got)
 		}
 		mustPut(t, m, "more", "")
 	})

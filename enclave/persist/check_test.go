@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestReadOnly: a store that is only looked at stays as it is, of whatever format, and so does its register.
+// Opening a store read-only changes neither its files nor its register, in either format.
 func TestReadOnly(t *testing.T) {
 	t.Parallel()
 	old, oldRegister := persisttest.NewFiles(), new(persisttest.Register)
@@ -96,7 +96,7 @@ func TestCheckAndStats(t *testing.T) {
 	}
 }
 
-// TestReadOnlyLeavesNoTrace: a copy of a store, on a medium that cannot be written to, is opened with not even a lock file.
+// A read-only open creates no file, not even a lock file, so it works on a read-only medium.
 func TestReadOnlyLeavesNoTrace(t *testing.T) {
 	t.Parallel()
 	from := t.TempDir()
@@ -106,9 +106,9 @@ func TestReadOnlyLeavesNoTrace(t *testing.T) {
 	looking.ReadOnly = true
 	wantOpen(t, looking, persist.ErrLocked)
 	m.Close()
-	mustOpen(t, looking) // who looks disturbs nobody else who does
+	mustOpen(t, looking) // readers do not exclude each other
 	if got := contents(t, mustOpen(t, looking)); got != "a=1" {
-		t.Errorf("%q", got)
+		t.Errorf("the second reader sees %q, want a=1", got)
 	}
 	wantOpen(t, unsafeOptions(t, persist.Dir(from)), persist.ErrLocked)
 	data, err := os.ReadFile(filepath.Join(from, "store.a"))
@@ -125,7 +125,7 @@ func TestReadOnlyLeavesNoTrace(t *testing.T) {
 	}
 	left, err := os.ReadDir(dir)
 	if err != nil || len(left) != 1 {
-		t.Errorf("%v, %v", left, err)
+		t.Errorf("the directory has %v, %v; want only the store's file", left, err)
 	}
 	looking.Name = "other"
 	wantOpen(t, looking, persist.ErrNotFound)

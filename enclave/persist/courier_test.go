@@ -17,14 +17,14 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// handsOver returns a host that gives its commits to a courier.
+// handsOver returns the Heads of a new host that forwards its commits through a courier.
 func (g *gatherer) handsOver(c persist.Courier) *persist.Heads {
 	h := g.mustHost()
 	h.HandOver(func() persist.Courier { return c })
 	return h
 }
 
-// countUp adds one to the key n. Some versions are too large to go with their step.
+// countUp increments the key n. A large padding makes the version too large to be included in the commit of the heads.
 func countUp(ctx context.Context, m *persist.Map, padding int) error {
 	return m.Update(ctx, func(tx *persist.Tx) error {
 		v, _, err := tx.Get([]byte("n"))
@@ -33,7 +33,7 @@ func countUp(ctx context.Context, m *persist.Map, padding int) error {
 	})
 }
 
-// TestHostsShareSwaps: commits of several hosts are one commit of the heads if one host makes them.
+// Hosts that forward their commits to one host share that host's register swaps.
 func TestHostsShareSwaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherer(t, new(persisttest.Table))
@@ -65,7 +65,8 @@ func TestHostsShareSwaps(t *testing.T) {
 	})
 }
 
-// TestNetworkTreatsCommitsAsItLikes: it loses messages and answers, and delivers messages twice, late, and to other hosts. Each commit happens once.
+// Each forwarded commit is applied exactly once, although the network loses requests and responses, and delivers requests
+// twice, late, and to other hosts.
 func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts, stores, rounds = 3, 3, 20
@@ -134,7 +135,8 @@ func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 	})
 }
 
-// TestScribeSeesAnotherTable: the database shows the host that commits a copy. The commit is confirmed there, so the other history ends.
+// The database shows a forked copy to the host that commits for others. The commit is confirmed in that copy, so the original
+// table is then refused as a rollback.
 func TestScribeSeesAnotherTable(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -153,7 +155,7 @@ func TestScribeSeesAnotherTable(t *testing.T) {
 	}
 }
 
-// TestUnclearCourierAnswerFallsBackToLocalCommit: after any other answer, the host makes the commit itself.
+// A host commits by itself if its courier returns no clear result.
 func TestUnclearCourierAnswerFallsBackToLocalCommit(t *testing.T) {
 	t.Parallel()
 	for _, answer := range [][]byte{nil, {0}, {3}, {200}, {1, 1}} {
@@ -170,7 +172,7 @@ func TestUnclearCourierAnswerFallsBackToLocalCommit(t *testing.T) {
 	}
 }
 
-// TestLargestMessage: the most commits of the largest size that is handed over fit into one message.
+// The largest batch of the largest forwarded commits fits into one message. Malformed messages are rejected.
 func TestLargestMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherer(t, new(persisttest.Table))

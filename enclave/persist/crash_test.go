@@ -25,10 +25,9 @@ func render(model map[string]string) string {
 	return strings.Join(list, " ")
 }
 
-// script runs a fixed life of a store: creation, commits, compaction, reopening.
-// It returns the states that a reader may find afterwards: the last acknowledged
-// one, and the one of an operation whose outcome is unknown. created is false
-// while Create has not been acknowledged.
+// script runs a fixed workload: creation, commits, compaction and reopening. It returns the states that a reader may find
+// afterwards: the last acknowledged one, and that of an operation whose outcome is unknown. created is false until Create has
+// been acknowledged.
 func script(ctx context.Context, o persist.Options) (sure, maybe string, created bool, err error) {
 	model := map[string]string{}
 	m, err := persist.Create(ctx, o)
@@ -66,8 +65,8 @@ func script(ctx context.Context, o persist.Options) (sure, maybe string, created
 	return render(model), render(model), true, nil
 }
 
-// TestCrashAtEveryStep stops the store's life at each changing operation, as by
-// power loss, and opens what several disks could hold.
+// TestCrashAtEveryStep cuts the power at each disk write of the workload, and opens several states that the disk could then
+// have.
 func TestCrashAtEveryStep(t *testing.T) {
 	t.Parallel()
 	for _, registered := range []bool{false, true} {
@@ -148,11 +147,11 @@ func TestFailedOperationAtEveryStep(t *testing.T) {
 		m.Close()
 	}
 	if failed < 20 {
-		t.Fatalf("only %d of the faults were felt", failed)
+		t.Fatalf("only %d of the injected faults caused an error, want at least 20", failed)
 	}
 }
 
-// TestFullDiskFailsOnlyTheTransaction: a write that fails and can be undone costs one
+// A write that fails and can be undone costs one
 // transaction, not the store.
 func TestFullDiskFailsOnlyTheTransaction(t *testing.T) {
 	t.Parallel()
@@ -219,7 +218,7 @@ func TestFailedCompactionLosesNoData(t *testing.T) {
 	}
 }
 
-// TestSpaceIsReturned: a store that has shrunk gives its space back, by itself as it goes on or at once with Compact.
+// After deletions the file shrinks: gradually with later commits, or at once with Compact.
 func TestSpaceIsReturned(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -350,7 +349,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// TestBitmapIsMoved: what a file knows of its own use does not keep it long.
+// Compaction also relocates the allocation bitmap, so that its pages do not keep the file large.
 func TestBitmapIsMoved(t *testing.T) {
 	t.Parallel()
 	m := mustCreate(t, unsafeOptions(t, persisttest.NewFiles()))
@@ -372,21 +371,21 @@ func TestBitmapIsMoved(t *testing.T) {
 	}
 	change(1, func(tx *persist.Tx, key []byte) error { return tx.Put(key, make([]byte, 3000)) })
 	large(500_000)
-	change(2, func(tx *persist.Tx, key []byte) error { return tx.Delete(key) }) // too many pieces for a head
+	change(2, func(tx *persist.Tx, key []byte) error { return tx.Delete(key) }) // too many free ranges to list in the head
 	large(0)
 	if err := m.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	mustPut(t, m, "a", "1")
 	if s, err := m.Stats(); err != nil || s.FileBytes > 6<<20 {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("Stats after the compaction = %+v, %v; want a file of at most 6 MiB", s, err)
 	}
 	if err := persist.Whole(t.Context(), m); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestOpeningWritesNothing: a store that was closed, or whose register knows the newest version, is opened as it is.
+// A store that was closed, or whose register knows the newest version, is opened as it is.
 func TestOpeningWritesNothing(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
@@ -403,8 +402,8 @@ func TestOpeningWritesNothing(t *testing.T) {
 	}
 }
 
-// TestStateReadAfterACrashIsDurable: a process ends within a commit, by itself or because its fsync failed, and the machine goes on. What the next process
-// reads survives a power loss from then on, and so does what it builds on it.
+// A process dies or its fsync fails during a commit, while the machine keeps running. The state that the next process reads
+// must survive a later power loss, and so must its further commits.
 func TestStateReadAfterACrashIsDurable(t *testing.T) {
 	t.Parallel()
 	for name, died := range map[string]bool{"the process died": true, "the fsync failed": false} {
@@ -414,7 +413,7 @@ func TestStateReadAfterACrashIsDurable(t *testing.T) {
 			mustPut(t, m, "a", strings.Repeat("1", 3000))
 			files.FailAt(3, died) // page, head, fsync
 			if err := put(t.Context(), m, "a", strings.Repeat("2", 3000)); !errors.Is(err, persist.ErrFailed) {
-				t.Fatalf("%s: %v", name, err)
+				t.Fatalf("%s: the interrupted commit = %v, want ErrFailed", name, err)
 			}
 			files.FailAt(0, false)
 			m.Close()

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestDraft: a draft keeps no writer waiting, reads one state for as long as it lasts, and writes nothing.
+// A draft blocks no writer, reads one state until it ends, and cannot commit.
 func TestDraft(t *testing.T) {
 	for name, o := range map[string]persist.Options{
 		"files": freshOptions(t, persisttest.NewFiles(), new(persisttest.Register)), "table": tableOptions(t, new(persisttest.Table), new(persisttest.Register)),
@@ -21,11 +21,11 @@ func TestDraft(t *testing.T) {
 				mustPut(t, m, "a", "1")
 				writer, err := m.Draft(t.Context(), time.Second)
 				if err != nil || writer.Drafted() {
-					t.Fatalf("nobody writes, and it has no turn: %v", err)
+					t.Fatalf("Draft on an idle store did not get the write lock: %v", err)
 				}
 				draft, err := m.Draft(t.Context(), time.Second)
 				if err != nil || !draft.Drafted() {
-					t.Fatalf("two have the turn: %v", err)
+					t.Fatalf("Draft beside a writer did not return a draft: %v", err)
 				}
 				defer draft.Rollback()
 				if err := draft.Put([]byte("b"), []byte("draft")); err != nil {
@@ -37,17 +37,17 @@ func TestDraft(t *testing.T) {
 				}
 				for _, tx := range []*persist.Tx{writer, draft} {
 					if v, _, err := tx.Get([]byte("a")); err != nil || string(v) != "1" {
-						t.Errorf("it reads %q now: %v", v, err)
+						t.Errorf("Get after other commits = %q, %v; want the old value 1", v, err)
 					}
 					if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrReadOnly) {
-						t.Errorf("it is committed: %v", err)
+						t.Errorf("Commit of a draft = %v, want ErrReadOnly", err)
 					}
 					if _, _, err := tx.Get([]byte("a")); !errors.Is(err, persist.ErrTxDone) {
-						t.Errorf("it keeps its state: %v", err)
+						t.Errorf("Get after Commit = %v, want ErrTxDone", err)
 					}
 				}
 				if got := contents(t, m); got != "a=v" {
-					t.Errorf("in the end: %s", got)
+					t.Errorf("final contents = %s, want a=v", got)
 				}
 			})
 		})

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// Whole checks a store, and finds pages of its file that are in use for nothing.
+// Whole checks a store, and also looks for leaked pages in its file.
 func Whole(ctx context.Context, m *Map) error {
 	if err := m.Check(ctx); err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// replaced is a table whose old primary answers reads, until somebody has waited for its standby.
+// replaced is a table after a failover. The old primary serves reads until a call of Lasting finds the new one.
 type replaced struct {
 	*persisttest.Table
 	old   atomic.Pointer[persisttest.Table]
@@ -44,7 +44,8 @@ func (r *replaced) Lasting(ctx context.Context, store string, version uint64) (p
 	return r.Table.Head(ctx, store, version)
 }
 
-// A primary that wakes up after a failover shows an old state. Nobody is told to accept that as a backup.
+// A former primary that comes back after a failover shows an old state. That must not be reported as a rollback, which would
+// advise operators to accept it.
 func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 	t.Parallel()
 	table, register := &replaced{Table: new(persisttest.Table)}, new(persisttest.Register)
@@ -104,7 +105,7 @@ func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
 			c.happens(table, before, options.Name)
 			_, _, err := tx.Get([]byte("large"))
 			if !errors.Is(err, c.want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: Get = %v, want %v", name, err, c.want)
 			}
 			return err
 		})
@@ -153,6 +154,6 @@ func TestAReplacedPrimaryWithItsOwnVersion(t *testing.T) {
 		return err
 	})
 	if !errors.Is(err, persist.ErrGone) {
-		t.Error(err)
+		t.Errorf("a read from the former primary = %v, want ErrGone", err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 // badReads are files of which one read fails.
 type badReads struct {
 	*persisttest.Files
-	left int // reads until then; 0 for ever
+	left int // counts down to the read that fails; if 0, none fails
 	last int
 	seen map[int64]bool // offsets
 }
@@ -46,7 +46,7 @@ func (f *badRead) ReadAt(p []byte, at int64) (int, error) {
 	return f.File.ReadAt(p, at)
 }
 
-// sparse is a closed store whose pages lie far apart, and its contents.
+// sparse returns a closed store with large gaps between its pages, and its contents.
 func sparse(t *testing.T) (files *persisttest.Files, want string) {
 	t.Helper()
 	files = persisttest.NewFiles()
@@ -70,8 +70,8 @@ func sparse(t *testing.T) (files *persisttest.Files, want string) {
 	return files, want
 }
 
-// TestFailedReadsCostOneTransaction fails each read of a commit and of a compaction in a file with much unused room, where both move pages.
-// The store goes on, and no page is lost or given away.
+// TestFailedReadsCostOneTransaction fails each read of a commit and of a compaction in a sparse file, where both relocate
+// pages. The store must stay usable, and neither leak a page nor free one that is in use.
 func TestFailedReadsCostOneTransaction(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -115,7 +115,7 @@ func TestFailedReadsCostOneTransaction(t *testing.T) {
 	}
 }
 
-// TestDamageIsLocal: a damaged page refuses whoever needs it, and no others, although commits move pages in this file.
+// A damaged page fails only the transactions that need it, although commits relocate pages in this sparse file.
 func TestDamageIsLocal(t *testing.T) {
 	t.Parallel()
 	files, _ := sparse(t)

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// smallDisk has room for so many bytes of each file.
+// smallDisk limits the size of each file.
 type smallDisk struct {
 	*persisttest.Files
 	room int64
@@ -41,7 +41,7 @@ func (f *smallFile) WriteAt(p []byte, at int64) (int, error) {
 	return f.File.WriteAt(p, at)
 }
 
-// TestFullDiskCanBeEmptied: where nothing more can be written, entries can still be deleted, one after the other, and then there is room.
+// On a full disk, entries can still be deleted one by one, which frees space for new writes.
 func TestFullDiskCanBeEmptied(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{100, 1900, 3000, 60_000} {
@@ -69,8 +69,7 @@ func TestFullDiskCanBeEmptied(t *testing.T) {
 	}
 }
 
-// TestFailedV1ConversionFreesItsDiskSpace: where a store of the first release finds no room for its present format, it stays, and what was
-// written is given back.
+// If the disk is too small to convert a store of format 1, the old store stays intact, and the partial copy is removed.
 func TestFailedV1ConversionFreesItsDiskSpace(t *testing.T) {
 	t.Parallel()
 	disk := &smallDisk{persisttest.NewFiles(), 30_000}
@@ -82,6 +81,6 @@ func TestFailedV1ConversionFreesItsDiskSpace(t *testing.T) {
 	}
 	disk.room = 1 << 20
 	if got := contents(t, mustOpen(t, freshOptions(t, disk, register))); got != want {
-		t.Errorf("%.60q", got)
+		t.Errorf("contents after the second conversion = %.60q, want %.60q", got, want)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// countingRegister takes a millisecond for a swap, and counts its questions.
+// countingRegister takes a millisecond for a swap, and counts reads and swaps.
 type countingRegister struct {
 	persisttest.Register
 	reads, swaps atomic.Int64
@@ -176,7 +176,7 @@ func TestFailedGroupAbortsDependentTransactions(t *testing.T) {
 	})
 }
 
-// The error of a function can tell what it has read. So it must come from a confirmed state.
+// A callback's error can reveal what it has read, so UpdateGrouped returns only errors from a confirmed state.
 func TestErrorOfGroupedUpdateIsOfAConfirmedState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, r := new(persisttest.Table), new(countingRegister)
@@ -189,7 +189,7 @@ func TestErrorOfGroupedUpdateIsOfAConfirmedState(t *testing.T) {
 			return fmt.Errorf("it is %d", n)
 		})
 		if err == nil || err.Error() != "it is 7" {
-			t.Errorf("the update says: %v", err)
+			t.Errorf("UpdateGrouped = %v, want \"it is 7\"", err)
 		}
 	})
 }
@@ -222,7 +222,7 @@ func TestPartnersAndOtherWritersCommitAlone(t *testing.T) {
 			err = errors.Join(err, <-done)
 		}
 		if got := contents(t, mustOpen(t, o)); err != nil || got != "n=6" {
-			t.Errorf("%s, %v", got, err)
+			t.Errorf("contents = %s, %v; want n=6", got, err)
 		}
 	})
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestAcceptedUnderHeads: a backup of the whole table goes on by one word for all its stores, and that of a single store by a word for it, which
-// counts once.
+// One acceptance covers all stores in a backup of the whole table. A backup of a single store needs its own acceptance, which
+// can be used only once.
 func TestAcceptedUnderHeads(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -60,8 +60,8 @@ func TestAcceptedUnderHeads(t *testing.T) {
 	refused(t, g.options("heads", g.top))
 }
 
-// TestAcceptedForOneVersion: the word for an earlier state of a store is for the version that was the newest then. A host that shows the newest
-// again instead, and goes on with it, cannot use the word later.
+// An acceptance applies only to the version that was the newest when it was given. If the host continues with that version
+// instead, it cannot use the acceptance later.
 func TestAcceptedForOneVersion(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -81,7 +81,7 @@ func TestAcceptedForOneVersion(t *testing.T) {
 	refused(t, g.at(g.mustHost(), "a"))
 }
 
-// TestConcurrentHostsOpenAnAcceptedState: hosts that find an accepted state at the same time all go on with it.
+// Several hosts can open an accepted state concurrently.
 func TestConcurrentHostsOpenAnAcceptedState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
@@ -102,7 +102,7 @@ func TestConcurrentHostsOpenAnAcceptedState(t *testing.T) {
 					if m, err := persist.Open(t.Context(), o); err != nil {
 						t.Error(err)
 					} else if got := contents(t, m); got != "v=1" {
-						t.Errorf("it has %s", got)
+						t.Errorf("contents = %s, want v=1", got)
 					}
 				})
 			}
@@ -111,8 +111,8 @@ func TestConcurrentHostsOpenAnAcceptedState(t *testing.T) {
 	})
 }
 
-// TestRecoveredRegisterOfAStoreThatMoved: a store has moved, and nothing was written since. A cluster that forgets the removal, and more, does not
-// lead it back.
+// A store has migrated to the heads, with no write since. A recovery that brings back an old version of its own register must
+// not allow a rollback.
 func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -133,10 +133,10 @@ func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 	mustOpen(t, g.at(g.mustHost(), "a")).Close()
 	m = mustOpen(t, g.at(g.mustHost(), "a"))
 	if got := contents(t, m); got != "v=2" {
-		t.Fatalf("it has %s", got)
+		t.Fatalf("contents = %s, want v=2", got)
 	}
 	if _, _, err := g.register("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
-		t.Fatalf("it has not moved: %v", err)
+		t.Fatalf("reading the store's own register = %v, want ErrRemoved after the migration", err)
 	}
 
 	g.own["a"] = before
@@ -147,7 +147,7 @@ func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 	m = mustOpen(t, g.at(g.mustHost(), "a"))
 	mustPut(t, m, "v", "3")
 	if got := contents(t, m); got != "v=3" {
-		t.Errorf("it goes on with %s", got)
+		t.Errorf("contents = %s, want v=3", got)
 	}
 }
 
@@ -162,6 +162,6 @@ func TestHeadsInATableThatCannotBeCompared(t *testing.T) {
 	g := newGatherer(t, labelled{new(persisttest.Table), []string{"a"}})
 	mustPut(t, mustCreate(t, g.at(g.mustHost(), "a")), "v", "1")
 	if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1" {
-		t.Errorf("it has %s", got)
+		t.Errorf("contents = %s, want v=1", got)
 	}
 }

@@ -21,7 +21,7 @@ import (
 type counted struct {
 	persisttest.Register
 	swaps atomic.Int64
-	takes time.Duration // each of them
+	takes time.Duration // the duration of a swap
 }
 
 func (c *counted) Swap(ctx context.Context, version uint64, digest [32]byte) error {
@@ -30,7 +30,8 @@ func (c *counted) Swap(ctx context.Context, version uint64, digest [32]byte) err
 	return c.Register.Swap(ctx, version, digest)
 }
 
-// gatherer is what hosts share that have many stores in one table.
+// gatherer is a table with many stores, and their registers. The store "heads" records the state of the others, so that they
+// share one rollback register.
 type gatherer struct {
 	t     *testing.T
 	table persist.Table
@@ -55,7 +56,7 @@ func (g *gatherer) options(name string, r persist.Register) persist.Options {
 	return o
 }
 
-// register returns the register that a store has had from the beginning.
+// register returns a store's own register, which it uses until it migrates to the heads.
 func (g *gatherer) register(name string) *persisttest.Register {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -65,7 +66,7 @@ func (g *gatherer) register(name string) *persisttest.Register {
 	return g.own[name]
 }
 
-// host returns the heads as a process has them that has just begun.
+// host opens the heads, as a newly started host does.
 func (g *gatherer) host() (*persist.Heads, error) {
 	m, err := persist.Open(g.t.Context(), g.options("heads", g.top))
 	if err != nil {
@@ -83,7 +84,7 @@ func (g *gatherer) mustHost() *persist.Heads {
 	return h
 }
 
-// at returns how a host opens a store.
+// at returns the options with which the host of h opens a store.
 func (g *gatherer) at(h *persist.Heads, name string) persist.Options {
 	return g.options(name, h.Register(name, g.register(name), func(newest [32]byte) persist.Register {
 		g.accepting = fmt.Sprintf("accepted/%s/%x", name, newest)
@@ -91,14 +92,14 @@ func (g *gatherer) at(h *persist.Heads, name string) persist.Options {
 	}))
 }
 
-// accept does what people do with a store that is refused.
+// accept expects a store to be refused as a rollback, and then accepts its state, as approvers would.
 func (g *gatherer) accept(name string) {
 	g.t.Helper()
 	state := refused(g.t, g.at(g.mustHost(), name))
 	letTake(g.t, g.register(g.accepting), state)
 }
 
-// TestConcurrentCommitsShareARegisterSwap: commits that arrive while another one is under way share the next swap, and a lonely one waits for nobody.
+// Commits that arrive during another commit share the next swap. A single commit is not delayed.
 func TestConcurrentCommitsShareARegisterSwap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherer(t, new(persisttest.Table))
@@ -133,7 +134,8 @@ func TestConcurrentCommitsShareARegisterSwap(t *testing.T) {
 	})
 }
 
-// TestHeads: stores move under one register, and several hosts go on with them. Who does not know of it refuses them.
+// Stores migrate from their own registers to the heads while several hosts write to them. A host that does not use the heads
+// then refuses them.
 func TestHeads(t *testing.T) {
 	t.Parallel()
 	g := newGatherer(t, new(persisttest.Table))
@@ -144,7 +146,7 @@ func TestHeads(t *testing.T) {
 		m := mustCreate(t, g.at(g.mustHost(), name(i)))
 		mustPut(t, m, "n", "0", "large", strings.Repeat("x", 100_000*(i%2)))
 		m.Close()
-		mustOpen(t, g.options(name(i), g.register(name(i)))).Close() // as before
+		mustOpen(t, g.options(name(i), g.register(name(i)))).Close() // it still opens with its own register
 	}
 	g.may.Store(true)
 	var all sync.WaitGroup
@@ -187,7 +189,7 @@ func TestHeads(t *testing.T) {
 	}
 }
 
-// TestHostPutsBackHeads: a host that shows each mixture of earlier states, of the heads and of a store, leads nobody to old data.
+// No combination of an earlier state of the heads and an earlier state of a store yields old data.
 func TestHostPutsBackHeads(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -213,7 +215,7 @@ func TestHostPutsBackHeads(t *testing.T) {
 				var a *persist.Map
 				if a, err = persist.Open(t.Context(), g.at(h, "a")); err == nil {
 					if got := contents(t, a); got != "v=5" {
-						t.Errorf("heads %d with store %d: it has %s", i, j, got)
+						t.Errorf("heads %d with store %d: contents = %s, want v=5", i, j, got)
 					}
 				}
 			}
@@ -234,9 +236,9 @@ func TestHostPutsBackHeads(t *testing.T) {
 	g.own["a"] = new(persisttest.Register)
 	letTake(t, g.register("a"), old)
 	if got := refused(t, g.at(g.mustHost(), "a")); got != old {
-		t.Errorf("it refuses %x", got)
+		t.Errorf("the refusal names the state %x, want %x", got, old)
 	}
-	// Who has the store open is not deceived either.
+	// A host that already has the store open does not use the old state either.
 	table.PutBack("a", past[5])
 	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); err == nil {
 		if got := contents(t, m); got != "v=5" {
@@ -244,11 +246,11 @@ func TestHostPutsBackHeads(t *testing.T) {
 		}
 	}
 	if err := put(t.Context(), m, "v", "6"); err == nil {
-		t.Error("it goes on from an old state")
+		t.Error("a write on top of a rolled-back state succeeded")
 	}
 }
 
-// TestHeadsNeedARegister: stores give up their own registers for that of the heads, so there is one.
+// The heads must have a register, because it replaces those of the stores.
 func TestHeadsNeedARegister(t *testing.T) {
 	t.Parallel()
 	o := tableOptions(t, new(persisttest.Table), nil)
@@ -258,7 +260,7 @@ func TestHeadsNeedARegister(t *testing.T) {
 	}
 }
 
-// TestEachHostSeesAnotherTable: a host of the database that keeps two function hosts apart, each with a history of its own, has one of them only.
+// The database shows each of two hosts its own fork. Once one host has committed, the other can neither read nor write.
 func TestEachHostSeesAnotherTable(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -274,7 +276,7 @@ func TestEachHostSeesAnotherTable(t *testing.T) {
 	}
 	mustPut(t, hosts[0]["a"], "v", "1")
 	for range 2 {
-		for _, name := range []string{"a", "b"} { // b is the same in both, but nobody can say so
+		for _, name := range []string{"a", "b"} { // b may be the same in both forks, but the outdated heads cannot prove that
 			if err := put(t.Context(), hosts[1][name], "v", "2"); !errors.Is(err, persist.ErrRolledBack) {
 				t.Errorf("the other host writes to %s: %v", name, err)
 			}
@@ -286,12 +288,12 @@ func TestEachHostSeesAnotherTable(t *testing.T) {
 	}
 }
 
-// dying is a table, and a register, of a host that dies after some operations: what it still asks fails. The last operation may have been done.
+// dying is the table connection of a host that dies after a number of operations. All later ones fail.
 type dying struct {
 	*persisttest.Table
 	*counted
 	left *atomic.Int64
-	late bool // the last one is done
+	late bool // the operation during which the host dies takes effect
 }
 
 var errDead = errors.New("the host is dead")
@@ -342,8 +344,8 @@ func (r dyingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return r.RemovableRegister.Read(ctx)
 }
 
-// TestHostDiesBetweenTheSteps: wherever a host dies, on the way of a store under the heads and afterwards, the others find what it was told, and
-// go on. That includes a host that knows nothing of heads, until the store has moved.
+// A host dies at each step during and after a store's migration to the heads. Other hosts find all acknowledged commits, and
+// can write. Until the migration is complete, so can a host that does not use the heads.
 func TestHostDiesBetweenTheSteps(t *testing.T) {
 	t.Parallel()
 	moved := 0
@@ -383,7 +385,7 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 			case errors.Is(err, persist.ErrRemoved):
 				moved++
 			case err != nil:
-				t.Errorf("%s: a host of before: %v", what, err)
+				t.Errorf("%s: open without the heads: %v", what, err)
 			default:
 				mustPut(t, old, "old", "x")
 				old.Close()
@@ -393,11 +395,11 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 			got := contents(t, next)
 			for i := range acknowledged {
 				if !strings.Contains(got, fmt.Sprintf("%d=x", i)) {
-					t.Errorf("%s: it has %s", what, got)
+					t.Errorf("%s: an acknowledged commit is missing from %s", what, got)
 				}
 			}
 			if n := strings.Count(got, "="); n > acknowledged+3 {
-				t.Errorf("%s: it has %s", what, got)
+				t.Errorf("%s: too many entries: %s", what, got)
 			}
 			next.Close()
 		}
@@ -407,7 +409,7 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 	}
 }
 
-// waiting is a register that answers some questions only when nobody asks any more, as a cluster without a majority does.
+// waiting is a register whose Remove or Read blocks until the context ends, like a cluster without a quorum.
 type waiting struct {
 	*persisttest.Register
 	removes, reads bool
@@ -427,7 +429,7 @@ func (w waiting) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return w.Register.Read(ctx)
 }
 
-// TestRegistersThatDoNotAnswer: neither the move of a store nor a question for the word of people keeps anybody waiting for ever.
+// A register that hangs blocks neither a store's migration nor the lookup of an acceptance forever.
 func TestRegistersThatDoNotAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
@@ -436,7 +438,7 @@ func TestRegistersThatDoNotAnswer(t *testing.T) {
 		m := mustCreate(t, o)
 		mustPut(t, m, "v", "1")
 		if got := contents(t, m); got != "v=1" {
-			t.Errorf("it has %s", got)
+			t.Errorf("contents = %s, want v=1", got)
 		}
 		old := table.Clone()
 		m = mustOpen(t, g.at(g.mustHost(), "a"))
@@ -475,7 +477,7 @@ func (l *fickle) CommitAll(ctx context.Context, all []persist.StoreCommit) error
 	return l.Table.CommitAll(ctx, all)
 }
 
-// TestTableLiesAboutHeads: whatever a table says of commits, a transaction happens once if its host was told so, and at most once else.
+// Even if the table misreports commits, an acknowledged transaction is applied exactly once, and any other at most once.
 func TestTableLiesAboutHeads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts, stores, rounds = 3, 3, 40
@@ -523,7 +525,7 @@ func TestTableLiesAboutHeads(t *testing.T) {
 	})
 }
 
-// slowRegister answers after some time, so that hosts come between each other's steps.
+// slowRegister adds random delays, so that the steps of several hosts interleave.
 type slowRegister struct{ *persisttest.Register }
 
 func (r slowRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
@@ -543,7 +545,7 @@ func (r slowRegister) Remove(ctx context.Context, version uint64, digest [32]byt
 	return r.Register.Remove(ctx, version, digest)
 }
 
-// TestMigrationToHeadsLosesNoConcurrentCommit: several hosts move a store at the same time, while others that know nothing of heads write to it. No commit is lost.
+// No commit is lost when several hosts migrate a store concurrently, while hosts without the heads write to it.
 func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
@@ -577,7 +579,7 @@ func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 							done.Add(1)
 						case host < 3 || !errors.Is(err, persist.ErrRemoved):
 							t.Errorf("host %d: %v", host, err)
-						case errors.Is(err, persist.ErrOutcome): // the register went between its version and the swap
+						case errors.Is(err, persist.ErrOutcome): // the register was removed between the write and the swap
 							unknown.Add(1)
 						}
 					}
@@ -587,10 +589,10 @@ func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 			got := contents(t, mustOpen(t, g.at(g.mustHost(), "a")))
 			n, err := strconv.ParseInt(strings.TrimPrefix(got, "n="), 10, 64)
 			if sure := done.Load(); err != nil || n < sure || n > sure+unknown.Load() {
-				t.Errorf("it has %s after %d commits, and %d of which nobody knows", got, sure, unknown.Load())
+				t.Errorf("contents = %s, which does not fit %d acknowledged commits and %d unknown outcomes", got, sure, unknown.Load())
 			}
 			if _, _, err := g.register("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
-				t.Errorf("it has not moved: %v", err)
+				t.Errorf("reading the store's own register = %v, want ErrRemoved after the migration", err)
 			}
 		}
 	})

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// partner writes down what a transaction asks of it.
+// partner logs the calls that a transaction makes to it.
 type partner struct {
 	name    string
 	log     *[]string
@@ -54,14 +54,14 @@ func TestPartners(t *testing.T) {
 				for _, p := range []*partner{a, b, a} {
 					got, err := tx.Join(p.name, func(*persist.Tx) (persist.Partner, error) { return p, nil })
 					if got != p || err != nil {
-						t.Errorf("%v, %v", got, err)
+						t.Errorf("Join = %v, %v; want the partner %s", got, err, p.name)
 					}
 				}
 				return errors.Join(tx.Put([]byte("k"), nil), c.fails)
 			})
 			disk.FailAt(0, false)
 			if !slices.Equal(log, c.log) || (a.outcome == nil) != (err == nil) || (b.outcome == nil) != (err == nil) || (err == nil) != (name == "it happens") {
-				t.Errorf("%v: they heard %v, %v and %v", err, log, a.outcome, b.outcome)
+				t.Errorf("Update = %v with the calls %v and the outcomes %v and %v; want the calls %v, and outcomes that agree with Update", err, log, a.outcome, b.outcome, c.log)
 			}
 		})
 	}
@@ -71,7 +71,8 @@ func TestPartners(t *testing.T) {
 	}
 }
 
-// A partner hears of the outcome before the next writer begins. So it takes no part in a draft, and a transaction does not become one beside it.
+// A partner must learn the outcome before the next writer begins. So it cannot join a draft, and Yield does not turn a
+// transaction with a partner into a draft.
 func TestPartnersAndDrafts(t *testing.T) {
 	t.Parallel()
 	m := mustCreate(t, unsafeOptions(t, persisttest.NewFiles()))
@@ -98,6 +99,6 @@ func TestPartnersAndDrafts(t *testing.T) {
 	}
 	tx.Yield()
 	if err := errors.Join(tx.Put([]byte("k"), nil), tx.Commit(t.Context())); err != nil || !slices.Equal(log, []string{"prepare a", "done a"}) {
-		t.Errorf("it heard %v, %v", log, err)
+		t.Errorf("commit after Yield: calls %v, error %v; want prepare and done", log, err)
 	}
 }

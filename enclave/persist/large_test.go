@@ -25,7 +25,7 @@ var (
 const largeChild = "CLAVIGER_LARGE_STORE"
 
 // TestLargerThanMemory fills a store with more than its process may have in memory, opens it again, reads it at random and as a whole,
-// changes it and checks it. The kernel refuses the process more; what Go takes, in pieces of 64 MiB, counts as a whole.
+// changes it and checks it. The kernel enforces the limit, and counts each of Go's 64 MiB arenas in full.
 func TestLargerThanMemory(t *testing.T) {
 	testtier.Long(t)
 	if os.Getenv(largeChild) != "" {

@@ -53,7 +53,7 @@ func released(t testing.TB, files *persisttest.Files, register *persisttest.Regi
 
 const releasedCommits = 40
 
-// releasedAfter is what the store of released holds after n commits, of which there are at least three.
+// releasedAfter returns the contents of the store from writeV1Store after n commits. n must be at least 3.
 func releasedAfter(n int) string {
 	var list []string
 	for i := n - 3; i < n; i++ {
@@ -62,8 +62,8 @@ func releasedAfter(n int) string {
 	return strings.Join(list, " ")
 }
 
-// TestV1ConversionSurvivesCrashes stops the move of a store of the first release at each changing operation, as by power loss, and
-// opens what several disks could hold: all of the store is there, and the register goes on from where it was.
+// TestV1ConversionSurvivesCrashes cuts the power at each disk write during the conversion of a store of format 1. The store
+// must then open with all its data, and with the same register.
 func TestV1ConversionSurvivesCrashes(t *testing.T) {
 	t.Parallel()
 	steps := 1
@@ -100,7 +100,7 @@ func TestV1ConversionSurvivesCrashes(t *testing.T) {
 	}
 }
 
-// TestV1StoreIsCheckedAgainstItsRegister: a store of the first release is judged by that release's rules before it is moved.
+// A store of format 1 is checked for a rollback, by that format's rules, before it is converted.
 func TestV1StoreIsCheckedAgainstItsRegister(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
@@ -113,7 +113,7 @@ func TestV1StoreIsCheckedAgainstItsRegister(t *testing.T) {
 	m.Close()
 	o.AdoptRegister = false
 	mustOpen(t, o).Close()
-	// The host moves a copy without a register, and brings it beside the one that went on.
+	// The host converts and changes a copy without a register, and then presents it with the real register.
 	fork := files.Clone()
 	m = mustOpen(t, unsafeOptions(t, fork))
 	mustPut(t, m, "fork", "")

@@ -25,7 +25,7 @@ func (r *refusing) Commit(ctx context.Context, store string, c *persist.Commit) 
 	return r.Table.Commit(ctx, store, c)
 }
 
-// TestMoveTo: a store is in the files or in the table, whatever fails on the way, and the other one is old.
+// Whichever step of MoveTo fails, the complete store is in either the files or the table. The other copy does not open.
 func TestMoveTo(t *testing.T) {
 	t.Parallel()
 	key, err := secret.Random(32)
@@ -35,7 +35,7 @@ func TestMoveTo(t *testing.T) {
 	const entries = 40
 	value := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 300_000) } // 12 MB: several commits
 	for name, c := range map[string]struct {
-		commit, refuse, lose int // that fails; of the register's answers
+		commit, refuse, lose int // which commit fails; how many swaps are refused; how many responses are lost
 		moves                bool
 	}{
 		"well": {moves: true}, "the first commit": {commit: 1}, "a later one": {commit: 3}, "the last one": {commit: 4},

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// liar is a table that takes a version and says that another host was first.
+// liar is a table that stores a commit, but reports a conflict.
 type liar struct {
 	*persisttest.Table
 	lies atomic.Int64
@@ -30,7 +30,7 @@ func (l *liar) Commit(ctx context.Context, store string, c *persist.Commit) erro
 	return err
 }
 
-// TestTableDeniesACommit: a database that has taken a transaction and denies it does not make it happen twice.
+// A transaction is not applied twice if the database stores it but reports a conflict.
 func TestTableDeniesACommit(t *testing.T) {
 	t.Parallel()
 	table, register := &liar{Table: new(persisttest.Table)}, new(persisttest.Register)
@@ -59,7 +59,7 @@ func TestTableDeniesACommit(t *testing.T) {
 	}
 }
 
-// TestLongOvertakenTransactionConflicts: a transaction that others have overtaken long ago is told so, however far they went on.
+// A transaction gets ErrConflict, not an unknown outcome, however many commits others have made since it began.
 func TestLongOvertakenTransactionConflicts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, register := new(persisttest.Table), new(persisttest.Register)
@@ -78,12 +78,12 @@ func TestLongOvertakenTransactionConflicts(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrOutcome) {
-			t.Errorf("it is told %v", err)
+			t.Errorf("Commit = %v, want ErrConflict without ErrOutcome", err)
 		}
 	})
 }
 
-// TestHostDiesBeforeConfirming: a version that its host has not confirmed does not keep others from writing.
+// A version that its host has not confirmed does not keep others from writing.
 func TestHostDiesBeforeConfirming(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, register := new(persisttest.Table), new(persisttest.Register)
@@ -91,18 +91,18 @@ func TestHostDiesBeforeConfirming(t *testing.T) {
 		b := mustOpen(t, tableOptions(t, table, register))
 		mustPut(t, a, "a", "1")
 		if got := contents(t, b); got != "a=1" {
-			t.Fatal(got)
+			t.Fatalf("the second host reads %q, want a=1", got)
 		}
 		register.Refuse = 2
 		if err := put(t.Context(), a, "a", "2"); err == nil {
-			t.Fatal("it was confirmed")
+			t.Fatal("the write succeeded although the register refused it")
 		}
 		start := time.Now()
 		if err := put(t.Context(), b, "b", "1"); err != nil {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("it took %v", took)
+			t.Errorf("the other host's write took %v, want at most a second", took)
 		}
 		if got := contents(t, b); got != "a=2 b=1" {
 			t.Errorf("in the end: %q", got)
@@ -110,7 +110,7 @@ func TestHostDiesBeforeConfirming(t *testing.T) {
 	})
 }
 
-// far is a table that a question takes long to reach.
+// far is a table whose Head is slow.
 type far struct{ *persisttest.Table }
 
 func (f far) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
@@ -118,8 +118,8 @@ func (f far) Head(ctx context.Context, store string, version uint64) (persist.He
 	return f.Table.Head(ctx, store, version)
 }
 
-// TestSlowHostBesideABusyOne: others commit several times while a host asks the table once. That host reads all that was confirmed before, and does
-// not take the store for an old one.
+// Others commit several times during one of a slow host's queries. The slow host still sees all earlier commits, and reports no
+// rollback.
 func TestSlowHostBesideABusyOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, register := new(persisttest.Table), new(persisttest.Register)

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/threads/threadstest"
 )
 
-// holes is a file of any length, of which it keeps the pages that were written.
+// holes is a huge file that stores only the pages that were written.
 type holes struct{ pages map[int64][]byte }
 
 func (f *holes) ReadAt(p []byte, at int64) (int, error) {
@@ -36,7 +36,7 @@ func (f *holes) Sync() error          { return nil }
 func (f *holes) Size() (int64, error) { return 1 << 40, nil }
 func (f *holes) Close() error         { return nil }
 
-// TestCommitsInAFragmentedFile: commits find room for the bitmap itself in a file of 64 GiB whose free room lies in pieces all over it.
+// Commits can allocate pages for the bitmap itself in a 64 GiB file whose free space is badly fragmented.
 func TestCommitsInAFragmentedFile(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -93,7 +93,7 @@ func TestCommitsInAFragmentedFile(t *testing.T) {
 	}
 }
 
-// scratch gives places behind the file.
+// scratch returns an allocator for pages beyond the end of the test's file.
 func scratch(t *testing.T) *space.Space {
 	s, err := space.New(func(uint64) ([]byte, error) { return nil, nil }, 0, nil)
 	if err != nil {
@@ -107,8 +107,8 @@ func scratch(t *testing.T) *space.Space {
 	return s
 }
 
-// Whatever a store does with its files waits with all others for a thread: a host with hundreds of projects would otherwise
-// need as many threads as there are commits at a time.
+// All file operations share a bounded number of threads. Otherwise a host with hundreds of projects would need a thread for
+// each concurrent commit.
 func TestFilesWaitForThreads(t *testing.T) {
 	files := Dir(t.TempDir())
 	f, err := files.Create("x")

@@ -13,13 +13,13 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// cell is a register of a cluster that can be recovered from an earlier state of its own.
+// cell is a register in a fake cluster, which can be recovered from an earlier state.
 type cell struct {
 	mu        sync.Mutex
 	now       word
-	past      []word // each that it had
+	past      []word // all values so far
 	epoch     uint64 // of the cluster
-	confirmed uint64 // registers of earlier epochs may have been further
+	confirmed uint64 // a value from an earlier epoch than this is unconfirmed
 }
 
 type word struct {
@@ -31,7 +31,7 @@ func (w word) newer(than word) bool {
 	return w.epoch > than.epoch || w.epoch == than.epoch && w.version > than.version
 }
 
-// recovered puts back what the cell had at a version.
+// recovered resets the cell to its value at a version, as a recovery with data loss does.
 func (c *cell) recovered(version uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,7 +51,7 @@ func (c *cell) state() word {
 	return c.now
 }
 
-// clientOf is one host's way to a cell.
+// clientOf is one host's client for a cell. Its receipt is the newest value that it has seen.
 type clientOf struct {
 	*cell
 	seen word
@@ -121,7 +121,7 @@ func (c *clientOf) Prove(_ context.Context, receipt []byte) error {
 	return c.result()
 }
 
-// TestRecoveredRegister: a register that has fallen behind learns the newest version from the store, whatever the store does first.
+// After a recovery has set a register back, the store's receipt brings it up to date, whichever operation comes first.
 func TestRecoveredRegister(t *testing.T) {
 	t.Parallel()
 	for _, back := range []uint64{0, 1, 3, 4} {
@@ -157,7 +157,7 @@ func TestRecoveredRegister(t *testing.T) {
 					o.Register = &clientOf{cell: c}
 					m = use(t, o, m)
 					if got := contents(t, m); got != "n=4" {
-						t.Errorf("%q", got)
+						t.Errorf("contents after the recovery = %q, want n=4", got)
 					}
 					mustPut(t, m, "n", "5")
 					if w := c.state(); w.version != 7 {
@@ -169,7 +169,7 @@ func TestRecoveredRegister(t *testing.T) {
 	}
 }
 
-// TestOutdatedHostDoesNotConfirmARecoveredRegister: a host that has not looked for a while does not make the register believe in what it knows.
+// After a recovery, a host that has missed some commits must not confirm the register with its outdated receipt.
 func TestOutdatedHostDoesNotConfirmARecoveredRegister(t *testing.T) {
 	t.Parallel()
 	for _, back := range []uint64{0, 1, 5} {
@@ -189,15 +189,15 @@ func recoveredOfMany(t *testing.T, back uint64) {
 	}
 	c.recovered(back)
 	if got := contents(t, late); got != "n=5" {
-		t.Errorf("%q", got)
+		t.Errorf("the outdated host reads %q, want n=5", got)
 	}
 	mustPut(t, late, "late", "")
 	if got := contents(t, m); got != "late= n=5" {
-		t.Errorf("%q", got)
+		t.Errorf("the other host reads %q, want \"late= n=5\"", got)
 	}
 }
 
-// TestReadOnlyOpenPresentsNoReceipt: looking at a store leaves its register as it is, also one that waits for a receipt.
+// A read-only open does not change the register, even one that waits for a receipt.
 func TestReadOnlyOpenPresentsNoReceipt(t *testing.T) {
 	t.Parallel()
 	for where, o := range map[string]persist.Options{"files": {Files: persisttest.NewFiles()}, "table": {Table: new(persisttest.Table)}} {
@@ -217,7 +217,7 @@ func TestReadOnlyOpenPresentsNoReceipt(t *testing.T) {
 	}
 }
 
-// TestRegisterTimeoutIsRetriedOnce: a register that takes a version and does not answer in time is asked once more.
+// A swap that times out is retried once.
 func TestRegisterTimeoutIsRetriedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -227,7 +227,7 @@ func TestRegisterTimeoutIsRetriedOnce(t *testing.T) {
 		mustPut(t, m, "a", "1")
 		register.left = 2
 		if err := put(t.Context(), m, "a", "2"); !errors.Is(err, persist.ErrFailed) {
-			t.Errorf("it never answers: %v", err)
+			t.Errorf("a write after two timeouts = %v, want ErrFailed", err)
 		}
 	})
 }

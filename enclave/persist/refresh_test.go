@@ -25,7 +25,7 @@ func valueOf(ctx context.Context, t *testing.T, m *persist.Map) (value string) {
 	return value
 }
 
-// TestSince: a transaction sees all commits from before its Instant, and asks for later ones only if it has to ask anyway.
+// A transaction under Since sees all commits from before its Instant. It skips the refresh if the Map has refreshed since then.
 func TestSince(t *testing.T) {
 	t.Parallel()
 	g := newGatherer(t, new(persisttest.Table))
@@ -41,24 +41,24 @@ func TestSince(t *testing.T) {
 	}
 	mustPut(t, writer, "v", "2")
 	if got := valueOf(since, t, m); got != "1" {
-		t.Errorf("it has looked a second time: %s", got)
+		t.Errorf("a second read with the same instant = %s, want 1 without a refresh", got)
 	}
 	if got := valueOf(persist.Since(t.Context(), persist.Instant{}), t, m); got != "2" {
 		t.Errorf("without an instant: %s", got)
 	}
 
-	// A look for an early instant is a whole one, because later transactions rely on it.
+	// A refresh for an early instant must still fetch the newest state, because later transactions rely on it.
 	early := persist.Now()
 	valueOf(t.Context(), t, other) // the heads are as new as that instant now
 	mustPut(t, writer, "v", "3")
 	late := persist.Now()
 	valueOf(persist.Since(t.Context(), early), t, m)
 	if got := valueOf(persist.Since(t.Context(), late), t, m); got != "3" {
-		t.Errorf("after a look for an earlier instant: %s", got)
+		t.Errorf("a read after a refresh for an earlier instant = %s, want 3", got)
 	}
 }
 
-// TestReadersDoNotWaitForWriters: while a commit of another host waits for the register, readers get the version before it at once.
+// While a commit of another host waits for the register, readers get the version before it at once.
 func TestReadersDoNotWaitForWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherer(t, new(persisttest.Table))
@@ -83,7 +83,8 @@ func TestReadersDoNotWaitForWriters(t *testing.T) {
 	})
 }
 
-// TestSinceAfterARestore: the first commit after a restore skips numbers. A writer that shares a look with that commit goes on from the right one.
+// The first commit after a restore skips register versions. A writer that shares its refresh must continue from the right
+// version.
 func TestSinceAfterARestore(t *testing.T) {
 	t.Parallel()
 	for _, padding := range []int{0, 70_000} {
@@ -121,7 +122,7 @@ func (o onlyNewest) Head(ctx context.Context, store string, _ uint64) (persist.H
 	return o.Table.Head(ctx, store, 0)
 }
 
-// TestReaderFromBeforeARestore: a reader knows a version that people have given up. It does not go on with that one, whatever the table shows.
+// A reader has a version that an accepted restore has discarded. It must stop using that version, whatever the table shows.
 func TestReaderFromBeforeARestore(t *testing.T) {
 	t.Parallel()
 	table, r := new(persisttest.Table), new(persisttest.Register)
@@ -137,7 +138,7 @@ func TestReaderFromBeforeARestore(t *testing.T) {
 	}
 }
 
-// TestSinceAndALateWriter: a writer that has saved its look comes too late. It finds that out, and reports no rollback.
+// A writer that skips its refresh starts from an outdated version. It retries, and reports no rollback.
 func TestSinceAndALateWriter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherer(t, new(persisttest.Table))
@@ -153,12 +154,12 @@ func TestSinceAndALateWriter(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := contents(t, other); got != "large= n=3" {
-			t.Errorf("it has %s", got)
+			t.Errorf("contents = %s, want \"large= n=3\"", got)
 		}
 	})
 }
 
-// reading is a register that reads a Map with the context that it is given, as one does that is kept there.
+// reading is a register that passes the context of Read to a hook. It stands for a register that is stored in a Map.
 type reading struct {
 	*persisttest.Register
 	read func(context.Context)
@@ -169,7 +170,7 @@ func (r reading) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return r.Register.Read(ctx)
 }
 
-// TestSinceDoesNotApplyToRegisterReads: later transactions rely on a look. So a register in another Map does not answer from an earlier one.
+// Later transactions rely on each refresh, so a register that is stored in another Map must not inherit the caller's Since.
 func TestSinceDoesNotApplyToRegisterReads(t *testing.T) {
 	t.Parallel()
 	o := tableOptions(t, new(persisttest.Table), new(persisttest.Register))

@@ -22,9 +22,9 @@ import (
 type rotatingKeys struct {
 	mu             sync.Mutex
 	oldest, newest uint64
-	away           error    // the answer to every question
+	away           error    // if set, Ask and Key fail with it
 	disabled       uint64   // this version and all before it are refused
-	refused        []uint64 // for that reason
+	refused        []uint64 // the disabled versions that were requested
 }
 
 var errDisabled = errors.New("the version is disabled")
@@ -174,7 +174,7 @@ func TestMoreRotationsThanAHeadHasRoomFor(t *testing.T) {
 	})
 }
 
-// Released programs give one key, and the store does not say which version that was.
+// Older programs pass a single key, so their stores record no key version. Open must find it.
 func TestStoreOfAnUnknownKeyVersion(t *testing.T) {
 	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		keys.set(1, 5)
@@ -187,7 +187,7 @@ func TestStoreOfAnUnknownKeyVersion(t *testing.T) {
 
 		m = mustOpen(t, o)
 		if s, _ := m.Stats(); s.KeyVersion != 3 || s.FirstKeyVersion != 3 {
-			t.Errorf("%+v", s)
+			t.Errorf("Stats = %+v, want 3 as the current and first key version", s)
 		}
 		m.Close()
 		keys.set(3, 3)
@@ -233,7 +233,7 @@ func TestRefusalsAroundARotation(t *testing.T) {
 	})
 }
 
-// A build that was shut out has version 1, and the host tells it what the register holds. It makes up the next version.
+// A revoked build has key version 1, and learns the register's value from the host. The next commit that it forges is refused.
 func TestOldKeyCannotMakeUpTheNextVersion(t *testing.T) {
 	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
@@ -257,7 +257,8 @@ func TestOldKeyCannotMakeUpTheNextVersion(t *testing.T) {
 	})
 }
 
-// The same, and the label claims the newest version. The victim has had the store open since version 1, so it knows that key.
+// As above, but the forged head claims the newest key version. The victim has had the store open since version 1, so it still
+// has that key.
 func TestOldKeyCannotClaimTheNewestVersion(t *testing.T) {
 	t.Parallel()
 	keys, table := firstKeys(), &swappedTable{new(persisttest.Table)}
@@ -345,7 +346,7 @@ func TestRekeyOnAFullDisk(t *testing.T) {
 	if contents(t, m) != want {
 		t.Fatal("the store has changed")
 	}
-	disk.room += 2 << 20 // room for one step, and not for a second copy
+	disk.room += 2 << 20 // enough for one step, but not for a second copy
 	mustRekey(t, m, 2)
 	m.Close()
 	wantWhole(t, o, want)
@@ -417,7 +418,7 @@ func TestCopiesInTheMiddleOfARotation(t *testing.T) {
 				Register: func(string) (persist.Register, error) { return o.Register, nil }, Keys: func(string) persist.KeyVersions { return keys },
 			}).Copy(t.Context(), &raw)
 			if err != nil || len(stores) != 1 {
-				t.Fatal(stores, err)
+				t.Fatalf("Copy = %v, %v; want one store", stores, err)
 			}
 			table := new(persisttest.Table)
 			copied, restored.Table = stores[0].Copied, table
@@ -427,7 +428,7 @@ func TestCopiesInTheMiddleOfARotation(t *testing.T) {
 			})
 		}
 		if err != nil || copied.KeyVersion != 2 {
-			t.Fatalf("%+v, %v", copied, err)
+			t.Fatalf("copy and restore = %+v, %v; want key version 2", copied, err)
 		}
 		keys.set(2, 2)
 		restored.Group, restored.Register, restored.NoFreshnessUnsafe = nil, nil, true
@@ -467,7 +468,7 @@ func TestMapContinuesInATable(t *testing.T) {
 		return err
 	})
 	if err != nil || !m.Shared() {
-		t.Fatal(err)
+		t.Fatalf("ContinueIn during a View: %v, want no error and a shared Map", err)
 	}
 	shared := o
 	shared.Files, shared.Table = nil, table
@@ -481,7 +482,8 @@ func TestMapContinuesInATable(t *testing.T) {
 	wantOpen(t, o, persist.ErrRolledBack)
 }
 
-// A store that was never rotated does not name its version. So each disabled version is asked for, and none makes it look foreign.
+// A store that was never rotated records no key version. Open requests each disabled version, and reports the refusal instead
+// of ErrWrongKey.
 func TestStoreUnderADisabledKey(t *testing.T) {
 	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)

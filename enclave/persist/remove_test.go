@@ -51,7 +51,7 @@ func TestRemove(t *testing.T) {
 	for name, files := range map[string]persist.Files{"memory": persisttest.NewFiles(), "directory": persist.Dir(t.TempDir())} {
 		for _, released := range []bool{false, true} {
 			o := storeIn(t, files, released)
-			m, err := persist.Open(t.Context(), o) // moves it
+			m, err := persist.Open(t.Context(), o) // converts a store of format 1
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -79,7 +79,7 @@ func TestRemove(t *testing.T) {
 	}
 }
 
-// TestCrashDuringRemove: afterwards the store is gone, or opens as before.
+// Afterwards the store is gone, or opens as before.
 func TestCrashDuringRemove(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -115,7 +115,7 @@ func TestCrashDuringRemove(t *testing.T) {
 	}
 }
 
-// TestRemoveUnfinished: what a Create or a move to the present format has left behind goes as well.
+// Remove also deletes the file of an unfinished Create or format conversion.
 func TestRemoveUnfinished(t *testing.T) {
 	t.Parallel()
 	for _, there := range []bool{true, false} {

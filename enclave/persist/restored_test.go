@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// restore puts back a backup of the whole table, with the store a in it, and people accept it.
+// restore rolls the heads and the store "a" back to a backup, and accepts it.
 func (g *gatherer) restore(table, backup *persisttest.Table) {
 	g.t.Helper()
 	table.PutBack("heads", backup)
@@ -18,8 +18,8 @@ func (g *gatherer) restore(table, backup *persisttest.Table) {
 	letTake(g.t, g.top, refused(g.t, g.options("heads", g.top)))
 }
 
-// TestLostChangesStayLost: people have accepted a backup of the whole table. The next version of a store may have been on its way when the backup was
-// made, so it counts if the table has it. The host cannot bring back what came after that one.
+// A backup of the whole table is accepted. A store's next version may have been in flight during the backup, so it is valid
+// too. The host cannot bring back any later version.
 func TestLostChangesStayLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
@@ -41,14 +41,14 @@ func TestLostChangesStayLost(t *testing.T) {
 			table.PutBack("a", past[1])
 			mustPut(t, m, "w", "new")
 			if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1 w=new" {
-				t.Errorf("it has %s", got)
+				t.Errorf("contents = %s, want \"v=1 w=new\"", got)
 			}
 			past = append(past, table.Clone())
 		}
 	})
 }
 
-// TestWriterFromBeforeARestore: the host stops a process in the middle of a transaction. It lets the process go on when the store has had as many
+// The host stops a process in the middle of a transaction. It lets the process go on when the store has had as many
 // commits after a restore as the restore has lost. The transaction does not replace these commits.
 func TestWriterFromBeforeARestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -72,10 +72,10 @@ func TestWriterFromBeforeARestore(t *testing.T) {
 		mustPut(t, mustOpen(t, g.at(h, "a")), "v", "confirmed")
 		mustPut(t, mustCreate(t, g.at(h, "b")), "the heads", "go on")
 		if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrRolledBack) {
-			t.Errorf("the transaction of before: %v", err)
+			t.Errorf("Commit of a transaction from before the restore = %v, want ErrRolledBack", err)
 		}
 		if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=confirmed" {
-			t.Errorf("it has %s", got)
+			t.Errorf("contents = %s, want v=confirmed", got)
 		}
 	})
 }

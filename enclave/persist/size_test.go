@@ -83,7 +83,7 @@ func TestSizeAndBytes(t *testing.T) {
 	}
 }
 
-// TestCommitMakesFewWrites: in a tree of three levels, a commit writes a leaf, what is above it in one piece, and the head.
+// In a tree of three levels, a commit writes a leaf, what is above it in one piece, and the head.
 func TestCommitMakesFewWrites(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
@@ -107,7 +107,7 @@ func TestCommitMakesFewWrites(t *testing.T) {
 	for i := range commits {
 		put(i*keys/commits, i*keys/commits+1)
 	}
-	// With the fsync. Now and then places touch, or the bitmap is written anew.
+	// The count includes the fsync. Adjacent pages sometimes save a write, and a rewritten bitmap adds one.
 	if n := files.Ops() - before; n < 3*commits || n > 4*commits+commits/5 {
 		t.Errorf("%d writes and fsyncs for %d commits", n, commits)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// ledgers are stores of one group. Transfers go from one to the next: its id is in the first store before it is in the second.
+// ledgers are the stores of one group. A transfer writes its ID to one store, and then to the next.
 type ledgers struct {
 	t     *testing.T
 	files *persisttest.Files
@@ -35,7 +35,7 @@ func (l *ledgers) options(i int) persist.Options {
 	return o
 }
 
-// transfer makes transfers until ctx ends, and calls first when there is one, perhaps again.
+// transfer makes transfers until ctx ends. It calls first after the first transfer, and again when it returns.
 func (l *ledgers) transfer(ctx context.Context, who int, first func()) (made int, err error) {
 	defer first()
 	for ; ctx.Err() == nil; made++ {
@@ -82,7 +82,7 @@ func (l *ledgers) restored(mo *persist.Moment, n int) (keys []map[string]bool) {
 	return keys
 }
 
-// Copies that are made while transactions run are of one moment: whoever sees that a transfer has arrived sees that it was sent.
+// Copies that are made during transactions are consistent across stores: each transfer that has arrived was also sent.
 func TestCopiesAreOfOneMoment(t *testing.T) {
 	t.Parallel()
 	const stores, writers, copies = 4, 3, 5
@@ -167,7 +167,7 @@ func TestCopyOutlivesClosing(t *testing.T) {
 	late := l.options(9)
 	mustPut(t, mustCreate(t, late), "new", "1")
 	if _, err := mo.Copy(t.Context(), late.Files, late.Name, new(bytes.Buffer)); !errors.Is(err, persist.ErrNotFound) {
-		t.Errorf("a store of later: %v", err)
+		t.Errorf("Copy of a store that was created after the moment = %v, want ErrNotFound", err)
 	}
 	for i, keys := range l.restored(mo, 3) {
 		if len(keys) != 50 || !keys["old0"] {
@@ -181,7 +181,7 @@ func TestCopyOutlivesClosing(t *testing.T) {
 	}
 }
 
-// What the disk has damaged does not get into a copy, and a damaged copy makes no store.
+// Copy rejects damaged pages, and Restore creates no store from a truncated copy.
 func TestDamagedDataIsNeitherCopiedNorRestored(t *testing.T) {
 	t.Parallel()
 	l := newLedgers(t, 2)
@@ -219,7 +219,7 @@ func TestDamagedDataIsNeitherCopiedNorRestored(t *testing.T) {
 	}
 }
 
-// A store that was removed and made again while others are copied is one of later, and not a damaged one.
+// A store that is removed and recreated during a copy is reported as missing at that moment, and not as damaged.
 func TestCopyOfRemovedStore(t *testing.T) {
 	t.Parallel()
 	l := newLedgers(t, 1)

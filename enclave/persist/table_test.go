@@ -41,8 +41,8 @@ func (f *flaky) Commit(ctx context.Context, store string, c *persist.Commit) err
 	return f.Table.Commit(ctx, store, c)
 }
 
-// TestHostsShareATable: hosts that add to one number at a time, over a table and a register that lose answers, lose no addition and
-// make none twice.
+// Hosts increment one counter concurrently, while the table and the register lose responses. No increment is lost or applied
+// twice.
 func TestHostsShareATable(t *testing.T) {
 	t.Parallel()
 	table, register := &flaky{Table: new(persisttest.Table)}, new(persisttest.Register)
@@ -91,11 +91,11 @@ func TestHostsShareATable(t *testing.T) {
 		t.Error(err)
 	}
 	if maybe.Load() == 0 || sure.Load() < hosts*rounds/2 {
-		t.Errorf("%d acknowledged, %d unknown: the faults were not felt, or nothing else was", sure.Load(), maybe.Load())
+		t.Errorf("%d acknowledged and %d unknown outcomes, want at least half acknowledged and some unknown", sure.Load(), maybe.Load())
 	}
 }
 
-// lagging is a table whose standby is away: what it commits is there, and may not stay.
+// lagging is a table whose standby can be down. Its commits are then visible, but a failover could lose them.
 type lagging struct {
 	*persisttest.Table
 	away atomic.Bool
@@ -117,8 +117,8 @@ func (l *lagging) Lasting(ctx context.Context, store string, version uint64) (pe
 	return l.Head(ctx, store, version)
 }
 
-// TestStandbyAway: a version that a failover may take away is acknowledged by nobody, and not confirmed to the register, which would
-// then refuse the store for ever.
+// A version that a failover could lose is neither acknowledged nor written to the register. Otherwise the register would refuse
+// the store forever after the failover.
 func TestStandbyAway(t *testing.T) {
 	t.Parallel()
 	table, register := &lagging{Table: new(persisttest.Table)}, new(persisttest.Register)
@@ -146,8 +146,7 @@ func TestStandbyAway(t *testing.T) {
 	}
 }
 
-// TestHostsSeeEachOther: what one host has committed, the next transaction of another one finds, and a writer that was
-// overtaken is told and may go on.
+// A host's next transaction sees another host's commits. A writer that loses a race gets ErrConflict, and can write again.
 func TestHostsSeeEachOther(t *testing.T) {
 	t.Parallel()
 	table, register := new(persisttest.Table), new(persisttest.Register)
@@ -178,7 +177,7 @@ func TestHostsSeeEachOther(t *testing.T) {
 	}
 }
 
-// hooked is a register that calls before its next Swap.
+// hooked is a register that runs a hook before its next Swap.
 type hooked struct {
 	*persisttest.Register
 	before func()
@@ -192,8 +191,8 @@ func (r *hooked) Swap(ctx context.Context, version uint64, digest [32]byte) erro
 	return r.Register.Swap(ctx, version, digest)
 }
 
-// TestForkedTable: the database takes a version, and its host then shows another history, which the register has confirmed. The writer is
-// not told that its transaction happened, however far the others went on.
+// The database stores a commit, and then shows a fork without it, which the register has confirmed. The writer must not get an
+// acknowledgement, however long the fork is.
 func TestForkedTable(t *testing.T) {
 	t.Parallel()
 	for further := 1; further <= 4; further++ {
@@ -231,14 +230,14 @@ func TestForkedTable(t *testing.T) {
 			}
 			if same {
 				if got := contents(t, m); got != fmt.Sprintf("a=2 b=%d", further-1) {
-					t.Errorf("%q", got)
+					t.Errorf("contents = %q, want a=2 b=%d", got, further-1)
 				}
 			}
 		}
 	}
 }
 
-// TestTableRollbackIsDetectedWithoutARegister: a host that has seen a version takes no earlier one, and no other in its place, even without a register.
+// Even without a register, a host that has seen a version rejects an earlier one, and a different one with the same number.
 func TestTableRollbackIsDetectedWithoutARegister(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
@@ -252,7 +251,7 @@ func TestTableRollbackIsDetectedWithoutARegister(t *testing.T) {
 	mustPut(t, m, "a", "1")
 	refused := func(what string) {
 		if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrRolledBack) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("View with %s = %v, want ErrRolledBack", what, err)
 		}
 	}
 	if err := host.SetPieces(before); err != nil {
@@ -263,7 +262,7 @@ func TestTableRollbackIsDetectedWithoutARegister(t *testing.T) {
 	refused("another in its place")
 }
 
-// late is a table whose store is made by another host just when this one has seen that there is none.
+// late is a table in which another host creates the store just before this host's first commit.
 type late struct {
 	*persisttest.Table
 	make func()
@@ -277,7 +276,7 @@ func (l *late) Commit(ctx context.Context, store string, c *persist.Commit) erro
 	return l.Table.Commit(ctx, store, c)
 }
 
-// TestHostsMakeOneStore: hosts that find no store at the same time go on with one.
+// Two hosts that race to create a store end up sharing one.
 func TestHostsMakeOneStore(t *testing.T) {
 	t.Parallel()
 	table, register := new(persisttest.Table), new(persisttest.Register)

@@ -16,10 +16,10 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// showing is a table whose snapshots are what a test wants.
+// showing is a table whose snapshots a test can alter.
 type showing struct {
 	*persisttest.Table
-	change     func(shown *persisttest.Table) // what a snapshot has
+	change     func(shown *persisttest.Table) // alters each new snapshot
 	pages      func(asked []persist.StorePage, rows [][]byte)
 	after      func() // is called when a snapshot has been taken
 	onlyNewest bool   // heads of earlier versions are gone
@@ -63,7 +63,7 @@ func (s shownRows) Pages(ctx context.Context, asked []persist.StorePage) ([][]by
 	return rows, err
 }
 
-// copying is a site whose stores are copied.
+// copying is a table with open stores, for tests of TableCopy.
 type copying struct {
 	*gatherer
 	shown  *showing
@@ -118,7 +118,8 @@ func (c *copying) copy(expected ...string) (raw []byte, stores map[string]persis
 	return out.Bytes(), stores, err
 }
 
-// restored copies the site, and goes on with the copy after people have accepted the states that have a register. Between runs before they do.
+// restored copies the table, calls between, and switches to a table that is restored from the copy. It accepts each restored
+// state that has its own register.
 func (c *copying) restored(between func()) map[string]persist.CopiedStore {
 	c.t.Helper()
 	raw, stores, err := c.copy()
@@ -175,7 +176,7 @@ func TestTableCopyWhileOthersCommit(t *testing.T) {
 	inBothModes(t, func(t *testing.T, withHeads bool) {
 		c := newCopying(t, withHeads, "a", "b", "large")
 		large := strings.Repeat("x", 100_000)
-		for i := range 60 { // more than one question asks for, and nodes below the root
+		for i := range 60 { // more pages than one query fetches, in a tree of several levels
 			mustPut(t, c.maps["large"], fmt.Sprint("v", i), large, fmt.Sprintf("%0900d", i), "")
 		}
 		n := 0
@@ -200,7 +201,7 @@ func TestTableCopyWhileOthersCommit(t *testing.T) {
 		}
 		for name, s := range stores {
 			if s.Err != nil || (s.Registered > 0) != (name == "heads" || !withHeads) {
-				t.Errorf("%s: %+v", name, s)
+				t.Errorf("copied store %s = %+v, want no error, and a register version only outside the heads", name, s)
 			}
 		}
 		mustPut(t, mustOpen(t, c.of("a")), "k", "goes on")
@@ -214,7 +215,7 @@ func TestTableCopyMovesRegistersFirst(t *testing.T) {
 		c.start()
 		stores := c.restored(func() { mustPut(t, mustOpen(t, c.of("idle")), "k", "lost") })
 		if got := c.value("idle", "k"); got != "first" || stores["idle"].Registered != 0 {
-			t.Errorf("it has %q: %+v", got, stores["idle"])
+			t.Errorf("restored value = %q, want first, with a register version only outside the heads: %+v", got, stores["idle"])
 		}
 	})
 }
@@ -236,7 +237,8 @@ func (c *copying) unconfirmed() *persisttest.Table {
 	return fork
 }
 
-// A host died long ago between the table and the heads, and the version before its own is gone. The copy confirms that version, as any host would.
+// A host died after writing a version but before updating the heads, and the previous version has been deleted. The copy
+// confirms the new version, as any host would.
 func TestTableCopyConfirmsWhatADeadHostLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCopying(t, true, "victim")
@@ -248,7 +250,7 @@ func TestTableCopyConfirmsWhatADeadHostLeft(t *testing.T) {
 			}
 		})
 		if got := c.value("victim", "k"); got != "never confirmed" {
-			t.Errorf("it has %q: %+v", got, stores)
+			t.Errorf("restored value = %q, want that of the dead host's commit: %+v", got, stores)
 		}
 	})
 }
@@ -262,7 +264,7 @@ func mustHead(t *testing.T, table persist.Table, store string) persist.Head {
 	return h
 }
 
-// A store whose register cannot move to the heads is copied with that register, which people accept beside that of the heads.
+// A store that cannot migrate to the heads is copied with its own register, which needs a separate acceptance.
 func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCopying(t, true, "gathered")
@@ -271,7 +273,7 @@ func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
 		mustPut(t, m, "k", "first")
 		stores := c.restored(func() { mustPut(t, m, "k", "lost") })
 		if got := c.value("apart", "k"); got != "first" || stores["apart"].Registered == 0 || stores["gathered"].Registered != 0 {
-			t.Errorf("it has %q: %+v", got, stores)
+			t.Errorf("restored value = %q, want first, with a register version only outside the heads: %+v", got, stores)
 		}
 	})
 }
@@ -345,7 +347,8 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 	}
 }
 
-// A store comes under the heads after the copy has looked at it, and before the moment. The snapshot has these heads, and hides what they name.
+// A store migrates to the heads after the copy has inspected it, but before the snapshot. The snapshot has the new heads, but
+// hides the version that they name.
 func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 	for want, before := range map[error][]string{persist.ErrNotFound: nil, persist.ErrRolledBack: {"victim"}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -373,7 +376,7 @@ func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 	}
 }
 
-// Old heads with the old stores that they name are a whole state, and are no copy of today. Nor are heads whose register has failed.
+// The copy rejects old heads, even with the matching old stores. It also rejects heads that the register never confirmed.
 func TestTableCopyWantsTheNewestHeads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCopying(t, true, "a")
@@ -400,7 +403,8 @@ func TestTableCopyWantsTheNewestHeads(t *testing.T) {
 	})
 }
 
-// Stores that are made while a copy begins get a later moment. If that goes on, they are named.
+// If stores are created while a copy begins, it takes a later snapshot. If that keeps happening, it lists the newest store as
+// left out.
 func TestTableCopyWhileStoresAreMade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, made := newCopying(t, false, "a"), 0
@@ -424,7 +428,7 @@ func TestTableCopyWhileStoresAreMade(t *testing.T) {
 	})
 }
 
-// The questions to the table grow with the bytes, and not with the stores.
+// The number of queries grows with the amount of data, and not with the number of stores.
 func TestTableCopyOfManyStores(t *testing.T) {
 	t.Parallel()
 	const stores = 600
@@ -440,14 +444,14 @@ func TestTableCopyOfManyStores(t *testing.T) {
 	making.Wait()
 	shown := c.shown
 	if got := c.restored(func() {}); len(got) != stores+1 || shown.questions > stores/20 {
-		t.Errorf("%d stores with %d questions", len(got), shown.questions)
+		t.Errorf("copied %d stores with %d queries, want 601 with at most 30", len(got), shown.questions)
 	}
 	if got := c.value("599", "k"); got != "599" {
 		t.Errorf("the last store has %q", got)
 	}
 }
 
-// A copy that is cut, goes on behind its end, or has other records is refused.
+// RestoreRows rejects a truncated copy, trailing bytes, and invalid records.
 func TestRestoreRowsRefuses(t *testing.T) {
 	t.Parallel()
 	raw, _, err := newCopying(t, true, "a").copy()

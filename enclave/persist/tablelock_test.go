@@ -14,10 +14,10 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// trip is the time of one way to the table or the register.
+// trip is the one-way latency to the table or the register.
 const trip = 200 * time.Microsecond
 
-// distantTable takes time for each question, and counts them.
+// distantTable delays and counts round trips.
 type distantTable struct {
 	persisttest.Table
 	trips atomic.Int64
@@ -44,7 +44,7 @@ func (d *distantTable) CommitAll(ctx context.Context, all []persist.StoreCommit)
 	return d.Table.CommitAll(ctx, all)
 }
 
-// queueTable gives turns in the order of arrival.
+// queueTable grants each store's lock in the order of arrival.
 type queueTable struct {
 	distantTable
 	turns sync.Map // a channel for each store
@@ -112,7 +112,8 @@ func slowestPut(t *testing.T, m *persist.Map) (slowest time.Duration) {
 	return slowest
 }
 
-// A busy host needs hardly more than its commits. Direct commits of other hosts, and its own, still get through soon.
+// A busy host retains the table lock, and so needs about one round trip for a commit. Direct commits to the heads, by other
+// hosts or by itself, still finish soon.
 func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 4} {
@@ -130,7 +131,7 @@ func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 			if swaps < 30 || trips > swaps*13/10 {
 				t.Errorf("%d stores: %d trips to the table for %d commits", n, trips, swaps)
 			}
-			if took := slowestPut(t, other); took > 200*time.Millisecond { // a lost try, the kept turn, and a commit
+			if took := slowestPut(t, other); took > 200*time.Millisecond { // a failed attempt, the wait for the retained lock, and a commit
 				t.Errorf("%d stores: another host has waited for %v", n, took)
 			}
 			if took := slowestPut(t, own); took > 30*time.Millisecond {
@@ -139,7 +140,7 @@ func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 			stop()
 			time.Sleep(110 * time.Millisecond)
 			if len(table.turn("heads")) > 0 {
-				t.Errorf("%d stores: an idle host keeps the turn", n)
+				t.Errorf("%d stores: an idle host still holds the table lock", n)
 			}
 		})
 	}
@@ -202,7 +203,7 @@ func TestLingeringGroupsStillYield(t *testing.T) {
 			}
 		}
 		if got := table.asked.Load() - asked; got < 2 {
-			t.Errorf("other hosts have had %d turns in 600 ms", got)
+			t.Errorf("the busy host requested the lock %d times in 600 ms, want at least 2", got)
 		}
 	})
 }
@@ -234,7 +235,7 @@ func TestGroupedUpdateWaitsForItsOutcome(t *testing.T) {
 		defer cancel()
 		err := m.UpdateGrouped(ctx, func(tx *persist.Tx) error { _, err := increment(tx); return err })
 		if got := contents(t, m); err != nil || got != "n=1" {
-			t.Errorf("%s, %v", got, err)
+			t.Errorf("contents = %s, %v; want n=1 despite the deadline", got, err)
 		}
 	})
 }

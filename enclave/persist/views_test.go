@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestCallbackErrorsAreReturnedUnwrapped: programs compare what View and Update return with the very error that their function gave.
+// View and Update return a callback's error unwrapped, because programs compare it with ==.
 func TestCallbackErrorsAreReturnedUnwrapped(t *testing.T) {
 	t.Parallel()
 	m := mustCreate(t, unsafeOptions(t, persisttest.NewFiles()))
@@ -38,7 +38,7 @@ func spread(t *testing.T, o persist.Options) *persist.Map {
 	return mustOpen(t, o)
 }
 
-// TestReadingAfterTheEnd: a View that outlives its Map, and a loop whose transaction ended within, read nothing that may be gone.
+// A View fails once its Map is closed, and a Scan stops once its transaction ends. Neither may read pages that were freed.
 func TestReadingAfterTheEnd(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]persist.Options{
@@ -76,7 +76,7 @@ func TestReadingAfterTheEnd(t *testing.T) {
 	}
 }
 
-// TestReadersDoNotWaitForTheDisk: what Dir gives may be read while an fsync runs.
+// The files of Dir can be read during an fsync, and a Map makes use of that.
 func TestReadersDoNotWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	f, err := persist.Dir(t.TempDir()).Create("file")
@@ -101,7 +101,7 @@ func TestReadersDoNotWaitForTheDisk(t *testing.T) {
 	}
 }
 
-// slowFiles call within while they sync.
+// slowFiles call the hook within during each Sync.
 type slowFiles struct {
 	*persisttest.Files
 	within func()
@@ -129,8 +129,8 @@ func (f *slowFile) Sync() error {
 	return f.File.Sync()
 }
 
-// TestReadersBesideWriters: while pages are written, moved and used again, each View reads one state as a whole, from the disk; and
-// Close ends Views that go on.
+// Each View reads one consistent state from the disk while pages are written, relocated and reused. Close ends the Views that
+// are still running.
 func TestReadersBesideWriters(t *testing.T) {
 	t.Parallel()
 	for name, files := range map[string]persist.Files{"disk": persist.Dir(t.TempDir()), "memory": persisttest.NewFiles()} {

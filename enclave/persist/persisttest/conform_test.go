@@ -13,7 +13,7 @@ func TestTableConforms(t *testing.T) {
 	persisttest.ConformTable(t, func(testing.TB) persist.Table { return table })
 }
 
-// TestAttack: the adversary tries all that it says. With a register it finds nothing.
+// Attack makes the expected number of attempts, and none succeeds against a store with a register.
 func TestAttack(t *testing.T) {
 	key, err := secret.New(make([]byte, 32))
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The limits of a configuration are those that it names.
+// Config accepts values at its documented limits, and rejects those beyond.
 func TestConfigLimits(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -24,7 +24,7 @@ func TestConfigLimits(t *testing.T) {
 		"kept too briefly":   {Config{Timeout: time.Second, Keep: minKeep + 2*time.Second - 1}, false},
 	} {
 		if _, err := c.cfg.withDefaults(); c.good && err != nil || !c.good && !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: withDefaults = %v, want success: %t, or else ErrConfig", name, err, c.good)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
-// asker is the superuser of a server.
+// asker connects to a server as its superuser.
 func asker(t *testing.T, s *postgrestest.Server) *pgx.Conn {
 	t.Helper()
 	c, err := pgx.Connect(t.Context(), s.Admin())
@@ -26,7 +26,7 @@ func asker(t *testing.T, s *postgrestest.Server) *pgx.Conn {
 	return c
 }
 
-// until asks again and again, until the answer is true. It ends the test when the call that this is about ends before.
+// until repeats a query until it returns true. It fails the test if the observed call reports to done first.
 func until(t *testing.T, c *pgx.Conn, done <-chan error, sql string, args ...any) {
 	t.Helper()
 	again := time.NewTicker(5 * time.Millisecond)
@@ -60,8 +60,8 @@ func cancelWait(t *testing.T, c *pgx.Conn, done <-chan error) {
 	until(t, c, done, "select exists (select"+waiting+" and xact_start > $1)", begun)
 }
 
-// TestCommitsWaitForTheStandby takes the synchronous standby away. PostgreSQL then commits for itself when the wait is cancelled, by
-// the end of the caller's time or by somebody else. Nothing of that is acknowledged before the standby has it.
+// TestCommitsWaitForTheStandby stops the synchronous standby. PostgreSQL then commits locally when the wait is cancelled, by a
+// timeout or by another session. No such commit may be acknowledged before the standby has it.
 func TestCommitsWaitForTheStandby(t *testing.T) {
 	testtier.Long(t)
 	primary := postgrestest.Start(t)
@@ -77,7 +77,7 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 	if err := short.Commit(t.Context(), "short", newCommit(2, "me", 10)); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "standby") {
 		t.Errorf("a commit that the standby lacks: got %v, want ErrUnknown with the cause", err)
 	}
-	wantHead(t, short, "short", 0, "me/2") // this is what must not pass for an answer
+	wantHead(t, short, "short", 0, "me/2") // visible on the primary, which must not count as durable
 	if h, err := short.Lasting(t.Context(), "short", 2); !errors.Is(err, ErrUnavailable) || h.Version != 0 {
 		t.Errorf("Lasting: got version %d, %v, want ErrUnavailable", h.Version, err)
 	}
@@ -89,7 +89,7 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 	}
 
 	server, done := asker(t, primary), make(chan error, 1)
-	until(t, server, done, "select not exists (select"+waiting+")") // what was given up has ended
+	until(t, server, done, "select not exists (select"+waiting+")") // the calls that timed out no longer wait
 	go func() { done <- table.Commit(t.Context(), "cancelled", newCommit(2, "me", 10)) }()
 	cancelWait(t, server, done)
 	standby.Run(t)

@@ -40,7 +40,7 @@ func wantHead(t *testing.T, table *Table, store string, version uint64, sealed s
 	}
 }
 
-// await returns when something was lost, and ends the test if the commit that was to lose it is over before.
+// await waits until the proxy has dropped a message. It fails the test if the commit ends first.
 func await(t *testing.T, lost <-chan struct{}, done <-chan error) {
 	t.Helper()
 	select {
@@ -78,7 +78,7 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// hurried is a host whose calls give up soon.
+// hurried opens a Table whose calls time out after 300 ms.
 func hurried(t *testing.T, c Config) *Table {
 	t.Helper()
 	table := open(t, c)
@@ -86,7 +86,7 @@ func hurried(t *testing.T, c Config) *Table {
 	return table
 }
 
-// testLostAnswers loses a commit on its way there, and the answer on its way back. Both end as what they are.
+// testLostAnswers drops a commit's request, and then a commit's response. Commit must report the true outcome of both.
 func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
 	table, other := open(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: server.URL()})
@@ -100,7 +100,7 @@ func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	commit(t, table, "s", newCommit(3, "me", 10))
 	wantHead(t, other, "s", 0, "me/3")
 
-	// The caller gives up before anybody could ask: the error says so, and the head tells later.
+	// The caller cancels before Commit can check the outcome. The error is ErrUnknown, and the head later shows the commit.
 	lost := proxy.LoseAnswer()
 	proxy.Refuse(true)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -125,7 +125,8 @@ func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	wantHead(t, table, "s", 0, "me/4")
 }
 
-// testOvertakenWhileLost loses the answer to a commit, and another host writes the next version before anybody can ask.
+// testOvertakenWhileLost drops a commit's request or response, and lets another host commit before the first can check the
+// outcome.
 func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
 	table, other := open(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: server.URL()})
@@ -148,10 +149,10 @@ func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema st
 	}
 	wantHead(t, other, "answer", 1, "me/1")
 	if err := during("request", proxy.LoseRequest(), 1); !errors.Is(err, persist.ErrConflict) {
-		t.Errorf("version 1 is another host's, and who lost was told %v", err)
+		t.Errorf("a commit that lost version 1 to another host = %v, want ErrConflict", err)
 	}
 	wantHead(t, other, "request", 1, "other/1")
-	// With others in the same step.
+	// The same cases, with a second store in the commit.
 	along := func(n uint64) persist.StoreCommit {
 		return persist.StoreCommit{Store: "common", Commit: newCommit(n, "me", 10)}
 	}
@@ -160,13 +161,13 @@ func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema st
 	}
 	err := during("request-2", proxy.LoseRequest(), 1, along(2))
 	if refused, ok := errors.AsType[*persist.Refused](err); !ok || !slices.Equal(refused.Stores, []string{"request-2"}) {
-		t.Errorf("one of two stores is another host's, and who lost was told %v", err)
+		t.Errorf("a commit that lost one of two stores to another host = %v, want Refused for that store", err)
 	}
 	wantHead(t, other, "common", 0, "me/1")
 	commit(t, other, "common", newCommit(2, "other", 10))
 }
 
-// testLateAnswers holds back what the server says for longer than a call has.
+// testLateAnswers delays the server's responses beyond the timeout of a call.
 func testLateAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
 	table, patient := hurried(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: proxy.URL()})
@@ -191,7 +192,7 @@ func testLateAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	commit(t, patient, "s", newCommit(2, "me", 10))
 }
 
-// testLosersSendNoPages measures what a commit sends that comes too late.
+// testLosersSendNoPages checks that a commit with a conflict does not send its pages.
 func testLosersSendNoPages(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
 	table := open(t, Config{Schema: schema, URL: proxy.URL()})
@@ -369,7 +370,7 @@ func TestFewConnections(t *testing.T) {
 	all.Wait()
 }
 
-// TestFullDisk fills the disk. The commit that does not fit changes nothing, and the next one goes on once there is room.
+// TestFullDisk fills the disk. The commit that does not fit changes nothing, and the next one succeeds once space is freed.
 func TestFullDisk(t *testing.T) {
 	testtier.Long(t)
 	server := postgrestest.Start(t, "autovacuum=off") // only the test writes to the disk

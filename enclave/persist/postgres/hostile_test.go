@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// talker is a connection on which all has been said already.
+// talker is a connection that replays prepared bytes, and discards writes.
 type talker struct{ io.Reader }
 
 func (*talker) Write(b []byte) (int, error)      { return len(b), nil }
@@ -32,7 +32,7 @@ func (*talker) SetDeadline(time.Time) error      { return nil }
 func (*talker) SetReadDeadline(time.Time) error  { return nil }
 func (*talker) SetWriteDeadline(time.Time) error { return nil }
 
-// ask connects to a server that says answers, whatever it is asked, and lets do read them.
+// ask calls do with a connection to a fake server, which sends the given bytes whatever it is asked.
 func ask(t testing.TB, answers []byte, do func(context.Context, *Table, *pgx.Conn) error) error {
 	t.Helper()
 	return askReader(t, bytes.NewReader(answers), do)
@@ -57,7 +57,7 @@ func askReader(t testing.TB, answers io.Reader, do func(context.Context, *Table,
 	return do(ctx, &Table{sql: statementsFor("x")}, conn)
 }
 
-// says encodes the messages of a server that logs somebody in and then answers a query with one row.
+// says encodes a server's messages for a successful login, and for a query result with one row.
 func says(t testing.TB, row ...[]byte) []byte {
 	t.Helper()
 	fields := []pgproto3.FieldDescription{{Name: []byte("standby"), DataTypeOID: 16, Format: 1}, {Name: []byte("n"), DataTypeOID: 20, Format: 1},
@@ -88,7 +88,7 @@ func encode(t testing.TB, messages ...pgproto3.BackendMessage) (all []byte) {
 
 func number(n byte) []byte { return []byte{0, 0, 0, 0, 0, 0, 0, n} }
 
-// FuzzAnswers has the host answer with anything. What comes back is within its limits, or an error.
+// FuzzAnswers checks that arbitrary server responses give an error, or results within the size limits.
 func FuzzAnswers(f *testing.F) {
 	f.Add(says(f, []byte{0}, number(1), []byte("page")), false)
 	f.Add(says(f, []byte{0}, number(9), []byte("page")), false)
@@ -138,7 +138,7 @@ func TestLyingServer(t *testing.T) {
 	}
 }
 
-// flood logs somebody in and then sends one message after the other, 64 MiB in all.
+// flood is a server that accepts a login, and then sends 64 MiB of messages.
 type flood struct {
 	rest    []byte
 	message func(n int) pgproto3.BackendMessage
@@ -159,7 +159,7 @@ func (f *flood) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// TestFloods has a server send for ever what pgx keeps, or could keep, beside the answers.
+// Memory stays bounded when a server floods the connection with messages that pgx could retain.
 func TestFloods(t *testing.T) {
 	testtier.Long(t)
 	text := strings.Repeat("x", 10_000)
@@ -182,7 +182,7 @@ func TestFloods(t *testing.T) {
 			runtime.KeepAlive(c)
 			return err
 		})
-		if kept := int64(after.HeapAlloc) - int64(before.HeapAlloc); err == nil || kept > 32<<20 { // other tests have memory, too; without a bound it is all that comes
+		if kept := int64(after.HeapAlloc) - int64(before.HeapAlloc); err == nil || kept > 32<<20 { // the margin is for other tests; without a bound, all 64 MiB would remain
 			t.Errorf("%s: %d bytes are kept, %v", name, kept, err)
 		}
 	}

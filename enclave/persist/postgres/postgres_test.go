@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(postgrestest.Main(m)) }
 
-// open is a host of its own.
+// open opens a Table with its own connections, as a separate host would.
 func open(t testing.TB, c Config) *Table {
 	t.Helper()
 	table, err := Open(t.Context(), c)
@@ -92,7 +92,7 @@ func TestAllQueryExecModes(t *testing.T) {
 	}
 }
 
-// Apps note the owner of a store in this form.
+// A commit may have no pages. Apps record the owner of a store in this way.
 func TestHeadWithoutPages(t *testing.T) {
 	t.Parallel()
 	url, schema := postgrestest.Schema(t)
@@ -106,7 +106,7 @@ func TestHeadWithoutPages(t *testing.T) {
 }
 
 // A site has many small stores and a large one. The server plans a prepared statement for the average store. With that plan, one page of the large
-// store must not cost a look at all of them.
+// store must not cost a scan of all its pages.
 func TestPagesOfALargeStoreAmongSmallOnes(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
@@ -138,7 +138,7 @@ func TestPagesOfALargeStoreAmongSmallOnes(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := json.Unmarshal(raw, &plans); err != nil || len(plans) != 1 || plans[0].Plan.Blocks == 0 || plans[0].Plan.Blocks > 12 {
-			t.Errorf("%s: %v\n%s", call, err, raw)
+			t.Errorf("explain %s: error %v; want one plan that reads 1 to 12 blocks, got:\n%s", call, err, raw)
 		}
 	}
 }

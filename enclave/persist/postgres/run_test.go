@@ -13,7 +13,7 @@ import (
 
 var errRefused = errors.New("connection refused")
 
-// TestRetriesUntilTimeout waits for a server that is not there, until the call's time is up or the caller's.
+// Open retries an unreachable server until its own timeout or the caller's deadline.
 func TestRetriesUntilTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := poolConfig(t, "postgres://me@192.0.2.1/x?sslmode=disable")
@@ -29,7 +29,7 @@ func TestRetriesUntilTimeout(t *testing.T) {
 		if took := time.Since(begin); took != defaultTimeout || tries < 50 || tries > 200 {
 			t.Errorf("it took %s and %d attempts, want %s and some attempts a second", took, tries, defaultTimeout)
 		}
-		// The caller's end comes between two attempts.
+		// The caller's deadline expires between two attempts.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		begin = time.Now()
@@ -37,7 +37,7 @@ func TestRetriesUntilTimeout(t *testing.T) {
 			t.Errorf("got %v, want the caller's limit", err)
 		}
 		if took := time.Since(begin); took != time.Millisecond {
-			t.Errorf("it took %s", took)
+			t.Errorf("Open took %s, want the caller's 1ms", took)
 		}
 	})
 }

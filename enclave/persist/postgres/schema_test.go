@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
-// never keeps a Table from removing by itself what is unused.
+// never, as a Table's lastSweep, disables its automatic sweeps.
 var never = time.Now().Add(1000 * time.Hour)
 
 // TestHostsStartTogether opens a new schema on many hosts at once.
@@ -119,7 +119,7 @@ func TestRequiredPrivileges(t *testing.T) {
 	}
 }
 
-// TestWrongURL is told by the server that the role or the database is wrong, and does not ask again.
+// A wrong role or database gives ErrConfig, and is not retried.
 func TestWrongURL(t *testing.T) {
 	server := postgrestest.Shared(t)
 	for _, wrong := range []struct{ from, to string }{{postgrestest.Role + "@", "nobody@"}, {"/" + postgrestest.Database, "/nothing"}} {
@@ -151,12 +151,12 @@ func TestDiskUse(t *testing.T) {
 		each := (after - before) / pages
 		t.Logf("a page of %d bytes takes %d on disk", size, each)
 		if size == 8192 && each > size*11/10 {
-			t.Errorf("that is more than 10 %% above")
+			t.Errorf("a page takes more than 110 %% of its size on disk")
 		}
 	}
 }
 
-// TestDurability refuses a server that does not write to its disk, and commits durably where the role's default is not to wait.
+// Open refuses a server with fsync off. Commits are synchronous even if the session's default is not.
 func TestDurability(t *testing.T) {
 	server := postgrestest.Shared(t)
 	server.Exec(t, "alter system set fsync = off")
@@ -234,7 +234,7 @@ func TestClosed(t *testing.T) {
 	}
 }
 
-// TestBounds refuses what is too long, on either side.
+// Oversized pages and heads are rejected, both from the caller and from the database.
 func TestBounds(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})

@@ -89,12 +89,12 @@ func TestSnapshotEndsWithItsConnection(t *testing.T) {
 	}
 	for range 2 {
 		if _, err := s.Stores(t.Context(), "", 1); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("got %v", err)
+			t.Errorf("Stores on a broken connection = %v, want ErrUnavailable", err)
 		}
 	}
 }
 
-// A schema gets all stores or none, with their versions. Stores of others stay.
+// Fill restores all stores with their versions, or none. It leaves unrelated stores alone.
 func TestFill(t *testing.T) {
 	directAndPooled(t, func(t *testing.T, table *Table, schema string) {
 		ctx := t.Context()
@@ -116,7 +116,7 @@ func TestFill(t *testing.T) {
 			return interrupted
 		})
 		if !errors.Is(err, interrupted) {
-			t.Fatal(err)
+			t.Fatalf("Fill = %v, want the error of its callback", err)
 		}
 		if got := rows(t, table, schema); got["store"] != 1 || got["page"] != 0 {
 			t.Errorf("an interrupted restore has left %v", got)

@@ -27,7 +27,7 @@ func rows(t *testing.T, table *Table, schema string) map[string]int {
 	return counts
 }
 
-// age makes all that is unused so far older, as if time had passed.
+// age backdates all rows of unused pages by an interval.
 func age(t *testing.T, table *Table, schema, by string) {
 	t.Helper()
 	if _, err := table.pool.Exec(t.Context(), inSchema(schema, "update SCHEMA.unused set since = since - $1::text::interval"), by); err != nil {
@@ -53,7 +53,7 @@ func ids(pages []persist.Page) (ids []persist.PageID) {
 func TestSweepDeletesOnlyOldUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table, other := open(t, Config{URL: url, Schema: schema}), open(t, Config{URL: url, Schema: schema})
-	table.lastSweep, other.lastSweep = never, never // this test says when
+	table.lastSweep, other.lastSweep = never, never // only the test starts sweeps
 
 	const each = 700 // takes several steps
 	first := newCommit(1, "me", 0)
@@ -91,7 +91,7 @@ func TestSweepDeletesOnlyOldUnusedPages(t *testing.T) {
 	commit(t, table, "s", newCommit(5, "me", 10))
 }
 
-// TestSecondSweeperLocksNoRows: a host that finds another at work does not keep the unused rows from it.
+// A host that finds the sweep lock taken must not lock rows, which would hide them from the next sweeper.
 func TestSecondSweeperLocksNoRows(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
@@ -120,7 +120,7 @@ func TestSecondSweeperLocksNoRows(t *testing.T) {
 			n++
 		}
 		if rows.Err() != nil {
-			t.Fatal(rows.Err())
+			t.Fatalf("read the rows that are due: %v", rows.Err())
 		}
 		return n
 	}
@@ -139,7 +139,7 @@ func TestSecondSweeperLocksNoRows(t *testing.T) {
 	}
 }
 
-// TestLongRowsOfUnusedPages: a row that the host made longer is refused, since 64 of them would be in memory at a time.
+// A row that the host made longer is refused, since 64 of them would be in memory at a time.
 func TestLongRowsOfUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
@@ -176,7 +176,7 @@ func sweepTogether(t *testing.T, hosts ...*Table) {
 	all.Wait()
 }
 
-// TestCommitStartsASweep has a commit remove what is due, and one that follows at once leave it.
+// A commit starts a sweep, but another commit right after it does not.
 func TestCommitStartsASweep(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
@@ -197,11 +197,11 @@ func TestCommitStartsASweep(t *testing.T) {
 	commit(t, table, "s", newCommit(4, "me", 10))
 	table.sweeper.Wait()
 	if n := rows(t, table, schema)["unused"]; n != 2 {
-		t.Errorf("a host that has just looked looked again: %d rows, want 2", n)
+		t.Errorf("the host swept twice in a row: %d unused rows, want 2", n)
 	}
 }
 
-// TestRemovedStoresLeaveNothing removes a store, also when the caller does not wait for all of it.
+// Removing a store deletes all its rows. If the caller cancels, a later sweep deletes the rest.
 func TestRemovedStoresLeaveNothing(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
@@ -244,8 +244,8 @@ func TestRemovedStoresLeaveNothing(t *testing.T) {
 	wantRows(t, table, schema, nothing)
 }
 
-// TestRemoveWhileOthersCommit removes a store again and again under hosts that found it anew. What is acknowledged is there until
-// the next removal, and nothing stays behind the last.
+// A store is removed repeatedly while hosts recreate it and commit. The tables must hold exactly the commits since the last
+// removal.
 func TestRemoveWhileOthersCommit(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	const hosts, removals = 3, 25
@@ -267,7 +267,7 @@ func TestRemoveWhileOthersCommit(t *testing.T) {
 					err = table.Commit(t.Context(), "s", newCommit(head.Version+1, fmt.Sprint(h), 10))
 				}
 				if err != nil && !errors.Is(err, persist.ErrConflict) {
-					t.Error(err)
+					t.Errorf("commit during removals = %v, want success or ErrConflict", err)
 					return
 				}
 				select {

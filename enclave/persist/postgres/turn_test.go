@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
-// TestWritersQueue has a second host wait until the first gives its turn on.
+// A second host waits until the first releases the store's write lock. Other stores are not affected.
 func TestWritersQueue(t *testing.T) {
 	server := postgrestest.Shared(t)
 	schema := server.Schema(t)
@@ -43,7 +43,7 @@ func TestWritersQueue(t *testing.T) {
 		t.Errorf("the log says: %s", &log)
 	}
 
-	// A server that gives no turns is no reason not to write, and no secret.
+	// If the server refuses the lock, the writer continues without it, and logs that.
 	first.sql.schema = "\x00"
 	if none, err := first.Turn(t.Context(), "s"); err != nil {
 		t.Error(err)
@@ -51,11 +51,11 @@ func TestWritersQueue(t *testing.T) {
 		none()
 	}
 	if !strings.Contains(log.String(), "advisory write lock is unavailable") {
-		t.Errorf("a server refuses turns, and the log says %q", log.String())
+		t.Errorf("the log is %q, want a line about the unavailable lock", log.String())
 	}
 }
 
-// TestTurnsOfOtherStoresHoldUpNoWriter: a writer goes on without a turn when all connections for turns are taken.
+// A writer continues without the lock when all connections for locks are in use.
 func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
 	server := postgrestest.Shared(t)
 	table := open(t, Config{URL: server.URL(), Schema: server.Schema(t)})
@@ -75,8 +75,8 @@ func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
 	give()
 }
 
-// TestPoolersHaveNoQueue: behind a pooler with two connections, the one who waits for a turn and the one who has it would have both, and
-// nobody could commit.
+// Behind a pooler, Turn takes no lock. With two pooled connections, the lock's holder and one waiter would use both, and no
+// host could commit.
 func TestPoolersHaveNoQueue(t *testing.T) {
 	server := postgrestest.Shared(t)
 	c := Config{URL: server.Pooler(t) + "&default_query_exec_mode=cache_describe", Schema: server.Schema(t)}
@@ -88,7 +88,7 @@ func TestPoolersHaveNoQueue(t *testing.T) {
 		}
 		defer give()
 		if table.HasTurns() {
-			t.Error("the table says that it has turns")
+			t.Error("HasTurns = true behind a pooler, want false")
 		}
 	}
 	var waiting int

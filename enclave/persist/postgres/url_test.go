@@ -9,7 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Errors of a connection show host, port, user, database and the names of parameters.
+// Connection errors show the host, port, user, database and parameter names. No part of a badly quoted password may be parsed
+// as one of them.
 func TestNoPieceOfAPasswordIsReadAsSomethingElse(t *testing.T) {
 	t.Parallel()
 	for _, form := range []string{
@@ -41,7 +42,7 @@ func TestURLsThatPsqlTakes(t *testing.T) {
 		"postgres://db/shop?keepalives=1&keepalives_idle=30&keepalives_interval=5&keepalives_count=3&gssencmode=disable&sslcompression=0",
 	} {
 		if p, err := parseURL(text); err != nil || p.ConnConfig.Host != "db" || strings.Contains(fmt.Sprint(p.ConnConfig.RuntimeParams), "keepalives") {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("parseURL(%s): error %v; want the host db, and no keepalives among the server parameters", text, err)
 		}
 	}
 	for _, pair := range []string{"gssencmode=require", "sslcrl=crl.pem", "keepalives_idle=soon"} {

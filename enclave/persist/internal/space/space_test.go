@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestModel: nobody gets a page that the newest state uses, or one that was freed and not released; and what is stored is what
-// is in use.
+// TestModel checks that Take never returns a page that is in use, or freed but not yet released, and that the stored bitmap
+// matches the pages in use.
 func TestModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -128,7 +128,7 @@ func TestMalformedStates(t *testing.T) {
 		"a long number": {0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1}, "the second beyond": {1, 2, 255, 255, 255, 255, 255, 63, 1},
 	} {
 		if _, err := New(nil, 10, raw); !errors.Is(err, ErrState) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: New = %v, want ErrState", name, err)
 		}
 	}
 	if _, err := New(nil, 10, []byte{1, 2, 6, 1}); err != nil {
@@ -140,7 +140,7 @@ func TestMalformedStates(t *testing.T) {
 	}
 }
 
-// TestTrimAfterReopening: what was free at the end when the file was opened is given back, although nobody has asked for it yet.
+// Trim drops free pages at the end of a reopened file, even if their bitmap chunks have not been loaded yet.
 func TestTrimAfterReopening(t *testing.T) {
 	t.Parallel()
 	base := map[uint64][]byte{0: bytes.Repeat([]byte{255}, ChunkSize)}
@@ -159,7 +159,7 @@ func TestTrimAfterReopening(t *testing.T) {
 	}
 }
 
-// FuzzState: whatever a head says of the use of its file, reading it takes no more time and memory than a file may have.
+// FuzzState checks that any allocation state in a head is parsed with bounded time and memory, and round-trips.
 func FuzzState(f *testing.F) {
 	f.Add(uint64(10), []byte{1, 2, 6, 1})
 	f.Add(uint64(MaxPages), binary.AppendUvarint([]byte{0}, MaxPages))
@@ -183,7 +183,7 @@ func TestRuns(t *testing.T) {
 	t.Parallel()
 	got, err := Runs([]byte{4, 2, 9, 1})
 	if err != nil || !slices.Equal(got, []Run{{4, 2}, {9, 1}}) {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("Runs = %v, %v; want [{4 2} {9 1}]", got, err)
 	}
 	far := binary.AppendUvarint(nil, MaxPages)
 	for name, raw := range map[string][]byte{
@@ -191,12 +191,12 @@ func TestRuns(t *testing.T) {
 		"too long": binary.AppendUvarint([]byte{4}, MaxPages+1),
 	} {
 		if got, err := Runs(raw); !errors.Is(err, ErrState) {
-			t.Errorf("%s: %v, %v", name, got, err)
+			t.Errorf("%s: Runs = %v, %v; want ErrState", name, got, err)
 		}
 	}
 }
 
-// TestCensus: pages that are needed and free, or in use for nothing, are found in each chunk and behind the end.
+// A Census finds pages that are referenced but free, and leaked pages, in every chunk and beyond the end of the file.
 func TestCensus(t *testing.T) {
 	t.Parallel()
 	s, err := New(func(uint64) ([]byte, error) { return nil, nil }, 3*chunkPages, []byte{10, 5})
@@ -214,7 +214,7 @@ func TestCensus(t *testing.T) {
 	}
 }
 
-// TestTakeLooksAtFewChunks: one search reads a bounded part of the bitmap, and the next ones go on from there.
+// One search reads a bounded part of the bitmap, and the next ones go on from there.
 func TestTakeLooksAtFewChunks(t *testing.T) {
 	t.Parallel()
 	const end, room = 400 * chunkPages, 150

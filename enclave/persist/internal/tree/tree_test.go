@@ -173,7 +173,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// TestShape: pages are well filled where keys come in order, and few where they come at random.
+// Pages are at least 90 % full after ordered inserts, and 60 % after scattered ones.
 func TestShape(t *testing.T) {
 	t.Parallel()
 	for name, next := range map[string]func(i int) int{"in order": func(i int) int { return i }, "mixed": func(i int) int { return i * 7919 % 50000 }} {
@@ -195,7 +195,7 @@ func TestShape(t *testing.T) {
 		if full := float64(content) / float64(pages*PageSize); name == "in order" && full < 0.9 || full < 0.6 {
 			t.Errorf("%s: pages are filled by %.2f", name, full)
 		}
-		// Emptied but for a few, it shrinks.
+		// The tree shrinks when nearly all entries are deleted.
 		for i := range 50000 {
 			if i%5000 != 0 {
 				if _, err := tree.Delete(t.Context(), fmt.Appendf(nil, "key/%08d", i)); err != nil {
@@ -210,7 +210,7 @@ func TestShape(t *testing.T) {
 	}
 }
 
-// TestCacheIsBounded: a walk over more than the cache holds keeps to its size, and lately used nodes cost no read.
+// The cache stays within its size during a large scan, and serves recently used nodes without a read.
 func TestCacheIsBounded(t *testing.T) {
 	t.Parallel()
 	m, cache := newMemory(), NewCache(1<<18)
@@ -230,11 +230,11 @@ func TestCacheIsBounded(t *testing.T) {
 	}
 	before := m.reads
 	if _, found, err := tree.Get(t.Context(), []byte("00000007")); !found || err != nil || m.reads != before {
-		t.Errorf("%v, %v after %d reads", found, err, m.reads-before)
+		t.Errorf("a cached Get = %v, %v with %d reads; want the key without a read", found, err, m.reads-before)
 	}
 }
 
-// TestReadErrors: a page that cannot be read is an error of whoever needs it, and the tree stays as it was.
+// An unreadable page fails each operation that needs it, and leaves the tree unchanged.
 func TestReadErrors(t *testing.T) {
 	t.Parallel()
 	m := newMemory()
@@ -259,13 +259,13 @@ func TestReadErrors(t *testing.T) {
 		"ascend": tree.Ascend(t.Context(), nil, func([]byte, Value) bool { return true }),
 	} {
 		if !errors.Is(err, errGone) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s = %v, want errGone", name, err)
 		}
 	}
 	if _, err := tree.Walk(t.Context(), func(*Ref) bool { return true }); !errors.Is(err, errGone) {
 		t.Errorf("walk: %v", err)
 	}
-	left := 2000 // nodes beside it become small, and stay alone
+	left := 2000 // its neighbours become small, but cannot merge with it
 	for i := range 2000 {
 		if key := fmt.Appendf(nil, "%08d", i); i%30 > 0 && (bytes.Compare(key, first) < 0 || bytes.Compare(key, n.keys[1]) >= 0) {
 			if _, err := tree.Delete(t.Context(), key); err != nil {
@@ -310,7 +310,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// TestMoveKeepsToItsBudget: a leaf leads to any number of large values, and one step moves few of them. What cannot be read stays.
+// One call of Move relocates only a few large values, however many a leaf refers to. An unreadable value stays in place.
 func TestMoveKeepsToItsBudget(t *testing.T) {
 	t.Parallel()
 	const entries = 400 // in several leaves
@@ -361,11 +361,11 @@ func TestMoveKeepsToItsBudget(t *testing.T) {
 		t.Errorf("nothing has to move: %d pages did (%v)", len(tree.Freed()), err)
 	}
 	if f, err := tree.Walk(t.Context(), func(*Ref) bool { return true }); err != nil || f.Entries != entries || f.Values != entries {
-		t.Errorf("%+v, %v", f, err)
+		t.Errorf("Walk after the moves = %+v, %v; want 400 entries and values", f, err)
 	}
 }
 
-// TestMalformedNodes: a node is read as it is written, or not at all.
+// The decoder accepts well-formed nodes, and rejects each kind of malformed one.
 func TestMalformedNodes(t *testing.T) {
 	t.Parallel()
 	leaf := func(count byte, entries ...string) []byte {
@@ -399,7 +399,7 @@ func TestMalformedNodes(t *testing.T) {
 		"inner keys out of order": inner(2, "b", "a"), "an empty inner key": inner(1, ""),
 	} {
 		if _, err := decode(raw); !errors.Is(err, ErrNode) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: decode = %v, want ErrNode", name, err)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// TestNewerFile: of two whole files of one store the higher sequence wins, then the higher generation.
+// Of two whole files of one store the higher sequence wins, then the higher generation.
 func TestNewerFile(t *testing.T) {
 	t.Parallel()
 	one, other := &sealer{storeID: [32]byte{1}}, &sealer{storeID: [32]byte{2}}
@@ -79,7 +79,7 @@ func TestExactSizes(t *testing.T) {
 		"one byte less":               {append([]byte{0, 0, 0, 1, 0, 0, 0, 7}, opDelete, 0, 1, 0, 0, 0, 0), false},
 	} {
 		if _, err := parseBody(c.raw); (err == nil) != c.ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: parseBody = %v, want success: %t", name, err, c.ok)
 		}
 	}
 	good := checkpointEnd{seq: 1}.changes()[0]
@@ -94,7 +94,7 @@ func TestExactSizes(t *testing.T) {
 	}
 }
 
-// TestFrameSizes: a frame of ours with a length that no record has.
+// A frame with a valid tag is still rejected if no record can have its length.
 func TestFrameSizes(t *testing.T) {
 	t.Parallel()
 	seal, err := newSealer(newKey(t), "s", [32]byte{1})
@@ -110,7 +110,7 @@ func TestFrameSizes(t *testing.T) {
 	}
 }
 
-// TestRepeatedKeysInACheckpoint: each record of a checkpoint is in order, but not one after the other.
+// A checkpoint's keys must ascend across its records, and match its entry count.
 func TestRepeatedKeysInACheckpoint(t *testing.T) {
 	t.Parallel()
 	key := newKey(t)
@@ -165,7 +165,7 @@ func newKey(t *testing.T) secret.Key {
 // disk is a file in memory, unreadable from some point on.
 type disk struct {
 	raw    []byte
-	broken int64 // 0: nowhere
+	broken int64 // the first unreadable offset, or 0 for none
 }
 
 var errRead = errors.New("the disk does not answer")
@@ -184,7 +184,7 @@ func (d *disk) WriteAt(p []byte, at int64) (int, error) {
 	return len(p), nil
 }
 
-// TestUnreadableIsNotTorn: what cannot be read now may be whole, and must not be dropped as a torn record.
+// A record that cannot be read may be intact, so it must not be dropped as torn.
 func TestUnreadableIsNotTorn(t *testing.T) {
 	t.Parallel()
 	d := new(disk)
@@ -208,7 +208,7 @@ func TestUnreadableIsNotTorn(t *testing.T) {
 	}
 }
 
-// TestWriteAndRead: what Writer writes is read, from either file, without a record that was cut.
+// Read returns what v1test has written, from either file, and drops a truncated last record.
 func TestWriteAndRead(t *testing.T) {
 	t.Parallel()
 	a, b := new(disk), new(disk)
