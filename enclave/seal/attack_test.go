@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// refuses wants Unseal and Reader to refuse a blob for the same reason, and to return nothing that was not sealed.
+// refuses checks that Unseal and Reader reject a blob with the same error, and return no bytes that were not sealed.
 func refuses(t *testing.T, s *Sealer, what string, blob, plain []byte, want error) {
 	t.Helper()
 	if got, err := s.Unseal(t.Context(), blob, aad); !errors.Is(err, want) || got != nil {
@@ -30,7 +30,7 @@ func refuses(t *testing.T, s *Sealer, what string, blob, plain []byte, want erro
 	}
 }
 
-// The host owns the blobs. It cuts, changes and mixes them.
+// Blobs that the host has truncated, changed or mixed are rejected.
 func TestChangedBlobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
@@ -51,7 +51,7 @@ func TestChangedBlobs(t *testing.T) {
 	for at := range start {
 		refuses(t, s, "cut within the header", blob[:at], plain, ErrFormat)
 	}
-	for _, at := range []int{start - 1, start, start + whole, len(blob) - 1} { // the first is of the salt
+	for _, at := range []int{start - 1, start, start + whole, len(blob) - 1} { // the first offset is in the salt
 		changed := slices.Clone(blob)
 		changed[at] ^= 1
 		refuses(t, s, "a changed byte", changed, plain, ErrDamaged)
@@ -63,14 +63,14 @@ func TestChangedBlobs(t *testing.T) {
 	}
 }
 
-// A blob says which key it wants. What it says is the host's to choose, and must not lead to data that somebody else has made.
+// A blob's header names its key, and the host can change the header. That must not make a Sealer accept another party's data.
 func TestBlobsOfOthers(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
 	s := sealer(t, c, orders)
 	blob := sealed(t, s, []byte("ours"))
 
-	// Anybody can found a policy that lets our code in as well as his own. The cluster would give us its keys.
+	// An attacker can create a policy that allows both our build and theirs. The cluster would give us its keys.
 	forged := sealed(t, sealer(t, c, another), []byte("forged"))
 	before := c.times()
 	refuses(t, s, "a policy of the host's", forged, nil, ErrForeign)
@@ -78,7 +78,7 @@ func TestBlobsOfOthers(t *testing.T) {
 		t.Error("the cluster was asked for the key of a policy that nobody here trusts")
 	}
 	if got, err := sealer(t, c, orders, another).Unseal(t.Context(), forged, aad); err != nil || string(got) != "forged" {
-		t.Errorf("the test shows nothing: %q, %v", got, err)
+		t.Errorf("a Sealer that trusts both policies opens %q, %v; want \"forged\"", got, err)
 	}
 	_, err := s.Unseal(t.Context(), forged, aad)
 	if b, ok := errors.AsType[*BlobError](err); !ok || b.Header.Constraint != another || !strings.Contains(err.Error(), another) {
@@ -93,7 +93,7 @@ func TestBlobsOfOthers(t *testing.T) {
 	c.denied = []string{orders}
 	_, err = sealer(t, c, orders).Unseal(t.Context(), blob, aad)
 	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodePolicyDenied {
-		t.Errorf("code that the policy has shut out: %v", err)
+		t.Errorf("Unseal by a revoked build = %v, want a policy denial", err)
 	}
 }
 
@@ -108,7 +108,7 @@ func relabel(t *testing.T, blob []byte, change func(*Header)) []byte {
 	return append(h.marshal(), blob[len(raw):]...)
 }
 
-// What is no blob is refused before memory is taken for it, and the message says what it may be.
+// Input that is not a blob is rejected before any large allocation or key request, and the error says what it may be.
 func TestNoBlobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
@@ -129,7 +129,7 @@ func TestNoBlobs(t *testing.T) {
 		"constraint is":     loose,
 	} {
 		if _, err := s.Unseal(t.Context(), raw, aad); !errors.Is(err, ErrFormat) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", want, err)
+			t.Errorf("want ErrFormat with %q, got %v", want, err)
 		}
 	}
 	if c.times() != before {

@@ -30,11 +30,11 @@ func TestOwnConstraints(t *testing.T) {
 	image := sim.Image{Kind: enclave.SGX, Name: "app", Version: "1", Signer: "acme", ProdID: 7, SVN: 2}
 	unique, err := Unique(t.Context(), launch(image))
 	if err != nil || !slices.Equal(unique, []string{image.Constraint()}) {
-		t.Errorf("%q, %v", unique, err)
+		t.Errorf("Unique = %q, %v; want only the image's constraint", unique, err)
 	}
 	old, err := Product(t.Context(), launch(image))
 	if err != nil || len(old) != 3 || !strings.Contains(old[0], "PROD:7 REVOKE:1") || strings.Contains(old[2], "REVOKE") {
-		t.Errorf("%q, %v", old, err)
+		t.Errorf("Product at SVN 2 = %q, %v; want three constraints, from REVOKE:1 down to no REVOKE", old, err)
 	}
 	image.SVN, image.Version = 3, "2"
 	later, err := Product(t.Context(), launch(image))
@@ -46,7 +46,7 @@ func TestOwnConstraints(t *testing.T) {
 	}
 	image.SVN = 0xffff
 	if many, err := Product(t.Context(), launch(image)); err != nil || len(many) != maxVersions+1 {
-		t.Errorf("%d, %v", len(many), err)
+		t.Errorf("Product at the highest SVN = %d constraints, %v; want %d", len(many), err, maxVersions+1)
 	}
 	image.Debug = true
 	if _, err := Unique(t.Context(), launch(image)); !errors.Is(err, ErrDebug) {
@@ -54,7 +54,7 @@ func TestOwnConstraints(t *testing.T) {
 	}
 	td := launch(sim.Image{Kind: enclave.TDX, Name: "app", Version: "1"})
 	if own, err := Unique(t.Context(), td); err != nil || !strings.HasPrefix(own[0], "TD:") {
-		t.Errorf("%q, %v", own, err)
+		t.Errorf("Unique in a TD = %q, %v; want a TD constraint", own, err)
 	}
 	if _, err := Product(t.Context(), td); !errors.Is(err, enclave.ErrUnsupported) {
 		t.Errorf("a signer of a TD: %v", err)

@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// cluster plays the key service: a key for each constraint, name and version, for code that satisfies every constraint but those denied.
+// cluster is a fake key service. It derives a key from the constraint, name and version, unless the constraint is denied.
 type cluster struct {
 	id api.ID
 
@@ -138,7 +138,7 @@ func TestSealAndUnseal(t *testing.T) {
 	}
 }
 
-// After a rotation old blobs open by their own version, and new ones get the new one once the key in memory has had its time.
+// After a rotation, old blobs open with their own version. New blobs get the new version once the cached key has expired.
 func TestRotation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -147,14 +147,14 @@ func TestRotation(t *testing.T) {
 		old := sealed(t, s, []byte("old"))
 		c.counter = 2
 		if h, err := Inspect(bytes.NewReader(sealed(t, s, nil))); err != nil || h.Version.Counter != 1 {
-			t.Errorf("before the time is over: %v, %v", h, err)
+			t.Errorf("header before the cached key expires = %v, %v; want version 1", h, err)
 		}
 		time.Sleep(DefaultKeep)
 		if h, err := Inspect(bytes.NewReader(sealed(t, s, nil))); err != nil || h.Version.Counter != 2 {
-			t.Errorf("after it: %v, %v", h, err)
+			t.Errorf("header after the cached key has expired = %v, %v; want version 2", h, err)
 		}
 		if got, err := sealer(t, c, orders).Unseal(t.Context(), old, aad); err != nil || string(got) != "old" {
-			t.Errorf("%q, %v", got, err)
+			t.Errorf("Unseal after the rotation = %q, %v; want \"old\"", got, err)
 		}
 		c.retired = 1
 		_, err := sealer(t, c, orders).Unseal(t.Context(), old, aad)
@@ -166,7 +166,7 @@ func TestRotation(t *testing.T) {
 	})
 }
 
-// The cluster records who gets a key: a Sealer asks once in a while, and not for each blob.
+// The cluster logs each key release, so a Sealer caches its keys instead of requesting one for each blob.
 func TestKeysAreCached(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -177,7 +177,7 @@ func TestKeysAreCached(t *testing.T) {
 		for range 20 {
 			all.Go(func() {
 				if blob := sealed(t, s, aad); !bytes.Equal(blob[:8], []byte(Magic)) {
-					t.Errorf("%x", blob)
+					t.Errorf("blob = %x, want it to begin with Magic", blob)
 				}
 			})
 		}
@@ -185,7 +185,7 @@ func TestKeysAreCached(t *testing.T) {
 		gone, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := s.Seal(gone, nil, nil); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("who does not wait any longer: %v", err)
+			t.Errorf("Seal with a deadline while the cluster blocks = %v, want DeadlineExceeded", err)
 		}
 		close(c.wait)
 		all.Wait()
@@ -193,7 +193,7 @@ func TestKeysAreCached(t *testing.T) {
 			t.Error(err)
 		}
 		if n := c.times(); n != 1 {
-			t.Errorf("asked %d times", n)
+			t.Errorf("%d key requests, want 1", n)
 		}
 		for i := range 3 * maxKeys { // versions that exist
 			c.counter = uint64(i + 1)
@@ -219,7 +219,7 @@ func TestConfig(t *testing.T) {
 		"a wrong one": {Keys: c, Constraints: []string{orders, "S:1"}}, "a name with a space": {Keys: c, Constraints: []string{orders}, Name: "a b"},
 	} {
 		if _, err := New(cfg); !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: New = %v, want ErrConfig", name, err)
 		}
 	}
 	if n := c.times(); n != 0 {
@@ -227,7 +227,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// A key service that answers something else gives no blob.
+// Seal returns no blob if the key service's reply lacks a valid key.
 func TestSealFailsOnReplyWithoutValidKey(t *testing.T) {
 	t.Parallel()
 	short, err := secret.New(make([]byte, 16))
@@ -236,7 +236,7 @@ func TestSealFailsOnReplyWithoutValidKey(t *testing.T) {
 	}
 	for name, k := range map[string]answer{"nothing": {}, "a short key": {short, api.KeyReply{ClusterID: api.ID{1}, Version: api.Version{Generation: 1, Counter: 1}}}} {
 		if b, err := sealer(t, k, orders).Seal(t.Context(), nil, nil); !errors.Is(err, errNoKey) || b != nil {
-			t.Errorf("%s: %x, %v", name, b, err)
+			t.Errorf("%s: Seal = %x, %v; want errNoKey", name, b, err)
 		}
 	}
 }
@@ -250,7 +250,7 @@ func (a answer) Key(context.Context, api.KeyRequest) (secret.Key, api.KeyReply, 
 	return a.key, a.reply, nil
 }
 
-// vector is a blob as this version writes it for ever.
+// vector is a known-answer test of the frozen blob format.
 type vector struct {
 	Key            string `json:"key"` // hex, as the other bytes
 	Header         Header `json:"header"`
