@@ -164,7 +164,7 @@ func TestDeriveRefuses(t *testing.T) {
 	}
 }
 
-// Expand is that of crypto/hkdf, however often and by however many a key is used.
+// Expand matches crypto/hkdf, also when one key is used repeatedly and concurrently.
 func TestExpand(t *testing.T) {
 	t.Parallel()
 	ran := 0
