@@ -57,7 +57,7 @@ func TestAWSDocumentsUnderGoCOSE(t *testing.T) {
 			options.Intermediates.AddCert(orPanic(x509.ParseCertificate(der)))
 		}
 		if chains, err := leaf.Verify(options); err != nil || len(chains[0]) != 5 {
-			t.Errorf("%s: %v", kind, err)
+			t.Errorf("%s: verify the leaf: %v, want a chain of 5 certificates", kind, err)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func TestAWSDocumentsFollowTheWorld(t *testing.T) {
 			t.Errorf("%s: registers %v changed, and %v are left of %+v", kind, changed, left, after.Nitro)
 		}
 		if !strings.Contains(image.Constraint(), fmt.Sprintf("_PCR2:%x", after.Nitro.PCRs[2])) {
-			t.Errorf("%s: %s", kind, image.Constraint())
+			t.Errorf("%s: the constraint %s lacks the document's PCR2", kind, image.Constraint())
 		}
 		if image.Version = "2"; bytes.Equal(orPanic(prove(image)).Code(), after.Code()) {
 			t.Errorf("%s: two versions have one code", kind)

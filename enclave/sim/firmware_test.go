@@ -94,7 +94,7 @@ func TestFirstFirmwareKeepsItsMeasurements(t *testing.T) {
 	}
 }
 
-// The names of machines are keys in the history's file. No name leaves a world that nobody can open.
+// Machine names are JSON keys in the history file. No name may make that file unreadable.
 func TestHistoryStaysReadableWithAnyMachineName(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "world.json")

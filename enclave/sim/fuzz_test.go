@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// FuzzParseFile: whatever parses says the same when it is written again, and no input makes a panic.
+// FuzzParseFile checks that the parser never panics, and that each accepted file round-trips.
 func FuzzParseFile(f *testing.F) {
 	good := `{"version":1,"seed":"` + strings.Repeat("5e", 32) + `","created":"2026-03-14T00:00:00Z"}`
 	for _, text := range []string{good, good + " ", strings.ToUpper(good), good + good, `{"version":1}`, "null", ""} {

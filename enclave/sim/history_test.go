@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// Two processes have a world open. What people have happen through one of them counts in the other: Intel publishes an evaluation, machines
-// are updated or not, and the day comes.
+// Two processes have one world open, and each sees the other's events: Intel publishes a TCB evaluation, one machine is
+// updated, and the clock passes the day on which the evaluation takes effect.
 func TestWorldsOfAFileShareTheirHistory(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "world.json")
@@ -49,7 +49,7 @@ func TestWorldsOfAFileShareTheirHistory(t *testing.T) {
 	if err := open().MoveTo(counts.AddDate(0, 0, 1)); err != nil {
 		t.Fatal(err)
 	}
-	for limit := time.Now().Add(time.Minute); other.Now().Before(counts) && time.Now().Before(limit); { // it looks at the file from time to time
+	for limit := time.Now().Add(time.Minute); other.Now().Before(counts) && time.Now().Before(limit); { // the world rereads the file periodically
 		time.Sleep(10 * time.Millisecond)
 	}
 	for _, w := range []*sim.World{other, open()} {
@@ -57,7 +57,7 @@ func TestWorldsOfAFileShareTheirHistory(t *testing.T) {
 			t.Errorf("from the day on the machines are %s and %s", a, b)
 		}
 	}
-	// A world that is made anew beside the old history has none.
+	// A new world ignores the history file of an earlier one.
 	if err := os.Remove(name); err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func TestWorldsOfAFileShareTheirHistory(t *testing.T) {
 	}
 }
 
-// What cannot happen is refused, and a file that says it is none.
+// Impossible events are refused, and so is a history file that is malformed or contains one.
 func TestHistoryRefuses(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "world.json")
@@ -92,7 +92,7 @@ func TestHistoryRefuses(t *testing.T) {
 		"a distant day":                   w.MoveTo(w.Now().AddDate(5, 0, 0)),
 	} {
 		if !errors.Is(err, sim.ErrHistory) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want ErrHistory", what, err)
 		}
 	}
 	if err := w.PublishEvaluation(day); err != nil {
@@ -124,7 +124,7 @@ func TestHistoryRefuses(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := sim.OpenWorld(name); !errors.Is(err, sim.ErrFile) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: OpenWorld = %v, want ErrFile", what, err)
 		}
 	}
 }

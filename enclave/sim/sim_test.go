@@ -89,11 +89,11 @@ func TestEvidence(t *testing.T) {
 		e := launch(t, w, "a", image)
 		c := mustVerify(t, w, e).Claims()
 		if c.Debug != image.Debug || c.ReportData != [64]byte{1, 63: 2} || c.TCB.Status != attest.StatusUpToDate {
-			t.Errorf("%+v: %+v", image, c)
+			t.Errorf("%+v: claims = %+v, want the image's debug flag, the report data and a current TCB", image, c)
 		}
 		amd := c.SNP != nil // its chip has another id than Intel's
 		if (c.Platform.ID() != e.Machine().PlatformID()) != amd || !c.Root.Simulated || string(c.TEE) != string(image.Kind) {
-			t.Errorf("%+v: platform or root", image)
+			t.Errorf("%+v: the claims have the wrong platform ID, root or kind of TEE", image)
 		}
 		switch image.Kind {
 		case enclave.SGX:
@@ -108,7 +108,7 @@ func TestEvidence(t *testing.T) {
 			}
 			for n := range d.RTMR {
 				if d.RTMR[n] != image.RTMR(n) {
-					t.Errorf("%+v: RTMR%d", image, n)
+					t.Errorf("%+v: RTMR%d differs from the image's", image, n)
 				}
 			}
 			if d.TDAttributes[3] != 0x10 || d.RTMR[3] != [48]byte{} {
@@ -163,7 +163,7 @@ func TestConstraint(t *testing.T) {
 		t.Errorf("an image of no kind has constraint %q", got)
 	}
 	if _, err := policy.ParseConstraint(""); err == nil {
-		t.Error("and policy takes it")
+		t.Error("ParseConstraint accepts the empty constraint")
 	}
 }
 
@@ -180,7 +180,7 @@ func TestMeasurementsSeparate(t *testing.T) {
 		t.Error("a new version must show in RTMR2 and only there")
 	}
 	if (sim.Image{Signer: "a"}).MRSigner() == (sim.Image{Signer: "b"}).MRSigner() {
-		t.Error("signers")
+		t.Error("two signers have the same MRSIGNER")
 	}
 }
 
@@ -285,7 +285,7 @@ func TestWorldsCreatedInOtherYears(t *testing.T) {
 		for range 3 { // at birth, and a year and two later
 			for _, image := range images[:2] {
 				if got := mustVerify(t, w, launch(t, w, "a", image)).Claims().TCB.Status; got != attest.StatusUpToDate {
-					t.Errorf("%s: %s", clock, got)
+					t.Errorf("TCB status at %s = %s, want UpToDate", clock, got)
 				}
 			}
 			clock = clock.AddDate(1, 0, 0)
@@ -353,10 +353,10 @@ func TestWorldFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a.Root().ID() != b.Root().ID() {
-		t.Error("two roots")
+		t.Error("two worlds from one file have different roots")
 	}
 	if sealingKey(t, launch(t, a, "m", images[0]), "x") != sealingKey(t, launch(t, b, "m", images[0]), "x") {
-		t.Error("two machines of one name")
+		t.Error("the same machine has different sealing keys in two worlds from one file")
 	}
 	mustVerify(t, b, launch(t, a, "m", images[1]))
 	before, _ := os.ReadFile(path)
@@ -429,8 +429,7 @@ func TestWorldFileStrict(t *testing.T) {
 	}
 }
 
-// A machine whose quotes take time makes them one at a time, for each enclave; the
-// default takes none.
+// With SetQuoteTime, each enclave makes one quote at a time. By default, quotes take no time.
 func TestQuoteTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, err := sim.NewWorld([32]byte{1}, nil).Machine("slow")
