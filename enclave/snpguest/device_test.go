@@ -65,7 +65,7 @@ func TestThrottledGuestIsToldToRestart(t *testing.T) {
 		_, starting := Open(config)
 		for _, err := range []error{running, starting} {
 			if !errors.Is(err, failure) || !strings.Contains(err.Error(), "restart this guest") {
-				t.Errorf("%v: %v", failure, err)
+				t.Errorf("after %v: got %v, want that error and advice to restart the guest", failure, err)
 			}
 		}
 	}

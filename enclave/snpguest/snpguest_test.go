@@ -48,7 +48,7 @@ func newFake(t *testing.T) *fake {
 	return &fake{pki: pki, machine: machine, configfs: true, table: true}
 }
 
-// answer is a report with a table of certificates.
+// answer returns a report, and the host's table of certificates.
 func (f *fake) answer(data []byte) (report, table []byte, err error) {
 	r := snp.Report{Measurement: [48]byte{1}}
 	copy(r.ReportData[:], data)
@@ -184,10 +184,10 @@ func TestEvidence(t *testing.T) {
 			t.Fatalf("%s: %v", name, err)
 		}
 		if c := f.verify(t, raw); c.ReportData != data || c.TEE != attest.SNP || tee.Kind() != enclave.SNP {
-			t.Errorf("%s: %+v", name, c)
+			t.Errorf("%s: claims = %+v, want SEV-SNP with the requested report data", name, c)
 		}
 		if (asked == 1) != (name == "certificates apart") {
-			t.Errorf("%s: %d questions for certificates", name, asked)
+			t.Errorf("%s: %d calls of Endorse, want one only if the host gives no certificates", name, asked)
 		}
 	}
 }
@@ -210,14 +210,14 @@ func TestRefusals(t *testing.T) {
 		if err == nil {
 			_, err = tee.Quote(t.Context(), [64]byte{})
 		} else if !errors.Is(err, enclave.ErrUnsupported) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Open = %v, want ErrUnsupported", name, err)
 		}
 		if err == nil || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v; want %q", name, err, c.says)
 		}
 	}
 	if _, err := new(TEE).Quote(t.Context(), [64]byte{}); !errors.Is(err, enclave.ErrUnsupported) {
-		t.Error(err)
+		t.Errorf("Quote on the zero TEE = %v, want ErrUnsupported", err)
 	}
 }
 
