@@ -14,8 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// What an operator sees of a machine that makes no quotes: Open refuses, and says
-// what is missing.
+// On a machine that cannot make quotes, Open fails, and tells the operator what is missing.
 func TestOpenSaysWhatIsMissing(t *testing.T) {
 	for name, c := range map[string]struct {
 		kernel tsm.Kernel
@@ -75,7 +74,7 @@ func TestQuoteFromABusyDevice(t *testing.T) {
 				t.Errorf("%s: took %v, want %v to %v", c.name, took, c.least, c.most)
 			}
 			if c.is == nil && (err != nil || quote == nil) {
-				t.Errorf("%s: %v", c.name, err)
+				t.Errorf("%s: Quote: %v, want a quote", c.name, err)
 			}
 			if c.is != nil {
 				says(t, c.name, err, c.is, c.words)
@@ -87,7 +86,7 @@ func TestQuoteFromABusyDevice(t *testing.T) {
 	}
 }
 
-// The device makes one quote at a time, and who gives up while waiting costs none.
+// The device makes one quote at a time. A caller that times out in the queue causes no quote.
 func TestQuotesAreSerialized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := guest()
@@ -108,7 +107,7 @@ func TestQuotesAreSerialized(t *testing.T) {
 		for range 10 {
 			wg.Go(func() {
 				if _, err := tee.Quote(hurried, [64]byte{0xff}); !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("without a turn: %v", err)
+					t.Errorf("Quote with a deadline in the queue = %v, want DeadlineExceeded", err)
 				}
 			})
 		}
@@ -130,7 +129,7 @@ func TestCancelledQuoteReturnsAtOnce(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := tee.Quote(ctx, [64]byte{}); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != time.Second {
-			t.Errorf("%v after %v", err, time.Since(start))
+			t.Errorf("Quote = %v after %v, want DeadlineExceeded after 1s", err, time.Since(start))
 		}
 		if _, err := tee.Quote(t.Context(), [64]byte{}); err != nil || time.Since(start) != 20*time.Second {
 			t.Errorf("the next: %v after %v", err, time.Since(start))

@@ -23,13 +23,13 @@ type fake struct {
 	provider string        // "": the directory is there, and no driver
 	takes    time.Duration // one quote
 	errs     []error       // what the next reads of a quote give instead, nil for a quote
-	disturb  int           // so many quotes are written over by somebody else first
+	disturb  int           // the number of quotes whose input another process overwrites
 	version  uint16        // of the quotes; 0 means 4
 	bodySize int           // 0: that of version 4
 	mangle   func(quote []byte) []byte
 
 	identity  []byte // of a report; nil: that of the quotes
-	extends   int    // during so many quotes a program extends RTMR3, before what the quote shows and after it
+	extends   int    // the number of quotes just before and after which a program extends RTMR3
 	rtmr3     byte
 	reportErr error
 
@@ -44,7 +44,7 @@ type fakeEntry struct {
 	inblob     []byte
 }
 
-// guest is a TDX guest of today.
+// guest returns the fake kernel of a working TDX guest.
 func guest() *fake { return &fake{provider: provider.Name} }
 
 func (f *fake) Mkdir(dir string) error {
@@ -119,7 +119,7 @@ func (f *fake) Read(name string, limit int) ([]byte, error) {
 	return out[:min(len(out), limit)], nil
 }
 
-// quote lets the device make one, which is slow, and for one entry at a time.
+// quote makes a quote for an entry. The device is slow, and serves one entry at a time.
 func (f *fake) quote(e *fakeEntry) ([]byte, error) {
 	f.device.Lock()
 	defer f.device.Unlock()
@@ -150,7 +150,7 @@ func (f *fake) quote(e *fakeEntry) ([]byte, error) {
 	return f.quoteOver([64]byte(e.inblob)), nil
 }
 
-// identity is what the fake's TD is known by.
+// identity stands for the attributes and measurement registers of the fake TD.
 var identity = bytes.Repeat([]byte("claviger"), identitySize/8)
 
 const rtmr3 = identitySize - 48
@@ -215,7 +215,7 @@ func openFake(t *testing.T, f *fake) *TEE {
 	return tee
 }
 
-// refuses is a directory that lets nobody in.
+// refuses is a kernel whose Mkdir fails.
 type refuses struct {
 	tsm.Kernel
 	err error

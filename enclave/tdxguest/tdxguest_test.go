@@ -116,7 +116,7 @@ func TestQuoteOfAnotherTD(t *testing.T) {
 	}
 }
 
-// A program of this TD extends RTMR3 while quotes are made: they are its own all the same. That does not let in a quote of another TD.
+// Quote retries if a program extends RTMR3 meanwhile. The retries must not make it accept a quote of another TD.
 func TestQuoteWhileRegistersAreExtended(t *testing.T) {
 	for extends := range maxQuoteAttempts {
 		f := &fake{provider: provider.Name, extends: extends}
@@ -176,7 +176,7 @@ func TestOpenHereRefuses(t *testing.T) {
 	}
 }
 
-// FuzzCheck: whatever passes is the input without its zero padding, and passes again unchanged.
+// FuzzCheck checks that an accepted quote is the input without its zero padding, and is accepted again unchanged.
 func FuzzCheck(f *testing.F) {
 	for _, p := range []*fake{{version: 4, bodySize: body10Size}, {version: 5, bodySize: body10Size}, {version: 5, bodySize: body15Size}} {
 		good := p.quoteOver([64]byte{})
