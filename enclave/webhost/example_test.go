@@ -21,7 +21,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// shop is an enclave app: it counts what each customer orders. Its keys come from the key service, collateral from a pcs.Source.
+// shop returns an enclave app that counts each customer's orders. Its keys come from the key service, and collateral from a
+// pcs.Source.
 func shop(ctx context.Context, tee enclave.TEE, collateral func(context.Context, []byte) (*attest.Collateral, error), dir string, letters, data secret.Key) (http.Handler, error) {
 	identity, err := mail.NewIdentity(letters)
 	if err != nil {
@@ -43,7 +44,7 @@ func shop(ctx context.Context, tee enclave.TEE, collateral func(context.Context,
 	return webhost.New(webhost.Config{Attestation: source, Mailbox: box, Origins: []string{"https://shop.example.org"}})
 }
 
-// order runs in the transaction that takes the letter: the order is counted once, and answered.
+// order runs in the transaction that takes the message: the order is counted once, and answered.
 func order(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	if len(l.Body) == 0 {
 		return &mailbox.Refusal{Text: "say what you want"}

@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/enclave/webhost"
 )
 
-// box is a mailbox that answers what it is told.
+// box is a fake mailbox that echoes each message, or returns err. Its Poll fails midway.
 type box struct {
 	err     error
 	entered chan struct{}
@@ -84,7 +84,7 @@ func source(t testing.TB, collateral func(context.Context, []byte) (*attest.Coll
 	return s
 }
 
-// code is what a problem document says, empty for another answer.
+// code returns the code of a problem document, or "" for any other response.
 func code(r *httptest.ResponseRecorder) webhost.Code {
 	var p struct{ Code webhost.Code }
 	if r.Header().Get("Content-Type") != "application/problem+json" || json.Unmarshal(r.Body.Bytes(), &p) != nil {
@@ -129,12 +129,12 @@ func TestRoutes(t *testing.T) {
 	}
 	for _, cfg := range []webhost.Config{{}, {Mailbox: new(box), Origins: []string{"shop.example.org"}}} {
 		if _, err := webhost.New(cfg); !errors.Is(err, webhost.ErrConfig) {
-			t.Errorf("%+v: %v", cfg, err)
+			t.Errorf("New(%+v) = %v, want ErrConfig", cfg, err)
 		}
 	}
 }
 
-// TestOpenAPIDocument: it describes the routes that there are, and the codes.
+// The OpenAPI document describes the existing routes, and all problem codes.
 func TestOpenAPIDocument(t *testing.T) {
 	t.Parallel()
 	h := host(t, webhost.Config{Attestation: source(t, nil), Mailbox: new(box)})
@@ -145,11 +145,11 @@ func TestOpenAPIDocument(t *testing.T) {
 	}
 	for path, methods := range doc.Paths {
 		for method := range methods {
-			if path == "/poll" { // this box breaks off
+			if path == "/poll" { // the fake's Poll always fails
 				continue
 			}
 			if r := ask(h, strings.ToUpper(method), path, ""); r.Code != 200 {
-				t.Errorf("%s %s: %d", method, path, r.Code)
+				t.Errorf("%s %s: status %d, want 200", method, path, r.Code)
 			}
 		}
 	}
@@ -174,7 +174,7 @@ func TestProblems(t *testing.T) {
 	} {
 		r := ask(host(t, webhost.Config{Mailbox: &box{err: tc.err}}), "POST", "/deliver", "x")
 		if code(r) != tc.code || strings.Contains(r.Body.String(), "secret") {
-			t.Errorf("%v: %d %s", tc.err, r.Code, r.Body)
+			t.Errorf("%v gave %d %s, want the code %s without internal details", tc.err, r.Code, r.Body, tc.code)
 		}
 	}
 	h := host(t, webhost.Config{Mailbox: new(box), Limits: webhost.Limits{Letter: 3}})
@@ -202,15 +202,16 @@ func TestTooManyAtOnce(t *testing.T) {
 	go func() { first <- ask(h, "POST", "/deliver", "x").Code }()
 	<-b.entered
 	if r := ask(h, "POST", "/deliver", "x"); code(r) != webhost.CodeBusy || r.Header().Get("Retry-After") == "" {
-		t.Errorf("a second letter: %d %s", r.Code, r.Body)
+		t.Errorf("a second message: %d %s", r.Code, r.Body)
 	}
 	close(b.leave)
 	if status := <-first; status != 200 {
-		t.Errorf("the first letter: %d", status)
+		t.Errorf("the first message: %d", status)
 	}
 }
 
-// TestSlowCallersEnd runs a real server on connections in memory. The times are those of a bubble.
+// A client that pauses too long within its request gets status 408. The test runs a real server on in-memory connections, in
+// fake time.
 func TestSlowCallersEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

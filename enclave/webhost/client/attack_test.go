@@ -33,7 +33,7 @@ func pass(next http.Handler, m message) *httptest.ResponseRecorder {
 	return out
 }
 
-// tap makes the host keep all letters, and hands their answers to change; nil leaves them as they are.
+// tap makes the host record all messages, and pass their responses through change, unless that is nil.
 func (w *world) tap(change func(m message, answer []byte) []byte) *[]message {
 	seen := new([]message)
 	w.hostile(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
@@ -105,10 +105,10 @@ func TestHostShowsAnotherKey(t *testing.T) {
 			next.ServeHTTP(out, r)
 		})
 		if _, err := w.user(nil, nil).Call(t.Context(), "echo", []byte("secret")); !tc.want(err) || sealed > 0 {
-			t.Errorf("%s: %v, and %d letters were sent", name, err, sealed)
+			t.Errorf("%s: %v, and %d messages were sent", name, err, sealed)
 		}
 	}
-	// Genuine evidence, and collateral that hides a later one.
+	// The evidence is genuine, but the client has already seen a later TCB evaluation.
 	w.hostile(nil)
 	ada := w.user(nil, nil)
 	w.call(ada, "x")
@@ -118,7 +118,7 @@ func TestHostShowsAnotherKey(t *testing.T) {
 	}
 }
 
-// TestHostPlaysWithLetters sends genuine letters again, late, cut, joined and to other places.
+// The host truncates, joins, misroutes and replays genuine messages. The app still gets each one once and in order.
 func TestHostPlaysWithLetters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -165,11 +165,11 @@ func TestHostPlaysWithLetters(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l := must[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Body) != "4" {
-		t.Errorf("something else came before the fourth letter: %q", l.Body)
+		t.Errorf("something else came before the fourth message: %q", l.Body)
 	}
 }
 
-// TestHostHoldsALetterBack: the host says that it failed, and delivers the letter after its sender has written another one.
+// The host reports a failure, and delivers the message after its sender has abandoned it. The app must not get it.
 func TestHostHoldsALetterBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -189,10 +189,10 @@ func TestHostHoldsALetterBack(t *testing.T) {
 		next.ServeHTTP(out, r)
 	})
 	if _, err := ada.Send(t.Context(), "later", []byte("sell")); !errors.Is(err, client.ErrUnknown) {
-		t.Fatalf("a letter without an answer: %v", err)
+		t.Fatalf("a message without an answer: %v", err)
 	}
 	if taken, err := ada.Taken(t.Context(), "later"); taken || err != nil {
-		t.Fatalf("was it taken: %v, %v", taken, err)
+		t.Fatalf("Taken = %v, %v; want false", taken, err)
 	}
 	pass(w.host, held)
 	if _, err := ada.Send(t.Context(), "later", []byte("keep")); err != nil {
@@ -204,7 +204,7 @@ func TestHostHoldsALetterBack(t *testing.T) {
 	}
 }
 
-// TestHostForgesAnswers: no answer but that of the enclave to this very letter counts.
+// The client accepts only the enclave's own response to this very message.
 func TestHostForgesAnswers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -231,20 +231,20 @@ func TestHostForgesAnswers(t *testing.T) {
 			return answer
 		})
 		if _, err := ada.Send(t.Context(), "echo", []byte("x")); !errors.Is(err, client.ErrUnknown) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Send = %v, want ErrUnknown", name, err)
 		}
 		w.hostile(nil)
 		if taken, err := ada.Taken(t.Context(), "echo"); err != nil || !taken {
-			t.Errorf("%s: the letter was taken, and the client finds out %v, %v", name, taken, err)
+			t.Errorf("%s: the message was taken, and the client finds out %v, %v", name, taken, err)
 		}
 		post := must[*client.Post](t)(ada.Next(t.Context()))
 		if string(post.Body) != "x" {
-			t.Errorf("%s: %q", name, post.Body)
+			t.Errorf("%s: the genuine response = %q, want \"x\"", name, post.Body)
 		}
 	}
 }
 
-// TestHostCutsStreams: what has arrived of one is genuine, and its reader learns that something is missing.
+// If the host truncates a streamed response, the reader gets the first part, and then an error.
 func TestHostCutsStreams(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -263,7 +263,7 @@ func TestHostCutsStreams(t *testing.T) {
 	}
 }
 
-// TestHostDropsAStreamedAnswer: it delivers the letter twice, and shows only the second answer. That must not pass for an empty stream.
+// The host delivers a message twice, and returns only the second response. The client must not take that for an empty stream.
 func TestHostDropsAStreamedAnswer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -288,7 +288,7 @@ func TestHostDropsAStreamedAnswer(t *testing.T) {
 	w.stream(ada, 5)
 }
 
-// TestHostPutsTheStoreBack: clients notice with the next letter or question, also after a restart of their own.
+// Clients detect a rollback of the app's store with their next message or poll, even after their own restart.
 func TestHostPutsTheStoreBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -303,10 +303,10 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 	w.restart(old)
 	writer, reader = w.again(writer), w.again(reader)
 	if _, err := writer.Send(t.Context(), "later", []byte("3")); !errors.Is(err, client.ErrRolledBack) {
-		t.Errorf("the next letter: %v", err)
+		t.Errorf("Send after the rollback = %v, want ErrRolledBack", err)
 	}
 	if _, err := reader.Next(t.Context()); !errors.Is(err, client.ErrRolledBack) {
-		t.Errorf("the next question: %v", err)
+		t.Errorf("Next after the rollback = %v, want ErrRolledBack", err)
 	}
 	if err := reader.Resume(t.Context(), "echo"); err != nil {
 		t.Fatal(err)
@@ -314,7 +314,7 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 	w.call(reader, "3")
 }
 
-// TestRolledBackClientStateIsDetected: somebody restores an older backup of a client, or runs it twice.
+// A client detects that its own state is outdated, as after a restore from a backup, or when it runs twice.
 func TestRolledBackClientStateIsDetected(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -325,10 +325,10 @@ func TestRolledBackClientStateIsDetected(t *testing.T) {
 	w.call(ada, "3")
 	twin := w.user(ada.sender, old)
 	if _, err := twin.Next(t.Context()); !errors.Is(err, client.ErrMissed) {
-		t.Errorf("posts that the other one has: %v", err)
+		t.Errorf("Next with an outdated state = %v, want ErrMissed", err)
 	}
 	if _, err := twin.Send(t.Context(), "echo", nil); !errors.Is(err, client.ErrStale) {
-		t.Errorf("a letter with a number that is taken: %v", err)
+		t.Errorf("Send with a used sequence number = %v, want ErrStale", err)
 	}
 	if err := twin.Resume(t.Context(), "echo"); err != nil {
 		t.Fatal(err)
@@ -336,7 +336,8 @@ func TestRolledBackClientStateIsDetected(t *testing.T) {
 	w.call(twin, "4")
 }
 
-// TestStateIsLost: a sender on a new machine has the key and no memory. It goes on, and still notices an app whose store is put back.
+// A sender that has its key but has lost its state continues after Recall, and still detects a later rollback of the app's
+// store.
 func TestStateIsLost(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -353,11 +354,11 @@ func TestStateIsLost(t *testing.T) {
 	w.call(moved, "3")
 	w.restart(old)
 	moved = w.again(moved)
-	if err := moved.Recall(t.Context(), "later"); err != nil { // of which it still knows nothing
+	if err := moved.Recall(t.Context(), "later"); err != nil { // the client has no state for this topic yet
 		t.Fatal(err)
 	}
 	if got := moved.Topics(); !slices.Equal(got, []string{"echo", "later"}) {
-		t.Errorf("it remembers %q", got)
+		t.Errorf("Topics = %q, want echo and later", got)
 	}
 	if _, err := moved.Send(t.Context(), "later", []byte("4")); !errors.Is(err, client.ErrRolledBack) {
 		t.Errorf("an app whose store was put back: %v", err)

@@ -29,7 +29,8 @@ func (c *provingCourier) Attestation(ctx context.Context, challenge []byte) ([]b
 	return c.source.Challenged(ctx, challenge)
 }
 
-// TestDayWithAnEnclaveOnAWS has one client call for 26 hours. It then reads a post of the first minute, whose sender's evidence has long ended.
+// One client makes calls for 26 hours, and never relies on expired evidence. It can still read a response from the first
+// minute.
 func TestDayWithAnEnclaveOnAWS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

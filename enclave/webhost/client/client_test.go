@@ -53,7 +53,7 @@ func TestCallsAndPosts(t *testing.T) {
 	ada = w.again(ada)
 	post := must[*client.Post](t)(ada.Next(t.Context()))
 	if string(post.Body) != "an answer" || post.Answers != id || post.Topic != "later" {
-		t.Errorf("%+v", post)
+		t.Errorf("Next = %+v, want \"an answer\" to the message on the topic later", post)
 	}
 	again := w.again(ada) // before Done
 	if post = must[*client.Post](t)(again.Next(t.Context())); string(post.Body) != "an answer" {
@@ -70,7 +70,7 @@ func isRefused(err error, code wire.Code) bool {
 	return ok && r.Code == code
 }
 
-// TestAnswersToAbandonedCallsAreDiscarded: answers to calls that were given up do not pile up in the app's store, also after a restart.
+// Responses to abandoned calls do not pile up in the app's store, even if the client restarts.
 func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -100,7 +100,7 @@ func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 	}
 	post := must[*client.Post](t)(ada.Next(t.Context()))
 	if err := post.Done(); err != nil || string(post.Body) != "news" {
-		t.Errorf("%q, %v", post.Body, err)
+		t.Errorf("Next returned %q, and Done %v; want \"news\" and no error", post.Body, err)
 	}
 	if !bytes.Contains(ada.state, []byte(`"number": 7`)) || bytes.Contains(ada.state, []byte("done")) || bytes.Contains(ada.state, []byte("calls")) {
 		t.Errorf("something is left: %s", ada.state)
@@ -130,11 +130,11 @@ func TestSuitesAndPinnedKeys(t *testing.T) {
 	id := must[*mail.Identity](t)(mail.NewIdentity(w.letterKey))
 	c := must[*client.Client](t)(client.New(client.Config{Host: &client.HTTP{URL: w.url}, Recipient: id.Recipient()}))
 	if got, err := c.Call(t.Context(), "echo", []byte("to a key of the service")); err != nil || len(got) == 0 {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("Call with a pinned key = %q, %v; want the echo", got, err)
 	}
 }
 
-// TestEnclaveHasAnotherKey: an app with a key of its own process was started again.
+// The client follows an app that has a new key after each restart.
 func TestEnclaveHasAnotherKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -171,7 +171,7 @@ func TestStreamsBothWays(t *testing.T) {
 	for _, size := range []int64{0, 1, 64 << 10, 20 << 20} {
 		w.stream(ada, size)
 	}
-	// The enclave refuses before the letter has ended.
+	// The enclave refuses before the message has ended.
 	if _, err := ada.Stream(t.Context(), "deny", io.NewSectionReader(zeroAt{}, 0, 50<<20)); !isRefused(err, wire.TooLarge) {
 		t.Errorf("a stream where none is taken: %v", err)
 	}
@@ -183,7 +183,7 @@ func TestStreamsBothWays(t *testing.T) {
 		t.Errorf("contents that cannot be read: %v", err)
 	}
 	if taken, err := ada.Taken(t.Context(), "count"); err != nil || taken {
-		t.Errorf("was it taken: %v, %v", taken, err)
+		t.Errorf("Taken = %v, %v; want false", taken, err)
 	}
 	w.stream(ada, 5)
 }
@@ -209,7 +209,7 @@ func TestConfigAndState(t *testing.T) {
 		},
 	} {
 		if _, err := client.New(w.config(change)); !errors.Is(err, client.ErrConfig) && !errors.Is(err, client.ErrState) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: New = %v, want ErrConfig or ErrState", name, err)
 		}
 	}
 	full := errors.New("disk full")
@@ -220,12 +220,12 @@ func TestConfigAndState(t *testing.T) {
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := ada.Next(gone); !errors.Is(err, context.Canceled) {
-		t.Errorf("nobody waits: %v", err)
+		t.Errorf("Next with a cancelled context = %v, want context.Canceled", err)
 	}
 }
 
-// TestClientRetriesInstancesWithOlderCollateral: instances of an app learn at different times what Intel has published. A client that has seen the newest goes on until it
-// reaches one that knows it, too. What Intel publishes does not concern an instance on a machine of AMD's or AWS's.
+// An app's instances get Intel's new collateral at different times. A client that has seen the newest retries until it reaches
+// an instance that has it too. Instances on AMD or AWS are not affected.
 func TestClientRetriesInstancesWithOlderCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -260,7 +260,7 @@ func TestClientRetriesInstancesWithOlderCollateral(t *testing.T) {
 		w.image = tc.image
 		ada = w.again(ada)
 		if _, err := ada.Connect(t.Context()); err != nil || asked != len(tc.instances) {
-			t.Errorf("%s: %v, after %d questions", tc.name, err, asked)
+			t.Errorf("%s: Connect = %v after %d requests, want success after %d", tc.name, err, asked, len(tc.instances))
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// A letter to whatever code a policy lets in, now or after its next update.
+// Send a message to any build that a policy allows, now or after its next update.
 func ExampleOpen() {
 	ctx := context.Background()
 	notes, err := client.Open(ctx, client.Options{

@@ -17,13 +17,13 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// small is an app with little room for senders. Its host sets its clock, and may put back its files.
+// small is an app that remembers only a few senders. Its host sets its clock, and can roll back its files.
 type small struct {
 	*courier
 	t       *testing.T
 	cfg     mailbox.Config
 	options persist.Options
-	ahead   time.Duration // of the clients' clocks
+	ahead   time.Duration // how far the app's clock is ahead of the clients'
 }
 
 func newSmall(t *testing.T) *small {
@@ -65,7 +65,7 @@ func (s *small) visit(sender *mail.Sender, state *[]byte) *client.Client {
 	}))
 }
 
-// strangers write letters, and returns how many were taken.
+// strangers sends one message from each of n new senders, and returns how many were accepted.
 func (s *small) strangers(n int) (taken int) {
 	for range n {
 		c := must[*client.Client](s.t)(client.New(client.Config{Host: s, Recipient: s.cfg.Identity.Recipient()}))
@@ -76,8 +76,9 @@ func (s *small) strangers(n int) (taken int) {
 	return taken
 }
 
-// TestHostPretendsToHaveForgotten: the host puts back a store without a client's letters, fills it with senders of its own, and sets
-// the clock ahead until the enclave forgets those. The enclave then says that it may have forgotten the client, too.
+// The host rolls the store back to before a client's messages, fills it with other senders, and advances the clock until the
+// enclave forgets those. The enclave then says that it may have forgotten the client too. The client must still report the
+// rollback.
 func TestHostPretendsToHaveForgotten(t *testing.T) {
 	for name, talk := range map[string]func(t *testing.T, c *client.Client) error{
 		"letters": func(t *testing.T, c *client.Client) error { _, err := c.Send(t.Context(), "note", nil); return err },
@@ -110,14 +111,14 @@ func TestHostPretendsToHaveForgotten(t *testing.T) {
 				}
 				s.ahead = 0
 				if err := talk(t, s.visit(ada, &state)); !errors.Is(err, client.ErrRolledBack) {
-					t.Errorf("ada was there yesterday, and the host has put back a store that does not know her: %v", err)
+					t.Errorf("a client that was active a day before gets %v, want ErrRolledBack", err)
 				}
 			})
 		})
 	}
 }
 
-// TestPostThatWasFetchedLate: whoever fetches a post days after it was sent is not silent, and keeps its place for as long as others.
+// Fetching an old response counts as activity, so the mailbox remembers the client for the full period from then on.
 func TestPostThatWasFetchedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSmall(t)
@@ -132,24 +133,24 @@ func TestPostThatWasFetchedLate(t *testing.T) {
 			}
 			time.Sleep(6 * 24 * time.Hour)
 			if p, err := s.visit(ada, &state).Next(t.Context()); err != nil || string(p.Body) != want {
-				t.Fatalf("%q: %v", want, err)
+				t.Fatalf("Next did not return %q: %v", want, err)
 			} else if err := p.Done(); err != nil {
 				t.Fatal(err)
 			}
 		}
 		fetch("first")
 		if n := s.strangers(3); n != 3 {
-			t.Fatalf("%d strangers found a place beside ada", n)
+			t.Fatalf("%d new senders were accepted beside ada, want 3", n)
 		}
 		time.Sleep(3 * 24 * time.Hour) // ada's post has expired
 		if err := post(bob, "x"); !errors.Is(err, mailbox.ErrFull) {
-			t.Errorf("somebody has got the place of ada, who was there three days ago: %v", err)
+			t.Errorf("Post to a new client = %v, want ErrFull because ada was active three days ago", err)
 		}
 		fetch("second")
 	})
 }
 
-// counting is a Host that counts its answers to letters, and those that were closed.
+// counting is a Host that counts its answers to messages, and those that were closed.
 type counting struct {
 	client.Host
 	answers, closed int
@@ -171,7 +172,7 @@ type counted struct {
 
 func (c counted) Close() error { *c.closed++; return c.ReadCloser.Close() }
 
-// A sender whom the app has forgotten delivers its letter a second time. The first answer must not keep its connection. This Host returns from
+// A sender whom the app has forgotten delivers its message a second time. The first answer must not keep its connection. This Host returns from
 // Deliver before it has read anything.
 func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 	t.Parallel()
@@ -180,7 +181,7 @@ func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 		host := &counting{Host: s}
 		ada := must[*client.Client](t)(client.New(client.Config{Host: host, Recipient: s.cfg.Identity.Recipient()}))
 		must[mail.LetterID](t)(ada.Send(t.Context(), "note", nil))
-		for range 2 { // the second crowd takes her place, and then falls silent itself
+		for range 2 { // the second group of senders evicts ada, and then becomes idle itself
 			s.strangers(4)
 			time.Sleep(9 * 24 * time.Hour)
 		}
@@ -192,7 +193,7 @@ func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 	})
 }
 
-// A backup has the last answer of each sender, because only the next letter confirms it. That answer expires within the backup.
+// A backup has the last answer of each sender, because only the next message confirms it. That answer expires within the backup.
 func TestResumeAfterAnOldBackup(t *testing.T) {
 	for _, age := range []time.Duration{time.Hour, 8 * 24 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
@@ -201,7 +202,7 @@ func TestResumeAfterAnOldBackup(t *testing.T) {
 			call := func(text string) {
 				t.Helper()
 				if answer, err := s.visit(sender, &state).Call(t.Context(), "echo", []byte(text)); err != nil || string(answer) != text {
-					t.Fatalf("backup of %v, letter %s: answer %q: %v", age, text, answer, err)
+					t.Fatalf("backup of %v, message %s: answer %q: %v", age, text, answer, err)
 				}
 			}
 			call("in the backup")

@@ -20,11 +20,11 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// courier is a transport of the app's own, which fails for a while: before or after the letter has arrived.
+// courier is an in-process transport whose first attempts can fail, before or after the message arrives.
 type courier struct {
 	box    *mailbox.Box
 	fail   []error // one for each attempt; nil works
-	arrive bool    // although it fails
+	arrive bool    // a failing attempt still delivers the message
 	tries  int
 }
 
@@ -57,7 +57,7 @@ func (c *courier) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, er
 	return c.carry(ctx, c.box.Poll, letter)
 }
 
-// TestTemporaryFailuresAreRetried: what fails for a while is sent again and happens once. The times are those of a bubble.
+// The client retries temporary failures with a backoff, and the message is applied once. The test runs in fake time.
 func TestTemporaryFailuresAreRetried(t *testing.T) {
 	t.Parallel()
 	busy := &client.Problem{Status: http.StatusServiceUnavailable, Code: "busy", RetryAfter: 7 * time.Second}
@@ -95,25 +95,25 @@ func TestTemporaryFailuresAreRetried(t *testing.T) {
 					t.Errorf("%v after %d attempts and %v", err, c.tries, time.Since(start))
 				}
 				if handled != 1 && tc.ok || handled != 0 && !tc.ok {
-					t.Errorf("the app has handled the letter %d times", handled)
+					t.Errorf("the app has handled the message %d times", handled)
 				}
-				// A client that asks without an end does not keep the host busy.
+				// A waiting client uses long polls, and so makes few requests.
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
 				c.tries, c.fail = 0, nil
 				if _, err := user.Next(ctx); !errors.Is(err, context.DeadlineExceeded) || c.tries > 4 {
-					t.Errorf("two minutes without a post: %d questions, %v", c.tries, err)
+					t.Errorf("two idle minutes: %d polls, %v; want at most 4, and DeadlineExceeded", c.tries, err)
 				}
 				if _, err := user.Send(t.Context(), "other", nil); !isRefused(err, wire.NoTopic) {
-					t.Error(err)
+					t.Errorf("Send on an unknown topic = %v, want a NoTopic refusal", err)
 				}
 			})
 		})
 	}
 }
 
-// TestLongSilence: an enclave that has made room for others is no cause for alarm; one whose store was put back is. The times are
-// those of a bubble.
+// A client that the enclave has evicted after a long silence starts again without an error, but it still detects a rollback.
+// The test runs in fake time.
 func TestLongSilence(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -143,17 +143,17 @@ func TestLongSilence(t *testing.T) {
 				if err := call(must[*mail.Sender](t)(mail.NewRandomSender()), new([]byte)); err == nil {
 					taken++
 				} else if !isRefused(err, wire.Full) {
-					t.Error(err)
+					t.Errorf("a new sender's call = %v, want success or a Full refusal", err)
 				}
 			}
 			return taken
 		}
 		if n := strangers(); n != 1 {
-			t.Errorf("%d strangers found a place beside ada", n)
+			t.Errorf("%d new senders were accepted beside ada, want 1", n)
 		}
 		time.Sleep(9 * 24 * time.Hour)
 		if n := strangers(); n == 0 {
-			t.Error("who was silent for nine days has made no room")
+			t.Error("no new sender was accepted, although the others were idle for nine days")
 		}
 		time.Sleep(9 * 24 * time.Hour)
 		if err := call(ada, &state); err != nil || !strings.Contains(string(state), `"sequence": 2`) {
@@ -162,7 +162,7 @@ func TestLongSilence(t *testing.T) {
 		if err := call(ada, &state); err != nil {
 			t.Error(err)
 		}
-		// The host puts back what the store was before all that.
+		// The host rolls the store back to before the evictions.
 		options.Files = early
 		cfg.Store = must[*persist.Map](t)(persist.Open(t.Context(), options))
 		c.box = must[*mailbox.Box](t)(mailbox.New(cfg))
@@ -172,7 +172,7 @@ func TestLongSilence(t *testing.T) {
 	})
 }
 
-// keeper is a host that keeps the last letter.
+// keeper is a host that keeps the last message.
 type keeper struct {
 	*courier
 	letter []byte
@@ -185,8 +185,8 @@ func (k *keeper) Deliver(ctx context.Context, letter io.Reader) (_ io.ReadCloser
 	return k.courier.Deliver(ctx, bytes.NewReader(k.letter))
 }
 
-// TestHostKeepsALetterUntilThereIsRoom: an app that is full cannot note that it has refused the letter of a new sender. So the host can deliver it
-// when there is room, and the sender is not told that nothing has happened. The times are those of a bubble.
+// A full app cannot record that it has refused a new sender's message, so the host can deliver it once there is capacity. The
+// sender must therefore be told that the outcome is unknown. The test runs in fake time.
 func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
 	t.Parallel()
 	for name, replayed := range map[string]bool{"the host delivers it later": true, "the client gives it up": false} {
@@ -209,10 +209,10 @@ func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
 				time.Sleep(7 * 24 * time.Hour)
 				ada := user()
 				if _, err := ada.Send(t.Context(), "orders", nil); !isRefused(err, wire.Full) || !errors.Is(err, client.ErrUnknown) || !errors.Is(err, client.ErrBusy) {
-					t.Errorf("no room: %v", err)
+					t.Errorf("Send to a full app = %v, want a Full refusal with ErrUnknown and ErrBusy", err)
 				}
 				kept := host.letter
-				time.Sleep(24 * time.Hour) // makes room
+				time.Sleep(24 * time.Hour) // the first sender can now be evicted
 				deliver := func() {
 					answer, err := host.courier.Deliver(t.Context(), bytes.NewReader(kept))
 					if err == nil {
@@ -226,14 +226,14 @@ func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
 					deliver()
 				}
 				if taken, err := ada.Taken(t.Context(), "orders"); taken != replayed || err != nil {
-					t.Errorf("taken: %t, %v", taken, err)
+					t.Errorf("Taken = %t, %v; want %t", taken, err, replayed)
 				}
 				deliver()
 				if _, err := ada.Send(t.Context(), "orders", nil); err != nil {
 					t.Error(err)
 				}
 				if want := map[bool]int{false: 2, true: 3}[replayed]; acted != want {
-					t.Errorf("%d letters have acted, want %d", acted, want)
+					t.Errorf("%d messages were applied, want %d", acted, want)
 				}
 			})
 		})

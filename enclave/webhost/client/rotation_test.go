@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// rotating is an app whose key of letters has versions. Its topic "add" appends to a text.
+// rotating is an app whose mail key has versions. Its topic "add" appends to a text.
 type rotating struct {
 	*world
 	keysMu sync.Mutex
@@ -70,7 +70,7 @@ func (r *rotating) rotate() {
 	r.live = append([]*mail.Identity{must[*mail.Identity](r.t)(mail.NewIdentity(must[secret.Key](r.t)(secret.Random(32))))}, r.live...)
 }
 
-// notice lets the app see what the cluster has.
+// notice makes the app load the cluster's current keys.
 func (r *rotating) notice() {
 	keys, _ := r.versions(r.t.Context(), true)
 	r.serve(must[*webhost.Host](r.t)(webhost.New(webhost.Config{Attestation: r.source(r.launch(r.image), keys[0]), Mailbox: r.box})))
@@ -103,7 +103,7 @@ func (r *rotating) add(c *client.Client, body, want string) {
 	}
 }
 
-// eavesdrop returns whether a build with the present key could open the last letter.
+// eavesdrop captures the current key. The returned function reports whether that key opens the last delivered message.
 func (r *rotating) eavesdrop() func() bool {
 	key, readable := r.live[0], false
 	r.hostile(func(next http.Handler, w http.ResponseWriter, req *http.Request) {
@@ -142,10 +142,10 @@ func TestClientsLeaveAnOldKeyAfterOneLetter(t *testing.T) {
 		r.rotate()
 		r.notice()
 		if r.add(c, "b", "ab"); !readable() {
-			t.Fatal("the letter did not go to the old key")
+			t.Fatal("the message did not go to the old key")
 		}
 		if r.add(c, "c", "abc"); readable() {
-			t.Error("the old key opens the second letter after the rotation")
+			t.Error("the old key opens the second message after the rotation")
 		}
 	})
 }
@@ -160,7 +160,7 @@ func TestLettersAndPostsOutliveARetirement(t *testing.T) {
 				next.ServeHTTP(w, req)
 				return
 			}
-			lost = true // the app takes the letter under the old key, and its answer is lost
+			lost = true // the app takes the message under the old key, and its answer is lost
 			next.ServeHTTP(httptest.NewRecorder(), req)
 			r.rotateAndRetire()
 			w.WriteHeader(http.StatusBadGateway)
@@ -202,7 +202,7 @@ func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 	r.rotate()
 	r.away, clock = false, clock.Add(time.Minute)
 	if r.add(c, "b", "ab"); readable() {
-		t.Error("the old key opens a letter a minute after the rotation")
+		t.Error("the old key opens a message a minute after the rotation")
 	}
 }
 
@@ -212,6 +212,6 @@ func TestAFixedRecipientIsToldOfARetirement(t *testing.T) {
 	c := must[*client.Client](t)(client.New(r.config(func(c *client.Config) { c.Recipient = r.live[0].Recipient() })))
 	r.rotateAndRetire()
 	if _, err := c.Call(t.Context(), "add", nil); err == nil || !strings.Contains(err.Error(), "Config.AskKey") {
-		t.Error(err)
+		t.Errorf("Call to a retired key = %v, want an error that names Config.AskKey", err)
 	}
 }

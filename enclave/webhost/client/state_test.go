@@ -9,19 +9,19 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 )
 
-// TestIsDone: a client acts on no post twice, and on every post once.
+// A response is done if its number is at most the state's mark, or is listed separately.
 func TestIsDone(t *testing.T) {
 	t.Parallel()
 	s := &state{Post: postMark{Number: 3}, Done: []postMark{{Number: 5}}}
 	for number, want := range map[uint64]bool{0: true, 3: true, 4: false, 5: true, 6: false} {
 		if got := s.isDone(number); got != want {
-			t.Errorf("post %d was acted on: %t", number, got)
+			t.Errorf("isDone(%d) = %t, want %t", number, got, want)
 		}
 	}
 }
 
-// TestMayHaveForgotten: a mailbox that says for how long it forgets nobody is believed as far as this clock agrees, and one of the first
-// release, which does not say it, as ever.
+// The client accepts that a mailbox has forgotten it only if, by its own clock, it was idle for the period that the mailbox
+// states. A mailbox of the first software release states no period, so that check does not apply.
 func TestMayHaveForgotten(t *testing.T) {
 	t.Parallel()
 	const day = 24 * 60 * 60
@@ -41,12 +41,12 @@ func TestMayHaveForgotten(t *testing.T) {
 		{"the first release, which remembers", wire.Reply{Forgotten: 99 * day}, 99 * day, 99 * day, false},
 	} {
 		if got := c.mayHaveForgotten(&tc.reply, tc.from, tc.since); got != tc.want {
-			t.Errorf("%s: %t", tc.name, got)
+			t.Errorf("%s: mayHaveForgotten = %t, want %t", tc.name, got, tc.want)
 		}
 	}
 }
 
-// FuzzState reads states that somebody has edited: what is taken is written again as it is understood.
+// FuzzState checks that each state that parses has a stable encoding.
 func FuzzState(f *testing.F) {
 	sender, err := mail.NewRandomSender()
 	if err != nil {
@@ -78,7 +78,7 @@ func FuzzState(f *testing.F) {
 			t.Fatalf("%s: %v", once, err)
 		}
 		if twice, err := again.marshal(); err != nil || !bytes.Equal(once, twice) {
-			t.Fatalf("%s\n%s\n%v", once, twice, err)
+			t.Fatalf("the state changed in a round trip from\n%s\nto\n%s\nerror: %v", once, twice, err)
 		}
 	})
 }

@@ -14,6 +14,6 @@ func TestUnusedTopicLocksAreForgotten(t *testing.T) {
 		t.Errorf("while the lock is held: %v, %d locks", err, len(c.topicLocks))
 	}
 	if leave(); len(c.topicLocks) != 0 {
-		t.Error("the lock stays")
+		t.Error("the topic's lock is still stored after its release")
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// shop is an app that takes orders, a host that keeps letters, and a customer. The times are those of a bubble.
+// shop is an app that takes orders, a host that records messages, and a customer.
 type shop struct {
 	t     *testing.T
 	cfg   mailbox.Config
@@ -51,21 +51,22 @@ func (s *shop) order() error {
 	return err
 }
 
-// deliver gives a letter to the app behind its sender's back.
+// deliver gives a message to the app without its sender's knowledge.
 func (s *shop) deliver(letter []byte) {
 	if err := s.host.box.Deliver(s.t.Context(), bytes.NewReader(letter), io.Discard); err != nil {
 		s.t.Error(err)
 	}
 }
 
-// unnoted are the ways in which a host has a letter refused without a trace in the store.
+// unnoted lists the ways in which a host can get a message refused without a record in the store.
 var unnoted = map[wire.Code]func(*mailbox.Config){
 	wire.NoTopic:  func(c *mailbox.Config) { c.Topics = map[string]mailbox.Topic{"other": {}} },
 	wire.NoSender: func(c *mailbox.Config) { c.Senders = func(mail.SenderKey) bool { return false } },
 	wire.Clock:    func(c *mailbox.Config) { c.Clock = func() time.Time { return time.Now().AddDate(0, 0, -3) } },
 }
 
-// The host has a letter refused by an older build or a wrong clock, and keeps it for later. The sender is not told that nothing has happened.
+// The host gets a message refused by an older build or a wrong clock, and keeps it for later. The sender must be told that the
+// outcome is unknown.
 func TestHostKeepsARefusedLetter(t *testing.T) {
 	t.Parallel()
 	for code, refusing := range unnoted {
@@ -80,21 +81,21 @@ func TestHostKeepsARefusedLetter(t *testing.T) {
 					}
 					kept := s.host.letter
 					if _, err := s.ada.Taken(t.Context(), "orders"); !errors.Is(err, client.ErrUnknown) {
-						t.Errorf("while the letter cannot be given up: %v", err)
+						t.Errorf("while the message cannot be given up: %v", err)
 					}
 					if err := s.order(); !isRefused(err, code) || errors.Is(err, client.ErrUnknown) || !bytes.Equal(kept, s.host.letter) {
-						t.Errorf("a second letter has left the client: %v", err)
+						t.Errorf("a second message has left the client: %v", err)
 					}
 					s.run(func(*mailbox.Config) {})
 					if replayed {
 						s.deliver(kept)
 					}
 					if taken, err := s.ada.Taken(t.Context(), "orders"); taken != replayed || err != nil {
-						t.Errorf("taken: %t, %v", taken, err)
+						t.Errorf("Taken = %t, %v; want %t", taken, err, replayed)
 					}
 					s.deliver(kept)
 					if err, want := s.order(), map[bool]int{false: 1, true: 2}[replayed]; err != nil || s.acted != want {
-						t.Errorf("%d letters have acted, want %d: %v", s.acted, want, err)
+						t.Errorf("%d messages were applied, want %d: %v", s.acted, want, err)
 					}
 				})
 			})
@@ -102,7 +103,7 @@ func TestHostKeepsARefusedLetter(t *testing.T) {
 	}
 }
 
-// twice is a host that gives each letter to the app, and shows the answer of another build.
+// twice is a host that gives each message to the app, and shows the answer of another build.
 type twice struct {
 	*keeper
 	shop     *shop
@@ -119,19 +120,19 @@ func (h twice) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, er
 	return h.courier.Deliver(ctx, bytes.NewReader(raw))
 }
 
-// The refusal of a letter that has acted already is none.
+// If the host shows a refusal of a message that was already applied, the client still reports success.
 func TestHostShowsARefusalOfATakenLetter(t *testing.T) {
 	t.Parallel()
 	for code, refusing := range unnoted {
 		s := newShop(t)
 		s.ada = must[*client.Client](t)(client.New(client.Config{Host: twice{s.host, s, refusing}, Recipient: s.cfg.Identity.Recipient()}))
 		if err := s.order(); err != nil || s.acted != 1 {
-			t.Errorf("%s: the letter has acted %d times: %v", code, s.acted, err)
+			t.Errorf("%s: the message has acted %d times: %v", code, s.acted, err)
 		}
 	}
 }
 
-// A sender whose clock was wrong goes on when it is right.
+// A sender whose clock was wrong can send again once it is corrected.
 func TestSenderContinuesAfterClockCorrection(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
@@ -141,7 +142,7 @@ func TestSenderContinuesAfterClockCorrection(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newShop(t)
 				s.run(func(c *mailbox.Config) { c.Limits.Remembered = 1 })
-				for range 2 { // the app forgets somebody, and refuses letters of before
+				for range 2 { // the app evicts a sender, and from then on refuses messages with earlier dates
 					stranger := must[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: s.cfg.Identity.Recipient()}))
 					must[mail.LetterID](t)(stranger.Send(t.Context(), "orders", nil))
 					time.Sleep(9 * 24 * time.Hour)
@@ -154,10 +155,10 @@ func TestSenderContinuesAfterClockCorrection(t *testing.T) {
 				}
 				s.wrong = 0
 				if _, err := s.ada.Taken(t.Context(), "orders"); !errors.Is(err, client.ErrUnknown) { // the app does not remember this sender on that day
-					t.Errorf("the letter of another year: %v", err)
+					t.Errorf("the message of another year: %v", err)
 				}
 				if err := s.order(); err != nil || s.acted != 1 {
-					t.Errorf("%d letters have acted: %v", s.acted, err)
+					t.Errorf("%d messages were applied: %v", s.acted, err)
 				}
 			})
 		})

@@ -183,7 +183,7 @@ func (w *world) again(u *user) *user { w.t.Helper(); return w.user(u.sender, u.s
 func (w *world) call(u *user, body string) {
 	w.t.Helper()
 	if got, err := u.Call(w.t.Context(), "echo", []byte(body)); err != nil || string(got) != body {
-		w.t.Fatalf("%s: %q, %v", body, got, err)
+		w.t.Fatalf("echo of %q = %q, %v; want the same text", body, got, err)
 	}
 }
 
