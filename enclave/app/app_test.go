@@ -184,8 +184,12 @@ func TestConfigurations(t *testing.T) {
 		for pair := range slices.Chunk(tc.env, 2) {
 			m.Setenv(pair[0], pair[1])
 		}
-		if err := m.Refused(cfg); !errors.Is(err, app.ErrConfig) && name != "nobody answers" || !strings.Contains(err.Error(), tc.want) {
-			t.Errorf("%s: %v", name, err)
+		err := m.Refused(cfg)
+		if !errors.Is(err, app.ErrConfig) && name != "nobody answers" {
+			t.Errorf("%s: start = %v, want ErrConfig", name, err)
+		}
+		if !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s: start = %v, want an error with %q", name, err, tc.want)
 		}
 	}
 	boom := errors.New("boom")

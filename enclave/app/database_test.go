@@ -18,8 +18,15 @@ func TestStoreSetting(t *testing.T) {
 		c := Config{Getenv: func(string) string { return url }}
 		c.applyDefaults()
 		err := c.checkDatabaseURL()
-		if want == "" && err != nil || want != "" && (!errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "s3cret")) {
-			t.Errorf("%s: %v", url, err)
+		switch {
+		case want == "":
+			if err != nil {
+				t.Errorf("check %q: %v, want no error", url, err)
+			}
+		case !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), want):
+			t.Errorf("check %q: %v, want ErrConfig with %q", url, err, want)
+		case strings.Contains(err.Error(), "s3cret"):
+			t.Errorf("check %q: the error reveals the password: %v", url, err)
 		}
 	}
 	c := Config{Table: new(persisttest.Table), Getenv: func(string) string { return "postgres://app@db.example/app" }}

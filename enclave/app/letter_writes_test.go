@@ -72,7 +72,8 @@ func TestChangesOutsideTheLetterTransactionPersist(t *testing.T) {
 		}
 		return err
 	}
-	if m.Clone("after").Start(crashed); string(raw) != "2" {
+	m.Clone("after").Start(crashed)
+	if string(raw) != "2" {
 		t.Errorf("after a crash the file holds %q", raw)
 	}
 }

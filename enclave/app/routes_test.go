@@ -20,7 +20,8 @@ func TestAppRoutesDoNotConflictWithTheSDK(t *testing.T) {
 		handler := combineRoutes(serve("/enclave/", "sdk"), serve(c.pattern, "app"))
 		for path, want := range map[string]string{c.path: c.want, "/enclave/attestation": "sdk"} {
 			got := httptest.NewRecorder()
-			if handler.ServeHTTP(got, httptest.NewRequest(http.MethodGet, path, nil)); got.Body.String() != want {
+			handler.ServeHTTP(got, httptest.NewRequest(http.MethodGet, path, nil))
+			if got.Body.String() != want {
 				t.Errorf("with the route %q, %s answers %q, want %q", c.pattern, path, got.Body, want)
 			}
 		}

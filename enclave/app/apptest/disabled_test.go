@@ -96,7 +96,8 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 		if line := <-waits; !strings.Contains(line, disabledSentence) {
 			t.Errorf("%s logged %s, want the command that enables the version", c.what, line)
 		}
-		if stop(); <-ended != nil {
+		stop()
+		if <-ended != nil {
 			t.Errorf("%s: the app fails when it is asked to end", c.what)
 		}
 

@@ -62,7 +62,8 @@ func (v *vault) confirm() {
 func (v *vault) replaceRecords(content []byte) {
 	v.Stop()
 	disk := v.machine.Disk()
-	if disk[recordsFile] = content; content == nil {
+	disk[recordsFile] = content
+	if content == nil {
 		delete(disk, recordsFile)
 	}
 	v.machine.SetDisk(disk)
@@ -110,7 +111,8 @@ func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 	if reports := reportsOf(t, v.policy); !slices.ContainsFunc(reports, reportsRange) {
 		t.Errorf("the approvers do not see the candidates: %+v", reports)
 	}
-	if v.moveByApprovers("young", 2, 0); !keyOf(t, v.App, "young", "aes-256").Equal(young) {
+	v.moveByApprovers("young", 2, 0)
+	if !keyOf(t, v.App, "young", "aes-256").Equal(young) {
 		t.Error("another key after the approvers' answer")
 	}
 }
@@ -158,7 +160,8 @@ func TestHoldRefusesAnotherRoot(t *testing.T) {
 	if _, err := v.App.Unseal(t.Context(), blob, nil); err == nil || len(reportsOf(t, v.policy)) != 2 {
 		t.Errorf("the blob: %v; the reports: %+v", err, reportsOf(t, v.policy))
 	}
-	if setRoot(t, v.policy, 1, 1); !keyOf(t, v.App, "db", "aes-256").Equal(first) {
+	setRoot(t, v.policy, 1, 1)
+	if !keyOf(t, v.App, "db", "aes-256").Equal(first) {
 		t.Error("another key with the first root")
 	}
 }
@@ -173,7 +176,8 @@ func TestHostCannotChooseAKeyWithRecords(t *testing.T) {
 	ok(t, v.App.MoveKey(t.Context(), "db", 2))
 	second := keyOf(t, v.App, "db", "aes-256")
 	for how, content := range map[string][]byte{"replayed": early[recordsFile], "deleted": nil} {
-		if v.replaceRecords(content); !keyOf(t, v.App, "db", "aes-256").Equal(second) {
+		v.replaceRecords(content)
+		if !keyOf(t, v.App, "db", "aes-256").Equal(second) {
 			t.Errorf("another key with %s records", how)
 		}
 	}
@@ -243,8 +247,15 @@ func TestRestoreOfOneMapKeepsTheKeyOfTheOthers(t *testing.T) {
 	v.replaceRecords(records)
 	v.wantRefusal("db", workloadkeys.ErrConflict, "after the host has replayed the records")
 	_, err := v.App.KeyAt(t.Context(), "db", "aes-256", 1)
-	if w := reportsOf(t, v.policy); err != nil || len(w) != 1 || w[0].Reason != api.WantedConflict || w[0].Counter != 1 || v.policy.Retire() == nil {
-		t.Fatalf("version 1 is not available, reported and protected: %+v, %v", w, err)
+	w := reportsOf(t, v.policy)
+	if err != nil {
+		t.Fatalf("KeyAt version 1: %v", err)
+	}
+	if len(w) != 1 || w[0].Reason != api.WantedConflict || w[0].Counter != 1 {
+		t.Fatalf("reports = %+v, want one conflict about version 1", w)
+	}
+	if v.policy.Retire() == nil {
+		t.Fatal("version 1 was retired despite the conflict")
 	}
 	v.moveByApprovers("db", 2, 0)
 	if !keyOf(t, v.App, "db", "aes-256").Equal(second) || len(reportsOf(t, v.policy)) != 0 {
@@ -375,11 +386,13 @@ func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 	if held, err := keys.ForWriting(ctx, "cards"); err != nil || held != 2 || mayRead(1) || v.policy.Retire() == nil {
 		t.Fatalf("with a hold on %d, version 1 is not refused and protected: %v", held, err)
 	}
-	if ok(t, keys.Moved(ctx, "cards", 1)); !mayRead(1) {
+	ok(t, keys.Moved(ctx, "cards", 1))
+	if !mayRead(1) {
 		t.Error("version 1 is refused after a move to it")
 	}
 	ok(t, keys.Moved(ctx, "cards", 2))
-	if wantBlob(t, v.App, blob, "text"); !strings.Contains(fmt.Sprint(v.policy.Retire()), "named:vault/seal") {
+	wantBlob(t, v.App, blob, "text")
+	if !strings.Contains(fmt.Sprint(v.policy.Retire()), "named:vault/seal") {
 		t.Error("a blob that was read does not protect its version")
 	}
 	if mayRead(3) || !slices.Contains(reportsOf(t, v.policy), api.Wanted{Reason: api.WantedMissing, Generation: 1, Counter: 3}) {
@@ -420,7 +433,8 @@ func TestRecordsUnderARetiredVersionBlockNothing(t *testing.T) {
 	v.rotate()
 	ok(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
 	second := keyOf(t, v.App, "db", "aes-256")
-	if v.replaceRecords(early); !keyOf(t, v.App, "db", "aes-256").Equal(second) {
+	v.replaceRecords(early)
+	if !keyOf(t, v.App, "db", "aes-256").Equal(second) {
 		t.Error("another key without the records")
 	}
 	v.rotate()

@@ -394,7 +394,8 @@ func TestHandoverOfANameThatThePolicyHas(t *testing.T) {
 	if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || !offers[0].Offer.Replaces {
 		t.Fatalf("the offers are %+v", offers)
 	}
-	if ok(t, p.acceptOffers()); !keyOf(t, heir, "db", "aes-256").Equal(own) {
+	ok(t, p.acceptOffers())
+	if !keyOf(t, heir, "db", "aes-256").Equal(own) {
 		t.Error("the next build does not get the key that the approvers have chosen")
 	}
 }

@@ -93,7 +93,8 @@ func TestRestoredAppKeepsTheKeyOfItsData(t *testing.T) {
 
 	key, kerr := a.Key(ctx, "db", "aes-256")
 	current, newest, verr := a.KeyVersions(ctx, "db")
-	if check(errors.Join(kerr, verr)); !key.Equal(first) || current != 1 {
+	check(errors.Join(kerr, verr))
+	if !key.Equal(first) || current != 1 {
 		t.Errorf("the data is under version 1. App.Key gives another key, or KeyVersions says %d of %d", current, newest)
 	}
 	if p.Retire() == nil {
@@ -199,7 +200,8 @@ func (v *vault) putBack(s snapshot, accept bool) {
 	for name, n := range changed {
 		v.accept(name, s.states[name], n)
 	}
-	if v.machine.SetDisk(s.disk); s.table != nil {
+	v.machine.SetDisk(s.disk)
+	if s.table != nil {
 		v.cfg.Table = s.table.Clone()
 	}
 }
@@ -305,7 +307,8 @@ func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
 	if err := v.Wait(); err == nil || !strings.Contains(err.Error(), "restart the app") {
 		t.Errorf("the app ends with %v", err)
 	}
-	if v.restart("msg=ready"); !keyOf(t, v.App, "db", "aes-256").Equal(first) {
+	v.restart("msg=ready")
+	if !keyOf(t, v.App, "db", "aes-256").Equal(first) {
 		t.Error("another key after the next start")
 	}
 }
@@ -357,7 +360,8 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 				v.wantVersion("db", 2, "with a copy from after the move")
 			}
 			for range 2 {
-				if v.restore(before); !keyOf(t, v.App, "db", "aes-256").Equal(first) || v.policy.Retire() == nil {
+				v.restore(before)
+				if !keyOf(t, v.App, "db", "aes-256").Equal(first) || v.policy.Retire() == nil {
 					t.Fatal("with a copy from before the move, App.Key gives another key, or its version was retired")
 				}
 			}
@@ -393,7 +397,8 @@ func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	ok(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/seal", 2
 	}), v.App.MoveSealed(t.Context(), 2))
-	if v.restore(before); v.policy.Retire() == nil {
+	v.restore(before)
+	if v.policy.Retire() == nil {
 		t.Error("the version of the restored blobs was retired without an override")
 	}
 }
@@ -470,7 +475,8 @@ func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 	t.Parallel()
 	for _, want := range []uint64{1, 2} {
 		v := newVault(t, nil)
-		if v.write(""); want == 1 {
+		v.write("")
+		if want == 1 {
 			keyOf(t, v.App, "db", "aes-256")
 		}
 		before := v.snapshot("")

@@ -61,8 +61,13 @@ func TestHostAttacks(t *testing.T) {
 	for range 2 { // the second start finds the empty map, and must print the same command
 		err := there.Refused(shop)
 		_, command, found := strings.Cut(err.Error(), "operators can accept it: ")
-		if !errors.Is(err, persist.ErrRolledBack) || !found || !strings.HasPrefix(command, "claviger cluster registers ") || accept != "" && command != accept {
-			t.Errorf("an empty disk in place of the app's: %v", err)
+		switch {
+		case !errors.Is(err, persist.ErrRolledBack):
+			t.Errorf("start with an empty disk = %v, want ErrRolledBack", err)
+		case !found || !strings.HasPrefix(command, "claviger cluster registers "):
+			t.Errorf("start with an empty disk = %v, want the command that accepts it", err)
+		case accept != "" && command != accept:
+			t.Errorf("the second start printed the command %q, want %q", command, accept)
 		}
 		accept = command
 	}
