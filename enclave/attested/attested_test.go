@@ -85,7 +85,8 @@ func TestDocuments(t *testing.T) {
 		t.Fatalf("Verify = %+v, %v; want a proof of the source's x25519 key", proof, err)
 	}
 	challenge := bytes.Repeat([]byte{9}, 32)
-	if expect.Challenge = challenge; err == nil {
+	expect.Challenge = challenge
+	if err == nil {
 		_, err = attested.Verify(raw, expect)
 	}
 	if !errors.Is(err, attested.ErrOld) {
@@ -171,7 +172,8 @@ func TestHostChangesDocuments(t *testing.T) {
 		t.Error("no constraint accepts everything")
 	}
 	late := w.expect(t, app)
-	if late.Now = now.AddDate(0, 3, 0); err == nil {
+	late.Now = now.AddDate(0, 3, 0)
+	if err == nil {
 		_, err = attested.Verify(honest, late)
 	}
 	if _, ok := errors.AsType[*attest.Error](err); !ok {

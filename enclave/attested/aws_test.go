@@ -41,7 +41,8 @@ func onAWS(t *testing.T, change func(*attested.Config), test func(*testing.T, *a
 					}
 					return e.Quote(ctx, data)
 				}
-				if c.Clock = nil; change != nil {
+				c.Clock = nil
+				if change != nil {
 					change(c)
 				}
 			})
@@ -57,7 +58,8 @@ func onAWS(t *testing.T, change func(*attested.Config), test func(*testing.T, *a
 var errNoDevice = errors.New("no device")
 
 func (a *awsApp) verify(raw []byte, err error) error {
-	if a.expect.Now = time.Now(); err == nil {
+	a.expect.Now = time.Now()
+	if err == nil {
 		_, err = attested.Verify(raw, a.expect)
 	}
 	return err
@@ -101,7 +103,8 @@ func TestAWSDocumentExpires(t *testing.T) {
 		if _, err := a.Document(t.Context()); !errors.Is(err, errNoDevice) {
 			t.Errorf("Document after expiry, without a device = %v, want errNoDevice", err)
 		}
-		if a.broken = false; a.verify(a.Document(t.Context())) != nil {
+		a.broken = false
+		if a.verify(a.Document(t.Context())) != nil {
 			t.Error("no document after the device has come back")
 		}
 	})
