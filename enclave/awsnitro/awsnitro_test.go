@@ -179,7 +179,8 @@ func TestLeftovers(t *testing.T) {
 	}
 	k.TPM.Indexes[uint32(messageIndex)] = &fakenitro.Index{Data: []byte("another program's")}
 	_, err := quoteOn(t.Context(), k, enclave.NitroTPM, [64]byte{3})
-	if wantFault(t, "a foreign index", err, tsm.NeedRoom, "another program uses"); len(k.TPM.Indexes) != 1 {
+	wantFault(t, "a foreign index", err, tsm.NeedRoom, "another program uses")
+	if len(k.TPM.Indexes) != 1 {
 		t.Error("a foreign index is removed")
 	}
 }
