@@ -381,7 +381,7 @@ func TestRelayedTPMIsRefused(t *testing.T) {
 		_, err := Open(Config{Kernel: v, Services: v})
 		fault, _ := errors.AsType[*tsm.Fault](err)
 		refused := fault != nil && fault.Need == tsm.NeedGuest && errors.Is(err, enclave.ErrUnsupported) && strings.Contains(err.Error(), c.refusal)
-		if c.refusal == "" && err != nil || c.refusal != "" && !refused {
+		if (c.refusal == "" && err != nil) || (c.refusal != "" && !refused) {
 			t.Errorf("%s: %v, want the refusal %q", c.name, err, c.refusal)
 		}
 	}
