@@ -95,8 +95,14 @@ func TestReportSizes(t *testing.T) {
 		oereport.HeaderSize + 10: false, smallestReport - 1: false, smallestReport: true, maxReport: true, maxReport + 1: false,
 	} {
 		tee := openFake(t, &fake{key: goodKey(), mangle: sized(n)})
-		if quote, err := tee.Quote(t.Context(), [64]byte{63: 7}); (err == nil) != ok || ok && len(quote) != n-oereport.HeaderSize || !ok && !errors.Is(err, ErrReport) {
-			t.Errorf("a report of %d bytes: %d bytes, %v", n, len(quote), err)
+		quote, err := tee.Quote(t.Context(), [64]byte{63: 7})
+		switch {
+		case (err == nil) != ok:
+			t.Errorf("a report of %d bytes: error %v, want success: %t", n, err, ok)
+		case ok && len(quote) != n-oereport.HeaderSize:
+			t.Errorf("a report of %d bytes gave a quote of %d bytes, want %d", n, len(quote), n-oereport.HeaderSize)
+		case !ok && !errors.Is(err, ErrReport):
+			t.Errorf("a report of %d bytes: %v, want ErrReport", n, err)
 		}
 	}
 }
@@ -223,7 +229,7 @@ func TestOpenHereRefuses(t *testing.T) {
 	if err == nil {
 		t.Skip("this test process runs inside an EGo enclave")
 	}
-	if tee != nil || !errors.Is(err, enclave.ErrUnsupported) && !errors.Is(err, ErrSimulation) {
+	if tee != nil || (!errors.Is(err, enclave.ErrUnsupported) && !errors.Is(err, ErrSimulation)) {
 		t.Errorf("Open: %v, want ErrUnsupported or ErrSimulation", err)
 	}
 	if !strings.Contains(err.Error(), "ego run") || strings.Contains(fmt.Sprint(err), "0123456789abcdef") {
