@@ -53,7 +53,8 @@ func Audit(ctx context.Context, m *persist.Map, prefix string) (lost []string, e
 				return err
 			}
 			inode := binary.BigEndian.Uint64(key[len(prefix)+1:])
-			if size[inode] = a.size; !named[inode] || a.truncating {
+			size[inode] = a.size
+			if !named[inode] || a.truncating {
 				lost = append(lost, fmt.Sprintf("file %d", inode))
 			}
 		}

@@ -185,7 +185,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 					var entry []byte
 					check(t, after.m.View(t.Context(), func(tx *persist.Tx) (err error) { entry, _, err = tx.Get([]byte("n")); return err }))
 					file, err := after.fs.ReadFile("n")
-					if string(entry) != string(file) || len(entry) == 0 && !errors.Is(err, fs.ErrNotExist) {
+					if string(entry) != string(file) || (len(entry) == 0 && !errors.Is(err, fs.ErrNotExist)) {
 						t.Fatalf("step %d, disk %d: transaction %v in the map, and %v in the file, %v", step, seed, entry, file, err)
 					}
 					n := int(append(file, 0)[0])

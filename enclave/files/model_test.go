@@ -189,7 +189,8 @@ func (w *twins) use(t *rapid.T) {
 		if terr != nil && class(terr) == "os: invalid use of WriteAt on file opened with O_APPEND" {
 			terr = err // each side has its own wording
 		}
-		if w.same(t, op, err, terr); n != m {
+		w.same(t, op, err, terr)
+		if n != m {
 			t.Fatalf("%s: %d bytes, want %d", op, n, m)
 		}
 	case "read", "readat":
@@ -209,7 +210,8 @@ func (w *twins) use(t *rapid.T) {
 		if err != nil && n > 0 {
 			w.count[op]++
 		}
-		if w.same(t, op, err, terr); n != m || string(ours[:n]) != string(theirs[:m]) {
+		w.same(t, op, err, terr)
+		if n != m || string(ours[:n]) != string(theirs[:m]) {
 			t.Fatalf("%s of %d at %d: %d bytes, want %d", op, len(ours), off, n, m)
 		}
 	case "seek":
@@ -217,7 +219,8 @@ func (w *twins) use(t *rapid.T) {
 		off := off * int64(rapid.SampledFrom([]int{1, 1, -1}).Draw(t, "sign"))
 		n, err := p.ours.Seek(off, whence)
 		m, terr := p.theirs.Seek(off, whence)
-		if w.same(t, op, err, terr); n != m {
+		w.same(t, op, err, terr)
+		if n != m {
 			t.Fatalf("seek: %d, want %d", n, m)
 		}
 	case "ftruncate":

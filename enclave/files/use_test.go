@@ -92,7 +92,8 @@ func TestBesideOtherData(t *testing.T) {
 	a = open(t, m, files.Options{Prefix: []byte("a/")})
 	defer a.Close()
 	got, err := a.ReadFile("f")
-	if check(t, err); string(got) != "a" {
+	check(t, err)
+	if string(got) != "a" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -125,7 +126,8 @@ func TestLimits(t *testing.T) {
 	check(t, err)
 	got := make([]byte, 5)
 	n, err := file.ReadAt(got, files.MaxSize-5)
-	if check(t, err); string(got[:n]) != "\x00\x00end" {
+	check(t, err)
+	if string(got[:n]) != "\x00\x00end" {
 		t.Errorf("read %q", got[:n])
 	}
 	check(t, file.Truncate(0), f.Remove("f"))
@@ -152,7 +154,8 @@ func TestCommitParts(t *testing.T) {
 	}
 	check(t, file.Commit(parts))
 	got, err := f.ReadFile("f")
-	if check(t, err); !bytes.Equal(got, model) {
+	check(t, err)
+	if !bytes.Equal(got, model) {
 		t.Error("the parts are not where they should be")
 	}
 }
@@ -183,7 +186,8 @@ func TestOpenFileSurvivesRemoval(t *testing.T) {
 	}
 	check(t, file.Close(), dir.Close(), temp.Close(), f.Close())
 	lost, err := files.Audit(t.Context(), m, "")
-	if check(t, err); len(lost) > 0 {
+	check(t, err)
+	if len(lost) > 0 {
 		t.Errorf("left in the map: %v", lost)
 	}
 	want(t, f.Sync(), fs.ErrClosed)
@@ -480,7 +484,8 @@ func TestConcurrentWritesAreAtomic(t *testing.T) {
 	}
 	check(t, f.Close())
 	lost, err := files.Audit(t.Context(), m, "")
-	if check(t, err); len(lost) > 0 {
+	check(t, err)
+	if len(lost) > 0 {
 		t.Errorf("left in the map: %v", lost)
 	}
 }

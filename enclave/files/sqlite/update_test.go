@@ -466,7 +466,7 @@ func givesUp(t *testing.T, late bool) {
 				}()
 			}
 			hangUp()
-			for !errors.Is(q.Commit(), sql.ErrTxDone) || !late && db.Stats().OpenConnections > 1 {
+			for !errors.Is(q.Commit(), sql.ErrTxDone) || (!late && db.Stats().OpenConnections > 1) {
 				runtime.Gosched()
 			}
 			return errHandler
