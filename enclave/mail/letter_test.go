@@ -74,8 +74,17 @@ func TestLettersAndAnswers(t *testing.T) {
 				t.Errorf("%v: the host reads %v %q, %v", suite, s, envelope, err)
 			}
 			l, body, err := openLetter(id, letter)
-			if err != nil || string(body) != "two chairs" || l.Sender != from.Key() || l.Topic != "orders" || l.ID != h.ID || string(l.Envelope) != string(h.Envelope) {
-				t.Fatalf("%v from %s: %q, %v", suite, name, body, err)
+			if err != nil {
+				t.Fatalf("%v from %s: open the message: %v", suite, name, err)
+			}
+			if string(body) != "two chairs" {
+				t.Fatalf("%v from %s: body = %q, want two chairs", suite, name, body)
+			}
+			if l.Sender != from.Key() {
+				t.Fatalf("%v from %s: sender = %v, want %v", suite, name, l.Sender, from.Key())
+			}
+			if l.Topic != "orders" || l.ID != h.ID || string(l.Envelope) != string(h.Envelope) {
+				t.Fatalf("%v from %s: heading = %+v, want %+v", suite, name, l.Heading, h)
 			}
 			// Both sides are started again before there is an answer.
 			back := must[*ReturnAddress](t)(ParseReturnAddress(l.ReturnAddress().Bytes()))
@@ -117,7 +126,7 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 	for i := range letter {
 		bad := slices.Clone(letter)
 		bad[i] ^= 0x81
-		if _, body, err := openLetter(id, bad); len(body) != 0 || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) {
+		if _, body, err := openLetter(id, bad); len(body) != 0 || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat)) {
 			t.Fatalf("message byte %d: %q, %v", i, body, err)
 		}
 	}
@@ -125,7 +134,7 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 		bad := slices.Clone(answer)
 		bad[i] ^= 0x81
 		a, err := must[*Answers](t)(ParseAnswers(state)).Open(bytes.NewReader(bad))
-		if a != nil || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) {
+		if a != nil || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat)) {
 			t.Fatalf("answer byte %d: %v", i, err)
 		}
 	}

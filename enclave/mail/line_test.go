@@ -92,19 +92,19 @@ func TestTamperingWithLinesIsRefused(t *testing.T) {
 	for i := range request {
 		bad := slices.Clone(request)
 		bad[i] ^= 0x81
-		if body, _, err := id.OpenRequest(info, aad, bad); body != nil || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) {
+		if body, _, err := id.OpenRequest(info, aad, bad); body != nil || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat)) {
 			t.Fatalf("request byte %d: %q, %v", i, body, err)
 		}
 	}
 	for i := range reply {
 		bad := slices.Clone(reply)
 		bad[i] ^= 0x81
-		if body, err := opener.Open(aad, bad); body != nil || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) {
+		if body, err := opener.Open(aad, bad); body != nil || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat)) {
 			t.Fatalf("reply byte %d: %q, %v", i, body, err)
 		}
 	}
 	for _, n := range []int{1, 33, 65, len(request) - 1} {
-		if body, _, err := id.OpenRequest(info, aad, request[:n]); body != nil || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) {
+		if body, _, err := id.OpenRequest(info, aad, request[:n]); body != nil || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat)) {
 			t.Errorf("%d bytes of a request: %q, %v", n, body, err)
 		}
 	}

@@ -83,7 +83,7 @@ func TestTamperingIsRefused(t *testing.T) {
 	}
 	refused := func(what string, body []byte, err error) {
 		t.Helper()
-		if body != nil || !errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) && !errors.Is(err, ErrTooLarge) {
+		if body != nil || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat) && !errors.Is(err, ErrTooLarge)) {
 			t.Fatalf("%s: opened as %q, %v; want ErrOpen, ErrFormat or ErrTooLarge", what, body, err)
 		}
 	}

@@ -99,7 +99,7 @@ func FuzzOpenLetter(f *testing.F) {
 	f.Add([]byte{letterVersion, byte(X25519), 0, 0})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		l, body, err := openLetter(id, raw)
-		if (l == nil) != (err != nil) || err != nil && body != nil {
+		if (l == nil) != (err != nil) || (err != nil && body != nil) {
 			t.Fatalf("%v, %q and %v", l, body, err)
 		}
 		if err == nil && !bytes.Equal(raw, letter) {

@@ -118,9 +118,20 @@ func checkVector(t *testing.T, v *letterVector) {
 	if err != nil || string(body) != strings.Repeat(v.Body, v.Repeat) {
 		t.Errorf("%s: body = %.20q, %v; want that of the vector", v.Name, body, err)
 	}
-	if l.Topic != v.Topic || l.Sequence != v.Sequence || l.ID.String() != v.ID || l.Previous.String() != v.Previous ||
-		string(l.Envelope) != v.Envelope || l.Sender.String() != v.SenderKey || hex.EncodeToString(l.returnAddr.secret) != v.AnswerSecret {
-		t.Errorf("%s: another heading: %+v", v.Name, l.Heading)
+	if l.Topic != v.Topic || l.Sequence != v.Sequence {
+		t.Errorf("%s: message %d on %q, want %d on %q", v.Name, l.Sequence, l.Topic, v.Sequence, v.Topic)
+	}
+	if l.ID.String() != v.ID || l.Previous.String() != v.Previous {
+		t.Errorf("%s: ID %s after %s, want %s after %s", v.Name, l.ID, l.Previous, v.ID, v.Previous)
+	}
+	if string(l.Envelope) != v.Envelope {
+		t.Errorf("%s: envelope = %q, want %q", v.Name, l.Envelope, v.Envelope)
+	}
+	if l.Sender.String() != v.SenderKey {
+		t.Errorf("%s: sender = %s, want %s", v.Name, l.Sender, v.SenderKey)
+	}
+	if hex.EncodeToString(l.returnAddr.secret) != v.AnswerSecret {
+		t.Errorf("%s: answer secret = %x, want %s", v.Name, l.returnAddr.secret, v.AnswerSecret)
 	}
 	if v.Cut > 0 {
 		if _, _, err := openLetter(id, v.Letter[:v.Cut]); !errors.Is(err, ErrCut) {
