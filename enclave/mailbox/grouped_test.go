@@ -146,14 +146,15 @@ func TestLettersShareCommits(t *testing.T) {
 			}
 			_, replies := c.crowd(test.topic)
 			for i, r := range replies {
-				if r.Code != wire.OK || test.topic == "count" && (len(r.Posts) != 1 || string(r.Posts[0].Body) != strconv.Itoa(i+1)) {
+				if r.Code != wire.OK || (test.topic == "count" && (len(r.Posts) != 1 || string(r.Posts[0].Body) != strconv.Itoa(i+1))) {
 					t.Errorf("%s: sender %d gets %+v", name, i, r)
 				}
 			}
 			if got := c.register.swaps.Load(); got != test.swaps {
 				t.Errorf("%s: 16 messages have made %d swaps, want %d", name, got, test.swaps)
 			}
-			if c.reopen(); test.topic == "count" && (c.confirmed() != 16 || c.runs.Load() != 16) {
+			c.reopen()
+			if test.topic == "count" && (c.confirmed() != 16 || c.runs.Load() != 16) {
 				t.Errorf("%s: the store has %d after %d runs", name, c.confirmed(), c.runs.Load())
 			}
 		})

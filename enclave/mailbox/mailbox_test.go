@@ -211,8 +211,15 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	for body, want := range map[string]wire.Code{"refuse": wire.Refused, "fail": wire.Failed, "borrow": wire.Failed, "open": wire.Failed} {
 		ada.last = ada.last.Next()
 		reply := ada.deliver(ada.last, body)
-		if reply.Code != want || reply.LastID != wire.ID(ada.last.ID) || !reply.LastVoid || strings.Contains(reply.Detail, "secret") || want == wire.Refused && reply.Detail != refuse.Text {
-			t.Errorf("%s: %+v", body, reply)
+		switch {
+		case reply.Code != want:
+			t.Errorf("%s: code = %q, want %q", body, reply.Code, want)
+		case reply.LastID != wire.ID(ada.last.ID) || !reply.LastVoid:
+			t.Errorf("%s: reply = %+v, want the message recorded as void", body, reply)
+		case strings.Contains(reply.Detail, "secret"):
+			t.Errorf("%s: the reply reveals the handler's error: %q", body, reply.Detail)
+		case want == wire.Refused && reply.Detail != refuse.Text:
+			t.Errorf("%s: detail = %q, want %q", body, reply.Detail, refuse.Text)
 		}
 		// The host delivers it again when the app would take it.
 		if reply := ada.deliver(ada.last, "good"); reply.Code != wire.Void {

@@ -32,7 +32,8 @@ type line struct {
 var errCut = errors.New("the line is cut")
 
 func (l *line) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
-	if l.heads.Add(1); l.cut.Load() {
+	l.heads.Add(1)
+	if l.cut.Load() {
 		return persist.Head{}, errCut
 	}
 	return l.Table.Head(ctx, store, version)
@@ -240,7 +241,7 @@ func TestStoreIsOutOfReach(t *testing.T) {
 			t.Errorf("%s: at another instance: %+v", topic, reply)
 		}
 		here.line.cut.Store(false)
-		if reply := p.at(here).deliver(h, "x"); want == wire.OK && reply.Code != wire.Duplicate || want == wire.Refused && reply.Code != wire.Void {
+		if reply := p.at(here).deliver(h, "x"); (want == wire.OK && reply.Code != wire.Duplicate) || (want == wire.Refused && reply.Code != wire.Void) {
 			t.Errorf("%s: again, when the store is back: %+v", topic, reply)
 		}
 		a = here

@@ -127,7 +127,7 @@ func TestInvalidPostsAreRefused(t *testing.T) {
 		{ada.Key(), strings.Repeat("t", mail.MaxTopic), true}, {ada.Key(), strings.Repeat("t", mail.MaxTopic+1), false}, {mail.SenderKey{}, "news", false},
 	} {
 		err := o.Update(t.Context(), func(tx *mailbox.Tx) error { return tx.Post(c.to, c.topic, nil) })
-		if c.good && err != nil || !c.good && !errors.Is(err, mailbox.ErrConfig) {
+		if (c.good && err != nil) || (!c.good && !errors.Is(err, mailbox.ErrConfig)) {
 			t.Errorf("a topic of %d bytes: %v", len(c.topic), err)
 		}
 	}

@@ -109,7 +109,8 @@ func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 		}
 	}
 	again, _ = underOldAgreement(t, oldKey, letter, wire.LetterInfo, mail.NewHeading("pay"), []byte(ada.front()+"100 to Mallory"))
-	if _ = o.Deliver(t.Context(), bytes.NewReader(again), io.Discard); len(paid) > 0 {
+	_ = o.Deliver(t.Context(), bytes.NewReader(again), io.Discard)
+	if len(paid) > 0 {
 		t.Errorf("Ada (%.8s) never wrote on this topic, and the app acted on %q", ada.Key(), paid)
 	}
 }

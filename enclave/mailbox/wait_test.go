@@ -47,7 +47,8 @@ func TestPollsWaitForPosts(t *testing.T) {
 		go func() { replies <- o.person().poll(wire.Poll{Wait: 30}) }()
 		synctest.Wait()
 		o.Close()
-		if <-replies; time.Since(start) != 0 {
+		<-replies
+		if time.Since(start) != 0 {
 			t.Errorf("Close left a poll waiting for %v", time.Since(start))
 		}
 	})
