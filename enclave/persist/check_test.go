@@ -68,8 +68,17 @@ func TestCheckAndStats(t *testing.T) {
 		mustPut(t, m, strings.Repeat("k", 1+i), "v")
 	}
 	s, err := m.Stats()
-	if err != nil || s.Version != 302 || s.Entries != 302 || s.Bytes != m.Bytes() || s.FileBytes < s.UsedBytes || s.UsedBytes < 50_000 || s.Registered != 0 {
-		t.Errorf("%+v, %v", s, err)
+	switch {
+	case err != nil:
+		t.Errorf("Stats: %v", err)
+	case s.Version != 302 || s.Entries != 302:
+		t.Errorf("version %d with %d entries, want 302 and 302", s.Version, s.Entries)
+	case s.Bytes != m.Bytes():
+		t.Errorf("Stats.Bytes = %d, which differs from Map.Bytes", s.Bytes)
+	case s.FileBytes < s.UsedBytes || s.UsedBytes < 50_000:
+		t.Errorf("UsedBytes = %d, want between 50000 and the file size %d", s.UsedBytes, s.FileBytes)
+	case s.Registered != 0:
+		t.Errorf("Registered = %d, want 0 without a register", s.Registered)
 	}
 	if err := m.Check(t.Context()); err != nil {
 		t.Error(err)

@@ -396,7 +396,8 @@ func TestOpeningWritesNothing(t *testing.T) {
 	for _, o := range []persist.Options{freshOptions(t, files, register), unsafeOptions(t, files.Clone()), freshOptions(t, crashed, register)} {
 		on := o.Files.(*persisttest.Files)
 		on.FailAt(0, false)
-		if mustOpen(t, o); on.Ops() != 0 {
+		mustOpen(t, o)
+		if on.Ops() != 0 {
 			t.Errorf("opening has changed the disk %d times", on.Ops())
 		}
 	}

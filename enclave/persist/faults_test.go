@@ -95,7 +95,7 @@ func TestFailedReadsCostOneTransaction(t *testing.T) {
 				felt++
 			}
 			disk.left = 0
-			if errors.Is(err, persist.ErrFailed) || err != nil && !errors.Is(err, errRead) {
+			if errors.Is(err, persist.ErrFailed) || (err != nil && !errors.Is(err, errRead)) {
 				t.Fatalf("%s, read %d: %v", name, at, err)
 			}
 			for range 3 {

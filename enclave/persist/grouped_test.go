@@ -261,7 +261,7 @@ func TestGroupedWritersOfTwoHosts(t *testing.T) {
 						case errors.Is(err, persist.ErrOutcome):
 							unknown++
 						case err != nil:
-						case n < floor || writes && given[n]:
+						case n < floor || (writes && given[n]):
 							t.Errorf("seed %d: a transaction has got %d after %d was confirmed", seed, n, floor)
 						case writes:
 							given[n], newest = true, max(newest, n)

@@ -518,8 +518,14 @@ func TestTableLiesAboutHeads(t *testing.T) {
 		for i := range stores {
 			v := strings.TrimPrefix(contents(t, mustOpen(t, g.at(h, fmt.Sprint(i)))), "n=")
 			n, err := strconv.ParseInt(v, 10, 64)
-			if sure, most := done[i].Load(), done[i].Load()+unknown[i].Load(); err != nil || n < sure || n > most || sure == 0 || sure == most {
-				t.Errorf("store %d counts %s, after %d transactions that have happened and %d of which nobody knows", i, v, sure, most-sure)
+			sure, most := done[i].Load(), done[i].Load()+unknown[i].Load()
+			switch {
+			case err != nil:
+				t.Errorf("store %d: parse the counter: %v", i, err)
+			case n < sure || n > most:
+				t.Errorf("store %d: counter = %d, want %d to %d", i, n, sure, most)
+			case sure == 0 || sure == most:
+				t.Errorf("store %d: %d acknowledged and %d unknown outcomes, want some of each", i, sure, most-sure)
 			}
 		}
 	})

@@ -28,7 +28,7 @@ type word struct {
 }
 
 func (w word) newer(than word) bool {
-	return w.epoch > than.epoch || w.epoch == than.epoch && w.version > than.version
+	return w.epoch > than.epoch || (w.epoch == than.epoch && w.version > than.version)
 }
 
 // recovered resets the cell to its value at a version, as a recovery with data loss does.

@@ -180,7 +180,8 @@ func TestSinceDoesNotApplyToRegisterReads(t *testing.T) {
 	since := persist.Since(t.Context(), persist.Now())
 	valueOf(since, t, kept)
 	mustPut(t, writer, "v", "new")
-	if valueOf(since, t, m); got != "new" {
+	valueOf(since, t, m)
+	if got != "new" {
 		t.Errorf("the register has read %q", got)
 	}
 }

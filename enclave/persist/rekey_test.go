@@ -131,7 +131,8 @@ func TestRekeyLeavesNoOldPage(t *testing.T) {
 			mustRekey(t, m, version)
 		}
 		commits := m.Commits()
-		if mustRekey(t, m, 20); m.Commits() != commits {
+		mustRekey(t, m, 20)
+		if m.Commits() != commits {
 			t.Error("Rekey writes although nothing is old")
 		}
 		m.Close()
@@ -371,7 +372,8 @@ func TestRekeyBesideReadersAndWriters(t *testing.T) {
 				})
 			}
 			for i := range 40 {
-				if mustPut(t, second, fmt.Sprintf("z%02d", i), "v"); i == 20 {
+				mustPut(t, second, fmt.Sprintf("z%02d", i), "v")
+				if i == 20 {
 					keys.set(1, 3)
 				}
 				want += fmt.Sprintf(" z%02d=v", i)

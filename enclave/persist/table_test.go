@@ -225,8 +225,11 @@ func TestForkedTable(t *testing.T) {
 				}
 			}
 			err = put(t.Context(), m, "a", "2")
-			if same && err != nil || !same && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrRolledBack) {
-				t.Errorf("%d versions later, the same history %v: %v", further, same, err)
+			switch {
+			case same && err != nil:
+				t.Errorf("%d versions later in the same history: write = %v, want success", further, err)
+			case !same && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrRolledBack):
+				t.Errorf("%d versions later in a fork: write = %v, want ErrOutcome or ErrRolledBack", further, err)
 			}
 			if same {
 				if got := contents(t, m); got != fmt.Sprintf("a=2 b=%d", further-1) {

@@ -336,7 +336,7 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 					t.Fatalf("%+v, %v; want %v", stores, err, want)
 				}
 				c.restored(func() {})
-				if want == nil && c.value("victim", "k") != "first" || c.value("other", "k") != "first" {
+				if (want == nil && c.value("victim", "k") != "first") || c.value("other", "k") != "first" {
 					t.Error("the copy has another state")
 				}
 				if h := mustHead(t, c.shown, "victim"); (h.Version > 0) != (want == nil) {

@@ -181,7 +181,7 @@ func TestReadersBesideWriters(t *testing.T) {
 				}
 			})
 		}
-		for i := 1; i <= 40 || views.Load() < 20 && !t.Failed(); i++ {
+		for i := 1; i <= 40 || (views.Load() < 20 && !t.Failed()); i++ {
 			if err := write(i); err != nil {
 				t.Fatal(err)
 			}

@@ -23,7 +23,7 @@ func TestConfigLimits(t *testing.T) {
 		"kept long enough":   {Config{Timeout: time.Second, Keep: minKeep + 2*time.Second}, true},
 		"kept too briefly":   {Config{Timeout: time.Second, Keep: minKeep + 2*time.Second - 1}, false},
 	} {
-		if _, err := c.cfg.withDefaults(); c.good && err != nil || !c.good && !errors.Is(err, ErrConfig) {
+		if _, err := c.cfg.withDefaults(); (c.good && err != nil) || (!c.good && !errors.Is(err, ErrConfig)) {
 			t.Errorf("%s: withDefaults = %v, want success: %t, or else ErrConfig", name, err, c.good)
 		}
 	}

@@ -69,8 +69,19 @@ func TestSnapshotOutlastsUnusedPages(t *testing.T) {
 		}
 		old, new := first.Pages[0].ID, second.Pages[0].ID
 		pages, err := s.Pages(ctx, []persist.StorePage{{Store: "a", ID: new}, {Store: "a", ID: old}, {Store: "later", ID: old}, {Store: "b", ID: old}})
-		if err != nil || len(pages) != 4 || pages[0] != nil || len(pages[1]) != 100 || pages[2] != nil || len(pages[3]) != 100 {
-			t.Errorf("pages: %v, %v", pages, err)
+		switch {
+		case err != nil:
+			t.Errorf("Pages: %v", err)
+		case len(pages) != 4:
+			t.Errorf("Pages returned %d results, want 4", len(pages))
+		case pages[0] != nil:
+			t.Error("the snapshot has a page of a later commit to store a")
+		case len(pages[1]) != 100:
+			t.Errorf("the swept page has %d bytes in the snapshot, want 100", len(pages[1]))
+		case pages[2] != nil:
+			t.Error("the snapshot has a page of a store that was created later")
+		case len(pages[3]) != 100:
+			t.Errorf("the removed store's page has %d bytes in the snapshot, want 100", len(pages[3]))
 		}
 	})
 }

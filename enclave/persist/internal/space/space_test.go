@@ -209,8 +209,15 @@ func TestCensus(t *testing.T) {
 	c.Add(Run{chunkPages - 1, 2})
 	c.Add(Run{4 * chunkPages, 1})
 	free, idle, err := c.Compare(s)
-	if free != 3 || idle != 2 || c.Pages != 7 || c.Twice != 1 || err != nil {
-		t.Errorf("%d free, %d idle, %d pages, %d of them twice (%v)", free, idle, c.Pages, c.Twice, err)
+	switch {
+	case free != 3:
+		t.Errorf("%d pages are referenced but free, want 3 (error: %v)", free, err)
+	case idle != 2:
+		t.Errorf("%d pages are leaked, want 2", idle)
+	case c.Pages != 7 || c.Twice != 1:
+		t.Errorf("counted %d pages, %d of them twice; want 7 and 1", c.Pages, c.Twice)
+	case err != nil:
+		t.Errorf("Compare: %v", err)
 	}
 }
 

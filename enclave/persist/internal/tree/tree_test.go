@@ -159,7 +159,7 @@ func TestModel(t *testing.T) {
 				}
 				k := key.Draw(rt, "get")
 				v, found, err := tree.Get(t.Context(), []byte(k))
-				if want, ok := model[k]; err != nil || ok != found || ok && v.Len() != len(want) {
+				if want, ok := model[k]; err != nil || ok != found || (ok && v.Len() != len(want)) {
 					rt.Fatalf("get %.9s: %v, %v", k, found, err)
 				}
 			},
@@ -192,7 +192,7 @@ func TestShape(t *testing.T) {
 				pages += len(raw) / PageSize
 			}
 		}
-		if full := float64(content) / float64(pages*PageSize); name == "in order" && full < 0.9 || full < 0.6 {
+		if full := float64(content) / float64(pages*PageSize); (name == "in order" && full < 0.9) || full < 0.6 {
 			t.Errorf("%s: pages are filled by %.2f", name, full)
 		}
 		// The tree shrinks when nearly all entries are deleted.
@@ -337,7 +337,8 @@ func TestMoveKeepsToItsBudget(t *testing.T) {
 		}
 		pages := 0
 		for _, r := range tree.Freed() {
-			if pages += int(r.Pages); r.Pages == 5 {
+			pages += int(r.Pages)
+			if r.Pages == 5 {
 				moved++
 			}
 		}

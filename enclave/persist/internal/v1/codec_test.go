@@ -21,7 +21,7 @@ func TestBodyRoundTrip(t *testing.T) {
 			t.Errorf("a record of %d bytes does not fill sectors", n)
 		}
 		back, err := parseBody(raw)
-		if err != nil || len(back) != len(list) || len(list) > 0 && !reflect.DeepEqual(back, list) {
+		if err != nil || len(back) != len(list) || (len(list) > 0 && !reflect.DeepEqual(back, list)) {
 			t.Errorf("round trip of %v: %v, %v", list, back, err)
 		}
 	}

@@ -49,8 +49,15 @@ func TestNewerFile(t *testing.T) {
 		"both were interrupted: no such way": {aErr: incomplete, bErr: incomplete, err: ErrCorrupt},
 	} {
 		s, active, err := chooseOf([2]*fileState{c.a, c.b}, [2]error{c.aErr, c.bErr})
-		if !errors.Is(err, c.err) || active != c.active || (s == nil) != (c.err != nil) || s != nil && s != [2]*fileState{c.a, c.b}[active] {
-			t.Errorf("%s: file %d, %v; want %d, %v", name, active, err, c.active, c.err)
+		switch {
+		case !errors.Is(err, c.err):
+			t.Errorf("%s: error = %v, want %v", name, err, c.err)
+		case active != c.active:
+			t.Errorf("%s: active file = %d, want %d", name, active, c.active)
+		case (s == nil) != (c.err != nil):
+			t.Errorf("%s: state %v with error %v, want exactly one of them", name, s, err)
+		case s != nil && s != [2]*fileState{c.a, c.b}[active]:
+			t.Errorf("%s: the returned state is not that of the active file %d", name, active)
 		}
 		if c.err == ErrWrongKey && err != ErrWrongKey {
 			t.Errorf("%s: %v, want a wrong key and nothing else", name, err)
@@ -104,7 +111,7 @@ func TestFrameSizes(t *testing.T) {
 	p := place{generation: 1, kind: kindCommit, seq: 2}
 	for n, ok := range map[uint32]bool{nonceSize + tagSize - 1: false, nonceSize + tagSize: true, maxSealed: true, maxSealed + 1: false} {
 		frame := append(binary.BigEndian.AppendUint32(nil, n), byte(p.kind))
-		if got, err := seal.parseFrame(p, append(frame, seal.frameTag(p, n)...)); (err == nil) != ok || ok && got != int(n) {
+		if got, err := seal.parseFrame(p, append(frame, seal.frameTag(p, n)...)); (err == nil) != ok || (ok && got != int(n)) {
 			t.Errorf("%d bytes: %d, %v", n, got, err)
 		}
 	}
@@ -147,8 +154,13 @@ func TestRepeatedKeysInACheckpoint(t *testing.T) {
 		"one entry more":     {file(1, a, b), false},
 	} {
 		s, err := readFile(memory{bytes.NewReader(c.raw)}, key, "s")
-		if (err == nil) != c.ok || !c.ok && !errors.Is(err, ErrCorrupt) || c.ok && s.prev != s.hash {
-			t.Errorf("%s: %v", name, err)
+		switch {
+		case (err == nil) != c.ok:
+			t.Errorf("%s: readFile = %v, want success: %t", name, err, c.ok)
+		case !c.ok && !errors.Is(err, ErrCorrupt):
+			t.Errorf("%s: readFile = %v, want ErrCorrupt", name, err)
+		case c.ok && s.prev != s.hash:
+			t.Errorf("%s: previous hash = %x, want the checkpoint's hash %x", name, s.prev, s.hash)
 		}
 	}
 }
