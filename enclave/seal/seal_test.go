@@ -303,7 +303,7 @@ func TestVectors(t *testing.T) {
 		plain := content(v.Plaintext)
 		blob := write(t, v, plain)
 		sum := sha256.Sum256(blob)
-		if got := hex.EncodeToString(sum[:]); got != v.SHA256 || v.Blob != "" && v.Blob != hex.EncodeToString(blob) {
+		if got := hex.EncodeToString(sum[:]); got != v.SHA256 || (v.Blob != "" && v.Blob != hex.EncodeToString(blob)) {
 			t.Errorf("vector %d: SHA-256 %s of %x", i, got, blob[:min(len(blob), 400)])
 		}
 		s, err := New(Config{Keys: fixed{t, v}, Constraints: []string{v.Header.Constraint}, Name: v.Header.Name})
