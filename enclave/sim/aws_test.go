@@ -91,7 +91,8 @@ func TestAWSDocumentsFollowTheWorld(t *testing.T) {
 		if !strings.Contains(image.Constraint(), fmt.Sprintf("_PCR2:%x", after.Nitro.PCRs[2])) {
 			t.Errorf("%s: the constraint %s lacks the document's PCR2", kind, image.Constraint())
 		}
-		if image.Version = "2"; bytes.Equal(orPanic(prove(image)).Code(), after.Code()) {
+		image.Version = "2"
+		if bytes.Equal(orPanic(prove(image)).Code(), after.Code()) {
 			t.Errorf("%s: two versions have one code", kind)
 		}
 	}

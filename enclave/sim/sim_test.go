@@ -97,9 +97,15 @@ func TestEvidence(t *testing.T) {
 		}
 		switch image.Kind {
 		case enclave.SGX:
-			if s := c.SGX; s == nil || s.MREnclave != image.MREnclave() || s.MRSigner != image.MRSigner() ||
-				s.ISVProdID != image.ProdID || s.ISVSVN != image.SVN {
-				t.Errorf("%+v: SGX claims %+v", image, c.SGX)
+			switch s := c.SGX; {
+			case s == nil:
+				t.Errorf("%+v: no SGX claims", image)
+			case s.MREnclave != image.MREnclave():
+				t.Errorf("%+v: MRENCLAVE = %x, want %x", image, s.MREnclave, image.MREnclave())
+			case s.MRSigner != image.MRSigner():
+				t.Errorf("%+v: MRSIGNER = %x, want %x", image, s.MRSigner, image.MRSigner())
+			case s.ISVProdID != image.ProdID || s.ISVSVN != image.SVN:
+				t.Errorf("%+v: product %d with SVN %d, want those of the image", image, s.ISVProdID, s.ISVSVN)
 			}
 		case enclave.TDX:
 			d := c.TDX
@@ -149,7 +155,7 @@ func TestConstraint(t *testing.T) {
 			for _, other := range others {
 				err := c.Check(mustVerify(t, w, launch(t, w, machine, other)), now)
 				same := image.Kind == other.Kind && image.Name == other.Name && image.Version == other.Version && image.Debug == other.Debug
-				if denied, ok := errors.AsType[*policy.Denied](err); same != (err == nil) || !same && (!ok || len(denied.Failures) == 0) {
+				if denied, ok := errors.AsType[*policy.Denied](err); same != (err == nil) || (!same && (!ok || len(denied.Failures) == 0)) {
 					t.Errorf("%+v under the constraint of %+v: %v", other, image, err)
 				}
 				checks++
