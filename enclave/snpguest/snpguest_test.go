@@ -106,7 +106,8 @@ func (f *fake) Read(name string, limit int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if out = report; path.Base(name) == "auxblob" {
+		out = report
+		if path.Base(name) == "auxblob" {
 			out = table
 		}
 	default:
