@@ -95,7 +95,8 @@ func TestRealQuote(t *testing.T) {
 		t.Errorf("a replayed quote passes: %v", err)
 	}
 	data[0] ^= 1
-	if out = raw; len(raw) == len(real) {
+	out = raw
+	if len(raw) == len(real) {
 		t.Fatal("the test data has nothing behind the quote any more")
 	}
 	if _, err := tee.Quote(t.Context(), data); !errors.Is(err, ErrQuote) {
