@@ -113,8 +113,13 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/deliver", 405, webhost.CodeMethod}, {"PUT", "/poll", 405, webhost.CodeMethod}, {"GET", "/", 404, webhost.CodeNotFound}, {"GET", "/other", 404, webhost.CodeNotFound},
 	} {
 		r := ask(h, tc.method, tc.url, "letter")
-		if r.Code != tc.status || code(r) != tc.code || r.Header().Get("Cache-Control") != "no-store" || tc.status == 405 && r.Header().Get("Allow") == "" {
-			t.Errorf("%s %s: %d %s %v", tc.method, tc.url, r.Code, r.Body, r.Header())
+		switch {
+		case r.Code != tc.status || code(r) != tc.code:
+			t.Errorf("%s %s = %d %s, want %d with the code %q", tc.method, tc.url, r.Code, r.Body, tc.status, tc.code)
+		case r.Header().Get("Cache-Control") != "no-store":
+			t.Errorf("%s %s: headers = %v, want Cache-Control: no-store", tc.method, tc.url, r.Header())
+		case tc.status == 405 && r.Header().Get("Allow") == "":
+			t.Errorf("%s %s: headers = %v, want Allow", tc.method, tc.url, r.Header())
 		}
 	}
 	if r := ask(host(t, webhost.Config{Mailbox: new(box)}), "GET", "/attestation", ""); r.Code != 404 {

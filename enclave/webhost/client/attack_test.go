@@ -256,7 +256,7 @@ func TestHostCutsStreams(t *testing.T) {
 			t.Fatal(err)
 		}
 		n, err := io.Copy(io.Discard, back)
-		if n == 0 || n >= size || !errors.Is(err, mail.ErrCut) && !errors.Is(err, mail.ErrOpen) {
+		if n == 0 || n >= size || (!errors.Is(err, mail.ErrCut) && !errors.Is(err, mail.ErrOpen)) {
 			t.Errorf("%s: %d bytes, %v", name, n, err)
 		}
 		back.Close()

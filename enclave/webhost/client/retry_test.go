@@ -91,10 +91,17 @@ func TestTemporaryFailuresAreRetried(t *testing.T) {
 				user := must[*client.Client](t)(client.New(client.Config{Host: c, Recipient: id.Recipient()}))
 				start := time.Now()
 				_, err := user.Send(t.Context(), "t", nil)
-				if (err == nil) != tc.ok || err != nil && !errors.Is(err, client.ErrUnknown) || c.tries != tc.tries || time.Since(start) != tc.after {
-					t.Errorf("%v after %d attempts and %v", err, c.tries, time.Since(start))
+				switch {
+				case (err == nil) != tc.ok:
+					t.Errorf("Send = %v, want success: %t", err, tc.ok)
+				case err != nil && !errors.Is(err, client.ErrUnknown):
+					t.Errorf("Send = %v, want ErrUnknown", err)
+				case c.tries != tc.tries:
+					t.Errorf("%d attempts, want %d", c.tries, tc.tries)
+				case time.Since(start) != tc.after:
+					t.Errorf("Send took %v, want %v", time.Since(start), tc.after)
 				}
-				if handled != 1 && tc.ok || handled != 0 && !tc.ok {
+				if (handled != 1 && tc.ok) || (handled != 0 && !tc.ok) {
 					t.Errorf("the app has handled the message %d times", handled)
 				}
 				// A waiting client uses long polls, and so makes few requests.

@@ -141,10 +141,12 @@ func TestClientsLeaveAnOldKeyAfterOneLetter(t *testing.T) {
 		r.add(c, "a", "a")
 		r.rotate()
 		r.notice()
-		if r.add(c, "b", "ab"); !readable() {
+		r.add(c, "b", "ab")
+		if !readable() {
 			t.Fatal("the message did not go to the old key")
 		}
-		if r.add(c, "c", "abc"); readable() {
+		r.add(c, "c", "abc")
+		if readable() {
 			t.Error("the old key opens the second message after the rotation")
 		}
 	})
@@ -201,7 +203,8 @@ func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 	r.add(c, "a", "a")
 	r.rotate()
 	r.away, clock = false, clock.Add(time.Minute)
-	if r.add(c, "b", "ab"); readable() {
+	r.add(c, "b", "ab")
+	if readable() {
 		t.Error("the old key opens a message a minute after the rotation")
 	}
 }

@@ -13,7 +13,8 @@ func TestUnusedTopicLocksAreForgotten(t *testing.T) {
 	if _, err := c.lockTopic(ended, "a"); err == nil || len(c.topicLocks) != 1 {
 		t.Errorf("while the lock is held: %v, %d locks", err, len(c.topicLocks))
 	}
-	if leave(); len(c.topicLocks) != 0 {
+	leave()
+	if len(c.topicLocks) != 0 {
 		t.Error("the topic's lock is still stored after its release")
 	}
 }
