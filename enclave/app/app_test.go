@@ -213,15 +213,15 @@ func TestOtherClusters(t *testing.T) {
 	}
 }
 
-// lines is a log that closes seen once it contains the text want.
-type lines struct {
+// watchedLog is a log that closes seen once it contains the text want.
+type watchedLog struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 	want string
 	seen chan struct{}
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *watchedLog) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.text.Write(p)
@@ -245,9 +245,9 @@ func TestWaitsForTheCluster(t *testing.T) {
 	defer proxy.Close()
 	open := make(chan struct{})
 	to := m.Getenv("CLAVIGER_ENDPOINTS")
-	go relay(proxy, to, open)
+	go relayOnceOpen(proxy, to, open)
 	m.Setenv("CLAVIGER_ENDPOINTS", proxy.Addr().String())
-	log := &lines{want: "waiting for the cluster", seen: make(chan struct{})}
+	log := &watchedLog{want: "waiting for the cluster", seen: make(chan struct{})}
 	go func() {
 		<-log.seen
 		close(open)
@@ -260,8 +260,8 @@ func TestWaitsForTheCluster(t *testing.T) {
 	}
 }
 
-// relay drops all connections until the channel open is closed, and then forwards them.
-func relay(l net.Listener, to string, open <-chan struct{}) {
+// relayOnceOpen drops all connections until the channel open is closed, and then forwards them.
+func relayOnceOpen(l net.Listener, to string, open <-chan struct{}) {
 	for {
 		in, err := l.Accept()
 		if err != nil {

@@ -12,10 +12,10 @@ import (
 	"testing"
 )
 
-// hungUp sends SIGHUP to this process at each write to the log, as logrotate might.
-type hungUp struct{ io.Writer }
+// sighupWriter sends SIGHUP to this process at each write to the log, as logrotate might.
+type sighupWriter struct{ io.Writer }
 
-func (h hungUp) Write(p []byte) (int, error) {
+func (h sighupWriter) Write(p []byte) (int, error) {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
 		return 0, err
 	}
@@ -26,7 +26,7 @@ func (h hungUp) Write(p []byte) (int, error) {
 func TestMainOutlivesItsTerminal(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("APP_TEST_MAIN") != "" {
-		Main(Config{Name: "without-a-cluster", Logger: slog.New(slog.NewTextHandler(hungUp{os.Stderr}, nil))})
+		Main(Config{Name: "without-a-cluster", Logger: slog.New(slog.NewTextHandler(sighupWriter{os.Stderr}, nil))})
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^TestMainOutlivesItsTerminal$")
 	cmd.Env = append(os.Environ(), "APP_TEST_MAIN=1")

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// counting returns an app that counts its starts in a map.
-func counting(site *apptest.Site, table persist.Table, name, mapName string, starts *int) app.Config {
+// newStartCountingApp returns an app that counts its starts in a map.
+func newStartCountingApp(site *apptest.Site, table persist.Table, name, mapName string, starts *int) app.Config {
 	return app.Config{Name: name, Cluster: site.ClusterFile(), Table: table, Start: func(ctx context.Context, a *app.App) error {
 		m, err := a.Map(ctx, mapName)
 		if err != nil {
@@ -41,7 +41,7 @@ func TestTwoAppsWantOneStoreName(t *testing.T) {
 	} {
 		m := site.Machine(c.first[0])
 		var first, second int
-		one, other := counting(site, c.table, c.first[0], c.first[1], &first), counting(site, c.table, c.second[0], c.second[1], &second)
+		one, other := newStartCountingApp(site, c.table, c.first[0], c.first[1], &first), newStartCountingApp(site, c.table, c.second[0], c.second[1], &second)
 		m.Start(one).Stop()
 		running := m.Start(one)
 		m.Start(other).Stop()
@@ -61,7 +61,7 @@ func TestTwoAppsWantOneStoreName(t *testing.T) {
 func TestMissingDataNamesItsFolder(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
-	m, cfg := site.Machine("m"), counting(site, nil, "notes", "", new(int))
+	m, cfg := site.Machine("m"), newStartCountingApp(site, nil, "notes", "", new(int))
 	m.Start(cfg).Stop()
 	if err := os.RemoveAll(m.Dir()); err != nil {
 		t.Fatal(err)

@@ -17,8 +17,8 @@ func (v *vault) lockMap(name string) (unlock func()) {
 			runtime.Gosched()
 			continue
 		}
-		ok(v.t, err)
-		return func() { ok(v.t, release()) }
+		mustSucceed(v.t, err)
+		return func() { mustSucceed(v.t, release()) }
 	}
 }
 
@@ -28,26 +28,26 @@ func TestLockedMapDecidesNoAcceptance(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("a", "b")
-	v.rotate()
+	v.writeToMaps("a", "b")
+	v.rotateAndRestart()
 	before := v.snapshot("a", "b")
-	v.write("a", "b")
-	ok(t, v.App.MoveKey(ctx, "db", 2))
-	v.write("a", "b")
-	lastOfA, _ := v.register("a")
-	lastOfB, _ := v.register("b")
+	v.writeToMaps("a", "b")
+	mustSucceed(t, v.App.MoveKey(ctx, "db", 2))
+	v.writeToMaps("a", "b")
+	lastOfA, _ := v.readRegister("a")
+	lastOfB, _ := v.readRegister("b")
 	v.putBack(before, false)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 
 	unlock := v.lockMap("b")
-	v.accept("a", before.states["a"], lastOfA)
+	v.acceptState("a", before.states["a"], lastOfA)
 	if _, err := v.App.Map(ctx, "a"); !errors.Is(err, persist.ErrLocked) {
 		t.Fatalf("the accepted map, beside a locked one: %v", err)
 	}
 	unlock()
 
-	v.accept("b", before.states["b"], lastOfB)
-	v.write("a", "b")
+	v.acceptState("b", before.states["b"], lastOfB)
+	v.writeToMaps("a", "b")
 	v.wantVersion("db", 1, "after both maps were accepted")
 }
 
@@ -56,11 +56,11 @@ func TestAppDoesNotStartBesideAMapInAnUnknownState(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("a")
-	v.rotate()
+	v.writeToMaps("a")
+	v.rotateAndRestart()
 	before := v.snapshot("a")
-	v.write("a")
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.writeToMaps("a")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	v.putBack(before, true)
 
 	unlock := v.lockMap("a")
@@ -68,6 +68,6 @@ func TestAppDoesNotStartBesideAMapInAnUnknownState(t *testing.T) {
 		t.Errorf("the start beside a locked map: %v", err)
 	}
 	unlock()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	v.wantVersion("db", 1, "after the map has opened")
 }

@@ -23,8 +23,8 @@ func wantDisabled(t *testing.T, what string, err error) {
 	}
 }
 
-// wantAsked compares the names of the keys that the cluster has refused.
-func wantAsked(t *testing.T, p *Policy, want string) {
+// wantRefusedKeys compares the names of the keys that the cluster has refused.
+func wantRefusedKeys(t *testing.T, p *Policy, want string) {
 	t.Helper()
 	var names []string
 	for _, h := range holdersOfKind(t, p, api.HolderAsked) {
@@ -41,29 +41,29 @@ func wantAsked(t *testing.T, p *Policy, want string) {
 func TestRunningAppWithADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
-		key, blob := keyOf(t, v.App, "db", "aes-256"), sealed(t, v.App, "old")
-		v.write("")
+		key, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "old")
+		v.writeToMaps("")
 		old := v.snapshot("")
-		v.rotate()
+		v.rotateAndRestart()
 		wantBlob(t, v.App, blob, "old")
 		v.policy.Disable()
-		wantBlob(t, v.App, sealed(t, v.App, "new"), "new")
+		wantBlob(t, v.App, sealText(t, v.App, "new"), "new")
 		_, err := v.App.Unseal(ctx, blob, nil)
 		wantDisabled(t, "Unseal", err)
 
 		v.putBack(old, true)
-		v.restart("msg=ready")
+		v.restartUntilLogged("msg=ready")
 		_, err = v.App.Key(ctx, "db", "aes-256")
 		wantDisabled(t, "Key", err)
 		_, err = v.App.Map(ctx, "")
 		wantDisabled(t, "Map", err)
-		if _, state := v.register(""); state != old.states[""] {
+		if _, state := v.readRegister(""); state != old.states[""] {
 			t.Error("the map has changed")
 		}
-		wantAsked(t, v.policy, "vault/seal vault/store/ vault/store/key.records")
+		wantRefusedKeys(t, v.policy, "vault/seal vault/store/ vault/store/key.records")
 
 		v.policy.Enable()
-		v.write("")
+		v.writeToMaps("")
 		wantBlob(t, v.App, blob, "old")
 		if !keyOf(t, v.App, "db", "aes-256").Equal(key) {
 			t.Error("another key after the version is enabled")
@@ -74,9 +74,9 @@ func TestRunningAppWithADisabledVersion(t *testing.T) {
 func TestStartWaitsForADisabledVersion(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
-	v.write("")
+	v.writeToMaps("")
 	keyOf(t, v.App, "db", "aes-256")
-	blob := sealed(t, v.App, "old")
+	blob := sealText(t, v.App, "old")
 	v.Stop()
 	v.policy.Rotate()
 	for _, c := range []struct {
@@ -88,7 +88,7 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 		{"Unseal", func(ctx context.Context, a *app.App) error { _, err := a.Unseal(ctx, blob, nil); return err }},
 	} {
 		v.policy.Disable()
-		cfg, waits := logged(v.cfg, `waiting for the approvers of the policy" reason=`)
+		cfg, waits := withLogFilter(v.cfg, `waiting for the approvers of the policy" reason=`)
 		cfg.Start, cfg.Cluster, cfg.Getenv = c.start, v.site.ClusterFile(), v.machine.Getenv
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan error)
@@ -109,7 +109,7 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 		}()
 		<-waits
 		v.policy.Enable()
-		ok(t, <-ended)
+		mustSucceed(t, <-ended)
 		running.Stop()
 	}
 }
@@ -119,14 +119,14 @@ func TestStartWaitsForADisabledVersion(t *testing.T) {
 func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		first := keyOf(t, v.App, "db", "aes-256")
-		v.write("")
+		v.writeToMaps("")
 		old := v.snapshot("")
-		v.rotate()
-		ok(t, v.App.MoveKey(t.Context(), "db", 2))
+		v.rotateAndRestart()
+		mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 		v.policy.Disable()
 		v.putBack(old, true)
 
-		cfg, waits := logged(v.cfg, disabledSentence)
+		cfg, waits := withLogFilter(v.cfg, disabledSentence)
 		cfg.Start = func(ctx context.Context, a *app.App) error {
 			key, err := a.Key(ctx, "db", "aes-256")
 			if err == nil && !key.Equal(first) {
@@ -148,7 +148,7 @@ func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 			t.Errorf("a retirement while the app waits: %v", err)
 		}
 		v.policy.Enable()
-		ok(t, <-started)
+		mustSucceed(t, <-started)
 	})
 }
 
@@ -158,26 +158,26 @@ func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
 		v.cfg.Topics = map[string]app.Topic{"echo": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return tx.Answer(l, l.Body) }}}
-		v.restart("msg=ready")
-		v.write("closed")
+		v.restartUntilLogged("msg=ready")
+		v.writeToMaps("closed")
 		keyOf(t, v.App, "db", "aes-256")
-		sealed(t, v.App, "old")
-		v.rotate()
-		ok(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
+		sealText(t, v.App, "old")
+		v.rotateAndRestart()
+		mustSucceed(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
 		v.policy.Disable()
 
-		v.restart("msg=ready")
+		v.restartUntilLogged("msg=ready")
 		v.backUp()
-		v.restart("all stores have moved")
-		v.write("closed", "new")
+		v.restartUntilLogged("all stores have moved")
+		v.writeToMaps("closed", "new")
 		keyOf(t, v.App, "db", "aes-256")
 		keyOf(t, v.App, "new", "aes-256")
-		wantBlob(t, v.App, sealed(t, v.App, "new"), "new")
+		wantBlob(t, v.App, sealText(t, v.App, "new"), "new")
 		_, err := v.Client().Call(ctx, "echo", []byte("a"))
-		ok(t, err)
+		mustSucceed(t, err)
 
 		cluster := filepath.Join(t.TempDir(), "cluster.json")
-		ok(t, os.WriteFile(cluster, v.site.ClusterFile(), 0o600))
+		mustSucceed(t, os.WriteFile(cluster, v.site.ClusterFile(), 0o600))
 		toFirst := client.Options{Cluster: cluster, URL: v.App.URL, App: "vault", Policy: v.cfg.Policy, KeyVersion: 1, Root: v.site.world.Root()}
 		call := func() error {
 			c, err := client.Open(ctx, toFirst)
@@ -187,9 +187,9 @@ func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
 			return err
 		}
 		wantDisabled(t, "a letter to version 1", call())
-		wantAsked(t, v.policy, "")
+		wantRefusedKeys(t, v.policy, "")
 		v.policy.Enable()
-		ok(t, call(), v.policy.Retire())
+		mustSucceed(t, call(), v.policy.Retire())
 	})
 }
 
@@ -197,15 +197,15 @@ func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
 func TestHandoverToAPolicyWithADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		v.cfg.Policy = ""
-		v.restart("msg=ready")
-		v.write("")
+		v.restartUntilLogged("msg=ready")
+		v.writeToMaps("")
 		key := keyOf(t, v.App, "db", "aes-256")
 		v.policy.Rotate()
 		v.policy.Disable()
 		v.policy.Inherit(v.cfg)
-		v.restart("msg=ready")
-		v.write("")
-		wantAsked(t, v.policy, "")
+		v.restartUntilLogged("msg=ready")
+		v.writeToMaps("")
+		wantRefusedKeys(t, v.policy, "")
 		if !keyOf(t, v.App, "db", "aes-256").Equal(key) {
 			t.Error("another key after the handover")
 		}

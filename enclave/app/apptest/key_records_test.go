@@ -27,7 +27,7 @@ var recordsFile = backup.KeyMapName("vault") + ".a"
 
 func setRoot(t *testing.T, p *Policy, counter, generation uint64) {
 	t.Helper()
-	ok(t, p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+	mustSucceed(t, p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Counter, st.Generation = govern.RotateKeys, now.Name, counter, generation
 	}))
 }
@@ -48,14 +48,14 @@ func (v *vault) wantRefusal(name string, want error, when string) {
 
 func (v *vault) moveByApprovers(name string, counter, repeats uint64) {
 	v.t.Helper()
-	ok(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+	mustSucceed(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter, st.Repeats = govern.MoveHolders, now.Name, "program:vault/key/"+name, counter, repeats
 	}))
 }
 
-func (v *vault) confirm() {
+func (v *vault) confirmRegisters() {
 	v.t.Helper()
-	ok(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) { st.Kind, st.Name = govern.ConfirmRegisters, now.Name }))
+	mustSucceed(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) { st.Kind, st.Name = govern.ConfirmRegisters, now.Name }))
 }
 
 // replaceRecords lets the host replace the file of the key records, or delete it.
@@ -67,7 +67,7 @@ func (v *vault) replaceRecords(content []byte) {
 		delete(disk, recordsFile)
 	}
 	v.machine.SetDisk(disk)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 }
 
 // loseEntriesOf runs some steps in epoch 2, and then recovers the cluster from a copy of epoch 1.
@@ -75,17 +75,17 @@ func (v *vault) loseEntriesOf(steps func()) {
 	t, site, copied := v.t, v.site, v.t.TempDir()
 	v.Stop()
 	site.LoseCluster()
-	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
+	mustSucceed(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
 	site.RecoverCluster()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	steps()
 	v.Stop()
 	site.LoseCluster()
-	ok(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
+	mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
 	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
-	ok(t, err)
+	mustSucceed(t, err)
 	site.kds, site.lostCluster = recovered, nil
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 }
 
 // The app keeps its data elsewhere, so no store notices the loss.
@@ -96,12 +96,12 @@ func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 	var young secret.Key
 	v.loseEntriesOf(func() {
 		v.policy.Rotate()
-		ok(t, v.App.MoveKey(t.Context(), "db", 2))
+		mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 		young = keyOf(t, v.App, "young", "aes-256")
 	})
 	v.wantRefusal("db", workloadkeys.ErrUnconfirmed, "before the confirmation")
 	v.policy.Rotate()
-	v.confirm()
+	v.confirmRegisters()
 	v.wantRefusal("young", workloadkeys.ErrAmbiguous, "with a lost hold and a rotation")
 	want := workloadkeys.Candidates{Oldest: api.Version{Generation: 1, Counter: 1}, Newest: api.Version{Generation: 1, Counter: 2}}
 	reportsRange := func(w api.Wanted) bool {
@@ -121,16 +121,16 @@ func TestRecordsRestoreLostHolds(t *testing.T) {
 	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		keys := map[string]secret.Key{"steady": keyOf(t, v.App, "steady", "aes-256"), "db": keyOf(t, v.App, "db", "aes-256")}
-		v.write("")
+		v.writeToMaps("")
 		v.loseEntriesOf(func() {
 			keys["early"] = keyOf(t, v.App, "early", "aes-256")
-			v.rotate()
-			ok(t, v.App.MoveKey(t.Context(), "db", 2))
+			v.rotateAndRestart()
+			mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 			keys["db"], keys["late"] = keyOf(t, v.App, "db", "aes-256"), keyOf(t, v.App, "late", "aes-256")
 		})
 		v.wantRefusal("db", persist.ErrLostRotation, "before the rotation is repeated")
 		v.policy.Rotate()
-		v.restart("msg=ready")
+		v.restartUntilLogged("msg=ready")
 		if held := holdersOfKind(t, v.policy, api.HolderProgram); len(held) != len(keys) {
 			t.Errorf("the start has restored these holds: %+v", held)
 		}
@@ -141,7 +141,7 @@ func TestRecordsRestoreLostHolds(t *testing.T) {
 		}
 		v.wantRefusal("new", workloadkeys.ErrUnconfirmed, "without a record")
 		v.moveByApprovers("db", 1, 2)
-		v.confirm()
+		v.confirmRegisters()
 		v.wantRefusal("db", workloadkeys.ErrConflict, "after the repetition of an outdated move")
 	})
 }
@@ -150,12 +150,12 @@ func TestRecordsRestoreLostHolds(t *testing.T) {
 func TestHoldRefusesAnotherRoot(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
-	first, blob := keyOf(t, v.App, "db", "aes-256"), sealed(t, v.App, "text")
+	first, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "text")
 	v.Stop()
 	v.site.LoseCluster()
 	v.site.RecoverCluster()
 	setRoot(t, v.policy, 1, 2)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	v.wantRefusal("db", workloadkeys.ErrNoVersion, "with another root")
 	if _, err := v.App.Unseal(t.Context(), blob, nil); err == nil || len(reportsOf(t, v.policy)) != 2 {
 		t.Errorf("the blob: %v; the reports: %+v", err, reportsOf(t, v.policy))
@@ -170,10 +170,10 @@ func TestHostCannotChooseAKeyWithRecords(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("")
+	v.writeToMaps("")
 	early := v.machine.Disk()
-	v.rotate()
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.rotateAndRestart()
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	second := keyOf(t, v.App, "db", "aes-256")
 	for how, content := range map[string][]byte{"replayed": early[recordsFile], "deleted": nil} {
 		v.replaceRecords(content)
@@ -193,8 +193,8 @@ func TestRecordsFollowTheData(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
 	m, err := v.App.Map(ctx, "")
-	ok(t, err)
-	ok(t, m.Update(ctx, func(*persist.Tx) error { // the records must not wait for this transaction
+	mustSucceed(t, err)
+	mustSucceed(t, m.Update(ctx, func(*persist.Tx) error { // the records must not wait for this transaction
 		var all sync.WaitGroup
 		errs := make([]error, 4)
 		for i := range errs {
@@ -207,15 +207,15 @@ func TestRecordsFollowTheData(t *testing.T) {
 		t.Errorf("the backup has %+v, and lacks %+v", b.Stores, b.Left)
 	}
 	v.cfg.Table = new(persisttest.Table)
-	v.rotate()
+	v.rotateAndRestart()
 	if _, inFiles := v.machine.Disk()[recordsFile]; inFiles {
 		t.Error("the records have not moved into the database")
 	}
 	if b := v.backUp(); len(b.Left) > 0 || b.Database.Stores != 2 || b.OldestKey() != 2 {
 		t.Errorf("the backup of the database has %+v under %+v, and lacks %+v", b.Database, b.Keys, b.Left)
 	}
-	ok(t, v.App.MoveKey(ctx, "db", 2), v.policy.Retire())
-	v.restart("msg=ready")
+	mustSucceed(t, v.App.MoveKey(ctx, "db", 2), v.policy.Retire())
+	v.restartUntilLogged("msg=ready")
 	v.wantVersion("db", 2, "after the retirement")
 }
 
@@ -225,22 +225,22 @@ func TestRestoreOfOneMapKeepsTheKeyOfTheOthers(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("accounts", "sessions")
+	v.writeToMaps("accounts", "sessions")
 	lastWeek := v.snapshot("sessions")
 	records := lastWeek.disk[recordsFile]
-	v.rotate()
-	v.write("accounts", "sessions")
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.rotateAndRestart()
+	v.writeToMaps("accounts", "sessions")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	second := keyOf(t, v.App, "db", "aes-256")
-	v.write("accounts", "sessions")
+	v.writeToMaps("accounts", "sessions")
 
-	v.restart("all stores have moved")
+	v.restartUntilLogged("all stores have moved")
 	mixed := lastWeek
 	mixed.disk = v.machine.Disk()
 	mixed.disk["vault-sessions.a"] = lastWeek.disk["vault-sessions.a"]
-	v.restore(mixed)
+	v.restoreAndAccept(mixed)
 
-	v.write("accounts") // it is the newest copy, and opens
+	v.writeToMaps("accounts") // it is the newest copy, and opens
 	v.wantRefusal("db", workloadkeys.ErrConflict, "with one restored map")
 	v.replaceRecords(nil)
 	v.wantRefusal("db", workloadkeys.ErrConflict, "after the host has deleted the records")
@@ -273,7 +273,7 @@ func TestRootIDIsThatOfTheKey(t *testing.T) {
 	a := site.Machine("m").Start(cfg).App
 	request := api.KeyRequest{Constraint: cfg.Policy, Name: "db", Purpose: "aes-256"}
 	before, reply, err := a.Cluster.Key(ctx, request)
-	ok(t, err)
+	mustSucceed(t, err)
 	request.Version, request.Root = reply.Version, reply.Root
 
 	// This is the state after a recovery from outdated archives, when the lost rotation has been signed again.
@@ -315,7 +315,7 @@ func TestStoredVersionOfAnEarlierReleaseGivesItsKey(t *testing.T) {
 	first := site.Machine("m").Start(cfg)
 	request := api.KeyRequest{Constraint: cfg.Policy, Name: "db", Purpose: "aes-256", Version: api.Version{Generation: api.FirstGeneration}}
 	_, ofFirstRoot, err := first.App.Cluster.Key(ctx, request)
-	ok(t, err)
+	mustSucceed(t, err)
 	first.Stop()
 	site.LoseCluster()
 	site.RecoverCluster()
@@ -323,7 +323,7 @@ func TestStoredVersionOfAnEarlierReleaseGivesItsKey(t *testing.T) {
 
 	a := site.Machine("other").Start(cfg).App
 	written, _, err := a.Cluster.Key(ctx, request)
-	ok(t, err)
+	mustSucceed(t, err)
 	request.Version = api.Version{Generation: api.FirstGeneration, Counter: 2, GenerationID: ofFirstRoot.Version.GenerationID}
 	if again, _, err := a.Cluster.Key(ctx, request); err != nil || !again.Equal(written) {
 		t.Errorf("the version that 0.9.0 names for this key no longer gives it: %v", err)
@@ -370,27 +370,27 @@ func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
 	var blob []byte
-	v.loseEntriesOf(func() { blob = sealed(t, v.App, "text") })
-	v.confirm()
-	ok(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+	v.loseEntriesOf(func() { blob = sealText(t, v.App, "text") })
+	v.confirmRegisters()
+	mustSucceed(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "build:lost", 1
 	}))
 	v.policy.Rotate()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	keys := workloadkeys.New(v.App.Cluster, v.cfg.Policy)
 	mayRead := func(counter uint64) bool {
 		allowed, err := keys.ForReading(ctx, "cards", counter)
-		ok(t, err)
+		mustSucceed(t, err)
 		return allowed
 	}
 	if held, err := keys.ForWriting(ctx, "cards"); err != nil || held != 2 || mayRead(1) || v.policy.Retire() == nil {
 		t.Fatalf("with a hold on %d, version 1 is not refused and protected: %v", held, err)
 	}
-	ok(t, keys.Moved(ctx, "cards", 1))
+	mustSucceed(t, keys.Moved(ctx, "cards", 1))
 	if !mayRead(1) {
 		t.Error("version 1 is refused after a move to it")
 	}
-	ok(t, keys.Moved(ctx, "cards", 2))
+	mustSucceed(t, keys.Moved(ctx, "cards", 2))
 	wantBlob(t, v.App, blob, "text")
 	if !strings.Contains(fmt.Sprint(v.policy.Retire()), "named:vault/seal") {
 		t.Error("a blob that was read does not protect its version")
@@ -408,18 +408,18 @@ func TestSecondAcknowledgementKeepsTheKeyConflict(t *testing.T) {
 	v.site.LoseCluster()
 	v.site.RecoverCluster()
 	v.policy.Rotate()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	keyOf(t, v.App, "db", "aes-256")
 	v.moveByApprovers("db", 1, 1)
-	other := got(workloadkeys.New(v.App.Cluster, v.cfg.Policy).Name(ctx, "vault/key/db"))(t)
+	other := mustGet(workloadkeys.New(v.App.Cluster, v.cfg.Policy).Name(ctx, "vault/key/db"))(t)
 	v.wantRefusal("db", workloadkeys.ErrConflict, "after the first acknowledgement")
-	ok(t, other.FollowApprovers(ctx, func(uint64) error { return nil }))
+	mustSucceed(t, other.FollowApprovers(ctx, func(uint64) error { return nil }))
 	v.wantRefusal("db", workloadkeys.ErrConflict, "after the second acknowledgement")
 
 	hold := &api.Hold{Generation: 1, Counter: 1, Kept: true}
-	got(v.App.Cluster.Hold(ctx, api.HoldRequest{Constraint: v.cfg.Policy, Holder: api.Holder{Kind: api.HolderProgram, Name: "vault/key/db"}, Set: hold, If: hold}))(t)
+	mustGet(v.App.Cluster.Hold(ctx, api.HoldRequest{Constraint: v.cfg.Policy, Holder: api.Holder{Kind: api.HolderProgram, Name: "vault/key/db"}, Set: hold, If: hold}))(t)
 	v.wantRefusal("db", workloadkeys.ErrConflict, "after an acknowledgement by release 0.9.0")
-	ok(t, v.App.MoveKey(ctx, "db", 1))
+	mustSucceed(t, v.App.MoveKey(ctx, "db", 1))
 	v.wantVersion("db", 1, "after a move")
 }
 
@@ -428,23 +428,23 @@ func TestRecordsUnderARetiredVersionBlockNothing(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("")
+	v.writeToMaps("")
 	early := v.machine.Disk()[recordsFile]
-	v.rotate()
-	ok(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
+	v.rotateAndRestart()
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
 	second := keyOf(t, v.App, "db", "aes-256")
 	v.replaceRecords(early)
 	if !keyOf(t, v.App, "db", "aes-256").Equal(second) {
 		t.Error("another key without the records")
 	}
-	v.rotate()
+	v.rotateAndRestart()
 	if b := v.backUp(); len(b.Left) > 0 {
 		t.Errorf("the backup lacks %+v", b.Left)
 	}
 	v.Stop()
 	v.site.LoseCluster()
 	v.site.RecoverCluster()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	v.wantRefusal("db", persist.ErrRetired, "when a lost rotation may be the cause")
 }
 
@@ -456,16 +456,16 @@ func TestRetiredRecordsInADatabaseBlockNothing(t *testing.T) {
 	v.Stop()
 	v.policy.Rotate()
 	v.moveByApprovers("db", 2, 0)
-	ok(t, v.policy.Retire())
-	v.restart("msg=ready")
+	mustSucceed(t, v.policy.Retire())
+	v.restartUntilLogged("msg=ready")
 	v.wantVersion("db", 2, "after the retirement")
 	v.Stop()
 
 	// No live key opens this store, like one whose version is retired.
 	unreadable := persist.Options{Table: v.cfg.Table, Name: backup.KeyMapName("vault"), Key: first, NoFreshnessUnsafe: true}
-	ok(t, got(persist.Create(t.Context(), unreadable))(t).Close())
-	v.restart("msg=ready")
-	v.write("")
+	mustSucceed(t, mustGet(persist.Create(t.Context(), unreadable))(t).Close())
+	v.restartUntilLogged("msg=ready")
+	v.writeToMaps("")
 	v.wantVersion("db", 2, "with unreadable records")
 	if b := v.backUp(); len(b.Left) > 0 {
 		t.Errorf("the backup lacks %+v", b.Left)
@@ -478,21 +478,21 @@ func TestAcceptanceWaitsForTheOtherMaps(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("a", "b")
-	v.rotate()
+	v.writeToMaps("a", "b")
+	v.rotateAndRestart()
 	before := v.snapshot("a")
-	v.write("a", "b")
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
-	v.write("a", "b")
+	v.writeToMaps("a", "b")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.writeToMaps("a", "b")
 	newest := v.machine.Disk()["vault-b.a"]
 	v.putBack(before, true)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	if _, err := v.App.Map(t.Context(), "a"); err == nil || !strings.Contains(err.Error(), `the map "b"`) {
 		t.Fatalf("the accepted map, beside an undecided one: %v", err)
 	}
 	v.Stop()
 	before.disk["vault-b.a"] = newest
 	v.machine.SetDisk(before.disk)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	v.wantRefusal("db", workloadkeys.ErrConflict, "with maps of two times")
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-func rotateLetters(t *testing.T, p *Policy) {
+func rotateMailKey(t *testing.T, p *Policy) {
 	t.Helper()
 	err := p.site.withClient(func(ctx context.Context, c *kdsclient.Client) error {
 		now, err := c.Policy(ctx, p.id.String())
@@ -66,7 +66,7 @@ func TestLettersFollowARotation(t *testing.T) {
 	}
 	before := one.ClientAt(door)
 	add(before, "a")
-	rotateLetters(t, bound)
+	rotateMailKey(t, bound)
 	after := one.ClientAt(door)
 	for _, line := range []string{"b", "c"} {
 		add(after, line)
@@ -107,7 +107,7 @@ func TestLettersFollowARotation(t *testing.T) {
 }
 
 // mustGet wraps a call that returns a value and an error: mustGet(f())(t) returns the value, or fails the test.
-func got[T any](v T, err error) func(*testing.T) T {
+func mustGet[T any](v T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
 		t.Helper()
 		if err != nil {
@@ -120,21 +120,21 @@ func got[T any](v T, err error) func(*testing.T) T {
 // firstRoot opens the wrapped roots with the share, as former operators can.
 func firstRoot(t *testing.T, s *Site) derive.Root {
 	memory := s.kds.Memory()
-	files := got(filepath.Glob(filepath.Join(s.nodeDisks, "*", "roots-1-*.wrapped")))(t)
+	files := mustGet(filepath.Glob(filepath.Join(s.nodeDisks, "*", "roots-1-*.wrapped")))(t)
 	if len(files) == 0 {
 		t.Fatal("the nodes have no wrapped roots")
 	}
-	secrets := got(kds.UnwrapSecrets(got(os.ReadFile(files[0]))(t), []kds.Share{got(kds.ParseShare(memory.Share))(t)}, memory.IdentityKey))(t)
+	secrets := mustGet(kds.UnwrapSecrets(mustGet(os.ReadFile(files[0]))(t), []kds.Share{mustGet(kds.ParseShare(memory.Share))(t)}, memory.IdentityKey))(t)
 	var form struct {
 		_     struct{} `cbor:",toarray"`
 		Label string
 		Seed  []byte
 		Roots [][]byte
 	}
-	if err := api.UnmarshalCanonical(got(secrets.Reveal())(t), 4096, &form); err != nil {
+	if err := api.UnmarshalCanonical(mustGet(secrets.Reveal())(t), 4096, &form); err != nil {
 		t.Fatal(err)
 	}
-	return got(derive.NewRoot(got(secret.New(form.Roots[0]))(t), memory.ClusterID))(t)
+	return mustGet(derive.NewRoot(mustGet(secret.New(form.Roots[0]))(t), memory.ClusterID))(t)
 }
 
 // Stores, App.Key, the keys of functions and transit all ask for the first generation, so KeyAt stands for them.
@@ -158,10 +158,10 @@ func TestRotationAfterARecoveryLeavesTheFirstRoot(t *testing.T) {
 		"a policy from after it":             {"later", later, 1, false},
 	} {
 		running := site.Machine("m").Start(app.Config{Name: c.app, Policy: c.policy.Constraint()})
-		id := got(hex.DecodeString(strings.TrimPrefix(c.policy.Constraint(), "POLICY:")))(t)
-		guess := got(root.Key(derive.Params{Realm: derive.Simulated, Binding: derive.Policy([32]byte(id)), Name: c.app + "/key/db",
-			Purpose: got(derive.ParsePurpose("aes-256"))(t), Counter: c.version}))(t)
-		if known := got(running.App.KeyAt(t.Context(), "db", "aes-256", c.version))(t).Equal(guess); known != c.known {
+		id := mustGet(hex.DecodeString(strings.TrimPrefix(c.policy.Constraint(), "POLICY:")))(t)
+		guess := mustGet(root.Key(derive.Params{Realm: derive.Simulated, Binding: derive.Policy([32]byte(id)), Name: c.app + "/key/db",
+			Purpose: mustGet(derive.ParsePurpose("aes-256"))(t), Counter: c.version}))(t)
+		if known := mustGet(running.App.KeyAt(t.Context(), "db", "aes-256", c.version))(t).Equal(guess); known != c.known {
 			t.Errorf("%s: the first root gives its key: %t", name, known)
 		}
 		running.Stop()

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-func ok(t *testing.T, errs ...error) {
+func mustSucceed(t *testing.T, errs ...error) {
 	t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
@@ -27,14 +27,14 @@ func ok(t *testing.T, errs ...error) {
 func keyOf(t *testing.T, a *app.App, name, purpose string) secret.Key {
 	t.Helper()
 	key, err := a.Key(t.Context(), name, purpose)
-	ok(t, err)
+	mustSucceed(t, err)
 	return key
 }
 
-func sealed(t *testing.T, a *app.App, text string) []byte {
+func sealText(t *testing.T, a *app.App, text string) []byte {
 	t.Helper()
 	blob, err := a.Seal(t.Context(), []byte(text), nil)
-	ok(t, err)
+	mustSucceed(t, err)
 	return blob
 }
 
@@ -45,19 +45,19 @@ func wantBlob(t *testing.T, a *app.App, blob []byte, want string) {
 	}
 }
 
-// logged returns the Config with a logger, and a channel that receives each log line that contains text.
-func logged(cfg app.Config, text string) (app.Config, <-chan string) {
+// withLogFilter returns the Config with a logger, and a channel that receives each log line that contains text.
+func withLogFilter(cfg app.Config, text string) (app.Config, <-chan string) {
 	lines := make(chan string, 64)
-	cfg.Logger = slog.New(slog.NewTextHandler(linesWith{text, lines}, nil))
+	cfg.Logger = slog.New(slog.NewTextHandler(lineFilter{text, lines}, nil))
 	return cfg, lines
 }
 
-type linesWith struct {
+type lineFilter struct {
 	text  string
 	lines chan<- string
 }
 
-func (w linesWith) Write(line []byte) (int, error) {
+func (w lineFilter) Write(line []byte) (int, error) {
 	if strings.Contains(string(line), w.text) {
 		w.lines <- string(line)
 	}
@@ -121,7 +121,7 @@ func TestNoInstanceSealsBelowTheHold(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ok(t, p.Retire())
+	mustSucceed(t, p.Retire())
 	if _, err := site.Machine("o").Start(cfg).App.Unseal(ctx, blob, nil); err != nil {
 		t.Errorf("a blob from after MoveSealed is lost: %v", err)
 	}
@@ -157,20 +157,20 @@ func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 func TestVersionBelowThatOfANewNameIsHeld(t *testing.T) {
 	t.Parallel()
 	v, ctx := newVault(t, nil), t.Context()
-	v.write("")
-	v.rotate()
+	v.writeToMaps("")
+	v.rotateAndRestart()
 	_, err := v.App.KeyAt(ctx, "customer", "aes-256", 1)
-	ok(t, err)
+	mustSucceed(t, err)
 	if err := v.policy.Retire(); err == nil || !strings.Contains(err.Error(), "vault/key/customer") {
 		t.Fatalf("a retirement of the version that KeyAt gave: %v", err)
 	}
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	if needs := v.backUp().AppKeys; needs.Oldest != 1 {
 		t.Errorf("a backup needs %+v", needs)
 	}
-	ok(t, v.App.MoveKey(ctx, "customer", 2))
+	mustSucceed(t, v.App.MoveKey(ctx, "customer", 2))
 	_, err = v.App.KeyAt(ctx, "customer", "aes-256", 1) // the app has said that nothing needs it
-	ok(t, err, v.policy.Retire())
+	mustSucceed(t, err, v.policy.Retire())
 }
 
 // docs/reference/key-versions.md lists a program that records no holds as the holder build:HASH. In a VM, the build is the whole
@@ -254,12 +254,12 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 	site, first, ctx := New(t), app.Config{Name: "vault"}, t.Context()
 	m := site.Machine("m")
 	running := m.Start(first)
-	cipher, signer, early := keyOf(t, running.App, "db", "aes-256"), keyOf(t, running.App, "db", "raw/32"), sealed(t, running.App, "early")
+	cipher, signer, early := keyOf(t, running.App, "db", "aes-256"), keyOf(t, running.App, "db", "raw/32"), sealText(t, running.App, "early")
 	running.Stop()
 	site.LoseCluster()
 	site.RecoverCluster()
 	running = m.Start(first)
-	late := sealed(t, running.App, "late")
+	late := sealText(t, running.App, "late")
 	running.Stop()
 
 	next := app.Config{Name: "vault", Version: "2"}
@@ -268,13 +268,13 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 	p.Inherit(first)
 	site.inheritingPolicies = nil // nobody signs yet
 	command := "claviger key handover " + p.id.String()
-	watched, lines := logged(first, command)
+	watched, lines := withLogFilter(first, command)
 	old := m.Start(watched).App
 	if len(lines) != 3 || !keyOf(t, old, "db", "aes-256").Equal(cipher) {
 		t.Errorf("%d lines name the command, or the first build has another key meanwhile", len(lines))
 	}
 	wantBlob(t, old, early, "early")
-	between, unused := sealed(t, old, "between"), keyOf(t, old, "new", "aes-256")
+	between, unused := sealText(t, old, "between"), keyOf(t, old, "new", "aes-256")
 
 	heir := site.Machine("n").Start(next).App
 	_, kerr := heir.Key(ctx, "db", "aes-256")
@@ -285,7 +285,7 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 		}
 	}
 
-	ok(t, p.acceptOffers())
+	mustSucceed(t, p.acceptOffers())
 	p.Rotate()
 	for _, a := range []*app.App{old, heir} {
 		if !keyOf(t, a, "db", "aes-256").Equal(cipher) || !keyOf(t, a, "db", "raw/32").Equal(signer) || !keyOf(t, a, "new", "aes-256").Equal(unused) {
@@ -296,14 +296,14 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 		wantBlob(t, a, between, "between")
 	}
 	stranger := site.Machine("o").Start(app.Config{Name: "vault", Version: "3"}).App
-	if _, err := heir.Unseal(ctx, sealed(t, stranger, "forged"), nil); !errors.Is(err, seal.ErrForeign) {
+	if _, err := heir.Unseal(ctx, sealText(t, stranger, "forged"), nil); !errors.Is(err, seal.ErrForeign) {
 		t.Errorf("a blob of a build that has handed nothing over: %v", err)
 	}
 
 	if err := p.Retire(); err == nil || !strings.Contains(err.Error(), "vault/seal/handed") {
 		t.Errorf("a retirement while the old blobs are needed: %v", err)
 	}
-	ok(t, heir.MoveKey(ctx, "db", 2), heir.MoveKey(ctx, "new", 2), heir.MoveSealed(ctx, 2), p.Retire())
+	mustSucceed(t, heir.MoveKey(ctx, "db", 2), heir.MoveKey(ctx, "new", 2), heir.MoveSealed(ctx, 2), p.Retire())
 	if now := keyOf(t, old, "db", "aes-256"); now.Equal(cipher) || !now.Equal(keyOf(t, heir, "db", "aes-256")) {
 		t.Error("the first build has not followed the move")
 	}
@@ -327,13 +327,13 @@ func TestHostAddsNoKeyToAnOffer(t *testing.T) {
 	}
 	own, err := os.ReadFile(listAt(m))
 	foreign, ferr := os.ReadFile(listAt(hosts))
-	ok(t, err, ferr)
+	mustSucceed(t, err, ferr)
 
 	p := site.Policy(first)
 	p.Inherit(first)
 	site.inheritingPolicies = nil // nobody signs
 	for _, list := range [][]byte{foreign, own[:len(own)-1], []byte(`[{"Name":"key/planted","Purpose":"aes-256"}]`)} {
-		ok(t, os.WriteFile(listAt(m), list, 0o600))
+		mustSucceed(t, os.WriteFile(listAt(m), list, 0o600))
 		m.Start(first).Stop()
 		if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || offers[0].Name != "vault/key/db" {
 			t.Errorf("the offers are %v", offers)
@@ -348,7 +348,7 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 	m, p := site.Machine("m"), site.Policy(first, next)
 	copied := t.TempDir()
 	site.LoseCluster()
-	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
+	mustSucceed(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
 	site.RecoverCluster()
 
 	running := m.Start(first)
@@ -358,12 +358,12 @@ func TestKeyFromDuringAHandoverIsOfferedAfterALoss(t *testing.T) {
 	running = m.Start(first)
 	keyOf(t, running.App, "late", "aes-256")
 	running.Stop()
-	ok(t, p.acceptOffers())
+	mustSucceed(t, p.acceptOffers())
 
 	site.LoseCluster()
-	ok(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
+	mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
 	recovered, err := simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, slog.New(slog.DiscardHandler))
-	ok(t, err)
+	mustSucceed(t, err)
 	site.kds, site.lostCluster = recovered, nil
 	p.Inherit(first)
 	site.inheritingPolicies = nil // nobody signs
@@ -394,7 +394,7 @@ func TestHandoverOfANameThatThePolicyHas(t *testing.T) {
 	if offers := holdersOfKind(t, p, api.HolderHandover); len(offers) != 1 || !offers[0].Offer.Replaces {
 		t.Fatalf("the offers are %+v", offers)
 	}
-	ok(t, p.acceptOffers())
+	mustSucceed(t, p.acceptOffers())
 	if !keyOf(t, heir, "db", "aes-256").Equal(own) {
 		t.Error("the next build does not get the key that the approvers have chosen")
 	}
@@ -403,7 +403,7 @@ func TestHandoverOfANameThatThePolicyHas(t *testing.T) {
 func holdersOfKind(t *testing.T, p *Policy, kind string) (list []api.PolicyHolder) {
 	t.Helper()
 	all, err := p.listHolders()
-	ok(t, err)
+	mustSucceed(t, err)
 	for _, h := range all {
 		if h.Kind == kind {
 			list = append(list, h)
@@ -418,7 +418,7 @@ func TestUnavailableKeyVersionIsNotReportedAsAMissingPolicy(t *testing.T) {
 	p := site.Policy(cfg)
 	cfg.Policy = p.Constraint()
 	p.Rotate()
-	ok(t, p.Retire())
+	mustSucceed(t, p.Retire())
 	a := site.Machine("m").Start(cfg).App
 	for version, want := range map[uint64]error{1: workloadkeys.ErrRetired, 3: workloadkeys.ErrNoVersion} {
 		if _, err := a.KeyAt(t.Context(), "db", "aes-256", version); !errors.Is(err, want) || strings.Contains(err.Error(), "policy propose") {

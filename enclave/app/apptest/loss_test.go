@@ -14,11 +14,11 @@ import (
 
 const allChecked = "all stores have been checked against their registers"
 
-// reports returns what the policy's workloads have reported, as the approvers read it.
-func (v *vault) reports() (all []stores.Report) {
+// listStoreReports returns what the policy's workloads have reported, as the approvers read it.
+func (v *vault) listStoreReports() (all []stores.Report) {
 	v.t.Helper()
 	reply, err := v.App.Cluster.Versions(v.t.Context(), api.VersionsRequest{Constraint: v.cfg.Policy, Retire: 1})
-	ok(v.t, err)
+	mustSucceed(v.t, err)
 	for _, name := range reply.Retirement.Backups {
 		if report, is := stores.ParseReport(name); is {
 			all = append(all, report)
@@ -30,8 +30,8 @@ func (v *vault) reports() (all []stores.Report) {
 func (v *vault) wantWrites(name string, want int) {
 	v.t.Helper()
 	m, err := v.App.Map(v.t.Context(), name)
-	ok(v.t, err)
-	ok(v.t, m.View(v.t.Context(), func(tx *persist.Tx) error {
+	mustSucceed(v.t, err)
+	mustSucceed(v.t, m.View(v.t.Context(), func(tx *persist.Tx) error {
 		value, _, err := tx.Get([]byte("k"))
 		if len(value) != want {
 			v.t.Errorf("the map %q has %d writes, want %d", name, len(value), want)
@@ -43,23 +43,23 @@ func (v *vault) wantWrites(name string, want int) {
 // The app asks for none of its maps between the recovery and the confirmation.
 func TestAppOpensAllMapsAfterALoss(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
-		v.write("written", "idle")
-		v.loseEntriesOf(func() { v.write("written", "written", "written", "new", "new") })
-		v.restart(allChecked)
+		v.writeToMaps("written", "idle")
+		v.loseEntriesOf(func() { v.writeToMaps("written", "written", "written", "new", "new") })
+		v.restartUntilLogged(allChecked)
 
 		count, err := v.App.Cluster.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: v.cfg.Policy})
-		ok(t, err)
+		mustSucceed(t, err)
 		want := stores.Report{Workload: "app/vault", Epoch: count.Epoch, Unchanged: 1}
-		if got := v.reports(); count.Unconfirmed != 1 || len(got) != 1 || got[0] != want {
+		if got := v.listStoreReports(); count.Unconfirmed != 1 || len(got) != 1 || got[0] != want {
 			t.Errorf("%d registers are unconfirmed, and the reports are %+v", count.Unconfirmed, got)
 		}
 
-		v.confirm()
-		v.restart("msg=ready")
+		v.confirmRegisters()
+		v.restartUntilLogged("msg=ready")
 		v.wantWrites("written", 4)
 		v.wantWrites("new", 2)
 		v.wantWrites("idle", 1)
-		if got := v.reports(); len(got) > 0 {
+		if got := v.listStoreReports(); len(got) > 0 {
 			t.Errorf("the reports stay after the confirmation: %+v", got)
 		}
 	})
@@ -69,13 +69,13 @@ func TestAppOpensAllMapsAfterALoss(t *testing.T) {
 func TestOutdatedCopyIsNotReportedAsUnchanged(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
-	v.write("a")
+	v.writeToMaps("a")
 	old := v.snapshot()
-	v.write("a", "a")
+	v.writeToMaps("a", "a")
 	v.loseEntriesOf(func() {})
 	v.putBack(old, false)
-	v.restart("msg=ready")
-	if got := v.reports(); len(got) != 1 || got[0].Unchanged != 0 || got[0].Failed != 1 {
+	v.restartUntilLogged("msg=ready")
+	if got := v.listStoreReports(); len(got) != 1 || got[0].Unchanged != 0 || got[0].Failed != 1 {
 		t.Errorf("the reports are %+v", got)
 	}
 }
@@ -86,14 +86,14 @@ func TestMapWithALostRegisterHoldsItsKeyVersion(t *testing.T) {
 	v := newVault(t, nil)
 	var newest snapshot
 	v.loseEntriesOf(func() {
-		v.write("new", "new", "new")
+		v.writeToMaps("new", "new", "new")
 		newest = v.snapshot()
 		v.putBack(snapshot{disk: Disk{}}, false)
 	})
-	v.confirm()
+	v.confirmRegisters()
 	v.putBack(newest, false)
 	v.policy.Rotate()
-	cfg, lines := logged(v.cfg, "to the newest key version")
+	cfg, lines := withLogFilter(v.cfg, "to the newest key version")
 	v.Running = v.machine.Start(cfg)
 	if line := <-lines; !strings.Contains(line, "newer than its register") {
 		t.Errorf("the rotation has skipped the map: %s", line)
@@ -107,17 +107,17 @@ func TestMapWithALostRegisterHoldsItsKeyVersion(t *testing.T) {
 func TestNewerMapIsNotCalledOutdated(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
-	v.write("a")
-	registered, _ := v.register("a")
+	v.writeToMaps("a")
+	registered, _ := v.readRegister("a")
 	var newest snapshot
 	v.loseEntriesOf(func() {
-		v.write("a", "a", "a")
+		v.writeToMaps("a", "a", "a")
 		newest = v.snapshot()
 		v.putBack(snapshot{disk: Disk{}}, false)
 	})
-	v.confirm()
+	v.confirmRegisters()
 	v.putBack(newest, false)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 
 	_, err := v.App.Map(t.Context(), "a")
 	if !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "newer than its register") || !strings.Contains(err.Error(), "Do not replace") {
@@ -127,6 +127,6 @@ func TestNewerMapIsNotCalledOutdated(t *testing.T) {
 		t.Errorf("the message says %q: %v", wrong, err)
 	}
 	_, digest, _ := strings.Cut(err.Error(), " --name vault/store/a --accept ")
-	v.accept("a", api.ID(got(hex.DecodeString(digest))(t)), registered)
+	v.acceptState("a", api.ID(mustGet(hex.DecodeString(digest))(t)), registered)
 	v.wantWrites("a", 4)
 }

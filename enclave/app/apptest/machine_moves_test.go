@@ -30,8 +30,8 @@ var journal = app.Config{Name: "journal", Topics: map[string]app.Topic{"lines": 
 	return errors.Join(tx.Put([]byte("text"), text), tx.Answer(l, text))
 }}}}
 
-// say sends a line to the journal app, and checks the text that it returns.
-func say(t *testing.T, c *client.Client, line, want string) {
+// appendToJournal sends a line to the journal app, and checks the text that it returns.
+func appendToJournal(t *testing.T, c *client.Client, line, want string) {
 	t.Helper()
 	if got, err := c.Call(t.Context(), "lines", []byte(line)); err != nil || string(got) != want+" " {
 		t.Errorf("append %q: journal = %q, %v; want %q", line, got, err, want)
@@ -44,16 +44,16 @@ func TestRestartAndRedeployment(t *testing.T) {
 	site := apptest.New(t)
 	old := site.Machine("old")
 	running := old.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 
 	running = old.Start(journal)
-	say(t, running.Client(), "two", "one two")
+	appendToJournal(t, running.Client(), "two", "one two")
 	running.Stop()
 
 	next := old.Clone("next")
 	running = next.Start(journal)
-	say(t, running.Client(), "three", "one two three")
+	appendToJournal(t, running.Client(), "three", "one two three")
 }
 
 // The app migrates to another machine while a client writes. Each message is applied once and in order, even if its response
@@ -120,7 +120,7 @@ func TestUpdatesUnderAPolicy(t *testing.T) {
 	m := site.Machine("m")
 	running := m.Start(first)
 	c := running.ClientAt(apptest.NewDoor(running))
-	say(t, c, "one", "one")
+	appendToJournal(t, c, "one", "one")
 	running.Stop()
 
 	denied := func(cfg app.Config) {
@@ -132,7 +132,7 @@ func TestUpdatesUnderAPolicy(t *testing.T) {
 	denied(second)
 	p.Allow(first, second)
 	running = m.Start(second)
-	say(t, running.Client(), "two", "one two")
+	appendToJournal(t, running.Client(), "two", "one two")
 	running.Stop()
 	p.Allow(second)
 	denied(first)
@@ -145,7 +145,7 @@ func TestLateAdoption(t *testing.T) {
 	site := apptest.New(t)
 	m := site.Machine("m")
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	sealed, err := running.App.Seal(t.Context(), []byte("blob"), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -166,13 +166,13 @@ func TestLateAdoption(t *testing.T) {
 	}
 	p.Allow(journal, next)
 	running = m.Start(journal)
-	say(t, running.Client(), "two", "one two")
+	appendToJournal(t, running.Client(), "two", "one two")
 	if plain, err := running.App.Unseal(t.Context(), sealed, nil); err != nil || string(plain) != "blob" {
 		t.Errorf("a blob of before: %q, %v", plain, err)
 	}
 	running.Stop()
 	running = m.Start(next)
-	say(t, running.Client(), "three", "one two three")
+	appendToJournal(t, running.Client(), "three", "one two three")
 	running.Stop()
 
 	newest := m.Disk()
@@ -181,7 +181,7 @@ func TestLateAdoption(t *testing.T) {
 		t.Errorf("the files of before: %v", err)
 	}
 	m.SetDisk(apptest.Disk{"journal.a": old["journal.a"], "arriving/journal.a": newest["journal.a"]})
-	say(t, m.Start(journal).Client(), "four", "one two three four")
+	appendToJournal(t, m.Start(journal).Client(), "four", "one two three four")
 }
 
 // The policy already has data when a build hands over other data. The host presents the policy's files as an unfinished copy.
@@ -191,14 +191,14 @@ func TestHostSwapsMapsDuringAMove(t *testing.T) {
 	site := apptest.New(t)
 	m, n := site.Machine("m"), site.Machine("n")
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	next := journal
 	next.Version = "2"
 	p := site.Policy(journal, next)
 	next.Policy = p.Constraint()
 	running = n.Start(next)
-	say(t, running.Client(), "live", "live")
+	appendToJournal(t, running.Client(), "live", "live")
 	running.Stop()
 
 	p.Inherit(journal)
@@ -206,7 +206,7 @@ func TestHostSwapsMapsDuringAMove(t *testing.T) {
 	if err := m.Refused(journal); !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "claviger policy registers") {
 		t.Errorf("other data of the policy: %v", err)
 	}
-	say(t, n.Start(next).Client(), "two", "live two")
+	appendToJournal(t, n.Start(next).Client(), "two", "live two")
 }
 
 // A build crashes while it copies its data for a handover. No build accepts the partial copy, and the next start copies again.
@@ -215,7 +215,7 @@ func TestHalfACopy(t *testing.T) {
 	site := apptest.New(t)
 	m, n := site.Machine("m"), site.Machine("n")
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	p := site.Policy(journal)
 	p.Inherit(journal)
@@ -239,7 +239,7 @@ func TestHalfACopy(t *testing.T) {
 		t.Errorf("half a copy in place: %v", err)
 	}
 	m.SetDisk(apptest.Disk{"journal.a": m.Disk()["journal.a"], "arriving/journal.a": n.Disk()["journal.a"]})
-	say(t, m.Start(named).Client(), "two", "one two")
+	appendToJournal(t, m.Start(named).Client(), "two", "one two")
 }
 
 // A handover finishes at the next start if the build crashed after completing the copy, but before moving it into place.
@@ -248,7 +248,7 @@ func TestAdoptionAfterACrash(t *testing.T) {
 	site := apptest.New(t)
 	m := site.Machine("m")
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	old := m.Disk()
 	p := site.Policy(journal)
@@ -259,7 +259,7 @@ func TestAdoptionAfterACrash(t *testing.T) {
 	running.Stop()
 	moved := m.Disk()
 	m.SetDisk(apptest.Disk{"journal.a": old["journal.a"], "arriving/journal.a": moved["journal.a"]})
-	say(t, m.Start(named).Client(), "two", "one two")
+	appendToJournal(t, m.Start(named).Client(), "two", "one two")
 }
 
 // All nodes and the app's machine are lost. Their disks and the operators' shares recover everything on other machines, and no
@@ -273,7 +273,7 @@ func TestLossOfTheSite(t *testing.T) {
 	cfg.Policy = p.Constraint()
 	m := site.Machine("m")
 	running := m.Start(cfg)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	cfg.MinEpoch = 2
 	if err := m.Refused(cfg); !errors.Is(err, ratls.ErrEpoch) || !strings.Contains(err.Error(), "Config.MinEpoch") {
@@ -283,14 +283,14 @@ func TestLossOfTheSite(t *testing.T) {
 	site.RecoverCluster()
 
 	running = m.Clone("new").Start(cfg)
-	say(t, running.Client(), "two", "one two")
+	appendToJournal(t, running.Client(), "two", "one two")
 	sealed, err := running.App.Seal(t.Context(), []byte("blob"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	site.LoseCluster()
 	site.RecoverCluster()
-	say(t, running.Client(), "three", "one two three") // the app kept running during this recovery
+	appendToJournal(t, running.Client(), "three", "one two three") // the app kept running during this recovery
 	if plain, err := running.App.Unseal(t.Context(), sealed, nil); err != nil || !bytes.Equal(plain, []byte("blob")) {
 		t.Errorf("a sealed blob: %q, %v", plain, err)
 	}
@@ -320,7 +320,7 @@ func TestAWriteOutlastsAnOutage(t *testing.T) {
 	if err := <-written; err != nil {
 		t.Fatal(err)
 	}
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 }
 
 // The host runs two instances from copies of one disk. The first to write continues. The other sends no response, and stops.
@@ -329,10 +329,10 @@ func TestTwins(t *testing.T) {
 	site := apptest.New(t)
 	m := site.Machine("m")
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	one, two := m.Start(journal), m.Clone("twin").Start(journal)
-	say(t, two.Client(), "two", "one two")
+	appendToJournal(t, two.Client(), "two", "one two")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if got, err := one.Client().Call(ctx, "lines", []byte("lie")); !errors.Is(err, client.ErrUnknown) {
@@ -341,7 +341,7 @@ func TestTwins(t *testing.T) {
 	if err := one.Wait(); !errors.Is(err, persist.ErrConflict) {
 		t.Errorf("the loser ends with: %v", err)
 	}
-	say(t, two.Client(), "three", "one two three")
+	appendToJournal(t, two.Client(), "three", "one two three")
 }
 
 // The host withholds Intel's current collateral. The app still starts, because the cluster has its own. Clients have no other
@@ -353,7 +353,7 @@ func TestOldCollateral(t *testing.T) {
 	m := site.Machine("m")
 	m.KeepCollateral(24 * time.Hour)
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	m.KeepCollateral(40 * 24 * time.Hour)
 	_, err := m.Start(journal).Client().Call(t.Context(), "lines", []byte("two"))

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// serve starts an app, and waits until it takes backups.
-func serve(m *apptest.Machine, cfg app.Config) *apptest.Running {
+// startUntilReady starts an app, and waits until it takes backups.
+func startUntilReady(m *apptest.Machine, cfg app.Config) *apptest.Running {
 	ready := watchLog(&cfg, "msg=ready")
 	running := m.Start(cfg)
 	<-ready
@@ -50,7 +50,7 @@ func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 		t.Helper()
 		running := m.Start(cfg)
 		defer running.Stop()
-		if got := inMap(t, running.App, name, put); got != want {
+		if got := appendToMap(t, running.App, name, put); got != want {
 			t.Fatalf("map %q of %s has %q, want %q", name, cfg.Name, got, want)
 		}
 	}
@@ -70,7 +70,7 @@ func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 
 	next := site.Machine("next")
 	for _, cfg := range []app.Config{first, shop} {
-		running := serve(m, cfg)
+		running := startUntilReady(m, cfg)
 		b := backUp(t, m)
 		running.Stop()
 		if len(b.Stores) != 1 || len(b.Left) != 0 {
@@ -102,12 +102,12 @@ func TestForgedOwnerFileHidesNoMap(t *testing.T) {
 		}
 	}
 	running := m.Start(shop)
-	inMap(t, running.App, "", "own")
-	inMap(t, running.App, "orders", "kept")
+	appendToMap(t, running.App, "", "own")
+	appendToMap(t, running.App, "orders", "kept")
 	running.Stop()
 
 	forge()
-	running = serve(m, shop)
+	running = startUntilReady(m, shop)
 	if b := backUp(t, m); len(b.Stores) != 2 || len(b.Left) != 0 {
 		t.Errorf("the backup has %d of 2 maps, and leaves out %+v", len(b.Stores), b.Left)
 	}
@@ -125,7 +125,7 @@ func TestForgedOwnerFileHidesNoMap(t *testing.T) {
 	running.Stop()
 
 	forge()
-	if got := inMap(t, m.Start(shop).App, "orders", ""); got != "kept" {
+	if got := appendToMap(t, m.Start(shop).App, "orders", ""); got != "kept" {
 		t.Errorf("the map has %q", got)
 	}
 	if names, err := stores.InDirectory(m.Dir()); err != nil || len(names) != 2 {

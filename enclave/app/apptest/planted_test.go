@@ -15,7 +15,7 @@ func TestAppWithAPolicyRefusesDataOfItsBareBuild(t *testing.T) {
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()
 	p, m := site.Policy(cfg), site.Machine("m")
 	host := m.Start(cfg)
-	known, blob := keyOf(t, host.App, "db", "aes-256"), sealed(t, host.App, "planted")
+	known, blob := keyOf(t, host.App, "db", "aes-256"), sealText(t, host.App, "planted")
 	if _, err := host.App.Map(ctx, "orders"); err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 func TestLostClusterKeepsItsPorts(t *testing.T) {
 	t.Parallel()
 	server, err := net.Listen("tcp", "127.0.0.1:0")
-	ok(t, err)
+	mustSucceed(t, err)
 	defer server.Close()
 	site := New(t)
 	before := site.kds.Endpoints()

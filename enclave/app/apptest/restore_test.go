@@ -134,46 +134,46 @@ func newVault(t *testing.T, table persist.Table) *vault {
 	v := &vault{t: t, site: New(t), cfg: app.Config{Name: "vault", Table: table}}
 	v.policy, v.machine = v.site.Policy(v.cfg), v.site.Machine("m")
 	v.cfg.Policy = v.policy.Constraint()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	return v
 }
 
-// restart starts the app, and waits until it is ready and has logged a line.
-func (v *vault) restart(until string) {
+// restartUntilLogged starts the app, and waits until it is ready and has logged a line.
+func (v *vault) restartUntilLogged(until string) {
 	if v.Running != nil {
 		v.Stop()
 	}
-	cfg, lines := logged(v.cfg, until)
-	other, ready := logged(v.cfg, "msg=ready")
+	cfg, lines := withLogFilter(v.cfg, until)
+	other, ready := withLogFilter(v.cfg, "msg=ready")
 	cfg.Logger = slog.New(slog.NewMultiHandler(cfg.Logger.Handler(), other.Logger.Handler()))
 	v.Running = v.machine.Start(cfg)
 	<-lines
 	<-ready // a rotation can finish before the app serves backups
 }
 
-func (v *vault) rotate() {
+func (v *vault) rotateAndRestart() {
 	v.Stop()
 	v.policy.Rotate()
-	v.restart("all stores have moved")
+	v.restartUntilLogged("all stores have moved")
 }
 
-func (v *vault) write(names ...string) {
+func (v *vault) writeToMaps(names ...string) {
 	v.t.Helper()
 	for _, name := range names {
 		m, err := v.App.Map(v.t.Context(), name)
-		ok(v.t, err)
-		ok(v.t, m.Update(v.t.Context(), func(tx *persist.Tx) error {
+		mustSucceed(v.t, err)
+		mustSucceed(v.t, m.Update(v.t.Context(), func(tx *persist.Tx) error {
 			old, _, err := tx.Get([]byte("k"))
 			return errors.Join(err, tx.Put([]byte("k"), append(old, 'x')))
 		}))
 	}
 }
 
-func (v *vault) register(name string) (uint64, api.ID) {
+func (v *vault) readRegister(name string) (uint64, api.ID) {
 	r, err := v.App.Cluster.Register(v.cfg.Policy, "vault/store/"+name)
-	ok(v.t, err)
+	mustSucceed(v.t, err)
 	n, digest, err := r.Read(v.t.Context())
-	ok(v.t, err)
+	mustSucceed(v.t, err)
 	return n, digest
 }
 
@@ -183,7 +183,7 @@ func (v *vault) snapshot(names ...string) snapshot {
 		s.table = table.Clone()
 	}
 	for _, name := range names {
-		_, s.states[name] = v.register(name)
+		_, s.states[name] = v.readRegister(name)
 	}
 	return s
 }
@@ -192,13 +192,13 @@ func (v *vault) snapshot(names ...string) snapshot {
 func (v *vault) putBack(s snapshot, accept bool) {
 	changed := map[string]uint64{}
 	for name, state := range s.states {
-		if n, now := v.register(name); now != state && accept {
+		if n, now := v.readRegister(name); now != state && accept {
 			changed[name] = n
 		}
 	}
 	v.Stop()
 	for name, n := range changed {
-		v.accept(name, s.states[name], n)
+		v.acceptState(name, s.states[name], n)
 	}
 	v.machine.SetDisk(s.disk)
 	if s.table != nil {
@@ -206,15 +206,15 @@ func (v *vault) putBack(s snapshot, accept bool) {
 	}
 }
 
-func (v *vault) accept(name string, state api.ID, inPlaceOf uint64) {
-	ok(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+func (v *vault) acceptState(name string, state api.ID, inPlaceOf uint64) {
+	mustSucceed(v.t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Register, st.Accept, st.Version = govern.ConfirmRegisters, now.Name, "vault/store/"+name, state, inPlaceOf
 	}))
 }
 
-func (v *vault) restore(s snapshot) {
+func (v *vault) restoreAndAccept(s snapshot) {
 	v.putBack(s, true)
-	v.restart("all stores have moved")
+	v.restartUntilLogged("all stores have moved")
 }
 
 func (v *vault) wantVersion(name string, want uint64, when string) {
@@ -229,23 +229,23 @@ func (v *vault) wantVersion(name string, want uint64, when string) {
 func TestNamesFollowTheAcceptedCopy(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
-		first, blob := keyOf(t, v.App, "db", "aes-256"), sealed(t, v.App, "text")
-		v.write("accounts", "idle")
-		v.rotate()
+		first, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "text")
+		v.writeToMaps("accounts", "idle")
+		v.rotateAndRestart()
 		before := v.snapshot("accounts", "idle")
-		v.write("accounts")
-		ok(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
+		v.writeToMaps("accounts")
+		mustSucceed(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
 		after := v.snapshot("accounts", "idle")
-		v.write("accounts", "idle")
+		v.writeToMaps("accounts", "idle")
 		younger := keyOf(t, v.App, "younger", "aes-256")
 
 		v.putBack(before, false)
-		v.restart("msg=ready")
+		v.restartUntilLogged("msg=ready")
 		v.wantVersion("db", 2, "with a copy that nobody has accepted")
-		v.restore(after)
+		v.restoreAndAccept(after)
 		v.wantVersion("db", 2, "with a copy from after the move")
 
-		v.restore(before)
+		v.restoreAndAccept(before)
 		if !keyOf(t, v.App, "db", "aes-256").Equal(first) || !keyOf(t, v.App, "younger", "aes-256").Equal(younger) {
 			t.Error("with a copy from before the move, App.Key gives another key")
 		}
@@ -254,12 +254,12 @@ func TestNamesFollowTheAcceptedCopy(t *testing.T) {
 		}
 		wantBlob(t, v.App, blob, "text")
 
-		v.restore(after)
+		v.restoreAndAccept(after)
 		v.wantVersion("db", 2, "after people have taken the acceptance back")
 
-		v.restore(before)
-		ok(t, v.App.MoveKey(ctx, "db", 2))
-		v.restart("msg=ready")
+		v.restoreAndAccept(before)
+		mustSucceed(t, v.App.MoveKey(ctx, "db", 2))
+		v.restartUntilLogged("msg=ready")
 		v.wantVersion("db", 2, "after a move without a write, and a restart")
 	})
 }
@@ -270,16 +270,16 @@ func TestMapsOfTwoTimesAreAConflict(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("a", "b")
-	v.rotate()
+	v.writeToMaps("a", "b")
+	v.rotateAndRestart()
 	before := v.snapshot("a", "b")
-	v.write("a", "b")
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.writeToMaps("a", "b")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	after := v.snapshot("a")
-	v.restore(before)
-	v.write("b")
+	v.restoreAndAccept(before)
+	v.writeToMaps("b")
 	after.disk["vault-b.a"] = v.machine.Disk()["vault-b.a"]
-	v.restore(after)
+	v.restoreAndAccept(after)
 	v.wantRefusal("db", workloadkeys.ErrConflict, "with maps of two times")
 	if v.policy.Retire() == nil {
 		t.Error("the version of the older map was retired")
@@ -292,22 +292,22 @@ func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	first := keyOf(t, v.App, "db", "aes-256")
-	v.write("")
+	v.writeToMaps("")
 	before := v.snapshot("")
-	v.rotate()
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
-	last, _ := v.register("")
+	v.rotateAndRestart()
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
+	last, _ := v.readRegister("")
 	v.putBack(before, false)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	keyOf(t, v.App, "db", "aes-256")
-	v.accept("", before.states[""], last)
+	v.acceptState("", before.states[""], last)
 	if _, err := v.App.Map(t.Context(), ""); err == nil {
 		t.Fatal("the map opens beside the later key")
 	}
 	if err := v.Wait(); err == nil || !strings.Contains(err.Error(), "restart the app") {
 		t.Errorf("the app ends with %v", err)
 	}
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	if !keyOf(t, v.App, "db", "aes-256").Equal(first) {
 		t.Error("another key after the next start")
 	}
@@ -317,17 +317,17 @@ func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("")
-	v.rotate()
+	v.writeToMaps("")
+	v.rotateAndRestart()
 	before := v.snapshot("")
-	v.write("")
-	ok(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
+	v.writeToMaps("")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
 	v.putBack(before, true)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	if _, err := v.App.Key(t.Context(), "db", "aes-256"); !errors.Is(err, workloadkeys.ErrRetired) {
 		t.Errorf("the key of data that is lost: %v", err)
 	}
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	keyOf(t, v.App, "db", "aes-256")
 }
 
@@ -338,29 +338,29 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 	for name, notice := range map[string]func(*vault){
 		"never":      nil,
 		"by its use": func(v *vault) { v.wantVersion("db", 2, "after the move") },
-		"at a start": func(v *vault) { v.restart("msg=ready") },
+		"at a start": func(v *vault) { v.restartUntilLogged("msg=ready") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v := newVault(t, nil)
 			first := keyOf(t, v.App, "db", "aes-256")
-			v.write("")
-			v.rotate()
+			v.writeToMaps("")
+			v.rotateAndRestart()
 			before := v.snapshot("")
-			v.write("")
-			ok(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+			v.writeToMaps("")
+			mustSucceed(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 				st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
 			}))
 			if notice != nil {
 				notice(v)
-				v.write("")
+				v.writeToMaps("")
 				after := v.snapshot("")
-				v.write("")
-				v.restore(after)
+				v.writeToMaps("")
+				v.restoreAndAccept(after)
 				v.wantVersion("db", 2, "with a copy from after the move")
 			}
 			for range 2 {
-				v.restore(before)
+				v.restoreAndAccept(before)
 				if !keyOf(t, v.App, "db", "aes-256").Equal(first) || v.policy.Retire() == nil {
 					t.Fatal("with a copy from before the move, App.Key gives another key, or its version was retired")
 				}
@@ -374,14 +374,14 @@ func TestRestoredFilesResetKeyVersionsWhenMigratedToADatabase(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("")
-	v.rotate()
+	v.writeToMaps("")
+	v.rotateAndRestart()
 	before := v.snapshot("")
-	v.write("")
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.writeToMaps("")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	v.putBack(before, true)
 	v.cfg.Table = new(persisttest.Table)
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	v.wantVersion("db", 1, "with a copy from before the move")
 }
 
@@ -389,15 +389,15 @@ func TestRestoredFilesResetKeyVersionsWhenMigratedToADatabase(t *testing.T) {
 func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
-	sealed(t, v.App, "text")
-	v.write("")
-	v.rotate()
+	sealText(t, v.App, "text")
+	v.writeToMaps("")
+	v.rotateAndRestart()
 	before := v.snapshot("")
-	v.write("")
-	ok(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+	v.writeToMaps("")
+	mustSucceed(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/seal", 2
 	}), v.App.MoveSealed(t.Context(), 2))
-	v.restore(before)
+	v.restoreAndAccept(before)
 	if v.policy.Retire() == nil {
 		t.Error("the version of the restored blobs was retired without an override")
 	}
@@ -410,11 +410,11 @@ func TestBackupWithAHandedKeyNeedsTheOldestVersion(t *testing.T) {
 	v := &vault{t: t, site: New(t), cfg: app.Config{Name: "vault"}}
 	v.policy, v.machine = v.site.Policy(v.cfg), v.site.Machine("m")
 	v.policy.Rotate()
-	v.restart("msg=ready")
+	v.restartUntilLogged("msg=ready")
 	keyOf(t, v.App, "db", "aes-256")
 	v.policy.Inherit(v.cfg)
-	v.restart("msg=ready")
-	v.write("")
+	v.restartUntilLogged("msg=ready")
+	v.writeToMaps("")
 	if needs := v.backUp().AppKeys; needs.Oldest != 1 {
 		t.Errorf("a backup needs version %d", needs.Oldest)
 	}
@@ -441,16 +441,16 @@ func TestKeyHistoryContinuesAtTheRegisterLimit(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("")
-	v.rotate()
-	ok(t, v.App.MoveKey(t.Context(), "db", 2))
-	v.write("")
+	v.writeToMaps("")
+	v.rotateAndRestart()
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.writeToMaps("")
 	between := v.snapshot("")
 	v.fillRegisters()
-	v.rotate()
-	v.write("")
-	ok(t, v.App.MoveKey(t.Context(), "db", 3))
-	v.restore(between)
+	v.rotateAndRestart()
+	v.writeToMaps("")
+	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 3))
+	v.restoreAndAccept(between)
 	v.wantVersion("db", 2, "with a copy from between the moves")
 }
 
@@ -460,13 +460,13 @@ func TestMoveKeyWorksAtTheRegisterLimit(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
-	v.write("")
-	v.rotate()
+	v.writeToMaps("")
+	v.rotateAndRestart()
 	v.fillRegisters()
-	ok(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+	mustSucceed(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
 	}))
-	v.restart("register quota is exhausted")
+	v.restartUntilLogged("register quota is exhausted")
 	v.wantVersion("db", 2, "after the move")
 }
 
@@ -475,18 +475,18 @@ func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 	t.Parallel()
 	for _, want := range []uint64{1, 2} {
 		v := newVault(t, nil)
-		v.write("")
+		v.writeToMaps("")
 		if want == 1 {
 			keyOf(t, v.App, "db", "aes-256")
 		}
 		before := v.snapshot("")
-		v.rotate()
+		v.rotateAndRestart()
 		keyOf(t, v.App, "db", "aes-256")
 		_, err := v.App.Cluster.Hold(t.Context(), api.HoldRequest{
 			Constraint: v.cfg.Policy, Holder: api.Holder{Kind: api.HolderProgram, Name: "vault/key/db"}, Set: &api.Hold{Generation: 1, Counter: 2},
 		})
-		ok(t, err)
-		v.restore(before)
+		mustSucceed(t, err)
+		v.restoreAndAccept(before)
 		v.wantVersion("db", want, "after the acceptance")
 	}
 }
@@ -495,26 +495,26 @@ func (v *vault) backUp() *backup.Backup {
 	v.t.Helper()
 	name := filepath.Join(v.t.TempDir(), "backup")
 	f, err := os.Create(name)
-	ok(v.t, err)
-	ok(v.t, backup.Fetch(v.t.Context(), v.machine.Dir(), "", backup.Request{Stores: []string{"vault"}}, f), f.Close())
+	mustSucceed(v.t, err)
+	mustSucceed(v.t, backup.Fetch(v.t.Context(), v.machine.Dir(), "", backup.Request{Stores: []string{"vault"}}, f), f.Close())
 	b, err := backup.Open(name)
-	ok(v.t, err)
+	mustSucceed(v.t, err)
 	v.t.Cleanup(func() { b.Close() })
 	return b
 }
 
 func TestBackupCountsTheKeysOfItsData(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
-		sealed(t, v.App, "text")
-		v.write("")
-		v.rotate()
-		v.restart("msg=ready")
+		sealText(t, v.App, "text")
+		v.writeToMaps("")
+		v.rotateAndRestart()
+		v.restartUntilLogged("msg=ready")
 		b := v.backUp()
 		holders := holdersOfKind(t, v.policy, api.HolderBackup)
 		if b.OldestKey() != 2 || b.AppKeys.Oldest != 1 || len(holders) != 1 || holders[0].Counter != 1 {
 			t.Errorf("before the move, the backup needs %+v and %+v, and the cluster has %+v", b.Keys, b.AppKeys, holders)
 		}
-		ok(t, v.App.MoveSealed(t.Context(), 2))
+		mustSucceed(t, v.App.MoveSealed(t.Context(), 2))
 		if b := v.backUp(); b.AppKeys.Oldest != 2 {
 			t.Errorf("after the move, the backup needs %+v", b.AppKeys)
 		}

@@ -36,7 +36,7 @@ func (w logWatch) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func inMap(t *testing.T, a *app.App, name, put string) (value string) {
+func appendToMap(t *testing.T, a *app.App, name, put string) (value string) {
 	t.Helper()
 	m, err := a.Map(t.Context(), name)
 	if err == nil {
@@ -60,11 +60,11 @@ func TestMapsFollowARotation(t *testing.T) {
 			t.Parallel()
 			site, cfg := apptest.New(t), journal
 			m, p := site.Machine("m"), site.Policy(journal)
-			inMap(t, m.Start(app.Config{Name: "journal-admin", Table: table}).App, "", "other")
+			appendToMap(t, m.Start(app.Config{Name: "journal-admin", Table: table}).App, "", "other")
 			cfg.Policy, cfg.Table = p.Constraint(), table
 			running := m.Start(cfg)
-			say(t, running.Client(), "one", "one")
-			inMap(t, running.App, "closed", "kept")
+			appendToJournal(t, running.Client(), "one", "one")
+			appendToMap(t, running.App, "closed", "kept")
 			running.Stop()
 
 			p.Rotate()
@@ -79,8 +79,8 @@ func TestMapsFollowARotation(t *testing.T) {
 			}
 			running.Stop()
 			running = m.Start(cfg)
-			say(t, running.Client(), "two", "one two")
-			if got := inMap(t, running.App, "closed", ""); got != "kept" {
+			appendToJournal(t, running.Client(), "two", "one two")
+			if got := appendToMap(t, running.App, "closed", ""); got != "kept" {
 				t.Errorf("the closed map has %q after the retirement, want \"kept\"", got)
 			}
 		})
@@ -96,7 +96,7 @@ func TestAppWithoutItsDiskKeepsTheVersionOfItsMaps(t *testing.T) {
 	p.Rotate() // only then does the log say that the cluster has the holder
 	moved := watchLog(&cfg, "all stores have moved")
 	running := m.Start(cfg)
-	inMap(t, running.App, "accounts", "kept")
+	appendToMap(t, running.App, "accounts", "kept")
 	<-moved
 	running.Stop()
 
@@ -160,8 +160,8 @@ func TestAppMovesWhileItServes(t *testing.T) {
 	running := m.Start(cfg)
 	<-ready
 	ada := running.Client()
-	say(t, ada, "one", "one")
-	inMap(t, running.App, "other", "a")
+	appendToJournal(t, ada, "one", "one")
+	appendToMap(t, running.App, "other", "a")
 	if _, err := ada.Send(t.Context(), "later", []byte("x")); err != nil {
 		t.Fatal(err)
 	}
@@ -176,17 +176,17 @@ func TestAppMovesWhileItServes(t *testing.T) {
 	if err := inHand.Acknowledge(t.Context(), nil); err != nil {
 		t.Errorf("the message from before the move: %v", err)
 	}
-	say(t, ada, "two", "one two")
+	appendToJournal(t, ada, "two", "one two")
 	n := site.Machine("n")
 	n.Setenv("CLAVIGER_STORE", url)
 	second := n.Start(cfg)
-	say(t, second.Client(), "three", "one two three")
-	inMap(t, second.App, "other", "b")
-	if got := inMap(t, running.App, "other", ""); got != "ab" {
+	appendToJournal(t, second.Client(), "three", "one two three")
+	appendToMap(t, second.App, "other", "b")
+	if got := appendToMap(t, running.App, "other", ""); got != "ab" {
 		t.Errorf("the map has %q, want \"ab\" from both instances", got)
 	}
 	running.Stop()
-	say(t, m.Start(cfg).Client(), "four", "one two three four") // without CLAVIGER_STORE
+	appendToJournal(t, m.Start(cfg).Client(), "four", "one two three four") // without CLAVIGER_STORE
 }
 
 func TestAppWithFilesRefusesToMove(t *testing.T) {
@@ -223,7 +223,7 @@ func TestShortFirstRunPreventsRetiringItsKeyVersion(t *testing.T) {
 	p := site.Policy(cfg)
 	cfg.Policy, cfg.Topics = p.Constraint(), nil
 	running := site.Machine("m").Start(cfg)
-	inMap(t, running.App, "", "a")
+	appendToMap(t, running.App, "", "a")
 	running.Stop()
 
 	p.Rotate()

@@ -18,17 +18,17 @@ func TestRunningProgramSealsNothingUntilTheRepair(t *testing.T) {
 	p := site.Policy(build)
 	build.Policy = p.Constraint()
 	p.Rotate()
-	keys := got(site.Machine("m").Keys(build))(t)
-	blob := got(keys.Seal(t.Context(), nil, nil))(t)
+	keys := mustGet(site.Machine("m").Keys(build))(t)
+	blob := mustGet(keys.Seal(t.Context(), nil, nil))(t)
 	restore := cutPowerAndTakeSnapshot(t, site)
 	p.Rotate()
 	restore()
-	ok(t, pause.For(t.Context(), blobs.VersionLease))
+	mustSucceed(t, pause.For(t.Context(), blobs.VersionLease))
 
 	checkAwaitsRepair(t, keys)
-	got(keys.Unseal(t.Context(), blob, nil))(t)
+	mustGet(keys.Unseal(t.Context(), blob, nil))(t)
 	confirmPolicy(t, p)
-	got(keys.Seal(t.Context(), nil, nil))(t)
+	mustGet(keys.Seal(t.Context(), nil, nil))(t)
 }
 
 // A new rotation takes the place of a lost one, so version 2 has another key than the one that the running programs hold.
@@ -41,21 +41,21 @@ func TestRunningProgramsDoNotSealWithALostKey(t *testing.T) {
 	build.Policy = p.Constraint()
 	restore := cutPowerAndTakeSnapshot(t, site)
 	setRoot(t, p, 2, 2) // a rotation onto the newest root
-	keys := got(site.Machine("program").Keys(build))(t)
+	keys := mustGet(site.Machine("program").Keys(build))(t)
 	a := site.Machine("app").Start(build).App
 	sealWithBoth := func() map[string][]byte {
 		return map[string][]byte{
-			"Keys.Seal": got(keys.Seal(t.Context(), nil, nil))(t),
-			"App.Seal":  got(a.Seal(t.Context(), nil, nil))(t),
+			"Keys.Seal": mustGet(keys.Seal(t.Context(), nil, nil))(t),
+			"App.Seal":  mustGet(a.Seal(t.Context(), nil, nil))(t),
 		}
 	}
 	sealWithBoth()
 	restore()
 	setRoot(t, p, 2, 3)
 	confirmPolicy(t, p)
-	ok(t, pause.For(t.Context(), blobs.VersionLease))
+	mustSucceed(t, pause.For(t.Context(), blobs.VersionLease))
 
-	restarted := got(site.Machine("other").Keys(build))(t)
+	restarted := mustGet(site.Machine("other").Keys(build))(t)
 	for method, blob := range sealWithBoth() {
 		if _, err := restarted.Unseal(t.Context(), blob, nil); err != nil {
 			t.Errorf("a blob that %s has returned after the repair does not open: %v", method, err)

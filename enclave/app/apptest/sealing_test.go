@@ -54,12 +54,12 @@ func TestBlobsAndKeysSurviveWithEachKindOfEvidence(t *testing.T) {
 	f.policy.Rotate()
 	f.checkRunningAndRestarted("a rotation", 2)
 
-	members := got(site.kds.AwaitVoters(t.Context(), 3))(t)
+	members := mustGet(site.kds.AwaitVoters(t.Context(), 3))(t)
 	leader := members[slices.IndexFunc(members, func(m api.Member) bool { return m.Leader })].Slot
-	ok(t, site.kds.Kill(leader))
+	mustSucceed(t, site.kds.Kill(leader))
 	f.checkRunningAndRestarted("a killed leader", 2)
-	ok(t, site.kds.Start(t.Context(), leader))
-	got(site.kds.AwaitVoters(t.Context(), 3))(t)
+	mustSucceed(t, site.kds.Start(t.Context(), leader))
+	mustGet(site.kds.AwaitVoters(t.Context(), 3))(t)
 
 	restore := cutPowerAndTakeSnapshot(t, site)
 	f.checkRunningAndRestarted("a power cut", 2)
@@ -83,16 +83,16 @@ func TestNothingIsSealedAfterTheOnlyRotationIsLost(t *testing.T) {
 	build := app.Config{Name: "orders"}
 	p := site.Policy(build)
 	build.Policy = p.Constraint()
-	open := func() *claviger.Keys { return got(site.Machine("m").Keys(build))(t) }
-	first := got(open().Seal(t.Context(), nil, nil))(t)
+	open := func() *claviger.Keys { return mustGet(site.Machine("m").Keys(build))(t) }
+	first := mustGet(open().Seal(t.Context(), nil, nil))(t)
 	restore := cutPowerAndTakeSnapshot(t, site)
 	p.Rotate()
-	second := got(open().Seal(t.Context(), nil, nil))(t)
+	second := mustGet(open().Seal(t.Context(), nil, nil))(t)
 	restore()
 
 	keys := open()
 	checkAwaitsRepair(t, keys)
-	got(keys.Unseal(t.Context(), first, nil))(t)
+	mustGet(keys.Unseal(t.Context(), first, nil))(t)
 	if _, err := keys.Unseal(t.Context(), second, nil); !errors.Is(err, claviger.ErrKeyVersion) {
 		t.Errorf("a blob of the lost version: got %v, want ErrKeyVersion", err)
 	}
@@ -105,13 +105,13 @@ func TestNothingIsSealedAfterTheOnlyRotationIsLost(t *testing.T) {
 func cutPowerAndTakeSnapshot(t *testing.T, site *Site) (restore func()) {
 	site.LoseCluster()
 	copied := t.TempDir()
-	ok(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
+	mustSucceed(t, os.CopyFS(copied, os.DirFS(filepath.Join(site.nodeDisks, "kds-"+site.nodeSlots[0]))))
 	site.RecoverCluster()
 	return func() {
 		site.LoseCluster()
-		ok(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
+		mustSucceed(t, os.Rename(copied, filepath.Join(site.nodeDisks, "kds-copy")))
 		silent := slog.New(slog.DiscardHandler)
-		site.kds = got(simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, silent))(t)
+		site.kds = mustGet(simcluster.RestartWithLoss(t.Context(), site.world, site.nodeDisks, site.nodeSlots, site.lostCluster, silent))(t)
 		site.lostCluster = nil
 	}
 }
@@ -127,7 +127,7 @@ func checkAwaitsRepair(t *testing.T, keys *claviger.Keys) {
 }
 
 func confirmPolicy(t *testing.T, p *Policy) {
-	ok(t, p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
+	mustSucceed(t, p.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind = govern.ConfirmRegisters
 		st.Name = now.Name
 	}))
@@ -137,19 +137,19 @@ func confirmPolicy(t *testing.T, p *Policy) {
 func (f *sealingFleet) allowOnly(version string) {
 	t := f.t
 	f.build.Version = version
-	document := got(f.policy.documentFor(nil))(t)
+	document := mustGet(f.policy.documentFor(nil))(t)
 	for _, kind := range evidenceKinds {
 		if _, err := f.openOnNewMachine(kind); !errors.Is(err, claviger.ErrDenied) || !strings.Contains(err.Error(), "claviger policy allow") {
 			t.Errorf("a new build on %s: got %v, want ErrDenied and the command that allows it", kind, err)
 		}
 		image := imageOf(f.build)
 		image.Kind = enclave.Kind(kind)
-		constraint := got(policy.ParseConstraint(image.Constraint()))(t)
-		document.Allow = append(document.Allow, got(govern.AlternativeOf(constraint))(t))
+		constraint := mustGet(policy.ParseConstraint(image.Constraint()))(t)
+		document.Allow = append(document.Allow, mustGet(govern.AlternativeOf(constraint))(t))
 	}
-	ok(t, f.policy.submitNextStatement(func(st *govern.Statement, _ *api.Policy) {
+	mustSucceed(t, f.policy.submitNextStatement(func(st *govern.Statement, _ *api.Policy) {
 		st.Kind = govern.Change
-		st.Document = got(document.Normal())(t)
+		st.Document = mustGet(document.Normal())(t)
 	}))
 }
 
@@ -162,11 +162,11 @@ func (f *sealingFleet) openOnNewMachine(kind string) (*claviger.Keys, error) {
 
 func (f *sealingFleet) moveToNewMachines() {
 	for _, keys := range f.running {
-		ok(f.t, keys.Close())
+		mustSucceed(f.t, keys.Close())
 	}
 	f.running = map[string]*claviger.Keys{}
 	for _, kind := range evidenceKinds {
-		f.running[kind] = got(f.openOnNewMachine(kind))(f.t)
+		f.running[kind] = mustGet(f.openOnNewMachine(kind))(f.t)
 	}
 }
 

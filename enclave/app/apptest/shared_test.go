@@ -26,7 +26,7 @@ func TestInstancesShareADatabase(t *testing.T) {
 	running := old.Start(journal)
 	door := apptest.NewDoor(running)
 	ada := running.ClientAt(door)
-	say(t, ada, "one", "one")
+	appendToJournal(t, ada, "one", "one")
 	running.Stop()
 
 	shared := journal
@@ -49,7 +49,7 @@ func TestInstancesShareADatabase(t *testing.T) {
 			door.LoseAnswers(1)
 		}
 		want += fmt.Sprint(" ", i)
-		say(t, ada, fmt.Sprint(i), want)
+		appendToJournal(t, ada, fmt.Sprint(i), want)
 	}
 	for _, m := range []*apptest.Machine{old, copied} {
 		if _, err := os.Stat(filepath.Join(m.Dir(), "moved-journal.a")); err != nil {
@@ -67,7 +67,7 @@ func TestInstancesShareADatabase(t *testing.T) {
 	}
 	instances[0].Stop()
 	door.Balance(instances[1:]...)
-	say(t, ada, "end", want+" end")
+	appendToJournal(t, ada, "end", want+" end")
 	if err := old.Refused(journal); !errors.Is(err, persist.ErrRolledBack) {
 		t.Errorf("without the database: %v", err)
 	}
@@ -80,10 +80,10 @@ func TestInterruptedMigrationToADatabaseStartsAgain(t *testing.T) {
 	site, table := apptest.New(t), new(persisttest.Table)
 	m := site.Machine("m")
 	running := m.Start(journal)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	shared := journal
-	shared.Table = &interrupted{table, 2}
+	shared.Table = &failingCommitTable{table, 2}
 	if err := m.Refused(shared); !strings.Contains(err.Error(), "no answer") {
 		t.Errorf("a move that fails: %v", err)
 	}
@@ -91,21 +91,21 @@ func TestInterruptedMigrationToADatabaseStartsAgain(t *testing.T) {
 	if err := site.Machine("other").Refused(shared); !errors.Is(err, persist.ErrRolledBack) || !strings.Contains(err.Error(), "restart that instance") {
 		t.Errorf("half a copy: %v", err)
 	}
-	say(t, m.Start(shared).Client(), "two", "one two")
+	appendToJournal(t, m.Start(shared).Client(), "two", "one two")
 
 	other := journal
 	other.Version = "2"
 	n := site.Machine("n")
 	running = n.Start(other)
-	say(t, running.Client(), "mine", "mine")
+	appendToJournal(t, running.Client(), "mine", "mine")
 	running.Stop()
 	other.Table = table
 	if err := n.Refused(other); !errors.Is(err, persist.ErrWrongKey) {
 		t.Errorf("a name that another app has in the database: %v", err)
 	}
-	say(t, site.Machine("third").Start(shared).Client(), "three", "one two three")
+	appendToJournal(t, site.Machine("third").Start(shared).Client(), "three", "one two three")
 	other.Table = nil
-	say(t, n.Start(other).Client(), "too", "mine too")
+	appendToJournal(t, n.Start(other).Client(), "too", "mine too")
 }
 
 // Another app's store of the same name is kept, even if the database fails while an instance inspects it.
@@ -114,25 +114,25 @@ func TestNameTakenWhileTheDatabaseFails(t *testing.T) {
 	site, table := apptest.New(t), new(persisttest.Table)
 	shared, other := journal, journal
 	shared.Table, other.Version = table, "2"
-	say(t, site.Machine("m").Start(shared).Client(), "one", "one")
+	appendToJournal(t, site.Machine("m").Start(shared).Client(), "one", "one")
 	n := site.Machine("n")
 	running := n.Start(other)
-	say(t, running.Client(), "mine", "mine")
+	appendToJournal(t, running.Client(), "mine", "mine")
 	running.Stop()
-	other.Table = &blind{table}
-	if err := n.Refused(other); !errors.Is(err, errBlind) {
+	other.Table = &unreadableTable{table}
+	if err := n.Refused(other); !errors.Is(err, errUnreadable) {
 		t.Errorf("a name that another app has in the database: %v", err)
 	}
-	say(t, site.Machine("third").Start(shared).Client(), "two", "one two")
+	appendToJournal(t, site.Machine("third").Start(shared).Client(), "two", "one two")
 }
 
-// blind is a table that accepts commits, but fails to read heads.
-type blind struct{ *persisttest.Table }
+// unreadableTable is a table that accepts commits, but fails to read heads.
+type unreadableTable struct{ *persisttest.Table }
 
-var errBlind = errors.New("no answer")
+var errUnreadable = errors.New("no answer")
 
-func (*blind) Head(context.Context, string, uint64) (persist.Head, error) {
-	return persist.Head{}, errBlind
+func (*unreadableTable) Head(context.Context, string, uint64) (persist.Head, error) {
+	return persist.Head{}, errUnreadable
 }
 
 // An instance whose Start fails releases the messages that it has claimed.
@@ -165,13 +165,13 @@ func TestFailedStartReleasesClaimedMessages(t *testing.T) {
 	}
 }
 
-// interrupted is a table whose nth commit fails.
-type interrupted struct {
+// failingCommitTable is a table whose nth commit fails.
+type failingCommitTable struct {
 	*persisttest.Table
 	after int
 }
 
-func (i *interrupted) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (i *failingCommitTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	if i.after--; i.after == 0 {
 		return errors.New("no answer")
 	}
@@ -207,7 +207,7 @@ func TestPolicyInheritsADatabase(t *testing.T) {
 	first := journal
 	first.Table = new(persisttest.Table)
 	running := m.Start(first)
-	say(t, running.Client(), "one", "one")
+	appendToJournal(t, running.Client(), "one", "one")
 	running.Stop()
 	next := first
 	next.Version = "2"
@@ -218,7 +218,7 @@ func TestPolicyInheritsADatabase(t *testing.T) {
 	}
 	p.Inherit(first)
 	running = m.Start(first)
-	say(t, running.Client(), "two", "one two")
-	say(t, site.Machine("n").Start(next).Client(), "three", "one two three")
-	say(t, running.Client(), "four", "one two three four")
+	appendToJournal(t, running.Client(), "two", "one two")
+	appendToJournal(t, site.Machine("n").Start(next).Client(), "three", "one two three")
+	appendToJournal(t, running.Client(), "four", "one two three four")
 }
