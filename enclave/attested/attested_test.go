@@ -36,7 +36,7 @@ func newWorld(t testing.TB) *world {
 	return &world{w, v}
 }
 
-func (w *world) launch(t testing.TB, image sim.Image) *sim.Enclave {
+func (w *world) launchEnclave(t testing.TB, image sim.Image) *sim.Enclave {
 	t.Helper()
 	m, err := w.Machine("m")
 	if err != nil {
@@ -49,7 +49,7 @@ func (w *world) launch(t testing.TB, image sim.Image) *sim.Enclave {
 	return e
 }
 
-func (w *world) source(t testing.TB, e *sim.Enclave, key []byte, change func(*attested.Config)) *attested.Source {
+func (w *world) newSource(t testing.TB, e *sim.Enclave, key []byte, change func(*attested.Config)) *attested.Source {
 	t.Helper()
 	cfg := attested.Config{Quote: e.Quote, Collateral: w.Collateral, KeyType: "x25519", PublicKey: key, Clock: func() time.Time { return now }}
 	if change != nil {
@@ -74,7 +74,7 @@ func (w *world) expect(t testing.TB, image sim.Image) attested.Expect {
 func TestDocuments(t *testing.T) {
 	t.Parallel()
 	w, app, key := newWorld(t), sim.App("shop"), bytes.Repeat([]byte{7}, 32)
-	s := w.source(t, w.launch(t, app), key, nil)
+	s := w.newSource(t, w.launchEnclave(t, app), key, nil)
 	raw, err := s.Document(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func TestDocuments(t *testing.T) {
 func TestHostChangesDocuments(t *testing.T) {
 	t.Parallel()
 	w, app, key := newWorld(t), sim.App("shop"), bytes.Repeat([]byte{7}, 32)
-	honest, err := w.source(t, w.launch(t, app), key, nil).Document(t.Context())
+	honest, err := w.newSource(t, w.launchEnclave(t, app), key, nil).Document(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,13 +126,13 @@ func TestHostChangesDocuments(t *testing.T) {
 		return raw
 	}
 	other := sim.App("spy")
-	spy, err := w.source(t, w.launch(t, other), key, nil).Document(t.Context())
+	spy, err := w.newSource(t, w.launchEnclave(t, other), key, nil).Document(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	debug := app
 	debug.Debug = true
-	open, err := w.source(t, w.launch(t, debug), key, nil).Document(t.Context())
+	open, err := w.newSource(t, w.launchEnclave(t, debug), key, nil).Document(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -188,10 +188,10 @@ func TestHostChangesDocuments(t *testing.T) {
 func TestOneQuoteForManyChallenges(t *testing.T) {
 	t.Parallel()
 	w, app := newWorld(t), sim.App("shop")
-	e := w.launch(t, app)
+	e := w.launchEnclave(t, app)
 	var quotes atomic.Int32
 	first, gate := make(chan struct{}), make(chan struct{})
-	s := w.source(t, e, make([]byte, 32), func(c *attested.Config) {
+	s := w.newSource(t, e, make([]byte, 32), func(c *attested.Config) {
 		c.Quote = func(ctx context.Context, data [64]byte) ([]byte, error) {
 			if quotes.Add(1) == 1 {
 				close(first)
@@ -236,8 +236,8 @@ func TestChallengesDoNotMonopolizeTheQuotingDevice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		e := w.launch(t, sim.App("shop"))
-		s := w.source(t, e, make([]byte, 32), func(c *attested.Config) {
+		e := w.launchEnclave(t, sim.App("shop"))
+		s := w.newSource(t, e, make([]byte, 32), func(c *attested.Config) {
 			c.Quote = func(ctx context.Context, data [64]byte) ([]byte, error) {
 				time.Sleep(time.Second)
 				return e.Quote(ctx, data)
@@ -259,9 +259,9 @@ func TestChallengesDoNotMonopolizeTheQuotingDevice(t *testing.T) {
 func TestDocumentsAreRenewed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	e := w.launch(t, sim.App("shop"))
+	e := w.launchEnclave(t, sim.App("shop"))
 	at, quotes, broken := now, 0, false
-	s := w.source(t, e, make([]byte, 32), func(c *attested.Config) {
+	s := w.newSource(t, e, make([]byte, 32), func(c *attested.Config) {
 		c.Clock = func() time.Time { return at }
 		c.Quote = func(ctx context.Context, data [64]byte) ([]byte, error) {
 			if quotes++; broken {
@@ -281,7 +281,7 @@ func TestDocumentsAreRenewed(t *testing.T) {
 		}
 	}
 	broken = true
-	if _, err := w.source(t, e, make([]byte, 32), func(c *attested.Config) {
+	if _, err := w.newSource(t, e, make([]byte, 32), func(c *attested.Config) {
 		c.Collateral = func(context.Context, []byte) (*attest.Collateral, error) { return nil, errors.New("no service") }
 	}).Document(t.Context()); err == nil {
 		t.Error("a document without collateral")
@@ -308,7 +308,7 @@ func TestDocumentsAreRenewed(t *testing.T) {
 
 func FuzzVerify(f *testing.F) {
 	w, app := newWorld(f), sim.App("shop")
-	honest, err := w.source(f, w.launch(f, app), make([]byte, 32), nil).Document(f.Context())
+	honest, err := w.newSource(f, w.launchEnclave(f, app), make([]byte, 32), nil).Document(f.Context())
 	if err != nil {
 		f.Fatal(err)
 	}

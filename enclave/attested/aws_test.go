@@ -32,8 +32,8 @@ func onAWS(t *testing.T, change func(*attested.Config), test func(*testing.T, *a
 			w, image, a := newWorld(t), sim.Image{Kind: kind, Name: "shop"}, new(awsApp)
 			time.Sleep(time.Until(now))
 			w.World = sim.NewWorld([32]byte{1}, time.Now)
-			e, none := w.launch(t, image), errors.New("no collateral here")
-			a.Source = w.source(t, e, make([]byte, 32), func(c *attested.Config) {
+			e, none := w.launchEnclave(t, image), errors.New("no collateral here")
+			a.Source = w.newSource(t, e, make([]byte, 32), func(c *attested.Config) {
 				c.Collateral = func(context.Context, []byte) (*attest.Collateral, error) { return nil, none }
 				c.Quote = func(ctx context.Context, data [64]byte) ([]byte, error) {
 					if a.quotes++; a.broken {
@@ -57,7 +57,7 @@ func onAWS(t *testing.T, change func(*attested.Config), test func(*testing.T, *a
 
 var errNoDevice = errors.New("no device")
 
-func (a *awsApp) verify(raw []byte, err error) error {
+func (a *awsApp) verifyDocument(raw []byte, err error) error {
 	a.expect.Now = time.Now()
 	if err == nil {
 		_, err = attested.Verify(raw, a.expect)
@@ -74,7 +74,7 @@ func TestDocumentsOfAWSAreRenewed(t *testing.T) {
 			if step == 13*3 {
 				a.machine.SetNitroFault(func(d *simpki.NitroDocument) { d.LeafBegin = d.At.Add(-130 * time.Minute) })
 			}
-			if err := a.verify(a.Document(t.Context())); err != nil {
+			if err := a.verifyDocument(a.Document(t.Context())); err != nil {
 				t.Fatalf("after %d minutes: %v", 20*step, err)
 			}
 			time.Sleep(20 * time.Minute)
@@ -88,23 +88,23 @@ func TestDocumentsOfAWSAreRenewed(t *testing.T) {
 func TestAWSDocumentExpires(t *testing.T) {
 	onAWS(t, nil, func(t *testing.T, a *awsApp) {
 		kept, err := a.Document(t.Context())
-		if err := a.verify(kept, err); err != nil {
+		if err := a.verifyDocument(kept, err); err != nil {
 			t.Fatal(err)
 		}
 		a.broken = true
 		time.Sleep(attested.DefaultRenew + time.Minute)
-		if raw, err := a.Document(t.Context()); a.verify(raw, err) != nil || !bytes.Equal(raw, kept) || a.quotes != 2 {
+		if raw, err := a.Document(t.Context()); a.verifyDocument(raw, err) != nil || !bytes.Equal(raw, kept) || a.quotes != 2 {
 			t.Errorf("the old document does not serve without a device: %v, after %d quotes", err, a.quotes)
 		}
 		time.Sleep(2 * time.Hour)
-		if _, refused := errors.AsType[*attest.Error](a.verify(kept, nil)); !refused {
+		if _, refused := errors.AsType[*attest.Error](a.verifyDocument(kept, nil)); !refused {
 			t.Error("a document of three hours ago is not refused")
 		}
 		if _, err := a.Document(t.Context()); !errors.Is(err, errNoDevice) {
 			t.Errorf("Document after expiry, without a device = %v, want errNoDevice", err)
 		}
 		a.broken = false
-		if a.verify(a.Document(t.Context())) != nil {
+		if a.verifyDocument(a.Document(t.Context())) != nil {
 			t.Error("no document after the device has come back")
 		}
 	})
@@ -121,7 +121,7 @@ func TestHostChangesTheKeyOnAWS(t *testing.T) {
 			t.Error("the document has collateral")
 		}
 		members["public_key"] = bytes.Repeat([]byte{1}, 32)
-		if err := a.verify(json.Marshal(members)); !errors.Is(err, attested.ErrOtherKey) {
+		if err := a.verifyDocument(json.Marshal(members)); !errors.Is(err, attested.ErrOtherKey) {
 			t.Errorf("another key: %v", err)
 		}
 	})
