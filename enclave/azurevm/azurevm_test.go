@@ -31,7 +31,7 @@ type vm struct {
 	tsm.Kernel // nil: nothing else is asked for
 	pki        *simpki.PKI
 	state      simpki.AzureVM
-	below      simpki.Paravisor
+	paravisor  simpki.Paravisor
 	open       func() (io.ReadWriteCloser, error)
 	service    func(r *http.Request) (any, error) // nil: as Azure's
 	vendor     string                             // of the firmware
@@ -72,18 +72,18 @@ func newVM(t *testing.T, tee attest.TEE) *vm {
 	if err != nil {
 		t.Fatal(err)
 	}
-	machine := v.machine(t, "m")
+	machine := v.newPlatform(t, "m")
 	v.renew = func() {
-		if v.below, err = machine.Paravisor(v.state, &ak.PublicKey); err != nil {
+		if v.paravisor, err = machine.Paravisor(v.state, &ak.PublicKey); err != nil {
 			t.Error(err)
 		}
 	}
 	v.renew()
-	v.open = func() (io.ReadWriteCloser, error) { return &chip{vm: v}, nil }
+	v.open = func() (io.ReadWriteCloser, error) { return &fakeTPM{vm: v}, nil }
 	return v
 }
 
-func (v *vm) machine(t *testing.T, name string) *simpki.Platform {
+func (v *vm) newPlatform(t *testing.T, name string) *simpki.Platform {
 	t.Helper()
 	m, err := v.pki.Platform(simpki.PlatformConfig{Name: name})
 	if err != nil {
@@ -103,7 +103,7 @@ func (v *vm) Open(name string) (io.ReadWriteCloser, error) {
 func (v *vm) RoundTrip(r *http.Request) (*http.Response, error) {
 	answer := v.service
 	if answer == nil {
-		answer = v.azure
+		answer = v.serveAsAzure
 	}
 	body, err := answer(r)
 	if err != nil {
@@ -113,37 +113,37 @@ func (v *vm) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(raw))}, err
 }
 
-func (v *vm) azure(r *http.Request) (any, error) {
+func (v *vm) serveAsAzure(r *http.Request) (any, error) {
 	encoded := func(der []byte) string {
 		return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 	}
 	switch {
 	case r.URL.String() == certificateURL && r.Header.Get("Metadata") == "true":
-		return map[string]string{"vcekCert": encoded(v.below.Leaf), "certificateChain": encoded(v.below.Issuer)}, nil
+		return map[string]string{"vcekCert": encoded(v.paravisor.Leaf), "certificateChain": encoded(v.paravisor.Issuer)}, nil
 	case r.URL.String() == quoteURL && r.Method == http.MethodPost:
 		var request struct{ Report string }
 		if err := json.NewDecoder(r.Body).Decode(&request); err != nil {
 			return nil, err
 		}
-		if raw, err := base64.RawURLEncoding.DecodeString(request.Report); err != nil || !bytes.Equal(raw, v.below.TDReport) {
+		if raw, err := base64.RawURLEncoding.DecodeString(request.Report); err != nil || !bytes.Equal(raw, v.paravisor.TDReport) {
 			return nil, errors.New("another TDREPORT")
 		}
-		return map[string]string{"quote": base64.URLEncoding.EncodeToString(append(bytes.Clone(v.below.TDQuote), make([]byte, 70)...))}, nil
+		return map[string]string{"quote": base64.URLEncoding.EncodeToString(append(bytes.Clone(v.paravisor.TDQuote), make([]byte, 70)...))}, nil
 	}
 	return nil, errors.New("unexpected request " + r.URL.String())
 }
 
-// chip fakes the TPM commands that this package uses.
-type chip struct {
+// fakeTPM fakes the TPM commands that this package uses.
+type fakeTPM struct {
 	vm     *vm
 	answer bytes.Buffer
 }
 
-func (*chip) Close() error                 { return nil }
-func (c *chip) Read(b []byte) (int, error) { return c.answer.Read(b) }
+func (*fakeTPM) Close() error                 { return nil }
+func (c *fakeTPM) Read(b []byte) (int, error) { return c.answer.Read(b) }
 
 // Write takes one command: tag, size, code, handles, the authorisation if the tag says so, and parameters.
-func (c *chip) Write(b []byte) (int, error) {
+func (c *fakeTPM) Write(b []byte) (int, error) {
 	be := binary.BigEndian
 	tag, code, rest := be.Uint16(b), be.Uint32(b[6:]), b[10:]
 	sized := func(data []byte) []byte { return append(be.AppendUint16(nil, uint16(len(data))), data...) }
@@ -190,7 +190,7 @@ func (c *chip) Write(b []byte) (int, error) {
 		if offset == 0 {
 			c.vm.renewIfDue()
 		}
-		buffer := append(bytes.Clone(c.vm.below.Report), make([]byte, 2600-len(c.vm.below.Report))...)
+		buffer := append(bytes.Clone(c.vm.paravisor.Report), make([]byte, 2600-len(c.vm.paravisor.Report))...)
 		out = sized(buffer[be.Uint16(p[2:]):][:be.Uint16(p)])
 	case 0x17e: // PCR_Read
 		out = append([]byte{0, 0, 0, 1}, rest...)
@@ -246,7 +246,7 @@ func (v *vm) renewIfDue() {
 // keyedHash is the smallest public area that decodes; nothing of it is looked at.
 var keyedHash = []byte{0, 8, 0, 0x0b, 0, 0, 0, 0, 0, 0, 0, 0x10, 0, 0}
 
-func (v *vm) tee(t *testing.T) *TEE {
+func (v *vm) openTEE(t *testing.T) *TEE {
 	t.Helper()
 	tee, err := Open(Config{Kernel: v, Services: v})
 	if err != nil {
@@ -255,8 +255,8 @@ func (v *vm) tee(t *testing.T) *TEE {
 	return tee
 }
 
-// verified takes evidence through the production verifier.
-func (v *vm) verified(t *testing.T, raw []byte) attest.Claims {
+// verifyEvidence takes evidence through the production verifier.
+func (v *vm) verifyEvidence(t *testing.T, raw []byte) attest.Claims {
 	t.Helper()
 	verifier, err := attest.NewVerifier(attest.Config{Root: v.pki.Root()})
 	if err != nil {
@@ -281,13 +281,13 @@ func TestEvidence(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []attest.TEE{attest.AzureSNP, attest.AzureTDX} {
 		v := newVM(t, kind)
-		tee := v.tee(t)
+		tee := v.openTEE(t)
 		data := [64]byte{1, 63: 2}
 		raw, err := tee.Quote(t.Context(), data)
 		if err != nil {
 			t.Fatalf("%s: %v", kind, err)
 		}
-		if c := v.verified(t, raw); c.TEE != kind || string(tee.Kind()) != string(kind) || c.ReportData != data || c.Azure.PCRs[11] != v.state.PCRs[11] {
+		if c := v.verifyEvidence(t, raw); c.TEE != kind || string(tee.Kind()) != string(kind) || c.ReportData != data || c.Azure.PCRs[11] != v.state.PCRs[11] {
 			t.Errorf("%s: claims = %+v, want that kind, the report data and the VM's PCR 11", kind, c)
 		}
 		// The cached hardware evidence stays in use while the host's services time out.
@@ -312,12 +312,12 @@ func TestEvidence(t *testing.T) {
 func TestUnresponsiveServiceDoesNotBlockCallers(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureSNP)
-	tee := v.tee(t)
+	tee := v.openTEE(t)
 	asked, end := make(chan struct{}), make(chan struct{})
 	v.service = func(r *http.Request) (any, error) {
 		close(asked)
 		<-end
-		return v.azure(r)
+		return v.serveAsAzure(r)
 	}
 	first := make(chan error)
 	go func() {
@@ -346,14 +346,14 @@ func TestQuoteOfOtherTDIsRefused(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureTDX)
 	v.service = func(*http.Request) (any, error) {
-		q, err := attest.Parse(v.below.TDQuote)
+		q, err := attest.Parse(v.paravisor.TDQuote)
 		if err != nil {
 			return nil, err
 		}
-		other, err := v.machine(t, "host").QuoteTDX(tdx.Body{MRTD: [48]byte{2}, ReportData: q.ReportData()})
+		other, err := v.newPlatform(t, "host").QuoteTDX(tdx.Body{MRTD: [48]byte{2}, ReportData: q.ReportData()})
 		return map[string]string{"quote": base64.RawURLEncoding.EncodeToString(other)}, err
 	}
-	_, err := v.tee(t).Quote(t.Context(), [64]byte{})
+	_, err := v.openTEE(t).Quote(t.Context(), [64]byte{})
 	if !errors.Is(err, ErrOtherTD) {
 		t.Errorf("Quote = %v, want ErrOtherTD", err)
 	}
@@ -409,8 +409,8 @@ func TestWhatIsMissing(t *testing.T) {
 		}, nil, tsm.NeedGuest, "vendor is not Microsoft"},
 		{"a TPM of another machine", func() (io.ReadWriteCloser, error) {
 			other := *v
-			other.below.Report, other.renew = nil, nil
-			return &chip{vm: &other}, nil
+			other.paravisor.Report, other.renew = nil, nil
+			return &fakeTPM{vm: &other}, nil
 		}, nil, tsm.NeedGuest, "paravisor"},
 		{"a firewall", tpm, func(*http.Request) (any, error) { return nil, syscall.EHOSTUNREACH }, NeedService, "169.254.169.254"},
 	} {
@@ -424,7 +424,7 @@ func TestWhatIsMissing(t *testing.T) {
 			t.Errorf("%s: got %v, want a fault with the need %s and the text %q", c.name, err, c.need, c.says)
 		}
 	}
-	if _, err := v.tee(t).SealingKey(t.Context(), "x"); !errors.Is(err, enclave.ErrUnsupported) {
+	if _, err := v.openTEE(t).SealingKey(t.Context(), "x"); !errors.Is(err, enclave.ErrUnsupported) {
 		t.Errorf("SealingKey = %v, want ErrUnsupported", err)
 	}
 }

@@ -28,11 +28,11 @@ func (v *vm) isBound(t *testing.T, tee *TEE, reportData [64]byte) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return v.verified(t, raw).Azure.BoundReport
+	return v.verifyEvidence(t, raw).Azure.BoundReport
 }
 
-// forBothMakers runs a test in fake time, on a VM of each kind.
-func forBothMakers(t *testing.T, test func(t *testing.T, v *vm)) {
+// forBothVendors runs a test in fake time, on a VM of each kind.
+func forBothVendors(t *testing.T, test func(t *testing.T, v *vm)) {
 	t.Parallel()
 	for _, kind := range []attest.TEE{attest.AzureSNP, attest.AzureTDX} {
 		t.Run(string(kind), func(t *testing.T) {
@@ -42,11 +42,11 @@ func forBothMakers(t *testing.T, test func(t *testing.T, v *vm)) {
 }
 
 func TestBoundReports(t *testing.T) {
-	forBothMakers(t, func(t *testing.T, v *vm) {
+	forBothVendors(t, func(t *testing.T, v *vm) {
 		asked := 0
 		v.service = func(r *http.Request) (any, error) {
 			asked++
-			return v.azure(r)
+			return v.serveAsAzure(r)
 		}
 		tee, begun := v.bindingTEE(t), time.Now()
 		for n := range byte(3) {
@@ -60,7 +60,7 @@ func TestBoundReports(t *testing.T) {
 		}
 
 		// Another program shows the last report beside its own quotes. It neither waits nor writes.
-		other, written := v.tee(t), string(v.userData)
+		other, written := v.openTEE(t), string(v.userData)
 		begun = time.Now()
 		if v.isBound(t, other, [64]byte{9}) || time.Since(begun) != 0 || string(v.userData) != written {
 			t.Error("a report for other data counts as bound, or the program has asked for a new one")
@@ -70,7 +70,7 @@ func TestBoundReports(t *testing.T) {
 
 // Other programs of the VM use the same index, and take the paravisor's next report.
 func TestBindingBesideOtherPrograms(t *testing.T) {
-	forBothMakers(t, func(t *testing.T, v *vm) {
+	forBothVendors(t, func(t *testing.T, v *vm) {
 		tee := v.bindingTEE(t)
 		lost := 0
 		v.onRead = func(offset int) {
@@ -98,7 +98,7 @@ func TestBindingBesideOtherPrograms(t *testing.T) {
 }
 
 func TestNoBoundReport(t *testing.T) {
-	forBothMakers(t, func(t *testing.T, v *vm) {
+	forBothVendors(t, func(t *testing.T, v *vm) {
 		tee := v.bindingTEE(t)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -118,28 +118,28 @@ func TestNoBoundReport(t *testing.T) {
 
 // The host's service answers for another report. Such an answer is never kept, and never replaces a good one.
 func TestWrongAnswerIsNotKept(t *testing.T) {
-	forBothMakers(t, func(t *testing.T, v *vm) {
+	forBothVendors(t, func(t *testing.T, v *vm) {
 		ak, err := v.pki.AK()
 		if err != nil {
 			t.Fatal(err)
 		}
 		state := v.state
 		state.UserData[0] = 1
-		other, err := v.machine(t, "other").Paravisor(state, &ak.PublicKey)
+		other, err := v.newPlatform(t, "other").Paravisor(state, &ak.PublicKey)
 		if err != nil {
 			t.Fatal(err)
 		}
-		changes := []func(*vm){func(w *vm) { w.below.Leaf, w.below.TDQuote = other.Leaf, other.TDQuote }}
+		changes := []func(*vm){func(w *vm) { w.paravisor.Leaf, w.paravisor.TDQuote = other.Leaf, other.TDQuote }}
 		if v.state.SNP != nil {
-			changes = append(changes, func(w *vm) { w.below.Issuer = other.Leaf })
+			changes = append(changes, func(w *vm) { w.paravisor.Issuer = other.Leaf })
 		}
 		for _, change := range changes {
 			wrong := func(r *http.Request) (any, error) {
 				w := *v
 				change(&w)
-				return w.azure(r)
+				return w.serveAsAzure(r)
 			}
-			tee := v.tee(t)
+			tee := v.openTEE(t)
 			v.service = wrong
 			if _, err := tee.Quote(t.Context(), [64]byte{}); !errors.Is(err, errOtherReport) {
 				t.Errorf("the first answer is wrong: %v", err)

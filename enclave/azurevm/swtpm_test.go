@@ -16,17 +16,17 @@ import (
 func TestSWTPM(t *testing.T) {
 	v := newVM(t, attest.AzureSNP)
 	v.open = swtpmtest.Start(t)
-	provision(t, v)
+	provisionTPM(t, v)
 	data := [64]byte{7}
-	raw, err := v.tee(t).Quote(t.Context(), data)
+	raw, err := v.openTEE(t).Quote(t.Context(), data)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c := v.verified(t, raw); c.ReportData != data || c.TEE != attest.AzureSNP {
+	if c := v.verifyEvidence(t, raw); c.ReportData != data || c.TEE != attest.AzureSNP {
 		t.Errorf("claims = %+v, want Azure SEV-SNP with the requested report data", c)
 	}
 	// The first write defines the guest's index, and the second finds it. The paravisor reads it as the owner.
-	tee := v.tee(t)
+	tee := v.openTEE(t)
 	for _, userData := range [][64]byte{{1, 63: 1}, {2, 63: 2}} {
 		if err := tee.writeUserData(userData); err != nil {
 			t.Fatal(err)
@@ -43,8 +43,8 @@ func TestSWTPM(t *testing.T) {
 	}
 }
 
-// provision does what Azure's paravisor does before a VM begins: it makes the attestation key, and writes its report.
-func provision(t *testing.T, v *vm) {
+// provisionTPM does what Azure's paravisor does before a VM begins: it makes the attestation key, and writes its report.
+func provisionTPM(t *testing.T, v *vm) {
 	t.Helper()
 	device, err := v.open()
 	if err != nil {
@@ -74,10 +74,10 @@ func provision(t *testing.T, v *vm) {
 		t.Fatal(err)
 	}
 	ak := &rsa.PublicKey{N: new(big.Int).SetBytes(modulus.Buffer), E: 65537}
-	if v.below, err = v.machine(t, "m").Paravisor(v.state, ak); err != nil {
+	if v.paravisor, err = v.newPlatform(t, "m").Paravisor(v.state, ak); err != nil {
 		t.Fatal(err)
 	}
-	size := uint16(len(v.below.Report)) // Azure's index has 2600 bytes, more than this TPM allows
+	size := uint16(len(v.paravisor.Report)) // Azure's index has 2600 bytes, more than this TPM allows
 	if _, err := (tpm2.NVDefineSpace{AuthHandle: owner, PublicInfo: tpm2.New2B(tpm2.TPMSNVPublic{
 		NVIndex: reportIndex, NameAlg: tpm2.TPMAlgSHA256, DataSize: size,
 		Attributes: tpm2.TPMANV{OwnerWrite: true, OwnerRead: true, AuthRead: true, AuthWrite: true, NoDA: true},
@@ -89,7 +89,7 @@ func provision(t *testing.T, v *vm) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		part := v.below.Report[at:min(at+nvChunk, int(size))]
+		part := v.paravisor.Report[at:min(at+nvChunk, int(size))]
 		if _, err := (tpm2.NVWrite{AuthHandle: owner, NVIndex: tpm2.NamedHandle{Handle: reportIndex, Name: index.NVName}, Data: tpm2.TPM2BMaxNVBuffer{Buffer: part}, Offset: uint16(at)}).Execute(tpm); err != nil {
 			t.Fatal(err)
 		}
