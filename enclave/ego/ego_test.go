@@ -15,24 +15,24 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// fake is a runtime that hands out what it is given.
-type fake struct {
-	key     []byte
-	keyErr  error
-	mangle  func(report []byte) []byte
-	repErr  error
-	touched []byte            // the report data it was called with
-	self    func(body []byte) // changes the report on this enclave
-	selfErr error
+// fakeRuntime is a runtime that hands out what it is given.
+type fakeRuntime struct {
+	key           []byte
+	keyErr        error
+	mangle        func(report []byte) []byte
+	repErr        error
+	gotReportData []byte            // the report data it was called with
+	self          func(body []byte) // changes the report on this enclave
+	selfErr       error
 }
 
 var errRuntime = errors.New("OE_PLATFORM_ERROR")
 
 func goodKey() []byte { return []byte("0123456789abcdef") }
 
-func (f *fake) UniqueSealKey() ([]byte, error) { return bytes.Clone(f.key), f.keyErr }
+func (f *fakeRuntime) UniqueSealKey() ([]byte, error) { return bytes.Clone(f.key), f.keyErr }
 
-func (f *fake) LocalReport() ([]byte, error) {
+func (f *fakeRuntime) LocalReport() ([]byte, error) {
 	report := make([]byte, oereport.HeaderSize+localReportSize)
 	if f.self != nil {
 		f.self(report[oereport.HeaderSize:])
@@ -41,8 +41,8 @@ func (f *fake) LocalReport() ([]byte, error) {
 }
 
 // RemoteReport builds what Open Enclave returns: its header, then a quote with 7 bytes of signature data.
-func (f *fake) RemoteReport(reportData []byte) ([]byte, error) {
-	f.touched = reportData
+func (f *fakeRuntime) RemoteReport(reportData []byte) ([]byte, error) {
+	f.gotReportData = reportData
 	quote := make([]byte, signatureSizeAt+4+7)
 	binary.LittleEndian.PutUint16(quote, quoteVersion)
 	copy(quote[reportDataAt:], reportData)
@@ -54,7 +54,7 @@ func (f *fake) RemoteReport(reportData []byte) ([]byte, error) {
 	return report, f.repErr
 }
 
-func openFake(t *testing.T, f *fake) *TEE {
+func openFake(t *testing.T, f *fakeRuntime) *TEE {
 	t.Helper()
 	tee, err := open(f)
 	if err != nil {
@@ -64,14 +64,14 @@ func openFake(t *testing.T, f *fake) *TEE {
 }
 
 func TestQuoteStripsHeader(t *testing.T) {
-	f := &fake{key: goodKey()}
+	f := &fakeRuntime{key: goodKey()}
 	tee := openFake(t, f)
 	data := [64]byte{1, 2, 3, 63: 9}
 	quote, err := tee.Quote(t.Context(), data)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(quote) != signatureSizeAt+4+7 || binary.LittleEndian.Uint16(quote) != 3 || !bytes.Equal(f.touched, data[:]) {
+	if len(quote) != signatureSizeAt+4+7 || binary.LittleEndian.Uint16(quote) != 3 || !bytes.Equal(f.gotReportData, data[:]) {
 		t.Errorf("quote of %d bytes, version %d", len(quote), binary.LittleEndian.Uint16(quote))
 	}
 	if tee.Kind() != enclave.SGX {
@@ -79,8 +79,8 @@ func TestQuoteStripsHeader(t *testing.T) {
 	}
 }
 
-// sized makes a whole report of n bytes: signature data of another length, or less than a quote.
-func sized(n int) func([]byte) []byte {
+// resizeReportTo makes a whole report of n bytes: signature data of another length, or less than a quote.
+func resizeReportTo(n int) func([]byte) []byte {
 	return func(b []byte) []byte {
 		quote := append(bytes.Clone(b[oereport.HeaderSize:]), make([]byte, max(0, n-len(b)))...)[:n-oereport.HeaderSize]
 		if rest := len(quote) - signatureSizeAt - 4; rest >= 0 {
@@ -94,7 +94,7 @@ func TestReportSizes(t *testing.T) {
 	for n, ok := range map[int]bool{
 		oereport.HeaderSize + 10: false, smallestReport - 1: false, smallestReport: true, maxReport: true, maxReport + 1: false,
 	} {
-		tee := openFake(t, &fake{key: goodKey(), mangle: sized(n)})
+		tee := openFake(t, &fakeRuntime{key: goodKey(), mangle: resizeReportTo(n)})
 		quote, err := tee.Quote(t.Context(), [64]byte{63: 7})
 		switch {
 		case (err == nil) != ok:
@@ -128,7 +128,7 @@ func TestQuoteRefusesMalformedReports(t *testing.T) {
 			return b
 		},
 	} {
-		tee := openFake(t, &fake{key: goodKey(), mangle: mangle})
+		tee := openFake(t, &fakeRuntime{key: goodKey(), mangle: mangle})
 		if quote, err := tee.Quote(t.Context(), [64]byte{63: 7}); !errors.Is(err, ErrReport) || quote != nil {
 			t.Errorf("%s: %d bytes, %v; want ErrReport", name, len(quote), err)
 		}
@@ -138,46 +138,46 @@ func TestQuoteRefusesMalformedReports(t *testing.T) {
 // The host answers with a genuine quote over the right data that an enclave of its own has made.
 func TestQuoteOfAnotherEnclave(t *testing.T) {
 	for name, at := range map[string]int{"debug": 48, "code": 64, "signer": 128, "product": 256, "version": 258} {
-		f := &fake{key: goodKey(), self: func(body []byte) { body[at] ^= 2 }}
+		f := &fakeRuntime{key: goodKey(), self: func(body []byte) { body[at] ^= 2 }}
 		if quote, err := openFake(t, f).Quote(t.Context(), [64]byte{1}); !errors.Is(err, ErrOtherEnclave) || quote != nil {
 			t.Errorf("another %s: %v", name, err)
 		}
 	}
-	if quote, err := openFake(t, &fake{key: goodKey(), selfErr: errRuntime}).Quote(t.Context(), [64]byte{1}); !errors.Is(err, errRuntime) || quote != nil {
+	if quote, err := openFake(t, &fakeRuntime{key: goodKey(), selfErr: errRuntime}).Quote(t.Context(), [64]byte{1}); !errors.Is(err, errRuntime) || quote != nil {
 		t.Errorf("no report on itself: %v", err)
 	}
 }
 
 func TestRuntimeErrorsPass(t *testing.T) {
-	tee := openFake(t, &fake{key: goodKey(), repErr: errRuntime})
+	tee := openFake(t, &fakeRuntime{key: goodKey(), repErr: errRuntime})
 	if quote, err := tee.Quote(t.Context(), [64]byte{}); !errors.Is(err, errRuntime) || quote != nil {
 		t.Errorf("quote: %v", err)
 	}
-	if tee, err := open(&fake{keyErr: errRuntime}); !errors.Is(err, errRuntime) || tee != nil {
+	if tee, err := open(&fakeRuntime{keyErr: errRuntime}); !errors.Is(err, errRuntime) || tee != nil {
 		t.Errorf("open: %v", err)
 	}
 }
 
 // EGo hands out zeroes in simulation mode: a store sealed under them would be open to everybody.
 func TestZeroSealKeyRefused(t *testing.T) {
-	if tee, err := open(&fake{key: make([]byte, 16)}); !errors.Is(err, ErrSimulation) || tee != nil {
+	if tee, err := open(&fakeRuntime{key: make([]byte, 16)}); !errors.Is(err, ErrSimulation) || tee != nil {
 		t.Errorf("open: %v, want ErrSimulation", err)
 	}
-	f := &fake{key: goodKey()}
+	f := &fakeRuntime{key: goodKey()}
 	tee := openFake(t, f)
 	f.key = make([]byte, 16)
 	if key, err := tee.SealingKey(t.Context(), "x"); !errors.Is(err, ErrSimulation) || !key.IsZero() {
 		t.Errorf("SealingKey: %v, want ErrSimulation", err)
 	}
 	for _, n := range []int{0, 15, 17, 32} {
-		if tee, err := open(&fake{key: bytes.Repeat([]byte{1}, n)}); !errors.Is(err, ErrSealKey) || tee != nil {
+		if tee, err := open(&fakeRuntime{key: bytes.Repeat([]byte{1}, n)}); !errors.Is(err, ErrSealKey) || tee != nil {
 			t.Errorf("key of %d bytes: %v, want ErrSealKey", n, err)
 		}
 	}
 }
 
 func TestSealingKey(t *testing.T) {
-	f := &fake{key: goodKey()}
+	f := &fakeRuntime{key: goodKey()}
 	tee := openFake(t, f)
 	a, err := tee.SealingKey(t.Context(), "a")
 	if err != nil || a.Len() != enclave.SealingKeySize {
@@ -206,7 +206,7 @@ func TestSealingKey(t *testing.T) {
 func TestContextAndZeroValue(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	tee := openFake(t, &fake{key: goodKey()})
+	tee := openFake(t, &fakeRuntime{key: goodKey()})
 	if _, err := tee.Quote(ctx, [64]byte{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("Quote: %v", err)
 	}
@@ -266,7 +266,7 @@ func TestIdentityOf(t *testing.T) {
 
 // FuzzStrip checks that an accepted quote is exactly the input without its header, and binds the report data.
 func FuzzStrip(f *testing.F) {
-	good, err := (&fake{}).RemoteReport(make([]byte, 64))
+	good, err := (&fakeRuntime{}).RemoteReport(make([]byte, 64))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -290,12 +290,12 @@ func FuzzStrip(f *testing.F) {
 
 // With 'ego marblerun', the host chooses the enclave's environment and files, including the final value of the marker.
 func TestOpenRefusesMarbleStart(t *testing.T) {
-	if _, err := open(&fake{key: goodKey()}); err != nil {
+	if _, err := open(&fakeRuntime{key: goodKey()}); err != nil {
 		t.Fatalf("an ordinary start: %v", err)
 	}
 	for _, value := range []string{"1", "0", ""} {
 		t.Setenv("EDG_EGO_PREMAIN", value)
-		if _, err := open(&fake{key: goodKey()}); !errors.Is(err, ErrMarbleRun) {
+		if _, err := open(&fakeRuntime{key: goodKey()}); !errors.Is(err, ErrMarbleRun) {
 			t.Errorf("open with the marker %q: %v, want ErrMarbleRun", value, err)
 		}
 	}
