@@ -23,17 +23,17 @@ var disks = []struct {
 	create func(b *testing.B) file
 }{
 	{"encrypted", func(b *testing.B) file {
-		m, err := persist.Create(b.Context(), options(b, persist.Dir(b.TempDir())))
-		check(b, err)
-		f := open(b, m, quiet)
+		m, err := persist.Create(b.Context(), storeOptions(b, persist.Dir(b.TempDir())))
+		mustSucceed(b, err)
+		f := open(b, m, noAutoCommit)
 		out, err := f.Create("file")
-		check(b, err)
+		mustSucceed(b, err)
 		b.Cleanup(func() { out.Close(); f.Close(); m.Close() })
 		return out
 	}},
 	{"plain", func(b *testing.B) file {
 		out, err := os.Create(filepath.Join(b.TempDir(), "file"))
-		check(b, err)
+		mustSucceed(b, err)
 		b.Cleanup(func() { out.Close() })
 		return out
 	}},
@@ -44,12 +44,12 @@ const length = 64 << 20
 func writeAll(b *testing.B, f file, buf []byte) {
 	for off := int64(0); off < length; off += int64(len(buf)) {
 		_, err := f.WriteAt(buf, off)
-		check(b, err)
+		mustSucceed(b, err)
 	}
-	check(b, f.Sync())
+	mustSucceed(b, f.Sync())
 }
 
-func random(n int) []byte {
+func randomBytes(n int) []byte {
 	rng, b := rand.New(rand.NewPCG(1, 2)), make([]byte, n)
 	for i := range b {
 		b[i] = byte(rng.Uint32())
@@ -61,7 +61,7 @@ func random(n int) []byte {
 func BenchmarkWriteAll(b *testing.B) {
 	for _, d := range disks {
 		b.Run(d.name, func(b *testing.B) {
-			f, buf := d.create(b), random(64<<10)
+			f, buf := d.create(b), randomBytes(64<<10)
 			b.SetBytes(length)
 			for b.Loop() {
 				writeAll(b, f, buf)
@@ -74,12 +74,12 @@ func BenchmarkWriteAll(b *testing.B) {
 func BenchmarkReadAll(b *testing.B) {
 	for _, d := range disks {
 		b.Run(d.name, func(b *testing.B) {
-			f, buf := d.create(b), random(64<<10)
+			f, buf := d.create(b), randomBytes(64<<10)
 			writeAll(b, f, buf)
 			b.SetBytes(length)
 			for b.Loop() {
 				_, err := io.CopyBuffer(io.Discard, struct{ io.Reader }{io.NewSectionReader(f, 0, length)}, buf)
-				check(b, err)
+				mustSucceed(b, err)
 			}
 		})
 	}
@@ -89,14 +89,14 @@ func BenchmarkReadAll(b *testing.B) {
 func BenchmarkWriteRandom(b *testing.B) {
 	for _, d := range disks {
 		b.Run(d.name, func(b *testing.B) {
-			f, buf, rng := d.create(b), random(4096), rand.New(rand.NewPCG(3, 4))
-			writeAll(b, f, random(64<<10))
+			f, buf, rng := d.create(b), randomBytes(4096), rand.New(rand.NewPCG(3, 4))
+			writeAll(b, f, randomBytes(64<<10))
 			n := 0
 			for b.Loop() {
 				_, err := f.WriteAt(buf, rng.Int64N(length/4096)*4096)
-				check(b, err)
+				mustSucceed(b, err)
 				if n++; n%256 == 0 {
-					check(b, f.Sync())
+					mustSucceed(b, f.Sync())
 				}
 			}
 		})
@@ -107,11 +107,11 @@ func BenchmarkWriteRandom(b *testing.B) {
 func BenchmarkReadRandom(b *testing.B) {
 	for _, d := range disks {
 		b.Run(d.name, func(b *testing.B) {
-			f, buf, rng := d.create(b), random(4096), rand.New(rand.NewPCG(5, 6))
-			writeAll(b, f, random(64<<10))
+			f, buf, rng := d.create(b), randomBytes(4096), rand.New(rand.NewPCG(5, 6))
+			writeAll(b, f, randomBytes(64<<10))
 			for b.Loop() {
 				_, err := f.ReadAt(buf, rng.Int64N(length/4096)*4096)
-				check(b, err)
+				mustSucceed(b, err)
 			}
 		})
 	}

@@ -24,7 +24,7 @@ type history struct {
 	seen   func(*files.FS) // called with each state, if set
 }
 
-func (h *history) do(errs ...error) error {
+func (h *history) recordState(errs ...error) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
@@ -35,7 +35,7 @@ func (h *history) do(errs ...error) error {
 	return nil
 }
 
-func (h *history) sync() error {
+func (h *history) syncAndRecord() error {
 	if err := h.fs.Sync(); err != nil {
 		return err
 	}
@@ -43,33 +43,33 @@ func (h *history) sync() error {
 	return nil
 }
 
-// life runs operations that need deferred cleanup: large files, stepwise removals and truncations, and unlinked open files.
+// runWorkload runs operations that need deferred cleanup: large files, stepwise removals and truncations, and unlinked open files.
 // Each operation makes one state. A change that needs several commits is split into pieces that each make one.
-func (h *history) life() error {
+func (h *history) runWorkload() error {
 	f := h.fs
 	pattern := func(n int, b byte) []byte { return slices.Repeat([]byte{b}, n) }
 	log, err := f.OpenFile("log", os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	steps := []func() error{
-		func() error { return h.do(err) },
-		func() error { return h.do(f.MkdirAll("d/e/f", 0o700)) },
-		func() error { return h.do(write(log, pattern(5000, 1))) },
-		h.sync,
-		func() error { return h.do(f.WriteFile("long", pattern(300<<10, 2), 0o600)) },
-		func() error { return h.do(write(log, pattern(300, 3))) },
-		func() error { return h.do(f.WriteFile("d/e/small", pattern(700, 4), 0o600)) },
-		func() error { return h.do(f.WriteFile("d/e/f/mid", pattern(30<<10, 5), 0o600)) },
-		h.sync,
-		func() error { return h.do(f.Truncate("long", 5000)) },
-		func() error { return h.do(f.Truncate("long", 290<<10)) }, // what was cut must read as zeros
-		func() error { return h.do(f.Rename("d/e/small", "small")) },
-		func() error { return h.do(write(log, pattern(9000, 6))) },
-		func() error { return h.do(f.Rename("log", "d/log")) },
-		func() error { return h.do(f.RemoveAll("d")) }, // with a file that is open
-		func() error { return h.do(write(log, pattern(100, 7))) },
-		h.sync,
-		func() error { return h.do(f.Remove("long")) },
-		func() error { return h.do(f.WriteFile("small", pattern(270<<10, 8), 0o600)) },
-		h.sync,
+		func() error { return h.recordState(err) },
+		func() error { return h.recordState(f.MkdirAll("d/e/f", 0o700)) },
+		func() error { return h.recordState(writeBytes(log, pattern(5000, 1))) },
+		h.syncAndRecord,
+		func() error { return h.recordState(f.WriteFile("long", pattern(300<<10, 2), 0o600)) },
+		func() error { return h.recordState(writeBytes(log, pattern(300, 3))) },
+		func() error { return h.recordState(f.WriteFile("d/e/small", pattern(700, 4), 0o600)) },
+		func() error { return h.recordState(f.WriteFile("d/e/f/mid", pattern(30<<10, 5), 0o600)) },
+		h.syncAndRecord,
+		func() error { return h.recordState(f.Truncate("long", 5000)) },
+		func() error { return h.recordState(f.Truncate("long", 290<<10)) }, // what was cut must read as zeros
+		func() error { return h.recordState(f.Rename("d/e/small", "small")) },
+		func() error { return h.recordState(writeBytes(log, pattern(9000, 6))) },
+		func() error { return h.recordState(f.Rename("log", "d/log")) },
+		func() error { return h.recordState(f.RemoveAll("d")) }, // with a file that is open
+		func() error { return h.recordState(writeBytes(log, pattern(100, 7))) },
+		h.syncAndRecord,
+		func() error { return h.recordState(f.Remove("long")) },
+		func() error { return h.recordState(f.WriteFile("small", pattern(270<<10, 8), 0o600)) },
+		h.syncAndRecord,
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -79,16 +79,16 @@ func (h *history) life() error {
 	return nil
 }
 
-func write(f *files.File, b []byte) error {
+func writeBytes(f *files.File, b []byte) error {
 	_, err := f.Write(b)
 	return err
 }
 
-// begin makes an empty file system on a disk.
-func begin(t *testing.T, disk *persisttest.Files) (*history, *persist.Map) {
-	m, err := persist.Create(t.Context(), options(t, disk))
-	check(t, err)
-	f := open(t, m, quiet)
+// startHistory makes an empty file system on a disk.
+func startHistory(t *testing.T, disk *persisttest.Files) (*history, *persist.Map) {
+	m, err := persist.Create(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
+	f := open(t, m, noAutoCommit)
 	f.Hurry()
 	return &history{fs: f, count: 1}, m
 }
@@ -99,22 +99,22 @@ func TestPowerLossAtEveryStep(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	disk := persisttest.NewFiles()
-	h, _ := begin(t, disk)
-	states := []string{tree(t, h.fs)}
-	h.seen = func(f *files.FS) { states = append(states, tree(t, f)) }
+	h, _ := startHistory(t, disk)
+	states := []string{renderTree(t, h.fs)}
+	h.seen = func(f *files.FS) { states = append(states, renderTree(t, f)) }
 	disk.FailAt(0, false)
-	check(t, h.life())
+	mustSucceed(t, h.runWorkload())
 	steps, found := disk.Ops(), map[int]bool{}
 	for step := 1; step <= steps; step++ {
 		disk := persisttest.NewFiles()
-		h, m := begin(t, disk)
+		h, m := startHistory(t, disk)
 		disk.FailAt(step, true)
-		if err := h.life(); err == nil {
+		if err := h.runWorkload(); err == nil {
 			t.Fatalf("step %d did not fail", step)
 		}
 		for seed := range uint64(3) {
 			rng := rand.New(rand.NewPCG(uint64(step), seed))
-			got := reopened(t, disk.Crash(rng.IntN))
+			got := reopenAndAudit(t, disk.Crash(rng.IntN))
 			may := states[h.synced:min(h.count+1, len(states))] // including the operation in progress
 			at := slices.Index(may, got)
 			if at < 0 {
@@ -131,21 +131,21 @@ func TestPowerLossAtEveryStep(t *testing.T) {
 	t.Logf("%d steps left %d states of %d", steps, len(found), len(states))
 }
 
-// reopened returns the file tree on a disk, and checks that no space has leaked.
-func reopened(t *testing.T, disk *persisttest.Files) string {
-	m, err := persist.Open(t.Context(), options(t, disk))
-	check(t, err)
+// reopenAndAudit returns the file tree on a disk, and checks that no space has leaked.
+func reopenAndAudit(t *testing.T, disk *persisttest.Files) string {
+	m, err := persist.Open(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
 	defer m.Close()
-	f := open(t, m, quiet)
+	f := open(t, m, noAutoCommit)
 	f.Hurry()
-	got := tree(t, f)
+	got := renderTree(t, f)
 	f.Settle()
-	if again := tree(t, f); again != got {
+	if again := renderTree(t, f); again != got {
 		t.Fatalf("finishing the removals changed the files from\n%s\nto\n%s", got, again)
 	}
-	check(t, f.Close())
+	mustSucceed(t, f.Close())
 	lost, err := files.Audit(t.Context(), m, "")
-	check(t, err)
+	mustSucceed(t, err)
 	if len(lost) > 0 {
 		t.Fatalf("lost on the disk: %s\nfiles:\n%s", fmt.Sprint(lost), got)
 	}
@@ -157,24 +157,24 @@ func reopened(t *testing.T, disk *persisttest.Files) string {
 func TestCommitWithUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	register := &persisttest.Register{}
-	o := options(t, persisttest.NewFiles())
+	o := storeOptions(t, persisttest.NewFiles())
 	o.NoFreshnessUnsafe, o.Register = false, register
 	m, err := persist.Create(t.Context(), o)
-	check(t, err)
+	mustSucceed(t, err)
 	defer m.Close()
-	f := open(t, m, quiet)
+	f := open(t, m, noAutoCommit)
 	defer f.Close()
-	journal := func() { check(t, f.WriteFile("journal", []byte("text"), 0o600), f.Sync()) }
+	journal := func() { mustSucceed(t, f.WriteFile("journal", []byte("text"), 0o600), f.Sync()) }
 
 	journal()
 	register.Lose(1)
-	check(t, f.RemoveSync("journal"))
+	mustSucceed(t, f.RemoveSync("journal"))
 	_, err = f.Stat("journal")
-	want(t, err, fs.ErrNotExist)
+	wantError(t, err, fs.ErrNotExist)
 
 	journal()
 	register.Lose(2)
-	want(t, f.RemoveSync("journal"), persist.ErrFailed)
+	wantError(t, f.RemoveSync("journal"), persist.ErrFailed)
 	if _, err = f.Stat("journal"); err == nil || errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("after a commit of unknown outcome: %v", err)
 	}

@@ -31,7 +31,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := work(ctx, m); err != nil {
+	if err := writeLogAndReport(ctx, m); err != nil {
 		log.Fatal(err)
 	}
 	if err := m.Close(); err != nil {
@@ -63,7 +63,7 @@ func Example() {
 	// reports/may: "41 orders"
 }
 
-func work(ctx context.Context, m *persist.Map) error {
+func writeLogAndReport(ctx context.Context, m *persist.Map) error {
 	fsys, err := files.Open(ctx, m, files.Options{})
 	if err != nil {
 		return err

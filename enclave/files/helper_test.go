@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-func options(t testing.TB, f persist.Files) persist.Options {
+func storeOptions(t testing.TB, f persist.Files) persist.Options {
 	t.Helper()
 	k, err := secret.New([]byte(strings.Repeat("k", 32)))
 	if err != nil {
@@ -23,7 +23,7 @@ func options(t testing.TB, f persist.Files) persist.Options {
 
 func newMap(t testing.TB) *persist.Map {
 	t.Helper()
-	m, err := persist.Create(t.Context(), options(t, persisttest.NewFiles()))
+	m, err := persist.Create(t.Context(), storeOptions(t, persisttest.NewFiles()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,8 +31,8 @@ func newMap(t testing.TB) *persist.Map {
 	return m
 }
 
-// quiet commits nothing by itself.
-var quiet = files.Options{Delay: time.Hour}
+// noAutoCommit commits nothing by itself.
+var noAutoCommit = files.Options{Delay: time.Hour}
 
 func open(t testing.TB, m *persist.Map, o files.Options) *files.FS {
 	t.Helper()
@@ -45,12 +45,12 @@ func open(t testing.TB, m *persist.Map, o files.Options) *files.FS {
 
 func newFS(t testing.TB) *files.FS {
 	t.Helper()
-	f := open(t, newMap(t), quiet)
+	f := open(t, newMap(t), noAutoCommit)
 	t.Cleanup(func() { f.Close() })
 	return f
 }
 
-func check(t testing.TB, errs ...error) {
+func mustSucceed(t testing.TB, errs ...error) {
 	t.Helper()
 	for _, err := range errs {
 		if err != nil {
@@ -61,4 +61,4 @@ func check(t testing.TB, errs ...error) {
 
 var crcTable = crc64.MakeTable(crc64.ECMA)
 
-func hash(b []byte) uint64 { return crc64.Checksum(b, crcTable) }
+func checksumOf(b []byte) uint64 { return crc64.Checksum(b, crcTable) }

@@ -17,48 +17,48 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// couple is a file system and the map whose transactions change it. The files are stored in that map or in another one.
-type couple struct {
-	fs     *files.FS
-	m, own *persist.Map // the latter has the files
+// jointStores is a file system and the map whose transactions change it. The files are stored in that map or in another one.
+type jointStores struct {
+	fs         *files.FS
+	m, fileMap *persist.Map // the latter has the files
 }
 
 // whereFiles says where the files of a transaction lie.
 var whereFiles = map[string]bool{"in the map of the transaction": true, "in another map": false}
 
-func newCouple(t testing.TB, disk *persisttest.Files, same bool) couple {
+func newJointStores(t testing.TB, disk *persisttest.Files, same bool) jointStores {
 	t.Helper()
-	return openCouple(t, disk, same, persist.Create)
+	return openJointStores(t, disk, same, persist.Create)
 }
 
-func openCouple(t testing.TB, disk *persisttest.Files, same bool, open func(context.Context, persist.Options) (*persist.Map, error)) couple {
+func openJointStores(t testing.TB, disk *persisttest.Files, same bool, open func(context.Context, persist.Options) (*persist.Map, error)) jointStores {
 	t.Helper()
-	m, err := open(t.Context(), options(t, disk))
-	check(t, err)
-	p := couple{m: m, own: m}
-	o := quiet
+	m, err := open(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
+	p := jointStores{m: m, fileMap: m}
+	o := noAutoCommit
 	o.Prefix = []byte("files/")
 	if !same {
-		other := options(t, disk)
+		other := storeOptions(t, disk)
 		other.Name = "other"
-		p.own, err = open(t.Context(), other)
-		check(t, err)
+		p.fileMap, err = open(t.Context(), other)
+		mustSucceed(t, err)
 		o.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return m, nil }, Key: []byte("ledger")}
 	}
-	p.fs, err = files.Open(t.Context(), p.own, o)
-	check(t, err)
+	p.fs, err = files.Open(t.Context(), p.fileMap, o)
+	mustSucceed(t, err)
 	t.Cleanup(p.close)
 	return p
 }
 
-func (p couple) close() {
+func (p jointStores) close() {
 	p.fs.Close()
-	p.own.Close()
+	p.fileMap.Close()
 	p.m.Close()
 }
 
-// within runs a transaction that changes files.
-func (p couple) within(t testing.TB, fn func(tx *persist.Tx, f *files.FS) error) error {
+// updateWithFiles runs a transaction that changes files.
+func (p jointStores) updateWithFiles(t testing.TB, fn func(tx *persist.Tx, f *files.FS) error) error {
 	return p.m.Update(t.Context(), func(tx *persist.Tx) error {
 		f, err := p.fs.In(tx)
 		if err != nil {
@@ -76,28 +76,28 @@ func TestTransaction(t *testing.T) {
 	for name, same := range whereFiles {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := newCouple(t, persisttest.NewFiles(), same)
-			check(t, p.fs.MkdirAll("d/old", 0o700), p.fs.WriteFile("d/a", []byte("before"), 0o600), p.fs.WriteFile("long", make([]byte, 3<<20), 0o600))
+			p := newJointStores(t, persisttest.NewFiles(), same)
+			mustSucceed(t, p.fs.MkdirAll("d/old", 0o700), p.fs.WriteFile("d/a", []byte("before"), 0o600), p.fs.WriteFile("long", make([]byte, 3<<20), 0o600))
 			open, err := p.fs.OpenFile("d/a", os.O_RDWR, 0)
-			check(t, err)
+			mustSucceed(t, err)
 			defer open.Close()
 			gone, err := p.fs.Open("long")
-			check(t, err)
-			before := tree(t, p.fs)
+			mustSucceed(t, err)
+			before := renderTree(t, p.fs)
 
 			change := func(fail error) (left *files.FS) {
-				err := p.within(t, func(tx *persist.Tx, f *files.FS) error {
+				err := p.updateWithFiles(t, func(tx *persist.Tx, f *files.FS) error {
 					left = f
 					again, err := p.fs.In(tx)
-					check(t, err)
+					mustSucceed(t, err)
 					a, err := f.OpenFile("d/a", os.O_RDWR, 0)
-					check(t, err)
+					mustSucceed(t, err)
 					_, err = a.WriteAt([]byte("after, and longer"), 0)
-					check(t, err, a.Truncate(10), f.WriteFile("d/new", []byte("new"), 0o600), f.Remove("d/old"), f.Remove("long"), f.MkdirAll("x/y", 0o700), f.Rename("d", "x/y/d"), f.Sync())
+					mustSucceed(t, err, a.Truncate(10), f.WriteFile("d/new", []byte("new"), 0o600), f.Remove("d/old"), f.Remove("long"), f.MkdirAll("x/y", 0o700), f.Rename("d", "x/y/d"), f.Sync())
 					if b, err := again.ReadFile("x/y/d/new"); string(b) != "new" {
 						t.Errorf("the transaction sees %q, %v", b, err)
 					}
-					if now := tree(t, p.fs); now != before {
+					if now := renderTree(t, p.fs); now != before {
 						t.Errorf("others see\n%s\nbefore the transaction has happened, and saw\n%s", now, before)
 					}
 					return fail
@@ -108,10 +108,10 @@ func TestTransaction(t *testing.T) {
 				return left
 			}
 			left := change(errHandler)
-			if now := tree(t, p.fs); now != before {
+			if now := renderTree(t, p.fs); now != before {
 				t.Errorf("a transaction that failed leaves\n%s\nof\n%s", now, before)
 			}
-			want(t, left.WriteFile("late", nil, 0o600), persist.ErrTxDone)
+			wantError(t, left.WriteFile("late", nil, 0o600), persist.ErrTxDone)
 
 			change(nil)
 			if _, err := p.fs.Stat("d"); !errors.Is(err, fs.ErrNotExist) {
@@ -124,19 +124,19 @@ func TestTransaction(t *testing.T) {
 			if n, _ := gone.(*files.File).ReadAt(b, 2<<20); n != len(b) {
 				t.Errorf("a handle of the removed file reads %d bytes, want %d", n, len(b))
 			}
-			check(t, gone.Close())
-			after := tree(t, p.fs)
-			check(t, p.fs.Sync())
+			mustSucceed(t, gone.Close())
+			after := renderTree(t, p.fs)
+			mustSucceed(t, p.fs.Sync())
 			p.fs.Settle()
-			check(t, open.Close(), p.fs.Close())
+			mustSucceed(t, open.Close(), p.fs.Close())
 			p.fs = nil
-			if lost, err := files.Audit(t.Context(), p.own, "files/"); err != nil || len(lost) > 0 {
+			if lost, err := files.Audit(t.Context(), p.fileMap, "files/"); err != nil || len(lost) > 0 {
 				t.Errorf("lost on the disk: %v, %v", lost, err)
 			}
-			f, err := files.Open(t.Context(), p.own, files.Options{Prefix: []byte("files/")})
-			check(t, err)
+			f, err := files.Open(t.Context(), p.fileMap, files.Options{Prefix: []byte("files/")})
+			mustSucceed(t, err)
 			defer f.Close()
-			if now := tree(t, f); now != after {
+			if now := renderTree(t, f); now != after {
 				t.Errorf("opened again:\n%s\nwant\n%s", now, after)
 			}
 		})
@@ -151,9 +151,9 @@ func TestTransactionPowerLoss(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const last = 4
-			life := func(p couple) (done int) {
+			life := func(p jointStores) (done int) {
 				for n := 1; n <= last; n++ {
-					err := p.within(t, func(tx *persist.Tx, f *files.FS) error {
+					err := p.updateWithFiles(t, func(tx *persist.Tx, f *files.FS) error {
 						return errors.Join(tx.Put([]byte("n"), []byte{byte(n)}), f.WriteFile("n", []byte{byte(n)}, 0o600),
 							f.WriteFile(fmt.Sprint("page", n%2), []byte(strings.Repeat(fmt.Sprint(n), 20_000)), 0o600))
 					})
@@ -169,7 +169,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 				return done
 			}
 			disk := persisttest.NewFiles()
-			p := newCouple(t, disk, same)
+			p := newJointStores(t, disk, same)
 			disk.FailAt(0, false)
 			if done := life(p); done != last {
 				t.Fatalf("%d transactions committed without faults, want %d", done, last)
@@ -177,13 +177,13 @@ func TestTransactionPowerLoss(t *testing.T) {
 			steps, found := disk.Ops(), map[int]int{}
 			for step := 1; step <= steps; step++ {
 				disk := persisttest.NewFiles()
-				p := newCouple(t, disk, same)
+				p := newJointStores(t, disk, same)
 				disk.FailAt(step, true)
 				done := life(p)
 				for seed := range uint64(3) {
-					after := openCouple(t, disk.Crash(rand.New(rand.NewPCG(uint64(step), seed)).IntN), same, persist.Open)
+					after := openJointStores(t, disk.Crash(rand.New(rand.NewPCG(uint64(step), seed)).IntN), same, persist.Open)
 					var entry []byte
-					check(t, after.m.View(t.Context(), func(tx *persist.Tx) (err error) { entry, _, err = tx.Get([]byte("n")); return err }))
+					mustSucceed(t, after.m.View(t.Context(), func(tx *persist.Tx) (err error) { entry, _, err = tx.Get([]byte("n")); return err }))
 					file, err := after.fs.ReadFile("n")
 					if string(entry) != string(file) || (len(entry) == 0 && !errors.Is(err, fs.ErrNotExist)) {
 						t.Fatalf("step %d, disk %d: transaction %v in the map, and %v in the file, %v", step, seed, entry, file, err)
@@ -194,13 +194,13 @@ func TestTransactionPowerLoss(t *testing.T) {
 					}
 					if n > 0 {
 						page, err := after.fs.ReadFile(fmt.Sprint("page", n%2))
-						check(t, err)
+						mustSucceed(t, err)
 						if want := strings.Repeat(fmt.Sprint(n), 20_000); string(page) != want {
 							t.Fatalf("step %d, disk %d: a part of transaction %d", step, seed, n)
 						}
 					}
 					found[n]++
-					check(t, after.fs.WriteFile("goes on", nil, 0o600), after.fs.Close())
+					mustSucceed(t, after.fs.WriteFile("goes on", nil, 0o600), after.fs.Close())
 					after.close()
 				}
 				p.close()
@@ -220,8 +220,8 @@ func TestTransactionAndOthers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				p := newCouple(t, persisttest.NewFiles(), same)
-				check(t, p.fs.WriteFile("both", []byte("0"), 0o600), p.fs.MkdirAll("a", 0o700), p.fs.MkdirAll("b", 0o700))
+				p := newJointStores(t, persisttest.NewFiles(), same)
+				mustSucceed(t, p.fs.WriteFile("both", []byte("0"), 0o600), p.fs.MkdirAll("a", 0o700), p.fs.MkdirAll("b", 0o700))
 				append1 := func(f *files.FS, name string) error {
 					file, err := f.OpenFile(name, os.O_APPEND|os.O_WRONLY, 0)
 					if err != nil {
@@ -232,10 +232,10 @@ func TestTransactionAndOthers(t *testing.T) {
 					return err
 				}
 				waited := make(chan error, 1)
-				check(t, p.within(t, func(_ *persist.Tx, f *files.FS) error {
-					check(t, append1(f, "both"), f.WriteFile("by the transaction", nil, 0o600), f.Rename("a", "b/a"))
-					check(t, p.fs.WriteFile("by others", nil, 0o600))
-					want(t, append1(p.fs, "both"), files.ErrBusy) // as if the handler did it, which would wait for itself
+				mustSucceed(t, p.updateWithFiles(t, func(_ *persist.Tx, f *files.FS) error {
+					mustSucceed(t, append1(f, "both"), f.WriteFile("by the transaction", nil, 0o600), f.Rename("a", "b/a"))
+					mustSucceed(t, p.fs.WriteFile("by others", nil, 0o600))
+					wantError(t, append1(p.fs, "both"), files.ErrBusy) // as if the handler did it, which would wait for itself
 					if err := p.fs.Sync(); errors.Is(err, files.ErrBusy) != same {
 						t.Errorf("making the changes of others durable meanwhile: %v", err)
 					}
@@ -249,7 +249,7 @@ func TestTransactionAndOthers(t *testing.T) {
 					}
 					return nil
 				}))
-				check(t, <-waited)
+				mustSucceed(t, <-waited)
 				if b, err := p.fs.ReadFile("both"); string(b) != "011" {
 					t.Errorf("the file has %q, %v", b, err)
 				}
@@ -270,18 +270,18 @@ func TestTransactionLimits(t *testing.T) {
 	for name, same := range whereFiles {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := newCouple(t, persisttest.NewFiles(), same)
+			p := newJointStores(t, persisttest.NewFiles(), same)
 			write := func(size int) error {
-				return p.within(t, func(_ *persist.Tx, f *files.FS) error { return f.WriteFile("f", make([]byte, size), 0o600) })
+				return p.updateWithFiles(t, func(_ *persist.Tx, f *files.FS) error { return f.WriteFile("f", make([]byte, size), 0o600) })
 			}
-			want(t, write(15<<20), persist.ErrTooLarge)
+			wantError(t, write(15<<20), persist.ErrTooLarge)
 			if !same { // two of them do not fit into memory together
-				check(t, write(8<<20), write(8<<20), p.fs.Sync())
+				mustSucceed(t, write(8<<20), write(8<<20), p.fs.Sync())
 			}
 			err := newMap(t).Update(t.Context(), func(tx *persist.Tx) error { _, err := p.fs.In(tx); return err })
-			want(t, err, files.ErrOptions)
+			wantError(t, err, files.ErrOptions)
 			err = p.m.View(t.Context(), func(tx *persist.Tx) error { _, err := p.fs.In(tx); return err })
-			want(t, err, persist.ErrReadOnly)
+			wantError(t, err, persist.ErrReadOnly)
 		})
 	}
 }
@@ -292,25 +292,25 @@ func TestTransactionFollowsOthers(t *testing.T) {
 	for name, same := range whereFiles {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := newCouple(t, persisttest.NewFiles(), same)
+			p := newJointStores(t, persisttest.NewFiles(), same)
 			old := strings.Repeat("old", 3000)
-			check(t, p.fs.WriteFile("log", []byte("one "), 0o600), p.fs.MkdirAll("d", 0o700))
+			mustSucceed(t, p.fs.WriteFile("log", []byte("one "), 0o600), p.fs.MkdirAll("d", 0o700))
 			for _, name := range []string{"replaced", "removed", "d/f"} {
-				check(t, p.fs.WriteFile(name, []byte(old), 0o600))
+				mustSucceed(t, p.fs.WriteFile(name, []byte(old), 0o600))
 			}
-			check(t, p.within(t, func(_ *persist.Tx, f *files.FS) error {
+			mustSucceed(t, p.updateWithFiles(t, func(_ *persist.Tx, f *files.FS) error {
 				open := map[string]*files.File{}
 				for _, name := range []string{"log", "replaced", "removed", "d/f"} {
 					file, err := f.OpenFile(name, os.O_RDWR, 0)
-					check(t, err)
+					mustSucceed(t, err)
 					open[name] = file
 				}
 				both, err := p.fs.Open("removed")
-				check(t, err)
+				mustSucceed(t, err)
 				log, err := p.fs.OpenFile("log", os.O_WRONLY|os.O_APPEND, 0)
-				check(t, err)
+				mustSucceed(t, err)
 				_, err = log.WriteString("two three")
-				check(t, err, log.Close(), p.fs.WriteFile("replaced", []byte("new"), 0o600), p.fs.Remove("removed"), both.Close(), p.fs.RemoveAll("d"))
+				mustSucceed(t, err, log.Close(), p.fs.WriteFile("replaced", []byte("new"), 0o600), p.fs.Remove("removed"), both.Close(), p.fs.RemoveAll("d"))
 
 				for _, name := range []string{"replaced", "removed", "d/f"} {
 					b := make([]byte, len(old)+1)
@@ -319,17 +319,17 @@ func TestTransactionFollowsOthers(t *testing.T) {
 					}
 				}
 				_, err = open["log"].WriteAt([]byte("ONE"), 0)
-				check(t, err)
+				mustSucceed(t, err)
 				_, err = open["removed"].WriteAt([]byte("more"), 20_000)
-				check(t, err)
+				mustSucceed(t, err)
 				return open["removed"].Close()
 			}))
 			if b, err := p.fs.ReadFile("log"); string(b) != "ONE two three" {
 				t.Errorf("two have written to a file, and it has %q, %v", b, err)
 			}
 			p.fs.Settle()
-			check(t, p.fs.Close())
-			if lost, err := files.Audit(t.Context(), p.own, "files/"); err != nil || len(lost) > 0 {
+			mustSucceed(t, p.fs.Close())
+			if lost, err := files.Audit(t.Context(), p.fileMap, "files/"); err != nil || len(lost) > 0 {
 				t.Errorf("lost on the disk: %v, %v", lost, err)
 			}
 		})
@@ -357,45 +357,45 @@ func (r *lateRegister) Swap(ctx context.Context, version uint64, digest [32]byte
 func TestTransactionOfTwoEnclaves(t *testing.T) {
 	t.Parallel()
 	disk, register := persisttest.NewFiles(), new(lateRegister)
-	o := options(t, disk)
+	o := storeOptions(t, disk)
 	o.Register, o.NoFreshnessUnsafe = register, false
 	ledger, err := persist.Create(t.Context(), o)
-	check(t, err)
+	mustSucceed(t, err)
 	defer func() { ledger.Close() }()
-	other := options(t, disk)
+	other := storeOptions(t, disk)
 	other.Name = "other"
 	m, err := persist.Create(t.Context(), other)
-	check(t, err)
-	with := quiet
+	mustSucceed(t, err)
+	with := noAutoCommit
 	with.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return ledger, nil }, Key: []byte("ledger")}
 	f, err := files.Open(t.Context(), m, with)
-	check(t, err)
+	mustSucceed(t, err)
 	var second *persist.Map
 	register.meanwhile = func() {
 		o := o
 		o.Files = disk.Clone()
 		var err error
 		second, err = persist.Open(t.Context(), o)
-		check(t, err, second.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("later"), nil) }))
+		mustSucceed(t, err, second.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("later"), nil) }))
 	}
 	err = ledger.Update(t.Context(), func(tx *persist.Tx) error {
 		in, err := f.In(tx)
-		check(t, err)
+		mustSucceed(t, err)
 		return errors.Join(in.WriteFile("letter", nil, 0o600), tx.Put([]byte("letter"), nil))
 	})
-	want(t, err, persist.ErrConflict)
-	want(t, f.Close(), persist.ErrConflict)
-	check(t, m.Close(), ledger.Close())
+	wantError(t, err, persist.ErrConflict)
+	wantError(t, f.Close(), persist.ErrConflict)
+	mustSucceed(t, m.Close(), ledger.Close())
 
 	ledger = second
 	m, err = persist.Open(t.Context(), other)
-	check(t, err)
+	mustSucceed(t, err)
 	defer m.Close()
 	f, err = files.Open(t.Context(), m, with)
-	check(t, err)
+	mustSucceed(t, err)
 	defer f.Close()
 	_, err = f.Stat("letter")
-	check(t, err, ledger.View(t.Context(), func(tx *persist.Tx) error {
+	mustSucceed(t, err, ledger.View(t.Context(), func(tx *persist.Tx) error {
 		if there, err := tx.Has([]byte("letter")); !there {
 			t.Error("the transaction has not happened: this tests nothing", err)
 		}
@@ -407,29 +407,29 @@ func TestTransactionOfTwoEnclaves(t *testing.T) {
 // ledger, and crashes. Open must recover that transaction.
 func TestOpenRecoversTransactionOfConcurrentCreator(t *testing.T) {
 	t.Parallel()
-	shared := options(t, nil)
+	shared := storeOptions(t, nil)
 	shared.Table = new(persisttest.Table)
 	mine, err := persist.Create(t.Context(), shared)
-	check(t, err)
+	mustSucceed(t, err)
 	defer mine.Close()
 	theirs, err := persist.Open(t.Context(), shared)
-	check(t, err)
+	mustSucceed(t, err)
 	defer theirs.Close()
 	ledger := newMap(t)
-	withLedger := quiet
+	withLedger := noAutoCommit
 	withLedger.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return ledger, nil }, Key: []byte("ledger")}
 
-	other := couple{m: ledger, own: theirs}
+	other := jointStores{m: ledger, fileMap: theirs}
 	racing := withLedger
 	racing.Now = func() time.Time { // Open first calls it for the root directory of the new file system
 		if other.fs == nil {
 			other.fs = open(t, theirs, withLedger)
-			check(t, other.within(t, func(_ *persist.Tx, f *files.FS) error { return f.WriteFile("letter", nil, 0o600) }))
+			mustSucceed(t, other.updateWithFiles(t, func(_ *persist.Tx, f *files.FS) error { return f.WriteFile("letter", nil, 0o600) }))
 		}
 		return time.Now()
 	}
 	f := open(t, mine, racing)
 	defer other.fs.Close()
 	_, err = f.Stat("letter")
-	check(t, err, f.Close())
+	mustSucceed(t, err, f.Close())
 }

@@ -25,9 +25,9 @@ type pair struct {
 	dir    bool
 }
 
-// twins is a file system beside a plain directory of the operating system, which
+// modelTest is a file system beside a plain directory of the operating system, which
 // is the model: the same operations have the same results.
-type twins struct {
+type modelTest struct {
 	m     *persist.Map
 	fs    *files.FS
 	root  string
@@ -37,12 +37,12 @@ type twins struct {
 }
 
 var (
-	names  = rapid.SampledFrom([]string{"a", "b", "c", "ü"})
-	perms  = rapid.SampledFrom([]fs.FileMode{0o600, 0o644, 0o700, 0o755})
-	places = rapid.OneOf(rapid.Int64Range(0, 20000), rapid.SampledFrom([]int64{0, 1, 4095, 4096, 4097, 8192, 300000, 1 << 20}))
+	names   = rapid.SampledFrom([]string{"a", "b", "c", "ü"})
+	perms   = rapid.SampledFrom([]fs.FileMode{0o600, 0o644, 0o700, 0o755})
+	offsets = rapid.OneOf(rapid.Int64Range(0, 20000), rapid.SampledFrom([]int64{0, 1, 4095, 4096, 4097, 8192, 300000, 1 << 20}))
 )
 
-func paths(t *rapid.T) string {
+func drawPath(t *rapid.T) string {
 	return path.Join(rapid.SliceOfN(names, 1, 3).Draw(t, "path")...)
 }
 
@@ -56,10 +56,12 @@ func bytesOf(t *rapid.T) []byte {
 	return b
 }
 
-func (w *twins) path(name string) string { return filepath.Join(w.root, filepath.FromSlash(name)) }
+func (w *modelTest) modelPath(name string) string {
+	return filepath.Join(w.root, filepath.FromSlash(name))
+}
 
-// class reduces an error to the sentinel that programs would test for.
-func class(err error) string {
+// classifyError reduces an error to the sentinel that programs would test for.
+func classifyError(err error) string {
 	for _, e := range []error{io.EOF, fs.ErrClosed, syscall.ENOTEMPTY, syscall.ENOTDIR, syscall.EISDIR, syscall.EBADF, fs.ErrNotExist, fs.ErrExist, fs.ErrInvalid, syscall.EINVAL} {
 		if errors.Is(err, e) {
 			if e == syscall.EINVAL {
@@ -71,9 +73,9 @@ func class(err error) string {
 	return fmt.Sprint(err)
 }
 
-func (w *twins) same(t *rapid.T, op string, ours, theirs error) bool {
+func (w *modelTest) wantSameOutcome(t *rapid.T, op string, ours, theirs error) bool {
 	t.Helper()
-	if class(ours) != class(theirs) {
+	if classifyError(ours) != classifyError(theirs) {
 		t.Fatalf("%s: %v, the operating system says %v", op, ours, theirs)
 	}
 	var p *fs.PathError
@@ -86,37 +88,37 @@ func (w *twins) same(t *rapid.T, op string, ours, theirs error) bool {
 	return ours == nil
 }
 
-func (w *twins) names(t *rapid.T) {
-	p, q := paths(t), paths(t)
+func (w *modelTest) runPathOperation(t *rapid.T) {
+	p, q := drawPath(t), drawPath(t)
 	perm := perms.Draw(t, "perm")
 	switch op := rapid.SampledFrom([]string{"mkdir", "mkdir", "mkdirall", "remove", "removeall", "rename", "rename", "chmod", "truncate"}).Draw(t, "op"); op {
 	case "mkdir":
-		w.same(t, op, w.fs.Mkdir(p, perm), os.Mkdir(w.path(p), perm))
+		w.wantSameOutcome(t, op, w.fs.Mkdir(p, perm), os.Mkdir(w.modelPath(p), perm))
 	case "mkdirall":
-		w.same(t, op, w.fs.MkdirAll(p, perm), os.MkdirAll(w.path(p), perm))
+		w.wantSameOutcome(t, op, w.fs.MkdirAll(p, perm), os.MkdirAll(w.modelPath(p), perm))
 	case "remove":
 		remove := w.fs.Remove
 		if w.hurry {
 			remove = w.fs.RemoveSync
 		}
-		w.same(t, op, remove(p), os.Remove(w.path(p)))
+		w.wantSameOutcome(t, op, remove(p), os.Remove(w.modelPath(p)))
 	case "removeall":
-		w.same(t, op, w.fs.RemoveAll(p), os.RemoveAll(w.path(p)))
+		w.wantSameOutcome(t, op, w.fs.RemoveAll(p), os.RemoveAll(w.modelPath(p)))
 	case "rename":
-		w.same(t, op, w.fs.Rename(p, q), os.Rename(w.path(p), w.path(q)))
+		w.wantSameOutcome(t, op, w.fs.Rename(p, q), os.Rename(w.modelPath(p), w.modelPath(q)))
 	case "chmod":
-		w.same(t, op, w.fs.Chmod(p, perm), os.Chmod(w.path(p), perm))
+		w.wantSameOutcome(t, op, w.fs.Chmod(p, perm), os.Chmod(w.modelPath(p), perm))
 	case "truncate":
-		size := places.Draw(t, "size")
-		w.same(t, op, w.fs.Truncate(p, size), os.Truncate(w.path(p), size))
+		size := offsets.Draw(t, "size")
+		w.wantSameOutcome(t, op, w.fs.Truncate(p, size), os.Truncate(w.modelPath(p), size))
 	}
 }
 
 // writeFile replaces the model's file as package files does: by another one.
-func (w *twins) writeFile(t *rapid.T) {
-	p, data, perm := paths(t), bytesOf(t), perms.Draw(t, "perm")
+func (w *modelTest) writeFile(t *rapid.T) {
+	p, data, perm := drawPath(t), bytesOf(t), perms.Draw(t, "perm")
 	theirs := func() error {
-		name := w.path(p)
+		name := w.modelPath(p)
 		st, err := os.Stat(name)
 		if err == nil && st.IsDir() {
 			return syscall.EISDIR
@@ -131,14 +133,14 @@ func (w *twins) writeFile(t *rapid.T) {
 		}
 		return os.Rename(name+".new", name)
 	}
-	w.same(t, "writefile", w.fs.WriteFile(p, data, perm), theirs())
+	w.wantSameOutcome(t, "writefile", w.fs.WriteFile(p, data, perm), theirs())
 }
 
-func (w *twins) openFile(t *rapid.T) {
+func (w *modelTest) openFile(t *rapid.T) {
 	if len(w.open) >= 6 {
 		w.closeFile(t)
 	}
-	p, perm := paths(t), perms.Draw(t, "perm")
+	p, perm := drawPath(t), perms.Draw(t, "perm")
 	flag := rapid.SampledFrom([]int{os.O_RDONLY, os.O_WRONLY, os.O_RDWR}).Draw(t, "access")
 	for _, f := range []int{os.O_CREATE, os.O_EXCL, os.O_TRUNC, os.O_APPEND} {
 		if rapid.IntRange(0, 2).Draw(t, "flag") == 0 {
@@ -149,8 +151,8 @@ func (w *twins) openFile(t *rapid.T) {
 		flag &^= os.O_EXCL // has no meaning
 	}
 	ours, err := w.fs.OpenFile(p, flag, perm)
-	theirs, terr := os.OpenFile(w.path(p), flag, perm)
-	if w.same(t, "open", err, terr) {
+	theirs, terr := os.OpenFile(w.modelPath(p), flag, perm)
+	if w.wantSameOutcome(t, "open", err, terr) {
 		st, err := theirs.Stat()
 		if err != nil {
 			t.Fatal(err)
@@ -159,13 +161,13 @@ func (w *twins) openFile(t *rapid.T) {
 	}
 }
 
-func (w *twins) closeFile(t *rapid.T) {
+func (w *modelTest) closeFile(t *rapid.T) {
 	i := rapid.IntRange(0, len(w.open)-1).Draw(t, "handle")
-	w.same(t, "close", w.open[i].ours.Close(), w.open[i].theirs.Close())
+	w.wantSameOutcome(t, "close", w.open[i].ours.Close(), w.open[i].theirs.Close())
 	w.open = append(w.open[:i], w.open[i+1:]...)
 }
 
-func (w *twins) use(t *rapid.T) {
+func (w *modelTest) runFileOperation(t *rapid.T) {
 	if len(w.open) == 0 {
 		w.openFile(t)
 		return
@@ -174,7 +176,7 @@ func (w *twins) use(t *rapid.T) {
 	if p.dir {
 		return
 	}
-	off := places.Draw(t, "offset")
+	off := offsets.Draw(t, "offset")
 	switch op := rapid.SampledFrom([]string{"write", "write", "writeat", "writeat", "read", "readat", "seek", "ftruncate", "fstat"}).Draw(t, "use"); op {
 	case "write", "writeat":
 		data := bytesOf(t)
@@ -186,10 +188,10 @@ func (w *twins) use(t *rapid.T) {
 		}
 		n, err := write(p.ours, p.ours)
 		m, terr := write(p.theirs, p.theirs)
-		if terr != nil && class(terr) == "os: invalid use of WriteAt on file opened with O_APPEND" {
+		if terr != nil && classifyError(terr) == "os: invalid use of WriteAt on file opened with O_APPEND" {
 			terr = err // each side has its own wording
 		}
-		w.same(t, op, err, terr)
+		w.wantSameOutcome(t, op, err, terr)
 		if n != m {
 			t.Fatalf("%s: %d bytes, want %d", op, n, m)
 		}
@@ -210,7 +212,7 @@ func (w *twins) use(t *rapid.T) {
 		if err != nil && n > 0 {
 			w.count[op]++
 		}
-		w.same(t, op, err, terr)
+		w.wantSameOutcome(t, op, err, terr)
 		if n != m || string(ours[:n]) != string(theirs[:m]) {
 			t.Fatalf("%s of %d at %d: %d bytes, want %d", op, len(ours), off, n, m)
 		}
@@ -219,7 +221,7 @@ func (w *twins) use(t *rapid.T) {
 		off := off * int64(rapid.SampledFrom([]int{1, 1, -1}).Draw(t, "sign"))
 		n, err := p.ours.Seek(off, whence)
 		m, terr := p.theirs.Seek(off, whence)
-		w.same(t, op, err, terr)
+		w.wantSameOutcome(t, op, err, terr)
 		if n != m {
 			t.Fatalf("seek: %d, want %d", n, m)
 		}
@@ -228,18 +230,18 @@ func (w *twins) use(t *rapid.T) {
 		if w.hurry {
 			truncate = p.ours.TruncateSync
 		}
-		w.same(t, op, truncate(off), p.theirs.Truncate(off))
+		w.wantSameOutcome(t, op, truncate(off), p.theirs.Truncate(off))
 	case "fstat":
 		a, err := p.ours.Stat()
 		b, terr := p.theirs.Stat()
-		if w.same(t, op, err, terr) && (a.Size() != b.Size() || a.Mode() != b.Mode()) {
+		if w.wantSameOutcome(t, op, err, terr) && (a.Size() != b.Size() || a.Mode() != b.Mode()) {
 			t.Fatalf("stat: %v, want %v", a, b)
 		}
 	}
 }
 
-// again closes everything and opens it from the map.
-func (w *twins) again(t *rapid.T) {
+// reopenFS closes everything and opens it from the map.
+func (w *modelTest) reopenFS(t *rapid.T) {
 	for len(w.open) > 0 {
 		w.closeFile(t)
 	}
@@ -247,7 +249,7 @@ func (w *twins) again(t *rapid.T) {
 		t.Fatal(err)
 	}
 	var err error
-	if w.fs, err = files.Open(t.Context(), w.m, quiet); err != nil {
+	if w.fs, err = files.Open(t.Context(), w.m, noAutoCommit); err != nil {
 		t.Fatal(err)
 	}
 	if w.hurry {
@@ -256,8 +258,8 @@ func (w *twins) again(t *rapid.T) {
 	w.count["again"]++
 }
 
-// tree renders a file system with all its contents.
-func tree(t interface{ Fatal(...any) }, f fs.FS) string {
+// renderTree renders a file system with all its contents.
+func renderTree(t interface{ Fatal(...any) }, f fs.FS) string {
 	out := ""
 	err := fs.WalkDir(f, ".", func(p string, d fs.DirEntry, err error) error {
 		if err != nil || p == "." {
@@ -273,7 +275,7 @@ func tree(t interface{ Fatal(...any) }, f fs.FS) string {
 			if err != nil {
 				return err
 			}
-			out += fmt.Sprintf(" %d %x", len(b), hash(b))
+			out += fmt.Sprintf(" %d %x", len(b), checksumOf(b))
 		}
 		out += "\n"
 		return nil
@@ -284,8 +286,8 @@ func tree(t interface{ Fatal(...any) }, f fs.FS) string {
 	return out
 }
 
-func (w *twins) compare(t *rapid.T) {
-	if ours, theirs := tree(t, w.fs), tree(t, os.DirFS(w.root)); ours != theirs {
+func (w *modelTest) compareTrees(t *rapid.T) {
+	if ours, theirs := renderTree(t, w.fs), renderTree(t, os.DirFS(w.root)); ours != theirs {
 		t.Fatalf("the file system has\n%s\nthe directory\n%s", ours, theirs)
 	}
 }
@@ -302,7 +304,7 @@ func TestMatchesTheOperatingSystem(t *testing.T) {
 			rt.Fatal(err)
 		}
 		m := newMap(t)
-		w := &twins{m: m, fs: open(t, m, quiet), root: root, count: total, hurry: rapid.Bool().Draw(rt, "hurry")}
+		w := &modelTest{m: m, fs: open(t, m, noAutoCommit), root: root, count: total, hurry: rapid.Bool().Draw(rt, "hurry")}
 		if w.hurry {
 			w.fs.Hurry()
 		}
@@ -316,17 +318,17 @@ func TestMatchesTheOperatingSystem(t *testing.T) {
 			os.RemoveAll(root)
 		}()
 		rt.Repeat(map[string]func(*rapid.T){
-			"names":  w.names,
-			"names2": w.names,
+			"names":  w.runPathOperation,
+			"names2": w.runPathOperation,
 			"write":  w.writeFile,
 			"open":   w.openFile,
 			"open2":  w.openFile,
-			"use":    w.use,
-			"use2":   w.use,
-			"use3":   w.use,
-			"sync":   func(t *rapid.T) { w.same(t, "sync", w.fs.Sync(), nil) },
-			"again":  w.again,
-			"":       w.compare,
+			"use":    w.runFileOperation,
+			"use2":   w.runFileOperation,
+			"use3":   w.runFileOperation,
+			"sync":   func(t *rapid.T) { w.wantSameOutcome(t, "sync", w.fs.Sync(), nil) },
+			"again":  w.reopenFS,
+			"":       w.compareTrees,
 		})
 	})
 	for _, op := range []string{"mkdir", "mkdirall", "remove", "removeall", "rename", "chmod", "truncate", "writefile", "open", "write", "writeat", "read", "readat", "seek", "ftruncate", "again"} {

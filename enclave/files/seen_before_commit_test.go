@@ -74,10 +74,10 @@ func failSlowly(t *testing.T, disk *slowFullDisk, m *persist.Map, f *files.FS, c
 func onSlowDisk(t *testing.T) (*slowFullDisk, *persist.Map, *files.FS) {
 	t.Helper()
 	disk := &slowFullDisk{Files: persisttest.NewFiles()}
-	m, err := persist.Create(t.Context(), options(t, disk))
-	check(t, err)
+	m, err := persist.Create(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
 	t.Cleanup(func() { m.Close() })
-	f := open(t, m, quiet)
+	f := open(t, m, noAutoCommit)
 	t.Cleanup(func() { f.Close() })
 	return disk, m, f
 }
@@ -85,7 +85,7 @@ func onSlowDisk(t *testing.T) (*slowFullDisk, *persist.Map, *files.FS) {
 func TestOthersDoNotSeeACommitThatFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, m, f := onSlowDisk(t)
-		check(t, f.WriteFile("balance", []byte("0"), 0o600), f.Sync())
+		mustSucceed(t, f.WriteFile("balance", []byte("0"), 0o600), f.Sync())
 		var seen []byte
 		failSlowly(t, disk, m, f,
 			func(in *files.FS) error { return in.WriteFile("balance", []byte("100"), 0o600) },
@@ -99,17 +99,17 @@ func TestOthersDoNotSeeACommitThatFails(t *testing.T) {
 func TestAFailedCommitLeavesOpenFilesWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, m, f := onSlowDisk(t)
-		check(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600), f.Sync())
+		mustSucceed(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600), f.Sync())
 		var log *files.File
 		var opened error
 		failSlowly(t, disk, m, f,
 			func(in *files.FS) error { return in.Truncate("log", 0) },
 			func() { log, opened = f.OpenFile("log", os.O_WRONLY|os.O_APPEND, 0) })
-		check(t, opened)
+		mustSucceed(t, opened)
 		_, err := log.WriteString("third\n")
-		check(t, err, log.Sync(), log.Close(), f.Close())
+		mustSucceed(t, err, log.Sync(), log.Close(), f.Close())
 
-		again := open(t, m, quiet)
+		again := open(t, m, noAutoCommit)
 		defer again.Close()
 		if got, err := again.ReadFile("log"); string(got) != "first\nsecond\nthird\n" {
 			t.Errorf("three lines were synced, and nothing has removed any. The file has %q, %v", got, err)
@@ -125,9 +125,9 @@ func TestNoSyncedWriteGoesToARolledBackFile(t *testing.T) {
 		failSlowly(t, disk, m, f,
 			func(in *files.FS) error { return in.WriteFile("log", nil, 0o600) },
 			func() { log, opened = f.OpenFile("log", os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) })
-		check(t, opened)
+		mustSucceed(t, opened)
 		_, err := log.WriteString("mine\n")
-		check(t, err, log.Sync(), log.Close())
+		mustSucceed(t, err, log.Sync(), log.Close())
 		if got, err := f.ReadFile("log"); string(got) != "mine\n" {
 			t.Errorf("a line was written and synced. The file has %q, %v", got, err)
 		}
@@ -138,14 +138,14 @@ func TestNoSyncedWriteGoesToARolledBackFile(t *testing.T) {
 func TestOthersGoOnDuringACommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		register := new(heldSwap)
-		o := options(t, persisttest.NewFiles())
+		o := storeOptions(t, persisttest.NewFiles())
 		o.Register, o.NoFreshnessUnsafe = register, false
 		m, err := persist.Create(t.Context(), o)
-		check(t, err)
+		mustSucceed(t, err)
 		defer m.Close()
-		f := open(t, m, quiet)
+		f := open(t, m, noAutoCommit)
 		defer f.Close()
-		check(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600))
+		mustSucceed(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600))
 
 		var log *files.File
 		register.meanwhile = func() {
@@ -153,10 +153,10 @@ func TestOthersGoOnDuringACommit(t *testing.T) {
 				t.Errorf("during the commit: %q, %v", got, err)
 			}
 			log, err = f.OpenFile("log", os.O_WRONLY|os.O_APPEND, 0)
-			check(t, err, f.WriteFile("other", []byte("mine"), 0o600))
+			mustSucceed(t, err, f.WriteFile("other", []byte("mine"), 0o600))
 		}
 		read := make(chan []byte, 1)
-		check(t, m.Update(t.Context(), func(tx *persist.Tx) error {
+		mustSucceed(t, m.Update(t.Context(), func(tx *persist.Tx) error {
 			// This partner hears of the outcome first: the Map shows the transaction then, and the file system does not know it yet.
 			_, err := tx.Join("early", func(*persist.Tx) (persist.Partner, error) {
 				return whenDone(func() {
@@ -167,17 +167,17 @@ func TestOthersGoOnDuringACommit(t *testing.T) {
 					synctest.Wait()
 				}), nil
 			})
-			check(t, err)
+			mustSucceed(t, err)
 			in, err := f.In(tx)
-			check(t, err)
+			mustSucceed(t, err)
 			return in.Truncate("log", int64(len("first\n")))
 		}))
 		if got := <-read; string(got) != "first\n" {
 			t.Errorf("between the commit and its end: %q", got)
 		}
 		_, err = log.WriteString("third\n")
-		check(t, err, log.Close(), f.Close())
-		again := open(t, m, quiet)
+		mustSucceed(t, err, log.Close(), f.Close())
+		again := open(t, m, noAutoCommit)
 		defer again.Close()
 		for name, want := range map[string]string{"log": "first\nthird\n", "other": "mine"} {
 			if got, err := again.ReadFile(name); string(got) != want {
@@ -209,16 +209,16 @@ func (r *heldSwap) Swap(ctx context.Context, version uint64, digest [32]byte) er
 func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, register := persisttest.NewFiles(), new(heldSwap)
-		o := options(t, disk)
+		o := storeOptions(t, disk)
 		o.Register, o.NoFreshnessUnsafe = register, false
 		m, err := persist.Create(t.Context(), o)
-		check(t, err)
+		mustSucceed(t, err)
 		defer m.Close()
-		f := open(t, m, quiet)
+		f := open(t, m, noAutoCommit)
 		defer f.Close()
 		before := disk.Clone()
 
-		check(t, f.WriteFile("upload", []byte("of somebody else"), 0o600))
+		mustSucceed(t, f.WriteFile("upload", []byte("of somebody else"), 0o600))
 		synced := make(chan error, 1)
 		register.meanwhile = func() { // the cluster has not heard of the transaction yet
 			go func() { synced <- f.Sync() }()
@@ -236,22 +236,22 @@ func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 			next := o
 			next.Files, next.Register = before, &register.Register
 			m, err := persist.Open(t.Context(), next)
-			check(t, err)
+			mustSucceed(t, err)
 			defer m.Close()
-			f := open(t, m, quiet)
+			f := open(t, m, noAutoCommit)
 			defer f.Close()
 			if _, err := f.Stat("upload"); err != nil {
 				t.Errorf("Sync has returned nil. After a restart: %v", err)
 			}
 		}
-		check(t, m.Update(t.Context(), func(tx *persist.Tx) error {
+		mustSucceed(t, m.Update(t.Context(), func(tx *persist.Tx) error {
 			in, err := f.In(tx)
 			if err != nil {
 				return err
 			}
 			return in.WriteFile("letter", nil, 0o600)
 		}))
-		check(t, <-synced)
+		mustSucceed(t, <-synced)
 	})
 }
 
@@ -265,17 +265,17 @@ type undecided struct {
 // the error advises.
 func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
 	t.Helper()
-	u := &undecided{own: newMap(t), with: quiet}
+	u := &undecided{own: newMap(t), with: noAutoCommit}
 	var err error
 	u.ledger, err = persist.Create(t.Context(), o)
-	check(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { u.ledger.Close() })
 	u.with.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return u.ledger, nil }, Key: []byte("ledger")}
 	f := open(t, u.own, u.with)
 	spoil()
 	err = u.ledger.Update(t.Context(), func(tx *persist.Tx) error {
 		in, err := f.In(tx)
-		check(t, err)
+		mustSucceed(t, err)
 		return errors.Join(in.WriteFile("letter", []byte("body"), 0o600), tx.Put([]byte("letter"), nil))
 	})
 	if !errors.Is(err, persist.ErrFailed) && !errors.Is(err, persist.ErrOutcome) {
@@ -283,7 +283,7 @@ func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
 	}
 	t.Log(f.Close())
 	if f, err = files.Open(t.Context(), u.own, u.with); err == nil {
-		check(t, f.Close())
+		mustSucceed(t, f.Close())
 	}
 	return u
 }
@@ -291,7 +291,7 @@ func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
 func (u *undecided) wantBothOrNone(t *testing.T) {
 	t.Helper()
 	var taken bool
-	check(t, u.ledger.Update(t.Context(), func(tx *persist.Tx) (err error) {
+	mustSucceed(t, u.ledger.Update(t.Context(), func(tx *persist.Tx) (err error) {
 		taken, err = tx.Has([]byte("letter"))
 		return errors.Join(err, tx.Put([]byte("later"), nil))
 	}))
@@ -321,7 +321,7 @@ func (l *lateTable) Commit(ctx context.Context, store string, c *persist.Commit)
 
 func TestLedgerWhoseCommitIsLate(t *testing.T) {
 	table := &lateTable{Table: new(persisttest.Table)}
-	o := options(t, nil)
+	o := storeOptions(t, nil)
 	o.Table, o.Register, o.NoFreshnessUnsafe = table, new(persisttest.Register), false
 	u := leaveUndecided(t, o, func() { table.cut = true })
 	table.cut = false

@@ -21,78 +21,78 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-func want(t testing.TB, err, want error) {
+func wantError(t testing.TB, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Fatalf("got %v, want %v", err, want)
 	}
 }
 
-func put(t testing.TB, m *persist.Map, key string, value []byte) {
+func putEntry(t testing.TB, m *persist.Map, key string, value []byte) {
 	t.Helper()
-	check(t, m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte(key), value) }))
+	mustSucceed(t, m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte(key), value) }))
 }
 
 func TestOpenRefuses(t *testing.T) {
 	t.Parallel()
 	ctx, m := t.Context(), newMap(t)
-	_, err := files.Open(ctx, nil, quiet)
-	want(t, err, files.ErrOptions)
+	_, err := files.Open(ctx, nil, noAutoCommit)
+	wantError(t, err, files.ErrOptions)
 	_, err = files.Open(ctx, m, files.Options{Prefix: make([]byte, files.MaxPrefix+1)})
-	want(t, err, files.ErrOptions)
+	wantError(t, err, files.ErrOptions)
 
-	put(t, m, "orders/1", []byte("x"))
-	_, err = files.Open(ctx, m, quiet)
-	want(t, err, files.ErrForeign)
-	put(t, m, "v", []byte("something else"))
-	_, err = files.Open(ctx, m, quiet)
-	want(t, err, files.ErrForeign)
+	putEntry(t, m, "orders/1", []byte("x"))
+	_, err = files.Open(ctx, m, noAutoCommit)
+	wantError(t, err, files.ErrForeign)
+	putEntry(t, m, "v", []byte("something else"))
+	_, err = files.Open(ctx, m, noAutoCommit)
+	wantError(t, err, files.ErrForeign)
 
 	f := open(t, m, files.Options{Prefix: []byte("fs/")})
 	_, err = files.Open(ctx, m, files.Options{Prefix: []byte("fs/")})
-	want(t, err, files.ErrInUse)
+	wantError(t, err, files.ErrInUse)
 	_, err = files.Open(ctx, m, files.Options{Prefix: []byte("fs/x")})
-	want(t, err, files.ErrInUse)
-	check(t, f.Close())
+	wantError(t, err, files.ErrInUse)
+	mustSucceed(t, f.Close())
 
-	put(t, m, "fs/v", []byte("claviger/files\x00\x00\x00\x02and what that format has"))
+	putEntry(t, m, "fs/v", []byte("claviger/files\x00\x00\x00\x02and what that format has"))
 	_, err = files.Open(ctx, m, files.Options{Prefix: []byte("fs/")})
-	want(t, err, files.ErrVersion)
-	put(t, m, "fs/v", []byte("claviger/files\x00\x00\x00\x01"))
+	wantError(t, err, files.ErrVersion)
+	putEntry(t, m, "fs/v", []byte("claviger/files\x00\x00\x00\x01"))
 	_, err = files.Open(ctx, m, files.Options{Prefix: []byte("fs/")})
-	want(t, err, files.ErrCorrupt)
+	wantError(t, err, files.ErrCorrupt)
 }
 
 // Two hosts share a map. The second one to commit has an outdated state, and must not write.
 func TestSecondProcessGetsErrTaken(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	f := open(t, m, quiet)
-	check(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync())
+	f := open(t, m, noAutoCommit)
+	mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync())
 	other := files.Forget(f) // this process does not know that it has it open
-	g := open(t, m, quiet)
-	check(t, g.WriteFile("b", []byte("2"), 0o600), g.Sync())
-	check(t, other.WriteFile("c", []byte("3"), 0o600))
-	want(t, other.Sync(), files.ErrTaken)
+	g := open(t, m, noAutoCommit)
+	mustSucceed(t, g.WriteFile("b", []byte("2"), 0o600), g.Sync())
+	mustSucceed(t, other.WriteFile("c", []byte("3"), 0o600))
+	wantError(t, other.Sync(), files.ErrTaken)
 	_, err := other.ReadFile("a")
-	want(t, err, files.ErrTaken)
-	want(t, other.Close(), files.ErrTaken)
-	if got := tree(t, g); strings.Contains(got, "c ") {
+	wantError(t, err, files.ErrTaken)
+	wantError(t, other.Close(), files.ErrTaken)
+	if got := renderTree(t, g); strings.Contains(got, "c ") {
 		t.Errorf("the file system has\n%s", got)
 	}
-	check(t, g.Close())
+	mustSucceed(t, g.Close())
 }
 
 func TestBesideOtherData(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	put(t, m, "orders/1", []byte("x"))
+	putEntry(t, m, "orders/1", []byte("x"))
 	a, b := open(t, m, files.Options{Prefix: []byte("a/")}), open(t, m, files.Options{Prefix: []byte("b/")})
-	check(t, a.WriteFile("f", []byte("a"), 0o600), b.WriteFile("f", []byte("b"), 0o600), a.Close(), b.Close())
+	mustSucceed(t, a.WriteFile("f", []byte("a"), 0o600), b.WriteFile("f", []byte("b"), 0o600), a.Close(), b.Close())
 	a = open(t, m, files.Options{Prefix: []byte("a/")})
 	defer a.Close()
 	got, err := a.ReadFile("f")
-	check(t, err)
+	mustSucceed(t, err)
 	if string(got) != "a" {
 		t.Errorf("got %q", got)
 	}
@@ -102,44 +102,44 @@ func TestLimits(t *testing.T) {
 	t.Parallel()
 	f := newFS(t)
 	long := strings.Repeat("n", files.MaxName)
-	check(t, f.WriteFile(long, nil, 0o600))
-	want(t, f.WriteFile(long+"n", nil, 0o600), syscall.ENAMETOOLONG)
-	want(t, f.Mkdir(strings.Repeat("a/", files.MaxPath/2)+"a", 0o700), syscall.ENAMETOOLONG)
+	mustSucceed(t, f.WriteFile(long, nil, 0o600))
+	wantError(t, f.WriteFile(long+"n", nil, 0o600), syscall.ENAMETOOLONG)
+	wantError(t, f.Mkdir(strings.Repeat("a/", files.MaxPath/2)+"a", 0o700), syscall.ENAMETOOLONG)
 	for _, name := range []string{"", "/a", "a/", "a//b", "..", "a/../b", "./a", "a\x00b", "\xff"} {
-		want(t, f.Mkdir(name, 0o700), fs.ErrInvalid)
+		wantError(t, f.Mkdir(name, 0o700), fs.ErrInvalid)
 	}
 	file, err := f.Create("f")
-	check(t, err)
+	mustSucceed(t, err)
 	defer file.Close()
 	_, err = file.WriteAt([]byte("x"), files.MaxSize)
-	want(t, err, syscall.EFBIG)
+	wantError(t, err, syscall.EFBIG)
 	_, err = file.Seek(files.MaxSize, io.SeekStart)
-	check(t, err)
+	mustSucceed(t, err)
 	_, err = file.Write([]byte("x"))
-	want(t, err, syscall.EFBIG)
+	wantError(t, err, syscall.EFBIG)
 	if at, err := file.Seek(0, io.SeekCurrent); at != files.MaxSize || err != nil {
 		t.Errorf("a write that failed moved the position to %d, %v", at, err)
 	}
-	want(t, file.Truncate(files.MaxSize+1), syscall.EFBIG)
-	check(t, file.Truncate(files.MaxSize)) // takes no space
+	wantError(t, file.Truncate(files.MaxSize+1), syscall.EFBIG)
+	mustSucceed(t, file.Truncate(files.MaxSize)) // takes no space
 	_, err = file.WriteAt([]byte("end"), files.MaxSize-3)
-	check(t, err)
+	mustSucceed(t, err)
 	got := make([]byte, 5)
 	n, err := file.ReadAt(got, files.MaxSize-5)
-	check(t, err)
+	mustSucceed(t, err)
 	if string(got[:n]) != "\x00\x00end" {
 		t.Errorf("read %q", got[:n])
 	}
-	check(t, file.Truncate(0), f.Remove("f"))
-	want(t, file.Commit([]files.Part{{Data: make([]byte, files.MaxAtomic)}, {Data: []byte{1}}}), files.ErrTooLarge)
+	mustSucceed(t, file.Truncate(0), f.Remove("f"))
+	wantError(t, file.Commit([]files.Part{{Data: make([]byte, files.MaxAtomic)}, {Data: []byte{1}}}), files.ErrTooLarge)
 }
 
 func TestCommitParts(t *testing.T) {
 	t.Parallel()
 	f := newFS(t)
-	check(t, f.WriteFile("f", bytes.Repeat([]byte("."), 5000), 0o600))
+	mustSucceed(t, f.WriteFile("f", bytes.Repeat([]byte("."), 5000), 0o600))
 	file, err := f.OpenFile("f", os.O_RDWR, 0)
-	check(t, err)
+	mustSucceed(t, err)
 	defer file.Close()
 	model := bytes.Repeat([]byte("."), 9000)
 	clear(model[5000:])
@@ -152,9 +152,9 @@ func TestCommitParts(t *testing.T) {
 		parts = append(parts, files.Part{Offset: p.off, Data: data})
 		copy(model[p.off:], data)
 	}
-	check(t, file.Commit(parts))
+	mustSucceed(t, file.Commit(parts))
 	got, err := f.ReadFile("f")
-	check(t, err)
+	mustSucceed(t, err)
 	if !bytes.Equal(got, model) {
 		t.Error("the parts are not where they should be")
 	}
@@ -164,19 +164,19 @@ func TestCommitParts(t *testing.T) {
 func TestOpenFileSurvivesRemoval(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	f := open(t, m, quiet)
-	check(t, f.MkdirAll("d/e", 0o700), f.WriteFile("d/e/f", []byte("old"), 0o600), f.Sync())
+	f := open(t, m, noAutoCommit)
+	mustSucceed(t, f.MkdirAll("d/e", 0o700), f.WriteFile("d/e/f", []byte("old"), 0o600), f.Sync())
 	file, err := f.OpenFile("d/e/f", os.O_RDWR, 0)
-	check(t, err)
+	mustSucceed(t, err)
 	dir, err := f.OpenFile("d/e", 0, 0)
-	check(t, err)
-	check(t, f.RemoveAll("d"), f.Sync())
+	mustSucceed(t, err)
+	mustSucceed(t, f.RemoveAll("d"), f.Sync())
 	_, err = file.WriteAt([]byte("new"), 300_000)
-	check(t, err)
+	mustSucceed(t, err)
 	temp, err := f.Temp()
-	check(t, err)
+	mustSucceed(t, err)
 	_, err = temp.Write(make([]byte, 300_000))
-	check(t, err, f.Sync())
+	mustSucceed(t, err, f.Sync())
 	got := make([]byte, 3)
 	if _, err := file.ReadAt(got, 0); err != nil || string(got) != "old" {
 		t.Errorf("read %q, %v", got, err)
@@ -184,16 +184,16 @@ func TestOpenFileSurvivesRemoval(t *testing.T) {
 	if list, err := dir.ReadDir(-1); err != nil || len(list) != 0 {
 		t.Errorf("a removed directory has %v, %v", list, err)
 	}
-	check(t, file.Close(), dir.Close(), temp.Close(), f.Close())
+	mustSucceed(t, file.Close(), dir.Close(), temp.Close(), f.Close())
 	lost, err := files.Audit(t.Context(), m, "")
-	check(t, err)
+	mustSucceed(t, err)
 	if len(lost) > 0 {
 		t.Errorf("left in the map: %v", lost)
 	}
-	want(t, f.Sync(), fs.ErrClosed)
-	want(t, file.Close(), fs.ErrClosed)
+	wantError(t, f.Sync(), fs.ErrClosed)
+	wantError(t, file.Close(), fs.ErrClosed)
 	_, err = f.Stat(".")
-	want(t, err, fs.ErrClosed)
+	wantError(t, err, fs.ErrClosed)
 }
 
 // Chunks that an unfinished truncation has left do not reappear when the file grows.
@@ -206,22 +206,22 @@ func TestTruncatedDataDoesNotReappear(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			m := newMap(t)
-			f := open(t, m, quiet)
+			f := open(t, m, noAutoCommit)
 			f.Hurry()
-			check(t, f.WriteFile("f", bytes.Repeat([]byte{7}, 1<<20), 0o600), f.Sync())
+			mustSucceed(t, f.WriteFile("f", bytes.Repeat([]byte{7}, 1<<20), 0o600), f.Sync())
 			file, err := f.OpenFile("f", os.O_RDWR, 0)
-			check(t, err)
-			check(t, file.CutOnly(10), f.Sync())
+			mustSucceed(t, err)
+			mustSucceed(t, file.CutOnly(10), f.Sync())
 			if lost, err := files.Audit(t.Context(), m, ""); err != nil || len(lost) < 200 {
 				t.Fatalf("%d records are left, %v: the test does not test it", len(lost), err)
 			}
-			check(t, grow(file))
+			mustSucceed(t, grow(file))
 			got, err := f.ReadFile("f")
-			check(t, err)
+			mustSucceed(t, err)
 			if len(got) != 900_001 || bytes.Count(got, []byte{7}) != 10 {
 				t.Errorf("%d bytes, %d of the old ones", len(got), bytes.Count(got, []byte{7}))
 			}
-			check(t, file.Close(), f.Close())
+			mustSucceed(t, file.Close(), f.Close())
 		})
 	}
 }
@@ -230,15 +230,15 @@ func TestHugeDirectory(t *testing.T) {
 	t.Parallel()
 	f := newFS(t)
 	const count = 3000
-	check(t, f.Mkdir("d", 0o700))
+	mustSucceed(t, f.Mkdir("d", 0o700))
 	for i := range count {
-		check(t, f.WriteFile(fmt.Sprintf("d/%05d", i), nil, 0o600))
+		mustSucceed(t, f.WriteFile(fmt.Sprintf("d/%05d", i), nil, 0o600))
 		if i == count/2 {
-			check(t, f.Sync())
+			mustSucceed(t, f.Sync())
 		}
 	}
 	d, err := f.OpenFile("d", 0, 0)
-	check(t, err)
+	mustSucceed(t, err)
 	defer d.Close()
 	seen := 0
 	for {
@@ -246,36 +246,36 @@ func TestHugeDirectory(t *testing.T) {
 		if err == io.EOF {
 			break
 		}
-		check(t, err)
+		mustSucceed(t, err)
 		for _, e := range page {
 			if e.Name() != fmt.Sprintf("%05d", seen) {
 				t.Fatalf("entry %d is %s", seen, e.Name())
 			}
 			seen++
 		}
-		check(t, f.Remove("d/"+page[0].Name())) // removing an entry that was read must not disturb the listing
+		mustSucceed(t, f.Remove("d/"+page[0].Name())) // removing an entry that was read must not disturb the listing
 	}
 	if seen != count {
 		t.Errorf("%d entries, want %d", seen, count)
 	}
-	check(t, f.RemoveAll("d"))
+	mustSucceed(t, f.RemoveAll("d"))
 }
 
 // A full map refuses writes, and works again once something is removed.
 func TestFullMap(t *testing.T) {
 	t.Parallel()
-	o := options(t, persisttest.NewFiles())
+	o := storeOptions(t, persisttest.NewFiles())
 	o.Limits.Store = 1 << 20
 	m, err := persist.Create(t.Context(), o)
-	check(t, err)
+	mustSucceed(t, err)
 	defer m.Close()
-	f := open(t, m, quiet)
-	check(t, f.WriteFile("a", make([]byte, 700<<10), 0o600), f.Sync())
-	check(t, f.WriteFile("b", make([]byte, 700<<10), 0o600)) // waits in memory
-	want(t, f.Sync(), persist.ErrTooLarge)
-	want(t, f.Sync(), persist.ErrTooLarge)
-	check(t, f.Remove("a"), f.Sync(), f.Close())
-	f = open(t, m, quiet)
+	f := open(t, m, noAutoCommit)
+	mustSucceed(t, f.WriteFile("a", make([]byte, 700<<10), 0o600), f.Sync())
+	mustSucceed(t, f.WriteFile("b", make([]byte, 700<<10), 0o600)) // waits in memory
+	wantError(t, f.Sync(), persist.ErrTooLarge)
+	wantError(t, f.Sync(), persist.ErrTooLarge)
+	mustSucceed(t, f.Remove("a"), f.Sync(), f.Close())
+	f = open(t, m, noAutoCommit)
 	defer f.Close()
 	if got, err := f.ReadFile("b"); err != nil || len(got) != 700<<10 {
 		t.Errorf("%d bytes, %v", len(got), err)
@@ -286,24 +286,24 @@ func TestFullMap(t *testing.T) {
 func TestCommitFails(t *testing.T) {
 	t.Parallel()
 	disk := persisttest.NewFiles()
-	m, err := persist.Create(t.Context(), options(t, disk))
-	check(t, err)
-	f := open(t, m, quiet)
-	check(t, f.WriteFile("a", []byte("old"), 0o600), f.WriteFile("journal", []byte("j"), 0o600))
+	m, err := persist.Create(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
+	f := open(t, m, noAutoCommit)
+	mustSucceed(t, f.WriteFile("a", []byte("old"), 0o600), f.WriteFile("journal", []byte("j"), 0o600))
 	file, err := f.OpenFile("a", os.O_RDWR, 0)
-	check(t, err)
-	before := tree(t, f)
+	mustSucceed(t, err)
+	before := renderTree(t, f)
 	disk.FailAt(1, false)
-	want(t, file.Commit([]files.Part{{Data: []byte("new")}, {Offset: 9000, Data: []byte("x")}}), persisttest.ErrInjected)
+	wantError(t, file.Commit([]files.Part{{Data: []byte("new")}, {Offset: 9000, Data: []byte("x")}}), persisttest.ErrInjected)
 	disk.FailAt(1, false)
-	want(t, f.RemoveSync("journal"), persisttest.ErrInjected)
-	if got := tree(t, f); got != before {
+	wantError(t, f.RemoveSync("journal"), persisttest.ErrInjected)
+	if got := renderTree(t, f); got != before {
 		t.Errorf("what failed has changed\n%s\nto\n%s", before, got)
 	}
-	check(t, file.Commit([]files.Part{{Data: []byte("new")}}), f.RemoveSync("journal"))
-	after := tree(t, f)
-	check(t, m.Close())
-	if got := reopened(t, disk.Crash(func(int) int { return 0 })); got != after || got == before {
+	mustSucceed(t, file.Commit([]files.Part{{Data: []byte("new")}}), f.RemoveSync("journal"))
+	after := renderTree(t, f)
+	mustSucceed(t, m.Close())
+	if got := reopenAndAudit(t, disk.Crash(func(int) int { return 0 })); got != after || got == before {
 		t.Errorf("the disk has\n%s\nwant\n%s", got, after)
 	}
 }
@@ -312,16 +312,16 @@ func TestCommitFails(t *testing.T) {
 func TestFailedSyncCanBeRetried(t *testing.T) {
 	t.Parallel()
 	disk := persisttest.NewFiles()
-	m, err := persist.Create(t.Context(), options(t, disk))
-	check(t, err)
-	f := open(t, m, quiet)
-	check(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync(), f.WriteFile("a", []byte("2"), 0o600), f.WriteFile("b", []byte("3"), 0o600))
+	m, err := persist.Create(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
+	f := open(t, m, noAutoCommit)
+	mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync(), f.WriteFile("a", []byte("2"), 0o600), f.WriteFile("b", []byte("3"), 0o600))
 	disk.FailAt(1, false)
-	want(t, f.Sync(), persisttest.ErrInjected)
-	check(t, f.WriteFile("b", []byte("4"), 0o600))
-	before := tree(t, f)
-	check(t, f.Sync(), m.Close())
-	if got := reopened(t, disk.Crash(func(int) int { return 0 })); got != before {
+	wantError(t, f.Sync(), persisttest.ErrInjected)
+	mustSucceed(t, f.WriteFile("b", []byte("4"), 0o600))
+	before := renderTree(t, f)
+	mustSucceed(t, f.Sync(), m.Close())
+	if got := reopenAndAudit(t, disk.Crash(func(int) int { return 0 })); got != before {
 		t.Errorf("after the second Sync the disk has\n%s\nwant\n%s", got, before)
 	}
 }
@@ -331,16 +331,16 @@ func TestDelay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disk := persisttest.NewFiles()
-		m, err := persist.Create(t.Context(), options(t, disk))
-		check(t, err)
+		m, err := persist.Create(t.Context(), storeOptions(t, disk))
+		mustSucceed(t, err)
 		defer m.Close()
 		f := open(t, m, files.Options{})
 		defer f.Close()
-		check(t, f.WriteFile("a", []byte("1"), 0o600))
-		empty := reopened(t, disk.Crash(func(int) int { return 0 }))
+		mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600))
+		empty := reopenAndAudit(t, disk.Crash(func(int) int { return 0 }))
 		time.Sleep(6 * time.Second)
 		synctest.Wait()
-		if got := reopened(t, disk.Crash(func(int) int { return 0 })); empty != "" || got != tree(t, f) {
+		if got := reopenAndAudit(t, disk.Crash(func(int) int { return 0 })); empty != "" || got != renderTree(t, f) {
 			t.Errorf("at once %q, after the delay %q", empty, got)
 		}
 	})
@@ -365,13 +365,13 @@ func TestBackgroundCommitResumesAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		table := new(unreachableTable)
-		o := options(t, nil)
+		o := storeOptions(t, nil)
 		o.Table = table
 		m, err := persist.Create(t.Context(), o)
-		check(t, err)
+		mustSucceed(t, err)
 		defer m.Close()
 		version := func() (v uint64) {
-			check(t, m.View(t.Context(), func(tx *persist.Tx) error {
+			mustSucceed(t, m.View(t.Context(), func(tx *persist.Tx) error {
 				v = tx.Version()
 				return nil
 			}))
@@ -379,7 +379,7 @@ func TestBackgroundCommitResumesAfterAnOutage(t *testing.T) {
 		}
 		f := open(t, m, files.Options{})
 		defer f.Close()
-		check(t, f.WriteFile("a", []byte("1"), 0o600))
+		mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600))
 		before := version()
 
 		table.down.Store(true)
@@ -398,34 +398,34 @@ func TestBackgroundCommitResumesAfterAnOutage(t *testing.T) {
 func TestLocks(t *testing.T) {
 	t.Parallel()
 	f := newFS(t)
-	check(t, f.WriteFile("f", nil, 0o600))
+	mustSucceed(t, f.WriteFile("f", nil, 0o600))
 	handle := func() *files.File {
 		h, err := f.OpenFile("f", os.O_RDWR, 0)
-		check(t, err)
+		mustSucceed(t, err)
 		return h
 	}
 	a, b, c := handle(), handle(), handle()
 	defer a.Close()
-	check(t, a.RLock(t.Context()))
+	mustSucceed(t, a.RLock(t.Context()))
 	if !b.TryRLock() || c.TryLock() {
 		t.Fatal("with a read lock held, want TryRLock to succeed and TryLock to fail")
 	}
-	want(t, a.Lock(t.Context()), syscall.EDEADLK)
+	wantError(t, a.Lock(t.Context()), syscall.EDEADLK)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	want(t, c.Lock(ctx), context.Canceled)
-	check(t, a.Unlock())
-	want(t, a.Unlock(), fs.ErrInvalid)
+	wantError(t, c.Lock(ctx), context.Canceled)
+	mustSucceed(t, a.Unlock())
+	wantError(t, a.Unlock(), fs.ErrInvalid)
 	waiting := make(chan error)
 	go func() { waiting <- c.Lock(t.Context()) }()
-	check(t, b.Close()) // gives its lock back
-	check(t, <-waiting)
+	mustSucceed(t, b.Close()) // gives its lock back
+	mustSucceed(t, <-waiting)
 	if a.TryRLock() {
 		t.Fatal("TryRLock succeeded while another handle had the write lock")
 	}
 	go func() { waiting <- a.Lock(t.Context()) }()
-	check(t, c.Close())
-	check(t, <-waiting)
+	mustSucceed(t, c.Close())
+	mustSucceed(t, <-waiting)
 }
 
 // TestConcurrentWritesAreAtomic has many goroutines use the same few files. Each write is one byte repeated, so a reader that sees
@@ -433,10 +433,10 @@ func TestLocks(t *testing.T) {
 func TestConcurrentWritesAreAtomic(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	f := open(t, m, quiet)
+	f := open(t, m, noAutoCommit)
 	f.Hurry()
 	const record, records = 6000, 5
-	check(t, f.WriteFile("shared", make([]byte, record*records), 0o600))
+	mustSucceed(t, f.WriteFile("shared", make([]byte, record*records), 0o600))
 	var wg sync.WaitGroup
 	for w := range 4 {
 		wg.Go(func() {
@@ -465,7 +465,7 @@ func TestConcurrentWritesAreAtomic(t *testing.T) {
 				if rerr == io.EOF {
 					rerr = nil
 				}
-				if err := errors.Join(err, lerr, rerr, shuffle(f, w, i)); err != nil {
+				if err := errors.Join(err, lerr, rerr, churnNames(f, w, i)); err != nil {
 					t.Error(err)
 					return
 				}
@@ -478,20 +478,20 @@ func TestConcurrentWritesAreAtomic(t *testing.T) {
 	}
 	wg.Wait()
 	log, err := f.ReadFile("log")
-	check(t, err)
+	mustSucceed(t, err)
 	if lines := bytes.Count(log, []byte("\n")); lines != 160 || len(log) != 160*5 {
 		t.Errorf("the log has %d lines and %d bytes after concurrent appends, want 160 and 800", lines, len(log))
 	}
-	check(t, f.Close())
+	mustSucceed(t, f.Close())
 	lost, err := files.Audit(t.Context(), m, "")
-	check(t, err)
+	mustSucceed(t, err)
 	if len(lost) > 0 {
 		t.Errorf("left in the map: %v", lost)
 	}
 }
 
-// shuffle makes, moves and removes names that others touch too.
-func shuffle(f *files.FS, w, i int) error {
+// churnNames makes, moves and removes names that others touch too.
+func churnNames(f *files.FS, w, i int) error {
 	own, common := fmt.Sprintf("d%d", w), "common"
 	err := errors.Join(
 		f.MkdirAll(own+"/x", 0o700),

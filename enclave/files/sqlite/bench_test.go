@@ -18,36 +18,36 @@ var databases = []struct {
 	open func(b *testing.B) *sql.DB
 }{
 	{"encrypted", func(b *testing.B) *sql.DB { return openDB(b, newFS(b, persist.Dir(b.TempDir())), nil) }},
-	{"plain", func(b *testing.B) *sql.DB { return plain(b, "") }},
+	{"plain", func(b *testing.B) *sql.DB { return openPlainDB(b, "") }},
 	{"plain-wal", func(b *testing.B) *sql.DB {
-		return plain(b, "?_pragma=busy_timeout(60000)&_pragma=journal_mode(wal)&_pragma=synchronous(full)")
+		return openPlainDB(b, "?_pragma=busy_timeout(60000)&_pragma=journal_mode(wal)&_pragma=synchronous(full)")
 	}},
 }
 
-func plain(b *testing.B, params string) *sql.DB {
+func openPlainDB(b *testing.B, params string) *sql.DB {
 	db, err := driver.Open("file:" + filepath.Join(b.TempDir(), "app.db") + params)
-	check(b, err)
+	mustSucceed(b, err)
 	b.Cleanup(func() { db.Close() })
 	return db
 }
 
 const schema = "CREATE TABLE t(id INTEGER PRIMARY KEY, name TEXT, n INT, body TEXT); CREATE INDEX byname ON t(name)"
 
-func fill(b *testing.B, db *sql.DB, rows int) {
+func insertRows(b *testing.B, db *sql.DB, rows int) {
 	tx, err := db.Begin()
-	check(b, err)
+	mustSucceed(b, err)
 	insert, err := tx.Prepare("INSERT INTO t(name, n, body) VALUES (?, ?, ?)")
-	check(b, err)
+	mustSucceed(b, err)
 	body := strings.Repeat("x", 200)
 	for i := range rows {
-		_, err := insert.Exec(name(i), i, body)
-		check(b, err)
+		_, err := insert.Exec(rowName(i), i, body)
+		mustSucceed(b, err)
 	}
-	check(b, insert.Close())
-	check(b, tx.Commit())
+	mustSucceed(b, insert.Close())
+	mustSucceed(b, tx.Commit())
 }
 
-func name(i int) string {
+func rowName(i int) string {
 	const letters = "abcdefghijklmnopqrstuvwxyz"
 	var n [8]byte
 	for j := range n {
@@ -61,9 +61,9 @@ func BenchmarkInsert(b *testing.B) {
 	for _, d := range databases {
 		b.Run(d.name, func(b *testing.B) {
 			db := d.open(b)
-			exec(b, db, schema)
+			mustExec(b, db, schema)
 			for b.Loop() {
-				fill(b, db, 10_000)
+				insertRows(b, db, 10_000)
 			}
 		})
 	}
@@ -74,9 +74,9 @@ func BenchmarkCommit(b *testing.B) {
 	for _, d := range databases {
 		b.Run(d.name, func(b *testing.B) {
 			db := d.open(b)
-			exec(b, db, schema)
+			mustExec(b, db, schema)
 			for b.Loop() {
-				fill(b, db, 1)
+				insertRows(b, db, 1)
 			}
 		})
 	}
@@ -89,15 +89,15 @@ func BenchmarkLookup(b *testing.B) {
 	for _, d := range databases {
 		b.Run(d.name, func(b *testing.B) {
 			db := d.open(b)
-			exec(b, db, schema)
-			fill(b, db, rows)
+			mustExec(b, db, schema)
+			insertRows(b, db, rows)
 			find, err := db.Prepare("SELECT n FROM t WHERE name = ?")
-			check(b, err)
+			mustSucceed(b, err)
 			defer find.Close()
 			rng := rand.New(rand.NewPCG(1, 1))
 			for b.Loop() {
 				var n int
-				check(b, find.QueryRow(name(rng.IntN(rows))).Scan(&n))
+				mustSucceed(b, find.QueryRow(rowName(rng.IntN(rows))).Scan(&n))
 			}
 		})
 	}
@@ -108,20 +108,20 @@ func BenchmarkUpdate(b *testing.B) {
 	for _, d := range databases {
 		b.Run(d.name, func(b *testing.B) {
 			db := d.open(b)
-			exec(b, db, schema)
-			fill(b, db, rows)
+			mustExec(b, db, schema)
+			insertRows(b, db, rows)
 			rng := rand.New(rand.NewPCG(1, 1))
 			for b.Loop() {
 				tx, err := db.Begin()
-				check(b, err)
+				mustSucceed(b, err)
 				update, err := tx.Prepare("UPDATE t SET n = n + 1 WHERE id = ?")
-				check(b, err)
+				mustSucceed(b, err)
 				for range 1000 {
 					_, err := update.Exec(1 + rng.IntN(rows))
-					check(b, err)
+					mustSucceed(b, err)
 				}
-				check(b, update.Close())
-				check(b, tx.Commit())
+				mustSucceed(b, update.Close())
+				mustSucceed(b, tx.Commit())
 			}
 		})
 	}

@@ -18,13 +18,13 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	if err := orders(context.Background(), dir); err != nil {
+	if err := recordOrders(context.Background(), dir); err != nil {
 		log.Fatal(err)
 	}
 	// Output: 2 orders over 42 pieces
 }
 
-func orders(ctx context.Context, dir string) error {
+func recordOrders(ctx context.Context, dir string) error {
 	key, err := secret.Random(32) // in an enclave it comes from the key service
 	if err != nil {
 		return err

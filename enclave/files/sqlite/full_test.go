@@ -24,20 +24,20 @@ func TestFull(t *testing.T) {
 	for name, params := range all {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := options(t, persisttest.NewFiles())
+			o := storeOptions(t, persisttest.NewFiles())
 			o.Limits.Store = 1 << 20
 			m, err := persist.Create(t.Context(), o)
-			check(t, err)
+			mustSucceed(t, err)
 			defer m.Close()
 			f, err := files.Open(t.Context(), m, files.Options{Delay: time.Hour})
-			check(t, err)
+			mustSucceed(t, err)
 			defer f.Close()
-			check(t, f.WriteFile("ballast", make([]byte, 200<<10), 0o600))
+			mustSucceed(t, f.WriteFile("ballast", make([]byte, 200<<10), 0o600))
 			db, err := sqlite.Open(f, "app.db", sqlite.Options{Params: params})
-			check(t, err)
+			mustSucceed(t, err)
 			defer db.Close()
 			db.SetMaxOpenConns(1)
-			exec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, pad BLOB)")
+			mustExec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, pad BLOB)")
 			insert := "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 20) INSERT INTO t(pad) SELECT randomblob(1000) FROM c"
 			rows := 0
 			for ; rows < 2000; rows += 20 {
@@ -48,15 +48,15 @@ func TestFull(t *testing.T) {
 			if !errors.Is(err, sqlite3.FULL) {
 				t.Fatalf("after %d rows: %v", rows, err)
 			}
-			if n := one[int](t, db, "SELECT count(*) FROM t"); n != rows {
+			if n := queryValue[int](t, db, "SELECT count(*) FROM t"); n != rows {
 				t.Errorf("%d rows, %d were acknowledged", n, rows)
 			}
-			check(t, f.Remove("ballast"))
-			exec(t, db, insert)
-			if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+			mustSucceed(t, f.Remove("ballast"))
+			mustExec(t, db, insert)
+			if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 				t.Errorf("integrity_check = %q, want ok", s)
 			}
-			if n := one[int](t, db, "SELECT count(*) FROM t"); n != rows+20 {
+			if n := queryValue[int](t, db, "SELECT count(*) FROM t"); n != rows+20 {
 				t.Errorf("%d rows, want %d", n, rows+20)
 			}
 		})
@@ -72,9 +72,9 @@ func TestDiskFailsOnce(t *testing.T) {
 			disk := persisttest.NewFiles()
 			f := newFS(t, disk)
 			db, err := sqlite.Open(f, "app.db", sqlite.Options{Params: modes[name]})
-			check(t, err)
+			mustSucceed(t, err)
 			db.SetMaxOpenConns(1)
-			exec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, pad BLOB)")
+			mustExec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, pad BLOB)")
 			disk.FailAt(step, false)
 			rows := 0
 			for range 6 {
@@ -86,12 +86,12 @@ func TestDiskFailsOnce(t *testing.T) {
 				}
 			}
 			disk.FailAt(0, false)
-			if _, err := f.Stat("."); err == nil { // the map goes on
+			if _, err := f.Stat("."); err == nil { // the map is still usable
 				survived++
-				if n := one[int](t, db, "SELECT count(*) FROM t"); n != rows {
+				if n := queryValue[int](t, db, "SELECT count(*) FROM t"); n != rows {
 					t.Errorf("%s, step %d: %d rows, %d were acknowledged", name, step, n, rows)
 				}
-				if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+				if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 					t.Errorf("%s, step %d: %s", name, step, s)
 				}
 			}

@@ -14,9 +14,9 @@ import (
 func TestNoIndexOnTheHost(t *testing.T) {
 	t.Parallel()
 	db := openDB(t, newFS(t, persisttest.NewFiles()), url.Values{"_pragma": {"busy_timeout(1000)"}})
-	exec(t, db, "CREATE TABLE t(n INT)")
-	if mode := one[string](t, db, "PRAGMA journal_mode=wal"); mode != "delete" {
+	mustExec(t, db, "CREATE TABLE t(n INT)")
+	if mode := queryValue[string](t, db, "PRAGMA journal_mode=wal"); mode != "delete" {
 		t.Errorf("journal_mode is %s", mode)
 	}
-	exec(t, db, "INSERT INTO t VALUES (1)")
+	mustExec(t, db, "INSERT INTO t VALUES (1)")
 }

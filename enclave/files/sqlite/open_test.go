@@ -27,13 +27,13 @@ func TestOpenOptions(t *testing.T) {
 	}
 	refuse := errors.New("refused")
 	db, err := sqlite.Open(f, "a", sqlite.Options{Init: func(*sqlite3.Conn) error { return refuse }})
-	check(t, err)
+	mustSucceed(t, err)
 	if err := db.Ping(); !errors.Is(err, refuse) {
 		t.Errorf("Init refused: %v", err)
 	}
-	check(t, db.Close())
+	mustSucceed(t, db.Close())
 
-	check(t, f.MkdirAll("odd ?&=%/dir", 0o700))
+	mustSucceed(t, f.MkdirAll("odd ?&=%/dir", 0o700))
 	db, err = sqlite.Open(f, "odd ?&=%/dir/ü #1.db", sqlite.Options{
 		Params: url.Values{"_pragma": {"cache_size(100)"}},
 		Init: func(c *sqlite3.Conn) error {
@@ -42,15 +42,15 @@ func TestOpenOptions(t *testing.T) {
 			})
 		},
 	})
-	check(t, err)
-	if n := one[int](t, db, "SELECT twice(21)"); n != 42 {
+	mustSucceed(t, err)
+	if n := queryValue[int](t, db, "SELECT twice(21)"); n != 42 {
 		t.Errorf("twice(21) = %d", n)
 	}
-	if n := one[int](t, db, "PRAGMA cache_size"); n != 100 {
+	if n := queryValue[int](t, db, "PRAGMA cache_size"); n != 100 {
 		t.Errorf("cache_size is %d", n)
 	}
-	exec(t, db, "CREATE TABLE t(n INT)")
-	check(t, db.Close())
+	mustExec(t, db, "CREATE TABLE t(n INT)")
+	mustSucceed(t, db.Close())
 	if i, err := f.Stat("odd ?&=%/dir/ü #1.db"); err != nil || i.Size() == 0 {
 		t.Errorf("the database is elsewhere: %v", err)
 	}
@@ -61,16 +61,16 @@ func TestCloseInUse(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())
 	db := openDB(t, f, url.Values{"_pragma": {"busy_timeout(1000)", "cache_size(4)"}})
-	exec(t, db, "CREATE TABLE t(n INT, pad BLOB)")
+	mustExec(t, db, "CREATE TABLE t(n INT, pad BLOB)")
 	tx, err := db.Begin()
-	check(t, err)
+	mustSucceed(t, err)
 	for range 20 { // more than the cache holds, so there is a journal to remove
 		_, err = tx.Exec("INSERT INTO t VALUES (1, randomblob(4000))")
-		check(t, err)
+		mustSucceed(t, err)
 	}
-	check(t, db.Close())
-	check(t, tx.Commit())
-	if n := one[int](t, openDB(t, f, nil), "SELECT count(*) FROM t"); n != 20 {
+	mustSucceed(t, db.Close())
+	mustSucceed(t, tx.Commit())
+	if n := queryValue[int](t, openDB(t, f, nil), "SELECT count(*) FROM t"); n != 20 {
 		t.Errorf("%d rows", n)
 	}
 	if _, err := f.Stat("app.db-journal"); !errors.Is(err, fs.ErrNotExist) {

@@ -17,19 +17,19 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-func options(t testing.TB, f persist.Files) persist.Options {
+func storeOptions(t testing.TB, f persist.Files) persist.Options {
 	t.Helper()
 	k, err := secret.New([]byte(strings.Repeat("k", 32)))
-	check(t, err)
+	mustSucceed(t, err)
 	return persist.Options{Files: f, Name: "store", Key: k, NoFreshnessUnsafe: true}
 }
 
 func newFS(t testing.TB, disk persist.Files) *files.FS {
 	t.Helper()
-	m, err := persist.Create(t.Context(), options(t, disk))
-	check(t, err)
+	m, err := persist.Create(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
 	f, err := files.Open(t.Context(), m, files.Options{Delay: time.Hour})
-	check(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { f.Close(); m.Close() })
 	return f
 }
@@ -37,27 +37,27 @@ func newFS(t testing.TB, disk persist.Files) *files.FS {
 func openDB(t testing.TB, f *files.FS, params url.Values) *sql.DB {
 	t.Helper()
 	db, err := sqlite.Open(f, "app.db", sqlite.Options{Params: params})
-	check(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { db.Close() })
 	return db
 }
 
-func check(t testing.TB, err error) {
+func mustSucceed(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-func exec(t testing.TB, db *sql.DB, query string, args ...any) {
+func mustExec(t testing.TB, db *sql.DB, query string, args ...any) {
 	t.Helper()
 	_, err := db.Exec(query, args...)
-	check(t, err)
+	mustSucceed(t, err)
 }
 
-func one[T any](t testing.TB, db *sql.DB, query string) (out T) {
+func queryValue[T any](t testing.TB, db *sql.DB, query string) (out T) {
 	t.Helper()
-	check(t, db.QueryRow(query).Scan(&out))
+	mustSucceed(t, db.QueryRow(query).Scan(&out))
 	return out
 }
 
@@ -73,21 +73,21 @@ func TestDatabase(t *testing.T) {
 			}
 			db := openDB(t, f, params)
 			db.SetMaxOpenConns(1)
-			if got := one[string](t, db, "PRAGMA journal_mode"); got != mode {
+			if got := queryValue[string](t, db, "PRAGMA journal_mode"); got != mode {
 				t.Fatalf("journal_mode is %s", got)
 			}
-			exec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)")
+			mustExec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, v TEXT)")
 			for i := range 20 {
-				exec(t, db, "INSERT INTO t(v) VALUES (?)", strings.Repeat(fmt.Sprint(i), 3000))
+				mustExec(t, db, "INSERT INTO t(v) VALUES (?)", strings.Repeat(fmt.Sprint(i), 3000))
 			}
-			exec(t, db, "VACUUM")
-			check(t, db.Close())
+			mustExec(t, db, "VACUUM")
+			mustSucceed(t, db.Close())
 			db = openDB(t, f, params)
 			db.SetMaxOpenConns(1)
-			if n := one[int](t, db, "SELECT count(*) FROM t"); n != 20 {
+			if n := queryValue[int](t, db, "SELECT count(*) FROM t"); n != 20 {
 				t.Fatalf("%d rows", n)
 			}
-			if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+			if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 				t.Fatalf("integrity_check = %q, want ok", s)
 			}
 		})
@@ -98,10 +98,10 @@ func TestConcurrentConnections(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())
 	db := openDB(t, f, nil)
-	exec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, who INT); CREATE TABLE sum(n INT); INSERT INTO sum VALUES (0)")
+	mustExec(t, db, "CREATE TABLE t(id INTEGER PRIMARY KEY, who INT); CREATE TABLE sum(n INT); INSERT INTO sum VALUES (0)")
 	const workers, each = 8, 25
 	sub, err := f.Dir(".")
-	check(t, err)
+	mustSucceed(t, err)
 	other := openDB(t, sub, nil) // the same file by another way
 	var wg sync.WaitGroup
 	for w := range workers {
@@ -133,10 +133,10 @@ func TestConcurrentConnections(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if n := one[int](t, db, "SELECT n FROM sum"); n != workers*each {
+	if n := queryValue[int](t, db, "SELECT n FROM sum"); n != workers*each {
 		t.Errorf("%d transactions, want %d", n, workers*each)
 	}
-	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+	if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 		t.Errorf("integrity_check = %q, want ok", s)
 	}
 }
@@ -148,8 +148,8 @@ var modes = map[string]url.Values{
 	"log":               {"_pragma": {"locking_mode(exclusive)", "journal_mode(wal)", "synchronous(full)"}},
 }
 
-// bank runs six transactions on two databases, or fewer if the disk fails. It returns how many were acknowledged.
-func bank(f *files.FS, params url.Values) (done int, err error) {
+// runTransactions runs six transactions on two databases, or fewer if the disk fails. It returns how many were acknowledged.
+func runTransactions(f *files.FS, params url.Values) (done int, err error) {
 	db, err := sqlite.Open(f, "a.db", sqlite.Options{Params: params})
 	if err != nil {
 		return 0, err
@@ -204,7 +204,7 @@ func TestPowerLoss(t *testing.T) {
 			disk := persisttest.NewFiles()
 			f := newFS(t, disk)
 			disk.FailAt(0, false)
-			if done, err := bank(f, params); err != nil || done != 6 {
+			if done, err := runTransactions(f, params); err != nil || done != 6 {
 				t.Fatalf("without faults, %d transactions committed, error %v; want 6", done, err)
 			}
 			steps, lost := disk.Ops(), 0
@@ -212,12 +212,12 @@ func TestPowerLoss(t *testing.T) {
 				disk := persisttest.NewFiles()
 				f := newFS(t, disk)
 				disk.FailAt(step, true)
-				done, err := bank(f, params)
+				done, err := runTransactions(f, params)
 				if err != nil {
 					lost++
 				}
 				rng := rand.New(rand.NewPCG(uint64(step), 1))
-				inspect(t, disk.Crash(rng.IntN), params, done, fmt.Sprintf("step %d of %d", step, steps))
+				checkAfterCrash(t, disk.Crash(rng.IntN), params, done, fmt.Sprintf("step %d of %d", step, steps))
 			}
 			if lost < 10 {
 				t.Errorf("only %d of %d power losses were felt", lost, steps)
@@ -227,34 +227,34 @@ func TestPowerLoss(t *testing.T) {
 	}
 }
 
-func inspect(t *testing.T, disk *persisttest.Files, params url.Values, done int, when string) {
+func checkAfterCrash(t *testing.T, disk *persisttest.Files, params url.Values, done int, when string) {
 	t.Helper()
-	m, err := persist.Open(t.Context(), options(t, disk))
-	check(t, err)
+	m, err := persist.Open(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
 	defer m.Close()
 	f, err := files.Open(t.Context(), m, files.Options{Delay: time.Hour})
-	check(t, err)
+	mustSucceed(t, err)
 	defer f.Close()
 	db, err := sqlite.Open(f, "a.db", sqlite.Options{Params: params})
-	check(t, err)
+	mustSucceed(t, err)
 	defer db.Close()
 	db.SetMaxOpenConns(1)
 	if _, err := db.Exec("ATTACH 'b.db' AS b"); err != nil {
 		t.Fatalf("%s: %v", when, err)
 	}
 	for _, check := range []string{"PRAGMA main.integrity_check", "PRAGMA b.integrity_check"} {
-		if s := one[string](t, db, check); s != "ok" {
+		if s := queryValue[string](t, db, check); s != "ok" {
 			t.Fatalf("%s: integrity_check = %q, want ok", when, s)
 		}
 	}
-	if one[int](t, db, "SELECT count(*) FROM b.sqlite_schema") == 0 {
+	if queryValue[int](t, db, "SELECT count(*) FROM b.sqlite_schema") == 0 {
 		if done > 0 {
 			t.Fatalf("%s: no tables after %d transactions", when, done)
 		}
 		return
 	}
 	var last, there sql.NullInt64
-	check(t, db.QueryRow("SELECT (SELECT max(n) FROM main.t), (SELECT max(n) FROM b.t)").Scan(&last, &there))
+	mustSucceed(t, db.QueryRow("SELECT (SELECT max(n) FROM main.t), (SELECT max(n) FROM b.t)").Scan(&last, &there))
 	if last.Int64 != int64(done) && last.Int64 != int64(done)+1 {
 		t.Fatalf("%s: transaction %d is the last, %d were acknowledged", when, last.Int64, done)
 	}
@@ -266,7 +266,7 @@ func inspect(t *testing.T, disk *persisttest.Files, params url.Values, done int,
 		t.Fatalf("%s: the other database has transaction %d, not %d", when, there.Int64, want)
 	}
 	var odd int
-	check(t, db.QueryRow("SELECT count(*) FROM (SELECT n FROM main.t GROUP BY n HAVING count(*) != 12)").Scan(&odd))
+	mustSucceed(t, db.QueryRow("SELECT count(*) FROM (SELECT n FROM main.t GROUP BY n HAVING count(*) != 12)").Scan(&odd))
 	if odd != 0 {
 		t.Fatalf("%s: %d transactions are there in part", when, odd)
 	}

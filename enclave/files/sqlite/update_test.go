@@ -26,30 +26,30 @@ import (
 
 // shop is an app with a map, and a database in a file system of the same map or of another.
 type shop struct {
-	m, own *persist.Map
-	fs     *files.FS
-	db     *sql.DB
+	m, fileMap *persist.Map
+	fs         *files.FS
+	db         *sql.DB
 }
 
 var whereFiles = map[string]bool{"in the map of the transaction": true, "in another map": false}
 
 func openShop(t testing.TB, disk persist.Files, same bool, open func(context.Context, persist.Options) (*persist.Map, error), params url.Values) *shop {
 	t.Helper()
-	m, err := open(t.Context(), options(t, disk))
-	check(t, err)
-	s := &shop{m: m, own: m}
+	m, err := open(t.Context(), storeOptions(t, disk))
+	mustSucceed(t, err)
+	s := &shop{m: m, fileMap: m}
 	o := files.Options{Prefix: []byte("files/"), Delay: time.Hour}
 	if !same {
-		other := options(t, disk)
+		other := storeOptions(t, disk)
 		other.Name = "files"
-		s.own, err = open(t.Context(), other)
-		check(t, err)
+		s.fileMap, err = open(t.Context(), other)
+		mustSucceed(t, err)
 		o.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return m, nil }, Key: []byte("ledger")}
 	}
-	s.fs, err = files.Open(t.Context(), s.own, o)
-	check(t, err)
+	s.fs, err = files.Open(t.Context(), s.fileMap, o)
+	mustSucceed(t, err)
 	s.db, err = sqlite.Open(s.fs, "app.db", sqlite.Options{Params: params})
-	check(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(s.close)
 	return s
 }
@@ -57,12 +57,12 @@ func openShop(t testing.TB, disk persist.Files, same bool, open func(context.Con
 func (s *shop) close() {
 	s.db.Close()
 	s.fs.Close()
-	s.own.Close()
+	s.fileMap.Close()
 	s.m.Close()
 }
 
-// within runs queries, each in a transaction of the database, in one transaction of the map.
-func (s *shop) within(t testing.TB, fail error, queries ...string) {
+// runInMapTransaction runs queries, each in a transaction of the database, in one transaction of the map.
+func (s *shop) runInMapTransaction(t testing.TB, fail error, queries ...string) {
 	t.Helper()
 	err := s.m.Update(t.Context(), func(tx *persist.Tx) error {
 		for _, query := range queries {
@@ -87,24 +87,24 @@ func TestUpdate(t *testing.T) {
 			t.Run(name+", "+mode, func(t *testing.T) {
 				t.Parallel()
 				s := openShop(t, persisttest.NewFiles(), same, persist.Create, url.Values{"_pragma": {"journal_mode(" + mode + ")", "busy_timeout(20)"}})
-				exec(t, s.db, "CREATE TABLE t(n INT); INSERT INTO t VALUES (1)")
+				mustExec(t, s.db, "CREATE TABLE t(n INT); INSERT INTO t VALUES (1)")
 				sum := func(want int) {
 					t.Helper()
-					if n := one[int](t, s.db, "SELECT sum(n) FROM t"); n != want {
+					if n := queryValue[int](t, s.db, "SELECT sum(n) FROM t"); n != want {
 						t.Fatalf("the sum is %d, want %d", n, want)
 					}
 				}
-				s.within(t, errHandler, "UPDATE t SET n = 20", "CREATE TABLE undone(a INT)", "INSERT INTO undone VALUES (1)")
+				s.runInMapTransaction(t, errHandler, "UPDATE t SET n = 20", "CREATE TABLE undone(a INT)", "INSERT INTO undone VALUES (1)")
 				sum(1)
-				exec(t, s.db, "CREATE TABLE other(b INT)") // with the number that the undone table had
-				exec(t, s.db, "INSERT INTO other(b) VALUES (1)")
+				mustExec(t, s.db, "CREATE TABLE other(b INT)") // with the number that the undone table had
+				mustExec(t, s.db, "INSERT INTO other(b) VALUES (1)")
 
 				outside, err := s.db.Conn(t.Context())
-				check(t, err)
+				mustSucceed(t, err)
 				defer outside.Close()
-				check(t, s.m.Update(t.Context(), func(tx *persist.Tx) error {
+				mustSucceed(t, s.m.Update(t.Context(), func(tx *persist.Tx) error {
 					for range 3 {
-						check(t, sqlite.Update(t.Context(), tx, s.db, func(q *sql.Tx) error {
+						mustSucceed(t, sqlite.Update(t.Context(), tx, s.db, func(q *sql.Tx) error {
 							_, err := q.Exec("UPDATE t SET n = n * 10")
 							return err
 						}))
@@ -119,16 +119,16 @@ func TestUpdate(t *testing.T) {
 					}
 					if !same {
 						if _, err := outside.ExecContext(t.Context(), "UPDATE t SET n = 7"); err == nil {
-							t.Error("somebody else writes before the transaction has ended")
+							t.Error("another connection wrote before the transaction has ended")
 						}
 					}
 					return nil
 				}))
 				sum(1000)
 				_, err = outside.ExecContext(t.Context(), "UPDATE t SET n = n + 1")
-				check(t, err)
+				mustSucceed(t, err)
 				sum(1001)
-				if got := one[string](t, s.db, "PRAGMA journal_mode"); got != mode {
+				if got := queryValue[string](t, s.db, "PRAGMA journal_mode"); got != mode {
 					t.Errorf("the journal mode is %s afterwards", got)
 				}
 
@@ -137,11 +137,11 @@ func TestUpdate(t *testing.T) {
 				}
 				// This change is larger than the cache, and too large to commit without a journal.
 				const large = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 900) INSERT INTO t SELECT randomblob(10000) FROM c"
-				s.within(t, errHandler, large)
+				s.runInMapTransaction(t, errHandler, large)
 				sum(1001)
-				s.within(t, nil, large, "DELETE FROM t WHERE typeof(n) = 'blob'")
+				s.runInMapTransaction(t, nil, large, "DELETE FROM t WHERE typeof(n) = 'blob'")
 				sum(1001)
-				if s := one[string](t, s.db, "PRAGMA integrity_check"); s != "ok" {
+				if s := queryValue[string](t, s.db, "PRAGMA integrity_check"); s != "ok" {
 					t.Errorf("integrity_check = %q, want ok", s)
 				}
 			})
@@ -153,7 +153,7 @@ func TestUpdate(t *testing.T) {
 func TestUpdateTooLarge(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
-	exec(t, s.db, "CREATE TABLE t(n); INSERT INTO t VALUES (1)")
+	mustExec(t, s.db, "CREATE TABLE t(n); INSERT INTO t VALUES (1)")
 	err := s.m.Update(t.Context(), func(tx *persist.Tx) error {
 		err := sqlite.Update(t.Context(), tx, s.db, func(q *sql.Tx) error {
 			_, err := q.Exec("WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 1700) INSERT INTO t SELECT randomblob(10000) FROM c")
@@ -167,7 +167,7 @@ func TestUpdateTooLarge(t *testing.T) {
 	if !errors.Is(err, persist.ErrTooLarge) {
 		t.Errorf("the map's transaction = %v, want ErrTooLarge", err)
 	}
-	if n := one[int](t, s.db, "SELECT count(*) FROM t"); n != 1 {
+	if n := queryValue[int](t, s.db, "SELECT count(*) FROM t"); n != 1 {
 		t.Errorf("%d rows", n)
 	}
 }
@@ -176,9 +176,9 @@ func TestUpdateTooLarge(t *testing.T) {
 func TestUpdateAndReaders(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
-	exec(t, s.db, "CREATE TABLE t(n INT); INSERT INTO t VALUES (1), (2)")
+	mustExec(t, s.db, "CREATE TABLE t(n INT); INSERT INTO t VALUES (1), (2)")
 	rows, err := s.db.Query("SELECT n FROM t")
-	check(t, err)
+	mustSucceed(t, err)
 	if !rows.Next() {
 		t.Fatalf("the query returned no row: %v", rows.Err())
 	}
@@ -193,8 +193,8 @@ func TestUpdateAndReaders(t *testing.T) {
 		t.Error("the database changes while somebody reads it")
 	}
 	go rows.Close()
-	check(t, update(t.Context()))
-	if n := one[int](t, s.db, "SELECT sum(n) FROM t"); n != 5 {
+	mustSucceed(t, update(t.Context()))
+	if n := queryValue[int](t, s.db, "SELECT sum(n) FROM t"); n != 5 {
 		t.Errorf("the sum is %d", n)
 	}
 }
@@ -207,13 +207,13 @@ func TestUpdateAfterPowerLoss(t *testing.T) {
 	const fill = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 40) INSERT INTO t SELECT randomblob(2000) FROM c"
 	begin := func(disk *persisttest.Files) *shop {
 		s := openShop(t, disk, true, persist.Create, params)
-		exec(t, s.db, "CREATE TABLE t(n)")
-		exec(t, s.db, fill)
+		mustExec(t, s.db, "CREATE TABLE t(n)")
+		mustExec(t, s.db, fill)
 		return s
 	}
 	life := func(s *shop) {
 		tx, err := s.db.Begin()
-		check(t, err)
+		mustSucceed(t, err)
 		defer tx.Rollback()
 		if _, err := tx.Exec("UPDATE t SET n = randomblob(2000)"); err != nil {
 			return
@@ -237,11 +237,11 @@ func TestUpdateAfterPowerLoss(t *testing.T) {
 		if i, err := after.fs.Stat("app.db-journal"); err == nil && i.Size() > 0 {
 			journals++
 		}
-		after.within(t, nil, "INSERT INTO t VALUES (1)")
-		if n := one[int](t, after.db, "SELECT count(*) FROM t"); n != 41 && n != 1 {
+		after.runInMapTransaction(t, nil, "INSERT INTO t VALUES (1)")
+		if n := queryValue[int](t, after.db, "SELECT count(*) FROM t"); n != 41 && n != 1 {
 			t.Errorf("step %d: %d rows", step, n)
 		}
-		if s := one[string](t, after.db, "PRAGMA integrity_check"); s != "ok" {
+		if s := queryValue[string](t, after.db, "PRAGMA integrity_check"); s != "ok" {
 			t.Errorf("step %d: %s", step, s)
 		}
 		after.close()
@@ -256,23 +256,23 @@ func TestUpdateRefuses(t *testing.T) {
 	t.Parallel()
 	s := openShop(t, persisttest.NewFiles(), true, persist.Create, url.Values{"_pragma": {"locking_mode(exclusive)", "journal_mode(wal)"}})
 	s.db.SetMaxOpenConns(1)
-	exec(t, s.db, "CREATE TABLE t(n INT)")
+	mustExec(t, s.db, "CREATE TABLE t(n INT)")
 	err := s.m.Update(t.Context(), func(tx *persist.Tx) error {
 		if err := sqlite.Update(t.Context(), tx, s.db, func(*sql.Tx) error { return nil }); err == nil {
 			t.Error("a database with a log takes part")
 		}
 		in, err := s.fs.In(tx)
-		check(t, err)
+		mustSucceed(t, err)
 		db, err := sqlite.Open(in, "b.db", sqlite.Options{})
-		check(t, err)
+		mustSucceed(t, err)
 		defer db.Close()
 		if err := db.Ping(); err == nil {
 			t.Error("a database opens in a file system that ends with the transaction, and knows nothing of other connections")
 		}
 		return nil
 	})
-	check(t, err)
-	exec(t, s.db, "INSERT INTO t VALUES (1)")
+	mustSucceed(t, err)
+	mustExec(t, s.db, "INSERT INTO t VALUES (1)")
 }
 
 // customer sends messages to a shop, as clients do.
@@ -282,24 +282,24 @@ type customer struct {
 	last mail.Heading
 }
 
-// send reports whether the message was accepted, and whether that outcome is known.
-func (c *customer) send(t testing.TB, box *mailbox.Box, body string) (taken, known bool) {
+// sendOrder reports whether the message was accepted, and whether that outcome is known.
+func (c *customer) sendOrder(t testing.TB, box *mailbox.Box, body string) (taken, known bool) {
 	t.Helper()
 	h := mail.NewHeading("order")
 	if c.last.Sequence > 0 {
 		h = c.last.Next()
 	}
 	var contents, out bytes.Buffer
-	check(t, wire.Write(&contents, &wire.Front{At: time.Now().Unix()}))
+	mustSucceed(t, wire.Write(&contents, &wire.Front{At: time.Now().Unix()}))
 	letter, answers, err := c.Seal(c.to.Recipient(), []byte(wire.LetterInfo), h, append(contents.Bytes(), body...))
-	check(t, err)
+	mustSucceed(t, err)
 	if err := box.Deliver(t.Context(), bytes.NewReader(letter), &out); err != nil {
 		return false, false
 	}
 	answer, err := answers.Open(&out)
-	check(t, err)
+	mustSucceed(t, err)
 	reply, err := wire.ReadReply(answer)
-	check(t, err)
+	mustSucceed(t, err)
 	if reply.Code == wire.OK {
 		c.last = h
 	}
@@ -310,8 +310,8 @@ func (c *customer) send(t testing.TB, box *mailbox.Box, body string) (taken, kno
 // then have the same messages: each acknowledged one, perhaps one with an unknown outcome, and none that failed.
 func TestLetterPowerLoss(t *testing.T) {
 	t.Parallel()
-	key, err := mail.NewIdentity(options(t, nil).Key)
-	check(t, err)
+	key, err := mail.NewIdentity(storeOptions(t, nil).Key)
+	mustSucceed(t, err)
 	for name, same := range whereFiles {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -326,13 +326,13 @@ func TestLetterPowerLoss(t *testing.T) {
 					return errors.Join(tx.Put([]byte("order"), l.Body), f.WriteFile("order", l.Body, 0o600),
 						sqlite.Update(ctx, tx, s.db, func(q *sql.Tx) error { _, err := q.Exec("INSERT INTO t VALUES (?)", string(l.Body)); return err }))
 				}}}})
-				check(t, err)
+				mustSucceed(t, err)
 				defer box.Close()
 				sender, err := mail.NewRandomSender()
-				check(t, err)
+				mustSucceed(t, err)
 				c := &customer{Sender: sender, to: key}
 				for n := 1; n <= letters; n++ {
-					switch taken, known := c.send(t, box, fmt.Sprint(n)); {
+					switch taken, known := c.sendOrder(t, box, fmt.Sprint(n)); {
 					case !known:
 						return n - 1, n
 					case !taken:
@@ -343,7 +343,7 @@ func TestLetterPowerLoss(t *testing.T) {
 			}
 			begin := func(disk *persisttest.Files) *shop {
 				s := openShop(t, disk, same, persist.Create, nil)
-				exec(t, s.db, "CREATE TABLE t(n INT)")
+				mustExec(t, s.db, "CREATE TABLE t(n INT)")
 				return s
 			}
 			disk := persisttest.NewFiles()
@@ -361,12 +361,12 @@ func TestLetterPowerLoss(t *testing.T) {
 					least, most := day(s)
 					after := openShop(t, disk.Crash(rand.New(rand.NewPCG(uint64(step), 1)).IntN), same, persist.Open, nil)
 					var entry []byte
-					check(t, after.m.View(t.Context(), func(tx *persist.Tx) (err error) { entry, _, err = tx.Get([]byte("order")); return err }))
+					mustSucceed(t, after.m.View(t.Context(), func(tx *persist.Tx) (err error) { entry, _, err = tx.Get([]byte("order")); return err }))
 					file, err := after.fs.ReadFile("order")
 					if err != nil && !errors.Is(err, fs.ErrNotExist) {
 						t.Fatalf("read the order file after the crash: %v, want success or ErrNotExist", err)
 					}
-					rows := one[int](t, after.db, "SELECT count(*) FROM t")
+					rows := queryValue[int](t, after.db, "SELECT count(*) FROM t")
 					want := ""
 					if rows > 0 {
 						want = fmt.Sprint(rows)
@@ -399,20 +399,20 @@ func TestUpdateAfterWaiting(t *testing.T) {
 			return other.Commit() == nil
 		})
 	}})
-	check(t, err)
+	mustSucceed(t, err)
 	defer db.Close()
-	exec(t, db, "CREATE TABLE t(n)")
+	mustExec(t, db, "CREATE TABLE t(n)")
 	other, err = db.BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelSerializable})
-	check(t, err)
+	mustSucceed(t, err)
 	_, err = other.Exec("WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 40) INSERT INTO t SELECT randomblob(2000) FROM c")
-	check(t, err)
-	check(t, s.m.Update(t.Context(), func(tx *persist.Tx) error {
+	mustSucceed(t, err)
+	mustSucceed(t, s.m.Update(t.Context(), func(tx *persist.Tx) error {
 		return sqlite.Update(t.Context(), tx, db, func(q *sql.Tx) error { _, err := q.Exec("INSERT INTO t VALUES (1)"); return err })
 	}))
-	if n := one[int](t, db, "SELECT count(*) FROM t"); n != 41 || waited != 1 {
+	if n := queryValue[int](t, db, "SELECT count(*) FROM t"); n != 41 || waited != 1 {
 		t.Errorf("%d rows, after waiting %d times", n, waited)
 	}
-	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+	if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 		t.Errorf("integrity_check = %q, want ok", s)
 	}
 }
@@ -422,11 +422,11 @@ func TestUpdateAfterWaiting(t *testing.T) {
 func TestUpdateWithCanceledContext(t *testing.T) {
 	t.Parallel()
 	for name, late := range map[string]bool{"it rolls back before": false, "it rolls back after": true} {
-		t.Run(name, func(t *testing.T) { t.Parallel(); givesUp(t, late) })
+		t.Run(name, func(t *testing.T) { t.Parallel(); testCanceledUpdate(t, late) })
 	}
 }
 
-func givesUp(t *testing.T, late bool) {
+func testCanceledUpdate(t *testing.T, late bool) {
 	s := openShop(t, persisttest.NewFiles(), false, persist.Create, nil)
 	rolledBack := make(chan struct{}, 100)
 	db, err := sqlite.Open(s.fs, "db", sqlite.Options{
@@ -436,26 +436,26 @@ func givesUp(t *testing.T, late bool) {
 			return nil
 		},
 	})
-	check(t, err)
+	mustSucceed(t, err)
 	defer db.Close()
-	exec(t, db, "CREATE TABLE t(n)")
-	exec(t, db, "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 40) INSERT INTO t SELECT randomblob(2000) FROM c")
+	mustExec(t, db, "CREATE TABLE t(n)")
+	mustExec(t, db, "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM c WHERE i < 40) INSERT INTO t SELECT randomblob(2000) FROM c")
 	outside, err := db.Conn(t.Context())
-	check(t, err)
-	check(t, s.m.Update(t.Context(), func(tx *persist.Tx) error {
-		check(t, sqlite.Update(t.Context(), tx, db, func(q *sql.Tx) error {
+	mustSucceed(t, err)
+	mustSucceed(t, s.m.Update(t.Context(), func(tx *persist.Tx) error {
+		mustSucceed(t, sqlite.Update(t.Context(), tx, db, func(q *sql.Tx) error {
 			_, err := q.Exec("UPDATE t SET n = randomblob(2000)")
 			return err
 		}))
 		ctx, hangUp := context.WithCancel(t.Context())
 		err := sqlite.Update(ctx, tx, db, func(q *sql.Tx) error {
 			_, err := q.Exec("DELETE FROM t WHERE n != 1")
-			check(t, err)
+			mustSucceed(t, err)
 			if late { // an open row delays the rollback of package sql
 				rows, err := q.Query("SELECT 'a row'")
-				check(t, err)
+				mustSucceed(t, err)
 				if rows.Next() {
-					check(t, rows.Scan(new(sql.RawBytes)))
+					mustSucceed(t, rows.Scan(new(sql.RawBytes)))
 				}
 				go func() {
 					select {
@@ -475,18 +475,18 @@ func givesUp(t *testing.T, late bool) {
 			t.Errorf("Update = %v, want the handler's error", err)
 		}
 		if _, err := outside.ExecContext(t.Context(), "BEGIN IMMEDIATE"); err == nil {
-			t.Error("somebody else writes before the transaction has ended")
+			t.Error("another connection wrote before the transaction has ended")
 		}
 		return nil
 	}))
-	if n := one[int](t, db, "SELECT count(*) FROM t"); n != 40 {
+	if n := queryValue[int](t, db, "SELECT count(*) FROM t"); n != 40 {
 		t.Errorf("%d rows", n)
 	}
-	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+	if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 		t.Errorf("integrity_check = %q, want ok", s)
 	}
-	check(t, errors.Join(outside.Close(), db.Close(), s.fs.Remove("db"), s.fs.Sync()))
-	check(t, s.own.View(t.Context(), func(tx *persist.Tx) error {
+	mustSucceed(t, errors.Join(outside.Close(), db.Close(), s.fs.Remove("db"), s.fs.Sync()))
+	mustSucceed(t, s.fileMap.View(t.Context(), func(tx *persist.Tx) error {
 		if n, err := tx.Len(); err != nil || n > 3 { // the file system's own, its root, and perhaps what the last commit has left
 			t.Errorf("the database was removed, and %d records are left, %v: somebody still has it open", n, err)
 		}

@@ -17,14 +17,14 @@ func TestReadersBesideAWriter(t *testing.T) {
 	t.Parallel()
 	f := newFS(t, persisttest.NewFiles())
 	db := openDB(t, f, url.Values{"_pragma": {"busy_timeout(60000)", "journal_mode(wal)"}, "_txlock": {"immediate"}})
-	if got := one[string](t, db, "PRAGMA journal_mode"); got != "wal" {
+	if got := queryValue[string](t, db, "PRAGMA journal_mode"); got != "wal" {
 		t.Fatalf("journal_mode is %s", got)
 	}
-	exec(t, db, "CREATE TABLE t(n INT); INSERT INTO t VALUES (0)")
+	mustExec(t, db, "CREATE TABLE t(n INT); INSERT INTO t VALUES (0)")
 	reader, err := db.BeginTx(t.Context(), &sql.TxOptions{ReadOnly: true})
-	check(t, err)
+	mustSucceed(t, err)
 	var n int
-	check(t, reader.QueryRow("SELECT n FROM t").Scan(&n))
+	mustSucceed(t, reader.QueryRow("SELECT n FROM t").Scan(&n))
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
@@ -37,15 +37,15 @@ func TestReadersBesideAWriter(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	check(t, reader.QueryRow("SELECT n FROM t").Scan(&n))
+	mustSucceed(t, reader.QueryRow("SELECT n FROM t").Scan(&n))
 	if n != 0 {
 		t.Errorf("the reader sees %d", n)
 	}
-	check(t, reader.Rollback())
-	if n := one[int](t, db, "SELECT n FROM t"); n != 100 {
+	mustSucceed(t, reader.Rollback())
+	if n := queryValue[int](t, db, "SELECT n FROM t"); n != 100 {
 		t.Errorf("%d commits, want 100", n)
 	}
-	if s := one[string](t, db, "PRAGMA integrity_check"); s != "ok" {
+	if s := queryValue[string](t, db, "PRAGMA integrity_check"); s != "ok" {
 		t.Errorf("integrity_check = %q, want ok", s)
 	}
 }
