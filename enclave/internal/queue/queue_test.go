@@ -31,7 +31,7 @@ func TestTake(t *testing.T) {
 		for range 5 {
 			wg.Go(func() {
 				if _, err := Take(hurried, d, work); !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("gave up before its turn: %v", err)
+					t.Errorf("Take with a deadline in the queue = %v, want DeadlineExceeded", err)
 				}
 			})
 		}

@@ -10,7 +10,7 @@ import (
 	"testing/iotest"
 )
 
-func box(t testing.TB, key byte) *Box {
+func newTestBox(t testing.TB, key byte) *Box {
 	t.Helper()
 	b, err := NewBox(bytes.Repeat([]byte{key}, 32))
 	if err != nil {
@@ -19,13 +19,13 @@ func box(t testing.TB, key byte) *Box {
 	return b
 }
 
-// write returns a stream: a padded one if size is not nil.
-func write(t testing.TB, key byte, size func(int64) int64, plain []byte) []byte {
+// encryptStream returns a stream: a padded one if size is not nil.
+func encryptStream(t testing.TB, key byte, size func(int64) int64, plain []byte) []byte {
 	t.Helper()
 	var out bytes.Buffer
-	w := NewWriter(&out, box(t, key))
+	w := NewWriter(&out, newTestBox(t, key))
 	if size != nil {
-		w = NewPaddedWriter(&out, box(t, key), size)
+		w = NewPaddedWriter(&out, newTestBox(t, key), size)
 	}
 	for piece := range slices.Chunk(plain, 50_000) {
 		if _, err := w.Write(piece); err != nil {
@@ -41,13 +41,13 @@ func write(t testing.TB, key byte, size func(int64) int64, plain []byte) []byte 
 	return out.Bytes()
 }
 
-func read(t testing.TB, key byte, padded bool, sealed []byte) ([]byte, error) {
-	return io.ReadAll(NewReader(iotest.HalfReader(bytes.NewReader(sealed)), box(t, key), padded, func(err error) error { return err }))
+func decryptStream(t testing.TB, key byte, padded bool, sealed []byte) ([]byte, error) {
+	return io.ReadAll(NewReader(iotest.HalfReader(bytes.NewReader(sealed)), newTestBox(t, key), padded, func(err error) error { return err }))
 }
 
-func exact(n int64) int64 { return n }
+func exactSize(n int64) int64 { return n }
 
-func content(n int) []byte {
+func makePlaintext(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
 		b[i] = byte(i*7 + i>>16 + 1)
@@ -59,8 +59,8 @@ func content(n int) []byte {
 func TestFormat(t *testing.T) {
 	t.Parallel()
 	for want, got := range map[string][]byte{
-		"dab8f3ea3ef26e30fc32b95c934da8a9a26318":             write(t, 1, nil, []byte("abc")),
-		"bbda9084bd5c1a2209d26fa8cfd8082ac7664b57ae706e01cc": write(t, 1, func(int64) int64 { return 9 }, []byte("abc")),
+		"dab8f3ea3ef26e30fc32b95c934da8a9a26318":             encryptStream(t, 1, nil, []byte("abc")),
+		"bbda9084bd5c1a2209d26fa8cfd8082ac7664b57ae706e01cc": encryptStream(t, 1, func(int64) int64 { return 9 }, []byte("abc")),
 	} {
 		if hex.EncodeToString(got) != want {
 			t.Errorf("%x, want %s", got, want)
@@ -71,19 +71,19 @@ func TestFormat(t *testing.T) {
 func TestStreams(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{0, 1, ChunkSize - 4, ChunkSize - 1, ChunkSize, ChunkSize + 1, 2 * ChunkSize, 2*ChunkSize + 7} {
-		plain := content(n)
-		sealed := write(t, 1, nil, plain)
-		if all := box(t, 1).SealAll(nil, plain); !bytes.Equal(all, sealed) {
+		plain := makePlaintext(n)
+		sealed := encryptStream(t, 1, nil, plain)
+		if all := newTestBox(t, 1).SealAll(nil, plain); !bytes.Equal(all, sealed) {
 			t.Errorf("%d bytes: SealAll makes another stream than a writer", n)
 		}
-		if got, err := read(t, 1, false, sealed); err != nil || !bytes.Equal(got, plain) {
+		if got, err := decryptStream(t, 1, false, sealed); err != nil || !bytes.Equal(got, plain) {
 			t.Errorf("%d bytes: %d, %v", n, len(got), err)
 		}
-		if got, err := box(t, 1).OpenAll(nil, sealed); err != nil || !bytes.Equal(got, plain) {
+		if got, err := newTestBox(t, 1).OpenAll(nil, sealed); err != nil || !bytes.Equal(got, plain) {
 			t.Errorf("%d bytes at once: %d, %v", n, len(got), err)
 		}
-		for _, size := range []func(int64) int64{exact, func(int64) int64 { return 3 * ChunkSize }, func(n int64) int64 { return n + ChunkSize }, func(int64) int64 { return -1 }} {
-			if got, err := read(t, 1, true, write(t, 1, size, plain)); err != nil || !bytes.Equal(got, plain) {
+		for _, size := range []func(int64) int64{exactSize, func(int64) int64 { return 3 * ChunkSize }, func(n int64) int64 { return n + ChunkSize }, func(int64) int64 { return -1 }} {
+			if got, err := decryptStream(t, 1, true, encryptStream(t, 1, size, plain)); err != nil || !bytes.Equal(got, plain) {
 				t.Errorf("%d bytes with padding: %d, %v", n, len(got), err)
 			}
 		}
@@ -94,9 +94,9 @@ func TestStreams(t *testing.T) {
 func TestChangedStreams(t *testing.T) {
 	t.Parallel()
 	const whole = ChunkSize + Overhead
-	plain := content(3*ChunkSize - 10)
-	for _, size := range []func(int64) int64{nil, exact} {
-		s, other := write(t, 1, size, plain), write(t, 2, size, plain)
+	plain := makePlaintext(3*ChunkSize - 10)
+	for _, size := range []func(int64) int64{nil, exactSize} {
+		s, other := encryptStream(t, 1, size, plain), encryptStream(t, 2, size, plain)
 		changed := slices.Clone(s)
 		changed[whole] ^= 1
 		for name, c := range map[string]struct {
@@ -118,12 +118,12 @@ func TestChangedStreams(t *testing.T) {
 			"an end behind the end":      {slices.Concat(s, s[2*whole:]), ErrDamaged},
 			"another key for everything": {other, ErrDamaged},
 		} {
-			got, err := read(t, 1, size != nil, c.sealed)
+			got, err := decryptStream(t, 1, size != nil, c.sealed)
 			if !errors.Is(err, c.want) || errors.Is(err, ErrCut) != (c.want == ErrCut) || !bytes.HasPrefix(plain, got) {
 				t.Errorf("%s: %d bytes, %v", name, len(got), err)
 			}
 			if size == nil {
-				if got, all := box(t, 1).OpenAll(nil, c.sealed); got != nil || all == nil || all.Error() != err.Error() {
+				if got, all := newTestBox(t, 1).OpenAll(nil, c.sealed); got != nil || all == nil || all.Error() != err.Error() {
 					t.Errorf("%s, at once: %d bytes, %v", name, len(got), all)
 				}
 			}
@@ -134,9 +134,9 @@ func TestChangedStreams(t *testing.T) {
 // Only an empty stream may end in an empty chunk. Otherwise a stream would have two encodings.
 func TestEmptyLastChunkIsRejected(t *testing.T) {
 	t.Parallel()
-	b := box(t, 1)
-	sealed := b.Seal(b.Seal(nil, content(ChunkSize), false), nil, true)
-	if _, err := box(t, 1).OpenAll(nil, sealed); !errors.Is(err, ErrDamaged) {
+	b := newTestBox(t, 1)
+	sealed := b.Seal(b.Seal(nil, makePlaintext(ChunkSize), false), nil, true)
+	if _, err := newTestBox(t, 1).OpenAll(nil, sealed); !errors.Is(err, ErrDamaged) {
 		t.Errorf("OpenAll with an empty last chunk = %v, want ErrDamaged", err)
 	}
 }
@@ -144,8 +144,8 @@ func TestEmptyLastChunkIsRejected(t *testing.T) {
 func TestBrokenSource(t *testing.T) {
 	t.Parallel()
 	broken := errors.New("broken")
-	s := write(t, 1, nil, content(2*ChunkSize))
-	r := NewReader(io.MultiReader(bytes.NewReader(s[:len(s)-9]), iotest.ErrReader(broken)), box(t, 1), false, func(err error) error { return errors.Join(err) })
+	s := encryptStream(t, 1, nil, makePlaintext(2*ChunkSize))
+	r := NewReader(io.MultiReader(bytes.NewReader(s[:len(s)-9]), iotest.ErrReader(broken)), newTestBox(t, 1), false, func(err error) error { return errors.Join(err) })
 	if got, err := io.ReadAll(r); !errors.Is(err, broken) || errors.Is(err, ErrDamaged) || len(got) != ChunkSize {
 		t.Errorf("%d bytes, %v", len(got), err)
 	}
@@ -160,15 +160,15 @@ func FuzzPadding(f *testing.F) {
 		if len(plain) > ChunkSize {
 			return
 		}
-		got, err := read(t, 1, true, box(t, 1).Seal(nil, plain, true))
+		got, err := decryptStream(t, 1, true, newTestBox(t, 1).Seal(nil, plain, true))
 		if err != nil {
 			if !errors.Is(err, ErrPadding) || len(got) != 0 {
 				t.Fatalf("%d bytes, %v", len(got), err)
 			}
 			return
 		}
-		again := write(t, 1, func(int64) int64 { return int64(len(plain)) }, got)
-		if p, err := box(t, 1).Open(nil, again, true); err != nil || !bytes.Equal(p, plain) {
+		again := encryptStream(t, 1, func(int64) int64 { return int64(len(plain)) }, got)
+		if p, err := newTestBox(t, 1).Open(nil, again, true); err != nil || !bytes.Equal(p, plain) {
 			t.Fatalf("%x and %x are the same contents", p, plain)
 		}
 	})
