@@ -23,7 +23,7 @@ import (
 
 var suites = []Suite{X25519, P256, MLKEM768X25519}
 
-func must[T any](t testing.TB) func(T, error) T {
+func mustGet[T any](t testing.TB) func(T, error) T {
 	return func(v T, err error) T {
 		t.Helper()
 		if err != nil {
@@ -35,12 +35,12 @@ func must[T any](t testing.TB) func(T, error) T {
 
 func identityOf(t testing.TB, s Suite) *Identity {
 	t.Helper()
-	return must[*Identity](t)(NewIdentityOf(s, must[secret.Key](t)(secret.Random(32))))
+	return mustGet[*Identity](t)(NewIdentityOf(s, mustGet[secret.Key](t)(secret.Random(32))))
 }
 
-func sender(t testing.TB) *Sender {
+func newTestSender(t testing.TB) *Sender {
 	t.Helper()
-	return must[*Sender](t)(NewRandomSender())
+	return mustGet[*Sender](t)(NewRandomSender())
 }
 
 func letterOf(t testing.TB, s *Sender, to *Identity, h Heading, body string) ([]byte, *Answers) {
@@ -63,9 +63,9 @@ func openLetter(id *Identity, letter []byte) (*Letter, []byte, error) {
 
 func TestLettersAndAnswers(t *testing.T) {
 	t.Parallel()
-	p256 := must[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	p256 := mustGet[*ecdsa.PrivateKey](t)(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	for _, suite := range suites {
-		for name, from := range map[string]*Sender{"ed25519": sender(t), "p256": must[*Sender](t)(NewSender(p256))} {
+		for name, from := range map[string]*Sender{"ed25519": newTestSender(t), "p256": mustGet[*Sender](t)(NewSender(p256))} {
 			id := identityOf(t, suite)
 			h := NewHeading("orders")
 			h.Envelope = []byte("to the second floor")
@@ -87,10 +87,10 @@ func TestLettersAndAnswers(t *testing.T) {
 				t.Fatalf("%v from %s: heading = %+v, want %+v", suite, name, l.Heading, h)
 			}
 			// Both sides are started again before there is an answer.
-			back := must[*ReturnAddress](t)(ParseReturnAddress(l.ReturnAddress().Bytes()))
-			answers = must[*Answers](t)(ParseAnswers(must[[]byte](t)(answers.Bytes())))
+			back := mustGet[*ReturnAddress](t)(ParseReturnAddress(l.ReturnAddress().Bytes()))
+			answers = mustGet[*Answers](t)(ParseAnswers(mustGet[[]byte](t)(answers.Bytes())))
 			for number, want := range []string{"one is broken", strings.Repeat("long ", 40_000)} {
-				answer := must[[]byte](t)(back.Seal([]byte("back"), uint64(number+1), []byte(want)))
+				answer := mustGet[[]byte](t)(back.Seal([]byte("back"), uint64(number+1), []byte(want)))
 				a, err := answers.Open(bytes.NewReader(answer))
 				if err != nil || string(a.Envelope) != "back" {
 					t.Fatalf("%v: answer: %v", suite, err)
@@ -105,11 +105,11 @@ func TestLettersAndAnswers(t *testing.T) {
 
 func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 	t.Parallel()
-	id, from := identityOf(t, X25519), sender(t)
+	id, from := identityOf(t, X25519), newTestSender(t)
 	h := NewHeading("orders")
 	h.Envelope = []byte("envelope")
 	var out bytes.Buffer
-	w := must[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, h, Fixed(600)))
+	w := mustGet[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, h, Fixed(600)))
 	if _, err := w.Write([]byte("body")); err != nil {
 		t.Fatal(err)
 	}
@@ -121,8 +121,8 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer := must[[]byte](t)(l.ReturnAddress().sealPadded([]byte("envelope"), 1, []byte("answer"), Fixed(100)))
-	state := must[[]byte](t)(answers.Bytes())
+	answer := mustGet[[]byte](t)(l.ReturnAddress().sealPadded([]byte("envelope"), 1, []byte("answer"), Fixed(100)))
+	state := mustGet[[]byte](t)(answers.Bytes())
 	for i := range letter {
 		bad := slices.Clone(letter)
 		bad[i] ^= 0x81
@@ -133,7 +133,7 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 	for i := range answer {
 		bad := slices.Clone(answer)
 		bad[i] ^= 0x81
-		a, err := must[*Answers](t)(ParseAnswers(state)).Open(bytes.NewReader(bad))
+		a, err := mustGet[*Answers](t)(ParseAnswers(state)).Open(bytes.NewReader(bad))
 		if a != nil || (!errors.Is(err, ErrOpen) && !errors.Is(err, ErrFormat)) {
 			t.Fatalf("answer byte %d: %v", i, err)
 		}
@@ -155,12 +155,12 @@ func TestEveryChangedByteOfALetterIsRefused(t *testing.T) {
 	}
 }
 
-// long returns a message of several chunks without padding, and where its chunks begin.
-func long(t testing.TB, from *Sender, id *Identity) (letter []byte, front int, body []byte) {
+// sealLongMessage returns a message of several chunks without padding, and where its chunks begin.
+func sealLongMessage(t testing.TB, from *Sender, id *Identity) (letter []byte, front int, body []byte) {
 	t.Helper()
 	body = bytes.Repeat([]byte("0123456789abcdef"), 3*stream.ChunkSize/16)
 	var out bytes.Buffer
-	w := must[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, NewHeading("film"), Fixed(1)))
+	w := mustGet[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, NewHeading("film"), Fixed(1)))
 	if _, err := w.Write(body); err != nil {
 		t.Fatal(err)
 	}
@@ -175,9 +175,9 @@ func long(t testing.TB, from *Sender, id *Identity) (letter []byte, front int, b
 
 func TestChunksAreNotCutMovedOrSpliced(t *testing.T) {
 	t.Parallel()
-	id, from := identityOf(t, X25519), sender(t)
-	letter, front, body := long(t, from, id)
-	other, _, _ := long(t, from, id)
+	id, from := identityOf(t, X25519), newTestSender(t)
+	letter, front, body := sealLongMessage(t, from, id)
+	other, _, _ := sealLongMessage(t, from, id)
 	const size = stream.ChunkSize + tagSize
 	if l, got, err := openLetter(id, letter); err != nil || !bytes.Equal(got, body) || l.Topic != "film" {
 		t.Fatalf("%d bytes, %v", len(got), err)
@@ -201,7 +201,7 @@ func TestChunksAreNotCutMovedOrSpliced(t *testing.T) {
 // A recipient knows all secrets of a message except the sender's key. It still cannot write to others in the sender's name.
 func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
 	t.Parallel()
-	id, evil, from := identityOf(t, X25519), identityOf(t, X25519), sender(t)
+	id, evil, from := identityOf(t, X25519), identityOf(t, X25519), newTestSender(t)
 	letter, _ := letterOf(t, from, evil, NewHeading("vote"), "yes")
 	l, _, err := openLetter(evil, letter)
 	if err != nil {
@@ -213,7 +213,7 @@ func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
 		"with a signature of nobody":                    fixedSigner{from.key.Public(), make([]byte, signatureSize)},
 		"with a short signature":                        fixedSigner{from.key.Public(), stolen[:63]},
 	} {
-		forger := must[*Sender](t)(NewSender(key))
+		forger := mustGet[*Sender](t)(NewSender(key))
 		forged, _ := letterOf(t, forger, id, NewHeading("vote"), "yes")
 		if _, body, err := openLetter(id, forged); !errors.Is(err, ErrSender) || body != nil {
 			t.Errorf("a forgery %s opens as %q, %v; want ErrSender", name, body, err)
@@ -234,7 +234,7 @@ func (f fixedSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) 
 
 func TestAnswersHaveAnOrder(t *testing.T) {
 	t.Parallel()
-	id, from := identityOf(t, X25519), sender(t)
+	id, from := identityOf(t, X25519), newTestSender(t)
 	letter, answers := letterOf(t, from, id, NewHeading("a"), "")
 	other, otherAnswers := letterOf(t, from, id, NewHeading("a"), "")
 	l, _, err := openLetter(id, letter)
@@ -243,7 +243,7 @@ func TestAnswersHaveAnOrder(t *testing.T) {
 	}
 	var sealed [3][]byte
 	for i := range sealed {
-		sealed[i] = must[[]byte](t)(l.ReturnAddress().Seal(nil, uint64(i+1), []byte{byte(i)}))
+		sealed[i] = mustGet[[]byte](t)(l.ReturnAddress().Seal(nil, uint64(i+1), []byte{byte(i)}))
 	}
 	open := func(a *Answers, i int) error {
 		_, err := a.Open(bytes.NewReader(sealed[i]))
@@ -267,7 +267,7 @@ func TestAnswersHaveAnOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	l2.returnAddr.secret = make([]byte, exportSize)
-	forged := must[[]byte](t)(l2.ReturnAddress().Seal(nil, 1, []byte("forged")))
+	forged := mustGet[[]byte](t)(l2.ReturnAddress().Seal(nil, 1, []byte("forged")))
 	if _, err := otherAnswers.Open(bytes.NewReader(forged)); !errors.Is(err, ErrOpen) {
 		t.Errorf("a forged answer: %v", err)
 	}
@@ -275,7 +275,7 @@ func TestAnswersHaveAnOrder(t *testing.T) {
 
 func TestLimitsOfLetters(t *testing.T) {
 	t.Parallel()
-	id, from := identityOf(t, X25519), sender(t)
+	id, from := identityOf(t, X25519), newTestSender(t)
 	h := NewHeading("t")
 	for name, tc := range map[string]struct {
 		change func(h *Heading)
@@ -322,8 +322,8 @@ func (b brokenReader) Read([]byte) (int, error) { return 0, b.error }
 
 func TestZeroValuesOfLettersDeny(t *testing.T) {
 	t.Parallel()
-	id, from := identityOf(t, X25519), sender(t)
-	low := must[*Recipient](t)(ParseRecipientOf(X25519, make([]byte, 32)))
+	id, from := identityOf(t, X25519), newTestSender(t)
+	low := mustGet[*Recipient](t)(ParseRecipientOf(X25519, make([]byte, 32)))
 	_, err1 := NewSender(nil)
 	_, _, err2 := new(Sender).Seal(id.Recipient(), nil, NewHeading("t"), nil)
 	_, _, err3 := from.Seal(nil, nil, NewHeading("t"), nil)
@@ -333,7 +333,7 @@ func TestZeroValuesOfLettersDeny(t *testing.T) {
 	_, err7 := new(Answers).Open(bytes.NewReader(nil))
 	_, err8 := new(Answers).Bytes()
 	_, _, err9 := from.Seal(low, nil, NewHeading("t"), nil)
-	_, err10 := NewIdentityOf(0, must[secret.Key](t)(secret.Random(32)))
+	_, err10 := NewIdentityOf(0, mustGet[secret.Key](t)(secret.Random(32)))
 	_, err11 := NewIdentityOf(P256, secret.Key{})
 	_, err12 := ParseRecipientOf(P256, make([]byte, 65))
 	_, err13 := ParseSenderKey(nil)
@@ -384,11 +384,11 @@ func TestPaddingPolicies(t *testing.T) {
 			t.Errorf("moving maximum: message %d has %d, want %d", i, last, want)
 		}
 	}
-	id, from := identityOf(t, X25519), sender(t)
+	id, from := identityOf(t, X25519), newTestSender(t)
 	for _, p := range []Padding{PowersOfTwo{}, Fixed(stream.ChunkSize + 1), Fixed(3 * stream.ChunkSize), Fixed(1), NewMovingMaximum(2)} {
 		for _, n := range []int{0, 1, 700, stream.ChunkSize - 4, stream.ChunkSize, 2*stream.ChunkSize + 1} {
 			var out bytes.Buffer
-			w := must[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, NewHeading("t"), p))
+			w := mustGet[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, NewHeading("t"), p))
 			if _, err := w.Write(make([]byte, n)); err != nil {
 				t.Fatal(err)
 			}
@@ -407,7 +407,7 @@ func TestPaddingPolicies(t *testing.T) {
 //
 //	go test -run '^$' -bench Letters/ratio -benchtime 1x ./enclave/mail
 func BenchmarkLetters(b *testing.B) {
-	id, from := identityOf(b, X25519), sender(b)
+	id, from := identityOf(b, X25519), newTestSender(b)
 	to, h := id.Recipient(), NewHeading("t")
 	for _, size := range []int{1 << 10, 1 << 20} {
 		body := make([]byte, size)

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-func line(t testing.TB, id *Identity) *Line {
+func newTestLine(t testing.TB, id *Identity) *Line {
 	t.Helper()
 	l, err := NewLine(id.Recipient())
 	if err != nil {
@@ -23,8 +23,8 @@ func line(t testing.TB, id *Identity) *Line {
 	return l
 }
 
-// exchange sends a request and its answer, and returns them as they were carried.
-func exchange(t testing.TB, id *Identity, l *Line, body string) (request, reply []byte, opener *ReplyOpener) {
+// exchangeMessages sends a request and its answer, and returns them as they were carried.
+func exchangeMessages(t testing.TB, id *Identity, l *Line, body string) (request, reply []byte, opener *ReplyOpener) {
 	t.Helper()
 	request, opener, err := l.SealRequest(info, aad, []byte(body))
 	if err != nil {
@@ -45,13 +45,13 @@ func exchange(t testing.TB, id *Identity, l *Line, body string) (request, reply 
 
 func TestLine(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
-	l := line(t, id)
+	id := newTestIdentity(t)
+	l := newTestLine(t, id)
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
 			for _, body := range []string{"", fmt.Sprint(i), strings.Repeat("y", 100_000)} {
-				exchange(t, id, l, body)
+				exchangeMessages(t, id, l, body)
 			}
 		})
 	}
@@ -61,9 +61,9 @@ func TestLine(t *testing.T) {
 	}
 	// Another enclave with the same key, or the same after a restart, needs no memory of the Line.
 	twin := &Identity{key: id.key, lines: new(lineCache)}
-	exchange(t, twin, l, "elsewhere")
+	exchangeMessages(t, twin, l, "elsewhere")
 	largest := strings.Repeat("x", MaxPlaintext-4)
-	exchange(t, id, l, largest)
+	exchangeMessages(t, id, l, largest)
 	if _, _, err := l.SealRequest(nil, nil, make([]byte, MaxPlaintext+1)); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("an oversized plaintext: %v", err)
 	}
@@ -71,7 +71,7 @@ func TestLine(t *testing.T) {
 		t.Errorf("an oversized message: %v", err)
 	}
 	for i, err := range []error{
-		second(NewLine(nil)), second(NewLine(new(Recipient))), third(new(Line).SealRequest(nil, nil, nil)),
+		secondResult(NewLine(nil)), secondResult(NewLine(new(Recipient))), thirdResult(new(Line).SealRequest(nil, nil, nil)),
 	} {
 		if !errors.Is(err, ErrKey) {
 			t.Errorf("case %d: %v, want ErrKey", i, err)
@@ -82,13 +82,13 @@ func TestLine(t *testing.T) {
 	}
 }
 
-func second[A, B any](_ A, b B) B        { return b }
-func third[A, B, C any](_ A, _ B, c C) C { return c }
+func secondResult[A, B any](_ A, b B) B        { return b }
+func thirdResult[A, B, C any](_ A, _ B, c C) C { return c }
 
 func TestTamperingWithLinesIsRefused(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
-	request, reply, opener := exchange(t, id, line(t, id), "body")
+	id := newTestIdentity(t)
+	request, reply, opener := exchangeMessages(t, id, newTestLine(t, id), "body")
 	for i := range request {
 		bad := slices.Clone(request)
 		bad[i] ^= 0x81
@@ -113,10 +113,10 @@ func TestTamperingWithLinesIsRefused(t *testing.T) {
 // Even on the same Line, a reply opens only for its own request, and both are bound to their info.
 func TestLinesKeepMessagesApart(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
-	l := line(t, id)
-	request, reply, opener := exchange(t, id, l, "body")
-	again, otherReply, other := exchange(t, id, l, "body")
+	id := newTestIdentity(t)
+	l := newTestLine(t, id)
+	request, reply, opener := exchangeMessages(t, id, l, "body")
+	again, otherReply, other := exchangeMessages(t, id, l, "body")
 	if bytes.Equal(request[1+keySize:], again[1+keySize:]) || bytes.Equal(reply[1+keySize:], otherReply[1+keySize:]) {
 		t.Error("the same message is sealed to the same bytes")
 	}
@@ -132,14 +132,14 @@ func TestLinesKeepMessagesApart(t *testing.T) {
 	for name, open := range map[string]func() ([]byte, *ReplySealer, error){
 		"another info": func() ([]byte, *ReplySealer, error) { return id.OpenRequest([]byte("call g"), aad, request) },
 		"another aad":  func() ([]byte, *ReplySealer, error) { return id.OpenRequest(info, nil, request) },
-		"another key":  func() ([]byte, *ReplySealer, error) { return identity(t).OpenRequest(info, aad, request) },
+		"another key":  func() ([]byte, *ReplySealer, error) { return newTestIdentity(t).OpenRequest(info, aad, request) },
 	} {
 		if body, _, err := open(); !errors.Is(err, ErrOpen) || body != nil {
 			t.Errorf("OpenRequest with %s = %q, %v; want ErrOpen", name, body, err)
 		}
 	}
 	// This forger knows the caller's reply key, but could not open the request.
-	mallory := identity(t)
+	mallory := newTestIdentity(t)
 	to, err := parsePublic(l.key.PublicKey().Bytes())
 	if err != nil {
 		t.Fatal(err)
@@ -160,8 +160,8 @@ func TestLinesKeepMessagesApart(t *testing.T) {
 func TestRepliesStaySecretAfterAKeyLeak(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		id := identity(t)
-		request, reply, _ := exchange(t, id, line(t, id), "body")
+		id := newTestIdentity(t)
+		request, reply, _ := exchangeMessages(t, id, newTestLine(t, id), "body")
 		thief := &Identity{key: id.key, lines: new(lineCache)}
 		if body, _, err := thief.OpenRequest(info, aad, request); err != nil || string(body) != "body" {
 			t.Fatalf("the attack does not begin: %q, %v", body, err)
@@ -203,16 +203,16 @@ func TestAgreementsAreBounded(t *testing.T) {
 }
 
 func BenchmarkExchange(b *testing.B) {
-	id := identity(b)
-	l := line(b, id)
+	id := newTestIdentity(b)
+	l := newTestLine(b, id)
 	b.Run("line", func(b *testing.B) {
 		for b.Loop() {
-			exchange(b, id, l, "body")
+			exchangeMessages(b, id, l, "body")
 		}
 	})
 	b.Run("single", func(b *testing.B) {
 		for b.Loop() {
-			sealed, opener := request(b, id, "body")
+			sealed, opener := sealTestRequest(b, id, "body")
 			_, sealer, err := id.OpenRequest(info, aad, sealed)
 			if err != nil {
 				b.Fatal(err)

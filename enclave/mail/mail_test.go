@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-func identity(t testing.TB) *Identity {
+func newTestIdentity(t testing.TB) *Identity {
 	t.Helper()
 	k, err := secret.Random(32)
 	if err != nil {
@@ -33,7 +33,7 @@ var (
 	aad  = []byte("beside")
 )
 
-func request(t testing.TB, id *Identity, body string) ([]byte, *ReplyOpener) {
+func sealTestRequest(t testing.TB, id *Identity, body string) ([]byte, *ReplyOpener) {
 	t.Helper()
 	sealed, reply, err := SealRequest(id.Recipient(), info, aad, []byte(body))
 	if err != nil {
@@ -44,7 +44,7 @@ func request(t testing.TB, id *Identity, body string) ([]byte, *ReplyOpener) {
 
 func TestRequestAndReply(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
+	id := newTestIdentity(t)
 	pub, err := ParseRecipient(id.Recipient().Bytes())
 	if err != nil {
 		t.Fatal(err)
@@ -71,8 +71,8 @@ func TestRequestAndReply(t *testing.T) {
 
 func TestTamperingIsRefused(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
-	sealed, opener := request(t, id, "body")
+	id := newTestIdentity(t)
+	sealed, opener := sealTestRequest(t, id, "body")
 	_, sealer, err := id.OpenRequest(info, aad, sealed)
 	if err != nil {
 		t.Fatal(err)
@@ -114,14 +114,14 @@ func TestTamperingIsRefused(t *testing.T) {
 
 func TestMessagesOpenOnlyInTheirContext(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
-	sealed, opener := request(t, id, "body")
+	id := newTestIdentity(t)
+	sealed, opener := sealTestRequest(t, id, "body")
 	for name, open := range map[string]func() ([]byte, *ReplySealer, error){
 		"another info":     func() ([]byte, *ReplySealer, error) { return id.OpenRequest([]byte("call g"), aad, sealed) },
 		"no info":          func() ([]byte, *ReplySealer, error) { return id.OpenRequest(nil, aad, sealed) },
 		"another aad":      func() ([]byte, *ReplySealer, error) { return id.OpenRequest(info, nil, sealed) },
 		"info as aad":      func() ([]byte, *ReplySealer, error) { return id.OpenRequest(aad, info, sealed) },
-		"another identity": func() ([]byte, *ReplySealer, error) { return identity(t).OpenRequest(info, aad, sealed) },
+		"another identity": func() ([]byte, *ReplySealer, error) { return newTestIdentity(t).OpenRequest(info, aad, sealed) },
 	} {
 		if body, reply, err := open(); !errors.Is(err, ErrOpen) || body != nil || reply != nil {
 			t.Errorf("OpenRequest with %s = %q, %v; want ErrOpen", name, body, err)
@@ -135,7 +135,7 @@ func TestMessagesOpenOnlyInTheirContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, otherOpener := request(t, id, "body")
+	other, otherOpener := sealTestRequest(t, id, "body")
 	if _, err := otherOpener.Open(aad, answer); !errors.Is(err, ErrOpen) {
 		t.Errorf("a reply opens for another request: %v", err)
 	}
@@ -153,13 +153,13 @@ func TestMessagesOpenOnlyInTheirContext(t *testing.T) {
 // An attacker who cannot open the request cannot forge a reply, even with the caller's public reply key.
 func TestOnlyTheRecipientCanReply(t *testing.T) {
 	t.Parallel()
-	id, mallory := identity(t), identity(t)
-	sealed, opener := request(t, id, "body")
+	id, mallory := newTestIdentity(t), newTestIdentity(t)
+	sealed, opener := sealTestRequest(t, id, "body")
 	_, genuine, err := id.OpenRequest(info, aad, sealed)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, another, err := mallory.OpenRequest(info, aad, first(request(t, mallory, "body")))
+	_, another, err := mallory.OpenRequest(info, aad, firstResult(sealTestRequest(t, mallory, "body")))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -179,14 +179,14 @@ func TestOnlyTheRecipientCanReply(t *testing.T) {
 	}
 }
 
-func first[A, B any](a A, _ B) A { return a }
+func firstResult[A, B any](a A, _ B) A { return a }
 
 func TestSizesAreBuckets(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
+	id := newTestIdentity(t)
 	sizes := map[int]bool{}
 	for n := 0; n < 900; n += 90 {
-		sealed, _ := request(t, id, strings.Repeat("x", n))
+		sealed, _ := sealTestRequest(t, id, strings.Repeat("x", n))
 		sizes[len(sealed)] = true
 	}
 	if len(sizes) != 1 {
@@ -245,8 +245,8 @@ func TestZeroValuesDeny(t *testing.T) {
 
 func TestSecretsDoNotPrint(t *testing.T) {
 	t.Parallel()
-	id := identity(t)
-	_, opener := request(t, id, "")
+	id := newTestIdentity(t)
+	_, opener := sealTestRequest(t, id, "")
 	for _, v := range []any{id, opener, &ReplySealer{}} {
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x"} {
 			if got := fmt.Sprintf(verb, v); got != "mail(redacted)" {
@@ -307,8 +307,8 @@ func TestKnownAnswer(t *testing.T) {
 }
 
 func FuzzOpenRequest(f *testing.F) {
-	id := identity(f)
-	sealed, _ := request(f, id, "seed")
+	id := newTestIdentity(f)
+	sealed, _ := sealTestRequest(f, id, "seed")
 	f.Add(sealed)
 	f.Add([]byte{version1})
 	f.Fuzz(func(t *testing.T, raw []byte) {

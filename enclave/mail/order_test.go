@@ -18,7 +18,7 @@ func (t table) Put(key, value []byte) error          { t[string(key)] = bytes.Cl
 // TestOrder checks the error for each way in which a host can reorder, replay or drop genuine messages.
 func TestOrder(t *testing.T) {
 	t.Parallel()
-	id, ada, bob := identityOf(t, X25519), sender(t), sender(t)
+	id, ada, bob := identityOf(t, X25519), newTestSender(t), newTestSender(t)
 	o, state := Order{Prefix: []byte("p/"), Topics: []string{"a", "b"}, Senders: func(k SenderKey) bool { return k == ada.Key() || k == bob.Key() }}, table{}
 	first := NewHeading("a")
 	second := first.Next()
@@ -33,7 +33,7 @@ func TestOrder(t *testing.T) {
 		{"reordered", ada, second, ErrGap}, {"first", ada, first, nil}, {"replayed", ada, first, ErrDuplicate}, {"dropped before it", ada, third, ErrGap},
 		{"another sender has an order of its own", bob, second, ErrGap}, {"another topic too", ada, Heading{Topic: "b", Sequence: 2, ID: LetterID{1}, Previous: first.ID}, ErrGap},
 		{"second", ada, second, nil}, {"another second", ada, twin, ErrForked}, {"after another second", ada, twin.Next(), ErrForked},
-		{"an old one", ada, first, ErrDuplicate}, {"no topic", ada, NewHeading("c"), ErrTopic}, {"a stranger", sender(t), first, ErrSender},
+		{"an old one", ada, first, ErrDuplicate}, {"no topic", ada, NewHeading("c"), ErrTopic}, {"a stranger", newTestSender(t), first, ErrSender},
 		{"bob's first", bob, NewHeading("a"), nil}, {"third", ada, third, nil},
 	} {
 		letter, _ := letterOf(t, step.from, id, step.h, "")
@@ -93,7 +93,7 @@ func TestOrderOfAnyDeliveries(t *testing.T) {
 }
 
 func FuzzOpenLetter(f *testing.F) {
-	id, from := identityOf(f, X25519), sender(f)
+	id, from := identityOf(f, X25519), newTestSender(f)
 	letter, _ := letterOf(f, from, id, NewHeading("seed"), "seed")
 	f.Add(letter)
 	f.Add([]byte{letterVersion, byte(X25519), 0, 0})
@@ -108,7 +108,7 @@ func FuzzOpenLetter(f *testing.F) {
 	})
 }
 
-func must0[T any](v T, err error) T {
+func valueOrPanic[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
 	}
@@ -116,19 +116,19 @@ func must0[T any](v T, err error) T {
 }
 
 func FuzzStoredAddresses(f *testing.F) {
-	id, from := identityOf(f, X25519), sender(f)
+	id, from := identityOf(f, X25519), newTestSender(f)
 	letter, answers := letterOf(f, from, id, NewHeading("seed"), "")
 	l, _, err := openLetter(id, letter)
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(l.ReturnAddress().Bytes())
-	f.Add(must0(answers.Bytes()))
+	f.Add(valueOrPanic(answers.Bytes()))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if r, err := ParseReturnAddress(raw); err == nil && !bytes.Equal(r.Bytes(), raw) {
 			t.Fatal("a return address has two encodings")
 		}
-		if a, err := ParseAnswers(raw); err == nil && !bytes.Equal(must0(a.Bytes()), raw) {
+		if a, err := ParseAnswers(raw); err == nil && !bytes.Equal(valueOrPanic(a.Bytes()), raw) {
 			t.Fatal("an opener has two encodings")
 		}
 	})

@@ -71,9 +71,12 @@ type refusedVector struct {
 	Letter []byte `json:"letter"`
 }
 
-func unhex(t testing.TB, s string) []byte { t.Helper(); return must[[]byte](t)(hex.DecodeString(s)) }
+func decodeHex(t testing.TB, s string) []byte {
+	t.Helper()
+	return mustGet[[]byte](t)(hex.DecodeString(s))
+}
 
-var whys = map[string]error{"open": ErrOpen, "format": ErrFormat, "sender": ErrSender}
+var errorsByReason = map[string]error{"open": ErrOpen, "format": ErrFormat, "sender": ErrSender}
 
 func TestVectorsOfLetters(t *testing.T) {
 	t.Parallel()
@@ -81,7 +84,7 @@ func TestVectorsOfLetters(t *testing.T) {
 		writeVectors(t)
 	}
 	var all vectors
-	if err := json.Unmarshal(must[[]byte](t)(os.ReadFile("testdata/v2.json")), &all); err != nil {
+	if err := json.Unmarshal(mustGet[[]byte](t)(os.ReadFile("testdata/v2.json")), &all); err != nil {
 		t.Fatal(err)
 	}
 	if len(all.Letters) != 6 || len(all.Refused) < 8 {
@@ -92,7 +95,7 @@ func TestVectorsOfLetters(t *testing.T) {
 	}
 	id := vectorIdentity(t, &all.Letters[0])
 	for _, v := range all.Refused {
-		if _, body, err := openLetter(id, v.Letter); whys[v.Why] == nil || !errors.Is(err, whys[v.Why]) || body != nil {
+		if _, body, err := openLetter(id, v.Letter); errorsByReason[v.Why] == nil || !errors.Is(err, errorsByReason[v.Why]) || body != nil {
 			t.Errorf("%s: %q, %v, want %s", v.Name, body, err, v.Why)
 		}
 	}
@@ -100,8 +103,8 @@ func TestVectorsOfLetters(t *testing.T) {
 
 func vectorIdentity(t testing.TB, v *letterVector) *Identity {
 	t.Helper()
-	suite := must[Suite](t)(ParseSuite(v.Suite))
-	return must[*Identity](t)(NewIdentityOf(suite, must[secret.Key](t)(secret.New(unhex(t, v.PrivateKey)))))
+	suite := mustGet[Suite](t)(ParseSuite(v.Suite))
+	return mustGet[*Identity](t)(NewIdentityOf(suite, mustGet[secret.Key](t)(secret.New(decodeHex(t, v.PrivateKey)))))
 }
 
 func checkVector(t *testing.T, v *letterVector) {
@@ -138,8 +141,8 @@ func checkVector(t *testing.T, v *letterVector) {
 			t.Errorf("%s, cut off: %v", v.Name, err)
 		}
 	}
-	suite := knownSuites[must[Suite](t)(ParseSuite(v.Suite))]
-	answers := &Answers{key: must[hpke.PrivateKey](t)(suite.kem.NewPrivateKey(unhex(t, v.AnswerPrivateKey))), secret: unhex(t, v.AnswerSecret), next: 1}
+	suite := knownSuites[mustGet[Suite](t)(ParseSuite(v.Suite))]
+	answers := &Answers{key: mustGet[hpke.PrivateKey](t)(suite.kem.NewPrivateKey(decodeHex(t, v.AnswerPrivateKey))), secret: decodeHex(t, v.AnswerSecret), next: 1}
 	if !bytes.Equal(answers.key.PublicKey().Bytes(), l.returnAddr.to.Bytes()) {
 		t.Errorf("%s: another key for answers", v.Name)
 	}
@@ -158,7 +161,7 @@ func writeVectors(t *testing.T) {
 	t.Helper()
 	seed := sha256.Sum256([]byte("claviger test sender"))
 	ed := ed25519.NewKeyFromSeed(seed[:])
-	p256 := must[*ecdsa.PrivateKey](t)(ecdsa.ParseRawPrivateKey(elliptic.P256(), seed[:]))
+	p256 := mustGet[*ecdsa.PrivateKey](t)(ecdsa.ParseRawPrivateKey(elliptic.P256(), seed[:]))
 	var all vectors
 	for _, c := range []struct {
 		name   string
@@ -177,8 +180,8 @@ func writeVectors(t *testing.T) {
 		all.Letters = append(all.Letters, writeVector(t, c.name, c.suite, c.key, hex.EncodeToString(seed[:]), c.pad, c.repeat))
 	}
 	all.Letters[4].Cut = 4 + len(all.Letters[4].Envelope) + 32 + stream.ChunkSize + tagSize
-	all.Refused = refusals(t, &all.Letters[0])
-	raw := must[[]byte](t)(json.MarshalIndent(all, "", " "))
+	all.Refused = makeRefusedVectors(t, &all.Letters[0])
+	raw := mustGet[[]byte](t)(json.MarshalIndent(all, "", " "))
 	if err := os.WriteFile("testdata/v2.json", append(raw, '\n'), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -187,7 +190,7 @@ func writeVectors(t *testing.T) {
 func writeVector(t *testing.T, name string, suite Suite, key crypto.Signer, seed string, pad Padding, repeat int) letterVector {
 	t.Helper()
 	private := sha256.Sum256([]byte("claviger test identity"))
-	from, h := must[*Sender](t)(NewSender(key)), NewHeading("orders/2").Next()
+	from, h := mustGet[*Sender](t)(NewSender(key)), NewHeading("orders/2").Next()
 	h.Envelope = []byte("to the second floor")
 	v := letterVector{
 		Name: name, Suite: suite.String(), PrivateKey: hex.EncodeToString(private[:]), SenderKey: from.Key().String(), SenderSeed: seed,
@@ -197,7 +200,7 @@ func writeVector(t *testing.T, name string, suite Suite, key crypto.Signer, seed
 	id := vectorIdentity(t, &v)
 	v.PublicKey = hex.EncodeToString(id.Recipient().Bytes())
 	var out bytes.Buffer
-	w := must[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, h, pad))
+	w := mustGet[*LetterWriter](t)(from.Write(&out, id.Recipient(), info, h, pad))
 	if _, err := w.Write([]byte(strings.Repeat(v.Body, repeat))); err != nil {
 		t.Fatal(err)
 	}
@@ -210,27 +213,27 @@ func writeVector(t *testing.T, name string, suite Suite, key crypto.Signer, seed
 		t.Fatal(err)
 	}
 	v.PayloadKey, v.Binder, v.AnswerSecret = hex.EncodeToString(keys.payload), hex.EncodeToString(keys.binder), hex.EncodeToString(keys.answer)
-	v.AnswerPrivateKey = hex.EncodeToString(must[[]byte](t)(w.answers.key.Bytes()))
+	v.AnswerPrivateKey = hex.EncodeToString(mustGet[[]byte](t)(w.answers.key.Bytes()))
 	l, _, err := openLetter(id, out.Bytes())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for n, body := range []string{"one is broken", ""} {
-		answer := must[[]byte](t)(l.ReturnAddress().sealPadded([]byte("back"), uint64(n+1), []byte(body), Fixed(1)))
+		answer := mustGet[[]byte](t)(l.ReturnAddress().sealPadded([]byte("back"), uint64(n+1), []byte(body), Fixed(1)))
 		v.Answers = append(v.Answers, answerVector{"back", uint64(n + 1), body, answer})
 	}
 	return v
 }
 
-// refusals returns messages that a host has changed, and one with a forged signature.
-func refusals(t *testing.T, short *letterVector) []refusedVector {
+// makeRefusedVectors returns messages that a host has changed, and one with a forged signature.
+func makeRefusedVectors(t *testing.T, short *letterVector) []refusedVector {
 	t.Helper()
 	good := short.Letter
 	edit := func(i int) []byte { b := bytes.Clone(good); b[i] ^= 1; return b }
 	front := 4 + len(short.Envelope) + 32
 	id := vectorIdentity(t, short)
-	from := must[*Sender](t)(NewSender(ed25519.NewKeyFromSeed(unhex(t, short.SenderSeed))))
-	forger := must[*Sender](t)(NewSender(fixedSigner{from.key.Public(), make([]byte, signatureSize)}))
+	from := mustGet[*Sender](t)(NewSender(ed25519.NewKeyFromSeed(decodeHex(t, short.SenderSeed))))
+	forger := mustGet[*Sender](t)(NewSender(fixedSigner{from.key.Public(), make([]byte, signatureSize)}))
 	forged, _ := letterOf(t, forger, id, NewHeading("t"), "forged")
 	var all []refusedVector
 	for _, c := range []struct {
