@@ -39,7 +39,7 @@ func (r *slowRegister) Swap(ctx context.Context, version uint64, digest [32]byte
 
 // counter is an app on files with a register. Its handler answers each message with the next number.
 type counter struct {
-	*office
+	*testApp
 	register slowRegister
 	runs     atomic.Int64
 	before   func(context.Context, *mailbox.Tx, int) error // runs in the handler, with the number that it has read; may be nil
@@ -47,32 +47,34 @@ type counter struct {
 
 func newCounter(t testing.TB, grouped bool) *counter {
 	c := new(counter)
-	c.office = newOffice(t, func(cfg *mailbox.Config) { cfg.Topics["count"] = mailbox.Topic{Handle: c.count, Grouped: grouped} })
+	c.testApp = newTestApp(t, func(cfg *mailbox.Config) {
+		cfg.Topics["count"] = mailbox.Topic{Handle: c.handleCount, Grouped: grouped}
+	})
 	c.files = persisttest.NewFiles()
-	c.reopen()
+	c.reopenStore()
 	c.register.swaps.Store(0)
 	return c
 }
 
-func (c *counter) reopen() {
+func (c *counter) reopenStore() {
 	c.Box.Close()
 	_ = c.store.Close() // it may have failed
 	var err error
 	if c.store, err = persist.OpenOrCreate(c.t.Context(), persist.Options{Files: c.files, Name: "app", Key: c.key, Register: &c.register}); err != nil {
 		c.t.Fatal(err)
 	}
-	c.open()
+	c.openBox()
 }
 
-func number(tx *persist.Tx) int {
+func readCounter(tx *persist.Tx) int {
 	raw, _, _ := tx.Get([]byte("n")) // an error ends the transaction
 	n, _ := strconv.Atoi(string(raw))
 	return n
 }
 
-func (c *counter) count(ctx context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+func (c *counter) handleCount(ctx context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	c.runs.Add(1)
-	n := number(tx.Tx)
+	n := readCounter(tx.Tx)
 	if c.before != nil {
 		if err := c.before(ctx, tx, n); err != nil {
 			return err
@@ -83,14 +85,14 @@ func (c *counter) count(ctx context.Context, tx *mailbox.Tx, l *mailbox.Letter) 
 }
 
 func (c *counter) confirmed() (n int) {
-	if err := c.store.View(c.t.Context(), func(tx *persist.Tx) error { n = number(tx); return nil }); err != nil {
+	if err := c.store.View(c.t.Context(), func(tx *persist.Tx) error { n = readCounter(tx); return nil }); err != nil {
 		c.t.Error(err)
 	}
 	return n
 }
 
-// crowd starts 16 senders in a fixed order, without waiting for responses in between, and returns them with their replies.
-func (c *counter) crowd(topic string) (people []*person, replies []*wire.Reply) {
+// sendConcurrently starts 16 senders in a fixed order, without waiting for responses in between, and returns them with their replies.
+func (c *counter) sendConcurrently(topic string) (people []*person, replies []*wire.Reply) {
 	replies = make([]*wire.Reply, 16)
 	var all sync.WaitGroup
 	for i := range replies {
@@ -144,7 +146,7 @@ func TestLettersShareCommits(t *testing.T) {
 				}
 				return err
 			}
-			_, replies := c.crowd(test.topic)
+			_, replies := c.sendConcurrently(test.topic)
 			for i, r := range replies {
 				if r.Code != wire.OK || (test.topic == "count" && (len(r.Posts) != 1 || string(r.Posts[0].Body) != strconv.Itoa(i+1))) {
 					t.Errorf("%s: sender %d gets %+v", name, i, r)
@@ -153,7 +155,7 @@ func TestLettersShareCommits(t *testing.T) {
 			if got := c.register.swaps.Load(); got != test.swaps {
 				t.Errorf("%s: 16 messages have made %d swaps, want %d", name, got, test.swaps)
 			}
-			c.reopen()
+			c.reopenStore()
 			if test.topic == "count" && (c.confirmed() != 16 || c.runs.Load() != 16) {
 				t.Errorf("%s: the store has %d after %d runs", name, c.confirmed(), c.runs.Load())
 			}
@@ -176,14 +178,14 @@ func TestFailedCommitTellsEachSenderTheTruth(t *testing.T) {
 			return nil
 		}
 		c.register.away.Store(true)
-		people, replies := c.crowd("count")
+		people, replies := c.sendConcurrently("count")
 		c.register.away.Store(false)
-		c.reopen()
+		c.reopenStore()
 		for i, r := range replies {
 			if r.Code != wire.Unknown || len(r.Posts) > 0 || r.Last != 0 {
 				t.Errorf("sender %d gets %+v, want an unknown outcome", i, r)
 			}
-			if later := people[i].poll(wire.Poll{Topic: "count"}); (later.Last == 1) != (i == 0) || len(later.Posts) != int(later.Last) {
+			if later := people[i].sendPoll(wire.Poll{Topic: "count"}); (later.Last == 1) != (i == 0) || len(later.Posts) != int(later.Last) {
 				t.Errorf("sender %d asks what became of its message, and gets %+v", i, later)
 			}
 		}
@@ -203,18 +205,18 @@ func TestLettersAfterAFailedCommitRunAgain(t *testing.T) {
 		if c.store, err = persist.Create(t.Context(), persist.Options{Table: table, Name: "app", Key: c.key, Register: new(slowRegister)}); err != nil {
 			t.Fatal(err)
 		}
-		c.open()
+		c.openBox()
 		table.loses.Store(true)
 		var all sync.WaitGroup
 		all.Go(func() {
 			p := c.person()
-			letter, _ := p.seal(p.next("count"), wire.LetterInfo, p.front())
+			letter, _ := p.sealMessage(p.next("count"), wire.LetterInfo, p.encodeFront())
 			if err := c.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
 				t.Errorf("the first message: %v", err)
 			}
 		})
 		synctest.Wait()
-		_, replies := c.crowd("count")
+		_, replies := c.sendConcurrently("count")
 		all.Wait()
 		given := map[string]bool{}
 		for _, r := range replies {
@@ -254,7 +256,7 @@ func BenchmarkSixteenSenders(b *testing.B) {
 				p := c.person()
 				all.Go(func() {
 					for sent.Add(1) <= int64(b.N) {
-						post := p.send("count", "").Posts[0]
+						post := p.mustSend("count", "").Posts[0]
 						p.had.Had, p.had.HadID = post.Number, post.ID
 					}
 				})

@@ -52,7 +52,7 @@ func TestLogHasNoContents(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var log bytes.Buffer
-			o := newOffice(t, func(cfg *mailbox.Config) {
+			o := newTestApp(t, func(cfg *mailbox.Config) {
 				cfg.Topics["pin"], cfg.Logger = c.topic, slog.New(slog.NewTextHandler(&log, nil))
 			})
 			ada := o.person()
@@ -62,7 +62,7 @@ func TestLogHasNoContents(t *testing.T) {
 			if got := log.String(); strings.Contains(got, "4711") || strings.Contains(got, ada.Key().String()) || !strings.Contains(got, c.says) {
 				t.Errorf("want a log with %s, and without the body or the sender; got: %s", c.says, got)
 			}
-			ada.send("echo", "whoever writes next is served")
+			ada.mustSend("echo", "whoever writes next is served")
 		})
 	}
 }
@@ -78,13 +78,13 @@ func readNumber(in io.Reader) error {
 // If a response's reader panics, the host sees a truncated response, but not the panic's text.
 func TestAnswerThatPanics(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, func(cfg *mailbox.Config) {
+	o := newTestApp(t, func(cfg *mailbox.Config) {
 		cfg.Topics["file"] = mailbox.Topic{Stream: func(context.Context, *mailbox.Letter, io.Reader) (mailbox.Outcome, error) {
 			return mailbox.Outcome{Answer: panicking{}}, nil
 		}}
 	})
 	ada := o.person()
-	letter, _ := ada.seal(mail.NewHeading("file"), wire.LetterInfo, ada.front())
+	letter, _ := ada.sealMessage(mail.NewHeading("file"), wire.LetterInfo, ada.encodeFront())
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); err == nil || strings.Contains(err.Error(), "4711") {
 		t.Errorf("the transport gets %v", err)
 	}

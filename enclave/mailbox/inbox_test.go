@@ -14,12 +14,12 @@ import (
 // Workers concurrently claim, release and acknowledge messages. Each message is applied once, in its sender's order.
 func TestConcurrentNextKeepsOrder(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	const senders, letters, workers = 16, 8, 8
 	for range senders {
 		p := o.person()
 		for range letters {
-			p.send("later", "x")
+			p.mustSend("later", "x")
 		}
 	}
 	var mu sync.Mutex
@@ -64,8 +64,8 @@ func TestConcurrentNextKeepsOrder(t *testing.T) {
 func TestAcknowledgeTwice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice(t, nil)
-		o.person().send("later", "x")
+		o := newTestApp(t, nil)
+		o.person().mustSend("later", "x")
 		l, second := o.next(), make(chan error, 1)
 		if err := l.Acknowledge(t.Context(), func(*mailbox.Tx) error {
 			go func() {
@@ -85,17 +85,17 @@ func TestAcknowledgeTwice(t *testing.T) {
 // An app may consume or replace Body. Acknowledge still deletes the stored contents, and frees their share of the limit.
 func TestAcknowledgeIgnoresChangedBody(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, func(c *mailbox.Config) { c.Limits.WaitingBytes = 10 })
+	o := newTestApp(t, func(c *mailbox.Config) { c.Limits.WaitingBytes = 10 })
 	ada := o.person()
 	var keys []int
 	for range 2 {
-		ada.send("later", "0123456789")
+		ada.mustSend("later", "0123456789")
 		l := o.next()
 		l.Body = nil
 		if err := l.Acknowledge(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
-		keys = append(keys, o.keys())
+		keys = append(keys, o.countKeys())
 	}
 	if keys[0] != keys[1] {
 		t.Errorf("the store grows from %d to %d keys", keys[0], keys[1])

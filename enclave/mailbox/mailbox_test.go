@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// office is an app with a mailbox, on files that a test can roll back.
-type office struct {
+// testApp is an app with a mailbox, on files that a test can roll back.
+type testApp struct {
 	*mailbox.Box
 	t     testing.TB
 	key   secret.Key
@@ -29,7 +29,7 @@ type office struct {
 	now   time.Time
 }
 
-func random(t testing.TB) secret.Key {
+func randomKey(t testing.TB) secret.Key {
 	t.Helper()
 	k, err := secret.Random(32)
 	if err != nil {
@@ -38,34 +38,36 @@ func random(t testing.TB) secret.Key {
 	return k
 }
 
-// echo answers each message with its contents.
-func echo(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return tx.Answer(l, l.Body) }
+// echoBody answers each message with its contents.
+func echoBody(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+	return tx.Answer(l, l.Body)
+}
 
-func newOffice(t testing.TB, change func(*mailbox.Config)) *office {
+func newTestApp(t testing.TB, change func(*mailbox.Config)) *testApp {
 	t.Helper()
-	id, err := mail.NewIdentity(random(t))
+	id, err := mail.NewIdentity(randomKey(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := &office{t: t, key: random(t), id: id, files: persisttest.NewFiles(), now: time.Unix(1_800_000_000, 0)}
+	o := &testApp{t: t, key: randomKey(t), id: id, files: persisttest.NewFiles(), now: time.Unix(1_800_000_000, 0)}
 	o.cfg = mailbox.Config{
-		Identity: id, Topics: map[string]mailbox.Topic{"echo": {Handle: echo}, "later": {}}, Clock: func() time.Time { return o.now },
+		Identity: id, Topics: map[string]mailbox.Topic{"echo": {Handle: echoBody}, "later": {}}, Clock: func() time.Time { return o.now },
 	}
 	if change != nil {
 		change(&o.cfg)
 	}
-	if o.store, err = persist.Create(t.Context(), o.options()); err != nil {
+	if o.store, err = persist.Create(t.Context(), o.storeOptions()); err != nil {
 		t.Fatal(err)
 	}
-	o.open()
+	o.openBox()
 	return o
 }
 
-func (o *office) options() persist.Options {
+func (o *testApp) storeOptions() persist.Options {
 	return persist.Options{Files: o.files, Name: "app", Key: o.key, NoFreshnessUnsafe: true}
 }
 
-func (o *office) open() {
+func (o *testApp) openBox() {
 	o.t.Helper()
 	o.cfg.Store = o.store
 	var err error
@@ -75,8 +77,8 @@ func (o *office) open() {
 	o.t.Cleanup(o.Box.Close)
 }
 
-// restart starts the app again, on these files.
-func (o *office) restart(files *persisttest.Files) {
+// restartOn starts the app again, on these files.
+func (o *testApp) restartOn(files *persisttest.Files) {
 	o.t.Helper()
 	o.Box.Close()
 	if err := o.store.Close(); err != nil {
@@ -84,22 +86,22 @@ func (o *office) restart(files *persisttest.Files) {
 	}
 	var err error
 	o.files = files
-	if o.store, err = persist.Open(o.t.Context(), o.options()); err != nil {
+	if o.store, err = persist.Open(o.t.Context(), o.storeOptions()); err != nil {
 		o.t.Fatal(err)
 	}
-	o.open()
+	o.openBox()
 }
 
 // person speaks the mailbox protocol directly, as a client would.
 type person struct {
 	*mail.Sender
-	o    *office
+	o    *testApp
 	last mail.Heading
 	had  wire.Front
 }
 
-// front returns the encoded wire.Front that precedes a message's body.
-func (p *person) front() string {
+// encodeFront returns the encoded wire.Front that precedes a message's body.
+func (p *person) encodeFront() string {
 	var out bytes.Buffer
 	p.had.At = p.o.now.Unix()
 	if err := wire.Write(&out, &p.had); err != nil {
@@ -108,7 +110,7 @@ func (p *person) front() string {
 	return out.String()
 }
 
-func (o *office) person() *person {
+func (o *testApp) person() *person {
 	o.t.Helper()
 	s, err := mail.NewRandomSender()
 	if err != nil {
@@ -125,7 +127,7 @@ func (p *person) next(topic string) mail.Heading {
 	return p.last.Next()
 }
 
-func (p *person) seal(h mail.Heading, info, body string) ([]byte, *mail.Answers) {
+func (p *person) sealMessage(h mail.Heading, info, body string) ([]byte, *mail.Answers) {
 	p.o.t.Helper()
 	letter, answers, err := p.Seal(p.o.id.Recipient(), []byte(info), h, []byte(body))
 	if err != nil {
@@ -134,7 +136,7 @@ func (p *person) seal(h mail.Heading, info, body string) ([]byte, *mail.Answers)
 	return letter, answers
 }
 
-func (p *person) open(answers *mail.Answers, raw []byte) *wire.Reply {
+func (p *person) openReply(answers *mail.Answers, raw []byte) *wire.Reply {
 	p.o.t.Helper()
 	a, err := answers.Open(bytes.NewReader(raw))
 	if err != nil {
@@ -149,16 +151,16 @@ func (p *person) open(answers *mail.Answers, raw []byte) *wire.Reply {
 
 func (p *person) deliver(h mail.Heading, body string) *wire.Reply {
 	p.o.t.Helper()
-	letter, answers := p.seal(h, wire.LetterInfo, p.front()+body)
+	letter, answers := p.sealMessage(h, wire.LetterInfo, p.encodeFront()+body)
 	var out bytes.Buffer
 	if err := p.o.Deliver(p.o.t.Context(), bytes.NewReader(letter), &out); err != nil {
 		p.o.t.Fatal(err)
 	}
-	return p.open(answers, out.Bytes())
+	return p.openReply(answers, out.Bytes())
 }
 
-// send delivers the sender's next message, and fails the test unless it is accepted.
-func (p *person) send(topic, body string) *wire.Reply {
+// mustSend delivers the sender's next message, and fails the test unless it is accepted.
+func (p *person) mustSend(topic, body string) *wire.Reply {
 	p.o.t.Helper()
 	h := p.next(topic)
 	reply := p.deliver(h, body)
@@ -169,21 +171,21 @@ func (p *person) send(topic, body string) *wire.Reply {
 	return reply
 }
 
-func (p *person) poll(q wire.Poll) *wire.Reply {
+func (p *person) sendPoll(q wire.Poll) *wire.Reply {
 	p.o.t.Helper()
 	raw, err := wire.Marshal(&q)
 	if err != nil {
 		p.o.t.Fatal(err)
 	}
-	letter, answers := p.seal(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(raw))
+	letter, answers := p.sealMessage(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(raw))
 	var out bytes.Buffer
 	if err := p.o.Poll(p.o.t.Context(), bytes.NewReader(letter), &out); err != nil {
 		p.o.t.Fatal(err)
 	}
-	return p.open(answers, out.Bytes())
+	return p.openReply(answers, out.Bytes())
 }
 
-func bodies(posts []wire.Post) string {
+func joinBodies(posts []wire.Post) string {
 	var all []string
 	for _, p := range posts {
 		all = append(all, string(p.Body))
@@ -194,7 +196,7 @@ func bodies(posts []wire.Post) string {
 func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	t.Parallel()
 	refuse, fail := &mailbox.Refusal{Text: "we sell no chairs"}, errors.New("secret detail")
-	o := newOffice(t, func(c *mailbox.Config) {
+	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Topics["moody"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 			if err := tx.Put([]byte("last"), l.Body); err != nil {
 				return err
@@ -203,10 +205,10 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 		}}
 	})
 	ada := o.person()
-	if reply := ada.send("echo", "one"); bodies(reply.Posts) != "one" || reply.Posts[0].Answers != wire.ID(ada.last.ID) {
+	if reply := ada.mustSend("echo", "one"); joinBodies(reply.Posts) != "one" || reply.Posts[0].Answers != wire.ID(ada.last.ID) {
 		t.Errorf("echo reply = %+v, want the response \"one\" to that message", reply)
 	}
-	ada.send("moody", "good")
+	ada.mustSend("moody", "good")
 	// A handler may return an error of package mail, such as ErrDuplicate. The sender must not take that for an acceptance.
 	for body, want := range map[string]wire.Code{"refuse": wire.Refused, "fail": wire.Failed, "borrow": wire.Failed, "open": wire.Failed} {
 		ada.last = ada.last.Next()
@@ -234,13 +236,13 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	ada.send("moody", "better")
+	ada.mustSend("moody", "better")
 }
 
 // The mailbox detects genuine messages that the host reorders, replays or drops.
 func TestHostPlaysWithLetters(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, func(c *mailbox.Config) {
+	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Topics["other"] = mailbox.Topic{}
 	})
 	ada, bob := o.person(), o.person()
@@ -272,18 +274,18 @@ func TestHostPlaysWithLetters(t *testing.T) {
 		}
 	}
 	// A poll cannot be delivered as a message, nor a message as a poll.
-	letter, _ := ada.seal(mail.NewHeading("echo"), wire.PollInfo, "x")
+	letter, _ := ada.sealMessage(mail.NewHeading("echo"), wire.PollInfo, "x")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
 		t.Errorf("a poll as a message: %v", err)
 	}
-	letter, answers := ada.seal(mail.NewHeading("later"), wire.LetterInfo, "no message in front")
+	letter, answers := ada.sealMessage(mail.NewHeading("later"), wire.LetterInfo, "no message in front")
 	var out bytes.Buffer
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), &out); err != nil {
 		t.Error(err)
-	} else if reply := ada.open(answers, out.Bytes()); reply.Code != wire.Refused {
+	} else if reply := ada.openReply(answers, out.Bytes()); reply.Code != wire.Refused {
 		t.Errorf("contents of something else: %+v", reply)
 	}
-	letter, _ = ada.seal(mail.NewHeading("echo"), wire.LetterInfo, "x")
+	letter, _ = ada.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, "x")
 	if err := o.Poll(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
 		t.Errorf("a message as a poll: %v", err)
 	}
@@ -294,12 +296,12 @@ func TestHostPlaysWithLetters(t *testing.T) {
 
 func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	ada, bob := o.person(), o.person()
 	long := strings.Repeat("long ", 250_000)
-	ada.send("later", long)
-	ada.send("later", "2")
-	bob.send("later", "b")
+	ada.mustSend("later", long)
+	ada.mustSend("later", "2")
+	bob.mustSend("later", "b")
 	l := o.next()
 	if string(l.Body) != long || l.Sender != ada.Key() || l.Topic != "later" || !l.Received.Equal(o.now) {
 		t.Fatalf("the oldest message: %d bytes from %v", len(l.Body), l.Sender)
@@ -330,16 +332,16 @@ func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	if other = o.next(); string(other.Body) != "b" {
 		t.Errorf("given back: %q", other.Body)
 	}
-	o.restart(o.files.Clone())
+	o.restartOn(o.files.Clone())
 	if a, b := o.next(), o.next(); string(a.Body) != "2" || string(b.Body) != "b" {
 		t.Errorf("after a restart: %q, %q", a.Body, b.Body)
 	}
-	if reply := ada.poll(wire.Poll{}); bodies(reply.Posts) != "done" {
+	if reply := ada.sendPoll(wire.Poll{}); joinBodies(reply.Posts) != "done" {
 		t.Errorf("a post after a restart: %+v", reply)
 	}
 }
 
-func (o *office) next() *mailbox.Letter {
+func (o *testApp) next() *mailbox.Letter {
 	o.t.Helper()
 	l, err := o.Next(o.t.Context())
 	if err != nil {
@@ -351,59 +353,59 @@ func (o *office) next() *mailbox.Letter {
 // A rollback of the store is detected by each sender that has written or read anything since.
 func TestHostPutsTheStoreBack(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	ada := o.person()
-	ada.send("echo", "1")
+	ada.mustSend("echo", "1")
 	old := o.files.Clone()
 	second := ada.last.Next()
-	letter, _ := ada.seal(second, wire.LetterInfo, ada.front()+"2")
+	letter, _ := ada.sealMessage(second, wire.LetterInfo, ada.encodeFront()+"2")
 	deliver := func() {
 		if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); err != nil {
 			t.Fatal(err)
 		}
 	}
 	deliver()
-	posts := ada.poll(wire.Poll{}).Posts
-	if bodies(posts) != "1 2" {
+	posts := ada.sendPoll(wire.Poll{}).Posts
+	if joinBodies(posts) != "1 2" {
 		t.Fatalf("responses = %+v, want the bodies 1 and 2", posts)
 	}
-	o.restart(old)
+	o.restartOn(old)
 	if reply := ada.deliver(second.Next(), "3"); reply.Code != wire.Gap || reply.Last != 1 {
 		t.Errorf("the next message: %+v", reply)
 	}
-	if reply := ada.poll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
+	if reply := ada.sendPoll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
 		t.Errorf("the next poll: %+v", reply)
 	}
 	// The host replays the message to hide the rollback, but the new response has another ID.
 	deliver()
-	if reply := ada.poll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
+	if reply := ada.sendPoll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
 		t.Errorf("after a replay: %+v", reply)
 	}
-	if reply := ada.poll(wire.Poll{After: 1, AfterID: posts[0].ID}); reply.Code != wire.OK || bodies(reply.Posts) != "2" {
+	if reply := ada.sendPoll(wire.Poll{After: 1, AfterID: posts[0].ID}); reply.Code != wire.OK || joinBodies(reply.Posts) != "2" {
 		t.Errorf("a poll from before the lost response = %+v, want OK and the response 2", reply)
 	}
 }
 
 func TestKeysAreRotated(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	ada, long := o.person(), strings.Repeat("long ", 100_000)
-	ada.send("later", "1")
+	ada.mustSend("later", "1")
 	before := o.id
 	for range 2 {
-		id, err := mail.NewIdentity(random(t))
+		id, err := mail.NewIdentity(randomKey(t))
 		if err != nil {
 			t.Fatal(err)
 		}
 		o.cfg.Others, o.cfg.Identity = append([]*mail.Identity{o.cfg.Identity}, o.cfg.Others...), id
 	}
-	o.restart(o.files.Clone())
-	ada.send("later", long)
-	ada.poll(wire.Poll{})
+	o.restartOn(o.files.Clone())
+	ada.mustSend("later", long)
+	ada.sendPoll(wire.Poll{})
 	if o.id = o.cfg.Identity; o.id == before {
 		t.Fatal("the key is the same")
 	}
-	ada.send("later", "3")
+	ada.mustSend("later", "3")
 	for _, want := range []string{"1", long, "3"} {
 		l := o.next()
 		if string(l.Body) != want {
@@ -413,8 +415,8 @@ func TestKeysAreRotated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	stranger := newOffice(t, nil).person()
-	letter, _ := stranger.seal(mail.NewHeading("echo"), wire.LetterInfo, "x")
+	stranger := newTestApp(t, nil).person()
+	letter, _ := stranger.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, "x")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
 		t.Errorf("a message to none of the keys: %v", err)
 	}
@@ -422,13 +424,13 @@ func TestKeysAreRotated(t *testing.T) {
 
 func TestLettersThatAreGivenUp(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	ada := o.person()
-	ada.send("echo", "1")
+	ada.mustSend("echo", "1")
 	lost := ada.last.Next()
 	place := wire.Letter{Sequence: lost.Sequence, ID: wire.ID(lost.ID), Previous: wire.ID(lost.Previous)}
 	for range 2 {
-		if reply := ada.poll(wire.Poll{Topic: "echo", GiveUp: &place}); reply.Last != 2 || reply.LastID != place.ID || !reply.LastVoid {
+		if reply := ada.sendPoll(wire.Poll{Topic: "echo", GiveUp: &place}); reply.Last != 2 || reply.LastID != place.ID || !reply.LastVoid {
 			t.Errorf("given up: %+v", reply)
 		}
 	}
@@ -436,9 +438,9 @@ func TestLettersThatAreGivenUp(t *testing.T) {
 		t.Errorf("it comes all the same: %+v", reply)
 	}
 	ada.last = lost
-	ada.send("echo", "3")
+	ada.mustSend("echo", "3")
 	taken := wire.Letter{Sequence: 3, ID: wire.ID(ada.last.ID), Previous: wire.ID(lost.ID)}
-	if reply := ada.poll(wire.Poll{Topic: "echo", GiveUp: &taken}); reply.Last != 3 || reply.LastVoid {
+	if reply := ada.sendPoll(wire.Poll{Topic: "echo", GiveUp: &taken}); reply.Last != 3 || reply.LastVoid {
 		t.Errorf("given up after it was taken: %+v", reply)
 	}
 }
@@ -446,10 +448,10 @@ func TestLettersThatAreGivenUp(t *testing.T) {
 // After the mailbox has forgotten a sender, the host cannot replay that sender's messages, however it sets the clock.
 func TestForgottenLettersStayRefused(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, func(c *mailbox.Config) { c.Limits.Remembered = 1 })
+	o := newTestApp(t, func(c *mailbox.Config) { c.Limits.Remembered = 1 })
 	ada := o.person()
 	first := ada.next("later")
-	letter, answers := ada.seal(first, wire.LetterInfo, ada.front()+"once")
+	letter, answers := ada.sealMessage(first, wire.LetterInfo, ada.encodeFront()+"once")
 	deliver := func() wire.Code {
 		var out bytes.Buffer
 		if err := o.Deliver(t.Context(), bytes.NewReader(letter), &out); err != nil {
@@ -484,7 +486,7 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 	born := o.now
 	o.now = born.AddDate(0, 0, 9)
 	bob := o.person()
-	bob.send("later", "bob")
+	bob.mustSend("later", "bob")
 	for _, day := range []int{9, 0, -9, 400} {
 		o.now = born.AddDate(0, 0, day)
 		if code := again(); code == wire.OK || code == wire.Duplicate {
@@ -507,7 +509,7 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 func TestSendersAndLimits(t *testing.T) {
 	t.Parallel()
 	var ada *person
-	o := newOffice(t, func(c *mailbox.Config) {
+	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Senders = func(k mail.SenderKey) bool { return ada == nil || k == ada.Key() }
 		c.Limits = mailbox.Limits{Letter: 100, Waiting: 2, Remembered: 3}
 	})
@@ -516,18 +518,18 @@ func TestSendersAndLimits(t *testing.T) {
 	if reply := friend.deliver(friend.next("echo"), "x"); reply.Code != wire.NoSender {
 		t.Errorf("a sender that is not allowed gets %+v, want NoSender", reply)
 	}
-	ada.send("later", "1")
-	ada.send("later", "2")
+	ada.mustSend("later", "1")
+	ada.mustSend("later", "2")
 	for body, want := range map[string]wire.Code{"3": wire.Full, strings.Repeat("x", 101): wire.TooLarge} {
 		ada.last = ada.last.Next()
 		if reply := ada.deliver(ada.last, body); reply.Code != want {
 			t.Errorf("a message of %d bytes: %+v", len(body), reply)
 		}
 	}
-	ada.send("echo", "x")
-	crowded := newOffice(t, func(c *mailbox.Config) { c.Limits.Arriving = 10_000 })
+	ada.mustSend("echo", "x")
+	crowded := newTestApp(t, func(c *mailbox.Config) { c.Limits.Arriving = 10_000 })
 	somebody := crowded.person()
-	letter, _ := somebody.seal(mail.NewHeading("echo"), wire.LetterInfo, somebody.front()+strings.Repeat("x", 20_000))
+	letter, _ := somebody.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, somebody.encodeFront()+strings.Repeat("x", 20_000))
 	if err := crowded.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrBusy) {
 		t.Errorf("no memory for a message: %v", err)
 	}

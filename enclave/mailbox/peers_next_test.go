@@ -21,13 +21,13 @@ import (
 func TestNextAtSeveralInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		branches := newBranches(t, 2, nil)
+		instances := newInstances(t, 2, nil)
 		const senders, letters = 4, 6
 		people := make([]*person, senders)
 		for i := range people {
-			people[i] = branches[0].person()
+			people[i] = instances[0].person()
 			for n := range letters {
-				people[i].at(branches[n%2]).send("later", fmt.Sprint(n))
+				people[i].switchTo(instances[n%2]).mustSend("later", fmt.Sprint(n))
 			}
 		}
 		var mu sync.Mutex
@@ -36,7 +36,7 @@ func TestNextAtSeveralInstances(t *testing.T) {
 		defer done()
 		var working sync.WaitGroup
 		for i := range 6 {
-			b := branches[i%2]
+			b := instances[i%2]
 			working.Go(func() {
 				for {
 					l, err := b.Next(ctx)
@@ -58,7 +58,7 @@ func TestNextAtSeveralInstances(t *testing.T) {
 						l.GiveBack()
 						continue
 					}
-					if err := l.Acknowledge(ctx, func(tx *mailbox.Tx) error { return note(ctx, tx, l) }); err != nil {
+					if err := l.Acknowledge(ctx, func(tx *mailbox.Tx) error { return appendToJournal(ctx, tx, l) }); err != nil {
 						t.Error(err)
 					}
 					mu.Lock()
@@ -71,14 +71,14 @@ func TestNextAtSeveralInstances(t *testing.T) {
 		}
 		working.Wait()
 		for _, p := range people {
-			if got := branches[1].text(p); got != "0 1 2 3 4 5 " {
+			if got := instances[1].readJournal(p); got != "0 1 2 3 4 5 " {
 				t.Errorf("messages were applied as %q", got)
 			}
 		}
-		for _, b := range branches {
+		for _, b := range instances {
 			b.Close()
 		}
-		if err := branches[0].store.View(t.Context(), func(tx *persist.Tx) error {
+		if err := instances[0].store.View(t.Context(), func(tx *persist.Tx) error {
 			for _, prefix := range []string{"mailbox/hand/", "mailbox/box/", "mailbox/wait/"} {
 				for key := range tx.Keys([]byte(prefix)) {
 					t.Errorf("%q is left", key)
@@ -96,19 +96,19 @@ func TestNextAtSeveralInstances(t *testing.T) {
 func TestInstanceIsGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		branches := newBranches(t, 2, nil)
-		a, b := branches[0], branches[1]
+		instances := newInstances(t, 2, nil)
+		a, b := instances[0], instances[1]
 		ada := a.person()
-		ada.send("later", "1")
-		ada.send("later", "2")
+		ada.mustSend("later", "1")
+		ada.mustSend("later", "2")
 		lost := a.next()
-		a.line.cut.Store(true)
+		a.conn.cut.Store(true)
 		start := time.Now()
 		l := b.next()
 		if took := time.Since(start); string(l.Body) != "1" || took > 15*time.Second {
 			t.Errorf("after %v: %q", took, l.Body)
 		}
-		a.line.cut.Store(false)
+		a.conn.cut.Store(false)
 		act := func(tx *mailbox.Tx) error { return tx.Answer(lost, []byte("from who was cut off")) }
 		if err := lost.Acknowledge(t.Context(), act); !errors.Is(err, mailbox.ErrDone) {
 			t.Errorf("an instance acts on a message that another one has: %v", err)
@@ -119,7 +119,7 @@ func TestInstanceIsGone(t *testing.T) {
 		if l := a.next(); string(l.Body) != "2" {
 			t.Errorf("the next message has the body %q, want \"2\"", l.Body)
 		}
-		if reply := ada.poll(wire.Poll{}); bodies(reply.Posts) != "done" {
+		if reply := ada.sendPoll(wire.Poll{}); joinBodies(reply.Posts) != "done" {
 			t.Errorf("poll = %+v, want only the response \"done\"", reply)
 		}
 		// A clean shutdown releases the instance's messages at once.
@@ -134,13 +134,13 @@ func TestInstanceIsGone(t *testing.T) {
 // An instance takes over the messages of a dead peer even if it is never idle, or calls Next only briefly.
 func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 	t.Parallel()
-	for name, work := range map[string]func(b *branch) *mailbox.Letter{
-		"busy with letters of strangers": func(b *branch) *mailbox.Letter {
+	for name, work := range map[string]func(b *instance) *mailbox.Letter{
+		"busy with letters of strangers": func(b *instance) *mailbox.Letter {
 			l := b.next()
 			time.Sleep(3300 * time.Millisecond)
 			return l
 		},
-		"asks now and then": func(b *branch) *mailbox.Letter {
+		"asks now and then": func(b *instance) *mailbox.Letter {
 			ctx, cancel := context.WithTimeout(b.t.Context(), time.Second/10)
 			defer cancel()
 			l, _ := b.Next(ctx)
@@ -151,15 +151,15 @@ func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				branches := newBranches(t, 2, nil)
-				a, b := branches[0], branches[1]
-				a.person().send("later", "ada's")
+				instances := newInstances(t, 2, nil)
+				a, b := instances[0], instances[1]
+				a.person().mustSend("later", "ada's")
 				a.next()
-				a.line.cut.Store(true)
+				a.conn.cut.Store(true)
 				for range 10 {
 					if strings.HasPrefix(name, "busy") {
-						b.person().send("later", "a stranger's")
-						b.person().send("later", "a stranger's")
+						b.person().mustSend("later", "a stranger's")
+						b.person().mustSend("later", "a stranger's")
 					}
 					if l := work(b); l != nil && string(l.Body) == "ada's" {
 						return
@@ -179,9 +179,9 @@ func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 func TestNextWhereNothingCanBeWritten(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBranches(t, 1, nil)[0]
-		b.person().send("later", "x")
-		b.line.full.Store(5)
+		b := newInstances(t, 1, nil)[0]
+		b.person().mustSend("later", "x")
+		b.conn.full.Store(5)
 		start := time.Now()
 		if l, took := b.next(), time.Since(start); string(l.Body) != "x" || took < 5*time.Second || took > 10*time.Second {
 			t.Errorf("after %v: %q", took, l.Body)
@@ -193,9 +193,9 @@ func TestNextWhereNothingCanBeWritten(t *testing.T) {
 func TestNextBehindALongTransaction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		branches := newBranches(t, 2, nil)
-		a, b := branches[0], branches[1]
-		a.person().send("later", "x")
+		instances := newInstances(t, 2, nil)
+		a, b := instances[0], instances[1]
+		a.person().mustSend("later", "x")
 		go func() {
 			if err := a.store.Update(t.Context(), func(*persist.Tx) error { time.Sleep(3500 * time.Millisecond); return nil }); err != nil {
 				t.Error(err)

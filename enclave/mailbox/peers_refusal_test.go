@@ -20,7 +20,7 @@ func TestRefusedHereTakenThere(t *testing.T) {
 	t.Parallel()
 	first, taken := true, make(chan struct{})
 	refusing := make(chan struct{})
-	branches := newBranches(t, 2, func(c *mailbox.Config) {
+	instances := newInstances(t, 2, func(c *mailbox.Config) {
 		c.Topics["moody"] = mailbox.Topic{Stream: func(_ context.Context, _ *mailbox.Letter, in io.Reader) (mailbox.Outcome, error) {
 			if first {
 				first = false
@@ -31,13 +31,13 @@ func TestRefusedHereTakenThere(t *testing.T) {
 			return mailbox.Outcome{}, nil
 		}}
 	})
-	p := branches[0].person()
+	p := instances[0].person()
 	h := p.next("moody")
 	replies := make(chan *wire.Reply)
 	go func() { replies <- p.deliver(h, "x") }()
 	<-refusing
 	q := *p
-	if reply := q.at(branches[1]).deliver(h, "x"); reply.Code != wire.OK {
+	if reply := q.switchTo(instances[1]).deliver(h, "x"); reply.Code != wire.OK {
 		t.Errorf("the second delivery: %+v", reply)
 	}
 	close(taken)
@@ -55,7 +55,7 @@ func TestRefusalIsNotNoted(t *testing.T) {
 			t.Parallel()
 			now, first := time.Unix(1_800_000_000, 0), true
 			refusing, refuse := make(chan struct{}), make(chan struct{})
-			branches := newBranches(t, 2, func(c *mailbox.Config) {
+			instances := newInstances(t, 2, func(c *mailbox.Config) {
 				c.Limits.Remembered = 1
 				c.Clock = func() time.Time { return now }
 				c.Topics["moody"] = mailbox.Topic{Stream: func(context.Context, *mailbox.Letter, io.Reader) (o mailbox.Outcome, err error) {
@@ -68,21 +68,21 @@ func TestRefusalIsNotNoted(t *testing.T) {
 					return o, err
 				}}
 			})
-			p := branches[0].person()
+			p := instances[0].person()
 			h := p.next("moody")
 			replies := make(chan *wire.Reply)
 			go func() { replies <- p.deliver(h, "x") }()
 			<-refusing
-			there := branches[1]
+			there := instances[1]
 			if forgotten {
 				q := *p
-				if reply := q.at(there).deliver(h, "x"); reply.Code != wire.OK {
+				if reply := q.switchTo(there).deliver(h, "x"); reply.Code != wire.OK {
 					t.Errorf("the second delivery: %+v", reply)
 				}
 				now = now.AddDate(0, 0, 9)
 				there.now = now
 			}
-			there.person().send("moody", "a stranger's")
+			there.person().mustSend("moody", "a stranger's")
 			close(refuse)
 			if reply := <-replies; reply.Code != wire.Unknown {
 				t.Errorf("the first delivery: %+v", reply)
@@ -94,7 +94,7 @@ func TestRefusalIsNotNoted(t *testing.T) {
 // If another instance commits first, the handler's transaction runs again. A stream is read only once.
 func TestHandlerRerunsAfterLostRace(t *testing.T) {
 	t.Parallel()
-	var b *branch
+	var b *instance
 	runs, reads := 0, 0
 	overtake := func(tx *mailbox.Tx, l *mailbox.Letter) error {
 		if runs++; runs%2 == 1 {
@@ -102,9 +102,9 @@ func TestHandlerRerunsAfterLostRace(t *testing.T) {
 				return err
 			}
 		}
-		return errors.Join(note(t.Context(), tx, l), tx.Answer(l, fmt.Append(nil, "run ", runs)))
+		return errors.Join(appendToJournal(t.Context(), tx, l), tx.Answer(l, fmt.Append(nil, "run ", runs)))
 	}
-	branches := newBranches(t, 2, func(c *mailbox.Config) {
+	instances := newInstances(t, 2, func(c *mailbox.Config) {
 		c.Topics["handled"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return overtake(tx, l) }}
 		c.Topics["streamed"] = mailbox.Topic{Stream: func(_ context.Context, l *mailbox.Letter, in io.Reader) (mailbox.Outcome, error) {
 			reads++
@@ -113,14 +113,14 @@ func TestHandlerRerunsAfterLostRace(t *testing.T) {
 			return mailbox.Outcome{Commit: func(tx *mailbox.Tx) error { return overtake(tx, l) }}, err
 		}}
 	})
-	b = branches[1]
-	p := branches[0].person()
+	b = instances[1]
+	p := instances[0].person()
 	for i, topic := range []string{"handled", "streamed"} {
-		if reply := p.send(topic, topic); runs != 2*(i+1) || bodies(reply.Posts) != fmt.Sprint("run ", runs) {
+		if reply := p.mustSend(topic, topic); runs != 2*(i+1) || joinBodies(reply.Posts) != fmt.Sprint("run ", runs) {
 			t.Errorf("%s: %d runs, %+v", topic, runs, reply.Posts)
 		}
 	}
-	if got := b.text(p); got != "handled streamed " || reads != 1 {
+	if got := b.readJournal(p); got != "handled streamed " || reads != 1 {
 		t.Errorf("%q, after reading the stream %d times", got, reads)
 	}
 }
@@ -129,9 +129,9 @@ func TestHandlerRerunsAfterLostRace(t *testing.T) {
 // sender must be told that the outcome is unknown.
 func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 	t.Parallel()
-	var b *branch
+	var b *instance
 	changes := uint64(0)
-	branches := newBranches(t, 2, func(c *mailbox.Config) {
+	instances := newInstances(t, 2, func(c *mailbox.Config) {
 		c.Beside = func() uint64 { return changes }
 		c.Topics["last chair"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 			if sold, err := tx.Has([]byte("sold")); err != nil || sold {
@@ -146,9 +146,9 @@ func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 			return tx.Put([]byte("sold"), l.Body)
 		}}
 	})
-	b = branches[1]
+	b = instances[1]
 	for body, want := range map[string]wire.Code{"paid": wire.Unknown, "not paid": wire.Refused} {
-		p := branches[0].person()
+		p := instances[0].person()
 		if reply := p.deliver(p.next("last chair"), body); reply.Code != want || !reply.LastVoid {
 			t.Errorf("%s: reply = %+v, want the code %q and a voided message", body, reply, want)
 		}
@@ -163,8 +163,8 @@ func TestSideEffectsOfOtherMessagesAreNotReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var changes atomic.Uint64
-		var b *branch
-		branches := newBranches(t, 2, func(c *mailbox.Config) {
+		var b *instance
+		instances := newInstances(t, 2, func(c *mailbox.Config) {
 			c.Beside = changes.Load
 			c.Topics["last chair"] = mailbox.Topic{Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 				if sold, err := tx.Has([]byte("sold")); err != nil || sold {
@@ -173,8 +173,8 @@ func TestSideEffectsOfOtherMessagesAreNotReported(t *testing.T) {
 				return b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("sold"), nil) })
 			}}
 		})
-		a, replies := branches[0], make(chan *wire.Reply, 1)
-		b = branches[1]
+		a, replies := instances[0], make(chan *wire.Reply, 1)
+		b = instances[1]
 		p := a.person()
 		if err := a.store.Update(t.Context(), func(*persist.Tx) error {
 			go func() { replies <- p.deliver(p.next("last chair"), "x") }()

@@ -21,8 +21,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// line is one instance's connection to the shared table, with injectable faults.
-type line struct {
+// tableConn is one instance's connection to the shared table, with injectable faults.
+type tableConn struct {
 	*persisttest.Table
 	cut   atomic.Bool
 	heads atomic.Int64 // counts the calls of Head
@@ -31,7 +31,7 @@ type line struct {
 
 var errCut = errors.New("the line is cut")
 
-func (l *line) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (l *tableConn) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	l.heads.Add(1)
 	if l.cut.Load() {
 		return persist.Head{}, errCut
@@ -39,52 +39,52 @@ func (l *line) Head(ctx context.Context, store string, version uint64) (persist.
 	return l.Table.Head(ctx, store, version)
 }
 
-func (l *line) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
+func (l *tableConn) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
 	if l.cut.Load() {
 		return nil, errCut
 	}
 	return l.Table.Pages(ctx, store, ids)
 }
 
-func (l *line) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (l *tableConn) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	if l.cut.Load() || l.full.Add(-1) >= 0 {
 		return errCut
 	}
 	return l.Table.Commit(ctx, store, c)
 }
 
-// branch is a test app that shares its store with others.
-type branch struct {
-	*office
-	line *line
+// instance is a test app that shares its store with others.
+type instance struct {
+	*testApp
+	conn *tableConn
 }
 
-// newBranches opens n instances on one store. It has no register, so each transaction reads the table's head.
-func newBranches(t testing.TB, n int, change func(*mailbox.Config)) (all []*branch) {
+// newInstances opens n instances on one store. It has no register, so each transaction reads the table's head.
+func newInstances(t testing.TB, n int, change func(*mailbox.Config)) (all []*instance) {
 	t.Helper()
-	first, table := newOffice(t, change), new(persisttest.Table)
+	first, table := newTestApp(t, change), new(persisttest.Table)
 	first.Box.Close()
 	for range n {
 		o := *first
-		b := &branch{&o, &line{Table: table}}
+		b := &instance{&o, &tableConn{Table: table}}
 		var err error
-		if b.store, err = persist.OpenOrCreate(t.Context(), persist.Options{Table: b.line, Name: "app", Key: o.key, NoFreshnessUnsafe: true}); err != nil {
+		if b.store, err = persist.OpenOrCreate(t.Context(), persist.Options{Table: b.conn, Name: "app", Key: o.key, NoFreshnessUnsafe: true}); err != nil {
 			t.Fatal(err)
 		}
-		b.open()
+		b.openBox()
 		all = append(all, b)
 	}
 	return all
 }
 
-// at directs the sender's further messages to another instance.
-func (p *person) at(b *branch) *person {
-	p.o = b.office
+// switchTo directs the sender's further messages to another instance.
+func (p *person) switchTo(b *instance) *person {
+	p.o = b.testApp
 	return p
 }
 
-// note is a handler that records each sender's messages in the order in which they are applied.
-func note(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+// appendToJournal is a handler that records each sender's messages in the order in which they are applied.
+func appendToJournal(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	key := append([]byte("text/"), l.Sender.Bytes()...)
 	text, _, err := tx.Get(key)
 	if err != nil {
@@ -93,7 +93,7 @@ func note(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	return tx.Put(key, fmt.Appendf(text, "%s ", l.Body))
 }
 
-func (o *office) text(p *person) (text string) {
+func (o *testApp) readJournal(p *person) (text string) {
 	o.t.Helper()
 	if err := o.store.View(o.t.Context(), func(tx *persist.Tx) error {
 		raw, _, err := tx.Get(append([]byte("text/"), p.Key().Bytes()...))
@@ -109,10 +109,10 @@ func (o *office) text(p *person) (text string) {
 // order.
 func TestLettersAtAnyInstance(t *testing.T) {
 	t.Parallel()
-	branches := newBranches(t, 3, func(c *mailbox.Config) { c.Topics["notes"] = mailbox.Topic{Handle: note} })
+	instances := newInstances(t, 3, func(c *mailbox.Config) { c.Topics["notes"] = mailbox.Topic{Handle: appendToJournal} })
 	var writing sync.WaitGroup
 	for range 4 {
-		p := branches[0].person()
+		p := instances[0].person()
 		writing.Go(func() {
 			want := ""
 			for i := range 12 {
@@ -120,18 +120,18 @@ func TestLettersAtAnyInstance(t *testing.T) {
 				raw := make([][]byte, letters)
 				answers := make([]*mail.Answers, letters)
 				for i := range letters {
-					raw[i], answers[i] = p.seal(h, wire.LetterInfo, p.front()+fmt.Sprint(len(want)))
+					raw[i], answers[i] = p.sealMessage(h, wire.LetterInfo, p.encodeFront()+fmt.Sprint(len(want)))
 				}
 				var taken atomic.Int64
 				var arriving sync.WaitGroup
 				for i := range letters {
 					arriving.Go(func() {
 						var out bytes.Buffer
-						if err := branches[rand.IntN(3)].Deliver(t.Context(), bytes.NewReader(raw[i]), &out); err != nil {
+						if err := instances[rand.IntN(3)].Deliver(t.Context(), bytes.NewReader(raw[i]), &out); err != nil {
 							t.Error(err)
 							return
 						}
-						switch reply := p.open(answers[i], out.Bytes()); reply.Code {
+						switch reply := p.openReply(answers[i], out.Bytes()); reply.Code {
 						case wire.OK:
 							taken.Add(1)
 						case wire.Duplicate:
@@ -147,8 +147,8 @@ func TestLettersAtAnyInstance(t *testing.T) {
 				want += fmt.Sprintf("%d ", len(want))
 				p.last = h
 			}
-			for i, b := range branches {
-				if got := b.text(p); got != want {
+			for i, b := range instances {
+				if got := b.readJournal(p); got != want {
 					t.Errorf("at instance %d, messages were applied as %q, want %q", i, got, want)
 				}
 			}
@@ -162,28 +162,28 @@ func TestLettersAtAnyInstance(t *testing.T) {
 func TestPollsHearOtherInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		branches := newBranches(t, 2, nil)
-		a, b := branches[0], branches[1]
+		instances := newInstances(t, 2, nil)
+		a, b := instances[0], instances[1]
 		const clients, idle = 10, 30
 		replies := make(chan time.Time, clients)
 		people := make([]*person, clients)
 		for i := range people {
 			people[i] = a.person()
 			go func() {
-				if reply := people[i].poll(wire.Poll{Wait: 45}); bodies(reply.Posts) == "hello" {
+				if reply := people[i].sendPoll(wire.Poll{Wait: 45}); joinBodies(reply.Posts) == "hello" {
 					replies <- time.Now()
 				}
 			}()
 		}
 		synctest.Wait()
-		before := a.line.heads.Load()
+		before := a.conn.heads.Load()
 		time.Sleep(idle * time.Second)
-		if looks := a.line.heads.Load() - before; looks > idle+1 {
+		if looks := a.conn.heads.Load() - before; looks > idle+1 {
 			t.Errorf("%d reads of the store in %d idle seconds, want one a second", looks, idle)
 		}
 		for _, p := range people[1:] {
 			posted := time.Now()
-			if err := b.post(p, "hello"); err != nil {
+			if err := b.postTo(p, "hello"); err != nil {
 				t.Fatal(err)
 			}
 			if took := (<-replies).Sub(posted); took > 2*time.Second {
@@ -194,9 +194,9 @@ func TestPollsHearOtherInstances(t *testing.T) {
 		if len(replies) != 0 {
 			t.Error("a client received a response that was for another client")
 		}
-		before = a.line.heads.Load()
+		before = a.conn.heads.Load()
 		time.Sleep(time.Minute)
-		if looks := a.line.heads.Load() - before; looks > 1 {
+		if looks := a.conn.heads.Load() - before; looks > 1 {
 			t.Errorf("%d reads of the store while no poll waits, want at most 1", looks)
 		}
 	})
@@ -211,37 +211,37 @@ func TestStoreIsOutOfReach(t *testing.T) {
 		}
 		return &mailbox.Refusal{Text: "no"}
 	}
-	var a *branch
-	branches := newBranches(t, 2, func(c *mailbox.Config) {
+	var a *instance
+	instances := newInstances(t, 2, func(c *mailbox.Config) {
 		c.Topics["refused"] = mailbox.Topic{Handle: refuse}
 		c.Topics["late"] = mailbox.Topic{Handle: func(ctx context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 			if a != nil {
-				a.line.cut.Store(true)
+				a.conn.cut.Store(true)
 			}
 			return refuse(ctx, tx, l)
 		}}
 	})
-	a = branches[0]
+	a = instances[0]
 	for topic, want := range map[string]wire.Code{"echo": wire.OK, "later": wire.OK, "refused": wire.Refused, "late": wire.Refused} {
 		p := a.person()
 		h := p.next(topic)
-		a.line.cut.Store(topic != "late")
-		letter, _ := p.seal(h, wire.LetterInfo, p.front()+"x")
+		a.conn.cut.Store(topic != "late")
+		letter, _ := p.sealMessage(h, wire.LetterInfo, p.encodeFront()+"x")
 		var out bytes.Buffer
 		if err := a.Deliver(t.Context(), bytes.NewReader(letter), &out); !errors.Is(err, mailbox.ErrUnavailable) || out.Len() > 0 {
 			t.Errorf("%s: %v, and %d bytes of an answer", topic, err, out.Len())
 		}
-		letter, _ = p.seal(mail.NewHeading(wire.PollTopic), wire.PollInfo, "\xa1\x02\x50"+strings.Repeat("\x00", 16))
+		letter, _ = p.sealMessage(mail.NewHeading(wire.PollTopic), wire.PollInfo, "\xa1\x02\x50"+strings.Repeat("\x00", 16))
 		if err := a.Poll(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
-			t.Errorf("%s: a question: %v", topic, err)
+			t.Errorf("%s: Poll = %v, want ErrUnavailable", topic, err)
 		}
 		here := a
 		a = nil
-		if reply := p.at(branches[1]).deliver(h, "x"); reply.Code != want {
+		if reply := p.switchTo(instances[1]).deliver(h, "x"); reply.Code != want {
 			t.Errorf("%s: at another instance: %+v", topic, reply)
 		}
-		here.line.cut.Store(false)
-		if reply := p.at(here).deliver(h, "x"); (want == wire.OK && reply.Code != wire.Duplicate) || (want == wire.Refused && reply.Code != wire.Void) {
+		here.conn.cut.Store(false)
+		if reply := p.switchTo(here).deliver(h, "x"); (want == wire.OK && reply.Code != wire.Duplicate) || (want == wire.Refused && reply.Code != wire.Void) {
 			t.Errorf("%s: again, when the store is back: %+v", topic, reply)
 		}
 		a = here

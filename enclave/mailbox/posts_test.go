@@ -12,48 +12,48 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-func (o *office) post(to *person, body string) error {
+func (o *testApp) postTo(to *person, body string) error {
 	return o.Update(o.t.Context(), func(tx *mailbox.Tx) error { return tx.Post(to.Key(), "news", []byte(body)) })
 }
 
 func TestPostsAreKeptUntilTheyAreFetched(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	ada, bob := o.person(), o.person()
 	for _, body := range []string{"1", "2", strings.Repeat("x", 1<<20), "4"} {
-		if err := o.post(ada, body); err != nil {
+		if err := o.postTo(ada, body); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if reply := bob.poll(wire.Poll{}); len(reply.Posts) != 0 {
+	if reply := bob.sendPoll(wire.Poll{}); len(reply.Posts) != 0 {
 		t.Errorf("bob gets ada's posts: %+v", reply)
 	}
-	reply := ada.poll(wire.Poll{})
-	if bodies(reply.Posts) != "1 2" {
+	reply := ada.sendPoll(wire.Poll{})
+	if joinBodies(reply.Posts) != "1 2" {
 		t.Fatalf("a batch: %d posts", len(reply.Posts))
 	}
-	if again := ada.poll(wire.Poll{}); bodies(again.Posts) != "1 2" {
+	if again := ada.sendPoll(wire.Poll{}); joinBodies(again.Posts) != "1 2" {
 		t.Errorf("an answer that was lost: %d posts", len(again.Posts))
 	}
 	two := reply.Posts[1]
-	reply = ada.poll(wire.Poll{After: 2, AfterID: two.ID})
+	reply = ada.sendPoll(wire.Poll{After: 2, AfterID: two.ID})
 	if len(reply.Posts) != 1 || len(reply.Posts[0].Body) != 1<<20 {
 		t.Errorf("a large post: %d posts", len(reply.Posts))
 	}
-	if reply = ada.poll(wire.Poll{After: 3, AfterID: reply.Posts[0].ID}); bodies(reply.Posts) != "4" || reply.Posts[0].Number != 4 {
+	if reply = ada.sendPoll(wire.Poll{After: 3, AfterID: reply.Posts[0].ID}); joinBodies(reply.Posts) != "4" || reply.Posts[0].Number != 4 {
 		t.Errorf("the last one: %+v", reply)
 	}
 	// A client with an older position is told which responses were dropped.
-	if reply = ada.poll(wire.Poll{After: 2, AfterID: two.ID}); reply.Dropped != 3 || bodies(reply.Posts) != "4" {
+	if reply = ada.sendPoll(wire.Poll{After: 2, AfterID: two.ID}); reply.Dropped != 3 || joinBodies(reply.Posts) != "4" {
 		t.Errorf("after what is gone: %+v", reply)
 	}
-	if n := o.keys(); n != 6 { // totals, an outbox and its day, a post with its contents and its expiry
+	if n := o.countKeys(); n != 6 { // totals, an outbox and its day, a post with its contents and its expiry
 		t.Errorf("%d keys are left for one post", n)
 	}
 }
 
-// keys counts the mailbox's keys in the store.
-func (o *office) keys() (n int) {
+// countKeys counts the mailbox's keys in the store.
+func (o *testApp) countKeys() (n int) {
 	o.t.Helper()
 	if err := o.store.View(o.t.Context(), func(tx *persist.Tx) error {
 		for range tx.Keys([]byte("mailbox/")) {
@@ -68,48 +68,48 @@ func (o *office) keys() (n int) {
 
 func TestPostsExpireAndAreBounded(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, func(c *mailbox.Config) {
+	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Limits = mailbox.Limits{Posts: 3, PostBytes: 10_000, AllPostBytes: 15_000, Keep: time.Hour}
 	})
 	ada, bob := o.person(), o.person()
 	for _, body := range []string{"1", "2", "3"} {
-		if err := o.post(ada, body); err != nil {
+		if err := o.postTo(ada, body); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := o.post(ada, "4"); !errors.Is(err, mailbox.ErrFull) {
+	if err := o.postTo(ada, "4"); !errors.Is(err, mailbox.ErrFull) {
 		t.Errorf("a fourth post: %v", err)
 	}
-	if err := o.post(bob, strings.Repeat("x", 10_001)); !errors.Is(err, mailbox.ErrFull) {
+	if err := o.postTo(bob, strings.Repeat("x", 10_001)); !errors.Is(err, mailbox.ErrFull) {
 		t.Errorf("a large post: %v", err)
 	}
-	if err := o.post(bob, strings.Repeat("x", 10_000)); err != nil {
+	if err := o.postTo(bob, strings.Repeat("x", 10_000)); err != nil {
 		t.Error(err)
 	}
-	if err := o.post(o.person(), strings.Repeat("x", 5000)); !errors.Is(err, mailbox.ErrFull) {
+	if err := o.postTo(o.person(), strings.Repeat("x", 5000)); !errors.Is(err, mailbox.ErrFull) {
 		t.Errorf("more than all may have: %v", err)
 	}
 	o.now = o.now.Add(time.Hour)
-	if reply := ada.poll(wire.Poll{}); len(reply.Posts) != 0 || reply.Dropped != 3 {
+	if reply := ada.sendPoll(wire.Poll{}); len(reply.Posts) != 0 || reply.Dropped != 3 {
 		t.Errorf("posts that have expired: %+v", reply)
 	}
-	if err := o.post(ada, "4"); err != nil {
+	if err := o.postTo(ada, "4"); err != nil {
 		t.Errorf("a post after others have expired: %v", err)
 	}
-	reply := ada.poll(wire.Poll{})
-	if bodies(reply.Posts) != "4" || reply.Dropped != 3 || reply.Posts[0].Number != 4 {
+	reply := ada.sendPoll(wire.Poll{})
+	if joinBodies(reply.Posts) != "4" || reply.Dropped != 3 || reply.Posts[0].Number != 4 {
 		t.Errorf("poll = %+v, want only response 4, and 3 dropped", reply)
 	}
 	// The host sets the clock back: the next post expires before the one in front of it.
 	o.now = o.now.Add(-30 * time.Minute)
-	if err := o.post(ada, "5"); err != nil {
+	if err := o.postTo(ada, "5"); err != nil {
 		t.Fatal(err)
 	}
 	o.now = o.now.Add(time.Hour)
-	if err := o.post(ada, "6"); err != nil {
+	if err := o.postTo(ada, "6"); err != nil {
 		t.Fatal(err)
 	}
-	if reply := ada.poll(wire.Poll{}); bodies(reply.Posts) != "6" || reply.Dropped != 5 {
+	if reply := ada.sendPoll(wire.Poll{}); joinBodies(reply.Posts) != "6" || reply.Dropped != 5 {
 		t.Errorf("after the clock went back: %+v", reply)
 	}
 }
@@ -117,7 +117,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 // Post needs a recipient, and a topic of at most mail.MaxTopic bytes.
 func TestInvalidPostsAreRefused(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	ada := o.person()
 	for _, c := range []struct {
 		to    mail.SenderKey
@@ -139,9 +139,9 @@ func TestMissingPostDiffersFromUnreadablePost(t *testing.T) {
 		"outgoing message 1 is missing": (*persist.Tx).Delete,
 		"reading outgoing message 1":    func(tx *persist.Tx, key []byte) error { return tx.Put(key, []byte{0xff}) },
 	} {
-		o := newOffice(t, nil)
+		o := newTestApp(t, nil)
 		ada := o.person()
-		if err := o.post(ada, ""); err != nil {
+		if err := o.postTo(ada, ""); err != nil {
 			t.Fatal(err)
 		}
 		err := o.store.Update(t.Context(), func(tx *persist.Tx) error {
@@ -156,7 +156,7 @@ func TestMissingPostDiffersFromUnreadablePost(t *testing.T) {
 		}
 
 		o.now = o.now.AddDate(0, 1, 0) // the next post deletes the expired one
-		err = o.post(ada, "")
+		err = o.postTo(ada, "")
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "%!") {
 			t.Errorf("got %v, want %q", err, want)
 		}

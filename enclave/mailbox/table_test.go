@@ -15,7 +15,7 @@ import (
 // A message whose commit has an unknown outcome gets no reply. When the sender retries, it is not applied again.
 func TestUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	o := newOffice(t, nil)
+	o := newTestApp(t, nil)
 	o.Box.Close()
 	register := new(persisttest.Register)
 	var err error
@@ -24,11 +24,11 @@ func TestUnknownOutcome(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer o.store.Close()
-	o.open()
+	o.openBox()
 	ada := o.person()
 	h := ada.next("echo")
 	register.Lose(2)
-	letter, _ := ada.seal(h, wire.LetterInfo, ada.front()+"one")
+	letter, _ := ada.sealMessage(h, wire.LetterInfo, ada.encodeFront()+"one")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
 		t.Errorf("a message that may have been taken: %v", err)
 	}

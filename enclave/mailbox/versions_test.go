@@ -20,9 +20,9 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// underOldAgreement keeps the key agreement and the signature of a recorded message. Heading, answer key and body are new.
+// forgeWithOldKey keeps the key agreement and the signature of a recorded message. Heading, answer key and body are new.
 // It uses the receiver's private key, and nothing of the sender's.
-func underOldAgreement(t *testing.T, old secret.Key, recorded []byte, info string, h mail.Heading, body []byte) ([]byte, *mail.Answers) {
+func forgeWithOldKey(t *testing.T, old secret.Key, recorded []byte, info string, h mail.Heading, body []byte) ([]byte, *mail.Answers) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
@@ -65,14 +65,14 @@ func underOldAgreement(t *testing.T, old secret.Key, recorded []byte, info strin
 // A build that has an old key of the app, and a recorded message, cannot write or poll in the name of its sender.
 func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 	t.Parallel()
-	oldKey := random(t)
+	oldKey := randomKey(t)
 	old, err := mail.NewIdentity(oldKey)
 	if err != nil {
 		t.Fatal(err)
 	}
 	live := []*mail.Identity{old}
 	var paid []string
-	o := newOffice(t, func(c *mailbox.Config) {
+	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Identity, c.Versions = nil, func(context.Context, bool) ([]*mail.Identity, error) { return live, nil }
 		c.Topics["pay"] = mailbox.Topic{Handle: func(_ context.Context, _ *mailbox.Tx, l *mailbox.Letter) error {
 			paid = append(paid, l.Sender.String()[:8]+": "+string(l.Body))
@@ -87,38 +87,38 @@ func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	letter, _ := ada.seal(mail.NewHeading("later"), wire.LetterInfo, ada.front()+"hello")
-	poll, _ := ada.seal(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(emptyPoll))
+	letter, _ := ada.sealMessage(mail.NewHeading("later"), wire.LetterInfo, ada.encodeFront()+"hello")
+	poll, _ := ada.sealMessage(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(emptyPoll))
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); err != nil {
 		t.Fatal(err)
 	}
 
 	// A build is revoked, and the keys are rotated. Ada uses the new key.
-	newest := newOffice(t, nil).id
+	newest := newTestApp(t, nil).id
 	live, o.id = []*mail.Identity{newest, old}, newest
-	ada.poll(wire.Poll{})
-	if err := o.post(ada, "written after the rotation"); err != nil {
+	ada.sendPoll(wire.Poll{})
+	if err := o.postTo(ada, "written after the rotation"); err != nil {
 		t.Fatal(err)
 	}
 
 	var out bytes.Buffer
-	again, answers := underOldAgreement(t, oldKey, poll, wire.PollInfo, mail.NewHeading(wire.PollTopic), emptyPoll)
+	again, answers := forgeWithOldKey(t, oldKey, poll, wire.PollInfo, mail.NewHeading(wire.PollTopic), emptyPoll)
 	if o.Poll(t.Context(), bytes.NewReader(again), &out) == nil {
-		if got := bodies(ada.open(answers, out.Bytes()).Posts); got != "" {
+		if got := joinBodies(ada.openReply(answers, out.Bytes()).Posts); got != "" {
 			t.Errorf("the holder of the old key reads Ada's posts: %q", got)
 		}
 	}
-	again, _ = underOldAgreement(t, oldKey, letter, wire.LetterInfo, mail.NewHeading("pay"), []byte(ada.front()+"100 to Mallory"))
+	again, _ = forgeWithOldKey(t, oldKey, letter, wire.LetterInfo, mail.NewHeading("pay"), []byte(ada.encodeFront()+"100 to Mallory"))
 	_ = o.Deliver(t.Context(), bytes.NewReader(again), io.Discard)
 	if len(paid) > 0 {
 		t.Errorf("Ada (%.8s) never wrote on this topic, and the app acted on %q", ada.Key(), paid)
 	}
 }
 
-// rotatedOffice returns an app with two live versions of its key. Its senders use the older one.
-func rotatedOffice(t *testing.T) (o *office, newest *mail.Identity) {
-	newest = newOffice(t, nil).id
-	return newOffice(t, func(c *mailbox.Config) {
+// newRotatedApp returns an app with two live versions of its key. Its senders use the older one.
+func newRotatedApp(t *testing.T) (o *testApp, newest *mail.Identity) {
+	newest = newTestApp(t, nil).id
+	return newTestApp(t, func(c *mailbox.Config) {
 		live := []*mail.Identity{newest, c.Identity}
 		c.Identity, c.Versions = nil, func(context.Context, bool) ([]*mail.Identity, error) { return live, nil }
 		c.Topics["refused"] = mailbox.Topic{Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { return &mailbox.Refusal{Text: "no"} }}
@@ -129,9 +129,9 @@ func rotatedOffice(t *testing.T) (o *office, newest *mail.Identity) {
 func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 	t.Parallel()
 	for _, topic := range []string{"echo", "refused"} {
-		o, newest := rotatedOffice(t)
+		o, newest := newRotatedApp(t)
 		ada := o.person()
-		withheld, _ := ada.seal(mail.NewHeading("later"), wire.LetterInfo, ada.front()+"forged")
+		withheld, _ := ada.sealMessage(mail.NewHeading("later"), wire.LetterInfo, ada.encodeFront()+"forged")
 		o.id = newest
 		ada.deliver(mail.NewHeading(topic), "hello")
 		if err := o.Deliver(t.Context(), bytes.NewReader(withheld), io.Discard); !errors.Is(err, mail.ErrOpen) {
@@ -144,15 +144,15 @@ func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o, newest := rotatedOffice(t)
+		o, newest := newRotatedApp(t)
 		ada := o.person()
-		ada.send("later", "hello")
+		ada.mustSend("later", "hello")
 		waiting, err := wire.Marshal(&wire.Poll{Wait: 50})
 		if err != nil {
 			t.Fatal(err)
 		}
-		poll, _ := ada.seal(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(waiting))
-		letter, _ := ada.seal(ada.next("later"), wire.LetterInfo, ada.front()+strings.Repeat("x", 200<<10))
+		poll, _ := ada.sealMessage(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(waiting))
+		letter, _ := ada.sealMessage(ada.next("later"), wire.LetterInfo, ada.encodeFront()+strings.Repeat("x", 200<<10))
 		held, release := io.Pipe()
 		slow := io.MultiReader(bytes.NewReader(letter[:len(letter)-1]), held, bytes.NewReader(letter[len(letter)-1:]))
 		polled, delivered := make(chan error, 1), make(chan error, 1)
@@ -169,6 +169,6 @@ func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 		if err := <-delivered; !errors.Is(err, mail.ErrOpen) {
 			t.Fatalf("the message: %v", err)
 		}
-		ada.send("later", "the refused letter has not used up this sequence number")
+		ada.mustSend("later", "the refused letter has not used up this sequence number")
 	})
 }

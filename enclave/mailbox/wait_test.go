@@ -20,31 +20,31 @@ import (
 func TestPollsWaitForPosts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice(t, nil)
+		o := newTestApp(t, nil)
 		ada, bob := o.person(), o.person()
 		start, replies := time.Now(), make(chan *wire.Reply, 1)
-		go func() { replies <- ada.poll(wire.Poll{Wait: 30}) }()
+		go func() { replies <- ada.sendPoll(wire.Poll{Wait: 30}) }()
 		synctest.Wait()
 		time.Sleep(10 * time.Second)
-		if err := o.post(bob, "not for ada"); err != nil {
+		if err := o.postTo(bob, "not for ada"); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
 		if len(replies) != 0 {
 			t.Fatal("a post for somebody else ends the wait")
 		}
-		if err := o.post(ada, "hello"); err != nil {
+		if err := o.postTo(ada, "hello"); err != nil {
 			t.Fatal(err)
 		}
-		if reply := <-replies; bodies(reply.Posts) != "hello" || time.Since(start) != 10*time.Second {
+		if reply := <-replies; joinBodies(reply.Posts) != "hello" || time.Since(start) != 10*time.Second {
 			t.Errorf("after %v: %+v", time.Since(start), reply)
 		}
 		start = time.Now()
-		if reply := o.person().poll(wire.Poll{Wait: 3600}); len(reply.Posts) != 0 || time.Since(start) != mailbox.MaxWait {
+		if reply := o.person().sendPoll(wire.Poll{Wait: 3600}); len(reply.Posts) != 0 || time.Since(start) != mailbox.MaxWait {
 			t.Errorf("nothing came for %v: %+v", time.Since(start), reply)
 		}
 		start = time.Now()
-		go func() { replies <- o.person().poll(wire.Poll{Wait: 30}) }()
+		go func() { replies <- o.person().sendPoll(wire.Poll{Wait: 30}) }()
 		synctest.Wait()
 		o.Close()
 		<-replies
@@ -57,7 +57,7 @@ func TestPollsWaitForPosts(t *testing.T) {
 func TestNextWaitsForLetters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice(t, nil)
+		o := newTestApp(t, nil)
 		letters := make(chan string, 2)
 		for range 2 {
 			go func() {
@@ -67,21 +67,21 @@ func TestNextWaitsForLetters(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		o.person().send("later", "a")
-		o.person().send("later", "b")
+		o.person().mustSend("later", "a")
+		o.person().mustSend("later", "b")
 		if a, b := <-letters, <-letters; a+b != "ab" && a+b != "ba" {
 			t.Errorf("%q and %q", a, b)
 		}
 	})
 }
 
-// film is an app that takes and sends what is larger than its memory.
-type film struct {
+// streamingApp is an app that takes and sends what is larger than its memory.
+type streamingApp struct {
 	taken  int64
 	closed bool
 }
 
-func (f *film) stream(_ context.Context, l *mailbox.Letter, contents io.Reader) (mailbox.Outcome, error) {
+func (f *streamingApp) handleStream(_ context.Context, l *mailbox.Letter, contents io.Reader) (mailbox.Outcome, error) {
 	first := make([]byte, 4)
 	if _, err := io.ReadFull(contents, first); err != nil {
 		return mailbox.Outcome{}, err
@@ -102,19 +102,19 @@ func (f *film) stream(_ context.Context, l *mailbox.Letter, contents io.Reader) 
 	}, nil
 }
 
-func (f *film) Read([]byte) (int, error) { return 0, io.EOF }
-func (f *film) Close() error             { f.closed = true; return nil }
+func (f *streamingApp) Read([]byte) (int, error) { return 0, io.EOF }
+func (f *streamingApp) Close() error             { f.closed = true; return nil }
 
 func TestStreams(t *testing.T) {
 	t.Parallel()
-	f := new(film)
-	o := newOffice(t, func(c *mailbox.Config) {
-		c.Topics["film"] = mailbox.Topic{Stream: f.stream}
+	f := new(streamingApp)
+	o := newTestApp(t, func(c *mailbox.Config) {
+		c.Topics["film"] = mailbox.Topic{Stream: f.handleStream}
 		c.Limits.Stream = 3 << 20
 	})
 	ada := o.person()
 	long := strings.Repeat("film", 512<<10)
-	if reply := ada.send("film", long); f.taken != int64(len(long)) || bodies(reply.Posts) != "thanks" || !f.closed {
+	if reply := ada.mustSend("film", long); f.taken != int64(len(long)) || joinBodies(reply.Posts) != "thanks" || !f.closed {
 		t.Errorf("%d bytes taken: %+v", f.taken, reply)
 	}
 	ada.last = ada.last.Next()
@@ -127,11 +127,11 @@ func TestStreams(t *testing.T) {
 	}
 	h := ada.last.Next()
 	for _, begin := range []string{"film", "skip"} {
-		letter, _ := ada.seal(h, wire.LetterInfo, ada.front()+begin+long)
+		letter, _ := ada.sealMessage(h, wire.LetterInfo, ada.encodeFront()+begin+long)
 		cut := letter[:4+32+20*(64<<10+16)]
 		if err := o.Deliver(t.Context(), bytes.NewReader(cut), io.Discard); !errors.Is(err, mail.ErrCut) {
 			t.Errorf("%s: a stream that was cut off: %v", begin, err)
 		}
 	}
-	ada.send("film", "skip"+long)
+	ada.mustSend("film", "skip"+long)
 }
