@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// refused opens a store whose state is not the register's, and returns the digest that the refusal names.
-func refused(t *testing.T, o persist.Options) [32]byte {
+// wantRollbackDigest opens a store whose state is not the register's, and returns the digest that the refusal names.
+func wantRollbackDigest(t *testing.T, o persist.Options) [32]byte {
 	t.Helper()
 	_, err := persist.Open(t.Context(), o)
 	if !errors.Is(err, persist.ErrRolledBack) {
@@ -33,8 +33,8 @@ func refused(t *testing.T, o persist.Options) [32]byte {
 	return [32]byte(digest)
 }
 
-// letTake accepts a state as approvers do: it stores the digest as the register's next version.
-func letTake(t *testing.T, r persist.Register, state [32]byte) {
+// acceptState accepts a state as approvers do: it stores the digest as the register's next version.
+func acceptState(t *testing.T, r persist.Register, state [32]byte) {
 	t.Helper()
 	n, _, err := r.Read(t.Context())
 	if err := errors.Join(err, r.Swap(t.Context(), n+1, state)); err != nil {
@@ -50,7 +50,7 @@ func TestAcceptedBackup(t *testing.T) {
 		"this release": func(t *testing.T, files *persisttest.Files, r *persisttest.Register) {
 			mustCreate(t, freshOptions(t, files, r)).Close()
 		},
-		"first release": func(t *testing.T, files *persisttest.Files, r *persisttest.Register) { released(t, files, r) },
+		"first release": func(t *testing.T, files *persisttest.Files, r *persisttest.Register) { writeV1Store(t, files, r) },
 	} {
 		files, register := persisttest.NewFiles(), new(persisttest.Register)
 		start(t, files, register)
@@ -62,27 +62,27 @@ func TestAcceptedBackup(t *testing.T) {
 			m.Close()
 			others = append(others, files.Clone())
 		}
-		letTake(t, register, refused(t, freshOptions(t, backup.Clone(), register)))
+		acceptState(t, register, wantRollbackDigest(t, freshOptions(t, backup.Clone(), register)))
 		for _, other := range others {
-			refused(t, freshOptions(t, other.Clone(), register))
+			wantRollbackDigest(t, freshOptions(t, other.Clone(), register))
 		}
 		files = backup.Clone()
 		m := mustOpen(t, freshOptions(t, files, register))
-		if got := contents(t, m); strings.Contains(got, "a=") {
+		if got := readContents(t, m); strings.Contains(got, "a=") {
 			t.Errorf("%s: the backup has %.80q", name, got)
 		}
 		if s, err := m.Stats(); err != nil || s.AcceptedFrom == 0 || s.AcceptedFrom > s.Registered-4 {
 			t.Errorf("%s: three commits and an acceptance after the backup: %+v, %v", name, s, err)
 		}
 		register.Refuse = 2 // the machine stops between disk and register
-		if err := put(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
+		if err := putEntries(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
 			t.Errorf("%s: a write that the register refuses = %v, want ErrFailed", name, err)
 		}
 		m.Close()
 		m = mustOpen(t, freshOptions(t, files, register))
 		mustPut(t, m, "b", "5")
-		if got := contents(t, m); !strings.HasSuffix(got, "a=4 b=5") {
-			t.Errorf("%s: it goes on with %.80q", name, got)
+		if got := readContents(t, m); !strings.HasSuffix(got, "a=4 b=5") {
+			t.Errorf("%s: contents = %.80q, want them to end in a=4 b=5", name, got)
 		}
 		s, err := m.Stats()
 		if n, _, rerr := register.Read(t.Context()); err != nil || rerr != nil || s.Registered != n {
@@ -90,7 +90,7 @@ func TestAcceptedBackup(t *testing.T) {
 		}
 		m.Close()
 		for _, other := range append(others, backup) {
-			refused(t, freshOptions(t, other, register))
+			wantRollbackDigest(t, freshOptions(t, other, register))
 		}
 		mustOpen(t, freshOptions(t, files, register)).Close()
 	}
@@ -103,7 +103,7 @@ func TestAcceptedWithoutARegister(t *testing.T) {
 		"files": unsafeOptions(t, persisttest.NewFiles()),
 		"table": {Table: new(persisttest.Table), Name: "store", Key: testKey(t, 'k'), NoFreshnessUnsafe: true},
 	} {
-		build(t, o)
+		buildClosedStore(t, o)
 		for _, used := range []uint64{0, 2} {
 			register := new(persisttest.Register)
 			for v := range used {
@@ -112,7 +112,7 @@ func TestAcceptedWithoutARegister(t *testing.T) {
 				}
 			}
 			o.Register, o.NoFreshnessUnsafe, o.AdoptRegister = register, false, used > 0
-			letTake(t, register, refused(t, o))
+			acceptState(t, register, wantRollbackDigest(t, o))
 			m := mustOpen(t, o)
 			mustPut(t, m, "a", "4")
 			m.Close()
@@ -124,13 +124,13 @@ func TestAcceptedWithoutARegister(t *testing.T) {
 	}
 }
 
-// restorable is a table that can be put back to an earlier version.
-type restorable struct {
+// restorableTable is a table that can be put back to an earlier version.
+type restorableTable struct {
 	persist.Table
 	commits []*persist.Commit
 }
 
-func (r *restorable) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (r *restorableTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	err := r.Table.Commit(ctx, store, c)
 	if err == nil {
 		r.commits = append(r.commits, c)
@@ -138,7 +138,7 @@ func (r *restorable) Commit(ctx context.Context, store string, c *persist.Commit
 	return err
 }
 
-func (r *restorable) restore(t *testing.T, version int) {
+func (r *restorableTable) restoreVersion(t *testing.T, version int) {
 	t.Helper()
 	r.Table = new(persisttest.Table)
 	for _, c := range r.commits[:version] {
@@ -149,23 +149,23 @@ func (r *restorable) restore(t *testing.T, version int) {
 	r.commits = r.commits[:version]
 }
 
-// Several hosts go on with a restored database, also one that has been idle since the backup and does not
+// Several hosts continue with a restored database, also one that has been idle since the backup and does not
 // know that the register has another number now.
 func TestAcceptedBackupOfATable(t *testing.T) {
 	t.Parallel()
-	table, register := &restorable{Table: new(persisttest.Table)}, new(persisttest.Register)
+	table, register := &restorableTable{Table: new(persisttest.Table)}, new(persisttest.Register)
 	a := mustCreate(t, tableOptions(t, table, register))
 	mustPut(t, a, "a", "1")
 	idle := mustOpen(t, tableOptions(t, table, register))
 	mustPut(t, a, "a", "2", "lost", "")
 	mustPut(t, a, "a", "3")
-	table.restore(t, 2)
-	state := refused(t, tableOptions(t, table, register))
-	if err := put(t.Context(), idle, "a", "4"); !errors.Is(err, persist.ErrRolledBack) {
+	table.restoreVersion(t, 2)
+	state := wantRollbackDigest(t, tableOptions(t, table, register))
+	if err := putEntries(t.Context(), idle, "a", "4"); !errors.Is(err, persist.ErrRolledBack) {
 		t.Errorf("before it is accepted: %v, want ErrRolledBack", err)
 	}
-	letTake(t, register, state)
-	if err := put(t.Context(), a, "a", "4"); !errors.Is(err, persist.ErrRolledBack) {
+	acceptState(t, register, state)
+	if err := putEntries(t.Context(), a, "a", "4"); !errors.Is(err, persist.ErrRolledBack) {
 		t.Errorf("a host that has seen more: %v, want ErrRolledBack", err)
 	}
 	mustPut(t, idle, "idle", "4")
@@ -173,10 +173,10 @@ func TestAcceptedBackupOfATable(t *testing.T) {
 	mustPut(t, b, "b", "5")
 	mustPut(t, idle, "idle", "6")
 	for _, m := range []*persist.Map{a, b, idle} { // the store is now ahead of the version that a has seen
-		if got := contents(t, m); got != "a=1 b=5 idle=6" {
-			t.Errorf("they go on with %q", got)
+		if got := readContents(t, m); got != "a=1 b=5 idle=6" {
+			t.Errorf("contents = %q, want exactly the commits that took effect", got)
 		}
 	}
-	table.restore(t, 2)
-	refused(t, tableOptions(t, table, register))
+	table.restoreVersion(t, 2)
+	wantRollbackDigest(t, tableOptions(t, table, register))
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// build makes a store with some commits and closes it.
-func build(t *testing.T, o persist.Options) {
+// buildClosedStore makes a store with some commits and closes it.
+func buildClosedStore(t *testing.T, o persist.Options) {
 	t.Helper()
 	m := mustCreate(t, o)
 	mustPut(t, m, "a", "1")
@@ -24,7 +24,7 @@ func build(t *testing.T, o persist.Options) {
 
 const page = 4096
 
-func with(file []byte) *persisttest.Files {
+func filesWithStore(file []byte) *persisttest.Files {
 	f := persisttest.NewFiles()
 	f.Set("store.a", file)
 	return f
@@ -61,7 +61,7 @@ func TestHostileHost(t *testing.T) {
 func TestWrongKeyAndName(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	build(t, unsafeOptions(t, files))
+	buildClosedStore(t, unsafeOptions(t, files))
 	o := unsafeOptions(t, files)
 	o.Key = testKey(t, 'x')
 	wantOpen(t, o, persist.ErrWrongKey)
@@ -73,7 +73,7 @@ func TestWrongKeyAndName(t *testing.T) {
 	table := new(persisttest.Table)
 	o = unsafeOptions(t, nil)
 	o.Table = table
-	build(t, o)
+	buildClosedStore(t, o)
 	o.Key = testKey(t, 'x')
 	wantOpen(t, o, persist.ErrWrongKey)
 }
@@ -97,10 +97,10 @@ func TestTornCommitIsDropped(t *testing.T) {
 			tear := func(file []byte) *persisttest.Files {
 				bad := slices.Clone(file)
 				clear(bad[torn*page+cut : (torn+1)*page])
-				return with(bad)
+				return filesWithStore(bad)
 			}
 			m := mustOpen(t, unsafeOptions(t, tear(crashed)))
-			got := contents(t, m)
+			got := readContents(t, m)
 			if got != "a=2" && got != "a=3" {
 				t.Fatalf("page %d torn at %d: %q", torn, cut, got)
 			}
@@ -127,20 +127,20 @@ func TestTornCommitIsDropped(t *testing.T) {
 func TestEveryChangedPageIsNoticed(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
-	build(t, unsafeOptions(t, files))
+	buildClosedStore(t, unsafeOptions(t, files))
 	file := files.Bytes("store.a")
 	refused := 0
 	for i := 7; i < len(file); i += 97 {
 		bad := slices.Clone(file)
 		bad[i] ^= 1 << (i % 8)
-		m, err := persist.Open(t.Context(), unsafeOptions(t, with(bad)))
+		m, err := persist.Open(t.Context(), unsafeOptions(t, filesWithStore(bad)))
 		if err != nil {
 			if refused++; !errors.Is(err, persist.ErrCorrupt) && !errors.Is(err, persist.ErrWrongKey) {
 				t.Fatalf("byte %d changed: %v", i, err)
 			}
 			continue
 		}
-		if got := contents(t, m); got != "a=3" {
+		if got := readContents(t, m); got != "a=3" {
 			t.Fatalf("byte %d changed: %q", i, got)
 		}
 		m.Close()
@@ -180,7 +180,7 @@ func TestRegisterRevealsRollback(t *testing.T) {
 	adopting := freshOptions(t, files, new(persisttest.Register))
 	adopting.AdoptRegister = true // is for stores that never had one
 	wantOpen(t, adopting, persist.ErrRolledBack)
-	if got := contents(t, mustOpen(t, o)); got != "a=4" {
+	if got := readContents(t, mustOpen(t, o)); got != "a=4" {
 		t.Fatalf("the newest state: %q", got)
 	}
 }
@@ -207,13 +207,13 @@ func TestAdoptRegister(t *testing.T) {
 		"files": unsafeOptions(t, persisttest.NewFiles()),
 		"table": {Table: new(persisttest.Table), Name: "store", Key: testKey(t, 'k'), NoFreshnessUnsafe: true},
 	} {
-		build(t, o)
+		buildClosedStore(t, o)
 		register := new(persisttest.Register)
 		o.Register, o.NoFreshnessUnsafe = register, false
 		wantOpen(t, o, persist.ErrRolledBack)
 		o.AdoptRegister = true
 		m := mustOpen(t, o)
-		if got := contents(t, m); got != "a=3" {
+		if got := readContents(t, m); got != "a=3" {
 			t.Errorf("%s: contents after the adoption = %q, want a=3", name, got)
 		}
 		if n, _, err := register.Read(t.Context()); n != 1 || err != nil {
@@ -222,7 +222,7 @@ func TestAdoptRegister(t *testing.T) {
 		mustPut(t, m, "a", "4")
 		m.Close()
 		o.AdoptRegister = false
-		if got := contents(t, mustOpen(t, o)); got != "a=4" {
+		if got := readContents(t, mustOpen(t, o)); got != "a=4" {
 			t.Errorf("%s: opened again: %q", name, got)
 		}
 	}
@@ -237,11 +237,11 @@ func TestRegisterRevealsForks(t *testing.T) {
 	m1 := mustOpen(t, freshOptions(t, here, register))
 	m2 := mustOpen(t, freshOptions(t, there, register))
 	mustPut(t, m1, "from", "m1")
-	if err := put(t.Context(), m2, "from", "m2"); !errors.Is(err, persist.ErrConflict) {
+	if err := putEntries(t.Context(), m2, "from", "m2"); !errors.Is(err, persist.ErrConflict) {
 		t.Fatalf("the fork's commit: %v, want ErrConflict", err)
 	}
-	if err := put(t.Context(), m2, "again", "m2"); !errors.Is(err, persist.ErrConflict) {
-		t.Fatalf("the fork goes on: %v", err)
+	if err := putEntries(t.Context(), m2, "again", "m2"); !errors.Is(err, persist.ErrConflict) {
+		t.Fatalf("the fork's second commit: %v, want ErrConflict", err)
 	}
 	if err := m2.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrConflict) {
 		t.Fatalf("the fork still reads: %v", err)
@@ -255,7 +255,7 @@ func TestRegisterRevealsForks(t *testing.T) {
 	m3.Close()
 	wantOpen(t, freshOptions(t, ahead, register), persist.ErrRolledBack)
 	mustPut(t, m1, "more", "m1")
-	if got := contents(t, m1); got != "from=m1 more=m1" {
+	if got := readContents(t, m1); got != "from=m1 more=m1" {
 		t.Fatalf("the confirmed branch: %q", got)
 	}
 }
@@ -270,44 +270,44 @@ func TestRegisterUnknownOutcome(t *testing.T) {
 	register.Refuse = 1 // the swap fails, and the retry succeeds
 	mustPut(t, m, "a", "2")
 	register.LoseAnswer = 2 // the swap succeeds, but the retry's response is lost too
-	if err := put(t.Context(), m, "a", "3"); !errors.Is(err, persist.ErrFailed) {
+	if err := putEntries(t.Context(), m, "a", "3"); !errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("unknown outcome: %v, want ErrFailed", err)
 	}
-	if err := put(t.Context(), m, "a", "x"); !errors.Is(err, persist.ErrFailed) {
-		t.Fatalf("the Map goes on after an unknown outcome: %v", err)
+	if err := putEntries(t.Context(), m, "a", "x"); !errors.Is(err, persist.ErrFailed) {
+		t.Fatalf("a write after an unknown outcome: %v, want ErrFailed", err)
 	}
 	m.Close()
 	m = mustOpen(t, o)
-	if got := contents(t, m); got != "a=3" {
+	if got := readContents(t, m); got != "a=3" {
 		t.Fatalf("%q, want the confirmed state", got)
 	}
 	register.Refuse = 2 // written, never confirmed
-	if err := put(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
+	if err := putEntries(t.Context(), m, "a", "4"); !errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("unconfirmed: %v, want ErrFailed", err)
 	}
 	m.Close()
 	mustOpen(t, o).Close() // confirms the version it found
-	if got := contents(t, mustOpen(t, o)); got != "a=4" {
+	if got := readContents(t, mustOpen(t, o)); got != "a=4" {
 		t.Fatalf("contents = %q, want a=4 from the unconfirmed commit", got)
 	}
 }
 
-// acceptable is a register that says how to accept an older state.
-type acceptable struct{ persist.Register }
+// advisingRegister is a register that says how to accept an older state.
+type advisingRegister struct{ persist.Register }
 
-func (acceptable) HowToAccept([32]byte) string { return "type this" }
+func (advisingRegister) HowToAccept([32]byte) string { return "type this" }
 
 // The table is rolled back while hosts have the store open. Each kind of access must then report the rollback.
 func TestOpenMapsDetectRollback(t *testing.T) {
 	t.Parallel()
-	table, register := new(persisttest.Table), acceptable{new(persisttest.Register)}
+	table, register := new(persisttest.Table), advisingRegister{new(persisttest.Register)}
 	writer := mustCreate(t, tableOptions(t, table, register))
 	long := strings.Repeat("x", 10_000) // on pages of its own
-	if err := put(t.Context(), writer, "a", long); err != nil {
+	if err := putEntries(t.Context(), writer, "a", long); err != nil {
 		t.Fatal(err)
 	}
 	old, idle := table.Clone(), mustOpen(t, tableOptions(t, table, register))
-	if err := put(t.Context(), writer, "a", long, "b", long); err != nil {
+	if err := putEntries(t.Context(), writer, "a", long, "b", long); err != nil {
 		t.Fatal(err)
 	}
 	reader := mustOpen(t, tableOptions(t, table, register))
@@ -323,7 +323,7 @@ func TestOpenMapsDetectRollback(t *testing.T) {
 		}
 	}
 	wantOld("reading a page that the old state lacks", err)
-	wantOld("writing", put(t.Context(), writer, "a", "new"))
+	wantOld("writing", putEntries(t.Context(), writer, "a", "new"))
 	_, err = persist.Open(t.Context(), tableOptions(t, table, register))
 	wantOld("opening", err)
 	wantOld("reading after a pause", idle.View(t.Context(), func(*persist.Tx) error { return nil }))
@@ -337,21 +337,21 @@ func FuzzOpen(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Add(files.Bytes("store.a"), []byte{})
-	if err := put(f.Context(), m, "a", "1"); err != nil {
+	if err := putEntries(f.Context(), m, "a", "1"); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(files.Bytes("store.a"), files.Bytes("store.a"))
-	if err := errors.Join(put(f.Context(), m, "a", "2"), m.Close()); err != nil {
+	if err := errors.Join(putEntries(f.Context(), m, "a", "2"), m.Close()); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(files.Bytes("store.a"), []byte(nil))
 	f.Add(files.Bytes("store.a")[:3*page], []byte(nil))
 	f.Add([]byte("CLVPRST1"), []byte("CLVPRST2"))
 	old := persisttest.NewFiles()
-	released(f, old, new(persisttest.Register))
+	writeV1Store(f, old, new(persisttest.Register))
 	written := []string{"", "a=1", "a=2"}
 	for n := 3; n <= releasedCommits; n++ { // without a register, a file that lacks its end is an earlier state
-		written = append(written, releasedAfter(n))
+		written = append(written, v1ContentsAfter(n))
 	}
 	f.Add(old.Bytes("store.b")[:len(old.Bytes("store.b"))-1], []byte{})
 	f.Add(old.Bytes("store.a"), old.Bytes("store.b"))
@@ -368,7 +368,7 @@ func FuzzOpen(f *testing.F) {
 			return
 		}
 		defer m.Close()
-		if got := contents(t, m); !slices.Contains(written, got) {
+		if got := readContents(t, m); !slices.Contains(written, got) {
 			t.Fatalf("contents = %.80q, want a state that was written", got)
 		}
 		mustPut(t, m, "more", "")

@@ -23,8 +23,8 @@ func benchKey(i int) []byte { return fmt.Appendf(nil, "key/%08d", i) }
 
 const importBatch = 10_000
 
-// filled makes a store of n keys on the disk.
-func filled(b *testing.B, n int) persist.Options {
+// fillStore makes a store of n keys on the disk.
+func fillStore(b *testing.B, n int) persist.Options {
 	o := unsafeOptions(b, persist.Dir(b.TempDir()))
 	m := mustCreate(b, o)
 	for i := 0; i < n; i += importBatch {
@@ -46,8 +46,8 @@ func filled(b *testing.B, n int) persist.Options {
 	return o
 }
 
-// times returns the median time of a call.
-func times(b *testing.B, n int, call func(i int) error) time.Duration {
+// medianTime returns the median time of a call.
+func medianTime(b *testing.B, n int, call func(i int) error) time.Duration {
 	b.Helper()
 	all := make([]time.Duration, n)
 	for i := range all {
@@ -61,7 +61,7 @@ func times(b *testing.B, n int, call func(i int) error) time.Duration {
 	return all[n/2]
 }
 
-func micro(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
+func toMicroseconds(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
 
 // BenchmarkStore measures stores of growing size, beside the format of the first release, in one run.
 func BenchmarkStore(b *testing.B) {
@@ -69,9 +69,9 @@ func BenchmarkStore(b *testing.B) {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			for range b.N {
 				start := time.Now()
-				o := filled(b, n)
+				o := fillStore(b, n)
 				b.ReportMetric(time.Since(start).Seconds(), "import-s")
-				b.ReportMetric(micro(times(b, 5, func(int) error {
+				b.ReportMetric(toMicroseconds(medianTime(b, 5, func(int) error {
 					m, err := persist.Open(b.Context(), o)
 					if err != nil {
 						return err
@@ -88,12 +88,12 @@ func BenchmarkStore(b *testing.B) {
 						return err
 					})
 				}
-				b.ReportMetric(micro(times(b, 500, func(int) error { return get(rand.IntN(n)) })), "read-cold-µs")
-				b.ReportMetric(micro(times(b, 5000, func(i int) error { return get(i % 100) })), "read-cached-µs")
-				b.ReportMetric(micro(times(b, 500, func(int) error {
+				b.ReportMetric(toMicroseconds(medianTime(b, 500, func(int) error { return get(rand.IntN(n)) })), "read-cold-µs")
+				b.ReportMetric(toMicroseconds(medianTime(b, 5000, func(i int) error { return get(i % 100) })), "read-cached-µs")
+				b.ReportMetric(toMicroseconds(medianTime(b, 500, func(int) error {
 					return m.Update(b.Context(), func(tx *persist.Tx) error { return tx.Put(benchKey(rand.IntN(n)), benchValue) })
 				})), "commit-µs")
-				b.ReportMetric(micro(releasedCommit(b)), "released-µs")
+				b.ReportMetric(toMicroseconds(releasedCommit(b)), "released-µs")
 				runtime.GC()
 				var s runtime.MemStats
 				runtime.ReadMemStats(&s)
@@ -110,17 +110,17 @@ func BenchmarkStore(b *testing.B) {
 func BenchmarkCommit(b *testing.B) {
 	for _, n := range []int{1_000, 10_000, 100_000, 1_000_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
-			m := mustOpen(b, filled(b, n))
+			m := mustOpen(b, fillStore(b, n))
 			defer m.Close()
-			ratiotest.Compare(b, "bbolt", bolt(b, n), func() error {
+			ratiotest.Compare(b, "bbolt", prepareBolt(b, n), func() error {
 				return m.Update(b.Context(), func(tx *persist.Tx) error { return tx.Put(benchKey(rand.IntN(n)), benchValue) })
 			})
 		})
 	}
 }
 
-// bolt makes a bbolt database of n keys, and returns what changes one of them.
-func bolt(b *testing.B, n int) (change func() error) {
+// prepareBolt makes a bbolt database of n keys, and returns what changes one of them.
+func prepareBolt(b *testing.B, n int) (change func() error) {
 	db, err := bbolt.Open(filepath.Join(b.TempDir(), "bolt"), 0o600, nil)
 	if err != nil {
 		b.Fatal(err)
@@ -155,7 +155,7 @@ func releasedCommit(b *testing.B) time.Duration {
 	if err != nil {
 		b.Fatal(err)
 	}
-	return times(b, 500, func(i int) error {
+	return medianTime(b, 500, func(i int) error {
 		if err := w.Commit(map[string][]byte{string(benchKey(i)): benchValue}); err != nil {
 			return err
 		}

@@ -16,12 +16,12 @@ import (
 func TestReadOnly(t *testing.T) {
 	t.Parallel()
 	old, oldRegister := persisttest.NewFiles(), new(persisttest.Register)
-	want := released(t, old, oldRegister)
+	want := writeV1Store(t, old, oldRegister)
 	present, register := persisttest.NewFiles(), new(persisttest.Register)
-	build(t, freshOptions(t, present, register))
+	buildClosedStore(t, freshOptions(t, present, register))
 	register.Refuse = 2 // a version that was written and not confirmed
 	m := mustOpen(t, freshOptions(t, present, register))
-	_ = put(t.Context(), m, "a", "4")
+	_ = putEntries(t.Context(), m, "a", "4")
 	m.Close()
 	for name, c := range map[string]struct {
 		files    *persisttest.Files
@@ -33,13 +33,13 @@ func TestReadOnly(t *testing.T) {
 		o := freshOptions(t, c.files, c.register)
 		o.ReadOnly = true
 		m := mustOpen(t, o)
-		if got := contents(t, m); got != c.want {
+		if got := readContents(t, m); got != c.want {
 			t.Errorf("%s: %.60q, want %.60q", name, got, c.want)
 		}
 		if err := m.Check(t.Context()); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		if err := put(t.Context(), m, "a", "b"); !errors.Is(err, persist.ErrReadOnly) {
+		if err := putEntries(t.Context(), m, "a", "b"); !errors.Is(err, persist.ErrReadOnly) {
 			t.Errorf("%s: writing: %v", name, err)
 		}
 		if err := m.Close(); err != nil {
@@ -89,7 +89,7 @@ func TestCheckAndStats(t *testing.T) {
 	for page := 4; page < len(file)/4096; page++ { // a damaged page is found where a plain Open does not look
 		bad := slices.Clone(file)
 		bad[page*4096+5] ^= 1
-		m, err := persist.Open(t.Context(), unsafeOptions(t, with(bad)))
+		m, err := persist.Open(t.Context(), unsafeOptions(t, filesWithStore(bad)))
 		if err != nil {
 			continue
 		}
@@ -116,7 +116,7 @@ func TestReadOnlyLeavesNoTrace(t *testing.T) {
 	wantOpen(t, looking, persist.ErrLocked)
 	m.Close()
 	mustOpen(t, looking) // readers do not exclude each other
-	if got := contents(t, mustOpen(t, looking)); got != "a=1" {
+	if got := readContents(t, mustOpen(t, looking)); got != "a=1" {
 		t.Errorf("the second reader sees %q, want a=1", got)
 	}
 	wantOpen(t, unsafeOptions(t, persist.Dir(from)), persist.ErrLocked)
@@ -129,7 +129,7 @@ func TestReadOnlyLeavesNoTrace(t *testing.T) {
 		t.Fatal(err)
 	}
 	looking.Files = persist.Dir(dir)
-	if got := contents(t, mustOpen(t, looking)); got != "a=1" {
+	if got := readContents(t, mustOpen(t, looking)); got != "a=1" {
 		t.Errorf("a copy: %q", got)
 	}
 	left, err := os.ReadDir(dir)

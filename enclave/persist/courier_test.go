@@ -17,9 +17,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// handsOver returns the Heads of a new host that forwards its commits through a courier.
-func (g *gatherer) handsOver(c persist.Courier) *persist.Heads {
-	h := g.mustHost()
+// hostWithCourier returns the Heads of a new host that forwards its commits through a courier.
+func (g *headsFixture) hostWithCourier(c persist.Courier) *persist.Heads {
+	h := g.mustOpenHeads()
 	h.HandOver(func() persist.Courier { return c })
 	return h
 }
@@ -36,15 +36,15 @@ func countUp(ctx context.Context, m *persist.Map, padding int) error {
 // Hosts that forward their commits to one host share that host's register swaps.
 func TestHostsShareSwaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGatherer(t, new(persisttest.Table))
-		scribe := g.mustHost()
+		g := newHeadsFixture(t, new(persisttest.Table))
+		committer := g.mustOpenHeads()
 		var all []*persist.Map
 		for i := range 16 {
-			all = append(all, mustCreate(t, g.at(g.handsOver(scribe.Serve), fmt.Sprint(i))))
+			all = append(all, mustCreate(t, g.optionsUnder(g.hostWithCourier(committer.Serve), fmt.Sprint(i))))
 			mustPut(t, all[i], "a", "b")
 		}
-		g.top.takes = 10 * time.Millisecond
-		g.top.swaps.Store(0)
+		g.headsRegister.takes = 10 * time.Millisecond
+		g.headsRegister.swaps.Store(0)
 		var writers sync.WaitGroup
 		for _, m := range all {
 			writers.Go(func() {
@@ -54,11 +54,11 @@ func TestHostsShareSwaps(t *testing.T) {
 			})
 		}
 		writers.Wait()
-		if n := g.top.swaps.Load(); n > 21 {
+		if n := g.headsRegister.swaps.Load(); n > 21 {
 			t.Errorf("160 commits of 16 hosts have made %d swaps", n)
 		}
 		for i := range all {
-			if got := contents(t, mustOpen(t, g.at(g.mustHost(), fmt.Sprint(i)))); got != "a=9" {
+			if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), fmt.Sprint(i)))); got != "a=9" {
 				t.Errorf("store %d has %s", i, got)
 			}
 		}
@@ -70,8 +70,8 @@ func TestHostsShareSwaps(t *testing.T) {
 func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts, stores, rounds = 3, 3, 20
-		g := newGatherer(t, new(persisttest.Table))
-		scribes := []*persist.Heads{g.mustHost(), g.mustHost()}
+		g := newHeadsFixture(t, new(persisttest.Table))
+		committers := []*persist.Heads{g.mustOpenHeads(), g.mustOpenHeads()}
 		var mu sync.Mutex
 		var recorded [][]byte
 		var again sync.WaitGroup
@@ -79,34 +79,34 @@ func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 		network := func(ctx context.Context, message []byte) ([]byte, error) {
 			mu.Lock()
 			recorded = append(recorded, message)
-			fate, to, old, delay := random.IntN(5), scribes[random.IntN(2)], recorded[random.IntN(len(recorded))], time.Duration(random.IntN(3000))*time.Microsecond
+			fate, to, old, delay := random.IntN(5), committers[random.IntN(2)], recorded[random.IntN(len(recorded))], time.Duration(random.IntN(3000))*time.Microsecond
 			mu.Unlock()
 			for _, m := range [][]byte{old, message} {
 				again.Go(func() {
 					time.Sleep(delay)
-					if _, err := scribes[0].Serve(ctx, m); err != nil {
+					if _, err := committers[0].Serve(ctx, m); err != nil {
 						t.Error(err)
 					}
 				})
 			}
 			if fate == 0 {
-				return nil, errLine
+				return nil, errDisconnected
 			}
 			answer, err := to.Serve(ctx, message)
 			if fate == 1 {
-				return nil, errLine
+				return nil, errDisconnected
 			}
 			return answer, err
 		}
 		for i := range stores {
-			mustPut(t, mustCreate(t, g.at(g.mustHost(), fmt.Sprint(i))), "n", "0")
+			mustPut(t, mustCreate(t, g.optionsUnder(g.mustOpenHeads(), fmt.Sprint(i))), "n", "0")
 		}
-		g.top.takes = time.Millisecond
+		g.headsRegister.takes = time.Millisecond
 		var all sync.WaitGroup
 		for range hosts {
-			h := g.handsOver(network)
+			h := g.hostWithCourier(network)
 			for i := range stores {
-				m := mustOpen(t, g.at(h, fmt.Sprint(i)))
+				m := mustOpen(t, g.optionsUnder(h, fmt.Sprint(i)))
 				all.Go(func() {
 					for range rounds {
 						if err := countUp(t.Context(), m, 70_000*(i/2)); err != nil {
@@ -118,17 +118,17 @@ func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 		}
 		all.Wait()
 		again.Wait()
-		swaps := g.top.swaps.Load()
+		swaps := g.headsRegister.swaps.Load()
 		for _, m := range recorded {
-			if _, err := scribes[1].Serve(t.Context(), m); err != nil {
+			if _, err := committers[1].Serve(t.Context(), m); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if len(recorded) < rounds || g.top.swaps.Load() != swaps {
-			t.Errorf("%d old messages have made %d commits", len(recorded), g.top.swaps.Load()-swaps)
+		if len(recorded) < rounds || g.headsRegister.swaps.Load() != swaps {
+			t.Errorf("%d old messages have made %d commits", len(recorded), g.headsRegister.swaps.Load()-swaps)
 		}
 		for i := range stores {
-			if got := contents(t, mustOpen(t, g.at(g.mustHost(), fmt.Sprint(i)))); !strings.HasSuffix(got, fmt.Sprintf(" n=%d", hosts*rounds)) {
+			if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), fmt.Sprint(i)))); !strings.HasSuffix(got, fmt.Sprintf(" n=%d", hosts*rounds)) {
 				t.Errorf("store %d has …%s", i, got[len(got)-5:])
 			}
 		}
@@ -140,17 +140,17 @@ func TestNetworkTreatsCommitsAsItLikes(t *testing.T) {
 func TestScribeSeesAnotherTable(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
-	g := newGatherer(t, table)
-	mustPut(t, mustCreate(t, g.at(g.mustHost(), "a")), "v", "0")
-	var scribe *persist.Heads
-	m := mustOpen(t, g.at(g.handsOver(func(ctx context.Context, message []byte) ([]byte, error) { return scribe.Serve(ctx, message) }), "a"))
+	g := newHeadsFixture(t, table)
+	mustPut(t, mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a")), "v", "0")
+	var committer *persist.Heads
+	m := mustOpen(t, g.optionsUnder(g.hostWithCourier(func(ctx context.Context, message []byte) ([]byte, error) { return committer.Serve(ctx, message) }), "a"))
 	g.table = table.Clone()
-	scribe = g.mustHost()
+	committer = g.mustOpenHeads()
 	mustPut(t, m, "v", "1")
 	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrRolledBack) {
 		t.Errorf("the table without the commit is read: %v", err)
 	}
-	if got := contents(t, mustOpen(t, g.at(scribe, "a"))); got != "v=1" {
+	if got := readContents(t, mustOpen(t, g.optionsUnder(committer, "a"))); got != "v=1" {
 		t.Errorf("the confirmed commit is lost: %s", got)
 	}
 }
@@ -159,14 +159,14 @@ func TestScribeSeesAnotherTable(t *testing.T) {
 func TestUnclearCourierAnswerFallsBackToLocalCommit(t *testing.T) {
 	t.Parallel()
 	for _, answer := range [][]byte{nil, {0}, {3}, {200}, {1, 1}} {
-		g := newGatherer(t, new(persisttest.Table))
+		g := newHeadsFixture(t, new(persisttest.Table))
 		var asked atomic.Bool
-		m := mustCreate(t, g.at(g.handsOver(func(context.Context, []byte) ([]byte, error) {
+		m := mustCreate(t, g.optionsUnder(g.hostWithCourier(func(context.Context, []byte) ([]byte, error) {
 			asked.Store(true)
 			return answer, nil
 		}), "a"))
 		mustPut(t, m, "v", "1")
-		if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1" || !asked.Load() {
+		if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))); got != "v=1" || !asked.Load() {
 			t.Errorf("after the answer %v the store has %q; the other host was asked: %t", answer, got, asked.Load())
 		}
 	}
@@ -175,14 +175,14 @@ func TestUnclearCourierAnswerFallsBackToLocalCommit(t *testing.T) {
 // The largest batch of the largest forwarded commits fits into one message. Malformed messages are rejected.
 func TestLargestMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGatherer(t, new(persisttest.Table))
-		scribe := g.mustHost()
+		g := newHeadsFixture(t, new(persisttest.Table))
+		committer := g.mustOpenHeads()
 		var largest atomic.Int64
-		h := g.handsOver(func(ctx context.Context, message []byte) ([]byte, error) {
+		h := g.hostWithCourier(func(ctx context.Context, message []byte) ([]byte, error) {
 			if n := int64(len(message)); n > 1<<20 {
 				largest.Store(n)
 			}
-			answer, err := scribe.Serve(ctx, message)
+			answer, err := committer.Serve(ctx, message)
 			if err != nil {
 				t.Error(err)
 			}
@@ -190,10 +190,10 @@ func TestLargestMessage(t *testing.T) {
 		})
 		var all []*persist.Map
 		for i := range 50 {
-			all = append(all, mustCreate(t, g.at(h, fmt.Sprint(i))))
+			all = append(all, mustCreate(t, g.optionsUnder(h, fmt.Sprint(i))))
 			mustPut(t, all[i], "a", "b")
 		}
-		g.top.takes = 10 * time.Millisecond
+		g.headsRegister.takes = 10 * time.Millisecond
 		var writers sync.WaitGroup
 		for _, m := range all {
 			writers.Go(func() { mustPut(t, m, "a", strings.Repeat("x", 62<<10)) })
@@ -203,7 +203,7 @@ func TestLargestMessage(t *testing.T) {
 			t.Error("no message was large")
 		}
 		for _, bad := range [][]byte{nil, {0xff}, make([]byte, persist.MaxMessage+1), []byte("\x81\xa1\x18\x63\x01")} {
-			if answer, err := scribe.Serve(t.Context(), bad); err == nil {
+			if answer, err := committer.Serve(t.Context(), bad); err == nil {
 				t.Errorf("the message %.8x gets the answer %v", bad, answer)
 			}
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-func render(model map[string]string) string {
+func renderModel(model map[string]string) string {
 	var list []string
 	for _, k := range slices.Sorted(maps.Keys(model)) {
 		list = append(list, k+"="+model[k])
@@ -25,10 +25,10 @@ func render(model map[string]string) string {
 	return strings.Join(list, " ")
 }
 
-// script runs a fixed workload: creation, commits, compaction and reopening. It returns the states that a reader may find
+// runWorkload runs a fixed workload: creation, commits, compaction and reopening. It returns the states that a reader may find
 // afterwards: the last acknowledged one, and that of an operation whose outcome is unknown. created is false until Create has
 // been acknowledged.
-func script(ctx context.Context, o persist.Options) (sure, maybe string, created bool, err error) {
+func runWorkload(ctx context.Context, o persist.Options) (sure, maybe string, created bool, err error) {
 	model := map[string]string{}
 	m, err := persist.Create(ctx, o)
 	if err != nil {
@@ -36,7 +36,7 @@ func script(ctx context.Context, o persist.Options) (sure, maybe string, created
 	}
 	defer func() { m.Close() }()
 	for i := range 6 {
-		before := render(model)
+		before := renderModel(model)
 		model[fmt.Sprint("k", i%4)] = strings.Repeat(fmt.Sprint(i), 300*i)
 		delete(model, fmt.Sprint("k", (i+2)%4))
 		err := m.Update(ctx, func(tx *persist.Tx) error {
@@ -45,7 +45,7 @@ func script(ctx context.Context, o persist.Options) (sure, maybe string, created
 				tx.Delete([]byte(fmt.Sprint("k", (i+2)%4))))
 		})
 		if err != nil {
-			return before, render(model), true, err
+			return before, renderModel(model), true, err
 		}
 		switch i {
 		case 1, 4:
@@ -59,10 +59,10 @@ func script(ctx context.Context, o persist.Options) (sure, maybe string, created
 			}
 		}
 		if err != nil {
-			return render(model), render(model), true, err
+			return renderModel(model), renderModel(model), true, err
 		}
 	}
-	return render(model), render(model), true, nil
+	return renderModel(model), renderModel(model), true, nil
 }
 
 // TestCrashAtEveryStep cuts the power at each disk write of the workload, and opens several states that the disk could then
@@ -77,7 +77,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 			return unsafeOptions(t, f)
 		}
 		files := persisttest.NewFiles()
-		if _, _, _, err := script(t.Context(), options(files, new(persisttest.Register))); err != nil {
+		if _, _, _, err := runWorkload(t.Context(), options(files, new(persisttest.Register))); err != nil {
 			t.Fatal(err)
 		}
 		steps := files.Ops()
@@ -87,7 +87,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 		for step := 1; step <= steps; step++ {
 			files, register := persisttest.NewFiles(), new(persisttest.Register)
 			files.FailAt(step, true)
-			sure, maybe, created, _ := script(t.Context(), options(files, register))
+			sure, maybe, created, _ := runWorkload(t.Context(), options(files, register))
 			for seed := range uint64(12) {
 				rng := rand.New(rand.NewPCG(uint64(step), seed))
 				disk := files.Crash(rng.IntN)
@@ -98,7 +98,7 @@ func TestCrashAtEveryStep(t *testing.T) {
 				if err != nil {
 					t.Fatalf("step %d, disk %d (register %v): %v", step, seed, registered, err)
 				}
-				if got := contents(t, m); got != sure && got != maybe {
+				if got := readContents(t, m); got != sure && got != maybe {
 					t.Fatalf("step %d, disk %d: %.80q\nwant %.80q\n  or %.80q", step, seed, got, sure, maybe)
 				}
 				if !registered { // a register serves one disk only
@@ -125,7 +125,7 @@ func TestFailedOperationAtEveryStep(t *testing.T) {
 		files := persisttest.NewFiles()
 		files.FailAt(step, false)
 		o := unsafeOptions(t, files)
-		sure, maybe, created, err := script(t.Context(), o)
+		sure, maybe, created, err := runWorkload(t.Context(), o)
 		if err != nil {
 			failed++
 		}
@@ -137,7 +137,7 @@ func TestFailedOperationAtEveryStep(t *testing.T) {
 		if err != nil {
 			t.Fatalf("step %d: %v", step, err)
 		}
-		if got := contents(t, m); got != sure && got != maybe {
+		if got := readContents(t, m); got != sure && got != maybe {
 			t.Fatalf("step %d: %.80q, want %.80q or %.80q", step, got, sure, maybe)
 		}
 		mustPut(t, m, "alive", "yes")
@@ -160,20 +160,20 @@ func TestFullDiskFailsOnlyTheTransaction(t *testing.T) {
 	m := mustCreate(t, o)
 	mustPut(t, m, "a", "1")
 	files.FailAt(1, false)
-	err := put(t.Context(), m, "a", strings.Repeat("2", 5000))
+	err := putEntries(t.Context(), m, "a", strings.Repeat("2", 5000))
 	if !errors.Is(err, persisttest.ErrInjected) || errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("a failed write: %v", err)
 	}
 	mustPut(t, m, "b", "2")
 	files.FailAt(2, false) // the head
-	if err := put(t.Context(), m, "a", "3"); !errors.Is(err, persisttest.ErrInjected) || errors.Is(err, persist.ErrFailed) {
+	if err := putEntries(t.Context(), m, "a", "3"); !errors.Is(err, persisttest.ErrInjected) || errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("a failed write of the head: %v", err)
 	}
-	if got := contents(t, m); got != "a=1 b=2" {
+	if got := readContents(t, m); got != "a=1 b=2" {
 		t.Fatalf("after two refusals: %q", got)
 	}
 	files.FailAt(3, false) // the fsync
-	if err := put(t.Context(), m, "a", "3"); !errors.Is(err, persist.ErrFailed) {
+	if err := putEntries(t.Context(), m, "a", "3"); !errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("a failed fsync: %v, want ErrFailed", err)
 	}
 	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrFailed) {
@@ -199,7 +199,7 @@ func TestFailedCompactionLosesNoData(t *testing.T) {
 		files.FailAt(0, false)
 		for i := range 3 {
 			disk := files.Crash(rand.New(rand.NewPCG(uint64(step), uint64(i))).IntN)
-			if got := contents(t, mustOpen(t, unsafeOptions(t, disk))); got != "a=1 large=" {
+			if got := readContents(t, mustOpen(t, unsafeOptions(t, disk))); got != "a=1 large=" {
 				t.Fatalf("step %d: %q", step, got)
 			}
 		}
@@ -209,7 +209,7 @@ func TestFailedCompactionLosesNoData(t *testing.T) {
 		}
 		mustPut(t, m, "b", "2")
 		m.Close()
-		if got := contents(t, mustOpen(t, o)); got != "a=1 b=2 large=" {
+		if got := readContents(t, mustOpen(t, o)); got != "a=1 b=2 large=" {
 			t.Fatalf("step %d: %q", step, got)
 		}
 	}
@@ -248,9 +248,9 @@ func TestSpaceIsReturned(t *testing.T) {
 		if err := persist.Whole(t.Context(), m); err != nil {
 			t.Error(err)
 		}
-		before := contents(t, m)
+		before := readContents(t, m)
 		m.Close()
-		if contents(t, mustOpen(t, freshOptions(t, files, register))) != before {
+		if readContents(t, mustOpen(t, freshOptions(t, files, register))) != before {
 			t.Error("the smaller store differs")
 		}
 	}
@@ -269,9 +269,9 @@ func TestCommitsKeepTheFileSmall(t *testing.T) {
 	if largest > 4<<20 {
 		t.Fatalf("100 values of 100 KiB under 3 keys grew the files to %d bytes", largest)
 	}
-	before := contents(t, m)
+	before := readContents(t, m)
 	m.Close()
-	if contents(t, mustOpen(t, o)) != before {
+	if readContents(t, mustOpen(t, o)) != before {
 		t.Fatal("the compacted store differs")
 	}
 }
@@ -338,7 +338,7 @@ func TestModel(t *testing.T) {
 				reopen(files.Crash(rand.New(rand.NewPCG(seed, 0)).IntN))
 			},
 			"": func(rt *rapid.T) {
-				if got, want := contents(t, m), render(model); got != want {
+				if got, want := readContents(t, m), renderModel(model); got != want {
 					rt.Fatalf("%q, want %q", got, want)
 				}
 				if err := persist.Whole(t.Context(), m); err != nil {
@@ -413,13 +413,13 @@ func TestStateReadAfterACrashIsDurable(t *testing.T) {
 			m := mustCreate(t, unsafeOptions(t, files))
 			mustPut(t, m, "a", strings.Repeat("1", 3000))
 			files.FailAt(3, died) // page, head, fsync
-			if err := put(t.Context(), m, "a", strings.Repeat("2", 3000)); !errors.Is(err, persist.ErrFailed) {
+			if err := putEntries(t.Context(), m, "a", strings.Repeat("2", 3000)); !errors.Is(err, persist.ErrFailed) {
 				t.Fatalf("%s: the interrupted commit = %v, want ErrFailed", name, err)
 			}
 			files.FailAt(0, false)
 			m.Close()
 			m = mustOpen(t, unsafeOptions(t, files))
-			want := contents(t, m)
+			want := readContents(t, m)
 			if closes {
 				m.Close()
 			} else {
@@ -433,7 +433,7 @@ func TestStateReadAfterACrashIsDurable(t *testing.T) {
 					t.Errorf("%s, closed %v, disk %d: %v", name, closes, seed, err)
 					break
 				}
-				if got := contents(t, m); got != want {
+				if got := readContents(t, m); got != want {
 					t.Errorf("%s, closed %v, disk %d: %.20q, want %.20q", name, closes, seed, got, want)
 					break
 				}

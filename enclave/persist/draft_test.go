@@ -46,7 +46,7 @@ func TestDraft(t *testing.T) {
 						t.Errorf("Get after Commit = %v, want ErrTxDone", err)
 					}
 				}
-				if got := contents(t, m); got != "a=v" {
+				if got := readContents(t, m); got != "a=v" {
 					t.Errorf("final contents = %s, want a=v", got)
 				}
 			})

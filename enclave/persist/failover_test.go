@@ -11,30 +11,30 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// replaced is a table after a failover. The old primary serves reads until a call of Lasting finds the new one.
-type replaced struct {
+// failedOverTable is a table after a failover. The old primary serves reads until a call of Lasting finds the new one.
+type failedOverTable struct {
 	*persisttest.Table
 	old   atomic.Pointer[persisttest.Table]
 	stays atomic.Bool // nobody stops the old primary
 	mixed atomic.Bool // Lasting has a connection to the new primary, and the others still lead to the old one
 }
 
-func (r *replaced) reader() *persisttest.Table {
+func (r *failedOverTable) readTarget() *persisttest.Table {
 	if old := r.old.Load(); old != nil {
 		return old
 	}
 	return r.Table
 }
 
-func (r *replaced) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
-	return r.reader().Head(ctx, store, version)
+func (r *failedOverTable) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+	return r.readTarget().Head(ctx, store, version)
 }
 
-func (r *replaced) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
-	return r.reader().Pages(ctx, store, ids)
+func (r *failedOverTable) Pages(ctx context.Context, store string, ids []persist.PageID) ([][]byte, error) {
+	return r.readTarget().Pages(ctx, store, ids)
 }
 
-func (r *replaced) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (r *failedOverTable) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	if r.stays.Load() {
 		return persist.Head{}, errAway
 	}
@@ -48,7 +48,7 @@ func (r *replaced) Lasting(ctx context.Context, store string, version uint64) (p
 // advise operators to accept it.
 func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 	t.Parallel()
-	table, register := &replaced{Table: new(persisttest.Table)}, new(persisttest.Register)
+	table, register := &failedOverTable{Table: new(persisttest.Table)}, new(persisttest.Register)
 	options := tableOptions(t, table, register)
 	writer := mustCreate(t, options)
 	mustPut(t, writer, "a", "1")
@@ -85,18 +85,18 @@ func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		happens func(table *replaced, before *persisttest.Table, store string)
+		happens func(table *failedOverTable, before *persisttest.Table, store string)
 		want    error
 	}{
-		"two servers answer": {func(table *replaced, before *persisttest.Table, _ string) {
+		"two servers answer": {func(table *failedOverTable, before *persisttest.Table, _ string) {
 			table.old.Store(before)
 			table.mixed.Store(true)
 		}, persist.ErrGone},
-		"a backup is put back": {func(table *replaced, before *persisttest.Table, store string) {
+		"a backup is put back": {func(table *failedOverTable, before *persisttest.Table, store string) {
 			table.PutBack(store, before)
 		}, persist.ErrRolledBack},
 	} {
-		table := &replaced{Table: new(persisttest.Table)}
+		table := &failedOverTable{Table: new(persisttest.Table)}
 		options := tableOptions(t, table, new(persisttest.Register))
 		writer := mustCreate(t, options)
 		reader, before := mustOpen(t, options), table.Clone()
@@ -118,7 +118,7 @@ func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
 // The replaced primary knows nothing of a store that was made after the failover.
 func TestStoreMissingOnAFormerPrimaryIsFound(t *testing.T) {
 	t.Parallel()
-	table := &replaced{Table: new(persisttest.Table)}
+	table := &failedOverTable{Table: new(persisttest.Table)}
 	options := tableOptions(t, table, new(persisttest.Register))
 	table.stays.Store(true)
 	wantOpen(t, options, persist.ErrNotFound) // the register says so, and the table need not write
@@ -127,7 +127,7 @@ func TestStoreMissingOnAFormerPrimaryIsFound(t *testing.T) {
 	table.old.Store(new(persisttest.Table))
 	wantOpen(t, options, errAway)
 	table.stays.Store(false)
-	if got := contents(t, mustOpen(t, options)); got != "a=1" {
+	if got := readContents(t, mustOpen(t, options)); got != "a=1" {
 		t.Errorf("when the new primary is found: %s", got)
 	}
 	if err := table.Remove(t.Context(), options.Name); err != nil {
@@ -139,7 +139,7 @@ func TestStoreMissingOnAFormerPrimaryIsFound(t *testing.T) {
 // The replaced primary has taken a commit that no standby got. The new primary has another version with that number, and nothing is damaged.
 func TestAReplacedPrimaryWithItsOwnVersion(t *testing.T) {
 	t.Parallel()
-	table := &replaced{Table: new(persisttest.Table)}
+	table := &failedOverTable{Table: new(persisttest.Table)}
 	options := tableOptions(t, table, nil)
 	options.NoFreshnessUnsafe = true
 	writer := mustCreate(t, options)

@@ -14,9 +14,9 @@ import (
 // badReads are files of which one read fails.
 type badReads struct {
 	*persisttest.Files
-	left int // counts down to the read that fails; if 0, none fails
-	last int
-	seen map[int64]bool // offsets
+	left  int // counts down to the read that fails; if 0, none fails
+	reads int
+	seen  map[int64]bool // offsets
 }
 
 type badRead struct {
@@ -38,7 +38,7 @@ func (f *badRead) ReadAt(p []byte, at int64) (int, error) {
 	if f.files.seen != nil {
 		f.files.seen[at] = true
 	}
-	if f.files.last++; f.files.left > 0 {
+	if f.files.reads++; f.files.left > 0 {
 		if f.files.left--; f.files.left == 0 {
 			return 0, errRead
 		}
@@ -46,8 +46,8 @@ func (f *badRead) ReadAt(p []byte, at int64) (int, error) {
 	return f.File.ReadAt(p, at)
 }
 
-// sparse returns a closed store with large gaps between its pages, and its contents.
-func sparse(t *testing.T) (files *persisttest.Files, want string) {
+// newSparseStore returns a closed store with large gaps between its pages, and its contents.
+func newSparseStore(t *testing.T) (files *persisttest.Files, want string) {
 	t.Helper()
 	files = persisttest.NewFiles()
 	m := mustCreate(t, unsafeOptions(t, files))
@@ -65,7 +65,7 @@ func sparse(t *testing.T) (files *persisttest.Files, want string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want = contents(t, m)
+	want = readContents(t, m)
 	m.Close()
 	return files, want
 }
@@ -75,9 +75,9 @@ func sparse(t *testing.T) (files *persisttest.Files, want string) {
 func TestFailedReadsCostOneTransaction(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	files, want := sparse(t)
+	files, want := newSparseStore(t)
 	for name, do := range map[string]func(*persist.Map) error{
-		"commit":     func(m *persist.Map) error { return put(t.Context(), m, "stays/07", strings.Repeat("y", 1500)) },
+		"commit":     func(m *persist.Map) error { return putEntries(t.Context(), m, "stays/07", strings.Repeat("y", 1500)) },
 		"compaction": func(m *persist.Map) error { return m.Compact(t.Context()) },
 	} {
 		reads, felt := 1, 0
@@ -86,10 +86,10 @@ func TestFailedReadsCostOneTransaction(t *testing.T) {
 			o := unsafeOptions(t, disk)
 			o.Cache = persist.NewCache(1)
 			m := mustOpen(t, o)
-			disk.left, disk.last = at, 0
+			disk.left, disk.reads = at, 0
 			err := do(m)
 			if at == 0 {
-				reads = disk.last
+				reads = disk.reads
 			}
 			if err != nil {
 				felt++
@@ -104,7 +104,7 @@ func TestFailedReadsCostOneTransaction(t *testing.T) {
 			if err := errors.Join(m.Compact(t.Context()), persist.Whole(t.Context(), m)); err != nil {
 				t.Fatalf("%s, read %d: %v", name, at, err)
 			}
-			if contents(t, m) != want {
+			if readContents(t, m) != want {
 				t.Fatalf("%s, read %d: the store differs", name, at)
 			}
 			m.Close()
@@ -118,7 +118,7 @@ func TestFailedReadsCostOneTransaction(t *testing.T) {
 // A damaged page fails only the transactions that need it, although commits relocate pages in this sparse file.
 func TestDamageIsLocal(t *testing.T) {
 	t.Parallel()
-	files, _ := sparse(t)
+	files, _ := newSparseStore(t)
 	all := &badReads{Files: files, seen: map[int64]bool{}}
 	m := mustOpen(t, unsafeOptions(t, all))
 	if err := m.Check(t.Context()); err != nil {
@@ -138,7 +138,7 @@ func TestDamageIsLocal(t *testing.T) {
 		value := strings.Repeat("y", 1500)
 		if err := m.View(t.Context(), func(tx *persist.Tx) error { _, _, err := tx.Get([]byte("stays/07")); return err }); err == nil {
 			for range 8 {
-				if err := put(t.Context(), m, "stays/07", value); err != nil {
+				if err := putEntries(t.Context(), m, "stays/07", value); err != nil {
 					t.Errorf("damaged at %d: %v", at, err)
 					break
 				}
@@ -167,7 +167,7 @@ func TestFailedHeaderReadIsNotCorruption(t *testing.T) {
 	if _, err := persist.Open(t.Context(), o); !errors.Is(err, errRead) || errors.Is(err, persist.ErrCorrupt) {
 		t.Errorf("Open returned %v, want the read error", err)
 	}
-	if got := contents(t, mustOpen(t, o)); got != "a=1" {
+	if got := readContents(t, mustOpen(t, o)); got != "a=1" {
 		t.Errorf("the second Open found %q", got)
 	}
 }
@@ -223,7 +223,7 @@ func TestOpenIgnoresNoFailedRead(t *testing.T) {
 
 	counting := &badReads{Files: files}
 	m = mustOpen(t, unsafeOptions(t, counting))
-	reads := counting.last
+	reads := counting.reads
 	m.Close()
 	if reads < 3 {
 		t.Fatalf("Open read %d times, but it needs the header, a head and the marker", reads)

@@ -13,7 +13,7 @@ import (
 // smallDisk limits the size of each file.
 type smallDisk struct {
 	*persisttest.Files
-	room int64
+	capacity int64
 }
 
 type smallFile struct {
@@ -23,18 +23,20 @@ type smallFile struct {
 
 var errFull = errors.New("no space left")
 
-func (d *smallDisk) open(f persist.File, err error) (persist.File, error) {
+func (d *smallDisk) wrapFile(f persist.File, err error) (persist.File, error) {
 	if err != nil {
 		return nil, err
 	}
 	return &smallFile{f, d}, nil
 }
 
-func (d *smallDisk) Open(name string) (persist.File, error)   { return d.open(d.Files.Open(name)) }
-func (d *smallDisk) Create(name string) (persist.File, error) { return d.open(d.Files.Create(name)) }
+func (d *smallDisk) Open(name string) (persist.File, error) { return d.wrapFile(d.Files.Open(name)) }
+func (d *smallDisk) Create(name string) (persist.File, error) {
+	return d.wrapFile(d.Files.Create(name))
+}
 
 func (f *smallFile) WriteAt(p []byte, at int64) (int, error) {
-	if left := f.disk.room - at; int64(len(p)) > left {
+	if left := f.disk.capacity - at; int64(len(p)) > left {
 		n, err := f.File.WriteAt(p[:max(left, 0)], at)
 		return n, errors.Join(errFull, err)
 	}
@@ -49,7 +51,7 @@ func TestFullDiskCanBeEmptied(t *testing.T) {
 		m := mustCreate(t, unsafeOptions(t, disk))
 		n, err := 0, error(nil)
 		for value := strings.Repeat("x", size); ; n++ {
-			if err = put(t.Context(), m, fmt.Sprintf("%08d", n*7919%1_000_003), value); err != nil {
+			if err = putEntries(t.Context(), m, fmt.Sprintf("%08d", n*7919%1_000_003), value); err != nil {
 				break
 			}
 		}
@@ -74,13 +76,13 @@ func TestFailedV1ConversionFreesItsDiskSpace(t *testing.T) {
 	t.Parallel()
 	disk := &smallDisk{persisttest.NewFiles(), 30_000}
 	register := new(persisttest.Register)
-	want := released(t, disk.Files, register)
+	want := writeV1Store(t, disk.Files, register)
 	wantOpen(t, freshOptions(t, disk, register), errFull)
 	if n := len(disk.Bytes("store.new")); n > 0 {
 		t.Errorf("%d bytes are left", n)
 	}
-	disk.room = 1 << 20
-	if got := contents(t, mustOpen(t, freshOptions(t, disk, register))); got != want {
+	disk.capacity = 1 << 20
+	if got := readContents(t, mustOpen(t, freshOptions(t, disk, register))); got != want {
 		t.Errorf("contents after the second conversion = %.60q, want %.60q", got, want)
 	}
 }

@@ -58,18 +58,18 @@ func numberIn(tx *persist.Tx) (int, error) {
 	return n, err
 }
 
-// increment adds one to the entry n, and returns the new number.
-func increment(tx *persist.Tx) (int, error) {
+// incrementCounter adds one to the entry n, and returns the new number.
+func incrementCounter(tx *persist.Tx) (int, error) {
 	n, err := numberIn(tx)
 	return n + 1, errors.Join(err, tx.Put([]byte("n"), []byte(strconv.Itoa(n+1))))
 }
 
-// submit increments in a grouped transaction, and returns when its commit waits.
-func submit(t *testing.T, m *persist.Map) <-chan error {
+// submitIncrement increments in a grouped transaction, and returns when its commit waits.
+func submitIncrement(t *testing.T, m *persist.Map) <-chan error {
 	t.Helper()
 	tx, err := m.BeginGrouped(t.Context())
 	if err == nil {
-		_, err = increment(tx)
+		_, err = incrementCounter(tx)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -87,7 +87,7 @@ func TestGroupedTransactionsShareCommits(t *testing.T) {
 		reads, swaps := r.reads.Load(), r.swaps.Load()
 		var waiting []<-chan error
 		for range 16 {
-			waiting = append(waiting, submit(t, m))
+			waiting = append(waiting, submitIncrement(t, m))
 		}
 		var seen int
 		if err := m.View(persist.Since(t.Context(), persist.Instant{}), func(tx *persist.Tx) (err error) { seen, err = numberIn(tx); return err }); err != nil {
@@ -111,7 +111,7 @@ func TestGroupedTransactionsShareCommits(t *testing.T) {
 		if err := m.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if got := contents(t, mustOpen(t, o)); got != "n=16" {
+		if got := readContents(t, mustOpen(t, o)); got != "n=16" {
 			t.Errorf("after opening again: %s", got)
 		}
 	})
@@ -127,7 +127,7 @@ func TestWritersWhoReturnShareOneCommit(t *testing.T) {
 			writing.Go(func() {
 				for range rounds {
 					time.Sleep(time.Duration(i) * 10 * time.Microsecond)
-					if err := m.UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := increment(tx); return err }); err != nil {
+					if err := m.UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := incrementCounter(tx); return err }); err != nil {
 						t.Error(err)
 					}
 				}
@@ -152,12 +152,12 @@ func TestFailedGroupAbortsDependentTransactions(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, r *countingRegister) {
 		m := mustCreate(t, o)
 		r.away.Store(true)
-		first, second := submit(t, m), submit(t, m)
+		first, second := submitIncrement(t, m), submitIncrement(t, m)
 		running, err := m.BeginGrouped(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n, err := increment(running); n != 3 || err != nil {
+		if n, err := incrementCounter(running); n != 3 || err != nil {
 			t.Fatalf("the third transaction makes %d, %v", n, err)
 		}
 		if err := <-first; !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed) {
@@ -170,7 +170,7 @@ func TestFailedGroupAbortsDependentTransactions(t *testing.T) {
 		}
 		r.away.Store(false)
 		_ = m.Close()
-		if got := contents(t, mustOpen(t, o)); got != "n=1" {
+		if got := readContents(t, mustOpen(t, o)); got != "n=1" {
 			t.Errorf("the store has %s, want only the change that was written", got)
 		}
 	})
@@ -202,10 +202,10 @@ func (p outcomePartner) Done(outcome error) { p.done <- outcome }
 func TestPartnersAndOtherWritersCommitAlone(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, _ *countingRegister) {
 		m := mustCreate(t, o)
-		waiting := []<-chan error{submit(t, m), submit(t, m)}
+		waiting := []<-chan error{submitIncrement(t, m), submitIncrement(t, m)}
 		partner := outcomePartner{make(chan error, 1)}
 		err := m.UpdateGrouped(t.Context(), func(tx *persist.Tx) error {
-			if _, err := increment(tx); err != nil {
+			if _, err := incrementCounter(tx); err != nil {
 				return err
 			}
 			_, err := tx.Join("partner", func(*persist.Tx) (persist.Partner, error) { return partner, nil })
@@ -214,14 +214,14 @@ func TestPartnersAndOtherWritersCommitAlone(t *testing.T) {
 			}
 			return err
 		})
-		waiting = append(waiting, partner.done, submit(t, m))
-		err = errors.Join(err, m.Update(t.Context(), func(tx *persist.Tx) error { _, err := increment(tx); return err }))
-		waiting = append(waiting, submit(t, m))
+		waiting = append(waiting, partner.done, submitIncrement(t, m))
+		err = errors.Join(err, m.Update(t.Context(), func(tx *persist.Tx) error { _, err := incrementCounter(tx); return err }))
+		waiting = append(waiting, submitIncrement(t, m))
 		err = errors.Join(err, m.Close())
 		for _, done := range waiting {
 			err = errors.Join(err, <-done)
 		}
-		if got := contents(t, mustOpen(t, o)); err != nil || got != "n=6" {
+		if got := readContents(t, mustOpen(t, o)); err != nil || got != "n=6" {
 			t.Errorf("contents = %s, %v; want n=6", got, err)
 		}
 	})
@@ -248,7 +248,7 @@ func TestGroupedWritersOfTwoHosts(t *testing.T) {
 						mu.Unlock()
 						step, writes := numberIn, random.IntN(4) > 0
 						if writes {
-							step = increment
+							step = incrementCounter
 						}
 						tx, err := hosts[random.IntN(8)/7].BeginGrouped(t.Context())
 						if err != nil {

@@ -40,7 +40,7 @@ func (f *oneFile) Open(name string) (File, error) {
 func (f *oneFile) Create(string) (File, error)       { f.data = []byte{}; return f, nil }
 func (f *oneFile) Rename(string, string) error       { return nil }
 func (f *oneFile) Lock(string) (func() error, error) { return func() error { return nil }, nil }
-func (f *oneFile) options(k secret.Key) (opts Options) {
+func (f *oneFile) storeOptions(k secret.Key) (opts Options) {
 	return Options{Files: f, Name: "store", Key: k, NoFreshnessUnsafe: true}
 }
 
@@ -53,7 +53,7 @@ func FuzzAuthenticHead(f *testing.F) {
 	}
 	ctx := context.Background()
 	var disk oneFile
-	m, err := Create(ctx, disk.options(key))
+	m, err := Create(ctx, disk.storeOptions(key))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -88,7 +88,7 @@ func FuzzAuthenticHead(f *testing.F) {
 		}
 		disk := &oneFile{memoryFile{bytes.Clone(store)}}
 		copy(disk.data[(1+version%2)*pageSize:], raw)
-		m, err := Open(ctx, disk.options(key))
+		m, err := Open(ctx, disk.storeOptions(key))
 		if err != nil {
 			return
 		}

@@ -17,15 +17,15 @@ import (
 func TestAcceptedUnderHeads(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
-	g := newGatherer(t, table)
+	g := newHeadsFixture(t, table)
 	for _, name := range []string{"a", "b"} {
-		m := mustCreate(t, g.at(g.mustHost(), name))
+		m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), name))
 		mustPut(t, m, "v", "1")
 		m.Close()
 	}
 	backup := table.Clone()
 	change := func(name, value string) {
-		m := mustOpen(t, g.at(g.mustHost(), name))
+		m := mustOpen(t, g.optionsUnder(g.mustOpenHeads(), name))
 		mustPut(t, m, "v", value)
 		m.Close()
 	}
@@ -33,8 +33,8 @@ func TestAcceptedUnderHeads(t *testing.T) {
 	change("b", "2")
 	wants := func(name, want string) {
 		t.Helper()
-		m := mustOpen(t, g.at(g.mustHost(), name))
-		if got := contents(t, m); got != "v="+want {
+		m := mustOpen(t, g.optionsUnder(g.mustOpenHeads(), name))
+		if got := readContents(t, m); got != "v="+want {
 			t.Errorf("%s has %s, want %s", name, got, want)
 		}
 		m.Close()
@@ -42,22 +42,22 @@ func TestAcceptedUnderHeads(t *testing.T) {
 
 	// One store.
 	table.PutBack("a", backup)
-	g.accept("a")
+	g.acceptStore("a")
 	wants("a", "1")
 	wants("b", "2")
 	change("a", "3")
 	newest := table.Clone()
 	table.PutBack("a", backup)
-	refused(t, g.at(g.mustHost(), "a"))
+	wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 
 	// All of them.
 	g.table = backup
-	letTake(t, g.top, refused(t, g.options("heads", g.top)))
+	acceptState(t, g.headsRegister, wantRollbackDigest(t, g.storeOptions("heads", g.headsRegister)))
 	wants("a", "1")
 	wants("b", "1")
 	change("a", "4")
 	g.table = newest
-	refused(t, g.options("heads", g.top))
+	wantRollbackDigest(t, g.storeOptions("heads", g.headsRegister))
 }
 
 // An acceptance applies only to the version that was the newest when it was given. If the host continues with that version
@@ -65,20 +65,20 @@ func TestAcceptedUnderHeads(t *testing.T) {
 func TestAcceptedForOneVersion(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
-	g := newGatherer(t, table)
-	m := mustCreate(t, g.at(g.mustHost(), "a"))
+	g := newHeadsFixture(t, table)
+	m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	mustPut(t, m, "v", "1")
 	old := table.Clone()
 	mustPut(t, m, "v", "2")
 	newest := table.Clone()
 
 	table.PutBack("a", old)
-	g.accept("a")
+	g.acceptStore("a")
 	table.PutBack("a", newest)
-	m = mustOpen(t, g.at(g.mustHost(), "a"))
+	m = mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	mustPut(t, m, "v", "3")
 	table.PutBack("a", old)
-	refused(t, g.at(g.mustHost(), "a"))
+	wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 }
 
 // Several hosts can open an accepted state concurrently.
@@ -86,22 +86,22 @@ func TestConcurrentHostsOpenAnAcceptedState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
 			table := new(persisttest.Table)
-			g := newGatherer(t, table)
-			m := mustCreate(t, g.at(g.mustHost(), "a"))
+			g := newHeadsFixture(t, table)
+			m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 			mustPut(t, m, "v", "1")
 			old := table.Clone()
 			mustPut(t, m, "v", "2")
 			table.PutBack("a", old)
-			g.accept("a")
-			accepted := func([32]byte) persist.Register { return slowRegister{g.register(g.accepting)} }
+			g.acceptStore("a")
+			accepted := func([32]byte) persist.Register { return slowRegister{g.ownRegister(g.accepting)} }
 			var all sync.WaitGroup
 			for range 3 {
-				o := g.options("a", g.mustHost().Register("a", g.register("a"), accepted))
+				o := g.storeOptions("a", g.mustOpenHeads().Register("a", g.ownRegister("a"), accepted))
 				all.Go(func() {
 					time.Sleep(rand.N(10 * time.Millisecond))
 					if m, err := persist.Open(t.Context(), o); err != nil {
 						t.Error(err)
-					} else if got := contents(t, m); got != "v=1" {
+					} else if got := readContents(t, m); got != "v=1" {
 						t.Errorf("contents = %s, want v=1", got)
 					}
 				})
@@ -116,12 +116,12 @@ func TestConcurrentHostsOpenAnAcceptedState(t *testing.T) {
 func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
-	g := newGatherer(t, table)
-	g.may.Store(false)
-	m := mustCreate(t, g.at(g.mustHost(), "a"))
+	g := newHeadsFixture(t, table)
+	g.mayMigrate.Store(false)
+	m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	mustPut(t, m, "v", "1")
 	old, before := table.Clone(), new(persisttest.Register)
-	n, digest, err := g.register("a").Read(t.Context())
+	n, digest, err := g.ownRegister("a").Read(t.Context())
 	for i := range n {
 		err = errors.Join(err, before.Swap(t.Context(), i+1, digest))
 	}
@@ -129,39 +129,39 @@ func TestRecoveredRegisterOfAStoreThatMoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustPut(t, m, "v", "2")
-	g.may.Store(true)
-	mustOpen(t, g.at(g.mustHost(), "a")).Close()
-	m = mustOpen(t, g.at(g.mustHost(), "a"))
-	if got := contents(t, m); got != "v=2" {
+	g.mayMigrate.Store(true)
+	mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a")).Close()
+	m = mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
+	if got := readContents(t, m); got != "v=2" {
 		t.Fatalf("contents = %s, want v=2", got)
 	}
-	if _, _, err := g.register("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
+	if _, _, err := g.ownRegister("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
 		t.Fatalf("reading the store's own register = %v, want ErrRemoved after the migration", err)
 	}
 
 	g.own["a"] = before
 	newest := table.Clone()
 	table.PutBack("a", old)
-	refused(t, g.at(g.mustHost(), "a"))
+	wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	table.PutBack("a", newest)
-	m = mustOpen(t, g.at(g.mustHost(), "a"))
+	m = mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	mustPut(t, m, "v", "3")
-	if got := contents(t, m); got != "v=3" {
+	if got := readContents(t, m); got != "v=3" {
 		t.Errorf("contents = %s, want v=3", got)
 	}
 }
 
-// labelled is a Table that Go cannot compare.
-type labelled struct {
+// uncomparableTable is a Table that Go cannot compare.
+type uncomparableTable struct {
 	*persisttest.Table
 	labels []string
 }
 
 func TestHeadsInATableThatCannotBeCompared(t *testing.T) {
 	t.Parallel()
-	g := newGatherer(t, labelled{new(persisttest.Table), []string{"a"}})
-	mustPut(t, mustCreate(t, g.at(g.mustHost(), "a")), "v", "1")
-	if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1" {
+	g := newHeadsFixture(t, uncomparableTable{new(persisttest.Table), []string{"a"}})
+	mustPut(t, mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a")), "v", "1")
+	if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))); got != "v=1" {
 		t.Errorf("contents = %s, want v=1", got)
 	}
 }

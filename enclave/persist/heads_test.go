@@ -30,34 +30,34 @@ func (c *counted) Swap(ctx context.Context, version uint64, digest [32]byte) err
 	return c.Register.Swap(ctx, version, digest)
 }
 
-// gatherer is a table with many stores, and their registers. The store "heads" records the state of the others, so that they
+// headsFixture is a table with many stores, and their registers. The store "heads" records the state of the others, so that they
 // share one rollback register.
-type gatherer struct {
-	t     *testing.T
-	table persist.Table
-	top   *counted // of the store with the heads
-	own   map[string]*persisttest.Register
-	mu    sync.Mutex
-	may   atomic.Bool
+type headsFixture struct {
+	t             *testing.T
+	table         persist.Table
+	headsRegister *counted // of the store with the heads
+	own           map[string]*persisttest.Register
+	mu            sync.Mutex
+	mayMigrate    atomic.Bool
 
 	accepting string // the register that the last refusal has named
 }
 
-func newGatherer(t *testing.T, table persist.Table) *gatherer {
-	g := &gatherer{t: t, table: table, top: new(counted), own: map[string]*persisttest.Register{}}
-	g.may.Store(true)
-	mustCreate(t, g.options("heads", g.top)).Close()
+func newHeadsFixture(t *testing.T, table persist.Table) *headsFixture {
+	g := &headsFixture{t: t, table: table, headsRegister: new(counted), own: map[string]*persisttest.Register{}}
+	g.mayMigrate.Store(true)
+	mustCreate(t, g.storeOptions("heads", g.headsRegister)).Close()
 	return g
 }
 
-func (g *gatherer) options(name string, r persist.Register) persist.Options {
+func (g *headsFixture) storeOptions(name string, r persist.Register) persist.Options {
 	o := tableOptions(g.t, g.table, r)
 	o.Name = name
 	return o
 }
 
-// register returns a store's own register, which it uses until it migrates to the heads.
-func (g *gatherer) register(name string) *persisttest.Register {
+// ownRegister returns a store's own register, which it uses until it migrates to the heads.
+func (g *headsFixture) ownRegister(name string) *persisttest.Register {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.own[name] == nil {
@@ -66,59 +66,59 @@ func (g *gatherer) register(name string) *persisttest.Register {
 	return g.own[name]
 }
 
-// host opens the heads, as a newly started host does.
-func (g *gatherer) host() (*persist.Heads, error) {
-	m, err := persist.Open(g.t.Context(), g.options("heads", g.top))
+// openHeads opens the heads, as a newly started host does.
+func (g *headsFixture) openHeads() (*persist.Heads, error) {
+	m, err := persist.Open(g.t.Context(), g.storeOptions("heads", g.headsRegister))
 	if err != nil {
 		return nil, err
 	}
-	return persist.NewHeads(m, "r/", g.may.Load)
+	return persist.NewHeads(m, "r/", g.mayMigrate.Load)
 }
 
-func (g *gatherer) mustHost() *persist.Heads {
+func (g *headsFixture) mustOpenHeads() *persist.Heads {
 	g.t.Helper()
-	h, err := g.host()
+	h, err := g.openHeads()
 	if err != nil {
 		g.t.Fatal(err)
 	}
 	return h
 }
 
-// at returns the options with which the host of h opens a store.
-func (g *gatherer) at(h *persist.Heads, name string) persist.Options {
-	return g.options(name, h.Register(name, g.register(name), func(newest [32]byte) persist.Register {
+// optionsUnder returns the options with which the host of h opens a store.
+func (g *headsFixture) optionsUnder(h *persist.Heads, name string) persist.Options {
+	return g.storeOptions(name, h.Register(name, g.ownRegister(name), func(newest [32]byte) persist.Register {
 		g.accepting = fmt.Sprintf("accepted/%s/%x", name, newest)
-		return g.register(g.accepting)
+		return g.ownRegister(g.accepting)
 	}))
 }
 
-// accept expects a store to be refused as a rollback, and then accepts its state, as approvers would.
-func (g *gatherer) accept(name string) {
+// acceptStore expects a store to be refused as a rollback, and then accepts its state, as approvers would.
+func (g *headsFixture) acceptStore(name string) {
 	g.t.Helper()
-	state := refused(g.t, g.at(g.mustHost(), name))
-	letTake(g.t, g.register(g.accepting), state)
+	state := wantRollbackDigest(g.t, g.optionsUnder(g.mustOpenHeads(), name))
+	acceptState(g.t, g.ownRegister(g.accepting), state)
 }
 
 // Commits that arrive during another commit share the next swap. A single commit is not delayed.
 func TestConcurrentCommitsShareARegisterSwap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGatherer(t, new(persisttest.Table))
-		h := g.mustHost()
+		g := newHeadsFixture(t, new(persisttest.Table))
+		h := g.mustOpenHeads()
 		var all []*persist.Map
 		for i := range 20 {
-			all = append(all, mustCreate(t, g.at(h, fmt.Sprint(i))))
+			all = append(all, mustCreate(t, g.optionsUnder(h, fmt.Sprint(i))))
 			mustPut(t, all[i], "a", "b")
 		}
-		g.top.takes = 10 * time.Millisecond
-		g.top.swaps.Store(0)
+		g.headsRegister.takes = 10 * time.Millisecond
+		g.headsRegister.swaps.Store(0)
 		start := time.Now()
 		for i := range 5 {
 			mustPut(t, all[0], "a", fmt.Sprint(i))
 		}
-		if n, took := g.top.swaps.Load(), time.Since(start); n != 5 || took != 5*g.top.takes {
+		if n, took := g.headsRegister.swaps.Load(), time.Since(start); n != 5 || took != 5*g.headsRegister.takes {
 			t.Errorf("5 lonely commits: %d swaps in %v", n, took)
 		}
-		g.top.swaps.Store(0)
+		g.headsRegister.swaps.Store(0)
 		var writers sync.WaitGroup
 		for _, m := range all {
 			writers.Go(func() {
@@ -128,7 +128,7 @@ func TestConcurrentCommitsShareARegisterSwap(t *testing.T) {
 			})
 		}
 		writers.Wait()
-		if n := g.top.swaps.Load(); n > 21 {
+		if n := g.headsRegister.swaps.Load(); n > 21 {
 			t.Errorf("200 commits of 20 stores have made %d swaps", n)
 		}
 	})
@@ -138,22 +138,22 @@ func TestConcurrentCommitsShareARegisterSwap(t *testing.T) {
 // then refuses them.
 func TestHeads(t *testing.T) {
 	t.Parallel()
-	g := newGatherer(t, new(persisttest.Table))
+	g := newHeadsFixture(t, new(persisttest.Table))
 	const hosts, stores, rounds = 3, 12, 25
-	g.may.Store(false)
+	g.mayMigrate.Store(false)
 	name := func(i int) string { return fmt.Sprintf("store-%d", i) }
 	for i := range stores {
-		m := mustCreate(t, g.at(g.mustHost(), name(i)))
+		m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), name(i)))
 		mustPut(t, m, "n", "0", "large", strings.Repeat("x", 100_000*(i%2)))
 		m.Close()
-		mustOpen(t, g.options(name(i), g.register(name(i)))).Close() // it still opens with its own register
+		mustOpen(t, g.storeOptions(name(i), g.ownRegister(name(i)))).Close() // it still opens with its own register
 	}
-	g.may.Store(true)
+	g.mayMigrate.Store(true)
 	var all sync.WaitGroup
 	for range hosts {
-		h := g.mustHost()
+		h := g.mustOpenHeads()
 		for i := range stores {
-			m := mustOpen(t, g.at(h, name(i)))
+			m := mustOpen(t, g.optionsUnder(h, name(i)))
 			all.Go(func() {
 				for range rounds {
 					err := m.Update(t.Context(), func(tx *persist.Tx) error {
@@ -169,22 +169,22 @@ func TestHeads(t *testing.T) {
 		}
 	}
 	all.Wait()
-	h := g.mustHost()
+	h := g.mustOpenHeads()
 	for i := range stores {
-		m := mustOpen(t, g.at(h, name(i)))
-		if got := contents(t, m); !strings.HasSuffix(got, fmt.Sprintf(" n=%d", hosts*rounds)) {
+		m := mustOpen(t, g.optionsUnder(h, name(i)))
+		if got := readContents(t, m); !strings.HasSuffix(got, fmt.Sprintf(" n=%d", hosts*rounds)) {
 			t.Errorf("%s has %.50s…%s", name(i), got, got[max(0, len(got)-10):])
 		}
 		m.Close()
-		if _, _, err := g.register(name(i)).Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
+		if _, _, err := g.ownRegister(name(i)).Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
 			t.Errorf("%s has its own register still: %v", name(i), err)
 		}
-		wantOpen(t, g.options(name(i), g.register(name(i))), persist.ErrRemoved)
+		wantOpen(t, g.storeOptions(name(i), g.ownRegister(name(i))), persist.ErrRemoved)
 	}
 	// Another table, such as that of another site, has no store of that name, and gets none.
-	other := newGatherer(t, new(persisttest.Table))
+	other := newHeadsFixture(t, new(persisttest.Table))
 	other.own = g.own
-	if _, err := persist.Create(t.Context(), other.at(other.mustHost(), name(0))); !errors.Is(err, persist.ErrExists) {
+	if _, err := persist.Create(t.Context(), other.optionsUnder(other.mustOpenHeads(), name(0))); !errors.Is(err, persist.ErrExists) {
 		t.Errorf("a second store of that name: %v", err)
 	}
 }
@@ -193,8 +193,8 @@ func TestHeads(t *testing.T) {
 func TestHostPutsBackHeads(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
-	g := newGatherer(t, table)
-	m, n := mustCreate(t, g.at(g.mustHost(), "a")), mustCreate(t, g.at(g.mustHost(), "b"))
+	g := newHeadsFixture(t, table)
+	m, n := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a")), mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "b"))
 	var past []*persisttest.Table
 	for i := range 6 {
 		past = append(past, table.Clone())
@@ -210,11 +210,11 @@ func TestHostPutsBackHeads(t *testing.T) {
 			shown.PutBack("heads", heads)
 			shown.PutBack("a", store)
 			g.table = shown
-			h, err := g.host()
+			h, err := g.openHeads()
 			if err == nil {
 				var a *persist.Map
-				if a, err = persist.Open(t.Context(), g.at(h, "a")); err == nil {
-					if got := contents(t, a); got != "v=5" {
+				if a, err = persist.Open(t.Context(), g.optionsUnder(h, "a")); err == nil {
+					if got := readContents(t, a); got != "v=5" {
 						t.Errorf("heads %d with store %d: contents = %s, want v=5", i, j, got)
 					}
 				}
@@ -232,20 +232,20 @@ func TestHostPutsBackHeads(t *testing.T) {
 	// A cluster that was recovered from an earlier state may have the store's own register again.
 	g.table = newest.Clone()
 	g.table.(*persisttest.Table).PutBack("a", past[5])
-	old := refused(t, g.at(g.mustHost(), "a"))
+	old := wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	g.own["a"] = new(persisttest.Register)
-	letTake(t, g.register("a"), old)
-	if got := refused(t, g.at(g.mustHost(), "a")); got != old {
+	acceptState(t, g.ownRegister("a"), old)
+	if got := wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a")); got != old {
 		t.Errorf("the refusal names the state %x, want %x", got, old)
 	}
 	// A host that already has the store open does not use the old state either.
 	table.PutBack("a", past[5])
 	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); err == nil {
-		if got := contents(t, m); got != "v=5" {
+		if got := readContents(t, m); got != "v=5" {
 			t.Errorf("an open store has %s", got)
 		}
 	}
-	if err := put(t.Context(), m, "v", "6"); err == nil {
+	if err := putEntries(t.Context(), m, "v", "6"); err == nil {
 		t.Error("a write on top of a rolled-back state succeeded")
 	}
 }
@@ -264,20 +264,20 @@ func TestHeadsNeedARegister(t *testing.T) {
 func TestEachHostSeesAnotherTable(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
-	g := newGatherer(t, table)
+	g := newHeadsFixture(t, table)
 	for _, name := range []string{"a", "b"} {
-		mustPut(t, mustCreate(t, g.at(g.mustHost(), name)), "v", "0")
+		mustPut(t, mustCreate(t, g.optionsUnder(g.mustOpenHeads(), name)), "v", "0")
 	}
 	var hosts [2]map[string]*persist.Map
 	for i := range hosts {
 		g.table = table.Clone()
-		h := g.mustHost()
-		hosts[i] = map[string]*persist.Map{"a": mustOpen(t, g.at(h, "a")), "b": mustOpen(t, g.at(h, "b"))}
+		h := g.mustOpenHeads()
+		hosts[i] = map[string]*persist.Map{"a": mustOpen(t, g.optionsUnder(h, "a")), "b": mustOpen(t, g.optionsUnder(h, "b"))}
 	}
 	mustPut(t, hosts[0]["a"], "v", "1")
 	for range 2 {
 		for _, name := range []string{"a", "b"} { // b may be the same in both forks, but the outdated heads cannot prove that
-			if err := put(t.Context(), hosts[1][name], "v", "2"); !errors.Is(err, persist.ErrRolledBack) {
+			if err := putEntries(t.Context(), hosts[1][name], "v", "2"); !errors.Is(err, persist.ErrRolledBack) {
 				t.Errorf("the other host writes to %s: %v", name, err)
 			}
 			if err := hosts[1][name].View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrRolledBack) {
@@ -288,8 +288,8 @@ func TestEachHostSeesAnotherTable(t *testing.T) {
 	}
 }
 
-// dying is the table connection of a host that dies after a number of operations. All later ones fail.
-type dying struct {
+// dyingHost is the table connection of a host that dies after a number of operations. All later ones fail.
+type dyingHost struct {
 	*persisttest.Table
 	*counted
 	left *atomic.Int64
@@ -298,7 +298,7 @@ type dying struct {
 
 var errDead = errors.New("the host is dead")
 
-func (d *dying) do(op func() error) error {
+func (d *dyingHost) runUnlessDead(op func() error) error {
 	switch left := d.left.Add(-1); {
 	case left > 0:
 		return op()
@@ -308,15 +308,15 @@ func (d *dying) do(op func() error) error {
 	return errDead
 }
 
-func (d *dying) Commit(ctx context.Context, store string, c *persist.Commit) error {
-	return d.do(func() error { return d.Table.Commit(ctx, store, c) })
+func (d *dyingHost) Commit(ctx context.Context, store string, c *persist.Commit) error {
+	return d.runUnlessDead(func() error { return d.Table.Commit(ctx, store, c) })
 }
 
-func (d *dying) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
-	return d.do(func() error { return d.Table.CommitAll(ctx, all) })
+func (d *dyingHost) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+	return d.runUnlessDead(func() error { return d.Table.CommitAll(ctx, all) })
 }
 
-func (d *dying) Head(ctx context.Context, store string, version uint64) (h persist.Head, err error) {
+func (d *dyingHost) Head(ctx context.Context, store string, version uint64) (h persist.Head, err error) {
 	if d.left.Load() <= 0 {
 		return h, errDead
 	}
@@ -326,15 +326,15 @@ func (d *dying) Head(ctx context.Context, store string, version uint64) (h persi
 // dyingRegister is a register as a dying host reaches it.
 type dyingRegister struct {
 	persist.RemovableRegister
-	by *dying
+	by *dyingHost
 }
 
 func (r dyingRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
-	return r.by.do(func() error { return r.RemovableRegister.Swap(ctx, version, digest) })
+	return r.by.runUnlessDead(func() error { return r.RemovableRegister.Swap(ctx, version, digest) })
 }
 
 func (r dyingRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
-	return r.by.do(func() error { return r.RemovableRegister.Remove(ctx, version, digest) })
+	return r.by.runUnlessDead(func() error { return r.RemovableRegister.Remove(ctx, version, digest) })
 }
 
 func (r dyingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
@@ -352,35 +352,35 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 	for steps := int64(1); steps < 14; steps++ {
 		for _, late := range []bool{false, true} {
 			table := new(persisttest.Table)
-			g := newGatherer(t, table)
-			g.may.Store(false)
-			mustCreate(t, g.at(g.mustHost(), "a")).Close()
-			g.may.Store(true)
+			g := newHeadsFixture(t, table)
+			g.mayMigrate.Store(false)
+			mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a")).Close()
+			g.mayMigrate.Store(true)
 
-			d := &dying{Table: table, left: new(atomic.Int64), late: late}
+			d := &dyingHost{Table: table, left: new(atomic.Int64), late: late}
 			d.left.Store(steps)
-			top := g.options("heads", dyingRegister{g.top, d})
+			top := g.storeOptions("heads", dyingRegister{g.headsRegister, d})
 			top.Table = d
 			heads, err := persist.Open(t.Context(), top)
 			if err != nil {
 				t.Fatal(err)
 			}
-			h, err := persist.NewHeads(heads, "r/", g.may.Load)
+			h, err := persist.NewHeads(heads, "r/", g.mayMigrate.Load)
 			if err != nil {
 				t.Fatal(err)
 			}
-			o := g.options("a", h.Register("a", dyingRegister{g.register("a"), d}, nil))
+			o := g.storeOptions("a", h.Register("a", dyingRegister{g.ownRegister("a"), d}, nil))
 			o.Table = d
 			m, err := persist.Open(t.Context(), o)
 			acknowledged := 0
 			for err == nil {
-				if err = put(t.Context(), m, fmt.Sprint(acknowledged), "x"); err == nil {
+				if err = putEntries(t.Context(), m, fmt.Sprint(acknowledged), "x"); err == nil {
 					acknowledged++
 				}
 			}
 			what := fmt.Sprintf("dead after %d steps, the last one done: %t, %d commits", steps, late, acknowledged)
 
-			old, err := persist.Open(t.Context(), g.options("a", g.register("a")))
+			old, err := persist.Open(t.Context(), g.storeOptions("a", g.ownRegister("a")))
 			switch {
 			case errors.Is(err, persist.ErrRemoved):
 				moved++
@@ -390,9 +390,9 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 				mustPut(t, old, "old", "x")
 				old.Close()
 			}
-			next := mustOpen(t, g.at(g.mustHost(), "a"))
+			next := mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 			mustPut(t, next, "next", "x")
-			got := contents(t, next)
+			got := readContents(t, next)
 			for i := range acknowledged {
 				if !strings.Contains(got, fmt.Sprintf("%d=x", i)) {
 					t.Errorf("%s: an acknowledged commit is missing from %s", what, got)
@@ -409,20 +409,20 @@ func TestHostDiesBetweenTheSteps(t *testing.T) {
 	}
 }
 
-// waiting is a register whose Remove or Read blocks until the context ends, like a cluster without a quorum.
-type waiting struct {
+// hangingRegister is a register whose Remove or Read blocks until the context ends, like a cluster without a quorum.
+type hangingRegister struct {
 	*persisttest.Register
 	removes, reads bool
 }
 
-func (w waiting) Remove(ctx context.Context, version uint64, digest [32]byte) error {
+func (w hangingRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
 	if w.removes {
 		<-ctx.Done()
 	}
 	return w.Register.Remove(ctx, version, digest)
 }
 
-func (w waiting) Read(ctx context.Context) (uint64, [32]byte, error) {
+func (w hangingRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	if w.reads {
 		<-ctx.Done()
 	}
@@ -433,33 +433,35 @@ func (w waiting) Read(ctx context.Context) (uint64, [32]byte, error) {
 func TestRegistersThatDoNotAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
-		g := newGatherer(t, table)
-		o := g.options("a", g.mustHost().Register("a", waiting{Register: g.register("a"), removes: true}, nil))
+		g := newHeadsFixture(t, table)
+		o := g.storeOptions("a", g.mustOpenHeads().Register("a", hangingRegister{Register: g.ownRegister("a"), removes: true}, nil))
 		m := mustCreate(t, o)
 		mustPut(t, m, "v", "1")
-		if got := contents(t, m); got != "v=1" {
+		if got := readContents(t, m); got != "v=1" {
 			t.Errorf("contents = %s, want v=1", got)
 		}
 		old := table.Clone()
-		m = mustOpen(t, g.at(g.mustHost(), "a"))
+		m = mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 		mustPut(t, m, "v", "2")
 		table.PutBack("a", old)
-		accepted := func([32]byte) persist.Register { return waiting{Register: new(persisttest.Register), reads: true} }
-		wantOpen(t, g.options("a", g.mustHost().Register("a", g.register("a"), accepted)), persist.ErrRolledBack)
+		accepted := func([32]byte) persist.Register {
+			return hangingRegister{Register: new(persisttest.Register), reads: true}
+		}
+		wantOpen(t, g.storeOptions("a", g.mustOpenHeads().Register("a", g.ownRegister("a"), accepted)), persist.ErrRolledBack)
 	})
 }
 
-// fickle is a table that gives wrong answers to some commits.
-type fickle struct {
+// misreportingTable is a table that gives wrong answers to some commits.
+type misreportingTable struct {
 	*persisttest.Table
 	asked atomic.Uint64
 }
 
-func (l *fickle) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (l *misreportingTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	return l.CommitAll(ctx, []persist.StoreCommit{{Store: store, Commit: c}})
 }
 
-func (l *fickle) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
+func (l *misreportingTable) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
 	n := l.asked.Add(1)
 	one := &persist.Refused{Stores: []string{all[n/8%uint64(len(all))].Store}}
 	switch n % 8 {
@@ -482,17 +484,17 @@ func TestTableLiesAboutHeads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts, stores, rounds = 3, 3, 40
 		table := new(persisttest.Table)
-		g := newGatherer(t, table)
+		g := newHeadsFixture(t, table)
 		for i := range stores {
-			mustCreate(t, g.at(g.mustHost(), fmt.Sprint(i))).Close()
+			mustCreate(t, g.optionsUnder(g.mustOpenHeads(), fmt.Sprint(i))).Close()
 		}
-		g.table = &fickle{Table: table}
+		g.table = &misreportingTable{Table: table}
 		var done, unknown [stores]atomic.Int64
 		var all sync.WaitGroup
 		for range hosts {
-			h := g.mustHost()
+			h := g.mustOpenHeads()
 			for i := range stores {
-				m := mustOpen(t, g.at(h, fmt.Sprint(i)))
+				m := mustOpen(t, g.optionsUnder(h, fmt.Sprint(i)))
 				all.Go(func() {
 					for range rounds {
 						err := m.Update(t.Context(), func(tx *persist.Tx) error {
@@ -514,9 +516,9 @@ func TestTableLiesAboutHeads(t *testing.T) {
 		}
 		all.Wait()
 		g.table = table
-		h := g.mustHost()
+		h := g.mustOpenHeads()
 		for i := range stores {
-			v := strings.TrimPrefix(contents(t, mustOpen(t, g.at(h, fmt.Sprint(i)))), "n=")
+			v := strings.TrimPrefix(readContents(t, mustOpen(t, g.optionsUnder(h, fmt.Sprint(i)))), "n=")
 			n, err := strconv.ParseInt(v, 10, 64)
 			sure, most := done[i].Load(), done[i].Load()+unknown[i].Load()
 			switch {
@@ -555,17 +557,17 @@ func (r slowRegister) Remove(ctx context.Context, version uint64, digest [32]byt
 func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
-			g := newGatherer(t, new(persisttest.Table))
-			g.may.Store(false)
-			own := slowRegister{g.register("a")}
-			mustCreate(t, g.options("a", own)).Close()
+			g := newHeadsFixture(t, new(persisttest.Table))
+			g.mayMigrate.Store(false)
+			own := slowRegister{g.ownRegister("a")}
+			mustCreate(t, g.storeOptions("a", own)).Close()
 			var done, unknown atomic.Int64
 			var all sync.WaitGroup
 			var open []*persist.Map
 			for host := range 5 {
-				o := g.options("a", own)
+				o := g.storeOptions("a", own)
 				if host < 3 {
-					o.Register = g.mustHost().Register("a", own, nil)
+					o.Register = g.mustOpenHeads().Register("a", own, nil)
 				}
 				open = append(open, mustOpen(t, o))
 			}
@@ -573,7 +575,7 @@ func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 				all.Go(func() {
 					for round := range 10 {
 						if host == 0 && round == 2 {
-							g.may.Store(true)
+							g.mayMigrate.Store(true)
 						}
 						err := m.Update(t.Context(), func(tx *persist.Tx) error {
 							v, _, err := tx.Get([]byte("n"))
@@ -592,12 +594,12 @@ func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 				})
 			}
 			all.Wait()
-			got := contents(t, mustOpen(t, g.at(g.mustHost(), "a")))
+			got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a")))
 			n, err := strconv.ParseInt(strings.TrimPrefix(got, "n="), 10, 64)
 			if sure := done.Load(); err != nil || n < sure || n > sure+unknown.Load() {
 				t.Errorf("contents = %s, which does not fit %d acknowledged commits and %d unknown outcomes", got, sure, unknown.Load())
 			}
-			if _, _, err := g.register("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
+			if _, _, err := g.ownRegister("a").Read(t.Context()); !errors.Is(err, persist.ErrRemoved) {
 				t.Errorf("reading the store's own register = %v, want ErrRemoved after the migration", err)
 			}
 		}

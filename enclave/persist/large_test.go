@@ -29,7 +29,7 @@ const largeChild = "CLAVIGER_LARGE_STORE"
 func TestLargerThanMemory(t *testing.T) {
 	testtier.Long(t)
 	if os.Getenv(largeChild) != "" {
-		liveInLittle(t)
+		runWithMemoryLimit(t)
 		return
 	}
 	if raceDetector {
@@ -49,7 +49,7 @@ func TestLargerThanMemory(t *testing.T) {
 	}
 }
 
-func liveInLittle(t *testing.T) {
+func runWithMemoryLimit(t *testing.T) {
 	limit := uint64(*largeLimit) << 20
 	if err := syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: limit, Max: limit}); err != nil {
 		t.Fatal(err)

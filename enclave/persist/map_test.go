@@ -54,7 +54,7 @@ func mustOpen(t testing.TB, o persist.Options) *persist.Map {
 	return m
 }
 
-func put(ctx context.Context, m *persist.Map, kv ...string) error {
+func putEntries(ctx context.Context, m *persist.Map, kv ...string) error {
 	return m.Update(ctx, func(tx *persist.Tx) error {
 		for i := 0; i < len(kv); i += 2 {
 			if err := tx.Put([]byte(kv[i]), []byte(kv[i+1])); err != nil {
@@ -67,13 +67,13 @@ func put(ctx context.Context, m *persist.Map, kv ...string) error {
 
 func mustPut(t testing.TB, m *persist.Map, kv ...string) {
 	t.Helper()
-	if err := put(t.Context(), m, kv...); err != nil {
+	if err := putEntries(t.Context(), m, kv...); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// contents returns the whole map as "k=v k=v".
-func contents(t testing.TB, m *persist.Map) string {
+// readContents returns the whole map as "k=v k=v".
+func readContents(t testing.TB, m *persist.Map) string {
 	t.Helper()
 	var list []string
 	err := m.View(t.Context(), func(tx *persist.Tx) error {
@@ -115,13 +115,13 @@ func TestLifecycleOnDisk(t *testing.T) {
 	if err := m.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := put(t.Context(), m, "x", "y"); !errors.Is(err, persist.ErrClosed) {
+	if err := putEntries(t.Context(), m, "x", "y"); !errors.Is(err, persist.ErrClosed) {
 		t.Fatalf("write after Close: %v", err)
 	}
 	if _, err := persist.Create(t.Context(), o); !errors.Is(err, persist.ErrExists) {
 		t.Fatalf("second Create: %v, want ErrExists", err)
 	}
-	if got := contents(t, mustOpen(t, o)); got != "a=1 c=" {
+	if got := readContents(t, mustOpen(t, o)); got != "a=1 c=" {
 		t.Fatalf("contents %q", got)
 	}
 }
@@ -191,13 +191,13 @@ func TestLimits(t *testing.T) {
 		"long value": {"k", big(2001)},
 		"large txn":  {"a", big(2000), "b", big(2000), "c", big(1000)},
 	} {
-		if err := put(t.Context(), m, kv...); !errors.Is(err, persist.ErrTooLarge) {
+		if err := putEntries(t.Context(), m, kv...); !errors.Is(err, persist.ErrTooLarge) {
 			t.Errorf("%s: %v, want ErrTooLarge", name, err)
 		}
 	}
 	mustPut(t, m, big(persist.MaxKey), "v", "a", big(2000))
 	mustPut(t, m, "b", big(2000))
-	if err := put(t.Context(), m, "c", big(2000), "d", big(2000)); !errors.Is(err, persist.ErrTooLarge) {
+	if err := putEntries(t.Context(), m, "c", big(2000), "d", big(2000)); !errors.Is(err, persist.ErrTooLarge) {
 		t.Fatalf("store limit: %v, want ErrTooLarge", err)
 	}
 	mustPut(t, m, "a", "short") // shrinking is always possible
@@ -212,8 +212,8 @@ func TestTransactionsAreAtomicAndIsolated(t *testing.T) {
 	err := m.Update(t.Context(), func(tx *persist.Tx) error {
 		return errors.Join(tx.Put([]byte("a"), []byte("2")), tx.Delete([]byte("b")), boom)
 	})
-	if !errors.Is(err, boom) || contents(t, m) != "a=1 b=1" {
-		t.Fatalf("a failed Update left %q (%v)", contents(t, m), err)
+	if !errors.Is(err, boom) || readContents(t, m) != "a=1 b=1" {
+		t.Fatalf("a failed Update left %q (%v)", readContents(t, m), err)
 	}
 	func() {
 		defer func() { _ = recover() }()
@@ -236,8 +236,8 @@ func TestTransactionsAreAtomicAndIsolated(t *testing.T) {
 		}
 		return err
 	})
-	if err != nil || contents(t, m) != "a=4 b=1 c=4" {
-		t.Fatalf("%v; contents %q", err, contents(t, m))
+	if err != nil || readContents(t, m) != "a=4 b=1 c=4" {
+		t.Fatalf("%v; contents %q", err, readContents(t, m))
 	}
 }
 
@@ -277,8 +277,8 @@ func TestTxEnds(t *testing.T) {
 	if err := tx.Put([]byte("k"), []byte("w")); err != nil {
 		t.Fatal(err)
 	}
-	if err := tx.Commit(ctx); !errors.Is(err, context.Canceled) || contents(t, m) != "k=v" {
-		t.Fatalf("cancelled Commit: %v, %q", err, contents(t, m))
+	if err := tx.Commit(ctx); !errors.Is(err, context.Canceled) || readContents(t, m) != "k=v" {
+		t.Fatalf("cancelled Commit: %v, %q", err, readContents(t, m))
 	}
 }
 
@@ -361,7 +361,7 @@ func TestConcurrentIncrements(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if got := contents(t, m); got != "n="+strings.Repeat("x", workers*rounds) {
+	if got := readContents(t, m); got != "n="+strings.Repeat("x", workers*rounds) {
 		t.Fatalf("lost updates: %d characters", len(got))
 	}
 }

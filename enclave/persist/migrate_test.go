@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// released makes a store as the first release did, with its newest state in the second file, and confirms it.
-func released(t testing.TB, files *persisttest.Files, register *persisttest.Register) (want string) {
+// writeV1Store makes a store as the first release did, with its newest state in the second file, and confirms it.
+func writeV1Store(t testing.TB, files *persisttest.Files, register *persisttest.Register) (want string) {
 	t.Helper()
 	names := []string{"store.a", "store.b"}
 	var f [2]persist.File
@@ -48,13 +48,13 @@ func released(t testing.TB, files *persisttest.Files, register *persisttest.Regi
 	if err := errors.Join(f[0].Sync(), f[1].Sync(), files.Sync()); err != nil {
 		t.Fatal(err)
 	}
-	return releasedAfter(releasedCommits)
+	return v1ContentsAfter(releasedCommits)
 }
 
 const releasedCommits = 40
 
-// releasedAfter returns the contents of the store from writeV1Store after n commits. n must be at least 3.
-func releasedAfter(n int) string {
+// v1ContentsAfter returns the contents of the store from writeV1Store after n commits. n must be at least 3.
+func v1ContentsAfter(n int) string {
 	var list []string
 	for i := n - 3; i < n; i++ {
 		list = append(list, fmt.Sprintf("%02d=%s", i, strings.Repeat(fmt.Sprint(i%10), 150*i)))
@@ -69,7 +69,7 @@ func TestV1ConversionSurvivesCrashes(t *testing.T) {
 	steps := 1
 	for step := 0; step <= steps; step++ {
 		files, register := persisttest.NewFiles(), new(persisttest.Register)
-		want := released(t, files, register)
+		want := writeV1Store(t, files, register)
 		old := files.Clone()
 		files.FailAt(step, true)
 		m, err := persist.Open(t.Context(), freshOptions(t, files, register))
@@ -78,7 +78,7 @@ func TestV1ConversionSurvivesCrashes(t *testing.T) {
 			if err != nil || steps < 6 {
 				t.Fatalf("%d steps, %v", steps, err)
 			}
-			if got := contents(t, m); got != want {
+			if got := readContents(t, m); got != want {
 				t.Fatalf("moved: %.80q, want %.80q", got, want)
 			}
 			mustPut(t, m, "more", "")
@@ -93,7 +93,7 @@ func TestV1ConversionSurvivesCrashes(t *testing.T) {
 		if m, err = persist.Open(t.Context(), freshOptions(t, disk, register)); err != nil {
 			t.Fatalf("stopped at step %d: %v", step, err)
 		}
-		if got := contents(t, m); got != want {
+		if got := readContents(t, m); got != want {
 			t.Fatalf("stopped at step %d: %.80q, want %.80q", step, got, want)
 		}
 		m.Close()
@@ -104,7 +104,7 @@ func TestV1ConversionSurvivesCrashes(t *testing.T) {
 func TestV1StoreIsCheckedAgainstItsRegister(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
-	released(t, files, register)
+	writeV1Store(t, files, register)
 	wantOpen(t, freshOptions(t, files.Clone(), new(persisttest.Register)), persist.ErrRolledBack)
 	o := freshOptions(t, files.Clone(), new(persisttest.Register))
 	o.AdoptRegister = true

@@ -12,13 +12,13 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// refusing is a table whose nth commit fails.
-type refusing struct {
+// failingCommitTable is a table whose nth commit fails.
+type failingCommitTable struct {
 	*persisttest.Table
 	after int
 }
 
-func (r *refusing) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (r *failingCommitTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	if r.after--; r.after == 0 {
 		return errors.New("no answer")
 	}
@@ -43,7 +43,7 @@ func TestMoveTo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			register, table := new(persisttest.Register), &refusing{new(persisttest.Table), c.commit}
+			register, table := new(persisttest.Register), &failingCommitTable{new(persisttest.Table), c.commit}
 			files := persist.Options{Files: persisttest.NewFiles(), Name: "s", Key: key, Register: register}
 			m, err := persist.Create(t.Context(), files)
 			if err != nil {

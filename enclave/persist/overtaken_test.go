@@ -16,13 +16,13 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// liar is a table that stores a commit, but reports a conflict.
-type liar struct {
+// falseConflictTable is a table that stores a commit, but reports a conflict.
+type falseConflictTable struct {
 	*persisttest.Table
 	lies atomic.Int64
 }
 
-func (l *liar) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (l *falseConflictTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	err := l.Table.Commit(ctx, store, c)
 	if err == nil && l.lies.Add(-1) >= 0 {
 		return persist.ErrConflict
@@ -33,7 +33,7 @@ func (l *liar) Commit(ctx context.Context, store string, c *persist.Commit) erro
 // A transaction is not applied twice if the database stores it but reports a conflict.
 func TestTableDeniesACommit(t *testing.T) {
 	t.Parallel()
-	table, register := &liar{Table: new(persisttest.Table)}, new(persisttest.Register)
+	table, register := &falseConflictTable{Table: new(persisttest.Table)}, new(persisttest.Register)
 	m := mustCreate(t, tableOptions(t, table, register))
 	other := mustOpen(t, tableOptions(t, table, register))
 	add := func(m *persist.Map) error {
@@ -49,12 +49,12 @@ func TestTableDeniesACommit(t *testing.T) {
 	if err := add(m); err != nil {
 		t.Fatal(err)
 	}
-	_ = contents(t, other)
+	_ = readContents(t, other)
 	table.lies.Store(1)
 	if err := add(m); err != nil {
 		t.Fatal(err)
 	}
-	if got := contents(t, m); got != "n=2" {
+	if got := readContents(t, m); got != "n=2" {
 		t.Errorf("two additions give %s", got)
 	}
 }
@@ -90,30 +90,30 @@ func TestHostDiesBeforeConfirming(t *testing.T) {
 		a := mustCreate(t, tableOptions(t, table, register))
 		b := mustOpen(t, tableOptions(t, table, register))
 		mustPut(t, a, "a", "1")
-		if got := contents(t, b); got != "a=1" {
+		if got := readContents(t, b); got != "a=1" {
 			t.Fatalf("the second host reads %q, want a=1", got)
 		}
 		register.Refuse = 2
-		if err := put(t.Context(), a, "a", "2"); err == nil {
+		if err := putEntries(t.Context(), a, "a", "2"); err == nil {
 			t.Fatal("the write succeeded although the register refused it")
 		}
 		start := time.Now()
-		if err := put(t.Context(), b, "b", "1"); err != nil {
+		if err := putEntries(t.Context(), b, "b", "1"); err != nil {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 		if took := time.Since(start); took > time.Second {
 			t.Errorf("the other host's write took %v, want at most a second", took)
 		}
-		if got := contents(t, b); got != "a=2 b=1" {
+		if got := readContents(t, b); got != "a=2 b=1" {
 			t.Errorf("in the end: %q", got)
 		}
 	})
 }
 
-// far is a table whose Head is slow.
-type far struct{ *persisttest.Table }
+// slowHeadTable is a table whose Head is slow.
+type slowHeadTable struct{ *persisttest.Table }
 
-func (f far) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (f slowHeadTable) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	time.Sleep(10 * time.Millisecond)
 	return f.Table.Head(ctx, store, version)
 }
@@ -136,11 +136,11 @@ func TestSlowHostBesideABusyOne(t *testing.T) {
 				time.Sleep(3 * time.Millisecond)
 			}
 		})
-		slow := mustOpen(t, tableOptions(t, far{table}, register))
+		slow := mustOpen(t, tableOptions(t, slowHeadTable{table}, register))
 		for range 3 {
 			time.Sleep(10 * time.Millisecond)
 			before := confirmed.Load()
-			got := contents(t, slow)
+			got := readContents(t, slow)
 			if n, err := strconv.ParseInt(strings.TrimPrefix(got, "n="), 10, 64); err != nil || n < before {
 				t.Errorf("it reads %s after %d commits", got, before)
 			}

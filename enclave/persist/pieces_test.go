@@ -14,27 +14,27 @@ import (
 	"github.com/claviger/claviger/internal/threads/threadstest"
 )
 
-// holes is a huge file that stores only the pages that were written.
-type holes struct{ pages map[int64][]byte }
+// sparseFile is a huge file that stores only the pages that were written.
+type sparseFile struct{ pages map[int64][]byte }
 
-func (f *holes) ReadAt(p []byte, at int64) (int, error) {
+func (f *sparseFile) ReadAt(p []byte, at int64) (int, error) {
 	for i := 0; i < len(p); i += pageSize {
 		copy(p[i:], f.pages[at+int64(i)])
 	}
 	return len(p), nil
 }
 
-func (f *holes) WriteAt(p []byte, at int64) (int, error) {
+func (f *sparseFile) WriteAt(p []byte, at int64) (int, error) {
 	for i := 0; i < len(p); i += pageSize {
 		f.pages[at+int64(i)] = bytes.Clone(p[i:min(i+pageSize, len(p))])
 	}
 	return len(p), nil
 }
 
-func (f *holes) Truncate(int64) error { return nil }
-func (f *holes) Sync() error          { return nil }
-func (f *holes) Size() (int64, error) { return 1 << 40, nil }
-func (f *holes) Close() error         { return nil }
+func (f *sparseFile) Truncate(int64) error { return nil }
+func (f *sparseFile) Sync() error          { return nil }
+func (f *sparseFile) Size() (int64, error) { return 1 << 40, nil }
+func (f *sparseFile) Close() error         { return nil }
 
 // Commits can allocate pages for the bitmap itself in a 64 GiB file whose free space is badly fragmented.
 func TestCommitsInAFragmentedFile(t *testing.T) {
@@ -54,7 +54,7 @@ func TestCommitsInAFragmentedFile(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := newFileBackend(&o, &holes{map[int64][]byte{}}, seal)
+		p := newFileBackend(&o, &sparseFile{map[int64][]byte{}}, seal)
 		v := new(version)
 		v.alloc.end, v.alloc.used = chunks*space.ChunkSize*8, chunks*(space.ChunkSize*8-2)
 		if err := p.resetTo(v); err != nil {
@@ -68,7 +68,7 @@ func TestCommitsInAFragmentedFile(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		root, err := p.bitmap.Flush(&pageWriter{p: &fileBackend{space: scratch(t), seal: seal, file: p.file, cache: p.cache}})
+		root, err := p.bitmap.Flush(&pageWriter{p: &fileBackend{space: spaceBeyondFile(t), seal: seal, file: p.file, cache: p.cache}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,8 +93,8 @@ func TestCommitsInAFragmentedFile(t *testing.T) {
 	}
 }
 
-// scratch returns an allocator for pages beyond the end of the test's file.
-func scratch(t *testing.T) *space.Space {
+// spaceBeyondFile returns an allocator for pages beyond the end of the test's file.
+func spaceBeyondFile(t *testing.T) *space.Space {
 	s, err := space.New(func(uint64) ([]byte, error) { return nil, nil }, 0, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -16,26 +16,26 @@ import (
 // cell is a register in a fake cluster, which can be recovered from an earlier state.
 type cell struct {
 	mu        sync.Mutex
-	now       word
-	past      []word // all values so far
-	epoch     uint64 // of the cluster
-	confirmed uint64 // a value from an earlier epoch than this is unconfirmed
+	now       registerValue
+	past      []registerValue // all values so far
+	epoch     uint64          // of the cluster
+	confirmed uint64          // a value from an earlier epoch than this is unconfirmed
 }
 
-type word struct {
+type registerValue struct {
 	epoch, version uint64
 	digest         [32]byte
 }
 
-func (w word) newer(than word) bool {
+func (w registerValue) isNewerThan(than registerValue) bool {
 	return w.epoch > than.epoch || (w.epoch == than.epoch && w.version > than.version)
 }
 
-// recovered resets the cell to its value at a version, as a recovery with data loss does.
-func (c *cell) recovered(version uint64) {
+// recoverTo resets the cell to its value at a version, as a recovery with data loss does.
+func (c *cell) recoverTo(version uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.now = word{}
+	c.now = registerValue{}
 	for _, w := range c.past {
 		if w.version <= version {
 			c.now = w
@@ -45,26 +45,26 @@ func (c *cell) recovered(version uint64) {
 	c.confirmed = c.epoch
 }
 
-func (c *cell) state() word {
+func (c *cell) currentValue() registerValue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.now
 }
 
-// clientOf is one host's client for a cell. Its receipt is the newest value that it has seen.
-type clientOf struct {
+// cellClient is one host's client for a cell. Its receipt is the newest value that it has seen.
+type cellClient struct {
 	*cell
-	seen word
+	seen registerValue
 }
 
-func (c *clientOf) Read(context.Context) (uint64, [32]byte, error) {
+func (c *cellClient) Read(context.Context) (uint64, [32]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.now.version, c.now.digest, c.result()
+	return c.now.version, c.now.digest, c.observeValue()
 }
 
-func (c *clientOf) result() error {
-	if c.now.newer(c.seen) {
+func (c *cellClient) observeValue() error {
+	if c.now.isNewerThan(c.seen) {
 		c.seen = c.now
 	}
 	if c.now.epoch < c.confirmed {
@@ -73,15 +73,15 @@ func (c *clientOf) result() error {
 	return nil
 }
 
-func (c *clientOf) set(w word) {
+func (c *cellClient) storeValue(w registerValue) {
 	w.epoch = c.epoch
 	c.now, c.past = w, append(c.past, w)
 }
 
-func (c *clientOf) Swap(_ context.Context, version uint64, digest [32]byte) error {
+func (c *cellClient) Swap(_ context.Context, version uint64, digest [32]byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.result(); err != nil {
+	if err := c.observeValue(); err != nil {
 		return err
 	}
 	switch {
@@ -89,36 +89,36 @@ func (c *clientOf) Swap(_ context.Context, version uint64, digest [32]byte) erro
 	case c.now.version+1 != version:
 		return persist.ErrConflict
 	default:
-		c.set(word{version: version, digest: digest})
+		c.storeValue(registerValue{version: version, digest: digest})
 	}
-	return c.result()
+	return c.observeValue()
 }
 
-func (c *clientOf) Receipt() []byte {
+func (c *cellClient) Receipt() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.seen == (word{}) {
+	if c.seen == (registerValue{}) {
 		return nil
 	}
 	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, c.seen.epoch), c.seen.version)
 	return append(b, c.seen.digest[:]...)
 }
 
-func (c *clientOf) Prove(_ context.Context, receipt []byte) error {
+func (c *cellClient) Prove(_ context.Context, receipt []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.result() == nil {
+	if c.observeValue() == nil {
 		return nil
 	}
 	if len(receipt) != 48 {
 		return persist.ErrUnconfirmed
 	}
-	w := word{epoch: binary.BigEndian.Uint64(receipt), version: binary.BigEndian.Uint64(receipt[8:]), digest: [32]byte(receipt[16:])}
-	if !w.newer(c.now) {
+	w := registerValue{epoch: binary.BigEndian.Uint64(receipt), version: binary.BigEndian.Uint64(receipt[8:]), digest: [32]byte(receipt[16:])}
+	if !w.isNewerThan(c.now) {
 		return persist.ErrUnconfirmed
 	}
-	c.set(w)
-	return c.result()
+	c.storeValue(w)
+	return c.observeValue()
 }
 
 // After a recovery has set a register back, the store's receipt brings it up to date, whichever operation comes first.
@@ -148,19 +148,19 @@ func TestRecoveredRegister(t *testing.T) {
 			for where, o := range map[string]persist.Options{"files": {Files: persisttest.NewFiles()}, "table": {Table: new(persisttest.Table)}} {
 				t.Run(fmt.Sprintf("back at %d, %s, %s", back, first, where), func(t *testing.T) {
 					c := new(cell)
-					o.Name, o.Key, o.Register = "store", testKey(t, 'k'), &clientOf{cell: c}
+					o.Name, o.Key, o.Register = "store", testKey(t, 'k'), &cellClient{cell: c}
 					m := mustCreate(t, o)
 					for i := range 5 {
 						mustPut(t, m, "n", fmt.Sprint(i))
 					}
-					c.recovered(back)
-					o.Register = &clientOf{cell: c}
+					c.recoverTo(back)
+					o.Register = &cellClient{cell: c}
 					m = use(t, o, m)
-					if got := contents(t, m); got != "n=4" {
+					if got := readContents(t, m); got != "n=4" {
 						t.Errorf("contents after the recovery = %q, want n=4", got)
 					}
 					mustPut(t, m, "n", "5")
-					if w := c.state(); w.version != 7 {
+					if w := c.currentValue(); w.version != 7 {
 						t.Errorf("the register is at version %d", w.version)
 					}
 				})
@@ -173,26 +173,26 @@ func TestRecoveredRegister(t *testing.T) {
 func TestOutdatedHostDoesNotConfirmARecoveredRegister(t *testing.T) {
 	t.Parallel()
 	for _, back := range []uint64{0, 1, 5} {
-		recoveredOfMany(t, back)
+		testOutdatedHostAfterRecovery(t, back)
 	}
 }
 
-func recoveredOfMany(t *testing.T, back uint64) {
+func testOutdatedHostAfterRecovery(t *testing.T, back uint64) {
 	c, table := new(cell), new(persisttest.Table)
-	o := tableOptions(t, table, &clientOf{cell: c})
+	o := tableOptions(t, table, &cellClient{cell: c})
 	late := mustCreate(t, o)
 	mustPut(t, late, "n", "0")
-	o.Register = &clientOf{cell: c}
+	o.Register = &cellClient{cell: c}
 	m := mustOpen(t, o)
 	for i := range 6 {
 		mustPut(t, m, "n", fmt.Sprint(i))
 	}
-	c.recovered(back)
-	if got := contents(t, late); got != "n=5" {
+	c.recoverTo(back)
+	if got := readContents(t, late); got != "n=5" {
 		t.Errorf("the outdated host reads %q, want n=5", got)
 	}
 	mustPut(t, late, "late", "")
-	if got := contents(t, m); got != "late= n=5" {
+	if got := readContents(t, m); got != "late= n=5" {
 		t.Errorf("the other host reads %q, want \"late= n=5\"", got)
 	}
 }
@@ -202,16 +202,16 @@ func TestReadOnlyOpenPresentsNoReceipt(t *testing.T) {
 	t.Parallel()
 	for where, o := range map[string]persist.Options{"files": {Files: persisttest.NewFiles()}, "table": {Table: new(persisttest.Table)}} {
 		c := new(cell)
-		o.Name, o.Key, o.Register = "store", testKey(t, 'k'), &clientOf{cell: c}
+		o.Name, o.Key, o.Register = "store", testKey(t, 'k'), &cellClient{cell: c}
 		m := mustCreate(t, o)
 		mustPut(t, m, "n", "1", "m", "2")
 		mustPut(t, m, "n", "1", "m", "2")
 		m.Close()
-		c.recovered(1)
-		before := c.state()
-		o.ReadOnly, o.Register = true, &clientOf{cell: c}
+		c.recoverTo(1)
+		before := c.currentValue()
+		o.ReadOnly, o.Register = true, &cellClient{cell: c}
 		wantOpen(t, o, persist.ErrUnconfirmed)
-		if c.state() != before {
+		if c.currentValue() != before {
 			t.Errorf("%s: the register has changed", where)
 		}
 	}
@@ -221,24 +221,24 @@ func TestReadOnlyOpenPresentsNoReceipt(t *testing.T) {
 func TestRegisterTimeoutIsRetriedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		register := &silent{Register: new(persisttest.Register)}
+		register := &timeoutRegister{Register: new(persisttest.Register)}
 		m := mustCreate(t, freshOptions(t, persisttest.NewFiles(), register))
 		register.left = 1
 		mustPut(t, m, "a", "1")
 		register.left = 2
-		if err := put(t.Context(), m, "a", "2"); !errors.Is(err, persist.ErrFailed) {
+		if err := putEntries(t.Context(), m, "a", "2"); !errors.Is(err, persist.ErrFailed) {
 			t.Errorf("a write after two timeouts = %v, want ErrFailed", err)
 		}
 	})
 }
 
-// silent is a register whose next answers are lost.
-type silent struct {
+// timeoutRegister is a register whose next answers are lost.
+type timeoutRegister struct {
 	*persisttest.Register
 	left int
 }
 
-func (r *silent) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (r *timeoutRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	err := r.Register.Swap(ctx, version, digest)
 	if r.left > 0 {
 		r.left--
@@ -248,10 +248,10 @@ func (r *silent) Swap(ctx context.Context, version uint64, digest [32]byte) erro
 	return err
 }
 
-// unproved is a register that has fallen behind and takes no receipts.
-type unproved struct{ *persisttest.Register }
+// unconfirmedRegister is a register that has fallen behind and takes no receipts.
+type unconfirmedRegister struct{ *persisttest.Register }
 
-func (r unproved) Read(ctx context.Context) (uint64, [32]byte, error) {
+func (r unconfirmedRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	n, digest, _ := r.Register.Read(ctx)
 	return n, digest, persist.ErrUnconfirmed
 }
@@ -262,7 +262,7 @@ func TestOpenFailsWhileRegisterStaysUnconfirmed(t *testing.T) {
 		register := new(persisttest.Register)
 		o.Name, o.Key, o.Register = "store", testKey(t, 'k'), register
 		mustCreate(t, o).Close()
-		o.Register = unproved{register}
+		o.Register = unconfirmedRegister{register}
 		wantOpen(t, o, persist.ErrUnconfirmed)
 	}
 }

@@ -28,11 +28,11 @@ func valueOf(ctx context.Context, t *testing.T, m *persist.Map) (value string) {
 // A transaction under Since sees all commits from before its Instant. It skips the refresh if the Map has refreshed since then.
 func TestSince(t *testing.T) {
 	t.Parallel()
-	g := newGatherer(t, new(persisttest.Table))
-	writer := mustCreate(t, g.at(g.mustHost(), "a"))
+	g := newHeadsFixture(t, new(persisttest.Table))
+	writer := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 	mustPut(t, writer, "v", "0")
-	h := g.mustHost()
-	m, other := mustOpen(t, g.at(h, "a")), mustCreate(t, g.at(h, "b"))
+	h := g.mustOpenHeads()
+	m, other := mustOpen(t, g.optionsUnder(h, "a")), mustCreate(t, g.optionsUnder(h, "b"))
 	valueOf(t.Context(), t, m)
 	mustPut(t, writer, "v", "1")
 	since := persist.Since(t.Context(), persist.Now())
@@ -61,14 +61,14 @@ func TestSince(t *testing.T) {
 // While a commit of another host waits for the register, readers get the version before it at once.
 func TestReadersDoNotWaitForWriters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGatherer(t, new(persisttest.Table))
-		writer := mustCreate(t, g.at(g.mustHost(), "a"))
+		g := newHeadsFixture(t, new(persisttest.Table))
+		writer := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 		mustPut(t, writer, "v", "0")
-		reader := mustOpen(t, g.at(g.mustHost(), "a"))
-		g.top.takes = time.Second
+		reader := mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
+		g.headsRegister.takes = time.Second
 		mustPut(t, writer, "v", "1")
 		done := make(chan error)
-		go func() { done <- put(t.Context(), writer, "v", "2") }()
+		go func() { done <- putEntries(t.Context(), writer, "v", "2") }()
 		synctest.Wait()
 		start := time.Now()
 		if got := valueOf(t.Context(), t, reader); got != "1" || time.Since(start) > 0 {
@@ -90,25 +90,25 @@ func TestSinceAfterARestore(t *testing.T) {
 	for _, padding := range []int{0, 70_000} {
 		for _, hands := range []bool{false, true} {
 			table := new(persisttest.Table)
-			g := newGatherer(t, table)
-			m := mustCreate(t, g.at(g.mustHost(), "a"))
+			g := newHeadsFixture(t, table)
+			m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 			mustPut(t, m, "n", "0")
 			backup := table.Clone()
 			mustPut(t, m, "n", "lost")
 			g.table = backup
-			letTake(t, g.top, refused(t, g.options("heads", g.top)))
-			h := g.mustHost()
+			acceptState(t, g.headsRegister, wantRollbackDigest(t, g.storeOptions("heads", g.headsRegister)))
+			h := g.mustOpenHeads()
 			if hands {
-				h = g.handsOver(h.Serve)
+				h = g.hostWithCourier(h.Serve)
 			}
-			m = mustOpen(t, g.at(h, "a"))
+			m = mustOpen(t, g.optionsUnder(h, "a"))
 			since := persist.Since(t.Context(), persist.Now())
 			for range 2 {
 				if err := countUp(since, m, padding); err != nil {
 					t.Errorf("with %d bytes: %v", padding, err)
 				}
 			}
-			if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); !strings.HasSuffix(got, " n=2") {
+			if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))); !strings.HasSuffix(got, " n=2") {
 				t.Errorf("with %d bytes, the store has …%s", padding, got[len(got)-5:])
 			}
 		}
@@ -131,7 +131,7 @@ func TestReaderFromBeforeARestore(t *testing.T) {
 	backup := table.Clone()
 	mustPut(t, m, "v", "lost")
 	table.PutBack(o.Name, backup)
-	letTake(t, r, refused(t, o))
+	acceptState(t, r, wantRollbackDigest(t, o))
 	mustPut(t, mustOpen(t, o), "v", "new")
 	if err := m.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, persist.ErrRolledBack) {
 		t.Errorf("the version that was given up is read: %v", err)
@@ -141,11 +141,11 @@ func TestReaderFromBeforeARestore(t *testing.T) {
 // A writer that skips its refresh starts from an outdated version. It retries, and reports no rollback.
 func TestSinceAndALateWriter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGatherer(t, new(persisttest.Table))
-		scribe := g.mustHost()
-		other := mustCreate(t, g.at(scribe, "a"))
+		g := newHeadsFixture(t, new(persisttest.Table))
+		committer := g.mustOpenHeads()
+		other := mustCreate(t, g.optionsUnder(committer, "a"))
 		mustPut(t, other, "n", "0")
-		m := mustOpen(t, g.at(g.handsOver(scribe.Serve), "a"))
+		m := mustOpen(t, g.optionsUnder(g.hostWithCourier(committer.Serve), "a"))
 		since := persist.Since(t.Context(), persist.Now())
 		valueOf(since, t, m)
 		mustPut(t, other, "n", "1")
@@ -153,19 +153,19 @@ func TestSinceAndALateWriter(t *testing.T) {
 		if err := countUp(since, m, 0); err != nil {
 			t.Fatal(err)
 		}
-		if got := contents(t, other); got != "large= n=3" {
+		if got := readContents(t, other); got != "large= n=3" {
 			t.Errorf("contents = %s, want \"large= n=3\"", got)
 		}
 	})
 }
 
-// reading is a register that passes the context of Read to a hook. It stands for a register that is stored in a Map.
-type reading struct {
+// readHookRegister is a register that passes the context of Read to a hook. It stands for a register that is stored in a Map.
+type readHookRegister struct {
 	*persisttest.Register
 	read func(context.Context)
 }
 
-func (r reading) Read(ctx context.Context) (uint64, [32]byte, error) {
+func (r readHookRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 	r.read(ctx)
 	return r.Register.Read(ctx)
 }
@@ -176,7 +176,7 @@ func TestSinceDoesNotApplyToRegisterReads(t *testing.T) {
 	o := tableOptions(t, new(persisttest.Table), new(persisttest.Register))
 	writer, kept := mustCreate(t, o), mustOpen(t, o)
 	var got string
-	m := mustCreate(t, tableOptions(t, new(persisttest.Table), reading{new(persisttest.Register), func(ctx context.Context) { got = valueOf(ctx, t, kept) }}))
+	m := mustCreate(t, tableOptions(t, new(persisttest.Table), readHookRegister{new(persisttest.Register), func(ctx context.Context) { got = valueOf(ctx, t, kept) }}))
 	since := persist.Since(t.Context(), persist.Now())
 	valueOf(since, t, kept)
 	mustPut(t, writer, "v", "new")

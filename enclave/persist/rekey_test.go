@@ -31,7 +31,7 @@ var errDisabled = errors.New("the version is disabled")
 
 func firstKeys() *rotatingKeys { return &rotatingKeys{oldest: 1, newest: 1} }
 
-func (k *rotatingKeys) set(oldest, newest uint64) {
+func (k *rotatingKeys) setVersions(oldest, newest uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.oldest, k.newest = oldest, newest
@@ -60,8 +60,8 @@ func (k *rotatingKeys) Key(_ context.Context, version uint64) (secret.Key, error
 	return secret.New(sum[:])
 }
 
-// inBothPlaces runs a test with a store in a file, and with one in a table.
-func inBothPlaces(t *testing.T, test func(t *testing.T, o persist.Options, keys *rotatingKeys)) {
+// inBothBackends runs a test with a store in a file, and with one in a table.
+func inBothBackends(t *testing.T, test func(t *testing.T, o persist.Options, keys *rotatingKeys)) {
 	for _, place := range []string{"file", "table"} {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
@@ -92,7 +92,7 @@ func fillMixed(t *testing.T, m *persist.Map, entries int) string {
 		kv = append(kv, fmt.Sprintf("%06d", i), strings.Repeat(string(rune('a'+i%26)), []int{10, 1500, 9000}[i%3]))
 	}
 	mustPut(t, m, kv...)
-	return contents(t, m)
+	return readContents(t, m)
 }
 
 func mustRekey(t *testing.T, m *persist.Map, version uint64) {
@@ -105,7 +105,7 @@ func mustRekey(t *testing.T, m *persist.Map, version uint64) {
 	}
 }
 
-func wantWhole(t *testing.T, o persist.Options, want string) {
+func wantIntact(t *testing.T, o persist.Options, want string) {
 	t.Helper()
 	m := mustOpen(t, o)
 	defer m.Close()
@@ -116,18 +116,18 @@ func wantWhole(t *testing.T, o persist.Options, want string) {
 	if err := check(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if contents(t, m) != want {
+	if readContents(t, m) != want {
 		t.Fatal("the store has other contents")
 	}
 }
 
 // Check reads every page with the keys that the head has, and after Rekey that is only the newest.
 func TestRekeyLeavesNoOldPage(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		want := fillMixed(t, m, 900)
 		for version := uint64(2); version <= 20; version++ { // more than there are eras
-			keys.set(version-1, version)
+			keys.setVersions(version-1, version)
 			mustRekey(t, m, version)
 		}
 		commits := m.Commits()
@@ -136,49 +136,49 @@ func TestRekeyLeavesNoOldPage(t *testing.T) {
 			t.Error("Rekey writes although nothing is old")
 		}
 		m.Close()
-		keys.set(20, 20)
-		wantWhole(t, o, want)
+		keys.setVersions(20, 20)
+		wantIntact(t, o, want)
 	})
 }
 
 func TestFirstCommitAfterARotationUsesTheNewKey(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		fillMixed(t, m, 30)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		mustPut(t, m, "later", "secret")
-		want := contents(t, m)
+		want := readContents(t, m)
 		m.Close()
 
-		shutOut := copyOf(o)
-		shutOut.Keys, shutOut.Register, shutOut.NoFreshnessUnsafe = firstKeys(), nil, true
-		wantOpen(t, shutOut, persist.ErrWrongKey)
+		revoked := copyOf(o)
+		revoked.Keys, revoked.Register, revoked.NoFreshnessUnsafe = firstKeys(), nil, true
+		wantOpen(t, revoked, persist.ErrWrongKey)
 
-		keys.set(2, 2) // retired by force before Rekey: the head carries the key of the old pages
-		wantWhole(t, o, want)
+		keys.setVersions(2, 2) // retired by force before Rekey: the head carries the key of the old pages
+		wantIntact(t, o, want)
 	})
 }
 
 func TestMoreRotationsThanAHeadHasRoomFor(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		fillMixed(t, m, 30)
 		for version := uint64(2); version <= 12; version++ {
-			keys.set(1, version)
+			keys.setVersions(1, version)
 			mustPut(t, m, fmt.Sprint("k", version), strings.Repeat("v", 3000))
 		}
-		want := contents(t, m)
+		want := readContents(t, m)
 		mustRekey(t, m, 12)
 		m.Close()
-		keys.set(12, 12)
-		wantWhole(t, o, want)
+		keys.setVersions(12, 12)
+		wantIntact(t, o, want)
 	})
 }
 
 // Older programs pass a single key, so their stores record no key version. Open must find it.
 func TestStoreOfAnUnknownKeyVersion(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
-		keys.set(1, 5)
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+		keys.setVersions(1, 5)
 		released := o
 		released.Keys = nil
 		released.Key, _ = keys.Key(t.Context(), 3)
@@ -191,25 +191,25 @@ func TestStoreOfAnUnknownKeyVersion(t *testing.T) {
 			t.Errorf("Stats = %+v, want 3 as the current and first key version", s)
 		}
 		m.Close()
-		keys.set(3, 3)
+		keys.setVersions(3, 3)
 		m = mustOpen(t, o)
 		mustPut(t, m, "000000", strings.Repeat("a", 10))
 		m.Close()
-		wantWhole(t, released, want) // without a rotation the format stays
+		wantIntact(t, released, want) // without a rotation the format stays
 
-		keys.set(4, 5)
+		keys.setVersions(4, 5)
 		wantOpen(t, o, persist.ErrRetired)
 	})
 }
 
 func TestRefusalsAroundARotation(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		want := fillMixed(t, m, 30)
 		before := copyOf(o)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		keys.away = errors.New("the cluster is away")
-		if err := put(t.Context(), m, "k", "v"); !errors.Is(err, keys.away) {
+		if err := putEntries(t.Context(), m, "k", "v"); !errors.Is(err, keys.away) {
 			t.Errorf("a commit without the new key: %v", err)
 		}
 		keys.away = nil
@@ -217,30 +217,30 @@ func TestRefusalsAroundARotation(t *testing.T) {
 		m.Close()
 
 		wantOpen(t, before, persist.ErrRolledBack) // the host shows the old store
-		keys.set(2, 2)
+		keys.setVersions(2, 2)
 		wantOpen(t, before, persist.ErrRetired)
-		keys.set(1, 1) // a recovery has lost the rotation
+		keys.setVersions(1, 1) // a recovery has lost the rotation
 		wantOpen(t, o, persist.ErrWrongKey)
-		keys.set(3, 3)
+		keys.setVersions(3, 3)
 		wantOpen(t, o, persist.ErrRetired)
 
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		keys.away = errors.New("the cluster is away")
 		if _, err := persist.Open(t.Context(), o); !errors.Is(err, keys.away) || errors.Is(err, persist.ErrWrongKey) {
 			t.Errorf("without the cluster: %v", err)
 		}
 		keys.away = nil
-		wantWhole(t, o, want)
+		wantIntact(t, o, want)
 	})
 }
 
 // A revoked build has key version 1, and learns the register's value from the host. The next commit that it forges is refused.
 func TestOldKeyCannotMakeUpTheNextVersion(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		mustPut(t, m, "owner", "alice")
 		forged := copyOf(o)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		mustRekey(t, m, 2)
 		m.Close()
 		n, digest, err := o.Register.Read(t.Context())
@@ -254,7 +254,7 @@ func TestOldKeyCannotMakeUpTheNextVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 		wantOpen(t, forged, persist.ErrRolledBack)
-		wantWhole(t, o, "owner=alice")
+		wantIntact(t, o, "owner=alice")
 	})
 }
 
@@ -268,7 +268,7 @@ func TestOldKeyCannotClaimTheNewestVersion(t *testing.T) {
 	mustPut(t, m, "owner", "alice")
 	thief := o
 	thief.Table, thief.Keys, thief.Register, thief.NoFreshnessUnsafe = table.Table.(*persisttest.Table).Clone(), firstKeys(), nil, true
-	keys.set(1, 2)
+	keys.setVersions(1, 2)
 	mustRekey(t, m, 2)
 	n, digest, err := o.Register.Read(t.Context())
 	if err != nil {
@@ -285,11 +285,11 @@ func TestOldKeyCannotClaimTheNewestVersion(t *testing.T) {
 	}
 	genuine := table.Table
 	table.Table = thief.Table
-	if err := put(t.Context(), m, "later", "secret"); !errors.Is(err, persist.ErrCorrupt) {
+	if err := putEntries(t.Context(), m, "later", "secret"); !errors.Is(err, persist.ErrCorrupt) {
 		t.Fatalf("a commit on the forged version: %v", err)
 	}
 	table.Table = genuine
-	wantWhole(t, o, "owner=alice")
+	wantIntact(t, o, "owner=alice")
 }
 
 // swappedTable lets the host put another database behind an open store.
@@ -297,16 +297,16 @@ type swappedTable struct{ persist.Table }
 
 // A process dies between its commit and the swap, and the keys are rotated before the next start.
 func TestUnconfirmedVersionUnderAnOldKey(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		o.Register.(*persisttest.Register).Refuse = 2
-		if err := put(t.Context(), m, "k", "v"); err == nil {
+		if err := putEntries(t.Context(), m, "k", "v"); err == nil {
 			t.Fatal("the register was to refuse")
 		}
 		m.Close()
-		keys.set(1, 3)
-		wantWhole(t, o, "k=v")
+		keys.setVersions(1, 3)
+		wantIntact(t, o, "k=v")
 	})
 }
 
@@ -318,7 +318,7 @@ func TestPowerLossDuringRekey(t *testing.T) {
 		o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: files}
 		m := mustCreate(t, o)
 		want := fillMixed(t, m, 330)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		files.FailAt(at, true)
 		if finished = m.Rekey(t.Context()) == nil; finished && at < 8 {
 			t.Fatalf("Rekey ends after %d operations", at)
@@ -327,8 +327,8 @@ func TestPowerLossDuringRekey(t *testing.T) {
 		m = mustOpen(t, o)
 		mustRekey(t, m, 2)
 		m.Close()
-		keys.set(2, 2)
-		wantWhole(t, o, want)
+		keys.setVersions(2, 2)
+		wantIntact(t, o, want)
 	}
 }
 
@@ -337,24 +337,24 @@ func TestRekeyOnAFullDisk(t *testing.T) {
 	keys, disk := firstKeys(), &smallDisk{persisttest.NewFiles(), 4 << 20}
 	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: disk}
 	m := mustCreate(t, o)
-	for n := 0; put(t.Context(), m, fmt.Sprintf("%08d", n), strings.Repeat("x", 9000)) == nil; n++ {
+	for n := 0; putEntries(t.Context(), m, fmt.Sprintf("%08d", n), strings.Repeat("x", 9000)) == nil; n++ {
 	}
-	want := contents(t, m)
-	keys.set(1, 2)
+	want := readContents(t, m)
+	keys.setVersions(1, 2)
 	if err := m.Rekey(t.Context()); !errors.Is(err, errFull) || errors.Is(err, persist.ErrFailed) {
 		t.Fatalf("on the full disk: %v", err)
 	}
-	if contents(t, m) != want {
+	if readContents(t, m) != want {
 		t.Fatal("the store has changed")
 	}
-	disk.room += 2 << 20 // enough for one step, but not for a second copy
+	disk.capacity += 2 << 20 // enough for one step, but not for a second copy
 	mustRekey(t, m, 2)
 	m.Close()
-	wantWhole(t, o, want)
+	wantIntact(t, o, want)
 }
 
 func TestRekeyBesideReadersAndWriters(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		o.Cache = persist.NewCache(0)
 		first := mustCreate(t, o)
 		want, second := fillMixed(t, first, 900), first
@@ -362,7 +362,7 @@ func TestRekeyBesideReadersAndWriters(t *testing.T) {
 			second = mustOpen(t, o) // another host
 		}
 		err := first.View(t.Context(), func(old *persist.Tx) error {
-			keys.set(1, 2)
+			keys.setVersions(1, 2)
 			var all sync.WaitGroup
 			for _, m := range []*persist.Map{first, second} {
 				all.Go(func() {
@@ -374,7 +374,7 @@ func TestRekeyBesideReadersAndWriters(t *testing.T) {
 			for i := range 40 {
 				mustPut(t, second, fmt.Sprintf("z%02d", i), "v")
 				if i == 20 {
-					keys.set(1, 3)
+					keys.setVersions(1, 3)
 				}
 				want += fmt.Sprintf(" z%02d=v", i)
 			}
@@ -389,19 +389,19 @@ func TestRekeyBesideReadersAndWriters(t *testing.T) {
 		}
 		mustRekey(t, first, 3)
 		first.Close()
-		keys.set(3, 3)
-		wantWhole(t, o, want)
+		keys.setVersions(3, 3)
+		wantIntact(t, o, want)
 	})
 }
 
 func TestCopiesInTheMiddleOfARotation(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		o.Group = new(persist.Group)
 		m := mustCreate(t, o)
 		fillMixed(t, m, 30)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		mustPut(t, m, "later", "v")
-		want, restored := contents(t, m), o
+		want, restored := readContents(t, m), o
 		var raw bytes.Buffer
 		var copied persist.Copied
 		var err error
@@ -432,9 +432,9 @@ func TestCopiesInTheMiddleOfARotation(t *testing.T) {
 		if err != nil || copied.KeyVersion != 2 {
 			t.Fatalf("copy and restore = %+v, %v; want key version 2", copied, err)
 		}
-		keys.set(2, 2)
+		keys.setVersions(2, 2)
 		restored.Group, restored.Register, restored.NoFreshnessUnsafe = nil, nil, true
-		wantWhole(t, restored, want)
+		wantIntact(t, restored, want)
 	})
 }
 
@@ -444,14 +444,14 @@ func TestMoveAfterARotation(t *testing.T) {
 	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: persisttest.NewFiles()}
 	m := mustCreate(t, o)
 	want, table := fillMixed(t, m, 30), new(persisttest.Table)
-	keys.set(1, 2)
+	keys.setVersions(1, 2)
 	if err := m.MoveTo(t.Context(), secret.Key{}, table); err != nil {
 		t.Fatal(err)
 	}
-	keys.set(2, 2)
+	keys.setVersions(2, 2)
 	o.Files, o.Table = nil, table
 	mustRekey(t, mustOpen(t, o), 2)
-	wantWhole(t, o, want)
+	wantIntact(t, o, want)
 }
 
 func TestMapContinuesInATable(t *testing.T) {
@@ -475,7 +475,7 @@ func TestMapContinuesInATable(t *testing.T) {
 	shared := o
 	shared.Files, shared.Table = nil, table
 	mustPut(t, mustOpen(t, shared), "c", "2")
-	if got := contents(t, m); got != "a=9 b=1 c=2" {
+	if got := readContents(t, m); got != "a=9 b=1 c=2" {
 		t.Errorf("after a commit of another host: %s", got)
 	}
 	if err := errors.Join(m.Check(t.Context()), m.Compact(t.Context()), m.Close()); err != nil {
@@ -487,7 +487,7 @@ func TestMapContinuesInATable(t *testing.T) {
 // A store that was never rotated records no key version. Open requests each disabled version, and reports the refusal instead
 // of ErrWrongKey.
 func TestStoreUnderADisabledKey(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		want := fillMixed(t, m, 10)
 		m.Close()
@@ -496,7 +496,7 @@ func TestStoreUnderADisabledKey(t *testing.T) {
 			t.Fatalf("%v; the versions %v were refused", err, keys.refused)
 		}
 		keys.disabled = 0
-		wantWhole(t, o, want)
+		wantIntact(t, o, want)
 	})
 }
 
@@ -507,7 +507,7 @@ func TestTornHeadAsksForNoOldKey(t *testing.T) {
 	o := persist.Options{Name: "store", Keys: keys, Register: new(persisttest.Register), Files: files}
 	m := mustCreate(t, o)
 	want := fillMixed(t, m, 10)
-	keys.set(1, 2)
+	keys.setVersions(1, 2)
 	mustRekey(t, m, 2)
 	stats, _ := m.Stats()
 	m.Close()
@@ -516,19 +516,19 @@ func TestTornHeadAsksForNoOldKey(t *testing.T) {
 	binary.BigEndian.PutUint64(raw[(1+next%2)*pageSize:], next)
 	files.Set("store.a", raw)
 	keys.disabled = 1
-	wantWhole(t, o, want)
+	wantIntact(t, o, want)
 	if len(keys.refused) > 0 {
 		t.Errorf("the versions %v were asked for", keys.refused)
 	}
 }
 
 func TestStoreAfterALostRotation(t *testing.T) {
-	inBothPlaces(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
+	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
-		keys.set(1, 2)
+		keys.setVersions(1, 2)
 		mustRekey(t, m, 2)
 		m.Close()
-		keys.set(1, 1)
+		keys.setVersions(1, 1)
 		wantOpen(t, o, persist.ErrLostRotation)
 	})
 }

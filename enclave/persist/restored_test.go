@@ -10,12 +10,12 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// restore rolls the heads and the store "a" back to a backup, and accepts it.
-func (g *gatherer) restore(table, backup *persisttest.Table) {
+// restoreAndAccept rolls the heads and the store "a" back to a backup, and accepts it.
+func (g *headsFixture) restoreAndAccept(table, backup *persisttest.Table) {
 	g.t.Helper()
 	table.PutBack("heads", backup)
 	table.PutBack("a", backup)
-	letTake(g.t, g.top, refused(g.t, g.options("heads", g.top)))
+	acceptState(g.t, g.headsRegister, wantRollbackDigest(g.t, g.storeOptions("heads", g.headsRegister)))
 }
 
 // A backup of the whole table is accepted. A store's next version may have been in flight during the backup, so it is valid
@@ -23,24 +23,24 @@ func (g *gatherer) restore(table, backup *persisttest.Table) {
 func TestLostChangesStayLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
-		g := newGatherer(t, table)
-		m := mustCreate(t, g.at(g.mustHost(), "a"))
+		g := newHeadsFixture(t, table)
+		m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 		var past []*persisttest.Table
 		for i := range 4 {
 			mustPut(t, m, "v", fmt.Sprint(i))
 			past = append(past, table.Clone())
 		}
 		for range 2 { // the same backup can be needed again
-			g.restore(table, past[0])
+			g.restoreAndAccept(table, past[0])
 			table.PutBack("a", past[1])
-			m = mustOpen(t, g.at(g.mustHost(), "a"))
+			m = mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 			for _, lost := range past[2:] {
 				table.PutBack("a", lost)
-				refused(t, g.at(g.mustHost(), "a"))
+				wantRollbackDigest(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 			}
 			table.PutBack("a", past[1])
 			mustPut(t, m, "w", "new")
-			if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=1 w=new" {
+			if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))); got != "v=1 w=new" {
 				t.Errorf("contents = %s, want \"v=1 w=new\"", got)
 			}
 			past = append(past, table.Clone())
@@ -53,8 +53,8 @@ func TestLostChangesStayLost(t *testing.T) {
 func TestWriterFromBeforeARestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := new(persisttest.Table)
-		g := newGatherer(t, table)
-		m := mustCreate(t, g.at(g.mustHost(), "a"))
+		g := newHeadsFixture(t, table)
+		m := mustCreate(t, g.optionsUnder(g.mustOpenHeads(), "a"))
 		mustPut(t, m, "v", "backup")
 		backup := table.Clone()
 		mustPut(t, m, "v", "lost")
@@ -67,14 +67,14 @@ func TestWriterFromBeforeARestore(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		g.restore(table, backup)
-		h := g.mustHost()
-		mustPut(t, mustOpen(t, g.at(h, "a")), "v", "confirmed")
-		mustPut(t, mustCreate(t, g.at(h, "b")), "the heads", "go on")
+		g.restoreAndAccept(table, backup)
+		h := g.mustOpenHeads()
+		mustPut(t, mustOpen(t, g.optionsUnder(h, "a")), "v", "confirmed")
+		mustPut(t, mustCreate(t, g.optionsUnder(h, "b")), "the heads", "go on")
 		if err := tx.Commit(t.Context()); !errors.Is(err, persist.ErrRolledBack) {
 			t.Errorf("Commit of a transaction from before the restore = %v, want ErrRolledBack", err)
 		}
-		if got := contents(t, mustOpen(t, g.at(g.mustHost(), "a"))); got != "v=confirmed" {
+		if got := readContents(t, mustOpen(t, g.optionsUnder(g.mustOpenHeads(), "a"))); got != "v=confirmed" {
 			t.Errorf("contents = %s, want v=confirmed", got)
 		}
 	})

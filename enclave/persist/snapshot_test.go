@@ -24,19 +24,19 @@ type ledgers struct {
 func newLedgers(t *testing.T, n int) *ledgers {
 	l := &ledgers{t: t, files: persisttest.NewFiles(), group: new(persist.Group)}
 	for i := range n {
-		l.list = append(l.list, mustCreate(t, l.options(i)))
+		l.list = append(l.list, mustCreate(t, l.storeOptions(i)))
 	}
 	return l
 }
 
-func (l *ledgers) options(i int) persist.Options {
+func (l *ledgers) storeOptions(i int) persist.Options {
 	o := unsafeOptions(l.t, l.files)
 	o.Name, o.Group = fmt.Sprint("ledger", i), l.group
 	return o
 }
 
-// transfer makes transfers until ctx ends. It calls first after the first transfer, and again when it returns.
-func (l *ledgers) transfer(ctx context.Context, who int, first func()) (made int, err error) {
+// runTransfers makes transfers until ctx ends. It calls first after the first transfer, and again when it returns.
+func (l *ledgers) runTransfers(ctx context.Context, who int, first func()) (made int, err error) {
 	defer first()
 	for ; ctx.Err() == nil; made++ {
 		if made == 1 {
@@ -45,7 +45,7 @@ func (l *ledgers) transfer(ctx context.Context, who int, first func()) (made int
 		from := (who + made) % len(l.list)
 		for _, at := range []int{from, (from + 1) % len(l.list)} {
 			key := fmt.Sprintf("%d/%d/%d", from, who, made)
-			if err := put(context.Background(), l.list[at], key, strings.Repeat("x", made%7*1000)); err != nil {
+			if err := putEntries(context.Background(), l.list[at], key, strings.Repeat("x", made%7*1000)); err != nil {
 				return made, err
 			}
 		}
@@ -53,12 +53,12 @@ func (l *ledgers) transfer(ctx context.Context, who int, first func()) (made int
 	return made, nil
 }
 
-// restored opens the copies of a moment, and returns the keys in each.
-func (l *ledgers) restored(mo *persist.Moment, n int) (keys []map[string]bool) {
+// restoreKeys opens the copies of a moment, and returns the keys in each.
+func (l *ledgers) restoreKeys(mo *persist.Moment, n int) (keys []map[string]bool) {
 	l.t.Helper()
 	to := persisttest.NewFiles()
 	for i := range n {
-		o := l.options(i)
+		o := l.storeOptions(i)
 		var b bytes.Buffer
 		if _, err := mo.Copy(l.t.Context(), o.Files, o.Name, &b); err != nil {
 			l.t.Fatal(err)
@@ -72,7 +72,7 @@ func (l *ledgers) restored(mo *persist.Moment, n int) (keys []map[string]bool) {
 			l.t.Fatal(err)
 		}
 		found := map[string]bool{}
-		for _, entry := range strings.Fields(contents(l.t, m)) {
+		for _, entry := range strings.Fields(readContents(l.t, m)) {
 			key, _, _ := strings.Cut(entry, "=")
 			found[key] = true
 		}
@@ -92,7 +92,7 @@ func TestCopiesAreOfOneMoment(t *testing.T) {
 	begun.Add(writers)
 	for who := range writers {
 		running.Go(func() {
-			if made, err := l.transfer(ctx, who, sync.OnceFunc(begun.Done)); err != nil || made == 0 {
+			if made, err := l.runTransfers(ctx, who, sync.OnceFunc(begun.Done)); err != nil || made == 0 {
 				t.Errorf("writer %d: %d transfers, %v", who, made, err)
 			}
 		})
@@ -107,7 +107,7 @@ func TestCopiesAreOfOneMoment(t *testing.T) {
 		if _, err := l.group.Moment(); !errors.Is(err, persist.ErrCopying) {
 			t.Errorf("two copies at a time: %v", err)
 		}
-		keys := l.restored(mo, stores)
+		keys := l.restoreKeys(mo, stores)
 		mo.End()
 		for from, sent := range keys {
 			for key := range keys[(from+1)%stores] {
@@ -158,18 +158,18 @@ func TestCopyOutlivesClosing(t *testing.T) {
 	for round := range 4 {
 		for i := range l.list {
 			_ = l.list[i].Close()
-			l.list[i] = mustOpen(t, l.options(i))
+			l.list[i] = mustOpen(t, l.storeOptions(i))
 			for n := range 50 {
 				mustPut(t, l.list[i], fmt.Sprint("old", n), "changed", fmt.Sprint("new", round, n), strings.Repeat("z", 3000))
 			}
 		}
 	}
-	late := l.options(9)
+	late := l.storeOptions(9)
 	mustPut(t, mustCreate(t, late), "new", "1")
 	if _, err := mo.Copy(t.Context(), late.Files, late.Name, new(bytes.Buffer)); !errors.Is(err, persist.ErrNotFound) {
 		t.Errorf("Copy of a store that was created after the moment = %v, want ErrNotFound", err)
 	}
-	for i, keys := range l.restored(mo, 3) {
+	for i, keys := range l.restoreKeys(mo, 3) {
 		if len(keys) != 50 || !keys["old0"] {
 			t.Errorf("store %d has %d entries, and there were 50", i, len(keys))
 		}
@@ -229,7 +229,7 @@ func TestCopyOfRemovedStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mo.End()
-	o := l.options(0)
+	o := l.storeOptions(0)
 	if err := errors.Join(l.list[0].Close(), persist.Remove(l.files, o.Name)); err != nil {
 		t.Fatal(err)
 	}

@@ -20,23 +20,23 @@ func tableOptions(t testing.TB, table persist.Table, r persist.Register) persist
 	return o
 }
 
-// flaky is a table that fails now and then, before or after it has done what it was asked.
-type flaky struct {
+// flakyTable is a table that fails now and then, before or after it has done what it was asked.
+type flakyTable struct {
 	*persisttest.Table
 	calls atomic.Int64
 }
 
-var errLine = errors.New("the line is cut")
+var errDisconnected = errors.New("the line is cut")
 
-func (f *flaky) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (f *flakyTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	switch f.calls.Add(1) % 11 {
 	case 3:
-		return errLine
+		return errDisconnected
 	case 7:
 		if err := f.Table.Commit(ctx, store, c); err != nil {
 			return err
 		}
-		return errLine
+		return errDisconnected
 	}
 	return f.Table.Commit(ctx, store, c)
 }
@@ -45,7 +45,7 @@ func (f *flaky) Commit(ctx context.Context, store string, c *persist.Commit) err
 // twice.
 func TestHostsShareATable(t *testing.T) {
 	t.Parallel()
-	table, register := &flaky{Table: new(persisttest.Table)}, new(persisttest.Register)
+	table, register := &flakyTable{Table: new(persisttest.Table)}, new(persisttest.Register)
 	mustCreate(t, tableOptions(t, table, register)).Close()
 	const hosts, rounds = 6, 40
 	var sure, maybe atomic.Int64
@@ -95,22 +95,22 @@ func TestHostsShareATable(t *testing.T) {
 	}
 }
 
-// lagging is a table whose standby can be down. Its commits are then visible, but a failover could lose them.
-type lagging struct {
+// laggingTable is a table whose standby can be down. Its commits are then visible, but a failover could lose them.
+type laggingTable struct {
 	*persisttest.Table
 	away atomic.Bool
 }
 
 var errAway = errors.New("the standby is away")
 
-func (l *lagging) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (l *laggingTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	if err := l.Table.Commit(ctx, store, c); err != nil || !l.away.Load() {
 		return err
 	}
 	return errAway
 }
 
-func (l *lagging) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
+func (l *laggingTable) Lasting(ctx context.Context, store string, version uint64) (persist.Head, error) {
 	if l.away.Load() {
 		return persist.Head{}, errAway
 	}
@@ -121,7 +121,7 @@ func (l *lagging) Lasting(ctx context.Context, store string, version uint64) (pe
 // the store forever after the failover.
 func TestStandbyAway(t *testing.T) {
 	t.Parallel()
-	table, register := &lagging{Table: new(persisttest.Table)}, new(persisttest.Register)
+	table, register := &laggingTable{Table: new(persisttest.Table)}, new(persisttest.Register)
 	a := mustCreate(t, tableOptions(t, table, register))
 	b := mustOpen(t, tableOptions(t, table, register))
 	mustPut(t, a, "a", "1")
@@ -130,19 +130,19 @@ func TestStandbyAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	table.away.Store(true)
-	if err := put(t.Context(), a, "a", "2"); !errors.Is(err, persist.ErrOutcome) {
+	if err := putEntries(t.Context(), a, "a", "2"); !errors.Is(err, persist.ErrOutcome) {
 		t.Errorf("the writer is told %v, want ErrOutcome", err)
 	}
-	if err := put(t.Context(), b, "b", "3"); !errors.Is(err, errAway) {
-		t.Errorf("another host goes on with it: %v", err)
+	if err := putEntries(t.Context(), b, "b", "3"); !errors.Is(err, errAway) {
+		t.Errorf("another host's write while the standby is down: %v, want errAway", err)
 	}
 	if n, _, err := register.Read(t.Context()); n != before || err != nil {
 		t.Errorf("the register went from %d to %d, %v", before, n, err)
 	}
 	table.away.Store(false)
 	mustPut(t, b, "b", "3")
-	if got := contents(t, a); got != "a=2 b=3" {
-		t.Errorf("they go on with %q", got)
+	if got := readContents(t, a); got != "a=2 b=3" {
+		t.Errorf("contents = %q, want exactly the commits that took effect", got)
 	}
 }
 
@@ -157,7 +157,7 @@ func TestHostsSeeEachOther(t *testing.T) {
 	}
 	b := mustOpen(t, tableOptions(t, table, register))
 	mustPut(t, a, "from", "a")
-	if got := contents(t, b); got != "from=a" {
+	if got := readContents(t, b); got != "from=a" {
 		t.Errorf("the other host sees %q", got)
 	}
 	late, err := b.Begin(t.Context())
@@ -172,18 +172,18 @@ func TestHostsSeeEachOther(t *testing.T) {
 		t.Errorf("a transaction that was overtaken: %v, want ErrConflict", err)
 	}
 	mustPut(t, b, "and", "b")
-	if got := contents(t, a); got != "and=b from=a again" {
+	if got := readContents(t, a); got != "and=b from=a again" {
 		t.Errorf("in the end: %q", got)
 	}
 }
 
-// hooked is a register that runs a hook before its next Swap.
-type hooked struct {
+// swapHookRegister is a register that runs a hook before its next Swap.
+type swapHookRegister struct {
 	*persisttest.Register
 	before func()
 }
 
-func (r *hooked) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (r *swapHookRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	if f := r.before; f != nil {
 		r.before = nil
 		f()
@@ -198,7 +198,7 @@ func TestForkedTable(t *testing.T) {
 	for further := 1; further <= 4; further++ {
 		for _, same := range []bool{false, true} {
 			table, there := new(persisttest.Table), new(persisttest.Table)
-			register := &hooked{Register: new(persisttest.Register)}
+			register := &swapHookRegister{Register: new(persisttest.Register)}
 			m := mustCreate(t, tableOptions(t, table, register))
 			mustPut(t, m, "a", "1")
 			here, copied := persisttest.TableHost{Table: table, Name: "store"}, persisttest.TableHost{Table: there, Name: "store"}
@@ -224,7 +224,7 @@ func TestForkedTable(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			err = put(t.Context(), m, "a", "2")
+			err = putEntries(t.Context(), m, "a", "2")
 			switch {
 			case same && err != nil:
 				t.Errorf("%d versions later in the same history: write = %v, want success", further, err)
@@ -232,7 +232,7 @@ func TestForkedTable(t *testing.T) {
 				t.Errorf("%d versions later in a fork: write = %v, want ErrOutcome or ErrRolledBack", further, err)
 			}
 			if same {
-				if got := contents(t, m); got != fmt.Sprintf("a=2 b=%d", further-1) {
+				if got := readContents(t, m); got != fmt.Sprintf("a=2 b=%d", further-1) {
 					t.Errorf("contents = %q, want a=2 b=%d", got, further-1)
 				}
 			}
@@ -265,13 +265,13 @@ func TestTableRollbackIsDetectedWithoutARegister(t *testing.T) {
 	refused("another in its place")
 }
 
-// late is a table in which another host creates the store just before this host's first commit.
-type late struct {
+// racedTable is a table in which another host creates the store just before this host's first commit.
+type racedTable struct {
 	*persisttest.Table
 	make func()
 }
 
-func (l *late) Commit(ctx context.Context, store string, c *persist.Commit) error {
+func (l *racedTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	if make := l.make; make != nil {
 		l.make = nil
 		make()
@@ -286,7 +286,7 @@ func TestHostsMakeOneStore(t *testing.T) {
 	options := tableOptions(t, table, register)
 	var first *persist.Map
 	mine := options
-	mine.Table = &late{table, func() { first = mustCreate(t, options) }}
+	mine.Table = &racedTable{table, func() { first = mustCreate(t, options) }}
 	second, err := persist.OpenOrCreate(t.Context(), mine)
 	if err != nil {
 		t.Fatal(err)

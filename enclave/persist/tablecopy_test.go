@@ -16,17 +16,17 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// showing is a table whose snapshots a test can alter.
-type showing struct {
+// snapshotHookTable is a table whose snapshots a test can alter.
+type snapshotHookTable struct {
 	*persisttest.Table
 	change     func(shown *persisttest.Table) // alters each new snapshot
 	pages      func(asked []persist.StorePage, rows [][]byte)
 	after      func() // is called when a snapshot has been taken
 	onlyNewest bool   // heads of earlier versions are gone
-	questions  int
+	queries    int
 }
 
-func (s *showing) Snapshot(ctx context.Context) (persist.Snapshot, error) {
+func (s *snapshotHookTable) Snapshot(ctx context.Context) (persist.Snapshot, error) {
 	shown := s.Clone()
 	if s.change != nil {
 		s.change(shown)
@@ -40,11 +40,11 @@ func (s *showing) Snapshot(ctx context.Context) (persist.Snapshot, error) {
 
 type shownRows struct {
 	persist.Snapshot
-	of *showing
+	of *snapshotHookTable
 }
 
 func (s shownRows) Heads(ctx context.Context, asked []persist.StoreVersion) ([]persist.Head, error) {
-	s.of.questions++
+	s.of.queries++
 	heads, err := s.Snapshot.Heads(ctx, asked)
 	for i, a := range asked {
 		if newest, _ := s.Snapshot.Heads(ctx, []persist.StoreVersion{{Store: a.Store}}); s.of.onlyNewest && heads[i].Version != newest[0].Version {
@@ -55,7 +55,7 @@ func (s shownRows) Heads(ctx context.Context, asked []persist.StoreVersion) ([]p
 }
 
 func (s shownRows) Pages(ctx context.Context, asked []persist.StorePage) ([][]byte, error) {
-	s.of.questions++
+	s.of.queries++
 	rows, err := s.Snapshot.Pages(ctx, asked)
 	if s.of.pages != nil {
 		s.of.pages(asked, rows)
@@ -63,53 +63,53 @@ func (s shownRows) Pages(ctx context.Context, asked []persist.StorePage) ([][]by
 	return rows, err
 }
 
-// copying is a table with open stores, for tests of TableCopy.
-type copying struct {
-	*gatherer
-	shown  *showing
+// copyFixture is a table with open stores, for tests of TableCopy.
+type copyFixture struct {
+	*headsFixture
+	shown  *snapshotHookTable
 	common *persist.Map
 	heads  *persist.Heads // nil: each store keeps its register
 	maps   map[string]*persist.Map
 }
 
-// newCopying makes stores with one entry each.
-func newCopying(t *testing.T, withHeads bool, names ...string) *copying {
-	c := &copying{shown: &showing{Table: new(persisttest.Table)}, maps: map[string]*persist.Map{}}
-	c.gatherer = newGatherer(t, c.shown)
+// newCopyFixture makes stores with one entry each.
+func newCopyFixture(t *testing.T, withHeads bool, names ...string) *copyFixture {
+	c := &copyFixture{shown: &snapshotHookTable{Table: new(persisttest.Table)}, maps: map[string]*persist.Map{}}
+	c.headsFixture = newHeadsFixture(t, c.shown)
 	if withHeads {
-		c.start()
+		c.enableHeads()
 	}
 	for _, name := range names {
-		c.maps[name] = mustCreate(t, c.of(name))
+		c.maps[name] = mustCreate(t, c.optionsOf(name))
 		mustPut(t, c.maps[name], "k", "first")
 	}
 	return c
 }
 
-func (c *copying) start() {
+func (c *copyFixture) enableHeads() {
 	var err error
-	c.common = mustOpen(c.t, c.options("heads", c.top))
-	if c.heads, err = persist.NewHeads(c.common, "r/", c.may.Load); err != nil {
+	c.common = mustOpen(c.t, c.storeOptions("heads", c.headsRegister))
+	if c.heads, err = persist.NewHeads(c.common, "r/", c.mayMigrate.Load); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-func (c *copying) of(name string) persist.Options {
+func (c *copyFixture) optionsOf(name string) persist.Options {
 	if c.heads == nil {
-		return c.options(name, c.register(name))
+		return c.storeOptions(name, c.ownRegister(name))
 	}
-	return c.options(name, c.heads.Register(name, c.register(name), nil))
+	return c.storeOptions(name, c.heads.Register(name, c.ownRegister(name), nil))
 }
 
 // copy returns a copy, and what it says of each store.
-func (c *copying) copy(expected ...string) (raw []byte, stores map[string]persist.CopiedStore, err error) {
+func (c *copyFixture) copy(expected ...string) (raw []byte, stores map[string]persist.CopiedStore, err error) {
 	var out bytes.Buffer
 	_, list, err := (&persist.TableCopy{
 		Table: c.shown, Common: c.common,
 		Expected: func(*persist.Tx) ([]string, error) { return slices.Clone(expected), nil },
 		Owns:     func(name string) bool { return name != "heads" },
-		Register: func(name string) (persist.Register, error) { return c.of(name).Register, nil },
-		Key:      func(_ context.Context, name string) (secret.Key, error) { return c.of(name).Key, nil },
+		Register: func(name string) (persist.Register, error) { return c.optionsOf(name).Register, nil },
+		Key:      func(_ context.Context, name string) (secret.Key, error) { return c.optionsOf(name).Key, nil },
 	}).Copy(c.t.Context(), &out)
 	stores = map[string]persist.CopiedStore{}
 	for _, s := range list {
@@ -118,16 +118,16 @@ func (c *copying) copy(expected ...string) (raw []byte, stores map[string]persis
 	return out.Bytes(), stores, err
 }
 
-// restored copies the table, calls between, and switches to a table that is restored from the copy. It accepts each restored
+// copyAndRestore copies the table, calls between, and switches to a table that is restored from the copy. It accepts each restored
 // state that has its own register.
-func (c *copying) restored(between func()) map[string]persist.CopiedStore {
+func (c *copyFixture) copyAndRestore(between func()) map[string]persist.CopiedStore {
 	c.t.Helper()
 	raw, stores, err := c.copy()
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	between()
-	c.shown = &showing{Table: new(persisttest.Table)}
+	c.shown = &snapshotHookTable{Table: new(persisttest.Table)}
 	c.table = c.shown
 	err = c.shown.Fill(c.t.Context(), nil, func(put func([]persist.StoreCommit) error) error {
 		_, err := persist.RestoreRows(bytes.NewReader(raw), put)
@@ -140,20 +140,20 @@ func (c *copying) restored(between func()) map[string]persist.CopiedStore {
 		switch {
 		case s.Registered == 0:
 		case name == "heads":
-			letTake(c.t, c.top, s.Digest)
+			acceptState(c.t, c.headsRegister, s.Digest)
 		default:
-			letTake(c.t, c.register(name), s.Digest)
+			acceptState(c.t, c.ownRegister(name), s.Digest)
 		}
 	}
 	if c.heads != nil {
-		c.start()
+		c.enableHeads()
 	}
 	return stores
 }
 
-func (c *copying) value(name, key string) (value string) {
+func (c *copyFixture) readValue(name, key string) (value string) {
 	c.t.Helper()
-	m := mustOpen(c.t, c.of(name))
+	m := mustOpen(c.t, c.optionsOf(name))
 	err := errors.Join(m.Check(c.t.Context()), m.View(c.t.Context(), func(tx *persist.Tx) error {
 		raw, _, err := tx.Get([]byte(key))
 		value = string(raw)
@@ -174,7 +174,7 @@ func inBothModes(t *testing.T, test func(t *testing.T, withHeads bool)) {
 // A number is written to one store and then to another. A copy never has it in the second one only.
 func TestTableCopyWhileOthersCommit(t *testing.T) {
 	inBothModes(t, func(t *testing.T, withHeads bool) {
-		c := newCopying(t, withHeads, "a", "b", "large")
+		c := newCopyFixture(t, withHeads, "a", "b", "large")
 		large := strings.Repeat("x", 100_000)
 		for i := range 60 { // more pages than one query fetches, in a tree of several levels
 			mustPut(t, c.maps["large"], fmt.Sprint("v", i), large, fmt.Sprintf("%0900d", i), "")
@@ -195,8 +195,8 @@ func TestTableCopyWhileOthersCommit(t *testing.T) {
 		}
 		c.shown.after = write
 		c.shown.pages = func([]persist.StorePage, [][]byte) { write() }
-		stores := c.restored(write)
-		if a, b := c.value("a", "k"), c.value("b", "k"); a != atMoment || b != atMoment || c.value("large", "v59") != large {
+		stores := c.copyAndRestore(write)
+		if a, b := c.readValue("a", "k"), c.readValue("b", "k"); a != atMoment || b != atMoment || c.readValue("large", "v59") != large {
 			t.Errorf("the stores have %s and %s, and had %s at the moment", a, b, atMoment)
 		}
 		for name, s := range stores {
@@ -204,26 +204,26 @@ func TestTableCopyWhileOthersCommit(t *testing.T) {
 				t.Errorf("copied store %s = %+v, want no error, and a register version only outside the heads", name, s)
 			}
 		}
-		mustPut(t, mustOpen(t, c.of("a")), "k", "goes on")
+		mustPut(t, mustOpen(t, c.optionsOf("a")), "k", "goes on")
 	})
 }
 
 // A store that had a register of its own is used after the copy. That removes its register for good, and the restored heads have to know the store.
 func TestTableCopyMovesRegistersFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCopying(t, false, "idle")
-		c.start()
-		stores := c.restored(func() { mustPut(t, mustOpen(t, c.of("idle")), "k", "lost") })
-		if got := c.value("idle", "k"); got != "first" || stores["idle"].Registered != 0 {
+		c := newCopyFixture(t, false, "idle")
+		c.enableHeads()
+		stores := c.copyAndRestore(func() { mustPut(t, mustOpen(t, c.optionsOf("idle")), "k", "lost") })
+		if got := c.readValue("idle", "k"); got != "first" || stores["idle"].Registered != 0 {
 			t.Errorf("restored value = %q, want first, with a register version only outside the heads: %+v", got, stores["idle"])
 		}
 	})
 }
 
-// unconfirmed returns the table with one more version of the victim, whose writer died before the register.
-func (c *copying) unconfirmed() *persisttest.Table {
+// forkWithUnconfirmed returns the table with one more version of the victim, whose writer died before the register.
+func (c *copyFixture) forkWithUnconfirmed() *persisttest.Table {
 	fork := c.shown.Clone()
-	n, digest, err := c.of("victim").Register.Read(c.t.Context())
+	n, digest, err := c.optionsOf("victim").Register.Read(c.t.Context())
 	r := new(persisttest.Register)
 	for i := uint64(1); i <= n; i++ {
 		err = errors.Join(err, r.Swap(c.t.Context(), i, digest))
@@ -231,7 +231,7 @@ func (c *copying) unconfirmed() *persisttest.Table {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	o := c.options("victim", r)
+	o := c.storeOptions("victim", r)
 	o.Table = fork
 	mustPut(c.t, mustOpen(c.t, o), "k", "never confirmed")
 	return fork
@@ -241,15 +241,15 @@ func (c *copying) unconfirmed() *persisttest.Table {
 // confirms the new version, as any host would.
 func TestTableCopyConfirmsWhatADeadHostLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCopying(t, true, "victim")
-		c.shown.PutBack("victim", c.unconfirmed())
+		c := newCopyFixture(t, true, "victim")
+		c.shown.PutBack("victim", c.forkWithUnconfirmed())
 		c.shown.onlyNewest = true
-		stores := c.restored(func() {
-			if _, digest, err := c.of("victim").Register.Read(t.Context()); err != nil || digest != mustHead(t, c.shown, "victim").State() {
+		stores := c.copyAndRestore(func() {
+			if _, digest, err := c.optionsOf("victim").Register.Read(t.Context()); err != nil || digest != mustHead(t, c.shown, "victim").State() {
 				t.Errorf("the heads do not name it: %v", err)
 			}
 		})
-		if got := c.value("victim", "k"); got != "never confirmed" {
+		if got := c.readValue("victim", "k"); got != "never confirmed" {
 			t.Errorf("restored value = %q, want that of the dead host's commit: %+v", got, stores)
 		}
 	})
@@ -267,12 +267,12 @@ func mustHead(t *testing.T, table persist.Table, store string) persist.Head {
 // A store that cannot migrate to the heads is copied with its own register, which needs a separate acceptance.
 func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCopying(t, true, "gathered")
-		c.may.Store(false)
-		m := mustCreate(t, c.of("apart"))
+		c := newCopyFixture(t, true, "gathered")
+		c.mayMigrate.Store(false)
+		m := mustCreate(t, c.optionsOf("apart"))
 		mustPut(t, m, "k", "first")
-		stores := c.restored(func() { mustPut(t, m, "k", "lost") })
-		if got := c.value("apart", "k"); got != "first" || stores["apart"].Registered == 0 || stores["gathered"].Registered != 0 {
+		stores := c.copyAndRestore(func() { mustPut(t, m, "k", "lost") })
+		if got := c.readValue("apart", "k"); got != "first" || stores["apart"].Registered == 0 || stores["gathered"].Registered != 0 {
 			t.Errorf("restored value = %q, want first, with a register version only outside the heads: %+v", got, stores)
 		}
 	})
@@ -280,43 +280,43 @@ func TestTableCopyOfAStoreThatKeepsItsRegister(t *testing.T) {
 
 // The table shows states that are not the confirmed ones. The store is left out, or its confirmed state is copied, and the other store is whole.
 func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
-	showInstead := func(c *copying, other *persisttest.Table) {
+	showInstead := func(c *copyFixture, other *persisttest.Table) {
 		c.shown.change = func(shown *persisttest.Table) { shown.PutBack("victim", other) }
 	}
 	for name, attack := range map[string]struct {
-		do                   func(c *copying)
+		do                   func(c *copyFixture)
 		withHeads, registers error // nil: the confirmed state is copied
 	}{
-		"an old state in the snapshot only": {func(c *copying) {
+		"an old state in the snapshot only": {func(c *copyFixture) {
 			old := c.shown.Clone()
 			mustPut(c.t, c.maps["victim"], "k", "second")
 			showInstead(c, old)
 		}, persist.ErrRolledBack, persist.ErrRolledBack},
-		"an old state": {func(c *copying) {
+		"an old state": {func(c *copyFixture) {
 			old := c.shown.Clone()
 			mustPut(c.t, c.maps["victim"], "k", "second")
 			c.shown.PutBack("victim", old)
 		}, persist.ErrRolledBack, persist.ErrRolledBack},
-		"a version that nobody confirms": {func(c *copying) { showInstead(c, c.unconfirmed()) }, nil, persist.ErrRolledBack},
-		"the version that lost against the confirmed one": {func(c *copying) {
-			showInstead(c, c.unconfirmed())
+		"a version that nobody confirms": {func(c *copyFixture) { showInstead(c, c.forkWithUnconfirmed()) }, nil, persist.ErrRolledBack},
+		"the version that lost against the confirmed one": {func(c *copyFixture) {
+			showInstead(c, c.forkWithUnconfirmed())
 			mustPut(c.t, c.maps["victim"], "k", "second")
 		}, persist.ErrRolledBack, persist.ErrRolledBack},
-		"no such store": {func(c *copying) {
+		"no such store": {func(c *copyFixture) {
 			c.shown.change = func(shown *persisttest.Table) { _ = shown.Remove(c.t.Context(), "victim") }
 		}, persist.ErrNotFound, persist.ErrNotFound},
-		"another store in its place": {func(c *copying) {
-			other := newCopying(c.t, false, "victim")
+		"another store in its place": {func(c *copyFixture) {
+			other := newCopyFixture(c.t, false, "victim")
 			showInstead(c, other.shown.Table)
 		}, persist.ErrRolledBack, persist.ErrRolledBack},
-		"a changed page": {func(c *copying) {
+		"a changed page": {func(c *copyFixture) {
 			c.shown.pages = func(asked []persist.StorePage, rows [][]byte) {
 				if i := slices.IndexFunc(asked, func(p persist.StorePage) bool { return p.Store == "victim" }); i >= 0 {
 					rows[i][0] ^= 1
 				}
 			}
 		}, persist.ErrCorrupt, persist.ErrCorrupt},
-		"a missing page": {func(c *copying) {
+		"a missing page": {func(c *copyFixture) {
 			c.shown.pages = func(asked []persist.StorePage, rows [][]byte) {
 				if i := slices.IndexFunc(asked, func(p persist.StorePage) bool { return p.Store == "victim" }); i >= 0 {
 					rows[i] = nil
@@ -326,7 +326,7 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBothModes(t, func(t *testing.T, withHeads bool) {
-				c, want := newCopying(t, withHeads, "other", "victim"), attack.registers
+				c, want := newCopyFixture(t, withHeads, "other", "victim"), attack.registers
 				if withHeads {
 					want = attack.withHeads
 				}
@@ -335,8 +335,8 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 				if _, named := stores["never-made"]; err != nil || named || !errors.Is(stores["victim"].Err, want) || stores["victim"].Name == "" {
 					t.Fatalf("%+v, %v; want %v", stores, err, want)
 				}
-				c.restored(func() {})
-				if (want == nil && c.value("victim", "k") != "first") || c.value("other", "k") != "first" {
+				c.copyAndRestore(func() {})
+				if (want == nil && c.readValue("victim", "k") != "first") || c.readValue("other", "k") != "first" {
 					t.Error("the copy has another state")
 				}
 				if h := mustHead(t, c.shown, "victim"); (h.Version > 0) != (want == nil) {
@@ -352,14 +352,14 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 	for want, before := range map[error][]string{persist.ErrNotFound: nil, persist.ErrRolledBack: {"victim"}} {
 		synctest.Test(t, func(t *testing.T) {
-			c, snapshots := newCopying(t, false, before...), 0
+			c, snapshots := newCopyFixture(t, false, before...), 0
 			old := c.shown.Clone()
-			c.start()
-			c.may.Store(false)
+			c.enableHeads()
+			c.mayMigrate.Store(false)
 			c.shown.change = func(shown *persisttest.Table) {
 				if snapshots++; snapshots == 2 {
-					c.may.Store(true)
-					m, err := persist.OpenOrCreate(t.Context(), c.of("victim"))
+					c.mayMigrate.Store(true)
+					m, err := persist.OpenOrCreate(t.Context(), c.optionsOf("victim"))
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -379,18 +379,18 @@ func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 // The copy rejects old heads, even with the matching old stores. It also rejects heads that the register never confirmed.
 func TestTableCopyWantsTheNewestHeads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newCopying(t, true, "a")
+		c := newCopyFixture(t, true, "a")
 		old := c.shown.Clone()
-		c.top.Refuse = 1000
-		if err := put(t.Context(), c.maps["a"], "k", "never confirmed"); err == nil {
+		c.headsRegister.Refuse = 1000
+		if err := putEntries(t.Context(), c.maps["a"], "k", "never confirmed"); err == nil {
 			t.Fatal("a commit without the register")
 		}
 		fork := c.shown.Clone()
-		c.top.Refuse = 0
+		c.headsRegister.Refuse = 0
 		c.shown.PutBack("a", old)
 		c.shown.PutBack("heads", old)
-		c.start()
-		mustPut(t, mustOpen(t, c.of("a")), "k", "second")
+		c.enableHeads()
+		mustPut(t, mustOpen(t, c.optionsOf("a")), "k", "second")
 		for name, other := range map[string]*persisttest.Table{"old": old, "unconfirmed": fork} {
 			c.shown.change = func(shown *persisttest.Table) {
 				shown.PutBack("a", other)
@@ -407,11 +407,11 @@ func TestTableCopyWantsTheNewestHeads(t *testing.T) {
 // left out.
 func TestTableCopyWhileStoresAreMade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, made := newCopying(t, false, "a"), 0
+		c, made := newCopyFixture(t, false, "a"), 0
 		for _, most := range []int{3, 100} {
 			c.shown.after = func() {
 				if made++; made <= most {
-					mustCreate(t, c.of(fmt.Sprint("new-", made)))
+					mustCreate(t, c.optionsOf(fmt.Sprint("new-", made)))
 				}
 			}
 			_, stores, err := c.copy()
@@ -432,21 +432,21 @@ func TestTableCopyWhileStoresAreMade(t *testing.T) {
 func TestTableCopyOfManyStores(t *testing.T) {
 	t.Parallel()
 	const stores = 600
-	c := newCopying(t, true)
+	c := newCopyFixture(t, true)
 	var making sync.WaitGroup
 	for first := range 20 {
 		making.Go(func() {
 			for i := first; i < stores; i += 20 {
-				mustPut(t, mustCreate(t, c.of(fmt.Sprint(i))), "k", fmt.Sprint(i))
+				mustPut(t, mustCreate(t, c.optionsOf(fmt.Sprint(i))), "k", fmt.Sprint(i))
 			}
 		})
 	}
 	making.Wait()
 	shown := c.shown
-	if got := c.restored(func() {}); len(got) != stores+1 || shown.questions > stores/20 {
-		t.Errorf("copied %d stores with %d queries, want 601 with at most 30", len(got), shown.questions)
+	if got := c.copyAndRestore(func() {}); len(got) != stores+1 || shown.queries > stores/20 {
+		t.Errorf("copied %d stores with %d queries, want 601 with at most 30", len(got), shown.queries)
 	}
-	if got := c.value("599", "k"); got != "599" {
+	if got := c.readValue("599", "k"); got != "599" {
 		t.Errorf("the last store has %q", got)
 	}
 }
@@ -454,7 +454,7 @@ func TestTableCopyOfManyStores(t *testing.T) {
 // RestoreRows rejects a truncated copy, trailing bytes, and invalid records.
 func TestRestoreRowsRefuses(t *testing.T) {
 	t.Parallel()
-	raw, _, err := newCopying(t, true, "a").copy()
+	raw, _, err := newCopyFixture(t, true, "a").copy()
 	if err != nil {
 		t.Fatal(err)
 	}

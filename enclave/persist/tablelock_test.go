@@ -23,24 +23,24 @@ type distantTable struct {
 	trips atomic.Int64
 }
 
-func (d *distantTable) travel() (back func()) {
+func (d *distantTable) beginRoundTrip() (back func()) {
 	d.trips.Add(1)
 	time.Sleep(trip)
 	return func() { time.Sleep(trip) }
 }
 
 func (d *distantTable) Head(ctx context.Context, store string, version uint64) (persist.Head, error) {
-	defer d.travel()()
+	defer d.beginRoundTrip()()
 	return d.Table.Head(ctx, store, version)
 }
 
 func (d *distantTable) Commit(ctx context.Context, store string, c *persist.Commit) error {
-	defer d.travel()()
+	defer d.beginRoundTrip()()
 	return d.Table.Commit(ctx, store, c)
 }
 
 func (d *distantTable) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
-	defer d.travel()()
+	defer d.beginRoundTrip()()
 	return d.Table.CommitAll(ctx, all)
 }
 
@@ -51,17 +51,17 @@ type queueTable struct {
 	asked atomic.Int64
 }
 
-func (q *queueTable) turn(store string) chan struct{} {
+func (q *queueTable) lockOf(store string) chan struct{} {
 	c, _ := q.turns.LoadOrStore(store, make(chan struct{}, 1))
 	return c.(chan struct{})
 }
 
 func (q *queueTable) Turn(ctx context.Context, store string) (func(), error) {
-	defer q.travel()()
+	defer q.beginRoundTrip()()
 	q.asked.Add(1)
 	select {
-	case q.turn(store) <- struct{}{}:
-		return func() { defer q.travel()(); <-q.turn(store) }, nil
+	case q.lockOf(store) <- struct{}{}:
+		return func() { defer q.beginRoundTrip()(); <-q.lockOf(store) }, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -75,7 +75,7 @@ func keepWriting(t *testing.T, writers int, stores ...*persist.Map) (commits *at
 	for i := range writers {
 		all.Go(func() {
 			for !over.Load() {
-				if err := stores[i%len(stores)].UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := increment(tx); return err }); err != nil {
+				if err := stores[i%len(stores)].UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := incrementCounter(tx); return err }); err != nil {
 					t.Error(err)
 					return
 				}
@@ -87,14 +87,14 @@ func keepWriting(t *testing.T, writers int, stores ...*persist.Map) (commits *at
 }
 
 // busyHeads returns stores under the heads of one host, and that host's Map of the heads.
-func busyHeads(t *testing.T, g *gatherer, prefix string, n int) (stores []*persist.Map, top *persist.Map) {
-	top = mustOpen(t, g.options("heads", g.top))
-	h, err := persist.NewHeads(top, "r/", g.may.Load)
+func busyHeads(t *testing.T, g *headsFixture, prefix string, n int) (stores []*persist.Map, top *persist.Map) {
+	top = mustOpen(t, g.storeOptions("heads", g.headsRegister))
+	h, err := persist.NewHeads(top, "r/", g.mayMigrate.Load)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range n {
-		m := mustCreate(t, g.at(h, fmt.Sprint(prefix, i)))
+		m := mustCreate(t, g.optionsUnder(h, fmt.Sprint(prefix, i)))
 		mustPut(t, m, "n", "0")
 		stores = append(stores, m)
 	}
@@ -119,15 +119,15 @@ func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 	for _, n := range []int{1, 4} {
 		synctest.Test(t, func(t *testing.T) {
 			table := new(queueTable)
-			g := newGatherer(t, table)
-			other := mustOpen(t, g.options("heads", g.top))
+			g := newHeadsFixture(t, table)
+			other := mustOpen(t, g.storeOptions("heads", g.headsRegister))
 			stores, own := busyHeads(t, g, "s", n)
-			g.top.takes = 4 * time.Millisecond
+			g.headsRegister.takes = 4 * time.Millisecond
 			_, stop := keepWriting(t, 2*n, stores...)
 			time.Sleep(200 * time.Millisecond)
-			trips, swaps := table.trips.Load(), g.top.swaps.Load()
+			trips, swaps := table.trips.Load(), g.headsRegister.swaps.Load()
 			time.Sleep(200 * time.Millisecond)
-			trips, swaps = table.trips.Load()-trips, g.top.swaps.Load()-swaps
+			trips, swaps = table.trips.Load()-trips, g.headsRegister.swaps.Load()-swaps
 			if swaps < 30 || trips > swaps*13/10 {
 				t.Errorf("%d stores: %d trips to the table for %d commits", n, trips, swaps)
 			}
@@ -139,7 +139,7 @@ func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 			}
 			stop()
 			time.Sleep(110 * time.Millisecond)
-			if len(table.turn("heads")) > 0 {
+			if len(table.lockOf("heads")) > 0 {
 				t.Errorf("%d stores: an idle host still holds the table lock", n)
 			}
 		})
@@ -149,10 +149,10 @@ func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 func TestBusyHostsShareTheHeads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGatherer(t, new(queueTable))
+		g := newHeadsFixture(t, new(queueTable))
 		a, _ := busyHeads(t, g, "a", 2)
 		b, _ := busyHeads(t, g, "b", 2)
-		g.top.takes = 4 * time.Millisecond
+		g.headsRegister.takes = 4 * time.Millisecond
 		ofA, stopA := keepWriting(t, 2, a...)
 		time.Sleep(200 * time.Millisecond)
 		ofB, stopB := keepWriting(t, 2, b...)
@@ -179,11 +179,11 @@ func TestBusyGroupsLetOtherHostsCommit(t *testing.T) {
 		time.Sleep(30 * time.Millisecond)
 		ctx, cancel := context.WithTimeout(t.Context(), 400*time.Millisecond)
 		defer cancel()
-		if err := put(ctx, other, "pulse", "1"); err != nil {
+		if err := putEntries(ctx, other, "pulse", "1"); err != nil {
 			t.Errorf("the other host: %v", err)
 		}
 		stop()
-		if got, want := contents(t, other), fmt.Sprintf("n=%d pulse=1", commits.Load()); got != want {
+		if got, want := readContents(t, other), fmt.Sprintf("n=%d pulse=1", commits.Load()); got != want {
 			t.Errorf("the store has %s, want %s", got, want)
 		}
 	})
@@ -198,7 +198,7 @@ func TestLingeringGroupsStillYield(t *testing.T) {
 		defer stop()
 		asked := table.asked.Load()
 		for began := time.Now(); time.Since(began) < 600*time.Millisecond; time.Sleep(30 * time.Millisecond) { // groups wait for this writer in vain
-			if err := busy.UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := increment(tx); return err }); err != nil {
+			if err := busy.UpdateGrouped(t.Context(), func(tx *persist.Tx) error { _, err := incrementCounter(tx); return err }); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -212,7 +212,7 @@ func TestLingeringGroupsStillYield(t *testing.T) {
 func TestOwnCommitsDoNotOvertakeAReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := mustCreate(t, tableOptions(t, new(persisttest.Table), new(countingRegister)))
-		first := submit(t, m)
+		first := submitIncrement(t, m)
 		reader, err := m.BeginGrouped(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -221,7 +221,7 @@ func TestOwnCommitsDoNotOvertakeAReader(t *testing.T) {
 			t.Errorf("the reader has %d in version %d", n, reader.Version())
 		}
 		reader.Rollback()
-		second := submit(t, m)
+		second := submitIncrement(t, m)
 		if err := errors.Join(<-first, <-second, reader.Confirm(t.Context())); err != nil {
 			t.Error(err)
 		}
@@ -233,8 +233,8 @@ func TestGroupedUpdateWaitsForItsOutcome(t *testing.T) {
 		m := mustCreate(t, o)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond/2) // a swap takes longer
 		defer cancel()
-		err := m.UpdateGrouped(ctx, func(tx *persist.Tx) error { _, err := increment(tx); return err })
-		if got := contents(t, m); err != nil || got != "n=1" {
+		err := m.UpdateGrouped(ctx, func(tx *persist.Tx) error { _, err := incrementCounter(tx); return err })
+		if got := readContents(t, m); err != nil || got != "n=1" {
 			t.Errorf("contents = %s, %v; want n=1 despite the deadline", got, err)
 		}
 	})

@@ -26,8 +26,8 @@ func TestCallbackErrorsAreReturnedUnwrapped(t *testing.T) {
 	}
 }
 
-// spread fills a store with more than one page has, and opens it again with nothing in memory.
-func spread(t *testing.T, o persist.Options) *persist.Map {
+// openUncachedStore fills a store with more than one page has, and opens it again with nothing in memory.
+func openUncachedStore(t *testing.T, o persist.Options) *persist.Map {
 	t.Helper()
 	m := mustCreate(t, o)
 	for i := range 20 {
@@ -45,7 +45,7 @@ func TestReadingAfterTheEnd(t *testing.T) {
 		"files": unsafeOptions(t, persisttest.NewFiles()), "disk": unsafeOptions(t, persist.Dir(t.TempDir())),
 		"table": {Table: new(persisttest.Table), Name: "store", Key: testKey(t, 'k'), NoFreshnessUnsafe: true},
 	} {
-		m := spread(t, o)
+		m := openUncachedStore(t, o)
 		tx, err := m.Begin(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -88,10 +88,10 @@ func TestReadersDoNotWaitForTheDisk(t *testing.T) {
 		t.Error("readers wait for writers")
 	}
 	files := &slowFiles{Files: persisttest.NewFiles()}
-	m := spread(t, unsafeOptions(t, files))
+	m := openUncachedStore(t, unsafeOptions(t, files))
 	files.within = func() {
 		files.within = nil
-		if got := contents(t, m); !strings.HasPrefix(got, "00=xxx") {
+		if got := readContents(t, m); !strings.HasPrefix(got, "00=xxx") {
 			t.Errorf("while a commit is synced: %.20q", got)
 		}
 	}

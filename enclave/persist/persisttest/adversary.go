@@ -11,10 +11,10 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Pieces are all that a host has of a store, by names that stay the same while the store lives.
+// Pieces are the pages and heads of a store, under names that are stable across its versions.
 type Pieces map[string][]byte
 
-// Host is where a store is, in the hands of a host who does what he likes.
+// Host gives an attacker full control over the stored data of one store.
 type Host interface {
 	// Pieces returns a copy of what is there.
 	Pieces() (Pieces, error)
@@ -31,13 +31,13 @@ var Typed = []error{
 // Outcome counts attacks.
 type Outcome struct {
 	Refused  int // with a typed error
-	Harmless int // the store gave its newest contents and went on
+	Harmless int // the store returned its newest contents and accepted a write
 }
 
-// Attack lets a store live for some commits, then shows its enclave everything that its host can make of what it has ever
-// seen of it: each earlier state as a whole, every mixture of the newest with an earlier one up to so many pieces, and pieces that
-// are missing, cut, changed, exchanged or given twice. Each time the store has to refuse, or to give its newest contents; an
-// error says where it did not. Register in options must be a *Register, which the host cannot reach.
+// Attack makes some commits to a store, and then opens each state that a host can assemble from the data that it has
+// seen: each earlier state, mixtures of the newest with an earlier one up to a number of pieces, and states with missing,
+// truncated, changed, swapped or duplicated pieces. The store must either fail or return its newest contents. Otherwise the
+// error names the attack. Register in options must be a *Register, which the host cannot reach.
 func Attack(ctx context.Context, host Host, o persist.Options, commits, mixed int) (Outcome, error) {
 	a := &attacker{host: host, options: o, register: o.Register.(*Register)}
 	if err := a.live(ctx, commits); err != nil {
@@ -107,7 +107,7 @@ func everything(ctx context.Context, m *persist.Map) (string, error) {
 	return s.String(), err
 }
 
-// show gives the enclave some pieces, and finds out what it makes of them.
+// show opens the store with the given pieces, and checks the outcome.
 func (a *attacker) show(ctx context.Context, what string, p Pieces) error {
 	if err := a.host.SetPieces(p); err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// ConformTable checks what package persist relies on in a [persist.Table]. Each call of open is another host that comes to the
-// same stores; the Table may be one and the same. Names of stores are new in each run, so others may use the place meanwhile.
+// ConformTable checks what package persist relies on in a [persist.Table]. Each call of open stands for another host with the
+// same stores, and may return the same Table. Each run uses new store names, so other tests may share the database.
 func ConformTable(t *testing.T, open func(testing.TB) persist.Table) {
 	for _, c := range []struct {
 		name string
@@ -35,7 +35,7 @@ func ConformTable(t *testing.T, open func(testing.TB) persist.Table) {
 		{"ended contexts", testEnded},
 		{"one winner for each version", testWinners},
 		{"readers see whole versions", testReaders},
-		{"one founder", testFounders},
+		{"one founder", testConcurrentCreation},
 		{"several stores in one step", testJoint},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(t, suite{open: open, store: strings.ToLower("conform-" + rand.Text())}) })
@@ -140,7 +140,7 @@ func testVersions(t *testing.T, s suite) {
 
 func testPages(t *testing.T, s suite) {
 	a, b := s.open(t), s.open(t)
-	const count = 1500 // more than anybody asks for at once
+	const count = 1500 // more than one query fetches
 	pages := make([]persist.Page, count)
 	for i := range pages {
 		pages[i] = randomPage(1 + i)
@@ -156,7 +156,7 @@ func testPages(t *testing.T, s suite) {
 	wantPages(t, a, s.store, ids, want)
 	wantPages(t, b, s.store, ids, want)
 
-	// One that is not there, and one that is asked for twice.
+	// Request a missing page, and another page twice.
 	wantPages(t, b, s.store, []persist.PageID{ids[3], {}, ids[0], ids[3]}, [][]byte{want[3], nil, want[0], want[3]})
 }
 
@@ -320,10 +320,10 @@ func testEnded(t *testing.T, s suite) {
 	wantHead(t, table, s.store, 0, version(1, "me").Head)
 }
 
-// testWinners has many goroutines on several hosts commit as fast as they can. Each version has one writer, who was told so.
+// testWinners commits concurrently from several hosts. Each version is acknowledged to exactly one writer.
 func testWinners(t *testing.T, s suite) {
 	const hosts, each, versions = 4, 4, 150
-	won := make([][]string, versions+1) // by version: who was told to have written it
+	won := make([][]string, versions+1) // by version: the writers that got an acknowledgement
 	var mu sync.Mutex
 	var conflicts atomic.Int64
 	var all sync.WaitGroup
@@ -374,7 +374,7 @@ func testWinners(t *testing.T, s suite) {
 	}
 }
 
-// testReaders reads while others commit: who sees a head finds all its pages.
+// testReaders reads while others commit. A reader that sees a head must find all its pages.
 func testReaders(t *testing.T, s suite) {
 	writer, reader := s.open(t), s.open(t)
 	const versions, width = 60, 8
@@ -420,8 +420,8 @@ func testReaders(t *testing.T, s suite) {
 	}
 }
 
-// testFounders has many create the same store.
-func testFounders(t *testing.T, s suite) {
+// testConcurrentCreation creates the same store concurrently.
+func testConcurrentCreation(t *testing.T, s suite) {
 	const founders = 12
 	table := s.open(t)
 	var first atomic.Int64

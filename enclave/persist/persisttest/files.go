@@ -43,9 +43,9 @@ func NewFiles() *Files {
 }
 
 // FailAt makes the n-th changing operation from now fail: a write takes effect in
-// part, the others not at all. A Sync that fails loses for the disk what it should
-// have written, although the process still reads it, and no later one makes up for
-// it: kernels do that. With sticky, all later operations fail too, as if the
+// part, the others not at all. After a failed Sync, its data never reaches the disk,
+// even with a later Sync, although the process still reads it. Real kernels behave
+// in this way. With sticky, all later operations fail too, as if the
 // process had died there. n = 0 ends it.
 func (f *Files) FailAt(n int, sticky bool) {
 	f.mu.Lock()

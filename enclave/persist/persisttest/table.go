@@ -38,7 +38,7 @@ func (t *Table) Clone() *Table {
 	return c
 }
 
-// PutBack makes a store what another table has of it, as a host does who restores one store and not the others.
+// PutBack replaces one store with its state in another table, as a host does that restores only that store.
 func (t *Table) PutBack(store string, from *Table) {
 	old := from.Clone().rows(store)
 	t.mu.Lock()

@@ -29,12 +29,12 @@ func BenchmarkBesideFiles(b *testing.B) {
 			if o.Key, err = secret.Random(32); err != nil {
 				b.Fatal(err)
 			}
-			measure(b, name, o)
+			measureStore(b, name, o)
 		}
 	}
 }
 
-func measure(b *testing.B, name string, o persist.Options) {
+func measureStore(b *testing.B, name string, o persist.Options) {
 	b.Helper()
 	m, err := persist.Create(b.Context(), o)
 	if err != nil {

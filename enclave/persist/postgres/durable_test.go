@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
-// asker connects to a server as its superuser.
-func asker(t *testing.T, s *postgrestest.Server) *pgx.Conn {
+// connectAsAdmin connects to a server as its superuser.
+func connectAsAdmin(t *testing.T, s *postgrestest.Server) *pgx.Conn {
 	t.Helper()
 	c, err := pgx.Connect(t.Context(), s.Admin())
 	if err != nil {
@@ -26,8 +26,8 @@ func asker(t *testing.T, s *postgrestest.Server) *pgx.Conn {
 	return c
 }
 
-// until repeats a query until it returns true. It fails the test if the observed call reports to done first.
-func until(t *testing.T, c *pgx.Conn, done <-chan error, sql string, args ...any) {
+// pollUntilTrue repeats a query until it returns true. It fails the test if the observed call reports to done first.
+func pollUntilTrue(t *testing.T, c *pgx.Conn, done <-chan error, sql string, args ...any) {
 	t.Helper()
 	again := time.NewTicker(5 * time.Millisecond)
 	defer again.Stop()
@@ -43,21 +43,21 @@ func until(t *testing.T, c *pgx.Conn, done <-chan error, sql string, args ...any
 	}
 }
 
-const waiting = " from pg_stat_activity where wait_event = 'SyncRep'"
+const fromStandbyWaiters = " from pg_stat_activity where wait_event = 'SyncRep'"
 
 // cancelWait ends a wait for the standby, as a cancel request does, and returns when another transaction waits.
 func cancelWait(t *testing.T, c *pgx.Conn, done <-chan error) {
 	t.Helper()
-	until(t, c, done, "select exists (select"+waiting+")")
+	pollUntilTrue(t, c, done, "select exists (select"+fromStandbyWaiters+")")
 	var pid int
 	var begun time.Time
-	if err := c.QueryRow(t.Context(), "select pid, xact_start"+waiting).Scan(&pid, &begun); err != nil {
+	if err := c.QueryRow(t.Context(), "select pid, xact_start"+fromStandbyWaiters).Scan(&pid, &begun); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Exec(t.Context(), "select pg_cancel_backend($1)", pid); err != nil {
 		t.Fatal(err)
 	}
-	until(t, c, done, "select exists (select"+waiting+" and xact_start > $1)", begun)
+	pollUntilTrue(t, c, done, "select exists (select"+fromStandbyWaiters+" and xact_start > $1)", begun)
 }
 
 // TestCommitsWaitForTheStandby stops the synchronous standby. PostgreSQL then commits locally when the wait is cancelled, by a
@@ -67,10 +67,10 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 	primary := postgrestest.Start(t)
 	primary.Exec(t, "alter role "+postgrestest.Role+" set client_min_messages = error") // it must not hide the warning
 	standby := primary.Follow(t)
-	table, short := open(t, Config{URL: primary.URL()}), hurried(t, Config{URL: primary.URL()})
+	table, short := openTable(t, Config{URL: primary.URL()}), openWithShortTimeout(t, Config{URL: primary.URL()})
 	table.lastSweep, short.lastSweep = never, never
 	for _, store := range []string{"short", "cancelled", "removed"} {
-		commit(t, table, store, newCommit(1, "me", 10))
+		mustCommit(t, table, store, newCommit(1, "me", 10))
 	}
 
 	standby.Stop(t)
@@ -88,8 +88,8 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 		t.Errorf("the same again: got %v, want ErrUnavailable", err)
 	}
 
-	server, done := asker(t, primary), make(chan error, 1)
-	until(t, server, done, "select not exists (select"+waiting+")") // the calls that timed out no longer wait
+	server, done := connectAsAdmin(t, primary), make(chan error, 1)
+	pollUntilTrue(t, server, done, "select not exists (select"+fromStandbyWaiters+")") // the calls that timed out no longer wait
 	go func() { done <- table.Commit(t.Context(), "cancelled", newCommit(2, "me", 10)) }()
 	cancelWait(t, server, done)
 	standby.Run(t)
@@ -105,7 +105,7 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 
 	primary.Crash(t)
 	standby.Exec(t, "select pg_promote()")
-	after := open(t, Config{URL: postgrestest.Both(primary, standby)})
+	after := openTable(t, Config{URL: postgrestest.Both(primary, standby)})
 	wantHead(t, after, "short", 0, "me/2")
 	wantHead(t, after, "cancelled", 0, "me/2")
 	wantHead(t, after, "removed", 0, "")

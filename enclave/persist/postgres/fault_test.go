@@ -40,8 +40,8 @@ func wantHead(t *testing.T, table *Table, store string, version uint64, sealed s
 	}
 }
 
-// await waits until the proxy has dropped a message. It fails the test if the commit ends first.
-func await(t *testing.T, lost <-chan struct{}, done <-chan error) {
+// awaitLoss waits until the proxy has dropped a message. It fails the test if the commit ends first.
+func awaitLoss(t *testing.T, lost <-chan struct{}, done <-chan error) {
 	t.Helper()
 	select {
 	case <-lost:
@@ -50,7 +50,7 @@ func await(t *testing.T, lost <-chan struct{}, done <-chan error) {
 	}
 }
 
-func commit(t *testing.T, table *Table, store string, c *persist.Commit) {
+func mustCommit(t *testing.T, table *Table, store string, c *persist.Commit) {
 	t.Helper()
 	if err := table.Commit(t.Context(), store, c); err != nil {
 		t.Fatalf("version %d: %v", c.Head.Version, err)
@@ -78,10 +78,10 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// hurried opens a Table whose calls time out after 300 ms.
-func hurried(t *testing.T, c Config) *Table {
+// openWithShortTimeout opens a Table whose calls time out after 300 ms.
+func openWithShortTimeout(t *testing.T, c Config) *Table {
 	t.Helper()
-	table := open(t, c)
+	table := openTable(t, c)
 	table.timeout = 300 * time.Millisecond
 	return table
 }
@@ -89,15 +89,15 @@ func hurried(t *testing.T, c Config) *Table {
 // testLostAnswers drops a commit's request, and then a commit's response. Commit must report the true outcome of both.
 func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
-	table, other := open(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: server.URL()})
-	commit(t, table, "s", newCommit(1, "me", 10))
+	table, other := openTable(t, Config{Schema: schema, URL: proxy.URL()}), openTable(t, Config{Schema: schema, URL: server.URL()})
+	mustCommit(t, table, "s", newCommit(1, "me", 10))
 
 	proxy.LoseRequest()
-	commit(t, table, "s", newCommit(2, "me", 10))
+	mustCommit(t, table, "s", newCommit(2, "me", 10))
 	wantHead(t, other, "s", 0, "me/2")
 
 	proxy.LoseAnswer()
-	commit(t, table, "s", newCommit(3, "me", 10))
+	mustCommit(t, table, "s", newCommit(3, "me", 10))
 	wantHead(t, other, "s", 0, "me/3")
 
 	// The caller cancels before Commit can check the outcome. The error is ErrUnknown, and the head later shows the commit.
@@ -106,15 +106,15 @@ func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- table.Commit(ctx, "s", newCommit(4, "me", 10)) }()
-	await(t, lost, done)
+	awaitLoss(t, lost, done)
 	cancel()
 	if err := <-done; !errors.Is(err, ErrUnknown) || !errors.Is(err, context.Canceled) || errors.Is(err, persist.ErrConflict) {
-		t.Fatalf("a commit that nobody can ask about: got %v, want ErrUnknown", err)
+		t.Fatalf("a commit whose outcome cannot be checked: got %v, want ErrUnknown", err)
 	}
 	wantHead(t, other, "s", 0, "me/4")
 	// An error that is not ErrUnknown means that nothing changed.
 	proxy.Refuse(false)
-	short := hurried(t, Config{Schema: schema, URL: proxy.URL()})
+	short := openWithShortTimeout(t, Config{Schema: schema, URL: proxy.URL()})
 	proxy.Refuse(true)
 	proxy.Cut()
 	err := short.Commit(t.Context(), "s", newCommit(5, "me", 10))
@@ -129,7 +129,7 @@ func testLostAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 // outcome.
 func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
-	table, other := open(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: server.URL()})
+	table, other := openTable(t, Config{Schema: schema, URL: proxy.URL()}), openTable(t, Config{Schema: schema, URL: server.URL()})
 	during := func(store string, lost <-chan struct{}, version uint64, along ...persist.StoreCommit) error {
 		t.Helper()
 		proxy.Refuse(true)
@@ -138,8 +138,8 @@ func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema st
 		go func() {
 			done <- table.CommitAll(t.Context(), append(along, persist.StoreCommit{Store: store, Commit: newCommit(1, "me", 10)}))
 		}()
-		await(t, lost, done)
-		commit(t, other, store, newCommit(version, "other", 10))
+		awaitLoss(t, lost, done)
+		mustCommit(t, other, store, newCommit(version, "other", 10))
 		proxy.Refuse(false)
 		return <-done
 	}
@@ -164,14 +164,14 @@ func testOvertakenWhileLost(t *testing.T, server *postgrestest.Server, schema st
 		t.Errorf("a commit that lost one of two stores to another host = %v, want Refused for that store", err)
 	}
 	wantHead(t, other, "common", 0, "me/1")
-	commit(t, other, "common", newCommit(2, "other", 10))
+	mustCommit(t, other, "common", newCommit(2, "other", 10))
 }
 
 // testLateAnswers delays the server's responses beyond the timeout of a call.
 func testLateAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
-	table, patient := hurried(t, Config{Schema: schema, URL: proxy.URL()}), open(t, Config{Schema: schema, URL: proxy.URL()})
-	commit(t, patient, "s", newCommit(1, "me", 10))
+	table, patient := openWithShortTimeout(t, Config{Schema: schema, URL: proxy.URL()}), openTable(t, Config{Schema: schema, URL: proxy.URL()})
+	mustCommit(t, patient, "s", newCommit(1, "me", 10))
 	proxy.Hold()
 	if head, err := table.Head(t.Context(), "s", 0); !errors.Is(err, ErrUnavailable) || head.Version != 0 {
 		t.Errorf("Head: got %v, %v, want ErrUnavailable", head, err)
@@ -189,14 +189,14 @@ func testLateAnswers(t *testing.T, server *postgrestest.Server, schema string) {
 	}
 	proxy.Release()
 	wantHead(t, patient, "s", 0, "me/1")
-	commit(t, patient, "s", newCommit(2, "me", 10))
+	mustCommit(t, patient, "s", newCommit(2, "me", 10))
 }
 
 // testLosersSendNoPages checks that a commit with a conflict does not send its pages.
 func testLosersSendNoPages(t *testing.T, server *postgrestest.Server, schema string) {
 	proxy := postgrestest.NewProxy(t, server)
-	table := open(t, Config{Schema: schema, URL: proxy.URL()})
-	commit(t, table, "s", newCommit(1, "me", 10))
+	table := openTable(t, Config{Schema: schema, URL: proxy.URL()})
+	mustCommit(t, table, "s", newCommit(1, "me", 10))
 	before := proxy.Received()
 	if err := table.Commit(t.Context(), "s", newCommit(1, "late", persist.MaxPage)); !errors.Is(err, persist.ErrConflict) {
 		t.Fatalf("got %v, want ErrConflict", err)
@@ -205,7 +205,7 @@ func testLosersSendNoPages(t *testing.T, server *postgrestest.Server, schema str
 		t.Errorf("a commit that lost sent %d bytes", sent)
 	}
 	before = proxy.Received()
-	commit(t, table, "s", newCommit(2, "me", persist.MaxPage))
+	mustCommit(t, table, "s", newCommit(2, "me", persist.MaxPage))
 	if sent := proxy.Received() - before; sent < persist.MaxPage {
 		t.Errorf("a commit that won sent %d bytes: this measures nothing", sent)
 	}
@@ -221,7 +221,7 @@ func testCrashes(t *testing.T, server *postgrestest.Server, schema string) {
 	progress, done := make(chan struct{}, 1), make(chan struct{})
 	var all sync.WaitGroup
 	for h := range hosts {
-		table, who := open(t, Config{Schema: schema, URL: server.URL()}), fmt.Sprint("host", h)
+		table, who := openTable(t, Config{Schema: schema, URL: server.URL()}), fmt.Sprint("host", h)
 		all.Go(func() {
 			for {
 				select {
@@ -266,7 +266,7 @@ func testCrashes(t *testing.T, server *postgrestest.Server, schema string) {
 	}
 	close(done)
 	all.Wait()
-	table := open(t, Config{Schema: schema, URL: server.URL()})
+	table := openTable(t, Config{Schema: schema, URL: server.URL()})
 	for version, who := range owners {
 		wantHead(t, table, "s", version, fmt.Sprintf("%s/%d", who, version))
 	}
@@ -278,8 +278,8 @@ func testCrashes(t *testing.T, server *postgrestest.Server, schema string) {
 
 // testRestart stops the server for a while. Calls wait for it.
 func testRestart(t *testing.T, server *postgrestest.Server, schema string) {
-	table := open(t, Config{Schema: schema, URL: server.URL()})
-	commit(t, table, "s", newCommit(1, "me", 10))
+	table := openTable(t, Config{Schema: schema, URL: server.URL()})
+	mustCommit(t, table, "s", newCommit(1, "me", 10))
 	server.Stop(t)
 	done := make(chan error, 2)
 	go func() { done <- table.Commit(t.Context(), "s", newCommit(2, "me", 10)) }()
@@ -298,8 +298,8 @@ func testRestart(t *testing.T, server *postgrestest.Server, schema string) {
 
 // testReadOnly makes the database refuse changes, and then turns the server into a standby, which may not know the newest version.
 func testReadOnly(t *testing.T, server *postgrestest.Server, schema string) {
-	table := open(t, Config{Schema: schema, URL: server.URL()})
-	commit(t, table, "s", newCommit(1, "me", 10))
+	table := openTable(t, Config{Schema: schema, URL: server.URL()})
+	mustCommit(t, table, "s", newCommit(1, "me", 10))
 	server.ReadOnly(t, true)
 	if err := table.Commit(t.Context(), "s", newCommit(2, "me", 10)); !errors.Is(err, ErrReadOnly) || errors.Is(err, ErrUnknown) {
 		t.Errorf("got %v, want ErrReadOnly", err)
@@ -309,7 +309,7 @@ func testReadOnly(t *testing.T, server *postgrestest.Server, schema string) {
 	}
 	wantHead(t, table, "s", 0, "me/1")
 	server.ReadOnly(t, false)
-	commit(t, table, "s", newCommit(2, "me", 10))
+	mustCommit(t, table, "s", newCommit(2, "me", 10))
 
 	server.Standby(t)
 	if head, err := table.Head(t.Context(), "s", 0); !errors.Is(err, ErrReadOnly) {
@@ -326,14 +326,14 @@ func testReadOnly(t *testing.T, server *postgrestest.Server, schema string) {
 	}
 	server.Exec(t, "select pg_promote()")
 	wantHead(t, table, "s", 0, "me/2")
-	commit(t, table, "s", newCommit(3, "me", 10))
+	mustCommit(t, table, "s", newCommit(3, "me", 10))
 }
 
 // testNoConnectionLeft takes away the connections that the role may have.
 func testNoConnectionLeft(t *testing.T, server *postgrestest.Server, schema string) {
-	table := hurried(t, Config{Schema: schema, URL: server.URL()})
-	patient := open(t, Config{Schema: schema, URL: server.URL()})
-	commit(t, patient, "s", newCommit(1, "me", 10))
+	table := openWithShortTimeout(t, Config{Schema: schema, URL: server.URL()})
+	patient := openTable(t, Config{Schema: schema, URL: server.URL()})
+	mustCommit(t, patient, "s", newCommit(1, "me", 10))
 	server.LimitConnections(t, 0)
 	server.Disconnect(t)
 	err := table.Commit(t.Context(), "s", newCommit(2, "me", 10))
@@ -355,7 +355,7 @@ func TestFewConnections(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	p := poolConfig(t, url)
 	p.MaxConns = 1
-	table := open(t, Config{Pool: p, Schema: schema})
+	table := openTable(t, Config{Pool: p, Schema: schema})
 	var all sync.WaitGroup
 	for i := range 30 {
 		all.Go(func() {
@@ -374,7 +374,7 @@ func TestFewConnections(t *testing.T) {
 func TestFullDisk(t *testing.T) {
 	testtier.Long(t)
 	server := postgrestest.Start(t, "autovacuum=off") // only the test writes to the disk
-	table := open(t, Config{Schema: server.Schema(t), URL: server.Small(t, 32)})
+	table := openTable(t, Config{Schema: server.Schema(t), URL: server.Small(t, 32)})
 	server.ExecIn(t, "small", "create table ballast as select repeat('x', 1000) from generate_series(1, 5000)")
 	var last uint64
 	var pages []persist.Page
@@ -390,7 +390,7 @@ func TestFullDisk(t *testing.T) {
 		last, pages = last+1, append(pages, c.Pages...)
 	}
 	wantHead(t, table, "s", 0, fmt.Sprint("me/", last))
-	got, err := table.Pages(t.Context(), "s", ids(pages))
+	got, err := table.Pages(t.Context(), "s", pageIDs(pages))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -401,7 +401,7 @@ func TestFullDisk(t *testing.T) {
 	}
 	wasFull := table.RecentlyFull()
 	server.ExecIn(t, "small", "drop table ballast")
-	commit(t, table, "s", newCommit(last+1, "me", persist.MaxPage))
+	mustCommit(t, table, "s", newCommit(last+1, "me", persist.MaxPage))
 	if !wasFull || table.RecentlyFull() {
 		t.Errorf("RecentlyFull is %t on the full disk, and %t after a commit", wasFull, table.RecentlyFull())
 	}
@@ -416,7 +416,7 @@ func TestFailover(t *testing.T) {
 	half := make(chan struct{}, hosts)
 	var all sync.WaitGroup
 	for h := range hosts {
-		table, store := open(t, Config{URL: postgrestest.Both(standby, primary)}), fmt.Sprint("s", h)
+		table, store := openTable(t, Config{URL: postgrestest.Both(standby, primary)}), fmt.Sprint("s", h)
 		all.Go(func() {
 			for n := range uint64(each) {
 				if n == each/2 {
@@ -435,7 +435,7 @@ func TestFailover(t *testing.T) {
 	primary.Crash(t)
 	standby.Exec(t, "select pg_promote()")
 	all.Wait()
-	table := open(t, Config{URL: postgrestest.Both(primary, standby)})
+	table := openTable(t, Config{URL: postgrestest.Both(primary, standby)})
 	for h := range hosts {
 		for n := range uint64(each) {
 			wantHead(t, table, fmt.Sprint("s", h), n+1, fmt.Sprint("me/", n+1))

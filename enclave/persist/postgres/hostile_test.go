@@ -21,24 +21,24 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// talker is a connection that replays prepared bytes, and discards writes.
-type talker struct{ io.Reader }
+// scriptedConn is a connection that replays prepared bytes, and discards writes.
+type scriptedConn struct{ io.Reader }
 
-func (*talker) Write(b []byte) (int, error)      { return len(b), nil }
-func (*talker) Close() error                     { return nil }
-func (*talker) LocalAddr() net.Addr              { return &net.UnixAddr{Net: "unix"} }
-func (*talker) RemoteAddr() net.Addr             { return &net.UnixAddr{Net: "unix"} }
-func (*talker) SetDeadline(time.Time) error      { return nil }
-func (*talker) SetReadDeadline(time.Time) error  { return nil }
-func (*talker) SetWriteDeadline(time.Time) error { return nil }
+func (*scriptedConn) Write(b []byte) (int, error)      { return len(b), nil }
+func (*scriptedConn) Close() error                     { return nil }
+func (*scriptedConn) LocalAddr() net.Addr              { return &net.UnixAddr{Net: "unix"} }
+func (*scriptedConn) RemoteAddr() net.Addr             { return &net.UnixAddr{Net: "unix"} }
+func (*scriptedConn) SetDeadline(time.Time) error      { return nil }
+func (*scriptedConn) SetReadDeadline(time.Time) error  { return nil }
+func (*scriptedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// ask calls do with a connection to a fake server, which sends the given bytes whatever it is asked.
-func ask(t testing.TB, answers []byte, do func(context.Context, *Table, *pgx.Conn) error) error {
+// withScriptedServer calls do with a connection to a fake server, which sends the given bytes whatever it is asked.
+func withScriptedServer(t testing.TB, answers []byte, do func(context.Context, *Table, *pgx.Conn) error) error {
 	t.Helper()
-	return askReader(t, bytes.NewReader(answers), do)
+	return withStreamingServer(t, bytes.NewReader(answers), do)
 }
 
-func askReader(t testing.TB, answers io.Reader, do func(context.Context, *Table, *pgx.Conn) error) error {
+func withStreamingServer(t testing.TB, answers io.Reader, do func(context.Context, *Table, *pgx.Conn) error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -47,7 +47,7 @@ func askReader(t testing.TB, answers io.Reader, do func(context.Context, *Table,
 		t.Fatal(err)
 	}
 	c.ConnConfig.DialFunc = func(context.Context, string, string) (net.Conn, error) {
-		return &talker{Reader: answers}, nil
+		return &scriptedConn{Reader: answers}, nil
 	}
 	conn, err := pgx.ConnectConfig(ctx, c.ConnConfig)
 	if err != nil {
@@ -57,15 +57,15 @@ func askReader(t testing.TB, answers io.Reader, do func(context.Context, *Table,
 	return do(ctx, &Table{sql: statementsFor("x")}, conn)
 }
 
-// says encodes a server's messages for a successful login, and for a query result with one row.
-func says(t testing.TB, row ...[]byte) []byte {
+// scriptOneRow encodes a server's messages for a successful login, and for a query result with one row.
+func scriptOneRow(t testing.TB, row ...[]byte) []byte {
 	t.Helper()
 	fields := []pgproto3.FieldDescription{{Name: []byte("standby"), DataTypeOID: 16, Format: 1}, {Name: []byte("n"), DataTypeOID: 20, Format: 1},
 		{Name: []byte("data"), DataTypeOID: 17, Format: 1}}
 	if len(row) == 4 {
 		fields = slices.Insert(fields, 1, fields[1])
 	}
-	return encode(t, append(slices.Clone(login),
+	return encodeMessages(t, append(slices.Clone(login),
 		&pgproto3.ParseComplete{}, &pgproto3.BindComplete{}, &pgproto3.RowDescription{Fields: fields}, &pgproto3.DataRow{Values: row},
 		&pgproto3.CommandComplete{CommandTag: []byte("SELECT 1")}, &pgproto3.ReadyForQuery{TxStatus: 'I'})...)
 }
@@ -75,7 +75,7 @@ var login = []pgproto3.BackendMessage{
 	&pgproto3.ReadyForQuery{TxStatus: 'I'},
 }
 
-func encode(t testing.TB, messages ...pgproto3.BackendMessage) (all []byte) {
+func encodeMessages(t testing.TB, messages ...pgproto3.BackendMessage) (all []byte) {
 	t.Helper()
 	for _, m := range messages {
 		var err error
@@ -86,17 +86,17 @@ func encode(t testing.TB, messages ...pgproto3.BackendMessage) (all []byte) {
 	return all
 }
 
-func number(n byte) []byte { return []byte{0, 0, 0, 0, 0, 0, 0, n} }
+func encodeBigint(n byte) []byte { return []byte{0, 0, 0, 0, 0, 0, 0, n} }
 
 // FuzzAnswers checks that arbitrary server responses give an error, or results within the size limits.
 func FuzzAnswers(f *testing.F) {
-	f.Add(says(f, []byte{0}, number(1), []byte("page")), false)
-	f.Add(says(f, []byte{0}, number(9), []byte("page")), false)
-	f.Add(says(f, []byte{0}, number(3), number(3), []byte("head")), true)
-	f.Add(says(f, []byte{0}, number(3), number(2), []byte("head")), true)
+	f.Add(scriptOneRow(f, []byte{0}, encodeBigint(1), []byte("page")), false)
+	f.Add(scriptOneRow(f, []byte{0}, encodeBigint(9), []byte("page")), false)
+	f.Add(scriptOneRow(f, []byte{0}, encodeBigint(3), encodeBigint(3), []byte("head")), true)
+	f.Add(scriptOneRow(f, []byte{0}, encodeBigint(3), encodeBigint(2), []byte("head")), true)
 	f.Add([]byte("R\x7f\xff\xff\xff"), true)
 	f.Fuzz(func(t *testing.T, answers []byte, head bool) {
-		_ = ask(t, answers, func(ctx context.Context, table *Table, c *pgx.Conn) error {
+		_ = withScriptedServer(t, answers, func(ctx context.Context, table *Table, c *pgx.Conn) error {
 			if head {
 				got, err := table.readHead(ctx, c, "s", 0)
 				if err == nil && len(got.Sealed) > persist.MaxHead {
@@ -123,12 +123,12 @@ func TestLyingServer(t *testing.T) {
 		says []byte
 		want error
 	}{
-		{"the newest head", says(t, []byte{0}, number(3), number(3), []byte("head")), nil},
-		{"another head than the newest", says(t, []byte{0}, number(3), number(2), []byte("head")), persist.ErrCorrupt},
-		{"a long head", says(t, []byte{0}, number(3), number(3), make([]byte, persist.MaxHead+1)), persist.ErrCorrupt},
-		{"a standby", says(t, []byte{1}, number(3), number(3), []byte("head")), ErrReadOnly},
+		{"the newest head", scriptOneRow(t, []byte{0}, encodeBigint(3), encodeBigint(3), []byte("head")), nil},
+		{"another head than the newest", scriptOneRow(t, []byte{0}, encodeBigint(3), encodeBigint(2), []byte("head")), persist.ErrCorrupt},
+		{"a long head", scriptOneRow(t, []byte{0}, encodeBigint(3), encodeBigint(3), make([]byte, persist.MaxHead+1)), persist.ErrCorrupt},
+		{"a standby", scriptOneRow(t, []byte{1}, encodeBigint(3), encodeBigint(3), []byte("head")), ErrReadOnly},
 	} {
-		err := ask(t, c.says, func(ctx context.Context, table *Table, c *pgx.Conn) error {
+		err := withScriptedServer(t, c.says, func(ctx context.Context, table *Table, c *pgx.Conn) error {
 			_, err := table.readHead(ctx, c, "s", 0)
 			return err
 		})
@@ -175,7 +175,7 @@ func TestFloods(t *testing.T) {
 		var before, after runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&before)
-		err := askReader(t, &flood{rest: encode(t, login...), message: message}, func(ctx context.Context, table *Table, c *pgx.Conn) error {
+		err := withStreamingServer(t, &flood{rest: encodeMessages(t, login...), message: message}, func(ctx context.Context, table *Table, c *pgx.Conn) error {
 			_, err := table.readHead(ctx, c, "s", 0)
 			runtime.GC()
 			runtime.ReadMemStats(&after)
@@ -191,7 +191,7 @@ func TestFloods(t *testing.T) {
 // TestUnrelatedWarningsDoNotFailACommit has the server warn before it commits, as it does when it must be vacuumed. That says nothing about a standby.
 func TestUnrelatedWarningsDoNotFailACommit(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := hurried(t, Config{URL: url, Schema: schema})
+	table := openWithShortTimeout(t, Config{URL: url, Schema: schema})
 	err := table.runWithRetry(t.Context(), func(ctx context.Context, c *pgx.Conn) error {
 		if err := sendBatch(ctx, c, table.queueBegin); err != nil {
 			return err

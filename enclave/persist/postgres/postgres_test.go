@@ -17,8 +17,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(postgrestest.Main(m)) }
 
-// open opens a Table with its own connections, as a separate host would.
-func open(t testing.TB, c Config) *Table {
+// openTable opens a Table with its own connections, as a separate host would.
+func openTable(t testing.TB, c Config) *Table {
 	t.Helper()
 	table, err := Open(t.Context(), c)
 	if err != nil {
@@ -30,13 +30,13 @@ func open(t testing.TB, c Config) *Table {
 
 func TestTableConforms(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	var version string
 	if err := table.pool.QueryRow(context.Background(), "select version()").Scan(&version); err != nil {
 		t.Fatal(err)
 	}
 	t.Log(version)
-	persisttest.ConformTable(t, func(t testing.TB) persist.Table { return open(t, Config{URL: url, Schema: schema}) })
+	persisttest.ConformTable(t, func(t testing.TB) persist.Table { return openTable(t, Config{URL: url, Schema: schema}) })
 }
 
 func poolConfig(t *testing.T, url string) *pgxpool.Config {
@@ -54,7 +54,7 @@ func TestPgBouncer(t *testing.T) {
 	url := postgrestest.Shared(t).Pooler(t)
 	_, schema := postgrestest.Schema(t)
 	persisttest.ConformTable(t, func(t testing.TB) persist.Table {
-		return open(t, Config{URL: url + "&default_query_exec_mode=cache_describe", Schema: schema})
+		return openTable(t, Config{URL: url + "&default_query_exec_mode=cache_describe", Schema: schema})
 	})
 }
 
@@ -66,20 +66,20 @@ func TestAllQueryExecModes(t *testing.T) {
 		t.Run(mode.String(), func(t *testing.T) {
 			p := poolConfig(t, url)
 			p.ConnConfig.DefaultQueryExecMode = mode
-			table, store := open(t, Config{Pool: p, Schema: schema}), mode.String()
+			table, store := openTable(t, Config{Pool: p, Schema: schema}), mode.String()
 			table.lastSweep = never
 			first := newCommit(1, "\x00\xff'\\", 0)
 			first.Pages = []persist.Page{{ID: newID(), Data: []byte("\x00\xff'\\x41")}, {ID: newID(), Data: nil}}
-			commit(t, table, store, first)
+			mustCommit(t, table, store, first)
 			second := newCommit(2, "me", 10)
-			second.Unused = ids(first.Pages)
-			commit(t, table, store, second)
+			second.Unused = pageIDs(first.Pages)
+			mustCommit(t, table, store, second)
 			wantHead(t, table, store, 1, string(first.Head.Sealed))
-			got, err := table.Pages(t.Context(), store, append(ids(first.Pages), persist.PageID{}))
+			got, err := table.Pages(t.Context(), store, append(pageIDs(first.Pages), persist.PageID{}))
 			if err != nil || string(got[0]) != string(first.Pages[0].Data) || got[1] == nil || got[2] != nil {
 				t.Errorf("got %q, %v", got, err)
 			}
-			age(t, table, schema, "1 day")
+			ageUnusedRows(t, table, schema, "1 day")
 			if err := table.sweepAll(t.Context()); err != nil {
 				t.Error(err)
 			}
@@ -96,7 +96,7 @@ func TestAllQueryExecModes(t *testing.T) {
 func TestHeadWithoutPages(t *testing.T) {
 	t.Parallel()
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	if err := table.Commit(t.Context(), "shop-orders.owner", &persist.Commit{Head: persist.Head{Version: 1, Sealed: []byte("shop")}}); err != nil {
 		t.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func TestHeadWithoutPages(t *testing.T) {
 // store must not cost a scan of all its pages.
 func TestPagesOfALargeStoreAmongSmallOnes(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	c, err := pgx.Connect(t.Context(), url)
 	if err != nil {
 		t.Fatal(err)

@@ -35,7 +35,7 @@ func TestHostsStartTogether(t *testing.T) {
 		})
 	}
 	all.Wait()
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	var versions int
 	if err := table.pool.QueryRow(t.Context(), inSchema(schema, "select count(*) from SCHEMA.migration")).Scan(&versions); err != nil || versions != newestSchema {
 		t.Errorf("%d migrations, %v; want %d", versions, err, newestSchema)
@@ -44,7 +44,7 @@ func TestHostsStartTogether(t *testing.T) {
 
 func TestLaterSchemaIsRefused(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	if _, err := table.pool.Exec(t.Context(), inSchema(schema, "insert into SCHEMA.migration (version) values ($1)"), newestSchema+1); err != nil {
 		t.Fatal(err)
 	}
@@ -71,15 +71,15 @@ func TestMigrationsAreComplete(t *testing.T) {
 func TestSchemasAreApart(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	odd := schema + ` "; drop schema Ä`
-	a, b := open(t, Config{URL: url, Schema: schema}), open(t, Config{URL: url, Schema: odd})
+	a, b := openTable(t, Config{URL: url, Schema: schema}), openTable(t, Config{URL: url, Schema: odd})
 	defer func() {
 		if _, err := b.pool.Exec(t.Context(), "drop schema "+pgx.Identifier{odd}.Sanitize()+" cascade"); err != nil {
 			t.Error(err)
 		}
 	}()
-	commit(t, a, "s", newCommit(1, "a", 10))
+	mustCommit(t, a, "s", newCommit(1, "a", 10))
 	wantHead(t, b, "s", 0, "")
-	commit(t, b, "s", newCommit(1, "b", 10))
+	mustCommit(t, b, "s", newCommit(1, "b", 10))
 	wantHead(t, a, "s", 0, "a/1")
 	wantHead(t, b, "s", 0, "b/1")
 }
@@ -99,15 +99,15 @@ func TestRequiredPrivileges(t *testing.T) {
 		t.Errorf("without the right to create a schema: got %v, want ErrSchema", err)
 	}
 	server.ExecIn(t, "rights", "create schema claviger authorization "+postgrestest.Role)
-	commit(t, open(t, Config{URL: url}), "s", newCommit(1, "me", 10))
+	mustCommit(t, openTable(t, Config{URL: url}), "s", newCommit(1, "me", 10))
 
 	// Another role that may use the tables and not change them.
 	server.ExecIn(t, "rights", "grant usage on schema claviger to app")
 	server.ExecIn(t, "rights", "grant select, insert, update, delete on all tables in schema claviger to app")
 	server.ExecIn(t, "rights", "revoke execute on function pg_logical_emit_message(boolean, text, text) from public") // some providers allow less than PostgreSQL does
-	table := open(t, Config{URL: strings.Replace(url, postgrestest.Role+"@", "app@", 1)})
-	commit(t, table, "s", newCommit(2, "app", 10))
-	commit(t, table, "new", newCommit(1, "app", 10))
+	table := openTable(t, Config{URL: strings.Replace(url, postgrestest.Role+"@", "app@", 1)})
+	mustCommit(t, table, "s", newCommit(2, "app", 10))
+	mustCommit(t, table, "new", newCommit(1, "app", 10))
 	if h, err := table.Lasting(t.Context(), "s", 0); err != nil || h.Version != 2 {
 		t.Errorf("Lasting: version %d, %v", h.Version, err)
 	}
@@ -132,7 +132,7 @@ func TestWrongURL(t *testing.T) {
 // TestDiskUse measures what docs/reference/configuration.md and benchmarks.md say about disks.
 func TestDiskUse(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	for i, size := range []int{4096, 8192} {
 		const pages = 500
 		c := newCommit(uint64(i+1), "me", 0)
@@ -144,7 +144,7 @@ func TestDiskUse(t *testing.T) {
 		if err := table.pool.QueryRow(t.Context(), measure).Scan(&before); err != nil {
 			t.Fatal(err)
 		}
-		commit(t, table, "s", c)
+		mustCommit(t, table, "s", c)
 		if err := table.pool.QueryRow(t.Context(), measure).Scan(&after); err != nil {
 			t.Fatal(err)
 		}
@@ -173,7 +173,7 @@ func TestDurability(t *testing.T) {
 	p := poolConfig(t, url)
 	for _, c := range []struct{ set, want string }{{"off", "on"}, {"on", "on"}, {"remote_apply", "remote_apply"}, {"local", "local"}} {
 		p.ConnConfig.RuntimeParams["synchronous_commit"] = c.set
-		table := open(t, Config{Pool: p, Schema: schema})
+		table := openTable(t, Config{Pool: p, Schema: schema})
 		conn, err := table.pool.Acquire(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -223,7 +223,7 @@ func TestConfig(t *testing.T) {
 
 func TestClosed(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	table.Close()
 	table.Close()
 	if _, err := table.Head(t.Context(), "s", 0); !errors.Is(err, persist.ErrClosed) {
@@ -237,7 +237,7 @@ func TestClosed(t *testing.T) {
 // Oversized pages and heads are rejected, both from the caller and from the database.
 func TestBounds(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	if err := table.Commit(t.Context(), "s", newCommit(1, "me", persist.MaxPage+1)); !errors.Is(err, persist.ErrTooLarge) {
 		t.Errorf("a page: got %v, want ErrTooLarge", err)
 	}
@@ -245,14 +245,14 @@ func TestBounds(t *testing.T) {
 		t.Errorf("a head: got %v, want ErrTooLarge", err)
 	}
 	c := newCommit(1, "me", 10)
-	commit(t, table, "s", c)
-	commit(t, table, "s", newCommit(2, "me", 10))
+	mustCommit(t, table, "s", c)
+	mustCommit(t, table, "s", newCommit(2, "me", 10))
 	for _, sql := range []string{"update SCHEMA.page set data = repeat('x', $1)::bytea", "update SCHEMA.head set sealed = repeat('x', $1)::bytea"} {
 		if _, err := table.pool.Exec(t.Context(), inSchema(schema, sql), persist.MaxPage+1); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := table.Pages(t.Context(), "s", ids(c.Pages)); !errors.Is(err, persist.ErrCorrupt) {
+	if _, err := table.Pages(t.Context(), "s", pageIDs(c.Pages)); !errors.Is(err, persist.ErrCorrupt) {
 		t.Errorf("a page that the host made longer: got %v, want ErrCorrupt", err)
 	}
 	if _, err := table.Head(t.Context(), "s", 0); !errors.Is(err, persist.ErrCorrupt) {

@@ -26,7 +26,7 @@ func directAndPooled(t *testing.T, test func(t *testing.T, table *Table, schema 
 			if name == "pooled" {
 				url = postgrestest.Shared(t).Pooler(t) + "&default_query_exec_mode=cache_describe"
 			}
-			table := open(t, Config{URL: url, Schema: schema})
+			table := openTable(t, Config{URL: url, Schema: schema})
 			table.lastSweep = never
 			test(t, table, schema)
 		})
@@ -39,7 +39,7 @@ func TestSnapshotOutlastsUnusedPages(t *testing.T) {
 		ctx := t.Context()
 		first := newCommit(1, "me", 100)
 		for _, store := range []string{"b", "a-1", "a"} {
-			commit(t, table, store, first)
+			mustCommit(t, table, store, first)
 		}
 		s, err := table.Snapshot(ctx)
 		if err != nil {
@@ -47,10 +47,10 @@ func TestSnapshotOutlastsUnusedPages(t *testing.T) {
 		}
 		defer s.Close()
 		second := newCommit(2, "me", 10)
-		second.Unused = ids(first.Pages)
-		commit(t, table, "a", second)
-		commit(t, table, "later", first)
-		age(t, table, schema, "1 day")
+		second.Unused = pageIDs(first.Pages)
+		mustCommit(t, table, "a", second)
+		mustCommit(t, table, "later", first)
+		ageUnusedRows(t, table, schema, "1 day")
 		if err := errors.Join(table.sweepAll(ctx), table.Remove(ctx, "b")); err != nil {
 			t.Fatal(err)
 		}
@@ -89,7 +89,7 @@ func TestSnapshotOutlastsUnusedPages(t *testing.T) {
 // A snapshot whose connection has broken does not go on with a later state.
 func TestSnapshotEndsWithItsConnection(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	s, err := table.Snapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -109,7 +109,7 @@ func TestSnapshotEndsWithItsConnection(t *testing.T) {
 func TestFill(t *testing.T) {
 	directAndPooled(t, func(t *testing.T, table *Table, schema string) {
 		ctx := t.Context()
-		commit(t, table, "other", newCommit(1, "other", 0))
+		mustCommit(t, table, "other", newCommit(1, "other", 0))
 		mine := func(store string) bool { return store != "other" }
 		early, waste, last := newCommit(0, "", 10), newCommit(0, "", 10), newCommit(7, "me", 20)
 		fill := func(then func() error) error {
@@ -129,7 +129,7 @@ func TestFill(t *testing.T) {
 		if !errors.Is(err, interrupted) {
 			t.Fatalf("Fill = %v, want the error of its callback", err)
 		}
-		if got := rows(t, table, schema); got["store"] != 1 || got["page"] != 0 {
+		if got := countRows(t, table, schema); got["store"] != 1 || got["page"] != 0 {
 			t.Errorf("an interrupted restore has left %v", got)
 		}
 		if err := fill(func() error { return nil }); err != nil {
@@ -138,14 +138,14 @@ func TestFill(t *testing.T) {
 		wantHead(t, table, "a", 0, "me/7")
 		wantHead(t, table, "empty", 0, "me/1")
 		wantHead(t, table, "other", 0, "other/1")
-		if pages, err := table.Pages(ctx, "a", slices.Concat(ids(early.Pages), ids(last.Pages))); err != nil || len(pages[0]) != 10 || len(pages[1]) != 20 {
+		if pages, err := table.Pages(ctx, "a", slices.Concat(pageIDs(early.Pages), pageIDs(last.Pages))); err != nil || len(pages[0]) != 10 || len(pages[1]) != 20 {
 			t.Errorf("pages: %v, %v", pages, err)
 		}
-		commit(t, table, "a", newCommit(8, "host", 0))
+		mustCommit(t, table, "a", newCommit(8, "host", 0))
 		if err := table.sweepAll(ctx); err != nil {
 			t.Fatal(err)
 		}
-		if got := rows(t, table, schema); got["store"] != 3 || got["page"] != 2 {
+		if got := countRows(t, table, schema); got["store"] != 3 || got["page"] != 2 {
 			t.Errorf("a store without a head has left %v", got)
 		}
 		if err := fill(nil); !errors.Is(err, persist.ErrExists) {
@@ -206,7 +206,7 @@ func BenchmarkBackup(b *testing.B) {
 	}
 
 	url, schema := postgrestest.Schema(b)
-	table, began := open(b, Config{URL: url, Schema: schema}), time.Now()
+	table, began := openTable(b, Config{URL: url, Schema: schema}), time.Now()
 	err := table.Fill(ctx, func(string) bool { return true }, func(put func([]persist.StoreCommit) error) error {
 		_, err := persist.RestoreRows(&copied, put)
 		return err

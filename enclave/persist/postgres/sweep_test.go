@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 )
 
-// rows counts what a schema holds, by table.
-func rows(t *testing.T, table *Table, schema string) map[string]int {
+// countRows counts what a schema holds, by table.
+func countRows(t *testing.T, table *Table, schema string) map[string]int {
 	t.Helper()
 	counts := map[string]int{}
 	for _, name := range []string{"store", "head", "page", "unused", "removed"} {
@@ -27,8 +27,8 @@ func rows(t *testing.T, table *Table, schema string) map[string]int {
 	return counts
 }
 
-// age backdates all rows of unused pages by an interval.
-func age(t *testing.T, table *Table, schema, by string) {
+// ageUnusedRows backdates all rows of unused pages by an interval.
+func ageUnusedRows(t *testing.T, table *Table, schema, by string) {
 	t.Helper()
 	if _, err := table.pool.Exec(t.Context(), inSchema(schema, "update SCHEMA.unused set since = since - $1::text::interval"), by); err != nil {
 		t.Fatal(err)
@@ -37,12 +37,12 @@ func age(t *testing.T, table *Table, schema, by string) {
 
 func wantRows(t *testing.T, table *Table, schema string, want map[string]int) {
 	t.Helper()
-	if got := rows(t, table, schema); fmt.Sprint(got) != fmt.Sprint(want) {
+	if got := countRows(t, table, schema); fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Fatalf("the tables hold %v, want %v", got, want)
 	}
 }
 
-func ids(pages []persist.Page) (ids []persist.PageID) {
+func pageIDs(pages []persist.Page) (ids []persist.PageID) {
 	for _, p := range pages {
 		ids = append(ids, p.ID)
 	}
@@ -52,7 +52,7 @@ func ids(pages []persist.Page) (ids []persist.PageID) {
 // TestSweepDeletesOnlyOldUnusedPages removes pages and heads when they are old enough, and no others.
 func TestSweepDeletesOnlyOldUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table, other := open(t, Config{URL: url, Schema: schema}), open(t, Config{URL: url, Schema: schema})
+	table, other := openTable(t, Config{URL: url, Schema: schema}), openTable(t, Config{URL: url, Schema: schema})
 	table.lastSweep, other.lastSweep = never, never // only the test starts sweeps
 
 	const each = 700 // takes several steps
@@ -60,47 +60,47 @@ func TestSweepDeletesOnlyOldUnusedPages(t *testing.T) {
 	for range 2 * each {
 		first.Pages = append(first.Pages, persist.Page{ID: newID(), Data: []byte("page")})
 	}
-	commit(t, table, "s", first)
+	mustCommit(t, table, "s", first)
 	second := newCommit(2, "me", 10)
-	second.Unused = ids(first.Pages[:each])
-	commit(t, table, "s", second)
-	commit(t, table, "s", newCommit(3, "me", 10)) // nothing is unused
-	age(t, table, schema, "9 minutes")
+	second.Unused = pageIDs(first.Pages[:each])
+	mustCommit(t, table, "s", second)
+	mustCommit(t, table, "s", newCommit(3, "me", 10)) // nothing is unused
+	ageUnusedRows(t, table, schema, "9 minutes")
 	last := newCommit(4, "me", 10)
-	last.Unused = ids(first.Pages[each:])
-	commit(t, table, "s", last)
+	last.Unused = pageIDs(first.Pages[each:])
+	mustCommit(t, table, "s", last)
 
 	if err := table.sweepAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	wantRows(t, table, schema, map[string]int{"store": 1, "head": 4, "page": 2*each + 3, "unused": 3 + 3 + 1 - 0, "removed": 0})
 
-	age(t, table, schema, "2 minutes") // versions 1 and 2 have been over for eleven minutes, version 3 for two
+	ageUnusedRows(t, table, schema, "2 minutes") // versions 1 and 2 have been over for eleven minutes, version 3 for two
 	sweepTogether(t, table, other)
 	wantRows(t, table, schema, map[string]int{"store": 1, "head": 2, "page": each + 3, "unused": 3, "removed": 0})
 	wantHead(t, table, "s", 3, "me/3")
-	got, err := table.Pages(t.Context(), "s", ids(first.Pages[each-1:each+1]))
+	got, err := table.Pages(t.Context(), "s", pageIDs(first.Pages[each-1:each+1]))
 	if err != nil || got[0] != nil || got[1] == nil {
 		t.Fatalf("pages %q, %v; want the first gone and the second there", got, err)
 	}
 
-	age(t, table, schema, "1 day")
+	ageUnusedRows(t, table, schema, "1 day")
 	sweepTogether(t, table, other)
 	wantRows(t, table, schema, map[string]int{"store": 1, "head": 1, "page": 3, "unused": 0, "removed": 0})
 	wantHead(t, table, "s", 0, "me/4")
-	commit(t, table, "s", newCommit(5, "me", 10))
+	mustCommit(t, table, "s", newCommit(5, "me", 10))
 }
 
 // A host that finds the sweep lock taken must not lock rows, which would hide them from the next sweeper.
 func TestSecondSweeperLocksNoRows(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	table.lastSweep = never
 	first, second := newCommit(1, "me", 10), newCommit(2, "me", 10)
-	second.Unused = ids(first.Pages)
-	commit(t, table, "s", first)
-	commit(t, table, "s", second)
-	age(t, table, schema, "1 day")
+	second.Unused = pageIDs(first.Pages)
+	mustCommit(t, table, "s", first)
+	mustCommit(t, table, "s", second)
+	ageUnusedRows(t, table, schema, "1 day")
 
 	begun := func() pgx.Tx {
 		tx, err := table.pool.Begin(t.Context())
@@ -142,11 +142,11 @@ func TestSecondSweeperLocksNoRows(t *testing.T) {
 // A row that the host made longer is refused, since 64 of them would be in memory at a time.
 func TestLongRowsOfUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	table.lastSweep = never
-	commit(t, table, "s", newCommit(1, "me", 10))
-	commit(t, table, "s", newCommit(2, "me", 10))
-	age(t, table, schema, "1 day")
+	mustCommit(t, table, "s", newCommit(1, "me", 10))
+	mustCommit(t, table, "s", newCommit(2, "me", 10))
+	ageUnusedRows(t, table, schema, "1 day")
 	fill := func(n int) {
 		t.Helper()
 		if _, err := table.pool.Exec(t.Context(), inSchema(schema, "update SCHEMA.unused set pages = array_fill(gen_random_uuid(), array[$1::int])"), n); err != nil {
@@ -179,24 +179,24 @@ func sweepTogether(t *testing.T, hosts ...*Table) {
 // A commit starts a sweep, but another commit right after it does not.
 func TestCommitStartsASweep(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	table.lastSweep = never
 	first := newCommit(1, "me", 10)
-	commit(t, table, "s", first)
+	mustCommit(t, table, "s", first)
 	second := newCommit(2, "me", 10)
-	second.Unused = ids(first.Pages)
-	commit(t, table, "s", second)
-	age(t, table, schema, "1 day")
+	second.Unused = pageIDs(first.Pages)
+	mustCommit(t, table, "s", second)
+	ageUnusedRows(t, table, schema, "1 day")
 
-	table = open(t, Config{URL: url, Schema: schema})
-	commit(t, table, "another", newCommit(1, "me", 10))
+	table = openTable(t, Config{URL: url, Schema: schema})
+	mustCommit(t, table, "another", newCommit(1, "me", 10))
 	table.sweeper.Wait()
 	wantRows(t, table, schema, map[string]int{"store": 2, "head": 2, "page": 2, "unused": 0, "removed": 0})
-	commit(t, table, "s", newCommit(3, "me", 10))
-	age(t, table, schema, "1 day")
-	commit(t, table, "s", newCommit(4, "me", 10))
+	mustCommit(t, table, "s", newCommit(3, "me", 10))
+	ageUnusedRows(t, table, schema, "1 day")
+	mustCommit(t, table, "s", newCommit(4, "me", 10))
 	table.sweeper.Wait()
-	if n := rows(t, table, schema)["unused"]; n != 2 {
+	if n := countRows(t, table, schema)["unused"]; n != 2 {
 		t.Errorf("the host swept twice in a row: %d unused rows, want 2", n)
 	}
 }
@@ -204,17 +204,17 @@ func TestCommitStartsASweep(t *testing.T) {
 // Removing a store deletes all its rows. If the caller cancels, a later sweep deletes the rest.
 func TestRemovedStoresLeaveNothing(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	nothing := map[string]int{"store": 0, "head": 0, "page": 0, "unused": 0, "removed": 0}
 	fill := func() {
 		c := newCommit(1, "me", 0)
 		for range 1300 {
 			c.Pages = append(c.Pages, persist.Page{ID: newID(), Data: []byte("page")})
 		}
-		commit(t, table, "s", c)
+		mustCommit(t, table, "s", c)
 		next := newCommit(2, "me", 10)
-		next.Unused = ids(c.Pages)
-		commit(t, table, "s", next)
+		next.Unused = pageIDs(c.Pages)
+		mustCommit(t, table, "s", next)
 	}
 	fill()
 	if err := table.Remove(t.Context(), "s"); err != nil {
@@ -235,7 +235,7 @@ func TestRemovedStoresLeaveNothing(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	table.purgeStore(ctx, id)
-	if rows(t, table, schema)["page"] == 0 {
+	if countRows(t, table, schema)["page"] == 0 {
 		t.Fatal("nothing is left to others: this tests nothing")
 	}
 	if err := table.sweepAll(t.Context()); err != nil {
@@ -250,10 +250,10 @@ func TestRemoveWhileOthersCommit(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	const hosts, removals = 3, 25
 	done := make(chan struct{})
-	founded := make(chan struct{}, 1)
+	committed := make(chan struct{}, 1)
 	var all sync.WaitGroup
 	for h := range hosts {
-		table := open(t, Config{URL: url, Schema: schema})
+		table := openTable(t, Config{URL: url, Schema: schema})
 		table.lastSweep = never
 		all.Go(func() {
 			for {
@@ -271,16 +271,16 @@ func TestRemoveWhileOthersCommit(t *testing.T) {
 					return
 				}
 				select {
-				case founded <- struct{}{}:
+				case committed <- struct{}{}:
 				default:
 				}
 			}
 		})
 	}
-	table := open(t, Config{URL: url, Schema: schema})
+	table := openTable(t, Config{URL: url, Schema: schema})
 	table.lastSweep = never
 	for range removals {
-		<-founded
+		<-committed
 		if err := table.Remove(t.Context(), "s"); err != nil {
 			t.Error(err)
 		}
@@ -291,7 +291,7 @@ func TestRemoveWhileOthersCommit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := rows(t, table, schema); n["head"] != int(head.Version) || n["page"] != int(head.Version) || n["removed"] != 0 {
+	if n := countRows(t, table, schema); n["head"] != int(head.Version) || n["page"] != int(head.Version) || n["removed"] != 0 {
 		t.Errorf("version %d is the newest, and the tables hold %v", head.Version, n)
 	}
 	if err := table.Remove(t.Context(), "s"); err != nil {

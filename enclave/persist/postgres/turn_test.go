@@ -15,8 +15,8 @@ func TestWritersQueue(t *testing.T) {
 	server := postgrestest.Shared(t)
 	schema := server.Schema(t)
 	var log bytes.Buffer
-	first := open(t, Config{URL: server.URL(), Schema: schema, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	second := open(t, Config{URL: server.URL(), Schema: schema})
+	first := openTable(t, Config{URL: server.URL(), Schema: schema, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	second := openTable(t, Config{URL: server.URL(), Schema: schema})
 	give, err := first.Turn(t.Context(), "s")
 	if err != nil {
 		t.Fatal(err)
@@ -28,7 +28,7 @@ func TestWritersQueue(t *testing.T) {
 		last, err = second.Turn(t.Context(), "s")
 		done <- err
 	}()
-	until(t, asker(t, server), done, "select exists (select from pg_locks where locktype = 'advisory' and not granted)")
+	pollUntilTrue(t, connectAsAdmin(t, server), done, "select exists (select from pg_locks where locktype = 'advisory' and not granted)")
 	other, err := first.Turn(t.Context(), "another store")
 	if err != nil {
 		t.Fatal(err)
@@ -58,7 +58,7 @@ func TestWritersQueue(t *testing.T) {
 // A writer continues without the lock when all connections for locks are in use.
 func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
 	server := postgrestest.Shared(t)
-	table := open(t, Config{URL: server.URL(), Schema: server.Schema(t)})
+	table := openTable(t, Config{URL: server.URL(), Schema: server.Schema(t)})
 	for range maxLockConns {
 		c, err := table.lockPool.Acquire(t.Context())
 		if err != nil {
@@ -80,7 +80,7 @@ func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
 func TestPoolersHaveNoQueue(t *testing.T) {
 	server := postgrestest.Shared(t)
 	c := Config{URL: server.Pooler(t) + "&default_query_exec_mode=cache_describe", Schema: server.Schema(t)}
-	first, second := open(t, c), open(t, c)
+	first, second := openTable(t, c), openTable(t, c)
 	for _, table := range []*Table{first, second} {
 		give, err := table.Turn(t.Context(), "s")
 		if err != nil {
@@ -92,8 +92,8 @@ func TestPoolersHaveNoQueue(t *testing.T) {
 		}
 	}
 	var waiting int
-	if err := asker(t, server).QueryRow(t.Context(), "select count(*) from pg_stat_activity where state = 'idle in transaction'").Scan(&waiting); err != nil || waiting > 0 {
+	if err := connectAsAdmin(t, server).QueryRow(t.Context(), "select count(*) from pg_stat_activity where state = 'idle in transaction'").Scan(&waiting); err != nil || waiting > 0 {
 		t.Errorf("%d connections are held, %v", waiting, err)
 	}
-	commit(t, first, "s", newCommit(1, "me", 10))
+	mustCommit(t, first, "s", newCommit(1, "me", 10))
 }

@@ -14,18 +14,20 @@ import (
 	"pgregory.net/rapid"
 )
 
-// memory keeps pages, and knows which are in use.
-type memory struct {
+// memoryPages keeps pages, and knows which are in use.
+type memoryPages struct {
 	pages map[[16]byte][]byte
 	gone  map[[16]byte]bool // freed: nobody may read them
 	reads int
 }
 
-func newMemory() *memory { return &memory{pages: map[[16]byte][]byte{}, gone: map[[16]byte]bool{}} }
+func newMemory() *memoryPages {
+	return &memoryPages{pages: map[[16]byte][]byte{}, gone: map[[16]byte]bool{}}
+}
 
 var errGone = errors.New("a page that was freed, or never written")
 
-func (m *memory) Read(_ context.Context, r *Ref) ([]byte, error) {
+func (m *memoryPages) Read(_ context.Context, r *Ref) ([]byte, error) {
 	m.reads++
 	raw, ok := m.pages[r.ID]
 	if !ok || m.gone[r.ID] {
@@ -34,7 +36,7 @@ func (m *memory) Read(_ context.Context, r *Ref) ([]byte, error) {
 	return bytes.Clone(raw), nil
 }
 
-func (m *memory) Write(content []byte) (r Ref, err error) {
+func (m *memoryPages) Write(content []byte) (r Ref, err error) {
 	_, err = rand.Read(r.ID[:])
 	room := (len(content) + PageSize - 1) / PageSize * PageSize
 	r.Pages, r.At = uint16(room/PageSize), 1<<39+uint64(len(m.pages))
@@ -42,8 +44,8 @@ func (m *memory) Write(content []byte) (r Ref, err error) {
 	return r, err
 }
 
-// commit writes t, frees what it no longer needs and opens it again.
-func (m *memory) commit(t testing.TB, tree *Tree, cache *Cache) *Tree {
+// commitTree writes t, frees what it no longer needs and opens it again.
+func (m *memoryPages) commitTree(t testing.TB, tree *Tree, cache *Cache) *Tree {
 	t.Helper()
 	root, err := tree.Flush(m)
 	if err != nil {
@@ -59,9 +61,9 @@ func (m *memory) commit(t testing.TB, tree *Tree, cache *Cache) *Tree {
 	return Open(m, cache, root)
 }
 
-func (m *memory) live() int { return len(m.pages) - len(m.gone) }
+func (m *memoryPages) countLivePages() int { return len(m.pages) - len(m.gone) }
 
-func contents(t testing.TB, tree *Tree, from string) string {
+func readContents(t testing.TB, tree *Tree, from string) string {
 	t.Helper()
 	var list []string
 	err := tree.Ascend(t.Context(), []byte(from), func(key []byte, v Value) bool {
@@ -78,7 +80,7 @@ func contents(t testing.TB, tree *Tree, from string) string {
 	return strings.Join(list, " ")
 }
 
-func render(model map[string]string, from string) string {
+func renderModel(model map[string]string, from string) string {
 	var list []string
 	for _, k := range slices.Sorted(maps.Keys(model)) {
 		if k >= from {
@@ -133,7 +135,7 @@ func TestModel(t *testing.T) {
 					}
 				}
 			},
-			"commit": func(rt *rapid.T) { tree = m.commit(t, tree, cache) },
+			"commit": func(rt *rapid.T) { tree = m.commitTree(t, tree, cache) },
 			"move": func(rt *rapid.T) {
 				for next := []byte(""); next != nil; {
 					var err error
@@ -144,17 +146,17 @@ func TestModel(t *testing.T) {
 			},
 			"abort": func(rt *rapid.T) {
 				before := tree.Snapshot()
-				want := render(model, "")
+				want := renderModel(model, "")
 				for range 20 {
 					change(rt, key.Draw(rt, "k"), rapid.Bool().Draw(rt, "put"), 700)
 				}
-				if got := contents(t, before, ""); got != want {
+				if got := readContents(t, before, ""); got != want {
 					rt.Fatalf("a snapshot has changed: %s", got)
 				}
 			},
 			"": func(rt *rapid.T) {
 				from := key.Draw(rt, "from")
-				if got, want := contents(t, tree, from), render(model, from); got != want {
+				if got, want := readContents(t, tree, from), renderModel(model, from); got != want {
 					rt.Fatalf("from %.9s: %s\nwant %s", from, got, want)
 				}
 				k := key.Draw(rt, "get")
@@ -164,11 +166,11 @@ func TestModel(t *testing.T) {
 				}
 			},
 		})
-		tree = m.commit(t, tree, cache)
+		tree = m.commitTree(t, tree, cache)
 		seen := 0
 		f, err := tree.Walk(t.Context(), func(*Ref) bool { seen++; return true })
-		if err != nil || f.Entries != int64(len(model)) || seen != m.live() {
-			rt.Fatalf("%d entries, want %d; %d pages are reached and %d in use (%v)", f.Entries, len(model), seen, m.live(), err)
+		if err != nil || f.Entries != int64(len(model)) || seen != m.countLivePages() {
+			rt.Fatalf("%d entries, want %d; %d pages are reached and %d in use (%v)", f.Entries, len(model), seen, m.countLivePages(), err)
 		}
 	})
 }
@@ -184,7 +186,7 @@ func TestShape(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		tree = m.commit(t, tree, cache)
+		tree = m.commitTree(t, tree, cache)
 		content := 50000 * (entryHeaderSize + 12 + 21)
 		pages := 0
 		for id, raw := range m.pages {
@@ -203,9 +205,9 @@ func TestShape(t *testing.T) {
 				}
 			}
 		}
-		m.commit(t, tree, cache)
-		if m.live() > 3 {
-			t.Errorf("%s: ten entries take %d pages", name, m.live())
+		m.commitTree(t, tree, cache)
+		if m.countLivePages() > 3 {
+			t.Errorf("%s: ten entries take %d pages", name, m.countLivePages())
 		}
 	}
 }
@@ -220,8 +222,8 @@ func TestCacheIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	tree = m.commit(t, tree, cache)
-	contents(t, tree, "")
+	tree = m.commitTree(t, tree, cache)
+	readContents(t, tree, "")
 	if n := cache.Size(); n > 1<<18 || n < 1<<17 {
 		t.Errorf("the cache has %d bytes", n)
 	}
@@ -244,7 +246,7 @@ func TestReadErrors(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	tree = m.commit(t, tree, &Cache{})
+	tree = m.commitTree(t, tree, &Cache{})
 	n, err := tree.loadNode(t.Context(), &tree.root)
 	if err != nil {
 		t.Fatal(err)
@@ -321,7 +323,7 @@ func TestMoveKeepsToItsBudget(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	tree = m.commit(t, tree, cache)
+	tree = m.commitTree(t, tree, cache)
 	var lost Ref
 	if err := tree.Ascend(t.Context(), []byte("077"), func(_ []byte, v Value) bool { lost = v.v.overflow.ref; return false }); err != nil {
 		t.Fatal(err)
@@ -346,18 +348,18 @@ func TestMoveKeepsToItsBudget(t *testing.T) {
 			t.Fatalf("one step moves %d pages", pages)
 		}
 		m.gone[lost.ID] = false
-		tree = m.commit(t, tree, cache)
+		tree = m.commitTree(t, tree, cache)
 		m.gone[lost.ID] = true
 	}
 	if failed != 1 || moved != entries-1 {
 		t.Errorf("%d steps, %d failed, %d values moved", steps, failed, moved)
 	}
 	delete(m.gone, lost.ID)
-	nodes := m.live() - entries
+	nodes := m.countLivePages() - entries
 	if _, err := tree.Move(t.Context(), nil, 1<<20, func(r *Ref) bool { return r.Pages != 5 }); err != nil || len(tree.Freed()) != nodes {
 		t.Errorf("%d nodes of %d have moved (%v)", len(tree.Freed()), nodes, err)
 	}
-	tree = m.commit(t, tree, cache)
+	tree = m.commitTree(t, tree, cache)
 	if next, err := tree.Move(t.Context(), nil, 1<<20, func(*Ref) bool { return false }); next != nil || err != nil || len(tree.Freed()) > 0 {
 		t.Errorf("nothing has to move: %d pages did (%v)", len(tree.Freed()), err)
 	}

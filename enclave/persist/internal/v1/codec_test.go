@@ -77,7 +77,7 @@ func FuzzParseBody(f *testing.F) {
 		}
 		body := 0
 		for _, c := range list {
-			body += c.size()
+			body += c.encodedSize()
 		}
 		// What parses is what its entries encode to, up to the sector's padding.
 		again := encodeBody(list)
@@ -101,11 +101,11 @@ func FuzzReadFile(f *testing.F) {
 	h := seal.header(1)
 	raw := h.append(nil)
 	s := fileState{hash: seal.genesisHash()}
-	end, err := seal.seal(place{1, kindEnd, 0, checkpointHash(&h)}, encodeBody(checkpointEnd{1, s.hash, 0}.changes()))
+	end, err := seal.sealRecord(place{1, kindEnd, 0, checkpointHash(&h)}, encodeBody(checkpointEnd{1, s.hash, 0}.asChanges()))
 	if err != nil {
 		f.Fatal(err)
 	}
-	commit, err := seal.seal(place{1, kindCommit, 2, s.hash}, encodeBody([]change{{key: "a", value: []byte("1")}}))
+	commit, err := seal.sealRecord(place{1, kindCommit, 2, s.hash}, encodeBody([]change{{key: "a", value: []byte("1")}}))
 	if err != nil {
 		f.Fatal(err)
 	}

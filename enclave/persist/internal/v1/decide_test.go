@@ -89,7 +89,7 @@ func TestExactSizes(t *testing.T) {
 			t.Errorf("%s: parseBody = %v, want success: %t", name, err, c.ok)
 		}
 	}
-	good := checkpointEnd{seq: 1}.changes()[0]
+	good := checkpointEnd{seq: 1}.asChanges()[0]
 	for name, changes := range map[string][]change{
 		"nothing": nil, "two entries": {good, good}, "another key": {{key: "x", value: good.value}},
 		"a short value": {{key: endKey, value: good.value[:47]}}, "a long value": {{key: endKey, value: append(bytes.Clone(good.value), 0)}},
@@ -129,7 +129,7 @@ func TestRepeatedKeysInACheckpoint(t *testing.T) {
 		h := seal.header(1)
 		raw, chain := h.append(nil), checkpointHash(&h)
 		add := func(k kind, seq int, list []change) {
-			record, err := seal.seal(place{1, k, uint64(seq), chain}, encodeBody(list))
+			record, err := seal.sealRecord(place{1, k, uint64(seq), chain}, encodeBody(list))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -138,7 +138,7 @@ func TestRepeatedKeysInACheckpoint(t *testing.T) {
 		for i, c := range chunks {
 			add(kindChunk, i, []change{c})
 		}
-		add(kindEnd, len(chunks), checkpointEnd{seq: 2, hash: [32]byte{9}, count: count}.changes())
+		add(kindEnd, len(chunks), checkpointEnd{seq: 2, hash: [32]byte{9}, count: count}.asChanges())
 		return raw
 	}
 	a, b := change{key: "a", value: []byte("1")}, change{key: "b", value: []byte("2")}

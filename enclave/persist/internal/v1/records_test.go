@@ -17,8 +17,8 @@ func (s *sealer) header(generation uint64) header {
 	return h
 }
 
-// seal returns the whole record: frame (length, kind, tag) and sealed body.
-func (s *sealer) seal(p place, body []byte) ([]byte, error) {
+// sealRecord returns the whole record: frame (length, kind, tag) and sealed body.
+func (s *sealer) sealRecord(p place, body []byte) ([]byte, error) {
 	n := nonceSize + len(body) + tagSize
 	b := make([]byte, 0, frameSize+n)
 	b = binary.BigEndian.AppendUint32(b, uint32(n))
@@ -36,14 +36,14 @@ func (s *sealer) genesisHash() [32]byte {
 	return sha256.Sum256(framing.Fields("claviger/persist/genesis/v1", []byte(s.name), s.storeID[:]))
 }
 
-func (c change) size() int { return 1 + 2 + 4 + len(c.key) + len(c.value) }
+func (c change) encodedSize() int { return 1 + 2 + 4 + len(c.key) + len(c.value) }
 
 // encodeBody packs changes, in ascending order of keys, and pads with zeros so
 // that the whole record fills sectors.
 func encodeBody(changes []change) []byte {
 	size := 0
 	for _, c := range changes {
-		size += c.size()
+		size += c.encodedSize()
 	}
 	total := (overhead + size + sector - 1) / sector * sector
 	b := make([]byte, 0, total-overhead+bodyHead)
@@ -63,7 +63,7 @@ func encodeBody(changes []change) []byte {
 	return b[:cap(b)]
 }
 
-func (e checkpointEnd) changes() []change {
+func (e checkpointEnd) asChanges() []change {
 	v := binary.BigEndian.AppendUint64(nil, e.seq)
 	v = append(v, e.hash[:]...)
 	v = binary.BigEndian.AppendUint64(v, e.count)

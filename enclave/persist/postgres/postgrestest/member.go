@@ -42,7 +42,7 @@ func (m *Member) end(t testing.TB, with syscall.Signal) {
 	signal(pids, syscall.SIGCONT)
 	again := time.NewTicker(20 * time.Millisecond)
 	defer again.Stop()
-	for limit := time.Now().Add(patience); len(m.processes()) > 0; <-again.C {
+	for limit := time.Now().Add(waitTimeout); len(m.processes()) > 0; <-again.C {
 		if time.Now().After(limit) {
 			t.Fatalf("processes %v of %s do not end", m.processes(), m.Name)
 		}

@@ -35,8 +35,8 @@ type Member struct {
 	database, api string   // addresses
 }
 
-// patroniPatience bounds the wait for a change of roles. A failover waits for the ttl of the settings, and a rewind for a busy machine.
-const patroniPatience = 4 * time.Minute
+// roleChangeTimeout bounds the wait for a change of roles. A failover waits for the ttl of the settings, and a rewind for a busy machine.
+const roleChangeTimeout = 4 * time.Minute
 
 // StartPatroni starts a cluster, which ends with the test. Settings are Patroni's dynamic configuration, in YAML. Each call of address
 // returns a loopback address with a free port. Tests are skipped where Patroni or etcd is missing.
@@ -110,7 +110,7 @@ func (m *Member) admin() string {
 	return "postgres://postgres@" + m.database + "/postgres?sslmode=disable"
 }
 
-// URL names all members, and takes the one that takes changes.
+// URL names all members, and selects the writable one.
 func (p *Patroni) URL() string {
 	var all []string
 	for _, m := range p.Members {
@@ -186,7 +186,7 @@ func (p *Patroni) await(t testing.TB, what string, done func() bool) {
 	t.Helper()
 	again := time.NewTicker(250 * time.Millisecond)
 	defer again.Stop()
-	for limit := time.Now().Add(patroniPatience); !done(); <-again.C {
+	for limit := time.Now().Add(roleChangeTimeout); !done(); <-again.C {
 		if time.Now().After(limit) {
 			t.Fatalf("did not happen: %s\n%s", what, p.logs())
 		}

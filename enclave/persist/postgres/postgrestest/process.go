@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// patience bounds whatever a test waits for.
-const patience = time.Minute
+// waitTimeout is the timeout of each wait in this package.
+const waitTimeout = time.Minute
 
 // process is a program that runs beside the tests.
 type process struct {
@@ -51,7 +51,7 @@ func (s *Server) spawn(t testing.TB, cmd *exec.Cmd) *process {
 // ready waits until the program takes connections.
 func (p *process) ready(t testing.TB, s *Server, url string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	again := time.NewTicker(10 * time.Millisecond)
 	defer again.Stop()
@@ -79,7 +79,7 @@ func (p *process) end(t testing.TB, s *Server, signal os.Signal) {
 	}
 	select {
 	case <-p.ended:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		t.Fatalf("a program does not end:\n%s", s.Log())
 	}
 }

@@ -174,12 +174,12 @@ func (s *Server) ReadOnly(t testing.TB, on bool) {
 // Disconnect ends all connections of Role, and waits for that.
 func (s *Server) Disconnect(t testing.TB) {
 	t.Helper()
-	s.Exec(t, "select pg_terminate_backend(pid, $2) from pg_stat_activity where usename = $1", Role, patience.Milliseconds())
+	s.Exec(t, "select pg_terminate_backend(pid, $2) from pg_stat_activity where usename = $1", Role, waitTimeout.Milliseconds())
 }
 
 func execute(t testing.TB, url, sql string, args ...any) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	c, err := pgx.Connect(ctx, url)
 	if err != nil {
@@ -198,7 +198,7 @@ func detail(err error) string {
 	return ""
 }
 
-// Standby restarts the server as one that follows another, which never speaks: it answers reads and takes no changes, until
+// Standby restarts the server as a standby without a primary. It serves reads and refuses writes, until
 // "select pg_promote()" ends that.
 func (s *Server) Standby(t testing.TB) {
 	t.Helper()
@@ -228,7 +228,7 @@ func (s *Server) Follow(t testing.TB) *Server {
 	return f
 }
 
-// Both returns a URL that names two servers, and takes the one that takes changes.
+// Both returns a URL that names two servers, and selects the writable one.
 func Both(a, b *Server) string {
 	hosts := url.QueryEscape(a.Dir + "," + b.Dir)
 	return fmt.Sprintf("postgres://%s@/%s?host=%s&port=%d&sslmode=disable&target_session_attrs=read-write", Role, Database, hosts, port)
@@ -240,7 +240,7 @@ func (s *Server) ExecIn(t testing.TB, database, sql string, args ...any) {
 	execute(t, s.url("postgres", database, port), sql, args...)
 }
 
-// Full makes tables in Database refuse everything new as a server without disk does, or take it again.
+// Full makes the tables in Database refuse new data as on a full disk, or accept it again.
 func (s *Server) Full(t testing.TB, on bool, tables ...string) {
 	t.Helper()
 	if on {
@@ -256,7 +256,7 @@ func (s *Server) Full(t testing.TB, on bool, tables ...string) {
 	}
 }
 
-// Backup copies the server's files, and returns what puts them back while others are at work. The server restarts for both.
+// Backup copies the server's files, and returns a function that restores them while clients run. The server restarts for both.
 func (s *Server) Backup(t testing.TB) (restore func()) {
 	t.Helper()
 	kept := filepath.Join(s.Dir, "kept")

@@ -40,7 +40,7 @@ func (quiet) Fatal(...any)          {}
 func (quiet) Fatalf(string, ...any) {}
 func (quiet) Error(...any)          {}
 
-// Shared returns a server that the tests of a package share. Who stops or changes it puts it back, and does not run in parallel.
+// Shared returns a server that the tests of a package share. A test that stops or changes it must restore it, and not be parallel.
 func Shared(t testing.TB) *Server {
 	t.Helper()
 	shared.Lock()
