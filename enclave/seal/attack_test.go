@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// refuses checks that Unseal and Reader reject a blob with the same error, and return no bytes that were not sealed.
-func refuses(t *testing.T, s *Sealer, what string, blob, plain []byte, want error) {
+// wantRefused checks that Unseal and Reader reject a blob with the same error, and return no bytes that were not sealed.
+func wantRefused(t *testing.T, s *Sealer, what string, blob, plain []byte, want error) {
 	t.Helper()
 	if got, err := s.Unseal(t.Context(), blob, aad); !errors.Is(err, want) || got != nil {
 		t.Errorf("%s: %d bytes, %v; want %v", what, len(got), err, want)
@@ -34,9 +34,9 @@ func refuses(t *testing.T, s *Sealer, what string, blob, plain []byte, want erro
 func TestChangedBlobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
-	s := sealer(t, c, orders)
-	plain := content(3*stream.ChunkSize - 10)
-	blob := sealed(t, s, plain)
+	s := newTestSealer(t, c, orders)
+	plain := makePlaintext(3*stream.ChunkSize - 10)
+	blob := mustSeal(t, s, plain)
 	h, err := Inspect(bytes.NewReader(blob))
 	if err != nil {
 		t.Fatal(err)
@@ -45,19 +45,19 @@ func TestChangedBlobs(t *testing.T) {
 	start := len(h.marshal())
 
 	for name, at := range map[string]int{"after the header": start, "after a chunk": start + whole, "after two": start + 2*whole} {
-		refuses(t, s, "cut "+name, blob[:at], plain, ErrCut)
+		wantRefused(t, s, "cut "+name, blob[:at], plain, ErrCut)
 	}
-	refuses(t, s, "cut within a chunk", blob[:len(blob)-1], plain, ErrDamaged)
+	wantRefused(t, s, "cut within a chunk", blob[:len(blob)-1], plain, ErrDamaged)
 	for at := range start {
-		refuses(t, s, "cut within the header", blob[:at], plain, ErrFormat)
+		wantRefused(t, s, "cut within the header", blob[:at], plain, ErrFormat)
 	}
 	for _, at := range []int{start - 1, start, start + whole, len(blob) - 1} { // the first offset is in the salt
 		changed := slices.Clone(blob)
 		changed[at] ^= 1
-		refuses(t, s, "a changed byte", changed, plain, ErrDamaged)
+		wantRefused(t, s, "a changed byte", changed, plain, ErrDamaged)
 	}
-	other := sealed(t, s, plain)
-	refuses(t, s, "the header of another blob", slices.Concat(other[:start], blob[start:]), plain, ErrDamaged)
+	other := mustSeal(t, s, plain)
+	wantRefused(t, s, "the header of another blob", slices.Concat(other[:start], blob[start:]), plain, ErrDamaged)
 	if _, err := s.Unseal(t.Context(), blob, []byte("row 8")); !errors.Is(err, ErrDamaged) {
 		t.Errorf("the blob of another row: %v", err)
 	}
@@ -67,17 +67,17 @@ func TestChangedBlobs(t *testing.T) {
 func TestBlobsOfOthers(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
-	s := sealer(t, c, orders)
-	blob := sealed(t, s, []byte("ours"))
+	s := newTestSealer(t, c, orders)
+	blob := mustSeal(t, s, []byte("ours"))
 
 	// An attacker can create a policy that allows both our build and theirs. The cluster would give us its keys.
-	forged := sealed(t, sealer(t, c, another), []byte("forged"))
-	before := c.times()
-	refuses(t, s, "a policy of the host's", forged, nil, ErrForeign)
-	if c.times() != before {
+	forged := mustSeal(t, newTestSealer(t, c, another), []byte("forged"))
+	before := c.countRequests()
+	wantRefused(t, s, "a policy of the host's", forged, nil, ErrForeign)
+	if c.countRequests() != before {
 		t.Error("the cluster was asked for the key of a policy that nobody here trusts")
 	}
-	if got, err := sealer(t, c, orders, another).Unseal(t.Context(), forged, aad); err != nil || string(got) != "forged" {
+	if got, err := newTestSealer(t, c, orders, another).Unseal(t.Context(), forged, aad); err != nil || string(got) != "forged" {
 		t.Errorf("a Sealer that trusts both policies opens %q, %v; want \"forged\"", got, err)
 	}
 	_, err := s.Unseal(t.Context(), forged, aad)
@@ -85,20 +85,20 @@ func TestBlobsOfOthers(t *testing.T) {
 		t.Errorf("it does not say whose blob it is: %v", err)
 	}
 
-	refuses(t, sealer(t, c, another, orders), "a blob under the header of another policy", relabel(t, blob, func(h *Header) { h.Constraint = another }), nil, ErrDamaged)
-	refuses(t, s, "another name", relabel(t, blob, func(h *Header) { h.Name = "other" }), nil, ErrForeign)
-	refuses(t, sealer(t, newCluster("another"), orders), "another cluster", relabel(t, blob, func(h *Header) { h.Version.GenerationID = newCluster("another").id }), nil, ErrForeign)
+	wantRefused(t, newTestSealer(t, c, another, orders), "a blob under the header of another policy", changeHeader(t, blob, func(h *Header) { h.Constraint = another }), nil, ErrDamaged)
+	wantRefused(t, s, "another name", changeHeader(t, blob, func(h *Header) { h.Name = "other" }), nil, ErrForeign)
+	wantRefused(t, newTestSealer(t, newCluster("another"), orders), "another cluster", changeHeader(t, blob, func(h *Header) { h.Version.GenerationID = newCluster("another").id }), nil, ErrForeign)
 	c.counter = 2
-	refuses(t, s, "another version", relabel(t, blob, func(h *Header) { h.Version.Counter = 2 }), nil, ErrDamaged)
+	wantRefused(t, s, "another version", changeHeader(t, blob, func(h *Header) { h.Version.Counter = 2 }), nil, ErrDamaged)
 	c.denied = []string{orders}
-	_, err = sealer(t, c, orders).Unseal(t.Context(), blob, aad)
+	_, err = newTestSealer(t, c, orders).Unseal(t.Context(), blob, aad)
 	if p, ok := errors.AsType[*api.Problem](err); !ok || p.Code != api.CodePolicyDenied {
 		t.Errorf("Unseal by a revoked build = %v, want a policy denial", err)
 	}
 }
 
-// relabel changes the header of a blob.
-func relabel(t *testing.T, blob []byte, change func(*Header)) []byte {
+// changeHeader changes the header of a blob.
+func changeHeader(t *testing.T, blob []byte, change func(*Header)) []byte {
 	t.Helper()
 	h, raw, err := readHeader(bytes.NewReader(blob))
 	if err != nil {
@@ -112,12 +112,12 @@ func relabel(t *testing.T, blob []byte, change func(*Header)) []byte {
 func TestNoBlobs(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
-	s := sealer(t, c, orders)
-	huge := sealed(t, s, nil)
+	s := newTestSealer(t, c, orders)
+	huge := mustSeal(t, s, nil)
 	huge[fixedSize-4], huge[fixedSize-3] = 0xff, 0xff
-	zero := relabel(t, sealed(t, s, nil), func(h *Header) { h.Version.Counter = 0 })
-	loose := relabel(t, sealed(t, s, nil), func(h *Header) { h.Constraint = "POLICY:" + strings.Repeat("0A", 32) })
-	before := c.times()
+	zero := changeHeader(t, mustSeal(t, s, nil), func(h *Header) { h.Version.Counter = 0 })
+	loose := changeHeader(t, mustSeal(t, s, nil), func(h *Header) { h.Constraint = "POLICY:" + strings.Repeat("0A", 32) })
+	before := c.countRequests()
 	for want, raw := range map[string][]byte{
 		"it is empty":       nil,
 		"begins with 68656": []byte("hello world"),
@@ -132,15 +132,15 @@ func TestNoBlobs(t *testing.T) {
 			t.Errorf("want ErrFormat with %q, got %v", want, err)
 		}
 	}
-	if c.times() != before {
+	if c.countRequests() != before {
 		t.Error("the cluster was asked")
 	}
 }
 
 func FuzzUnseal(f *testing.F) {
 	c := newCluster("production")
-	s := sealer(f, c, orders)
-	blob := sealed(f, s, []byte("seed"))
+	s := newTestSealer(f, c, orders)
+	blob := mustSeal(f, s, []byte("seed"))
 	f.Add(blob)
 	f.Add(blob[:len(blob)-1])
 	f.Add([]byte(Magic))

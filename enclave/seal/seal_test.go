@@ -59,7 +59,7 @@ func (c *cluster) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.
 	return key, api.KeyReply{Constraint: req.Constraint, Name: req.Name, Purpose: req.Purpose, Version: v, ClusterID: c.id}, err
 }
 
-func (c *cluster) times() int {
+func (c *cluster) countRequests() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.asked)
@@ -71,7 +71,7 @@ var (
 	aad     = []byte("row 7")
 )
 
-func sealer(t testing.TB, keys Keys, constraints ...string) *Sealer {
+func newTestSealer(t testing.TB, keys Keys, constraints ...string) *Sealer {
 	t.Helper()
 	s, err := New(Config{Keys: keys, Constraints: constraints})
 	if err != nil {
@@ -81,7 +81,7 @@ func sealer(t testing.TB, keys Keys, constraints ...string) *Sealer {
 	return s
 }
 
-func sealed(t testing.TB, s *Sealer, plain []byte) []byte {
+func mustSeal(t testing.TB, s *Sealer, plain []byte) []byte {
 	t.Helper()
 	b, err := s.Seal(t.Context(), plain, aad)
 	if err != nil {
@@ -93,7 +93,7 @@ func sealed(t testing.TB, s *Sealer, plain []byte) []byte {
 // sizes are around the borders of chunks.
 var sizes = []int{0, 1, 1000, stream.ChunkSize - 1, stream.ChunkSize, stream.ChunkSize + 1, 2 * stream.ChunkSize, 2*stream.ChunkSize + 7}
 
-func content(n int) []byte {
+func makePlaintext(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
 		b[i] = byte(i ^ i>>8)
@@ -106,10 +106,10 @@ func TestSealAndUnseal(t *testing.T) {
 	t.Parallel()
 	c := newCluster("production")
 	for _, n := range sizes {
-		plain := content(n)
-		whole := sealed(t, sealer(t, c, orders), plain)
+		plain := makePlaintext(n)
+		whole := mustSeal(t, newTestSealer(t, c, orders), plain)
 		var stream bytes.Buffer
-		w, err := sealer(t, c, orders).Writer(t.Context(), &stream, aad)
+		w, err := newTestSealer(t, c, orders).Writer(t.Context(), &stream, aad)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -123,11 +123,11 @@ func TestSealAndUnseal(t *testing.T) {
 			t.Errorf("%d bytes: a blob of %d, as a stream %d", n, len(whole), stream.Len())
 		}
 		for i, blob := range [][]byte{whole, stream.Bytes()} {
-			got, err := sealer(t, c, orders).Unseal(t.Context(), blob, aad)
+			got, err := newTestSealer(t, c, orders).Unseal(t.Context(), blob, aad)
 			if err != nil || !bytes.Equal(got, plain) {
 				t.Errorf("%d bytes, way %d: %d, %v", n, i, len(got), err)
 			}
-			r, err := sealer(t, c, orders).Reader(t.Context(), bytes.NewReader(blob), aad)
+			r, err := newTestSealer(t, c, orders).Reader(t.Context(), bytes.NewReader(blob), aad)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -143,21 +143,21 @@ func TestRotation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster("production")
-		s := sealer(t, c, orders)
-		old := sealed(t, s, []byte("old"))
+		s := newTestSealer(t, c, orders)
+		old := mustSeal(t, s, []byte("old"))
 		c.counter = 2
-		if h, err := Inspect(bytes.NewReader(sealed(t, s, nil))); err != nil || h.Version.Counter != 1 {
+		if h, err := Inspect(bytes.NewReader(mustSeal(t, s, nil))); err != nil || h.Version.Counter != 1 {
 			t.Errorf("header before the cached key expires = %v, %v; want version 1", h, err)
 		}
 		time.Sleep(DefaultKeep)
-		if h, err := Inspect(bytes.NewReader(sealed(t, s, nil))); err != nil || h.Version.Counter != 2 {
+		if h, err := Inspect(bytes.NewReader(mustSeal(t, s, nil))); err != nil || h.Version.Counter != 2 {
 			t.Errorf("header after the cached key has expired = %v, %v; want version 2", h, err)
 		}
-		if got, err := sealer(t, c, orders).Unseal(t.Context(), old, aad); err != nil || string(got) != "old" {
+		if got, err := newTestSealer(t, c, orders).Unseal(t.Context(), old, aad); err != nil || string(got) != "old" {
 			t.Errorf("Unseal after the rotation = %q, %v; want \"old\"", got, err)
 		}
 		c.retired = 1
-		_, err := sealer(t, c, orders).Unseal(t.Context(), old, aad)
+		_, err := newTestSealer(t, c, orders).Unseal(t.Context(), old, aad)
 		var blob *BlobError
 		var said *api.Problem
 		if !errors.As(err, &blob) || blob.Header.Version.Counter != 1 || !errors.As(err, &said) || !strings.Contains(err.Error(), orders+", key seal, version 1.1") {
@@ -172,11 +172,11 @@ func TestKeysAreCached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster("production")
 		c.wait = make(chan struct{})
-		s := sealer(t, c, orders)
+		s := newTestSealer(t, c, orders)
 		var all sync.WaitGroup
 		for range 20 {
 			all.Go(func() {
-				if blob := sealed(t, s, aad); !bytes.Equal(blob[:8], []byte(Magic)) {
+				if blob := mustSeal(t, s, aad); !bytes.Equal(blob[:8], []byte(Magic)) {
 					t.Errorf("blob = %x, want it to begin with Magic", blob)
 				}
 			})
@@ -189,10 +189,10 @@ func TestKeysAreCached(t *testing.T) {
 		}
 		close(c.wait)
 		all.Wait()
-		if _, err := s.Unseal(t.Context(), sealed(t, s, nil), aad); err != nil {
+		if _, err := s.Unseal(t.Context(), mustSeal(t, s, nil), aad); err != nil {
 			t.Error(err)
 		}
-		if n := c.times(); n != 1 {
+		if n := c.countRequests(); n != 1 {
 			t.Errorf("%d key requests, want 1", n)
 		}
 		for i := range 3 * maxKeys { // versions that exist
@@ -222,7 +222,7 @@ func TestConfig(t *testing.T) {
 			t.Errorf("%s: New = %v, want ErrConfig", name, err)
 		}
 	}
-	if n := c.times(); n != 0 {
+	if n := c.countRequests(); n != 0 {
 		t.Errorf("the cluster was asked %d times", n)
 	}
 }
@@ -234,19 +234,19 @@ func TestSealFailsOnReplyWithoutValidKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, k := range map[string]answer{"nothing": {}, "a short key": {short, api.KeyReply{ClusterID: api.ID{1}, Version: api.Version{Generation: 1, Counter: 1}}}} {
-		if b, err := sealer(t, k, orders).Seal(t.Context(), nil, nil); !errors.Is(err, errNoKey) || b != nil {
+	for name, k := range map[string]cannedKeys{"nothing": {}, "a short key": {short, api.KeyReply{ClusterID: api.ID{1}, Version: api.Version{Generation: 1, Counter: 1}}}} {
+		if b, err := newTestSealer(t, k, orders).Seal(t.Context(), nil, nil); !errors.Is(err, errNoKey) || b != nil {
 			t.Errorf("%s: Seal = %x, %v; want errNoKey", name, b, err)
 		}
 	}
 }
 
-type answer struct {
+type cannedKeys struct {
 	key   secret.Key
 	reply api.KeyReply
 }
 
-func (a answer) Key(context.Context, api.KeyRequest) (secret.Key, api.KeyReply, error) {
+func (a cannedKeys) Key(context.Context, api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	return a.key, a.reply, nil
 }
 
@@ -261,22 +261,22 @@ type vector struct {
 	SHA256         string `json:"blob_sha256"`
 }
 
-// fixed gives the key of a vector.
-type fixed struct {
+// vectorKeys gives the key of a vector.
+type vectorKeys struct {
 	t *testing.T
 	v *vector
 }
 
-func (f fixed) Key(_ context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
+func (f vectorKeys) Key(_ context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	h := f.v.Header
 	if req != (api.KeyRequest{Constraint: h.Constraint, Name: h.Name, Purpose: "aes-256", Version: h.Version}) {
 		f.t.Errorf("asked for %+v", req)
 	}
-	key, err := secret.New(unhex(f.t, f.v.Key))
+	key, err := secret.New(decodeHex(f.t, f.v.Key))
 	return key, api.KeyReply{ClusterID: h.ClusterID, Version: h.Version}, err
 }
 
-func unhex(t *testing.T, text string) []byte {
+func decodeHex(t *testing.T, text string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(text)
 	if err != nil {
@@ -300,33 +300,33 @@ func TestVectors(t *testing.T) {
 	}
 	for i := range list {
 		v := &list[i]
-		plain := content(v.Plaintext)
-		blob := write(t, v, plain)
+		plain := makePlaintext(v.Plaintext)
+		blob := sealVector(t, v, plain)
 		sum := sha256.Sum256(blob)
 		if got := hex.EncodeToString(sum[:]); got != v.SHA256 || (v.Blob != "" && v.Blob != hex.EncodeToString(blob)) {
 			t.Errorf("vector %d: SHA-256 %s of %x", i, got, blob[:min(len(blob), 400)])
 		}
-		s, err := New(Config{Keys: fixed{t, v}, Constraints: []string{v.Header.Constraint}, Name: v.Header.Name})
+		s, err := New(Config{Keys: vectorKeys{t, v}, Constraints: []string{v.Header.Constraint}, Name: v.Header.Name})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := s.Unseal(t.Context(), blob, unhex(t, v.AdditionalData)); err != nil || !bytes.Equal(got, plain) {
+		if got, err := s.Unseal(t.Context(), blob, decodeHex(t, v.AdditionalData)); err != nil || !bytes.Equal(got, plain) {
 			t.Errorf("vector %d: %d bytes, %v", i, len(got), err)
 		}
 	}
 }
 
-// write makes the blob of a vector, by the description in DESIGN.md.
-func write(t *testing.T, v *vector, plain []byte) []byte {
+// sealVector makes the blob of a vector, by the description in DESIGN.md.
+func sealVector(t *testing.T, v *vector, plain []byte) []byte {
 	t.Helper()
-	key, err := secret.New(unhex(t, v.Key))
+	key, err := secret.New(decodeHex(t, v.Key))
 	if err != nil {
 		t.Fatal(err)
 	}
 	h := v.Header
-	copy(h.salt[:], unhex(t, v.Salt))
+	copy(h.salt[:], decodeHex(t, v.Salt))
 	header := h.marshal()
-	box, err := newBox(key, header, unhex(t, v.AdditionalData))
+	box, err := newBox(key, header, decodeHex(t, v.AdditionalData))
 	if err != nil {
 		t.Fatal(err)
 	}
