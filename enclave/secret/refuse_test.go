@@ -20,8 +20,8 @@ import (
 // material is the secret that no output may contain in any encoding.
 var material = []byte("TOP-SECRET-material-0123456789-!")
 
-// leaks reports how text contains the secret, "" if it does not.
-func leaks(text string) string {
+// findLeak reports how text contains the secret, "" if it does not.
+func findLeak(text string) string {
 	decimal := strings.Trim(fmt.Sprint(material[:4]), "[]")
 	for name, form := range map[string]string{
 		"raw": string(material[:8]), "hex": hex.EncodeToString(material[:8]), "decimal": decimal,
@@ -42,7 +42,7 @@ func TestLeaksDetects(t *testing.T) {
 		string(material), fmt.Sprint(material), fmt.Sprintf("%x", material), fmt.Sprintf("%X", material),
 		fmt.Sprintf("%#v", material), base64.StdEncoding.EncodeToString(material),
 	} {
-		if leaks(text) == "" {
+		if findLeak(text) == "" {
 			t.Errorf("the detector misses %.20q", text)
 		}
 	}
@@ -57,7 +57,7 @@ type holder struct {
 	Any        any
 }
 
-func shapes(t *testing.T) map[string]any {
+func valuesWithKey(t *testing.T) map[string]any {
 	k := mustNew(t, material)
 	return map[string]any{
 		"key": k, "pointer": &k, "slice": []Key{k}, "map": map[string]Key{"k": k}, "any": []any{k},
@@ -68,11 +68,11 @@ func shapes(t *testing.T) map[string]any {
 
 func TestEveryVerbRefuses(t *testing.T) {
 	ran := 0
-	for name, v := range shapes(t) {
+	for name, v := range valuesWithKey(t) {
 		for verb := 'A'; verb <= 'z'; verb++ {
 			for _, flag := range []string{"", "#", "+", "-", " ", "0", "#+", "# ", "40", ".5"} {
 				format := "%" + flag + string(verb)
-				if how := leaks(fmt.Sprintf(format, v)); how != "" {
+				if how := findLeak(fmt.Sprintf(format, v)); how != "" {
 					t.Errorf("%s printed with %q leaks (%s)", name, format, how)
 				}
 				ran++
@@ -94,7 +94,7 @@ func TestFormatText(t *testing.T) {
 	if k.String() != redacted || k.GoString() != redacted || fmt.Sprint(k) != redacted {
 		t.Error("String or GoString prints something else")
 	}
-	if got := fmt.Errorf("wrapped: %v", k).Error(); leaks(got) != "" {
+	if got := fmt.Errorf("wrapped: %v", k).Error(); findLeak(got) != "" {
 		t.Errorf("in an error: %q", got)
 	}
 }
@@ -124,10 +124,10 @@ func TestEveryMarshallerRefuses(t *testing.T) {
 			if err == nil {
 				t.Errorf("%s encodes a %s", name, shape)
 			}
-			if how := leaks(string(out)); how != "" {
+			if how := findLeak(string(out)); how != "" {
 				t.Errorf("%s of a %s leaks (%s)", name, shape, how)
 			}
-			if how := leaks(fmt.Sprint(err)); how != "" {
+			if how := findLeak(fmt.Sprint(err)); how != "" {
 				t.Errorf("the error of %s of a %s leaks (%s)", name, shape, how)
 			}
 		}
@@ -154,7 +154,7 @@ func TestMarshalMethodsRefuse(t *testing.T) {
 }
 
 func TestLogRefuses(t *testing.T) {
-	for name, v := range shapes(t) {
+	for name, v := range valuesWithKey(t) {
 		var b bytes.Buffer
 		for _, h := range []slog.Handler{slog.NewTextHandler(&b, nil), slog.NewJSONHandler(&b, nil)} {
 			slog.New(h).With("with", v).WithGroup("g").Info("message", "value", v, slog.Any("any", v))
@@ -162,7 +162,7 @@ func TestLogRefuses(t *testing.T) {
 		if b.Len() == 0 {
 			t.Fatal("nothing was logged")
 		}
-		if how := leaks(b.String()); how != "" {
+		if how := findLeak(b.String()); how != "" {
 			t.Errorf("logging a %s leaks (%s)", name, how)
 		}
 	}
