@@ -22,7 +22,7 @@ func TestProviderUpdatesFirmware(t *testing.T) {
 	}
 	var running []*sim.Enclave
 	for _, kind := range []enclave.Kind{enclave.SGX, enclave.TDX, enclave.SNP, enclave.AzureSNP, enclave.AzureTDX} {
-		running = append(running, launch(t, w, "m", sim.Image{Kind: kind, Name: "orders"}))
+		running = append(running, launchEnclave(t, w, "m", sim.Image{Kind: kind, Name: "orders"}))
 	}
 	if _, err := w.UpdateVMFirmware(); err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func TestProviderUpdatesFirmware(t *testing.T) {
 	}
 	for _, old := range running {
 		kind, pinned := old.Image().Kind, old.Image().Constraint()
-		restarted := launch(t, other, "m", old.Image())
+		restarted := launchEnclave(t, other, "m", old.Image())
 		if !satisfies(old, pinned) || !satisfies(restarted, restarted.Image().Constraint()) {
 			t.Errorf("%s: an enclave fails its own constraint", kind)
 		}
@@ -71,7 +71,7 @@ func TestFirmwareArrivesMachineByMachine(t *testing.T) {
 		newest, err := w.UpdateVMFirmware(step.machines...)
 		var got [3]uint16
 		for i, machine := range []string{"a", "b", "c"} {
-			got[i] = launch(t, w, machine, sim.Image{Kind: enclave.TDX, Name: "orders"}).Image().Firmware
+			got[i] = launchEnclave(t, w, machine, sim.Image{Kind: enclave.TDX, Name: "orders"}).Image().Firmware
 		}
 		if err != nil || got != step.want || w.NextVMFirmware() != newest+1 {
 			t.Errorf("%v: firmware %v, want %v; newest %d, next %d, %v", step.machines, got, step.want, newest, w.NextVMFirmware(), err)
@@ -116,7 +116,7 @@ func TestHistoryStaysReadableWithAnyMachineName(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, machine := range machines {
-		if got := launch(t, w, machine, sim.Image{Kind: enclave.TDX, Name: "orders"}).Image().Firmware; got != 1 {
+		if got := launchEnclave(t, w, machine, sim.Image{Kind: enclave.TDX, Name: "orders"}).Image().Firmware; got != 1 {
 			t.Errorf("%s has firmware %d", machine, got)
 		}
 	}

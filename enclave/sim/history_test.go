@@ -39,7 +39,7 @@ func TestWorldsOfAFileShareTheirHistory(t *testing.T) {
 	}
 	status := func(w *sim.World, machine string) attest.Status {
 		t.Helper()
-		return mustVerify(t, w, launch(t, w, machine, images[0])).Claims().TCB.Status
+		return mustVerify(t, w, launchEnclave(t, w, machine, images[0])).Claims().TCB.Status
 	}
 	for _, w := range []*sim.World{one, open()} {
 		if a, b := status(w, "updated"), status(w, "left behind"); a != attest.StatusUpToDate || b != attest.StatusUpToDate {

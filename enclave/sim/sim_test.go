@@ -28,7 +28,7 @@ var (
 
 func newWorld() *sim.World { return sim.NewWorld(seed, func() time.Time { return now }) }
 
-func launch(t *testing.T, w *sim.World, machine string, image sim.Image, options ...sim.MachineOption) *sim.Enclave {
+func launchEnclave(t *testing.T, w *sim.World, machine string, image sim.Image, options ...sim.MachineOption) *sim.Enclave {
 	t.Helper()
 	m, err := w.Machine(machine, options...)
 	if err != nil {
@@ -41,8 +41,8 @@ func launch(t *testing.T, w *sim.World, machine string, image sim.Image, options
 	return e
 }
 
-// verify takes the enclave's evidence through the production verifier.
-func verify(t *testing.T, w *sim.World, e *sim.Enclave) (*attest.Verified, error) {
+// verifyEvidence takes the enclave's evidence through the production verifier.
+func verifyEvidence(t *testing.T, w *sim.World, e *sim.Enclave) (*attest.Verified, error) {
 	t.Helper()
 	raw, err := e.Quote(t.Context(), [64]byte{1, 63: 2})
 	if err != nil {
@@ -65,7 +65,7 @@ func verify(t *testing.T, w *sim.World, e *sim.Enclave) (*attest.Verified, error
 
 func mustVerify(t *testing.T, w *sim.World, e *sim.Enclave) *attest.Verified {
 	t.Helper()
-	v, err := verify(t, w, e)
+	v, err := verifyEvidence(t, w, e)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ var images = []sim.Image{
 func TestEvidence(t *testing.T) {
 	w := newWorld()
 	for _, image := range images {
-		e := launch(t, w, "a", image)
+		e := launchEnclave(t, w, "a", image)
 		c := mustVerify(t, w, e).Claims()
 		if c.Debug != image.Debug || c.ReportData != [64]byte{1, 63: 2} || c.TCB.Status != attest.StatusUpToDate {
 			t.Errorf("%+v: claims = %+v, want the image's debug flag, the report data and a current TCB", image, c)
@@ -153,7 +153,7 @@ func TestConstraint(t *testing.T) {
 		}
 		for _, machine := range []string{"a", "b"} {
 			for _, other := range others {
-				err := c.Check(mustVerify(t, w, launch(t, w, machine, other)), now)
+				err := c.Check(mustVerify(t, w, launchEnclave(t, w, machine, other)), now)
 				same := image.Kind == other.Kind && image.Name == other.Name && image.Version == other.Version && image.Debug == other.Debug
 				if denied, ok := errors.AsType[*policy.Denied](err); same != (err == nil) || (!same && (!ok || len(denied.Failures) == 0)) {
 					t.Errorf("%+v under the constraint of %+v: %v", other, image, err)
@@ -201,33 +201,33 @@ func sealingKey(t *testing.T, e *sim.Enclave, label string) string {
 
 func TestSealingKeys(t *testing.T) {
 	w, app := newWorld(), images[0]
-	key := sealingKey(t, launch(t, w, "a", app), "store")
+	key := sealingKey(t, launchEnclave(t, w, "a", app), "store")
 	newer, debug := app, app
 	newer.Version, debug.Debug = "2", true
 	for name, other := range map[string]string{
-		"machine": sealingKey(t, launch(t, w, "b", app), "store"),
-		"version": sealingKey(t, launch(t, w, "a", newer), "store"),
-		"debug":   sealingKey(t, launch(t, w, "a", debug), "store"),
-		"label":   sealingKey(t, launch(t, w, "a", app), "stor"),
-		"world":   sealingKey(t, launch(t, sim.NewWorld([32]byte{1}, time.Now), "a", app), "store"),
+		"machine": sealingKey(t, launchEnclave(t, w, "b", app), "store"),
+		"version": sealingKey(t, launchEnclave(t, w, "a", newer), "store"),
+		"debug":   sealingKey(t, launchEnclave(t, w, "a", debug), "store"),
+		"label":   sealingKey(t, launchEnclave(t, w, "a", app), "stor"),
+		"world":   sealingKey(t, launchEnclave(t, sim.NewWorld([32]byte{1}, time.Now), "a", app), "store"),
 	} {
 		if other == key {
 			t.Errorf("another %s gets the same key", name)
 		}
 	}
 	for name, same := range map[string]string{
-		"relaunch":       sealingKey(t, launch(t, w, "a", app), "store"),
-		"other process":  sealingKey(t, launch(t, newWorld(), "a", app), "store"),
-		"firmware state": sealingKey(t, launch(t, w, "a", app, sim.OutOfDateTCB()), "store"),
+		"relaunch":       sealingKey(t, launchEnclave(t, w, "a", app), "store"),
+		"other process":  sealingKey(t, launchEnclave(t, newWorld(), "a", app), "store"),
+		"firmware state": sealingKey(t, launchEnclave(t, w, "a", app, sim.OutOfDateTCB()), "store"),
 	} {
 		if same != key {
 			t.Errorf("%s: the key is lost", name)
 		}
 	}
-	if k, err := launch(t, w, "a", images[1]).SealingKey(t.Context(), "x"); !errors.Is(err, enclave.ErrUnsupported) || !k.IsZero() {
+	if k, err := launchEnclave(t, w, "a", images[1]).SealingKey(t.Context(), "x"); !errors.Is(err, enclave.ErrUnsupported) || !k.IsZero() {
 		t.Errorf("a TD seals: %v", err)
 	}
-	if k, err := launch(t, w, "a", app).SealingKey(t.Context(), ""); !errors.Is(err, enclave.ErrLabel) || !k.IsZero() {
+	if k, err := launchEnclave(t, w, "a", app).SealingKey(t.Context(), ""); !errors.Is(err, enclave.ErrLabel) || !k.IsZero() {
 		t.Errorf("empty label: %v", err)
 	}
 }
@@ -246,15 +246,15 @@ func TestMachineStates(t *testing.T) {
 		"family":      {sim.WithFMSPC([6]byte{9}), attest.StatusUpToDate},
 		"processor":   {sim.WithProcessorCA(), attest.StatusUpToDate},
 	} {
-		e := launch(t, w, "m", images[1], c.option)
+		e := launchEnclave(t, w, "m", images[1], c.option)
 		if got := mustVerify(t, w, e).Claims(); got.TCB.Status != c.want || got.Platform.ID() != e.Machine().PlatformID() {
 			t.Errorf("%s: %s, want %s", name, got.TCB.Status, c.want)
 		}
 	}
-	e := launch(t, w, "m", images[0])
+	e := launchEnclave(t, w, "m", images[0])
 	mustVerify(t, w, e)
 	e.Machine().Revoke()
-	_, err := verify(t, w, e)
+	_, err := verifyEvidence(t, w, e)
 	if refusal, ok := errors.AsType[*attest.Error](err); !ok || refusal.Stage != attest.StageRevocation {
 		t.Errorf("revoked machine: %v", err)
 	}
@@ -262,7 +262,7 @@ func TestMachineStates(t *testing.T) {
 
 func TestExpiredCollateral(t *testing.T) {
 	w := newWorld()
-	e := launch(t, w, "a", images[0])
+	e := launchEnclave(t, w, "a", images[0])
 	raw, err := e.Quote(t.Context(), [64]byte{})
 	if err != nil {
 		t.Fatal(err)
@@ -290,7 +290,7 @@ func TestWorldsCreatedInOtherYears(t *testing.T) {
 		w := sim.NewWorld(seed, func() time.Time { return clock })
 		for range 3 { // at birth, and a year and two later
 			for _, image := range images[:2] {
-				if got := mustVerify(t, w, launch(t, w, "a", image)).Claims().TCB.Status; got != attest.StatusUpToDate {
+				if got := mustVerify(t, w, launchEnclave(t, w, "a", image)).Claims().TCB.Status; got != attest.StatusUpToDate {
 					t.Errorf("TCB status at %s = %s, want UpToDate", clock, got)
 				}
 			}
@@ -320,10 +320,10 @@ func TestRefusals(t *testing.T) {
 		}
 	}
 	longest := strings.Repeat("x", sim.MaxField)
-	launch(t, w, "a", sim.Image{Kind: enclave.SGX, Name: longest, Signer: longest, Version: longest})
+	launchEnclave(t, w, "a", sim.Image{Kind: enclave.SGX, Name: longest, Signer: longest, Version: longest})
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	e := launch(t, w, "a", images[0])
+	e := launchEnclave(t, w, "a", images[0])
 	if _, err := e.Quote(ctx, [64]byte{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("Quote: %v", err)
 	}
@@ -336,7 +336,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestClockOfAWorld(t *testing.T) {
-	mustVerify(t, sim.NewWorld(seed, nil), launch(t, sim.NewWorld(seed, nil), "a", images[0]))
+	mustVerify(t, sim.NewWorld(seed, nil), launchEnclave(t, sim.NewWorld(seed, nil), "a", images[0]))
 	asked := 0
 	sim.NewWorld(seed, func() time.Time { asked++; return now })
 	if asked == 0 {
@@ -361,10 +361,10 @@ func TestWorldFile(t *testing.T) {
 	if a.Root().ID() != b.Root().ID() {
 		t.Error("two worlds from one file have different roots")
 	}
-	if sealingKey(t, launch(t, a, "m", images[0]), "x") != sealingKey(t, launch(t, b, "m", images[0]), "x") {
+	if sealingKey(t, launchEnclave(t, a, "m", images[0]), "x") != sealingKey(t, launchEnclave(t, b, "m", images[0]), "x") {
 		t.Error("the same machine has different sealing keys in two worlds from one file")
 	}
-	mustVerify(t, b, launch(t, a, "m", images[1]))
+	mustVerify(t, b, launchEnclave(t, a, "m", images[1]))
 	before, _ := os.ReadFile(path)
 	if w, err := sim.CreateWorld(path); !errors.Is(err, fs.ErrExist) || w != nil {
 		t.Errorf("creating it twice: %v", err)
