@@ -50,5 +50,5 @@ func TestHostCertificateForEarlierFirmware(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.verify(t, raw)
+	f.verifyEvidence(t, raw)
 }

@@ -33,7 +33,7 @@ func TestDeviceTakesFourPagesOfCertificates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.verify(t, raw)
+	f.verifyEvidence(t, raw)
 }
 
 // failingDevice is /dev/sev-guest after Linux has erased its key.

@@ -48,8 +48,8 @@ func newFake(t *testing.T) *fake {
 	return &fake{pki: pki, machine: machine, configfs: true, table: true}
 }
 
-// answer returns a report, and the host's table of certificates.
-func (f *fake) answer(data []byte) (report, table []byte, err error) {
+// makeReport returns a report, and the host's table of certificates.
+func (f *fake) makeReport(data []byte) (report, table []byte, err error) {
 	r := snp.Report{Measurement: [48]byte{1}}
 	copy(r.ReportData[:], data)
 	report, vcek, err := f.machine.ReportSNP(r)
@@ -102,7 +102,7 @@ func (f *fake) Read(name string, limit int) ([]byte, error) {
 	case "generation":
 		out = fmt.Appendf(nil, "%d\n", f.written)
 	case "outblob", "auxblob":
-		report, table, err := f.answer(f.inblob)
+		report, table, err := f.makeReport(f.inblob)
 		if err != nil {
 			return nil, err
 		}
@@ -128,7 +128,7 @@ func (f *fake) Ioctl(name string, request uintptr, buffer []byte, pointers ...ts
 		return syscall.ENOTTY
 	}
 	ext, out, table := pointers[0].To, pointers[1].To, pointers[2].To
-	report, certificates, err := f.answer(ext[:64])
+	report, certificates, err := f.makeReport(ext[:64])
 	if err != nil {
 		return err
 	}
@@ -137,8 +137,8 @@ func (f *fake) Ioctl(name string, request uintptr, buffer []byte, pointers ...ts
 	return nil
 }
 
-// verify takes the guest's evidence through the production verifier.
-func (f *fake) verify(t *testing.T, raw []byte) attest.Claims {
+// verifyEvidence takes the guest's evidence through the production verifier.
+func (f *fake) verifyEvidence(t *testing.T, raw []byte) attest.Claims {
 	t.Helper()
 	v, err := attest.NewVerifier(attest.Config{Root: f.pki.Root()})
 	if err != nil {
@@ -173,7 +173,7 @@ func TestEvidence(t *testing.T) {
 		tee, err := Open(Config{Kernel: f, Endorse: func(_ context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
 			asked++
 			f.table = true
-			_, table, err := f.answer(r.ReportData[:])
+			_, table, err := f.makeReport(r.ReportData[:])
 			leaf, issuer = snp.ParseTable(table, snp.VCEK)
 			return leaf, issuer, err
 		}})
@@ -184,7 +184,7 @@ func TestEvidence(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		if c := f.verify(t, raw); c.ReportData != data || c.TEE != attest.SNP || tee.Kind() != enclave.SNP {
+		if c := f.verifyEvidence(t, raw); c.ReportData != data || c.TEE != attest.SNP || tee.Kind() != enclave.SNP {
 			t.Errorf("%s: claims = %+v, want SEV-SNP with the requested report data", name, c)
 		}
 		if (asked == 1) != (name == "certificates apart") {
@@ -269,5 +269,5 @@ func TestGuestBelowAnSVSM(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.verify(t, raw)
+	f.verifyEvidence(t, raw)
 }
