@@ -23,17 +23,17 @@ func TestOpenSaysWhatIsMissing(t *testing.T) {
 	}{
 		"no driver":      {&fake{}, syscall.ENXIO, []string{"load the module tdx_guest"}},
 		"another TEE":    {&fake{provider: "sev_guest"}, tsm.ErrProvider, []string{"not an Intel TDX guest", "sev_guest"}},
-		"no configfs":    {refuses{guest(), syscall.ENOENT}, syscall.ENOENT, []string{"Linux 6.7", "modprobe tdx_guest"}},
-		"not root":       {refuses{guest(), syscall.EACCES}, syscall.EACCES, []string{"only root"}},
+		"no configfs":    {mkdirFailingKernel{newFakeGuest(), syscall.ENOENT}, syscall.ENOENT, []string{"Linux 6.7", "modprobe tdx_guest"}},
+		"not root":       {mkdirFailingKernel{newFakeGuest(), syscall.EACCES}, syscall.EACCES, []string{"only root"}},
 		"no device":      {&fake{provider: provider.Name, reportErr: &fs.PathError{Path: device, Err: syscall.ENOENT}}, syscall.ENOENT, []string{device, "DeviceAllow="}},
-		"lack of memory": {refuses{guest(), syscall.ENOMEM}, syscall.ENOMEM, nil},
+		"lack of memory": {mkdirFailingKernel{newFakeGuest(), syscall.ENOMEM}, syscall.ENOMEM, nil},
 	} {
 		tee, err := OpenOn(c.kernel)
 		if tee != nil {
 			t.Errorf("%s: opened", name)
 		}
-		says(t, name, err, enclave.ErrUnsupported, c.words...)
-		says(t, name, err, c.is)
+		wantErrorWith(t, name, err, enclave.ErrUnsupported, c.words...)
+		wantErrorWith(t, name, err, c.is)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestQuoteFromABusyDevice(t *testing.T) {
 				t.Errorf("%s: Quote: %v, want a quote", c.name, err)
 			}
 			if c.is != nil {
-				says(t, c.name, err, c.is, c.words)
+				wantErrorWith(t, c.name, err, c.is, c.words)
 			}
 			if len(c.fake.entries) != 0 {
 				t.Errorf("%s: %d entries are left", c.name, len(c.fake.entries))
@@ -89,7 +89,7 @@ func TestQuoteFromABusyDevice(t *testing.T) {
 // The device makes one quote at a time. A caller that times out in the queue causes no quote.
 func TestQuotesAreSerialized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := guest()
+		f := newFakeGuest()
 		f.takes = time.Second
 		tee := openFake(t, f)
 		start := time.Now()
@@ -122,7 +122,7 @@ func TestQuotesAreSerialized(t *testing.T) {
 // and the device serves the next one when it is done.
 func TestCancelledQuoteReturnsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := guest()
+		f := newFakeGuest()
 		f.takes = 10 * time.Second
 		tee := openFake(t, f)
 		start := time.Now()

@@ -44,8 +44,8 @@ type fakeEntry struct {
 	inblob     []byte
 }
 
-// guest returns the fake kernel of a working TDX guest.
-func guest() *fake { return &fake{provider: provider.Name} }
+// newFakeGuest returns the fake kernel of a working TDX guest.
+func newFakeGuest() *fake { return &fake{provider: provider.Name} }
 
 func (f *fake) Mkdir(dir string) error {
 	f.mu.Lock()
@@ -110,7 +110,7 @@ func (f *fake) Read(name string, limit int) ([]byte, error) {
 		f.mu.Unlock()
 	case "outblob":
 		var err error
-		if out, err = f.quote(e); err != nil {
+		if out, err = f.makeQuote(e); err != nil {
 			return nil, &fs.PathError{Op: "read", Path: name, Err: err}
 		}
 	default:
@@ -119,8 +119,8 @@ func (f *fake) Read(name string, limit int) ([]byte, error) {
 	return out[:min(len(out), limit)], nil
 }
 
-// quote makes a quote for an entry. The device is slow, and serves one entry at a time.
-func (f *fake) quote(e *fakeEntry) ([]byte, error) {
+// makeQuote makes a quote for an entry. The device is slow, and serves one entry at a time.
+func (f *fake) makeQuote(e *fakeEntry) ([]byte, error) {
 	f.device.Lock()
 	defer f.device.Unlock()
 	time.Sleep(f.takes)
@@ -215,16 +215,18 @@ func openFake(t *testing.T, f *fake) *TEE {
 	return tee
 }
 
-// refuses is a kernel whose Mkdir fails.
-type refuses struct {
+// mkdirFailingKernel is a kernel whose Mkdir fails.
+type mkdirFailingKernel struct {
 	tsm.Kernel
 	err error
 }
 
-func (r refuses) Mkdir(dir string) error { return &fs.PathError{Op: "mkdir", Path: dir, Err: r.err} }
+func (r mkdirFailingKernel) Mkdir(dir string) error {
+	return &fs.PathError{Op: "mkdir", Path: dir, Err: r.err}
+}
 
-// says fails the test unless err is target and has all of the words.
-func says(t *testing.T, name string, err, target error, words ...string) {
+// wantErrorWith fails the test unless err is target and has all of the words.
+func wantErrorWith(t *testing.T, name string, err, target error, words ...string) {
 	t.Helper()
 	if !errors.Is(err, target) {
 		t.Errorf("%s: %v; want %v", name, err, target)

@@ -139,7 +139,7 @@ func TestQuoteWhileRegistersAreExtended(t *testing.T) {
 }
 
 func TestErrorsAndZeroValue(t *testing.T) {
-	f := guest()
+	f := newFakeGuest()
 	f.errs = []error{syscall.ENOMEM}
 	tee := openFake(t, f)
 	if quote, err := tee.Quote(t.Context(), [64]byte{}); !errors.Is(err, syscall.ENOMEM) || quote != nil {
@@ -158,7 +158,7 @@ func TestErrorsAndZeroValue(t *testing.T) {
 }
 
 func TestNoSealingKey(t *testing.T) {
-	tee := openFake(t, guest())
+	tee := openFake(t, newFakeGuest())
 	if key, err := tee.SealingKey(t.Context(), "x"); !errors.Is(err, enclave.ErrUnsupported) || !key.IsZero() {
 		t.Errorf("SealingKey: %v, want ErrUnsupported", err)
 	}
