@@ -21,9 +21,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// shop returns an enclave app that counts each customer's orders. Its keys come from the key service, and collateral from a
+// newShopHandler returns an enclave app that counts each customer's orders. Its keys come from the key service, and collateral from a
 // pcs.Source.
-func shop(ctx context.Context, tee enclave.TEE, collateral func(context.Context, []byte) (*attest.Collateral, error), dir string, letters, data secret.Key) (http.Handler, error) {
+func newShopHandler(ctx context.Context, tee enclave.TEE, collateral func(context.Context, []byte) (*attest.Collateral, error), dir string, letters, data secret.Key) (http.Handler, error) {
 	identity, err := mail.NewIdentity(letters)
 	if err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func shop(ctx context.Context, tee enclave.TEE, collateral func(context.Context,
 	if err != nil {
 		return nil, err
 	}
-	box, err := mailbox.New(mailbox.Config{Identity: identity, Store: store, Topics: map[string]mailbox.Topic{"orders": {Handle: order}}})
+	box, err := mailbox.New(mailbox.Config{Identity: identity, Store: store, Topics: map[string]mailbox.Topic{"orders": {Handle: handleOrder}}})
 	if err != nil {
 		return nil, err
 	}
@@ -44,8 +44,8 @@ func shop(ctx context.Context, tee enclave.TEE, collateral func(context.Context,
 	return webhost.New(webhost.Config{Attestation: source, Mailbox: box, Origins: []string{"https://shop.example.org"}})
 }
 
-// order runs in the transaction that takes the message: the order is counted once, and answered.
-func order(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
+// handleOrder runs in the transaction that takes the message: the order is counted once, and answered.
+func handleOrder(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 	if len(l.Body) == 0 {
 		return &mailbox.Refusal{Text: "say what you want"}
 	}
@@ -83,7 +83,7 @@ func Example() {
 	try(err)
 	data, err := secret.Random(32)
 	try(err)
-	app, err := shop(ctx, tee, world.Collateral, dir, letters, data)
+	app, err := newShopHandler(ctx, tee, world.Collateral, dir, letters, data)
 	try(err)
 	mux := http.NewServeMux()
 	mux.Handle("/enclave/", app)

@@ -54,7 +54,7 @@ func (b *box) Poll(_ context.Context, _ io.Reader, out io.Writer) error {
 	return errors.New("the store failed")
 }
 
-func host(t testing.TB, cfg webhost.Config) *webhost.Host {
+func newTestHost(t testing.TB, cfg webhost.Config) *webhost.Host {
 	t.Helper()
 	h, err := webhost.New(cfg)
 	if err != nil {
@@ -63,7 +63,7 @@ func host(t testing.TB, cfg webhost.Config) *webhost.Host {
 	return h
 }
 
-func source(t testing.TB, collateral func(context.Context, []byte) (*attest.Collateral, error)) *attested.Source {
+func newTestSource(t testing.TB, collateral func(context.Context, []byte) (*attest.Collateral, error)) *attested.Source {
 	t.Helper()
 	w := sim.NewWorld([32]byte{1}, func() time.Time { return time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC) })
 	m, err := w.Machine("m")
@@ -84,8 +84,8 @@ func source(t testing.TB, collateral func(context.Context, []byte) (*attest.Coll
 	return s
 }
 
-// code returns the code of a problem document, or "" for any other response.
-func code(r *httptest.ResponseRecorder) webhost.Code {
+// problemCode returns the code of a problem document, or "" for any other response.
+func problemCode(r *httptest.ResponseRecorder) webhost.Code {
 	var p struct{ Code webhost.Code }
 	if r.Header().Get("Content-Type") != "application/problem+json" || json.Unmarshal(r.Body.Bytes(), &p) != nil {
 		return ""
@@ -93,7 +93,7 @@ func code(r *httptest.ResponseRecorder) webhost.Code {
 	return p.Code
 }
 
-func ask(h http.Handler, method, url, body string) *httptest.ResponseRecorder {
+func sendRequest(h http.Handler, method, url, body string) *httptest.ResponseRecorder {
 	out := httptest.NewRecorder()
 	h.ServeHTTP(out, httptest.NewRequest(method, url, strings.NewReader(body)))
 	return out
@@ -101,7 +101,7 @@ func ask(h http.Handler, method, url, body string) *httptest.ResponseRecorder {
 
 func TestRoutes(t *testing.T) {
 	t.Parallel()
-	h := host(t, webhost.Config{Attestation: source(t, nil), Mailbox: new(box)})
+	h := newTestHost(t, webhost.Config{Attestation: newTestSource(t, nil), Mailbox: new(box)})
 	for _, tc := range []struct {
 		method, url string
 		status      int
@@ -112,9 +112,9 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/x/openapi.json", 200, ""}, {"GET", "/x/readyz", 200, ""}, {"POST", "/x/deliver", 200, ""}, {"POST", "/attestation", 405, webhost.CodeMethod},
 		{"GET", "/deliver", 405, webhost.CodeMethod}, {"PUT", "/poll", 405, webhost.CodeMethod}, {"GET", "/", 404, webhost.CodeNotFound}, {"GET", "/other", 404, webhost.CodeNotFound},
 	} {
-		r := ask(h, tc.method, tc.url, "letter")
+		r := sendRequest(h, tc.method, tc.url, "letter")
 		switch {
-		case r.Code != tc.status || code(r) != tc.code:
+		case r.Code != tc.status || problemCode(r) != tc.code:
 			t.Errorf("%s %s = %d %s, want %d with the code %q", tc.method, tc.url, r.Code, r.Body, tc.status, tc.code)
 		case r.Header().Get("Cache-Control") != "no-store":
 			t.Errorf("%s %s: headers = %v, want Cache-Control: no-store", tc.method, tc.url, r.Header())
@@ -122,14 +122,14 @@ func TestRoutes(t *testing.T) {
 			t.Errorf("%s %s: headers = %v, want Allow", tc.method, tc.url, r.Header())
 		}
 	}
-	if r := ask(host(t, webhost.Config{Mailbox: new(box)}), "GET", "/attestation", ""); r.Code != 404 {
+	if r := sendRequest(newTestHost(t, webhost.Config{Mailbox: new(box)}), "GET", "/attestation", ""); r.Code != 404 {
 		t.Errorf("an app without evidence: %d", r.Code)
 	}
-	if r := ask(host(t, webhost.Config{Mailbox: new(box), Ready: func() error { return errors.New("no database") }}), "GET", "/readyz", ""); r.Code != 503 || !strings.Contains(r.Body.String(), "no database") {
+	if r := sendRequest(newTestHost(t, webhost.Config{Mailbox: new(box), Ready: func() error { return errors.New("no database") }}), "GET", "/readyz", ""); r.Code != 503 || !strings.Contains(r.Body.String(), "no database") {
 		t.Errorf("an app without its database: %d %s", r.Code, r.Body)
 	}
-	broken := source(t, func(context.Context, []byte) (*attest.Collateral, error) { return nil, errors.New("10.0.0.7 is down") })
-	if r := ask(host(t, webhost.Config{Attestation: broken}), "GET", "/attestation", ""); code(r) != webhost.CodeUnavailable || strings.Contains(r.Body.String(), "10.0") {
+	broken := newTestSource(t, func(context.Context, []byte) (*attest.Collateral, error) { return nil, errors.New("10.0.0.7 is down") })
+	if r := sendRequest(newTestHost(t, webhost.Config{Attestation: broken}), "GET", "/attestation", ""); problemCode(r) != webhost.CodeUnavailable || strings.Contains(r.Body.String(), "10.0") {
 		t.Errorf("no collateral: %d %s", r.Code, r.Body)
 	}
 	for _, cfg := range []webhost.Config{{}, {Mailbox: new(box), Origins: []string{"shop.example.org"}}} {
@@ -142,8 +142,8 @@ func TestRoutes(t *testing.T) {
 // The OpenAPI document describes the existing routes, and all problem codes.
 func TestOpenAPIDocument(t *testing.T) {
 	t.Parallel()
-	h := host(t, webhost.Config{Attestation: source(t, nil), Mailbox: new(box)})
-	raw := ask(h, "GET", "/openapi.json", "").Body.Bytes()
+	h := newTestHost(t, webhost.Config{Attestation: newTestSource(t, nil), Mailbox: new(box)})
+	raw := sendRequest(h, "GET", "/openapi.json", "").Body.Bytes()
 	var doc struct{ Paths map[string]map[string]any }
 	if err := json.Unmarshal(raw, &doc); err != nil || len(doc.Paths) != 5 {
 		t.Fatalf("%d paths, %v", len(doc.Paths), err)
@@ -153,7 +153,7 @@ func TestOpenAPIDocument(t *testing.T) {
 			if path == "/poll" { // the fake's Poll always fails
 				continue
 			}
-			if r := ask(h, strings.ToUpper(method), path, ""); r.Code != 200 {
+			if r := sendRequest(h, strings.ToUpper(method), path, ""); r.Code != 200 {
 				t.Errorf("%s %s: status %d, want 200", method, path, r.Code)
 			}
 		}
@@ -177,18 +177,18 @@ func TestProblems(t *testing.T) {
 		{fmt.Errorf("%w: %w", mailbox.ErrUnavailable, os.ErrDeadlineExceeded), webhost.CodeUnavailable}, {mailbox.ErrBusy, webhost.CodeBusy},
 		{errors.New("secret"), webhost.CodeInternal},
 	} {
-		r := ask(host(t, webhost.Config{Mailbox: &box{err: tc.err}}), "POST", "/deliver", "x")
-		if code(r) != tc.code || strings.Contains(r.Body.String(), "secret") {
+		r := sendRequest(newTestHost(t, webhost.Config{Mailbox: &box{err: tc.err}}), "POST", "/deliver", "x")
+		if problemCode(r) != tc.code || strings.Contains(r.Body.String(), "secret") {
 			t.Errorf("%v gave %d %s, want the code %s without internal details", tc.err, r.Code, r.Body, tc.code)
 		}
 	}
-	h := host(t, webhost.Config{Mailbox: new(box), Limits: webhost.Limits{Letter: 3}})
-	if r := ask(h, "POST", "/deliver", "four"); code(r) != webhost.CodeTooLarge {
+	h := newTestHost(t, webhost.Config{Mailbox: new(box), Limits: webhost.Limits{Letter: 3}})
+	if r := sendRequest(h, "POST", "/deliver", "four"); problemCode(r) != webhost.CodeTooLarge {
 		t.Errorf("a declared size: %d %s", r.Code, r.Body)
 	}
 	out := httptest.NewRecorder()
 	h.ServeHTTP(out, httptest.NewRequest("POST", "/deliver", io.MultiReader(strings.NewReader("four")))) // of unknown size
-	if code(out) != webhost.CodeTooLarge {
+	if problemCode(out) != webhost.CodeTooLarge {
 		t.Errorf("an undeclared size: %d %s", out.Code, out.Body)
 	}
 	defer func() {
@@ -196,17 +196,17 @@ func TestProblems(t *testing.T) {
 			t.Errorf("an answer that breaks off ends as if it were whole: %v", r)
 		}
 	}()
-	ask(h, "POST", "/poll", "")
+	sendRequest(h, "POST", "/poll", "")
 }
 
 func TestTooManyAtOnce(t *testing.T) {
 	t.Parallel()
 	b := &box{entered: make(chan struct{}), leave: make(chan struct{})}
-	h := host(t, webhost.Config{Mailbox: b, Limits: webhost.Limits{Deliveries: 1}})
+	h := newTestHost(t, webhost.Config{Mailbox: b, Limits: webhost.Limits{Deliveries: 1}})
 	first := make(chan int)
-	go func() { first <- ask(h, "POST", "/deliver", "x").Code }()
+	go func() { first <- sendRequest(h, "POST", "/deliver", "x").Code }()
 	<-b.entered
-	if r := ask(h, "POST", "/deliver", "x"); code(r) != webhost.CodeBusy || r.Header().Get("Retry-After") == "" {
+	if r := sendRequest(h, "POST", "/deliver", "x"); problemCode(r) != webhost.CodeBusy || r.Header().Get("Retry-After") == "" {
 		t.Errorf("a second message: %d %s", r.Code, r.Body)
 	}
 	close(b.leave)
@@ -220,8 +220,8 @@ func TestTooManyAtOnce(t *testing.T) {
 func TestSlowCallersEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		h := host(t, webhost.Config{Mailbox: new(box), Limits: webhost.Limits{Grace: 5 * time.Second, Rate: 1000}})
-		l := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
+		h := newTestHost(t, webhost.Config{Mailbox: new(box), Limits: webhost.Limits{Grace: 5 * time.Second, Rate: 1000}})
+		l := &pipeListener{conns: make(chan net.Conn), done: make(chan struct{})}
 		server := &http.Server{Handler: h}
 		go func() { _ = server.Serve(l) }()
 		defer func() {
@@ -248,12 +248,12 @@ func TestSlowCallersEnd(t *testing.T) {
 	})
 }
 
-type pipes struct {
+type pipeListener struct {
 	conns chan net.Conn
 	done  chan struct{}
 }
 
-func (l *pipes) Accept() (net.Conn, error) {
+func (l *pipeListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.conns:
 		return c, nil
@@ -262,7 +262,7 @@ func (l *pipes) Accept() (net.Conn, error) {
 	}
 }
 
-func (l *pipes) Close() error {
+func (l *pipeListener) Close() error {
 	select {
 	case <-l.done:
 	default:
@@ -271,4 +271,4 @@ func (l *pipes) Close() error {
 	return nil
 }
 
-func (l *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
+func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }

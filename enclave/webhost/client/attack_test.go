@@ -26,17 +26,17 @@ type message struct {
 	body []byte
 }
 
-// pass sends a request on as an honest host does, and returns the answer.
-func pass(next http.Handler, m message) *httptest.ResponseRecorder {
+// forwardRequest sends a request on as an honest host does, and returns the answer.
+func forwardRequest(next http.Handler, m message) *httptest.ResponseRecorder {
 	out := httptest.NewRecorder()
 	next.ServeHTTP(out, httptest.NewRequest(http.MethodPost, "/"+m.path, bytes.NewReader(m.body)))
 	return out
 }
 
-// tap makes the host record all messages, and pass their responses through change, unless that is nil.
-func (w *world) tap(change func(m message, answer []byte) []byte) *[]message {
+// tapTraffic makes the host record all messages, and pass their responses through change, unless that is nil.
+func (w *world) tapTraffic(change func(m message, answer []byte) []byte) *[]message {
 	seen := new([]message)
-	w.hostile(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
+	w.setProxy(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPost {
 			next.ServeHTTP(out, r)
 			return
@@ -45,9 +45,9 @@ func (w *world) tap(change func(m message, answer []byte) []byte) *[]message {
 		if err != nil {
 			w.t.Error(err)
 		}
-		m := message{path(r), body}
+		m := message{routeOf(r), body}
 		*seen = append(*seen, m)
-		got := pass(next, m)
+		got := forwardRequest(next, m)
 		answer := got.Body.Bytes()
 		if change != nil {
 			answer = change(m, answer)
@@ -61,8 +61,8 @@ func (w *world) tap(change func(m message, answer []byte) []byte) *[]message {
 func TestHostShowsAnotherKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	own := must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
-	spy := w.source(w.launch(sim.App("spy")), own)
+	own := mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
+	spy := w.newSource(w.launchEnclave(sim.App("spy")), own)
 	record := func(query string) []byte {
 		out := httptest.NewRecorder()
 		w.host.ServeHTTP(out, httptest.NewRequest(http.MethodGet, "/attestation"+query, nil))
@@ -75,7 +75,7 @@ func TestHostShowsAnotherKey(t *testing.T) {
 			t.Fatal(err)
 		}
 		d[member] = value
-		return must[[]byte](t)(json.Marshal(d))
+		return mustGet[[]byte](t)(json.Marshal(d))
 	}
 	denied := func(err error) bool { _, ok := errors.AsType[*policy.Denied](err); return ok }
 	is := func(want error) func(error) bool { return func(err error) bool { return errors.Is(err, want) } }
@@ -84,7 +84,7 @@ func TestHostShowsAnotherKey(t *testing.T) {
 		want  func(error) bool
 	}{
 		"of an enclave of its own, for this challenge": {func(_ http.Handler, out http.ResponseWriter, r *http.Request) {
-			must[*webhost.Host](t)(webhost.New(webhost.Config{Attestation: spy})).ServeHTTP(out, r)
+			mustGet[*webhost.Host](t)(webhost.New(webhost.Config{Attestation: spy})).ServeHTTP(out, r)
 		}, denied},
 		"beside genuine evidence": {func(honest http.Handler, out http.ResponseWriter, r *http.Request) {
 			got := httptest.NewRecorder()
@@ -96,24 +96,24 @@ func TestHostShowsAnotherKey(t *testing.T) {
 		"with nothing":                         {func(http.Handler, http.ResponseWriter, *http.Request) {}, is(attested.ErrDocument)},
 	} {
 		sealed := 0
-		w.hostile(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
-			if path(r) == "attestation" {
+		w.setProxy(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
+			if routeOf(r) == "attestation" {
 				tc.serve(next, out, r)
 				return
 			}
 			sealed++
 			next.ServeHTTP(out, r)
 		})
-		if _, err := w.user(nil, nil).Call(t.Context(), "echo", []byte("secret")); !tc.want(err) || sealed > 0 {
+		if _, err := w.newUser(nil, nil).Call(t.Context(), "echo", []byte("secret")); !tc.want(err) || sealed > 0 {
 			t.Errorf("%s: %v, and %d messages were sent", name, err, sealed)
 		}
 	}
 	// The evidence is genuine, but the client has already seen a later TCB evaluation.
-	w.hostile(nil)
-	ada := w.user(nil, nil)
-	w.call(ada, "x")
+	w.setProxy(nil)
+	ada := w.newUser(nil, nil)
+	w.checkEcho(ada, "x")
 	later := bytes.Replace(ada.state, []byte(`"evaluation": `), []byte(`"evaluation": 9`), 1)
-	if _, err := w.user(ada.sender, later).Connect(t.Context()); !errors.Is(err, client.ErrCollateral) {
+	if _, err := w.newUser(ada.sender, later).Connect(t.Context()); !errors.Is(err, client.ErrCollateral) {
 		t.Errorf("older collateral: %v", err)
 	}
 }
@@ -122,8 +122,8 @@ func TestHostShowsAnotherKey(t *testing.T) {
 func TestHostPlaysWithLetters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	seen := w.tap(nil)
-	ada, bob := w.user(nil, nil), w.user(nil, nil)
+	seen := w.tapTraffic(nil)
+	ada, bob := w.newUser(nil, nil), w.newUser(nil, nil)
 	for _, body := range []string{"1", "2", "3"} {
 		if _, err := ada.Send(t.Context(), "later", []byte(body)); err != nil {
 			t.Fatal(err)
@@ -134,25 +134,25 @@ func TestHostPlaysWithLetters(t *testing.T) {
 	}
 	letters := *seen
 	if len(letters) != 4 {
-		t.Fatalf("%d letters", len(letters))
+		t.Fatalf("the host recorded %d messages, want 4", len(letters))
 	}
 	a, b := letters[0].body, letters[3].body
 	for name, m := range map[string]message{
 		"cut": {"deliver", a[:len(a)-1]}, "cut to its key": {"deliver", a[:36]}, "joined": {"deliver", append(bytes.Clone(a), b...)},
 		"the head of one on another": {"deliver", append(bytes.Clone(a[:36]), b[36:]...)}, "to another resource": {"poll", a}, "changed": {"deliver", append([]byte{3, 2}, a[2:]...)},
 	} {
-		if got := pass(w.host, m); got.Code != http.StatusBadRequest {
+		if got := forwardRequest(w.host, m); got.Code != http.StatusBadRequest {
 			t.Errorf("%s: status %d", name, got.Code)
 		}
 	}
 	for range 2 { // replayed: their sender would learn that they were taken before
 		for _, m := range letters {
-			pass(w.host, m)
+			forwardRequest(w.host, m)
 		}
 	}
 	var got []byte
 	for range 4 {
-		l := must[*mailbox.Letter](t)(w.box.Next(t.Context()))
+		l := mustGet[*mailbox.Letter](t)(w.box.Next(t.Context()))
 		got = append(got, l.Body...)
 		if err := l.Acknowledge(t.Context(), nil); err != nil {
 			t.Fatal(err)
@@ -164,7 +164,7 @@ func TestHostPlaysWithLetters(t *testing.T) {
 	if _, err := ada.Send(t.Context(), "later", []byte("4")); err != nil {
 		t.Fatal(err)
 	}
-	if l := must[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Body) != "4" {
+	if l := mustGet[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Body) != "4" {
 		t.Errorf("something else came before the fourth message: %q", l.Body)
 	}
 }
@@ -173,11 +173,11 @@ func TestHostPlaysWithLetters(t *testing.T) {
 func TestHostHoldsALetterBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
-	w.call(ada, "x")
+	ada := w.newUser(nil, nil)
+	w.checkEcho(ada, "x")
 	var held message
-	w.hostile(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
-		if path(r) == "deliver" && held.body == nil {
+	w.setProxy(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
+		if routeOf(r) == "deliver" && held.body == nil {
 			body, err := io.ReadAll(r.Body)
 			if err != nil {
 				t.Error(err)
@@ -194,12 +194,12 @@ func TestHostHoldsALetterBack(t *testing.T) {
 	if taken, err := ada.Taken(t.Context(), "later"); taken || err != nil {
 		t.Fatalf("Taken = %v, %v; want false", taken, err)
 	}
-	pass(w.host, held)
+	forwardRequest(w.host, held)
 	if _, err := ada.Send(t.Context(), "later", []byte("keep")); err != nil {
 		t.Fatal(err)
 	}
-	pass(w.host, held)
-	if l := must[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Body) != "keep" {
+	forwardRequest(w.host, held)
+	if l := mustGet[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Body) != "keep" {
 		t.Errorf("the app got what its sender had given up: %q", l.Body)
 	}
 }
@@ -209,22 +209,22 @@ func TestHostForgesAnswers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	var earlier []byte
-	w.tap(func(_ message, answer []byte) []byte { earlier = answer; return answer })
-	w.call(w.user(nil, nil), "somebody else's")
-	own := must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
-	stranger := must[*mail.Sender](t)(mail.NewRandomSender())
-	letter, _, err := stranger.Seal(own.Recipient(), nil, mail.NewHeading("t"), nil)
+	w.tapTraffic(func(_ message, answer []byte) []byte { earlier = answer; return answer })
+	w.checkEcho(w.newUser(nil, nil), "somebody else's")
+	own := mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
+	otherSender := mustGet[*mail.Sender](t)(mail.NewRandomSender())
+	letter, _, err := otherSender.Seal(own.Recipient(), nil, mail.NewHeading("t"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := must[*mail.Letter](t)(own.OpenLetter(bytes.NewReader(letter), nil))
-	forged := must[[]byte](t)(l.ReturnAddress().Seal(nil, 1, []byte("\x00\x00\x00\x01\xa0")))
+	l := mustGet[*mail.Letter](t)(own.OpenLetter(bytes.NewReader(letter), nil))
+	forged := mustGet[[]byte](t)(l.ReturnAddress().Seal(nil, 1, []byte("\x00\x00\x00\x01\xa0")))
 	for name, change := range map[string]func(answer []byte) []byte{
 		"an earlier one": func([]byte) []byte { return earlier }, "one of its own": func([]byte) []byte { return forged }, "none": func([]byte) []byte { return nil },
 		"half": func(a []byte) []byte { return a[:len(a)/2] }, "a changed one": func(a []byte) []byte { a[len(a)-1] ^= 1; return a },
 	} {
-		ada := w.user(nil, nil)
-		w.tap(func(m message, answer []byte) []byte {
+		ada := w.newUser(nil, nil)
+		w.tapTraffic(func(m message, answer []byte) []byte {
 			if m.path == "deliver" {
 				return change(answer)
 			}
@@ -233,11 +233,11 @@ func TestHostForgesAnswers(t *testing.T) {
 		if _, err := ada.Send(t.Context(), "echo", []byte("x")); !errors.Is(err, client.ErrUnknown) {
 			t.Errorf("%s: Send = %v, want ErrUnknown", name, err)
 		}
-		w.hostile(nil)
+		w.setProxy(nil)
 		if taken, err := ada.Taken(t.Context(), "echo"); err != nil || !taken {
 			t.Errorf("%s: the message was taken, and the client finds out %v, %v", name, taken, err)
 		}
-		post := must[*client.Post](t)(ada.Next(t.Context()))
+		post := mustGet[*client.Post](t)(ada.Next(t.Context()))
 		if string(post.Body) != "x" {
 			t.Errorf("%s: the genuine response = %q, want \"x\"", name, post.Body)
 		}
@@ -250,8 +250,8 @@ func TestHostCutsStreams(t *testing.T) {
 	w := newWorld(t)
 	const size = 1 << 20
 	for name, keep := range map[string]int{"between two chunks": 4 + 32 + 5*(64<<10+16), "within one": 500_000} {
-		w.tap(func(_ message, answer []byte) []byte { return answer[:min(keep, len(answer))] })
-		back, err := w.user(nil, nil).Stream(t.Context(), "count", io.NewSectionReader(zeroAt{}, 0, size))
+		w.tapTraffic(func(_ message, answer []byte) []byte { return answer[:min(keep, len(answer))] })
+		back, err := w.newUser(nil, nil).Stream(t.Context(), "count", io.NewSectionReader(zeroAt{}, 0, size))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -267,9 +267,9 @@ func TestHostCutsStreams(t *testing.T) {
 func TestHostDropsAStreamedAnswer(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
-	w.stream(ada, 1)
-	w.hostile(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
+	ada := w.newUser(nil, nil)
+	w.checkStream(ada, 1)
+	w.setProxy(func(next http.Handler, out http.ResponseWriter, r *http.Request) {
 		letter, _ := io.ReadAll(r.Body)
 		for _, to := range []http.ResponseWriter{httptest.NewRecorder(), out} {
 			r.Body = io.NopCloser(bytes.NewReader(letter))
@@ -284,24 +284,24 @@ func TestHostDropsAStreamedAnswer(t *testing.T) {
 	if n, err := io.Copy(io.Discard, back); !errors.Is(err, client.ErrAnswerLost) {
 		t.Errorf("%d bytes of 1000 came back: %v", n, err)
 	}
-	w.hostile(nil)
-	w.stream(ada, 5)
+	w.setProxy(nil)
+	w.checkStream(ada, 5)
 }
 
 // Clients detect a rollback of the app's store with their next message or poll, even after their own restart.
 func TestHostPutsTheStoreBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	writer, reader := w.user(nil, nil), w.user(nil, nil)
-	w.call(writer, "1")
-	w.call(reader, "1")
+	writer, reader := w.newUser(nil, nil), w.newUser(nil, nil)
+	w.checkEcho(writer, "1")
+	w.checkEcho(reader, "1")
 	old := w.files.Clone()
 	if _, err := writer.Send(t.Context(), "later", []byte("2")); err != nil {
 		t.Fatal(err)
 	}
-	w.call(reader, "2")
-	w.restart(old)
-	writer, reader = w.again(writer), w.again(reader)
+	w.checkEcho(reader, "2")
+	w.restartOn(old)
+	writer, reader = w.restartUser(writer), w.restartUser(reader)
 	if _, err := writer.Send(t.Context(), "later", []byte("3")); !errors.Is(err, client.ErrRolledBack) {
 		t.Errorf("Send after the rollback = %v, want ErrRolledBack", err)
 	}
@@ -311,19 +311,19 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 	if err := reader.Resume(t.Context(), "echo"); err != nil {
 		t.Fatal(err)
 	}
-	w.call(reader, "3")
+	w.checkEcho(reader, "3")
 }
 
 // A client detects that its own state is outdated, as after a restore from a backup, or when it runs twice.
 func TestRolledBackClientStateIsDetected(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
-	w.call(ada, "1")
+	ada := w.newUser(nil, nil)
+	w.checkEcho(ada, "1")
 	old := ada.state
-	w.call(ada, "2")
-	w.call(ada, "3")
-	twin := w.user(ada.sender, old)
+	w.checkEcho(ada, "2")
+	w.checkEcho(ada, "3")
+	twin := w.newUser(ada.sender, old)
 	if _, err := twin.Next(t.Context()); !errors.Is(err, client.ErrMissed) {
 		t.Errorf("Next with an outdated state = %v, want ErrMissed", err)
 	}
@@ -333,7 +333,7 @@ func TestRolledBackClientStateIsDetected(t *testing.T) {
 	if err := twin.Resume(t.Context(), "echo"); err != nil {
 		t.Fatal(err)
 	}
-	w.call(twin, "4")
+	w.checkEcho(twin, "4")
 }
 
 // A sender that has its key but has lost its state continues after Recall, and still detects a later rollback of the app's
@@ -341,19 +341,19 @@ func TestRolledBackClientStateIsDetected(t *testing.T) {
 func TestStateIsLost(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
-	w.call(ada, "1")
+	ada := w.newUser(nil, nil)
+	w.checkEcho(ada, "1")
 	if _, err := ada.Send(t.Context(), "later", []byte("2")); err != nil {
 		t.Fatal(err)
 	}
 	old := w.files.Clone()
-	moved := w.user(ada.sender, nil)
+	moved := w.newUser(ada.sender, nil)
 	if err := moved.Recall(t.Context(), "echo"); err != nil {
 		t.Fatal(err)
 	}
-	w.call(moved, "3")
-	w.restart(old)
-	moved = w.again(moved)
+	w.checkEcho(moved, "3")
+	w.restartOn(old)
+	moved = w.restartUser(moved)
 	if err := moved.Recall(t.Context(), "later"); err != nil { // the client has no state for this topic yet
 		t.Fatal(err)
 	}

@@ -27,42 +27,42 @@ import (
 func TestCallsAndPosts(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
-	w.call(ada, "one")
-	w.call(ada, "two")
+	ada := w.newUser(nil, nil)
+	w.checkEcho(ada, "one")
+	w.checkEcho(ada, "two")
 	if _, err := ada.Call(t.Context(), "deny", nil); !isRefused(err, wire.Refused) || !strings.Contains(err.Error(), "not today") {
 		t.Errorf("a refusal: %v", err)
 	}
 	if _, err := ada.Send(t.Context(), "nothing", nil); !isRefused(err, wire.NoTopic) {
 		t.Errorf("no topic: %v", err)
 	}
-	routed := must[*client.Client](t)(client.New(w.config(func(c *client.Config) { c.Envelope = []byte("floor 2") })))
+	routed := mustGet[*client.Client](t)(client.New(w.clientConfig(func(c *client.Config) { c.Envelope = []byte("floor 2") })))
 	if _, err := routed.Send(t.Context(), "later", nil); err != nil {
 		t.Fatal(err)
 	}
-	if l := must[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Envelope) != "floor 2" {
+	if l := mustGet[*mailbox.Letter](t)(w.box.Next(t.Context())); string(l.Envelope) != "floor 2" {
 		t.Errorf("envelope %q", l.Envelope)
 	}
-	id := must[mail.LetterID](t)(ada.Send(t.Context(), "later", []byte("a question")))
-	l := must[*mailbox.Letter](t)(w.box.Next(t.Context()))
+	id := mustGet[mail.LetterID](t)(ada.Send(t.Context(), "later", []byte("a question")))
+	l := mustGet[*mailbox.Letter](t)(w.box.Next(t.Context()))
 	if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error { return tx.Answer(l, []byte("an answer")) }); err != nil {
 		t.Fatal(err)
 	}
 	// Both sides are started again before the answer is fetched.
-	w.restart(w.files.Clone())
-	ada = w.again(ada)
-	post := must[*client.Post](t)(ada.Next(t.Context()))
+	w.restartOn(w.files.Clone())
+	ada = w.restartUser(ada)
+	post := mustGet[*client.Post](t)(ada.Next(t.Context()))
 	if string(post.Body) != "an answer" || post.Answers != id || post.Topic != "later" {
 		t.Errorf("Next = %+v, want \"an answer\" to the message on the topic later", post)
 	}
-	again := w.again(ada) // before Done
-	if post = must[*client.Post](t)(again.Next(t.Context())); string(post.Body) != "an answer" {
+	again := w.restartUser(ada) // before Done
+	if post = mustGet[*client.Post](t)(again.Next(t.Context())); string(post.Body) != "an answer" {
 		t.Errorf("after a restart: %+v", post)
 	}
 	if err := post.Done(); err != nil {
 		t.Fatal(err)
 	}
-	w.call(w.again(again), "three")
+	w.checkEcho(w.restartUser(again), "three")
 }
 
 func isRefused(err error, code wire.Code) bool {
@@ -74,7 +74,7 @@ func isRefused(err error, code wire.Code) bool {
 func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
+	ada := w.newUser(nil, nil)
 	for i := range 3 {
 		ctx, hangUp := context.WithCancel(t.Context())
 		ended := make(chan error)
@@ -82,23 +82,23 @@ func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 			_, err := ada.Call(ctx, "later", []byte("x"))
 			ended <- err
 		}()
-		l := must[*mailbox.Letter](t)(w.box.Next(t.Context()))
+		l := mustGet[*mailbox.Letter](t)(w.box.Next(t.Context()))
 		hangUp()
 		if err := <-ended; err == nil {
 			t.Fatal("a call without an answer")
 		}
 		if i > 0 {
-			ada = w.again(ada)
+			ada = w.restartUser(ada)
 		}
 		if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error { return tx.Answer(l, []byte("late")) }); err != nil {
 			t.Fatal(err)
 		}
-		w.call(ada, "another")
+		w.checkEcho(ada, "another")
 	}
 	if err := w.box.Update(t.Context(), func(tx *mailbox.Tx) error { return tx.Post(ada.sender.Key(), "news", []byte("news")) }); err != nil {
 		t.Fatal(err)
 	}
-	post := must[*client.Post](t)(ada.Next(t.Context()))
+	post := mustGet[*client.Post](t)(ada.Next(t.Context()))
 	if err := post.Done(); err != nil || string(post.Body) != "news" {
 		t.Errorf("Next returned %q, and Done %v; want \"news\" and no error", post.Body, err)
 	}
@@ -110,10 +110,10 @@ func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 func TestConcurrentCalls(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
+	ada := w.newUser(nil, nil)
 	var all sync.WaitGroup
 	for i := range 20 {
-		all.Go(func() { w.call(ada, fmt.Sprint("call ", i)) })
+		all.Go(func() { w.checkEcho(ada, fmt.Sprint("call ", i)) })
 	}
 	all.Wait()
 }
@@ -123,12 +123,12 @@ func TestSuitesAndPinnedKeys(t *testing.T) {
 	for _, suite := range []mail.Suite{mail.P256, mail.MLKEM768X25519} {
 		w := newWorld(t)
 		w.suite = suite
-		w.restart(w.files.Clone())
-		w.call(w.user(nil, nil), suite.String())
+		w.restartOn(w.files.Clone())
+		w.checkEcho(w.newUser(nil, nil), suite.String())
 	}
 	w := newWorld(t)
-	id := must[*mail.Identity](t)(mail.NewIdentity(w.letterKey))
-	c := must[*client.Client](t)(client.New(client.Config{Host: &client.HTTP{URL: w.url}, Recipient: id.Recipient()}))
+	id := mustGet[*mail.Identity](t)(mail.NewIdentity(w.letterKey))
+	c := mustGet[*client.Client](t)(client.New(client.Config{Host: &client.HTTP{URL: w.url}, Recipient: id.Recipient()}))
 	if got, err := c.Call(t.Context(), "echo", []byte("to a key of the service")); err != nil || len(got) == 0 {
 		t.Errorf("Call with a pinned key = %q, %v; want the echo", got, err)
 	}
@@ -138,17 +138,17 @@ func TestSuitesAndPinnedKeys(t *testing.T) {
 func TestEnclaveHasAnotherKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
-	w.call(ada, "one")
-	w.letterKey = must[secret.Key](t)(secret.Random(32))
-	w.restart(w.files.Clone())
-	w.call(ada, "two")
-	w.letterKey = must[secret.Key](t)(secret.Random(32))
-	w.restart(w.files.Clone())
-	w.stream(ada, 100_000)
+	ada := w.newUser(nil, nil)
+	w.checkEcho(ada, "one")
+	w.letterKey = mustGet[secret.Key](t)(secret.Random(32))
+	w.restartOn(w.files.Clone())
+	w.checkEcho(ada, "two")
+	w.letterKey = mustGet[secret.Key](t)(secret.Random(32))
+	w.restartOn(w.files.Clone())
+	w.checkStream(ada, 100_000)
 }
 
-func (w *world) stream(u *user, size int64) {
+func (w *world) checkStream(u *user, size int64) {
 	w.t.Helper()
 	back, err := u.Stream(w.t.Context(), "count", io.NewSectionReader(zeroAt{}, 0, size))
 	if err != nil {
@@ -167,9 +167,9 @@ func (zeroAt) ReadAt(p []byte, _ int64) (int, error) { clear(p); return len(p), 
 func TestStreamsBothWays(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada := w.user(nil, nil)
+	ada := w.newUser(nil, nil)
 	for _, size := range []int64{0, 1, 64 << 10, 20 << 20} {
-		w.stream(ada, size)
+		w.checkStream(ada, size)
 	}
 	// The enclave refuses before the message has ended.
 	if _, err := ada.Stream(t.Context(), "deny", io.NewSectionReader(zeroAt{}, 0, 50<<20)); !isRefused(err, wire.TooLarge) {
@@ -185,7 +185,7 @@ func TestStreamsBothWays(t *testing.T) {
 	if taken, err := ada.Taken(t.Context(), "count"); err != nil || taken {
 		t.Errorf("Taken = %v, %v; want false", taken, err)
 	}
-	w.stream(ada, 5)
+	w.checkStream(ada, 5)
 }
 
 type brokenReader struct{ error }
@@ -195,8 +195,8 @@ func (b brokenReader) Read([]byte) (int, error) { return 0, b.error }
 func TestConfigAndState(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	ada, bob := w.user(nil, nil), w.user(nil, nil)
-	w.call(ada, "x")
+	ada, bob := w.newUser(nil, nil), w.newUser(nil, nil)
+	w.checkEcho(ada, "x")
 	for name, change := range map[string]func(*client.Config){
 		"no host":            func(c *client.Config) { c.Host = nil },
 		"no constraint":      func(c *client.Config) { c.Constraint = client.Config{}.Constraint },
@@ -208,12 +208,12 @@ func TestConfigAndState(t *testing.T) {
 			c.Sender, c.State = ada.sender, bytes.Replace(ada.state, []byte(": 1"), []byte(": 9"), 1)
 		},
 	} {
-		if _, err := client.New(w.config(change)); !errors.Is(err, client.ErrConfig) && !errors.Is(err, client.ErrState) {
+		if _, err := client.New(w.clientConfig(change)); !errors.Is(err, client.ErrConfig) && !errors.Is(err, client.ErrState) {
 			t.Errorf("%s: New = %v, want ErrConfig or ErrState", name, err)
 		}
 	}
 	full := errors.New("disk full")
-	c := must[*client.Client](t)(client.New(w.config(func(c *client.Config) { c.Save = func([]byte) error { return full } })))
+	c := mustGet[*client.Client](t)(client.New(w.clientConfig(func(c *client.Config) { c.Save = func([]byte) error { return full } })))
 	if _, err := c.Send(t.Context(), "echo", nil); !errors.Is(err, full) {
 		t.Errorf("a state that cannot be saved: %v", err)
 	}
@@ -232,18 +232,18 @@ func TestClientRetriesInstancesWithOlderCollateral(t *testing.T) {
 	if err := w.sim.PKI().Announce(now.Add(-time.Hour), now.AddDate(1, 0, 0)); err != nil {
 		t.Fatal(err)
 	}
-	id := must[*mail.Identity](t)(mail.NewIdentityOf(w.suite, w.letterKey))
+	id := mustGet[*mail.Identity](t)(mail.NewIdentityOf(w.suite, w.letterKey))
 	guest, nitro := w.image, w.image
 	guest.Kind, nitro.Kind = enclave.SNP, enclave.Nitro
 	instance := func(image sim.Image, collateral func(context.Context, []byte) (*attest.Collateral, error)) http.Handler {
 		to := id.Recipient()
-		source := must[*attested.Source](t)(attested.NewSource(attested.Config{
-			Quote: w.launch(image).Quote, Collateral: collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(), Clock: func() time.Time { return now },
+		source := mustGet[*attested.Source](t)(attested.NewSource(attested.Config{
+			Quote: w.launchEnclave(image).Quote, Collateral: collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(), Clock: func() time.Time { return now },
 		}))
-		return must[*webhost.Host](t)(webhost.New(webhost.Config{Attestation: source, Mailbox: w.box}))
+		return mustGet[*webhost.Host](t)(webhost.New(webhost.Config{Attestation: source, Mailbox: w.box}))
 	}
 	old, newest, amd := instance(w.image, w.sim.Collateral), instance(w.image, w.sim.EarlyCollateral), instance(guest, w.sim.Collateral)
-	ada := w.user(nil, nil)
+	ada := w.newUser(nil, nil)
 	for _, tc := range []struct {
 		name      string
 		image     sim.Image
@@ -253,12 +253,12 @@ func TestClientRetriesInstancesWithOlderCollateral(t *testing.T) {
 		{"AWS", nitro, []http.Handler{instance(nitro, w.sim.Collateral)}}, {"Intel after AWS", w.image, []http.Handler{old, newest}},
 	} {
 		asked := 0
-		w.hostile(func(_ http.Handler, out http.ResponseWriter, r *http.Request) {
+		w.setProxy(func(_ http.Handler, out http.ResponseWriter, r *http.Request) {
 			asked++
 			tc.instances[asked-1].ServeHTTP(out, r)
 		})
 		w.image = tc.image
-		ada = w.again(ada)
+		ada = w.restartUser(ada)
 		if _, err := ada.Connect(t.Context()); err != nil || asked != len(tc.instances) {
 			t.Errorf("%s: Connect = %v after %d requests, want success after %d", tc.name, err, asked, len(tc.instances))
 		}

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// small is an app that remembers only a few senders. Its host sets its clock, and can roll back its files.
-type small struct {
+// smallApp is an app that remembers only a few senders. Its host sets its clock, and can roll back its files.
+type smallApp struct {
 	*courier
 	t       *testing.T
 	cfg     mailbox.Config
@@ -26,49 +26,51 @@ type small struct {
 	ahead   time.Duration // how far the app's clock is ahead of the clients'
 }
 
-func newSmall(t *testing.T) *small {
+func newSmallApp(t *testing.T) *smallApp {
 	t.Helper()
-	key := must[secret.Key](t)(secret.Random(32))
-	s := &small{t: t, courier: &courier{}, options: persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: key, NoFreshnessUnsafe: true}}
+	key := mustGet[secret.Key](t)(secret.Random(32))
+	s := &smallApp{t: t, courier: &courier{}, options: persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: key, NoFreshnessUnsafe: true}}
 	s.cfg = mailbox.Config{
-		Identity: must[*mail.Identity](t)(mail.NewIdentity(key)), Limits: mailbox.Limits{Remembered: 4},
+		Identity: mustGet[*mail.Identity](t)(mail.NewIdentity(key)), Limits: mailbox.Limits{Remembered: 4},
 		Clock: func() time.Time { return time.Now().Add(s.ahead) },
 		Topics: map[string]mailbox.Topic{
 			"echo": {Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return tx.Answer(l, l.Body) }},
 			"note": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { return nil }},
 		},
 	}
-	s.open(must[*persist.Map](t)(persist.Create(t.Context(), s.options)))
+	s.openBox(mustGet[*persist.Map](t)(persist.Create(t.Context(), s.options)))
 	return s
 }
 
-func (s *small) open(store *persist.Map) {
+func (s *smallApp) openBox(store *persist.Map) {
 	s.t.Helper()
 	s.cfg.Store = store
-	s.box = must[*mailbox.Box](s.t)(mailbox.New(s.cfg))
+	s.box = mustGet[*mailbox.Box](s.t)(mailbox.New(s.cfg))
 }
 
 // putBack starts the app on other files.
-func (s *small) putBack(files *persisttest.Files) {
+func (s *smallApp) putBack(files *persisttest.Files) {
 	s.t.Helper()
 	s.options.Files = files
-	s.open(must[*persist.Map](s.t)(persist.Open(s.t.Context(), s.options)))
+	s.openBox(mustGet[*persist.Map](s.t)(persist.Open(s.t.Context(), s.options)))
 }
 
-func (s *small) copy() *persisttest.Files { return s.options.Files.(*persisttest.Files).Clone() }
+func (s *smallApp) copy() *persisttest.Files {
+	return s.options.Files.(*persisttest.Files).Clone()
+}
 
-// visit returns a client of a sender whose state is kept.
-func (s *small) visit(sender *mail.Sender, state *[]byte) *client.Client {
+// openClient returns a client of a sender whose state is kept.
+func (s *smallApp) openClient(sender *mail.Sender, state *[]byte) *client.Client {
 	s.t.Helper()
-	return must[*client.Client](s.t)(client.New(client.Config{
+	return mustGet[*client.Client](s.t)(client.New(client.Config{
 		Host: s, Recipient: s.cfg.Identity.Recipient(), Sender: sender, State: *state, Save: func(raw []byte) error { *state = raw; return nil },
 	}))
 }
 
-// strangers sends one message from each of n new senders, and returns how many were accepted.
-func (s *small) strangers(n int) (taken int) {
+// sendFromNewSenders sends one message from each of n new senders, and returns how many were accepted.
+func (s *smallApp) sendFromNewSenders(n int) (taken int) {
 	for range n {
-		c := must[*client.Client](s.t)(client.New(client.Config{Host: s, Recipient: s.cfg.Identity.Recipient()}))
+		c := mustGet[*client.Client](s.t)(client.New(client.Config{Host: s, Recipient: s.cfg.Identity.Recipient()}))
 		if _, err := c.Send(s.t.Context(), "note", nil); err == nil {
 			taken++
 		}
@@ -91,26 +93,26 @@ func TestHostPretendsToHaveForgotten(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newSmall(t)
+				s := newSmallApp(t)
 				blank := s.copy()
-				ada, state := must[*mail.Sender](t)(mail.NewRandomSender()), []byte(nil)
-				if _, err := s.visit(ada, &state).Call(t.Context(), "echo", []byte("x")); err != nil {
+				ada, state := mustGet[*mail.Sender](t)(mail.NewRandomSender()), []byte(nil)
+				if _, err := s.openClient(ada, &state).Call(t.Context(), "echo", []byte("x")); err != nil {
 					t.Fatal(err)
 				}
-				if _, err := s.visit(ada, &state).Send(t.Context(), "note", nil); err != nil {
+				if _, err := s.openClient(ada, &state).Send(t.Context(), "note", nil); err != nil {
 					t.Fatal(err)
 				}
 				s.putBack(blank)
-				if n := s.strangers(4); n != 4 {
+				if n := s.sendFromNewSenders(4); n != 4 {
 					t.Fatalf("%d senders of the host's were taken", n)
 				}
 				time.Sleep(24 * time.Hour)
 				s.ahead = 9 * 24 * time.Hour
-				if s.strangers(1) != 1 {
+				if s.sendFromNewSenders(1) != 1 {
 					t.Fatal("the enclave has forgotten nobody")
 				}
 				s.ahead = 0
-				if err := talk(t, s.visit(ada, &state)); !errors.Is(err, client.ErrRolledBack) {
+				if err := talk(t, s.openClient(ada, &state)); !errors.Is(err, client.ErrRolledBack) {
 					t.Errorf("a client that was active a day before gets %v, want ErrRolledBack", err)
 				}
 			})
@@ -121,8 +123,8 @@ func TestHostPretendsToHaveForgotten(t *testing.T) {
 // Fetching an old response counts as activity, so the mailbox remembers the client for the full period from then on.
 func TestPostThatWasFetchedLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSmall(t)
-		ada, bob, state := must[*mail.Sender](t)(mail.NewRandomSender()), must[*mail.Sender](t)(mail.NewRandomSender()), []byte(nil)
+		s := newSmallApp(t)
+		ada, bob, state := mustGet[*mail.Sender](t)(mail.NewRandomSender()), mustGet[*mail.Sender](t)(mail.NewRandomSender()), []byte(nil)
 		post := func(to *mail.Sender, body string) error {
 			return s.box.Update(t.Context(), func(tx *mailbox.Tx) error { return tx.Post(to.Key(), "news", []byte(body)) })
 		}
@@ -132,14 +134,14 @@ func TestPostThatWasFetchedLate(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(6 * 24 * time.Hour)
-			if p, err := s.visit(ada, &state).Next(t.Context()); err != nil || string(p.Body) != want {
+			if p, err := s.openClient(ada, &state).Next(t.Context()); err != nil || string(p.Body) != want {
 				t.Fatalf("Next did not return %q: %v", want, err)
 			} else if err := p.Done(); err != nil {
 				t.Fatal(err)
 			}
 		}
 		fetch("first")
-		if n := s.strangers(3); n != 3 {
+		if n := s.sendFromNewSenders(3); n != 3 {
 			t.Fatalf("%d new senders were accepted beside ada, want 3", n)
 		}
 		time.Sleep(3 * 24 * time.Hour) // ada's post has expired
@@ -150,43 +152,43 @@ func TestPostThatWasFetchedLate(t *testing.T) {
 	})
 }
 
-// counting is a Host that counts its answers to messages, and those that were closed.
-type counting struct {
+// countingHost is a Host that counts its answers to messages, and those that were closed.
+type countingHost struct {
 	client.Host
 	answers, closed int
 }
 
-func (c *counting) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+func (c *countingHost) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
 	body, err := c.Host.Deliver(ctx, letter)
 	if err != nil {
 		return nil, err
 	}
 	c.answers++
-	return counted{body, &c.closed}, nil
+	return countedBody{body, &c.closed}, nil
 }
 
-type counted struct {
+type countedBody struct {
 	io.ReadCloser
 	closed *int
 }
 
-func (c counted) Close() error { *c.closed++; return c.ReadCloser.Close() }
+func (c countedBody) Close() error { *c.closed++; return c.ReadCloser.Close() }
 
 // A sender whom the app has forgotten delivers its message a second time. The first answer must not keep its connection. This Host returns from
 // Deliver before it has read anything.
 func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newSmall(t)
-		host := &counting{Host: s}
-		ada := must[*client.Client](t)(client.New(client.Config{Host: host, Recipient: s.cfg.Identity.Recipient()}))
-		must[mail.LetterID](t)(ada.Send(t.Context(), "note", nil))
+		s := newSmallApp(t)
+		host := &countingHost{Host: s}
+		ada := mustGet[*client.Client](t)(client.New(client.Config{Host: host, Recipient: s.cfg.Identity.Recipient()}))
+		mustGet[mail.LetterID](t)(ada.Send(t.Context(), "note", nil))
 		for range 2 { // the second group of senders evicts ada, and then becomes idle itself
-			s.strangers(4)
+			s.sendFromNewSenders(4)
 			time.Sleep(9 * 24 * time.Hour)
 		}
-		*host = counting{Host: s}
-		must[io.ReadCloser](t)(ada.Stream(t.Context(), "note", strings.NewReader("x"))).Close()
+		*host = countingHost{Host: s}
+		mustGet[io.ReadCloser](t)(ada.Stream(t.Context(), "note", strings.NewReader("x"))).Close()
 		if host.answers != 2 || host.closed != 2 {
 			t.Errorf("%d of %d answers are closed, want both of 2", host.closed, host.answers)
 		}
@@ -197,11 +199,11 @@ func TestStreamOfAForgottenSenderClosesBothAnswers(t *testing.T) {
 func TestResumeAfterAnOldBackup(t *testing.T) {
 	for _, age := range []time.Duration{time.Hour, 8 * 24 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
-			s, sender := newSmall(t), must[*mail.Sender](t)(mail.NewRandomSender())
+			s, sender := newSmallApp(t), mustGet[*mail.Sender](t)(mail.NewRandomSender())
 			var state []byte
 			call := func(text string) {
 				t.Helper()
-				if answer, err := s.visit(sender, &state).Call(t.Context(), "echo", []byte(text)); err != nil || string(answer) != text {
+				if answer, err := s.openClient(sender, &state).Call(t.Context(), "echo", []byte(text)); err != nil || string(answer) != text {
 					t.Fatalf("backup of %v, message %s: answer %q: %v", age, text, answer, err)
 				}
 			}
@@ -210,7 +212,7 @@ func TestResumeAfterAnOldBackup(t *testing.T) {
 			call("lost")
 			time.Sleep(age)
 			s.putBack(backup)
-			if err := s.visit(sender, &state).Resume(t.Context(), "echo"); err != nil {
+			if err := s.openClient(sender, &state).Resume(t.Context(), "echo"); err != nil {
 				t.Fatal(err)
 			}
 			call("first after the restore")

@@ -28,7 +28,7 @@ type courier struct {
 	tries  int
 }
 
-func (c *courier) carry(ctx context.Context, run func(context.Context, io.Reader, io.Writer) error, letter io.Reader) (io.ReadCloser, error) {
+func (c *courier) carryMessage(ctx context.Context, run func(context.Context, io.Reader, io.Writer) error, letter io.Reader) (io.ReadCloser, error) {
 	var err error
 	if c.tries++; c.tries <= len(c.fail) {
 		err = c.fail[c.tries-1]
@@ -50,11 +50,11 @@ func (c *courier) Attestation(context.Context, []byte) ([]byte, error) {
 }
 
 func (c *courier) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
-	return c.carry(ctx, c.box.Deliver, letter)
+	return c.carryMessage(ctx, c.box.Deliver, letter)
 }
 
 func (c *courier) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
-	return c.carry(ctx, c.box.Poll, letter)
+	return c.carryMessage(ctx, c.box.Poll, letter)
 }
 
 // The client retries temporary failures with a backoff, and the message is applied once. The test runs in fake time.
@@ -77,18 +77,18 @@ func TestTemporaryFailuresAreRetried(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				id := must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
-				store := must[*persist.Map](t)(persist.Create(t.Context(), persist.Options{
-					Files: persisttest.NewFiles(), Name: "a", Key: must[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true,
+				id := mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
+				store := mustGet[*persist.Map](t)(persist.Create(t.Context(), persist.Options{
+					Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true,
 				}))
 				handled := 0
-				c := &courier{fail: tc.fail, arrive: tc.arrive, box: must[*mailbox.Box](t)(mailbox.New(mailbox.Config{
+				c := &courier{fail: tc.fail, arrive: tc.arrive, box: mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{
 					Identity: id, Store: store, Topics: map[string]mailbox.Topic{"t": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error {
 						handled++
 						return nil
 					}}},
 				}))}
-				user := must[*client.Client](t)(client.New(client.Config{Host: c, Recipient: id.Recipient()}))
+				user := mustGet[*client.Client](t)(client.New(client.Config{Host: c, Recipient: id.Recipient()}))
 				start := time.Now()
 				_, err := user.Send(t.Context(), "t", nil)
 				switch {
@@ -124,16 +124,16 @@ func TestTemporaryFailuresAreRetried(t *testing.T) {
 func TestLongSilence(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		id := must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
-		options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: must[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
-		cfg := mailbox.Config{Identity: id, Store: must[*persist.Map](t)(persist.Create(t.Context(), options)), Limits: mailbox.Limits{Remembered: 4}, Topics: map[string]mailbox.Topic{
+		id := mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
+		options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
+		cfg := mailbox.Config{Identity: id, Store: mustGet[*persist.Map](t)(persist.Create(t.Context(), options)), Limits: mailbox.Limits{Remembered: 4}, Topics: map[string]mailbox.Topic{
 			"echo": {Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return tx.Answer(l, l.Body) }},
 		}}
-		c := &courier{box: must[*mailbox.Box](t)(mailbox.New(cfg))}
-		ada := must[*mail.Sender](t)(mail.NewRandomSender())
+		c := &courier{box: mustGet[*mailbox.Box](t)(mailbox.New(cfg))}
+		ada := mustGet[*mail.Sender](t)(mail.NewRandomSender())
 		var state []byte
 		user := func(sender *mail.Sender, save *[]byte) *client.Client {
-			return must[*client.Client](t)(client.New(client.Config{Host: c, Recipient: id.Recipient(), Sender: sender, State: *save, Save: func(raw []byte) error { *save = raw; return nil }}))
+			return mustGet[*client.Client](t)(client.New(client.Config{Host: c, Recipient: id.Recipient(), Sender: sender, State: *save, Save: func(raw []byte) error { *save = raw; return nil }}))
 		}
 		call := func(sender *mail.Sender, save *[]byte) error {
 			_, err := user(sender, save).Call(t.Context(), "echo", []byte("x"))
@@ -147,7 +147,7 @@ func TestLongSilence(t *testing.T) {
 		early := options.Files.(*persisttest.Files).Clone()
 		strangers := func() (taken int) {
 			for range 3 {
-				if err := call(must[*mail.Sender](t)(mail.NewRandomSender()), new([]byte)); err == nil {
+				if err := call(mustGet[*mail.Sender](t)(mail.NewRandomSender()), new([]byte)); err == nil {
 					taken++
 				} else if !isRefused(err, wire.Full) {
 					t.Errorf("a new sender's call = %v, want success or a Full refusal", err)
@@ -171,21 +171,21 @@ func TestLongSilence(t *testing.T) {
 		}
 		// The host rolls the store back to before the evictions.
 		options.Files = early
-		cfg.Store = must[*persist.Map](t)(persist.Open(t.Context(), options))
-		c.box = must[*mailbox.Box](t)(mailbox.New(cfg))
+		cfg.Store = mustGet[*persist.Map](t)(persist.Open(t.Context(), options))
+		c.box = mustGet[*mailbox.Box](t)(mailbox.New(cfg))
 		if err := call(ada, &state); !errors.Is(err, client.ErrRolledBack) && !errors.Is(err, client.ErrStale) {
 			t.Errorf("an older store: %v", err)
 		}
 	})
 }
 
-// keeper is a host that keeps the last message.
-type keeper struct {
+// recordingHost is a host that keeps the last message.
+type recordingHost struct {
 	*courier
 	letter []byte
 }
 
-func (k *keeper) Deliver(ctx context.Context, letter io.Reader) (_ io.ReadCloser, err error) {
+func (k *recordingHost) Deliver(ctx context.Context, letter io.Reader) (_ io.ReadCloser, err error) {
 	if k.letter, err = io.ReadAll(letter); err != nil {
 		return nil, err
 	}
@@ -200,15 +200,15 @@ func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				id := must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
-				options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: must[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
+				id := mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
+				options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
 				acted := 0
-				host := &keeper{courier: &courier{box: must[*mailbox.Box](t)(mailbox.New(mailbox.Config{
-					Identity: id, Store: must[*persist.Map](t)(persist.Create(t.Context(), options)), Limits: mailbox.Limits{Remembered: 1},
+				host := &recordingHost{courier: &courier{box: mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{
+					Identity: id, Store: mustGet[*persist.Map](t)(persist.Create(t.Context(), options)), Limits: mailbox.Limits{Remembered: 1},
 					Topics: map[string]mailbox.Topic{"orders": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { acted++; return nil }}},
 				}))}}
 				user := func() *client.Client {
-					return must[*client.Client](t)(client.New(client.Config{Host: host, Recipient: id.Recipient()}))
+					return mustGet[*client.Client](t)(client.New(client.Config{Host: host, Recipient: id.Recipient()}))
 				}
 				if _, err := user().Send(t.Context(), "orders", nil); err != nil {
 					t.Fatal(err)

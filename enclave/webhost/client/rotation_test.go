@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// rotating is an app whose mail key has versions. Its topic "add" appends to a text.
-type rotating struct {
+// rotatingApp is an app whose mail key has versions. Its topic "add" appends to a text.
+type rotatingApp struct {
 	*world
 	keysMu sync.Mutex
 	live   []*mail.Identity // in the cluster, newest first
@@ -28,22 +28,22 @@ type rotating struct {
 	away   bool             // the cluster does not answer
 }
 
-func newRotating(t *testing.T) *rotating {
-	r := &rotating{world: newWorld(t)}
+func newRotating(t *testing.T) *rotatingApp {
+	r := &rotatingApp{world: newWorld(t)}
 	r.box.Close()
-	r.box = must[*mailbox.Box](t)(mailbox.New(mailbox.Config{Versions: r.versions, Store: r.store, Topics: map[string]mailbox.Topic{
+	r.box = mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{Versions: r.listKeys, Store: r.store, Topics: map[string]mailbox.Topic{
 		"add": {Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error {
 			text, _, err := tx.Get([]byte("text"))
 			text = append(text, l.Body...)
 			return errors.Join(err, tx.Put([]byte("text"), text), tx.Answer(l, text))
 		}},
 	}}))
-	r.rotate()
-	r.notice()
+	r.rotateKey()
+	r.refreshAppKeys()
 	return r
 }
 
-func (r *rotating) versions(_ context.Context, refresh bool) ([]*mail.Identity, error) {
+func (r *rotatingApp) listKeys(_ context.Context, refresh bool) ([]*mail.Identity, error) {
 	r.keysMu.Lock()
 	defer r.keysMu.Unlock()
 	if refresh && r.away {
@@ -55,7 +55,7 @@ func (r *rotating) versions(_ context.Context, refresh bool) ([]*mail.Identity, 
 	return r.known, nil
 }
 
-func (r *rotating) askKey(context.Context) (*mail.Recipient, error) {
+func (r *rotatingApp) askKey(context.Context) (*mail.Recipient, error) {
 	r.keysMu.Lock()
 	defer r.keysMu.Unlock()
 	if r.away {
@@ -64,50 +64,50 @@ func (r *rotating) askKey(context.Context) (*mail.Recipient, error) {
 	return r.live[0].Recipient(), nil
 }
 
-func (r *rotating) rotate() {
+func (r *rotatingApp) rotateKey() {
 	r.keysMu.Lock()
 	defer r.keysMu.Unlock()
-	r.live = append([]*mail.Identity{must[*mail.Identity](r.t)(mail.NewIdentity(must[secret.Key](r.t)(secret.Random(32))))}, r.live...)
+	r.live = append([]*mail.Identity{mustGet[*mail.Identity](r.t)(mail.NewIdentity(mustGet[secret.Key](r.t)(secret.Random(32))))}, r.live...)
 }
 
-// notice makes the app load the cluster's current keys.
-func (r *rotating) notice() {
-	keys, _ := r.versions(r.t.Context(), true)
-	r.serve(must[*webhost.Host](r.t)(webhost.New(webhost.Config{Attestation: r.source(r.launch(r.image), keys[0]), Mailbox: r.box})))
+// refreshAppKeys makes the app load the cluster's current keys.
+func (r *rotatingApp) refreshAppKeys() {
+	keys, _ := r.listKeys(r.t.Context(), true)
+	r.setHandler(mustGet[*webhost.Host](r.t)(webhost.New(webhost.Config{Attestation: r.newSource(r.launchEnclave(r.image), keys[0]), Mailbox: r.box})))
 }
 
-func (r *rotating) rotateAndRetire() {
-	r.rotate()
+func (r *rotatingApp) rotateAndRetire() {
+	r.rotateKey()
 	r.live = r.live[:1]
-	r.notice()
+	r.refreshAppKeys()
 }
 
-// clients returns both kinds of clients that follow a key.
-func (r *rotating) clients() map[string]func(*client.Config) {
+// clientKinds returns both kinds of clients that follow a key.
+func (r *rotatingApp) clientKinds() map[string]func(*client.Config) {
 	return map[string]func(*client.Config){
 		"by evidence": nil,
 		"by the cluster": func(c *client.Config) {
-			c.Recipient, c.AskKey = must[*mail.Recipient](r.t)(r.askKey(r.t.Context())), r.askKey
+			c.Recipient, c.AskKey = mustGet[*mail.Recipient](r.t)(r.askKey(r.t.Context())), r.askKey
 		},
 	}
 }
 
-func (r *rotating) client(kind string) *client.Client {
-	return must[*client.Client](r.t)(client.New(r.config(r.clients()[kind])))
+func (r *rotatingApp) client(kind string) *client.Client {
+	return mustGet[*client.Client](r.t)(client.New(r.clientConfig(r.clientKinds()[kind])))
 }
 
-func (r *rotating) add(c *client.Client, body, want string) {
+func (r *rotatingApp) appendText(c *client.Client, body, want string) {
 	r.t.Helper()
 	if got, err := c.Call(r.t.Context(), "add", []byte(body)); err != nil || string(got) != want {
 		r.t.Fatalf("%s: %q, %v; want %q", body, got, err, want)
 	}
 }
 
-// eavesdrop captures the current key. The returned function reports whether that key opens the last delivered message.
-func (r *rotating) eavesdrop() func() bool {
+// eavesdropWithCurrentKey captures the current key. The returned function reports whether that key opens the last delivered message.
+func (r *rotatingApp) eavesdropWithCurrentKey() func() bool {
 	key, readable := r.live[0], false
-	r.hostile(func(next http.Handler, w http.ResponseWriter, req *http.Request) {
-		if path(req) == "deliver" {
+	r.setProxy(func(next http.Handler, w http.ResponseWriter, req *http.Request) {
+		if routeOf(req) == "deliver" {
 			letter, _ := io.ReadAll(req.Body)
 			req.Body = io.NopCloser(bytes.NewReader(letter))
 			_, err := key.OpenLetter(bytes.NewReader(letter), []byte("claviger/mailbox/letter/v1"))
@@ -124,8 +124,8 @@ func (r *rotating) eavesdrop() func() bool {
 	}
 }
 
-func bothKinds(t *testing.T, test func(*testing.T, *rotating, *client.Client)) {
-	for kind := range new(rotating).clients() {
+func bothKinds(t *testing.T, test func(*testing.T, *rotatingApp, *client.Client)) {
+	for kind := range new(rotatingApp).clientKinds() {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			r := newRotating(t)
@@ -136,16 +136,16 @@ func bothKinds(t *testing.T, test func(*testing.T, *rotating, *client.Client)) {
 
 func TestClientsLeaveAnOldKeyAfterOneLetter(t *testing.T) {
 	t.Parallel()
-	bothKinds(t, func(t *testing.T, r *rotating, c *client.Client) {
-		readable := r.eavesdrop()
-		r.add(c, "a", "a")
-		r.rotate()
-		r.notice()
-		r.add(c, "b", "ab")
+	bothKinds(t, func(t *testing.T, r *rotatingApp, c *client.Client) {
+		readable := r.eavesdropWithCurrentKey()
+		r.appendText(c, "a", "a")
+		r.rotateKey()
+		r.refreshAppKeys()
+		r.appendText(c, "b", "ab")
 		if !readable() {
 			t.Fatal("the message did not go to the old key")
 		}
-		r.add(c, "c", "abc")
+		r.appendText(c, "c", "abc")
 		if readable() {
 			t.Error("the old key opens the second message after the rotation")
 		}
@@ -154,11 +154,11 @@ func TestClientsLeaveAnOldKeyAfterOneLetter(t *testing.T) {
 
 func TestLettersAndPostsOutliveARetirement(t *testing.T) {
 	t.Parallel()
-	bothKinds(t, func(t *testing.T, r *rotating, c *client.Client) {
-		r.add(c, "a", "a")
+	bothKinds(t, func(t *testing.T, r *rotatingApp, c *client.Client) {
+		r.appendText(c, "a", "a")
 		lost := false
-		r.hostile(func(next http.Handler, w http.ResponseWriter, req *http.Request) {
-			if path(req) != "deliver" || lost {
+		r.setProxy(func(next http.Handler, w http.ResponseWriter, req *http.Request) {
+			if routeOf(req) != "deliver" || lost {
 				next.ServeHTTP(w, req)
 				return
 			}
@@ -167,19 +167,19 @@ func TestLettersAndPostsOutliveARetirement(t *testing.T) {
 			r.rotateAndRetire()
 			w.WriteHeader(http.StatusBadGateway)
 		})
-		r.add(c, "b", "ab")
-		r.add(c, "c", "abc")
+		r.appendText(c, "b", "ab")
+		r.appendText(c, "c", "abc")
 	})
 }
 
 func TestALetterToTheNewestKeyOpensAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)
-	r.rotate()
-	r.add(r.client("by the cluster"), "a", "a")
+	r.rotateKey()
+	r.appendText(r.client("by the cluster"), "a", "a")
 
-	r.rotate()
-	letter, _, err := must[*mail.Sender](t)(mail.NewRandomSender()).Seal(r.live[0].Recipient(), nil, mail.NewHeading("add"), nil)
+	r.rotateKey()
+	letter, _, err := mustGet[*mail.Sender](t)(mail.NewRandomSender()).Seal(r.live[0].Recipient(), nil, mail.NewHeading("add"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,16 +194,16 @@ func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)
 	clock := now
-	c := must[*client.Client](t)(client.New(r.config(func(c *client.Config) {
-		r.clients()["by the cluster"](c)
+	c := mustGet[*client.Client](t)(client.New(r.clientConfig(func(c *client.Config) {
+		r.clientKinds()["by the cluster"](c)
 		c.Clock = func() time.Time { return clock }
 	})))
-	readable := r.eavesdrop()
+	readable := r.eavesdropWithCurrentKey()
 	r.away, clock = true, clock.Add(time.Minute)
-	r.add(c, "a", "a")
-	r.rotate()
+	r.appendText(c, "a", "a")
+	r.rotateKey()
 	r.away, clock = false, clock.Add(time.Minute)
-	r.add(c, "b", "ab")
+	r.appendText(c, "b", "ab")
 	if readable() {
 		t.Error("the old key opens a message a minute after the rotation")
 	}
@@ -212,7 +212,7 @@ func TestClientsAskTheClusterOnceAMinute(t *testing.T) {
 func TestAFixedRecipientIsToldOfARetirement(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)
-	c := must[*client.Client](t)(client.New(r.config(func(c *client.Config) { c.Recipient = r.live[0].Recipient() })))
+	c := mustGet[*client.Client](t)(client.New(r.clientConfig(func(c *client.Config) { c.Recipient = r.live[0].Recipient() })))
 	r.rotateAndRetire()
 	if _, err := c.Call(t.Context(), "add", nil); err == nil || !strings.Contains(err.Error(), "Config.AskKey") {
 		t.Errorf("Call to a retired key = %v, want an error that names Config.AskKey", err)

@@ -20,46 +20,46 @@ import (
 
 // shop is an app that takes orders, a host that records messages, and a customer.
 type shop struct {
-	t     *testing.T
-	cfg   mailbox.Config
-	host  *keeper
-	ada   *client.Client
-	wrong time.Duration // how far her clock is ahead
-	acted int
+	t         *testing.T
+	cfg       mailbox.Config
+	host      *recordingHost
+	ada       *client.Client
+	clockSkew time.Duration // how far her clock is ahead
+	acted     int
 }
 
 func newShop(t *testing.T) *shop {
-	s, id := &shop{t: t}, must[*mail.Identity](t)(mail.NewIdentity(must[secret.Key](t)(secret.Random(32))))
-	options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: must[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
-	s.cfg = mailbox.Config{Identity: id, Store: must[*persist.Map](t)(persist.Create(t.Context(), options)),
+	s, id := &shop{t: t}, mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
+	options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
+	s.cfg = mailbox.Config{Identity: id, Store: mustGet[*persist.Map](t)(persist.Create(t.Context(), options)),
 		Topics: map[string]mailbox.Topic{"orders": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { s.acted++; return nil }}}}
-	s.host = &keeper{courier: &courier{}}
-	s.run(func(*mailbox.Config) {})
-	s.ada = must[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: id.Recipient(), Clock: func() time.Time { return time.Now().Add(s.wrong) }}))
+	s.host = &recordingHost{courier: &courier{}}
+	s.startApp(func(*mailbox.Config) {})
+	s.ada = mustGet[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: id.Recipient(), Clock: func() time.Time { return time.Now().Add(s.clockSkew) }}))
 	return s
 }
 
-// run starts the app on its store, as another build or with another clock.
-func (s *shop) run(change func(*mailbox.Config)) {
+// startApp starts the app on its store, as another build or with another clock.
+func (s *shop) startApp(change func(*mailbox.Config)) {
 	cfg := s.cfg
 	change(&cfg)
-	s.host.box = must[*mailbox.Box](s.t)(mailbox.New(cfg))
+	s.host.box = mustGet[*mailbox.Box](s.t)(mailbox.New(cfg))
 }
 
-func (s *shop) order() error {
+func (s *shop) sendOrder() error {
 	_, err := s.ada.Send(s.t.Context(), "orders", nil)
 	return err
 }
 
-// deliver gives a message to the app without its sender's knowledge.
-func (s *shop) deliver(letter []byte) {
+// deliverDirectly gives a message to the app without its sender's knowledge.
+func (s *shop) deliverDirectly(letter []byte) {
 	if err := s.host.box.Deliver(s.t.Context(), bytes.NewReader(letter), io.Discard); err != nil {
 		s.t.Error(err)
 	}
 }
 
-// unnoted lists the ways in which a host can get a message refused without a record in the store.
-var unnoted = map[wire.Code]func(*mailbox.Config){
+// unrecordedRefusals lists the ways in which a host can get a message refused without a record in the store.
+var unrecordedRefusals = map[wire.Code]func(*mailbox.Config){
 	wire.NoTopic:  func(c *mailbox.Config) { c.Topics = map[string]mailbox.Topic{"other": {}} },
 	wire.NoSender: func(c *mailbox.Config) { c.Senders = func(mail.SenderKey) bool { return false } },
 	wire.Clock:    func(c *mailbox.Config) { c.Clock = func() time.Time { return time.Now().AddDate(0, 0, -3) } },
@@ -69,32 +69,32 @@ var unnoted = map[wire.Code]func(*mailbox.Config){
 // outcome is unknown.
 func TestHostKeepsARefusedLetter(t *testing.T) {
 	t.Parallel()
-	for code, refusing := range unnoted {
+	for code, refusing := range unrecordedRefusals {
 		for name, replayed := range map[string]bool{"the host delivers it later": true, "the client gives it up": false} {
 			t.Run(string(code)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
 					s := newShop(t)
-					s.run(refusing)
-					if err := s.order(); !isRefused(err, code) || !errors.Is(err, client.ErrUnknown) {
+					s.startApp(refusing)
+					if err := s.sendOrder(); !isRefused(err, code) || !errors.Is(err, client.ErrUnknown) {
 						t.Errorf("the refusal: %v", err)
 					}
 					kept := s.host.letter
 					if _, err := s.ada.Taken(t.Context(), "orders"); !errors.Is(err, client.ErrUnknown) {
 						t.Errorf("while the message cannot be given up: %v", err)
 					}
-					if err := s.order(); !isRefused(err, code) || errors.Is(err, client.ErrUnknown) || !bytes.Equal(kept, s.host.letter) {
+					if err := s.sendOrder(); !isRefused(err, code) || errors.Is(err, client.ErrUnknown) || !bytes.Equal(kept, s.host.letter) {
 						t.Errorf("a second message has left the client: %v", err)
 					}
-					s.run(func(*mailbox.Config) {})
+					s.startApp(func(*mailbox.Config) {})
 					if replayed {
-						s.deliver(kept)
+						s.deliverDirectly(kept)
 					}
 					if taken, err := s.ada.Taken(t.Context(), "orders"); taken != replayed || err != nil {
 						t.Errorf("Taken = %t, %v; want %t", taken, err, replayed)
 					}
-					s.deliver(kept)
-					if err, want := s.order(), map[bool]int{false: 1, true: 2}[replayed]; err != nil || s.acted != want {
+					s.deliverDirectly(kept)
+					if err, want := s.sendOrder(), map[bool]int{false: 1, true: 2}[replayed]; err != nil || s.acted != want {
 						t.Errorf("%d messages were applied, want %d: %v", s.acted, want, err)
 					}
 				})
@@ -103,30 +103,30 @@ func TestHostKeepsARefusedLetter(t *testing.T) {
 	}
 }
 
-// twice is a host that gives each message to the app, and shows the answer of another build.
-type twice struct {
-	*keeper
+// doubleDeliveryHost is a host that gives each message to the app, and shows the answer of another build.
+type doubleDeliveryHost struct {
+	*recordingHost
 	shop     *shop
 	refusing func(*mailbox.Config)
 }
 
-func (h twice) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+func (h doubleDeliveryHost) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
 	raw, err := io.ReadAll(letter)
 	if err != nil {
 		return nil, err
 	}
-	h.shop.deliver(raw)
-	h.shop.run(h.refusing)
+	h.shop.deliverDirectly(raw)
+	h.shop.startApp(h.refusing)
 	return h.courier.Deliver(ctx, bytes.NewReader(raw))
 }
 
 // If the host shows a refusal of a message that was already applied, the client still reports success.
 func TestHostShowsARefusalOfATakenLetter(t *testing.T) {
 	t.Parallel()
-	for code, refusing := range unnoted {
+	for code, refusing := range unrecordedRefusals {
 		s := newShop(t)
-		s.ada = must[*client.Client](t)(client.New(client.Config{Host: twice{s.host, s, refusing}, Recipient: s.cfg.Identity.Recipient()}))
-		if err := s.order(); err != nil || s.acted != 1 {
+		s.ada = mustGet[*client.Client](t)(client.New(client.Config{Host: doubleDeliveryHost{s.host, s, refusing}, Recipient: s.cfg.Identity.Recipient()}))
+		if err := s.sendOrder(); err != nil || s.acted != 1 {
 			t.Errorf("%s: the message has acted %d times: %v", code, s.acted, err)
 		}
 	}
@@ -141,23 +141,23 @@ func TestSenderContinuesAfterClockCorrection(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				s := newShop(t)
-				s.run(func(c *mailbox.Config) { c.Limits.Remembered = 1 })
+				s.startApp(func(c *mailbox.Config) { c.Limits.Remembered = 1 })
 				for range 2 { // the app evicts a sender, and from then on refuses messages with earlier dates
-					stranger := must[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: s.cfg.Identity.Recipient()}))
-					must[mail.LetterID](t)(stranger.Send(t.Context(), "orders", nil))
+					otherSender := mustGet[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: s.cfg.Identity.Recipient()}))
+					mustGet[mail.LetterID](t)(otherSender.Send(t.Context(), "orders", nil))
 					time.Sleep(9 * 24 * time.Hour)
 				}
-				s.wrong, s.acted = wrong, 0
+				s.clockSkew, s.acted = wrong, 0
 				for range 2 {
-					if err := s.order(); !isRefused(err, wire.Clock) {
+					if err := s.sendOrder(); !isRefused(err, wire.Clock) {
 						t.Errorf("with a wrong clock: %v", err)
 					}
 				}
-				s.wrong = 0
+				s.clockSkew = 0
 				if _, err := s.ada.Taken(t.Context(), "orders"); !errors.Is(err, client.ErrUnknown) { // the app does not remember this sender on that day
 					t.Errorf("the message of another year: %v", err)
 				}
-				if err := s.order(); err != nil || s.acted != 1 {
+				if err := s.sendOrder(); err != nil || s.acted != 1 {
 					t.Errorf("%d messages were applied: %v", s.acted, err)
 				}
 			})
