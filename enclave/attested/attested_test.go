@@ -62,7 +62,7 @@ func (w *world) newSource(t testing.TB, e *sim.Enclave, key []byte, change func(
 	return s
 }
 
-func (w *world) expect(t testing.TB, image sim.Image) attested.Expect {
+func (w *world) expectImage(t testing.TB, image sim.Image) attested.Expect {
 	t.Helper()
 	c, err := policy.ParseConstraint(image.Constraint())
 	if err != nil {
@@ -79,7 +79,7 @@ func TestDocuments(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect := w.expect(t, app)
+	expect := w.expectImage(t, app)
 	proof, err := attested.Verify(raw, expect)
 	if err != nil || !bytes.Equal(proof.PublicKey, key) || proof.KeyType != "x25519" {
 		t.Fatalf("Verify = %+v, %v; want a proof of the source's x25519 key", proof, err)
@@ -154,7 +154,7 @@ func TestHostChangesDocuments(t *testing.T) {
 		"nothing":                  {nil, attested.ErrDocument},
 		"too much":                 {append(honest, strings.Repeat(" ", attested.MaxDocument)...), attested.ErrDocument},
 	} {
-		proof, err := attested.Verify(tc.raw, w.expect(t, app))
+		proof, err := attested.Verify(tc.raw, w.expectImage(t, app))
 		ok := false
 		switch want := tc.want.(type) {
 		case *policy.Denied:
@@ -171,7 +171,7 @@ func TestHostChangesDocuments(t *testing.T) {
 	if _, err := attested.Verify(honest, attested.Expect{Verifier: w.verifier, Now: now}); err == nil {
 		t.Error("no constraint accepts everything")
 	}
-	late := w.expect(t, app)
+	late := w.expectImage(t, app)
 	late.Now = now.AddDate(0, 3, 0)
 	if err == nil {
 		_, err = attested.Verify(honest, late)
@@ -179,7 +179,7 @@ func TestHostChangesDocuments(t *testing.T) {
 	if _, ok := errors.AsType[*attest.Error](err); !ok {
 		t.Errorf("collateral of three months ago: %v", err)
 	}
-	if _, err := attested.Verify(changed("a_later_member", 1), w.expect(t, app)); err != nil {
+	if _, err := attested.Verify(changed("a_later_member", 1), w.expectImage(t, app)); err != nil {
 		t.Errorf("a member of a later version: %v", err)
 	}
 }
@@ -201,7 +201,7 @@ func TestOneQuoteForManyChallenges(t *testing.T) {
 		}
 	})
 	ask := func(n byte) {
-		expect := w.expect(t, app)
+		expect := w.expectImage(t, app)
 		expect.Challenge = bytes.Repeat([]byte{n}, 32)
 		raw, err := s.Challenged(t.Context(), expect.Challenge)
 		if err == nil {
@@ -312,7 +312,7 @@ func FuzzVerify(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	expect := w.expect(f, app)
+	expect := w.expectImage(f, app)
 	f.Add(honest)
 	f.Add([]byte(`{"claviger_attestation":1}`))
 	f.Fuzz(func(t *testing.T, raw []byte) {

@@ -47,7 +47,7 @@ func onAWS(t *testing.T, change func(*attested.Config), test func(*testing.T, *a
 				}
 			})
 			a.machine = e.Machine()
-			a.expect = w.expect(t, image)
+			a.expect = w.expectImage(t, image)
 			a.expect.Collateral = func([]byte) (*attest.Collateral, error) { return nil, none }
 			test(t, a)
 			time.Sleep(time.Second) // the device's last pause

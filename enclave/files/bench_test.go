@@ -25,7 +25,7 @@ var disks = []struct {
 	{"encrypted", func(b *testing.B) file {
 		m, err := persist.Create(b.Context(), storeOptions(b, persist.Dir(b.TempDir())))
 		mustSucceed(b, err)
-		f := open(b, m, noAutoCommit)
+		f := openFS(b, m, noAutoCommit)
 		out, err := f.Create("file")
 		mustSucceed(b, err)
 		b.Cleanup(func() { out.Close(); f.Close(); m.Close() })

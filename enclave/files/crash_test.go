@@ -88,7 +88,7 @@ func writeBytes(f *files.File, b []byte) error {
 func startHistory(t *testing.T, disk *persisttest.Files) (*history, *persist.Map) {
 	m, err := persist.Create(t.Context(), storeOptions(t, disk))
 	mustSucceed(t, err)
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	f.Hurry()
 	return &history{fs: f, count: 1}, m
 }
@@ -136,7 +136,7 @@ func reopenAndAudit(t *testing.T, disk *persisttest.Files) string {
 	m, err := persist.Open(t.Context(), storeOptions(t, disk))
 	mustSucceed(t, err)
 	defer m.Close()
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	f.Hurry()
 	got := renderTree(t, f)
 	f.Settle()
@@ -162,7 +162,7 @@ func TestCommitWithUnknownOutcome(t *testing.T) {
 	m, err := persist.Create(t.Context(), o)
 	mustSucceed(t, err)
 	defer m.Close()
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	defer f.Close()
 	journal := func() { mustSucceed(t, f.WriteFile("journal", []byte("text"), 0o600), f.Sync()) }
 

@@ -34,7 +34,7 @@ func newMap(t testing.TB) *persist.Map {
 // noAutoCommit commits nothing by itself.
 var noAutoCommit = files.Options{Delay: time.Hour}
 
-func open(t testing.TB, m *persist.Map, o files.Options) *files.FS {
+func openFS(t testing.TB, m *persist.Map, o files.Options) *files.FS {
 	t.Helper()
 	f, err := files.Open(t.Context(), m, o)
 	if err != nil {
@@ -45,7 +45,7 @@ func open(t testing.TB, m *persist.Map, o files.Options) *files.FS {
 
 func newFS(t testing.TB) *files.FS {
 	t.Helper()
-	f := open(t, newMap(t), noAutoCommit)
+	f := openFS(t, newMap(t), noAutoCommit)
 	t.Cleanup(func() { f.Close() })
 	return f
 }

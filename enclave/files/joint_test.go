@@ -47,11 +47,11 @@ func openJointStores(t testing.TB, disk *persisttest.Files, same bool, open func
 	}
 	p.fs, err = files.Open(t.Context(), p.fileMap, o)
 	mustSucceed(t, err)
-	t.Cleanup(p.close)
+	t.Cleanup(p.closeAll)
 	return p
 }
 
-func (p jointStores) close() {
+func (p jointStores) closeAll() {
 	p.fs.Close()
 	p.fileMap.Close()
 	p.m.Close()
@@ -201,9 +201,9 @@ func TestTransactionPowerLoss(t *testing.T) {
 					}
 					found[n]++
 					mustSucceed(t, after.fs.WriteFile("goes on", nil, 0o600), after.fs.Close())
-					after.close()
+					after.closeAll()
 				}
-				p.close()
+				p.closeAll()
 			}
 			if steps < 20 || len(found) < last {
 				t.Errorf("%d steps left these states: %v", steps, found)
@@ -258,7 +258,7 @@ func TestTransactionAndOthers(t *testing.T) {
 						t.Error(err)
 					}
 				}
-				p.close()
+				p.closeAll()
 			})
 		})
 	}
@@ -423,12 +423,12 @@ func TestOpenRecoversTransactionOfConcurrentCreator(t *testing.T) {
 	racing := withLedger
 	racing.Now = func() time.Time { // Open first calls it for the root directory of the new file system
 		if other.fs == nil {
-			other.fs = open(t, theirs, withLedger)
+			other.fs = openFS(t, theirs, withLedger)
 			mustSucceed(t, other.updateWithFiles(t, func(_ *persist.Tx, f *files.FS) error { return f.WriteFile("letter", nil, 0o600) }))
 		}
 		return time.Now()
 	}
-	f := open(t, mine, racing)
+	f := openFS(t, mine, racing)
 	defer other.fs.Close()
 	_, err = f.Stat("letter")
 	mustSucceed(t, err, f.Close())

@@ -304,7 +304,7 @@ func TestMatchesTheOperatingSystem(t *testing.T) {
 			rt.Fatal(err)
 		}
 		m := newMap(t)
-		w := &modelTest{m: m, fs: open(t, m, noAutoCommit), root: root, count: total, hurry: rapid.Bool().Draw(rt, "hurry")}
+		w := &modelTest{m: m, fs: openFS(t, m, noAutoCommit), root: root, count: total, hurry: rapid.Bool().Draw(rt, "hurry")}
 		if w.hurry {
 			w.fs.Hurry()
 		}

@@ -77,7 +77,7 @@ func onSlowDisk(t *testing.T) (*slowFullDisk, *persist.Map, *files.FS) {
 	m, err := persist.Create(t.Context(), storeOptions(t, disk))
 	mustSucceed(t, err)
 	t.Cleanup(func() { m.Close() })
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	t.Cleanup(func() { f.Close() })
 	return disk, m, f
 }
@@ -109,7 +109,7 @@ func TestAFailedCommitLeavesOpenFilesWhole(t *testing.T) {
 		_, err := log.WriteString("third\n")
 		mustSucceed(t, err, log.Sync(), log.Close(), f.Close())
 
-		again := open(t, m, noAutoCommit)
+		again := openFS(t, m, noAutoCommit)
 		defer again.Close()
 		if got, err := again.ReadFile("log"); string(got) != "first\nsecond\nthird\n" {
 			t.Errorf("three lines were synced, and nothing has removed any. The file has %q, %v", got, err)
@@ -143,7 +143,7 @@ func TestOthersGoOnDuringACommit(t *testing.T) {
 		m, err := persist.Create(t.Context(), o)
 		mustSucceed(t, err)
 		defer m.Close()
-		f := open(t, m, noAutoCommit)
+		f := openFS(t, m, noAutoCommit)
 		defer f.Close()
 		mustSucceed(t, f.WriteFile("log", []byte("first\nsecond\n"), 0o600))
 
@@ -177,7 +177,7 @@ func TestOthersGoOnDuringACommit(t *testing.T) {
 		}
 		_, err = log.WriteString("third\n")
 		mustSucceed(t, err, log.Close(), f.Close())
-		again := open(t, m, noAutoCommit)
+		again := openFS(t, m, noAutoCommit)
 		defer again.Close()
 		for name, want := range map[string]string{"log": "first\nthird\n", "other": "mine"} {
 			if got, err := again.ReadFile(name); string(got) != want {
@@ -214,7 +214,7 @@ func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 		m, err := persist.Create(t.Context(), o)
 		mustSucceed(t, err)
 		defer m.Close()
-		f := open(t, m, noAutoCommit)
+		f := openFS(t, m, noAutoCommit)
 		defer f.Close()
 		before := disk.Clone()
 
@@ -238,7 +238,7 @@ func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 			m, err := persist.Open(t.Context(), next)
 			mustSucceed(t, err)
 			defer m.Close()
-			f := open(t, m, noAutoCommit)
+			f := openFS(t, m, noAutoCommit)
 			defer f.Close()
 			if _, err := f.Stat("upload"); err != nil {
 				t.Errorf("Sync has returned nil. After a restart: %v", err)
@@ -271,7 +271,7 @@ func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
 	mustSucceed(t, err)
 	t.Cleanup(func() { u.ledger.Close() })
 	u.with.Ledger = files.Ledger{Map: func(context.Context) (*persist.Map, error) { return u.ledger, nil }, Key: []byte("ledger")}
-	f := open(t, u.own, u.with)
+	f := openFS(t, u.own, u.with)
 	spoil()
 	err = u.ledger.Update(t.Context(), func(tx *persist.Tx) error {
 		in, err := f.In(tx)
@@ -295,7 +295,7 @@ func (u *undecided) wantBothOrNone(t *testing.T) {
 		taken, err = tx.Has([]byte("letter"))
 		return errors.Join(err, tx.Put([]byte("later"), nil))
 	}))
-	f := open(t, u.own, u.with)
+	f := openFS(t, u.own, u.with)
 	defer f.Close()
 	if _, err := f.Stat("letter"); taken != (err == nil) {
 		t.Errorf("the transaction has happened: %v. Its file: %v", taken, err)

@@ -48,7 +48,7 @@ func TestOpenRefuses(t *testing.T) {
 	_, err = files.Open(ctx, m, noAutoCommit)
 	wantError(t, err, files.ErrForeign)
 
-	f := open(t, m, files.Options{Prefix: []byte("fs/")})
+	f := openFS(t, m, files.Options{Prefix: []byte("fs/")})
 	_, err = files.Open(ctx, m, files.Options{Prefix: []byte("fs/")})
 	wantError(t, err, files.ErrInUse)
 	_, err = files.Open(ctx, m, files.Options{Prefix: []byte("fs/x")})
@@ -67,10 +67,10 @@ func TestOpenRefuses(t *testing.T) {
 func TestSecondProcessGetsErrTaken(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync())
 	other := files.Forget(f) // this process does not know that it has it open
-	g := open(t, m, noAutoCommit)
+	g := openFS(t, m, noAutoCommit)
 	mustSucceed(t, g.WriteFile("b", []byte("2"), 0o600), g.Sync())
 	mustSucceed(t, other.WriteFile("c", []byte("3"), 0o600))
 	wantError(t, other.Sync(), files.ErrTaken)
@@ -87,9 +87,9 @@ func TestBesideOtherData(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
 	putEntry(t, m, "orders/1", []byte("x"))
-	a, b := open(t, m, files.Options{Prefix: []byte("a/")}), open(t, m, files.Options{Prefix: []byte("b/")})
+	a, b := openFS(t, m, files.Options{Prefix: []byte("a/")}), openFS(t, m, files.Options{Prefix: []byte("b/")})
 	mustSucceed(t, a.WriteFile("f", []byte("a"), 0o600), b.WriteFile("f", []byte("b"), 0o600), a.Close(), b.Close())
-	a = open(t, m, files.Options{Prefix: []byte("a/")})
+	a = openFS(t, m, files.Options{Prefix: []byte("a/")})
 	defer a.Close()
 	got, err := a.ReadFile("f")
 	mustSucceed(t, err)
@@ -164,7 +164,7 @@ func TestCommitParts(t *testing.T) {
 func TestOpenFileSurvivesRemoval(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	mustSucceed(t, f.MkdirAll("d/e", 0o700), f.WriteFile("d/e/f", []byte("old"), 0o600), f.Sync())
 	file, err := f.OpenFile("d/e/f", os.O_RDWR, 0)
 	mustSucceed(t, err)
@@ -206,7 +206,7 @@ func TestTruncatedDataDoesNotReappear(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			m := newMap(t)
-			f := open(t, m, noAutoCommit)
+			f := openFS(t, m, noAutoCommit)
 			f.Hurry()
 			mustSucceed(t, f.WriteFile("f", bytes.Repeat([]byte{7}, 1<<20), 0o600), f.Sync())
 			file, err := f.OpenFile("f", os.O_RDWR, 0)
@@ -269,13 +269,13 @@ func TestFullMap(t *testing.T) {
 	m, err := persist.Create(t.Context(), o)
 	mustSucceed(t, err)
 	defer m.Close()
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	mustSucceed(t, f.WriteFile("a", make([]byte, 700<<10), 0o600), f.Sync())
 	mustSucceed(t, f.WriteFile("b", make([]byte, 700<<10), 0o600)) // waits in memory
 	wantError(t, f.Sync(), persist.ErrTooLarge)
 	wantError(t, f.Sync(), persist.ErrTooLarge)
 	mustSucceed(t, f.Remove("a"), f.Sync(), f.Close())
-	f = open(t, m, noAutoCommit)
+	f = openFS(t, m, noAutoCommit)
 	defer f.Close()
 	if got, err := f.ReadFile("b"); err != nil || len(got) != 700<<10 {
 		t.Errorf("%d bytes, %v", len(got), err)
@@ -288,7 +288,7 @@ func TestCommitFails(t *testing.T) {
 	disk := persisttest.NewFiles()
 	m, err := persist.Create(t.Context(), storeOptions(t, disk))
 	mustSucceed(t, err)
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	mustSucceed(t, f.WriteFile("a", []byte("old"), 0o600), f.WriteFile("journal", []byte("j"), 0o600))
 	file, err := f.OpenFile("a", os.O_RDWR, 0)
 	mustSucceed(t, err)
@@ -314,7 +314,7 @@ func TestFailedSyncCanBeRetried(t *testing.T) {
 	disk := persisttest.NewFiles()
 	m, err := persist.Create(t.Context(), storeOptions(t, disk))
 	mustSucceed(t, err)
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600), f.Sync(), f.WriteFile("a", []byte("2"), 0o600), f.WriteFile("b", []byte("3"), 0o600))
 	disk.FailAt(1, false)
 	wantError(t, f.Sync(), persisttest.ErrInjected)
@@ -334,7 +334,7 @@ func TestDelay(t *testing.T) {
 		m, err := persist.Create(t.Context(), storeOptions(t, disk))
 		mustSucceed(t, err)
 		defer m.Close()
-		f := open(t, m, files.Options{})
+		f := openFS(t, m, files.Options{})
 		defer f.Close()
 		mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600))
 		empty := reopenAndAudit(t, disk.Crash(func(int) int { return 0 }))
@@ -377,7 +377,7 @@ func TestBackgroundCommitResumesAfterAnOutage(t *testing.T) {
 			}))
 			return v
 		}
-		f := open(t, m, files.Options{})
+		f := openFS(t, m, files.Options{})
 		defer f.Close()
 		mustSucceed(t, f.WriteFile("a", []byte("1"), 0o600))
 		before := version()
@@ -433,7 +433,7 @@ func TestLocks(t *testing.T) {
 func TestConcurrentWritesAreAtomic(t *testing.T) {
 	t.Parallel()
 	m := newMap(t)
-	f := open(t, m, noAutoCommit)
+	f := openFS(t, m, noAutoCommit)
 	f.Hurry()
 	const record, records = 6000, 5
 	mustSucceed(t, f.WriteFile("shared", make([]byte, record*records), 0o600))

@@ -84,7 +84,7 @@ func (c *counter) handleCount(ctx context.Context, tx *mailbox.Tx, l *mailbox.Le
 	return errors.Join(tx.Put([]byte("n"), next), tx.Answer(l, next))
 }
 
-func (c *counter) confirmed() (n int) {
+func (c *counter) readConfirmed() (n int) {
 	if err := c.store.View(c.t.Context(), func(tx *persist.Tx) error { n = readCounter(tx); return nil }); err != nil {
 		c.t.Error(err)
 	}
@@ -92,13 +92,13 @@ func (c *counter) confirmed() (n int) {
 }
 
 // sendConcurrently starts 16 senders in a fixed order, without waiting for responses in between, and returns them with their replies.
-func (c *counter) sendConcurrently(topic string) (people []*person, replies []*wire.Reply) {
+func (c *counter) sendConcurrently(topic string) (people []*testSender, replies []*wire.Reply) {
 	replies = make([]*wire.Reply, 16)
 	var all sync.WaitGroup
 	for i := range replies {
-		p := c.person()
+		p := c.newSender()
 		people = append(people, p)
-		all.Go(func() { replies[i] = p.deliver(p.next(topic), "") })
+		all.Go(func() { replies[i] = p.deliverMessage(p.nextHeading(topic), "") })
 		synctest.Wait()
 	}
 	all.Wait()
@@ -141,7 +141,7 @@ func TestLettersShareCommits(t *testing.T) {
 				if test.first != nil {
 					err = test.first(ctx, tx)
 				}
-				if test.confirmed && c.confirmed() != n {
+				if test.confirmed && c.readConfirmed() != n {
 					t.Errorf("%s: the handler has read %d, which is not confirmed", name, n)
 				}
 				return err
@@ -156,8 +156,8 @@ func TestLettersShareCommits(t *testing.T) {
 				t.Errorf("%s: 16 messages have made %d swaps, want %d", name, got, test.swaps)
 			}
 			c.reopenStore()
-			if test.topic == "count" && (c.confirmed() != 16 || c.runs.Load() != 16) {
-				t.Errorf("%s: the store has %d after %d runs", name, c.confirmed(), c.runs.Load())
+			if test.topic == "count" && (c.readConfirmed() != 16 || c.runs.Load() != 16) {
+				t.Errorf("%s: the store has %d after %d runs", name, c.readConfirmed(), c.runs.Load())
 			}
 		})
 	}
@@ -189,7 +189,7 @@ func TestFailedCommitTellsEachSenderTheTruth(t *testing.T) {
 				t.Errorf("sender %d asks what became of its message, and gets %+v", i, later)
 			}
 		}
-		if n := c.confirmed(); n != 1 {
+		if n := c.readConfirmed(); n != 1 {
 			t.Errorf("the store has %d, want only the message that was written", n)
 		}
 	})
@@ -209,8 +209,8 @@ func TestLettersAfterAFailedCommitRunAgain(t *testing.T) {
 		table.loses.Store(true)
 		var all sync.WaitGroup
 		all.Go(func() {
-			p := c.person()
-			letter, _ := p.sealMessage(p.next("count"), wire.LetterInfo, p.encodeFront())
+			p := c.newSender()
+			letter, _ := p.sealMessage(p.nextHeading("count"), wire.LetterInfo, p.encodeFront())
 			if err := c.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
 				t.Errorf("the first message: %v", err)
 			}
@@ -224,8 +224,8 @@ func TestLettersAfterAFailedCommitRunAgain(t *testing.T) {
 				given[string(post.Body)] = true
 			}
 		}
-		if len(given) != 16 || given["17"] || c.confirmed() != 16 || c.runs.Load() != 1+2*16 {
-			t.Errorf("the senders get %v, and the store has %d after %d runs", given, c.confirmed(), c.runs.Load())
+		if len(given) != 16 || given["17"] || c.readConfirmed() != 16 || c.runs.Load() != 1+2*16 {
+			t.Errorf("the senders get %v, and the store has %d after %d runs", given, c.readConfirmed(), c.runs.Load())
 		}
 	})
 }
@@ -253,7 +253,7 @@ func BenchmarkSixteenSenders(b *testing.B) {
 			var all sync.WaitGroup
 			b.ResetTimer()
 			for range 16 {
-				p := c.person()
+				p := c.newSender()
 				all.Go(func() {
 					for sent.Add(1) <= int64(b.N) {
 						post := p.mustSend("count", "").Posts[0]

@@ -55,8 +55,8 @@ func TestLogHasNoContents(t *testing.T) {
 			o := newTestApp(t, func(cfg *mailbox.Config) {
 				cfg.Topics["pin"], cfg.Logger = c.topic, slog.New(slog.NewTextHandler(&log, nil))
 			})
-			ada := o.person()
-			if reply := ada.deliver(ada.next("pin"), contents); reply.Code != wire.Failed || strings.Contains(reply.Detail, "4711") {
+			ada := o.newSender()
+			if reply := ada.deliverMessage(ada.nextHeading("pin"), contents); reply.Code != wire.Failed || strings.Contains(reply.Detail, "4711") {
 				t.Errorf("ada is told %+v", reply)
 			}
 			if got := log.String(); strings.Contains(got, "4711") || strings.Contains(got, ada.Key().String()) || !strings.Contains(got, c.says) {
@@ -83,7 +83,7 @@ func TestAnswerThatPanics(t *testing.T) {
 			return mailbox.Outcome{Answer: panicking{}}, nil
 		}}
 	})
-	ada := o.person()
+	ada := o.newSender()
 	letter, _ := ada.sealMessage(mail.NewHeading("file"), wire.LetterInfo, ada.encodeFront())
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); err == nil || strings.Contains(err.Error(), "4711") {
 		t.Errorf("the transport gets %v", err)

@@ -17,7 +17,7 @@ func TestConcurrentNextKeepsOrder(t *testing.T) {
 	o := newTestApp(t, nil)
 	const senders, letters, workers = 16, 8, 8
 	for range senders {
-		p := o.person()
+		p := o.newSender()
 		for range letters {
 			p.mustSend("later", "x")
 		}
@@ -65,8 +65,8 @@ func TestAcknowledgeTwice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		o := newTestApp(t, nil)
-		o.person().mustSend("later", "x")
-		l, second := o.next(), make(chan error, 1)
+		o.newSender().mustSend("later", "x")
+		l, second := o.claimNext(), make(chan error, 1)
 		if err := l.Acknowledge(t.Context(), func(*mailbox.Tx) error {
 			go func() {
 				second <- l.Acknowledge(t.Context(), func(*mailbox.Tx) error { t.Error("the message acts again"); return nil })
@@ -86,11 +86,11 @@ func TestAcknowledgeTwice(t *testing.T) {
 func TestAcknowledgeIgnoresChangedBody(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, func(c *mailbox.Config) { c.Limits.WaitingBytes = 10 })
-	ada := o.person()
+	ada := o.newSender()
 	var keys []int
 	for range 2 {
 		ada.mustSend("later", "0123456789")
-		l := o.next()
+		l := o.claimNext()
 		l.Body = nil
 		if err := l.Acknowledge(t.Context(), nil); err != nil {
 			t.Fatal(err)

@@ -92,8 +92,8 @@ func (o *testApp) restartOn(files *persisttest.Files) {
 	o.openBox()
 }
 
-// person speaks the mailbox protocol directly, as a client would.
-type person struct {
+// testSender speaks the mailbox protocol directly, as a client would.
+type testSender struct {
 	*mail.Sender
 	o    *testApp
 	last mail.Heading
@@ -101,7 +101,7 @@ type person struct {
 }
 
 // encodeFront returns the encoded wire.Front that precedes a message's body.
-func (p *person) encodeFront() string {
+func (p *testSender) encodeFront() string {
 	var out bytes.Buffer
 	p.had.At = p.o.now.Unix()
 	if err := wire.Write(&out, &p.had); err != nil {
@@ -110,24 +110,24 @@ func (p *person) encodeFront() string {
 	return out.String()
 }
 
-func (o *testApp) person() *person {
+func (o *testApp) newSender() *testSender {
 	o.t.Helper()
 	s, err := mail.NewRandomSender()
 	if err != nil {
 		o.t.Fatal(err)
 	}
-	return &person{Sender: s, o: o}
+	return &testSender{Sender: s, o: o}
 }
 
-// next returns the heading that follows the sender's last message, or a first heading if the topic differs.
-func (p *person) next(topic string) mail.Heading {
+// nextHeading returns the heading that follows the sender's last message, or a first heading if the topic differs.
+func (p *testSender) nextHeading(topic string) mail.Heading {
 	if p.last.Topic != topic {
 		return mail.NewHeading(topic)
 	}
 	return p.last.Next()
 }
 
-func (p *person) sealMessage(h mail.Heading, info, body string) ([]byte, *mail.Answers) {
+func (p *testSender) sealMessage(h mail.Heading, info, body string) ([]byte, *mail.Answers) {
 	p.o.t.Helper()
 	letter, answers, err := p.Seal(p.o.id.Recipient(), []byte(info), h, []byte(body))
 	if err != nil {
@@ -136,7 +136,7 @@ func (p *person) sealMessage(h mail.Heading, info, body string) ([]byte, *mail.A
 	return letter, answers
 }
 
-func (p *person) openReply(answers *mail.Answers, raw []byte) *wire.Reply {
+func (p *testSender) openReply(answers *mail.Answers, raw []byte) *wire.Reply {
 	p.o.t.Helper()
 	a, err := answers.Open(bytes.NewReader(raw))
 	if err != nil {
@@ -149,7 +149,7 @@ func (p *person) openReply(answers *mail.Answers, raw []byte) *wire.Reply {
 	return reply
 }
 
-func (p *person) deliver(h mail.Heading, body string) *wire.Reply {
+func (p *testSender) deliverMessage(h mail.Heading, body string) *wire.Reply {
 	p.o.t.Helper()
 	letter, answers := p.sealMessage(h, wire.LetterInfo, p.encodeFront()+body)
 	var out bytes.Buffer
@@ -160,10 +160,10 @@ func (p *person) deliver(h mail.Heading, body string) *wire.Reply {
 }
 
 // mustSend delivers the sender's next message, and fails the test unless it is accepted.
-func (p *person) mustSend(topic, body string) *wire.Reply {
+func (p *testSender) mustSend(topic, body string) *wire.Reply {
 	p.o.t.Helper()
-	h := p.next(topic)
-	reply := p.deliver(h, body)
+	h := p.nextHeading(topic)
+	reply := p.deliverMessage(h, body)
 	if reply.Code != wire.OK || reply.Last != h.Sequence || reply.LastID != wire.ID(h.ID) {
 		p.o.t.Fatalf("message %d on %s: %+v", h.Sequence, topic, reply)
 	}
@@ -171,7 +171,7 @@ func (p *person) mustSend(topic, body string) *wire.Reply {
 	return reply
 }
 
-func (p *person) sendPoll(q wire.Poll) *wire.Reply {
+func (p *testSender) sendPoll(q wire.Poll) *wire.Reply {
 	p.o.t.Helper()
 	raw, err := wire.Marshal(&q)
 	if err != nil {
@@ -204,7 +204,7 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 			return map[string]error{"refuse": refuse, "fail": fail, "borrow": mail.ErrDuplicate, "open": mail.ErrOpen}[string(l.Body)]
 		}}
 	})
-	ada := o.person()
+	ada := o.newSender()
 	if reply := ada.mustSend("echo", "one"); joinBodies(reply.Posts) != "one" || reply.Posts[0].Answers != wire.ID(ada.last.ID) {
 		t.Errorf("echo reply = %+v, want the response \"one\" to that message", reply)
 	}
@@ -212,7 +212,7 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 	// A handler may return an error of package mail, such as ErrDuplicate. The sender must not take that for an acceptance.
 	for body, want := range map[string]wire.Code{"refuse": wire.Refused, "fail": wire.Failed, "borrow": wire.Failed, "open": wire.Failed} {
 		ada.last = ada.last.Next()
-		reply := ada.deliver(ada.last, body)
+		reply := ada.deliverMessage(ada.last, body)
 		switch {
 		case reply.Code != want:
 			t.Errorf("%s: code = %q, want %q", body, reply.Code, want)
@@ -224,7 +224,7 @@ func TestHandlersAnswerInTheirTransaction(t *testing.T) {
 			t.Errorf("%s: detail = %q, want %q", body, reply.Detail, refuse.Text)
 		}
 		// The host delivers it again when the app would take it.
-		if reply := ada.deliver(ada.last, "good"); reply.Code != wire.Void {
+		if reply := ada.deliverMessage(ada.last, "good"); reply.Code != wire.Void {
 			t.Errorf("%s, delivered again: %+v", body, reply)
 		}
 	}
@@ -245,14 +245,14 @@ func TestHostPlaysWithLetters(t *testing.T) {
 	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Topics["other"] = mailbox.Topic{}
 	})
-	ada, bob := o.person(), o.person()
-	first := ada.next("echo")
+	ada, bob := o.newSender(), o.newSender()
+	first := ada.nextHeading("echo")
 	second := first.Next()
 	third := second.Next()
 	twin := first.Next()
 	for _, step := range []struct {
 		name string
-		from *person
+		from *testSender
 		h    mail.Heading
 		want wire.Code
 	}{
@@ -269,7 +269,7 @@ func TestHostPlaysWithLetters(t *testing.T) {
 		{"on another topic", ada, mail.Heading{Topic: "other", Sequence: 4, ID: mail.LetterID{1}, Previous: third.ID}, wire.Gap},
 		{"on no topic", ada, mail.NewHeading("nothing"), wire.NoTopic},
 	} {
-		if reply := step.from.deliver(step.h, "x"); reply.Code != step.want {
+		if reply := step.from.deliverMessage(step.h, "x"); reply.Code != step.want {
 			t.Errorf("%s: %+v, want %q", step.name, reply, step.want)
 		}
 	}
@@ -297,16 +297,16 @@ func TestHostPlaysWithLetters(t *testing.T) {
 func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
-	ada, bob := o.person(), o.person()
+	ada, bob := o.newSender(), o.newSender()
 	long := strings.Repeat("long ", 250_000)
 	ada.mustSend("later", long)
 	ada.mustSend("later", "2")
 	bob.mustSend("later", "b")
-	l := o.next()
+	l := o.claimNext()
 	if string(l.Body) != long || l.Sender != ada.Key() || l.Topic != "later" || !l.Received.Equal(o.now) {
 		t.Fatalf("the oldest message: %d bytes from %v", len(l.Body), l.Sender)
 	}
-	other := o.next()
+	other := o.claimNext()
 	if string(other.Body) != "b" {
 		t.Fatalf("ada's second message was handed out beside her first: %q", other.Body)
 	}
@@ -320,7 +320,7 @@ func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	if err := l.Acknowledge(t.Context(), nil); !errors.Is(err, mailbox.ErrDone) {
 		t.Errorf("acknowledged twice: %v", err)
 	}
-	if l = o.next(); string(l.Body) != "2" {
+	if l = o.claimNext(); string(l.Body) != "2" {
 		t.Fatalf("the next message has the body %q, want \"2\"", l.Body)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -329,11 +329,11 @@ func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 		t.Errorf("nothing is left: %v", err)
 	}
 	other.GiveBack()
-	if other = o.next(); string(other.Body) != "b" {
+	if other = o.claimNext(); string(other.Body) != "b" {
 		t.Errorf("given back: %q", other.Body)
 	}
 	o.restartOn(o.files.Clone())
-	if a, b := o.next(), o.next(); string(a.Body) != "2" || string(b.Body) != "b" {
+	if a, b := o.claimNext(), o.claimNext(); string(a.Body) != "2" || string(b.Body) != "b" {
 		t.Errorf("after a restart: %q, %q", a.Body, b.Body)
 	}
 	if reply := ada.sendPoll(wire.Poll{}); joinBodies(reply.Posts) != "done" {
@@ -341,7 +341,7 @@ func TestLettersWaitAndSurviveRestarts(t *testing.T) {
 	}
 }
 
-func (o *testApp) next() *mailbox.Letter {
+func (o *testApp) claimNext() *mailbox.Letter {
 	o.t.Helper()
 	l, err := o.Next(o.t.Context())
 	if err != nil {
@@ -354,7 +354,7 @@ func (o *testApp) next() *mailbox.Letter {
 func TestHostPutsTheStoreBack(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
-	ada := o.person()
+	ada := o.newSender()
 	ada.mustSend("echo", "1")
 	old := o.files.Clone()
 	second := ada.last.Next()
@@ -370,7 +370,7 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 		t.Fatalf("responses = %+v, want the bodies 1 and 2", posts)
 	}
 	o.restartOn(old)
-	if reply := ada.deliver(second.Next(), "3"); reply.Code != wire.Gap || reply.Last != 1 {
+	if reply := ada.deliverMessage(second.Next(), "3"); reply.Code != wire.Gap || reply.Last != 1 {
 		t.Errorf("the next message: %+v", reply)
 	}
 	if reply := ada.sendPoll(wire.Poll{After: 2, AfterID: posts[1].ID}); reply.Code != wire.Forked {
@@ -389,7 +389,7 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 func TestKeysAreRotated(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
-	ada, long := o.person(), strings.Repeat("long ", 100_000)
+	ada, long := o.newSender(), strings.Repeat("long ", 100_000)
 	ada.mustSend("later", "1")
 	before := o.id
 	for range 2 {
@@ -407,7 +407,7 @@ func TestKeysAreRotated(t *testing.T) {
 	}
 	ada.mustSend("later", "3")
 	for _, want := range []string{"1", long, "3"} {
-		l := o.next()
+		l := o.claimNext()
 		if string(l.Body) != want {
 			t.Errorf("%d bytes, want %d", len(l.Body), len(want))
 		}
@@ -415,7 +415,7 @@ func TestKeysAreRotated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	stranger := newTestApp(t, nil).person()
+	stranger := newTestApp(t, nil).newSender()
 	letter, _ := stranger.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, "x")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
 		t.Errorf("a message to none of the keys: %v", err)
@@ -425,7 +425,7 @@ func TestKeysAreRotated(t *testing.T) {
 func TestLettersThatAreGivenUp(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
-	ada := o.person()
+	ada := o.newSender()
 	ada.mustSend("echo", "1")
 	lost := ada.last.Next()
 	place := wire.Letter{Sequence: lost.Sequence, ID: wire.ID(lost.ID), Previous: wire.ID(lost.Previous)}
@@ -434,7 +434,7 @@ func TestLettersThatAreGivenUp(t *testing.T) {
 			t.Errorf("given up: %+v", reply)
 		}
 	}
-	if reply := ada.deliver(lost, "late"); reply.Code != wire.Void {
+	if reply := ada.deliverMessage(lost, "late"); reply.Code != wire.Void {
 		t.Errorf("it comes all the same: %+v", reply)
 	}
 	ada.last = lost
@@ -449,8 +449,8 @@ func TestLettersThatAreGivenUp(t *testing.T) {
 func TestForgottenLettersStayRefused(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, func(c *mailbox.Config) { c.Limits.Remembered = 1 })
-	ada := o.person()
-	first := ada.next("later")
+	ada := o.newSender()
+	first := ada.nextHeading("later")
 	letter, answers := ada.sealMessage(first, wire.LetterInfo, ada.encodeFront()+"once")
 	deliver := func() wire.Code {
 		var out bytes.Buffer
@@ -485,7 +485,7 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 	}
 	born := o.now
 	o.now = born.AddDate(0, 0, 9)
-	bob := o.person()
+	bob := o.newSender()
 	bob.mustSend("later", "bob")
 	for _, day := range []int{9, 0, -9, 400} {
 		o.now = born.AddDate(0, 0, day)
@@ -494,11 +494,11 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 		}
 	}
 	o.now = born.AddDate(0, 0, 9)
-	if reply := o.person().deliver(mail.NewHeading("later"), "x"); reply.Code != wire.Full {
+	if reply := o.newSender().deliverMessage(mail.NewHeading("later"), "x"); reply.Code != wire.Full {
 		t.Errorf("a new sender while no other is idle gets %+v, want Full", reply)
 	}
 	for _, want := range []string{"once", "bob"} {
-		if l := o.next(); string(l.Body) != want {
+		if l := o.claimNext(); string(l.Body) != want {
 			t.Errorf("%q, want %q", l.Body, want)
 		} else if err := l.Acknowledge(t.Context(), nil); err != nil {
 			t.Fatal(err)
@@ -508,33 +508,33 @@ func TestForgottenLettersStayRefused(t *testing.T) {
 
 func TestSendersAndLimits(t *testing.T) {
 	t.Parallel()
-	var ada *person
+	var ada *testSender
 	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Senders = func(k mail.SenderKey) bool { return ada == nil || k == ada.Key() }
 		c.Limits = mailbox.Limits{Letter: 100, Waiting: 2, Remembered: 3}
 	})
-	friend := o.person()
-	ada = o.person()
-	if reply := friend.deliver(friend.next("echo"), "x"); reply.Code != wire.NoSender {
+	friend := o.newSender()
+	ada = o.newSender()
+	if reply := friend.deliverMessage(friend.nextHeading("echo"), "x"); reply.Code != wire.NoSender {
 		t.Errorf("a sender that is not allowed gets %+v, want NoSender", reply)
 	}
 	ada.mustSend("later", "1")
 	ada.mustSend("later", "2")
 	for body, want := range map[string]wire.Code{"3": wire.Full, strings.Repeat("x", 101): wire.TooLarge} {
 		ada.last = ada.last.Next()
-		if reply := ada.deliver(ada.last, body); reply.Code != want {
+		if reply := ada.deliverMessage(ada.last, body); reply.Code != want {
 			t.Errorf("a message of %d bytes: %+v", len(body), reply)
 		}
 	}
 	ada.mustSend("echo", "x")
 	crowded := newTestApp(t, func(c *mailbox.Config) { c.Limits.Arriving = 10_000 })
-	somebody := crowded.person()
+	somebody := crowded.newSender()
 	letter, _ := somebody.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, somebody.encodeFront()+strings.Repeat("x", 20_000))
 	if err := crowded.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrBusy) {
 		t.Errorf("no memory for a message: %v", err)
 	}
 	ada = nil
-	if reply := friend.deliver(friend.next("echo"), "x"); reply.Code != wire.Full {
+	if reply := friend.deliverMessage(friend.nextHeading("echo"), "x"); reply.Code != wire.Full {
 		t.Errorf("a third thread: %+v", reply)
 	}
 	if _, err := mailbox.New(mailbox.Config{}); !errors.Is(err, mailbox.ErrConfig) {

@@ -23,9 +23,9 @@ func TestNextAtSeveralInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		instances := newInstances(t, 2, nil)
 		const senders, letters = 4, 6
-		people := make([]*person, senders)
+		people := make([]*testSender, senders)
 		for i := range people {
-			people[i] = instances[0].person()
+			people[i] = instances[0].newSender()
 			for n := range letters {
 				people[i].switchTo(instances[n%2]).mustSend("later", fmt.Sprint(n))
 			}
@@ -98,13 +98,13 @@ func TestInstanceIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		instances := newInstances(t, 2, nil)
 		a, b := instances[0], instances[1]
-		ada := a.person()
+		ada := a.newSender()
 		ada.mustSend("later", "1")
 		ada.mustSend("later", "2")
-		lost := a.next()
+		lost := a.claimNext()
 		a.conn.cut.Store(true)
 		start := time.Now()
-		l := b.next()
+		l := b.claimNext()
 		if took := time.Since(start); string(l.Body) != "1" || took > 15*time.Second {
 			t.Errorf("after %v: %q", took, l.Body)
 		}
@@ -116,7 +116,7 @@ func TestInstanceIsGone(t *testing.T) {
 		if err := l.Acknowledge(t.Context(), func(tx *mailbox.Tx) error { return tx.Answer(l, []byte("done")) }); err != nil {
 			t.Error(err)
 		}
-		if l := a.next(); string(l.Body) != "2" {
+		if l := a.claimNext(); string(l.Body) != "2" {
 			t.Errorf("the next message has the body %q, want \"2\"", l.Body)
 		}
 		if reply := ada.sendPoll(wire.Poll{}); joinBodies(reply.Posts) != "done" {
@@ -125,7 +125,7 @@ func TestInstanceIsGone(t *testing.T) {
 		// A clean shutdown releases the instance's messages at once.
 		start = time.Now()
 		a.Close()
-		if l, took := b.next(), time.Since(start); string(l.Body) != "2" || took > time.Second {
+		if l, took := b.claimNext(), time.Since(start); string(l.Body) != "2" || took > time.Second {
 			t.Errorf("after %v: %q", took, l.Body)
 		}
 	})
@@ -136,7 +136,7 @@ func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 	t.Parallel()
 	for name, work := range map[string]func(b *instance) *mailbox.Letter{
 		"busy with letters of strangers": func(b *instance) *mailbox.Letter {
-			l := b.next()
+			l := b.claimNext()
 			time.Sleep(3300 * time.Millisecond)
 			return l
 		},
@@ -153,13 +153,13 @@ func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				instances := newInstances(t, 2, nil)
 				a, b := instances[0], instances[1]
-				a.person().mustSend("later", "ada's")
-				a.next()
+				a.newSender().mustSend("later", "ada's")
+				a.claimNext()
 				a.conn.cut.Store(true)
 				for range 10 {
 					if strings.HasPrefix(name, "busy") {
-						b.person().mustSend("later", "a stranger's")
-						b.person().mustSend("later", "a stranger's")
+						b.newSender().mustSend("later", "a stranger's")
+						b.newSender().mustSend("later", "a stranger's")
 					}
 					if l := work(b); l != nil && string(l.Body) == "ada's" {
 						return
@@ -180,10 +180,10 @@ func TestNextWhereNothingCanBeWritten(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := newInstances(t, 1, nil)[0]
-		b.person().mustSend("later", "x")
+		b.newSender().mustSend("later", "x")
 		b.conn.full.Store(5)
 		start := time.Now()
-		if l, took := b.next(), time.Since(start); string(l.Body) != "x" || took < 5*time.Second || took > 10*time.Second {
+		if l, took := b.claimNext(), time.Since(start); string(l.Body) != "x" || took < 5*time.Second || took > 10*time.Second {
 			t.Errorf("after %v: %q", took, l.Body)
 		}
 	})
@@ -195,14 +195,14 @@ func TestNextBehindALongTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		instances := newInstances(t, 2, nil)
 		a, b := instances[0], instances[1]
-		a.person().mustSend("later", "x")
+		a.newSender().mustSend("later", "x")
 		go func() {
 			if err := a.store.Update(t.Context(), func(*persist.Tx) error { time.Sleep(3500 * time.Millisecond); return nil }); err != nil {
 				t.Error(err)
 			}
 		}()
 		synctest.Wait()
-		l := a.next()
+		l := a.claimNext()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := b.Next(ctx); !errors.Is(err, context.DeadlineExceeded) {

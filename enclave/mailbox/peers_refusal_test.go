@@ -31,13 +31,13 @@ func TestRefusedHereTakenThere(t *testing.T) {
 			return mailbox.Outcome{}, nil
 		}}
 	})
-	p := instances[0].person()
-	h := p.next("moody")
+	p := instances[0].newSender()
+	h := p.nextHeading("moody")
 	replies := make(chan *wire.Reply)
-	go func() { replies <- p.deliver(h, "x") }()
+	go func() { replies <- p.deliverMessage(h, "x") }()
 	<-refusing
 	q := *p
-	if reply := q.switchTo(instances[1]).deliver(h, "x"); reply.Code != wire.OK {
+	if reply := q.switchTo(instances[1]).deliverMessage(h, "x"); reply.Code != wire.OK {
 		t.Errorf("the second delivery: %+v", reply)
 	}
 	close(taken)
@@ -68,21 +68,21 @@ func TestRefusalIsNotNoted(t *testing.T) {
 					return o, err
 				}}
 			})
-			p := instances[0].person()
-			h := p.next("moody")
+			p := instances[0].newSender()
+			h := p.nextHeading("moody")
 			replies := make(chan *wire.Reply)
-			go func() { replies <- p.deliver(h, "x") }()
+			go func() { replies <- p.deliverMessage(h, "x") }()
 			<-refusing
 			there := instances[1]
 			if forgotten {
 				q := *p
-				if reply := q.switchTo(there).deliver(h, "x"); reply.Code != wire.OK {
+				if reply := q.switchTo(there).deliverMessage(h, "x"); reply.Code != wire.OK {
 					t.Errorf("the second delivery: %+v", reply)
 				}
 				now = now.AddDate(0, 0, 9)
 				there.now = now
 			}
-			there.person().mustSend("moody", "a stranger's")
+			there.newSender().mustSend("moody", "a stranger's")
 			close(refuse)
 			if reply := <-replies; reply.Code != wire.Unknown {
 				t.Errorf("the first delivery: %+v", reply)
@@ -114,7 +114,7 @@ func TestHandlerRerunsAfterLostRace(t *testing.T) {
 		}}
 	})
 	b = instances[1]
-	p := instances[0].person()
+	p := instances[0].newSender()
 	for i, topic := range []string{"handled", "streamed"} {
 		if reply := p.mustSend(topic, topic); runs != 2*(i+1) || joinBodies(reply.Posts) != fmt.Sprint("run ", runs) {
 			t.Errorf("%s: %d runs, %+v", topic, runs, reply.Posts)
@@ -148,8 +148,8 @@ func TestSideEffectsOfEarlierRunAreReported(t *testing.T) {
 	})
 	b = instances[1]
 	for body, want := range map[string]wire.Code{"paid": wire.Unknown, "not paid": wire.Refused} {
-		p := instances[0].person()
-		if reply := p.deliver(p.next("last chair"), body); reply.Code != want || !reply.LastVoid {
+		p := instances[0].newSender()
+		if reply := p.deliverMessage(p.nextHeading("last chair"), body); reply.Code != want || !reply.LastVoid {
 			t.Errorf("%s: reply = %+v, want the code %q and a voided message", body, reply, want)
 		}
 		if err := b.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Delete([]byte("sold")) }); err != nil {
@@ -175,9 +175,9 @@ func TestSideEffectsOfOtherMessagesAreNotReported(t *testing.T) {
 		})
 		a, replies := instances[0], make(chan *wire.Reply, 1)
 		b = instances[1]
-		p := a.person()
+		p := a.newSender()
 		if err := a.store.Update(t.Context(), func(*persist.Tx) error {
-			go func() { replies <- p.deliver(p.next("last chair"), "x") }()
+			go func() { replies <- p.deliverMessage(p.nextHeading("last chair"), "x") }()
 			synctest.Wait()
 			changes.Add(1)
 			return nil

@@ -78,7 +78,7 @@ func newInstances(t testing.TB, n int, change func(*mailbox.Config)) (all []*ins
 }
 
 // switchTo directs the sender's further messages to another instance.
-func (p *person) switchTo(b *instance) *person {
+func (p *testSender) switchTo(b *instance) *testSender {
 	p.o = b.testApp
 	return p
 }
@@ -93,7 +93,7 @@ func appendToJournal(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error
 	return tx.Put(key, fmt.Appendf(text, "%s ", l.Body))
 }
 
-func (o *testApp) readJournal(p *person) (text string) {
+func (o *testApp) readJournal(p *testSender) (text string) {
 	o.t.Helper()
 	if err := o.store.View(o.t.Context(), func(tx *persist.Tx) error {
 		raw, _, err := tx.Get(append([]byte("text/"), p.Key().Bytes()...))
@@ -112,11 +112,11 @@ func TestLettersAtAnyInstance(t *testing.T) {
 	instances := newInstances(t, 3, func(c *mailbox.Config) { c.Topics["notes"] = mailbox.Topic{Handle: appendToJournal} })
 	var writing sync.WaitGroup
 	for range 4 {
-		p := instances[0].person()
+		p := instances[0].newSender()
 		writing.Go(func() {
 			want := ""
 			for i := range 12 {
-				h, letters := p.next("notes"), 1+rand.IntN(2)
+				h, letters := p.nextHeading("notes"), 1+rand.IntN(2)
 				raw := make([][]byte, letters)
 				answers := make([]*mail.Answers, letters)
 				for i := range letters {
@@ -166,9 +166,9 @@ func TestPollsHearOtherInstances(t *testing.T) {
 		a, b := instances[0], instances[1]
 		const clients, idle = 10, 30
 		replies := make(chan time.Time, clients)
-		people := make([]*person, clients)
+		people := make([]*testSender, clients)
 		for i := range people {
-			people[i] = a.person()
+			people[i] = a.newSender()
 			go func() {
 				if reply := people[i].sendPoll(wire.Poll{Wait: 45}); joinBodies(reply.Posts) == "hello" {
 					replies <- time.Now()
@@ -223,8 +223,8 @@ func TestStoreIsOutOfReach(t *testing.T) {
 	})
 	a = instances[0]
 	for topic, want := range map[string]wire.Code{"echo": wire.OK, "later": wire.OK, "refused": wire.Refused, "late": wire.Refused} {
-		p := a.person()
-		h := p.next(topic)
+		p := a.newSender()
+		h := p.nextHeading(topic)
 		a.conn.cut.Store(topic != "late")
 		letter, _ := p.sealMessage(h, wire.LetterInfo, p.encodeFront()+"x")
 		var out bytes.Buffer
@@ -237,11 +237,11 @@ func TestStoreIsOutOfReach(t *testing.T) {
 		}
 		here := a
 		a = nil
-		if reply := p.switchTo(instances[1]).deliver(h, "x"); reply.Code != want {
+		if reply := p.switchTo(instances[1]).deliverMessage(h, "x"); reply.Code != want {
 			t.Errorf("%s: at another instance: %+v", topic, reply)
 		}
 		here.conn.cut.Store(false)
-		if reply := p.switchTo(here).deliver(h, "x"); (want == wire.OK && reply.Code != wire.Duplicate) || (want == wire.Refused && reply.Code != wire.Void) {
+		if reply := p.switchTo(here).deliverMessage(h, "x"); (want == wire.OK && reply.Code != wire.Duplicate) || (want == wire.Refused && reply.Code != wire.Void) {
 			t.Errorf("%s: again, when the store is back: %+v", topic, reply)
 		}
 		a = here

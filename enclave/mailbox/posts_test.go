@@ -12,14 +12,14 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-func (o *testApp) postTo(to *person, body string) error {
+func (o *testApp) postTo(to *testSender, body string) error {
 	return o.Update(o.t.Context(), func(tx *mailbox.Tx) error { return tx.Post(to.Key(), "news", []byte(body)) })
 }
 
 func TestPostsAreKeptUntilTheyAreFetched(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
-	ada, bob := o.person(), o.person()
+	ada, bob := o.newSender(), o.newSender()
 	for _, body := range []string{"1", "2", strings.Repeat("x", 1<<20), "4"} {
 		if err := o.postTo(ada, body); err != nil {
 			t.Fatal(err)
@@ -71,7 +71,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 	o := newTestApp(t, func(c *mailbox.Config) {
 		c.Limits = mailbox.Limits{Posts: 3, PostBytes: 10_000, AllPostBytes: 15_000, Keep: time.Hour}
 	})
-	ada, bob := o.person(), o.person()
+	ada, bob := o.newSender(), o.newSender()
 	for _, body := range []string{"1", "2", "3"} {
 		if err := o.postTo(ada, body); err != nil {
 			t.Fatal(err)
@@ -86,7 +86,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 	if err := o.postTo(bob, strings.Repeat("x", 10_000)); err != nil {
 		t.Error(err)
 	}
-	if err := o.postTo(o.person(), strings.Repeat("x", 5000)); !errors.Is(err, mailbox.ErrFull) {
+	if err := o.postTo(o.newSender(), strings.Repeat("x", 5000)); !errors.Is(err, mailbox.ErrFull) {
 		t.Errorf("more than all may have: %v", err)
 	}
 	o.now = o.now.Add(time.Hour)
@@ -118,7 +118,7 @@ func TestPostsExpireAndAreBounded(t *testing.T) {
 func TestInvalidPostsAreRefused(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)
-	ada := o.person()
+	ada := o.newSender()
 	for _, c := range []struct {
 		to    mail.SenderKey
 		topic string
@@ -140,7 +140,7 @@ func TestMissingPostDiffersFromUnreadablePost(t *testing.T) {
 		"reading outgoing message 1":    func(tx *persist.Tx, key []byte) error { return tx.Put(key, []byte{0xff}) },
 	} {
 		o := newTestApp(t, nil)
-		ada := o.person()
+		ada := o.newSender()
 		if err := o.postTo(ada, ""); err != nil {
 			t.Fatal(err)
 		}

@@ -25,14 +25,14 @@ func TestUnknownOutcome(t *testing.T) {
 	}
 	defer o.store.Close()
 	o.openBox()
-	ada := o.person()
-	h := ada.next("echo")
+	ada := o.newSender()
+	h := ada.nextHeading("echo")
 	register.Lose(2)
 	letter, _ := ada.sealMessage(h, wire.LetterInfo, ada.encodeFront()+"one")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrUnavailable) {
 		t.Errorf("a message that may have been taken: %v", err)
 	}
-	if reply := ada.deliver(h, "one"); reply.Code != wire.Duplicate {
+	if reply := ada.deliverMessage(h, "one"); reply.Code != wire.Duplicate {
 		t.Errorf("delivered again: %s, %s; it was taken", reply.Code, reply.Detail)
 	}
 }

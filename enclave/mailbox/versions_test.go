@@ -82,7 +82,7 @@ func TestAnOldKeyOfTheAppForgesNoSender(t *testing.T) {
 	o.id = old
 
 	// Ada writes once and polls once. The host keeps both messages.
-	ada := o.person()
+	ada := o.newSender()
 	emptyPoll, err := wire.Marshal(&wire.Poll{})
 	if err != nil {
 		t.Fatal(err)
@@ -130,10 +130,10 @@ func TestFirstMessageExcludesOlderKeys(t *testing.T) {
 	t.Parallel()
 	for _, topic := range []string{"echo", "refused"} {
 		o, newest := newRotatedApp(t)
-		ada := o.person()
+		ada := o.newSender()
 		withheld, _ := ada.sealMessage(mail.NewHeading("later"), wire.LetterInfo, ada.encodeFront()+"forged")
 		o.id = newest
-		ada.deliver(mail.NewHeading(topic), "hello")
+		ada.deliverMessage(mail.NewHeading(topic), "hello")
 		if err := o.Deliver(t.Context(), bytes.NewReader(withheld), io.Discard); !errors.Is(err, mail.ErrOpen) {
 			t.Errorf("a message to the old key, after one on the topic %q: %v", topic, err)
 		}
@@ -145,14 +145,14 @@ func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		o, newest := newRotatedApp(t)
-		ada := o.person()
+		ada := o.newSender()
 		ada.mustSend("later", "hello")
 		waiting, err := wire.Marshal(&wire.Poll{Wait: 50})
 		if err != nil {
 			t.Fatal(err)
 		}
 		poll, _ := ada.sealMessage(mail.NewHeading(wire.PollTopic), wire.PollInfo, string(waiting))
-		letter, _ := ada.sealMessage(ada.next("later"), wire.LetterInfo, ada.encodeFront()+strings.Repeat("x", 200<<10))
+		letter, _ := ada.sealMessage(ada.nextHeading("later"), wire.LetterInfo, ada.encodeFront()+strings.Repeat("x", 200<<10))
 		held, release := io.Pipe()
 		slow := io.MultiReader(bytes.NewReader(letter[:len(letter)-1]), held, bytes.NewReader(letter[len(letter)-1:]))
 		polled, delivered := make(chan error, 1), make(chan error, 1)
@@ -161,7 +161,7 @@ func TestPendingMessagesToAnOlderKeyAreRefused(t *testing.T) {
 		synctest.Wait()
 
 		o.id = newest
-		ada.deliver(mail.NewHeading("echo"), "a secret")
+		ada.deliverMessage(mail.NewHeading("echo"), "a secret")
 		release.Close()
 		if err := <-polled; !errors.Is(err, mail.ErrOpen) {
 			t.Errorf("the poll: %v", err)

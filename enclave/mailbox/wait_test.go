@@ -21,7 +21,7 @@ func TestPollsWaitForPosts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		o := newTestApp(t, nil)
-		ada, bob := o.person(), o.person()
+		ada, bob := o.newSender(), o.newSender()
 		start, replies := time.Now(), make(chan *wire.Reply, 1)
 		go func() { replies <- ada.sendPoll(wire.Poll{Wait: 30}) }()
 		synctest.Wait()
@@ -40,11 +40,11 @@ func TestPollsWaitForPosts(t *testing.T) {
 			t.Errorf("after %v: %+v", time.Since(start), reply)
 		}
 		start = time.Now()
-		if reply := o.person().sendPoll(wire.Poll{Wait: 3600}); len(reply.Posts) != 0 || time.Since(start) != mailbox.MaxWait {
+		if reply := o.newSender().sendPoll(wire.Poll{Wait: 3600}); len(reply.Posts) != 0 || time.Since(start) != mailbox.MaxWait {
 			t.Errorf("nothing came for %v: %+v", time.Since(start), reply)
 		}
 		start = time.Now()
-		go func() { replies <- o.person().sendPoll(wire.Poll{Wait: 30}) }()
+		go func() { replies <- o.newSender().sendPoll(wire.Poll{Wait: 30}) }()
 		synctest.Wait()
 		o.Close()
 		<-replies
@@ -67,8 +67,8 @@ func TestNextWaitsForLetters(t *testing.T) {
 			}()
 		}
 		synctest.Wait()
-		o.person().mustSend("later", "a")
-		o.person().mustSend("later", "b")
+		o.newSender().mustSend("later", "a")
+		o.newSender().mustSend("later", "b")
 		if a, b := <-letters, <-letters; a+b != "ab" && a+b != "ba" {
 			t.Errorf("%q and %q", a, b)
 		}
@@ -112,17 +112,17 @@ func TestStreams(t *testing.T) {
 		c.Topics["film"] = mailbox.Topic{Stream: f.handleStream}
 		c.Limits.Stream = 3 << 20
 	})
-	ada := o.person()
+	ada := o.newSender()
 	long := strings.Repeat("film", 512<<10)
 	if reply := ada.mustSend("film", long); f.taken != int64(len(long)) || joinBodies(reply.Posts) != "thanks" || !f.closed {
 		t.Errorf("%d bytes taken: %+v", f.taken, reply)
 	}
 	ada.last = ada.last.Next()
-	if reply := ada.deliver(ada.last, "deny"+long); reply.Code != wire.Refused || reply.Last != 2 || !reply.LastVoid {
+	if reply := ada.deliverMessage(ada.last, "deny"+long); reply.Code != wire.Refused || reply.Last != 2 || !reply.LastVoid {
 		t.Errorf("refused: %+v", reply)
 	}
 	ada.last = ada.last.Next()
-	if reply := ada.deliver(ada.last, strings.Repeat("x", 3<<20+1)); reply.Code != wire.TooLarge {
+	if reply := ada.deliverMessage(ada.last, strings.Repeat("x", 3<<20+1)); reply.Code != wire.TooLarge {
 		t.Errorf("too large: %+v", reply)
 	}
 	h := ada.last.Next()

@@ -101,8 +101,8 @@ func (c *copyFixture) optionsOf(name string) persist.Options {
 	return c.storeOptions(name, c.heads.Register(name, c.ownRegister(name), nil))
 }
 
-// copy returns a copy, and what it says of each store.
-func (c *copyFixture) copy(expected ...string) (raw []byte, stores map[string]persist.CopiedStore, err error) {
+// copyTable returns a copy, and what it says of each store.
+func (c *copyFixture) copyTable(expected ...string) (raw []byte, stores map[string]persist.CopiedStore, err error) {
 	var out bytes.Buffer
 	_, list, err := (&persist.TableCopy{
 		Table: c.shown, Common: c.common,
@@ -122,7 +122,7 @@ func (c *copyFixture) copy(expected ...string) (raw []byte, stores map[string]pe
 // state that has its own register.
 func (c *copyFixture) copyAndRestore(between func()) map[string]persist.CopiedStore {
 	c.t.Helper()
-	raw, stores, err := c.copy()
+	raw, stores, err := c.copyTable()
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -331,7 +331,7 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 					want = attack.withHeads
 				}
 				attack.do(c)
-				_, stores, err := c.copy("victim", "never-made")
+				_, stores, err := c.copyTable("victim", "never-made")
 				if _, named := stores["never-made"]; err != nil || named || !errors.Is(stores["victim"].Err, want) || stores["victim"].Name == "" {
 					t.Fatalf("%+v, %v; want %v", stores, err, want)
 				}
@@ -369,7 +369,7 @@ func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 				}
 				shown.PutBack("victim", old)
 			}
-			if _, stores, err := c.copy("victim"); err != nil || !errors.Is(stores["victim"].Err, want) {
+			if _, stores, err := c.copyTable("victim"); err != nil || !errors.Is(stores["victim"].Err, want) {
 				t.Errorf("%+v, %v; want %v", stores["victim"], err, want)
 			}
 		})
@@ -396,7 +396,7 @@ func TestTableCopyWantsTheNewestHeads(t *testing.T) {
 				shown.PutBack("a", other)
 				shown.PutBack("heads", other)
 			}
-			if raw, _, err := c.copy(); !errors.Is(err, persist.ErrRolledBack) || len(raw) > 0 {
+			if raw, _, err := c.copyTable(); !errors.Is(err, persist.ErrRolledBack) || len(raw) > 0 {
 				t.Errorf("%s heads: %d bytes, %v", name, len(raw), err)
 			}
 		}
@@ -414,7 +414,7 @@ func TestTableCopyWhileStoresAreMade(t *testing.T) {
 					mustCreate(t, c.optionsOf(fmt.Sprint("new-", made)))
 				}
 			}
-			_, stores, err := c.copy()
+			_, stores, err := c.copyTable()
 			left := 0
 			for _, s := range stores {
 				if s.Err != nil {
@@ -454,7 +454,7 @@ func TestTableCopyOfManyStores(t *testing.T) {
 // RestoreRows rejects a truncated copy, trailing bytes, and invalid records.
 func TestRestoreRowsRefuses(t *testing.T) {
 	t.Parallel()
-	raw, _, err := newCopyFixture(t, true, "a").copy()
+	raw, _, err := newCopyFixture(t, true, "a").copyTable()
 	if err != nil {
 		t.Fatal(err)
 	}

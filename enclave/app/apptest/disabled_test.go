@@ -43,7 +43,7 @@ func TestRunningAppWithADisabledVersion(t *testing.T) {
 		ctx := t.Context()
 		key, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "old")
 		v.writeToMaps("")
-		old := v.snapshot("")
+		old := v.takeSnapshot("")
 		v.rotateAndRestart()
 		wantBlob(t, v.App, blob, "old")
 		v.policy.Disable()
@@ -120,7 +120,7 @@ func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		first := keyOf(t, v.App, "db", "aes-256")
 		v.writeToMaps("")
-		old := v.snapshot("")
+		old := v.takeSnapshot("")
 		v.rotateAndRestart()
 		mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 		v.policy.Disable()

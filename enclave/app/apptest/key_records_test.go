@@ -226,7 +226,7 @@ func TestRestoreOfOneMapKeepsTheKeyOfTheOthers(t *testing.T) {
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
 	v.writeToMaps("accounts", "sessions")
-	lastWeek := v.snapshot("sessions")
+	lastWeek := v.takeSnapshot("sessions")
 	records := lastWeek.disk[recordsFile]
 	v.rotateAndRestart()
 	v.writeToMaps("accounts", "sessions")
@@ -480,7 +480,7 @@ func TestAcceptanceWaitsForTheOtherMaps(t *testing.T) {
 	keyOf(t, v.App, "db", "aes-256")
 	v.writeToMaps("a", "b")
 	v.rotateAndRestart()
-	before := v.snapshot("a")
+	before := v.takeSnapshot("a")
 	v.writeToMaps("a", "b")
 	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	v.writeToMaps("a", "b")

@@ -70,7 +70,7 @@ func TestOutdatedCopyIsNotReportedAsUnchanged(t *testing.T) {
 	t.Parallel()
 	v := newVault(t, nil)
 	v.writeToMaps("a")
-	old := v.snapshot()
+	old := v.takeSnapshot()
 	v.writeToMaps("a", "a")
 	v.loseEntriesOf(func() {})
 	v.putBack(old, false)
@@ -87,7 +87,7 @@ func TestMapWithALostRegisterHoldsItsKeyVersion(t *testing.T) {
 	var newest snapshot
 	v.loseEntriesOf(func() {
 		v.writeToMaps("new", "new", "new")
-		newest = v.snapshot()
+		newest = v.takeSnapshot()
 		v.putBack(snapshot{disk: Disk{}}, false)
 	})
 	v.confirmRegisters()
@@ -112,7 +112,7 @@ func TestNewerMapIsNotCalledOutdated(t *testing.T) {
 	var newest snapshot
 	v.loseEntriesOf(func() {
 		v.writeToMaps("a", "a", "a")
-		newest = v.snapshot()
+		newest = v.takeSnapshot()
 		v.putBack(snapshot{disk: Disk{}}, false)
 	})
 	v.confirmRegisters()

@@ -177,7 +177,7 @@ func (v *vault) readRegister(name string) (uint64, api.ID) {
 	return n, digest
 }
 
-func (v *vault) snapshot(names ...string) snapshot {
+func (v *vault) takeSnapshot(names ...string) snapshot {
 	s := snapshot{disk: v.machine.Disk(), states: map[string]api.ID{}}
 	if table, shared := v.cfg.Table.(*persisttest.Table); shared {
 		s.table = table.Clone()
@@ -232,10 +232,10 @@ func TestNamesFollowTheAcceptedCopy(t *testing.T) {
 		first, blob := keyOf(t, v.App, "db", "aes-256"), sealText(t, v.App, "text")
 		v.writeToMaps("accounts", "idle")
 		v.rotateAndRestart()
-		before := v.snapshot("accounts", "idle")
+		before := v.takeSnapshot("accounts", "idle")
 		v.writeToMaps("accounts")
 		mustSucceed(t, v.App.MoveKey(ctx, "db", 2), v.App.MoveSealed(ctx, 2))
-		after := v.snapshot("accounts", "idle")
+		after := v.takeSnapshot("accounts", "idle")
 		v.writeToMaps("accounts", "idle")
 		younger := keyOf(t, v.App, "younger", "aes-256")
 
@@ -272,10 +272,10 @@ func TestMapsOfTwoTimesAreAConflict(t *testing.T) {
 	keyOf(t, v.App, "db", "aes-256")
 	v.writeToMaps("a", "b")
 	v.rotateAndRestart()
-	before := v.snapshot("a", "b")
+	before := v.takeSnapshot("a", "b")
 	v.writeToMaps("a", "b")
 	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
-	after := v.snapshot("a")
+	after := v.takeSnapshot("a")
 	v.restoreAndAccept(before)
 	v.writeToMaps("b")
 	after.disk["vault-b.a"] = v.machine.Disk()["vault-b.a"]
@@ -293,7 +293,7 @@ func TestAcceptanceEndsAnAppThatHasALaterKey(t *testing.T) {
 	v := newVault(t, nil)
 	first := keyOf(t, v.App, "db", "aes-256")
 	v.writeToMaps("")
-	before := v.snapshot("")
+	before := v.takeSnapshot("")
 	v.rotateAndRestart()
 	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	last, _ := v.readRegister("")
@@ -319,7 +319,7 @@ func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
 	keyOf(t, v.App, "db", "aes-256")
 	v.writeToMaps("")
 	v.rotateAndRestart()
-	before := v.snapshot("")
+	before := v.takeSnapshot("")
 	v.writeToMaps("")
 	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
 	v.putBack(before, true)
@@ -346,7 +346,7 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 			first := keyOf(t, v.App, "db", "aes-256")
 			v.writeToMaps("")
 			v.rotateAndRestart()
-			before := v.snapshot("")
+			before := v.takeSnapshot("")
 			v.writeToMaps("")
 			mustSucceed(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 				st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
@@ -354,7 +354,7 @@ func TestRestoreAfterApproversHaveMovedAName(t *testing.T) {
 			if notice != nil {
 				notice(v)
 				v.writeToMaps("")
-				after := v.snapshot("")
+				after := v.takeSnapshot("")
 				v.writeToMaps("")
 				v.restoreAndAccept(after)
 				v.wantVersion("db", 2, "with a copy from after the move")
@@ -376,7 +376,7 @@ func TestRestoredFilesResetKeyVersionsWhenMigratedToADatabase(t *testing.T) {
 	keyOf(t, v.App, "db", "aes-256")
 	v.writeToMaps("")
 	v.rotateAndRestart()
-	before := v.snapshot("")
+	before := v.takeSnapshot("")
 	v.writeToMaps("")
 	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	v.putBack(before, true)
@@ -392,7 +392,7 @@ func TestMoveSealedKeepsTheRecordOfTheApprovers(t *testing.T) {
 	sealText(t, v.App, "text")
 	v.writeToMaps("")
 	v.rotateAndRestart()
-	before := v.snapshot("")
+	before := v.takeSnapshot("")
 	v.writeToMaps("")
 	mustSucceed(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/seal", 2
@@ -445,7 +445,7 @@ func TestKeyHistoryContinuesAtTheRegisterLimit(t *testing.T) {
 	v.rotateAndRestart()
 	mustSucceed(t, v.App.MoveKey(t.Context(), "db", 2))
 	v.writeToMaps("")
-	between := v.snapshot("")
+	between := v.takeSnapshot("")
 	v.fillRegisters()
 	v.rotateAndRestart()
 	v.writeToMaps("")
@@ -479,7 +479,7 @@ func TestRestoreAfterAMoveWithoutAHistory(t *testing.T) {
 		if want == 1 {
 			keyOf(t, v.App, "db", "aes-256")
 		}
-		before := v.snapshot("")
+		before := v.takeSnapshot("")
 		v.rotateAndRestart()
 		keyOf(t, v.App, "db", "aes-256")
 		_, err := v.App.Cluster.Hold(t.Context(), api.HoldRequest{

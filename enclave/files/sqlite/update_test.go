@@ -50,11 +50,11 @@ func openShop(t testing.TB, disk persist.Files, same bool, open func(context.Con
 	mustSucceed(t, err)
 	s.db, err = sqlite.Open(s.fs, "app.db", sqlite.Options{Params: params})
 	mustSucceed(t, err)
-	t.Cleanup(s.close)
+	t.Cleanup(s.closeAll)
 	return s
 }
 
-func (s *shop) close() {
+func (s *shop) closeAll() {
 	s.db.Close()
 	s.fs.Close()
 	s.fileMap.Close()
@@ -244,8 +244,8 @@ func TestUpdateAfterPowerLoss(t *testing.T) {
 		if s := queryValue[string](t, after.db, "PRAGMA integrity_check"); s != "ok" {
 			t.Errorf("step %d: %s", step, s)
 		}
-		after.close()
-		s.close()
+		after.closeAll()
+		s.closeAll()
 	}
 	if journals == 0 {
 		t.Errorf("none of %d power losses left a journal", steps)
@@ -375,8 +375,8 @@ func TestLetterPowerLoss(t *testing.T) {
 						t.Fatalf("step %d of %d, sticky %t: the map has message %q, the file %q, the database %d; the customer knows of %d to %d", step, steps, sticky, entry, file, rows, least, most)
 					}
 					found[rows]++
-					after.close()
-					s.close()
+					after.closeAll()
+					s.closeAll()
 				}
 			}
 			if steps < 10 || len(found) < letters {

@@ -55,7 +55,7 @@ func (s *smallApp) putBack(files *persisttest.Files) {
 	s.openBox(mustGet[*persist.Map](s.t)(persist.Open(s.t.Context(), s.options)))
 }
 
-func (s *smallApp) copy() *persisttest.Files {
+func (s *smallApp) copyFiles() *persisttest.Files {
 	return s.options.Files.(*persisttest.Files).Clone()
 }
 
@@ -94,7 +94,7 @@ func TestHostPretendsToHaveForgotten(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSmallApp(t)
-				blank := s.copy()
+				blank := s.copyFiles()
 				ada, state := mustGet[*mail.Sender](t)(mail.NewRandomSender()), []byte(nil)
 				if _, err := s.openClient(ada, &state).Call(t.Context(), "echo", []byte("x")); err != nil {
 					t.Fatal(err)
@@ -208,7 +208,7 @@ func TestResumeAfterAnOldBackup(t *testing.T) {
 				}
 			}
 			call("in the backup")
-			backup := s.copy()
+			backup := s.copyFiles()
 			call("lost")
 			time.Sleep(age)
 			s.putBack(backup)

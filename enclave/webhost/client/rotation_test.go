@@ -92,7 +92,7 @@ func (r *rotatingApp) clientKinds() map[string]func(*client.Config) {
 	}
 }
 
-func (r *rotatingApp) client(kind string) *client.Client {
+func (r *rotatingApp) newClient(kind string) *client.Client {
 	return mustGet[*client.Client](r.t)(client.New(r.clientConfig(r.clientKinds()[kind])))
 }
 
@@ -129,7 +129,7 @@ func bothKinds(t *testing.T, test func(*testing.T, *rotatingApp, *client.Client)
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			r := newRotating(t)
-			test(t, r, r.client(kind))
+			test(t, r, r.newClient(kind))
 		})
 	}
 }
@@ -176,7 +176,7 @@ func TestALetterToTheNewestKeyOpensAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newRotating(t)
 	r.rotateKey()
-	r.appendText(r.client("by the cluster"), "a", "a")
+	r.appendText(r.newClient("by the cluster"), "a", "a")
 
 	r.rotateKey()
 	letter, _, err := mustGet[*mail.Sender](t)(mail.NewRandomSender()).Seal(r.live[0].Recipient(), nil, mail.NewHeading("add"), nil)

@@ -98,7 +98,7 @@ func FuzzReadFile(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	h := seal.header(1)
+	h := seal.makeHeader(1)
 	raw := h.append(nil)
 	s := fileState{hash: seal.genesisHash()}
 	end, err := seal.sealRecord(place{1, kindEnd, 0, checkpointHash(&h)}, encodeBody(checkpointEnd{1, s.hash, 0}.asChanges()))

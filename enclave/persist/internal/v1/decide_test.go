@@ -126,7 +126,7 @@ func TestRepeatedKeysInACheckpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	file := func(count uint64, chunks ...change) []byte {
-		h := seal.header(1)
+		h := seal.makeHeader(1)
 		raw, chain := h.append(nil), checkpointHash(&h)
 		add := func(k kind, seq int, list []change) {
 			record, err := seal.sealRecord(place{1, k, uint64(seq), chain}, encodeBody(list))

@@ -10,8 +10,8 @@ import (
 
 // These functions make single records, also wrong ones. Package v1test writes whole stores.
 
-// header makes the authenticated header of one generation.
-func (s *sealer) header(generation uint64) header {
+// makeHeader makes the authenticated header of one generation.
+func (s *sealer) makeHeader(generation uint64) header {
 	h := header{storeID: s.storeID, generation: generation, keyID: s.keyID}
 	copy(h.tag[:], s.headerTag(&h))
 	return h
