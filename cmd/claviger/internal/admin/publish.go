@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/buildmatch"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -35,6 +36,9 @@ func Publish(which string, builds ...govern.Alternative) Change {
 		d := *govern.InForce(events)
 		listed := len(d.Allow)
 		for _, build := range builds {
+			if err := checkNoWeakEntry(&d, build); err != nil {
+				return nil, nil, err
+			}
 			if !listsBuild(&d, build) {
 				d.Allow = append(slices.Clip(d.Allow), build)
 			}
@@ -44,7 +48,8 @@ func Publish(which string, builds ...govern.Alternative) Change {
 		}
 
 		// 4. Builds are reproducible, so an old checkout gives the measurements that were revoked.
-		if len(warnOfRevokedBuilds(slices.Concat(s.journalHistory(v, &p), events), &d)) > 0 {
+		history := slices.Concat(s.journalHistory(v, &p), events)
+		if len(warnOfRevokedBuilds(history, &d)) > 0 || hasRevokedImage(history, builds) {
 			return nil, nil, errorf(CodeOutdated, "%s has REVOKED this build, so it was not allowed again.\n"+
 				"Update your checkout. To go back to this build on purpose, use 'claviger guest build' and 'claviger policy allow'", p.Name)
 		}
@@ -54,6 +59,32 @@ func Publish(which string, builds ...govern.Alternative) Change {
 		}
 		return st, says, err
 	}
+}
+
+// checkNoWeakEntry fails if a document lists a build with a weak entry, such as one without RTMR0. A second entry would not help,
+// and revoking the weak one would remove both.
+func checkNoWeakEntry(d *govern.Document, build govern.Alternative) error {
+	for i, entry := range d.Allow {
+		weaknesses := entry.Weaknesses()
+		if len(weaknesses) > 0 && isSameBuild(entry, build) {
+			return errorf(CodeRefused, "entry %d of %s already allows this image, and is WEAK: %v.\n"+
+				"Correct that entry in the output of 'claviger policy show %[2]s --document', and submit it with 'claviger policy propose'", i+1, d.Policy, weaknesses[0])
+		}
+	}
+	return nil
+}
+
+// hasRevokedImage reports whether a policy once listed the image of one of the builds, and now lists it for no machine. New firmware
+// or a new RTMR0 makes another build of the same image.
+func hasRevokedImage(history []govern.Event, builds []govern.Alternative) bool {
+	for _, build := range builds {
+		hasImage := func(entry govern.Alternative) bool { return buildmatch.SameImage(entry, build) }
+		listsImage := func(e govern.Event) bool { return e.Document != nil && slices.ContainsFunc(e.Document.Allow, hasImage) }
+		if slices.ContainsFunc(history, listsImage) && !slices.ContainsFunc(govern.InForce(history).Allow, hasImage) {
+			return true
+		}
+	}
+	return false
 }
 
 // checkNoRemovalWaits fails if a waiting proposal takes away a build, an approver, a writer or a key version.

@@ -1,0 +1,49 @@
+package guestimage
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/firmwaretest"
+)
+
+// measureForTDX describes a TDX machine whose RTMR0 repeats one digit.
+func (s *publishSite) measureForTDX(digit string) {
+	clitest.Write(s.t, "OVMF.fd", string(firmwaretest.Image(true)))
+	clitest.Write(s.t, "notes/image.conf", "allow = guest.yaml\nmeasure = --kind tdx --firmware ../OVMF.fd --rtmr0 "+strings.Repeat(digit, 96))
+}
+
+func TestPublishRefusesAnImageThatHasAWeakEntry(t *testing.T) {
+	s := newPublishSite(t)
+	s.measureForTDX("a")
+	s.expect(0, publishFirst, isPublished)
+	strict := s.expect(0, "policy show acme/notes --document", `(?s).*`)
+	clitest.Write(t, "policy.yaml", regexp.MustCompile(`rtmr0: \w+, `).ReplaceAllString(strict, ""))
+	s.expect(0, "policy propose policy.yaml --key alice", "WEAK")
+
+	clitest.Write(t, "production.env", "PASSWORD=new")
+	s.expectNoChange(1, publishFirst, `(?s)entry 1 .* is WEAK.*RTMR0.*policy propose`)
+
+	clitest.Write(t, "policy.yaml", strict)
+	s.expect(0, "policy propose policy.yaml --key alice", "applied")
+	s.expect(0, publishFirst, isPublished)
+}
+
+func TestPublishRecognisesARevokedImageOnAnotherMachine(t *testing.T) {
+	const revocation = `claviger (policy revoke .*)`
+	s := newPublishSite(t)
+	s.measureForTDX("a")
+	s.expect(0, publishFirst, isPublished)
+	for _, digit := range []string{"b", "c"} { // an image that is still allowed can move
+		s.measureForTDX(digit)
+		s.expect(0, s.expect(0, publishUpdate, revocation), "applied")
+	}
+	s.writeProject("2", "")
+	s.expect(0, s.expect(0, publishUpdate, revocation), "applied")
+
+	s.writeProject("1", "")
+	s.measureForTDX("d")
+	s.expectNoChange(1, publishUpdate, "REVOKED this build")
+}
