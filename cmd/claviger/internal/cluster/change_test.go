@@ -149,7 +149,7 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	g.policy()
 
 	out, _ = g.cluster(0, "remove", "b", "--key", g.key(0), "--key", g.key(2))
-	g.wants(out, "slot b is removed", "1 of 2 voters stay", "accepted")
+	g.wants(out, "slot b is removed", "1 of 2 voters stay", "Guest images contain", "accepted")
 	if <-b.Ended; !errors.Is(b.Err, node.ErrRemoved) {
 		t.Errorf("the removed node ended with %v", b.Err)
 	}

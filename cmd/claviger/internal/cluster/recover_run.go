@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
@@ -127,7 +128,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 	if err := r.chooseTarget(); err != nil {
 		return err
 	}
-	if err := addEndpoints(&r.clusterFolder, file); err != nil { // the machines may have new addresses
+	if err := r.addNewAddresses(file); err != nil {
 		return err
 	}
 
@@ -155,6 +156,18 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		return r.fetchDocument(ctx, s)
 	}
 	return r.target.statusError(s)
+}
+
+// addNewAddresses adds the addresses of new machines to the cluster file. It warns about guests before the recovery begins, while
+// the operators can still give the old addresses to those machines.
+func (r *recoveryRun) addNewAddresses(file *clusterfile.File) error {
+	unused := slices.DeleteFunc(slices.Clone(file.Endpoints), func(address string) bool {
+		return slices.ContainsFunc(r.nodes, func(n *folderNode) bool { return n.address == address })
+	})
+	if len(unused) > 0 && !r.rehearse {
+		r.streams.Notice(fmt.Sprintf("WARNING: this recovery has no node at %s. %s", strings.Join(unused, ", "), clusterspec.GuestsKeepAddresses))
+	}
+	return addEndpoints(&r.clusterFolder, file)
 }
 
 // advanceTarget starts the target's enclave in the wanted state. If that enclave is already running, it uploads the

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -48,6 +49,7 @@ it keeps its management keys, the join key and the wrapped root secrets.` + howT
 				if c.Moves.Left > 0 {
 					says = append(says, "the join key stays valid: if you no longer trust this node's host with it, replace it with 'claviger cluster moves'")
 				}
+				says = append(says, fmt.Sprintf("WARNING: the node at %q stops answering. %s", m.APIAddr, clusterspec.GuestsKeepAddresses))
 				return &api.RemoveSlot{Slot: m.Slot}, says, nil
 			})
 		},

@@ -177,7 +177,7 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 	}
 	// Ignore the folders of nodes that cluster.yaml no longer lists.
 	r.nodes = slices.DeleteFunc(r.nodes, func(n *folderNode) bool { return !n.source.Listed })
-	return addEndpoints(&r.clusterFolder, r.file) // the machines may have new addresses
+	return r.addNewAddresses(r.file)
 }
 
 func (r *restorer) checkClusterID(file string, id api.ID) error {

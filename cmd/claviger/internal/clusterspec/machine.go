@@ -112,3 +112,8 @@ func (m Machine) Management() string {
 	}
 	return m.addressOn(m.Host, manageapi.ManagementAbove)
 }
+
+// GuestsKeepAddresses ends each warning about an address at which no node will answer any more. A guest cannot remember other
+// addresses, because it needs a node before it can open its disk.
+const GuestsKeepAddresses = "Guest images contain the nodes' addresses, and a guest cannot boot unless a node answers at one of those in its image. " +
+	"Move the old address or DNS name to a new node, or give each guest a new image afterwards, as docs/how-to/nodes.md describes"

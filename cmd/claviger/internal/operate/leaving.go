@@ -60,8 +60,7 @@ func (p *plan) adviseOnOldMachines() {
 	}
 }
 
-// warnOfLeavingEndpoints names the addresses that this run takes out of cluster.json. A guest has that file in its measured image,
-// and cannot remember other addresses, because it needs a node before it can open its disk.
+// warnOfLeavingEndpoints names the addresses that this run takes out of cluster.json.
 func (a *applier) warnOfLeavingEndpoints() error {
 	file, err := clusterfile.Read(a.path(manageapi.ClusterFile))
 	if err != nil {
@@ -69,9 +68,7 @@ func (a *applier) warnOfLeavingEndpoints() error {
 	}
 	leaving := slices.DeleteFunc(file.Endpoints, func(address string) bool { return a.isListed(api.Member{APIAddr: address}) })
 	if len(leaving) > 0 {
-		a.Streams.Notice(fmt.Sprintf("WARNING: %s will no longer list %s. Guest images contain that file, and a guest cannot boot unless "+
-			"a node answers at one of the addresses in its image. After this change, give each guest a new image, as docs/how-to/nodes.md describes. "+
-			"To avoid that, move the old address or DNS name to the new machine", manageapi.ClusterFile, strings.Join(leaving, ", ")))
+		a.Streams.Notice(fmt.Sprintf("WARNING: %s will no longer list %s. %s", manageapi.ClusterFile, strings.Join(leaving, ", "), clusterspec.GuestsKeepAddresses))
 	}
 	return nil
 }

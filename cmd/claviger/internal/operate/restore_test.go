@@ -90,7 +90,7 @@ func TestRestoreFromASnapshotOnTwoLaptopsAtNewAddresses(t *testing.T) {
 
 	// Bob's clone has no shares and no join key. It is Bob who finishes.
 	onLaptop := strings.Replace(restoreOf("monday.zip"), "@production", "@laptop", 1)
-	l.says(0, "1 of 2 shares", restoreOf("monday.zip")+asAlice)
+	l.find(l.says(0, "1 of 2 shares", restoreOf("monday.zip")+asAlice), `(has no node at .*`+l.vms["b"].at(100)+`.* Guest images)`)
 	l.says(1, "get the current folder", onLaptop+asBob)
 	l.share("production", "laptop")
 	l.says(0, "Nothing was signed", onLaptop+" --share-key @bob-share.key")
