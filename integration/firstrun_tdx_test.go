@@ -78,6 +78,21 @@ func TestTDXServerGuide(t *testing.T) {
 	u.aside("cd dist/first-run && cp ~/simulated.json first/registers.json && claviger cluster apply first --dry-run", `0 steps`)
 }
 
+// A reader's shell goes on after a failure. A refused image is already in the folder then, and must not replace the running guest.
+func TestTDXGuidesKeepTheGuestIfAnUpdateIsRefused(t *testing.T) {
+	testtier.Long(t)
+	const standIns = `set +e
+claviger() { [ "$2" != publish ] || { echo refused; return 4; }; }
+command_not_found_handle() { echo "$*"; }
+PATH=/nonexistent
+`
+	for _, page := range []string{"docs/how-to/google.md", "docs/how-to/tdx.md"} {
+		update := regexp.MustCompile("(?s)Update the service\n.*?`policy revoke`").FindString(readPage(t, page))
+		u := &newUser{t: t, dir: t.TempDir()}
+		u.aside(standIns+shellOf(update)+"echo end", `^refused\nend$`)
+	}
+}
+
 // followTDXGuide runs a page in one shell, and then the revocation that its update has printed.
 func followTDXGuide(t *testing.T, page string) *newUser {
 	u := newTDXUser(t)
