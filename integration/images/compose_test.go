@@ -19,29 +19,35 @@ const (
 	composeGuide   = "how-to/guests.md"
 	composeMachine = "notes"
 	webIsReady     = "Listening on ports 8080 and 8443"
+	hookDeclined   = "pre-receive hook declined"
 	redisOnBridge  = "172.17.0.2:6379" // the services get their addresses in alphabetical order
 )
 
 // composeSite is a site whose operator works in a copy of examples/compose.
 type composeSite struct {
 	*site
+	cluster  *process
 	registry string
 	password string // is only in the environment of commands, so no file may contain it
 	prelude  string
 }
 
-// TestComposeGuest takes examples/compose from the first 'guest up' to a production image. All four boots use the same data disk.
+// TestComposeGuest takes examples/compose from the first 'guest up' to a production image. From the second boot on, the data
+// disk is one that release 0.11.0 has created. It must keep its rows through an update, a rotation and a restore of the cluster.
 func TestComposeGuest(t *testing.T) {
 	testtier.Release(t)
 	c := &composeSite{site: newSite(t), password: rand.Text()}
 	t.Parallel()
 	c.prepareFolder()
 	c.followGuide()
+	c.replaceDevCluster()
+	c.createDiskWithFirstRelease()
 	c.pushImage(c.registry, webImage, "2")
 	c.rebootAndProbe()
 	c.updateAndRotate()
-	c.addCrashingService()
+	c.addServices()
 	c.buildProductionTwice()
+	c.restoreCluster()
 	c.bootProduction()
 
 	// The first search shows that the contents of containers can be found in an image.
@@ -111,15 +117,17 @@ func (c *composeSite) followGuide() {
 	if len(commands) != 3 {
 		c.t.Fatalf("the guide should need three commands, but has %q", commands)
 	}
-	c.background(onDev + "exec " + commands[0]).waitFor(`Interrupt to stop`)
+	c.cluster = c.background(onDev + "exec " + commands[0])
+	c.cluster.waitFor(`Interrupt to stop`)
 	m := c.up("first", commands[1])
 	c.expectNote(1, strings.TrimPrefix(commands[2], "curl -sS "))
 	m.expectInShell("readlink /srv/volumes/notes/postgresql.auto.conf", "/dev/null")
 	c.enter("claviger certificate bundle --out ca.pem")
 	c.expectNote(2, "--cacert ca.pem https://localhost:8443")
 	m.expectInShell("systemctl --failed --no-legend", "")
-	// A power failure during the first start would leave a regular file, which the next boot must replace.
-	m.expectInShell("cp --remove-destination /etc/passwd /srv/volumes/notes/postgresql.auto.conf", "")
+	m.expectInShell("cat /proc/sys/vm/max_map_count; grep -owm1 avx /proc/cpuinfo", "1048576 avx")
+	m.waitFor(`all services are up`)
+	find(c.t, c.enter("claviger guest logs web"), "("+webIsReady+")")
 	m.powerOff()
 }
 
@@ -128,7 +136,7 @@ func (c *composeSite) rebootAndProbe() {
 	c.mustTry("ip tuntap add probe mode tap; ip link set probe mtu 1460 master site up")
 	m := c.up("reboot", "claviger guest up -- -nic tap,model=virtio-net-pci,script=no,downscript=no,ifname=probe,mac="+macAddress(c.number(composeMachine)))
 	find(c.t, m.console(), `(Nothing has changed)`)
-	c.expectNote(3, "http://localhost:8080")
+	c.expectNote(2, "http://localhost:8080")
 	m.expectInShell("crun exec web cat /version", "1")
 	m.expectInShell("readlink /srv/volumes/notes/postgresql.auto.conf", "/dev/null")
 
@@ -136,7 +144,7 @@ func (c *composeSite) rebootAndProbe() {
 	m.expectInShell("mknod /dev/tdx_guest c 1 3; mount -t tmpfs none /sys/kernel/config; mkdir /sys/kernel/config/tsm; stat -c %F /run/claviger/credentials", "socket")
 	m.expectInShell("systemctl restart container-web", "")
 	m.waitFor("(?s)" + webIsReady + ".*" + webIsReady)
-	m.expectInShell("crun exec --user 0 web python3 /app/probe.py", "own-loopback db cache dns outside")
+	m.expectInShell("crun exec --user 0 web python3 /app/probe.py", "own-loopback own-published-port db cache dns outside")
 	c.expectOpenPorts("8080", "8443")
 
 	// Without the firewall, the same route leads to Redis.
@@ -181,24 +189,20 @@ func (c *composeSite) updateAndRotate() {
 	m := c.up("update", update)
 	m.expectInShell("claviger here 2>&1 | grep -c '^id in audits'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
-	c.expectNote(4, "http://localhost:8080")
+	c.expectNote(3, "http://localhost:8080")
 	m.waitFor(`Finished claviger-disk-rekey@data`)
 	m.powerOff()
 	c.enter("claviger key disable dev/notes --counter 1" + devApprover)
 }
 
-// addCrashingService adds a service that prints a secret, and then fails with an exit code which shows that it could read it.
-func (c *composeSite) addCrashingService() {
-	worker := `services:
-  worker:
-    image: ` + c.registry + "/" + webImage + `
-    command: [sh, -c, "cat /run/secrets/token && exit 42"]
-    secrets: [token]
-    mem_limit: 64m
-    restart: "no"
-`
+// addServices adds the services of testdata/services, and a reader of the logs.
+func (c *composeSite) addServices() {
+	output(c.t, exec.Command("cp", "-R", "testdata/services", c.dir))
+	services := strings.ReplaceAll(readFile(c.t, "testdata/services/services.yaml"), "REGISTRY", c.registry)
+	reader := strings.TrimSpace(c.mustTry("ssh-keygen -q -t ed25519 -N '' -f ../reader; cat ../reader.pub"))
+	extend := strings.NewReplacer("\nservices:\n", "\n"+services, "\nvolumes:\n", "\nvolumes:\n  repositories: {x-claviger: {exec: true}}\n")
 	file := c.dir + "/compose.yaml"
-	writeFile(c.t, file, strings.Replace(readFile(c.t, file), "services:\n", worker, 1)+"secrets: {token: {external: true}}\n")
+	writeFile(c.t, file, extend.Replace(readFile(c.t, file))+fmt.Sprintf("secrets: {token: {external: true}}\nx-claviger: {log_readers: [%q]}\n", reader))
 	c.enter("claviger guest check")
 }
 
@@ -220,7 +224,7 @@ exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --image
 
 	// An approver has another path, other file modes and times, and empty caches.
 	check(c.t, os.RemoveAll(c.packedImages()))
-	c.build("umask 077; mkdir ../copy; cp -R compose.* image.conf db web files ../copy; XDG_CACHE_HOME=$HOME/empty " + build + policy + " ../copy")
+	c.build("umask 077; mkdir ../copy; cp -R compose.* image.conf db web services files ../copy; XDG_CACHE_HOME=$HOME/empty " + build + policy + " ../copy")
 	c.run("diff -rs --exclude build.log out ../copy/out")
 }
 
@@ -232,20 +236,42 @@ func (c *composeSite) build(command string) string {
 }
 
 func (c *composeSite) bootProduction() {
+	wire := c.t.TempDir()
 	m := c.boot(hardware{
 		name:      composeMachine,
 		image:     c.dir + "/out/claviger.raw",
 		disks:     []string{c.dir + "/out-dev/data.raw"},
 		memoryMiB: 2048,
-		args:      []string{"-nic", "user,model=virtio-net-pci"}, // leads to 'claviger dev'
+		args: []string{
+			"-nic", "user,id=cluster,model=virtio-net-pci",
+			"-object", "filter-dump,id=dump-site,netdev=net,file=" + wire + "/site.pcap",
+			"-object", "filter-dump,id=dump-cluster,netdev=cluster,file=" + wire + "/cluster.pcap",
+		},
 	})
-	m.waitFor(`service worker failed.* 42`)
+	m.waitFor(`service worker failed.* 42; it has used up its restarts`)
 	m.waitFor(`service web started`)
 	guest := c.address(composeMachine)
 	c.eventually("timeout 5 bash -c '</dev/tcp/" + guest + "/8443'")
-	c.expectNote(5, "--cacert ca.pem --resolve localhost:8443:"+guest+" https://localhost:8443")
+	c.expectNote(4, "--cacert ca.pem --resolve localhost:8443:"+guest+" https://localhost:8443")
 	c.expectOpenPorts("8443")
+	c.expectNote(5, "http://"+guest+":8081") // through nginx
+	m.waitFor(`service www-git (completed|failed)`)
+	c.readProductionLogs()
 	m.cutPower()
+
+	// The plain HTTP of nginx shows that the search can succeed.
+	traffic := readFile(c.t, wire+"/site.pcap") + readFile(c.t, wire+"/cluster.pcap")
+	if !strings.Contains(traffic, exampleNote) {
+		c.t.Error("the recorded traffic lacks the response of nginx")
+	}
+	for _, text := range []string{c.password, hookDeclined} {
+		if strings.Contains(traffic, text) {
+			c.t.Errorf("the host can read the log text %q on the wire", text)
+		}
+		if strings.Contains(m.console(), text) {
+			c.t.Errorf("the host can read the log text %q on the console", text)
+		}
+	}
 
 	development := readFile(c.t, filepath.Join(c.logs(), "first.log"))
 	for _, line := range []string{webIsReady, "database system is ready", "Ready to accept connections"} {
@@ -253,4 +279,13 @@ func (c *composeSite) bootProduction() {
 			c.t.Errorf("the log line %q must be on the console of a development image, and only there", line)
 		}
 	}
+}
+
+// readProductionLogs finds out why the worker has crashed, and what has become of the push.
+func (c *composeSite) readProductionLogs() {
+	flags := " --address " + c.address(composeMachine) + " --policy dev/notes --cluster ../lab/cluster.json --key ../reader"
+	c.eventually("claviger guest ps" + flags)
+	find(c.t, c.run("claviger guest ps"+flags), `(worker +failed +1 )`)
+	find(c.t, c.run("claviger guest logs worker"+flags), `(worker +\| `+c.password+`)`)
+	find(c.t, c.run("claviger guest logs www-git"+flags), "("+hookDeclined+")")
 }

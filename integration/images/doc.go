@@ -5,6 +5,7 @@
 //	CLAVIGER_IMAGES=/var/tmp/images CLAVIGER_TEST_ALL=1 go test -v -timeout 30m -run NAME ./integration/images
 //
 // The tests need root, and skip without $CLAVIGER_IMAGES. That folder also gets the consoles of all machines, below logs.
+// TestComposeGuest also needs the git history, from which it builds an earlier release.
 //
 // Each test has a network namespace of its own, which no packet can leave. Its DHCP server answers as Google's does, with a mask of 32
 // bits and routes in option 121. Machines in the shape of EC2 get the answers of a VPC. 'claviger guest' builds inside such a

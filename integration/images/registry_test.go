@@ -33,9 +33,10 @@ type standIn struct {
 	config        v1.Config
 }
 
-// standIns has the images of examples/compose.
+// standIns has the images of examples/compose and of testdata/services.
 var standIns = map[string]standIn{
-	webImage: {debianPackage: "python3"},
+	webImage:      {debianPackage: "python3"},
+	"nginx-git:1": {debianPackage: "nginx,git"},
 	"postgres:17": {"postgresql-17", "postgres", v1.Config{
 		Cmd:        []string{"postgres"},
 		Env:        []string{"PATH=/usr/lib/postgresql/17/bin:/usr/bin", "PGDATA=/var/lib/postgresql/data"},

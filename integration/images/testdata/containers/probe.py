@@ -12,6 +12,7 @@ def connect(host: str, port: int) -> None:
 
 attempts: dict[str, Callable[[], object]] = {
     "own-loopback": lambda: connect("127.0.0.1", 8080),
+    "own-published-port": lambda: connect("172.17.0.1", 8443),
     "db": lambda: connect("db", 5432),
     "cache": lambda: connect("cache", 6379),
     "dns": lambda: socket.gethostbyname("notes.example"),
