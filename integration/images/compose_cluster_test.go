@@ -17,7 +17,9 @@ const (
 // replaceDevCluster puts a cluster of one real node in the place of 'claviger dev', which has no snapshots.
 func (c *composeSite) replaceDevCluster() {
 	c.cluster.stop()
-	c.mustTry(`rm -r claviger-dev out-dev/data.raw; install -Dm600 "$CLAVIGER_SIM" claviger-dev/world.json`)
+	// The approver's key stays, because the development image names it as a reader of the logs.
+	c.mustTry(`find claviger-dev -mindepth 1 ! -name dev-approver ! -name dev-approver.pub -delete
+		install -m600 "$CLAVIGER_SIM" claviger-dev/world.json`)
 	c.startEmptyNode("first")
 	c.mustTry(`claviger cluster operator-key --out claviger-dev/dev-operator.key --share-key ../share.key >../operator.txt
 		claviger here --machine builder --image clavigerd --kind tdx --json >../registers.json
