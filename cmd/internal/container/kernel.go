@@ -14,11 +14,10 @@ var (
 	signalNames = strings.Fields(`HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU
 		URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS`)
 	ulimitNames = strings.Fields(`as core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack`)
-	// grantedCapabilities are Docker's defaults, without withheldCapabilities.
-	grantedCapabilities  = strings.Fields(`CHOWN DAC_OVERRIDE FOWNER FSETID KILL NET_BIND_SERVICE SETFCAP SETGID SETPCAP SETUID SYS_CHROOT`)
-	withheldCapabilities = strings.Fields(`AUDIT_WRITE MKNOD NET_RAW`)
-	otherCapabilities    = strings.Fields(`AUDIT_CONTROL AUDIT_READ BLOCK_SUSPEND BPF CHECKPOINT_RESTORE DAC_READ_SEARCH IPC_LOCK
-		IPC_OWNER LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE NET_ADMIN NET_BROADCAST PERFMON SYSLOG SYS_ADMIN SYS_BOOT
+	// grantedCapabilities are Docker's defaults, without MKNOD, NET_RAW and AUDIT_WRITE.
+	grantedCapabilities = strings.Fields(`CHOWN DAC_OVERRIDE FOWNER FSETID KILL NET_BIND_SERVICE SETFCAP SETGID SETPCAP SETUID SYS_CHROOT`)
+	otherCapabilities   = strings.Fields(`AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE DAC_READ_SEARCH IPC_LOCK
+		IPC_OWNER LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD NET_ADMIN NET_BROADCAST NET_RAW PERFMON SYSLOG SYS_ADMIN SYS_BOOT
 		SYS_MODULE SYS_NICE SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM`)
 )
 
@@ -61,17 +60,17 @@ func IsGrantedCapability(text string) bool {
 // Capabilities returns the capabilities that root has in the container, with names such as CAP_CHOWN.
 func (s *Service) Capabilities() ([]string, error) { return s.selectCapabilities(grantedCapabilities) }
 
-// BoundingCapabilities returns the bounding set that Docker would use. Linux refuses to run a program whose file capabilities exceed
+// BoundingCapabilities returns the bounding set, which also has NET_RAW. Linux refuses to run a program whose file capabilities exceed
 // this set, as those of ping would. With no_new_privs, no program gains more than Capabilities.
 func (s *Service) BoundingCapabilities() ([]string, error) {
-	return s.selectCapabilities(slices.Concat(grantedCapabilities, withheldCapabilities))
+	return s.selectCapabilities(slices.Concat(grantedCapabilities, []string{"NET_RAW"}))
 }
 
 func (s *Service) selectCapabilities(defaults []string) ([]string, error) {
 	dropped := map[string]bool{}
 	for _, text := range s.CapDrop {
 		name := capabilityName(text)
-		known := name == "ALL" || slices.Contains(slices.Concat(grantedCapabilities, withheldCapabilities, otherCapabilities), name)
+		known := name == "ALL" || slices.Contains(slices.Concat(grantedCapabilities, otherCapabilities), name)
 		if !known {
 			return nil, fmt.Errorf("cap_drop: unknown capability %q", text)
 		}

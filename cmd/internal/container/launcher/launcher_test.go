@@ -56,7 +56,7 @@ func TestRootIsConfined(t *testing.T) {
 		Name:    "root",
 		Volumes: []container.Volume{{Name: "data", Target: "/data"}},
 		Args: script(`probe
-			grep -E 'CapPrm|NoNewPrivs' /proc/self/status
+			grep -E 'CapBnd|CapPrm|NoNewPrivs' /proc/self/status
 			echo devices $(find /dev -type b -o -type c | sort)
 			echo "visible: [$(find /run /srv /sys/kernel/config /sys/firmware -mindepth 1 2>/dev/null)]"
 			mknod /zero c 1 5
@@ -73,7 +73,7 @@ func TestRootIsConfined(t *testing.T) {
 	start(t, "root").expect("completed",
 		"inet: allowed", "vsock: address family not supported", "keyring: operation not permitted",
 		"user namespace: operation not permitted", "clone3: function not implemented",
-		"CapPrm:\t00000000800405fb", "NoNewPrivs:\t1",
+		"CapBnd:\t00000000800425fb", "CapPrm:\t00000000800405fb", "NoNewPrivs:\t1",
 		"devices /dev/full /dev/null /dev/pts/ptmx /dev/random /dev/tty /dev/urandom /dev/zero\n", "visible: []",
 		"/zero: Operation not permitted", "mount refused", "hostname: Read-only", "/data/busybox: Permission denied", "switched to 70")
 	start(t, "dropped").expect("ready", "is unhealthy").stop().expect("keyring: operation not permitted", `CapBnd:\t0000000000000000`)
