@@ -305,7 +305,7 @@ func TestPublishBringsBackNothingThatWasRemoved(t *testing.T) {
 
 	s.writeProject("2", "")
 	s.expect(0, "secret put acme/notes/env --env-file new.env --key alice", "is stored")
-	s.expectNoChange(0, publishFirst, "stays at version 2")
+	s.expectNoChange(0, publishFirst, `(?s)stays at version 2.*stored elsewhere, so check`)
 	s.expect(0, "cluster rights acme --remove-domain notes.acme.example --key operator", "accepted")
 	s.expect(0, publishFirst, isPublished)
 	s.expect(0, "cluster rights acme", "no domain")

@@ -195,7 +195,7 @@ func (p *publisher) checkVariables(needed neededSecret, stored map[string]stored
 		known = append(known, present.receipt.Variables...)
 	case present.isPresent():
 		if unknown := listMissing(needed.Variables); unknown != "" {
-			p.warn(fmt.Sprintf("version %d of the secret %s was stored elsewhere, so check yourself that it has %s", present.Version, present.Name, unknown))
+			p.warnOfUnknownVariables(present, unknown)
 		}
 		return nil
 	}
@@ -209,6 +209,10 @@ func (p *publisher) checkVariables(needed neededSecret, stored map[string]stored
 		p.warn(source + " lacks these optional variables, which will be empty or have their defaults: " + missing)
 	}
 	return nil
+}
+
+func (p *publisher) warnOfUnknownVariables(s storedSecret, variables string) {
+	p.warn(fmt.Sprintf("version %d of the secret %s was stored elsewhere, so check yourself that it has %s", s.Version, s.Name, variables))
 }
 
 // storeSecrets stores the values that have changed since this user last published them.
@@ -236,6 +240,9 @@ func (p *publisher) storeSecrets(ctx context.Context, target *deployment) error 
 		switch {
 		case bytes.Equal(hash, old.receipt.Hash): // so an old file does not undo a later 'secret put'
 			p.s.Notice(fmt.Sprintf("%s has not changed since you stored it as version %d, so the secret %s stays at version %d.", v.file, old.receipt.Version, name, old.Version))
+			if v.format == api.SecretFields && old.Version != old.receipt.Version {
+				p.warnOfUnknownVariables(old, "the variables of "+v.file)
+			}
 		case state.InForce.MayWrite([][]byte{p.signer.Wire}) != nil:
 			p.result.Waiting = append(p.result.Waiting, p.requestStep(target, name))
 		case imageIsAllowed:
