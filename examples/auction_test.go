@@ -16,7 +16,7 @@ func TestAuction(t *testing.T) {
 	p.want(`{"item":"a boat","reserve":100,"bids":0,"open":true,"outcome":null}`, "look", a.Auction)
 	ada, bob, eve := call[bid](p, "bid", a.Auction, 300), call[bid](p, "bid", a.Auction, 250), call[bid](p, "bid", a.Auction, 300)
 
-	// Before the end, no call tells anybody a bid.
+	// While the auction is open, no call reveals a bid.
 	p.want(`{"item":"a boat","reserve":100,"bids":3,"open":true,"outcome":null}`, "look", a.Auction)
 	p.refused("not over", "won", a.Auction, ada.Bidder)
 	p.refused("only the seller", "close", a.Auction, ada.Bidder)
@@ -26,7 +26,7 @@ func TestAuction(t *testing.T) {
 	p.refused("whole number", "bid", a.Auction, "400")
 	p.refused("no such auction", "bid", "x", 300)
 
-	// The earliest of the highest wins, and pays the next one. Closing twice changes nothing, and nothing comes after.
+	// The earliest of the highest bids wins, and pays the second price. Closing twice changes nothing, and later bids are refused.
 	end := call[map[string]any](p, "close", a.Auction, a.Seller)
 	if again := call[map[string]any](p, "close", a.Auction, a.Seller); fmt.Sprint(end) != fmt.Sprint(again) {
 		t.Errorf("closed again: %v, before %v", again, end)
@@ -36,7 +36,7 @@ func TestAuction(t *testing.T) {
 	for _, loser := range []string{bob.Bidder, eve.Bidder, a.Seller, a.Auction, ""} {
 		p.want(`{"won":false}`, "won", a.Auction, loser)
 	}
-	// The end tells the price and a badge of the winner, which is random: no other bid.
+	// The outcome reveals only the price and a random identifier of the winner.
 	if outcome, ok := end["outcome"].(map[string]any); ok {
 		delete(outcome, "winner")
 	}
@@ -59,7 +59,7 @@ func TestReserve(t *testing.T) {
 	p.refused("1 to 1000 characters", "open", "", 1)
 }
 
-// TestBidsAtOnce: no bid gets lost between others.
+// Concurrent bids are all counted.
 func TestBidsAtOnce(t *testing.T) {
 	t.Parallel()
 	const bidders = 16
@@ -75,6 +75,6 @@ func TestBidsAtOnce(t *testing.T) {
 		Outcome struct{ Price int }
 	}](p, "close", a.Auction, a.Seller)
 	if end.Bids != bidders || end.Outcome.Price != 100+bidders-2 {
-		t.Errorf("after %d bids up to %d: %+v", bidders, 100+bidders-1, end)
+		t.Errorf("after %d bids up to %d: %+v; want all counted, and the second highest as the price", bidders, 100+bidders-1, end)
 	}
 }

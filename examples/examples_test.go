@@ -1,5 +1,5 @@
-// Package examples tests the examples: index.js in a directory is the code, and README.md is its page. Each is deployed on a function
-// host with the production engine, and called as by people who do not know each other.
+// Package examples tests the examples. Each directory has its code in index.js and its description in README.md. The tests deploy
+// the code on a function host with the production engine, and call it as mutually distrusting parties.
 package examples
 
 import (
@@ -28,7 +28,7 @@ import (
 
 const runtime = "S:4924 PROD:1"
 
-// keys stands for the key service.
+// keys is a fake key service.
 type keys struct{ root secret.Key }
 
 func (k keys) Key(_ context.Context, name, purpose string) (secret.Key, error) {
@@ -102,7 +102,7 @@ func (p *project) want(result, function string, args ...any) {
 	}
 }
 
-// refused makes a call to which the function must object with these words.
+// refused checks that a call throws an exception whose message contains words.
 func (p *project) refused(words, function string, args ...any) {
 	p.t.Helper()
 	var got json.RawMessage
@@ -113,7 +113,7 @@ func (p *project) refused(words, function string, args ...any) {
 	}
 }
 
-// store is a host with a map for a store.
+// store is an engine.Host that keeps its data in a map.
 type store struct {
 	kv  map[string][]byte
 	key byte
@@ -152,7 +152,7 @@ func TestConclavePass(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := p.Exports(); !slices.Equal(got, []string{"addEntry", "get", "query", "remove"}) {
-				t.Errorf("exports %q", got)
+				t.Errorf("exports %q; want addEntry, get, query and remove", got)
 			}
 			story(t, p)
 		})
@@ -201,7 +201,7 @@ func story(t *testing.T, p *engine.Program) {
 	refused("an entry has", "addEntry", ada, "master", map[string]any{"url": 1})
 	refused("an entry has", "addEntry", ada, "master")
 
-	// What is stored says nothing, differs each time, belongs to its user and to the project's key.
+	// Stored records are encrypted with a fresh nonce, and are bound to their user and to the project key.
 	record := bytes.Clone(s.kv["passwords/"+ada])
 	for _, v := range s.kv {
 		if len(s.kv) != 2 || bytes.Contains(v, []byte("pa55")) || bytes.Contains(v, []byte("example")) {

@@ -96,11 +96,12 @@ func TestHospitals(t *testing.T) {
 	}
 	// North has no old patients, and still learns their risk, which is 0.60 by the rule.
 	if risk := call[float64](north, "predict", map[string]int{"age": 90, "days_in_hospital": 10, "earlier_stays": 6, "medicines": 5}); math.Abs(risk-0.60) > 0.06 {
-		t.Errorf("the risk is %v", risk)
+		t.Errorf("the risk is %v; want about 0.60", risk)
 	}
 }
 
-// The owner lets South and West give their records, and then begins again with the same code, and poses as both.
+// After South and West have contributed, the owner restarts the study with the same code and impersonates both. North's records must
+// be refused there, because the study ID differs.
 func TestHospitalNoticesAnotherStudy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

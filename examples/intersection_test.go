@@ -13,13 +13,13 @@ func TestIntersection(t *testing.T) {
 	p.want(`{"most":4,"entries":3,"joined":false}`, "look", s.Session)
 	p.want(`{"joined":false}`, "result", s.Session, s.Secret)
 
-	// Five entries where four were agreed: whoever may show a dictionary reads the other's list.
+	// The agreed size is enforced, because a party that could submit a whole dictionary would learn the other's list.
 	p.refused("up to 4 entries", "join", s.Session, []string{"a", "b", "c", "d", "e"})
 	p.refused("strings only", "join", s.Session, []any{1})
 	p.refused("empty entry", "join", s.Session, []string{" "})
 	p.refused("at least one", "join", s.Session, []string{})
 
-	// Both get the common entries as they wrote them themselves, one letter written in two ways included.
+	// Each party gets the common entries in its own spelling, even if their Unicode normalization differs.
 	p.want("[\"Zoe\u0308\",\"eve@example.org\"]", "join", s.Session, []string{"Zoe\u0308", "eve@example.org", "eve@example.org ", "dan@example.org"})
 	p.refused("has joined", "join", s.Session, []string{"ada@example.org"}) // no second try
 	p.refused("only the party", "result", s.Session, s.Session)

@@ -21,7 +21,7 @@ func TestSalaries(t *testing.T) {
 	r := call[round](p, "open", "gross, EUR a year", 4).Round
 	ada, bob, eve := call[person](p, "join", r, "Ada"), call[person](p, "join", r, "Bob"), call[person](p, "join", r, "Eve")
 
-	// Nobody gives a salary before it is known who takes part.
+	// Salaries are accepted only once all participants are known.
 	p.refused("1 places are free", "submit", r, ada.Secret, 50_000)
 	p.refused("under this name", "join", r, "Bob")
 	dan := call[person](p, "join", r, "Dan")
@@ -40,7 +40,7 @@ func TestSalaries(t *testing.T) {
 	p.want(`{"waiting":2}`, "submit", r, bob.Secret, 60_000)
 	p.want(`{"waiting":1}`, "submit", r, eve.Secret, 50_000)
 
-	// One person can neither ask early, nor try other salaries, nor be somebody by a badge.
+	// A participant cannot compare early, try several salaries, or use another's public badge as a secret.
 	p.refused("1 salaries are missing", "compare", r, eve.Secret)
 	p.refused("given once", "submit", r, eve.Secret, 55_000)
 	p.refused("join the round first", "compare", r, bob.Badge)
@@ -61,6 +61,6 @@ func TestRounds(t *testing.T) {
 	ada := call[person](p, "join", one, "Ada")
 	p.refused("join the round first", "submit", other, ada.Secret, 1)
 	p.refused("no such round", "look", "x")
-	p.refused("3 to 500 people", "open", "a", 2) // of two people, each would know the other's place
+	p.refused("3 to 500 people", "open", "a", 2) // with two people, each would learn the other's rank
 	p.refused("say what is compared", "open", "", 3)
 }

@@ -28,7 +28,7 @@ func TestArchivesOfTheOtherKindStayReadable(t *testing.T) {
 			got += string(record)
 		}
 		if got != "one" {
-			t.Errorf("from %s to %s: %q", before, after, got)
+			t.Errorf("after a change from %s to %s the archive has %q, want one", before, after, got)
 		}
 	}
 }
@@ -53,7 +53,7 @@ func TestDefaultArchiveWaitsForSpaceUntilTheServerStops(t *testing.T) {
 			retry = archive.(*file.Archive).OnFull(1)
 		}
 		if time.Since(began) != untilStop || strings.Count(log.String(), "the disk is full") != 2 {
-			t.Errorf("the write waited for %v:\n%s", time.Since(began), &log)
+			t.Errorf("the write waited for %v:\n%s; want 90 seconds and two warnings", time.Since(began), &log)
 		}
 	})
 }

@@ -40,7 +40,7 @@ func TestUnlistedClientsAreRefused(t *testing.T) {
 		near, far := net.Pipe()
 		_, err := restrictClients(&arriving{conns: []net.Conn{connFrom{near, ip}}}, networks, slog.New(slog.DiscardHandler)).Accept()
 		if (err == nil) != client {
-			t.Fatalf("%s: %v", ip, err)
+			t.Fatalf("accept a client at %s: %v, want success: %t", ip, err, client)
 		}
 		if !client {
 			if _, err := far.Read(make([]byte, 1)); err != io.EOF {
@@ -50,7 +50,7 @@ func TestUnlistedClientsAreRefused(t *testing.T) {
 	}
 	for _, bad := range [][]string{{}, {""}, {"node-a"}, {"192.0.2.5:7000"}} {
 		if _, err := parseClients(bad); !errors.Is(err, daemon.ErrConfig) {
-			t.Errorf("%q: %v", bad, err)
+			t.Errorf("parseClients(%q): %v, want ErrConfig", bad, err)
 		}
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// asCommand makes this test binary the command itself: the server starts its own executable to read a database.
+// asCommand makes the test binary act as the command, because the server starts its own executable to read a database.
 const asCommand = "CLAVIGER_ARCHIVE_AS_COMMAND"
 
 func TestMain(m *testing.M) {
@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// buffer is a standard error that can be read while it is written.
+// buffer collects standard error, and is safe for concurrent use.
 type buffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -135,22 +135,21 @@ func TestWriteListRead(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got, err := read(t, address, name(1)); err != nil || strings.Join(got, " ") != "one two" {
-				t.Errorf("read %q, %v", got, err)
+				t.Errorf("read %q, %v; want one two", got, err)
 			}
 			var out, errs bytes.Buffer
 			if code := run(t.Context(), []string{"list", "--json", address}, nil, nil, &out, &errs); code != 0 {
-				t.Fatalf("list: %d %s", code, &errs)
+				t.Fatalf("list: exit code %d, want 0: %s", code, &errs)
 			}
 			var list []listEntry
 			if err := json.Unmarshal(out.Bytes(), &list); err != nil || len(list) != 1 || list[0] != (listEntry{name(1).Server.String(), 1}) {
-				t.Errorf("listed %s, %v", &out, err)
+				t.Errorf("listed %s, %v; want the one archive", &out, err)
 			}
 		})
 	}
 }
 
-// The attack: a database from a disk that was not looked after crashes whoever
-// reads it, while other nodes write to this server. Only the reader dies.
+// A damaged database crashes the process that reads it. The server must survive that, and keep accepting the writes of other nodes.
 func TestDamagedDatabaseCrashesItsReaderOnly(t *testing.T) {
 	data, address := start(t, kindBolt)
 	writer := create(t, address, name(2))
@@ -175,7 +174,7 @@ func TestDamagedDatabaseCrashesItsReaderOnly(t *testing.T) {
 	}
 	_, err = read(t, address, name(1))
 	if err == nil || !strings.Contains(err.Error(), "the database reader exited") {
-		t.Fatalf("reading a damaged database: %v", err)
+		t.Fatalf("reading a damaged database: %v; want an error that the reader exited", err)
 	}
 	t.Logf("the recovery is told: %v", err)
 	add(t, writer, "after")
@@ -183,11 +182,11 @@ func TestDamagedDatabaseCrashesItsReaderOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := read(t, address, name(2)); err != nil || strings.Join(got, " ") != "before after" {
-		t.Errorf("the other archive: %q, %v", got, err)
+		t.Errorf("the other archive: %q, %v; want before after", got, err)
 	}
 }
 
-// The attack: somebody who reaches the port asks for a database on every connection and reads nothing. Each is read by a process.
+// Each read of a database starts a process. A client that opens many reads and consumes nothing must not exceed maxReaders.
 func TestReadersAreBounded(t *testing.T) {
 	data, address := start(t, kindBolt)
 	a := create(t, address, name(1))
@@ -201,7 +200,7 @@ func TestReadersAreBounded(t *testing.T) {
 		next, stop := iter.Pull2(archives.Records(t.Context(), name(1)))
 		defer stop()
 		if record, err, _ := next(); string(record) != "one" {
-			t.Fatalf("%q, %v", record, err)
+			t.Fatalf("read the first record: %q, %v; want one", record, err)
 		}
 		stops = append(stops, stop)
 	}
@@ -215,7 +214,7 @@ func TestReadersAreBounded(t *testing.T) {
 	}
 }
 
-// patience bounds each wait of a test for what must happen. It is no measure of speed: it only ends a test that hangs.
+// patience only ends a test that hangs. It is not a limit on speed.
 const patience = 2 * time.Minute
 
 func TestReadersThatMisbehave(t *testing.T) {
@@ -233,7 +232,7 @@ func TestReadersThatMisbehave(t *testing.T) {
 				}
 			}
 			if n > 1 || last == nil || !strings.Contains(last.Error(), says) {
-				t.Fatalf("%d records, then %v", n, last)
+				t.Fatalf("%d records, then %v; want at most one, then an error with %q", n, last, says)
 			}
 		})
 	}
@@ -245,7 +244,7 @@ func TestReadersThatMisbehave(t *testing.T) {
 				t.Fatal(err)
 			}
 			if n++; n == 1000 {
-				break // and the process is ended
+				break // this must also end the reader process
 			}
 		}
 	})
@@ -265,15 +264,15 @@ func TestConfigurations(t *testing.T) {
 		}
 		var errs bytes.Buffer
 		if code := run(t.Context(), []string{file}, nil, nil, &errs, &errs); code != 2 || !strings.Contains(errs.String(), c.says) {
-			t.Errorf("%q: exit code %d, %s", c.text, code, &errs)
+			t.Errorf("%q: exit code %d, %s; want 2 and %q", c.text, code, &errs, c.says)
 		}
 	}
 	var out bytes.Buffer
 	if code := run(t.Context(), []string{"--help"}, nil, nil, &out, &out); code != 0 || !strings.Contains(out.String(), "archive: file") {
-		t.Errorf("--help: %d, %s", code, &out)
+		t.Errorf("--help: %d, %s; want exit code 0 and an example configuration", code, &out)
 	}
 	if code := run(t.Context(), []string{"list", "127.0.0.1:1"}, nil, nil, &out, &out); code != 1 {
-		t.Errorf("listing nobody: exit code %d", code)
+		t.Errorf("list an unreachable server: exit code %d, want 1", code)
 	}
 }
 

@@ -34,6 +34,7 @@ func serveUDP(t *testing.T, answer func(request []byte) []byte) *net.UDPAddr {
 	return conn.LocalAddr().(*net.UDPAddr)
 }
 
+// fakeTimeServer starts an NTP server whose clock is ahead by the given time. The function spoil can alter each reply.
 func fakeTimeServer(t *testing.T, ahead time.Duration, spoil func([]byte) []byte) string {
 	return serveUDP(t, func(request []byte) []byte {
 		now := uint64(time.Now().Add(ahead).Unix()-time.Date(1900, 1, 1, 0, 0, 0, 0, time.UTC).Unix()) << 32
@@ -42,7 +43,8 @@ func fakeTimeServer(t *testing.T, ahead time.Duration, spoil func([]byte) []byte
 	}).String()
 }
 
-// recordingKeeper has no cards, so it has no default server. Its slew only adds to moved.
+// recordingKeeper returns a keeper that adds its corrections to moved instead of changing the clock. It has no network cards, and so
+// no default server.
 func recordingKeeper(t *testing.T, moved *time.Duration, servers ...string) *clockKeeper {
 	k := &clockKeeper{
 		serversFile: filepath.Join(t.TempDir(), timeservers.File),
@@ -56,6 +58,7 @@ func recordingKeeper(t *testing.T, moved *time.Duration, servers ...string) *clo
 	return k
 }
 
+// kissingServer answers every request with an NTP kiss-o'-death code, and counts the requests.
 func kissingServer(t *testing.T, code string, asked *atomic.Int32) string {
 	return fakeTimeServer(t, 0, func(reply []byte) []byte {
 		asked.Add(1)
@@ -99,7 +102,8 @@ func TestClockMovesNoFasterThanItsBound(t *testing.T) {
 	}
 }
 
-// The pause ends, so that a forged kiss cannot stop the corrections for good. INIT is no request to back off.
+// The init backs off only for a limited time, so that a forged kiss-o'-death packet cannot stop clock corrections permanently. The
+// code INIT does not ask for a backoff.
 func TestInitBacksOffAfterKissOfDeath(t *testing.T) {
 	const polls = 10
 	for code, want := range map[string]int32{"DENY": 2, "RSTR": 2, "RATE": 2, "INIT": polls} {
@@ -109,7 +113,7 @@ func TestInitBacksOffAfterKissOfDeath(t *testing.T) {
 		k := recordingKeeper(t, &moved, kissing, fakeTimeServer(t, time.Hour, bytes.Clone))
 		for poll := range polls {
 			if err := k.correctDrift(t.Context()); err == nil || !strings.Contains(err.Error(), kissing) {
-				t.Errorf("%s: poll %d reports %v", code, poll, err)
+				t.Errorf("%s: poll %d reports %v; want an error that names the server", code, poll, err)
 			}
 		}
 		if asked.Load() != want || moved != polls*maxSlew {
@@ -152,12 +156,12 @@ func TestInitDiscardsAnswersWithoutUsableTime(t *testing.T) {
 		var moved time.Duration
 		err := recordingKeeper(t, &moved, server).correctDrift(t.Context())
 		if (moved != 0) != c.usable || (err == nil) != c.usable {
-			t.Errorf("%s: the clock moves by %v; error %v", name, moved, err)
+			t.Errorf("%s: the clock moves by %v; error %v; want a correction: %t", name, moved, err, c.usable)
 		}
 	}
 }
 
-// chooseServers only reads files, and asks nobody.
+// chooseServers only reads files, so this test contacts no time server.
 func TestNetworkDriverSelectsTheDefaultTimeServer(t *testing.T) {
 	k := clockKeeper{serversFile: filepath.Join(t.TempDir(), timeservers.File), cardsFolder: t.TempDir()}
 	check(t, os.MkdirAll(k.cardsFolder+"/eth0/device", 0o700))
@@ -165,7 +169,7 @@ func TestNetworkDriverSelectsTheDefaultTimeServer(t *testing.T) {
 	for content, want := range map[string]string{"": cloudTimeServers["ena"], "off\n": "", "::1\n": "[::1]:123"} {
 		check(t, os.WriteFile(k.serversFile, []byte(content), 0o600))
 		if got, err := k.chooseServers(); err != nil || strings.Join(got, " ") != want {
-			t.Errorf("%q: %q, %v", content, got, err)
+			t.Errorf("the file %q selects the servers %q, %v; want %q", content, got, err, want)
 		}
 	}
 }

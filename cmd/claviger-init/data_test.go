@@ -38,7 +38,7 @@ func TestInboxIsCopiedOverTheData(t *testing.T) {
 	check(t, copyFiles(inbox, data, -1))
 	for name, want := range map[string]string{"/node.yaml": "new", "/a/b/approvals": "yes", "/log": "kept"} {
 		if got, err := os.ReadFile(data + name); string(got) != want {
-			t.Errorf("%s has %q: %v", name, got, err)
+			t.Errorf("%s has %q: %v; want %q", name, got, err, want)
 		}
 	}
 	if info, err := os.Stat(data + "/node.yaml"); err != nil || info.Mode() != 0o600 {
@@ -59,7 +59,7 @@ func TestInboxIsReadOnceForEachAttachment(t *testing.T) {
 		})
 	}
 	if got := strings.Join(read, " "); got != "3 4" {
-		t.Errorf("read the attachments %s", got)
+		t.Errorf("read the attachments %s; want 3 4", got)
 	}
 	wantLine(t, console, "the inbox vdc is copied")
 	wantLine(t, console, "not copied completely: no space left")

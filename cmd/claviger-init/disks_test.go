@@ -22,7 +22,7 @@ type fakeMachine struct {
 	chooser diskChooser
 }
 
-// fileSystem has the marks of an ext4, and some more sectors.
+// fileSystem returns an image with the magic number and label of ext4, and a few more non-zero sectors.
 func fileSystem(label string) []byte {
 	image := make([]byte, 16*sectorSize)
 	copy(image[superblockOffset+0x38:], "\x53\xef")
@@ -52,7 +52,7 @@ func (m *fakeMachine) attach(name string, size, offset int64, content []byte) {
 	check(m.t, errors.Join(err, f.Truncate(size), f.Close(), os.Mkdir(filepath.Join(m.sys, name), 0o700)))
 }
 
-// chooseSettled looks twice, as the init does.
+// chooseSettled retries once, as the init does, because an empty disk is chosen only in the second scan.
 func (m *fakeMachine) chooseSettled() (string, error) {
 	d, err := m.chooser.chooseDataDisk(m.t.Context(), m.listDisks)
 	if err != nil {
@@ -130,7 +130,7 @@ func TestDisksOfEC2(t *testing.T) {
 	wantError(t, err, "EBS volume with encryption")
 	attach("nvme2n1", "Amazon Elastic Block Store", nil)
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "nvme2n1" {
-		t.Fatalf("chose %s: %v", chosen, err)
+		t.Fatalf("chose %s: %v; want nvme2n1", chosen, err)
 	}
 }
 
@@ -141,7 +141,7 @@ func TestDataDiskThatComesAfterAnEmptyOne(t *testing.T) {
 	wantError(t, err, "looking for")
 	m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
-		t.Fatalf("chose %s: %v", chosen, err)
+		t.Fatalf("chose %s: %v; want vdc", chosen, err)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestUnreadableDataDiskIsNotReplacedByAnEmptyOne(t *testing.T) {
 	check(t, errors.Join(os.Remove(m.sys+"/vdc"), os.Remove(m.dev+"/vdc")))
 	m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
-		t.Fatalf("chose %s: %v", chosen, err)
+		t.Fatalf("chose %s: %v; want vdc", chosen, err)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestDevicesWithoutAMediumDoNotPreventFormatting(t *testing.T) {
 	check(t, os.Mkdir(m.sys+"/nvme0c0n1", 0o700))
 	m.attach("vdb", minDiskSize, 0, nil)
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdb" {
-		t.Fatalf("chose %s: %v", chosen, err)
+		t.Fatalf("chose %s: %v; want vdb", chosen, err)
 	}
 }
 
@@ -209,7 +209,7 @@ func TestPartitionsAreUsedButNeverFormatted(t *testing.T) {
 	wantError(t, err, "no data disk")
 	partition("vda3", fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vda3" {
-		t.Fatalf("chose %s: %v", chosen, err)
+		t.Fatalf("chose %s: %v; want vda3", chosen, err)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestPowerCutWhileFormatting(t *testing.T) {
 	device := &cachingDisk{stored: make([]byte, len(template)), pending: map[int64][]byte{}}
 	check(t, writeTemplate(device, template))
 	if len(device.cuts) != 8+2 || !bytes.Equal(device.stored, template) {
-		t.Fatalf("%d states, or the last is not the template", len(device.cuts))
+		t.Fatalf("formatting passed through %d states, want 10 that end with the template", len(device.cuts))
 	}
 	for i, state := range device.cuts {
 		m := newFakeMachine(t)

@@ -14,7 +14,7 @@ import (
 // The kernel prints processor registers at level 4. SysRq can change the console's level until it is switched off.
 func TestConsoleLevelIsSetAfterSysRqIsOff(t *testing.T) {
 	if off := slices.Index(sysctls, "kernel/sysrq=0"); off < 0 || !slices.Contains(sysctls[off:], "kernel/printk=4") {
-		t.Error(sysctls)
+		t.Errorf("sysctls = %q, want kernel/printk=4 after kernel/sysrq=0", sysctls)
 	}
 }
 
@@ -39,6 +39,6 @@ func TestKeyboardInputDoesNotStopTheConsole(t *testing.T) {
 	_, err = unix.Write(console, []byte("log"))
 	check(t, err)
 	if n, err := owner.Read(text); string(text[:n]) != "log" {
-		t.Errorf("the console shows %q: %v", text[:n], err)
+		t.Errorf("the console shows %q: %v; want only the log, without an echo", text[:n], err)
 	}
 }

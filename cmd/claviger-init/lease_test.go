@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// acknowledgement gives an address for 100 seconds.
+// acknowledgement returns a DHCPACK that leases an address for 100 seconds.
 func acknowledgement(address string, options map[uint8][]byte) *dhcpv4.DHCPv4 {
 	ack := &dhcpv4.DHCPv4{YourIPAddr: net.ParseIP(address), Options: dhcpv4.Options{1: {255, 255, 255, 0}, 51: {0, 0, 0, 100}}}
 	for code, value := range options {
@@ -50,7 +50,7 @@ func TestSettingsOfALease(t *testing.T) {
 	}
 }
 
-// fakeCard has a server whose answer depends on the second.
+// fakeCard is a network card whose DHCP replies depend on the elapsed time. It records each change of address.
 type fakeCard struct {
 	begin   time.Time
 	answer  func(second int) (*dhcpv4.DHCPv4, error)
@@ -73,7 +73,7 @@ func (c *fakeCard) configure(s *leaseSettings) error {
 	return nil
 }
 
-// silentCard gives one lease. Later requests take as long as the real client's.
+// silentCard gets one lease. Its later requests time out, as slowly as those of the real client.
 type silentCard struct {
 	fakeCard
 	silence time.Duration
@@ -89,14 +89,14 @@ func (c *silentCard) requestLease(ctx context.Context, _ *nclient4.Lease) (*ncli
 
 func TestAddressEndsWithItsLeaseWhileTheServerIsSilent(t *testing.T) {
 	captureConsole(t)
-	for _, silence := range []time.Duration{30 * time.Second, 48 * time.Second} { // the end falls into a request, or between two
+	for _, silence := range []time.Duration{30 * time.Second, 48 * time.Second} { // the lease expires during a request, or between two
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Second)
 			defer cancel()
 			card := &silentCard{fakeCard{begin: time.Now()}, silence}
 			keepLease(ctx, "eth0", card, func() {})
 			if !slices.Equal(card.changes, []string{"0 10.0.0.2", "100 none"}) {
-				t.Errorf("requests of %v: changes %q", silence, card.changes)
+				t.Errorf("requests of %v: changes %q; want the address removed at second 100", silence, card.changes)
 			}
 		})
 	}
@@ -131,11 +131,11 @@ func TestLeaseLifecycle(t *testing.T) {
 				online := false
 				keepLease(ctx, "eth0", card, func() { online = true })
 				if !slices.Equal(card.changes, c.changes) || !online {
-					t.Errorf("changes %q, online %v", card.changes, online)
+					t.Errorf("changes %q, online %v; want %q and true", card.changes, online, c.changes)
 				}
 			})
 			if wantLine(t, console, c.line); strings.Contains(console.String(), "text of the server") {
-				t.Error(console)
+				t.Errorf("the console repeats text from the DHCP server:\n%s", console)
 			}
 		})
 	}

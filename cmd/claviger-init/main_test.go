@@ -54,7 +54,7 @@ func TestRetryPrintsALastingProblemOnceAMinute(t *testing.T) {
 		}
 	})
 	if n := strings.Count(console.String(), "no disk"); n != 3 {
-		t.Errorf("%d lines in 151 seconds:\n%s", n, console)
+		t.Errorf("%d lines in 151 seconds:\n%s; want 3", n, console)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestDaemonRestartsAsInTheUnit(t *testing.T) {
 				return codes[len(starts)-1], errors.New("ended")
 			})
 			if !slices.Equal(starts, []time.Duration{0, 30 * time.Second, time.Minute}) || time.Since(begin) != time.Hour {
-				t.Errorf("exit code %d: starts at %v, and the init stayed for %v", final, starts, time.Since(begin))
+				t.Errorf("exit code %d: starts at %v, and the init stayed for %v; want a start every 30 seconds, and an init that stays for the hour", final, starts, time.Since(begin))
 			}
 		})
 		wantLine(t, console, reason)
@@ -87,11 +87,11 @@ func TestDaemonIsNotRestartedAfterThePowerButton(t *testing.T) {
 	})
 	wantLine(t, console, "daemon has stopped")
 	if strings.Count(console.String(), "starting") != 1 {
-		t.Error(console)
+		t.Errorf("want exactly one start on the console:\n%s", console)
 	}
 }
 
-// TestProfilesMatchTheSystemdUnits: a change of a unit is also a change of the images.
+// The init's profiles repeat settings of the systemd units. A change to a unit must also be made in its profile.
 func TestProfilesMatchTheSystemdUnits(t *testing.T) {
 	for name, unit := range map[string]string{"node": "clavigerd", "node-disk": "clavigerd", "functions": "claviger-fn"} {
 		text, err := os.ReadFile("../../deploy/systemd/" + unit + ".service")

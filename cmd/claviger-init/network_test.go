@@ -17,7 +17,7 @@ import (
 func TestMTUFitsThroughAnInternetGateway(t *testing.T) {
 	s, err := parseSettings(acknowledgement("10.0.0.2", map[uint8][]byte{26: binary.BigEndian.AppendUint16(nil, 9001)}))
 	if err != nil || s.mtu != 1500 {
-		t.Errorf("%+v, %v", s, err)
+		t.Errorf("settings for an MTU of 9001: %+v, %v; want an MTU of 1500", s, err)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestRenewalGoesToTheLeasesServer(t *testing.T) {
 	check(t, err)
 	ack.OpCode = dhcpv4.OpcodeBootReply
 	if lease, err := renewByUnicast(t.Context(), &nclient4.Lease{Offer: ack, ACK: ack}, 0, server.Port); err != nil || lease.ACK == ack {
-		t.Error(lease, err)
+		t.Errorf("renewByUnicast = %v, %v; want a new acknowledgement", lease, err)
 	}
 }
 

@@ -62,7 +62,7 @@ func TestOnePollShowsEveryChange(t *testing.T) {
 		}
 		expect(time.Hour, "a", "old", nil, 0)
 		if s := cluster.Change(nil); s.Polls+s.Lists > 750 {
-			t.Errorf("%d polls and %d lists in an hour", s.Polls, s.Lists)
+			t.Errorf("%d polls and %d lists in an hour; want at most 750 together", s.Polls, s.Lists)
 		}
 		cluster.Put("a", "new")
 		cluster.Put("b", "")
@@ -112,7 +112,7 @@ func TestTagsOfARealNode(t *testing.T) {
 		step.do()
 		reply := agenttest.Must(guest.Cluster.Poll(t.Context()))(t)
 		if now := reply.Changes; (now.Secrets != last.Secrets) != step.secrets || (now.Bundle != last.Bundle) != step.bundle || reply.Members == "" {
-			t.Errorf("step %d: %+v after %+v, with the members %q", i, now, last, reply.Members)
+			t.Errorf("step %d: %+v after %+v, with the members %q; want a new tag for secrets: %t, for the bundle: %t", i, now, last, reply.Members, step.secrets, step.bundle)
 		}
 		last = reply.Changes
 	}

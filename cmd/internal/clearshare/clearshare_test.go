@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds"
 )
 
-// Shares survive their files, and no error repeats what is in a file.
+// A share can be read back from its file, and no parse error reveals the file's content.
 func TestShareFiles(t *testing.T) {
 	t.Parallel()
 	_, shares, err := kds.NewRecoveryKey(2, 3)
@@ -31,7 +31,7 @@ func TestShareFiles(t *testing.T) {
 		}
 		back, err := Parse(raw)
 		if err != nil || back.Index != s.Index || back.Threshold != 2 || back.Key != s.Key {
-			t.Errorf("%d: %v", s.Index, err)
+			t.Errorf("share %d does not come back unchanged from its file; error: %v", s.Index, err)
 		}
 		if back, err := Parse(slices.Concat(raw[:8], []byte(" "), raw[8:63], []byte("\r\n\t"), raw[63:])); err != nil || back.Index != s.Index {
 			t.Errorf("share %d in lines and groups: %v", s.Index, err)
@@ -44,7 +44,7 @@ func TestShareFiles(t *testing.T) {
 	}
 }
 
-// FuzzShareFile: no file makes it panic, and the error never repeats what may be most of a secret.
+// Parse never panics, and its errors never quote the file, which may contain most of a secret.
 func FuzzShareFile(f *testing.F) {
 	_, shares, err := kds.NewRecoveryKey(2, 3)
 	if err != nil {
@@ -73,7 +73,7 @@ func FuzzShareFile(f *testing.F) {
 	})
 }
 
-// A founding that is repeated keeps the shares of the one before: they may be of a cluster that lives.
+// A repeated bootstrap keeps the shares of earlier ones, because they may belong to a running cluster.
 func TestSharesOfAnEarlierBootstrapAreKept(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "shares")
@@ -84,7 +84,7 @@ func TestSharesOfAnEarlierBootstrapAreKept(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := Write(dir, slog.New(slog.DiscardHandler))(shares); err != nil {
-			t.Fatalf("founding %d: %v", n+1, err)
+			t.Fatalf("write the shares of bootstrap %d: %v", n+1, err)
 		}
 		raw, err := os.ReadFile(filepath.Join(dir, "share-1.hex"))
 		if err != nil {
@@ -95,7 +95,7 @@ func TestSharesOfAnEarlierBootstrapAreKept(t *testing.T) {
 	for i, name := range []string{"shares.1", "shares.2", "shares"} {
 		raw, err := os.ReadFile(filepath.Join(filepath.Dir(dir), name, "share-1.hex"))
 		if err != nil || !bytes.Equal(raw, before[i]) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s lacks the share of its bootstrap; error: %v", name, err)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Who stops a watcher of a log whose last look has failed does not read success, and programs read its errors as JSON.
+// Stopping a repeated command, such as a log monitor, returns the error of its last check. With --json, errors are printed as JSON.
 func TestRepeatReturnsTheLastFailureWhenStopped(t *testing.T) {
 	t.Parallel()
 	forked := errors.New("the log was rewritten")
@@ -38,12 +38,12 @@ func TestRepeatReturnsTheLastFailureWhenStopped(t *testing.T) {
 				return c.looks[look-1]
 			})
 			if err != c.want || strings.Count(errs.String(), "\n") != c.said {
-				t.Errorf("%s: %v, and said %s", name, err, &errs)
+				t.Errorf("%s: Repeat returned %v and printed %s; want %v and %d lines", name, err, &errs, c.want, c.said)
 			}
 			for line := range strings.Lines(errs.String()) {
 				var f Failure
 				if json.Unmarshal([]byte(line), &f) != nil || f.Error != forked.Error() {
-					t.Errorf("%s: %s", name, line)
+					t.Errorf("%s: printed %s, want the error as JSON", name, line)
 				}
 			}
 		})

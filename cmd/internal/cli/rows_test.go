@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// What people read before they sign has the rows that the command writes, and no others.
+// A value cannot inject extra rows into the table that an approver reads before signing.
 func TestValuesAreOneLine(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer

@@ -41,7 +41,7 @@ func try(t *testing.T, out io.Writer, args ...string) (code int, errs string) {
 	return code, e.String()
 }
 
-// What somebody typed is named, and what they may have meant.
+// A usage error quotes the wrong input, and suggests a similar command or flag.
 func TestMistypedCommandLines(t *testing.T) {
 	t.Parallel()
 	for line, says := range map[string]string{
@@ -70,15 +70,15 @@ func TestMistypedCommandLines(t *testing.T) {
 		var out bytes.Buffer
 		code, errs := try(t, &out, args...)
 		if want := map[bool]int{true: ExitUsage}[says != ""]; code != want || !strings.Contains(errs, says) {
-			t.Errorf("%s: exit code %d, %s", line, code, errs)
+			t.Errorf("%s: exit code %d, %s; want %d and %q", line, code, errs, want, says)
 		}
 		if says == "" {
 			continue
 		}
-		// Programs get the same as JSON, wherever the flag stands.
+		// With --json the same error is printed as JSON, even if the flag follows the mistake.
 		var f Failure
 		if _, errs = try(t, &out, append(args, "--json")...); json.Unmarshal([]byte(errs), &f) != nil || f.Exit != ExitUsage || !strings.Contains(f.Error, says) {
-			t.Errorf("%s --json: %s", line, errs)
+			t.Errorf("%s --json: %s; want a usage error in JSON with %q", line, errs, says)
 		}
 	}
 }
@@ -95,17 +95,17 @@ func (b *broken) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// Half a result is none.
+// A command fails if it cannot write its whole output.
 func TestResultThatCannotBeWritten(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{"call", "f"}, {"call", "f", "--json"}, {"--help"}, {"--version"}, {"group"}, {"completion", "bash"}} {
 		for _, room := range []int{0, 3} {
 			if code, errs := try(t, &broken{room}, args...); code != ExitFailed || !strings.Contains(errs, errFull.Error()) {
-				t.Errorf("%q with room for %d: exit code %d, %s", args, room, code, errs)
+				t.Errorf("%q with space for %d bytes: exit code %d, %s; want ExitFailed and the write error", args, room, code, errs)
 			}
 		}
 		if code, errs := try(t, io.Discard, args...); code != ExitDone || errs != "" {
-			t.Errorf("%q: exit code %d, %s", args, code, errs)
+			t.Errorf("%q: exit code %d, %s; want success", args, code, errs)
 		}
 	}
 }
@@ -115,11 +115,11 @@ func TestEveryCommandHasVersionFlag(t *testing.T) {
 	for _, path := range [][]string{nil, {"call"}, {"group", "show"}} {
 		var out bytes.Buffer
 		if code, _ := try(t, &out, append(path, "--version")...); code != 0 || !strings.HasPrefix(out.String(), "tool "+buildinfo.Release+" (") || !strings.Contains(out.String(), "go1") {
-			t.Errorf("%q: exit code %d, %s", path, code, &out)
+			t.Errorf("%q: exit code %d, %s; want success and the version", path, code, &out)
 		}
 		out.Reset()
 		if code, said := try(t, &out, append(path, "--version", "1")...); code != ExitUsage || out.Len() > 0 {
-			t.Errorf("%q beside an argument: exit code %d, %s%s", path, code, &out, said)
+			t.Errorf("%q beside an argument: exit code %d, %s%s; want a usage error without output", path, code, &out, said)
 		}
 		var b Build
 		if code, _ := try(t, &out, append(path, "--version", "--json")...); code != 0 || json.Unmarshal(out.Bytes(), &b) != nil || b.Go == "" || b.Release != buildinfo.Release || b.Version == "" {
@@ -128,7 +128,7 @@ func TestEveryCommandHasVersionFlag(t *testing.T) {
 	}
 }
 
-// The hash is that of the file which runs, and a binary that cannot read itself says so.
+// --version prints the hash of the running binary, or the reason why it cannot be read.
 func TestVersionNamesTheBinary(t *testing.T) {
 	t.Parallel()
 	name, err := os.Executable()
@@ -145,7 +145,7 @@ func TestVersionNamesTheBinary(t *testing.T) {
 		t.Errorf("exit code %d, %s\nwant %s", code, &out, want)
 	}
 	if got := ReadBuild(); got.SHA256 != want || got.NoSHA256 != "" {
-		t.Errorf("got %+v", got)
+		t.Errorf("ReadBuild = %+v, want the hash %s", got, want)
 	}
 	for what, open := range map[string]func() (io.ReadCloser, error){
 		"no file": func() (io.ReadCloser, error) { return nil, errFull },
@@ -154,17 +154,17 @@ func TestVersionNamesTheBinary(t *testing.T) {
 		},
 	} {
 		if sum, err := hashOf(open); sum != "" || !errors.Is(err, errFull) {
-			t.Errorf("%s: %q, %v", what, sum, err)
+			t.Errorf("%s: hashOf = %q, %v; want no hash and the read error", what, sum, err)
 		}
 	}
 	out.Reset()
 	(Build{Release: "1.2.3", Version: "v0.0.0-1", Go: "go1", Platform: "p", NoSHA256: "no file"}).Write(&out, "tool")
 	if out.String() != "tool 1.2.3 (go1, p)\nmodule v0.0.0-1\nsha256 unknown: no file\n" {
-		t.Errorf("got %s", &out)
+		t.Errorf("printed %s, want the versions and the reason for the missing hash", &out)
 	}
 }
 
-// Reading the binary takes as long as some commands, so only who asks for the version waits for it.
+// Hashing the binary takes as long as some whole commands, so only --version does it.
 func TestOnlyVersionReadsTheBinary(t *testing.T) {
 	original := ownHash // the test replaces it, and so is not parallel
 	defer func() { ownHash = original }()
@@ -178,7 +178,7 @@ func TestOnlyVersionReadsTheBinary(t *testing.T) {
 			return "00", nil
 		}
 		if code, said := try(t, io.Discard, strings.Fields(line)...); code != 0 || read != want {
-			t.Errorf("%q: exit code %d, has read the binary: %t, %s", line, code, read, said)
+			t.Errorf("%q: exit code %d, has read the binary: %t, %s; want 0 and %t", line, code, read, said, want)
 		}
 	}
 }
@@ -187,6 +187,6 @@ func TestAFileHasStandardOutputToItself(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
 	if code, errs := try(t, &out, "call", "f", "--name", "/dev/stdout"); code != 0 || out.Len() > 0 || !strings.Contains(errs, "[f]") {
-		t.Errorf("exit code %d, output %q, errors %q", code, &out, errs)
+		t.Errorf("exit code %d, output %q, errors %q; want success, with the result only on standard error", code, &out, errs)
 	}
 }

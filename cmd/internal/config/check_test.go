@@ -28,7 +28,7 @@ type Inline struct {
 	Image string `yaml:"image"`
 }
 
-// What looks like a number is one only for those who want a number.
+// A string field keeps text that looks like a number exactly as typed. The parser reports where earlier releases read another value.
 func TestTextStaysAsTyped(t *testing.T) {
 	t.Parallel()
 	for text, before := range map[string]string{
@@ -48,7 +48,7 @@ func TestTextStaysAsTyped(t *testing.T) {
 		}
 		if before == text {
 			if len(reread) != 0 {
-				t.Errorf("%s: %v", text, reread)
+				t.Errorf("%s: reported a changed meaning %v, want none", text, reread)
 			}
 			continue
 		}
@@ -63,7 +63,7 @@ func TestQuotedAndNullStrings(t *testing.T) {
 	v, read, err := parse[kinds]([]byte("text: \"1.10\"\nlist: ['007', \"a\\tb\"]\nimage:\nnames: {a: ~}\n"))
 	reread := read.reread
 	if err != nil || len(reread) != 0 {
-		t.Fatal(err, reread)
+		t.Fatalf("parse quoted strings: error %v, changed meanings %v; want neither", err, reread)
 	}
 	if v.Text != "1.10" || v.List[0] != "007" || v.List[1] != "a\tb" || v.Image != "" || v.Names["a"] != "" {
 		t.Errorf("%+v", v)
@@ -76,7 +76,7 @@ func TestWholeNumbers(t *testing.T) {
 		"0": 0, "7": 7, "007": 7, "0x10": 16, "1_000": 1000, "1e3": 1000, "2.0": 2, `"12"`: 12, "18446744073709551615": 1<<64 - 1, "9007199254740993": 9007199254740993,
 	} {
 		if v, err := Parse[kinds]([]byte("whole: " + text)); err != nil || v.Whole != want {
-			t.Errorf("%s is %d, %v", text, v.Whole, err)
+			t.Errorf("%s is %d, %v; want %d", text, v.Whole, err, want)
 		}
 	}
 	for text, says := range map[string]string{
@@ -84,14 +84,14 @@ func TestWholeNumbers(t *testing.T) {
 		`"2.9"`: "not a whole number", "010": "may mean 10 or 8", "-1": "", "two": "", ".inf": "", "true": "",
 	} {
 		if v, err := Parse[kinds]([]byte("whole: " + text)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s is %d, %v", text, v.Whole, err)
+			t.Errorf("%s is %d, %v; want ErrInvalid with %q", text, v.Whole, err, says)
 		}
 	}
 	if v, err := Parse[kinds]([]byte("small: -3")); err != nil || v.Small != -3 {
-		t.Errorf("-3 is %d, %v", v.Small, err)
+		t.Errorf("-3 is %d, %v; want -3", v.Small, err)
 	}
 	if v, err := Parse[kinds]([]byte("small: 9223372036854775808")); err == nil {
-		t.Errorf("2^63 is %d", v.Small)
+		t.Errorf("2^63 is %d; want an overflow error", v.Small)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestValuesOfTheWrongTypeAreRefused(t *testing.T) {
 		"names: {" + deep("a: b, ", "") + "}": "names.a: the key is already defined in line 1",
 	} {
 		if v, err := Parse[kinds]([]byte(text)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), says) || len(err.Error()) > 1000 {
-			t.Errorf("%.40q: %+v, %.1000v", text, v, err)
+			t.Errorf("parse %.40q: %+v, %.1000v; want a short ErrInvalid with %q", text, v, err, says)
 		}
 	}
 	if v, err := Parse[kinds]([]byte("# M\xfcller\ntext: a")); err != nil || v.Text != "a" {
@@ -131,13 +131,13 @@ func TestValuesOfTheWrongTypeAreRefused(t *testing.T) {
 	}
 }
 
-// deep is as much nesting as a file can have.
+// deep returns the deepest nesting that fits into MaxFile.
 func deep(open, shut string) string {
 	n := MaxFile/(len(open)+len(shut)) - 16
 	return strings.Repeat(open, n) + strings.Repeat(shut, n)
 }
 
-// A file is the same however an editor has saved it.
+// The encoding, line endings and extra whitespace of a file do not change the result.
 func TestSavedByEditors(t *testing.T) {
 	t.Parallel()
 	const text = "# größer\ntext: 1.10\nlist:\n  - a\n  - b\non: true\nsub:\n  text: x\n"
@@ -157,7 +157,7 @@ func TestSavedByEditors(t *testing.T) {
 		}
 	}
 	if _, err := Parse[kinds]([]byte("text: a\x00b")); !errors.Is(err, ErrInvalid) {
-		t.Errorf("a zero byte: %v", err)
+		t.Errorf("a zero byte: %v; want ErrInvalid", err)
 	}
 }
 
@@ -168,12 +168,12 @@ func TestNumbersAsKeys(t *testing.T) {
 	}
 	for _, text := range []string{`{"pcrs": {"4": "a", "11": "b"}}`, "pcrs: {4: a, 11: b}"} {
 		if f, err := Parse[file]([]byte(text)); err != nil || f.PCRs[4] != "a" || f.PCRs[11] != "b" {
-			t.Errorf("%s: %v, %v", text, f, err)
+			t.Errorf("parse %s: %v, %v; want a in PCR 4 and b in PCR 11", text, f, err)
 		}
 	}
 	for _, text := range []string{"pcrs: {4: a, 04: b}", "pcrs: {4: a, 0x4: b}", "pcrs: {four: a}"} {
 		if f, err := Parse[file]([]byte(text)); err == nil {
-			t.Errorf("%s is read as %v", text, f)
+			t.Errorf("%s is read as %v; want an error", text, f)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-// steps is a map in a map, and so on.
+// steps returns n nested YAML maps.
 func steps(n int) string {
 	var b strings.Builder
 	for i := range n {
@@ -93,7 +93,7 @@ func TestLoad(t *testing.T) {
 	dir := t.TempDir()
 	name := filepath.Join(dir, "node.yaml")
 	if _, _, err := Load[sample](name); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("missing file: %v", err)
+		t.Errorf("missing file: %v; want ErrNotExist", err)
 	}
 	if err := os.WriteFile(name, []byte("slot: 3\nextra: 1\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -103,7 +103,8 @@ func TestLoad(t *testing.T) {
 	}
 }
 
-// Nobody replaces ~ and variables in a file. Whoever writes them is told, unless an earlier release has made what the name says.
+// The loader does not expand ~ or variables, so it refuses them. The exception is a path that exists under that literal name,
+// because an earlier release may have created it.
 func TestUnexpandedShellSyntaxIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -118,7 +119,7 @@ func TestUnexpandedShellSyntaxIsRefused(t *testing.T) {
 	}
 	for _, text := range []string{"~/data", "~root/data", "$HOME/data", "/srv/$NAME/data", "${DATA}/c", "0.0.0.0:${PORT}", "$DATA"} {
 		if err := load(text); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "line 1: text: "+text+" would be used literally") {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("load the value %s: %v, want ErrInvalid that says it would be used literally", text, err)
 		}
 	}
 	for _, text := range []string{"a~b", "/srv/~x", "/srv/c$/data", "5$ a day", "$ales", "data~"} {
@@ -140,7 +141,7 @@ func FuzzParse(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if _, err := Parse[sample](raw); err != nil && err.Error() == "" {
-			t.Error("an error without a sentence")
+			t.Error("the error has an empty message")
 		}
 	})
 }

@@ -48,7 +48,7 @@ func TestEmptyRestrictionIsAWarning(t *testing.T) {
 		var out, log strings.Builder
 		err := Check(&cli.Streams{Out: &out, Err: &log}, file, func(c *served) Log { return c.Log }, func(*served, *Faults) {})
 		if err != nil || strings.Contains(out.String(), "d.yaml:4: warning: listen.admin") != warns || strings.Contains(log.String(), "key=listen.admin") != warns {
-			t.Errorf("%q: %v: %s%s", value, err, &out, &log)
+			t.Errorf("check listen.admin %q: %v: %s%s; want a warning: %t", value, err, &out, &log, warns)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestCheck(t *testing.T) {
 	run := commandtest.Run(func(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 		return cli.Run(ctx, Command(s, "d CONFIG", "", "", "", func(context.Context, string) error {
-			t.Error("started")
+			t.Error("--check started the daemon")
 			return nil
 		}, func(s *cli.Streams, file string) error {
 			return Check(s, file, func(c *served) Log { return c.Log }, func(c *served, f *Faults) {
@@ -105,7 +105,7 @@ func TestCheck(t *testing.T) {
 		}
 		code, out, errs := run.Output(t, nil, "--check", file)
 		if code != c.code || errs != "" {
-			t.Errorf("%s: exit code %d, %s%s", name, code, out, errs)
+			t.Errorf("%s: exit code %d, %s%s; want %d and empty standard error", name, code, out, errs, c.code)
 		}
 		for _, want := range c.want {
 			if !strings.Contains(out, want) {
@@ -113,15 +113,15 @@ func TestCheck(t *testing.T) {
 			}
 		}
 		if lines := strings.Count(out, "\n"); lines != max(1, strings.Count(strings.Join(c.want, "\n"), "d.yaml")) {
-			t.Errorf("%s: %d lines: %s", name, lines, out)
+			t.Errorf("%s: %d lines: %s; want one line for each finding", name, lines, out)
 		}
 		var told Checked
 		if code, out, _ := run.Output(t, nil, "--check", "--json", file); code != c.code || json.Unmarshal([]byte(out), &told) != nil || told.OK != (code == 0) || (len(told.Faults) == 0) != told.OK {
-			t.Errorf("%s: exit code %d, %s", name, code, out)
+			t.Errorf("%s: exit code %d, %s; want %d and a matching JSON report", name, code, out, c.code)
 		}
 	}
 	if code, out, _ := run.Output(t, nil, "--check", filepath.Join(dir, "missing.yaml")); code != 2 || !strings.Contains(out, "does not exist") {
-		t.Errorf("exit code %d, %s", code, out)
+		t.Errorf("check a missing file: exit code %d, %s; want 2 and the cause", code, out)
 	}
 	if list, err := os.ReadDir(dir); err != nil || len(list) != 3 {
 		t.Errorf("a check has written: %v, %v", list, err)
@@ -131,16 +131,16 @@ func TestCheck(t *testing.T) {
 func TestAt(t *testing.T) {
 	t.Parallel()
 	if At("a", nil) != nil {
-		t.Error("an error out of nothing")
+		t.Error("At(key, nil) returned an error, want nil")
 	}
 	why := errors.New("why")
 	e, ok := errors.AsType[*keyError](At("a", At("a.b", why)))
 	if !ok || e.key != "a.b" || !errors.Is(e, why) || e.Error() != "why" {
-		t.Errorf("%+v", e)
+		t.Errorf("nested At = %+v, want the inner key a.b and the unchanged cause", e)
 	}
 }
 
-// A check as another user than root sees what it may not write.
+// --check reports a data directory that the current user cannot write to.
 func TestCheckReportsAnUnwritableDirectory(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() == 0 {
@@ -149,7 +149,7 @@ func TestCheckReportsAnUnwritableDirectory(t *testing.T) {
 	var f Faults
 	f.Directory("data", "/data-of-others")
 	if len(f.list) != 1 {
-		t.Errorf("%+v", f.list)
+		t.Errorf("faults of an unwritable directory: %+v, want one", f.list)
 	}
 }
 

@@ -48,7 +48,7 @@ func TestLogger(t *testing.T) {
 			continue
 		}
 		if log.Warn("seen"); !strings.Contains(errs.String(), tc.want) {
-			t.Errorf("%+v logged %q", tc.log, &errs)
+			t.Errorf("%+v logged %q; want %q", tc.log, &errs, tc.want)
 		}
 	}
 	var errs bytes.Buffer
@@ -57,7 +57,7 @@ func TestLogger(t *testing.T) {
 		t.Fatal(err)
 	}
 	if log.Warn("unseen"); errs.Len() != 0 {
-		t.Errorf("level error logged %q", &errs)
+		t.Errorf("level error logged %q; want nothing", &errs)
 	}
 }
 
@@ -74,10 +74,10 @@ func TestAddressAndPath(t *testing.T) {
 		}
 	}
 	if _, err := Path("data", "", "/x"); !errors.Is(err, ErrConfig) {
-		t.Errorf("an empty path: %v", err)
+		t.Errorf("an empty path: %v; want ErrConfig", err)
 	}
 	if p, err := Path("data", "d", "/x"); err != nil || p != filepath.FromSlash("/x/d") {
-		t.Errorf("got %q, %v", p, err)
+		t.Errorf("resolve d in /x: %q, %v; want /x/d", p, err)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestLoad(t *testing.T) {
 		logged.Reset()
 		c, log, err := Load(&cli.Streams{Err: &logged}, file, func(c *sample) Log { return c.Log })
 		if (log == nil) != (err != nil) {
-			t.Errorf("a logger %t, and %v", log != nil, err)
+			t.Errorf("Load returned a logger: %t, and the error %v; want exactly one of them", log != nil, err)
 		}
 		return c, err
 	}
@@ -131,16 +131,16 @@ func TestLoad(t *testing.T) {
 	}
 	write("name: a\n")
 	if c, err := load(); err != nil || c.Name != "a" || c.dir != dir || logged.Len() != 0 {
-		t.Errorf("got %+v, %v, %s", c, err, &logged)
+		t.Errorf("got %+v, %v, %s; want the name a, the file's directory and no warning", c, err, &logged)
 	}
-	// An earlier release has read another name, and may have stored things under it.
+	// Earlier releases read this name as 1.1, and may have stored data under it. Load must warn about that.
 	write("name: 1.10\n")
 	if c, err := load(); err != nil || c.Name != "1.10" || !strings.Contains(logged.String(), "name: '1.1' to keep") {
-		t.Errorf("got %+v, %v, %s", c, err, &logged)
+		t.Errorf("got %+v, %v, %s; want the name 1.10 and a warning", c, err, &logged)
 	}
 }
 
-// TestServe: the end of the context lets a request in progress finish, and ends with the context's error.
+// When its context is cancelled, Serve lets a request in progress finish, and returns the context's error.
 func TestServe(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -171,18 +171,18 @@ func TestServe(t *testing.T) {
 	cancel()
 	close(leave)
 	if got := <-answered; got != "done" {
-		t.Errorf("the request in progress got %q", got)
+		t.Errorf("the request in progress got %q; want done", got)
 	}
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("Serve ended with %v", err)
+		t.Errorf("Serve ended with %v; want context.Canceled", err)
 	}
-	// A listener that is gone is a failure, not a stop.
+	// A closed listener is a failure, unlike a requested shutdown.
 	if err := Serve(t.Context(), l, h, slog.New(slog.DiscardHandler)); err == nil || errors.Is(err, context.Canceled) {
-		t.Errorf("on a closed listener: %v", err)
+		t.Errorf("on a closed listener: %v; want a failure other than cancellation", err)
 	}
 }
 
-// Whoever is told to stop, and stops, has done well. What goes wrong meanwhile, such as a store that cannot be closed, is a failure.
+// A requested shutdown is a success. An error during the shutdown, such as a store that cannot be closed, is still a failure.
 func TestStopping(t *testing.T) {
 	t.Parallel()
 	broken := errors.New("the store could not be closed")
@@ -207,7 +207,7 @@ func TestStopping(t *testing.T) {
 	}
 }
 
-// A closed terminal, logrotate and a log that nobody reads any more send signals that end other programs.
+// A daemon ignores SIGHUP and SIGPIPE, which come from a closed terminal, logrotate, or a log pipe without a reader.
 func TestSignalsThatEndNoDaemon(t *testing.T) {
 	t.Cleanup(func() { signal.Reset(syscall.SIGHUP, syscall.SIGPIPE) })
 	cmd := Command(new(cli.Streams), "d CONFIG", "", "", "", func(context.Context, string) error {
@@ -222,7 +222,7 @@ func TestSignalsThatEndNoDaemon(t *testing.T) {
 	}
 }
 
-// Ids and addresses are text in every line of a log in JSON, and the last line, which says why the daemon ends, is one.
+// A JSON log has IDs and addresses as strings. Its last line, with the daemon's fatal error, is JSON too.
 func TestLogInJSON(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "c.yaml")
@@ -241,13 +241,13 @@ func TestLogInJSON(t *testing.T) {
 		return errors.New("the disk is gone")
 	}, nil)
 	if code := cli.Run(t.Context(), cmd, s, []string{file}); code != 1 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d; want 1", code)
 	}
 	var lines []map[string]any
 	for line := range strings.Lines(errs.String()) {
 		var fields map[string]any
 		if err := json.Unmarshal([]byte(line), &fields); err != nil || fields["time"] == nil || fields["level"] == nil || fields["msg"] == nil {
-			t.Errorf("%v: %s", err, line)
+			t.Errorf("want a JSON log line with time, level and msg (error: %v): %s", err, line)
 		}
 		lines = append(lines, fields)
 	}

@@ -24,7 +24,7 @@ import (
 	"time"
 )
 
-// pair makes a certificate for localhost and its key, PEM.
+// pair returns a certificate for localhost and its key, both in PEM.
 func pair(t *testing.T, serial int64, end time.Time) (chain, key []byte) {
 	t.Helper()
 	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -51,18 +51,18 @@ func write(t *testing.T, name string, raw []byte) {
 	}
 }
 
-// A certificate that is renewed while the program runs is taken, as soon as both of its files are there.
+// A renewed certificate is loaded without a restart, as soon as both of its files are written.
 func TestRenewedCertificate(t *testing.T) {
 	t.Parallel()
 	dir, now := t.TempDir(), time.Now()
 	chain, key := filepath.Join(dir, "chain.pem"), filepath.Join(dir, "key.pem")
 	var log bytes.Buffer
 	if _, err := OpenCertificate(chain, key, slog.New(slog.NewTextHandler(&log, nil))); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("no files: %v", err)
+		t.Errorf("no files: %v; want ErrNotExist", err)
 	}
 	late, _ := OpenCertificate(chain, key, slog.New(slog.DiscardHandler))
 	if got, err := late.getCertificate(nil); err == nil || got != nil {
-		t.Errorf("before there is one: %v, %v", got, err)
+		t.Errorf("getCertificate without files = %v, %v; want an error", got, err)
 	}
 	a, ka := pair(t, 1, now.AddDate(0, 0, 3))
 	write(t, chain, append([]byte("\xef\xbb\xbf"), a...)) // as some editors save it
@@ -72,10 +72,10 @@ func TestRenewedCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !strings.Contains(log.String(), "has to be renewed") {
-		t.Errorf("nobody is told of a certificate that ends soon: %s", &log)
+		t.Errorf("the log does not warn that the certificate expires soon: %s", &log)
 	}
 	if got, err := late.getCertificate(nil); err != nil || got.Leaf.SerialNumber.Int64() != 1 {
-		t.Errorf("a certificate that came late: %v, %v", got, err)
+		t.Errorf("a certificate that came late: %v, %v; want serial number 1", got, err)
 	}
 	c.clock = func() time.Time { return now }
 	serial := func() int64 {
@@ -93,35 +93,35 @@ func TestRenewedCertificate(t *testing.T) {
 			serial()
 		}
 		if strings.Count(log.String(), "has to be renewed") != 1+day {
-			t.Errorf("day %d: nobody renews it, and the log does not say so once a day: %s", day, &log)
+			t.Errorf("day %d: want one expiry warning for each day: %s", day, &log)
 		}
 	}
 	b, kb := pair(t, 2, now.AddDate(0, 3, 0))
 	write(t, chain, b)
 	if got := serial(); got != 1 || !strings.Contains(log.String(), "still serving the previous one") {
-		t.Errorf("half-way: certificate %d, %s", got, &log)
+		t.Errorf("with the new chain and the old key: certificate %d, want 1 and a warning: %s", got, &log)
 	}
 	write(t, key, kb)
 	now = now.Add(2 * reloadInterval)
 	if end := c.End(); end.Before(now.AddDate(0, 2, 0)) {
-		t.Errorf("renewed, and nobody has connected since: the metric says %v", end)
+		t.Errorf("renewed, and nobody has connected since: the metric says %v; want the new expiry", end)
 	}
 	if got := serial(); got != 2 {
-		t.Errorf("renewed: certificate %d", got)
+		t.Errorf("renewed: certificate %d; want 2", got)
 	}
 	if err := os.Remove(chain); err != nil {
 		t.Fatal(err)
 	}
 	if got := serial(); got != 2 {
-		t.Errorf("without files: certificate %d", got)
+		t.Errorf("without files: certificate %d; want 2", got)
 	}
 	write(t, chain, bytes.Repeat([]byte("x"), maxPEM+1))
 	if _, err := OpenCertificate(chain, key, slog.Default()); !errors.Is(err, ErrConfig) {
-		t.Errorf("a large file: %v", err)
+		t.Errorf("a large file: %v; want ErrConfig", err)
 	}
 }
 
-// However often strangers ask for the end, the files are read only now and then.
+// LastEnd reads the files at most once in each reloadInterval, however often unauthenticated clients ask for the expiry.
 func TestLastEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -141,7 +141,7 @@ func TestLastEnd(t *testing.T) {
 	})
 }
 
-// Strangers are served over TLS as every client speaks it.
+// The public listener serves ordinary TLS clients, over HTTP/1.1.
 func TestServePublic(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -169,17 +169,17 @@ func TestServePublic(t *testing.T) {
 		t.Fatal(err)
 	}
 	if body, err := io.ReadAll(resp.Body); err != nil || string(body) != "HTTP/1.1" {
-		t.Errorf("%s, %v", body, err)
+		t.Errorf("the protocol is %s, %v; want HTTP/1.1", body, err)
 	}
 	resp.Body.Close()
 	client.CloseIdleConnections()
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Error(err)
+		t.Errorf("ServePublic returned %v, want context.Canceled", err)
 	}
 }
 
-// A proxy passes on all cookies of its domain. Earlier releases took 32 KiB of headers.
+// A proxy forwards all cookies of its domain. Earlier releases accepted 32 KiB of headers, so that must keep working.
 func TestPublicTakesTheHeadersOfAProxy(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -203,6 +203,6 @@ func TestPublicTakesTheHeadersOfAProxy(t *testing.T) {
 		t.Fatal(err)
 	}
 	if res.Body.Close(); res.StatusCode != http.StatusOK {
-		t.Error(res.Status)
+		t.Errorf("a request with 30 KiB of cookies got %s, want 200", res.Status)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestHostWithoutBackups: a host whose disk takes no new file serves what it has, and says that there are no backups.
+// A host that cannot create files keeps serving, and logs that backups are unavailable.
 func TestHostWithoutBackups(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
@@ -22,6 +22,6 @@ func TestHostWithoutBackups(t *testing.T) {
 	w := httptest.NewRecorder()
 	f.withBackups(http.RedirectHandler("/", http.StatusFound)).ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/backup", nil))
 	if w.Code != http.StatusFound || !strings.Contains(log.String(), "claviger backup create") {
-		t.Errorf("status %d: %s", w.Code, &log)
+		t.Errorf("status %d: %s; want 302 from the next handler, and a warning about backups", w.Code, &log)
 	}
 }

@@ -14,25 +14,25 @@ func valid() Config {
 	return c
 }
 
-// TestNobodyDeploysUnlessNamed: the zero configuration admits no owner, and both ways at once are refused.
+// By default no owner may deploy. A list of owners cannot be combined with OpenToAnyOwner.
 func TestNobodyDeploysUnlessNamed(t *testing.T) {
 	t.Parallel()
 	c := valid()
 	if a, err := c.parseAccess(); err != nil || a.Anyone || len(a.Owners) != 0 {
-		t.Errorf("the zero access: %+v, %v", a, err)
+		t.Errorf("default access: %+v, %v; want no owner allowed", a, err)
 	}
 	key := strings.Repeat("ab", 32)
 	c.Owners = []string{key, strings.ToUpper(key)}
 	if a, err := c.parseAccess(); err != nil || a.Anyone || len(a.Owners) != 2 || a.Owners[0][0] != 0xab {
-		t.Errorf("two owners: %+v, %v", a, err)
+		t.Errorf("two owners: %+v, %v; want exactly those two", a, err)
 	}
 	c.OpenToAnyOwner = true
 	if a, err := c.parseAccess(); !errors.Is(err, daemon.ErrConfig) || a.Anyone {
-		t.Errorf("owners and anybody: %+v, %v", a, err)
+		t.Errorf("owners with OpenToAnyOwner: %+v, %v; want ErrConfig", a, err)
 	}
 	c.Owners = nil
 	if a, err := c.parseAccess(); err != nil || !a.Anyone {
-		t.Errorf("anybody: %+v, %v", a, err)
+		t.Errorf("OpenToAnyOwner: %+v, %v; want any owner allowed", a, err)
 	}
 	for _, bad := range []string{"", "ab", key + "ab", strings.Repeat("xy", 32), " " + key[1:]} {
 		c := valid()
@@ -43,7 +43,7 @@ func TestNobodyDeploysUnlessNamed(t *testing.T) {
 	}
 }
 
-// TestFetch: a list that cannot be meant is refused by its key when the file is read.
+// An invalid origin in a fetch list is refused when the configuration is read, and the error names its key.
 func TestFetch(t *testing.T) {
 	t.Parallel()
 	c := valid()
@@ -81,7 +81,7 @@ func TestLimits(t *testing.T) {
 			t.Errorf("%s: %v, want ErrConfig that names the limit", name, err)
 		}
 	}
-	for memory, want := range map[int]int{81: 8, 100: 17, 120: 24} { // whoever has configured only the memory keeps a host that starts
+	for memory, want := range map[int]int{81: 8, 100: 17, 120: 24} { // a configuration that sets only the memory must stay valid
 		l := Limits{MemoryMiB: memory}
 		if err := l.applyDefaultsAndCheck(); err != nil || l.SnapshotMiB != want {
 			t.Errorf("with %d MiB a snapshot has %d, %v; want %d", memory, l.SnapshotMiB, err, want)
@@ -93,7 +93,8 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// The host writes the configuration. Beside the signer that owners know it could name a guest of its own, which would have the runtime's keys.
+// The untrusted host writes the configuration. It must not be able to add its own enclave beside the signer that owners trust,
+// because that enclave would obtain the runtime's keys.
 func TestRuntimeSettingAllowsNoOtherCode(t *testing.T) {
 	t.Parallel()
 	signer, launch := "S:"+strings.Repeat("a1", 32)+" PROD:1", strings.Repeat("b2", 48)
@@ -110,7 +111,8 @@ func TestRuntimeSettingAllowsNoOtherCode(t *testing.T) {
 	}
 }
 
-// TestSharedStore: other hosts must reach this one, and a URL that is refused does not show its password.
+// A shared store needs an address at which other hosts can reach this one. The error for an invalid URL does not reveal its
+// password.
 func TestSharedStore(t *testing.T) {
 	t.Parallel()
 	for _, good := range []struct{ listen, store, address, want string }{
@@ -121,7 +123,7 @@ func TestSharedStore(t *testing.T) {
 		c := valid()
 		c.Listen.API, c.Store, c.Address = good.listen, good.store, good.address
 		if s, err := c.sharedStore(); err != nil || s.Address != good.want || s.Store != good.store {
-			t.Errorf("%+v: %+v, %v", good, s, err)
+			t.Errorf("sharedStore for %+v = %+v, %v; want the store and address of the case", good, s, err)
 		}
 	}
 	for _, bad := range []struct{ listen, store, address, names string }{
@@ -152,12 +154,12 @@ func TestPathsInStoreFollowTheFile(t *testing.T) {
 		"passfile=config_test.go":               "passfile=config_test.go", // only in the working directory
 	} {
 		if got := resolveStore(db+query, "/etc/fn"); got != db+want {
-			t.Errorf("%s became %s", query, got)
+			t.Errorf("%s became %s; want %s", query, got, db+want)
 		}
 	}
 	c := valid()
 	c.Store, c.Address = "postgres://shop:100%sure@db/shop", "http://10.0.0.7:7401"
 	if err := c.Resolve(t.TempDir()); err == nil || !strings.Contains(err.Error(), "store: ") || strings.Contains(err.Error(), "sure") {
-		t.Errorf("a URL that cannot be read: %v", err)
+		t.Errorf("a URL that cannot be read: %v; want an error that names store and hides the password", err)
 	}
 }

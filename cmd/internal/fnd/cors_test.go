@@ -26,7 +26,7 @@ func TestOrigins(t *testing.T) {
 	}
 }
 
-// TestCORSAllowsOnlyListedOrigins: a page of a listed origin may call, and others learn nothing.
+// Only a page from a listed origin gets CORS headers.
 func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 	t.Parallel()
 	api := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
@@ -48,16 +48,16 @@ func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 			return got == origin || got == "*"
 		}
 		if r := ask(http.MethodOptions, origin, list...); !allowed(r) || r.Code >= 300 || r.Header().Get("Access-Control-Allow-Headers") == "" {
-			t.Errorf("%s before a call: %d %v", origin, r.Code, r.Header())
+			t.Errorf("preflight from %s: %d %v; want the origin and headers allowed", origin, r.Code, r.Header())
 		}
 		if r := ask(http.MethodPost, origin, list...); !allowed(r) || r.Code != http.StatusTeapot {
-			t.Errorf("%s: %d %v", origin, r.Code, r.Header())
+			t.Errorf("POST from %s: %d %v; want the handler's status and an allowed origin", origin, r.Code, r.Header())
 		}
 	}
 	for _, list := range [][]string{nil, {page}} {
 		for _, method := range []string{http.MethodOptions, http.MethodPost} {
 			if r := ask(method, "https://evil.example", list...); r.Header().Get("Access-Control-Allow-Origin") != "" {
-				t.Errorf("%s with %q: %v", method, list, r.Header())
+				t.Errorf("%s with %q: %v; want no Access-Control-Allow-Origin", method, list, r.Header())
 			}
 		}
 	}

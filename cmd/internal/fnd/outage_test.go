@@ -18,7 +18,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A host that serves says when the cluster has gone, and when it is back. An election is no outage.
+// A running host reports a cluster outage in its readiness, and recovers afterwards. A single failed check, as during an election,
+// does not count.
 func TestOutageOfTheCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -48,7 +49,7 @@ func TestOutageOfTheCluster(t *testing.T) {
 	})
 }
 
-// A host names the part that is missing, and none when it ends.
+// A readiness failure names the unavailable component, except when the host is shutting down.
 func TestReadinessFailureNamesTheComponent(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

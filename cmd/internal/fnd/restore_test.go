@@ -32,7 +32,8 @@ func claimedHost(t *testing.T) (*managedHost, *tls.ConnectionState) {
 	return h, admin
 }
 
-// A first comer opens an upload, and holds its files back until the operators have taken the host over.
+// An attacker claims an empty host, starts a restore, and delays its files until the operators have taken over. The upload must then
+// fail.
 func TestUploadDoesNotOutlastATakeOver(t *testing.T) {
 	t.Parallel()
 	h, stranger := claimedHost(t)
@@ -49,7 +50,7 @@ func TestUploadDoesNotOutlastATakeOver(t *testing.T) {
 		sender.CloseWithError(errors.Join(parts.WriteField(backup.ListName, "planted"), parts.Close()))
 	}()
 	if _, err := h.postRestore(nil, r); err == nil || h.hasData() {
-		t.Fatal("the next start would use the stranger's data:", err)
+		t.Fatalf("the next start would use the attacker's data; postRestore returned %v", err)
 	}
 }
 
@@ -83,10 +84,10 @@ func TestBadUploadLeavesNothing(t *testing.T) {
 		t.Fatalf("left behind: %v", left)
 	}
 	if err := upload(0, "one.a", backup.ListName); err != nil || !h.folder.Has(restoredDir+"/one.a") {
-		t.Fatal(err)
+		t.Fatalf("a complete upload did not store one.a; error: %v", err)
 	}
 
-	// A project that is deployed before the next start stays.
+	// A project that is deployed between the upload and the next start must not be overwritten.
 	err := errors.Join(h.folder.Write("data/project-1.a", strings.NewReader("x")), h.installRestored(&Config{Data: h.pathOf(manageapi.DataDir)}))
 	if err != nil || !h.folder.Has("data/project-1.a") {
 		t.Fatal("the project is gone:", err)

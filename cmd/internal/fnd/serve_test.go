@@ -28,8 +28,8 @@ type anyKey struct{}
 
 func (anyKey) Key(context.Context, string, string) (secret.Key, error) { return secret.Random(32) }
 
-// TestServe runs both listeners of a runtime without a cluster: what the admin listener says, and that connections which
-// say nothing, through all the layers of the API's server, keep nobody out.
+// TestServe runs both listeners of a function host without a cluster. It checks the admin endpoints, and that stalled connections do
+// not block other clients in any layer of the API server.
 func TestServe(t *testing.T) {
 	t.Parallel()
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Interpreter})
@@ -73,7 +73,7 @@ func TestServe(t *testing.T) {
 		}
 		return resp.StatusCode, string(body)
 	}
-	// Without the cluster the host lives, says what it waits for, and takes no calls.
+	// Until it reaches the cluster, the host is healthy but not ready, gives the reason, and refuses calls.
 	d.reportWaiting(errors.New("connection refused"))
 	for _, c := range []struct {
 		url, says string
@@ -85,12 +85,12 @@ func TestServe(t *testing.T) {
 		{at[0] + "/v1/runtime", `"code":"unavailable"`, http.StatusServiceUnavailable},
 	} {
 		if status, body := get(web.Get("http://" + c.url)); status != c.status || !strings.Contains(body, c.says) {
-			t.Errorf("%s before the keys are there: %d %s", c.url, status, body)
+			t.Errorf("%s before the keys are there: %d %s; want %d with %q", c.url, status, body, c.status, c.says)
 		}
 	}
 	d.handingOver.Store(true)
 	if status, body := get(web.Get("http://" + at[1] + "/readyz")); status != http.StatusServiceUnavailable || !strings.Contains(body, "migrating to the policy") {
-		t.Errorf("while projects move: %d %s", status, body)
+		t.Errorf("/readyz during a migration: %d %s; want 503 with the reason", status, body)
 	}
 	d.handingOver.Store(false)
 	close(keys)
@@ -108,20 +108,20 @@ func TestServe(t *testing.T) {
 		fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n{", path)
 	}
 	if status, body := get(web.Post("http://"+at[0]+path, "application/json", strings.NewReader("{}"))); status != http.StatusBadRequest {
-		t.Errorf("beside idle connections: %d %s", status, body)
+		t.Errorf("beside idle connections: %d %s; want 400", status, body)
 	}
 	for _, path := range []string{"/healthz", "/readyz"} {
 		if status, body := get(web.Get("http://" + at[1] + path)); status != http.StatusOK {
-			t.Errorf("%s: %d %s", path, status, body)
+			t.Errorf("GET %s: %d %s, want 200", path, status, body)
 		}
 	}
 	for query, want := range map[string]string{"": `"ready":true`, "?project=0a&project=1": `"projects":[]`, "?project=0A": "hexadecimal digits"} {
 		if _, body := get(web.Get("http://" + at[1] + "/status" + query)); !strings.Contains(body, want) {
-			t.Errorf("/status%s: %s", query, body)
+			t.Errorf("/status%s: %s; want %s", query, body, want)
 		}
 	}
 	if status, _ := get(web.Post("http://"+at[1]+"/status", "application/json", strings.NewReader("{}"))); status != http.StatusMethodNotAllowed {
-		t.Errorf("a POST to /status: %d", status)
+		t.Errorf("a POST to /status: %d; want 405", status)
 	}
 	_, metrics := get(web.Get("http://" + at[1] + "/metrics"))
 	for _, line := range []string{
@@ -143,7 +143,7 @@ func TestServe(t *testing.T) {
 		}
 	}
 	if len(asked) < 5 {
-		t.Errorf("the dashboard asks for %q only", asked)
+		t.Errorf("the dashboard asks for %q only; want at least 5 metrics", asked)
 	}
 	for _, c := range idle {
 		c.Close()
@@ -160,7 +160,7 @@ func TestServe(t *testing.T) {
 	}
 }
 
-// The start waits for a cluster that does not answer, and not for one that refuses.
+// At startup the host retries after a timeout, but returns a refusal at once.
 func TestStartWaitsForTheCluster(t *testing.T) {
 	refusal := errors.New("refused")
 	synctest.Test(t, func(t *testing.T) {
@@ -174,20 +174,20 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 			return 7, nil
 		})
 		if v != 7 || err != nil || told != 9 || time.Since(began) < 5*time.Minute {
-			t.Errorf("%d, %v, told %d times in %v", v, err, told, time.Since(began))
+			t.Errorf("retryOnTimeout = %d, %v, with %d reports in %v; want 7, with 9 reports in at least 5 minutes", v, err, told, time.Since(began))
 		}
 		if _, err := retryOnTimeout(t.Context(), func(error) { t.Error("it waits") }, func(context.Context) (int, error) { return 0, refusal }); !errors.Is(err, refusal) {
-			t.Errorf("a refusal: %v", err)
+			t.Errorf("a refusal: %v; want it returned", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		silent := func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() }
 		if _, err := retryOnTimeout(ctx, func(error) {}, silent); !errors.Is(err, context.DeadlineExceeded) || ctx.Err() == nil {
-			t.Errorf("until its context ends: %v", err)
+			t.Errorf("retry until the context ends: %v, want its DeadlineExceeded", err)
 		}
 		began = time.Now()
 		if _, err := retryOnTimeout(t.Context(), nil, silent); err == nil || time.Since(began) != keyTimeout {
-			t.Errorf("without anybody to tell: %v after %v", err, time.Since(began))
+			t.Errorf("without a callback: %v after %v, want an error after keyTimeout", err, time.Since(began))
 		}
 	})
 }

@@ -22,7 +22,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A host that was moved starts on its database, or not at all. The configuration comes before the note.
+// After a migration, a note in the data directory names the database. The host uses that database, and refuses a damaged note.
+// Settings in the configuration take precedence over the note.
 func TestStartAfterAMove(t *testing.T) {
 	t.Parallel()
 	const database, address = "postgres://role:secret@db/x", "http://10.0.0.7:7401"
@@ -37,35 +38,35 @@ func TestStartAfterAMove(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c, err := resolve(func(c *Config) { c.Limits.StoreMiB = 1 }); err != nil || c.Store != database || c.Address != address {
-		t.Errorf("with the note: %q at %q, %v", c.Store, c.Address, err)
+		t.Errorf("with the note: %q at %q, %v; want the note's store and address", c.Store, c.Address, err)
 	}
 	if c, err := resolve(func(c *Config) { c.Address = "http://new:1" }); err != nil || c.Store != database || c.Address != "http://new:1" {
-		t.Errorf("with an address: %q at %q, %v", c.Store, c.Address, err)
+		t.Errorf("with an address: %q at %q, %v; want the note's store at http://new:1", c.Store, c.Address, err)
 	}
 	for _, damaged := range []string{"", "{}", `{"store": "` + database, `{"store": "secret"}`, strings.Repeat(" ", 32<<10+1)} {
 		if err := os.WriteFile(filepath.Join(data, stores.NoteFile), []byte(damaged), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := resolve(func(*Config) {}); !errors.Is(err, daemon.ErrConfig) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("with the note %.40q: %v", damaged, err)
+			t.Errorf("with the note %.40q: %v; want ErrConfig without the password", damaged, err)
 		}
 	}
 	if c, err := resolve(func(c *Config) { c.Store, c.Address = "postgres://new/x", address }); err != nil || c.Store != "postgres://new/x" {
-		t.Errorf("with a store: %q, %v", c.Store, err)
+		t.Errorf("with a store: %q, %v; want postgres://new/x", c.Store, err)
 	}
 
-	// Somebody has deleted the note.
+	// If the note was deleted but migrated files remain, the host logs an error.
 	if err := os.Rename(filepath.Join(data, stores.NoteFile), filepath.Join(data, "moved-project-"+strings.Repeat("ab", 32)+".a")); err != nil {
 		t.Fatal(err)
 	}
 	c, err := resolve(func(*Config) {})
 	var log strings.Builder
 	if c.logStoreLocation(slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "level=ERROR") {
-		t.Errorf("without the note: %v, and the log has %q", err, log.String())
+		t.Errorf("without the note: %v, and the log has %q; want success and a logged error", err, log.String())
 	}
 }
 
-// A restored backup does not tell the host which database gets its password and its projects.
+// A backup must not contain the migration note, or it could choose the database that receives the host's password and projects.
 func TestBackupCannotContainDatabaseNote(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]error{runtimeFile: nil, stores.NoteFile: backup.ErrDamaged} {
@@ -74,18 +75,19 @@ func TestBackupCannotContainDatabaseNote(t *testing.T) {
 			_, err = backup.ParseManifest(raw)
 		}
 		if !errors.Is(err, want) {
-			t.Errorf("a backup with the file %s: %v", name, err)
+			t.Errorf("a backup with the file %s: %v; want %v", name, err, want)
 		}
 	}
 }
 
-// idleRunner is asked to load no code.
+// idleRunner is a Runner for tests that load no code.
 type idleRunner struct{ functions.Runner }
 
 func (idleRunner) Concurrency() int { return 1 }
 func (idleRunner) Largest() int64   { return 1 }
 
-// The hosts' store is under a disabled version, or under one that a recovery has lost.
+// The shared store is encrypted under a key version that is disabled, or that a recovery has lost. The host waits for the approvers,
+// and tells callers and operators which command helps.
 func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
 	for command, lost := range map[string]bool{"'claviger key enable p'": false, "'claviger repair'": true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -116,13 +118,13 @@ func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
 				answer := httptest.NewRecorder()
 				f.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/v1/runtime", nil))
 				if err := f.checkReady(t.Context()); !strings.Contains(answer.Body.String(), command) || !strings.Contains(err.Error(), command) {
-					t.Errorf("callers read %s, and operators %v", answer.Body, err)
+					t.Errorf("callers read %s, and operators %v; want %s in both", answer.Body, err, command)
 				}
 				sign()
 			})
 			start := time.Now()
 			if host, err = newHost(t.Context(), f.reportWaiting, cfg); err != nil || time.Since(start) < time.Hour || host.Close() != nil {
-				t.Errorf("after %v: %v", time.Since(start), err)
+				t.Errorf("newHost returned after %v with %v; want a working host after the approval at one hour", time.Since(start), err)
 			}
 		})
 	}

@@ -25,7 +25,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// otherACPI is a TD with the same firmware and image, and another RTMR0. Its owner has code in its kernel.
+// otherACPI is a TD with the same firmware and image, but another RTMR0. Its owner can run code in its kernel.
 type otherACPI struct{ *sim.Enclave }
 
 func (e otherACPI) Quote(ctx context.Context, data [enclave.ReportDataSize]byte) ([]byte, error) {
@@ -42,7 +42,7 @@ func (e otherACPI) Quote(ctx context.Context, data [enclave.ReportDataSize]byte)
 	return e.Machine().Platform().QuoteTDX(body)
 }
 
-// diskSite is a cluster, a disk of zeros, and a cryptsetup that notes a mapping in place of making it.
+// diskSite has a cluster, an empty disk, and a cryptsetup wrapper that records an open instead of creating the mapping.
 type diskSite struct {
 	*testing.T
 	cluster      *simcluster.Cluster
@@ -100,13 +100,13 @@ func (s *diskSite) wasOpened() bool {
 	return err == nil
 }
 
-// The constraint of "exactly this image" has no RTMR0, and on Azure no PCR2. So the owner of the VM gets its keys on another machine.
-// A policy is there to exclude that machine. The guest must not take a disk that was made there.
+// The constraint for a bare image pins neither RTMR0 nor, on Azure, PCR2. The VM's owner can therefore obtain its keys on a modified
+// machine. A policy excludes that machine, so a guest with a policy must refuse a disk that was formatted there.
 func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
 	if code, out := s.command(otherACPI{s.launch("owner")}, "", "format", s.disk, "data"); code != 0 {
-		t.Fatal(out)
+		t.Fatalf("disk format failed in the owner's TD:\n%s", out)
 	}
 	// The arguments of claviger-disk@.service. The policy is never asked, so it need not even exist.
 	code, out := s.command(s.launch("honest"), "POLICY:"+strings.Repeat("ab", 32), "open", "--require-policy", "--format-if-empty", s.disk, "data")
@@ -121,13 +121,14 @@ func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 	}
 }
 
-// The host keeps a disk from before --integrity, or has an older image make one. All later writes would be without checksums.
+// The host can offer a disk that was formatted without --integrity, earlier or by an older image. The guest must refuse it, because
+// all later writes would lack checksums.
 func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
 	guest := s.launch("honest")
 	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {
-		t.Fatal(out)
+		t.Fatalf("disk format failed:\n%s", out)
 	}
 	code, out := s.command(guest, "", "open", "--format-if-empty", "--integrity", s.disk, "data")
 	if code == 0 || s.wasOpened() {
@@ -135,7 +136,7 @@ func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
 	}
 	for _, verb := range []string{"open", "test"} {
 		if code, out := s.command(guest, "", verb, "--integrity", s.disk, "data"); code != 1 || !strings.Contains(out, "formatted without --integrity") {
-			t.Errorf("disk %s: exit code %d:\n%s", verb, code, out)
+			t.Errorf("disk %s: exit code %d:\n%s; want 1, with the missing integrity as the cause", verb, code, out)
 		}
 	}
 }
@@ -146,15 +147,15 @@ func TestUnattendedRekey(t *testing.T) {
 	s := newDiskSite(t)
 	guest := s.launch("honest")
 	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {
-		t.Fatal(out)
+		t.Fatalf("disk format failed:\n%s", out)
 	}
 	written := must(os.Stat(s.disk))(t).ModTime()
 	other := strings.Replace(sim.Image{Kind: enclave.TDX, Name: "shop"}.Constraint(), "SEC:STALE", "SEC:SECURE", 1)
 	if code, out := s.command(guest, other, "rekey", "--same-policy", s.disk, "data"); code != 1 || !strings.Contains(out, "bound only to this image") {
-		t.Errorf("exit code %d:\n%s", code, out)
+		t.Errorf("rekey under another policy: exit code %d, want 1 and a refusal:\n%s", code, out)
 	}
 	if code, out := s.command(guest, "", "rekey", "--same-policy", s.disk, "data"); code != 0 || !must(os.Stat(s.disk))(t).ModTime().Equal(written) {
-		t.Errorf("exit code %d, or the header was written:\n%s", code, out)
+		t.Errorf("rekey of a current disk: exit code %d, want 0 and an untouched header:\n%s", code, out)
 	}
 }
 
@@ -169,7 +170,7 @@ func TestRetryOutlastsAnHourButNotAForeignDisk(t *testing.T) {
 			return k.withTimeout(t.Context(), func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
 		})
 		if err != errOtherCluster || strings.Count(log.String(), "did not answer at kds.example:7201") != 4 {
-			t.Errorf("%v\n%s", err, &log)
+			t.Errorf("retryUntilReleased: %v, want errOtherCluster after 4 logged timeouts:\n%s", err, &log)
 		}
 	})
 }

@@ -64,7 +64,7 @@ func TestAgentInAnEnclave(t *testing.T) {
 		forwarded.Store(0)
 		answer := askAgent(t, &Hardware{Machine: platform.Options{Root: world.Root(), Kernel: fakenitro.Enclave(signer)}, Parent: parent}, dir, path, body)
 		if forwarded.Load() == 0 {
-			t.Error("the agent has gone past the parent")
+			t.Error("the agent did not connect through the parent instance")
 		}
 		return answer
 	}
@@ -72,14 +72,14 @@ func TestAgentInAnEnclave(t *testing.T) {
 	var encrypted struct{ Data struct{ Ciphertext string } }
 	answer := boot("first", "shop", "encrypt/orders", "{"+plaintext+"}")
 	if err := json.Unmarshal([]byte(answer), &encrypted); err != nil || encrypted.Data.Ciphertext == "" {
-		t.Fatalf("%s: %v", answer, err)
+		t.Fatalf("encrypt returned %s, %v; want a ciphertext", answer, err)
 	}
 	body := fmt.Sprintf(`{"ciphertext":%q}`, encrypted.Data.Ciphertext)
 	if answer := boot("second", "shop", "decrypt/orders", body); !strings.Contains(answer, plaintext) {
-		t.Errorf("the same image on another parent: %s", answer)
+		t.Errorf("the same image on another parent: %s; want the plaintext", answer)
 	}
 	if answer := boot("first", "other", "decrypt/orders", body); strings.Contains(answer, plaintext) {
-		t.Errorf("another image: %s", answer)
+		t.Errorf("another image decrypted the ciphertext: %s", answer)
 	}
 }
 

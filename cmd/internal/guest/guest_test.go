@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The host offers disks whose key it may have, too, or another disk of the guest.
+// checkBinding refuses a disk whose key the host might also have, and another disk of the same guest.
 func TestJudge(t *testing.T) {
 	t.Parallel()
 	k := &session{clusterID: api.ID{1}, image: "TD:aa RTMR1:bb RTMR2:cc SEC:STALE", policy: "POLICY:ours"}
@@ -54,11 +54,12 @@ func TestJudge(t *testing.T) {
 	other.Constraint = "TD:aa RTMR1:bb RTMR2:dd SEC:STALE"
 	err := k.checkBinding(&other, "/dev/vdb", "disk/data")
 	if e, ok := errors.AsType[*OtherPolicyError](err); !ok || e.Disk != other.Constraint || !strings.Contains(err.Error(), "RTMR2") || strings.Contains(err.Error(), "RTMR1 (") {
-		t.Errorf("%v", err)
+		t.Errorf("check a disk of another image: %v, want an OtherPolicyError that names RTMR2 as the difference", err)
 	}
 }
 
-// A process without the right to mount stays beside the program: keys, exit code, signals, and nothing left.
+// Without permission to mount, the command runs the program as a child. It delivers the keys, forwards signals and the exit code,
+// and removes the keys afterwards.
 func TestRunAsChild(t *testing.T) {
 	if _, err := makeMemoryDir(); err != nil {
 		t.Skipf("SKIPPED: %v", err)
@@ -113,7 +114,7 @@ func ask(t *testing.T, socket, from string) *net.UnixConn {
 	return conn
 }
 
-// found is what a service finds as its credential. It fails where systemd fails the service.
+// found returns the credential that a service would get, or an error where systemd would fail the service.
 func found(conn *net.UnixConn) (string, error) {
 	defer conn.Close()
 	const most = 1 << 20 // CREDENTIAL_SIZE_MAX
@@ -164,7 +165,7 @@ func TestCredentials(t *testing.T) {
 		t.Errorf("others may connect: %v, %v", at, err)
 	}
 	if got, err := found(ask(t, socket, "/unit/app.service/db.key")); got != "secret of db" {
-		t.Errorf("the service gets %q, %v", got, err)
+		t.Errorf("the service gets %q, %v; want secret of db", got, err)
 	}
 	for _, from := range []string{"/unit/app.service/db.key", "/unit/app.service/dbkey", "/unit/app.service", "/user/app.service/db.key", ""} {
 		if got, err := found(ask(t, socket, from)); err == nil {
@@ -198,7 +199,8 @@ func TestStoppingCredentialsRefusesWaitingServices(t *testing.T) {
 	}
 }
 
-// systemd has the connection of a service that waits, too: it does not end with this process.
+// systemd keeps a copy of a waiting service's connection. If this process is killed, the service therefore does not start with an
+// empty credential.
 func TestCredentialConnectionIsStoredInSystemd(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -223,7 +225,7 @@ func TestCredentialConnectionIsStoredInSystemd(t *testing.T) {
 	text, rights := make([]byte, 100), make([]byte, 100)
 	n, m, _, _, err := systemd.ReadMsgUnix(text, rights)
 	if err != nil || !strings.HasPrefix(string(text[:n]), "FDSTORE=1\n") {
-		t.Fatalf("%q, %v", text[:n], err)
+		t.Fatalf("systemd received %q, %v; want FDSTORE=1", text[:n], err)
 	}
 	messages, err := syscall.ParseSocketControlMessage(rights[:m])
 	if err != nil {
@@ -244,7 +246,7 @@ func TestCredentialConnectionIsStoredInSystemd(t *testing.T) {
 	}
 }
 
-// nowhere is a machine on which no key can be asked for.
+// nowhere is a Source that fails to open, while a service is already waiting for its credential.
 type nowhere struct {
 	waiting chan *net.UnixConn
 	ask     func() *net.UnixConn
@@ -256,7 +258,7 @@ func (n nowhere) Open(context.Context) (*platform.Place, string, error) {
 	return nil, "", errors.New("the kernel makes no quotes")
 }
 
-// Services that wait for a command that cannot begin are refused: nobody else would answer them.
+// If the command cannot start, it refuses the waiting services, which would otherwise get no answer.
 func TestCredentialsWithoutQuotes(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(t.TempDir(), "s")
@@ -272,7 +274,7 @@ func TestCredentialsWithoutQuotes(t *testing.T) {
 		t.Errorf("the service starts with %q", got)
 	}
 	if err := <-ended; err == nil || !strings.Contains(err.Error(), "no quotes") {
-		t.Errorf("the command ends with %v", err)
+		t.Errorf("the command ends with %v; want the error about quotes", err)
 	}
 }
 
@@ -303,16 +305,16 @@ func TestPinnedClusterIDsMustAgree(t *testing.T) {
 		ok             bool
 	}{{"", "", api.ID{}, true}, {one, "", api.ID{1}, true}, {"", two, api.ID{2}, true}, {one, one, api.ID{1}, true}, {one, two, api.ID{}, false}, {"x", "", api.ID{}, false}, {"", "x", api.ID{}, false}} {
 		if got, err := (&Hardware{Pinned: c.binary}).pinnedClusterID(c.config); (err == nil) != c.ok || c.ok && got != c.want {
-			t.Errorf("%.4s and %.4s: %v, %v", c.binary, c.config, got, err)
+			t.Errorf("%.4s and %.4s: %v, %v; want %v, success: %t", c.binary, c.config, got, err, c.want, c.ok)
 		}
 	}
 }
 
-// An SEV-SNP guest cannot name its image, so it cannot say that a disk is another image's.
+// An SEV-SNP guest does not know its own image constraint, so the error must not claim that the disk belongs to another image.
 func TestOtherPolicyErrorWhenTheImageIsUnknown(t *testing.T) {
 	t.Parallel()
 	e := &OtherPolicyError{Device: "/dev/vdb", Disk: "SNP:a1 KERNEL_HASHES SEC:STALE", Guest: "POLICY:b2"}
 	if text := e.Error(); strings.Contains(text, "not this one") || !strings.Contains(text, e.Disk) || !strings.Contains(text, e.Guest) {
-		t.Error(text)
+		t.Errorf("the error is %q, want both constraints and no claim about the image", text)
 	}
 }

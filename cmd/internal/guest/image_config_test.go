@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// The guest's image, built as it comes, binds no key to its own firmware: its policy is set, and is refused until it has an id.
+// The unedited guest image must not bind keys to its own measurements. Its policy is a placeholder, which is refused until an ID is
+// filled in.
 func TestImageNeedsAPolicy(t *testing.T) {
 	t.Parallel()
 	c, _, err := config.Load[Config]("../../../deploy/image/guest" + configFile)
@@ -20,11 +21,11 @@ func TestImageNeedsAPolicy(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := policy.ReadConstraint(c.Policy); c.Policy == "" || err == nil {
-		t.Errorf("policy %q: %v", c.Policy, err)
+		t.Errorf("policy %q: %v; want an invalid placeholder", c.Policy, err)
 	}
 }
 
-// An empty cluster_id is refused only where the host may choose the cluster by it.
+// An empty cluster_id is refused only if it would let the host choose the cluster.
 func TestEmptyClusterID(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "guest.yaml")
@@ -40,7 +41,7 @@ func TestEmptyClusterID(t *testing.T) {
 		}
 		_, err := (&Hardware{Pinned: c.pinned, config: name}).readClusterFile(&Config{Cluster: c.cluster}) // fails in any case: there is no such file
 		if strings.Contains(err.Error(), "cluster_id is empty") != c.refused {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("readClusterFile for %+v: %v; want a refusal of the empty cluster_id: %t", c, err, c.refused)
 		}
 	}
 }

@@ -189,7 +189,7 @@ func TestEnclaveNeverTriesTheDevicesOfAVM(t *testing.T) {
 	must(0, os.MkdirAll(b.Enclave.Root+"/dev/attestation", 0o700))(t)
 	_, err := b.openPlatform(platform.Options{Kernel: new(graminetest.Device), Services: podtest.Agent{Disabled: true}})
 	if err == nil || !strings.Contains(err.Error(), "runs under Gramine") {
-		t.Error(err)
+		t.Errorf("openPlatform: %v, want an error that names Gramine", err)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestHardwareHasNoSimulatorFlags(t *testing.T) {
 	flags := RunCommand(new(cli.Streams), func() Source { return new(Hardware) }).Flags()
 	for name, want := range map[string]bool{"gramine": true, "gramine-root": false, "init-data": false, "sim": false, "machine": false} {
 		if got := flags.Lookup(name) != nil; got != want {
-			t.Errorf("--%s exists: %t", name, got)
+			t.Errorf("--%s exists: %t; want %t", name, got, want)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// withFields gives a program the secret "env" by the values of --secret-env-unsafe.
+// withFields returns the environment that a program gets from a secret named "env", given the values of --secret-env-unsafe.
 func withFields(t *testing.T, fields map[string]string, flags ...string) ([]string, error) {
 	t.Helper()
 	raw, err := json.Marshal(fields)
@@ -31,6 +31,7 @@ func withFields(t *testing.T, fields map[string]string, flags ...string) ([]stri
 	return d.env, err
 }
 
+// Only the listed fields become variables, so a writer of the secret cannot inject one such as LD_PRELOAD.
 func TestWritersDoNotChooseCode(t *testing.T) {
 	fields := map[string]string{"DB_USER": "a=b\nc", "spring.datasource.url": "", "LD_PRELOAD": "x", "UWSGI_EXEC_ASAP": "x", "MODE": "debug"}
 	env, err := withFields(t, fields, "env,fields=DB_USER,spring.datasource.url")
@@ -73,7 +74,7 @@ func TestAllowHintIsOnlyForANewImage(t *testing.T) {
 	} {
 		err := s.addAllowHint(&api.Problem{Code: api.CodePolicyDenied, Failures: c.failures})
 		if strings.HasSuffix(err.Error(), "claviger policy allow ab TD:1 RTMR2:2 --key KEY") != c.advised {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v; want the hint to allow the image: %t", name, err, c.advised)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 func TestUserAndGroupByNameOrNumber(t *testing.T) {
 	for text, want := range map[string][2]int{"root": {0, 0}, "0:7": {0, 7}, "1765532": {1765532, 1765532}, "1765532:root": {1765532, 0}} {
 		if a, err := lookUpAccount(text); err != nil || [2]int{a.uid, a.gid} != want {
-			t.Errorf("%s: %+v, %v", text, a, err)
+			t.Errorf("lookUpAccount(%s) = %+v, %v; want the ids %v", text, a, err, want)
 		}
 	}
 	// The kernel reads -1 as "keep the current id".
@@ -36,7 +36,7 @@ func TestWaitForApproversDoesNotBlameTheCluster(t *testing.T) {
 		s := &session{timeout: startTimeout, warn: func(text string) { said = append(said, text) }}
 		err := s.withTimeout(t.Context(), func(context.Context) error { return fmt.Errorf("version 1 is disabled%w", workloadkeys.ErrDisabled) })
 		if !errors.Is(err, workloadkeys.ErrDisabled) || len(said) != 1 || !strings.Contains(said[0], "disabled") {
-			t.Errorf("%v, after %q", err, said)
+			t.Errorf("withTimeout returned %v and warned %q; want ErrDisabled and one warning about it", err, said)
 		}
 	})
 }
@@ -64,7 +64,7 @@ func TestKeyStatusShowsADispute(t *testing.T) {
 		var out strings.Builder
 		(&runKeyResult{Version: hold.Version, Refused: refusalOf(&hold)}).printTable(&out)
 		if strings.Contains(out.String(), "REFUSED") != disputed {
-			t.Errorf("disputed %t:\n%s", disputed, &out)
+			t.Errorf("disputed = %t, want REFUSED exactly for a dispute:\n%s", disputed, &out)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestCluster is the cluster in the emulated machine: one node, and the files that its clients need.
+// TestCluster is a helper process of TestSystemd. It runs one node in the VM, and writes the files that clients need.
 func TestCluster(t *testing.T) {
 	dir := os.Getenv("CLAVIGER_TEST_CLUSTER")
 	if dir == "" {
@@ -36,7 +36,7 @@ func TestCluster(t *testing.T) {
 	select {} // until the machine is off
 }
 
-// TestSystemd has systemd itself start services, in an emulated machine: with their keys, or not at all.
+// TestSystemd runs the real systemd in a VM. Each service must start with its key, or not start at all.
 func TestSystemd(t *testing.T) {
 	testtier.Release(t)
 	for _, program := range []string{"qemu-system-x86_64", "busybox", "cpio", "systemctl", "apt-get"} {
@@ -57,6 +57,6 @@ func TestSystemd(t *testing.T) {
 		}
 	}
 	if err != nil || t.Failed() {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("the test in the VM failed (error: %v):\n%s", err, out)
 	}
 }

@@ -14,7 +14,7 @@ func TestUnitsCanOpenTheTPM(t *testing.T) {
 	for _, pattern := range []string{"*.service", "guest/*.service"} {
 		found, err := filepath.Glob(filepath.Join("../../../deploy/systemd", pattern))
 		if err != nil || len(found) == 0 {
-			t.Fatalf("%s: %v", pattern, err)
+			t.Fatalf("no unit matches %s; error: %v", pattern, err)
 		}
 		units = append(units, found...)
 	}

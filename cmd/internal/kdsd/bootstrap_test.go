@@ -18,40 +18,40 @@ func listening(peer, api string) *Config {
 	return c
 }
 
-// Whoever listens on all addresses has to say which one others call.
+// A node that listens on a wildcard address must advertise a concrete one.
 func TestWildcardAddressesAreNotAdvertised(t *testing.T) {
 	t.Parallel()
 	for _, at := range []string{"0.0.0.0:7101", "[::]:7101", ":7101", "[::ffff:0.0.0.0]:7101"} {
 		if err := listening(at, "10.0.0.1:7201").Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.peer") {
-			t.Errorf("listen.peer %s: %v", at, err)
+			t.Errorf("listen.peer %s: %v; want ErrConfig that names advertise.peer", at, err)
 		}
 		if err := listening("10.0.0.1:7101", at).Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.api") {
-			t.Errorf("listen.api %s: %v", at, err)
+			t.Errorf("listen.api %s: %v; want ErrConfig that names advertise.api", at, err)
 		}
 		c := listening(at, at)
 		c.Advertise.Peer, c.Advertise.API = "kds-a.example:7101", "10.0.0.1:7201"
 		if err := c.Resolve("/x"); err != nil || c.Advertise.Peer != "kds-a.example:7101" {
-			t.Errorf("with advertise: %v", err)
+			t.Errorf("with advertise: %v; want the advertised address kept", err)
 		}
 		c.Advertise.API = at
 		if err := c.Resolve("/x"); !errors.Is(err, daemon.ErrConfig) {
-			t.Errorf("advertise.api %s: %v", at, err)
+			t.Errorf("advertise.api %s: %v; want ErrConfig", at, err)
 		}
 		c = listening("10.0.0.1:7101", "10.0.0.1:7201")
 		if c.Genesis = (&Genesis{Endpoints: []string{at}}); !errors.Is(c.Resolve("/x"), daemon.ErrConfig) {
-			t.Errorf("an endpoint %s for clients is taken", at)
+			t.Errorf("the wildcard endpoint %s was not refused with ErrConfig", at)
 		}
 	}
 }
 
-// People do not come together for a cluster whose file cannot be written.
+// A bootstrap fails early if the cluster file cannot be written, before the operators gather to approve it.
 func TestBootstrapNeedsAWritableClusterFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := &Config{Cluster: filepath.Join(dir, "etc", "cluster.json"), Genesis: &Genesis{}}
 	_, err := c.prepareGenesis(Platform{}, FoundDoomed, slog.New(slog.DiscardHandler))
 	if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), "etc") {
-		t.Errorf("a folder that is missing: %v", err)
+		t.Errorf("a folder that is missing: %v; want a usage error that names it", err)
 	}
 	if err := os.Mkdir(filepath.Join(dir, "etc"), 0o700); err != nil {
 		t.Fatal(err)
@@ -60,6 +60,6 @@ func TestBootstrapNeedsAWritableClusterFile(t *testing.T) {
 		t.Error(err)
 	}
 	if list, err := os.ReadDir(filepath.Join(dir, "etc")); err != nil || len(list) != 0 {
-		t.Errorf("it left %v, %v", list, err)
+		t.Errorf("prepareGenesis left the files %v, %v; want none", list, err)
 	}
 }

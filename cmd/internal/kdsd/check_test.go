@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// What a start of clavigerd on hardware would refuse, it says on any machine.
+// --check needs no TEE to report the configuration errors that would stop clavigerd on real hardware.
 func TestCheckOfANode(t *testing.T) {
 	t.Parallel()
 	mode := Join
@@ -52,7 +52,7 @@ func TestCheckOfANode(t *testing.T) {
 		mode = c.mode
 		code, out, errs := run.Output(t, nil, "check", file)
 		if errs != "" || (code == 0) != (c.want == "") || !strings.Contains(out, c.want) {
-			t.Errorf("%s: exit code %d, %s%s", c.name, code, out, errs)
+			t.Errorf("%s: exit code %d, %s%s; want the problem %q", c.name, code, out, errs, c.want)
 		}
 	}
 	if list, err := os.ReadDir(dir); err != nil || len(list) != 1 {

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// TestOnlyLostMembershipIsFinal: systemd starts a node again, unless that would take its slot back from a newer boot, or people have shut it out.
+// systemd restarts a failed node, unless a newer boot has taken its slot or operators have removed it.
 func TestOnlyLostMembershipIsFinal(t *testing.T) {
 	t.Parallel()
 	for err, want := range map[error]int{
@@ -22,6 +22,6 @@ func TestOnlyLostMembershipIsFinal(t *testing.T) {
 		}
 	}
 	if markFinal(nil) != nil {
-		t.Error("a node that was stopped has failed")
+		t.Error("markFinal(nil) returned an error, want nil")
 	}
 }

@@ -15,12 +15,13 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// The public address has a certificate, or is behind somebody who has one. Configurations of before have neither.
+// The public listener needs a certificate, unless it is on loopback behind a proxy. Older configurations without that listener stay
+// valid.
 func TestPublicAddress(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		ego, public, certificate, key string
-		want                          string // in the error; none: it is taken
+		want                          string // part of the error; empty if the configuration is valid
 	}{
 		"none, as before":           {},
 		"a certificate":             {public: "0.0.0.0:443", certificate: "c.pem", key: "/etc/k.pem"},
@@ -41,12 +42,12 @@ func TestPublicAddress(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if tc.certificate == "c.pem" && err == nil && (c.Public.Certificate != "/x/c.pem" || c.Public.Key != "/etc/k.pem") {
-			t.Errorf("%s: files %q", name, c.Public)
+			t.Errorf("%s: files %q; want /x/c.pem and /etc/k.pem", name, c.Public)
 		}
 	}
 }
 
-// A port that is taken, and a certificate that comes late, cost the cluster no vote: whoever starts the node goes on.
+// An occupied public port or a missing certificate does not stop the node, so the cluster does not lose a voter.
 func TestPublicServerFailureDoesNotBlockTheNode(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -60,7 +61,7 @@ func TestPublicServerFailureDoesNotBlockTheNode(t *testing.T) {
 	logger := slog.New(slog.NewTextHandler(log, nil))
 	certificate := c.openCertificate(logger)
 	if ends := c.reportCertificateExpiry(certificate, metrics)(); len(ends) != 1 || ends[0].Use != "public" || !ends[0].Until.IsZero() {
-		t.Errorf("the node reports %+v", ends)
+		t.Errorf("the node reports %+v; want one public certificate without an expiry", ends)
 	}
 	stop := c.servePublic(t.Context(), http.NotFoundHandler(), certificate, logger)
 	for _, want := range []string{"THE CERTIFICATE IS MISSING", "the node keeps running and will retry"} {
@@ -74,7 +75,8 @@ func TestPublicServerFailureDoesNotBlockTheNode(t *testing.T) {
 	}
 }
 
-// Every client asks for the description of the cluster, which has the certificates. It does not wait for a disk that hangs.
+// Every client requests the cluster's description, which includes the certificates' expiry. That report must not block on a hanging
+// disk.
 func TestCertificatesAreReportedWithoutTheDisk(t *testing.T) {
 	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
 	c.Public.Certificate, c.Public.Key = "none.pem", "none.key"
@@ -89,14 +91,14 @@ func TestCertificatesAreReportedWithoutTheDisk(t *testing.T) {
 	select {
 	case n := <-reported:
 		if n != 1 {
-			t.Errorf("%d certificates", n)
+			t.Errorf("the report has %d certificates, want 1", n)
 		}
 	case <-time.After(30 * time.Second):
 		t.Error("the report waits for the disk")
 	}
 }
 
-// lines is a log that a test waits for.
+// lines sends each log line to a channel, so that a test can wait for it.
 type lines chan string
 
 func (l lines) Write(b []byte) (int, error) {

@@ -21,7 +21,8 @@ var (
 	two = raftstore.ServerID(bytes.Repeat([]byte{0x22}, 32))
 )
 
-// A data directory stands for all archives in it, an archive for itself, and what lies beside them is found.
+// A recovery accepts a single archive, or a data directory with all its archives. It also finds the wrapped keys and final
+// statements beside them.
 func TestRecoveryFindsArchives(t *testing.T) {
 	t.Parallel()
 	data := t.TempDir()
@@ -40,15 +41,15 @@ func TestRecoveryFindsArchives(t *testing.T) {
 	dirs, err := r.archiveDirs()
 	slices.Sort(dirs)
 	if want := []string{filepath.Join(data, one.String()), filepath.Join(data, "attempt-2", two.String())}; err != nil || !slices.Equal(dirs, want) {
-		t.Fatalf("%q, %v", dirs, err)
+		t.Fatalf("archives of a data directory: %q, %v; want %q", dirs, err, want)
 	}
 	wrapped, finals := findFilesBesideArchives(dirs)
 	if len(wrapped) != 3 || len(finals) != 1 || filepath.Base(wrapped[2]) != last {
-		t.Errorf("wrapped %q, finals %q", wrapped, finals)
+		t.Errorf("wrapped %q, finals %q; want 3 that end with %s, and 1", wrapped, finals, last)
 	}
-	single := filepath.Join("elsewhere", one.String()) // need not exist: it may be a name of a server's
+	single := filepath.Join("elsewhere", one.String()) // need not exist, because it may be on an archive server
 	if dirs, err := (&Recovery{Archives: []string{single}}).archiveDirs(); err != nil || len(dirs) != 1 {
-		t.Errorf("%q, %v", dirs, err)
+		t.Errorf("archives of a single path: %q, %v; want one", dirs, err)
 	}
 	many := t.TempDir()
 	for i := range node.MaxArchives + 1 {
@@ -62,7 +63,7 @@ func TestRecoveryFindsArchives(t *testing.T) {
 		"no archive below it": {Archives: []string{filepath.Join(data, "recovery")}},
 	} {
 		if dirs, err := r.archiveDirs(); err == nil {
-			t.Errorf("%s: %q", name, dirs)
+			t.Errorf("%s: archiveDirs = %q, want an error", name, dirs)
 		}
 	}
 }
@@ -85,14 +86,14 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// Who stops a ceremony must not read in the exit code that it succeeded.
+// An interrupted bootstrap, recovery or rehearsal must not exit with success.
 func TestInterruptedCeremonyIsAnError(t *testing.T) {
 	t.Parallel()
 	ready := make(chan struct{})
 	close(ready)
 	for mode := Join; mode <= Rehearse; mode++ {
 		if err := mode.unfinishedError(nil); (err == nil) != (mode == Join) {
-			t.Errorf("mode %d, stopped early: %v", mode, err)
+			t.Errorf("mode %d, stopped early: %v; want an error in every mode but Join", mode, err)
 		}
 		if err := mode.unfinishedError(ready); err != nil {
 			t.Errorf("mode %d, stopped as a member: %v", mode, err)
@@ -100,7 +101,8 @@ func TestInterruptedCeremonyIsAnError(t *testing.T) {
 	}
 }
 
-// A cluster without a recovery key is founded by whoever says what that costs, and by nobody else.
+// On hardware, a bootstrap needs either recipients for the recovery shares or --without-recovery-key. Only the simulator writes
+// plaintext shares.
 func TestWhoGetsShares(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
@@ -129,7 +131,7 @@ func TestWhoGetsShares(t *testing.T) {
 		}
 		plain := c.platform.Shares != nil && c.mode == Found && c.recipients == nil
 		if (g.ShareFiles != nil) != c.files || len(g.Recipients) > 0 != c.files || (g.Shares != nil) != plain {
-			t.Errorf("%s: %+v", name, g)
+			t.Errorf("%s: %+v; want encrypted share files: %t, plaintext shares: %t", name, g, c.files, plain)
 		}
 	}
 }

@@ -28,6 +28,8 @@ const mountOptions = "size=160m,mode=700"
 
 var allowances = flag.Int("load.allowances", 10, "how many times the leaves exceed their allowance")
 
+// Nodes with small disks prune the published leaves of the transparency log, commit a revocation while the disks are full, and
+// recover without a restart.
 func TestClusterOutlivesItsDisks(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t, "limits: {leaves_mib: 1, reserve_mib: 1}")
@@ -58,7 +60,7 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 	}
 	publish := func() int64 { return must(publisher.Publish(t.Context(), sources)).Size }
 
-	// The publisher runs beside each half of the allowance.
+	// Publish during and after each batch of key releases. A batch fills half of the leaves' allowance.
 	for range 2 * *allowances {
 		var both sync.WaitGroup
 		both.Go(func() { publish() })

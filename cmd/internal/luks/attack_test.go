@@ -70,7 +70,7 @@ func in(m any, path ...string) map[string]any {
 	return m.(map[string]any)
 }
 
-// merged is the volume key in a key slot of zeros that nothing encrypts.
+// merged returns the volume key that an unencrypted key slot of zeros yields, after the anti-forensic merge of its stripes.
 func merged(size int) []byte {
 	d := make([]byte, size)
 	for range 3999 {
@@ -82,8 +82,8 @@ func merged(size int) []byte {
 	return d
 }
 
-// The host writes a header in which neither the key slot nor the data are encrypted. Any key opens it, and all that the guest writes
-// would be on the disk in plain.
+// The host forges a header with a null cipher for the key slot and the data. Any key would open it, and the guest would write
+// plaintext to the disk, so Check must refuse it.
 func TestHeaderWithoutCipher(t *testing.T) {
 	t.Parallel()
 	disk, victim := device(t), key(t)
@@ -116,11 +116,11 @@ func TestHeaderWithoutCipher(t *testing.T) {
 	t.Logf("cryptsetup alone, with the guest's key: %v", h.testKey(t.Context(), victim, "0"))
 	t.Logf("cryptsetup alone, with any other key: %v", h.testKey(t.Context(), key(t), "0"))
 	if _, err := h.Check(t.Context()); !errors.Is(err, ErrHeader) {
-		t.Errorf("accepted: %v", err)
+		t.Errorf("check a header with a null cipher: %v, want ErrHeader", err)
 	}
 }
 
-// Each of these weakens a volume, or could.
+// Check refuses each change to the header that could weaken the volume.
 func TestForgedHeaders(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -184,7 +184,7 @@ func jsonOf(t *testing.T, text string) (m map[string]any) {
 	return m
 }
 
-// The host changes the disk between the check and the opening: the copy in memory is what counts.
+// The host changes the disk after the header was checked. Later operations must use the checked copy in memory.
 func TestDiskChangesAfterTheCheck(t *testing.T) {
 	t.Parallel()
 	disk, k := device(t), key(t)
@@ -194,12 +194,12 @@ func TestDiskChangesAfterTheCheck(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := v.Test(t.Context(), v.Slots[0], k); err != nil {
-		t.Errorf("the disk was asked again: %v", err)
+		t.Errorf("the header was read from the disk again: %v", err)
 	}
 }
 
-// A loss of power may end the first formatting after any of its writes. The disk is then free, begun, or has only parts of a header: it can be
-// formatted again.
+// A power cut can interrupt the first formatting after any write. The disk must then count as empty, unfinished or torn, so that it
+// can be formatted again.
 func TestTornFormat(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -240,7 +240,7 @@ func TestTornFormat(t *testing.T) {
 	if torn == 0 {
 		t.Error("no header was torn")
 	}
-	// Key slots and data are somebody's, whatever is before them.
+	// A disk with content in its key slots or data area never counts as torn, whatever its header has.
 	for _, at := range []int64{2 * metadataSize, HeaderSize - 1, HeaderSize, 24<<20 - 1} {
 		disk := device(t)
 		patch(t, disk, metadataSize, raw[metadataSize:][:512])

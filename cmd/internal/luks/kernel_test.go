@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// loop makes a block device of a file, where the kernel can open volumes. Elsewhere cmd/internal/luks/vm runs these tests in a virtual
-// machine.
+// loop attaches a file to a loop device. It skips the test without a device mapper; cmd/internal/luks/vm then runs it in a VM.
 func loop(t *testing.T, file string) string {
 	t.Helper()
 	if f, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0); err != nil {
@@ -65,7 +64,7 @@ func attachFreeLoop(control, back *os.File) (*os.File, error) {
 	return device, nil
 }
 
-// TestKernelOpens has the kernel encrypt and decrypt.
+// Data written through dm-crypt is encrypted on the disk, and can be read after the volume is reopened.
 func TestKernelOpens(t *testing.T) {
 	disk := device(t)
 	at, k, data := loop(t, disk), key(t), []byte("4 apples, 2 pears")
@@ -77,7 +76,7 @@ func TestKernelOpens(t *testing.T) {
 			t.Fatal(err)
 		}
 		if names, err := Mapped(at); err != nil || !slices.Equal(names, []string{name}) {
-			t.Errorf("open as %q (%v)", names, err)
+			t.Errorf("open as %q (%v); want %s", names, err, name)
 		}
 		if err := Empty(t.Context(), at); !errors.Is(err, ErrInUse) {
 			t.Errorf("an open disk counts as free: %v", err)
@@ -102,13 +101,13 @@ func TestKernelOpens(t *testing.T) {
 		got := make([]byte, len(data))
 		_, err := f.Read(got)
 		if !bytes.Equal(got, data) {
-			t.Errorf("read %q", got)
+			t.Errorf("read %q; want %q", got, data)
 		}
 		return err
 	})
 }
 
-// TestKernelNoticesChanges changes data as the disk's owner, with integrity on.
+// With integrity enabled, the kernel refuses to read blocks that the host has modified.
 func TestKernelNoticesChanges(t *testing.T) {
 	disk := device(t)
 	at, k := loop(t, disk), key(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// device makes a file of 24 MiB that stands for a disk. What cryptsetup does with it needs no device mapper, but for Open.
+// device creates a file of 24 MiB as a disk. Only Open needs the device mapper to use it.
 func device(t *testing.T) string {
 	t.Helper()
 	if _, err := exec.LookPath("cryptsetup"); err != nil {
@@ -85,7 +85,7 @@ func TestFormatAndRekey(t *testing.T) {
 	}
 	v := format(t, disk, first)
 	if len(v.Slots) != 1 || v.Slots[0].Binding != binding(1) {
-		t.Fatalf("slots %+v", v.Slots)
+		t.Fatalf("slots %+v; want one, bound to version 1", v.Slots)
 	}
 	if err := Empty(t.Context(), disk); !errors.Is(err, ErrNotEmpty) || !strings.Contains(err.Error(), "crypto_LUKS") {
 		t.Errorf("a volume counts as empty: %v", err)
@@ -102,23 +102,23 @@ func TestFormatAndRekey(t *testing.T) {
 	if err := load(t, disk).Add(t.Context(), first, binding(2), second); err != nil {
 		t.Fatal(err)
 	}
-	v = load(t, disk) // as after an interruption: both are there
+	v = load(t, disk) // as after an interrupted rekey, both slots exist
 	if len(v.Slots) != 2 || v.Slots[0].Version.Counter != 2 || v.Test(t.Context(), v.Slots[1], first) != nil {
-		t.Fatalf("slots %+v", v.Slots)
+		t.Fatalf("slots %+v; want version 2 first, and the old key still working", v.Slots)
 	}
 	if err := v.Keep(t.Context(), v.Slots[0], first); err == nil {
-		t.Error("the old key went although the new one was not shown to open the volume")
+		t.Error("Keep removed the old key without proof that the new one opens the volume")
 	}
 	if err := v.Keep(t.Context(), v.Slots[0], second); err != nil {
 		t.Fatal(err)
 	}
 	v = load(t, disk)
 	if len(v.Slots) != 1 || v.Slots[0].Version.Counter != 2 || v.Test(t.Context(), v.Slots[0], second) != nil {
-		t.Errorf("slots %+v", v.Slots)
+		t.Errorf("slots %+v; want only version 2, which the new key opens", v.Slots)
 	}
 }
 
-// TestStoredToken: disks with this token are out there.
+// Existing disks have this token, so its encoding must not change.
 func TestStoredToken(t *testing.T) {
 	t.Parallel()
 	id := strings.Repeat("01", 32)
@@ -129,14 +129,14 @@ func TestStoredToken(t *testing.T) {
 	}}
 	slots, err := m.boundSlots()
 	if err != nil || len(slots) != 1 {
-		t.Fatalf("%+v, %v", slots, err)
+		t.Fatalf("boundSlots = %+v, %v; want one slot", slots, err)
 	}
 	raw, err := json.Marshal(token{Type: tokenType, Keyslots: []string{"0"}, Format: tokenFormat, Binding: slots[0].Binding})
 	if err != nil || string(raw) != text {
-		t.Errorf("written as %s (%v)", raw, err)
+		t.Errorf("written as %s (%v); want %s", raw, err, text)
 	}
 	m.Tokens["0"] = json.RawMessage(strings.Replace(text, `"format":1`, `"format":2,"more":true`, 1))
 	if _, err := m.boundSlots(); !errors.Is(err, ErrLater) {
-		t.Errorf("a later format: %v", err)
+		t.Errorf("a later format: %v; want ErrLater", err)
 	}
 }

@@ -27,7 +27,7 @@ func TestHangingDiskBlocksNoLogLine(t *testing.T) {
 		close(disk)
 		<-l.done
 		if text := written.String(); strings.Count(text, "line\n") != 1+logQueueLength || !strings.Contains(text, "100 log lines were dropped") {
-			t.Error(text)
+			t.Errorf("want all queued lines, and a note about 100 dropped ones:\n%s", text)
 		}
 	})
 }
@@ -45,9 +45,9 @@ func TestLogFilesAreBoundedAndOutliveTheProcess(t *testing.T) {
 	}
 	files, err := listLogs(folder)
 	if err != nil || len(files) != 2 || files[0].Size != maxLogFile {
-		t.Fatal(files, err)
+		t.Fatalf("listLogs = %v, %v; want two files, of which the first is full", files, err)
 	}
 	if raw, _ := folder.Read("log/00000005.log"); !regexp.MustCompile(`reason=first\n.*reason=second\n$`).Match(raw) {
-		t.Errorf("%q", bytes.TrimLeft(raw, "\x00"))
+		t.Errorf("the last log file has %q, want the exit reasons of both processes", bytes.TrimLeft(raw, "\x00"))
 	}
 }

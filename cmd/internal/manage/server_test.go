@@ -44,7 +44,7 @@ func startServer(t *testing.T) (*managetest.Client, *Settings) {
 	check(t, settings.Claim(admin.Key))
 	server, err := NewServer(waitingDaemon{}, settings, &platform.Place{Root: attest.Root{Simulated: true}}, settings.Log)
 	check(t, err)
-	server.place.Clock = func() time.Time { return server.quotedAt } // this place has no TEE, so no quote may be due
+	server.place.Clock = func() time.Time { return server.quotedAt } // this platform has no TEE, so the quote must never need a refresh
 	t.Cleanup(server.Start(admin.Address))
 	return admin, settings
 }
@@ -101,11 +101,11 @@ func TestKeyFilesAsEditorsSaveThem(t *testing.T) {
 		"upper case":   func(s string) string { return strings.Replace(s, key, strings.ToUpper(key), 1) },
 	} {
 		if k := parseKeyring([]byte(save(key)), []byte(save("# keys\nbackup\t"+key))); k.setup != key || k.access.RoleOf(key) != manageapi.Backup {
-			t.Errorf("%s: %+v", name, k)
+			t.Errorf("%s: parseKeyring = %+v, want the key as setup key and as backup key", name, k)
 		}
 	}
 	if k := parseKeyring([]byte(key), []byte("broken")); k.roleOf(key) != manageapi.Admin || k.roleOf("") != "" {
-		t.Errorf("with a broken access file: %+v", k)
+		t.Errorf("with a broken access file: %+v; want only the setup key as admin", k)
 	}
 	injected := manageapi.Access{{Role: manageapi.Metrics, Key: api.ID{1}, Name: "x\nadmin " + key}}
 	if k := parseKeyring(nil, injected.Marshal()); k.hasAdmin() || len(k.access) != 1 {

@@ -40,12 +40,12 @@ func TestDemo(t *testing.T) {
 		switch e.Kind {
 		case "step":
 			if steps++; e.Step != steps || e.Title == "" || len(e.Details) == 0 {
-				t.Errorf("event %d is %+v", steps, e)
+				t.Errorf("event %d is %+v; want a numbered step with a title and details", steps, e)
 			}
 		case "summary":
 			summaries++
 		default:
-			t.Errorf("event %+v", e)
+			t.Errorf("event %+v; want a step or a summary", e)
 		}
 	}
 	if want := len((&demo{}).steps()); steps != want || summaries != 1 {
@@ -60,12 +60,12 @@ func TestRealQuote(t *testing.T) {
 		t.Fatal(err)
 	}
 	if claims.TEE != attest.TDX || claims.Root.Simulated || claims.Debug || claims.TCB.Status != attest.StatusNotSupported {
-		t.Errorf("claims of the sample: %s, root %s, debug %t, status %q", claims.TEE, claims.Root.Name, claims.Debug, claims.TCB.Status)
+		t.Errorf("claims of the sample: %s, root %s, debug %t, status %q; want TDX, a real root, no debug and StatusNotSupported", claims.TEE, claims.Root.Name, claims.Debug, claims.TCB.Status)
 	}
 	t.Logf("%s, evaluation %d", claims.TCB.Status, claims.TCB.EvaluationNumber)
 }
 
-// A directory that came with a project may have links in it. What dev keeps replaces them, and not what they lead to.
+// A downloaded project may contain symbolic links. Writing a secret must replace the link, and leave its target unchanged.
 func TestSecretsOfDevReplaceLinks(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -80,12 +80,12 @@ func TestSecretsOfDevReplaceLinks(t *testing.T) {
 	for file, want := range map[string]string{precious: "mine", name: "ab\n"} {
 		at, err := os.Lstat(file)
 		if raw, e := os.ReadFile(file); err != nil || e != nil || string(raw) != want || at.Mode() != 0o600 {
-			t.Errorf("%s: %q, %v, %v", file, raw, at.Mode(), errors.Join(err, e))
+			t.Errorf("%s: %q, %v, %v; want the content %q and mode 0600", file, raw, at.Mode(), errors.Join(err, e), want)
 		}
 	}
 }
 
-// TestSecondFunctionHost is what an operator does: a host that has projects gets a database, and a second one joins it.
+// A host with projects migrates to a database, and a second host joins it. Both then serve the same data.
 func TestSecondFunctionHost(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -142,7 +142,7 @@ func TestSecondFunctionHost(t *testing.T) {
 	add(first, "4")
 }
 
-// TestOpen calls the password manager as a program does that has two files, and does not believe the host.
+// TestOpen calls the password manager as a client that has only the cluster and deployment files, and does not trust the host.
 func TestOpen(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -194,7 +194,7 @@ func TestOpen(t *testing.T) {
 	}
 
 	for says, change := range map[string]func(*functions.Options){
-		"specifies code " + code: func(o *functions.Options) { o.Code = "" }, // nobody is trusted
+		"specifies code " + code: func(o *functions.Options) { o.Code = "" }, // neither code nor runtime is pinned
 		"Host is missing":        func(o *functions.Options) { o.Host = "" },
 		"a simulated cluster":    func(o *functions.Options) { o.Root = attest.Root{} },
 		"no such file":           func(o *functions.Options) { o.Deployment += "x" },
@@ -217,26 +217,26 @@ func TestOpen(t *testing.T) {
 	}
 	var entry struct{ User, Password string }
 	if err := p.Call(ctx, "get", []any{token, "example.org"}, &entry); err != nil || fmt.Sprint(entry) != "{ada hunter2}" {
-		t.Errorf("%v, %v", entry, err)
+		t.Errorf("get returned %v, %v; want {ada hunter2}", entry, err)
 	}
 	if err := p.Call(ctx, "get", []any{token, "example.org"}, new(int)); !errors.Is(err, functions.ErrResult) {
-		t.Errorf("a result for another variable: %v", err)
+		t.Errorf("decode the result into the wrong type: %v, want ErrResult", err)
 	}
 	if err := p.Call(ctx, "list", []any{"another token"}, nil); !errors.Is(err, functions.ErrRefused) || errors.Is(err, functions.ErrUnknown) {
-		t.Errorf("an exception: %v", err)
+		t.Errorf("an exception: %v; want ErrRefused without ErrUnknown", err)
 	}
 	other, err := open(func(o *functions.Options) { o.Code = strings.Repeat("0a", 32) })
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := other.Call(ctx, "list", []any{token}, nil); !errors.Is(err, functions.ErrRefused) || !errors.Is(err, functions.ErrCodeHashMismatch) {
-		t.Errorf("other code than that which the caller insists on: %v", err)
+		t.Errorf("call with another pinned code hash: %v, want ErrRefused and ErrCodeHashMismatch", err)
 	}
 	other, err = open(func(o *functions.Options) { o.Code, o.Runtime = "", "S:"+strings.Repeat("0a", 32)+" PROD:1" })
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := other.Call(ctx, "list", []any{token}, nil); !errors.Is(err, functions.ErrWrongRuntime) {
-		t.Errorf("another runtime than that which the caller insists on: %v", err)
+		t.Errorf("call with another pinned runtime: %v, want ErrWrongRuntime", err)
 	}
 }

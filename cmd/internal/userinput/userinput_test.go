@@ -24,7 +24,7 @@ func TestParseInstant(t *testing.T) {
 	} {
 		at, err := ParseInstant(text)
 		if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), says) {
-			t.Errorf("%q is %v, %v", text, at, err)
+			t.Errorf("%q is %v, %v; want a usage error with %q", text, at, err, says)
 		}
 	}
 }

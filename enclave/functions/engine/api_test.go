@@ -21,11 +21,11 @@ func TestLoggedErrorIncludesItsStack(t *testing.T) {
 		export function f() { const e = new Error("e", {cause: inner()}); e.cause.cause = e; console.error(e); console.log("%o", e); reportError(e) }`)
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil || len(res.Logs) != 3 {
-		t.Fatal(res.Logs, err)
+		t.Fatalf("the call logged %v, %v; want 3 lines", res.Logs, err)
 	}
 	for _, line := range res.Logs {
 		if !strings.HasPrefix(line.Text, "Error: e\n    at f (bundle:2:") || !strings.Contains(line.Text, ")\ncaused by RangeError\n    at inner (bundle:1:") {
-			t.Error(line.Text)
+			t.Errorf("logged %q, want the stacks of the error and its cause", line.Text)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestConsole(t *testing.T) {
 	export function wide() { console.log("é".repeat(100000)) } export function long(n) { console.log("x".repeat(n)) } export function many() { console.log(...Array(100).fill("x")) }
 	export function fails() { console.log("before"); throw 1 }`)
 	if logs := p.Logs(); len(logs) != 1 || logs[0] != (LogLine{Level: "log", Text: "loading"}) {
-		t.Errorf("load: %v", logs)
+		t.Errorf("the load logged %v, want the one line loading", logs)
 	}
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil {
@@ -49,7 +49,7 @@ func TestConsole(t *testing.T) {
 	want := []LogLine{{Level: "log", Text: `a 1 null undefined {"x":[true]} TypeError: t Symbol(s) 10`}, {Level: "debug", Text: "d"}, {Level: "info", Text: "i"},
 		{Level: "warn", Text: "w"}, {Level: "error", Text: "e"}, {Level: "debug", Text: "\uFFFD"}, {Level: "log", Text: "[value that cannot be shown]"}}
 	if len(res.Logs) != len(want) || res.LogsTruncated {
-		t.Fatalf("%v", res.Logs)
+		t.Fatalf("logged %v, want %v without truncation", res.Logs, want)
 	}
 	for i, l := range res.Logs {
 		if l != want[i] {
@@ -58,27 +58,27 @@ func TestConsole(t *testing.T) {
 	}
 	if res, err = p.Call(t.Context(), "flood", []byte("[]"), newHost()); err != nil || !res.LogsTruncated || len(res.Logs) != 67 ||
 		res.Logs[66] != (LogLine{Level: "engine", Text: "934 more lines were dropped"}) {
-		t.Errorf("flood: %d lines, truncated %v, %v", len(res.Logs), res.LogsTruncated, err)
+		t.Errorf("flood: %d lines, truncated %v, %v; want 67, of which the last counts the dropped ones", len(res.Logs), res.LogsTruncated, err)
 	}
 	if res, err = p.Call(t.Context(), "wide", []byte("[]"), newHost()); err != nil || !res.LogsTruncated || len(res.Logs[0].Text) > maxLogLine ||
 		!strings.HasSuffix(res.Logs[0].Text, "\u00e9… (cut)") {
-		t.Errorf("wide: %d bytes, %v", len(res.Logs[0].Text), err)
+		t.Errorf("wide: %d bytes, %v; want a line cut to maxLogLine", len(res.Logs[0].Text), err)
 	}
 	for n, want := range map[string]bool{"4096": false, "4097": true} {
 		if res, err = p.Call(t.Context(), "long", []byte("["+n+"]"), newHost()); err != nil || res.LogsTruncated != want ||
 			strings.HasSuffix(res.Logs[0].Text, cutMark) != want {
-			t.Errorf("a line of %s bytes: truncated %v, %v", n, res.LogsTruncated, err)
+			t.Errorf("a line of %s bytes: truncated %v, %v; want %t", n, res.LogsTruncated, err, want)
 		}
 	}
 	if res, err = p.Call(t.Context(), "many", []byte("[]"), newHost()); err != nil || res.Logs[0].Text != strings.TrimSpace(strings.Repeat("x ", 100)) {
-		t.Errorf("100 values: %v %v", res.Logs, err)
+		t.Errorf("100 values: %v %v; want all in one line", res.Logs, err)
 	}
 	if res, err = p.Call(t.Context(), "fails", []byte("[]"), newHost()); err == nil || len(res.Logs) != 1 {
-		t.Errorf("a failed call keeps its log: %v %v", res.Logs, err)
+		t.Errorf("a failing call logged %v and returned %v; want one line and an error", res.Logs, err)
 	}
 }
 
-// TestConsoleStandard: what packages call besides, and texts with places for values.
+// The console supports format specifiers, and the less common methods that packages call.
 func TestConsoleStandard(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function f() {
@@ -115,11 +115,11 @@ func TestKV(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	if len(h.kv) != 6 || string(h.kv["dv"]) != "\x00\x00" {
-		t.Errorf("store %q", h.kv)
+		t.Errorf("store %q; want 6 keys, with two zero bytes in dv", h.kv)
 	}
 }
 
-// TestList: without a limit all keys come, with one the caller can go on behind the last.
+// kv.list returns all keys if it has no limit. With a limit, the last key is the cursor for the next page.
 func TestList(t *testing.T) {
 	t.Parallel()
 	h := newHost()
@@ -138,17 +138,17 @@ func TestList(t *testing.T) {
 	if got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
-	// A host that cannot go on is no reason to leave keys out.
+	// If the host does not support paging, a long list must fail instead of omitting keys.
 	p := load(t, `export const f = (n) => kv.list("", { limit: n }).then((l) => l.length); export const all = () => kv.list().then((l) => l.length)`)
 	if got := call(t, p, "f", "[1000]", firstPage{h}); got != "1000" {
-		t.Error(got)
+		t.Errorf("listed %s keys without paging, want 1000", got)
 	}
 	if res, err := p.Call(t.Context(), "all", []byte("[]"), firstPage{h}); !errors.Is(err, errNoPages) || !errors.Is(err, ErrHost) {
 		t.Errorf("%s, %v; want errNoPages", res.Value, err)
 	}
 }
 
-// firstPage is a Host that is no Pager.
+// firstPage hides the optional interfaces of a Host, such as Pager.
 type firstPage struct{ Host }
 
 // TestHostFailure checks that the script learns nothing of the host's error and the caller everything.
@@ -162,11 +162,11 @@ func TestHostFailure(t *testing.T) {
 		_, err := p.Call(t.Context(), fn, []byte("[]"), h)
 		e, ok := errors.AsType[*ScriptError](err)
 		if !ok || !errors.Is(err, ErrHost) || !errors.Is(err, h.fail) || strings.Contains(e.Error(), "disk") {
-			t.Errorf("%s: %v", fn, err)
+			t.Errorf("%s: %v; want a ScriptError that wraps ErrHost and hides the host's message", fn, err)
 		}
 	}
 	if got := call(t, p, "caught", "[]", h); got != `"OperationError: the host could not do it"` {
-		t.Error(got)
+		t.Errorf("the script caught %s, want a generic OperationError", got)
 	}
 }
 
@@ -177,14 +177,14 @@ func TestQuotas(t *testing.T) {
 		export async function moved() { const b = new Uint8Array(1048576); let n = 0;
 			try { for (;;) { await kv.put("a", b); n++ } } catch (e) { return [n, e.name] } }`)
 	if got := call(t, p, "calls", "[]", h); got != `[10000,"QuotaExceededError"]` {
-		t.Error(got)
+		t.Errorf("endless kv.get returned %s, want QuotaExceededError after 10000 calls", got)
 	}
 	if got := call(t, p, "moved", "[]", h); got != `[63,"QuotaExceededError"]` {
-		t.Error(got)
+		t.Errorf("endless kv.put returned %s, want QuotaExceededError after 63 MiB", got)
 	}
 }
 
-// TestLastByteOfTheQuota: what a call moves may be exactly its limit, in and out.
+// A call may transfer exactly HostBytes, in either direction.
 func TestLastByteOfTheQuota(t *testing.T) {
 	t.Parallel()
 	h := newHost()
@@ -197,7 +197,7 @@ func TestLastByteOfTheQuota(t *testing.T) {
 		}
 		for _, fn := range []string{"get", "put"} {
 			if _, err := p.Call(t.Context(), fn, []byte("[]"), h); (err == nil) != ok {
-				t.Errorf("%s with %d bytes: %v", fn, n, err)
+				t.Errorf("%s with %d bytes: %v; want success: %t", fn, n, err, ok)
 			}
 		}
 	}
@@ -312,11 +312,11 @@ func TestClock(t *testing.T) {
 	h := newHost()
 	h.now = time.UnixMilli(1_700_000_000_000)
 	if got := call(t, p, "f", "[]", h); got != `[0,1700000001000,0,0,1000,0]` {
-		t.Error(got)
+		t.Errorf("the clock readings are %s, want [0,1700000001000,0,0,1000,0]", got)
 	}
 }
 
-// TestGlobals pins what a script finds: an addition to the list is a decision.
+// TestGlobals pins the lower-case globals that a script sees, so that none is added by accident.
 func TestGlobals(t *testing.T) {
 	t.Parallel()
 	got := eval(t, `return Object.getOwnPropertyNames(globalThis).filter(n => !/^[A-Z]/.test(n)).sort()`, newHost())

@@ -11,8 +11,8 @@ import (
 
 const echo = `export async function echo(x) { return x }`
 
-// BenchmarkCallEcho is a whole warm call: instance from the pool, dispatch, JSON both ways, reset to the snapshot. The
-// peer, engine, is the same dispatch on one instance that is hardly ever reset: what calls leave would fill it.
+// BenchmarkCallEcho measures a whole warm call: an instance from the pool, dispatch, JSON in both directions, and the reset. For
+// comparison, "engine" dispatches on one instance, and resets it only often enough to keep its memory from filling up.
 func BenchmarkCallEcho(b *testing.B) {
 	p, h, args := load(b, echo), newHost(), []byte(`["hello, world"]`)
 	b.Run("call", func(b *testing.B) {
@@ -101,7 +101,7 @@ func BenchmarkMetering(b *testing.B) {
 	b.Run("original", func(b *testing.B) { plain(b) })
 }
 
-// plain runs fib on the module as it was released.
+// plain runs fib on the upstream QuickJS module, without metering.
 func plain(b *testing.B) {
 	r := wazero.NewRuntime(b.Context())
 	defer r.Close(context.Background())

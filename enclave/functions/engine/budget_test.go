@@ -27,7 +27,7 @@ func TestBudget(t *testing.T) {
 	b.Release(4)
 	b.Release(0)
 	if b.Used() != 6 || b.Limit() != 10 || b.Reserve(1<<62) {
-		t.Errorf("%d of %d in use", b.Used(), b.Limit())
+		t.Errorf("%d of %d in use; want 6 of 10, and a huge reservation refused", b.Used(), b.Limit())
 	}
 	for _, n := range []int64{-1, 7} {
 		func() {
@@ -55,7 +55,7 @@ func TestBudget(t *testing.T) {
 	}
 }
 
-// TestChargesAreExact: the last call and the last byte are had, and no more.
+// A call can use exactly its quota of host calls and bytes, and no more.
 func TestChargesAreExact(t *testing.T) {
 	t.Parallel()
 	st := &callState{limits: &Limits{HostCalls: 3, HostBytes: 10}}
@@ -64,7 +64,7 @@ func TestChargesAreExact(t *testing.T) {
 		ok bool
 	}{{11, false}, {4, true}, {7, false}, {6, true}, {1, false}, {0, true}, {0, false}} {
 		if st.chargeHostCall(c.n) != c.ok {
-			t.Errorf("step %d: %d bytes, %d calls and %d bytes before", i, c.n, st.hostCalls, st.hostBytes)
+			t.Errorf("step %d: %d bytes, %d calls and %d bytes before; want the charge accepted: %t", i, c.n, st.hostCalls, st.hostBytes, c.ok)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestNonZeroFindsRuns(t *testing.T) {
 	}
 	view[0], view[4*runSize], view[6*runSize-1] = 1, 1, 1
 	if n, last := count(); n != 2 || last != [2]int{4 * runSize, 6 * runSize} {
-		t.Errorf("%d pieces, the last is %v", n, last)
+		t.Errorf("%d pieces, the last is %v; want 2, of which the last covers the last two runs", n, last)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestSnapshotIsBounded(t *testing.T) {
 	}
 	defer p.Close(t.Context())
 	if p.Size() < 6<<20 || p.Size() > e.Limits().Snapshot {
-		t.Errorf("the snapshot has %d bytes", p.Size())
+		t.Errorf("the snapshot has %d bytes; want between 6 MiB and the limit", p.Size())
 	}
 	tight := fill(6)
 	tight.Limits.Snapshot = 4 << 20
@@ -116,7 +116,7 @@ func TestSnapshotIsBounded(t *testing.T) {
 	}
 }
 
-// TestIdleInstancesKeepToTheBudget: what others take from the budget, idle instances give up.
+// The pool evicts idle instances to stay within its budget, also when other users have reserved that budget.
 func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 	t.Parallel()
 	p := load(t, echo)
@@ -139,9 +139,9 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 		t.Errorf("%d instances idle, %d ended, %d bytes; want 2, 2, %d", small.count(p), small.evicted, small.budget.Used(), 2*size)
 	}
 	if !small.budget.Reserve(size/2) || !small.evictOldest(t.Context()) || !small.evictOldest(t.Context()) || small.evictOldest(t.Context()) {
-		t.Error("trim does not end the two instances")
+		t.Error("want the rest of the budget free, and exactly two instances to evict")
 	}
-	if !small.budget.Reserve(2 * size) { // somebody else's
+	if !small.budget.Reserve(2 * size) { // as another user of the budget would
 		t.Fatal("trimmed bytes are not free")
 	}
 	if in, err = e.newInstance(t.Context()); err != nil {
@@ -153,8 +153,8 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 	}
 }
 
-// TestIdleInstancesShedTheirStacks recurses in several instances, as deep as JavaScript may and just below what sheds
-// stacks, and measures what they keep once they are idle again. Not parallel: it measures the heap.
+// Idle instances keep no more memory than the budget counts. The calls recurse to JavaScript's limit, or stay just below the depth
+// at which stacks are discarded. The test measures the heap, so it is not parallel.
 func TestIdleInstancesShedTheirStacks(t *testing.T) {
 	testtier.Long(t)
 	const instances = 4
@@ -201,14 +201,14 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// meeting returns a function that returns in all of n callers once all have called it.
+// meeting returns a function that blocks until n goroutines have called it.
 func meeting(n int) func() {
 	var wg sync.WaitGroup
 	wg.Add(n)
 	return func() { wg.Done(); wg.Wait() }
 }
 
-// meetHost makes calls meet, so that each has an instance of its own.
+// meetHost blocks calls at a barrier, so that each needs its own instance.
 type meetHost struct {
 	*testHost
 	meet func()
@@ -231,7 +231,7 @@ func (p *pool) count(owner *Program) (n int) {
 	return n
 }
 
-// TestBulkMemoryIsPaidFor: what moves much memory at once costs fuel by its length. So it gives way to others, and ends at the deadline.
+// Bulk memory operations cost fuel in proportion to their length, so they yield to other calls and stop at the deadline.
 func TestBulkMemoryIsPaidFor(t *testing.T) {
 	t.Parallel()
 	const size, times = 8 << 20, 20
@@ -245,7 +245,7 @@ func TestBulkMemoryIsPaidFor(t *testing.T) {
 		}
 		p.limits.Deadline = 10 * time.Millisecond
 		if _, err := p.Call(t.Context(), "all", []byte("[]"), newHost()); !errors.Is(err, ErrDeadline) {
-			t.Errorf("%s for ever: %v", work, err)
+			t.Errorf("%s for ever: %v; want ErrDeadline", work, err)
 		}
 	}
 }
@@ -259,7 +259,7 @@ func TestCyclicGarbageIsCollected(t *testing.T) {
 	for _, args := range []string{"[1200, 65536]", "[80, 1000000]", "[50000, 1000]"} {
 		for _, fn := range []string{"f", "text"} {
 			if got := call(t, p, fn, args, newHost()); got != "0" {
-				t.Errorf("%s%s: %s", fn, args, got)
+				t.Errorf("%s%s: %s; want 0", fn, args, got)
 			}
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// maxGrowth is how many times a count may grow for ten times the size. It has room for a sort, and quadratic work would reach 100.
+// maxGrowth is the factor by which a count may grow for ten times the input. It allows for a sort; quadratic work would reach 100.
 const maxGrowth = 18
 
 // workCounts measures work without a clock. Unlike Usage, it has the exact fuel, and every call of the host.

@@ -33,14 +33,14 @@ func codeRuns(t *testing.T, module []byte, dir string) (result uint64, attempts 
 	return must(m.ExportedFunction("f").Call(t.Context()))[0], attempts
 }
 
-// Kept code is used for its module only, and damaged code is replaced.
+// Cached machine code is used only for its own module, and a damaged cache entry is replaced.
 func TestKeptCode(t *testing.T) {
 	t.Parallel()
 	dir, module := filepath.Join(t.TempDir(), "new"), answering(42)
 	codeRuns(t, module, dir)
 	file := must(filepath.Glob(filepath.Join(dir, "*", "*", "*")))[0]
 	if got, _ := codeRuns(t, answering(43), dir); got != 43 {
-		t.Errorf("another module returned %d", got)
+		t.Errorf("another module returned %d; want 43", got)
 	}
 	whole := must(os.ReadFile(file))
 	at := len(whole) - 12 // before the checksum and two empty tables
@@ -53,11 +53,11 @@ func TestKeptCode(t *testing.T) {
 		}
 		for _, want := range []int{2, 1, 1} {
 			if got, attempts := codeRuns(t, module, dir); got != 42 || attempts != want {
-				t.Errorf("%s: f returned %d after %d attempts", name, got, attempts)
+				t.Errorf("%s: f returned %d after %d attempts; want 42 after %d", name, got, attempts, want)
 			}
 		}
 		if !bytes.Equal(must(os.ReadFile(file)), whole) {
-			t.Errorf("%s: the code was not kept again", name)
+			t.Errorf("%s: the cache entry was not restored", name)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func TestUnusedCodeIsRemoved(t *testing.T) {
 	}
 }
 
-// Where no code can be kept, it is compiled each time.
+// Without a usable cache directory, the module is compiled each time.
 func TestUnusableCodeCacheIsIgnored(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "file")
@@ -88,7 +88,7 @@ func TestUnusableCodeCacheIsIgnored(t *testing.T) {
 	}
 	for _, dir := range []string{"", file, filepath.Join(file, "below"), strings.Repeat("x", 5000)} {
 		if got, _ := codeRuns(t, answering(9), dir); got != 9 {
-			t.Errorf("%.20q: f returned %d", dir, got)
+			t.Errorf("%.20q: f returned %d; want 9", dir, got)
 		}
 	}
 }

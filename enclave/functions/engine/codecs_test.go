@@ -34,7 +34,7 @@ func TestDamagedCompression(t *testing.T) {
 	}
 }
 
-// TestCompressionBomb: little that becomes much ends at the call's limits.
+// Repeated decompression of a small input with a huge output ends at one of the call's limits.
 func TestCompressionBomb(t *testing.T) {
 	t.Parallel()
 	p := load(t, "export async function f() {"+squeeze+`

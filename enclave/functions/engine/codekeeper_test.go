@@ -25,7 +25,7 @@ func TestCodeKeeper(t *testing.T) {
 	if got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
-	// A host from before there were code keys.
+	// On a Host that does not support code keys, both operations fail.
 	got = eval(t, body+`return [await no(() => crypto.getCodeKey()), await no(() => kv.release("`+next+`"))]`, struct{ Host }{newHost()})
 	if want := `["OperationError: the host could not do it","OperationError: the host could not do it"]`; got != want {
 		t.Errorf("%s, want %s", got, want)

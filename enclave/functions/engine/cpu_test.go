@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// busy is a program that has wanted a processor for so long lately.
+// busy returns the demand of a program that has recently wanted this much processor time.
 func busy(wanted time.Duration) *cpuDemand {
 	return &cpuDemand{seconds: wanted.Seconds(), decayedAt: time.Now()}
 }
@@ -33,12 +33,12 @@ func begin(t *testing.T, c *scheduler, s *cpuDemand) *cpuTask {
 func unused(t *testing.T, c *scheduler) {
 	t.Helper()
 	if c.free != 1 || c.spare != 1 || len(c.waiting) != 0 {
-		t.Errorf("%d and %d processors are free, %d calls wait", c.free, c.spare, len(c.waiting))
+		t.Errorf("%d regular and %d spare processors are free, and %d calls wait; want 1, 1 and 0", c.free, c.spare, len(c.waiting))
 	}
 }
 
-// TestShortCallsDoNotWait: long calls do not get the spare processor soon after a short call. Several short calls wait for
-// each other and not for long ones, which make way. Among these the program that wants least goes first.
+// After a short call, the spare processor stays reserved for short calls. These wait only for each other, because long calls yield.
+// Among long calls, the program with the lowest demand runs first.
 func TestShortCallsDoNotWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -60,7 +60,7 @@ func TestShortCallsDoNotWait(t *testing.T) {
 		compete("more", 990*time.Millisecond)
 		compete("less", 600*time.Millisecond)
 		if len(order) != 0 {
-			t.Fatalf("%q run beside the one that has the processor", order)
+			t.Fatalf("the long calls %q ran, want them to wait for the regular processor", order)
 		}
 		compete("short", 0)
 		compete("another", 0)
@@ -79,14 +79,14 @@ func TestShortCallsDoNotWait(t *testing.T) {
 	})
 }
 
-// TestLongCallsLeaveTheSpareProcessor: a call that turns out to be long goes on where long ones are.
+// A call that exceeds shortCallLimit leaves the spare processor, and queues for a regular one.
 func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &scheduler{free: 1, spare: 1}
 		one, other := begin(t, c, &cpuDemand{}), begin(t, c, &cpuDemand{})
 		if one.onSpare || !other.onSpare {
-			t.Fatal("they do not have both processors")
+			t.Fatal("want the first call on the regular processor, and the second on the spare one")
 		}
 		time.Sleep(shortCallLimit / 2)
 		if err := other.reschedule(t.Context()); err != nil || !other.onSpare {
@@ -101,7 +101,7 @@ func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 		}
 		one.end()
 		if err := <-moved; err != nil || other.onSpare {
-			t.Errorf("it does not go on: %v", err)
+			t.Errorf("the long call did not continue on the regular processor; error: %v", err)
 		}
 		other.end()
 		unused(t, c)
@@ -168,7 +168,7 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 			cancel()
 			all.Wait()
 			if c.free != processors-1 || c.spare != 1 || c.borrower != nil {
-				t.Errorf("%d and %d processors are free", c.free, c.spare)
+				t.Errorf("%d and %d processors are free; want all", c.free, c.spare)
 			}
 		})
 	}
@@ -220,7 +220,7 @@ func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 	}
 }
 
-// TestCallsOfOneProgramTakeTurns: none waits for the end of another.
+// Two long calls of one program alternate in time slices, so neither waits until the other ends.
 func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -238,7 +238,7 @@ func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 						t.Error(err)
 					}
 					if other := ran[1-i]; ran[i]-other > 2*int(timeSlice/time.Millisecond) && other < 100 {
-						t.Errorf("one is %d steps ahead", ran[i]-other)
+						t.Errorf("one call is %d steps ahead, want at most two time slices", ran[i]-other)
 					}
 				}
 			})
@@ -247,7 +247,8 @@ func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 	})
 }
 
-// TestWaitingForAProcessorEnds with the call, and while a call waits for its host another one computes.
+// The wait for a processor ends with the call's context. A call that waits for its host frees its processor, and is charged little
+// for that time.
 func TestWaitingForAProcessorEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -257,7 +258,7 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := c.startTask(ctx, busy(time.Minute), false); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("got %v", err)
+			t.Errorf("startTask without a free processor: %v, want DeadlineExceeded", err)
 		}
 		long.pause()
 		begin(t, c, busy(time.Second)).end()
@@ -265,15 +266,15 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 		time.Sleep(time.Minute)
 		long.resume()
 		if err := long.reschedule(t.Context()); err != nil || long.demand.seconds > 2*maxChargedWait.Seconds() {
-			t.Errorf("after waiting for a minute it has wanted %v s, %v", long.demand.seconds, err)
+			t.Errorf("the demand after a minute's pause is %v s, %v; want at most twice maxChargedWait", long.demand.seconds, err)
 		}
 		long.end()
 		unused(t, c)
 	})
 }
 
-// TestNeighboursOfCrowds: a program with short calls hardly ever waits beside many that compute all the time, once these are known. Each
-// of them gets little, but what they wait for counts, or they would all go first. The processors are simulated.
+// Short calls rarely wait beside many CPU-bound programs, once the scheduler knows their demand. Each of those gets little processor
+// time, so waiting must count as demand, or they would all get priority. The processors are simulated.
 func TestNeighboursOfCrowds(t *testing.T) {
 	t.Parallel()
 	for name, long := range map[string]time.Duration{"until the deadline": time.Second, "again and again": 20 * time.Millisecond} {
@@ -302,7 +303,7 @@ func TestNeighboursOfCrowds(t *testing.T) {
 				turn := begin(t, c, s)
 				waited := time.Since(start)
 				if waited > 2*shortCallLimit {
-					t.Errorf("%s: call %d waits for %v", name, i, waited)
+					t.Errorf("%s: call %d waits for %v; want at most twice shortCallLimit", name, i, waited)
 				}
 				if i > 500 && waited > 0 {
 					late++
@@ -312,7 +313,7 @@ func TestNeighboursOfCrowds(t *testing.T) {
 				time.Sleep(1500 * time.Microsecond)
 			}
 			if late > 15 {
-				t.Errorf("%s: %d of 1500 calls wait", name, late)
+				t.Errorf("%s: %d of 1500 calls wait; want at most 15", name, late)
 			}
 			cancel()
 			all.Wait()
@@ -320,8 +321,7 @@ func TestNeighboursOfCrowds(t *testing.T) {
 	}
 }
 
-// TestShortCallsLeaveTimeToLongOnes: more short calls than two processors manage, of programs that each want less than half of one, do not
-// keep out a call that computes for 50 ms.
+// Short calls cannot starve a call of 50 ms, even if they overload two processors while each program wants less than half of one.
 func TestShortCallsLeaveTimeToLongOnes(t *testing.T) {
 	t.Parallel()
 	for _, c := range []*scheduler{{free: 1, spare: 1}, {free: 1}} {
@@ -356,7 +356,7 @@ func TestShortCallsLeaveTimeToLongOnes(t *testing.T) {
 				t.Error(err)
 			}
 			if took := time.Since(start); took > 500*time.Millisecond {
-				t.Errorf("with %d and %d processors it takes %v", c.free, c.spare, took)
+				t.Errorf("with %d regular and %d spare processors free, the long call took %v, want at most 500ms", c.free, c.spare, took)
 			}
 			cancel()
 			all.Wait()

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 )
 
-// TestWaitingForAProcessorIsNotACallsTime, but it does not let a call go on for ever.
+// Waiting for a processor does not count against a call's time limit, but the total time is bounded by maxWaitFactor.
 func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -31,16 +31,16 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 		compete(1500 * time.Millisecond)
 		st.yieldProcessor()
 		if waited := time.Since(start); waited != 1500*time.Millisecond {
-			t.Fatalf("the call waits for %v", waited)
+			t.Fatalf("the call waits for %v; want 1.5s", waited)
 		}
 		time.Sleep(999 * time.Millisecond)
 		if err := st.overdueError(); err != nil || ctx.Err() != nil {
-			t.Fatalf("after 999 ms of its own: %v, %v", err, ctx.Err())
+			t.Fatalf("after 999 ms of its own: %v, %v; want no error yet", err, ctx.Err())
 		}
 		time.Sleep(time.Millisecond)
 		synctest.Wait()
 		if err := st.overdueError(); !errors.Is(err, ErrDeadline) || ctx.Err() == nil {
-			t.Errorf("after a second of its own: %v, %v", err, ctx.Err())
+			t.Errorf("after a second of its own: %v, %v; want ErrDeadline and a cancelled context", err, ctx.Err())
 		}
 		st.task.end()
 
@@ -52,7 +52,7 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 		func() {
 			defer func() {
 				if err, _ := recover().(error); !errors.Is(err, ErrDeadline) {
-					t.Errorf("after waiting for too long: %v", err)
+					t.Errorf("after waiting for too long: %v; want ErrDeadline", err)
 				}
 			}()
 			st.yieldProcessor()
@@ -65,7 +65,8 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 	})
 }
 
-// TestWaitingForMemoryIsNotACallsTime: the call that has the memory is over its own.
+// Waiting for memory does not count against a call's time limit. The call that holds the memory times out, and the waiting one
+// succeeds.
 func TestWaitingForMemoryIsNotACallsTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -89,7 +90,7 @@ func TestWaitingForMemoryIsNotACallsTime(t *testing.T) {
 	})
 }
 
-// A wait that the Host marks may be longer than any other. Waits of two goroutines may overlap.
+// The Host can stop a call's deadline for longer than any other wait may last. Such stops may overlap.
 func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 type testHost struct {
 	mu   sync.Mutex
 	kv   map[string][]byte
-	ends map[string]time.Time // what KVPutUntil was told
+	ends map[string]time.Time // the expiry times passed to KVPutUntil
 	key  []byte
 	now  time.Time
 	fail error
@@ -153,7 +153,7 @@ func TestExportShapes(t *testing.T) {
 	}
 }
 
-// TestLoadErrors loads bundles that must not become programs, among them those that use what is off while loading.
+// Load refuses invalid bundles, including those that make host calls at the top level.
 func TestLoadErrors(t *testing.T) {
 	t.Parallel()
 	tail := "; export function f() {}"
@@ -197,7 +197,7 @@ func TestLoadErrors(t *testing.T) {
 			}
 			p, err := e.Load(ctx, Bundle{Code: []byte(tc.code)})
 			if p != nil || err == nil {
-				t.Fatal("loaded")
+				t.Fatal("Load succeeded, want an error and no program")
 			}
 			if tc.want != nil && !errors.Is(err, tc.want) {
 				t.Errorf("got %v, want %v", err, tc.want)
@@ -237,12 +237,12 @@ func TestScriptErrors(t *testing.T) {
 			t.Errorf("%s: %v, want %+v", fn, err, want)
 		}
 		if fn == "error" && !strings.Contains(got.Stack, "bundle:") {
-			t.Errorf("stack %q names no place", got.Stack)
+			t.Errorf("the stack %q has no position in the bundle", got.Stack)
 		}
 	}
 }
 
-// TestSimilarMessagesAreNotLimitErrors: an error that only reads like one of a limit is the script's own.
+// An exception counts as a limit error only if both its name and its message match.
 func TestSimilarMessagesAreNotLimitErrors(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function f(name, text) { const e = new Error(text); e.name = name; throw e }`)
@@ -290,17 +290,17 @@ func TestCallRefusals(t *testing.T) {
 		}
 	}
 	if got := call(t, p, "big", "[1048574]", newHost()); len(got) != 1<<20 {
-		t.Errorf("a response of exactly the limit: %d bytes", len(got))
+		t.Errorf("a response of exactly the limit: %d bytes; want 1 MiB", len(got))
 	}
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), nil); !errors.Is(err, ErrConfig) {
-		t.Errorf("no host: %v", err)
+		t.Errorf("no host: %v; want ErrConfig", err)
 	}
 	if got := call(t, p, "f", nest(5_000), newHost()); len(got) != 2*4_999 {
-		t.Errorf("arguments nested 5000 deep: %d bytes", len(got))
+		t.Errorf("arguments nested 5000 deep: %d bytes; want 9998", len(got))
 	}
 }
 
-// TestGivenUpCallsDoNotRun: a free instance and the end of the context are both there, and only one may win.
+// A call whose context is already cancelled never runs, even if an instance is free.
 func TestGivenUpCallsDoNotRun(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function f() { return 1 }`)
@@ -328,12 +328,12 @@ func TestConfigRefusals(t *testing.T) {
 		"idle":              {Mode: Compiler, Idle: -1},
 	} {
 		if e, err := New(t.Context(), cfg); e != nil || !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: New returned %v, want ErrConfig and no engine", name, err)
 		}
 	}
 }
 
-// TestProgramLimits gives a program less than the engine has, and tries to give it more.
+// A program's limits may be lower than the engine's, but not higher.
 func TestProgramLimits(t *testing.T) {
 	t.Parallel()
 	e := engineFor(t)
@@ -344,7 +344,7 @@ func TestProgramLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	if l := p.Limits(); l.Memory != 8<<20 || l.LogLines != e.Limits().LogLines {
-		t.Errorf("%+v", l)
+		t.Errorf("the program's limits are %+v, want its own 8 MiB and the engine's LogLines", l)
 	}
 	if res, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("%s %v, want ErrTooLarge", res.Value, err)
@@ -357,17 +357,17 @@ func TestProgramLimits(t *testing.T) {
 		t.Errorf("%s %v, want ErrDeadline", res.Value, err)
 	}
 	if _, err := p.Call(t.Context(), "f", []byte("[1,2]"), newHost()); !errors.Is(err, ErrTooLarge) {
-		t.Errorf("request: %v", err)
+		t.Errorf("an oversized request: %v, want ErrTooLarge", err)
 	}
 	if res, err := p.Call(t.Context(), "kv", []byte("[]"), newHost()); err == nil || res.Usage.HostCalls != 3 {
-		t.Errorf("kv: %v, %d calls", err, res.Usage.HostCalls)
+		t.Errorf("kv: %v, %d calls; want an error after 3", err, res.Usage.HostCalls)
 	}
 	if got := call(t, p, "fits", "[]", newHost()); got != "5" && got != "6" {
-		t.Errorf("%s MiB fit into 8", got)
+		t.Errorf("%s MiB fit into 8; want 5 or 6", got)
 	}
 	for _, l := range []Limits{{Memory: 64 << 20}, {Deadline: time.Hour}, {Response: 2 << 20}, {LogBytes: -1}, {Memory: pageSize}} {
 		if p, err := e.Load(t.Context(), Bundle{Code: code, Limits: l}); p != nil || !errors.Is(err, ErrConfig) {
-			t.Errorf("%+v: %v", l, err)
+			t.Errorf("load with the limits %+v: %v, want ErrConfig", l, err)
 		}
 	}
 }
@@ -392,7 +392,7 @@ func TestInterpreter(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
-		t.Error(got)
+		t.Errorf("add(1, 2) = %s, want 3", got)
 	}
 	for fn, want := range map[string]error{"deep": ErrStack, "grow": ErrMemory} {
 		if _, err := p.Call(t.Context(), fn, []byte("[]"), newHost()); !errors.Is(err, want) {
@@ -403,7 +403,7 @@ func TestInterpreter(t *testing.T) {
 		t.Errorf("loop: %v, want ErrDeadline", err)
 	}
 	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
-		t.Error(got)
+		t.Errorf("after the failed calls, add(1, 2) = %s, want 3", got)
 	}
 	running := make(chan error, 1)
 	started := &signalHost{testHost: newHost(), signal: make(chan struct{})}
@@ -413,7 +413,7 @@ func TestInterpreter(t *testing.T) {
 	}()
 	select {
 	case <-started.signal:
-	case err := <-running: // waiting for a call that has ended would be for ever
+	case err := <-running: // otherwise the test would hang if the call failed early
 		t.Fatalf("the call ended before it reached its host: %v", err)
 	}
 	for range 2 {
@@ -422,13 +422,13 @@ func TestInterpreter(t *testing.T) {
 		}
 	}
 	if err := <-running; !errors.Is(err, ErrClosed) {
-		t.Errorf("a call during Close: %v", err)
+		t.Errorf("a call during Close: %v; want ErrClosed", err)
 	}
 	if _, err := p.Call(t.Context(), "add", []byte("[1,2]"), newHost()); !errors.Is(err, ErrClosed) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("Call after Close: %v, want ErrClosed", err)
 	}
 	if _, err := e.Load(t.Context(), Bundle{Code: []byte("export const f = () => 1")}); !errors.Is(err, ErrClosed) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("Load after Close: %v, want ErrClosed", err)
 	}
 }
 

@@ -15,11 +15,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// webHost is a Host whose functions may call what f answers.
+// webHost is a Host that answers fetch requests with f.
 type webHost struct {
 	*testHost
 	f      func(ctx context.Context, r *FetchRequest) (*FetchResponse, error)
-	sleeps atomic.Int64 // how often a call has given up its place
+	sleeps atomic.Int64 // how often a call has released its slot
 }
 
 func (h *webHost) Fetch(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
@@ -35,7 +35,7 @@ func newWeb(f func(ctx context.Context, r *FetchRequest) (*FetchResponse, error)
 	return &webHost{testHost: newHost(), f: f}
 }
 
-// body is a response's body that notes its end.
+// body is a response body that records when it is closed.
 type body struct {
 	io.Reader
 	closed chan struct{}
@@ -75,7 +75,7 @@ func TestFetch(t *testing.T) {
 	}
 }
 
-// TestFetchFails: the script learns a reason that is meant for it, and of any other error that there was one.
+// A script sees the reason of a FetchError. For any other error of the host it gets only a generic message.
 func TestFetchFails(t *testing.T) {
 	t.Parallel()
 	host := newWeb(func(_ context.Context, r *FetchRequest) (*FetchResponse, error) {
@@ -94,10 +94,10 @@ func TestFetchFails(t *testing.T) {
 		t.Errorf("%v, want the host's error beside ErrHost", err)
 	}
 	if got := eval(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no way out") {
-		t.Errorf("a host without a way out: %s", got)
+		t.Errorf("fetch on a Host without Fetch: %s, want an error that it is unavailable", got)
 	}
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`await fetch("https://a"); export const f = 1`)}); err == nil || !strings.Contains(err.Error(), "from inside a function") {
-		t.Errorf("while a bundle loads: %v", err)
+		t.Errorf("fetch while a bundle loads: %v, want the advice to call it inside a function", err)
 	}
 }
 
@@ -107,7 +107,7 @@ type brokenBody struct{}
 
 func (brokenBody) Read([]byte) (int, error) { return 0, errBroken }
 
-// TestFetchesAtOnce: requests of one call are under way together, and timers go on meanwhile.
+// The requests of one call run concurrently, and timers keep firing meanwhile.
 func TestFetchesAtOnce(t *testing.T) {
 	t.Parallel()
 	var all sync.WaitGroup
@@ -123,7 +123,7 @@ func TestFetchesAtOnce(t *testing.T) {
 		t.Errorf("%s, want %s", got, want)
 	}
 	if host.sleeps.Load() == 0 {
-		t.Error("the call kept its place while it waited")
+		t.Error("the call did not release its slot while it waited")
 	}
 	never := newWeb(func(ctx context.Context, _ *FetchRequest) (*FetchResponse, error) {
 		<-ctx.Done()
@@ -162,7 +162,7 @@ func TestResponseBodiesAreClosedAfterTheCall(t *testing.T) {
 			p := load(t, "export async function f() {"+script+"\n}")
 			_, err := p.Call(t.Context(), "f", []byte("[]"), host)
 			if (err != nil) != (name == "thrown") {
-				t.Error(err)
+				t.Errorf("the call returned %v, want an error exactly if the script throws", err)
 			}
 			for _, b := range bodies {
 				select {
@@ -175,7 +175,7 @@ func TestResponseBodiesAreClosedAfterTheCall(t *testing.T) {
 	}
 }
 
-// untilDone gives nothing until its request ends.
+// untilDone is a reader that blocks until its request ends.
 type untilDone struct{ ctx context.Context }
 
 func (u untilDone) Read([]byte) (int, error) {
@@ -225,7 +225,7 @@ func TestHostileFetches(t *testing.T) {
 	}
 }
 
-// TestSleepersLeaveTheirPlace: on an engine with room for one call, others run while one waits for a server.
+// A call that waits for a server releases its slot, so another can run even with a concurrency of 1.
 func TestSleepersLeaveTheirPlace(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -258,13 +258,13 @@ func TestSleepersLeaveTheirPlace(t *testing.T) {
 	go call()
 	<-asked
 	if res, err := p.Call(t.Context(), "add", []byte("[1]"), newHost()); err != nil || string(res.Value) != "2" {
-		t.Errorf("beside a call that waits: %s, %v", res.Value, err)
+		t.Errorf("beside a call that waits: %s, %v; want 2", res.Value, err)
 	}
 	close(answer)
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
-	// The engine closes under a call that waits.
+	// Closing the engine ends a waiting call.
 	asked, answer = make(chan struct{}), make(chan struct{})
 	go call()
 	<-asked
@@ -276,7 +276,8 @@ func TestSleepersLeaveTheirPlace(t *testing.T) {
 	}
 }
 
-// A request that nobody awaits is given up when the function returns, and the caller is told. One that was cancelled or answered is no news.
+// Requests that are still pending when the function returns are cancelled, and counted in the log. Aborted and answered ones are not
+// counted.
 func TestFetchThatNobodyAwaits(t *testing.T) {
 	t.Parallel()
 	host := newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {

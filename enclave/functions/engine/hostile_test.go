@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestHostileFunctions runs what a tenant may do to get out, stay in or starve the others. Each must end with its typed
-// error (or, where the language allows it, a value), and afterwards the same program must serve a good call.
+// TestHostileFunctions runs scripts that try to escape the sandbox, run forever or exhaust resources. Each must end with its typed
+// error, or with a value where the language allows that. The program must then still serve an ordinary call.
 func TestHostileFunctions(t *testing.T) {
 	testtier.Long(t) // only the real clock can end a busy loop
 	t.Parallel()
@@ -78,7 +78,7 @@ func TestHostileFunctions(t *testing.T) {
 		"templates":      {body: "return eval('`${'.repeat(1e6))", want: ErrStack},
 		"regexp nest":    {body: `return new RegExp("(?:".repeat(5e4) + ")".repeat(5e4))`, want: ErrStack},
 		"regexp classes": {body: `return new RegExp("[".repeat(3e6), "v")`, want: nil, val: "SyntaxError|RangeError|stack"},
-		// What is not there.
+		// Modules and globals that must not exist.
 		"import os":       {body: `await import("qjs:os")`, val: "ReferenceError"},
 		"import std":      {body: `await import("qjs:std")`, val: "ReferenceError"},
 		"import bjson":    {body: `await import("qjs:bjson")`, val: "ReferenceError"},
@@ -98,10 +98,10 @@ func TestHostileFunctions(t *testing.T) {
 			res, err := p.Call(ctx, "f", []byte("[]"), newHost())
 			checkHostile(t, res, err, tc.want, tc.val)
 			if got := call(t, p, "good", "[41]", newHost()); got != "42" {
-				t.Errorf("afterwards: %s", got)
+				t.Errorf("after the hostile call, good(41) = %s, want 42", got)
 			}
 			if res.Usage.Memory > 64<<20 || len(res.Logs) > 256+1+maxReported+2 {
-				t.Errorf("usage %+v, %d lines", res.Usage, len(res.Logs))
+				t.Errorf("usage %+v, %d lines; want both within their limits", res.Usage, len(res.Logs))
 			}
 		})
 	}
@@ -138,13 +138,13 @@ func TestDeadline(t *testing.T) {
 	start := time.Now()
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if !errors.Is(err, ErrDeadline) || errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("got %v", err)
+		t.Errorf("an endless loop returned %v, want the engine's own ErrDeadline", err)
 	}
 	if res.Usage.Fuel < fuelSlice || res.Usage.Duration < 2*time.Second {
-		t.Errorf("usage %+v", res.Usage)
+		t.Errorf("usage %+v; want at least one slice of fuel and 2 seconds", res.Usage)
 	}
 	if took := time.Since(start); took > 20*time.Second {
-		t.Errorf("stopped after %v", took)
+		t.Errorf("stopped after %v; want at most 20s", took)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	h := &cancelHost{testHost: newHost(), cancel: cancel}
 	if _, err := p.Call(ctx, "f", []byte("[]"), h); !errors.Is(err, ErrDeadline) || !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("a cancelled call returned %v, want ErrDeadline and context.Canceled", err)
 	}
 }
 
@@ -166,8 +166,8 @@ type cancelHost struct {
 
 func (h *cancelHost) KVPut(context.Context, string, []byte) error { h.cancel(); return nil }
 
-// TestTampering changes every built-in that the glue might use, from inside the call, and expects it to work or to fail
-// cleanly; the host primitive must not come out, and would be of no use.
+// TestTampering replaces every built-in that the prelude might use. The prelude must keep working or fail cleanly. It must not leak
+// the host primitive, although that would give a script no further rights.
 func TestTampering(t *testing.T) {
 	t.Parallel()
 	p := load(t, `
@@ -227,10 +227,10 @@ func TestTampering(t *testing.T) {
 			t.Errorf("%s: %s %v, want %q", fn, res.Value, err, want)
 		}
 		if got := call(t, p, "good", "[]", h); got != `"good"` {
-			t.Errorf("after %s: %s", fn, got)
+			t.Errorf("after %s: %s; want good", fn, got)
 		}
 	}
 	if _, err := p.Call(t.Context(), "throwAfter", []byte("[]"), h); err == nil || errors.Is(err, ErrTrap) {
-		t.Errorf("throwAfter: %v", err)
+		t.Errorf("throwAfter: %v; want an error other than ErrTrap", err)
 	}
 }

@@ -25,8 +25,7 @@ func image(t testing.TB, p *Program) []byte {
 	return raw
 }
 
-// TestImageOutlivesTheEngine loads an image in another engine, as after a restart: it answers like the program that it was
-// made of, and becomes the same bytes again.
+// An image can be loaded in another engine, as after a restart. It behaves like the original program, and encodes to the same bytes.
 func TestImageOutlivesTheEngine(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -43,21 +42,21 @@ func TestImageOutlivesTheEngine(t *testing.T) {
 	}
 	for range 3 {
 		if got := call(t, again, "look", "[4999]", newHost()); got != `["entry 4999",1]` {
-			t.Error(got)
+			t.Errorf("look(4999) = %s, want entry 4999 and a call count of 1", got)
 		}
 	}
 	if got := call(t, again, "store", "[]", newHost()); got != `"v"` {
-		t.Error(got)
+		t.Errorf("store() = %s, want v", got)
 	}
 	if !slices.Equal(again.Exports(), p.Exports()) || !slices.Equal(again.Logs(), p.Logs()) || len(again.Logs()) != 1 || again.Size() != p.Size() || again.Limits() != p.Limits() {
 		t.Errorf("%q, %v, %d bytes; want %q, %v, %d", again.Exports(), again.Logs(), again.Size(), p.Exports(), p.Logs(), p.Size())
 	}
 	if !bytes.Equal(image(t, again), raw) {
-		t.Error("the image of what was loaded is another")
+		t.Error("the loaded program encodes to a different image")
 	}
 }
 
-// TestImageIsBound offers an image where it does not belong, and damaged ones.
+// LoadImage refuses an image for another bundle, engine or limits, and a damaged image.
 func TestImageIsBound(t *testing.T) {
 	t.Parallel()
 	e, raw := engineFor(t), image(t, load(t, imaged))
@@ -75,7 +74,7 @@ func TestImageIsBound(t *testing.T) {
 		},
 	} {
 		if p, err := f(); !errors.Is(err, ErrImage) || p != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("load the image with %s: %v, want ErrImage", name, err)
 		}
 	}
 	header := roundUpToRun(imagePrefix + int(binary.BigEndian.Uint32(raw[len(imageMagic):])))
@@ -87,21 +86,21 @@ func TestImageIsBound(t *testing.T) {
 		"no header": slices.Concat(raw[:len(imageMagic)], make([]byte, 4), raw[header:]), "huge header": slices.Concat(raw[:len(imageMagic)], []byte{255, 255, 255, 255}, raw[imagePrefix:]),
 	} {
 		if p, err := e.LoadImage(good, bad); !errors.Is(err, ErrImage) || p != nil {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("load a damaged image (%s): %v, want ErrImage", name, err)
 		}
 	}
-	for i := range header { // each byte before the memory counts
+	for i := range header { // no byte of the header may be ignored
 		raw[i] ^= 0x11
 		if p, err := e.LoadImage(good, raw); !errors.Is(err, ErrImage) {
-			if err != nil || !bytes.Equal(image(t, p), raw) { // another name or another line of the log
-				t.Fatalf("byte %d changed: %v", i, err)
+			if err != nil || !bytes.Equal(image(t, p), raw) { // a changed export name or log line is still a valid image
+				t.Fatalf("byte %d changed: %v; want ErrImage, or an image that round-trips", i, err)
 			}
 		}
 		raw[i] ^= 0x11
 	}
 }
 
-// FuzzImage looks for bytes that are loaded and are not the one encoding of what was loaded.
+// FuzzImage checks that every accepted image encodes back to the same bytes.
 func FuzzImage(f *testing.F) {
 	e, code := engineFor(f), []byte(echo)
 	raw := image(f, load(f, echo))
@@ -115,17 +114,18 @@ func FuzzImage(f *testing.F) {
 		p, err := e.LoadImage(Bundle{Code: code}, b)
 		if err != nil {
 			if !errors.Is(err, ErrImage) || p != nil {
-				t.Fatal(err)
+				t.Fatalf("LoadImage: %v, want ErrImage and no program", err)
 			}
 			return
 		}
 		if !bytes.Equal(image(t, p), b) {
-			t.Error("two encodings")
+			t.Error("the accepted image encodes to different bytes")
 		}
 	})
 }
 
-// Otherwise a release that mends only a part would go on with the old part, from the images of its projects.
+// The engine's identity covers the parts of the prelude. Otherwise cached images would keep running a part that a software release
+// has fixed.
 func TestImagesAreBoundToTheParts(t *testing.T) {
 	t.Parallel()
 	with := func(source string) [32]byte {

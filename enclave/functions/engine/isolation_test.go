@@ -23,8 +23,7 @@ func loadAlone(t *testing.T, code string) *Program {
 	return p
 }
 
-// TestNothingStays leaves traces wherever a script can and looks for them in the next call, which gets the same
-// instance.
+// A call changes all the state that a script can reach. The next call reuses the instance, and must see none of it.
 func TestNothingStays(t *testing.T) {
 	t.Parallel()
 	p := loadAlone(t, `
@@ -48,7 +47,7 @@ func TestNothingStays(t *testing.T) {
 	for i := range 5 {
 		secret := fmt.Sprintf("marker-of-call-%d", i)
 		if dirty := call(t, p, "mark", fmt.Sprintf("[%q]", secret), h); dirty == clean {
-			t.Fatal("the marks do not show")
+			t.Fatal("control: the changes are not visible even in their own call")
 		}
 		if got := call(t, p, "look", "[]", h); got != clean {
 			t.Fatalf("after a call: %s\nwant %s", got, clean)
@@ -57,7 +56,7 @@ func TestNothingStays(t *testing.T) {
 			t.Fatalf("%d idle instances: the test did not reuse one", n)
 		}
 	}
-	// And below JavaScript: an instance at rest is byte for byte its snapshot and holds no argument of any call.
+	// At the level of memory, an idle instance equals its snapshot byte for byte, and contains no argument of any call.
 	in := p.engine.pool.takeInstance(p)
 	view, _ := in.mem.Read(0, in.mem.Size())
 	if bytes.Contains(view, []byte("marker-of-call-")) {
@@ -79,7 +78,7 @@ func TestNothingStays(t *testing.T) {
 	p.engine.pool.put(t.Context(), p, in)
 }
 
-// TestClosedInstanceCannotBeUsed: the next instance may have its memory.
+// Using a closed instance panics, because its memory may already belong to another instance.
 func TestClosedInstanceCannotBeUsed(t *testing.T) {
 	t.Parallel()
 	p := loadAlone(t, echo)
@@ -105,7 +104,7 @@ func TestClosedInstanceCannotBeUsed(t *testing.T) {
 		_ = old.restore(p.snap)
 	}()
 	if !bytes.Equal(view, want) {
-		t.Error("it wrote into the memory of the next one")
+		t.Error("the closed instance wrote into the memory of the new one")
 	}
 }
 
@@ -138,7 +137,7 @@ func TestRandomnessIsFresh(t *testing.T) {
 		seen[call(t, p, "f", "[]", newHost())] = true
 	}
 	if len(seen) != 20 {
-		t.Errorf("%d different outcomes of 20 calls", len(seen))
+		t.Errorf("%d different outcomes of 20 calls; want 20", len(seen))
 	}
 }
 
@@ -170,7 +169,7 @@ func TestConcurrentCalls(t *testing.T) {
 	wg.Wait()
 }
 
-// TestPoolIsBounded checks that idle instances are given up, the longest unused first, and end with their program.
+// A full pool evicts the least recently used instance, and closing a program closes its idle instances.
 func TestPoolIsBounded(t *testing.T) {
 	t.Parallel()
 	e := engineFor(t)
@@ -191,7 +190,7 @@ func TestPoolIsBounded(t *testing.T) {
 	}
 	small.closeInstances(t.Context(), programs[1])
 	if small.count(programs[1]) != 0 || small.count(programs[2]) != 1 {
-		t.Error("drop is not exact")
+		t.Error("closeInstances did not close exactly the given program's instances")
 	}
 	p := programs[0]
 	call(t, p, "echo", "[1]", newHost())
@@ -200,6 +199,6 @@ func TestPoolIsBounded(t *testing.T) {
 		t.Error("Close left an instance")
 	}
 	if got := call(t, p, "echo", "[2]", newHost()); got != "2" {
-		t.Error(got)
+		t.Errorf("after Close, echo(2) = %s, want 2", got)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestKVUpdates: however a call mixes its updates, none is lost, and each function sees the value that it replaces.
+// Interleaved updates within one call lose no write, and each update function sees the value that it replaces.
 func TestKVUpdates(t *testing.T) {
 	t.Parallel()
 	h := newHost()
@@ -36,7 +36,7 @@ func TestKVUpdates(t *testing.T) {
 	}
 }
 
-// TestKVExpiry: the host gets the instant; who types something else is told.
+// Every form of the expiry option reaches the host as an absolute time, and invalid values throw.
 func TestKVExpiry(t *testing.T) {
 	t.Parallel()
 	h := newHost()
@@ -55,16 +55,15 @@ func TestKVExpiry(t *testing.T) {
 		}
 	}
 	if _, bad := h.kv["bad"]; bad || len(h.ends) != 7 {
-		t.Errorf("%v", h.ends)
+		t.Errorf("the expiry times are %v, want 7, and no stored key from a refused put", h.ends)
 	}
 	_, err := load(t, `export const f = () => kv.put("a", "v", {ttl: 1})`).Call(t.Context(), "f", []byte("[]"), firstPage{h})
 	if !errors.Is(err, errNoExpiry) || !errors.Is(err, ErrHost) {
-		t.Errorf("a host without expiry: %v", err)
+		t.Errorf("a host without expiry: %v; want errNoExpiry and ErrHost", err)
 	}
 }
 
-// TestKVRefusesUnsupportedOptionsAndKeys: an option that has no effect here, a time in another unit, and a key that would become another one in UTF-8
-// are errors.
+// kv refuses unsupported options, times in the wrong unit, and keys that the conversion to UTF-8 would change.
 func TestKVRefusesUnsupportedOptionsAndKeys(t *testing.T) {
 	t.Parallel()
 	h := newHost()
@@ -80,15 +79,15 @@ func TestKVRefusesUnsupportedOptionsAndKeys(t *testing.T) {
 		}
 	}
 	if len(h.kv) != 0 {
-		t.Errorf("%q", h.kv)
+		t.Errorf("refused calls stored %q, want nothing", h.kv)
 	}
 	const fine = `await kv.put("a", "{}", { metadata: undefined, expiration: null, expirationTtl: null }); return [await kv.get("a", { type: "json", cacheTtl: 60 }), await kv.list({ prefix: "a", cursor: null })]`
 	if got := eval(t, fine, h); got != `[{},{"keys":[{"name":"a"}],"list_complete":true}]` || len(h.ends) != 0 {
-		t.Errorf("%s, %v", got, h.ends)
+		t.Errorf("with harmless options: result %s, expiry times %v; want the key a without expiry", got, h.ends)
 	}
 }
 
-// TestKVPages: a list as others have it, page by page and as an iterator.
+// kv.list with an options object works as on other platforms: page by page, or as an async iterator.
 func TestKVPages(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// heldHost holds up every kv.put until it may go on.
+// heldHost announces each kv.put on inside, and blocks it until resume.
 type heldHost struct {
 	*testHost
 	inside, resume chan struct{}
@@ -26,7 +26,7 @@ const largeCode = `export const small = () => 1;
 	export async function large() { const a = new Uint8Array(8 << 20); await kv.put("k", "v"); return a.length }
 	export async function late() { await kv.put("k", "v"); return new Uint8Array(8 << 20).length }`
 
-// crowded is an engine in fake time with one program. It has room for so many small calls.
+// crowded loads largeCode into a new engine whose budget fits the given number of small calls.
 func crowded(t *testing.T, calls int64) *Program {
 	t.Helper()
 	c := Config{Mode: Compiler, Concurrency: 8, Large: 2, Limits: Limits{Deadline: time.Minute}, Code: KeptCode(), Budget: NewBudget(64 << 20)}
@@ -41,7 +41,7 @@ func crowded(t *testing.T, calls int64) *Program {
 	e.pool.budget.limit = 2 * calls * instanceBytes(int64(p.snap.pages*pageSize+smallCallBytes))
 	t.Cleanup(func() {
 		if e.largeSlots.Held(p.demand) != 0 {
-			t.Error("a call has ended and keeps its place")
+			t.Error("a finished call still holds a slot for large calls")
 		}
 		if err := e.Close(context.Background()); err != nil {
 			t.Error(err)
@@ -53,7 +53,7 @@ func crowded(t *testing.T, calls int64) *Program {
 	return p
 }
 
-// TestLargeCalls: calls that take much memory wait for each other, and nobody else waits for them.
+// Calls that need much memory queue behind each other, but do not block small calls.
 func TestLargeCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -63,7 +63,7 @@ func TestLargeCalls(t *testing.T) {
 		for range 2 {
 			all.Go(func() {
 				if res, err := p.Call(t.Context(), "large", []byte("[]"), host); err != nil || string(res.Value) != "8388608" {
-					t.Errorf("%s %v", res.Value, err)
+					t.Errorf("large() = %s, %v; want 8388608", res.Value, err)
 				}
 			})
 		}
@@ -79,8 +79,7 @@ func TestLargeCalls(t *testing.T) {
 	})
 }
 
-// TestCallsTakeTheBudget: no more calls run than have room in the budget or a place among the large ones. The others wait, and end
-// with their deadline.
+// A call runs only if it fits into the budget or gets a slot for large calls. Other calls wait until their deadline.
 func TestCallsTakeTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -102,7 +101,7 @@ func TestCallsTakeTheBudget(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := p.Call(ctx, "small", []byte("[]"), host); !errors.Is(err, ErrDeadline) {
-			t.Errorf("a call without room: %v", err)
+			t.Errorf("a call while the budget is full: %v, want ErrDeadline", err)
 		}
 		close(host.resume)
 		all.Wait()
@@ -128,7 +127,8 @@ func (h *storeHost) KVPut(ctx context.Context, key string, value []byte) error {
 	return h.testHost.KVPut(ctx, key, value)
 }
 
-// TestLargeCallInTransaction: a call that others wait for in kv gets much memory, though they have all that there is.
+// A call that holds the kv transaction can still grow, even if the calls that wait for it hold all slots for large calls. Otherwise
+// they would deadlock.
 func TestLargeCallInTransaction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -140,7 +140,7 @@ func TestLargeCallInTransaction(t *testing.T) {
 			all.Go(func() {
 				host := &storeHost{testHost: newHost(), turn: turn}
 				if res, err := p.Call(t.Context(), function, []byte("[]"), host); err != nil || string(res.Value) != "8388608" {
-					t.Errorf("%s: %s %v", function, res.Value, err)
+					t.Errorf("%s() = %s, %v; want 8388608", function, res.Value, err)
 				}
 				if host.begun {
 					<-turn

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestLimitsAreExact puts each limit at its ends and one step beyond.
+// TestLimitsAreExact sets each limit to its minimum and maximum, and one step beyond each.
 func TestLimitsAreExact(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -30,10 +30,10 @@ func TestLimitsAreExact(t *testing.T) {
 			var l Limits
 			c.set(&l, v)
 			if _, err := defaultedLimits(l); (err == nil) != ok || err != nil && !errors.Is(err, ErrConfig) {
-				t.Errorf("%s %d: %v", name, v, err)
+				t.Errorf("limit %s = %d: %v; want success (%t) or else ErrConfig", name, v, err, ok)
 			}
 		}
-		// What the engine has is the most that a program gets.
+		// A program's limits cannot exceed the engine's.
 		var most, more Limits
 		c.set(&most, c.hi-c.step)
 		c.set(&more, c.hi)
@@ -42,13 +42,13 @@ func TestLimitsAreExact(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := limitsWithin(most, most); err != nil || got != most {
-			t.Errorf("%s: the engine's own limits: %v", name, err)
+			t.Errorf("%s: the engine's own limits: %v; want them unchanged", name, err)
 		}
 		if _, err := limitsWithin(more, most); !errors.Is(err, ErrConfig) {
-			t.Errorf("%s: more than the engine has: %v", name, err)
+			t.Errorf("%s: more than the engine has: %v; want ErrConfig", name, err)
 		}
 		if got, err := limitsWithin(Limits{}, most); err != nil || got != most {
-			t.Errorf("%s: the defaults of a program: %+v, %v", name, got, err)
+			t.Errorf("%s: the defaults of a program: %+v, %v; want %+v", name, got, err, most)
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestConfigDefaults(t *testing.T) {
 			t.Errorf("Concurrency %d: %v", n, err)
 		}
 		if c, err := (Config{Concurrency: 3, Idle: n, Budget: NewBudget(5)}).withDefaults(); (err == nil) != ok || ok && (c.Idle != n || c.Budget.Limit() != 5) {
-			t.Errorf("Idle %d: %v", n, err)
+			t.Errorf("Idle %d: %v; want the settings accepted and kept: %t", n, err, ok)
 		}
 	}
 }

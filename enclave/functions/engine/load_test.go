@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestRandomWhileLoading: a bundle may draw random numbers while it is evaluated, and they are new for each call, with and without an
-// image. So are those of a generator that was seeded then.
+// Random values that a bundle draws at the top level differ in each call, also after loading from an image. So does the output of a
+// generator seeded with them.
 func TestRandomWhileLoading(t *testing.T) {
 	t.Parallel()
 	const calls = `; let n = 0; export const f = () => [kept, Math.random(), crypto.randomUUID(), ++n]`
@@ -40,7 +40,7 @@ func TestRandomWhileLoading(t *testing.T) {
 		slices.Sort(kept)
 		slices.Sort(drawn)
 		if n := len(slices.Compact(kept)); n != 4 {
-			t.Errorf("%s: %q", code, kept)
+			t.Errorf("%s: four calls saw %q, want four different values", code, kept)
 		}
 		if len(slices.Compact(drawn)) != 8 {
 			t.Errorf("%s: calls repeat each other: %q", code, drawn)
@@ -48,7 +48,7 @@ func TestRandomWhileLoading(t *testing.T) {
 	}
 }
 
-// TestTimersWhileLoading: a bundle can wait for timers while it is evaluated. Those that it leaves run in calls that wait as long.
+// A bundle can await timers at the top level. Timers that are still pending fire in later calls, if those wait long enough.
 func TestTimersWhileLoading(t *testing.T) {
 	t.Parallel()
 	for _, random := range []string{"", "Math.random();"} {
@@ -56,13 +56,14 @@ func TestTimersWhileLoading(t *testing.T) {
 			export const now = () => n; export const later = async () => { await new Promise((r) => setTimeout(r, 150000)); return n }`)
 		for _, tc := range [][2]string{{"now", "0"}, {"later", "2"}, {"now", "0"}} {
 			if got := call(t, p, tc[0], "[]", newHost()); got != tc[1] {
-				t.Errorf("%s%s: %s", random, tc[0], got)
+				t.Errorf("%s%s: %s; want %s ticks", random, tc[0], got, tc[1])
 			}
 		}
 	}
 }
 
-// TestEvaluatedForEachCall: such a bundle has no more rights in a call than when it was loaded, and logs once.
+// A bundle that draws random values at the top level is evaluated again in each call. Its top level still cannot make host calls,
+// and its log lines appear only once.
 func TestEvaluatedForEachCall(t *testing.T) {
 	t.Parallel()
 	p := load(t, `crypto.randomUUID(); console.log("loading"); const at = Date.now() > 0, no = await kv.get("a").catch((e) => e.message);
@@ -73,7 +74,7 @@ func TestEvaluatedForEachCall(t *testing.T) {
 			t.Errorf("%s, %v; want %s", res.Value, err, want)
 		}
 		if len(res.Logs) != 1 || res.Logs[0].Text != "called" || len(p.Logs()) != 1 {
-			t.Errorf("%v, %v", res.Logs, p.Logs())
+			t.Errorf("the call logged %v and the load %v, want only its own line in each", res.Logs, p.Logs())
 		}
 	}
 }
@@ -89,8 +90,7 @@ func known(err error) bool {
 	return ok
 }
 
-// FuzzLoad gives the engine arbitrary bundles: a typed error or a program whose functions can be called, and the engine
-// serves on.
+// An arbitrary bundle gives either a typed error or a callable program, and the engine keeps working.
 func FuzzLoad(f *testing.F) {
 	for _, s := range []string{echo, fib, "cclexports = {f: x => x}", "export default class { f() {} }", "await 1; export const f = async function* () {}",
 		"`${`", "export function f() { return /(?<a>x)\\1/.exec('xx') }", "\x00", "#!/bin/sh", "<!-- -->"} {
@@ -115,12 +115,13 @@ func FuzzLoad(f *testing.F) {
 			p.Close(t.Context())
 		}
 		if got := call(t, good, "echo", `["ok"]`, newHost()); got != `"ok"` {
-			t.Error(got)
+			t.Errorf("after the fuzzed bundle, echo returned %s, want ok", got)
 		}
 	})
 }
 
-// TestLenientBundles go on as they did when they were deployed: callers read no more of them than before, and what had no effect has none.
+// Lenient bundles keep the behaviour that they were deployed with: results reveal no more than before, and ignored options stay
+// ignored.
 func TestLenientBundles(t *testing.T) {
 	t.Parallel()
 	for body, want := range map[string]string{
@@ -152,10 +153,10 @@ func TestLenientBundles(t *testing.T) {
 			}
 		}
 		if _, err := engineFor(t).Load(t.Context(), Bundle{Code: code}); err == nil {
-			t.Error("other bundles pass over a locale that is not there")
+			t.Error("a strict bundle accepted an unsupported locale")
 		}
 		if _, err := engineFor(t).LoadImage(Bundle{Code: code}, image(t, p)); err == nil {
-			t.Error("the image is one of another bundle too")
+			t.Error("the image of a lenient bundle was accepted for a strict one")
 		}
 	}
 }

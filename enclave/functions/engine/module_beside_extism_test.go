@@ -48,7 +48,8 @@ func casesOf(inputs map[string][]string) (cases []extismCase) {
 	return cases
 }
 
-// kitCases are those that all kits have, and one for each further function. Kits move eight bytes at a time, and then single ones.
+// kitCases returns the cases that all plug-in kits share, and one for each further function. The inputs have lengths around 8,
+// because kits copy eight bytes at a time and then single bytes.
 func kitCases(further ...string) []extismCase {
 	texts := []string{"", "a", "7 bytes", "8 bytes.", "9 bytes..", "grüße, 世界 🙂"}
 	inputs := map[string][]string{
@@ -171,7 +172,7 @@ func answersOfExtism(t *testing.T, dir string, wasm []byte, cases []extismCase) 
 	return answers
 }
 
-// ourAnswer has the form of host.cjs.
+// ourAnswer runs a case in our engine, and formats the result as host.cjs does.
 func ourAnswer(t *testing.T, p *Program, c extismCase) (answer string) {
 	args, _ := json.Marshal([]string{c.Input})
 	for range c.Calls {

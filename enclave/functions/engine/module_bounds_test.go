@@ -18,7 +18,7 @@ import (
 	"github.com/tetratelabs/wazero"
 )
 
-// An error number must not tell a call how far an earlier one has grown.
+// A WASI error number must not reveal how far an earlier call has grown the memory.
 func TestHostFunctionsDoNotShowGrownMemory(t *testing.T) {
 	t.Parallel()
 	const errFault = "\x41\x15"
@@ -31,14 +31,14 @@ func TestHostFunctionsDoNotShowGrownMemory(t *testing.T) {
 	}
 }
 
-// The interpreter writes every local at each entry, so a short function with many of them is no cheap one.
+// The interpreter initializes every local on entry, so a short function with many locals must cost fuel for them.
 func TestLocalsOfShortFunctionsAreCharged(t *testing.T) {
 	t.Parallel()
 	const calls, locals = 1000, 9000
 	m := w.Module{Functions: []w.Function{{Name: "f", Code: strings.Repeat("\x10\x01", calls)}, {Locals: locals}}}
 	res, err := load(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil || res.Usage.Fuel <= fuelSlice {
-		t.Errorf("%d calls cost %d: %v", calls, res.Usage.Fuel, err)
+		t.Errorf("%d calls cost %d: %v; want more than one slice of fuel", calls, res.Usage.Fuel, err)
 	}
 }
 
@@ -58,7 +58,7 @@ func TestOutputIsReadAtTheEnd(t *testing.T) {
 			extismImport("free", w.I64, ""), extismImport("store_u8", w.I64+w.I32, ""))
 		m.Globals = []string{w.I64 + "\x01\x42\x00\x0b"}
 		if got := call(t, load(t, string(m.Bytes())), "f", "[]", newHost()); got != "7" {
-			t.Errorf("%s: %s", name, got)
+			t.Errorf("%s: the output is %s, want 7", name, got)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestNamesOfAnInterpreterAreBounded(t *testing.T) {
 	m := exportsF(size+"\x10\x00"+size+"\x10\x01", extismImport("alloc", w.I64, w.I64), extismImport("output_set", w.I64+w.I64, ""))
 	m.Functions = []w.Function{{Name: exportLoad, Code: m.Functions[0].Code}, {Name: exportCall}}
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: m.Bytes()}); err == nil || !strings.Contains(err.Error(), "the list of names has") {
-		t.Error(err)
+		t.Errorf("load a module with 2 MiB of names: %v, want a refusal of the list's size", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestFailedReservationEndsTheLoad(t *testing.T) {
 	}
 }
 
-// The test holds the compiler, so it does not run beside others.
+// Only new modules of tenants wait for the compiler. The test holds the compiler's lock, so it is not parallel.
 func TestModulesWaitForTheCompiler(t *testing.T) {
 	e, known := engineFor(t), Bundle{Code: exportsF("\x01\x01\x01\x01").Bytes()}
 	program := must(e.Load(t.Context(), known))
@@ -108,11 +108,11 @@ func TestModulesWaitForTheCompiler(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if _, err := e.Compile(ctx, Bundle{Code: exportsF("\x01\x01\x01\x01\x01").Bytes()}); !errors.Is(err, ErrDeadline) {
-		t.Errorf("a new module: %v", err)
+		t.Errorf("a new module: %v; want ErrDeadline", err)
 	}
 }
 
-// repeated has so many functions that each repeat a piece of code. Function 0 takes and returns 16 values.
+// repeated builds a module whose functions each repeat a piece of code. Function 0 takes and returns 16 values.
 func repeated(functions int, before, piece string, times int, after string) w.Module {
 	wide := strings.Repeat(w.I32, 16)
 	m := exportsF("")
@@ -121,7 +121,7 @@ func repeated(functions int, before, piece string, times int, after string) w.Mo
 	return m
 }
 
-// bulkyShapes compile to the most for each byte.
+// bulkyShapes returns the modules with the most compiled code for each byte of input.
 func bulkyShapes(functions int) map[string]w.Module {
 	fill, drop := strings.Repeat("\x20\x00", 16), strings.Repeat("\x1a", 16)
 	return map[string]w.Module{
@@ -139,7 +139,7 @@ func bulkyShapes(functions int) map[string]w.Module {
 	}
 }
 
-// Large frames grow a native stack to megabytes, before a call counts as deep.
+// Large frames grow a native stack to megabytes before a call counts as deep. An idle instance must not keep such a stack.
 func TestIdleModulesKeepNoStacks(t *testing.T) {
 	testtier.Long(t) // alone, because it measures the heap
 	const calls, wide = 30, 16
@@ -173,7 +173,7 @@ func TestIdleModulesKeepNoStacks(t *testing.T) {
 	}
 }
 
-// wazero's cache shows how much machine code there is.
+// A compiled module takes at most 1.5 times its estimated size. The files in wazero's cache give the size of the machine code.
 func TestSizeOfModulesIsNotTooLow(t *testing.T) {
 	testtier.Long(t) // alone, because it measures the heap
 	for name, shape := range bulkyShapes(10) {
@@ -206,7 +206,7 @@ func TestBulkyModulesAreRefused(t *testing.T) {
 	t.Parallel()
 	m := repeated(100, "\x20\x00\xad", "\xba\xb1", 25_000, "\xa7\x24\x00")
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: gzipped(m.Bytes())}); !errors.Is(err, ErrTooLarge) {
-		t.Error(err)
+		t.Errorf("load a bulky module: %v, want ErrTooLarge", err)
 	}
 }
 
@@ -217,7 +217,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// nanosecondHost has a clock that moves 7 ns at each look.
+// nanosecondHost has a clock that advances by 7 ns at each reading.
 type nanosecondHost struct {
 	*testHost
 	looks *int64

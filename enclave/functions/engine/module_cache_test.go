@@ -25,7 +25,7 @@ func TestCompiledModulesAreShared(t *testing.T) {
 		t.Error("the module was compiled twice")
 	}
 	if _, err := a.Image(); !errors.Is(err, ErrImage) {
-		t.Errorf("the image of a module: %v", err)
+		t.Errorf("the image of a module: %v; want ErrImage", err)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
 		}},
 		"the start fails": {traps.Bytes(), func(b Bundle) {
 			if _, err := e.Load(ctx, b); !isScriptError(err) {
-				t.Error(err)
+				t.Errorf("load a module whose initializer traps: %v, want a ScriptError", err)
 			}
 		}},
 		"the caller has no room": {good, func(b Bundle) {
@@ -67,14 +67,14 @@ func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
 				return nil
 			}
 			if _, err := e.Load(ctx, b); err != full {
-				t.Error(err)
+				t.Errorf("Load: %v, want the error of Reserve", err)
 			}
 		}},
 	} {
 		for range 2 { // the second use finds the module
 			tc.use(Bundle{Code: tc.code})
 			if !isCached(e, tc.code) || len(e.pool.items) != 1 || budget.Used() < moduleOverhead {
-				t.Errorf("%s: %d idle items count %d bytes", name, len(e.pool.items), budget.Used())
+				t.Errorf("%s: %d idle items count %d bytes; want one cached module that the budget counts", name, len(e.pool.items), budget.Used())
 			}
 		}
 		if e.Trim(ctx); isCached(e, tc.code) || budget.Used() != 0 {

@@ -8,7 +8,7 @@ import (
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 )
 
-// The kits leave these blocks to the host.
+// Extism's plug-in kits rely on the host to free the blocks that they pass to these imports.
 func TestHostFreesTheBlocksThatExtismFrees(t *testing.T) {
 	// The block is global 1. Function 0 is alloc, 1 is free, and 2 is the import in question.
 	const newBlock, block, name = "\x42\x80\x20\x10\x00\x24\x01", "\x23\x01", "\x42\x01\x10\x00" // of 4096 bytes, and of 1
@@ -39,14 +39,14 @@ func TestHostFreesTheBlocksThatExtismFrees(t *testing.T) {
 	}
 }
 
-// The kit for Go frees its request after the host has done so, and after the host has made the block of the answer.
+// The Go kit frees its request a second time, after the host has allocated the response. That must not free the response.
 func TestSecondFreeHitsNoOtherBlock(t *testing.T) {
 	var b blocks
 	first := b.add([]byte("first"))
 	b.free(first)
 	second := b.add([]byte("second"))
 	if b.free(first); string(b.bytesFrom(second)) != "second" || b.size != len("second")+blockCost {
-		t.Errorf("%q is left, and %d bytes are counted", b.bytesFrom(second), b.size)
+		t.Errorf("%q is left, and %d bytes are counted; want exactly the second block", b.bytesFrom(second), b.size)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestNamesOfExports(t *testing.T) {
 	library := load(t, string(w.Module{Functions: []w.Function{{Name: "_initialize"}, {Name: "_start"}, {Name: "count-vowels"}, {Name: "a b"},
 		{Name: "x-y", Code: "\x00"}, {Name: "x_y"}}}.Bytes()))
 	if !slices.Equal(library.Exports(), []string{"count_vowels", "x_y"}) || len(library.logs) != 1 || !strings.Contains(library.logs[0].Text, `"a b" cannot be called`) {
-		t.Errorf("a library has %v, and logs %v", library.Exports(), library.logs)
+		t.Errorf("a library has %v, and logs %v; want count_vowels and x_y, and one warning about the invalid name", library.Exports(), library.logs)
 	}
 	call(t, library, "count_vowels", "[]", newHost())
 	call(t, library, "x_y", "[]", newHost()) // x-y would trap
@@ -95,6 +95,6 @@ func TestCommands(t *testing.T) {
 		call(t, p, "_start", "[]", newHost())
 	}
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err == nil || !strings.Contains(err.Error(), "-buildmode=c-shared") {
-		t.Errorf("an export of a command: %v", err)
+		t.Errorf("an export of a command: %v; want the advice to build with -buildmode=c-shared", err)
 	}
 }

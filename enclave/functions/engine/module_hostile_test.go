@@ -106,11 +106,11 @@ func TestModulesInTheInterpreter(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := call(t, p, "state", "[]", newHost()); got != `[1,"","set"]` {
-		t.Error(got)
+		t.Errorf("state() = %s, want the state of a first call", got)
 	}
 }
 
-// Each module returns what an earlier call has left, and then leaves something.
+// Each module reads one kind of state and then changes it. A later call fails if the change has survived the reset.
 func TestModulesAreReset(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
@@ -133,7 +133,7 @@ func TestModulesAreReset(t *testing.T) {
 			}
 		}
 		if idle := p.engine.pool.count(p); idle > tc.idle {
-			t.Errorf("%s: %d idle instances", name, idle)
+			t.Errorf("%s: %d idle instances; want at most %d", name, idle, tc.idle)
 		}
 	}
 }

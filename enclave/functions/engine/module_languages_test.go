@@ -15,7 +15,7 @@ import (
 
 const vowelsInput, vowelsOutput = "confidential functions", `{"count":8}`
 
-// vowelsIn build one function in each language.
+// vowelsIn builds the same function in each language.
 var vowelsIn = map[string]func(t testing.TB) []byte{
 	"JavaScript": func(testing.TB) []byte {
 		return []byte(`export const vowels = (text) => ({count: [...text].filter((c) => 'aeiou'.includes(c)).length})`)
@@ -55,10 +55,10 @@ func TestLanguages(t *testing.T) {
 			code := build(t)
 			p := loadIn(t, language, string(code))
 			if got := call(t, p, "vowels", `["`+vowelsInput+`"]`, newHost()); got != vowelsOutput {
-				t.Errorf("here: %s", got)
+				t.Errorf("vowels returned %s, want %s", got, vowelsOutput)
 			}
 			if language == "Rust" && call(t, p, "compute", "[]", newHost()) != "97" {
-				t.Error("compute is wrong")
+				t.Error("compute did not return 97")
 			}
 		})
 	}

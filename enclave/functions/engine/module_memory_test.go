@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// heapHost notes the largest live heap at which a module has asked for its project's key.
+// heapHost measures the live heap whenever a module asks for its project key, and records the maximum.
 type heapHost struct {
 	*webHost
 	mu   *sync.Mutex
@@ -41,7 +41,7 @@ const measureHeap = "\x10\x00\x1a" // project_key()
 
 func waitFor(ms int) string { return "\x42" + w.U(ms) + "\x10\x01\x1a" } // fetch_wait(ms); the last byte of ms is below 64
 
-// deepModule recurses with frames that keep so many locals, and so many results of calls. At the bottom it runs some code.
+// deepModule recurses with frames that hold the given numbers of locals and call results. The deepest frame runs the code bottom.
 func deepModule(depth, locals, calls int, bottom string) []byte {
 	const wide, self = 16, "\x10\x04"
 	recurse := strings.Repeat("\x10\x03", calls) +
@@ -89,7 +89,7 @@ func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
 		return exportsF("\x42"+w.U(30<<20)+"\x10\x02\x1a"+measureHeap+then, sleeperImports...).Bytes()
 	}
 	if got := heapOfCalls(t, e, Bundle{Code: blocks("")}, calls); got > allowed {
-		t.Fatalf("the control, which does not wait: %d MiB", got>>20)
+		t.Fatalf("the control, which does not wait: %d MiB; want at most %d", got>>20, allowed>>20)
 	}
 	for name, code := range map[string][]byte{"30 MiB of blocks": blocks(waitFor(1000)), "a deep stack": deepModule(2000, 0, 55, measureHeap+waitFor(1000)),
 		"too deep a stack": deepModule(5000, 0, 55, measureHeap+waitFor(2000))} {
@@ -110,11 +110,11 @@ func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
 	defer e.Close(t.Context())
 	b := Bundle{Code: deepModule(1950, 9990, 100, measureHeap), Limits: Limits{Memory: 4 << 20}}
 	if got := heapOfCalls(t, e, b, 1); !e.Translated() && got > memory {
-		t.Fatalf("the control, without the translation: %d MiB", got>>20)
+		t.Fatalf("the control, without the translation: %d MiB; want at most 64", got>>20)
 	}
 	e.maxDepth = maxFrames // as New sets it with the tag aot
 	if got := heapOfCalls(t, e, Bundle{Code: deepModule(1900, 400, 10, measureHeap)}, 1); got < 6<<20 {
-		t.Errorf("a stack within the limit: %d MiB", got>>20)
+		t.Errorf("a stack within the limit: %d MiB; want at least 6", got>>20)
 	}
 	if got := heapOfCalls(t, e, b, 1); got > memory {
 		t.Errorf("one call with a limit of 4 MiB keeps %d MiB of stack, and the host's largest limit is %d", got>>20, memory>>20)
@@ -142,7 +142,7 @@ func TestCopiesOfLocalsAreCounted(t *testing.T) {
 	}
 	call(t, p, "few", "[]", newHost())
 	if _, err := p.Call(t.Context(), "many", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
-		t.Errorf("few frames that take many megabytes: %v", err)
+		t.Errorf("few frames that take many megabytes: %v; want ErrStack", err)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestCallsDoNotSeeHowFarEarlierOnesGrew(t *testing.T) {
 	}
 	before := reachable()
 	if before == 0 || reachable() != before {
-		t.Fatalf("the control: %d pages", before)
+		t.Fatalf("the control: %d pages; want a stable number above 0", before)
 	}
 	call(t, p, "grow", `["secret7"]`, newHost())
 	if after := reachable(); after != before {

@@ -80,7 +80,7 @@ func TestGoModule(t *testing.T) {
 		}
 	}
 	if got := h.ends["b"].Unix(); got != 1_900_000_000 {
-		t.Errorf("the entry expires at %d", got)
+		t.Errorf("the entry expires at %d; want 1900000000", got)
 	}
 	if p.engine.pool.count(p) == 0 {
 		t.Error("no instance was used again")
@@ -90,7 +90,7 @@ func TestGoModule(t *testing.T) {
 		t.Errorf("random numbers repeat: %v, %v", first, second)
 	}
 	if res, _ := p.Call(t.Context(), "sleep", []byte(`[]`), h); !slices.Equal(res.Logs, []LogLine{{Level: "log", Text: "one line"}, {Level: "log", Text: "rest"}}) {
-		t.Errorf("log: %v", res.Logs)
+		t.Errorf("sleep logged %v, want its output as two lines", res.Logs)
 	}
 	for function, want := range map[string]string{"flood": "used up its host calls", "post": "fetch failed: not on the list", "hog": "raise limits.memory", "crash": "RuntimeError"} {
 		res, err := p.Call(t.Context(), function, []byte(`["refuse"]`), h)
@@ -98,11 +98,11 @@ func TestGoModule(t *testing.T) {
 			t.Errorf("%s: %v, want %q", function, err, want)
 		}
 		if function == "crash" && !slices.Contains(res.Logs, LogLine{Level: "error", Text: "panic: gave up"}) {
-			t.Errorf("the log of a panic: %v", res.Logs)
+			t.Errorf("the log of a panic: %v; want the panic's message", res.Logs)
 		}
 	}
 	h.fail = errors.New("the disk is on fire")
 	if _, err := p.Call(t.Context(), "store", []byte(`[]`), h); !errors.Is(err, ErrHost) || strings.Contains(err.Error(), "fire") {
-		t.Errorf("a failure of the host: %v", err)
+		t.Errorf("a failure of the host: %v; want ErrHost without the host's message", err)
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// In testdata/node are files of cases (*.js), what Node answers (*.txt, written by generate.js) and, in differences.txt, what
-// this engine answers otherwise, with the reason above each group.
+// testdata/node has the cases (*.js) and Node's results (*.txt, written by generate.js). differences.txt lists the results in which
+// this engine differs, with the reason above each group.
 const nodeData = "testdata/node"
 
 // caseFiles returns the files of cases without their extension.
@@ -73,7 +73,7 @@ func TestEngineAgainstNode(t *testing.T) {
 	}
 	for line, seen := range known {
 		if !seen {
-			t.Errorf("listed as a difference, and none: %s", line)
+			t.Errorf("differences.txt lists a difference that no longer occurs: %s", line)
 		}
 	}
 	t.Logf("%d results compared", total)
@@ -98,7 +98,7 @@ func runCases(t *testing.T, name string) (lines []string, results int) {
 
 var nodeVersion = regexp.MustCompile(`^v([2-9]\d|\d{3,})\.`)
 
-// TestRecordedResultsMatchNode runs the generator again where there is Node.
+// TestRecordedResultsMatchNode reruns the generator, if Node is installed.
 func TestRecordedResultsMatchNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestPartsIn: a bundle gets the parts whose names it has as whole words.
+// A bundle gets those parts of the prelude whose names occur in its code as whole words.
 func TestPartsIn(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[string][]string{

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestErrorsReportLineAndColumn: an error names the line and the column, marked with § in the code, whatever went wrong there.
+// Every kind of error reports its line and column. The expected position is marked with § in the code.
 func TestErrorsReportLineAndColumn(t *testing.T) {
 	t.Parallel()
 	for name, code := range map[string]string{
@@ -40,14 +40,14 @@ func TestErrorsReportLineAndColumn(t *testing.T) {
 			}
 			e, ok := errors.AsType[*ScriptError](err)
 			if !ok {
-				t.Fatal(err)
+				t.Fatalf("run the faulty code: %v, want a ScriptError", err)
 			}
 			l, c, ok := Place(e.Stack)
 			if !ok || l != line || c != column {
 				t.Errorf("%v\nplace %d:%d, want %d:%d\n%s", err, l, c, line, column, e.Stack)
 			}
 			if strings.Contains(e.Stack, "prelude") {
-				t.Errorf("the stack shows what is not the bundle's:\n%s", e.Stack)
+				t.Errorf("the stack shows frames of the prelude:\n%s", e.Stack)
 			}
 		})
 	}
@@ -57,21 +57,21 @@ func TestStackWithoutBundleFramesHasNoPosition(t *testing.T) {
 	t.Parallel()
 	for _, stack := range []string{"", "at f", "at f (index.js:1:2)", "bundle:", "bundle:1", "bundle:1:x", "bundle:99999999:1", "mybundle:1:2"} {
 		if line, column, ok := Place(stack); ok || line != 0 || column != 0 {
-			t.Errorf("%q: %d:%d", stack, line, column)
+			t.Errorf("Place(%q) = %d:%d, want no position", stack, line, column)
 		}
 	}
-	// A thrown SyntaxError without frames is not looked for in the code.
+	// The engine does not search the code for the position of a SyntaxError that the script throws without a stack.
 	_, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`const e = new SyntaxError("mine"); e.stack = ""; throw e; export const x = 1`)})
 	if e, ok := errors.AsType[*ScriptError](err); !ok || e.Stack != "" || e.Message != "mine" {
-		t.Errorf("%+v", err)
+		t.Errorf("Load: %+v, want the thrown error with an empty stack", err)
 	}
 }
 
-// TestLogsOfAFailedLoad: what a bundle said before it failed helps its owner.
+// The error of a failed load includes what the bundle logged before it failed.
 func TestLogsOfAFailedLoad(t *testing.T) {
 	t.Parallel()
 	_, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`console.log("before"); throw new Error("no"); export const x = 1`)})
 	if e, ok := errors.AsType[*ScriptError](err); !ok || len(e.Logs()) != 1 || e.Logs()[0].Text != "before" {
-		t.Errorf("%+v", err)
+		t.Errorf("Load: %+v, want a ScriptError with the one logged line", err)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// TestPrimitiveChecksItsArguments hands the host primitive, which no script can reach, to a script that does not keep to the
-// prelude's ways. Refusals are the numbers in hostcalls.go.
+// Scripts cannot reach the host primitive, but it must validate its arguments anyway. This test calls it directly, bypassing the
+// prelude. Each case is an operation number with arguments, and negative results are the refusal codes of hostcalls.go.
 func TestPrimitiveChecksItsArguments(t *testing.T) {
 	t.Parallel()
 	const cases = `(host) => {
@@ -56,15 +56,14 @@ func TestPrimitiveChecksItsArguments(t *testing.T) {
 			t.Errorf("case %d: %s, want %s", i, g, want[i])
 		}
 	}
-	// While a bundle loads there is no host: only the log, random numbers, timers, texts and what computes work.
+	// While a bundle loads there is no host. Only logging, random numbers, timers, text codecs and pure computation work.
 	off := withPrimitive(t, nil, `(host) => JSON.stringify([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12].map((op) => { const v = host(op, 2, "x"); return v?.length ?? v }).concat(host(13, "x").length, host(14, new Uint8Array(1), 0).length))`)
 	if s := string(off); s != "[null,2,0,null,-1,-1,-1,-1,-1,-5,-5,-5,-5,1,1]" {
-		t.Errorf("refused while loading: %s", s)
+		t.Errorf("the operations returned %s while loading, want -1 exactly for operations 4 to 8", s)
 	}
 }
 
-// TestFramesHideThePrimitive: the frames of a stack give scripts their own functions and no others, also where the primitive itself
-// throws.
+// Stack frames expose neither the prelude's functions nor the host primitive to a script, even when the primitive itself throws.
 func TestFramesHideThePrimitive(t *testing.T) {
 	t.Parallel()
 	got := eval(t, `const seen = new Set(), gone = new Uint8Array(4);

@@ -109,7 +109,7 @@ async def callback(): asyncio.get_running_loop().call_soon(lambda text: int(text
 			log += line.Text
 		}
 		if err != nil || !strings.Contains(log, "main.py") || strings.Contains(log, "hunter2") {
-			t.Errorf("%s logs %q, %v", function, log, err)
+			t.Errorf("%s logs %q, %v; want the file name without source text", function, log, err)
 		}
 	}
 }

@@ -21,7 +21,7 @@ import (
 // cpythonFiles are the parts of CPython's folder Lib that its six tests need.
 var cpythonFiles = regexp.MustCompile(`^test/(__init__\.py|(support|test_json|decimaltestdata)/.*|(test_(re|decimal|datetime|statistics|csv)|re_tests|datetimetester|pickletester|picklecommon)\.py)$`)
 
-// TestCPythonsOwnTests takes them from the patched source that deploy/python/build has left.
+// TestCPythonsOwnTests runs six of CPython's test suites, from the patched source tree that deploy/python/build leaves behind.
 func TestCPythonsOwnTests(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()

@@ -40,10 +40,10 @@ func tryPython(t testing.TB, limits Limits, files map[string][]byte) (*Program, 
 	return p, err
 }
 
-// usualLimits are those of a project that asks for none, except for the time.
+// usualLimits are a project's default limits, except for the time limit.
 var usualLimits = Limits{Memory: 64 << 20, Snapshot: 24 << 20}
 
-// loadPythonCode loads main.py. More has names and contents of other files.
+// loadPythonCode loads main.py. The further arguments alternate between the names and contents of other files.
 func loadPythonCode(t testing.TB, main string, more ...string) *Program {
 	t.Helper()
 	files := map[string][]byte{"main.py": []byte(main)}
@@ -100,7 +100,7 @@ def count():
 def files(): return [double(2), greeting.TEXT, open("assets/a.bin", "rb").read().hex()]
 `, "helper.py", "def double(n): return 2 * n", "packages/greeting/__init__.py", "TEXT = 'hi'", "assets/a.bin", "\x00\xff")
 	if got := p.Exports(); !slices.Equal(got, []string{"count", "echo", "files"}) {
-		t.Errorf("callable: %v", got)
+		t.Errorf("callable: %v; want count, echo and files", got)
 	}
 	const values = `[1,2.5,12345678901234567890123,"é😀","\ud800",null,true,{"a":[]}]`
 	for _, c := range [][3]string{{"echo", values, values}, {"count", "[]", "1"}, {"count", "[]", "1"}, {"files", "[]", `[4,"hi","00ff"]`}} {
@@ -109,7 +109,7 @@ def files(): return [double(2), greeting.TEXT, open("assets/a.bin", "rb").read()
 		}
 	}
 	if got := loadPythonCode(t, "from os import getcwd\n__all__ = ['getcwd']\ndef other(): pass").Exports(); !slices.Equal(got, []string{"getcwd"}) {
-		t.Errorf("callable with __all__: %v", got)
+		t.Errorf("callable with __all__: %v; want getcwd", got)
 	}
 }
 
@@ -195,10 +195,10 @@ func TestPythonWithoutCompiler(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := p.Call(t.Context(), "deep", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
-		t.Errorf("recursion: %v", err)
+		t.Errorf("recursion: %v; want ErrStack", err)
 	}
 	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
-		t.Errorf("got %s", got)
+		t.Errorf("add(1, 2) = %s, want 3", got)
 	}
 }
 
@@ -208,12 +208,12 @@ func TestPythonLogs(t *testing.T) {
 	p := loadPythonCode(t, "import logging\ndef f():\n print('a', 1)\n logging.debug('no')\n logging.info('b %d', 2)\n logging.getLogger('x').error('c')\n print('end', end='')")
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if want := []LogLine{{Level: "log", Text: "a 1"}, {Level: "info", Text: "b 2"}, {Level: "error", Text: "c"}, {Level: "log", Text: "end"}}; err != nil || !slices.Equal(res.Logs, want) {
-		t.Errorf("logs: %v, %v", res.Logs, err)
+		t.Errorf("logs: %v, %v; want %v", res.Logs, err, want)
 	}
 	p = loadPythonCode(t, "import logging\nlogging.basicConfig(level=logging.DEBUG, format='> %(message)s')\ndef f(): logging.debug('a')")
 	res, err = p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if want := []LogLine{{Level: "debug", Text: "> a"}}; err != nil || !slices.Equal(res.Logs, want) {
-		t.Errorf("after basicConfig: %v, %v", res.Logs, err)
+		t.Errorf("after basicConfig: %v, %v; want %v", res.Logs, err, want)
 	}
 }
 
@@ -231,7 +231,7 @@ Traceback (most recent call last):
   File "main.py", line 7, in f
 `
 	if e, ok := errors.AsType[*ScriptError](err); !ok || e.Name != "ValueError" || e.Message != "no" || e.Stack != want {
-		t.Errorf("got %#v", err)
+		t.Errorf("got %#v; want a ValueError with the traceback\n%s", err, want)
 	}
 	for main, want := range map[string]string{
 		"x = 1\ndef f(:":                        `File "main.py", line 2`,
@@ -260,7 +260,7 @@ def caught():
 	for _, function := range p.Exports() {
 		_, err := p.Call(t.Context(), function, []byte("[]"), newHost())
 		if e, ok := errors.AsType[*ScriptError](err); !ok || strings.Contains(e.Message+e.Stack, "hunter2") {
-			t.Errorf("%s: %#v", function, err)
+			t.Errorf("%s: %#v; want a ScriptError without the secret", function, err)
 		}
 	}
 }
@@ -283,12 +283,12 @@ func TestPythonRandomDiffersInEveryCall(t *testing.T) {
 	}
 	p := loadPythonCode(t, "import random\nrandom.seed(42)\ndef f(): return random.random()")
 	if got := call(t, p, "f", "[]", newHost()); got != "0.6394267984578837" {
-		t.Errorf("after a seed: %s", got)
+		t.Errorf("after a seed: %s; want 0.6394267984578837", got)
 	}
 	// An import of random alone must not cost a new import in every call.
 	p = loadPythonCode(t, "import random\nprint('loading')\ndef f(): pass")
 	if res, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err != nil || len(res.Logs) > 0 {
-		t.Errorf("the call logs %v, %v", res.Logs, err)
+		t.Errorf("the call logs %v, %v; want nothing", res.Logs, err)
 	}
 }
 
@@ -347,7 +347,7 @@ def arithmetic(): pow(7, 1 << 100_000, (1 << 100_000) + 1)
 				t.Errorf("%s: %v, want %v", function, err, want)
 			}
 			if want != ErrDeadline && call(t, p, "fine", "[]", newHost()) != "0" {
-				t.Errorf("%s has left something", function)
+				t.Errorf("the state of %s survived into the next call", function)
 			}
 		}
 	}
@@ -358,19 +358,19 @@ func TestPythonRunsOnlyThePinnedInterpreter(t *testing.T) {
 	b := python.Bundle{Interpreter: python.HashOf([]byte("pinned")), Entry: "main.py", Files: map[string][]byte{"main.py": []byte("def f(): pass")}}
 	for _, read := range []func() ([]byte, error){nil, func() ([]byte, error) { return []byte("the host's"), nil }} {
 		if _, err := engineFor(t).Load(t.Context(), Bundle{Code: b.Encode(), Interpreter: read}); !errors.Is(err, python.ErrMissing) {
-			t.Errorf("got %v", err)
+			t.Errorf("load without the pinned interpreter: %v, want ErrMissing", err)
 		}
 		if _, err := engineFor(t).Compile(t.Context(), Bundle{Code: b.Encode(), Interpreter: read}); !errors.Is(err, python.ErrMissing) {
-			t.Errorf("compiling ahead: %v", err)
+			t.Errorf("compiling ahead: %v; want ErrMissing", err)
 		}
 	}
 	// A host without Python reads the bundle as JavaScript.
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: bytes.Join([][]byte{nil, b.Encode()}, []byte(" "))}); err == nil || !strings.Contains(err.Error(), "too old for Python") {
-		t.Errorf("as JavaScript: %v", err)
+		t.Errorf("as JavaScript: %v; want an error that the host is too old for Python", err)
 	}
 }
 
-// A slow store holds up the first use of an interpreter. Other callers still end at their own time.
+// While a slow store delays the first load of an interpreter, other callers still return when their own context ends.
 func TestWaitForAnInterpreterEndsWithTheContext(t *testing.T) {
 	e, code := engineFor(t), (&python.Bundle{Entry: "main.py", Files: map[string][]byte{"main.py": nil}}).Encode()
 	var second error
@@ -381,7 +381,7 @@ func TestWaitForAnInterpreterEndsWithTheContext(t *testing.T) {
 		return nil, python.ErrMissing
 	}
 	if _, err := e.Compile(t.Context(), Bundle{Code: code, Interpreter: slowStore}); !errors.Is(err, python.ErrMissing) || !errors.Is(second, ErrDeadline) {
-		t.Errorf("the first caller: %v; the second: %v", err, second)
+		t.Errorf("the first caller: %v; the second: %v; want ErrMissing and ErrDeadline", err, second)
 	}
 }
 
@@ -417,7 +417,7 @@ func TestFoldersOfPythonAreCounted(t *testing.T) {
 		before := int(heap())
 		p, err := e.Load(t.Context(), Bundle{Code: code, Interpreter: func() ([]byte, error) { return archive, nil }})
 		if refused := strings.Count(between, "/") > 100; refused != errors.Is(err, ErrTooLarge) || !refused && err != nil {
-			t.Fatalf("%.10s: %v", between, err)
+			t.Fatalf("load paths with %.10s: %v, want ErrTooLarge: %t", between, err, refused)
 		} else if refused {
 			continue
 		}

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestUnhandledRejectionsAreLogged: the caller is told of what failed when nobody waited for it, and of nothing else.
+// The call's log reports unhandled promise rejections, and no handled ones.
 func TestUnhandledRejectionsAreLogged(t *testing.T) {
 	t.Parallel()
 	const rejected = "unhandled promise rejection: "
@@ -35,7 +35,7 @@ func TestUnhandledRejectionsAreLogged(t *testing.T) {
 			res, err := load(t, "export async function f() {\n"+tc.body+"\n}").Call(t.Context(), "f", []byte("[]"), newHost())
 			if name == "in a callback" { // it ran before the function was done
 				if e, ok := errors.AsType[*ScriptError](err); !ok || e.Message != "job" {
-					t.Errorf("%v", err)
+					t.Errorf("the call returned %v, want the callback's exception", err)
 				}
 				return
 			}
@@ -50,25 +50,25 @@ func TestUnhandledRejectionsAreLogged(t *testing.T) {
 	}
 }
 
-// TestManyRejections: the first are told, the others counted, and a full log keeps none of it out.
+// The first rejections are logged and the rest are counted, even if the log is already full.
 func TestManyRejections(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function f(n, fail) { for (let i = 0; i < 300; i++) console.log(i); for (let i = 0; i < n; i++) Promise.reject(i); if (fail) throw new Error("f") }`)
 	for _, args := range []string{"[1000]", "[1000, true]"} {
 		res, err := p.Call(t.Context(), "f", []byte(args), newHost())
 		if (err != nil) != (args != "[1000]") || len(res.Logs) != 256+1+maxReported+1 {
-			t.Fatalf("%s: %d lines, %v", args, len(res.Logs), err)
+			t.Fatalf("%s: %d lines, %v; want %d lines, and an error only if the script throws", args, len(res.Logs), err, 256+1+maxReported+1)
 		}
 		if l := res.Logs[256].Text; l != "44 more lines were dropped" {
-			t.Errorf("%s: %q", args, l)
+			t.Errorf("%s: logged %q, want a count of 44 dropped lines", args, l)
 		}
 		if l := res.Logs[len(res.Logs)-1].Text; l != "992 more unhandled rejections" {
-			t.Errorf("%s: %q", args, l)
+			t.Errorf("%s: logged %q, want a count of 992 further rejections", args, l)
 		}
 	}
 }
 
-// TestWorkThatNobodyAwaits belongs to the call as far as it goes on by itself. What never ends is cut off, and that is told.
+// Promise jobs that are not awaited still run as part of the call, but timers do not. Endless jobs are stopped, with a log line.
 func TestWorkThatNobodyAwaits(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export default {
@@ -77,11 +77,11 @@ func TestWorkThatNobodyAwaits(t *testing.T) {
 		timer() { setTimeout(() => kv.put("late", "x"), 1); return "done" } }`)
 	h := newHost()
 	if got := call(t, p, "save", "[]", h); got != `"saved"` || len(h.kv) != 3 {
-		t.Errorf("%s, %d keys", got, len(h.kv))
+		t.Errorf("save() = %s and stored %d keys, want saved and 3", got, len(h.kv))
 	}
 	res, err := p.Call(t.Context(), "endless", []byte("[]"), h)
 	if err != nil || string(res.Value) != `"done"` || len(res.Logs) != 1 || !strings.Contains(res.Logs[0].Text, "await it") {
-		t.Errorf("%s, %v, %v", res.Value, res.Logs, err)
+		t.Errorf("endless() = %s, logs %v, error %v; want done, and one line that advises await", res.Value, res.Logs, err)
 	}
 	if got := call(t, p, "timer", "[]", h); got != `"done"` || len(h.kv) != 3 {
 		t.Errorf("a timer ran after the function had returned: %s, %d keys", got, len(h.kv))

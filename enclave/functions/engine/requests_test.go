@@ -21,8 +21,8 @@ func (h onlyFetch) Fetch(context.Context, *FetchRequest) (*FetchResponse, error)
 	return &FetchResponse{Status: 200, Body: h.body}, nil
 }
 
-// TestBodiesHaveOneReader begins several reads of one body, as a script could with the host primitive. Decompressors are not made
-// for that: they write to memory outside the sandbox, and panic.
+// A second concurrent read of a body is refused, even through the host primitive. Decompressors are not safe for concurrent use:
+// they write to memory outside the sandbox, and would panic.
 func TestBodiesHaveOneReader(t *testing.T) {
 	t.Parallel()
 	const script = `(host) => {
@@ -44,7 +44,7 @@ func TestBodiesHaveOneReader(t *testing.T) {
 	}
 }
 
-// TestAbortedFetches: a call ends that has given up more requests than may be under way.
+// A call still ends after it has aborted more requests than may be in flight at once.
 func TestAbortedFetches(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export async function f(n) {
@@ -71,7 +71,7 @@ func TestAbortedFetches(t *testing.T) {
 	}
 }
 
-// TestPanickingRequest: what a server sends to one call does not end the others.
+// A panic while handling a server's response fails only that call, and does not crash the process.
 func TestPanickingRequest(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export const f = async () => (await fetch("https://a")).text()`)
@@ -82,7 +82,7 @@ func TestPanickingRequest(t *testing.T) {
 		}),
 	} {
 		if _, err := p.Call(t.Context(), "f", []byte("[]"), host); !errors.Is(err, errPanic) || !errors.Is(err, ErrHost) || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("a panic in %s: %v, want errPanic and ErrHost without the panic's text", name, err)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func TestResetLeavesNothingOfGeneratedPrograms(t *testing.T) {
 			_, err := p.code.run(ctx, p, st, fmt.Sprint("f", i), fmt.Appendf(nil, "[%q]", strings.Repeat("x", 1+random.IntN(3000))))
 			cancel()
 			if (err != nil) != strings.Contains(body, "throw") {
-				t.Fatalf("%s: %v", body, err)
+				t.Fatalf("run %s: %v, want an error exactly if it throws", body, err)
 			}
 			// The comparison must not set marks, which would hide missing ones in the next call.
 			memory := unmarkedMemory(in)

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestResultsAreAwaited: what a function returns becomes JSON after the work that was waiting at that time, whether it has to be awaited or
-// not, and a failure of that work fails the call.
+// A result is serialized after the microtasks that were queued when the function returned, whether or not it is a promise. A failure
+// of those microtasks fails the call.
 func TestResultsAreAwaited(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[string]string{
@@ -60,7 +60,7 @@ func TestResultsAreAwaited(t *testing.T) {
 	}
 }
 
-// TestResultsAreComplete: what JSON.stringify shows as {} has a form of its own, or is an error that says what is missing.
+// Values that JSON.stringify would turn into {} either have their own JSON form, or give an error that names the problem.
 func TestResultsAreComplete(t *testing.T) {
 	t.Parallel()
 	for body, want := range map[string]string{

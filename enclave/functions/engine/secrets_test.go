@@ -30,11 +30,11 @@ func TestEnv(t *testing.T) {
 		`let n = 0; for (let i = 0; i < 20000; i++) n += env.BIN.length + (env.NONE ?? 0); return n`: `40000`,
 	} {
 		if got := eval(t, code, host); got != want {
-			t.Errorf("%s: %s", code, got)
+			t.Errorf("%s: %s; want %s", code, got, want)
 		}
 	}
 	if got := eval(t, `return [env.A === undefined, env]`, newHost()); got != `[true,{}]` {
-		t.Errorf("a host without secrets: %s", got)
+		t.Errorf("a host without secrets: %s; want [true,{}]", got)
 	}
 }
 
@@ -44,18 +44,18 @@ func TestSecretsStayInTheirCall(t *testing.T) {
 	for _, value := range []string{"hunter2", "hunter3"} {
 		r, err := p.Call(t.Context(), "f", []byte("[]"), secretHost{newHost(), map[string]string{"KEY": value}})
 		if err != nil || string(r.Value) != `"`+value+`"` || r.Logs[0].Text != `{"KEY":"[secret]"}` {
-			t.Errorf("%s, %v, %v", r.Value, r.Logs, err)
+			t.Errorf("f() = %s, logs %v, error %v; want %s, and a redacted log", r.Value, r.Logs, err, value)
 		}
 	}
 	if r, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err != nil || string(r.Value) != "null" {
-		t.Errorf("a later call: %s, %v", r.Value, err)
+		t.Errorf("a later call: %s, %v; want null", r.Value, err)
 	}
 	if image, err := p.Image(); err != nil || bytes.Contains(image, []byte("hunter")) {
 		t.Errorf("the image has a secret, or %v", err)
 	}
 	_, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`const key = env.KEY; export const f = () => key`)})
 	if err == nil || !strings.Contains(err.Error(), "inside a function") {
-		t.Errorf("a bundle reads a secret while it loads: %v", err)
+		t.Errorf("a bundle reads a secret while it loads: %v; want the advice to read it inside a function", err)
 	}
 }
 
@@ -67,6 +67,6 @@ func TestEarlierBundlesKeepTheNameEnv(t *testing.T) {
 	}
 	defer p.Close(t.Context())
 	if r, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err != nil || string(r.Value) != `"mine"` {
-		t.Errorf("%s, %v", r.Value, err)
+		t.Errorf("f() = %s, %v; want the bundle's own variable env", r.Value, err)
 	}
 }

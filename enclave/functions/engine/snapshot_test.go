@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestSnapshotLeavesOutWhatIsFree looks for the source text of a bundle, which the allocator has back after loading.
+// A snapshot omits freed memory. The bundle's source text is freed after loading, so its comments must be gone.
 func TestSnapshotLeavesOutWhatIsFree(t *testing.T) {
 	t.Parallel()
 	const mark = "only-a-comment"
@@ -16,17 +16,17 @@ func TestSnapshotLeavesOutWhatIsFree(t *testing.T) {
 		memory = append(memory, r.data...)
 	}
 	if !bytes.Contains(memory, []byte("a text that stays")) {
-		t.Error("the snapshot lacks what the bundle has")
+		t.Error("control: the snapshot lacks the bundle's string literal")
 	}
 	if n := bytes.Count(memory, []byte(mark)); n > 10 {
-		t.Errorf("the snapshot has %d of 2000 pieces of a text that is free", n)
+		t.Errorf("the snapshot has %d of the 2000 words of a freed comment, want at most 10", n)
 	}
 	if got := call(t, p, "f", "[]", newHost()); got != `"a text that stays"` {
-		t.Error(got)
+		t.Errorf("f() = %s, want the bundle's string literal", got)
 	}
 }
 
-// TestWipeFreeKeepsToItsMemory walks over heaps that a bundle has damaged.
+// wipeFree stays within bounds on a heap that a bundle has corrupted.
 func TestWipeFreeKeepsToItsMemory(t *testing.T) {
 	t.Parallel()
 	const free, used = 1, 3              // flags of a block whose neighbour is in use

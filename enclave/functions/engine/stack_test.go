@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestStackIsWiped: what a call leaves on the stack is gone after it, and what is below is wiped before a call gets there.
+// The reset wipes the part of the stack that a call has used. Deeper parts are wiped before the stack grows into them.
 func TestStackIsWiped(t *testing.T) {
 	t.Parallel()
 	p := load(t, `export function deep(n) { return n === 0 ? 0 : 1 + deep(n - 1) } export const endless = () => 1 + endless()`)
@@ -14,7 +14,7 @@ func TestStackIsWiped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer in.close(t.Context()) // the pool never has it: it may end an instance at any time
+	defer in.close(t.Context()) // kept out of the pool, which may close an instance at any time
 	call := func(depth string) {
 		t.Helper()
 		st, ctx, cancel := newState(t.Context(), in, newHost(), &p.limits, p.limits.Deadline)
@@ -43,7 +43,7 @@ func TestStackIsWiped(t *testing.T) {
 			t.Errorf("after a call of depth %s something is left on the stack", depth)
 		}
 	}
-	// A call that has broken the engine writes anywhere.
+	// Simulate a call that has corrupted the engine, and writes below the stack limit.
 	for i := range int(shallow) - redZone - int(bottom) {
 		stack()[i] = 0xAA
 	}
@@ -60,6 +60,6 @@ func TestStackIsWiped(t *testing.T) {
 		t.Errorf("the stack ends at %d, want %d", low, bottom)
 	}
 	if _, err := p.Call(t.Context(), "endless", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
-		t.Errorf("without an end: %v", err)
+		t.Errorf("endless recursion: %v, want ErrStack", err)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestNewerThanNode: what the standard has had since Node 20, so that testdata/node has nothing to compare with. The results are those
-// of the standard, but for the text of a stack, which is that of Node and browsers.
+// TestNewerThanNode covers features newer than Node 20, for which testdata/node has no results. The expected values follow the
+// standard, except that stack traces follow Node and browsers.
 func TestNewerThanNode(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct{ code, want string }{
@@ -61,17 +61,17 @@ func TestNewRegularExpressions(t *testing.T) {
 	}
 }
 
-// TestScriptErrorSeparatesMessageFromStack: a caller is told frames, and name and message beside them.
+// A ScriptError keeps the message apart from the stack, even if the message looks like a stack frame.
 func TestScriptErrorSeparatesMessageFromStack(t *testing.T) {
 	t.Parallel()
 	p := load(t, "export function f() {\n  throw new Error('    at home (bundle:9:9)\\nand more');\n}")
 	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	script, ok := err.(*ScriptError)
 	if !ok {
-		t.Fatal(err)
+		t.Fatalf("the call returned %v, want a ScriptError", err)
 	}
 	if line, _, _ := Place(script.Stack); line != 2 || script.Message != "    at home (bundle:9:9)\nand more" {
-		t.Errorf("the place is on line %d: %s", line, script.Stack)
+		t.Errorf("the error is on line %d, want 2 and an unchanged message: %s", line, script.Stack)
 	}
 }
 
@@ -104,8 +104,8 @@ func TestShortestDigits(t *testing.T) {
 	}
 }
 
-// TestOrderOfTexts: without a locale, texts have the order of the default one, whether the prelude finds it or the host. Bundles of before
-// keep theirs.
+// localeCompare without a locale uses the default locale's order, both in the prelude and in the host. Older bundles keep their
+// order by code point.
 func TestOrderOfTexts(t *testing.T) {
 	t.Parallel()
 	const code = `export const sorted = (list) => list.sort((a, b) => a.localeCompare(b));
@@ -134,7 +134,7 @@ export const odd = () => ["a".localeCompare(), String.prototype.localeCompare.ca
 			t.Errorf("the default locale has another order for %s", got)
 		}
 		if got := call(t, p, "odd", "[]", newHost()); got != `[-1,-1,0]` {
-			t.Errorf("got %s", got)
+			t.Errorf("odd() = %s, want [-1,-1,0]", got)
 		}
 	}
 }

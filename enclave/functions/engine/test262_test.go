@@ -23,8 +23,8 @@ import (
 // names. -run TestStandard/built-ins/Array$ runs a part.
 const test262Variable = "CLAVIGER_TEST262"
 
-// What is left is in testdata/test262: reasons.txt has the tests that the engine does not pass, with the reason above each group,
-// and results.txt the numbers, which -test262.update writes.
+// In testdata/test262, reasons.txt lists the tests that the engine does not pass, with the reason above each group. results.txt has
+// the totals, which -test262.update writes.
 const test262Data = "testdata/test262"
 
 var updateTest262 = flag.Bool("test262.update", false, "write "+test262Data+"/results.txt anew")
@@ -33,8 +33,8 @@ var updateTest262 = flag.Bool("test262.update", false, "write "+test262Data+"/re
 type reason struct {
 	text     string
 	features map[string]bool // tests that need one of them do not run
-	tests    []string        // that fail: a path, or its beginning and *
-	unrun    []string        // beginnings of paths that do not run
+	tests    []string        // known failures: a path, or a prefix followed by *
+	unrun    []string        // path prefixes of skipped tests
 	seen     map[string]bool
 }
 
@@ -78,7 +78,7 @@ func (r *reason) has(path string) bool {
 	return false
 }
 
-// standardTest is a file of the tests, with what its head says.
+// standardTest is a test262 file with its front matter.
 type standardTest struct {
 	path, code string
 	Flags      []string
@@ -103,7 +103,7 @@ func parseStandardTest(dir, path string) (*standardTest, error) {
 	return s, yaml.Unmarshal([]byte(strings.ReplaceAll(head, "\r", "\n")), s)
 }
 
-// standardHost is what the tests want of their host.
+// standardHost defines the globals that test262 requires of its host.
 const standardHost = `
 Object.defineProperty(globalThis, 'print', { value: console.log, writable: true, configurable: true });
 Object.defineProperty(globalThis, '$262', { value: { global: globalThis, detachArrayBuffer: (b) => { b.transfer(); }, evalScript: (s) => (0, eval)(s),
@@ -180,7 +180,7 @@ func (r *standardRunner) prepare(ctx context.Context, includes []string) (*snaps
 	return r.in.takeSnapshot(env, uint32(r.e.limits.Memory/pageSize), maxMemory)
 }
 
-// run reports how a test fails, in each mode that it is for.
+// run runs a test in each mode that applies to it, strict or not, and returns the first failure.
 func (r *standardRunner) run(ctx context.Context, test *standardTest) error {
 	var includes []string
 	if !test.is("raw") {
@@ -265,7 +265,7 @@ func (r *standardRunner) evaluate(ctx context.Context, st *callState, env *envir
 	}
 }
 
-// tally are the numbers of a category.
+// tally counts the results of a category.
 type tally struct {
 	passed, all int
 	left        map[string]int // by reason
@@ -284,7 +284,7 @@ func TestStandard(t *testing.T) {
 		}
 		path = filepath.ToSlash(strings.TrimPrefix(path, root+string(filepath.Separator)))
 		parts := strings.SplitN(path, "/", 3)
-		if len(parts) < 3 || parts[0] == "staging" { // proposals, and tests that wait for their place
+		if len(parts) < 3 || parts[0] == "staging" { // staging has proposals and unsorted tests
 			return nil
 		}
 		if categories[parts[0]] == nil {
@@ -388,7 +388,7 @@ func readResults(t *testing.T) map[string]string {
 	results := map[string]string{}
 	raw, err := os.ReadFile(filepath.Join(test262Data, "results.txt"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.Fatal(err)
+		t.Fatalf("read the recorded results: %v", err)
 	}
 	name := ""
 	for line := range strings.Lines(string(raw)) {

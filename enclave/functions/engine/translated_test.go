@@ -58,7 +58,7 @@ func TestTranslationEqualsCompiler(t *testing.T) {
 	}`
 	want, err := loadWith(t, compiled, source).Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil || want.Usage.Fuel < 100*fuelSlice {
-		t.Fatal(want.Usage, err)
+		t.Fatalf("the compiled call used %+v, error %v; want at least 100 slices of fuel", want.Usage, err)
 	}
 	for _, e := range []*Engine{engineFor(t), interpreted} {
 		if e.identity != compiled.identity {
@@ -88,12 +88,12 @@ func TestCallersKeepNoDeepStacks(t *testing.T) {
 		called.Add(1)
 		go func() {
 			ctx, leave := t.Context(), func() {}
-			if i%2 == 0 { // as in frames
+			if i%2 == 0 { // as serveFrames does
 				ctx, leave = shared.Use(ctx)
 			}
 			defer leave()
 			if _, err := p.Call(ctx, "f", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
-				t.Error(err)
+				t.Errorf("parse deeply nested JSON: %v, want ErrStack", err)
 			}
 			called.Done()
 			<-t.Context().Done()
@@ -101,7 +101,7 @@ func TestCallersKeepNoDeepStacks(t *testing.T) {
 	}
 	called.Wait()
 	if kept := (stacks() - before) / callers; kept > 64<<10 {
-		t.Errorf("each caller keeps %d bytes of stack", kept)
+		t.Errorf("each caller keeps %d bytes of stack; want at most 64 KiB", kept)
 	}
 }
 

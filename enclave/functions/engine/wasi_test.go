@@ -34,7 +34,7 @@ func TestWASI(t *testing.T) {
 		}
 	}
 	if _, err := in.eval(ctx, &env, []byte("throw new Error('to stderr')"), "x", evalGlobal); !errors.Is(err, errException) {
-		t.Fatal(err)
+		t.Fatalf("evaluate a throw: %v, want errException", err)
 	}
 	if _, err := in.mod.ExportedFunction("js_std_dump_error").Call(ctx, uint64(env.context)); err != nil {
 		t.Fatal(err)
@@ -42,18 +42,18 @@ func TestWASI(t *testing.T) {
 	var text strings.Builder
 	for _, l := range st.logs.lines {
 		if l.Level != "engine" {
-			t.Errorf("level %q", l.Level)
+			t.Errorf("level %q; want engine", l.Level)
 		}
 		text.WriteString(l.Text)
 	}
 	if !strings.Contains(text.String(), "to stderr") {
-		t.Errorf("log %q", text.String())
+		t.Errorf("log %q; want the text written to standard error", text.String())
 	}
 	if _, err := in.mod.ExportedFunction("JS_SetMaxStackSize").Call(ctx, uint64(env.runtime), 1<<30); err != nil {
 		t.Fatal(err)
 	}
 	// Without QuickJS's own check the guard stops the recursion.
 	if _, err := in.eval(ctx, &env, []byte("(function f() { f() })()"), "x", evalGlobal); !errors.Is(st.classifyFailure(err), ErrStack) || st.haltErr == nil {
-		t.Errorf("%v", err)
+		t.Errorf("endless recursion: %v, want a halt with ErrStack", err)
 	}
 }

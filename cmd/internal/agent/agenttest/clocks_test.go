@@ -29,7 +29,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// skewed is a cluster of three nodes, and an agent with --files. The agent has met node c first, whose clock the test sets.
+// skewed is a cluster of three nodes, and an agent with --files. The agent connects first to node c, whose clock the test can set.
 type skewed struct {
 	ahead   atomic.Int64 // a time.Duration
 	dir     string
@@ -100,7 +100,7 @@ func (s *skewed) serves() error {
 	return err
 }
 
-// watch looks at the files five times a second.
+// watch checks the files five times a second, and fails if they are ever unusable.
 func (s *skewed) watch(t *testing.T, d time.Duration) {
 	var last error
 	looks, bad := 0, 0
@@ -114,7 +114,7 @@ func (s *skewed) watch(t *testing.T, d time.Duration) {
 		t.Fatalf("control: the other nodes do not serve the guest: %v", err)
 	}
 	if bad > 0 {
-		t.Errorf("the service was down at %d of %d looks, and at the end: %v", bad, looks, last)
+		t.Errorf("the files were unusable in %d of %d checks, want none; last result: %v", bad, looks, last)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestAShutOutAndARevocationRemoveTheFiles(t *testing.T) {
 	t.Log("after a shut-out:", shop())
 
 	Must(c.nodes.World.Machine("bank"))(t).Revoke()
-	cfg := c.Guest("news", "1h") // its evidence brings the new list
+	cfg := c.Guest("news", "1h") // its evidence delivers the new revocation list
 	if _, _, err := cfg.Client.Key(t.Context(), api.KeyRequest{Constraint: cfg.Policy, Name: "k", Purpose: "aes-256"}); err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// People shut a build out and change its password, and a recovery loses both. A writer then puts the new password again.
+// Approvers revoke a build and change its password, and a recovery loses both changes. If a writer then stores the new password
+// again, the revoked build must not be able to read it.
 func TestAWriterAloneGivesNothingToABuildOfALostShutOut(t *testing.T) {
 	c, pipeline := NewCluster(t), governtest.New(2)
 	broken := c.Guest("shop", "1h")
@@ -38,12 +39,12 @@ func TestAWriterAloneGivesNothingToABuildOfALostShutOut(t *testing.T) {
 	}
 	letIn("shop")
 	if err := put("leaked"); err != nil || reads() != "leaked" {
-		t.Fatalf("control: the build does not read before its shut-out: %v", err)
+		t.Fatalf("control: the build cannot read the secret before its revocation: %v", err)
 	}
-	c.Lose(func() { // the build has leaked the password, so people shut it out and change the password
+	c.Lose(func() { // the build has leaked the password, so approvers revoke it and change the password
 		letIn("mended")
 		if err := put("new"); err != nil || reads() != "" {
-			t.Fatalf("control: the build reads after its shut-out: %v", err)
+			t.Fatalf("control: the write failed, or the build reads the secret after its revocation: %v", err)
 		}
 	})
 	if got := reads(); got != "" {
@@ -53,6 +54,6 @@ func TestAWriterAloneGivesNothingToABuildOfALostShutOut(t *testing.T) {
 		t.Logf("the write waits for the approvers: %v", err)
 	}
 	if got := reads(); got != "" {
-		t.Errorf("the build that was shut out reads %q, and no approver has signed anything since the recovery", got)
+		t.Errorf("the revoked build reads %q, although no approver has signed anything since the recovery", got)
 	}
 }

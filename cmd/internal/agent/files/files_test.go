@@ -51,7 +51,8 @@ func (w *world) start(args ...string) *agenttest.Running {
 	return agenttest.Must(w.open(args...))(w.t)
 }
 
-// has waits for the next list, and wants exactly these secrets. They come as name, value, name, value.
+// has waits for the agent's next refresh, and checks that exactly these secrets exist. The arguments alternate between name and
+// value.
 func (w *world) has(pairs ...string) {
 	w.t.Helper()
 	time.Sleep(listInterval + checkInterval)
@@ -97,17 +98,17 @@ func TestSecretsFollowTheList(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		w.Put("db/password", "hidden too")
 		if w.has("db/password", "hidden too", "large.bin", large); w.Change(nil).Reads != 3 {
-			t.Errorf("%d reads of three versions", w.Change(nil).Reads)
+			t.Errorf("%d reads of three versions; want 3", w.Change(nil).Reads)
 		}
 		w.Put("db/password", "")
 		w.Put("large.bin", "")
 		w.Put("db", "a file where a folder was")
 		w.has("db", "a file where a folder was")
 		if err := running.Stop(); err != nil || strings.Contains(running.Log(), "hidden") {
-			t.Errorf("%v, or a secret is in the log", err)
+			t.Errorf("Stop failed (%v), or the log contains a secret", err)
 		}
 		if left := agenttest.Must(os.ReadDir(w.dir))(t); len(left) != 1 || w.keys() != 0 {
-			t.Errorf("%v is left", left)
+			t.Errorf("after Stop the directory has %v, want one entry and no private key", left)
 		}
 	})
 }
@@ -131,11 +132,11 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 		w.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		time.Sleep(59 * time.Minute)
 		if w.has("a", "1"); w.keys() != 1 {
-			t.Error("the certificate is gone before its end")
+			t.Error("the certificate was removed before it expired")
 		}
 		time.Sleep(time.Minute)
 		if w.has("a", "1"); w.keys() != 0 {
-			t.Error("the certificate stays after its end")
+			t.Error("the certificate was kept after it expired")
 		}
 		w.Change(func(s *state) { s.Err = nil })
 		time.Sleep(time.Minute)
@@ -144,11 +145,11 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 		w.Put("a", "2")
 		w.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
 		if w.has(); w.keys() != 0 {
-			t.Error("a build that is shut out has a key")
+			t.Error("a revoked build still has a private key")
 		}
 		w.Change(func(s *state) { s.Err = nil })
 		if w.has("a", "2"); w.keys() != 1 {
-			t.Error("a build that is let in again has no key")
+			t.Error("a build that is allowed again has no private key")
 		}
 	})
 }
@@ -219,7 +220,7 @@ func TestFileAndFolderOfOneName(t *testing.T) {
 		refused(t, "a and a/b at the start", err, "the secret a/b: one path cannot be a file and a folder")
 		running := w.start("--files-only", "secrets/a/")
 		if w.has("a/b", "2"); w.keys() != 0 || w.Change(nil).Issued != 0 {
-			t.Error("a certificate that nobody has asked for")
+			t.Error("the agent obtained a certificate, although --files-only excludes it")
 		}
 		running.Stop()
 
@@ -227,7 +228,7 @@ func TestFileAndFolderOfOneName(t *testing.T) {
 		running = w.start()
 		w.Put("a", "4")
 		if w.has("a/b", "2", "ab", "3"); !strings.Contains(running.Log(), "the secret a: one path") {
-			t.Error("the log is silent")
+			t.Error("the log does not report the conflict between a and a/b")
 		}
 		w.Put("a/b", "")
 		w.has("a", "4", "ab", "3")
@@ -272,7 +273,7 @@ func TestKeyAndCertificateChangeTogether(t *testing.T) {
 			held.Close()
 			both := agenttest.Must(os.ReadFile(w.dir + "/tls/both.pem"))(t)
 			if agenttest.Must(tls.X509KeyPair(both, both))(t); strings.Contains(string(both), string(cert)) || w.keys() != 2 {
-				t.Fatalf("the old certificate, or %d keys", w.keys())
+				t.Fatalf("want a new certificate and 2 private keys after a renewal; there are %d keys", w.keys())
 			}
 		}
 	})
@@ -302,13 +303,14 @@ func TestBadFlagsAndDirectories(t *testing.T) {
 	agenttest.Must(0, errors.Join(os.MkdirAll(w.dir+"/secrets/of-a-killed-agent", 0o700), os.MkdirAll(w.dir+"/.claviger/tls/1", 0o700)))(t)
 	w.start()
 	if _, err := os.Stat(w.dir + "/secrets/of-a-killed-agent"); err == nil {
-		t.Error("an old file stays")
+		t.Error("a file of the previous agent was not removed")
 	}
 	_, err = w.open()
 	refused(t, "a second agent", err, "another agent uses")
 	agenttest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
 }
 
+// Other local users must not be able to read or change the agent's files, replace its directory, or redirect its signals.
 func TestWhatAStrangerTries(t *testing.T) {
 	const group = 4242
 	agenttest.AsNobody(t, nil, func() {})
@@ -365,6 +367,8 @@ func TestWhatAStrangerTries(t *testing.T) {
 	}
 }
 
+// The agent removes its files when the build or machine is revoked. It keeps them after refusals that outdated collateral or a wrong
+// clock can cause.
 func TestOnlyAVerdictRemovesTheFiles(t *testing.T) {
 	refusal := func(stage attest.Stage, why error) error {
 		return api.NewProblem(api.CodeEvidenceRefused, (&attest.Error{Stage: stage, Err: why}).Error())
@@ -397,7 +401,7 @@ func TestOnlyAVerdictRemovesTheFiles(t *testing.T) {
 				synctest.Wait()
 				for _, file := range []string{"/secrets/db", "/tls/key.pem"} {
 					if _, err := os.Stat(w.dir + file); (err != nil) != c.gone {
-						t.Errorf("%s, after %s: %s: %v", name, wait, file, err)
+						t.Errorf("%s, after %s: %s: %v; want the file removed: %t", name, wait, file, err, c.gone)
 					}
 				}
 			}

@@ -43,7 +43,7 @@ func installed(t *testing.T, name string) string {
 	return path
 }
 
-// startNginx hands nginx a listening socket, as an nginx before it would. It returns the port.
+// startNginx passes nginx a listening socket, as in a binary upgrade of nginx. It returns the port.
 func startNginx(t *testing.T, home, files string) (port string) {
 	listener := agenttest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer listener.Close()
@@ -91,7 +91,7 @@ func TestNginx(t *testing.T) {
 	agenttest.Must(agenttest.Start(t, guest, NewDoor(new(renewal.Source)), "--files", dir, "--files-signal", "HUP:"+home+"/nginx.pid"))(t)
 	read := func(name string) string { return string(agenttest.Must(os.ReadFile(dir + name))(t)) }
 	if got := read("/secrets/db/password"); got != "first" {
-		t.Fatalf("the secret is %q", got)
+		t.Fatalf("the secret is %q; want first", got)
 	}
 	// All clients keep this bundle, also after the recovery.
 	firstCA := home + "/first-ca.pem"

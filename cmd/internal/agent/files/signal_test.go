@@ -38,10 +38,10 @@ func TestSignalAtAChange(t *testing.T) {
 	running := child(t, file)
 	w.start("--files-signal", "usr1:"+file)
 	if got := endedBy(running); got != syscall.SIGUSR1 {
-		t.Errorf("a program with the files of an earlier agent got %v", got)
+		t.Errorf("a program with the files of an earlier agent got %v; want SIGUSR1", got)
 	}
 	if got := endedBy(child(t, file)); got != syscall.SIGUSR1 || w.Change(nil).Issued < 2 {
-		t.Errorf("the next program got %v, with %d certificates", got, w.Change(nil).Issued)
+		t.Errorf("the next program got %v, with %d certificates; want SIGUSR1 after at least 2", got, w.Change(nil).Issued)
 	}
 }
 
@@ -54,7 +54,7 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 	s.signalRunningPrograms()
 	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
 	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
-		t.Error("it got the signal")
+		t.Error("the unrelated process received the agent's signal")
 	}
 
 	held := child(t, p.pidFilePath)
@@ -80,7 +80,8 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 	t.Fatal("the test has one thread")
 }
 
-// A test cannot step the clock. After a step forward, the pid file seems older than its process, and so it does here.
+// Signals still arrive after the clock steps forward, which makes a pid file seem older than its process. A test cannot step the
+// clock, so it backdates the file.
 func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 	testtier.Long(t)
 	dir := t.TempDir()

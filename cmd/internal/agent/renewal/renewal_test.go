@@ -20,7 +20,7 @@ import (
 
 type state = agenttest.FakeState
 
-// door only runs its Source.
+// door is a minimal agent endpoint that only runs its Source.
 type door struct {
 	Source
 	agent *agent.Agent
@@ -57,11 +57,11 @@ func TestRenewalByElapsedTime(t *testing.T) {
 				before := d.Current().SVID
 				now, took := d.next()
 				if waits[took] = true; now.Err != nil || took < 24*time.Minute-time.Second || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
-					t.Fatalf("clock %s: after %s: %v, or the same key", clock, took, now.Err)
+					t.Fatalf("clock offset %s: renewed after %s, error %v; want a new key after 24 to 30 minutes", clock, took, now.Err)
 				}
 			}
 			if len(waits) == 1 {
-				t.Error("no jitter")
+				t.Error("all renewals took the same time, want jitter")
 			}
 			s := d.Current().SVID
 			if shown := fmt.Sprintf("%v %+v", s, *s); strings.Contains(shown, strings.Trim(fmt.Sprint(s.KeyDER()), "[]")) {
@@ -77,11 +77,11 @@ func TestClusterAwayForAnHour(t *testing.T) {
 		d := start(t, f)
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		if now, took := d.next(); took != time.Hour || now.SVID != nil || now.Refused() || !errors.Is(now.Err, agent.ErrAway) {
-			t.Fatalf("after %s: %v", took, now.Err)
+			t.Fatalf("after %s: %v; want expiry with ErrAway after an hour", took, now.Err)
 		}
 		f.Change(func(s *state) { s.Err = nil })
 		if now, took := d.next(); now.Err != nil || took > maxRetryWait {
-			t.Fatalf("after %s: %v", took, now.Err)
+			t.Fatalf("after %s: %v; want a certificate within maxRetryWait", took, now.Err)
 		}
 	})
 }
@@ -92,16 +92,16 @@ func TestRefusalEndsTheCertificate(t *testing.T) {
 		d := start(t, f)
 		f.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
 		if now, took := d.next(); !now.Refused() || now.SVID != nil || took > 6*time.Second {
-			t.Fatalf("after %s: %v", took, now.Err)
+			t.Fatalf("after %s: %v; want a refusal within 6 seconds", took, now.Err)
 		}
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		time.Sleep(2 * time.Hour)
 		if !d.Current().Refused() {
-			t.Fatal("silence has ended the refusal")
+			t.Fatal("an outage cleared the refusal")
 		}
 		f.Change(func(s *state) { s.Err = nil })
 		if now, took := d.next(); now.Err != nil || took > 7*time.Second {
-			t.Fatalf("after %s: %v", took, now.Err)
+			t.Fatalf("after %s: %v; want a certificate within 7 seconds", took, now.Err)
 		}
 	})
 }
@@ -114,10 +114,10 @@ func TestRefusedDNSNamesDoNotStopTheAgent(t *testing.T) {
 			s.CertificateErr = &api.Problem{Code: api.CodePolicyDenied, Failures: []api.Failure{{Clause: "certificates.dns"}}}
 		})
 		if now, _ := d.next(); !now.Refused() || d.agent.Status() != nil {
-			t.Fatalf("the certificate: %v; the agent: %v", now.Err, d.agent.Status())
+			t.Fatalf("the certificate: %v; the agent: %v; want only the certificate refused", now.Err, d.agent.Status())
 		}
 		if _, err := agenttest.Start(t, f.Config(), &door{Source: Source{Authority: f}}); !errors.Is(err, ErrNames) {
-			t.Errorf("a start: %v", err)
+			t.Errorf("start with refused DNS names: %v, want ErrNames", err)
 		}
 	})
 }
@@ -128,10 +128,10 @@ func TestNewCABringsARenewal(t *testing.T) {
 		d := start(t, f)
 		f.Change(func(s *state) { s.Bundle = append([]*x509.Certificate{{Raw: []byte("CA 2")}}, s.Bundle...) })
 		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleInterval+statusInterval {
-			t.Fatalf("%d CAs after %s", len(now.SVID.Bundle), took)
+			t.Fatalf("%d CAs after %s; want 2 after the next check of the bundle", len(now.SVID.Bundle), took)
 		}
 		if time.Sleep(10 * time.Minute); f.Change(nil).Issued != 2 {
-			t.Errorf("%d certificates", f.Change(nil).Issued)
+			t.Errorf("%d certificates were issued, want 2", f.Change(nil).Issued)
 		}
 	})
 }
@@ -147,7 +147,7 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 	})
 }
 
-// A policy refuses a single key, and the cluster is silent a moment later.
+// The policy refuses a single key just as the cluster becomes unreachable. That must not count as a revocation of the build.
 func TestRefusedKeyDuringAnOutageKeepsTheCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
@@ -155,12 +155,13 @@ func TestRefusedKeyDuringAnOutageKeepsTheCertificate(t *testing.T) {
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		_ = d.agent.Ask(t.Context(), func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no such key") })
 		if time.Sleep(time.Minute); d.Current().SVID == nil {
-			t.Error(d.Current().Err)
+			t.Errorf("the certificate was dropped during the outage: %v", d.Current().Err)
 		}
 	})
 }
 
-// A node of an earlier release issues by its wrong clock. Peers have the guest's time.
+// A node of an earlier software release dates certificates by its own clock, even if that is wrong. Peers check them against the
+// guest's time, so the agent must keep one that is valid by that time.
 func TestAValidCertificateStaysUntilTheNextIsValid(t *testing.T) {
 	for _, clock := range []time.Duration{10 * time.Minute, -50 * time.Minute, -time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
@@ -175,7 +176,7 @@ func TestAValidCertificateStaysUntilTheNextIsValid(t *testing.T) {
 				}
 			}
 			if d.Current().SVID == first {
-				t.Error("no renewal")
+				t.Error("the certificate was not renewed in two hours")
 			}
 		})
 	}

@@ -58,7 +58,7 @@ func (w *world) dialAsNobody(groups ...int) (conn net.Conn, err error) {
 	return conn, err
 }
 
-// ask makes one call on a connection. The header comes as name, value, name, value.
+// ask makes one gRPC call. The header arguments alternate between name and value, and an empty value removes the header.
 func (w *world) ask(conn net.Conn, method string, body io.Reader, header ...string) *http.Response {
 	w.t.Helper()
 	transport := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
@@ -87,7 +87,7 @@ func (w *world) message(r *http.Response) []byte {
 	return message
 }
 
-// ends wants a status, and no message before it.
+// ends checks that a response ends with the given gRPC status, without a further message.
 func (w *world) ends(attempt string, r *http.Response, want code) {
 	w.t.Helper()
 	body := agenttest.Must(io.ReadAll(r.Body))(w.t)
@@ -124,12 +124,12 @@ func TestBadRequests(t *testing.T) {
 		w.ends(c.attempt, w.ask(w.dial(), c.method, strings.NewReader(c.body)), c.want)
 	}
 	if r := w.fetch(w.dial(), "Content-Type", "text/plain"); r.StatusCode != http.StatusUnsupportedMediaType {
-		t.Errorf("no gRPC: %s", r.Status)
+		t.Errorf("a request that is not gRPC got %s, want 415", r.Status)
 	}
 	other := protoField(1, []byte("spiffe://fake.claviger/acme/bank"))
 	got := w.message(w.ask(w.dial(), "FetchX509SVID", bytes.NewReader(append([]byte{0, 0, 0, 0, byte(len(other))}, other...))))
 	if !bytes.Contains(got, []byte("/acme/shop")) || bytes.Contains(got, []byte("bank")) {
-		t.Error("a request has chosen the name")
+		t.Error("the request body changed the SPIFFE ID, want /acme/shop")
 	}
 }
 
@@ -139,7 +139,7 @@ func TestSocketAndFlags(t *testing.T) {
 		"--spiffe= --spiffe-group 1": "needs --spiffe", "--spiffe " + t.TempDir(): "is not a socket",
 	} {
 		if _, err := newWorld(t).open(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), text) {
-			t.Errorf("%s: %v", args, err)
+			t.Errorf("start with %s: %v, want an error with %q", args, err, text)
 		}
 	}
 	w := newWorld(t)
@@ -153,7 +153,7 @@ func TestSocketAndFlags(t *testing.T) {
 	w.message(w.fetch(w.dial()))
 	running.Stop()
 	if _, err := os.Lstat(w.socket); err == nil {
-		t.Error("the socket stays")
+		t.Error("the socket still exists after Stop")
 	}
 }
 
@@ -194,13 +194,14 @@ func TestSlowCallers(t *testing.T) {
 	never, writer := io.Pipe()
 	defer writer.Close()
 	if r := w.ask(w.dial(), "FetchX509SVID", never); r.Header.Get("Grpc-Status") != fmt.Sprint(invalidArgument) {
-		t.Errorf("a request that never arrives: %v", r.Header)
+		t.Errorf("a request that never arrives: %v; want the status InvalidArgument", r.Header)
 	}
 	if !closed(w.dial()) {
-		t.Error("a silent connection stays")
+		t.Error("the agent did not close an idle connection")
 	}
 }
 
+// A local user outside the configured group must not obtain a certificate, replace the socket, or use up the agent's connections.
 func TestWhatAStrangerTries(t *testing.T) {
 	testtier.Long(t) // it compares the real time with the agent's timeout
 	const group = 4242
@@ -208,16 +209,16 @@ func TestWhatAStrangerTries(t *testing.T) {
 	running := agenttest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
 	_, err := w.dialAsNobody()
 	if t.Logf("a stranger connects: %v", err); !errors.Is(err, os.ErrPermission) {
-		t.Error("the socket's mode lets a stranger in")
+		t.Error("the socket's mode allows an unauthorized user to connect")
 	}
 	agenttest.AsNobody(t, nil, func() { err = os.Remove(w.socket) })
 	if t.Logf("a stranger removes the socket, to listen there: %v", err); !errors.Is(err, os.ErrPermission) {
-		t.Error("the socket is gone")
+		t.Error("an unauthorized user was not denied the removal of the socket")
 	}
 	agenttest.Must(0, os.Chmod(w.socket, 0o666))(t)
 	w.ends("a stranger asks after a chmod 666", w.fetch(agenttest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
 	if !strings.Contains(running.Log(), "uid=65534") {
-		t.Error("the log does not name the stranger")
+		t.Error("the log does not name the unauthorized user")
 	}
 	many := []int{group}
 	for id := range 100 {
@@ -254,7 +255,7 @@ func newGuest(t *testing.T, cluster *agenttest.Cluster, program, name string) *g
 	return g
 }
 
-// run starts the program. Any complaint of go-spiffe fails the test, if it comes before the program is stopped.
+// run starts the go-spiffe program. The test fails if the program writes to standard error before it is stopped.
 func (g *guest) run(args ...string) (lines *bufio.Scanner, stop func()) {
 	ctx, cancel := context.WithTimeout(g.t.Context(), 3*time.Minute)
 	cmd, complaints := exec.CommandContext(ctx, g.program, args...), new(strings.Builder)
@@ -264,7 +265,7 @@ func (g *guest) run(args ...string) (lines *bufio.Scanner, stop func()) {
 	return lines, func() {
 		cancel()
 		if cmd.Wait(); complaints.Len() > 0 {
-			g.t.Errorf("%s: %s", args[0], complaints)
+			g.t.Errorf("the go-spiffe %s wrote to standard error: %s", args[0], complaints)
 		}
 	}
 }
@@ -319,7 +320,7 @@ func TestGoSPIFFE(t *testing.T) {
 	impostor, stop := shop.run("client", shop.id, address.Text())
 	defer stop()
 	if impostor.Scan(); !strings.Contains(impostor.Text(), "bad certificate") {
-		t.Errorf("a client of another policy: %s", impostor.Text())
+		t.Errorf("a client of another policy: %s; want bad certificate", impostor.Text())
 	}
 	jwt, stop := shop.run("jwt")
 	defer stop()

@@ -54,7 +54,7 @@ func (a *auditedAgent) get(path, token string, status int) string {
 	return string(body)
 }
 
-// readAuditLines wants a number of complete lines, none of which has a forbidden text.
+// readAuditLines checks that the file has count complete lines without any forbidden text, and returns them.
 func readAuditLines(t *testing.T, name string, count int, forbidden ...string) (lines []agent.AuditLine) {
 	t.Helper()
 	for text := range strings.Lines(string(agenttest.Must(os.ReadFile(name))(t))) {
@@ -128,7 +128,7 @@ func TestAuditFileOnFullDisk(t *testing.T) {
 	defer syscall.Setrlimit(syscall.RLIMIT_FSIZE, &usual)
 
 	if body := a.get("secret/data/db", a.token, 503); strings.Contains(body, "hunter2") || !strings.Contains(body, "audit file") {
-		t.Errorf("the response is %s", body)
+		t.Errorf("the response is %s; want an error about the audit file, without the secret", body)
 	}
 	a.get("sys/health", "", 503)
 	if agenttest.Must(os.Stat(a.file))(t).Size() != size {

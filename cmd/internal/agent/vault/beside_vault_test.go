@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
-// comparedCase is a request of testdata/beside_vault.txt, with the difference that the file admits for it.
+// comparedCase is a request from testdata/beside_vault.txt, with its expected difference from Vault.
 type comparedCase struct{ request, difference string }
 
 // readCases also returns the rows of the table of differences.
@@ -80,7 +80,7 @@ type comparedReply struct {
 	body   []byte
 }
 
-// ownValue matches the members whose values are random, or tell of one server or one moment. Only their types are compared.
+// ownValue matches JSON members whose values are random, or depend on the server or the time. Only their types are compared.
 var ownValue = regexp.MustCompile(`(request_id|mount_type|_time|_time_utc|_lease_ttl|running_plugin_version|\.kdf|\.ciphertext|\.signature|\.public_key|\.error|\.keys\.\d+|accessor|uuid|description|` +
 	`^\.data\.(id|display_name|policies\[0\])|^\.(version|type|build_date|cluster_name|cluster_id|storage_type))$`)
 
@@ -111,7 +111,8 @@ func members(path string, value any, into map[string]string) {
 	}
 }
 
-// differences names Vault's status and the agent's, or else the members that the agent lacks (-), adds (+) or has otherwise (~).
+// differences returns both status codes if they differ. Otherwise it lists the JSON members that the agent omits (-), adds (+) or
+// changes (~).
 func differences(theirs, ours comparedReply) string {
 	if theirs.status != ours.status {
 		return fmt.Sprint(theirs.status, " ", ours.status)
@@ -188,7 +189,7 @@ func (s *comparedServer) prepare(request string) map[string]any {
 	s.t.Helper()
 	reply := s.send(request)
 	if reply.status >= 300 {
-		s.t.Fatalf("%s: %d %s", request, reply.status, reply.body)
+		s.t.Fatalf("%s: status %d, want success: %s", request, reply.status, reply.body)
 	}
 	var body struct{ Data map[string]any }
 	_ = json.Unmarshal(reply.body, &body) // some replies have no body

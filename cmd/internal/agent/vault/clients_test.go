@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The crate vaultrs decodes each reply into EndpointResult (src/api.rs). Four members beside data are not optional there. A public half
-// of a key needs creation_time (ReadPublicKeyEntry).
+// The Rust crate vaultrs decodes each reply into EndpointResult (src/api.rs), which requires four members besides data. A public key
+// also needs creation_time (ReadPublicKeyEntry).
 func TestRepliesHaveVaultsEnvelope(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "x")
@@ -60,7 +60,7 @@ func TestOneBadItemFailsNoRewrapOrVerify(t *testing.T) {
 	})
 }
 
-// A program that looks at the status alone must not take these for success.
+// An error in the request itself fails the whole batch, so that a client which checks only the status does not see success.
 func TestFaultsOfTheRequestFailTheBatch(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.want(400, "--vault-key", `PUT transit/sign/k {"batch_input":[{"input":"aGk="}]}`)
@@ -102,7 +102,7 @@ func TestResultsOfTheLargestBatchCanBeSentBack(t *testing.T) {
 			results, _ := json.Marshal(w.want(200, "", "PUT transit/"+trip[0]+` {"batch_input":[`+strings.Repeat(item+",", maxBatch-1)+item+`]}`)["batch_results"])
 			back := strings.ReplaceAll(escapeAsClients(string(results)), `"signature"`, `"input":"`+value+`","signature"`)
 			if reply := w.want(200, "", "PUT transit/"+trip[2]+` {"batch_input":`+back+`}`); strings.Contains(fmt.Sprint(reply), "error:") {
-				w.t.Errorf("%s: %.200v", trip[2], reply)
+				w.t.Errorf("%s: an item of the batch failed: %.200v", trip[2], reply)
 			}
 		}
 	})

@@ -101,7 +101,7 @@ func TestFirstReadsShareOneRequest(t *testing.T) {
 			readers.Go(func() { w.want(200, "one", "GET secret/data/db") })
 		}
 		if readers.Wait(); w.reads != 1 {
-			w.t.Errorf("%d reads at the cluster", w.reads)
+			w.t.Errorf("%d reads at the cluster; want 1", w.reads)
 		}
 		w.put("db", 2, "two")
 		time.Sleep(time.Minute)
@@ -136,7 +136,7 @@ func TestShutOutBetweenTwoReads(t *testing.T) {
 		w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
 		w.change(func() { w.refusal = api.CodePolicyDenied })
 		time.Sleep(5*time.Second + 10*time.Millisecond)
-		for _, away := range []bool{false, true} { // cutting the network afterwards brings nothing back
+		for _, away := range []bool{false, true} { // an outage after the revocation must not restore access
 			w.change(func() { w.away = away })
 			w.want(403, "refuses this guest", "GET secret/data/db")
 			w.want(403, "refuses this guest", "GET secret/data/none")
@@ -148,7 +148,7 @@ func TestShutOutBetweenTwoReads(t *testing.T) {
 		time.Sleep(11 * time.Second)
 		w.want(200, "hunter2", "GET secret/data/db")
 		if synctest.Wait(); w.reads != 2 || strings.Contains(w.log.String(), "hunter2") || strings.Count(w.log.String(), "stopped serving") != 1 {
-			w.t.Errorf("%d reads, and the log\n%s", w.reads, &w.log)
+			w.t.Errorf("got %d reads, want 2, and one logged stop without the secret:\n%s", w.reads, &w.log)
 		}
 	})
 }
@@ -189,7 +189,7 @@ func TestOldVersionIsRefused(t *testing.T) {
 		w.want(200, `"value":"new"`, "GET secret/data/db")
 		time.Sleep(time.Hour)
 		w.want(503, "older than version 2", "GET secret/data/db")
-		w.change(func() { w.secrets["db"].Epoch = 2 }) // people have confirmed it after a recovery
+		w.change(func() { w.secrets["db"].Epoch = 2 }) // approvers have confirmed it after a recovery
 		w.want(200, `"value":"old"`, "GET secret/data/db")
 	})
 }
@@ -208,7 +208,7 @@ func TestRefusalsAreNever404(t *testing.T) {
 	})
 }
 
-// A read during an outage gets the old value. That must end with the outage.
+// During an outage the agent serves cached values. Once the outage ends, it must serve current ones again.
 func TestNoOldSecretAfterAShortOutage(t *testing.T) {
 	inWorld(t, func(w *world) {
 		for _, name := range []string{"db", "mail", "control"} {
@@ -257,7 +257,8 @@ func TestNoOldSecretFromASlowCluster(t *testing.T) {
 	})
 }
 
-// A check makes two calls within 5 seconds. So it fails beside a cluster that still answers each read in time.
+// The agent's status check makes two calls within 5 seconds, so it fails against a slow cluster that still answers single reads in
+// time. Reads must then return the current value.
 func TestNoOldSecretWhileOnlyTheChecksFail(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "leaked")
@@ -284,7 +285,7 @@ func TestRequestsOutlastAPause(t *testing.T) {
 	})
 }
 
-// The list is 10 seconds old at most, and a value a minute.
+// The list is cached for 10 seconds and a value for a minute. A version that the list shows must still be readable at once.
 func TestVersionListedInMetadataCanBeRead(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "one")
@@ -297,7 +298,7 @@ func TestVersionListedInMetadataCanBeRead(t *testing.T) {
 		time.Sleep(time.Second)
 		w.want(200, "three", "GET secret/data/db?version=3")
 		if w.want(404, "[]", "GET secret/data/db?version=4"); w.reads != 3 {
-			w.t.Errorf("%d reads of three versions", w.reads)
+			w.t.Errorf("%d reads of three versions; want 3", w.reads)
 		}
 		w.change(func() { w.away = true })
 		time.Sleep(time.Second)
@@ -320,7 +321,7 @@ func TestEveryListedSecretCanBeRead(t *testing.T) {
 	})
 }
 
-// The path that 'claviger secret put' has got reads that secret, also beside a secret whose name begins with the policy's.
+// The path given to 'claviger secret put' reads that same secret, even if another secret's name begins with the policy's name.
 func TestPathWithPolicyPrefixReadsTheSameSecretAsPut(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "short")

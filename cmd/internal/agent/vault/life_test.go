@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// startGuest returns the door of a new agent at a simulated cluster. It makes no checks by itself: see notice.
+// startGuest returns the Vault API of a new agent on a simulated cluster. The agent does not poll; use awaitVersion to refresh it.
 func startGuest(t *testing.T, cfg agent.Config) *world {
 	cfg.Cluster = agent.Connected(cfg.Client, workloadkeys.New(cfg.Client, cfg.Policy))
 	cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
@@ -66,6 +66,8 @@ func (w *world) keep(oldest int) {
 	}
 }
 
+// Ciphertext and signatures stay usable through a rotation, a recovery that loses it, and the repair, until their version is
+// retired.
 func TestLifeOfTransit(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -116,7 +118,7 @@ func TestLifeOfTransit(t *testing.T) {
 	running.accepts(last.products(2))
 }
 
-// TestRefusedKeyStopsNothingElse asks for a key that the policy does not have. The build is still let in.
+// A request for a key that the policy does not list is refused, but the build keeps access to everything else.
 func TestRefusedKeyStopsNothingElse(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -196,7 +198,7 @@ func TestTransitWithADisabledVersion(t *testing.T) {
 	before := holders()
 	guest.want(400, "claviger key enable acme/shop", decrypt) // though the agent has the key in its cache
 	if after := holders(); before != 2 || after != 3 {
-		t.Errorf("%d holders before the refusal, and %d after it", before, after)
+		t.Errorf("%d holders before the refusal, and %d after it; want 2 and 3", before, after)
 	}
 	cluster.Sign("shop", govern.Statement{Kind: govern.EnableKeys})
 	guest.want(200, "aGk=", decrypt)

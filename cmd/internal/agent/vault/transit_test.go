@@ -26,7 +26,7 @@ func TestEncryptionIsBound(t *testing.T) {
 		key := w.want(200, "plaintext", `PUT transit/datakey/plaintext/k {"bits":"128"}`)
 		w.want(200, key["plaintext"].(string), fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, key["ciphertext"]))
 		if wrapped := w.want(200, "ciphertext", `PUT transit/datakey/wrapped/k`); wrapped["plaintext"] != nil || len(key["plaintext"].(string)) != 24 {
-			w.t.Errorf("data keys: %v and %v", key, wrapped)
+			w.t.Errorf("data keys: %v and %v; want 128 bits of plaintext in the first, and none in the second", key, wrapped)
 		}
 		batch := `PUT transit/encrypt/k {"batch_input":[{"plaintext":"aGk=","reference":"a"},{"plaintext":"?","reference":"b"},null]`
 		w.want(400, `"key_version":1,"reference":"a"},{"error":"plaintext is not base64 with padding","reference":"b"},{"error":"missing plaintext"`, batch+`}`)
@@ -34,7 +34,7 @@ func TestEncryptionIsBound(t *testing.T) {
 	})
 }
 
-// TestFormatOfCiphertext opens ciphertext that Python's cryptography has made. People store such text, so it must open for ever.
+// The ciphertext was made with Python's cryptography package. Users store such ciphertext, so the format must stay readable.
 func TestFormatOfCiphertext(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.want(200, `"aGk="`, `PUT transit/decrypt/k {"context":"YQ==","associated_data":"Yg==",
@@ -60,7 +60,7 @@ func TestQuirksOfVaultClientsAreAccepted(t *testing.T) {
 	})
 }
 
-// TestNoCiphertextBelowTheHold asks for an old version at a key's first use. Nothing would keep that version from retirement.
+// The first use of a key cannot select an old version, because no hold would protect that version from retirement.
 func TestNoCiphertextBelowTheHold(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.policy.Rotate()
@@ -85,7 +85,7 @@ func TestBadTransitRequests(t *testing.T) {
 		}
 		w.want(413, "datakey", "PUT transit/encrypt/k "+strings.Repeat("x", maxBody+1))
 		w.want(403, "claviger key rotate", "PUT transit/keys/k/rotate")
-		if holds := w.policy.Holds(); len(holds) > 1 { // key_version is judged after the hold
+		if holds := w.policy.Holds(); len(holds) > 1 { // key_version is checked after the hold is placed
 			w.t.Errorf("bad requests have left the holds %v", holds)
 		}
 	})

@@ -22,7 +22,7 @@ import (
 
 const testToken = "claviger.AAAAAAAAAAAAAAAAAAAAAAAAAA"
 
-// world is a door, an agent and a fake cluster, in fake time.
+// world is a Vault API server, an agent and a fake cluster, in fake time.
 type world struct {
 	*workloadkeystest.Keys
 	t      *testing.T
@@ -49,14 +49,14 @@ func inWorld(t *testing.T, test func(w *world)) {
 		}
 		w.server = &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}, "ed": {typ: typeEd25519}, "rows": {typeAES, true}}}
 		ctx, stop := context.WithCancel(t.Context())
-		defer time.Sleep(time.Minute) // calls to a cluster that is away end
+		defer time.Sleep(time.Minute) // lets pending calls to an unreachable cluster end
 		defer stop()
 		go a.Run(ctx, nil, func() error { return nil })
 		test(w)
 	})
 }
 
-// answer is what the cluster does before each answer.
+// answer applies the configured delay, outage or refusal to a request to the fake cluster.
 func (w *world) answer(ctx context.Context) error {
 	w.mu.Lock()
 	slow := w.slow

@@ -15,7 +15,7 @@ import (
 	"github.com/tetratelabs/wazero"
 )
 
-// manyCharges has so many functions. Each repeats memory.grow, which counts as a call, and then adds up its locals.
+// manyCharges builds a module in which each function repeats memory.grow, which counts as a call, and then adds up its locals.
 func manyCharges(functions, repeats, locals int) []byte {
 	var code strings.Builder
 	code.WriteString("\x20\x00" + strings.Repeat("\x40\x00", repeats))

@@ -22,7 +22,7 @@ func withCode(code string) w.Module {
 	return w.Module{Functions: []w.Function{{Name: "f", Code: code}}, Globals: []string{mutableI32}}
 }
 
-// allFeatures has what today's compilers write. Its function f returns 42.
+// allFeatures uses the WebAssembly features that current compilers emit. Its function f returns 42.
 var allFeatures = w.Module{
 	Functions: []w.Function{
 		{Name: "f", Results: w.I32, Code: "\x41\x00\x41\x00\x41\x01\xfc\x08\x00\x00\xfc\x09\x00" + // memory.init, data.drop
@@ -87,16 +87,16 @@ func TestForeignFeatures(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !m.Start || !m.SingleUse || len(m.Globals) != 2 {
-		t.Errorf("start %v, single use %v, globals %v", m.Start, m.SingleUse, m.Globals)
+		t.Errorf("start %v, single use %v, globals %v; want true, true and 2 globals", m.Start, m.SingleUse, m.Globals)
 	}
 	for _, rc := range []wazero.RuntimeConfig{wazero.NewRuntimeConfig(), wazero.NewRuntimeConfigInterpreter()} {
 		if got, _, err := runMetered(t, m, rc, 10); err != nil || !slices.Equal(got, []uint64{42}) {
-			t.Errorf("%v, %v", got, err)
+			t.Errorf("f() = %v, %v; want 42", got, err)
 		}
 	}
 }
 
-// Short copies have code of their own. Each one must give the result of the instruction, or trap as it does.
+// The meter has a fast path for short copies. It must give the same result as memory.copy, and trap in the same cases.
 func TestShortCopies(t *testing.T) {
 	t.Parallel()
 	const size = 1 << 16
@@ -130,7 +130,7 @@ func TestShortCopies(t *testing.T) {
 					copy(memory, before)
 					_, err := f.Call(ctx, uint64(to), uint64(from), n)
 					if fits := uint64(max(to, from))+n <= size; fits != (err == nil) {
-						t.Fatalf("copy(%d, %d, %d): %v", to, from, n, err)
+						t.Fatalf("copy(%d, %d, %d): %v; want success: %t", to, from, n, err, fits)
 					} else if fits {
 						copy(want, before)
 						if copy(want[to:], before[from:][:n]); !bytes.Equal(memory, want) {
@@ -143,7 +143,8 @@ func TestShortCopies(t *testing.T) {
 	}
 }
 
-// Remainders among many live values are right with wazero's compiler, also as calls. The interpreter has the right results.
+// With many live values, wazero's compiler must compute the same remainders as its interpreter, also when they are rewritten as
+// calls.
 func TestRemainders(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -197,7 +198,7 @@ func TestLongCodeIsCharged(t *testing.T) {
 		}
 		// 100,000 instructions cost 3125 units.
 		if _, refuels, err := runMetered(t, m, wazero.NewRuntimeConfigInterpreter(), 100); err != nil || refuels < 4 || refuels > 6 {
-			t.Errorf("%s: %d refuels, %v", name, refuels, err)
+			t.Errorf("%s: %d refuels, %v; want 4 to 6", name, refuels, err)
 		}
 	}
 }
@@ -236,11 +237,11 @@ func TestForeignRefusals(t *testing.T) {
 		}
 	}
 	if _, err := RewriteForeign([]byte("\x00asm\x0d\x00\x01\x00")); err == nil || !strings.Contains(err.Error(), "wasip2") {
-		t.Errorf("a component: %v", err)
+		t.Errorf("a component: %v; want a refusal that names wasip2", err)
 	}
 	writesFuel := bytes.Replace(sample(), append([]byte{opGlobalSet}, paddedZero...), []byte{0xac, opGlobalSet, 0x82, 0x80, 0x80, 0}, 1)
 	if _, err := Rewrite(writesFuel); err == nil || !strings.Contains(err.Error(), "global 2 does not exist") {
-		t.Errorf("Rewrite of an invalid module: %v", err)
+		t.Errorf("Rewrite of an invalid module: %v; want a refusal of global 2", err)
 	}
 }
 
@@ -269,7 +270,7 @@ func FuzzRewriteForeign(f *testing.F) {
 	})
 }
 
-// slowShapes are the worst known for wazero's compiler. They grow with n.
+// slowShapes returns the modules that are slowest to compile with wazero, as far as is known. Their size grows with n.
 func slowShapes(n int) map[string]w.Module {
 	const locals = 100
 	var set, use string
@@ -299,7 +300,7 @@ func TestSlowShapesAreRefused(t *testing.T) {
 	t.Parallel()
 	for name, m := range slowShapes(60_000) {
 		if _, err := RewriteForeign(m.Bytes()); err == nil || !strings.Contains(err.Error(), "to compile") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v; want a refusal because of the cost to compile", name, err)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func newRig(t *testing.T, corrections ...Correction) *rig {
 		t.Fatal(err)
 	}
 	if res.CallSlot != 1 || res.RejectSlot != 2 || res.MemoryMin != 1 {
-		t.Fatalf("%+v", res)
+		t.Fatalf("the rewritten module is %+v, want CallSlot 1, RejectSlot 2 and MemoryMin 1", res)
 	}
 	ctx, g := t.Context(), &rig{}
 	r := wazero.NewRuntimeWithConfig(ctx, wazero.NewRuntimeConfigInterpreter())
@@ -120,7 +120,7 @@ func TestFuelStopsLoops(t *testing.T) {
 	g := newRig(t)
 	g.budget = 7
 	if _, err := g.call(t, "spin"); !errors.Is(err, errStopped) || g.refuels != 8 {
-		t.Errorf("%v after %d refuels", err, g.refuels)
+		t.Errorf("spin returned %v after %d refuels, want errStopped after 8", err, g.refuels)
 	}
 }
 
@@ -130,14 +130,14 @@ func TestDepth(t *testing.T) {
 	g.budget = 10
 	for _, n := range []uint64{0, 1, 49} {
 		if got, err := g.call(t, "deep", n); err != nil || got != n {
-			t.Errorf("deep(%d) = %d, %v", n, got, err)
+			t.Errorf("deep(%d) = %d, %v; want %d", n, got, err, n)
 		}
 		if d := g.get(GlobalDepth); d != 0 {
 			t.Errorf("depth %d at rest: a way out of the function misses its decrement", d)
 		}
 	}
 	if _, err := g.call(t, "deep", 50); !errors.Is(err, errStopped) || g.trapped != TrapDepth {
-		t.Errorf("deep(50): %v, trap %d", err, g.trapped)
+		t.Errorf("deep(50): %v, trap %d; want TrapDepth", err, g.trapped)
 	}
 	g = newRig(t)
 	g.set(GlobalMaxDepth, 1<<20)
@@ -183,10 +183,10 @@ func TestVirtualMemory(t *testing.T) {
 			}
 			got, err := g.call(t, s.fn, args...)
 			if err != nil || got != s.want || g.get(GlobalDenied) != s.flag {
-				t.Errorf("step %d, %s(%d) = %d %v, denied %d", i, s.fn, s.arg, int32(got), err, g.get(GlobalDenied))
+				t.Errorf("step %d, %s(%d) = %d %v, denied %d; want %d, denied %d", i, s.fn, s.arg, int32(got), err, g.get(GlobalDenied), int32(s.want), s.flag)
 			}
 			if real := uint64(g.mod.Memory().Size()) >> 16; real < s.real {
-				t.Errorf("step %d: %d real pages", i, real)
+				t.Errorf("step %d: %d real pages; want at least %d", i, real, s.real)
 			}
 		}
 	}
@@ -196,18 +196,18 @@ func TestVirtualMemory(t *testing.T) {
 	g.set(GlobalDenied, 0)
 	run()
 	if real := g.mod.Memory().Size() >> 16; real != 4 {
-		t.Errorf("%d real pages", real)
+		t.Errorf("%d real pages; want 4", real)
 	}
 	g.pages = 6 // the host allows more
 	if got, err := g.call(t, "grow", 2); err != nil || got != 4 || g.get(GlobalPages) != 6 {
-		t.Errorf("grow(2) = %d, %v and %d pages", got, err, g.get(GlobalPages))
+		t.Errorf("grow(2) = %d, %v and %d pages; want 4 and 6 pages", got, err, g.get(GlobalPages))
 	}
 	if got, err := g.call(t, "grow", 1); err != nil || uint32(got) != 1<<32-1 {
-		t.Errorf("beyond that: %d, %v", got, err)
+		t.Errorf("grow beyond the host's limit = %d, %v; want -1", got, err)
 	}
 }
 
-// TestBulk: memory.copy and memory.fill do what they did, and are paid for by their length.
+// The rewritten memory.copy and memory.fill give the same results, and cost fuel in proportion to their length.
 func TestBulk(t *testing.T) {
 	t.Parallel()
 	const size = 16 << 16
@@ -233,7 +233,7 @@ func TestBulk(t *testing.T) {
 			t.Fatalf("copy(%d, %d, %d) is wrong", c.to, c.from, c.n)
 		}
 		if paid := size - uint32(g.get(GlobalFuel)); paid != c.n>>bulkFuelShift {
-			t.Errorf("copy(%d, %d, %d) costs %d", c.to, c.from, c.n, paid)
+			t.Errorf("copy(%d, %d, %d) costs %d; want %d", c.to, c.from, c.n, paid, c.n>>bulkFuelShift)
 		}
 		g.set(GlobalFuel, size)
 		if _, err := g.call(t, "fill", uint64(c.to), uint64(c.n%251), uint64(c.n)); err != nil {
@@ -253,12 +253,12 @@ func TestBulk(t *testing.T) {
 	for _, fn := range []string{"copy", "fill"} {
 		g.set(GlobalFuel, 100)
 		if _, err := g.call(t, fn, 1, 0, size-1); !errors.Is(err, errStopped) {
-			t.Errorf("%s without fuel: %v", fn, err)
+			t.Errorf("%s without fuel: %v; want errStopped", fn, err)
 		}
 		g.set(GlobalFuel, size)
 		for _, c := range [][3]uint64{{1, 0, size}, {size + 1, 0, 0}, {1 << 31, 0, 1 << 31}, {0, 0, 1<<32 - 1}} {
 			if _, err := g.call(t, fn, c[0], c[1], c[2]); err == nil {
-				t.Errorf("%s%d leaves memory", fn, c)
+				t.Errorf("%s%d is out of bounds, but did not trap", fn, c)
 			}
 		}
 	}
@@ -268,7 +268,7 @@ func TestCallSlot(t *testing.T) {
 	t.Parallel()
 	g := newRig(t)
 	if got, err := g.call(t, "slot", 1); err != nil || got != 1+20+300+4000 {
-		t.Errorf("%d, %v", got, err)
+		t.Errorf("slot(1) = %d, %v; want 4321", got, err)
 	}
 	if _, err := g.call(t, "slot", 0); err == nil {
 		t.Error("a function of another type was called")
@@ -293,7 +293,7 @@ func TestCorrections(t *testing.T) {
 	}
 }
 
-// TestNumbers writes and reads numbers where their length changes.
+// TestNumbers encodes and decodes LEB128 numbers at the boundaries between lengths.
 func TestNumbers(t *testing.T) {
 	t.Parallel()
 	for _, v := range []uint32{0, 1, 0x7f, 0x80, 0x3fff, 0x4000, 1<<28 - 1, 1 << 28, 1<<32 - 1} {
@@ -315,18 +315,18 @@ func TestNumbers(t *testing.T) {
 	}
 }
 
-// TestKnownInstructions: those between the first comparison and the last sign extension, and none behind it.
+// The reader accepts the numeric opcodes up to the last sign extension, and refuses those of unsupported features.
 func TestKnownInstructions(t *testing.T) {
 	t.Parallel()
 	for op, ok := range map[byte]bool{0x44: true, 0x45: true, 0xc4: true, 0xc5: false, 0x06: false, 0x12: false, 0x1c: false, 0x26: false, 0x3e: true, 0xd0: false} {
 		r := &reader{b: make([]byte, 16)}
 		if r.skipImmediates(op); (r.err == nil) != ok {
-			t.Errorf("instruction %#x: %v", op, r.err)
+			t.Errorf("instruction %#x: %v; want it accepted: %t", op, r.err, ok)
 		}
 	}
 }
 
-// TestRefusals changes the sample so that a snapshot or the guard would miss something.
+// Rewrite refuses malformed modules, and those with features that a snapshot or the stack guard would miss.
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	replace := func(old, new []byte) []byte {
@@ -355,7 +355,7 @@ func TestRefusals(t *testing.T) {
 		"an unknown type":   replace([]byte{2, 3, 1, 4}, []byte{2, 3, 1, 7}),
 	} {
 		if res, err := Rewrite(wasm); res != nil || !errors.Is(err, ErrModule) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Rewrite returned %v, want ErrModule", name, err)
 		}
 	}
 }
@@ -368,7 +368,7 @@ func TestEngine(t *testing.T) {
 		t.Fatal(err)
 	}
 	if res.CallSlot != 0x244 || res.MemoryMin != 3 { // a correction calls that slot
-		t.Errorf("a table of %d, memory of %d pages", res.CallSlot, res.MemoryMin)
+		t.Errorf("a table of %d, memory of %d pages; want 580 and 3", res.CallSlot, res.MemoryMin)
 	}
 	again, err := Rewrite(quickjs.QuickJSWASM)
 	if err != nil || !bytes.Equal(again.Wasm, res.Wasm) {

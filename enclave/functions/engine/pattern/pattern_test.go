@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// TestTranslate has what is written; TestNewRegularExpressions of package engine has what it matches.
+// TestTranslate checks the translated patterns. TestNewRegularExpressions in package engine checks what they match.
 func TestTranslate(t *testing.T) {
 	t.Parallel()
 	i, s, u, v := Flags{IgnoreCase: true}, Flags{DotAll: true, Multiline: true}, Flags{Unicode: true}, Flags{Sets: true}
@@ -32,12 +32,12 @@ func TestTranslate(t *testing.T) {
 		{`[\w&&\q{a|bc}]`, v, `(?:(?=[a])[\w])`},
 		{`[^[a][b]]`, v, `[^ab]`},
 		{`[x\q{ab|cde|}]`, v, `(?:[c][d][e]|[a][b]|[x]|)`},
-		{`(?-i:a)`, i, ""},              // no way to write it
-		{`(?i:(a)\1)`, Flags{}, ""},     // nor this
-		{`(?ii:a)`, Flags{}, ""},        // twice
-		{`(?-:a)`, Flags{}, ""},         // neither
-		{`(?i:a`, Flags{}, ""},          // no end
-		{`(?<y>a)(?<y>b)`, Flags{}, ""}, // both take part
+		{`(?-i:a)`, i, ""},              // cannot be expressed
+		{`(?i:(a)\1)`, Flags{}, ""},     // cannot be expressed
+		{`(?ii:a)`, Flags{}, ""},        // repeated flag
+		{`(?-:a)`, Flags{}, ""},         // no flag
+		{`(?i:a`, Flags{}, ""},          // unclosed group
+		{`(?<y>a)(?<y>b)`, Flags{}, ""}, // both groups can match at once
 		{`(?<y>a(?<y>b))`, Flags{}, ""},
 		{`[(]`, v, ""},
 		{`[a&&&b]`, v, ""},
@@ -53,8 +53,8 @@ func TestTranslate(t *testing.T) {
 	}
 }
 
-// TestWork: while a text is translated nobody else has the processor, and the memory is not the script's. So what would take seconds is
-// refused, and a long list of characters takes as long as its text.
+// A translation cannot yield the processor, and its memory does not count against the script. Patterns that would take seconds are
+// therefore refused, and long character lists take linear work.
 func TestWork(t *testing.T) {
 	sets := Flags{Sets: true}
 	var groups, texts strings.Builder
@@ -82,12 +82,12 @@ func TestWork(t *testing.T) {
 		_, err := Translate([]byte(tc.text), tc.flags)
 		runtime.ReadMemStats(&after)
 		if n := after.TotalAlloc - before.TotalAlloc; errors.Is(err, ErrPattern) != tc.refuse || n > 200<<20 {
-			t.Errorf("%s: %v, with %d MiB of memory", name, err, n>>20)
+			t.Errorf("%s: %v, with %d MiB of memory; want a refusal: %t, and at most 200 MiB", name, err, n>>20, tc.refuse)
 		}
 	}
 }
 
-// FuzzTranslate: any text ends, within its bounds, and in ASCII where it changes.
+// Translate terminates on any input, bounds its output, and returns only ASCII if it changes the pattern.
 func FuzzTranslate(f *testing.F) {
 	for _, text := range []string{`(?i:é\k<a>[a-\u{10FFFF}\q{`, `(?<\ud835\udcd1>a)|(?<\u{1d4d1}>b)`, `[[\p{L}--[a]]&&\q{x|yz}]`, "(?i:\xed\xa0\x80\\", `(?i:[\c]\c)`,
 		`[[\p{éL}--[a]]&&\q{x|yz}]`} {
@@ -97,12 +97,12 @@ func FuzzTranslate(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte, b byte) {
 		out, err := Translate(text, Flags{b&1 != 0, b&2 != 0, b&4 != 0, b&8 != 0, b&16 != 0})
 		if len(out) > max(maxText, len(text)) {
-			t.Errorf("%d bytes of %d", len(out), len(text))
+			t.Errorf("the output has %d bytes for %d of input, which exceeds maxText", len(out), len(text))
 		}
 		if err == nil && len(out) > 0 && &out[0] != &text[0] {
 			for _, c := range out {
 				if c >= utf8.RuneSelf {
-					t.Fatalf("%q: %q", text, out)
+					t.Fatalf("Translate(%q) = %q, want only ASCII", text, out)
 				}
 			}
 		}

@@ -25,7 +25,7 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// TestBounds: what would take long, or much memory, is refused before it begins.
+// Operations that would take much time or memory are refused before they begin.
 func TestBounds(t *testing.T) {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -39,7 +39,7 @@ func TestBounds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A key as large as one may be is read, and fails for another reason.
+	// A key of exactly maxKey bytes passes the size check, and fails only in the parser.
 	long, longest := make([]byte, maxKey+1), make([]byte, maxKey)
 	for name, tc := range map[string]struct {
 		r          Request
@@ -79,7 +79,7 @@ func TestLargestKey(t *testing.T) {
 	}
 }
 
-// TestPause: long work pauses, gives the same result, and ends where a pause ends it.
+// Long operations call their Pauser regularly, without changing the result. A panic in the Pauser aborts them.
 func TestPause(t *testing.T) {
 	t.Parallel()
 	large, salt, aes, iv := make([]byte, 1<<20), []byte("salt"), make([]byte, 32), make([]byte, 16)
@@ -101,12 +101,12 @@ func TestPause(t *testing.T) {
 		pauses := 0
 		tc.r.Pauser = pauser(func() { pauses++ })
 		if got, err := Run(&tc.r, tc.key, tc.data, tc.third); err != nil || !bytes.Equal(got, want) || pauses < 10 {
-			t.Errorf("%s: another result after %d pauses, %v", name, pauses, err)
+			t.Errorf("%s: another result after %d pauses, %v; want the same result after at least 10", name, pauses, err)
 		}
 		func() {
 			defer func() {
 				if recover() != errOver {
-					t.Errorf("%s goes on", name)
+					t.Errorf("%s was not aborted by its Pauser", name)
 				}
 			}()
 			tc.r.Pauser = pauser(func() { panic(errOver) })
@@ -116,12 +116,12 @@ func TestPause(t *testing.T) {
 	r := Request{Do: "derive", Algorithm: "PBKDF2", Hash: 512, Length: 100, Iterations: 1000, Pauser: pauser(func() {})}
 	got, err := Run(&r, []byte("key"), nil, salt)
 	if want, _ := pbkdf2.Key(sha512.New, "key", salt, 1000, 100); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("PBKDF2: %x, %v", got, err)
+		t.Errorf("PBKDF2: %x, %v; want %x", got, err, want)
 	}
 	r.Algorithm = "HKDF"
 	got, err = Run(&r, []byte("key"), []byte("info"), salt)
 	if want, _ := hkdf.Key(sha512.New, []byte("key"), salt, "info", 100); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("HKDF: %x, %v", got, err)
+		t.Errorf("HKDF: %x, %v; want %x", got, err, want)
 	}
 }
 

@@ -33,7 +33,7 @@ func newPair(t *testing.T, r Request) (private, public []byte) {
 	return private, public
 }
 
-// TestSignatures: a signature is that of its key, for its text and algorithm alone.
+// A signature verifies only unchanged, with its own key and message.
 func TestSignatures(t *testing.T) {
 	t.Parallel()
 	text := []byte("text")
@@ -53,7 +53,7 @@ func TestSignatures(t *testing.T) {
 		sign.Do, verify.Do = "sign", "verify"
 		signature, err := Run(&sign, private, text, nil)
 		if err != nil || len(signature) != tc.length {
-			t.Errorf("%s: a signature of %d bytes, %v", name, len(signature), err)
+			t.Errorf("%s: a signature of %d bytes, %v; want %d bytes", name, len(signature), err, tc.length)
 			continue
 		}
 		if _, err := Run(&sign, public, text, nil); !errors.Is(err, ErrData) {
@@ -69,7 +69,7 @@ func TestSignatures(t *testing.T) {
 			"a changed one": {public, text, changed, 0}, "a cut one": {public, text, signature[:len(signature)-1], 0}, "none": {public, text, nil, 0},
 		} {
 			if got, err := Run(&verify, c.key, c.text, c.signature); err != nil || !bytes.Equal(got, []byte{c.want}) {
-				t.Errorf("%s, %s: %v, %v", name, what, got, err)
+				t.Errorf("%s, verify %s: %v, %v; want %d", name, what, got, err, c.want)
 			}
 		}
 		if _, err := Run(&verify, private, text, signature); !errors.Is(err, ErrData) {
@@ -78,7 +78,7 @@ func TestSignatures(t *testing.T) {
 	}
 }
 
-// TestEncryption: what was encrypted is read with its key, and a damaged text is refused where the algorithm can tell.
+// Ciphertext decrypts with its key. Damaged ciphertext is refused if the algorithm can detect the damage.
 func TestEncryption(t *testing.T) {
 	t.Parallel()
 	private, public := newPair(t, Request{Algorithm: "RSA-OAEP"})
@@ -86,8 +86,8 @@ func TestEncryption(t *testing.T) {
 	for name, tc := range map[string]struct {
 		r          Request
 		to, from   []byte
-		more       int  // bytes of the ciphertext than of the text
-		cut, flips bool // whether that is noticed
+		more       int  // how many bytes longer the ciphertext is
+		cut, flips bool // whether truncation and a flipped bit are detected
 	}{
 		"CBC":  {Request{Algorithm: "AES-CBC"}, secret, secret, 16, true, false},
 		"CTR":  {Request{Algorithm: "AES-CTR", Length: 64}, secret, secret, 0, false, false},
@@ -98,25 +98,25 @@ func TestEncryption(t *testing.T) {
 		text := bytes.Repeat([]byte("t"), 32)
 		sealed, err := Run(&encrypt, tc.to, text, third)
 		if err != nil || len(sealed) != len(text)+tc.more || bytes.Contains(sealed, text[:8]) {
-			t.Errorf("%s: %d bytes, %v", name, len(sealed), err)
+			t.Errorf("%s: %d bytes, %v; want %d bytes without plaintext", name, len(sealed), err, len(text)+tc.more)
 			continue
 		}
 		if got, err := Run(&decrypt, tc.from, sealed, third); err != nil || !bytes.Equal(got, text) {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: decrypted %q, %v; want %q", name, got, err, text)
 		}
 		if _, err := Run(&decrypt, tc.from, sealed[:len(sealed)-1], third); (err != nil) != tc.cut || err != nil && !errors.Is(err, ErrOperation) {
-			t.Errorf("%s, cut: %v", name, err)
+			t.Errorf("%s, cut: %v; want ErrOperation: %t", name, err, tc.cut)
 		}
 		sealed[0] ^= 1
 		if got, err := Run(&decrypt, tc.from, sealed, third); (err != nil) != tc.flips || bytes.Equal(got, text) {
-			t.Errorf("%s, changed: %q, %v", name, got, err)
+			t.Errorf("%s, changed: %q, %v; want no original plaintext, and an error: %t", name, got, err, tc.flips)
 		}
 		if _, err := Run(&encrypt, tc.to[:len(tc.to)-1], text, third); !errors.Is(err, ErrData) {
-			t.Errorf("%s with a cut key: %v", name, err)
+			t.Errorf("%s with a cut key: %v; want ErrData", name, err)
 		}
 	}
 	for what, end := range map[string][]byte{"padding of 0 bytes": {0}, "of 17": {17}, "that differs": {3, 2}} {
-		// Without padding of its own a text is decrypted whole: the last block then is what the padding says.
+		// Dropping the real padding block makes the end of the first block count as padding.
 		block := append(bytes.Repeat([]byte{9}, 16-len(end)), end...)
 		encrypt, decrypt := Request{Do: "encrypt", Algorithm: "AES-CBC"}, Request{Do: "decrypt", Algorithm: "AES-CBC"}
 		sealed, err := Run(&encrypt, secret, block, third)
@@ -124,7 +124,7 @@ func TestEncryption(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := Run(&decrypt, secret, sealed[:16], third); !errors.Is(err, ErrOperation) {
-			t.Errorf("%s: %q, %v", what, got, err)
+			t.Errorf("decrypt with bad padding (%s): %q, %v; want ErrOperation", what, got, err)
 		}
 	}
 }
@@ -138,14 +138,14 @@ func TestAgreement(t *testing.T) {
 		r.Do = "derive"
 		one, err := Run(&r, mine, nil, theirPublic)
 		if err != nil || len(one) < 32 {
-			t.Errorf("%s: %d bytes, %v", name, len(one), err)
+			t.Errorf("%s: %d bytes, %v; want a secret of at least 32", name, len(one), err)
 		}
 		if two, err := Run(&r, theirs, nil, myPublic); err != nil || !bytes.Equal(one, two) {
 			t.Errorf("%s: the other side has another secret, %v", name, err)
 		}
 		_, stranger := newPair(t, Request{Algorithm: "ECDH", Curve: "P-521"})
 		if _, err := Run(&r, mine, nil, stranger); !errors.Is(err, ErrData) {
-			t.Errorf("%s with a key of another curve: %v", name, err)
+			t.Errorf("%s with a key of another curve: %v; want ErrData", name, err)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// The engine's comparison with Node has the right values; here is what must not take long or pass.
+// The engine's comparison with Node checks correct results. These tests cover requests that must be refused.
 
 func TestLimits(t *testing.T) {
 	t.Parallel()
@@ -54,7 +54,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// FuzzImport: whatever is taken for a key can be written and read again, and is the same.
+// Every key that can be imported survives a round trip through JWK.
 func FuzzImport(f *testing.F) {
 	algorithms := []Request{
 		{Algorithm: "ECDSA", Curve: "P-256"}, {Algorithm: "Ed25519"}, {Algorithm: "X25519"}, {Algorithm: "RSA-PSS", Hash: 256}, {Algorithm: "ECDH", Curve: "P-521"},

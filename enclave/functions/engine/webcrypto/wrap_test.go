@@ -35,13 +35,13 @@ func TestWrap(t *testing.T) {
 			bad := bytes.Clone(want)
 			bad[i] ^= 1
 			if back, err := Run(&open, key, bad, nil); !errors.Is(err, ErrOperation) || back != nil {
-				t.Errorf("byte %d was changed: %x, %v", i, back, err)
+				t.Errorf("byte %d was changed: %x, %v; want ErrOperation", i, back, err)
 			}
 		}
 	}
 	for _, n := range []int{0, 7, 8, 15, 16, 17, maxWrapped + 16} {
 		if out, err := Run(&open, make([]byte, 16), make([]byte, n), nil); !errors.Is(err, ErrOperation) || out != nil {
-			t.Errorf("%d bytes are opened: %v", n, err)
+			t.Errorf("unwrap %d bytes: %v, want ErrOperation", n, err)
 		}
 	}
 }

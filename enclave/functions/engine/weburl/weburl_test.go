@@ -48,7 +48,7 @@ func TestVectors(t *testing.T) {
 		want := [11]string{c.Href, c.Origin, c.Protocol, c.Username, c.Password, c.Host, c.Hostname, c.Port, c.Pathname, c.Search, c.Hash}
 		switch {
 		case (err != nil) != c.Failure:
-			t.Errorf("%q in %v: %v, %v", c.Input, c.Base, u, err)
+			t.Errorf("%q in %v: %v, %v; want a failure: %t", c.Input, c.Base, u, err, c.Failure)
 		case err == nil && parts(u) != want && (c.Origin != "" || u.String() != c.Href):
 			t.Errorf("%q:\n got %q\nwant %q", c.Input, parts(u), want)
 		default:
@@ -61,23 +61,23 @@ func TestVectors(t *testing.T) {
 	}
 }
 
-// TestCredentials: a user and a password are written as they came, also one without the other.
+// A user name and a password survive parsing and serialization, together or alone.
 func TestCredentials(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{"https://u@h.example/", "https://:p@h.example/", "https://u:p@h.example/", "https://h.example/"} {
 		if u, err := Parse(text, nil); err != nil || u.String() != text {
-			t.Errorf("%s is written as %v, %v", text, u, err)
+			t.Errorf("%s is written as %v, %v; want it unchanged", text, u, err)
 		}
 	}
 }
 
-// TestSchemes: the first and the last letter begin a scheme like all others, and a digit begins none.
+// A scheme must begin with an ASCII letter. The cases lie at the edges of that range.
 func TestSchemes(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{"a:b": "a:", "z:b": "z:", "A:b": "a:", "Z:b": "z:", "z9+-.:b": "z9+-.:", "9a:b": "", "[:b": "", "`:b": "", "{:b": ""} {
 		u, err := Parse(text, nil)
 		if (err == nil) != (want != "") || err == nil && u.Protocol() != want {
-			t.Errorf("%s has the protocol %v, %v", text, u, err)
+			t.Errorf("Parse(%s) = %v, %v; want the protocol %q", text, u, err, want)
 		}
 	}
 }
@@ -107,7 +107,7 @@ func TestSet(t *testing.T) {
 	}
 }
 
-// TestFileHasNoUser: a URL becomes one of a file only if it has neither user nor port.
+// The scheme can be changed to file only if the URL has neither credentials nor a port.
 func TestFileHasNoUser(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
@@ -124,7 +124,7 @@ func TestFileHasNoUser(t *testing.T) {
 	}
 }
 
-// TestHostCanGo: only a URL of no special scheme, without user and port, may have an empty host.
+// The host can be emptied only if the URL has no special scheme, no credentials and no port.
 func TestHostCanGo(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{

@@ -12,7 +12,7 @@ func TestOtherModuleIsStale(t *testing.T) {
 	r := wazero.NewRuntimeWithConfig(t.Context(), wazero.NewRuntimeConfigInterpreter())
 	defer r.Close(t.Context())
 	if _, err := Link(r, MemoryModule(1)); !errors.Is(err, ErrStale) {
-		t.Error(err)
+		t.Errorf("link another module: %v, want ErrStale", err)
 	}
 }
 
@@ -25,6 +25,6 @@ func TestMemoryModule(t *testing.T) {
 		t.Fatal(err)
 	}
 	if size := module.Memory().Size(); size != 130<<16 {
-		t.Errorf("%d bytes", size)
+		t.Errorf("the memory has %d bytes, want 130 pages", size)
 	}
 }

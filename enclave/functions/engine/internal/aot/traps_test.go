@@ -45,7 +45,7 @@ func newRig(t *testing.T) *rig {
 	r.memory, err = r.runtime.CompileModule(t.Context(), MemoryModule(r.pages))
 	r.must(err)
 	if _, err := Link(r.runtime, metered.Wasm); err == nil || errors.Is(err, ErrStale) {
-		t.Fatalf("without host modules: %v", err)
+		t.Fatalf("Link without host modules: %v, want an error other than ErrStale", err)
 	}
 	hosts := map[string]wazero.HostModuleBuilder{}
 	for _, f := range r.module.ImportedFunctions() {
@@ -87,7 +87,7 @@ func (r *rig) instantiate(module wazero.CompiledModule) api.Module {
 	return in
 }
 
-// call returns the results of a function as wazero's interpreter and the translation agree on them.
+// call runs a function in wazero's interpreter and in the translation, checks that both agree, and returns the results.
 func (r *rig) call(name string, args ...uint64) ([]uint64, error) {
 	r.t.Helper()
 	ctx := r.t.Context()
@@ -184,7 +184,7 @@ func TestGrowth(t *testing.T) {
 	r := newRig(t)
 	for pages, fits := range map[uint64]bool{2: true, maxPages: false} {
 		if block, err := r.call("calloc", pages, 1<<16); err != nil || (block[0] != 0) != fits {
-			t.Errorf("%d pages: %v, %v", pages, block, err)
+			t.Errorf("allocate %d pages: %v, %v; want success: %t", pages, block, err, fits)
 		}
 	}
 }
@@ -197,6 +197,6 @@ func TestClosedInstance(t *testing.T) {
 	malloc := in.ExportedFunction("malloc")
 	r.must(in.Close(t.Context()))
 	if _, err := malloc.Call(t.Context(), 1); !errors.Is(err, errClosed) {
-		t.Error(err)
+		t.Errorf("call a closed instance: %v, want errClosed", err)
 	}
 }

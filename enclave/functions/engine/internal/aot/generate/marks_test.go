@@ -25,7 +25,7 @@ func TestEachWriteGetsItsMark(t *testing.T) {
 		"mem := m.memory; v = load32(mem, len(mem))": "mem := m.memory; v = load32(mem, len(mem))",
 	} {
 		if got, err := markStatement(statement); err != nil || !strings.HasSuffix(got, "{\n"+want+"\n}") {
-			t.Errorf("%s: %v\n%s", statement, err, got)
+			t.Errorf("mark %s: error %v\n%s\nwant %s", statement, err, got, want)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestUnknownUseOfMemoryIsRefused(t *testing.T) {
 		"p := unsafe.Pointer(m)", "m.Written[a] = 0", "store32(mem, a, markAt)", "store32(mem, a, f(mem))",
 	} {
 		if _, err := markStatement(statement); err == nil || !strings.Contains(err.Error(), "unknown way") {
-			t.Errorf("%s: %v", statement, err)
+			t.Errorf("mark %s: %v, want a refusal of the unknown use of memory", statement, err)
 		}
 	}
 }
