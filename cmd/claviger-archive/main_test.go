@@ -227,7 +227,8 @@ func TestReadersThatMisbehave(t *testing.T) {
 			}
 			n, last := 0, error(nil)
 			for _, err := range recordsFromProcess(t.Context(), idle, os.Args[0]) {
-				if last = err; err == nil {
+				last = err
+				if err == nil {
 					n++
 				}
 			}

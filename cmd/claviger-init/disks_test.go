@@ -101,10 +101,14 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 				m.attach(name, d.size, d.offset, d.content)
 				want[name] = m.beginning(name)
 			}
-			if chosen, err := m.chooseSettled(); c.problem != "" {
+			chosen, err := m.chooseSettled()
+			if c.problem != "" {
 				wantError(t, err, c.problem)
-			} else if want[c.chosen] = fileSystem(dataLabel); err != nil || chosen != c.chosen {
-				t.Fatalf("chose %s: %v", chosen, err)
+			} else {
+				want[c.chosen] = fileSystem(dataLabel)
+				if err != nil || chosen != c.chosen {
+					t.Fatalf("chose the disk %s, %v; want %s", chosen, err, c.chosen)
+				}
 			}
 			for name, content := range want {
 				if !bytes.Equal(m.beginning(name), content) {

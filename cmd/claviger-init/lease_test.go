@@ -134,7 +134,8 @@ func TestLeaseLifecycle(t *testing.T) {
 					t.Errorf("changes %q, online %v; want %q and true", card.changes, online, c.changes)
 				}
 			})
-			if wantLine(t, console, c.line); strings.Contains(console.String(), "text of the server") {
+			wantLine(t, console, c.line)
+			if strings.Contains(console.String(), "text of the server") {
 				t.Errorf("the console repeats text from the DHCP server:\n%s", console)
 			}
 		})

@@ -52,8 +52,15 @@ func TestOnePollShowsEveryChange(t *testing.T) {
 			time.Sleep(wait)
 			before := cluster.Change(nil).Reads
 			s, err := a.Secret(t.Context(), name)
-			if got := cluster.Change(nil).Reads - before; !errors.Is(err, wantErr) || err == nil && string(s.Value) != value || got != reads {
-				t.Errorf("%s: %d reads, %v; want %q after %d reads, %v", name, got, err, value, reads, wantErr)
+			got := cluster.Change(nil).Reads - before
+			if !errors.Is(err, wantErr) {
+				t.Errorf("Secret(%s): %v, want %v", name, err, wantErr)
+			}
+			if err == nil && string(s.Value) != value {
+				t.Errorf("Secret(%s) = %q, want %q", name, s.Value, value)
+			}
+			if got != reads {
+				t.Errorf("Secret(%s) caused %d reads, want %d", name, got, reads)
 			}
 		}
 		const poll = 5 * time.Second

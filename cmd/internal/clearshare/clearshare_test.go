@@ -37,8 +37,12 @@ func TestShareFiles(t *testing.T) {
 			t.Errorf("share %d in lines and groups: %v", s.Index, err)
 		}
 		for _, bad := range [][]byte{nil, raw[:len(raw)-3], append([]byte("zz"), raw...), []byte(hex.EncodeToString(raw)), bytes.Repeat([]byte{'a'}, MaxFile+2)} {
-			if _, err := Parse(bad); err == nil || len(bad) > 8 && strings.Contains(err.Error(), string(bad[:8])) {
-				t.Errorf("%d bytes: %v", len(bad), err)
+			_, err := Parse(bad)
+			if err == nil {
+				t.Fatalf("Parse accepted a damaged file of %d bytes", len(bad))
+			}
+			if len(bad) > 8 && strings.Contains(err.Error(), string(bad[:8])) {
+				t.Errorf("the error for a file of %d bytes repeats its content: %v", len(bad), err)
 			}
 		}
 	}

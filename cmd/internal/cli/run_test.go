@@ -89,7 +89,8 @@ var errFull = errors.New("no space left on device")
 
 func (b *broken) Write(p []byte) (int, error) {
 	n := min(len(p), b.room)
-	if b.room -= n; n < len(p) {
+	b.room -= n
+	if n < len(p) {
 		return n, errFull
 	}
 	return n, nil
@@ -122,8 +123,21 @@ func TestEveryCommandHasVersionFlag(t *testing.T) {
 			t.Errorf("%q beside an argument: exit code %d, %s%s; want a usage error without output", path, code, &out, said)
 		}
 		var b Build
-		if code, _ := try(t, &out, append(path, "--version", "--json")...); code != 0 || json.Unmarshal(out.Bytes(), &b) != nil || b.Go == "" || b.Release != buildinfo.Release || b.Version == "" {
-			t.Errorf("%q --json: exit code %d, %s", path, code, &out)
+		code, _ := try(t, &out, append(path, "--version", "--json")...)
+		if code != 0 {
+			t.Fatalf("%q --version --json: exit code %d, want 0", path, code)
+		}
+		if json.Unmarshal(out.Bytes(), &b) != nil {
+			t.Fatalf("%q --version --json printed %s, want JSON", path, &out)
+		}
+		if b.Go == "" {
+			t.Errorf("%q: the Go version is missing in %s", path, &out)
+		}
+		if b.Release != buildinfo.Release {
+			t.Errorf("%q: release = %q, want %q", path, b.Release, buildinfo.Release)
+		}
+		if b.Version == "" {
+			t.Errorf("%q: the module version is missing in %s", path, &out)
 		}
 	}
 }

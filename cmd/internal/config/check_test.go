@@ -43,8 +43,20 @@ func TestTextStaysAsTyped(t *testing.T) {
 			t.Errorf("%s: %v", text, err)
 			continue
 		}
-		if v.Text != text || v.List[0] != text || v.Names["a"] != text || string(v.Sub.Text) != text || v.Image != text {
-			t.Errorf("%s became %+v", text, v)
+		if v.Text != text {
+			t.Errorf("text = %q, want %q", v.Text, text)
+		}
+		if v.List[0] != text {
+			t.Errorf("list[0] = %q, want %q", v.List[0], text)
+		}
+		if v.Names["a"] != text {
+			t.Errorf("names.a = %q, want %q", v.Names["a"], text)
+		}
+		if string(v.Sub.Text) != text {
+			t.Errorf("sub.text = %q, want %q", v.Sub.Text, text)
+		}
+		if v.Image != text {
+			t.Errorf("image = %q, want %q", v.Image, text)
 		}
 		if before == text {
 			if len(reread) != 0 {
@@ -52,8 +64,20 @@ func TestTextStaysAsTyped(t *testing.T) {
 			}
 			continue
 		}
-		if len(reread) != 5 || reread[0].Before != before || reread[0].Text != text || reread[0].Line != 1 || reread[3].Key != "sub.text" {
-			t.Errorf("%s: %+v", text, reread)
+		if len(reread) != 5 {
+			t.Fatalf("%s: the values with a changed meaning are %+v, want 5", text, reread)
+		}
+		if reread[0].Before != before {
+			t.Errorf("%s: earlier meaning = %q, want %q", text, reread[0].Before, before)
+		}
+		if reread[0].Text != text {
+			t.Errorf("reported text = %q, want %q", reread[0].Text, text)
+		}
+		if reread[0].Line != 1 {
+			t.Errorf("%s: reported line = %d, want 1", text, reread[0].Line)
+		}
+		if reread[3].Key != "sub.text" {
+			t.Errorf("%s: fourth key = %q, want sub.text", text, reread[3].Key)
 		}
 	}
 }
@@ -65,8 +89,20 @@ func TestQuotedAndNullStrings(t *testing.T) {
 	if err != nil || len(reread) != 0 {
 		t.Fatalf("parse quoted strings: error %v, changed meanings %v; want neither", err, reread)
 	}
-	if v.Text != "1.10" || v.List[0] != "007" || v.List[1] != "a\tb" || v.Image != "" || v.Names["a"] != "" {
-		t.Errorf("%+v", v)
+	if v.Text != "1.10" {
+		t.Errorf("double-quoted text = %q, want 1.10", v.Text)
+	}
+	if v.List[0] != "007" {
+		t.Errorf("single-quoted text = %q, want 007", v.List[0])
+	}
+	if v.List[1] != "a\tb" {
+		t.Errorf("escaped text = %q, want a tab between a and b", v.List[1])
+	}
+	if v.Image != "" {
+		t.Errorf("a key without a value gives %q, want an empty string", v.Image)
+	}
+	if v.Names["a"] != "" {
+		t.Errorf("~ gives %q, want an empty string", v.Names["a"])
 	}
 }
 
@@ -152,8 +188,23 @@ func TestSavedByEditors(t *testing.T) {
 		"spaces at the ends": []byte(strings.ReplaceAll(text, "\n", "  \n")), "old line ends": []byte(strings.ReplaceAll(text, "\n", "\r")),
 	} {
 		v, err := Parse[kinds](raw)
-		if err != nil || v.Text != "1.10" || len(v.List) != 2 || v.List[1] != "b" || !v.On || v.Sub.Text != "x" {
-			t.Errorf("%s: %+v, %v", name, v, err)
+		if err != nil {
+			t.Fatalf("%s: parse the file: %v", name, err)
+		}
+		if v.Text != "1.10" {
+			t.Errorf("%s: text = %q, want 1.10", name, v.Text)
+		}
+		if len(v.List) != 2 {
+			t.Fatalf("%s: list = %q, want 2 entries", name, v.List)
+		}
+		if v.List[1] != "b" {
+			t.Errorf("%s: list[1] = %q, want b", name, v.List[1])
+		}
+		if !v.On {
+			t.Errorf("%s: on = false, want true", name)
+		}
+		if v.Sub.Text != "x" {
+			t.Errorf("%s: sub.text = %q, want x", name, v.Sub.Text)
 		}
 	}
 	if _, err := Parse[kinds]([]byte("text: a\x00b")); !errors.Is(err, ErrInvalid) {

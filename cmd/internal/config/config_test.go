@@ -23,8 +23,20 @@ func TestParse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.Slot != 2 || got.Listen["api"] != "127.0.0.1:1" || len(got.Join) != 2 || got.Sim == nil || got.Sim.World != "w.json" {
-		t.Errorf("got %+v", got)
+	if got.Slot != 2 {
+		t.Errorf("slot = %d, want 2", got.Slot)
+	}
+	if got.Listen["api"] != "127.0.0.1:1" {
+		t.Errorf("listen = %v, want the api at 127.0.0.1:1", got.Listen)
+	}
+	if len(got.Join) != 2 {
+		t.Errorf("join = %q, want 2 entries", got.Join)
+	}
+	if got.Sim == nil {
+		t.Fatalf("the sim section is missing in %+v", got)
+	}
+	if got.Sim.World != "w.json" {
+		t.Errorf("sim.world = %q, want w.json", got.Sim.World)
 	}
 }
 

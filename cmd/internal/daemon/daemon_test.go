@@ -47,7 +47,8 @@ func TestLogger(t *testing.T) {
 			t.Errorf("%+v: %v", tc.log, err)
 			continue
 		}
-		if log.Warn("seen"); !strings.Contains(errs.String(), tc.want) {
+		log.Warn("seen")
+		if !strings.Contains(errs.String(), tc.want) {
 			t.Errorf("%+v logged %q; want %q", tc.log, &errs, tc.want)
 		}
 	}
@@ -56,7 +57,8 @@ func TestLogger(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if log.Warn("unseen"); errs.Len() != 0 {
+	log.Warn("unseen")
+	if errs.Len() != 0 {
 		t.Errorf("level error logged %q; want nothing", &errs)
 	}
 }
@@ -251,8 +253,17 @@ func TestLogInJSON(t *testing.T) {
 		}
 		lines = append(lines, fields)
 	}
-	if len(lines) != 2 || lines[0]["server"] != id.String() || lines[0]["api"] != "127.0.0.1:7" || lines[0]["nobody"] != "<nil>" || lines[0]["error"] != "EOF" ||
-		lines[1]["error"] != "the disk is gone" || lines[1]["level"] != "ERROR" {
-		t.Errorf("%s", &errs)
+	if len(lines) != 2 {
+		t.Fatalf("the log has %d lines, want 2:\n%s", len(lines), &errs)
+	}
+	for i, fields := range []map[string]string{
+		{"server": id.String(), "api": "127.0.0.1:7", "nobody": "<nil>", "error": "EOF"},
+		{"error": "the disk is gone", "level": "ERROR"},
+	} {
+		for name, want := range fields {
+			if got := lines[i][name]; got != want {
+				t.Errorf("log line %d: %s = %v, want %q", i+1, name, got, want)
+			}
+		}
 	}
 }

@@ -202,7 +202,8 @@ func TestPublicTakesTheHeadersOfAProxy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if res.Body.Close(); res.StatusCode != http.StatusOK {
+	res.Body.Close()
+	if res.StatusCode != http.StatusOK {
 		t.Errorf("a request with 30 KiB of cookies got %s, want 200", res.Status)
 	}
 }

@@ -105,8 +105,15 @@ func TestRuntimeSettingAllowsNoOtherCode(t *testing.T) {
 		signer + " SNP:" + launch + " KERNEL_HASHES":                       false,
 		signer + " SNPKEY:" + launch + " KERNEL_HASHES":                    false,
 	} {
-		if got, err := parseRuntimeConstraint(text); (err == nil) != good || (got != "") != good || !good && !errors.Is(err, daemon.ErrConfig) {
-			t.Errorf("%s: %q, %v", text, got, err)
+		got, err := parseRuntimeConstraint(text)
+		if (err == nil) != good {
+			t.Errorf("parse %s: %v, want success: %t", text, err, good)
+		}
+		if (got != "") != good {
+			t.Errorf("parse %s = %q, want a constraint: %t", text, got, good)
+		}
+		if !good && !errors.Is(err, daemon.ErrConfig) {
+			t.Errorf("parse %s: %v, want ErrConfig", text, err)
 		}
 	}
 }

@@ -42,7 +42,7 @@ func TestOutageOfTheCluster(t *testing.T) {
 			time.Sleep(c.wait)
 			synctest.Wait()
 			err := f.checkReady(t.Context())
-			if (err == nil) != (c.want == "") || err != nil && !strings.HasPrefix(err.Error(), c.want) {
+			if (err == nil) != (c.want == "") || (err != nil && !strings.HasPrefix(err.Error(), c.want)) {
 				t.Errorf("%v: %v, want %q", c.err, err, c.want)
 			}
 		}

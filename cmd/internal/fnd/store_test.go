@@ -61,7 +61,8 @@ func TestStartAfterAMove(t *testing.T) {
 	}
 	c, err := resolve(func(*Config) {})
 	var log strings.Builder
-	if c.logStoreLocation(slog.New(slog.NewTextHandler(&log, nil))); err != nil || !strings.Contains(log.String(), "level=ERROR") {
+	c.logStoreLocation(slog.New(slog.NewTextHandler(&log, nil)))
+	if err != nil || !strings.Contains(log.String(), "level=ERROR") {
 		t.Errorf("without the note: %v, and the log has %q; want success and a logged error", err, log.String())
 	}
 }
@@ -106,7 +107,8 @@ func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
 				t.Fatal(err)
 			}
 			sign := policy.Enable
-			if policy.Rotate(); lost {
+			policy.Rotate()
+			if lost {
 				policy = workloadkeystest.NewPolicy("p")
 				sign = policy.Rotate
 			}

@@ -304,7 +304,7 @@ func TestPinnedClusterIDsMustAgree(t *testing.T) {
 		want           api.ID
 		ok             bool
 	}{{"", "", api.ID{}, true}, {one, "", api.ID{1}, true}, {"", two, api.ID{2}, true}, {one, one, api.ID{1}, true}, {one, two, api.ID{}, false}, {"x", "", api.ID{}, false}, {"", "x", api.ID{}, false}} {
-		if got, err := (&Hardware{Pinned: c.binary}).pinnedClusterID(c.config); (err == nil) != c.ok || c.ok && got != c.want {
+		if got, err := (&Hardware{Pinned: c.binary}).pinnedClusterID(c.config); (err == nil) != c.ok || (c.ok && got != c.want) {
 			t.Errorf("%.4s and %.4s: %v, %v; want %v, success: %t", c.binary, c.config, got, err, c.want, c.ok)
 		}
 	}

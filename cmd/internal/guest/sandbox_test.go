@@ -135,7 +135,8 @@ func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
 		otherImage.Version = "2"
 		for _, guest := range []enclave.TEE{hosts, &swappingHost{TEE: own, other: hosts}, s.launch("a", otherImage)} {
 			r := run(guest, flags...)
-			if r.wantRefusal(t, podRemedy); strings.Contains(r.stderr.String(), "claviger policy allow") {
+			r.wantRefusal(t, podRemedy)
+			if strings.Contains(r.stderr.String(), "claviger policy allow") {
 				t.Errorf("the refusal suggests allowing the host's evidence: %s", &r.stderr)
 			}
 		}
@@ -176,7 +177,8 @@ func TestGramineSetsTheMountKey(t *testing.T) {
 	}
 	for want, own := range map[string]enclave.TEE{"claviger policy allow": other, "quote of another enclave": a} {
 		r, key := run(own, other)
-		if r.wantRefusal(t, want); key != nil {
+		r.wantRefusal(t, want)
+		if key != nil {
 			t.Errorf("%s: the mount got a key", want)
 		}
 	}

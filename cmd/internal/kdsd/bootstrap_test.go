@@ -38,7 +38,8 @@ func TestWildcardAddressesAreNotAdvertised(t *testing.T) {
 			t.Errorf("advertise.api %s: %v; want ErrConfig", at, err)
 		}
 		c = listening("10.0.0.1:7101", "10.0.0.1:7201")
-		if c.Genesis = (&Genesis{Endpoints: []string{at}}); !errors.Is(c.Resolve("/x"), daemon.ErrConfig) {
+		c.Genesis = (&Genesis{Endpoints: []string{at}})
+		if !errors.Is(c.Resolve("/x"), daemon.ErrConfig) {
 			t.Errorf("the wildcard endpoint %s was not refused with ErrConfig", at)
 		}
 	}

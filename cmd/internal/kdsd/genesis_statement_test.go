@@ -35,7 +35,8 @@ func TestEachDecisionOfAGenesisIsCompared(t *testing.T) {
 	} {
 		st := &node.Statement{Recipients: []string{"low", "high"}, Moves: &api.MovesAllowance{Key: joinKey, Allow: 20}}
 		m := &api.Manifest{Name: "production", NodePolicy: []string{constraint}, OpenSlots: 2, Operators: api.Operators{Threshold: 2, Keys: [][]byte{low[:], high[:]}}}
-		if c.change(st, m); g.FirstDifference(st, m) != c.want {
+		c.change(st, m)
+		if g.FirstDifference(st, m) != c.want {
 			t.Errorf("case %d: got %q, want %q", i, g.FirstDifference(st, m), c.want)
 		}
 	}

@@ -38,8 +38,11 @@ func TestPublicAddress(t *testing.T) {
 		c := listening("10.0.0.1:7101", "10.0.0.1:7201")
 		c.Listen.EGo, c.Listen.Public, c.Public.Certificate, c.Public.Key = tc.ego, tc.public, tc.certificate, tc.key
 		err := c.Resolve("/x")
-		if tc.want == "" && err != nil || tc.want != "" && (!errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), tc.want)) {
-			t.Errorf("%s: %v", name, err)
+		if tc.want == "" && err != nil {
+			t.Errorf("%s: Resolve: %v, want success", name, err)
+		}
+		if tc.want != "" && (!errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), tc.want)) {
+			t.Errorf("%s: Resolve: %v, want ErrConfig with %q", name, err, tc.want)
 		}
 		if tc.certificate == "c.pem" && err == nil && (c.Public.Certificate != "/x/c.pem" || c.Public.Key != "/etc/k.pem") {
 			t.Errorf("%s: files %q; want /x/c.pem and /etc/k.pem", name, c.Public)

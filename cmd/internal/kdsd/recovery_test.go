@@ -80,8 +80,12 @@ func TestModes(t *testing.T) {
 		if err := flags.Parse(strings.Fields(args)); err != nil {
 			t.Fatal(err)
 		}
-		if m, err := f.Mode(); want >= 0 && (m != want || err != nil) || want < 0 && err == nil {
-			t.Errorf("%q: %d, %v", args, m, err)
+		m, err := f.Mode()
+		if want >= 0 && (m != want || err != nil) {
+			t.Errorf("the flags %q select mode %d, %v; want %d", args, m, err, want)
+		}
+		if want < 0 && err == nil {
+			t.Errorf("the flags %q select mode %d, want an error", args, m)
 		}
 	}
 }
@@ -126,8 +130,11 @@ func TestWhoGetsShares(t *testing.T) {
 		config.Genesis.Operators.Recipients = c.recipients
 		g := new(node.Genesis)
 		err := config.setShareDelivery(g, c.platform, c.mode, log)
-		if c.says == "" && err != nil || c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)) {
-			t.Errorf("%s: %v", name, err)
+		if c.says == "" && err != nil {
+			t.Errorf("%s: setShareDelivery: %v, want success", name, err)
+		}
+		if c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)) {
+			t.Errorf("%s: setShareDelivery: %v, want an error with %q", name, err, c.says)
 		}
 		plain := c.platform.Shares != nil && c.mode == Found && c.recipients == nil
 		if (g.ShareFiles != nil) != c.files || len(g.Recipients) > 0 != c.files || (g.Shares != nil) != plain {

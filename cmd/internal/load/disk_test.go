@@ -82,7 +82,9 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 	for i := range 32 {
 		load.Go(func() {
 			for refusal.Load() == nil {
-				if err := getKey(i, 3*time.Second); err != nil && strings.Contains(err.Error(), "is full") || t.Context().Err() != nil {
+				err := getKey(i, 3*time.Second)
+				diskFull := err != nil && strings.Contains(err.Error(), "is full")
+				if diskFull || t.Context().Err() != nil {
 					refusal.Store(&err)
 				}
 			}

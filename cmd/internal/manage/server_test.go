@@ -63,8 +63,14 @@ func TestEachRoleGetsOnlyItsRoutes(t *testing.T) {
 		for has, c := range []*managetest.Client{metrics, backup, admin} {
 			for _, route := range routes {
 				code, body, err := c.Do(route, nil)
-				if err != nil || (code == http.StatusForbidden) != (has < needs) || c != admin && (bytes.Contains(body, []byte("private")) || bytes.Contains(body, []byte(admin.Key))) {
-					t.Errorf("role %d, %s: %d %.200s, %v", has, route, code, body, err)
+				if err != nil {
+					t.Fatalf("role %d, send %s: %v", has, route, err)
+				}
+				if (code == http.StatusForbidden) != (has < needs) {
+					t.Errorf("role %d, %s: status %d, want 403 exactly for roles below %d", has, route, code, needs)
+				}
+				if c != admin && (bytes.Contains(body, []byte("private")) || bytes.Contains(body, []byte(admin.Key))) {
+					t.Errorf("role %d, %s: the response has details that only admins may read: %.200s", has, route, body)
 				}
 			}
 		}

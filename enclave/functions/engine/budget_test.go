@@ -21,8 +21,20 @@ func TestBudget(t *testing.T) {
 		}
 	}
 	b := NewBudget(10)
-	if b.Reserve(11) || b.Reserve(-1) || !b.Reserve(10) || b.Reserve(1) || !b.Reserve(0) {
-		t.Error("the limit is not exact")
+	if b.Reserve(11) {
+		t.Error("a budget of 10 bytes granted 11")
+	}
+	if b.Reserve(-1) {
+		t.Error("the budget granted a negative size")
+	}
+	if !b.Reserve(10) {
+		t.Error("a budget of 10 bytes refused 10")
+	}
+	if b.Reserve(1) {
+		t.Error("a full budget granted another byte")
+	}
+	if !b.Reserve(0) {
+		t.Error("a full budget refused 0 bytes")
 	}
 	b.Release(4)
 	b.Release(0)

@@ -44,7 +44,11 @@ func TestCompressionBomb(t *testing.T) {
 		if (parts.length < 3) throw new Error(parts.length);
 		const all = []; for (;;) all.push(await unzip(bomb));
 	}`)
-	if _, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); !errors.Is(err, ErrMemory) && !errors.Is(err, ErrDeadline) && !isScriptError(err) || err == nil {
-		t.Errorf("got %v", err)
+	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
+	if !errors.Is(err, ErrMemory) && !errors.Is(err, ErrDeadline) && !isScriptError(err) {
+		t.Errorf("decompress without end: %v, want ErrMemory, ErrDeadline or a ScriptError", err)
+	}
+	if err == nil {
+		t.Error("the endless decompression succeeded")
 	}
 }

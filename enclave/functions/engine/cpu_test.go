@@ -155,7 +155,7 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 				for i := range 50 {
 					start := time.Now()
 					turn := begin(t, c, neighbour)
-					if waited := time.Since(start); waited > refuel || i > 0 && waited > 0 {
+					if waited := time.Since(start); waited > refuel || (i > 0 && waited > 0) {
 						t.Errorf("call %d of the neighbour waits for %v", i, waited)
 					}
 					time.Sleep(refuel)

@@ -108,7 +108,8 @@ func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 		}
 		time.Sleep(time.Millisecond)
 		synctest.Wait()
-		if engineapi.StopDeadline(ctx); !deadline.expired() || ctx.Err() == nil {
+		engineapi.StopDeadline(ctx)
+		if !deadline.expired() || ctx.Err() == nil {
 			t.Error("the call goes on after a second of its own")
 		}
 	})

@@ -113,9 +113,8 @@ func TestFetchesAtOnce(t *testing.T) {
 	var all sync.WaitGroup
 	all.Add(5)
 	host := newWeb(func(_ context.Context, r *FetchRequest) (*FetchResponse, error) {
-		if all.Done(); true {
-			all.Wait() // each waits for the others
-		}
+		all.Done()
+		all.Wait() // each request waits for the others
 		return &FetchResponse{Status: 200, Body: newBody(strings.NewReader(r.URL[len(r.URL)-1:]))}, nil
 	})
 	got := eval(t, `return Promise.all([1, 2, 3, 4, 5].map(async (n) => (await fetch("https://a/" + n)).text()))`, host)
@@ -294,8 +293,14 @@ func TestFetchThatNobodyAwaits(t *testing.T) {
 		`await Promise.race([fetch("https://a/never"), fetch("https://a/")]).then((r) => r.text())`: 1,
 	} {
 		res, err := load(t, "export async function f() { "+body+"; return 1 }").Call(t.Context(), "f", []byte("[]"), host)
-		if err != nil || len(res.Logs) != min(want, 1) || want > 0 && !strings.Contains(res.Logs[0].Text, fmt.Sprintf("finished: %d; await fetch", want)) {
-			t.Errorf("%s: %q, %v", body, res.Logs, err)
+		if err != nil {
+			t.Fatalf("run %s: %v", body, err)
+		}
+		if len(res.Logs) != min(want, 1) {
+			t.Fatalf("%s logs %q, want %d lines", body, res.Logs, min(want, 1))
+		}
+		if want > 0 && !strings.Contains(res.Logs[0].Text, fmt.Sprintf("finished: %d; await fetch", want)) {
+			t.Errorf("%s logs %q, want a count of %d unfinished requests", body, res.Logs, want)
 		}
 	}
 }

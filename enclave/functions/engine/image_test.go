@@ -48,8 +48,20 @@ func TestImageOutlivesTheEngine(t *testing.T) {
 	if got := call(t, again, "store", "[]", newHost()); got != `"v"` {
 		t.Errorf("store() = %s, want v", got)
 	}
-	if !slices.Equal(again.Exports(), p.Exports()) || !slices.Equal(again.Logs(), p.Logs()) || len(again.Logs()) != 1 || again.Size() != p.Size() || again.Limits() != p.Limits() {
-		t.Errorf("%q, %v, %d bytes; want %q, %v, %d", again.Exports(), again.Logs(), again.Size(), p.Exports(), p.Logs(), p.Size())
+	if !slices.Equal(again.Exports(), p.Exports()) {
+		t.Errorf("exports of the image = %q, want %q", again.Exports(), p.Exports())
+	}
+	if !slices.Equal(again.Logs(), p.Logs()) {
+		t.Errorf("logs of the image = %v, want %v", again.Logs(), p.Logs())
+	}
+	if len(again.Logs()) != 1 {
+		t.Errorf("the image has %d log lines, want 1", len(again.Logs()))
+	}
+	if again.Size() != p.Size() {
+		t.Errorf("size of the image = %d, want %d", again.Size(), p.Size())
+	}
+	if again.Limits() != p.Limits() {
+		t.Errorf("limits of the image = %+v, want %+v", again.Limits(), p.Limits())
 	}
 	if !bytes.Equal(image(t, again), raw) {
 		t.Error("the loaded program encodes to a different image")

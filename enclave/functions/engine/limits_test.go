@@ -29,7 +29,7 @@ func TestLimitsAreExact(t *testing.T) {
 		for v, ok := range map[int]bool{c.lo: true, c.hi: true, c.hi + c.step: false, c.lo - c.step: c.lo == c.step, -c.step: false} {
 			var l Limits
 			c.set(&l, v)
-			if _, err := defaultedLimits(l); (err == nil) != ok || err != nil && !errors.Is(err, ErrConfig) {
+			if _, err := defaultedLimits(l); (err == nil) != ok || (err != nil && !errors.Is(err, ErrConfig)) {
 				t.Errorf("limit %s = %d: %v; want success (%t) or else ErrConfig", name, v, err, ok)
 			}
 		}
@@ -56,15 +56,32 @@ func TestLimitsAreExact(t *testing.T) {
 func TestConfigDefaults(t *testing.T) {
 	t.Parallel()
 	c, err := Config{}.withDefaults()
-	if n := runtime.GOMAXPROCS(0); err != nil || c.Concurrency != 16*n || c.Large != 2*n || c.Idle != 16*n || c.Budget.Limit() != int64(n)*16<<20 {
-		t.Errorf("%+v, %v", c, err)
+	n := runtime.GOMAXPROCS(0)
+	if err != nil {
+		t.Fatalf("apply the defaults: %v", err)
+	}
+	if c.Concurrency != 16*n {
+		t.Errorf("default Concurrency = %d, want %d", c.Concurrency, 16*n)
+	}
+	if c.Large != 2*n {
+		t.Errorf("default Large = %d, want %d", c.Large, 2*n)
+	}
+	if c.Idle != 16*n {
+		t.Errorf("default Idle = %d, want %d", c.Idle, 16*n)
+	}
+	if c.Budget.Limit() != int64(n)*16<<20 {
+		t.Errorf("default budget = %d bytes, want %d MiB", c.Budget.Limit(), 16*n)
 	}
 	for _, n := range []int{-1, 1, maxInstances, maxInstances + 1} {
 		ok := n == 1 || n == maxInstances
-		if c, err := (Config{Concurrency: n, Idle: 3}).withDefaults(); (err == nil) != ok || ok && (c.Concurrency != n || c.Large != max(2, n) || c.Idle != 3) {
-			t.Errorf("Concurrency %d: %v", n, err)
+		c, err := (Config{Concurrency: n, Idle: 3}).withDefaults()
+		if (err == nil) != ok {
+			t.Fatalf("Concurrency %d: %v, want success: %t", n, err, ok)
 		}
-		if c, err := (Config{Concurrency: 3, Idle: n, Budget: NewBudget(5)}).withDefaults(); (err == nil) != ok || ok && (c.Idle != n || c.Budget.Limit() != 5) {
+		if ok && (c.Concurrency != n || c.Large != max(2, n) || c.Idle != 3) {
+			t.Errorf("got %+v, want Concurrency %d, Large %d and Idle 3", c, n, max(2, n))
+		}
+		if c, err := (Config{Concurrency: 3, Idle: n, Budget: NewBudget(5)}).withDefaults(); (err == nil) != ok || (ok && (c.Idle != n || c.Budget.Limit() != 5)) {
 			t.Errorf("Idle %d: %v; want the settings accepted and kept: %t", n, err, ok)
 		}
 	}

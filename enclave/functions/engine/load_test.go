@@ -102,14 +102,23 @@ func FuzzLoad(f *testing.F) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
 		p, err := e.Load(ctx, Bundle{Code: code})
-		if (p == nil) == (err == nil) || err != nil && !known(err) {
-			t.Fatalf("%v, %v", p, err)
+		if (p == nil) == (err == nil) {
+			t.Fatalf("Load = %v, %v; want either a program or an error", p, err)
+		}
+		if err != nil && !known(err) {
+			t.Fatalf("Load: %v, want one of the engine's errors", err)
 		}
 		if p != nil {
 			for _, fn := range p.Exports() {
 				res, err := p.Call(ctx, fn, args, newHost())
-				if (res.Value == nil) == (err == nil) || err != nil && !known(err) || err == nil && !json.Valid(res.Value) {
-					t.Errorf("%s: %q, %v", fn, res.Value, err)
+				if (res.Value == nil) == (err == nil) {
+					t.Errorf("%s returned %q, %v; want either a value or an error", fn, res.Value, err)
+				}
+				if err != nil && !known(err) {
+					t.Errorf("%s: %v, want one of the engine's errors", fn, err)
+				}
+				if err == nil && !json.Valid(res.Value) {
+					t.Errorf("%s returned %q, want valid JSON", fn, res.Value)
 				}
 			}
 			p.Close(t.Context())

@@ -84,8 +84,11 @@ func TestFailedReservationEndsTheLoad(t *testing.T) {
 			}
 			return nil
 		}})
-		if err != full || step < 2 && isCached(e, code) {
-			t.Errorf("step %d: %v", step, err)
+		if err != full {
+			t.Errorf("reservation %d fails: Load returned %v, want %v", step, err, full)
+		}
+		if step < 2 && isCached(e, code) {
+			t.Errorf("reservation %d failed, but the module was compiled", step)
 		}
 	}
 }

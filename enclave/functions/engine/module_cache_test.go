@@ -77,11 +77,13 @@ func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
 				t.Errorf("%s: %d idle items count %d bytes; want one cached module that the budget counts", name, len(e.pool.items), budget.Used())
 			}
 		}
-		if e.Trim(ctx); isCached(e, tc.code) || budget.Used() != 0 {
+		e.Trim(ctx)
+		if isCached(e, tc.code) || budget.Used() != 0 {
 			t.Errorf("%s: the module outlasts Trim, with %d bytes", name, budget.Used())
 		}
 		budget.Reserve(budget.Limit())
-		if tc.use(Bundle{Code: tc.code}); isCached(e, tc.code) {
+		tc.use(Bundle{Code: tc.code})
+		if isCached(e, tc.code) {
 			t.Errorf("%s: the module stays beside a full budget", name)
 		}
 		budget.Release(budget.Limit())

@@ -45,7 +45,8 @@ func TestSecondFreeHitsNoOtherBlock(t *testing.T) {
 	first := b.add([]byte("first"))
 	b.free(first)
 	second := b.add([]byte("second"))
-	if b.free(first); string(b.bytesFrom(second)) != "second" || b.size != len("second")+blockCost {
+	b.free(first)
+	if string(b.bytesFrom(second)) != "second" || b.size != len("second")+blockCost {
 		t.Errorf("%q is left, and %d bytes are counted; want exactly the second block", b.bytesFrom(second), b.size)
 	}
 }

@@ -416,7 +416,7 @@ func TestFoldersOfPythonAreCounted(t *testing.T) {
 		code, e := b.Encode(), engineFor(t)
 		before := int(heap())
 		p, err := e.Load(t.Context(), Bundle{Code: code, Interpreter: func() ([]byte, error) { return archive, nil }})
-		if refused := strings.Count(between, "/") > 100; refused != errors.Is(err, ErrTooLarge) || !refused && err != nil {
+		if refused := strings.Count(between, "/") > 100; refused != errors.Is(err, ErrTooLarge) || (!refused && err != nil) {
 			t.Fatalf("load paths with %.10s: %v, want ErrTooLarge: %t", between, err, refused)
 		} else if refused {
 			continue

@@ -27,7 +27,8 @@ func TestSnapshotCopiesAnyRange(t *testing.T) {
 	for at := range len(want) {
 		for end := at; end <= len(want); end++ {
 			part := bytes.Repeat([]byte{0xff}, end-at)
-			if s.CopyTo(part, uint32(at)); !bytes.Equal(part, want[at:end]) {
+			s.CopyTo(part, uint32(at))
+			if !bytes.Equal(part, want[at:end]) {
 				t.Errorf("%d to %d: %v, want %v", at, end, part, want[at:end])
 			}
 		}

@@ -70,7 +70,7 @@ func (r *reason) leavesOut(test *standardTest) bool {
 // has reports whether a failing test is listed, and notes the entry.
 func (r *reason) has(path string) bool {
 	for _, entry := range r.tests {
-		if start, ok := strings.CutSuffix(entry, "*"); entry == path || ok && strings.HasPrefix(path, start) {
+		if start, ok := strings.CutSuffix(entry, "*"); entry == path || (ok && strings.HasPrefix(path, start)) {
 			r.seen[entry] = true
 			return true
 		}
@@ -221,7 +221,7 @@ func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includ
 		switch {
 		case err == nil:
 			return fmt.Errorf("no %s", want.Type)
-		case !ok || script.Name != want.Type && want.Type != "Test262Error", want.Phase == "parse" && phase != "parse":
+		case !ok || (script.Name != want.Type && want.Type != "Test262Error"), want.Phase == "parse" && phase != "parse":
 			return fmt.Errorf("when it %ss %w, want %s", phase, err, want.Type)
 		}
 		return nil

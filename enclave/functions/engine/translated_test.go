@@ -126,7 +126,8 @@ func TestFramesOfTheTranslation(t *testing.T) {
 		for _, frame := range frameSize.FindAllStringSubmatch(function, -1) {
 			const links = 16 // the return address and the frame pointer
 			size, _ := strconv.ParseInt(frame[1], 0, 64)
-			if frames = append(frames, size+links); strings.Contains(name, "-fm(SB)") {
+			frames = append(frames, size+links)
+			if strings.Contains(name, "-fm(SB)") {
 				wrappers = append(wrappers, size+links)
 			}
 		}

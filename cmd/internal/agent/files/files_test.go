@@ -97,7 +97,8 @@ func TestSecretsFollowTheList(t *testing.T) {
 		}
 		time.Sleep(10 * time.Minute)
 		w.Put("db/password", "hidden too")
-		if w.has("db/password", "hidden too", "large.bin", large); w.Change(nil).Reads != 3 {
+		w.has("db/password", "hidden too", "large.bin", large)
+		if w.Change(nil).Reads != 3 {
 			t.Errorf("%d reads of three versions; want 3", w.Change(nil).Reads)
 		}
 		w.Put("db/password", "")
@@ -131,11 +132,13 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 		w.start()
 		w.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		time.Sleep(59 * time.Minute)
-		if w.has("a", "1"); w.keys() != 1 {
+		w.has("a", "1")
+		if w.keys() != 1 {
 			t.Error("the certificate was removed before it expired")
 		}
 		time.Sleep(time.Minute)
-		if w.has("a", "1"); w.keys() != 0 {
+		w.has("a", "1")
+		if w.keys() != 0 {
 			t.Error("the certificate was kept after it expired")
 		}
 		w.Change(func(s *state) { s.Err = nil })
@@ -144,11 +147,13 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 
 		w.Put("a", "2")
 		w.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
-		if w.has(); w.keys() != 0 {
+		w.has()
+		if w.keys() != 0 {
 			t.Error("a revoked build still has a private key")
 		}
 		w.Change(func(s *state) { s.Err = nil })
-		if w.has("a", "2"); w.keys() != 1 {
+		w.has("a", "2")
+		if w.keys() != 1 {
 			t.Error("a build that is allowed again has no private key")
 		}
 	})
@@ -163,11 +168,13 @@ func TestFailedReadsKeepTheFile(t *testing.T) {
 		w.has("a", "1")
 		reads := w.Change(func(s *state) { s.ReadErr = client.ErrSecretValue }).Reads
 		time.Sleep(time.Minute)
-		if w.has("a", "1"); w.Change(func(s *state) { s.ReadErr = nil }).Reads != reads+1 {
+		w.has("a", "1")
+		if w.Change(func(s *state) { s.ReadErr = nil }).Reads != reads+1 {
 			t.Error("a broken version was not read exactly once")
 		}
 		w.Put("a", "3")
-		if w.has("a", "3"); strings.Count(running.Log(), "may be outdated or missing") != 2 {
+		w.has("a", "3")
+		if strings.Count(running.Log(), "may be outdated or missing") != 2 {
 			t.Error("the log does not name each problem once")
 		}
 	})
@@ -181,7 +188,8 @@ func TestOutdatedVersionDoesNotReplaceAFile(t *testing.T) {
 		w.Put("lost", "1")
 		running := w.start()
 		w.Change(func(s *state) { s.Secrets["a"] = old })
-		if w.has("a", "2", "lost", "1"); !strings.Contains(running.Log(), "version 1 was refused") {
+		w.has("a", "2", "lost", "1")
+		if !strings.Contains(running.Log(), "version 1 was refused") {
 			t.Error("an old version is not in the log")
 		}
 		// A recovery loses both last writes.
@@ -219,7 +227,8 @@ func TestFileAndFolderOfOneName(t *testing.T) {
 		_, err := w.open()
 		refused(t, "a and a/b at the start", err, "the secret a/b: one path cannot be a file and a folder")
 		running := w.start("--files-only", "secrets/a/")
-		if w.has("a/b", "2"); w.keys() != 0 || w.Change(nil).Issued != 0 {
+		w.has("a/b", "2")
+		if w.keys() != 0 || w.Change(nil).Issued != 0 {
 			t.Error("the agent obtained a certificate, although --files-only excludes it")
 		}
 		running.Stop()
@@ -227,7 +236,8 @@ func TestFileAndFolderOfOneName(t *testing.T) {
 		w.Put("a", "")
 		running = w.start()
 		w.Put("a", "4")
-		if w.has("a/b", "2", "ab", "3"); !strings.Contains(running.Log(), "the secret a: one path") {
+		w.has("a/b", "2", "ab", "3")
+		if !strings.Contains(running.Log(), "the secret a: one path") {
 			t.Error("the log does not report the conflict between a and a/b")
 		}
 		w.Put("a/b", "")
@@ -272,7 +282,8 @@ func TestKeyAndCertificateChangeTogether(t *testing.T) {
 			agenttest.Must(tls.X509KeyPair(cert, agenttest.Must(held.ReadFile("key.pem"))(t)))(t)
 			held.Close()
 			both := agenttest.Must(os.ReadFile(w.dir + "/tls/both.pem"))(t)
-			if agenttest.Must(tls.X509KeyPair(both, both))(t); strings.Contains(string(both), string(cert)) || w.keys() != 2 {
+			agenttest.Must(tls.X509KeyPair(both, both))(t)
+			if strings.Contains(string(both), string(cert)) || w.keys() != 2 {
 				t.Fatalf("want a new certificate and 2 private keys after a renewal; there are %d keys", w.keys())
 			}
 		}

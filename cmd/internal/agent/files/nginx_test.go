@@ -126,7 +126,8 @@ func TestNginx(t *testing.T) {
 	for _, bundle := range []string{dir + "/tls/bundle.pem", firstCA} {
 		chain := dir + "/tls/cert.pem"
 		out, err := output(t, nil, "openssl", "verify", "-x509_strict", "-purpose", "sslserver", "-verify_hostname", "shop.acme.test", "-CAfile", bundle, "-untrusted", chain, chain)
-		if t.Logf("openssl verify with %s: %s", bundle, out); err != nil {
+		t.Logf("openssl verify with %s: %s", bundle, out)
+		if err != nil {
 			t.Error(err)
 		}
 	}

@@ -53,7 +53,8 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 	agenttest.Must(0, os.Chtimes(p.pidFilePath, earlier, earlier))(t)
 	s.signalRunningPrograms()
 	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
-	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
+	other.Process.Kill()
+	if endedBy(other) != syscall.SIGKILL {
 		t.Error("the unrelated process received the agent's signal")
 	}
 
@@ -61,7 +62,8 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 	p.refreshProcess()
 	held.Process.Kill()
 	endedBy(held)
-	if p.refreshProcess(); p.process.WithHandle(func(uintptr) {}) != nil || !errors.Is(p.process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
+	p.refreshProcess()
+	if p.process.WithHandle(func(uintptr) {}) != nil || !errors.Is(p.process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
 		t.Error("the agent does not hold the process that has ended by a pidfd")
 	}
 }

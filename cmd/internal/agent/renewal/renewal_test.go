@@ -56,7 +56,8 @@ func TestRenewalByElapsedTime(t *testing.T) {
 			for range 5 {
 				before := d.Current().SVID
 				now, took := d.next()
-				if waits[took] = true; now.Err != nil || took < 24*time.Minute-time.Second || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
+				waits[took] = true
+				if now.Err != nil || took < 24*time.Minute-time.Second || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
 					t.Fatalf("clock offset %s: renewed after %s, error %v; want a new key after 24 to 30 minutes", clock, took, now.Err)
 				}
 			}
@@ -130,7 +131,8 @@ func TestNewCABringsARenewal(t *testing.T) {
 		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleInterval+statusInterval {
 			t.Fatalf("%d CAs after %s; want 2 after the next check of the bundle", len(now.SVID.Bundle), took)
 		}
-		if time.Sleep(10 * time.Minute); f.Change(nil).Issued != 2 {
+		time.Sleep(10 * time.Minute)
+		if f.Change(nil).Issued != 2 {
 			t.Errorf("%d certificates were issued, want 2", f.Change(nil).Issued)
 		}
 	})
@@ -154,7 +156,8 @@ func TestRefusedKeyDuringAnOutageKeepsTheCertificate(t *testing.T) {
 		d := start(t, f)
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		_ = d.agent.Ask(t.Context(), func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no such key") })
-		if time.Sleep(time.Minute); d.Current().SVID == nil {
+		time.Sleep(time.Minute)
+		if d.Current().SVID == nil {
 			t.Errorf("the certificate was dropped during the outage: %v", d.Current().Err)
 		}
 	})

@@ -66,7 +66,8 @@ func (w *world) ask(conn net.Conn, method string, body io.Reader, header ...stri
 	r := agenttest.Must(http.NewRequestWithContext(w.t.Context(), "POST", "http://agent/SpiffeWorkloadAPI/"+method, body))(w.t)
 	header = append([]string{"Content-Type", "application/grpc", "workload.spiffe.io", "true"}, header...)
 	for i := 0; i < len(header); i += 2 {
-		if r.Header.Set(header[i], header[i+1]); header[i+1] == "" {
+		r.Header.Set(header[i], header[i+1])
+		if header[i+1] == "" {
 			r.Header.Del(header[i])
 		}
 	}
@@ -166,7 +167,8 @@ func TestStreamsEndWithTheCertificate(t *testing.T) {
 		w.Change(func(s *agenttest.FakeState) { s.Lifetime = 4 * time.Second })
 		agenttest.Must(w.open())(t)
 		svids, bundles := w.fetch(w.dial()), w.ask(w.dial(), "FetchX509Bundles", strings.NewReader(emptyMessage))
-		if w.message(bundles); bytes.Equal(w.message(svids), w.message(svids)) {
+		w.message(bundles)
+		if bytes.Equal(w.message(svids), w.message(svids)) {
 			t.Error("the same certificate twice")
 		}
 		w.Change(func(s *agenttest.FakeState) { s.Err = cause })
@@ -208,11 +210,13 @@ func TestWhatAStrangerTries(t *testing.T) {
 	w := newWorld(t)
 	running := agenttest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
 	_, err := w.dialAsNobody()
-	if t.Logf("a stranger connects: %v", err); !errors.Is(err, os.ErrPermission) {
+	t.Logf("a stranger connects: %v", err)
+	if !errors.Is(err, os.ErrPermission) {
 		t.Error("the socket's mode allows an unauthorized user to connect")
 	}
 	agenttest.AsNobody(t, nil, func() { err = os.Remove(w.socket) })
-	if t.Logf("a stranger removes the socket, to listen there: %v", err); !errors.Is(err, os.ErrPermission) {
+	t.Logf("a stranger removes the socket, to listen there: %v", err)
+	if !errors.Is(err, os.ErrPermission) {
 		t.Error("an unauthorized user was not denied the removal of the socket")
 	}
 	agenttest.Must(0, os.Chmod(w.socket, 0o666))(t)
@@ -264,7 +268,8 @@ func (g *guest) run(args ...string) (lines *bufio.Scanner, stop func()) {
 	agenttest.Must(0, cmd.Start())(g.t)
 	return lines, func() {
 		cancel()
-		if cmd.Wait(); complaints.Len() > 0 {
+		cmd.Wait()
+		if complaints.Len() > 0 {
 			g.t.Errorf("the go-spiffe %s wrote to standard error: %s", args[0], complaints)
 		}
 	}
@@ -303,7 +308,9 @@ func TestGoSPIFFE(t *testing.T) {
 				t.Error(connections.Text())
 				continue
 			}
-			if servers[server.serial], clients[client.serial] = true, true; server.chain != client.chain {
+			servers[server.serial] = true
+			clients[client.serial] = true
+			if server.chain != client.chain {
 				mixed++
 			}
 		}
@@ -319,13 +326,15 @@ func TestGoSPIFFE(t *testing.T) {
 
 	impostor, stop := shop.run("client", shop.id, address.Text())
 	defer stop()
-	if impostor.Scan(); !strings.Contains(impostor.Text(), "bad certificate") {
+	impostor.Scan()
+	if !strings.Contains(impostor.Text(), "bad certificate") {
 		t.Errorf("a client of another policy: %s; want bad certificate", impostor.Text())
 	}
 	jwt, stop := shop.run("jwt")
 	defer stop()
 	for _, want := range []string{"CAs: 2", "JWT keys: 0", "fetch: rpc error: code = Unimplemented", "validate: rpc error: code = Unimplemented"} {
-		if jwt.Scan(); !strings.HasPrefix(jwt.Text(), want) {
+		jwt.Scan()
+		if !strings.HasPrefix(jwt.Text(), want) {
 			t.Errorf("%q, want %q", jwt.Text(), want)
 		}
 	}

@@ -70,7 +70,8 @@ func TestBesideVault(t *testing.T) {
 			t.Errorf("%s\nfound:  %s\nlisted: %s\nVault:  %.900s\nagent:  %.900s", c.request, found, c.difference, theirReply.body, ourReply.body)
 		}
 	}
-	if t.Logf("%d cases; %d differ, for %d listed reasons", len(cases), differing, len(rows)); len(cases) == 0 {
+	t.Logf("%d cases; %d differ, for %d listed reasons", len(cases), differing, len(rows))
+	if len(cases) == 0 {
 		t.Error("nothing was compared")
 	}
 }
@@ -96,7 +97,8 @@ func members(path string, value any, into map[string]string) {
 			members(path+"."+name, member, into)
 		}
 	case []any:
-		if into[path] = "list"; path == ".errors" || path == ".warnings" { // texts for people
+		into[path] = "list"
+		if path == ".errors" || path == ".warnings" { // texts for people
 			return
 		}
 		for i, item := range v {
@@ -105,7 +107,8 @@ func members(path string, value any, into map[string]string) {
 	case nil:
 		into[path] = "null"
 	default:
-		if into[path] = fmt.Sprintf("%#v", v); ownValue.MatchString(path) && (v != "" || !strings.HasSuffix(path, "deletion_time")) {
+		into[path] = fmt.Sprintf("%#v", v)
+		if ownValue.MatchString(path) && (v != "" || !strings.HasSuffix(path, "deletion_time")) {
 			into[path] = fmt.Sprintf("%T", v)
 		}
 	}
@@ -121,7 +124,8 @@ func differences(theirs, ours comparedReply) string {
 		var value any = string(body)
 		_ = json.Unmarshal(body, &value) // other text is compared as it is
 		flat := map[string]string{}
-		if members("", value, flat); flat[".warnings"] == "null" {
+		members("", value, flat)
+		if flat[".warnings"] == "null" {
 			flat[".warnings"] = "list"
 		}
 		if theirs.status == http.StatusNotFound && flat[".errors"] != "" { // Vault's Go client takes only an empty list for "no such secret"
@@ -142,7 +146,8 @@ func differences(theirs, ours comparedReply) string {
 			continue
 		}
 		sign := "~"
-		if parent = path; got[path] == "" {
+		parent = path
+		if got[path] == "" {
 			sign = "-"
 		} else if want[path] == "" {
 			sign = "+"
@@ -171,7 +176,8 @@ func (s *comparedServer) send(request string) comparedReply {
 	if rest, ok := strings.CutPrefix(request, "["); ok {
 		line, rest, _ := strings.Cut(rest, "] ")
 		name, value, _ := strings.Cut(line, ":")
-		if request = rest; name == "Authorization" {
+		request = rest
+		if name == "Authorization" {
 			header.Del("X-Vault-Token")
 		}
 		header.Set(name, value)
@@ -260,7 +266,8 @@ type readyWriter struct {
 
 func (w *readyWriter) Write(p []byte) (int, error) {
 	if mark := []byte("Root Token:"); !bytes.Contains(w.log.Bytes(), mark) {
-		if w.log.Write(p); bytes.Contains(w.log.Bytes(), mark) {
+		w.log.Write(p)
+		if bytes.Contains(w.log.Bytes(), mark) {
 			close(w.ready)
 		}
 	}

@@ -29,8 +29,20 @@ func TestRepliesHaveVaultsEnvelope(t *testing.T) {
 				Renewable     *bool   `json:"renewable"`
 			}
 			err := json.Unmarshal(got.Body.Bytes(), &reply)
-			if err != nil || reply.RequestID == nil || reply.LeaseID == nil || reply.LeaseDuration == nil || reply.Renewable == nil {
-				w.t.Errorf("%s: the reply lacks request_id, lease_id, lease_duration or renewable: %.80s", request, got.Body)
+			if err != nil {
+				w.t.Fatalf("%s: decode the reply %.80s: %v", request, got.Body, err)
+			}
+			if reply.RequestID == nil {
+				w.t.Errorf("%s: the reply lacks request_id: %.80s", request, got.Body)
+			}
+			if reply.LeaseID == nil {
+				w.t.Errorf("%s: the reply lacks lease_id: %.80s", request, got.Body)
+			}
+			if reply.LeaseDuration == nil {
+				w.t.Errorf("%s: the reply lacks lease_duration: %.80s", request, got.Body)
+			}
+			if reply.Renewable == nil {
+				w.t.Errorf("%s: the reply lacks renewable: %.80s", request, got.Body)
 			}
 		}
 		w.want(200, `"creation_time":"`, "GET transit/keys/ec")

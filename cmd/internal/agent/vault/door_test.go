@@ -23,7 +23,7 @@ func TestFlags(t *testing.T) {
 		if err := flags.Parse(strings.Fields(args + " --vault-token-file token")); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := d.Wanted(); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if _, err := d.Wanted(); (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", args, err, want)
 		}
 	}

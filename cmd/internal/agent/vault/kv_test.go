@@ -100,7 +100,8 @@ func TestFirstReadsShareOneRequest(t *testing.T) {
 		for range 100 {
 			readers.Go(func() { w.want(200, "one", "GET secret/data/db") })
 		}
-		if readers.Wait(); w.reads != 1 {
+		readers.Wait()
+		if w.reads != 1 {
 			w.t.Errorf("%d reads at the cluster; want 1", w.reads)
 		}
 		w.put("db", 2, "two")
@@ -147,7 +148,8 @@ func TestShutOutBetweenTwoReads(t *testing.T) {
 		w.change(func() { w.refusal, w.away = "", false })
 		time.Sleep(11 * time.Second)
 		w.want(200, "hunter2", "GET secret/data/db")
-		if synctest.Wait(); w.reads != 2 || strings.Contains(w.log.String(), "hunter2") || strings.Count(w.log.String(), "stopped serving") != 1 {
+		synctest.Wait()
+		if w.reads != 2 || strings.Contains(w.log.String(), "hunter2") || strings.Count(w.log.String(), "stopped serving") != 1 {
 			w.t.Errorf("got %d reads, want 2, and one logged stop without the secret:\n%s", w.reads, &w.log)
 		}
 	})
@@ -297,7 +299,8 @@ func TestVersionListedInMetadataCanBeRead(t *testing.T) {
 		w.put("db", 3, "three") // the writer tells the service at once
 		time.Sleep(time.Second)
 		w.want(200, "three", "GET secret/data/db?version=3")
-		if w.want(404, "[]", "GET secret/data/db?version=4"); w.reads != 3 {
+		w.want(404, "[]", "GET secret/data/db?version=4")
+		if w.reads != 3 {
 			w.t.Errorf("%d reads of three versions; want 3", w.reads)
 		}
 		w.change(func() { w.away = true })

@@ -161,7 +161,8 @@ func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 			guest, got := startGuest(t, cfg), httptest.NewRecorder()
 			request := httptest.NewRequest("PUT", "/v1/transit/encrypt/cards", strings.NewReader(`{"plaintext":"aGk="}`))
 			request.Header.Set("X-Vault-Token", testToken)
-			if guest.server.ServeHTTP(got, request); got.Code != 200 {
+			guest.server.ServeHTTP(got, request)
+			if got.Code != 200 {
 				t.Logf("the agent refuses, so nothing can be lost: %s", got.Body)
 				return
 			}

@@ -133,7 +133,8 @@ func TestShortCopies(t *testing.T) {
 						t.Fatalf("copy(%d, %d, %d): %v; want success: %t", to, from, n, err, fits)
 					} else if fits {
 						copy(want, before)
-						if copy(want[to:], before[from:][:n]); !bytes.Equal(memory, want) {
+						copy(want[to:], before[from:][:n])
+						if !bytes.Equal(memory, want) {
 							t.Fatalf("copy(%d, %d, %d) is wrong", to, from, n)
 						}
 					}

@@ -157,8 +157,11 @@ func TestStackGuard(t *testing.T) {
 		g.set(GlobalStackLow, 100)
 		g.set(GlobalStackSize, 900)
 		_, err := g.call(t, "push", tc.push)
-		if (err == nil) != tc.ok || !tc.ok && (!errors.Is(err, errStopped) || g.trapped != TrapStack) {
-			t.Errorf("push(%d): %v, trap %d", tc.push, err, g.trapped)
+		if (err == nil) != tc.ok {
+			t.Errorf("push(%d): %v, want success: %t", tc.push, err, tc.ok)
+		}
+		if !tc.ok && (!errors.Is(err, errStopped) || g.trapped != TrapStack) {
+			t.Errorf("push(%d): %v, trap %d; want TrapStack", tc.push, err, g.trapped)
 		}
 	}
 }
@@ -229,7 +232,8 @@ func TestBulk(t *testing.T) {
 		if _, err := g.call(t, "copy", uint64(c.to), uint64(c.from), uint64(c.n)); err != nil {
 			t.Fatal(err)
 		}
-		if copy(want[c.to:], want[c.from:c.from+c.n]); !bytes.Equal(mem, want) {
+		copy(want[c.to:], want[c.from:c.from+c.n])
+		if !bytes.Equal(mem, want) {
 			t.Fatalf("copy(%d, %d, %d) is wrong", c.to, c.from, c.n)
 		}
 		if paid := size - uint32(g.get(GlobalFuel)); paid != c.n>>bulkFuelShift {
@@ -309,7 +313,8 @@ func TestNumbers(t *testing.T) {
 	}
 	for name, b := range map[string][]byte{"33 bits": {0xff, 0xff, 0xff, 0xff, 0x1f}, "6 bytes": {0x80, 0x80, 0x80, 0x80, 0x80, 0}, "cut": {0x80}} {
 		r := &reader{b: b}
-		if r.u32(); r.err == nil {
+		r.u32()
+		if r.err == nil {
 			t.Errorf("a number of %s is accepted", name)
 		}
 	}
@@ -320,7 +325,8 @@ func TestKnownInstructions(t *testing.T) {
 	t.Parallel()
 	for op, ok := range map[byte]bool{0x44: true, 0x45: true, 0xc4: true, 0xc5: false, 0x06: false, 0x12: false, 0x1c: false, 0x26: false, 0x3e: true, 0xd0: false} {
 		r := &reader{b: make([]byte, 16)}
-		if r.skipImmediates(op); (r.err == nil) != ok {
+		r.skipImmediates(op)
+		if (r.err == nil) != ok {
 			t.Errorf("instruction %#x: %v; want it accepted: %t", op, r.err, ok)
 		}
 	}
@@ -380,8 +386,11 @@ func FuzzRewrite(f *testing.F) {
 	f.Add(sample())
 	f.Fuzz(func(t *testing.T, wasm []byte) {
 		res, err := Rewrite(wasm)
-		if (res == nil) == (err == nil) || err != nil && !errors.Is(err, ErrModule) {
-			t.Errorf("%v, %v", res, err)
+		if (res == nil) == (err == nil) {
+			t.Errorf("Rewrite = %v, %v; want either a module or an error", res, err)
+		}
+		if err != nil && !errors.Is(err, ErrModule) {
+			t.Errorf("Rewrite: %v, want ErrModule", err)
 		}
 	})
 }

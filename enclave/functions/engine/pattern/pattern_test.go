@@ -47,7 +47,7 @@ func TestTranslate(t *testing.T) {
 		{`(?i:` + strings.Repeat(`[\0-\uffff]`, 1000) + `)`, Flags{}, ""},
 	} {
 		got, err := Translate([]byte(tc.text), tc.flags)
-		if string(got) != tc.want || (err != nil) != (tc.want == "") || err != nil && !errors.Is(err, ErrPattern) {
+		if string(got) != tc.want || (err != nil) != (tc.want == "") || (err != nil && !errors.Is(err, ErrPattern)) {
 			t.Errorf("%.60s %+v: %.60q, %v, want %q", tc.text, tc.flags, got, err, tc.want)
 		}
 	}

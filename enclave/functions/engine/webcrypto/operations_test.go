@@ -104,7 +104,7 @@ func TestEncryption(t *testing.T) {
 		if got, err := Run(&decrypt, tc.from, sealed, third); err != nil || !bytes.Equal(got, text) {
 			t.Errorf("%s: decrypted %q, %v; want %q", name, got, err, text)
 		}
-		if _, err := Run(&decrypt, tc.from, sealed[:len(sealed)-1], third); (err != nil) != tc.cut || err != nil && !errors.Is(err, ErrOperation) {
+		if _, err := Run(&decrypt, tc.from, sealed[:len(sealed)-1], third); (err != nil) != tc.cut || (err != nil && !errors.Is(err, ErrOperation)) {
 			t.Errorf("%s, cut: %v; want ErrOperation: %t", name, err, tc.cut)
 		}
 		sealed[0] ^= 1

@@ -76,7 +76,7 @@ func TestSchemes(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{"a:b": "a:", "z:b": "z:", "A:b": "a:", "Z:b": "z:", "z9+-.:b": "z9+-.:", "9a:b": "", "[:b": "", "`:b": "", "{:b": ""} {
 		u, err := Parse(text, nil)
-		if (err == nil) != (want != "") || err == nil && u.Protocol() != want {
+		if (err == nil) != (want != "") || (err == nil && u.Protocol() != want) {
 			t.Errorf("Parse(%s) = %v, %v; want the protocol %q", text, u, err, want)
 		}
 	}
@@ -101,7 +101,8 @@ func TestSet(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if u.Set(tc.part, tc.value); u.String() != tc.want {
+		u.Set(tc.part, tc.value)
+		if u.String() != tc.want {
 			t.Errorf("%v becomes %q: %s, want %s", tc.part, tc.value, u, tc.want)
 		}
 	}
@@ -118,7 +119,8 @@ func TestFileHasNoUser(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if u.Set(Protocol, "file"); u.String() != want {
+		u.Set(Protocol, "file")
+		if u.String() != want {
 			t.Errorf("%s becomes %s, want %s", text, u, want)
 		}
 	}
@@ -134,7 +136,8 @@ func TestHostCanGo(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if u.Set(Hostname, ""); u.String() != want {
+		u.Set(Hostname, "")
+		if u.String() != want {
 			t.Errorf("%s becomes %s, want %s", text, u, want)
 		}
 	}

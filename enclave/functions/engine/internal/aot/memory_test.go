@@ -82,7 +82,8 @@ func TestResetUndoesTheHost(t *testing.T) {
 				t.Fatalf("%s at %d changed nothing", name, at)
 			}
 			s.copied = 0
-			if m.Reset(s); !s.equals(m.bytes()) {
+			m.Reset(s)
+			if !s.equals(m.bytes()) {
 				t.Fatalf("%s at %d stays after the reset", name, at)
 			}
 			if s.copied > 10*block {
@@ -92,7 +93,8 @@ func TestResetUndoesTheHost(t *testing.T) {
 	}
 	all, _ := m.Read(1, m.Size()-1)
 	clear(all)
-	if m.Reset(s); !s.equals(m.bytes()) {
+	m.Reset(s)
+	if !s.equals(m.bytes()) {
 		t.Error("a write to more blocks than there are marks stays after the reset")
 	}
 }
@@ -102,7 +104,8 @@ func TestResetWipesNewPages(t *testing.T) {
 	s := randomSnapshot(1, 2)
 	m := resetMemory(s)
 	m.Grow(3)
-	if m.Reset(s); m.Size() != 5*pageSize || !s.equals(m.bytes()) {
+	m.Reset(s)
+	if m.Size() != 5*pageSize || !s.equals(m.bytes()) {
 		t.Error("new pages keep their first content")
 	}
 }
@@ -110,7 +113,8 @@ func TestResetWipesNewPages(t *testing.T) {
 func TestResetToAnotherSnapshot(t *testing.T) {
 	t.Parallel()
 	m, other := resetMemory(randomSnapshot(1, 3)), randomSnapshot(2, 2)
-	if m.Reset(other); !other.equals(m.bytes()) {
+	m.Reset(other)
+	if !other.equals(m.bytes()) {
 		t.Error("parts of the first snapshot stay")
 	}
 }
