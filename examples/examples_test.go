@@ -41,51 +41,51 @@ type project struct {
 	remote *functions.Project
 }
 
-// start starts the engine.
-func start(t testing.TB) *engine.Engine {
+// startEngine starts the engine.
+func startEngine(t testing.TB) *engine.Engine {
 	t.Helper()
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Code: engine.KeptCode()})
-	must(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { _ = e.Close(context.Background()) })
 	return e
 }
 
-// deploy deploys an example in a project that takes no other code.
-func deploy(t testing.TB, example string) *project {
+// deployExample deploys an example in a project that takes no other code.
+func deployExample(t testing.TB, example string) *project {
 	t.Helper()
 	code, err := os.ReadFile(filepath.Join(example, "index.js"))
-	must(t, err)
+	failOnError(t, err)
 	root, err := secret.New([]byte(strings.Repeat("k", 32)))
-	must(t, err)
+	failOnError(t, err)
 	host, err := functions.New(t.Context(), functions.Config{
-		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(start(t)), Files: persisttest.NewFiles(),
+		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(startEngine(t)), Files: persisttest.NewFiles(),
 		NoFreshnessUnsafe: true, OpenToAnyOwner: true,
 	})
-	must(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { _ = host.Close() })
 	server := httptest.NewServer(host.Handler())
 	t.Cleanup(server.Close)
 	public, owner, err := ed25519.GenerateKey(nil)
-	must(t, err)
+	failOnError(t, err)
 	id, err := functions.ProjectIDOf(public, "example")
-	must(t, err)
+	failOnError(t, err)
 	client := &functions.Client{Endpoint: server.URL, Target: functions.Target{
 		RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: functions.HashCode(code), Promise: functions.DataSealed,
 	}}
 	_, err = client.DeployWith(t.Context(), owner, "example", code, 1, functions.Settings{Data: functions.DataSealed})
-	must(t, err)
+	failOnError(t, err)
 	return &project{t, &functions.Project{Client: client}}
 }
 
-func must(t testing.TB, err error) {
+func failOnError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// call calls a function that must succeed and decodes its result into a T.
-func call[T any](p *project, function string, args ...any) (result T) {
+// mustCall calls a function that must succeed and decodes its result into a T.
+func mustCall[T any](p *project, function string, args ...any) (result T) {
 	p.t.Helper()
 	if err := p.remote.Call(p.t.Context(), function, args, &result); err != nil {
 		p.t.Fatalf("%s%v: %v", function, args, err)
@@ -93,8 +93,8 @@ func call[T any](p *project, function string, args ...any) (result T) {
 	return result
 }
 
-// want compares a function's result, as JSON.
-func (p *project) want(result, function string, args ...any) {
+// wantResult compares a function's result, as JSON.
+func (p *project) wantResult(result, function string, args ...any) {
 	p.t.Helper()
 	var got json.RawMessage
 	if err := p.remote.Call(p.t.Context(), function, args, &got); err != nil || string(got) != result {
@@ -102,8 +102,8 @@ func (p *project) want(result, function string, args ...any) {
 	}
 }
 
-// refused checks that a call throws an exception whose message contains words.
-func (p *project) refused(words, function string, args ...any) {
+// wantException checks that a call throws an exception whose message contains words.
+func (p *project) wantException(words, function string, args ...any) {
 	p.t.Helper()
 	var got json.RawMessage
 	err := p.remote.Call(p.t.Context(), function, args, &got)
@@ -134,12 +134,12 @@ func (s *store) ProjectKey(context.Context) ([]byte, error) {
 func (s *store) Random(p []byte) error { _, err := rand.Read(p); return err }
 func (s *store) Now() time.Time        { return time.Unix(1_800_000_000, 0) }
 
-func token(user string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(user))) }
+func tokenOf(user string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(user))) }
 
 // TestConclavePass runs the webpack bundle, and the module it was made of, unchanged.
 func TestConclavePass(t *testing.T) {
 	t.Parallel()
-	e := start(t)
+	e := startEngine(t)
 	source, err := os.ReadFile("conclavepass/src/index.js")
 	if err != nil {
 		t.Fatal(err)
@@ -154,12 +154,12 @@ func TestConclavePass(t *testing.T) {
 			if got := p.Exports(); !slices.Equal(got, []string{"addEntry", "get", "query", "remove"}) {
 				t.Errorf("exports %q; want addEntry, get, query and remove", got)
 			}
-			story(t, p)
+			exercisePasswordManager(t, p)
 		})
 	}
 }
 
-func story(t *testing.T, p *engine.Program) {
+func exercisePasswordManager(t *testing.T, p *engine.Program) {
 	s := &store{kv: map[string][]byte{}, key: 1}
 	call := func(fn string, args ...any) (string, error) {
 		b, err := json.Marshal(args)
@@ -182,7 +182,7 @@ func story(t *testing.T, p *engine.Program) {
 			t.Errorf("%s%v = %s, %v; want an exception with %q", fn, args, got, err, text)
 		}
 	}
-	ada, bob := token("ada"), token("bob")
+	ada, bob := tokenOf("ada"), tokenOf("bob")
 	entry := func(url, password string) map[string]string {
 		return map[string]string{"url": url, "description": "my " + url, "username": "ada", "password": password}
 	}

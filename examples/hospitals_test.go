@@ -23,26 +23,26 @@ func deployHospitals(t *testing.T, names ...string) (callers map[string]*project
 	t.Helper()
 	hash := python.HashOf(pythontest.Archive(t))
 	files, _, err := pack.Sources("hospitals")
-	must(t, err)
+	failOnError(t, err)
 	root, err := secret.New([]byte(strings.Repeat("k", 32)))
-	must(t, err)
+	failOnError(t, err)
 	host, err := functions.New(t.Context(), functions.Config{
-		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(start(t)), Files: persisttest.NewFiles(),
+		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(startEngine(t)), Files: persisttest.NewFiles(),
 		NoFreshnessUnsafe: true, OpenToAnyOwner: true, Python: []string{pythontest.Folder(t)},
 	})
-	must(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { _ = host.Close() })
 	server := httptest.NewServer(host.Handler())
 	t.Cleanup(server.Close)
 	public, owner, err := ed25519.GenerateKey(nil)
-	must(t, err)
+	failOnError(t, err)
 	deploy := func(entry string, settings functions.Settings) functions.Target {
 		code := (&python.Bundle{Interpreter: hash, Entry: entry, Files: files}).Encode()
 		id, err := functions.ProjectIDOf(public, entry)
-		must(t, err)
+		failOnError(t, err)
 		c := &functions.Client{Endpoint: server.URL, Target: functions.Target{RuntimeKey: host.PublicKey(), Runtime: runtime, Project: id, Code: functions.HashCode(code)}}
 		_, err = c.DeployWith(t.Context(), owner, entry, code, 1, settings)
-		must(t, err)
+		failOnError(t, err)
 		return c.Target
 	}
 	as := func(to functions.Target, key []byte) *project {
@@ -68,25 +68,25 @@ func TestHospitals(t *testing.T) {
 	as, madeUp := deployHospitals(t, "north", "south", "west", "insurer")
 	north, south, west := as["north"], as["south"], as["west"]
 	records := func(hospital string, n int) json.RawMessage {
-		return call[json.RawMessage](madeUp, "records", hospital, n)
+		return mustCall[json.RawMessage](madeUp, "records", hospital, n)
 	}
 
-	north.refused("3 to 10 hospitals", "begin", []string{"north", "south", "south"})
-	study := call[string](north, "begin", []string{"north", "south", "west"})
-	as["insurer"].refused("has begun", "begin", []string{"insurer", "north", "south"})
-	as["insurer"].refused("does not take part", "contribute", study, records("north", 100))
-	north.refused("100 to 1000 records", "contribute", study, records("north", 1))
-	north.refused("age must be a number", "contribute", study, json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
-	north.want(`{"north":true,"south":false,"west":false}`, "contribute", study, records("north", 1000))
-	south.want(`{"north":true,"south":true,"west":false}`, "contribute", study, records("south", 1000))
+	north.wantException("3 to 10 hospitals", "begin", []string{"north", "south", "south"})
+	study := mustCall[string](north, "begin", []string{"north", "south", "west"})
+	as["insurer"].wantException("has begun", "begin", []string{"insurer", "north", "south"})
+	as["insurer"].wantException("does not take part", "contribute", study, records("north", 100))
+	north.wantException("100 to 1000 records", "contribute", study, records("north", 1))
+	north.wantException("age must be a number", "contribute", study, json.RawMessage(bytes.Replace(records("north", 100), []byte(`"age":`), []byte(`"age":99`), 1)))
+	north.wantResult(`{"north":true,"south":false,"west":false}`, "contribute", study, records("north", 1000))
+	south.wantResult(`{"north":true,"south":true,"west":false}`, "contribute", study, records("south", 1000))
 
 	// Nobody gets a model from fewer hospitals, or a second one from other records.
-	north.refused("records of west are missing", "model")
-	north.refused("once", "contribute", study, records("north", 999))
-	west.want(`{"north":true,"south":true,"west":true}`, "contribute", study, records("west", 1000))
-	model := call[map[string]float64](south, "model")
-	north.refused("once", "contribute", study, records("north", 999))
-	as["insurer"].refused("does not take part", "model")
+	north.wantException("records of west are missing", "model")
+	north.wantException("once", "contribute", study, records("north", 999))
+	west.wantResult(`{"north":true,"south":true,"west":true}`, "contribute", study, records("west", 1000))
+	model := mustCall[map[string]float64](south, "model")
+	north.wantException("once", "contribute", study, records("north", 999))
+	as["insurer"].wantException("does not take part", "model")
 
 	// The model finds the rule of made_up.py, in the units of the scaled features. The standard errors are about 0.08.
 	for name, want := range map[string]float64{"base": -0.89, "age": 0.04 * 41, "days_in_hospital": 0.05 * 15, "earlier_stays": 0.3 * 5, "medicines": 0} {
@@ -95,7 +95,7 @@ func TestHospitals(t *testing.T) {
 		}
 	}
 	// North has no old patients, and still learns their risk, which is 0.60 by the rule.
-	if risk := call[float64](north, "predict", map[string]int{"age": 90, "days_in_hospital": 10, "earlier_stays": 6, "medicines": 5}); math.Abs(risk-0.60) > 0.06 {
+	if risk := mustCall[float64](north, "predict", map[string]int{"age": 90, "days_in_hospital": 10, "earlier_stays": 6, "medicines": 5}); math.Abs(risk-0.60) > 0.06 {
 		t.Errorf("the risk is %v; want about 0.60", risk)
 	}
 }
@@ -108,15 +108,15 @@ func TestHospitalNoticesAnotherStudy(t *testing.T) {
 	names := []string{"north", "south", "west"}
 	fill := func() (north *project, study string, records json.RawMessage) {
 		as, madeUp := deployHospitals(t, names...)
-		study, records = call[string](as["north"], "begin", names), call[json.RawMessage](madeUp, "records", "north", 100)
+		study, records = mustCall[string](as["north"], "begin", names), mustCall[json.RawMessage](madeUp, "records", "north", 100)
 		for _, name := range names[1:] {
-			call[json.RawMessage](as[name], "contribute", study, records)
+			mustCall[json.RawMessage](as[name], "contribute", study, records)
 		}
-		as["west"].want(`{"given":{"north":false,"south":true,"west":true},"study":"`+study+`"}`, "status")
+		as["west"].wantResult(`{"given":{"north":false,"south":true,"west":true},"study":"`+study+`"}`, "status")
 		return as["north"], study, records
 	}
 	_, told, _ := fill()
 	north, _, records := fill()
-	north.refused("another study", "contribute", told, records)
-	north.refused("records of north are missing", "model")
+	north.wantException("another study", "contribute", told, records)
+	north.wantException("records of north are missing", "model")
 }

@@ -44,7 +44,7 @@ func TestHTTPSExampleObtainsAndKeepsItsCertificate(t *testing.T) {
 		}
 	}
 	port, reservation, err := nodetest.Ports(0, 1, 2)
-	must(t, err)
+	failOnError(t, err)
 	defer reservation.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -54,7 +54,7 @@ func TestHTTPSExampleObtainsAndKeepsItsCertificate(t *testing.T) {
 	stopCaddy := s.startProgram("caddy", "run")
 
 	record, err := exec.CommandContext(ctx, "sh", "https/proxy/print-caa.sh", s.dir).Output()
-	must(t, err)
+	failOnError(t, err)
 	wantRecord := fmt.Sprintf(`^CAA 0 issue "letsencrypt.org; accounturi=https://127.0.0.1:%d/my-account/\w+"\n$`, s.acmePort)
 	if !regexp.MustCompile(wantRecord).Match(record) {
 		t.Errorf("print-caa.sh printed %q, want %s", record, wantRecord)
@@ -72,7 +72,7 @@ func TestHTTPSExampleObtainsAndKeepsItsCertificate(t *testing.T) {
 }
 
 func (s *acmeSite) writeFile(name string, content []byte) {
-	must(s.t, os.WriteFile(filepath.Join(s.dir, name), content, 0o600))
+	failOnError(s.t, os.WriteFile(filepath.Join(s.dir, name), content, 0o600))
 }
 
 // writeCaddyfile changes only the addresses of the example.
@@ -80,7 +80,7 @@ func (s *acmeSite) writeCaddyfile() {
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "from web") }))
 	s.t.Cleanup(web.Close)
 	example, err := os.ReadFile("https/proxy/Caddyfile")
-	must(s.t, err)
+	failOnError(s.t, err)
 	localCA := fmt.Sprintf("https://127.0.0.1:%d/dir", s.acmePort)
 	local := strings.NewReplacer(
 		"https://acme-v02.api.letsencrypt.org/directory", localCA,
@@ -98,7 +98,7 @@ func (s *acmeSite) startPebble() (stop func()) {
 	template := httptest.NewTLSServer(nil) // only for its certificate, which names 127.0.0.1
 	template.Close()
 	key, err := x509.MarshalPKCS8PrivateKey(template.TLS.Certificates[0].PrivateKey)
-	must(s.t, err)
+	failOnError(s.t, err)
 	s.roots.AddCert(template.Certificate())
 	s.writeFile("key.pem", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
 	s.writeFile("cert.pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: template.Certificate().Raw}))
@@ -117,7 +117,7 @@ func (s *acmeSite) startProgram(program string, args ...string) (stop func()) {
 	cmd.Env = []string{"HOME=" + s.dir, "XDG_DATA_HOME=" + s.dir, "SSL_CERT_FILE=cert.pem", "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"}
 	cmd.Stdout = s.t.Output()
 	cmd.Stderr = cmd.Stdout
-	must(s.t, cmd.Start())
+	failOnError(s.t, cmd.Start())
 	stop = sync.OnceFunc(func() {
 		kill()
 		_ = cmd.Wait() // reports only that it was killed
@@ -135,20 +135,20 @@ func (s *acmeSite) fetchWhenReady(name string, port int, path string) string {
 	for err != nil && pause.For(s.ctx, 100*time.Millisecond) == nil {
 		conn, err = dialer.DialContext(s.ctx, "tcp", address)
 	}
-	must(s.t, err)
+	failOnError(s.t, err)
 	defer conn.Close()
 	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: %s\r\n\r\n", path, name)
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
-	must(s.t, err)
+	failOnError(s.t, err)
 	page, err := io.ReadAll(response.Body)
-	must(s.t, err)
+	failOnError(s.t, err)
 	return string(page)
 }
 
 // serveLoopbackDNS starts a name server that resolves every name to 127.0.0.1, and returns its address.
 func serveLoopbackDNS(t *testing.T) string {
 	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
-	must(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { socket.Close() })
 	go func() {
 		query := make([]byte, 1500)

@@ -13,15 +13,15 @@ import (
 
 func TestArchivesOfTheOtherKindStayReadable(t *testing.T) {
 	for before, after := range map[string]string{kindBolt: kindFile, kindFile: kindBolt} {
-		data, address := start(t, before)
-		a := create(t, address, name(1))
-		add(t, a, "one")
+		data, address := startServer(t, before)
+		a := createArchive(t, address, archiveName(1))
+		appendRecord(t, a, "one")
 		if err := a.Close(); err != nil {
 			t.Fatal(err)
 		}
 		archives := (&Config{Data: data, Archive: after}).backend(t.Context(), slog.New(slog.DiscardHandler))
 		got := ""
-		for record, err := range archives.Records(t.Context(), name(1)) {
+		for record, err := range archives.Records(t.Context(), archiveName(1)) {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -43,7 +43,7 @@ func TestDefaultArchiveWaitsForSpaceUntilTheServerStops(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), untilStop)
 		defer cancel()
 		var log strings.Builder
-		archive, err := c.backend(ctx, slog.New(slog.NewTextHandler(&log, nil))).Create(name(1))
+		archive, err := c.backend(ctx, slog.New(slog.NewTextHandler(&log, nil))).Create(archiveName(1))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,12 +10,12 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
-type arriving struct {
+type queuedListener struct {
 	net.Listener
 	conns []net.Conn
 }
 
-func (l *arriving) Accept() (conn net.Conn, err error) {
+func (l *queuedListener) Accept() (conn net.Conn, err error) {
 	if len(l.conns) == 0 {
 		return nil, net.ErrClosed
 	}
@@ -38,7 +38,7 @@ func TestUnlistedClientsAreRefused(t *testing.T) {
 	}
 	for ip, client := range map[string]bool{"192.0.2.5": true, "::ffff:192.0.2.5": true, "2001:db8::9": true, "192.0.2.6": false, "2001:db8:1::9": false} {
 		near, far := net.Pipe()
-		_, err := restrictClients(&arriving{conns: []net.Conn{connFrom{near, ip}}}, networks, slog.New(slog.DiscardHandler)).Accept()
+		_, err := restrictClients(&queuedListener{conns: []net.Conn{connFrom{near, ip}}}, networks, slog.New(slog.DiscardHandler)).Accept()
 		if (err == nil) != client {
 			t.Fatalf("accept a client at %s: %v, want success: %t", ip, err, client)
 		}

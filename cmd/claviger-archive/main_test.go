@@ -47,26 +47,26 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// buffer collects standard error, and is safe for concurrent use.
-type buffer struct {
+// lockedBuffer collects standard error, and is safe for concurrent use.
+type lockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (b *buffer) Write(p []byte) (int, error) {
+func (b *lockedBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.b.Write(p)
 }
 
-func (b *buffer) String() string {
+func (b *lockedBuffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.b.String()
 }
 
-// start runs the server until the test ends and returns where it listens.
-func start(t *testing.T, kind string) (dir, address string) {
+// startServer runs the server until the test ends and returns where it listens.
+func startServer(t *testing.T, kind string) (dir, address string) {
 	t.Helper()
 	dir = t.TempDir()
 	config := filepath.Join(dir, "archive.yaml")
@@ -74,7 +74,7 @@ func start(t *testing.T, kind string) (dir, address string) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	var log buffer
+	var log lockedBuffer
 	var done sync.WaitGroup
 	done.Go(func() {
 		if code := run(ctx, []string{config}, nil, nil, &log, &log); code != 0 {
@@ -86,7 +86,7 @@ func start(t *testing.T, kind string) (dir, address string) {
 		done.Wait()
 	})
 	listens := regexp.MustCompile(`listen=(\S+)`)
-	for limit := time.Now().Add(patience); time.Now().Before(limit); time.Sleep(10 * time.Millisecond) {
+	for limit := time.Now().Add(waitTimeout); time.Now().Before(limit); time.Sleep(10 * time.Millisecond) {
 		if m := listens.FindStringSubmatch(log.String()); m != nil {
 			return filepath.Join(dir, "data"), m[1]
 		}
@@ -95,9 +95,9 @@ func start(t *testing.T, kind string) (dir, address string) {
 	return "", ""
 }
 
-func name(b byte) remote.Name { return remote.Name{Attempt: 1, Server: raftstore.ServerID{b}} }
+func archiveName(b byte) remote.Name { return remote.Name{Attempt: 1, Server: raftstore.ServerID{b}} }
 
-func create(t *testing.T, address string, n remote.Name) *remote.Archive {
+func createArchive(t *testing.T, address string, n remote.Name) *remote.Archive {
 	t.Helper()
 	a, err := remote.Create(t.Context(), address, n, remote.Options{})
 	if err != nil {
@@ -107,14 +107,14 @@ func create(t *testing.T, address string, n remote.Name) *remote.Archive {
 	return a
 }
 
-func add(t *testing.T, a *remote.Archive, record string) {
+func appendRecord(t *testing.T, a *remote.Archive, record string) {
 	t.Helper()
 	if err := errors.Join(a.Append([]byte(record)), a.Sync()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func read(t *testing.T, address string, n remote.Name) (records []string, err error) {
+func readAllRecords(t *testing.T, address string, n remote.Name) (records []string, err error) {
 	for r, e := range remote.Records(t.Context(), address, n, remote.Options{}) {
 		if e != nil {
 			return records, e
@@ -127,14 +127,14 @@ func read(t *testing.T, address string, n remote.Name) (records []string, err er
 func TestWriteListRead(t *testing.T) {
 	for _, kind := range []string{kindBolt, kindFile} {
 		t.Run(kind, func(t *testing.T) {
-			_, address := start(t, kind)
-			a := create(t, address, name(1))
-			add(t, a, "one")
-			add(t, a, "two")
+			_, address := startServer(t, kind)
+			a := createArchive(t, address, archiveName(1))
+			appendRecord(t, a, "one")
+			appendRecord(t, a, "two")
 			if err := a.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if got, err := read(t, address, name(1)); err != nil || strings.Join(got, " ") != "one two" {
+			if got, err := readAllRecords(t, address, archiveName(1)); err != nil || strings.Join(got, " ") != "one two" {
 				t.Errorf("read %q, %v; want one two", got, err)
 			}
 			var out, errs bytes.Buffer
@@ -142,7 +142,7 @@ func TestWriteListRead(t *testing.T) {
 				t.Fatalf("list: exit code %d, want 0: %s", code, &errs)
 			}
 			var list []listEntry
-			if err := json.Unmarshal(out.Bytes(), &list); err != nil || len(list) != 1 || list[0] != (listEntry{name(1).Server.String(), 1}) {
+			if err := json.Unmarshal(out.Bytes(), &list); err != nil || len(list) != 1 || list[0] != (listEntry{archiveName(1).Server.String(), 1}) {
 				t.Errorf("listed %s, %v; want the one archive", &out, err)
 			}
 		})
@@ -151,17 +151,17 @@ func TestWriteListRead(t *testing.T) {
 
 // A damaged database crashes the process that reads it. The server must survive that, and keep accepting the writes of other nodes.
 func TestDamagedDatabaseCrashesItsReaderOnly(t *testing.T) {
-	data, address := start(t, kindBolt)
-	writer := create(t, address, name(2))
-	add(t, writer, "before")
-	a := create(t, address, name(1))
+	data, address := startServer(t, kindBolt)
+	writer := createArchive(t, address, archiveName(2))
+	appendRecord(t, writer, "before")
+	a := createArchive(t, address, archiveName(1))
 	for range 20 {
-		add(t, a, strings.Repeat("x", 2000))
+		appendRecord(t, a, strings.Repeat("x", 2000))
 	}
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join(data, name(1).Server.String(), "archive.bolt")
+	path := filepath.Join(data, archiveName(1).Server.String(), "archive.bolt")
 	raw, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -172,32 +172,32 @@ func TestDamagedDatabaseCrashesItsReaderOnly(t *testing.T) {
 	if err := os.WriteFile(path, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, err = read(t, address, name(1))
+	_, err = readAllRecords(t, address, archiveName(1))
 	if err == nil || !strings.Contains(err.Error(), "the database reader exited") {
 		t.Fatalf("reading a damaged database: %v; want an error that the reader exited", err)
 	}
 	t.Logf("the recovery is told: %v", err)
-	add(t, writer, "after")
+	appendRecord(t, writer, "after")
 	if err := writer.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := read(t, address, name(2)); err != nil || strings.Join(got, " ") != "before after" {
+	if got, err := readAllRecords(t, address, archiveName(2)); err != nil || strings.Join(got, " ") != "before after" {
 		t.Errorf("the other archive: %q, %v; want before after", got, err)
 	}
 }
 
 // Each read of a database starts a process. A client that opens many reads and consumes nothing must not exceed maxReaders.
 func TestReadersAreBounded(t *testing.T) {
-	data, address := start(t, kindBolt)
-	a := create(t, address, name(1))
-	add(t, a, "one")
+	data, address := startServer(t, kindBolt)
+	a := createArchive(t, address, archiveName(1))
+	appendRecord(t, a, "one")
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
 	archives := (&Config{Data: data, Archive: kindBolt}).backend(t.Context(), slog.New(slog.DiscardHandler))
 	var stops []func()
 	for range maxReaders {
-		next, stop := iter.Pull2(archives.Records(t.Context(), name(1)))
+		next, stop := iter.Pull2(archives.Records(t.Context(), archiveName(1)))
 		defer stop()
 		if record, err, _ := next(); string(record) != "one" {
 			t.Fatalf("read the first record: %q, %v; want one", record, err)
@@ -205,7 +205,7 @@ func TestReadersAreBounded(t *testing.T) {
 		stops = append(stops, stop)
 	}
 	for _, want := range []error{remote.ErrBusy, nil} {
-		for _, err := range archives.Records(t.Context(), name(1)) {
+		for _, err := range archives.Records(t.Context(), archiveName(1)) {
 			if !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
 			}
@@ -214,14 +214,14 @@ func TestReadersAreBounded(t *testing.T) {
 	}
 }
 
-// patience only ends a test that hangs. It is not a limit on speed.
-const patience = 2 * time.Minute
+// waitTimeout only ends a test that hangs. It is not a limit on speed.
+const waitTimeout = 2 * time.Minute
 
 func TestReadersThatMisbehave(t *testing.T) {
 	for how, says := range map[string]string{"crash": "as a damaged database makes it", "hang": "no record for", "rubbish": "1 to"} {
 		t.Run(how, func(t *testing.T) {
 			t.Setenv(asCommand, how)
-			idle := patience
+			idle := waitTimeout
 			if how == "hang" {
 				idle = 100 * time.Millisecond
 			}
@@ -240,7 +240,7 @@ func TestReadersThatMisbehave(t *testing.T) {
 	t.Run("endless", func(t *testing.T) {
 		t.Setenv(asCommand, "endless")
 		n := 0
-		for _, err := range recordsFromProcess(t.Context(), patience, os.Args[0]) {
+		for _, err := range recordsFromProcess(t.Context(), waitTimeout, os.Args[0]) {
 			if err != nil {
 				t.Fatal(err)
 			}

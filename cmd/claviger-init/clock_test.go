@@ -20,7 +20,7 @@ import (
 // serveUDP answers packets on loopback until the test ends.
 func serveUDP(t *testing.T, answer func(request []byte) []byte) *net.UDPAddr {
 	conn, err := net.ListenPacket("udp4", "127.0.0.1:0")
-	check(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	go func() {
 		for request := make([]byte, 1500); ; {
@@ -54,7 +54,7 @@ func recordingKeeper(t *testing.T, moved *time.Duration, servers ...string) *clo
 			return nil
 		},
 	}
-	check(t, os.WriteFile(k.serversFile, timeservers.Marshal(servers), 0o600))
+	failOnError(t, os.WriteFile(k.serversFile, timeservers.Marshal(servers), 0o600))
 	return k
 }
 
@@ -164,10 +164,10 @@ func TestInitDiscardsAnswersWithoutUsableTime(t *testing.T) {
 // chooseServers only reads files, so this test contacts no time server.
 func TestNetworkDriverSelectsTheDefaultTimeServer(t *testing.T) {
 	k := clockKeeper{serversFile: filepath.Join(t.TempDir(), timeservers.File), cardsFolder: t.TempDir()}
-	check(t, os.MkdirAll(k.cardsFolder+"/eth0/device", 0o700))
-	check(t, os.Symlink("../../drivers/ena", k.cardsFolder+"/eth0/device/driver"))
+	failOnError(t, os.MkdirAll(k.cardsFolder+"/eth0/device", 0o700))
+	failOnError(t, os.Symlink("../../drivers/ena", k.cardsFolder+"/eth0/device/driver"))
 	for content, want := range map[string]string{"": cloudTimeServers["ena"], "off\n": "", "::1\n": "[::1]:123"} {
-		check(t, os.WriteFile(k.serversFile, []byte(content), 0o600))
+		failOnError(t, os.WriteFile(k.serversFile, []byte(content), 0o600))
 		if got, err := k.chooseServers(); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("the file %q selects the servers %q, %v; want %q", content, got, err, want)
 		}

@@ -19,9 +19,9 @@ func TestLinksAndSpecialFilesAreRefused(t *testing.T) {
 		"pipe": func(name string) error { return unix.Mkfifo(name, 0o600) },
 	} {
 		folder, target := t.TempDir(), t.TempDir()
-		check(t, os.Mkdir(folder+"/data", 0o700))
-		check(t, adoptFiles(folder, os.Getuid()))
-		check(t, create(folder+"/data/a\nb"))
+		failOnError(t, os.Mkdir(folder+"/data", 0o700))
+		failOnError(t, adoptFiles(folder, os.Getuid()))
+		failOnError(t, create(folder+"/data/a\nb"))
 		wantError(t, adoptFiles(folder, os.Getuid()), `/data/a\nb" is a link or a special file`)
 		wantError(t, copyFiles(folder, target, -1), "is a link or a special file")
 		if copied, _ := os.ReadDir(target + "/data"); len(copied) != 0 {
@@ -33,9 +33,9 @@ func TestLinksAndSpecialFilesAreRefused(t *testing.T) {
 func TestInboxIsCopiedOverTheData(t *testing.T) {
 	inbox, data := t.TempDir(), t.TempDir()
 	for name, text := range map[string]string{inbox + "/node.yaml": "new", inbox + "/a/b/approvals": "yes", data + "/node.yaml": "old one", data + "/log": "kept"} {
-		check(t, errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o755)))
+		failOnError(t, errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o755)))
 	}
-	check(t, copyFiles(inbox, data, -1))
+	failOnError(t, copyFiles(inbox, data, -1))
 	for name, want := range map[string]string{"/node.yaml": "new", "/a/b/approvals": "yes", "/log": "kept"} {
 		if got, err := os.ReadFile(data + name); string(got) != want {
 			t.Errorf("%s has %q: %v; want %q", name, got, err, want)
@@ -66,8 +66,8 @@ func TestInboxIsReadOnceForEachAttachment(t *testing.T) {
 }
 
 func TestFullDisk(t *testing.T) {
-	check(t, checkFree(&unix.Statfs_t{Bsize: 4096, Bavail: 256, Files: 9, Ffree: 1}))
-	check(t, checkFree(&unix.Statfs_t{Bsize: 4096, Bavail: 256})) // some shared folders count no files
+	failOnError(t, checkFree(&unix.Statfs_t{Bsize: 4096, Bavail: 256, Files: 9, Ffree: 1}))
+	failOnError(t, checkFree(&unix.Statfs_t{Bsize: 4096, Bavail: 256})) // some shared folders count no files
 	wantError(t, checkFree(&unix.Statfs_t{Bsize: 4096, Bavail: 255, Files: 9, Ffree: 1}), "is full")
 	wantError(t, checkFree(&unix.Statfs_t{Bsize: 4096, Bavail: 256, Files: 9}), "is full")
 }

@@ -40,16 +40,16 @@ func newFakeMachine(t *testing.T) *fakeMachine {
 	writer := gzip.NewWriter(&packed)
 	_, err := writer.Write(fileSystem(dataLabel))
 	m.chooser.templateFile = filepath.Join(t.TempDir(), "empty.gz")
-	check(t, errors.Join(err, writer.Close(), os.WriteFile(m.chooser.templateFile, packed.Bytes(), 0o600)))
-	m.attach("vda", minDiskSize, superblockOffset, []byte(espType))
+	failOnError(t, errors.Join(err, writer.Close(), os.WriteFile(m.chooser.templateFile, packed.Bytes(), 0o600)))
+	m.attachDisk("vda", minDiskSize, superblockOffset, []byte(espType))
 	return m
 }
 
-func (m *fakeMachine) attach(name string, size, offset int64, content []byte) {
+func (m *fakeMachine) attachDisk(name string, size, offset int64, content []byte) {
 	f, err := os.Create(filepath.Join(m.dev, name))
-	check(m.t, err)
+	failOnError(m.t, err)
 	_, err = f.WriteAt(content, offset)
-	check(m.t, errors.Join(err, f.Truncate(size), f.Close(), os.Mkdir(filepath.Join(m.sys, name), 0o700)))
+	failOnError(m.t, errors.Join(err, f.Truncate(size), f.Close(), os.Mkdir(filepath.Join(m.sys, name), 0o700)))
 }
 
 // chooseSettled retries once, as the init does, because an empty disk is chosen only in the second scan.
@@ -61,13 +61,13 @@ func (m *fakeMachine) chooseSettled() (string, error) {
 	return filepath.Base(d.path), err
 }
 
-func (m *fakeMachine) beginning(name string) []byte {
+func (m *fakeMachine) readFirstSectors(name string) []byte {
 	f, err := os.Open(filepath.Join(m.dev, name))
-	check(m.t, err)
+	failOnError(m.t, err)
 	defer f.Close()
 	content := make([]byte, len(fileSystem("")))
 	_, err = io.ReadFull(f, content)
-	check(m.t, err)
+	failOnError(m.t, err)
 	return content
 }
 
@@ -95,11 +95,11 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newFakeMachine(t)
-			want := map[string][]byte{"vda": m.beginning("vda")}
+			want := map[string][]byte{"vda": m.readFirstSectors("vda")}
 			for i, d := range c.disks {
 				name := "vd" + string(rune('b'+i))
-				m.attach(name, d.size, d.offset, d.content)
-				want[name] = m.beginning(name)
+				m.attachDisk(name, d.size, d.offset, d.content)
+				want[name] = m.readFirstSectors(name)
 			}
 			chosen, err := m.chooseSettled()
 			if c.problem != "" {
@@ -111,7 +111,7 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 				}
 			}
 			for name, content := range want {
-				if !bytes.Equal(m.beginning(name), content) {
+				if !bytes.Equal(m.readFirstSectors(name), content) {
 					t.Errorf("%s has other content than expected", name)
 				}
 			}
@@ -122,9 +122,9 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 func TestDisksOfEC2(t *testing.T) {
 	m := newFakeMachine(t)
 	attach := func(name, model string, content []byte) {
-		m.attach(name, minDiskSize, 0, content)
+		m.attachDisk(name, minDiskSize, 0, content)
 		folder := filepath.Join(m.sys, name, "device")
-		check(t, errors.Join(os.Mkdir(folder, 0o700), os.WriteFile(folder+"/model", fmt.Appendf(nil, "%-40s\n", model), 0o600)))
+		failOnError(t, errors.Join(os.Mkdir(folder, 0o700), os.WriteFile(folder+"/model", fmt.Appendf(nil, "%-40s\n", model), 0o600)))
 	}
 	attach("nvme0n1", "Amazon EC2 NVMe Instance Storage", nil)
 	_, err := m.chooseSettled()
@@ -140,10 +140,10 @@ func TestDisksOfEC2(t *testing.T) {
 
 func TestDataDiskThatComesAfterAnEmptyOne(t *testing.T) {
 	m := newFakeMachine(t)
-	m.attach("vdb", minDiskSize, 0, nil)
+	m.attachDisk("vdb", minDiskSize, 0, nil)
 	_, err := m.chooser.chooseDataDisk(t.Context(), m.listDisks)
 	wantError(t, err, "looking for")
-	m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel))
+	m.attachDisk("vdc", minDiskSize, 0, fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
 		t.Fatalf("chose %s: %v; want vdc", chosen, err)
 	}
@@ -151,13 +151,13 @@ func TestDataDiskThatComesAfterAnEmptyOne(t *testing.T) {
 
 func TestUnreadableDataDiskIsNotReplacedByAnEmptyOne(t *testing.T) {
 	m := newFakeMachine(t)
-	m.attach("vdb", minDiskSize, 0, nil)
-	check(t, errors.Join(os.Mkdir(m.sys+"/vdc", 0o700), os.Mkdir(m.dev+"/vdc", 0o700))) // reading a folder fails
+	m.attachDisk("vdb", minDiskSize, 0, nil)
+	failOnError(t, errors.Join(os.Mkdir(m.sys+"/vdc", 0o700), os.Mkdir(m.dev+"/vdc", 0o700))) // reading a folder fails
 	_, err := m.chooseSettled()
 	wantError(t, err, "vdc cannot be read")
 
-	check(t, errors.Join(os.Remove(m.sys+"/vdc"), os.Remove(m.dev+"/vdc")))
-	m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel))
+	failOnError(t, errors.Join(os.Remove(m.sys+"/vdc"), os.Remove(m.dev+"/vdc")))
+	m.attachDisk("vdc", minDiskSize, 0, fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
 		t.Fatalf("chose %s: %v; want vdc", chosen, err)
 	}
@@ -165,9 +165,9 @@ func TestUnreadableDataDiskIsNotReplacedByAnEmptyOne(t *testing.T) {
 
 func TestDevicesWithoutAMediumDoNotPreventFormatting(t *testing.T) {
 	m := newFakeMachine(t)
-	m.attach("loop0", 0, 0, nil)
-	check(t, os.Mkdir(m.sys+"/nvme0c0n1", 0o700))
-	m.attach("vdb", minDiskSize, 0, nil)
+	m.attachDisk("loop0", 0, 0, nil)
+	failOnError(t, os.Mkdir(m.sys+"/nvme0c0n1", 0o700))
+	m.attachDisk("vdb", minDiskSize, 0, nil)
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdb" {
 		t.Fatalf("chose %s: %v; want vdb", chosen, err)
 	}
@@ -175,21 +175,21 @@ func TestDevicesWithoutAMediumDoNotPreventFormatting(t *testing.T) {
 
 func TestDisksThatChangeWhileAnEmptyOneIsRead(t *testing.T) {
 	for name, change := range map[string]func(*fakeMachine){
-		"the data disk comes": func(m *fakeMachine) { m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel)) },
+		"the data disk comes": func(m *fakeMachine) { m.attachDisk("vdc", minDiskSize, 0, fileSystem(dataLabel)) },
 		"another disk takes the name": func(m *fakeMachine) {
-			check(t, errors.Join(os.Remove(m.dev+"/vdb"), os.Remove(m.sys+"/vdb")))
-			m.attach("vdb", minDiskSize, 0, []byte("photos"))
-			check(t, os.WriteFile(m.sys+"/vdb/diskseq", []byte("9\n"), 0o600))
+			failOnError(t, errors.Join(os.Remove(m.dev+"/vdb"), os.Remove(m.sys+"/vdb")))
+			m.attachDisk("vdb", minDiskSize, 0, []byte("photos"))
+			failOnError(t, os.WriteFile(m.sys+"/vdb/diskseq", []byte("9\n"), 0o600))
 		},
 	} {
 		m := newFakeMachine(t)
-		m.attach("vdb", minDiskSize, 0, nil)
+		m.attachDisk("vdb", minDiskSize, 0, nil)
 		log.SetOutput(onLine(func(line []byte) {
 			if bytes.Contains(line, []byte("reading")) {
 				change(m)
 			}
 		}))
-		if _, err := m.chooseSettled(); err == nil || bytes.Contains(m.beginning("vdb"), []byte(dataLabel)) {
+		if _, err := m.chooseSettled(); err == nil || bytes.Contains(m.readFirstSectors("vdb"), []byte(dataLabel)) {
 			t.Errorf("%s: vdb was formatted (%v)", name, err)
 		}
 	}
@@ -205,8 +205,8 @@ func (f onLine) Write(line []byte) (int, error) {
 func TestPartitionsAreUsedButNeverFormatted(t *testing.T) {
 	m := newFakeMachine(t)
 	partition := func(name string, content []byte) {
-		m.attach(name, minDiskSize, 0, content)
-		check(t, os.WriteFile(filepath.Join(m.sys, name, "partition"), nil, 0o600))
+		m.attachDisk(name, minDiskSize, 0, content)
+		failOnError(t, os.WriteFile(filepath.Join(m.sys, name, "partition"), nil, 0o600))
 	}
 	partition("vda2", nil)
 	_, err := m.chooseSettled()
@@ -246,14 +246,14 @@ func (d *cachingDisk) Sync() error {
 func TestPowerCutWhileFormatting(t *testing.T) {
 	template := fileSystem(dataLabel)
 	device := &cachingDisk{stored: make([]byte, len(template)), pending: map[int64][]byte{}}
-	check(t, writeTemplate(device, template))
+	failOnError(t, writeTemplate(device, template))
 	if len(device.cuts) != 8+2 || !bytes.Equal(device.stored, template) {
 		t.Fatalf("formatting passed through %d states, want 10 that end with the template", len(device.cuts))
 	}
 	for i, state := range device.cuts {
 		m := newFakeMachine(t)
-		m.attach("vdb", minDiskSize, 0, state)
-		if _, err := m.chooseSettled(); err != nil || !bytes.Equal(m.beginning("vdb"), template) {
+		m.attachDisk("vdb", minDiskSize, 0, state)
+		if _, err := m.chooseSettled(); err != nil || !bytes.Equal(m.readFirstSectors("vdb"), template) {
 			t.Errorf("after cut %d the next boot has no whole file system: %v", i, err)
 		}
 	}

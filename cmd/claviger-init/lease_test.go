@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// acknowledgement returns a DHCPACK that leases an address for 100 seconds.
-func acknowledgement(address string, options map[uint8][]byte) *dhcpv4.DHCPv4 {
+// newACK returns a DHCPACK that leases an address for 100 seconds.
+func newACK(address string, options map[uint8][]byte) *dhcpv4.DHCPv4 {
 	ack := &dhcpv4.DHCPv4{YourIPAddr: net.ParseIP(address), Options: dhcpv4.Options{1: {255, 255, 255, 0}, 51: {0, 0, 0, 100}}}
 	for code, value := range options {
 		ack.Options[code] = value
@@ -31,20 +31,20 @@ func TestSettingsOfALease(t *testing.T) {
 	type options = map[uint8][]byte
 	for want, ack := range map[string]*dhcpv4.DHCPv4{
 		// Google's: a /32, classless routes and an MTU.
-		`10.128.0.2/32 [route to 10.128.0.1/32 via 0.0.0.0 route to 0.0.0.0/0 via 10.128.0.1] "nameserver 10.128.0.1\n" 1460`: acknowledgement("10.128.0.2", options{
+		`10.128.0.2/32 [route to 10.128.0.1/32 via 0.0.0.0 route to 0.0.0.0/0 via 10.128.0.1] "nameserver 10.128.0.1\n" 1460`: newACK("10.128.0.2", options{
 			1: {255, 255, 255, 255}, 3: {10, 9, 9, 9}, 6: {10, 128, 0, 1}, 26: {5, 180}, 121: {32, 10, 128, 0, 1, 0, 0, 0, 0, 0, 10, 128, 0, 1}}),
-		`10.0.0.2/24 [route to 0.0.0.0/0 via 10.0.0.1] "" 0`: acknowledgement("10.0.0.2", options{3: {10, 0, 0, 1, 10, 0, 0, 9}}),
+		`10.0.0.2/24 [route to 0.0.0.0/0 via 10.0.0.1] "" 0`: newACK("10.0.0.2", options{3: {10, 0, 0, 1, 10, 0, 0, 9}}),
 		// Text, and options of a wrong size.
-		`10.0.0.3/24 [] "" 0`: acknowledgement("10.0.0.3", options{6: []byte("1\noptions"), 12: []byte("a\nb"), 15: []byte("x\n"), 26: {0, 1}, 121: {40, 1}}),
+		`10.0.0.3/24 [] "" 0`: newACK("10.0.0.3", options{6: []byte("1\noptions"), 12: []byte("a\nb"), 15: []byte("x\n"), 26: {0, 1}, 121: {40, 1}}),
 	} {
 		s, err := parseSettings(ack)
-		check(t, err)
+		failOnError(t, err)
 		if got := fmt.Sprintf("%v %v %q %d", &s.address, s.routes, resolverText(s.nameServers), s.mtu); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
 	}
-	for _, ack := range []*dhcpv4.DHCPv4{acknowledgement("0.0.0.0", nil), acknowledgement("127.0.0.1", nil), acknowledgement("224.0.0.1", nil),
-		acknowledgement("10.0.0.2", options{1: {255, 0, 255, 0}})} {
+	for _, ack := range []*dhcpv4.DHCPv4{newACK("0.0.0.0", nil), newACK("127.0.0.1", nil), newACK("224.0.0.1", nil),
+		newACK("10.0.0.2", options{1: {255, 0, 255, 0}})} {
 		_, err := parseSettings(ack)
 		wantError(t, err, "unusable address")
 	}
@@ -57,10 +57,10 @@ type fakeCard struct {
 	changes []string
 }
 
-func (c *fakeCard) second() int { return int(time.Since(c.begin).Seconds()) }
+func (c *fakeCard) elapsedSeconds() int { return int(time.Since(c.begin).Seconds()) }
 
 func (c *fakeCard) requestLease(context.Context, *nclient4.Lease) (*nclient4.Lease, error) {
-	ack, err := c.answer(c.second())
+	ack, err := c.answer(c.elapsedSeconds())
 	return &nclient4.Lease{ACK: ack}, err
 }
 
@@ -69,7 +69,7 @@ func (c *fakeCard) configure(s *leaseSettings) error {
 	if s != nil {
 		address = s.address.IP.String()
 	}
-	c.changes = append(c.changes, fmt.Sprint(c.second(), " ", address))
+	c.changes = append(c.changes, fmt.Sprint(c.elapsedSeconds(), " ", address))
 	return nil
 }
 
@@ -80,8 +80,8 @@ type silentCard struct {
 }
 
 func (c *silentCard) requestLease(ctx context.Context, _ *nclient4.Lease) (*nclient4.Lease, error) {
-	if c.second() == 0 {
-		return &nclient4.Lease{ACK: acknowledgement("10.0.0.2", nil)}, nil
+	if c.elapsedSeconds() == 0 {
+		return &nclient4.Lease{ACK: newACK("10.0.0.2", nil)}, nil
 	}
 	_ = pause.For(ctx, c.silence)
 	return nil, nclient4.ErrNoResponse
@@ -103,7 +103,7 @@ func TestAddressEndsWithItsLeaseWhileTheServerIsSilent(t *testing.T) {
 }
 
 func TestLeaseLifecycle(t *testing.T) {
-	refusal := &nclient4.ErrNak{Nak: acknowledgement("0.0.0.0", map[uint8][]byte{56: []byte("text of the server")})}
+	refusal := &nclient4.ErrNak{Nak: newACK("0.0.0.0", map[uint8][]byte{56: []byte("text of the server")})}
 	for name, c := range map[string]struct {
 		from, to int // in these seconds, the server fails
 		failure  error
@@ -124,9 +124,9 @@ func TestLeaseLifecycle(t *testing.T) {
 				defer cancel()
 				card := &fakeCard{begin: time.Now(), answer: func(second int) (*dhcpv4.DHCPv4, error) {
 					if c.from <= second && second < c.to {
-						return acknowledgement("10.0.0.3", nil), c.failure
+						return newACK("10.0.0.3", nil), c.failure
 					}
-					return acknowledgement("10.0.0.2", nil), nil
+					return newACK("10.0.0.2", nil), nil
 				}}
 				online := false
 				keepLease(ctx, "eth0", card, func() { online = true })

@@ -23,7 +23,7 @@ func captureConsole(t *testing.T) *strings.Builder {
 	return console
 }
 
-func check(t *testing.T, err error) {
+func failOnError(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +95,7 @@ func TestDaemonIsNotRestartedAfterThePowerButton(t *testing.T) {
 func TestProfilesMatchTheSystemdUnits(t *testing.T) {
 	for name, unit := range map[string]string{"node": "clavigerd", "node-disk": "clavigerd", "functions": "claviger-fn"} {
 		text, err := os.ReadFile("../../deploy/systemd/" + unit + ".service")
-		check(t, err)
+		failOnError(t, err)
 		values := func(key string) (all []string) {
 			for _, m := range regexp.MustCompile(`(?m)^`+key+`=-?(.*)$`).FindAllStringSubmatch(string(text), -1) {
 				all = append(all, m[1])

@@ -15,7 +15,7 @@ import (
 )
 
 func TestMTUFitsThroughAnInternetGateway(t *testing.T) {
-	s, err := parseSettings(acknowledgement("10.0.0.2", map[uint8][]byte{26: binary.BigEndian.AppendUint16(nil, 9001)}))
+	s, err := parseSettings(newACK("10.0.0.2", map[uint8][]byte{26: binary.BigEndian.AppendUint16(nil, 9001)}))
 	if err != nil || s.mtu != 1500 {
 		t.Errorf("settings for an MTU of 9001: %+v, %v; want an MTU of 1500", s, err)
 	}
@@ -29,9 +29,9 @@ func TestFirstCardsNameServersComeFirst(t *testing.T) {
 			t.Errorf("got %q, want %q", raw, text)
 		}
 	}
-	check(t, errors.Join(r.setServers(2, []net.IP{{192, 0, 2, 2}}), r.setServers(3, []net.IP{{192, 0, 2, 3}})))
+	failOnError(t, errors.Join(r.setServers(2, []net.IP{{192, 0, 2, 2}}), r.setServers(3, []net.IP{{192, 0, 2, 3}})))
 	want("nameserver 192.0.2.2\nnameserver 192.0.2.3\n")
-	check(t, r.setServers(2, nil))
+	failOnError(t, r.setServers(2, nil))
 	want("nameserver 192.0.2.3\n")
 }
 
@@ -47,7 +47,7 @@ func TestRenewalGoesToTheLeasesServer(t *testing.T) {
 		return reply.ToBytes()
 	})
 	ack, err := dhcpv4.New(append(fromServer, dhcpv4.WithHwAddr(net.HardwareAddr{2, 0, 0, 0, 0, 1}))...)
-	check(t, err)
+	failOnError(t, err)
 	ack.OpCode = dhcpv4.OpcodeBootReply
 	if lease, err := renewByUnicast(t.Context(), &nclient4.Lease{Offer: ack, ACK: ack}, 0, server.Port); err != nil || lease.ACK == ack {
 		t.Errorf("renewByUnicast = %v, %v; want a new acknowledgement", lease, err)
@@ -55,8 +55,8 @@ func TestRenewalGoesToTheLeasesServer(t *testing.T) {
 }
 
 func TestClasslessRouteIsMasked(t *testing.T) {
-	s, err := parseSettings(acknowledgement("10.0.0.2", map[uint8][]byte{121: {20, 10, 1, 17, 10, 0, 0, 1}}))
-	check(t, err)
+	s, err := parseSettings(newACK("10.0.0.2", map[uint8][]byte{121: {20, 10, 1, 17, 10, 0, 0, 1}}))
+	failOnError(t, err)
 	if len(s.routes) != 1 || s.routes[0].Dest.String() != "10.1.16.0/20" {
 		t.Errorf("got %v, want a route to 10.1.16.0/20", s.routes)
 	}

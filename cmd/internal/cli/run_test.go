@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/buildinfo"
 )
 
-// try runs a small command tree.
-func try(t *testing.T, out io.Writer, args ...string) (code int, errs string) {
+// runTool runs a small command tree.
+func runTool(t *testing.T, out io.Writer, args ...string) (code int, errs string) {
 	t.Helper()
 	var e bytes.Buffer
 	s := &Streams{In: strings.NewReader(""), Out: out, Err: &e}
@@ -68,7 +68,7 @@ func TestMistypedCommandLines(t *testing.T) {
 			args[i] = strings.ReplaceAll(args[i], "_", "")
 		}
 		var out bytes.Buffer
-		code, errs := try(t, &out, args...)
+		code, errs := runTool(t, &out, args...)
 		if want := map[bool]int{true: ExitUsage}[says != ""]; code != want || !strings.Contains(errs, says) {
 			t.Errorf("%s: exit code %d, %s; want %d and %q", line, code, errs, want, says)
 		}
@@ -77,19 +77,19 @@ func TestMistypedCommandLines(t *testing.T) {
 		}
 		// With --json the same error is printed as JSON, even if the flag follows the mistake.
 		var f Failure
-		if _, errs = try(t, &out, append(args, "--json")...); json.Unmarshal([]byte(errs), &f) != nil || f.Exit != ExitUsage || !strings.Contains(f.Error, says) {
+		if _, errs = runTool(t, &out, append(args, "--json")...); json.Unmarshal([]byte(errs), &f) != nil || f.Exit != ExitUsage || !strings.Contains(f.Error, says) {
 			t.Errorf("%s --json: %s; want a usage error in JSON with %q", line, errs, says)
 		}
 	}
 }
 
-type broken struct{ room int }
+type limitedWriter struct{ capacity int }
 
 var errFull = errors.New("no space left on device")
 
-func (b *broken) Write(p []byte) (int, error) {
-	n := min(len(p), b.room)
-	b.room -= n
+func (b *limitedWriter) Write(p []byte) (int, error) {
+	n := min(len(p), b.capacity)
+	b.capacity -= n
 	if n < len(p) {
 		return n, errFull
 	}
@@ -101,11 +101,11 @@ func TestResultThatCannotBeWritten(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{"call", "f"}, {"call", "f", "--json"}, {"--help"}, {"--version"}, {"group"}, {"completion", "bash"}} {
 		for _, room := range []int{0, 3} {
-			if code, errs := try(t, &broken{room}, args...); code != ExitFailed || !strings.Contains(errs, errFull.Error()) {
+			if code, errs := runTool(t, &limitedWriter{room}, args...); code != ExitFailed || !strings.Contains(errs, errFull.Error()) {
 				t.Errorf("%q with space for %d bytes: exit code %d, %s; want ExitFailed and the write error", args, room, code, errs)
 			}
 		}
-		if code, errs := try(t, io.Discard, args...); code != ExitDone || errs != "" {
+		if code, errs := runTool(t, io.Discard, args...); code != ExitDone || errs != "" {
 			t.Errorf("%q: exit code %d, %s; want success", args, code, errs)
 		}
 	}
@@ -115,15 +115,15 @@ func TestEveryCommandHasVersionFlag(t *testing.T) {
 	t.Parallel()
 	for _, path := range [][]string{nil, {"call"}, {"group", "show"}} {
 		var out bytes.Buffer
-		if code, _ := try(t, &out, append(path, "--version")...); code != 0 || !strings.HasPrefix(out.String(), "tool "+buildinfo.Release+" (") || !strings.Contains(out.String(), "go1") {
+		if code, _ := runTool(t, &out, append(path, "--version")...); code != 0 || !strings.HasPrefix(out.String(), "tool "+buildinfo.Release+" (") || !strings.Contains(out.String(), "go1") {
 			t.Errorf("%q: exit code %d, %s; want success and the version", path, code, &out)
 		}
 		out.Reset()
-		if code, said := try(t, &out, append(path, "--version", "1")...); code != ExitUsage || out.Len() > 0 {
+		if code, said := runTool(t, &out, append(path, "--version", "1")...); code != ExitUsage || out.Len() > 0 {
 			t.Errorf("%q beside an argument: exit code %d, %s%s; want a usage error without output", path, code, &out, said)
 		}
 		var b Build
-		code, _ := try(t, &out, append(path, "--version", "--json")...)
+		code, _ := runTool(t, &out, append(path, "--version", "--json")...)
 		if code != 0 {
 			t.Fatalf("%q --version --json: exit code %d, want 0", path, code)
 		}
@@ -155,7 +155,7 @@ func TestVersionNamesTheBinary(t *testing.T) {
 	}
 	want := fmt.Sprintf("%x", sha256.Sum256(content))
 	var out bytes.Buffer
-	if code, _ := try(t, &out, "--version"); code != 0 || !strings.Contains(out.String(), "\nsha256 "+want+"\n") {
+	if code, _ := runTool(t, &out, "--version"); code != 0 || !strings.Contains(out.String(), "\nsha256 "+want+"\n") {
 		t.Errorf("exit code %d, %s\nwant %s", code, &out, want)
 	}
 	if got := ReadBuild(); got.SHA256 != want || got.NoSHA256 != "" {
@@ -191,7 +191,7 @@ func TestOnlyVersionReadsTheBinary(t *testing.T) {
 			read = true
 			return "00", nil
 		}
-		if code, said := try(t, io.Discard, strings.Fields(line)...); code != 0 || read != want {
+		if code, said := runTool(t, io.Discard, strings.Fields(line)...); code != 0 || read != want {
 			t.Errorf("%q: exit code %d, has read the binary: %t, %s; want 0 and %t", line, code, read, said, want)
 		}
 	}
@@ -200,7 +200,7 @@ func TestOnlyVersionReadsTheBinary(t *testing.T) {
 func TestAFileHasStandardOutputToItself(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
-	if code, errs := try(t, &out, "call", "f", "--name", "/dev/stdout"); code != 0 || out.Len() > 0 || !strings.Contains(errs, "[f]") {
+	if code, errs := runTool(t, &out, "call", "f", "--name", "/dev/stdout"); code != 0 || out.Len() > 0 || !strings.Contains(errs, "[f]") {
 		t.Errorf("exit code %d, output %q, errors %q; want success, with the result only on standard error", code, &out, errs)
 	}
 }

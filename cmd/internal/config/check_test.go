@@ -134,29 +134,29 @@ func TestWholeNumbers(t *testing.T) {
 func TestValuesOfTheWrongTypeAreRefused(t *testing.T) {
 	t.Parallel()
 	for text, says := range map[string]string{
-		"list: a":                             "line 1: list: want a list",
-		"list:\n- a\n-\n- b":                  "line 3: list: an entry is empty",
-		"text: [a]":                           "line 1: text: want one value",
-		"on: maybe":                           "line 1: on: maybe is neither true nor false",
-		"sub: x":                              "line 1: sub: want keys and their values, as in text: …",
-		"sub:\n  txt: x":                      `line 2: there is no key "txt"; the keys here are text`,
-		"txt: x":                              "text, list, names, whole, small, on, sub, image",
-		"text: a\ntext: b":                    "line 2: text: the key is already defined in line 1",
-		"text: M\xfcller":                     "line 1: text: M\ufffdller has characters that are not UTF-8",
-		"? [a, b]\n: c":                       "there is no key",
-		"- 1":                                 "line 1: want keys and their values",
-		"text:\u00a0a":                        "line 1 has a non-breaking space",
-		"sub:\n\u00a0text: a":                 "line 2 has a non-breaking space",
-		"sub:\n\ttext: a":                     "line 2 is indented with a tab",
-		"text: 'a":                            "end of stream",
-		"text: a\n\tlist: b":                  "line 2",
-		"text: " + deep("[", "]"):             "max depth",
-		"x: " + deep("[", "]"):                "max depth",
-		deep("a: {", "}"):                     "",
-		deep("{", "}"):                        "",
-		deep("- ", "a"):                       "",
-		deep("? ", "a"):                       "",
-		"names: {" + deep("a: b, ", "") + "}": "names.a: the key is already defined in line 1",
+		"list: a":                            "line 1: list: want a list",
+		"list:\n- a\n-\n- b":                 "line 3: list: an entry is empty",
+		"text: [a]":                          "line 1: text: want one value",
+		"on: maybe":                          "line 1: on: maybe is neither true nor false",
+		"sub: x":                             "line 1: sub: want keys and their values, as in text: …",
+		"sub:\n  txt: x":                     `line 2: there is no key "txt"; the keys here are text`,
+		"txt: x":                             "text, list, names, whole, small, on, sub, image",
+		"text: a\ntext: b":                   "line 2: text: the key is already defined in line 1",
+		"text: M\xfcller":                    "line 1: text: M\ufffdller has characters that are not UTF-8",
+		"? [a, b]\n: c":                      "there is no key",
+		"- 1":                                "line 1: want keys and their values",
+		"text:\u00a0a":                       "line 1 has a non-breaking space",
+		"sub:\n\u00a0text: a":                "line 2 has a non-breaking space",
+		"sub:\n\ttext: a":                    "line 2 is indented with a tab",
+		"text: 'a":                           "end of stream",
+		"text: a\n\tlist: b":                 "line 2",
+		"text: " + nestToFileLimit("[", "]"): "max depth",
+		"x: " + nestToFileLimit("[", "]"):    "max depth",
+		nestToFileLimit("a: {", "}"):         "",
+		nestToFileLimit("{", "}"):            "",
+		nestToFileLimit("- ", "a"):           "",
+		nestToFileLimit("? ", "a"):           "",
+		"names: {" + nestToFileLimit("a: b, ", "") + "}": "names.a: the key is already defined in line 1",
 	} {
 		if v, err := Parse[kinds]([]byte(text)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), says) || len(err.Error()) > 1000 {
 			t.Errorf("parse %.40q: %+v, %.1000v; want a short ErrInvalid with %q", text, v, err, says)
@@ -167,8 +167,8 @@ func TestValuesOfTheWrongTypeAreRefused(t *testing.T) {
 	}
 }
 
-// deep returns the deepest nesting that fits into MaxFile.
-func deep(open, shut string) string {
+// nestToFileLimit returns the deepest nesting that fits into MaxFile.
+func nestToFileLimit(open, shut string) string {
 	n := MaxFile/(len(open)+len(shut)) - 16
 	return strings.Repeat(open, n) + strings.Repeat(shut, n)
 }

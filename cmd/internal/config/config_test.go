@@ -74,7 +74,7 @@ func TestParseRefuses(t *testing.T) {
 		{"nested maps", "listen: " + strings.Repeat("{a: ", 20000), ErrInvalid, ""},
 		{"nested dashes", "join:\n" + strings.Repeat("- ", 20000) + "a", ErrInvalid, ""},
 		{"nested question marks", strings.Repeat("? ", 20000) + "a", ErrInvalid, ""},
-		{"indented further and further", steps(200), ErrInvalid, ""},
+		{"indented further and further", nestMaps(200), ErrInvalid, ""},
 		{"many keys", "listen:\n" + strings.Repeat("  a: b\n", 2000), ErrInvalid, ""},
 		{"oversized", "# " + strings.Repeat("x", MaxFile), ErrTooLarge, ""},
 	} {
@@ -91,8 +91,8 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-// steps returns n nested YAML maps.
-func steps(n int) string {
+// nestMaps returns n nested YAML maps.
+func nestMaps(n int) string {
 	var b strings.Builder
 	for i := range n {
 		b.WriteString(strings.Repeat(" ", i) + "a:\n")

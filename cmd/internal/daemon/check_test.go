@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/commandtest"
 )
 
-type served struct {
+type serverConfig struct {
 	Listen struct {
 		API   string `yaml:"api"`
 		Admin string `yaml:"admin"`
@@ -28,7 +28,7 @@ type served struct {
 	Log Log `yaml:"log"`
 }
 
-func (s *served) Resolve(dir string) (err error) {
+func (s *serverConfig) Resolve(dir string) (err error) {
 	if err := Address("listen.api", s.Listen.API); err != nil {
 		return err
 	}
@@ -36,7 +36,7 @@ func (s *served) Resolve(dir string) (err error) {
 	return err
 }
 
-func (*served) RestrictingKeys() []string { return []string{"listen.admin"} }
+func (*serverConfig) RestrictingKeys() []string { return []string{"listen.admin"} }
 
 func TestEmptyRestrictionIsAWarning(t *testing.T) {
 	t.Parallel()
@@ -46,7 +46,7 @@ func TestEmptyRestrictionIsAWarning(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out, log strings.Builder
-		err := Check(&cli.Streams{Out: &out, Err: &log}, file, func(c *served) Log { return c.Log }, func(*served, *Faults) {})
+		err := Check(&cli.Streams{Out: &out, Err: &log}, file, func(c *serverConfig) Log { return c.Log }, func(*serverConfig, *Faults) {})
 		if err != nil || strings.Contains(out.String(), "d.yaml:4: warning: listen.admin") != warns || strings.Contains(log.String(), "key=listen.admin") != warns {
 			t.Errorf("check listen.admin %q: %v: %s%s; want a warning: %t", value, err, &out, &log, warns)
 		}
@@ -61,7 +61,7 @@ func TestCheck(t *testing.T) {
 			t.Error("--check started the daemon")
 			return nil
 		}, func(s *cli.Streams, file string) error {
-			return Check(s, file, func(c *served) Log { return c.Log }, func(c *served, f *Faults) {
+			return Check(s, file, func(c *serverConfig) Log { return c.Log }, func(c *serverConfig, f *Faults) {
 				f.Listen("listen.api", c.Listen.API)
 				f.Listen("listen.admin", c.Listen.Admin)
 				f.Directory("data", c.Data)
@@ -156,7 +156,7 @@ func TestCheckReportsAnUnwritableDirectory(t *testing.T) {
 func TestFailedStartHasTheExitCodeOfCheck(t *testing.T) {
 	t.Parallel()
 	run := commandtest.Run(func(ctx context.Context, args, _ []string, _ io.Reader, stdout, stderr io.Writer) int {
-		s, log := &cli.Streams{Out: stdout, Err: stderr}, func(c *served) Log { return c.Log }
+		s, log := &cli.Streams{Out: stdout, Err: stderr}, func(c *serverConfig) Log { return c.Log }
 		return cli.Run(ctx, Command(s, "d CONFIG", "", "", "", func(_ context.Context, file string) error {
 			_, logger, err := Load(s, file, log)
 			if err != nil {
@@ -166,7 +166,7 @@ func TestFailedStartHasTheExitCodeOfCheck(t *testing.T) {
 			logger.Warn("waiting", "reason", failed, "at", "https://host?password=Hidden")
 			return failed
 		}, func(s *cli.Streams, file string) error {
-			return Check(s, file, log, func(c *served, f *Faults) {
+			return Check(s, file, log, func(c *serverConfig, f *Faults) {
 				f.Directory("data", c.Data)
 				f.Listen("listen.api", c.Listen.API)
 				f.AddTolerated("key", io.EOF)

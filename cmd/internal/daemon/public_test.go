@@ -24,8 +24,8 @@ import (
 	"time"
 )
 
-// pair returns a certificate for localhost and its key, both in PEM.
-func pair(t *testing.T, serial int64, end time.Time) (chain, key []byte) {
+// newCertificatePEM returns a certificate for localhost and its key, both in PEM.
+func newCertificatePEM(t *testing.T, serial int64, end time.Time) (chain, key []byte) {
 	t.Helper()
 	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -44,7 +44,7 @@ func pair(t *testing.T, serial int64, end time.Time) (chain, key []byte) {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
 }
 
-func write(t *testing.T, name string, raw []byte) {
+func writeTestFile(t *testing.T, name string, raw []byte) {
 	t.Helper()
 	if err := os.WriteFile(name, raw, 0o600); err != nil {
 		t.Fatal(err)
@@ -64,9 +64,9 @@ func TestRenewedCertificate(t *testing.T) {
 	if got, err := late.getCertificate(nil); err == nil || got != nil {
 		t.Errorf("getCertificate without files = %v, %v; want an error", got, err)
 	}
-	a, ka := pair(t, 1, now.AddDate(0, 0, 3))
-	write(t, chain, append([]byte("\xef\xbb\xbf"), a...)) // as some editors save it
-	write(t, key, ka)
+	a, ka := newCertificatePEM(t, 1, now.AddDate(0, 0, 3))
+	writeTestFile(t, chain, append([]byte("\xef\xbb\xbf"), a...)) // as some editors save it
+	writeTestFile(t, key, ka)
 	c, err := OpenCertificate(chain, key, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
@@ -96,12 +96,12 @@ func TestRenewedCertificate(t *testing.T) {
 			t.Errorf("day %d: want one expiry warning for each day: %s", day, &log)
 		}
 	}
-	b, kb := pair(t, 2, now.AddDate(0, 3, 0))
-	write(t, chain, b)
+	b, kb := newCertificatePEM(t, 2, now.AddDate(0, 3, 0))
+	writeTestFile(t, chain, b)
 	if got := serial(); got != 1 || !strings.Contains(log.String(), "still serving the previous one") {
 		t.Errorf("with the new chain and the old key: certificate %d, want 1 and a warning: %s", got, &log)
 	}
-	write(t, key, kb)
+	writeTestFile(t, key, kb)
 	now = now.Add(2 * reloadInterval)
 	if end := c.End(); end.Before(now.AddDate(0, 2, 0)) {
 		t.Errorf("renewed, and nobody has connected since: the metric says %v; want the new expiry", end)
@@ -115,7 +115,7 @@ func TestRenewedCertificate(t *testing.T) {
 	if got := serial(); got != 2 {
 		t.Errorf("without files: certificate %d; want 2", got)
 	}
-	write(t, chain, bytes.Repeat([]byte("x"), maxPEM+1))
+	writeTestFile(t, chain, bytes.Repeat([]byte("x"), maxPEM+1))
 	if _, err := OpenCertificate(chain, key, slog.Default()); !errors.Is(err, ErrConfig) {
 		t.Errorf("a large file: %v; want ErrConfig", err)
 	}
@@ -127,9 +127,9 @@ func TestLastEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir, end := t.TempDir(), time.Now().AddDate(0, 3, 0)
 		c, _ := OpenCertificate(filepath.Join(dir, "c"), filepath.Join(dir, "k"), slog.New(slog.DiscardHandler))
-		chain, key := pair(t, 1, end)
-		write(t, c.chain, chain)
-		write(t, c.key, key)
+		chain, key := newCertificatePEM(t, 1, end)
+		writeTestFile(t, c.chain, chain)
+		writeTestFile(t, c.key, key)
 		for _, want := range []time.Time{{}, end} {
 			c.LastEnd()
 			synctest.Wait()
@@ -145,9 +145,9 @@ func TestLastEnd(t *testing.T) {
 func TestServePublic(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	chain, key := pair(t, 1, time.Now().AddDate(0, 3, 0))
-	write(t, filepath.Join(dir, "c"), chain)
-	write(t, filepath.Join(dir, "k"), key)
+	chain, key := newCertificatePEM(t, 1, time.Now().AddDate(0, 3, 0))
+	writeTestFile(t, filepath.Join(dir, "c"), chain)
+	writeTestFile(t, filepath.Join(dir, "k"), key)
 	c, err := OpenCertificate(filepath.Join(dir, "c"), filepath.Join(dir, "k"), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
-func valid() Config {
+func validConfig() Config {
 	var c Config
 	c.Listen.API, c.Listen.Admin, c.Data, c.Cluster = "127.0.0.1:1", "127.0.0.1:2", "data", "cluster.json"
 	return c
@@ -17,7 +17,7 @@ func valid() Config {
 // By default no owner may deploy. A list of owners cannot be combined with OpenToAnyOwner.
 func TestNobodyDeploysUnlessNamed(t *testing.T) {
 	t.Parallel()
-	c := valid()
+	c := validConfig()
 	if a, err := c.parseAccess(); err != nil || a.Anyone || len(a.Owners) != 0 {
 		t.Errorf("default access: %+v, %v; want no owner allowed", a, err)
 	}
@@ -35,7 +35,7 @@ func TestNobodyDeploysUnlessNamed(t *testing.T) {
 		t.Errorf("OpenToAnyOwner: %+v, %v; want any owner allowed", a, err)
 	}
 	for _, bad := range []string{"", "ab", key + "ab", strings.Repeat("xy", 32), " " + key[1:]} {
-		c := valid()
+		c := validConfig()
 		c.Owners = []string{key, bad}
 		if err := c.Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "owners") {
 			t.Errorf("owner %q: %v, want ErrConfig that names owners", bad, err)
@@ -46,7 +46,7 @@ func TestNobodyDeploysUnlessNamed(t *testing.T) {
 // An invalid origin in a fetch list is refused when the configuration is read, and the error names its key.
 func TestFetch(t *testing.T) {
 	t.Parallel()
-	c := valid()
+	c := validConfig()
 	c.Fetch = Fetch{Plain: []string{"http://a.example"}, Private: []string{"http://127.0.0.1:8080"}}
 	if err := c.Resolve("/x"); err != nil {
 		t.Error(err)
@@ -61,7 +61,7 @@ func TestFetch(t *testing.T) {
 
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	c := valid()
+	c := validConfig()
 	if err := c.Resolve("/x"); err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ func TestLimits(t *testing.T) {
 		"negative": {DiskMiB: -1}, "no memory": {MemoryMiB: 1}, "a huge snapshot": {SnapshotMiB: 65}, "a huge project": {ProjectMiB: 16<<10 + 1},
 		"too many projects": {Projects: 1<<20 + 1}, "memory for less than a project": {MemoryMiB: 64},
 	} {
-		c := valid()
+		c := validConfig()
 		c.Limits = bad
 		if err := c.Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "limits.") {
 			t.Errorf("%s: %v, want ErrConfig that names the limit", name, err)
@@ -127,7 +127,7 @@ func TestSharedStore(t *testing.T) {
 		{"10.0.0.7:1", "postgres://db/x", "", "http://10.0.0.7:1"},
 		{"0.0.0.0:1", "postgresql://db/x", "http://fn-7:1", "http://fn-7:1"},
 	} {
-		c := valid()
+		c := validConfig()
 		c.Listen.API, c.Store, c.Address = good.listen, good.store, good.address
 		if s, err := c.sharedStore(); err != nil || s.Address != good.want || s.Store != good.store {
 			t.Errorf("sharedStore for %+v = %+v, %v; want the store and address of the case", good, s, err)
@@ -143,7 +143,7 @@ func TestSharedStore(t *testing.T) {
 		{"10.0.0.7:1", "mysql://me:hidden@db/x", "", "store"},
 		{"10.0.0.7:1", "/var/lib/hidden", "", "store"},
 	} {
-		c := valid()
+		c := validConfig()
 		c.Listen.API, c.Store, c.Address = bad.listen, bad.store, bad.address
 		if err := c.Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), bad.names) || strings.Contains(err.Error(), "hidden") {
 			t.Errorf("%+v: %v, want ErrConfig that names %s", bad, err, bad.names)
@@ -164,7 +164,7 @@ func TestPathsInStoreFollowTheFile(t *testing.T) {
 			t.Errorf("%s became %s; want %s", query, got, db+want)
 		}
 	}
-	c := valid()
+	c := validConfig()
 	c.Store, c.Address = "postgres://shop:100%sure@db/shop", "http://10.0.0.7:7401"
 	if err := c.Resolve(t.TempDir()); err == nil || !strings.Contains(err.Error(), "store: ") || strings.Contains(err.Error(), "sure") {
 		t.Errorf("a URL that cannot be read: %v; want an error that names store and hides the password", err)

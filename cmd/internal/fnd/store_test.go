@@ -29,7 +29,7 @@ func TestStartAfterAMove(t *testing.T) {
 	const database, address = "postgres://role:secret@db/x", "http://10.0.0.7:7401"
 	data := t.TempDir()
 	resolve := func(change func(*Config)) (*Config, error) {
-		c := valid()
+		c := validConfig()
 		c.Data = data
 		change(&c)
 		return &c, c.Resolve("/x")

@@ -69,7 +69,7 @@ func newDiskSite(t *testing.T) *diskSite {
 	return s
 }
 
-func (s *diskSite) launch(machine string) *sim.Enclave {
+func (s *diskSite) launchGuest(machine string) *sim.Enclave {
 	return must(must(s.cluster.World.Machine(machine))(s.T).Launch(sim.Image{Kind: enclave.TDX, Name: "shop"}))(s.T)
 }
 
@@ -87,8 +87,8 @@ func (g diskGuest) Open(context.Context) (*platform.Place, string, error) {
 	return &platform.Place{TEE: g.tee, Root: w.Root(), Collateral: w.Collateral, Cluster: g.cluster.File()}, g.policy, nil
 }
 
-// command runs 'claviger disk', and returns its exit code and what it has printed.
-func (s *diskSite) command(tee enclave.TEE, policy string, args ...string) (int, string) {
+// runDiskCommand runs 'claviger disk', and returns its exit code and what it has printed.
+func (s *diskSite) runDiskCommand(tee enclave.TEE, policy string, args ...string) (int, string) {
 	var out bytes.Buffer
 	streams := &cli.Streams{Out: &out, Err: &out}
 	source := func() Source { return diskGuest{s.cluster, tee, policy} }
@@ -105,17 +105,17 @@ func (s *diskSite) wasOpened() bool {
 func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
-	if code, out := s.command(otherACPI{s.launch("owner")}, "", "format", s.disk, "data"); code != 0 {
+	if code, out := s.runDiskCommand(otherACPI{s.launchGuest("owner")}, "", "format", s.disk, "data"); code != 0 {
 		t.Fatalf("disk format failed in the owner's TD:\n%s", out)
 	}
 	// The arguments of claviger-disk@.service. The policy is never asked, so it need not even exist.
-	code, out := s.command(s.launch("honest"), "POLICY:"+strings.Repeat("ab", 32), "open", "--require-policy", "--format-if-empty", s.disk, "data")
+	code, out := s.runDiskCommand(s.launchGuest("honest"), "POLICY:"+strings.Repeat("ab", 32), "open", "--require-policy", "--format-if-empty", s.disk, "data")
 	if code == 0 || s.wasOpened() {
 		t.Errorf("the guest has opened a disk whose key a TD with another RTMR0 has:\n%s", out)
 	}
 	// The refusal names the option that opens the disk for a copy.
 	_, constraint, _ := strings.Cut(out, "with --policy ")
-	code, out = s.command(s.launch("honest"), "POLICY:"+strings.Repeat("ab", 32), "open", s.disk, "old", "--key", "disk/data", "--policy", strings.Trim(constraint, "'\n"))
+	code, out = s.runDiskCommand(s.launchGuest("honest"), "POLICY:"+strings.Repeat("ab", 32), "open", s.disk, "old", "--key", "disk/data", "--policy", strings.Trim(constraint, "'\n"))
 	if code != 0 || !s.wasOpened() {
 		t.Errorf("the remedy does not open the disk:\n%s", out)
 	}
@@ -126,16 +126,16 @@ func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
-	guest := s.launch("honest")
-	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {
+	guest := s.launchGuest("honest")
+	if code, out := s.runDiskCommand(guest, "", "format", s.disk, "data"); code != 0 {
 		t.Fatalf("disk format failed:\n%s", out)
 	}
-	code, out := s.command(guest, "", "open", "--format-if-empty", "--integrity", s.disk, "data")
+	code, out := s.runDiskCommand(guest, "", "open", "--format-if-empty", "--integrity", s.disk, "data")
 	if code == 0 || s.wasOpened() {
 		t.Errorf("the guest asks for integrity, and has opened a disk without:\n%s", out)
 	}
 	for _, verb := range []string{"open", "test"} {
-		if code, out := s.command(guest, "", verb, "--integrity", s.disk, "data"); code != 1 || !strings.Contains(out, "formatted without --integrity") {
+		if code, out := s.runDiskCommand(guest, "", verb, "--integrity", s.disk, "data"); code != 1 || !strings.Contains(out, "formatted without --integrity") {
 			t.Errorf("disk %s: exit code %d:\n%s; want 1, with the missing integrity as the cause", verb, code, out)
 		}
 	}
@@ -145,16 +145,16 @@ func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
 func TestUnattendedRekey(t *testing.T) {
 	testtier.Long(t)
 	s := newDiskSite(t)
-	guest := s.launch("honest")
-	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {
+	guest := s.launchGuest("honest")
+	if code, out := s.runDiskCommand(guest, "", "format", s.disk, "data"); code != 0 {
 		t.Fatalf("disk format failed:\n%s", out)
 	}
 	written := must(os.Stat(s.disk))(t).ModTime()
 	other := strings.Replace(sim.Image{Kind: enclave.TDX, Name: "shop"}.Constraint(), "SEC:STALE", "SEC:SECURE", 1)
-	if code, out := s.command(guest, other, "rekey", "--same-policy", s.disk, "data"); code != 1 || !strings.Contains(out, "bound only to this image") {
+	if code, out := s.runDiskCommand(guest, other, "rekey", "--same-policy", s.disk, "data"); code != 1 || !strings.Contains(out, "bound only to this image") {
 		t.Errorf("rekey under another policy: exit code %d, want 1 and a refusal:\n%s", code, out)
 	}
-	if code, out := s.command(guest, "", "rekey", "--same-policy", s.disk, "data"); code != 0 || !must(os.Stat(s.disk))(t).ModTime().Equal(written) {
+	if code, out := s.runDiskCommand(guest, "", "rekey", "--same-policy", s.disk, "data"); code != 0 || !must(os.Stat(s.disk))(t).ModTime().Equal(written) {
 		t.Errorf("rekey of a current disk: exit code %d, want 0 and an untouched header:\n%s", code, out)
 	}
 }

@@ -96,8 +96,8 @@ func TestRunAsChild(t *testing.T) {
 	}
 }
 
-// ask asks for a credential as systemd does.
-func ask(t *testing.T, socket, from string) *net.UnixConn {
+// requestCredential asks for a credential as systemd does.
+func requestCredential(t *testing.T, socket, from string) *net.UnixConn {
 	t.Helper()
 	var name *net.UnixAddr
 	if from != "" {
@@ -114,8 +114,8 @@ func ask(t *testing.T, socket, from string) *net.UnixConn {
 	return conn
 }
 
-// found returns the credential that a service would get, or an error where systemd would fail the service.
-func found(conn *net.UnixConn) (string, error) {
+// readCredential returns the credential that a service would get, or an error where systemd would fail the service.
+func readCredential(conn *net.UnixConn) (string, error) {
 	defer conn.Close()
 	const most = 1 << 20 // CREDENTIAL_SIZE_MAX
 	got, err := io.ReadAll(io.LimitReader(conn, most+1))
@@ -125,8 +125,8 @@ func found(conn *net.UnixConn) (string, error) {
 	return string(got), err
 }
 
-// serving answers requests on a socket, until stop.
-func serving(t *testing.T, get func(context.Context, keySpec) ([]byte, error)) (socket string, stop func()) {
+// startCredentialServer answers requests on a socket, until stop.
+func startCredentialServer(t *testing.T, get func(context.Context, keySpec) ([]byte, error)) (socket string, stop func()) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "s")
 	l, _, err := credentialsSocket(&cli.Streams{}, socket)
@@ -155,7 +155,7 @@ func serving(t *testing.T, get func(context.Context, keySpec) ([]byte, error)) (
 func TestCredentials(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Int32
-	socket, stop := serving(t, func(_ context.Context, w keySpec) ([]byte, error) {
+	socket, stop := startCredentialServer(t, func(_ context.Context, w keySpec) ([]byte, error) {
 		if asked.Add(1) > 1 {
 			return nil, errors.New("the host has cut the network")
 		}
@@ -164,11 +164,11 @@ func TestCredentials(t *testing.T) {
 	if at, err := os.Stat(socket); err != nil || at.Mode().Perm() != 0o600 {
 		t.Errorf("others may connect: %v, %v", at, err)
 	}
-	if got, err := found(ask(t, socket, "/unit/app.service/db.key")); got != "secret of db" {
+	if got, err := readCredential(requestCredential(t, socket, "/unit/app.service/db.key")); got != "secret of db" {
 		t.Errorf("the service gets %q, %v; want secret of db", got, err)
 	}
 	for _, from := range []string{"/unit/app.service/db.key", "/unit/app.service/dbkey", "/unit/app.service", "/user/app.service/db.key", ""} {
-		if got, err := found(ask(t, socket, from)); err == nil {
+		if got, err := readCredential(requestCredential(t, socket, from)); err == nil {
 			t.Errorf("%q: the service starts with %q", from, got)
 		}
 	}
@@ -182,14 +182,14 @@ func TestCredentials(t *testing.T) {
 func TestStoppingCredentialsRefusesWaitingServices(t *testing.T) {
 	t.Parallel()
 	asked := make(chan bool)
-	socket, stop := serving(t, func(ctx context.Context, _ keySpec) ([]byte, error) {
+	socket, stop := startCredentialServer(t, func(ctx context.Context, _ keySpec) ([]byte, error) {
 		asked <- true
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
 	started := make(chan error)
 	go func() {
-		_, err := found(ask(t, socket, "/unit/app.service/db.key"))
+		_, err := readCredential(requestCredential(t, socket, "/unit/app.service/db.key"))
 		started <- err
 	}()
 	<-asked
@@ -214,7 +214,7 @@ func TestCredentialConnectionIsStoredInSystemd(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	waiting := ask(t, filepath.Join(dir, "s"), "/unit/app.service/db.key")
+	waiting := requestCredential(t, filepath.Join(dir, "s"), "/unit/app.service/db.key")
 	conn, err := l.AcceptUnix()
 	if err != nil {
 		t.Fatal(err)
@@ -241,19 +241,19 @@ func TestCredentialConnectionIsStoredInSystemd(t *testing.T) {
 		t.Fatal(err)
 	}
 	go (&credentialServer{log: slog.New(slog.DiscardHandler)}).handleConnection(next.(*net.UnixConn), func(string) error { return errKilled })
-	if got, err := found(waiting); err == nil {
+	if got, err := readCredential(waiting); err == nil {
 		t.Errorf("the service starts with %q", got)
 	}
 }
 
-// nowhere is a Source that fails to open, while a service is already waiting for its credential.
-type nowhere struct {
+// sourceWithoutQuotes is a Source that fails to open, while a service is already waiting for its credential.
+type sourceWithoutQuotes struct {
 	waiting chan *net.UnixConn
 	ask     func() *net.UnixConn
 }
 
-func (nowhere) Register(*cobra.Command) {}
-func (n nowhere) Open(context.Context) (*platform.Place, string, error) {
+func (sourceWithoutQuotes) Register(*cobra.Command) {}
+func (n sourceWithoutQuotes) Open(context.Context) (*platform.Place, string, error) {
 	n.waiting <- n.ask()
 	return nil, "", errors.New("the kernel makes no quotes")
 }
@@ -264,13 +264,13 @@ func TestCredentialsWithoutQuotes(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "s")
 	waiting := make(chan *net.UnixConn)
 	cmd := CredentialsCommand(&cli.Streams{Out: io.Discard, Err: io.Discard}, func() Source {
-		return nowhere{waiting, func() *net.UnixConn { return ask(t, socket, "/unit/app.service/db.key") }}
+		return sourceWithoutQuotes{waiting, func() *net.UnixConn { return requestCredential(t, socket, "/unit/app.service/db.key") }}
 	})
 	cmd.SetArgs([]string{"--key", "db=db.key", "--socket", socket})
 	cmd.SilenceErrors, cmd.SilenceUsage = true, true
 	ended := make(chan error)
 	go func() { ended <- cmd.ExecuteContext(t.Context()) }()
-	if got, err := found(<-waiting); err == nil {
+	if got, err := readCredential(<-waiting); err == nil {
 		t.Errorf("the service starts with %q", got)
 	}
 	if err := <-ended; err == nil || !strings.Contains(err.Error(), "no quotes") {

@@ -52,7 +52,7 @@ func newSandboxSite(t *testing.T) *sandboxSite {
 	return s
 }
 
-func (s *sandboxSite) launch(machine string, image sim.Image) enclave.TEE {
+func (s *sandboxSite) launchGuest(machine string, image sim.Image) enclave.TEE {
 	return must(must(s.cluster.World.Machine(machine))(s.t).Launch(image))(s.t)
 }
 
@@ -65,7 +65,7 @@ func (s *sandboxSite) createEditedPolicy(name string, edit func([]govern.Alterna
 	t := s.t
 	d := &govern.Document{Policy: "acme/" + name, Approvers: govern.Approvers{Threshold: 1, Keys: []string{sandboxApprover.Text()}}}
 	for _, image := range images {
-		q := must(attest.ParseEvidence(must(s.launch("a", image).Quote(t.Context(), [64]byte{}))(t)))(t)
+		q := must(attest.ParseEvidence(must(s.launchGuest("a", image).Quote(t.Context(), [64]byte{}))(t)))(t)
 		d.Allow = append(d.Allow, must(govern.AlternativeOf(must(policy.Recommended(q, true))(t)))(t))
 	}
 	edit(d.Allow)
@@ -91,7 +91,7 @@ func (r *recordedRun) wantRefusal(t *testing.T, text string) {
 	}
 }
 
-func (s *sandboxSite) run(r *recordedRun, args []string) *recordedRun {
+func (s *sandboxSite) runCommand(r *recordedRun, args []string) *recordedRun {
 	r.Machine.Root = s.cluster.World.Root()
 	streams := &cli.Streams{Out: io.Discard, Err: &r.stderr}
 	cli.Run(s.t.Context(), RunCommand(streams, func() Source { return r }), streams, append(args, "--config", filepath.Join(s.dir, "guest.yaml"), "--timeout", "2m", "sh"))
@@ -123,17 +123,17 @@ func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
 		run := func(guest enclave.TEE, flags ...string) *recordedRun {
 			r := new(recordedRun)
 			r.Machine.Services = podtest.Agent{Guest: guest}
-			return s.run(r, append([]string{"--pod", kind, "--key", "db=k"}, flags...))
+			return s.runCommand(r, append([]string{"--pod", kind, "--key", "db=k"}, flags...))
 		}
-		flags, own, hosts := s.createPolicy(kind, image(1)), s.launch("a", image(1)), s.launch("a", image(2))
-		first, rescheduled := run(own, flags...), run(s.launch("b", image(1)), flags...)
+		flags, own, hosts := s.createPolicy(kind, image(1)), s.launchGuest("a", image(1)), s.launchGuest("a", image(2))
+		first, rescheduled := run(own, flags...), run(s.launchGuest("b", image(1)), flags...)
 		if key := first.files["k"]; len(key) != 32 || !bytes.Equal(key, rescheduled.files["k"]) {
 			t.Fatalf("%s: the key is missing or has changed: %s %s", kind, &first.stderr, &rescheduled.stderr)
 		}
 
 		otherImage := image(1)
 		otherImage.Version = "2"
-		for _, guest := range []enclave.TEE{hosts, &swappingHost{TEE: own, other: hosts}, s.launch("a", otherImage)} {
+		for _, guest := range []enclave.TEE{hosts, &swappingHost{TEE: own, other: hosts}, s.launchGuest("a", otherImage)} {
 			r := run(guest, flags...)
 			r.wantRefusal(t, podRemedy)
 			if strings.Contains(r.stderr.String(), "claviger policy allow") {
@@ -146,7 +146,7 @@ func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
 
 		run(own, flags[2:]...).wantRefusal(t, "needs both --cluster-id and --policy")
 		run(own, "--cluster-id", api.ID{1}.String(), "--policy", flags[3]).wantRefusal(t, "the cluster file belongs to cluster")
-		run(s.launch("a", image(0)), flags...).wantRefusal(t, "has no init data")
+		run(s.launchGuest("a", image(0)), flags...).wantRefusal(t, "has no init data")
 		run(own, s.createPolicy("loose-"+kind, image(1), image(0))...).wantRefusal(t, "does not pin init data")
 		pinZeros := func(allow []govern.Alternative) {
 			if a := allow[1]; a.TDX != nil {
@@ -167,10 +167,10 @@ func TestGramineSetsTheMountKey(t *testing.T) {
 	run := func(own, quoted enclave.TEE) (*recordedRun, []byte) {
 		r, device := new(recordedRun), &graminetest.Device{Enclave: own, Quoted: quoted, Keys: map[string][]byte{"data": nil}}
 		r.Enclave.Kernel = device
-		s.run(r, append([]string{"--gramine", "--mount-key", "db=data"}, flags...))
+		s.runCommand(r, append([]string{"--gramine", "--mount-key", "db=data"}, flags...))
 		return r, device.Keys["data"]
 	}
-	a, b, other := s.launch("a", sim.App("ledger")), s.launch("b", sim.App("ledger")), s.launch("a", sim.App("other"))
+	a, b, other := s.launchGuest("a", sim.App("ledger")), s.launchGuest("b", sim.App("ledger")), s.launchGuest("a", sim.App("other"))
 	r, first := run(a, a)
 	if _, second := run(b, b); r.files == nil || len(first) != 16 || !bytes.Equal(first, second) {
 		t.Fatalf("the key is missing or has changed: %s", &r.stderr)

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
-func listening(peer, api string) *Config {
+func configListeningOn(peer, api string) *Config {
 	c := &Config{Slot: "a", Data: "data", Cluster: "cluster.json"}
 	c.Listen.Peer, c.Listen.API, c.Listen.Admin = peer, api, ":7301"
 	return c
@@ -22,13 +22,13 @@ func listening(peer, api string) *Config {
 func TestWildcardAddressesAreNotAdvertised(t *testing.T) {
 	t.Parallel()
 	for _, at := range []string{"0.0.0.0:7101", "[::]:7101", ":7101", "[::ffff:0.0.0.0]:7101"} {
-		if err := listening(at, "10.0.0.1:7201").Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.peer") {
+		if err := configListeningOn(at, "10.0.0.1:7201").Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.peer") {
 			t.Errorf("listen.peer %s: %v; want ErrConfig that names advertise.peer", at, err)
 		}
-		if err := listening("10.0.0.1:7101", at).Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.api") {
+		if err := configListeningOn("10.0.0.1:7101", at).Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.api") {
 			t.Errorf("listen.api %s: %v; want ErrConfig that names advertise.api", at, err)
 		}
-		c := listening(at, at)
+		c := configListeningOn(at, at)
 		c.Advertise.Peer, c.Advertise.API = "kds-a.example:7101", "10.0.0.1:7201"
 		if err := c.Resolve("/x"); err != nil || c.Advertise.Peer != "kds-a.example:7101" {
 			t.Errorf("with advertise: %v; want the advertised address kept", err)
@@ -37,7 +37,7 @@ func TestWildcardAddressesAreNotAdvertised(t *testing.T) {
 		if err := c.Resolve("/x"); !errors.Is(err, daemon.ErrConfig) {
 			t.Errorf("advertise.api %s: %v; want ErrConfig", at, err)
 		}
-		c = listening("10.0.0.1:7101", "10.0.0.1:7201")
+		c = configListeningOn("10.0.0.1:7101", "10.0.0.1:7201")
 		c.Genesis = (&Genesis{Endpoints: []string{at}})
 		if !errors.Is(c.Resolve("/x"), daemon.ErrConfig) {
 			t.Errorf("the wildcard endpoint %s was not refused with ErrConfig", at)

@@ -35,7 +35,7 @@ func TestPublicAddress(t *testing.T) {
 		"no port":                   {public: "127.0.0.1", want: "listen.public"},
 		"no port for EGo":           {ego: "127.0.0.1", want: "listen.ego"},
 	} {
-		c := listening("10.0.0.1:7101", "10.0.0.1:7201")
+		c := configListeningOn("10.0.0.1:7101", "10.0.0.1:7201")
 		c.Listen.EGo, c.Listen.Public, c.Public.Certificate, c.Public.Key = tc.ego, tc.public, tc.certificate, tc.key
 		err := c.Resolve("/x")
 		if tc.want == "" && err != nil {
@@ -58,9 +58,9 @@ func TestPublicServerFailureDoesNotBlockTheNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
+	c := configListeningOn("10.0.0.1:7101", "10.0.0.1:7201")
 	c.Listen.Public, c.Public.Certificate, c.Public.Key = taken.Addr().String(), "none.pem", "none.key"
-	log, metrics := make(lines, 8), prometheus.NewRegistry()
+	log, metrics := make(logChannel, 8), prometheus.NewRegistry()
 	logger := slog.New(slog.NewTextHandler(log, nil))
 	certificate := c.openCertificate(logger)
 	if ends := c.reportCertificateExpiry(certificate, metrics)(); len(ends) != 1 || ends[0].Use != "public" || !ends[0].Until.IsZero() {
@@ -81,7 +81,7 @@ func TestPublicServerFailureDoesNotBlockTheNode(t *testing.T) {
 // Every client requests the cluster's description, which includes the certificates' expiry. That report must not block on a hanging
 // disk.
 func TestCertificatesAreReportedWithoutTheDisk(t *testing.T) {
-	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
+	c := configListeningOn("10.0.0.1:7101", "10.0.0.1:7201")
 	c.Public.Certificate, c.Public.Key = "none.pem", "none.key"
 	report := c.reportCertificateExpiry(c.openCertificate(slog.New(slog.DiscardHandler)), prometheus.NewRegistry())
 	hangs := make(chan struct{})
@@ -101,10 +101,10 @@ func TestCertificatesAreReportedWithoutTheDisk(t *testing.T) {
 	}
 }
 
-// lines sends each log line to a channel, so that a test can wait for it.
-type lines chan string
+// logChannel sends each log line to a channel, so that a test can wait for it.
+type logChannel chan string
 
-func (l lines) Write(b []byte) (int, error) {
+func (l logChannel) Write(b []byte) (int, error) {
 	l <- string(b)
 	return len(b), nil
 }

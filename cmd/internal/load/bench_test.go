@@ -21,11 +21,11 @@ var (
 
 // BenchmarkIdleAgents measures the steady state: what the nodes spend on idle agents.
 func BenchmarkIdleAgents(b *testing.B) {
-	s := newSite(b, "").bootstrap()
+	s := newSite(b, "").bootstrapCluster()
 	b.ReportMetric(s.measureIdleCores(), "cpus-empty")
 	f := s.startFleet(*workloads)
 	idle := s.measureCost(func() { time.Sleep(*duration) })
-	f.takePolls().report(b, "steady state", idle)
+	f.takePolls().reportPhase(b, "steady state", idle)
 	hours := float64(*workloads) * idle.seconds / 3600
 	b.ReportMetric(idle.cpuSeconds/idle.seconds, "cpus")
 	b.ReportMetric(idle.clientCPUSeconds/idle.seconds, "client-cpus")
@@ -37,7 +37,7 @@ func BenchmarkIdleAgents(b *testing.B) {
 
 // BenchmarkRevocation measures how long a revocation takes to reach a tenth of the agents.
 func BenchmarkRevocation(b *testing.B) {
-	s := newSite(b, "").bootstrap()
+	s := newSite(b, "").bootstrapCluster()
 	f := s.startFleet(*workloads)
 	const revokedPolicies = policyCount / 10
 	began := time.Now()
@@ -47,7 +47,7 @@ func BenchmarkRevocation(b *testing.B) {
 	revoked := 0
 	for i, a := range f.agents {
 		if i%policyCount < revokedPolicies {
-			s.await("the revocation", func() bool { return errors.Is(a.Status(), agent.ErrRefused) })
+			s.waitUntil("the revocation", func() bool { return errors.Is(a.Status(), agent.ErrRefused) })
 			revoked++
 		}
 	}
@@ -59,7 +59,7 @@ func BenchmarkRevocation(b *testing.B) {
 // BenchmarkCosts measures the processor time of all nodes for a handshake with a new quote, a poll and a key release, beyond their
 // idle load. The first two are the inputs of TestStormModel in kds/client.
 func BenchmarkCosts(b *testing.B) {
-	s := newSite(b, "").bootstrap()
+	s := newSite(b, "").bootstrapCluster()
 	idleCores := s.measureIdleCores()
 	count := *workloads
 	clients := make([]*client.Client, count)
@@ -82,16 +82,16 @@ func BenchmarkCosts(b *testing.B) {
 
 	release := func(i int) {
 		key, _, err := clients[i%count].Key(b.Context(), api.KeyRequest{Constraint: policies[i%count], Name: "db", Purpose: "aes-256", Held: true})
-		check(err)
+		panicOnError(err)
 		key.Destroy()
 	}
 	report("release", requests, s.measureCost(func() { inParallel(requests, count, release) }))
 }
 
-func (s *site) await(what string, done func() bool) {
+func (s *site) waitUntil(what string, done func() bool) {
 	s.Helper()
 	for start := time.Now(); !done(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(start) > patience {
+		if time.Since(start) > waitTimeout {
 			s.Fatalf("%s did not happen\n%s", what, s.nodes[0].Tail())
 		}
 	}
@@ -99,7 +99,7 @@ func (s *site) await(what string, done func() bool) {
 
 // BenchmarkChannels measures one node's resident memory for each channel, with its caches and garbage.
 func BenchmarkChannels(b *testing.B) {
-	s, n := newSite(b, "").bootstrap(), *workloads
+	s, n := newSite(b, "").bootstrapCluster(), *workloads
 	before, keys := s.peakMiB(1), make([]*workloadkeys.Keys, n)
 	inParallel(n, 8, func(i int) {
 		keys[i] = workloadkeys.New(s.openWorkload(i, client.Config{Endpoints: []string{s.apiAddress(1)}, NoMembers: true}))
@@ -114,13 +114,13 @@ func BenchmarkChannels(b *testing.B) {
 // BenchmarkRollingRestart restarts each node under real agents, and fails if one of their polls does. The stop of the first node is
 // the event that TestStormModel/node-stops in kds/client predicts. Later stops overlap with clients that return to a restarted node.
 func BenchmarkRollingRestart(b *testing.B) {
-	s := newSite(b, "").bootstrap()
-	s.people.Close() // its channel would count as an agent's
+	s := newSite(b, "").bootstrapCluster()
+	s.admin.Close() // its channel would count as an agent's
 	f := s.startFleet(*workloads)
 	peak := 0.0
 	for node, slot := range slots {
 		others := []int{(node + 1) % len(slots), (node + 2) % len(slots)}
-		channels := s.metric(node, "claviger_node_connections ")
+		channels := s.sumMetric(node, "claviger_node_connections ")
 		peak = max(peak, s.highestPeakMiB())
 		var stopTime time.Duration
 		used := s.measureCostOf(others, func() {
@@ -131,15 +131,15 @@ func BenchmarkRollingRestart(b *testing.B) {
 		})
 		b.Logf("node %s stops in %.1f s, with %.0f channels: %.2f handshakes and %.2f connections for each",
 			slot, stopTime.Seconds(), channels, used.handshakes/channels, used.connections/channels)
-		f.takePolls().report(b, "node "+slot+" stops", used)
+		f.takePolls().reportPhase(b, "node "+slot+" stops", used)
 
 		used = s.measureCostOf(others, func() {
 			s.startNode(node)
 			time.Sleep(2 * pollInterval)
 		})
-		f.takePolls().report(b, "node "+slot+" starts", used)
+		f.takePolls().reportPhase(b, "node "+slot+" starts", used)
 	}
 	used := s.measureCost(func() { time.Sleep(*duration) })
-	f.takePolls().report(b, "afterwards", used)
+	f.takePolls().reportPhase(b, "afterwards", used)
 	b.ReportMetric(max(peak, s.highestPeakMiB()), "peak-MiB")
 }

@@ -34,13 +34,13 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t, "limits: {leaves_mib: 1, reserve_mib: 1}")
 	for _, slot := range slots {
-		dir := s.path("data/" + slot)
+		dir := s.pathOf("data/" + slot)
 		if err := errors.Join(os.MkdirAll(dir, 0o700), syscall.Mount("tmpfs", dir, "tmpfs", 0, mountOptions)); err != nil {
 			t.Skip("no small file system can be mounted here:", err)
 		}
 		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 	}
-	cluster := must(s.bootstrap().people.Cluster(t.Context()))
+	cluster := must(s.bootstrapCluster().admin.Cluster(t.Context()))
 	var clients [policyCount - 1]*client.Client // the last policy is revoked
 	var policies [len(clients)]string
 	for i := range clients {
@@ -52,7 +52,7 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 		_, _, err := clients[i%len(clients)].Key(ctx, api.KeyRequest{Constraint: policies[i%len(clients)], Name: "db", Purpose: "aes-256", Held: true})
 		return err
 	}
-	getKeys := func(count int) { inParallel(count, 256, func(i int) { check(getKey(i, patience)) }) }
+	getKeys := func(count int) { inParallel(count, 256, func(i int) { panicOnError(getKey(i, waitTimeout)) }) }
 	publisher := &tiles.Publisher{ClusterID: cluster.ClusterID, IdentityKey: cluster.IdentityKey, Dir: t.TempDir()}
 	var sources []tiles.Node
 	for node := range s.nodes {
@@ -69,7 +69,7 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 		publish()
 	}
 	for node, slot := range slots {
-		files, oldest := len(must(os.ReadDir(s.path("data/"+slot+"/leaves")))), s.metric(node, "claviger_node_leaves_oldest")
+		files, oldest := len(must(os.ReadDir(s.pathOf("data/"+slot+"/leaves")))), s.sumMetric(node, "claviger_node_leaves_oldest")
 		t.Logf("%d leaves are published; node %s has %d files of 256 KiB, from leaf %.0f on", publish(), slot, files, oldest)
 		if files > 5 || oldest == 0 || publish() < int64(*allowances*leavesInMiB) {
 			t.Error("the node keeps too many leaves, or too few are published")
@@ -91,7 +91,7 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 		})
 	}
 	free := s.fillDisks(slots...)
-	s.await("a refusal", func() bool { return refusal.Load() != nil })
+	s.waitUntil("a refusal", func() bool { return refusal.Load() != nil })
 	load.Wait()
 	s.revokePolicy(policyCount - 1)
 	t.Logf("with full disks a revocation is committed, and a key request gets: %.150v", *refusal.Load())
@@ -100,16 +100,16 @@ func TestClusterOutlivesItsDisks(t *testing.T) {
 
 	// One disk fills up, and the others go on until its reserve is gone.
 	free = s.fillDisks("c")
-	s.await("the end of the reserve", func() bool { getKeys(1000); return s.metric(2, "claviger_node_disk_reserve_bytes") == 0 })
+	s.waitUntil("the end of the reserve", func() bool { getKeys(1000); return s.sumMetric(2, "claviger_node_disk_reserve_bytes") == 0 })
 	getKeys(2000)
 	free()
 	size := publish()
 	for node := range s.nodes {
-		s.await("the return of node "+slots[node], func() bool {
-			return s.metric(node, "claviger_ready") == 1 && s.metric(node, "claviger_node_leaves ") >= float64(size)
+		s.waitUntil("the return of node "+slots[node], func() bool {
+			return s.sumMetric(node, "claviger_ready") == 1 && s.sumMetric(node, "claviger_node_leaves ") >= float64(size)
 		})
 	}
-	t.Logf("all nodes are ready in epoch %d, without a restart; %d leaves are published", must(s.people.Cluster(t.Context())).Epoch, size)
+	t.Logf("all nodes are ready in epoch %d, without a restart; %d leaves are published", must(s.admin.Cluster(t.Context())).Epoch, size)
 }
 
 // fillDisks takes all free space of the nodes' disks, again and again, until free is called.
@@ -117,7 +117,7 @@ func (s *site) fillDisks(slots ...string) (free func()) {
 	ctx, cancel := context.WithCancel(s.Context())
 	var fillers sync.WaitGroup
 	for _, slot := range slots {
-		filler := must(os.Create(s.path("data/" + slot + "/filler")))
+		filler := must(os.Create(s.pathOf("data/" + slot + "/filler")))
 		fillers.Go(func() {
 			defer os.Remove(filler.Name())
 			defer filler.Close()

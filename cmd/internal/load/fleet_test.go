@@ -49,7 +49,7 @@ func (s *site) startFleet(count int) *fleet {
 		f.agents[i] = must(agent.New(s.Context(), config))
 		time.AfterFunc(rand.N(pollInterval), func() {
 			cluster.running = true
-			check(f.agents[i].Run(s.Context(), nil, func() error { return nil }))
+			panicOnError(f.agents[i].Run(s.Context(), nil, func() error { return nil }))
 		})
 	})
 	s.postponeGarbageCollection()
@@ -121,8 +121,8 @@ func quantile(values []time.Duration, q float64) time.Duration {
 	return sorted[int(q*float64(len(sorted)-1))].Round(time.Millisecond)
 }
 
-// report logs the polls of a phase. It fails the benchmark if one has failed, or if the timers were late.
-func (r pollRecord) report(b *testing.B, phase string, used cost) {
+// reportPhase logs the polls of a phase. It fails the benchmark if one has failed, or if the timers were late.
+func (r pollRecord) reportPhase(b *testing.B, phase string, used cost) {
 	b.Helper()
 	if len(r.latencies) == 0 {
 		b.Fatalf("%s: no agent has polled", phase)

@@ -43,7 +43,7 @@ var (
 
 const (
 	policyCount = 20
-	patience    = 2 * time.Minute
+	waitTimeout = 2 * time.Minute
 	apiPorts    = 101 // above the first port of 'claviger sim init'
 	adminPorts  = 201
 )
@@ -54,20 +54,20 @@ type site struct {
 	port        int
 	world       *sim.World
 	nodes       [3]*processtest.Process
-	people      *client.Client
+	admin       *client.Client
 	policies    []api.ID
 	traffic     atomic.Int64 // bytes of all clients, in both directions
 	connections atomic.Int64 // that all clients have opened
 }
 
-func check(err error) {
+func panicOnError(err error) {
 	if err != nil {
 		panic(err) // also in other goroutines; the nodes end with this process
 	}
 }
 
 func must[T any](v T, err error) T {
-	check(err)
+	panicOnError(err)
 	return v
 }
 
@@ -85,10 +85,10 @@ func newSite(t testing.TB, settings string) *site {
 	}
 	run(filepath.Join(s.bin, "claviger"), "sim", "init", s.dir, "--port", strconv.Itoa(s.port))
 	for _, slot := range slots {
-		text := strings.Replace(string(must(os.ReadFile(s.path(slot+".yaml")))), "archive: bolt", "archive: file", 1)
-		check(os.WriteFile(s.path(slot+".yaml"), []byte(text+"\n"+settings), 0o600))
+		text := strings.Replace(string(must(os.ReadFile(s.pathOf(slot+".yaml")))), "archive: bolt", "archive: file", 1)
+		panicOnError(os.WriteFile(s.pathOf(slot+".yaml"), []byte(text+"\n"+settings), 0o600))
 	}
-	s.world = must(sim.OpenWorld(s.path("world.json")))
+	s.world = must(sim.OpenWorld(s.pathOf("world.json")))
 	return s
 }
 
@@ -105,30 +105,30 @@ func findPorts() int {
 	return port
 }
 
-func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
+func (s *site) pathOf(name string) string { return filepath.Join(s.dir, name) }
 
 func (s *site) apiAddress(node int) string { return fmt.Sprint("127.0.0.1:", s.port+apiPorts+node) }
 
 func (s *site) startNode(node int, flags ...string) {
-	p := &processtest.Process{Cmd: exec.Command(filepath.Join(s.bin, "clavigerd-sim"), append(flags, s.path(slots[node]+".yaml"))...)}
-	p.Cmd.Env = append(os.Environ(), "CLAVIGER_SIM="+s.path("world.json"))
+	p := &processtest.Process{Cmd: exec.Command(filepath.Join(s.bin, "clavigerd-sim"), append(flags, s.pathOf(slots[node]+".yaml"))...)}
+	p.Cmd.Env = append(os.Environ(), "CLAVIGER_SIM="+s.pathOf("world.json"))
 	p.Cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	check(p.Start())
+	panicOnError(p.Start())
 	s.Cleanup(p.Kill)
 	s.nodes[node] = p
-	check(p.Await(patience, "msg=ready"))
+	panicOnError(p.Await(waitTimeout, "msg=ready"))
 }
 
-// bootstrap starts the nodes, and creates the policies.
-func (s *site) bootstrap() *site {
+// bootstrapCluster starts the nodes, and creates the policies.
+func (s *site) bootstrapCluster() *site {
 	s.startNode(0, "--genesis")
 	s.startNode(1)
 	s.startNode(2)
-	s.people = s.openClient(client.Config{NoMembers: true})
-	seed := must(hex.DecodeString(strings.TrimSpace(string(must(os.ReadFile(s.path("operator.key")))))))
-	now := must(s.people.Cluster(s.Context()))
+	s.admin = s.openClient(client.Config{NoMembers: true})
+	seed := must(hex.DecodeString(strings.TrimSpace(string(must(os.ReadFile(s.pathOf("operator.key")))))))
+	now := must(s.admin.Cluster(s.Context()))
 	raw := must(api.NewAdmin(now.ClusterID, now.Epoch, now.AdminSequence+1, &api.Team{Name: "acme", Keys: [][]byte{approver.Wire()}, Policies: policyCount}))
-	must(s.people.Operate(s.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, ed25519.NewKeyFromSeed(seed))}))
+	must(s.admin.Operate(s.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, ed25519.NewKeyFromSeed(seed))}))
 	for i := range policyCount {
 		s.policies = append(s.policies, s.signPolicy(&govern.Statement{Kind: govern.Create}, i, imageOf(i)))
 	}
@@ -140,22 +140,22 @@ func imageOf(workload int) sim.Image {
 }
 
 func (s *site) signPolicy(st *govern.Statement, number int, allowed sim.Image) api.ID {
-	st.Claviger, st.Cluster = govern.Label, must(s.people.Cluster(s.Context())).ClusterID
+	st.Claviger, st.Cluster = govern.Label, must(s.admin.Cluster(s.Context())).ClusterID
 	st.Document = &govern.Document{Policy: fmt.Sprint("acme/app", number), Approvers: govern.Approvers{Threshold: 1, Keys: []string{approver.Text()}},
 		Allow: []govern.Alternative{must(govern.AlternativeOf(must(policy.ParseConstraint(allowed.Constraint()))))}}
 	text := must(st.Marshal())
-	return must(s.people.Govern(s.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)})).Policy
+	return must(s.admin.Govern(s.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)})).Policy
 }
 
 func (s *site) revokePolicy(number int) {
-	p := must(s.people.Policy(s.Context(), s.policies[number].String()))
+	p := must(s.admin.Policy(s.Context(), s.policies[number].String()))
 	s.signPolicy(&govern.Statement{Kind: govern.Change, Epoch: p.Epoch, Policy: p.ID, After: p.Last, Expires: time.Now().AddDate(0, 0, 1).Format(time.DateOnly)},
 		number, imageOf(number+1))
 }
 
 func (s *site) openClient(cfg client.Config) *client.Client {
 	cfg.Root, cfg.Clock = s.world.Root(), s.world.Now
-	c := must(client.Open(s.path("cluster.json"), cfg))
+	c := must(client.Open(s.pathOf("cluster.json"), cfg))
 	s.Cleanup(func() { c.Close() })
 	return c
 }
@@ -205,8 +205,8 @@ func inParallel(count, width int, do func(i int)) {
 	workers.Wait()
 }
 
-// metric adds up a node's series that begin with a prefix.
-func (s *site) metric(node int, prefix string) (sum float64) {
+// sumMetric adds up a node's series that begin with a prefix.
+func (s *site) sumMetric(node int, prefix string) (sum float64) {
 	res := must(http.Get(fmt.Sprintf("http://127.0.0.1:%d/metrics", s.port+adminPorts+node)))
 	defer res.Body.Close()
 	for line := range strings.SplitSeq(string(must(io.ReadAll(res.Body))), "\n") {
@@ -241,11 +241,11 @@ func (s *site) measureCostOf(nodes []int, during func()) (c cost) {
 	add := func(sign float64) {
 		for _, node := range nodes {
 			c.cpuSeconds += sign * (s.procNumber(node, "stat", ")", 11) + s.procNumber(node, "stat", ")", 12)) / 100
-			c.requests += sign * s.metric(node, "claviger_kds_requests_total")
-			c.handshakes += sign * s.metric(node, `claviger_kds_requests_total{code="ok",operation="verify"}`)
+			c.requests += sign * s.sumMetric(node, "claviger_kds_requests_total")
+			c.handshakes += sign * s.sumMetric(node, `claviger_kds_requests_total{code="ok",operation="verify"}`)
 		}
 		var own syscall.Rusage
-		check(syscall.Getrusage(syscall.RUSAGE_SELF, &own))
+		panicOnError(syscall.Getrusage(syscall.RUSAGE_SELF, &own))
 		c.clientCPUSeconds += sign * time.Duration(own.Utime.Nano()+own.Stime.Nano()).Seconds()
 		c.seconds += sign * float64(time.Now().UnixMilli()) / 1000
 		c.bytes += sign * float64(s.traffic.Load())

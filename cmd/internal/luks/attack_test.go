@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// forge changes the metadata of a volume as the owner of its disk can: both copies, with new checksums.
-func forge(t *testing.T, disk string, edit func(text string) string) {
+// forgeMetadata changes the metadata of a volume as the owner of its disk can: both copies, with new checksums.
+func forgeMetadata(t *testing.T, disk string, edit func(text string) string) {
 	t.Helper()
 	f, err := os.OpenFile(disk, os.O_RDWR, 0)
 	if err != nil {
@@ -47,8 +47,8 @@ func forge(t *testing.T, disk string, edit func(text string) string) {
 	}
 }
 
-// object edits the metadata as JSON.
-func object(t *testing.T, edit func(m map[string]any)) func(string) string {
+// editAsJSON edits the metadata as JSON.
+func editAsJSON(t *testing.T, edit func(m map[string]any)) func(string) string {
 	return func(text string) string {
 		var m map[string]any
 		if err := json.Unmarshal([]byte(text), &m); err != nil {
@@ -63,15 +63,15 @@ func object(t *testing.T, edit func(m map[string]any)) func(string) string {
 	}
 }
 
-func in(m any, path ...string) map[string]any {
+func objectAt(m any, path ...string) map[string]any {
 	for _, name := range path {
 		m = m.(map[string]any)[name]
 	}
 	return m.(map[string]any)
 }
 
-// merged returns the volume key that an unencrypted key slot of zeros yields, after the anti-forensic merge of its stripes.
-func merged(size int) []byte {
+// mergeZeroStripes returns the volume key that an unencrypted key slot of zeros yields, after the anti-forensic merge of its stripes.
+func mergeZeroStripes(size int) []byte {
 	d := make([]byte, size)
 	for range 3999 {
 		for i := 0; i < size; i += sha256.Size {
@@ -86,8 +86,8 @@ func merged(size int) []byte {
 // plaintext to the disk, so Check must refuse it.
 func TestHeaderWithoutCipher(t *testing.T) {
 	t.Parallel()
-	disk, victim := device(t), key(t)
-	format(t, disk, victim)
+	disk, victim := newDiskFile(t), randomKey(t)
+	formatVolume(t, disk, victim)
 	f, err := os.OpenFile(disk, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -96,12 +96,12 @@ func TestHeaderWithoutCipher(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-	forge(t, disk, object(t, func(m map[string]any) {
-		in(m, "segments", "0")["encryption"] = "cipher_null-ecb"
-		in(m, "keyslots", "0", "area")["encryption"] = "cipher_null-ecb"
-		d := in(m, "digests", "0")
+	forgeMetadata(t, disk, editAsJSON(t, func(m map[string]any) {
+		objectAt(m, "segments", "0")["encryption"] = "cipher_null-ecb"
+		objectAt(m, "keyslots", "0", "area")["encryption"] = "cipher_null-ecb"
+		d := objectAt(m, "digests", "0")
 		salt, _ := base64.StdEncoding.DecodeString(d["salt"].(string))
-		sum, err := pbkdf2.Key(sha256.New, string(merged(cipherKeySize)), salt, int(d["iterations"].(float64)), 32)
+		sum, err := pbkdf2.Key(sha256.New, string(mergeZeroStripes(cipherKeySize)), salt, int(d["iterations"].(float64)), 32)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -114,7 +114,7 @@ func TestHeaderWithoutCipher(t *testing.T) {
 	defer h.Close()
 	// What cryptsetup says alone depends on its release, and on whether the kernel has a device mapper. Some open it with any key.
 	t.Logf("cryptsetup alone, with the guest's key: %v", h.testKey(t.Context(), victim, "0"))
-	t.Logf("cryptsetup alone, with any other key: %v", h.testKey(t.Context(), key(t), "0"))
+	t.Logf("cryptsetup alone, with any other key: %v", h.testKey(t.Context(), randomKey(t), "0"))
 	if _, err := h.Check(t.Context()); !errors.Is(err, ErrHeader) {
 		t.Errorf("check a header with a null cipher: %v, want ErrHeader", err)
 	}
@@ -124,14 +124,14 @@ func TestHeaderWithoutCipher(t *testing.T) {
 func TestForgedHeaders(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	disk := device(t)
-	format(t, disk, key(t))
+	disk := newDiskFile(t)
+	formatVolume(t, disk, randomKey(t))
 	good, err := os.ReadFile(disk)
 	if err != nil {
 		t.Fatal(err)
 	}
 	set := func(value any, path ...string) func(string) string {
-		return object(t, func(m map[string]any) { in(m, path[:len(path)-1]...)[path[len(path)-1]] = value })
+		return editAsJSON(t, func(m map[string]any) { objectAt(m, path[:len(path)-1]...)[path[len(path)-1]] = value })
 	}
 	for name, edit := range map[string]func(string) string{
 		"no cipher for the data":      set("cipher_null-ecb", "segments", "0", "encryption"),
@@ -142,27 +142,27 @@ func TestForgedHeaders(t *testing.T) {
 		"a digest without work":       set(1, "digests", "0", "iterations"),
 		"flags for the device mapper": set([]string{"allow-discards", "no-journal"}, "config", "flags"),
 		"an encryption under way":     set(map[string]any{"mandatory": []string{"online-reencrypt-v2"}}, "config", "requirements"),
-		"a part in plain": object(t, func(m map[string]any) {
-			in(m, "segments", "0")["size"] = "1048576"
-			in(m, "segments")["1"] = map[string]any{"type": "linear", "offset": "17825792", "size": "dynamic"}
+		"a part in plain": editAsJSON(t, func(m map[string]any) {
+			objectAt(m, "segments", "0")["size"] = "1048576"
+			objectAt(m, "segments")["1"] = map[string]any{"type": "linear", "offset": "17825792", "size": "dynamic"}
 		}),
 		"two spellings of one member": func(text string) string {
-			segments, _ := json.Marshal(in(jsonOf(t, text), "segments"))
+			segments, _ := json.Marshal(objectAt(jsonOf(t, text), "segments"))
 			return strings.Replace(strings.Replace(text, "aes-xts-plain64\",\"sector", "cipher_null-ecb\",\"sector", 1), `"config":`, `"Segments":`+string(segments)+`,"config":`, 1)
 		},
-		"a slot that costs 4 GiB of memory": object(t, func(m map[string]any) {
-			in(m, "keyslots", "0")["kdf"] = map[string]any{"type": "argon2id", "time": 4, "memory": 4 << 20, "cpus": 4, "salt": in(m, "keyslots", "0", "kdf")["salt"]}
+		"a slot that costs 4 GiB of memory": editAsJSON(t, func(m map[string]any) {
+			objectAt(m, "keyslots", "0")["kdf"] = map[string]any{"type": "argon2id", "time": 4, "memory": 4 << 20, "cpus": 4, "salt": objectAt(m, "keyslots", "0", "kdf")["salt"]}
 		}),
 		"a slot that costs an hour":   set(math.MaxInt32, "keyslots", "0", "kdf", "iterations"),
 		"a digest that costs an hour": set(math.MaxInt32, "digests", "0", "iterations"),
 		"a name of two lines":         set("disk/data\nbound to POLICY:ours", "tokens", "0", "name"),
 		"a constraint of two lines":   set("POLICY:ours\nopen at /dev/mapper/data", "tokens", "0", "constraint"),
-		"no token":                    object(t, func(m map[string]any) { m["tokens"] = map[string]any{} }),
+		"no token":                    editAsJSON(t, func(m map[string]any) { m["tokens"] = map[string]any{} }),
 	} {
 		if err := os.WriteFile(disk, good, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		forge(t, disk, edit)
+		forgeMetadata(t, disk, edit)
 		h, err := Read(disk)
 		if err != nil {
 			t.Fatal(err)
@@ -187,9 +187,9 @@ func jsonOf(t *testing.T, text string) (m map[string]any) {
 // The host changes the disk after the header was checked. Later operations must use the checked copy in memory.
 func TestDiskChangesAfterTheCheck(t *testing.T) {
 	t.Parallel()
-	disk, k := device(t), key(t)
-	format(t, disk, k)
-	v := load(t, disk)
+	disk, k := newDiskFile(t), randomKey(t)
+	formatVolume(t, disk, k)
+	v := loadVolume(t, disk)
 	if err := os.WriteFile(disk, make([]byte, 24<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -203,8 +203,8 @@ func TestDiskChangesAfterTheCheck(t *testing.T) {
 func TestTornFormat(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	whole := device(t)
-	h, err := Format(t.Context(), whole, binding(1), key(t), false)
+	whole := newDiskFile(t)
+	h, err := Format(t.Context(), whole, bindingAt(1), randomKey(t), false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -215,11 +215,11 @@ func TestTornFormat(t *testing.T) {
 	}
 	torn := 0
 	for _, written := range []int64{0, 512, 4096, 8192, metadataSize, metadataSize + 4096, 2 * metadataSize, 2*metadataSize + 4096} {
-		disk := device(t)
+		disk := newDiskFile(t)
 		left := written
 		for _, p := range keysLast {
 			n := min(left, p.to-p.from)
-			patch(t, disk, p.from, raw[p.from:][:n])
+			patchDisk(t, disk, p.from, raw[p.from:][:n])
 			left -= n
 		}
 		if Empty(t.Context(), disk) == nil {
@@ -242,16 +242,16 @@ func TestTornFormat(t *testing.T) {
 	}
 	// A disk with content in its key slots or data area never counts as torn, whatever its header has.
 	for _, at := range []int64{2 * metadataSize, HeaderSize - 1, HeaderSize, 24<<20 - 1} {
-		disk := device(t)
-		patch(t, disk, metadataSize, raw[metadataSize:][:512])
-		patch(t, disk, at, []byte{1})
+		disk := newDiskFile(t)
+		patchDisk(t, disk, metadataSize, raw[metadataSize:][:512])
+		patchDisk(t, disk, at, []byte{1})
 		if Torn(t.Context(), disk) {
 			t.Errorf("a disk with data at %d counts as new", at)
 		}
 	}
 }
 
-func patch(t *testing.T, disk string, at int64, data []byte) {
+func patchDisk(t *testing.T, disk string, at int64, data []byte) {
 	t.Helper()
 	f, err := os.OpenFile(disk, os.O_WRONLY, 0)
 	if err != nil {

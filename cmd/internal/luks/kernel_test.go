@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// loop attaches a file to a loop device. It skips the test without a device mapper; cmd/internal/luks/vm then runs it in a VM.
-func loop(t *testing.T, file string) string {
+// attachLoopDevice attaches a file to a loop device. It skips the test without a device mapper; cmd/internal/luks/vm then runs it in a VM.
+func attachLoopDevice(t *testing.T, file string) string {
 	t.Helper()
 	if f, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0); err != nil {
 		t.Skipf("SKIPPED: this kernel opens no volumes for this user: %v", err)
@@ -66,12 +66,12 @@ func attachFreeLoop(control, back *os.File) (*os.File, error) {
 
 // Data written through dm-crypt is encrypted on the disk, and can be read after the volume is reopened.
 func TestKernelOpens(t *testing.T) {
-	disk := device(t)
-	at, k, data := loop(t, disk), key(t), []byte("4 apples, 2 pears")
+	disk := newDiskFile(t)
+	at, k, data := attachLoopDevice(t, disk), randomKey(t), []byte("4 apples, 2 pears")
 	const name = "claviger-luks-test"
 	use := func(do func(f *os.File) error) {
 		t.Helper()
-		v := load(t, at)
+		v := loadVolume(t, at)
 		if err := v.Open(t.Context(), v.Slots[0], k, name, false); err != nil {
 			t.Fatal(err)
 		}
@@ -92,7 +92,7 @@ func TestKernelOpens(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	format(t, at, k)
+	formatVolume(t, at, k)
 	use(func(f *os.File) error { _, err := f.Write(data); return err })
 	if raw, err := os.ReadFile(disk); err != nil || bytes.Contains(raw, data) {
 		t.Errorf("the data are on the disk in plain (%v)", err)
@@ -109,9 +109,9 @@ func TestKernelOpens(t *testing.T) {
 
 // With integrity enabled, the kernel refuses to read blocks that the host has modified.
 func TestKernelNoticesChanges(t *testing.T) {
-	disk := device(t)
-	at, k := loop(t, disk), key(t)
-	h, err := Format(t.Context(), at, binding(1), k, true)
+	disk := newDiskFile(t)
+	at, k := attachLoopDevice(t, disk), randomKey(t)
+	h, err := Format(t.Context(), at, bindingAt(1), k, true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestKernelNoticesChanges(t *testing.T) {
 	const name = "claviger-luks-test"
 	open := func() *os.File {
 		t.Helper()
-		v := load(t, at)
+		v := loadVolume(t, at)
 		if err := v.Open(t.Context(), v.Slots[0], k, name, false); err != nil {
 			t.Fatal(err)
 		}

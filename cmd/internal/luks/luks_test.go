@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// device creates a file of 24 MiB as a disk. Only Open needs the device mapper to use it.
-func device(t *testing.T) string {
+// newDiskFile creates a file of 24 MiB as a disk. Only Open needs the device mapper to use it.
+func newDiskFile(t *testing.T) string {
 	t.Helper()
 	if _, err := exec.LookPath("cryptsetup"); err != nil {
 		t.Skip("SKIPPED: cryptsetup is not installed, so no volume was made")
@@ -32,7 +32,7 @@ func device(t *testing.T) string {
 	return name
 }
 
-func key(t *testing.T) secret.Key {
+func randomKey(t *testing.T) secret.Key {
 	t.Helper()
 	k, err := secret.Random(32)
 	if err != nil {
@@ -41,12 +41,12 @@ func key(t *testing.T) secret.Key {
 	return k
 }
 
-func binding(counter uint64) Binding {
+func bindingAt(counter uint64) Binding {
 	return Binding{ClusterID: api.ID{1}, Constraint: "POLICY:x", Name: "disk/data", Purpose: "raw/32", Version: api.Version{Generation: 1, Counter: counter}}
 }
 
-// load reads and checks the header that the disk has now.
-func load(t *testing.T, device string) *Volume {
+// loadVolume reads and checks the header that the disk has now.
+func loadVolume(t *testing.T, device string) *Volume {
 	t.Helper()
 	h, err := Read(device)
 	if err != nil {
@@ -60,31 +60,31 @@ func load(t *testing.T, device string) *Volume {
 	return v
 }
 
-func format(t *testing.T, disk string, k secret.Key) *Volume {
+func formatVolume(t *testing.T, disk string, k secret.Key) *Volume {
 	t.Helper()
-	h, err := Format(t.Context(), disk, binding(1), k, false)
+	h, err := Format(t.Context(), disk, bindingAt(1), k, false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	h.Close()
-	v := load(t, disk)
+	v := loadVolume(t, disk)
 	if !v.Slots[0].Unfinished {
 		t.Error("a new volume is not marked as one")
 	}
 	if err := v.Finish(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return load(t, disk)
+	return loadVolume(t, disk)
 }
 
 func TestFormatAndRekey(t *testing.T) {
 	t.Parallel()
-	disk, first, second := device(t), key(t), key(t)
+	disk, first, second := newDiskFile(t), randomKey(t), randomKey(t)
 	if err := Empty(t.Context(), disk); err != nil {
 		t.Fatal(err)
 	}
-	v := format(t, disk, first)
-	if len(v.Slots) != 1 || v.Slots[0].Binding != binding(1) {
+	v := formatVolume(t, disk, first)
+	if len(v.Slots) != 1 || v.Slots[0].Binding != bindingAt(1) {
 		t.Fatalf("slots %+v; want one, bound to version 1", v.Slots)
 	}
 	if err := Empty(t.Context(), disk); !errors.Is(err, ErrNotEmpty) || !strings.Contains(err.Error(), "crypto_LUKS") {
@@ -96,13 +96,13 @@ func TestFormatAndRekey(t *testing.T) {
 	if err := v.Test(t.Context(), v.Slots[0], second); err == nil {
 		t.Error("another key opens the volume")
 	}
-	if err := v.Add(t.Context(), second, binding(2), second); err == nil {
+	if err := v.Add(t.Context(), second, bindingAt(2), second); err == nil {
 		t.Error("somebody without the key has added one")
 	}
-	if err := load(t, disk).Add(t.Context(), first, binding(2), second); err != nil {
+	if err := loadVolume(t, disk).Add(t.Context(), first, bindingAt(2), second); err != nil {
 		t.Fatal(err)
 	}
-	v = load(t, disk) // as after an interrupted rekey, both slots exist
+	v = loadVolume(t, disk) // as after an interrupted rekey, both slots exist
 	if len(v.Slots) != 2 || v.Slots[0].Version.Counter != 2 || v.Test(t.Context(), v.Slots[1], first) != nil {
 		t.Fatalf("slots %+v; want version 2 first, and the old key still working", v.Slots)
 	}
@@ -112,7 +112,7 @@ func TestFormatAndRekey(t *testing.T) {
 	if err := v.Keep(t.Context(), v.Slots[0], second); err != nil {
 		t.Fatal(err)
 	}
-	v = load(t, disk)
+	v = loadVolume(t, disk)
 	if len(v.Slots) != 1 || v.Slots[0].Version.Counter != 2 || v.Test(t.Context(), v.Slots[0], second) != nil {
 		t.Errorf("slots %+v; want only version 2, which the new key opens", v.Slots)
 	}

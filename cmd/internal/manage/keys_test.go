@@ -17,14 +17,14 @@ func TestUnreadableKeysAreLoggedOnce(t *testing.T) {
 	dir := t.TempDir()
 	settings := &Settings{Folder: manageapi.Folder(dir), Config: "node.yaml", Log: slog.New(slog.NewTextHandler(&log, nil))}
 	key := strings.Repeat("ab", 32)
-	check(t, settings.Claim(key))
+	failOnError(t, settings.Claim(key))
 	if log.Len() > 0 {
 		t.Fatalf("a missing access list is no error, but the log has: %s", &log)
 	}
 
 	file := filepath.Join(dir, manageapi.SetupKeyFile)
-	check(t, os.Remove(file))
-	check(t, os.Mkdir(file, 0o700)) // not even root can read a directory as a file
+	failOnError(t, os.Remove(file))
+	failOnError(t, os.Mkdir(file, 0o700)) // not even root can read a directory as a file
 	settings.ReloadKeys()
 	settings.ReloadKeys()
 	if strings.Count(log.String(), "cannot read the management keys") != 1 || !strings.Contains(log.String(), manageapi.SetupKeyFile) {
@@ -34,7 +34,7 @@ func TestUnreadableKeysAreLoggedOnce(t *testing.T) {
 		t.Error("the earlier key is no longer in force")
 	}
 
-	check(t, os.Remove(file))
+	failOnError(t, os.Remove(file))
 	settings.ReloadKeys()
 	if !strings.Contains(log.String(), "can be read again") || settings.Claimed() {
 		t.Errorf("the removal of the key has no effect, or is not logged: %s", &log)

@@ -36,7 +36,7 @@ func TestLogFilesAreBoundedAndOutliveTheProcess(t *testing.T) {
 	t.Parallel()
 	folder := manageapi.Folder(t.TempDir())
 	for range 9 {
-		check(t, appendLog(folder, make([]byte, maxLogFile/2)))
+		failOnError(t, appendLog(folder, make([]byte, maxLogFile/2)))
 	}
 	for _, reason := range []string{"first", "second"} {
 		l := OpenLogFiles(folder)

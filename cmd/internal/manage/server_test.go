@@ -27,7 +27,7 @@ func (waitingDaemon) Status() manageapi.Status {
 func (waitingDaemon) Admin() http.Handler { return nil }
 func (waitingDaemon) Claimable() bool     { return false }
 
-func check(t *testing.T, err error) {
+func failOnError(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -37,13 +37,13 @@ func check(t *testing.T, err error) {
 // startServer returns a client with the setup key.
 func startServer(t *testing.T) (*managetest.Client, *Settings) {
 	port, mark, err := nodetest.Ports(1)
-	check(t, err)
+	failOnError(t, err)
 	t.Cleanup(func() { mark.Close() })
 	admin := managetest.NewClient(t, fmt.Sprint("127.0.0.1:", port+1), nil)
 	settings := &Settings{Folder: manageapi.Folder(t.TempDir()), Config: "node.yaml", Log: slog.New(slog.DiscardHandler), Extra: []string{manageapi.PublicCertFile, manageapi.PublicKeyFile}}
-	check(t, settings.Claim(admin.Key))
+	failOnError(t, settings.Claim(admin.Key))
 	server, err := NewServer(waitingDaemon{}, settings, &platform.Place{Root: attest.Root{Simulated: true}}, settings.Log)
-	check(t, err)
+	failOnError(t, err)
 	server.place.Clock = func() time.Time { return server.quotedAt } // this platform has no TEE, so the quote must never need a refresh
 	t.Cleanup(server.Start(admin.Address))
 	return admin, settings

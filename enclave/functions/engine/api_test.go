@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// eval runs the body of an async function and returns its result's JSON.
-func eval(t *testing.T, body string, h Host) string {
+// evalBody runs the body of an async function and returns its result's JSON.
+func evalBody(t *testing.T, body string, h Host) string {
 	t.Helper()
-	return call(t, load(t, "export async function f() {"+body+"\n}"), "f", "[]", h)
+	return mustCall(t, loadProgram(t, "export async function f() {"+body+"\n}"), "f", "[]", h)
 }
 
 func TestLoggedErrorIncludesItsStack(t *testing.T) {
 	t.Parallel()
-	p := load(t, `function inner() { return new RangeError("r") }
+	p := loadProgram(t, `function inner() { return new RangeError("r") }
 		export function f() { const e = new Error("e", {cause: inner()}); e.cause.cause = e; console.error(e); console.log("%o", e); reportError(e) }`)
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil || len(res.Logs) != 3 {
@@ -32,7 +32,7 @@ func TestLoggedErrorIncludesItsStack(t *testing.T) {
 
 func TestConsole(t *testing.T) {
 	t.Parallel()
-	p := load(t, `console.log("loading"); export function f() {
+	p := loadProgram(t, `console.log("loading"); export function f() {
 		console.log("a", 1, null, undefined, {x: [1n < 2]}, Object.assign(new TypeError("t"), {stack: ""}), Symbol("s"), 10n);
 		console.debug("d"); console.info("i"); console.warn("w"); console.error("e"); console.trace("\ud800");
 		console.log({get x() { throw 1 }});
@@ -81,7 +81,7 @@ func TestConsole(t *testing.T) {
 // The console supports format specifiers, and the less common methods that packages call.
 func TestConsoleStandard(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function f() {
+	p := loadProgram(t, `export function f() {
 		console.log("%s has %d of %i, %f%%", "a", "4", 5.5, "1.5", { b: 1 }); console.log("100%", 5); console.log("%s"); console.log("%o %s", new Map([[1, 2]])); console.log("%d", Symbol());
 		console.assert(true, "no"); console.assert(false, "yes"); console.group("g"); console.groupEnd(); console.table([1]); console.dir({ a: 1 }, { depth: 1 });
 		console.count(); console.count(); console.time("t"); console.timeEnd("t"); console.timeEnd("none");
@@ -96,7 +96,7 @@ func TestConsoleStandard(t *testing.T) {
 func TestKV(t *testing.T) {
 	t.Parallel()
 	h := newHost()
-	got := eval(t, `
+	got := evalBody(t, `
 		const out = [await kv.get("none")];
 		await kv.put("s", "grüße"); await kv.put("b", new Uint8Array([255, 0, 1])); await kv.put("j", JSON.stringify({a: [1]}));
 		await kv.put("v", new Uint16Array([258]).buffer); await kv.put("sub", new Uint8Array([1, 2, 3, 4]).subarray(1, 3));
@@ -127,7 +127,7 @@ func TestList(t *testing.T) {
 		h.kv[fmt.Sprintf("k/%04d", i)] = nil
 	}
 	h.kv["a"], h.kv["z"] = nil, nil
-	got := eval(t, `const pages = [], ends = (l) => [l.length, l[0], l.at(-1)];
+	got := evalBody(t, `const pages = [], ends = (l) => [l.length, l[0], l.at(-1)];
 		for (let cursor;;) { const page = await kv.list("k/", { limit: 900, cursor }); if (page.length === 0) break; pages.push(ends(page)); cursor = page.at(-1); await kv.delete(cursor) }
 		const no = [];
 		for (const o of [{ limit: 0 }, { limit: NaN }, { limit: -1 }, { cursor: 5 }, { cursor: "x".repeat(1025) }]) await kv.list("", o).catch((e) => no.push(e.name));
@@ -139,24 +139,24 @@ func TestList(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	// If the host does not support paging, a long list must fail instead of omitting keys.
-	p := load(t, `export const f = (n) => kv.list("", { limit: n }).then((l) => l.length); export const all = () => kv.list().then((l) => l.length)`)
-	if got := call(t, p, "f", "[1000]", firstPage{h}); got != "1000" {
+	p := loadProgram(t, `export const f = (n) => kv.list("", { limit: n }).then((l) => l.length); export const all = () => kv.list().then((l) => l.length)`)
+	if got := mustCall(t, p, "f", "[1000]", hostWithoutPaging{h}); got != "1000" {
 		t.Errorf("listed %s keys without paging, want 1000", got)
 	}
-	if res, err := p.Call(t.Context(), "all", []byte("[]"), firstPage{h}); !errors.Is(err, errNoPages) || !errors.Is(err, ErrHost) {
+	if res, err := p.Call(t.Context(), "all", []byte("[]"), hostWithoutPaging{h}); !errors.Is(err, errNoPages) || !errors.Is(err, ErrHost) {
 		t.Errorf("%s, %v; want errNoPages", res.Value, err)
 	}
 }
 
-// firstPage hides the optional interfaces of a Host, such as Pager.
-type firstPage struct{ Host }
+// hostWithoutPaging hides the optional interfaces of a Host, such as Pager.
+type hostWithoutPaging struct{ Host }
 
 // TestHostFailure checks that the script learns nothing of the host's error and the caller everything.
 func TestHostFailure(t *testing.T) {
 	t.Parallel()
 	h := newHost()
 	h.fail = errors.New("disk 7 on fire")
-	p := load(t, `export const uncaught = () => kv.get("a"); export const key = () => crypto.getProjectKey();
+	p := loadProgram(t, `export const uncaught = () => kv.get("a"); export const key = () => crypto.getProjectKey();
 		export async function caught() { try { await kv.put("a", "b") } catch (e) { return e.name + ": " + e.message } }`)
 	for _, fn := range []string{"uncaught", "key"} {
 		_, err := p.Call(t.Context(), fn, []byte("[]"), h)
@@ -165,7 +165,7 @@ func TestHostFailure(t *testing.T) {
 			t.Errorf("%s: %v; want a ScriptError that wraps ErrHost and hides the host's message", fn, err)
 		}
 	}
-	if got := call(t, p, "caught", "[]", h); got != `"OperationError: the host could not do it"` {
+	if got := mustCall(t, p, "caught", "[]", h); got != `"OperationError: the host could not do it"` {
 		t.Errorf("the script caught %s, want a generic OperationError", got)
 	}
 }
@@ -173,13 +173,13 @@ func TestHostFailure(t *testing.T) {
 func TestQuotas(t *testing.T) {
 	t.Parallel()
 	h := newHost()
-	p := load(t, `export async function calls() { let n = 0; try { for (;;) { await kv.get("a"); n++ } } catch (e) { return [n, e.name] } }
+	p := loadProgram(t, `export async function calls() { let n = 0; try { for (;;) { await kv.get("a"); n++ } } catch (e) { return [n, e.name] } }
 		export async function moved() { const b = new Uint8Array(1048576); let n = 0;
 			try { for (;;) { await kv.put("a", b); n++ } } catch (e) { return [n, e.name] } }`)
-	if got := call(t, p, "calls", "[]", h); got != `[10000,"QuotaExceededError"]` {
+	if got := mustCall(t, p, "calls", "[]", h); got != `[10000,"QuotaExceededError"]` {
 		t.Errorf("endless kv.get returned %s, want QuotaExceededError after 10000 calls", got)
 	}
-	if got := call(t, p, "moved", "[]", h); got != `[63,"QuotaExceededError"]` {
+	if got := mustCall(t, p, "moved", "[]", h); got != `[63,"QuotaExceededError"]` {
 		t.Errorf("endless kv.put returned %s, want QuotaExceededError after 63 MiB", got)
 	}
 }
@@ -252,7 +252,7 @@ func TestCrypto(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if got := eval(t, hex+tc.body, newHost()); got != tc.want {
+			if got := evalBody(t, hex+tc.body, newHost()); got != tc.want {
 				t.Errorf("got  %s\nwant %s", got, tc.want)
 			}
 		})
@@ -296,7 +296,7 @@ func TestTextAndClone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if got := eval(t, tc.body, newHost()); got != tc.want {
+			if got := evalBody(t, tc.body, newHost()); got != tc.want {
 				t.Errorf("got  %s\nwant %s", got, tc.want)
 			}
 		})
@@ -306,12 +306,12 @@ func TestTextAndClone(t *testing.T) {
 // TestClock checks that a script cannot measure time: its clock stands still until a host call.
 func TestClock(t *testing.T) {
 	t.Parallel()
-	p := load(t, `const loaded = Date.now(); export async function f() {
+	p := loadProgram(t, `const loaded = Date.now(); export async function f() {
 		const a = Date.now(), p = performance.now(); for (let i = 0; i < 1e5; i++); const b = Date.now(), q = performance.now();
 		await kv.get("x"); const c = Date.now(); return [loaded, a, b - a, q - p, c - b, new Date(0).getTimezoneOffset()] }`)
 	h := newHost()
 	h.now = time.UnixMilli(1_700_000_000_000)
-	if got := call(t, p, "f", "[]", h); got != `[0,1700000001000,0,0,1000,0]` {
+	if got := mustCall(t, p, "f", "[]", h); got != `[0,1700000001000,0,0,1000,0]` {
 		t.Errorf("the clock readings are %s, want [0,1700000001000,0,0,1000,0]", got)
 	}
 }
@@ -319,7 +319,7 @@ func TestClock(t *testing.T) {
 // TestGlobals pins the lower-case globals that a script sees, so that none is added by accident.
 func TestGlobals(t *testing.T) {
 	t.Parallel()
-	got := eval(t, `return Object.getOwnPropertyNames(globalThis).filter(n => !/^[A-Z]/.test(n)).sort()`, newHost())
+	got := evalBody(t, `return Object.getOwnPropertyNames(globalThis).filter(n => !/^[A-Z]/.test(n)).sort()`, newHost())
 	var names []string
 	if err := json.Unmarshal([]byte(got), &names); err != nil {
 		t.Fatal(err)

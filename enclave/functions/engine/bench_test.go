@@ -14,7 +14,7 @@ const echo = `export async function echo(x) { return x }`
 // BenchmarkCallEcho measures a whole warm call: an instance from the pool, dispatch, JSON in both directions, and the reset. For
 // comparison, "engine" dispatches on one instance, and resets it only often enough to keep its memory from filling up.
 func BenchmarkCallEcho(b *testing.B) {
-	p, h, args := load(b, echo), newHost(), []byte(`["hello, world"]`)
+	p, h, args := loadProgram(b, echo), newHost(), []byte(`["hello, world"]`)
 	b.Run("call", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
@@ -66,7 +66,7 @@ func BenchmarkCallEcho(b *testing.B) {
 
 // BenchmarkCold is a call that finds no idle instance.
 func BenchmarkCold(b *testing.B) {
-	p, h := load(b, echo), newHost()
+	p, h := loadProgram(b, echo), newHost()
 	for b.Loop() {
 		if _, err := p.Call(b.Context(), "echo", []byte("[1]"), h); err != nil {
 			b.Fatal(err)
@@ -98,11 +98,11 @@ func BenchmarkMetering(b *testing.B) {
 			}
 		}
 	})
-	b.Run("original", func(b *testing.B) { plain(b) })
+	b.Run("original", func(b *testing.B) { benchmarkUnmetered(b) })
 }
 
-// plain runs fib on the upstream QuickJS module, without metering.
-func plain(b *testing.B) {
+// benchmarkUnmetered runs fib on the upstream QuickJS module, without metering.
+func benchmarkUnmetered(b *testing.B) {
 	r := wazero.NewRuntime(b.Context())
 	defer r.Close(context.Background())
 	if err := instantiateWASI(b.Context(), r); err != nil {

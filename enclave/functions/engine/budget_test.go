@@ -131,7 +131,7 @@ func TestSnapshotIsBounded(t *testing.T) {
 // The pool evicts idle instances to stay within its budget, also when other users have reserved that budget.
 func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 	t.Parallel()
-	p := load(t, echo)
+	p := loadProgram(t, echo)
 	e := engineFor(t)
 	in, err := e.newInstance(t.Context())
 	if err != nil {
@@ -147,8 +147,8 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 		}
 		small.put(t.Context(), p, in)
 	}
-	if small.count(p) != 2 || small.evicted != 2 || small.budget.Used() != 2*size {
-		t.Errorf("%d instances idle, %d ended, %d bytes; want 2, 2, %d", small.count(p), small.evicted, small.budget.Used(), 2*size)
+	if small.countIdle(p) != 2 || small.evicted != 2 || small.budget.Used() != 2*size {
+		t.Errorf("%d instances idle, %d ended, %d bytes; want 2, 2, %d", small.countIdle(p), small.evicted, small.budget.Used(), 2*size)
 	}
 	if !small.budget.Reserve(size/2) || !small.evictOldest(t.Context()) || !small.evictOldest(t.Context()) || small.evictOldest(t.Context()) {
 		t.Error("want the rest of the budget free, and exactly two instances to evict")
@@ -160,7 +160,7 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 		t.Fatal(err)
 	}
 	small.put(t.Context(), p, in)
-	if small.count(p) != 0 || small.budget.Used() != 2*size+size/2 {
+	if small.countIdle(p) != 0 || small.budget.Used() != 2*size+size/2 {
 		t.Error("an instance was kept without bytes for it")
 	}
 }
@@ -184,28 +184,28 @@ func TestIdleInstancesShedTheirStacks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		before := heap()
-		meet := meeting(instances)
+		before := measureLiveHeap()
+		meet := newBarrier(instances)
 		var wg sync.WaitGroup
 		for range instances {
 			wg.Go(func() {
-				if _, err := p.Call(t.Context(), "f", []byte("[]"), meetHost{newHost(), meet}); err != nil {
+				if _, err := p.Call(t.Context(), "f", []byte("[]"), barrierHost{newHost(), meet}); err != nil {
 					t.Errorf("%s: %v", name, err)
 				}
 			})
 		}
 		wg.Wait()
-		if n := e.pool.count(p); n != instances {
+		if n := e.pool.countIdle(p); n != instances {
 			t.Fatalf("%s: %d instances are idle, want %d", name, n, instances)
 		}
-		if grown, most := int64(heap())-int64(before), e.pool.budget.Used(); grown > most {
+		if grown, most := int64(measureLiveHeap())-int64(before), e.pool.budget.Used(); grown > most {
 			t.Errorf("%s: %d idle instances keep %d bytes, accounted for are %d", name, instances, grown, most)
 		}
 		p.Close(t.Context())
 	}
 }
 
-func heap() uint64 {
+func measureLiveHeap() uint64 {
 	var m runtime.MemStats
 	runtime.GC()
 	runtime.GC() // the first one runs finalizers
@@ -213,26 +213,26 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// meeting returns a function that blocks until n goroutines have called it.
-func meeting(n int) func() {
+// newBarrier returns a function that blocks until n goroutines have called it.
+func newBarrier(n int) func() {
 	var wg sync.WaitGroup
 	wg.Add(n)
 	return func() { wg.Done(); wg.Wait() }
 }
 
-// meetHost blocks calls at a barrier, so that each needs its own instance.
-type meetHost struct {
+// barrierHost blocks calls at a barrier, so that each needs its own instance.
+type barrierHost struct {
 	*testHost
 	meet func()
 }
 
-func (h meetHost) KVPut(ctx context.Context, key string, value []byte) error {
+func (h barrierHost) KVPut(ctx context.Context, key string, value []byte) error {
 	h.meet()
 	return h.testHost.KVPut(ctx, key, value)
 }
 
-// count is the number of the program's idle instances.
-func (p *pool) count(owner *Program) (n int) {
+// countIdle is the number of the program's idle instances.
+func (p *pool) countIdle(owner *Program) (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, it := range p.items {
@@ -248,7 +248,7 @@ func TestBulkMemoryIsPaidFor(t *testing.T) {
 	t.Parallel()
 	const size, times = 8 << 20, 20
 	for _, work := range []string{"a.fill(1)", "a.copyWithin(1, 0)", "a.set(b)", "a.slice()"} {
-		p := load(t, `const a = new Uint8Array(8 << 20), b = a.slice();
+		p := loadProgram(t, `const a = new Uint8Array(8 << 20), b = a.slice();
 			export function some() { for (let i = 0; i < 20; i++) `+work+` }
 			export function all() { for (;;) `+work+` }`)
 		res, err := p.Call(t.Context(), "some", []byte("[]"), newHost())
@@ -266,11 +266,11 @@ func TestBulkMemoryIsPaidFor(t *testing.T) {
 func TestCyclicGarbageIsCollected(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	p := load(t, `export function f(n, bytes) { for (; n > 0; n--) { const a = { b: new Uint8Array(bytes) }; a.a = a } return n }
+	p := loadProgram(t, `export function f(n, bytes) { for (; n > 0; n--) { const a = { b: new Uint8Array(bytes) }; a.a = a } return n }
 		export function text(n, length) { for (; n > 0; n--) { const a = { b: "x".repeat(length) }; a.a = a } return n }`)
 	for _, args := range []string{"[1200, 65536]", "[80, 1000000]", "[50000, 1000]"} {
 		for _, fn := range []string{"f", "text"} {
-			if got := call(t, p, fn, args, newHost()); got != "0" {
+			if got := mustCall(t, p, fn, args, newHost()); got != "0" {
 				t.Errorf("%s%s: %s; want 0", fn, args, got)
 			}
 		}

@@ -63,7 +63,7 @@ func (s *builtinSuite) callHarness(t testing.TB, result any, function string, ar
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer := call(t, s.program, function, string(encoded), meterHost{versionedHost{newHost()}, s.meter})
+	answer := mustCall(t, s.program, function, string(encoded), meterHost{versionedHost{newHost()}, s.meter})
 	if err := json.Unmarshal([]byte(answer), result); err != nil {
 		t.Fatalf("decode the result of %s%s: %v", function, encoded, err)
 	}

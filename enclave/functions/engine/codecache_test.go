@@ -13,13 +13,13 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// answering is a module whose function f returns n.
-func answering(n byte) []byte {
+// moduleReturning is a module whose function f returns n.
+func moduleReturning(n byte) []byte {
 	return []byte("\x00asm\x01\x00\x00\x00\x01\x05\x01\x60\x00\x01\x7f\x03\x02\x01\x00\x07\x05\x01\x01f\x00\x00\x0a\x06\x01\x04\x00\x41" + string(rune(n)) + "\x0b")
 }
 
-// codeRuns compiles a module with a directory for its code, and runs it. It also returns how often it has compiled.
-func codeRuns(t *testing.T, module []byte, dir string) (result uint64, attempts int) {
+// runWithCodeCache compiles a module with a directory for its code, and runs it. It also returns how often it has compiled.
+func runWithCodeCache(t *testing.T, module []byte, dir string) (result uint64, attempts int) {
 	t.Helper()
 	var m api.Module
 	err := withCodeCache(dir, module, wazero.NewRuntimeConfigCompiler(), func(rc wazero.RuntimeConfig) (err error) {
@@ -36,10 +36,10 @@ func codeRuns(t *testing.T, module []byte, dir string) (result uint64, attempts 
 // Cached machine code is used only for its own module, and a damaged cache entry is replaced.
 func TestKeptCode(t *testing.T) {
 	t.Parallel()
-	dir, module := filepath.Join(t.TempDir(), "new"), answering(42)
-	codeRuns(t, module, dir)
+	dir, module := filepath.Join(t.TempDir(), "new"), moduleReturning(42)
+	runWithCodeCache(t, module, dir)
 	file := must(filepath.Glob(filepath.Join(dir, "*", "*", "*")))[0]
-	if got, _ := codeRuns(t, answering(43), dir); got != 43 {
+	if got, _ := runWithCodeCache(t, moduleReturning(43), dir); got != 43 {
 		t.Errorf("another module returned %d; want 43", got)
 	}
 	whole := must(os.ReadFile(file))
@@ -52,7 +52,7 @@ func TestKeptCode(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, want := range []int{2, 1, 1} {
-			if got, attempts := codeRuns(t, module, dir); got != 42 || attempts != want {
+			if got, attempts := runWithCodeCache(t, module, dir); got != 42 || attempts != want {
 				t.Errorf("%s: f returned %d after %d attempts; want 42 after %d", name, got, attempts, want)
 			}
 		}
@@ -65,15 +65,15 @@ func TestKeptCode(t *testing.T) {
 func TestUnusedCodeIsRemoved(t *testing.T) {
 	t.Parallel()
 	dir, long := t.TempDir(), time.Now().Add(-2*codeCacheMaxAge)
-	codeRuns(t, answering(7), dir)
+	runWithCodeCache(t, moduleReturning(7), dir)
 	used := must(filepath.Glob(filepath.Join(dir, "*")))
-	codeRuns(t, answering(8), dir)
+	runWithCodeCache(t, moduleReturning(8), dir)
 	for _, folder := range must(filepath.Glob(filepath.Join(dir, "*"))) {
 		if err := os.Chtimes(folder, long, long); err != nil {
 			t.Fatal(err)
 		}
 	}
-	codeRuns(t, answering(7), dir)
+	runWithCodeCache(t, moduleReturning(7), dir)
 	if left := must(filepath.Glob(filepath.Join(dir, "*"))); !slices.Equal(left, used) {
 		t.Errorf("%v is left, want %v", left, used)
 	}
@@ -87,7 +87,7 @@ func TestUnusableCodeCacheIsIgnored(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{"", file, filepath.Join(file, "below"), strings.Repeat("x", 5000)} {
-		if got, _ := codeRuns(t, answering(9), dir); got != 9 {
+		if got, _ := runWithCodeCache(t, moduleReturning(9), dir); got != 9 {
 			t.Errorf("%.20q: f returned %d; want 9", dir, got)
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-const squeeze = `const read = async (s) => new Uint8Array(await new Response(s).arrayBuffer());
+const compressionHelpers = `const read = async (s) => new Uint8Array(await new Response(s).arrayBuffer());
 	const through = async (data, s) => { const w = s.writable.getWriter(), done = read(s.readable); await Promise.all([w.write(data), w.close(), done].map(p => p.catch(e => { throw e }))); return done };
 	const zip = (data, f = "gzip") => through(data, new CompressionStream(f)), unzip = (data, f = "gzip") => through(data, new DecompressionStream(f));
 	const no = (p) => p.then((v) => "read " + v.length, (e) => e.name + ": " + e.message);`
@@ -27,7 +27,7 @@ func TestDamagedCompression(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if got := eval(t, squeeze+tc.body, newHost()); got != tc.want {
+			if got := evalBody(t, compressionHelpers+tc.body, newHost()); got != tc.want {
 				t.Errorf("%s, want %s", got, tc.want)
 			}
 		})
@@ -37,7 +37,7 @@ func TestDamagedCompression(t *testing.T) {
 // Repeated decompression of a small input with a huge output ends at one of the call's limits.
 func TestCompressionBomb(t *testing.T) {
 	t.Parallel()
-	p := load(t, "export async function f() {"+squeeze+`
+	p := loadProgram(t, "export async function f() {"+compressionHelpers+`
 		let bomb = await zip(new Uint8Array(4e6)); const parts = [], s = new DecompressionStream("gzip"), r = s.readable.getReader(), w = s.writable.getWriter();
 		w.write(bomb).catch(() => {}); w.close().catch(() => {});
 		for (;;) { const { done, value } = await r.read(); if (done) break; parts.push(value) }

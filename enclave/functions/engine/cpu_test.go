@@ -15,12 +15,12 @@ import (
 	"time"
 )
 
-// busy returns the demand of a program that has recently wanted this much processor time.
-func busy(wanted time.Duration) *cpuDemand {
+// recentDemand returns the demand of a program that has recently wanted this much processor time.
+func recentDemand(wanted time.Duration) *cpuDemand {
 	return &cpuDemand{seconds: wanted.Seconds(), decayedAt: time.Now()}
 }
 
-func begin(t *testing.T, c *scheduler, s *cpuDemand) *cpuTask {
+func mustStartTask(t *testing.T, c *scheduler, s *cpuDemand) *cpuTask {
 	t.Helper()
 	turn, err := c.startTask(t.Context(), s, false)
 	if err != nil {
@@ -29,8 +29,8 @@ func begin(t *testing.T, c *scheduler, s *cpuDemand) *cpuTask {
 	return turn
 }
 
-// unused checks that all processors are free again.
-func unused(t *testing.T, c *scheduler) {
+// wantProcessorsFree checks that all processors are free again.
+func wantProcessorsFree(t *testing.T, c *scheduler) {
 	t.Helper()
 	if c.free != 1 || c.spare != 1 || len(c.waiting) != 0 {
 		t.Errorf("%d regular and %d spare processors are free, and %d calls wait; want 1, 1 and 0", c.free, c.spare, len(c.waiting))
@@ -43,13 +43,13 @@ func TestShortCallsDoNotWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &scheduler{free: 1, spare: 1}
-		begin(t, c, &cpuDemand{}).end()
-		long := begin(t, c, busy(time.Second))
+		mustStartTask(t, c, &cpuDemand{}).end()
+		long := mustStartTask(t, c, recentDemand(time.Second))
 		var order []string
 		var all sync.WaitGroup
 		compete := func(name string, wanted time.Duration) {
 			all.Go(func() {
-				turn := begin(t, c, busy(wanted))
+				turn := mustStartTask(t, c, recentDemand(wanted))
 				order = append(order, name)
 				time.Sleep(time.Millisecond) // it computes
 				turn.end()
@@ -75,7 +75,7 @@ func TestShortCallsDoNotWait(t *testing.T) {
 		if want := []string{"short", "another", "less", "much", "more"}; !slices.Equal(order, want) {
 			t.Errorf("their order: %q, want %q", order, want)
 		}
-		unused(t, c)
+		wantProcessorsFree(t, c)
 	})
 }
 
@@ -84,7 +84,7 @@ func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &scheduler{free: 1, spare: 1}
-		one, other := begin(t, c, &cpuDemand{}), begin(t, c, &cpuDemand{})
+		one, other := mustStartTask(t, c, &cpuDemand{}), mustStartTask(t, c, &cpuDemand{})
 		if one.onSpare || !other.onSpare {
 			t.Fatal("want the first call on the regular processor, and the second on the spare one")
 		}
@@ -104,7 +104,7 @@ func TestLongCallsLeaveTheSpareProcessor(t *testing.T) {
 			t.Errorf("the long call did not continue on the regular processor; error: %v", err)
 		}
 		other.end()
-		unused(t, c)
+		wantProcessorsFree(t, c)
 	})
 }
 
@@ -154,7 +154,7 @@ func TestBusyProgramBorrowsTheSpareProcessor(t *testing.T) {
 				neighbour := &cpuDemand{}
 				for i := range 50 {
 					start := time.Now()
-					turn := begin(t, c, neighbour)
+					turn := mustStartTask(t, c, neighbour)
 					if waited := time.Since(start); waited > refuel || (i > 0 && waited > 0) {
 						t.Errorf("call %d of the neighbour waits for %v", i, waited)
 					}
@@ -191,7 +191,7 @@ func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 			defer cancel()
 			for range 2 * runtime.GOMAXPROCS(0) {
 				all.Go(func() {
-					turn, err := c.startTask(ctx, busy(time.Second), false)
+					turn, err := c.startTask(ctx, recentDemand(time.Second), false)
 					if err != nil {
 						return
 					}
@@ -224,12 +224,12 @@ func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 func TestCallsOfOneProgramTakeTurns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, s := &scheduler{free: 1}, busy(time.Second)
+		c, s := &scheduler{free: 1}, recentDemand(time.Second)
 		var ran [2]int
 		var all sync.WaitGroup
 		for i := range ran {
 			all.Go(func() {
-				turn := begin(t, c, s)
+				turn := mustStartTask(t, c, s)
 				defer turn.end()
 				for range 100 {
 					time.Sleep(time.Millisecond) // it computes
@@ -253,15 +253,15 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &scheduler{free: 1, spare: 1}
-		long := begin(t, c, busy(time.Second))
-		borrower := begin(t, c, busy(time.Second))
+		long := mustStartTask(t, c, recentDemand(time.Second))
+		borrower := mustStartTask(t, c, recentDemand(time.Second))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := c.startTask(ctx, busy(time.Minute), false); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := c.startTask(ctx, recentDemand(time.Minute), false); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("startTask without a free processor: %v, want DeadlineExceeded", err)
 		}
 		long.pause()
-		begin(t, c, busy(time.Second)).end()
+		mustStartTask(t, c, recentDemand(time.Second)).end()
 		borrower.end()
 		time.Sleep(time.Minute)
 		long.resume()
@@ -269,7 +269,7 @@ func TestWaitingForAProcessorEnds(t *testing.T) {
 			t.Errorf("the demand after a minute's pause is %v s, %v; want at most twice maxChargedWait", long.demand.seconds, err)
 		}
 		long.end()
-		unused(t, c)
+		wantProcessorsFree(t, c)
 	})
 }
 
@@ -300,7 +300,7 @@ func TestNeighboursOfCrowds(t *testing.T) {
 			s, late := &cpuDemand{}, 0
 			for i := range 2000 {
 				start := time.Now()
-				turn := begin(t, c, s)
+				turn := mustStartTask(t, c, s)
 				waited := time.Since(start)
 				if waited > 2*shortCallLimit {
 					t.Errorf("%s: call %d waits for %v; want at most twice shortCallLimit", name, i, waited)

@@ -18,10 +18,10 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 		c := &scheduler{free: 1}
 		ctx, deadline, cancel := withDeadline(t.Context(), time.Second)
 		defer cancel()
-		st := &callState{ctx: ctx, deadline: deadline, in: &instance{engine: &Engine{lifetime: t.Context()}}, task: begin(t, c, busy(time.Second))}
+		st := &callState{ctx: ctx, deadline: deadline, in: &instance{engine: &Engine{lifetime: t.Context()}}, task: mustStartTask(t, c, recentDemand(time.Second))}
 		compete := func(long time.Duration) {
 			go func() {
-				other := begin(t, c, busy(0))
+				other := mustStartTask(t, c, recentDemand(0))
 				time.Sleep(long) // it computes
 				other.end()
 			}()
@@ -46,7 +46,7 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 
 		ctx, deadline, cancel = withDeadline(t.Context(), time.Second)
 		defer cancel()
-		st.ctx, st.deadline, st.task = ctx, deadline, begin(t, c, busy(time.Second))
+		st.ctx, st.deadline, st.task = ctx, deadline, mustStartTask(t, c, recentDemand(time.Second))
 		start = time.Now()
 		compete(time.Minute)
 		func() {
@@ -70,7 +70,7 @@ func TestWaitingForAProcessorIsNotACallsTime(t *testing.T) {
 func TestWaitingForMemoryIsNotACallsTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := crowded(t, 4)
+		p := loadWithSmallBudget(t, 4)
 		host := heldHost{newHost(), make(chan struct{}, 2), make(chan struct{})}
 		var all sync.WaitGroup
 		call := func(want error) {

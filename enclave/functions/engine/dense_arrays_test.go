@@ -6,7 +6,7 @@ import "testing"
 // so a WeakRef shows whether a move has kept one too many or dropped one too many.
 func TestMovedElementsKeepTheirReferenceCounts(t *testing.T) {
 	t.Parallel()
-	p := load(t, `
+	p := loadProgram(t, `
 		const moveElements = (method, args) => {
 			const array = [0, 1, 2, 3].map((id) => ({ id })), refs = array.map((element) => new WeakRef(element));
 			array[method](...args);
@@ -28,7 +28,7 @@ func TestMovedElementsKeepTheirReferenceCounts(t *testing.T) {
 			}
 			return wrong;
 		}`)
-	if got := call(t, p, "findWrongMoves", "[]", newHost()); got != "[]" {
+	if got := mustCall(t, p, "findWrongMoves", "[]", newHost()); got != "[]" {
 		t.Errorf("after these moves, the live objects are not those in the array: %s", got)
 	}
 }

@@ -100,7 +100,7 @@ func engineFor(t testing.TB) *Engine {
 	return e
 }
 
-func load(t testing.TB, code string) *Program {
+func loadProgram(t testing.TB, code string) *Program {
 	t.Helper()
 	p, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(code)})
 	if err != nil {
@@ -110,7 +110,7 @@ func load(t testing.TB, code string) *Program {
 	return p
 }
 
-func call(t testing.TB, p *Program, fn, args string, h Host) string {
+func mustCall(t testing.TB, p *Program, fn, args string, h Host) string {
 	t.Helper()
 	res, err := p.Call(t.Context(), fn, []byte(args), h)
 	if err != nil {
@@ -142,11 +142,11 @@ func TestExportShapes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := load(t, tc.code)
+			p := loadProgram(t, tc.code)
 			if got := p.Exports(); !slices.Equal(got, tc.exports) {
 				t.Errorf("exports %q, want %q", got, tc.exports)
 			}
-			if got := call(t, p, tc.fn, tc.args, newHost()); got != tc.want {
+			if got := mustCall(t, p, tc.fn, tc.args, newHost()); got != tc.want {
 				t.Errorf("got %s, want %s", got, tc.want)
 			}
 		})
@@ -211,7 +211,7 @@ func TestLoadErrors(t *testing.T) {
 
 func TestScriptErrors(t *testing.T) {
 	t.Parallel()
-	p := load(t, `
+	p := loadProgram(t, `
 		class Denied extends Error { get name() { return "Denied" } }
 		export const f = {
 			error() { throw new TypeError("bad \ud800 text") }, async rejected() { await null; throw new Denied("no") },
@@ -245,7 +245,7 @@ func TestScriptErrors(t *testing.T) {
 // An exception counts as a limit error only if both its name and its message match.
 func TestSimilarMessagesAreNotLimitErrors(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function f(name, text) { const e = new Error(text); e.name = name; throw e }`)
+	p := loadProgram(t, `export function f(name, text) { const e = new Error(text); e.name = name; throw e }`)
 	const stack = "Maximum call stack size exceeded"
 	for args, want := range map[string]error{
 		`["InternalError","out of memory"]`: ErrMemory, `["Error","out of memory"]`: nil, `["InternalError","else"]`: nil,
@@ -261,7 +261,7 @@ func TestSimilarMessagesAreNotLimitErrors(t *testing.T) {
 
 func TestCallRefusals(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function f(x) { return x } export function big(n) { return "x".repeat(n) }
+	p := loadProgram(t, `export function f(x) { return x } export function big(n) { return "x".repeat(n) }
 		export function pending() { return new Promise(() => {}) }`)
 	nest := func(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 	for name, tc := range map[string]struct {
@@ -289,13 +289,13 @@ func TestCallRefusals(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, tc.want)
 		}
 	}
-	if got := call(t, p, "big", "[1048574]", newHost()); len(got) != 1<<20 {
+	if got := mustCall(t, p, "big", "[1048574]", newHost()); len(got) != 1<<20 {
 		t.Errorf("a response of exactly the limit: %d bytes; want 1 MiB", len(got))
 	}
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), nil); !errors.Is(err, ErrConfig) {
 		t.Errorf("no host: %v; want ErrConfig", err)
 	}
-	if got := call(t, p, "f", nest(5_000), newHost()); len(got) != 2*4_999 {
+	if got := mustCall(t, p, "f", nest(5_000), newHost()); len(got) != 2*4_999 {
 		t.Errorf("arguments nested 5000 deep: %d bytes; want 9998", len(got))
 	}
 }
@@ -303,7 +303,7 @@ func TestCallRefusals(t *testing.T) {
 // A call whose context is already cancelled never runs, even if an instance is free.
 func TestGivenUpCallsDoNotRun(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function f() { return 1 }`)
+	p := loadProgram(t, `export function f() { return 1 }`)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 20 {
@@ -362,7 +362,7 @@ func TestProgramLimits(t *testing.T) {
 	if res, err := p.Call(t.Context(), "kv", []byte("[]"), newHost()); err == nil || res.Usage.HostCalls != 3 {
 		t.Errorf("kv: %v, %d calls; want an error after 3", err, res.Usage.HostCalls)
 	}
-	if got := call(t, p, "fits", "[]", newHost()); got != "5" && got != "6" {
+	if got := mustCall(t, p, "fits", "[]", newHost()); got != "5" && got != "6" {
 		t.Errorf("%s MiB fit into 8; want 5 or 6", got)
 	}
 	for _, l := range []Limits{{Memory: 64 << 20}, {Deadline: time.Hour}, {Response: 2 << 20}, {LogBytes: -1}, {Memory: pageSize}} {
@@ -391,7 +391,7 @@ func TestInterpreter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
+	if got := mustCall(t, p, "add", "[1,2]", newHost()); got != "3" {
 		t.Errorf("add(1, 2) = %s, want 3", got)
 	}
 	for fn, want := range map[string]error{"deep": ErrStack, "grow": ErrMemory} {
@@ -402,7 +402,7 @@ func TestInterpreter(t *testing.T) {
 	if _, err := hasty.Call(t.Context(), "loop", []byte("[]"), newHost()); !errors.Is(err, ErrDeadline) {
 		t.Errorf("loop: %v, want ErrDeadline", err)
 	}
-	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
+	if got := mustCall(t, p, "add", "[1,2]", newHost()); got != "3" {
 		t.Errorf("after the failed calls, add(1, 2) = %s, want 3", got)
 	}
 	running := make(chan error, 1)

@@ -69,7 +69,7 @@ func TestFetch(t *testing.T) {
 		`return fetch("https://a", { method: "PUT", body: new ReadableStream({ start(c) { c.enqueue(new Uint8Array([65])); c.close() } }), duplex: "half" }).then((r) => r.text())`:        `"PUT https://a/ follow [] A"`,
 		`return (await Promise.allSettled([fetch("x"), fetch("https://a", { method: "TRACE" }), fetch("https://a", { headers: { "a b": 1 } })])).map((r) => r.reason.name)`:                `["TypeError","TypeError","TypeError"]`,
 	} {
-		if got := eval(t, body, newWeb(echoRequest)); got != want {
+		if got := evalBody(t, body, newWeb(echoRequest)); got != want {
 			t.Errorf("%s\n got %s\nwant %s", body, got, want)
 		}
 	}
@@ -86,14 +86,14 @@ func TestFetchFails(t *testing.T) {
 	})
 	const script = `const no = (p) => p.then(() => "no error", (e) => e.name + ": " + e.message);
 		return [await no(fetch("https://a/told")), await no(fetch("https://a/").then((r) => r.text()))]`
-	if got, want := eval(t, script, host), `["TypeError: fetch failed: not listed","TypeError: fetch failed: the host could not do it"]`; got != want {
+	if got, want := evalBody(t, script, host), `["TypeError: fetch failed: not listed","TypeError: fetch failed: the host could not do it"]`; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
-	p := load(t, `export const f = async () => (await fetch("https://a/")).text()`)
+	p := loadProgram(t, `export const f = async () => (await fetch("https://a/")).text()`)
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), host); !errors.Is(err, ErrHost) || !errors.Is(err, errBroken) {
 		t.Errorf("%v, want the host's error beside ErrHost", err)
 	}
-	if got := eval(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no way out") {
+	if got := evalBody(t, `return fetch("https://a").catch((e) => e.message)`, newHost()); !strings.Contains(got, "no way out") {
 		t.Errorf("fetch on a Host without Fetch: %s, want an error that it is unavailable", got)
 	}
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`await fetch("https://a"); export const f = 1`)}); err == nil || !strings.Contains(err.Error(), "from inside a function") {
@@ -117,7 +117,7 @@ func TestFetchesAtOnce(t *testing.T) {
 		all.Wait() // each request waits for the others
 		return &FetchResponse{Status: 200, Body: newBody(strings.NewReader(r.URL[len(r.URL)-1:]))}, nil
 	})
-	got := eval(t, `return Promise.all([1, 2, 3, 4, 5].map(async (n) => (await fetch("https://a/" + n)).text()))`, host)
+	got := evalBody(t, `return Promise.all([1, 2, 3, 4, 5].map(async (n) => (await fetch("https://a/" + n)).text()))`, host)
 	if want := `["1","2","3","4","5"]`; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
@@ -128,7 +128,7 @@ func TestFetchesAtOnce(t *testing.T) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
-	got = eval(t, `const l = [], c = new AbortController(); let ticks = 0;
+	got = evalBody(t, `const l = [], c = new AbortController(); let ticks = 0;
 		const i = setInterval(() => { if (++ticks === 3) c.abort("enough") }, 1);
 		await fetch("https://a", { signal: c.signal }).catch((e) => l.push(e)); clearInterval(i);
 		await fetch("https://a", { signal: AbortSignal.timeout(1) }).catch((e) => l.push(e.name));
@@ -158,7 +158,7 @@ func TestResponseBodiesAreClosedAfterTheCall(t *testing.T) {
 				bodies = append(bodies, b)
 				return &FetchResponse{Status: 200, Body: b}, nil
 			})
-			p := load(t, "export async function f() {"+script+"\n}")
+			p := loadProgram(t, "export async function f() {"+script+"\n}")
 			_, err := p.Call(t.Context(), "f", []byte("[]"), host)
 			if (err != nil) != (name == "thrown") {
 				t.Errorf("the call returned %v, want an error exactly if the script throws", err)
@@ -209,7 +209,7 @@ func TestHostileFetches(t *testing.T) {
 		`await fetch("https://a/", { method: "POST", body: new Uint8Array(33 << 20) }).then(() => fetch("https://a/", { method: "POST", body: new Uint8Array(33 << 20) }))`: "out of memory|QuotaExceededError",
 		`await fetch("https://a/" + "x".repeat(1 << 20))`: "RangeError",
 	} {
-		p := load(t, "export async function f() {"+script+"\n}")
+		p := loadProgram(t, "export async function f() {"+script+"\n}")
 		_, err := p.Call(t.Context(), "f", []byte("[]"), host)
 		if err == nil || !slices.ContainsFunc(strings.Split(want, "|"), func(s string) bool { return strings.Contains(err.Error(), s) }) {
 			t.Errorf("%s: %v, want %s", script, err, want)
@@ -292,7 +292,7 @@ func TestFetchThatNobodyAwaits(t *testing.T) {
 		`await fetch("https://a/")`: 0,
 		`await Promise.race([fetch("https://a/never"), fetch("https://a/")]).then((r) => r.text())`: 1,
 	} {
-		res, err := load(t, "export async function f() { "+body+"; return 1 }").Call(t.Context(), "f", []byte("[]"), host)
+		res, err := loadProgram(t, "export async function f() { "+body+"; return 1 }").Call(t.Context(), "f", []byte("[]"), host)
 		if err != nil {
 			t.Fatalf("run %s: %v", body, err)
 		}

@@ -88,7 +88,7 @@ func TestHostileFunctions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := load(t, "export async function f() {"+tc.body+"\n} export function good(x) { return x + 1 }")
+			p := loadProgram(t, "export async function f() {"+tc.body+"\n} export function good(x) { return x + 1 }")
 			limit := 30 * time.Second
 			if errors.Is(tc.want, ErrDeadline) {
 				limit = 100 * time.Millisecond // the caller's deadline; TestDeadline has the engine's own
@@ -97,7 +97,7 @@ func TestHostileFunctions(t *testing.T) {
 			defer cancel()
 			res, err := p.Call(ctx, "f", []byte("[]"), newHost())
 			checkHostile(t, res, err, tc.want, tc.val)
-			if got := call(t, p, "good", "[41]", newHost()); got != "42" {
+			if got := mustCall(t, p, "good", "[41]", newHost()); got != "42" {
 				t.Errorf("after the hostile call, good(41) = %s, want 42", got)
 			}
 			if res.Usage.Memory > 64<<20 || len(res.Logs) > 256+1+maxReported+2 {
@@ -151,7 +151,7 @@ func TestDeadline(t *testing.T) {
 // TestCancel checks that a caller that goes away ends its call.
 func TestCancel(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export async function f() { await kv.put("started", "1"); for (;;) {} }`)
+	p := loadProgram(t, `export async function f() { await kv.put("started", "1"); for (;;) {} }`)
 	ctx, cancel := context.WithCancel(t.Context())
 	h := &cancelHost{testHost: newHost(), cancel: cancel}
 	if _, err := p.Call(ctx, "f", []byte("[]"), h); !errors.Is(err, ErrDeadline) || !errors.Is(err, context.Canceled) {
@@ -170,7 +170,7 @@ func (h *cancelHost) KVPut(context.Context, string, []byte) error { h.cancel(); 
 // the host primitive, although that would give a script no further rights.
 func TestTampering(t *testing.T) {
 	t.Parallel()
-	p := load(t, `
+	p := loadProgram(t, `
 		const wreck = () => {
 			let hits = 0; const own = Reflect.ownKeys, define = Object.defineProperty, all = [], spy = () => { hits++; throw 1 };
 			for (const C of [Array, Promise, Object, String, Function, Uint8Array, Object.getPrototypeOf(Uint8Array), Map, WeakMap, RegExp, Error, ArrayBuffer, DataView, Symbol]) {
@@ -226,7 +226,7 @@ func TestTampering(t *testing.T) {
 		if err != nil || !ok {
 			t.Errorf("%s: %s %v, want %q", fn, res.Value, err, want)
 		}
-		if got := call(t, p, "good", "[]", h); got != `"good"` {
+		if got := mustCall(t, p, "good", "[]", h); got != `"good"` {
 			t.Errorf("after %s: %s; want good", fn, got)
 		}
 	}

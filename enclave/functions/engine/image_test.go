@@ -12,11 +12,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-const imaged = `const table = Array.from({ length: 5000 }, (_, i) => "entry " + i); let calls = 0; console.log("evaluated");
+const imageSource = `const table = Array.from({ length: 5000 }, (_, i) => "entry " + i); let calls = 0; console.log("evaluated");
 	export function look(i) { return [table[i], ++calls] }
 	export async function store() { await kv.put("k", "v"); return kv.get("k") }`
 
-func image(t testing.TB, p *Program) []byte {
+func encodeImage(t testing.TB, p *Program) []byte {
 	t.Helper()
 	raw, err := p.Image()
 	if err != nil {
@@ -29,23 +29,23 @@ func image(t testing.TB, p *Program) []byte {
 func TestImageOutlivesTheEngine(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	p := load(t, imaged)
-	raw := image(t, p)
+	p := loadProgram(t, imageSource)
+	raw := encodeImage(t, p)
 	e, err := New(t.Context(), Config{Mode: Compiler, Limits: p.engine.limits})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { e.Close(context.Background()) })
-	again, err := e.LoadImage(Bundle{Code: []byte(imaged)}, slices.Clone(raw))
+	again, err := e.LoadImage(Bundle{Code: []byte(imageSource)}, slices.Clone(raw))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 3 {
-		if got := call(t, again, "look", "[4999]", newHost()); got != `["entry 4999",1]` {
+		if got := mustCall(t, again, "look", "[4999]", newHost()); got != `["entry 4999",1]` {
 			t.Errorf("look(4999) = %s, want entry 4999 and a call count of 1", got)
 		}
 	}
-	if got := call(t, again, "store", "[]", newHost()); got != `"v"` {
+	if got := mustCall(t, again, "store", "[]", newHost()); got != `"v"` {
 		t.Errorf("store() = %s, want v", got)
 	}
 	if !slices.Equal(again.Exports(), p.Exports()) {
@@ -63,7 +63,7 @@ func TestImageOutlivesTheEngine(t *testing.T) {
 	if again.Limits() != p.Limits() {
 		t.Errorf("limits of the image = %+v, want %+v", again.Limits(), p.Limits())
 	}
-	if !bytes.Equal(image(t, again), raw) {
+	if !bytes.Equal(encodeImage(t, again), raw) {
 		t.Error("the loaded program encodes to a different image")
 	}
 }
@@ -71,12 +71,12 @@ func TestImageOutlivesTheEngine(t *testing.T) {
 // LoadImage refuses an image for another bundle, engine or limits, and a damaged image.
 func TestImageIsBound(t *testing.T) {
 	t.Parallel()
-	e, raw := engineFor(t), image(t, load(t, imaged))
-	good := Bundle{Code: []byte(imaged)}
+	e, raw := engineFor(t), encodeImage(t, loadProgram(t, imageSource))
+	good := Bundle{Code: []byte(imageSource)}
 	other := &Engine{limits: e.limits, base: e.base, identity: e.identity} // as if a later build had another prelude
 	other.identity[0] ^= 1
 	for name, f := range map[string]func() (*Program, error){
-		"another bundle": func() (*Program, error) { return e.LoadImage(Bundle{Code: []byte(imaged + " ")}, raw) },
+		"another bundle": func() (*Program, error) { return e.LoadImage(Bundle{Code: []byte(imageSource + " ")}, raw) },
 		"another engine": func() (*Program, error) { return other.LoadImage(good, raw) },
 		"another memory": func() (*Program, error) {
 			return e.LoadImage(Bundle{Code: good.Code, Limits: Limits{Memory: 8 << 20}}, raw)
@@ -104,7 +104,7 @@ func TestImageIsBound(t *testing.T) {
 	for i := range header { // no byte of the header may be ignored
 		raw[i] ^= 0x11
 		if p, err := e.LoadImage(good, raw); !errors.Is(err, ErrImage) {
-			if err != nil || !bytes.Equal(image(t, p), raw) { // a changed export name or log line is still a valid image
+			if err != nil || !bytes.Equal(encodeImage(t, p), raw) { // a changed export name or log line is still a valid image
 				t.Fatalf("byte %d changed: %v; want ErrImage, or an image that round-trips", i, err)
 			}
 		}
@@ -115,7 +115,7 @@ func TestImageIsBound(t *testing.T) {
 // FuzzImage checks that every accepted image encodes back to the same bytes.
 func FuzzImage(f *testing.F) {
 	e, code := engineFor(f), []byte(echo)
-	raw := image(f, load(f, echo))
+	raw := encodeImage(f, loadProgram(f, echo))
 	header := roundUpToRun(imagePrefix + int(binary.BigEndian.Uint32(raw[len(imageMagic):])))
 	f.Add(raw[:header], 97)
 	f.Add(raw[:header], 0)
@@ -130,7 +130,7 @@ func FuzzImage(f *testing.F) {
 			}
 			return
 		}
-		if !bytes.Equal(image(t, p), b) {
+		if !bytes.Equal(encodeImage(t, p), b) {
 			t.Error("the accepted image encodes to different bytes")
 		}
 	})

@@ -43,16 +43,16 @@ func TestNothingStays(t *testing.T) {
 				Math.random.leak, JSON.parse("1"), "x".slice(0), RegExp.lastMatch, typeof pending, Error.stackTraceLimit]
 		}`)
 	h := newHost()
-	clean := call(t, p, "look", "[]", h)
+	clean := mustCall(t, p, "look", "[]", h)
 	for i := range 5 {
 		secret := fmt.Sprintf("marker-of-call-%d", i)
-		if dirty := call(t, p, "mark", fmt.Sprintf("[%q]", secret), h); dirty == clean {
+		if dirty := mustCall(t, p, "mark", fmt.Sprintf("[%q]", secret), h); dirty == clean {
 			t.Fatal("control: the changes are not visible even in their own call")
 		}
-		if got := call(t, p, "look", "[]", h); got != clean {
+		if got := mustCall(t, p, "look", "[]", h); got != clean {
 			t.Fatalf("after a call: %s\nwant %s", got, clean)
 		}
-		if n := p.engine.pool.count(p); n != 1 {
+		if n := p.engine.pool.countIdle(p); n != 1 {
 			t.Fatalf("%d idle instances: the test did not reuse one", n)
 		}
 	}
@@ -115,15 +115,15 @@ func TestRecycledInstanceOffersTheSameMemory(t *testing.T) {
 	p := loadAlone(t, `export function grow(n) { const b = new Uint8Array(n); b.fill(255); return b.length }
 		export function fits() { let n = 0; const a = []; try { for (;;) { a.push(new ArrayBuffer(1 << 20)); n++ } } catch { a.length = 0; return n } }`)
 	h := newHost()
-	first := call(t, p, "fits", "[]", h)
-	if p.engine.pool.count(p) != 0 {
+	first := mustCall(t, p, "fits", "[]", h)
+	if p.engine.pool.countIdle(p) != 0 {
 		t.Fatal("an instance that grew to the limit was kept")
 	}
-	call(t, p, "grow", "[1500000]", h)
-	if p.engine.pool.count(p) != 1 {
+	mustCall(t, p, "grow", "[1500000]", h)
+	if p.engine.pool.countIdle(p) != 1 {
 		t.Fatal("an instance that grew a little was not kept")
 	}
-	if again := call(t, p, "fits", "[]", h); again != first {
+	if again := mustCall(t, p, "fits", "[]", h); again != first {
 		t.Errorf("%s ArrayBuffers fit into a recycled instance, %s into a new one", again, first)
 	}
 }
@@ -131,10 +131,10 @@ func TestRecycledInstanceOffersTheSameMemory(t *testing.T) {
 // TestRandomnessIsFresh checks that calls from one snapshot do not repeat each other's randomness.
 func TestRandomnessIsFresh(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function f() { return [Math.random(), crypto.randomUUID(), crypto.getRandomValues(new Uint32Array(2)).join()] }`)
+	p := loadProgram(t, `export function f() { return [Math.random(), crypto.randomUUID(), crypto.getRandomValues(new Uint32Array(2)).join()] }`)
 	seen := map[string]bool{}
 	for range 20 {
-		seen[call(t, p, "f", "[]", newHost())] = true
+		seen[mustCall(t, p, "f", "[]", newHost())] = true
 	}
 	if len(seen) != 20 {
 		t.Errorf("%d different outcomes of 20 calls; want 20", len(seen))
@@ -147,7 +147,7 @@ func TestConcurrentCalls(t *testing.T) {
 	const source = `let calls = 0; export async function f(me) {
 		globalThis.me = me; await kv.put("me", me); for (let i = 0; i < 2000; i++) { if (i %% 500 === 0) await null; if (globalThis.me !== me) throw new Error("mixed") }
 		return [%q, ++calls, await kv.get("me"), crypto.getProjectKey("raw")[0], console.log(me)] }`
-	a, b := load(t, fmt.Sprintf(source, "a")), load(t, fmt.Sprintf(source, "b"))
+	a, b := loadProgram(t, fmt.Sprintf(source, "a")), loadProgram(t, fmt.Sprintf(source, "b"))
 	var wg sync.WaitGroup
 	for i := range 24 {
 		wg.Go(func() {
@@ -174,7 +174,7 @@ func TestPoolIsBounded(t *testing.T) {
 	t.Parallel()
 	e := engineFor(t)
 	small := pool{max: 2, budget: NewBudget(1 << 30)}
-	programs := []*Program{load(t, echo), load(t, echo), load(t, echo)}
+	programs := []*Program{loadProgram(t, echo), loadProgram(t, echo), loadProgram(t, echo)}
 	for _, p := range programs {
 		in, err := e.newInstance(t.Context())
 		if err != nil {
@@ -182,23 +182,23 @@ func TestPoolIsBounded(t *testing.T) {
 		}
 		small.put(t.Context(), p, in)
 	}
-	if small.count(programs[0]) != 0 || small.count(programs[1]) != 1 || small.count(programs[2]) != 1 {
+	if small.countIdle(programs[0]) != 0 || small.countIdle(programs[1]) != 1 || small.countIdle(programs[2]) != 1 {
 		t.Error("the oldest instance is not the one given up")
 	}
 	if small.takeInstance(programs[0]) != nil {
 		t.Error("a program got another's instance")
 	}
 	small.closeInstances(t.Context(), programs[1])
-	if small.count(programs[1]) != 0 || small.count(programs[2]) != 1 {
+	if small.countIdle(programs[1]) != 0 || small.countIdle(programs[2]) != 1 {
 		t.Error("closeInstances did not close exactly the given program's instances")
 	}
 	p := programs[0]
-	call(t, p, "echo", "[1]", newHost())
+	mustCall(t, p, "echo", "[1]", newHost())
 	p.Close(t.Context())
-	if e.pool.count(p) != 0 {
+	if e.pool.countIdle(p) != 0 {
 		t.Error("Close left an instance")
 	}
-	if got := call(t, p, "echo", "[2]", newHost()); got != "2" {
+	if got := mustCall(t, p, "echo", "[2]", newHost()); got != "2" {
 		t.Errorf("after Close, echo(2) = %s, want 2", got)
 	}
 }

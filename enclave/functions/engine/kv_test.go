@@ -30,7 +30,7 @@ func TestKVUpdates(t *testing.T) {
 				await no(() => kv.increment("x", Infinity)), await no(() => kv.update("x", async () => { await kv.put("x", "1"); return 2 })), await no(() => kv.update("", (v) => v))]`,
 			`["TypeError","TypeError","SyntaxError","RangeError","TypeError","TypeError","RangeError","InvalidStateError","TypeError"]`},
 	} {
-		if got := eval(t, tt.body, h); got != tt.want {
+		if got := evalBody(t, tt.body, h); got != tt.want {
 			t.Errorf("%s\ngot  %s\nwant %s", tt.body, got, tt.want)
 		}
 	}
@@ -40,7 +40,7 @@ func TestKVUpdates(t *testing.T) {
 func TestKVExpiry(t *testing.T) {
 	t.Parallel()
 	h := newHost()
-	got := eval(t, `const at = Date.now(), no = [];
+	got := evalBody(t, `const at = Date.now(), no = [];
 		await kv.put("ttl", "v", {ttl: 60}); const next = Date.now();
 		await kv.put("old", "v", {expirationTtl: 60}); await kv.put("date", "v", {expires: new Date(2e12)}); await kv.put("ms", "v", {expires: 2e12 + 0.5});
 		await kv.put("unix", "v", {expiration: 2e9}); await kv.update("u", () => 1, {ttl: 1}); await kv.increment("i", 1, {ttl: 1}); await kv.put("never", "v", {});
@@ -57,7 +57,7 @@ func TestKVExpiry(t *testing.T) {
 	if _, bad := h.kv["bad"]; bad || len(h.ends) != 7 {
 		t.Errorf("the expiry times are %v, want 7, and no stored key from a refused put", h.ends)
 	}
-	_, err := load(t, `export const f = () => kv.put("a", "v", {ttl: 1})`).Call(t.Context(), "f", []byte("[]"), firstPage{h})
+	_, err := loadProgram(t, `export const f = () => kv.put("a", "v", {ttl: 1})`).Call(t.Context(), "f", []byte("[]"), hostWithoutPaging{h})
 	if !errors.Is(err, errNoExpiry) || !errors.Is(err, ErrHost) {
 		t.Errorf("a host without expiry: %v; want errNoExpiry and ErrHost", err)
 	}
@@ -74,7 +74,7 @@ func TestKVRefusesUnsupportedOptionsAndKeys(t *testing.T) {
 		`kv.list("a", { values: "json" })`: "no option values", `kv.list({ prefix: "a", reverse: true })`: "no option reverse",
 		`kv.put("a\ud800", "b")`: "Unicode", `kv.get("\udc00")`: "Unicode", `kv.list("a\ud800")`: "Unicode", `kv.list({ cursor: "\ud800" })`: "Unicode", `kv.increment("\ud800")`: "Unicode",
 	} {
-		if _, err := load(t, "export const f = () => "+body).Call(t.Context(), "f", []byte("[]"), h); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := loadProgram(t, "export const f = () => "+body).Call(t.Context(), "f", []byte("[]"), h); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", body, err, want)
 		}
 	}
@@ -82,7 +82,7 @@ func TestKVRefusesUnsupportedOptionsAndKeys(t *testing.T) {
 		t.Errorf("refused calls stored %q, want nothing", h.kv)
 	}
 	const fine = `await kv.put("a", "{}", { metadata: undefined, expiration: null, expirationTtl: null }); return [await kv.get("a", { type: "json", cacheTtl: 60 }), await kv.list({ prefix: "a", cursor: null })]`
-	if got := eval(t, fine, h); got != `[{},{"keys":[{"name":"a"}],"list_complete":true}]` || len(h.ends) != 0 {
+	if got := evalBody(t, fine, h); got != `[{},{"keys":[{"name":"a"}],"list_complete":true}]` || len(h.ends) != 0 {
 		t.Errorf("with harmless options: result %s, expiry times %v; want the key a without expiry", got, h.ends)
 	}
 }
@@ -111,7 +111,7 @@ func TestKVPages(t *testing.T) {
 		{`let n = 0; for (let round = 0; round < 4000; round++) for await (const { value } of kv.list({ prefix: "k/", values: "json" })) n += value.is.length; return n`, `36000`},
 		{`for (let i = 0; i < 2500; i++) await kv.put("n" + i, ""); let n = 0; for await (const e of kv.list({prefix: "n"})) n++; return n`, `2500`},
 	} {
-		if got := eval(t, tt.body, h); got != tt.want {
+		if got := evalBody(t, tt.body, h); got != tt.want {
 			t.Errorf("%s\ngot  %s\nwant %s", tt.body, got, tt.want)
 		}
 	}

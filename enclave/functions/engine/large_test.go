@@ -26,8 +26,8 @@ const largeCode = `export const small = () => 1;
 	export async function large() { const a = new Uint8Array(8 << 20); await kv.put("k", "v"); return a.length }
 	export async function late() { await kv.put("k", "v"); return new Uint8Array(8 << 20).length }`
 
-// crowded loads largeCode into a new engine whose budget fits the given number of small calls.
-func crowded(t *testing.T, calls int64) *Program {
+// loadWithSmallBudget loads largeCode into a new engine whose budget fits the given number of small calls.
+func loadWithSmallBudget(t *testing.T, calls int64) *Program {
 	t.Helper()
 	c := Config{Mode: Compiler, Concurrency: 8, Large: 2, Limits: Limits{Deadline: time.Minute}, Code: KeptCode(), Budget: NewBudget(64 << 20)}
 	e, err := New(t.Context(), c)
@@ -57,7 +57,7 @@ func crowded(t *testing.T, calls int64) *Program {
 func TestLargeCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := crowded(t, 4)
+		p := loadWithSmallBudget(t, 4)
 		host := heldHost{newHost(), make(chan struct{}, 2), make(chan struct{})}
 		var all sync.WaitGroup
 		for range 2 {
@@ -84,7 +84,7 @@ func TestCallsTakeTheBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const small = 3
-		p := crowded(t, small)
+		p := loadWithSmallBudget(t, small)
 		host := heldHost{newHost(), make(chan struct{}, 8), make(chan struct{})}
 		var all sync.WaitGroup
 		for range 8 {
@@ -132,7 +132,7 @@ func (h *storeHost) KVPut(ctx context.Context, key string, value []byte) error {
 func TestLargeCallInTransaction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := crowded(t, 1)
+		p := loadWithSmallBudget(t, 1)
 		turn := make(chan struct{}, 1)
 		turn <- struct{}{}
 		var all sync.WaitGroup

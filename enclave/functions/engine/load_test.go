@@ -21,15 +21,15 @@ func TestRandomWhileLoading(t *testing.T) {
 		`const kept = (await crypto.subtle.exportKey("jwk", await crypto.subtle.generateKey({ name: "AES-GCM", length: 128 }, true, ["encrypt"]))).k`,
 		`const kept = (await crypto.subtle.exportKey("jwk", (await crypto.subtle.generateKey("Ed25519", true, ["sign"])).publicKey)).x`,
 	} {
-		p := load(t, code+calls)
-		image, err := engineFor(t).LoadImage(Bundle{Code: []byte(code + calls)}, image(t, p))
+		p := loadProgram(t, code+calls)
+		image, err := engineFor(t).LoadImage(Bundle{Code: []byte(code + calls)}, encodeImage(t, p))
 		if err != nil {
 			t.Fatal(err)
 		}
 		var kept, drawn []string
-		for _, p := range []*Program{p, p, image, load(t, code+calls)} {
+		for _, p := range []*Program{p, p, image, loadProgram(t, code+calls)} {
 			var got [4]json.RawMessage
-			if err := json.Unmarshal([]byte(call(t, p, "f", "[]", newHost())), &got); err != nil {
+			if err := json.Unmarshal([]byte(mustCall(t, p, "f", "[]", newHost())), &got); err != nil {
 				t.Fatal(err)
 			}
 			if string(got[3]) != "1" {
@@ -52,10 +52,10 @@ func TestRandomWhileLoading(t *testing.T) {
 func TestTimersWhileLoading(t *testing.T) {
 	t.Parallel()
 	for _, random := range []string{"", "Math.random();"} {
-		p := load(t, random+`let n = 0; setInterval(() => n++, 60000); await new Promise((r) => setTimeout(r, 5));
+		p := loadProgram(t, random+`let n = 0; setInterval(() => n++, 60000); await new Promise((r) => setTimeout(r, 5));
 			export const now = () => n; export const later = async () => { await new Promise((r) => setTimeout(r, 150000)); return n }`)
 		for _, tc := range [][2]string{{"now", "0"}, {"later", "2"}, {"now", "0"}} {
-			if got := call(t, p, tc[0], "[]", newHost()); got != tc[1] {
+			if got := mustCall(t, p, tc[0], "[]", newHost()); got != tc[1] {
 				t.Errorf("%s%s: %s; want %s ticks", random, tc[0], got, tc[1])
 			}
 		}
@@ -66,7 +66,7 @@ func TestTimersWhileLoading(t *testing.T) {
 // and its log lines appear only once.
 func TestEvaluatedForEachCall(t *testing.T) {
 	t.Parallel()
-	p := load(t, `crypto.randomUUID(); console.log("loading"); const at = Date.now() > 0, no = await kv.get("a").catch((e) => e.message);
+	p := loadProgram(t, `crypto.randomUUID(); console.log("loading"); const at = Date.now() > 0, no = await kv.get("a").catch((e) => e.message);
 		export async function f() { console.log("called"); return [at, no, await kv.get("a"), Date.now() > 0] }`)
 	for range 2 {
 		res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
@@ -79,8 +79,8 @@ func TestEvaluatedForEachCall(t *testing.T) {
 	}
 }
 
-// known reports whether err is one of the package's own errors.
-func known(err error) bool {
+// isEngineError reports whether err is one of the package's own errors.
+func isEngineError(err error) bool {
 	for _, e := range []error{ErrDeadline, ErrMemory, ErrStack, ErrNoExports, ErrNoFunction, ErrArguments, ErrTooLarge, ErrUnsettled, ErrTrap} {
 		if errors.Is(err, e) {
 			return true
@@ -97,7 +97,7 @@ func FuzzLoad(f *testing.F) {
 		f.Add([]byte(s), []byte(`[1]`))
 	}
 	e := engineFor(f)
-	good := load(f, echo)
+	good := loadProgram(f, echo)
 	f.Fuzz(func(t *testing.T, code, args []byte) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
@@ -105,7 +105,7 @@ func FuzzLoad(f *testing.F) {
 		if (p == nil) == (err == nil) {
 			t.Fatalf("Load = %v, %v; want either a program or an error", p, err)
 		}
-		if err != nil && !known(err) {
+		if err != nil && !isEngineError(err) {
 			t.Fatalf("Load: %v, want one of the engine's errors", err)
 		}
 		if p != nil {
@@ -114,7 +114,7 @@ func FuzzLoad(f *testing.F) {
 				if (res.Value == nil) == (err == nil) {
 					t.Errorf("%s returned %q, %v; want either a value or an error", fn, res.Value, err)
 				}
-				if err != nil && !known(err) {
+				if err != nil && !isEngineError(err) {
 					t.Errorf("%s: %v, want one of the engine's errors", fn, err)
 				}
 				if err == nil && !json.Valid(res.Value) {
@@ -123,7 +123,7 @@ func FuzzLoad(f *testing.F) {
 			}
 			p.Close(t.Context())
 		}
-		if got := call(t, good, "echo", `["ok"]`, newHost()); got != `"ok"` {
+		if got := mustCall(t, good, "echo", `["ok"]`, newHost()); got != `"ok"` {
 			t.Errorf("after the fuzzed bundle, echo returned %s, want ok", got)
 		}
 	})
@@ -152,19 +152,19 @@ func TestLenientBundles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		kept, err := engineFor(t).LoadImage(b, image(t, p))
+		kept, err := engineFor(t).LoadImage(b, encodeImage(t, p))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, p := range []*Program{p, kept} {
-			if got := call(t, p, "f", "[]", newHost()); got != want {
+			if got := mustCall(t, p, "f", "[]", newHost()); got != want {
 				t.Errorf("%s: %s, want %s", body, got, want)
 			}
 		}
 		if _, err := engineFor(t).Load(t.Context(), Bundle{Code: code}); err == nil {
 			t.Error("a strict bundle accepted an unsupported locale")
 		}
-		if _, err := engineFor(t).LoadImage(Bundle{Code: code}, image(t, p)); err == nil {
+		if _, err := engineFor(t).LoadImage(Bundle{Code: code}, encodeImage(t, p)); err == nil {
 			t.Error("the image of a lenient bundle was accepted for a strict one")
 		}
 	}

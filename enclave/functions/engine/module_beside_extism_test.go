@@ -88,7 +88,7 @@ func kitDirectory(t *testing.T, name string) string {
 
 func buildC(t *testing.T, file string, flags ...string) []byte {
 	out := filepath.Join(t.TempDir(), "plugin.wasm")
-	return built(t, exec.Command("clang-19", append(flags, "--target=wasm32-wasi", "-O1", "-Wl,--stack-first,--strip-all", "-o", out, "testdata/wasm/extism/"+file)...), out)
+	return runBuild(t, exec.Command("clang-19", append(flags, "--target=wasm32-wasi", "-O1", "-Wl,--stack-first,--strip-all", "-o", out, "testdata/wasm/extism/"+file)...), out)
 }
 
 func buildRustKit(t *testing.T) []byte {
@@ -100,7 +100,7 @@ func buildRustKit(t *testing.T) []byte {
 	cargo := exec.Command("cargo", "build", "--target=wasm32-unknown-unknown", "--release")
 	cargo.Dir = crate
 	target := cmp.Or(os.Getenv("CARGO_TARGET_DIR"), filepath.Join(crate, "target"))
-	return built(t, cargo, filepath.Join(target, "wasm32-unknown-unknown", "release", "kit.wasm"))
+	return runBuild(t, cargo, filepath.Join(target, "wasm32-unknown-unknown", "release", "kit.wasm"))
 }
 
 func TestModulesBesideExtism(t *testing.T) {

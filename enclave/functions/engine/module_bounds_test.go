@@ -25,9 +25,9 @@ func TestHostFunctionsDoNotShowGrownMemory(t *testing.T) {
 	m := exportsF("\x41\x00\x41\x80\x80\x04\x10\x00"+errFault+"\x47"+"\x41\x01\x40\x00\x1a", // clock_res_get(0, 65536) != errFault; grow
 		w.Function{Module: wasi.Module, Name: "clock_res_get", Params: w.I32 + w.I32, Results: w.I32})
 	m.Functions[0].Results = w.I32
-	p := load(t, string(m.Bytes()))
+	p := loadProgram(t, string(m.Bytes()))
 	for range 3 {
-		call(t, p, "f", "[]", newHost())
+		mustCall(t, p, "f", "[]", newHost())
 	}
 }
 
@@ -36,7 +36,7 @@ func TestLocalsOfShortFunctionsAreCharged(t *testing.T) {
 	t.Parallel()
 	const calls, locals = 1000, 9000
 	m := w.Module{Functions: []w.Function{{Name: "f", Code: strings.Repeat("\x10\x01", calls)}, {Locals: locals}}}
-	res, err := load(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), newHost())
+	res, err := loadProgram(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), newHost())
 	if err != nil || res.Usage.Fuel <= fuelSlice {
 		t.Errorf("%d calls cost %d: %v; want more than one slice of fuel", calls, res.Usage.Fuel, err)
 	}
@@ -57,7 +57,7 @@ func TestOutputIsReadAtTheEnd(t *testing.T) {
 		m := exportsF(code, extismImport("alloc", w.I64, w.I64), extismImport("output_set", w.I64+w.I64, ""),
 			extismImport("free", w.I64, ""), extismImport("store_u8", w.I64+w.I32, ""))
 		m.Globals = []string{w.I64 + "\x01\x42\x00\x0b"}
-		if got := call(t, load(t, string(m.Bytes())), "f", "[]", newHost()); got != "7" {
+		if got := mustCall(t, loadProgram(t, string(m.Bytes())), "f", "[]", newHost()); got != "7" {
 			t.Errorf("%s: the output is %s, want 7", name, got)
 		}
 	}
@@ -115,8 +115,8 @@ func TestModulesWaitForTheCompiler(t *testing.T) {
 	}
 }
 
-// repeated builds a module whose functions each repeat a piece of code. Function 0 takes and returns 16 values.
-func repeated(functions int, before, piece string, times int, after string) w.Module {
+// buildRepetitiveModule builds a module whose functions each repeat a piece of code. Function 0 takes and returns 16 values.
+func buildRepetitiveModule(functions int, before, piece string, times int, after string) w.Module {
 	wide := strings.Repeat(w.I32, 16)
 	m := exportsF("")
 	m.Functions = append([]w.Function{{Params: wide, Results: wide, Code: "\x00"}, {Name: "f"}},
@@ -129,14 +129,14 @@ func bulkyShapes(functions int) map[string]w.Module {
 	fill, drop := strings.Repeat("\x20\x00", 16), strings.Repeat("\x1a", 16)
 	return map[string]w.Module{
 		"locals":         {Functions: append(slices.Repeat([]w.Function{{Locals: 9000}}, functions), w.Function{Name: "f"})},
-		"wide calls":     repeated(functions, fill, "\x10\x00", 1000, drop),
-		"calls":          repeated(functions, "", "\x10\x01", 1000, ""),
-		"indirect calls": repeated(functions, "", "\x20\x00\x11\x01\x00", 1000, ""),
-		"conversions":    repeated(functions, "\x20\x00\xad", "\xba\xb1", 1000, "\xa7\x24\x00"),
-		"divisions":      repeated(functions, "\x20\x00", "\x20\x00\x6d", 1000, "\x24\x00"),
-		"loads":          repeated(functions, "\x20\x00", "\x28\x02\x00", 1000, "\x24\x00"),
-		"bits":           repeated(functions, "\x20\x00", "\x67", 2000, "\x24\x00"),
-		"tables":         repeated(functions, "", fill[:6]+"\xfc\x0e\x00\x00", 200, ""),
+		"wide calls":     buildRepetitiveModule(functions, fill, "\x10\x00", 1000, drop),
+		"calls":          buildRepetitiveModule(functions, "", "\x10\x01", 1000, ""),
+		"indirect calls": buildRepetitiveModule(functions, "", "\x20\x00\x11\x01\x00", 1000, ""),
+		"conversions":    buildRepetitiveModule(functions, "\x20\x00\xad", "\xba\xb1", 1000, "\xa7\x24\x00"),
+		"divisions":      buildRepetitiveModule(functions, "\x20\x00", "\x20\x00\x6d", 1000, "\x24\x00"),
+		"loads":          buildRepetitiveModule(functions, "\x20\x00", "\x28\x02\x00", 1000, "\x24\x00"),
+		"bits":           buildRepetitiveModule(functions, "\x20\x00", "\x67", 2000, "\x24\x00"),
+		"tables":         buildRepetitiveModule(functions, "", fill[:6]+"\xfc\x0e\x00\x00", 200, ""),
 		"wide returns":   {Functions: append(slices.Repeat([]w.Function{{Params: w.I32, Results: strings.Repeat(w.I32, 16), Code: fill + strings.Repeat("\x20\x00\x0d\x00", 300)}}, functions), w.Function{Name: "f"})},
 		"segments":       {Functions: []w.Function{{Name: "f"}}, Data: slices.Repeat([]string{"\x01\x00"}, 2000*functions)},
 	}
@@ -160,13 +160,13 @@ func TestIdleModulesKeepNoStacks(t *testing.T) {
 		m.Functions = append(m.Functions, descend(name, shallowDepth-10))
 	}
 	m.Functions = append(m.Functions, descend("deep", shallowDepth+10))
-	p := load(t, string(m.Bytes()))
-	before := int64(heap())
-	call(t, p, "deep", "[]", newHost())
+	p := loadProgram(t, string(m.Bytes()))
+	before := int64(measureLiveHeap())
+	mustCall(t, p, "deep", "[]", newHost())
 	for _, name := range names {
-		call(t, p, name, "[]", newHost())
+		mustCall(t, p, name, "[]", newHost())
 	}
-	kept, in := int64(heap())-before, p.engine.pool.takeInstance(p)
+	kept, in := int64(measureLiveHeap())-before, p.engine.pool.takeInstance(p)
 	if in == nil {
 		t.Fatal("no instance is idle")
 	}
@@ -183,11 +183,11 @@ func TestSizeOfModulesIsNotTooLow(t *testing.T) {
 		m, dir := must(meter.RewriteForeign(shape.Bytes())), t.TempDir()
 		cache := must(wazero.NewCompilationCacheWithDir(dir))
 		check := func(rc wazero.RuntimeConfig, estimate int) {
-			before := int(heap())
+			before := int(measureLiveHeap())
 			r := wazero.NewRuntimeWithConfig(t.Context(), rc.WithDebugInfoEnabled(false))
 			defer r.Close(t.Context())
 			compiled := must(r.CompileModule(t.Context(), m.Wasm))
-			size := int(heap()) - before
+			size := int(measureLiveHeap()) - before
 			runtime.KeepAlive(compiled)
 			for _, file := range must(filepath.Glob(filepath.Join(dir, "*", "*"))) {
 				size += int(must(os.Stat(file)).Size())
@@ -207,8 +207,8 @@ func TestSizeOfModulesIsNotTooLow(t *testing.T) {
 func TestBulkyModulesAreRefused(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := repeated(100, "\x20\x00\xad", "\xba\xb1", 25_000, "\xa7\x24\x00")
-	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: gzipped(m.Bytes())}); !errors.Is(err, ErrTooLarge) {
+	m := buildRepetitiveModule(100, "\x20\x00\xad", "\xba\xb1", 25_000, "\xa7\x24\x00")
+	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: gzipBytes(m.Bytes())}); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("load a bulky module: %v, want ErrTooLarge", err)
 	}
 }
@@ -240,7 +240,7 @@ func TestModulesHaveNoFineGrainedClock(t *testing.T) {
 			w.Function{Module: wasi.Module, Name: "clock_time_get", Params: w.I32 + w.I64 + w.I32, Results: w.I32},
 			w.Function{Module: "extism:host/user", Name: "fetch_cancel", Params: w.I64, Results: w.I64})
 		m.Functions[0].Results = w.I32
-		if res, err := load(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), nanosecondHost{newHost(), new(int64)}); err != nil {
+		if res, err := loadProgram(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), nanosecondHost{newHost(), new(int64)}); err != nil {
 			t.Errorf("the module has measured nanoseconds, with %d counted host calls: %v", res.Usage.HostCalls, err)
 		}
 	}

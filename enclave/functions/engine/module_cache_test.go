@@ -20,7 +20,7 @@ func isCached(e *Engine, code []byte) bool {
 func TestCompiledModulesAreShared(t *testing.T) {
 	t.Parallel()
 	code := string(exportsF("\x01\x01").Bytes())
-	a, b := load(t, code), load(t, code)
+	a, b := loadProgram(t, code), loadProgram(t, code)
 	if a.code.(*moduleProgram).module != b.code.(*moduleProgram).module {
 		t.Error("the module was compiled twice")
 	}
@@ -101,7 +101,7 @@ func TestModuleStaysWhileAProgramIsOpen(t *testing.T) {
 	}
 	second.Close(ctx)
 	e.Trim(ctx)
-	call(t, second, "f", "[]", newHost())
+	mustCall(t, second, "f", "[]", newHost())
 }
 
 func TestUnusedModulesAreCollected(t *testing.T) {
@@ -109,7 +109,7 @@ func TestUnusedModulesAreCollected(t *testing.T) {
 	var modules []weak.Pointer[module]
 	for i := range 4 {
 		p := must(e.Load(t.Context(), Bundle{Code: exportsF(strings.Repeat("\x01", i)).Bytes()}))
-		call(t, p, "f", "[]", newHost())
+		mustCall(t, p, "f", "[]", newHost())
 		modules = append(modules, weak.Make(p.code.(*moduleProgram).module))
 		if i > 0 { // a program need not be closed
 			p.Close(t.Context())

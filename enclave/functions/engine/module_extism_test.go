@@ -26,7 +26,7 @@ func TestHostFreesTheBlocksThatExtismFrees(t *testing.T) {
 		run := func(code string) error {
 			m := exportsF(times5000(code), extismImport("alloc", w.I64, w.I64), extismImport("free", w.I64, ""), tc.f)
 			m.Globals = append(m.Globals, w.I64+"\x01\x42\x00\x0b")
-			_, err := load(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), newHost())
+			_, err := loadProgram(t, string(m.Bytes())).Call(t.Context(), "f", []byte("[]"), newHost())
 			return err
 		}
 		// The kit for Go frees some of these itself, so a second free must stay harmless.
@@ -68,7 +68,7 @@ func TestExtismImportsThatNoPDKUses(t *testing.T) {
 		{use["error_get"] + trapUnlessZero + use["input_offset"] + use["error_set"] + use["error_get"] + one + use["output_set"] + zero + use["error_set"], `"a"`},
 		{echo + use["input_offset"] + use["error_set"] + use["reset"] + use["memory_bytes"] + trapUnlessZero, "null"},
 	} {
-		if got := call(t, load(t, string(exportsF(tc.code, imports...).Bytes())), "f", `["abcd"]`, newHost()); got != tc.want {
+		if got := mustCall(t, loadProgram(t, string(exportsF(tc.code, imports...).Bytes())), "f", `["abcd"]`, newHost()); got != tc.want {
 			t.Errorf("%s, want %s", got, tc.want)
 		}
 	}
@@ -76,24 +76,24 @@ func TestExtismImportsThatNoPDKUses(t *testing.T) {
 
 func TestNamesOfExports(t *testing.T) {
 	t.Parallel()
-	library := load(t, string(w.Module{Functions: []w.Function{{Name: "_initialize"}, {Name: "_start"}, {Name: "count-vowels"}, {Name: "a b"},
+	library := loadProgram(t, string(w.Module{Functions: []w.Function{{Name: "_initialize"}, {Name: "_start"}, {Name: "count-vowels"}, {Name: "a b"},
 		{Name: "x-y", Code: "\x00"}, {Name: "x_y"}}}.Bytes()))
 	if !slices.Equal(library.Exports(), []string{"count_vowels", "x_y"}) || len(library.logs) != 1 || !strings.Contains(library.logs[0].Text, `"a b" cannot be called`) {
 		t.Errorf("a library has %v, and logs %v; want count_vowels and x_y, and one warning about the invalid name", library.Exports(), library.logs)
 	}
-	call(t, library, "count_vowels", "[]", newHost())
-	call(t, library, "x_y", "[]", newHost()) // x-y would trap
+	mustCall(t, library, "count_vowels", "[]", newHost())
+	mustCall(t, library, "x_y", "[]", newHost()) // x-y would trap
 }
 
 func TestCommands(t *testing.T) {
 	t.Parallel()
 	const exit, unreachable = "\x41\x00\x10\x00", "\x00"
-	p := load(t, string(w.Module{
+	p := loadProgram(t, string(w.Module{
 		Imports:   []w.Function{{Module: "wasi_snapshot_preview1", Name: "proc_exit", Params: w.I32}},
 		Functions: []w.Function{{Name: "_start", Code: exit + unreachable}, {Name: "f", Code: unreachable}},
 	}.Bytes()))
 	for range 2 {
-		call(t, p, "_start", "[]", newHost())
+		mustCall(t, p, "_start", "[]", newHost())
 	}
 	if _, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err == nil || !strings.Contains(err.Error(), "-buildmode=c-shared") {
 		t.Errorf("an export of a command: %v; want the advice to build with -buildmode=c-shared", err)

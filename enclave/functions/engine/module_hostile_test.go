@@ -55,11 +55,11 @@ func hostileModules() map[string]hostileModule {
 		"kv while it starts":  {early.Bytes(), "host calls are off"},
 		"compiles for long":   {slow.Bytes(), "to compile"},
 		"exports nothing":     {w.Module{}.Bytes(), "exports no function"},
-		"unpacks without end": {gzipped(make([]byte, 17<<20)), "at most 16 MiB"},
+		"unpacks without end": {gzipBytes(make([]byte, 17<<20)), "at most 16 MiB"},
 	}
 }
 
-func (m hostileModule) run(ctx context.Context, e *Engine) error {
+func (m hostileModule) loadAndCall(ctx context.Context, e *Engine) error {
 	limits := Limits{Memory: 8 << 20}
 	if m.want == "time limit" {
 		limits.Deadline, limits.LoadDeadline = 30*time.Millisecond, 30*time.Millisecond
@@ -80,10 +80,10 @@ func testHostileModules(t *testing.T, e *Engine) {
 	}
 	defer neighbour.Close(t.Context())
 	for name, m := range hostileModules() {
-		if err := m.run(t.Context(), e); err == nil || !strings.Contains(err.Error(), m.want) {
+		if err := m.loadAndCall(t.Context(), e); err == nil || !strings.Contains(err.Error(), m.want) {
 			t.Errorf("%s: %v, want %q", name, err, m.want)
 		}
-		call(t, neighbour, "f", "[]", newHost())
+		mustCall(t, neighbour, "f", "[]", newHost())
 	}
 }
 
@@ -105,7 +105,7 @@ func TestModulesInTheInterpreter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := call(t, p, "state", "[]", newHost()); got != `[1,"","set"]` {
+	if got := mustCall(t, p, "state", "[]", newHost()); got != `[1,"","set"]` {
 		t.Errorf("state() = %s, want the state of a first call", got)
 	}
 }
@@ -126,13 +126,13 @@ func TestModulesAreReset(t *testing.T) {
 	} {
 		m := exportsF(tc.code)
 		m.Functions[0].Results, m.Globals, m.Data = w.I32, append(m.Globals, "\x7e\x01\x42\x00\x0b"), []string{"\x01\x01\x07"}
-		p := load(t, string(m.Bytes()))
+		p := loadProgram(t, string(m.Bytes()))
 		for i := range 3 {
 			if _, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err != nil {
 				t.Errorf("%s, call %d: %v", name, i, err)
 			}
 		}
-		if idle := p.engine.pool.count(p); idle > tc.idle {
+		if idle := p.engine.pool.countIdle(p); idle > tc.idle {
 			t.Errorf("%s: %d idle instances; want at most %d", name, idle, tc.idle)
 		}
 	}
@@ -141,7 +141,7 @@ func TestModulesAreReset(t *testing.T) {
 // BenchmarkBesideHostileModules reports the 99th percentile of a neighbour that calls once a millisecond.
 func BenchmarkBesideHostileModules(b *testing.B) {
 	e, modules := engineFor(b), hostileModules()
-	neighbour := load(b, `export const f = () => 1`)
+	neighbour := loadProgram(b, `export const f = () => 1`)
 	turns := 0
 	for _, name := range []string{"alone", "hostile", "compiling"} {
 		b.Run(name, func(b *testing.B) {
@@ -151,18 +151,18 @@ func BenchmarkBesideHostileModules(b *testing.B) {
 				defer close(done)
 				for name == "hostile" && ctx.Err() == nil {
 					for _, m := range modules {
-						_ = m.run(ctx, e)
+						_ = m.loadAndCall(ctx, e)
 					}
 				}
 				for ; name == "compiling" && ctx.Err() == nil; turns++ { // each module is another one
-					_ = hostileModule{code: exportsF(strings.Repeat("\x23\x00\x04\x40\x0b", 4000+turns)).Bytes()}.run(ctx, e)
+					_ = hostileModule{code: exportsF(strings.Repeat("\x23\x00\x04\x40\x0b", 4000+turns)).Bytes()}.loadAndCall(ctx, e)
 				}
 			}()
 			var took []time.Duration
 			for h := newHost(); b.Loop(); {
 				due := time.Now().Add(time.Millisecond)
 				time.Sleep(time.Until(due))
-				call(b, neighbour, "f", "[]", h)
+				mustCall(b, neighbour, "f", "[]", h)
 				took = append(took, time.Since(due))
 			}
 			stop()

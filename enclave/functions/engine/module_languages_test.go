@@ -30,14 +30,14 @@ var vowelsIn = map[string]func(t testing.TB) []byte{
 			t.Skip("Rust has no target wasm32-unknown-unknown")
 		}
 		out := filepath.Join(t.TempDir(), "plugin.wasm")
-		return built(t, exec.Command("rustc", "--edition=2021", "--target=wasm32-unknown-unknown", "--crate-type=cdylib", "-Copt-level=3", "-Clto", "-Cstrip=symbols", "-o", out, "testdata/wasm/vowels.rs"), out)
+		return runBuild(t, exec.Command("rustc", "--edition=2021", "--target=wasm32-unknown-unknown", "--crate-type=cdylib", "-Copt-level=3", "-Clto", "-Cstrip=symbols", "-o", out, "testdata/wasm/vowels.rs"), out)
 	},
 	"C": func(t testing.TB) []byte {
 		if _, err := exec.LookPath("wasm-ld-19"); err != nil {
 			t.Skip("clang 19 for WebAssembly is not installed")
 		}
 		out := filepath.Join(t.TempDir(), "plugin.wasm")
-		return built(t, exec.Command("clang-19", "--target=wasm32-wasi", "-O2", "-mexec-model=reactor", "-Wl,--stack-first,--strip-all", "-o", out, "testdata/wasm/vowels.c"), out)
+		return runBuild(t, exec.Command("clang-19", "--target=wasm32-wasi", "-O2", "-mexec-model=reactor", "-Wl,--stack-first,--strip-all", "-o", out, "testdata/wasm/vowels.c"), out)
 	},
 }
 
@@ -45,7 +45,7 @@ func loadIn(t testing.TB, language, code string) *Program {
 	if language == "Python" {
 		return loadPythonCode(t, code)
 	}
-	return load(t, code)
+	return loadProgram(t, code)
 }
 
 func TestLanguages(t *testing.T) {
@@ -54,10 +54,10 @@ func TestLanguages(t *testing.T) {
 		t.Run(language, func(t *testing.T) {
 			code := build(t)
 			p := loadIn(t, language, string(code))
-			if got := call(t, p, "vowels", `["`+vowelsInput+`"]`, newHost()); got != vowelsOutput {
+			if got := mustCall(t, p, "vowels", `["`+vowelsInput+`"]`, newHost()); got != vowelsOutput {
 				t.Errorf("vowels returned %s, want %s", got, vowelsOutput)
 			}
-			if language == "Rust" && call(t, p, "compute", "[]", newHost()) != "97" {
+			if language == "Rust" && mustCall(t, p, "compute", "[]", newHost()) != "97" {
 				t.Error("compute did not return 97")
 			}
 		})
@@ -81,7 +81,7 @@ func BenchmarkLanguages(b *testing.B) {
 				p.Close(b.Context())
 				for _, sum := range []*time.Duration{&cold, &warm} {
 					start := time.Now()
-					call(b, p, "vowels", `["`+vowelsInput+`"]`, h)
+					mustCall(b, p, "vowels", `["`+vowelsInput+`"]`, h)
 					*sum += time.Since(start)
 				}
 			}

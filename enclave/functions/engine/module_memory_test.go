@@ -61,7 +61,7 @@ func heapOfCalls(t *testing.T, e *Engine, b Bundle, n int) int64 {
 		t.Fatal(err)
 	}
 	defer p.Close(t.Context())
-	before, most := int64(heap()), int64(0)
+	before, most := int64(measureLiveHeap()), int64(0)
 	var mu sync.Mutex
 	var calls sync.WaitGroup
 	for range n {
@@ -140,7 +140,7 @@ func TestCopiesOfLocalsAreCounted(t *testing.T) {
 	if code < 8*locals*blocks || last < code || int64(p.Size()) < last || most < 2*code {
 		t.Errorf("%d bytes of machine code count as %d, and as %d while they compile", code, last, most)
 	}
-	call(t, p, "few", "[]", newHost())
+	mustCall(t, p, "few", "[]", newHost())
 	if _, err := p.Call(t.Context(), "many", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
 		t.Errorf("few frames that take many megabytes: %v; want ErrStack", err)
 	}
@@ -153,7 +153,7 @@ func TestCallsDoNotSeeHowFarEarlierOnesGrew(t *testing.T) {
 		{Name: "grow", Code: pages + "\x40\x00\x1a"},
 		{Name: "peek", Code: pages + "\x41\x10\x74\x2d\x00\x00\x1a"},
 	}}
-	p := load(t, string(m.Bytes()))
+	p := loadProgram(t, string(m.Bytes()))
 	reachable := func() (n int) {
 		for ; n < 100; n++ {
 			if _, err := p.Call(t.Context(), "peek", []byte(`["`+strings.Repeat("x", n)+`"]`), newHost()); err != nil {
@@ -166,7 +166,7 @@ func TestCallsDoNotSeeHowFarEarlierOnesGrew(t *testing.T) {
 	if before == 0 || reachable() != before {
 		t.Fatalf("the control: %d pages; want a stable number above 0", before)
 	}
-	call(t, p, "grow", `["secret7"]`, newHost())
+	mustCall(t, p, "grow", `["secret7"]`, newHost())
 	if after := reachable(); after != before {
 		t.Errorf("later calls found out that an earlier one had %d bytes of input", after-before)
 	}
@@ -199,8 +199,8 @@ func TestSuspendedCallIsChargedForFreedBlocks(t *testing.T) {
 		"many small blocks":       repeat("\x42\x01"+alloc+"\x1a") + repeat("\x23\x00\xad\x42\x20\x86"+thirdBlock+"\x7c"+free),
 	} {
 		p := must(e.Load(t.Context(), Bundle{Code: exportsF(code+waitFor(1), imports...).Bytes()}))
-		before, kept, counted := int64(heap()), int64(0), int64(0)
-		call(t, p, "f", "[]", sleepHost{newWeb(nil), func() { kept, counted = int64(heap())-before, budget.Used() }})
+		before, kept, counted := int64(measureLiveHeap()), int64(0), int64(0)
+		mustCall(t, p, "f", "[]", sleepHost{newWeb(nil), func() { kept, counted = int64(measureLiveHeap())-before, budget.Used() }})
 		if counted == 0 || kept > counted {
 			t.Errorf("%s: the sleeping call keeps %d MiB, and the budget counts %d", name, kept>>20, counted>>20)
 		}

@@ -22,10 +22,10 @@ func buildGo(t testing.TB, dir string, flags ...string) []byte {
 	out := filepath.Join(t.TempDir(), "plugin.wasm")
 	cmd := exec.Command("go", append([]string{"build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", out}, flags...)...)
 	cmd.Dir, cmd.Env = filepath.Join("testdata", "wasm", dir), append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
-	return built(t, cmd, out)
+	return runBuild(t, cmd, out)
 }
 
-func built(t testing.TB, cmd *exec.Cmd, file string) []byte {
+func runBuild(t testing.TB, cmd *exec.Cmd, file string) []byte {
 	t.Helper()
 	if said, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %v\n%s", cmd.Args, err, said)
@@ -37,7 +37,7 @@ func built(t testing.TB, cmd *exec.Cmd, file string) []byte {
 	return wasm
 }
 
-func gzipped(wasm []byte) []byte {
+func gzipBytes(wasm []byte) []byte {
 	var out bytes.Buffer
 	w, _ := gzip.NewWriterLevel(&out, gzip.BestCompression)
 	_, _ = w.Write(wasm)
@@ -62,7 +62,7 @@ func (moduleHost) Fetch(_ context.Context, r *FetchRequest) (*FetchResponse, err
 func TestGoModule(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	p, h := load(t, string(gzipped(buildGo(t, "probe")))), moduleHost{newHost()}
+	p, h := loadProgram(t, string(gzipBytes(buildGo(t, "probe")))), moduleHost{newHost()}
 	for _, tc := range []struct{ function, args, want string }{
 		{"state", `[]`, `[1,"","set"]`},
 		{"state", `[]`, `[1,"","set"]`},
@@ -75,17 +75,17 @@ func TestGoModule(t *testing.T) {
 		{"post", `["hello"]`, `[201,"POST hello",{"a":"b"}]`},
 		{"sleep", `[]`, `["1h0m0s",true]`},
 	} {
-		if got := call(t, p, tc.function, tc.args, h); got != tc.want {
+		if got := mustCall(t, p, tc.function, tc.args, h); got != tc.want {
 			t.Errorf("%s%s = %s, want %s", tc.function, tc.args, got, tc.want)
 		}
 	}
 	if got := h.ends["b"].Unix(); got != 1_900_000_000 {
 		t.Errorf("the entry expires at %d; want 1900000000", got)
 	}
-	if p.engine.pool.count(p) == 0 {
+	if p.engine.pool.countIdle(p) == 0 {
 		t.Error("no instance was used again")
 	}
-	first, second := strings.Split(call(t, p, "random", `[]`, h), ","), strings.Split(call(t, p, "random", `[]`, h), ",")
+	first, second := strings.Split(mustCall(t, p, "random", `[]`, h), ","), strings.Split(mustCall(t, p, "random", `[]`, h), ",")
 	if first[0] == second[0] || first[1] == second[1] {
 		t.Errorf("random numbers repeat: %v, %v", first, second)
 	}

@@ -85,12 +85,12 @@ func TestEngineAgainstNode(t *testing.T) {
 // runCases runs one file of cases in the engine.
 func runCases(t *testing.T, name string) (lines []string, results int) {
 	t.Helper()
-	p := load(t, readFile(t, nodeData, "show.js")+"\n"+readFile(t, nodeData, name+".js"))
+	p := loadProgram(t, readFile(t, nodeData, "show.js")+"\n"+readFile(t, nodeData, name+".js"))
 	var out struct {
 		Lines   []string `json:"lines"`
 		Results int      `json:"results"`
 	}
-	if err := json.Unmarshal([]byte(call(t, p, "run", "[]", newHost())), &out); err != nil {
+	if err := json.Unmarshal([]byte(mustCall(t, p, "run", "[]", newHost())), &out); err != nil {
 		t.Fatal(err)
 	}
 	return out.Lines, out.Results

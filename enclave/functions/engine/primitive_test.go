@@ -66,7 +66,7 @@ func TestPrimitiveChecksItsArguments(t *testing.T) {
 // Stack frames expose neither the prelude's functions nor the host primitive to a script, even when the primitive itself throws.
 func TestFramesHideThePrimitive(t *testing.T) {
 	t.Parallel()
-	got := eval(t, `const seen = new Set(), gone = new Uint8Array(4);
+	got := evalBody(t, `const seen = new Set(), gone = new Uint8Array(4);
 		gone.buffer.transfer();
 		Error.prepareStackTrace = (e, frames) => { for (const f of frames) seen.add([f.getFileName(), f.getFunctionName(), f.getFunction()?.name].join()); };
 		try { new TextDecoder().decode(gone); } catch {}

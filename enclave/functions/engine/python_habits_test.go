@@ -15,7 +15,7 @@ func TestPythonMappingsAndJSON(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	host := func() Host { return secretHost{newHost(), map[string]string{"A": "é", "EMPTY": ""}} }
-	pythonAnswers(t, `
+	wantPythonResults(t, `
 import collections, dataclasses, decimal, enum, pathlib, types, uuid
 from datetime import *
 from claviger import env, kv
@@ -54,7 +54,7 @@ func TestPythonHeadersAndText(t *testing.T) {
 			return &FetchResponse{Status: 200, Header: header, Body: newBody(strings.NewReader(u.Query().Get("body")))}, nil
 		})
 	}
-	pythonAnswers(t, `
+	wantPythonResults(t, `
 import copy, json, pickle, urllib.parse
 from claviger import fetch
 def _served(kind, body): return fetch("https://a/?" + urllib.parse.urlencode({"type": kind, "body": body}))`, host, [][2]string{
@@ -82,7 +82,7 @@ func TestPythonSocketErrorsSuggestFetch(t *testing.T) {
 	} {
 		cases = append(cases, [2]string{"try: " + attempt + "\nexcept OSError as e: return 'claviger.fetch' in str(e)", "true"})
 	}
-	pythonAnswers(t, "import asyncio, http.client, smtplib, socket, urllib.request", func() Host { return newHost() }, append(cases,
+	wantPythonResults(t, "import asyncio, http.client, smtplib, socket, urllib.request", func() Host { return newHost() }, append(cases,
 		[2]string{"try: import ssl\nexcept ImportError as e: return 'claviger.fetch' in str(e)", "true"},
 		[2]string{"return socket.getfqdn()", `"localhost"`},
 	))

@@ -50,7 +50,7 @@ func TestCPythonsOwnTests(t *testing.T) {
 				Failed  []string
 				Skipped map[string]int
 			}
-			if err := json.Unmarshal([]byte(call(t, p, "run", `["test_`+name+`"]`, steadyHost{newHost()})), &r); err != nil {
+			if err := json.Unmarshal([]byte(mustCall(t, p, "run", `["test_`+name+`"]`, steadyHost{newHost()})), &r); err != nil {
 				t.Fatal(err)
 			}
 			passed := r.Ran - len(r.Failed)
@@ -100,7 +100,7 @@ func BenchmarkPython(b *testing.B) {
 					b.Fatal(err)
 				}
 				start := ratiotest.CPU()
-				if got := call(b, p, task, "[]", newHost()); got != want {
+				if got := mustCall(b, p, task, "[]", newHost()); got != want {
 					b.Fatalf("got %s, and native Python %s", got, want)
 				}
 				ratios = append(ratios, float64(ratiotest.CPU()-start)/float64(theirs))
@@ -112,7 +112,7 @@ func BenchmarkPython(b *testing.B) {
 	b.Run("nothing", func(b *testing.B) {
 		start := ratiotest.CPU()
 		for b.Loop() {
-			call(b, p, "nothing", "[]", newHost())
+			mustCall(b, p, "nothing", "[]", newHost())
 		}
 		b.ReportMetric(float64((ratiotest.CPU()-start).Microseconds())/float64(b.N), "cpu-µs/call")
 		b.ReportMetric(float64(p.Size())/(1<<20), "MiB-snapshot")

@@ -59,8 +59,8 @@ func loadPythonCode(t testing.TB, main string, more ...string) *Program {
 	return p
 }
 
-// pythonAnswers makes a function of each body, and compares its result.
-func pythonAnswers(t *testing.T, top string, host func() Host, cases [][2]string) {
+// wantPythonResults makes a function of each body, and compares its result.
+func wantPythonResults(t *testing.T, top string, host func() Host, cases [][2]string) {
 	t.Helper()
 	for i, c := range cases {
 		def := "def"
@@ -104,7 +104,7 @@ def files(): return [double(2), greeting.TEXT, open("assets/a.bin", "rb").read()
 	}
 	const values = `[1,2.5,12345678901234567890123,"é😀","\ud800",null,true,{"a":[]}]`
 	for _, c := range [][3]string{{"echo", values, values}, {"count", "[]", "1"}, {"count", "[]", "1"}, {"files", "[]", `[4,"hi","00ff"]`}} {
-		if got := call(t, p, c[0], c[1], newHost()); got != c[2] {
+		if got := mustCall(t, p, c[0], c[1], newHost()); got != c[2] {
 			t.Errorf("%s = %s, want %s", c[0], got, c[2])
 		}
 	}
@@ -130,7 +130,7 @@ func TestPythonAPI(t *testing.T) {
 		h.who = Caller{Name: "acme"}
 		return h
 	}
-	pythonAnswers(t, `
+	wantPythonResults(t, `
 import asyncio, dataclasses, datetime, decimal, gzip, hashlib, time
 from claviger import *
 @dataclasses.dataclass
@@ -171,7 +171,7 @@ func TestPythonSecrets(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	host := func() Host { return secretHost{newHost(), map[string]string{"A": "é", "BIN": "\xff", "EMPTY": ""}} }
-	pythonAnswers(t, "from claviger import env", host, [][2]string{
+	wantPythonResults(t, "from claviger import env", host, [][2]string{
 		{`return [env["A"], env.get_bytes("BIN").hex(), env["EMPTY"], env.names()]`, `["é","ff","",["A","BIN","EMPTY"]]`},
 		{`env["B"]`, `KeyError: 'B'`},
 		{`return env`, `TypeError: a value of type Env has no form in JSON`},
@@ -197,7 +197,7 @@ func TestPythonWithoutCompiler(t *testing.T) {
 	if _, err := p.Call(t.Context(), "deep", []byte("[]"), newHost()); !errors.Is(err, ErrStack) {
 		t.Errorf("recursion: %v; want ErrStack", err)
 	}
-	if got := call(t, p, "add", "[1,2]", newHost()); got != "3" {
+	if got := mustCall(t, p, "add", "[1,2]", newHost()); got != "3" {
 		t.Errorf("add(1, 2) = %s, want 3", got)
 	}
 }
@@ -277,12 +277,12 @@ func TestPythonRandomDiffersInEveryCall(t *testing.T) {
 		"uuid":                         "import uuid\ndef f(): return uuid.uuid4()",
 	} {
 		p := loadPythonCode(t, main)
-		if a, b := call(t, p, "f", "[]", newHost()), call(t, p, "f", "[]", newHost()); a == b {
+		if a, b := mustCall(t, p, "f", "[]", newHost()), mustCall(t, p, "f", "[]", newHost()); a == b {
 			t.Errorf("%s: %s twice", name, a)
 		}
 	}
 	p := loadPythonCode(t, "import random\nrandom.seed(42)\ndef f(): return random.random()")
-	if got := call(t, p, "f", "[]", newHost()); got != "0.6394267984578837" {
+	if got := mustCall(t, p, "f", "[]", newHost()); got != "0.6394267984578837" {
 		t.Errorf("after a seed: %s; want 0.6394267984578837", got)
 	}
 	// An import of random alone must not cost a new import in every call.
@@ -346,7 +346,7 @@ def arithmetic(): pow(7, 1 << 100_000, (1 << 100_000) + 1)
 			if _, err := p.Call(t.Context(), function, []byte("[]"), newHost()); !errors.Is(err, want) {
 				t.Errorf("%s: %v, want %v", function, err, want)
 			}
-			if want != ErrDeadline && call(t, p, "fine", "[]", newHost()) != "0" {
+			if want != ErrDeadline && mustCall(t, p, "fine", "[]", newHost()) != "0" {
 				t.Errorf("the state of %s survived into the next call", function)
 			}
 		}
@@ -406,7 +406,7 @@ func TestFoldersOfPythonAreCounted(t *testing.T) {
 	_ = files.WriteHeader(&tar.Header{Name: "python.wasm", Size: int64(len(module))})
 	_, _ = files.Write(module)
 	_ = files.Close()
-	archive := gzipped(plain.Bytes())
+	archive := gzipBytes(plain.Bytes())
 
 	for _, between := range []string{strings.Repeat("aa", 245), strings.Repeat("a/", 14), strings.Repeat("a/", 245)} {
 		b := python.Bundle{Interpreter: python.HashOf(archive), Entry: "main.py", Files: map[string][]byte{"main.py": []byte("def f(): pass")}}
@@ -414,14 +414,14 @@ func TestFoldersOfPythonAreCounted(t *testing.T) {
 			b.Files[fmt.Sprintf("assets/%04d/%sx", i, between)] = nil
 		}
 		code, e := b.Encode(), engineFor(t)
-		before := int(heap())
+		before := int(measureLiveHeap())
 		p, err := e.Load(t.Context(), Bundle{Code: code, Interpreter: func() ([]byte, error) { return archive, nil }})
 		if refused := strings.Count(between, "/") > 100; refused != errors.Is(err, ErrTooLarge) || (!refused && err != nil) {
 			t.Fatalf("load paths with %.10s: %v, want ErrTooLarge: %t", between, err, refused)
 		} else if refused {
 			continue
 		}
-		if kept := int(heap()) - before; kept > 2*p.Size()+1<<20 {
+		if kept := int(measureLiveHeap()) - before; kept > 2*p.Size()+1<<20 {
 			t.Errorf("a bundle of %d KiB keeps %d MiB, and counts as %.1f", len(code)>>10, kept>>20, float64(p.Size())/(1<<20))
 		}
 		runtime.KeepAlive(p)

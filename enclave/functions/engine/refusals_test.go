@@ -63,7 +63,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := call(t, p, "f", "[]", newHost()); !strings.Contains(got, want) {
+		if got := mustCall(t, p, "f", "[]", newHost()); !strings.Contains(got, want) {
 			t.Errorf("%s: %s, want %q", body, got, want)
 		}
 	}

@@ -32,7 +32,7 @@ func TestUnhandledRejectionsAreLogged(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			res, err := load(t, "export async function f() {\n"+tc.body+"\n}").Call(t.Context(), "f", []byte("[]"), newHost())
+			res, err := loadProgram(t, "export async function f() {\n"+tc.body+"\n}").Call(t.Context(), "f", []byte("[]"), newHost())
 			if name == "in a callback" { // it ran before the function was done
 				if e, ok := errors.AsType[*ScriptError](err); !ok || e.Message != "job" {
 					t.Errorf("the call returned %v, want the callback's exception", err)
@@ -53,7 +53,7 @@ func TestUnhandledRejectionsAreLogged(t *testing.T) {
 // The first rejections are logged and the rest are counted, even if the log is already full.
 func TestManyRejections(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function f(n, fail) { for (let i = 0; i < 300; i++) console.log(i); for (let i = 0; i < n; i++) Promise.reject(i); if (fail) throw new Error("f") }`)
+	p := loadProgram(t, `export function f(n, fail) { for (let i = 0; i < 300; i++) console.log(i); for (let i = 0; i < n; i++) Promise.reject(i); if (fail) throw new Error("f") }`)
 	for _, args := range []string{"[1000]", "[1000, true]"} {
 		res, err := p.Call(t.Context(), "f", []byte(args), newHost())
 		if (err != nil) != (args != "[1000]") || len(res.Logs) != 256+1+maxReported+1 {
@@ -71,19 +71,19 @@ func TestManyRejections(t *testing.T) {
 // Promise jobs that are not awaited still run as part of the call, but timers do not. Endless jobs are stopped, with a log line.
 func TestWorkThatNobodyAwaits(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export default {
+	p := loadProgram(t, `export default {
 		save() { (async () => { for (const k of ["a", "b", "c"]) { await kv.get(k); await kv.put(k, k) } })(); return "saved" },
 		endless() { (async () => { for (;;) await null })(); return "done" },
 		timer() { setTimeout(() => kv.put("late", "x"), 1); return "done" } }`)
 	h := newHost()
-	if got := call(t, p, "save", "[]", h); got != `"saved"` || len(h.kv) != 3 {
+	if got := mustCall(t, p, "save", "[]", h); got != `"saved"` || len(h.kv) != 3 {
 		t.Errorf("save() = %s and stored %d keys, want saved and 3", got, len(h.kv))
 	}
 	res, err := p.Call(t.Context(), "endless", []byte("[]"), h)
 	if err != nil || string(res.Value) != `"done"` || len(res.Logs) != 1 || !strings.Contains(res.Logs[0].Text, "await it") {
 		t.Errorf("endless() = %s, logs %v, error %v; want done, and one line that advises await", res.Value, res.Logs, err)
 	}
-	if got := call(t, p, "timer", "[]", h); got != `"done"` || len(h.kv) != 3 {
+	if got := mustCall(t, p, "timer", "[]", h); got != `"done"` || len(h.kv) != 3 {
 		t.Errorf("a timer ran after the function had returned: %s, %d keys", got, len(h.kv))
 	}
 }

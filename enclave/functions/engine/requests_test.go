@@ -47,7 +47,7 @@ func TestBodiesHaveOneReader(t *testing.T) {
 // A call still ends after it has aborted more requests than may be in flight at once.
 func TestAbortedFetches(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export async function f(n) {
+	p := loadProgram(t, `export async function f(n) {
 		for (let i = 0; i < n; i++) { const c = new AbortController(); fetch("https://a", { signal: c.signal }).catch(() => {}); c.abort(); }
 		return n; }`)
 	host := newWeb(func(ctx context.Context, _ *FetchRequest) (*FetchResponse, error) {
@@ -74,7 +74,7 @@ func TestAbortedFetches(t *testing.T) {
 // A panic while handling a server's response fails only that call, and does not crash the process.
 func TestPanickingRequest(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export const f = async () => (await fetch("https://a")).text()`)
+	p := loadProgram(t, `export const f = async () => (await fetch("https://a")).text()`)
 	for name, host := range map[string]*webHost{
 		"a request": newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) { panic("secret") }),
 		"a read": newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) {
@@ -93,7 +93,7 @@ func (panickingBody) Read([]byte) (int, error) { panic("secret") }
 
 func TestBrokenConnectionIsNotTheEndOfABody(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export const f = async () => (await fetch("https://a")).text()`)
+	p := loadProgram(t, `export const f = async () => (await fetch("https://a")).text()`)
 	broken := fmt.Errorf("the connection broke: %w", io.EOF)
 	for name, host := range map[string]*webHost{
 		"a request with io.EOF":   newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) { return nil, io.EOF }),
@@ -123,7 +123,7 @@ func (b *failsOnceBody) Read(p []byte) (int, error) {
 
 func TestErrorThatArrivesWithDataFailsTheBody(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export const f = async () => (await fetch("https://a")).text()`)
+	p := loadProgram(t, `export const f = async () => (await fetch("https://a")).text()`)
 	host := newWeb(func(context.Context, *FetchRequest) (*FetchResponse, error) {
 		return &FetchResponse{Status: 200, Body: newBody(&failsOnceBody{})}, nil
 	})

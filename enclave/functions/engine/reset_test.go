@@ -11,8 +11,8 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// flatten returns the first size bytes of a snapshot's memory. It shares no code with the reset.
-func flatten(s *snapshot, size int) []byte {
+// flattenSnapshot returns the first size bytes of a snapshot's memory. It shares no code with the reset.
+func flattenSnapshot(s *snapshot, size int) []byte {
 	all := make([]byte, size)
 	for _, r := range s.runs {
 		copy(all[r.at:], r.data)
@@ -23,7 +23,7 @@ func flatten(s *snapshot, size int) []byte {
 func TestSnapshotCopiesAnyRange(t *testing.T) {
 	t.Parallel()
 	s := &snapshot{runs: []memoryRun{{2, []byte{1, 2, 3}}, {5, []byte{4}}, {9, []byte{5, 6}}}}
-	want := flatten(s, 14)
+	want := flattenSnapshot(s, 14)
 	for at := range len(want) {
 		for end := at; end <= len(want); end++ {
 			part := bytes.Repeat([]byte{0xff}, end-at)
@@ -77,14 +77,14 @@ func TestResetLeavesNothingOfGeneratedPrograms(t *testing.T) {
 			}
 			source += fmt.Sprintf("export async function f%d(argument) { %s }\n", i, bodies[i])
 		}
-		p, host := load(t, source), newHost()
+		p, host := loadProgram(t, source), newHost()
 		host.kv["bytes"] = bytes.Repeat([]byte{7}, 2000)
 		in, err := p.startInstance(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer in.close(t.Context())
-		want := flatten(p.snap, p.limits.Memory)
+		want := flattenSnapshot(p.snap, p.limits.Memory)
 		for i, body := range bodies {
 			st, ctx, cancel := newState(t.Context(), in, host, &p.limits, p.limits.Deadline)
 			_, err := p.code.run(ctx, p, st, fmt.Sprint("f", i), fmt.Appendf(nil, "[%q]", strings.Repeat("x", 1+random.IntN(3000))))

@@ -41,7 +41,7 @@ func TestResultsAreAwaited(t *testing.T) {
 		`return new Promise(() => {})`:                                                                                   `unsettled`,
 	} {
 		for _, kind := range []string{"function", "async function"} {
-			p := load(t, "export "+kind+" f() { "+code+" }")
+			p := loadProgram(t, "export "+kind+" f() { "+code+" }")
 			res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 			got := string(res.Value)
 			if e, ok := errors.AsType[*ScriptError](err); ok {
@@ -75,7 +75,7 @@ func TestResultsAreComplete(t *testing.T) {
 		`return { toJSON: () => new Map([[1, 2]]) }`:                                `[[1,2]]`,
 		`await kv.update("m", () => new Map([[1, 2]])); return kv.get("m", "json")`: `[[1,2]]`,
 	} {
-		if got := eval(t, body, newHost()); got != want {
+		if got := evalBody(t, body, newHost()); got != want {
 			t.Errorf("%s\ngot  %s\nwant %s", body, got, want)
 		}
 	}
@@ -84,7 +84,7 @@ func TestResultsAreComplete(t *testing.T) {
 		`return new WeakMap()`: "WeakMap", `return { toJSON: async () => 1 }`: "toJSON is not async", `return () => 1`: "a function", `return Symbol()`: "a symbol", `return new Response(new Uint8Array([255]))`: "Base64",
 		`return { a: Promise.reject(new Error("late")) }`: "late", `return new Request("https://a")`: "Request", `await kv.update("m", () => new WeakSet())`: "WeakSet",
 	} {
-		p := load(t, "export async function f() {"+body+"\n}")
+		p := loadProgram(t, "export async function f() {"+body+"\n}")
 		if res, err := p.Call(t.Context(), "f", []byte("[]"), newHost()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %s, %v; want an error with %q", body, res.Value, err, want)
 		}

@@ -29,18 +29,18 @@ func TestEnv(t *testing.T) {
 		`env.A = 'mine'; return env`: `{"A":"mine","BIN":"[secret]","EMPTY":"[secret]","__proto__":"[secret]"}`,
 		`let n = 0; for (let i = 0; i < 20000; i++) n += env.BIN.length + (env.NONE ?? 0); return n`: `40000`,
 	} {
-		if got := eval(t, code, host); got != want {
+		if got := evalBody(t, code, host); got != want {
 			t.Errorf("%s: %s; want %s", code, got, want)
 		}
 	}
-	if got := eval(t, `return [env.A === undefined, env]`, newHost()); got != `[true,{}]` {
+	if got := evalBody(t, `return [env.A === undefined, env]`, newHost()); got != `[true,{}]` {
 		t.Errorf("a host without secrets: %s; want [true,{}]", got)
 	}
 }
 
 func TestSecretsStayInTheirCall(t *testing.T) {
 	t.Parallel()
-	p := load(t, `let kept; export function f() { console.log(env); return kept ??= env.KEY ?? null }`)
+	p := loadProgram(t, `let kept; export function f() { console.log(env); return kept ??= env.KEY ?? null }`)
 	for _, value := range []string{"hunter2", "hunter3"} {
 		r, err := p.Call(t.Context(), "f", []byte("[]"), secretHost{newHost(), map[string]string{"KEY": value}})
 		if err != nil || string(r.Value) != `"`+value+`"` || r.Logs[0].Text != `{"KEY":"[secret]"}` {

@@ -10,7 +10,7 @@ import (
 func TestSnapshotLeavesOutWhatIsFree(t *testing.T) {
 	t.Parallel()
 	const mark = "only-a-comment"
-	p := load(t, "/* "+strings.Repeat(mark+" ", 2000)+"*/ globalThis.cclexports = { f: () => 'a text that stays' }")
+	p := loadProgram(t, "/* "+strings.Repeat(mark+" ", 2000)+"*/ globalThis.cclexports = { f: () => 'a text that stays' }")
 	var memory []byte
 	for _, r := range p.snap.runs {
 		memory = append(memory, r.data...)
@@ -21,7 +21,7 @@ func TestSnapshotLeavesOutWhatIsFree(t *testing.T) {
 	if n := bytes.Count(memory, []byte(mark)); n > 10 {
 		t.Errorf("the snapshot has %d of the 2000 words of a freed comment, want at most 10", n)
 	}
-	if got := call(t, p, "f", "[]", newHost()); got != `"a text that stays"` {
+	if got := mustCall(t, p, "f", "[]", newHost()); got != `"a text that stays"` {
 		t.Errorf("f() = %s, want the bundle's string literal", got)
 	}
 }

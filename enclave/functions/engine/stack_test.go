@@ -9,7 +9,7 @@ import (
 // The reset wipes the part of the stack that a call has used. Deeper parts are wiped before the stack grows into them.
 func TestStackIsWiped(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export function deep(n) { return n === 0 ? 0 : 1 + deep(n - 1) } export const endless = () => 1 + endless()`)
+	p := loadProgram(t, `export function deep(n) { return n === 0 ? 0 : 1 + deep(n - 1) } export const endless = () => 1 + endless()`)
 	in, err := p.startInstance(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -35,7 +35,7 @@ func TestNewerThanNode(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if got := call(t, load(t, "export async function f() { "+tc.code+" }"), "f", "[]", newHost()); got != tc.want {
+			if got := mustCall(t, loadProgram(t, "export async function f() { "+tc.code+" }"), "f", "[]", newHost()); got != tc.want {
 				t.Errorf("%s\nwant %s", got, tc.want)
 			}
 		})
@@ -45,7 +45,7 @@ func TestNewerThanNode(t *testing.T) {
 // TestNewRegularExpressions: literals and the constructor take the notation of 2024 and 2025, and groups are reset in each repetition.
 func TestNewRegularExpressions(t *testing.T) {
 	t.Parallel()
-	p := load(t, `export const f = () => [
+	p := loadProgram(t, `export const f = () => [
 		'12/2026'.match(/(?<year>\d{4})-\d\d|\d\d\/(?<year>\d{4})/).groups.year, '2026-12'.match(/(?<year>\d{4})-\d\d|\d\d\/(?<year>\d{4})/).groups,
 		/(?:(?<x>a)|(?<x>b))\k<x>/.exec('xbb')[0], '2026-12'.replace(/(?<y>\d{4})-\d\d|\d\d\/(?<y>\d{4})/, '$<y>'),
 		/^(?i:bearer) [a-z]+$/.test('BEARER abc'), /^(?i:bearer) [a-z]+$/.test('BEARER ABC'), /(?i:É)/.test('é'), /(?i:x)/.source,
@@ -56,7 +56,7 @@ func TestNewRegularExpressions(t *testing.T) {
 	]`)
 	const want = `["2026",{"year":"2026"},"bb","2026",true,false,true,"(?i:x)","B",false,"abc",true,["𝖰𝖡𝖥"],` +
 		`["ab",null,"b"],["ab",null],["zaacbbbcac","z","ac","a",null,"c"],["SyntaxError","SyntaxError","SyntaxError","SyntaxError"]]`
-	if got := call(t, p, "f", "[]", newHost()); got != want {
+	if got := mustCall(t, p, "f", "[]", newHost()); got != want {
 		t.Errorf("%s\nwant %s", got, want)
 	}
 }
@@ -64,7 +64,7 @@ func TestNewRegularExpressions(t *testing.T) {
 // A ScriptError keeps the message apart from the stack, even if the message looks like a stack frame.
 func TestScriptErrorSeparatesMessageFromStack(t *testing.T) {
 	t.Parallel()
-	p := load(t, "export function f() {\n  throw new Error('    at home (bundle:9:9)\\nand more');\n}")
+	p := loadProgram(t, "export function f() {\n  throw new Error('    at home (bundle:9:9)\\nand more');\n}")
 	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
 	script, ok := err.(*ScriptError)
 	if !ok {
@@ -88,7 +88,7 @@ func TestShortestDigits(t *testing.T) {
 		t.Fatal(err)
 	}
 	var got []string
-	out := call(t, load(t, `export const f = (all) => all.map(String)`), "f", string(args), newHost())
+	out := mustCall(t, loadProgram(t, `export const f = (all) => all.map(String)`), "f", string(args), newHost())
 	if err := json.Unmarshal([]byte(out), &got); err != nil || len(got) != len(numbers) {
 		t.Fatalf("%d texts: %v", len(got), err)
 	}
@@ -124,16 +124,16 @@ export const odd = () => ["a".localeCompare(), String.prototype.localeCompare.ca
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := call(t, p, "sorted", "["+list+"]", newHost()); got != tt.want {
+		if got := mustCall(t, p, "sorted", "["+list+"]", newHost()); got != tt.want {
 			t.Errorf("by code point %v: %s, want %s", tt.b.ByCodePoint, got, tt.want)
 		}
 		if tt.b.ByCodePoint {
 			continue
 		}
-		if got := call(t, p, "differ", "["+list+"]", newHost()); got != "[]" {
+		if got := mustCall(t, p, "differ", "["+list+"]", newHost()); got != "[]" {
 			t.Errorf("the default locale has another order for %s", got)
 		}
-		if got := call(t, p, "odd", "[]", newHost()); got != `[-1,-1,0]` {
+		if got := mustCall(t, p, "odd", "[]", newHost()); got != `[-1,-1,0]` {
 			t.Errorf("odd() = %s, want [-1,-1,0]", got)
 		}
 	}

@@ -67,8 +67,8 @@ func (r *reason) leavesOut(test *standardTest) bool {
 	return slices.ContainsFunc(r.unrun, func(start string) bool { return strings.HasPrefix(test.path, start) }) || slices.ContainsFunc(test.Features, func(f string) bool { return r.features[f] })
 }
 
-// has reports whether a failing test is listed, and notes the entry.
-func (r *reason) has(path string) bool {
+// listsFailure reports whether a failing test is listed, and notes the entry.
+func (r *reason) listsFailure(path string) bool {
 	for _, entry := range r.tests {
 		if start, ok := strings.CutSuffix(entry, "*"); entry == path || (ok && strings.HasPrefix(path, start)) {
 			r.seen[entry] = true
@@ -87,7 +87,7 @@ type standardTest struct {
 	Negative   struct{ Phase, Type string }
 }
 
-func (s *standardTest) is(flag string) bool { return slices.Contains(s.Flags, flag) }
+func (s *standardTest) hasFlag(flag string) bool { return slices.Contains(s.Flags, flag) }
 
 func parseStandardTest(dir, path string) (*standardTest, error) {
 	code, err := os.ReadFile(filepath.Join(dir, "test", path))
@@ -125,8 +125,8 @@ func (r *standardRunner) close() {
 	}
 }
 
-// start gives a clean context with the harness evaluated.
-func (r *standardRunner) start(ctx context.Context, includes []string) (*callState, *snapshot, context.Context, func(), error) {
+// startContext gives a clean context with the harness evaluated.
+func (r *standardRunner) startContext(ctx context.Context, includes []string) (*callState, *snapshot, context.Context, func(), error) {
 	if r.in != nil && r.in.mem.Size() > 24<<20 {
 		r.close()
 	}
@@ -141,7 +141,7 @@ func (r *standardRunner) start(ctx context.Context, includes []string) (*callSta
 	if len(includes) > 0 {
 		key := strings.Join(includes, " ")
 		if r.bases[key] == nil {
-			snap, err := r.prepare(ctx, includes)
+			snap, err := r.snapshotHarness(ctx, includes)
 			if err != nil {
 				return nil, nil, nil, nil, fmt.Errorf("%s: %w", key, err)
 			}
@@ -158,8 +158,8 @@ func (r *standardRunner) start(ctx context.Context, includes []string) (*callSta
 	return st, base, ctx, cancel, nil
 }
 
-func (r *standardRunner) prepare(ctx context.Context, includes []string) (*snapshot, error) {
-	st, base, ctx, cancel, err := r.start(ctx, nil)
+func (r *standardRunner) snapshotHarness(ctx context.Context, includes []string) (*snapshot, error) {
+	st, base, ctx, cancel, err := r.startContext(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -180,21 +180,21 @@ func (r *standardRunner) prepare(ctx context.Context, includes []string) (*snaps
 	return r.in.takeSnapshot(env, uint32(r.e.limits.Memory/pageSize), maxMemory)
 }
 
-// run runs a test in each mode that applies to it, strict or not, and returns the first failure.
-func (r *standardRunner) run(ctx context.Context, test *standardTest) error {
+// runTest runs a test in each mode that applies to it, strict or not, and returns the first failure.
+func (r *standardRunner) runTest(ctx context.Context, test *standardTest) error {
 	var includes []string
-	if !test.is("raw") {
+	if !test.hasFlag("raw") {
 		includes = append([]string{"assert.js", "sta.js"}, test.Includes...)
-		if test.is("async") {
+		if test.hasFlag("async") {
 			includes = append(includes, "doneprintHandle.js")
 		}
 	}
 	var failure error
-	once := !test.is("module") && !test.is("raw")
-	if !once || !test.is("onlyStrict") {
+	once := !test.hasFlag("module") && !test.hasFlag("raw")
+	if !once || !test.hasFlag("onlyStrict") {
 		failure = r.runMode(ctx, test, includes, test.code)
 	}
-	if once && !test.is("noStrict") {
+	if once && !test.hasFlag("noStrict") {
 		if err := r.runMode(ctx, test, includes, "\"use strict\";\n"+test.code); err != nil && failure == nil {
 			failure = fmt.Errorf("strict: %w", err)
 		}
@@ -203,13 +203,13 @@ func (r *standardRunner) run(ctx context.Context, test *standardTest) error {
 }
 
 func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includes []string, code string) error {
-	st, base, ctx, cancel, err := r.start(ctx, includes)
+	st, base, ctx, cancel, err := r.startContext(ctx, includes)
 	if err != nil {
 		return err
 	}
 	defer cancel()
 	env := base.env
-	phase, err := r.evaluate(ctx, st, &env, code, test.is("module"))
+	phase, err := r.evaluateCode(ctx, st, &env, code, test.hasFlag("module"))
 	if err != nil {
 		err = st.explainFailure(ctx, &env, err)
 		if st.haltErr != nil || !isScriptError(err) {
@@ -226,7 +226,7 @@ func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includ
 		}
 		return nil
 	}
-	if err != nil || !test.is("async") {
+	if err != nil || !test.hasFlag("async") {
 		return err
 	}
 	for _, line := range st.logs.allLines() {
@@ -240,7 +240,7 @@ func (r *standardRunner) runMode(ctx context.Context, test *standardTest, includ
 	return errors.New("it does not end")
 }
 
-func (r *standardRunner) evaluate(ctx context.Context, st *callState, env *environment, code string, module bool) (phase string, err error) {
+func (r *standardRunner) evaluateCode(ctx context.Context, st *callState, env *environment, code string, module bool) (phase string, err error) {
 	flags := evalGlobal
 	if module {
 		flags = evalModule
@@ -327,7 +327,7 @@ func runCategory(t *testing.T, dir string, paths []string, reasons []*reason) *t
 			r := &standardRunner{dir: dir, e: e, bases: map[string]*snapshot{}}
 			defer r.close()
 			for path := range work {
-				why, err := judge(t.Context(), r, path, reasons, &mu)
+				why, err := runAndExplain(t.Context(), r, path, reasons, &mu)
 				mu.Lock()
 				switch {
 				case why != "":
@@ -349,8 +349,8 @@ func runCategory(t *testing.T, dir string, paths []string, reasons []*reason) *t
 	return total
 }
 
-// judge runs a test, and gives the reason for which it does not pass, if one is known.
-func judge(ctx context.Context, r *standardRunner, path string, reasons []*reason, mu *sync.Mutex) (why string, err error) {
+// runAndExplain runs a test, and gives the reason for which it does not pass, if one is known.
+func runAndExplain(ctx context.Context, r *standardRunner, path string, reasons []*reason, mu *sync.Mutex) (why string, err error) {
 	test, err := parseStandardTest(r.dir, path)
 	if err != nil {
 		return "", err
@@ -360,13 +360,13 @@ func judge(ctx context.Context, r *standardRunner, path string, reasons []*reaso
 			return reason.text, nil
 		}
 	}
-	if err = r.run(ctx, test); err == nil {
+	if err = r.runTest(ctx, test); err == nil {
 		return "", nil
 	}
 	mu.Lock()
 	defer mu.Unlock()
 	for _, reason := range reasons {
-		if reason.has(path) {
+		if reason.listsFailure(path) {
 			return reason.text, nil
 		}
 	}

@@ -73,7 +73,7 @@ func TestTranslationEqualsCompiler(t *testing.T) {
 
 // Each caller is like a connection that stays open after a call that recursed without end. The test measures the process, so it runs alone.
 func TestCallersKeepNoDeepStacks(t *testing.T) {
-	p := load(t, `export const f = () => JSON.parse("[".repeat(1e6))`)
+	p := loadProgram(t, `export const f = () => JSON.parse("[".repeat(1e6))`)
 	stacks := func() int64 {
 		runtime.GC() // frees the stacks of goroutines that have ended, and halves others at most
 		var m runtime.MemStats

@@ -22,7 +22,7 @@ func TestOnlyWorkersFollowWorkerd(t *testing.T) {
 		cases:                                  `["undefined,undefined,undefined,undefined,undefined","TypeError","patch/^","TypeError","NotSupportedError",` + common,
 		"ClavigerWorker.bind([], []);" + cases: `["object,function,function,function,function","€","PATCH/%5E",204,16,` + common,
 	} {
-		if got := call(t, load(t, code), "f", "[]", newHost()); got != want {
+		if got := mustCall(t, loadProgram(t, code), "f", "[]", newHost()); got != want {
 			t.Errorf("%s\nwant %s", got, want)
 		}
 	}

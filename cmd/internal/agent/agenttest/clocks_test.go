@@ -29,8 +29,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// skewed is a cluster of three nodes, and an agent with --files. The agent connects first to node c, whose clock the test can set.
-type skewed struct {
+// skewedCluster is a cluster of three nodes, and an agent with --files. The agent connects first to node c, whose clock the test can set.
+type skewedCluster struct {
 	ahead   atomic.Int64 // a time.Duration
 	dir     string
 	running *Running
@@ -38,8 +38,8 @@ type skewed struct {
 	policy  string
 }
 
-func newSkewed(t *testing.T, lifetime string) *skewed {
-	s, c := &skewed{dir: filepath.Join(Memory(t), "files")}, NewCluster(t)
+func startSkewedCluster(t *testing.T, lifetime string) *skewedCluster {
+	s, c := &skewedCluster{dir: filepath.Join(Memory(t), "files")}, NewCluster(t)
 	world := c.nodes.World
 	if err := c.nodes.Start(t.Context(), "b"); err != nil {
 		t.Fatal(err)
@@ -76,14 +76,14 @@ func newSkewed(t *testing.T, lifetime string) *skewed {
 	cfg := agent.Config{Cluster: agent.Connected(guest, workloadkeys.New(guest, s.policy)), Client: guest, Policy: s.policy}
 	s.running = Must(Start(t, cfg, files.NewDoor(new(renewal.Source)), "--files", s.dir))(t)
 	all.Store(true)
-	if err := s.serves(); err != nil {
+	if err := s.checkFiles(); err != nil {
 		t.Fatalf("control, with right clocks: %v", err)
 	}
 	return s
 }
 
-// serves returns nil if the secret is there, and a peer with a right clock accepts the certificate.
-func (s *skewed) serves() error {
+// checkFiles returns nil if the secret is there, and a peer with a right clock accepts the certificate.
+func (s *skewedCluster) checkFiles() error {
 	_, noSecret := os.Stat(s.dir + "/secrets/db")
 	both, noKey := os.ReadFile(s.dir + "/tls/both.pem")
 	bundle, noBundle := os.ReadFile(s.dir + "/tls/bundle.pem")
@@ -100,15 +100,15 @@ func (s *skewed) serves() error {
 	return err
 }
 
-// watch checks the files five times a second, and fails if they are ever unusable.
-func (s *skewed) watch(t *testing.T, d time.Duration) {
+// wantUsableFilesFor checks the files five times a second, and fails if they are ever unusable.
+func (s *skewedCluster) wantUsableFilesFor(t *testing.T, d time.Duration) {
 	var last error
 	looks, bad := 0, 0
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		if looks++; s.serves() != nil {
+		if looks++; s.checkFiles() != nil {
 			bad++
 		}
-		last = s.serves()
+		last = s.checkFiles()
 	}
 	if _, err := s.other.Secret(t.Context(), s.policy, "db"); err != nil {
 		t.Fatalf("control: the other nodes do not serve the guest: %v", err)
@@ -121,17 +121,17 @@ func (s *skewed) watch(t *testing.T, d time.Duration) {
 func TestOneNodeWeeksAheadRemovesNoFiles(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newSkewed(t, "24h")
+	s := startSkewedCluster(t, "24h")
 	s.ahead.Store(int64(60 * 24 * time.Hour))
-	s.watch(t, 20*time.Second)
+	s.wantUsableFilesFor(t, 20*time.Second)
 }
 
 func TestOneNodeMinutesAheadGivesUsableCertificates(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newSkewed(t, "20s") // so that a renewal comes soon
+	s := startSkewedCluster(t, "20s") // so that a renewal comes soon
 	s.ahead.Store(int64(10 * time.Minute))
-	s.watch(t, 16*time.Second)
+	s.wantUsableFilesFor(t, 16*time.Second)
 }
 
 // withFiles starts an agent with --files, and returns a function that waits until its files are gone.

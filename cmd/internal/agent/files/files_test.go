@@ -28,32 +28,32 @@ import (
 
 type state = agenttest.FakeState
 
-type world struct {
+type fixture struct {
 	*agenttest.Fake
 	t   *testing.T
 	dir string
 }
 
-func newWorld(t *testing.T) *world {
-	return &world{agenttest.NewFake(), t, filepath.Join(agenttest.Memory(t), "agent", "files")}
+func newFixture(t *testing.T) *fixture {
+	return &fixture{agenttest.NewFake(), t, filepath.Join(agenttest.Memory(t), "agent", "files")}
 }
 
-func inFakeTime(t *testing.T, test func(*testing.T, *world)) {
-	synctest.Test(t, func(t *testing.T) { test(t, newWorld(t)) })
+func inFakeTime(t *testing.T, test func(*testing.T, *fixture)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newFixture(t)) })
 }
 
-func (w *world) open(args ...string) (*agenttest.Running, error) {
+func (w *fixture) tryStartAgent(args ...string) (*agenttest.Running, error) {
 	return agenttest.Start(w.t, w.Config(), NewDoor(&renewal.Source{Authority: w.Fake}), append([]string{"--files", w.dir}, args...)...)
 }
 
-func (w *world) start(args ...string) *agenttest.Running {
+func (w *fixture) startAgent(args ...string) *agenttest.Running {
 	w.t.Helper()
-	return agenttest.Must(w.open(args...))(w.t)
+	return agenttest.Must(w.tryStartAgent(args...))(w.t)
 }
 
-// has waits for the agent's next refresh, and checks that exactly these secrets exist. The arguments alternate between name and
+// wantSecrets waits for the agent's next refresh, and checks that exactly these secrets exist. The arguments alternate between name and
 // value.
-func (w *world) has(pairs ...string) {
+func (w *fixture) wantSecrets(pairs ...string) {
 	w.t.Helper()
 	time.Sleep(listInterval + checkInterval)
 	synctest.Wait()
@@ -72,12 +72,12 @@ func (w *world) has(pairs ...string) {
 	}
 }
 
-// keys counts the private keys in the directory, also the hidden ones.
-func (w *world) keys() int {
+// countKeys counts the private keys in the directory, also the hidden ones.
+func (w *fixture) countKeys() int {
 	return len(agenttest.Must(filepath.Glob(w.dir + "/.claviger/tls/*/key.pem"))(w.t))
 }
 
-func refused(t *testing.T, attempt string, err error, text string) {
+func wantRefusal(t *testing.T, attempt string, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
 		t.Errorf("%s: %v, want %q", attempt, err, text)
@@ -87,39 +87,39 @@ func refused(t *testing.T, attempt string, err error, text string) {
 }
 
 func TestSecretsFollowTheList(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		odd, large := "\ufeffhidden\x00\r\n", strings.Repeat("x", api.MaxSecret)
 		w.Put("db/password", odd)
 		w.Put("large.bin", large)
-		running := w.start()
-		if got := agenttest.Must(os.ReadFile(w.dir + "/secrets/db/password"))(t); string(got) != odd || w.keys() != 1 {
+		running := w.startAgent()
+		if got := agenttest.Must(os.ReadFile(w.dir + "/secrets/db/password"))(t); string(got) != odd || w.countKeys() != 1 {
 			t.Fatal("the agent is ready before its files")
 		}
 		time.Sleep(10 * time.Minute)
 		w.Put("db/password", "hidden too")
-		w.has("db/password", "hidden too", "large.bin", large)
+		w.wantSecrets("db/password", "hidden too", "large.bin", large)
 		if w.Change(nil).Reads != 3 {
 			t.Errorf("%d reads of three versions; want 3", w.Change(nil).Reads)
 		}
 		w.Put("db/password", "")
 		w.Put("large.bin", "")
 		w.Put("db", "a file where a folder was")
-		w.has("db", "a file where a folder was")
+		w.wantSecrets("db", "a file where a folder was")
 		if err := running.Stop(); err != nil || strings.Contains(running.Log(), "hidden") {
 			t.Errorf("Stop failed (%v), or the log contains a secret", err)
 		}
-		if left := agenttest.Must(os.ReadDir(w.dir))(t); len(left) != 1 || w.keys() != 0 {
+		if left := agenttest.Must(os.ReadDir(w.dir))(t); len(left) != 1 || w.countKeys() != 0 {
 			t.Errorf("after Stop the directory has %v, want one entry and no private key", left)
 		}
 	})
 }
 
 func TestDailyReadLeavesTheFileAlone(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "1")
-		running := w.start("--files-only", "secrets/a")
+		running := w.startAgent("--files-only", "secrets/a")
 		time.Sleep(25 * time.Hour)
-		w.has("a", "1")
+		w.wantSecrets("a", "1")
 		if reads, writes := w.Change(nil).Reads, strings.Count(running.Log(), "wrote a secret"); reads != 2 || writes != 1 {
 			t.Errorf("%d reads and %d writes in 25 hours, want 2 and 1", reads, writes)
 		}
@@ -127,18 +127,18 @@ func TestDailyReadLeavesTheFileAlone(t *testing.T) {
 }
 
 func TestOnlyARefusalRemovesFiles(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "1")
-		w.start()
+		w.startAgent()
 		w.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		time.Sleep(59 * time.Minute)
-		w.has("a", "1")
-		if w.keys() != 1 {
+		w.wantSecrets("a", "1")
+		if w.countKeys() != 1 {
 			t.Error("the certificate was removed before it expired")
 		}
 		time.Sleep(time.Minute)
-		w.has("a", "1")
-		if w.keys() != 0 {
+		w.wantSecrets("a", "1")
+		if w.countKeys() != 0 {
 			t.Error("the certificate was kept after it expired")
 		}
 		w.Change(func(s *state) { s.Err = nil })
@@ -147,33 +147,33 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 
 		w.Put("a", "2")
 		w.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
-		w.has()
-		if w.keys() != 0 {
+		w.wantSecrets()
+		if w.countKeys() != 0 {
 			t.Error("a revoked build still has a private key")
 		}
 		w.Change(func(s *state) { s.Err = nil })
-		w.has("a", "2")
-		if w.keys() != 1 {
+		w.wantSecrets("a", "2")
+		if w.countKeys() != 1 {
 			t.Error("a build that is allowed again has no private key")
 		}
 	})
 }
 
 func TestFailedReadsKeepTheFile(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "1")
-		running := w.start()
+		running := w.startAgent()
 		w.Change(func(s *state) { s.ReadErr = api.NewProblem(api.CodeQuota, "the quota is used") })
 		w.Put("a", "2")
-		w.has("a", "1")
+		w.wantSecrets("a", "1")
 		reads := w.Change(func(s *state) { s.ReadErr = client.ErrSecretValue }).Reads
 		time.Sleep(time.Minute)
-		w.has("a", "1")
+		w.wantSecrets("a", "1")
 		if w.Change(func(s *state) { s.ReadErr = nil }).Reads != reads+1 {
 			t.Error("a broken version was not read exactly once")
 		}
 		w.Put("a", "3")
-		w.has("a", "3")
+		w.wantSecrets("a", "3")
 		if strings.Count(running.Log(), "may be outdated or missing") != 2 {
 			t.Error("the log does not name each problem once")
 		}
@@ -181,14 +181,14 @@ func TestFailedReadsKeepTheFile(t *testing.T) {
 }
 
 func TestOutdatedVersionDoesNotReplaceAFile(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "1")
 		old := w.Change(nil).Secrets["a"]
 		w.Put("a", "2")
 		w.Put("lost", "1")
-		running := w.start()
+		running := w.startAgent()
 		w.Change(func(s *state) { s.Secrets["a"] = old })
-		w.has("a", "2", "lost", "1")
+		w.wantSecrets("a", "2", "lost", "1")
 		if !strings.Contains(running.Log(), "version 1 was refused") {
 			t.Error("an old version is not in the log")
 		}
@@ -197,58 +197,58 @@ func TestOutdatedVersionDoesNotReplaceAFile(t *testing.T) {
 			old.Unconfirmed, s.Unconfirmed, s.Epoch = true, true, 2
 			s.Secrets = map[string]client.Secret{"a": old}
 		})
-		w.has("a", "2", "lost", "1")
-		_, err := (&world{w.Fake, t, w.dir + "2"}).open()
-		refused(t, "a start with an unconfirmed secret", err, "claviger repair")
+		w.wantSecrets("a", "2", "lost", "1")
+		_, err := (&fixture{w.Fake, t, w.dir + "2"}).tryStartAgent()
+		wantRefusal(t, "a start with an unconfirmed secret", err, "claviger repair")
 		w.Change(func(s *state) {
 			old.Unconfirmed, s.Unconfirmed = false, false
 			s.Secrets["a"] = old
 		})
-		w.has("a", "1")
+		w.wantSecrets("a", "1")
 	})
 }
 
 func TestVersionThatComesAgainAfterARecovery(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "before")
-		w.start()
-		w.has("a", "before")
+		w.startAgent()
+		w.wantSecrets("a", "before")
 		w.Change(func(s *state) { s.Epoch++; clear(s.Secrets) })
 		w.Put("a", "after")
-		w.has("a", "after")
+		w.wantSecrets("a", "after")
 	})
 }
 
 func TestFileAndFolderOfOneName(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
+	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "1")
 		w.Put("a/b", "2")
 		w.Put("ab", "3")
-		_, err := w.open()
-		refused(t, "a and a/b at the start", err, "the secret a/b: one path cannot be a file and a folder")
-		running := w.start("--files-only", "secrets/a/")
-		w.has("a/b", "2")
-		if w.keys() != 0 || w.Change(nil).Issued != 0 {
+		_, err := w.tryStartAgent()
+		wantRefusal(t, "a and a/b at the start", err, "the secret a/b: one path cannot be a file and a folder")
+		running := w.startAgent("--files-only", "secrets/a/")
+		w.wantSecrets("a/b", "2")
+		if w.countKeys() != 0 || w.Change(nil).Issued != 0 {
 			t.Error("the agent obtained a certificate, although --files-only excludes it")
 		}
 		running.Stop()
 
 		w.Put("a", "")
-		running = w.start()
+		running = w.startAgent()
 		w.Put("a", "4")
-		w.has("a/b", "2", "ab", "3")
+		w.wantSecrets("a/b", "2", "ab", "3")
 		if !strings.Contains(running.Log(), "the secret a: one path") {
 			t.Error("the log does not report the conflict between a and a/b")
 		}
 		w.Put("a/b", "")
-		w.has("a", "4", "ab", "3")
+		w.wantSecrets("a", "4", "ab", "3")
 	})
 }
 
 // The watches are set once, as with Node's fs.watch. Each renewal must reach them.
 func TestInotifyWatchesSeeEveryRenewal(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
-		w.start()
+	inFakeTime(t, func(t *testing.T, w *fixture) {
+		w.startAgent()
 		watches := map[string]int{}
 		for _, path := range []string{"/tls", "/tls/cert.pem", "/tls/key.pem", "/tls/both.pem", "/tls/bundle.pem"} {
 			watches[path] = agenttest.Must(unix.InotifyInit1(unix.IN_NONBLOCK))(t)
@@ -270,8 +270,8 @@ func TestInotifyWatchesSeeEveryRenewal(t *testing.T) {
 
 // The reader opens the directory, and is interrupted by a renewal between its two reads.
 func TestKeyAndCertificateChangeTogether(t *testing.T) {
-	inFakeTime(t, func(t *testing.T, w *world) {
-		w.start()
+	inFakeTime(t, func(t *testing.T, w *fixture) {
+		w.startAgent()
 		for range 4 {
 			held := agenttest.Must(os.OpenRoot(w.dir + "/tls"))(t)
 			cert, issued := agenttest.Must(held.ReadFile("cert.pem"))(t), w.Change(nil).Issued
@@ -283,15 +283,15 @@ func TestKeyAndCertificateChangeTogether(t *testing.T) {
 			held.Close()
 			both := agenttest.Must(os.ReadFile(w.dir + "/tls/both.pem"))(t)
 			agenttest.Must(tls.X509KeyPair(both, both))(t)
-			if strings.Contains(string(both), string(cert)) || w.keys() != 2 {
-				t.Fatalf("want a new certificate and 2 private keys after a renewal; there are %d keys", w.keys())
+			if strings.Contains(string(both), string(cert)) || w.countKeys() != 2 {
+				t.Fatalf("want a new certificate and 2 private keys after a renewal; there are %d keys", w.countKeys())
 			}
 		}
 	})
 }
 
 func TestBadFlagsAndDirectories(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for args, text := range map[string]string{
 		"--files-only db":                     "write tls, secrets",
 		"--files-only secrets/../x":           "begins with a letter",
@@ -303,21 +303,21 @@ func TestBadFlagsAndDirectories(t *testing.T) {
 		"--files= --files-only tls":           "need --files",
 		"--files /proc/self/claviger/nothing": "is not in memory",
 	} {
-		_, err := w.open(strings.Fields(args)...)
-		refused(t, args, err, text)
+		_, err := w.tryStartAgent(strings.Fields(args)...)
+		wantRefusal(t, args, err, text)
 	}
 	agenttest.Must(0, os.MkdirAll(w.dir+"2/secrets/theirs", 0o755))(t)
-	_, err := w.open("--files", w.dir+"2")
-	refused(t, "the folder of another program", err, "not created by an agent")
+	_, err := w.tryStartAgent("--files", w.dir+"2")
+	wantRefusal(t, "the folder of another program", err, "not created by an agent")
 	agenttest.Must(os.Stat(w.dir + "2/secrets/theirs"))(t)
 
 	agenttest.Must(0, errors.Join(os.MkdirAll(w.dir+"/secrets/of-a-killed-agent", 0o700), os.MkdirAll(w.dir+"/.claviger/tls/1", 0o700)))(t)
-	w.start()
+	w.startAgent()
 	if _, err := os.Stat(w.dir + "/secrets/of-a-killed-agent"); err == nil {
 		t.Error("a file of the previous agent was not removed")
 	}
-	_, err = w.open()
-	refused(t, "a second agent", err, "another agent uses")
+	_, err = w.tryStartAgent()
+	wantRefusal(t, "a second agent", err, "another agent uses")
 	agenttest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
 }
 
@@ -325,39 +325,39 @@ func TestBadFlagsAndDirectories(t *testing.T) {
 func TestWhatAStrangerTries(t *testing.T) {
 	const group = 4242
 	agenttest.AsNobody(t, nil, func() {})
-	w := newWorld(t)
+	w := newFixture(t)
 	w.Put("db/password", "hidden")
-	w.start("--files-group", fmt.Sprint(group))
+	w.startAgent("--files-group", fmt.Sprint(group))
 	read := func(name string) error { _, err := os.ReadFile(w.dir + name); return err }
 	agenttest.AsNobody(t, nil, func() {
-		refused(t, "a stranger reads a secret", read("/secrets/db/password"), "permission denied")
-		refused(t, "a stranger reads the key", read("/tls/key.pem"), "permission denied")
+		wantRefusal(t, "a stranger reads a secret", read("/secrets/db/password"), "permission denied")
+		wantRefusal(t, "a stranger reads the key", read("/tls/key.pem"), "permission denied")
 		_, err := os.ReadDir(w.dir + "/secrets")
-		refused(t, "a stranger lists the secrets", err, "permission denied")
-		refused(t, "a stranger removes the link to the certificate", unix.Unlink(w.dir+"/tls"), "permission denied")
+		wantRefusal(t, "a stranger lists the secrets", err, "permission denied")
+		wantRefusal(t, "a stranger removes the link to the certificate", unix.Unlink(w.dir+"/tls"), "permission denied")
 	})
 	agenttest.AsNobody(t, []int{group}, func() {
 		if err := errors.Join(read("/secrets/db/password"), read("/tls/key.pem")); err != nil {
 			t.Errorf("a member of the group: %v", err)
 		}
-		refused(t, "a reader changes a secret", os.WriteFile(w.dir+"/secrets/db/password", nil, 0), "permission denied")
-		refused(t, "a reader adds a CA", os.WriteFile(w.dir+"/tls/bundle.pem", nil, 0), "permission denied")
-		refused(t, "a reader takes the agent's lock", read("/.claviger/lock"), "permission denied")
+		wantRefusal(t, "a reader changes a secret", os.WriteFile(w.dir+"/secrets/db/password", nil, 0), "permission denied")
+		wantRefusal(t, "a reader adds a CA", os.WriteFile(w.dir+"/tls/bundle.pem", nil, 0), "permission denied")
+		wantRefusal(t, "a reader takes the agent's lock", read("/.claviger/lock"), "permission denied")
 	})
 	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"2", 0o755), os.Chown(w.dir+"2", agenttest.Nobody, -1)))(t)
-	_, err := w.open("--files", w.dir+"2")
-	refused(t, "a stranger makes the directory before the agent", err, "other users can change")
-	_, err = w.open("--files", w.dir+"2/files")
-	refused(t, "a stranger makes the directory above, to exchange the agent's later", err, "other users can change")
+	_, err := w.tryStartAgent("--files", w.dir+"2")
+	wantRefusal(t, "a stranger makes the directory before the agent", err, "other users can change")
+	_, err = w.tryStartAgent("--files", w.dir+"2/files")
+	wantRefusal(t, "a stranger makes the directory above, to exchange the agent's later", err, "other users can change")
 	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"2/roots", 0o755), os.Symlink(w.dir+"2/roots", w.dir+"3")))(t)
-	_, err = w.open("--files", w.dir+"3")
-	refused(t, "root's link leads below the stranger's directory", err, "other users can change")
+	_, err = w.tryStartAgent("--files", w.dir+"3")
+	wantRefusal(t, "root's link leads below the stranger's directory", err, "other users can change")
 	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"4", 0o755), os.Symlink(w.dir+"4", w.dir+"5"), os.Lchown(w.dir+"5", agenttest.Nobody, -1)))(t)
-	_, err = w.open("--files", w.dir+"5")
-	refused(t, "a stranger's link leads to root's directory", err, "other users can change")
+	_, err = w.tryStartAgent("--files", w.dir+"5")
+	wantRefusal(t, "a stranger's link leads to root's directory", err, "other users can change")
 	agenttest.Must(0, errors.Join(os.Symlink(w.dir+"4", w.dir+"2/link"), os.Symlink(w.dir+"2/link", w.dir+"6")))(t)
-	_, err = w.open("--files", w.dir+"6")
-	refused(t, "root's link leads through the stranger's directory, and back to root's", err, "other users can change")
+	_, err = w.tryStartAgent("--files", w.dir+"6")
+	wantRefusal(t, "root's link leads through the stranger's directory, and back to root's", err, "other users can change")
 
 	// The pid files name this test, and are only read.
 	for attempt, c := range map[string]struct {
@@ -374,7 +374,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 		p := &program{pidFilePath: t.TempDir() + "/pid"}
 		agenttest.Must(0, errors.Join(os.WriteFile(p.pidFilePath, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFilePath)))(t)
 		p.refreshProcess()
-		refused(t, attempt, p.problem, c.text)
+		wantRefusal(t, attempt, p.problem, c.text)
 	}
 }
 
@@ -403,9 +403,9 @@ func TestOnlyAVerdictRemovesTheFiles(t *testing.T) {
 		"a revocation by Intel":      {refusal(attest.StageRevocation, pck.ErrRevoked), true},
 		"a revocation by AMD":        {refusal(attest.StageRevocation, snp.ErrRevoked), true},
 	} {
-		inFakeTime(t, func(t *testing.T, w *world) {
+		inFakeTime(t, func(t *testing.T, w *fixture) {
 			w.Put("db", "hunter2")
-			w.start()
+			w.startAgent()
 			w.Change(func(s *state) { s.Err = c.err })
 			for _, wait := range []time.Duration{6 * time.Second, time.Minute} {
 				time.Sleep(wait)

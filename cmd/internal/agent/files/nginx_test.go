@@ -34,7 +34,7 @@ http {
 }
 `
 
-func installed(t *testing.T, name string) string {
+func requireProgram(t *testing.T, name string) string {
 	path, _ := exec.LookPath(name)
 	sbin, _ := exec.LookPath("/usr/sbin/" + name)
 	if path = cmp.Or(path, sbin); path == "" {
@@ -50,7 +50,7 @@ func startNginx(t *testing.T, home, files string) (port string) {
 	socket := agenttest.Must(listener.(*net.TCPListener).File())(t)
 	defer socket.Close()
 	agenttest.Must(0, os.WriteFile(home+"/nginx.conf", fmt.Appendf(nil, nginxConfig, home, files, listener.Addr()), 0o600))(t)
-	nginx := exec.CommandContext(t.Context(), installed(t, "nginx"), "-e", home+"/error.log", "-c", home+"/nginx.conf")
+	nginx := exec.CommandContext(t.Context(), requireProgram(t, "nginx"), "-e", home+"/error.log", "-c", home+"/nginx.conf")
 	nginx.Env, nginx.ExtraFiles, nginx.Stderr = []string{"NGINX=3;"}, []*os.File{socket}, t.Output()
 	nginx.Cancel = func() error { return nginx.Process.Signal(syscall.SIGTERM) }
 	agenttest.Must(0, nginx.Start())(t)
@@ -61,16 +61,16 @@ func startNginx(t *testing.T, home, files string) (port string) {
 	return port
 }
 
-func output(t *testing.T, env []string, name string, args ...string) (string, error) {
+func runProgram(t *testing.T, env []string, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, installed(t, name), args...)
+	cmd := exec.CommandContext(ctx, requireProgram(t, name), args...)
 	cmd.Env = append(os.Environ(), env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
-func eventually(t *testing.T, what string, happened func() bool) {
+func waitUntil(t *testing.T, what string, happened func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !happened(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -83,7 +83,7 @@ func TestNginx(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for _, name := range []string{"nginx", "curl", "openssl", "chromium", "certutil"} {
-		installed(t, name)
+		requireProgram(t, name)
 	}
 	cluster, home, dir := agenttest.NewCluster(t), t.TempDir(), agenttest.Memory(t)
 	guest := cluster.Guest("shop", "10s")
@@ -99,7 +99,7 @@ func TestNginx(t *testing.T) {
 	port := startNginx(t, home, dir)
 	url := "https://shop.acme.test:" + port
 	servesTheFile := func() bool {
-		out, err := output(t, nil, "curl", "-sS", "--noproxy", "*", "--cacert", firstCA, "--resolve", "shop.acme.test:"+port+":127.0.0.1", "-w", "%{certs}", url)
+		out, err := runProgram(t, nil, "curl", "-sS", "--noproxy", "*", "--cacert", firstCA, "--resolve", "shop.acme.test:"+port+":127.0.0.1", "-w", "%{certs}", url)
 		if err != nil || !strings.HasPrefix(out, "hello from nginx") {
 			t.Fatalf("curl: %v: %s", err, out)
 		}
@@ -110,22 +110,22 @@ func TestNginx(t *testing.T) {
 		pair := agenttest.Must(tls.X509KeyPair([]byte(read("/tls/both.pem")), []byte(read("/tls/both.pem"))))(t)
 		t.Logf("%s, curl gets serial number %x of %q", when, pair.Leaf.SerialNumber, pair.Leaf.Issuer.CommonName)
 	}
-	eventually(t, "nginx serves the file", servesTheFile)
+	waitUntil(t, "nginx serves the file", servesTheFile)
 	report("at the start")
 
 	cluster.SetLifetime("shop", "1h") // for a recovery and a browser on a busy machine
 	first := read("/tls/cert.pem")
-	eventually(t, "nginx serves a renewed certificate", func() bool { return read("/tls/cert.pem") != first && servesTheFile() })
+	waitUntil(t, "nginx serves a renewed certificate", func() bool { return read("/tls/cert.pem") != first && servesTheFile() })
 	report("after a renewal")
 
 	cluster.Recover()
 	cluster.Put("shop", "db/password", "second")
-	eventually(t, "nginx serves a certificate of the new CA", func() bool { return strings.Count(read("/tls/bundle.pem"), "BEGIN") == 2 && servesTheFile() })
+	waitUntil(t, "nginx serves a certificate of the new CA", func() bool { return strings.Count(read("/tls/bundle.pem"), "BEGIN") == 2 && servesTheFile() })
 	report("after a recovery")
-	eventually(t, "the secret changes", func() bool { return read("/secrets/db/password") == "second" })
+	waitUntil(t, "the secret changes", func() bool { return read("/secrets/db/password") == "second" })
 	for _, bundle := range []string{dir + "/tls/bundle.pem", firstCA} {
 		chain := dir + "/tls/cert.pem"
-		out, err := output(t, nil, "openssl", "verify", "-x509_strict", "-purpose", "sslserver", "-verify_hostname", "shop.acme.test", "-CAfile", bundle, "-untrusted", chain, chain)
+		out, err := runProgram(t, nil, "openssl", "verify", "-x509_strict", "-purpose", "sslserver", "-verify_hostname", "shop.acme.test", "-CAfile", bundle, "-untrusted", chain, chain)
 		t.Logf("openssl verify with %s: %s", bundle, out)
 		if err != nil {
 			t.Error(err)
@@ -138,7 +138,7 @@ func TestNginx(t *testing.T) {
 func checkChromium(t *testing.T, url, ca string) {
 	home := t.TempDir()
 	shows := func() bool {
-		out, _ := output(t, []string{"HOME=" + home, "XDG_CONFIG_HOME=" + home, "XDG_DATA_HOME=" + home}, "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server",
+		out, _ := runProgram(t, []string{"HOME=" + home, "XDG_CONFIG_HOME=" + home, "XDG_DATA_HOME=" + home}, "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--no-proxy-server",
 			"--disable-background-networking", "--host-resolver-rules=MAP shop.acme.test 127.0.0.1, MAP * ~NOTFOUND", "--dump-dom", url)
 		if !strings.Contains(out, "hello from nginx") && !strings.Contains(out, "ERR_CERT_AUTHORITY_INVALID") {
 			t.Fatalf("Chromium: %.2000s", out)
@@ -149,7 +149,7 @@ func checkChromium(t *testing.T, url, ca string) {
 	if shows() {
 		t.Error("Chromium shows the page without the CA")
 	}
-	if out, err := output(t, nil, "certutil", "-d", "sql:"+home+"/.pki/nssdb", "-A", "-t", "C,,", "-n", "claviger", "-i", ca); err != nil {
+	if out, err := runProgram(t, nil, "certutil", "-d", "sql:"+home+"/.pki/nssdb", "-A", "-t", "C,,", "-n", "claviger", "-i", ca); err != nil {
 		t.Fatalf("certutil: %v: %s", err, out)
 	}
 	if !shows() {

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// child starts a process that waits, and writes its pid file.
-func child(t *testing.T, pidFile string) *exec.Cmd {
+// startChild starts a process that waits, and writes its pid file.
+func startChild(t *testing.T, pidFile string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), "sleep", "60")
 	agenttest.Must(0, cmd.Start())(t)
 	t.Cleanup(func() { cmd.Wait() })
@@ -33,14 +33,14 @@ func endedBy(cmd *exec.Cmd) syscall.Signal {
 
 func TestSignalAtAChange(t *testing.T) {
 	testtier.Long(t)
-	w, file := newWorld(t), t.TempDir()+"/pid"
+	w, file := newFixture(t), t.TempDir()+"/pid"
 	w.Change(func(s *state) { s.Lifetime = 2 * time.Second })
-	running := child(t, file)
-	w.start("--files-signal", "usr1:"+file)
+	running := startChild(t, file)
+	w.startAgent("--files-signal", "usr1:"+file)
 	if got := endedBy(running); got != syscall.SIGUSR1 {
 		t.Errorf("a program with the files of an earlier agent got %v; want SIGUSR1", got)
 	}
-	if got := endedBy(child(t, file)); got != syscall.SIGUSR1 || w.Change(nil).Issued < 2 {
+	if got := endedBy(startChild(t, file)); got != syscall.SIGUSR1 || w.Change(nil).Issued < 2 {
 		t.Errorf("the next program got %v, with %d certificates; want SIGUSR1 after at least 2", got, w.Change(nil).Issued)
 	}
 }
@@ -49,16 +49,16 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 	testtier.Long(t)
 	p := &program{signal: syscall.SIGUSR1, pidFilePath: t.TempDir() + "/pid"}
 	s := &signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}
-	other, earlier := child(t, p.pidFilePath), time.Now().Add(-time.Minute)
+	other, earlier := startChild(t, p.pidFilePath), time.Now().Add(-time.Minute)
 	agenttest.Must(0, os.Chtimes(p.pidFilePath, earlier, earlier))(t)
 	s.signalRunningPrograms()
-	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
+	wantRefusal(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
 	other.Process.Kill()
 	if endedBy(other) != syscall.SIGKILL {
 		t.Error("the unrelated process received the agent's signal")
 	}
 
-	held := child(t, p.pidFilePath)
+	held := startChild(t, p.pidFilePath)
 	p.refreshProcess()
 	held.Process.Kill()
 	endedBy(held)
@@ -75,7 +75,7 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 			p := &program{pidFilePath: t.TempDir() + "/pid"}
 			agenttest.Must(0, os.WriteFile(p.pidFilePath, []byte(thread.Name()), 0o644))(t)
 			p.refreshProcess()
-			refused(t, "the pid file names a thread", p.problem, "cannot open a pidfd")
+			wantRefusal(t, "the pid file names a thread", p.problem, "cannot open a pidfd")
 			return
 		}
 	}
@@ -87,7 +87,7 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 	testtier.Long(t)
 	dir := t.TempDir()
-	running := child(t, dir+"/pid")
+	running := startChild(t, dir+"/pid")
 	first := &program{pidFilePath: dir + "/pid", recordFile: dir + "/record"}
 	first.refreshProcess()
 	step := time.Unix(0, first.file.modTime).Add(-time.Minute)
@@ -97,7 +97,7 @@ func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).signalRunningPrograms()
 		return p
 	}
-	refused(t, "the record is of another pid file", restart().problem, "started after the pid file")
+	wantRefusal(t, "the record is of another pid file", restart().problem, "started after the pid file")
 
 	record := strings.Replace(string(agenttest.Must(os.ReadFile(first.recordFile))(t)), fmt.Sprint(first.file.modTime), fmt.Sprint(step.UnixNano()), 1)
 	agenttest.Must(0, os.WriteFile(first.recordFile, []byte(record), 0o600))(t)

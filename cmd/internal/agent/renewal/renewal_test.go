@@ -20,28 +20,28 @@ import (
 
 type state = agenttest.FakeState
 
-// door is a minimal agent endpoint that only runs its Source.
-type door struct {
+// sourceRunner is a minimal agent endpoint that only runs its Source.
+type sourceRunner struct {
 	Source
 	agent *agent.Agent
 }
 
-func (*door) Register(*pflag.FlagSet) {}
-func (*door) Wanted() (bool, error)   { return true, nil }
-func (d *door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) error, error) {
+func (*sourceRunner) Register(*pflag.FlagSet) {}
+func (*sourceRunner) Wanted() (bool, error)   { return true, nil }
+func (d *sourceRunner) Open(ctx context.Context, a *agent.Agent) (func(context.Context) error, error) {
 	d.agent = a
 	run, err := d.Source.Open(ctx, a)
 	return func(ctx context.Context) error { run(ctx); return nil }, err
 }
 
-func start(t *testing.T, f *agenttest.Fake) *door {
-	d := &door{Source: Source{Authority: f}}
+func startRenewal(t *testing.T, f *agenttest.Fake) *sourceRunner {
+	d := &sourceRunner{Source: Source{Authority: f}}
 	agenttest.Must(agenttest.Start(t, f.Config(), d))(t)
 	return d
 }
 
-// next waits for the next State, and returns how long that took.
-func (d *door) next() (State, time.Duration) {
+// awaitChange waits for the next State, and returns how long that took.
+func (d *sourceRunner) awaitChange() (State, time.Duration) {
 	began := time.Now()
 	<-d.Current().Changed
 	return d.Current(), time.Since(began)
@@ -52,10 +52,10 @@ func TestRenewalByElapsedTime(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := agenttest.NewFake()
 			f.Change(func(s *state) { s.Clock = clock })
-			d, waits := start(t, f), map[time.Duration]bool{}
+			d, waits := startRenewal(t, f), map[time.Duration]bool{}
 			for range 5 {
 				before := d.Current().SVID
-				now, took := d.next()
+				now, took := d.awaitChange()
 				waits[took] = true
 				if now.Err != nil || took < 24*time.Minute-time.Second || took > 30*time.Minute || bytes.Equal(now.SVID.KeyDER(), before.KeyDER()) {
 					t.Fatalf("clock offset %s: renewed after %s, error %v; want a new key after 24 to 30 minutes", clock, took, now.Err)
@@ -75,13 +75,13 @@ func TestRenewalByElapsedTime(t *testing.T) {
 func TestClusterAwayForAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
-		d := start(t, f)
+		d := startRenewal(t, f)
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
-		if now, took := d.next(); took != time.Hour || now.SVID != nil || now.Refused() || !errors.Is(now.Err, agent.ErrAway) {
+		if now, took := d.awaitChange(); took != time.Hour || now.SVID != nil || now.Refused() || !errors.Is(now.Err, agent.ErrAway) {
 			t.Fatalf("after %s: %v; want expiry with ErrAway after an hour", took, now.Err)
 		}
 		f.Change(func(s *state) { s.Err = nil })
-		if now, took := d.next(); now.Err != nil || took > maxRetryWait {
+		if now, took := d.awaitChange(); now.Err != nil || took > maxRetryWait {
 			t.Fatalf("after %s: %v; want a certificate within maxRetryWait", took, now.Err)
 		}
 	})
@@ -90,9 +90,9 @@ func TestClusterAwayForAnHour(t *testing.T) {
 func TestRefusalEndsTheCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
-		d := start(t, f)
+		d := startRenewal(t, f)
 		f.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
-		if now, took := d.next(); !now.Refused() || now.SVID != nil || took > 6*time.Second {
+		if now, took := d.awaitChange(); !now.Refused() || now.SVID != nil || took > 6*time.Second {
 			t.Fatalf("after %s: %v; want a refusal within 6 seconds", took, now.Err)
 		}
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
@@ -101,7 +101,7 @@ func TestRefusalEndsTheCertificate(t *testing.T) {
 			t.Fatal("an outage cleared the refusal")
 		}
 		f.Change(func(s *state) { s.Err = nil })
-		if now, took := d.next(); now.Err != nil || took > 7*time.Second {
+		if now, took := d.awaitChange(); now.Err != nil || took > 7*time.Second {
 			t.Fatalf("after %s: %v; want a certificate within 7 seconds", took, now.Err)
 		}
 	})
@@ -110,14 +110,14 @@ func TestRefusalEndsTheCertificate(t *testing.T) {
 func TestRefusedDNSNamesDoNotStopTheAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
-		d := start(t, f)
+		d := startRenewal(t, f)
 		f.Change(func(s *state) {
 			s.CertificateErr = &api.Problem{Code: api.CodePolicyDenied, Failures: []api.Failure{{Clause: "certificates.dns"}}}
 		})
-		if now, _ := d.next(); !now.Refused() || d.agent.Status() != nil {
+		if now, _ := d.awaitChange(); !now.Refused() || d.agent.Status() != nil {
 			t.Fatalf("the certificate: %v; the agent: %v; want only the certificate refused", now.Err, d.agent.Status())
 		}
-		if _, err := agenttest.Start(t, f.Config(), &door{Source: Source{Authority: f}}); !errors.Is(err, ErrNames) {
+		if _, err := agenttest.Start(t, f.Config(), &sourceRunner{Source: Source{Authority: f}}); !errors.Is(err, ErrNames) {
 			t.Errorf("start with refused DNS names: %v, want ErrNames", err)
 		}
 	})
@@ -126,9 +126,9 @@ func TestRefusedDNSNamesDoNotStopTheAgent(t *testing.T) {
 func TestNewCABringsARenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
-		d := start(t, f)
+		d := startRenewal(t, f)
 		f.Change(func(s *state) { s.Bundle = append([]*x509.Certificate{{Raw: []byte("CA 2")}}, s.Bundle...) })
-		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleInterval+statusInterval {
+		if now, took := d.awaitChange(); len(now.SVID.Bundle) != 2 || took > bundleInterval+statusInterval {
 			t.Fatalf("%d CAs after %s; want 2 after the next check of the bundle", len(now.SVID.Bundle), took)
 		}
 		time.Sleep(10 * time.Minute)
@@ -143,7 +143,7 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 		f := agenttest.NewFake()
 		f.Change(func(s *state) { s.CertificateErr = agenttest.ErrAway })
 		time.AfterFunc(time.Minute, func() { f.Change(func(s *state) { s.CertificateErr = nil }) })
-		if start(t, f).Current().SVID == nil {
+		if startRenewal(t, f).Current().SVID == nil {
 			t.Error("ready without a certificate")
 		}
 	})
@@ -153,7 +153,7 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 func TestRefusedKeyDuringAnOutageKeepsTheCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
-		d := start(t, f)
+		d := startRenewal(t, f)
 		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		_ = d.agent.Ask(t.Context(), func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no such key") })
 		time.Sleep(time.Minute)
@@ -169,7 +169,7 @@ func TestAValidCertificateStaysUntilTheNextIsValid(t *testing.T) {
 	for _, clock := range []time.Duration{10 * time.Minute, -50 * time.Minute, -time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			f := agenttest.NewFake()
-			d := start(t, f)
+			d := startRenewal(t, f)
 			first := d.Current().SVID
 			f.Change(func(s *state) { s.Clock = clock })
 			time.AfterFunc(50*time.Minute, func() { f.Change(func(s *state) { s.Clock = 0 }) })

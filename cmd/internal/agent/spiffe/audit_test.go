@@ -14,13 +14,13 @@ import (
 )
 
 func TestAuditFile(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	dir := t.TempDir()
 	config := w.Config()
 	config.Audit = agenttest.Must(agent.NewAuditFile(dir+"/audit", slog.New(slog.DiscardHandler)))(t)
 	agenttest.Must(agenttest.Start(t, config, w.door, "--spiffe", w.socket))(t)
-	w.message(w.fetch(w.dial()))
-	w.ends("no metadata", w.fetch(w.dial(), "workload.spiffe.io", ""), invalidArgument)
+	w.readMessage(w.fetchSVID(w.dialSocket()))
+	w.wantStatus("no metadata", w.fetchSVID(w.dialSocket(), "workload.spiffe.io", ""), invalidArgument)
 	text := string(agenttest.Must(os.ReadFile(dir + "/audit"))(t))
 	request := fmt.Sprintf(`FetchX509SVID","caller":{"uid":%d,"pid":%d}`, os.Geteuid(), os.Getpid())
 	if strings.Count(text, request) != 2 || strings.Count(text, `"error"`) != 1 {
@@ -30,5 +30,5 @@ func TestAuditFile(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	w.ends("no audit file", w.fetch(w.dial()), unavailable)
+	w.wantStatus("no audit file", w.fetchSVID(w.dialSocket()), unavailable)
 }

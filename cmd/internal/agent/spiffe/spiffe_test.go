@@ -28,29 +28,29 @@ import (
 
 const emptyMessage = "\x00\x00\x00\x00\x00"
 
-type world struct {
+type fixture struct {
 	*agenttest.Fake
 	t      *testing.T
 	socket string
 	door   *Door
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	f := agenttest.NewFake()
-	return &world{f, t, agenttest.Memory(t) + "/spiffe.sock", NewDoor(&renewal.Source{Authority: f})}
+	return &fixture{f, t, agenttest.Memory(t) + "/spiffe.sock", NewDoor(&renewal.Source{Authority: f})}
 }
 
-func (w *world) open(args ...string) (*agenttest.Running, error) {
+func (w *fixture) startAgent(args ...string) (*agenttest.Running, error) {
 	return agenttest.Start(w.t, w.Config(), w.door, append([]string{"--spiffe", w.socket}, args...)...)
 }
 
-func (w *world) dial() net.Conn {
+func (w *fixture) dialSocket() net.Conn {
 	conn := agenttest.Must(net.Dial("unix", w.socket))(w.t)
 	w.t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
-func (w *world) dialAsNobody(groups ...int) (conn net.Conn, err error) {
+func (w *fixture) dialAsNobody(groups ...int) (conn net.Conn, err error) {
 	agenttest.AsNobody(w.t, groups, func() { conn, err = net.Dial("unix", w.socket) })
 	if err == nil {
 		w.t.Cleanup(func() { conn.Close() })
@@ -58,8 +58,8 @@ func (w *world) dialAsNobody(groups ...int) (conn net.Conn, err error) {
 	return conn, err
 }
 
-// ask makes one gRPC call. The header arguments alternate between name and value, and an empty value removes the header.
-func (w *world) ask(conn net.Conn, method string, body io.Reader, header ...string) *http.Response {
+// callMethod makes one gRPC call. The header arguments alternate between name and value, and an empty value removes the header.
+func (w *fixture) callMethod(conn net.Conn, method string, body io.Reader, header ...string) *http.Response {
 	w.t.Helper()
 	transport := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
 	transport.Protocols.SetUnencryptedHTTP2(true)
@@ -74,12 +74,12 @@ func (w *world) ask(conn net.Conn, method string, body io.Reader, header ...stri
 	return agenttest.Must(transport.RoundTrip(r))(w.t)
 }
 
-func (w *world) fetch(conn net.Conn, header ...string) *http.Response {
+func (w *fixture) fetchSVID(conn net.Conn, header ...string) *http.Response {
 	w.t.Helper()
-	return w.ask(conn, "FetchX509SVID", strings.NewReader(emptyMessage), header...)
+	return w.callMethod(conn, "FetchX509SVID", strings.NewReader(emptyMessage), header...)
 }
 
-func (w *world) message(r *http.Response) []byte {
+func (w *fixture) readMessage(r *http.Response) []byte {
 	w.t.Helper()
 	prefix := make([]byte, 5)
 	agenttest.Must(io.ReadFull(r.Body, prefix))(w.t)
@@ -88,8 +88,8 @@ func (w *world) message(r *http.Response) []byte {
 	return message
 }
 
-// ends checks that a response ends with the given gRPC status, without a further message.
-func (w *world) ends(attempt string, r *http.Response, want code) {
+// wantStatus checks that a response ends with the given gRPC status, without a further message.
+func (w *fixture) wantStatus(attempt string, r *http.Response, want code) {
 	w.t.Helper()
 	body := agenttest.Must(io.ReadAll(r.Body))(w.t)
 	get := func(name string) string { return cmp.Or(r.Header.Get(name), r.Trailer.Get(name)) }
@@ -99,18 +99,18 @@ func (w *world) ends(attempt string, r *http.Response, want code) {
 	}
 }
 
-// closed waits until the agent closes a connection.
-func closed(conn net.Conn) bool {
+// waitForClose waits until the agent closes a connection.
+func waitForClose(conn net.Conn) bool {
 	conn.SetReadDeadline(time.Now().Add(time.Minute))
 	_, err := io.Copy(io.Discard, conn)
 	return !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 func TestBadRequests(t *testing.T) {
-	w := newWorld(t)
-	agenttest.Must(w.open())(t)
-	w.ends("no metadata", w.fetch(w.dial(), "workload.spiffe.io", ""), invalidArgument)
-	w.ends("wrong metadata", w.fetch(w.dial(), "workload.spiffe.io", "True"), invalidArgument)
+	w := newFixture(t)
+	agenttest.Must(w.startAgent())(t)
+	w.wantStatus("no metadata", w.fetchSVID(w.dialSocket(), "workload.spiffe.io", ""), invalidArgument)
+	w.wantStatus("wrong metadata", w.fetchSVID(w.dialSocket(), "workload.spiffe.io", "True"), invalidArgument)
 	for _, c := range []struct {
 		attempt, method, body string
 		want                  code
@@ -122,13 +122,13 @@ func TestBadRequests(t *testing.T) {
 		{"a JWT", "FetchJWTSVID", emptyMessage, unimplemented},
 		{"an unknown method", "FetchRootKey", emptyMessage, unimplemented},
 	} {
-		w.ends(c.attempt, w.ask(w.dial(), c.method, strings.NewReader(c.body)), c.want)
+		w.wantStatus(c.attempt, w.callMethod(w.dialSocket(), c.method, strings.NewReader(c.body)), c.want)
 	}
-	if r := w.fetch(w.dial(), "Content-Type", "text/plain"); r.StatusCode != http.StatusUnsupportedMediaType {
+	if r := w.fetchSVID(w.dialSocket(), "Content-Type", "text/plain"); r.StatusCode != http.StatusUnsupportedMediaType {
 		t.Errorf("a request that is not gRPC got %s, want 415", r.Status)
 	}
 	other := protoField(1, []byte("spiffe://fake.claviger/acme/bank"))
-	got := w.message(w.ask(w.dial(), "FetchX509SVID", bytes.NewReader(append([]byte{0, 0, 0, 0, byte(len(other))}, other...))))
+	got := w.readMessage(w.callMethod(w.dialSocket(), "FetchX509SVID", bytes.NewReader(append([]byte{0, 0, 0, 0, byte(len(other))}, other...))))
 	if !bytes.Contains(got, []byte("/acme/shop")) || bytes.Contains(got, []byte("bank")) {
 		t.Error("the request body changed the SPIFFE ID, want /acme/shop")
 	}
@@ -139,19 +139,19 @@ func TestSocketAndFlags(t *testing.T) {
 		"--spiffe @abstract": "give the path", "--spiffe tcp://127.0.0.1:1": "give the path", "--spiffe /" + strings.Repeat("x", 107): "at most 107",
 		"--spiffe= --spiffe-group 1": "needs --spiffe", "--spiffe " + t.TempDir(): "is not a socket",
 	} {
-		if _, err := newWorld(t).open(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), text) {
+		if _, err := newFixture(t).startAgent(strings.Fields(args)...); err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("start with %s: %v, want an error with %q", args, err, text)
 		}
 	}
-	w := newWorld(t)
+	w := newFixture(t)
 	stale := agenttest.Must(net.ListenUnix("unix", &net.UnixAddr{Name: w.socket}))(t)
 	stale.SetUnlinkOnClose(false)
 	stale.Close()
-	running := agenttest.Must(w.open())(t)
-	if _, err := newWorld(t).open("--spiffe", w.socket); err == nil {
+	running := agenttest.Must(w.startAgent())(t)
+	if _, err := newFixture(t).startAgent("--spiffe", w.socket); err == nil {
 		t.Error("a second agent takes the socket")
 	}
-	w.message(w.fetch(w.dial()))
+	w.readMessage(w.fetchSVID(w.dialSocket()))
 	running.Stop()
 	if _, err := os.Lstat(w.socket); err == nil {
 		t.Error("the socket still exists after Stop")
@@ -162,43 +162,43 @@ func TestStreamsEndWithTheCertificate(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for cause, want := range map[error]code{agenttest.ErrShutOut: permissionDenied, agenttest.ErrAway: unavailable} {
-		w := newWorld(t)
+		w := newFixture(t)
 		w.door.ioTimeout = time.Second
 		w.Change(func(s *agenttest.FakeState) { s.Lifetime = 4 * time.Second })
-		agenttest.Must(w.open())(t)
-		svids, bundles := w.fetch(w.dial()), w.ask(w.dial(), "FetchX509Bundles", strings.NewReader(emptyMessage))
-		w.message(bundles)
-		if bytes.Equal(w.message(svids), w.message(svids)) {
+		agenttest.Must(w.startAgent())(t)
+		svids, bundles := w.fetchSVID(w.dialSocket()), w.callMethod(w.dialSocket(), "FetchX509Bundles", strings.NewReader(emptyMessage))
+		w.readMessage(bundles)
+		if bytes.Equal(w.readMessage(svids), w.readMessage(svids)) {
 			t.Error("the same certificate twice")
 		}
 		w.Change(func(s *agenttest.FakeState) { s.Err = cause })
-		w.ends("an open stream: "+cause.Error(), bundles, want)
-		w.ends("a new call: "+cause.Error(), w.fetch(w.dial()), want)
+		w.wantStatus("an open stream: "+cause.Error(), bundles, want)
+		w.wantStatus("a new call: "+cause.Error(), w.fetchSVID(w.dialSocket()), want)
 	}
 }
 
 func TestSlowCallers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.door.ioTimeout = time.Second
 	w.Change(func(s *agenttest.FakeState) {
 		s.Lifetime, s.Bundle = 4*time.Second, []*x509.Certificate{{Raw: make([]byte, 5<<20)}} // more than the window of Go's client
 	})
-	agenttest.Must(w.open())(t)
-	slow, reader := w.fetch(w.dial()), w.fetch(w.dial())
+	agenttest.Must(w.startAgent())(t)
+	slow, reader := w.fetchSVID(w.dialSocket()), w.fetchSVID(w.dialSocket())
 	for range 3 {
-		w.message(reader)
+		w.readMessage(reader)
 	}
 	if _, err := io.Copy(io.Discard, slow.Body); err == nil {
 		t.Error("the stream of a caller that does not read has not been reset")
 	}
 	never, writer := io.Pipe()
 	defer writer.Close()
-	if r := w.ask(w.dial(), "FetchX509SVID", never); r.Header.Get("Grpc-Status") != fmt.Sprint(invalidArgument) {
+	if r := w.callMethod(w.dialSocket(), "FetchX509SVID", never); r.Header.Get("Grpc-Status") != fmt.Sprint(invalidArgument) {
 		t.Errorf("a request that never arrives: %v; want the status InvalidArgument", r.Header)
 	}
-	if !closed(w.dial()) {
+	if !waitForClose(w.dialSocket()) {
 		t.Error("the agent did not close an idle connection")
 	}
 }
@@ -207,8 +207,8 @@ func TestSlowCallers(t *testing.T) {
 func TestWhatAStrangerTries(t *testing.T) {
 	testtier.Long(t) // it compares the real time with the agent's timeout
 	const group = 4242
-	w := newWorld(t)
-	running := agenttest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
+	w := newFixture(t)
+	running := agenttest.Must(w.startAgent("--spiffe-group", fmt.Sprint(group)))(t)
 	_, err := w.dialAsNobody()
 	t.Logf("a stranger connects: %v", err)
 	if !errors.Is(err, os.ErrPermission) {
@@ -220,7 +220,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 		t.Error("an unauthorized user was not denied the removal of the socket")
 	}
 	agenttest.Must(0, os.Chmod(w.socket, 0o666))(t)
-	w.ends("a stranger asks after a chmod 666", w.fetch(agenttest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
+	w.wantStatus("a stranger asks after a chmod 666", w.fetchSVID(agenttest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
 	if !strings.Contains(running.Log(), "uid=65534") {
 		t.Error("the log does not name the unauthorized user")
 	}
@@ -228,7 +228,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 	for id := range 100 {
 		many = append(many, 100+id)
 	}
-	w.message(w.fetch(agenttest.Must(w.dialAsNobody(many...))(t)))
+	w.readMessage(w.fetchSVID(agenttest.Must(w.dialAsNobody(many...))(t)))
 
 	for _, c := range []struct {
 		who           string
@@ -238,10 +238,10 @@ func TestWhatAStrangerTries(t *testing.T) {
 		for range c.limit + 1 {
 			last = agenttest.Must(w.dialAsNobody(c.member))(t)
 		}
-		if began := time.Now(); !closed(last) || time.Since(began) >= unauthorizedTimeout {
+		if began := time.Now(); !waitForClose(last) || time.Since(began) >= unauthorizedTimeout {
 			t.Errorf("%s has more than %d connections", c.who, c.limit)
 		}
-		w.message(w.fetch(w.dial()))
+		w.readMessage(w.fetchSVID(w.dialSocket()))
 		t.Logf("%s opens %d connections: the agent closes the last, and serves other users", c.who, c.limit+1)
 	}
 }
@@ -259,8 +259,8 @@ func newGuest(t *testing.T, cluster *agenttest.Cluster, program, name string) *g
 	return g
 }
 
-// run starts the go-spiffe program. The test fails if the program writes to standard error before it is stopped.
-func (g *guest) run(args ...string) (lines *bufio.Scanner, stop func()) {
+// startPeer starts the go-spiffe program. The test fails if the program writes to standard error before it is stopped.
+func (g *guest) startPeer(args ...string) (lines *bufio.Scanner, stop func()) {
 	ctx, cancel := context.WithTimeout(g.t.Context(), 3*time.Minute)
 	cmd, complaints := exec.CommandContext(ctx, g.program, args...), new(strings.Builder)
 	cmd.Env, cmd.Stderr = []string{"SPIFFE_ENDPOINT_SOCKET=" + g.socket}, complaints
@@ -290,10 +290,10 @@ func TestGoSPIFFE(t *testing.T) {
 	agenttest.Must(0, build.Run())(t)
 	cluster := agenttest.NewCluster(t)
 	shop, billing := newGuest(t, cluster, program, "shop"), newGuest(t, cluster, program, "billing")
-	address, stopServer := shop.run("server", billing.id)
+	address, stopServer := shop.startPeer("server", billing.id)
 	defer stopServer()
 	address.Scan()
-	connections, stopClient := billing.run("client", shop.id, address.Text())
+	connections, stopClient := billing.startPeer("client", shop.id, address.Text())
 	defer stopClient()
 
 	servers, clients := map[string]bool{}, map[string]bool{}
@@ -324,13 +324,13 @@ func TestGoSPIFFE(t *testing.T) {
 	cluster.Recover()
 	during("a recovery, until both have the new CA", func(server, client side) bool { return server.chain == 2 && client.chain == 2 })
 
-	impostor, stop := shop.run("client", shop.id, address.Text())
+	impostor, stop := shop.startPeer("client", shop.id, address.Text())
 	defer stop()
 	impostor.Scan()
 	if !strings.Contains(impostor.Text(), "bad certificate") {
 		t.Errorf("a client of another policy: %s; want bad certificate", impostor.Text())
 	}
-	jwt, stop := shop.run("jwt")
+	jwt, stop := shop.startPeer("jwt")
 	defer stop()
 	for _, want := range []string{"CAs: 2", "JWT keys: 0", "fetch: rpc error: code = Unimplemented", "validate: rpc error: code = Unimplemented"} {
 		jwt.Scan()

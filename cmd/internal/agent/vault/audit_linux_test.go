@@ -41,7 +41,7 @@ func startAuditedAgent(t *testing.T) *auditedAgent {
 	return a
 }
 
-func (a *auditedAgent) get(path, token string, status int) string {
+func (a *auditedAgent) getWithStatus(path, token string, status int) string {
 	a.t.Helper()
 	request := agenttest.Must(http.NewRequest(http.MethodGet, "http://agent/v1/"+path, nil))(a.t)
 	request.Header.Set("X-Vault-Token", token)
@@ -74,7 +74,7 @@ func readAuditLines(t *testing.T, name string, count int, forbidden ...string) (
 	return lines
 }
 
-func check(t *testing.T, err error) {
+func failOnError(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -84,14 +84,14 @@ func check(t *testing.T, err error) {
 func TestAuditFileRecordsRequests(t *testing.T) {
 	t.Parallel()
 	a := startAuditedAgent(t)
-	body := a.get("secret/data/db", a.token, 200)
-	a.get("secret/data/db", a.token, 200)
-	a.get("secret/data/db", "hvs.wrong", 403)
-	a.get("secret/data/a%0Ab", a.token, 404)
-	a.get("secret/metadata/?list=true", a.token, 200)
-	a.get("auth/token/lookup/hvs.wrong", a.token, 403)
-	a.get("cubbyhole/"+a.token, a.token, 403)
-	a.get(strings.Repeat("x", 20000), "", 403)
+	body := a.getWithStatus("secret/data/db", a.token, 200)
+	a.getWithStatus("secret/data/db", a.token, 200)
+	a.getWithStatus("secret/data/db", "hvs.wrong", 403)
+	a.getWithStatus("secret/data/a%0Ab", a.token, 404)
+	a.getWithStatus("secret/metadata/?list=true", a.token, 200)
+	a.getWithStatus("auth/token/lookup/hvs.wrong", a.token, 403)
+	a.getWithStatus("cubbyhole/"+a.token, a.token, 403)
+	a.getWithStatus(strings.Repeat("x", 20000), "", 403)
 
 	lines := readAuditLines(t, a.file, 9, "hunter2", a.token, "hvs.wrong")
 	read := lines[1]
@@ -110,8 +110,8 @@ func TestAuditFileRecordsRequests(t *testing.T) {
 		}
 	}
 
-	check(t, os.Rename(a.file, a.file+".1"))
-	a.get("secret/data/db", a.token, 200)
+	failOnError(t, os.Rename(a.file, a.file+".1"))
+	a.getWithStatus("secret/data/db", a.token, 200)
 	readAuditLines(t, a.file, 1)
 }
 
@@ -120,34 +120,34 @@ func TestAuditFileRecordsRequests(t *testing.T) {
 func TestAuditFileOnFullDisk(t *testing.T) {
 	const size = 1 << 30
 	a := startAuditedAgent(t)
-	a.get("secret/data/db", a.token, 200)
-	check(t, os.Truncate(a.file, size))
+	a.getWithStatus("secret/data/db", a.token, 200)
+	failOnError(t, os.Truncate(a.file, size))
 	var usual syscall.Rlimit
-	check(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
-	check(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: size + 20, Max: usual.Max}))
+	failOnError(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
+	failOnError(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: size + 20, Max: usual.Max}))
 	defer syscall.Setrlimit(syscall.RLIMIT_FSIZE, &usual)
 
-	if body := a.get("secret/data/db", a.token, 503); strings.Contains(body, "hunter2") || !strings.Contains(body, "audit file") {
+	if body := a.getWithStatus("secret/data/db", a.token, 503); strings.Contains(body, "hunter2") || !strings.Contains(body, "audit file") {
 		t.Errorf("the response is %s; want an error about the audit file, without the secret", body)
 	}
-	a.get("sys/health", "", 503)
+	a.getWithStatus("sys/health", "", 503)
 	if agenttest.Must(os.Stat(a.file))(t).Size() != size {
 		t.Error("a part of a line remains")
 	}
-	check(t, os.Truncate(a.file, 0))
-	a.get("secret/data/db", a.token, 200)
+	failOnError(t, os.Truncate(a.file, 0))
+	a.getWithStatus("secret/data/db", a.token, 200)
 	if line := readAuditLines(t, a.file, 1)[0]; line.RefusedBefore != 2 {
 		t.Errorf("the refused requests leave no trace: %+v", line)
 	}
 }
 
 func TestAuditFileCoversTransit(t *testing.T) {
-	inWorld(t, func(w *world) {
+	withFixture(t, func(w *fixture) {
 		name := filepath.Join(w.t.TempDir(), "audit.jsonl")
 		w.server.agent.Audit = agenttest.Must(agent.NewAuditFile(name, slog.New(slog.DiscardHandler)))(w.t)
-		w.want(200, "vault:v1:", `POST transit/encrypt/cards {"plaintext":"aHVudGVyMg=="}`)
-		w.want(400, "hunter2", `POST transit/encrypt/cards {"plaintext":"","hunter2":1}`)
-		w.want(200, "", `POST transit/keys/cards/config {"min_decryption_version":1}`)
+		w.wantReply(200, "vault:v1:", `POST transit/encrypt/cards {"plaintext":"aHVudGVyMg=="}`)
+		w.wantReply(400, "hunter2", `POST transit/encrypt/cards {"plaintext":"","hunter2":1}`)
+		w.wantReply(200, "", `POST transit/keys/cards/config {"min_decryption_version":1}`)
 		lines := readAuditLines(w.t, name, 4, "aHVudGVyMg", "hunter2", "vault:v1")
 		if len(lines[0].Response.Versions) != 1 || lines[2].Type != "request" {
 			w.t.Errorf("want a key version, and a line before the change: %+v", lines)
@@ -158,10 +158,10 @@ func TestAuditFileCoversTransit(t *testing.T) {
 func TestAuditFileMustBePrivate(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	check(t, os.Symlink(dir+"/target", dir+"/link"))
-	check(t, syscall.Mkfifo(dir+"/pipe", 0o600))
-	check(t, os.WriteFile(dir+"/public", nil, 0o600))
-	check(t, os.Chmod(dir+"/public", 0o644))
+	failOnError(t, os.Symlink(dir+"/target", dir+"/link"))
+	failOnError(t, syscall.Mkfifo(dir+"/pipe", 0o600))
+	failOnError(t, os.WriteFile(dir+"/public", nil, 0o600))
+	failOnError(t, os.Chmod(dir+"/public", 0o644))
 	for _, name := range []string{dir, dir + "/link", dir + "/pipe", dir + "/public", dir + "/missing/file", "stdout"} {
 		if _, err := agent.NewAuditFile(name, nil); err == nil {
 			t.Errorf("%s is accepted", name)
@@ -173,23 +173,23 @@ func TestAuditFileMustBePrivate(t *testing.T) {
 func TestUnwritableAuditFileStopsKeyReleases(t *testing.T) {
 	t.Parallel()
 	a := startAuditedAgent(t)
-	check(t, os.Chmod(a.file, 0o644))
+	failOnError(t, os.Chmod(a.file, 0o644))
 	for range 20 {
-		a.get("secret/data/db", a.token, 503)
+		a.getWithStatus("secret/data/db", a.token, 503)
 	}
 	if reads := a.cluster.Change(nil).Reads; reads > 1 {
 		t.Errorf("refused requests have caused %d key releases", reads)
 	}
-	check(t, os.Chmod(a.file, 0o600))
-	a.get("secret/data/db", a.token, 200)
+	failOnError(t, os.Chmod(a.file, 0o600))
+	a.getWithStatus("secret/data/db", a.token, 200)
 }
 
 func TestCallerCannotRecordResultsAsDenied(t *testing.T) {
-	inWorld(t, func(w *world) {
+	withFixture(t, func(w *fixture) {
 		name := filepath.Join(w.t.TempDir(), "audit.jsonl")
 		w.server.agent.Audit = agenttest.Must(agent.NewAuditFile(name, slog.New(slog.DiscardHandler)))(w.t)
 		const batch = `{"partial_failure_response_code":403,"batch_input":[{"plaintext":"aGk="},{"plaintext":"?"}]}`
-		w.want(403, "vault:v1:", "POST transit/encrypt/cards "+batch)
+		w.wantReply(403, "vault:v1:", "POST transit/encrypt/cards "+batch)
 		if line := readAuditLines(w.t, name, 1)[0]; !strings.Contains(line.Error, "batch") {
 			w.t.Errorf("the caller got a result, but the line says %q", line.Error)
 		}

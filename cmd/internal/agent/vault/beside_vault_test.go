@@ -61,8 +61,8 @@ func TestBesideVault(t *testing.T) {
 	cases, rows := readCases(t)
 	differing := 0
 	for _, c := range cases {
-		theirReply, ourReply := genuine.send(c.request), ours.send(c.request)
-		found := differences(theirReply, ourReply)
+		theirReply, ourReply := genuine.sendRequest(c.request), ours.sendRequest(c.request)
+		found := describeDifferences(theirReply, ourReply)
 		if found != "" {
 			differing++
 		}
@@ -85,8 +85,8 @@ type comparedReply struct {
 var ownValue = regexp.MustCompile(`(request_id|mount_type|_time|_time_utc|_lease_ttl|running_plugin_version|\.kdf|\.ciphertext|\.signature|\.public_key|\.error|\.keys\.\d+|accessor|uuid|description|` +
 	`^\.data\.(id|display_name|policies\[0\])|^\.(version|type|build_date|cluster_name|cluster_id|storage_type))$`)
 
-// members flattens a JSON value. Each path gets its value, or only its type.
-func members(path string, value any, into map[string]string) {
+// flattenJSON flattens a JSON value. Each path gets its value, or only its type.
+func flattenJSON(path string, value any, into map[string]string) {
 	switch v := value.(type) {
 	case map[string]any:
 		into[path] = "object"
@@ -94,7 +94,7 @@ func members(path string, value any, into map[string]string) {
 			if name == "plaintext" && v["ciphertext"] != nil { // a data key
 				member = fmt.Sprint(len(fmt.Sprint(member)), " characters")
 			}
-			members(path+"."+name, member, into)
+			flattenJSON(path+"."+name, member, into)
 		}
 	case []any:
 		into[path] = "list"
@@ -102,7 +102,7 @@ func members(path string, value any, into map[string]string) {
 			return
 		}
 		for i, item := range v {
-			members(fmt.Sprintf("%s[%d]", path, i), item, into)
+			flattenJSON(fmt.Sprintf("%s[%d]", path, i), item, into)
 		}
 	case nil:
 		into[path] = "null"
@@ -114,9 +114,9 @@ func members(path string, value any, into map[string]string) {
 	}
 }
 
-// differences returns both status codes if they differ. Otherwise it lists the JSON members that the agent omits (-), adds (+) or
+// describeDifferences returns both status codes if they differ. Otherwise it lists the JSON members that the agent omits (-), adds (+) or
 // changes (~).
-func differences(theirs, ours comparedReply) string {
+func describeDifferences(theirs, ours comparedReply) string {
 	if theirs.status != ours.status {
 		return fmt.Sprint(theirs.status, " ", ours.status)
 	}
@@ -124,7 +124,7 @@ func differences(theirs, ours comparedReply) string {
 		var value any = string(body)
 		_ = json.Unmarshal(body, &value) // other text is compared as it is
 		flat := map[string]string{}
-		members("", value, flat)
+		flattenJSON("", value, flat)
 		if flat[".warnings"] == "null" {
 			flat[".warnings"] = "list"
 		}
@@ -165,8 +165,8 @@ type comparedServer struct {
 	products   []string // pairs of a placeholder and this server's ciphertext or signature
 }
 
-// send takes "[HEADER:VALUE] METHOD PATH [BODY]".
-func (s *comparedServer) send(request string) comparedReply {
+// sendRequest takes "[HEADER:VALUE] METHOD PATH [BODY]".
+func (s *comparedServer) sendRequest(request string) comparedReply {
 	s.t.Helper()
 	request = strings.NewReplacer(append(s.products, "$token", s.token)...).Replace(request)
 	header := http.Header{"X-Vault-Token": {s.token}}
@@ -190,10 +190,10 @@ func (s *comparedServer) send(request string) comparedReply {
 	return comparedReply{reply.StatusCode, bytes.TrimSpace(agenttest.Must(io.ReadAll(reply.Body))(s.t))}
 }
 
-// prepare sends a request that must succeed, and returns the reply's data.
-func (s *comparedServer) prepare(request string) map[string]any {
+// mustSend sends a request that must succeed, and returns the reply's data.
+func (s *comparedServer) mustSend(request string) map[string]any {
 	s.t.Helper()
-	reply := s.send(request)
+	reply := s.sendRequest(request)
 	if reply.status >= 300 {
 		s.t.Fatalf("%s: status %d, want success: %s", request, reply.status, reply.body)
 	}
@@ -214,7 +214,7 @@ var (
 // makeProducts creates the keys. It makes ciphertext and signatures before a rotation and after it, such as $k1 and $k2.
 func (s *comparedServer) makeProducts(rotate func()) {
 	for name, kind := range comparedKeys {
-		s.prepare(fmt.Sprintf(`POST transit/keys/%s {"type":%q,"derived":%t}`, name, kind.typ, kind.derived))
+		s.mustSend(fmt.Sprintf(`POST transit/keys/%s {"type":%q,"derived":%t}`, name, kind.typ, kind.derived))
 	}
 	for version := 1; version <= 2; version++ {
 		for _, p := range [][3]string{
@@ -225,7 +225,7 @@ func (s *comparedServer) makeProducts(rotate func()) {
 			{"ec", "signature", `sign/ec {"input":"aGk="}`}, {"ed", "signature", `sign/ed {"input":"aGk="}`},
 			{"jws", "signature", `sign/ec {"input":"aGk=","marshaling_algorithm":"jws"}`}, {"sha384-", "signature", `sign/ec/sha2-384 {"input":"aGk="}`},
 		} {
-			s.products = append(s.products, fmt.Sprint("$", p[0], version), fmt.Sprint(s.prepare("POST transit/" + p[2])[p[1]]))
+			s.products = append(s.products, fmt.Sprint("$", p[0], version), fmt.Sprint(s.mustSend("POST transit/" + p[2])[p[1]]))
 		}
 		if version == 1 {
 			rotate()
@@ -247,7 +247,7 @@ func startComparedAgent(t *testing.T) *comparedServer {
 	s := &comparedServer{t: t, url: door.URL, token: testToken, endless: testToken}
 	s.makeProducts(func() {
 		cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
-		guest.notice(2)
+		guest.awaitVersion(2)
 	})
 	return s
 }
@@ -299,19 +299,19 @@ func runVault(t *testing.T) (url string) {
 
 func startGenuineVault(t *testing.T) *comparedServer {
 	s := &comparedServer{t: t, url: runVault(t), token: "root", endless: "root"}
-	s.prepare(`POST sys/mounts/transit {"type":"transit"}`)
-	s.prepare(fmt.Sprintf(`PUT sys/policies/acl/guest {"policy":%q}`, guestRights))
-	s.prepare(`POST auth/token/create {"id":"guest","policies":["guest"]}`)
+	s.mustSend(`POST sys/mounts/transit {"type":"transit"}`)
+	s.mustSend(fmt.Sprintf(`PUT sys/policies/acl/guest {"policy":%q}`, guestRights))
+	s.mustSend(`POST auth/token/create {"id":"guest","policies":["guest"]}`)
 	for _, secret := range comparedSecrets {
 		if secret[1] == "" {
-			s.prepare("DELETE secret/data/" + secret[0])
+			s.mustSend("DELETE secret/data/" + secret[0])
 		} else {
-			s.prepare(fmt.Sprintf(`POST secret/data/%s {"data":%s}`, secret[0], secret[1]))
+			s.mustSend(fmt.Sprintf(`POST secret/data/%s {"data":%s}`, secret[0], secret[1]))
 		}
 	}
 	s.makeProducts(func() {
 		for name := range comparedKeys {
-			s.prepare("POST transit/keys/" + name + "/rotate")
+			s.mustSend("POST transit/keys/" + name + "/rotate")
 		}
 	})
 	s.token = "guest"

@@ -16,15 +16,15 @@ import (
 )
 
 // startGuest returns the Vault API of a new agent on a simulated cluster. The agent does not poll; use awaitVersion to refresh it.
-func startGuest(t *testing.T, cfg agent.Config) *world {
+func startGuest(t *testing.T, cfg agent.Config) *fixture {
 	cfg.Cluster = agent.Connected(cfg.Client, workloadkeys.New(cfg.Client, cfg.Policy))
 	cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
 	a := agenttest.Must(agent.New(t.Context(), cfg))(t)
-	return &world{t: t, server: &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}}}}
+	return &fixture{t: t, server: &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}}}}
 }
 
-// notice asks for the versions until the newest is the given one.
-func (w *world) notice(newest uint64) {
+// awaitVersion asks for the versions until the newest is the given one.
+func (w *fixture) awaitVersion(newest uint64) {
 	for a := w.server.agent; a.Cluster.Live().Newest != newest; {
 		if err := a.Refresh(w.t.Context()); err != nil {
 			w.t.Fatal(err)
@@ -32,12 +32,12 @@ func (w *world) notice(newest uint64) {
 	}
 }
 
-// products makes ciphertext, a data key and a signature. It returns the requests that use them, with a part of each reply.
-func (w *world) products(version int) map[string]string {
+// encryptAndSign makes ciphertext, a data key and a signature. It returns the requests that use them, with a part of each reply.
+func (w *fixture) encryptAndSign(version int) map[string]string {
 	w.t.Helper()
 	prefix := fmt.Sprint("vault:v", version, ":")
-	text, key := w.want(200, prefix, `PUT transit/encrypt/k {"plaintext":"aGk="}`), w.want(200, prefix, `PUT transit/datakey/plaintext/k`)
-	signed := w.want(200, prefix, `PUT transit/sign/ec {"input":"aGk="}`)
+	text, key := w.wantReply(200, prefix, `PUT transit/encrypt/k {"plaintext":"aGk="}`), w.wantReply(200, prefix, `PUT transit/datakey/plaintext/k`)
+	signed := w.wantReply(200, prefix, `PUT transit/sign/ec {"input":"aGk="}`)
 	return map[string]string{
 		fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, text["ciphertext"]):                `"aGk="`,
 		fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":%q}`, key["ciphertext"]):                 fmt.Sprint(key["plaintext"]),
@@ -45,24 +45,24 @@ func (w *world) products(version int) map[string]string {
 	}
 }
 
-func (w *world) accepts(products map[string]string) {
+func (w *fixture) wantAccepted(products map[string]string) {
 	w.t.Helper()
 	for request, text := range products {
-		w.want(200, text, request)
+		w.wantReply(200, text, request)
 	}
 }
 
-func (w *world) refuses(products map[string]string, status int, text string) {
+func (w *fixture) wantRefused(products map[string]string, status int, text string) {
 	w.t.Helper()
 	for request := range products {
-		w.want(status, text, request)
+		w.wantReply(status, text, request)
 	}
 }
 
-func (w *world) keep(oldest int) {
+func (w *fixture) setMinVersion(oldest int) {
 	w.t.Helper()
 	for _, key := range []string{"k", "ec"} {
-		w.want(200, "", fmt.Sprintf(`PUT transit/keys/%s/config {"min_decryption_version":%d}`, key, oldest))
+		w.wantReply(200, "", fmt.Sprintf(`PUT transit/keys/%s/config {"min_decryption_version":%d}`, key, oldest))
 	}
 }
 
@@ -75,47 +75,47 @@ func TestLifeOfTransit(t *testing.T) {
 	cfg := cluster.Guest("shop", "1h")
 	rotate := govern.Statement{Kind: govern.RotateKeys, Counter: 2}
 	running, behind := startGuest(t, cfg), startGuest(t, cfg)
-	first := running.products(1)
+	first := running.encryptAndSign(1)
 	var second map[string]string
 	cluster.Lose(func() {
-		startGuest(t, cfg).accepts(first) // after a recovery without loss
+		startGuest(t, cfg).wantAccepted(first) // after a recovery without loss
 		cluster.Sign("shop", rotate)
-		running.notice(2)
-		second = running.products(2)
-		behind.accepts(second)
-		running.keep(2)
-		running.refuses(first, 400, "too old")
+		running.awaitVersion(2)
+		second = running.encryptAndSign(2)
+		behind.wantAccepted(second)
+		running.setMinVersion(2)
+		running.wantRefused(first, 400, "too old")
 	})
 
 	// The rotation is lost. No guest goes back to version 1 by itself.
-	running.notice(1)
-	for _, guest := range []*world{running, startGuest(t, cfg)} {
-		guest.want(503, "claviger repair", `PUT transit/encrypt/k {"plaintext":""}`)
-		guest.want(503, "claviger repair", `PUT transit/sign/ec {"input":""}`)
-		guest.want(503, "recovery", "GET secret/data/perhaps-lost")
-		guest.refuses(first, 503, "claviger repair")
-		guest.refuses(second, 503, "claviger repair")
+	running.awaitVersion(1)
+	for _, guest := range []*fixture{running, startGuest(t, cfg)} {
+		guest.wantReply(503, "claviger repair", `PUT transit/encrypt/k {"plaintext":""}`)
+		guest.wantReply(503, "claviger repair", `PUT transit/sign/ec {"input":""}`)
+		guest.wantReply(503, "recovery", "GET secret/data/perhaps-lost")
+		guest.wantRefused(first, 503, "claviger repair")
+		guest.wantRefused(second, 503, "claviger repair")
 	}
-	running.want(200, "", `PUT transit/keys/single/config {"min_decryption_version":1}`) // this confirms one key
-	running.want(200, "vault:v1:", `PUT transit/encrypt/single {"plaintext":""}`)
+	running.wantReply(200, "", `PUT transit/keys/single/config {"min_decryption_version":1}`) // this confirms one key
+	running.wantReply(200, "vault:v1:", `PUT transit/encrypt/single {"plaintext":""}`)
 	cluster.Sign("shop", govern.Statement{Kind: govern.ConfirmRegisters})
-	running.accepts(first)
-	running.refuses(second, 400, "claviger repair")
+	running.wantAccepted(first)
+	running.wantRefused(second, 400, "claviger repair")
 	cluster.Sign("shop", rotate)
-	running.notice(2)
-	for _, guest := range []*world{running, startGuest(t, cfg)} {
-		guest.accepts(first)
-		guest.accepts(second)
+	running.awaitVersion(2)
+	for _, guest := range []*fixture{running, startGuest(t, cfg)} {
+		guest.wantAccepted(first)
+		guest.wantAccepted(second)
 	}
 
-	running.keep(2)
-	running.want(200, "", `PUT transit/keys/single/config {"min_decryption_version":2}`)
+	running.setMinVersion(2)
+	running.wantReply(200, "", `PUT transit/keys/single/config {"min_decryption_version":2}`)
 	cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "build:lost"})
 	cluster.Recover()
 	last := startGuest(t, cfg)
-	last.refuses(first, 400, "too old")
-	last.accepts(second)
-	running.accepts(last.products(2))
+	last.wantRefused(first, 400, "too old")
+	last.wantAccepted(second)
+	running.wantAccepted(last.encryptAndSign(2))
 }
 
 // A request for a key that the policy does not list is refused, but the build keeps access to everything else.
@@ -129,11 +129,11 @@ func TestRefusedKeyStopsNothingElse(t *testing.T) {
 	cluster.Put("shop", "db", "hunter2")
 	cluster.Put("bank", "db", "other")
 	w := startGuest(t, cfg)
-	w.want(403, "transit/misspelt", `PUT transit/encrypt/misspelt {"plaintext":""}`)
-	w.want(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
-	w.want(200, "hunter2", "GET secret/data/acme/shop/db")
-	w.want(403, "another policy", "GET secret/data/acme/bank/db")
-	w.want(404, "[]", "GET secret/data/acme/none/db")
+	w.wantReply(403, "transit/misspelt", `PUT transit/encrypt/misspelt {"plaintext":""}`)
+	w.wantReply(200, "vault:v1:", `PUT transit/encrypt/k {"plaintext":""}`)
+	w.wantReply(200, "hunter2", "GET secret/data/acme/shop/db")
+	w.wantReply(403, "another policy", "GET secret/data/acme/bank/db")
+	w.wantReply(404, "[]", "GET secret/data/acme/none/db")
 }
 
 // A retirement with an override leaves the key's holder at the retired counter. The agent then encrypts under the next version.
@@ -151,7 +151,7 @@ func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 				reply := agenttest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: counter}))(t)
 				return int(reply.Retirement.Holders)
 			}
-			startGuest(t, cfg).want(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
+			startGuest(t, cfg).wantReply(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
 			cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
 			if holders(1) != 1 {
 				t.Fatal("control: the first use has made no holder")
@@ -167,7 +167,7 @@ func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 				return
 			}
 			decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`,
-				guest.want(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
+				guest.wantReply(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
 
 			cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 3}) // a year later
 			if holders(2) > 0 {
@@ -175,7 +175,7 @@ func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 			}
 			t.Error("ciphertext of version 2 exists, and no holder prevents the retirement of counter 2")
 			cluster.Sign("shop", govern.Statement{Kind: govern.RetireKeys, Counter: 2}) // without an override
-			startGuest(t, cfg).want(200, "aGk=", decrypt)
+			startGuest(t, cfg).wantReply(200, "aGk=", decrypt)
 		})
 	}
 }
@@ -186,21 +186,21 @@ func TestTransitWithADisabledVersion(t *testing.T) {
 	cluster := agenttest.NewCluster(t)
 	cfg := cluster.Guest("shop", "1h")
 	guest := startGuest(t, cfg)
-	decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`, guest.want(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
-	guest.want(200, "vault:v1:", `PUT transit/sign/ec {"input":"aGk="}`)
+	decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`, guest.wantReply(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
+	guest.wantReply(200, "vault:v1:", `PUT transit/sign/ec {"input":"aGk="}`)
 	holders := func() uint64 {
 		return agenttest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: 1}))(t).Retirement.Holders
 	}
 	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
 	cluster.Sign("shop", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
-	guest.notice(2)
-	guest.want(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
-	guest.want(200, `"latest_version":2`, `GET transit/keys/ec`)
+	guest.awaitVersion(2)
+	guest.wantReply(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
+	guest.wantReply(200, `"latest_version":2`, `GET transit/keys/ec`)
 	before := holders()
-	guest.want(400, "claviger key enable acme/shop", decrypt) // though the agent has the key in its cache
+	guest.wantReply(400, "claviger key enable acme/shop", decrypt) // though the agent has the key in its cache
 	if after := holders(); before != 2 || after != 3 {
 		t.Errorf("%d holders before the refusal, and %d after it; want 2 and 3", before, after)
 	}
 	cluster.Sign("shop", govern.Statement{Kind: govern.EnableKeys})
-	guest.want(200, "aGk=", decrypt)
+	guest.wantReply(200, "aGk=", decrypt)
 }

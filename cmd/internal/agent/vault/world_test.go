@@ -22,26 +22,26 @@ import (
 
 const testToken = "claviger.AAAAAAAAAAAAAAAAAAAAAAAAAA"
 
-// world is a Vault API server, an agent and a fake cluster, in fake time.
-type world struct {
+// fixture is a Vault API server, an agent and a fake cluster, in fake time.
+type fixture struct {
 	*workloadkeystest.Keys
 	t      *testing.T
 	policy *workloadkeystest.Policy
 	server *server
 	log    strings.Builder
 
-	mu      sync.Mutex
-	secrets map[string]*client.Secret
-	refusal api.Code // the cluster's answer to everything
-	away    bool
-	slow    time.Duration // of each answer
-	reads   int
+	mu          sync.Mutex
+	secrets     map[string]*client.Secret
+	refusal     api.Code // the cluster's answer to everything
+	unreachable bool
+	slow        time.Duration // of each answer
+	reads       int
 }
 
-func inWorld(t *testing.T, test func(w *world)) {
+func withFixture(t *testing.T, test func(w *fixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, policy: workloadkeystest.NewPolicy("acme/shop"), secrets: map[string]*client.Secret{}}
+		w := &fixture{t: t, policy: workloadkeystest.NewPolicy("acme/shop"), secrets: map[string]*client.Secret{}}
 		w.Keys = w.policy.Keys()
 		a, err := agent.New(t.Context(), agent.Config{Cluster: w, Policy: "POLICY:1", Offline: agent.DefaultOffline, Log: slog.New(slog.NewTextHandler(&w.log, nil))})
 		if err != nil {
@@ -56,8 +56,8 @@ func inWorld(t *testing.T, test func(w *world)) {
 	})
 }
 
-// answer applies the configured delay, outage or refusal to a request to the fake cluster.
-func (w *world) answer(ctx context.Context) error {
+// injectFaults applies the configured delay, outage or refusal to a request to the fake cluster.
+func (w *fixture) injectFaults(ctx context.Context) error {
 	w.mu.Lock()
 	slow := w.slow
 	w.mu.Unlock()
@@ -67,7 +67,7 @@ func (w *world) answer(ctx context.Context) error {
 	case <-time.After(time.Millisecond + slow):
 	}
 	w.mu.Lock()
-	refusal, away := w.refusal, w.away
+	refusal, away := w.refusal, w.unreachable
 	w.mu.Unlock()
 	switch {
 	case away: // a client asks again until its deadline
@@ -75,7 +75,7 @@ func (w *world) answer(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(time.Second):
-			return w.answer(ctx)
+			return w.injectFaults(ctx)
 		}
 	case refusal != "":
 		return api.NewProblem(refusal, "no")
@@ -83,20 +83,20 @@ func (w *world) answer(ctx context.Context) error {
 	return nil
 }
 
-func (w *world) Poll(ctx context.Context) (api.HoldReply, error) {
+func (w *fixture) Poll(ctx context.Context) (api.HoldReply, error) {
 	_, err := w.Refresh(ctx)
 	return api.HoldReply{}, err
 }
 
-func (w *world) Refresh(ctx context.Context) (workloadkeys.Span, error) {
-	if err := w.answer(ctx); err != nil {
+func (w *fixture) Refresh(ctx context.Context) (workloadkeys.Span, error) {
+	if err := w.injectFaults(ctx); err != nil {
 		return workloadkeys.Span{}, err
 	}
 	return w.Keys.Refresh(ctx)
 }
 
-func (w *world) Secret(ctx context.Context, name string) (*client.Secret, error) {
-	if err := w.answer(ctx); err != nil {
+func (w *fixture) Secret(ctx context.Context, name string) (*client.Secret, error) {
+	if err := w.injectFaults(ctx); err != nil {
 		return nil, err
 	}
 	w.mu.Lock()
@@ -107,8 +107,8 @@ func (w *world) Secret(ctx context.Context, name string) (*client.Secret, error)
 	return w.secrets[name], nil
 }
 
-func (w *world) Secrets(ctx context.Context) (list api.SecretList, err error) {
-	err = w.answer(ctx)
+func (w *fixture) Secrets(ctx context.Context) (list api.SecretList, err error) {
+	err = w.injectFaults(ctx)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(w.secrets)) {
@@ -117,24 +117,24 @@ func (w *world) Secrets(ctx context.Context) (list api.SecretList, err error) {
 	return list, err
 }
 
-func (w *world) PolicyName(ctx context.Context, which string) (string, error) {
-	return map[string]string{"1": "acme/shop", "bank/orders": "bank/orders"}[which], w.answer(ctx)
+func (w *fixture) PolicyName(ctx context.Context, which string) (string, error) {
+	return map[string]string{"1": "acme/shop", "bank/orders": "bank/orders"}[which], w.injectFaults(ctx)
 }
 
-func (w *world) change(do func()) {
+func (w *fixture) changeCluster(do func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	do()
 }
 
-func (w *world) put(name string, version uint64, value string) {
-	w.change(func() {
+func (w *fixture) putSecret(name string, version uint64, value string) {
+	w.changeCluster(func() {
 		w.secrets[name] = &client.Secret{SecretInfo: api.SecretInfo{Name: name, Version: version}, Value: []byte(value), Epoch: 1}
 	})
 }
 
-// want sends "METHOD PATH BODY" with the token, and with pairs of header names and values. The reply must have the status and the text.
-func (w *world) want(status int, text, request string, header ...string) map[string]any {
+// wantReply sends "METHOD PATH BODY" with the token, and with pairs of header names and values. The reply must have the status and the text.
+func (w *fixture) wantReply(status int, text, request string, header ...string) map[string]any {
 	w.t.Helper()
 	parts := strings.SplitN(request+" ", " ", 3)
 	r, got := httptest.NewRequest(parts[0], "/v1/"+parts[1], strings.NewReader(strings.TrimSpace(parts[2]))), httptest.NewRecorder()

@@ -240,7 +240,7 @@ func TestForeignRefusals(t *testing.T) {
 	if _, err := RewriteForeign([]byte("\x00asm\x0d\x00\x01\x00")); err == nil || !strings.Contains(err.Error(), "wasip2") {
 		t.Errorf("a component: %v; want a refusal that names wasip2", err)
 	}
-	writesFuel := bytes.Replace(sample(), append([]byte{opGlobalSet}, paddedZero...), []byte{0xac, opGlobalSet, 0x82, 0x80, 0x80, 0}, 1)
+	writesFuel := bytes.Replace(sampleModule(), append([]byte{opGlobalSet}, paddedZero...), []byte{0xac, opGlobalSet, 0x82, 0x80, 0x80, 0}, 1)
 	if _, err := Rewrite(writesFuel); err == nil || !strings.Contains(err.Error(), "global 2 does not exist") {
 		t.Errorf("Rewrite of an invalid module: %v; want a refusal of global 2", err)
 	}
@@ -249,7 +249,7 @@ func TestForeignRefusals(t *testing.T) {
 // FuzzRewriteForeign checks that only valid modules are accepted, that the output is valid, and that it cannot reach its fuel.
 func FuzzRewriteForeign(f *testing.F) {
 	f.Add(allFeatures.Bytes())
-	f.Add(sample())
+	f.Add(sampleModule())
 	f.Add(withCode("\x03\x40\x10\x00\x41\x00\x0e\x01\x00\x01\x0b").Bytes())
 	for _, m := range refused {
 		f.Add(m.Bytes())

@@ -14,7 +14,7 @@ import (
 // paddedZero is index 0 as linkers write it when they leave relocations uncompressed.
 var paddedZero = []byte{0x80, 0x80, 0x80, 0x80, 0x00}
 
-// sample is a small module: one global stack pointer at 1000, one page of memory, a table of one function, and
+// sampleModule is a small module: one global stack pointer at 1000, one page of memory, a table of one function, and
 //
 //	0 spin()                endless loop
 //	1 deep(n i32) i32       n == 0 ? 0 : deep(n-1)+1, with an explicit return and a branch to the function's label
@@ -24,7 +24,7 @@ var paddedZero = []byte{0x80, 0x80, 0x80, 0x80, 0x00}
 //	5 slot(i i32) i64       call_indirect through table slot i, with the type of a C function
 //	6 copy(to, from, n i32) memory.copy
 //	7 fill(to, v, n i32)    memory.fill
-func sample() []byte {
+func sampleModule() []byte {
 	cat := func(parts ...[]byte) []byte { return bytes.Join(parts, nil) }
 	vec := func(items ...[]byte) []byte { return append([]byte{byte(len(items))}, cat(items...)...) }
 	body := func(code ...byte) []byte { return append([]byte{byte(len(code) + 2), 0}, append(code, opEnd)...) }
@@ -64,7 +64,7 @@ var errStopped = errors.New("stopped")
 
 func newRig(t *testing.T, corrections ...Correction) *rig {
 	t.Helper()
-	res, err := RewriteCorrected(sample(), corrections)
+	res, err := RewriteCorrected(sampleModule(), corrections)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func newRig(t *testing.T, corrections ...Correction) *rig {
 		if g.trapped = Trap(code); g.trapped != TrapPages {
 			panic(errStopped)
 		}
-		g.set(GlobalMaxPages, max(g.pages, g.get(GlobalMaxPages)))
+		g.setGlobal(GlobalMaxPages, max(g.pages, g.readGlobal(GlobalMaxPages)))
 	}).Export(ImportTrap)
 	b.NewFunctionBuilder().WithFunc(func(a uint32, b uint64, c, d uint32) uint64 {
 		return uint64(a) + 10*b + 100*uint64(c) + 1000*uint64(d)
@@ -97,16 +97,16 @@ func newRig(t *testing.T, corrections ...Correction) *rig {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = r.Close(context.Background()) })
-	g.set(GlobalMaxDepth, 50)
-	g.set(GlobalMaxPages, 4)
-	g.set(GlobalFuel, 100)
+	g.setGlobal(GlobalMaxDepth, 50)
+	g.setGlobal(GlobalMaxPages, 4)
+	g.setGlobal(GlobalFuel, 100)
 	return g
 }
 
-func (g *rig) set(name string, v uint64) { g.mod.ExportedGlobal(name).(api.MutableGlobal).Set(v) }
-func (g *rig) get(name string) uint64    { return g.mod.ExportedGlobal(name).Get() }
+func (g *rig) setGlobal(name string, v uint64) { g.mod.ExportedGlobal(name).(api.MutableGlobal).Set(v) }
+func (g *rig) readGlobal(name string) uint64   { return g.mod.ExportedGlobal(name).Get() }
 
-func (g *rig) call(t *testing.T, fn string, args ...uint64) (uint64, error) {
+func (g *rig) callExport(t *testing.T, fn string, args ...uint64) (uint64, error) {
 	t.Helper()
 	res, err := g.mod.ExportedFunction(fn).Call(t.Context(), args...)
 	if err != nil || len(res) == 0 {
@@ -119,7 +119,7 @@ func TestFuelStopsLoops(t *testing.T) {
 	t.Parallel()
 	g := newRig(t)
 	g.budget = 7
-	if _, err := g.call(t, "spin"); !errors.Is(err, errStopped) || g.refuels != 8 {
+	if _, err := g.callExport(t, "spin"); !errors.Is(err, errStopped) || g.refuels != 8 {
 		t.Errorf("spin returned %v after %d refuels, want errStopped after 8", err, g.refuels)
 	}
 }
@@ -129,19 +129,19 @@ func TestDepth(t *testing.T) {
 	g := newRig(t)
 	g.budget = 10
 	for _, n := range []uint64{0, 1, 49} {
-		if got, err := g.call(t, "deep", n); err != nil || got != n {
+		if got, err := g.callExport(t, "deep", n); err != nil || got != n {
 			t.Errorf("deep(%d) = %d, %v; want %d", n, got, err, n)
 		}
-		if d := g.get(GlobalDepth); d != 0 {
+		if d := g.readGlobal(GlobalDepth); d != 0 {
 			t.Errorf("depth %d at rest: a way out of the function misses its decrement", d)
 		}
 	}
-	if _, err := g.call(t, "deep", 50); !errors.Is(err, errStopped) || g.trapped != TrapDepth {
+	if _, err := g.callExport(t, "deep", 50); !errors.Is(err, errStopped) || g.trapped != TrapDepth {
 		t.Errorf("deep(50): %v, trap %d; want TrapDepth", err, g.trapped)
 	}
 	g = newRig(t)
-	g.set(GlobalMaxDepth, 1<<20)
-	if _, err := g.call(t, "deep", 150); !errors.Is(err, errStopped) || g.refuels != 1 {
+	g.setGlobal(GlobalMaxDepth, 1<<20)
+	if _, err := g.callExport(t, "deep", 150); !errors.Is(err, errStopped) || g.refuels != 1 {
 		t.Errorf("recursion is not charged: %v, %d refuels", err, g.refuels)
 	}
 }
@@ -154,9 +154,9 @@ func TestStackGuard(t *testing.T) {
 		ok   bool
 	}{{0, true}, {900, true}, {901, false}, {1000, false}, {1001, false}, {5000, false}, {0xfffffc18, false} /* up, to 2000 */} {
 		g := newRig(t)
-		g.set(GlobalStackLow, 100)
-		g.set(GlobalStackSize, 900)
-		_, err := g.call(t, "push", tc.push)
+		g.setGlobal(GlobalStackLow, 100)
+		g.setGlobal(GlobalStackSize, 900)
+		_, err := g.callExport(t, "push", tc.push)
 		if (err == nil) != tc.ok {
 			t.Errorf("push(%d): %v, want success: %t", tc.push, err, tc.ok)
 		}
@@ -184,9 +184,9 @@ func TestVirtualMemory(t *testing.T) {
 			if s.fn == "grow" {
 				args = append(args, s.arg)
 			}
-			got, err := g.call(t, s.fn, args...)
-			if err != nil || got != s.want || g.get(GlobalDenied) != s.flag {
-				t.Errorf("step %d, %s(%d) = %d %v, denied %d; want %d, denied %d", i, s.fn, s.arg, int32(got), err, g.get(GlobalDenied), int32(s.want), s.flag)
+			got, err := g.callExport(t, s.fn, args...)
+			if err != nil || got != s.want || g.readGlobal(GlobalDenied) != s.flag {
+				t.Errorf("step %d, %s(%d) = %d %v, denied %d; want %d, denied %d", i, s.fn, s.arg, int32(got), err, g.readGlobal(GlobalDenied), int32(s.want), s.flag)
 			}
 			if real := uint64(g.mod.Memory().Size()) >> 16; real < s.real {
 				t.Errorf("step %d: %d real pages; want at least %d", i, real, s.real)
@@ -195,17 +195,17 @@ func TestVirtualMemory(t *testing.T) {
 	}
 	run()
 	// The same again in the same instance, as after a reset: the module cannot tell that its memory is larger already.
-	g.set(GlobalPages, 1)
-	g.set(GlobalDenied, 0)
+	g.setGlobal(GlobalPages, 1)
+	g.setGlobal(GlobalDenied, 0)
 	run()
 	if real := g.mod.Memory().Size() >> 16; real != 4 {
 		t.Errorf("%d real pages; want 4", real)
 	}
 	g.pages = 6 // the host allows more
-	if got, err := g.call(t, "grow", 2); err != nil || got != 4 || g.get(GlobalPages) != 6 {
-		t.Errorf("grow(2) = %d, %v and %d pages; want 4 and 6 pages", got, err, g.get(GlobalPages))
+	if got, err := g.callExport(t, "grow", 2); err != nil || got != 4 || g.readGlobal(GlobalPages) != 6 {
+		t.Errorf("grow(2) = %d, %v and %d pages; want 4 and 6 pages", got, err, g.readGlobal(GlobalPages))
 	}
-	if got, err := g.call(t, "grow", 1); err != nil || uint32(got) != 1<<32-1 {
+	if got, err := g.callExport(t, "grow", 1); err != nil || uint32(got) != 1<<32-1 {
 		t.Errorf("grow beyond the host's limit = %d, %v; want -1", got, err)
 	}
 }
@@ -215,8 +215,8 @@ func TestBulk(t *testing.T) {
 	t.Parallel()
 	const size = 16 << 16
 	g := newRig(t)
-	g.set(GlobalMaxPages, size>>16)
-	if _, err := g.call(t, "grow", size>>16-1); err != nil {
+	g.setGlobal(GlobalMaxPages, size>>16)
+	if _, err := g.callExport(t, "grow", size>>16-1); err != nil {
 		t.Fatal(err)
 	}
 	mem, _ := g.mod.Memory().Read(0, size)
@@ -228,25 +228,25 @@ func TestBulk(t *testing.T) {
 		{5, 9, 0}, {5, 9, 100}, {9, 5, 100}, {0, 1, bulkPiece}, {1, 0, bulkPiece + 1}, {1000, 0, size - 1000}, {0, 1000, size - 1000},
 		{size / 2, 0, size / 2}, {0, size / 2, size / 2}, {3 * bulkPiece / 2, 0, 5 * bulkPiece / 2}, {7, 7, 3 * bulkPiece}, {size, size, 0},
 	} {
-		g.set(GlobalFuel, size)
-		if _, err := g.call(t, "copy", uint64(c.to), uint64(c.from), uint64(c.n)); err != nil {
+		g.setGlobal(GlobalFuel, size)
+		if _, err := g.callExport(t, "copy", uint64(c.to), uint64(c.from), uint64(c.n)); err != nil {
 			t.Fatal(err)
 		}
 		copy(want[c.to:], want[c.from:c.from+c.n])
 		if !bytes.Equal(mem, want) {
 			t.Fatalf("copy(%d, %d, %d) is wrong", c.to, c.from, c.n)
 		}
-		if paid := size - uint32(g.get(GlobalFuel)); paid != c.n>>bulkFuelShift {
+		if paid := size - uint32(g.readGlobal(GlobalFuel)); paid != c.n>>bulkFuelShift {
 			t.Errorf("copy(%d, %d, %d) costs %d; want %d", c.to, c.from, c.n, paid, c.n>>bulkFuelShift)
 		}
-		g.set(GlobalFuel, size)
-		if _, err := g.call(t, "fill", uint64(c.to), uint64(c.n%251), uint64(c.n)); err != nil {
+		g.setGlobal(GlobalFuel, size)
+		if _, err := g.callExport(t, "fill", uint64(c.to), uint64(c.n%251), uint64(c.n)); err != nil {
 			t.Fatal(err)
 		}
 		for i := range c.n {
 			want[c.to+i] = byte(c.n % 251)
 		}
-		if paid := size - uint32(g.get(GlobalFuel)); !bytes.Equal(mem, want) || paid != c.n>>bulkFuelShift {
+		if paid := size - uint32(g.readGlobal(GlobalFuel)); !bytes.Equal(mem, want) || paid != c.n>>bulkFuelShift {
 			t.Fatalf("fill(%d, %d) is wrong, or costs %d", c.to, c.n, paid)
 		}
 		for i := range mem { // something to copy
@@ -255,13 +255,13 @@ func TestBulk(t *testing.T) {
 		}
 	}
 	for _, fn := range []string{"copy", "fill"} {
-		g.set(GlobalFuel, 100)
-		if _, err := g.call(t, fn, 1, 0, size-1); !errors.Is(err, errStopped) {
+		g.setGlobal(GlobalFuel, 100)
+		if _, err := g.callExport(t, fn, 1, 0, size-1); !errors.Is(err, errStopped) {
 			t.Errorf("%s without fuel: %v; want errStopped", fn, err)
 		}
-		g.set(GlobalFuel, size)
+		g.setGlobal(GlobalFuel, size)
 		for _, c := range [][3]uint64{{1, 0, size}, {size + 1, 0, 0}, {1 << 31, 0, 1 << 31}, {0, 0, 1<<32 - 1}} {
-			if _, err := g.call(t, fn, c[0], c[1], c[2]); err == nil {
+			if _, err := g.callExport(t, fn, c[0], c[1], c[2]); err == nil {
 				t.Errorf("%s%d is out of bounds, but did not trap", fn, c)
 			}
 		}
@@ -271,13 +271,13 @@ func TestBulk(t *testing.T) {
 func TestCallSlot(t *testing.T) {
 	t.Parallel()
 	g := newRig(t)
-	if got, err := g.call(t, "slot", 1); err != nil || got != 1+20+300+4000 {
+	if got, err := g.callExport(t, "slot", 1); err != nil || got != 1+20+300+4000 {
 		t.Errorf("slot(1) = %d, %v; want 4321", got, err)
 	}
-	if _, err := g.call(t, "slot", 0); err == nil {
+	if _, err := g.callExport(t, "slot", 0); err == nil {
 		t.Error("a function of another type was called")
 	}
-	if _, err := g.call(t, "slot", 3); err == nil {
+	if _, err := g.callExport(t, "slot", 3); err == nil {
 		t.Error("a slot beyond the table was called")
 	}
 }
@@ -287,11 +287,11 @@ func TestCorrections(t *testing.T) {
 	t.Parallel()
 	c := Correction{Fault: "deep", Old: []byte{opCall, 1, opI32Const, 1, opI32Add}, New: []byte{opCall, 1, opI32Const, 1, opI32Add, opI32Const, 1, opI32Add}}
 	g := newRig(t, c)
-	if got, err := g.call(t, "deep", 5); err != nil || got != 10 {
+	if got, err := g.callExport(t, "deep", 5); err != nil || got != 10 {
 		t.Errorf("%d, %v; want 10", got, err)
 	}
 	for name, old := range map[string][]byte{"absent": {opCall, 99}, "there twice": {opI32Const, 1}, "across functions": {opEnd, 6, 0}} {
-		if res, err := RewriteCorrected(sample(), []Correction{{Fault: name, Old: old}}); res != nil || !errors.Is(err, ErrModule) {
+		if res, err := RewriteCorrected(sampleModule(), []Correction{{Fault: name, Old: old}}); res != nil || !errors.Is(err, ErrModule) {
 			t.Errorf("instructions that are %s: %v, want ErrModule", name, err)
 		}
 	}
@@ -336,8 +336,8 @@ func TestKnownInstructions(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	replace := func(old, new []byte) []byte {
-		out := bytes.Replace(sample(), old, new, 1)
-		if bytes.Equal(out, sample()) {
+		out := bytes.Replace(sampleModule(), old, new, 1)
+		if bytes.Equal(out, sampleModule()) {
 			t.Fatalf("%x does not occur", old)
 		}
 		return out
@@ -346,18 +346,18 @@ func TestRefusals(t *testing.T) {
 		"empty":             {},
 		"text":              []byte("(module)"),
 		"version 2":         replace(magic, []byte("\x00asm\x02\x00\x00\x00")),
-		"trailing":          append(sample(), 0xff),
-		"truncated":         sample()[:len(sample())-1],
+		"trailing":          append(sampleModule(), 0xff),
+		"truncated":         sampleModule()[:len(sampleModule())-1],
 		"immutable pointer": replace([]byte{typeI32, 1, opI32Const, 0xe8}, []byte{typeI32, 0, opI32Const, 0xe8}),
 		"growing table":     replace([]byte{0x70, 1, 1, 1}, []byte{0x70, 1, 1, 9}),
 		"table.set":         replace([]byte{opLocalGet, 0, opMemoryGrow, 0}, []byte{opLocalGet, 0, 0x26, 0}),
 		"memory.init":       replace([]byte{opI64Const, 2, opI32Const, 3}, []byte{opPrefixFC, 8, 0, 0}),
 		"SIMD":              replace([]byte{opI64Const, 2, opI32Const, 3}, []byte{0xfd, 0x0c, 0, 0}),
 		"atomics":           replace([]byte{opI64Const, 2, opI32Const, 3}, []byte{0xfe, 0x10, 2, 0}),
-		"start function":    append(sample(), secStart, 1, 0),
-		"sections twice":    append(sample(), secMemory, 3, 1, 0, 1),
-		"the last one too":  append(sample(), secCode, 1, 0),
-		"a later section":   append(sample(), secDataCount, 1, 0),
+		"start function":    append(sampleModule(), secStart, 1, 0),
+		"sections twice":    append(sampleModule(), secMemory, 3, 1, 0, 1),
+		"the last one too":  append(sampleModule(), secCode, 1, 0),
+		"a later section":   append(sampleModule(), secDataCount, 1, 0),
 		"an unknown type":   replace([]byte{2, 3, 1, 4}, []byte{2, 3, 1, 7}),
 	} {
 		if res, err := Rewrite(wasm); res != nil || !errors.Is(err, ErrModule) {
@@ -383,7 +383,7 @@ func TestEngine(t *testing.T) {
 }
 
 func FuzzRewrite(f *testing.F) {
-	f.Add(sample())
+	f.Add(sampleModule())
 	f.Fuzz(func(t *testing.T, wasm []byte) {
 		res, err := Rewrite(wasm)
 		if (res == nil) == (err == nil) {

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// allocated is how many bytes f takes from the heap.
-func allocated(f func()) uint64 {
+// measureAllocation is how many bytes f takes from the heap.
+func measureAllocation(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	f()
@@ -56,7 +56,7 @@ func TestBounds(t *testing.T) {
 		"a long public key":            {Request{Do: "import", Format: "spki", Algorithm: "RSA-PSS"}, nil, nil, long, ErrUnsupported},
 		"the longest key":              {Request{Do: "import", Format: "pkcs8", Algorithm: "RSA-PSS"}, nil, nil, longest, ErrData},
 	} {
-		if n := allocated(func() { _, err = Run(&tc.r, tc.key, tc.data, tc.third) }); !errors.Is(err, tc.want) || n > 1<<20 {
+		if n := measureAllocation(func() { _, err = Run(&tc.r, tc.key, tc.data, tc.third) }); !errors.Is(err, tc.want) || n > 1<<20 {
 			t.Errorf("%s: %v and %d bytes of memory, want %v", name, err, n, tc.want)
 		}
 	}

@@ -17,7 +17,7 @@ type vector struct {
 	Href, Origin, Protocol, Username, Password, Host, Hostname, Port, Pathname, Search, Hash string
 }
 
-func parse(input string, base *string) (*URL, error) {
+func parseWithBase(input string, base *string) (*URL, error) {
 	if base == nil {
 		return Parse(input, nil)
 	}
@@ -28,7 +28,7 @@ func parse(input string, base *string) (*URL, error) {
 	return Parse(input, b)
 }
 
-func parts(u *URL) [11]string {
+func listParts(u *URL) [11]string {
 	return [11]string{u.String(), u.Origin(), u.Protocol(), u.Username(), u.Password(), u.Host(), u.Hostname(), u.Port(), u.Pathname(), u.Search(), u.Hash()}
 }
 
@@ -44,13 +44,13 @@ func TestVectors(t *testing.T) {
 	}
 	passed := 0
 	for _, c := range cases {
-		u, err := parse(c.Input, c.Base)
+		u, err := parseWithBase(c.Input, c.Base)
 		want := [11]string{c.Href, c.Origin, c.Protocol, c.Username, c.Password, c.Host, c.Hostname, c.Port, c.Pathname, c.Search, c.Hash}
 		switch {
 		case (err != nil) != c.Failure:
 			t.Errorf("%q in %v: %v, %v; want a failure: %t", c.Input, c.Base, u, err, c.Failure)
-		case err == nil && parts(u) != want && (c.Origin != "" || u.String() != c.Href):
-			t.Errorf("%q:\n got %q\nwant %q", c.Input, parts(u), want)
+		case err == nil && listParts(u) != want && (c.Origin != "" || u.String() != c.Href):
+			t.Errorf("%q:\n got %q\nwant %q", c.Input, listParts(u), want)
 		default:
 			passed++
 		}

@@ -38,12 +38,12 @@ func newRig(t *testing.T) *rig {
 	r := &rig{t: t, runtime: wazero.NewRuntimeWithConfig(t.Context(), wazero.NewRuntimeConfigInterpreter().WithMemoryLimitPages(maxPages))}
 	t.Cleanup(func() { _ = r.runtime.Close(t.Context()) })
 	metered, err := jsmodule.Metered()
-	r.must(err)
+	r.failOnError(err)
 	r.pages = metered.MemoryMin
 	r.module, err = r.runtime.CompileModule(t.Context(), metered.Wasm)
-	r.must(err)
+	r.failOnError(err)
 	r.memory, err = r.runtime.CompileModule(t.Context(), MemoryModule(r.pages))
-	r.must(err)
+	r.failOnError(err)
 	if _, err := Link(r.runtime, metered.Wasm); err == nil || errors.Is(err, ErrStale) {
 		t.Fatalf("Link without host modules: %v, want an error other than ErrStale", err)
 	}
@@ -58,27 +58,27 @@ func newRig(t *testing.T) *rig {
 	}
 	for _, host := range hosts {
 		_, err := host.Instantiate(t.Context())
-		r.must(err)
+		r.failOnError(err)
 	}
 	r.engine, err = Link(r.runtime, metered.Wasm)
-	r.must(err)
+	r.failOnError(err)
 	return r
 }
 
-func (r *rig) must(err error) {
+func (r *rig) failOnError(err error) {
 	r.t.Helper()
 	if err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r *rig) instantiate(module wazero.CompiledModule) api.Module {
+func (r *rig) newInstance(module wazero.CompiledModule) api.Module {
 	r.t.Helper()
 	in, err := r.runtime.InstantiateModule(r.t.Context(), module, wazero.NewModuleConfig().WithName("").WithStartFunctions())
-	r.must(err)
+	r.failOnError(err)
 	if module == r.memory {
 		in, err = r.engine.Instantiate(in)
-		r.must(err)
+		r.failOnError(err)
 	}
 	// The meter allows more pages than the runtime, so a refused memory.grow is compared too.
 	for name, value := range map[string]uint64{meter.GlobalFuel: 2000, meter.GlobalMaxDepth: 100, meter.GlobalMaxPages: 2 * maxPages} {
@@ -87,11 +87,11 @@ func (r *rig) instantiate(module wazero.CompiledModule) api.Module {
 	return in
 }
 
-// call runs a function in wazero's interpreter and in the translation, checks that both agree, and returns the results.
-func (r *rig) call(name string, args ...uint64) ([]uint64, error) {
+// callBoth runs a function in wazero's interpreter and in the translation, checks that both agree, and returns the results.
+func (r *rig) callBoth(name string, args ...uint64) ([]uint64, error) {
 	r.t.Helper()
 	ctx := r.t.Context()
-	interpreted, translated := r.instantiate(r.module), r.instantiate(r.memory)
+	interpreted, translated := r.newInstance(r.module), r.newInstance(r.memory)
 	defer interpreted.Close(ctx)
 	defer translated.Close(ctx)
 	want, wantErr := interpreted.ExportedFunction(name).Call(ctx, args...)
@@ -105,7 +105,7 @@ func (r *rig) call(name string, args ...uint64) ([]uint64, error) {
 	if err != nil && strings.Contains(err.Error(), "invalid memory address") {
 		r.t.Fatalf("%s%#x raised a signal: %v", name, args, err)
 	}
-	if !bytes.Equal(contents(translated), contents(interpreted)) {
+	if !bytes.Equal(readMemory(translated), readMemory(interpreted)) {
 		r.t.Fatalf("%s%#x: the memories differ", name, args)
 	}
 	if got, want := translated.ExportedGlobal(meter.GlobalFuel).Get(), interpreted.ExportedGlobal(meter.GlobalFuel).Get(); got != want {
@@ -114,7 +114,7 @@ func (r *rig) call(name string, args ...uint64) ([]uint64, error) {
 	return got, err
 }
 
-func contents(in api.Module) []byte {
+func readMemory(in api.Module) []byte {
 	all, _ := in.Memory().Read(0, in.Memory().Size())
 	return all
 }
@@ -128,10 +128,10 @@ func TestBoundsOfMemory(t *testing.T) {
 		traps := 0
 		const span = 512 // longer than the field's offset
 		for back := uint64(1); back <= span; back++ {
-			if _, err := r.call(name, append([]uint64{uint64(r.pages)<<16 - back}, more...)...); err != nil {
+			if _, err := r.callBoth(name, append([]uint64{uint64(r.pages)<<16 - back}, more...)...); err != nil {
 				traps++
 			}
-			if _, err := r.call(name, append([]uint64{1<<32 - back}, more...)...); err == nil {
+			if _, err := r.callBoth(name, append([]uint64{1<<32 - back}, more...)...); err == nil {
 				t.Errorf("%s: the address 2³² - %d wraps", name, back)
 			}
 		}
@@ -158,7 +158,7 @@ func TestWildArguments(t *testing.T) {
 				}
 				args = append(args, arg)
 			}
-			_, err := r.call(name, args...)
+			_, err := r.callBoth(name, args...)
 			switch {
 			case err == nil:
 				outcomes["result"]++
@@ -183,7 +183,7 @@ func TestGrowth(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	for pages, fits := range map[uint64]bool{2: true, maxPages: false} {
-		if block, err := r.call("calloc", pages, 1<<16); err != nil || (block[0] != 0) != fits {
+		if block, err := r.callBoth("calloc", pages, 1<<16); err != nil || (block[0] != 0) != fits {
 			t.Errorf("allocate %d pages: %v, %v; want success: %t", pages, block, err, fits)
 		}
 	}
@@ -193,9 +193,9 @@ func TestGrowth(t *testing.T) {
 func TestClosedInstance(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	in := r.instantiate(r.memory)
+	in := r.newInstance(r.memory)
 	malloc := in.ExportedFunction("malloc")
-	r.must(in.Close(t.Context()))
+	r.failOnError(in.Close(t.Context()))
 	if _, err := malloc.Call(t.Context(), 1); !errors.Is(err, errClosed) {
 		t.Errorf("call a closed instance: %v, want errClosed", err)
 	}
