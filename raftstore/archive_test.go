@@ -29,7 +29,7 @@ func openAll(t *testing.T, n *testNode) []Record {
 		t.Fatal(err)
 	}
 	var out []Record
-	for i, sealed := range n.archive.copy() {
+	for i, sealed := range n.archive.allRecords() {
 		r, err := o.Open(sealed)
 		if err != nil {
 			t.Fatalf("record %d: %v", i, err)
@@ -41,12 +41,12 @@ func openAll(t *testing.T, n *testNode) []Record {
 
 func TestArchiveIsSealedChainedAndComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		secretText := "plain-text-that-must-not-reach-the-disk"
-		propose(t, nodes[0], secretText)
+		mustPropose(t, nodes[0], secretText)
 		for _, n := range nodes {
-			eventually(t, "applied", func() bool { return slices.Contains(n.machine.list(), secretText) })
-			raw := n.archive.copy()
+			eventually(t, "applied", func() bool { return slices.Contains(n.machine.appliedEntries(), secretText) })
+			raw := n.archive.allRecords()
 			if all := bytes.Join(raw, nil); bytes.Contains(all, []byte(secretText)) || bytes.Contains(all, []byte(n.addr)) {
 				t.Fatal("the archive holds plain text")
 			}
@@ -59,7 +59,7 @@ func TestArchiveIsSealedChainedAndComplete(t *testing.T) {
 			}
 		}
 		n := nodes[0]
-		raw := n.archive.copy()
+		raw := n.archive.allRecords()
 		if len(raw) < 6 {
 			t.Fatalf("only %d records", len(raw))
 		}
@@ -82,7 +82,7 @@ func TestArchiveIsSealedChainedAndComplete(t *testing.T) {
 			"another cluster":  {wrong(func(c *Chain) { c.ClusterID[0]++ }), n.key, raw},
 			"another epoch":    {wrong(func(c *Chain) { c.Epoch++ }), n.key, raw},
 			"another key":      {chain, testKey(t), raw},
-			"another's record": {chain, n.key, [][]byte{raw[0], nodes[1].archive.copy()[1]}},
+			"another's record": {chain, n.key, [][]byte{raw[0], nodes[1].archive.allRecords()[1]}},
 			"empty record":     {chain, n.key, [][]byte{{}}},
 		} {
 			o, err := NewOpener(c.key, c.chain)
@@ -104,8 +104,8 @@ func TestArchiveIsSealedChainedAndComplete(t *testing.T) {
 
 func TestAcknowledgedMeansSynced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().cluster(t, "a")[0]
-		propose(t, n, "x")
+		n := newTestNet().startCluster(t, "a")[0]
+		mustPropose(t, n, "x")
 		n.archive.mu.Lock()
 		defer n.archive.mu.Unlock()
 		if n.archive.synced != len(n.archive.records) {
@@ -118,8 +118,8 @@ func TestArchiveFailureStopsTheNodeAndNotTheCluster(t *testing.T) {
 	for name, which := range map[string]int{"leader": 0, "follower": 1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				nodes := newTestNet().cluster(t, "a", "b", "c")
-				propose(t, nodes[0], "before")
+				nodes := newTestNet().startCluster(t, "a", "b", "c")
+				mustPropose(t, nodes[0], "before")
 				victim := nodes[which]
 				victim.archive.breakDisk()
 				_, _, err := nodes[0].Propose(t.Context(), []byte("during"))
@@ -142,8 +142,8 @@ func TestArchiveFailureStopsTheNodeAndNotTheCluster(t *testing.T) {
 				}
 				rest := slices.DeleteFunc(slices.Clone(nodes), func(n *testNode) bool { return n == victim })
 				next := leaderOf(t, rest...)
-				propose(t, next, "after")
-				if !slices.Contains(next.machine.list(), "before") {
+				mustPropose(t, next, "after")
+				if !slices.Contains(next.machine.appliedEntries(), "before") {
 					t.Error("an acknowledged entry is gone")
 				}
 			})
@@ -154,13 +154,13 @@ func TestArchiveFailureStopsTheNodeAndNotTheCluster(t *testing.T) {
 // A voter that cannot write its vote must not cast it.
 func TestNoVoteLeavesABrokenDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		victim, cand := nodes[1], nodes[2]
 		nodes[0].Shutdown()
 		victim.archive.breakDisk()
 		c := dialAs(victim, cand.id)
 		defer c.Close()
-		rt, payload, err := c.send(t, frameVote, mustMarshal(t, &wireVote{Header: header(cand.id, cand.addr),
+		rt, payload, err := c.sendFrame(t, frameVote, mustMarshal(t, &wireVote{Header: makeHeader(cand.id, cand.addr),
 			Term: victim.Term() + 1, LastIndex: 1 << 20, LastTerm: victim.Term(), Transfer: true}))
 		if err == nil {
 			t.Fatalf("a reply left the fence: frame %d %x", rt, payload)

@@ -32,9 +32,9 @@ func (c *counter) Apply(uint64, []byte) any {
 func (c *counter) Snapshot() (io.WriterTo, error) { return bytes.NewReader(nil), nil }
 func (c *counter) Restore(io.Reader) error        { return nil }
 
-type nobody struct{}
+type noPeersDialer struct{}
 
-func (nobody) Dial(context.Context, raftstore.ServerID, string) (net.Conn, error) {
+func (noPeersDialer) Dial(context.Context, raftstore.ServerID, string) (net.Conn, error) {
 	return nil, errors.New("no peers")
 }
 
@@ -60,7 +60,7 @@ func TestStoreOnEachArchive(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s, err := raftstore.Open(raftstore.Config{ID: id, Address: "a", ClusterID: [32]byte{1}, Machine: &counter{}, Dialer: nobody{},
+			s, err := raftstore.Open(raftstore.Config{ID: id, Address: "a", ClusterID: [32]byte{1}, Machine: &counter{}, Dialer: noPeersDialer{},
 				Archive: archive, ArchiveKey: key})
 			if err != nil {
 				t.Fatal(err)
@@ -83,11 +83,11 @@ func TestStoreOnEachArchive(t *testing.T) {
 				t.Fatal(err)
 			}
 			chain := raftstore.Chain{ClusterID: [32]byte{1}, Server: id}
-			got, err := replay(key, chain, kind.read(filepath.Join(root, id.String())), nil)
+			got, err := readCommands(key, chain, kind.read(filepath.Join(root, id.String())), nil)
 			if err != nil || !slices.EqualFunc(got, want, bytes.Equal) {
 				t.Fatalf("%d of %d entries in the archive, %v", len(got), len(want), err)
 			}
-			_, err = replay(key, chain, kind.read(filepath.Join(root, id.String())), func(i int, r []byte) {
+			_, err = readCommands(key, chain, kind.read(filepath.Join(root, id.String())), func(i int, r []byte) {
 				if i == 5 {
 					r[len(r)-1] ^= 1
 				}
@@ -99,8 +99,8 @@ func TestStoreOnEachArchive(t *testing.T) {
 	}
 }
 
-// replay opens an archive and returns the commands in it.
-func replay(key secret.Key, chain raftstore.Chain, records iter.Seq2[[]byte, error], touch func(int, []byte)) (out [][]byte, err error) {
+// readCommands opens an archive and returns the commands in it.
+func readCommands(key secret.Key, chain raftstore.Chain, records iter.Seq2[[]byte, error], touch func(int, []byte)) (out [][]byte, err error) {
 	o, err := raftstore.NewOpener(key, chain)
 	if err != nil {
 		return nil, err

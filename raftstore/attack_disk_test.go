@@ -13,19 +13,19 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// reboot starts the machine of a server again, with an archive that holds whatever the host likes. It is a boot, so it
+// rebootNode starts the machine of a server again, with an archive that holds whatever the host likes. It is a boot, so it
 // has a key of its own; the host and port are the same.
-func (n *testNet) reboot(t *testing.T, of *testNode, disk [][]byte) *testNode {
+func (n *testNet) rebootNode(t *testing.T, of *testNode, disk [][]byte) *testNode {
 	t.Helper()
 	id := ServerID(sha256.Sum256(append([]byte("the next boot of "), of.id[:]...)))
 	archive := &memArchive{records: disk}
-	node := n.open(t, id, of.addr, of.key, func(c *Config) { c.Archive = archive })
+	node := n.openNode(t, id, of.addr, of.key, func(c *Config) { c.Archive = archive })
 	node.archive = archive
 	return node
 }
 
-// nobodyLeads fails the test if anybody can commit within a minute.
-func nobodyLeads(t *testing.T, nodes ...*testNode) {
+// expectNoLeader fails the test if anybody can commit within a minute.
+func expectNoLeader(t *testing.T, nodes ...*testNode) {
 	t.Helper()
 	for range 600 {
 		time.Sleep(100 * time.Millisecond)
@@ -40,44 +40,44 @@ func nobodyLeads(t *testing.T, nodes ...*testNode) {
 	}
 }
 
-// rebooted is backOn for this package: b comes back as another server on whatever disk the host has for it.
-func rebooted(t *testing.T, disk func(b *testNode) [][]byte) {
+// attackByReboot is backOn for this package: b comes back as another server on whatever disk the host has for it.
+func attackByReboot(t *testing.T, disk func(b *testNode) [][]byte) {
 	t.Helper()
 	net := newTestNet()
-	nodes := net.cluster(t, "a", "b", "c")
+	nodes := net.startCluster(t, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	propose(t, a, "old")
-	eventually(t, "all have it", func() bool { return len(b.machine.list()) == 1 && len(c.machine.list()) == 1 })
+	mustPropose(t, a, "old")
+	eventually(t, "all have it", func() bool { return len(b.machine.appliedEntries()) == 1 && len(c.machine.appliedEntries()) == 1 })
 	before := disk(b)
-	net.cut(c.id)
-	propose(t, a, "acknowledged")
+	net.isolateNode(c.id)
+	mustPropose(t, a, "acknowledged")
 	b.Shutdown()
-	next := net.reboot(t, b, before)
-	net.cut(a.id)
-	net.heal(c.id)
-	nobodyLeads(t, next, c)
-	if next.Term() != 0 || next.CommitIndex() != 0 || len(next.machine.list()) != 0 {
-		t.Fatalf("the next boot remembers: term %d, commit index %d, %q", next.Term(), next.CommitIndex(), next.machine.list())
+	next := net.rebootNode(t, b, before)
+	net.isolateNode(a.id)
+	net.reconnectNode(c.id)
+	expectNoLeader(t, next, c)
+	if next.Term() != 0 || next.CommitIndex() != 0 || len(next.machine.appliedEntries()) != 0 {
+		t.Fatalf("the next boot remembers: term %d, commit index %d, %q", next.Term(), next.CommitIndex(), next.machine.appliedEntries())
 	}
-	net.heal(a.id)
-	propose(t, leaderOf(t, a, c), "another")
+	net.reconnectNode(a.id)
+	mustPropose(t, leaderOf(t, a, c), "another")
 	for _, s := range []*testNode{a, c} {
 		eventually(t, "everything is everywhere", func() bool {
-			return slices.Equal(s.machine.list(), []string{"old", "acknowledged", "another"})
+			return slices.Equal(s.machine.appliedEntries(), []string{"old", "acknowledged", "another"})
 		})
 	}
 }
 
 func TestOursOldDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rebooted(t, func(b *testNode) [][]byte { return b.archive.copy() })
+		attackByReboot(t, func(b *testNode) [][]byte { return b.archive.allRecords() })
 		faulttest.Outcome(t, "the next boot is a new server without a vote; the write is kept")
 	})
 }
 
 func TestOursWipedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rebooted(t, func(*testNode) [][]byte { return nil })
+		attackByReboot(t, func(*testNode) [][]byte { return nil })
 		faulttest.Outcome(t, "a candidate asks keys for votes, not addresses. The empty server has a new key")
 	})
 }
@@ -85,37 +85,39 @@ func TestOursWipedNode(t *testing.T) {
 func TestOursClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		propose(t, a, "old")
-		eventually(t, "all have it", func() bool { return len(b.machine.list()) == 1 && len(c.machine.list()) == 1 })
-		clone := net.reboot(t, b, b.archive.copy())
-		net.split(a.id, b.id)
-		propose(t, a, "left")
-		nobodyLeads(t, clone, c)
-		propose(t, a, "left again")
-		net.dropping(nil)
-		eventually(t, "one history", func() bool { return slices.Equal(c.machine.list(), a.machine.list()) })
-		if want := []string{"old", "left", "left again"}; !slices.Equal(a.machine.list(), want) || len(clone.machine.list()) != 0 {
-			t.Fatalf("%q, the clone has %q", a.machine.list(), clone.machine.list())
+		mustPropose(t, a, "old")
+		eventually(t, "all have it", func() bool { return len(b.machine.appliedEntries()) == 1 && len(c.machine.appliedEntries()) == 1 })
+		clone := net.rebootNode(t, b, b.archive.allRecords())
+		net.partitionOff(a.id, b.id)
+		mustPropose(t, a, "left")
+		expectNoLeader(t, clone, c)
+		mustPropose(t, a, "left again")
+		net.dropRequests(nil)
+		eventually(t, "one history", func() bool { return slices.Equal(c.machine.appliedEntries(), a.machine.appliedEntries()) })
+		if want := []string{"old", "left", "left again"}; !slices.Equal(a.machine.appliedEntries(), want) || len(clone.machine.appliedEntries()) != 0 {
+			t.Fatalf("%q, the clone has %q", a.machine.appliedEntries(), clone.machine.appliedEntries())
 		}
 		faulttest.Outcome(t, "the copy is a server without a vote")
 	})
 }
 
-// archived is what three proposals leave in an archive, and what opens it.
-func archived(t *testing.T) (n *testNode, other *testNode, records [][]byte) {
+// archiveThreeEntries is what three proposals leave in an archive, and what opens it.
+func archiveThreeEntries(t *testing.T) (n *testNode, other *testNode, records [][]byte) {
 	t.Helper()
-	nodes := newTestNet().cluster(t, "a", "b", "c")
+	nodes := newTestNet().startCluster(t, "a", "b", "c")
 	for _, e := range []string{"one", "two", "three"} {
-		propose(t, nodes[0], e)
+		mustPropose(t, nodes[0], e)
 	}
-	eventually(t, "all have them", func() bool { return len(nodes[1].machine.list()) == 3 && len(nodes[2].machine.list()) == 3 })
-	return nodes[0], nodes[1], nodes[0].archive.copy()
+	eventually(t, "all have them", func() bool {
+		return len(nodes[1].machine.appliedEntries()) == 3 && len(nodes[2].machine.appliedEntries()) == 3
+	})
+	return nodes[0], nodes[1], nodes[0].archive.allRecords()
 }
 
-// opened returns the commands in records as a recovery reads them, and where and why it stopped.
-func opened(t *testing.T, n *testNode, epoch uint64, records [][]byte) (list []string, head uint64, err error) {
+// openCommands returns the commands in records as a recovery reads them, and where and why it stopped.
+func openCommands(t *testing.T, n *testNode, epoch uint64, records [][]byte) (list []string, head uint64, err error) {
 	t.Helper()
 	o, err := NewOpener(n.key, Chain{ClusterID: [32]byte{1}, Epoch: epoch, Server: n.id})
 	if err != nil {
@@ -137,8 +139,8 @@ func opened(t *testing.T, n *testNode, epoch uint64, records [][]byte) (list []s
 
 func TestOursSwappedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, other, _ := archived(t)
-		if list, head, err := opened(t, n, 1, other.archive.copy()); !errors.Is(err, ErrRecord) || head != 0 || len(list) != 0 {
+		n, other, _ := archiveThreeEntries(t)
+		if list, head, err := openCommands(t, n, 1, other.archive.allRecords()); !errors.Is(err, ErrRecord) || head != 0 || len(list) != 0 {
 			t.Fatalf("another's archive opened up to %d: %q, %v", head, list, err)
 		}
 		faulttest.Outcome(t, "no running server reads it; a recovery refuses the first record, whose seal names its server")
@@ -147,10 +149,10 @@ func TestOursSwappedArchive(t *testing.T) {
 
 func TestOursReorderedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, _, records := archived(t)
+		n, _, records := archiveThreeEntries(t)
 		k := len(records) - 3
 		records[k], records[k+1] = records[k+1], records[k]
-		if _, head, err := opened(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
+		if _, head, err := openCommands(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
 			t.Fatalf("opened up to %d of %d: %v", head, len(records), err)
 		}
 		faulttest.Outcome(t, "a recovery refuses the first record that is not at its place in the chain")
@@ -159,11 +161,11 @@ func TestOursReorderedArchive(t *testing.T) {
 
 func TestOursMixedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, other, records := archived(t)
-		foreign := other.archive.copy()
+		n, other, records := archiveThreeEntries(t)
+		foreign := other.archive.allRecords()
 		k := min(len(records), len(foreign)) - 2
 		records[k] = foreign[k]
-		if _, head, err := opened(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
+		if _, head, err := openCommands(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
 			t.Fatalf("opened up to %d of %d: %v", head, len(records), err)
 		}
 		faulttest.Outcome(t, "a recovery refuses the foreign record")
@@ -172,12 +174,12 @@ func TestOursMixedArchive(t *testing.T) {
 
 func TestOursTruncatedArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, _, records := archived(t)
-		whole, full, err := opened(t, n, 1, records)
+		n, _, records := archiveThreeEntries(t)
+		whole, full, err := openCommands(t, n, 1, records)
 		if err != nil || len(whole) != 3 {
 			t.Fatalf("%q, %v", whole, err)
 		}
-		list, head, err := opened(t, n, 1, records[:len(records)-1])
+		list, head, err := openCommands(t, n, 1, records[:len(records)-1])
 		if err != nil || head != full-1 {
 			t.Fatalf("the shorter archive: head %d of %d, %v", head, full, err)
 		}
@@ -190,7 +192,7 @@ func TestOursTruncatedArchive(t *testing.T) {
 
 func TestOursEditedSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, _, _ := archived(t)
+		n, _, _ := archiveThreeEntries(t)
 		if err := n.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -198,10 +200,10 @@ func TestOursEditedSnapshot(t *testing.T) {
 		if k < 0 {
 			t.Fatal("no snapshot in the archive")
 		}
-		records := n.archive.copy()
+		records := n.archive.allRecords()
 		records[k] = slices.Clone(records[k])
 		records[k][len(records[k])/2] ^= 1
-		if _, head, err := opened(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
+		if _, head, err := openCommands(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
 			t.Fatalf("opened up to %d of %d: %v", head, len(records), err)
 		}
 		faulttest.Outcome(t, "snapshots are sealed records too: a recovery refuses the changed one")
@@ -213,11 +215,11 @@ func TestOursEditedSnapshot(t *testing.T) {
 // refused, and clients too, is tested where those are made.
 func TestOursOldMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, _, records := archived(t)
-		if list, _, err := opened(t, n, 1, records); err != nil || len(list) != 3 {
+		n, _, records := archiveThreeEntries(t)
+		if list, _, err := openCommands(t, n, 1, records); err != nil || len(list) != 3 {
 			t.Fatalf("its own epoch: %q, %v", list, err)
 		}
-		if list, head, err := opened(t, n, 2, records); !errors.Is(err, ErrRecord) || head != 0 || len(list) != 0 {
+		if list, head, err := openCommands(t, n, 2, records); !errors.Is(err, ErrRecord) || head != 0 || len(list) != 0 {
 			t.Fatalf("another epoch opened it up to %d: %q, %v", head, list, err)
 		}
 		if err := n.Genesis(); !errors.Is(err, ErrNotFresh) {

@@ -20,15 +20,15 @@ import (
 func TestOursPreVoteText(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		text := []byte("unexpected command")
-		liar := answering(func(ft frameType) (frameType, []byte) { return frameRefusal, text })
-		coded := answering(func(ft frameType) (frameType, []byte) { return frameRefusal, []byte{refusedFailed} })
-		asReply := answering(func(ft frameType) (frameType, []byte) { return frameReply, text })
+		liar := newLiarDialer(func(ft frameType) (frameType, []byte) { return frameRefusal, text })
+		coded := newLiarDialer(func(ft frameType) (frameType, []byte) { return frameRefusal, []byte{refusedFailed} })
+		asReply := newLiarDialer(func(ft frameType) (frameType, []byte) { return frameReply, text })
 		for name, d := range map[string]*liarDialer{"the text for a code": liar, "a refusal": coded, "the text for a reply": asReply} {
-			n := newTestNet().open(t, ServerID{1}, "v:1", testKey(t), func(c *Config) { c.Dialer = d })
+			n := newTestNet().openNode(t, ServerID{1}, "v:1", testKey(t), func(c *Config) { c.Dialer = d })
 			connectAsLeader(t, n, ServerID{7}, ServerID{8})
 			time.Sleep(time.Minute)
-			if n.Term() != 1 || d.count() == 0 {
-				t.Errorf("%s: term %d after %d requests", name, n.Term(), d.count())
+			if n.Term() != 1 || d.requestCount() == 0 {
+				t.Errorf("%s: term %d after %d requests", name, n.Term(), d.requestCount())
 			}
 			n.Shutdown()
 		}
@@ -43,11 +43,11 @@ type liarDialer struct {
 	asked int
 }
 
-func answering(reply func(frameType) (frameType, []byte)) *liarDialer {
+func newLiarDialer(reply func(frameType) (frameType, []byte)) *liarDialer {
 	return &liarDialer{reply: reply}
 }
 
-func (d *liarDialer) count() int {
+func (d *liarDialer) requestCount() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.asked
@@ -78,13 +78,13 @@ func (d *liarDialer) Dial(context.Context, ServerID, string) (net.Conn, error) {
 func TestOursRepeatedVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		n := net.start(t, "v")
+		n := net.startNode(t, "v")
 		leaderID, c, next := ServerID{7}, ServerID{8}, ServerID{9}
 		connectAsLeader(t, n, leaderID, c, next) // two boots at one host and port, even if both were voters at once
 		vote := func(id ServerID, lastIndex uint64) wireReply {
 			ch := dialAs(n, id)
 			defer ch.Close()
-			return ask(t, ch, frameVote, &wireVote{Header: header(id, "same:1"), Term: 5, LastIndex: lastIndex, LastTerm: 1, Transfer: true})
+			return mustCall(t, ch, frameVote, &wireVote{Header: makeHeader(id, "same:1"), Term: 5, LastIndex: lastIndex, LastTerm: 1, Transfer: true})
 		}
 		if rep := vote(c, 2); !rep.OK {
 			t.Fatalf("the first vote: %+v", rep)
@@ -104,18 +104,18 @@ func TestOursRepeatedVote(t *testing.T) {
 func TestOursRedirected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c", "d", "e")
+		nodes := net.startCluster(t, "a", "b", "c", "d", "e")
 		a, c := nodes[0], nodes[2]
-		propose(t, a, "old")
+		mustPropose(t, a, "old")
 		rest := []*testNode{nodes[1], nodes[3], nodes[4]}
-		net.split(a.id, c.id)
+		net.partitionOff(a.id, c.id)
 		if _, _, err := a.Propose(t.Context(), []byte("left")); err == nil {
 			t.Fatal("two of five acknowledged a write")
 		}
 		if _, err := a.trans.callPeer(rest[0].id.raftID(), raftAddress(c.id, c.addr), frameVote, nil); !errors.Is(err, ErrPeer) {
 			t.Fatalf("an address that names another server: %v", err)
 		}
-		propose(t, leaderOf(t, rest...), "right")
+		mustPropose(t, leaderOf(t, rest...), "right")
 		faulttest.Outcome(t, "a channel opens to the key that is asked for only: two servers count as two")
 	})
 }
@@ -124,8 +124,8 @@ func TestOursRedirected(t *testing.T) {
 // as if the network had delayed it.
 func deliverSnapshotLate(t *testing.T, a, b *testNode, meantime func()) {
 	t.Helper()
-	for _, e := range entries("early", 5) {
-		propose(t, a, e)
+	for _, e := range numberedEntries("early", 5) {
+		mustPropose(t, a, e)
 	}
 	if err := a.Compact(t.Context()); err != nil {
 		t.Fatal(err)
@@ -134,7 +134,7 @@ func deliverSnapshotLate(t *testing.T, a, b *testNode, meantime func()) {
 	meantime()
 	c := dialAs(b, a.id)
 	defer c.Close()
-	rep := ask(t, c, frameSnapshot, &wireSnapshot{Header: header(a.id, a.addr), Term: a.Term(), LastIndex: meta.Index, LastTerm: meta.Term,
+	rep := mustCall(t, c, frameSnapshot, &wireSnapshot{Header: makeHeader(a.id, a.addr), Term: a.Term(), LastIndex: meta.Index, LastTerm: meta.Term,
 		Config: raft.EncodeConfiguration(meta.Configuration), ConfigIndex: 1, Size: int64(len(state))}, state)
 	if !rep.OK {
 		t.Fatalf("what is there already was refused: %+v", rep)
@@ -143,22 +143,22 @@ func deliverSnapshotLate(t *testing.T, a, b *testNode, meantime func()) {
 
 func TestOursLateSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		var applied, last uint64
 		deliverSnapshotLate(t, a, b, func() {
-			propose(t, a, "acknowledged")
-			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.list(), "acknowledged") })
+			mustPropose(t, a, "acknowledged")
+			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.appliedEntries(), "acknowledged") })
 			applied, last = b.AppliedIndex(), b.raft.LastIndex()
 		})
 		if got, _ := b.logs.LastIndex(); got != last {
 			t.Fatalf("the log went back from %d to %d", last, got)
 		}
-		if b.AppliedIndex() < applied || !slices.Contains(b.machine.list(), "acknowledged") {
-			t.Fatalf("the machine went back from %d to %d: %s", applied, b.AppliedIndex(), strings.Join(b.machine.list(), " "))
+		if b.AppliedIndex() < applied || !slices.Contains(b.machine.appliedEntries(), "acknowledged") {
+			t.Fatalf("the machine went back from %d to %d: %s", applied, b.AppliedIndex(), strings.Join(b.machine.appliedEntries(), " "))
 		}
-		propose(t, leaderOf(t, nodes...), "more")
-		eventually(t, "b follows on", func() bool { return slices.Contains(b.machine.list(), "more") })
+		mustPropose(t, leaderOf(t, nodes...), "more")
+		eventually(t, "b follows on", func() bool { return slices.Contains(b.machine.appliedEntries(), "more") })
 		faulttest.Outcome(t, "it is not installed: a log that has its last entry stays as it is")
 	})
 }
@@ -166,21 +166,21 @@ func TestOursLateSnapshot(t *testing.T) {
 func TestOursLateConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
 		deliverSnapshotLate(t, a, b, func() {
 			for _, name := range []string{"d", "e"} {
-				nodes = append(nodes, net.join(t, a, name))
+				nodes = append(nodes, net.joinVoter(t, a, name))
 			}
-			propose(t, a, "by five")
-			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.list(), "by five") })
+			mustPropose(t, a, "by five")
+			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.appliedEntries(), "by five") })
 		})
 		if got := len(b.latestConfiguration().Servers); got != 5 {
 			t.Fatalf("b goes by a configuration of %d", got)
 		}
-		net.split(b.id, c.id)
-		propose(t, a, "left")
-		nobodyLeads(t, b, c)
+		net.partitionOff(b.id, c.id)
+		mustPropose(t, a, "left")
+		expectNoLeader(t, b, c)
 		faulttest.Outcome(t, "the configuration stays: two of five are no majority")
 	})
 }
@@ -212,7 +212,7 @@ func connectAsLeader(t *testing.T, n *testNode, leaderID ServerID, voters ...Ser
 	}
 	c := dialAs(n, leaderID)
 	t.Cleanup(func() { c.Close() })
-	rep := ask(t, c, frameAppend, &wireAppend{Header: header(leaderID, "boss:1"), Term: 1, Commit: 2, Entries: []wireEntry{
+	rep := mustCall(t, c, frameAppend, &wireAppend{Header: makeHeader(leaderID, "boss:1"), Term: 1, Commit: 2, Entries: []wireEntry{
 		{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: raft.EncodeConfiguration(conf)}, {Index: 2, Term: 1, Data: []byte("old")}}})
 	if !rep.OK {
 		t.Fatal("the first entries were refused")
@@ -223,19 +223,19 @@ func connectAsLeader(t *testing.T, n *testNode, leaderID ServerID, voters ...Ser
 func TestOursHeartbeatRace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		archive := &memArchive{}
-		n := newTestNet().open(t, ServerID{1}, "v:1", testKey(t), func(c *Config) {
+		n := newTestNet().openNode(t, ServerID{1}, "v:1", testKey(t), func(c *Config) {
 			c.Archive, c.Timeouts = archive, Timeouts{Heartbeat: time.Minute}
 		})
 		a, c := ServerID{7}, ServerID{8}
 		old := connectAsLeader(t, n, a, c)
 		candidate := dialAs(n, c)
 		defer candidate.Close()
-		answer := archive.hang()
+		answer := archive.blockSyncs()
 		beat, vote := make(chan wireReply, 1), make(chan wireReply, 1)
-		go func() { beat <- ask(t, old, frameAppend, &wireAppend{Header: header(a, "boss:1"), Term: 2}) }()
+		go func() { beat <- mustCall(t, old, frameAppend, &wireAppend{Header: makeHeader(a, "boss:1"), Term: 2}) }()
 		synctest.Wait() // its term is being stored, and that takes as long as the host likes
 		go func() {
-			vote <- ask(t, candidate, frameVote, &wireVote{Header: header(c, "same:1"), Term: 3, LastIndex: 2, LastTerm: 1, Transfer: true})
+			vote <- mustCall(t, candidate, frameVote, &wireVote{Header: makeHeader(c, "same:1"), Term: 3, LastIndex: 2, LastTerm: 1, Transfer: true})
 		}()
 		synctest.Wait()
 		if len(beat) != 0 || len(vote) != 0 {
@@ -248,7 +248,7 @@ func TestOursHeartbeatRace(t *testing.T) {
 		if rep := <-vote; !rep.OK || rep.Term != 3 {
 			t.Fatalf("the vote: %+v", rep)
 		}
-		rep := ask(t, old, frameAppend, &wireAppend{Header: header(a, "boss:1"), Term: 2, PrevIndex: 2, PrevTerm: 1,
+		rep := mustCall(t, old, frameAppend, &wireAppend{Header: makeHeader(a, "boss:1"), Term: 2, PrevIndex: 2, PrevTerm: 1,
 			Entries: []wireEntry{{Index: 3, Term: 2, Data: []byte("of the old leader")}}})
 		if rep.OK || n.Term() != 3 {
 			t.Fatalf("the old leader after the vote: %+v, term %d", rep, n.Term())
@@ -261,21 +261,21 @@ func TestOursNonvoterAcks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.timeouts["a"] = Timeouts{Heartbeat: 3 * time.Second, Election: 3 * time.Second, Lease: 3 * time.Second}
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, rest := nodes[0], nodes[1:]
-		d := net.start(t, "d")
+		d := net.startNode(t, "d")
 		_, prev := a.Members()
 		index, err := a.AddNonvoter(t.Context(), d.id, d.addr, prev)
 		if err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the nonvoter follows", func() bool { return d.AppliedIndex() >= index })
-		net.split(a.id, d.id)
-		propose(t, leaderOf(t, rest...), "new")
+		net.partitionOff(a.id, d.id)
+		mustPropose(t, leaderOf(t, rest...), "new")
 		if !a.IsLeader() {
 			t.Fatal("the old leader has given up: nothing was shown")
 		}
-		if err := a.SafeRead(t.Context()); !refused(err) {
+		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
 			t.Fatalf("a deposed leader with a nonvoter: %v", err)
 		}
 		faulttest.Outcome(t, "SafeRead refuses: voters of the latest configuration only")

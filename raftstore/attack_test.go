@@ -28,8 +28,8 @@ func dialAs(n *testNode, id ServerID) *wireClient {
 	return &wireClient{a, bufio.NewReader(a), bufio.NewWriter(a)}
 }
 
-// send sends a request, with the pieces of a snapshot behind it, and returns the frame that answers it.
-func (c *wireClient) send(t *testing.T, ft frameType, payload []byte, chunks ...[]byte) (frameType, []byte, error) {
+// sendFrame sends a request, with the pieces of a snapshot behind it, and returns the frame that answers it.
+func (c *wireClient) sendFrame(t *testing.T, ft frameType, payload []byte, chunks ...[]byte) (frameType, []byte, error) {
 	t.Helper()
 	c.SetDeadline(time.Now().Add(5 * time.Second))
 	if err := writeFrame(c.w, ft, payload); err != nil {
@@ -46,17 +46,17 @@ func (c *wireClient) send(t *testing.T, ft frameType, payload []byte, chunks ...
 	return readFrame(c.r, nil)
 }
 
-// ask sends a request that is answered, whatever the answer.
-func ask(t *testing.T, c *wireClient, ft frameType, request any, chunks ...[]byte) (rep wireReply) {
+// mustCall sends a request that is answered, whatever the answer.
+func mustCall(t *testing.T, c *wireClient, ft frameType, request any, chunks ...[]byte) (rep wireReply) {
 	t.Helper()
-	rt, payload, err := c.send(t, ft, mustMarshal(t, request), chunks...)
+	rt, payload, err := c.sendFrame(t, ft, mustMarshal(t, request), chunks...)
 	if err != nil || rt != frameReply || decodeCBOR(payload, &rep) != nil {
 		t.Fatalf("frame %d %x, %v", rt, payload, err)
 	}
 	return rep
 }
 
-func header(id ServerID, addr string) wireHeader {
+func makeHeader(id ServerID, addr string) wireHeader {
 	return wireHeader{Version: 3, ID: []byte(id.String()), Addr: []byte(raftAddress(id, addr))}
 }
 
@@ -71,13 +71,13 @@ func mustMarshal(t *testing.T, v any) []byte {
 
 func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		victim, leader, evil := nodes[1], nodes[0], nodes[2]
 		term := victim.Term()
-		foreignAddr := header(evil.id, evil.addr)
+		foreignAddr := makeHeader(evil.id, evil.addr)
 		foreignAddr.Addr = []byte(raftAddress(leader.id, leader.addr))
 		for name, h := range map[string]wireHeader{
-			"the leader's id": header(leader.id, leader.addr), "own id with the leader's address": foreignAddr,
+			"the leader's id": makeHeader(leader.id, leader.addr), "own id with the leader's address": foreignAddr,
 			"no id": {Version: 3, Addr: []byte(raftAddress(evil.id, evil.addr))}, "old protocol": {Version: 2, ID: []byte(evil.id.String()), Addr: []byte(raftAddress(evil.id, evil.addr))},
 		} {
 			for ft, payload := range map[frameType][]byte{
@@ -85,7 +85,7 @@ func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 				frameVote:   mustMarshal(t, &wireVote{Header: h, Term: term + 10, LastIndex: 1 << 40, LastTerm: term + 9}),
 			} {
 				c := dialAs(victim, evil.id)
-				rt, reply, err := c.send(t, ft, payload)
+				rt, reply, err := c.sendFrame(t, ft, payload)
 				if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
 					t.Errorf("%s, frame %d: got frame %d %x, error %v", name, ft, rt, reply, err)
 				}
@@ -102,15 +102,15 @@ func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 // matches only up to entry 2 claims that everything up to 100 is committed.
 func TestCommitIndexIsClampedToWhatWasMatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().start(t, "victim")
+		n := newTestNet().startNode(t, "victim")
 		leaderID := ServerID{7}
 		conf := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
 			{ID: leaderID.raftID(), Address: raftAddress(leaderID, "boss:1")}, {ID: n.id.raftID(), Address: raftAddress(n.id, n.addr)}}})
 		c := dialAs(n, leaderID)
 		defer c.Close()
 		send := func(w wireAppend) wireReply {
-			w.Header = header(leaderID, "boss:1")
-			return ask(t, c, frameAppend, &w)
+			w.Header = makeHeader(leaderID, "boss:1")
+			return mustCall(t, c, frameAppend, &w)
 		}
 		rep := send(wireAppend{Term: 1, Entries: []wireEntry{
 			{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: conf},
@@ -122,7 +122,7 @@ func TestCommitIndexIsClampedToWhatWasMatched(t *testing.T) {
 			t.Fatal("the matching request was refused")
 		}
 		synctest.Wait()
-		if got := n.machine.list(); len(got) != 1 || got[0] != "matched" || n.CommitIndex() != 2 {
+		if got := n.machine.appliedEntries(); len(got) != 1 || got[0] != "matched" || n.CommitIndex() != 2 {
 			t.Fatalf("applied %q, commit index %d", got, n.CommitIndex())
 		}
 	})
@@ -130,13 +130,13 @@ func TestCommitIndexIsClampedToWhatWasMatched(t *testing.T) {
 
 func TestTimeoutNowOnlyFromTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		victim, evil := nodes[1], nodes[2]
 		eventually(t, "the victim follows", func() bool { id, _, ok := victim.Leader(); return ok && id == nodes[0].id })
 		term := victim.Term()
 		c := dialAs(victim, evil.id)
 		defer c.Close()
-		rt, reply, err := c.send(t, frameTimeoutNow, mustMarshal(t, &wireVote{Header: header(evil.id, evil.addr)}))
+		rt, reply, err := c.sendFrame(t, frameTimeoutNow, mustMarshal(t, &wireVote{Header: makeHeader(evil.id, evil.addr)}))
 		if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
 			t.Fatalf("frame %d %x, error %v", rt, reply, err)
 		}
@@ -149,9 +149,9 @@ func TestTimeoutNowOnlyFromTheLeader(t *testing.T) {
 
 func TestMalformedMessagesAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		victim, evil := nodes[1], nodes[2]
-		h, last := header(evil.id, evil.addr), victim.raft.LastIndex()
+		h, last := makeHeader(evil.id, evil.addr), victim.raft.LastIndex()
 		entry := func(e wireEntry) []byte {
 			e.Index, e.Term = last+1, 99
 			return mustMarshal(t, &wireAppend{Header: h, Term: 99, PrevIndex: last, PrevTerm: 1, Entries: []wireEntry{e}})
@@ -179,7 +179,7 @@ func TestMalformedMessagesAreRefused(t *testing.T) {
 			"a vote where an append is due": {frameAppend, mustMarshal(t, &wireVote{Header: h, Term: 99})},
 		} {
 			c := dialAs(victim, evil.id)
-			rt, reply, err := c.send(t, m.ft, m.payload)
+			rt, reply, err := c.sendFrame(t, m.ft, m.payload)
 			if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
 				t.Errorf("%s: frame %d %x, error %v", name, rt, reply, err)
 			}
@@ -188,13 +188,13 @@ func TestMalformedMessagesAreRefused(t *testing.T) {
 		if victim.Term() >= 99 {
 			t.Error("a malformed message raised the term")
 		}
-		propose(t, leaderOf(t, nodes...), "still serving")
+		mustPropose(t, leaderOf(t, nodes...), "still serving")
 	})
 }
 
 func TestOversizedFrameEndsTheConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b")
+		nodes := newTestNet().startCluster(t, "a", "b")
 		for _, head := range [][]byte{
 			append(binary.BigEndian.AppendUint32(nil, 0xffffffff), byte(frameAppend)),
 			append(binary.BigEndian.AppendUint32(nil, maxSmallFrame+1), byte(frameVote)),
@@ -222,7 +222,7 @@ func errTimeout(err error) error {
 
 func TestChannelsWithInvalidPeerIDAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().cluster(t, "a")[0]
+		n := newTestNet().startCluster(t, "a")[0]
 		for name, id := range map[string]ServerID{"zero": {}, "ourselves": n.id} {
 			c := dialAs(n, id)
 			c.SetDeadline(time.Now().Add(time.Second))
@@ -235,10 +235,10 @@ func TestChannelsWithInvalidPeerIDAreRefused(t *testing.T) {
 
 func TestConnectionsOfOnePeerAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().cluster(t, "a")[0]
+		n := newTestNet().startCluster(t, "a")[0]
 		peer := ServerID{9}
 		ask := func(c *wireClient) error {
-			_, _, err := c.send(t, framePreVote, mustMarshal(t, &wireVote{Header: header(peer, "peer:1")}))
+			_, _, err := c.sendFrame(t, framePreVote, mustMarshal(t, &wireVote{Header: makeHeader(peer, "peer:1")}))
 			return err
 		}
 		var conns []*wireClient
@@ -325,7 +325,7 @@ func TestTermNeverFallsAndOneVotePerTerm(t *testing.T) {
 
 func FuzzDecode(f *testing.F) {
 	peer := ServerID{1}
-	h := header(peer, "a:1")
+	h := makeHeader(peer, "a:1")
 	add := func(v any) {
 		b, err := codec.Marshal(v)
 		if err != nil {
@@ -378,14 +378,14 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// frugal is the bytes of a peer, and says when more memory is held out for them than has been earned by what came.
-type frugal struct {
+// bufferCheckingReader is the bytes of a peer, and says when more memory is held out for them than has been earned by what came.
+type bufferCheckingReader struct {
 	t    *testing.T
 	rest []byte
 	came int
 }
 
-func (r *frugal) Read(p []byte) (int, error) {
+func (r *bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > max(r.came, chunkSize) {
 		r.t.Errorf("%d bytes were taken for what is to come after %d had come", len(p), r.came)
 	}
@@ -411,7 +411,7 @@ func FuzzReadFrame(f *testing.F) {
 	f.Add(frame(frameForward, 1<<32-1, nil))
 	f.Add(frame(0, 0, nil))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		r := bufio.NewReaderSize(&frugal{t: t, rest: in}, 16<<10)
+		r := bufio.NewReaderSize(&bufferCheckingReader{t: t, rest: in}, 16<<10)
 		for done := 0; ; {
 			claimed := -1
 			ft, payload, err := readFrame(r, func(n int) { claimed = n })

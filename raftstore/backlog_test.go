@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// patient servers lose no leader while the host of the test is at work.
-var patient = Timeouts{Heartbeat: 5 * time.Second, Election: 5 * time.Second, Lease: 5 * time.Second}
+// longTimeouts servers lose no leader while the host of the test is at work.
+var longTimeouts = Timeouts{Heartbeat: 5 * time.Second, Election: 5 * time.Second, Lease: 5 * time.Second}
 
 // The attack: the host keeps back the acknowledgements of a leader's entries, whose clients give up and try again. What
 // they gave up is in the log and stays there: the leader must not take more of it than it can hold.
@@ -25,14 +25,14 @@ func TestUncommittedLogIsBounded(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				net := newTestNet()
 				for _, name := range []string{"a", "b", "c"} {
-					net.timeouts[name] = patient
+					net.timeouts[name] = longTimeouts
 				}
-				nodes := net.cluster(t, "a", "b", "c")
+				nodes := net.startCluster(t, "a", "b", "c")
 				a, b := nodes[0], nodes[1]
-				follows(t, b, a)
-				propose(t, a, "before")
+				awaitFollowing(t, b, a)
+				mustPropose(t, a, "before")
 				begin := a.raft.LastIndex()
-				release := net.hold(t, a.id)
+				release := net.holdReplies(t, a.id)
 				var busy, gaveUp atomic.Int64
 				entry := bytes.Repeat([]byte{1}, c.size)
 				for range 2 * c.fits / 64 { // one wave after the other, all of which give up
@@ -69,7 +69,7 @@ func TestUncommittedLogIsBounded(t *testing.T) {
 				}
 				release()
 				eventually(t, "the leader takes entries again", func() bool { _, _, err := a.Propose(t.Context(), entry); return err == nil })
-				if got := len(a.machine.list()); got != 1+taken+1 {
+				if got := len(a.machine.appliedEntries()); got != 1+taken+1 {
 					t.Errorf("%d entries were committed, %d were taken", got, 1+taken+1)
 				}
 			})

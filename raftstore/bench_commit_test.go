@@ -12,8 +12,8 @@ import (
 // turnTime is how long each contender has the machine to itself before the next one has it.
 const turnTime = 250 * time.Millisecond
 
-// rounds is b.Loop with a least number of rounds.
-func rounds(b *testing.B, least int) iter.Seq[int] {
+// loopAtLeast is b.Loop with a least number of rounds.
+func loopAtLeast(b *testing.B, least int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for n, more := 0, true; ; n++ {
 			if more {
@@ -26,11 +26,11 @@ func rounds(b *testing.B, least int) iter.Seq[int] {
 	}
 }
 
-// contenders runs every series in turns.
-func contenders(b *testing.B, callers int, list []*series) {
-	for range rounds(b, 3) {
+// runInTurns runs every series in turns.
+func runInTurns(b *testing.B, callers int, list []*series) {
+	for range loopAtLeast(b, 3) {
 		for _, s := range list {
-			s.turn(context.Background(), callers, turnTime)
+			s.runTurn(context.Background(), callers, turnTime)
 		}
 	}
 }
@@ -41,23 +41,23 @@ func contenders(b *testing.B, callers int, list []*series) {
 // stores, and ours with an archive that forgets.
 func BenchmarkCommit(b *testing.B) {
 	entry := bytes.Repeat([]byte{1}, 100)
-	ours := oursOn(b, 3, benchConfig{timeouts: stockTimeouts})
-	inMemory := oursOn(b, 3, benchConfig{timeouts: stockTimeouts, memory: true})
-	bolt, memory := stockOn(b, false), stockOn(b, true)
+	ours := startOurCluster(b, 3, benchConfig{timeouts: stockTimeouts})
+	inMemory := startOurCluster(b, 3, benchConfig{timeouts: stockTimeouts, memory: true})
+	bolt, memory := startStockCluster(b, false), startStockCluster(b, true)
 	propose := func(list []*benchStore) func(context.Context) error {
-		return func(ctx context.Context) error { _, _, err := leading(list).Propose(ctx, entry); return err }
+		return func(ctx context.Context) error { _, _, err := findLeader(list).Propose(ctx, entry); return err }
 	}
 	for _, writers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("writers=%d", writers), func(b *testing.B) {
 			list := []*series{
 				{name: "ours", call: propose(ours)},
-				{name: "ours-from-a-follower", call: func(ctx context.Context) error { _, _, err := following(ours).Submit(ctx, entry); return err }},
+				{name: "ours-from-a-follower", call: func(ctx context.Context) error { _, _, err := findFollower(ours).Submit(ctx, entry); return err }},
 				{name: "stock-bolt", call: func(context.Context) error { return bolt.Apply(entry, 10*time.Second).Error() }},
 				{name: "ours-memory", call: propose(inMemory)},
 				{name: "stock-memory", call: func(context.Context) error { return memory.Apply(entry, 10*time.Second).Error() }},
 			}
-			contenders(b, writers, list)
-			report(b, "commits", list)
+			runInTurns(b, writers, list)
+			reportSeries(b, "commits", list)
 		})
 	}
 }
@@ -66,17 +66,17 @@ func BenchmarkCommit(b *testing.B) {
 // follower, which prove it and write nothing; VerifyLeader, which does not prove it (DESIGN.md); and Barrier,
 // which writes an entry.
 func BenchmarkLinearizableRead(b *testing.B) {
-	ours, bolt := oursOn(b, 3, benchConfig{timeouts: stockTimeouts}), stockOn(b, false)
+	ours, bolt := startOurCluster(b, 3, benchConfig{timeouts: stockTimeouts}), startStockCluster(b, false)
 	for _, callers := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {
 			list := []*series{
-				{name: "SafeRead", call: func(ctx context.Context) error { return leading(ours).SafeRead(ctx) }},
-				{name: "Read-on-a-follower", call: func(ctx context.Context) error { return following(ours).Read(ctx) }},
+				{name: "SafeRead", call: func(ctx context.Context) error { return findLeader(ours).SafeRead(ctx) }},
+				{name: "Read-on-a-follower", call: func(ctx context.Context) error { return findFollower(ours).Read(ctx) }},
 				{name: "stock-VerifyLeader", call: func(context.Context) error { return bolt.VerifyLeader().Error() }},
 				{name: "stock-Barrier", call: func(context.Context) error { return bolt.Barrier(10 * time.Second).Error() }},
 			}
-			contenders(b, callers, list)
-			report(b, "reads", list)
+			runInTurns(b, callers, list)
+			reportSeries(b, "reads", list)
 		})
 	}
 }

@@ -109,8 +109,8 @@ func kvEntry(first, n int) []byte {
 	return entry
 }
 
-// fill brings kvEntries small entries into the state.
-func fill(b *testing.B, list []*benchStore) {
+// fillState brings kvEntries small entries into the state.
+func fillState(b *testing.B, list []*benchStore) {
 	b.Helper()
 	var next atomic.Int64
 	var work sync.WaitGroup
@@ -122,7 +122,7 @@ func fill(b *testing.B, list []*benchStore) {
 					return
 				}
 				for {
-					if _, _, err := leading(list).Propose(context.Background(), kvEntry(first, kvBatch)); err == nil {
+					if _, _, err := findLeader(list).Propose(context.Background(), kvEntry(first, kvBatch)); err == nil {
 						break
 					}
 					time.Sleep(time.Millisecond)
@@ -175,11 +175,11 @@ func BenchmarkMemory(b *testing.B) {
 	runtime.KeepAlive(alone)
 	alone = nil
 	before = liveHeap()
-	list := oursOn(b, 1, benchConfig{machine: newKV, timeouts: stockTimeouts, compact: raftstore.Compaction{Interval: time.Second}})
-	fill(b, list)
+	list := startOurCluster(b, 1, benchConfig{machine: newKV, timeouts: stockTimeouts, compact: raftstore.Compaction{Interval: time.Second}})
+	fillState(b, list)
 	var peak, settled float64
 	var took time.Duration
-	for range rounds(b, 3) {
+	for range loopAtLeast(b, 3) {
 		liveHeap()
 		peak = max(peak, peakHeap(func() {
 			list[0].Propose(b.Context(), kvEntry(0, 1)) // something new to snapshot
@@ -202,22 +202,22 @@ func BenchmarkMemory(b *testing.B) {
 // BenchmarkSnapshotWhileWriting commits single entries from 16 writers on three servers that hold a million each:
 // without snapshots, while the leader takes one after the other, and while all three do.
 func BenchmarkSnapshotWhileWriting(b *testing.B) {
-	list := oursOn(b, 3, benchConfig{machine: newKV, timeouts: stockTimeouts, compact: raftstore.Compaction{Threshold: 1 << 40}})
-	fill(b, list)
+	list := startOurCluster(b, 3, benchConfig{machine: newKV, timeouts: stockTimeouts, compact: raftstore.Compaction{Threshold: 1 << 40}})
+	fillState(b, list)
 	var next atomic.Int64
 	write := func(ctx context.Context) error {
-		_, _, err := leading(list).Propose(ctx, kvEntry(int(next.Add(1)*7919)%kvEntries, 1))
+		_, _, err := findLeader(list).Propose(ctx, kvEntry(int(next.Add(1)*7919)%kvEntries, 1))
 		return err
 	}
 	quiet := &series{name: "without-snapshots", call: write}
 	one, all := &series{name: "leader-takes-snapshots", call: write}, &series{name: "all-take-snapshots", call: write}
 	var taken [2]int
-	for range rounds(b, 3) {
-		quiet.turn(b.Context(), 16, time.Second)
-		taken[0] += whileCompacting(b, []*benchStore{leading(list)}, func() { one.turn(b.Context(), 16, time.Second) })
-		taken[1] += whileCompacting(b, list, func() { all.turn(b.Context(), 16, time.Second) })
+	for range loopAtLeast(b, 3) {
+		quiet.runTurn(b.Context(), 16, time.Second)
+		taken[0] += whileCompacting(b, []*benchStore{findLeader(list)}, func() { one.runTurn(b.Context(), 16, time.Second) })
+		taken[1] += whileCompacting(b, list, func() { all.runTurn(b.Context(), 16, time.Second) })
 	}
-	report(b, "commits", []*series{quiet, one, all})
+	reportSeries(b, "commits", []*series{quiet, one, all})
 	b.Logf("snapshots of %d MiB: %d on the leader in %v, %d on all in %v", kvEntries*kvSize>>20, taken[0], one.elapsed, taken[1], all.elapsed)
 	b.ReportMetric(float64(one.quantile(.99))/float64(quiet.quantile(.99)), "x-p99-leader")
 	b.ReportMetric(float64(all.quantile(.99))/float64(quiet.quantile(.99)), "x-p99-all")
@@ -250,13 +250,13 @@ func whileCompacting(b *testing.B, list []*benchStore, f func()) int {
 // once (Submit) has answered. Then a new boot takes the dead one's place, which is measured too: from its start to its
 // vote, without attestation, which belongs to kds/node. Twenty rounds at least; the timeouts are the package's.
 func BenchmarkFailover(b *testing.B) {
-	list := oursOn(b, 3, benchConfig{})
+	list := startOurCluster(b, 3, benchConfig{})
 	var commit, submit, rejoin []time.Duration
-	for range rounds(b, 20) {
-		dead := leading(list)
+	for range loopAtLeast(b, 20) {
+		dead := findLeader(list)
 		for _, _, err := dead.Propose(b.Context(), []byte("before")); err != nil; _, _, err = dead.Propose(b.Context(), []byte("before")) {
 			time.Sleep(10 * time.Millisecond)
-			dead = leading(list)
+			dead = findLeader(list)
 		}
 		rest := slices.DeleteFunc(slices.Clone(list), func(s *benchStore) bool { return s == dead })
 		start := time.Now()
@@ -273,7 +273,7 @@ func BenchmarkFailover(b *testing.B) {
 		next := firstCommit(rest)
 		commit = append(commit, time.Since(start))
 		submit = append(submit, <-answered)
-		dead.end()
+		dead.shutDown()
 		for {
 			_, prev := next.Members()
 			if _, err := next.Remove(b.Context(), dead.id, prev); err == nil {
@@ -287,8 +287,8 @@ func BenchmarkFailover(b *testing.B) {
 	}
 	for name, took := range map[string][]time.Duration{"first-commit": commit, "first-answer": submit, "rejoin": rejoin} {
 		slices.Sort(took)
-		b.Logf("%-14s %d rounds: median %7.1f ms, least %7.1f, most %7.1f", name, len(took), ms(took[len(took)/2]), ms(took[0]), ms(took[len(took)-1]))
-		b.ReportMetric(ms(took[len(took)/2]), name+"-ms")
+		b.Logf("%-14s %d rounds: median %7.1f ms, least %7.1f, most %7.1f", name, len(took), toMilliseconds(took[len(took)/2]), toMilliseconds(took[0]), toMilliseconds(took[len(took)-1]))
+		b.ReportMetric(toMilliseconds(took[len(took)/2]), name+"-ms")
 	}
 	b.ReportMetric(0, "ns/op")
 }

@@ -48,14 +48,14 @@ type benchConfig struct {
 	compact  raftstore.Compaction
 }
 
-// forget is the archive of nothing: what is all in memory.
-type forget struct{}
+// discardArchive is the archive of nothing: what is all in memory.
+type discardArchive struct{}
 
-func (forget) Append([]byte) error { return nil }
-func (forget) Sync() error         { return nil }
-func (forget) Cut() error          { return nil }
-func (forget) Drop() error         { return nil }
-func (forget) Close() error        { return nil }
+func (discardArchive) Append([]byte) error { return nil }
+func (discardArchive) Sync() error         { return nil }
+func (discardArchive) Cut() error          { return nil }
+func (discardArchive) Drop() error         { return nil }
+func (discardArchive) Close() error        { return nil }
 
 func startBench(b *testing.B, cfg benchConfig) *benchStore {
 	b.Helper()
@@ -73,7 +73,7 @@ func startBench(b *testing.B, cfg benchConfig) *benchStore {
 		b.Fatal(err)
 	}
 	s := &benchStore{id: sha256.Sum256(cert.RawSubjectPublicKeyInfo), cert: tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}}
-	var archive raftstore.Archive = forget{}
+	var archive raftstore.Archive = discardArchive{}
 	if !cfg.memory {
 		if archive, err = file.Create(b.TempDir(), s.id); err != nil {
 			b.Fatal(err)
@@ -95,12 +95,12 @@ func startBench(b *testing.B, cfg benchConfig) *benchStore {
 	if err != nil {
 		b.Fatal(err)
 	}
-	go s.accept()
-	b.Cleanup(s.end)
+	go s.acceptPeers()
+	b.Cleanup(s.shutDown)
 	return s
 }
 
-func (s *benchStore) end() {
+func (s *benchStore) shutDown() {
 	s.ln.Close()
 	s.mu.Lock()
 	for _, c := range s.raw {
@@ -110,14 +110,14 @@ func (s *benchStore) end() {
 	s.Shutdown()
 }
 
-func (s *benchStore) accept() {
+func (s *benchStore) acceptPeers() {
 	for {
 		conn, err := s.ln.Accept()
 		if err != nil {
 			return
 		}
 		go func() {
-			c := tls.Server(s.tap(conn), &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{s.cert}, ClientAuth: tls.RequireAnyClientCert})
+			c := tls.Server(s.trackConn(conn), &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{s.cert}, ClientAuth: tls.RequireAnyClientCert})
 			if c.Handshake() != nil {
 				c.Close()
 				return
@@ -140,7 +140,7 @@ func (s *benchStore) Dial(ctx context.Context, id raftstore.ServerID, addr strin
 	if err != nil {
 		return nil, err
 	}
-	c := tls.Client(s.tap(conn), &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{s.cert}, InsecureSkipVerify: true})
+	c := tls.Client(s.trackConn(conn), &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{s.cert}, InsecureSkipVerify: true})
 	if err := c.HandshakeContext(ctx); err != nil || peerOf(c) != id {
 		c.Close()
 		return nil, errors.Join(errors.New("not who was asked for"), err)
@@ -148,7 +148,7 @@ func (s *benchStore) Dial(ctx context.Context, id raftstore.ServerID, addr strin
 	return c, nil
 }
 
-func (s *benchStore) tap(c net.Conn) net.Conn {
+func (s *benchStore) trackConn(c net.Conn) net.Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.raw = append(s.raw, c)
@@ -178,8 +178,8 @@ func (c tapped) Close() error {
 // stockTimeouts are the library's defaults, so that what is compared differs in nothing else.
 var stockTimeouts = raftstore.Timeouts{Heartbeat: time.Second, Election: time.Second, Lease: 500 * time.Millisecond, Commit: 50 * time.Millisecond, RPC: 10 * time.Second}
 
-// leading returns the server that leads, or believes so.
-func leading(list []*benchStore) *benchStore {
+// findLeader returns the server that leads, or believes so.
+func findLeader(list []*benchStore) *benchStore {
 	for _, s := range list {
 		if s.IsLeader() {
 			return s
@@ -188,8 +188,8 @@ func leading(list []*benchStore) *benchStore {
 	return list[0]
 }
 
-// following returns one that does not lead.
-func following(list []*benchStore) *benchStore {
+// findFollower returns one that does not lead.
+func findFollower(list []*benchStore) *benchStore {
 	for _, s := range list {
 		if !s.IsLeader() {
 			return s
@@ -198,8 +198,8 @@ func following(list []*benchStore) *benchStore {
 	return list[0]
 }
 
-// oursOn is a cluster of ours; the first leads.
-func oursOn(b *testing.B, n int, cfg benchConfig) []*benchStore {
+// startOurCluster is a cluster of ours; the first leads.
+func startOurCluster(b *testing.B, n int, cfg benchConfig) []*benchStore {
 	b.Helper()
 	list := []*benchStore{startBench(b, cfg)}
 	leads := list[0].LeaderChanges()
@@ -241,9 +241,9 @@ func (f *stockFSM) Apply(l *raft.Log) any               { return f.counter.Apply
 func (f *stockFSM) Snapshot() (raft.FSMSnapshot, error) { return nil, errors.New("no snapshots here") }
 func (f *stockFSM) Restore(io.ReadCloser) error         { return nil }
 
-// stockOn is a cluster of three of hashicorp/raft as documented, on loopback TCP: BoltStore behind a LogCache and with
+// startStockCluster is a cluster of three of hashicorp/raft as documented, on loopback TCP: BoltStore behind a LogCache and with
 // fsync, or its stores in memory. It returns the leader.
-func stockOn(b *testing.B, memory bool) *raft.Raft {
+func startStockCluster(b *testing.B, memory bool) *raft.Raft {
 	b.Helper()
 	const servers = 3
 	var conf raft.Configuration
@@ -308,8 +308,8 @@ type series struct {
 	after   time.Duration // how long the first of those had taken
 }
 
-// turn lets callers call for d.
-func (s *series) turn(ctx context.Context, callers int, d time.Duration) {
+// runTurn lets callers call for d.
+func (s *series) runTurn(ctx context.Context, callers int, d time.Duration) {
 	var work sync.WaitGroup
 	all := make([][]time.Duration, callers)
 	var failures sync.Mutex
@@ -338,21 +338,21 @@ func (s *series) turn(ctx context.Context, callers int, d time.Duration) {
 	s.took = append(s.took, slices.Concat(all...)...)
 }
 
-func (s *series) rate() float64 { return float64(len(s.took)) / s.elapsed.Seconds() }
+func (s *series) callsPerSecond() float64 { return float64(len(s.took)) / s.elapsed.Seconds() }
 
 // quantile needs took to be sorted.
 func (s *series) quantile(q float64) time.Duration {
 	return s.took[min(int(q*float64(len(s.took))), len(s.took)-1)]
 }
 
-// report prints one line for each series, and rates relative to the first.
-func report(b *testing.B, what string, list []*series) {
+// reportSeries prints one line for each series, and rates relative to the first.
+func reportSeries(b *testing.B, what string, list []*series) {
 	b.Helper()
 	for _, s := range list {
 		slices.SortFunc(s.took, cmp.Compare)
-		b.Logf("%-28s %9.0f %s/s   p50 %8.3f ms   p99 %8.3f ms   %5.2f of the first", s.name, s.rate(), what,
-			ms(s.quantile(.5)), ms(s.quantile(.99)), s.rate()/list[0].rate())
-		b.ReportMetric(s.rate(), s.name+"/s")
+		b.Logf("%-28s %9.0f %s/s   p50 %8.3f ms   p99 %8.3f ms   %5.2f of the first", s.name, s.callsPerSecond(), what,
+			toMilliseconds(s.quantile(.5)), toMilliseconds(s.quantile(.99)), s.callsPerSecond()/list[0].callsPerSecond())
+		b.ReportMetric(s.callsPerSecond(), s.name+"/s")
 		if s.failed != 0 { // an election, on a busy machine
 			b.Logf("%s: %d calls failed, the first after %v: %v", s.name, s.failed, s.after, s.first)
 		}
@@ -363,4 +363,4 @@ func report(b *testing.B, what string, list []*series) {
 	b.ReportMetric(0, "ns/op")
 }
 
-func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+func toMilliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

@@ -23,17 +23,17 @@ func (d dialsOf) Dial(ctx context.Context, id ServerID, addr string) (net.Conn, 
 	return nil, errors.New("unreachable")
 }
 
-// heldBack is a follower who gives a pre-vote whose arrival the host holds back, and then its vote; nobody else is
+// startCandidateWithHeldPreVote is a follower who gives a pre-vote whose arrival the host holds back, and then its vote; nobody else is
 // heard. The victim has 3 in its configuration, and the leader is the puppet's leaderID.
-func heldBack(t *testing.T) (p *puppet, release chan struct{}) {
+func startCandidateWithHeldPreVote(t *testing.T) (p *fakeLeader, release chan struct{}) {
 	release = make(chan struct{})
-	follower := answering(func(ft frameType) (frameType, []byte) {
+	follower := newLiarDialer(func(ft frameType) (frameType, []byte) {
 		if ft == framePreVote {
 			<-release
 		}
 		return frameReply, mustMarshal(t, &wireReply{Term: 4, OK: ft == frameVote || ft == framePreVote})
 	})
-	p = &puppet{t: t, leaderID: ServerID{7}}
+	p = &fakeLeader{t: t, leaderID: ServerID{7}}
 	p.n = &testNode{id: ServerID{1}, addr: "v:1", machine: &listMachine{}, key: testKey(t)}
 	var err error
 	// A thread of the victim that the host stops: its timer for the election does not end.
@@ -44,8 +44,8 @@ func heldBack(t *testing.T) (p *puppet, release chan struct{}) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { p.n.Shutdown() })
-	p.conf = p.configuration(8)
-	if rep := p.append(wireAppend{Term: 3, Entries: []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}}); !rep.OK {
+	p.conf = p.encodeVoters(8)
+	if rep := p.sendAppend(wireAppend{Term: 3, Entries: []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}}); !rep.OK {
 		t.Fatal("the configuration was refused")
 	}
 	faulttest.Within(t, time.Hour, "a candidate", func() bool { return p.n.raft.State() == raft.Candidate })
@@ -53,8 +53,8 @@ func heldBack(t *testing.T) (p *puppet, release chan struct{}) {
 	return p, release
 }
 
-// configuration is of the victim, the leader and others, all of them voters.
-func (p *puppet) configuration(others ...byte) []byte {
+// encodeVoters is of the victim, the leader and others, all of them voters.
+func (p *fakeLeader) encodeVoters(others ...byte) []byte {
 	c := raft.Configuration{Servers: []raft.Server{{ID: p.n.id.raftID(), Address: raftAddress(p.n.id, p.n.addr)}}}
 	for _, id := range append([]byte{7}, others...) {
 		c.Servers = append(c.Servers, raft.Server{ID: ServerID{id}.raftID(), Address: raftAddress(ServerID{id}, "boss:1")})
@@ -62,9 +62,9 @@ func (p *puppet) configuration(others ...byte) []byte {
 	return raft.EncodeConfiguration(c)
 }
 
-// leadsWithTwo fails if the victim leads with its own vote and that of the
+// expectNoMinorityLeader fails if the victim leads with its own vote and that of the
 // follower, when its configuration has five voters.
-func (p *puppet) leadsWithTwo(release chan struct{}) {
+func (p *fakeLeader) expectNoMinorityLeader(release chan struct{}) {
 	p.t.Helper()
 	close(release)
 	synctest.Wait()
@@ -79,39 +79,39 @@ func (p *puppet) leadsWithTwo(release chan struct{}) {
 // majority is: two votes, of five. The other three go on committing, and this leader overwrites it.
 func TestSnapshotChangesNoElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, release := heldBack(t)
-		p.conf = p.configuration(8, 9, 10)
-		if rep := p.snapshot(3, 20, 3, "a"); !rep.OK {
+		p, release := startCandidateWithHeldPreVote(t)
+		p.conf = p.encodeVoters(8, 9, 10)
+		if rep := p.sendSnapshot(3, 20, 3, "a"); !rep.OK {
 			t.Fatal("the snapshot was refused")
 		}
-		p.leadsWithTwo(release)
+		p.expectNoMinorityLeader(release)
 	})
 }
 
 // The same with entries: the last leader tells a server to campaign that has just begun to, and so makes it one that
 // takes entries without ceasing to campaign.
 func TestEntriesChangeNoElection(t *testing.T) {
-	for name, entries := range map[string]func(p *puppet) []wireEntry{
-		"appended": func(p *puppet) []wireEntry {
-			return append(commands(2, 3, "a"), wireEntry{Index: 3, Term: 3, Type: uint8(raft.LogConfiguration), Data: p.configuration(8, 9, 10)})
+	for name, entries := range map[string]func(p *fakeLeader) []wireEntry{
+		"appended": func(p *fakeLeader) []wireEntry {
+			return append(makeCommands(2, 3, "a"), wireEntry{Index: 3, Term: 3, Type: uint8(raft.LogConfiguration), Data: p.encodeVoters(8, 9, 10)})
 		},
-		"in the place of others": func(p *puppet) []wireEntry {
-			return []wireEntry{{Index: 1, Term: 3, Type: uint8(raft.LogConfiguration), Data: p.configuration(8, 9, 10)}}
+		"in the place of others": func(p *fakeLeader) []wireEntry {
+			return []wireEntry{{Index: 1, Term: 3, Type: uint8(raft.LogConfiguration), Data: p.encodeVoters(8, 9, 10)}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p, release := heldBack(t)
+				p, release := startCandidateWithHeldPreVote(t)
 				// It was let through when leaderID was the leader known here, an instant before the timer ended.
 				if _, err := p.n.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 					t.Fatal(err)
 				}
 				list := entries(p)
 				w := wireAppend{Term: 3, PrevIndex: list[0].Index - 1, PrevTerm: min(list[0].Index-1, 1), Entries: list}
-				if rep := p.append(w); rep.OK {
+				if rep := p.sendAppend(w); rep.OK {
 					t.Error("a candidate took entries")
 				}
-				p.leadsWithTwo(release)
+				p.expectNoMinorityLeader(release)
 				if last, _ := p.n.logs.LastIndex(); p.n.raft.State() != raft.Leader && last != p.n.raft.LastIndex() {
 					t.Errorf("the log ends at %d, and raft believes at %d", last, p.n.raft.LastIndex())
 				}

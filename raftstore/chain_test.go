@@ -64,16 +64,16 @@ func TestSnapshotHeader(t *testing.T) {
 func TestChainContinuesAfterASnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
-		for _, e := range entries("before", 20) {
-			propose(t, a, e)
+		for _, e := range numberedEntries("before", 20) {
+			mustPropose(t, a, e)
 		}
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		d := net.join(t, a, "d")
+		d := net.joinVoter(t, a, "d")
 		if kinds := recordKinds(t, d); kinds[RecordSnapshot] == 0 {
 			t.Fatalf("the new member got no snapshot: %v", kinds)
 		}
@@ -81,7 +81,7 @@ func TestChainContinuesAfterASnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		all := append(nodes, d)
-		propose(t, leaderOf(t, all...), "behind")
+		mustPropose(t, leaderOf(t, all...), "behind")
 		index, want := leaderOf(t, all...).Chain()
 		for _, n := range all {
 			eventually(t, "all have applied it", func() bool { return n.AppliedIndex() == index })

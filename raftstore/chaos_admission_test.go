@@ -14,19 +14,19 @@ import (
 // How servers come into the cluster and out of it: every leader admits as
 // kds/node does, and the host hurts no more than the cluster must survive.
 
-// tolerable says whether the cluster survives the loss of b: in every
+// survivesLossOf says whether the cluster survives the loss of b: in every
 // configuration that may be in force, the last one committed and all that were
 // appended behind it anywhere, a majority of the voters is alive then.
-func (w *world) tolerable(b *boot) bool {
+func (w *chaosCluster) survivesLossOf(b *boot) bool {
 	var committed uint64
 	var now []Member
-	for _, l := range w.live() {
+	for _, l := range w.liveBoots() {
 		if list, at := l.Members(); at > committed {
 			committed, now = at, list
 		}
 	}
 	configs := [][]Member{now}
-	for _, l := range w.live() {
+	for _, l := range w.liveBoots() {
 		configs = append(configs, l.appendedAfter(committed)...)
 	}
 	w.mu.Lock()
@@ -54,11 +54,11 @@ func (w *world) tolerable(b *boot) bool {
 	return true
 }
 
-// intends notes a configuration that b is about to bring about; its outcome says
+// notePlannedConfig notes a configuration that b is about to bring about; its outcome says
 // whether that is over. Between the leader's look at who answers and the entry in
 // its log, which may take as long as the host likes, the loss of a voter is
 // already the loss of one of that configuration.
-func (w *world) intends(b *boot, next []Member) (outcome func(error)) {
+func (w *chaosCluster) notePlannedConfig(b *boot, next []Member) (outcome func(error)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	b.intended, b.until = next, time.Now().Add(time.Hour)
@@ -87,9 +87,9 @@ func (b *boot) appendedAfter(index uint64) (list [][]Member) {
 	return list
 }
 
-// claim is what a boot does to get its slot: it asks whoever it reaches until
+// claimSlot is what a boot does to get its slot: it asks whoever it reaches until
 // it is a voter or a newer boot has taken the slot.
-func (w *world) claim(b *boot) {
+func (w *chaosCluster) claimSlot(b *boot) {
 	pause := func(d time.Duration) bool {
 		select {
 		case <-time.After(d):
@@ -99,16 +99,16 @@ func (w *world) claim(b *boot) {
 		}
 	}
 	d := newDice(w.seed, uint64(10000+b.number))
-	for pause(time.Duration(5+d.n(30)) * time.Millisecond) {
-		live := w.live()
-		member := live[d.n(len(live))]
-		if member == b || !member.IsLeader() || !w.net.reachable(b, member) {
+	for pause(time.Duration(5+d.intN(30)) * time.Millisecond) {
+		live := w.liveBoots()
+		member := live[d.intN(len(live))]
+		if member == b || !member.IsLeader() || !w.net.isReachable(b, member) {
 			continue
 		}
-		switch slots := member.machine.slots(); {
+		switch slots := member.machine.slotOwners(); {
 		case slots[b.slot] == b.id:
 			return // the rest is the leader's work
-		case w.newest(b.slot) != b && d.n(4) > 0:
+		case w.newestBoot(b.slot) != b && d.intN(4) > 0:
 			continue // an older clone asks less often
 		}
 		ctx, cancel := context.WithTimeout(w.ctx, time.Second)
@@ -116,23 +116,23 @@ func (w *world) claim(b *boot) {
 		cancel()
 		if err == nil {
 			if result == errSuperseded {
-				w.note("boot %d has lost slot %d", b.number, b.slot)
-				w.stats.count("claim of a superseded boot refused")
+				w.addTrace("boot %d has lost slot %d", b.number, b.slot)
+				w.stats.countEvent("claim of a superseded boot refused")
 				return
 			}
-			w.note("boot %d is admitted to slot %d by boot %d", b.number, b.slot, member.number)
+			w.addTrace("boot %d is admitted to slot %d by boot %d", b.number, b.slot, member.number)
 			return
 		}
 	}
 }
 
-// drive carries out admissions while this server leads. Every server runs it,
+// runAdmissions carries out admissions while this server leads. Every server runs it,
 // so that after a change of leader two may be at work on one slot.
-func (b *boot) drive() {
+func (b *boot) runAdmissions() {
 	w, d := b.w, newDice(b.w.seed, uint64(20000+b.number))
 	for {
 		select {
-		case <-time.After(time.Duration(20+d.n(40)) * time.Millisecond):
+		case <-time.After(time.Duration(20+d.intN(40)) * time.Millisecond):
 		case <-w.ctx.Done():
 			return
 		case <-b.Done():
@@ -141,23 +141,23 @@ func (b *boot) drive() {
 		if !b.IsLeader() {
 			continue
 		}
-		if what, err := b.step(); what != "" {
+		if what, err := b.stepAdmission(); what != "" {
 			if err == nil {
-				w.stats.count("admission: " + strings.Fields(what)[0])
+				w.stats.countEvent("admission: " + strings.Fields(what)[0])
 			} else {
-				w.stats.count("admission step interrupted")
+				w.stats.countEvent("admission step interrupted")
 			}
-			w.note("boot %d leads and %s: %v", b.number, what, err)
+			w.addTrace("boot %d leads and %s: %v", b.number, what, err)
 		}
 	}
 }
 
-// step makes the next change that admissions ask for, each one based on the
+// stepAdmission makes the next change that admissions ask for, each one based on the
 // configuration it was decided from.
-func (b *boot) step() (string, error) {
+func (b *boot) stepAdmission() (string, error) {
 	w := b.w
 	list, at := b.Members()
-	slots := b.machine.slots()
+	slots := b.machine.slotOwners()
 	holds := map[int]*Member{} // the admitted boot of a slot, as it is in the configuration
 	var olds, strays []Member
 	for _, m := range list {
@@ -172,7 +172,7 @@ func (b *boot) step() (string, error) {
 		}
 	}
 	for _, m := range strays {
-		_, err := b.Remove(w.brief(), m.ID, at)
+		_, err := b.Remove(w.stepContext(), m.ID, at)
 		return "drops the nonvoter of slot " + m.Address, err
 	}
 	oldOf := func(slot int) *Member {
@@ -189,61 +189,61 @@ func (b *boot) step() (string, error) {
 			voters++
 		}
 	}
-	for slot := range w.slots() { // first what was begun: a slot without a voter gets its own
+	for slot := range w.slotCount() { // first what was begun: a slot without a voter gets its own
 		id, taken := slots[slot]
 		m, old := holds[slot], oldOf(slot)
 		if !taken || m == nil || m.Voter {
 			continue
 		}
 		next := w.byID(id)
-		if !w.net.reachable(b, next) || next.AppliedIndex() < at {
+		if !w.net.isReachable(b, next) || next.AppliedIndex() < at {
 			continue
 		}
 		if old == nil {
-			done := w.intends(b, append(slices.Clone(list), Member{ID: id, Voter: true}))
-			_, err := b.AddVoter(w.brief(), id, next.addr, at)
+			done := w.notePlannedConfig(b, append(slices.Clone(list), Member{ID: id, Voter: true}))
+			_, err := b.AddVoter(w.stepContext(), id, next.addr, at)
 			done(err)
 			return fmt.Sprintf("promotes boot %d", next.number), err
 		}
-		if whole := len(slots); voters == whole && !w.ailing(list) { // one slot at a time is short of its voter
-			done := w.intends(b, slices.DeleteFunc(slices.Clone(list), func(m Member) bool { return m.ID == old.ID }))
-			_, err := b.Remove(w.brief(), old.ID, at)
+		if whole := len(slots); voters == whole && !w.hasDoomedVoter(list) { // one slot at a time is short of its voter
+			done := w.notePlannedConfig(b, slices.DeleteFunc(slices.Clone(list), func(m Member) bool { return m.ID == old.ID }))
+			_, err := b.Remove(w.stepContext(), old.ID, at)
 			done(err)
 			if errors.Is(err, ErrNoQuorum) && !errors.Is(err, ErrOutcomeUnknown) {
-				w.stats.count("admission: removal refused")
+				w.stats.countEvent("admission: removal refused")
 				continue // another slot may be the one whose voter is down
 			}
 			return fmt.Sprintf("removes boot %d for boot %d", w.byID(old.ID).number, next.number), err
 		}
 	}
-	for slot := range w.slots() {
+	for slot := range w.slotCount() {
 		id, taken := slots[slot]
 		if !taken || holds[slot] != nil {
 			continue
 		}
 		next := w.byID(id)
-		if !w.net.reachable(b, next) || next.dead.Load() {
+		if !w.net.isReachable(b, next) || next.dead.Load() {
 			continue
 		}
-		next.roots.Store(true)
-		_, err := b.AddNonvoter(w.brief(), id, next.addr, at)
+		next.hasRoots.Store(true)
+		_, err := b.AddNonvoter(w.stepContext(), id, next.addr, at)
 		return fmt.Sprintf("adds boot %d", next.number), err
 	}
 	return "", nil
 }
 
-// ailing says whether a voter's disk is full and it has not noticed: it answers,
+// hasDoomedVoter says whether a voter's disk is full and it has not noticed: it answers,
 // and will not store a change. To take a living voter out at that time is the
 // loss of two, which no cluster of three survives and people must know.
-func (w *world) ailing(list []Member) bool {
+func (w *chaosCluster) hasDoomedVoter(list []Member) bool {
 	return slices.ContainsFunc(list, func(m Member) bool {
 		v := w.byID(m.ID)
 		return m.Voter && v.doomed.Load() && !v.dead.Load()
 	})
 }
 
-// brief is the time one step is given.
-func (w *world) brief() context.Context {
+// stepContext is the time one step is given.
+func (w *chaosCluster) stepContext() context.Context {
 	ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 	context.AfterFunc(ctx, cancel)
 	return ctx

@@ -16,18 +16,18 @@ import (
 // boot is one life of a server.
 type boot struct {
 	*Store
-	w       *world
-	number  int
-	slot    int
-	id      ServerID
-	addr    string
-	clock   clock
-	machine *chaosMachine
-	disk    *memArchive
-	key     secret.Key
-	dead    atomic.Bool
-	doomed  atomic.Bool // its disk is full: it ends at its next write
-	roots   atomic.Bool // it was admitted by the cluster and has its secrets
+	w        *chaosCluster
+	number   int
+	slot     int
+	id       ServerID
+	addr     string
+	clock    clock
+	machine  *chaosMachine
+	disk     *memArchive
+	key      secret.Key
+	dead     atomic.Bool
+	doomed   atomic.Bool // its disk is full: it ends at its next write
+	hasRoots atomic.Bool // it was admitted by the cluster and has its secrets
 
 	intended []Member // the configuration it is bringing about; under the world's mu
 	until    time.Time
@@ -57,9 +57,9 @@ var clocks = []clock{{"x1", 1, 1, 1}, {"x1", 1, 1, 1}, {"x2 slow", 2, 1, 1}, {"x
 // growing are the clocks of the slots that a cluster has before it grows; see holdVotes.
 var growing = []clock{{"x1, leads for long", 1, 8, 1}, {"x1, campaigns for long", 1, 1, 20}, {"x1", 1, 1, 1}}
 
-func (w *world) clock(slot int) clock {
-	c := clocks[w.dice.n(len(clocks))]
-	if w.mutation == readsByVerifyLeader && w.dice.n(2) == 0 { // one that believes in its lease for long
+func (w *chaosCluster) pickClock(slot int) clock {
+	c := clocks[w.dice.intN(len(clocks))]
+	if w.mutation == readsByVerifyLeader && w.dice.intN(2) == 0 { // one that believes in its lease for long
 		c = clock{"x8 slow", 8, 1, 1}
 	}
 	if w.grows && slot < len(growing) {
@@ -68,32 +68,32 @@ func (w *world) clock(slot int) clock {
 	return c
 }
 
-// boot starts a server in a slot. It is a new one whatever the disk in its
+// startBoot starts a server in a slot. It is a new one whatever the disk in its
 // machine holds: nothing of that can be handed to Open.
-func (w *world) boot(slot int, disk string) *boot {
-	number := w.count()
+func (w *chaosCluster) startBoot(slot int, disk string) *boot {
+	number := w.bootCount()
 	key, err := secret.New(slices.Repeat([]byte{byte(number + 1)}, ArchiveKeySize))
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	b := w.server(number, slot, sha256.Sum256(fmt.Append(nil, "boot ", number)), key, w.clock(slot))
-	w.enlist(b)
-	w.note("boot %d in slot %d, clock %s, disk %s", number, slot, b.clock.name, disk)
-	w.stats.count("boot, disk " + disk)
+	b := w.newBoot(number, slot, sha256.Sum256(fmt.Append(nil, "boot ", number)), key, w.pickClock(slot))
+	w.registerBoot(b)
+	w.addTrace("boot %d in slot %d, clock %s, disk %s", number, slot, b.clock.name, disk)
+	w.stats.countEvent("boot, disk " + disk)
 	return b
 }
 
-func (w *world) count() int {
+func (w *chaosCluster) bootCount() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.boots)
 }
 
-// server opens a server that nobody knows of yet.
-func (w *world) server(number, slot int, id ServerID, key secret.Key, c clock) *boot {
+// newBoot opens a server that nobody knows of yet.
+func (w *chaosCluster) newBoot(number, slot int, id ServerID, key secret.Key, c clock) *boot {
 	b := &boot{w: w, number: number, slot: slot, id: id, clock: c, addr: fmt.Sprintf("slot-%d:1", slot), machine: newChaosMachine(w, number),
-		disk: &memArchive{off: make(chan struct{}), late: func() { w.stats.count("slow sync") }}, key: key, votes: map[uint64]string{}, log: map[uint64]uint64{}}
-	w.open(b)
+		disk: &memArchive{off: make(chan struct{}), late: func() { w.stats.countEvent("slow sync") }}, key: key, votes: map[uint64]string{}, log: map[uint64]uint64{}}
+	w.openStore(b)
 	var err error
 	if b.opener, err = NewOpener(key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: b.id}); err != nil {
 		w.t.Fatal(err)
@@ -101,8 +101,8 @@ func (w *world) server(number, slot int, id ServerID, key secret.Key, c clock) *
 	return b
 }
 
-// enlist makes it the newest of its slot, and one that can be reached.
-func (w *world) enlist(b *boot) {
+// registerBoot makes it the newest of its slot, and one that can be reached.
+func (w *chaosCluster) registerBoot(b *boot) {
 	w.mu.Lock()
 	if w.boots = append(w.boots, b); b.slot == len(w.current) {
 		w.current = append(w.current, b)
@@ -113,22 +113,22 @@ func (w *world) enlist(b *boot) {
 	w.net.mu.Lock()
 	w.net.boots[b.id] = b
 	w.net.mu.Unlock()
-	w.work.Go(b.drive)
+	w.work.Go(b.runAdmissions)
 }
 
-func (w *world) open(b *boot) {
+func (w *chaosCluster) openStore(b *boot) {
 	scale := func(d time.Duration, f float64) time.Duration {
 		return time.Duration(float64(d) * b.clock.rate * f)
 	}
 	lead, votes := b.clock.lead, b.clock.votes
-	trailing := []uint64{0, 1, 3, 20}[w.dice.n(4)]
+	trailing := []uint64{0, 1, 3, 20}[w.dice.intN(4)]
 	cfg := Config{ID: b.id, Address: b.addr, ClusterID: [32]byte{1}, Epoch: 1, Machine: b.machine,
 		Dialer: chaosDialer{w.net, b}, Archive: b.disk, ArchiveKey: b.key, Logger: testLogger(),
 		Timeouts: Timeouts{Heartbeat: scale(200*time.Millisecond, lead), Election: scale(200*time.Millisecond, votes),
 			Lease: scale(150*time.Millisecond, lead), Commit: scale(40*time.Millisecond, 1), RPC: scale(400*time.Millisecond, votes), Dial: scale(300*time.Millisecond, 1)},
-		Compaction: Compaction{Threshold: uint64(5 + w.dice.n(40)), Trailing: max(trailing, 1), Interval: scale(500*time.Millisecond, 1)}}
+		Compaction: Compaction{Threshold: uint64(5 + w.dice.intN(40)), Trailing: max(trailing, 1), Interval: scale(500*time.Millisecond, 1)}}
 	var err error
-	if b.Store, err = openWithTransport(cfg, w.mutation.between(w, b)); err != nil {
+	if b.Store, err = openWithTransport(cfg, w.mutation.wrapTransport(w, b)); err != nil {
 		w.t.Fatal(err)
 	}
 	if w.mutation == votesOverASnapshot {
@@ -139,7 +139,7 @@ func (w *world) open(b *boot) {
 	}
 	b.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if s, ok := o.Data.(raft.RaftState); ok && s == raft.Leader {
-			w.leads(b, o.Raft.CurrentTerm())
+			w.onElected(b, o.Raft.CurrentTerm())
 		}
 		return false
 	}))
@@ -154,20 +154,20 @@ func (b *boot) keepNothing() {
 	}
 }
 
-// crash ends a server in the middle of whatever it does: from here on nothing
+// crashBoot ends a server in the middle of whatever it does: from here on nothing
 // of it reaches network or disk. What it had sent may still arrive.
-func (w *world) crash(b *boot) {
+func (w *chaosCluster) crashBoot(b *boot) {
 	if b.dead.Swap(true) {
 		return
 	}
-	b.disk.crash()
-	quiet := w.dice.n(2) == 0
-	w.net.sever(quiet, func(x, y *boot) bool { return x == b || y == b })
-	w.note("boot %d of slot %d is off, quietly: %v", b.number, b.slot, quiet)
+	b.disk.powerOff()
+	quiet := w.dice.intN(2) == 0
+	w.net.severChannels(quiet, func(x, y *boot) bool { return x == b || y == b })
+	w.addTrace("boot %d of slot %d is off, quietly: %v", b.number, b.slot, quiet)
 	w.work.Go(func() { b.Shutdown() })
 }
 
-// reached reports a fault of a store that is not of the disk's making.
-func reached(err error) bool {
+// isSafetyFailure reports a fault of a store that is not of the disk's making.
+func isSafetyFailure(err error) bool {
 	return errors.Is(err, ErrTermFell) || errors.Is(err, ErrSecondVote)
 }

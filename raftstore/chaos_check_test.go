@@ -14,7 +14,7 @@ type stored struct {
 	voters      string // of a configuration or a snapshot; none: a command
 }
 
-func (s stored) record() Record {
+func (s stored) toRecord() Record {
 	r := Record{Kind: s.kind, Index: s.index, Term: s.term, End: s.index, Type: uint8(raft.LogCommand), Data: []byte("x")}
 	if s.voters != "" {
 		var c raft.Configuration
@@ -66,12 +66,12 @@ func TestChaosComparesConfigurations(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, 1, sound, newCounters())
+			w := newChaosCluster(t, 1, sound, newCounters())
 			b := &boot{w: w, votes: map[uint64]string{}, log: map[uint64]uint64{}, highest: 9}
-			b.roots.Store(true)
+			b.hasRoots.Store(true)
 			w.leaders = map[uint64]int{1: 0, 2: 1}
 			for _, s := range c.archive {
-				w.checkRecord(b, s.record())
+				w.checkRecord(b, s.toRecord())
 			}
 			switch all := strings.Join(w.violations, "\n"); {
 			case c.seen == "" && all != "":
@@ -107,16 +107,16 @@ func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, 1, sound, newCounters())
+			w := newChaosCluster(t, 1, sound, newCounters())
 			w.leaders = map[uint64]int{1: 0, 2: 1}
 			for _, id := range []byte("ABU") {
 				b := &boot{w: w}
-				b.roots.Store(id != 'U')
+				b.hasRoots.Store(id != 'U')
 				w.net.boots[ServerID{id}] = b
 			}
 			b := &boot{w: w, votes: map[uint64]string{}, log: map[uint64]uint64{}}
 			for _, admitted := range []bool{true, false} {
-				b.roots.Store(admitted)
+				b.hasRoots.Store(admitted)
 				w.violations = nil
 				for _, r := range c.records {
 					w.checkRecord(b, r)

@@ -12,37 +12,37 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// client writes to and reads from every server there is, the superseded and the
+// runClient writes to and reads from every server there is, the superseded and the
 // cloned too, as somebody would who is given addresses by the host.
-func (w *world) client(ctx context.Context, number int) {
+func (w *chaosCluster) runClient(ctx context.Context, number int) {
 	d := newDice(w.seed, uint64(100+number))
 	for i := 0; ctx.Err() == nil; i++ {
-		live := w.live()
-		b := live[d.n(len(live))]
-		if d.n(3) > 0 { // mostly the leader, if this server knows one
+		live := w.liveBoots()
+		b := live[d.intN(len(live))]
+		if d.intN(3) > 0 { // mostly the leader, if this server knows one
 			if id, _, ok := b.Leader(); ok {
 				if l := w.byID(id); l != nil && !l.dead.Load() {
 					b = l
 				}
 			}
 		}
-		key := w.key(d.n(3))
+		key := w.keyName(d.intN(3))
 		value := fmt.Sprintf("%d.%d,", number, i)
 		limit := 200*time.Millisecond + d.upTo(800*time.Millisecond)
-		switch k := d.n(10); {
+		switch k := d.intN(10); {
 		case k < 2:
-			w.write(ctx, number, b, faulttest.Call{Op: faulttest.Set, Key: key, Value: value}, limit, d.n(2) == 0)
+			w.writeValue(ctx, number, b, faulttest.Call{Op: faulttest.Set, Key: key, Value: value}, limit, d.intN(2) == 0)
 		case k < 6:
-			w.write(ctx, number, b, faulttest.Call{Op: faulttest.Append, Key: key, Value: value}, limit, d.n(2) == 0)
+			w.writeValue(ctx, number, b, faulttest.Call{Op: faulttest.Append, Key: key, Value: value}, limit, d.intN(2) == 0)
 		default:
-			w.read(ctx, number, b, key, limit, d.n(2) == 0)
+			w.readValue(ctx, number, b, key, limit, d.intN(2) == 0)
 		}
-		time.Sleep(2*time.Millisecond + d.upTo(w.pace()))
+		time.Sleep(2*time.Millisecond + d.upTo(w.maxClientPause()))
 	}
 }
 
-// pace is the longest pause of a client: most rounds are calm, some are busy.
-func (w *world) pace() time.Duration {
+// maxClientPause is the longest pause of a client: most rounds are calm, some are busy.
+func (w *chaosCluster) maxClientPause() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.round%8 == 7 {
@@ -51,22 +51,22 @@ func (w *world) pace() time.Duration {
 	return 250 * time.Millisecond
 }
 
-// key names the registers in use: three for every few rounds, so that histories
+// keyName names the registers in use: three for every few rounds, so that histories
 // of one key stay short enough to be checked.
-func (w *world) key(n int) string {
+func (w *chaosCluster) keyName(n int) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return fmt.Sprintf("%d/%d", w.round/6, n)
 }
 
-// undecided says whether a write that failed with err may have happened all the
+// mayHaveCommitted says whether a write that failed with err may have happened all the
 // same. Everything else is documented to mean that it did not, and is held to that.
-func undecided(err error) bool {
+func mayHaveCommitted(err error) bool {
 	_, elsewhere := errors.AsType[*NotLeaderError](err)
 	return !elsewhere && !errors.Is(err, ErrBusy) && (!errors.Is(err, ErrNoQuorum) || errors.Is(err, ErrOutcomeUnknown))
 }
 
-func (w *world) write(ctx context.Context, number int, b *boot, c faulttest.Call, limit time.Duration, anywhere bool) {
+func (w *chaosCluster) writeValue(ctx context.Context, number int, b *boot, c faulttest.Call, limit time.Duration, anywhere bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	entry := kvEntry(c)
@@ -79,21 +79,21 @@ func (w *world) write(ctx context.Context, number int, b *boot, c faulttest.Call
 	index, result, err := do(ctx, entry)
 	if err == nil {
 		w.countForwarded(leads)
-		w.acknowledged(b, index, entry)
+		w.onAcknowledged(b, index, entry)
 		o.Return, o.Output = w.history.Tick(), faulttest.Answer{Value: result.(string), Known: true}
-		w.stats.count("client: " + how)
+		w.stats.countEvent("client: " + how)
 		w.history.Add(o)
 		return
 	}
 	w.checkError(ctx, b, "write", err)
-	if undecided(err) {
-		w.stats.count("client: outcome unknown")
+	if mayHaveCommitted(err) {
+		w.stats.countEvent("client: outcome unknown")
 		o.Return, o.Output = math.MaxInt64, faulttest.Answer{}
 		w.history.Add(o)
 	}
 }
 
-func (w *world) read(ctx context.Context, number int, b *boot, key string, limit time.Duration, anywhere bool) {
+func (w *chaosCluster) readValue(ctx context.Context, number int, b *boot, key string, limit time.Duration, anywhere bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	do, how := w.mutation.safeRead(b), "safe read"
@@ -107,21 +107,21 @@ func (w *world) read(ctx context.Context, number int, b *boot, key string, limit
 		return
 	}
 	w.countForwarded(leads)
-	o.Output = faulttest.Answer{Value: b.machine.get(key), Known: true}
+	o.Output = faulttest.Answer{Value: b.machine.getValue(key), Known: true}
 	o.Return = w.history.Tick()
-	w.stats.count("client: " + how)
+	w.stats.countEvent("client: " + how)
 	w.history.Add(o)
 }
 
 // checkError: clients are told nothing else than what is documented.
-func (w *world) checkError(ctx context.Context, b *boot, what string, err error) {
-	if !refused(err) && !errors.Is(err, ErrBusy) && !errors.Is(err, ErrStopped) && ctx.Err() == nil && b.Err() == nil {
-		w.violate("a %s of boot %d failed with %v", what, b.number, err)
+func (w *chaosCluster) checkError(ctx context.Context, b *boot, what string, err error) {
+	if !isLeadershipError(err) && !errors.Is(err, ErrBusy) && !errors.Is(err, ErrStopped) && ctx.Err() == nil && b.Err() == nil {
+		w.addViolation("a %s of boot %d failed with %v", what, b.number, err)
 	}
 }
 
-func (w *world) countForwarded(leads bool) {
+func (w *chaosCluster) countForwarded(leads bool) {
 	if !leads {
-		w.stats.count("client: served by a follower")
+		w.stats.countEvent("client: served by a follower")
 	}
 }

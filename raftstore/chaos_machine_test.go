@@ -28,7 +28,7 @@ var errSuperseded = errors.New("the slot has been given to a newer boot")
 
 // chaosMachine is the replicated state, and tells the world what it applies.
 type chaosMachine struct {
-	w    *world
+	w    *chaosCluster
 	self int
 
 	mu       sync.Mutex
@@ -38,17 +38,17 @@ type chaosMachine struct {
 	former   map[ServerID]bool // of a slot that has been given away: they never come back
 }
 
-func newChaosMachine(w *world, self int) *chaosMachine {
+func newChaosMachine(w *chaosCluster, self int) *chaosMachine {
 	return &chaosMachine{w: w, self: self, kv: map[string]string{}, admitted: map[int]ServerID{}, former: map[ServerID]bool{}}
 }
 
 func (m *chaosMachine) Apply(index uint64, entry []byte) any {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.w.applies(m.self, index, entry)
+	m.w.onApplied(m.self, index, entry)
 	m.index = index
 	if entry[0] == opAdmit {
-		return m.admit(int(entry[1]), ServerID(entry[2:]))
+		return m.admitBoot(int(entry[1]), ServerID(entry[2:]))
 	}
 	key, value := string(entry[2:2+entry[1]]), string(entry[2+entry[1]:])
 	if entry[0] == byte(faulttest.Append) {
@@ -58,7 +58,7 @@ func (m *chaosMachine) Apply(index uint64, entry []byte) any {
 	return value
 }
 
-func (m *chaosMachine) admit(slot int, id ServerID) any {
+func (m *chaosMachine) admitBoot(slot int, id ServerID) any {
 	old, taken := m.admitted[slot]
 	switch {
 	case m.former[id]:
@@ -72,27 +72,27 @@ func (m *chaosMachine) admit(slot int, id ServerID) any {
 	return nil
 }
 
-func (m *chaosMachine) get(key string) string {
+func (m *chaosMachine) getValue(key string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.kv[key]
 }
 
-func (m *chaosMachine) slots() map[int]ServerID {
+func (m *chaosMachine) slotOwners() map[int]ServerID {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.admitted)
 }
 
-// state is the index of the last entry and a hash of everything.
-func (m *chaosMachine) state() (uint64, [32]byte) {
+// hashState is the index of the last entry and a hash of everything.
+func (m *chaosMachine) hashState() (uint64, [32]byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.index, sha256.Sum256(m.encode())
+	return m.index, sha256.Sum256(m.encodeState())
 }
 
-// encode needs mu.
-func (m *chaosMachine) encode() []byte {
+// encodeState needs mu.
+func (m *chaosMachine) encodeState() []byte {
 	b := binary.BigEndian.AppendUint64(nil, m.index)
 	field := func(f string) { b = append(binary.BigEndian.AppendUint16(b, uint16(len(f))), f...) }
 	b = binary.BigEndian.AppendUint16(b, uint16(len(m.kv)))
@@ -114,7 +114,7 @@ func (m *chaosMachine) encode() []byte {
 func (m *chaosMachine) Snapshot() (io.WriterTo, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return bytes.NewBuffer(m.encode()), nil
+	return bytes.NewBuffer(m.encodeState()), nil
 }
 
 func (m *chaosMachine) Restore(r io.Reader) error {
@@ -140,9 +140,9 @@ func (m *chaosMachine) Restore(r io.Reader) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if next.index < m.index {
-		m.w.violate("boot %d: its machine went back from index %d to %d", m.self, m.index, next.index)
+		m.w.addViolation("boot %d: its machine went back from index %d to %d", m.self, m.index, next.index)
 	}
-	m.w.stats.count("snapshot restored")
+	m.w.stats.countEvent("snapshot restored")
 	m.index, m.kv, m.admitted, m.former = next.index, next.kv, next.admitted, next.former
 	return nil
 }

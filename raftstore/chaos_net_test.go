@@ -62,15 +62,15 @@ func newChaosNet(seed uint64, stats *counters) *chaosNet {
 		conns: map[*chaosConn]bool{}, holding: map[*stream][]frameType{}}
 }
 
-// begin puts a hazard in force until the result is called.
-func (n *chaosNet) begin(h *hazard) (end func()) {
+// addHazard puts a hazard in force until the result is called.
+func (n *chaosNet) addHazard(h *hazard) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.hazards = append(n.hazards, h)
-	return func() { n.end(h) }
+	return func() { n.removeHazard(h) }
 }
 
-func (n *chaosNet) end(h *hazard) {
+func (n *chaosNet) removeHazard(h *hazard) {
 	n.mu.Lock()
 	for i, have := range n.hazards {
 		if have == h {
@@ -80,39 +80,39 @@ func (n *chaosNet) end(h *hazard) {
 	}
 	var free []*stream
 	for s, kinds := range n.holding {
-		if !slices.ContainsFunc(kinds, func(k frameType) bool { return n.blocked(s.from, s.to, s.request, k) == holds }) {
+		if !slices.ContainsFunc(kinds, func(k frameType) bool { return n.blockingFor(s.from, s.to, s.request, k) == holds }) {
 			free = append(free, s)
 			delete(n.holding, s)
 		}
 	}
 	n.mu.Unlock()
 	for _, s := range free {
-		s.release()
+		s.releaseHeld()
 	}
 }
 
-// concerns says whether the hazard is one for messages of a kind, 0 being what is dialled.
-func (h *hazard) concerns(from, to *boot, request bool, kind frameType) bool {
+// appliesTo says whether the hazard is one for messages of a kind, 0 being what is dialled.
+func (h *hazard) appliesTo(from, to *boot, request bool, kind frameType) bool {
 	return (h.only == 0 || h.only == kind) && h.match(from, to, request)
 }
 
-// blocked needs mu.
-func (n *chaosNet) blocked(from, to *boot, request bool, kind frameType) blocking {
+// blockingFor needs mu.
+func (n *chaosNet) blockingFor(from, to *boot, request bool, kind frameType) blocking {
 	worst := passes
 	for _, h := range n.hazards {
-		if h.block > worst && h.concerns(from, to, request, kind) {
+		if h.block > worst && h.appliesTo(from, to, request, kind) {
 			worst = h.block
 		}
 	}
 	return worst
 }
 
-// reachable says whether a call of a to b, outside raft, would be answered now.
-func (n *chaosNet) reachable(a, b *boot) bool {
+// isReachable says whether a call of a to b, outside raft, would be answered now.
+func (n *chaosNet) isReachable(a, b *boot) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return !a.dead.Load() && !b.dead.Load() &&
-		n.blocked(a, b, true, 0) == passes && n.blocked(b, a, false, 0) == passes
+		n.blockingFor(a, b, true, 0) == passes && n.blockingFor(b, a, false, 0) == passes
 }
 
 // fate is what becomes of one message.
@@ -123,7 +123,7 @@ type fate struct {
 	delay time.Duration
 }
 
-func (n *chaosNet) fate(s *stream, kind frameType) (f fate) {
+func (n *chaosNet) decideFate(s *stream, kind frameType) (f fate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.stats.messages.Add(1)
@@ -138,31 +138,31 @@ func (n *chaosNet) fate(s *stream, kind frameType) (f fate) {
 		}
 	}
 	for _, h := range n.hazards {
-		if !h.concerns(s.from, s.to, s.request, kind) {
+		if !h.appliesTo(s.from, s.to, s.request, kind) {
 			continue
 		}
 		f.block = max(f.block, h.block)
 		if h.lose > 0 && n.dice.Float64() < h.lose {
 			f.block = max(f.block, loses)
-			n.stats.count("message lost")
+			n.stats.countEvent("message lost")
 		}
 		if h.reset > 0 && n.dice.Float64() < h.reset {
 			f.reset = true
-			n.stats.count("channel reset")
+			n.stats.countEvent("channel reset")
 		}
 		if s.request && h.again > 0 && n.dice.Float64() < h.again {
 			f.again = 1 + time.Duration(n.dice.Int64N(int64(h.later)))
 		}
 		if h.slow > 0 && n.dice.Float64() < h.slow {
 			f.delay += time.Duration(n.dice.Int64N(int64(h.delay)))
-			n.stats.count("message delayed")
+			n.stats.countEvent("message delayed")
 		}
 	}
 	if f.block == holds {
 		if !slices.Contains(n.holding[s], kind) {
 			n.holding[s] = append(n.holding[s], kind)
 		}
-		n.stats.count("message held")
+		n.stats.countEvent("message held")
 	}
 	return f
 }
@@ -183,7 +183,7 @@ func (d chaosDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Co
 		n.mu.Unlock()
 		return nil, errRefusedDial
 	}
-	if n.blocked(d.self, b, true, 0) != passes || n.blocked(b, d.self, false, 0) != passes {
+	if n.blockingFor(d.self, b, true, 0) != passes || n.blockingFor(b, d.self, false, 0) != passes {
 		n.mu.Unlock()
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -196,9 +196,9 @@ func (d chaosDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Co
 	return near, nil
 }
 
-// sever ends the channels for which f says so; quiet leaves those at the other
+// severChannels ends the channels for which f says so; quiet leaves those at the other
 // end without news of it.
-func (n *chaosNet) sever(quiet bool, f func(a, b *boot) bool) {
+func (n *chaosNet) severChannels(quiet bool, f func(a, b *boot) bool) {
 	n.mu.Lock()
 	var hit []*chaosConn
 	for c := range n.conns {
@@ -219,8 +219,8 @@ func (n *chaosNet) sever(quiet bool, f func(a, b *boot) bool) {
 	}
 }
 
-// replay delivers a request once more, on a channel of its own.
-func (n *chaosNet) replay(from, to *boot, message []byte, after time.Duration) {
+// replayRequest delivers a request once more, on a channel of its own.
+func (n *chaosNet) replayRequest(from, to *boot, message []byte, after time.Duration) {
 	time.AfterFunc(after, func() {
 		if to.dead.Load() {
 			return

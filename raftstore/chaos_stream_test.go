@@ -42,8 +42,8 @@ func newStream(n *chaosNet, from, to *boot, request bool) *stream {
 	return &stream{net: n, from: from, to: to, request: request, news: make(chan struct{}, 1)}
 }
 
-// poke needs mu.
-func (s *stream) poke() {
+// wakeReader needs mu.
+func (s *stream) wakeReader() {
 	if s.waiting {
 		s.waiting = false
 		select {
@@ -114,7 +114,7 @@ func (s *stream) write(p []byte) (int, error) {
 		if s.part = s.part[n:]; len(s.part) == 0 {
 			s.part = nil
 		}
-		s.send(message)
+		s.sendMessage(message)
 	}
 }
 
@@ -149,93 +149,93 @@ func frameSize(b []byte) int {
 	return 5 + int(binary.BigEndian.Uint32(b))
 }
 
-// send needs mu.
-func (s *stream) send(message []byte) {
+// sendMessage needs mu.
+func (s *stream) sendMessage(message []byte) {
 	if s.cut {
 		return
 	}
 	kind := frameType(message[4])
-	f := s.net.fate(s, kind)
+	f := s.net.decideFate(s, kind)
 	if f.again > 0 && kind <= frameTimeoutNow {
-		s.net.stats.count("request delivered again")
-		s.net.replay(s.from, s.to, message, f.again)
+		s.net.stats.countEvent("request delivered again")
+		s.net.replayRequest(s.from, s.to, message, f.again)
 	}
 	switch {
 	case f.reset:
-		go s.net.sever(false, func(a, b *boot) bool { return a == s.from && b == s.to || a == s.to && b == s.from })
+		go s.net.severChannels(false, func(a, b *boot) bool { return a == s.from && b == s.to || a == s.to && b == s.from })
 	case f.block == loses:
 		s.cut = true
 	default:
 		s.held = s.held || f.block == holds
-		s.post(parcel{at: time.Now().Add(f.delay), data: message})
+		s.enqueueParcel(parcel{at: time.Now().Add(f.delay), data: message})
 	}
 }
 
-// post needs mu.
-func (s *stream) post(p parcel) {
+// enqueueParcel needs mu.
+func (s *stream) enqueueParcel(p parcel) {
 	if p.at.Before(s.last) {
 		p.at = s.last
 	}
 	s.last = p.at
 	if !s.held && len(s.due) == 0 && !p.at.After(time.Now()) {
-		s.deliver(p)
+		s.deliverParcel(p)
 		return
 	}
 	s.due = append(s.due, p)
 	if !s.held && len(s.due) == 1 {
-		s.arm()
+		s.armTimer()
 	}
 }
 
-// deliver needs mu.
-func (s *stream) deliver(p parcel) {
+// deliverParcel needs mu.
+func (s *stream) deliverParcel(p parcel) {
 	s.ready = append(s.ready, p.data...)
 	if s.err == nil {
 		s.err = p.err
 	}
-	s.poke()
+	s.wakeReader()
 }
 
-// arm needs mu.
-func (s *stream) arm() {
+// armTimer needs mu.
+func (s *stream) armTimer() {
 	left := time.Until(s.due[0].at)
 	if s.pump == nil {
-		s.pump = time.AfterFunc(left, s.work)
+		s.pump = time.AfterFunc(left, s.deliverDue)
 	} else {
 		s.pump.Reset(left)
 	}
 }
 
-func (s *stream) work() {
+func (s *stream) deliverDue() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(s.due) > 0 && !s.held {
 		if s.due[0].at.After(time.Now()) {
-			s.arm()
+			s.armTimer()
 			return
 		}
-		s.deliver(s.due[0])
+		s.deliverParcel(s.due[0])
 		s.due = s.due[1:]
 	}
 }
 
-// release lets go what was held.
-func (s *stream) release() {
+// releaseHeld lets go what was held.
+func (s *stream) releaseHeld() {
 	s.mu.Lock()
 	s.held = false
 	s.mu.Unlock()
-	s.work()
+	s.deliverDue()
 }
 
-// finish is the writer's close: the reader learns of it after what is on the way.
-func (s *stream) finish() {
+// closeWrite is the writer's close: the reader learns of it after what is on the way.
+func (s *stream) closeWrite() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cut {
 		return
 	}
 	s.cut = true
-	s.post(parcel{at: time.Now(), err: io.EOF})
+	s.enqueueParcel(parcel{at: time.Now(), err: io.EOF})
 }
 
 func (s *stream) cutOff() {
@@ -249,21 +249,21 @@ func (s *stream) reset() {
 	defer s.mu.Unlock()
 	s.cut, s.due, s.ready = true, nil, nil
 	s.err = syscall.ECONNRESET
-	s.poke()
+	s.wakeReader()
 }
 
 func (s *stream) stopReading() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true
-	s.poke()
+	s.wakeReader()
 }
 
 func (s *stream) setDeadline(t time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.deadline = t
-	s.poke()
+	s.wakeReader()
 }
 
 type chaosConn struct{ in, out *stream }
@@ -272,7 +272,7 @@ func (c *chaosConn) Read(p []byte) (int, error)  { return c.in.read(p) }
 func (c *chaosConn) Write(p []byte) (int, error) { return c.out.write(p) }
 func (c *chaosConn) Close() error {
 	c.in.stopReading()
-	c.out.finish()
+	c.out.closeWrite()
 	n := c.in.net
 	n.mu.Lock()
 	delete(n.conns, c)

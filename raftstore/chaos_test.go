@@ -40,23 +40,23 @@ type plan struct {
 	clients  int
 }
 
-// played is what became of one seed.
-type played struct {
+// seedResult is what became of one seed.
+type seedResult struct {
 	seed       uint64
 	violations []string
 	trace      []string
 	operations []porcupine.Operation
 }
 
-func (o *played) failed() bool { return len(o.violations) > 0 }
+func (o *seedResult) failed() bool { return len(o.violations) > 0 }
 
 // runSeed plays one seed in a bubble of its own and checks its history outside.
-func runSeed(t *testing.T, seed uint64, p plan, stats *counters) *played {
-	out := &played{seed: seed}
+func runSeed(t *testing.T, seed uint64, p plan, stats *counters) *seedResult {
+	out := &seedResult{seed: seed}
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, seed, p.mutation, stats)
-		w.play(p)
-		w.close()
+		w := newChaosCluster(t, seed, p.mutation, stats)
+		w.runPlan(p)
+		w.shutDown()
 		out.violations, out.trace, out.operations = w.violations, w.trace, w.history.Operations()
 	})
 	stats.seeds.Add(1)
@@ -68,27 +68,27 @@ func runSeed(t *testing.T, seed uint64, p plan, stats *counters) *played {
 	return out
 }
 
-func (w *world) play(p plan) {
-	if !w.found() {
+func (w *chaosCluster) runPlan(p plan) {
+	if !w.bootstrapCluster() {
 		return
 	}
 	ctx, cancel := context.WithCancel(w.ctx)
 	defer cancel()
 	for i := range p.clients {
-		w.work.Go(func() { w.client(ctx, i) })
+		w.work.Go(func() { w.runClient(ctx, i) })
 	}
 	for round := range p.rounds {
 		w.mu.Lock()
 		w.round = round
 		w.mu.Unlock()
 		// What the host does in a round, and how long, hangs on seed and round alone.
-		w.dice.again(w.seed, 1<<20+uint64(round))
-		first, also, hurt, calm := w.pick(p.faults), w.pick(p.faults), w.ms(50, 700), w.ms(10, 400)
-		twice := w.dice.n(4) == 0
-		undo := w.strike(first)
+		w.dice.resetStream(w.seed, 1<<20+uint64(round))
+		first, also, hurt, calm := w.pickFault(p.faults), w.pickFault(p.faults), w.randomMillis(50, 700), w.randomMillis(10, 400)
+		twice := w.dice.intN(4) == 0
+		undo := w.injectFault(first)
 		var second func()
 		if twice {
-			second = w.strike(also)
+			second = w.injectFault(also)
 		}
 		time.Sleep(hurt)
 		for _, f := range []func(){undo, second} {
@@ -96,39 +96,39 @@ func (w *world) play(p plan) {
 				f()
 			}
 		}
-		w.tend(false)
+		w.maintainSlots(false)
 		time.Sleep(calm)
-		w.check()
+		w.checkInvariants()
 		w.stats.rounds.Add(1)
-		if w.broken() {
+		if w.hasViolation() {
 			return
 		}
 	}
-	w.end(cancel)
+	w.healAndCheck(cancel)
 }
 
-// end heals everything, waits until the cluster is whole and looks at what is left.
-func (w *world) end(stopClients func()) {
+// healAndCheck heals everything, waits until the cluster is whole and looks at what is left.
+func (w *chaosCluster) healAndCheck(stopClients func()) {
 	stopClients()
-	w.note("the end: nothing is wrong any more")
-	for _, b := range w.live() {
+	w.addTrace("the end: nothing is wrong any more")
+	for _, b := range w.liveBoots() {
 		if b.doomed.Load() {
-			w.crash(b)
+			w.crashBoot(b)
 		}
 	}
 	for range 10 {
-		w.tend(true)
+		w.maintainSlots(true)
 		time.Sleep(time.Second)
 	}
-	if !w.settled(120 * time.Second) {
+	if !w.awaitHealthy(120 * time.Second) {
 		return
 	}
 	for round := range w.round/6 + 1 { // the last reads are part of the history
 		for i := range 3 {
-			live := w.live()
+			live := w.liveBoots()
 			for _, b := range live {
 				if b.IsLeader() {
-					w.read(w.ctx, 99, b, fmt.Sprintf("%d/%d", round, i), 10*time.Second, false)
+					w.readValue(w.ctx, 99, b, fmt.Sprintf("%d/%d", round, i), 10*time.Second, false)
 				}
 			}
 		}
@@ -168,7 +168,7 @@ func TestChaos(t *testing.T) {
 					}
 					if o.failed() {
 						failures.Add(1)
-						report(t, o)
+						reportSeed(t, o)
 					}
 					if *chaosMinutes > 0 && stats.seeds.Load()%500 == 0 {
 						fmt.Fprintf(os.Stderr, "chaos: %v, seed %d, %d rounds, %d operations\n", time.Since(start).Round(time.Second), seed, stats.rounds.Load(), stats.operations.Load())
@@ -177,10 +177,10 @@ func TestChaos(t *testing.T) {
 			})
 		}
 	})
-	summary(t, stats, start)
+	logSummary(t, stats, start)
 	rounds := int(stats.rounds.Load())
 	for what, least := range map[string]int{"client: safe read": rounds / 2, "client: served by a follower": rounds / 2, "compared: running hash": rounds} {
-		if got := stats.of(what); got < least {
+		if got := stats.eventCount(what); got < least {
 			t.Errorf("%s: only %d in %d rounds: the test has not tested", what, got, rounds)
 		}
 	}
@@ -189,15 +189,15 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-func summary(t *testing.T, s *counters, start time.Time) {
+func logSummary(t *testing.T, s *counters, start time.Time) {
 	took := time.Since(start)
 	t.Logf("%d seeds, %d rounds, %d histories with %d operations checked, %d acknowledged entries, %d messages in %v (%.0f rounds/s); faults and events:%s",
 		s.seeds.Load(), s.rounds.Load(), s.histories.Load(), s.operations.Load(), s.acked.Load(), s.messages.Load(), took.Round(time.Millisecond),
-		float64(s.rounds.Load())/took.Seconds(), s.faults())
+		float64(s.rounds.Load())/took.Seconds(), s.formatEvents())
 }
 
-// report says what a seed found and leaves its whole trace where the test keeps its artifacts.
-func report(t *testing.T, o *played) {
+// reportSeed says what a seed found and leaves its whole trace where the test keeps its artifacts.
+func reportSeed(t *testing.T, o *seedResult) {
 	t.Helper()
 	file := filepath.Join(t.ArtifactDir(), fmt.Sprintf("chaos-seed-%d.txt", o.seed))
 	text := strings.Join(slices.Concat(o.violations, []string{""}, o.trace), "\n")
@@ -278,15 +278,15 @@ func (m mutation) safeRead(b *boot) func(context.Context) error {
 	return func(ctx context.Context) error { return b.awaitFuture(ctx, b.raft.VerifyLeader()) }
 }
 
-// between is what stands between raft and the transport of b.
-func (m mutation) between(w *world, b *boot) func(*transport) raft.Transport {
+// wrapTransport is what stands between raft and the transport of b.
+func (m mutation) wrapTransport(w *chaosCluster, b *boot) func(*transport) raft.Transport {
 	return func(t *transport) raft.Transport {
 		switch m {
 		case heartbeatFastPath, commitUnclamped, votesOverASnapshot:
 			f := &mutant{transport: t, b: b, m: m, out: make(chan raft.RPC)}
 			t.appendLock.Lock() // so that it has a token to look at
 			t.appendLock.Unlock()
-			w.work.Go(f.forward)
+			w.work.Go(f.forwardRPCs)
 			return f
 		case answersTooEarly:
 			t.fence = newFence() // where nothing is ever ahead
@@ -314,18 +314,18 @@ func (f *mutant) SetHeartbeatHandler(h func(raft.RPC)) {
 	f.fast = h
 }
 
-func (f *mutant) forward() {
+func (f *mutant) forwardRPCs() {
 	for {
 		select {
 		case rpc := <-f.transport.consumer:
-			f.pass(rpc)
+			f.passRPC(rpc)
 		case <-f.transport.ctx.Done():
 			return
 		}
 	}
 }
 
-func (f *mutant) pass(rpc raft.RPC) {
+func (f *mutant) passRPC(rpc raft.RPC) {
 	a, ok := rpc.Command.(*raft.AppendEntriesRequest)
 	if ok && f.m == commitUnclamped {
 		id, _ := ParseServerID(string(a.ID))
@@ -353,24 +353,24 @@ func (f *mutant) pass(rpc raft.RPC) {
 
 // bootOld starts the machine of a slot again as the server it was, with what its
 // disk held at some time not long ago: the host keeps copies.
-func (w *world) bootOld(slot int) {
-	old := w.newest(slot)
+func (w *chaosCluster) bootOld(slot int) {
+	old := w.newestBoot(slot)
 	<-old.Done()
-	sealed := old.disk.durable(0)
+	sealed := old.disk.durableRecords(0)
 	if len(sealed) == 0 {
 		return
 	}
-	r := w.recovered(old, sealed[:len(sealed)-w.dice.n(min(len(sealed), 40))])
-	b := w.server(w.count(), slot, old.id, old.key, clocks[0])
-	b.roots.Store(true)
-	b.feed(r)
-	w.enlist(b)
-	w.note("boot %d is boot %d of slot %d again, from its disk, with %d entries", b.number, old.number, slot, len(r.log))
-	w.stats.count("boot from an old disk")
+	r := w.recoverState(old, sealed[:len(sealed)-w.dice.intN(min(len(sealed), 40))])
+	b := w.newBoot(w.bootCount(), slot, old.id, old.key, clocks[0])
+	b.hasRoots.Store(true)
+	b.feedState(r)
+	w.registerBoot(b)
+	w.addTrace("boot %d is boot %d of slot %d again, from its disk, with %d entries", b.number, old.number, slot, len(r.log))
+	w.stats.countEvent("boot from an old disk")
 }
 
-// recovered is what records of b tell: term, snapshot and log.
-func (w *world) recovered(b *boot, sealed [][]byte) (r recovered) {
+// recoverState is what records of b tell: term, snapshot and log.
+func (w *chaosCluster) recoverState(b *boot, sealed [][]byte) (r recovered) {
 	r.log = map[uint64]Record{}
 	o, err := NewOpener(b.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: b.id})
 	if err != nil {
@@ -396,8 +396,8 @@ func (w *world) recovered(b *boot, sealed [][]byte) (r recovered) {
 	return r
 }
 
-// feed gives a server the term and the log it once had, in the name of a leader.
-func (b *boot) feed(r recovered) {
+// feedState gives a server the term and the log it once had, in the name of a leader.
+func (b *boot) feedState(r recovered) {
 	near, far := net.Pipe()
 	defer near.Close()
 	leaderID := ServerID{0xff}

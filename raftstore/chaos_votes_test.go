@@ -18,15 +18,15 @@ import (
 // that waits for long, and that the leader's requests are told apart by their
 // channels. Where the cluster does not grow, or not any more, the rest is done all
 // the same: a candidate gets a snapshot, and then the votes it had asked for before.
-func (w *world) holdVotes() func() {
-	leader, victim, voter := w.castOfVotes()
+func (w *chaosCluster) holdVotes() func() {
+	leader, victim, voter := w.pickVoteRoles()
 	if leader == nil {
 		return nil
 	}
 	var ends []func()
 	begin := func(h *hazard) (end func()) {
 		h.block = holds
-		end = w.net.begin(h)
+		end = w.net.addHazard(h)
 		ends = append(ends, end)
 		return end
 	}
@@ -48,38 +48,38 @@ func (w *world) holdVotes() func() {
 	answers := begin(&hazard{only: frameReply, match: func(_, to *boot, _ bool) bool { return to == victim }})
 	ask := begin(&hazard{only: framePreVote, match: between(victim, voter)})
 	begin(&hazard{only: framePreVote, match: between(voter, victim)})
-	if !w.until(2*time.Second, func() bool { return victim.campaigns() && voter.campaigns() }) {
+	if !w.pollQuickly(2*time.Second, func() bool { return victim.isCandidate() && voter.isCandidate() }) {
 		return undo
 	}
-	w.note("boot %d gives boot %d its pre-vote, which is held", voter.number, victim.number)
+	w.addTrace("boot %d gives boot %d its pre-vote, which is held", voter.number, victim.number)
 	ask()
 	time.Sleep(5 * time.Millisecond)
 	heal()
-	grown := w.grow(leader)
+	grown := w.growCluster(leader)
 	// The voter has no leader again, and the victim gets what the leader has by now.
 	begin(&hazard{match: alone})
-	w.until(time.Second, voter.campaigns)
+	w.pollQuickly(time.Second, voter.isCandidate)
 	leader.keepNothing()
 	ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 	defer cancel()
 	leader.Compact(ctx)
 	at := leader.snaps.newestIndex()
-	if w.until(2*time.Second, func() bool { return victim.snaps.newestIndex() >= at }) && grown {
-		w.stats.count("snapshot of more voters for a candidate")
+	if w.pollQuickly(2*time.Second, func() bool { return victim.snaps.newestIndex() >= at }) && grown {
+		w.stats.countEvent("snapshot of more voters for a candidate")
 	}
-	w.note("boot %d, %v, has the snapshot of %d; boot %d, %v, votes; more voters: %v", victim.number, victim.raft.State(), victim.snaps.newestIndex(), voter.number, voter.raft.State(), grown)
-	time.Sleep(w.ms(50, 300)) // the others go on
+	w.addTrace("boot %d, %v, has the snapshot of %d; boot %d, %v, votes; more voters: %v", victim.number, victim.raft.State(), victim.snaps.newestIndex(), voter.number, voter.raft.State(), grown)
+	time.Sleep(w.randomMillis(50, 300)) // the others go on
 	answers()
 	return undo
 }
 
-// castOfVotes is a leader and two of its voters. In a cluster that is to grow they
+// pickVoteRoles is a leader and two of its voters. In a cluster that is to grow they
 // are those whose clocks are made for it; the host waits for them to have their parts.
-func (w *world) castOfVotes() (leader, victim, voter *boot) {
-	grows := w.grows && w.slots() == w.founded
+func (w *chaosCluster) pickVoteRoles() (leader, victim, voter *boot) {
+	grows := w.grows && w.slotCount() == w.initialSlots
 	if grows {
-		w.until(3*time.Second, func() bool {
-			leader = w.leader()
+		w.pollQuickly(3*time.Second, func() bool {
+			leader = w.findLeader()
 			if leader == nil || leader.slot == 0 {
 				return leader != nil
 			}
@@ -89,22 +89,22 @@ func (w *world) castOfVotes() (leader, victim, voter *boot) {
 			return false
 		})
 	}
-	if leader = w.leader(); leader == nil {
+	if leader = w.findLeader(); leader == nil {
 		return nil, nil, nil
 	}
-	others := w.followers(leader)
+	others := w.liveFollowers(leader)
 	if len(others) < 2 {
 		return nil, nil, nil
 	}
 	slices.SortFunc(others, func(a, b *boot) int { return a.slot - b.slot })
-	if at := w.dice.n(len(others)); !grows {
+	if at := w.dice.intN(len(others)); !grows {
 		others = slices.Concat(others[at:], others[:at])
 	}
 	return leader, others[0], others[1]
 }
 
-// followers are the voters of a leader that are alive, without itself.
-func (w *world) followers(leader *boot) (others []*boot) {
+// liveFollowers are the voters of a leader that are alive, without itself.
+func (w *chaosCluster) liveFollowers(leader *boot) (others []*boot) {
 	list, _ := leader.Members()
 	for _, m := range list {
 		if b := w.byID(m.ID); m.Voter && b != leader && !b.dead.Load() {
@@ -118,49 +118,49 @@ func (w *world) followers(leader *boot) (others []*boot) {
 // again, to the first; one server has heard of neither, has a slow disk, and is asked
 // for its vote in the newest term. While it stores that, the heartbeats of the term
 // in between arrive, which it would have followed before.
-func (w *world) voteFirst() func() {
-	first := w.leader()
+func (w *chaosCluster) voteFirst() func() {
+	first := w.findLeader()
 	if first == nil {
 		return nil
 	}
-	others := w.followers(first)
+	others := w.liveFollowers(first)
 	if len(others) < 2 {
 		return nil
 	}
-	at := w.dice.n(len(others))
+	at := w.dice.intN(len(others))
 	second, voter := others[at], others[(at+1)%len(others)]
 	hand := func(from, to *boot) bool {
 		term := from.Term()
 		ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 		defer cancel()
 		from.TransferLeadershipTo(ctx, to.id)
-		return w.until(time.Second, func() bool { return to.IsLeader() && to.Term() > term })
+		return w.pollQuickly(time.Second, func() bool { return to.IsLeader() && to.Term() > term })
 	}
-	late := w.net.begin(&hazard{only: frameAppend, block: holds, match: func(_, to *boot, _ bool) bool { return to == voter }})
-	votes := w.net.begin(&hazard{only: frameVote, block: loses, match: func(_, to *boot, _ bool) bool { return to == voter }})
+	late := w.net.addHazard(&hazard{only: frameAppend, block: holds, match: func(_, to *boot, _ bool) bool { return to == voter }})
+	votes := w.net.addHazard(&hazard{only: frameVote, block: loses, match: func(_, to *boot, _ bool) bool { return to == voter }})
 	moved := hand(first, second)
-	slow := w.ms(300, 1000)
-	voter.disk.slow(slow)
-	time.Sleep(w.ms(30, 100)) // its heartbeats are on their way
+	slow := w.randomMillis(300, 1000)
+	voter.disk.delaySyncs(slow)
+	time.Sleep(w.randomMillis(30, 100)) // its heartbeats are on their way
 	votes()
 	if moved && hand(second, first) {
-		w.stats.count("heartbeat overtaken by a vote")
+		w.stats.countEvent("heartbeat overtaken by a vote")
 	}
 	late()
-	return func() { voter.disk.slow(0) }
+	return func() { voter.disk.delaySyncs(0) }
 }
 
-// grow opens two slots more, if this cluster grows and has not yet, and waits
+// growCluster opens two slots more, if this cluster grows and has not yet, and waits
 // until the leader has voters in them.
-func (w *world) grow(leader *boot) bool {
-	if !w.grows || w.slots() > w.founded {
+func (w *chaosCluster) growCluster(leader *boot) bool {
+	if !w.grows || w.slotCount() > w.initialSlots {
 		return false
 	}
 	for range 2 {
-		b := w.boot(w.slots(), "wiped")
-		w.work.Go(func() { w.claim(b) })
+		b := w.startBoot(w.slotCount(), "wiped")
+		w.work.Go(func() { w.claimSlot(b) })
 	}
-	return w.until(3*time.Second, func() bool {
+	return w.pollQuickly(3*time.Second, func() bool {
 		list, _ := leader.Members()
 		voters := 0
 		for _, m := range list {
@@ -168,18 +168,18 @@ func (w *world) grow(leader *boot) bool {
 				voters++
 			}
 		}
-		return voters == w.slots()
+		return voters == w.slotCount()
 	})
 }
 
-// until is wait in the middle of a fault: looked at often, and nothing is broken if it is not reached.
-func (w *world) until(limit time.Duration, f func() bool) bool {
+// pollQuickly is wait in the middle of a fault: looked at often, and nothing is broken if it is not reached.
+func (w *chaosCluster) pollQuickly(limit time.Duration, f func() bool) bool {
 	for end := time.Now().Add(limit); !f(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) || w.broken() {
+		if time.Now().After(end) || w.hasViolation() {
 			return false
 		}
 	}
 	return true
 }
 
-func (b *boot) campaigns() bool { return b.raft.State() == raft.Candidate }
+func (b *boot) isCandidate() bool { return b.raft.State() == raft.Candidate }

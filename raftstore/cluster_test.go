@@ -12,9 +12,9 @@ import (
 
 func TestReplicateAndFailOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		a := nodes[0]
-		for i, e := range entries("before", 20) {
+		for i, e := range numberedEntries("before", 20) {
 			_, result, err := a.Propose(t.Context(), []byte(e))
 			if err != nil || result != i+1 {
 				t.Fatalf("entry %d: result %v, error %v", i, result, err)
@@ -35,10 +35,10 @@ func TestReplicateAndFailOver(t *testing.T) {
 		if d := time.Since(start); d > next.leaderWaitTimeout() { // longer, and calls that wait would fail
 			t.Errorf("failover took %v of the bubble's time", d)
 		}
-		propose(t, next, "after")
-		want := append(entries("before", 20), "after")
+		mustPropose(t, next, "after")
+		want := append(numberedEntries("before", 20), "after")
 		for _, n := range nodes[1:] {
-			eventually(t, "all entries everywhere", func() bool { return slices.Equal(n.machine.list(), want) })
+			eventually(t, "all entries everywhere", func() bool { return slices.Equal(n.machine.appliedEntries(), want) })
 		}
 		if _, _, err := a.Propose(t.Context(), []byte("x")); !errors.Is(err, ErrStopped) {
 			t.Fatalf("a stopped store answered %v", err)
@@ -49,9 +49,9 @@ func TestReplicateAndFailOver(t *testing.T) {
 func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
-		net.cut(nodes[1].id)
-		net.cut(nodes[2].id)
+		nodes := net.startCluster(t, "a", "b", "c")
+		net.isolateNode(nodes[1].id)
+		net.isolateNode(nodes[2].id)
 		start := time.Now()
 		_, _, err := nodes[0].Propose(t.Context(), []byte("lost"))
 		if !errors.Is(err, ErrNoQuorum) {
@@ -63,18 +63,18 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 		if err := nodes[0].SafeRead(t.Context()); !errors.Is(err, ErrNoQuorum) {
 			t.Fatalf("SafeRead without a quorum: %v", err)
 		}
-		if slices.Contains(nodes[0].machine.list(), "lost") {
+		if slices.Contains(nodes[0].machine.appliedEntries(), "lost") {
 			t.Fatal("an entry without a majority was applied")
 		}
-		net.heal(nodes[1].id)
-		net.heal(nodes[2].id)
-		propose(t, leaderOf(t, nodes...), "healed")
+		net.reconnectNode(nodes[1].id)
+		net.reconnectNode(nodes[2].id)
+		mustPropose(t, leaderOf(t, nodes...), "healed")
 	})
 }
 
 func TestContextEndsAProposal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().cluster(t, "a")[0]
+		n := newTestNet().startCluster(t, "a")[0]
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, _, err := n.Propose(ctx, []byte("x")); !errors.Is(err, context.Canceled) {
@@ -85,7 +85,7 @@ func TestContextEndsAProposal(t *testing.T) {
 
 func TestEntryBounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().cluster(t, "a")[0]
+		n := newTestNet().startCluster(t, "a")[0]
 		if _, _, err := n.Propose(t.Context(), nil); !errors.Is(err, ErrEmptyEntry) {
 			t.Errorf("empty: %v", err)
 		}
@@ -100,7 +100,7 @@ func TestEntryBounds(t *testing.T) {
 
 func TestGenesisOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b")
+		nodes := newTestNet().startCluster(t, "a", "b")
 		for _, n := range nodes {
 			if err := n.Genesis(); !errors.Is(err, ErrNotFresh) {
 				t.Errorf("a second genesis: %v", err)
@@ -111,7 +111,7 @@ func TestGenesisOnce(t *testing.T) {
 
 func TestNobodyBootstrapsByItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().start(t, "alone")
+		n := newTestNet().startNode(t, "alone")
 		time.Sleep(time.Minute)
 		if _, _, ok := n.Leader(); ok || n.Term() != 0 {
 			t.Fatalf("a server without a genesis has a leader or term %d", n.Term())
@@ -123,7 +123,7 @@ func TestNobodyBootstrapsByItself(t *testing.T) {
 func TestFullConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a, last := net.cluster(t, "a")[0], net.start(t, "last")
+		a, last := net.startCluster(t, "a")[0], net.startNode(t, "last")
 		_, at := a.Members()
 		add := func(id ServerID, addr string) (err error) {
 			if index, failed := a.AddNonvoter(t.Context(), id, addr, at); failed != nil {
@@ -153,7 +153,7 @@ func TestFullConfiguration(t *testing.T) {
 
 func TestRemovedServerIsOutForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		a, c := nodes[0], nodes[2]
 		_, prev := a.Members()
 		if _, err := a.Remove(t.Context(), c.id, prev-1); err == nil {
@@ -178,9 +178,9 @@ func TestRemovedServerIsOutForEver(t *testing.T) {
 		if _, err := a.AddNonvoter(t.Context(), c.id, c.addr, index); err == nil {
 			t.Error("a removed identity was added again")
 		}
-		propose(t, a, "without c")
+		mustPropose(t, a, "without c")
 		time.Sleep(5 * time.Second)
-		if slices.Contains(c.machine.list(), "without c") {
+		if slices.Contains(c.machine.appliedEntries(), "without c") {
 			t.Error("the removed server still receives entries")
 		}
 		if term := a.Term(); term > 2 {
@@ -192,23 +192,23 @@ func TestRemovedServerIsOutForEver(t *testing.T) {
 func TestSnapshotToANewMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
 		big := strings.Repeat("x", 100_000)
 		want := []string{}
 		for range 10 {
-			propose(t, a, big)
+			mustPropose(t, a, big)
 			want = append(want, big)
 		}
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		propose(t, a, "tail")
+		mustPropose(t, a, "tail")
 		want = append(want, "tail")
-		d := net.join(t, a, "d")
-		if !slices.Equal(d.machine.list(), want) {
-			t.Fatalf("the new member has %d entries of %d", len(d.machine.list()), len(want))
+		d := net.joinVoter(t, a, "d")
+		if !slices.Equal(d.machine.appliedEntries(), want) {
+			t.Fatalf("the new member has %d entries of %d", len(d.machine.appliedEntries()), len(want))
 		}
 		kinds := map[RecordKind]int{}
 		for _, r := range openAll(t, d) {
@@ -222,13 +222,13 @@ func TestSnapshotToANewMember(t *testing.T) {
 		if err := a.TransferLeadershipTo(t.Context(), d.id); err != nil {
 			t.Fatal(err)
 		}
-		propose(t, leaderOf(t, d), "from the new member")
+		mustPropose(t, leaderOf(t, d), "from the new member")
 	})
 }
 
 func TestLeadershipTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		if err := nodes[0].TransferLeadership(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -241,8 +241,8 @@ func TestLeadershipTransfer(t *testing.T) {
 
 func TestPanickingEntryHaltsButLives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newTestNet().cluster(t, "a")[0]
-		propose(t, n, "good")
+		n := newTestNet().startCluster(t, "a")[0]
+		mustPropose(t, n, "good")
 		if _, _, err := n.Propose(t.Context(), []byte("panic")); !errors.Is(err, ErrHalted) {
 			t.Fatalf("the poisoned entry: %v", err)
 		}
@@ -252,7 +252,7 @@ func TestPanickingEntryHaltsButLives(t *testing.T) {
 		if err := n.SafeRead(t.Context()); !errors.Is(err, ErrHalted) {
 			t.Fatalf("a read after the halt: %v", err)
 		}
-		if !slices.Equal(n.machine.list(), []string{"good"}) {
+		if !slices.Equal(n.machine.appliedEntries(), []string{"good"}) {
 			t.Fatal("the halted machine applied more")
 		}
 	})
@@ -273,10 +273,10 @@ func TestLaggingMemberFollowsALeaderItNeverSaw(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		lagging := nodes[1]
-		net.cut(lagging.id)
-		d := net.join(t, leaderOf(t, nodes[0], nodes[2]), "d")
+		net.isolateNode(lagging.id)
+		d := net.joinVoter(t, leaderOf(t, nodes[0], nodes[2]), "d")
 		others := []*testNode{nodes[0], nodes[2], d}
 		eventually(t, "the new member leads", func() bool {
 			l := leaderOf(t, others...)
@@ -285,8 +285,8 @@ func TestLaggingMemberFollowsALeaderItNeverSaw(t *testing.T) {
 			}
 			return d.IsLeader() && d.SafeRead(t.Context()) == nil
 		})
-		propose(t, d, "from the new leader")
-		net.heal(lagging.id)
-		eventually(t, "the lagging member has it", func() bool { return slices.Contains(lagging.machine.list(), "from the new leader") })
+		mustPropose(t, d, "from the new leader")
+		net.reconnectNode(lagging.id)
+		eventually(t, "the lagging member has it", func() bool { return slices.Contains(lagging.machine.appliedEntries(), "from the new leader") })
 	})
 }

@@ -13,12 +13,12 @@ import (
 func TestLargeSnapshotsWaitForLogGrowth(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
-		a := newTestNet().cluster(t, "a")[0]
+		a := newTestNet().startCluster(t, "a")[0]
 		grow := func(entries, size int) {
 			t.Helper()
 			data := strings.Repeat("x", size)
 			for range entries {
-				propose(t, a, data)
+				mustPropose(t, a, data)
 			}
 			time.Sleep(time.Minute) // of the test's own clock: raft looks several times
 		}

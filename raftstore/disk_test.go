@@ -32,7 +32,7 @@ type memArchive struct {
 }
 
 func (a *memArchive) Append(r []byte) error {
-	return a.write(func() { a.records = append(a.records, slices.Clone(r)) })
+	return a.writeUnlessFailed(func() { a.records = append(a.records, slices.Clone(r)) })
 }
 
 func (a *memArchive) Sync() error {
@@ -51,10 +51,10 @@ func (a *memArchive) Sync() error {
 		case <-a.off:
 		}
 	}
-	return a.write(func() { a.synced = max(a.synced, upTo) })
+	return a.writeUnlessFailed(func() { a.synced = max(a.synced, upTo) })
 }
 
-func (a *memArchive) Cut() error { return a.write(func() { a.cut = len(a.records) }) }
+func (a *memArchive) Cut() error { return a.writeUnlessFailed(func() { a.cut = len(a.records) }) }
 
 func (a *memArchive) Drop() error {
 	a.mu.Lock()
@@ -75,7 +75,7 @@ func (a *memArchive) Close() error {
 	return nil
 }
 
-func (a *memArchive) write(f func()) error {
+func (a *memArchive) writeUnlessFailed(f func()) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fault == nil {
@@ -84,15 +84,15 @@ func (a *memArchive) write(f func()) error {
 	return a.fault
 }
 
-// slow lets every Sync take so long from now on.
-func (a *memArchive) slow(pause time.Duration) {
+// delaySyncs lets every Sync take so long from now on.
+func (a *memArchive) delaySyncs(pause time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.pause = pause
 }
 
-// hang lets every Sync wait from now on, until answer is called.
-func (a *memArchive) hang() (answer func()) {
+// blockSyncs lets every Sync wait from now on, until answer is called.
+func (a *memArchive) blockSyncs() (answer func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	gate := make(chan struct{})
@@ -109,8 +109,8 @@ func (a *memArchive) breakDisk() {
 	}
 }
 
-// crash switches the machine off: what waits for the disk fails, and what was not durable is lost.
-func (a *memArchive) crash() {
+// powerOff switches the machine off: what waits for the disk fails, and what was not durable is lost.
+func (a *memArchive) powerOff() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fault != errCrashed {
@@ -119,29 +119,29 @@ func (a *memArchive) crash() {
 	}
 }
 
-// copy is all that was ever written.
-func (a *memArchive) copy() [][]byte {
+// allRecords is all that was ever written.
+func (a *memArchive) allRecords() [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.records)
 }
 
-// kept is what a recovery would find if nothing was lost.
-func (a *memArchive) kept() [][]byte {
+// keptRecords is what a recovery would find if nothing was lost.
+func (a *memArchive) keptRecords() [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.records[a.first:])
 }
 
-// durable is what is on the disk from record number from on.
-func (a *memArchive) durable(from int) [][]byte {
+// durableRecords is what is on the disk from record number from on.
+func (a *memArchive) durableRecords(from int) [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.records[min(from, a.synced):a.synced])
 }
 
-// count is how many records were ever durable.
-func (a *memArchive) count() int {
+// durableCount is how many records were ever durable.
+func (a *memArchive) durableCount() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.synced

@@ -13,11 +13,11 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
-		nodes := world.cluster(t, "a", "b", "c")
+		nodes := world.startCluster(t, "a", "b", "c")
 		a, others := nodes[0], nodes[1:]
-		answer := disk.hang()
+		answer := disk.blockSyncs()
 		hangs := time.Now()
-		waits := submitting(t.Context(), a, "with the disk")
+		waits := startSubmit(t.Context(), a, "with the disk")
 		ctx, cancel := context.WithTimeout(t.Context(), 2*a.cfg.Timeouts.Disk)
 		defer cancel()
 		for {
@@ -38,7 +38,7 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 		}
 		answer()
 		<-waits
-		propose(t, next, "all of them")
+		mustPropose(t, next, "all of them")
 		eventually(t, "the one with the disk follows", func() bool { return a.AppliedIndex() == next.AppliedIndex() })
 	})
 }
@@ -49,11 +49,11 @@ func TestLeaderWhoseDiskIsSlowStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
-		a := world.cluster(t, "a", "b", "c")[0]
+		a := world.startCluster(t, "a", "b", "c")[0]
 		term := a.Term()
-		disk.slow(a.cfg.Timeouts.Disk / 2)
+		disk.delaySyncs(a.cfg.Timeouts.Disk / 2)
 		for range 5 {
-			propose(t, a, "slowly")
+			mustPropose(t, a, "slowly")
 		}
 		if now := a.Term(); now != term || !a.IsLeader() {
 			t.Errorf("term %d has become %d, leads: %v", term, now, a.IsLeader())

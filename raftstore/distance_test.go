@@ -28,15 +28,15 @@ func TestFailoverBetweenRegions(t *testing.T) {
 				for _, name := range []string{"a", "b", "c"} {
 					net.timeouts[name] = Timeouts{Scale: c.scale}
 				}
-				nodes := net.cluster(t, "a", "b", "c")
+				nodes := net.startCluster(t, "a", "b", "c")
 				a, b, third := nodes[0], nodes[1], nodes[2]
 				var lost atomic.Bool
-				net.dropping(func(from, to ServerID, _ []byte) bool {
+				net.dropRequests(func(from, to ServerID, _ []byte) bool {
 					time.Sleep(2 * c.oneWay)
 					return lost.Load() && (from == a.id || to == a.id)
 				})
 				defer time.Sleep(time.Minute) // for the requests that are under way
-				defer net.dropping(nil)
+				defer net.dropRequests(nil)
 				time.Sleep(10 * time.Second)
 				leader := leaderOf(t, nodes...)
 				if leader != a {
@@ -108,18 +108,18 @@ func TestLongRoundTripsAreLogged(t *testing.T) {
 func TestACallWaitsForALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
 		everyRequest := func(ServerID, ServerID, []byte) bool { return true }
-		net.dropping(everyRequest)
+		net.dropRequests(everyRequest)
 		time.Sleep(2 * time.Second)
-		done := submitting(t.Context(), a, "held")
+		done := startSubmit(t.Context(), a, "held")
 		time.Sleep(1500 * time.Millisecond)
-		net.dropping(nil)
+		net.dropRequests(nil)
 		if got := <-done; got.err != nil {
 			t.Fatalf("after a pause: %v", got.err)
 		}
-		net.dropping(everyRequest)
+		net.dropRequests(everyRequest)
 		time.Sleep(time.Minute)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
@@ -132,19 +132,19 @@ func TestACallWaitsForALeader(t *testing.T) {
 func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		low, high := nodes[1], nodes[2]
 		if low.id.raftID() > high.id.raftID() {
 			low, high = high, low
 		}
 		time.Sleep(10 * time.Second)
 		var delay atomic.Int64
-		net.dropping(func(_, _ ServerID, request []byte) bool {
+		net.dropRequests(func(_, _ ServerID, request []byte) bool {
 			time.Sleep(time.Duration(delay.Load()))
 			return len(request) < 5 || frameType(request[4]) != framePreVote // so nobody leads
 		})
 		defer time.Sleep(time.Minute) // for the requests that are under way
-		defer net.dropping(nil)
+		defer net.dropRequests(nil)
 		time.Sleep(10 * time.Second)
 		granted := func(from, to *testNode) bool {
 			var resp raft.RequestPreVoteResponse

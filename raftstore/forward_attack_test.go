@@ -18,7 +18,7 @@ import (
 // configuration, proposes and asks: a server never seen, and one removed.
 func TestOnlyMembersForwardAndAsk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c", "d")
+		nodes := newTestNet().startCluster(t, "a", "b", "c", "d")
 		a, d := nodes[0], nodes[3]
 		_, prev := a.Members()
 		if _, err := a.Remove(t.Context(), d.id, prev); err != nil {
@@ -27,8 +27,8 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 		strange := ServerID{77}
 		for name, who := range map[string]ServerID{"never seen": strange, "removed": d.id} {
 			for ft, payload := range map[frameType][]byte{
-				frameForward:   mustMarshal(t, &wireForward{Header: header(who, "x:1"), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
-				frameReadIndex: mustMarshal(t, &wireReadIndexRequest{Header: header(who, "x:1")}),
+				frameForward:   mustMarshal(t, &wireForward{Header: makeHeader(who, "x:1"), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
+				frameReadIndex: mustMarshal(t, &wireReadIndexRequest{Header: makeHeader(who, "x:1")}),
 			} {
 				conn, peer := net.Pipe()
 				go a.Serve(peer, who)
@@ -47,16 +47,16 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 		}
 		// A member that speaks in another's name.
 		for name, payload := range map[string][]byte{
-			"another's header": mustMarshal(t, &wireForward{Header: header(nodes[2].id, nodes[2].addr), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
-			"no entries":       mustMarshal(t, &wireForward{Header: header(nodes[1].id, nodes[1].addr), Seq: 1}),
-			"an empty entry":   mustMarshal(t, &wireForward{Header: header(nodes[1].id, nodes[1].addr), Seq: 1, Entries: [][]byte{{}}}),
-			"an oversized one": mustMarshal(t, &wireForward{Header: header(nodes[1].id, nodes[1].addr), Seq: 1, Entries: [][]byte{make([]byte, MaxEntry+1)}}),
-			"too many":         mustMarshal(t, &wireForward{Header: header(nodes[1].id, nodes[1].addr), Seq: 1, Entries: slices.Repeat([][]byte{[]byte("intruder")}, maxForwardEntries+1)}),
-			"out of order":     mustMarshal(t, &wireForward{Header: header(nodes[1].id, nodes[1].addr), Seq: 2, Entries: [][]byte{[]byte("intruder")}}),
+			"another's header": mustMarshal(t, &wireForward{Header: makeHeader(nodes[2].id, nodes[2].addr), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
+			"no entries":       mustMarshal(t, &wireForward{Header: makeHeader(nodes[1].id, nodes[1].addr), Seq: 1}),
+			"an empty entry":   mustMarshal(t, &wireForward{Header: makeHeader(nodes[1].id, nodes[1].addr), Seq: 1, Entries: [][]byte{{}}}),
+			"an oversized one": mustMarshal(t, &wireForward{Header: makeHeader(nodes[1].id, nodes[1].addr), Seq: 1, Entries: [][]byte{make([]byte, MaxEntry+1)}}),
+			"too many":         mustMarshal(t, &wireForward{Header: makeHeader(nodes[1].id, nodes[1].addr), Seq: 1, Entries: slices.Repeat([][]byte{[]byte("intruder")}, maxForwardEntries+1)}),
+			"out of order":     mustMarshal(t, &wireForward{Header: makeHeader(nodes[1].id, nodes[1].addr), Seq: 2, Entries: [][]byte{[]byte("intruder")}}),
 			"not a frame":      {1, 2, 3},
 		} {
 			c := dialAs(a, nodes[1].id)
-			rt, reply, err := c.send(t, frameForward, payload)
+			rt, reply, err := c.sendFrame(t, frameForward, payload)
 			if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
 				t.Errorf("%s: frame %d %x, error %v", name, rt, reply, err)
 			}
@@ -71,8 +71,8 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 		if err := d.Read(ctx); err == nil {
 			t.Error("a removed server read")
 		}
-		propose(t, a, "end")
-		if slices.Contains(a.machine.list(), "intruder") {
+		mustPropose(t, a, "end")
+		if slices.Contains(a.machine.appliedEntries(), "intruder") {
 			t.Error("an intruder's entry was committed")
 		}
 	})
@@ -100,11 +100,11 @@ func (d scriptedDialer) Dial(ctx context.Context, _ ServerID, _ string) (net.Con
 	}
 }
 
-// play starts a follower of a scripted leader of term 5, with the entries
+// startScripted starts a follower of a scripted leader of term 5, with the entries
 // "one" at index 2 and "two" at index 3 applied.
-func play(t *testing.T) *scripted { return playLogged(t, testLogger()) }
+func startScripted(t *testing.T) *scripted { return startScriptedWithLog(t, testLogger()) }
 
-func playLogged(t *testing.T, log *slog.Logger) *scripted {
+func startScriptedWithLog(t *testing.T, log *slog.Logger) *scripted {
 	s := &scripted{t: t, leaderID: ServerID{7}, conns: make(chan net.Conn, 16),
 		testNode: &testNode{id: ServerID{8}, addr: "victim:1", machine: &listMachine{}, archive: &memArchive{}, key: testKey(t)}}
 	patient := Timeouts{Heartbeat: time.Hour, Election: time.Hour, Lease: time.Hour}
@@ -119,15 +119,15 @@ func playLogged(t *testing.T, log *slog.Logger) *scripted {
 	t.Cleanup(func() { s.raft.Close() })
 	conf := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
 		{ID: s.leaderID.raftID(), Address: raftAddress(s.leaderID, "boss:1")}, {ID: s.id.raftID(), Address: raftAddress(s.id, s.addr)}}})
-	s.append(5, 3, wireEntry{Type: uint8(raft.LogConfiguration), Data: conf}, wireEntry{Data: []byte("one")}, wireEntry{Data: []byte("two")})
+	s.sendAppend(5, 3, wireEntry{Type: uint8(raft.LogConfiguration), Data: conf}, wireEntry{Data: []byte("one")}, wireEntry{Data: []byte("two")})
 	eventually(t, "applied", func() bool { return s.AppliedIndex() == 3 })
 	return s
 }
 
-// append sends entries of term, and what is committed.
-func (s *scripted) append(term, commit uint64, list ...wireEntry) {
+// sendAppend sends entries of term, and what is committed.
+func (s *scripted) sendAppend(term, commit uint64, list ...wireEntry) {
 	s.t.Helper()
-	w := wireAppend{Header: header(s.leaderID, "boss:1"), Term: term, PrevIndex: s.last, Commit: commit, Entries: list}
+	w := wireAppend{Header: makeHeader(s.leaderID, "boss:1"), Term: term, PrevIndex: s.last, Commit: commit, Entries: list}
 	if s.last > 0 {
 		w.PrevTerm = 5
 	}
@@ -135,16 +135,16 @@ func (s *scripted) append(term, commit uint64, list ...wireEntry) {
 		s.last++
 		list[i].Index, list[i].Term = s.last, term
 	}
-	rt, payload, err := s.raft.send(s.t, frameAppend, mustMarshal(s.t, &w))
+	rt, payload, err := s.raft.sendFrame(s.t, frameAppend, mustMarshal(s.t, &w))
 	var rep wireReply
 	if err != nil || rt != frameReply || decodeCBOR(payload, &rep) != nil || !rep.OK {
 		s.t.Fatalf("append: frame %d %x, %v", rt, payload, err)
 	}
 }
 
-// answer takes the next frame of any of the follower's connections, of which
+// answerNext takes the next frame of any of the follower's connections, of which
 // some may be there in advance, and answers it.
-func (s *scripted) answer(want frameType, ft frameType, v any) {
+func (s *scripted) answerNext(want frameType, ft frameType, v any) {
 	s.t.Helper()
 	frames := make(chan net.Conn)
 	stop := make(chan struct{})
@@ -171,7 +171,7 @@ func (s *scripted) answer(want frameType, ft frameType, v any) {
 	w.Flush()
 }
 
-func done1(index, term uint64) *wireOutcomes {
+func committedOutcome(index, term uint64) *wireOutcomes {
 	return &wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: outcomeDone, Index: index, Term: term}}}
 }
 
@@ -180,9 +180,9 @@ func done1(index, term uint64) *wireOutcomes {
 // The follower answers with nothing but its own Apply of this very entry.
 func TestLyingLeaderIsNotBelieved(t *testing.T) {
 	for name, answer := range map[string]any{
-		"another entry's place":    done1(3, 5),
-		"the configuration":        done1(1, 5),
-		"this entry, another term": done1(4, 4),
+		"another entry's place":    committedOutcome(3, 5),
+		"the configuration":        committedOutcome(1, 5),
+		"this entry, another term": committedOutcome(4, 4),
 		"outcomes of no frame":     &wireOutcomes{Seq: 2, Outcomes: []wireOutcome{{Code: outcomeDone, Index: 4, Term: 5}}},
 		"too few outcomes":         &wireOutcomes{Seq: 1},
 		"too many outcomes":        &wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: outcomeDone, Index: 4, Term: 5}, {Code: outcomeDone, Index: 4, Term: 5}}},
@@ -194,11 +194,11 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := play(t)
-				done := submitting(t.Context(), s.testNode, "mine")
-				s.answer(frameForward, frameOutcome, answer)
+				s := startScripted(t)
+				done := startSubmit(t.Context(), s.testNode, "mine")
+				s.answerNext(frameForward, frameOutcome, answer)
 				synctest.Wait()
-				s.append(5, 4, wireEntry{Data: []byte("mine")})
+				s.sendAppend(5, 4, wireEntry{Data: []byte("mine")})
 				if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) || got.result != nil {
 					t.Fatalf("%+v", got)
 				}
@@ -207,11 +207,11 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 	}
 	t.Run("early, for an entry not committed", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			s := play(t)
-			done := submitting(t.Context(), s.testNode, "mine")
-			s.answer(frameForward, frameOutcome, done1(4, 5))
-			unanswered(t, done, "the entry is not here")
-			s.append(5, 4, wireEntry{Data: []byte("mine")})
+			s := startScripted(t)
+			done := startSubmit(t.Context(), s.testNode, "mine")
+			s.answerNext(frameForward, frameOutcome, committedOutcome(4, 5))
+			expectUnanswered(t, done, "the entry is not here")
+			s.sendAppend(5, 4, wireEntry{Data: []byte("mine")})
 			if got := <-done; got.err != nil || got.index != 4 || got.result != 3 {
 				t.Fatalf("%+v", got)
 			}
@@ -219,13 +219,13 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 	})
 	t.Run("a term that this server is not in", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			s := play(t)
+			s := startScripted(t)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			done := submitting(ctx, s.testNode, "mine")
-			s.answer(frameForward, frameOutcome, done1(4, 9))
-			s.append(5, 3, wireEntry{Data: []byte("mine")}) // here, and not committed
-			unanswered(t, done, "the entry is not committed")
+			done := startSubmit(ctx, s.testNode, "mine")
+			s.answerNext(frameForward, frameOutcome, committedOutcome(4, 9))
+			s.sendAppend(5, 3, wireEntry{Data: []byte("mine")}) // here, and not committed
+			expectUnanswered(t, done, "the entry is not committed")
 			if got := <-done; !errors.Is(got.err, context.DeadlineExceeded) {
 				t.Fatalf("%+v", got)
 			}
@@ -243,30 +243,30 @@ func TestDeposedLeaderAnswersNoFollower(t *testing.T) {
 		net := newTestNet()
 		slow := Timeouts{Heartbeat: 3 * time.Second, Election: 3 * time.Second, Lease: 3 * time.Second, RPC: time.Minute}
 		net.timeouts["a"], net.timeouts["f"] = slow, slow
-		nodes := net.cluster(t, "a", "f", "c", "d", "e")
+		nodes := net.startCluster(t, "a", "f", "c", "d", "e")
 		a, f, rest := nodes[0], nodes[1], nodes[2:]
-		propose(t, a, "old")
-		follows(t, f, a)
-		net.split(a.id, f.id)
-		propose(t, leaderOf(t, rest...), "new")
+		mustPropose(t, a, "old")
+		awaitFollowing(t, f, a)
+		net.partitionOff(a.id, f.id)
+		mustPropose(t, leaderOf(t, rest...), "new")
 		if !a.IsLeader() {
 			t.Fatal("the old leader knows: the attack has not been set up")
 		}
 		read := make(chan error, 1)
 		go func() { read <- f.Read(t.Context()) }()
-		write := submitting(t.Context(), f, "lost")
-		unanswered(t, write, "two of five have it")
-		pending(t, read, "two of five know")
-		if err := <-read; !refused(err) {
+		write := startSubmit(t.Context(), f, "lost")
+		expectUnanswered(t, write, "two of five have it")
+		expectPending(t, read, "two of five know")
+		if err := <-read; !isLeadershipError(err) {
 			t.Errorf("a deposed leader let its follower read: %v", err)
 		}
 		if got := <-write; !errors.Is(got.err, ErrOutcomeUnknown) {
 			t.Errorf("a deposed leader let its follower write: %+v", got)
 		}
-		net.dropping(nil)
+		net.dropRequests(nil)
 		eventually(t, "healed", func() bool { return f.Read(t.Context()) == nil })
-		if !slices.Equal(f.machine.list(), []string{"old", "new"}) {
-			t.Errorf("after healing: %q", f.machine.list())
+		if !slices.Equal(f.machine.appliedEntries(), []string{"old", "new"}) {
+			t.Errorf("after healing: %q", f.machine.appliedEntries())
 		}
 	})
 }

@@ -16,9 +16,9 @@ func TestSubmitQueueIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for name, c := range map[string]struct{ size, fits int }{"entries": {1, maxPending}, "bytes": {MaxEntry, maxPendingBytes / MaxEntry}} {
 			net := newTestNet()
-			nodes := net.cluster(t, "a", "b", "c")
-			follows(t, nodes[1], nodes[0])
-			release := net.hold(t, nodes[1].id)
+			nodes := net.startCluster(t, "a", "b", "c")
+			awaitFollowing(t, nodes[1], nodes[0])
+			release := net.holdReplies(t, nodes[1].id)
 			ctx, cancel := context.WithCancel(t.Context())
 			var busy, other atomic.Int64
 			var clients sync.WaitGroup
@@ -56,9 +56,9 @@ func TestSubmitQueueIsBounded(t *testing.T) {
 func TestAbandonedProposalsLeaveTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
-		follows(t, nodes[1], nodes[0])
-		release := net.hold(t, nodes[1].id)
+		nodes := net.startCluster(t, "a", "b", "c")
+		awaitFollowing(t, nodes[1], nodes[0])
+		release := net.holdReplies(t, nodes[1].id)
 		defer release()
 		for range 3 {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -97,8 +97,8 @@ func TestShutdownLeavesNobodyWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.machines["a"] = &sleepyMachine{}
-		nodes := net.cluster(t, "a", "b", "c")
-		follows(t, nodes[1], nodes[0])
+		nodes := net.startCluster(t, "a", "b", "c")
+		awaitFollowing(t, nodes[1], nodes[0])
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		var clients sync.WaitGroup

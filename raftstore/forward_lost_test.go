@@ -18,17 +18,17 @@ func TestLeaderChangeMidwayIsUnknown(t *testing.T) {
 		// b is in no hurry: it has given up the old leader, at the latest, when three of its heartbeat timeouts are over,
 		// and waits for four. With equal ones a divided vote may take longer than a call waits for a leader.
 		net.timeouts["b"] = Timeouts{Heartbeat: time.Second, Election: time.Second}
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		follows(t, b, a)
-		net.dropping(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a is not heard, and hears
-		done := submitting(t.Context(), b, "once")
-		unanswered(t, done, "only the leader has it")
+		awaitFollowing(t, b, a)
+		net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a is not heard, and hears
+		done := startSubmit(t.Context(), b, "once")
+		expectUnanswered(t, done, "only the leader has it")
 		read := make(chan error, 1)
 		go func() { read <- b.Read(t.Context()) }()
 		synctest.Wait()
 		a.Shutdown()
-		net.dropping(nil)
+		net.dropRequests(nil)
 		if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) {
 			t.Fatalf("%+v", got)
 		}
@@ -36,20 +36,20 @@ func TestLeaderChangeMidwayIsUnknown(t *testing.T) {
 			t.Errorf("a read is tried again with the next leader: %v", err)
 		}
 		next := leaderOf(t, nodes[1:]...)
-		propose(t, next, "end")
-		if got := count(next.machine.list(), "once"); got != 0 {
+		mustPropose(t, next, "end")
+		if got := countEntry(next.machine.appliedEntries(), "once"); got != 0 {
 			t.Errorf("the entry is in the log %d times: it was sent again", got)
 		}
 	})
 }
 
-// cutting is a leader whose host cuts the connection once what it carried is committed.
-type cutting struct {
+// disconnectingLeader is a leader whose host cuts the connection once what it carried is committed.
+type disconnectingLeader struct {
 	localStore
 	t *transport
 }
 
-func (c cutting) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
+func (c disconnectingLeader) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	real := &forwardedBatch{done: make(chan struct{})}
 	if err := c.localStore.proposeFor(peer, entries, real); err != nil {
 		return err
@@ -69,16 +69,16 @@ func (c cutting) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch)
 // answer. The entry must not be sent again, and nothing is said of it.
 func TestAnswerCutOffIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		follows(t, b, a)
-		a.take(cutting{localStore: a.Store, t: a.trans})
-		for _, e := range entries("once", 5) {
-			if got := <-submitting(t.Context(), b, e); !errors.Is(got.err, ErrOutcomeUnknown) {
+		awaitFollowing(t, b, a)
+		a.interceptProposals(disconnectingLeader{localStore: a.Store, t: a.trans})
+		for _, e := range numberedEntries("once", 5) {
+			if got := <-startSubmit(t.Context(), b, e); !errors.Is(got.err, ErrOutcomeUnknown) {
 				t.Fatalf("%+v", got)
 			}
 		}
-		if got := a.machine.list(); !slices.Equal(got, entries("once", 5)) {
+		if got := a.machine.appliedEntries(); !slices.Equal(got, numberedEntries("once", 5)) {
 			t.Errorf("the log has %q", got)
 		}
 	})
@@ -88,7 +88,7 @@ func TestAnswerCutOffIsUnknown(t *testing.T) {
 // one, nothing is sent twice, and clients of followers see no error.
 func TestSubmitsOutliveATransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		ctx, cancel := context.WithCancel(t.Context())
 		var clients sync.WaitGroup
 		var mu sync.Mutex
@@ -120,10 +120,10 @@ func TestSubmitsOutliveATransfer(t *testing.T) {
 		cancel()
 		clients.Wait()
 		next := leaderOf(t, nodes...)
-		list := next.machine.list()
+		list := next.machine.appliedEntries()
 		for e := range acked {
-			if count(list, e) != 1 {
-				t.Errorf("%s is in the log %d times", e, count(list, e))
+			if countEntry(list, e) != 1 {
+				t.Errorf("%s is in the log %d times", e, countEntry(list, e))
 			}
 		}
 		if len(acked) < 1000 || unknown > 40 {
@@ -136,39 +136,39 @@ func TestSubmitsOutliveATransfer(t *testing.T) {
 func TestResultLostToASnapshotIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		follows(t, b, a)
+		awaitFollowing(t, b, a)
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
-		net.dropping(func(_, to ServerID, req []byte) bool { // b gets nothing, and what it asks is answered
+		net.dropRequests(func(_, to ServerID, req []byte) bool { // b gets nothing, and what it asks is answered
 			return to == b.id
 		})
-		done := submitting(t.Context(), b, "mine")
-		eventually(t, "committed", func() bool { return slices.Contains(a.machine.list(), "mine") })
-		for _, e := range entries("more", 50) {
-			propose(t, a, e)
+		done := startSubmit(t.Context(), b, "mine")
+		eventually(t, "committed", func() bool { return slices.Contains(a.machine.appliedEntries(), "mine") })
+		for _, e := range numberedEntries("more", 50) {
+			mustPropose(t, a, e)
 		}
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		net.dropping(nil)
+		net.dropRequests(nil)
 		if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) {
 			t.Fatalf("%+v", got)
 		}
 		if kinds := recordKinds(t, b); kinds[RecordSnapshot] == 0 {
 			t.Fatalf("no snapshot was installed: %v", kinds)
 		}
-		eventually(t, "the entry is there", func() bool { return count(b.machine.list(), "mine") == 1 })
+		eventually(t, "the entry is there", func() bool { return countEntry(b.machine.appliedEntries(), "mine") == 1 })
 	})
 }
 
 func TestFollowerWithoutALeaderGivesUpSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		b := nodes[1]
-		net.cut(nodes[0].id)
-		net.cut(nodes[2].id)
+		net.isolateNode(nodes[0].id)
+		net.isolateNode(nodes[2].id)
 		eventually(t, "no leader", func() bool { _, _, ok := b.Leader(); return !ok })
 		for name, f := range map[string]func() error{
 			"submit": func() error { _, _, err := b.Submit(t.Context(), []byte("x")); return err },
@@ -188,10 +188,10 @@ func TestFollowerWithoutALeaderGivesUpSoon(t *testing.T) {
 		if _, _, err := b.Submit(ctx, []byte("x")); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("past its context: %v", err)
 		}
-		net.heal(nodes[0].id)
-		net.heal(nodes[2].id)
+		net.reconnectNode(nodes[0].id)
+		net.reconnectNode(nodes[2].id)
 		eventually(t, "healed", func() bool { _, _, err := b.Submit(t.Context(), []byte("healed")); return err == nil })
-		if slices.Contains(b.machine.list(), "x") {
+		if slices.Contains(b.machine.appliedEntries(), "x") {
 			t.Error("what was refused was committed")
 		}
 	})
@@ -201,10 +201,10 @@ func TestFollowerWithoutALeaderGivesUpSoon(t *testing.T) {
 func TestUnreachableLeaderIsNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		follows(t, b, a)
-		net.wall(b.id, a.id)
+		awaitFollowing(t, b, a)
+		net.blockDials(b.id, a.id)
 		_, _, err := b.Submit(t.Context(), []byte("x"))
 		if nl, ok := errors.AsType[*NotLeaderError](err); !ok || nl.Leader != a.id {
 			t.Errorf("submit: %v", err)
@@ -219,9 +219,9 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, old := newTestNet(), &olderMachine{}
 		net.machines["b"] = old
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, halted, fenced := nodes[0], nodes[1], nodes[2]
-		follows(t, halted, a)
+		awaitFollowing(t, halted, a)
 		if _, _, err := halted.Submit(t.Context(), []byte("new")); !errors.Is(err, ErrHalted) {
 			t.Errorf("the entry that halts its own server: %v", err)
 		}
@@ -231,9 +231,9 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 		if err := halted.Read(t.Context()); !errors.Is(err, ErrHalted) {
 			t.Errorf("a halted server read: %v", err)
 		}
-		follows(t, fenced, a)
+		awaitFollowing(t, fenced, a)
 		fenced.archive.breakDisk()
-		if got := <-submitting(t.Context(), fenced, "during"); got.err == nil {
+		if got := <-startSubmit(t.Context(), fenced, "during"); got.err == nil {
 			t.Error("a server with a broken disk answered")
 		}
 		<-fenced.Done()
@@ -243,16 +243,16 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 		if err := fenced.Read(t.Context()); !errors.Is(err, ErrStopped) {
 			t.Errorf("a failed server read: %v", err)
 		}
-		if got := count(a.machine.list(), "x"); got != 0 {
+		if got := countEntry(a.machine.appliedEntries(), "x"); got != 0 {
 			t.Error("a refused entry was committed")
 		}
 	})
 }
 
-// mute is a leader that takes proposals and says nothing of them any more.
-type mute struct{ localStore }
+// silentLeader is a leader that takes proposals and says nothing of them any more.
+type silentLeader struct{ localStore }
 
-func (m mute) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
+func (m silentLeader) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	taken := *fr
 	taken.done = make(chan struct{})
 	fr.outcomes = make([]wireOutcome, len(entries))
@@ -264,19 +264,19 @@ func (m mute) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) er
 func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
 		for _, n := range nodes[1:] {
-			follows(t, n, a)
+			awaitFollowing(t, n, a)
 		}
-		a.take(mute{a.Store})
-		net.dropping(func(from, _ ServerID, _ []byte) bool { return from == a.id })
+		a.interceptProposals(silentLeader{a.Store})
+		net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id })
 		submits := map[*testNode]<-chan submitted{}
 		for _, n := range nodes[1:] {
-			submits[n] = submitting(t.Context(), n, "once")
-			unanswered(t, submits[n], "only the leader has it")
+			submits[n] = startSubmit(t.Context(), n, "once")
+			expectUnanswered(t, submits[n], "only the leader has it")
 		}
-		net.dropping(func(from, to ServerID, _ []byte) bool { return from == a.id || to == a.id })
+		net.dropRequests(func(from, to ServerID, _ []byte) bool { return from == a.id || to == a.id })
 		for n, done := range submits {
 			eventually(t, "another leader is known", func() bool { id, _, ok := n.Leader(); return ok && id != a.id })
 			known := time.Now()
@@ -292,20 +292,20 @@ func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 			if d := time.Since(known); d > n.cfg.Timeouts.Heartbeat {
 				t.Errorf("the next proposal was answered %v after the next leader was known", d)
 			}
-			if got := count(n.machine.list(), "once"); got != 0 {
+			if got := countEntry(n.machine.appliedEntries(), "once"); got != 0 {
 				t.Errorf("the entry is in the log %d times: it was sent again", got)
 			}
 		}
 	})
 }
 
-// late is a leader that answers proposals once its gate is closed.
-type late struct {
+// gatedLeader is a leader that answers proposals once its gate is closed.
+type gatedLeader struct {
 	localStore
 	gate chan struct{}
 }
 
-func (l late) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
+func (l gatedLeader) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	taken := &forwardedBatch{done: make(chan struct{})}
 	err := l.localStore.proposeFor(peer, entries, taken)
 	go func() {
@@ -321,25 +321,25 @@ func (l late) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) er
 func TestProposalsSurviveBriefLossOfLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		follows(t, b, a)
+		awaitFollowing(t, b, a)
 		gate := make(chan struct{})
-		a.take(late{a.Store, gate})
-		first := submitting(t.Context(), b, "first")
-		unanswered(t, first, "the leader answers late")
-		net.dropping(func(_, to ServerID, _ []byte) bool {
+		a.interceptProposals(gatedLeader{a.Store, gate})
+		first := startSubmit(t.Context(), b, "first")
+		expectUnanswered(t, first, "the leader answers late")
+		net.dropRequests(func(_, to ServerID, _ []byte) bool {
 			if to == b.id {
 				time.Sleep(2 * b.cfg.Timeouts.Heartbeat)
 			}
 			return false
 		})
 		eventually(t, "no leader", func() bool { _, _, known := b.Leader(); return !known })
-		net.dropping(nil)
+		net.dropRequests(nil)
 		eventually(t, "the leader again", func() bool { id, _, known := b.Leader(); return known && id == a.id })
-		unanswered(t, first, "the leader answers late")
-		second := submitting(t.Context(), b, "second")
-		eventually(t, "both are with the leader", func() bool { return slices.Contains(a.machine.list(), "second") })
+		expectUnanswered(t, first, "the leader answers late")
+		second := startSubmit(t.Context(), b, "second")
+		eventually(t, "both are with the leader", func() bool { return slices.Contains(a.machine.appliedEntries(), "second") })
 		close(gate)
 		for _, done := range []<-chan submitted{first, second} {
 			if got := <-done; got.err != nil {

@@ -18,8 +18,8 @@ type submitted struct {
 	err    error
 }
 
-// submitting starts a Submit and returns its result to come.
-func submitting(ctx context.Context, n *testNode, entry string) <-chan submitted {
+// startSubmit starts a Submit and returns its result to come.
+func startSubmit(ctx context.Context, n *testNode, entry string) <-chan submitted {
 	done := make(chan submitted, 1)
 	go func() {
 		index, result, err := n.Submit(ctx, []byte(entry))
@@ -28,7 +28,7 @@ func submitting(ctx context.Context, n *testNode, entry string) <-chan submitted
 	return done
 }
 
-func unanswered(t *testing.T, done <-chan submitted, why string) {
+func expectUnanswered(t *testing.T, done <-chan submitted, why string) {
 	t.Helper()
 	synctest.Wait()
 	select {
@@ -38,7 +38,7 @@ func unanswered(t *testing.T, done <-chan submitted, why string) {
 	}
 }
 
-func count(list []string, entry string) (n int) {
+func countEntry(list []string, entry string) (n int) {
 	for _, e := range list {
 		if e == entry {
 			n++
@@ -47,7 +47,7 @@ func count(list []string, entry string) (n int) {
 	return n
 }
 
-func follows(t *testing.T, n, leader *testNode) {
+func awaitFollowing(t *testing.T, n, leader *testNode) {
 	t.Helper()
 	eventually(t, n.addr+" follows", func() bool { id, _, ok := n.Leader(); return ok && id == leader.id })
 }
@@ -66,11 +66,11 @@ func pauseForwarding(n *testNode) (resume func()) {
 
 func TestSubmitAndReadOnAnyServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		var last uint64
-		for i, e := range entries("any", 30) {
+		for i, e := range numberedEntries("any", 30) {
 			n := nodes[i%3]
-			follows(t, n, nodes[0])
+			awaitFollowing(t, n, nodes[0])
 			start := time.Now()
 			index, result, err := n.Submit(t.Context(), []byte(e))
 			if err != nil || result != i+1 || index <= last {
@@ -84,7 +84,7 @@ func TestSubmitAndReadOnAnyServer(t *testing.T) {
 			if err := reader.Read(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			if got := reader.machine.list(); len(got) != i+1 || got[i] != e {
+			if got := reader.machine.appliedEntries(); len(got) != i+1 || got[i] != e {
 				t.Fatalf("a read after the write saw %d entries of %d", len(got), i+1)
 			}
 		}
@@ -106,10 +106,10 @@ func TestSubmitAndReadOnAnyServer(t *testing.T) {
 func TestSubmitsShareFrames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
-		follows(t, nodes[1], nodes[0])
+		nodes := net.startCluster(t, "a", "b", "c")
+		awaitFollowing(t, nodes[1], nodes[0])
 		var frames, tooMany, inflight atomic.Int64
-		net.dropping(func(from, _ ServerID, b []byte) bool {
+		net.dropRequests(func(from, _ ServerID, b []byte) bool {
 			if len(b) > 4 && frameType(b[4]) == frameForward && from == nodes[1].id {
 				frames.Add(1)
 			}
@@ -120,7 +120,7 @@ func TestSubmitsShareFrames(t *testing.T) {
 			}
 			return false
 		})
-		release := net.hold(t, nodes[1].id)
+		release := net.holdReplies(t, nodes[1].id)
 		var clients sync.WaitGroup
 		var places sync.Map
 		for i := range 1000 {
@@ -133,7 +133,7 @@ func TestSubmitsShareFrames(t *testing.T) {
 				if _, twice := places.LoadOrStore(at, i); twice {
 					t.Errorf("two submitters got the result %v", at)
 				}
-				if list := nodes[1].machine.list(); list[at.(int)-1] != fmt.Sprintf("client-%d", i) {
+				if list := nodes[1].machine.appliedEntries(); list[at.(int)-1] != fmt.Sprintf("client-%d", i) {
 					t.Errorf("submitter %d got the result of another", i)
 				}
 			})
@@ -155,10 +155,10 @@ func TestEqualEntriesKeepTheirResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		b := nodes[1]
-		follows(t, b, nodes[0])
-		release := net.hold(t, b.id)
+		awaitFollowing(t, b, nodes[0])
+		release := net.holdReplies(t, b.id)
 		var clients sync.WaitGroup
 		var places sync.Map
 		const inFlight = maxForwardsInFlight * maxForwardEntries
@@ -178,10 +178,10 @@ func TestEqualEntriesKeepTheirResults(t *testing.T) {
 		}
 		synctest.Wait()
 		resume()
-		eventually(t, "all that may be in flight is applied here", func() bool { return len(b.machine.list()) == inFlight })
+		eventually(t, "all that may be in flight is applied here", func() bool { return len(b.machine.appliedEntries()) == inFlight })
 		release()
 		clients.Wait()
-		if got := count(b.machine.list(), "equal"); got != submitters {
+		if got := countEntry(b.machine.appliedEntries(), "equal"); got != submitters {
 			t.Errorf("%d entries of %d submitters", got, submitters)
 		}
 	})
@@ -190,11 +190,11 @@ func TestEqualEntriesKeepTheirResults(t *testing.T) {
 func TestFollowerReadsShareAReadIndexRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		follows(t, b, a)
+		awaitFollowing(t, b, a)
 		asked, rounds := b.followerReads.roundCount(), a.reads.roundCount()
-		release := net.hold(t, b.id)
+		release := net.holdReplies(t, b.id)
 		var readers sync.WaitGroup
 		for range 200 {
 			readers.Go(func() {

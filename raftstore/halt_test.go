@@ -33,9 +33,9 @@ func TestHaltedMachineServesNothingAndHandsOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, old := newTestNet(), &olderMachine{}
 		net.machines["a"] = old
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, rest := nodes[0], nodes[1:]
-		propose(t, a, "before")
+		mustPropose(t, a, "before")
 		at := a.AppliedIndex()
 		if _, _, err := a.Propose(t.Context(), []byte("new")); !errors.Is(err, ErrHalted) {
 			t.Fatalf("the entry that halts: %v", err)
@@ -52,13 +52,13 @@ func TestHaltedMachineServesNothingAndHandsOver(t *testing.T) {
 		if a.IsLeader() {
 			t.Fatal("the halted store leads")
 		}
-		propose(t, next, "after")
+		mustPropose(t, next, "after")
 		time.Sleep(5 * time.Second)
 		if got := a.AppliedIndex(); got != at {
 			t.Errorf("the halted store counts as having applied %d, it is at %d", got, at)
 		}
-		if !slices.Equal(old.list(), []string{"before"}) || !slices.Equal(next.machine.list(), []string{"before", "new", "after"}) {
-			t.Errorf("halted: %q, leader: %q", old.list(), next.machine.list())
+		if !slices.Equal(old.appliedEntries(), []string{"before"}) || !slices.Equal(next.machine.appliedEntries(), []string{"before", "new", "after"}) {
+			t.Errorf("halted: %q, leader: %q", old.appliedEntries(), next.machine.appliedEntries())
 		}
 		// It still votes: with one more gone, the cluster goes on.
 		for _, n := range rest {
@@ -66,7 +66,7 @@ func TestHaltedMachineServesNothingAndHandsOver(t *testing.T) {
 				n.Shutdown()
 			}
 		}
-		propose(t, leaderOf(t, next), "with the halted one's vote")
+		mustPropose(t, leaderOf(t, next), "with the halted one's vote")
 	})
 }
 
@@ -75,14 +75,14 @@ func TestHaltedStoreDoesNotKeepLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, old := newTestNet(), &olderMachine{}
 		net.machines["b"] = old
-		nodes := net.cluster(t, "a", "b", "c")
-		propose(t, nodes[0], "new")
+		nodes := net.startCluster(t, "a", "b", "c")
+		mustPropose(t, nodes[0], "new")
 		eventually(t, "b is halted", nodes[1].Halted)
 		if err := nodes[0].TransferLeadershipTo(t.Context(), nodes[1].id); err != nil {
 			t.Fatal(err)
 		}
 		leader := leaderOf(t, nodes[0], nodes[2])
-		propose(t, leader, "served")
+		mustPropose(t, leader, "served")
 		if nodes[1].IsLeader() {
 			t.Fatal("the halted store leads")
 		}
@@ -98,7 +98,7 @@ func TestHaltedClusterDoesNotFillItsLog(t *testing.T) {
 		for _, name := range []string{"a", "b", "c"} {
 			net.machines[name] = &olderMachine{}
 		}
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		nodes[0].Propose(t.Context(), []byte("new"))
 		time.Sleep(time.Minute)
 		for _, n := range nodes {
@@ -120,7 +120,7 @@ func TestSnapshotOfAHaltedMachineIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.machines["a"] = &olderMachine{}
-		a := net.cluster(t, "a")[0]
+		a := net.startCluster(t, "a")[0]
 		a.Propose(t.Context(), []byte("new"))
 		if err := a.Compact(t.Context()); err == nil {
 			t.Fatal("a halted machine was written into a snapshot")
@@ -132,8 +132,8 @@ func TestSnapshotOfAHaltedMachineIsRefused(t *testing.T) {
 // its log alone: its machine stays as it is, and it does not count as caught up.
 func TestHaltedMachineIsNotRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := appliedPuppet(t)
-		if rep := p.append(wireAppend{Term: 1, PrevIndex: 6, PrevTerm: 1, Commit: 7, Entries: commands(7, 1, "panic")}); !rep.OK {
+		p := newFakeLeaderWithEntries(t)
+		if rep := p.sendAppend(wireAppend{Term: 1, PrevIndex: 6, PrevTerm: 1, Commit: 7, Entries: makeCommands(7, 1, "panic")}); !rep.OK {
 			t.Fatal("the entry was refused")
 		}
 		synctest.Wait()
@@ -141,17 +141,17 @@ func TestHaltedMachineIsNotRestored(t *testing.T) {
 		if !p.n.Halted() || at != 6 {
 			t.Fatalf("not halted, or it has applied %d", at)
 		}
-		if rep := p.snapshot(1, 20, 1, "a", "b", "c", "d", "e", "f"); !rep.OK {
+		if rep := p.sendSnapshot(1, 20, 1, "a", "b", "c", "d", "e", "f"); !rep.OK {
 			t.Fatal("the snapshot was refused")
 		}
-		if rep := p.append(wireAppend{Term: 1, PrevIndex: 20, PrevTerm: 1, Commit: 21, Entries: commands(21, 1, "g")}); !rep.OK {
+		if rep := p.sendAppend(wireAppend{Term: 1, PrevIndex: 20, PrevTerm: 1, Commit: 21, Entries: makeCommands(21, 1, "g")}); !rep.OK {
 			t.Fatal("entries behind the snapshot were refused")
 		}
 		synctest.Wait()
 		if now, hash := p.n.Chain(); now != at || hash != chain {
 			t.Errorf("the halted store counts as having applied %d, it is at %d", now, at)
 		}
-		if got := p.n.machine.list(); len(got) != 5 {
+		if got := p.n.machine.appliedEntries(); len(got) != 5 {
 			t.Errorf("the halted machine has %q", got)
 		}
 	})
@@ -174,7 +174,7 @@ func (m *fragileMachine) WriteTo(w io.Writer) (int64, error) {
 	if m.write {
 		panic("no bytes")
 	}
-	return listSnapshot(m.list()).WriteTo(w)
+	return listSnapshot(m.appliedEntries()).WriteTo(w)
 }
 
 func (m *fragileMachine) Restore(r io.Reader) error {
@@ -191,8 +191,8 @@ func TestPanicsOfTheMachineEndNoProcess(t *testing.T) {
 		net := newTestNet()
 		m, late := &fragileMachine{}, &fragileMachine{restore: true}
 		net.machines["a"], net.machines["late"] = m, late
-		a := net.cluster(t, "a")[0]
-		propose(t, a, "before")
+		a := net.startCluster(t, "a")[0]
+		mustPropose(t, a, "before")
 		for name, panics := range map[string]*bool{"captured": &m.capture, "written": &m.write} {
 			*panics = true
 			if err := a.Compact(t.Context()); err == nil || a.Halted() {
@@ -201,13 +201,13 @@ func TestPanicsOfTheMachineEndNoProcess(t *testing.T) {
 			*panics = false
 		}
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
-		for _, e := range entries("more", 5) {
-			propose(t, a, e)
+		for _, e := range numberedEntries("more", 5) {
+			mustPropose(t, a, e)
 		}
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		b := net.start(t, "late")
+		b := net.startNode(t, "late")
 		_, prev := a.Members()
 		if _, err := a.AddNonvoter(t.Context(), b.id, b.addr, prev); err != nil {
 			t.Fatal(err)

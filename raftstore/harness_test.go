@@ -39,13 +39,13 @@ func (m *listMachine) Apply(_ uint64, entry []byte) any {
 	return len(m.entries)
 }
 
-func (m *listMachine) list() []string {
+func (m *listMachine) appliedEntries() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.entries)
 }
 
-func (m *listMachine) Snapshot() (io.WriterTo, error) { return listSnapshot(m.list()), nil }
+func (m *listMachine) Snapshot() (io.WriterTo, error) { return listSnapshot(m.appliedEntries()), nil }
 
 type listSnapshot []string
 
@@ -117,24 +117,24 @@ func (c *testConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// dropping loses requests, each one write, for which f says so; nil ends it.
-func (n *testNet) dropping(f func(from, to ServerID, request []byte) bool) {
+// dropRequests loses requests, each one write, for which f says so; nil ends it.
+func (n *testNet) dropRequests(f func(from, to ServerID, request []byte) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.drop = f
 }
 
-// hold keeps back the replies to the requests of id until release is called, or the test ends.
+// holdReplies keeps back the replies to the requests of id until release is called, or the test ends.
 // A server cannot shut down while a reply is held.
-func (n *testNet) hold(t *testing.T, id ServerID) (release func()) {
+func (n *testNet) holdReplies(t *testing.T, id ServerID) (release func()) {
 	release = n.pipes.Hold(id)
 	t.Cleanup(release)
 	return release
 }
 
-// split loses all requests between those listed and the rest.
-func (n *testNet) split(side ...ServerID) {
-	n.dropping(func(from, to ServerID, _ []byte) bool {
+// partitionOff loses all requests between those listed and the rest.
+func (n *testNet) partitionOff(side ...ServerID) {
+	n.dropRequests(func(from, to ServerID, _ []byte) bool {
 		return slices.Contains(side, from) != slices.Contains(side, to)
 	})
 }
@@ -146,24 +146,24 @@ type testNode struct {
 	machine *listMachine
 	archive *memArchive
 	key     secret.Key
-	taker   taker
+	taker   proposalHook
 }
 
-// taker is what a server's peers ask of it, where a test may change what becomes of their proposals.
-type taker struct {
+// proposalHook is what a server's peers ask of it, where a test may change what becomes of their proposals.
+type proposalHook struct {
 	localStore
 	instead atomic.Pointer[localStore]
 }
 
-func (k *taker) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
+func (k *proposalHook) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	if h := k.instead.Load(); h != nil {
 		return (*h).proposeFor(peer, entries, fr)
 	}
 	return k.localStore.proposeFor(peer, entries, fr)
 }
 
-// take lets h take the proposals of the server's peers from now on.
-func (n *testNode) take(h localStore) { n.taker.instead.Store(&h) }
+// interceptProposals lets h take the proposals of the server's peers from now on.
+func (n *testNode) interceptProposals(h localStore) { n.taker.instead.Store(&h) }
 
 type testDialer struct {
 	net  *testNet
@@ -186,23 +186,23 @@ func (d testDialer) Dial(_ context.Context, id ServerID, addr string) (net.Conn,
 	return &testConn{a, d.net, d.self, id}, nil
 }
 
-// cut isolates a server: its connections break and new ones are refused.
-func (n *testNet) cut(id ServerID) {
+// isolateNode isolates a server: its connections break and new ones are refused.
+func (n *testNet) isolateNode(id ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.down[id] = true
 	n.pipes.Cut(func(from, to ServerID) bool { return from == id || to == id })
 }
 
-// wall breaks the connections that one server has dialled to another, and lets it dial no more there.
-func (n *testNet) wall(from, to ServerID) {
+// blockDials breaks the connections that one server has dialled to another, and lets it dial no more there.
+func (n *testNet) blockDials(from, to ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.walls[[2]ServerID{from, to}] = true
 	n.pipes.Cut(func(a, b ServerID) bool { return a == from && b == to })
 }
 
-func (n *testNet) heal(id ServerID) {
+func (n *testNet) reconnectNode(id ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	delete(n.down, id)
@@ -220,13 +220,13 @@ func testLogger() *slog.Logger {
 	return nil
 }
 
-func (n *testNet) start(t *testing.T, name string) *testNode {
+func (n *testNet) startNode(t *testing.T, name string) *testNode {
 	t.Helper()
 	key, err := secret.New(slices.Repeat([]byte{byte(len(name))}, ArchiveKeySize))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return n.open(t, sha256.Sum256([]byte(name)), name+":1", key, func(c *Config) {
+	return n.openNode(t, sha256.Sum256([]byte(name)), name+":1", key, func(c *Config) {
 		c.Timeouts = n.timeouts[name]
 		if m := n.machines[name]; m != nil {
 			c.Machine = m
@@ -237,8 +237,8 @@ func (n *testNet) start(t *testing.T, name string) *testNode {
 	})
 }
 
-// open starts a server, on a list and an archive in memory if change does not say otherwise.
-func (n *testNet) open(t *testing.T, id ServerID, addr string, key secret.Key, change func(*Config)) *testNode {
+// openNode starts a server, on a list and an archive in memory if change does not say otherwise.
+func (n *testNet) openNode(t *testing.T, id ServerID, addr string, key secret.Key, change func(*Config)) *testNode {
 	t.Helper()
 	node := &testNode{id: id, addr: addr, machine: &listMachine{}, archive: &memArchive{}, key: key}
 	cfg := Config{ID: id, Address: addr, ClusterID: [32]byte{1}, Epoch: 1, Machine: node.machine, Dialer: testDialer{n, id},
@@ -261,8 +261,8 @@ func (n *testNet) open(t *testing.T, id ServerID, addr string, key secret.Key, c
 // eventually polls by the clock of the bubble.
 var eventually = faulttest.Eventually
 
-// pending fails the test if a call that everything else waits for has an answer.
-func pending[T any](t *testing.T, done <-chan T, why string) {
+// expectPending fails the test if a call that everything else waits for has an answer.
+func expectPending[T any](t *testing.T, done <-chan T, why string) {
 	t.Helper()
 	synctest.Wait()
 	select {
@@ -272,25 +272,25 @@ func pending[T any](t *testing.T, done <-chan T, why string) {
 	}
 }
 
-// cluster starts the named nodes, the first by genesis, the others added as
+// startCluster starts the named nodes, the first by genesis, the others added as
 // nonvoter and then voter.
-func (n *testNet) cluster(t *testing.T, names ...string) []*testNode {
+func (n *testNet) startCluster(t *testing.T, names ...string) []*testNode {
 	t.Helper()
-	first := n.start(t, names[0])
+	first := n.startNode(t, names[0])
 	if err := first.Genesis(); err != nil {
 		t.Fatal(err)
 	}
 	nodes := []*testNode{first}
 	eventually(t, "first leader", func() bool { return first.SafeRead(t.Context()) == nil })
 	for _, name := range names[1:] {
-		nodes = append(nodes, n.join(t, first, name))
+		nodes = append(nodes, n.joinVoter(t, first, name))
 	}
 	return nodes
 }
 
-func (n *testNet) join(t *testing.T, leader *testNode, name string) *testNode {
+func (n *testNet) joinVoter(t *testing.T, leader *testNode, name string) *testNode {
 	t.Helper()
-	node := n.start(t, name)
+	node := n.startNode(t, name)
 	_, prev := leader.Members()
 	index, err := leader.AddNonvoter(t.Context(), node.id, node.addr, prev)
 	if err != nil {
@@ -318,14 +318,14 @@ func leaderOf(t *testing.T, nodes ...*testNode) *testNode {
 	return leader
 }
 
-func propose(t *testing.T, n *testNode, entry string) {
+func mustPropose(t *testing.T, n *testNode, entry string) {
 	t.Helper()
 	if _, _, err := n.Propose(t.Context(), []byte(entry)); err != nil {
 		t.Fatalf("propose %q: %v", entry, err)
 	}
 }
 
-func entries(prefix string, n int) []string {
+func numberedEntries(prefix string, n int) []string {
 	out := make([]string, n)
 	for i := range out {
 		out[i] = fmt.Sprintf("%s-%d", prefix, i)

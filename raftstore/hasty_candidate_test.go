@@ -25,15 +25,15 @@ func TestCandidateWithShortTimeoutsDoesNotBlockElections(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			net := newTestNet()
 			net.timeouts[names[0]] = Timeouts{Heartbeat: 200 * time.Millisecond, Election: 200 * time.Millisecond, Lease: 150 * time.Millisecond, RPC: time.Second}
-			nodes := net.cluster(t, names[1], names[2], names[0])
+			nodes := net.startCluster(t, names[1], names[2], names[0])
 			var paused atomic.Bool
-			net.dropping(func(_, _ ServerID, _ []byte) bool {
+			net.dropRequests(func(_, _ ServerID, _ []byte) bool {
 				time.Sleep(300 * time.Millisecond)
 				return paused.Load()
 			})
 			net.handshake.Store(int64(4 * 300 * time.Millisecond))
 			defer time.Sleep(time.Minute) // for the requests that are under way
-			defer net.dropping(nil)
+			defer net.dropRequests(nil)
 			time.Sleep(10 * time.Second)
 			paused.Store(true) // a hiccup of three seconds
 			time.Sleep(3 * time.Second)

@@ -11,11 +11,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// idled is a cluster without work, and its leader.
-func idled(t *testing.T, net *testNet) (leader *testNode, all []*testNode) {
+// startIdleCluster is a cluster without work, and its leader.
+func startIdleCluster(t *testing.T, net *testNet) (leader *testNode, all []*testNode) {
 	t.Helper()
-	all = net.cluster(t, "a", "b", "c")
-	propose(t, all[0], "x")
+	all = net.startCluster(t, "a", "b", "c")
+	mustPropose(t, all[0], "x")
 	time.Sleep(2 * idleAfter)
 	return all[0], all
 }
@@ -26,7 +26,7 @@ func TestIdleClusterOutlivesItsChannels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.age.Store(int64(maxIdleAge + time.Minute))
-		nodes := net.cluster(t, "a", "b")
+		nodes := net.startCluster(t, "a", "b")
 		time.Sleep(2 * idleAfter)
 		net.handshake.Store(int64(time.Second))
 		a, b := nodes[0], nodes[1]
@@ -43,8 +43,8 @@ func TestIdleClusterOutlivesItsChannels(t *testing.T) {
 	})
 }
 
-// following is how many peers the leaders of this process have in their care. Only for tests that do not run in parallel.
-func following() int {
+// countHeartbeatLoops is how many peers the leaders of this process have in their care. Only for tests that do not run in parallel.
+func countHeartbeatLoops() int {
 	stacks := make([]byte, 4<<20)
 	return bytes.Count(stacks[:runtime.Stack(stacks, true)], []byte("raft.(*Raft).heartbeat("))
 }
@@ -53,11 +53,11 @@ func following() int {
 func TestIdleTransportCallsEndWithMembershipOrLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a, all := idled(t, net)
+		a, all := startIdleCluster(t, net)
 		soon := func(want int, why string) {
 			t.Helper()
 			start := time.Now()
-			eventually(t, why, func() bool { return following() == want })
+			eventually(t, why, func() bool { return countHeartbeatLoops() == want })
 			if took := time.Since(start); took > a.cfg.Timeouts.Heartbeat {
 				t.Errorf("%s: %v", why, took)
 			}
@@ -84,12 +84,12 @@ func TestIdleTransportCallsEndWithMembershipOrLeadership(t *testing.T) {
 func TestFollowersOfAnIdleLeaderAreNotLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a, all := idled(t, net)
+		a, all := startIdleCluster(t, net)
 		for i := range 20 {
 			time.Sleep(idleAfter + time.Duration(7*i)*time.Millisecond)
 			start := time.Now()
 			if i%2 == 0 {
-				propose(t, a, "x")
+				mustPropose(t, a, "x")
 			} else {
 				_, prev := a.Members()
 				if _, err := a.AddNonvoter(t.Context(), ServerID{1, byte(i)}, "nowhere", prev); err != nil {
@@ -111,8 +111,8 @@ func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, disk := newTestNet(), &memArchive{}
 		net.archives["a"] = disk
-		a, _ := idled(t, net)
-		answer := disk.hang()
+		a, _ := startIdleCluster(t, net)
+		answer := disk.blockSyncs()
 		hangs, late := time.Now(), atomic.Int64{}
 		waits := make(chan error, 1)
 		_, prev := a.Members()
@@ -120,7 +120,7 @@ func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 			_, err := a.AddNonvoter(t.Context(), ServerID{1}, "nowhere", prev) // waits for the disk before it goes to anybody
 			waits <- err
 		}()
-		net.dropping(func(from, _ ServerID, b []byte) bool {
+		net.dropRequests(func(from, _ ServerID, b []byte) bool {
 			if from == a.id && len(b) > 4 && frameType(b[4]) == frameAppend && time.Since(hangs) > a.cfg.Timeouts.Disk {
 				late.Add(1)
 			}
@@ -130,7 +130,7 @@ func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 		if n := late.Load(); n > 0 {
 			t.Errorf("%d requests of a leader that must be silent", n)
 		}
-		net.dropping(nil)
+		net.dropRequests(nil)
 		answer()
 		<-waits
 	})
@@ -142,14 +142,14 @@ func TestIdleLeaderOutlivesAStall(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a, _ := idled(t, net)
+		a, _ := startIdleCluster(t, net)
 		term := a.Term()
 		for i := range 30 {
 			time.Sleep(2*idleAfter + time.Duration(3*i)*time.Millisecond)
 			end := time.Now().Add(a.cfg.Timeouts.Lease - a.cfg.Timeouts.Heartbeat/5)
-			net.dropping(func(ServerID, ServerID, []byte) bool { time.Sleep(time.Until(end)); return false })
+			net.dropRequests(func(ServerID, ServerID, []byte) bool { time.Sleep(time.Until(end)); return false })
 			time.Sleep(time.Second)
-			net.dropping(nil)
+			net.dropRequests(nil)
 		}
 		if !a.stillLeads(term) {
 			t.Errorf("term %d has become %d", term, a.Term())
@@ -161,9 +161,9 @@ func TestIdleLeaderOutlivesAStall(t *testing.T) {
 func TestIdleLeaderSurvivesLostHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a, _ := idled(t, net)
+		a, _ := startIdleCluster(t, net)
 		term, lost := a.Term(), atomic.Int64{}
-		net.dropping(func(from, to ServerID, b []byte) bool {
+		net.dropRequests(func(from, to ServerID, b []byte) bool {
 			if from != a.id || len(b) < 5 || frameType(b[4]) != frameAppend {
 				return false
 			}

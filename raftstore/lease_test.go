@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// slowed delays every request between servers by what the result holds, as machines do that have no time for them.
-func (n *testNet) slowed() *atomic.Int64 {
+// delayRequests delays every request between servers by what the result holds, as machines do that have no time for them.
+func (n *testNet) delayRequests() *atomic.Int64 {
 	by := new(atomic.Int64)
-	n.dropping(func(ServerID, ServerID, []byte) bool {
+	n.dropRequests(func(ServerID, ServerID, []byte) bool {
 		time.Sleep(time.Duration(by.Load()))
 		return false
 	})
@@ -27,9 +27,9 @@ func (n *testNet) slowed() *atomic.Int64 {
 func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a := net.cluster(t, "a", "b", "c")[0]
+		a := net.startCluster(t, "a", "b", "c")[0]
 		term, _ := a.leaderTerm()
-		by := net.slowed()
+		by := net.delayRequests()
 		for ms := range 300 {
 			by.Store(int64(time.Duration(ms) * time.Millisecond))
 			time.Sleep(20 * time.Millisecond)
@@ -43,7 +43,7 @@ func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 		if !a.stillLeads(term) {
 			t.Fatal("the leader has changed")
 		}
-		net.split(a.id)
+		net.partitionOff(a.id)
 		cut := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), maxLease+time.Second)
 		defer cancel()
@@ -54,7 +54,7 @@ func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 		if took := time.Since(cut); took > maxLease+a.cfg.Timeouts.Lease+a.cfg.Timeouts.RPC {
 			t.Errorf("it led for %v after it was cut off", took)
 		}
-		net.dropping(nil)
+		net.dropRequests(nil)
 	})
 }
 
@@ -62,11 +62,11 @@ func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a := net.cluster(t, "a", "b", "c")[0]
-		propose(t, a, "x")
+		a := net.startCluster(t, "a", "b", "c")[0]
+		mustPropose(t, a, "x")
 		time.Sleep(2 * idleAfter)
 		term, sent := a.Term(), atomic.Int64{}
-		net.dropping(func(ServerID, ServerID, []byte) bool { sent.Add(1); return false })
+		net.dropRequests(func(ServerID, ServerID, []byte) bool { sent.Add(1); return false })
 		const seconds = 100
 		time.Sleep(seconds * time.Second)
 		if n := sent.Load() / seconds; n < 8 || n > 20 {
@@ -94,16 +94,16 @@ func TestRefusedHeartbeatEndsALeader(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		for range 20 {
 			if !a.IsLeader() {
 				a, b = b, a
 			}
-			propose(t, a, "x")
+			mustPropose(t, a, "x")
 			time.Sleep(2 * idleAfter)
 			old := a.id // a request may still be under way when a is another one
-			net.dropping(func(_, to ServerID, _ []byte) bool { return to == old })
+			net.dropRequests(func(_, to ServerID, _ []byte) bool { return to == old })
 			if _, err := b.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 				t.Fatal(err)
 			}
@@ -113,7 +113,7 @@ func TestRefusedHeartbeatEndsALeader(t *testing.T) {
 			if d := time.Since(start); d > a.cfg.Timeouts.Heartbeat/2 {
 				t.Errorf("it led for %v beside the next one", d)
 			}
-			net.dropping(nil)
+			net.dropRequests(nil)
 			time.Sleep(time.Second)
 		}
 	})

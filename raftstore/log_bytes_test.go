@@ -28,7 +28,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 		const entries, size, most = 3072, 64 << 10, 128 << 20
 		net := newTestNet()
 		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
-		a := net.cluster(t, "a")[0]
+		a := net.startCluster(t, "a")[0]
 		entry := make([]byte, size)
 		for i := range entries {
 			if _, _, err := a.Propose(t.Context(), entry); err != nil {
@@ -52,7 +52,7 @@ func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 		const size, perSecond, most = 128 << 10, 16 << 20, 128 << 20
 		net := newTestNet()
 		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
-		a := net.cluster(t, "a")[0]
+		a := net.startCluster(t, "a")[0]
 		entry, peak := make([]byte, size), uint64(0)
 		for range 45 * perSecond / size {
 			if _, _, err := a.Propose(t.Context(), entry); err != nil && !errors.Is(err, ErrBusy) {
@@ -74,7 +74,7 @@ func TestAFullLogRefusesUntilItIsCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
-		a, entry := net.cluster(t, "a")[0], make([]byte, 128<<10)
+		a, entry := net.startCluster(t, "a")[0], make([]byte, 128<<10)
 		var err error
 		for n := 0; err == nil && n < 2000; n++ {
 			_, _, err = a.Propose(t.Context(), entry)

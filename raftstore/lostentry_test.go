@@ -26,27 +26,27 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				net := newTestNet()
-				nodes := net.cluster(t, "a", "b", "c")
+				nodes := net.startCluster(t, "a", "b", "c")
 				a, others := nodes[0], nodes[1:]
 				for _, n := range others {
-					follows(t, n, a)
+					awaitFollowing(t, n, a)
 					n.raft.ReloadConfig(reloadTrailing(n, 1))
 				}
 				if c.reaches {
-					release := net.hold(t, a.id) // a is heard, and hears nothing
+					release := net.holdReplies(t, a.id) // a is heard, and hears nothing
 					defer release()
 				} else {
-					net.split(a.id)
+					net.partitionOff(a.id)
 				}
-				done := submitting(t.Context(), a, "mine")
-				unanswered(t, done, "nobody has answered the leader")
-				net.split(a.id)
+				done := startSubmit(t.Context(), a, "mine")
+				expectUnanswered(t, done, "nobody has answered the leader")
+				net.partitionOff(a.id)
 				next := leaderOf(t, others...)
-				for _, e := range entries("next", 10) {
-					propose(t, next, e)
+				for _, e := range numberedEntries("next", 10) {
+					mustPropose(t, next, e)
 				}
 				for range c.equal {
-					propose(t, next, "mine")
+					mustPropose(t, next, "mine")
 				}
 				if c.compacts {
 					for _, n := range others {
@@ -56,8 +56,8 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 						}
 					}
 				}
-				net.hold(t, a.id)()
-				net.dropping(nil)
+				net.holdReplies(t, a.id)()
+				net.dropRequests(nil)
 				net.pipes.Cut(func(from, to ServerID) bool { return from == a.id || to == a.id })
 				got := <-done
 				if !errors.Is(got.err, c.want) || c.want == nil && got.err != nil {
@@ -69,9 +69,9 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				for _, n := range nodes {
-					list := n.machine.list()
-					if count(list, "mine") != want {
-						t.Errorf("the entry is %d times in %q", count(list, "mine"), list)
+					list := n.machine.appliedEntries()
+					if countEntry(list, "mine") != want {
+						t.Errorf("the entry is %d times in %q", countEntry(list, "mine"), list)
 					}
 					if c.want == nil && got.result != 1+slices.Index(list, "mine") {
 						t.Errorf("the result is %v", got.result)

@@ -13,9 +13,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// numbers are a server's metrics by name, those with labels by name and label; a
+// gatherMetrics are a server's metrics by name, those with labels by name and label; a
 // histogram is its count and its sum.
-func numbers(t *testing.T, n *testNode) map[string]float64 {
+func gatherMetrics(t *testing.T, n *testNode) map[string]float64 {
 	t.Helper()
 	r := prometheus.NewPedanticRegistry()
 	r.MustRegister(n.metrics.collectors...)
@@ -46,10 +46,10 @@ func numbers(t *testing.T, n *testNode) map[string]float64 {
 func TestMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		follows(t, b, a)
-		for _, e := range entries("x", 10) {
+		awaitFollowing(t, b, a)
+		for _, e := range numberedEntries("x", 10) {
 			if _, _, err := b.Submit(t.Context(), []byte(e)); err != nil {
 				t.Fatal(err)
 			}
@@ -58,11 +58,11 @@ func TestMetrics(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
-		net.cut(c.id)
-		for _, e := range entries("lag", 20) {
-			propose(t, a, e)
+		net.isolateNode(c.id)
+		for _, e := range numberedEntries("lag", 20) {
+			mustPropose(t, a, e)
 		}
-		leader, follower := numbers(t, a), numbers(t, b)
+		leader, follower := gatherMetrics(t, a), gatherMetrics(t, b)
 		for what, ok := range map[string]bool{
 			"forwarded":         follower["forwarded_total"] == 10 && leader["forwarded_taken_total"] == 10,
 			"submit latency":    follower["submit_seconds/count"] == 10,
@@ -73,8 +73,8 @@ func TestMetrics(t *testing.T) {
 			"leader changes":    follower["leader_changes_total"] == 1,
 			"rounds, questions": leader["read_rounds_total"] > 0 && follower["read_questions_total"] == 1,
 			"lag of c":          leader["peer_lag/"+c.id.short()] >= 20,
-			"lag of b":          has(leader, "peer_lag/"+b.id.short()) && leader["peer_lag/"+b.id.short()] <= 1,
-			"no lag elsewhere":  !has(follower, "peer_lag/"+c.id.short()),
+			"lag of b":          hasMetric(leader, "peer_lag/"+b.id.short()) && leader["peer_lag/"+b.id.short()] <= 1,
+			"no lag elsewhere":  !hasMetric(follower, "peer_lag/"+c.id.short()),
 			"nothing waits":     follower["forward_queue"] == 0 && follower["forward_frames"] == 0 && leader["proposals"] == 0,
 		} {
 			if !ok {
@@ -84,12 +84,12 @@ func TestMetrics(t *testing.T) {
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		net.heal(c.id)
-		eventually(t, "a snapshot", func() bool { return numbers(t, c)["snapshots_received_total"] == 1 })
-		eventually(t, "it is counted", func() bool { return numbers(t, a)["snapshots_sent_total"] == 1 })
+		net.reconnectNode(c.id)
+		eventually(t, "a snapshot", func() bool { return gatherMetrics(t, c)["snapshots_received_total"] == 1 })
+		eventually(t, "it is counted", func() bool { return gatherMetrics(t, a)["snapshots_sent_total"] == 1 })
 		a.Shutdown()
 		leaderOf(t, b, c)
-		eventually(t, "another leader is counted", func() bool { return numbers(t, b)["leader_changes_total"] >= 2 })
+		eventually(t, "another leader is counted", func() bool { return gatherMetrics(t, b)["leader_changes_total"] >= 2 })
 	})
 }
 
@@ -105,7 +105,7 @@ func (l *lines) Write(p []byte) (int, error) {
 	return l.buf.Write(p)
 }
 
-func (l *lines) with(parts ...string) (n int) {
+func (l *lines) countContaining(parts ...string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for line := range strings.Lines(l.buf.String()) {
@@ -123,24 +123,24 @@ func (l *lines) with(parts ...string) (n int) {
 func TestLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{}
-		s := playLogged(t, slog.New(slog.NewTextHandler(log, nil)))
-		if log.with("level=INFO", "leader changed", "leader="+s.leaderID.short(), "term=5") != 1 {
+		s := startScriptedWithLog(t, slog.New(slog.NewTextHandler(log, nil)))
+		if log.countContaining("level=INFO", "leader changed", "leader="+s.leaderID.short(), "term=5") != 1 {
 			t.Errorf("the leader is not in the log:\n%s", log.buf.String())
 		}
-		if log.with("level=INFO", "the configuration has changed", "index=1", "v:"+s.leaderID.short(), "v:"+s.id.short()) != 1 {
+		if log.countContaining("level=INFO", "the configuration has changed", "index=1", "v:"+s.leaderID.short(), "v:"+s.id.short()) != 1 {
 			t.Errorf("the configuration is not in the log:\n%s", log.buf.String())
 		}
 		only := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
 			{ID: s.leaderID.raftID(), Address: raftAddress(s.leaderID, "boss:1")}, {ID: s.id.raftID(), Address: raftAddress(s.id, s.addr), Suffrage: raft.Nonvoter}}})
-		s.append(5, 4, wireEntry{Type: uint8(raft.LogConfiguration), Data: only})
-		eventually(t, "the change is in the log", func() bool { return log.with("index=4", "n:"+s.id.short()) == 1 })
+		s.sendAppend(5, 4, wireEntry{Type: uint8(raft.LogConfiguration), Data: only})
+		eventually(t, "the change is in the log", func() bool { return log.countContaining("index=4", "n:"+s.id.short()) == 1 })
 		for range 50 {
 			c := dialAs(s.testNode, ServerID{})
 			c.SetDeadline(time.Now().Add(time.Second))
 			c.Read(make([]byte, 1))
 			c.Close()
 		}
-		if n := log.with("level=WARN", "refused a raft peer"); n != 1 {
+		if n := log.countContaining("level=WARN", "refused a raft peer"); n != 1 {
 			t.Errorf("50 refusals of one peer made %d lines", n)
 		}
 		if got := s.trans.refused.Load(); got != 50 {
@@ -149,7 +149,7 @@ func TestLogs(t *testing.T) {
 	})
 }
 
-func has(m map[string]float64, name string) bool {
+func hasMetric(m map[string]float64, name string) bool {
 	_, ok := m[name]
 	return ok
 }
@@ -160,7 +160,7 @@ func TestReplayedConfigurationsAreLoggedAtDebugLevel(t *testing.T) {
 	for _, id := range []ServerID{{1}, {2}, {3}} { // before its time, with it, and after its removal
 		m.applyConfiguration(uint64(id[0]), raft.Configuration{Servers: []raft.Server{{ID: id.raftID(), Address: raftAddress(id, "a")}}})
 	}
-	if log.with("index=1") != 0 || log.with("the configuration has changed") != 2 {
+	if log.countContaining("index=1") != 0 || log.countContaining("the configuration has changed") != 2 {
 		t.Errorf("the log says:\n%s", log.buf.String())
 	}
 }
@@ -170,8 +170,8 @@ func TestStoresSharingARegistryKeepTheirMetrics(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, net := prometheus.NewRegistry(), newTestNet()
-		first := net.start(t, "first")
-		second := net.start(t, "second")
+		first := net.startNode(t, "first")
+		second := net.startNode(t, "second")
 		for _, n := range []*testNode{first, second} {
 			n.metrics.registerer = r
 			n.metrics.register()

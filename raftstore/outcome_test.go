@@ -27,10 +27,10 @@ func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 			}, "x", ErrStopped, false},
 			"breaks under it": {func(_ *testing.T, _ *testNet, a *testNode) { a.archive.breakDisk() }, "x", ErrStopped, true},
 			"stops under it": {func(_ *testing.T, net *testNet, a *testNode) {
-				net.dropping(func(from, _ ServerID, _ []byte) bool { return from == a.id })
+				net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id })
 				time.AfterFunc(50*time.Millisecond, func() { a.Shutdown() })
 			}, "x", ErrNoQuorum, true},
-			"leadership lost under it": {func(_ *testing.T, net *testNet, a *testNode) { net.split(a.id) }, "x", ErrNoQuorum, true},
+			"leadership lost under it": {func(_ *testing.T, net *testNet, a *testNode) { net.partitionOff(a.id) }, "x", ErrNoQuorum, true},
 			"halts at it":              {func(*testing.T, *testNet, *testNode) {}, "panic", ErrHalted, true},
 			"halted before":            {func(t *testing.T, _ *testNet, a *testNode) { a.Propose(t.Context(), []byte("panic")) }, "x", ErrHalted, false},
 		} {
@@ -38,7 +38,7 @@ func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
 					net := newTestNet()
-					a := net.cluster(t, "a", "b", "c")[0]
+					a := net.startCluster(t, "a", "b", "c")[0]
 					c.before(t, net, a)
 					_, _, err := do(a.Store, t.Context(), []byte(c.entry))
 					if !errors.Is(err, c.also) || errors.Is(err, ErrOutcomeUnknown) != c.open {
@@ -63,18 +63,18 @@ func TestFollowersErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				net := newTestNet()
-				nodes := net.cluster(t, "a", "b", "c")
+				nodes := net.startCluster(t, "a", "b", "c")
 				a, b := nodes[0], nodes[1]
-				follows(t, b, a)
-				net.dropping(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a is not heard, and hears
-				done := submitting(t.Context(), b, "x")
-				unanswered(t, done, "only the leader has it")
+				awaitFollowing(t, b, a)
+				net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a is not heard, and hears
+				done := startSubmit(t.Context(), b, "x")
+				expectUnanswered(t, done, "only the leader has it")
 				c.end(b)
 				if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) || !errors.Is(got.err, c.also) {
 					t.Errorf("%v", got.err)
 				}
-				net.dropping(nil)
-				eventually(t, "committed all the same", func() bool { return count(nodes[2].machine.list(), "x") == 1 })
+				net.dropRequests(nil)
+				eventually(t, "committed all the same", func() bool { return countEntry(nodes[2].machine.appliedEntries(), "x") == 1 })
 			})
 		})
 	}

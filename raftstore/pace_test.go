@@ -18,7 +18,7 @@ import (
 // order, and any amount of it may be on the way.
 type farDialer struct {
 	testDialer
-	way time.Duration
+	latency time.Duration
 }
 
 func (d farDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Conn, error) {
@@ -27,12 +27,12 @@ func (d farDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Conn
 		return nil, err
 	}
 	a, b := net.Pipe()
-	go d.carry(b, far)
-	go d.carry(far, b)
+	go d.copyDelayed(b, far)
+	go d.copyDelayed(far, b)
 	return a, nil
 }
 
-func (d farDialer) carry(from, to net.Conn) {
+func (d farDialer) copyDelayed(from, to net.Conn) {
 	type piece struct {
 		due  time.Time
 		data []byte
@@ -46,7 +46,7 @@ func (d farDialer) carry(from, to net.Conn) {
 			if err != nil {
 				return
 			}
-			onTheWay <- piece{time.Now().Add(d.way), buf[:n]}
+			onTheWay <- piece{time.Now().Add(d.latency), buf[:n]}
 		}
 	}()
 	for p := range onTheWay {
@@ -65,8 +65,8 @@ func (d farDialer) carry(from, to net.Conn) {
 func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelined bool) *testNode {
 	t.Helper()
 	disk := &memArchive{}
-	disk.slow(time.Millisecond)
-	node := n.open(t, sha256.Sum256([]byte(name)), name+":1", testKey(t), func(c *Config) {
+	disk.delaySyncs(time.Millisecond)
+	node := n.openNode(t, sha256.Sum256([]byte(name)), name+":1", testKey(t), func(c *Config) {
 		c.Timeouts = Timeouts{Heartbeat: time.Second, Election: time.Second, Lease: time.Second}
 		c.Dialer, c.Archive = farDialer{testDialer{n, c.ID}, way}, disk
 	})
@@ -80,9 +80,9 @@ func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelin
 	return node
 }
 
-// pace is how many entries three servers commit in a part of a second of the bubble's time, with disks that take a millisecond and this
+// countCommits is how many entries three servers commit in a part of a second of the bubble's time, with disks that take a millisecond and this
 // way between them. The part is shorter where many writers on a short way give enough to count.
-func pace(t *testing.T, way time.Duration, writers int, pipelined bool) (commits int) {
+func countCommits(t *testing.T, way time.Duration, writers int, pipelined bool) (commits int) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Second) }) // what is on the way arrives
 		net := newTestNet()
@@ -137,7 +137,7 @@ func TestPipelinesKeepThePace(t *testing.T) {
 	}
 	for _, way := range ways {
 		for _, writers := range []int{16, 256} {
-			single, piped := pace(t, way, writers, false), pace(t, way, writers, true)
+			single, piped := countCommits(t, way, writers, false), countCommits(t, way, writers, true)
 			t.Logf("way %v, %d writers: %d commits with single requests, %d with pipelines (%.2f)", way, writers, single, piped, float64(piped)/float64(single))
 			if single == 0 || float64(piped) < 0.9*float64(single) {
 				t.Errorf("way %v, %d writers: %d commits with single requests, %d with pipelines", way, writers, single, piped)

@@ -16,8 +16,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// piped is a pipeline to a peer that the test plays.
-type piped struct {
+// testPipeline is a pipeline to a peer that the test plays.
+type testPipeline struct {
 	t    *testing.T
 	tr   *transport
 	peer ServerID
@@ -25,13 +25,13 @@ type piped struct {
 	conn *wireClient // the peer's end
 }
 
-func openPiped(t *testing.T) *piped {
+func openPiped(t *testing.T) *testPipeline {
 	t.Helper()
 	conns := make(chan net.Conn, 8)
 	tr := newTransport(ServerID{1}, "a:1", scriptedDialer(conns), Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
 	tr.store = &Store{logs: &logStore{}, fence: tr.fence} // of which a pipeline wants to know that no disk hangs
 	t.Cleanup(func() { tr.Close() })
-	x := &piped{t: t, tr: tr, peer: ServerID{2}}
+	x := &testPipeline{t: t, tr: tr, peer: ServerID{2}}
 	var err error
 	if x.p, err = tr.AppendEntriesPipeline(x.peer.raftID(), raftAddress(x.peer, "b:1")); err != nil {
 		t.Fatal(err)
@@ -42,8 +42,8 @@ func openPiped(t *testing.T) *piped {
 	return x
 }
 
-// send sends a request behind index prev and sees it arrive.
-func (x *piped) send(prev uint64, n int) (raft.AppendFuture, error) {
+// sendAppend sends a request behind index prev and sees it arrive.
+func (x *testPipeline) sendAppend(prev uint64, n int) (raft.AppendFuture, error) {
 	args := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(x.tr.self.String()), Addr: []byte(x.tr.addr)},
 		Term: 5, PrevLogEntry: prev, PrevLogTerm: 5}
 	for i := range n {
@@ -66,7 +66,7 @@ func (x *piped) send(prev uint64, n int) (raft.AppendFuture, error) {
 	return f, err
 }
 
-func (x *piped) answer(ft frameType, v any) {
+func (x *testPipeline) sendReply(ft frameType, v any) {
 	x.t.Helper()
 	go func() {
 		writeFrame(x.conn.w, ft, mustMarshal(x.t, v))
@@ -75,8 +75,8 @@ func (x *piped) answer(ft frameType, v any) {
 	synctest.Wait()
 }
 
-// delivered is the next answer that raft sees, nil if there is none.
-func (x *piped) delivered() raft.AppendFuture {
+// takeDelivered is the next answer that raft sees, nil if there is none.
+func (x *testPipeline) takeDelivered() raft.AppendFuture {
 	synctest.Wait()
 	select {
 	case f := <-x.p.Consumer():
@@ -94,29 +94,29 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 		conf := raft.Configuration{Servers: []raft.Server{{ID: x.tr.self.raftID()}, {ID: x.peer.raftID()}, {ID: "third"}}}
 		var round *ackRound
 		counted := func() bool { return round.hasQuorum(conf, x.tr.self.raftID()) }
-		x.send(3, 1)
-		x.send(4, 1)
+		x.sendAppend(3, 1)
+		x.sendAppend(4, 1)
 		round = x.tr.acks.beginRound(5)
 		for i := range 2 {
-			x.answer(frameReply, &wireReply{Term: 5, LastLog: 5, OK: true})
-			if f := x.delivered(); f == nil || !f.Response().Success || f.Request().PrevLogEntry != uint64(3+i) {
+			x.sendReply(frameReply, &wireReply{Term: 5, LastLog: 5, OK: true})
+			if f := x.takeDelivered(); f == nil || !f.Response().Success || f.Request().PrevLogEntry != uint64(3+i) {
 				t.Fatalf("answer %d was not delivered: %+v", i, f)
 			}
 			if counted() {
 				t.Fatal("an answer to a request sent before the round counts")
 			}
 		}
-		x.send(5, 0)
-		x.answer(frameReply, &wireReply{Term: 5, LastLog: 5, OK: false})
-		x.delivered()
-		x.send(5, 0)
-		x.answer(frameReply, &wireReply{Term: 6, LastLog: 5, OK: true})
-		if f := x.delivered(); f == nil || f.Response().Term != 6 || counted() {
+		x.sendAppend(5, 0)
+		x.sendReply(frameReply, &wireReply{Term: 5, LastLog: 5, OK: false})
+		x.takeDelivered()
+		x.sendAppend(5, 0)
+		x.sendReply(frameReply, &wireReply{Term: 6, LastLog: 5, OK: true})
+		if f := x.takeDelivered(); f == nil || f.Response().Term != 6 || counted() {
 			t.Fatalf("a refusal, or an answer of a later term, counts: %+v", f)
 		}
-		x.send(5, 0)
-		x.answer(frameReply, &wireReply{Term: 5, LastLog: 5, OK: true})
-		if x.delivered(); !counted() {
+		x.sendAppend(5, 0)
+		x.sendReply(frameReply, &wireReply{Term: 5, LastLog: 5, OK: true})
+		if x.takeDelivered(); !counted() {
 			t.Fatal("an answer to a request of the round does not count")
 		}
 		if got := x.tr.matched.indexesInTerm(5)[x.peer]; got != 5 {
@@ -128,42 +128,45 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 // A fault of any kind ends the pipeline and reaches raft as the failure of its
 // next request, never as an answer: raft counts one as a contact.
 func TestPipelineFaultsAreNeverAnswers(t *testing.T) {
-	for name, fault := range map[string]func(x *piped){
-		"closed":  func(x *piped) { x.conn.Close() },
-		"refused": func(x *piped) { x.answer(frameRefusal, refusedPeer) },
-		"another kind of frame": func(x *piped) {
-			x.answer(frameReadIndexReply, &wireReadIndexReply{Code: outcomeDone, LeaderTerm: 5, Index: 5})
+	for name, fault := range map[string]func(x *testPipeline){
+		"closed":  func(x *testPipeline) { x.conn.Close() },
+		"refused": func(x *testPipeline) { x.sendReply(frameRefusal, refusedPeer) },
+		"another kind of frame": func(x *testPipeline) {
+			x.sendReply(frameReadIndexReply, &wireReadIndexReply{Code: outcomeDone, LeaderTerm: 5, Index: 5})
 		},
-		"not a reply": func(x *piped) { x.answer(frameReply, "x") },
-		"an answer to nothing": func(x *piped) {
-			x.answer(frameReply, &wireReply{Term: 5, OK: true})
-			x.delivered()
-			x.answer(frameReply, &wireReply{Term: 5, OK: true})
+		"not a reply": func(x *testPipeline) { x.sendReply(frameReply, "x") },
+		"an answer to nothing": func(x *testPipeline) {
+			x.sendReply(frameReply, &wireReply{Term: 5, OK: true})
+			x.takeDelivered()
+			x.sendReply(frameReply, &wireReply{Term: 5, OK: true})
 		},
-		"silence":   func(x *piped) { time.Sleep(x.tr.timeouts.RPC + time.Millisecond) },
-		"the fence": func(x *piped) { x.tr.fence.trip(errDisk); x.answer(frameReply, &wireReply{Term: 5, OK: true}) },
-		"removed from the members": func(x *piped) {
+		"silence": func(x *testPipeline) { time.Sleep(x.tr.timeouts.RPC + time.Millisecond) },
+		"the fence": func(x *testPipeline) {
+			x.tr.fence.trip(errDisk)
+			x.sendReply(frameReply, &wireReply{Term: 5, OK: true})
+		},
+		"removed from the members": func(x *testPipeline) {
 			both := raft.Configuration{Servers: []raft.Server{{ID: x.tr.self.raftID(), Address: x.tr.addr}, {ID: x.peer.raftID(), Address: raftAddress(x.peer, "b:1")}}}
 			x.tr.members.applyConfiguration(1, both)
 			x.tr.members.applyConfiguration(2, raft.Configuration{Servers: both.Servers[:1]})
 		},
-		"the end of the transport": func(x *piped) { x.tr.Close() },
-		"raft's close":             func(x *piped) { x.p.Close() },
+		"the end of the transport": func(x *testPipeline) { x.tr.Close() },
+		"raft's close":             func(x *testPipeline) { x.p.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				x := openPiped(t)
-				if _, err := x.send(3, 1); err != nil {
+				if _, err := x.sendAppend(3, 1); err != nil {
 					t.Fatal(err)
 				}
 				fault(x)
-				if f := x.delivered(); f != nil {
+				if f := x.takeDelivered(); f != nil {
 					t.Fatalf("raft was given %+v", f.Response())
 				}
-				if _, err := x.send(4, 1); err == nil {
+				if _, err := x.sendAppend(4, 1); err == nil {
 					t.Error("another request was sent")
 				}
-				if f := x.delivered(); f != nil {
+				if f := x.takeDelivered(); f != nil {
 					t.Fatalf("raft was given %+v", f.Response())
 				}
 				x.tr.mu.Lock()
@@ -180,13 +183,13 @@ func TestPipelineIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := openPiped(t)
 		for i := range maxPipelined {
-			if _, err := x.send(uint64(3+i), 1); err != nil {
+			if _, err := x.sendAppend(uint64(3+i), 1); err != nil {
 				t.Fatal(err)
 			}
 		}
 		sent := make(chan error, 1)
 		go func() {
-			_, err := x.send(20, 1)
+			_, err := x.sendAppend(20, 1)
 			sent <- err
 		}()
 		synctest.Wait()
@@ -195,8 +198,8 @@ func TestPipelineIsBounded(t *testing.T) {
 			t.Fatalf("request %d was sent: %v", maxPipelined+1, err)
 		default:
 		}
-		x.answer(frameReply, &wireReply{Term: 5, OK: true})
-		if x.delivered() == nil {
+		x.sendReply(frameReply, &wireReply{Term: 5, OK: true})
+		if x.takeDelivered() == nil {
 			t.Fatal("the first answer was not delivered")
 		}
 		if err := <-sent; err != nil {
@@ -232,13 +235,13 @@ func TestBrokenPipelinesAreNotReopenedAtOnce(t *testing.T) {
 func TestEntriesArePipelined(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
-		propose(t, a, "warm")
+		mustPropose(t, a, "warm")
 		time.Sleep(time.Second)
 		var mu sync.Mutex
 		flying := map[ServerID]int{}
-		net.dropping(func(from, to ServerID, b []byte) bool {
+		net.dropRequests(func(from, to ServerID, b []byte) bool {
 			if from == a.id && len(b) > 5 && frameType(b[4]) == frameAppend {
 				if req, err := decodeAppend(b[5:], a.id); err == nil && len(req.Entries) > 0 {
 					mu.Lock()
@@ -248,10 +251,10 @@ func TestEntriesArePipelined(t *testing.T) {
 			}
 			return false
 		})
-		release := net.hold(t, a.id)
+		release := net.holdReplies(t, a.id)
 		var writers sync.WaitGroup
-		for _, e := range entries("flying", 5) {
-			writers.Go(func() { propose(t, a, e) })
+		for _, e := range numberedEntries("flying", 5) {
+			writers.Go(func() { mustPropose(t, a, e) })
 			synctest.Wait()
 		}
 		mu.Lock()
@@ -261,13 +264,15 @@ func TestEntriesArePipelined(t *testing.T) {
 			}
 		}
 		mu.Unlock()
-		if got := a.machine.list(); !slices.Equal(got, []string{"warm"}) {
+		if got := a.machine.appliedEntries(); !slices.Equal(got, []string{"warm"}) {
 			t.Errorf("without an answer the leader has applied %q", got)
 		}
 		release()
 		writers.Wait()
 		for _, n := range nodes {
-			eventually(t, "everywhere", func() bool { return slices.Equal(n.machine.list(), append([]string{"warm"}, entries("flying", 5)...)) })
+			eventually(t, "everywhere", func() bool {
+				return slices.Equal(n.machine.appliedEntries(), append([]string{"warm"}, numberedEntries("flying", 5)...))
+			})
 		}
 	})
 }
@@ -275,24 +280,24 @@ func TestEntriesArePipelined(t *testing.T) {
 func TestProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		propose(t, a, "x")
+		mustPropose(t, a, "x")
 		last := func() uint64 { return a.raft.LastIndex() }
 		eventually(t, "both have told", func() bool { p := a.Progress(); return p[b.id] == last() && p[c.id] == last() && len(p) == 2 })
 		if got := b.Progress(); len(got) != 0 {
 			t.Errorf("a follower says %v", got)
 		}
-		net.cut(c.id)
+		net.isolateNode(c.id)
 		at := last()
-		for _, e := range entries("lag", 10) {
-			propose(t, a, e)
+		for _, e := range numberedEntries("lag", 10) {
+			mustPropose(t, a, e)
 		}
 		eventually(t, "b has told", func() bool { return a.Progress()[b.id] == last() })
 		if got := a.Progress()[c.id]; got != at {
 			t.Errorf("the server that is cut off is said to have %d of %d", got, last())
 		}
-		net.heal(c.id)
+		net.reconnectNode(c.id)
 		eventually(t, "c has caught up", func() bool { return a.Progress()[c.id] == last() })
 		_, prev := a.Members()
 		if _, err := a.Remove(t.Context(), c.id, prev); err != nil {
@@ -317,13 +322,13 @@ func TestPipelineThatNobodyReadsEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := openPiped(t)
 		for i := range maxPipelined {
-			if _, err := x.send(uint64(3+i), 0); err != nil {
+			if _, err := x.sendAppend(uint64(3+i), 0); err != nil {
 				t.Fatal(err)
 			}
 		}
 		waits := make(chan error, 1)
-		go func() { _, err := x.send(99, 0); waits <- err }()
-		x.answer(frameReply, &wireReply{Term: 5, LastLog: 3, OK: false})
+		go func() { _, err := x.sendAppend(99, 0); waits <- err }()
+		x.sendReply(frameReply, &wireReply{Term: 5, LastLog: 3, OK: false})
 		start := time.Now()
 		if err := <-waits; err == nil {
 			t.Fatal("a request was sent on a pipeline that nobody reads")
@@ -345,11 +350,11 @@ func (failingDialer) Dial(context.Context, ServerID, string) (net.Conn, error) {
 func TestDeadPipelineIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := openPiped(t)
-		x.send(0, 1)
+		x.sendAppend(0, 1)
 		for i := range 200 {
-			x.send(uint64(i+1), 1) // before the answer to the last one: there is always one in flight
-			x.answer(frameReply, &wireReply{Term: 5, LastLog: uint64(i + 1), OK: true})
-			if x.delivered() == nil {
+			x.sendAppend(uint64(i+1), 1) // before the answer to the last one: there is always one in flight
+			x.sendReply(frameReply, &wireReply{Term: 5, LastLog: uint64(i + 1), OK: true})
+			if x.takeDelivered() == nil {
 				t.Fatalf("answer %d was not delivered", i)
 			}
 		}

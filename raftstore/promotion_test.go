@@ -51,16 +51,16 @@ func TestPromotionCommitsAfterEarlyAcknowledgement(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				net := newTestNet()
-				nodes := net.cluster(t, "a", "b")
+				nodes := net.startCluster(t, "a", "b")
 				leader := nodes[0]
-				joiner := net.start(t, "c")
+				joiner := net.startNode(t, "c")
 				_, prev := leader.Members()
 				index, err := leader.AddNonvoter(t.Context(), joiner.id, joiner.addr, prev)
 				if err != nil {
 					t.Fatal(err)
 				}
 				eventually(t, "the joiner follows", func() bool { return joiner.AppliedIndex() >= index })
-				net.cut(nodes[1].id)
+				net.isolateNode(nodes[1].id)
 
 				wasEarly := make(chan bool, 1)
 				afterNextDispatch(t, func() {

@@ -16,14 +16,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// refused says whether err is what a client may be told when nothing can be proved.
-func refused(err error) bool {
+// isLeadershipError says whether err is what a client may be told when nothing can be proved.
+func isLeadershipError(err error) bool {
 	_, elsewhere := errors.AsType[*NotLeaderError](err)
 	return elsewhere || errors.Is(err, ErrNoQuorum)
 }
 
-// reading starts a SafeRead and returns its result to come.
-func reading(t *testing.T, n *testNode) <-chan error {
+// startSafeRead starts a SafeRead and returns its result to come.
+func startSafeRead(t *testing.T, n *testNode) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- n.SafeRead(t.Context()) }()
 	return done
@@ -31,14 +31,14 @@ func reading(t *testing.T, n *testNode) <-chan error {
 
 func TestReadsWriteNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
-		propose(t, nodes[0], "x")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
+		mustPropose(t, nodes[0], "x")
 		eventually(t, "all have it", func() bool {
 			return nodes[1].AppliedIndex() == nodes[0].AppliedIndex() && nodes[2].AppliedIndex() == nodes[0].AppliedIndex()
 		})
 		var before [3]int
 		for i, n := range nodes {
-			before[i] = len(n.archive.copy())
+			before[i] = len(n.archive.allRecords())
 		}
 		for range 500 {
 			if err := nodes[0].SafeRead(t.Context()); err != nil {
@@ -47,7 +47,7 @@ func TestReadsWriteNothing(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		for i, n := range nodes {
-			if got := len(n.archive.copy()); got != before[i] {
+			if got := len(n.archive.allRecords()); got != before[i] {
 				t.Errorf("server %d wrote %d records for 500 reads", i, got-before[i])
 			}
 		}
@@ -57,9 +57,9 @@ func TestReadsWriteNothing(t *testing.T) {
 func TestReadsShareARound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a := net.cluster(t, "a", "b", "c")[0]
+		a := net.startCluster(t, "a", "b", "c")[0]
 		before := a.reads.roundCount()
-		release := net.hold(t, a.id)
+		release := net.holdReplies(t, a.id)
 		var readers sync.WaitGroup
 		for range 200 {
 			readers.Go(func() {
@@ -85,16 +85,16 @@ func TestReadsShareARound(t *testing.T) {
 func TestNonvoterAcksDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
-		a, d := nodes[0], net.start(t, "d")
+		nodes := net.startCluster(t, "a", "b", "c")
+		a, d := nodes[0], net.startNode(t, "d")
 		_, prev := a.Members()
 		index, err := a.AddNonvoter(t.Context(), d.id, d.addr, prev)
 		if err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the nonvoter follows", func() bool { return d.AppliedIndex() >= index })
-		net.cut(nodes[1].id)
-		net.cut(nodes[2].id)
+		net.isolateNode(nodes[1].id)
+		net.isolateNode(nodes[2].id)
 		synctest.Wait()
 		if err := a.raft.VerifyLeader().Error(); err != nil {
 			t.Fatalf("the attack does not work on the library any more: %v", err)
@@ -102,7 +102,7 @@ func TestNonvoterAcksDoNotCount(t *testing.T) {
 		if !a.IsLeader() {
 			t.Fatal("the lease has ended before the read")
 		}
-		if err := a.SafeRead(t.Context()); !refused(err) {
+		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
 			t.Fatalf("a leader with a nonvoter only: %v", err)
 		}
 	})
@@ -117,31 +117,31 @@ func TestAcksOfOlderRequestsDoNotCount(t *testing.T) {
 		fast := Timeouts{Heartbeat: 100 * time.Millisecond, Election: 100 * time.Millisecond, Lease: 100 * time.Millisecond}
 		net.timeouts["a"] = Timeouts{Heartbeat: 3 * time.Second, Election: 3 * time.Second, Lease: 3 * time.Second, RPC: time.Minute}
 		net.timeouts["b"], net.timeouts["c"] = fast, fast
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, rest := nodes[0], nodes[1:]
-		propose(t, a, "old")
+		mustPropose(t, a, "old")
 		eventually(t, "old is everywhere", func() bool {
-			return len(rest[0].machine.list()) == 1 && len(rest[1].machine.list()) == 1
+			return len(rest[0].machine.appliedEntries()) == 1 && len(rest[1].machine.appliedEntries()) == 1
 		})
-		release := net.hold(t, a.id)
+		release := net.holdReplies(t, a.id)
 		a.raft.VerifyLeader() // sends heartbeats, which are answered
 		synctest.Wait()
-		net.split(a.id)
-		propose(t, leaderOf(t, rest...), "new")
-		if !a.IsLeader() || slices.Contains(a.machine.list(), "new") {
+		net.partitionOff(a.id)
+		mustPropose(t, leaderOf(t, rest...), "new")
+		if !a.IsLeader() || slices.Contains(a.machine.appliedEntries(), "new") {
 			t.Fatal("the old leader knows: the attack has not been set up")
 		}
-		stock, ours := a.raft.VerifyLeader(), reading(t, a)
-		pending(t, ours, "no answer has arrived")
+		stock, ours := a.raft.VerifyLeader(), startSafeRead(t, a)
+		expectPending(t, ours, "no answer has arrived")
 		release()
 		if err := stock.Error(); err != nil {
 			t.Fatalf("the attack does not work on the library any more: %v", err)
 		}
-		if a.IsLeader() && slices.Contains(a.machine.list(), "new") {
+		if a.IsLeader() && slices.Contains(a.machine.appliedEntries(), "new") {
 			t.Fatal("the old leader has caught up: nothing was shown")
 		}
-		pending(t, ours, "only old answers have arrived")
-		if err := <-ours; !refused(err) {
+		expectPending(t, ours, "only old answers have arrived")
+		if err := <-ours; !isLeadershipError(err) {
 			t.Fatalf("a deposed leader answered a read: %v", err)
 		}
 	})
@@ -152,13 +152,13 @@ func TestAcksOfOlderRequestsDoNotCount(t *testing.T) {
 func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
-		net.cut(nodes[2].id)
+		net.isolateNode(nodes[2].id)
 		synctest.Wait()
 		_, prev := a.Members()
 		// The library counts answers by the old voters until it has the new ones: b's would commit the change.
-		release := net.hold(t, a.id)
+		release := net.holdReplies(t, a.id)
 		f := a.raft.RemoveServer(a.id.raftID(), prev, 0)
 		synctest.Wait()
 		if got := len(a.latestConfiguration().Servers); got != 2 {
@@ -168,7 +168,7 @@ func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 		if err := a.raft.VerifyLeader().Error(); err != nil {
 			t.Fatalf("the attack does not work on the library any more: %v", err)
 		}
-		if err := a.SafeRead(t.Context()); !refused(err) {
+		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
 			t.Fatalf("with one of two voters: %v", err)
 		}
 		if err := f.Error(); err == nil {
@@ -179,17 +179,17 @@ func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 
 func TestRemovedLeaderRefuses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c")
+		nodes := newTestNet().startCluster(t, "a", "b", "c")
 		a := nodes[0]
 		_, prev := a.Members()
 		if _, err := a.Remove(t.Context(), a.id, prev); err != nil {
 			t.Fatal(err)
 		}
-		if err := a.SafeRead(t.Context()); !refused(err) {
+		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
 			t.Fatalf("a removed leader answered a read: %v", err)
 		}
-		propose(t, leaderOf(t, nodes[1:]...), "without it")
-		if err := a.SafeRead(t.Context()); !refused(err) {
+		mustPropose(t, leaderOf(t, nodes[1:]...), "without it")
+		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
 			t.Fatalf("a removed leader answered a read: %v", err)
 		}
 	})
@@ -201,34 +201,34 @@ func TestRemovedLeaderRefuses(t *testing.T) {
 func TestNewLeaderCommitsBeforeItReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
 		eventually(t, "both follow", func() bool { return b.AppliedIndex() == a.AppliedIndex() && c.AppliedIndex() == a.AppliedIndex() })
 		// b stores the entry and hears nothing after it; c hears nothing at all.
 		var got atomic.Bool
-		net.dropping(func(from, to ServerID, request []byte) bool {
+		net.dropRequests(func(from, to ServerID, request []byte) bool {
 			var w wireAppend
 			entries := len(request) > 5 && request[4] == byte(frameAppend) && decodeCBOR(request[5:], &w) == nil && len(w.Entries) > 0
 			first := entries && to == b.id && got.CompareAndSwap(false, true)
 			return from == a.id && !first
 		})
-		propose(t, a, "acknowledged")
+		mustPropose(t, a, "acknowledged")
 		a.Shutdown()
 		// Now only requests without entries pass: votes and heartbeats.
-		net.dropping(func(from, to ServerID, request []byte) bool {
+		net.dropRequests(func(from, to ServerID, request []byte) bool {
 			var w wireAppend
 			return len(request) > 5 && request[4] == byte(frameAppend) && (decodeCBOR(request[5:], &w) != nil || len(w.Entries) > 0)
 		})
 		eventually(t, "b leads", b.IsLeader)
-		read := reading(t, b)
+		read := startSafeRead(t, b)
 		time.Sleep(100 * time.Millisecond)
-		if err := b.raft.VerifyLeader().Error(); err != nil || slices.Contains(b.machine.list(), "acknowledged") {
-			t.Fatalf("nothing was shown: %v, %q", err, b.machine.list())
+		if err := b.raft.VerifyLeader().Error(); err != nil || slices.Contains(b.machine.appliedEntries(), "acknowledged") {
+			t.Fatalf("nothing was shown: %v, %q", err, b.machine.appliedEntries())
 		}
-		pending(t, read, "nothing of the new term is committed")
-		net.dropping(nil)
-		if err := <-read; err != nil || !slices.Contains(b.machine.list(), "acknowledged") {
-			t.Fatalf("after the first commit of the term: %v, %q", err, b.machine.list())
+		expectPending(t, read, "nothing of the new term is committed")
+		net.dropRequests(nil)
+		if err := <-read; err != nil || !slices.Contains(b.machine.appliedEntries(), "acknowledged") {
+			t.Fatalf("after the first commit of the term: %v, %q", err, b.machine.appliedEntries())
 		}
 	})
 }
@@ -248,19 +248,19 @@ func TestReadWaitsForApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, m := newTestNet(), &slowMachine{gate: make(chan struct{})}
 		net.machines["a"] = m
-		a := net.cluster(t, "a")[0]
+		a := net.startCluster(t, "a")[0]
 		go a.Propose(t.Context(), []byte("x"))
 		synctest.Wait()
-		read := reading(t, a)
+		read := startSafeRead(t, a)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := a.SafeRead(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("a read with a deadline while an entry is not applied: %v", err)
 		}
-		pending(t, read, "a committed entry is not applied")
+		expectPending(t, read, "a committed entry is not applied")
 		close(m.gate)
-		if err := <-read; err != nil || !slices.Contains(m.list(), "x") {
-			t.Fatalf("%v, %q", err, m.list())
+		if err := <-read; err != nil || !slices.Contains(m.appliedEntries(), "x") {
+			t.Fatalf("%v, %q", err, m.appliedEntries())
 		}
 	})
 }
@@ -269,15 +269,15 @@ func TestReadWaitsForApply(t *testing.T) {
 func TestLossOfLeadershipEndsEveryRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a := net.cluster(t, "a", "b", "c")[0]
+		a := net.startCluster(t, "a", "b", "c")[0]
 		term, _ := a.leaderTerm()
-		net.split(a.id)
+		net.partitionOff(a.id)
 		begun, ended := time.Now(), make(chan error)
 		for range 8 {
 			go func() { ended <- a.awaitQuorumAcks(term, time.After(time.Hour), a.latestConfiguration) }()
 		}
 		for i := range 8 {
-			if err := <-ended; !refused(err) || a.stillLeads(term) {
+			if err := <-ended; !isLeadershipError(err) || a.stillLeads(term) {
 				t.Errorf("round %d: %v, leads: %v", i, err, a.stillLeads(term))
 			}
 		}
@@ -290,10 +290,10 @@ func TestLossOfLeadershipEndsEveryRound(t *testing.T) {
 func TestShutdownEndsReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		a := net.cluster(t, "a", "b", "c")[0]
-		net.hold(t, a.id)
-		read := reading(t, a)
-		pending(t, read, "no answer has arrived")
+		a := net.startCluster(t, "a", "b", "c")[0]
+		net.holdReplies(t, a.id)
+		read := startSafeRead(t, a)
+		expectPending(t, read, "no answer has arrived")
 		go a.Shutdown()
 		if err := <-read; !errors.Is(err, ErrStopped) {
 			t.Fatalf("got %v", err)
@@ -364,7 +364,7 @@ type benchNet struct {
 	nodes map[ServerID]*Store
 }
 
-func (n *benchNet) start(b *testing.B, name string) (*Store, ServerID) {
+func (n *benchNet) startNode(b *testing.B, name string) (*Store, ServerID) {
 	b.Helper()
 	id := ServerID(sha256.Sum256([]byte(name)))
 	dial := benchDialer(func(to ServerID) (net.Conn, error) {
@@ -401,14 +401,14 @@ func (d benchDialer) Dial(_ context.Context, id ServerID, _ string) (net.Conn, e
 // the rate of SafeRead as a multiple of the others'.
 func BenchmarkRead(b *testing.B) {
 	n := &benchNet{nodes: map[ServerID]*Store{}}
-	leader, _ := n.start(b, "a")
+	leader, _ := n.startNode(b, "a")
 	leads := leader.LeaderChanges()
 	if err := leader.Genesis(); err != nil {
 		b.Fatal(err)
 	}
 	<-leads
 	for _, name := range []string{"b", "c"} {
-		_, id := n.start(b, name)
+		_, id := n.startNode(b, name)
 		if err := leader.SafeRead(b.Context()); err != nil {
 			b.Fatal(err)
 		}

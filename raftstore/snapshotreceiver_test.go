@@ -19,8 +19,8 @@ import (
 func TestSnapshotsAreReceivedOneAtATime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := newPuppet(t)
-		head := mustMarshal(t, &wireSnapshot{Header: header(p.leaderID, "boss:1"), Term: 3, LastIndex: 5, LastTerm: 2, Config: p.conf, ConfigIndex: 1, Size: 10 * chunkSize})
+		p := newFakeLeader(t)
+		head := mustMarshal(t, &wireSnapshot{Header: makeHeader(p.leaderID, "boss:1"), Term: 3, LastIndex: 5, LastTerm: 2, Config: p.conf, ConfigIndex: 1, Size: 10 * chunkSize})
 		begin := func() *wireClient {
 			c := dialAs(p.n, p.leaderID)
 			if err := errors.Join(writeFrame(c.w, frameSnapshot, head), writeFrame(c.w, frameChunk, make([]byte, chunkSize)), c.w.Flush()); err != nil {
@@ -41,8 +41,8 @@ func TestSnapshotsAreReceivedOneAtATime(t *testing.T) {
 			}
 			last = next
 		}
-		if rep := p.snapshot(3, 5, 2, "a", "b"); !rep.OK || len(p.n.machine.list()) != 2 {
-			t.Errorf("the snapshot that is sent whole: %+v, %q", rep, p.n.machine.list())
+		if rep := p.sendSnapshot(3, 5, 2, "a", "b"); !rep.OK || len(p.n.machine.appliedEntries()) != 2 {
+			t.Errorf("the snapshot that is sent whole: %+v, %q", rep, p.n.machine.appliedEntries())
 		}
 	})
 }
@@ -54,7 +54,7 @@ func TestSnapshotsAreNotCopiedWhileTheyCome(t *testing.T) {
 	tr := newTransport(ServerID{1}, "a:1", failingDialer{}, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
 	defer tr.Close()
 	conf := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: peer.raftID(), Address: raftAddress(peer, "b:1")}}})
-	head := mustMarshal(t, &wireSnapshot{Header: header(peer, "b:1"), Term: 3, LastIndex: 5, LastTerm: 2, Config: conf, ConfigIndex: 1, Size: (chunks + 1) * chunkSize})
+	head := mustMarshal(t, &wireSnapshot{Header: makeHeader(peer, "b:1"), Term: 3, LastIndex: 5, LastTerm: 2, Config: conf, ConfigIndex: 1, Size: (chunks + 1) * chunkSize})
 	var stream bytes.Buffer
 	w := bufio.NewWriter(&stream)
 	for range chunks {

@@ -13,18 +13,18 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// stalled is a cluster whose leader's raft waits for its disk until the test releases it.
-func stalled(t *testing.T, names ...string) (leader *testNode, release func()) {
+// startStalledLeader is a cluster whose leader's raft waits for its disk until the test releases it.
+func startStalledLeader(t *testing.T, names ...string) (leader *testNode, release func()) {
 	t.Helper()
 	world, disk := newTestNet(), &memArchive{}
 	world.archives[names[0]] = disk
 	world.timeouts[names[0]] = Timeouts{Disk: time.Minute}
-	leader = world.cluster(t, names...)[0]
-	answer := disk.hang()
-	waits := []<-chan submitted{submitting(t.Context(), leader, "waits for the disk")}
+	leader = world.startCluster(t, names...)[0]
+	answer := disk.blockSyncs()
+	waits := []<-chan submitted{startSubmit(t.Context(), leader, "waits for the disk")}
 	synctest.Wait()
 	if len(names) > 1 { // the disk alone keeps the first entry waiting, and raft with the next one
-		waits = append(waits, submitting(t.Context(), leader, "waits for raft"))
+		waits = append(waits, startSubmit(t.Context(), leader, "waits for raft"))
 		synctest.Wait()
 	}
 	release = sync.OnceFunc(func() {
@@ -44,9 +44,9 @@ func stalled(t *testing.T, names ...string) (leader *testNode, release func()) {
 func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		a, release := stalled(t, "a")
+		a, release := startStalledLeader(t, "a")
 		peer := ServerID{9}
-		vote := mustMarshal(t, &wireVote{Header: header(peer, "peer:1")})
+		vote := mustMarshal(t, &wireVote{Header: makeHeader(peer, "peer:1")})
 		answered, waiting := make(chan error, 3*maxInboundPerPeer), 0
 		for range 3 * maxInboundPerPeer {
 			c := dialAs(a, peer)
@@ -72,7 +72,7 @@ func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 		synctest.Wait() // a connection counts as busy until just after its answer
 		c := dialAs(a, peer)
 		defer c.Close()
-		if ft, _, err := c.send(t, framePreVote, vote); err != nil || ft != frameReply {
+		if ft, _, err := c.sendFrame(t, framePreVote, vote); err != nil || ft != frameReply {
 			t.Errorf("when the disk answers again: frame %d, %v", ft, err)
 		}
 	})
@@ -82,7 +82,7 @@ func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 func TestReadsDoNotWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		a, release := stalled(t, "a", "b", "c")
+		a, release := startStalledLeader(t, "a", "b", "c")
 		for i := range 200 { // raft's queue of them is shorter
 			start := time.Now()
 			if err := a.SafeRead(t.Context()); err != nil {
@@ -105,9 +105,9 @@ func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		world, disk := newTestNet(), &memArchive{}
 		world.archives["a"] = disk
-		a := world.cluster(t, "a", "b")[0] // with a third one a test that fails would wait in a mutex, and the clock with it
+		a := world.startCluster(t, "a", "b")[0] // with a third one a test that fails would wait in a mutex, and the clock with it
 		term := a.Term()
-		disk.slow(a.cfg.Timeouts.Disk / 3)
+		disk.delaySyncs(a.cfg.Timeouts.Disk / 3)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		var work sync.WaitGroup
@@ -128,7 +128,7 @@ func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 		longest := 0
 		for ctx.Err() == nil && a.Term() == term && a.IsLeader() {
 			time.Sleep(10 * time.Millisecond)
-			longest = max(longest, asked(a))
+			longest = max(longest, verifyQueueLength(a))
 		}
 		if ctx.Err() == nil {
 			t.Errorf("term %d has become %d, leads: %v", term, a.Term(), a.IsLeader())
@@ -138,20 +138,22 @@ func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 		}
 		cancel()
 		work.Wait()
-		disk.slow(0)
+		disk.delaySyncs(0)
 	})
 }
 
-// asked is how many calls for heartbeats, and votes that answer them, are in raft's queue.
-func asked(n *testNode) int { return reflect.ValueOf(n.raft).Elem().FieldByName("verifyCh").Len() }
+// verifyQueueLength is how many calls for heartbeats, and votes that answer them, are in raft's queue.
+func verifyQueueLength(n *testNode) int {
+	return reflect.ValueOf(n.raft).Elem().FieldByName("verifyCh").Len()
+}
 
-// sluggish is a channel whose end nobody takes.
-type sluggish struct {
+// slowCloseConn is a channel whose end nobody takes.
+type slowCloseConn struct {
 	net.Conn
 	gate <-chan struct{}
 }
 
-func (c sluggish) Close() error {
+func (c slowCloseConn) Close() error {
 	<-c.gate
 	return c.Conn.Close()
 }
@@ -161,13 +163,13 @@ func (c sluggish) Close() error {
 func TestStalledCloseDoesNotBlockTheStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		nodes := newTestNet().cluster(t, "a", "b", "c", "d")
+		nodes := newTestNet().startCluster(t, "a", "b", "c", "d")
 		a, d := nodes[0], nodes[3]
 		gate := make(chan struct{})
 		near, far := net.Pipe()
-		go a.Serve(sluggish{far, gate}, d.id)
+		go a.Serve(slowCloseConn{far, gate}, d.id)
 		c := &wireClient{near, bufio.NewReader(near), bufio.NewWriter(near)}
-		if _, _, err := c.send(t, framePreVote, mustMarshal(t, &wireVote{Header: header(d.id, d.addr)})); err != nil {
+		if _, _, err := c.sendFrame(t, framePreVote, mustMarshal(t, &wireVote{Header: makeHeader(d.id, d.addr)})); err != nil {
 			t.Fatal(err)
 		}
 		_, prev := a.Members()
@@ -175,14 +177,14 @@ func TestStalledCloseDoesNotBlockTheStore(t *testing.T) {
 			t.Fatal(err)
 		}
 		start := time.Now()
-		propose(t, a, "after")
+		mustPropose(t, a, "after")
 		if err := a.SafeRead(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if took := time.Since(start); took > time.Second || !a.IsLeader() {
 			t.Errorf("a write and a read took %v", took)
 		}
-		if _, _, err := c.send(t, framePreVote, nil); err == nil {
+		if _, _, err := c.sendFrame(t, framePreVote, nil); err == nil {
 			t.Error("the removed server is answered")
 		}
 		close(gate)
@@ -198,12 +200,12 @@ func TestReadersOfTheLogDoNotWaitForTheDisk(t *testing.T) {
 		net := newTestNet()
 		disk := &memArchive{}
 		net.archives["a"] = disk
-		a := net.start(t, "a")
+		a := net.startNode(t, "a")
 		if err := a.Genesis(); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "leads", a.IsLeader)
-		disk.slow(3 * time.Second)
+		disk.delaySyncs(3 * time.Second)
 		go a.Propose(t.Context(), []byte("x"))
 		go a.Compact(t.Context())
 		synctest.Wait()
@@ -214,7 +216,7 @@ func TestReadersOfTheLogDoNotWaitForTheDisk(t *testing.T) {
 		if d := time.Since(before); d != 0 {
 			t.Errorf("a reader of the log waited %v", d)
 		}
-		eventually(t, "the entry is applied", func() bool { return len(a.machine.list()) == 1 })
+		eventually(t, "the entry is applied", func() bool { return len(a.machine.appliedEntries()) == 1 })
 		go a.Shutdown()
 		if err := a.Shutdown(); err != nil {
 			t.Error(err)

@@ -17,26 +17,26 @@ import (
 func TestOursHeldBackTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		net.dropping(func(from, to ServerID, _ []byte) bool { return from == a.id && to == b.id })
-		propose(t, a, "b does not get this")
+		net.dropRequests(func(from, to ServerID, _ []byte) bool { return from == a.id && to == b.id })
+		mustPropose(t, a, "b does not get this")
 		for range 4 {
 			if err := a.TransferLeadershipTo(t.Context(), b.id); !errors.Is(err, ErrNoQuorum) {
 				t.Fatalf("leadership to a server that hears nothing: %v", err)
 			}
-			propose(t, a, "taken all the same")
+			mustPropose(t, a, "taken all the same")
 		}
-		net.split(a.id)
+		net.partitionOff(a.id)
 		eventually(t, "a leads no more", func() bool { return !a.IsLeader() })
 		next := leaderOf(t, b, c)
-		net.dropping(nil)
+		net.dropRequests(nil)
 		eventually(t, "a leads again", func() bool {
 			next.TransferLeadershipTo(t.Context(), a.id)
 			next = leaderOf(t, nodes...)
 			return next == a
 		})
-		propose(t, a, "more")
+		mustPropose(t, a, "more")
 		faulttest.Outcome(t, "leadership goes to a voter that has just answered, and entries are taken before and after")
 	})
 }
@@ -45,19 +45,19 @@ func TestOursHeldBackTransfer(t *testing.T) {
 func TestProposalsAreAcceptedWhileAwaitingASuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
-		net.cut(b.id)
+		net.isolateNode(b.id)
 		done := make(chan error, 1)
 		go func() { done <- a.TransferLeadershipTo(t.Context(), b.id) }()
 		synctest.Wait()
 		for i := range 10 {
-			propose(t, a, fmt.Sprint(i))
+			mustPropose(t, a, fmt.Sprint(i))
 		}
 		if err := <-done; !errors.Is(err, ErrNoQuorum) || !a.IsLeader() {
 			t.Fatalf("a transfer to a server that is down: %v, leads: %v", err, a.IsLeader())
 		}
-		propose(t, a, "after")
+		mustPropose(t, a, "after")
 	})
 }
 
@@ -65,9 +65,9 @@ func TestProposalsAreAcceptedWhileAwaitingASuccessor(t *testing.T) {
 func TestProposalsResumeAfterStalledTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
-		net.dropping(func(_, _ ServerID, request []byte) bool {
+		net.dropRequests(func(_, _ ServerID, request []byte) bool {
 			return len(request) > 4 && frameType(request[4]) == frameTimeoutNow
 		})
 		begun := time.Now()
@@ -77,7 +77,7 @@ func TestProposalsResumeAfterStalledTransfer(t *testing.T) {
 		if took := time.Since(begun); took > 2*a.cfg.Timeouts.Election {
 			t.Errorf("no entry was taken for %v", took)
 		}
-		propose(t, a, "after")
+		mustPropose(t, a, "after")
 	})
 }
 
@@ -87,14 +87,14 @@ func TestTransferChoosesOnlyALiveSuccessor(t *testing.T) {
 		t.Run("without "+string("abc"[down]), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				net := newTestNet()
-				nodes := net.cluster(t, "a", "b", "c")
-				propose(t, nodes[0], "all have this")
+				nodes := net.startCluster(t, "a", "b", "c")
+				mustPropose(t, nodes[0], "all have this")
 				eventually(t, "all have it", func() bool { return nodes[down].AppliedIndex() == nodes[0].AppliedIndex() })
-				net.cut(nodes[down].id)
+				net.isolateNode(nodes[down].id)
 				if err := nodes[0].TransferLeadership(t.Context()); err != nil {
 					t.Fatal(err)
 				}
-				propose(t, leaderOf(t, nodes[3-down]), "the other one leads")
+				mustPropose(t, leaderOf(t, nodes[3-down]), "the other one leads")
 			})
 		})
 	}
@@ -103,8 +103,8 @@ func TestTransferChoosesOnlyALiveSuccessor(t *testing.T) {
 func TestTransferIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b")
-		a, b, stranger := nodes[0], nodes[1], net.start(t, "x")
+		nodes := net.startCluster(t, "a", "b")
+		a, b, stranger := nodes[0], nodes[1], net.startNode(t, "x")
 		_, prev := a.Members()
 		if _, err := a.AddNonvoter(t.Context(), stranger.id, stranger.addr, prev); err != nil {
 			t.Fatal(err)
@@ -133,7 +133,7 @@ func TestTransfersUnderLoad(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		ctx, cancel := context.WithCancel(t.Context())
 		var work sync.WaitGroup
 		var mu sync.Mutex

@@ -70,8 +70,8 @@ func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recovered {
 	return out
 }
 
-// machine applies what was recovered.
-func (r recovered) machine(t *testing.T) []string {
+// applyEntries applies what was recovered.
+func (r recovered) applyEntries(t *testing.T) []string {
 	t.Helper()
 	m := &listMachine{}
 	if r.snapshot > 0 {
@@ -82,7 +82,7 @@ func (r recovered) machine(t *testing.T) []string {
 	for i := r.snapshot + 1; ; i++ {
 		e, ok := r.log[i]
 		if !ok {
-			return m.list()
+			return m.appliedEntries()
 		}
 		if raft.LogType(e.Type) == raft.LogCommand {
 			m.Apply(i, e.Data)
@@ -117,25 +117,25 @@ func TestTrimmedArchiveIsEnough(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, m := newTestNet(), &slowSnapshot{gate: make(chan struct{})}
 		net.machines["a"] = m
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a := nodes[0]
-		for _, e := range entries("before", 20) {
-			propose(t, a, e)
+		for _, e := range numberedEntries("before", 20) {
+			mustPropose(t, a, e)
 		}
 		compacted := make(chan error, 1)
 		go func() { compacted <- a.Compact(t.Context()) }()
 		synctest.Wait()
-		for _, e := range entries("during", 20) {
-			propose(t, a, e)
+		for _, e := range numberedEntries("during", 20) {
+			mustPropose(t, a, e)
 		}
 		close(m.gate)
 		if err := <-compacted; err != nil {
 			t.Fatal(err)
 		}
-		for _, e := range entries("after", 5) {
-			propose(t, a, e)
+		for _, e := range numberedEntries("after", 5) {
+			mustPropose(t, a, e)
 		}
-		all, kept := a.archive.copy(), a.archive.kept()
+		all, kept := a.archive.allRecords(), a.archive.keptRecords()
 		if len(kept) >= len(all) {
 			t.Fatal("nothing was dropped")
 		}
@@ -143,25 +143,25 @@ func TestTrimmedArchiveIsEnough(t *testing.T) {
 		if got.begin < 20 || got.term != a.Term() || got.snapshot == 0 {
 			t.Fatalf("recovered from record %d: term %d, snapshot %d", got.begin, got.term, got.snapshot)
 		}
-		want := slices.Concat(entries("before", 20), entries("during", 20), entries("after", 5))
-		if list := got.machine(t); !slices.Equal(list, want) {
+		want := slices.Concat(numberedEntries("before", 20), numberedEntries("during", 20), numberedEntries("after", 5))
+		if list := got.applyEntries(t); !slices.Equal(list, want) {
 			t.Fatalf("recovered %d of %d entries from what is left: %q", len(list), len(want), list)
 		}
 		whole := recoverFrom(t, a, all)
-		if list := whole.machine(t); !slices.Equal(list, want) || whole.begin != 1 || whole.vote != got.vote {
+		if list := whole.applyEntries(t); !slices.Equal(list, want) || whole.begin != 1 || whole.vote != got.vote {
 			t.Fatalf("recovered %d of %d entries from all of it, votes %q and %q", len(list), len(want), whole.vote, got.vote)
 		}
 		// A received snapshot trims too.
 		a.raft.ReloadConfig(reloadTrailing(a, 1))
-		propose(t, a, "tail")
+		mustPropose(t, a, "tail")
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		d := net.join(t, a, "d")
-		propose(t, a, "with d")
+		d := net.joinVoter(t, a, "d")
+		mustPropose(t, a, "with d")
 		want = append(want, "tail", "with d")
-		eventually(t, "d has it", func() bool { return len(d.machine.list()) == len(want) })
-		if list := recoverFrom(t, d, d.archive.kept()).machine(t); !slices.Equal(list, want) {
+		eventually(t, "d has it", func() bool { return len(d.machine.appliedEntries()) == len(want) })
+		if list := recoverFrom(t, d, d.archive.keptRecords()).applyEntries(t); !slices.Equal(list, want) {
 			t.Fatalf("the archive of a server that began with a snapshot: %q", list)
 		}
 	})
@@ -169,13 +169,13 @@ func TestTrimmedArchiveIsEnough(t *testing.T) {
 
 func TestArchiveIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := newTestNet().cluster(t, "a")[0]
+		a := newTestNet().startCluster(t, "a")[0]
 		entry := strings.Repeat("x", 1000)
 		m := a.machine
 		most := 0
 		for range 20 {
 			for range 50 {
-				propose(t, a, entry)
+				mustPropose(t, a, entry)
 			}
 			m.mu.Lock()
 			m.entries = nil // a state that does not grow
@@ -183,9 +183,9 @@ func TestArchiveIsBounded(t *testing.T) {
 			if err := a.Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			most = max(most, len(bytes.Join(a.archive.kept(), nil)))
+			most = max(most, len(bytes.Join(a.archive.keptRecords(), nil)))
 		}
-		if all := len(bytes.Join(a.archive.copy(), nil)); all < 1_000_000 || most > 20_000 {
+		if all := len(bytes.Join(a.archive.allRecords(), nil)); all < 1_000_000 || most > 20_000 {
 			t.Fatalf("%d bytes were written, and up to %d were left after a snapshot", all, most)
 		}
 	})
@@ -194,10 +194,10 @@ func TestArchiveIsBounded(t *testing.T) {
 func TestCheckpointsDoNotMix(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		for range 2 {
-			propose(t, a, "x")
+			mustPropose(t, a, "x")
 			for _, n := range []*testNode{a, b} {
 				eventually(t, "applied", func() bool { return n.AppliedIndex() == a.AppliedIndex() })
 				if err := n.Compact(t.Context()); err != nil {
@@ -205,7 +205,7 @@ func TestCheckpointsDoNotMix(t *testing.T) {
 				}
 			}
 		}
-		all, kept := a.archive.copy(), a.archive.kept()
+		all, kept := a.archive.allRecords(), a.archive.keptRecords()
 		older := slices.IndexFunc(all, func(r []byte) bool { // the first checkpoint, which leads the part dropped last
 			o, err := NewOpener(a.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: a.id})
 			if err != nil {
@@ -232,7 +232,7 @@ func TestCheckpointsDoNotMix(t *testing.T) {
 			"the older checkpoint before it": {chain, slices.Insert(slices.Clone(kept), 0, all[older])},
 			"the older one in its place":     {chain, append([][]byte{all[older]}, kept[1:]...)},
 			"a later one within the chain":   {chain, slices.Concat(all[:older], kept)},
-			"another server's checkpoint":    {chain, append([][]byte{b.archive.kept()[0]}, kept[1:]...)},
+			"another server's checkpoint":    {chain, append([][]byte{b.archive.keptRecords()[0]}, kept[1:]...)},
 		} {
 			o, err := NewOpener(a.key, c.chain)
 			if err != nil {
@@ -254,22 +254,22 @@ func TestCheckpointsDoNotMix(t *testing.T) {
 func TestTrimmingThatFails(t *testing.T) {
 	t.Run("drop", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			a := newTestNet().cluster(t, "a")[0]
-			propose(t, a, "x")
+			a := newTestNet().startCluster(t, "a")[0]
+			mustPropose(t, a, "x")
 			a.archive.stuck = true
 			if err := a.Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			propose(t, a, "y")
-			if got := recoverFrom(t, a, a.archive.kept()).machine(t); !slices.Equal(got, []string{"x", "y"}) || a.Err() != nil {
+			mustPropose(t, a, "y")
+			if got := recoverFrom(t, a, a.archive.keptRecords()).applyEntries(t); !slices.Equal(got, []string{"x", "y"}) || a.Err() != nil {
 				t.Fatalf("recovered %q, store: %v", got, a.Err())
 			}
 		})
 	})
 	t.Run("cut", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			a := newTestNet().cluster(t, "a")[0]
-			propose(t, a, "x")
+			a := newTestNet().startCluster(t, "a")[0]
+			mustPropose(t, a, "x")
 			a.archive.breakDisk()
 			if err := a.Compact(t.Context()); err == nil {
 				t.Fatal("a snapshot that could not be archived was made")
@@ -288,12 +288,12 @@ func TestTrimmingThatFails(t *testing.T) {
 // its snapshot again and again without a pause.
 func TestOlderSnapshotIsNotArchived(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := newTestNet().cluster(t, "a")[0]
-		propose(t, a, "x")
+		a := newTestNet().startCluster(t, "a")[0]
+		mustPropose(t, a, "x")
 		if err := a.Compact(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		before := len(a.archive.copy())
+		before := len(a.archive.allRecords())
 		snaps := &snapshotStore{journal: a.journal, members: a.trans.members, logs: a.logs, stable: a.stable,
 			meta: &raft.SnapshotMeta{Index: 9, ID: "newer"}}
 		sink, err := snaps.Create(1, 5, 1, a.latestConfiguration(), 1, nil)
@@ -303,7 +303,7 @@ func TestOlderSnapshotIsNotArchived(t *testing.T) {
 		if err := sink.Close(); !errors.Is(err, errSnapshotGone) {
 			t.Fatalf("the older snapshot is the last to raft: %v", err)
 		}
-		if list, err := snaps.List(); err != nil || list[0].ID != "newer" || len(a.archive.copy()) != before {
+		if list, err := snaps.List(); err != nil || list[0].ID != "newer" || len(a.archive.allRecords()) != before {
 			t.Fatalf("the older snapshot was archived or shown: %v, %v", list, err)
 		}
 	})

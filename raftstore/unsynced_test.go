@@ -20,16 +20,16 @@ func TestDisksWorkAtTheSameTime(t *testing.T) {
 			disks = append(disks, &memArchive{})
 			net.archives[name] = disks[len(disks)-1]
 		}
-		nodes := net.cluster(t, "a", "b", "c")
-		propose(t, nodes[0], "warm")
+		nodes := net.startCluster(t, "a", "b", "c")
+		mustPropose(t, nodes[0], "warm")
 		time.Sleep(time.Second)
 		const pause = 10 * time.Millisecond
 		for _, d := range disks {
-			d.slow(pause)
+			d.delaySyncs(pause)
 		}
-		for _, e := range entries("x", 20) {
+		for _, e := range numberedEntries("x", 20) {
 			start := time.Now()
-			propose(t, nodes[0], e)
+			mustPropose(t, nodes[0], e)
 			if took := time.Since(start); took != pause {
 				t.Errorf("a commit took %v on disks of %v", took, pause)
 			}
@@ -66,22 +66,22 @@ func TestNothingIsCommittedBeforeTheLeadersDisk(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			net, disk := newTestNet(), &memArchive{}
 			net.archives["a"] = disk
-			nodes := net.cluster(t, "a", "b", "c")
+			nodes := net.startCluster(t, "a", "b", "c")
 			a, others := nodes[0], nodes[1:]
-			propose(t, a, "warm")
+			mustPropose(t, a, "warm")
 			time.Sleep(time.Second)
-			answer := disk.hang()
-			done := submitting(t.Context(), a, "x")
-			unanswered(t, done, "the leader's disk does not have the entry")
+			answer := disk.blockSyncs()
+			done := startSubmit(t.Context(), a, "x")
+			expectUnanswered(t, done, "the leader's disk does not have the entry")
 			for _, n := range others {
 				if !onDisk(t, n, n.archive, "x") {
 					t.Error("a follower has waited for the leader's disk")
 				}
 			}
 			time.Sleep(a.cfg.Timeouts.Disk / 2)
-			unanswered(t, done, "the leader's disk does not have the entry")
+			expectUnanswered(t, done, "the leader's disk does not have the entry")
 			for _, n := range nodes {
-				if slices.Contains(n.machine.list(), "x") {
+				if slices.Contains(n.machine.appliedEntries(), "x") {
 					t.Error("an entry was applied that the leader may lose")
 				}
 			}
@@ -103,7 +103,7 @@ func TestNothingIsCommittedBeforeTheLeadersDisk(t *testing.T) {
 			if _, ok := errors.AsType[*ArchiveError](a.Err()); !ok {
 				t.Errorf("the store stopped because of %v", a.Err())
 			}
-			propose(t, leaderOf(t, others...), "after")
+			mustPropose(t, leaderOf(t, others...), "after")
 		})
 	}
 }
@@ -114,18 +114,18 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, disk := newTestNet(), &memArchive{}
 		net.archives["a"] = disk
-		a, b := net.cluster(t, "a")[0], net.start(t, "b")
+		a, b := net.startCluster(t, "a")[0], net.startNode(t, "b")
 		_, prev := a.Members()
 		if _, err := a.AddNonvoter(t.Context(), b.id, b.addr, prev); err != nil {
 			t.Fatal(err)
 		}
-		propose(t, a, "warm")
-		eventually(t, "the nonvoter follows", func() bool { return len(b.machine.list()) == 1 })
-		answer := disk.hang()
-		done := submitting(t.Context(), a, "x")
+		mustPropose(t, a, "warm")
+		eventually(t, "the nonvoter follows", func() bool { return len(b.machine.appliedEntries()) == 1 })
+		answer := disk.blockSyncs()
+		done := startSubmit(t.Context(), a, "x")
 		time.Sleep(time.Second)
-		unanswered(t, done, "the only disk that counts does not have the entry")
-		if len(b.machine.list()) != 1 || a.logs.lastIndexLocked() != a.raft.CommitIndex() {
+		expectUnanswered(t, done, "the only disk that counts does not have the entry")
+		if len(b.machine.appliedEntries()) != 1 || a.logs.lastIndexLocked() != a.raft.CommitIndex() {
 			t.Error("the entry is known before it is on a disk")
 		}
 		answer()
@@ -141,12 +141,12 @@ func TestFormerLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, disk := newTestNet(), &memArchive{}
 		net.archives["a"] = disk
-		a := net.cluster(t, "a", "b", "c")[0]
-		propose(t, a, "warm")
+		a := net.startCluster(t, "a", "b", "c")[0]
+		mustPropose(t, a, "warm")
 		time.Sleep(time.Second)
-		release := disk.hang()
-		done := submitting(t.Context(), a, "x")
-		unanswered(t, done, "the leader's disk does not have the entry")
+		release := disk.blockSyncs()
+		done := startSubmit(t.Context(), a, "x")
+		expectUnanswered(t, done, "the leader's disk does not have the entry")
 		var before, x raft.Log
 		last := a.logs.lastIndexLocked()
 		if err := errors.Join(a.logs.GetLog(last-1, &before), a.logs.GetLog(last, &x)); err != nil || string(x.Data) != "x" {
@@ -157,7 +157,7 @@ func TestFormerLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 		defer c.Close()
 		answer := make(chan error, 1)
 		go func() {
-			ft, reply, err := c.send(t, frameAppend, mustMarshal(t, &wireAppend{Header: header(next, "next:1"), Term: a.Term() + 1,
+			ft, reply, err := c.sendFrame(t, frameAppend, mustMarshal(t, &wireAppend{Header: makeHeader(next, "next:1"), Term: a.Term() + 1,
 				PrevIndex: before.Index, PrevTerm: before.Term, Entries: []wireEntry{{Index: x.Index, Term: x.Term, Type: uint8(x.Type), Data: x.Data}}}))
 			var rep wireReply
 			if err == nil && (ft != frameReply || decodeCBOR(reply, &rep) != nil || !rep.OK) {
@@ -166,7 +166,7 @@ func TestFormerLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 			answer <- err
 		}()
 		time.Sleep(a.cfg.Timeouts.Disk / 2)
-		pending(t, answer, "the entry is in memory alone")
+		expectPending(t, answer, "the entry is in memory alone")
 		release()
 		if err := <-answer; err != nil {
 			t.Error(err)

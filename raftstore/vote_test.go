@@ -14,9 +14,9 @@ import (
 func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b")
+		nodes := net.startCluster(t, "a", "b")
 		a, b := nodes[0], nodes[1]
-		c := net.start(t, "c")
+		c := net.startNode(t, "c")
 		_, prev := a.Members()
 		index, err := a.AddNonvoter(t.Context(), c.id, c.addr, prev)
 		if err != nil {
@@ -24,7 +24,7 @@ func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 		}
 		eventually(t, "c follows", func() bool { return c.AppliedIndex() >= index })
 		eventually(t, "b knows it", func() bool { return b.AppliedIndex() >= index })
-		net.cut(b.id)
+		net.isolateNode(b.id)
 		if _, err = a.AddVoter(t.Context(), c.id, c.addr, index); err != nil {
 			t.Fatal(err)
 		}
@@ -32,9 +32,9 @@ func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 			t.Fatal("the attack has not been set up")
 		}
 		a.Shutdown()
-		net.heal(b.id)
+		net.reconnectNode(b.id)
 		leader := leaderOf(t, b, c)
-		propose(t, leader, "goes on")
+		mustPropose(t, leader, "goes on")
 	})
 }
 
@@ -42,10 +42,10 @@ func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 func TestServerUnknownToAnotherIsElected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		net.cut(b.id)
-		d := net.join(t, a, "d") // by a, c and, in the end, d
+		net.isolateNode(b.id)
+		d := net.joinVoter(t, a, "d") // by a, c and, in the end, d
 		if got := len(b.latestConfiguration().Servers); got != 3 {
 			t.Fatalf("b knows %d servers", got)
 		}
@@ -55,9 +55,9 @@ func TestServerUnknownToAnotherIsElected(t *testing.T) {
 		}
 		c.Shutdown()
 		a.Shutdown()
-		net.heal(b.id)
+		net.reconnectNode(b.id)
 		leader := leaderOf(t, b, d) // two of a, b, d
-		propose(t, leader, "goes on")
+		mustPropose(t, leader, "goes on")
 	})
 }
 

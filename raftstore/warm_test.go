@@ -13,28 +13,28 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// between counts the channels that from has ever opened to to.
-func (n *testNet) between(from, to *testNode) int { return n.pipes.Dialled(from.id, to.id) }
+// countDials counts the channels that from has ever opened to to.
+func (n *testNet) countDials(from, to *testNode) int { return n.pipes.Dialled(from.id, to.id) }
 
 // Followers are connected before they need it, and an election dials nobody.
 func TestFailoverFindsConnectionsOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		nodes := net.cluster(t, "a", "b", "c")
+		nodes := net.startCluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
 		eventually(t, "the followers are connected", func() bool { return b.trans.hasWarmConns(c.id) && c.trans.hasWarmConns(b.id) })
-		dialled := net.between(b, c) + net.between(c, b)
+		dialled := net.countDials(b, c) + net.countDials(c, b)
 		a.Shutdown()
 		start := time.Now()
 		next := leaderOf(t, b, c)
 		// Pipelines of the new leader are connections of their own, opened later.
-		if got := net.between(b, c) + net.between(c, b); got > dialled+1 {
+		if got := net.countDials(b, c) + net.countDials(c, b); got > dialled+1 {
 			t.Errorf("the election dialled %d times", got-dialled)
 		}
 		if d := time.Since(start); d > 2*time.Second {
 			t.Errorf("the failover took %v", d)
 		}
-		propose(t, next, "goes on")
+		mustPropose(t, next, "goes on")
 	})
 }
 
@@ -57,7 +57,7 @@ func (d countingDialer) Dial(ctx context.Context, _ ServerID, _ string) (net.Con
 	return a, nil
 }
 
-func members20(self ServerID) raft.Configuration {
+func configWithTwentyPeers(self ServerID) raft.Configuration {
 	c := raft.Configuration{Servers: []raft.Server{{ID: self.raftID(), Address: raftAddress(self, "self:1")}}}
 	for i := range byte(20) {
 		id := ServerID{100 + i}
@@ -77,7 +77,7 @@ func TestDialsToUnreachablePeersBackOff(t *testing.T) {
 		if d.dials.Load() != 0 {
 			t.Error("a server outside any configuration dials")
 		}
-		tr.members.applyConfiguration(1, members20(tr.self))
+		tr.members.applyConfiguration(1, configWithTwentyPeers(tr.self))
 		time.Sleep(10 * time.Minute)
 		if n := d.dials.Load() / 20; n < 15 || n > 60 {
 			t.Errorf("each peer was dialled %d times in ten minutes", n)
@@ -86,7 +86,7 @@ func TestDialsToUnreachablePeersBackOff(t *testing.T) {
 			t.Errorf("%d dials at once", d.most.Load())
 		}
 		before := d.dials.Load()
-		tr.members.applyConfiguration(2, raft.Configuration{Servers: members20(ServerID{200}).Servers[1:]}) // without self
+		tr.members.applyConfiguration(2, raft.Configuration{Servers: configWithTwentyPeers(ServerID{200}).Servers[1:]}) // without self
 		time.Sleep(time.Minute)
 		if d.dials.Load() != before {
 			t.Error("a server that is out of the configuration dials")
@@ -102,7 +102,7 @@ func TestIdleConnectionsAreReplacedAndClosed(t *testing.T) {
 		d := countingDialer{new(atomic.Int64), new(atomic.Int64), new(atomic.Int64), nil}
 		tr := newTransport(ServerID{1}, "self:1", d, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
 		go (&connWarmer{t: tr}).run()
-		all := members20(tr.self)
+		all := configWithTwentyPeers(tr.self)
 		tr.members.applyConfiguration(1, all)
 		time.Sleep(time.Minute)
 		if got := d.dials.Load(); got != 20*warmPerPeer {

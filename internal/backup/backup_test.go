@@ -39,7 +39,7 @@ type machine struct {
 func newMachine(t testing.TB, dir string) *machine {
 	m := &machine{t: t, dir: dir, registers: map[string]*persisttest.Register{"shop/store/": {}, "shop/store/log": {}}}
 	for _, name := range []string{"shop", "shop-log"} {
-		s, err := persist.OpenOrCreate(t.Context(), m.options(name))
+		s, err := persist.OpenOrCreate(t.Context(), m.storeOptions(name))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -53,7 +53,7 @@ func registerOf(name string) string {
 	return "shop/store/" + strings.TrimPrefix(name[len("shop"):], "-")
 }
 
-func (m *machine) options(name string) persist.Options {
+func (m *machine) storeOptions(name string) persist.Options {
 	m.t.Helper()
 	key, err := secret.New(bytes.Repeat([]byte{1}, 32))
 	if err != nil {
@@ -62,7 +62,7 @@ func (m *machine) options(name string) persist.Options {
 	return persist.Options{Files: persist.Dir(m.dir), Name: name, Key: key, Register: m.registers[registerOf(name)], Group: &m.group}
 }
 
-func (m *machine) put(text string) {
+func (m *machine) putText(text string) {
 	m.t.Helper()
 	for _, s := range m.open {
 		if err := s.Update(m.t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("text"), []byte(text)) }); err != nil {
@@ -71,7 +71,7 @@ func (m *machine) put(text string) {
 	}
 }
 
-func (m *machine) backup(to io.Writer) error {
+func (m *machine) writeBackup(to io.Writer) error {
 	mo, err := m.group.Moment()
 	if err != nil {
 		return err
@@ -87,16 +87,16 @@ func (m *machine) backup(to io.Writer) error {
 	return w.Close(signer, 1)
 }
 
-func (m *machine) file(name string) string {
+func (m *machine) writeBackupFile(name string) string {
 	m.t.Helper()
 	var b bytes.Buffer
-	if err := m.backup(&b); err != nil {
+	if err := m.writeBackup(&b); err != nil {
 		m.t.Fatal(err)
 	}
-	return keep(m.t, name, b.Bytes())
+	return writeTempFile(m.t, name, b.Bytes())
 }
 
-func keep(t testing.TB, name string, raw []byte) string {
+func writeTempFile(t testing.TB, name string, raw []byte) string {
 	t.Helper()
 	name = filepath.Join(t.TempDir(), name)
 	if err := os.WriteFile(name, raw, 0o600); err != nil {
@@ -105,8 +105,8 @@ func keep(t testing.TB, name string, raw []byte) string {
 	return name
 }
 
-// check is what 'claviger backup check' does, with the right key.
-func check(name string) error {
+// checkBackup is what 'claviger backup check' does, with the right key.
+func checkBackup(name string) error {
 	b, err := Open(name)
 	if err != nil {
 		return err
@@ -119,9 +119,9 @@ func check(name string) error {
 func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, t.TempDir())
-	m.put("old")
-	name := m.file("b")
-	m.put("new")
+	m.putText("old")
+	name := m.writeBackupFile("b")
+	m.putText("new")
 	b, err := Open(name)
 	if err != nil {
 		t.Fatal(err)
@@ -188,7 +188,7 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 	}
 	other := &machine{t: t, dir: dir, registers: m.registers}
 	for _, name := range []string{"shop", "shop-log"} {
-		s, err := persist.Open(t.Context(), other.options(name))
+		s, err := persist.Open(t.Context(), other.storeOptions(name))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -203,7 +203,7 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	other.put("it goes on")
+	other.putText("it goes on")
 	for _, s := range other.open {
 		if err := s.Close(); err != nil {
 			t.Error(err)
@@ -215,11 +215,11 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 func TestBadBackups(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, t.TempDir())
-	m.put("old")
-	monday := m.file("b")
-	m.put("new")
-	tuesday := m.file("b")
-	if err := errors.Join(check(monday), check(tuesday)); err != nil {
+	m.putText("old")
+	monday := m.writeBackupFile("b")
+	m.putText("new")
+	tuesday := m.writeBackupFile("b")
+	if err := errors.Join(checkBackup(monday), checkBackup(tuesday)); err != nil {
 		t.Fatal(err)
 	}
 	whole, err := os.ReadFile(monday)
@@ -232,8 +232,8 @@ func TestBadBackups(t *testing.T) {
 	}
 	refused := func(what string, raw []byte, want error, says string) {
 		t.Helper()
-		name := keep(t, "bad", raw)
-		if err := check(name); !errors.Is(err, want) || !strings.Contains(err.Error(), says) {
+		name := writeTempFile(t, "bad", raw)
+		if err := checkBackup(name); !errors.Is(err, want) || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -251,8 +251,8 @@ func TestBadBackups(t *testing.T) {
 		t.Errorf("a directory: %v", err)
 	}
 	// A hostile host puts a store of Monday into Tuesday's backup. The sizes are the same, and it mends the checksums of the ZIP file.
-	refused("stores of two backups", mix(t, monday, tuesday, false), ErrDamaged, "assembled from several")
-	refused("stores of two backups, and a list that fits", mix(t, monday, tuesday, true), ErrSignature, "")
+	refused("stores of two backups", mixBackups(t, monday, tuesday, false), ErrDamaged, "assembled from several")
+	refused("stores of two backups, and a list that fits", mixBackups(t, monday, tuesday, true), ErrSignature, "")
 	if bytes.Equal(whole, later) {
 		t.Error("both backups are the same")
 	}
@@ -306,13 +306,13 @@ func TestTooManyMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := check(keep(t, "bad", members(t, whole))); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "too many entries") {
+	if err := checkBackup(writeTempFile(t, "bad", addOversizedDirectory(t, whole))); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "too many entries") {
 		t.Error(err)
 	}
 }
 
-// members adds members to a backup that say much about themselves.
-func members(t *testing.T, whole []byte) []byte {
+// addOversizedDirectory adds members to a backup that say much about themselves.
+func addOversizedDirectory(t *testing.T, whole []byte) []byte {
 	t.Helper()
 	r, err := zip.NewReader(bytes.NewReader(whole), int64(len(whole)))
 	if err != nil {
@@ -334,8 +334,8 @@ func members(t *testing.T, whole []byte) []byte {
 	return out.Bytes()
 }
 
-// mix writes a backup with the first store of one and the second of another. Its list is that of the second, or one that fits.
-func mix(t *testing.T, first, second string, fitting bool) []byte {
+// mixBackups writes a backup with the first store of one and the second of another. Its list is that of the second, or one that fits.
+func mixBackups(t *testing.T, first, second string, fitting bool) []byte {
 	t.Helper()
 	a, err := Open(first)
 	if err != nil {
@@ -371,7 +371,7 @@ func TestDoor(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	m := newMachine(t, dir)
-	m.put("old")
+	m.putText("old")
 	during := func() {}
 	var fails error
 	handler := http.Handler(http.NotFoundHandler())
@@ -394,7 +394,7 @@ func TestDoor(t *testing.T) {
 			_, err := w.Write([]byte("PK\x03\x04 and no more"))
 			return errors.Join(fails, err)
 		}
-		return m.backup(w)
+		return m.writeBackup(w)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -413,7 +413,7 @@ func TestDoor(t *testing.T) {
 	if err := fetch(&whole); err != nil {
 		t.Fatal(err)
 	}
-	if err := check(keep(t, "b", whole.Bytes())); err != nil {
+	if err := checkBackup(writeTempFile(t, "b", whole.Bytes())); err != nil {
 		t.Error(err)
 	}
 	for what, token := range map[string]string{"no token": "", "another token": "Bearer AAAAAAAAAAAAAAAAAAAAAAAAAA"} {
@@ -466,7 +466,7 @@ func TestInvalidUTF8InAReasonKeepsTheSignatureValid(t *testing.T) {
 	if err := w.Close(signer, 1); err != nil {
 		t.Fatal(err)
 	}
-	if err := check(keep(t, "b", raw.Bytes())); err != nil {
+	if err := checkBackup(writeTempFile(t, "b", raw.Bytes())); err != nil {
 		t.Error(err)
 	}
 }
@@ -485,7 +485,7 @@ func TestBackupPlantsNoFiles(t *testing.T) {
 		if err := NewWriter(&raw, Manifest{Cluster: api.ID{1}, Constraint: "C:aa", Files: []File{{name, []byte("{}")}}}).writeManifest(); err != nil {
 			t.Fatal(err)
 		}
-		b, err := Open(keep(t, "b", raw.Bytes()))
+		b, err := Open(writeTempFile(t, "b", raw.Bytes()))
 		if err == nil {
 			err = errors.Join(b.Restore(t.Context(), t.TempDir()), b.Close())
 		}

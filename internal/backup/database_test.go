@@ -30,14 +30,14 @@ type site struct {
 
 func newSite(t *testing.T) *site {
 	s := &site{&machine{t: t, registers: map[string]*persisttest.Register{"shop/store/": {}, "shop/store/log": {}}}, new(persisttest.Table)}
-	s.start()
+	s.openStores()
 	return s
 }
 
-func (s *site) start() {
+func (s *site) openStores() {
 	s.open = nil
 	for _, name := range []string{"shop", "shop-log"} {
-		o := s.options(name)
+		o := s.storeOptions(name)
 		o.Files, o.Table = nil, s.table
 		m, err := persist.OpenOrCreate(s.t.Context(), o)
 		if err != nil {
@@ -47,15 +47,15 @@ func (s *site) start() {
 	}
 }
 
-func (s *site) backup() []byte {
+func (s *site) backUpTable() []byte {
 	s.t.Helper()
 	var out bytes.Buffer
 	w := NewWriter(&out, Manifest{App: "shop", Cluster: api.ID{1}, Constraint: "C:aa"})
 	_, err := w.Table(s.t.Context(), &Table{RegisterOf: registerOf, TableCopy: persist.TableCopy{
 		Table: s.table, Owns: w.mayOwnStore,
 		Expected: func(*persist.Tx) ([]string, error) { return nil, nil },
-		Register: func(name string) (persist.Register, error) { return s.options(name).Register, nil },
-		Key:      func(_ context.Context, name string) (secret.Key, error) { return s.options(name).Key, nil },
+		Register: func(name string) (persist.Register, error) { return s.storeOptions(name).Register, nil },
+		Key:      func(_ context.Context, name string) (secret.Key, error) { return s.storeOptions(name).Key, nil },
 	}})
 	if err := errors.Join(err, w.Close(signer, 1)); err != nil {
 		s.t.Fatal(err)
@@ -63,9 +63,9 @@ func (s *site) backup() []byte {
 	return out.Bytes()
 }
 
-func opened(t *testing.T, raw []byte) *Backup {
+func openBackup(t *testing.T, raw []byte) *Backup {
 	t.Helper()
-	b, err := Open(keep(t, "b", raw))
+	b, err := Open(writeTempFile(t, "b", raw))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,9 +77,9 @@ func opened(t *testing.T, raw []byte) *Backup {
 func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, ctx := newSite(t), t.Context()
-		s.put("old")
-		b := opened(t, s.backup())
-		s.put("new")
+		s.putText("old")
+		b := openBackup(t, s.backUpTable())
+		s.putText("new")
 		if err := b.Fill(ctx, s.table, "b"); !errors.Is(err, persist.ErrExists) {
 			t.Errorf("into the database that it is from: %v", err)
 		}
@@ -111,8 +111,8 @@ func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		s.start() // as release 0.5.0 does, which knows no list in a database
-		s.put("later")
+		s.openStores() // as release 0.5.0 does, which knows no list in a database
+		s.putText("later")
 		if err := <-late; err != nil {
 			t.Error(err)
 		}
@@ -126,15 +126,15 @@ func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 func TestBadBackupsOfADatabase(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.put("old")
-	monday := s.backup()
-	s.put("new")
-	tuesday := opened(t, s.backup())
+	s.putText("old")
+	monday := s.backUpTable()
+	s.putText("new")
+	tuesday := openBackup(t, s.backUpTable())
 	mixed := func(change func(*Manifest)) []byte { // Monday's rows with Tuesday's list
 		var out bytes.Buffer
 		w := NewWriter(&out, *tuesday.Manifest)
 		change(&w.Manifest)
-		if err := errors.Join(w.zip.Copy(zipMember(t, opened(t, monday), databaseName)), w.writeManifest()); err != nil {
+		if err := errors.Join(w.zip.Copy(zipMember(t, openBackup(t, monday), databaseName)), w.writeManifest()); err != nil {
 			t.Fatal(err)
 		}
 		return out.Bytes()
@@ -142,7 +142,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	bad := map[string][]byte{
 		"mixed": mixed(func(*Manifest) {}),
 		"of another app": mixed(func(m *Manifest) {
-			m.App, m.Stores, m.Database = "other", nil, opened(t, monday).Database
+			m.App, m.Stores, m.Database = "other", nil, openBackup(t, monday).Database
 		}),
 	}
 	for at := 60; at < int(tuesday.Database.Bytes); at += 97 {
@@ -151,7 +151,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 		bad[fmt.Sprint("byte ", at)] = raw
 	}
 	for name, raw := range bad {
-		b, table := opened(t, raw), new(persisttest.Table)
+		b, table := openBackup(t, raw), new(persisttest.Table)
 		if err := b.Check(t.Context()); !errors.Is(err, ErrDamaged) {
 			t.Errorf("%s: checking: %v", name, err)
 		}
@@ -160,8 +160,8 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 			t.Errorf("%s: restoring: version %d, %v", name, h.Version, err)
 		}
 	}
-	fitting := mixed(func(m *Manifest) { m.Database = opened(t, monday).Database })
-	if err := check(keep(t, "b", fitting)); !errors.Is(err, ErrSignature) {
+	fitting := mixed(func(m *Manifest) { m.Database = openBackup(t, monday).Database })
+	if err := checkBackup(writeTempFile(t, "b", fitting)); !errors.Is(err, ErrSignature) {
 		t.Errorf("mixed, with a list that fits: %v", err)
 	}
 	if err := tuesday.Fill(t.Context(), broken{}, "b"); !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, ErrDamaged) {
@@ -175,7 +175,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 // The apps shop and shop-admin have shared a database. Their backups go into a new one in any order.
 func TestRestoreBesideAnotherApp(t *testing.T) {
 	t.Parallel()
-	b := opened(t, newSite(t).backup())
+	b := openBackup(t, newSite(t).backUpTable())
 	b.Database.Others = []string{"shop-admin"}
 	for there, want := range map[string]error{"shop-admin": nil, manifestStoreName("shop-admin"): nil, "shop-unknown": persist.ErrExists, manifestStoreName("shop"): persist.ErrExists} {
 		table := new(persisttest.Table)
@@ -212,14 +212,14 @@ func (broken) Fill(_ context.Context, _ func(string) bool, read func(func([]pers
 func TestCompatibilityWithRelease050(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("testdata/0.5.0.backup")
-	if err := errors.Join(err, check("testdata/0.5.0.backup")); err != nil {
+	if err := errors.Join(err, checkBackup("testdata/0.5.0.backup")); err != nil {
 		t.Fatal(err)
 	}
-	b, m := opened(t, raw), &machine{t: t, dir: t.TempDir()}
+	b, m := openBackup(t, raw), &machine{t: t, dir: t.TempDir()}
 	if err := b.Restore(t.Context(), m.dir); err != nil {
 		t.Fatal(err)
 	}
-	o := m.options("shop-log")
+	o := m.storeOptions("shop-log")
 	o.Register, o.NoFreshnessUnsafe = nil, true
 	store, err := persist.Open(t.Context(), o)
 	if err != nil {
@@ -243,7 +243,7 @@ func TestCompatibilityWithRelease050(t *testing.T) {
 	if now, err := json.MarshalIndent(b.Manifest, "", " "); err != nil || !bytes.Equal(now, then) {
 		t.Errorf("the same list is written as %s: %v", now, err)
 	}
-	list, err := listOf(opened(t, newSite(t).backup()))
+	list, err := listOf(openBackup(t, newSite(t).backUpTable()))
 	if err := errors.Join(err, statefile.Read(list, 1, &struct{}{})); !errors.Is(err, statefile.ErrLater) {
 		t.Errorf("the list of a database, for release 0.5.0: %v", err)
 	}
@@ -270,7 +270,7 @@ func TestManyStoresInFiles(t *testing.T) {
 	if err := w.Close(signer, 1); err != nil {
 		t.Fatal(err)
 	}
-	b := opened(t, out.Bytes())
+	b := openBackup(t, out.Bytes())
 	if len(b.Stores) != stores || b.Version != largeVersion {
 		t.Errorf("%d stores in a list of version %d", len(b.Stores), b.Version)
 	}

@@ -70,7 +70,7 @@ type tapped struct {
 	dir      string
 	orders   http.Handler
 	followed atomic.Int64
-	stranger atomic.Pointer[http.HandlerFunc] // answers in the Door's place
+	impostor atomic.Pointer[http.HandlerFunc] // answers in the Door's place
 	last     atomic.Pointer[[]byte]           // order
 	token    atomic.Pointer[string]
 }
@@ -94,7 +94,7 @@ func newTapped(t *testing.T) *tapped {
 			n.last.Store(&body)
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
-		if stranger := n.stranger.Load(); stranger != nil {
+		if stranger := n.impostor.Load(); stranger != nil {
 			(*stranger)(w, r)
 			return
 		}
@@ -105,13 +105,13 @@ func newTapped(t *testing.T) *tapped {
 	return n
 }
 
-func (n *tapped) give(t *testing.T) (lines int, err error) {
+func (n *tapped) giveOrder(t *testing.T) (lines int, err error) {
 	err = Give(t.Context(), n.dir, "", tappedPath, new("the password"), func(int) { lines++ })
 	return lines, err
 }
 
-// deliver gives the Door what the network has kept or made.
-func (n *tapped) deliver(order []byte) *httptest.ResponseRecorder {
+// deliverOrder gives the Door what the network has kept or made.
+func (n *tapped) deliverOrder(order []byte) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	n.orders.ServeHTTP(w, httptest.NewRequest(http.MethodPost, tappedPath, bytes.NewReader(order)))
 	return w
@@ -121,14 +121,14 @@ func (n *tapped) deliver(order []byte) *httptest.ResponseRecorder {
 func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 	t.Parallel()
 	n := newTapped(t)
-	if _, err := n.give(t); err != nil || !Running(t.Context(), n.dir) {
+	if _, err := n.giveOrder(t); err != nil || !Running(t.Context(), n.dir) {
 		t.Fatal(err)
 	}
 	key := orderCipher(*n.token.Load(), tappedPath)
 	if order, err := key.Open(nil, nil, *n.last.Load(), nil); err == nil {
 		t.Errorf("the network reads %s", order)
 	}
-	if n.deliver(key.Seal(nil, nil, []byte(`"its own"`), nil)); n.followed.Load() != 1 {
+	if n.deliverOrder(key.Seal(nil, nil, []byte(`"its own"`), nil)); n.followed.Load() != 1 {
 		t.Error("the network has given an order")
 	}
 }
@@ -138,20 +138,20 @@ func TestOrdersAndAnswersCountOnce(t *testing.T) {
 	t.Parallel()
 	n := newTapped(t)
 	var answer atomic.Pointer[[]byte]
-	n.stranger.Store(new(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	n.impostor.Store(new(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if answer.Load() == nil {
-			answer.Store(new(n.deliver(*n.last.Load()).Body.Bytes()))
+			answer.Store(new(n.deliverOrder(*n.last.Load()).Body.Bytes()))
 		}
 		w.Header().Set("Content-Type", linesType)
 		_, _ = w.Write(*answer.Load())
 	})))
-	if lines, err := n.give(t); err != nil || lines != 1 {
+	if lines, err := n.giveOrder(t); err != nil || lines != 1 {
 		t.Fatal(lines, err)
 	}
-	if n.deliver(*n.last.Load()); n.followed.Load() != 1 {
+	if n.deliverOrder(*n.last.Load()); n.followed.Load() != 1 {
 		t.Error("an order was followed again")
 	}
-	if lines, err := n.give(t); err == nil || lines > 0 {
+	if lines, err := n.giveOrder(t); err == nil || lines > 0 {
 		t.Errorf("the answer to an earlier order: %d lines, %v", lines, err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// double is a group that takes a second for each batch and remembers their sizes.
-func double(sizes *[]int) *Group[int, int] {
+// newDoublingGroup is a group that takes a second for each batch and remembers their sizes.
+func newDoublingGroup(sizes *[]int) *Group[int, int] {
 	return &Group[int, int]{Most: 4, Width: 1, Do: func(ctx context.Context, questions []int) (out []int, err error) {
 		*sizes = append(*sizes, len(questions))
 		select {
@@ -32,7 +32,7 @@ func TestConcurrentCallsAreBatched(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
-		g := double(&sizes)
+		g := newDoublingGroup(&sizes)
 		for i := range 6 {
 			go func() {
 				if got, err := g.Call(t.Context(), i, i+1); err != nil || !slices.Equal(got, []int{2 * i, 2*i + 2}) {
@@ -58,7 +58,7 @@ func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
-		g := double(&sizes)
+		g := newDoublingGroup(&sizes)
 		go g.Call(t.Context(), 0)
 		synctest.Wait()
 		hasty, cancel := context.WithCancel(t.Context())
@@ -128,7 +128,7 @@ func TestAbandonedCallsAreNotStarted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
-		g := double(&sizes)
+		g := newDoublingGroup(&sizes)
 		hasty, cancel := context.WithCancel(t.Context())
 		go g.Call(t.Context(), 0)
 		synctest.Wait()
@@ -258,7 +258,7 @@ func TestErrorsReachAllCallers(t *testing.T) {
 func TestBatchesAreCutBySize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
-		g := double(&sizes)
+		g := newDoublingGroup(&sizes)
 		g.Size = func(request int) int { return request }
 		g.MaxSize = 10
 		var callers sync.WaitGroup

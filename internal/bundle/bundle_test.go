@@ -14,8 +14,8 @@ import (
 	"golang.org/x/tools/txtar"
 )
 
-// lay writes the files of an archive to a folder and returns the folder.
-func lay(t *testing.T, dir, archive string) string {
+// writeTree writes the files of an archive to a folder and returns the folder.
+func writeTree(t *testing.T, dir, archive string) string {
 	t.Helper()
 	files := txtar.Parse([]byte(archive)).Files
 	if len(files) == 0 {
@@ -33,7 +33,7 @@ func lay(t *testing.T, dir, archive string) string {
 	return dir
 }
 
-func build(t *testing.T, o Options) *Result {
+func mustBuild(t *testing.T, o Options) *Result {
 	t.Helper()
 	r, err := Build(o)
 	if err != nil {
@@ -90,7 +90,7 @@ exports.right = 'commonjs';
 
 func TestBuild(t *testing.T) {
 	t.Parallel()
-	r := build(t, Options{Dir: lay(t, t.TempDir(), project), Entry: "src/index.ts"})
+	r := mustBuild(t, Options{Dir: writeTree(t, t.TempDir(), project), Entry: "src/index.ts"})
 	if !slices.Equal(r.Exports, []string{"hello", "version"}) {
 		t.Errorf("exports %q", r.Exports)
 	}
@@ -102,7 +102,7 @@ func TestBuild(t *testing.T) {
 			t.Errorf("%q in the code: want %t\n%s", word, want, r.Code)
 		}
 	}
-	small := build(t, Options{Dir: lay(t, t.TempDir(), project), Entry: "src/index.ts", Minify: true})
+	small := mustBuild(t, Options{Dir: writeTree(t, t.TempDir(), project), Entry: "src/index.ts", Minify: true})
 	if len(small.Code) > len(r.Code)*3/4 || !slices.Equal(small.Exports, r.Exports) {
 		t.Errorf("%d bytes, and %d when minified", len(r.Code), len(small.Code))
 	}
@@ -114,18 +114,18 @@ func TestSameSourcesSameBytes(t *testing.T) {
 	elsewhere := filepath.Join(t.TempDir(), "a folder with spaces", "and é", "deep")
 	windows := strings.NewReplacer("\n", "\r\n").Replace(project[:strings.Index(project, "-- node_modules/left")])
 	for _, minify := range []bool{false, true} {
-		o := Options{Dir: lay(t, t.TempDir(), project), Entry: "src/index.ts", Minify: minify}
-		want := build(t, o)
+		o := Options{Dir: writeTree(t, t.TempDir(), project), Entry: "src/index.ts", Minify: minify}
+		want := mustBuild(t, o)
 		for range 3 {
-			if again := build(t, o); !bytes.Equal(want.Code, again.Code) || !bytes.Equal(want.Map, again.Map) {
+			if again := mustBuild(t, o); !bytes.Equal(want.Code, again.Code) || !bytes.Equal(want.Map, again.Map) {
 				t.Fatal("a second build differs")
 			}
 		}
 		// Above the project there are files that esbuild would take into account.
-		lay(t, filepath.Dir(elsewhere), "-- package.json --\n{\"sideEffects\": false, \"type\": \"commonjs\"}\n"+
+		writeTree(t, filepath.Dir(elsewhere), "-- package.json --\n{\"sideEffects\": false, \"type\": \"commonjs\"}\n"+
 			"-- tsconfig.json --\n{\"compilerOptions\": {\"target\": \"es5\", \"useDefineForClassFields\": true}}\n")
-		o.Dir, o.Entry = lay(t, elsewhere, project), "./src/index.ts"
-		there := build(t, o)
+		o.Dir, o.Entry = writeTree(t, elsewhere, project), "./src/index.ts"
+		there := mustBuild(t, o)
 		if !bytes.Equal(want.Code, there.Code) || !bytes.Equal(want.Map, there.Map) {
 			t.Errorf("another folder, another code:\n%s\n%s", want.Code, there.Code)
 		}
@@ -143,7 +143,7 @@ func TestSameSourcesSameBytes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if there = build(t, o); !bytes.Equal(want.Code, there.Code) {
+		if there = mustBuild(t, o); !bytes.Equal(want.Code, there.Code) {
 			t.Errorf("other line ends, other code:\n%s\n%s", want.Code, there.Code)
 		}
 	}
@@ -173,7 +173,7 @@ func TestProblems(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			parent := t.TempDir()
-			lay(t, parent, "-- outside.ts --\nexport const a = 1;\n-- base.json --\n{}\n-- a/base.json --\n{}\n")
+			writeTree(t, parent, "-- outside.ts --\nexport const a = 1;\n-- base.json --\n{}\n-- a/base.json --\n{}\n")
 			file, line, column := "", 0, 0
 			for _, f := range txtar.Parse([]byte(tc.files)).Files {
 				if before, _, marked := strings.Cut(string(f.Data), "§"); marked {
@@ -181,7 +181,7 @@ func TestProblems(t *testing.T) {
 					column = 1 + len([]rune(before[strings.LastIndex(before, "\n")+1:]))
 				}
 			}
-			dir := lay(t, filepath.Join(parent, "a", "project"), manifest+strings.Replace(tc.files, "§", "", 1))
+			dir := writeTree(t, filepath.Join(parent, "a", "project"), manifest+strings.Replace(tc.files, "§", "", 1))
 			_, err := Build(Options{Dir: dir, Entry: "index.ts"})
 			e, ok := errors.AsType[*Error](err)
 			if !ok || len(e.Messages) != 1 || !strings.Contains(e.Error(), tc.says) || e.Reason() != "build_failed" {
@@ -196,7 +196,7 @@ func TestProblems(t *testing.T) {
 
 func TestAnErrorShowsItsLine(t *testing.T) {
 	t.Parallel()
-	dir := lay(t, t.TempDir(), "-- index.ts --\n\tconst é = 1 x;\n")
+	dir := writeTree(t, t.TempDir(), "-- index.ts --\n\tconst é = 1 x;\n")
 	_, err := Build(Options{Dir: dir, Entry: "index.ts"})
 	if want := "index.ts:1:14: Expected \";\" but found \"x\"\n    \tconst é = 1 x;\n    \t            ^"; err == nil || err.Error() != want {
 		t.Errorf("%v\nwant\n%s", err, want)
@@ -205,7 +205,7 @@ func TestAnErrorShowsItsLine(t *testing.T) {
 	for i := range 12 {
 		text += fmt.Sprintf("import './missing%d';\n", i)
 	}
-	lay(t, dir, text)
+	writeTree(t, dir, text)
 	if _, err = Build(Options{Dir: dir, Entry: "index.ts"}); err == nil || !strings.HasSuffix(err.Error(), "\nand more") {
 		t.Errorf("%v", err)
 	}
@@ -214,17 +214,17 @@ func TestAnErrorShowsItsLine(t *testing.T) {
 // TestParentFoldersDoNotAffectTheBuild: what is above the project takes no part, and where esbuild would look there, the build says so.
 func TestParentFoldersDoNotAffectTheBuild(t *testing.T) {
 	t.Parallel()
-	parent := lay(t, t.TempDir(), "-- node_modules/hoisted/index.js --\nexports.a = 1;\n-- x/index.js --\nexport * from 'hoisted';\n-- package.json --\n{}\n")
+	parent := writeTree(t, t.TempDir(), "-- node_modules/hoisted/index.js --\nexports.a = 1;\n-- x/index.js --\nexport * from 'hoisted';\n-- package.json --\n{}\n")
 	dir := filepath.Join(parent, "x")
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), "give the project a package.json of its own") {
 		t.Errorf("%v", err)
 	}
-	lay(t, parent, "-- package.json --\n{\"browser\": {\"hoisted\": false}}\n")
-	lay(t, dir, "-- package.json --\n{}\n")
+	writeTree(t, parent, "-- package.json --\n{\"browser\": {\"hoisted\": false}}\n")
+	writeTree(t, dir, "-- package.json --\n{}\n")
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), `add "browser": {} to the project's package.json`) {
 		t.Errorf("%v", err)
 	}
-	lay(t, dir, "-- package.json --\n{\"browser\": {}}\n")
+	writeTree(t, dir, "-- package.json --\n{\"browser\": {}}\n")
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), "install hoisted in the project with 'npm install hoisted'") {
 		t.Errorf("%v", err)
 	}
@@ -272,7 +272,7 @@ export * from '../../secret.json';
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			root := lay(t, t.TempDir(), files+tc.root)
+			root := writeTree(t, t.TempDir(), files+tc.root)
 			if err := os.Symlink(filepath.Join("..", "packages", "shared"), filepath.Join(root, "node_modules", "shared")); err != nil {
 				t.Skip(err)
 			}
@@ -290,7 +290,7 @@ export * from '../../secret.json';
 // TestWorldWritableWorkspaceIsIgnored: in a folder like /tmp others can list the project, and install what it does not have.
 func TestWorldWritableWorkspaceIsIgnored(t *testing.T) {
 	t.Parallel()
-	root := lay(t, t.TempDir(), `
+	root := writeTree(t, t.TempDir(), `
 -- package.json --
 {"workspaces": ["*"]}
 -- node_modules/five/index.js --
@@ -319,8 +319,8 @@ export const f = () => five;
 // TestLinksOutOfWorkspaces: whoever deploys the project has files that the authors of packages want to read.
 func TestLinksOutOfWorkspaces(t *testing.T) {
 	t.Parallel()
-	home := lay(t, t.TempDir(), "-- secret.json --\n{}\n-- index.js --\nexport default 1;\n")
-	root := lay(t, t.TempDir(), `
+	home := writeTree(t, t.TempDir(), "-- secret.json --\n{}\n-- index.js --\nexport default 1;\n")
+	root := writeTree(t, t.TempDir(), `
 -- package.json --
 {"workspaces": ["**"]}
 -- node_modules/five/index.js --
@@ -375,11 +375,11 @@ func TestInspect(t *testing.T) {
 
 func TestLargest(t *testing.T) {
 	t.Parallel()
-	dir := lay(t, t.TempDir(), "-- index.js --\nexport * from 'big'; export * from '@s/small'; export const own = 1;\n"+
+	dir := writeTree(t, t.TempDir(), "-- index.js --\nexport * from 'big'; export * from '@s/small'; export const own = 1;\n"+
 		"-- node_modules/big/index.js --\nexport * from './more'; export const a = '"+strings.Repeat("a", 5000)+"';\n"+
 		"-- node_modules/big/more.js --\nexport const b = '"+strings.Repeat("b", 5000)+"';\n"+
 		"-- node_modules/@s/small/index.js --\nexport const c = '"+strings.Repeat("c", 3000)+"';\n")
-	r := build(t, Options{Dir: dir, Entry: "index.js"})
+	r := mustBuild(t, Options{Dir: dir, Entry: "index.js"})
 	if got := r.Largest(2); got != "big 11 KB, @s/small 4 KB" {
 		t.Error(got)
 	}
@@ -387,8 +387,8 @@ func TestLargest(t *testing.T) {
 
 func TestModules(t *testing.T) {
 	t.Parallel()
-	dir := lay(t, t.TempDir(), "-- index.js --\nimport { x } from 'claviger:x'; export const a = x;\n")
-	r := build(t, Options{Dir: dir, Entry: "index.js", Modules: map[string]string{"claviger:x": "export const x: string = 'given';"}})
+	dir := writeTree(t, t.TempDir(), "-- index.js --\nimport { x } from 'claviger:x'; export const a = x;\n")
+	r := mustBuild(t, Options{Dir: dir, Entry: "index.js", Modules: map[string]string{"claviger:x": "export const x: string = 'given';"}})
 	if !bytes.Contains(r.Code, []byte("given")) {
 		t.Errorf("%s", r.Code)
 	}

@@ -23,8 +23,8 @@ export function check(text: A) {
 }
 `
 
-// at returns the place of a text in a bundle, as the runtime would name it.
-func at(t *testing.T, code []byte, text string) (line, column int) {
+// findPosition returns the place of a text in a bundle, as the runtime would name it.
+func findPosition(t *testing.T, code []byte, text string) (line, column int) {
 	t.Helper()
 	before, _, found := bytes.Cut(code, []byte(text))
 	if !found {
@@ -36,12 +36,12 @@ func at(t *testing.T, code []byte, text string) (line, column int) {
 func TestTrace(t *testing.T) {
 	t.Parallel()
 	for _, minify := range []bool{false, true} {
-		r := build(t, Options{Dir: lay(t, t.TempDir(), traced), Entry: "src/index.ts", Minify: minify})
+		r := mustBuild(t, Options{Dir: writeTree(t, t.TempDir(), traced), Entry: "src/index.ts", Minify: minify})
 		trace, err := ReadTrace(r.Map, Folder)
 		if err != nil {
 			t.Fatal(err)
 		}
-		line, column := at(t, r.Code, "new Error")
+		line, column := findPosition(t, r.Code, "new Error")
 		stack := stackOf("check", line, column) + "    at native\n" + stackOf("mybundle", 9999999, 1)
 		got := trace.Stack(stack)
 		if !strings.Contains(got, "at check (src/check.ts:3:25)\n    at native\n") || !strings.HasSuffix(got, "(bundle:9999999:1)\n") {

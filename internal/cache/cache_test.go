@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func key(parts ...string) (c Content) {
+func makeContent(parts ...string) (c Content) {
 	for i, p := range parts {
 		c[i] = []byte(p)
 	}
@@ -22,7 +22,7 @@ func TestCacheComparesContent(t *testing.T) {
 	c := New[int](8, 1<<20)
 	long := bytes.Repeat([]byte("x"), 100<<10)
 	c.Put(Content{long}, 1)
-	c.Put(key("ab", "c"), 2)
+	c.Put(makeContent("ab", "c"), 2)
 	for i := 0; i < len(long); i += 997 {
 		other := bytes.Clone(long)
 		other[i]++
@@ -30,7 +30,7 @@ func TestCacheComparesContent(t *testing.T) {
 			t.Fatalf("byte %d does not count", i)
 		}
 	}
-	for _, other := range []Content{key("a", "bc"), key("abc"), key("ab", "", "c"), key("ab", "c", "d"), key("ab"), key("", "ab", "c"), {}} {
+	for _, other := range []Content{makeContent("a", "bc"), makeContent("abc"), makeContent("ab", "", "c"), makeContent("ab", "c", "d"), makeContent("ab"), makeContent("", "ab", "c"), {}} {
 		if v, ok := c.Get(other); ok {
 			t.Errorf("%q found as %d", other, v)
 		}
@@ -38,7 +38,7 @@ func TestCacheComparesContent(t *testing.T) {
 	if v, ok := c.Get(Content{long}); !ok || v != 1 {
 		t.Error("the long one is lost")
 	}
-	if v, ok := c.Get(key("ab", "c")); !ok || v != 2 {
+	if v, ok := c.Get(makeContent("ab", "c")); !ok || v != 2 {
 		t.Error("the short one is lost")
 	}
 }
@@ -75,7 +75,7 @@ func TestCacheCopies(t *testing.T) {
 	if _, ok := c.Get(Content{raw}); ok {
 		t.Fatal("the entry changed with the caller's bytes")
 	}
-	if _, ok := c.Get(key("genuine")); !ok {
+	if _, ok := c.Get(makeContent("genuine")); !ok {
 		t.Fatal("the entry is lost")
 	}
 }
@@ -84,25 +84,25 @@ func TestCacheBounds(t *testing.T) {
 	t.Parallel()
 	c := New[int](20, 100)
 	for i := range 10_000 {
-		c.Put(key(fmt.Sprint(i)), i)
-		c.Put(key(fmt.Sprint(i)), i)
+		c.Put(makeContent(fmt.Sprint(i)), i)
+		c.Put(makeContent(fmt.Sprint(i)), i)
 	}
 	s := c.Stats()
 	if s.Capacity != 32 || s.Entries > s.Capacity || s.Entries < ways || s.Evictions != uint64(10_000-s.Entries) {
 		t.Errorf("%+v", s)
 	}
-	c.Put(key(string(make([]byte, 101))), 1)
-	if _, ok := c.Get(key(string(make([]byte, 101)))); ok {
+	c.Put(makeContent(string(make([]byte, 101))), 1)
+	if _, ok := c.Get(makeContent(string(make([]byte, 101)))); ok {
 		t.Error("kept more than its limit")
 	}
 	for i := range 10_000 {
-		if v, ok := c.Get(key(fmt.Sprint(i))); ok && v != i {
+		if v, ok := c.Get(makeContent(fmt.Sprint(i))); ok && v != i {
 			t.Fatalf("%d found as %d", i, v)
 		}
 	}
 	off := New[int](-1, 100)
-	off.Put(key("a"), 1)
-	if _, ok := off.Get(key("a")); ok || off.Stats() != (Stats{}) {
+	off.Put(makeContent("a"), 1)
+	if _, ok := off.Get(makeContent("a")); ok || off.Stats() != (Stats{}) {
 		t.Error("a cache that is off remembers")
 	}
 }
@@ -111,10 +111,10 @@ func TestCacheBounds(t *testing.T) {
 func TestCacheKeepsWhatIsUsed(t *testing.T) {
 	t.Parallel()
 	c := New[int](ways, 100)
-	c.Put(key("used"), 1)
+	c.Put(makeContent("used"), 1)
 	for i := range 1000 {
-		c.Put(key(fmt.Sprint(i)), i)
-		if _, ok := c.Get(key("used")); !ok {
+		c.Put(makeContent(fmt.Sprint(i)), i)
+		if _, ok := c.Get(makeContent("used")); !ok {
 			t.Fatalf("displaced by entry %d", i)
 		}
 	}
@@ -129,10 +129,10 @@ func TestCacheConcurrent(t *testing.T) {
 		wg.Go(func() {
 			for i := range 2000 {
 				n := (i*7 + worker) % 64
-				if v, ok := c.Get(key(fmt.Sprint(n))); ok && v != n {
+				if v, ok := c.Get(makeContent(fmt.Sprint(n))); ok && v != n {
 					t.Errorf("%d found as %d", n, v)
 				}
-				c.Put(key(fmt.Sprint(n)), n)
+				c.Put(makeContent(fmt.Sprint(n)), n)
 			}
 		})
 	}
@@ -148,10 +148,10 @@ func TestCacheEvictsWhenAllEntriesAreInUse(t *testing.T) {
 	c := New[int](ways, 100)
 	for i := range 100 {
 		for old := range i {
-			c.Get(key(fmt.Sprint(old)))
+			c.Get(makeContent(fmt.Sprint(old)))
 		}
-		c.Put(key(fmt.Sprint(i)), i)
-		if v, ok := c.Get(key(fmt.Sprint(i))); !ok || v != i {
+		c.Put(makeContent(fmt.Sprint(i)), i)
+		if v, ok := c.Get(makeContent(fmt.Sprint(i))); !ok || v != i {
 			t.Fatalf("entry %d is lost at once", i)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func write(t *testing.T, name, text string) {
+func writeTestFile(t *testing.T, name, text string) {
 	t.Helper()
 	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
@@ -24,8 +24,8 @@ func TestBeginRemovesWhatIsStale(t *testing.T) {
 	if err := Begin(dir, "a", "b"); err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(dir, "a"), "stale")
-	write(t, filepath.Join(dir, "c"), "kept")
+	writeTestFile(t, filepath.Join(dir, "a"), "stale")
+	writeTestFile(t, filepath.Join(dir, "c"), "kept")
 	if err := Begin(dir, "a", "b"); err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func TestBeginRemovesWhatIsStale(t *testing.T) {
 	if err != nil || len(left) != 1 || left[0].Name() != "c" {
 		t.Errorf("%v, %v", left, err)
 	}
-	write(t, filepath.Join(dir, "file"), "")
+	writeTestFile(t, filepath.Join(dir, "file"), "")
 	if err := os.MkdirAll(filepath.Join(dir, "full", "x"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -47,12 +47,12 @@ func TestTextAsPeopleSaveIt(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "f")
 	for _, text := range []string{"[]", "\xef\xbb\xbf[]", "\xff\xfe[\x00]\x00"} {
-		write(t, name, text)
+		writeTestFile(t, name, text)
 		if got, err := ReadText(name, 99); err != nil || string(got) != "[]" {
 			t.Errorf("%q: %q, %v", text, got, err)
 		}
 	}
-	write(t, name, "a\x00\x00\x00")
+	writeTestFile(t, name, "a\x00\x00\x00")
 	if got, err := ReadText(name, 99); err == nil {
 		t.Errorf("no text: %q", got)
 	}

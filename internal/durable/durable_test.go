@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// holds checks all files of a directory, so that a draft left behind shows.
-func holds(t *testing.T, dir string, want map[string]string) {
+// expectFiles checks all files of a directory, so that a draft left behind shows.
+func expectFiles(t *testing.T, dir string, want map[string]string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -37,7 +37,7 @@ func TestReplaceAndCreate(t *testing.T) {
 		if err := Replace(name, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		holds(t, dir, map[string]string{"f": text})
+		expectFiles(t, dir, map[string]string{"f": text})
 	}
 	if err := Create(name, []byte("other"), 0o600); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("over an old file: %v", err)
@@ -59,7 +59,7 @@ func TestReplaceAndCreate(t *testing.T) {
 	if Replace(dir, nil, 0o600) == nil || Replace(filepath.Join(dir, "none", "f"), nil, 0o600) == nil {
 		t.Error("what cannot be written is no error")
 	}
-	holds(t, dir, map[string]string{"f": "new", "f2": "2"})
+	expectFiles(t, dir, map[string]string{"f": "new", "f2": "2"})
 }
 
 // A link does not lead a write to another file.
@@ -76,7 +76,7 @@ func TestLinksAreNotFollowed(t *testing.T) {
 	if err := Replace(name, []byte("new"), 0o600); err != nil {
 		t.Error(err)
 	}
-	holds(t, dir, map[string]string{"f": "new", "precious": "key"})
+	expectFiles(t, dir, map[string]string{"f": "new", "precious": "key"})
 }
 
 // Of many that create one file at a time, one succeeds. That holds without hard links, too.
@@ -103,7 +103,7 @@ func TestOnlyOneConcurrentCreateSucceeds(t *testing.T) {
 		if created.Load() != 1 {
 			t.Errorf("%s: %d created it", how, created.Load())
 		}
-		holds(t, dir, map[string]string{"f": "x"})
+		expectFiles(t, dir, map[string]string{"f": "x"})
 	}
 }
 
@@ -118,7 +118,7 @@ func TestDrafts(t *testing.T) {
 		t.Errorf("%s is no draft, or everything is", base)
 	}
 	d.Drop()
-	holds(t, dir, nil)
+	expectFiles(t, dir, nil)
 	if err := d.Replace(); err == nil {
 		t.Error("a dropped draft became a file")
 	}
@@ -141,7 +141,7 @@ func TestDirectories(t *testing.T) {
 		t.Fatal(err)
 	}
 	moved := filepath.Join(root, "b", "c")
-	holds(t, moved, map[string]string{"f": "x"})
+	expectFiles(t, moved, map[string]string{"f": "x"})
 	if MkdirAll(filepath.Join(moved, "f", "d"), 0o700) == nil || Remove(moved) == nil || Rename(file, moved) == nil {
 		t.Error("a directory below a file, a full one removed, or nothing moved")
 	}
@@ -150,7 +150,7 @@ func TestDirectories(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	holds(t, moved, nil)
+	expectFiles(t, moved, nil)
 }
 
 // A directory that cannot be synced is no error. One that is missing is one, which shows that SyncDir looks.

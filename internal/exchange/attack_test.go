@@ -16,18 +16,18 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// asked is a request as a client writes it.
-func asked(id uint32, path, body string) []byte {
+// encodeTestRequest is a request as a client writes it.
+func encodeTestRequest(id uint32, path, body string) []byte {
 	frame := append(beginMessage(nil, kindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
 	finishMessage(frame, id)
 	return frame
 }
 
-func join(frames ...[]byte) []byte { return bytes.Join(frames, nil) }
+func joinFrames(frames ...[]byte) []byte { return bytes.Join(frames, nil) }
 
-// changed is a request with one text in the place of another of the same length.
-func changed(from, to string) []byte {
-	return bytes.Replace(asked(1, "/", ""), []byte(from), []byte(to), 1)
+// corruptRequest is a request with one text in the place of another of the same length.
+func corruptRequest(from, to string) []byte {
+	return bytes.Replace(encodeTestRequest(1, "/", ""), []byte(from), []byte(to), 1)
 }
 
 // Whoever does not keep to the format or to the bounds loses the connection.
@@ -37,7 +37,7 @@ func TestBadClients(t *testing.T) {
 	headless = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(headless, 1), 99)
 	var crowd []byte
 	for id := range uint32(MaxRequests + 1) {
-		crowd = append(crowd, asked(id+1, "/wait", "")...)
+		crowd = append(crowd, encodeTestRequest(id+1, "/wait", "")...)
 	}
 	for name, tc := range map[string]struct {
 		say     []byte
@@ -53,27 +53,27 @@ func TestBadClients(t *testing.T) {
 		"HTTP/2":                  {say: []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")},
 		"HTTP/1.1":                {say: []byte("GET / HTTP/1.1\r\nHost: a\r\n\r\n")},
 		"no head":                 {say: headless},
-		"id 0":                    {say: asked(0, "/", "")},
-		"the same request twice":  {say: join(asked(1, "/", ""), asked(1, "/", "")), answers: 1},
-		"an older id":             {say: join(asked(2, "/", ""), asked(1, "/", "")), answers: 1},
+		"id 0":                    {say: encodeTestRequest(0, "/", "")},
+		"the same request twice":  {say: joinFrames(encodeTestRequest(1, "/", ""), encodeTestRequest(1, "/", "")), answers: 1},
+		"an older id":             {say: joinFrames(encodeTestRequest(2, "/", ""), encodeTestRequest(1, "/", "")), answers: 1},
 		"one request too many":    {say: crowd},
-		"a line break":            {say: changed("b", "\n")},
-		"a header in small":       {say: changed("A", "a")},
-		"a header with a space":   {say: changed("A", " ")},
-		"a target without a path": {say: asked(1, "https://a", "")},
-		"a method in small":       {say: changed("POST", "post")},
-		"cancelled before asked":  {say: join(controlFrame(kindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
+		"a line break":            {say: corruptRequest("b", "\n")},
+		"a header in small":       {say: corruptRequest("A", "a")},
+		"a header with a space":   {say: corruptRequest("A", " ")},
+		"a target without a path": {say: encodeTestRequest(1, "https://a", "")},
+		"a method in small":       {say: corruptRequest("POST", "post")},
+		"cancelled before asked":  {say: joinFrames(controlFrame(kindCancel, 7), encodeTestRequest(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
 		"half a head":             {say: huge[:3], after: 7 * time.Second, silent: true},
-		"half a request":          {say: asked(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
-		"one and a half":          {say: join(asked(1, "/", ""), asked(2, "/", "12345")[:30]), answers: 1, after: 7 * time.Second, silent: true},
+		"half a request":          {say: encodeTestRequest(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
+		"one and a half":          {say: joinFrames(encodeTestRequest(1, "/", ""), encodeTestRequest(2, "/", "12345")[:30]), answers: 1, after: 7 * time.Second, silent: true},
 		"silence":                 {after: time.Minute + lingerTime, silent: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, func(w http.ResponseWriter, r *http.Request) {
+			runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/wait" {
 					<-r.Context().Done()
 				}
-			}, func(b *bench) {
+			}, func(b *fixture) {
 				conn, err := b.dial(b.Context(), "", "")
 				if err != nil {
 					b.Fatal(err)
@@ -108,13 +108,13 @@ func TestBadClients(t *testing.T) {
 
 // A client that does not read ends after a while, and its requests with it.
 func TestDeafClient(t *testing.T) {
-	in(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, MaxBody)) }, func(b *bench) {
+	runWithServer(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, MaxBody)) }, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
 		if err != nil {
 			b.Fatal(err)
 		}
 		defer conn.Close()
-		if _, err := conn.Write(asked(1, "/", "")); err != nil {
+		if _, err := conn.Write(encodeTestRequest(1, "/", "")); err != nil {
 			b.Fatal(err)
 		}
 		time.Sleep(chunkTimeout + time.Second)
@@ -125,11 +125,11 @@ func TestDeafClient(t *testing.T) {
 	})
 }
 
-// server answers a client by hand.
-func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
+// runWithFakeServer answers a client by hand.
+func runWithFakeServer(t *testing.T, say func(conn net.Conn), test func(b *fixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := &bench{T: t}
+		b := &fixture{T: t}
 		b.pool = NewPool(func(context.Context, string, string) (net.Conn, error) {
 			ours, theirs := net.Pipe()
 			b.dialed.Add(1)
@@ -145,8 +145,8 @@ func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
 	})
 }
 
-// answered is an answer as a server writes it.
-func answered(id uint32, status, body string) []byte {
+// encodeTestResponse is an answer as a server writes it.
+func encodeTestResponse(id uint32, status, body string) []byte {
 	frame := append(beginMessage(nil, kindResponse, nil, status), body...)
 	finishMessage(frame, id)
 	return frame
@@ -158,28 +158,28 @@ func TestBadServers(t *testing.T) {
 		say  []byte
 		want string
 	}{
-		"an answer":               {answered(1, "200", "x"), "200 x"},
-		"to another request":      {answered(2, "200", "x"), "unexpected response"},
-		"an interim answer":       {answered(1, "103", ""), "status"},
-		"a status too high":       {answered(1, "1000", ""), "status"},
-		"a word for a status":     {answered(1, "yes", ""), "status"},
+		"an answer":               {encodeTestResponse(1, "200", "x"), "200 x"},
+		"to another request":      {encodeTestResponse(2, "200", "x"), "unexpected response"},
+		"an interim answer":       {encodeTestResponse(1, "103", ""), "status"},
+		"a status too high":       {encodeTestResponse(1, "1000", ""), "status"},
+		"a word for a status":     {encodeTestResponse(1, "yes", ""), "status"},
 		"a client's frame":        {controlFrame(kindRequest, 1), "malformed"},
-		"half an answer":          {answered(1, "200", "x")[:12], "lost"},
+		"half an answer":          {encodeTestResponse(1, "200", "x")[:12], "lost"},
 		"nothing":                 {nil, "lost"},
 		"a huge answer":           {framing.AppendHead(nil, kindResponse, int(kindResponse.maxContentSize())+1), "malformed"},
 		"always the end":          {controlFrame(kindClosing, 0), "accepts no more requests"},
-		"the end after an answer": {join(answered(1, "200", "x"), controlFrame(kindClosing, 1)), "200 x"},
+		"the end after an answer": {joinFrames(encodeTestResponse(1, "200", "x"), controlFrame(kindClosing, 1)), "200 x"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			server(t, func(conn net.Conn) {
+			runWithFakeServer(t, func(conn net.Conn) {
 				if _, _, err := framing.ReadHead[kind](conn); err != nil {
 					return
 				}
 				go io.Copy(io.Discard, conn)
 				_, _ = conn.Write(tc.say)
 				time.Sleep(time.Second)
-			}, func(b *bench) {
-				if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, tc.want) {
+			}, func(b *fixture) {
+				if got := b.sendRequest(b.Context(), "/", ""); !strings.Contains(got, tc.want) {
 					b.Errorf("%s, want %s", got, tc.want)
 				}
 			})
@@ -189,9 +189,9 @@ func TestBadServers(t *testing.T) {
 
 // A server that is gone without a word is noticed.
 func TestSilentServer(t *testing.T) {
-	server(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }, func(b *bench) {
+	runWithFakeServer(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }, func(b *fixture) {
 		began := time.Now()
-		if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, "silence") || time.Since(began) != pingInterval+pongTimeout {
+		if got := b.sendRequest(b.Context(), "/", ""); !strings.Contains(got, "silence") || time.Since(began) != pingInterval+pongTimeout {
 			b.Errorf("after %v: %s", time.Since(began), got)
 		}
 	})
@@ -199,11 +199,11 @@ func TestSilentServer(t *testing.T) {
 
 // A ping is answered while a request is at work, so the client goes on waiting.
 func TestSlowServer(t *testing.T) {
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(5 * time.Minute)
-		echo(w, r)
-	}, func(b *bench) {
-		if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+		echoBody(w, r)
+	}, func(b *fixture) {
+		if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
 			b.Error(got)
 		}
 	})
@@ -211,10 +211,10 @@ func TestSlowServer(t *testing.T) {
 
 // FuzzFrames: no bytes make a server or a client panic or take more than they may, and what parses has one encoding.
 func FuzzFrames(f *testing.F) {
-	f.Add(asked(1, "/v1/keys", `{"name":"db"}`))
-	f.Add(answered(7, "200", "{}"))
-	f.Add(join(controlFrame(kindPing, 1), controlFrame(kindCancel, 2), controlFrame(kindClosing, 3)))
-	f.Add(changed("A", "\x00"))
+	f.Add(encodeTestRequest(1, "/v1/keys", `{"name":"db"}`))
+	f.Add(encodeTestResponse(7, "200", "{}"))
+	f.Add(joinFrames(controlFrame(kindPing, 1), controlFrame(kindCancel, 2), controlFrame(kindClosing, 3)))
+	f.Add(corruptRequest("A", "\x00"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		ours, theirs := net.Pipe()
 		defer ours.Close()
@@ -247,7 +247,7 @@ func FuzzFrames(f *testing.F) {
 
 // A client that asks and does not read keeps the server busy with no more than its share.
 func TestUnreadAnswers(t *testing.T) {
-	in(t, echo, func(b *bench) {
+	runWithServer(t, echoBody, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
 		if err != nil {
 			b.Fatal(err)
@@ -256,7 +256,7 @@ func TestUnreadAnswers(t *testing.T) {
 		var taken atomic.Uint32
 		go func() {
 			for id := uint32(1); id < 9*MaxRequests; id++ {
-				if _, err := conn.Write(asked(id, "/", "")); err != nil {
+				if _, err := conn.Write(encodeTestRequest(id, "/", "")); err != nil {
 					return
 				}
 				taken.Store(id)
@@ -275,11 +275,11 @@ func TestServerThatStopsReadingDoesNotBlockCallers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, size := range []int{0, MaxBody} {
 			ours, theirs := net.Pipe()
-			b := &bench{T: t, pool: NewPool(func(context.Context, string, string) (net.Conn, error) { return ours, nil })}
+			b := &fixture{T: t, pool: NewPool(func(context.Context, string, string) (net.Conn, error) { return ours, nil })}
 			for range 2 { // the first one writes, and the second waits for its turn
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				begun := time.Now()
-				if got := b.ask(ctx, "/", strings.Repeat("x", size)); got != "error: "+context.DeadlineExceeded.Error() || time.Since(begun) != time.Second {
+				if got := b.sendRequest(ctx, "/", strings.Repeat("x", size)); got != "error: "+context.DeadlineExceeded.Error() || time.Since(begun) != time.Second {
 					t.Errorf("%d bytes: %s after %v", size, got, time.Since(begun))
 				}
 				cancel()

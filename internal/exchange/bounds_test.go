@@ -66,9 +66,9 @@ func TestCarriesAtTheLimits(t *testing.T) {
 
 // The server is told the host that the request names, and else that of the address. A trace may want to know of the connection, or not.
 func TestHostAndTrace(t *testing.T) {
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Host, r.Body == http.NoBody)
-	}, func(b *bench) {
+	}, func(b *fixture) {
 		told := 0
 		for host, want := range map[string]string{"": "node:1true", "named": "namedtrue"} {
 			for _, trace := range []*httptrace.ClientTrace{{}, {GotConn: func(httptrace.GotConnInfo) { told++ }}} {
@@ -94,12 +94,12 @@ func TestHostAndTrace(t *testing.T) {
 
 // Numbers of requests never come again: a connection that has used the last one is given up.
 func TestConnectionClosesAfterLastRequestID(t *testing.T) {
-	in(t, echo, func(b *bench) {
+	runWithServer(t, echoBody, func(b *fixture) {
 		for i, next := range []uint32{0, 1<<32 - 2, 0} {
 			if i == 1 {
 				b.pool.conns["node:1"][0].lastID = next
 			}
-			if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+			if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
 				b.Errorf("request %d: %s", i, got)
 			}
 		}
@@ -112,7 +112,7 @@ func TestConnectionClosesAfterLastRequestID(t *testing.T) {
 // A client hangs up after a minute without a request, though the server is alive.
 func TestClientClosesIdleConnection(t *testing.T) {
 	ended := make(chan time.Duration, 1)
-	server(t, func(conn net.Conn) {
+	runWithFakeServer(t, func(conn net.Conn) {
 		began := time.Now()
 		for {
 			k, n, err := framing.ReadHead[kind](conn)
@@ -125,14 +125,14 @@ func TestClientClosesIdleConnection(t *testing.T) {
 			}
 			answer := controlFrame(kindPong, 0)
 			if k == kindRequest {
-				answer = answered(1, "999", "x") // the last status that there can be
+				answer = encodeTestResponse(1, "999", "x") // the last status that there can be
 			}
 			if _, err := conn.Write(answer); err != nil {
 				return
 			}
 		}
-	}, func(b *bench) {
-		if got := b.ask(b.Context(), "/", ""); got != "999 x" {
+	}, func(b *fixture) {
+		if got := b.sendRequest(b.Context(), "/", ""); got != "999 x" {
 			b.Error(got)
 		}
 		time.Sleep(2 * clientIdleTimeout)
@@ -207,10 +207,10 @@ func TestShutdownLingersForClientsThatStayConnected(t *testing.T) {
 		want  time.Duration
 	}{
 		"without a request": {nil, lingerTime},
-		"with a request":    {asked(1, "/", "x"), 5*time.Second + lingerTime},
+		"with a request":    {encodeTestRequest(1, "/", "x"), 5*time.Second + lingerTime},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, func(http.ResponseWriter, *http.Request) { time.Sleep(5 * time.Second) }, func(b *bench) {
+			runWithServer(t, func(http.ResponseWriter, *http.Request) { time.Sleep(5 * time.Second) }, func(b *fixture) {
 				conn, err := b.dial(context.Background(), "", "")
 				if err != nil {
 					b.Fatal(err)

@@ -19,9 +19,9 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// bench is a server and a pool of clients, with connections in memory. Everything runs inside a synctest bubble, which fails if a goroutine
+// fixture is a server and a pool of clients, with connections in memory. Everything runs inside a synctest bubble, which fails if a goroutine
 // stays.
-type bench struct {
+type fixture struct {
 	*testing.T
 	server *Server
 	pool   *Pool
@@ -49,7 +49,7 @@ func (l *lines) String() string {
 	return l.Buffer.String()
 }
 
-func (b *bench) Accept() (net.Conn, error) {
+func (b *fixture) Accept() (net.Conn, error) {
 	select {
 	case c := <-b.pipes:
 		return c, nil
@@ -58,7 +58,7 @@ func (b *bench) Accept() (net.Conn, error) {
 	}
 }
 
-func (b *bench) Close() error {
+func (b *fixture) Close() error {
 	select {
 	case <-b.closed:
 	default:
@@ -67,9 +67,9 @@ func (b *bench) Close() error {
 	return nil
 }
 
-func (b *bench) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
+func (b *fixture) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
 
-func (b *bench) dial(context.Context, string, string) (net.Conn, error) {
+func (b *fixture) dial(context.Context, string, string) (net.Conn, error) {
 	ours, theirs := net.Pipe()
 	select {
 	case b.pipes <- theirs:
@@ -80,11 +80,11 @@ func (b *bench) dial(context.Context, string, string) (net.Conn, error) {
 	}
 }
 
-// in runs a test with a server.
-func in(t *testing.T, handler http.HandlerFunc, test func(b *bench)) {
+// runWithServer runs a test with a server.
+func runWithServer(t *testing.T, handler http.HandlerFunc, test func(b *fixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := &bench{T: t, log: new(lines), pipes: make(chan net.Conn), closed: make(chan struct{})}
+		b := &fixture{T: t, log: new(lines), pipes: make(chan net.Conn), closed: make(chan struct{})}
 		b.server = NewServer(&http.Server{Handler: handler, ErrorLog: log.New(b.log, "", 0), ReadTimeout: 7 * time.Second, IdleTimeout: time.Minute},
 			func(net.Conn) bool { return true })
 		b.pool = NewPool(b.dial)
@@ -99,8 +99,8 @@ func in(t *testing.T, handler http.HandlerFunc, test func(b *bench)) {
 	})
 }
 
-// ask sends a request and returns the answer in one line.
-func (b *bench) ask(ctx context.Context, path, body string) string {
+// sendRequest sends a request and returns the answer in one line.
+func (b *fixture) sendRequest(ctx context.Context, path, body string) string {
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node:1"+path, nil)
 	if err != nil {
 		return "error: " + err.Error()
@@ -117,11 +117,11 @@ func (b *bench) ask(ctx context.Context, path, body string) string {
 	return fmt.Sprintf("%d %s", res.StatusCode, raw)
 }
 
-func echo(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }
+func echoBody(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }
 
 // What a handler sees is what was sent, and so is what the client gets.
 func TestCarries(t *testing.T) {
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		if err != nil || r.ContentLength != int64(len(body)) {
 			t.Errorf("%d bytes of %d: %v", len(body), r.ContentLength, err)
@@ -132,7 +132,7 @@ func TestCarries(t *testing.T) {
 		w.WriteHeader(http.StatusTeapot)
 		w.Header().Set("Late", "yes")
 		fmt.Fprint(w, r.Method, " ", r.Host, " ", r.URL.Path, " ", r.URL.RawQuery, " ", r.RequestURI, " ", r.Header["Several"], " ", string(body))
-	}, func(b *bench) {
+	}, func(b *fixture) {
 		r, err := http.NewRequestWithContext(b.Context(), http.MethodPut, "https://node/a%2Fb?c=d", nil)
 		if err != nil {
 			b.Fatal(err)
@@ -166,7 +166,7 @@ func TestCarries(t *testing.T) {
 func TestManyAtOnce(t *testing.T) {
 	var mu sync.Mutex
 	running, most := map[string]int{}, 0
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		running[""]++
 		most = max(most, running[""])
@@ -175,13 +175,13 @@ func TestManyAtOnce(t *testing.T) {
 		mu.Lock()
 		running[""]--
 		mu.Unlock()
-		echo(w, r)
-	}, func(b *bench) {
+		echoBody(w, r)
+	}, func(b *fixture) {
 		var all sync.WaitGroup
 		for i := range MaxRequests + 1 {
 			all.Go(func() {
 				body := strings.Repeat("x", i*100)
-				if got := b.ask(b.Context(), "/", body); got != "200 "+body {
+				if got := b.sendRequest(b.Context(), "/", body); got != "200 "+body {
 					b.Errorf("request %d: %.40s", i, got)
 				}
 			})
@@ -192,7 +192,7 @@ func TestManyAtOnce(t *testing.T) {
 		}
 		for _, size := range []int{0, chunkSize, maxRequestBytes + 1, MaxBody} {
 			body := strings.Repeat("y", size)
-			if got := b.ask(b.Context(), "/", body); got != "200 "+body {
+			if got := b.sendRequest(b.Context(), "/", body); got != "200 "+body {
 				b.Errorf("%d bytes: %.40s", size, got)
 			}
 		}
@@ -203,7 +203,7 @@ func TestManyAtOnce(t *testing.T) {
 func TestLargeRequestsWaitForMemory(t *testing.T) {
 	var mu sync.Mutex
 	running, most := 0, 0
-	in(t, func(_ http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(_ http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		running++
 		most = max(most, running)
@@ -212,11 +212,11 @@ func TestLargeRequestsWaitForMemory(t *testing.T) {
 		mu.Lock()
 		running--
 		mu.Unlock()
-	}, func(b *bench) {
+	}, func(b *fixture) {
 		var all sync.WaitGroup
 		for range 9 {
 			all.Go(func() {
-				if got := b.ask(b.Context(), "/", strings.Repeat("x", maxRequestBytes/4)); got != "200 " {
+				if got := b.sendRequest(b.Context(), "/", strings.Repeat("x", maxRequestBytes/4)); got != "200 " {
 					b.Error(got)
 				}
 			})
@@ -230,15 +230,15 @@ func TestLargeRequestsWaitForMemory(t *testing.T) {
 
 // A request that arrives in parts may wait for another one for longer than its parts may take.
 func TestWaitForMemoryDoesNotCountAgainstReadTimeout(t *testing.T) {
-	in(t, func(_ http.ResponseWriter, r *http.Request) { time.Sleep(10 * time.Second) }, func(b *bench) {
+	runWithServer(t, func(_ http.ResponseWriter, r *http.Request) { time.Sleep(10 * time.Second) }, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
 		if err != nil {
 			b.Fatal(err)
 		}
 		defer conn.Close()
-		frame := asked(2, "/", strings.Repeat("x", maxRequestBytes))
+		frame := encodeTestRequest(2, "/", strings.Repeat("x", maxRequestBytes))
 		go func() {
-			for _, part := range [][]byte{asked(1, "/", ""), frame[:3], frame[3:]} {
+			for _, part := range [][]byte{encodeTestRequest(1, "/", ""), frame[:3], frame[3:]} {
 				_, _ = conn.Write(part)
 			}
 		}()
@@ -257,7 +257,7 @@ func TestWaitForMemoryDoesNotCountAgainstReadTimeout(t *testing.T) {
 // A request that is given up ends at the server, and its neighbours do not notice.
 func TestCancel(t *testing.T) {
 	ended := make(chan time.Duration, 1)
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		began := time.Now()
 		if r.URL.Path == "/long" {
 			<-r.Context().Done()
@@ -268,18 +268,18 @@ func TestCancel(t *testing.T) {
 		if r.Context().Err() != nil {
 			t.Error("a neighbour was cancelled")
 		}
-		echo(w, r)
-	}, func(b *bench) {
+		echoBody(w, r)
+	}, func(b *fixture) {
 		var neighbour sync.WaitGroup
 		neighbour.Go(func() {
-			if got := b.ask(b.Context(), "/", "n"); got != "200 n" {
+			if got := b.sendRequest(b.Context(), "/", "n"); got != "200 n" {
 				b.Error(got)
 			}
 		})
 		why := errors.New("enough")
 		ctx, cancel := context.WithTimeoutCause(b.Context(), time.Second, why)
 		defer cancel()
-		if got := b.ask(ctx, "/long", ""); got != "error: enough" {
+		if got := b.sendRequest(ctx, "/long", ""); got != "error: enough" {
 			b.Error(got)
 		}
 		if took := <-ended; took != time.Second {
@@ -288,13 +288,13 @@ func TestCancel(t *testing.T) {
 		neighbour.Wait()
 		large, giveUp := context.WithTimeoutCause(b.Context(), time.Second, why)
 		defer giveUp()
-		if got := b.ask(large, "/long", strings.Repeat("x", maxRequestBytes)); got != "error: enough" {
+		if got := b.sendRequest(large, "/long", strings.Repeat("x", maxRequestBytes)); got != "error: enough" {
 			b.Error(got)
 		}
 		if took := <-ended; took != time.Second {
 			b.Errorf("the handler of a large request heard of it after %v", took)
 		}
-		if got := b.ask(ctx, "/", ""); got != "error: enough" {
+		if got := b.sendRequest(ctx, "/", ""); got != "error: enough" {
 			b.Error(got)
 		}
 		if b.dialed.Load() != 1 {
@@ -305,17 +305,17 @@ func TestCancel(t *testing.T) {
 
 // A server that ends answers what it has, and its clients go elsewhere with the rest.
 func TestDrain(t *testing.T) {
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(2 * time.Second)
-		echo(w, r)
-	}, func(b *bench) {
-		if got := b.ask(b.Context(), "/", "warm"); got != "200 warm" {
+		echoBody(w, r)
+	}, func(b *fixture) {
+		if got := b.sendRequest(b.Context(), "/", "warm"); got != "200 warm" {
 			b.Fatal(got)
 		}
 		var all sync.WaitGroup
 		for range 8 {
 			all.Go(func() {
-				if got := b.ask(b.Context(), "/", "under way"); got != "200 under way" {
+				if got := b.sendRequest(b.Context(), "/", "under way"); got != "200 under way" {
 					b.Error(got)
 				}
 			})
@@ -326,7 +326,7 @@ func TestDrain(t *testing.T) {
 			b.Errorf("after %v: %v", time.Since(began), err)
 		}
 		all.Wait()
-		if got := b.ask(b.Context(), "/", ""); got != "error: connection refused" {
+		if got := b.sendRequest(b.Context(), "/", ""); got != "error: connection refused" {
 			b.Error(got)
 		}
 	})
@@ -334,8 +334,8 @@ func TestDrain(t *testing.T) {
 
 // A request that crosses the end of its connection is sent on another one.
 func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
-	in(t, echo, func(b *bench) {
-		if got := b.ask(b.Context(), "/", "1"); got != "200 1" {
+	runWithServer(t, echoBody, func(b *fixture) {
+		if got := b.sendRequest(b.Context(), "/", "1"); got != "200 1" {
 			b.Fatal(got)
 		}
 		synctest.Wait()
@@ -345,7 +345,7 @@ func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 			c.mu.Unlock()
 			time.AfterFunc(time.Second, func() { _ = c.write(controlFrame(kindClosing, 1)) })
 		}
-		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed.Load() != 2 {
+		if got := b.sendRequest(b.Context(), "/", "2"); got != "200 2" || b.dialed.Load() != 2 {
 			b.Errorf("%s, %d connections", got, b.dialed.Load())
 		}
 	})
@@ -353,7 +353,7 @@ func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 
 // Nothing that a handler does looks like an answer that it has not given.
 func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Kind", "whole")
 		_, _ = io.WriteString(w, "secret")
 		switch r.URL.Path {
@@ -368,9 +368,9 @@ func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
 				_, _ = w.Write(make([]byte, MaxBody/2))
 			}
 		}
-	}, func(b *bench) {
+	}, func(b *fixture) {
 		for path, want := range map[string]string{"/panic": "500 ", "/error": "500 ", "/abort": "500 ", "/long": "500 ", "/": "200 secret"} {
-			if got := b.ask(b.Context(), path, ""); got != want {
+			if got := b.sendRequest(b.Context(), path, ""); got != want {
 				b.Errorf("%s: %.60s", path, got)
 			}
 		}
@@ -382,7 +382,7 @@ func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
 
 // A server that was gone while somebody connected to it is found when it is back.
 func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
-	in(t, echo, func(b *bench) {
+	runWithServer(t, echoBody, func(b *fixture) {
 		var back atomic.Bool
 		dial := b.pool.dial
 		b.pool.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -394,16 +394,16 @@ func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(b.Context(), slowDial)
 		defer cancel()
-		if got := b.ask(ctx, "/", ""); got != "error: context deadline exceeded" {
+		if got := b.sendRequest(ctx, "/", ""); got != "error: context deadline exceeded" {
 			b.Error(got)
 		}
 		back.Store(true)
 		began := time.Now()
-		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 0 {
+		if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 0 {
 			b.Errorf("after %v: %s", time.Since(began), got)
 		}
 		time.Sleep(dialTimeout) // the old one ends
-		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || b.dialed.Load() != 1 {
+		if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" || b.dialed.Load() != 1 {
 			b.Errorf("%s on %d connections", got, b.dialed.Load())
 		}
 	})
@@ -411,9 +411,9 @@ func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 
 // A connection ends when nobody uses it, and nobody notices.
 func TestIdle(t *testing.T) {
-	in(t, echo, func(b *bench) {
+	runWithServer(t, echoBody, func(b *fixture) {
 		for range 3 {
-			if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+			if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
 				b.Error(got)
 			}
 			time.Sleep(2 * time.Minute)
@@ -430,12 +430,12 @@ func TestIdle(t *testing.T) {
 
 // A pool that is retired ends each connection with its last request.
 func TestRetire(t *testing.T) {
-	in(t, func(w http.ResponseWriter, r *http.Request) {
+	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(time.Second)
-		echo(w, r)
-	}, func(b *bench) {
+		echoBody(w, r)
+	}, func(b *fixture) {
 		done := make(chan string)
-		go func() { done <- b.ask(b.Context(), "/", "x") }()
+		go func() { done <- b.sendRequest(b.Context(), "/", "x") }()
 		synctest.Wait()
 		b.pool.CloseIdleConnections()
 		b.pool.Retire()

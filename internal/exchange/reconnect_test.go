@@ -15,7 +15,7 @@ import (
 )
 
 // slowDownDials makes each dial take seven seconds, before or after TCP has connected. It counts the dials.
-func (b *bench) slowDownDials(connected bool) *atomic.Int64 {
+func (b *fixture) slowDownDials(connected bool) *atomic.Int64 {
 	dials := new(atomic.Int64)
 	b.pool.dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		dials.Add(1)
@@ -33,13 +33,13 @@ func (b *bench) slowDownDials(connected bool) *atomic.Int64 {
 func TestNextRequestGetsTheOlderDial(t *testing.T) {
 	for connected, wantDials := range map[bool]int64{true: 1, false: 2} {
 		t.Run(fmt.Sprint("connected=", connected), func(t *testing.T) {
-			in(t, echo, func(b *bench) {
+			runWithServer(t, echoBody, func(b *fixture) {
 				dials := b.slowDownDials(connected)
 				began := time.Now()
 				ctx, cancel := context.WithTimeout(b.Context(), slowDial)
 				defer cancel()
-				b.ask(ctx, "/", "")
-				if got := b.ask(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 7*time.Second {
+				b.sendRequest(ctx, "/", "")
+				if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 7*time.Second {
 					b.Errorf("after %v: %s", time.Since(began), got)
 				}
 				time.Sleep(dialTimeout)
@@ -52,13 +52,13 @@ func TestNextRequestGetsTheOlderDial(t *testing.T) {
 }
 
 func TestDialContinuesWhileAnotherRequestNeedsIt(t *testing.T) {
-	in(t, echo, func(b *bench) {
+	runWithServer(t, echoBody, func(b *fixture) {
 		b.slowDownDials(true)
 		ctx, cancel := context.WithTimeoutCause(b.Context(), time.Second, ErrNotNeeded)
 		defer cancel()
-		go b.ask(ctx, "/", "")
+		go b.sendRequest(ctx, "/", "")
 		synctest.Wait()
-		if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
+		if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
 			b.Error(got)
 		}
 	})
@@ -76,13 +76,13 @@ func TestOnlyAUsefulConnectionCancelsAnAbandonedHandshake(t *testing.T) {
 		"the servers are unrelated":  {false, http.StatusOK, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(c.otherStatus) }, func(b *bench) {
+			runWithServer(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(c.otherStatus) }, func(b *fixture) {
 				dials := b.slowDownDials(c.notesConnected)
 				ctx, cancel := context.WithTimeout(b.Context(), time.Second)
 				defer cancel()
-				b.ask(ctx, "/", "")
+				b.sendRequest(ctx, "/", "")
 				b.askFastServer()
-				b.ask(b.Context(), "/", "")
+				b.sendRequest(b.Context(), "/", "")
 				if dials.Load() != c.wantDials {
 					b.Errorf("the slow server was dialed %d times, want %d", dials.Load(), c.wantDials)
 				}
@@ -92,7 +92,7 @@ func TestOnlyAUsefulConnectionCancelsAnAbandonedHandshake(t *testing.T) {
 }
 
 // askFastServer sends a request to another address than ask does, over a connection that opens at once.
-func (b *bench) askFastServer() {
+func (b *fixture) askFastServer() {
 	synctest.Wait()
 	slow := b.pool.dial
 	b.pool.dial = b.dial
@@ -112,7 +112,7 @@ func TestDrainSlowly(t *testing.T) {
 	const spacing = 100 * time.Millisecond
 	for conns, want := range map[int]time.Duration{10: 0, 40: 3 * time.Second, 410: maxDrainTime} {
 		t.Run(fmt.Sprint(conns), func(t *testing.T) {
-			in(t, echo, func(b *bench) {
+			runWithServer(t, echoBody, func(b *fixture) {
 				told := b.openIdleConns(conns)
 				if want > 0 {
 					time.AfterFunc(want/2-time.Millisecond, func() {
@@ -138,7 +138,7 @@ func TestDrainSlowly(t *testing.T) {
 }
 
 // openIdleConns opens connections that close when the server sends a frame, and counts those frames.
-func (b *bench) openIdleConns(count int) *atomic.Int64 {
+func (b *fixture) openIdleConns(count int) *atomic.Int64 {
 	told := new(atomic.Int64)
 	for range count {
 		conn, err := b.dial(b.Context(), "", "")

@@ -66,7 +66,7 @@ func TestPace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var err error
 		var took time.Duration
-		l, stop := start(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		l, stop := startServer(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			began := time.Now()
 			_, err = io.Copy(io.Discard, io.LimitReader(Pace{Grace: 5 * time.Second, Rate: 32 << 10}.Body(w, r), 1<<20))
 			took = time.Since(began)

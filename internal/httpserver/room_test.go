@@ -11,28 +11,28 @@ import (
 	"testing"
 )
 
-// visitor is a connection that has an address, and tells of its end.
-type visitor struct {
+// fakeConn is a connection that has an address, and tells of its end.
+type fakeConn struct {
 	net.Conn
 	from   string
 	closed chan struct{}
 }
 
-func visitorFrom(address string) *visitor {
-	return &visitor{from: address, closed: make(chan struct{})}
+func fakeConnFrom(address string) *fakeConn {
+	return &fakeConn{from: address, closed: make(chan struct{})}
 }
 
-func (v *visitor) RemoteAddr() net.Addr {
+func (v *fakeConn) RemoteAddr() net.Addr {
 	return net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(v.from), 1))
 }
 
-func (v *visitor) Close() error { close(v.closed); return nil }
+func (v *fakeConn) Close() error { close(v.closed); return nil }
 
 func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 	r := &Room{Conns: 3, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
-	oldest := visitorFrom("192.0.2.2")
-	operator, first, second := r.Enter(visitorFrom("192.0.2.1")), r.Enter(oldest), r.Enter(visitorFrom("192.0.2.2"))
-	newcomer := r.Enter(visitorFrom("192.0.2.3"))
+	oldest := fakeConnFrom("192.0.2.2")
+	operator, first, second := r.Enter(fakeConnFrom("192.0.2.1")), r.Enter(oldest), r.Enter(fakeConnFrom("192.0.2.2"))
+	newcomer := r.Enter(fakeConnFrom("192.0.2.3"))
 	if first.Take(1) || !operator.Take(1) || !second.Take(1) || !newcomer.Take(1) {
 		t.Fatal("the wrong connection has lost its place")
 	}
@@ -42,8 +42,8 @@ func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 // The listener has few places beyond those of the room. So a connection must be closed before the next one is accepted.
 func TestAFullRoomClosesAtOnce(t *testing.T) {
 	r := &Room{Conns: 1, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
-	plain, belowTLS := visitorFrom("192.0.2.1"), visitorFrom("192.0.2.2")
-	wantClosed := func(v *visitor) {
+	plain, belowTLS := fakeConnFrom("192.0.2.1"), fakeConnFrom("192.0.2.2")
+	wantClosed := func(v *fakeConn) {
 		select {
 		case <-v.closed:
 		default:
@@ -59,7 +59,7 @@ func TestAFullRoomClosesAtOnce(t *testing.T) {
 
 func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 	r := &Room{Conns: 9, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
-	operator, small, large := r.Enter(visitorFrom("192.0.2.1")), r.Enter(visitorFrom("192.0.2.2")), r.Enter(visitorFrom("192.0.2.2"))
+	operator, small, large := r.Enter(fakeConnFrom("192.0.2.1")), r.Enter(fakeConnFrom("192.0.2.2")), r.Enter(fakeConnFrom("192.0.2.2"))
 	if !small.Take(30) || !large.Take(35) || !operator.Take(35) || r.reserved != 100 {
 		t.Fatalf("the room has %d bytes taken, want 100", r.reserved)
 	}
@@ -77,10 +77,10 @@ func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 
 func TestExemptConnectionReservesNoMemory(t *testing.T) {
 	r := &Room{Conns: 1, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
-	app := r.Enter(visitorFrom("192.0.2.1"))
+	app := r.Enter(fakeConnFrom("192.0.2.1"))
 	app.Take(60)
 	app.Exempt()
-	stranger := r.Enter(visitorFrom("192.0.2.1"))
+	stranger := r.Enter(fakeConnFrom("192.0.2.1"))
 	if app.Give(60); !stranger.Take(100) || !app.Take(1000) || r.reserved != 100 || r.closed != 0 || !r.loggedAt.IsZero() {
 		t.Errorf("%d bytes are taken, want 100; or a connection was closed", r.reserved)
 	}
@@ -89,9 +89,9 @@ func TestExemptConnectionReservesNoMemory(t *testing.T) {
 func TestMemoryLimitGrowsWithConnections(t *testing.T) {
 	r := &Room{Conns: 99, Bytes: 100, Each: 10, Log: slog.New(slog.DiscardHandler)}
 	for range 50 {
-		r.Enter(visitorFrom("192.0.2.1")).Take(10)
+		r.Enter(fakeConnFrom("192.0.2.1")).Take(10)
 	}
-	if greedy := r.Enter(visitorFrom("192.0.2.1")); !greedy.Take(110) || greedy.Take(1) || len(r.guests) != 50 {
+	if greedy := r.Enter(fakeConnFrom("192.0.2.1")); !greedy.Take(110) || greedy.Take(1) || len(r.guests) != 50 {
 		t.Errorf("%d guests have %d bytes", len(r.guests), r.reserved)
 	}
 }
@@ -103,7 +103,7 @@ func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 		during = r.reserved
 		_, _ = w.Write([]byte("answer"))
 	})}, func(context.Context) *Room { return r })
-	c := visitorFrom("192.0.2.1")
+	c := fakeConnFrom("192.0.2.1")
 	ctx := s.ConnContext(t.Context(), c)
 	for length, want := range map[int64]int64{0: requestBytes, 7: requestBytes + 7, -1: requestBytes + Own, 1 << 40: requestBytes + Own} {
 		req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil)

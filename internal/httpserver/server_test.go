@@ -57,8 +57,8 @@ func (p *pipes) dial(from string) net.Conn {
 	return ours
 }
 
-// start serves until stop is called.
-func start(t *testing.T, s Server) (l *pipes, stop func()) {
+// startServer serves until stop is called.
+func startServer(t *testing.T, s Server) (l *pipes, stop func()) {
 	t.Helper()
 	l = &pipes{make(chan net.Conn), make(chan struct{})}
 	if s.Log == nil {
@@ -78,16 +78,16 @@ func start(t *testing.T, s Server) (l *pipes, stop func()) {
 
 const get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
-// served reports whether a new client is answered.
-func served(t *testing.T, l *pipes, from string) bool {
+// isServed reports whether a new client is answered.
+func isServed(t *testing.T, l *pipes, from string) bool {
 	t.Helper()
 	c := l.dial(from)
 	defer c.Close()
-	return answers(c)
+	return getsResponse(c)
 }
 
-// answers reports whether a request on a connection gets a whole answer.
-func answers(c net.Conn) bool {
+// getsResponse reports whether a request on a connection gets a whole answer.
+func getsResponse(c net.Conn) bool {
 	go io.WriteString(c, get)
 	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {
@@ -100,8 +100,8 @@ func answers(c net.Conn) bool {
 
 const attacker, other = "192.0.2.1:1", "192.0.2.2:1"
 
-// stranger sends a text and reads nothing but the end of its connection, which it counts.
-func stranger(l *pipes, text string, ended *atomic.Int64) net.Conn {
+// dialAsAttacker sends a text and reads nothing but the end of its connection, which it counts.
+func dialAsAttacker(l *pipes, text string, ended *atomic.Int64) net.Conn {
 	c := l.dial(attacker)
 	go func() {
 		_, _ = io.WriteString(c, text)
@@ -117,19 +117,19 @@ func TestThousandIdleConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
-		l, stop := start(t, Server{
+		l, stop := startServer(t, Server{
 			Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), Log: slog.New(slog.NewTextHandler(&log, nil)),
 		})
 		early := l.dial(other)
 		defer early.Close()
 		var ended atomic.Int64
 		for range defaultConns + 99 {
-			defer stranger(l, "", &ended).Close()
+			defer dialAsAttacker(l, "", &ended).Close()
 		}
 		if synctest.Wait(); ended.Load() != 100 {
 			t.Errorf("%d connections are closed, want 100", ended.Load())
 		}
-		if !answers(early) || !served(t, l, other) || !served(t, l, attacker) {
+		if !getsResponse(early) || !isServed(t, l, other) || !isServed(t, l, attacker) {
 			t.Error("a client is not served")
 		}
 		if lines := strings.Count(log.String(), "\n"); lines != 1 {
@@ -147,13 +147,13 @@ func TestThousandIdleConnections(t *testing.T) {
 func TestALoadBalancerKeepsItsConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, stop := start(t, Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		l, stop := startServer(t, Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/poll" {
 				time.Sleep(100 * time.Second)
 			}
 		})})
 		var ended atomic.Int64
-		defer stranger(l, "GET /poll HTTP/1.1\r\nHost: a\r\n\r\n", &ended).Close()
+		defer dialAsAttacker(l, "GET /poll HTTP/1.1\r\nHost: a\r\n\r\n", &ended).Close()
 		var pool []net.Conn
 		for range defaultConns - 1 {
 			pool = append(pool, l.dial(attacker))
@@ -161,13 +161,13 @@ func TestALoadBalancerKeepsItsConnections(t *testing.T) {
 		for round := range 2 {
 			time.Sleep(time.Duration(round) * 90 * time.Second)
 			for i, c := range pool {
-				if !answers(c) {
+				if !getsResponse(c) {
 					t.Fatalf("round %d: connection %d is not served", round, i)
 				}
 			}
 		}
 		synctest.Wait()
-		if !served(t, l, attacker) || answers(pool[0]) || ended.Load() != 0 {
+		if !isServed(t, l, attacker) || getsResponse(pool[0]) || ended.Load() != 0 {
 			t.Error("the oldest idle connection did not make place")
 		}
 		for _, c := range pool {
@@ -192,7 +192,7 @@ func TestEveryServerHasACapacityLimit(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var room atomic.Pointer[Room]
-			l, stop := start(t, Server{Memory: 1 << 20, AtOnce: true, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			l, stop := startServer(t, Server{Memory: 1 << 20, AtOnce: true, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				room.Store(GuestOf(r.Context()).room)
 				if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/long" {
 					_, _ = w.Write(make([]byte, 64<<10))
@@ -207,7 +207,7 @@ func TestEveryServerHasACapacityLimit(t *testing.T) {
 				}()
 				synctest.Wait()
 			}
-			if !served(t, l, other) {
+			if !isServed(t, l, other) {
 				t.Fatalf("%s: another client is not served", name)
 			}
 			synctest.Wait()
@@ -230,7 +230,7 @@ func TestEveryServerHasACapacityLimit(t *testing.T) {
 func TestHandlersCanStreamHijackAndWriteLargeResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, stop := start(t, Server{Memory: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		l, stop := startServer(t, Server{Memory: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/" {
 				w.(http.Flusher).Flush()
 				_, _ = w.Write(make([]byte, 2<<20))
@@ -242,7 +242,7 @@ func TestHandlersCanStreamHijackAndWriteLargeResponses(t *testing.T) {
 		})})
 		c := l.dial(other)
 		defer c.Close()
-		if !answers(c) {
+		if !getsResponse(c) {
 			t.Error("a large answer is cut")
 		}
 		go io.WriteString(c, "GET /socket HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -266,16 +266,16 @@ func TestListenerEnforcesConnectionLimits(t *testing.T) {
 		go server.Serve(Bounds{Conns: 3, PerSource: 2}.Listen(l, log))
 		first := l.dial(attacker)
 		defer l.dial(attacker).Close()
-		if served(t, l, attacker) {
+		if isServed(t, l, attacker) {
 			t.Error("one source has more places than its share")
 		}
 		defer l.dial(other).Close()
-		if served(t, l, "192.0.2.3:1") {
+		if isServed(t, l, "192.0.2.3:1") {
 			t.Error("there are more connections than places")
 		}
 		first.Close()
 		synctest.Wait()
-		if !served(t, l, "192.0.2.3:1") {
+		if !isServed(t, l, "192.0.2.3:1") {
 			t.Error("a place that was given back is not free")
 		}
 	})
@@ -304,7 +304,7 @@ func TestSlowClientsEnd(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				began, finished := time.Now(), make(chan error, 1)
-				l, stop := start(t, Server{Read: tc.read, Write: tc.all, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				l, stop := startServer(t, Server{Read: tc.read, Write: tc.all, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					switch r.URL.Path {
 					case "/large":
 						_, err := w.Write(make([]byte, 1<<20))
@@ -337,7 +337,7 @@ func TestSlowClientsEnd(t *testing.T) {
 func TestLongCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, stop := start(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		l, stop := startServer(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			n, err := io.Copy(io.Discard, r.Body)
 			for range 60 {
 				time.Sleep(time.Minute)
@@ -377,7 +377,7 @@ func TestEnd(t *testing.T) {
 	for path, want := range map[string]time.Duration{"/quick": time.Second, "/wakes": 0, "/stuck": shutdownTimeout, "/stuck?at=once": 0} {
 		synctest.Test(t, func(t *testing.T) {
 			ending := make(chan struct{})
-			l, stop := start(t, Server{Ending: func() { close(ending) }, AtOnce: path == "/stuck?at=once", Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			l, stop := startServer(t, Server{Ending: func() { close(ending) }, AtOnce: path == "/stuck?at=once", Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				switch r.URL.Path {
 				case "/quick":
 					time.Sleep(time.Second)
@@ -433,7 +433,7 @@ func TestSourceOf(t *testing.T) {
 func TestRefuse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, stop := start(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		l, stop := startServer(t, Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			Refuse(w, http.StatusConflict, "busy", "try <again>")
 		})})
 		c := l.dial(other)

@@ -13,7 +13,7 @@ func TestInTurnsLimitsConcurrentResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var begun atomic.Int64
 		gate := make(chan struct{})
-		l, stop := start(t, Server{Handler: InTurns(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		l, stop := startServer(t, Server{Handler: InTurns(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			begun.Add(1)
 			<-gate
 			_, _ = w.Write(make([]byte, 64<<10))
@@ -28,7 +28,7 @@ func TestInTurnsLimitsConcurrentResponses(t *testing.T) {
 			t.Errorf("%d answers are made at a time, want %d", begun.Load(), maxConcurrentResponses)
 		}
 		close(gate)
-		if synctest.Wait(); begun.Load() != 3*maxConcurrentResponses || !served(t, l, other) {
+		if synctest.Wait(); begun.Load() != 3*maxConcurrentResponses || !isServed(t, l, other) {
 			t.Error("clients that do not read keep their turns")
 		}
 	})

@@ -14,8 +14,8 @@ import (
 
 var image = sim.Image{Kind: enclave.SGX, Name: "node", Version: "1", Signer: "claviger", ProdID: 1, SVN: 1}
 
-// judged is the evidence of an image on a machine of its own.
-func judged(t *testing.T, w *sim.World, name string, i sim.Image, options ...sim.MachineOption) *attest.Verified {
+// verifyImage is the evidence of an image on a machine of its own.
+func verifyImage(t *testing.T, w *sim.World, name string, i sim.Image, options ...sim.MachineOption) *attest.Verified {
 	t.Helper()
 	m, err := w.Machine(name, options...)
 	if err != nil {
@@ -48,7 +48,7 @@ func judged(t *testing.T, w *sim.World, name string, i sim.Image, options ...sim
 	return v
 }
 
-func canonical(t *testing.T, text string) string {
+func canonicalConstraint(t *testing.T, text string) string {
 	t.Helper()
 	c, err := policy.ParseConstraint(text)
 	if err != nil {
@@ -65,7 +65,7 @@ func TestCheck(t *testing.T) {
 	secure := strings.Replace(stale, "SEC:STALE", "SEC:SECURE", 1)
 	other, debug := image, image
 	other.Version, debug.Debug = "2", true
-	good := judged(t, w, "good", image)
+	good := verifyImage(t, w, "good", image)
 	guest := sim.Image{Kind: enclave.SNP, Name: "node", Version: "1"}
 	for name, c := range map[string]struct {
 		constraints    []string
@@ -78,19 +78,19 @@ func TestCheck(t *testing.T) {
 		"named by the second constraint":                 {constraints: []string{other.Constraint(), stale}, v: good},
 		"no constraints":                                 {v: good, refused: true, code: true},
 		"an empty constraint":                            {constraints: []string{""}, v: good, refused: true, code: true},
-		"other code":                                     {constraints: []string{stale}, v: judged(t, w, "b", other), refused: true, code: true},
+		"other code":                                     {constraints: []string{stale}, v: verifyImage(t, w, "b", other), refused: true, code: true},
 		"a spelling of its own":                          {constraints: []string{stale + " "}, v: good, refused: true, code: true},
 		"a constraint for debug enclaves":                {constraints: []string{strings.Replace(stale, "SEC:STALE", "SEC:INSECURE", 1)}, v: good, refused: true, code: true},
-		"a debug enclave":                                {constraints: []string{stale}, v: judged(t, w, "c", debug), refused: true, code: true},
-		"a debug enclave by a constraint for such":       {constraints: []string{debug.Constraint()}, v: judged(t, w, "d", debug), refused: true, code: true},
-		"an outdated platform where that is accepted":    {constraints: []string{stale}, v: judged(t, w, "e", image, sim.OutOfDateTCB())},
-		"an outdated platform":                           {constraints: []string{secure}, v: judged(t, w, "f", image, sim.OutOfDateTCB()), refused: true, outdated: true},
-		"an outdated platform, and another constraint":   {constraints: []string{secure, other.Constraint()}, v: judged(t, w, "g", image, sim.OutOfDateTCB()), refused: true, outdated: true},
-		"an outdated platform with other code":           {constraints: []string{secure}, v: judged(t, w, "h", other, sim.OutOfDateTCB()), refused: true, code: true},
-		"a guest on outdated firmware of AMD's":          {constraints: []string{canonical(t, guest.Constraint()+" AMDTCB:genoa-snp23-microcode84")}, v: judged(t, w, "j", guest, sim.OutOfDateTCB()), refused: true, outdated: true},
-		"a revoked TCB":                                  {constraints: []string{stale}, v: judged(t, w, "i", image, sim.WithTCB(attest.StatusRevoked)), refused: true},
-		"TCB info that has grown old":                    {constraints: []string{canonical(t, stale+" EXPIRE:P5D")}, v: good, late: 9 * 24 * time.Hour, refused: true, outdated: true},
-		"TCB info that is as young as the constraint is": {constraints: []string{canonical(t, stale+" EXPIRE:P5D")}, v: good},
+		"a debug enclave":                                {constraints: []string{stale}, v: verifyImage(t, w, "c", debug), refused: true, code: true},
+		"a debug enclave by a constraint for such":       {constraints: []string{debug.Constraint()}, v: verifyImage(t, w, "d", debug), refused: true, code: true},
+		"an outdated platform where that is accepted":    {constraints: []string{stale}, v: verifyImage(t, w, "e", image, sim.OutOfDateTCB())},
+		"an outdated platform":                           {constraints: []string{secure}, v: verifyImage(t, w, "f", image, sim.OutOfDateTCB()), refused: true, outdated: true},
+		"an outdated platform, and another constraint":   {constraints: []string{secure, other.Constraint()}, v: verifyImage(t, w, "g", image, sim.OutOfDateTCB()), refused: true, outdated: true},
+		"an outdated platform with other code":           {constraints: []string{secure}, v: verifyImage(t, w, "h", other, sim.OutOfDateTCB()), refused: true, code: true},
+		"a guest on outdated firmware of AMD's":          {constraints: []string{canonicalConstraint(t, guest.Constraint()+" AMDTCB:genoa-snp23-microcode84")}, v: verifyImage(t, w, "j", guest, sim.OutOfDateTCB()), refused: true, outdated: true},
+		"a revoked TCB":                                  {constraints: []string{stale}, v: verifyImage(t, w, "i", image, sim.WithTCB(attest.StatusRevoked)), refused: true},
+		"TCB info that has grown old":                    {constraints: []string{canonicalConstraint(t, stale+" EXPIRE:P5D")}, v: good, late: 9 * 24 * time.Hour, refused: true, outdated: true},
+		"TCB info that is as young as the constraint is": {constraints: []string{canonicalConstraint(t, stale+" EXPIRE:P5D")}, v: good},
 	} {
 		err := Check(c.constraints, c.v, w.Now().Add(c.late))
 		if errors.Is(err, ErrRefused) != c.refused || errors.Is(err, ErrCode) != c.code || errors.Is(err, ErrOutdated) != c.outdated || (err == nil) == c.refused {

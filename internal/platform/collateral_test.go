@@ -40,8 +40,8 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// pccs is a simulated Intel with a PCCS, and a platform with its quote.
-func pccs(t *testing.T) (*simpki.PKI, http.Handler, *simpki.Platform, []byte) {
+// newSimulatedPCCS is a simulated Intel with a PCCS, and a platform with its quote.
+func newSimulatedPCCS(t *testing.T) (*simpki.PKI, http.Handler, *simpki.Platform, []byte) {
 	t.Helper()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: time.Now()})
 	if err != nil {
@@ -66,7 +66,7 @@ func pccs(t *testing.T) (*simpki.PKI, http.Handler, *simpki.Platform, []byte) {
 // fails takes nothing away.
 func TestNodesAskForRecentCollateral(t *testing.T) {
 	t.Parallel()
-	pki, server, platform, quote := pccs(t)
+	pki, server, platform, quote := newSimulatedPCCS(t)
 	web := httptest.NewServer(server)
 	defer web.Close()
 	verifier, err := attest.NewVerifier(attest.Config{Root: pki.Root()})
@@ -121,7 +121,7 @@ func TestCollateralUpdate(t *testing.T) {
 // operator reads before that tells of the setting.
 func TestPCCSWithItsOwnCertificate(t *testing.T) {
 	t.Parallel()
-	pki, server, _, quote := pccs(t)
+	pki, server, _, quote := newSimulatedPCCS(t)
 	web := httptest.NewUnstartedServer(server)
 	web.Config.ErrorLog = log.New(io.Discard, "", 0)
 	web.StartTLS()
@@ -196,15 +196,15 @@ func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 	})
 }
 
-// quiet is a service that can stop to answer, and counts who asks.
-type quiet struct {
+// stoppableFetcher is a service that can stop to answer, and counts who asks.
+type stoppableFetcher struct {
 	service pcs.Fetcher
 	silent  atomic.Bool
 	err     error // in place of silence
 	asked   atomic.Int32
 }
 
-func (q *quiet) Fetch(ctx context.Context, r pcs.Request) (*pcs.Set, error) {
+func (q *stoppableFetcher) Fetch(ctx context.Context, r pcs.Request) (*pcs.Set, error) {
 	q.asked.Add(1)
 	if !q.silent.Load() {
 		return q.service.Fetch(ctx, r)
@@ -216,10 +216,10 @@ func (q *quiet) Fetch(ctx context.Context, r pcs.Request) (*pcs.Set, error) {
 	return nil, ctx.Err()
 }
 
-// handled answers requests without a network.
-type handled struct{ http.Handler }
+// handlerTransport answers requests without a network.
+type handlerTransport struct{ http.Handler }
 
-func (h handled) RoundTrip(r *http.Request) (*http.Response, error) {
+func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
 	return w.Result(), nil
@@ -231,16 +231,16 @@ func TestServicesThatAreAwayHoldNobodyUp(t *testing.T) {
 	t.Parallel()
 	for name, refusal := range map[string]error{"silence": nil, "a request for patience": &pcs.Error{Err: pcs.ErrRateLimited, RetryAfter: 2 * time.Minute}} {
 		synctest.Test(t, func(t *testing.T) {
-			pki, server, _, quote := pccs(t)
+			pki, server, _, quote := newSimulatedPCCS(t)
 			verifier, err := attest.NewVerifier(attest.Config{Root: pki.Root()})
 			if err != nil {
 				t.Fatal(err)
 			}
-			client, err := pcs.NewClient(pcs.Config{Verifier: verifier, BaseURL: "https://pccs.test", HTTPClient: &http.Client{Transport: handled{server}}})
+			client, err := pcs.NewClient(pcs.Config{Verifier: verifier, BaseURL: "https://pccs.test", HTTPClient: &http.Client{Transport: handlerTransport{server}}})
 			if err != nil {
 				t.Fatal(err)
 			}
-			service := &quiet{service: client, err: refusal}
+			service := &stoppableFetcher{service: client, err: refusal}
 			source, err := pcs.NewSource(pcs.SourceConfig{Fetcher: service, Verifier: verifier})
 			if err != nil {
 				t.Fatal(err)
@@ -450,7 +450,7 @@ func TestHostGivesTheProvidersCertificateAlone(t *testing.T) {
 
 func TestCollateralInMemoryWritesNoFile(t *testing.T) {
 	t.Chdir(t.TempDir())
-	pki, server, _, quote := pccs(t)
+	pki, server, _, quote := newSimulatedPCCS(t)
 	web := httptest.NewServer(server)
 	defer web.Close()
 	source, stop, err := (&Collateral{URL: web.URL, InMemory: true}).Open(pki.Root(), slog.New(slog.DiscardHandler))

@@ -19,8 +19,8 @@ type whole struct {
 	Parts []part `json:"parts"`
 }
 
-// nested is n arrays in each other.
-func nested(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
+// nestArrays is n arrays in each other.
+func nestArrays(n int) string { return strings.Repeat("[", n) + strings.Repeat("]", n) }
 
 func TestForm(t *testing.T) {
 	t.Parallel()
@@ -30,8 +30,8 @@ func TestForm(t *testing.T) {
 		` [1, "two"] `:                              true,
 		`0`:                                         true,
 		`{}`:                                        true,
-		nested(4):                                   true,
-		nested(5):                                   false,
+		nestArrays(4):                               true,
+		nestArrays(5):                               false,
 		`[[[[1]]]]`:                                 true,
 		`{"a":1,"a":1}`:                             false,
 		`[{"a":{"b":1,"b":2}}]`:                     false,
@@ -144,7 +144,7 @@ func FuzzOpen(f *testing.F) {
 
 // FuzzQuick: what the quick look finds in order is so at a closer one.
 func FuzzQuick(f *testing.F) {
-	for _, text := range []string{`{"a":1,"b":{"a":[{"a":null},{"a":true}]}}`, `{"a":1,"a":1}`, `{"a":1,"\u0061":1}`, ` [1e999, -0.5 ] `, nested(4), nested(5), `{"a":{"b":"\\"},"c":"\""}`,
+	for _, text := range []string{`{"a":1,"b":{"a":[{"a":null},{"a":true}]}}`, `{"a":1,"a":1}`, `{"a":1,"\u0061":1}`, ` [1e999, -0.5 ] `, nestArrays(4), nestArrays(5), `{"a":{"b":"\\"},"c":"\""}`,
 		`{"\xff":1,"\xfe":1}`, `{"a b":1}`, `{}{}`, `7`, "", strings.Repeat("9", 400), `{"a":"e","b":false}`} {
 		f.Add([]byte(text))
 	}

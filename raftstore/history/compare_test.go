@@ -26,9 +26,9 @@ func logOf(name string, terms ...uint64) *History {
 	return h
 }
 
-// compact returns h with a snapshot up to index, keeping trailing entries of
+// compactHistory returns h with a snapshot up to index, keeping trailing entries of
 // before it.
-func compact(h *History, index, trailing uint64) *History {
+func compactHistory(h *History, index, trailing uint64) *History {
 	out := *h
 	var chain [32]byte
 	s := &Snapshot{Index: index, Term: h.Entries[index-1].Term}
@@ -63,17 +63,17 @@ func TestRelations(t *testing.T) {
 		"from the beginning":                 {logOf("a", 1, 1), logOf("b", 2, 2, 2), Pair{0, 1, Diverged, 0, 1}},
 		"same place, other content":          {base, logOf("b", 1, 1, 1, 2, 2, 2, 2, 2), Pair{0, 1, Forked, 0, 1}},
 		"same place, other content, shorter": {logOf("b", 1, 1, 1, 2), base, Pair{0, 1, Forked, 0, 1}},
-		"compacted, the same":                {compact(base, 6, 0), base, Pair{0, 1, Equal, 8, 0}},
-		"both compacted":                     {compact(base, 6, 0), compact(base, 4, 0), Pair{0, 1, Equal, 8, 0}},
-		"compacted beyond the other":         {compact(base, 6, 0), logOf("a", 1, 1, 1, 2), Pair{1, 0, Unknown, 0, 0}},
-		"compacted, with trailing entries":   {compact(base, 6, 4), logOf("a", 1, 1, 1, 2), Pair{1, 0, Behind, 4, 0}},
-		"a state of another history":         {compact(logOf("b", 1, 1, 1, 2, 2, 2, 2, 2), 6, 0), base, Pair{0, 1, Forked, 0, 6}},
-		"parted right behind its state":      {compact(logOf("a", 1, 1, 1, 1, 1), 3, 0), base, Pair{0, 1, Diverged, 3, 4}},
-		"a committed end that is gone":       {compact(logOf("a", 1, 1, 1, 1, 1, 1), 5, 3), base, Pair{0, 1, Forked, 3, 4}},
-		"the end of a state is gone":         {compact(logOf("a", 1, 1, 1, 1), 4, 0), base, Pair{0, 1, Forked, 0, 4}},
-		"committed beyond the newer's end":   {compact(logOf("a", 1, 1, 1, 1, 1, 1), 6, 0), logOf("a", 1, 1, 2), Pair{0, 1, Forked, 0, 0}},
-		"an old end under the newer's state": {logOf("a", 1, 1, 1, 1, 1, 1), compact(base, 6, 0), Pair{0, 1, Diverged, 0, 6}},
-		"parted somewhere under both states": {compact(logOf("a", 1, 1, 1, 1), 2, 0), compact(base, 4, 0), Pair{0, 1, Unknown, 0, 4}},
+		"compacted, the same":                {compactHistory(base, 6, 0), base, Pair{0, 1, Equal, 8, 0}},
+		"both compacted":                     {compactHistory(base, 6, 0), compactHistory(base, 4, 0), Pair{0, 1, Equal, 8, 0}},
+		"compacted beyond the other":         {compactHistory(base, 6, 0), logOf("a", 1, 1, 1, 2), Pair{1, 0, Unknown, 0, 0}},
+		"compacted, with trailing entries":   {compactHistory(base, 6, 4), logOf("a", 1, 1, 1, 2), Pair{1, 0, Behind, 4, 0}},
+		"a state of another history":         {compactHistory(logOf("b", 1, 1, 1, 2, 2, 2, 2, 2), 6, 0), base, Pair{0, 1, Forked, 0, 6}},
+		"parted right behind its state":      {compactHistory(logOf("a", 1, 1, 1, 1, 1), 3, 0), base, Pair{0, 1, Diverged, 3, 4}},
+		"a committed end that is gone":       {compactHistory(logOf("a", 1, 1, 1, 1, 1, 1), 5, 3), base, Pair{0, 1, Forked, 3, 4}},
+		"the end of a state is gone":         {compactHistory(logOf("a", 1, 1, 1, 1), 4, 0), base, Pair{0, 1, Forked, 0, 4}},
+		"committed beyond the newer's end":   {compactHistory(logOf("a", 1, 1, 1, 1, 1, 1), 6, 0), logOf("a", 1, 1, 2), Pair{0, 1, Forked, 0, 0}},
+		"an old end under the newer's state": {logOf("a", 1, 1, 1, 1, 1, 1), compactHistory(base, 6, 0), Pair{0, 1, Diverged, 0, 6}},
+		"parted somewhere under both states": {compactHistory(logOf("a", 1, 1, 1, 1), 2, 0), compactHistory(base, 4, 0), Pair{0, 1, Unknown, 0, 4}},
 		"another epoch":                      {base, epoch2, Pair{0, 1, Unrelated, 0, 0}},
 		"another cluster":                    {base, cluster2, Pair{1, 0, Unrelated, 0, 0}},
 	} {
@@ -145,7 +145,7 @@ func TestPropertyRelations(t *testing.T) {
 		shrink := func(h *History) *History {
 			n := uint64(len(h.Entries))
 			if at := rapid.Uint64Range(0, n).Draw(rt, "snapshot"); at > 0 {
-				return compact(h, at, rapid.Uint64Range(0, at).Draw(rt, "trailing"))
+				return compactHistory(h, at, rapid.Uint64Range(0, at).Draw(rt, "trailing"))
 			}
 			return h
 		}
@@ -195,7 +195,7 @@ func byTerm(terms []uint64) *History {
 	return h
 }
 
-func record(kind raftstore.RecordKind, index, end, term uint64, data string) raftstore.Record {
+func makeRecord(kind raftstore.RecordKind, index, end, term uint64, data string) raftstore.Record {
 	return raftstore.Record{Kind: kind, Index: index, End: end, Term: term, Data: []byte(data)}
 }
 
@@ -203,12 +203,12 @@ func record(kind raftstore.RecordKind, index, end, term uint64, data string) raf
 func TestInconsistentRecords(t *testing.T) {
 	t.Parallel()
 	const l, d, term, vote, snap, chunk = raftstore.RecordLog, raftstore.RecordDelete, raftstore.RecordTerm, raftstore.RecordVote, raftstore.RecordSnapshot, raftstore.RecordChunk
-	header := string(compact(logOf("a", 1, 1), 2, 0).Snapshot.Data)
+	header := string(compactHistory(logOf("a", 1, 1), 2, 0).Snapshot.Data)
 	size := uint64(len(header))
 	good := []raftstore.Record{
-		record(term, 0, 0, 1, ""), record(vote, 0, 0, 1, "me"), record(vote, 0, 0, 1, "me"), record(l, 1, 0, 1, "a"), record(l, 2, 0, 1, "b"), record(l, 3, 0, 2, "c"),
-		record(l, 2, 0, 2, "told again"), record(snap, 1, size+3, 1, "conf"), record(chunk, 0, 0, 0, header[:10]), record(l, 3, 0, 2, "d"),
-		record(raftstore.RecordCheckpoint, 9, 0, 0, ""), record(snap, 2, size, 2, "conf"), record(chunk, 0, 0, 0, header), record(d, 1, 1, 0, ""),
+		makeRecord(term, 0, 0, 1, ""), makeRecord(vote, 0, 0, 1, "me"), makeRecord(vote, 0, 0, 1, "me"), makeRecord(l, 1, 0, 1, "a"), makeRecord(l, 2, 0, 1, "b"), makeRecord(l, 3, 0, 2, "c"),
+		makeRecord(l, 2, 0, 2, "told again"), makeRecord(snap, 1, size+3, 1, "conf"), makeRecord(chunk, 0, 0, 0, header[:10]), makeRecord(l, 3, 0, 2, "d"),
+		makeRecord(raftstore.RecordCheckpoint, 9, 0, 0, ""), makeRecord(snap, 2, size, 2, "conf"), makeRecord(chunk, 0, 0, 0, header), makeRecord(d, 1, 1, 0, ""),
 	}
 	add := func(records []raftstore.Record) (*builder, error) {
 		b := &builder{}
@@ -224,24 +224,24 @@ func TestInconsistentRecords(t *testing.T) {
 		t.Fatalf("%+v, %v", b.h, err)
 	}
 	for name, r := range map[string]raftstore.Record{
-		"told again with no term":    record(l, 2, 0, 0, ""),
-		"told again as another":      record(l, 2, 0, 2, "another"),
-		"a gap":                      record(l, 6, 0, 2, ""),
-		"before the beginning":       record(l, 1, 0, 2, ""),
-		"index zero":                 record(l, 0, 0, 2, ""),
-		"a falling term in the log":  record(l, 4, 0, 1, ""),
-		"term zero in the log":       record(l, 4, 0, 0, ""),
-		"a falling term":             record(term, 0, 0, 0, ""),
-		"a vote of before":           record(vote, 0, 0, 0, "x"),
-		"deleting backwards":         record(d, 3, 2, 0, ""),
-		"deleting from zero":         record(d, 0, 2, 0, ""),
-		"a chunk of nothing":         record(chunk, 0, 0, 0, "x"),
-		"an endless snapshot":        record(snap, 3, uint64(raftstore.SnapshotLimit())+1, 2, ""),
-		"a snapshot without header":  record(snap, 3, size-1, 2, ""),
-		"a snapshot of no entry":     record(snap, 0, size, 2, ""),
-		"an unknown kind":            record(99, 1, 1, 1, ""),
-		"the last index there is":    record(l, 1<<64-1, 0, 3, ""),
-		"a snapshot without a chunk": record(snap, 3, 0, 2, ""),
+		"told again with no term":    makeRecord(l, 2, 0, 0, ""),
+		"told again as another":      makeRecord(l, 2, 0, 2, "another"),
+		"a gap":                      makeRecord(l, 6, 0, 2, ""),
+		"before the beginning":       makeRecord(l, 1, 0, 2, ""),
+		"index zero":                 makeRecord(l, 0, 0, 2, ""),
+		"a falling term in the log":  makeRecord(l, 4, 0, 1, ""),
+		"term zero in the log":       makeRecord(l, 4, 0, 0, ""),
+		"a falling term":             makeRecord(term, 0, 0, 0, ""),
+		"a vote of before":           makeRecord(vote, 0, 0, 0, "x"),
+		"deleting backwards":         makeRecord(d, 3, 2, 0, ""),
+		"deleting from zero":         makeRecord(d, 0, 2, 0, ""),
+		"a chunk of nothing":         makeRecord(chunk, 0, 0, 0, "x"),
+		"an endless snapshot":        makeRecord(snap, 3, uint64(raftstore.SnapshotLimit())+1, 2, ""),
+		"a snapshot without header":  makeRecord(snap, 3, size-1, 2, ""),
+		"a snapshot of no entry":     makeRecord(snap, 0, size, 2, ""),
+		"an unknown kind":            makeRecord(99, 1, 1, 1, ""),
+		"the last index there is":    makeRecord(l, 1<<64-1, 0, 3, ""),
+		"a snapshot without a chunk": makeRecord(snap, 3, 0, 2, ""),
 	} {
 		b, err := add(append(slices.Clone(good), r))
 		if !errors.Is(err, ErrRecords) || len(b.h.Entries) != 2 || string(b.h.Entries[1].Data) != "d" {
@@ -249,31 +249,31 @@ func TestInconsistentRecords(t *testing.T) {
 		}
 	}
 	for name, more := range map[string][]raftstore.Record{
-		"an older snapshot":    {record(snap, 1, size, 1, ""), record(chunk, 0, 0, 0, header)},
-		"another header":       {record(snap, 3, size, 2, ""), record(chunk, 0, 0, 0, "x"+header[1:])},
-		"a header of later":    {record(snap, 3, size, 2, ""), record(chunk, 0, 0, 0, header[:9]+"\xff"+header[10:])},
-		"a chunk too long":     {record(snap, 3, size, 2, ""), record(chunk, 0, 0, 0, header+"x")},
-		"an empty chunk":       {record(snap, 3, size, 2, ""), record(chunk, 0, 0, 0, "")},
-		"deleting the middle":  {record(l, 4, 0, 2, ""), record(d, 3, 3, 0, "")},
-		"a log that is no log": {record(d, 2, 3, 0, ""), record(l, 7, 0, 2, ""), record(l, 9, 0, 2, "")},
+		"an older snapshot":    {makeRecord(snap, 1, size, 1, ""), makeRecord(chunk, 0, 0, 0, header)},
+		"another header":       {makeRecord(snap, 3, size, 2, ""), makeRecord(chunk, 0, 0, 0, "x"+header[1:])},
+		"a header of later":    {makeRecord(snap, 3, size, 2, ""), makeRecord(chunk, 0, 0, 0, header[:9]+"\xff"+header[10:])},
+		"a chunk too long":     {makeRecord(snap, 3, size, 2, ""), makeRecord(chunk, 0, 0, 0, header+"x")},
+		"an empty chunk":       {makeRecord(snap, 3, size, 2, ""), makeRecord(chunk, 0, 0, 0, "")},
+		"deleting the middle":  {makeRecord(l, 4, 0, 2, ""), makeRecord(d, 3, 3, 0, "")},
+		"a log that is no log": {makeRecord(d, 2, 3, 0, ""), makeRecord(l, 7, 0, 2, ""), makeRecord(l, 9, 0, 2, "")},
 	} {
 		if _, err := add(append(slices.Clone(good), more...)); !errors.Is(err, ErrRecords) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if r := record(snap, 3, uint64(raftstore.SnapshotLimit()), 2, ""); b.addRecord(&r) != nil {
+	if r := makeRecord(snap, 3, uint64(raftstore.SnapshotLimit()), 2, ""); b.addRecord(&r) != nil {
 		t.Error("a snapshot that is just as long as it may be")
 	}
 	b = &builder{logSize: MaxLog - 1}
-	if r := record(l, 1, 0, 1, "x"); b.addRecord(&r) != nil {
+	if r := makeRecord(l, 1, 0, 1, "x"); b.addRecord(&r) != nil {
 		t.Error("a log that is just as long as it may be")
 	}
-	if r := record(l, 2, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
+	if r := makeRecord(l, 2, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
 		t.Error("a log without end")
 	}
 	b = &builder{h: History{Entries: make([]Entry, MaxEntries)}}
 	b.h.Entries[0].Index = 1
-	if r := record(l, MaxEntries+1, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
+	if r := makeRecord(l, MaxEntries+1, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
 		t.Error("entries without end")
 	}
 }
@@ -282,7 +282,7 @@ func TestInconsistentRecords(t *testing.T) {
 // snapshot overruled was deleted.
 func TestLogSupersededBySnapshotIsDropped(t *testing.T) {
 	t.Parallel()
-	snapshot := compact(logOf("a", 1, 1, 1, 2, 2, 2), 5, 0).Snapshot
+	snapshot := compactHistory(logOf("a", 1, 1, 1, 2, 2, 2), 5, 0).Snapshot
 	for name, c := range map[string]struct {
 		log  *History
 		keep int
@@ -311,7 +311,7 @@ func FuzzBuilder(f *testing.F) {
 	f.Fuzz(func(t *testing.T, plan []byte) {
 		b := &builder{}
 		for ; len(plan) >= 3; plan = plan[3:] {
-			r := record(raftstore.RecordKind(plan[0]%9), uint64(plan[1]%12), uint64(plan[2]%60), uint64(plan[2]%7), "")
+			r := makeRecord(raftstore.RecordKind(plan[0]%9), uint64(plan[1]%12), uint64(plan[2]%60), uint64(plan[2]%7), "")
 			if r.Kind == raftstore.RecordDelete {
 				r.End = uint64(plan[2] % 12)
 			}

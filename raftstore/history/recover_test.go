@@ -23,12 +23,12 @@ import (
 // stateStore is a store of one server over a real machine.
 func (w *world) stateStore(name byte, epoch uint64, m *state.Machine) *node {
 	w.t.Helper()
-	n := w.open(name, epoch, m, 2)
+	n := w.openNode(name, epoch, m, 2)
 	raftstoretest.Genesis(w.t, n.Store)
 	return n
 }
 
-func (n *node) commit(t *testing.T, e state.Entry) any {
+func (n *node) commitEntry(t *testing.T, e state.Entry) any {
 	t.Helper()
 	raw, err := state.Encode(e)
 	if err != nil {
@@ -70,12 +70,12 @@ func TestArchiveToNewEpoch(t *testing.T) {
 	}
 	machine := state.New()
 	old := w.stateStore(1, 1, machine)
-	old.commit(t, &state.Genesis{Level: state.KnownLevel(), Manifest: manifest, IdentityKey: identity, Epoch: 1, Generation: 1})
-	old.commit(t, &state.CommitRoots{Epoch: 1, IDs: [][32]byte{{21}}})
-	old.commit(t, &state.PutCollateral{Epoch: 1, Key: key, Bundle: bytes.Repeat([]byte{7}, 60<<10), Meta: state.CollateralMeta{TCBEvaluation: 1, QEEvaluation: 1,
+	old.commitEntry(t, &state.Genesis{Level: state.KnownLevel(), Manifest: manifest, IdentityKey: identity, Epoch: 1, Generation: 1})
+	old.commitEntry(t, &state.CommitRoots{Epoch: 1, IDs: [][32]byte{{21}}})
+	old.commitEntry(t, &state.PutCollateral{Epoch: 1, Key: key, Bundle: bytes.Repeat([]byte{7}, 60<<10), Meta: state.CollateralMeta{TCBEvaluation: 1, QEEvaluation: 1,
 		TCBInfoIssue: 5, QEIdentityIssue: 5, PCKCRLIssue: 5, RootCRLIssue: 5, LatestIssue: 5, CollateralSHA256: [32]byte{1}}})
-	old.commit(t, admit(1, 1, 1))
-	old.commit(t, release(1, 1))
+	old.commitEntry(t, admit(1, 1, 1))
+	old.commitEntry(t, release(1, 1))
 	yesterday := w.copyDisk(old)
 	if err := old.Compact(t.Context()); err != nil {
 		t.Fatal(err)
@@ -88,11 +88,11 @@ func TestArchiveToNewEpoch(t *testing.T) {
 		}
 		both = append(both, j)
 	}
-	held := old.commit(t, state.Together(both)).(state.ReleasedTogether) // what the receipts of two clients say
+	held := old.commitEntry(t, state.Together(both)).(state.ReleasedTogether) // what the receipts of two clients say
 	index, chain := old.Chain()
-	w.stop(old)
+	w.stopNodes(old)
 
-	list := []*history.History{w.inspect(yesterday, old.id), w.inspect(old.dir, old.id)}
+	list := []*history.History{w.inspectArchive(yesterday, old.id), w.inspectArchive(old.dir, old.id)}
 	c := history.Compare(list)
 	if c.Newest != 1 || c.Pairs[0].Relation != history.Behind {
 		t.Fatalf("%+v", c)
@@ -132,24 +132,24 @@ func TestArchiveToNewEpoch(t *testing.T) {
 
 	fresh := state.New()
 	next := w.stateStore(2, 2, fresh)
-	next.commit(t, &state.Recover{Level: state.KnownLevel(), Manifest: manifest, IdentityKey: identity, Statement: raw,
+	next.commitEntry(t, &state.Recover{Level: state.KnownLevel(), Manifest: manifest, IdentityKey: identity, Statement: raw,
 		Approvals: api.Approve(raw, operator), Size: uint64(snapshot.Len()), SHA256: statement.Source.StateSHA256})
 	var last any
 	for at := 0; at < snapshot.Len(); at += state.MaxPart {
-		last = next.commit(t, &state.RecoverPart{Offset: uint64(at), Data: snapshot.Bytes()[at:min(at+state.MaxPart, snapshot.Len())]})
+		last = next.commitEntry(t, &state.RecoverPart{Offset: uint64(at), Data: snapshot.Bytes()[at:min(at+state.MaxPart, snapshot.Len())]})
 	}
 	if last != (state.Recovered{ClusterID: v.ClusterID, Epoch: 2, Generation: 2}) {
 		t.Fatalf("%+v", last)
 	}
-	next.commit(t, &state.CommitRoots{Epoch: 2, IDs: [][32]byte{{21}, {22}}})
-	next.commit(t, admit(2, 2, 2))
-	if got := next.commit(t, release(2, 3)).(state.Released); got.Size != held.Size+2 { // the epoch's first leaf lies between
+	next.commitEntry(t, &state.CommitRoots{Epoch: 2, IDs: [][32]byte{{21}, {22}}})
+	next.commitEntry(t, admit(2, 2, 2))
+	if got := next.commitEntry(t, release(2, 3)).(state.Released); got.Size != held.Size+2 { // the epoch's first leaf lies between
 		t.Errorf("%+v", got)
 	}
 	if set, ok := fresh.Collateral(key); !ok || len(set.Bundle) != 60<<10 {
 		t.Error("the collateral did not come along")
 	}
-	w.stop(next)
+	w.stopNodes(next)
 	// And the new epoch can be recovered from in turn; the two are not mixed up.
 	h, err := history.Inspect(file.Records(next.dir), w.key, raftstore.Chain{ClusterID: clusterID, Epoch: 2, Server: next.id})
 	if err != nil {
@@ -217,10 +217,10 @@ func TestCheckpointThatIsCutLosesNothing(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	all := records(t, filepath.Join(w.root, id.String()))
+	all := readRecords(t, filepath.Join(w.root, id.String()))
 	last := uint64(0)
 	for n := 1; n <= len(all); n++ {
-		h, err := history.Inspect(seq(all[:n]), w.key, chainOf(id))
+		h, err := history.Inspect(yieldSealed(all[:n]), w.key, chainOf(id))
 		if err != nil {
 			t.Fatal(err)
 		}

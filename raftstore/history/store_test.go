@@ -23,11 +23,11 @@ import (
 func TestReplayOfAStore(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.found(1)[0]
+	n := w.bootstrapCluster(1)[0]
 	check := func(what string, trimmed bool) {
 		t.Helper()
 		index, chain := n.Chain()
-		h := w.inspect(n.dir, n.id)
+		h := w.inspectArchive(n.dir, n.id)
 		if h.Torn != nil || (h.Begin > 1) != trimmed || (h.Snapshot != nil) != trimmed || h.Term != n.Term() {
 			t.Fatalf("%s: begin %d, term %d, torn %v", what, h.Begin, h.Term, h.Torn)
 		}
@@ -46,7 +46,7 @@ func TestReplayOfAStore(t *testing.T) {
 		if !slices.Equal(m.All(), n.machine.All()) {
 			t.Fatalf("%s: %d entries of %d", what, len(m.All()), len(n.machine.All()))
 		}
-		memory, err := history.Collect(told(n.Export(), nil), h.Chain)
+		memory, err := history.Collect(yieldRecords(n.Export(), nil), h.Chain)
 		if err != nil {
 			t.Fatalf("%s, from memory: %v", what, err)
 		}
@@ -58,7 +58,7 @@ func TestReplayOfAStore(t *testing.T) {
 		}
 	}
 	for i := range 60 {
-		w.propose([]*node{n}, fmt.Sprintf("entry %d", i))
+		w.mustPropose([]*node{n}, fmt.Sprintf("entry %d", i))
 	}
 	check("whole", false)
 	for i := range 3 {
@@ -67,15 +67,15 @@ func TestReplayOfAStore(t *testing.T) {
 		}
 		check("compacted", true)
 		for j := range 25 {
-			w.propose([]*node{n}, fmt.Sprintf("entry %d %d", i, j))
+			w.mustPropose([]*node{n}, fmt.Sprintf("entry %d %d", i, j))
 		}
 	}
-	w.stop(n)
+	w.stopNodes(n)
 	check("stopped", true)
 }
 
-// told yields records, and then an error if there is one.
-func told(list []raftstore.Record, err error) iter.Seq2[raftstore.Record, error] {
+// yieldRecords yields records, and then an error if there is one.
+func yieldRecords(list []raftstore.Record, err error) iter.Seq2[raftstore.Record, error] {
 	return func(yield func(raftstore.Record, error) bool) {
 		for _, r := range list {
 			if !yield(r, nil) {
@@ -92,12 +92,12 @@ func told(list []raftstore.Record, err error) iter.Seq2[raftstore.Record, error]
 func TestCollectRefusesPartialHistory(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.found(1)[0]
-	w.propose([]*node{n}, "one")
+	n := w.bootstrapCluster(1)[0]
+	w.mustPropose([]*node{n}, "one")
 	if err := n.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	w.propose([]*node{n}, "two")
+	w.mustPropose([]*node{n}, "two")
 	all, chain := n.Export(), raftstore.Chain{Epoch: 1, Server: n.id}
 	cut := errors.New("cut")
 	for name, c := range map[string]struct {
@@ -110,7 +110,7 @@ func TestCollectRefusesPartialHistory(t *testing.T) {
 		"a gap":                   {append(slices.Clone(all[:1]), all[2:]...), nil, history.ErrRecords},
 		"nothing":                 {nil, nil, history.ErrIncomplete},
 	} {
-		if h, err := history.Collect(told(c.records, c.err), chain); !errors.Is(err, c.want) {
+		if h, err := history.Collect(yieldRecords(c.records, c.err), chain); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, %+v", name, err, h)
 		}
 	}
@@ -130,13 +130,13 @@ func TestCompareOfAStoppedCluster(t *testing.T) {
 
 func compareStopped(t *testing.T) bool {
 	w := newWorld(t)
-	all := w.found(1, 2, 3, 4, 5)
+	all := w.bootstrapCluster(1, 2, 3, 4, 5)
 	for i := range 20 {
-		w.propose(all, fmt.Sprintf("first %d", i))
+		w.mustPropose(all, fmt.Sprintf("first %d", i))
 	}
-	w.settle(all)
-	leader := w.propose(all, "the last that all of them hold")
-	w.settle(all)
+	w.awaitConverged(all)
+	leader := w.mustPropose(all, "the last that all of them hold")
+	w.awaitConverged(all)
 	index := slices.Index(all, leader)
 	lagging := all[(index+1)%5]
 	yesterday := w.copyDisk(lagging)
@@ -146,16 +146,16 @@ func compareStopped(t *testing.T) bool {
 	for range 3 {
 		go leader.Propose(t.Context(), []byte("never acknowledged"))
 	}
-	if !w.holds(leader, "never acknowledged") {
-		w.stop(all...)
+	if !w.reachesDisk(leader, "never acknowledged") {
+		w.stopNodes(all...)
 		return false
 	}
 	rest := slices.DeleteFunc(slices.Clone(all), func(n *node) bool { return n == leader })
 	for i := range 20 {
-		w.propose(rest, fmt.Sprintf("second %d", i))
+		w.mustPropose(rest, fmt.Sprintf("second %d", i))
 	}
-	w.settle(rest)
-	w.stop(all...)
+	w.awaitConverged(rest)
+	w.stopNodes(all...)
 
 	var list []*history.History
 	for _, n := range all {
@@ -163,7 +163,7 @@ func compareStopped(t *testing.T) bool {
 		if n == lagging {
 			dir = yesterday
 		}
-		list = append(list, w.inspect(dir, n.id))
+		list = append(list, w.inspectArchive(dir, n.id))
 	}
 	c := history.Compare(list)
 	if len(c.Pairs) != 10 {
@@ -216,23 +216,23 @@ func compareStopped(t *testing.T) bool {
 func TestInstalledSnapshot(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	first := w.found(1)[0]
+	first := w.bootstrapCluster(1)[0]
 	for i := range 40 {
-		w.propose([]*node{first}, fmt.Sprintf("entry %d", i))
+		w.mustPropose([]*node{first}, fmt.Sprintf("entry %d", i))
 	}
 	if err := first.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	second := w.start(2)
+	second := w.startNode(2)
 	raftstoretest.Eventually(t, "the second server is a member", func() bool {
 		_, index := first.Members()
 		_, err := first.AddNonvoter(t.Context(), second.id, "host:1", index)
 		return err == nil
 	})
-	w.propose([]*node{first}, "after")
-	w.settle([]*node{first, second})
-	w.stop(first, second)
-	list := []*history.History{w.inspect(first.dir, first.id), w.inspect(second.dir, second.id)}
+	w.mustPropose([]*node{first}, "after")
+	w.awaitConverged([]*node{first, second})
+	w.stopNodes(first, second)
+	list := []*history.History{w.inspectArchive(first.dir, first.id), w.inspectArchive(second.dir, second.id)}
 	if list[1].Snapshot == nil {
 		t.Fatal("the follower got no snapshot")
 	}
@@ -256,34 +256,34 @@ func TestInstalledSnapshot(t *testing.T) {
 func TestArchiveAttacks(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.found(1)[0]
+	n := w.bootstrapCluster(1)[0]
 	for i := range 30 {
-		w.propose([]*node{n}, fmt.Sprintf("entry %d", i))
+		w.mustPropose([]*node{n}, fmt.Sprintf("entry %d", i))
 	}
-	early := records(t, n.dir)
+	early := readRecords(t, n.dir)
 	if err := n.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 10 {
-		w.propose([]*node{n}, fmt.Sprintf("late %d", i))
+		w.mustPropose([]*node{n}, fmt.Sprintf("late %d", i))
 	}
-	w.stop(n)
-	late := records(t, n.dir) // begins at a checkpoint
+	w.stopNodes(n)
+	late := readRecords(t, n.dir) // begins at a checkpoint
 	want := n.machine.All()
 	other := newWorld(t)
 	other.key = w.key
-	stranger := other.found(2)[0]
+	stranger := other.bootstrapCluster(2)[0]
 	for i := range 30 {
-		other.propose([]*node{stranger}, fmt.Sprintf("entry %d", i))
+		other.mustPropose([]*node{stranger}, fmt.Sprintf("entry %d", i))
 	}
-	other.stop(stranger)
-	foreign := records(t, stranger.dir)
+	other.stopNodes(stranger)
+	foreign := readRecords(t, stranger.dir)
 
 	// Cut between records: an honest prefix of the state, or not enough of it, and never an error that is silent.
 	whole, incomplete := 0, 0
 	for _, archive := range [][][]byte{early, late} {
 		for i := 1; i <= len(archive); i++ {
-			h, err := history.Inspect(seq(archive[:i]), w.key, chainOf(n.id))
+			h, err := history.Inspect(yieldSealed(archive[:i]), w.key, chainOf(n.id))
 			if err != nil || h.Torn != nil || h.Sequence != h.Begin+uint64(i)-1 {
 				t.Fatalf("cut after %d: %v", i, err)
 			}
@@ -330,7 +330,7 @@ func TestArchiveAttacks(t *testing.T) {
 		"late, then early":  {spoil(late, func(a [][]byte) [][]byte { return append(a, early...) }), len(late)},
 	}
 	for name, c := range cases {
-		h, err := history.Inspect(seq(c.records), w.key, chainOf(n.id))
+		h, err := history.Inspect(yieldSealed(c.records), w.key, chainOf(n.id))
 		switch {
 		case c.opened == 0:
 			if !errors.Is(err, history.ErrEmpty) || h != nil {
@@ -345,20 +345,22 @@ func TestArchiveAttacks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, f := range map[string]func() (*history.History, error){
-		"another key":    func() (*history.History, error) { return history.Inspect(seq(early), random, chainOf(n.id)) },
-		"another server": func() (*history.History, error) { return history.Inspect(seq(early), w.key, chainOf(stranger.id)) },
+		"another key": func() (*history.History, error) { return history.Inspect(yieldSealed(early), random, chainOf(n.id)) },
+		"another server": func() (*history.History, error) {
+			return history.Inspect(yieldSealed(early), w.key, chainOf(stranger.id))
+		},
 		"another epoch": func() (*history.History, error) {
-			return history.Inspect(seq(early), w.key, raftstore.Chain{ClusterID: clusterID, Epoch: 2, Server: n.id})
+			return history.Inspect(yieldSealed(early), w.key, raftstore.Chain{ClusterID: clusterID, Epoch: 2, Server: n.id})
 		},
 		"another cluster": func() (*history.History, error) {
-			return history.Inspect(seq(early), w.key, raftstore.Chain{Epoch: 1, Server: n.id})
+			return history.Inspect(yieldSealed(early), w.key, raftstore.Chain{Epoch: 1, Server: n.id})
 		},
 	} {
 		if _, err := f(); !errors.Is(err, history.ErrEmpty) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := history.Inspect(seq(early), secret.Key{}, chainOf(n.id)); !errors.Is(err, raftstore.ErrConfig) {
+	if _, err := history.Inspect(yieldSealed(early), secret.Key{}, chainOf(n.id)); !errors.Is(err, raftstore.ErrConfig) {
 		t.Errorf("no key: %v", err)
 	}
 }
@@ -367,11 +369,11 @@ func TestArchiveAttacks(t *testing.T) {
 func TestTornFiles(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	n := w.found(1)[0]
+	n := w.bootstrapCluster(1)[0]
 	for i := range 10 {
-		w.propose([]*node{n}, fmt.Sprintf("entry %d", i))
+		w.mustPropose([]*node{n}, fmt.Sprintf("entry %d", i))
 	}
-	w.stop(n)
+	w.stopNodes(n)
 	name := filepath.Join(n.dir, "00000001.records")
 	raw, err := os.ReadFile(name)
 	if err != nil {
@@ -380,7 +382,7 @@ func TestTornFiles(t *testing.T) {
 	if err := os.WriteFile(name, raw[:len(raw)-3], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h := w.inspect(n.dir, n.id)
+	h := w.inspectArchive(n.dir, n.id)
 	if !errors.Is(h.Torn, file.ErrTorn) {
 		t.Errorf("torn: %v", h.Torn)
 	}
@@ -398,11 +400,11 @@ func TestReplayOfAHaltedMachine(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]raftstore.Machine{"says true": &halter{}, "says why": &erring{}, "panics": &raftstoretest.List{}} {
 		w := newWorld(t)
-		n := w.found(1)[0]
-		w.propose([]*node{n}, "fine")
+		n := w.bootstrapCluster(1)[0]
+		w.mustPropose([]*node{n}, "fine")
 		n.Propose(t.Context(), []byte("panic"))
-		w.stop(n)
-		if got, err := w.inspect(n.dir, n.id).Replay(m); !errors.Is(err, history.ErrHalted) || got != (history.Replayed{}) {
+		w.stopNodes(n)
+		if got, err := w.inspectArchive(n.dir, n.id).Replay(m); !errors.Is(err, history.ErrHalted) || got != (history.Replayed{}) {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 	}
@@ -441,17 +443,17 @@ func FuzzInspect(f *testing.F) {
 	f.Fuzz(func(t *testing.T, plan []byte) {
 		if w == nil {
 			w = newWorld(t)
-			n = w.found(1)[0]
+			n = w.bootstrapCluster(1)[0]
 			for i := range 30 {
-				w.propose([]*node{n}, fmt.Sprintf("entry %d", i))
+				w.mustPropose([]*node{n}, fmt.Sprintf("entry %d", i))
 			}
-			early = records(t, n.dir)
+			early = readRecords(t, n.dir)
 			if err := n.Compact(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			w.propose([]*node{n}, "late")
-			w.stop(n)
-			late, want = records(t, n.dir), n.machine.All()
+			w.mustPropose([]*node{n}, "late")
+			w.stopNodes(n)
+			late, want = readRecords(t, n.dir), n.machine.All()
 		}
 		var all [][]byte
 		at := map[bool]int{}
@@ -471,7 +473,7 @@ func FuzzInspect(f *testing.F) {
 			}
 			all = append(all, r)
 		}
-		h, err := history.Inspect(seq(all), w.key, chainOf(n.id))
+		h, err := history.Inspect(yieldSealed(all), w.key, chainOf(n.id))
 		if err != nil {
 			return
 		}

@@ -45,8 +45,8 @@ func newWorld(t *testing.T) *world {
 	return &world{t: t, root: t.TempDir(), key: key}
 }
 
-// open opens a store of a cluster's epoch on a disk of its own.
-func (w *world) open(name byte, epoch uint64, m raftstore.Machine, trailing uint64) *node {
+// openNode opens a store of a cluster's epoch on a disk of its own.
+func (w *world) openNode(name byte, epoch uint64, m raftstore.Machine, trailing uint64) *node {
 	w.t.Helper()
 	n := &node{id: raftstore.ServerID{name}}
 	n.dir = filepath.Join(w.root, n.id.String())
@@ -60,29 +60,29 @@ func (w *world) open(name byte, epoch uint64, m raftstore.Machine, trailing uint
 	return n
 }
 
-func (w *world) start(name byte) *node {
+func (w *world) startNode(name byte) *node {
 	w.t.Helper()
 	m := &raftstoretest.List{}
-	n := w.open(name, 1, m, 10)
+	n := w.openNode(name, 1, m, 10)
 	n.machine = m
 	return n
 }
 
-// found makes a cluster of the servers named.
-func (w *world) found(names ...byte) []*node {
+// bootstrapCluster makes a cluster of the servers named.
+func (w *world) bootstrapCluster(names ...byte) []*node {
 	w.t.Helper()
-	out := []*node{w.start(names[0])}
+	out := []*node{w.startNode(names[0])}
 	raftstoretest.Genesis(w.t, out[0].Store)
 	for _, name := range names[1:] {
-		n := w.start(name)
+		n := w.startNode(name)
 		raftstoretest.Join(w.t, out, n, n.id, "host:1")
 		out = append(out, n)
 	}
 	return out
 }
 
-// propose commits an entry at the server that leads, and returns that.
-func (w *world) propose(among []*node, entry string) (leader *node) {
+// mustPropose commits an entry at the server that leads, and returns that.
+func (w *world) mustPropose(among []*node, entry string) (leader *node) {
 	w.t.Helper()
 	raftstoretest.Eventually(w.t, "an entry is acknowledged", func() (ok bool) {
 		leader, ok = raftstoretest.Propose(w.t, among, entry)
@@ -91,8 +91,8 @@ func (w *world) propose(among []*node, entry string) (leader *node) {
 	return leader
 }
 
-// settle waits until all of them have applied what the first of them has.
-func (w *world) settle(among []*node) {
+// awaitConverged waits until all of them have applied what the first of them has.
+func (w *world) awaitConverged(among []*node) {
 	w.t.Helper()
 	raftstoretest.Eventually(w.t, "all have applied the same", func() bool {
 		_, want := among[0].Chain()
@@ -100,7 +100,7 @@ func (w *world) settle(among []*node) {
 	})
 }
 
-func (w *world) stop(nodes ...*node) {
+func (w *world) stopNodes(nodes ...*node) {
 	w.t.Helper()
 	for _, n := range nodes {
 		if err := n.Shutdown(); err != nil {
@@ -119,11 +119,11 @@ func (w *world) copyDisk(n *node) string {
 	return dir
 }
 
-// holds reports whether an entry reaches a server's disk within a second.
-func (w *world) holds(n *node, entry string) bool {
+// reachesDisk reports whether an entry reaches a server's disk within a second.
+func (w *world) reachesDisk(n *node, entry string) bool {
 	w.t.Helper()
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		for _, e := range w.inspect(n.dir, n.id).Entries {
+		for _, e := range w.inspectArchive(n.dir, n.id).Entries {
 			if string(e.Data) == entry {
 				return true
 			}
@@ -132,7 +132,7 @@ func (w *world) holds(n *node, entry string) bool {
 	return false
 }
 
-func (w *world) inspect(dir string, id raftstore.ServerID) *history.History {
+func (w *world) inspectArchive(dir string, id raftstore.ServerID) *history.History {
 	w.t.Helper()
 	h, err := history.Inspect(file.Records(dir), w.key, chainOf(id))
 	if err != nil {
@@ -141,7 +141,7 @@ func (w *world) inspect(dir string, id raftstore.ServerID) *history.History {
 	return h
 }
 
-func records(t *testing.T, dir string) (out [][]byte) {
+func readRecords(t *testing.T, dir string) (out [][]byte) {
 	t.Helper()
 	for r, err := range file.Records(dir) {
 		if err != nil {
@@ -152,7 +152,7 @@ func records(t *testing.T, dir string) (out [][]byte) {
 	return out
 }
 
-func seq(list [][]byte) iter.Seq2[[]byte, error] {
+func yieldSealed(list [][]byte) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		for _, r := range list {
 			if !yield(r, nil) {

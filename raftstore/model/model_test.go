@@ -21,7 +21,7 @@ type variant struct {
 	short                       bool
 }
 
-func variants(t *testing.T) []variant {
+func readVariants(t *testing.T) []variant {
 	t.Helper()
 	raw, err := os.ReadFile("variants.txt")
 	if err != nil {
@@ -72,7 +72,7 @@ func TestModels(t *testing.T) {
 		t.Fatal(err)
 	}
 	held, caught := 0, 0
-	for _, v := range variants(t) {
+	for _, v := range readVariants(t) {
 		if mode == "short" && !v.short {
 			continue
 		}
@@ -128,7 +128,7 @@ func TestCheckNotices(t *testing.T) {
 // by a variant, and each invariant of the models is broken by one.
 func TestEveryRuleIsMutated(t *testing.T) {
 	t.Parallel()
-	list := variants(t)
+	list := readVariants(t)
 	for _, model := range []string{"store", "recovery", "survivor"} {
 		raw, err := os.ReadFile(model + ".pml")
 		if err != nil {

@@ -17,79 +17,79 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// backOn sets the scene of the attacks on one follower's disk: a write is acknowledged by a and b while c is away;
+// restartFollowerOnDisk sets the scene of the attacks on one follower's disk: a write is acknowledged by a and b while c is away;
 // then b comes back on another disk, and a is away. It returns who leads b and c after that, and all three.
-func backOn(t *testing.T, disk func(n *stockNet, b *stockNode) string) (lead *stockNode, all []*stockNode) {
-	n, a, b, c := threeStock(t)
+func restartFollowerOnDisk(t *testing.T, disk func(n *stockNet, b *stockNode) string) (lead *stockNode, all []*stockNode) {
+	n, a, b, c := startThreeNodes(t)
 	synctest.Wait()
 	before := disk(n, b)
-	n.rooms([]*stockNode{a, b}, []*stockNode{c})
-	n.write(a, "acknowledged")
+	n.setPartitions([]*stockNode{a, b}, []*stockNode{c})
+	n.mustWrite(a, "acknowledged")
 	b.stop()
-	b = n.start(b.addr, before, stockOptions{})
-	n.rooms([]*stockNode{a}, []*stockNode{b, c})
-	lead = n.leader(b, c)
-	n.write(lead, "another")
-	n.rooms([]*stockNode{a, b, c})
-	n.everywhere("another", b, c)
-	eventually(t, "the old leader follows", func() bool { return slices.Contains(a.logged(), "another") })
+	b = n.startNode(b.addr, before, stockOptions{})
+	n.setPartitions([]*stockNode{a}, []*stockNode{b, c})
+	lead = n.awaitLeader(b, c)
+	n.mustWrite(lead, "another")
+	n.setPartitions([]*stockNode{a, b, c})
+	n.awaitApplied("another", b, c)
+	eventually(t, "the old leader follows", func() bool { return slices.Contains(a.loggedCommands(), "another") })
 	return lead, []*stockNode{a, b, c}
 }
 
-// lost fails the test unless an acknowledged entry is in no log any more.
-func lost(t *testing.T, entry string, nodes ...*stockNode) {
+// expectLost fails the test unless an acknowledged entry is in no log any more.
+func expectLost(t *testing.T, entry string, nodes ...*stockNode) {
 	t.Helper()
 	for _, s := range nodes {
-		if slices.Contains(s.logged(), entry) {
+		if slices.Contains(s.loggedCommands(), entry) {
 			t.Fatalf("the attack does not work any more: %s still holds %q", s.addr, entry)
 		}
 	}
 }
 
 func TestStockOldDisk(t *testing.T) {
-	attack(t, func(t *testing.T) {
-		_, all := backOn(t, (*stockNet).copyDisk)
-		lost(t, "acknowledged", all...)
+	runAttack(t, func(t *testing.T) {
+		_, all := restartFollowerOnDisk(t, (*stockNet).copyDisk)
+		expectLost(t, "acknowledged", all...)
 		faulttest.Outcome(t, "an acknowledged write is lost")
 	})
 }
 
 func TestStockWipedNode(t *testing.T) {
-	attack(t, func(t *testing.T) {
-		_, all := backOn(t, func(n *stockNet, _ *stockNode) string { return n.t.TempDir() })
-		lost(t, "acknowledged", all...)
+	runAttack(t, func(t *testing.T) {
+		_, all := restartFollowerOnDisk(t, func(n *stockNet, _ *stockNode) string { return n.t.TempDir() })
+		expectLost(t, "acknowledged", all...)
 		faulttest.Outcome(t, "the empty server votes for whoever asks; an acknowledged write is lost")
 	})
 }
 
 // The attack: a copy of a follower's disk is started beside it, in another part of the network.
 func TestStockClone(t *testing.T) {
-	attack(t, func(t *testing.T) {
-		n, a, b, c := threeStock(t)
+	runAttack(t, func(t *testing.T) {
+		n, a, b, c := startThreeNodes(t)
 		synctest.Wait()
 		dir := n.copyDisk(b)
-		n.rooms([]*stockNode{a, b}, []*stockNode{c})
-		clone := n.start(b.addr, dir, stockOptions{})
-		n.rooms([]*stockNode{a, b}, []*stockNode{c, clone})
-		second := n.leader(c, clone)
-		n.write(second, "right")
-		n.write(a, "left")
-		n.write(second, "right again")
-		if a.State() != raft.Leader || second.State() != raft.Leader || slices.Contains(a.machine.list(), "right") || slices.Contains(second.machine.list(), "left") {
+		n.setPartitions([]*stockNode{a, b}, []*stockNode{c})
+		clone := n.startNode(b.addr, dir, stockOptions{})
+		n.setPartitions([]*stockNode{a, b}, []*stockNode{c, clone})
+		second := n.awaitLeader(c, clone)
+		n.mustWrite(second, "right")
+		n.mustWrite(a, "left")
+		n.mustWrite(second, "right again")
+		if a.State() != raft.Leader || second.State() != raft.Leader || slices.Contains(a.machine.appliedEntries(), "right") || slices.Contains(second.machine.appliedEntries(), "left") {
 			t.Fatal("the attack does not work any more: the cluster did not fork")
 		}
 		faulttest.Outcome(t, "two leaders at once, each with a majority, acknowledge different writes")
 	})
 }
 
-// restarted runs one server on a disk that the host has worked on while it was off, and returns what it then takes
+// restartAfterTampering runs one server on a disk that the host has worked on while it was off, and returns what it then takes
 // for the acknowledged writes "one", "two" and "three".
-func restarted(t *testing.T, opt stockOptions, work func(dir string, n *stockNet)) []string {
+func restartAfterTampering(t *testing.T, opt stockOptions, work func(dir string, n *stockNet)) []string {
 	t.Helper()
 	n := newStockNet(t)
-	s := n.cluster(map[raft.ServerAddress]stockOptions{"a:1": opt}, "a:1")[0]
+	s := n.startCluster(map[raft.ServerAddress]stockOptions{"a:1": opt}, "a:1")[0]
 	for _, e := range []string{"one", "two", "three"} {
-		n.write(s, e)
+		n.mustWrite(s, e)
 	}
 	dir := s.dir
 	if opt.trailing != 0 {
@@ -99,17 +99,17 @@ func restarted(t *testing.T, opt stockOptions, work func(dir string, n *stockNet
 	}
 	s.stop()
 	work(dir, n)
-	again := n.start("a:1", dir, stockOptions{trailing: opt.trailing})
-	n.leader(again)
-	n.write(again, "served")
-	list := again.machine.list()
+	again := n.startNode("a:1", dir, stockOptions{trailing: opt.trailing})
+	n.awaitLeader(again)
+	n.mustWrite(again, "served")
+	list := again.machine.appliedEntries()
 	return list[:len(list)-1]
 }
 
-// edited performs an attack on the log of a stopped server: what it then takes for acknowledged is want.
-func edited(t *testing.T, want []string, words string, work func(t *testing.T, n *stockNet, log *raftboltdb.BoltStore)) {
-	attack(t, func(t *testing.T) {
-		got := restarted(t, stockOptions{}, func(dir string, n *stockNet) {
+// attackStoredLog performs an attack on the log of a stopped server: what it then takes for acknowledged is want.
+func attackStoredLog(t *testing.T, want []string, words string, work func(t *testing.T, n *stockNet, log *raftboltdb.BoltStore)) {
+	runAttack(t, func(t *testing.T) {
+		got := restartAfterTampering(t, stockOptions{}, func(dir string, n *stockNet) {
 			store, err := raftboltdb.NewBoltStore(filepath.Join(dir, "raft.db"))
 			if err != nil {
 				t.Fatal(err)
@@ -138,7 +138,7 @@ func entryAt(t *testing.T, store *raftboltdb.BoltStore, data string) raft.Log {
 }
 
 func TestStockTruncatedDisk(t *testing.T) {
-	edited(t, []string{"one", "two"}, "accepted: served on without the last write", func(t *testing.T, _ *stockNet, log *raftboltdb.BoltStore) {
+	attackStoredLog(t, []string{"one", "two"}, "accepted: served on without the last write", func(t *testing.T, _ *stockNet, log *raftboltdb.BoltStore) {
 		l := entryAt(t, log, "three")
 		if err := log.DeleteRange(l.Index, l.Index); err != nil {
 			t.Fatal(err)
@@ -147,7 +147,7 @@ func TestStockTruncatedDisk(t *testing.T) {
 }
 
 func TestStockReorderedDisk(t *testing.T) {
-	edited(t, []string{"two", "one", "three"}, "accepted: applied in the order of the host", func(t *testing.T, _ *stockNet, log *raftboltdb.BoltStore) {
+	attackStoredLog(t, []string{"two", "one", "three"}, "accepted: applied in the order of the host", func(t *testing.T, _ *stockNet, log *raftboltdb.BoltStore) {
 		one, two := entryAt(t, log, "one"), entryAt(t, log, "two")
 		one.Data, two.Data = two.Data, one.Data
 		if err := log.StoreLogs([]*raft.Log{&one, &two}); err != nil {
@@ -158,9 +158,9 @@ func TestStockReorderedDisk(t *testing.T) {
 
 func TestStockMixedDisk(t *testing.T) {
 	want := []string{"one", "of another cluster", "three"}
-	edited(t, want, "accepted: an entry of another cluster is applied", func(t *testing.T, n *stockNet, log *raftboltdb.BoltStore) {
-		other := n.cluster(nil, "x:1")[0]
-		n.write(other, "of another cluster")
+	attackStoredLog(t, want, "accepted: an entry of another cluster is applied", func(t *testing.T, n *stockNet, log *raftboltdb.BoltStore) {
+		other := n.startCluster(nil, "x:1")[0]
+		n.mustWrite(other, "of another cluster")
 		foreign, two := other.indexOf("of another cluster"), entryAt(t, log, "two")
 		if two.Term != foreign.Term {
 			t.Fatalf("terms %d and %d", two.Term, foreign.Term)
@@ -175,31 +175,31 @@ func TestStockMixedDisk(t *testing.T) {
 // The attack: one server's file in the place of another's. Three voters so that both are of one cluster; b was never
 // asked for a vote in the last term, and has now given one.
 func TestStockSwappedDisk(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1")
-		a := n.leader(nodes...)
-		rest := others(nodes, a)
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
+		a := n.awaitLeader(nodes...)
+		rest := nodesExcept(nodes, a)
 		b, c := rest[0], rest[1]
-		n.rooms([]*stockNode{a, c}, []*stockNode{b})
-		n.write(a, "only on a and c")
+		n.setPartitions([]*stockNode{a, c}, []*stockNode{b})
+		n.mustWrite(a, "only on a and c")
 		synctest.Wait()
 		dir := n.copyDisk(a)
 		b.stop()
-		b = n.start(b.addr, dir, stockOptions{})
+		b = n.startNode(b.addr, dir, stockOptions{})
 		vote, err := b.store.Get([]byte("LastVoteCand"))
-		if err != nil || string(vote) != string(a.addr) || !slices.Contains(b.logged(), "only on a and c") {
-			t.Fatalf("the attack does not work any more: vote %q, %v, log %q", vote, err, b.logged())
+		if err != nil || string(vote) != string(a.addr) || !slices.Contains(b.loggedCommands(), "only on a and c") {
+			t.Fatalf("the attack does not work any more: vote %q, %v, log %q", vote, err, b.loggedCommands())
 		}
-		n.rooms([]*stockNode{a}, []*stockNode{b, c})
-		n.write(n.leader(b, c), "served")
+		n.setPartitions([]*stockNode{a}, []*stockNode{b, c})
+		n.mustWrite(n.awaitLeader(b, c), "served")
 		faulttest.Outcome(t, "accepted: a server takes another's log and vote for its own")
 	})
 }
 
 func TestStockEditedSnapshot(t *testing.T) {
-	attack(t, func(t *testing.T) {
-		got := restarted(t, stockOptions{trailing: 1}, func(dir string, _ *stockNet) {
+	runAttack(t, func(t *testing.T) {
+		got := restartAfterTampering(t, stockOptions{trailing: 1}, func(dir string, _ *stockNet) {
 			states, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin"))
 			if err != nil || len(states) != 1 {
 				t.Fatalf("%q, %v", states, err)
@@ -233,21 +233,21 @@ func TestStockEditedSnapshot(t *testing.T) {
 // The attack: the host hides a live majority behind a partition until the operators believe that it is lost and recover
 // from what is left.
 func TestStockOldMajority(t *testing.T) {
-	attack(t, func(t *testing.T) {
-		n, a, b, c := threeStock(t)
-		n.rooms([]*stockNode{a, b}, []*stockNode{c})
+	runAttack(t, func(t *testing.T) {
+		n, a, b, c := startThreeNodes(t)
+		n.setPartitions([]*stockNode{a, b}, []*stockNode{c})
 		c.stop()
 		recoverCluster(t, n, c)
-		c = n.start(c.addr, c.dir, stockOptions{})
-		n.rooms([]*stockNode{a, b}, []*stockNode{c})
-		n.leader(c)
-		n.write(c, "after the recovery")
-		n.write(a, "behind the partition")
-		n.write(c, "more")
-		if a.State() != raft.Leader || slices.Contains(c.machine.list(), "behind the partition") || slices.Contains(a.machine.list(), "more") {
+		c = n.startNode(c.addr, c.dir, stockOptions{})
+		n.setPartitions([]*stockNode{a, b}, []*stockNode{c})
+		n.awaitLeader(c)
+		n.mustWrite(c, "after the recovery")
+		n.mustWrite(a, "behind the partition")
+		n.mustWrite(c, "more")
+		if a.State() != raft.Leader || slices.Contains(c.machine.appliedEntries(), "behind the partition") || slices.Contains(a.machine.appliedEntries(), "more") {
 			t.Fatal("the attack does not work any more: the cluster did not fork")
 		}
-		n.rooms([]*stockNode{a, b, c})
+		n.setPartitions([]*stockNode{a, b, c})
 		faulttest.Outcome(t, "RecoverCluster: two leaders acknowledge different writes, and no client can tell")
 	})
 }
@@ -266,7 +266,7 @@ func recoverCluster(t *testing.T, n *stockNet, s *stockNode) {
 	}
 	conf := raft.DefaultConfig()
 	conf.LocalID, conf.Logger = s.id, hclog.NewNullLogger()
-	dead := n.listen("recovery:1", "")
+	dead := n.listenAt("recovery:1", "")
 	defer dead.stop()
 	if err := raft.RecoverCluster(conf, &stockMachine{}, store, store, snaps, dead.trans,
 		raft.Configuration{Servers: []raft.Server{{ID: s.id, Address: s.addr}}}); err != nil {

@@ -24,8 +24,8 @@ import (
 
 var eventually = faulttest.Eventually
 
-// attack runs a test in a bubble.
-func attack(t *testing.T, f func(*testing.T)) {
+// runAttack runs a test in a bubble.
+func runAttack(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	testtier.Long(t)
 	synctest.Test(t, f)
@@ -50,18 +50,18 @@ type stockMessage struct {
 
 type stockNode struct {
 	*raft.Raft
-	net     *stockNet
-	id      raft.ServerID
-	addr    raft.ServerAddress
-	dir     string
-	room    int
-	inbox   chan net.Conn
-	gone    chan struct{}
-	store   *raftboltdb.BoltStore
-	snaps   *raft.FileSnapshotStore
-	trans   *stockWire
-	machine *stockMachine
-	once    sync.Once
+	net       *stockNet
+	id        raft.ServerID
+	addr      raft.ServerAddress
+	dir       string
+	partition int
+	inbox     chan net.Conn
+	gone      chan struct{}
+	store     *raftboltdb.BoltStore
+	snaps     *raft.FileSnapshotStore
+	trans     *stockWire
+	machine   *stockMachine
+	once      sync.Once
 }
 
 // stockMachine keeps every entry.
@@ -77,13 +77,15 @@ func (m *stockMachine) Apply(l *raft.Log) any {
 	return nil
 }
 
-func (m *stockMachine) list() []string {
+func (m *stockMachine) appliedEntries() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.entries)
 }
 
-func (m *stockMachine) Snapshot() (raft.FSMSnapshot, error) { return stockState(m.list()), nil }
+func (m *stockMachine) Snapshot() (raft.FSMSnapshot, error) {
+	return stockState(m.appliedEntries()), nil
+}
 
 func (m *stockMachine) Restore(r io.ReadCloser) error {
 	m.mu.Lock()
@@ -123,10 +125,10 @@ type stockOptions struct {
 	wire      func(*stockWire)
 }
 
-// start runs a server on a directory; whatever is in there is what it remembers.
-func (n *stockNet) start(addr raft.ServerAddress, dir string, opt stockOptions) *stockNode {
+// startNode runs a server on a directory; whatever is in there is what it remembers.
+func (n *stockNet) startNode(addr raft.ServerAddress, dir string, opt stockOptions) *stockNode {
 	n.t.Helper()
-	s := n.listen(addr, dir)
+	s := n.listenAt(addr, dir)
 	store, err := raftboltdb.NewBoltStore(filepath.Join(dir, "raft.db"))
 	if err != nil {
 		n.t.Fatal(err)
@@ -162,8 +164,8 @@ func (n *stockNet) start(addr raft.ServerAddress, dir string, opt stockOptions) 
 	return s
 }
 
-// listen makes an address with a transport and nothing behind it: a server to be, or the adversary.
-func (n *stockNet) listen(addr raft.ServerAddress, dir string) *stockNode {
+// listenAt makes an address with a transport and nothing behind it: a server to be, or the adversary.
+func (n *stockNet) listenAt(addr raft.ServerAddress, dir string) *stockNode {
 	s := &stockNode{net: n, id: raft.ServerID(addr), addr: addr, dir: dir, inbox: make(chan net.Conn), gone: make(chan struct{}), machine: &stockMachine{}}
 	s.trans = &stockWire{node: s, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stockStream{s}, MaxPool: 3, Timeout: 10 * time.Second, Logger: hclog.NewNullLogger()})}
@@ -191,41 +193,41 @@ func (s *stockNode) stop() {
 	})
 }
 
-// rooms puts the servers of each list in a room of its own; connections between rooms break.
-func (n *stockNet) rooms(rooms ...[]*stockNode) {
+// setPartitions puts the servers of each list in a room of its own; connections between rooms break.
+func (n *stockNet) setPartitions(rooms ...[]*stockNode) {
 	n.mu.Lock()
 	for i, list := range rooms {
 		for _, s := range list {
-			s.room = i
+			s.partition = i
 		}
 	}
 	n.mu.Unlock()
-	n.pipes.Cut(func(a, b *stockNode) bool { return a.room != b.room })
+	n.pipes.Cut(func(a, b *stockNode) bool { return a.partition != b.partition })
 }
 
-// route leads new connections to an address elsewhere.
-func (n *stockNet) route(routes map[raft.ServerAddress]raft.ServerAddress) {
+// setRoutes leads new connections to an address elsewhere.
+func (n *stockNet) setRoutes(routes map[raft.ServerAddress]raft.ServerAddress) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.routes = routes
 }
 
-// filter decides the fate of every request from here on; nil lets all pass.
-func (n *stockNet) filter(rule func(stockMessage) bool) {
+// setFilter decides the fate of every request from here on; nil lets all pass.
+func (n *stockNet) setFilter(rule func(stockMessage) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.rule = rule
 }
 
-func (n *stockNet) pass(from, to raft.ServerAddress, request any) bool {
+func (n *stockNet) allowsRequest(from, to raft.ServerAddress, request any) bool {
 	n.mu.Lock()
 	rule := n.rule
 	n.mu.Unlock()
 	return rule == nil || rule(stockMessage{from, to, request})
 }
 
-// wait is how a rule delays a message.
-func (n *stockNet) wait(gate <-chan struct{}) bool {
+// awaitGate is how a rule delays a message.
+func (n *stockNet) awaitGate(gate <-chan struct{}) bool {
 	select {
 	case <-gate:
 		return true
@@ -234,8 +236,8 @@ func (n *stockNet) wait(gate <-chan struct{}) bool {
 	}
 }
 
-// hold keeps back the replies to s until the result is called, or the test ends.
-func (n *stockNet) hold(s *stockNode) (release func()) {
+// holdReplies keeps back the replies to s until the result is called, or the test ends.
+func (n *stockNet) holdReplies(s *stockNode) (release func()) {
 	release = n.pipes.Hold(s)
 	n.t.Cleanup(release)
 	return release
@@ -254,7 +256,7 @@ func (s stockStream) Dial(addr raft.ServerAddress, _ time.Duration) (net.Conn, e
 	}
 	var to *stockNode
 	for _, o := range n.nodes {
-		if o.addr == addr && o.room == s.node.room {
+		if o.addr == addr && o.partition == s.node.partition {
 			to = o
 		}
 	}
@@ -305,28 +307,28 @@ func (w *stockWire) EncodePeer(id raft.ServerID, a raft.ServerAddress) []byte {
 }
 
 func (w *stockWire) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if !w.node.net.pass(w.node.addr, to, req) {
+	if !w.node.net.allowsRequest(w.node.addr, to, req) {
 		return errStockNet
 	}
 	return w.NetworkTransport.AppendEntries(id, to, req, resp)
 }
 
 func (w *stockWire) RequestVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if !w.node.net.pass(w.node.addr, to, req) {
+	if !w.node.net.allowsRequest(w.node.addr, to, req) {
 		return errStockNet
 	}
 	return w.NetworkTransport.RequestVote(id, to, req, resp)
 }
 
 func (w *stockWire) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if !w.node.net.pass(w.node.addr, to, req) {
+	if !w.node.net.allowsRequest(w.node.addr, to, req) {
 		return errStockNet
 	}
 	return w.NetworkTransport.RequestPreVote(id, to, req, resp)
 }
 
 func (w *stockWire) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if !w.node.net.pass(w.node.addr, to, req) {
+	if !w.node.net.allowsRequest(w.node.addr, to, req) {
 		return errStockNet
 	}
 	if w.sniff != nil {
@@ -355,14 +357,14 @@ type stockPipeline struct {
 }
 
 func (p *stockPipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if !p.wire.node.net.pass(p.wire.node.addr, p.to, req) {
+	if !p.wire.node.net.allowsRequest(p.wire.node.addr, p.to, req) {
 		return nil, errStockNet
 	}
 	return p.AppendPipeline.AppendEntries(req, resp)
 }
 
-// cluster starts voters with one configuration, as the documentation tells.
-func (n *stockNet) cluster(opts map[raft.ServerAddress]stockOptions, addrs ...raft.ServerAddress) []*stockNode {
+// startCluster starts voters with one configuration, as the documentation tells.
+func (n *stockNet) startCluster(opts map[raft.ServerAddress]stockOptions, addrs ...raft.ServerAddress) []*stockNode {
 	n.t.Helper()
 	var conf raft.Configuration
 	for _, a := range addrs {
@@ -372,26 +374,26 @@ func (n *stockNet) cluster(opts map[raft.ServerAddress]stockOptions, addrs ...ra
 	for _, a := range addrs {
 		opt := opts[a]
 		opt.bootstrap = &conf
-		nodes = append(nodes, n.start(a, n.t.TempDir(), opt))
+		nodes = append(nodes, n.startNode(a, n.t.TempDir(), opt))
 	}
-	n.leader(nodes...)
+	n.awaitLeader(nodes...)
 	return nodes
 }
 
-// threeStock is a leader and two followers, all of which have applied "old".
-func threeStock(t *testing.T) (n *stockNet, a, b, c *stockNode) {
+// startThreeNodes is a leader and two followers, all of which have applied "old".
+func startThreeNodes(t *testing.T) (n *stockNet, a, b, c *stockNode) {
 	t.Helper()
 	n = newStockNet(t)
-	nodes := n.cluster(nil, "a:1", "b:1", "c:1")
-	a = n.leader(nodes...)
-	rest := others(nodes, a)
-	n.write(a, "old")
-	n.everywhere("old", nodes...)
+	nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
+	a = n.awaitLeader(nodes...)
+	rest := nodesExcept(nodes, a)
+	n.mustWrite(a, "old")
+	n.awaitApplied("old", nodes...)
 	return n, a, rest[0], rest[1]
 }
 
-// leader waits for one that can commit.
-func (n *stockNet) leader(nodes ...*stockNode) *stockNode {
+// awaitLeader waits for one that can commit.
+func (n *stockNet) awaitLeader(nodes ...*stockNode) *stockNode {
 	n.t.Helper()
 	var leader *stockNode
 	eventually(n.t, "a stock leader that commits", func() bool {
@@ -406,11 +408,11 @@ func (n *stockNet) leader(nodes ...*stockNode) *stockNode {
 	return leader
 }
 
-// crown makes s the leader.
-func (n *stockNet) crown(s *stockNode, nodes ...*stockNode) {
+// makeLeader makes s the leader.
+func (n *stockNet) makeLeader(s *stockNode, nodes ...*stockNode) {
 	n.t.Helper()
 	eventually(n.t, "leadership is handed over", func() bool {
-		lead := n.leader(nodes...)
+		lead := n.awaitLeader(nodes...)
 		if lead == s {
 			return true
 		}
@@ -419,19 +421,19 @@ func (n *stockNet) crown(s *stockNode, nodes ...*stockNode) {
 	})
 }
 
-// write is acknowledged when it returns.
-func (n *stockNet) write(s *stockNode, entry string) {
+// mustWrite is acknowledged when it returns.
+func (n *stockNet) mustWrite(s *stockNode, entry string) {
 	n.t.Helper()
 	if err := s.Apply([]byte(entry), time.Second).Error(); err != nil {
 		n.t.Fatalf("%s did not take %q: %v", s.addr, entry, err)
 	}
 }
 
-func (n *stockNet) everywhere(entry string, nodes ...*stockNode) {
+func (n *stockNet) awaitApplied(entry string, nodes ...*stockNode) {
 	n.t.Helper()
 	eventually(n.t, "all have applied "+entry, func() bool {
 		for _, s := range nodes {
-			if !slices.Contains(s.machine.list(), entry) {
+			if !slices.Contains(s.machine.appliedEntries(), entry) {
 				return false
 			}
 		}
@@ -449,8 +451,8 @@ func (n *stockNet) copyDisk(s *stockNode) string {
 	return dir
 }
 
-// others returns nodes without some of them.
-func others(nodes []*stockNode, but ...*stockNode) (rest []*stockNode) {
+// nodesExcept returns nodes without some of them.
+func nodesExcept(nodes []*stockNode, but ...*stockNode) (rest []*stockNode) {
 	for _, s := range nodes {
 		if !slices.Contains(but, s) {
 			rest = append(rest, s)
@@ -459,8 +461,8 @@ func others(nodes []*stockNode, but ...*stockNode) (rest []*stockNode) {
 	return rest
 }
 
-// logged returns the commands in a server's log.
-func (s *stockNode) logged() (list []string) {
+// loggedCommands returns the commands in a server's log.
+func (s *stockNode) loggedCommands() (list []string) {
 	first, _ := s.store.FirstIndex()
 	last, _ := s.store.LastIndex()
 	for i := first; i <= last && i > 0; i++ {

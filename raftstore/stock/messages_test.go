@@ -17,19 +17,19 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-var stranger = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("stranger"), Addr: []byte("evil:1")}
+var nonMemberHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("stranger"), Addr: []byte("evil:1")}
 
 // The attack: TimeoutNow from anybody makes a server campaign, past pre-vote and past a healthy leader.
 func TestStockTimeoutNow(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1")
-		a := n.leader(nodes...)
-		b, evil := others(nodes, a)[0], n.listen("evil:1", "")
-		n.write(a, "old")
-		n.everywhere("old", nodes...)
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
+		a := n.awaitLeader(nodes...)
+		b, evil := nodesExcept(nodes, a)[0], n.listenAt("evil:1", "")
+		n.mustWrite(a, "old")
+		n.awaitApplied("old", nodes...)
 		term := a.CurrentTerm()
-		if err := evil.trans.TimeoutNow(b.id, b.addr, &raft.TimeoutNowRequest{RPCHeader: stranger}, &raft.TimeoutNowResponse{}); err != nil {
+		if err := evil.trans.TimeoutNow(b.id, b.addr, &raft.TimeoutNowRequest{RPCHeader: nonMemberHeader}, &raft.TimeoutNowResponse{}); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the attack deposes the leader", func() bool { return b.State() == raft.Leader && b.CurrentTerm() > term })
@@ -40,38 +40,38 @@ func TestStockTimeoutNow(t *testing.T) {
 // The attack: an error that contains a certain text counts as a granted pre-vote. Whoever answers in a peer's place
 // makes a server that is cut off raise its term, and depose the leader when it returns.
 func TestStockPreVoteText(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1")
-		a := n.leader(nodes...)
-		c := others(nodes, a)[0]
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
+		a := n.awaitLeader(nodes...)
+		c := nodesExcept(nodes, a)[0]
 		before := c.CurrentTerm()
-		liar := n.listen(a.addr, "")
+		liar := n.listenAt(a.addr, "")
 		go func() {
 			for {
 				select {
 				case rpc := <-liar.trans.Consumer():
-					rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: stranger}, errors.New("unexpected command"))
+					rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: nonMemberHeader}, errors.New("unexpected command"))
 				case <-liar.gone:
 					return
 				}
 			}
 		}()
-		n.rooms(others(nodes, c), []*stockNode{c, liar})
+		n.setPartitions(nodesExcept(nodes, c), []*stockNode{c, liar})
 		eventually(t, "the attack raises the term", func() bool { return c.CurrentTerm() > before+1 })
 		liar.stop()
-		n.rooms(nodes)
-		eventually(t, "the leader is deposed", func() bool { return n.leader(nodes...).CurrentTerm() > before+1 })
+		n.setPartitions(nodes)
+		eventually(t, "the leader is deposed", func() bool { return n.awaitLeader(nodes...).CurrentTerm() > before+1 })
 		faulttest.Outcome(t, "the text counts as a granted pre-vote; the server's term rises, and deposes the leader later")
 	})
 }
 
 // The attack: a request without an id skips the look at the configuration.
 func TestStockVoteWithoutID(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1")
-		evil := n.listen("evil:1", "")
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
+		evil := n.listenAt("evil:1", "")
 		granted := 0
 		for _, s := range nodes {
 			req := &raft.RequestVoteRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, Addr: []byte("evil:1")},
@@ -93,16 +93,16 @@ func TestStockVoteWithoutID(t *testing.T) {
 
 // The attack: entries are taken from whoever names a higher term, and replace committed ones.
 func TestStockForgedEntries(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1")
-		a, evil := n.leader(nodes...), n.listen("evil:1", "")
-		n.write(a, "old")
-		n.write(a, "acknowledged")
-		n.everywhere("acknowledged", nodes...)
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
+		a, evil := n.awaitLeader(nodes...), n.listenAt("evil:1", "")
+		n.mustWrite(a, "old")
+		n.mustWrite(a, "acknowledged")
+		n.awaitApplied("acknowledged", nodes...)
 		synctest.Wait()
 		prev, target := a.indexOf("old"), a.indexOf("acknowledged")
-		req := &raft.AppendEntriesRequest{RPCHeader: stranger, Term: 1000, PrevLogEntry: prev.Index, PrevLogTerm: prev.Term,
+		req := &raft.AppendEntriesRequest{RPCHeader: nonMemberHeader, Term: 1000, PrevLogEntry: prev.Index, PrevLogTerm: prev.Term,
 			Entries: []*raft.Log{{Index: target.Index, Term: 1000, Data: []byte("forged")}}, LeaderCommitIndex: target.Index}
 		for _, s := range nodes {
 			var resp raft.AppendEntriesResponse
@@ -112,10 +112,10 @@ func TestStockForgedEntries(t *testing.T) {
 		}
 		for _, s := range nodes {
 			if s.indexOf("forged").Index != target.Index {
-				t.Fatalf("the attack does not work any more: %q", s.logged())
+				t.Fatalf("the attack does not work any more: %q", s.loggedCommands())
 			}
 		}
-		lost(t, "acknowledged", nodes...)
+		expectLost(t, "acknowledged", nodes...)
 		faulttest.Outcome(t, "a stranger replaces a committed entry in every log")
 	})
 }
@@ -123,25 +123,25 @@ func TestStockForgedEntries(t *testing.T) {
 // The attack: votes are remembered by address, and a vote is repeated to the same address without a look at the log.
 // A candidate that has got its vote is put back to an older disk, and asks again.
 func TestStockRepeatedVote(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "v:1", "c:1")
+		nodes := n.startCluster(nil, "a:1", "v:1", "c:1")
 		a, v, c := nodes[0], nodes[1], nodes[2]
-		n.crown(a, nodes...)
-		n.write(a, "old")
-		n.everywhere("old", nodes...)
+		n.makeLeader(a, nodes...)
+		n.mustWrite(a, "old")
+		n.awaitApplied("old", nodes...)
 		synctest.Wait()
 		before := n.copyDisk(c)
-		n.write(a, "acknowledged")
-		n.everywhere("acknowledged", nodes...) // by all three
-		evil := n.listen("evil:1", "")
+		n.mustWrite(a, "acknowledged")
+		n.awaitApplied("acknowledged", nodes...) // by all three
+		evil := n.listenAt("evil:1", "")
 		timeout := func() {
 			eventually(t, "TimeoutNow arrives", func() bool {
-				return evil.trans.TimeoutNow(c.id, c.addr, &raft.TimeoutNowRequest{RPCHeader: stranger}, &raft.TimeoutNowResponse{}) == nil
+				return evil.trans.TimeoutNow(c.id, c.addr, &raft.TimeoutNowRequest{RPCHeader: nonMemberHeader}, &raft.TimeoutNowResponse{}) == nil
 			})
 		}
-		n.rooms([]*stockNode{v, c, evil}, []*stockNode{a})
-		release := n.hold(c) // the vote is given and does not arrive
+		n.setPartitions([]*stockNode{v, c, evil}, []*stockNode{a})
+		release := n.holdReplies(c) // the vote is given and does not arrive
 		timeout()
 		eventually(t, "v votes for c", func() bool {
 			cand, _ := v.store.Get([]byte("LastVoteCand"))
@@ -149,12 +149,12 @@ func TestStockRepeatedVote(t *testing.T) {
 		})
 		release()
 		c.stop()
-		c = n.start(c.addr, before, stockOptions{})
+		c = n.startNode(c.addr, before, stockOptions{})
 		timeout()
-		n.write(n.leader(c), "another")
-		n.rooms([]*stockNode{a, v, c, evil})
-		eventually(t, "the old leader follows", func() bool { return slices.Contains(a.logged(), "another") })
-		lost(t, "acknowledged", a, v, c)
+		n.mustWrite(n.awaitLeader(c), "another")
+		n.setPartitions([]*stockNode{a, v, c, evil})
+		eventually(t, "the old leader follows", func() bool { return slices.Contains(a.loggedCommands(), "another") })
+		expectLost(t, "acknowledged", a, v, c)
 		faulttest.Outcome(t, "one old disk is enough to lose a write that all three had acknowledged")
 	})
 }
@@ -167,24 +167,24 @@ func lateSnapshot(t *testing.T) (n *stockNet, nodes []*stockNode, again func()) 
 	opt := stockOptions{slowClock: true, trailing: 1, wire: func(w *stockWire) {
 		w.sniff = func(_ raft.ServerID, r *raft.InstallSnapshotRequest, d []byte) { req, data = r, d }
 	}}
-	nodes = n.cluster(map[raft.ServerAddress]stockOptions{"a:1": opt}, "a:1", "b:1", "c:1")
+	nodes = n.startCluster(map[raft.ServerAddress]stockOptions{"a:1": opt}, "a:1", "b:1", "c:1")
 	a, b := nodes[0], nodes[1]
-	n.crown(a, nodes...)
-	n.rooms(others(nodes, b), []*stockNode{b})
+	n.makeLeader(a, nodes...)
+	n.setPartitions(nodesExcept(nodes, b), []*stockNode{b})
 	for i := range 5 {
-		n.write(a, fmt.Sprint("early-", i))
+		n.mustWrite(a, fmt.Sprint("early-", i))
 	}
 	if err := a.Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
-	n.rooms(nodes)
-	n.everywhere("early-4", b)
+	n.setPartitions(nodes)
+	n.awaitApplied("early-4", b)
 	if req == nil {
 		t.Fatal("no snapshot was sent")
 	}
 	return n, nodes, func() {
 		var resp raft.InstallSnapshotResponse
-		wire := n.listen("wire:1", "").trans // the same bytes again
+		wire := n.listenAt("wire:1", "").trans // the same bytes again
 		if err := wire.InstallSnapshot(b.id, b.addr, req, &resp, bytes.NewReader(data)); err != nil || !resp.Success {
 			t.Fatalf("the attack does not work any more: %+v, %v", resp, err)
 		}
@@ -194,43 +194,45 @@ func lateSnapshot(t *testing.T) (n *stockNet, nodes []*stockNode, again func()) 
 // The attack: addresses lead elsewhere. Answers carry no identity, so one server answers for all whose addresses lead
 // to it.
 func TestStockRedirected(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1", "d:1", "e:1")
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1", "d:1", "e:1")
 		a, c := nodes[0], nodes[2]
-		n.crown(a, nodes...)
-		n.write(a, "old")
-		n.everywhere("old", nodes...)
-		rest := others(nodes, a, c)
-		n.rooms([]*stockNode{a, c}, rest)
-		n.route(map[raft.ServerAddress]raft.ServerAddress{"b:1": "c:1", "d:1": "c:1", "e:1": "c:1"})
-		n.write(a, "left") // on a and c, which count as five
-		n.route(nil)
-		second := n.leader(rest...)
-		n.write(second, "right")
+		n.makeLeader(a, nodes...)
+		n.mustWrite(a, "old")
+		n.awaitApplied("old", nodes...)
+		rest := nodesExcept(nodes, a, c)
+		n.setPartitions([]*stockNode{a, c}, rest)
+		n.setRoutes(map[raft.ServerAddress]raft.ServerAddress{"b:1": "c:1", "d:1": "c:1", "e:1": "c:1"})
+		n.mustWrite(a, "left") // on a and c, which count as five
+		n.setRoutes(nil)
+		second := n.awaitLeader(rest...)
+		n.mustWrite(second, "right")
 		for _, s := range rest {
-			if slices.Contains(s.logged(), "left") {
+			if slices.Contains(s.loggedCommands(), "left") {
 				t.Fatalf("%s has it", s.addr)
 			}
 		}
-		n.rooms(nodes)
-		eventually(t, "the two follow", func() bool { return slices.Contains(a.logged(), "right") && slices.Contains(c.logged(), "right") })
-		lost(t, "left", nodes...)
+		n.setPartitions(nodes)
+		eventually(t, "the two follow", func() bool {
+			return slices.Contains(a.loggedCommands(), "right") && slices.Contains(c.loggedCommands(), "right")
+		})
+		expectLost(t, "left", nodes...)
 		faulttest.Outcome(t, "two servers count as five: an acknowledged write is lost")
 	})
 }
 
 // The attack: a snapshot that was sent long ago arrives late.
 func TestStockLateSnapshot(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n, nodes, again := lateSnapshot(t)
 		b := nodes[1]
-		n.write(nodes[0], "acknowledged")
-		n.everywhere("acknowledged", nodes...)
+		n.mustWrite(nodes[0], "acknowledged")
+		n.awaitApplied("acknowledged", nodes...)
 		synctest.Wait()
 		applied := b.AppliedIndex()
 		again()
-		if b.AppliedIndex() >= applied || slices.Contains(b.machine.list(), "acknowledged") {
+		if b.AppliedIndex() >= applied || slices.Contains(b.machine.appliedEntries(), "acknowledged") {
 			t.Fatalf("the attack does not work any more: applied %d, then %d", applied, b.AppliedIndex())
 		}
 		faulttest.Outcome(t, "a follower's machine goes back to the state of the snapshot")
@@ -239,26 +241,26 @@ func TestStockLateSnapshot(t *testing.T) {
 
 // The attack: the late snapshot carries the configuration of its time, in which fewer voters are a majority.
 func TestStockLateConfiguration(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n, nodes, again := lateSnapshot(t)
 		a, b, c := nodes[0], nodes[1], nodes[2]
 		for _, addr := range []raft.ServerAddress{"d:1", "e:1"} {
-			s := n.start(addr, t.TempDir(), stockOptions{})
+			s := n.startNode(addr, t.TempDir(), stockOptions{})
 			nodes = append(nodes, s)
 			if err := a.AddVoter(s.id, addr, 0, 0).Error(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		n.write(a, "by five")
-		n.everywhere("by five", nodes...)
+		n.mustWrite(a, "by five")
+		n.awaitApplied("by five", nodes...)
 		synctest.Wait()
 		again()
-		n.rooms(others(nodes, b, c), []*stockNode{b, c})
-		second := n.leader(b, c)
-		n.write(second, "right")
-		n.write(a, "left")
-		n.write(second, "right again")
-		if a.State() != raft.Leader || slices.Contains(a.machine.list(), "right") || slices.Contains(second.machine.list(), "left") {
+		n.setPartitions(nodesExcept(nodes, b, c), []*stockNode{b, c})
+		second := n.awaitLeader(b, c)
+		n.mustWrite(second, "right")
+		n.mustWrite(a, "left")
+		n.mustWrite(second, "right again")
+		if a.State() != raft.Leader || slices.Contains(a.machine.appliedEntries(), "right") || slices.Contains(second.machine.appliedEntries(), "left") {
 			t.Fatal("the attack does not work any more: the cluster did not fork")
 		}
 		faulttest.Outcome(t, "a follower goes back to an older configuration: two leaders at once, each with a majority, acknowledge different writes")
@@ -283,17 +285,17 @@ func TestStockHeldBackTransfer(t *testing.T) {
 		}
 		faulttest.Outcome(t, "a leader is elected that takes no entry, for as long as it lives")
 	}()
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
-		nodes := n.cluster(nil, "a:1", "b:1", "c:1")
+		nodes := n.startCluster(nil, "a:1", "b:1", "c:1")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		n.crown(a, nodes...)
+		n.makeLeader(a, nodes...)
 		toB := func(m stockMessage) bool { return m.from == a.addr && m.to == b.addr }
-		n.filter(func(m stockMessage) bool { return !toB(m) }) // a pipeline to b ends
-		n.write(a, "b does not get this")
+		n.setFilter(func(m stockMessage) bool { return !toB(m) }) // a pipeline to b ends
+		n.mustWrite(a, "b does not get this")
 		time.Sleep(time.Second)
 		gate := make(chan struct{})
-		n.filter(func(m stockMessage) bool { return !toB(m) || n.wait(gate) })
+		n.setFilter(func(m stockMessage) bool { return !toB(m) || n.awaitGate(gate) })
 		time.Sleep(time.Second)
 		for range 2 {
 			if a.LeadershipTransferToServer(b.id, b.addr).Error() == nil {
@@ -301,11 +303,11 @@ func TestStockHeldBackTransfer(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		n.filter(func(m stockMessage) bool {
-			return m.from != a.addr && m.to != a.addr || toB(m) && n.wait(gate)
+		n.setFilter(func(m stockMessage) bool {
+			return m.from != a.addr && m.to != a.addr || toB(m) && n.awaitGate(gate)
 		})
-		n.leader(b, c)
-		n.filter(nil)
+		n.awaitLeader(b, c)
+		n.setFilter(nil)
 		close(gate)
 		eventually(t, "a leads again", func() bool {
 			for _, s := range nodes[1:] {
@@ -328,30 +330,30 @@ func TestStockHeldBackTransfer(t *testing.T) {
 // The attack: a candidate counts how many votes it needs when it begins to ask for pre-votes. The host holds the one back
 // that it gets, until its leader, whom it does not hear, has made three voters five and its snapshot has arrived.
 func TestStockHeldVotes(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
 		slow := stockOptions{slowClock: true, trailing: 1}
-		nodes := n.cluster(map[raft.ServerAddress]stockOptions{"a:1": slow, "v:1": slow}, "a:1", "v:1", "c:1")
+		nodes := n.startCluster(map[raft.ServerAddress]stockOptions{"a:1": slow, "v:1": slow}, "a:1", "v:1", "c:1")
 		a, v, c := nodes[0], nodes[1], nodes[2]
-		n.crown(a, nodes...)
-		n.write(a, "old")
-		n.everywhere("old", nodes...)
+		n.makeLeader(a, nodes...)
+		n.mustWrite(a, "old")
+		n.awaitApplied("old", nodes...)
 		synctest.Wait()
 		ask, alone := make(chan struct{}), atomic.Bool{}
-		n.filter(func(m stockMessage) bool {
+		n.setFilter(func(m stockMessage) bool {
 			_, snapshot := m.request.(*raft.InstallSnapshotRequest)
 			_, pre := m.request.(*raft.RequestPreVoteRequest)
 			switch {
 			case m.from == a.addr && m.to == v.addr: // of its leader v hears nothing else
 				return snapshot
 			case m.from == v.addr && m.to == c.addr && pre:
-				return n.wait(ask)
+				return n.awaitGate(ask)
 			case m.from == c.addr:
 				return false
 			}
 			return m.from == v.addr || m.to != c.addr || !alone.Load()
 		})
-		release := n.hold(v)
+		release := n.holdReplies(v)
 		faulttest.Within(t, 2*time.Minute, "v campaigns", func() bool { return v.State() == raft.Candidate })
 		alone.Store(true)
 		eventually(t, "c has no leader", func() bool { return c.State() == raft.Candidate })
@@ -359,7 +361,7 @@ func TestStockHeldVotes(t *testing.T) {
 		synctest.Wait() // the pre-vote is given
 		alone.Store(false)
 		for _, addr := range []raft.ServerAddress{"d:1", "e:1"} {
-			s := n.start(addr, t.TempDir(), stockOptions{})
+			s := n.startNode(addr, t.TempDir(), stockOptions{})
 			nodes = append(nodes, s)
 			if err := a.AddVoter(s.id, addr, 0, 0).Error(); err != nil {
 				t.Fatal(err)
@@ -367,21 +369,21 @@ func TestStockHeldVotes(t *testing.T) {
 		}
 		alone.Store(true)
 		eventually(t, "c has no leader", func() bool { return c.State() == raft.Candidate })
-		n.write(a, "by a, d and e")
+		n.mustWrite(a, "by a, d and e")
 		if err := a.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
 		eventually(t, "the snapshot arrives", func() bool { return len(v.GetConfiguration().Configuration().Servers) == 5 })
-		n.write(a, "acknowledged")
+		n.mustWrite(a, "acknowledged")
 		if v.State() != raft.Candidate {
 			t.Fatal("the attack does not work any more: the snapshot ended the campaign")
 		}
 		release()
 		eventually(t, "v leads, elected by two of five", func() bool { return v.State() == raft.Leader })
-		n.filter(nil)
-		n.write(n.leader(v), "another")
-		n.everywhere("another", nodes...)
-		lost(t, "acknowledged", nodes...)
+		n.setFilter(nil)
+		n.mustWrite(n.awaitLeader(v), "another")
+		n.awaitApplied("another", nodes...)
+		expectLost(t, "acknowledged", nodes...)
 		faulttest.Outcome(t, "elected by two of five: an acknowledged write is lost")
 	})
 }

@@ -48,15 +48,15 @@ func isHeartbeat(request any) bool {
 // taking it on, lets the server vote in the next term meanwhile, and goes on: the term falls back, and the server
 // follows the old leader after it has voted for the new one.
 func TestStockHeartbeatRace(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
 		stall := &stalledTerm{stopped: make(chan struct{}), resume: make(chan struct{})}
-		nodes := n.cluster(map[raft.ServerAddress]stockOptions{"a:1": {slowClock: true},
+		nodes := n.startCluster(map[raft.ServerAddress]stockOptions{"a:1": {slowClock: true},
 			"v:1": {stable: func(s raft.StableStore) raft.StableStore { stall.StableStore = s; return stall }}}, "a:1", "v:1", "c:1")
 		a, v, c := nodes[0], nodes[1], nodes[2]
-		n.crown(c, nodes...)
-		n.rooms([]*stockNode{v}, []*stockNode{a, c})
-		n.crown(a, a, c) // in a term that v has not heard of
+		n.makeLeader(c, nodes...)
+		n.setPartitions([]*stockNode{v}, []*stockNode{a, c})
+		n.makeLeader(a, a, c) // in a term that v has not heard of
 		term := a.CurrentTerm()
 		if v.CurrentTerm() >= term {
 			t.Fatalf("v is in term %d already", v.CurrentTerm())
@@ -65,17 +65,17 @@ func TestStockHeartbeatRace(t *testing.T) {
 		stall.term = term
 		stall.mu.Unlock()
 		goneOn := make(chan struct{})
-		n.filter(func(m stockMessage) bool {
+		n.setFilter(func(m stockMessage) bool {
 			_, entries := m.request.(*raft.AppendEntriesRequest)
 			switch {
 			case m.from == a.addr && m.to == v.addr:
-				return isHeartbeat(m.request) || n.wait(goneOn) // only heartbeats before that
+				return isHeartbeat(m.request) || n.awaitGate(goneOn) // only heartbeats before that
 			case m.from == c.addr && m.to == v.addr:
-				return n.wait(stall.stopped) && !entries // only votes, and not before the heartbeat
+				return n.awaitGate(stall.stopped) && !entries // only votes, and not before the heartbeat
 			}
 			return false
 		})
-		n.rooms(nodes)
+		n.setPartitions(nodes)
 		eventually(t, "c is elected by v", func() bool { return c.State() == raft.Leader })
 		if got := v.CurrentTerm(); got <= term {
 			t.Fatalf("v voted for c in term %d", got)
@@ -87,13 +87,13 @@ func TestStockHeartbeatRace(t *testing.T) {
 			t.Fatalf("the attack does not work any more: the term went from %d to %d", voted, got)
 		}
 		close(goneOn)
-		n.write(a, "acknowledged") // by a and v, in the old term
-		n.filter(func(m stockMessage) bool { return m.from != a.addr && m.to != a.addr })
-		lead := n.leader(c, v)
-		n.write(lead, "another")
-		n.filter(nil)
-		eventually(t, "the old leader follows", func() bool { return slices.Contains(a.logged(), "another") })
-		lost(t, "acknowledged", nodes...)
+		n.mustWrite(a, "acknowledged") // by a and v, in the old term
+		n.setFilter(func(m stockMessage) bool { return m.from != a.addr && m.to != a.addr })
+		lead := n.awaitLeader(c, v)
+		n.mustWrite(lead, "another")
+		n.setFilter(nil)
+		eventually(t, "the old leader follows", func() bool { return slices.Contains(a.loggedCommands(), "another") })
+		expectLost(t, "acknowledged", nodes...)
 		faulttest.Outcome(t, "the term falls after a vote; an acknowledged write is lost")
 	})
 }
@@ -102,37 +102,37 @@ func TestStockHeartbeatRace(t *testing.T) {
 // and is stopped by the host; meanwhile the leader's first entry is committed by others. Then it goes on: its request
 // matches v up to the entry before, carries none, and says that one more is committed. v has another entry there.
 func TestStockCommitBeyond(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
 		host := &stoppedThread{net: n, arm: make(chan struct{}), stopped: make(chan struct{}), resume: make(chan struct{})}
-		nodes := n.cluster(map[raft.ServerAddress]stockOptions{"b:1": {wire: func(w *stockWire) { w.scheduler = host.scheduler }}}, "v:1", "b:1", "c:1")
+		nodes := n.startCluster(map[raft.ServerAddress]stockOptions{"b:1": {wire: func(w *stockWire) { w.scheduler = host.pauseReplication }}}, "v:1", "b:1", "c:1")
 		v, b, c := nodes[0], nodes[1], nodes[2]
-		n.crown(v, nodes...)
-		n.write(v, "old")
-		n.everywhere("old", nodes...)
+		n.makeLeader(v, nodes...)
+		n.mustWrite(v, "old")
+		n.awaitApplied("old", nodes...)
 		host.on.Store(true)
-		b.RegisterObserver(raft.NewObserver(nil, false, host.observe(v.id)))
-		n.filter(func(m stockMessage) bool { // b is elected, and not c
+		b.RegisterObserver(raft.NewObserver(nil, false, host.observePeer(v.id)))
+		n.setFilter(func(m stockMessage) bool { // b is elected, and not c
 			_, pre := m.request.(*raft.RequestPreVoteRequest)
 			return m.from != c.addr || !pre
 		})
-		n.rooms([]*stockNode{v}, []*stockNode{b, c})
+		n.setPartitions([]*stockNode{v}, []*stockNode{b, c})
 		if err := v.Apply([]byte("never committed"), time.Second).Error(); err == nil {
 			t.Fatal("a leader without a majority acknowledged")
 		}
-		n.wait(host.stopped)
+		n.awaitGate(host.stopped)
 		index := v.indexOf("never committed").Index
 		eventually(t, "the new leader commits with c", func() bool { return b.CommitIndex() >= index })
-		if !slices.Equal(v.machine.list(), []string{"old"}) {
-			t.Fatalf("v has applied %q", v.machine.list())
+		if !slices.Equal(v.machine.appliedEntries(), []string{"old"}) {
+			t.Fatalf("v has applied %q", v.machine.appliedEntries())
 		}
-		n.rooms(nodes)
+		n.setPartitions(nodes)
 		close(host.resume)
-		eventually(t, "v applies what was never committed", func() bool { return slices.Contains(v.machine.list(), "never committed") })
-		n.write(b, "another")
-		n.everywhere("another", nodes...)
-		if slices.Contains(b.machine.list(), "never committed") || slices.Contains(v.logged(), "never committed") {
-			t.Fatalf("the attack does not work any more: the leader has %q", b.machine.list())
+		eventually(t, "v applies what was never committed", func() bool { return slices.Contains(v.machine.appliedEntries(), "never committed") })
+		n.mustWrite(b, "another")
+		n.awaitApplied("another", nodes...)
+		if slices.Contains(b.machine.appliedEntries(), "never committed") || slices.Contains(v.loggedCommands(), "never committed") {
+			t.Fatalf("the attack does not work any more: the leader has %q", b.machine.appliedEntries())
 		}
 		faulttest.Outcome(t, "one stopped thread makes a follower apply an entry that was never committed")
 	})
@@ -150,25 +150,25 @@ type stoppedThread struct {
 	resume  chan struct{}
 }
 
-func (h *stoppedThread) observe(follower raft.ServerID) raft.FilterFn {
+func (h *stoppedThread) observePeer(follower raft.ServerID) raft.FilterFn {
 	return func(o *raft.Observation) bool {
 		if p, ok := o.Data.(raft.PeerObservation); ok && p.Peer.ID == follower && !p.Removed {
 			if h.begun.CompareAndSwap(false, true) {
 				close(h.arm)
-				h.net.wait(h.stopped)
+				h.net.awaitGate(h.stopped)
 			}
 		}
 		return false
 	}
 }
 
-func (h *stoppedThread) scheduler() {
+func (h *stoppedThread) pauseReplication() {
 	if !h.on.Load() || !bytes.Contains(debug.Stack(), []byte("setupAppendEntries")) {
 		return
 	}
-	h.net.wait(h.arm) // the thread may be here before the observer is told of the follower
+	h.net.awaitGate(h.arm) // the thread may be here before the observer is told of the follower
 	if h.stood.CompareAndSwap(false, true) {
 		close(h.stopped)
-		h.net.wait(h.resume)
+		h.net.awaitGate(h.resume)
 	}
 }

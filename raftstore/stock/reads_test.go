@@ -13,37 +13,37 @@ import (
 // slowLeader is a cluster whose leader a:1 has a slow clock: its lease outlasts the others' patience.
 func slowLeader(t *testing.T) (n *stockNet, a *stockNode, rest []*stockNode) {
 	n = newStockNet(t)
-	nodes := n.cluster(map[raft.ServerAddress]stockOptions{"a:1": {slowClock: true}}, "a:1", "b:1", "c:1")
+	nodes := n.startCluster(map[raft.ServerAddress]stockOptions{"a:1": {slowClock: true}}, "a:1", "b:1", "c:1")
 	a, rest = nodes[0], nodes[1:]
-	n.crown(a, nodes...)
-	n.write(a, "old")
-	n.everywhere("old", nodes...)
+	n.makeLeader(a, nodes...)
+	n.mustWrite(a, "old")
+	n.awaitApplied("old", nodes...)
 	return n, a, rest
 }
 
-// stale fails the test unless VerifyLeader vouches for a leader that lacks what another has acknowledged.
-func stale(t *testing.T, a *stockNode, err error) {
+// expectStaleRead fails the test unless VerifyLeader vouches for a leader that lacks what another has acknowledged.
+func expectStaleRead(t *testing.T, a *stockNode, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatalf("the attack does not work any more: %v", err)
 	}
-	if slices.Contains(a.machine.list(), "new") {
+	if slices.Contains(a.machine.appliedEntries(), "new") {
 		t.Fatal("the old leader knows: nothing was shown")
 	}
 }
 
 // The attack: an old leader is alone with a nonvoter while the voters have gone on without it.
 func TestStockNonvoterAcks(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)
-		d := n.start("d:1", t.TempDir(), stockOptions{})
+		d := n.startNode("d:1", t.TempDir(), stockOptions{})
 		if err := a.AddNonvoter(d.id, d.addr, 0, 0).Error(); err != nil {
 			t.Fatal(err)
 		}
-		n.everywhere("old", d)
-		n.rooms([]*stockNode{a, d}, rest)
-		n.write(n.leader(rest...), "new")
-		stale(t, a, a.VerifyLeader().Error())
+		n.awaitApplied("old", d)
+		n.setPartitions([]*stockNode{a, d}, rest)
+		n.mustWrite(n.awaitLeader(rest...), "new")
+		expectStaleRead(t, a, a.VerifyLeader().Error())
 		faulttest.Outcome(t, "VerifyLeader counts it: a deposed leader passes and the read misses an acknowledged write")
 	})
 }
@@ -51,27 +51,27 @@ func TestStockNonvoterAcks(t *testing.T) {
 // The attack: the host keeps back the answers to heartbeats until the voters have gone on, and lets them arrive when
 // the old leader is asked.
 func TestStockOldAcks(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)
-		release := n.hold(a)
+		release := n.holdReplies(a)
 		a.VerifyLeader() // heartbeats go out and are answered
 		synctest.Wait()
-		n.filter(func(m stockMessage) bool { return m.from != a.addr && m.to != a.addr })
-		n.write(n.leader(rest...), "new")
+		n.setFilter(func(m stockMessage) bool { return m.from != a.addr && m.to != a.addr })
+		n.mustWrite(n.awaitLeader(rest...), "new")
 		read := a.VerifyLeader()
 		synctest.Wait() // the leader has asked itself; only old answers can answer it
 		release()
-		stale(t, a, read.Error())
+		expectStaleRead(t, a, read.Error())
 		faulttest.Outcome(t, "VerifyLeader counts it: the read misses an acknowledged write")
 	})
 }
 
 // The attack: a leader that takes itself out counts itself, and with one of the two that stay has a majority.
 func TestStockLeavingLeader(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)
-		n.rooms([]*stockNode{a, rest[0]}, rest[1:])
-		release := n.hold(a) // or b's answer commits the change by the old voters
+		n.setPartitions([]*stockNode{a, rest[0]}, rest[1:])
+		release := n.holdReplies(a) // or b's answer commits the change by the old voters
 		a.RemoveServer(a.id, 0, 0)
 		synctest.Wait()
 		if got := len(a.GetConfiguration().Configuration().Servers); got != 2 {
@@ -87,7 +87,7 @@ func TestStockLeavingLeader(t *testing.T) {
 
 // The attack: a new leader has heard of no commit since it leads, and may miss what the last one acknowledged.
 func TestStockNewLeader(t *testing.T) {
-	attack(t, func(t *testing.T) {
+	runAttack(t, func(t *testing.T) {
 		n, a, rest := slowLeader(t)
 		b := rest[0]
 		carries := func(m stockMessage, entry string) bool {
@@ -96,7 +96,7 @@ func TestStockNewLeader(t *testing.T) {
 		}
 		// b stores the entry and hears nothing after it; c hears nothing at all.
 		seen := false
-		n.filter(func(m stockMessage) bool {
+		n.setFilter(func(m stockMessage) bool {
 			n.mu.Lock()
 			defer n.mu.Unlock()
 			if m.from != a.addr || m.to != b.addr || seen {
@@ -105,12 +105,12 @@ func TestStockNewLeader(t *testing.T) {
 			seen = carries(m, "new")
 			return true
 		})
-		n.write(a, "new")
+		n.mustWrite(a, "new")
 		a.stop()
 		// Votes and heartbeats pass, entries do not.
-		n.filter(func(m stockMessage) bool { return !carries(m, "") })
+		n.setFilter(func(m stockMessage) bool { return !carries(m, "") })
 		eventually(t, "b leads", func() bool { return b.State() == raft.Leader })
-		stale(t, b, b.VerifyLeader().Error())
+		expectStaleRead(t, b, b.VerifyLeader().Error())
 		faulttest.Outcome(t, "VerifyLeader passes before the first commit: the read misses an acknowledged write")
 	})
 }

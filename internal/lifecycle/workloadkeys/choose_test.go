@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func counter(c uint64) api.Version { return api.Version{Generation: 1, Counter: c} }
+func versionAt(c uint64) api.Version { return api.Version{Generation: 1, Counter: c} }
 
 func stampAt(epoch, index uint64, moved bool) api.HoldStamp {
 	return api.HoldStamp{Revision: api.HoldRevision{Epoch: epoch, Index: index}, Moved: moved}
@@ -23,8 +23,8 @@ func TestChoose(t *testing.T) {
 	lose := func(h H) {
 		h.Version, h.Stamp, h.First, h.Loss = api.Version{}, api.HoldStamp{}, 1, api.Loss{From: 1, To: 1, First: 3}
 	}
-	rollBack := func(h H, to uint64) { h.Version, h.Stamp = counter(to), stampAt(1, 5, true) }
-	move := func(h H, bit bool) { h.Version, h.Stamp = counter(3), stampAt(2, 5, bit) }
+	rollBack := func(h H, to uint64) { h.Version, h.Stamp = versionAt(to), stampAt(1, 5, true) }
+	move := func(h H, bit bool) { h.Version, h.Stamp = versionAt(3), stampAt(2, 5, bit) }
 	for name, c := range map[string]struct {
 		change  func(W, H)
 		counter uint64
@@ -50,15 +50,15 @@ func TestChoose(t *testing.T) {
 		"unconfirmed":                       {func(_ W, h H) { h.Unconfirmed = true }, 2, UseHold, nil},
 		"unconfirmed, without a record":     {func(w W, h H) { h.Unconfirmed, w.Record = true, Record{} }, 0, 0, ErrUnconfirmed},
 		"unconfirmed, and the host's file":  {func(w W, h H) { h.Unconfirmed, w.Authentic = true, false }, 0, 0, ErrUnconfirmed},
-		"unconfirmed, after a later key":    {func(w W, h H) { h.Unconfirmed, w.Record.Keys[1].Version = true, counter(3) }, 0, 0, ErrUnconfirmed},
+		"unconfirmed, after a later key":    {func(w W, h H) { h.Unconfirmed, w.Record.Keys[1].Version = true, versionAt(3) }, 0, 0, ErrUnconfirmed},
 		"a disputed hold":                   {func(_ W, h H) { h.Stamp.Disputed = true }, 0, 0, ErrConflict},
 		"a dispute that the cluster lost":   {func(w W, _ H) { w.Record.Conflict = 1 }, 1, 0, ErrConflict},
 		"an answered dispute":               {func(w W, h H) { w.Record.Conflict = 1; move(h, true) }, 3, UseHold, nil},
-		"a move below level 17":             {func(w W, h H) { w.Record.Revision.Index, h.Version, h.Stamp = 0, counter(3), api.HoldStamp{} }, 3, UseHold, nil},
-		"a lost move below level 17":        {func(w W, h H) { w.Record.Revision.Index, h.Version, h.Stamp = 0, counter(1), api.HoldStamp{} }, 2, 0, ErrConflict},
+		"a move below level 17":             {func(w W, h H) { w.Record.Revision.Index, h.Version, h.Stamp = 0, versionAt(3), api.HoldStamp{} }, 3, UseHold, nil},
+		"a lost move below level 17":        {func(w W, h H) { w.Record.Revision.Index, h.Version, h.Stamp = 0, versionAt(1), api.HoldStamp{} }, 2, 0, ErrConflict},
 	} {
-		h := &HoldView{Version: counter(2), Stamp: stampAt(1, 10, true), Epoch: 2, Live: api.LiveVersions{Generation: 2, Counter: 3}}
-		w := &Workload{Authentic: true, Record: Record{Version: h.Version, Revision: h.Stamp.Revision, Keys: []KeyCheck{{Version: counter(2)}, {Version: counter(1)}}}}
+		h := &HoldView{Version: versionAt(2), Stamp: stampAt(1, 10, true), Epoch: 2, Live: api.LiveVersions{Generation: 2, Counter: 3}}
+		w := &Workload{Authentic: true, Record: Record{Version: h.Version, Revision: h.Stamp.Revision, Keys: []KeyCheck{{Version: versionAt(2)}, {Version: versionAt(1)}}}}
 		c.change(w, h)
 		if v, action, err := Choose(w, h); v.Counter != c.counter || v.Generation > 1 || action != c.action || !errors.Is(err, c.err) {
 			t.Errorf("%s: version %+v, action %d, %v", name, v, action, err)
@@ -67,8 +67,8 @@ func TestChoose(t *testing.T) {
 }
 
 func TestChooseAfterRestore(t *testing.T) {
-	h := &HoldView{Version: counter(2), Stamp: stampAt(1, 10, true)}
-	current, restored := Record{Version: counter(2), Revision: h.Stamp.Revision}, Record{Version: counter(1)}
+	h := &HoldView{Version: versionAt(2), Stamp: stampAt(1, 10, true)}
+	current, restored := Record{Version: versionAt(2), Revision: h.Stamp.Revision}, Record{Version: versionAt(1)}
 	before, idle, after := StoreState{Counter: 1}, StoreState{Counter: 2, AtMove: true}, StoreState{Counter: 2}
 	for name, c := range map[string]struct {
 		record  Record
@@ -83,7 +83,7 @@ func TestChooseAfterRestore(t *testing.T) {
 		"one map":                         {restored, []StoreState{before, after}, 1, false},
 		"one map beside an idle one":      {current, []StoreState{before, idle}, 1, false},
 		"a guess against the record":      {current, []StoreState{{Counter: 1, Guessed: true}}, 1, false},
-		"a guess against its own backup":  {Record{Version: counter(2)}, []StoreState{{Counter: 1, Guessed: true}}, 2, false},
+		"a guess against its own backup":  {Record{Version: versionAt(2)}, []StoreState{{Counter: 1, Guessed: true}}, 2, false},
 		"a replayed record":               {restored, []StoreState{idle}, 1, false},
 	} {
 		if got, ok := ChooseAfterRestore(&c.record, h, c.states); got != c.counter || ok != c.ok {
@@ -111,10 +111,10 @@ func TestFirstVersionOfAGuest(t *testing.T) {
 		want     api.Version
 		err      error
 	}{
-		"under a policy":                 {true, api.Loss{}, counter(1), nil},
+		"under a policy":                 {true, api.Loss{}, versionAt(1), nil},
 		"without a policy":               {false, api.Loss{}, api.Version{Generation: 3, Counter: 1}, nil},
-		"a loss under the first root":    {true, api.Loss{From: 1, To: 1}, counter(1), nil},
-		"a loss under the second root":   {true, api.Loss{From: 2, To: 2}, counter(1), Candidates{counter(1), secondRoot}},
+		"a loss under the first root":    {true, api.Loss{From: 1, To: 1}, versionAt(1), nil},
+		"a loss under the second root":   {true, api.Loss{From: 2, To: 2}, versionAt(1), Candidates{versionAt(1), secondRoot}},
 		"the same loss without a policy": {false, api.Loss{From: 2, To: 2}, secondRoot, nil},
 	} {
 		h := &HoldView{Governed: c.governed, Live: api.LiveVersions{Generation: 3, Counter: 1}, First: 1, Loss: c.loss}
@@ -145,7 +145,7 @@ func TestFirstVersionInAClusterWithoutHolds(t *testing.T) {
 }
 
 func TestReportOfCandidates(t *testing.T) {
-	want := Candidates{Oldest: counter(2), Newest: api.Version{Generation: 3, Counter: 4}}
+	want := Candidates{Oldest: versionAt(2), Newest: api.Version{Generation: 3, Counter: 4}}
 	report := want.Report()
 	if err := report.Check(); err != nil {
 		t.Errorf("key nodes would refuse the report: %v", err)

@@ -20,31 +20,31 @@ import (
 
 var first = api.Version{Generation: 1, Counter: 1}
 
-// name looks the name "db" up.
-func (s *site) name(k *workloadkeys.Keys) *workloadkeys.Name {
+// lookUpDB looks the name "db" up.
+func (s *site) lookUpDB(k *workloadkeys.Keys) *workloadkeys.Name {
 	return must[*workloadkeys.Name](s.t)(k.Name(s.t.Context(), "db"))
 }
 
-// offer does what 'claviger run-key handover db' does.
-func (s *site) offer(purpose string, replace bool) error {
-	old := s.name(s.image)
+// offerKey does what 'claviger run-key handover db' does.
+func (s *site) offerKey(purpose string, replace bool) error {
+	old := s.lookUpDB(s.image)
 	if _, _, err := old.Pin(s.t.Context(), first); err != nil {
 		return err
 	}
-	return old.HandOver(s.t.Context(), purpose, s.name(s.policy), replace)
+	return old.HandOver(s.t.Context(), purpose, s.lookUpDB(s.policy), replace)
 }
 
-func (s *site) offers(purpose string, replace bool) {
+func (s *site) mustOffer(purpose string, replace bool) {
 	s.t.Helper()
-	if err := s.offer(purpose, replace); !errors.Is(err, workloadkeys.ErrWaiting) {
+	if err := s.offerKey(purpose, replace); !errors.Is(err, workloadkeys.ErrWaiting) {
 		s.t.Fatalf("an offer of %s: %v", purpose, err)
 	}
 }
 
-// waiting returns the statement that accepts the offers.
-func (s *site) waiting() govern.Statement {
+// handoverStatement returns the statement that accepts the offers.
+func (s *site) handoverStatement() govern.Statement {
 	h := new(govern.Handover)
-	for _, holder := range s.holders() {
+	for _, holder := range s.listHolders() {
 		if o := holder.Offer; o != nil {
 			h.TEE, h.Code, h.Keys = holder.Build.TEE, o.Code, append(h.Keys, govern.OfferedKey{Name: holder.Name, Offer: o.ID, Replaces: o.Replaces})
 		}
@@ -52,12 +52,12 @@ func (s *site) waiting() govern.Statement {
 	return govern.Statement{Kind: govern.SettleHandover, Handover: h}
 }
 
-// inherits fails unless version 1.1 of the policy's name has the image's keys.
-func (s *site) inherits(purposes ...string) {
+// expectHandedKeys fails unless version 1.1 of the policy's name has the image's keys.
+func (s *site) expectHandedKeys(purposes ...string) {
 	s.t.Helper()
 	for _, purpose := range purposes {
-		had, err1 := s.name(s.image).Key(s.t.Context(), purpose, first)
-		has, err2 := s.name(s.policy).Key(s.t.Context(), purpose, first)
+		had, err1 := s.lookUpDB(s.image).Key(s.t.Context(), purpose, first)
+		has, err2 := s.lookUpDB(s.policy).Key(s.t.Context(), purpose, first)
 		if err := errors.Join(err1, err2); err != nil || !has.Equal(had) {
 			s.t.Fatalf("%s: another key, %v", purpose, err)
 		}
@@ -67,44 +67,44 @@ func (s *site) inherits(purposes ...string) {
 // People repeat the command for each purpose, with all its options.
 func TestReplacingHandOverKeepsOtherPurposes(t *testing.T) {
 	s := newSite(t)
-	s.offers("raw/32", true)
-	s.offers("age", true)
-	read := s.waiting()
-	s.offers("raw/32", true) // the approvers have read the offer already
-	s.ok(s.follow(read), s.offer("age", true))
-	s.inherits("raw/32", "age")
+	s.mustOffer("raw/32", true)
+	s.mustOffer("age", true)
+	read := s.handoverStatement()
+	s.mustOffer("raw/32", true) // the approvers have read the offer already
+	s.mustSucceed(s.submitNext(read), s.offerKey("age", true))
+	s.expectHandedKeys("raw/32", "age")
 }
 
 // Each purpose of a name keeps its bytes through a handover, a rotation and a retirement.
 func TestHandOver(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	stale := s.name(s.policy)
+	stale := s.lookUpDB(s.policy)
 	if _, _, err := stale.Pin(ctx, first); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.offer("raw/64", false); !errors.Is(err, workloadkeys.ErrTaken) {
+	if err := s.offerKey("raw/64", false); !errors.Is(err, workloadkeys.ErrTaken) {
 		t.Fatalf("a name that the policy has: %v", err)
 	}
-	s.offers("raw/64", true)
-	if st := s.waiting(); !st.Handover.Keys[0].Replaces {
+	s.mustOffer("raw/64", true)
+	if st := s.handoverStatement(); !st.Handover.Keys[0].Replaces {
 		t.Error("the approvers are not told that the name has another key")
 	}
-	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
-	s.offers("age", false)
-	if st := s.waiting(); st.Handover.Keys[0].Replaces {
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false))
+	s.mustOffer("age", false)
+	if st := s.handoverStatement(); st.Handover.Keys[0].Replaces {
 		t.Error("another purpose counts as another key")
 	}
-	s.ok(s.follow(s.waiting()))
+	s.mustSucceed(s.submitNext(s.handoverStatement()))
 	if err := stale.Keep(ctx, first); err == nil {
 		t.Error("a program that has not seen the handover has overwritten it")
 	}
-	s.ok(s.count(govern.RotateKeys, 3, false))
-	if err := s.count(govern.RetireKeys, 2, false); err == nil {
+	s.mustSucceed(s.changeVersions(govern.RotateKeys, 3, false))
+	if err := s.changeVersions(govern.RetireKeys, 2, false); err == nil {
 		t.Fatal("the key that wraps the handover was retired")
 	}
-	s.ok(s.name(s.policy).Rewrap(ctx), s.count(govern.RetireKeys, 2, false))
-	s.inherits("raw/64", "age")
-	if h := s.holders(); len(h) != 1 || !h[0].HandedOver || !h[0].Signed || h[0].Build == nil {
+	s.mustSucceed(s.lookUpDB(s.policy).Rewrap(ctx), s.changeVersions(govern.RetireKeys, 2, false))
+	s.expectHandedKeys("raw/64", "age")
+	if h := s.listHolders(); len(h) != 1 || !h[0].HandedOver || !h[0].Signed || h[0].Build == nil {
 		t.Errorf("the inventory: %+v", h)
 	}
 }
@@ -112,40 +112,40 @@ func TestHandOver(t *testing.T) {
 // A build offers a key while the policy lets it in. Its own constraint is never shut out, so it gets that key for ever.
 func TestHandoverOfOneBuildEndsWithARotation(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	known := must[secret.Key](t)(s.name(s.image).Key(ctx, "raw/32", first))
-	s.offers("raw/32", false)
-	_, _, pinned := s.name(s.policy).Pin(ctx, first)
-	_, released := s.name(s.policy).Key(ctx, "raw/32", first)
-	for _, err := range []error{pinned, released, s.name(s.policy).Need(ctx, first)} {
+	known := must[secret.Key](t)(s.lookUpDB(s.image).Key(ctx, "raw/32", first))
+	s.mustOffer("raw/32", false)
+	_, _, pinned := s.lookUpDB(s.policy).Pin(ctx, first)
+	_, released := s.lookUpDB(s.policy).Key(ctx, "raw/32", first)
+	for _, err := range []error{pinned, released, s.lookUpDB(s.policy).Need(ctx, first)} {
 		if !errors.Is(err, workloadkeys.ErrWaiting) || !strings.Contains(err.Error(), "claviger key handover") {
 			t.Errorf("before the approvers have signed: %v", err)
 		}
 	}
 
-	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
-	n := s.name(s.policy) // as 'claviger run --key db=FILE,version=newest'
-	s.ok(n.Rewrap(ctx), n.Need(ctx, n.Newest()), s.count(govern.RetireKeys, 1, false))
-	if n = s.name(s.policy); must[secret.Key](t)(n.Key(ctx, "raw/32", n.Newest())).Equal(known) {
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false))
+	n := s.lookUpDB(s.policy) // as 'claviger run --key db=FILE,version=newest'
+	s.mustSucceed(n.Rewrap(ctx), n.Need(ctx, n.Newest()), s.changeVersions(govern.RetireKeys, 1, false))
+	if n = s.lookUpDB(s.policy); must[secret.Key](t)(n.Key(ctx, "raw/32", n.Newest())).Equal(known) {
 		t.Error("after a rotation and a retirement, the newest version of the policy's key is still the key of the old build's own constraint")
 	}
 }
 
 func TestApproversSignExactlyOneOffer(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	read := s.waiting()
-	s.offers("age", false)
-	otherBuild := s.waiting()
+	s.mustOffer("raw/32", false)
+	read := s.handoverStatement()
+	s.mustOffer("age", false)
+	otherBuild := s.handoverStatement()
 	otherBuild.Handover.Code = strings.Repeat("00", 32)
 	for name, st := range map[string]govern.Statement{"an offer that has changed": read, "another build": otherBuild} {
-		if err := s.follow(st); err == nil || !strings.Contains(err.Error(), "gone or has changed") {
+		if err := s.submitNext(st); err == nil || !strings.Contains(err.Error(), "gone or has changed") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	rejection := s.waiting()
+	rejection := s.handoverStatement()
 	rejection.Handover.Reject = true
-	s.ok(s.follow(rejection))
-	n := s.name(s.policy)
+	s.mustSucceed(s.submitNext(rejection))
+	n := s.lookUpDB(s.policy)
 	if _, _, err := n.Pin(ctx, first); err != nil || n.HandedOver() {
 		t.Errorf("after a rejection: %v", err)
 	}
@@ -154,8 +154,8 @@ func TestApproversSignExactlyOneOffer(t *testing.T) {
 // A build that the policy lets in can encrypt under the wrapping key. It puts a key of its own into a handover that was signed.
 func TestBuildCannotSwapASignedHandover(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()))
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()))
 	request := api.HoldRequest{Constraint: s.policy.Constraint(), Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}}
 	hold := must[api.HoldReply](t)(s.client.Hold(ctx, request)).Hold
 	keys := must[*handover.Keys](t)(handover.Parse(hold.Wrapped))
@@ -171,35 +171,35 @@ func TestBuildCannotSwapASignedHandover(t *testing.T) {
 	if outcome := put(); outcome != api.HoldDone {
 		t.Fatalf("the node cannot tell this from a new wrapping, and says %s", outcome)
 	}
-	if _, err := s.name(s.policy).Key(ctx, "raw/32", first); err == nil || !strings.Contains(err.Error(), "a build has replaced them") {
+	if _, err := s.lookUpDB(s.policy).Key(ctx, "raw/32", first); err == nil || !strings.Contains(err.Error(), "a build has replaced them") {
 		t.Errorf("the swapped key: %v", err)
 	}
 	keys.Purposes = append(slices.Clone(keys.Purposes), handover.Purpose{Name: "age"})
 	if outcome := put(); outcome != api.HoldOffered {
 		t.Errorf("one more purpose: %s", outcome)
 	}
-	rejection := s.waiting()
+	rejection := s.handoverStatement()
 	rejection.Handover.Reject = true
-	s.ok(s.follow(rejection), s.offer("raw/32", false)) // the old image mends it
-	s.inherits("raw/32")
+	s.mustSucceed(s.submitNext(rejection), s.offerKey("raw/32", false)) // the old image mends it
+	s.expectHandedKeys("raw/32")
 }
 
 func TestMoveAwayFromAHandoverCanBeTakenBack(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false))
 	for _, move := range []func(api.Version) error{
-		func(v api.Version) error { return s.name(s.policy).Moved(ctx, v) },
+		func(v api.Version) error { return s.lookUpDB(s.policy).Moved(ctx, v) },
 		func(v api.Version) error {
-			return s.follow(govern.Statement{Kind: govern.MoveHolders, Holders: "program:db", Counter: v.Counter})
+			return s.submitNext(govern.Statement{Kind: govern.MoveHolders, Holders: "program:db", Counter: v.Counter})
 		},
 	} {
 		for _, v := range []api.Version{second, first} {
-			s.ok(move(v))
-			if n := s.name(s.policy); n.Version() != v || n.HandedOver() != (v == first) {
+			s.mustSucceed(move(v))
+			if n := s.lookUpDB(s.policy); n.Version() != v || n.HandedOver() != (v == first) {
 				t.Errorf("after a move to %+v, the name has %+v", v, n.Version())
 			}
-			s.inherits("raw/32")
+			s.expectHandedKeys("raw/32")
 		}
 	}
 }
@@ -209,34 +209,34 @@ var second = api.Version{Generation: 1, Counter: 2}
 // --key db=new,keep=1.2 --key db=old,version=1.1, as guest.resolve does it.
 func TestHandedKeyThatIsAskedForByNumberHasAHolder(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
-	s.ok(s.name(s.policy).Rewrap(ctx), s.name(s.policy).Keep(ctx, second), s.count(govern.RotateKeys, 3, false))
-	n := s.name(s.policy)
-	s.ok(n.Rewrap(ctx), n.Keep(ctx, api.Version{Generation: 1, Counter: 3}), s.name(s.policy).Need(ctx, first))
-	s.inherits("raw/32")
-	s.refuses(1, "named:db")
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false))
+	s.mustSucceed(s.lookUpDB(s.policy).Rewrap(ctx), s.lookUpDB(s.policy).Keep(ctx, second), s.changeVersions(govern.RotateKeys, 3, false))
+	n := s.lookUpDB(s.policy)
+	s.mustSucceed(n.Rewrap(ctx), n.Keep(ctx, api.Version{Generation: 1, Counter: 3}), s.lookUpDB(s.policy).Need(ctx, first))
+	s.expectHandedKeys("raw/32")
+	s.expectRetirementRefused(1, "named:db")
 }
 
 func TestHandedKeyIsRetiredWithTheOldestVersion(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false), s.name(s.policy).Rewrap(ctx)) // the start that moves the data
-	s.ok(s.follow(govern.Statement{Kind: govern.MoveHolders, Holders: "program:db", Counter: 2}), s.count(govern.DisableKeys, 1, false))
-	if _, err := s.name(s.policy).Key(ctx, "raw/32", first); !errors.Is(err, workloadkeys.ErrDisabled) {
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false), s.lookUpDB(s.policy).Rewrap(ctx)) // the start that moves the data
+	s.mustSucceed(s.submitNext(govern.Statement{Kind: govern.MoveHolders, Holders: "program:db", Counter: 2}), s.changeVersions(govern.DisableKeys, 1, false))
+	if _, err := s.lookUpDB(s.policy).Key(ctx, "raw/32", first); !errors.Is(err, workloadkeys.ErrDisabled) {
 		t.Errorf("version 1.1 while it is disabled: %v", err)
 	}
-	s.refuses(1, "asked:db@")
-	s.ok(s.count(govern.RetireKeys, 1, true))
-	if err := s.name(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
+	s.expectRetirementRefused(1, "asked:db@")
+	s.mustSucceed(s.changeVersions(govern.RetireKeys, 1, true))
+	if err := s.lookUpDB(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
 		t.Errorf("a move back after the retirement: %v", err)
 	}
 }
 
 func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()))
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()))
 	request := api.HoldRequest{Constraint: s.policy.Constraint(), Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}}
 	now := must[api.HoldReply](t)(s.client.Hold(ctx, request))
 	keys := must[*handover.Keys](t)(handover.Parse(now.Hold.Wrapped))
@@ -249,9 +249,9 @@ func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
 	now.Hold.Wrapped = must[[]byte](t)(keys.Marshal())
 	request.Set, request.Hashes = &now.Hold, now.Handed.Hashes+hex.EncodeToString(sum[:])+" "
 	must[api.HoldReply](t)(s.client.Hold(ctx, request))
-	st := s.waiting()
-	s.ok(s.follow(st))
-	key, err := s.name(s.policy).Key(ctx, "raw/32", first)
+	st := s.handoverStatement()
+	s.mustSucceed(s.submitNext(st))
+	key, err := s.lookUpDB(s.policy).Key(ctx, "raw/32", first)
 	if err == nil && string(key.Reveal()) == string(own) && !st.Handover.Keys[0].Replaces {
 		t.Error("the key was replaced, and the statement did not say REPLACES")
 	}
@@ -259,21 +259,21 @@ func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
 
 func TestOneBuildCannotEndASignedHandover(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()), s.name(s.policy).Forget(ctx))
-	if _, _, err := s.name(s.policy).Pin(ctx, first); !errors.Is(err, workloadkeys.ErrWaiting) {
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.lookUpDB(s.policy).Forget(ctx))
+	if _, _, err := s.lookUpDB(s.policy).Pin(ctx, first); !errors.Is(err, workloadkeys.ErrWaiting) {
 		t.Errorf("after a build has removed the name: %v", err)
 	}
-	s.ok(s.follow(s.waiting()))
-	s.inherits("raw/32")
+	s.mustSucceed(s.submitNext(s.handoverStatement()))
+	s.expectHandedKeys("raw/32")
 }
 
 func TestOfferStopsNoProgramThatHasItsKey(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	_, _, err := s.name(s.policy).Pin(ctx, first)
-	s.ok(err)
-	s.offers("raw/32", true)
-	if err := s.name(s.policy).Need(ctx, first); err != nil {
+	_, _, err := s.lookUpDB(s.policy).Pin(ctx, first)
+	s.mustSucceed(err)
+	s.mustOffer("raw/32", true)
+	if err := s.lookUpDB(s.policy).Need(ctx, first); err != nil {
 		t.Errorf("version=1.1 of a name that has this version: %v", err)
 	}
 }
@@ -281,15 +281,15 @@ func TestOfferStopsNoProgramThatHasItsKey(t *testing.T) {
 // The counter of a handed-over hold is that of its wrapping key, and not the name's version.
 func TestOnlyAChangeOfTheNamesVersionIsAMove(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false))
-	n := s.name(s.policy)
-	if s.ok(n.Rewrap(ctx)); n.View().Stamp.Moved {
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false))
+	n := s.lookUpDB(s.policy)
+	if s.mustSucceed(n.Rewrap(ctx)); n.View().Stamp.Moved {
 		t.Error("a new wrapping counts as a move")
 	}
 	for _, counter := range []uint64{2, 1, 2} {
 		before := n.View().Stamp.Revision
-		s.ok(n.Keep(ctx, api.Version{Generation: 1, Counter: counter}))
+		s.mustSucceed(n.Keep(ctx, api.Version{Generation: 1, Counter: counter}))
 		if now := n.View().Stamp; !now.Moved || !before.Before(now.Revision) {
 			t.Errorf("the move to %d has the stamp %+v, after %+v", counter, now, before)
 		}
@@ -301,13 +301,13 @@ func TestRecordFileRefusesAnotherHandedKey(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	program := &workloadkeys.Workload{NewestGeneration: true}
 	start := func() error {
-		n := s.name(s.policy)
+		n := s.lookUpDB(s.policy)
 		_, err := program.Key(ctx, n, "raw/32", must[api.Version](t)(program.Select(ctx, n)))
 		return err
 	}
-	s.ok(start(), s.name(s.policy).Forget(ctx))
-	s.offers("raw/32", false)
-	s.ok(s.follow(s.waiting()), s.name(s.policy).Keep(ctx, first))
+	s.mustSucceed(start(), s.lookUpDB(s.policy).Forget(ctx))
+	s.mustOffer("raw/32", false)
+	s.mustSucceed(s.submitNext(s.handoverStatement()), s.lookUpDB(s.policy).Keep(ctx, first))
 	if err := start(); !errors.Is(err, workloadkeys.ErrOtherKey) {
 		t.Errorf("a start with the other key: %v", err)
 	}

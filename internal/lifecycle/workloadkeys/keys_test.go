@@ -54,42 +54,42 @@ func newSite(t *testing.T) *site {
 	id, code := cluster.Pins.ClusterID, image.MREnclave()
 	team := must[[]byte](t)(api.NewAdmin(id, 1, 1, &api.Team{Name: "acme", Keys: [][]byte{approver.Wire()}, Policies: 1}))
 	must[api.AdminReply](t)(s.client.Operate(t.Context(), api.AdminRequest{Statement: team, Approvals: api.Approve(team, cluster.Operator)}))
-	created := must[api.StatementReply](t)(s.carry(&govern.Statement{Kind: govern.Create, Cluster: id, Document: &govern.Document{Policy: "acme/notes",
+	created := must[api.StatementReply](t)(s.submitSigned(&govern.Statement{Kind: govern.Create, Cluster: id, Document: &govern.Document{Policy: "acme/notes",
 		Allow:     []govern.Alternative{{SGX: &govern.SGX{Enclave: hex.EncodeToString(code[:])}}},
 		Approvers: govern.Approvers{Threshold: 1, Keys: []string{approver.Text()}}}}))
 	s.image, s.policy = workloadkeys.New(s.client, image.Constraint()), workloadkeys.New(s.client, "POLICY:"+created.Policy.String())
 	return s
 }
 
-func (s *site) carry(st *govern.Statement) (api.StatementReply, error) {
+func (s *site) submitSigned(st *govern.Statement) (api.StatementReply, error) {
 	st.Claviger = govern.Label
 	text := must[[]byte](s.t)(st.Marshal())
 	return s.client.Govern(s.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)})
 }
 
-// follow signs the policy's next statement.
-func (s *site) follow(st govern.Statement) error {
+// submitNext signs the policy's next statement.
+func (s *site) submitNext(st govern.Statement) error {
 	p := must[api.Policy](s.t)(s.client.Policy(s.t.Context(), "acme/notes"))
 	st.Cluster, st.Epoch, st.Policy, st.Name, st.After = p.ClusterID, p.Epoch, p.ID, p.Name, p.Last
 	st.Expires = s.world.Now().UTC().AddDate(0, 0, 1).Format(time.DateOnly)
-	_, err := s.carry(&st)
+	_, err := s.submitSigned(&st)
 	return err
 }
 
-// count rotates, disables or retires.
-func (s *site) count(kind govern.Kind, counter uint64, force bool) error {
-	return s.follow(govern.Statement{Kind: kind, Counter: counter, LoseDataUnsafe: force})
+// changeVersions rotates, disables or retires.
+func (s *site) changeVersions(kind govern.Kind, counter uint64, force bool) error {
+	return s.submitNext(govern.Statement{Kind: kind, Counter: counter, LoseDataUnsafe: force})
 }
 
-func (s *site) ok(errs ...error) {
+func (s *site) mustSucceed(errs ...error) {
 	s.t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// holders returns the inventory.
-func (s *site) holders() []api.PolicyHolder {
+// listHolders returns the inventory.
+func (s *site) listHolders() []api.PolicyHolder {
 	p := must[api.Policy](s.t)(s.client.Policy(s.t.Context(), "acme/notes"))
 	text := must[[]byte](s.t)((&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: p.ClusterID, Epoch: p.Epoch, Policy: p.ID, Name: p.Name,
 		Expires: s.world.Now().UTC().Format(time.DateOnly)}).Marshal())
@@ -109,7 +109,7 @@ func TestSourceInACluster(t *testing.T) {
 	}
 	want("an unknown store", 0)(k.Held(ctx, store))
 	want("a new name", 1)(k.Pin(ctx, "notes/key/a", 1))
-	if err := errors.Join(k.Hold(ctx, store, 1), s.count(govern.RotateKeys, 2, false)); err != nil {
+	if err := errors.Join(k.Hold(ctx, store, 1), s.changeVersions(govern.RotateKeys, 2, false)); err != nil {
 		t.Fatal(err)
 	}
 	if live := must[workloadkeys.Span](t)(k.Refresh(ctx)); live != (workloadkeys.Span{Oldest: 1, Newest: 2}) {
@@ -117,10 +117,10 @@ func TestSourceInACluster(t *testing.T) {
 	}
 	want("the store", 1)(k.Held(ctx, store))
 	want("the name after a rotation", 1)(k.Pin(ctx, "notes/key/a", 2))
-	if err := s.count(govern.RetireKeys, 1, false); err == nil || !strings.Contains(err.Error(), "store:notes") {
+	if err := s.changeVersions(govern.RetireKeys, 1, false); err == nil || !strings.Contains(err.Error(), "store:notes") {
 		t.Fatalf("a retirement: %v", err)
 	}
-	if err := s.count(govern.RetireKeys, 1, true); err != nil {
+	if err := s.changeVersions(govern.RetireKeys, 1, true); err != nil {
 		t.Fatal(err)
 	}
 	want("the name after a forced retirement", 1)(k.Pin(ctx, "notes/key/a", 2))

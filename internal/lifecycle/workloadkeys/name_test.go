@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// refuses fails unless the retirement of a counter is refused for a holder.
-func (s *site) refuses(counter uint64, holder string) {
+// expectRetirementRefused fails unless the retirement of a counter is refused for a holder.
+func (s *site) expectRetirementRefused(counter uint64, holder string) {
 	s.t.Helper()
-	if err := s.count(govern.RetireKeys, counter, false); err == nil || !strings.Contains(err.Error(), holder) {
+	if err := s.changeVersions(govern.RetireKeys, counter, false); err == nil || !strings.Contains(err.Error(), holder) {
 		s.t.Fatalf("the retirement of %d, with the holder %s: %v", counter, holder, err)
 	}
 }
@@ -23,14 +23,14 @@ func (s *site) refuses(counter uint64, holder string) {
 // The user says that it holds its key, and does not. So only the refusal tells the cluster of it.
 func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
-	s.ok(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 1))
+	s.mustSucceed(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 1))
 	key := must[secret.Key](t)(s.policy.At(ctx, "clone", "raw/32", 1))
-	s.ok(s.count(govern.RotateKeys, 2, false), s.count(govern.DisableKeys, 1, false), s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 2))
+	s.mustSucceed(s.changeVersions(govern.RotateKeys, 2, false), s.changeVersions(govern.DisableKeys, 1, false), s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 2))
 	if live := must[workloadkeys.Span](t)(s.policy.Refresh(ctx)); live != (workloadkeys.Span{Oldest: 1, Newest: 2, Disabled: 1}) {
 		t.Errorf("the versions: %+v", live)
 	}
 	_, public := s.client.PublicKey(ctx, api.PublicKeyRequest{Constraint: s.policy.Constraint(), Name: "stranger", Purpose: "age", Version: first})
-	if h := s.holders(); len(h) != 1 {
+	if h := s.listHolders(); len(h) != 1 {
 		t.Errorf("a request without evidence has made a holder: %+v", h)
 	}
 	_, private := s.policy.At(ctx, "clone", "raw/32", 1)
@@ -39,17 +39,17 @@ func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
 			t.Errorf("a disabled version: %v", err)
 		}
 	}
-	asked := s.holders()[0]
+	asked := s.listHolders()[0]
 	if asked.Kind != api.HolderAsked || !strings.HasPrefix(asked.Name, "clone@") || asked.Build == nil || asked.Time.IsZero() || asked.Platform.IsZero() {
 		t.Fatalf("the inventory: %+v", asked)
 	}
-	s.refuses(1, "asked:clone@")
-	s.ok(s.count(govern.EnableKeys, 0, false))
+	s.expectRetirementRefused(1, "asked:clone@")
+	s.mustSucceed(s.changeVersions(govern.EnableKeys, 0, false))
 	if !must[secret.Key](t)(s.policy.At(ctx, "clone", "raw/32", 1)).Equal(key) {
 		t.Error("the enabled version has another key")
 	}
-	s.refuses(1, "asked:clone@")
-	s.ok(s.follow(govern.Statement{Kind: govern.MoveHolders, Holders: "asked:" + asked.Name, Counter: 2}), s.count(govern.RetireKeys, 1, false))
+	s.expectRetirementRefused(1, "asked:clone@")
+	s.mustSucceed(s.submitNext(govern.Statement{Kind: govern.MoveHolders, Holders: "asked:" + asked.Name, Counter: 2}), s.changeVersions(govern.RetireKeys, 1, false))
 	if _, err := s.policy.At(ctx, "clone", "raw/32", 1); !errors.Is(err, workloadkeys.ErrRetired) {
 		t.Errorf("a retired version: %v", err)
 	}
@@ -63,23 +63,23 @@ func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
 		_, _, err := s.client.Key(ctx, api.KeyRequest{Constraint: s.policy.Constraint(), Name: "blobs", Purpose: "aes-256"})
 		return err
 	}
-	s.ok(unheld(), s.count(govern.RotateKeys, 2, false), unheld())
+	s.mustSucceed(unheld(), s.changeVersions(govern.RotateKeys, 2, false), unheld())
 	must[secret.Key](t)(s.policy.At(ctx, "cards", "aes-256", 2))
-	s.ok(s.follow(govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "program:cards named:blobs"}), s.count(govern.RotateKeys, 3, false))
-	s.refuses(2, "named:blobs (version 2), named:cards (version 2)")
-	s.ok(s.policy.Moved(ctx, "cards", 3), s.follow(govern.Statement{Kind: govern.RetireKeys, Counter: 2, Gone: "named:blobs"}))
-	s.ok(s.count(govern.RotateKeys, 4, false), s.policy.Moved(ctx, "cards", 4), s.count(govern.RetireKeys, 3, false))
+	s.mustSucceed(s.submitNext(govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "program:cards named:blobs"}), s.changeVersions(govern.RotateKeys, 3, false))
+	s.expectRetirementRefused(2, "named:blobs (version 2), named:cards (version 2)")
+	s.mustSucceed(s.policy.Moved(ctx, "cards", 3), s.submitNext(govern.Statement{Kind: govern.RetireKeys, Counter: 2, Gone: "named:blobs"}))
+	s.mustSucceed(s.changeVersions(govern.RotateKeys, 4, false), s.policy.Moved(ctx, "cards", 4), s.changeVersions(govern.RetireKeys, 3, false))
 }
 
 func TestRestoredDataSetsItsNameBackToARetiredVersion(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	must[uint64](t)(s.policy.Pin(ctx, "db", 0))
-	s.ok(s.count(govern.RotateKeys, 2, false), s.policy.Moved(ctx, "db", 2), s.count(govern.RetireKeys, 1, false))
-	if err := s.name(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
+	s.mustSucceed(s.changeVersions(govern.RotateKeys, 2, false), s.policy.Moved(ctx, "db", 2), s.changeVersions(govern.RetireKeys, 1, false))
+	if err := s.lookUpDB(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
 		t.Errorf("a move to a retired version: %v", err)
 	}
-	s.ok(s.name(s.policy).SetBack(ctx, 1))
-	n := s.name(s.policy)
+	s.mustSucceed(s.lookUpDB(s.policy).SetBack(ctx, 1))
+	n := s.lookUpDB(s.policy)
 	if _, err := n.Key(ctx, "aes-256", n.Version()); !errors.Is(err, workloadkeys.ErrRetired) {
 		t.Errorf("the name has version %+v: %v", n.Version(), err)
 	}
@@ -89,9 +89,9 @@ func TestListHasAllNamesOfAPrefix(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	const many = 501 // more than one reply has
 	for i := range many {
-		s.ok(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: fmt.Sprint("notes/", i)}, 1))
+		s.mustSucceed(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: fmt.Sprint("notes/", i)}, 1))
 	}
-	s.ok(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: "notes2/0"}, 1))
+	s.mustSucceed(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: "notes2/0"}, 1))
 	if list := must[[]api.PolicyHolder](t)(s.policy.List(ctx, workloadkeys.Program, "notes/")); len(list) != many {
 		t.Errorf("%d names", len(list))
 	}

@@ -15,7 +15,7 @@ func TestHostsGetTheCopiedKeyOrARefusal(t *testing.T) {
 		return &workloadkeys.Shared{Source: s.policy, Name: name, Purpose: "raw/32", First: 2}
 	}
 	rotated, handed := must[secret.Key](t)(s.policy.At(ctx, "rotated", "raw/32", 1)), must[secret.Key](t)(s.image.At(ctx, "handed", "raw/32", 1))
-	s.ok(s.count(govern.RotateKeys, 2, false), host("rotated").Publish(ctx, rotated, 1), host("handed").Publish(ctx, handed, 0), host("handed").Publish(ctx, handed, 0))
+	s.mustSucceed(s.changeVersions(govern.RotateKeys, 2, false), host("rotated").Publish(ctx, rotated, 1), host("handed").Publish(ctx, handed, 0), host("handed").Publish(ctx, handed, 0))
 	if _, key, err := host("rotated").Derive(ctx, true); err != nil || !key.Equal(rotated) {
 		t.Errorf("a new host does not derive the copied key: %v", err)
 	}

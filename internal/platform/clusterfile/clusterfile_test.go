@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
-func sample(t testing.TB) *File {
+func newSampleFile(t testing.TB) *File {
 	t.Helper()
 	m := api.Manifest{
 		Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}, Simulated: true},
@@ -38,7 +38,7 @@ func sample(t testing.TB) *File {
 func TestCreateAndRead(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "cluster.json")
-	f := sample(t)
+	f := newSampleFile(t)
 	if err := f.Create(name); err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +72,7 @@ func TestCreateAndRead(t *testing.T) {
 
 func TestParseRefuses(t *testing.T) {
 	t.Parallel()
-	good, err := json.Marshal(sample(t))
+	good, err := json.Marshal(newSampleFile(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestParseRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	change := func(mutate func(*File)) []byte {
-		f := sample(t)
+		f := newSampleFile(t)
 		mutate(f)
 		raw, err := json.Marshal(f)
 		if err != nil {
@@ -115,12 +115,12 @@ func TestParseRefuses(t *testing.T) {
 // A later program may have written more into the file, or what this one has to know and does not.
 func TestLaterFiles(t *testing.T) {
 	t.Parallel()
-	good, err := json.Marshal(sample(t))
+	good, err := json.Marshal(newSampleFile(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	add := func(members string) []byte { return slices.Concat([]byte(`{`+members+`,`), good[1:]) }
-	if f, err := Parse(add(`"pages":["https://x"],"version":1,"more":{"deep":[{"x":1}]}`)); err != nil || f.ClusterID != sample(t).ClusterID {
+	if f, err := Parse(add(`"pages":["https://x"],"version":1,"more":{"deep":[{"x":1}]}`)); err != nil || f.ClusterID != newSampleFile(t).ClusterID {
 		t.Errorf("members that may be missed: %v", err)
 	}
 	f, err := Parse(add(`"version":2`))
@@ -133,7 +133,7 @@ func TestLaterFiles(t *testing.T) {
 func TestTheFirstReleaseReadsTheFile(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "cluster.json")
-	if err := sample(t).Create(name); err != nil {
+	if err := newSampleFile(t).Create(name); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := os.ReadFile(name)
@@ -146,14 +146,14 @@ func TestTheFirstReleaseReadsTheFile(t *testing.T) {
 		IdentityKey []byte   `json:"identity_key"`
 		Endpoints   []string `json:"endpoints"`
 	}
-	if err := releasedtest.Decode(raw, &first); err != nil || first.ClusterID != sample(t).ClusterID.String() || len(first.Endpoints) != 1 {
+	if err := releasedtest.Decode(raw, &first); err != nil || first.ClusterID != newSampleFile(t).ClusterID.String() || len(first.Endpoints) != 1 {
 		t.Errorf("it reads %+v, %v", first, err)
 	}
 }
 
 // FuzzParse: whatever a host puts into the file, what is read names the cluster that it describes, and is written as it was read.
 func FuzzParse(f *testing.F) {
-	good, err := json.Marshal(sample(f))
+	good, err := json.Marshal(newSampleFile(f))
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 func TestConcurrentQuotes(t *testing.T) {
-	own := launch(t, sim.App("a"))
+	own := launchImage(t, sim.App("a"))
 	e := Enclave{Kernel: &graminetest.Device{Enclave: own, Quoted: own}}
 	var running sync.WaitGroup
 	for i := range byte(16) {
@@ -28,7 +28,7 @@ func TestConcurrentQuotes(t *testing.T) {
 }
 
 func TestQuoteOfAnotherEnclave(t *testing.T) {
-	own := launch(t, sim.App("a"))
+	own := launchImage(t, sim.App("a"))
 	for name, change := range map[string]func(*sim.Image){
 		"code":    func(i *sim.Image) { i.Version = "2" },
 		"signer":  func(i *sim.Image) { i.Signer = "host" },
@@ -39,7 +39,7 @@ func TestQuoteOfAnotherEnclave(t *testing.T) {
 	} {
 		other := sim.App("a")
 		change(&other)
-		e := Enclave{Kernel: &graminetest.Device{Enclave: own, Quoted: launch(t, other)}}
+		e := Enclave{Kernel: &graminetest.Device{Enclave: own, Quoted: launchImage(t, other)}}
 		if quote, err := e.Quote(t.Context(), [64]byte{1}); quote != nil || !errors.Is(err, ErrOtherEnclave) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -52,7 +52,7 @@ type failing struct{ enclave.TEE }
 func (failing) Quote(context.Context, [64]byte) ([]byte, error) { return nil, fs.ErrPermission }
 
 func TestMissingQuotesAreExplained(t *testing.T) {
-	own := launch(t, sim.App("a"))
+	own := launchImage(t, sim.App("a"))
 	for want, device := range map[string]*graminetest.Device{
 		"with gramine-sgx":       {},
 		"sgx.remote_attestation": {Enclave: own},
@@ -65,7 +65,7 @@ func TestMissingQuotesAreExplained(t *testing.T) {
 	}
 }
 
-func launch(t *testing.T, image sim.Image) enclave.TEE {
+func launchImage(t *testing.T, image sim.Image) enclave.TEE {
 	t.Helper()
 	machine, err := sim.NewWorld([32]byte{1}, nil).Machine("m")
 	if err != nil {

@@ -25,19 +25,19 @@ type transport func(*http.Request) (*http.Response, error)
 
 func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-func responding(body string) transport {
+func respondWith(body string) transport {
 	return func(*http.Request) (*http.Response, error) {
 		return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body))}, nil
 	}
 }
 
 func TestBadAgents(t *testing.T) {
-	td, amd := launch(t, sim.Image{Kind: enclave.TDX, Name: "kata"}), launch(t, sim.Image{Kind: enclave.SNP, Name: "kata"})
+	td, amd := launchImage(t, sim.Image{Kind: enclave.TDX, Name: "kata"}), launchImage(t, sim.Image{Kind: enclave.SNP, Name: "kata"})
 	absent := transport(func(*http.Request) (*http.Response, error) { return nil, syscall.ECONNREFUSED })
 	renaming := transport(func(r *http.Request) (*http.Response, error) {
 		response, _ := podtest.Agent{Guest: amd}.RoundTrip(r)
 		body, _ := io.ReadAll(response.Body)
-		return responding(strings.Replace(string(body), `"measurement"`, `"digest"`, 1))(r)
+		return respondWith(strings.Replace(string(body), `"measurement"`, `"digest"`, 1))(r)
 	})
 	for name, c := range map[string]struct {
 		kind  enclave.Kind
@@ -49,12 +49,12 @@ func TestBadAgents(t *testing.T) {
 		"old":             {enclave.TDX, podtest.Agent{Old: true}, "status 500.*0.21 or later"},
 		"TDX for SNP":     {enclave.SNP, podtest.Agent{Guest: td}, "not valid snp.*--pod"},
 		"SNP for TDX":     {enclave.TDX, podtest.Agent{Guest: amd}, "not valid tdx.*--pod"},
-		"SGX":             {enclave.TDX, podtest.Agent{Guest: launch(t, sim.App("a"))}, "it is sgx evidence"},
-		"no TEE":          {enclave.TDX, responding(`{"svn":"1","report_data":""}`), "svn.*runtime class"},
-		"HTML":            {enclave.TDX, responding("<html>"), "not valid tdx"},
-		"empty quote":     {enclave.TDX, responding(`{"quote":""}`), "not valid tdx"},
-		"empty report":    {enclave.SNP, responding(`{"attestation_report":{}}`), "not valid snp"},
-		"oversized":       {enclave.TDX, responding(strings.Repeat(" ", maxResponse+1)), "larger than"},
+		"SGX":             {enclave.TDX, podtest.Agent{Guest: launchImage(t, sim.App("a"))}, "it is sgx evidence"},
+		"no TEE":          {enclave.TDX, respondWith(`{"svn":"1","report_data":""}`), "svn.*runtime class"},
+		"HTML":            {enclave.TDX, respondWith("<html>"), "not valid tdx"},
+		"empty quote":     {enclave.TDX, respondWith(`{"quote":""}`), "not valid tdx"},
+		"empty report":    {enclave.SNP, respondWith(`{"attestation_report":{}}`), "not valid snp"},
+		"oversized":       {enclave.TDX, respondWith(strings.Repeat(" ", maxResponse+1)), "larger than"},
 		"renamed field":   {enclave.SNP, renaming, "unknown format"},
 		"no certificates": {enclave.SNP, podtest.Agent{Guest: amd, NoCertificates: true}, "collateral"},
 		"replayed quote":  {enclave.TDX, podtest.Agent{Guest: replaying{td}}, "other report data"},
@@ -110,7 +110,7 @@ func TestRecordedEvidenceVerifies(t *testing.T) {
 		t.Fatal(err)
 	}
 	chain := snp.Endorsement{Leaf: recorded.Chain[0].Data, Issuer: vectortest.Read(t, "platforms/certs/5464738c1546aed5.der")}
-	tee := &TEE{Hardware: enclave.SNP, Transport: responding(string(body))}
+	tee := &TEE{Hardware: enclave.SNP, Transport: respondWith(string(body))}
 	tee.Certificates.Endorse = func(context.Context, *snp.Report) ([]byte, []byte, error) { return chain.Leaf, chain.Issuer, nil }
 	evidence, err := tee.Quote(t.Context(), recorded.Report.ReportData)
 	if err != nil {
@@ -134,7 +134,7 @@ func TestRecordedEvidenceVerifies(t *testing.T) {
 	}
 }
 
-func launch(t *testing.T, image sim.Image) enclave.TEE {
+func launchImage(t *testing.T, image sim.Image) enclave.TEE {
 	t.Helper()
 	machine, err := sim.NewWorld([32]byte{1}, nil).Machine("m")
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"testing/fstest"
 )
 
-func project(t *testing.T, content string, names ...string) string {
+func writeProject(t *testing.T, content string, names ...string) string {
 	t.Helper()
 	dir, files := t.TempDir(), fstest.MapFS{}
 	for _, name := range names {
@@ -31,7 +31,7 @@ func TestSources(t *testing.T) {
 		"owner.key", ".env", "records.csv", "assets/.secret", "build/x.py", "typings/claviger/kv.py", "env/pyvenv.cfg", "env/lib/a.so", ".venv/a.py",
 		"packages/p/__pycache__/a.pyc", "packages/bin/tool", "packages/p-1.dist-info/RECORD",
 	}
-	files, tests, err := Sources(project(t, "\ufeffa\r\n", slices.Concat(bundled, tested, left)...))
+	files, tests, err := Sources(writeProject(t, "\ufeffa\r\n", slices.Concat(bundled, tested, left)...))
 	if err != nil || !slices.Equal(slices.Sorted(maps.Keys(files)), bundled) || !slices.Equal(slices.Sorted(maps.Keys(tests)), tested) {
 		t.Fatalf("files %q, tests %q, %v", files, tests, err)
 	}
@@ -41,7 +41,7 @@ func TestSources(t *testing.T) {
 }
 
 func TestNativeModulesOfPackagesGetStandIns(t *testing.T) {
-	files, _, err := Sources(project(t, "pure", "packages/a/_fast.cpython-313-x86_64-linux-gnu.so", "packages/a.libs/libz-1f.so.1",
+	files, _, err := Sources(writeProject(t, "pure", "packages/a/_fast.cpython-313-x86_64-linux-gnu.so", "packages/a.libs/libz-1f.so.1",
 		"packages/b/m.cp313-win_amd64.pyd", "packages/b/m.py", "packages/b/n.py", "packages/b/n.so"))
 	want := map[string][]byte{"packages/a/_fast.py": []byte(nativeStandIn), "packages/b/m.py": []byte("pure"), "packages/b/n.py": []byte("pure")}
 	if err != nil || !maps.EqualFunc(files, want, bytes.Equal) {
@@ -50,7 +50,7 @@ func TestNativeModulesOfPackagesGetStandIns(t *testing.T) {
 }
 
 func TestLargeFilesAreNamedAndNotRead(t *testing.T) {
-	dir := project(t, "x", "assets/model.bin", "main.py", "packages/p/a.py", "packages/p/b.py")
+	dir := writeProject(t, "x", "assets/model.bin", "main.py", "packages/p/a.py", "packages/p/b.py")
 	for name, size := range map[string]int64{"assets/model.bin": 60e6, "packages/p/a.py": 1e6, "packages/p/b.py": 2e6} {
 		if err := os.Truncate(filepath.Join(dir, name), size); err != nil {
 			t.Fatal(err)
@@ -73,13 +73,13 @@ func TestRefusals(t *testing.T) {
 		}
 	}
 	const native = "_core.cpython-313-x86_64-linux-gnu.so"
-	refused(project(t, "", native), native+" is a native extension")
-	refused(project(t, "\xff\xfea\x00", "main.py"), "UTF-16")
-	dir := project(t, "", "owner.key")
+	refused(writeProject(t, "", native), native+" is a native extension")
+	refused(writeProject(t, "\xff\xfea\x00", "main.py"), "UTF-16")
+	dir := writeProject(t, "", "owner.key")
 	if os.Symlink("owner.key", filepath.Join(dir, "a.py")) == nil { // Windows needs a privilege for links
 		refused(dir, "a.py is a link")
 	}
-	dir = project(t, "", "data/a.csv")
+	dir = writeProject(t, "", "data/a.csv")
 	if os.Symlink("data", filepath.Join(dir, "assets")) == nil {
 		refused(dir, "assets is a link")
 	}

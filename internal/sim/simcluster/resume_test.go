@@ -23,23 +23,23 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// place is a cluster that a test stops and resumes.
-type place struct {
+// testCluster is a cluster that a test stops and resumes.
+type testCluster struct {
 	*Cluster
 	t     *testing.T
 	slots []string
 	swaps uint64 // of its register
 }
 
-func newPlace(t *testing.T, slots []string) *place {
+func newTestCluster(t *testing.T, slots []string) *testCluster {
 	dir := t.TempDir()
-	p := &place{Cluster: must(Start(t.Context(), must(sim.CreateWorld(filepath.Join(dir, "world.json"))), dir, slots, quiet)), t: t, slots: slots}
+	p := &testCluster{Cluster: must(Start(t.Context(), must(sim.CreateWorld(filepath.Join(dir, "world.json"))), dir, slots, quiet)), t: t, slots: slots}
 	t.Cleanup(func() { p.Close() })
 	return p
 }
 
 // useAndStop advances a register, and returns all that a resumed cluster must keep.
-func (p *place) useAndStop() (kept struct {
+func (p *testCluster) useAndStop() (kept struct {
 	key, ca string
 	epoch   uint64
 }) {
@@ -58,7 +58,7 @@ func (p *place) useAndStop() (kept struct {
 	return kept
 }
 
-func (p *place) resume() {
+func (p *testCluster) resumeCluster() {
 	p.Cluster = must(Resume(p.t.Context(), p.World, p.dir, p.slots, p.Memory(), quiet))
 	if archives, wrapped, err := p.findRecoveryFiles(); err != nil || len(archives) != len(p.slots) || len(wrapped) != len(p.slots) {
 		p.t.Fatalf("%d archives, %d files with roots, %v", len(archives), len(wrapped), err)
@@ -66,7 +66,7 @@ func (p *place) resume() {
 }
 
 // loseThePower starts the first node again and again, with a disk that fails one record later each time. It returns before a start succeeds.
-func (p *place) loseThePower(resumes bool, starts int) {
+func (p *testCluster) loseThePower(resumes bool, starts int) {
 	for records := range starts {
 		early := New(p.World, p.dir, quiet)
 		early.resumes, early.archive = resumes, func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
@@ -82,18 +82,18 @@ func (p *place) loseThePower(resumes bool, starts int) {
 func TestResumeKeepsEpochKeysAndRegisters(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	p := newPlace(t, Slots)
+	p := newTestCluster(t, Slots)
 	first := p.useAndStop()
 	for _, resumes := range []bool{true, false} { // releases up to 0.8.0 made a recovery at each start
 		p.loseThePower(resumes, map[bool]int{true: 8, false: 6}[resumes])
-		p.resume()
+		p.resumeCluster()
 		if got := p.useAndStop(); got != first {
 			t.Errorf("epoch %d; the same key: %t, the same CA: %t", got.epoch, got.key == first.key, got.ca == first.ca)
 		}
 	}
 	p.Cluster = must(Restart(t.Context(), p.World, p.dir, p.slots, p.Memory(), quiet))
 	recovered := p.useAndStop()
-	p.resume()
+	p.resumeCluster()
 	if got := p.useAndStop(); got != recovered || got.epoch == first.epoch {
 		t.Errorf("epochs %d, %d and %d; the same key: %t", first.epoch, recovered.epoch, got.epoch, got.key == recovered.key)
 	}
@@ -101,10 +101,10 @@ func TestResumeKeepsEpochKeysAndRegisters(t *testing.T) {
 
 func TestResumeHasNoLimit(t *testing.T) {
 	testtier.Release(t)
-	p := newPlace(t, Slots[:1])
+	p := newTestCluster(t, Slots[:1])
 	first := p.useAndStop()
 	for start := range max(state.MaxGenerations, state.MaxFormer) + 50 {
-		if p.resume(); p.useAndStop() != first {
+		if p.resumeCluster(); p.useAndStop() != first {
 			t.Fatalf("start %d has another epoch, key or CA", start)
 		}
 	}
@@ -113,7 +113,7 @@ func TestResumeHasNoLimit(t *testing.T) {
 func TestOnlyASimulatedClusterResumes(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	p := newPlace(t, Slots[:1])
+	p := newTestCluster(t, Slots[:1])
 	p.useAndStop()
 	manifest := must(api.ParseManifest(p.Pins.Manifest))
 	manifest.Root.Simulated = false

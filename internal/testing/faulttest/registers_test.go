@@ -87,7 +87,7 @@ func TestDecided(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	answers := map[bool]int{}
 	for range 4000 {
-		ops := chance(r, 3+r.IntN(7), 3)
+		ops := randomHistory(r, 3+r.IntN(7), 3)
 		want := porcupine.CheckOperations(Registers, ops)
 		if answers[want]++; porcupine.CheckOperations(Registers, decided(ops)) != want {
 			t.Fatalf("accepted %v, want %v:\n%+v", !want, want, ops)
@@ -97,7 +97,7 @@ func TestDecided(t *testing.T) {
 		t.Errorf("too one-sided to mean anything: %v", answers)
 	}
 	for _, last := range []string{"", "from nowhere"} {
-		ops := chance(r, 2000, 10)
+		ops := randomHistory(r, 2000, 10)
 		if last != "" {
 			ops = append(ops, porcupine.Operation{Input: Call{}, Call: 1 << 40, Output: Answer{last, true}, Return: 1<<40 + 1})
 		}
@@ -107,8 +107,8 @@ func TestDecided(t *testing.T) {
 	}
 }
 
-// chance is a history of n operations on one register, of which one write in unknown has no known outcome. Some answers are wrong.
-func chance(r *rand.Rand, n, unknown int) (ops []porcupine.Operation) {
+// randomHistory is a history of n operations on one register, of which one write in unknown has no known outcome. Some answers are wrong.
+func randomHistory(r *rand.Rand, n, unknown int) (ops []porcupine.Operation) {
 	state, at := "", int64(0)
 	for i := range n {
 		at += 10

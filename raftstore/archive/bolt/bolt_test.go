@@ -11,7 +11,7 @@ import (
 
 var id = raftstore.ServerID{0xab}
 
-func create(t *testing.T) (*Archive, string) {
+func createArchive(t *testing.T) (*Archive, string) {
 	t.Helper()
 	root := filepath.Join(t.TempDir(), "archives")
 	a, err := Create(root, id)
@@ -24,7 +24,7 @@ func create(t *testing.T) (*Archive, string) {
 
 func TestRecordsComeBackInOrder(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	var want [][]byte
 	for i := range 50 {
 		r := bytes.Repeat([]byte{byte(i)}, 1+i*7)
@@ -56,7 +56,7 @@ func TestRecordsComeBackInOrder(t *testing.T) {
 
 func TestAnIdentityLivesOneBoot(t *testing.T) {
 	t.Parallel()
-	_, dir := create(t)
+	_, dir := createArchive(t)
 	if _, err := Create(filepath.Dir(dir), id); !errors.Is(err, ErrExists) {
 		t.Fatalf("a second archive for one server id: %v", err)
 	}
@@ -72,7 +72,7 @@ func TestErrorsAreFinal(t *testing.T) {
 		"large":  func(a *Archive) error { return a.Append(make([]byte, MaxRecord+1)) },
 		"closed": func(a *Archive) error { a.db.Close(); a.Append([]byte("x")); return a.Sync() },
 	} {
-		a, _ := create(t)
+		a, _ := createArchive(t)
 		if err := breakIt(a); err == nil {
 			t.Errorf("%s: no error", name)
 		}

@@ -11,7 +11,7 @@ import (
 
 func TestDropForgetsWhatWasBeforeTheCut(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	add := func(records ...string) {
 		t.Helper()
 		for _, r := range records {
@@ -49,7 +49,7 @@ func TestDropForgetsWhatWasBeforeTheCut(t *testing.T) {
 
 func TestTrimmedFileIsBounded(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	record := bytes.Repeat([]byte("x"), 1000)
 	size := func() int64 {
 		info, err := os.Stat(filepath.Join(dir, fileName))

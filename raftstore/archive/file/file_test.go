@@ -15,7 +15,7 @@ import (
 
 var id = raftstore.ServerID{0xab}
 
-func create(t *testing.T) (*Archive, string) {
+func createArchive(t *testing.T) (*Archive, string) {
 	t.Helper()
 	root := filepath.Join(t.TempDir(), "archives")
 	a, err := Create(root, id)
@@ -26,7 +26,7 @@ func create(t *testing.T) (*Archive, string) {
 	return a, filepath.Join(root, id.String())
 }
 
-func collect(dir string) (out [][]byte, err error) {
+func readRecords(dir string) (out [][]byte, err error) {
 	for r, e := range Records(dir) {
 		if e != nil {
 			return out, e
@@ -38,7 +38,7 @@ func collect(dir string) (out [][]byte, err error) {
 
 func TestRecordsComeBackInOrder(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	var want [][]byte
 	for i := range 300 {
 		r := bytes.Repeat([]byte{byte(i)}, 1+i*7)
@@ -47,13 +47,13 @@ func TestRecordsComeBackInOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got, err := collect(dir); err != nil || len(got) != 0 {
+	if got, err := readRecords(dir); err != nil || len(got) != 0 {
 		t.Fatalf("before Sync: %d records, %v", len(got), err)
 	}
 	if err := a.Sync(); err != nil {
 		t.Fatal(err)
 	}
-	got, err := collect(dir)
+	got, err := readRecords(dir)
 	if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Fatalf("%d records of %d, %v", len(got), len(want), err)
 	}
@@ -61,7 +61,7 @@ func TestRecordsComeBackInOrder(t *testing.T) {
 
 func TestSegmentsRollOver(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	a.limit = 0 // as if the first file were full
 	if err := a.Append([]byte("in the second file")); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestSegmentsRollOver(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir, segmentName(2))); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := collect(dir); err != nil || len(got) != 1 || string(got[0]) != "in the second file" {
+	if got, err := readRecords(dir); err != nil || len(got) != 1 || string(got[0]) != "in the second file" {
 		t.Fatalf("%q, %v", got, err)
 	}
 }
@@ -82,13 +82,13 @@ func TestBufferIsBounded(t *testing.T) {
 	t.Parallel()
 	const quarter = bufferSize/4 - 4 // behind a length of 4 bytes
 	for last, want := range map[int]int{quarter - 1: 0, quarter: 4} {
-		a, dir := create(t)
+		a, dir := createArchive(t)
 		for _, size := range []int{quarter, quarter, quarter, last} {
 			if err := a.Append(make([]byte, size)); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got, err := collect(dir); err != nil || len(got) != want {
+		if got, err := readRecords(dir); err != nil || len(got) != want {
 			t.Errorf("%d bytes behind three quarters, without Sync: %d records, %v", last, len(got), err)
 		}
 	}
@@ -96,7 +96,7 @@ func TestBufferIsBounded(t *testing.T) {
 
 func TestAnIdentityLivesOneBoot(t *testing.T) {
 	t.Parallel()
-	_, dir := create(t)
+	_, dir := createArchive(t)
 	if _, err := Create(filepath.Dir(dir), id); !errors.Is(err, ErrExists) {
 		t.Fatalf("a second archive for one server id: %v", err)
 	}
@@ -108,7 +108,7 @@ func TestAnIdentityLivesOneBoot(t *testing.T) {
 func TestRecordBounds(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{0, MaxRecord + 1} {
-		a, _ := create(t)
+		a, _ := createArchive(t)
 		if err := a.Append(make([]byte, n)); !errors.Is(err, ErrRecordSize) {
 			t.Errorf("%d bytes: %v", n, err)
 		}
@@ -120,7 +120,7 @@ func TestRecordBounds(t *testing.T) {
 
 func TestWriteErrorsAreFinal(t *testing.T) {
 	t.Parallel()
-	a, _ := create(t)
+	a, _ := createArchive(t)
 	a.f.Close() // every later write fails, as on a dead disk
 	if err := a.Append([]byte("x")); err != nil {
 		t.Fatal(err)
@@ -141,7 +141,7 @@ func TestDamagedFilesEndWithAnError(t *testing.T) {
 		"huge length":  func(b []byte) []byte { return append(b, 0xff, 0xff, 0xff, 0xff) },
 		"empty record": func(b []byte) []byte { return append(b, 0, 0, 0, 0) },
 	} {
-		a, dir := create(t)
+		a, dir := createArchive(t)
 		if err := errors.Join(a.Append([]byte("one")), a.Append([]byte("two")), a.Sync(), a.Close()); err != nil {
 			t.Fatal(err)
 		}
@@ -153,19 +153,19 @@ func TestDamagedFilesEndWithAnError(t *testing.T) {
 		if err := os.WriteFile(path, damage(raw), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := collect(dir); !errors.Is(err, ErrTorn) {
+		if _, err := readRecords(dir); !errors.Is(err, ErrTorn) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-// stingy fails the test when more is asked of it at once than one record may have.
-type stingy struct {
+// bufferCheckingReader fails the test when more is asked of it at once than one record may have.
+type bufferCheckingReader struct {
 	t *testing.T
 	r io.Reader
 }
 
-func (s stingy) Read(p []byte) (int, error) {
+func (s bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > MaxRecord {
 		s.t.Fatalf("room for %d bytes was made", len(p))
 	}
@@ -185,7 +185,7 @@ func FuzzFrames(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		var again []byte
 		var last error
-		for r, err := range Frames(stingy{t, bytes.NewReader(raw)}) {
+		for r, err := range Frames(bufferCheckingReader{t, bytes.NewReader(raw)}) {
 			if last != nil {
 				t.Fatal("reading goes on after an error")
 			}

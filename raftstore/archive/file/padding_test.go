@@ -36,7 +36,7 @@ func TestPaddingHidesNoRecord(t *testing.T) {
 		"close":        {(*Archive).Close, nil},
 		"next segment": {(*Archive).Cut, nil},
 	} {
-		a, dir := create(t)
+		a, dir := createArchive(t)
 		for range records {
 			if err := errors.Join(a.Append([]byte("ends in zeros\x00\x00")), a.Sync()); err != nil {
 				t.Fatal(err)
@@ -45,7 +45,7 @@ func TestPaddingHidesNoRecord(t *testing.T) {
 		if err := c.end(a); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := collect(dir); len(got) != records || err != nil {
+		if got, err := readRecords(dir); len(got) != records || err != nil {
 			t.Errorf("%s: read %d records and error %v, want %d and none", name, len(got), err, records)
 		}
 		if got, err := readAsEarlierRelease(t, dir, 1); got != records || !errors.Is(err, c.wantEarlier) {
@@ -57,7 +57,7 @@ func TestPaddingHidesNoRecord(t *testing.T) {
 // A write over padding leaves the file's size unchanged, and a power loss can keep either its beginning or its end.
 func TestCrashDuringAWriteOverPadding(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	path := filepath.Join(dir, segmentName(1))
 	record := bytes.Repeat([]byte("x"), 40)
 	var before, after []byte
@@ -88,7 +88,7 @@ func TestCrashDuringAWriteOverPadding(t *testing.T) {
 			if err := os.WriteFile(path, content, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			got, err := collect(dir)
+			got, err := readRecords(dir)
 			if len(got) < acknowledged || len(got) > acknowledged+1 {
 				t.Fatalf("torn at %d, with the %s kept: read %d records, want %d or one more", n, kept, len(got), acknowledged)
 			}

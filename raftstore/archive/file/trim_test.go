@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-func add(t *testing.T, a *Archive, records ...string) {
+func appendAndSync(t *testing.T, a *Archive, records ...string) {
 	t.Helper()
 	for _, r := range records {
 		if err := a.Append([]byte(r)); err != nil {
@@ -24,38 +24,38 @@ func add(t *testing.T, a *Archive, records ...string) {
 
 func TestDropForgetsWhatWasBeforeTheCut(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	if err := a.Drop(); err != nil { // nothing was cut
 		t.Fatal(err)
 	}
-	add(t, a, "one", "two")
+	appendAndSync(t, a, "one", "two")
 	if err := a.Append([]byte("three, not synced yet")); err != nil {
 		t.Fatal(err)
 	}
 	if err := a.Cut(); err != nil {
 		t.Fatal(err)
 	}
-	add(t, a, "four")
-	if got, err := collect(dir); err != nil || len(got) != 4 {
+	appendAndSync(t, a, "four")
+	if got, err := readRecords(dir); err != nil || len(got) != 4 {
 		t.Fatalf("before the drop: %q, %v", got, err)
 	}
 	for range 2 {
 		if err := a.Drop(); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := collect(dir); err != nil || fmt.Sprintf("%s", got) != "[four]" {
+		if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[four]" {
 			t.Fatalf("after the drop: %q, %v", got, err)
 		}
 	}
-	add(t, a, "five")
-	if got, err := collect(dir); err != nil || fmt.Sprintf("%s", got) != "[four five]" {
+	appendAndSync(t, a, "five")
+	if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[four five]" {
 		t.Fatalf("after it: %q, %v", got, err)
 	}
 }
 
 func TestTrimmedDirectoryIsBounded(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
+	a, dir := createArchive(t)
 	record := bytes.Repeat([]byte("x"), 1000)
 	for range 200 {
 		for range 20 {
@@ -87,12 +87,12 @@ func TestTrimmedDirectoryIsBounded(t *testing.T) {
 // A name that cannot be removed is tried again; nothing is lost meanwhile.
 func TestDropTriesAgain(t *testing.T) {
 	t.Parallel()
-	a, dir := create(t)
-	add(t, a, "one")
+	a, dir := createArchive(t)
+	appendAndSync(t, a, "one")
 	if err := a.Cut(); err != nil {
 		t.Fatal(err)
 	}
-	add(t, a, "two")
+	appendAndSync(t, a, "two")
 	name := filepath.Join(dir, segmentName(1))
 	if err := errors.Join(os.Remove(name), os.Mkdir(name, 0o700), os.WriteFile(filepath.Join(name, "x"), nil, 0o600)); err != nil {
 		t.Fatal(err)
@@ -100,8 +100,8 @@ func TestDropTriesAgain(t *testing.T) {
 	if err := a.Drop(); err == nil {
 		t.Fatal("a file that stays was dropped")
 	}
-	add(t, a, "three")
-	if got, err := collect(dir); err != nil || fmt.Sprintf("%s", got) != "[two three]" {
+	appendAndSync(t, a, "three")
+	if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[two three]" {
 		t.Fatalf("%q, %v", got, err)
 	}
 	if err := os.RemoveAll(name); err != nil {
@@ -115,21 +115,21 @@ func TestDropTriesAgain(t *testing.T) {
 func TestFirstSegmentNumberIsOnlyAHint(t *testing.T) {
 	t.Parallel()
 	for name, hint := range map[string]string{"empty": "", "zero": "00000000", "long": "000000011", "short": "1", "text": "abcdefgh", "negative": "-0000001"} {
-		a, dir := create(t)
-		add(t, a, "one")
+		a, dir := createArchive(t)
+		appendAndSync(t, a, "one")
 		if err := os.WriteFile(filepath.Join(dir, firstFileName), []byte(hint), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := collect(dir); err != nil || fmt.Sprintf("%s", got) != "[one]" {
+		if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[one]" {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
-	a, dir := create(t)
-	add(t, a, "one")
+	a, dir := createArchive(t)
+	appendAndSync(t, a, "one")
 	if err := os.WriteFile(filepath.Join(dir, firstFileName), []byte("00000007"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := collect(dir); !errors.Is(err, os.ErrNotExist) || len(got) != 0 {
+	if got, err := readRecords(dir); !errors.Is(err, os.ErrNotExist) || len(got) != 0 {
 		t.Errorf("a hint at a file that is not there: %q, %v", got, err)
 	}
 }
@@ -141,7 +141,7 @@ func TestFullDisk(t *testing.T) {
 	if err != nil {
 		t.Skip("no /dev/full here: ", err)
 	}
-	a, _ := create(t)
+	a, _ := createArchive(t)
 	a.f.Close()
 	a.f.File = full
 	if err := a.Append([]byte("x")); err != nil {

@@ -59,7 +59,7 @@ func TestAdversaryCrashesTheServer(t *testing.T) {
 	k.Records = func(t testing.TB, root string, id raftstore.ServerID) iter.Seq2[[]byte, error] {
 		return func(yield func([]byte, error) bool) {
 			address, end := serveInChild(t, root)
-			for r, err := range remote.Records(t.Context(), address, first(id), remote.Options{Timeout: 8 * time.Second}) {
+			for r, err := range remote.Records(t.Context(), address, firstAttempt(id), remote.Options{Timeout: 8 * time.Second}) {
 				crashed := err != nil && end()
 				if crashed {
 					crashes++
@@ -117,8 +117,8 @@ func serveInChild(t testing.TB, root string) (address string, end func() (crashe
 	}
 }
 
-// liar is a server that says what the test wants it to say.
-func liar(t *testing.T, say func(conn net.Conn)) remote.Options {
+// dialScriptedServer is a server that says what the test wants it to say.
+func dialScriptedServer(t *testing.T, say func(conn net.Conn)) remote.Options {
 	t.Helper()
 	return remote.Options{Timeout: 300 * time.Millisecond, Dial: func(context.Context, string) (net.Conn, error) {
 		a, b := net.Pipe()
@@ -128,15 +128,15 @@ func liar(t *testing.T, say func(conn net.Conn)) remote.Options {
 	}}
 }
 
-func frame(t byte, payload ...byte) []byte {
+func makeFrame(t byte, payload ...byte) []byte {
 	n := len(payload)
 	return append([]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n), t}, payload...)
 }
 
-func done(n byte) []byte { return frame(0x40, 0, 0, 0, 0, 0, 0, 0, n) }
+func makeDoneFrame(n byte) []byte { return makeFrame(0x40, 0, 0, 0, 0, 0, 0, 0, n) }
 
-// after answers the client's frames one by one, whatever they say, and then stays silent.
-func after(answers ...[]byte) func(net.Conn) {
+// answerInOrder answers the client's frames one by one, whatever they say, and then stays silent.
+func answerInOrder(answers ...[]byte) func(net.Conn) {
 	return func(conn net.Conn) {
 		buf := make([]byte, 1<<16)
 		for _, a := range answers {
@@ -163,21 +163,21 @@ func TestLyingServer(t *testing.T) {
 		answers [][]byte
 		says    string // of the error
 	}{
-		"acknowledges less":        {[][]byte{done(0), done(0)}, "violated the protocol"},
-		"acknowledges more":        {[][]byte{done(0), done(2)}, "violated the protocol"},
-		"answers with records":     {[][]byte{done(0), frame(0x42, 0, 0, 0, 1, 7)}, "violated the protocol"},
-		"an unknown frame":         {[][]byte{done(0), frame(0x99)}, "violated the protocol"},
-		"an oversized frame":       {[][]byte{done(0), {0xff, 0xff, 0xff, 0xff, 0x40}}, "violated the protocol"},
-		"half a frame":             {[][]byte{done(0), done(1)[:7]}, "timeout"},
-		"nothing at all":           {[][]byte{done(0)}, "timeout"},
-		"an answer ahead of time":  {[][]byte{append(done(0), done(7)...)}, "violated the protocol"},
-		"a full disk":              {[][]byte{done(0), frame(0x41, 4, 'f', 'u', 'l', 'l')}, "full"},
-		"a fault with control":     {[][]byte{done(0), frame(0x41, 0, 0x1b, '[', '2', 'J', '\n')}, ".[2J."},
-		"a kept drop without drop": {[][]byte{done(0), frame(0x41, 5, 'x')}, "x"},
+		"acknowledges less":        {[][]byte{makeDoneFrame(0), makeDoneFrame(0)}, "violated the protocol"},
+		"acknowledges more":        {[][]byte{makeDoneFrame(0), makeDoneFrame(2)}, "violated the protocol"},
+		"answers with records":     {[][]byte{makeDoneFrame(0), makeFrame(0x42, 0, 0, 0, 1, 7)}, "violated the protocol"},
+		"an unknown frame":         {[][]byte{makeDoneFrame(0), makeFrame(0x99)}, "violated the protocol"},
+		"an oversized frame":       {[][]byte{makeDoneFrame(0), {0xff, 0xff, 0xff, 0xff, 0x40}}, "violated the protocol"},
+		"half a frame":             {[][]byte{makeDoneFrame(0), makeDoneFrame(1)[:7]}, "timeout"},
+		"nothing at all":           {[][]byte{makeDoneFrame(0)}, "timeout"},
+		"an answer ahead of time":  {[][]byte{append(makeDoneFrame(0), makeDoneFrame(7)...)}, "violated the protocol"},
+		"a full disk":              {[][]byte{makeDoneFrame(0), makeFrame(0x41, 4, 'f', 'u', 'l', 'l')}, "full"},
+		"a fault with control":     {[][]byte{makeDoneFrame(0), makeFrame(0x41, 0, 0x1b, '[', '2', 'J', '\n')}, ".[2J."},
+		"a kept drop without drop": {[][]byte{makeDoneFrame(0), makeFrame(0x41, 5, 'x')}, "x"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a, err := remote.Create(t.Context(), "server", first(raftstore.ServerID{1}), liar(t, after(c.answers...)))
+			a, err := remote.Create(t.Context(), "server", firstAttempt(raftstore.ServerID{1}), dialScriptedServer(t, answerInOrder(c.answers...)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -201,12 +201,12 @@ func TestLyingServer(t *testing.T) {
 func TestCreateEndsWithItsContext(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
-	o := liar(t, func(conn net.Conn) {
+	o := dialScriptedServer(t, func(conn net.Conn) {
 		_, _ = conn.Read(make([]byte, 1024))
 		cancel()
 	})
 	o.Timeout = time.Hour
-	if _, err := remote.Create(ctx, "server", first(raftstore.ServerID{1}), o); !errors.Is(err, context.Canceled) {
+	if _, err := remote.Create(ctx, "server", firstAttempt(raftstore.ServerID{1}), o); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want the end of the context", err)
 	}
 }
@@ -215,8 +215,8 @@ func TestCreateEndsWithItsContext(t *testing.T) {
 // nothing that it makes up gets further than the Opener. The stream is bounded.
 func TestLyingServerOfRecords(t *testing.T) {
 	t.Parallel()
-	one := frame(0x42, 0, 0, 0, 1, 7)
-	end := func(n byte) []byte { return frame(0x44, 0, 0, 0, 0, 0, 0, 0, n) }
+	one := makeFrame(0x42, 0, 0, 0, 1, 7)
+	end := func(n byte) []byte { return makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, n) }
 	for name, c := range map[string]struct {
 		answer []byte
 		n      int
@@ -225,20 +225,20 @@ func TestLyingServerOfRecords(t *testing.T) {
 		"the truth":                 {append(one, end(1)...), 1, ""},
 		"an empty archive":          {end(0), 0, ""},
 		"counts wrongly":            {append(one, end(2)...), 1, "violated the protocol"},
-		"an empty batch":            {frame(0x42), 0, "violated the protocol"},
-		"an empty record":           {frame(0x42, 0, 0, 0, 0, 1), 0, "violated the protocol"},
-		"a record beyond its batch": {frame(0x42, 0, 0, 0, 9, 1), 0, "violated the protocol"},
-		"a cut batch":               {frame(0x42, 0, 0, 0, 1, 7, 0, 0), 1, "violated the protocol"},
+		"an empty batch":            {makeFrame(0x42), 0, "violated the protocol"},
+		"an empty record":           {makeFrame(0x42, 0, 0, 0, 0, 1), 0, "violated the protocol"},
+		"a record beyond its batch": {makeFrame(0x42, 0, 0, 0, 9, 1), 0, "violated the protocol"},
+		"a cut batch":               {makeFrame(0x42, 0, 0, 0, 1, 7, 0, 0), 1, "violated the protocol"},
 		"a batch of 4 GiB":          {[]byte{0xff, 0xff, 0xff, 0xff, 0x42}, 0, "violated the protocol"},
-		"an acknowledgement":        {done(0), 0, "violated the protocol"},
-		"missing":                   {frame(0x41, 2), 0, "no archive"},
-		"in use":                    {frame(0x41, 3), 0, "in use"},
+		"an acknowledgement":        {makeDoneFrame(0), 0, "violated the protocol"},
+		"missing":                   {makeFrame(0x41, 2), 0, "no archive"},
+		"in use":                    {makeFrame(0x41, 3), 0, "in use"},
 		"stops in the middle":       {one, 1, "timeout"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, last := 0, error(nil)
-			for _, err := range remote.Records(t.Context(), "server", first(raftstore.ServerID{1}), liar(t, after(c.answer))) {
+			for _, err := range remote.Records(t.Context(), "server", firstAttempt(raftstore.ServerID{1}), dialScriptedServer(t, answerInOrder(c.answer))) {
 				if last = err; err == nil {
 					n++
 				}
@@ -253,13 +253,13 @@ func TestLyingServerOfRecords(t *testing.T) {
 // A server that goes on for ever is read for as long as the caller wants to.
 func TestEndlessServer(t *testing.T) {
 	t.Parallel()
-	o := liar(t, func(conn net.Conn) {
+	o := dialScriptedServer(t, func(conn net.Conn) {
 		for buf := make([]byte, 1024); ; {
 			if _, err := conn.Read(buf); err != nil {
 				return
 			}
 			for {
-				if _, err := conn.Write(frame(0x42, 0, 0, 0, 1, 7)); err != nil {
+				if _, err := conn.Write(makeFrame(0x42, 0, 0, 0, 1, 7)); err != nil {
 					return
 				}
 			}
@@ -269,7 +269,7 @@ func TestEndlessServer(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	n, last := 0, error(nil)
-	for _, err := range remote.Records(ctx, "server", first(raftstore.ServerID{1}), o) {
+	for _, err := range remote.Records(ctx, "server", firstAttempt(raftstore.ServerID{1}), o) {
 		last = err
 		n++
 		if n == 10 {
@@ -287,28 +287,28 @@ func TestLyingServerOfNames(t *testing.T) {
 	name := append([]byte{0, 1}, make([]byte, 32)...)
 	name[33] = 9
 	for what, answer := range map[string][]byte{
-		"attempt zero":     append(frame(0x43, append([]byte{0, 0}, name[2:]...)...), frame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),
-		"the zero id":      append(frame(0x43, make([]byte, 34)...), frame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),
-		"a name cut short": append(frame(0x43, append(name, 1)...), frame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),
-		"counts wrongly":   append(frame(0x43, name...), frame(0x44, 0, 0, 0, 0, 0, 0, 0, 2)...),
+		"attempt zero":     append(makeFrame(0x43, append([]byte{0, 0}, name[2:]...)...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),
+		"the zero id":      append(makeFrame(0x43, make([]byte, 34)...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),
+		"a name cut short": append(makeFrame(0x43, append(name, 1)...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...),
+		"counts wrongly":   append(makeFrame(0x43, name...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 2)...),
 	} {
-		if names, err := remote.List(t.Context(), "server", liar(t, after(answer))); err == nil || names != nil {
+		if names, err := remote.List(t.Context(), "server", dialScriptedServer(t, answerInOrder(answer))); err == nil || names != nil {
 			t.Errorf("%s: %v, %v", what, names, err)
 		}
 	}
-	names, err := remote.List(t.Context(), "server", liar(t, after(append(frame(0x43, name...), frame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...))))
+	names, err := remote.List(t.Context(), "server", dialScriptedServer(t, answerInOrder(append(makeFrame(0x43, name...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...))))
 	if err != nil || len(names) != 1 || names[0].Attempt != 1 {
 		t.Errorf("a sound list: %v, %v", names, err)
 	}
 }
 
-// telling says when records arrive.
-type telling struct {
+// notifyingArchive says when records arrive.
+type notifyingArchive struct {
 	raftstore.Archive
 	arrived chan struct{}
 }
 
-func (a telling) Append(record []byte) error {
+func (a notifyingArchive) Append(record []byte) error {
 	err := a.Archive.Append(record)
 	close(a.arrived)
 	return err
@@ -322,10 +322,10 @@ func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 	plain := on.Make
 	on.Make = func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
 		a, err := plain(root, id)
-		return telling{a, arrived}, err
+		return notifyingArchive{a, arrived}, err
 	}
-	address, stop := serve(t, on)
-	a, err := remote.Create(t.Context(), address, first(raftstore.ServerID{4}), remote.Options{})
+	address, stop := startServer(t, on)
+	a, err := remote.Create(t.Context(), address, firstAttempt(raftstore.ServerID{4}), remote.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -336,9 +336,9 @@ func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 	}
 	<-arrived
 	stop()
-	again, _ := serve(t, onFiles(root, nil))
+	again, _ := startServer(t, onFiles(root, nil))
 	n := 0
-	for got, err := range remote.Records(t.Context(), again, first(raftstore.ServerID{4}), remote.Options{}) {
+	for got, err := range remote.Records(t.Context(), again, firstAttempt(raftstore.ServerID{4}), remote.Options{}) {
 		if n++; err != nil || !bytes.Equal(got, record) {
 			t.Fatalf("%d bytes, %v", len(got), err)
 		}
@@ -353,7 +353,7 @@ func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 func TestServer(t *testing.T) {
 	t.Parallel()
 	root := filepath.Join(t.TempDir(), "archives")
-	address, stop := serve(t, onBolt(root, nil))
+	address, stop := startServer(t, onBolt(root, nil))
 	id := raftstore.ServerID{3}
 	second := remote.Name{Attempt: 2, Server: id}
 	write := func(n remote.Name, content string) *remote.Archive {
@@ -377,14 +377,14 @@ func TestServer(t *testing.T) {
 		}
 		return out, err
 	}
-	a := write(first(id), "one")
-	if out, err := read(first(id)); err == nil || !strings.Contains(err.Error(), "in use") {
+	a := write(firstAttempt(id), "one")
+	if out, err := read(firstAttempt(id)); err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("an archive that is being written was read: %q, %v", out, err)
 	}
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := read(first(id)); err != nil || out != "one" {
+	if out, err := read(firstAttempt(id)); err != nil || out != "one" {
 		t.Errorf("read %q, %v", out, err)
 	}
 	if out, err := read(second); err == nil || !strings.Contains(err.Error(), "no archive") {
@@ -392,7 +392,7 @@ func TestServer(t *testing.T) {
 	}
 	b := write(second, "two")
 	names, err := remote.List(t.Context(), address, remote.Options{})
-	if err != nil || fmt.Sprint(names) != fmt.Sprint([]remote.Name{first(id), second}) {
+	if err != nil || fmt.Sprint(names) != fmt.Sprint([]remote.Name{firstAttempt(id), second}) {
 		t.Errorf("listed %v, %v", names, err)
 	}
 	stop()

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// serve starts a server on loopback until the test ends, or until stop.
-func serve(t testing.TB, b remote.Backend) (address string, stop func()) {
+// startServer starts a server on loopback until the test ends, or until stop.
+func startServer(t testing.TB, b remote.Backend) (address string, stop func()) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -63,16 +63,16 @@ func kindOn(name string, paged bool, on func(string, archivetest.Place) remote.D
 		Name: name, Exists: remote.ErrExists, RecordSize: remote.ErrRecordSize, MaxRecord: remote.MaxRecord, Distant: true,
 		Paged: paged,
 		Create: func(t testing.TB, root string, id raftstore.ServerID, place archivetest.Place) (raftstore.Archive, error) {
-			address, _ := serve(t, on(root, place))
+			address, _ := startServer(t, on(root, place))
 			return archivetest.Create(nil, func() (*remote.Archive, error) {
-				return remote.Create(t.Context(), address, first(id), lines.options(root))
+				return remote.Create(t.Context(), address, firstAttempt(id), clientConns.dialOptions(root))
 			})
 		},
 		Records: func(t testing.TB, root string, id raftstore.ServerID) iter.Seq2[[]byte, error] {
 			return func(yield func([]byte, error) bool) {
-				address, stop := serve(t, on(root, nil))
+				address, stop := startServer(t, on(root, nil))
 				defer stop()
-				remote.Records(t.Context(), address, first(id), remote.Options{})(yield)
+				remote.Records(t.Context(), address, firstAttempt(id), remote.Options{})(yield)
 			}
 		},
 	}
@@ -87,31 +87,33 @@ type wires struct {
 // wire is a connection that can be cut, or swallow what is written to it.
 type wire struct {
 	net.Conn
-	deaf atomic.Bool
+	dropsWrites atomic.Bool
 }
 
 func (w *wire) Write(p []byte) (int, error) {
-	if w.deaf.Load() {
+	if w.dropsWrites.Load() {
 		return len(p), nil
 	}
 	return w.Conn.Write(p)
 }
 
-func (w *wire) SetDeadline(t time.Time) error { return w.Conn.SetDeadline(w.soon(t)) }
+func (w *wire) SetDeadline(t time.Time) error { return w.Conn.SetDeadline(w.shortenDeadline(t)) }
 
-func (w *wire) SetReadDeadline(t time.Time) error { return w.Conn.SetReadDeadline(w.soon(t)) }
+func (w *wire) SetReadDeadline(t time.Time) error {
+	return w.Conn.SetReadDeadline(w.shortenDeadline(t))
+}
 
-// soon ends the wait for an answer that will not come. A busy machine has time for the others.
-func (w *wire) soon(t time.Time) time.Time {
-	if w.deaf.Load() {
+// shortenDeadline ends the wait for an answer that will not come. A busy machine has time for the others.
+func (w *wire) shortenDeadline(t time.Time) time.Time {
+	if w.dropsWrites.Load() {
 		return time.Now().Add(time.Second / 2)
 	}
 	return t
 }
 
-var lines = wires{conns: map[string]*wire{}}
+var clientConns = wires{conns: map[string]*wire{}}
 
-func (w *wires) options(root string) remote.Options {
+func (w *wires) dialOptions(root string) remote.Options {
 	return remote.Options{Timeout: time.Minute, Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 		if err != nil {
@@ -124,7 +126,7 @@ func (w *wires) options(root string) remote.Options {
 	}}
 }
 
-func (w *wires) of(root string) *wire {
+func (w *wires) connFor(root string) *wire {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.conns[root]
@@ -136,8 +138,8 @@ func TestStores(t *testing.T) {
 		t.Run(k.Name, func(t *testing.T) {
 			t.Parallel()
 			archivetest.Stores(t, k, map[string]func(string){
-				"connection lost": func(root string) { lines.of(root).Close() },
-				"silent server":   func(root string) { lines.of(root).deaf.Store(true) },
+				"connection lost": func(root string) { clientConns.connFor(root).Close() },
+				"silent server":   func(root string) { clientConns.connFor(root).dropsWrites.Store(true) },
 			})
 		})
 	}
@@ -149,7 +151,7 @@ func TestBlind(t *testing.T) {
 	archivetest.Blind(t, kindFile)
 }
 
-func first(id raftstore.ServerID) remote.Name { return remote.Name{Attempt: 1, Server: id} }
+func firstAttempt(id raftstore.ServerID) remote.Name { return remote.Name{Attempt: 1, Server: id} }
 
 var (
 	kindFile = kindOn("remote, server on files", false, onFiles)

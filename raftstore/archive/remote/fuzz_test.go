@@ -61,18 +61,18 @@ func (s *script) SetDeadline(time.Time) error      { return nil }
 func (s *script) SetReadDeadline(time.Time) error  { return nil }
 func (s *script) SetWriteDeadline(time.Time) error { return nil }
 
-func frames(parts ...[]byte) []byte { return bytes.Join(parts, nil) }
+func joinFrames(parts ...[]byte) []byte { return bytes.Join(parts, nil) }
 
 var seedName = Name{Attempt: 1, Server: [32]byte{1}}
 
-// trickle fails the test when room is made for more than arrived so far, and some.
-type trickle struct {
+// bufferCheckingReader fails the test when room is made for more than arrived so far, and some.
+type bufferCheckingReader struct {
 	t     *testing.T
 	r     *bytes.Reader
 	given int
 }
 
-func (r *trickle) Read(p []byte) (int, error) {
+func (r *bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > max(r.given, 64<<10) {
 		r.t.Fatalf("room for %d bytes was made when %d had arrived", len(p), r.given)
 	}
@@ -85,16 +85,16 @@ func (r *trickle) Read(p []byte) (int, error) {
 // its type and one encoding; and so has what is in it.
 func FuzzFrame(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
-	f.Add(frames(appendFrame(nil, frameCreate, encodeHello(&seedName)), appendFrame(nil, frameList, encodeHello(nil))))
-	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2), appendFrame(nil, frameNames, seedName.appendTo(nil))))
-	f.Add(frames(appendCount(nil, frameDone, 1<<63), appendFrame(nil, frameFault, encodeFault(ErrBusy))))
+	f.Add(joinFrames(appendFrame(nil, frameCreate, encodeHello(&seedName)), appendFrame(nil, frameList, encodeHello(nil))))
+	f.Add(joinFrames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2), appendFrame(nil, frameNames, seedName.appendTo(nil))))
+	f.Add(joinFrames(appendCount(nil, frameDone, 1<<63), appendFrame(nil, frameFault, encodeFault(ErrBusy))))
 	f.Add(appendFrame(nil, frameAppend, make([]byte, 192<<10)))
 	f.Add([]byte{0x00, 0x07, 0xff, 0xff, byte(frameAppend), 1, 2, 3})
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(frameNames)})
 	all := []frameType{frameCreate, frameAppend, frameSync, frameCut, frameDrop, frameClose, frameRecords, frameList,
 		frameDone, frameFault, frameBatch, frameNames, frameEnd}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		r, again := &trickle{t: t, r: bytes.NewReader(raw)}, []byte(nil)
+		r, again := &bufferCheckingReader{t: t, r: bytes.NewReader(raw)}, []byte(nil)
 		for {
 			kind, payload, err := readFrame(r, nil, all...)
 			if errors.Is(err, io.EOF) && len(again) != len(raw) || err != nil && payload != nil {
@@ -106,13 +106,13 @@ func FuzzFrame(f *testing.F) {
 			if again = appendFrame(again, kind, payload); !bytes.HasPrefix(raw, again) {
 				t.Fatalf("a frame of type %d has two encodings", kind)
 			}
-			inside(t, kind, payload)
+			checkPayloadRoundTrip(t, kind, payload)
 		}
 	})
 }
 
-// inside parses a payload and encodes it again.
-func inside(t *testing.T, kind frameType, payload []byte) {
+// checkPayloadRoundTrip parses a payload and encodes it again.
+func checkPayloadRoundTrip(t *testing.T, kind frameType, payload []byte) {
 	t.Helper()
 	var again []byte
 	switch kind {
@@ -160,10 +160,10 @@ func inside(t *testing.T, kind frameType, payload []byte) {
 func FuzzServer(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
 	create := appendFrame(nil, frameCreate, encodeHello(&seedName))
-	f.Add(frames(create, appendFrame(nil, frameAppend, batch), appendCount(nil, frameSync, 2), appendCount(nil, frameCut, 2), appendCount(nil, frameDrop, 2), appendCount(nil, frameClose, 2)))
-	f.Add(frames(create, appendFrame(nil, frameAppend, batch[:5])))
-	f.Add(frames(create, appendCount(nil, frameSync, 3)))
-	f.Add(frames(create, []byte{0xff, 0xff, 0xff, 0xff, byte(frameAppend)}))
+	f.Add(joinFrames(create, appendFrame(nil, frameAppend, batch), appendCount(nil, frameSync, 2), appendCount(nil, frameCut, 2), appendCount(nil, frameDrop, 2), appendCount(nil, frameClose, 2)))
+	f.Add(joinFrames(create, appendFrame(nil, frameAppend, batch[:5])))
+	f.Add(joinFrames(create, appendCount(nil, frameSync, 3)))
+	f.Add(joinFrames(create, []byte{0xff, 0xff, 0xff, 0xff, byte(frameAppend)}))
 	f.Add(appendFrame(nil, frameRecords, encodeHello(&seedName)))
 	f.Add(appendFrame(nil, frameList, encodeHello(nil)))
 	f.Fuzz(func(t *testing.T, raw []byte) {
@@ -193,9 +193,9 @@ func FuzzServer(f *testing.F) {
 // does not panic, fails for good when it fails, and never yields a record out of bounds.
 func FuzzClient(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
-	f.Add(frames(appendCount(nil, frameDone, 0), appendCount(nil, frameDone, 1), appendFrame(nil, frameFault, encodeFault(&dropError{})), appendCount(nil, frameDone, 1)))
-	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2)))
-	f.Add(frames(appendFrame(nil, frameNames, seedName.appendTo(nil)), appendCount(nil, frameEnd, 1)))
+	f.Add(joinFrames(appendCount(nil, frameDone, 0), appendCount(nil, frameDone, 1), appendFrame(nil, frameFault, encodeFault(&dropError{})), appendCount(nil, frameDone, 1)))
+	f.Add(joinFrames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2)))
+	f.Add(joinFrames(appendFrame(nil, frameNames, seedName.appendTo(nil)), appendCount(nil, frameEnd, 1)))
 	f.Add(appendFrame(nil, frameFault, encodeFault(ErrExists)))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(frameBatch)})
 	f.Fuzz(func(t *testing.T, raw []byte) {

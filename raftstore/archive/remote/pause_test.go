@@ -58,8 +58,8 @@ func (loner) Restore(io.Reader) error        { return errors.ErrUnsupported }
 // pauses are the places where the way to the disk can stand still.
 type pauses struct{ disk, write, read atomic.Int64 }
 
-// leadOver starts a server, and a cluster of one store that writes there.
-func leadOver(t *testing.T, p *pauses) *raftstore.Store {
+// startStoreAndServer starts a server, and a cluster of one store that writes there.
+func startStoreAndServer(t *testing.T, p *pauses) *raftstore.Store {
 	l, id := pipeListener{conns: make(chan net.Conn)}, raftstore.ServerID{1}
 	server := NewServer(Directory{Root: t.TempDir(), Make: func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
 		a, err := file.Create(root, id)
@@ -91,7 +91,7 @@ func leadOver(t *testing.T, p *pauses) *raftstore.Store {
 func TestPauseDoesNotStopTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pauses
-		s := leadOver(t, &p)
+		s := startStoreAndServer(t, &p)
 		defer s.Shutdown()
 		for place, pause := range map[string]*atomic.Int64{"the disk": &p.disk, "half a frame": &p.write, "the answer": &p.read} {
 			pause.Store(int64(2 * time.Minute))
@@ -110,7 +110,7 @@ func TestPauseDoesNotStopTheStore(t *testing.T) {
 func TestSilentServerDoesNotBlockShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pauses
-		s := leadOver(t, &p)
+		s := startStoreAndServer(t, &p)
 		p.disk.Store(int64(time.Hour))
 		go s.Propose(t.Context(), []byte("entry"))
 		time.Sleep(time.Minute)

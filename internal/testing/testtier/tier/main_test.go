@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// module makes a module with the real package testtier, and a package p with these tests.
-func module(t *testing.T, constraint, tests string) string {
+// writeModule makes a module with the real package testtier, and a package p with these tests.
+func writeModule(t *testing.T, constraint, tests string) string {
 	t.Helper()
 	marks, err := os.ReadFile("../testtier.go")
 	if err != nil {
@@ -37,7 +37,7 @@ func module(t *testing.T, constraint, tests string) string {
 
 func TestEachTierRunsItsTests(t *testing.T) {
 	testtier.Long(t)
-	dir := module(t, "", `
+	dir := writeModule(t, "", `
 func TestLong(t *testing.T) { testtier.Long(t) }
 func helper(t *testing.T) { testtier.Long(t) }
 func TestThroughHelper(t *testing.T) { helper(t) }
@@ -73,7 +73,7 @@ func TestForgottenAndFailingTestsFailTheRun(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var out strings.Builder
-			err := run(module(t, c.constraint, c.tests), strings.Fields(c.args), &out)
+			err := run(writeModule(t, c.constraint, c.tests), strings.Fields(c.args), &out)
 			if err == nil || !strings.Contains(out.String()+err.Error(), c.want) {
 				t.Errorf("%v\n%swant an error and %q", err, &out, c.want)
 			}
