@@ -132,10 +132,10 @@ func TestArchiveFailureStopsTheNodeAndNotTheCluster(t *testing.T) {
 				<-victim.Done()
 				ae, ok := errors.AsType[*ArchiveError](victim.Err())
 				if !ok || !errors.Is(ae, errDisk) {
-					t.Fatalf("the reason is %v", victim.Err())
+					t.Fatalf("the store stopped with %v, want an ArchiveError that wraps errDisk", victim.Err())
 				}
 				if _, _, err := victim.Propose(t.Context(), []byte("x")); !errors.Is(err, ErrStopped) {
-					t.Fatalf("the stopped store answered %v", err)
+					t.Fatalf("the stopped store answered %v; want ErrStopped", err)
 				}
 				if !victim.archive.closed {
 					t.Error("the archive was not closed")
@@ -217,13 +217,12 @@ func TestOlderConfigurationRemovesNoMember(t *testing.T) {
 	}
 	m.applyConfiguration(6, conf(2))
 	if !slices.Equal(gone, []ServerID{{1}}) || !m.wasRemoved(ServerID{1}) || m.wasRemoved(ServerID{3}) {
-		t.Fatalf("gone: %v", gone)
+		t.Fatalf("removed servers = %v, want only server 1", gone)
 	}
 }
 
-// Nothing is read from a disk between Open and Shutdown, because there is no way
-// to: an Archive has no call that gives anything but an error, and a Config has
-// no field that history could come in through.
+// A running store cannot read history from a disk: the methods of Archive return only errors, and Config has no field that
+// could supply it.
 func TestNothingComesFromADisk(t *testing.T) {
 	archive := reflect.TypeFor[Archive]()
 	for m := range archive.Methods() {

@@ -38,8 +38,7 @@ func (noPeersDialer) Dial(context.Context, raftstore.ServerID, string) (net.Conn
 	return nil, errors.New("no peers")
 }
 
-// A store on each real archive: everything acknowledged can be opened
-// afterwards, in order, and a damaged record ends it.
+// With each real archive, all acknowledged entries can be read back in order, and reading stops at a damaged record.
 func TestStoreOnEachArchive(t *testing.T) {
 	t.Parallel()
 	for name, kind := range map[string]struct {
@@ -93,7 +92,7 @@ func TestStoreOnEachArchive(t *testing.T) {
 				}
 			})
 			if !errors.Is(err, raftstore.ErrRecord) {
-				t.Fatalf("a flipped bit: %v", err)
+				t.Fatalf("a flipped bit: %v; want ErrRecord", err)
 			}
 		})
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// rebootNode starts the machine of a server again, with an archive that holds whatever the host likes. It is a boot, so it
-// has a key of its own; the host and port are the same.
+// rebootNode restarts a server's machine with an archive that the host chooses. Every boot has a new identity, but the address
+// stays the same.
 func (n *testNet) rebootNode(t *testing.T, of *testNode, disk [][]byte) *testNode {
 	t.Helper()
 	id := ServerID(sha256.Sum256(append([]byte("the next boot of "), of.id[:]...)))
@@ -24,7 +24,7 @@ func (n *testNet) rebootNode(t *testing.T, of *testNode, disk [][]byte) *testNod
 	return node
 }
 
-// expectNoLeader fails the test if anybody can commit within a minute.
+// expectNoLeader fails the test if any of the nodes leads, reads or commits within a minute.
 func expectNoLeader(t *testing.T, nodes ...*testNode) {
 	t.Helper()
 	for range 600 {
@@ -40,7 +40,8 @@ func expectNoLeader(t *testing.T, nodes ...*testNode) {
 	}
 }
 
-// attackByReboot is backOn for this package: b comes back as another server on whatever disk the host has for it.
+// attackByReboot is the attack of restartFollowerOnDisk in package stock: follower b reboots on a disk that the host chooses.
+// Here it becomes a new server, so the acknowledged write survives.
 func attackByReboot(t *testing.T, disk func(b *testNode) [][]byte) {
 	t.Helper()
 	net := newTestNet()
@@ -103,7 +104,7 @@ func TestOursClone(t *testing.T) {
 	})
 }
 
-// archiveThreeEntries is what three proposals leave in an archive, and what opens it.
+// archiveThreeEntries commits three entries, and returns the leader, a follower and the leader's archive.
 func archiveThreeEntries(t *testing.T) (n *testNode, other *testNode, records [][]byte) {
 	t.Helper()
 	nodes := newTestNet().startCluster(t, "a", "b", "c")
@@ -153,7 +154,7 @@ func TestOursReorderedArchive(t *testing.T) {
 		k := len(records) - 3
 		records[k], records[k+1] = records[k+1], records[k]
 		if _, head, err := openCommands(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
-			t.Fatalf("opened up to %d of %d: %v", head, len(records), err)
+			t.Fatalf("opened up to %d of %d: %v; want ErrRecord after %d records", head, len(records), err, k)
 		}
 		faulttest.Outcome(t, "a recovery refuses the first record that is not at its place in the chain")
 	})
@@ -166,7 +167,7 @@ func TestOursMixedArchive(t *testing.T) {
 		k := min(len(records), len(foreign)) - 2
 		records[k] = foreign[k]
 		if _, head, err := openCommands(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
-			t.Fatalf("opened up to %d of %d: %v", head, len(records), err)
+			t.Fatalf("opened up to %d of %d: %v; want ErrRecord after %d records", head, len(records), err, k)
 		}
 		faulttest.Outcome(t, "a recovery refuses the foreign record")
 	})
@@ -177,7 +178,7 @@ func TestOursTruncatedArchive(t *testing.T) {
 		n, _, records := archiveThreeEntries(t)
 		whole, full, err := openCommands(t, n, 1, records)
 		if err != nil || len(whole) != 3 {
-			t.Fatalf("%q, %v", whole, err)
+			t.Fatalf("the whole archive has %q, %v; want three commands", whole, err)
 		}
 		list, head, err := openCommands(t, n, 1, records[:len(records)-1])
 		if err != nil || head != full-1 {
@@ -204,15 +205,14 @@ func TestOursEditedSnapshot(t *testing.T) {
 		records[k] = slices.Clone(records[k])
 		records[k][len(records[k])/2] ^= 1
 		if _, head, err := openCommands(t, n, 1, records); !errors.Is(err, ErrRecord) || head != uint64(k) {
-			t.Fatalf("opened up to %d of %d: %v", head, len(records), err)
+			t.Fatalf("opened up to %d of %d: %v; want ErrRecord after %d records", head, len(records), err, k)
 		}
 		faulttest.Outcome(t, "snapshots are sealed records too: a recovery refuses the changed one")
 	})
 }
 
-// A recovered cluster is another epoch. Here that means: nothing that was sealed in one opens in the other, in either
-// direction, and there is no call that changes a configuration without its majority. That channels between epochs are
-// refused, and clients too, is tested where those are made.
+// A recovered cluster has a new epoch. Records that were encrypted in one epoch do not open in another, and no call changes a
+// configuration without a quorum. The packages that make channels and clients test that those refuse another epoch.
 func TestOursOldMajority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, records := archiveThreeEntries(t)

@@ -28,7 +28,7 @@ func TestOursPreVoteText(t *testing.T) {
 			connectAsLeader(t, n, ServerID{7}, ServerID{8})
 			time.Sleep(time.Minute)
 			if n.Term() != 1 || d.requestCount() == 0 {
-				t.Errorf("%s: term %d after %d requests", name, n.Term(), d.requestCount())
+				t.Errorf("%s: term %d after %d requests; want term 1 after at least one", name, n.Term(), d.requestCount())
 			}
 			n.Shutdown()
 		}
@@ -36,7 +36,7 @@ func TestOursPreVoteText(t *testing.T) {
 	})
 }
 
-// liarDialer is a network in which whoever is dialled answers every request in its own way.
+// liarDialer connects to fake peers that answer every request with reply.
 type liarDialer struct {
 	reply func(frameType) (frameType, []byte)
 	mu    sync.Mutex
@@ -87,7 +87,7 @@ func TestOursRepeatedVote(t *testing.T) {
 			return mustCall(t, ch, frameVote, &wireVote{Header: makeHeader(id, "same:1"), Term: 5, LastIndex: lastIndex, LastTerm: 1, Transfer: true})
 		}
 		if rep := vote(c, 2); !rep.OK {
-			t.Fatalf("the first vote: %+v", rep)
+			t.Fatalf("the first vote: %+v; want it granted", rep)
 		}
 		if rep := vote(next, 1); rep.OK {
 			t.Fatal("the vote was repeated to the next boot at the same host and port")
@@ -99,8 +99,8 @@ func TestOursRepeatedVote(t *testing.T) {
 	})
 }
 
-// Here the channel to an address is refused where the key at its end is another's, which kds/node tests; what is left
-// of the attack is servers that cannot be reached.
+// A channel to a redirected address is refused because the peer's key differs, which kds/node tests. The attack therefore only
+// makes servers unreachable.
 func TestOursRedirected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -137,7 +137,7 @@ func deliverSnapshotLate(t *testing.T, a, b *testNode, meantime func()) {
 	rep := mustCall(t, c, frameSnapshot, &wireSnapshot{Header: makeHeader(a.id, a.addr), Term: a.Term(), LastIndex: meta.Index, LastTerm: meta.Term,
 		Config: raft.EncodeConfiguration(meta.Configuration), ConfigIndex: 1, Size: int64(len(state))}, state)
 	if !rep.OK {
-		t.Fatalf("what is there already was refused: %+v", rep)
+		t.Fatalf("a snapshot that the log already covers was refused: %+v", rep)
 	}
 }
 
@@ -176,7 +176,7 @@ func TestOursLateConfiguration(t *testing.T) {
 			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.appliedEntries(), "by five") })
 		})
 		if got := len(b.latestConfiguration().Servers); got != 5 {
-			t.Fatalf("b goes by a configuration of %d", got)
+			t.Fatalf("b's configuration has %d servers, want 5", got)
 		}
 		net.partitionOff(b.id, c.id)
 		mustPropose(t, a, "left")
@@ -243,15 +243,15 @@ func TestOursHeartbeatRace(t *testing.T) {
 		}
 		answer()
 		if rep := <-beat; !rep.OK || rep.Term != 2 {
-			t.Fatalf("the heartbeat: %+v", rep)
+			t.Fatalf("the heartbeat: %+v; want success in term 2", rep)
 		}
 		if rep := <-vote; !rep.OK || rep.Term != 3 {
-			t.Fatalf("the vote: %+v", rep)
+			t.Fatalf("the vote: %+v; want success in term 3", rep)
 		}
 		rep := mustCall(t, old, frameAppend, &wireAppend{Header: makeHeader(a, "boss:1"), Term: 2, PrevIndex: 2, PrevTerm: 1,
 			Entries: []wireEntry{{Index: 3, Term: 2, Data: []byte("of the old leader")}}})
 		if rep.OK || n.Term() != 3 {
-			t.Fatalf("the old leader after the vote: %+v, term %d", rep, n.Term())
+			t.Fatalf("the old leader after the vote: %+v, term %d; want a refusal and term 3", rep, n.Term())
 		}
 		faulttest.Outcome(t, "the vote waits for the term, and the old leader is refused")
 	})
@@ -276,7 +276,7 @@ func TestOursNonvoterAcks(t *testing.T) {
 			t.Fatal("the old leader has given up: nothing was shown")
 		}
 		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
-			t.Fatalf("a deposed leader with a nonvoter: %v", err)
+			t.Fatalf("a deposed leader with a nonvoter: %v; want a refusal", err)
 		}
 		faulttest.Outcome(t, "SafeRead refuses: voters of the latest configuration only")
 	})

@@ -46,12 +46,12 @@ func (c *wireClient) sendFrame(t *testing.T, ft frameType, payload []byte, chunk
 	return readFrame(c.r, nil)
 }
 
-// mustCall sends a request that is answered, whatever the answer.
+// mustCall sends a request and returns the reply. It fails the test if no reply frame arrives.
 func mustCall(t *testing.T, c *wireClient, ft frameType, request any, chunks ...[]byte) (rep wireReply) {
 	t.Helper()
 	rt, payload, err := c.sendFrame(t, ft, mustMarshal(t, request), chunks...)
 	if err != nil || rt != frameReply || decodeCBOR(payload, &rep) != nil {
-		t.Fatalf("frame %d %x, %v", rt, payload, err)
+		t.Fatalf("got frame %d %x, %v; want a reply", rt, payload, err)
 	}
 	return rep
 }
@@ -87,7 +87,7 @@ func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 				c := dialAs(victim, evil.id)
 				rt, reply, err := c.sendFrame(t, ft, payload)
 				if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
-					t.Errorf("%s, frame %d: got frame %d %x, error %v", name, ft, rt, reply, err)
+					t.Errorf("%s, frame %d: got frame %d %x, error %v; want a refusal of the peer", name, ft, rt, reply, err)
 				}
 				c.Close()
 			}
@@ -123,7 +123,7 @@ func TestCommitIndexIsClampedToWhatWasMatched(t *testing.T) {
 		}
 		synctest.Wait()
 		if got := n.machine.appliedEntries(); len(got) != 1 || got[0] != "matched" || n.CommitIndex() != 2 {
-			t.Fatalf("applied %q, commit index %d", got, n.CommitIndex())
+			t.Fatalf("applied %q, commit index %d; want only the matched entry, and commit index 2", got, n.CommitIndex())
 		}
 	})
 }
@@ -138,7 +138,7 @@ func TestTimeoutNowOnlyFromTheLeader(t *testing.T) {
 		defer c.Close()
 		rt, reply, err := c.sendFrame(t, frameTimeoutNow, mustMarshal(t, &wireVote{Header: makeHeader(evil.id, evil.addr)}))
 		if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
-			t.Fatalf("frame %d %x, error %v", rt, reply, err)
+			t.Fatalf("frame %d %x, error %v; want a refusal of the peer", rt, reply, err)
 		}
 		time.Sleep(time.Second)
 		if victim.Term() != term || !nodes[0].IsLeader() {
@@ -181,7 +181,7 @@ func TestMalformedMessagesAreRefused(t *testing.T) {
 			c := dialAs(victim, evil.id)
 			rt, reply, err := c.sendFrame(t, m.ft, m.payload)
 			if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
-				t.Errorf("%s: frame %d %x, error %v", name, rt, reply, err)
+				t.Errorf("%s: frame %d %x, error %v; want a refusal of the peer", name, rt, reply, err)
 			}
 			c.Close()
 		}
@@ -212,7 +212,7 @@ func TestOversizedFrameEndsTheConnection(t *testing.T) {
 	})
 }
 
-// errTimeout returns err when it is a timeout, nil otherwise.
+// errTimeout returns err if it is a timeout, and a different error otherwise.
 func errTimeout(err error) error {
 	if ne, ok := errors.AsType[net.Error](err); ok && ne.Timeout() {
 		return err
@@ -247,10 +247,10 @@ func TestConnectionsOfOnePeerAreBounded(t *testing.T) {
 			defer conns[len(conns)-1].Close()
 			synctest.Wait()
 		}
-		if err := ask(conns[0]); err != nil { // the oldest, and not the one that is silent for longest
+		if err := ask(conns[0]); err != nil { // the oldest connection is now the most recently used
 			t.Fatal(err)
 		}
-		for range 5 { // whose ends the network keeps back: new ones are served all the same
+		for range 5 { // new connections are served even if the old ones never close
 			c := dialAs(n, peer)
 			defer c.Close()
 			if err := ask(c); err != nil {
@@ -259,7 +259,7 @@ func TestConnectionsOfOnePeerAreBounded(t *testing.T) {
 		}
 		n.trans.mu.Lock()
 		if got := len(n.trans.inbound[peer]); got != maxInboundPerPeer {
-			t.Errorf("%d connections are open", got)
+			t.Errorf("%d connections are open; want %d", got, maxInboundPerPeer)
 		}
 		n.trans.mu.Unlock()
 		if err := ask(conns[0]); err != nil {
@@ -307,7 +307,7 @@ func TestTermNeverFallsAndOneVotePerTerm(t *testing.T) {
 		s := newStable()
 		s.SetUint64([]byte(keyCurrentTerm), 5)
 		if err := s.SetUint64([]byte(keyLastVoteTerm), 4); !errors.Is(err, ErrTermFell) {
-			t.Fatalf("got %v", err)
+			t.Fatalf("a vote in term 4 during term 5: %v, want ErrTermFell", err)
 		}
 	})
 	t.Run("term", func(t *testing.T) {
@@ -378,7 +378,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// bufferCheckingReader is the bytes of a peer, and says when more memory is held out for them than has been earned by what came.
+// bufferCheckingReader supplies a peer's bytes. It fails the test if a read buffer exceeds both chunkSize and the bytes
+// received so far.
 type bufferCheckingReader struct {
 	t    *testing.T
 	rest []byte
@@ -387,7 +388,7 @@ type bufferCheckingReader struct {
 
 func (r *bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > max(r.came, chunkSize) {
-		r.t.Errorf("%d bytes were taken for what is to come after %d had come", len(p), r.came)
+		r.t.Errorf("a buffer of %d bytes was allocated when only %d had arrived", len(p), r.came)
 	}
 	n := copy(p, r.rest)
 	r.rest, r.came = r.rest[n:], r.came+n
@@ -397,8 +398,8 @@ func (r *bufferCheckingReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// FuzzReadFrame: whatever bytes arrive are frames one after the other, each of which written again gives the bytes it
-// was read from, and then an end or a refusal. Memory is taken as bytes arrive, whatever length is claimed.
+// Any input parses as a sequence of frames that encode back to the same bytes, followed by EOF or a refusal. Memory is
+// allocated as bytes arrive, whatever length a frame claims.
 func FuzzReadFrame(f *testing.F) {
 	frame := func(t frameType, claimed uint32, payload []byte) []byte {
 		return append(append(binary.BigEndian.AppendUint32(nil, claimed), byte(t)), payload...)

@@ -11,11 +11,11 @@ import (
 	"time"
 )
 
-// longTimeouts servers lose no leader while the host of the test is at work.
+// longTimeouts keep the leader in office while a test delays messages.
 var longTimeouts = Timeouts{Heartbeat: 5 * time.Second, Election: 5 * time.Second, Lease: 5 * time.Second}
 
-// The attack: the host keeps back the acknowledgements of a leader's entries, whose clients give up and try again. What
-// they gave up is in the log and stays there: the leader must not take more of it than it can hold.
+// The attack: the host withholds the acknowledgements of a leader's entries, so clients give up and retry. The abandoned
+// entries stay in the log, and the leader must bound their number and size.
 func TestUncommittedLogIsBounded(t *testing.T) {
 	for name, c := range map[string]struct{ size, fits int }{
 		"entries": {1, maxUncommitted}, "bytes": {MaxEntry, maxUncommittedBytes / MaxEntry},
@@ -59,10 +59,10 @@ func TestUncommittedLogIsBounded(t *testing.T) {
 					t.Errorf("%d entries are in the log, %d were given up, %d fit", taken, got, c.fits)
 				}
 				if int(busy.Load()) < c.fits-maxAppendEntries {
-					t.Errorf("%d were refused", busy.Load())
+					t.Errorf("%d were refused; want at least %d", busy.Load(), c.fits-maxAppendEntries)
 				}
 				if _, _, err := b.Submit(t.Context(), entry); !errors.Is(err, ErrBusy) {
-					t.Errorf("through a follower: %v", err)
+					t.Errorf("through a follower: %v; want ErrBusy", err)
 				}
 				if entries, size := a.logs.sizeAfter(begin); entries != taken || size != taken*c.size {
 					t.Errorf("%d entries of %d bytes are counted", entries, size)

@@ -12,7 +12,7 @@ import (
 // turnTime is how long each contender has the machine to itself before the next one has it.
 const turnTime = 250 * time.Millisecond
 
-// loopAtLeast is b.Loop with a least number of rounds.
+// loopAtLeast is b.Loop with a minimum number of rounds.
 func loopAtLeast(b *testing.B, least int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for n, more := 0, true; ; n++ {

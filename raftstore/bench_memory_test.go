@@ -245,10 +245,10 @@ func whileCompacting(b *testing.B, list []*benchStore, f func()) int {
 	return int(taken.Load())
 }
 
-// BenchmarkFailover takes the power from the leader of three servers on loopback TCP with TLS, without a goodbye and
-// without a FIN, and measures until the next leader has committed an entry, and until a survivor that was asked at
-// once (Submit) has answered. Then a new boot takes the dead one's place, which is measured too: from its start to its
-// vote, without attestation, which belongs to kds/node. Twenty rounds at least; the timeouts are the package's.
+// BenchmarkFailover cuts the power of the leader of three servers, on loopback TCP with TLS, so that not even a FIN is sent. It
+// measures the time until the next leader commits, and until a survivor answers a Submit that began at once. It also measures
+// how long a replacement takes from its start to becoming a voter, without the attestation of kds/node. It runs at least twenty
+// rounds, with the default timeouts.
 func BenchmarkFailover(b *testing.B) {
 	list := startOurCluster(b, 3, benchConfig{})
 	var commit, submit, rejoin []time.Duration

@@ -48,7 +48,7 @@ type benchConfig struct {
 	compact  raftstore.Compaction
 }
 
-// discardArchive is the archive of nothing: what is all in memory.
+// discardArchive stores nothing, for benchmarks without a disk.
 type discardArchive struct{}
 
 func (discardArchive) Append([]byte) error { return nil }
@@ -198,7 +198,7 @@ func findFollower(list []*benchStore) *benchStore {
 	return list[0]
 }
 
-// startOurCluster is a cluster of ours; the first leads.
+// startOurCluster starts n servers of this package. The first one leads.
 func startOurCluster(b *testing.B, n int, cfg benchConfig) []*benchStore {
 	b.Helper()
 	list := []*benchStore{startBench(b, cfg)}
@@ -297,7 +297,7 @@ func startStockCluster(b *testing.B, memory bool) *raft.Raft {
 	}
 }
 
-// series is what one contender has done over all its turns.
+// series holds one contender's measurements over all its turns.
 type series struct {
 	name    string
 	call    func(context.Context) error
@@ -308,7 +308,7 @@ type series struct {
 	after   time.Duration // how long the first of those had taken
 }
 
-// runTurn lets callers call for d.
+// runTurn runs concurrent callers for the duration d, and records their latencies.
 func (s *series) runTurn(ctx context.Context, callers int, d time.Duration) {
 	var work sync.WaitGroup
 	all := make([][]time.Duration, callers)

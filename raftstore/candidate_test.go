@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// dialsOf has a network for each peer; all others cannot be reached.
+// dialsOf has a dialer for each reachable peer.
 type dialsOf map[ServerID]Dialer
 
 func (d dialsOf) Dial(ctx context.Context, id ServerID, addr string) (net.Conn, error) {
@@ -23,8 +23,8 @@ func (d dialsOf) Dial(ctx context.Context, id ServerID, addr string) (net.Conn, 
 	return nil, errors.New("unreachable")
 }
 
-// startCandidateWithHeldPreVote is a follower who gives a pre-vote whose arrival the host holds back, and then its vote; nobody else is
-// heard. The victim has 3 in its configuration, and the leader is the puppet's leaderID.
+// startCandidateWithHeldPreVote starts a victim in a configuration of three, and waits until it campaigns. It reaches only one
+// peer, whose pre-vote is delayed until release is closed. That peer then grants its vote too.
 func startCandidateWithHeldPreVote(t *testing.T) (p *fakeLeader, release chan struct{}) {
 	release = make(chan struct{})
 	follower := newLiarDialer(func(ft frameType) (frameType, []byte) {
@@ -36,7 +36,7 @@ func startCandidateWithHeldPreVote(t *testing.T) (p *fakeLeader, release chan st
 	p = &fakeLeader{t: t, leaderID: ServerID{7}}
 	p.n = &testNode{id: ServerID{1}, addr: "v:1", machine: &listMachine{}, key: testKey(t)}
 	var err error
-	// A thread of the victim that the host stops: its timer for the election does not end.
+	// The long election timeout simulates a host that has paused the victim's timer.
 	p.n.Store, err = Open(Config{ID: p.n.id, Address: p.n.addr, ClusterID: [32]byte{1}, Epoch: 1, Machine: p.n.machine,
 		Dialer: dialsOf{ServerID{8}: follower}, Archive: &memArchive{}, ArchiveKey: p.n.key, Logger: testLogger(),
 		Timeouts: Timeouts{Heartbeat: time.Minute, Election: time.Hour, RPC: time.Hour}})
@@ -53,7 +53,7 @@ func startCandidateWithHeldPreVote(t *testing.T) (p *fakeLeader, release chan st
 	return p, release
 }
 
-// encodeVoters is of the victim, the leader and others, all of them voters.
+// encodeVoters encodes a configuration in which the victim, the leader and others are voters.
 func (p *fakeLeader) encodeVoters(others ...byte) []byte {
 	c := raft.Configuration{Servers: []raft.Server{{ID: p.n.id.raftID(), Address: raftAddress(p.n.id, p.n.addr)}}}
 	for _, id := range append([]byte{7}, others...) {
@@ -74,9 +74,9 @@ func (p *fakeLeader) expectNoMinorityLeader(release chan struct{}) {
 	}
 }
 
-// The attack: a server campaigns, and a pre-vote for it is held back; its leader, which has made a configuration of
-// three one of five meanwhile, sends it a snapshot. The library goes on being a candidate and has counted before what a
-// majority is: two votes, of five. The other three go on committing, and this leader overwrites it.
+// The attack: while a candidate's pre-vote is delayed, its leader grows the cluster from three voters to five and sends it a
+// snapshot. The library stays a candidate with the old quorum, so two of five votes elect it. It would then overwrite what the
+// other three commit.
 func TestSnapshotChangesNoElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, release := startCandidateWithHeldPreVote(t)
@@ -88,8 +88,8 @@ func TestSnapshotChangesNoElection(t *testing.T) {
 	})
 }
 
-// The same with entries: the last leader tells a server to campaign that has just begun to, and so makes it one that
-// takes entries without ceasing to campaign.
+// The same attack with entries: TimeoutNow reaches a server that has just begun to campaign. The library then accepts entries
+// while it remains a candidate.
 func TestEntriesChangeNoElection(t *testing.T) {
 	for name, entries := range map[string]func(p *fakeLeader) []wireEntry{
 		"appended": func(p *fakeLeader) []wireEntry {
@@ -102,7 +102,7 @@ func TestEntriesChangeNoElection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, release := startCandidateWithHeldPreVote(t)
-				// It was let through when leaderID was the leader known here, an instant before the timer ended.
+				// The transport accepted this request just before the timer fired, when leaderID was still the known leader.
 				if _, err := p.n.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 					t.Fatal(err)
 				}

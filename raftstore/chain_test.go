@@ -40,17 +40,17 @@ func TestExtendChainVectors(t *testing.T) {
 func TestSnapshotHeader(t *testing.T) {
 	head := snapshotHeader(77, [32]byte{1, 2, 3})
 	if len(head) != SnapshotHeaderSize {
-		t.Fatalf("%d bytes", len(head))
+		t.Fatalf("the header has %d bytes, want %d", len(head), SnapshotHeaderSize)
 	}
 	applied, chain, err := ParseSnapshotHeader(append(head, "state"...))
 	if err != nil || applied != 77 || chain != [32]byte{1, 2, 3} {
-		t.Fatalf("%d %x %v", applied, chain, err)
+		t.Fatalf("ParseSnapshotHeader = %d, %x, %v; want index 77 and the hash 010203...", applied, chain, err)
 	}
 	old := bytes.Clone(head)
 	old[7] = '1'
 	for name, b := range map[string][]byte{"nil": nil, "short": head[:len(head)-1], "an older format": old} {
 		if _, _, err := ParseSnapshotHeader(b); !errors.Is(err, ErrPeer) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ParseSnapshotHeader(%s): %v, want ErrPeer", name, err)
 		}
 		f := newFSM(&listMachine{}, newMembers(nil), nil)
 		if err := f.Restore(io.NopCloser(bytes.NewReader(b))); err == nil {
@@ -59,8 +59,8 @@ func TestSnapshotHeader(t *testing.T) {
 	}
 }
 
-// A member that got a snapshot instead of the entries goes on from the hash in
-// its header; what it says is what the log gives.
+// A member that received a snapshot continues the running hash from the snapshot's header. The result equals the hash of the
+// whole log.
 func TestChainContinuesAfterASnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

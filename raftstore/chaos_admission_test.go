@@ -11,12 +11,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// How servers come into the cluster and out of it: every leader admits as
-// kds/node does, and the host hurts no more than the cluster must survive.
+// This file adds and removes servers. Every leader admits them as kds/node does, and the host causes no more failures than the
+// cluster must survive.
 
-// survivesLossOf says whether the cluster survives the loss of b: in every
-// configuration that may be in force, the last one committed and all that were
-// appended behind it anywhere, a majority of the voters is alive then.
+// survivesLossOf reports whether a quorum stays alive without b, in every configuration that may be in force: the last
+// committed one, and all later ones in any log.
 func (w *chaosCluster) survivesLossOf(b *boot) bool {
 	var committed uint64
 	var now []Member
@@ -54,10 +53,8 @@ func (w *chaosCluster) survivesLossOf(b *boot) bool {
 	return true
 }
 
-// notePlannedConfig notes a configuration that b is about to bring about; its outcome says
-// whether that is over. Between the leader's look at who answers and the entry in
-// its log, which may take as long as the host likes, the loss of a voter is
-// already the loss of one of that configuration.
+// notePlannedConfig records a configuration that b is about to propose. The caller passes the result to outcome. The host can
+// delay the entry after the leader has checked its peers, so the loss of a voter already counts against that configuration.
 func (w *chaosCluster) notePlannedConfig(b *boot, next []Member) (outcome func(error)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -72,7 +69,7 @@ func (w *chaosCluster) notePlannedConfig(b *boot, next []Member) (outcome func(e
 	}
 }
 
-// appendedAfter is the configurations in the log of b behind index.
+// appendedAfter returns the configurations in b's log after index.
 func (b *boot) appendedAfter(index uint64) (list [][]Member) {
 	b.logs.mu.RLock()
 	defer b.logs.mu.RUnlock()
@@ -87,8 +84,7 @@ func (b *boot) appendedAfter(index uint64) (list [][]Member) {
 	return list
 }
 
-// claimSlot is what a boot does to get its slot: it asks whoever it reaches until
-// it is a voter or a newer boot has taken the slot.
+// claimSlot asks reachable leaders to admit b, until it has its slot or a newer boot has superseded it.
 func (w *chaosCluster) claimSlot(b *boot) {
 	pause := func(d time.Duration) bool {
 		select {
@@ -152,8 +148,8 @@ func (b *boot) runAdmissions() {
 	}
 }
 
-// stepAdmission makes the next change that admissions ask for, each one based on the
-// configuration it was decided from.
+// stepAdmission makes the next membership change that the admissions require. The change is conditional on the configuration
+// that it was derived from.
 func (b *boot) stepAdmission() (string, error) {
 	w := b.w
 	list, at := b.Members()
@@ -189,7 +185,7 @@ func (b *boot) stepAdmission() (string, error) {
 			voters++
 		}
 	}
-	for slot := range w.slotCount() { // first what was begun: a slot without a voter gets its own
+	for slot := range w.slotCount() { // finish replacements in progress before adding nonvoters
 		id, taken := slots[slot]
 		m, old := holds[slot], oldOf(slot)
 		if !taken || m == nil || m.Voter {
@@ -205,7 +201,7 @@ func (b *boot) stepAdmission() (string, error) {
 			done(err)
 			return fmt.Sprintf("promotes boot %d", next.number), err
 		}
-		if whole := len(slots); voters == whole && !w.hasDoomedVoter(list) { // one slot at a time is short of its voter
+		if whole := len(slots); voters == whole && !w.hasDoomedVoter(list) { // only one slot at a time may lack its voter
 			done := w.notePlannedConfig(b, slices.DeleteFunc(slices.Clone(list), func(m Member) bool { return m.ID == old.ID }))
 			_, err := b.Remove(w.stepContext(), old.ID, at)
 			done(err)
@@ -232,9 +228,8 @@ func (b *boot) stepAdmission() (string, error) {
 	return "", nil
 }
 
-// hasDoomedVoter says whether a voter's disk is full and it has not noticed: it answers,
-// and will not store a change. To take a living voter out at that time is the
-// loss of two, which no cluster of three survives and people must know.
+// hasDoomedVoter reports whether a voter has a full disk but has not noticed: it still answers, but will not store a change.
+// Removing a healthy voter then loses two, which no cluster of three survives. Operators must know this limit.
 func (w *chaosCluster) hasDoomedVoter(list []Member) bool {
 	return slices.ContainsFunc(list, func(m Member) bool {
 		v := w.byID(m.ID)
@@ -242,7 +237,7 @@ func (w *chaosCluster) hasDoomedVoter(list []Member) bool {
 	})
 }
 
-// stepContext is the time one step is given.
+// stepContext returns a context with the timeout of one admission step.
 func (w *chaosCluster) stepContext() context.Context {
 	ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 	context.AfterFunc(ctx, cancel)

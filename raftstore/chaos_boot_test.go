@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// boot is one life of a server.
+// boot is one run of a server, from its start to its crash.
 type boot struct {
 	*Store
 	w        *chaosCluster
@@ -29,27 +29,26 @@ type boot struct {
 	doomed   atomic.Bool // its disk is full: it ends at its next write
 	hasRoots atomic.Bool // it was admitted by the cluster and has its secrets
 
-	intended []Member // the configuration it is bringing about; under the world's mu
+	intended []Member // the configuration that it is proposing; guarded by w.mu
 	until    time.Time
 
-	opener  *Opener // follows its archive; in invariants
+	opener  *Opener // reads its archive for the invariant checks
 	opened  int
 	votes   map[uint64]string
 	highest uint64            // term on disk
 	log     map[uint64]uint64 // in its archive: index and term
 	covers  uint64            // index of the newest snapshot there
-	configs []storedConfig    // of that log and what is behind it, in order
-	reached [3]uint64         // by its last look: see checkProgress
+	configs []storedConfig    // the configurations in that log and snapshot, in order
+	reached [3]uint64         // the indexes that checkProgress saw last
 }
 
-// clock is the speed of a server: all its timers are rate times as long, and some
-// of them longer still, where the host stops the thread that would be woken. No
-// safety decision may depend on them.
+// clock scales a server's timers by rate. Some are longer still, as if the host paused the thread that they wake. No safety
+// decision may depend on them.
 type clock struct {
 	name  string
 	rate  float64
-	lead  float64 // of what a leader believes, and a follower of its leader
-	votes float64 // of a candidate's wait for votes, and of every call
+	lead  float64 // extra factor for the lease and the heartbeat timeout
+	votes float64 // extra factor for the election and RPC timeouts
 }
 
 var clocks = []clock{{"x1", 1, 1, 1}, {"x1", 1, 1, 1}, {"x2 slow", 2, 1, 1}, {"x4 slow", 4, 1, 1}, {"x2 fast", 0.5, 1, 1}}
@@ -59,7 +58,7 @@ var growing = []clock{{"x1, leads for long", 1, 8, 1}, {"x1, campaigns for long"
 
 func (w *chaosCluster) pickClock(slot int) clock {
 	c := clocks[w.dice.intN(len(clocks))]
-	if w.mutation == readsByVerifyLeader && w.dice.intN(2) == 0 { // one that believes in its lease for long
+	if w.mutation == readsByVerifyLeader && w.dice.intN(2) == 0 { // a server with a long lease
 		c = clock{"x8 slow", 8, 1, 1}
 	}
 	if w.grows && slot < len(growing) {
@@ -68,8 +67,8 @@ func (w *chaosCluster) pickClock(slot int) clock {
 	return c
 }
 
-// startBoot starts a server in a slot. It is a new one whatever the disk in its
-// machine holds: nothing of that can be handed to Open.
+// startBoot starts a server in a slot. It is always a new server, because Open cannot read a disk. The argument disk only
+// labels the trace.
 func (w *chaosCluster) startBoot(slot int, disk string) *boot {
 	number := w.bootCount()
 	key, err := secret.New(slices.Repeat([]byte{byte(number + 1)}, ArchiveKeySize))
@@ -89,7 +88,7 @@ func (w *chaosCluster) bootCount() int {
 	return len(w.boots)
 }
 
-// newBoot opens a server that nobody knows of yet.
+// newBoot opens a server that is not on the network yet.
 func (w *chaosCluster) newBoot(number, slot int, id ServerID, key secret.Key, c clock) *boot {
 	b := &boot{w: w, number: number, slot: slot, id: id, clock: c, addr: fmt.Sprintf("slot-%d:1", slot), machine: newChaosMachine(w, number),
 		disk: &memArchive{off: make(chan struct{}), late: func() { w.stats.countEvent("slow sync") }}, key: key, votes: map[uint64]string{}, log: map[uint64]uint64{}}
@@ -101,7 +100,7 @@ func (w *chaosCluster) newBoot(number, slot int, id ServerID, key secret.Key, c 
 	return b
 }
 
-// registerBoot makes it the newest of its slot, and one that can be reached.
+// registerBoot makes b the newest boot of its slot, and connects it to the network.
 func (w *chaosCluster) registerBoot(b *boot) {
 	w.mu.Lock()
 	if w.boots = append(w.boots, b); b.slot == len(w.current) {
@@ -167,7 +166,7 @@ func (w *chaosCluster) crashBoot(b *boot) {
 	w.work.Go(func() { b.Shutdown() })
 }
 
-// isSafetyFailure reports a fault of a store that is not of the disk's making.
+// isSafetyFailure reports whether a store stopped because its term fell or it voted twice.
 func isSafetyFailure(err error) bool {
 	return errors.Is(err, ErrTermFell) || errors.Is(err, ErrSecondVote)
 }

@@ -7,11 +7,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// stored is an archive for the checks of the chaos: voters are letters, one slot each.
+// stored describes an archive record, for testing the invariant checks. Each character of voters is one server.
 type stored struct {
 	kind        RecordKind
 	index, term uint64
-	voters      string // of a configuration or a snapshot; none: a command
+	voters      string // of a configuration or a snapshot; empty for a command
 }
 
 func (s stored) toRecord() Record {
@@ -27,7 +27,7 @@ func (s stored) toRecord() Record {
 	return r
 }
 
-// What an entry replaces must not be compared with what follows, and all else must.
+// The checker compares consecutive configurations of a log, and skips those that a later leader overwrote.
 func TestChaosComparesConfigurations(t *testing.T) {
 	t.Parallel()
 	const (
@@ -38,7 +38,7 @@ func TestChaosComparesConfigurations(t *testing.T) {
 	)
 	for name, c := range map[string]struct {
 		archive []stored
-		seen    string // none: nothing is wrong
+		seen    string // the expected violation, if any
 	}{
 		"one voter at a time": {[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "AB"}, {entry, 3, 1, "ABD"}}, ""},
 		"one for another":     {[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABD"}}, two},
@@ -83,7 +83,7 @@ func TestChaosComparesConfigurations(t *testing.T) {
 	}
 }
 
-// What one record alone gives away.
+// The checker detects invalid terms, votes and entries, and any record of a server that was never admitted.
 func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 	t.Parallel()
 	vote := func(term uint64, id byte) Record {
@@ -94,7 +94,7 @@ func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		records []Record
-		seen    string // none: nothing is wrong
+		seen    string // the expected violation, if any
 	}{
 		"terms and votes that rise":         {[]Record{{Kind: RecordTerm, Term: 1}, vote(1, 'A'), {Kind: RecordTerm, Term: 2}, vote(2, 'B'), entry(2, 2, "x")}, ""},
 		"a term that falls":                 {[]Record{{Kind: RecordTerm, Term: 2}, {Kind: RecordTerm, Term: 1}}, "term fell"},

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// runClient writes to and reads from every server there is, the superseded and the
-// cloned too, as somebody would who is given addresses by the host.
+// runClient writes to and reads from all live servers, including superseded ones and clones, like a client that gets its
+// addresses from the host.
 func (w *chaosCluster) runClient(ctx context.Context, number int) {
 	d := newDice(w.seed, uint64(100+number))
 	for i := 0; ctx.Err() == nil; i++ {
@@ -59,8 +59,8 @@ func (w *chaosCluster) keyName(n int) string {
 	return fmt.Sprintf("%d/%d", w.round/6, n)
 }
 
-// mayHaveCommitted says whether a write that failed with err may have happened all the
-// same. Everything else is documented to mean that it did not, and is held to that.
+// mayHaveCommitted reports whether a write that failed with err may still take effect. All other errors promise that it does
+// not, and the linearizability check enforces that.
 func mayHaveCommitted(err error) bool {
 	_, elsewhere := errors.AsType[*NotLeaderError](err)
 	return !elsewhere && !errors.Is(err, ErrBusy) && (!errors.Is(err, ErrNoQuorum) || errors.Is(err, ErrOutcomeUnknown))
@@ -113,7 +113,7 @@ func (w *chaosCluster) readValue(ctx context.Context, number int, b *boot, key s
 	w.history.Add(o)
 }
 
-// checkError: clients are told nothing else than what is documented.
+// checkError records a violation if a client got an undocumented error.
 func (w *chaosCluster) checkError(ctx context.Context, b *boot, what string, err error) {
 	if !isLeadershipError(err) && !errors.Is(err, ErrBusy) && !errors.Is(err, ErrStopped) && ctx.Err() == nil && b.Err() == nil {
 		w.addViolation("a %s of boot %d failed with %v", what, b.number, err)

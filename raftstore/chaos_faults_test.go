@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// pickTarget is a server to hurt: half of the time the leader.
+// pickTarget chooses the victim of a fault. Half of the time it prefers the leader.
 func (w *chaosCluster) pickTarget() *boot {
 	live := w.liveBoots()
 	if w.dice.intN(2) == 0 {
@@ -31,7 +31,7 @@ func (w *chaosCluster) randomMillis(from, to int) time.Duration {
 	return time.Duration(from+w.dice.intN(to-from)) * time.Millisecond
 }
 
-// fault is something the host does. It returns what ends it, nil if it is over.
+// fault is an action of the host. Its do returns a function that ends the fault, or nil if it is already over.
 type fault struct {
 	name   string
 	weight int
@@ -163,7 +163,7 @@ var faults = []fault{
 	{"slow disk while leadership moves", 2, func(w *chaosCluster) func() {
 		b, slow := w.pickTarget(), w.randomMillis(300, 3000)
 		for range 5 {
-			if b.IsLeader() { // one that follows and is asked for votes shows more
+			if b.IsLeader() { // a follower that is asked for votes is the more revealing target
 				b = w.pickTarget()
 			}
 		}
@@ -227,8 +227,8 @@ func (w *chaosCluster) rebootSlot(slot int) {
 	w.work.Go(func() { w.claimSlot(b) })
 }
 
-// maintainSlots starts machines that are off, sooner or later, and ends boots that the
-// cluster has replaced, some time after.
+// maintainSlots eventually reboots slots whose server is down, and crashes boots that the cluster has replaced. With eager, it
+// reboots at once.
 func (w *chaosCluster) maintainSlots(eager bool) {
 	live := w.liveBoots()
 	var members []ServerID
@@ -272,7 +272,7 @@ func (w *chaosCluster) pickFault(list []fault) fault {
 	return list[0]
 }
 
-// injectFault lets the host do one thing.
+// injectFault traces, counts and starts a fault.
 func (w *chaosCluster) injectFault(f fault) (undo func()) {
 	w.addTrace("fault: %s", f.name)
 	w.stats.countEvent("fault: " + f.name)

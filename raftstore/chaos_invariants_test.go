@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The invariants of the chaos. Some are seen as they happen (leads, applies,
-// acknowledged), the rest after every round.
+// The invariants of the chaos test. onElected, onApplied and onAcknowledged check theirs at once. The rest are checked after
+// every round.
 
 type logPosition struct{ index, term uint64 }
 
@@ -21,7 +21,7 @@ type storedConfig struct {
 	voters []raft.ServerID
 }
 
-// onElected is told of every server that becomes leader, by raft itself.
+// onElected checks a new leader: it is the only one of its term, was admitted, and has every acknowledged entry.
 func (w *chaosCluster) onElected(b *boot, term uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -42,7 +42,7 @@ func (w *chaosCluster) onElected(b *boot, term uint64) {
 	}
 }
 
-// onApplied is told of every entry that a machine applies.
+// onApplied checks that all machines apply the same entry at an index.
 func (w *chaosCluster) onApplied(number int, index uint64, entry []byte) {
 	sum := sha256.Sum256(entry)
 	w.mu.Lock()
@@ -53,11 +53,11 @@ func (w *chaosCluster) onApplied(number int, index uint64, entry []byte) {
 	w.applied[index] = sum
 }
 
-// onAcknowledged is told of every entry whose client was told, by b, that it is committed.
+// onAcknowledged records an entry that b has reported to a client as committed.
 func (w *chaosCluster) onAcknowledged(b *boot, index uint64, entry []byte) {
 	sum := sha256.Sum256(entry)
 	w.stats.acked.Add(1)
-	l := raft.Log{Term: math.MaxUint64} // of one that is compacted already
+	l := raft.Log{Term: math.MaxUint64} // the term stays at this value if the entry is already compacted
 	b.logs.GetLog(index, &l)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -71,7 +71,7 @@ func (w *chaosCluster) onAcknowledged(b *boot, index uint64, entry []byte) {
 	w.acks = append(w.acks, ack{index, l.Term, sum, string(entry[:min(len(entry), 40)]), disks})
 }
 
-// checkInvariants looks at everything after a round.
+// checkInvariants checks all servers and archives after a round.
 func (w *chaosCluster) checkInvariants() {
 	w.mu.Lock()
 	boots, acks := slices.Clone(w.boots), len(w.acks)
@@ -93,7 +93,7 @@ func (w *chaosCluster) checkInvariants() {
 	w.checkAcks(acks)
 }
 
-// checkProgress: what is committed or applied stays so.
+// checkProgress checks that b's committed and applied indexes never fall.
 func (w *chaosCluster) checkProgress(b *boot) {
 	chain, _ := b.Chain()
 	now := [...]uint64{b.CommitIndex(), b.AppliedIndex(), chain}
@@ -105,9 +105,8 @@ func (w *chaosCluster) checkProgress(b *boot) {
 	b.reached = now
 }
 
-// checkAcks: what was acknowledged since the last look was on enough disks then. Servers
-// work on while the disks are read, so it is told how many entries were acknowledged
-// before that.
+// checkAcks checks that each newly acknowledged entry was durable on enough disks at that time. Servers keep running while the
+// archives are read, so until is the number of entries acknowledged before the reading began.
 func (w *chaosCluster) checkAcks(until int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -120,7 +119,7 @@ func (w *chaosCluster) checkAcks(until int) {
 	w.checkedAcks = until
 }
 
-// checkMachine: equal indexes have equal hashes, of what led there and of what came of it.
+// checkMachine checks that all servers have the same running hash and state at the same index.
 func (w *chaosCluster) checkMachine(b *boot) {
 	same := func(what string, known map[uint64][32]byte, index uint64, hash [32]byte) {
 		w.mu.Lock()
@@ -139,7 +138,7 @@ func (w *chaosCluster) checkMachine(b *boot) {
 	same("machine", w.states, index, hash)
 }
 
-// checkArchive opens what has become durable since the last look.
+// checkArchive checks the records that have become durable since the last call.
 func (w *chaosCluster) checkArchive(b *boot) {
 	sealed := b.disk.durableRecords(b.opened)
 	for _, raw := range sealed {
@@ -178,7 +177,7 @@ func (w *chaosCluster) checkRecord(b *boot, r Record) {
 		if r.Term > b.highest {
 			w.addViolation("boot %d has an entry of term %d in term %d", b.number, r.Term, b.highest)
 		}
-		// It replaces what was there and all behind it, configurations that another leader overruled among them.
+		// An entry replaces the log from its index on, including any configurations there.
 		maps.DeleteFunc(b.log, func(i, _ uint64) bool { return i >= r.Index })
 		b.log[r.Index] = r.Term
 		b.configs = slices.DeleteFunc(b.configs, func(c storedConfig) bool { return c.index >= r.Index })
@@ -186,7 +185,7 @@ func (w *chaosCluster) checkRecord(b *boot, r Record) {
 	}
 }
 
-// checkVote: one per term, and for somebody who was admitted.
+// checkVote checks that b votes once in a term, and only for an admitted server.
 func (w *chaosCluster) checkVote(b *boot, r Record) {
 	if old, ok := b.votes[r.Term]; ok && old != string(r.Data) {
 		w.addViolation("boot %d voted twice in term %d", b.number, r.Term)
@@ -198,9 +197,8 @@ func (w *chaosCluster) checkVote(b *boot, r Record) {
 	}
 }
 
-// checkSnapshot: its configuration is the last one in the log that it stands for,
-// and the same wherever a snapshot of that index is stored. One that was received
-// stands for a log that this boot has not seen.
+// checkSnapshot checks that a snapshot has the last configuration of the log that it covers, and that all snapshots of that
+// index agree. A received snapshot covers a log that this boot has not seen.
 func (w *chaosCluster) checkSnapshot(b *boot, r Record) {
 	c, err := decodeConfiguration(r.Data)
 	if err != nil {
@@ -213,7 +211,7 @@ func (w *chaosCluster) checkSnapshot(b *boot, r Record) {
 	}
 	w.covered[r.Index] = string(r.Data)
 	w.mu.Unlock()
-	again := b.covers == r.Index // made once more, with nothing new, when the log behind it may be gone
+	again := b.covers == r.Index // a repeated snapshot, whose log may already be compacted
 	b.covers = r.Index
 	if b.log[r.Index] != r.Term && !again { // received
 		clear(b.log)
@@ -288,8 +286,7 @@ func (w *chaosCluster) checkConfiguration(b *boot, r Record, first bool) {
 	}
 }
 
-// checkMembers: all servers have the same configuration at the same index, and
-// who has left one comes back in none.
+// checkMembers checks that all servers have the same configuration at the same index, and that no removed server returns.
 func (w *chaosCluster) checkMembers(b *boot) {
 	list, at := b.Members()
 	if at == 0 {
@@ -319,8 +316,8 @@ func (w *chaosCluster) checkMembers(b *boot) {
 	}
 }
 
-// checkEnd looks at what only the end shows, once the cluster is whole again:
-// every acknowledged entry is there, and configurations, in their order, overlap.
+// checkEnd runs once the cluster is healthy again. It repeats the checks of a round, and checks that no acknowledged entry is
+// lost.
 func (w *chaosCluster) checkEnd() {
 	w.checkInvariants()
 	w.mu.Lock()
@@ -373,7 +370,7 @@ func votersOf(c raft.Configuration) (voters []raft.ServerID) {
 	return voters
 }
 
-// votersMoved is how many are in one of the two only.
+// votersMoved counts the voters that are in only one of the two lists.
 func votersMoved(before, after []raft.ServerID) (moved int) {
 	for _, v := range before {
 		if !slices.Contains(after, v) {

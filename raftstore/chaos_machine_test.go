@@ -13,8 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// The entries of the chaos: a register per key that is set or appended to, and
-// who may have which slot.
+// An entry of the chaos test either sets or appends to a key, or admits a boot to a slot.
 const opAdmit byte = 'm'
 
 func kvEntry(c faulttest.Call) []byte {
@@ -26,7 +25,7 @@ func admitEntry(slot int, id ServerID) []byte { return append([]byte{opAdmit, by
 
 var errSuperseded = errors.New("the slot has been given to a newer boot")
 
-// chaosMachine is the replicated state, and tells the world what it applies.
+// chaosMachine is the replicated state. It reports each applied entry to the invariant checks.
 type chaosMachine struct {
 	w    *chaosCluster
 	self int
@@ -35,7 +34,7 @@ type chaosMachine struct {
 	index    uint64
 	kv       map[string]string
 	admitted map[int]ServerID
-	former   map[ServerID]bool // of a slot that has been given away: they never come back
+	former   map[ServerID]bool // superseded boots, which are never admitted again
 }
 
 func newChaosMachine(w *chaosCluster, self int) *chaosMachine {
@@ -91,7 +90,7 @@ func (m *chaosMachine) hashState() (uint64, [32]byte) {
 	return m.index, sha256.Sum256(m.encodeState())
 }
 
-// encodeState needs mu.
+// encodeState serializes the state. The caller holds mu.
 func (m *chaosMachine) encodeState() []byte {
 	b := binary.BigEndian.AppendUint64(nil, m.index)
 	field := func(f string) { b = append(binary.BigEndian.AppendUint16(b, uint16(len(f))), f...) }

@@ -10,18 +10,15 @@ import (
 	"time"
 )
 
-// The network of the deterministic chaos. It carries whole requests and whole
-// replies, in order on each channel, as an authenticated channel does; what the
-// host can do to them is delay, withhold, or end the channel. It does more than
-// a host can: it delivers requests a second time, later and through a channel
-// of their own. For raft's requests that is what the store itself does when it
-// sends again what it believes lost while the host lets the first one through
-// late; proposals that a follower forwards are never sent again, so they are not.
+// The network of the chaos test carries whole requests and replies, in order on each channel, like an authenticated channel.
+// The host can delay or drop them, or end the channel. The network also does what a host cannot: it repeats raft's requests
+// later, on a new channel. This simulates the store resending a request whose first copy the host delivers late. The store
+// never resends forwarded proposals, so the network does not repeat those.
 
-// hazard is one thing that is wrong with the network while it is in force.
+// hazard is a network fault that applies to matching messages until it is removed.
 type hazard struct {
 	match func(from, to *boot, request bool) bool
-	only  frameType // messages of this kind, and what follows them on their channels; 0: all, and what is dialled
+	only  frameType // affects this kind of message and all later ones on its channel; 0: all messages and dials
 	block blocking
 	lose  float64       // chance that a message, and all that comes after it on its channel, never arrives
 	reset float64       // chance that the channel ends instead
@@ -53,7 +50,7 @@ type chaosNet struct {
 	conns   map[*chaosConn]bool     // the diallers' ends
 	instant time.Time               // of the last message
 	busy    int                     // messages at that instant
-	spins   func()                  // told once of too many
+	spins   func()                  // called once when busy exceeds maxBusy
 	holding map[*stream][]frameType // what is held, and what kinds of messages
 }
 
@@ -91,12 +88,12 @@ func (n *chaosNet) removeHazard(h *hazard) {
 	}
 }
 
-// appliesTo says whether the hazard is one for messages of a kind, 0 being what is dialled.
+// appliesTo reports whether the hazard affects a message. Kind 0 stands for a dial.
 func (h *hazard) appliesTo(from, to *boot, request bool, kind frameType) bool {
 	return (h.only == 0 || h.only == kind) && h.match(from, to, request)
 }
 
-// blockingFor needs mu.
+// blockingFor returns the strongest blocking among the matching hazards. The caller holds mu.
 func (n *chaosNet) blockingFor(from, to *boot, request bool, kind frameType) blocking {
 	worst := passes
 	for _, h := range n.hazards {
@@ -174,7 +171,7 @@ type chaosDialer struct {
 
 var errRefusedDial = errors.New("connection refused")
 
-// Dial plays the authenticated channel: whoever dials is who Serve is told.
+// Dial simulates an authenticated channel: it passes the dialler's identity to Serve.
 func (d chaosDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Conn, error) {
 	n := d.net
 	n.mu.Lock()
@@ -196,8 +193,7 @@ func (d chaosDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Co
 	return near, nil
 }
 
-// severChannels ends the channels for which f says so; quiet leaves those at the other
-// end without news of it.
+// severChannels ends the channels that f selects. With quiet, they go silent instead of being reset.
 func (n *chaosNet) severChannels(quiet bool, f func(a, b *boot) bool) {
 	n.mu.Lock()
 	var hit []*chaosConn

@@ -42,7 +42,7 @@ func newStream(n *chaosNet, from, to *boot, request bool) *stream {
 	return &stream{net: n, from: from, to: to, request: request, news: make(chan struct{}, 1)}
 }
 
-// wakeReader needs mu.
+// wakeReader wakes a blocked read. The caller holds mu.
 func (s *stream) wakeReader() {
 	if s.waiting {
 		s.waiting = false
@@ -149,7 +149,7 @@ func frameSize(b []byte) int {
 	return 5 + int(binary.BigEndian.Uint32(b))
 }
 
-// sendMessage needs mu.
+// sendMessage applies the network's hazards to a message. The caller holds mu.
 func (s *stream) sendMessage(message []byte) {
 	if s.cut {
 		return
@@ -171,7 +171,7 @@ func (s *stream) sendMessage(message []byte) {
 	}
 }
 
-// enqueueParcel needs mu.
+// enqueueParcel schedules a delivery after all earlier ones. The caller holds mu.
 func (s *stream) enqueueParcel(p parcel) {
 	if p.at.Before(s.last) {
 		p.at = s.last
@@ -187,7 +187,7 @@ func (s *stream) enqueueParcel(p parcel) {
 	}
 }
 
-// deliverParcel needs mu.
+// deliverParcel makes a parcel readable. The caller holds mu.
 func (s *stream) deliverParcel(p parcel) {
 	s.ready = append(s.ready, p.data...)
 	if s.err == nil {
@@ -196,7 +196,7 @@ func (s *stream) deliverParcel(p parcel) {
 	s.wakeReader()
 }
 
-// armTimer needs mu.
+// armTimer sets the timer for the next parcel. The caller holds mu.
 func (s *stream) armTimer() {
 	left := time.Until(s.due[0].at)
 	if s.pump == nil {
@@ -219,7 +219,7 @@ func (s *stream) deliverDue() {
 	}
 }
 
-// releaseHeld lets go what was held.
+// releaseHeld resumes delivery.
 func (s *stream) releaseHeld() {
 	s.mu.Lock()
 	s.held = false

@@ -32,7 +32,7 @@ var (
 	chaosTrace   = flag.Bool("chaos.trace", false, "print the trace of every seed")
 )
 
-// plan is what a run does to a world.
+// plan describes the faults and the load of a run.
 type plan struct {
 	mutation mutation
 	rounds   int
@@ -40,7 +40,7 @@ type plan struct {
 	clients  int
 }
 
-// seedResult is what became of one seed.
+// seedResult is the result of running one seed.
 type seedResult struct {
 	seed       uint64
 	violations []string
@@ -81,7 +81,7 @@ func (w *chaosCluster) runPlan(p plan) {
 		w.mu.Lock()
 		w.round = round
 		w.mu.Unlock()
-		// What the host does in a round, and how long, hangs on seed and round alone.
+		// The faults of a round and their durations depend only on the seed and the round.
 		w.dice.resetStream(w.seed, 1<<20+uint64(round))
 		first, also, hurt, calm := w.pickFault(p.faults), w.pickFault(p.faults), w.randomMillis(50, 700), w.randomMillis(10, 400)
 		twice := w.dice.intN(4) == 0
@@ -107,7 +107,7 @@ func (w *chaosCluster) runPlan(p plan) {
 	w.healAndCheck(cancel)
 }
 
-// healAndCheck heals everything, waits until the cluster is whole and looks at what is left.
+// healAndCheck ends all faults, waits until the cluster is healthy, and runs the final checks.
 func (w *chaosCluster) healAndCheck(stopClients func()) {
 	stopClients()
 	w.addTrace("the end: nothing is wrong any more")
@@ -196,7 +196,7 @@ func logSummary(t *testing.T, s *counters, start time.Time) {
 		float64(s.rounds.Load())/took.Seconds(), s.formatEvents())
 }
 
-// reportSeed says what a seed found and leaves its whole trace where the test keeps its artifacts.
+// reportSeed fails the test with a seed's violations, and saves its whole trace as an artifact.
 func reportSeed(t *testing.T, o *seedResult) {
 	t.Helper()
 	file := filepath.Join(t.ArtifactDir(), fmt.Sprintf("chaos-seed-%d.txt", o.seed))
@@ -209,9 +209,8 @@ func reportSeed(t *testing.T, o *seedResult) {
 		o.seed, o.seed, file, strings.Join(o.violations, "\n"), strings.Join(last, "\n"))
 }
 
-// A harness that has never failed has shown nothing. Here one rule at a time is
-// taken away, by what stands between the tests and the store and never in the
-// store, and the harness must see it within a number of seeds.
+// The following test proves that the harness can fail. It disables one safety rule at a time, from the test's side and without
+// changing the store. The harness must find a violation within a given number of seeds.
 
 // mutation takes one rule away.
 type mutation int
@@ -224,7 +223,7 @@ const (
 	// clamped. Leaders of this library leave it out of heartbeats, so that without
 	// the clamp alone nothing is seen here; a hostile one is in attack_test.go.
 	commitUnclamped
-	bootsFromOldDisk   // a machine that starts again is the server that its disk tells of
+	bootsFromOldDisk   // a rebooted machine resumes the identity and log on its disk
 	votesOverASnapshot // a candidate takes entries and snapshots, and goes on being one
 	answersTooEarly    // answers of followers count before the leader has the entry on its disk
 )
@@ -260,7 +259,7 @@ func TestChaosSeesWhatIsMissing(t *testing.T) {
 			stats := newCounters()
 			for seed := range uint64(c.within) {
 				o := runSeed(t, seed, plan{mutation: c.mutation, rounds: 40, faults: c.faults, clients: c.clients}, stats)
-				if o.failed() && !strings.HasPrefix(o.violations[0], notWhole) { // that alone would be no wrong answer
+				if o.failed() && !strings.HasPrefix(o.violations[0], notWhole) { // mere unavailability is not a safety violation
 					t.Logf("%s: seen at seed %d: %s", name, seed, o.violations[0])
 					return
 				}
@@ -270,7 +269,7 @@ func TestChaosSeesWhatIsMissing(t *testing.T) {
 	}
 }
 
-// safeRead is how clients read.
+// safeRead returns the read barrier that clients use under this mutation.
 func (m mutation) safeRead(b *boot) func(context.Context) error {
 	if m != readsByVerifyLeader {
 		return b.SafeRead
@@ -278,24 +277,24 @@ func (m mutation) safeRead(b *boot) func(context.Context) error {
 	return func(ctx context.Context) error { return b.awaitFuture(ctx, b.raft.VerifyLeader()) }
 }
 
-// wrapTransport is what stands between raft and the transport of b.
+// wrapTransport returns a function that applies the mutation to b's transport.
 func (m mutation) wrapTransport(w *chaosCluster, b *boot) func(*transport) raft.Transport {
 	return func(t *transport) raft.Transport {
 		switch m {
 		case heartbeatFastPath, commitUnclamped, votesOverASnapshot:
 			f := &mutant{transport: t, b: b, m: m, out: make(chan raft.RPC)}
-			t.appendLock.Lock() // so that it has a token to look at
+			t.appendLock.Lock() // initializes the token that passRPC inspects
 			t.appendLock.Unlock()
 			w.work.Go(f.forwardRPCs)
 			return f
 		case answersTooEarly:
-			t.fence = newFence() // where nothing is ever ahead
+			t.fence = newFence() // a separate fence, which never waits for unsynced entries
 		}
 		return t
 	}
 }
 
-// mutant passes requests on to raft, some of them otherwise than they should be.
+// mutant is a transport that passes requests to raft, and mishandles some as its mutation requires.
 type mutant struct {
 	*transport
 	b   *boot
@@ -351,8 +350,7 @@ func (f *mutant) passRPC(rpc raft.RPC) {
 	}
 }
 
-// bootOld starts the machine of a slot again as the server it was, with what its
-// disk held at some time not long ago: the host keeps copies.
+// bootOld restarts a slot's server with its old identity, from a slightly outdated copy of its disk.
 func (w *chaosCluster) bootOld(slot int) {
 	old := w.newestBoot(slot)
 	<-old.Done()
@@ -369,7 +367,7 @@ func (w *chaosCluster) bootOld(slot int) {
 	w.stats.countEvent("boot from an old disk")
 }
 
-// recoverState is what records of b tell: term, snapshot and log.
+// recoverState reads the term and the log from b's records.
 func (w *chaosCluster) recoverState(b *boot, sealed [][]byte) (r recovered) {
 	r.log = map[uint64]Record{}
 	o, err := NewOpener(b.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: b.id})

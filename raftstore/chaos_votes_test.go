@@ -8,16 +8,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// holdVotes is an attack that random faults do not find. A candidate asks for
-// pre-votes; the one that it needs is given, and held back. Meanwhile its leader,
-// whom it does not hear, makes of three voters five, and its snapshot brings the
-// candidate the new configuration. When the pre-vote arrives at last, what counts
-// must not be what was a majority of three.
+// holdVotes is an attack that random faults do not find. The host delays the one pre-vote that a candidate needs. Meanwhile the
+// leader grows the cluster from three voters to five, and a snapshot gives the candidate the new configuration. When the
+// pre-vote arrives, the quorum of the old three must not elect it.
 //
-// The host needs a leader that believes for long that it is followed, a candidate
-// that waits for long, and that the leader's requests are told apart by their
-// channels. Where the cluster does not grow, or not any more, the rest is done all
-// the same: a candidate gets a snapshot, and then the votes it had asked for before.
+// The attack needs a long lease on the leader, a long election timeout on the candidate, and separate channels for the leader's
+// kinds of requests. If the cluster cannot grow, the other steps still run: a candidate gets a snapshot, and then the votes
+// that it requested earlier.
 func (w *chaosCluster) holdVotes() func() {
 	leader, victim, voter := w.pickVoteRoles()
 	if leader == nil {
@@ -41,8 +38,8 @@ func (w *chaosCluster) holdVotes() func() {
 	alone := func(from, to *boot, _ bool) bool {
 		return from == voter && to != victim || to == voter && from != victim
 	}
-	// Neither hears the leader: the victim campaigns, and cannot ask before the voter
-	// has no leader any more. That has the same log then, and gives its pre-vote.
+	// Cut both off from the leader. The victim's request is held until the voter has lost its leader too. The voter has the same
+	// log, so it grants the pre-vote.
 	begin(&hazard{only: frameAppend, match: between(leader, victim)})
 	heal := begin(&hazard{match: alone})
 	answers := begin(&hazard{only: frameReply, match: func(_, to *boot, _ bool) bool { return to == victim }})
@@ -73,8 +70,8 @@ func (w *chaosCluster) holdVotes() func() {
 	return undo
 }
 
-// pickVoteRoles is a leader and two of its voters. In a cluster that is to grow they
-// are those whose clocks are made for it; the host waits for them to have their parts.
+// pickVoteRoles chooses a leader and two of its voters. In a cluster that will grow, it first moves leadership to slot 0, so
+// that each role has the clock designed for it.
 func (w *chaosCluster) pickVoteRoles() (leader, victim, voter *boot) {
 	grows := w.grows && w.slotCount() == w.initialSlots
 	if grows {
@@ -114,10 +111,9 @@ func (w *chaosCluster) liveFollowers(leader *boot) (others []*boot) {
 	return others
 }
 
-// voteFirst lets a vote overtake a heartbeat. The leader's successor hands over
-// again, to the first; one server has heard of neither, has a slow disk, and is asked
-// for its vote in the newest term. While it stores that, the heartbeats of the term
-// in between arrive, which it would have followed before.
+// voteFirst lets a vote request overtake a heartbeat. Leadership moves to a second server and back. A third server, with a slow
+// disk, misses both changes and is asked for its vote in the newest term. While it stores that vote, the heartbeats of the
+// intermediate term arrive.
 func (w *chaosCluster) voteFirst() func() {
 	first := w.findLeader()
 	if first == nil {
@@ -172,7 +168,7 @@ func (w *chaosCluster) growCluster(leader *boot) bool {
 	})
 }
 
-// pollQuickly is wait in the middle of a fault: looked at often, and nothing is broken if it is not reached.
+// pollQuickly is waitUntil with a shorter interval, for use during a fault. A timeout is not a violation.
 func (w *chaosCluster) pollQuickly(limit time.Duration, f func() bool) bool {
 	for end := time.Now().Add(limit); !f(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) || w.hasViolation() {

@@ -81,9 +81,9 @@ type chaosCluster struct {
 	dice         *dice
 	start        time.Time
 	initialSlots int  // slots that the cluster begins with
-	grows        bool // from three slots to five, when the host finds it opportune: see holdVotes
+	grows        bool // whether holdVotes may grow it from three slots to five
 	history      faulttest.History
-	ctx          context.Context // of everything that runs in the world; ends with it
+	ctx          context.Context // cancelled by shutDown
 	stop         context.CancelFunc
 	work         sync.WaitGroup
 
@@ -101,16 +101,16 @@ type chaosCluster struct {
 	placed      map[logPosition][32]byte
 	holders     map[logPosition]map[*boot]int // boots that have the entry on disk, and the number of its record there
 	acks        []ack
-	checkedAcks int               // so many of them checkAcks has seen
+	checkedAcks int               // how many of them checkAcks has checked
 	covered     map[uint64]string // index of a snapshot: its configuration
 }
 
 type ack struct {
 	index uint64
-	term  uint64 // beyond all terms if it was not to be seen any more
+	term  uint64 // MaxUint64 if the entry was already compacted
 	entry [32]byte
 	text  string
-	disks map[*boot]int // so many records were durable then
+	disks map[*boot]int // the number of durable records of each boot at that time
 }
 
 func newChaosCluster(t *testing.T, seed uint64, m mutation, stats *counters) *chaosCluster {
@@ -132,8 +132,7 @@ func newChaosCluster(t *testing.T, seed uint64, m mutation, stats *counters) *ch
 		w.addViolation("%d messages at one instant: servers go on without a pause", maxBusy)
 	}
 	if m != sound {
-		// Servers that have forgotten what they said can go on asking each other
-		// without a pause; where every message takes its time, the clock moves on.
+		// Mutated servers can exchange messages in an endless loop. A delay on every message keeps the fake clock moving.
 		w.net.addHazard(&hazard{match: matchAll, slow: 1, delay: 4 * time.Millisecond})
 	}
 	return w
@@ -149,7 +148,7 @@ func (w *chaosCluster) addTraceLocked(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%9.3fs r%-3d ", time.Since(w.start).Seconds(), w.round)+fmt.Sprintf(format, args...))
 }
 
-// addViolation records a broken invariant; the first ones tell, the rest follow from them.
+// addViolation records a broken invariant. Only the first 20 are kept, because later ones are consequences.
 func (w *chaosCluster) addViolation(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -186,7 +185,7 @@ func (w *chaosCluster) byID(id ServerID) *boot {
 	return w.net.boots[id]
 }
 
-// slotCount is how many there are by now.
+// slotCount returns the current number of slots.
 func (w *chaosCluster) slotCount() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -199,7 +198,7 @@ func (w *chaosCluster) newestBoot(slot int) *boot {
 	return w.current[slot]
 }
 
-// bootstrapCluster begins a cluster and lets it grow to its size, without faults.
+// bootstrapCluster starts the cluster and fills its initial slots, without faults.
 func (w *chaosCluster) bootstrapCluster() bool {
 	first := w.startBoot(0, "wiped")
 	first.hasRoots.Store(true)
@@ -221,7 +220,7 @@ func (w *chaosCluster) bootstrapCluster() bool {
 	return w.awaitHealthy(60 * time.Second)
 }
 
-// waitUntil polls by the world's clock.
+// waitUntil polls f in fake time. It returns false after limit, or after a violation.
 func (w *chaosCluster) waitUntil(limit time.Duration, f func() bool) bool {
 	for end := time.Now().Add(limit); ; {
 		if f() {
@@ -236,11 +235,10 @@ func (w *chaosCluster) waitUntil(limit time.Duration, f func() bool) bool {
 
 const notWhole = "the cluster did not become whole"
 
-// awaitHealthy waits until the cluster is whole: the newest boot of every slot is a
-// voter, a leader serves, and all have applied the same.
+// awaitHealthy waits until every slot has a live voter, a leader serves reads, and all servers have caught up.
 func (w *chaosCluster) awaitHealthy(limit time.Duration) bool {
 	if w.mutation != sound {
-		limit = min(limit, 10*time.Second) // the first that is not made whole is left
+		limit = min(limit, 10*time.Second) // a mutated cluster may never recover, so give up early
 	}
 	var missing string
 	ok := w.waitUntil(limit, func() bool {
@@ -286,7 +284,7 @@ func (w *chaosCluster) awaitHealthy(limit time.Duration) bool {
 	return ok
 }
 
-// noteServers writes down where everybody stands.
+// noteServers adds every live server's state to the trace.
 func (w *chaosCluster) noteServers() {
 	for _, b := range w.liveBoots() {
 		list, at := b.Members()
@@ -307,7 +305,7 @@ func (w *chaosCluster) noteServers() {
 	}
 }
 
-// shutDown ends the world and everything in it.
+// shutDown stops all servers and goroutines of the cluster.
 func (w *chaosCluster) shutDown() {
 	w.stop()
 	w.net.mu.Lock()
@@ -334,5 +332,5 @@ func (w *chaosCluster) shutDown() {
 	for _, b := range w.boots {
 		<-b.Done()
 	}
-	time.Sleep(time.Minute) // what was to be delivered again finds nobody
+	time.Sleep(time.Minute) // lets the timers of repeated requests expire
 }

@@ -17,7 +17,7 @@ func TestReplicateAndFailOver(t *testing.T) {
 		for i, e := range numberedEntries("before", 20) {
 			_, result, err := a.Propose(t.Context(), []byte(e))
 			if err != nil || result != i+1 {
-				t.Fatalf("entry %d: result %v, error %v", i, result, err)
+				t.Fatalf("entry %d: result %v, error %v; want result %d", i, result, err, i+1)
 			}
 		}
 		for _, follower := range nodes[1:] {
@@ -41,7 +41,7 @@ func TestReplicateAndFailOver(t *testing.T) {
 			eventually(t, "all entries everywhere", func() bool { return slices.Equal(n.machine.appliedEntries(), want) })
 		}
 		if _, _, err := a.Propose(t.Context(), []byte("x")); !errors.Is(err, ErrStopped) {
-			t.Fatalf("a stopped store answered %v", err)
+			t.Fatalf("a stopped store answered %v; want ErrStopped", err)
 		}
 	})
 }
@@ -61,7 +61,7 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 			t.Fatalf("no quorum was reported after %v", d)
 		}
 		if err := nodes[0].SafeRead(t.Context()); !errors.Is(err, ErrNoQuorum) {
-			t.Fatalf("SafeRead without a quorum: %v", err)
+			t.Fatalf("SafeRead without a quorum: %v; want ErrNoQuorum", err)
 		}
 		if slices.Contains(nodes[0].machine.appliedEntries(), "lost") {
 			t.Fatal("an entry without a majority was applied")
@@ -78,7 +78,7 @@ func TestContextEndsAProposal(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, _, err := n.Propose(ctx, []byte("x")); !errors.Is(err, context.Canceled) {
-			t.Fatalf("got %v", err)
+			t.Fatalf("Propose with a cancelled context: %v, want Canceled", err)
 		}
 	})
 }
@@ -87,10 +87,10 @@ func TestEntryBounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().startCluster(t, "a")[0]
 		if _, _, err := n.Propose(t.Context(), nil); !errors.Is(err, ErrEmptyEntry) {
-			t.Errorf("empty: %v", err)
+			t.Errorf("empty: %v; want ErrEmptyEntry", err)
 		}
 		if _, _, err := n.Propose(t.Context(), make([]byte, MaxEntry+1)); !errors.Is(err, ErrEntryTooLarge) {
-			t.Errorf("too large: %v", err)
+			t.Errorf("too large: %v; want ErrEntryTooLarge", err)
 		}
 		if _, _, err := n.Propose(t.Context(), make([]byte, MaxEntry)); err != nil {
 			t.Errorf("the largest entry: %v", err)
@@ -103,7 +103,7 @@ func TestGenesisOnce(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b")
 		for _, n := range nodes {
 			if err := n.Genesis(); !errors.Is(err, ErrNotFresh) {
-				t.Errorf("a second genesis: %v", err)
+				t.Errorf("a second genesis: %v; want ErrNotFresh", err)
 			}
 		}
 	})
@@ -119,7 +119,7 @@ func TestNobodyBootstrapsByItself(t *testing.T) {
 	})
 }
 
-// A full configuration takes nobody new, and gives the last nonvoter its vote.
+// A configuration of MaxServers refuses a new server, but can still promote a nonvoter.
 func TestFullConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -142,7 +142,7 @@ func TestFullConfiguration(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := add(ServerID{2}, "nowhere"); !errors.Is(err, ErrPeer) {
-			t.Errorf("one more: %v", err)
+			t.Errorf("adding a server beyond MaxServers: %v, want ErrPeer", err)
 		}
 		eventually(t, "the last one has a vote", func() bool {
 			_, err := a.AddVoter(t.Context(), last.id, last.addr, at)
@@ -244,13 +244,13 @@ func TestPanickingEntryHaltsButLives(t *testing.T) {
 		n := newTestNet().startCluster(t, "a")[0]
 		mustPropose(t, n, "good")
 		if _, _, err := n.Propose(t.Context(), []byte("panic")); !errors.Is(err, ErrHalted) {
-			t.Fatalf("the poisoned entry: %v", err)
+			t.Fatalf("the poisoned entry: %v; want ErrHalted", err)
 		}
 		if _, _, err := n.Propose(t.Context(), []byte("more")); !errors.Is(err, ErrHalted) {
-			t.Fatalf("after the halt: %v", err)
+			t.Fatalf("after the halt: %v; want ErrHalted", err)
 		}
 		if err := n.SafeRead(t.Context()); !errors.Is(err, ErrHalted) {
-			t.Fatalf("a read after the halt: %v", err)
+			t.Fatalf("a read after the halt: %v; want ErrHalted", err)
 		}
 		if !slices.Equal(n.machine.appliedEntries(), []string{"good"}) {
 			t.Fatal("the halted machine applied more")
@@ -260,11 +260,11 @@ func TestPanickingEntryHaltsButLives(t *testing.T) {
 
 func TestOpenRefusesIncompleteConfig(t *testing.T) {
 	if _, err := Open(Config{}); !errors.Is(err, ErrConfig) {
-		t.Fatalf("the zero Config: %v", err)
+		t.Fatalf("the zero Config: %v; want ErrConfig", err)
 	}
 	full := Config{ID: ServerID{1}, Address: "a", ClusterID: [32]byte{1}, Machine: &listMachine{}, Dialer: testDialer{}, Archive: &memArchive{}}
 	if _, err := Open(full); !errors.Is(err, ErrConfig) {
-		t.Fatalf("without an archive key: %v", err)
+		t.Fatalf("without an archive key: %v; want ErrConfig", err)
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// A large state is not written again for a few small entries, and is once the log has grown by as much.
+// A large state gets a new snapshot only once the log has grown by the state's size.
 func TestLargeSnapshotsWaitForLogGrowth(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -20,7 +20,7 @@ func TestLargeSnapshotsWaitForLogGrowth(t *testing.T) {
 			for range entries {
 				mustPropose(t, a, data)
 			}
-			time.Sleep(time.Minute) // of the test's own clock: raft looks several times
+			time.Sleep(time.Minute) // of fake time, in which raft checks for compaction several times
 		}
 		const many = 9000 // more than Compaction.Threshold
 		grow(many, 1)

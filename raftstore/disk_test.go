@@ -13,18 +13,18 @@ var (
 	errCrashed = errors.New("the machine is off")
 )
 
-// memArchive is an archive in memory. Its disk can be slow, hang, be full, or belong to a machine that is off. What a recovery would find is
-// kept. The zero value is an empty one.
+// memArchive is an archive in memory that can be slow, hang, fill up or lose power. It tracks which records a recovery would
+// find. The zero value is empty.
 type memArchive struct {
-	off  chan struct{} // closed by crash; nil where there is none
-	late func()        // hears of each slow Sync; may be nil
+	off  chan struct{} // closed by powerOff; may be nil otherwise
+	late func()        // called for each slow Sync; may be nil
 
 	mu      sync.Mutex
 	records [][]byte // all of them, also those dropped
-	synced  int      // so many are durable
+	synced  int      // the number of durable records
 	cut     int      // index of the first record after the last Cut
 	first   int      // index of the first record that is not dropped
-	fault   error    // of all that is written
+	fault   error    // returned by every write
 	stuck   bool     // Drop fails
 	closed  bool
 	pause   time.Duration // of every Sync
@@ -84,7 +84,7 @@ func (a *memArchive) writeUnlessFailed(f func()) error {
 	return a.fault
 }
 
-// delaySyncs lets every Sync take so long from now on.
+// delaySyncs makes every later Sync take pause.
 func (a *memArchive) delaySyncs(pause time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -100,7 +100,7 @@ func (a *memArchive) blockSyncs() (answer func()) {
 	return sync.OnceFunc(func() { close(gate) })
 }
 
-// breakDisk lets everything fail that writes.
+// breakDisk makes every later write fail.
 func (a *memArchive) breakDisk() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -119,21 +119,21 @@ func (a *memArchive) powerOff() {
 	}
 }
 
-// allRecords is all that was ever written.
+// allRecords returns every record ever appended.
 func (a *memArchive) allRecords() [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.records)
 }
 
-// keptRecords is what a recovery would find if nothing was lost.
+// keptRecords returns the records that were not dropped, whether synced or not.
 func (a *memArchive) keptRecords() [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.records[a.first:])
 }
 
-// durableRecords is what is on the disk from record number from on.
+// durableRecords returns the synced records, starting at index from.
 func (a *memArchive) durableRecords(from int) [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()

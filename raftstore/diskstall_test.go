@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The fault: the leader's disk neither writes nor fails. Its heartbeats need no disk; they must not keep it leader.
+// A leader whose disk hangs is replaced, although its heartbeats need no disk.
 func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 	})
 }
 
-// A disk that is slow costs a leader nothing but time.
+// A leader with a slow disk keeps its leadership.
 func TestLeaderWhoseDiskIsSlowStays(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

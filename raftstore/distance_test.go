@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A leader is cut off, between servers whose requests take a whole round trip to arrive. The others elect a leader. A handshake takes four round trips,
-// which is longer than a lease. The first winner must stay all the same.
+// The leader is isolated in a network with high latency, and the others elect a new one. A handshake takes four round trips,
+// which is longer than a lease. The first winner must still remain leader.
 func TestFailoverBetweenRegions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -98,13 +98,13 @@ func TestLongRoundTripsAreLogged(t *testing.T) {
 				tr.noteRoundTrip(ServerID{2}.raftID(), time.Now().Add(-c.trips[i%len(c.trips)]*time.Millisecond))
 			}
 			if n := log.lines.Load(); n > 1 || (n == 1) != c.said {
-				t.Errorf("%s: %d warnings", c.name, n)
+				t.Errorf("%s: %d warnings; want a single warning: %t", c.name, n, c.said)
 			}
 		})
 	}
 }
 
-// Without a majority a call is held. In a long outage it soon learns the reason instead.
+// A call waits through a short loss of quorum. During a long outage it fails quickly with ErrNoQuorum.
 func TestACallWaitsForALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -124,7 +124,7 @@ func TestACallWaitsForALeader(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		if _, _, err := a.Submit(ctx, []byte("refused")); !errors.Is(err, ErrNoQuorum) {
-			t.Errorf("in an outage: %v", err)
+			t.Errorf("in an outage: %v; want ErrNoQuorum", err)
 		}
 	})
 }
@@ -162,7 +162,7 @@ func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 		go func() { ofLow <- granted(low, high) }()
 		time.Sleep(10 * time.Millisecond)
 		if ofHigh, ofLow := granted(high, low), <-ofLow; ofHigh || !ofLow {
-			t.Errorf("the server with the higher id goes on: %t; the other: %t", ofHigh, ofLow)
+			t.Errorf("the server with the higher id goes on: %t; the other: %t; want false and true", ofHigh, ofLow)
 		}
 	})
 }

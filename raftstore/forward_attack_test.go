@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The attack: somebody with a channel, and with no place in the leader's
-// configuration, proposes and asks: a server never seen, and one removed.
+// The attack: a server that has a channel but is not a member forwards proposals and asks for a read index. The leader refuses
+// both an unknown server and a removed one.
 func TestOnlyMembersForwardAndAsk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().startCluster(t, "a", "b", "c", "d")
@@ -58,7 +58,7 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 			c := dialAs(a, nodes[1].id)
 			rt, reply, err := c.sendFrame(t, frameForward, payload)
 			if err != nil || rt != frameRefusal || reply[0] != refusedPeer {
-				t.Errorf("%s: frame %d %x, error %v", name, rt, reply, err)
+				t.Errorf("%s: frame %d %x, error %v; want a refusal of the peer", name, rt, reply, err)
 			}
 			c.Close()
 		}
@@ -142,8 +142,7 @@ func (s *scripted) sendAppend(term, commit uint64, list ...wireEntry) {
 	}
 }
 
-// answerNext takes the next frame of any of the follower's connections, of which
-// some may be there in advance, and answers it.
+// answerNext waits for a frame of type want on any of the follower's connections, including idle ones, and answers it.
 func (s *scripted) answerNext(want frameType, ft frameType, v any) {
 	s.t.Helper()
 	frames := make(chan net.Conn)
@@ -175,9 +174,8 @@ func committedOutcome(index, term uint64) *wireOutcomes {
 	return &wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: outcomeDone, Index: index, Term: term}}}
 }
 
-// The attack: a leader says that an entry is committed where another one is, in
-// another term, or where nothing is yet; or it answers something else entirely.
-// The follower answers with nothing but its own Apply of this very entry.
+// The attack: a leader reports a wrong index or term for a forwarded entry, or sends a malformed reply. The follower returns a
+// result only after it has applied that very entry.
 func TestLyingLeaderIsNotBelieved(t *testing.T) {
 	for name, answer := range map[string]any{
 		"another entry's place":    committedOutcome(3, 5),
@@ -200,7 +198,7 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 				synctest.Wait()
 				s.sendAppend(5, 4, wireEntry{Data: []byte("mine")})
 				if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) || got.result != nil {
-					t.Fatalf("%+v", got)
+					t.Fatalf("Submit = %+v, want ErrOutcomeUnknown and no result", got)
 				}
 			})
 		})
@@ -213,7 +211,7 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 			expectUnanswered(t, done, "the entry is not here")
 			s.sendAppend(5, 4, wireEntry{Data: []byte("mine")})
 			if got := <-done; got.err != nil || got.index != 4 || got.result != 3 {
-				t.Fatalf("%+v", got)
+				t.Fatalf("Submit = %+v, want index 4 and result 3", got)
 			}
 		})
 	})
@@ -227,7 +225,7 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 			s.sendAppend(5, 3, wireEntry{Data: []byte("mine")}) // here, and not committed
 			expectUnanswered(t, done, "the entry is not committed")
 			if got := <-done; !errors.Is(got.err, context.DeadlineExceeded) {
-				t.Fatalf("%+v", got)
+				t.Fatalf("Submit = %+v, want DeadlineExceeded", got)
 			}
 			if s.Term() != 5 || s.CommitIndex() != 3 {
 				t.Errorf("an answer raised the term to %d or the commit index to %d", s.Term(), s.CommitIndex())
@@ -266,7 +264,7 @@ func TestDeposedLeaderAnswersNoFollower(t *testing.T) {
 		net.dropRequests(nil)
 		eventually(t, "healed", func() bool { return f.Read(t.Context()) == nil })
 		if !slices.Equal(f.machine.appliedEntries(), []string{"old", "new"}) {
-			t.Errorf("after healing: %q", f.machine.appliedEntries())
+			t.Errorf("after healing: %q; want old and new", f.machine.appliedEntries())
 		}
 	})
 }

@@ -34,7 +34,7 @@ func TestSubmitQueueIsBounded(t *testing.T) {
 			}
 			synctest.Wait()
 			if busy.Load() != 10 || other.Load() != 0 {
-				t.Errorf("%s: %d were told to come back, %d something else", name, busy.Load(), other.Load())
+				t.Errorf("%s: %d calls got ErrBusy and %d another error, want 10 and 0", name, busy.Load(), other.Load())
 			}
 			cancel()
 			clients.Wait()
@@ -51,8 +51,8 @@ func TestSubmitQueueIsBounded(t *testing.T) {
 	})
 }
 
-// The attack: clients that ask and go away, while the host holds back what was sent to the leader. What they asked for
-// must not wait for the leader when nobody waits for it.
+// The attack: clients submit and cancel while the host stalls the connection to the leader. Their abandoned proposals must
+// leave the follower's queue.
 func TestAbandonedProposalsLeaveTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -91,8 +91,8 @@ func (m *sleepyMachine) Apply(index uint64, entry []byte) any {
 	return m.listMachine.Apply(index, entry)
 }
 
-// A leader stops, or its archive fails, with proposals in every queue of raft, which answers for none of them: whoever
-// waits must not wait for ever, and keep the store in memory. The bubble fails if a goroutine is left.
+// When a leader stops, raft does not answer the proposals in its queues. Their callers must still return, or they would keep
+// the store in memory. synctest fails the test if a goroutine remains.
 func TestShutdownLeavesNobodyWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

@@ -11,17 +11,17 @@ import (
 	"time"
 )
 
-// The leader dies while a proposal is with it: unknown, and never sent again.
+// If the leader dies while it has a forwarded proposal, the outcome is unknown, and the follower never resends it.
 func TestLeaderChangeMidwayIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		// b is in no hurry: it has given up the old leader, at the latest, when three of its heartbeat timeouts are over,
-		// and waits for four. With equal ones a divided vote may take longer than a call waits for a leader.
+		// With longer timeouts, b gives up on the old leader within three heartbeat timeouts, and its calls wait for four. With equal
+		// timeouts, a split vote could outlast a call's wait for a leader.
 		net.timeouts["b"] = Timeouts{Heartbeat: time.Second, Election: time.Second}
 		nodes := net.startCluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		awaitFollowing(t, b, a)
-		net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a is not heard, and hears
+		net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a receives requests, but its own are lost
 		done := startSubmit(t.Context(), b, "once")
 		expectUnanswered(t, done, "only the leader has it")
 		read := make(chan error, 1)
@@ -30,7 +30,7 @@ func TestLeaderChangeMidwayIsUnknown(t *testing.T) {
 		a.Shutdown()
 		net.dropRequests(nil)
 		if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) {
-			t.Fatalf("%+v", got)
+			t.Fatalf("Submit = %+v, want ErrOutcomeUnknown", got)
 		}
 		if err := <-read; err != nil {
 			t.Errorf("a read is tried again with the next leader: %v", err)
@@ -75,7 +75,7 @@ func TestAnswerCutOffIsUnknown(t *testing.T) {
 		a.interceptProposals(disconnectingLeader{localStore: a.Store, t: a.trans})
 		for _, e := range numberedEntries("once", 5) {
 			if got := <-startSubmit(t.Context(), b, e); !errors.Is(got.err, ErrOutcomeUnknown) {
-				t.Fatalf("%+v", got)
+				t.Fatalf("Submit = %+v, want ErrOutcomeUnknown", got)
 			}
 		}
 		if got := a.machine.appliedEntries(); !slices.Equal(got, numberedEntries("once", 5)) {
@@ -153,7 +153,7 @@ func TestResultLostToASnapshotIsUnknown(t *testing.T) {
 		}
 		net.dropRequests(nil)
 		if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) {
-			t.Fatalf("%+v", got)
+			t.Fatalf("Submit = %+v, want ErrOutcomeUnknown", got)
 		}
 		if kinds := recordKinds(t, b); kinds[RecordSnapshot] == 0 {
 			t.Fatalf("no snapshot was installed: %v", kinds)
@@ -177,7 +177,7 @@ func TestFollowerWithoutALeaderGivesUpSoon(t *testing.T) {
 			start := time.Now()
 			err := f()
 			if !errors.Is(err, ErrNoQuorum) || errors.Is(err, ErrOutcomeUnknown) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s without a leader: %v, want ErrNoQuorum with a known outcome", name, err)
 			}
 			if d := time.Since(start); d > b.leaderWaitTimeout() {
 				t.Errorf("%s took %v", name, d)
@@ -207,7 +207,7 @@ func TestUnreachableLeaderIsNamed(t *testing.T) {
 		net.blockDials(b.id, a.id)
 		_, _, err := b.Submit(t.Context(), []byte("x"))
 		if nl, ok := errors.AsType[*NotLeaderError](err); !ok || nl.Leader != a.id {
-			t.Errorf("submit: %v", err)
+			t.Errorf("submit: %v; want a NotLeaderError that names a", err)
 		}
 		if nl, ok := errors.AsType[*NotLeaderError](b.Read(t.Context())); !ok || nl.Leader != a.id {
 			t.Error("read: the leader is not named")
@@ -223,13 +223,13 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 		a, halted, fenced := nodes[0], nodes[1], nodes[2]
 		awaitFollowing(t, halted, a)
 		if _, _, err := halted.Submit(t.Context(), []byte("new")); !errors.Is(err, ErrHalted) {
-			t.Errorf("the entry that halts its own server: %v", err)
+			t.Errorf("the entry that halts its own server: %v; want ErrHalted", err)
 		}
 		if _, _, err := halted.Submit(t.Context(), []byte("x")); !errors.Is(err, ErrHalted) {
-			t.Errorf("a halted server submitted: %v", err)
+			t.Errorf("a halted server submitted: %v; want ErrHalted", err)
 		}
 		if err := halted.Read(t.Context()); !errors.Is(err, ErrHalted) {
-			t.Errorf("a halted server read: %v", err)
+			t.Errorf("a halted server read: %v; want ErrHalted", err)
 		}
 		awaitFollowing(t, fenced, a)
 		fenced.archive.breakDisk()
@@ -238,10 +238,10 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 		}
 		<-fenced.Done()
 		if _, _, err := fenced.Submit(t.Context(), []byte("x")); !errors.Is(err, ErrStopped) {
-			t.Errorf("a failed server submitted: %v", err)
+			t.Errorf("a failed server submitted: %v; want ErrStopped", err)
 		}
 		if err := fenced.Read(t.Context()); !errors.Is(err, ErrStopped) {
-			t.Errorf("a failed server read: %v", err)
+			t.Errorf("a failed server read: %v; want ErrStopped", err)
 		}
 		if got := countEntry(a.machine.appliedEntries(), "x"); got != 0 {
 			t.Error("a refused entry was committed")
@@ -249,7 +249,7 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 	})
 }
 
-// silentLeader is a leader that takes proposals and says nothing of them any more.
+// silentLeader accepts proposals and never reports their outcome.
 type silentLeader struct{ localStore }
 
 func (m silentLeader) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
@@ -259,8 +259,8 @@ func (m silentLeader) proposeFor(peer ServerID, entries [][]byte, fr *forwardedB
 	return m.localStore.proposeFor(peer, entries, &taken)
 }
 
-// A leader that has lost its power closes no connection. What is with it is given up soon after the next leader is
-// known, and not when the patience with an election has ended.
+// A leader that loses power closes no connection. Followers give up their forwarded proposals soon after they learn of the next
+// leader, without waiting for a timeout.
 func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -281,7 +281,7 @@ func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 			eventually(t, "another leader is known", func() bool { id, _, ok := n.Leader(); return ok && id != a.id })
 			known := time.Now()
 			if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) {
-				t.Fatalf("%+v", got)
+				t.Fatalf("Submit = %+v, want ErrOutcomeUnknown", got)
 			}
 			if d := time.Since(known); d > n.cfg.Timeouts.Heartbeat/2 {
 				t.Errorf("given up %v after the next leader was known", d)
@@ -317,7 +317,8 @@ func (l gatedLeader) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBa
 	return err
 }
 
-// A follower does not hear its leader for a moment. What is with the leader is answered, although more is sent to it then.
+// A follower briefly loses contact with its leader. Its pending proposal still succeeds, even though it forwards another
+// afterwards.
 func TestProposalsSurviveBriefLossOfLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

@@ -18,7 +18,7 @@ type submitted struct {
 	err    error
 }
 
-// startSubmit starts a Submit and returns its result to come.
+// startSubmit runs Submit in the background, and returns a channel for its result.
 func startSubmit(ctx context.Context, n *testNode, entry string) <-chan submitted {
 	done := make(chan submitted, 1)
 	go func() {
@@ -93,7 +93,7 @@ func TestSubmitAndReadOnAnyServer(t *testing.T) {
 			want  error
 		}{"nil": {nil, ErrEmptyEntry}, "empty": {[]byte{}, ErrEmptyEntry}, "oversized": {make([]byte, MaxEntry+1), ErrEntryTooLarge}} {
 			if _, _, err := nodes[1].Submit(t.Context(), c.entry); !errors.Is(err, c.want) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("Submit of the %s entry: %v, want %v", name, err, c.want)
 			}
 		}
 		if _, _, err := nodes[1].Submit(t.Context(), make([]byte, MaxEntry)); err != nil {
@@ -142,7 +142,7 @@ func TestSubmitsShareFrames(t *testing.T) {
 		release()
 		clients.Wait()
 		if f := frames.Load(); f == 0 || f > 60 {
-			t.Errorf("1000 entries took %d frames", f)
+			t.Errorf("1000 entries took %d frames; want 1 to 60", f)
 		}
 		if tooMany.Load() != 0 || inflight.Load() < 2 {
 			t.Errorf("at most %d frames were in flight; %d times too many", inflight.Load(), tooMany.Load())
@@ -150,7 +150,7 @@ func TestSubmitsShareFrames(t *testing.T) {
 	})
 }
 
-// Many submitters of equal entries get a result each, also where more of them are applied than have been answered.
+// Each submitter of an identical entry gets its own result, even if entries are applied before the leader's replies arrive.
 func TestEqualEntriesKeepTheirResults(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

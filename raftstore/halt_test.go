@@ -38,14 +38,14 @@ func TestHaltedMachineServesNothingAndHandsOver(t *testing.T) {
 		mustPropose(t, a, "before")
 		at := a.AppliedIndex()
 		if _, _, err := a.Propose(t.Context(), []byte("new")); !errors.Is(err, ErrHalted) {
-			t.Fatalf("the entry that halts: %v", err)
+			t.Fatalf("the entry that halts: %v; want ErrHalted", err)
 		}
 		for range 3 {
 			if _, _, err := a.Propose(t.Context(), []byte("more")); !errors.Is(err, ErrHalted) {
-				t.Fatalf("a proposal to the halted store: %v", err)
+				t.Fatalf("a proposal to the halted store: %v; want ErrHalted", err)
 			}
 			if err := a.SafeRead(t.Context()); !errors.Is(err, ErrHalted) {
-				t.Fatalf("a read of the halted store: %v", err)
+				t.Fatalf("a read of the halted store: %v; want ErrHalted", err)
 			}
 		}
 		next := leaderOf(t, rest...)
@@ -89,8 +89,8 @@ func TestHaltedStoreDoesNotKeepLeadership(t *testing.T) {
 	})
 }
 
-// Where all are halted, leadership goes in circles, ever more slowly: each turn
-// is an entry in every log and every archive.
+// If all servers have halted, they keep passing leadership on. They must back off, because each transfer adds an entry to every
+// log and archive.
 func TestHaltedClusterDoesNotFillItsLog(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestHaltedClusterDoesNotFillItsLog(t *testing.T) {
 		after, _ := nodes[0].journal.totals()
 		t.Logf("%d records", after-before)
 		if grown := after - before; grown > 150 {
-			t.Fatalf("%d records in two minutes of nobody serving", grown)
+			t.Fatalf("%d records in two minutes of nobody serving; want at most 150", grown)
 		}
 	})
 }
@@ -128,8 +128,7 @@ func TestSnapshotOfAHaltedMachineIsRefused(t *testing.T) {
 	})
 }
 
-// A halted server takes the snapshot of its leader, and entries behind it, for
-// its log alone: its machine stays as it is, and it does not count as caught up.
+// A halted server stores its leader's snapshot and later entries, but does not apply them, and does not count as caught up.
 func TestHaltedMachineIsNotRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeaderWithEntries(t)
@@ -184,7 +183,7 @@ func (m *fragileMachine) Restore(r io.Reader) error {
 	return m.listMachine.Restore(r)
 }
 
-// A machine that panics ends its own service and never the process, whose memory holds the roots.
+// A panic in the state machine never ends the process, whose memory holds the root keys.
 func TestPanicsOfTheMachineEndNoProcess(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

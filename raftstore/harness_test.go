@@ -83,8 +83,7 @@ func (m *listMachine) Restore(r io.Reader) error {
 	return nil
 }
 
-// testNet connects stores by net.Pipe; it plays the authenticated channel: who
-// dials is who Serve is told.
+// testNet connects stores with net.Pipe. It simulates authenticated channels by passing the dialler's identity to Serve.
 type testNet struct {
 	mu       sync.Mutex
 	nodes    map[ServerID]*testNode
@@ -117,7 +116,7 @@ func (c *testConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// dropRequests loses requests, each one write, for which f says so; nil ends it.
+// dropRequests drops the requests that f selects. Each request is one write. A nil f drops none.
 func (n *testNet) dropRequests(f func(from, to ServerID, request []byte) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -149,7 +148,7 @@ type testNode struct {
 	taker   proposalHook
 }
 
-// proposalHook is what a server's peers ask of it, where a test may change what becomes of their proposals.
+// proposalHook wraps the store that serves peers, so that a test can intercept forwarded proposals.
 type proposalHook struct {
 	localStore
 	instead atomic.Pointer[localStore]
@@ -162,7 +161,7 @@ func (k *proposalHook) proposeFor(peer ServerID, entries [][]byte, fr *forwarded
 	return k.localStore.proposeFor(peer, entries, fr)
 }
 
-// interceptProposals lets h take the proposals of the server's peers from now on.
+// interceptProposals sends all further forwarded proposals to h.
 func (n *testNode) interceptProposals(h localStore) { n.taker.instead.Store(&h) }
 
 type testDialer struct {
@@ -237,7 +236,7 @@ func (n *testNet) startNode(t *testing.T, name string) *testNode {
 	})
 }
 
-// openNode starts a server, on a list and an archive in memory if change does not say otherwise.
+// openNode starts a server with a listMachine and a memArchive, unless change replaces them.
 func (n *testNet) openNode(t *testing.T, id ServerID, addr string, key secret.Key, change func(*Config)) *testNode {
 	t.Helper()
 	node := &testNode{id: id, addr: addr, machine: &listMachine{}, archive: &memArchive{}, key: key}
@@ -261,7 +260,7 @@ func (n *testNet) openNode(t *testing.T, id ServerID, addr string, key secret.Ke
 // eventually polls by the clock of the bubble.
 var eventually = faulttest.Eventually
 
-// expectPending fails the test if a call that everything else waits for has an answer.
+// expectPending waits until all goroutines block, and fails the test if done has a result.
 func expectPending[T any](t *testing.T, done <-chan T, why string) {
 	t.Helper()
 	synctest.Wait()

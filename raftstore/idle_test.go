@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// startIdleCluster is a cluster without work, and its leader.
+// startIdleCluster starts three servers, and waits until they are idle.
 func startIdleCluster(t *testing.T, net *testNet) (leader *testNode, all []*testNode) {
 	t.Helper()
 	all = net.startCluster(t, "a", "b", "c")
@@ -20,8 +20,8 @@ func startIdleCluster(t *testing.T, net *testNet) (leader *testNode, all []*test
 	return all[0], all
 }
 
-// Channels end with their age, and a handshake takes longer than a follower waits for its leader. Neither an election nor a
-// follower without a leader comes of it, because another channel is open to each peer.
+// Channels expire, and a handshake takes longer than the heartbeat timeout. The follower never loses its leader, because a
+// spare channel is open to each peer.
 func TestIdleClusterOutlivesItsChannels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -43,7 +43,8 @@ func TestIdleClusterOutlivesItsChannels(t *testing.T) {
 	})
 }
 
-// countHeartbeatLoops is how many peers the leaders of this process have in their care. Only for tests that do not run in parallel.
+// countHeartbeatLoops counts raft's heartbeat goroutines in this process: one for each peer of a leader. The test must not be
+// parallel.
 func countHeartbeatLoops() int {
 	stacks := make([]byte, 4<<20)
 	return bytes.Count(stacks[:runtime.Stack(stacks, true)], []byte("raft.(*Raft).heartbeat("))
@@ -59,7 +60,7 @@ func TestIdleTransportCallsEndWithMembershipOrLeadership(t *testing.T) {
 			start := time.Now()
 			eventually(t, why, func() bool { return countHeartbeatLoops() == want })
 			if took := time.Since(start); took > a.cfg.Timeouts.Heartbeat {
-				t.Errorf("%s: %v", why, took)
+				t.Errorf("%s: took %v, want at most one heartbeat timeout", why, took)
 			}
 			time.Sleep(2 * idleAfter)
 		}
@@ -100,13 +101,13 @@ func TestFollowersOfAnIdleLeaderAreNotLate(t *testing.T) {
 				eventually(t, "applied", func() bool { return n.AppliedIndex() == a.AppliedIndex() })
 			}
 			if took := time.Since(start); took > 2*a.cfg.Timeouts.Commit+10*time.Millisecond {
-				t.Errorf("round %d: %v", i, took)
+				t.Errorf("round %d: followers applied after %v, want about two commit timeouts at most", i, took)
 			}
 		}
 	})
 }
 
-// The disk hangs with the first entry after an idle time. From when a leader must be silent, it is.
+// An idle leader's disk hangs at the next entry. After the disk timeout, the leader sends no more append requests.
 func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, disk := newTestNet(), &memArchive{}
@@ -136,8 +137,8 @@ func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 	})
 }
 
-// Machines stand still for a moment now and then. A leader outlives it for as long as one with work does: raft sends heartbeats
-// every fifth of the timeout at least, so that the last answer is no older when the stall begins.
+// An idle leader survives as long a stall as a busy one. Raft sends heartbeats at least every fifth of the timeout, so the last
+// reply is no older than that when the stall begins.
 func TestIdleLeaderOutlivesAStall(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -157,7 +158,7 @@ func TestIdleLeaderOutlivesAStall(t *testing.T) {
 	})
 }
 
-// The host swallows what is on the connections for heartbeats. Pipelines have others, and keep the leader.
+// The host drops all heartbeats. Pipelines use other connections, and keep the leader in office.
 func TestIdleLeaderSurvivesLostHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// delayRequests delays every request between servers by what the result holds, as machines do that have no time for them.
+// delayRequests delays every request by the duration in the returned variable, as overloaded machines would.
 func (n *testNet) delayRequests() *atomic.Int64 {
 	by := new(atomic.Int64)
 	n.dropRequests(func(ServerID, ServerID, []byte) bool {
@@ -22,8 +22,8 @@ func (n *testNet) delayRequests() *atomic.Int64 {
 	return by
 }
 
-// Answers come to take twice as long as a leader may be without any. It stays, and goes on to serve; once it is cut off, it
-// knows within maxLease, and until then nothing is read from it.
+// Replies gradually slow down, and the lease adapts: the leader stays and serves reads. Once isolated, it serves no read, and
+// steps down within about maxLease.
 func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -58,7 +58,7 @@ func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 	})
 }
 
-// A cluster without work says little, and a read does not wait for the next heartbeat.
+// An idle cluster sends few requests, and a read does not wait for the next heartbeat.
 func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -70,7 +70,7 @@ func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 		const seconds = 100
 		time.Sleep(seconds * time.Second)
 		if n := sent.Load() / seconds; n < 8 || n > 20 {
-			t.Errorf("%d requests a second between three servers without work", n)
+			t.Errorf("%d requests a second between three servers without work; want 8 to 20", n)
 		}
 		for range 100 {
 			time.Sleep(7 * time.Millisecond)
@@ -79,7 +79,7 @@ func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 			if d := time.Since(start); d != 0 {
-				t.Fatalf("a read took %v", d)
+				t.Fatalf("a read took %v; want no delay", d)
 			}
 		}
 		if a.Term() != term {
@@ -88,8 +88,8 @@ func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 	})
 }
 
-// Whoever leads next cannot reach the old leader, which still reaches everybody. It learns of the later term from a
-// heartbeat that is refused, and not when it says next what its peers know.
+// The old leader can send requests but receives none. It learns of the later term from a refused heartbeat, without waiting for
+// its next replication request.
 func TestRefusedHeartbeatEndsALeader(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {

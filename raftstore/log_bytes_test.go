@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// forgetful is a machine that refuses everything, and an archive that keeps nothing in this process.
+// forgetful is both a state machine and an archive that keep nothing.
 type forgetful struct{}
 
 func (forgetful) Apply(uint64, []byte) any       { return nil }
@@ -35,7 +35,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 				t.Fatal(err)
 			}
 			if i%256 == 0 {
-				time.Sleep(time.Minute) // of the test's own clock: raft looks several times
+				time.Sleep(time.Minute) // of fake time, in which raft checks for compaction several times
 			}
 		}
 		time.Sleep(10 * time.Minute)
@@ -56,7 +56,7 @@ func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 		entry, peak := make([]byte, size), uint64(0)
 		for range 45 * perSecond / size {
 			if _, _, err := a.Propose(t.Context(), entry); err != nil && !errors.Is(err, ErrBusy) {
-				t.Fatal(err)
+				t.Fatalf("Propose: %v, want success or ErrBusy", err)
 			}
 			time.Sleep(time.Second * size / perSecond)
 			_, kept := a.logs.sizeAfter(0)
@@ -68,7 +68,7 @@ func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 	})
 }
 
-// This writer is faster than every look at the log.
+// A writer that outruns the periodic compaction gets ErrBusy until the log has been compacted.
 func TestAFullLogRefusesUntilItIsCut(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A leader is deposed with an entry that nobody else has, with one that the next leader commits, and with one that comes
-// back in a snapshot or among very many equal ones. Whoever asked it hears what came of the first two, and each is in the log once.
+// A leader is deposed during Submit. If the entry was lost, or the next leader commits it, Submit succeeds and the entry is in
+// the log once. If a snapshot or many identical entries hide its fate, the outcome is unknown.
 func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -33,7 +33,7 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 					n.raft.ReloadConfig(reloadTrailing(n, 1))
 				}
 				if c.reaches {
-					release := net.holdReplies(t, a.id) // a is heard, and hears nothing
+					release := net.holdReplies(t, a.id) // a's requests arrive, but the replies do not
 					defer release()
 				} else {
 					net.partitionOff(a.id)
@@ -61,7 +61,7 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 				net.pipes.Cut(func(from, to ServerID) bool { return from == a.id || to == a.id })
 				got := <-done
 				if !errors.Is(got.err, c.want) || c.want == nil && got.err != nil {
-					t.Fatalf("%+v", got)
+					t.Fatalf("Submit = %+v, want the error %v", got, c.want)
 				}
 				want := 1 + c.equal
 				if c.want != nil && !c.reaches {

@@ -13,8 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// gatherMetrics are a server's metrics by name, those with labels by name and label; a
-// histogram is its count and its sum.
+// gatherMetrics returns a server's metrics, keyed by name/label. A histogram appears as name/count and name/sum.
 func gatherMetrics(t *testing.T, n *testNode) map[string]float64 {
 	t.Helper()
 	r := prometheus.NewPedanticRegistry()
@@ -141,10 +140,10 @@ func TestLogs(t *testing.T) {
 			c.Close()
 		}
 		if n := log.countContaining("level=WARN", "refused a raft peer"); n != 1 {
-			t.Errorf("50 refusals of one peer made %d lines", n)
+			t.Errorf("50 refusals of one peer made %d lines; want 1", n)
 		}
 		if got := s.trans.refused.Load(); got != 50 {
-			t.Errorf("%d refusals were counted", got)
+			t.Errorf("%d refusals were counted; want 50", got)
 		}
 	})
 }
@@ -157,7 +156,7 @@ func hasMetric(m map[string]float64, name string) bool {
 func TestReplayedConfigurationsAreLoggedAtDebugLevel(t *testing.T) {
 	log, m := &lines{}, newMembers(func(ServerID) {})
 	m.log, m.self = slog.New(slog.NewTextHandler(log, nil)), ServerID{2}
-	for _, id := range []ServerID{{1}, {2}, {3}} { // before its time, with it, and after its removal
+	for _, id := range []ServerID{{1}, {2}, {3}} { // before this server joined, while it is a member, and after its removal
 		m.applyConfiguration(uint64(id[0]), raft.Configuration{Servers: []raft.Server{{ID: id.raftID(), Address: raftAddress(id, "a")}}})
 	}
 	if log.countContaining("index=1") != 0 || log.countContaining("the configuration has changed") != 2 {
@@ -165,7 +164,7 @@ func TestReplayedConfigurationsAreLoggedAtDebugLevel(t *testing.T) {
 	}
 }
 
-// The numbers of a store that has failed stay, and another store in its process takes nobody's away.
+// Two stores share a registry. Shutting down the second must not unregister the metrics of the first.
 func TestStoresSharingARegistryKeepTheirMetrics(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -186,11 +185,11 @@ func TestStoresSharingARegistryKeepTheirMetrics(t *testing.T) {
 		all := shown()
 		second.Shutdown()
 		if got := shown(); got != all || all == 0 {
-			t.Errorf("%d numbers are left of %d", got, all)
+			t.Errorf("%d metrics remain after the second store stopped, want all %d", got, all)
 		}
 		first.Shutdown()
 		if got := shown(); got != 0 {
-			t.Errorf("%d numbers are left of none", got)
+			t.Errorf("%d metrics remain after both stores stopped, want none", got)
 		}
 	})
 }

@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// Errors say whether an entry may be there: an ErrOutcomeUnknown and the end of the context say that it may, whatever
-// the reason, and all others that it is not and never will be.
+// ErrOutcomeUnknown and a context's error mean that the entry may be committed. Every other error means that it never will be.
 func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 	type does = func(*Store, context.Context, []byte) (uint64, any, error)
 	for how, do := range map[string]does{"propose": (*Store).Propose, "submit": (*Store).Submit} {
@@ -42,7 +41,7 @@ func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 					c.before(t, net, a)
 					_, _, err := do(a.Store, t.Context(), []byte(c.entry))
 					if !errors.Is(err, c.also) || errors.Is(err, ErrOutcomeUnknown) != c.open {
-						t.Errorf("%v", err)
+						t.Errorf("error = %v, want %v with ErrOutcomeUnknown: %t", err, c.also, c.open)
 					}
 				})
 			})
@@ -50,7 +49,7 @@ func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 	}
 }
 
-// A follower that stops or halts after the leader took its entry does not know.
+// A follower that stops or halts after the leader accepted its entry reports an unknown outcome.
 func TestFollowersErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 	for name, c := range map[string]struct {
 		end  func(n *testNode)
@@ -66,12 +65,12 @@ func TestFollowersErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 				nodes := net.startCluster(t, "a", "b", "c")
 				a, b := nodes[0], nodes[1]
 				awaitFollowing(t, b, a)
-				net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a is not heard, and hears
+				net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id }) // a receives requests, but its own are lost
 				done := startSubmit(t.Context(), b, "x")
 				expectUnanswered(t, done, "only the leader has it")
 				c.end(b)
 				if got := <-done; !errors.Is(got.err, ErrOutcomeUnknown) || !errors.Is(got.err, c.also) {
-					t.Errorf("%v", got.err)
+					t.Errorf("Submit: %v, want both ErrOutcomeUnknown and %v", got.err, c.also)
 				}
 				net.dropRequests(nil)
 				eventually(t, "committed all the same", func() bool { return countEntry(nodes[2].machine.appliedEntries(), "x") == 1 })

@@ -14,8 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// farDialer puts a way between two servers: what is written arrives later, in
-// order, and any amount of it may be on the way.
+// farDialer adds latency to connections. It keeps the order, and does not limit bandwidth.
 type farDialer struct {
 	testDialer
 	latency time.Duration
@@ -61,7 +60,7 @@ func (d farDialer) copyDelayed(from, to net.Conn) {
 	}
 }
 
-// startFar is testNet.start with a slow disk and a way to everybody.
+// startFar starts a node with a slow disk and the one-way latency way to its peers.
 func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelined bool) *testNode {
 	t.Helper()
 	disk := &memArchive{}
@@ -80,8 +79,8 @@ func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelin
 	return node
 }
 
-// countCommits is how many entries three servers commit in a part of a second of the bubble's time, with disks that take a millisecond and this
-// way between them. The part is shorter where many writers on a short way give enough to count.
+// countCommits counts the entries that three servers commit in a short window of fake time, with 1 ms disks and the one-way
+// latency way. With many writers and low latency, a shorter window suffices.
 func countCommits(t *testing.T, way time.Duration, writers int, pipelined bool) (commits int) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(time.Second) }) // what is on the way arrives
@@ -127,8 +126,7 @@ func countCommits(t *testing.T, way time.Duration, writers int, pipelined bool) 
 	return commits
 }
 
-// Pipelining must not cost commits, with any number of writers: not near, where
-// it has nothing to win, and far it must win. Time is the bubble's.
+// Pipelining commits at least 90 % as many entries as single requests do, at each latency and number of writers, in fake time.
 func TestPipelinesKeepThePace(t *testing.T) {
 	t.Parallel()
 	ways := []time.Duration{0, time.Millisecond, 10 * time.Millisecond}

@@ -29,7 +29,7 @@ func openPiped(t *testing.T) *testPipeline {
 	t.Helper()
 	conns := make(chan net.Conn, 8)
 	tr := newTransport(ServerID{1}, "a:1", scriptedDialer(conns), Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
-	tr.store = &Store{logs: &logStore{}, fence: tr.fence} // of which a pipeline wants to know that no disk hangs
+	tr.store = &Store{logs: &logStore{}, fence: tr.fence} // the pipeline asks the store whether its disk hangs
 	t.Cleanup(func() { tr.Close() })
 	x := &testPipeline{t: t, tr: tr, peer: ServerID{2}}
 	var err error
@@ -42,7 +42,7 @@ func openPiped(t *testing.T) *testPipeline {
 	return x
 }
 
-// sendAppend sends a request behind index prev and sees it arrive.
+// sendAppend sends n entries after index prev, and waits until the request arrives.
 func (x *testPipeline) sendAppend(prev uint64, n int) (raft.AppendFuture, error) {
 	args := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(x.tr.self.String()), Addr: []byte(x.tr.addr)},
 		Term: 5, PrevLogEntry: prev, PrevLogTerm: 5}
@@ -86,8 +86,8 @@ func (x *testPipeline) takeDelivered() raft.AppendFuture {
 	}
 }
 
-// The attack: answers to requests that were sent before a read began arrive
-// after it began. They are answers to raft, and count for no round.
+// The attack: replies to requests from before a read arrive after the read began. Raft receives them, but they do not count
+// towards the read's quorum.
 func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := openPiped(t)
@@ -120,7 +120,7 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 			t.Fatal("an answer to a request of the round does not count")
 		}
 		if got := x.tr.matched.indexesInTerm(5)[x.peer]; got != 5 {
-			t.Errorf("the peer is known to have %d", got)
+			t.Errorf("the peer is known to have %d; want 5", got)
 		}
 	})
 }
@@ -225,7 +225,7 @@ func TestBrokenPipelinesAreNotReopenedAtOnce(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		if dials < 10 || dials > 20 {
-			t.Errorf("%d dials in a minute", dials)
+			t.Errorf("%d dials in a minute; want 10 to 20", dials)
 		}
 	})
 }
@@ -286,7 +286,7 @@ func TestProgress(t *testing.T) {
 		last := func() uint64 { return a.raft.LastIndex() }
 		eventually(t, "both have told", func() bool { p := a.Progress(); return p[b.id] == last() && p[c.id] == last() && len(p) == 2 })
 		if got := b.Progress(); len(got) != 0 {
-			t.Errorf("a follower says %v", got)
+			t.Errorf("a follower says %v; want no progress", got)
 		}
 		net.isolateNode(c.id)
 		at := last()
@@ -311,13 +311,13 @@ func TestProgress(t *testing.T) {
 		}
 		eventually(t, "the next leader", func() bool { p := b.Progress(); return b.IsLeader() && p[a.id] == b.raft.LastIndex() })
 		if got := a.Progress(); len(got) != 0 {
-			t.Errorf("the former leader says %v", got)
+			t.Errorf("the former leader says %v; want no progress", got)
 		}
 	})
 }
 
-// Raft stops reading answers at the first refusal, and looks up only when a
-// request has been sent: one that waits for its place must be given up.
+// Raft stops reading replies at the first refusal, and notices only after its next send returns. A send that waits for a free
+// slot must therefore fail.
 func TestPipelineThatNobodyReadsEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := openPiped(t)
@@ -345,8 +345,8 @@ func (failingDialer) Dial(context.Context, ServerID, string) (net.Conn, error) {
 	return nil, errors.New("no route")
 }
 
-// A host that drops what is on a connection after requests that never ceased: the peer would miss entries for as long as its
-// leader leads, unless the connection ends after the time for one request.
+// The host silently drops a pipeline that has always had a request in flight. It must time out like a single request. Otherwise
+// the peer would miss entries for the rest of the term.
 func TestDeadPipelineIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := openPiped(t)

@@ -16,13 +16,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// isLeadershipError says whether err is what a client may be told when nothing can be proved.
+// isLeadershipError reports whether err is a NotLeaderError or ErrNoQuorum.
 func isLeadershipError(err error) bool {
 	_, elsewhere := errors.AsType[*NotLeaderError](err)
 	return elsewhere || errors.Is(err, ErrNoQuorum)
 }
 
-// startSafeRead starts a SafeRead and returns its result to come.
+// startSafeRead runs SafeRead in the background, and returns a channel for its result.
 func startSafeRead(t *testing.T, n *testNode) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- n.SafeRead(t.Context()) }()
@@ -103,7 +103,7 @@ func TestNonvoterAcksDoNotCount(t *testing.T) {
 			t.Fatal("the lease has ended before the read")
 		}
 		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
-			t.Fatalf("a leader with a nonvoter only: %v", err)
+			t.Fatalf("a leader with a nonvoter only: %v; want a refusal", err)
 		}
 	})
 }
@@ -169,7 +169,7 @@ func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 			t.Fatalf("the attack does not work on the library any more: %v", err)
 		}
 		if err := a.SafeRead(t.Context()); !isLeadershipError(err) {
-			t.Fatalf("with one of two voters: %v", err)
+			t.Fatalf("with one of two voters: %v; want a refusal", err)
 		}
 		if err := f.Error(); err == nil {
 			t.Fatal("the removal was committed without a majority of the rest")
@@ -260,12 +260,12 @@ func TestReadWaitsForApply(t *testing.T) {
 		expectPending(t, read, "a committed entry is not applied")
 		close(m.gate)
 		if err := <-read; err != nil || !slices.Contains(m.appliedEntries(), "x") {
-			t.Fatalf("%v, %q", err, m.appliedEntries())
+			t.Fatalf("SafeRead: %v, with entries %q; want success and the entry x", err, m.appliedEntries())
 		}
 	})
 }
 
-// A loss of leadership ends all that wait for answers, however many they are, and not at their own limit.
+// Losing leadership ends every round that waits for acknowledgements, long before its own timeout.
 func TestLossOfLeadershipEndsEveryRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -296,7 +296,7 @@ func TestShutdownEndsReads(t *testing.T) {
 		expectPending(t, read, "no answer has arrived")
 		go a.Shutdown()
 		if err := <-read; !errors.Is(err, ErrStopped) {
-			t.Fatalf("got %v", err)
+			t.Fatalf("SafeRead during Shutdown: %v, want ErrStopped", err)
 		}
 	})
 }
@@ -349,7 +349,7 @@ func TestAcks(t *testing.T) {
 			a.recordAck(id(k.peer), k.term, stamp)
 		}
 		if got := r.hasQuorum(c.conf, id('a')); got != c.want {
-			t.Errorf("%s: majority %v", name, got)
+			t.Errorf("%s: majority %v; want %v", name, got, c.want)
 		}
 		r.stopCounting()
 		if next := a.beginRound(7); len(next.from) != 0 || len(a.rounds) != 1 {

@@ -12,8 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// fakeLeader is a leader played by hand: the server leaderID speaks to n, which is in a
-// configuration with it and with "other".
+// fakeLeader lets a test act as the leader of n. The configuration has n, the leader and one more server.
 type fakeLeader struct {
 	t        *testing.T
 	n        *testNode
@@ -45,7 +44,7 @@ func (p *fakeLeader) sendAppend(w wireAppend) wireReply {
 	return p.callAs(p.leaderID, frameAppend, &w)
 }
 
-// sendSnapshot sends one up to index and term that holds the entries.
+// sendSnapshot sends a snapshot of the entries, which ends at index and term.
 func (p *fakeLeader) sendSnapshot(leaderTerm, index, term uint64, entries ...string) wireReply {
 	p.t.Helper()
 	b := bytes.NewBuffer(snapshotHeader(index, [32]byte{byte(index)}))
@@ -64,10 +63,8 @@ func makeCommands(from, term uint64, data ...string) []wireEntry {
 	return out
 }
 
-// The attack: a leader's snapshot is held back and, its sender having given up
-// and sent it again, let through after entries behind it were acknowledged. The
-// library would install it in the same term: machine and log would fall back
-// behind what this server has promised to hold.
+// The attack: the host delays a snapshot until the leader has resent it and later entries were acknowledged. The library would
+// install it in the same term, and roll back entries that this server has promised to keep.
 func TestLateSnapshotUndoesNothing(t *testing.T) {
 	for _, committed := range []uint64{0, 8} {
 		t.Run(fmt.Sprint("committed ", committed), func(t *testing.T) {
@@ -144,8 +141,7 @@ func TestSnapshotReplacesDivergentLog(t *testing.T) {
 	}
 }
 
-// A server that has compacted its log further than its leader must not refuse
-// what goes on from an entry it has applied and let go.
+// A server that has compacted further than its leader accepts entries that follow one it has already applied and discarded.
 func TestAppendAfterCompactedEntryIsAccepted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)
@@ -178,7 +174,7 @@ func TestAppendAfterCompactedEntryIsAccepted(t *testing.T) {
 	})
 }
 
-// newFakeLeaderWithEntries is one whose server has applied the commands a to e, up to index 6.
+// newFakeLeaderWithEntries returns a leader whose follower has applied the commands a to e, up to index 6.
 func newFakeLeaderWithEntries(t *testing.T) *fakeLeader {
 	t.Helper()
 	p := newFakeLeader(t)
@@ -245,8 +241,8 @@ func TestIdleFollowerTakesNoSnapshots(t *testing.T) {
 	})
 }
 
-// The attack: the host ends a server between the snapshot that overruled its log and the record that says so. What is
-// behind the snapshot in that log follows something else, be its term as high as it likes.
+// The attack: the host kills a server after a snapshot has superseded its log, but before the deletion is recorded. The old
+// entries beyond the snapshot belong to another history, whatever their term, so the checkpoint must omit them.
 func TestArchiveOmitsEntriesSupersededBySnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)
@@ -296,8 +292,8 @@ func TestSnapshotOfADeadLeaderKeepsNobodyFromVoting(t *testing.T) {
 	})
 }
 
-// One of three voters is down, and the leader is asked to take the older boot of
-// a slot out, its own for example: the two that are left could never commit it.
+// One of three voters is down. The leader refuses to remove a live voter, because the remaining two could never commit the
+// change.
 func TestVotersChangeOnlyWithAMajorityOfThoseToCome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -334,8 +330,8 @@ func TestVotersChangeOnlyWithAMajorityOfThoseToCome(t *testing.T) {
 	})
 }
 
-// The same with entries: they reach a candidate that was told to campaign by the
-// last leader, in the term that it campaigns in, and whose election fails.
+// Like TestSnapshotOfADeadLeaderKeepsNobodyFromVoting, with an append request. It reaches a candidate that the last leader told
+// to campaign, in the term of that failing campaign.
 func TestEntriesOfADeadLeaderKeepNobodyFromVoting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFakeLeader(t)
@@ -349,7 +345,7 @@ func TestEntriesOfADeadLeaderKeepNobodyFromVoting(t *testing.T) {
 		other := ServerID{8} // has won the term meanwhile, is heard once, and dies
 		c := wireAppend{Header: makeHeader(other, "boss:1"), Term: 4}
 		if rep := p.callAs(other, frameAppend, &c); rep.Term != 4 {
-			t.Fatalf("%+v", rep)
+			t.Fatalf("reply to the heartbeat = %+v, want term 4", rep)
 		}
 		time.Sleep(5 * time.Second)
 		if rep := p.callAs(p.leaderID, framePreVote, &wireVote{Header: makeHeader(p.leaderID, "boss:1"), Term: 5, LastIndex: 9, LastTerm: 3}); !rep.OK {

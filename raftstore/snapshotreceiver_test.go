@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The attack: the host cuts a leader's connection in the middle of a snapshot, again and again, and keeps the end of
-// each from us. Only the last one is received.
+// The attack: the host repeatedly cuts a leader's connection during a snapshot, and hides that from the receiver. Each new
+// transfer ends the previous one.
 func TestSnapshotsAreReceivedOneAtATime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -47,7 +47,7 @@ func TestSnapshotsAreReceivedOneAtATime(t *testing.T) {
 	})
 }
 
-// TestSnapshotsAreNotCopiedWhileTheyCome: each byte that arrives takes its own memory, and not that of a slice that grows.
+// Receiving a snapshot allocates memory for each chunk once, and does not grow one large slice.
 func TestSnapshotsAreNotCopiedWhileTheyCome(t *testing.T) {
 	const chunks = 512
 	peer := ServerID{2}
@@ -76,6 +76,6 @@ func TestSnapshotsAreNotCopiedWhileTheyCome(t *testing.T) {
 		t.Fatalf("a snapshot without its last chunk: %v, %d bytes are unread", err, stream.Len())
 	}
 	if took := after.TotalAlloc - before.TotalAlloc; took > 3*chunks*chunkSize { // twice under the race detector, and seven times where a slice grows
-		t.Errorf("%d bytes took %d", chunks*chunkSize, took)
+		t.Errorf("receiving %d bytes allocated %d, want at most three times as much", chunks*chunkSize, took)
 	}
 }

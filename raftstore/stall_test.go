@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// startStalledLeader is a cluster whose leader's raft waits for its disk until the test releases it.
+// startStalledLeader starts a cluster whose leader is blocked on its disk until release is called.
 func startStalledLeader(t *testing.T, names ...string) (leader *testNode, release func()) {
 	t.Helper()
 	world, disk := newTestNet(), &memArchive{}
@@ -39,8 +39,8 @@ func startStalledLeader(t *testing.T, names ...string) (leader *testNode, releas
 	return leader, release
 }
 
-// The attack: the host lets a server wait for its disk. A peer gives up, dials again and asks again; what it asked
-// first waits for raft all the same, and must not be joined by more and more.
+// The attack: the host stalls a server's disk, and a peer keeps reconnecting and repeating its request. The number of requests
+// that wait for raft stays bounded.
 func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestRequestsThatWaitForRaftAreBounded(t *testing.T) {
 			synctest.Wait()
 		}
 		if waiting != maxInboundPerPeer {
-			t.Errorf("%d requests wait", waiting)
+			t.Errorf("%d requests wait; want %d", waiting, maxInboundPerPeer)
 		}
 		release()
 		for range waiting {
@@ -96,9 +96,9 @@ func TestReadsDoNotWaitForTheDisk(t *testing.T) {
 	})
 }
 
-// Reads ask raft for heartbeats while its main loop waits for the disk, more often than it can answer in between. That
-// must not fill the queue in which raft is also told what the heartbeats came to: those who send them would wait for a
-// place there, leadership would end although a slow disk costs none, and Shutdown would not return.
+// Reads trigger heartbeats faster than raft's main loop, which waits for a slow disk, handles them. They must not fill the
+// queue that also carries the heartbeats' results. Otherwise the heartbeat goroutines would block, the leader would step down,
+// and Shutdown would hang.
 func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -147,7 +147,7 @@ func verifyQueueLength(n *testNode) int {
 	return reflect.ValueOf(n.raft).Elem().FieldByName("verifyCh").Len()
 }
 
-// slowCloseConn is a channel whose end nobody takes.
+// slowCloseConn is a connection whose Close blocks until the gate opens.
 type slowCloseConn struct {
 	net.Conn
 	gate <-chan struct{}
@@ -158,8 +158,8 @@ func (c slowCloseConn) Close() error {
 	return c.Conn.Close()
 }
 
-// The attack: the host takes nothing more of what a removed server's channels send, and so lets their end wait. Neither
-// the machine nor anybody who wants a connection waits with it.
+// The attack: the host stops reading from a removed server's channels, so closing them blocks. Writes and reads must not wait
+// for that.
 func TestStalledCloseDoesNotBlockTheStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -191,9 +191,8 @@ func TestStalledCloseDoesNotBlockTheStore(t *testing.T) {
 	})
 }
 
-// A disk that is slow by the bubble's clock keeps nobody in a mutex: were one
-// held across a write, the clock would stand still and this test would hang.
-// Readers of the log do not wait for the disk at all.
+// Readers of the log do not wait for a slow disk. No mutex is held across a write either: that would stop synctest's clock, and
+// hang this test.
 func TestReadersOfTheLogDoNotWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -211,7 +210,7 @@ func TestReadersOfTheLogDoNotWaitForTheDisk(t *testing.T) {
 		synctest.Wait()
 		before := time.Now()
 		if last, err := a.logs.LastIndex(); err != nil || last == 0 {
-			t.Fatalf("%d, %v", last, err)
+			t.Fatalf("LastIndex = %d, %v; want a positive index", last, err)
 		}
 		if d := time.Since(before); d != 0 {
 			t.Errorf("a reader of the log waited %v", d)

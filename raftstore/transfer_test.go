@@ -41,7 +41,7 @@ func TestOursHeldBackTransfer(t *testing.T) {
 	})
 }
 
-// A voter that does not answer costs a transfer time and no entry: entries are taken until a successor is ready.
+// While a transfer waits for an unresponsive successor, the leader still accepts entries.
 func TestProposalsAreAcceptedWhileAwaitingASuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -61,7 +61,7 @@ func TestProposalsAreAcceptedWhileAwaitingASuccessor(t *testing.T) {
 	})
 }
 
-// The host holds back what tells the successor to campaign: entries are refused for two election timeouts and no longer.
+// The host drops the TimeoutNow request. The leader refuses entries for at most two election timeouts.
 func TestProposalsResumeAfterStalledTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -81,7 +81,7 @@ func TestProposalsResumeAfterStalledTransfer(t *testing.T) {
 	})
 }
 
-// Nobody is told to lead who is down, however much of the log it was known to have.
+// A transfer never chooses a server that is down, even if its log was up to date.
 func TestTransferChoosesOnlyALiveSuccessor(t *testing.T) {
 	for _, down := range []int{1, 2} {
 		t.Run("without "+string("abc"[down]), func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestTransferIsRefused(t *testing.T) {
 		}
 		for name, id := range map[string]ServerID{"itself": a.id, "a nonvoter": stranger.id, "a stranger": {9}} {
 			if err := a.TransferLeadershipTo(t.Context(), id); !errors.Is(err, ErrPeer) {
-				t.Errorf("to %s: %v", name, err)
+				t.Errorf("transfer to %s: %v, want ErrPeer", name, err)
 			}
 		}
 		if _, elsewhere := errors.AsType[*NotLeaderError](b.TransferLeadership(t.Context())); !elsewhere {
@@ -128,7 +128,7 @@ func TestTransferIsRefused(t *testing.T) {
 	})
 }
 
-// One transfer at a time; and all that is proposed around it is either committed or refused, never in doubt.
+// Of two concurrent transfers at least one succeeds, and every entry that is submitted meanwhile is committed.
 func TestTransfersUnderLoad(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {

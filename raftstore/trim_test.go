@@ -46,7 +46,7 @@ func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recovered {
 			out.vote = fmt.Sprintf("%d %s", r.Term, r.Data)
 		case RecordLog:
 			if old, ok := out.log[r.Index]; ok && old.Term == r.Term {
-				continue // told again
+				continue // repeated by a checkpoint
 			}
 			for j := range out.log {
 				if j >= r.Index {
@@ -111,8 +111,8 @@ func (m *slowSnapshot) Snapshot() (io.WriterTo, error) {
 	return gated{w, m.gate}, err
 }
 
-// What is left of a trimmed archive has everything: also entries that were
-// written, to the part that is dropped, while the snapshot was being taken.
+// A trimmed archive suffices for a recovery. That includes entries that went into the dropped part while the snapshot was being
+// taken.
 func TestTrimmedArchiveIsEnough(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, m := newTestNet(), &slowSnapshot{gate: make(chan struct{})}
@@ -276,16 +276,14 @@ func TestTrimmingThatFails(t *testing.T) {
 			}
 			<-a.Done()
 			if e, ok := errors.AsType[*ArchiveError](a.Err()); !ok || e.Op != "cut" || !errors.Is(e, errDisk) {
-				t.Fatalf("the reason is %v", a.Err())
+				t.Fatalf("the store stopped with %v, want an ArchiveError for cut that wraps errDisk", a.Err())
 			}
 		})
 	})
 }
 
-// A snapshot that is finished after a newer one was received must not take its
-// place in the archive, and raft must not take it for the last: as a leader it
-// would look in its log for what lies between the two and, finding nothing, send
-// its snapshot again and again without a pause.
+// A snapshot that finishes after a newer one was received is discarded. If raft took it for the latest, it would, as leader,
+// miss the entries between the two, and resend its snapshot in an endless loop.
 func TestOlderSnapshotIsNotArchived(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newTestNet().startCluster(t, "a")[0]

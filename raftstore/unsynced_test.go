@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// With one client a commit takes as long as the slowest disk, and not as two of them.
+// The leader and the followers sync in parallel, so a commit takes the time of one sync.
 func TestDisksWorkAtTheSameTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -59,7 +59,8 @@ func onDisk(t *testing.T, n *testNode, a *memArchive, entry string) bool {
 	return false
 }
 
-// Both followers have an entry on their disks, and the leader has not: nothing is said or applied. Then its disk fails.
+// An entry that is durable on both followers but not on the leader is neither acknowledged nor applied. If the leader's disk
+// then fails, the outcome is unknown.
 func TestNothingIsCommittedBeforeTheLeadersDisk(t *testing.T) {
 	t.Parallel()
 	for _, fails := range []bool{false, true} {
@@ -97,7 +98,7 @@ func TestNothingIsCommittedBeforeTheLeadersDisk(t *testing.T) {
 				return
 			}
 			if !errors.Is(got.err, ErrOutcomeUnknown) {
-				t.Errorf("its disk has failed: %+v", got)
+				t.Errorf("its disk has failed: %+v; want ErrOutcomeUnknown", got)
 			}
 			<-a.Done()
 			if _, ok := errors.AsType[*ArchiveError](a.Err()); !ok {
@@ -108,7 +109,7 @@ func TestNothingIsCommittedBeforeTheLeadersDisk(t *testing.T) {
 	}
 }
 
-// The only voter commits by itself, so its disk comes first: a nonvoter hears of nothing that would be lost with it.
+// A sole voter commits alone, so it must sync an entry before a nonvoter learns of it.
 func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -135,7 +136,8 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 	})
 }
 
-// A leader with an entry in its memory alone is asked by the next one whether it has that entry.
+// The next leader sends an entry that the former leader has only in memory. The acknowledgement waits until the entry is
+// durable.
 func TestFormerLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

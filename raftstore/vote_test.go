@@ -7,10 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The attack: a leader makes a server a voter with that server's own help,
-// while the third one is cut off, and dies. The voter alone has the log that may
-// win, the other alone can give the vote that is missing, and does not know the
-// candidate as a voter. The library refuses it for ever.
+// The attack: leader a promotes c while b is isolated, and then dies. Only c has a log that can win, and it needs the vote of
+// b, which does not know that c is a voter. The library would refuse that vote for ever.
 func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -38,7 +36,7 @@ func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 	})
 }
 
-// The same where the other one does not know the new server at all.
+// As above, but b has never heard of the candidate.
 func TestServerUnknownToAnotherIsElected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
@@ -47,7 +45,7 @@ func TestServerUnknownToAnotherIsElected(t *testing.T) {
 		net.isolateNode(b.id)
 		d := net.joinVoter(t, a, "d") // by a, c and, in the end, d
 		if got := len(b.latestConfiguration().Servers); got != 3 {
-			t.Fatalf("b knows %d servers", got)
+			t.Fatalf("b knows %d servers; want 3", got)
 		}
 		_, prev := a.Members()
 		if _, err := a.Remove(t.Context(), c.id, prev); err != nil {

@@ -66,8 +66,7 @@ func configWithTwentyPeers(self ServerID) raft.Configuration {
 	return c
 }
 
-// Peers that cannot be reached are not stormed: few dials at a time, and fewer
-// and fewer.
+// Dials to unreachable peers back off, and only a few run at a time.
 func TestDialsToUnreachablePeersBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := countingDialer{new(atomic.Int64), new(atomic.Int64), new(atomic.Int64), errors.New("no route")}
@@ -80,10 +79,10 @@ func TestDialsToUnreachablePeersBackOff(t *testing.T) {
 		tr.members.applyConfiguration(1, configWithTwentyPeers(tr.self))
 		time.Sleep(10 * time.Minute)
 		if n := d.dials.Load() / 20; n < 15 || n > 60 {
-			t.Errorf("each peer was dialled %d times in ten minutes", n)
+			t.Errorf("each peer was dialled %d times in ten minutes; want 15 to 60", n)
 		}
 		if d.most.Load() > maxWarmDials {
-			t.Errorf("%d dials at once", d.most.Load())
+			t.Errorf("%d dials at once; want at most %d", d.most.Load(), maxWarmDials)
 		}
 		before := d.dials.Load()
 		tr.members.applyConfiguration(2, raft.Configuration{Servers: configWithTwentyPeers(ServerID{200}).Servers[1:]}) // without self
@@ -106,11 +105,11 @@ func TestIdleConnectionsAreReplacedAndClosed(t *testing.T) {
 		tr.members.applyConfiguration(1, all)
 		time.Sleep(time.Minute)
 		if got := d.dials.Load(); got != 20*warmPerPeer {
-			t.Errorf("%d dials for 20 peers", got)
+			t.Errorf("%d dials for 20 peers; want %d", got, 20*warmPerPeer)
 		}
 		time.Sleep(time.Hour)
 		if got := d.dials.Load(); got < 20*11*warmPerPeer || got > 20*13*warmPerPeer {
-			t.Errorf("%d dials in an hour", got)
+			t.Errorf("%d dials in an hour; want 11 to 13 for each connection", got)
 		}
 		gone := ServerID{100}
 		tr.members.applyConfiguration(2, raft.Configuration{Servers: append(all.Servers[:1:1], all.Servers[2:]...)})

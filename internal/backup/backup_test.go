@@ -115,7 +115,7 @@ func checkBackup(name string) error {
 	return errors.Join(b.Verify(signer.Public().(ed25519.PublicKey)), b.Check(context.Background()))
 }
 
-// A restored backup opens as soon as its registers have taken its states, and a process waits for that.
+// A process waits on a restored backup until the rollback registers have accepted its states. Then the stores open.
 func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, t.TempDir())
@@ -149,7 +149,7 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := Await(t.Context(), dir, home, nil); !errors.Is(err, ErrUnfinished) {
-		t.Errorf("a part of a backup: %v", err)
+		t.Errorf("a part of a backup: %v; want ErrUnfinished", err)
 	}
 	list, err := listOf(b)
 	if err := errors.Join(err, os.WriteFile(filepath.Join(dir, ListName), list, 0o600)); err != nil {
@@ -211,7 +211,7 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 	}
 }
 
-// A backup that is not as the enclave has made it is refused, with the cause.
+// A damaged or forged backup is refused with an error that names the cause.
 func TestBadBackups(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, t.TempDir())
@@ -234,7 +234,7 @@ func TestBadBackups(t *testing.T) {
 		t.Helper()
 		name := writeTempFile(t, "bad", raw)
 		if err := checkBackup(name); !errors.Is(err, want) || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: %v; want %v with %q", what, err, want, says)
 		}
 	}
 	for _, size := range []int{100, len(whole) / 2, len(whole) - 1} {
@@ -256,7 +256,7 @@ func TestBadBackups(t *testing.T) {
 	if bytes.Equal(whole, later) {
 		t.Error("both backups are the same")
 	}
-	// A list that names another register could say who reads all data.
+	// A forged manifest could name the register that decides who may read all data.
 	b, err := Open(monday)
 	if err != nil {
 		t.Fatal(err)
@@ -273,7 +273,7 @@ func TestBadBackups(t *testing.T) {
 	if err := forged.Sign(signer); !errors.Is(err, ErrDamaged) {
 		t.Errorf("a register that holds no state: %v", err)
 	}
-	// An app may be called like this, and nothing else.
+	// Only valid app names can be signed.
 	for app, good := range map[string]bool{"_x": true, "-": true, "shop, and nothing is lost": false, "shop\n": false, strings.Repeat("a", 65): false} {
 		forged = *b.Manifest
 		forged.App, forged.Stores = app, []Store{b.Stores[0]}
@@ -282,7 +282,7 @@ func TestBadBackups(t *testing.T) {
 			t.Errorf("an app called %q: %v", app, err)
 		}
 	}
-	// Whoever restores a backup is told a command with the id of the policy.
+	// A restore prints a command with the policy's id, so the id must not contain shell syntax.
 	forged = *b.Manifest
 	forged.Constraint = "POLICY:x; reboot #"
 	raw, err := json.Marshal(&forged)
@@ -307,11 +307,11 @@ func TestTooManyMembers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := checkBackup(writeTempFile(t, "bad", addOversizedDirectory(t, whole))); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "too many entries") {
-		t.Error(err)
+		t.Errorf("check of an oversized ZIP directory: %v, want ErrDamaged with too many entries", err)
 	}
 }
 
-// addOversizedDirectory adds members to a backup that say much about themselves.
+// addOversizedDirectory adds members with long comments until the ZIP directory exceeds its limit.
 func addOversizedDirectory(t *testing.T, whole []byte) []byte {
 	t.Helper()
 	r, err := zip.NewReader(bytes.NewReader(whole), int64(len(whole)))
@@ -366,7 +366,7 @@ func mixBackups(t *testing.T, first, second string, fitting bool) []byte {
 	return out.Bytes()
 }
 
-// Only who can read the data directory gets a backup, and one at a time.
+// The backup endpoint serves only clients that can read the data directory, and makes one backup at a time.
 func TestDoor(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -443,7 +443,7 @@ func TestDoor(t *testing.T) {
 	if err := fetch(closed); err == nil || strings.Contains(err.Error(), "the process") {
 		t.Errorf("a disk that takes no backup: %v", err)
 	}
-	serving.Lock() // the client has given up before the door has ended that backup
+	serving.Lock() // waits for the handler of the backup that the client abandoned
 	during, fails = func() {}, errors.New("the disk has failed")
 	serving.Unlock()
 	if err := fetch(io.Discard); err == nil || !strings.Contains(err.Error(), "the disk has failed") {
@@ -471,8 +471,8 @@ func TestInvalidUTF8InAReasonKeepsTheSignatureValid(t *testing.T) {
 	}
 }
 
-// A made-up backup puts no other files into a data directory than a function host keeps beside its stores. With an accessName, the next
-// 'claviger backup create' would take its backup from a stranger.
+// A forged backup can restore only the files that a function host keeps beside its stores. A planted accessName would make the
+// next 'claviger backup create' fetch from an attacker.
 func TestBackupPlantsNoFiles(t *testing.T) {
 	t.Parallel()
 	project := "project-" + strings.Repeat("ab", 32)
@@ -490,7 +490,7 @@ func TestBackupPlantsNoFiles(t *testing.T) {
 			err = errors.Join(b.Restore(t.Context(), t.TempDir()), b.Close())
 		}
 		if !errors.Is(err, want) {
-			t.Errorf("a backup with the file %q: %v", name, err)
+			t.Errorf("a backup with the file %q: %v; want %v", name, err, want)
 		}
 	}
 }

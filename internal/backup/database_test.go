@@ -73,7 +73,8 @@ func openBackup(t *testing.T, raw []byte) *Backup {
 	return b
 }
 
-// Processes on a restored database wait until all its stores are accepted. One that looks late does not wait for what the others have done since.
+// Processes on a restored database wait until all its stores are accepted. A process that checks late proceeds, even if others
+// have written since.
 func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, ctx := newSite(t), t.Context()
@@ -91,7 +92,7 @@ func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err := AwaitTable(ctx, s.table, home, nil); !errors.Is(err, ErrNotAccepted) || !strings.HasSuffix(err.Error(), "claviger cluster registers --accept-all "+said) {
-				t.Errorf("%s: %v", file, err)
+				t.Errorf("AwaitTable after restoring %s: %v, want ErrNotAccepted with a command for %s", file, err, said)
 			}
 		}
 		if err := AwaitTable(ctx, s.table, &Home{App: "shop", Cluster: api.ID{2}}, nil); err == nil || !strings.Contains(err.Error(), "belongs to cluster") {
@@ -153,11 +154,11 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	for name, raw := range bad {
 		b, table := openBackup(t, raw), new(persisttest.Table)
 		if err := b.Check(t.Context()); !errors.Is(err, ErrDamaged) {
-			t.Errorf("%s: checking: %v", name, err)
+			t.Errorf("%s: checking: %v; want ErrDamaged", name, err)
 		}
 		err := b.Fill(t.Context(), table, "b")
 		if h, _ := table.Head(t.Context(), "shop", 0); !errors.Is(err, ErrDamaged) || h.Version != 0 {
-			t.Errorf("%s: restoring: version %d, %v", name, h.Version, err)
+			t.Errorf("%s: restoring: version %d, %v; want ErrDamaged", name, h.Version, err)
 		}
 	}
 	fitting := mixed(func(m *Manifest) { m.Database = openBackup(t, monday).Database })
@@ -183,7 +184,7 @@ func TestRestoreBesideAnotherApp(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := b.Fill(t.Context(), table, "b"); !errors.Is(err, want) {
-			t.Errorf("beside %s: %v", there, err)
+			t.Errorf("beside %s: %v; want %v", there, err, want)
 		}
 	}
 }
@@ -249,15 +250,15 @@ func TestCompatibilityWithRelease050(t *testing.T) {
 	}
 }
 
-// More projects in files than release 0.5.0 took are written and read, and the longest list fits the bounds of a reader. More than that are refused
-// before the first one is copied.
+// A backup can hold more stores than release 0.5.0 allowed, and a manifest of MaxStores fits the reader's limits. More stores
+// are refused before any is copied.
 func TestManyStoresInFiles(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	var out bytes.Buffer
 	w := NewWriter(&out, Manifest{Cluster: api.ID{1}, Constraint: "C:aa"})
 	if w.Fits(100_000) != nil || w.Fits(MaxStores+1) == nil {
-		t.Error("the limit is elsewhere")
+		t.Error("Fits must accept 100,000 stores and refuse MaxStores+1")
 	}
 	const stores = maxOriginalEntries + 1
 	for i := range stores {

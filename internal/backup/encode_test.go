@@ -74,7 +74,8 @@ func TestMemoryForALargeList(t *testing.T) {
 	allocates("reading", 6, func() error { _, err := ReadManifest(name); return err })
 }
 
-// The host must not make a backup look younger than its data. Without the member, a backup is one that does not say it.
+// AppKeys is signed, so the host cannot claim newer key versions than the data has. A manifest without the field stays valid,
+// and claims nothing.
 func TestAppKeysAreSigned(t *testing.T) {
 	t.Parallel()
 	key := ed25519.NewKeyFromSeed(make([]byte, 32))
@@ -98,7 +99,7 @@ func TestAppKeysAreSigned(t *testing.T) {
 	} {
 		m.AppKeys = c.keys
 		if err := m.Verify(key.Public().(ed25519.PublicKey)); err != c.want {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Verify = %v, want %v", name, err, c.want)
 		}
 	}
 }

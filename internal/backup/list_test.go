@@ -123,7 +123,7 @@ func TestMembersBeyondFourGiB(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.WriteString(to, "content"); errors.Join(err, w.Close()) != nil {
-		t.Fatal(err)
+		t.Fatalf("writing or closing the ZIP file failed (write error: %v)", err)
 	}
 	file, got := io.NewSectionReader(sparse{gap, out.Bytes()}, 0, gap+int64(out.Len())), ""
 	err = eachMember(file, func(name string, m member) error {
@@ -136,7 +136,7 @@ func TestMembersBeyondFourGiB(t *testing.T) {
 		return err
 	})
 	if err != nil || got != "far: content" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("members = %q, %v; want far: content", got, err)
 	}
 }
 

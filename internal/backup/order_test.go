@@ -12,14 +12,15 @@ import (
 	"testing"
 )
 
-// Only who can read the data directory gives orders, one at a time. The network learns neither the order nor the token.
+// Only a client that can read the data directory can give orders, one at a time. The network sees neither the order nor the
+// token.
 func TestOrdersAreTheOperators(t *testing.T) {
 	t.Parallel()
 	const path, password = "/work", "the password"
 	server, dir, strangers := httptest.NewUnstartedServer(nil), t.TempDir(), t.TempDir()
 	door, err := NewDoor(dir, server.Listener.Addr(), nil)
 	if _, other := NewDoor(strangers, server.Listener.Addr(), nil); err != nil || other != nil {
-		t.Fatal(err, other)
+		t.Fatalf("create two endpoints: %v, %v", err, other)
 	}
 	var followed atomic.Int64
 	orders, err := WithOrders(door, dir, path, func(order *string, say func(int)) {
@@ -28,7 +29,7 @@ func TestOrdersAreTheOperators(t *testing.T) {
 		say(0)
 	}, http.NotFoundHandler())
 	if _, other := WithOrders[int, int](door, strangers, path, nil, nil); err != nil || other != nil {
-		t.Fatal(err, other)
+		t.Fatalf("enable orders for two directories: %v, %v", err, other)
 	}
 	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var wire bytes.Buffer
@@ -65,12 +66,12 @@ func TestOrdersAreTheOperators(t *testing.T) {
 	}
 }
 
-// tapped is a Door with orders, and a network that keeps what it carries.
+// tapped is an endpoint for orders, behind a network that records its requests.
 type tapped struct {
 	dir      string
 	orders   http.Handler
 	followed atomic.Int64
-	impostor atomic.Pointer[http.HandlerFunc] // answers in the Door's place
+	impostor atomic.Pointer[http.HandlerFunc] // answers instead of the endpoint
 	last     atomic.Pointer[[]byte]           // order
 	token    atomic.Pointer[string]
 }
@@ -110,19 +111,19 @@ func (n *tapped) giveOrder(t *testing.T) (lines int, err error) {
 	return lines, err
 }
 
-// deliverOrder gives the Door what the network has kept or made.
+// deliverOrder passes a recorded or forged order to the endpoint.
 func (n *tapped) deliverOrder(order []byte) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	n.orders.ServeHTTP(w, httptest.NewRequest(http.MethodPost, tappedPath, bytes.NewReader(order)))
 	return w
 }
 
-// Running and Fetch show the token of backups to whoever has the port. With it, nobody reads or gives an order.
+// Running and Fetch reveal the backup token to any process on the port. That token can neither decrypt nor forge an order.
 func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 	t.Parallel()
 	n := newTapped(t)
 	if _, err := n.giveOrder(t); err != nil || !Running(t.Context(), n.dir) {
-		t.Fatal(err)
+		t.Fatalf("give an order: error %v; want none, and a running process", err)
 	}
 	key := orderCipher(*n.token.Load(), tappedPath)
 	if order, err := key.Open(nil, nil, *n.last.Load(), nil); err == nil {
@@ -133,7 +134,7 @@ func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 	}
 }
 
-// An order that has failed does not happen later, when nobody wants it any more. And only the process itself says what came of an order.
+// Neither an order nor its response can be replayed.
 func TestOrdersAndAnswersCountOnce(t *testing.T) {
 	t.Parallel()
 	n := newTapped(t)
@@ -146,7 +147,7 @@ func TestOrdersAndAnswersCountOnce(t *testing.T) {
 		_, _ = w.Write(*answer.Load())
 	})))
 	if lines, err := n.giveOrder(t); err != nil || lines != 1 {
-		t.Fatal(lines, err)
+		t.Fatalf("the first order gave %d lines, %v; want one line", lines, err)
 	}
 	if n.deliverOrder(*n.last.Load()); n.followed.Load() != 1 {
 		t.Error("an order was followed again")

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// newDoublingGroup is a group that takes a second for each batch and remembers their sizes.
+// newDoublingGroup returns a group that doubles numbers. Each batch takes a second, and records its size.
 func newDoublingGroup(sizes *[]int) *Group[int, int] {
 	return &Group[int, int]{Most: 4, Width: 1, Do: func(ctx context.Context, questions []int) (out []int, err error) {
 		*sizes = append(*sizes, len(questions))
@@ -27,7 +27,7 @@ func newDoublingGroup(sizes *[]int) *Group[int, int] {
 	}}
 }
 
-// A lonely call starts at once; those that come meanwhile go together, as many as fit.
+// A single call starts at once. Calls that arrive meanwhile share batches, up to the size limit.
 func TestConcurrentCallsAreBatched(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -45,7 +45,7 @@ func TestConcurrentCallsAreBatched(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if !slices.Equal(sizes, []int{2, 4, 4, 2}) {
-			t.Errorf("batches of %d", sizes)
+			t.Errorf("batches of %d; want [2 4 4 2]", sizes)
 		}
 		if _, err := g.Call(t.Context(), 1); err != nil || time.Since(start) != time.Hour+time.Second {
 			t.Errorf("a lonely call took %v, %v", time.Since(start)-time.Hour, err)
@@ -53,7 +53,7 @@ func TestConcurrentCallsAreBatched(t *testing.T) {
 	})
 }
 
-// Who gives up does not take others along; when all have, the batch ends.
+// A caller that cancels does not affect the others. The batch is cancelled once all its callers have.
 func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 		synctest.Wait()
 		cancel()
 		if err := <-ended; !errors.Is(err, context.Canceled) {
-			t.Error(err)
+			t.Errorf("the cancelled call: %v, want Canceled", err)
 		}
 		if err := <-ended; err != nil {
 			t.Errorf("the patient one: %v", err)
@@ -77,7 +77,7 @@ func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 		defer cancel()
 		start := time.Now()
 		if _, err := g.Call(alone, 3); !errors.Is(err, context.DeadlineExceeded) {
-			t.Error(err)
+			t.Errorf("the call with a timeout: %v, want DeadlineExceeded", err)
 		}
 		synctest.Wait()
 		if _, err := g.Call(t.Context(), 4); err != nil || time.Since(start) != 3*time.Second/2 {
@@ -86,7 +86,8 @@ func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 	})
 }
 
-// A lonely call is carried out by its caller, whose goroutine and context do for it. While it runs, others go on without him.
+// A call that need not queue runs on its caller's goroutine and context. That caller does not run the batches that queue up
+// meanwhile.
 func TestUnqueuedCallRunsOnCallersGoroutine(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -123,7 +124,7 @@ func TestUnqueuedCallRunsOnCallersGoroutine(t *testing.T) {
 	})
 }
 
-// What nobody waits for any more is not begun.
+// A call that is cancelled in the queue never starts.
 func TestAbandonedCallsAreNotStarted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -139,7 +140,7 @@ func TestAbandonedCallsAreNotStarted(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if !slices.Equal(sizes, []int{1, 1}) {
-			t.Errorf("batches of %d", sizes)
+			t.Errorf("batches of %d; want [1 1]", sizes)
 		}
 	})
 }
@@ -177,7 +178,7 @@ func TestAnErrorEndsTheCall(t *testing.T) {
 	})
 }
 
-// Batches are stuck with somebody who is gone. Others are begun beside them, and once the stuck ones end, there are as many as before.
+// When batches are stuck on a dead server, new ones start beside them. Once the stuck ones end, Width applies again.
 func TestStuckBatches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -243,11 +244,11 @@ func TestErrorsReachAllCallers(t *testing.T) {
 	t.Parallel()
 	g := &Group[int, int]{Most: 3, Width: 2, Do: func(context.Context, []int) ([]int, error) { return nil, nil }}
 	if _, err := g.Call(t.Context(), 1, 2, 3); !errors.Is(err, errResponseCount) {
-		t.Error(err)
+		t.Errorf("a batch without responses: %v, want errResponseCount", err)
 	}
 	g = &Group[int, int]{Most: 1, Width: 1, Do: func(context.Context, []int) ([]int, error) { panic("secret") }}
 	if _, err := g.Call(t.Context(), 1); !errors.Is(err, ErrPanic) || strings.Contains(err.Error(), "secret") {
-		t.Error(err)
+		t.Errorf("a batch that panics: %v, want ErrPanic without the panic's value", err)
 	}
 	if got, err := g.Call(t.Context()); len(got) != 0 || err != nil {
 		t.Errorf("no question: %d, %v", got, err)

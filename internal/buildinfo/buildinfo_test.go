@@ -13,13 +13,13 @@ func TestParse(t *testing.T) {
 	commit := strings.Repeat("0123456789", 4)
 	want := Origin{Version: "v0.0.0-20261120101112-012345678901", Revision: commit}
 	if got, ok := parseArchivedCommit(commit + " 1795169472\n"); !ok || got != want {
-		t.Errorf("got %+v", got)
+		t.Errorf("parseArchivedCommit = %+v, want %+v", got, want)
 	}
 	for _, bad := range []string{
 		"", "$Format:%H %ct$\n", commit, commit + " ", commit + " soon", commit[1:] + " 1795169472", "x" + commit + " 1795169472", " 1795169472",
 	} {
 		if got, ok := parseArchivedCommit(bad); ok || got != (Origin{}) {
-			t.Errorf("%q gives %+v", bad, got)
+			t.Errorf("%q gives %+v; want a refusal", bad, got)
 		}
 	}
 }
@@ -30,11 +30,11 @@ func TestOriginFromBuildInfo(t *testing.T) {
 		{Key: "vcs", Value: "git"}, {Key: "vcs.revision", Value: "abc"}, {Key: "vcs.modified", Value: "true"},
 	}}
 	if got := originFromBuildInfo(info); got != (Origin{Version: "v1.2.3", Revision: "abc", Modified: true}) {
-		t.Errorf("got %+v", got)
+		t.Errorf("originFromBuildInfo = %+v, want v1.2.3 at abc, modified", got)
 	}
 }
 
-// What git archive makes of the file is what parse reads.
+// parseArchivedCommit can read commit.txt as git archive expands it.
 func TestArchiveNamesItsCommit(t *testing.T) {
 	t.Parallel()
 	head, err := exec.Command("git", "rev-parse", "HEAD").Output()

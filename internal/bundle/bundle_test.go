@@ -207,7 +207,7 @@ func TestAnErrorShowsItsLine(t *testing.T) {
 	}
 	writeTree(t, dir, text)
 	if _, err = Build(Options{Dir: dir, Entry: "index.ts"}); err == nil || !strings.HasSuffix(err.Error(), "\nand more") {
-		t.Errorf("%v", err)
+		t.Errorf("Build with 12 errors: %v, want a list that ends in 'and more'", err)
 	}
 }
 
@@ -217,19 +217,19 @@ func TestParentFoldersDoNotAffectTheBuild(t *testing.T) {
 	parent := writeTree(t, t.TempDir(), "-- node_modules/hoisted/index.js --\nexports.a = 1;\n-- x/index.js --\nexport * from 'hoisted';\n-- package.json --\n{}\n")
 	dir := filepath.Join(parent, "x")
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), "give the project a package.json of its own") {
-		t.Errorf("%v", err)
+		t.Errorf("Build without a package.json: %v, want advice to add one", err)
 	}
 	writeTree(t, parent, "-- package.json --\n{\"browser\": {\"hoisted\": false}}\n")
 	writeTree(t, dir, "-- package.json --\n{}\n")
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), `add "browser": {} to the project's package.json`) {
-		t.Errorf("%v", err)
+		t.Errorf("Build below a package with a browser field: %v, want advice to override it", err)
 	}
 	writeTree(t, dir, "-- package.json --\n{\"browser\": {}}\n")
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil || !strings.Contains(err.Error(), "install hoisted in the project with 'npm install hoisted'") {
-		t.Errorf("%v", err)
+		t.Errorf("Build with a hoisted package: %v, want advice to install it", err)
 	}
 	if _, err := Build(Options{Dir: dir, Entry: "../x/../node_modules/hoisted/index.js"}); err == nil || !strings.Contains(err.Error(), "outside") {
-		t.Errorf("%v", err)
+		t.Errorf("Build of an entry above the project: %v, want a refusal as outside", err)
 	}
 }
 
@@ -312,11 +312,11 @@ export const f = () => five;
 		t.Skip(err)
 	}
 	if err := build(); err == nil || !strings.Contains(err.Error(), "outside of the project's folder") {
-		t.Error(err)
+		t.Errorf("Build in a world-writable workspace: %v, want a refusal as outside of the project", err)
 	}
 }
 
-// TestLinksOutOfWorkspaces: whoever deploys the project has files that the authors of packages want to read.
+// A package must not read the deploying user's files through a symbolic link that leaves the workspace.
 func TestLinksOutOfWorkspaces(t *testing.T) {
 	t.Parallel()
 	home := writeTree(t, t.TempDir(), "-- secret.json --\n{}\n-- index.js --\nexport default 1;\n")
@@ -343,12 +343,12 @@ export default 5;
 			t.Fatal(err)
 		}
 		if _, err := Build(Options{Dir: dir, Entry: "index.ts"}); err == nil || !strings.Contains(err.Error(), "outside of the project's folder") {
-			t.Errorf("%s: %v", link, err)
+			t.Errorf("Build through the link %s: %v, want a refusal as outside of the project", link, err)
 		}
 	}
 }
 
-// TestInspect: a bundle of today is deployed as it is.
+// Inspect recognises finished bundles, which are deployed unchanged.
 func TestInspect(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[string]bool{
@@ -360,7 +360,7 @@ func TestInspect(t *testing.T) {
 		"import a from 'b'; export { a };": false, "export * from './b';": false, "import './b';": false,
 	} {
 		if got, _ := Inspect("index.js", []byte(code)); got != want {
-			t.Errorf("%q: %t", code, got)
+			t.Errorf("Inspect(%q) reports finished: %t, want %t", code, got, want)
 		}
 	}
 	for _, name := range []string{"a.ts", "a.TS", "a.tsx", "a.mts", "a.jsx"} {
@@ -381,7 +381,7 @@ func TestLargest(t *testing.T) {
 		"-- node_modules/@s/small/index.js --\nexport const c = '"+strings.Repeat("c", 3000)+"';\n")
 	r := mustBuild(t, Options{Dir: dir, Entry: "index.js"})
 	if got := r.Largest(2); got != "big 11 KB, @s/small 4 KB" {
-		t.Error(got)
+		t.Errorf("Largest(2) = %q, want big 11 KB, @s/small 4 KB", got)
 	}
 }
 
@@ -390,7 +390,7 @@ func TestModules(t *testing.T) {
 	dir := writeTree(t, t.TempDir(), "-- index.js --\nimport { x } from 'claviger:x'; export const a = x;\n")
 	r := mustBuild(t, Options{Dir: dir, Entry: "index.js", Modules: map[string]string{"claviger:x": "export const x: string = 'given';"}})
 	if !bytes.Contains(r.Code, []byte("given")) {
-		t.Errorf("%s", r.Code)
+		t.Errorf("the bundle lacks the supplied module:\n%s", r.Code)
 	}
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil {
 		t.Error("found a module that nobody gave")

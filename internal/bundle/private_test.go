@@ -93,7 +93,7 @@ func TestCodeStaysWithoutPrivateMembers(t *testing.T) {
 			t.Fatal(err)
 		}
 		if code := string(r.Code); strings.Contains(code, "callable") || strings.Contains(code, "private") {
-			t.Errorf("%s: %s", name, code)
+			t.Errorf("%s: the bundle has code for hiding private members, want none:\n%s", name, code)
 		}
 	}
 }

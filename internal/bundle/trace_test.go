@@ -28,7 +28,7 @@ func findPosition(t *testing.T, code []byte, text string) (line, column int) {
 	t.Helper()
 	before, _, found := bytes.Cut(code, []byte(text))
 	if !found {
-		t.Fatalf("no %q in\n%s", text, code)
+		t.Fatalf("the bundle does not contain %q:\n%s", text, code)
 	}
 	return 1 + bytes.Count(before, []byte("\n")), len(before) - bytes.LastIndexByte(before, '\n')
 }
@@ -48,16 +48,16 @@ func TestTrace(t *testing.T) {
 			t.Errorf("minify %t: %s became %s", minify, stack, got)
 		}
 		if at := trace.Place(stack); at != "src/check.ts:3:25" {
-			t.Error(at)
+			t.Errorf("Place = %q, want src/check.ts:3:25", at)
 		}
 		text := strings.NewReplacer("L", strconv.Itoa(line), "C", strconv.Itoa(column)).Replace("rejected: no (line L, column C)")
 		if got := trace.Text(text); got != "rejected: no (src/check.ts:3:25)" {
-			t.Error(got)
+			t.Errorf("Text = %q, want the position src/check.ts:3:25", got)
 		}
 	}
 }
 
-// TestDamagedMaps: a map that makes no sense leaves the places of the bundle.
+// With a damaged source map, stack traces keep their positions in the bundle.
 func TestDamagedMaps(t *testing.T) {
 	t.Parallel()
 	const stack = "    at f (bundle:1:1)"
@@ -65,22 +65,22 @@ func TestDamagedMaps(t *testing.T) {
 		func() {
 			defer func() {
 				if r := recover(); r != nil {
-					t.Errorf("%s: %v", raw, r)
+					t.Errorf("the source map %s caused a panic: %v", raw, r)
 				}
 			}()
 			trace, err := ReadTrace([]byte(raw), ".")
 			if err == nil && trace.Stack(stack) != stack {
-				t.Errorf("%s: %s", raw, trace.Stack(stack))
+				t.Errorf("with the source map %s, the stack is %s, want it unchanged", raw, trace.Stack(stack))
 			}
 		}()
 	}
 	trace, err := ReadTrace([]byte(`{"version":3,"sources":[],"names":[],"mappings":"AAAA"}`), ".")
 	if err != nil || trace.Stack(stack) != stack || trace.Place(stack) != "" {
-		t.Errorf("%v: %s", err, trace.Stack(stack))
+		t.Errorf("a map without sources: error %v, stack %s; want the stack unchanged and no position", err, trace.Stack(stack))
 	}
 	var none *Trace
 	if none.Stack(stack) != stack || none.Place("") != "" || none.Text("a") != "a" {
-		t.Error("no map changes something")
+		t.Error("a nil Trace changed its input")
 	}
 }
 

@@ -16,7 +16,7 @@ func makeContent(parts ...string) (c Content) {
 	return c
 }
 
-// TestCacheComparesContent: a hash chooses where to look, the bytes decide. Parts do not run together.
+// A lookup compares all bytes and the boundaries between parts. The hash only selects the bucket.
 func TestCacheComparesContent(t *testing.T) {
 	t.Parallel()
 	c := New[int](8, 1<<20)
@@ -89,7 +89,7 @@ func TestCacheBounds(t *testing.T) {
 	}
 	s := c.Stats()
 	if s.Capacity != 32 || s.Entries > s.Capacity || s.Entries < ways || s.Evictions != uint64(10_000-s.Entries) {
-		t.Errorf("%+v", s)
+		t.Errorf("Stats = %+v, want capacity 32, at least a bucket of entries, and all others evicted", s)
 	}
 	c.Put(makeContent(string(make([]byte, 101))), 1)
 	if _, ok := c.Get(makeContent(string(make([]byte, 101)))); ok {
@@ -138,7 +138,7 @@ func TestCacheConcurrent(t *testing.T) {
 	}
 	wg.Wait()
 	if s := c.Stats(); s.Hits+s.Misses != 16_000 || s.Entries > s.Capacity {
-		t.Errorf("%+v", s)
+		t.Errorf("Stats = %+v, want 16000 lookups and entries within the capacity", s)
 	}
 }
 
@@ -156,6 +156,6 @@ func TestCacheEvictsWhenAllEntriesAreInUse(t *testing.T) {
 		}
 	}
 	if s := c.Stats(); s.Entries != ways {
-		t.Errorf("%+v", s)
+		t.Errorf("Stats = %+v, want %d entries", s, ways)
 	}
 }

@@ -38,7 +38,7 @@ func TestEncoding(t *testing.T) {
 
 func TestDecoding(t *testing.T) {
 	t.Parallel()
-	const loose, open, never = 1, 2, 3 // the first way that takes a message: Unmarshal is 0
+	const loose, open, never = 1, 2, 3 // the strictest decoder that accepts a message; 0 is Unmarshal
 	for raw, want := range map[string]int{
 		"a201000380":                            0,
 		"a201010380":                            0,
@@ -62,7 +62,7 @@ func TestDecoding(t *testing.T) {
 		c := New(16)
 		for way, decode := range []func([]byte, any) error{c.Unmarshal, c.UnmarshalAny, c.UnmarshalOpen} {
 			if err := decode(b, new(message)); (err == nil) != (way >= want) {
-				t.Errorf("%s, way %d: %v", raw, way, err)
+				t.Errorf("%s with decoder %d: %v, want success: %t", raw, way, err, way >= want)
 			} else if want == loose && way == 0 && !errors.Is(err, ErrEncoding) {
 				t.Errorf("%s: %v is no ErrEncoding", raw, err)
 			}

@@ -17,7 +17,7 @@ func writeTestFile(t *testing.T, name, text string) {
 	}
 }
 
-// What an earlier enclave was told is not told to this one.
+// Begin removes the named files, which were meant for an earlier enclave, and keeps the others.
 func TestBeginRemovesWhatIsStale(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "new", "dir")
@@ -31,7 +31,7 @@ func TestBeginRemovesWhatIsStale(t *testing.T) {
 	}
 	left, err := os.ReadDir(dir)
 	if err != nil || len(left) != 1 || left[0].Name() != "c" {
-		t.Errorf("%v, %v", left, err)
+		t.Errorf("after Begin, the directory has %v, %v; want only c", left, err)
 	}
 	writeTestFile(t, filepath.Join(dir, "file"), "")
 	if err := os.MkdirAll(filepath.Join(dir, "full", "x"), 0o700); err != nil {
@@ -49,7 +49,7 @@ func TestTextAsPeopleSaveIt(t *testing.T) {
 	for _, text := range []string{"[]", "\xef\xbb\xbf[]", "\xff\xfe[\x00]\x00"} {
 		writeTestFile(t, name, text)
 		if got, err := ReadText(name, 99); err != nil || string(got) != "[]" {
-			t.Errorf("%q: %q, %v", text, got, err)
+			t.Errorf("ReadText of %q = %q, %v; want []", text, got, err)
 		}
 	}
 	writeTestFile(t, name, "a\x00\x00\x00")
@@ -65,7 +65,7 @@ func TestWriteJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	if raw, err := os.ReadFile(name); err != nil || string(raw) != "[\n  1\n]\n" {
-		t.Errorf("%q, %v", raw, err)
+		t.Errorf("WriteJSON wrote %q, %v; want an indented list and a newline", raw, err)
 	}
 	if WriteJSON(name, func() {}) == nil {
 		t.Error("what cannot be written is no error")

@@ -25,6 +25,6 @@ func TestAllow(t *testing.T) {
 		t.Error(err)
 	}
 	if err := Check([]string{page + "/"}); err == nil {
-		t.Error("an origin with a path")
+		t.Error("Check accepted an origin with a path")
 	}
 }

@@ -40,7 +40,7 @@ func TestReplaceAndCreate(t *testing.T) {
 		expectFiles(t, dir, map[string]string{"f": text})
 	}
 	if err := Create(name, []byte("other"), 0o600); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("over an old file: %v", err)
+		t.Errorf("over an old file: %v; want ErrExist", err)
 	}
 	for n, want := range []string{"", "n", "ne", "new", "new"} {
 		if got, err := ReadStart(name, int64(n)); err != nil || string(got) != want {
@@ -57,7 +57,7 @@ func TestReplaceAndCreate(t *testing.T) {
 		t.Error(err)
 	}
 	if Replace(dir, nil, 0o600) == nil || Replace(filepath.Join(dir, "none", "f"), nil, 0o600) == nil {
-		t.Error("what cannot be written is no error")
+		t.Error("Replace succeeded on a directory or below a missing one, want errors")
 	}
 	expectFiles(t, dir, map[string]string{"f": "new", "f2": "2"})
 }
@@ -71,7 +71,7 @@ func TestLinksAreNotFollowed(t *testing.T) {
 		t.Skip(err)
 	}
 	if err := Create(name, []byte("new"), 0o600); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("a new file over a link: %v", err)
+		t.Errorf("a new file over a link: %v; want ErrExist", err)
 	}
 	if err := Replace(name, []byte("new"), 0o600); err != nil {
 		t.Error(err)
@@ -134,7 +134,7 @@ func TestDirectories(t *testing.T) {
 		}
 	}
 	if err := Mkdir(deep, 0o700); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("made twice: %v", err)
+		t.Errorf("made twice: %v; want ErrExist", err)
 	}
 	file := filepath.Join(deep, "f")
 	if err := errors.Join(Replace(file, []byte("x"), 0o600), Rename(filepath.Join(root, "a", "b"), filepath.Join(root, "b"))); err != nil {
@@ -143,7 +143,7 @@ func TestDirectories(t *testing.T) {
 	moved := filepath.Join(root, "b", "c")
 	expectFiles(t, moved, map[string]string{"f": "x"})
 	if MkdirAll(filepath.Join(moved, "f", "d"), 0o700) == nil || Remove(moved) == nil || Rename(file, moved) == nil {
-		t.Error("a directory below a file, a full one removed, or nothing moved")
+		t.Error("creating a directory below a file, removing a full one and renaming a missing file must all fail")
 	}
 	for range 2 { // the second time there is none
 		if err := Remove(filepath.Join(moved, "f")); err != nil {
@@ -153,11 +153,11 @@ func TestDirectories(t *testing.T) {
 	expectFiles(t, moved, nil)
 }
 
-// A directory that cannot be synced is no error. One that is missing is one, which shows that SyncDir looks.
+// SyncDir ignores file systems that cannot sync a directory, but reports a missing directory and I/O errors.
 func TestSyncDir(t *testing.T) {
 	t.Parallel()
 	if err := SyncDir(filepath.Join(t.TempDir(), "nowhere")); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("of nothing: %v", err)
+		t.Errorf("SyncDir of a missing directory: %v, want ErrNotExist", err)
 	}
 	for _, err := range []error{syscall.EINVAL, syscall.EBADF, syscall.EISDIR, syscall.ENOTSUP, syscall.ENOSYS} {
 		if ignoreUnsupported(&fs.PathError{Err: err}) != nil {

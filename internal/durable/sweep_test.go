@@ -27,7 +27,7 @@ func TestDashIsRefusedAsAName(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for i, err := range []error{Create("-", nil, 0o600), Replace("-", nil, 0o600), MkdirAll("-", 0o700), MkdirAll("-/below", 0o700)} {
 		if !errors.Is(err, ErrDash) {
-			t.Errorf("call %d: %v", i, err)
+			t.Errorf("call %d: %v; want ErrDash", i, err)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// encodeTestRequest is a request as a client writes it.
+// encodeTestRequest returns a request frame as a client writes it.
 func encodeTestRequest(id uint32, path, body string) []byte {
 	frame := append(beginMessage(nil, kindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
 	finishMessage(frame, id)
@@ -25,12 +25,12 @@ func encodeTestRequest(id uint32, path, body string) []byte {
 
 func joinFrames(frames ...[]byte) []byte { return bytes.Join(frames, nil) }
 
-// corruptRequest is a request with one text in the place of another of the same length.
+// corruptRequest returns a request frame in which from is replaced by to, of the same length.
 func corruptRequest(from, to string) []byte {
 	return bytes.Replace(encodeTestRequest(1, "/", ""), []byte(from), []byte(to), 1)
 }
 
-// Whoever does not keep to the format or to the bounds loses the connection.
+// The server closes the connection of a client that violates the format or a limit.
 func TestBadClients(t *testing.T) {
 	huge := framing.AppendHead(nil, kindRequest, int(kindRequest.maxContentSize())+1)
 	headless := framing.AppendHead(nil, kindRequest, 8)
@@ -41,9 +41,9 @@ func TestBadClients(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		say     []byte
-		answers int // at most, where there is a fault, and exactly else
+		answers int // exact if silent, and otherwise a maximum
 		after   time.Duration
-		silent  bool // it is no fault that a log should tell
+		silent  bool // the server must not log a protocol error
 	}{
 		"a huge frame":            {say: huge},
 		"an unknown kind":         {say: controlFrame(9, 1)},
@@ -125,7 +125,7 @@ func TestDeafClient(t *testing.T) {
 	})
 }
 
-// runWithFakeServer answers a client by hand.
+// runWithFakeServer runs a test whose client is served by say.
 func runWithFakeServer(t *testing.T, say func(conn net.Conn), test func(b *fixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -145,14 +145,14 @@ func runWithFakeServer(t *testing.T, say func(conn net.Conn), test func(b *fixtu
 	})
 }
 
-// encodeTestResponse is an answer as a server writes it.
+// encodeTestResponse returns a response frame as a server writes it.
 func encodeTestResponse(id uint32, status, body string) []byte {
 	frame := append(beginMessage(nil, kindResponse, nil, status), body...)
 	finishMessage(frame, id)
 	return frame
 }
 
-// Nothing that a server says is taken for an answer unless it is one.
+// The client accepts only a well-formed response to its own request.
 func TestBadServers(t *testing.T) {
 	for name, tc := range map[string]struct {
 		say  []byte
@@ -204,7 +204,7 @@ func TestSlowServer(t *testing.T) {
 		echoBody(w, r)
 	}, func(b *fixture) {
 		if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
-			b.Error(got)
+			b.Errorf("response of a slow handler = %q, want 200 x", got)
 		}
 	})
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// A request goes into a frame if the other end takes all of it. Each case is at a bound, or one beyond.
+// Carries accepts a request only if the server would. Each case is at a limit, or one beyond it.
 func TestCarriesAtTheLimits(t *testing.T) {
 	t.Parallel()
 	headers := func(n int) http.Header {
@@ -54,17 +54,17 @@ func TestCarriesAtTheLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := Carries(&http.Request{URL: u, Host: tc.host, Header: tc.header}, make([]byte, tc.body)); got != tc.want {
-			t.Errorf("%s: %t", name, got)
+			t.Errorf("%s: Carries = %t, want %t", name, got, tc.want)
 		}
 	}
 	for text, want := range map[string]string{"https://a": "a:443", "https://a:1": "a:1", "https://[::1]": "[::1]:443"} {
 		if u, err := url.Parse(text); err != nil || dialAddress(u) != want {
-			t.Errorf("%s: %s, %v", text, dialAddress(u), err)
+			t.Errorf("dialAddress(%s) = %s, %v; want %s", text, dialAddress(u), err, want)
 		}
 	}
 }
 
-// The server is told the host that the request names, and else that of the address. A trace may want to know of the connection, or not.
+// The server sees the request's Host, or else the URL's. A trace's GotConn is called if it is set.
 func TestHostAndTrace(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.Host, r.Body == http.NoBody)
@@ -104,7 +104,7 @@ func TestConnectionClosesAfterLastRequestID(t *testing.T) {
 			}
 		}
 		if b.dialed.Load() != 2 {
-			b.Errorf("%d connections", b.dialed.Load())
+			b.Errorf("%d connections; want 2", b.dialed.Load())
 		}
 	})
 }
@@ -133,7 +133,7 @@ func TestClientClosesIdleConnection(t *testing.T) {
 		}
 	}, func(b *fixture) {
 		if got := b.sendRequest(b.Context(), "/", ""); got != "999 x" {
-			b.Error(got)
+			b.Errorf("response = %q, want 999 x", got)
 		}
 		time.Sleep(2 * clientIdleTimeout)
 		select {
@@ -147,7 +147,7 @@ func TestClientClosesIdleConnection(t *testing.T) {
 	})
 }
 
-// A request that has a place on a connection which is lost before it is sent goes elsewhere. It was not sent, so nothing happens twice.
+// A request whose connection fails before it is sent can safely be retried on another one.
 func TestUnsentRequestIsRetriedAfterConnectionLoss(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -162,12 +162,12 @@ func TestUnsentRequestIsRetriedAfterConnectionLoss(t *testing.T) {
 			t.Errorf("over: %t, %v", over, err)
 		}
 		if _, err := c.roundTrip(t.Context(), beginMessage(nil, kindRequest, nil, "GET", "/", "h")); err != errServerDraining {
-			t.Error(err)
+			t.Errorf("roundTrip on a lost connection: %v, want errServerDraining", err)
 		}
 	})
 }
 
-// Who waits for a connection that is lost as soon as it is there learns why.
+// A caller whose new connection fails at once gets the cause.
 func TestLossOfNewConnectionIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -181,12 +181,12 @@ func TestLossOfNewConnectionIsReported(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		if _, err := p.acquireConn(ctx, "h:1"); !errors.Is(err, errConnectionLost) || !strings.HasPrefix(err.Error(), "h:1: ") {
-			t.Error(err)
+			t.Errorf("acquireConn: %v, want errConnectionLost with the address", err)
 		}
 	})
 }
 
-// There is room for requests up to the bound, to the byte.
+// A request that exactly fills the memory limit does not wait. If it did, synctest would report a deadlock.
 func TestRequestMemoryLimitIsExact(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -94,7 +94,7 @@ func runWithServer(t *testing.T, handler http.HandlerFunc, test func(b *fixture)
 		b.pool.Retire()
 		b.server.Close()
 		if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
-			t.Error(err)
+			t.Errorf("Serve = %v, want ErrServerClosed", err)
 		}
 	})
 }
@@ -217,18 +217,18 @@ func TestLargeRequestsWaitForMemory(t *testing.T) {
 		for range 9 {
 			all.Go(func() {
 				if got := b.sendRequest(b.Context(), "/", strings.Repeat("x", maxRequestBytes/4)); got != "200 " {
-					b.Error(got)
+					b.Errorf("response to a large request = %q, want 200", got)
 				}
 			})
 		}
 		all.Wait()
 		if most != 3 { // heads take a little, too
-			b.Errorf("%d large requests at a time", most)
+			b.Errorf("%d large requests at a time; want 3", most)
 		}
 	})
 }
 
-// A request that arrives in parts may wait for another one for longer than its parts may take.
+// The time for which a partly received request waits for memory does not count against the read timeout.
 func TestWaitForMemoryDoesNotCountAgainstReadTimeout(t *testing.T) {
 	runWithServer(t, func(_ http.ResponseWriter, r *http.Request) { time.Sleep(10 * time.Second) }, func(b *fixture) {
 		conn, err := b.dial(b.Context(), "", "")
@@ -273,14 +273,14 @@ func TestCancel(t *testing.T) {
 		var neighbour sync.WaitGroup
 		neighbour.Go(func() {
 			if got := b.sendRequest(b.Context(), "/", "n"); got != "200 n" {
-				b.Error(got)
+				b.Errorf("response beside a cancelled request = %q, want 200 n", got)
 			}
 		})
 		why := errors.New("enough")
 		ctx, cancel := context.WithTimeoutCause(b.Context(), time.Second, why)
 		defer cancel()
 		if got := b.sendRequest(ctx, "/long", ""); got != "error: enough" {
-			b.Error(got)
+			b.Errorf("the cancelled request returned %q, want the context's cause", got)
 		}
 		if took := <-ended; took != time.Second {
 			b.Errorf("the handler heard of it after %v", took)
@@ -289,16 +289,16 @@ func TestCancel(t *testing.T) {
 		large, giveUp := context.WithTimeoutCause(b.Context(), time.Second, why)
 		defer giveUp()
 		if got := b.sendRequest(large, "/long", strings.Repeat("x", maxRequestBytes)); got != "error: enough" {
-			b.Error(got)
+			b.Errorf("the cancelled request returned %q, want the context's cause", got)
 		}
 		if took := <-ended; took != time.Second {
 			b.Errorf("the handler of a large request heard of it after %v", took)
 		}
 		if got := b.sendRequest(ctx, "/", ""); got != "error: enough" {
-			b.Error(got)
+			b.Errorf("the cancelled request returned %q, want the context's cause", got)
 		}
 		if b.dialed.Load() != 1 {
-			b.Errorf("%d connections", b.dialed.Load())
+			b.Errorf("%d connections; want 1", b.dialed.Load())
 		}
 	})
 }
@@ -310,13 +310,13 @@ func TestDrain(t *testing.T) {
 		echoBody(w, r)
 	}, func(b *fixture) {
 		if got := b.sendRequest(b.Context(), "/", "warm"); got != "200 warm" {
-			b.Fatal(got)
+			b.Fatalf("first response = %q, want 200 warm", got)
 		}
 		var all sync.WaitGroup
 		for range 8 {
 			all.Go(func() {
 				if got := b.sendRequest(b.Context(), "/", "under way"); got != "200 under way" {
-					b.Error(got)
+					b.Errorf("response during Shutdown = %q, want 200 under way", got)
 				}
 			})
 		}
@@ -327,7 +327,7 @@ func TestDrain(t *testing.T) {
 		}
 		all.Wait()
 		if got := b.sendRequest(b.Context(), "/", ""); got != "error: connection refused" {
-			b.Error(got)
+			b.Errorf("a request after Shutdown returned %q, want a refused connection", got)
 		}
 	})
 }
@@ -336,7 +336,7 @@ func TestDrain(t *testing.T) {
 func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		if got := b.sendRequest(b.Context(), "/", "1"); got != "200 1" {
-			b.Fatal(got)
+			b.Fatalf("first response = %q, want 200 1", got)
 		}
 		synctest.Wait()
 		for c := range b.server.conns {
@@ -351,7 +351,7 @@ func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 	})
 }
 
-// Nothing that a handler does looks like an answer that it has not given.
+// A handler that panics or writes too much produces an empty 500, and never a partial response.
 func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
 	runWithServer(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Kind", "whole")
@@ -371,16 +371,16 @@ func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
 	}, func(b *fixture) {
 		for path, want := range map[string]string{"/panic": "500 ", "/error": "500 ", "/abort": "500 ", "/long": "500 ", "/": "200 secret"} {
 			if got := b.sendRequest(b.Context(), path, ""); got != want {
-				b.Errorf("%s: %.60s", path, got)
+				b.Errorf("response for %s = %.60s, want %s", path, got, want)
 			}
 		}
 		if said := b.log.String(); strings.Count(said, "panic serving") != 2 || strings.Contains(said, "secret") {
-			b.Error(said)
+			b.Errorf("log = %q, want two panics without their values", said)
 		}
 	})
 }
 
-// A server that was gone while somebody connected to it is found when it is back.
+// A dial that hangs does not keep later requests from reaching the server once it is back.
 func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		var back atomic.Bool
@@ -395,7 +395,7 @@ func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 		ctx, cancel := context.WithTimeout(b.Context(), slowDial)
 		defer cancel()
 		if got := b.sendRequest(ctx, "/", ""); got != "error: context deadline exceeded" {
-			b.Error(got)
+			b.Errorf("a request during a stalled dial returned %q, want a timeout", got)
 		}
 		back.Store(true)
 		began := time.Now()
@@ -414,7 +414,7 @@ func TestIdle(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		for range 3 {
 			if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
-				b.Error(got)
+				b.Errorf("response on a new connection = %q, want 200 x", got)
 			}
 			time.Sleep(2 * time.Minute)
 			synctest.Wait()
@@ -423,7 +423,7 @@ func TestIdle(t *testing.T) {
 			}
 		}
 		if b.dialed.Load() != 3 {
-			b.Errorf("%d connections", b.dialed.Load())
+			b.Errorf("%d connections; want 3", b.dialed.Load())
 		}
 	})
 }
@@ -440,7 +440,7 @@ func TestRetire(t *testing.T) {
 		b.pool.CloseIdleConnections()
 		b.pool.Retire()
 		if got := <-done; got != "200 x" {
-			b.Error(got)
+			b.Errorf("response during Retire = %q, want 200 x", got)
 		}
 		synctest.Wait()
 		if len(b.server.conns) != 0 {

@@ -59,7 +59,7 @@ func TestDialContinuesWhileAnotherRequestNeedsIt(t *testing.T) {
 		go b.sendRequest(ctx, "/", "")
 		synctest.Wait()
 		if got := b.sendRequest(b.Context(), "/", "x"); got != "200 x" {
-			b.Error(got)
+			b.Errorf("response after the first caller gave up = %q, want 200 x", got)
 		}
 	})
 }

@@ -41,7 +41,7 @@ func TestReading(t *testing.T) {
 		t.Errorf("First: %d bytes, %x, %v", len(v), rest, err)
 	}
 	if _, _, err := First(one, len(long)-1); !errors.Is(err, ErrMalformed) {
-		t.Errorf("First over the limit: %v", err)
+		t.Errorf("First over the limit: %v; want ErrMalformed", err)
 	}
 	r := bytes.NewReader(one)
 	for _, want := range []string{string(long), "b"} {
@@ -50,10 +50,10 @@ func TestReading(t *testing.T) {
 		}
 	}
 	if _, err := Read(r, 1); err != io.EOF {
-		t.Errorf("Read at the end: %v", err)
+		t.Errorf("Read at the end: %v; want EOF", err)
 	}
 	if _, err := Read(bytes.NewReader(one), len(long)-1); !errors.Is(err, ErrMalformed) {
-		t.Errorf("Read over the limit: %v", err)
+		t.Errorf("Read over the limit: %v; want ErrMalformed", err)
 	}
 	fields := Fields("a/v1", []byte("xy"), nil)
 	if got, err := ReadFields(bytes.NewReader(fields), "a/v1", 2, 0); err != nil || len(got) != 2 || string(got[0]) != "xy" || len(got[1]) != 0 {
@@ -71,7 +71,7 @@ func TestReading(t *testing.T) {
 	}
 	for n := range 6 {
 		if _, _, err := First(fields[:n], 4); err == nil {
-			t.Errorf("First of %d bytes", n)
+			t.Errorf("First accepted input truncated to %d bytes", n)
 		}
 	}
 	if IsMalformed(nil) || IsMalformed(io.ErrClosedPipe) {
@@ -84,17 +84,17 @@ func TestHead(t *testing.T) {
 	type kind uint8
 	head := AppendHead([]byte("x"), kind(9), 258)
 	if string(head) != "x\x00\x00\x01\x02\x09" || len(head) != 1+HeadSize {
-		t.Errorf("%x", head)
+		t.Errorf("AppendHead = %x, want 780000010209", head)
 	}
 	if k, n, err := ReadHead[kind](bytes.NewReader(head[1:])); k != 9 || n != 258 || err != nil {
-		t.Errorf("%d, %d, %v", k, n, err)
+		t.Errorf("ReadHead = %d, %d, %v; want kind 9 and length 258", k, n, err)
 	}
 	if _, _, err := ReadHead[kind](bytes.NewReader(head[2:])); err != io.ErrUnexpectedEOF {
-		t.Error(err)
+		t.Errorf("ReadHead of a truncated head: %v, want ErrUnexpectedEOF", err)
 	}
 }
 
-// thrifty is a reader for at most as much memory as has arrived before.
+// thrifty fails the test if a read buffer exceeds both initialReadSize and the bytes received so far.
 type thrifty struct {
 	t    *testing.T
 	came int
@@ -114,6 +114,6 @@ func (r *thrifty) Read(p []byte) (int, error) {
 func TestClaimedLengthsCostNothing(t *testing.T) {
 	t.Parallel()
 	if b, err := ReadN(&thrifty{t: t}, 1<<30); err != io.ErrUnexpectedEOF || b != nil {
-		t.Errorf("%d bytes, %v", len(b), err)
+		t.Errorf("ReadN of a truncated gigabyte = %d bytes, %v; want only ErrUnexpectedEOF", len(b), err)
 	}
 }

@@ -50,7 +50,7 @@ func TestErrorsHaveNoPassword(t *testing.T) {
 			_, err = Do(&http.Client{Transport: broken{}}, r)
 		}
 		if err == nil || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "fn.example") {
-			t.Errorf("%s: %v", login, err)
+			t.Errorf("login %s: %v, want an error with the host and without the password", login, err)
 		}
 	}
 }

@@ -28,6 +28,6 @@ func TestRefusingProxyIsNamed(t *testing.T) {
 		_, err = Do(&http.Client{Transport: &http.Transport{Proxy: http.ProxyURL(proxy)}}, r)
 	}
 	if err == nil || !strings.Contains(err.Error(), "Forbidden (through the proxy") || strings.Contains(err.Error(), "s3cr3t") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v; want an error that names the proxy and hides its password", err)
 	}
 }

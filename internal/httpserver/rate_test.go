@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// One address that asks without end is told to wait, and nobody else is.
+// The rate limit applies to each source separately, and exempts loopback.
 func TestTooManyRequests(t *testing.T) {
 	t.Parallel()
 	const burst = 100
@@ -22,7 +22,7 @@ func TestTooManyRequests(t *testing.T) {
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, r)
 			if w.Code == http.StatusTooManyRequests && w.Header().Get("Retry-After") != "5" {
-				t.Error("nobody says when to come again")
+				t.Error("a 429 response lacks Retry-After: 5")
 			}
 			return w.Code
 		}
@@ -37,10 +37,10 @@ func TestTooManyRequests(t *testing.T) {
 			}
 		}
 		if served != 2*burst {
-			t.Errorf("%d requests of two addresses were served", served)
+			t.Errorf("%d requests of two addresses were served; want %d", served, 2*burst)
 		}
 		if ask("[2001:db8::2]:1") != http.StatusTooManyRequests {
-			t.Error("the neighbour in one network of IPv6 is another address")
+			t.Error("another address in the same IPv6 network was served, want 429")
 		}
 		for _, from := range []string{"192.0.2.2:1", "127.0.0.1:9", "[::1]:9"} {
 			if ask(from) != 200 {

@@ -31,7 +31,7 @@ func TestRefuseRebinding(t *testing.T) {
 		r.Host, r.Header = c.host, c.header
 		h.ServeHTTP(w, r)
 		if (w.Code == http.StatusMisdirectedRequest) != c.refused {
-			t.Errorf("%s at %s%s: status %d", c.who, c.host, c.path, w.Code)
+			t.Errorf("%s at %s%s: status %d; want a refusal: %t", c.who, c.host, c.path, w.Code, c.refused)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// fakeConn is a connection that has an address, and tells of its end.
+// fakeConn has a remote address, and signals when it is closed.
 type fakeConn struct {
 	net.Conn
 	from   string
@@ -34,12 +34,13 @@ func TestAFullRoomClosesTheOldestOfTheLargestSource(t *testing.T) {
 	operator, first, second := r.Enter(fakeConnFrom("192.0.2.1")), r.Enter(oldest), r.Enter(fakeConnFrom("192.0.2.2"))
 	newcomer := r.Enter(fakeConnFrom("192.0.2.3"))
 	if first.Take(1) || !operator.Take(1) || !second.Take(1) || !newcomer.Take(1) {
-		t.Fatal("the wrong connection has lost its place")
+		t.Fatal("the wrong connection was evicted")
 	}
 	<-oldest.closed
 }
 
-// The listener has few places beyond those of the room. So a connection must be closed before the next one is accepted.
+// The listener's connection limit is only slightly above the Room's, so an evicted connection must close before the next is
+// accepted.
 func TestAFullRoomClosesAtOnce(t *testing.T) {
 	r := &Room{Conns: 1, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
 	plain, belowTLS := fakeConnFrom("192.0.2.1"), fakeConnFrom("192.0.2.2")
@@ -64,7 +65,7 @@ func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 		t.Fatalf("the room has %d bytes taken, want 100", r.reserved)
 	}
 	if !operator.Take(5) || large.Take(0) || !small.Take(0) {
-		t.Fatal("the wrong connection has lost its place")
+		t.Fatal("the wrong connection was evicted")
 	}
 	large.Give(35) // they were freed with the connection
 	if r.reserved != 70 {
@@ -113,6 +114,6 @@ func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 		}
 	}
 	if s.ConnState(c, http.StateClosed); len(r.guests) != 0 {
-		t.Error("a closed connection keeps its place")
+		t.Error("a closed connection still counts against the limit")
 	}
 }

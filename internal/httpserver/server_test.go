@@ -100,7 +100,7 @@ func getsResponse(c net.Conn) bool {
 
 const attacker, other = "192.0.2.1:1", "192.0.2.2:1"
 
-// dialAsAttacker sends a text and reads nothing but the end of its connection, which it counts.
+// dialAsAttacker connects from the attacker's address and sends text. It increments ended if the server closes the connection.
 func dialAsAttacker(l *pipes, text string, ended *atomic.Int64) net.Conn {
 	c := l.dial(attacker)
 	go func() {
@@ -112,7 +112,7 @@ func dialAsAttacker(l *pipes, text string, ended *atomic.Int64) net.Conn {
 	return c
 }
 
-// TestThousandIdleConnections: one client opens more connections than there are places. Its own ones are closed, and newcomers are served.
+// One client exceeds the connection limit. Only its own connections are closed, and new clients are served.
 func TestThousandIdleConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -137,13 +137,14 @@ func TestThousandIdleConnections(t *testing.T) {
 		}
 		time.Sleep(headerTimeout)
 		if synctest.Wait(); ended.Load() != defaultConns+99 {
-			t.Error("silent connections keep their places")
+			t.Error("silent connections are still open after the header timeout")
 		}
 		stop()
 	})
 }
 
-// A load balancer is one address. It gets all places, keeps them for over a minute, and loses an idle connection before a busy one.
+// A load balancer has one address. It may use all connections, keeps them for over a minute, and loses an idle one before a
+// busy one.
 func TestALoadBalancerKeepsItsConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -168,7 +169,7 @@ func TestALoadBalancerKeepsItsConnections(t *testing.T) {
 		}
 		synctest.Wait()
 		if !isServed(t, l, attacker) || getsResponse(pool[0]) || ended.Load() != 0 {
-			t.Error("the oldest idle connection did not make place")
+			t.Error("a new connection did not evict exactly the oldest idle one")
 		}
 		for _, c := range pool {
 			c.Close()
@@ -177,7 +178,7 @@ func TestALoadBalancerKeepsItsConnections(t *testing.T) {
 	})
 }
 
-// Each kind of request ends the connections of its sender when the room is full, and another client is served.
+// However a client fills the memory limit, the server closes that client's connections and serves others.
 func TestEveryServerHasACapacityLimit(t *testing.T) {
 	t.Parallel()
 	var lines strings.Builder
@@ -226,7 +227,7 @@ func TestEveryServerHasACapacityLimit(t *testing.T) {
 	}
 }
 
-// Apps' handlers stream, take connections over, and write answers that are larger than the room.
+// Apps' handlers can stream, hijack connections, and write responses above the memory limit.
 func TestHandlersCanStreamHijackAndWriteLargeResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -255,7 +256,8 @@ func TestHandlersCanStreamHijackAndWriteLargeResponses(t *testing.T) {
 	})
 }
 
-// TestListenerEnforcesConnectionLimits: the listener below attested connections gives no more places than there are, and takes them back.
+// The listener below attested connections enforces the total and per-source limits, and frees a slot when its connection
+// closes.
 func TestListenerEnforcesConnectionLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -267,21 +269,21 @@ func TestListenerEnforcesConnectionLimits(t *testing.T) {
 		first := l.dial(attacker)
 		defer l.dial(attacker).Close()
 		if isServed(t, l, attacker) {
-			t.Error("one source has more places than its share")
+			t.Error("one source got a third connection, want at most 2")
 		}
 		defer l.dial(other).Close()
 		if isServed(t, l, "192.0.2.3:1") {
-			t.Error("there are more connections than places")
+			t.Error("a fourth connection was served, want at most 3")
 		}
 		first.Close()
 		synctest.Wait()
 		if !isServed(t, l, "192.0.2.3:1") {
-			t.Error("a place that was given back is not free")
+			t.Error("a new connection was refused after another had closed")
 		}
 	})
 }
 
-// TestSlowClientsEnd: whoever stops within a header, a body or an answer loses the connection, although no call has a bound as a whole.
+// A client that stalls in a header, a body or a response is disconnected, although calls have no overall timeout.
 func TestSlowClientsEnd(t *testing.T) {
 	t.Parallel()
 	const post = "POST /%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{"
@@ -333,7 +335,7 @@ func TestSlowClientsEnd(t *testing.T) {
 	}
 }
 
-// TestLongCalls: a body and an answer that go on may last for an hour, and so may a handler that thinks.
+// A call may last for hours while its body and response make progress, or its handler is working.
 func TestLongCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -364,14 +366,14 @@ func TestLongCalls(t *testing.T) {
 		}
 		raw, err := io.ReadAll(resp.Body)
 		if err != nil || string(raw) != strings.Repeat("180 <nil>\n", 60) {
-			t.Errorf("%.100q, %v", raw, err)
+			t.Errorf("response = %.100q, %v; want 60 lines that report 180 bytes", raw, err)
 		}
 		resp.Body.Close()
 		stop()
 	})
 }
 
-// TestEnd: at the end a request in progress may finish, one that does not is cut off, and one that waits is woken.
+// At shutdown, a short request finishes, a waiting one is woken, and a stuck one is cut off.
 func TestEnd(t *testing.T) {
 	t.Parallel()
 	for path, want := range map[string]time.Duration{"/quick": time.Second, "/wakes": 0, "/stuck": shutdownTimeout, "/stuck?at=once": 0} {
@@ -401,7 +403,7 @@ func TestEnd(t *testing.T) {
 			if took := time.Since(began); took < want || took > want+time.Second {
 				t.Errorf("%s: the server ended after %v, want %v", path, took, want)
 			}
-			// What ends at once may still say something.
+			// With AtOnce, the response races with the close.
 			if got := <-answered; got != (path != "/stuck") && path != "/stuck?at=once" {
 				t.Errorf("%s: answered: %v", path, got)
 			}
@@ -448,7 +450,7 @@ func TestRefuse(t *testing.T) {
 			t.Errorf("status %d, %v, %v", resp.StatusCode, resp.Header, err)
 		}
 		if text := fmt.Sprint(got); text != "map[code:busy detail:try <again> status:409 title:Conflict type:about:blank]" {
-			t.Error(text)
+			t.Errorf("problem document = %s, want code busy, status 409 and the given detail", text)
 		}
 		stop()
 	})

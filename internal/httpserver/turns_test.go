@@ -29,7 +29,7 @@ func TestInTurnsLimitsConcurrentResponses(t *testing.T) {
 		}
 		close(gate)
 		if synctest.Wait(); begun.Load() != 3*maxConcurrentResponses || !isServed(t, l, other) {
-			t.Error("clients that do not read keep their turns")
+			t.Error("clients that do not read their responses block other requests")
 		}
 	})
 }

@@ -14,7 +14,7 @@ import (
 
 var image = sim.Image{Kind: enclave.SGX, Name: "node", Version: "1", Signer: "claviger", ProdID: 1, SVN: 1}
 
-// verifyImage is the evidence of an image on a machine of its own.
+// verifyImage launches an image on a new machine, and returns its verified evidence.
 func verifyImage(t *testing.T, w *sim.World, name string, i sim.Image, options ...sim.MachineOption) *attest.Verified {
 	t.Helper()
 	m, err := w.Machine(name, options...)
@@ -57,7 +57,8 @@ func canonicalConstraint(t *testing.T, text string) string {
 	return c.String()
 }
 
-// Who is refused decides what follows: other code is put out, an outdated platform may have to stay, a revoked one never.
+// Check tells the causes of a refusal apart. A node with other code is removed, an outdated platform may have to stay, and a
+// revoked one never stays.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	w := sim.NewWorld([32]byte{1}, nil)
@@ -94,7 +95,7 @@ func TestCheck(t *testing.T) {
 	} {
 		err := Check(c.constraints, c.v, w.Now().Add(c.late))
 		if errors.Is(err, ErrRefused) != c.refused || errors.Is(err, ErrCode) != c.code || errors.Is(err, ErrOutdated) != c.outdated || (err == nil) == c.refused {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Check = %v; want ErrRefused: %t, ErrCode: %t, ErrOutdated: %t", name, err, c.refused, c.code, c.outdated)
 		}
 	}
 }

@@ -108,7 +108,7 @@ func TestNodeRefusesAnEnclave(t *testing.T) {
 		t.Errorf("an app: %v", err)
 	}
 	if _, err := Open(Options{Kernel: k, Node: true}); !errors.Is(err, ErrNodeInEnclave) {
-		t.Errorf("a node: %v", err)
+		t.Errorf("a node: %v; want ErrNodeInEnclave", err)
 	}
 }
 
@@ -119,6 +119,6 @@ func TestNoFallbackToARelayedDevice(t *testing.T) {
 	k.Devices["/dev/nsm"], k.Files["/proc/cpuinfo"] = nil, "flags : tdx_guest\n"
 	_, err := Open(Options{Kernel: k, Node: true})
 	if missing, ok := errors.AsType[*MissingError](err); !ok || missing.Kind != "tdx" || missing.Checks[1].Name != tsm.NeedConfigfs || strings.Contains(err.Error(), "AWS") {
-		t.Errorf("%v", err)
+		t.Errorf("Open: %v, want a MissingError about TDX's configfs that does not mention AWS", err)
 	}
 }

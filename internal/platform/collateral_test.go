@@ -62,8 +62,8 @@ func newSimulatedPCCS(t *testing.T) (*simpki.PKI, http.Handler, *simpki.Platform
 	return pki, server, platform, quote
 }
 
-// A revocation of this morning counts this evening, although what was fetched before it is still valid; and a service that
-// fails takes nothing away.
+// A node refreshes collateral that is still valid, so it sees a revocation the same day. If the service fails, it keeps the
+// newest collateral that it has.
 func TestNodesAskForRecentCollateral(t *testing.T) {
 	t.Parallel()
 	pki, server, platform, quote := newSimulatedPCCS(t)
@@ -113,12 +113,11 @@ func TestCollateralUpdate(t *testing.T) {
 		}
 	}
 	if err := (&Collateral{Update: "soon"}).Resolve("."); !errors.Is(err, ErrConfig) {
-		t.Errorf("an update of its own: %v", err)
+		t.Errorf("an unknown value for update: %v, want ErrConfig", err)
 	}
 }
 
-// A daemon reaches a PCCS that has a certificate of its own making, once its configuration names that certificate; what the
-// operator reads before that tells of the setting.
+// A daemon reaches a PCCS with a self-signed certificate once ca_file names it. Without that, the error mentions the setting.
 func TestPCCSWithItsOwnCertificate(t *testing.T) {
 	t.Parallel()
 	pki, server, _, quote := newSimulatedPCCS(t)
@@ -154,11 +153,11 @@ func TestPCCSWithItsOwnCertificate(t *testing.T) {
 		}
 	}
 	if err := (&Collateral{Offline: true, CAFile: "pccs.pem"}).Resolve("."); !errors.Is(err, ErrConfig) {
-		t.Errorf("offline with ca_file: %v", err)
+		t.Errorf("offline with ca_file: %v; want ErrConfig", err)
 	}
 }
 
-// The certificate that the installation of a PCCS makes ends after a year. People read it before, once a day.
+// The certificate that a PCCS installer creates expires after a year. The log warns in advance, once a day.
 func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -196,7 +195,7 @@ func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 	})
 }
 
-// stoppableFetcher is a service that can stop to answer, and counts who asks.
+// stoppableFetcher counts requests, and can be made to hang or fail.
 type stoppableFetcher struct {
 	service pcs.Fetcher
 	silent  atomic.Bool
@@ -225,8 +224,8 @@ func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// A service that takes packets and never answers costs a handshake some seconds and not its end: what was fetched before is still good.
-// One that asks for patience is left alone.
+// A collateral service that hangs delays a handshake by a few seconds at most, and the cached collateral is used. A service
+// that sends Retry-After is not asked again.
 func TestServicesThatAreAwayHoldNobodyUp(t *testing.T) {
 	t.Parallel()
 	for name, refusal := range map[string]error{"silence": nil, "a request for patience": &pcs.Error{Err: pcs.ErrRateLimited, RetryAfter: 2 * time.Minute}} {
@@ -261,7 +260,7 @@ func TestServicesThatAreAwayHoldNobodyUp(t *testing.T) {
 				cancel()
 			}
 			if n := service.asked.Load(); n != 2 {
-				t.Errorf("%s: the service was asked %d times", name, n)
+				t.Errorf("%s: the service was asked %d times; want 2", name, n)
 			}
 		})
 	}
@@ -271,7 +270,7 @@ func TestCollateral(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
 	if err := (&Collateral{Dir: "d", URL: "https://x", Offline: true}).Resolve("/x"); !errors.Is(err, ErrConfig) {
-		t.Errorf("offline with a URL: %v", err)
+		t.Errorf("offline with a URL: %v; want ErrConfig", err)
 	}
 	for _, bad := range []Collateral{
 		{},

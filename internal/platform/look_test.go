@@ -106,7 +106,7 @@ func simulatedTD(t *testing.T) (*sim.World, enclave.TEE) {
 	return world, tee
 }
 
-// What people read of a machine on which something is missing: which thing, the step that mends it, and that what comes before it is there.
+// Look names the missing requirement and its remedy. Earlier checks are met, and later ones are unknown.
 func TestLookSaysWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	_, tee := simulatedTD(t)
@@ -137,7 +137,7 @@ func TestLookSaysWhatIsMissing(t *testing.T) {
 			}
 		}
 		if r == nil || r.Ready() != (c.need == "") {
-			t.Fatalf("%s: %+v", name, r)
+			t.Fatalf("%s: TDX report = %+v, want ready: %t", name, r, c.need == "")
 		}
 		want := Met
 		for _, check := range r.Checks {
@@ -171,7 +171,7 @@ func TestLookOnALaptop(t *testing.T) {
 	t.Parallel()
 	for _, r := range Look(t.Context(), Options{Kernel: &laptop{guest{foreign: true, unmounted: true, mkdir: syscall.ENOENT}}}, [64]byte{}) {
 		if first := r.Checks[0]; r.Ready() || first.State != Missing || first.Remedy == "" {
-			t.Errorf("%s: %+v", r.Kind, r.Checks)
+			t.Errorf("%s: checks = %+v, want the first one missing, with a remedy", r.Kind, r.Checks)
 		}
 	}
 }
@@ -188,7 +188,7 @@ func TestOpen(t *testing.T) {
 	p.Collateral = world.Collateral
 	e, err := p.Evidence(t.Context(), [64]byte{3})
 	if err != nil || p.TEE.Kind() != enclave.TDX {
-		t.Fatal(err)
+		t.Fatalf("Evidence: error %v; want none, from a TDX guest", err)
 	}
 	verifier, err := attest.NewVerifier(attest.Config{Root: p.Root})
 	if err != nil {
@@ -203,7 +203,7 @@ func TestOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v, err := verifier.Verify(quote, collateral, world.Now()); err != nil || v.Claims().ReportData != [64]byte{3} {
-		t.Error(err)
+		t.Errorf("Verify: error %v; want none, and the requested report data", err)
 	}
 	if real, err := Open(Options{Kernel: &guest{tee: tee}}); err != nil || real.Root.ID() != attest.IntelRoot().ID() || real.Root.Simulated {
 		t.Errorf("without a word about roots it is not Intel's: %v", err)

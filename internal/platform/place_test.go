@@ -14,7 +14,7 @@ type quoting struct{ enclave.TEE }
 
 func (quoting) Quote(_ context.Context, data [64]byte) ([]byte, error) { return data[:], nil }
 
-// A source that fails, or does not answer, costs the process no more than the bundle.
+// If the collateral source fails or hangs, Evidence still returns the quote.
 func TestEvidenceWithoutCollateral(t *testing.T) {
 	t.Parallel()
 	for name, source := range map[string]Source{
@@ -27,7 +27,7 @@ func TestEvidenceWithoutCollateral(t *testing.T) {
 				p := Place{TEE: quoting{}, Collateral: source}
 				e, err := p.Evidence(t.Context(), [64]byte{1})
 				if err != nil || len(e.Quote) != 64 || len(e.Collateral) != 0 {
-					t.Errorf("%+v, %v", e, err)
+					t.Errorf("Evidence = %+v, %v; want a quote without collateral", e, err)
 				}
 			})
 		})

@@ -36,7 +36,7 @@ claviger_python_v1 = {
 }
 `
 	if got := string(sample.Encode()); got != want {
-		t.Errorf("got %s", got)
+		t.Errorf("Encode = %s, want %s", got, want)
 	}
 	b, err := ParseBundle([]byte(want))
 	if err != nil || b.Interpreter != sample.Interpreter || b.Entry != sample.Entry || !maps.EqualFunc(b.Files, sample.Files, bytes.Equal) {
@@ -90,6 +90,6 @@ func TestUnpackIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Unpack(archive.Bytes(), HashOf(archive.Bytes())); err == nil || !strings.Contains(err.Error(), "too large") {
-		t.Errorf("got %v", err)
+		t.Errorf("Unpack of a huge member: %v, want a refusal as too large", err)
 	}
 }

@@ -61,7 +61,7 @@ func TestErrorKeepsItsCause(t *testing.T) {
 func TestSignedQueriesAreHidden(t *testing.T) {
 	for _, name := range []string{"sig", "X-Amz-Signature", "X-Goog-Credential", "api_key", "subscription-key"} {
 		if got := Text("get https://h/f?v=1&" + name + "=s3cr3t failed"); got != "get https://h/f?xxxxx failed" {
-			t.Errorf("%s: %s", name, got)
+			t.Errorf("a URL with the parameter %s is shown as %s, want its query hidden", name, got)
 		}
 	}
 }

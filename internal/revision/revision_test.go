@@ -53,7 +53,7 @@ func TestOfReportsRequiredRevisions(t *testing.T) {
 		}
 	}
 	if _, err := For(order{"new"}, 4); !errors.Is(err, ErrLater) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v; want ErrLater", err)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestFor(t *testing.T) {
 	} {
 		got, err := For(before, reader)
 		if err != nil || !reflect.DeepEqual(got, want()) {
-			t.Errorf("%d: %+v, %v", reader, got, err)
+			t.Errorf("For(revision %d) = %+v, %v; want the message without later fields", reader, got, err)
 		}
 		pointer, err := For(&before, reader)
 		if err != nil || !reflect.DeepEqual(*pointer, want()) {
@@ -132,7 +132,7 @@ func TestFor(t *testing.T) {
 	}
 }
 
-// What has nothing later in it goes out byte for byte as it would without this package.
+// A message without later fields is encoded exactly as it would be without this package.
 func TestForPreservesNilAndEmptyValues(t *testing.T) {
 	t.Parallel()
 	for _, m := range []any{message{}, message{Bytes: []byte{}, Many: []leaf{}}, (*message)(nil), nil, []byte(nil), []leaf{}} {
@@ -148,7 +148,7 @@ func TestForPreservesNilAndEmptyValues(t *testing.T) {
 	}
 }
 
-// What has to be said and cannot be said is an error, not another message.
+// For fails if the reader's revision cannot express a required value. It does not alter the message's meaning.
 func TestForRefuses(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]message{
@@ -162,7 +162,7 @@ func TestForRefuses(t *testing.T) {
 		"in a known pointer": {Deep: &leaf{Word: "newest"}},
 	} {
 		if got, err := For(m, 3); !errors.Is(err, ErrLater) || !reflect.DeepEqual(got, message{}) {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: For = %+v, %v; want only ErrLater", name, got, err)
 		}
 		if _, err := For(m, 4); err != nil {
 			t.Errorf("%s, a reader of today: %v", name, err)
@@ -182,7 +182,7 @@ func TestTagOf(t *testing.T) {
 	}]()
 	for i, want := range []Tag{{Since: 1}, {Since: 5}, {Since: 5, Hint: true}, {Since: 5, Signed: true}, {Since: math.MaxUint64}, {Since: math.MaxUint64}} {
 		if got := TagOf(fields.Field(i)); got != want {
-			t.Errorf("%s: %+v", fields.Field(i).Name, got)
+			t.Errorf("TagOf(%s) = %+v, want %+v", fields.Field(i).Name, got, want)
 		}
 	}
 }

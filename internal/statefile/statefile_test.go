@@ -65,7 +65,7 @@ func TestRewritePreservesUnknownFields(t *testing.T) {
 	}
 	var again list
 	if err := Read(raw, 1, &again); err != nil || !reflect.DeepEqual(again.rest, l.rest) || len(again.Items) != 4 {
-		t.Errorf("%+v, %v", again, err)
+		t.Errorf("reading the rewritten file = %+v, %v; want four items and the same unknown fields", again, err)
 	}
 }
 
@@ -105,10 +105,10 @@ func TestSplitRefuses(t *testing.T) {
 		if rest, err := Split([]byte(text), &struct {
 			Name string `json:"name"`
 		}{}); err == nil || rest != nil {
-			t.Errorf("%s: %v", text, rest)
+			t.Errorf("Split(%s) = %v, want only an error", text, rest)
 		}
 	}
 	if raw, err := (Rest{"x": json.RawMessage("1")}).Join(make(chan int)); err == nil || raw != nil {
-		t.Errorf("%s", raw)
+		t.Errorf("Join of a channel = %s, want only an error", raw)
 	}
 }

@@ -73,7 +73,7 @@ func TestDecode(t *testing.T) {
 				t.Errorf("%s, %s: %+v, %v", form, text, got, err)
 			}
 			if err != nil && !errors.Is(err, ErrForm) {
-				t.Errorf("%s, %s: %v", form, text, err)
+				t.Errorf("%s decoding of %s: %v, want ErrForm", form, text, err)
 			}
 		}
 	}
@@ -105,18 +105,18 @@ func TestErrorsNameTheCause(t *testing.T) {
 	}
 }
 
-// Every spelling that encoding/json takes for a member is that of the member.
+// encoding/json ignores case, so only lower-case ASCII keys are allowed: each field then has one spelling.
 func TestKeysMustBeLowerCaseFieldNames(t *testing.T) {
 	t.Parallel()
 	for key, good := range map[string]bool{"a": true, "z": true, "0": true, "9": true, "_": true, "a_9z": true, "": false, "A": false, "Z": false,
 		"`": false, "{": false, "/": false, ":": false, "-": false, " ": false, "aK": false, "é": false} {
 		if isFieldName(key) != good {
-			t.Errorf("%q: %v", key, !good)
+			t.Errorf("isFieldName(%q) = %v, want %v", key, !good, good)
 		}
 	}
 }
 
-// FuzzOpen: what is read with members left out reads the same in their absence, and has one meaning for every reader.
+// DecodeOpen accepts all that Decode does, with the same result, and that result survives a round trip.
 func FuzzOpen(f *testing.F) {
 	for _, text := range []string{`{"name":"n","parts":[{"size":1,"x":[{}]}],"later":1}`, `{"name":"a","Name":"b"}`, `[`, `{"parts":null}`} {
 		f.Add([]byte(text))
@@ -142,7 +142,7 @@ func FuzzOpen(f *testing.F) {
 	})
 }
 
-// FuzzQuick: what the quick look finds in order is so at a closer one.
+// The full check accepts all that the fast check accepts.
 func FuzzQuick(f *testing.F) {
 	for _, text := range []string{`{"a":1,"b":{"a":[{"a":null},{"a":true}]}}`, `{"a":1,"a":1}`, `{"a":1,"\u0061":1}`, ` [1e999, -0.5 ] `, nestArrays(4), nestArrays(5), `{"a":{"b":"\\"},"c":"\""}`,
 		`{"\xff":1,"\xfe":1}`, `{"a b":1}`, `{}{}`, `7`, "", strings.Repeat("9", 400), `{"a":"e","b":false}`} {
@@ -164,7 +164,7 @@ func FuzzQuick(f *testing.F) {
 	})
 }
 
-// What clients send every time is found in order without a closer look, and takes no memory.
+// Typical requests pass the fast check without allocating.
 func TestFastCheck(t *testing.T) {
 	for text, want := range map[string]bool{
 		`{"constraint":"C:00","name":"db","version":{"generation":1,"counter":0},"list":[true,null,-1.5,"\u00e9"]}`: true,
@@ -175,7 +175,7 @@ func TestFastCheck(t *testing.T) {
 	} {
 		raw := []byte(text)
 		if got := passesFastCheck(raw, 4, true); got != want {
-			t.Errorf("%s: %v", text, got)
+			t.Errorf("passesFastCheck(%s) = %v, want %v", text, got, want)
 		}
 		if !want {
 			continue

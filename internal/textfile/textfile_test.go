@@ -26,7 +26,7 @@ func TestTextIsTheSameHoweverItWasSaved(t *testing.T) {
 		"UTF-16BE": big, "UTF-16BE with a mark": append([]byte{0xfe, 0xff}, big...),
 	} {
 		if got, err := Text(raw); err != nil || string(got) != text {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: Text = %q, %v; want %q", name, got, err, text)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestTextStripsCodeFences(t *testing.T) {
 		"a: 1\r\nb: 2\r":             "a: 1\r\nb: 2\r",
 	} {
 		if got, err := Text([]byte(raw)); err != nil || string(got) != want {
-			t.Errorf("%q: %q, %v", raw, got, err)
+			t.Errorf("Text(%q) = %q, %v; want %q", raw, got, err, want)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestTextRefusesBinaryData(t *testing.T) {
 		"half a pair": {0xff, 0xfe, 'a', 0, 0x00, 0xd8, 'b', 0},
 	} {
 		if got, err := Text(raw); !errors.Is(err, ErrText) || got != nil {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: Text = %q, %v; want only ErrText", name, got, err)
 		}
 	}
 	if got, err := Text([]byte("name: M\xfcller")); !errors.Is(err, ErrEncoding) || got != nil {

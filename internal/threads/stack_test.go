@@ -6,7 +6,7 @@ import (
 	"unsafe"
 )
 
-// TestGrowStack: the compiler keeps the frame that nobody writes to, so later work finds its room and moves no stack.
+// The compiler does not optimize GrowStack's unused frame away, so later calls fit without moving the stack.
 func TestGrowStack(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it would move the stack
 	moves := func(prepare func()) bool {

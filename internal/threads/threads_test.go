@@ -39,7 +39,7 @@ func TestHold(t *testing.T) {
 		t.Errorf("%d calls at a time, want %d", most.Load(), Holding)
 	}
 	if err := HoldFor(func() error { return broken }); !errors.Is(err, broken) {
-		t.Error(err)
+		t.Errorf("HoldFor = %v, want the function's error", err)
 	}
 }
 

@@ -25,7 +25,8 @@ func (m machine) Read(name string, _ int) ([]byte, error) {
 	return []byte(text), nil
 }
 
-// Flag and Sign tell other machines from guests that lack something. Where neither can be seen, nobody is told to rent another machine.
+// Flag and Sign distinguish the wrong kind of machine from a misconfigured guest. If neither is readable, the error does not
+// blame the machine.
 func TestWrongMachineIsDiagnosed(t *testing.T) {
 	t.Parallel()
 	flag, sign := Provider{Flag: "tdx_guest"}, Provider{Sign: "/sys/devices/platform/sev-guest"}

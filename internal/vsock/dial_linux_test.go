@@ -34,7 +34,7 @@ func TestSocketIsAConnection(t *testing.T) {
 	t.Parallel()
 	listener, at := boundSocket(t)
 	if _, err := dialSocket(t.Context(), unix.AF_INET, at); !errors.Is(err, unix.ECONNREFUSED) {
-		t.Errorf("nobody listens: %v", err)
+		t.Errorf("nobody listens: %v; want ECONNREFUSED", err)
 	}
 	if err := unix.Listen(listener, 1); err != nil {
 		t.Fatal(err)
@@ -52,7 +52,7 @@ func TestSocketIsAConnection(t *testing.T) {
 	_ = c.SetReadDeadline(time.Unix(1, 0))
 	_, err = c.Read(make([]byte, 1))
 	if e, ok := err.(net.Error); !ok || !e.Timeout() || !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("after the deadline: %#v", err)
+		t.Errorf("after the deadline: %#v; want a timeout", err)
 	}
 	_ = c.SetReadDeadline(time.Time{})
 	if _, err := io.WriteString(c, "echo"); err != nil {
@@ -64,13 +64,13 @@ func TestSocketIsAConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(c); err != nil || string(got) != "echo" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("read %q, %v; want echo", got, err)
 	}
 	_ = c.Close()
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("after Close: %v; want ErrClosed", err)
 	}
 	if _, err := dialSocket(ended, unix.AF_INET, at); !errors.Is(err, context.Canceled) {
-		t.Errorf("with a context that has ended: %v", err)
+		t.Errorf("with a context that has ended: %v; want Canceled", err)
 	}
 }

@@ -19,7 +19,7 @@ func TestParsePorts(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]Ports{"": {}, "a:7201=8001, [::1]:7201=70000": {"a:7201": 8001, "[::1]:7201": 70000}} {
 		if got, err := ParsePorts(text); err != nil || !maps.Equal(got, want) {
-			t.Errorf("%q: %v, %v", text, got, err)
+			t.Errorf("ParsePorts(%q) = %v, %v; want %v", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"8001", "a:1", "a=1", "a:1=0", "a:1=-1", "a:1=4294967295", "a:1=4294967296", "a:1=1,a:1=2"} {
@@ -50,7 +50,7 @@ func TestRoute(t *testing.T) {
 	}
 	place.TEE = teeOfKind{kind: enclave.Nitro}
 	if err := ports.Route(place, parent); err != nil || !slices.Equal(place.Cluster.Endpoints, []string{"a:1", "b:1"}) {
-		t.Fatal(place.Cluster.Endpoints, err)
+		t.Fatalf("after Route, endpoints = %v, %v; want [a:1 b:1]", place.Cluster.Endpoints, err)
 	}
 	if _, err := place.Dial(t.Context(), "tcp", "b:1"); !errors.Is(err, syscall.ECONNRESET) || !strings.Contains(err.Error(), "port 8002 of the parent") {
 		t.Errorf("a port that nobody forwards: %v", err)

@@ -12,8 +12,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// logOf is a whole log: one entry per term given, with data that the name and
-// the place decide.
+// logOf returns an uncompacted log with one entry for each given term. An entry's data depends on name and its index.
 func logOf(name string, terms ...uint64) *History {
 	h := &History{Chain: raftstore.Chain{ClusterID: [32]byte{1}, Epoch: 1}}
 	for i, term := range terms {
@@ -90,26 +89,25 @@ func TestRelations(t *testing.T) {
 	}
 }
 
-// A history that cannot be replayed is never the one to recover from, and is
-// named where it is ahead.
+// Compare never recommends a history that cannot be replayed, but does report where that history is ahead.
 func TestIncompleteIsNotNewest(t *testing.T) {
 	t.Parallel()
 	cut := logOf("a", 1, 1, 1, 2, 2, 2)
 	cut.Entries = cut.Entries[3:]
 	if !errors.Is(cut.Complete(), ErrIncomplete) || !errors.Is((&History{}).Complete(), ErrIncomplete) {
-		t.Fatal("complete")
+		t.Fatal("Complete of a truncated or empty history did not return ErrIncomplete")
 	}
 	got := Compare([]*History{logOf("a", 1, 1), cut, logOf("a", 1, 1, 1, 2), {}})
 	if got.Newest != 2 {
-		t.Errorf("%+v", got)
+		t.Errorf("Compare = %+v, want history 2 as the newest", got)
 	}
 	for _, p := range got.Pairs {
 		if p.Older == 2 && p.Newer == 1 && p != (Pair{2, 1, Behind, 4, 0}) {
-			t.Errorf("%+v", p)
+			t.Errorf("pair = %+v, want Behind with agreement up to index 4", p)
 		}
 	}
 	if got := Compare([]*History{cut, {}}); got.Newest != -1 {
-		t.Errorf("%+v", got)
+		t.Errorf("Compare of incomplete histories = %+v, want no newest one", got)
 	}
 	if _, err := cut.Replay(nil); !errors.Is(err, ErrIncomplete) {
 		t.Errorf("replayed: %v", err)
@@ -199,7 +197,7 @@ func makeRecord(kind raftstore.RecordKind, index, end, term uint64, data string)
 	return raftstore.Record{Kind: kind, Index: index, End: end, Term: term, Data: []byte(data)}
 }
 
-// What no store writes ends the history, whoever holds the key.
+// The builder refuses sequences of records that no store writes, even though they are authentic.
 func TestInconsistentRecords(t *testing.T) {
 	t.Parallel()
 	const l, d, term, vote, snap, chunk = raftstore.RecordLog, raftstore.RecordDelete, raftstore.RecordTerm, raftstore.RecordVote, raftstore.RecordSnapshot, raftstore.RecordChunk
@@ -245,7 +243,7 @@ func TestInconsistentRecords(t *testing.T) {
 	} {
 		b, err := add(append(slices.Clone(good), r))
 		if !errors.Is(err, ErrRecords) || len(b.h.Entries) != 2 || string(b.h.Entries[1].Data) != "d" {
-			t.Errorf("%s: %v, %v", name, err, b.h.Entries)
+			t.Errorf("%s: error %v, entries %v; want ErrRecords and unchanged entries", name, err, b.h.Entries)
 		}
 	}
 	for name, more := range map[string][]raftstore.Record{
@@ -258,23 +256,23 @@ func TestInconsistentRecords(t *testing.T) {
 		"a log that is no log": {makeRecord(d, 2, 3, 0, ""), makeRecord(l, 7, 0, 2, ""), makeRecord(l, 9, 0, 2, "")},
 	} {
 		if _, err := add(append(slices.Clone(good), more...)); !errors.Is(err, ErrRecords) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: %v; want ErrRecords", name, err)
 		}
 	}
 	if r := makeRecord(snap, 3, uint64(raftstore.SnapshotLimit()), 2, ""); b.addRecord(&r) != nil {
-		t.Error("a snapshot that is just as long as it may be")
+		t.Error("a snapshot of exactly the maximum size was refused")
 	}
 	b = &builder{logSize: MaxLog - 1}
 	if r := makeRecord(l, 1, 0, 1, "x"); b.addRecord(&r) != nil {
-		t.Error("a log that is just as long as it may be")
+		t.Error("a log of exactly MaxLog bytes was refused")
 	}
 	if r := makeRecord(l, 2, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
-		t.Error("a log without end")
+		t.Error("a log above MaxLog did not give ErrRecords")
 	}
 	b = &builder{h: History{Entries: make([]Entry, MaxEntries)}}
 	b.h.Entries[0].Index = 1
 	if r := makeRecord(l, MaxEntries+1, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
-		t.Error("entries without end")
+		t.Error("more than MaxEntries entries did not give ErrRecords")
 	}
 }
 

@@ -39,15 +39,13 @@ func (n *node) commitEntry(t *testing.T, e state.Entry) any {
 		t.Fatal(err)
 	}
 	if err, bad := result.(error); bad {
-		t.Fatal(err)
+		t.Fatalf("the state machine refused %T: %v", e, err)
 	}
 	return result
 }
 
-// The whole way on the state of a real cluster: a server dies, its archive is
-// inspected and replayed, and a new epoch opens in a new store, entry by entry,
-// with the very state. A disk of yesterday is told from it by a head that a
-// client holds.
+// A full recovery with the real state machine: a server stops, its archive is inspected and replayed, and a new store opens the
+// next epoch with the same state. The log head in a client's receipt exposes an outdated disk.
 func TestArchiveToNewEpoch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -95,7 +93,7 @@ func TestArchiveToNewEpoch(t *testing.T) {
 	list := []*history.History{w.inspectArchive(yesterday, old.id), w.inspectArchive(old.dir, old.id)}
 	c := history.Compare(list)
 	if c.Newest != 1 || c.Pairs[0].Relation != history.Behind {
-		t.Fatalf("%+v", c)
+		t.Fatalf("Compare = %+v, want the outdated disk behind the current one", c)
 	}
 	stale := state.NewHeads()
 	if _, err := list[0].Replay(stale); err != nil {
@@ -107,7 +105,7 @@ func TestArchiveToNewEpoch(t *testing.T) {
 	found := state.NewHeads()
 	at, err := list[1].Replay(found)
 	if err != nil || at.Applied != index || at.Chain != chain {
-		t.Fatalf("%+v, %v", at, err)
+		t.Fatalf("Replay = %+v, %v; want index %d and hash %x", at, err, index, chain)
 	}
 	if err := found.Check(held.Size, held.Root); err != nil {
 		t.Errorf("held to the receipt: %v", err)
@@ -139,12 +137,12 @@ func TestArchiveToNewEpoch(t *testing.T) {
 		last = next.commitEntry(t, &state.RecoverPart{Offset: uint64(at), Data: snapshot.Bytes()[at:min(at+state.MaxPart, snapshot.Len())]})
 	}
 	if last != (state.Recovered{ClusterID: v.ClusterID, Epoch: 2, Generation: 2}) {
-		t.Fatalf("%+v", last)
+		t.Fatalf("result of the last part = %+v, want Recovered in epoch 2", last)
 	}
 	next.commitEntry(t, &state.CommitRoots{Epoch: 2, IDs: [][32]byte{{21}, {22}}})
 	next.commitEntry(t, admit(2, 2, 2))
 	if got := next.commitEntry(t, release(2, 3)).(state.Released); got.Size != held.Size+2 { // the epoch's first leaf lies between
-		t.Errorf("%+v", got)
+		t.Errorf("key release after the recovery = %+v, want log size %d", got, held.Size+2)
 	}
 	if set, ok := fresh.Collateral(key); !ok || len(set.Bundle) != 60<<10 {
 		t.Error("the collateral did not come along")
@@ -157,10 +155,10 @@ func TestArchiveToNewEpoch(t *testing.T) {
 	}
 	again := state.NewHeads()
 	if _, err := h.Replay(again); err != nil || again.View().Epoch != 2 || again.View().Log != fresh.View().Log {
-		t.Errorf("%v", err)
+		t.Errorf("replay of the new archive: error %v; want none, epoch 2 and the running server's log head", err)
 	}
 	if got := history.Compare([]*history.History{list[1], h}); got.Newest != 1 || got.Pairs[0].Relation != history.Unrelated {
-		t.Errorf("%+v", got)
+		t.Errorf("Compare of two epochs = %+v, want them unrelated, and the second newest", got)
 	}
 }
 
@@ -191,8 +189,8 @@ func (s gatedState) WriteTo(w io.Writer) (int64, error) {
 	return s.WriterTo.WriteTo(w)
 }
 
-// A disk is full, or the power is gone, while a checkpoint tells the log behind
-// its snapshot again: what was durable before is still there.
+// The disk fills up or loses power while a checkpoint rewrites the entries after its snapshot. No entry that was durable before
+// is lost.
 func TestCheckpointThatIsCutLosesNothing(t *testing.T) {
 	t.Parallel()
 	w, id, m := newWorld(t), raftstore.ServerID{1}, &gated{begun: make(chan struct{}), gate: make(chan struct{})}
@@ -235,7 +233,7 @@ func TestCheckpointThatIsCutLosesNothing(t *testing.T) {
 	}
 }
 
-// TestSnapshotAllocatesOnlyItsSize: what a recovery needs is known before, and is not a multiple of it.
+// Collecting a snapshot allocates little more than its size, so a recovery's memory use is predictable.
 func TestSnapshotAllocatesOnlyItsSize(t *testing.T) {
 	const chunks, size = 512, 64 << 10
 	records := func(yield func(raftstore.Record, error) bool) {
@@ -251,7 +249,7 @@ func TestSnapshotAllocatesOnlyItsSize(t *testing.T) {
 	h, err := history.Collect(records, raftstore.Chain{})
 	runtime.ReadMemStats(&after)
 	if err != nil || len(h.Snapshot.Data) != chunks*size {
-		t.Fatal(err)
+		t.Fatalf("Collect: error %v; want none, and a snapshot of %d bytes", err, chunks*size)
 	}
 	if took := after.TotalAlloc - before.TotalAlloc; took > chunks*size*5/4 {
 		t.Errorf("a snapshot of %d bytes took %d", chunks*size, took)

@@ -88,7 +88,7 @@ func yieldRecords(list []raftstore.Record, err error) iter.Seq2[raftstore.Record
 	}
 }
 
-// What a server tells over a channel is whole, or it is nothing.
+// Collect accepts the history that a server exports only if it is complete.
 func TestCollectRefusesPartialHistory(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -111,13 +111,13 @@ func TestCollectRefusesPartialHistory(t *testing.T) {
 		"nothing":                 {nil, nil, history.ErrIncomplete},
 	} {
 		if h, err := history.Collect(yieldRecords(c.records, c.err), chain); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v, %+v", name, err, h)
+			t.Errorf("%s: %v, %+v; want %v", name, err, h, c.want)
 		}
 	}
 }
 
-// Five servers die; one's disk is of yesterday, one was cut off as leader and
-// went on by itself. Inspect, compare and replay say which is which.
+// Five servers stop. One disk is outdated, and one belongs to an isolated leader with uncommitted entries. Compare identifies
+// both, and the newest history has every acknowledged entry.
 func TestCompareOfAStoppedCluster(t *testing.T) {
 	t.Parallel()
 	for range 5 { // on a busy machine the leader may lose its office before it is cut off
@@ -167,7 +167,7 @@ func compareStopped(t *testing.T) bool {
 	}
 	c := history.Compare(list)
 	if len(c.Pairs) != 10 {
-		t.Fatalf("%+v", c)
+		t.Fatalf("Compare of five histories = %+v, want 10 pairs", c)
 	}
 	newest := all[c.Newest]
 	if newest == leader || newest == lagging {
@@ -193,7 +193,7 @@ func compareStopped(t *testing.T) bool {
 		}
 	}
 	if counts[history.Forked]+counts[history.Unknown]+counts[history.Unrelated] > 0 || counts[history.Diverged] == 0 {
-		t.Errorf("%v", counts)
+		t.Errorf("relations = %v, want at least one Diverged, and no Forked, Unknown or Unrelated", counts)
 	}
 	m := &raftstoretest.List{}
 	if _, err := list[c.Newest].Replay(m); err != nil {
@@ -243,16 +243,16 @@ func TestInstalledSnapshot(t *testing.T) {
 		}
 	}
 	if c := history.Compare(list); c.Pairs[0].Relation != history.Equal && c.Pairs[0].Relation != history.Behind {
-		t.Errorf("%+v", c.Pairs)
+		t.Errorf("leader and follower compare as %+v, want Equal or Behind", c.Pairs)
 	}
 	servers, _, err := list[1].Servers()
 	if err != nil || len(servers) != 2 || servers[1].Voter {
-		t.Errorf("%v, %v", servers, err)
+		t.Errorf("Servers = %v, %v; want two, the second a nonvoter", servers, err)
 	}
 }
 
-// The host does to an archive what it can. What opens is an honest beginning,
-// and where it is not cut between two records, Inspect says that it is torn.
+// The host tampers with an archive. Inspect returns an authentic prefix, and reports it as torn unless it was cut between two
+// records.
 func TestArchiveAttacks(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -279,7 +279,7 @@ func TestArchiveAttacks(t *testing.T) {
 	other.stopNodes(stranger)
 	foreign := readRecords(t, stranger.dir)
 
-	// Cut between records: an honest prefix of the state, or not enough of it, and never an error that is silent.
+	// An archive that is cut between records replays to a prefix of the state, or gives ErrIncomplete.
 	whole, incomplete := 0, 0
 	for _, archive := range [][][]byte{early, late} {
 		for i := 1; i <= len(archive); i++ {
@@ -334,7 +334,7 @@ func TestArchiveAttacks(t *testing.T) {
 		switch {
 		case c.opened == 0:
 			if !errors.Is(err, history.ErrEmpty) || h != nil {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("Inspect with %s: %v, want ErrEmpty", name, err)
 			}
 		case err != nil || !errors.Is(h.Torn, raftstore.ErrRecord) || h.Sequence != h.Begin+uint64(c.opened)-1:
 			t.Errorf("%s: %v, torn %v", name, err, h.Torn)
@@ -357,7 +357,7 @@ func TestArchiveAttacks(t *testing.T) {
 		},
 	} {
 		if _, err := f(); !errors.Is(err, history.ErrEmpty) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Inspect with %s: %v, want ErrEmpty", name, err)
 		}
 	}
 	if _, err := history.Inspect(yieldSealed(early), secret.Key{}, chainOf(n.id)); !errors.Is(err, raftstore.ErrConfig) {
@@ -405,7 +405,7 @@ func TestReplayOfAHaltedMachine(t *testing.T) {
 		n.Propose(t.Context(), []byte("panic"))
 		w.stopNodes(n)
 		if got, err := w.inspectArchive(n.dir, n.id).Replay(m); !errors.Is(err, history.ErrHalted) || got != (history.Replayed{}) {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: Replay = %+v, %v; want only ErrHalted", name, got, err)
 		}
 	}
 }
@@ -482,7 +482,7 @@ func FuzzInspect(f *testing.F) {
 			return
 		}
 		if got := m.All(); !slices.Equal(got, want[:len(got)]) {
-			t.Fatalf("%q", got)
+			t.Fatalf("replayed %q, want a prefix of %q", got, want)
 		}
 	})
 }

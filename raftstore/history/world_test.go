@@ -68,7 +68,7 @@ func (w *world) startNode(name byte) *node {
 	return n
 }
 
-// bootstrapCluster makes a cluster of the servers named.
+// bootstrapCluster starts a cluster of the named servers.
 func (w *world) bootstrapCluster(names ...byte) []*node {
 	w.t.Helper()
 	out := []*node{w.startNode(names[0])}

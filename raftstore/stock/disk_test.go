@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// restartFollowerOnDisk sets the scene of the attacks on one follower's disk: a write is acknowledged by a and b while c is away;
-// then b comes back on another disk, and a is away. It returns who leads b and c after that, and all three.
+// restartFollowerOnDisk commits a write on a and b while c is isolated. It then restarts b on the given disk and isolates a. It
+// returns the new leader of b and c, and all three servers.
 func restartFollowerOnDisk(t *testing.T, disk func(n *stockNet, b *stockNode) string) (lead *stockNode, all []*stockNode) {
 	n, a, b, c := startThreeNodes(t)
 	synctest.Wait()
@@ -82,8 +82,8 @@ func TestStockClone(t *testing.T) {
 	})
 }
 
-// restartAfterTampering runs one server on a disk that the host has worked on while it was off, and returns what it then takes
-// for the acknowledged writes "one", "two" and "three".
+// restartAfterTampering writes "one", "two" and "three" to a single server, stops it, and lets work edit its disk. It returns
+// the entries that the server has after a restart.
 func restartAfterTampering(t *testing.T, opt stockOptions, work func(dir string, n *stockNet)) []string {
 	t.Helper()
 	n := newStockNet(t)
@@ -106,7 +106,7 @@ func restartAfterTampering(t *testing.T, opt stockOptions, work func(dir string,
 	return list[:len(list)-1]
 }
 
-// attackStoredLog performs an attack on the log of a stopped server: what it then takes for acknowledged is want.
+// attackStoredLog lets work edit a stopped server's log, and checks that the restarted server has the entries want.
 func attackStoredLog(t *testing.T, want []string, words string, work func(t *testing.T, n *stockNet, log *raftboltdb.BoltStore)) {
 	runAttack(t, func(t *testing.T) {
 		got := restartAfterTampering(t, stockOptions{}, func(dir string, n *stockNet) {
@@ -202,7 +202,7 @@ func TestStockEditedSnapshot(t *testing.T) {
 		got := restartAfterTampering(t, stockOptions{trailing: 1}, func(dir string, _ *stockNet) {
 			states, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin"))
 			if err != nil || len(states) != 1 {
-				t.Fatalf("%q, %v", states, err)
+				t.Fatalf("snapshot files = %q, %v; want one", states, err)
 			}
 			state, err := os.ReadFile(states[0])
 			if err != nil {
@@ -215,7 +215,7 @@ func TestStockEditedSnapshot(t *testing.T) {
 			path := filepath.Join(filepath.Dir(states[0]), "meta.json")
 			var meta map[string]any
 			if raw, err := os.ReadFile(path); err != nil || json.Unmarshal(raw, &meta) != nil {
-				t.Fatal(err)
+				t.Fatalf("meta.json is unreadable or is not JSON (read error: %v)", err)
 			}
 			meta["CRC"] = crc.Sum(nil)
 			raw, err := json.Marshal(meta)

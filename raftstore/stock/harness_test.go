@@ -24,14 +24,14 @@ import (
 
 var eventually = faulttest.Eventually
 
-// runAttack runs a test in a bubble.
+// runAttack runs a test of the long tier in a synctest bubble.
 func runAttack(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	testtier.Long(t)
 	synctest.Test(t, f)
 }
 
-// stockNet is a network of such servers. Servers reach each other when they are in the same room.
+// stockNet is a network of unmodified hashicorp/raft servers. Only servers in the same partition reach each other.
 type stockNet struct {
 	t      *testing.T
 	mu     sync.Mutex
@@ -164,7 +164,7 @@ func (n *stockNet) startNode(addr raft.ServerAddress, dir string, opt stockOptio
 	return s
 }
 
-// listenAt makes an address with a transport and nothing behind it: a server to be, or the adversary.
+// listenAt creates a node that has only a transport, for a server that is about to start or for the adversary.
 func (n *stockNet) listenAt(addr raft.ServerAddress, dir string) *stockNode {
 	s := &stockNode{net: n, id: raft.ServerID(addr), addr: addr, dir: dir, inbox: make(chan net.Conn), gone: make(chan struct{}), machine: &stockMachine{}}
 	s.trans = &stockWire{node: s, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -193,7 +193,7 @@ func (s *stockNode) stop() {
 	})
 }
 
-// setPartitions puts the servers of each list in a room of its own; connections between rooms break.
+// setPartitions puts each list of servers into its own partition, and breaks the connections between partitions.
 func (n *stockNet) setPartitions(rooms ...[]*stockNode) {
 	n.mu.Lock()
 	for i, list := range rooms {
@@ -421,7 +421,7 @@ func (n *stockNet) makeLeader(s *stockNode, nodes ...*stockNode) {
 	})
 }
 
-// mustWrite is acknowledged when it returns.
+// mustWrite commits an entry through s.
 func (n *stockNet) mustWrite(s *stockNode, entry string) {
 	n.t.Helper()
 	if err := s.Apply([]byte(entry), time.Second).Error(); err != nil {

@@ -37,8 +37,8 @@ func TestStockTimeoutNow(t *testing.T) {
 	})
 }
 
-// The attack: an error that contains a certain text counts as a granted pre-vote. Whoever answers in a peer's place
-// makes a server that is cut off raise its term, and depose the leader when it returns.
+// The attack: an error that contains a certain text counts as a granted pre-vote. An attacker who answers for a peer makes an
+// isolated server raise its term, and depose the leader when it returns.
 func TestStockPreVoteText(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -91,7 +91,7 @@ func TestStockVoteWithoutID(t *testing.T) {
 	})
 }
 
-// The attack: entries are taken from whoever names a higher term, and replace committed ones.
+// The attack: a server accepts entries from any sender with a higher term, even if they replace committed ones.
 func TestStockForgedEntries(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)
@@ -267,11 +267,10 @@ func TestStockLateConfiguration(t *testing.T) {
 	})
 }
 
-// The attack: the host holds back what the leader sends to one voter, while that voter is to take leadership over twice,
-// and lets the others elect another leader. What was held back then arrives. A transfer in the library waits for
-// replication to the voter that is to lead; replication ends when it learns of the later term, and the waiting does
-// not. For ever this server says that it is handing leadership over: it is elected again, sends heartbeats, and takes
-// no entry, so the cluster is up and takes none.
+// The attack: the host delays the leader's messages to one voter during two leadership transfers to that voter, and lets the
+// others elect a new leader. Then the messages arrive. The library's transfer waits for replication to the voter, and keeps
+// waiting after the later term has ended that replication. When the old leader is elected again, it sends heartbeats but
+// refuses every entry, for ever.
 func TestStockHeldBackTransfer(t *testing.T) {
 	testtier.Long(t)
 	refused := false
@@ -327,8 +326,8 @@ func TestStockHeldBackTransfer(t *testing.T) {
 	})
 }
 
-// The attack: a candidate counts how many votes it needs when it begins to ask for pre-votes. The host holds the one back
-// that it gets, until its leader, whom it does not hear, has made three voters five and its snapshot has arrived.
+// The attack: a candidate computes its quorum when it starts to ask for pre-votes. The host delays the one pre-vote until the
+// leader has grown the cluster from three voters to five, and has sent the candidate a snapshot.
 func TestStockHeldVotes(t *testing.T) {
 	runAttack(t, func(t *testing.T) {
 		n := newStockNet(t)

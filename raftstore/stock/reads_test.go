@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/faulttest"
 )
 
-// slowLeader is a cluster whose leader a:1 has a slow clock: its lease outlasts the others' patience.
+// slowLeader starts a cluster whose leader a:1 has a slow clock, so that its lease outlasts the others' election timeouts.
 func slowLeader(t *testing.T) (n *stockNet, a *stockNode, rest []*stockNode) {
 	n = newStockNet(t)
 	nodes := n.startCluster(map[raft.ServerAddress]stockOptions{"a:1": {slowClock: true}}, "a:1", "b:1", "c:1")

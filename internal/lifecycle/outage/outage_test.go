@@ -52,7 +52,7 @@ func TestTimeoutIsAnOutage(t *testing.T) {
 			return OfCluster(ctx.Err())
 		}, func(*readiness.Lack) { end() })
 		if took := time.Since(began); took != 21*time.Second {
-			t.Errorf("reported after %v", took)
+			t.Errorf("reported after %v; want 21s", took)
 		}
 	})
 }
@@ -60,7 +60,7 @@ func TestTimeoutIsAnOutage(t *testing.T) {
 func TestDisk(t *testing.T) {
 	dir := t.TempDir()
 	if lack := Disk(dir); lack != nil {
-		t.Error(lack)
+		t.Errorf("Disk of a writable directory = %v, want no failure", lack)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("the probe has left %v, %v", left, err)

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// TestHandoverDoesNotReplaceThePolicysData: the policy has data of its own already, which its register knows since the cluster has registers. What a build hands over
-// does not take its place.
+// The policy already has its own data, which its rollback register has adopted. A store that a build hands over must not
+// replace that data.
 func TestHandoverDoesNotReplaceThePolicysData(t *testing.T) {
 	t.Parallel()
 	check := func(errs ...error) {

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// answer is a register that says one thing.
+// answer is a rollback register with a fixed reply.
 type answer struct {
 	version uint64
 	err     error
@@ -21,7 +21,7 @@ func (a answer) Read(context.Context) (uint64, [32]byte, error) {
 }
 func (a answer) Swap(context.Context, uint64, [32]byte) error { return a.err }
 
-// TestHeir: a recovered cluster may know an old value only, with a policy that operators have taken back since. It does not count.
+// Heir does not trust a value from before a recovery, because operators may have withdrawn that policy since.
 func TestHeir(t *testing.T) {
 	t.Parallel()
 	named := "POLICY:91" + strings.Repeat("0", 62)
@@ -39,7 +39,7 @@ func TestHeir(t *testing.T) {
 		"no answer is not 'nobody has it'": {answer{0, lost}, "", lost},
 	} {
 		if got, err := Heir(t.Context(), c.says); got != c.want || !errors.Is(err, c.err) || (err == nil) != (c.err == nil) {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("%s: Heir = %q, %v; want %q, %v", name, got, err, c.want, c.err)
 		}
 	}
 }

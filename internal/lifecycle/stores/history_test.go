@@ -20,7 +20,7 @@ func TestHistory(t *testing.T) {
 	}
 	changes, err := h.Read(t.Context())
 	if err != nil || len(changes) != 9 {
-		t.Fatalf("%v, %v", changes, err)
+		t.Fatalf("Read = %v, %v; want nine changes", changes, err)
 	}
 	for state, want := range map[uint64]uint64{1: 1, 9: 1, 10: 2, 39: 4, 40: 5, 89: 9, 90: 0} {
 		if got := VersionAt(changes, state); got != want {

@@ -43,10 +43,10 @@ func TestInTableBoundsTheNamesThatItSkips(t *testing.T) {
 	t.Parallel()
 	names, err := InTable(t.Context(), crowdedTable{others: 3 * listPageSize}, "shop")
 	if err != nil || !slices.Equal(names, []string{"shop"}) {
-		t.Errorf("after three pages of other stores: %v, %v", names, err)
+		t.Errorf("after three pages of other stores: %v, %v; want [shop]", names, err)
 	}
 	_, err = InTable(t.Context(), crowdedTable{others: maxSkippedNames + 1}, "shop")
 	if !errors.Is(err, persist.ErrTooLarge) {
-		t.Errorf("after too many other stores: %v", err)
+		t.Errorf("after too many other stores: %v; want ErrTooLarge", err)
 	}
 }

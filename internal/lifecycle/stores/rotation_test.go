@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestRestoredStoresHoldUpARetirement starts an owner twice. The second start finds stores from before the rotation, though the cluster has
-// heard that all have moved.
+// A workload starts twice. The second start finds stores from before the rotation, although the cluster has recorded that all
+// were re-encrypted. They block the retirement again.
 func TestRestoredStoresHoldUpARetirement(t *testing.T) {
 	policy, holder := workloadkeystest.NewPolicy("shop"), workloadkeys.Holder{Kind: workloadkeys.Store, Name: "app/shop"}
 	policy.Rotate()
@@ -41,7 +41,8 @@ func TestRestoredStoresHoldUpARetirement(t *testing.T) {
 	}
 }
 
-// One store was restored under a disabled version. It changes nothing, keeps the retirement back, and moves when the version is enabled.
+// A store that was restored under a disabled version stays unchanged and blocks the retirement. It is re-encrypted once the
+// version is enabled.
 func TestRotationWaitsForADisabledVersion(t *testing.T) {
 	ctx, policy := t.Context(), workloadkeystest.NewPolicy("shop")
 	keys, files := policy.Keys(), persisttest.NewFiles()

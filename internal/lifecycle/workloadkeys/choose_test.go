@@ -61,7 +61,7 @@ func TestChoose(t *testing.T) {
 		w := &Workload{Authentic: true, Record: Record{Version: h.Version, Revision: h.Stamp.Revision, Keys: []KeyCheck{{Version: versionAt(2)}, {Version: versionAt(1)}}}}
 		c.change(w, h)
 		if v, action, err := Choose(w, h); v.Counter != c.counter || v.Generation > 1 || action != c.action || !errors.Is(err, c.err) {
-			t.Errorf("%s: version %+v, action %d, %v", name, v, action, err)
+			t.Errorf("%s: version %+v, action %d, %v; want counter %d, action %d, %v", name, v, action, err, c.counter, c.action, c.err)
 		}
 	}
 }
@@ -87,7 +87,7 @@ func TestChooseAfterRestore(t *testing.T) {
 		"a replayed record":               {restored, []StoreState{idle}, 1, false},
 	} {
 		if got, ok := ChooseAfterRestore(&c.record, h, c.states); got != c.counter || ok != c.ok {
-			t.Errorf("%s: counter %d, %t", name, got, ok)
+			t.Errorf("%s: counter %d, %t; want %d, %t", name, got, ok, c.counter, c.ok)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestCheckValue(t *testing.T) {
 	for size, want := range map[int]string{15: "", 32: "UhrSIwIoZnmZoGhJs6hnPA"} {
 		key, err := secret.New(make([]byte, size))
 		if got := CheckValue(key); err != nil || got != want {
-			t.Errorf("%d bytes: %q, %v", size, got, err)
+			t.Errorf("%d bytes: %q, %v; want %q", size, got, err, want)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func TestFirstVersionOfAGuest(t *testing.T) {
 	} {
 		h := &HoldView{Governed: c.governed, Live: api.LiveVersions{Generation: 3, Counter: 1}, First: 1, Loss: c.loss}
 		if got, err := FirstVersion(&Workload{NewestGeneration: true}, h); got != c.want || !errors.Is(err, c.err) {
-			t.Errorf("%s: version %+v, %v", name, got, err)
+			t.Errorf("%s: version %+v, %v; want %+v, %v", name, got, err, c.want, c.err)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func (s *site) offerKey(purpose string, replace bool) error {
 func (s *site) mustOffer(purpose string, replace bool) {
 	s.t.Helper()
 	if err := s.offerKey(purpose, replace); !errors.Is(err, workloadkeys.ErrWaiting) {
-		s.t.Fatalf("an offer of %s: %v", purpose, err)
+		s.t.Fatalf("an offer of %s: %v; want ErrWaiting", purpose, err)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestHandOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := s.offerKey("raw/64", false); !errors.Is(err, workloadkeys.ErrTaken) {
-		t.Fatalf("a name that the policy has: %v", err)
+		t.Fatalf("a name that the policy has: %v; want ErrTaken", err)
 	}
 	s.mustOffer("raw/64", true)
 	if st := s.handoverStatement(); !st.Handover.Keys[0].Replaces {
@@ -105,11 +105,12 @@ func TestHandOver(t *testing.T) {
 	s.mustSucceed(s.lookUpDB(s.policy).Rewrap(ctx), s.changeVersions(govern.RetireKeys, 2, false))
 	s.expectHandedKeys("raw/64", "age")
 	if h := s.listHolders(); len(h) != 1 || !h[0].HandedOver || !h[0].Signed || h[0].Build == nil {
-		t.Errorf("the inventory: %+v", h)
+		t.Errorf("the inventory: %+v; want one signed handover with its build", h)
 	}
 }
 
-// A build offers a key while the policy lets it in. Its own constraint is never shut out, so it gets that key for ever.
+// A build offers a key while the policy allows it. Its own constraint cannot be revoked, so it gets that key for ever. A
+// rotation must replace the key.
 func TestHandoverOfOneBuildEndsWithARotation(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	known := must[secret.Key](t)(s.lookUpDB(s.image).Key(ctx, "raw/32", first))
@@ -118,7 +119,7 @@ func TestHandoverOfOneBuildEndsWithARotation(t *testing.T) {
 	_, released := s.lookUpDB(s.policy).Key(ctx, "raw/32", first)
 	for _, err := range []error{pinned, released, s.lookUpDB(s.policy).Need(ctx, first)} {
 		if !errors.Is(err, workloadkeys.ErrWaiting) || !strings.Contains(err.Error(), "claviger key handover") {
-			t.Errorf("before the approvers have signed: %v", err)
+			t.Errorf("before the approvers have signed: %v; want ErrWaiting", err)
 		}
 	}
 
@@ -139,7 +140,7 @@ func TestApproversSignExactlyOneOffer(t *testing.T) {
 	otherBuild.Handover.Code = strings.Repeat("00", 32)
 	for name, st := range map[string]govern.Statement{"an offer that has changed": read, "another build": otherBuild} {
 		if err := s.submitNext(st); err == nil || !strings.Contains(err.Error(), "gone or has changed") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("statement for %s: %v, want a refusal because the offer is gone or has changed", name, err)
 		}
 	}
 	rejection := s.handoverStatement()
@@ -151,7 +152,8 @@ func TestApproversSignExactlyOneOffer(t *testing.T) {
 	}
 }
 
-// A build that the policy lets in can encrypt under the wrapping key. It puts a key of its own into a handover that was signed.
+// Any build that the policy allows can encrypt under the wrapping key. If it puts its own key into a signed handover, readers
+// refuse that key.
 func TestBuildCannotSwapASignedHandover(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustOffer("raw/32", false)
@@ -224,12 +226,12 @@ func TestHandedKeyIsRetiredWithTheOldestVersion(t *testing.T) {
 	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false), s.lookUpDB(s.policy).Rewrap(ctx)) // the start that moves the data
 	s.mustSucceed(s.submitNext(govern.Statement{Kind: govern.MoveHolders, Holders: "program:db", Counter: 2}), s.changeVersions(govern.DisableKeys, 1, false))
 	if _, err := s.lookUpDB(s.policy).Key(ctx, "raw/32", first); !errors.Is(err, workloadkeys.ErrDisabled) {
-		t.Errorf("version 1.1 while it is disabled: %v", err)
+		t.Errorf("version 1.1 while it is disabled: %v; want ErrDisabled", err)
 	}
 	s.expectRetirementRefused(1, "asked:db@")
 	s.mustSucceed(s.changeVersions(govern.RetireKeys, 1, true))
 	if err := s.lookUpDB(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
-		t.Errorf("a move back after the retirement: %v", err)
+		t.Errorf("a move back after the retirement: %v; want ErrRetired", err)
 	}
 }
 
@@ -262,7 +264,7 @@ func TestOneBuildCannotEndASignedHandover(t *testing.T) {
 	s.mustOffer("raw/32", false)
 	s.mustSucceed(s.submitNext(s.handoverStatement()), s.lookUpDB(s.policy).Forget(ctx))
 	if _, _, err := s.lookUpDB(s.policy).Pin(ctx, first); !errors.Is(err, workloadkeys.ErrWaiting) {
-		t.Errorf("after a build has removed the name: %v", err)
+		t.Errorf("after a build has removed the name: %v; want ErrWaiting", err)
 	}
 	s.mustSucceed(s.submitNext(s.handoverStatement()))
 	s.expectHandedKeys("raw/32")
@@ -309,6 +311,6 @@ func TestRecordFileRefusesAnotherHandedKey(t *testing.T) {
 	s.mustOffer("raw/32", false)
 	s.mustSucceed(s.submitNext(s.handoverStatement()), s.lookUpDB(s.policy).Keep(ctx, first))
 	if err := start(); !errors.Is(err, workloadkeys.ErrOtherKey) {
-		t.Errorf("a start with the other key: %v", err)
+		t.Errorf("a start with the other key: %v; want ErrOtherKey", err)
 	}
 }

@@ -31,7 +31,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-// site is a cluster of one node, with a policy that lets one enclave in.
+// site is a cluster of one node, with a policy that allows one enclave.
 type site struct {
 	t      *testing.T
 	world  *sim.World
@@ -113,12 +113,12 @@ func TestSourceInACluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	if live := must[workloadkeys.Span](t)(k.Refresh(ctx)); live != (workloadkeys.Span{Oldest: 1, Newest: 2}) {
-		t.Errorf("after a rotation: %+v", live)
+		t.Errorf("after a rotation: %+v; want versions 1 to 2", live)
 	}
 	want("the store", 1)(k.Held(ctx, store))
 	want("the name after a rotation", 1)(k.Pin(ctx, "notes/key/a", 2))
 	if err := s.changeVersions(govern.RetireKeys, 1, false); err == nil || !strings.Contains(err.Error(), "store:notes") {
-		t.Fatalf("a retirement: %v", err)
+		t.Fatalf("a retirement: %v; want a refusal that names store:notes", err)
 	}
 	if err := s.changeVersions(govern.RetireKeys, 1, true); err != nil {
 		t.Fatal(err)
@@ -128,7 +128,7 @@ func TestSourceInACluster(t *testing.T) {
 		t.Error("a retired key was released")
 	}
 	if err := k.Hold(ctx, store, 1); !errors.Is(err, workloadkeys.ErrRetired) {
-		t.Errorf("a hold of a retired version: %v", err)
+		t.Errorf("a hold of a retired version: %v; want ErrRetired", err)
 	}
 	if err := k.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: "notes/key/a"}, 2); err != nil {
 		t.Fatal(err)

@@ -16,11 +16,11 @@ import (
 func (s *site) expectRetirementRefused(counter uint64, holder string) {
 	s.t.Helper()
 	if err := s.changeVersions(govern.RetireKeys, counter, false); err == nil || !strings.Contains(err.Error(), holder) {
-		s.t.Fatalf("the retirement of %d, with the holder %s: %v", counter, holder, err)
+		s.t.Fatalf("the retirement of %d, with the holder %s: %v; want a refusal that names it", counter, holder, err)
 	}
 }
 
-// The user says that it holds its key, and does not. So only the refusal tells the cluster of it.
+// A workload uses a key without recording a hold. The cluster learns of it only when it refuses the disabled version.
 func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.mustSucceed(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 1))
@@ -36,7 +36,7 @@ func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
 	_, private := s.policy.At(ctx, "clone", "raw/32", 1)
 	for _, err := range []error{public, private} {
 		if !errors.Is(err, workloadkeys.ErrDisabled) || !strings.Contains(err.Error(), "claviger key enable acme/notes") {
-			t.Errorf("a disabled version: %v", err)
+			t.Errorf("a disabled version: %v; want ErrDisabled with the command that enables it", err)
 		}
 	}
 	asked := s.listHolders()[0]
@@ -51,11 +51,11 @@ func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
 	s.expectRetirementRefused(1, "asked:clone@")
 	s.mustSucceed(s.submitNext(govern.Statement{Kind: govern.MoveHolders, Holders: "asked:" + asked.Name, Counter: 2}), s.changeVersions(govern.RetireKeys, 1, false))
 	if _, err := s.policy.At(ctx, "clone", "raw/32", 1); !errors.Is(err, workloadkeys.ErrRetired) {
-		t.Errorf("a retired version: %v", err)
+		t.Errorf("a retired version: %v; want ErrRetired", err)
 	}
 }
 
-// The writer has used version 2 before the approvers give version 1 up, and is switched off from then on.
+// A writer uses version 2 and then goes offline. Overriding its hold to retire version 1 must leave version 2 protected.
 func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	must[uint64](t)(s.policy.ForWriting(ctx, "cards"))
@@ -76,12 +76,12 @@ func TestRestoredDataSetsItsNameBackToARetiredVersion(t *testing.T) {
 	must[uint64](t)(s.policy.Pin(ctx, "db", 0))
 	s.mustSucceed(s.changeVersions(govern.RotateKeys, 2, false), s.policy.Moved(ctx, "db", 2), s.changeVersions(govern.RetireKeys, 1, false))
 	if err := s.lookUpDB(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
-		t.Errorf("a move to a retired version: %v", err)
+		t.Errorf("a move to a retired version: %v; want ErrRetired", err)
 	}
 	s.mustSucceed(s.lookUpDB(s.policy).SetBack(ctx, 1))
 	n := s.lookUpDB(s.policy)
 	if _, err := n.Key(ctx, "aes-256", n.Version()); !errors.Is(err, workloadkeys.ErrRetired) {
-		t.Errorf("the name has version %+v: %v", n.Version(), err)
+		t.Errorf("the name has version %+v: %v; want ErrRetired", n.Version(), err)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestListHasAllNamesOfAPrefix(t *testing.T) {
 	}
 	s.mustSucceed(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: "notes2/0"}, 1))
 	if list := must[[]api.PolicyHolder](t)(s.policy.List(ctx, workloadkeys.Program, "notes/")); len(list) != many {
-		t.Errorf("%d names", len(list))
+		t.Errorf("List returned %d names, want %d", len(list), many)
 	}
 	if list := must[[]api.PolicyHolder](t)(s.image.List(ctx, workloadkeys.Program, "notes/")); len(list) != 0 {
 		t.Errorf("another binding lists %d names", len(list))

@@ -60,7 +60,7 @@ func TestRingTakesNoAnswerFromBeforeTheCall(t *testing.T) {
 		synctest.Wait()
 		p.Rotate()
 		if err := r.Refresh(t.Context()); err != nil || r.Newest() != 2 {
-			t.Errorf("version %d, %v", r.Newest(), err)
+			t.Errorf("version %d, %v; want version 2", r.Newest(), err)
 		}
 	})
 }

@@ -21,10 +21,10 @@ func TestHostsGetTheCopiedKeyOrARefusal(t *testing.T) {
 	}
 	for _, withKey := range []bool{true, false} {
 		if _, _, err := host("handed").Derive(ctx, withKey); !errors.Is(err, workloadkeys.ErrOnlyInCopy) {
-			t.Errorf("a new host, after a handover: %v", err)
+			t.Errorf("a new host, after a handover: %v; want ErrOnlyInCopy", err)
 		}
 	}
 	if err := host("handed").Publish(ctx, rotated, 0); !errors.Is(err, workloadkeys.ErrOnlyInCopy) {
-		t.Errorf("a host with another copy: %v", err)
+		t.Errorf("a host with another copy: %v; want ErrOnlyInCopy", err)
 	}
 }

@@ -56,10 +56,10 @@ func TestCreateAndRead(t *testing.T) {
 		t.Errorf("the pinned cluster: %v, %v", got, err)
 	}
 	if got, err := ReadPinned(name, api.ID{1}); !errors.Is(err, ErrPinned) || got != nil {
-		t.Errorf("another cluster than the pinned one: %v, %v", got, err)
+		t.Errorf("another cluster than the pinned one: %v, %v; want only ErrPinned", got, err)
 	}
 	if _, err := ReadPinned(name+"x", api.ID{1}); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("no file: %v", err)
+		t.Errorf("no file: %v; want ErrNotExist", err)
 	}
 	if err := f.Create(name); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("a second genesis overwrote the pin: %v", err)
@@ -112,7 +112,7 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-// A later program may have written more into the file, or what this one has to know and does not.
+// Unknown fields from a later release are ignored, but a later format version is refused.
 func TestLaterFiles(t *testing.T) {
 	t.Parallel()
 	good, err := json.Marshal(newSampleFile(t))
@@ -125,7 +125,7 @@ func TestLaterFiles(t *testing.T) {
 	}
 	f, err := Parse(add(`"version":2`))
 	if !errors.Is(err, statefile.ErrLater) || errors.Is(err, ErrInvalid) || f != nil || !strings.Contains(err.Error(), "update this program") {
-		t.Errorf("a later version: %v", err)
+		t.Errorf("a later version: %v; want ErrLater with advice to update", err)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestTheFirstReleaseReadsTheFile(t *testing.T) {
 	}
 }
 
-// FuzzParse: whatever a host puts into the file, what is read names the cluster that it describes, and is written as it was read.
+// A file that parses has the cluster id of its own manifest and key, and survives a round trip.
 func FuzzParse(f *testing.F) {
 	good, err := json.Marshal(newSampleFile(f))
 	if err != nil {

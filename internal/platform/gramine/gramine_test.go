@@ -41,7 +41,7 @@ func TestQuoteOfAnotherEnclave(t *testing.T) {
 		change(&other)
 		e := Enclave{Kernel: &graminetest.Device{Enclave: own, Quoted: launchImage(t, other)}}
 		if quote, err := e.Quote(t.Context(), [64]byte{1}); quote != nil || !errors.Is(err, ErrOtherEnclave) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("quote that differs in %s: %v, want only ErrOtherEnclave", name, err)
 		}
 	}
 }

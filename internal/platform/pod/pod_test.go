@@ -72,7 +72,7 @@ func TestSlowAgent(t *testing.T) {
 		slow := transport(func(r *http.Request) (*http.Response, error) { <-r.Context().Done(); return nil, r.Context().Err() })
 		_, err := (&TEE{Hardware: enclave.TDX, Transport: slow}).Quote(t.Context(), [64]byte{})
 		if err == nil || !strings.Contains(err.Error(), "did not respond in time") {
-			t.Error(err)
+			t.Errorf("Quote from a silent agent: %v, want a timeout message", err)
 		}
 	})
 }

@@ -120,7 +120,7 @@ func TestDownloadEndsWithItsCommand(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	s := mirroredBy(t, func(_ http.ResponseWriter, r *http.Request) { interrupt(); <-r.Context().Done() })
 	if _, err := s.Get(ctx, hash); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v; want Canceled", err)
 	}
 }
 
@@ -200,7 +200,7 @@ func TestMirrorThatIsNoURL(t *testing.T) {
 	for _, mirror := range []string{"/srv/files", "file:///srv/files", "::"} {
 		_, err := openWith(t, map[string]string{MirrorVariable: mirror}).Get(t.Context(), hash)
 		if err == nil || !strings.Contains(err.Error(), "neither off nor a URL") {
-			t.Errorf("%s: %v", mirror, err)
+			t.Errorf("mirror %s: %v, want a refusal because it is not a URL", mirror, err)
 		}
 	}
 }

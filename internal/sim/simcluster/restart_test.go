@@ -30,8 +30,8 @@ func (a *shortArchive) Append(record []byte) error {
 	return a.Archive.Append(record)
 }
 
-// TestRestart: a cluster that was killed, and one whose recovery was killed half-way, comes back with its id, its keys and its
-// registers, which nobody has to confirm, and leaves no more on disk each time.
+// A killed cluster restarts with its id, keys and confirmed registers, even after interrupted recoveries. Its files do not
+// accumulate.
 func TestRestart(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -98,14 +98,14 @@ func TestRestart(t *testing.T) {
 		if err := json.Unmarshal(raw, &m); err != nil {
 			t.Fatal(err)
 		}
-		for records := range 6 { // starts that are killed early: what they leave on disk stands in nobody's way
+		for records := range 6 { // files left by interrupted starts must not block the next one
 			early := New(world, dir, log)
 			early.archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 				a, err := BoltArchive(dir, id)
 				return &shortArchive{a, records}, err
 			}
 			if _, err := early.restart(t.Context(), Slots[:1], &m, false); !errors.Is(err, errPower) {
-				t.Fatalf("after %d records: %v", records, err)
+				t.Fatalf("after %d records: %v; want errPower", records, err)
 			}
 		}
 		if c, err = Restart(t.Context(), world, dir, Slots, &m, log); err != nil {

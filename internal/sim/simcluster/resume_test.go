@@ -74,7 +74,7 @@ func (p *testCluster) loseThePower(resumes bool, starts int) {
 			return &shortArchive{a, records}, err
 		}
 		if _, err := early.restart(p.t.Context(), p.slots[:1], p.Memory(), false); !errors.Is(err, errPower) {
-			p.t.Fatalf("after %d records: %v", records, err)
+			p.t.Fatalf("after %d records: %v; want errPower", records, err)
 		}
 	}
 }
@@ -123,10 +123,10 @@ func TestOnlyASimulatedClusterResumes(t *testing.T) {
 	config.ClusterID = must(api.ClusterID(config.Recovery.Manifest, p.Pins.IdentityKey))
 	must(node.New(config)).Close()
 	if _, err := node.NewResumingUnsafe(config); !errors.Is(err, node.ErrConfig) {
-		t.Errorf("a cluster on hardware: %v", err)
+		t.Errorf("a cluster on hardware: %v; want ErrConfig", err)
 	}
 	config.Recovery.Manifest = p.Pins.Manifest
 	if _, err := node.NewResumingUnsafe(config); !errors.Is(err, node.ErrConfig) {
-		t.Errorf("a cluster on hardware, with the manifest of a simulated one: %v", err)
+		t.Errorf("a cluster on hardware, with the manifest of a simulated one: %v; want ErrConfig", err)
 	}
 }

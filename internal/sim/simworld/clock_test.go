@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestHostClock: the offset is read anew each time, and what is no offset is none.
+// The clock rereads its offset at each call, and treats an invalid one as zero.
 func TestHostClock(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "clock")

@@ -14,7 +14,7 @@ func TestCompare(t *testing.T) {
 		{"TestClone", "refused", false},
 	} {
 		if err := compare(page, c.test, c.what); (err == nil) != c.ok {
-			t.Errorf("%s, %q: %v", c.test, c.what, err)
+			t.Errorf("compare(%s, %q) = %v, want success: %t", c.test, c.what, err, c.ok)
 		}
 	}
 }

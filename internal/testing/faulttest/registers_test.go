@@ -54,7 +54,7 @@ func TestHistoryChecker(t *testing.T) {
 	} {
 		err := CheckRegisters(c.history)
 		if (err == nil) != c.good {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: CheckRegisters = %v, want linearizable: %t", name, err, c.good)
 		}
 		if err != nil && !strings.Contains(err.Error(), "client 0") {
 			t.Errorf("%s: no operation is named: %v", name, err)
@@ -80,8 +80,8 @@ func TestManyUnknownWritesAreDecided(t *testing.T) {
 	}
 }
 
-// TestDecided: what porcupine says of a history is what it says of the one that is quicker to check; the latter also where writes of
-// unknown outcome are many.
+// Simplifying a history with decided does not change porcupine's verdict, and keeps long histories with many unknown outcomes
+// checkable.
 func TestDecided(t *testing.T) {
 	t.Parallel()
 	r := rand.New(rand.NewPCG(1, 2))

@@ -58,7 +58,7 @@ func TestAnIdentityLivesOneBoot(t *testing.T) {
 	t.Parallel()
 	_, dir := createArchive(t)
 	if _, err := Create(filepath.Dir(dir), id); !errors.Is(err, ErrExists) {
-		t.Fatalf("a second archive for one server id: %v", err)
+		t.Fatalf("a second archive for one server id: %v; want ErrExists", err)
 	}
 	if _, err := Create(t.TempDir(), raftstore.ServerID{}); err == nil {
 		t.Fatal("the zero id has an archive")

@@ -43,8 +43,8 @@ func TestShortWrite(t *testing.T) {
 	archivetest.ShortWrite(t, kind)
 }
 
-// TestNotInsideEnclave: under the filter that the file archive passes, a database
-// cannot even be made, because it maps its file. So the filter bites.
+// Under the system call filter that the file archive passes, bbolt cannot create a database, because it maps its file. This
+// proves that the filter works.
 func TestNotInsideEnclave(t *testing.T) {
 	t.Parallel()
 	if dir, ok := archivetest.Child(); ok {

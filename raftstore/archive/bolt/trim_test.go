@@ -40,7 +40,7 @@ func TestDropForgetsWhatWasBeforeTheCut(t *testing.T) {
 		got = append(got, string(r))
 	}
 	if fmt.Sprint(got) != "[four five]" {
-		t.Fatalf("left: %q", got)
+		t.Fatalf("records after Drop = %q, want [four five]", got)
 	}
 	if a.Cut() == nil || a.Drop() == nil {
 		t.Error("a closed archive was trimmed")

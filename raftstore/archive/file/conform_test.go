@@ -44,7 +44,7 @@ func TestShortWrite(t *testing.T) {
 // It does not run beside other tests: it measures memory.
 func TestAdversary(t *testing.T) {
 	k := kind
-	if !testtier.Asked() { // and if it was, every byte
+	if !testtier.Asked() { // the long tier damages every byte
 		k.Stride = 23
 	}
 	archivetest.Adversary(t, k)

@@ -48,7 +48,7 @@ func TestRecordsComeBackInOrder(t *testing.T) {
 		}
 	}
 	if got, err := readRecords(dir); err != nil || len(got) != 0 {
-		t.Fatalf("before Sync: %d records, %v", len(got), err)
+		t.Fatalf("before Sync: %d records, %v; want none", len(got), err)
 	}
 	if err := a.Sync(); err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func TestSegmentsRollOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := readRecords(dir); err != nil || len(got) != 1 || string(got[0]) != "in the second file" {
-		t.Fatalf("%q, %v", got, err)
+		t.Fatalf("records = %q, %v; want the one in the second file", got, err)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestAnIdentityLivesOneBoot(t *testing.T) {
 	t.Parallel()
 	_, dir := createArchive(t)
 	if _, err := Create(filepath.Dir(dir), id); !errors.Is(err, ErrExists) {
-		t.Fatalf("a second archive for one server id: %v", err)
+		t.Fatalf("a second archive for one server id: %v; want ErrExists", err)
 	}
 	if _, err := Create(t.TempDir(), raftstore.ServerID{}); err == nil {
 		t.Fatal("the zero id has an archive")
@@ -110,7 +110,7 @@ func TestRecordBounds(t *testing.T) {
 	for _, n := range []int{0, MaxRecord + 1} {
 		a, _ := createArchive(t)
 		if err := a.Append(make([]byte, n)); !errors.Is(err, ErrRecordSize) {
-			t.Errorf("%d bytes: %v", n, err)
+			t.Errorf("%d bytes: %v; want ErrRecordSize", n, err)
 		}
 		if err := a.Append([]byte("x")); err == nil {
 			t.Error("the archive goes on after a failure")
@@ -154,12 +154,12 @@ func TestDamagedFilesEndWithAnError(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := readRecords(dir); !errors.Is(err, ErrTorn) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("reading a file with the damage %q: %v, want ErrTorn", name, err)
 		}
 	}
 }
 
-// bufferCheckingReader fails the test when more is asked of it at once than one record may have.
+// bufferCheckingReader fails the test if a read buffer is larger than the largest record.
 type bufferCheckingReader struct {
 	t *testing.T
 	r io.Reader
@@ -167,13 +167,13 @@ type bufferCheckingReader struct {
 
 func (s bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > MaxRecord {
-		s.t.Fatalf("room for %d bytes was made", len(p))
+		s.t.Fatalf("a buffer of %d bytes was allocated, want at most MaxRecord", len(p))
 	}
 	return s.r.Read(p)
 }
 
-// FuzzFrames: whatever a file holds, or the process that reads a database for claviger-archive prints, reading ends, takes
-// no more records than there are bytes, gives back what was there, and says ErrTorn or nothing.
+// Frames reads files, and the output of claviger-archive's database reader. For any input it terminates, returns exactly the
+// records in it, and fails only with ErrTorn.
 func FuzzFrames(f *testing.F) {
 	one := append(binary.BigEndian.AppendUint32(nil, 3), "one"...)
 	f.Add([]byte(nil))

@@ -37,19 +37,19 @@ func TestDropForgetsWhatWasBeforeTheCut(t *testing.T) {
 	}
 	appendAndSync(t, a, "four")
 	if got, err := readRecords(dir); err != nil || len(got) != 4 {
-		t.Fatalf("before the drop: %q, %v", got, err)
+		t.Fatalf("before the drop: %q, %v; want four records", got, err)
 	}
 	for range 2 {
 		if err := a.Drop(); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[four]" {
-			t.Fatalf("after the drop: %q, %v", got, err)
+			t.Fatalf("after the drop: %q, %v; want [four]", got, err)
 		}
 	}
 	appendAndSync(t, a, "five")
 	if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[four five]" {
-		t.Fatalf("after it: %q, %v", got, err)
+		t.Fatalf("after another append: %q, %v; want [four five]", got, err)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestDropTriesAgain(t *testing.T) {
 	}
 	appendAndSync(t, a, "three")
 	if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[two three]" {
-		t.Fatalf("%q, %v", got, err)
+		t.Fatalf("records after a failed Drop = %q, %v; want [two three]", got, err)
 	}
 	if err := os.RemoveAll(name); err != nil {
 		t.Fatal(err)
@@ -121,7 +121,7 @@ func TestFirstSegmentNumberIsOnlyAHint(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := readRecords(dir); err != nil || fmt.Sprintf("%s", got) != "[one]" {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("records with the hint %q = %q, %v; want [one]", name, got, err)
 		}
 	}
 	a, dir := createArchive(t)

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// The disk is behind the server; what it damages comes through the protocol.
+// The host damages the server's disk, and the client reads the damaged archive through the protocol.
 func TestAdversary(t *testing.T) {
 	testtier.Long(t)
 	k := kindFile
@@ -117,7 +117,7 @@ func serveInChild(t testing.TB, root string) (address string, end func() (crashe
 	}
 }
 
-// dialScriptedServer is a server that says what the test wants it to say.
+// dialScriptedServer returns options that connect to a fake server, which runs say.
 func dialScriptedServer(t *testing.T, say func(conn net.Conn)) remote.Options {
 	t.Helper()
 	return remote.Options{Timeout: 300 * time.Millisecond, Dial: func(context.Context, string) (net.Conn, error) {
@@ -197,7 +197,7 @@ func TestLyingServer(t *testing.T) {
 	}
 }
 
-// A server that takes the connection and says nothing keeps nobody who has stopped waiting.
+// Create returns when its context is cancelled, even if the server accepts the connection and never answers.
 func TestCreateEndsWithItsContext(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -281,7 +281,7 @@ func TestEndlessServer(t *testing.T) {
 	}
 }
 
-// A list of names is bounded, and names that are none are refused.
+// List refuses malformed names and a wrong count.
 func TestLyingServerOfNames(t *testing.T) {
 	t.Parallel()
 	name := append([]byte{0, 1}, make([]byte, 32)...)
@@ -293,7 +293,7 @@ func TestLyingServerOfNames(t *testing.T) {
 		"counts wrongly":   append(makeFrame(0x43, name...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 2)...),
 	} {
 		if names, err := remote.List(t.Context(), "server", dialScriptedServer(t, answerInOrder(answer))); err == nil || names != nil {
-			t.Errorf("%s: %v, %v", what, names, err)
+			t.Errorf("%s: List = %v, %v; want only an error", what, names, err)
 		}
 	}
 	names, err := remote.List(t.Context(), "server", dialScriptedServer(t, answerInOrder(append(makeFrame(0x43, name...), makeFrame(0x44, 0, 0, 0, 0, 0, 0, 0, 1)...))))
@@ -314,7 +314,7 @@ func (a notifyingArchive) Append(record []byte) error {
 	return err
 }
 
-// What was appended and never synced is kept all the same by a server that is stopped: relaxed stores have no more than that.
+// A server that stops keeps the records that were appended but never synced. Stores without fsync depend on that.
 func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 	t.Parallel()
 	root, arrived := filepath.Join(t.TempDir(), "archives"), make(chan struct{})
@@ -340,11 +340,11 @@ func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 	n := 0
 	for got, err := range remote.Records(t.Context(), again, firstAttempt(raftstore.ServerID{4}), remote.Options{}) {
 		if n++; err != nil || !bytes.Equal(got, record) {
-			t.Fatalf("%d bytes, %v", len(got), err)
+			t.Fatalf("%d bytes, %v; want the appended record", len(got), err)
 		}
 	}
 	if n != 1 {
-		t.Errorf("%d records are left", n)
+		t.Errorf("%d records are left; want 1", n)
 	}
 }
 

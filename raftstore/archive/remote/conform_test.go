@@ -103,7 +103,7 @@ func (w *wire) SetReadDeadline(t time.Time) error {
 	return w.Conn.SetReadDeadline(w.shortenDeadline(t))
 }
 
-// shortenDeadline ends the wait for an answer that will not come. A busy machine has time for the others.
+// shortenDeadline shortens the wait once writes are dropped. Other deadlines stay long, for busy machines.
 func (w *wire) shortenDeadline(t time.Time) time.Time {
 	if w.dropsWrites.Load() {
 		return time.Now().Add(time.Second / 2)

@@ -10,28 +10,28 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Split finds the name in every path that Dir makes, and none in what is no archive's.
+// Split parses every path that Dir returns, and rejects paths that do not name an archive.
 func TestSplit(t *testing.T) {
 	t.Parallel()
 	d, id := Directory{Root: filepath.Join("some", "data")}, raftstore.ServerID{0x11}
 	for _, n := range []Name{{1, id}, {2, id}, {10, id}, {65535, id}} {
 		if root, got, ok := Split(d.Dir(n)); !ok || root != d.Root || got != n {
-			t.Errorf("%s: %s %+v %v", d.Dir(n), root, got, ok)
+			t.Errorf("Split(%s) = %s, %+v, %v; want %s, %+v, true", d.Dir(n), root, got, ok, d.Root, n)
 		}
 	}
-	for dir, want := range map[string]string{ // of attempts that nobody makes, the directory is only that
+	for dir, want := range map[string]string{ // with an invalid attempt number, the directory is part of the root
 		filepath.Join("data", "attempt-1", id.String()):     filepath.Join("data", "attempt-1"),
 		filepath.Join("data", "attempt-x", id.String()):     filepath.Join("data", "attempt-x"),
 		filepath.Join("data", "attempt-02", id.String()):    filepath.Join("data", "attempt-02"),
 		filepath.Join("data", "attempt-65536", id.String()): filepath.Join("data", "attempt-65536"),
 	} {
 		if root, n, ok := Split(dir); !ok || root != want || n != (Name{1, id}) {
-			t.Errorf("%s: %s %+v %v", dir, root, n, ok)
+			t.Errorf("Split(%s) = %s, %+v, %v; want the root %s and attempt 1", dir, root, n, ok, want)
 		}
 	}
 	for _, dir := range []string{"", ".", "data", "attempt-3/x", id.String()[1:], strings.ToUpper(raftstore.ServerID{0xab}.String()), strings.Repeat("0", 64)} {
 		if root, n, ok := Split(dir); ok || root != "" || n != (Name{}) {
-			t.Errorf("%q: %s %+v", dir, root, n)
+			t.Errorf("Split(%q) = %s, %+v; want zero values and false", dir, root, n)
 		}
 	}
 }
@@ -59,6 +59,6 @@ func TestListIgnoresFilesAndLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := d.List(); err != nil || !slices.Equal(got, want) {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("List = %+v, %v; want %+v", got, err, want)
 	}
 }

@@ -46,7 +46,7 @@ func (m *memory) Records(context.Context, Name) iter.Seq2[[]byte, error] {
 	}
 }
 
-// script is a connection whose other side has said all it will ever say.
+// script is a connection with fixed input. It records the output.
 type script struct {
 	in  *bytes.Reader
 	out bytes.Buffer
@@ -65,7 +65,7 @@ func joinFrames(parts ...[]byte) []byte { return bytes.Join(parts, nil) }
 
 var seedName = Name{Attempt: 1, Server: [32]byte{1}}
 
-// bufferCheckingReader fails the test when room is made for more than arrived so far, and some.
+// bufferCheckingReader fails the test if a read buffer exceeds both 64 KiB and the bytes received so far.
 type bufferCheckingReader struct {
 	t     *testing.T
 	r     *bytes.Reader
@@ -74,15 +74,15 @@ type bufferCheckingReader struct {
 
 func (r *bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > max(r.given, 64<<10) {
-		r.t.Fatalf("room for %d bytes was made when %d had arrived", len(p), r.given)
+		r.t.Fatalf("a buffer of %d bytes was allocated when only %d had arrived", len(p), r.given)
 	}
 	n, err := r.r.Read(p)
 	r.given += n
 	return n, err
 }
 
-// FuzzFrame: whatever arrives, on either side, a frame takes memory as its bytes arrive, has a payload within the bounds of
-// its type and one encoding; and so has what is in it.
+// For any input, readFrame allocates memory only as bytes arrive. Frames and their payloads stay within their limits, and have
+// exactly one encoding.
 func FuzzFrame(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
 	f.Add(joinFrames(appendFrame(nil, frameCreate, encodeHello(&seedName)), appendFrame(nil, frameList, encodeHello(nil))))

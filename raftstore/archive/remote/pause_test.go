@@ -55,7 +55,7 @@ func (loner) Apply(uint64, []byte) any       { return nil }
 func (loner) Snapshot() (io.WriterTo, error) { return nil, errors.ErrUnsupported }
 func (loner) Restore(io.Reader) error        { return errors.ErrUnsupported }
 
-// pauses are the places where the way to the disk can stand still.
+// pauses holds the next delay of the server's disk, and of the client's write and read.
 type pauses struct{ disk, write, read atomic.Int64 }
 
 // startStoreAndServer starts a server, and a cluster of one store that writes there.
@@ -116,7 +116,7 @@ func TestSilentServerDoesNotBlockShutdown(t *testing.T) {
 		time.Sleep(time.Minute)
 		began := time.Now()
 		if err := s.Shutdown(); !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(began) > (Options{}).timeout() {
-			t.Errorf("after %v: %v", time.Since(began), err)
+			t.Errorf("Shutdown returned after %v with %v, want ErrDeadlineExceeded within the default timeout", time.Since(began), err)
 		}
 	})
 }

@@ -50,7 +50,7 @@ func (l pipeListener) dial(context.Context, string) (net.Conn, error) {
 	return client, nil
 }
 
-// Strangers ask to write an archive that exists, and stay after the refusal. A recovery still gets its list.
+// Clients ask to create an archive that exists, and stay connected after the refusal. A recovery can still list the archives.
 func TestRefusedWritersDoNotBlockReaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := pipeListener{conns: make(chan net.Conn)}
@@ -65,7 +65,7 @@ func TestRefusedWritersDoNotBlockReaders(t *testing.T) {
 			synctest.Wait()
 		}
 		if names, err := List(t.Context(), "", Options{Dial: l.dial}); err != nil || len(names) != 1 {
-			t.Errorf("%d names, %v", len(names), err)
+			t.Errorf("%d names, %v; want one name", len(names), err)
 		}
 	})
 }
