@@ -52,7 +52,7 @@ func TestArchiveIsSealedChainedAndComplete(t *testing.T) {
 			}
 			found := false
 			for _, r := range openAll(t, n) {
-				found = found || r.Kind == RecordLog && string(r.Data) == secretText
+				found = found || (r.Kind == RecordLog && string(r.Data) == secretText)
 			}
 			if !found {
 				t.Fatal("an applied entry is not in the archive")

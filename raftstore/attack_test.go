@@ -345,7 +345,8 @@ func FuzzDecode(f *testing.F) {
 		if list, err := decodeForward(b, peer, 1); err == nil {
 			size := 0
 			for _, e := range list {
-				if size += len(e); len(e) == 0 || len(e) > MaxEntry {
+				size += len(e)
+				if len(e) == 0 || len(e) > MaxEntry {
 					t.Fatal("an entry without bound passed")
 				}
 			}
@@ -418,8 +419,12 @@ func FuzzReadFrame(f *testing.F) {
 			ft, payload, err := readFrame(r, func(n int) { claimed = n })
 			if err != nil {
 				whole := len(in)-done == 0 && errors.Is(err, io.EOF)
-				if short := errors.Is(err, io.ErrUnexpectedEOF); !whole && !short && !errors.Is(err, ErrPeer) || payload != nil {
-					t.Fatalf("%d bytes left, payload %d: %v", len(in)-done, len(payload), err)
+				short := errors.Is(err, io.ErrUnexpectedEOF)
+				if !whole && !short && !errors.Is(err, ErrPeer) {
+					t.Fatalf("readFrame with %d bytes left: %v, want EOF at the end, ErrUnexpectedEOF or ErrPeer", len(in)-done, err)
+				}
+				if payload != nil {
+					t.Fatalf("readFrame returned %d bytes with the error %v, want no payload", len(payload), err)
 				}
 				return
 			}

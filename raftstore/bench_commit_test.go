@@ -19,7 +19,7 @@ func loopAtLeast(b *testing.B, least int) iter.Seq[int] {
 			if more {
 				more = b.Loop()
 			}
-			if !more && n >= least || !yield(n) {
+			if (!more && n >= least) || !yield(n) {
 				return
 			}
 		}

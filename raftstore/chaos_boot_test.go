@@ -103,7 +103,8 @@ func (w *chaosCluster) newBoot(number, slot int, id ServerID, key secret.Key, c 
 // registerBoot makes b the newest boot of its slot, and connects it to the network.
 func (w *chaosCluster) registerBoot(b *boot) {
 	w.mu.Lock()
-	if w.boots = append(w.boots, b); b.slot == len(w.current) {
+	w.boots = append(w.boots, b)
+	if b.slot == len(w.current) {
 		w.current = append(w.current, b)
 	} else {
 		w.current[b.slot] = b

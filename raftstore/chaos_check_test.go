@@ -126,8 +126,11 @@ func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 				if !admitted {
 					want = "without having been admitted"
 				}
-				if want == "" && all != "" || !strings.Contains(all, want) {
-					t.Errorf("admitted %v: %q is not seen, or more is: %q", admitted, want, all)
+				if want == "" && all != "" {
+					t.Errorf("admitted %v: violations = %q, want none", admitted, all)
+				}
+				if !strings.Contains(all, want) {
+					t.Errorf("admitted %v: violations = %q, want one with %q", admitted, all, want)
 				}
 			}
 		})

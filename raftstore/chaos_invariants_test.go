@@ -298,14 +298,16 @@ func (w *chaosCluster) checkMembers(b *boot) {
 	if known && !slices.Equal(old, list) {
 		w.addViolationLocked("boot %d differs from another in the configuration of index %d", b.number, at)
 	}
-	if w.members[at] = list; known {
+	w.members[at] = list
+	if known {
 		return
 	}
 	in, gone := map[ServerID]bool{}, map[ServerID]bool{}
 	for _, i := range slices.Sorted(maps.Keys(w.members)) {
 		now := map[ServerID]bool{}
 		for _, m := range w.members[i] {
-			if now[m.ID] = true; gone[m.ID] {
+			now[m.ID] = true
+			if gone[m.ID] {
 				w.addViolationLocked("%s left the configuration before index %d, which has it again", m.Address, i)
 			}
 		}

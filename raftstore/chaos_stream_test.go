@@ -162,7 +162,7 @@ func (s *stream) sendMessage(message []byte) {
 	}
 	switch {
 	case f.reset:
-		go s.net.severChannels(false, func(a, b *boot) bool { return a == s.from && b == s.to || a == s.to && b == s.from })
+		go s.net.severChannels(false, func(a, b *boot) bool { return (a == s.from && b == s.to) || (a == s.to && b == s.from) })
 	case f.block == loses:
 		s.cut = true
 	default:

@@ -36,7 +36,7 @@ func (w *chaosCluster) holdVotes() func() {
 		return func(from, to *boot, _ bool) bool { return from == x && to == y }
 	}
 	alone := func(from, to *boot, _ bool) bool {
-		return from == voter && to != victim || to == voter && from != victim
+		return (from == voter && to != victim) || (to == voter && from != victim)
 	}
 	// Cut both off from the leader. The victim's request is held until the voter has lost its leader too. The voter has the same
 	// log, so it grants the pre-vote.

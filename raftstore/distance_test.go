@@ -46,7 +46,8 @@ func TestFailoverBetweenRegions(t *testing.T) {
 				lost.Store(true)
 				began := time.Now()
 				for b.raft.State() != raft.Leader && third.raft.State() != raft.Leader {
-					if time.Sleep(10 * time.Millisecond); time.Since(began) > time.Duration(c.scale)*time.Minute {
+					time.Sleep(10 * time.Millisecond)
+					if time.Since(began) > time.Duration(c.scale)*time.Minute {
 						t.Fatalf("no leader after %d terms", b.Term())
 					}
 				}
@@ -57,7 +58,8 @@ func TestFailoverBetweenRegions(t *testing.T) {
 					}
 				}
 				t.Logf("the first answer after %v, in term %d", time.Since(began), b.Term())
-				if time.Sleep(10 * time.Second); b.Term() != won {
+				time.Sleep(10 * time.Second)
+				if b.Term() != won {
 					t.Errorf("the winner of term %d did not stay: the term is %d", won, b.Term())
 				}
 			})
@@ -154,7 +156,8 @@ func TestCrossingPreVotesElectOneCandidate(t *testing.T) {
 			}
 			return resp.Granted
 		}
-		if synctest.Wait(); !granted(high, low) {
+		synctest.Wait()
+		if !granted(high, low) {
 			t.Fatal("a pre-vote that crosses no other is refused")
 		}
 		delay.Store(int64(100 * time.Millisecond))

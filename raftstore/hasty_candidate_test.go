@@ -45,7 +45,8 @@ func TestCandidateWithShortTimeoutsDoesNotBlockElections(t *testing.T) {
 			took = append(took, time.Since(began).Round(100*time.Millisecond))
 		})
 	}
-	if t.Log(took); slices.Max(took) >= limit {
+	t.Log(took)
+	if slices.Max(took) >= limit {
 		t.Errorf("all three servers run and reach each other, and there is no leader after %v; the time to the first read: %v", limit, took)
 	}
 }

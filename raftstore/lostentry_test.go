@@ -60,7 +60,7 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 				net.dropRequests(nil)
 				net.pipes.Cut(func(from, to ServerID) bool { return from == a.id || to == a.id })
 				got := <-done
-				if !errors.Is(got.err, c.want) || c.want == nil && got.err != nil {
+				if !errors.Is(got.err, c.want) || (c.want == nil && got.err != nil) {
 					t.Fatalf("Submit = %+v, want the error %v", got, c.want)
 				}
 				want := 1 + c.equal

@@ -116,7 +116,8 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 		}
 		x.sendAppend(5, 0)
 		x.sendReply(frameReply, &wireReply{Term: 5, LastLog: 5, OK: true})
-		if x.takeDelivered(); !counted() {
+		x.takeDelivered()
+		if !counted() {
 			t.Fatal("an answer to a request of the round does not count")
 		}
 		if got := x.tr.matched.indexesInTerm(5)[x.peer]; got != 5 {

@@ -66,7 +66,8 @@ func TestMemoryForALargeList(t *testing.T) {
 		err := work()
 		runtime.ReadMemStats(&after)
 		times := float64(after.TotalAlloc-before.TotalAlloc) / float64(len(raw))
-		if t.Logf("%s allocates %.1f times the list", what, times); err != nil || times > most {
+		t.Logf("%s allocates %.1f times the list", what, times)
+		if err != nil || times > most {
 			t.Errorf("%s: want at most %.0f times: %v", what, most, err)
 		}
 	}

@@ -73,7 +73,8 @@ func TestScanDoesNotLoadTheManifestLists(t *testing.T) {
 	_, err = b.eachEntry(func(*Store) error {
 		if seen++; seen == stores { // the peak of Check and Restore
 			each := (heap() - before) / stores
-			if t.Logf("%d bytes for each store", each); each > 180 {
+			t.Logf("%d bytes for each store", each)
+			if each > 180 {
 				t.Error("want at most 180")
 			}
 		}
@@ -93,8 +94,11 @@ func TestStreamManifest(t *testing.T) {
 	} {
 		got := ""
 		head, err := streamManifest(strings.NewReader(text), func(_ string, entry []byte) error { got += string(entry); return nil })
-		if want == "" && !errors.Is(err, ErrDamaged) || want != "" && got+string(head) != want {
-			t.Errorf("%s: %s%s, %v", text, got, head, err)
+		if want == "" && !errors.Is(err, ErrDamaged) {
+			t.Errorf("streamManifest(%s): %v, want ErrDamaged", text, err)
+		}
+		if want != "" && got+string(head) != want {
+			t.Errorf("streamManifest(%s) = %s%s, %v; want %s", text, got, head, err, want)
 		}
 	}
 }

@@ -52,7 +52,8 @@ func TestOrdersAreTheOperators(t *testing.T) {
 	}
 	for _, body := range []string{"", `"plain"`, strings.Repeat("x", maxOrder+1)} {
 		w := httptest.NewRecorder()
-		if orders.ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body))); w.Code != http.StatusNotFound {
+		orders.ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
+		if w.Code != http.StatusNotFound {
 			t.Errorf("%d bytes that are not sealed: status %d", len(body), w.Code)
 		}
 	}
@@ -129,7 +130,8 @@ func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 	if order, err := key.Open(nil, nil, *n.last.Load(), nil); err == nil {
 		t.Errorf("the network reads %s", order)
 	}
-	if n.deliverOrder(key.Seal(nil, nil, []byte(`"its own"`), nil)); n.followed.Load() != 1 {
+	n.deliverOrder(key.Seal(nil, nil, []byte(`"its own"`), nil))
+	if n.followed.Load() != 1 {
 		t.Error("the network has given an order")
 	}
 }
@@ -149,7 +151,8 @@ func TestOrdersAndAnswersCountOnce(t *testing.T) {
 	if lines, err := n.giveOrder(t); err != nil || lines != 1 {
 		t.Fatalf("the first order gave %d lines, %v; want one line", lines, err)
 	}
-	if n.deliverOrder(*n.last.Load()); n.followed.Load() != 1 {
+	n.deliverOrder(*n.last.Load())
+	if n.followed.Load() != 1 {
 		t.Error("an order was followed again")
 	}
 	if lines, err := n.giveOrder(t); err == nil || lines > 0 {

@@ -162,8 +162,12 @@ func TestAnErrorEndsTheCall(t *testing.T) {
 		var all sync.WaitGroup
 		for i, want := range []error{nil, errFailed, nil} {
 			all.Go(func() {
-				if got, err := g.Call(t.Context(), i, i); err != want || err == nil && !slices.Equal(got, []int{i, i}) {
-					t.Errorf("call %d: %d, %v", i, got, err)
+				got, err := g.Call(t.Context(), i, i)
+				if err != want {
+					t.Errorf("call %d: error %v, want %v", i, err, want)
+				}
+				if err == nil && !slices.Equal(got, []int{i, i}) {
+					t.Errorf("call %d returned %d, want its own two requests", i, got)
 				}
 			})
 			synctest.Wait()

@@ -63,7 +63,13 @@ func TestChangeLogHasTheRelease(t *testing.T) {
 	_, newest, _ := strings.Cut(string(text), "\n## ")
 	newest, rest, _ := strings.Cut(newest, "\n")
 	number, dev := strings.CutSuffix(Release, "-dev")
-	if dev && (newest != "Unreleased" || strings.Contains(rest, "\n## "+number+":")) || !dev && !strings.HasPrefix(newest, number+":") {
-		t.Errorf("the binaries are of release %s, and the change log begins with %q", Release, newest)
+	if dev && newest != "Unreleased" {
+		t.Errorf("the change log of %s begins with %q, want Unreleased", Release, newest)
+	}
+	if dev && strings.Contains(rest, "\n## "+number+":") {
+		t.Errorf("the binaries are of %s, but the change log already lists %s as released", Release, number)
+	}
+	if !dev && !strings.HasPrefix(newest, number+":") {
+		t.Errorf("the change log begins with %q, want release %s", newest, Release)
 	}
 }

@@ -277,8 +277,12 @@ export * from '../../secret.json';
 				t.Skip(err)
 			}
 			dir := filepath.Join(root, "apps", "fn")
-			if _, err := Build(Options{Dir: dir, Entry: "index.ts"}); (err != nil) != tc.outside || err != nil && !strings.Contains(err.Error(), "outside of the project's folder") {
-				t.Error(err)
+			_, err := Build(Options{Dir: dir, Entry: "index.ts"})
+			if (err != nil) != tc.outside {
+				t.Errorf("Build: %v, want an error: %t", err, tc.outside)
+			}
+			if err != nil && !strings.Contains(err.Error(), "outside of the project's folder") {
+				t.Errorf("Build: %v, want no error other than about a file outside of the project", err)
 			}
 			if _, err := Build(Options{Dir: dir, Entry: "above.ts"}); err == nil || !strings.Contains(err.Error(), "outside of the project's folder") {
 				t.Errorf("a file of the root: %v", err)

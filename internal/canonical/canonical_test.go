@@ -69,8 +69,12 @@ func TestDecoding(t *testing.T) {
 		}
 		m := new(message)
 		rest, err := c.UnmarshalFirst(append(b, 7), m)
-		if first := want == 0 || raw == "a20100038000"; (err == nil) != first || first && len(rest) != 1+len(b)-5 {
-			t.Errorf("%s before others: %x, %v", raw, rest, err)
+		valid := want == 0 || raw == "a20100038000"
+		if (err == nil) != valid {
+			t.Errorf("UnmarshalFirst(%s): %v, want success: %t", raw, err, valid)
+		}
+		if valid && len(rest) != 1+len(b)-5 {
+			t.Errorf("UnmarshalFirst(%s) left %x, want all that follows the message's 5 bytes", raw, rest)
 		}
 	}
 }

@@ -94,8 +94,15 @@ func TestBadClients(t *testing.T) {
 						answers++
 					}
 				}
-				if took := time.Since(began); answers > tc.answers || tc.silent && answers < tc.answers || took != tc.after {
-					b.Errorf("%d answers, and the end after %v", answers, took)
+				took := time.Since(began)
+				if answers > tc.answers {
+					b.Errorf("got %d responses, want at most %d", answers, tc.answers)
+				}
+				if tc.silent && answers < tc.answers {
+					b.Errorf("got %d responses, want %d", answers, tc.answers)
+				}
+				if took != tc.after {
+					b.Errorf("the connection ended after %v, want %v", took, tc.after)
 				}
 				synctest.Wait()
 				if told := strings.Contains(b.log.String(), ErrFrame.Error()); told == tc.silent {

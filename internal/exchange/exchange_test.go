@@ -144,8 +144,17 @@ func TestCarries(t *testing.T) {
 		}
 		raw, err := io.ReadAll(res.Body)
 		const want = "PUT node /a/b c=d /a%2Fb?c=d [3 4] body"
-		if err != nil || string(raw) != want || res.Status != "418 I'm a teapot" || res.ContentLength != int64(len(want)) || res.Request != r {
-			b.Errorf("%s, %q, %v", res.Status, raw, err)
+		if err != nil || string(raw) != want {
+			b.Errorf("response body = %q, %v; want %q", raw, err, want)
+		}
+		if res.Status != "418 I'm a teapot" {
+			b.Errorf("status = %q, want 418 I'm a teapot", res.Status)
+		}
+		if res.ContentLength != int64(len(want)) {
+			b.Errorf("ContentLength = %d, want %d", res.ContentLength, len(want))
+		}
+		if res.Request != r {
+			b.Error("the response does not point to its request")
 		}
 		if fmt.Sprint(res.Header) != "map[Several:[1 2]]" {
 			b.Errorf("headers %v", res.Header)

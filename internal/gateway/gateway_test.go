@@ -33,8 +33,20 @@ func TestRedirectsKeepTheMethodOrAreNamed(t *testing.T) {
 		}
 		res.Body.Close()
 		arrived, text := res.Header.Get("Method"), Explain(res)
-		if c.follows && arrived != c.method || !c.follows && (arrived != "" || !strings.Contains(text, "redirect to") || strings.Contains(text, "secret")) {
-			t.Errorf("%v: %q arrives, and the explanation is %q", c, arrived, text)
+		if c.follows {
+			if arrived != c.method {
+				t.Errorf("%v: the target got the method %q, want %s", c, arrived, c.method)
+			}
+			continue
+		}
+		if arrived != "" {
+			t.Errorf("%v: the target got the method %q, want no request", c, arrived)
+		}
+		if !strings.Contains(text, "redirect to") {
+			t.Errorf("%v: Explain = %q, want it to name the redirect", c, text)
+		}
+		if strings.Contains(text, "secret") {
+			t.Errorf("%v: Explain = %q, want no secret in it", c, text)
 		}
 	}
 }

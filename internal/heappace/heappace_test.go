@@ -18,13 +18,15 @@ func TestGarbageDoesNotGrowWithTheHeap(t *testing.T) {
 	for _, tc := range []struct{ live, least, most uint64 }{{48 << 20, 11, 12}, {400 << 20, 10, 10}, {0, 80, 100}} {
 		live := make([]byte, tc.live)
 		for i := 0; percent() < tc.least || percent() > tc.most; i++ {
-			if runtime.GC(); i == 1000 {
+			runtime.GC()
+			if i == 1000 {
 				t.Fatalf("%d bytes may grow by %d %%", tc.live, percent())
 			}
 		}
 		runtime.KeepAlive(live)
 	}
-	if stop(); percent() != before {
+	stop()
+	if percent() != before {
 		t.Errorf("%d %% are left, want %d", percent(), before)
 	}
 }
@@ -36,13 +38,15 @@ func TestMemoryLimitFollowsTheHeap(t *testing.T) {
 	for _, tc := range []struct{ live, least, most int64 }{{0, 64, 64}, {200, 244, 270}, {400, 300, 300}} { // MiB
 		live := make([]byte, tc.live<<20)
 		for i := 0; debug.SetMemoryLimit(-1)>>20 < tc.least || debug.SetMemoryLimit(-1)>>20 > tc.most; i++ {
-			if runtime.GC(); i == 1000 {
+			runtime.GC()
+			if i == 1000 {
 				t.Fatalf("a heap of %d MiB has a limit of %d MiB", tc.live, debug.SetMemoryLimit(-1)>>20)
 			}
 		}
 		runtime.KeepAlive(live)
 	}
-	if stop(); debug.SetMemoryLimit(-1) != 300<<20 {
+	stop()
+	if debug.SetMemoryLimit(-1) != 300<<20 {
 		t.Error("the given limit is lost")
 	}
 }

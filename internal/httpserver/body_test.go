@@ -49,8 +49,14 @@ func TestReadBody(t *testing.T) {
 				taken += more
 				return taken <= tc.room
 			})
-			if !errors.Is(err, tc.want) || err == nil && !bytes.Equal(got, sent) || err != nil && got != nil {
-				t.Errorf("%d bytes, %v; want %d, %v", len(got), err, len(sent), tc.want)
+			if !errors.Is(err, tc.want) {
+				t.Errorf("ReadBody: %v, want %v", err, tc.want)
+			}
+			if err == nil && !bytes.Equal(got, sent) {
+				t.Errorf("ReadBody returned %d bytes that differ from the %d sent", len(got), len(sent))
+			}
+			if err != nil && got != nil {
+				t.Errorf("ReadBody returned %d bytes with the error %v, want nil", len(got), err)
 			}
 		})
 	}

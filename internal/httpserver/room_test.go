@@ -81,9 +81,22 @@ func TestExemptConnectionReservesNoMemory(t *testing.T) {
 	app := r.Enter(fakeConnFrom("192.0.2.1"))
 	app.Take(60)
 	app.Exempt()
-	stranger := r.Enter(fakeConnFrom("192.0.2.1"))
-	if app.Give(60); !stranger.Take(100) || !app.Take(1000) || r.reserved != 100 || r.closed != 0 || !r.loggedAt.IsZero() {
-		t.Errorf("%d bytes are taken, want 100; or a connection was closed", r.reserved)
+	ordinary := r.Enter(fakeConnFrom("192.0.2.1"))
+	app.Give(60)
+	if !ordinary.Take(100) {
+		t.Fatal("an ordinary connection cannot reserve all 100 bytes beside an exempt one")
+	}
+	if !app.Take(1000) {
+		t.Fatal("the exempt connection was refused 1000 bytes, want no limit")
+	}
+	if r.reserved != 100 {
+		t.Errorf("%d bytes are reserved, want 100", r.reserved)
+	}
+	if r.closed != 0 {
+		t.Errorf("%d connections were closed, want none", r.closed)
+	}
+	if !r.loggedAt.IsZero() {
+		t.Error("a closed connection was logged, want none")
 	}
 }
 
@@ -109,11 +122,13 @@ func TestGuardCountsRequestsUntilTheirEnd(t *testing.T) {
 	for length, want := range map[int64]int64{0: requestBytes, 7: requestBytes + 7, -1: requestBytes + Own, 1 << 40: requestBytes + Own} {
 		req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/", nil)
 		req.ContentLength = length
-		if s.Handler.ServeHTTP(httptest.NewRecorder(), req); during != want+int64(len("/")) || r.reserved != 0 {
+		s.Handler.ServeHTTP(httptest.NewRecorder(), req)
+		if during != want+int64(len("/")) || r.reserved != 0 {
 			t.Errorf("a body of %d bytes took %d and left %d, want %d and 0", length, during, r.reserved, want)
 		}
 	}
-	if s.ConnState(c, http.StateClosed); len(r.guests) != 0 {
+	s.ConnState(c, http.StateClosed)
+	if len(r.guests) != 0 {
 		t.Error("a closed connection still counts against the limit")
 	}
 }

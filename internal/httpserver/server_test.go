@@ -126,7 +126,8 @@ func TestThousandIdleConnections(t *testing.T) {
 		for range defaultConns + 99 {
 			defer dialAsAttacker(l, "", &ended).Close()
 		}
-		if synctest.Wait(); ended.Load() != 100 {
+		synctest.Wait()
+		if ended.Load() != 100 {
 			t.Errorf("%d connections are closed, want 100", ended.Load())
 		}
 		if !getsResponse(early) || !isServed(t, l, other) || !isServed(t, l, attacker) {
@@ -136,7 +137,8 @@ func TestThousandIdleConnections(t *testing.T) {
 			t.Errorf("the log has %d lines, want 1:\n%s", lines, &log)
 		}
 		time.Sleep(headerTimeout)
-		if synctest.Wait(); ended.Load() != defaultConns+99 {
+		synctest.Wait()
+		if ended.Load() != defaultConns+99 {
 			t.Error("silent connections are still open after the header timeout")
 		}
 		stop()
@@ -195,7 +197,8 @@ func TestEveryServerHasACapacityLimit(t *testing.T) {
 			var room atomic.Pointer[Room]
 			l, stop := startServer(t, Server{Memory: 1 << 20, AtOnce: true, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				room.Store(GuestOf(r.Context()).room)
-				if _, _ = io.Copy(io.Discard, r.Body); r.URL.Path == "/long" {
+				_, _ = io.Copy(io.Discard, r.Body)
+				if r.URL.Path == "/long" {
 					_, _ = w.Write(make([]byte, 64<<10))
 				}
 			})})

@@ -24,11 +24,13 @@ func TestInTurnsLimitsConcurrentResponses(t *testing.T) {
 			defer c.Close()
 			go io.WriteString(c, get)
 		}
-		if synctest.Wait(); begun.Load() != maxConcurrentResponses {
+		synctest.Wait()
+		if begun.Load() != maxConcurrentResponses {
 			t.Errorf("%d answers are made at a time, want %d", begun.Load(), maxConcurrentResponses)
 		}
 		close(gate)
-		if synctest.Wait(); begun.Load() != 3*maxConcurrentResponses || !isServed(t, l, other) {
+		synctest.Wait()
+		if begun.Load() != 3*maxConcurrentResponses || !isServed(t, l, other) {
 			t.Error("clients that do not read their responses block other requests")
 		}
 	})

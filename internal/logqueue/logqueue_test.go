@@ -20,7 +20,8 @@ func TestStuckReaderBlocksNobody(t *testing.T) {
 			want := []byte("first\n")
 			for i := range maxQueued/1024 + 7 {
 				line := fmt.Appendf(nil, "%s%1022d\n", start, i)
-				if w.Write(line); i < maxQueued/1024 {
+				w.Write(line)
+				if i < maxQueued/1024 {
 					want = append(want, line...)
 				}
 			}
@@ -63,14 +64,16 @@ func TestErrorIsWrittenBeforeAnExitWithoutFlush(t *testing.T) {
 		var out strings.Builder
 		w := &Writer{Out: &out}
 		log := LimitAndAwaitErrors(slog.NewTextHandler(w, nil), w).With("app", "a")
-		if log.Error("no database"); !strings.Contains(out.String(), "no database") {
+		log.Error("no database")
+		if !strings.Contains(out.String(), "no database") {
 			t.Error("the line is still queued")
 		}
 		console, stuck := io.Pipe()
 		defer console.Close()
 		w.Out = stuck
 		start := time.Now()
-		if log.Error("no database"); time.Since(start) > errorWait {
+		log.Error("no database")
+		if time.Since(start) > errorWait {
 			t.Errorf("a stuck reader delayed the caller by %s", time.Since(start))
 		}
 	})

@@ -148,8 +148,11 @@ func TestPCCSWithItsOwnCertificate(t *testing.T) {
 		} else if !errors.Is(err, ErrConfig) {
 			t.Errorf("%q: not the configuration's fault: %v", file, err)
 		}
-		if (says == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%q: %v; want %q", file, err, says)
+		if (says == "") != (err == nil) {
+			t.Errorf("ca_file %q: %v, want an error: %t", file, err, says != "")
+		}
+		if err != nil && !strings.Contains(err.Error(), says) {
+			t.Errorf("ca_file %q: %v, want an error with %q", file, err, says)
 		}
 	}
 	if err := (&Collateral{Offline: true, CAFile: "pccs.pem"}).Resolve("."); !errors.Is(err, ErrConfig) {

@@ -210,8 +210,20 @@ func TestOpen(t *testing.T) {
 	}
 	p, err = Open(Options{Kernel: &guest{device: syscall.ENOENT}, Root: world.Root()})
 	missing, ok := errors.AsType[*MissingError](err)
-	if p != nil || !ok || missing.Kind != "tdx" || !errors.Is(err, enclave.ErrUnsupported) || !strings.Contains(err.Error(), "/dev/tdx_guest") {
-		t.Errorf("without the device: %v", err)
+	if p != nil {
+		t.Error("Open without the device returned a platform, want nil")
+	}
+	if !ok {
+		t.Fatalf("Open without the device: %v, want a MissingError", err)
+	}
+	if missing.Kind != "tdx" {
+		t.Errorf("the missing kind is %q, want tdx", missing.Kind)
+	}
+	if !errors.Is(err, enclave.ErrUnsupported) {
+		t.Errorf("Open without the device: %v, want ErrUnsupported", err)
+	}
+	if !strings.Contains(err.Error(), "/dev/tdx_guest") {
+		t.Errorf("Open without the device: %v, want it to name /dev/tdx_guest", err)
 	}
 }
 

@@ -74,8 +74,12 @@ func TestFindRequiresAMatchingHash(t *testing.T) {
 	}
 	folders := []string{filepath.Join(dir, "none"), dir}
 	for content, there := range map[string]bool{"new": true, "old": true, "key": false, "other": false} {
-		if got, err := Find(folders, HashOf([]byte(content))); there && string(got) != content || !there && !errors.Is(err, ErrMissing) {
-			t.Errorf("%s: %q, %v", content, got, err)
+		got, err := Find(folders, HashOf([]byte(content)))
+		if there && string(got) != content {
+			t.Errorf("Find = %q, %v; want %q", got, err, content)
+		}
+		if !there && !errors.Is(err, ErrMissing) {
+			t.Errorf("Find with the hash of %q: %v, want ErrMissing", content, err)
 		}
 	}
 	if got, err := Current(folders); string(got) != "new" {

@@ -44,8 +44,12 @@ func TestForm(t *testing.T) {
 		`[1,`:                                       false,
 		``:                                          false,
 	} {
-		if err := Check([]byte(text), 4); (err == nil) != good || err != nil && !errors.Is(err, ErrForm) {
-			t.Errorf("%s: %v", text, err)
+		err := Check([]byte(text), 4)
+		if (err == nil) != good {
+			t.Errorf("Check(%s) = %v, want success: %t", text, err, good)
+		}
+		if err != nil && !errors.Is(err, ErrForm) {
+			t.Errorf("Check(%s) = %v, want any error to be ErrForm", text, err)
 		}
 	}
 }
@@ -69,8 +73,12 @@ func TestDecode(t *testing.T) {
 		for form, read := range map[string]func([]byte, int, any) error{"closed": Decode, "open": DecodeOpen} {
 			var got whole
 			err := read([]byte(text), 8, &got)
-			if good := form == "open" && tt.open || form == "closed" && tt.closed; good != (err == nil) || good && !reflect.DeepEqual(got, want) {
-				t.Errorf("%s, %s: %+v, %v", form, text, got, err)
+			good := (form == "open" && tt.open) || (form == "closed" && tt.closed)
+			if good != (err == nil) {
+				t.Errorf("%s decoding of %s: %v, want success: %t", form, text, err, good)
+			}
+			if good && !reflect.DeepEqual(got, want) {
+				t.Errorf("%s decoding of %s = %+v, want %+v", form, text, got, want)
 			}
 			if err != nil && !errors.Is(err, ErrForm) {
 				t.Errorf("%s decoding of %s: %v, want ErrForm", form, text, err)

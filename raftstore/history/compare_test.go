@@ -172,8 +172,11 @@ func TestPropertyRelations(t *testing.T) {
 		if p.Relation != want && p.Relation != Unknown {
 			rt.Fatalf("%v of %d, %v of %d: %+v, want %s", older, committed, newer, agree, p, want)
 		}
-		if p.Agree > uint64(agree) || p.Part != 0 && p.Part <= uint64(agree) {
-			rt.Fatalf("they agree up to %d: %+v", agree, p)
+		if p.Agree > uint64(agree) {
+			rt.Fatalf("Compare = %+v, want Agree to be at most %d", p, agree)
+		}
+		if p.Part != 0 && p.Part <= uint64(agree) {
+			rt.Fatalf("Compare = %+v, want Part to be zero or above %d", p, agree)
 		}
 	})
 	if seen[Behind] == 0 || seen[Diverged] == 0 { // the rarer ones are in TestRelations
@@ -218,8 +221,20 @@ func TestInconsistentRecords(t *testing.T) {
 		return b, nil
 	}
 	b, err := add(good)
-	if err != nil || len(b.h.Entries) != 2 || string(b.h.Entries[0].Data) != "told again" || b.h.Snapshot.Index != 2 || b.logSize != len("told again")+1 {
-		t.Fatalf("%+v, %v", b.h, err)
+	if err != nil {
+		t.Fatalf("add consistent records: %v", err)
+	}
+	if len(b.h.Entries) != 2 {
+		t.Fatalf("entries = %+v, want 2", b.h.Entries)
+	}
+	if string(b.h.Entries[0].Data) != "told again" {
+		t.Fatalf("first entry = %q, want %q", b.h.Entries[0].Data, "told again")
+	}
+	if b.h.Snapshot.Index != 2 {
+		t.Fatalf("snapshot index = %d, want 2", b.h.Snapshot.Index)
+	}
+	if want := len("told again") + 1; b.logSize != want {
+		t.Fatalf("log size = %d, want %d", b.logSize, want)
 	}
 	for name, r := range map[string]raftstore.Record{
 		"told again with no term":    makeRecord(l, 2, 0, 0, ""),

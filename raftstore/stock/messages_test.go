@@ -303,7 +303,7 @@ func TestStockHeldBackTransfer(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		n.setFilter(func(m stockMessage) bool {
-			return m.from != a.addr && m.to != a.addr || toB(m) && n.awaitGate(gate)
+			return (m.from != a.addr && m.to != a.addr) || (toB(m) && n.awaitGate(gate))
 		})
 		n.awaitLeader(b, c)
 		n.setFilter(nil)

@@ -286,7 +286,8 @@ func TestOnlyAChangeOfTheNamesVersionIsAMove(t *testing.T) {
 	s.mustOffer("raw/32", false)
 	s.mustSucceed(s.submitNext(s.handoverStatement()), s.changeVersions(govern.RotateKeys, 2, false))
 	n := s.lookUpDB(s.policy)
-	if s.mustSucceed(n.Rewrap(ctx)); n.View().Stamp.Moved {
+	s.mustSucceed(n.Rewrap(ctx))
+	if n.View().Stamp.Moved {
 		t.Error("a new wrapping counts as a move")
 	}
 	for _, counter := range []uint64{2, 1, 2} {

@@ -40,8 +40,17 @@ func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
 		}
 	}
 	asked := s.listHolders()[0]
-	if asked.Kind != api.HolderAsked || !strings.HasPrefix(asked.Name, "clone@") || asked.Build == nil || asked.Time.IsZero() || asked.Platform.IsZero() {
-		t.Fatalf("the inventory: %+v", asked)
+	if asked.Kind != api.HolderAsked || !strings.HasPrefix(asked.Name, "clone@") {
+		t.Fatalf("first holder = %+v, want asked:clone@...", asked)
+	}
+	if asked.Build == nil {
+		t.Fatalf("holder %+v has no build", asked)
+	}
+	if asked.Time.IsZero() {
+		t.Fatalf("holder %+v has no time", asked)
+	}
+	if asked.Platform.IsZero() {
+		t.Fatalf("holder %+v has no platform", asked)
 	}
 	s.expectRetirementRefused(1, "asked:clone@")
 	s.mustSucceed(s.changeVersions(govern.EnableKeys, 0, false))

@@ -164,8 +164,11 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		file, err := Parse(raw)
 		if err != nil {
-			if file != nil || !errors.Is(err, ErrInvalid) && !errors.Is(err, statefile.ErrLater) {
-				t.Fatalf("%v beside %v", file, err)
+			if file != nil {
+				t.Fatalf("Parse returned %v with the error %v, want no file", file, err)
+			}
+			if !errors.Is(err, ErrInvalid) && !errors.Is(err, statefile.ErrLater) {
+				t.Fatalf("Parse: %v, want ErrInvalid or ErrLater", err)
 			}
 			return
 		}

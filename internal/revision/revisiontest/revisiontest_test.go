@@ -34,8 +34,12 @@ func TestJudge(t *testing.T) {
 	for f := range reflect.TypeFor[message]().Fields() {
 		name, options := encoded(f)
 		got := judge(f, name, options, name == "old" || name == "changed", 3)
-		if sentence := want[f.Name]; sentence == "" && got != "" || !strings.Contains(got, sentence) {
-			t.Errorf("%s: %q, want %q", f.Name, got, sentence)
+		sentence := want[f.Name]
+		if sentence == "" && got != "" {
+			t.Errorf("field %s: complaint %q, want none", f.Name, got)
+		}
+		if !strings.Contains(got, sentence) {
+			t.Errorf("field %s: complaint %q, want one with %q", f.Name, got, sentence)
 		}
 	}
 }

@@ -104,7 +104,8 @@ func TestResumeHasNoLimit(t *testing.T) {
 	p := newTestCluster(t, Slots[:1])
 	first := p.useAndStop()
 	for start := range max(state.MaxGenerations, state.MaxFormer) + 50 {
-		if p.resumeCluster(); p.useAndStop() != first {
+		p.resumeCluster()
+		if p.useAndStop() != first {
 			t.Fatalf("start %d has another epoch, key or CA", start)
 		}
 	}

@@ -21,8 +21,11 @@ func TestQuoteTime(t *testing.T) {
 	for d, ok := range map[time.Duration]bool{0: true, 20 * time.Millisecond: true, maxQuoteTime: true, maxQuoteTime + 1: false, -1: false} {
 		c := Config{World: "world.json", Machine: "m", QuoteTime: d}
 		place, err := c.Start(dir, NodeImage)
-		if ok != (err == nil) || !ok && !errors.Is(err, ErrConfig) {
-			t.Errorf("%v: %v", d, err)
+		if ok && err != nil {
+			t.Errorf("Start with a quote time of %v: %v, want no error", d, err)
+		}
+		if !ok && !errors.Is(err, ErrConfig) {
+			t.Errorf("Start with a quote time of %v: %v, want ErrConfig", d, err)
 		}
 		if !ok || d > time.Second {
 			continue
@@ -45,8 +48,14 @@ func TestKind(t *testing.T) {
 	for kind, want := range map[string]enclave.Kind{"": enclave.SGX, "tdx": enclave.TDX, "azure-snp": enclave.AzureSNP, "sim": "", "TDX": ""} {
 		check := func(p *platform.Place, err error) {
 			t.Helper()
-			if (err != nil) != (want == "") || err == nil && p.TEE.(*sim.Enclave).Image().Kind != want {
-				t.Errorf("kind %q: %v", kind, err)
+			if (err != nil) != (want == "") {
+				t.Errorf("kind %q: %v, want an error: %t", kind, err, want == "")
+			}
+			if err != nil {
+				return
+			}
+			if got := p.TEE.(*sim.Enclave).Image().Kind; got != want {
+				t.Errorf("kind %q started a TEE of kind %q, want %q", kind, got, want)
 			}
 		}
 		check((&Config{World: world, Machine: "m", Kind: kind}).Start(dir, RuntimeImage))

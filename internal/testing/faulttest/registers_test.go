@@ -74,8 +74,12 @@ func TestManyUnknownWritesAreDecided(t *testing.T) {
 	}
 	for _, seen := range []string{value, value + "x,"} {
 		ops := append(h.Operations(), porcupine.Operation{Input: Call{Read, "k", ""}, Output: Answer{seen, true}, Call: 1000, Return: 1001})
-		if err := Check(Registers, decided(ops)); (err == nil) != (seen == value) || err != nil && err != ErrNotLinearizable {
-			t.Errorf("%s after writes that made %s: %v", seen, value, err)
+		err := Check(Registers, decided(ops))
+		if (err == nil) != (seen == value) {
+			t.Errorf("a read of %s after writes that made %s: %v, want linearizable: %t", seen, value, err, seen == value)
+		}
+		if err != nil && err != ErrNotLinearizable {
+			t.Errorf("a read of %s: %v, want no error or ErrNotLinearizable", seen, err)
 		}
 	}
 }
@@ -116,7 +120,8 @@ func randomHistory(r *rand.Rand, n, unknown int) (ops []porcupine.Operation) {
 		before, after := state, state
 		if in.Op != Read {
 			in.Value = fmt.Sprintf("%d,", i)
-			if after = in.Value; in.Op == Append {
+			after = in.Value
+			if in.Op == Append {
 				after = before + in.Value
 			}
 		}

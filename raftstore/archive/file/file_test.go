@@ -189,7 +189,8 @@ func FuzzFrames(f *testing.F) {
 			if last != nil {
 				t.Fatal("reading goes on after an error")
 			}
-			if last = err; err != nil {
+			last = err
+			if err != nil {
 				if !errors.Is(err, ErrTorn) || r != nil {
 					t.Fatalf("%d bytes and %v", len(r), err)
 				}
@@ -200,8 +201,11 @@ func FuzzFrames(f *testing.F) {
 			}
 			again = append(binary.BigEndian.AppendUint32(again, uint32(len(r))), r...)
 		}
-		if !bytes.HasPrefix(raw, again) || last == nil && len(again) != len(raw) {
-			t.Fatalf("%d bytes came from %d, then %v", len(again), len(raw), last)
+		if !bytes.HasPrefix(raw, again) {
+			t.Fatalf("the records encode to %x, want a prefix of the input %x", again, raw)
+		}
+		if last == nil && len(again) != len(raw) {
+			t.Fatalf("reading ended without an error after %d bytes, want all %d", len(again), len(raw))
 		}
 	})
 }

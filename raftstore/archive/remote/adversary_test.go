@@ -239,12 +239,19 @@ func TestLyingServerOfRecords(t *testing.T) {
 			t.Parallel()
 			n, last := 0, error(nil)
 			for _, err := range remote.Records(t.Context(), "server", firstAttempt(raftstore.ServerID{1}), dialScriptedServer(t, answerInOrder(c.answer))) {
-				if last = err; err == nil {
+				last = err
+				if err == nil {
 					n++
 				}
 			}
-			if n != c.n || (c.says == "") != (last == nil) || last != nil && !strings.Contains(last.Error(), c.says) {
-				t.Fatalf("%d records, then %v; want %d and %q", n, last, c.n, c.says)
+			if n != c.n {
+				t.Fatalf("read %d records (error %v), want %d", n, last, c.n)
+			}
+			if (c.says == "") != (last == nil) {
+				t.Fatalf("reading ended with %v, want an error: %t", last, c.says != "")
+			}
+			if last != nil && !strings.Contains(last.Error(), c.says) {
+				t.Fatalf("reading ended with %v, want an error with %q", last, c.says)
 			}
 		})
 	}

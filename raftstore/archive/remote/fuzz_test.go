@@ -97,8 +97,11 @@ func FuzzFrame(f *testing.F) {
 		r, again := &bufferCheckingReader{t: t, r: bytes.NewReader(raw)}, []byte(nil)
 		for {
 			kind, payload, err := readFrame(r, nil, all...)
-			if errors.Is(err, io.EOF) && len(again) != len(raw) || err != nil && payload != nil {
-				t.Fatalf("%d bytes of %d, %d of a payload, then %v", len(again), len(raw), len(payload), err)
+			if errors.Is(err, io.EOF) && len(again) != len(raw) {
+				t.Fatalf("readFrame returned EOF after %d bytes, want it only after all %d", len(again), len(raw))
+			}
+			if err != nil && payload != nil {
+				t.Fatalf("readFrame returned %d bytes with the error %v, want no payload", len(payload), err)
 			}
 			if err != nil {
 				return
@@ -140,7 +143,8 @@ func checkPayloadRoundTrip(t *testing.T, kind frameType, payload []byte) {
 		if err != nil {
 			return
 		}
-		if again = encodeHello(nil); kind != frameList {
+		again = encodeHello(nil)
+		if kind != frameList {
 			again = encodeHello(&name)
 		}
 	case frameFault:
