@@ -73,11 +73,11 @@ func (g *guest) Read(name string, limit int) ([]byte, error) {
 	return []byte(out)[:min(len(out), limit)], nil
 }
 
-// Ioctl answers with a TDREPORT_STRUCT, which has at 512 what a quote has at 168: ATTRIBUTES to RTMR3.
 func (g *guest) Open(name string) (io.ReadWriteCloser, error) {
 	return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 }
 
+// Ioctl answers with a TDREPORT_STRUCT, which has at 512 what a quote has at 168: ATTRIBUTES to RTMR3.
 func (g *guest) Ioctl(name string, _ uintptr, buffer []byte, _ ...tsm.Pointer) error {
 	if name != "/dev/tdx_guest" {
 		return &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
