@@ -192,8 +192,8 @@ func TestAMDBundle(t *testing.T) {
 			t.Errorf("a CRL of %d bytes changed in the round trip", size)
 		}
 	}
-	if _, err := attest.ParseCollateral([]byte(`{"version":2,"amd_crl":7}`)); !errors.Is(err, attest.ErrBundle) {
-		t.Errorf("a list that is a number: %v", err)
+	if _, err := attest.ParseCollateral([]byte(`{"claviger_collateral":2,"amd_crl":7}`)); !errors.Is(err, attest.ErrBundle) {
+		t.Errorf("parse a bundle whose CRL is a number: got %v, want ErrBundle", err)
 	}
 }
 

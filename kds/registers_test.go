@@ -301,8 +301,11 @@ func TestBusyStepsHaveChangedNothing(t *testing.T) {
 		all.Wait()
 		synctest.Wait()
 		a := must[api.RegisterCount](t)(w.service.CountRegisters(t.Context(), api.RegisterCountRequest{Constraint: constraint, Name: "a"}))
-		if errors.Is(err, &api.Problem{Code: api.CodeBusy}) && a.Version != 0 {
-			t.Errorf("register a is at version %d, and the answer is: got %v, want no change after CodeBusy", a.Version, err)
+		if !errors.Is(err, &api.Problem{Code: api.CodeBusy}) {
+			t.Fatalf("swap a and b at a busy leader: got %v, want CodeBusy", err)
+		}
+		if a.Version != 0 {
+			t.Errorf("register a is at version %d, want no change after CodeBusy", a.Version)
 		}
 	})
 }

@@ -66,7 +66,11 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 	}
 	const requests = 200
 	for range requests {
-		if reply, err := w.sendSteps(stranger, code+" SEC:INSECURE", steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
+		reply, err := w.sendSteps(stranger, code+" SEC:INSECURE", steps...)
+		if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+			t.Fatalf("swap at a wrong version: got %v, want a conflict or CodeQuota", err)
+		}
+		if err == nil && reply.Results[0].Outcome != api.RegisterConflict {
 			t.Fatalf("swap at a wrong version: got %+v, want a conflict", reply.Results[0])
 		}
 	}
@@ -184,7 +188,11 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	}
 	const requests = 200
 	for range requests {
-		if reply, err := w.sendSteps(stranger, text, steps...); err == nil && reply.Results[0].Outcome != api.RegisterConflict {
+		reply, err := w.sendSteps(stranger, text, steps...)
+		if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+			t.Fatalf("swap at a wrong version: got %v, want a conflict or CodeQuota", err)
+		}
+		if err == nil && reply.Results[0].Outcome != api.RegisterConflict {
 			t.Fatalf("swap at a wrong version: got %+v, want a conflict", reply.Results[0])
 		}
 	}

@@ -3,6 +3,7 @@ package policy
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -227,7 +228,7 @@ func genTokens(rt *rapid.T) []string {
 		for range rapid.IntRange(least, 3).Draw(rt, key) {
 			set[hexOf(size, key)] = true
 		}
-		for v := range set {
+		for _, v := range slices.Sorted(maps.Keys(set)) {
 			tokens = append(tokens, key+":"+v)
 		}
 		return len(set)
@@ -271,9 +272,10 @@ func genTokens(rt *rapid.T) []string {
 func genTDX(rt *rapid.T, hexOf func(int, string) string) []string {
 	var tokens []string
 	kernel := rapid.Bool().Draw(rt, "kernel")
-	for key, size := range map[string]int{"RTMR0": 48, "RTMR3": 48, "SEAM": 48, "MROWNER": 48, "SERVICETD": 48, "XFAM": 8} {
+	sizes := map[string]int{"RTMR0": 48, "RTMR3": 48, "SEAM": 48, "MROWNER": 48, "SERVICETD": 48, "XFAM": 8}
+	for _, key := range slices.Sorted(maps.Keys(sizes)) { // in a fixed order, so that a seed reproduces its case
 		if rapid.Bool().Draw(rt, key) {
-			tokens = append(tokens, key+":"+hexOf(size, key))
+			tokens = append(tokens, key+":"+hexOf(sizes[key], key))
 		}
 	}
 	if kernel {

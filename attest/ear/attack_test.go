@@ -269,7 +269,7 @@ func TestPayloadAttacksTDX(t *testing.T) {
 		"no report":          {`"tdx":{"mr`, `"x":{"mr`},
 		"two reports":        {`"tee":"tdx"`, `"sgx":{},"tee":"tdx"`},
 		"no platform":        {`"platform":{"ca"`, `"x":{"ca"`},
-		"platform not an id": {`"platform":{`, `"platform":{"id":"00","x":{`},
+		"platform not an id": {`"platform":{`, `"platform":{"id":"00"},"x":{`},
 		"no root":            {`"root":{`, `"x":{`},
 		"root not said":      {`"simulated":false`, `"x":false`},
 		"no TCB":             {`"tcb":{`, `"x":{`},

@@ -264,7 +264,7 @@ func TestIssueRefuses(t *testing.T) {
 		if !errors.Is(err, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, err, tc.want)
 		}
-		if token != "" && !errors.Is(err, ErrTooLarge) {
+		if token != "" {
 			t.Errorf("%s: Issue returned a token, want none (error: %v)", name, err)
 		}
 	}

@@ -314,7 +314,8 @@ func TestBundle(t *testing.T) {
 		"no version": strings.Replace(good, `"claviger_collateral":1,`, "", 1),
 		"version 2":  strings.Replace(good, `collateral":1`, `collateral":2`, 1), "a key twice": strings.Replace(good, `{`, `{"tcb_info":"AA==",`, 1),
 		"an unknown key": strings.Replace(good, `{`, `{"x":1,`, 1), "another case": strings.Replace(good, `"tcb_info"`, `"TCB_info"`, 1),
-		"a part is missing": strings.Replace(good, `"root_crl"`, `"pck_crl"`, 1), "a part is empty": strings.Replace(good, `"tcb_info":"`, `"tcb_info":"","x":"`, 1),
+		"a part is missing":   strings.Replace(good, `,"root_crl":"`+keys["root_crl"].(string)+`"`, "", 1),
+		"a part is empty":     strings.Replace(good, keys["tcb_info"].(string), "", 1),
 		"a part is no Base64": strings.Replace(good, `"tcb_info":"`, `"tcb_info":"!`, 1),
 		"a part is null":      `{"claviger_collateral":1,"tcb_info":null,"qe_identity":null,"tcb_signing_chain":null,"pck_crl":null,"root_crl":null}`,
 	} {
@@ -347,7 +348,7 @@ func TestToken(t *testing.T) {
 	t.Parallel()
 	const token = "eyJhbGciOiJFZERTQSJ9.eyJpYXQiOjF9.c2lnbmF0dXJl-_"
 	files := map[string][]byte{
-		"in lines": []byte(inLines(token[:20]+token[20:], "\r\n")), "a header": []byte("Bearer " + token), "a JSON string": []byte(`"` + token + `"`),
+		"in lines": []byte(token[:20] + "\r\n" + token[20:] + "\r\n"), "a header": []byte("Bearer " + token), "a JSON string": []byte(`"` + token + `"`),
 		"two lines": []byte(token[:20] + "\n  " + token[20:]),
 	}
 	for saved, file := range savedText(token) {

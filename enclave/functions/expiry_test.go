@@ -69,10 +69,14 @@ func TestManyEntriesExpireAtOnce(t *testing.T) {
 	w.deploy("p", "v1", 1)
 	c := w.client("p", "v1")
 	before, used := w.countRecords("p"), w.host.cfg.Budget.Used()
-	mustCall(t, c, "lendMany", strings.Repeat("k", 900))
+	prefix := strings.Repeat("k", 900)
+	mustCall(t, c, "lendMany", prefix)
+	if mustCall(t, c, "get", prefix+"0") == "null" {
+		t.Fatal("get before the expiry = null, want the stored value")
+	}
 	clock.advance(time.Minute)
-	if got := mustCall(t, c, "get", "k"); got != "null" {
-		t.Errorf("get of a missing key = %s, want null", got)
+	if got := mustCall(t, c, "get", prefix+"0"); got != "null" {
+		t.Errorf("get of an expired key = %s, want null", got)
 	}
 	if n := w.countRecords("p"); n != before {
 		t.Errorf("%d records of expired entries are left, want 0", n-before)

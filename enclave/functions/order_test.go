@@ -310,6 +310,7 @@ func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 
 		var first *http.Request
 		owner := s.balancedClient("p", "v1")
+		found := must(owner.Copy(t.Context(), s.owner, "p")) // so that the next POST is the deletion
 		owner.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
 			if first != nil || r.Method != http.MethodPost {
 				return s.RoundTrip(r)
@@ -318,9 +319,12 @@ func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 			first.Body, _ = r.GetBody()
 			return handlerTransport{lone.host.Handler()}.RoundTrip(r)
 		})}
-		if _, err := owner.Delete(t.Context(), s.owner, "p"); err != nil {
-			return // the owner was told of a failure, and so knows that the order may still run
+		if _, err := owner.DeleteCopy(t.Context(), s.owner, "p", found.Name); !errors.Is(err, ErrUnknown) {
+			t.Fatalf("deletion that another process refused: %v, want ErrUnknown and no retry", err)
 		}
+
+		// The owner deletes the project again and deploys a new one. Then the first order arrives.
+		must(owner.Delete(t.Context(), s.owner, "p"))
 		c := s.deployNext("p", "v2", Settings{})
 		mustCall(t, c, "put", "k", "v")
 		if _, err := s.RoundTrip(first); err != nil {

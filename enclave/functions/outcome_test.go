@@ -132,8 +132,8 @@ func TestAcceptedCallRunsAfterAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// After an unknown outcome of Start, callers ask Result. If Result says that the call was never accepted, a late delivery must not
-// run it.
+// After an unknown outcome of Start, callers ask Result. Result must not say that the call was never accepted, because a late
+// delivery still runs it.
 func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
@@ -152,18 +152,15 @@ func TestCallReportedAsNeverAcceptedIsNotAcceptedLater(t *testing.T) {
 			t.Fatalf("withheld Start: %v, want ErrUnknown", err)
 		}
 		_, told := c.Result(t.Context(), id)
-		if !errors.Is(told, ErrRefused) || errors.Is(told, ErrUnknown) {
-			return // the caller knows that it may still happen
-		}
-		if _, err := c.Start(t.Context(), "add", args("paid")); err != nil {
-			t.Fatal(err)
+		if !errors.Is(told, ErrUnknown) {
+			t.Fatalf("Result of the withheld call: %v, want ErrUnknown", told)
 		}
 		if _, err := s.RoundTrip(held); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Minute)
 		if got := mustCall(t, c, "get", "paid"); got != `"x"` {
-			t.Errorf(`the caller was told %q, has started the call again, and the data has %s, want "x"`, told, got)
+			t.Errorf(`data after the late delivery = %s, want "x" from one run`, got)
 		}
 	})
 }

@@ -387,8 +387,8 @@ func TestOwnerLearnsNoLengthFromACopy(t *testing.T) {
 				mustCall(t, c, "put", "ada", password)
 				sizes[must(s.inspectMove()).Old.Bytes] = true
 			}
-			if len(sizes) == 3 {
-				t.Errorf("with data: %s the owner sees the sizes %v, want them rounded", data, sizes)
+			if len(sizes) != 1 {
+				t.Errorf("with data: %s the owner sees the sizes %v, want one rounded size", data, sizes)
 			}
 		})
 	}

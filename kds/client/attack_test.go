@@ -400,21 +400,23 @@ func TestPlainTLSServer(t *testing.T) {
 		l := s.net.listen("a:1")
 		defer l.Close()
 		go func() {
-			raw, err := l.Accept()
-			if err != nil {
-				return
+			for { // the client retries after a failed TLS handshake
+				raw, err := l.Accept()
+				if err != nil {
+					return
+				}
+				cfg := hostTLS(s)
+				cfg.NextProtos = []string{"h2"}
+				conn := tls.Server(raw, cfg)
+				conn.Handshake()
+				drainConn(conn)
+				raw.Close()
 			}
-			cfg := hostTLS(s)
-			cfg.NextProtos = []string{"h2"}
-			conn := tls.Server(raw, cfg)
-			conn.Handshake()
-			drainConn(conn)
-			raw.Close()
 		}()
 		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 		defer cancel()
-		if _, _, err := s.newClient([]string{"a:1"}).Key(ctx, keyRequest); err == nil {
-			s.Error("a plain TLS server was accepted")
+		if _, _, err := s.newClient([]string{"a:1"}).Key(ctx, keyRequest); !errors.Is(err, ratls.ErrTLS) {
+			s.Errorf("ask a plain TLS server: got %v, want ErrTLS", err)
 		}
 	})
 }

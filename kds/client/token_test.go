@@ -117,8 +117,7 @@ func TestRefusalBeforeAnyPolicy(t *testing.T) {
 		token, err := ear.Issue(c.identity, ear.Statement{Issuer: api.ClusterURN(c.id), Verifier: ear.VerifierID{Developer: "d", Build: "b"},
 			IssuedAt: instant, Expires: instant.Add(ear.DefaultLifetime), Nonce: ourNonce, Appraisal: a})
 		if err != nil {
-			t.Logf("%s: cannot even be issued: %v", name, err)
-			continue
+			t.Fatalf("policy %s: issue the token: %v", name, err)
 		}
 		r, err := v.Verify(token, instant, Expect{Nonce: ourNonce, Constraint: keyRequest.Constraint})
 		if (err == nil) != (policies == nil) {

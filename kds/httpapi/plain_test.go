@@ -186,9 +186,10 @@ func TestPlainCrowd(t *testing.T) {
 		if n := len(d.asked) - before; n > 1 {
 			t.Errorf("50 readers asked the service %d times, want at most once", n)
 		}
+		before = len(d.asked)
 		time.Sleep(3 * time.Second)
 		d.sendRequest("GET", "/v1/cluster", "")
-		if len(d.asked)-before == 0 {
+		if len(d.asked) == before {
 			t.Error("the cached answer did not expire after three seconds")
 		}
 	})

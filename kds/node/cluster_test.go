@@ -163,8 +163,8 @@ func TestNoQuorumIsQuickAndTyped(t *testing.T) {
 			t.Fatalf("without a quorum: key %v, error %v, want no key and CodeNoQuorum", !k.IsZero(), err)
 		}
 		err = translateStoreError(leader.replica.store.Load().SafeRead(t.Context()))
-		if err == nil {
-			t.Fatal("a read without a quorum")
+		if !errors.Is(err, kds.ErrNoQuorum) {
+			t.Fatalf("read without a quorum: %v, want ErrNoQuorum", err)
 		}
 		t.Logf("refused after %v: %v", time.Since(start).Round(time.Millisecond), err)
 	})
@@ -189,9 +189,14 @@ func TestAdminListener(t *testing.T) {
 	if code, body := get("/readyz"); code != 200 {
 		t.Errorf("readyz: %d %s, want 200", code, body)
 	}
+	s.mustGetKey(s.newAppClient(n.APIAddr()))
+	waitUntil(t, "the request is counted", func() bool { // the reply may arrive first
+		_, body := get("/metrics")
+		return strings.Contains(body, "claviger_api_requests_total")
+	})
 	code, body := get("/metrics")
-	for _, want := range []string{"claviger_raft_term", "claviger_node_clone_alarms_total", fmt.Sprint("claviger_node_feature_level ", state.KnownLevel()), "claviger_node_policy_version 1", "claviger_node_rejoin_seconds", "claviger_api_requests_total"} {
-		if code != 200 || (!strings.Contains(body, want) && want != "claviger_api_requests_total") {
+	for _, want := range []string{"claviger_raft_term", "claviger_node_clone_alarms_total", fmt.Sprint("claviger_node_feature_level ", state.KnownLevel()), "claviger_node_policy_version 1", "claviger_node_rejoin_seconds"} {
+		if code != 200 || !strings.Contains(body, want) {
 			t.Errorf("metrics: %d, %s missing", code, want)
 		}
 	}

@@ -167,8 +167,8 @@ func TestAppsWithEGosOwnHelpers(t *testing.T) {
 	// Key-bound evidence is accepted only for keys. Other routes need evidence for the channel.
 	for _, constraint := range []string{byKey, appImage.Constraint()} {
 		got, err := postTo(t, app.newHTTPClient(own), url+"/v1/registers", fmt.Sprintf(`{"constraint":%q,"steps":[{"kind":"read","name":"store"}]}`, constraint))
-		if err != nil || (got.Code != string(api.CodeEvidenceRefused) && got.Code != string(api.CodeNotFound)) {
-			t.Errorf("registers: %+v, %v, want CodeEvidenceRefused or CodeNotFound", got, err)
+		if err != nil || got.Code != string(api.CodeEvidenceRefused) {
+			t.Errorf("registers: %+v, %v, want CodeEvidenceRefused", got, err)
 		}
 	}
 

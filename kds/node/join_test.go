@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -154,8 +155,9 @@ func TestSlotsAreBounded(t *testing.T) {
 			c.Close()
 		}
 		waitUntil(t, "the last admission is over", func() bool { return len(a.admissions.configLock) == 0 })
-		if err := s.runRefusedNode(s.nodeConfig("one-more", s.launchEnclave("machine-more", nodeImage))); err == nil {
-			t.Error("one more slot was given")
+		err := s.runRefusedNode(s.nodeConfig("one-more", s.launchEnclave("machine-more", nodeImage)))
+		if err == nil || !strings.Contains(err.Error(), "slots already") {
+			t.Errorf("join with one more slot: %v, want a refusal that names the limit", err)
 		}
 	})
 }

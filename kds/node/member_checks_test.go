@@ -22,7 +22,7 @@ func TestAMDsRevocationMakesAMemberUnfit(t *testing.T) {
 	s.world.PKI().RevokeAMD(clock.now())
 	clock.advanceBy(time.Hour)
 	_, err = a.gate.judge.Assess(t.Context(), quote, nil, evidence.ForMembers)
-	if !errors.Is(err, snp.ErrRevoked) && !provesUnfit(err) {
+	if !errors.Is(err, snp.ErrRevoked) {
 		t.Fatalf("assess a revoked AMD platform: %v, want ErrRevoked", err)
 	}
 	if !provesUnfit(err) {

@@ -118,8 +118,8 @@ func TestOperatorsHandOver(t *testing.T) {
 		r := l.recoveryFromDisks(dead)
 		r.Wrapped = files
 		r.Shares = l.returnShares(shares[0], shares[2])
-		if err := l.refusedRecovery("a", r); err == nil {
-			t.Error("the former operators could recover the cluster")
+		if err := l.refusedRecovery("a", r); !errors.Is(err, api.ErrApprovals) {
+			t.Errorf("recovery by the former operators: %v, want api.ErrApprovals", err)
 		}
 		l.keys = keys
 		r = l.recoveryFromDisks(dead)

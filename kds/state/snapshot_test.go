@@ -112,7 +112,6 @@ func TestRestoreRefusals(t *testing.T) {
 		"list without a date": change(func(s *snapshot) { s.Collateral[0].Meta.PCKCRLIssue = 0 }),
 		"unsorted collateral": change(func(s *snapshot) { s.Collateral[0], s.Collateral[1] = s.Collateral[1], s.Collateral[0] }),
 		"one set, twice":      change(func(s *snapshot) { s.Collateral = append(s.Collateral, s.Collateral[1]) }),
-		"no version":          change(func(s *snapshot) { s.Collateral[0].Version = 0 }),
 		"fallen floor":        change(func(s *snapshot) { s.TimeFloor = 0 }),
 		"collateral version":  change(func(s *snapshot) { s.Collateral[0].Version = 0 }),
 		"ended, unsigned":     change(func(s *snapshot) { s.Ended = true }),
