@@ -58,7 +58,10 @@ func openLetter(id *Identity, letter []byte) (*Letter, []byte, error) {
 		return nil, nil, err
 	}
 	body, err := l.Body(math.MaxInt64)
-	return l, body, err
+	if err != nil {
+		return nil, body, err // callers check that no body comes with an error
+	}
+	return l, body, nil
 }
 
 func TestLettersAndAnswers(t *testing.T) {

@@ -96,11 +96,13 @@ func FuzzOpenLetter(f *testing.F) {
 	id, from := identityOf(f, X25519), newTestSender(f)
 	letter, _ := letterOf(f, from, id, NewHeading("seed"), "seed")
 	f.Add(letter)
+	long, _ := letterOf(f, from, id, NewHeading("seed"), string(make([]byte, 100_000)))
+	f.Add(long[:len(long)-1]) // the heading opens, but the body does not
 	f.Add([]byte{letterVersion, byte(X25519), 0, 0})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		l, body, err := openLetter(id, raw)
 		if (l == nil) != (err != nil) || (err != nil && body != nil) {
-			t.Fatalf("%v, %q and %v", l, body, err)
+			t.Fatalf("openLetter = %v, %q, %v; want either a message or an error", l, body, err)
 		}
 		if err == nil && !bytes.Equal(raw, letter) {
 			t.Fatal("a second encoding of one message opens")

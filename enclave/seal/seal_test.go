@@ -113,7 +113,7 @@ func TestSealAndUnseal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, bytes.NewReader(plain), make([]byte, 999)); err != nil {
+		if _, err := io.CopyBuffer(struct{ io.Writer }{w}, struct{ io.Reader }{bytes.NewReader(plain)}, make([]byte, 999)); err != nil {
 			t.Fatal(err)
 		}
 		if err := w.Close(); err != nil {
