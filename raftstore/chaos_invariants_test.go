@@ -324,10 +324,6 @@ func (w *chaosCluster) checkEnd() {
 	w.checkInvariants()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	var end uint64
-	for i := range w.applied {
-		end = max(end, i)
-	}
 	for _, a := range w.acks {
 		if w.applied[a.index] != a.entry {
 			w.addViolationLocked("the acknowledged entry %q of index %d is lost", a.text, a.index)

@@ -17,8 +17,12 @@ func TestModes(t *testing.T) {
 		if err := Replace(name, nil, mode); err != nil {
 			t.Fatal(err)
 		}
-		if at, err := os.Stat(name); err != nil || at.Mode().Perm() != mode {
-			t.Errorf("%v, %v; want %v", at.Mode(), err, mode)
+		info, err := os.Stat(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := info.Mode().Perm(); got != mode {
+			t.Errorf("mode after Replace = %v, want %v", got, mode)
 		}
 	}
 }

@@ -336,8 +336,10 @@ func TestArchiveAttacks(t *testing.T) {
 			if !errors.Is(err, history.ErrEmpty) || h != nil {
 				t.Errorf("Inspect with %s: %v, want ErrEmpty", name, err)
 			}
-		case err != nil || !errors.Is(h.Torn, raftstore.ErrRecord) || h.Sequence != h.Begin+uint64(c.opened)-1:
-			t.Errorf("%s: %v, torn %v", name, err, h.Torn)
+		case err != nil:
+			t.Errorf("Inspect with %s: %v, want a torn history", name, err)
+		case !errors.Is(h.Torn, raftstore.ErrRecord) || h.Sequence != h.Begin+uint64(c.opened)-1:
+			t.Errorf("Inspect with %s: records %d to %d, then %v; want %d records, then ErrRecord", name, h.Begin, h.Sequence, h.Torn, c.opened)
 		}
 	}
 	random, err := secret.Random(raftstore.ArchiveKeySize)

@@ -41,14 +41,14 @@ func TestCompressionBomb(t *testing.T) {
 		let bomb = await zip(new Uint8Array(4e6)); const parts = [], s = new DecompressionStream("gzip"), r = s.readable.getReader(), w = s.writable.getWriter();
 		w.write(bomb).catch(() => {}); w.close().catch(() => {});
 		for (;;) { const { done, value } = await r.read(); if (done) break; parts.push(value) }
-		if (parts.length < 3) throw new Error(parts.length);
+		if (parts.length < 3) return parts.length;
 		const all = []; for (;;) all.push(await unzip(bomb));
 	}`)
 	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
+	if err == nil {
+		t.Fatal("the script returned early, want the output to arrive in at least 3 parts")
+	}
 	if !errors.Is(err, ErrMemory) && !errors.Is(err, ErrDeadline) && !isScriptError(err) {
 		t.Errorf("decompress without end: %v, want ErrMemory, ErrDeadline or a ScriptError", err)
-	}
-	if err == nil {
-		t.Error("the endless decompression succeeded")
 	}
 }

@@ -88,8 +88,8 @@ func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
 	blocks := func(then string) []byte {
 		return exportsF("\x42"+w.U(30<<20)+"\x10\x02\x1a"+measureHeap+then, sleeperImports...).Bytes()
 	}
-	if got := heapOfCalls(t, e, Bundle{Code: blocks("")}, calls); got > allowed {
-		t.Fatalf("the control, which does not wait: %d MiB; want at most %d", got>>20, allowed>>20)
+	if got := heapOfCalls(t, e, Bundle{Code: blocks("")}, calls); got < 15<<20 || got > allowed {
+		t.Fatalf("the control, which does not wait: %d MiB; want 15 to %d", got>>20, allowed>>20)
 	}
 	for name, code := range map[string][]byte{"30 MiB of blocks": blocks(waitFor(1000)), "a deep stack": deepModule(2000, 0, 55, measureHeap+waitFor(1000)),
 		"too deep a stack": deepModule(5000, 0, 55, measureHeap+waitFor(2000))} {

@@ -251,11 +251,12 @@ func TestOfferCannotHideThatItReplacesAKey(t *testing.T) {
 	now.Hold.Wrapped = must[[]byte](t)(keys.Marshal())
 	request.Set, request.Hashes = &now.Hold, now.Handed.Hashes+hex.EncodeToString(sum[:])+" "
 	must[api.HoldReply](t)(s.client.Hold(ctx, request))
-	st := s.handoverStatement()
-	s.mustSucceed(s.submitNext(st))
-	key, err := s.lookUpDB(s.policy).Key(ctx, "raw/32", first)
-	if err == nil && string(key.Reveal()) == string(own) && !st.Handover.Keys[0].Replaces {
-		t.Error("the key was replaced, and the statement did not say REPLACES")
+	s.mustSucceed(s.submitNext(s.handoverStatement()))
+
+	// The offer only appended a hash, so the approvers saw an addition. The replaced key must be refused.
+	_, err := s.lookUpDB(s.policy).Key(ctx, "raw/32", first)
+	if err == nil || !strings.Contains(err.Error(), "a build has replaced them") {
+		t.Errorf("get the replaced key: %v, want a refusal that names the replacement", err)
 	}
 }
 

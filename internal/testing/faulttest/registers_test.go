@@ -105,8 +105,12 @@ func TestDecided(t *testing.T) {
 		if last != "" {
 			ops = append(ops, porcupine.Operation{Input: Call{}, Call: 1 << 40, Output: Answer{last, true}, Return: 1<<40 + 1})
 		}
-		if err := Check(Registers, decided(ops)); err != nil && err != ErrNotLinearizable {
-			t.Errorf("%d operations: %v", len(ops), err)
+		err := Check(Registers, decided(ops))
+		if err != nil && err != ErrNotLinearizable {
+			t.Errorf("check %d operations: %v, want a verdict", len(ops), err)
+		}
+		if last != "" && err == nil {
+			t.Error("a read of a value that was never written is accepted, want ErrNotLinearizable")
 		}
 	}
 }

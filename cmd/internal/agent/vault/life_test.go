@@ -163,8 +163,7 @@ func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 			request.Header.Set("X-Vault-Token", testToken)
 			guest.server.ServeHTTP(got, request)
 			if got.Code != 200 {
-				t.Logf("the agent refuses, so nothing can be lost: %s", got.Body)
-				return
+				t.Fatalf("encrypt after the override: %d %s, want 200", got.Code, got.Body)
 			}
 			decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`,
 				guest.wantReply(200, "vault:v2:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])

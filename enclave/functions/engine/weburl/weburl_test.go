@@ -45,11 +45,14 @@ func TestVectors(t *testing.T) {
 	passed := 0
 	for _, c := range cases {
 		u, err := parseWithBase(c.Input, c.Base)
+		if err == nil && c.Origin == "" { // the origin is optional in a vector
+			c.Origin = listParts(u)[1]
+		}
 		want := [11]string{c.Href, c.Origin, c.Protocol, c.Username, c.Password, c.Host, c.Hostname, c.Port, c.Pathname, c.Search, c.Hash}
 		switch {
 		case (err != nil) != c.Failure:
 			t.Errorf("%q in %v: %v, %v; want a failure: %t", c.Input, c.Base, u, err, c.Failure)
-		case err == nil && listParts(u) != want && (c.Origin != "" || u.String() != c.Href):
+		case err == nil && listParts(u) != want:
 			t.Errorf("%q:\n got %q\nwant %q", c.Input, listParts(u), want)
 		default:
 			passed++
