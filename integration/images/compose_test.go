@@ -212,7 +212,7 @@ func (c *composeSite) buildProductionTwice() {
 	policy := find(c.t, c.enter("claviger policy show dev/notes --constraint"), `(POLICY:[0-9a-f]{64})`)
 	writeFile(c.t, c.dir+"/image.conf", "measure = --kind nitro-tpm\nallow = guest.yaml\n")
 	writeFile(c.t, c.dir+"/files/usr/local/bin/claviger", `#!/bin/sh
-case "$1 $2" in 'container '* | 'disk close') exec /usr/bin/claviger "$@" ;; esac
+case "$1 $2" in 'container '* | 'container-logs '* | 'disk close') exec /usr/bin/claviger "$@" ;; esac
 exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --image-version 2 --policy `+policy+"\n")
 	c.mustTry(`install -Dt files/opt "$(command -v claviger)" claviger-dev/world.json
 		sed s/127.0.0.1/10.0.2.2/g claviger-dev/cluster.json >files/opt/cluster.json`)
