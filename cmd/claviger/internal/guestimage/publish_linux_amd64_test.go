@@ -330,6 +330,16 @@ func TestPublishNoticesTheNewSecretsOfAnUpdate(t *testing.T) {
 	s.expect(0, "secret show acme/notes/license --key alice", "1, 3 bytes")
 }
 
+func TestPublishIgnoresASingleSecretThatNoVariableUses(t *testing.T) {
+	s := newPublishSite(t)
+	clitest.Write(t, "other.txt", "abc")
+	clitest.Write(t, "production.env", "PASSWORD=abc\nOTHER=def\n")
+	output := s.expect(0, publishUpdate+" --operator-key operator --dns a.example --env-file production.env --secret env.OTHER=other.txt", isPublished)
+	if strings.Contains(output, "NO EFFECT") {
+		t.Errorf("publish says that env.OTHER replaces a variable, but the guest never reads that secret:\n%s", output)
+	}
+}
+
 func TestPublishCountsSingleAndOptionalVariables(t *testing.T) {
 	s := newPublishSite(t)
 	s.writeProject("1", "'TOKEN=${TOKEN:-}'")

@@ -164,9 +164,9 @@ func (p *publisher) checkSecrets(stored map[string]storedSecret) error {
 
 // singleVariables returns the variables that have a secret env.NAME, or are about to get one.
 func (p *publisher) singleVariables(stored map[string]storedSecret) (variables []string) {
-	for _, name := range slices.AppendSeq(slices.Collect(maps.Keys(p.values)), maps.Keys(stored)) {
-		variable, isSingle := strings.CutPrefix(name, container.VariablesSecret+".")
-		if isSingle && (p.values[name] != nil || stored[name].Format == api.SecretBytes) {
+	for _, variable := range p.application().OverridableVariables() {
+		name := container.VariablesSecret + "." + variable
+		if p.values[name] != nil || stored[name].Format == api.SecretBytes {
 			variables = append(variables, variable)
 		}
 	}
