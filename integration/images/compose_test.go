@@ -145,7 +145,7 @@ func (c *composeSite) rebootAndProbe() {
 	m.expectInShell("systemctl restart container-web", "")
 	m.waitFor("(?s)" + webIsReady + ".*" + webIsReady)
 	m.expectInShell("crun exec --user 0 web python3 /app/probe.py", "own-loopback own-published-port db cache dns outside")
-	m.expectInShell("crun exec web grep NoNewPrivs /proc/1/status", "NoNewPrivs: 1")
+	m.expectInShell("crun exec web cat /proc/1/status | grep NoNewPrivs", "NoNewPrivs: 1")
 	c.expectOpenPorts("8080", "8443")
 
 	// Without the firewall, the same route leads to Redis.
