@@ -62,6 +62,7 @@ var withoutColumn = map[string]string{
 	"cmd/internal/agent/agenttest":                     "it runs agents in tests",
 	"cmd/internal/guest.AgentCommand":                  "it starts cmd/internal/agent",
 	"cmd/internal/guest.ContainerCommand":              "it gets its secrets from the credentials service, and keeps volumes on the disk",
+	"cmd/internal/guest.ContainerLogsCommand":          "it keeps no data, and gets its certificate from the agent",
 	"cmd/internal/simsite":                             "the demo keeps no data",
 	"cmd/internal/luks":                                "it is the header of a disk",
 	"kds":                                              "it is the cluster",
