@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"time"
 
@@ -270,6 +271,17 @@ func (s *Site) allowAWS() {
 
 // submitAsOperator signs an admin statement with the operator's key, and submits it.
 func (s *Site) submitAsOperator(ctx context.Context, c *client.Client, makeBody func(current api.Cluster) api.AdminBody) error {
+	for {
+		err := s.submitWithNextSequence(ctx, c, makeBody)
+		// A follower reports its own state, which may still lack the previous statement.
+		problem, refused := errors.AsType[*api.Problem](err)
+		if !refused || problem.Stage != "sequence" || ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+func (s *Site) submitWithNextSequence(ctx context.Context, c *client.Client, makeBody func(current api.Cluster) api.AdminBody) error {
 	current, err := c.Cluster(ctx)
 	if err != nil {
 		return err
