@@ -330,11 +330,11 @@ func TestWhatAStrangerTries(t *testing.T) {
 	w.startAgent("--files-group", fmt.Sprint(group))
 	read := func(name string) error { _, err := os.ReadFile(w.dir + name); return err }
 	agenttest.AsNobody(t, nil, func() {
-		wantRefusal(t, "a stranger reads a secret", read("/secrets/db/password"), "permission denied")
-		wantRefusal(t, "a stranger reads the key", read("/tls/key.pem"), "permission denied")
+		wantRefusal(t, "another user reads a secret", read("/secrets/db/password"), "permission denied")
+		wantRefusal(t, "another user reads the key", read("/tls/key.pem"), "permission denied")
 		_, err := os.ReadDir(w.dir + "/secrets")
-		wantRefusal(t, "a stranger lists the secrets", err, "permission denied")
-		wantRefusal(t, "a stranger removes the link to the certificate", unix.Unlink(w.dir+"/tls"), "permission denied")
+		wantRefusal(t, "another user lists the secrets", err, "permission denied")
+		wantRefusal(t, "another user removes the link to the certificate", unix.Unlink(w.dir+"/tls"), "permission denied")
 	})
 	agenttest.AsNobody(t, []int{group}, func() {
 		if err := errors.Join(read("/secrets/db/password"), read("/tls/key.pem")); err != nil {
@@ -346,18 +346,18 @@ func TestWhatAStrangerTries(t *testing.T) {
 	})
 	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"2", 0o755), os.Chown(w.dir+"2", agenttest.Nobody, -1)))(t)
 	_, err := w.tryStartAgent("--files", w.dir+"2")
-	wantRefusal(t, "a stranger makes the directory before the agent", err, "other users can change")
+	wantRefusal(t, "another user makes the directory before the agent", err, "other users can change")
 	_, err = w.tryStartAgent("--files", w.dir+"2/files")
-	wantRefusal(t, "a stranger makes the directory above, to exchange the agent's later", err, "other users can change")
+	wantRefusal(t, "another user makes the directory above, to exchange the agent's later", err, "other users can change")
 	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"2/roots", 0o755), os.Symlink(w.dir+"2/roots", w.dir+"3")))(t)
 	_, err = w.tryStartAgent("--files", w.dir+"3")
-	wantRefusal(t, "root's link leads below the stranger's directory", err, "other users can change")
+	wantRefusal(t, "root's link leads below another user's directory", err, "other users can change")
 	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"4", 0o755), os.Symlink(w.dir+"4", w.dir+"5"), os.Lchown(w.dir+"5", agenttest.Nobody, -1)))(t)
 	_, err = w.tryStartAgent("--files", w.dir+"5")
-	wantRefusal(t, "a stranger's link leads to root's directory", err, "other users can change")
+	wantRefusal(t, "another user's link leads to root's directory", err, "other users can change")
 	agenttest.Must(0, errors.Join(os.Symlink(w.dir+"4", w.dir+"2/link"), os.Symlink(w.dir+"2/link", w.dir+"6")))(t)
 	_, err = w.tryStartAgent("--files", w.dir+"6")
-	wantRefusal(t, "root's link leads through the stranger's directory, and back to root's", err, "other users can change")
+	wantRefusal(t, "root's link leads through another user's directory, and back to root's", err, "other users can change")
 
 	// The pid files name this test, and are only read.
 	for attempt, c := range map[string]struct {
