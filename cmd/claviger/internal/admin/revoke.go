@@ -33,10 +33,12 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 
 		d := *old
 		var remarks []string
+		var notWaiting error
 		for _, hash := range include {
 			proposal, err := findProposal(&p, events, v.Now.Level, hash)
 			if !isListed && Code(err) == CodeNoSuchProposal { // a repeated command names proposals that its first run has ended
-				remarks = append(remarks, fmt.Sprintf("proposal %.80s is no longer waiting; check that the policy has its removals", hash))
+				remarks = append(remarks, fmt.Sprintf("WARNING: no proposal %.80s is waiting, so it was NOT included; check the hash and the policy", hash))
+				notWaiting = fmt.Errorf("--include %.80s: %w", hash, err)
 				continue
 			}
 			if err != nil {
@@ -51,6 +53,9 @@ func Revoke(which string, build govern.Alternative, include ...string) Change {
 		d.Allow, cautions = withoutBuild(d.Allow, build)
 		if SameDocument(old, &d) {
 			return nil, nil, AlreadySo(govern.Change, &p, events, slices.Concat([]string{"the build has already been revoked"}, remarks, cautions)...)
+		}
+		if notWaiting != nil { // the change would end the proposal that a mistyped hash was meant to name
+			return nil, nil, notWaiting
 		}
 		st, says, err := s.draftChange(v, &p, events, &d)
 		return st, slices.Concat(says, remarks, cautions), err

@@ -43,11 +43,12 @@ func TestRevokedBuildStillIncludesAWaitingRevocation(t *testing.T) {
 		s.writePolicy("shop", "next")
 		waiting := s.apply(4, "--key alice").Policies[0].Statement
 
+		s.expect(1, revokeOld+" --include "+waiting+" --include "+strings.Repeat("0", 64), "no such statement is pending")
 		s.expect(0, revokeOld+" --include "+waiting, "has been applied")
 		if err := s.obtainKey("new"); err == nil {
 			s.t.Error("the build that the included proposal removes still obtains a key")
 		}
-		s.expect(0, revokeOld+" --include "+waiting, "no longer waiting", "nothing to change")
+		s.expect(0, revokeOld+" --include "+waiting, "NOT included", "nothing to change")
 	})
 }
 
