@@ -1,16 +1,12 @@
 //go:build unix
 
-// Package processtest runs programs in the background of a test, keeps their output, and waits for texts in it.
 package processtest
 
 import (
-	"bytes"
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -22,7 +18,7 @@ type Process struct {
 	OnLine func(line string) // gets each line of the output; may be nil
 	OnExit func(error)       // gets the result of Cmd.Wait, after the last line; may be nil
 
-	output outputLog
+	output Log
 	done   chan struct{}
 	err    error
 }
@@ -99,78 +95,22 @@ func (p *Process) Stop(t testing.TB) int {
 }
 
 // Output returns the whole output so far.
-func (p *Process) Output() string {
-	text, _ := p.output.read()
-	return text
-}
+func (p *Process) Output() string { return p.output.String() }
 
 // Tail returns the end of the output.
-func (p *Process) Tail() string {
-	text := p.Output()
-	return text[max(0, len(text)-8000):]
-}
+func (p *Process) Tail() string { return p.output.Tail() }
 
 // Says reports whether the whole output contains a text.
 func (p *Process) Says(text string) bool { return strings.Contains(p.Output(), text) }
 
 // Await waits until the output contains one of the texts. It fails if the process ends without that, or after the timeout.
 func (p *Process) Await(timeout time.Duration, anyOf ...string) error {
+	if p.output.Await(p.done, timeout, anyOf...) {
+		return nil
+	}
 	name := filepath.Base(p.Cmd.Path)
-	for limit := time.After(timeout); ; {
-		lived := p.Lives() // first, because the output is complete only after the end
-		text, grown := p.output.read()
-		if slices.ContainsFunc(anyOf, func(wanted string) bool { return strings.Contains(text, wanted) }) {
-			return nil
-		}
-		if !lived {
-			return fmt.Errorf("%s has ended with %v, and has not said %q:\n%s", name, p.Cmd.ProcessState, anyOf, p.Tail())
-		}
-		select {
-		case <-grown:
-		case <-p.done:
-		case <-limit:
-			return fmt.Errorf("%s has not said %q in %v:\n%s", name, anyOf, timeout, p.Tail())
-		}
+	if !p.Lives() {
+		return fmt.Errorf("%s has ended with %v, and has not said %q:\n%s", name, p.Cmd.ProcessState, anyOf, p.Tail())
 	}
-}
-
-// outputLog collects the output of a process. Package exec calls Write from one goroutine.
-type outputLog struct {
-	onLine         func(string)
-	unfinishedLine []byte // empty without onLine
-
-	mu    sync.Mutex
-	text  strings.Builder
-	grown chan struct{} // closed at the next write; nil if nobody has read since the last one
-}
-
-// Write calls onLine first, so that a test that sees a line also sees its effect.
-func (l *outputLog) Write(b []byte) (int, error) {
-	if l.onLine != nil {
-		l.unfinishedLine = append(l.unfinishedLine, b...)
-		for {
-			line, rest, finished := bytes.Cut(l.unfinishedLine, []byte("\n"))
-			if !finished {
-				break
-			}
-			l.unfinishedLine = rest
-			l.onLine(string(line))
-		}
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.grown != nil {
-		close(l.grown)
-		l.grown = nil
-	}
-	return l.text.Write(b)
-}
-
-func (l *outputLog) read() (text string, grown <-chan struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.grown == nil {
-		l.grown = make(chan struct{})
-	}
-	return l.text.String(), l.grown
+	return fmt.Errorf("%s has not said %q in %v:\n%s", name, anyOf, timeout, p.Tail())
 }

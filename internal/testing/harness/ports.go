@@ -1,0 +1,24 @@
+package harness
+
+import (
+	"testing"
+
+	"github.com/claviger/claviger/kds/node/nodetest"
+)
+
+// Port reserves a TCP port of 127.0.0.1 until the test ends. A server may start and stop there many times.
+func Port(t testing.TB) int {
+	t.Helper()
+	return Ports(t, 0)
+}
+
+// Ports is like Port, for servers that derive their ports from a base port. It reserves the base plus each offset, and returns the base.
+func Ports(t testing.TB, offsets ...int) (base int) {
+	t.Helper()
+	base, reservation, err := nodetest.Ports(offsets...)
+	if err != nil {
+		t.Fatalf("reserve ports at the offsets %v: %v", offsets, err)
+	}
+	t.Cleanup(func() { reservation.Close() })
+	return base
+}
