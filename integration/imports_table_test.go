@@ -108,6 +108,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/gcefirmware": {pure: true, random: true},
 	"internal/testing/firmwaretest":     {pure: true},
 	"internal/testing/processtest":      {},
+	"internal/testing/markdowntest":     {},
 	"internal/testing/harness":          {may: []string{"internal/testing/processtest", "kds/node/nodetest"}},
 	"internal/testing/swtpmtest":        {},
 	"internal/testing/ratiotest":        {},
