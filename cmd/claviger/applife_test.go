@@ -17,28 +17,28 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// developer works in a directory with an app. What is typed comes from what the program has told before, and never from the test.
+// developer runs shell commands in a project's directory. Where possible, tests take these commands from the program's own advice.
 type developer struct {
 	*recoverySite
 	env []string
 	url string // of the running app
 }
 
-// shell is a command of the shell, as one process group: Ctrl+C ends all of it.
+// shellCommand returns a bash command in its own process group, so that an interrupt also reaches its children.
 func (d *developer) shell(line string) *exec.Cmd {
 	cmd := exec.Command("bash", "-c", line)
-	others := slices.DeleteFunc(os.Environ(), func(pair string) bool { return strings.HasPrefix(pair, "CLAVIGER_") }) // those of the tests
+	others := slices.DeleteFunc(os.Environ(), func(pair string) bool { return strings.HasPrefix(pair, "CLAVIGER_") }) // without the test run's own settings
 	cmd.Dir, cmd.Env = d.dir, append(others, d.env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	return cmd
 }
 
-// types gives a command and keeps what it prints.
+// runShell runs a command line, checks its exit code, and records it and its output in the transcript.
 func (d *developer) types(code int, line string) string {
 	d.t.Helper()
 	d.typed("%s", line)
 	if strings.HasPrefix(line, "claviger app call ") {
-		line += " --url " + d.url // the port is another one in each test
+		line += " --url " + d.url // each test has a different port
 	}
 	if strings.HasPrefix(line, "claviger init app ") {
 		line += " --source " + remedy.Path(filepath.Dir(docs)) // a test that is built with -trimpath knows no checkout
@@ -55,7 +55,7 @@ func (d *developer) types(code int, line string) string {
 	return string(out)
 }
 
-// begins starts a command in another terminal, and waits until it says something or has ended.
+// startShell starts a command in the background, and waits until it prints the text until, or exits.
 func (d *developer) begins(line, until string) *processtest.Process {
 	d.t.Helper()
 	d.typed("%s", line)
@@ -65,14 +65,14 @@ func (d *developer) begins(line, until string) *processtest.Process {
 	}
 	d.t.Cleanup(func() { p.End(syscall.SIGINT) })
 	if err := p.Await(clitest.Patience, until); err != nil && p.Lives() {
-		d.t.Fatalf("%s: %v", line, err)
+		d.t.Fatalf("wait for the output of %s: %v", line, err)
 	}
 	return p
 }
 
 var listening = regexp.MustCompile(`msg=listening url=(\S+)`)
 
-// starts runs the app.
+// startApp starts the app, and waits until it listens.
 func (d *developer) starts(line string) *processtest.Process {
 	d.t.Helper()
 	p := d.begins(line, "msg=listening")
@@ -86,7 +86,7 @@ func (d *developer) starts(line string) *processtest.Process {
 
 var toldCommand = regexp.MustCompile(`claviger (policy|cluster) [^;"\n]+`)
 
-// refused runs the app, which ends, and returns the command that it names.
+// wantRefusedStart runs a program that must fail to start, and returns the command that its error advises.
 func (d *developer) refused(line string) string {
 	d.t.Helper()
 	p := d.begins(line, "msg=listening")
@@ -94,26 +94,26 @@ func (d *developer) refused(line string) string {
 	d.transcript.WriteString(said)
 	command := toldCommand.FindString(said)
 	if listening.MatchString(said) || command == "" {
-		d.t.Fatalf("the app starts, or names no way out: %s", said)
+		d.t.Fatalf("want a failed start that advises a command, got: %s", said)
 	}
 	return command
 }
 
 var toldKey = regexp.MustCompile(`with (--key \S+)\.\n`)
 
-// approves gives a command twice: first to read, and then with the key that it asks for.
+// previewAndSign runs a command without a key, and then with the key that its preview names.
 func (d *developer) approves(command string) {
 	d.t.Helper()
 	command, _, _ = strings.Cut(command, " --key ")
 	key := toldKey.FindStringSubmatch(d.types(0, command))
 	if key == nil {
-		d.t.Fatal("the command does not say with which key it is signed")
+		d.t.Fatal("the preview does not name the key to sign with")
 	}
 	d.types(0, command+" "+key[1])
 }
 
-// TestAppLifecycle is the life of an app as docs/tutorials/first-app.md tells it: an update, a move, a backup that is put back, and the loss of its disk. What
-// a developer types and sees is in testdata/applife.txt.
+// TestAppLifecycle follows docs/tutorials/first-app.md: an app is updated, moves to another machine, is restored from a backup, and loses
+// its disk. The expected transcript is testdata/applife.txt.
 func TestAppLifecycle(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -163,7 +163,7 @@ func TestAppLifecycle(t *testing.T) {
 	d.approves(d.refused(run))
 	app = d.starts(run)
 	if !strings.Contains(d.types(1, read), "continue with --resume") {
-		t.Error("the client is not told how to go on")
+		t.Error("the client's error does not advise --resume")
 	}
 	says(read+" --resume", "buy milk")
 	app.End(syscall.SIGINT)

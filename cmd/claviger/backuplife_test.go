@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestFunctionHostIsRestoredFromBackup: a function host is backed up while it serves, its machine is lost, and people accept the backup on another one. What they type is
-// in testdata/backuplife.txt.
+// A function host is backed up while it serves. Its machine is lost, and the approvers accept the backup on another one.
+// The expected transcript is testdata/backuplife.txt.
 func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -46,7 +46,7 @@ func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	host, _ := d.runsHost()
 	told := toldCommand.FindAllString(host.Output(), -1)
 	if len(told) != 3 {
-		t.Fatalf("the host names other commands than to write a policy, to create it, and to hand the projects to it: %q", told)
+		t.Fatalf("the host advises %q, want three commands: write a policy, create it, and hand the projects to it", told)
 	}
 	host.End(syscall.SIGINT)
 	for _, who := range []string{"alice", "bob"} {
@@ -56,7 +56,7 @@ func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	d.types(0, strings.NewReplacer("TEAM", "ops", "--approver KEY.pub", "--approver alice.pub --approver bob.pub --threshold 2").Replace(told[0]))
 	id := policyID.FindStringSubmatch(d.types(0, strings.ReplaceAll(told[1], "KEY", "alice")))
 	if id == nil {
-		t.Fatal("nobody says what the policy's id is")
+		t.Fatal("the command that creates the policy has not printed its id")
 	}
 	write("fn.yaml", hostFile+"runtime: POLICY:"+id[1]+"\n")
 	d.transcript.Reset()
@@ -101,7 +101,7 @@ func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 
 	d.say("The approvers read what is lost, and sign. The host resumes automatically.")
 	d.types(0, accept)
-	for _, step := range []struct { // alice's key is on another machine; she types the same again below, which changes nothing
+	for _, step := range []struct { // Alice signs offline. Her second signature below changes nothing.
 		line, says string
 	}{
 		{accept + " --out accept.json", "claviger policy submit accept.json accept.json.sig --accept-all BACKUP"},
@@ -110,7 +110,7 @@ func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 		{"claviger policy submit accept.json accept.json.sig --accept-all data/backup.json", "Approvals still needed: 1"},
 	} {
 		if out, _ := d.shell(step.line).CombinedOutput(); !strings.Contains(string(out), step.says) {
-			t.Errorf("%s: %s", step.line, out)
+			t.Errorf("the output of %s lacks %q: %s", step.line, step.says, out)
 		}
 	}
 	d.types(0, accept+" --key alice")
@@ -125,13 +125,13 @@ func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	d.say("The project serves again. Whoever has seen newer data is told.")
 	d.types(1, `claviger fn call --dir pw list '"my long token"'`)
 	if got := d.types(0, `claviger fn call --dir pw --accept-older-state-unsafe list '"my long token"'`); !strings.HasSuffix(got, "[\"example.org\"]\n") {
-		t.Errorf("the backup has %s", got)
+		t.Errorf("the restored project lists %s, want only example.org", got)
 	}
 	host.End(syscall.SIGINT)
 	d.matches("testdata/backuplife.txt")
 }
 
-// TestOneStatementAcceptsAllStores: a backup has thousands of stores, up to as many as there can be. Two people sign once each, on a cluster of three processes.
+// Two signatures accept a backup with thousands of stores, up to the maximum, on a cluster of three processes.
 func TestOneStatementAcceptsAllStores(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -148,7 +148,7 @@ func TestOneStatementAcceptsAllStores(t *testing.T) {
 	says := func(code int, line, want string) {
 		t.Helper()
 		if got := d.types(code, line+on); !strings.Contains(got, want) {
-			t.Errorf("%s does not say %q: %s", line, want, got[max(0, len(got)-1000):])
+			t.Errorf("the output of %s lacks %q: %s", line, want, got[max(0, len(got)-1000):])
 		}
 	}
 
@@ -167,7 +167,7 @@ func TestOneStatementAcceptsAllStores(t *testing.T) {
 	says(0, "claviger policy registers acme/orders", fmt.Sprintf("%d of %d", api.MaxLongList, api.MaxLongList))
 }
 
-// signsBackup writes the list of a backup with so many stores, as the app "orders" would.
+// writeSignedBackup writes the manifest of a backup with this number of stores, signed as the app "orders" would.
 func (d *developer) signsBackup(constraint string, stores int) {
 	d.t.Helper()
 	check := func(err error) {

@@ -23,8 +23,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// The whole ceremony with processes and files, as people do it: five nodes run and die, the disk of one is rolled back, one
-// was a leader that was cut off and went on writing. What the operators type and see is in testdata/recovery.txt.
+// Operators recover a cluster of five processes after all have died. One node's disk was rolled back, and another node was a partitioned
+// leader with uncommitted entries. The expected transcript is testdata/recovery.txt.
 func TestRecoveryCeremony(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -60,14 +60,14 @@ func TestRecoveryCeremony(t *testing.T) {
 	s.run(0, "cluster", "recover", "return", "--root", "root.pem", "--request", dir+"recovery-request.json", "--cluster-id", id, "--genesis-policy", "--share", s.share(1), "--out", "shares-alice.json")
 	s.run(0, "cluster", "recover", "return", "--root", "root.pem", "--request", dir+"recovery-request.json", "--cluster-id", id, "--genesis-policy", "--share", s.share(3), "--with", "shares-alice.json")
 	s.await(dir + "recovery-report.json")
-	// A holder who does not say which node policy is in force might give the share to code that was shut out since the genesis.
+	// The command requires a node policy. Otherwise a share could go to a build that was revoked after the genesis.
 	held := []string{"cluster", "recover", "return", "--root", "root.pem", "--request", dir + "recovery-request.json", "--cluster-id", id, "--share", s.share(2), "--out", "x.json"}
 	s.quiet(2, held...)
 	s.quiet(1, append(held, "--constraint", simworld.RuntimeImage.Constraint())...)
 	if _, err := os.Stat(s.path("x.json")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a share went to code that the policy in force does not name: %v", err)
 	}
-	// Another cluster than the operator means, and another root of trust than theirs.
+	// A wrong cluster id and a wrong root of trust are refused.
 	s.quiet(1, "cluster", "recover", "inspect", "--root", "root.pem", "--report", dir+"recovery-report.json", "--cluster-id", strings.Repeat("ab", 32))
 	s.quiet(1, "cluster", "recover", "inspect", "--report", dir+"recovery-report.json")
 	s.quiet(1, "cluster", "recover", "return", "--root", "root.pem", "--request", dir+"recovery-request.json", "--cluster-id", strings.Repeat("ab", 32), "--genesis-policy", "--share", s.share(1), "--out", "x.json")
@@ -89,12 +89,12 @@ func TestRecoveryCeremony(t *testing.T) {
 	s.say("Alice reads the statement, and signs what she has read; then Bob does.")
 	read := statementIn(t, approve(0, "--destroyed", "all"))
 	s.quiet(2, "cluster", "recover", "approve", "--root", "root.pem", "--report", dir+"recovery-report.json", "--cluster-id", id, "--destroyed", "all", "--key", "alice.key", "--out", "alice.json")
-	// What the report, or a slip of the hand, makes of it is not what she has read.
+	// Nothing is signed if the statement differs from the one that she has reviewed.
 	s.quiet(1, "cluster", "recover", "approve", "--root", "root.pem", "--report", dir+"recovery-report.json", "--cluster-id", id,
 		"--destroyed", "all", "--epoch", "7", "--statement", read, "--key", "alice.key", "--out", "alice.json")
 	for _, name := range []string{"alice.json", "alice.key.epochs"} {
 		if _, err := os.Stat(s.path(name)); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s was written for what was not read: %v", name, err)
+			t.Errorf("stat of %s: %v, want no file for an unreviewed statement", name, err)
 		}
 	}
 	approve(0, "--destroyed", "all", "--statement", read, "--key", "alice.key", "--out", "alice.json")
@@ -127,7 +127,7 @@ func TestRecoveryCeremony(t *testing.T) {
 	s.matches("testdata/recovery.txt")
 }
 
-// plannedStop ends the recovered epoch as operators do, and recovers from it: the same ceremony, with proof instead of words.
+// recoverAfterPlannedStop ends the recovered epoch, and recovers again. This time, final checkpoints prove that the old nodes have stopped.
 func (s *recoverySite) plannedStop(home, before string) {
 	s.t.Helper()
 	dir, id := "data/"+home+"/recovery/", s.clusterID()
@@ -138,7 +138,7 @@ func (s *recoverySite) plannedStop(home, before string) {
 		s.await("data/" + slot + "/final-" + s.server(slot) + ".json")
 	}
 	s.kill()
-	if err := os.RemoveAll(s.path(dir)); err != nil { // the enclave removes what is of another; this test must not see it before that
+	if err := os.RemoveAll(s.path(dir)); err != nil { // otherwise the test could read old files before the enclave removes them
 		s.t.Fatal(err)
 	}
 	s.say("All nodes are stopped. Node %s recovers again: final checkpoints beside the archives are found.", home)
@@ -159,7 +159,7 @@ func (s *recoverySite) plannedStop(home, before string) {
 	}
 }
 
-// statementIn is the hash, as far as it must be given, of the statement that a command has shown.
+// statementIn returns the prefix of the statement's hash in a command's output, as --statement takes it.
 func statementIn(t *testing.T, shown string) string {
 	t.Helper()
 	found := regexp.MustCompile(`(?m)^statement +SHA-256 ([0-9a-f]{16})`).FindStringSubmatch(shown)
@@ -169,8 +169,8 @@ func statementIn(t *testing.T, shown string) string {
 	return found[1]
 }
 
-// Three operators found a cluster as on hardware: the shares of its recovery key leave the enclave encrypted to them. They
-// rehearse while it serves, lose all of its nodes at a time, and have their keys back, from a build that is newer than the cluster.
+// Three operators bootstrap a cluster with encrypted recovery shares, as on hardware. They rehearse a recovery while it serves. Then they
+// lose all nodes, and recover the same keys with a newer node build.
 func TestShareCeremony(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -190,11 +190,11 @@ func TestShareCeremony(t *testing.T) {
 
 	s.verifiesReceipts()
 
-	// What each signed names their recipient, and what lies on the host's disk is of use to nobody else.
+	// The statement shows each operator's recipient, and the host's disk has only encrypted shares.
 	view := s.quiet(0, "cluster", "approve", "--json", "--root", "root.pem", "--statement", "data/a/genesis/genesis-statement.json")
 	var shown struct{ Recipients, Operators []string }
 	if err := json.Unmarshal([]byte(view), &shown); err != nil || len(shown.Recipients) != 3 {
-		t.Fatalf("%v: %s", err, view)
+		t.Fatalf("decode the statement: %v; want three recipients in %s", err, view)
 	}
 	for name, id := range people {
 		operator, err := readOperatorFile(s.path(name + ".key"))
@@ -202,19 +202,19 @@ func TestShareCeremony(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i := slices.Index(shown.Operators, operator); shown.Recipients[i] != id.(*age.X25519Identity).Recipient().String() {
-			t.Errorf("%s is shown with the recipient %s", name, shown.Recipients[i])
+			t.Errorf("%s is shown with the wrong recipient %s", name, shown.Recipients[i])
 		}
 		files, err := filepath.Glob(s.path(fmt.Sprintf("data/a/shares/share-*-%.8s.age", operator)))
 		if err != nil || len(files) != 1 {
-			t.Fatalf("%s has the files %q, %v", name, files, err)
+			t.Fatalf("share files of %s = %q, %v; want one", name, files, err)
 		}
 		s.decrypt(files[0], name+".share", id)
 	}
 	if all, _ := filepath.Glob(s.path("data/a/shares/*")); len(all) != 3 {
-		t.Errorf("beside the encrypted shares there is something else: %q", all)
+		t.Errorf("the shares folder has %q, want only the three encrypted shares", all)
 	}
 
-	// A rehearsal, on a machine that is free.
+	// Rehearse on a spare machine.
 	id := s.clusterID()
 	newer := s.constraintOf("2")
 	giveBack := func(slot string, admit []string, names ...string) {
@@ -246,7 +246,7 @@ func TestShareCeremony(t *testing.T) {
 	request := "data/a/recovery/recovery-request.json"
 	s.await(request)
 	if out := s.quiet(1, "cluster", "recover", "return", "--root", "root.pem", "--request", request, "--cluster-id", id, "--genesis-policy", "--share", "bob.share"); !strings.Contains(out, "--admit") {
-		t.Errorf("a build that nobody has let in: %s", out)
+		t.Errorf("the refusal of a build outside the node policy does not advise --admit: %s", out)
 	}
 	admit := []string{"--admit", newer}
 	giveBack("a", admit, "alice", "carol")
@@ -254,12 +254,12 @@ func TestShareCeremony(t *testing.T) {
 	s.await(report)
 	approve := []string{"cluster", "recover", "approve", "--root", "root.pem", "--report", report, "--cluster-id", id, "--destroyed", "all"}
 	if out := s.quiet(2, append(approve, "--constraint", newer)...); !strings.Contains(out, "would not open") {
-		t.Errorf("signing for a build that no policy names: %s", out)
+		t.Errorf("the refusal to sign for a build outside the node policy lacks its reason: %s", out)
 	}
 	approve = append(approve, admit...)
 	out := s.quiet(0, approve...)
 	if !strings.Contains(out, "ALLOWS") {
-		t.Errorf("the operators are not told whom they let in: %s", out)
+		t.Errorf("the statement does not show the build that it allows: %s", out)
 	}
 	read := statementIn(t, out)
 	s.quiet(0, append(approve, "--statement", read, "--key", "alice.key", "--out", "alice.json")...)
@@ -271,7 +271,7 @@ func TestShareCeremony(t *testing.T) {
 	}
 }
 
-// constraintOf is what a build of the node is named by.
+// constraintOf returns the constraint of a version of the node's image.
 func (s *recoverySite) constraintOf(version string) string {
 	s.t.Helper()
 	var q struct{ Constraint string }
@@ -282,7 +282,7 @@ func (s *recoverySite) constraintOf(version string) string {
 	return q.Constraint
 }
 
-// verifiesReceipts has somebody who holds the cluster file and a receipt look at what was released.
+// checkReceiptVerification checks that 'log verify' describes a genuine receipt, and refuses altered ones.
 func (s *recoverySite) verifiesReceipts() {
 	s.t.Helper()
 	var r struct {
@@ -294,7 +294,7 @@ func (s *recoverySite) verifiesReceipts() {
 		s.t.Errorf("%v: %s", err, out)
 	}
 	if out := s.quiet(0, "log", "verify", "1.json", "--cluster", "cluster.json"); !strings.Contains(out, "genuine") || !strings.Contains(out, `"db"`) {
-		s.t.Errorf("it shows %s", out)
+		s.t.Errorf("the output of 'log verify' lacks the verdict or the key's name: %s", out)
 	}
 	raw, err := os.ReadFile(s.path("1.json"))
 	if err != nil {
@@ -318,7 +318,7 @@ func (s *recoverySite) verifiesReceipts() {
 	s.quiet(0, "log", "verify", "1.json") // cluster.json is in the folder
 }
 
-// decrypt is age --decrypt on an operator's machine.
+// decryptShare decrypts a share file, as 'age --decrypt' does.
 func (s *recoverySite) decrypt(file, to string, id age.Identity) {
 	s.t.Helper()
 	raw, err := os.ReadFile(file)
@@ -341,8 +341,8 @@ func (s *recoverySite) decrypt(file, to string, id age.Identity) {
 	}
 }
 
-// Three of five nodes die. The two that live come first: no share leaves its holder, the operators sign once, the survivors
-// stop for good, and the first node of the new epoch gives the same old keys.
+// Three of five nodes die, and the recovery continues from the two survivors. It needs no shares and only one statement. The survivors
+// stop permanently, and the new epoch derives the same keys.
 func TestSurvivorCeremony(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -383,7 +383,7 @@ func TestSurvivorCeremony(t *testing.T) {
 	for _, slot := range []string{"d", "e"} {
 		s.tell(slot, "STOPPED FOR A RECOVERY")
 		if body := s.probe(slot); !strings.Contains(body, "stopped this node for a recovery") {
-			t.Errorf("node %s: %s", slot, body)
+			t.Errorf("readiness of node %s = %q, want it stopped for a recovery", slot, body)
 		}
 	}
 	if got := s.keyOf("1"); got != before {
@@ -392,7 +392,7 @@ func TestSurvivorCeremony(t *testing.T) {
 	s.t.Log(s.said())
 }
 
-// probe is what a node's readiness says.
+// readReadiness returns the body of a node's /readyz, or the text of the error.
 func (s *recoverySite) probe(slot string) string {
 	s.t.Helper()
 	res, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/readyz", s.ports[slot][2]))

@@ -31,7 +31,7 @@ func claviger(t *testing.T, env []string, args ...string) (code int, stdout, std
 	return commandtest.Run(run).Output(t, env, args...)
 }
 
-// startCluster starts three simulated nodes, and returns what the command needs to find them.
+// startCluster starts three simulated nodes, and returns the environment in which commands find them.
 func startCluster(t *testing.T) (*sim.World, *simsite.Cluster, []string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -51,16 +51,16 @@ func startCluster(t *testing.T) (*sim.World, *simsite.Cluster, []string) {
 	return world, c, []string{connect.SimVariable + "=" + name}
 }
 
-// A cluster that has lost its majority looks to each of its members as if only the leader were missing. The status says what it is.
+// To each member, a lost quorum looks like an election. 'cluster status' must tell them apart.
 func TestStatusReportsALostQuorum(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 || !strings.Contains(out, "3 of 3 slots, which survive the loss of 1") {
-		t.Fatalf("exit code %d, %s%s", code, out, errs)
+		t.Fatalf("status: exit code %d, want 0 and three voters: %s%s", code, out, errs)
 	}
-	// Nothing is lost where a firewall hides the API addresses of most members.
-	closed, mark, err := nodetest.Port() // nobody listens there
+	// A firewall that hides the API addresses of most members is not reported as a lost quorum.
+	closed, mark, err := nodetest.Port() // reserved, but without a listener
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,52 +69,52 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 	f.Register(&cli.Streams{Env: env, Err: io.Discard}, pflag.NewFlagSet("", pflag.ContinueOnError))
 	if err := f.Look(t.Context(), func(ctx context.Context, v *connect.View) error {
 		for i := range v.Now.Members {
-			v.Now.Members[i].Lag = new(uint64(0)) // so this list counts, and not that of the leader
+			v.Now.Members[i].Lag = new(uint64(0)) // marks this list as the leader's, so that Status does not fetch another
 			if v.Now.Members[i].Slot != "a" {
 				v.Now.Members[i].APIAddr = "127.0.0.1:" + strconv.Itoa(closed)
 			}
 		}
 		if seen := clusterstatus.Status(ctx, v); seen.Majority != nil || !slices.Equal(seen.Answering, []string{"a"}) {
-			t.Errorf("%+v", seen)
+			t.Errorf("status = %+v, want only a to respond, and no verdict on the quorum", seen)
 		}
 		return nil
 	}); err != nil {
 		t.Fatal(err)
 	}
-	// One is lost: it still votes, and does not count among those that survive a loss, nor for who waits.
+	// A dead node is still a voter, but counts neither towards the fault tolerance nor for --wait.
 	if err := c.Kill("c"); err != nil {
 		t.Fatal(err)
 	}
 	if out := comesToSay(t, env, 0, "3 of 3 slots. NO ANSWER FROM c: the next loss stops the cluster", "cluster", "status"); strings.Count(out, "DOES NOT ANSWER") != 1 {
-		t.Error(out)
+		t.Errorf("want exactly one member that does not answer in:\n%s", out)
 	}
 	comesToSay(t, env, 1, "2 of 3 nodes vote and answer; no answer from c at ", "cluster", "status", "--wait", "3", "--timeout", "2s")
 	if err := c.Kill("b"); err != nil {
 		t.Fatal(err)
 	}
-	for leads := true; leads; { // the last leader may believe in itself for a lease
+	for leads := true; leads; { // the last leader may keep its role until its lease expires
 		code, out, errs := claviger(t, env, "cluster", "status", "--json")
 		var seen struct {
 			Majority  *bool
 			Answering []string
 		}
 		if code != 0 || json.Unmarshal([]byte(out), &seen) != nil {
-			t.Fatalf("exit code %d, %s%s", code, out, errs)
+			t.Fatalf("status: exit code %d, want 0 and JSON: %s%s", code, out, errs)
 		}
 		if leads = seen.Majority == nil; !leads && (*seen.Majority || !slices.Equal(seen.Answering, []string{"a"})) {
-			t.Errorf("%s", out)
+			t.Errorf("status = %s, want a lost quorum and only a to respond", out)
 		}
 	}
 	if out := comesToSay(t, env, 0, "QUORUM LOST: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
-		t.Error(out)
+		t.Errorf("the status does not name the recovery guide:\n%s", out)
 	}
 	if out := comesToSay(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer, for at most 4s") {
-		t.Error(out)
+		t.Errorf("'key public' does not report that it waits:\n%s", out)
 	}
 	comesToSay(t, env, 1, "3 of 4 nodes vote", "cluster", "status", "--wait", "4", "--timeout", "4s")
 }
 
-// A question to a node ends when nobody listens there any more, and not before.
+// WhileOpen cancels its context if the node's port is closed, and keeps it alive while the port is open.
 func TestWhileOpen(t *testing.T) {
 	t.Parallel()
 	open, err := net.Listen("tcp", "127.0.0.1:0")
@@ -122,7 +122,7 @@ func TestWhileOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer open.Close()
-	closed, mark, err := nodetest.Port() // nobody listens there
+	closed, mark, err := nodetest.Port() // reserved, but without a listener
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,18 +131,18 @@ func TestWhileOpen(t *testing.T) {
 	defer cancel()
 	ends, cancel := connect.WhileOpen(t.Context(), "127.0.0.1:"+strconv.Itoa(closed))
 	defer cancel()
-	if conn, err := open.Accept(); err != nil { // it has looked
+	if conn, err := open.Accept(); err != nil { // wait for the probe
 		t.Error(err)
 	} else {
 		conn.Close()
 	}
 	<-ends.Done()
 	if lives.Err() != nil {
-		t.Error("the question to a node that listens has ended")
+		t.Error("the context for an open port was cancelled")
 	}
 }
 
-// Whoever waits for a cluster that does not come is told what to do.
+// 'cluster status --wait' names the next step if the cluster does not appear.
 //
 // The test is not parallel, because it listens on a port just after closing it. A process that another test starts would keep the
 // old socket open between its fork and its exec.
@@ -152,7 +152,7 @@ func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 	tour := filepath.Join(dir, "tour")
 	env := []string{connect.SimVariable + "=" + filepath.Join(tour, "world.json")}
 	if code, _, errs := claviger(t, env, "cluster", "status", "--wait", "1"); code != 2 || !strings.Contains(errs, "sim init") {
-		t.Errorf("no world: exit code %d, %s", code, errs)
+		t.Errorf("without a simulator file: exit code %d, want 2 and the advice 'sim init': %s", code, errs)
 	}
 	base, mark, err := nodetest.Ports(dev.SimPorts...)
 	if err != nil {
@@ -167,18 +167,18 @@ func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 	defer l.Close()
 	code, out, _ := claviger(t, env, "sim", "init", tour, "--port", atPort)
 	if code != 0 || !strings.Contains(out, "listens on port "+port) {
-		t.Errorf("a port that is taken: exit code %d, %s", code, out)
+		t.Errorf("with a port in use: exit code %d, want 0 and a warning: %s", code, out)
 	}
 	code, _, errs := claviger(t, env, "cluster", "status", "--wait", "1", "--timeout", "2s")
 	if code != 1 || !strings.Contains(errs, "waiting, up to 2s") || !strings.Contains(errs, "cluster.json does not exist yet") || !strings.Contains(errs, "--genesis") {
-		t.Errorf("nobody founds: exit code %d, %s", code, errs)
+		t.Errorf("before the bootstrap: exit code %d, want 1 and the advice --genesis: %s", code, errs)
 	}
-	// The world is made anew only when nobody uses it.
+	// --again replaces the simulator's files only if none of its ports is in use.
 	if code, _, errs := claviger(t, env, "sim", "init", "--again", tour, "--port", atPort); code != 1 || !strings.Contains(errs, "nothing was deleted") {
-		t.Errorf("exit code %d, %s", code, errs)
+		t.Errorf("--again with a port in use: exit code %d, want 1: %s", code, errs)
 	}
 	l.Close()
 	if code, _, errs := claviger(t, env, "sim", "init", "--again", tour, "--port", atPort); code != 0 {
-		t.Errorf("exit code %d, %s", code, errs)
+		t.Errorf("--again with free ports: exit code %d, want 0: %s", code, errs)
 	}
 }

@@ -42,14 +42,14 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// fakePlace is a place of docs/reference/platforms.md, with the limits that the sources of Linux and the providers' guides name.
+// fakePlatform describes a platform of docs/reference/platforms.md, according to the sources of Linux and the providers' guides.
 type fakePlace struct {
 	kind         enclave.Kind
 	milan        bool
 	provider     string // whose key (VLEK) signs; the host gives that certificate without its issuer's
 	certificates bool   // the host gives the certificates of the chip and its issuer
 	kernelHashes bool   // the measurement covers the kernel
-	level        uint32 // of the kernel, below an SVSM
+	level        uint32 // the kernel's VMPL, which is not zero under an SVSM
 	oldLinux     bool   // before 6.7: no configfs-tsm
 }
 
@@ -66,7 +66,7 @@ var fakePlaces = map[string]fakePlace{
 	"epyc-old-linux": {kind: enclave.SNP, kernelHashes: true, oldLinux: true},
 }
 
-// fakeVM is the kernel of a VM in a place, and the local services of its host.
+// fakeVM simulates the kernel of a VM on a platform, and the local services of its host.
 type fakeVM struct {
 	fakePlace
 	pki      *simpki.PKI
@@ -201,7 +201,7 @@ func (v *fakeVM) Read(name string, _ int) ([]byte, error) {
 	return nil, noSuchFile(name)
 }
 
-// signed is an SEV-SNP report. The firmware refuses a privilege level above the kernel's.
+// signSNPReport returns an SEV-SNP report. The firmware refuses a privilege level above the kernel's.
 func (v *fakeVM) signed(data [64]byte, level uint32) ([]byte, error) {
 	if level < v.level {
 		return nil, syscall.EINVAL
@@ -212,7 +212,7 @@ func (v *fakeVM) signed(data [64]byte, level uint32) ([]byte, error) {
 	return raw, err
 }
 
-// table has the certificates that the host gives. QEMU gives none.
+// certificateTable returns the certificates that the host supplies with a report. QEMU supplies none.
 func (v *fakeVM) table() []byte {
 	const (
 		vcek = "\x63\xda\x75\x8d\xe6\x64\x45\x64\xad\xc5\xf4\xb9\x3b\xe8\xac\xcd"
@@ -410,7 +410,7 @@ func onFake() {
 	})
 }
 
-// nodeOn is clavigerd on another machine: see kdsd.Start.
+// nodeOn is like the command of kdsd.Start, but runs on the given machine.
 func nodeOn(s *cli.Streams, machine platform.Options) *cobra.Command {
 	var begin kdsd.ModeFlags
 	cmd := &cobra.Command{Use: "clavigerd", Args: cobra.ExactArgs(1), RunE: func(cmd *cobra.Command, args []string) error {

@@ -16,7 +16,7 @@ import (
 // guestDisk is the name below /dev/mapper, where the kernel opens disks.
 const guestDisk = "claviger-test"
 
-// guestSite is a cluster with the policy acme/orders, which lets image 1 in.
+// guestSite is a cluster with the policy acme/orders, which allows image 1.
 type guestSite struct {
 	*recoverySite
 	on    []string // flags that name the cluster
@@ -47,7 +47,7 @@ func newGuestSite(t *testing.T) *guestSite {
 	return s
 }
 
-// approve types a command as the policy's approver.
+// runAsApprover runs a command with the key of the policy's approver.
 func (s *guestSite) approve(code int, args ...string) string {
 	s.t.Helper()
 	return s.run(code, slices.Concat(args, []string{"--key", "erin"}, s.on)...)
@@ -64,7 +64,7 @@ func (s *guestSite) allow(version string) {
 	s.approve(0, "policy", "propose", "orders.yaml")
 }
 
-// TestDisablingAVersionRevealsAnUnknownHolder finds a holder that the cluster does not know. What people type and see is in testdata/disable.txt.
+// Disabling a key version reveals a forgotten workload that still needs it, and loses no data. The expected transcript is testdata/disable.txt.
 func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	s := newGuestSite(t)
 	if _, err := exec.LookPath("openssl"); err != nil {
@@ -95,7 +95,7 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	s.approve(0, "key", "rotate", "acme/orders")
 	s.approve(0, "key", "moved", "acme/orders", "named:db", "--key-version", "2")
 	if out := s.approve(0, "key", "inventory", "acme/orders"); strings.Contains(out, "named:db, version 1") {
-		t.Errorf("the cluster knows the job:\n%s", out)
+		t.Errorf("the inventory still lists version 1 after 'key moved':\n%s", out)
 	}
 	s.say("A retirement would lose the archive now. She disables the version instead.")
 	says(s.run(0, append([]string{"key", "retire", "acme/orders", "--key-version", "1"}, s.on...)...), "NEVER disabled")
@@ -115,8 +115,8 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	s.matches("testdata/disable.txt")
 }
 
-// TestGuest is the life of a TDX guest's disk, on the simulator: a first start, a move to another machine, an update, a new key, and the
-// host's attempts at it. What people type and see is in testdata/guest.txt.
+// TestGuest follows the encrypted disk of a simulated TDX guest through its first start, a move to another machine, an update and a key
+// rotation. The host tries another image, and a rollback of the header. The expected transcript is testdata/guest.txt.
 func TestGuest(t *testing.T) {
 	s := newGuestSite(t)
 	if why := withoutDisks(); why != "" {
@@ -196,7 +196,7 @@ func TestGuest(t *testing.T) {
 	s.matches("testdata/guest.txt")
 }
 
-// writes writes to the open disk, and shows it as people would do it.
+// writeToDisk writes to the open disk, and records an equivalent shell command in the transcript.
 func (s *recoverySite) writes(data []byte) {
 	s.t.Helper()
 	s.typed("printf '%s' >/dev/mapper/%s", data, guestDisk)
@@ -213,7 +213,7 @@ func (s *recoverySite) writes(data []byte) {
 	}
 }
 
-// reads wants the data on the open disk.
+// wantOnDisk checks that the open disk begins with the given data.
 func (s *recoverySite) reads(want []byte) {
 	s.t.Helper()
 	s.typed("head -c %d /dev/mapper/%s", len(want), guestDisk)

@@ -24,8 +24,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestDataAndClusterLifecycle is the life of an app's data, and of the cluster that has its key: founded by three operators as on hardware, through an update of the
-// app, a rotation, a change of operators and the loss of every node. What people type and see is in testdata/life.txt.
+// An app's data stays readable through an update of the app, a key rotation, a change of operators and the loss of every node.
+// The cluster is bootstrapped as on hardware. The expected transcript is testdata/life.txt.
 func TestDataAndClusterLifecycle(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -93,7 +93,7 @@ func TestDataAndClusterLifecycle(t *testing.T) {
 	opens := func(key []byte) {
 		t.Helper()
 		if got := open(t, key, sealed); !bytes.Equal(got, data) {
-			t.Errorf("the data reads %q", got)
+			t.Errorf("decrypted data = %q, want %q", got, data)
 		}
 		s.say("It reads the data.")
 	}
@@ -150,7 +150,7 @@ func TestDataAndClusterLifecycle(t *testing.T) {
 	s.matches("testdata/life.txt")
 }
 
-// sshKeys has people make SSH keys, which sort as their names stand here: so the transcript is the same each time.
+// generateSSHKeys generates SSH keys that sort in the order of names, so that the transcript is the same in every run.
 func (s *recoverySite) sshKeys(names ...string) {
 	s.t.Helper()
 	var last []byte
@@ -161,7 +161,7 @@ func (s *recoverySite) sshKeys(names ...string) {
 				_ = os.Remove(s.path(file))
 			}
 			if out, err := exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", name, "-f", s.path(name)).CombinedOutput(); err != nil {
-				s.t.Fatalf("%v: %s", err, out)
+				s.t.Fatalf("ssh-keygen: %v: %s", err, out)
 			}
 			key, err := cluster.ReadSSHKey(&cli.Streams{}, s.path(name+".pub"))
 			if err != nil {
@@ -174,7 +174,7 @@ func (s *recoverySite) sshKeys(names ...string) {
 	}
 }
 
-// fieldOf is the word after another one.
+// wordAfter returns the word that follows before in text.
 func fieldOf(t *testing.T, text, before string) string {
 	t.Helper()
 	_, after, found := strings.Cut(text, before+" ")
@@ -211,7 +211,7 @@ func open(t *testing.T, key, sealed []byte) []byte {
 	return data
 }
 
-// hostFile is the configuration of a function host that somebody has set up without a policy.
+// hostFile is the configuration of a function host without a policy.
 const hostFile = `listen: {api: 127.0.0.1:0, admin: 127.0.0.1:0}
 data: data
 cluster: claviger-dev/cluster.json
@@ -240,8 +240,8 @@ func (d *developer) runsHost() (p *processtest.Process, url string) {
 	return p, "http://" + ready[1]
 }
 
-// TestFunctionHostKeepsProjectsAcrossBuilds: the operators of a function host without a policy type what its log says, and its next build has the projects. What they
-// see is in testdata/hostlife.txt.
+// The operators of a function host without a policy run the commands from its log. After that, its next build can read the projects.
+// The expected transcript is testdata/hostlife.txt.
 func TestFunctionHostKeepsProjectsAcrossBuilds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -265,7 +265,7 @@ func TestFunctionHostKeepsProjectsAcrossBuilds(t *testing.T) {
 	host, url := d.runsHost()
 	told := toldCommand.FindAllString(host.Output(), -1)
 	if len(told) != 3 {
-		t.Fatalf("the host names other commands than to write a policy, to create it, and to hand the projects to it: %q", told)
+		t.Fatalf("the host advises %q, want three commands: write a policy, create it, and hand the projects to it", told)
 	}
 	d.quiet(0, "fn", "init", "pw", "--host", url)
 	d.types(0, "claviger fn deploy --dir pw")
@@ -278,7 +278,7 @@ func TestFunctionHostKeepsProjectsAcrossBuilds(t *testing.T) {
 	d.types(0, fill.Replace(told[0]))
 	id := policyID.FindStringSubmatch(d.types(0, fill.Replace(told[1])))
 	if id == nil {
-		t.Fatal("nobody says what the policy's id is")
+		t.Fatal("the command that creates the policy has not printed its id")
 	}
 	d.types(0, strings.NewReplacer("ID-OF-THE-POLICY", id[1], "KEY", "claviger-dev/dev-operator.key").Replace(told[2]))
 	host.End(syscall.SIGINT)
@@ -297,7 +297,7 @@ func TestFunctionHostKeepsProjectsAcrossBuilds(t *testing.T) {
 	d.types(0, "sed -i 's/^runtime: .*/runtime: POLICY:"+id[1]+"/' pw/project.yaml")
 	d.types(0, "claviger fn deploy --dir pw")
 	if got := d.types(0, `claviger fn call --dir pw list '"my long token"'`); got != "[\"example.org\"]\n" {
-		t.Errorf("the next build has %s", got)
+		t.Errorf("the next build lists %s, want only example.org", got)
 	}
 	d.matches("testdata/hostlife.txt")
 }

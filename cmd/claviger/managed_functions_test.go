@@ -38,6 +38,8 @@ func runDaemonUntilStop(t *testing.T, daemon func(context.Context)) (stop func()
 	return func() { cancel(); running.Wait() }
 }
 
+// A function host is claimed, configured, backed up and restored through its management API.
+//
 // Each host begins with an empty disk. They take turns at the same ports, so the test is not parallel: a process that another test
 // starts would keep a closed listener open between its fork and its exec.
 func TestManagedFunctionHost(t *testing.T) {
@@ -81,7 +83,7 @@ func TestManagedFunctionHost(t *testing.T) {
 	}
 	const claim = "POST " + manageapi.OrderPath
 
-	// The operators take an empty host back from a first comer, who keeps no key.
+	// Another client claims the empty host first. The operators take it over, and that client loses its access.
 	stop := boot("first")
 	other.Want(http.StatusForbidden, "", "POST "+manageapi.StagePath, manageapi.Stage{})
 	other.Want(http.StatusOK, "", claim, manageapi.Order{Start: manageapi.Waiting})
@@ -96,7 +98,7 @@ func TestManagedFunctionHost(t *testing.T) {
 	admin.Await("/metrics", "\nclaviger_ready 1\n")
 	other.WantShutOut()
 
-	// A new owner counts after a reboot.
+	// A new project owner takes effect after a reboot.
 	claviger(0, "", fmt.Sprint("fn init @passwords --host http://127.0.0.1:", port+301))
 	owner := regexp.MustCompile(`[0-9a-f]{64}`).FindAllString(claviger(1, "owner", "fn deploy --dir @passwords --timeout 3m"), -1)
 	config += fmt.Sprintf("owners: [%q]\n", owner[len(owner)-1])
@@ -117,7 +119,7 @@ func TestManagedFunctionHost(t *testing.T) {
 	}
 	defer response.Body.Close()
 	if status, _ := io.ReadAll(response.Body); !bytes.Contains(status, []byte(`"projects"`)) {
-		t.Errorf("the console gets %s", status)
+		t.Errorf("the console gets %s, want a status with projects", status)
 	}
 
 	claviger(0, "by the enclave", "backup create @site @one.backup --node "+address)

@@ -14,23 +14,23 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// A script restarts a cluster of three by the exit codes alone.
+// The exit codes of 'cluster may-stop' are enough for a script that restarts three nodes in turn.
 func TestMayStopGuidesARollingRestart(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	for _, slot := range []string{"a", "b", "c"} {
 		if code, out, errs := claviger(t, env, "cluster", "may-stop", slot, "--wait", "--timeout", "1m"); code != 0 || !strings.HasPrefix(out, "yes: "+slot) {
-			t.Errorf("%s: exit code %d, %s%s", slot, code, out, errs)
+			t.Errorf("may-stop %s: exit code %d, want 0 and yes: %s%s", slot, code, out, errs)
 		}
 	}
 	if err := c.Kill("c"); err != nil {
 		t.Fatal(err)
 	}
 	if code, out, errs := claviger(t, env, "cluster", "may-stop", "b"); code != 1 || !strings.HasPrefix(out, "no: do not stop b") || strings.Contains(errs, "exit") {
-		t.Errorf("exit code %d, %s%s", code, out, errs)
+		t.Errorf("may-stop b while c is down: exit code %d, want 1 and no: %s%s", code, out, errs)
 	}
-	// The node c may have led, and a busy machine has elections of its own.
+	// Retry during elections: c may have been the leader, and a busy machine causes further ones.
 	var no struct {
 		May    *bool `json:"may_stop"`
 		Reason string
@@ -49,16 +49,16 @@ func TestMayStopGuidesARollingRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code, out, errs := claviger(t, env, "cluster", "may-stop", "b", "--wait", "--timeout", "1m"); code != 0 {
-		t.Errorf("after the restart: exit code %d, %s%s", code, out, errs)
+		t.Errorf("after the restart: exit code %d, want 0: %s%s", code, out, errs)
 	}
 	for _, wrong := range [][]string{{"x"}, {}, {"a", "b"}, {"a", "--max-unavailable", "0"}, {"a", "--timeout", "0s"}, {"a", "--wait", "--timeout", "0s"}} {
 		if code, _, errs := claviger(t, env, append([]string{"cluster", "may-stop"}, wrong...)...); code != 2 {
-			t.Errorf("%v: exit code %d, %s", wrong, code, errs)
+			t.Errorf("may-stop %v: exit code %d, want 2: %s", wrong, code, errs)
 		}
 	}
 }
 
-// fullDisk is an archive that takes nothing any more once full is set.
+// fullDisk is an archive whose Sync fails once full is set.
 type fullDisk struct {
 	raftstore.Archive
 	full *atomic.Bool
@@ -73,7 +73,7 @@ func (d *fullDisk) Sync() error {
 	return d.Archive.Sync()
 }
 
-// hangingDisk is an archive whose writes neither end nor fail once hangs is set, until over is closed.
+// hangingDisk is an archive whose Sync blocks once hangs is set, until over is closed.
 type hangingDisk struct {
 	raftstore.Archive
 	hangs *atomic.Bool
@@ -87,7 +87,7 @@ func (d *hangingDisk) Sync() error {
 	return d.Archive.Sync()
 }
 
-// clusterWithDisk starts a cluster of three whose node c has another disk.
+// clusterWithDisk starts a cluster of three, and wraps the archive of node c with disk.
 func clusterWithDisk(t *testing.T, disk func(raftstore.Archive) raftstore.Archive) (*simcluster.Boot, []string) {
 	t.Helper()
 	_, c, env := startCluster(t)
@@ -98,7 +98,7 @@ func clusterWithDisk(t *testing.T, disk func(raftstore.Archive) raftstore.Archiv
 	if err != nil {
 		t.Fatal(err)
 	}
-	config.PeerListen, config.APIListen = "127.0.0.1:0", "127.0.0.1:0" // commands ask c only where the test names it
+	config.PeerListen, config.APIListen = "127.0.0.1:0", "127.0.0.1:0" // new ports, so that commands contact c first only with --endpoint
 	config.Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error) {
 		a, err := simcluster.BoltArchive(dir, id)
 		return disk(a), err
@@ -108,12 +108,12 @@ func clusterWithDisk(t *testing.T, disk func(raftstore.Archive) raftstore.Archiv
 		t.Fatal(err)
 	}
 	if code, out, errs := claviger(t, env, "cluster", "may-stop", "b", "--wait", "--timeout", "1m"); code != 0 {
-		t.Fatalf("exit code %d, %s%s", code, out, errs)
+		t.Fatalf("may-stop b in a healthy cluster: exit code %d, want 0: %s%s", code, out, errs)
 	}
 	return n, env
 }
 
-// comesToSay gives a command until it ends with a code and says a text, and returns what it said. An entry takes time to reach a node,
+// awaitOutput repeats a command until it has the exit code and prints the text, and returns its output. An entry takes time to reach a node,
 // and a busy machine may need another election, or more time than the command has.
 func comesToSay(t *testing.T, env []string, want int, text string, args ...string) string {
 	t.Helper()
@@ -122,13 +122,13 @@ func comesToSay(t *testing.T, env []string, want int, text string, args ...strin
 		code, out, errs = claviger(t, env, args...)
 	}
 	if code != want || !strings.Contains(out+errs, text) {
-		t.Errorf("%q: exit code %d, %s%s", args, code, out, errs)
+		t.Errorf("%q: exit code %d, want %d and %q: %s%s", args, code, want, text, out, errs)
 	}
 	return out + errs
 }
 
-// A node whose disk is full answers questions, and its log lags by a few entries only while nobody writes. Who stops another one of three has
-// lost the cluster.
+// A node with a full disk still responds, and hardly lags in an idle cluster. It must not count as healthy, because stopping another of
+// the three nodes would lose the quorum.
 func TestANodeWithAFullDiskDoesNotCount(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -137,14 +137,14 @@ func TestANodeWithAFullDiskDoesNotCount(t *testing.T) {
 	full.Store(true)
 	comesToSay(t, env, 0, "", "key", "derive", "--machine", "laptop", "--image", "orders", "--name", "db", "--purpose", "aes-256")
 	comesToSay(t, env, 1, "wait for the disk or the network of c", "cluster", "may-stop", "b")
-	// The node itself knows no leader. Who asks it first hears of the others' leader all the same.
+	// Node c knows no leader. A command that contacts it first must still find the leader of the others.
 	comesToSay(t, env, 1, "wait for the disk or the network of c", "cluster", "may-stop", "b", "--endpoint", n.APIAddr())
 	comesToSay(t, env, 0, "NO VOTE FROM c: the next loss stops the cluster", "cluster", "status")
 	comesToSay(t, env, 0, "FOLLOWS NO LEADER", "cluster", "status")
 	comesToSay(t, env, 0, "yes: c", "cluster", "may-stop", "c")
 }
 
-// A node whose disk hangs answers its leader, follows it, and lags by a few entries only. Without a third node, nothing is committed.
+// A node whose disk hangs still follows its leader, and hardly lags. It cannot help to commit entries, so no other node may stop.
 func TestANodeWhoseDiskHangsDoesNotCount(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -155,6 +155,6 @@ func TestANodeWhoseDiskHangsDoesNotCount(t *testing.T) {
 	hangs.Store(true)
 	comesToSay(t, env, 0, "", "key", "derive", "--machine", "laptop", "--image", "orders", "--name", "db", "--purpose", "aes-256")
 	if code, out, errs := claviger(t, env, "cluster", "may-stop", "b"); code != 1 {
-		t.Errorf("exit code %d, %s%s", code, out, errs)
+		t.Errorf("may-stop b while the disk of c hangs: exit code %d, want 1: %s%s", code, out, errs)
 	}
 }

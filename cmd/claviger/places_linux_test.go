@@ -23,8 +23,8 @@ var (
 	toldCluster    = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
 )
 
-// TestFirstKeyOnEachPlatform types the steps of docs/how-to/other-platforms.md on a fake of each place. The programs run their code for real
-// hardware. Only the root of trust and the addresses differ from the page. With -v the test prints what people see.
+// TestFirstKeyOnEachPlatform follows docs/how-to/other-platforms.md on a fake of each platform. The programs run their code for real
+// hardware. Only the root of trust and the addresses differ from the page. With -v the test prints the transcripts.
 func TestFirstKeyOnEachPlatform(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -40,7 +40,7 @@ func TestFirstKeyOnEachPlatform(t *testing.T) {
 		blocks = append(blocks, strings.TrimSpace(stepComment.ReplaceAllString(found[1], "")))
 	}
 	if len(blocks) != 7 {
-		t.Fatalf("the steps have %d blocks, and this test knows 7", len(blocks))
+		t.Fatalf("the page has %d code blocks, want 7", len(blocks))
 	}
 	for place := range fakePlaces {
 		t.Run(place, func(t *testing.T) {
@@ -50,6 +50,7 @@ func TestFirstKeyOnEachPlatform(t *testing.T) {
 	}
 }
 
+// obtainFirstKey runs the page's code blocks. It bootstraps a key node on the first machine, and requests a key from the second.
 func firstKey(t *testing.T, place string, blocks []string) {
 	look, found, start, approve, letIn, guestFile, ask := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5], blocks[6]
 	fake, nodePlace := fakePlaces[place], place
@@ -61,7 +62,7 @@ func firstKey(t *testing.T, place string, blocks []string) {
 	defer func() {
 		t.Logf("first machine:\n%s\nsecond machine:\n%s", first.transcript.String(), second.transcript.String())
 	}()
-	// The page's files and commands reach the makers. Here they reach the fake.
+	// The page's files and commands fetch collateral from the vendors. Redirect them to the fake service.
 	const collateral = "collateral: {dir: collateral}"
 	redirected := func(file string) string {
 		if !strings.Contains(file, collateral) {
@@ -76,10 +77,10 @@ func firstKey(t *testing.T, place string, blocks []string) {
 	look += " --collateral cache --url " + service + " --amd-url " + service
 	ofFirst, ofSecond := first.types(0, first.on(look)), second.types(0, second.on(look))
 	if noNodes := fake.provider != ""; hereConstraint.MatchString(ofSecond) == noNodes || strings.Contains(ofSecond, "cannot run here") != noNodes {
-		t.Errorf("wrong advice for nodes:\n%s", ofSecond)
+		t.Errorf("'claviger here' is wrong about key nodes; want them ruled out: %t\n%s", noNodes, ofSecond)
 	}
 	if strings.Contains(ofSecond, "Milan") != fake.milan {
-		t.Errorf("wrong warning of Milan:\n%s", ofSecond)
+		t.Errorf("'claviger here' is wrong about Milan; want a warning: %t\n%s", fake.milan, ofSecond)
 	}
 
 	found = strings.NewReplacer("ADDRESS", "127.0.0.1", "CONSTRAINT", first.reads(hereConstraint, ofFirst)).Replace(found)
@@ -123,12 +124,12 @@ func firstKey(t *testing.T, place string, blocks []string) {
 	if fake.kind == enclave.SNP && !fake.certificates {
 		second.save("guest.yaml", strings.Replace(guestFile, collateral, "", 1))
 		if out := second.types(1, second.on(strings.Replace(ask, " -- ", " --timeout 1s -- ", 1))); !strings.Contains(out, "'collateral:'") {
-			t.Errorf("without collateral: %s", out)
+			t.Errorf("without collateral, the error does not name the missing setting: %s", out)
 		}
 	}
 	second.save("guest.yaml", redirected(guestFile))
 	if out := second.types(0, second.on(ask)); !strings.HasSuffix("\n"+out, "\n32\n") {
-		t.Errorf("no key: %s", out)
+		t.Errorf("the guest has printed %q, want the key's length, 32", out)
 	}
 }
 
@@ -142,7 +143,7 @@ func newFakeUser(t *testing.T, place, machine string) fakeUser {
 	return fakeUser{&developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}}, place, machine}
 }
 
-// on makes a command see the fake VM.
+// onFakeVM returns a command line that runs line on the user's fake VM.
 func (u fakeUser) on(line string) string {
 	return fmt.Sprintf("on-fake %s %s %s", u.place, u.machine, line)
 }
@@ -154,7 +155,7 @@ func (u fakeUser) save(name, text string) {
 	}
 }
 
-// reads returns the value that people copy from an output.
+// extractValue returns the first group of a pattern, which must occur in the output.
 func (u fakeUser) reads(value *regexp.Regexp, out string) string {
 	u.t.Helper()
 	found := value.FindStringSubmatch(out)
@@ -164,7 +165,7 @@ func (u fakeUser) reads(value *regexp.Regexp, out string) string {
 	return found[1]
 }
 
-// fakeWorld puts the users' VMs into one world, and returns it with the URL of its makers.
+// fakeWorld puts the users' VMs into one simulated world, and returns it with the URL of its collateral service.
 func fakeWorld(t *testing.T, users ...fakeUser) (*sim.World, string) {
 	t.Helper()
 	file := users[0].path("world.json")

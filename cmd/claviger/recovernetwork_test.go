@@ -36,7 +36,7 @@ func unusedPorts(t testing.TB, n int) (ports []int) {
 	return ports
 }
 
-// forkLeader cuts the leader off while clients write to it, kills it once it has written what nobody else has, and returns its slot.
+// forkLeader partitions the leader under load, kills it once it has an entry that no other node has, and returns its slot.
 func (s *recoverySite) forkLeader() string {
 	s.t.Helper()
 	for {
@@ -46,7 +46,7 @@ func (s *recoverySite) forkLeader() string {
 	}
 }
 
-// tryFork fails if the leader notices that it is alone before it has written anything.
+// tryFork is one attempt of forkLeader. It fails if the leader steps down before it has appended such an entry.
 func (s *recoverySite) tryFork() (leader string, forked bool) {
 	s.t.Helper()
 	s.until("a leader", func() bool {
@@ -55,7 +55,7 @@ func (s *recoverySite) tryFork() (leader string, forked bool) {
 				leader = m.Slot
 			}
 		}
-		return leader != "" && leader != "d" // whose disk is rolled back already
+		return leader != "" && leader != "d" // the test rolls back the disk of d
 	})
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var writers sync.WaitGroup
@@ -83,7 +83,7 @@ func (s *recoverySite) tryFork() (leader string, forked bool) {
 	if !leads {
 		return "", false
 	}
-	begin() // those from before the cut may have reached others
+	begin() // the earlier requests may have been replicated before the partition
 	s.until("an entry that the leader has alone, or its end", func() bool {
 		now, leads := s.lag(leader)
 		forked = now > alone
@@ -96,7 +96,7 @@ func (s *recoverySite) tryFork() (leader string, forked bool) {
 	return leader, true
 }
 
-// lag is how many entries of a leader no other node has told to have.
+// unreplicatedEntries returns how many of a leader's entries no follower has acknowledged.
 func (s *recoverySite) lag(slot string) (entries float64, leads bool) {
 	s.t.Helper()
 	res, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/metrics", s.ports[slot][2]))
@@ -113,7 +113,7 @@ func (s *recoverySite) lag(slot string) (entries float64, leads bool) {
 			fields := strings.Fields(line)
 			n, err := strconv.ParseFloat(fields[len(fields)-1], 64)
 			if err != nil {
-				s.t.Fatalf("%q: %v", line, err)
+				s.t.Fatalf("parse the metric %q: %v", line, err)
 			}
 			if !leads || n < entries {
 				entries, leads = n, true
@@ -123,7 +123,7 @@ func (s *recoverySite) lag(slot string) (entries float64, leads bool) {
 	return entries, leads
 }
 
-// write asks one node for keys until ctx ends: each release is an entry.
+// requestKeys requests keys from one node until ctx ends. Each key release appends a Raft entry.
 func (s *recoverySite) write(ctx context.Context, slot string, wrote chan<- struct{}) {
 	c, err := s.client(slot)
 	if err != nil {
@@ -169,7 +169,7 @@ func (s *recoverySite) client(slot string) (*client.Client, error) {
 	return client.New(client.Config{ClusterID: id, Endpoints: []string{fmt.Sprintf("127.0.0.1:%d", s.ports[slot][1])}, Root: world.Root(), Attest: prove})
 }
 
-// relay stands before a node's peer port, so that the network can be cut.
+// relay is a TCP proxy in front of a node's peer port, which can simulate a partition.
 type relay struct {
 	addr string
 	to   string
@@ -225,7 +225,7 @@ func (r *relay) add(conns ...net.Conn) bool {
 	return true
 }
 
-// copy forwards until an end closes; what comes while the relay holds goes nowhere.
+// forwardBytes copies until one side closes. During a partition, it discards what it reads.
 func (r *relay) copy(to, from net.Conn) {
 	buf := make([]byte, 32<<10)
 	for {
@@ -251,7 +251,7 @@ func (r *relay) hold() {
 	r.held = true
 }
 
-// resume lets new connections through; the old ones have lost bytes and are closed.
+// endPartition accepts new connections again. It closes the old ones, which have lost bytes.
 func (r *relay) resume() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

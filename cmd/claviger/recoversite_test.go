@@ -26,13 +26,14 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// recoverySite is a directory with five nodes' configurations, and their processes.
+// recoverySite is a directory with the configurations of five nodes, which run as processes. It also records a transcript of commands
+// and their output, which tests compare with a file in testdata.
 type recoverySite struct {
 	t          *testing.T
 	dir        string
 	ports      map[string][3]int // peer, api, admin
 	relay      map[string]*relay // in front of the peer ports
-	recipients []string          // age recipients of the three operators; none: shares lie in the clear
+	recipients []string          // age recipients of the three operators; without them, shares are not encrypted
 	image      string            // version of the nodes' build, for files written from now on
 
 	mu         sync.Mutex
@@ -78,9 +79,10 @@ func (s *recoverySite) config(slot, extra string) {
 	}
 }
 
-// found has two operators approve the genesis, and other nodes join.
+// bootstrapFiveNodes bootstraps a cluster with all five slots.
 func (s *recoverySite) found() { s.t.Helper(); s.foundWith("b", "c", "d", "e") }
 
+// bootstrapWith starts node a, lets two operators approve its genesis, and joins the other nodes.
 func (s *recoverySite) foundWith(others ...string) {
 	s.t.Helper()
 	var keys, endpoints []string
@@ -153,7 +155,7 @@ func (s *recoverySite) until(what string, done func() bool) {
 		log := p.Output()
 		logs += slot + ": " + log[max(0, len(log)-800):] + "\n"
 	}
-	s.t.Fatalf("did not happen: %s\n%s", what, logs)
+	s.t.Fatalf("timed out waiting for: %s\n%s", what, logs)
 }
 
 func (s *recoverySite) await(file string) {
@@ -177,7 +179,7 @@ func (s *recoverySite) ready(slot string) {
 	})
 }
 
-// run types a command, wants its exit code, keeps what it printed, and returns it.
+// runRecorded is like runUnrecorded, but adds the command and its output to the transcript.
 func (s *recoverySite) run(code int, args ...string) string {
 	s.t.Helper()
 	s.typed("claviger %s", strings.Join(args, " "))
@@ -191,6 +193,7 @@ func (s *recoverySite) run(code int, args ...string) string {
 	return out
 }
 
+// runUnrecorded runs claviger, checks its exit code, and returns its combined output.
 func (s *recoverySite) quiet(code int, args ...string) string {
 	s.t.Helper()
 	cmd := exec.Command("claviger", args...)
@@ -202,7 +205,7 @@ func (s *recoverySite) quiet(code int, args ...string) string {
 	return string(out)
 }
 
-// answer returns what a command that succeeds prints for programs. On standard error it may say that the cluster lets it wait.
+// runForStdout runs a command that must succeed, and returns only its standard output. Standard error may have progress messages.
 func (s *recoverySite) answer(args ...string) string {
 	s.t.Helper()
 	cmd := exec.Command("claviger", args...)
@@ -241,7 +244,7 @@ func (s *recoverySite) logLine(slot, text string) (line string) {
 	return line
 }
 
-// tell keeps the line of a node's log that says something.
+// recordLogLine waits for a line of a node's log that contains a text, and adds it to the transcript.
 func (s *recoverySite) tell(slot, what string) {
 	s.t.Helper()
 	line := s.logLine(slot, what)
@@ -254,18 +257,18 @@ var (
 	logTime = regexp.MustCompile(`time=\S+ `)
 	waits   = regexp.MustCompile(`(?m)^(waiting for the cluster|go: downloading) .*\n`) // on a busy or a new machine
 	longID  = regexp.MustCompile(`\b([0-9a-f]{16})[0-9a-f]{16,}\b`)
-	// varying is what differs between runs in a line: ids, numbers, slots, keys of people, times and the width of columns.
+	// varying matches what differs between runs: ids, numbers, slots, public keys, times and the width of columns.
 	varying = regexp.MustCompile(`@[0-9a-f-]{36}|[0-9]+\.[0-9]+s\b|AAAA[0-9A-Za-z+/=]+|SHA256:[0-9A-Za-z+/]+|age1[0-9a-z]+|20[0-9-]+T[0-9:]+Z|\b[0-9a-f]{8}\b|\b([0-9a-f]{16}…?|[0-9]+|[a-e])(\b|$)|\s+`)
 )
 
-// said returns the transcript without times and places, with ids cut to 16 digits.
+// cleanTranscript returns the transcript without timestamps and temporary paths, and with ids cut to 16 digits.
 func (s *recoverySite) said() string {
 	text := strings.ReplaceAll(logTime.ReplaceAllString(waits.ReplaceAllString(s.transcript.String(), ""), ""), s.dir+"/", "")
 	return strings.TrimLeft(longID.ReplaceAllString(text, "$1…"), "\n")
 }
 
-// matches compares the transcript with the one in a file, which docs/how-to/recovery.md shows to operators: both have the same kinds of lines.
-// With CLAVIGER_TRANSCRIPT set the file is written anew.
+// checkTranscript checks that the transcript and a file have the same set of lines, apart from what varies between runs.
+// If CLAVIGER_TRANSCRIPT is set, it rewrites the file first.
 func (s *recoverySite) matches(file string) {
 	s.t.Helper()
 	if os.Getenv("CLAVIGER_TRANSCRIPT") != "" {
@@ -280,12 +283,12 @@ func (s *recoverySite) matches(file string) {
 	have, want := kinds(s.said()), kinds(string(raw))
 	for kind, line := range want {
 		if have[kind] == "" {
-			s.t.Errorf("%s shows a line that operators do not see: %s", file, line)
+			s.t.Errorf("%s has a line that the commands did not print: %s", file, line)
 		}
 	}
 	for kind, line := range have {
 		if want[kind] == "" {
-			s.t.Errorf("%s does not show: %s", file, line)
+			s.t.Errorf("%s lacks a line that the commands printed: %s", file, line)
 		}
 	}
 	if s.t.Failed() {
@@ -293,7 +296,7 @@ func (s *recoverySite) matches(file string) {
 	}
 }
 
-// kinds returns the lines of a text by what does not vary between runs.
+// linesByPattern returns the lines of a text. The key of each is the line with its varying parts masked.
 func kinds(text string) map[string]string {
 	m := map[string]string{}
 	for line := range strings.Lines(text) {
@@ -323,7 +326,7 @@ func (s *recoverySite) derive(args ...string) string {
 	var d derived
 	out := s.answer(append([]string{"key", "derive", "--json", "--sim", "world.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}, args...)...)
 	if err := json.Unmarshal([]byte(out), &d); err != nil || d.Key == "" {
-		s.t.Fatalf("%v: %s", err, out)
+		s.t.Fatalf("decode the output of 'key derive': %v; want a key in %s", err, out)
 	}
 	return d.Key
 }
@@ -337,20 +340,20 @@ func (s *recoverySite) clusterID() string {
 	return file.ClusterID.String()
 }
 
-// share is the file of a share; the genesis has written them.
+// shareFile returns the path of an unencrypted share from the bootstrap.
 func (s *recoverySite) share(n int) string { return fmt.Sprintf("data/a/shares/share-%d.hex", n) }
 
-// server is the id of the boot that runs in a slot.
+// serverID returns the server id of the process that runs in a slot.
 func (s *recoverySite) server(slot string) string {
 	s.t.Helper()
 	found := regexp.MustCompile(`msg=ready slot=\S+ server=([0-9a-f]{64})`).FindStringSubmatch(s.logLine(slot, "msg=ready slot="))
 	if found == nil {
-		s.t.Fatalf("node %s does not say who it is", slot)
+		s.t.Fatalf("node %s has not logged its server id", slot)
 	}
 	return found[1]
 }
 
-// archive is the one archive in a node's data directory.
+// archiveDir returns the path of the only archive in a node's data directory.
 func (s *recoverySite) archive(slot string) string {
 	s.t.Helper()
 	entries, err := os.ReadDir(s.path("data/" + slot))
@@ -393,7 +396,7 @@ func (s *recoverySite) members() []api.Member {
 	return reply.Members
 }
 
-// publicOf is the public half of a seed in hex.
+// publicOf returns the Ed25519 public key of a seed. Both are in hex.
 func publicOf(seed string) (string, error) {
 	raw, err := hex.DecodeString(seed)
 	if err != nil || len(raw) != ed25519.SeedSize {

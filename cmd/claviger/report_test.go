@@ -33,7 +33,7 @@ type writtenReport struct {
 	text string
 }
 
-// reportOf runs the command, and wants exactly these failures, in order.
+// reportOf runs 'claviger report', and checks that it lists exactly these failures, in order.
 func reportOf(t *testing.T, env, args []string, failures ...string) (r writtenReport) {
 	t.Helper()
 	code, out, errs := claviger(t, env, append([]string{"report", "--json"}, args...)...)
@@ -71,21 +71,21 @@ func TestReportOfACluster(t *testing.T) {
 	t.Parallel()
 	_, c, env := startCluster(t)
 	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 {
-		t.Fatal(out, errs)
+		t.Fatalf("wait for three voters: exit code %d: %s%s", code, out, errs)
 	}
 	r := reportOf(t, env, nil)
 	if len(r.Nodes) != 3 || len(r.Cluster.Answering) != 3 || !strings.Contains(r.text, c.File().ClusterID.String()) {
-		t.Fatal(r.text)
+		t.Fatalf("want three responding nodes and the cluster id in: %s", r.text)
 	}
 	for _, n := range r.Nodes {
 		if _, err := attest.ParseEvidence(n.Quote); err != nil || !n.Evidence.OK {
-			t.Errorf("verified: %t, %v", n.Evidence.OK, err)
+			t.Errorf("evidence verified: %t, parse error: %v; want a valid quote", n.Evidence.OK, err)
 		}
 	}
 	const noRegister = "has no measurement register PCR4" // these nodes are not at Azure
 	reportOf(t, env, []string{expectedFlag(t, "PCR4", []byte{1})}, noRegister, noRegister, noRegister)
 	if _, out, _ := claviger(t, env, "report"); strings.Count(out, "genuine under a SIMULATED root") != 3 || !strings.Contains(out, "not compared") {
-		t.Error(out)
+		t.Errorf("want three genuine nodes whose measurements were not compared in:\n%s", out)
 	}
 
 	var port int
@@ -129,14 +129,14 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 	r := reportOf(t, env, []string{"--node", node, "--node", dead, "--cluster", filepath.Join(dir, "none.json")}, "does not exist", waits, "nothing answers on this port")
 	q, err := attest.ParseEvidence(r.Nodes[0].Quote)
 	if err != nil || !r.Nodes[0].Evidence.OK {
-		t.Fatal(err, r.text)
+		t.Fatalf("parse the quote: %v; want verified evidence in %s", err, r.text)
 	}
 	rtmr := q.TDX().Body.RTMR[1]
 	reportOf(t, env, []string{"--node", node, expectedFlag(t, "RTMR1", rtmr[:])}, waits)
 	rtmr[0]++
 	reportOf(t, env, []string{"--node", node, expectedFlag(t, "RTMR1", rtmr[:])}, waits, "RTMR1 is ")
 
-	// Evidence that does not verify is the most useful one to us.
+	// The report includes evidence that fails verification, because a diagnosis needs it most.
 	other := filepath.Join(t.TempDir(), "world.json")
 	if _, err := sim.CreateWorld(other); err != nil {
 		t.Fatal(err)
@@ -150,10 +150,10 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 	_, public, _ := claviger(t, env, "cluster", "operator-key", "--out", filepath.Join(dir, "alice.key"), "--share-key", filepath.Join(dir, "share.key"))
 	clitest.Write(t, operator, public)
 	if code, _, errs := claviger(t, env, "cluster", "init", site, "--from-nodes", "--operator", operator, "--node", node); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("cluster init: exit code %d: %s", code, errs)
 	}
 	if code, _, errs := claviger(t, env, "cluster", "setup", site); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("cluster setup: exit code %d: %s", code, errs)
 	}
 	r = reportOf(t, env, []string{"--node", node, "--setup-key", filepath.Join(site, "setup.key")}, `"founding"`)
 	if len(r.Nodes[0].Status.Log) == 0 {
@@ -161,7 +161,7 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 	}
 	for _, file := range []string{"setup.key", "a/join.key"} {
 		if key := strings.TrimSpace(clitest.Read(t, filepath.Join(site, file))); strings.Contains(r.text, key) {
-			t.Errorf("the report has %s", file)
+			t.Errorf("the report contains the secret of %s", file)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestReportRefusesWrongUsage(t *testing.T) {
 		"does not exist":      {"--cluster", empty + ".gone"},
 	} {
 		if code, out, errs := claviger(t, nil, append([]string{"report"}, args...)...); code != 2 || out != "" || !strings.Contains(errs, want) {
-			t.Errorf("%q: exit code %d, %s%s", args, code, out, errs)
+			t.Errorf("%q: exit code %d, want 2 and %q: %s%s", args, code, want, out, errs)
 		}
 	}
 }

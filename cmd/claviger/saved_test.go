@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// How editors, shells and tools save a file again.
+// savers re-encode a file in the ways that editors, shells and other tools do.
 var savers = map[string]func([]byte) []byte{
 	"as it is":             func(raw []byte) []byte { return raw },
 	"byte-order mark":      func(raw []byte) []byte { return append([]byte("\ufeff"), raw...) },
@@ -63,6 +63,7 @@ func lines(text string, width int) []byte {
 	return append(out.Bytes(), text+"\n"...)
 }
 
+// These are lists of keys of savers, each followed by a comma.
 const (
 	textForms   = "byte-order mark, UTF-16, UTF-16BE, UTF-16 without mark, line ends of Windows, a final newline, no final newline, "
 	jsonForms   = textForms + "indented, indented by tabs, "
@@ -140,7 +141,7 @@ func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 			switch {
 			case bytes.Equal(raw, original) || strings.Contains(f.takes, how+", "):
 				if code != 0 || out != want {
-					t.Errorf("%s, %s: exit code %d, %s", f.name, how, code, errs)
+					t.Errorf("%s, %s: exit code %d, want 0 and the same output: %s", f.name, how, code, errs)
 				}
 			case code == 0 && out != want:
 				t.Errorf("%s, %s: read as something else:\n%s", f.name, how, out)
@@ -154,7 +155,7 @@ func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 	}
 }
 
-// Keys of people are text, too.
+// The key files of operators and project owners are read in every text encoding, and never as a different key.
 func TestKeyFilesAreReadInAnyEncoding(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "key")
@@ -173,9 +174,9 @@ func TestKeyFilesAreReadInAnyEncoding(t *testing.T) {
 		for what, read := range map[string]func(*cli.Streams, string) (ed25519.PrivateKey, error){"operator": cluster.ReadOperator, "owner": fn.ReadOwner} {
 			key, err := read(&cli.Streams{}, name)
 			if takes := how == "as it is" || strings.Contains(textForms, how+", "); takes && err != nil {
-				t.Errorf("%s, %s: %v", what, how, err)
+				t.Errorf("read the %s key (%s): %v", what, how, err)
 			} else if err == nil && hex.EncodeToString(key.Public().(ed25519.PublicKey)) != public {
-				t.Errorf("%s, %s: another key", what, how)
+				t.Errorf("read the %s key (%s): got a different key", what, how)
 			}
 		}
 	}

@@ -36,10 +36,10 @@ func TestPolicyInAnSNPGuest(t *testing.T) {
 
 	const run = "claviger run --machine epyc --image web --kind snp --key db=k "
 	if out := d.types(1, run+"-- true"); !strings.Contains(out, "use a policy") {
-		t.Errorf("without a policy: %s", out)
+		t.Errorf("without a policy, want the advice to use one in: %s", out)
 	}
 	if out := d.types(0, run+"--policy "+id+" -- sh -c 'wc -c $CLAVIGER_KEYS/k'"); !strings.Contains(out, "32 ") {
-		t.Errorf("with a policy: %s", out)
+		t.Errorf("with a policy, want a key of 32 bytes in: %s", out)
 	}
 
 	config := strings.Replace(hostFile, "machine: fn-1", "machine: fn-1, kind: snp", 1) + "runtime: " + id + "\n"
@@ -47,6 +47,6 @@ func TestPolicyInAnSNPGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out := d.begins(host+" fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this exact build") {
-		t.Errorf("the function host: %s", out)
+		t.Errorf("the function host is not ready, or binds its data to one build: %s", out)
 	}
 }

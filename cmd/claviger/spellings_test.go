@@ -61,7 +61,7 @@ func TestOldSpellingsWorkAndAreHidden(t *testing.T) {
 		}
 		for _, both := range []string{old + current, current + old} {
 			if _, exit, said := parseOnly(t, c.command+both); exit != cli.ExitUsage || !strings.Contains(said, "old spelling") {
-				t.Errorf("%s%s: exit code %d with %q", c.command, both, exit, said)
+				t.Errorf("%s%s: exit code %d with %q, want a usage error about the old spelling", c.command, both, exit, said)
 			}
 		}
 		if strings.Contains(helpOf(t, c.command), "--"+c.old+" ") {
@@ -113,7 +113,7 @@ func TestClusterHelpBeginsWithTheUsualCommands(t *testing.T) {
 	}
 	help := helpOf(t, "cluster")
 	if !strings.Contains(help, "Available Commands:\n\n Everyday work:\n  apply ") || strings.Contains(help, "\n  setup ") {
-		t.Errorf("the help is:\n%s", help)
+		t.Errorf("want apply first, and setup hidden, in the help:\n%s", help)
 	}
 	for _, path := range rareCommands {
 		if help := helpOf(t, path); !strings.Contains(help, "Usage:\n  claviger "+path) {

@@ -16,11 +16,11 @@ import (
 	"golang.org/x/crypto/xts"
 )
 
-// A kernel without a device mapper opens no encrypted disk. There this program stands in for cryptsetup: it does all that cryptsetup can
-// do without one with the real cryptsetup, also unlocking the volume's key, and decrypts the data itself, into the file NAME.mapped.
-// Closing encrypts them again. With a device mapper it only starts the real program.
+// A kernel without a device mapper cannot open an encrypted disk, so the tests use a stand-in for cryptsetup. It calls the real program
+// for headers and keys. It implements 'open' by decrypting the data into the file NAME.mapped, and 'close' by encrypting that file again.
+// With a device mapper, it only executes the real program.
 
-// standIn is what opening leaves for closing.
+// standIn is the state that 'open' saves for 'close'.
 type standIn struct {
 	Device string
 	Key    []byte

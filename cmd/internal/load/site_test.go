@@ -48,6 +48,7 @@ const (
 	adminPorts  = 201
 )
 
+// site is a cluster of three processes, with the clients and policies of the simulated workloads.
 type site struct {
 	testing.TB
 	dir, bin    string

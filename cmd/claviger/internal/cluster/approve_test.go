@@ -21,13 +21,13 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// site is a simulated world with three operators, who must be two to sign, and their files.
+// genesisFixture has a simulated root of trust and the key files of three operators, two of whom must sign.
 type site struct {
 	t     *testing.T
 	dir   string
 	world *sim.World
 	nodes *simcluster.Cluster // has no node at first
-	keys  []string            // public halves, hex; the secret ones lie in op0.key to op2.key
+	keys  []string            // public keys in hex; the private keys are in op0.key to op2.key
 }
 
 func newSite(t *testing.T) *site {
@@ -59,7 +59,7 @@ func newSiteIn(t *testing.T, dir string, world *sim.World) *site {
 
 func (c *site) path(name string) string { return filepath.Join(c.dir, name) }
 
-// claviger runs the command line, wants the exit code, and returns what was printed.
+// runClaviger runs a command, checks its exit code, and returns its output.
 func (c *site) claviger(code int, args ...string) (stdout, stderr string) {
 	c.t.Helper()
 	var out, errs bytes.Buffer
@@ -69,7 +69,7 @@ func (c *site) claviger(code int, args ...string) (stdout, stderr string) {
 	return out.String(), errs.String()
 }
 
-// approve runs cluster approve on the statement in the site's directory.
+// runApprove runs 'cluster approve' on the genesis statement in the fixture's directory.
 func (c *site) approve(code int, args ...string) (stdout, stderr string) {
 	c.t.Helper()
 	args = append([]string{"cluster", "approve", "--statement", c.path(node.StatementFile), "--root", c.path("root.pem")}, args...)
@@ -79,7 +79,7 @@ func (c *site) approve(code int, args ...string) (stdout, stderr string) {
 	return c.claviger(code, args...)
 }
 
-// clusterID is what an operator reads in the statement; of one that says nothing, nothing.
+// clusterID returns the id in the genesis statement, or "none" if the statement is missing or invalid.
 func (c *site) clusterID() string {
 	raw, err := os.ReadFile(c.path(node.StatementFile))
 	if err != nil {
@@ -125,19 +125,19 @@ func (c *site) wants(text string, parts ...string) {
 	c.t.Helper()
 	for _, part := range parts {
 		if !strings.Contains(text, part) {
-			c.t.Errorf("lacks %q:\n%s", part, text)
+			c.t.Errorf("the output lacks %q:\n%s", part, text)
 		}
 	}
 }
 
-// launch starts the node of a slot, and does not wait for it. The first node founds the cluster.
+// launchNode starts the node of a slot, and does not wait for it. The first node bootstraps the cluster.
 func (c *site) launch(slot string, adjust func(*node.Config)) *simcluster.Boot {
 	c.t.Helper()
 	config, err := c.nodes.Config(slot)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	config.Archive = nil // the archive of real nodes
+	config.Archive = nil // use the default archive, as real nodes do
 	adjust(&config)
 	b, err := c.nodes.Launch(c.t.Context(), config)
 	if err != nil {
@@ -146,7 +146,8 @@ func (c *site) launch(slot string, adjust func(*node.Config)) *simcluster.Boot {
 	return b
 }
 
-// found starts a node that waits for the operators' files, and returns its statement's arrival and its outcome.
+// startGenesisNode starts a node that waits for the operators' approvals. The channels receive the path of its genesis statement,
+// and the cluster's pins after the bootstrap.
 func (c *site) found() (n *simcluster.Boot, stated <-chan string, pins <-chan node.Pins) {
 	c.t.Helper()
 	told, founded := make(chan string, 1), make(chan node.Pins, 1)
@@ -159,7 +160,7 @@ func (c *site) found() (n *simcluster.Boot, stated <-chan string, pins <-chan no
 	}), told, founded
 }
 
-// TestClusterApprove founds a real (simulated) cluster with two of three operators, each on a machine of their own.
+// A simulated cluster is bootstrapped when two of three operators have signed, each with a separate command.
 func TestClusterApprove(t *testing.T) {
 	t.Parallel()
 	c := newSite(t)
@@ -168,7 +169,7 @@ func TestClusterApprove(t *testing.T) {
 	select {
 	case <-stated:
 	case <-limit:
-		t.Fatal("no statement")
+		t.Fatal("timed out waiting for the genesis statement")
 	}
 	shown, _ := c.approve(0)
 	c.wants(shown, "SIMULATED", `"ceremony"`, "2 of 3 must sign", simworld.NodeImage.Constraint(), c.keys[0], c.keys[2], "MRTD", "Nothing was signed")
@@ -179,7 +180,7 @@ func TestClusterApprove(t *testing.T) {
 	_, errs = c.approve(2, "--key", c.path("op0.key"), "--key", c.path("op0.key"))
 	c.wants(errs, "1 of 2 approvals")
 	if _, err := os.Stat(c.path(node.ApprovalsFile)); err == nil {
-		t.Fatal("approvals were written")
+		t.Fatal("the node's approvals file was written with only one of two signatures")
 	}
 	shown, errs = c.approve(0, "--key", c.path("op0.key"), "--out", c.path("one.json"))
 	c.wants(shown, "Wrote 1 of 2 approvals")
@@ -190,24 +191,24 @@ func TestClusterApprove(t *testing.T) {
 		Approved  []string
 	}
 	if err := json.Unmarshal([]byte(shown), &view); err != nil || len(view.Approved) != 2 {
-		t.Fatalf("%v: %s", err, shown)
+		t.Fatalf("decode the output: %v; want two approvals in %s", err, shown)
 	}
 	select {
 	case pins := <-founded:
 		if pins.ClusterID.String() != view.ClusterID {
-			t.Errorf("founded %s, the operators signed %s", pins.ClusterID, view.ClusterID)
+			t.Errorf("bootstrapped cluster %s, want %s, which the operators signed", pins.ClusterID, view.ClusterID)
 		}
 	case <-limit:
-		t.Fatal("the node did not take the approvals")
+		t.Fatal("timed out waiting for the node to accept the approvals")
 	}
 	select {
 	case <-n.Ready():
 	case <-limit:
-		t.Fatal("the cluster does not serve")
+		t.Fatal("timed out waiting for the cluster to serve")
 	}
 }
 
-// statement makes a statement as a node does, after change has had its way with the manifest, and writes it.
+// writeStatement writes a genesis statement as a node with this image would. If change is not nil, it edits the manifest first.
 func (c *site) statement(image sim.Image, change func(*api.Manifest)) *node.Statement {
 	c.t.Helper()
 	m := &api.Manifest{
@@ -253,7 +254,7 @@ func (c *site) write(name string, v any) {
 	}
 }
 
-// TestClusterApproveRefuses has a host show the operators what they must not sign: each time nothing is signed.
+// The command signs nothing if a malicious host presents a genesis statement with invalid evidence or an unsafe node policy.
 func TestClusterApproveRefuses(t *testing.T) {
 	t.Parallel()
 	debug, other := simworld.NodeImage, simworld.NodeImage
@@ -293,16 +294,16 @@ func TestClusterApproveRefuses(t *testing.T) {
 			c.wants(shown, "REFUSED", "Nothing was signed: this statement failed verification. Do not sign it.")
 			c.wants(errs, tc.want)
 			if strings.ContainsAny(shown+errs, "\x1b\r") {
-				t.Errorf("control characters of the host's reach the terminal: %q", shown+errs)
+				t.Errorf("the host's control characters reach the terminal: %q", shown+errs)
 			}
 			if _, err := os.Stat(c.path(node.ApprovalsFile)); err == nil {
-				t.Error("approvals were written")
+				t.Error("approvals were written for a refused statement")
 			}
 		})
 	}
 }
 
-// TestClusterApproveFiles is about files that are not what they should be.
+// The command refuses swapped, foreign and malformed statements, keys and approvals.
 func TestClusterApproveFiles(t *testing.T) {
 	t.Parallel()
 	c := newSite(t)
@@ -312,7 +313,7 @@ func TestClusterApproveFiles(t *testing.T) {
 	_, errs := c.approve(1, "--key", c.path("op0.key"), "--cluster-id", strings.Repeat("ab", 32), "--out", c.path("x.json"))
 	c.wants(errs, "not the one that you reviewed")
 	if _, err := os.Stat(c.path("x.json")); err == nil {
-		t.Error("it was signed all the same")
+		t.Error("a statement with a different cluster id was signed")
 	}
 	_, errs = c.approve(2, "--key", c.path("op0.key"), "--cluster-id", c.clusterID()[:16], "--out", c.path("x.json"))
 	c.wants(errs, "write all 64 digits")
@@ -332,11 +333,11 @@ func TestClusterApproveFiles(t *testing.T) {
 	_, errs = c.approve(1, "--at", "2099-01-01T00:00:00Z", "--key", c.path("op0.key"), "--out", c.path("x.json"))
 	c.wants(errs, "stage")
 
-	// Approvals of another statement, and of somebody else.
+	// Approvals of another statement, or by a key that is no operator's, are refused.
 	c.approve(0, "--key", c.path("op0.key"), "--out", c.path("old.json"))
 	second := c.statement(simworld.NodeImage, func(m *api.Manifest) { m.Nonce[0]++ })
 	if bytes.Equal(second.Manifest, st.Manifest) {
-		t.Fatal("the statements are equal")
+		t.Fatal("the second statement equals the first, want a different nonce")
 	}
 	_, errs = c.approve(1, "--with", c.path("old.json"), "--key", c.path("op1.key"))
 	c.wants(errs, "for a different statement")

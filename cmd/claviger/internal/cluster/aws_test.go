@@ -17,7 +17,7 @@ const (
 	byTwo        = onProduction + " --key @alice.key --key @bob.key"
 )
 
-// passADay moves the world's calendar, so that each document of AWS has ended.
+// passADay advances the simulated clock, so that all AWS attestation documents expire.
 func (s *doorSite) passADay() {
 	s.t.Helper()
 	world, err := sim.OpenWorld(s.path("world.json"))
@@ -27,7 +27,7 @@ func (s *doorSite) passADay() {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	<-time.After(150 * time.Millisecond) // the nodes' worlds read the file again after 100 ms
+	<-time.After(150 * time.Millisecond) // the nodes reload the simulator's file after 100 ms
 }
 
 func TestCeremoniesOnAWSWorkWithADayBetweenSteps(t *testing.T) {
@@ -45,7 +45,7 @@ func TestCeremoniesOnAWSWorkWithADayBetweenSteps(t *testing.T) {
 	s.says(0, "3 nodes vote", "setup @production")
 	status := s.says(0, awsRow, "status"+onProduction)
 	if !strings.Contains(status, "nitro-tpm PCR2 ") || strings.Contains(strings.ToLower(status), "collateral") || !strings.Contains(status, "an update affects none") {
-		t.Errorf("the status lacks the registers, or has a false alarm:\n%s", status)
+		t.Errorf("the status lacks the measurement registers, or warns of collateral or firmware:\n%s", status)
 	}
 	s.says(1, "runs on AWS", "aws --refuse"+byTwo)
 
@@ -84,7 +84,7 @@ func TestOneOperatorBootstrapsInOneRunAndSwitchesAWS(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(s.path("production/cluster.json")); err == nil {
-		t.Fatal("the cluster was founded without a yes")
+		t.Fatal("the cluster was bootstrapped although the operator did not type yes")
 	}
 	s.typed = "yes\n"
 	s.says(0, "1 nodes vote", "setup @production --key @alice.key")
@@ -100,7 +100,7 @@ func TestOneOperatorBootstrapsInOneRunAndSwitchesAWS(t *testing.T) {
 		var out strings.Builder
 		args := []string{"cluster", "policy", "--add", sim.Image{Kind: kind, Name: "node", Version: "1"}.Constraint(), "--cluster", s.path("production/cluster.json")}
 		if code := run(t.Context(), args, []string{"CLAVIGER_SIM=" + s.path("world.json")}, nil, &out, &out); code == 0 || !strings.Contains(out.String(), words) {
-			t.Errorf("a line for %s: %d, %s", kind, code, &out)
+			t.Errorf("add a node constraint for %s: exit code %d, want a refusal with %q:\n%s", kind, code, words, &out)
 		}
 	}
 	s.says(0, awsRow, "aws --allow"+onProduction)

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// A backup has more stores than one statement takes at level 10. The same command, given again, accepts the others.
+// At feature level 10, a backup can have more stores than fit into one statement. Repeating the command accepts the remaining ones.
 func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 	t.Parallel()
 	const stores = 2*api.MaxAcceptedStates + 3
@@ -21,12 +21,12 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 		m.Stores = append(m.Stores, s)
 		now[i].Version, now[i].Confirmed, at[api.RegisterName(s.Register)] = 7, true, i
 	}
-	now[0].Version, now[0].Holds = 5, true // has not changed since
+	now[0].Version, now[0].Holds = 5, true // this store has not changed since the backup
 	for i, want := range []int{api.MaxAcceptedStates, api.MaxAcceptedStates, 2, 0} {
 		behind := changedStores(m.Stores, now, true)
 		if len(behind) == 0 {
 			if want != 0 {
-				t.Errorf("statement %d: nothing is left", i+1)
+				t.Errorf("statement %d: no stores are left, want %d", i+1, want)
 			}
 			break
 		}
@@ -38,15 +38,15 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 		if err != nil || len(list) != want || !strings.Contains(a.Says[0], fmt.Sprintf("for %d of %d stores", want, stores)) {
 			t.Fatalf("statement %d accepts %d stores, want %d, %v: %s", i+1, len(list), want, err, a.Says[0])
 		}
-		for _, s := range list { // what the cluster does
+		for _, s := range list { // update the registers as the cluster would
 			n := &now[at[s.Register]]
 			n.Version, n.Holds = n.Version+1, s.State == m.Stores[at[s.Register]].State
 		}
 	}
 }
 
-// A host waits for each register that holds another state than the backup. So people can accept each of them, also where a recovery has left an
-// earlier version, which people have confirmed.
+// A restored host waits for each rollback register whose state differs from the backup, so the command must offer each of them for
+// acceptance. That includes a register that was confirmed at an earlier version after a recovery.
 func TestEveryRegisterThatDiffersFromABackupCanBeAccepted(t *testing.T) {
 	t.Parallel()
 	m := &backup.Manifest{App: "notes"}
@@ -69,18 +69,18 @@ func TestEveryRegisterThatDiffersFromABackupCanBeAccepted(t *testing.T) {
 			continue
 		}
 		if len(behind) != 1 || c.says == "" || !strings.HasPrefix(behind[0].describeLoss(), c.says) {
-			t.Errorf("%+v: %+v, want %q", c.now, behind, c.says)
+			t.Errorf("register %+v: changed stores = %+v, want the loss %q", c.now, behind, c.says)
 		}
 	}
 	if behind := changedStores(m.Stores, now, false); len(behind) != 1 || behind[0].Version != 6 {
-		t.Errorf("nodes that do not compare states: %+v", behind)
+		t.Errorf("with nodes that do not compare states: changed stores = %+v, want only version 6", behind)
 	}
 	if behind := changedStores([]backup.Store{{Name: "without"}}, make([]api.RegisterCount, 1), true); len(behind) != 0 {
-		t.Errorf("a store without a register: %+v", behind)
+		t.Errorf("a store without a register: changed stores = %+v, want none", behind)
 	}
 }
 
-// From level 11 on, one statement takes all stores. A short list that people have begun to sign is finished all the same.
+// From feature level 11 on, one statement covers all stores. A shorter statement that already has signatures can still be completed.
 func TestOneStatementForAllStores(t *testing.T) {
 	t.Parallel()
 	m := &backup.Manifest{Stores: make([]backup.Store, 3000)}
@@ -105,9 +105,9 @@ func TestOneStatementForAllStores(t *testing.T) {
 	accepts(state.LevelLongLists, api.MaxAcceptedStates, "2488 stores are left", short)
 	accepts(state.LevelLongLists, 3000, "in total, 3000 stores", short, long)
 	if api.MaxLongList < state.MaxRegistersOf {
-		t.Errorf("a policy has up to %d registers, and a list %d", state.MaxRegistersOf, api.MaxLongList)
+		t.Errorf("a policy can have %d registers, but a statement lists only %d", state.MaxRegistersOf, api.MaxLongList)
 	}
-	m.Left = make([]backup.Left, 2) // signers learn of them
+	m.Left = make([]backup.Left, 2) // signers must be warned of stores that the backup omits
 	accepts(state.LevelLongLists, 3000, "2 stores are NOT in this backup")
 }
 
@@ -127,7 +127,7 @@ func TestRetiredOrDisabledAppKeysAreReported(t *testing.T) {
 	} {
 		got := describeAppKeyProblem(&backup.Manifest{Constraint: "POLICY:91", AppKeys: c.keys}, c.live)
 		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: problem = %q, want %q", name, got, c.want)
 		}
 	}
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// governed is a running cluster of three operators, two of whom must sign, without open slots.
+// runningCluster is a bootstrapped cluster of one node, without open slots. Two of its three operators must sign.
 type governed struct{ *site }
 
 func newGoverned(t *testing.T) *governed {
@@ -83,7 +83,7 @@ func (g *governed) cluster(code int, args ...string) (stdout, stderr string) {
 	return g.claviger(code, append(append([]string{"cluster"}, args...), "--sim", g.path("world.json"))...)
 }
 
-// heard is what a waiting node logs.
+// joinLog collects the log of a node that waits for a ticket.
 type heard struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -95,6 +95,7 @@ func (h *heard) Write(p []byte) (int, error) {
 	return h.b.Write(p)
 }
 
+// awaitJoinCommand returns the arguments of the 'cluster join' command that the node logs.
 func (h *heard) command(t *testing.T) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(`claviger cluster (join --slot \S+ --server [0-9a-f]{64} --platform [0-9a-f]{64})`)
@@ -106,12 +107,12 @@ func (h *heard) command(t *testing.T) []string {
 			return strings.Fields(found[1])
 		}
 	}
-	t.Fatal("the waiting node does not say how it is let in")
+	t.Fatal("the waiting node has not logged a 'cluster join' command")
 	return nil
 }
 
-// Operators look, sign one after the other and submit: a node gets in by the command that its log shows, the node policy
-// changes and changes back, the node is removed, and the epoch ends.
+// Operators preview changes and sign them in turn. They admit a node with the command from its log, change the node policy and
+// revert it, remove the node, and end the epoch.
 func TestOperatorsChangeACluster(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -141,7 +142,7 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	_, text = g.cluster(1, append(join, "--key", g.key(1), "--with", g.path("join.json"))...)
 	g.wants(text, "another statement was accepted first")
 
-	for _, what := range []string{"status", "policy", "stop"} { // what is of an older epoch than was seen is not looked at
+	for _, what := range []string{"status", "policy", "stop"} { // each command refuses a cluster below --min-epoch
 		_, text = g.cluster(1, what, "--min-epoch", "2")
 		g.wants(text, "epoch")
 	}
@@ -151,7 +152,7 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	out, _ = g.cluster(0, "remove", "b", "--key", g.key(0), "--key", g.key(2))
 	g.wants(out, "slot b is removed", "1 of 2 voters stay", "Guest images contain", "accepted")
 	if <-b.Ended; !errors.Is(b.Err, node.ErrRemoved) {
-		t.Errorf("the removed node ended with %v", b.Err)
+		t.Errorf("the removed node ended with %v, want ErrRemoved", b.Err)
 	}
 	_, text = g.cluster(1, "remove", "a", "--key", g.key(0), "--key", g.key(2))
 	g.wants(text, "stage content")
@@ -166,7 +167,7 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	g.wants(text, "ended this epoch")
 }
 
-// led is the status while somebody leads: on a busy machine that may change at any time.
+// statusWithLeader repeats 'cluster status' until it shows a leader. On a busy machine, an election can start at any time.
 func (g *governed) led(flags ...string) string {
 	g.t.Helper()
 	var out string
@@ -176,11 +177,11 @@ func (g *governed) led(flags ...string) string {
 			return out
 		}
 	}
-	g.t.Fatalf("nobody leads:\n%s", out)
+	g.t.Fatalf("timed out waiting for a leader:\n%s", out)
 	return ""
 }
 
-// status is what an operator, or a program, sees of two members.
+// checkStatusOfTwoMembers checks the text and the JSON of 'cluster status' after node b has joined.
 func (g *governed) status(t *testing.T, b *simcluster.Boot) {
 	t.Helper()
 	out := g.led()
@@ -199,18 +200,18 @@ func (g *governed) status(t *testing.T, b *simcluster.Boot) {
 	g.wants(out, registers[2])
 	for _, m := range c.Members {
 		if !slices.Equal(m.RTMR, registers) {
-			t.Errorf("member %s: RTMRs %q", m.Slot, m.RTMR)
+			t.Errorf("member %s: RTMRs = %q, want %q", m.Slot, m.RTMR, registers)
 		}
 		if m.TEE != "tdx" || m.Measurement != hex.EncodeToString(mrtd[:]) || m.TCBStatus != "UpToDate" || m.Level == 0 || m.Admitted == 0 || m.Lag == nil || *m.Lag > 2 {
 			t.Errorf("member %s: %+v", m.Slot, m)
 		}
 	}
 	if len(c.Members) != 2 || c.Members[1].ServerID != api.ID(b.ServerID()) || len(c.Tickets) != 0 {
-		t.Errorf("members %+v, tickets %+v", c.Members, c.Tickets)
+		t.Errorf("members = %+v, tickets = %+v; want a and b, and no tickets", c.Members, c.Tickets)
 	}
 }
 
-// policy adds a constraint and takes it back.
+// checkNodePolicyChanges adds a constraint, tries invalid changes, and removes the constraint again.
 func (g *governed) policy() {
 	g.t.Helper()
 	next := simworld.NodeImage

@@ -36,7 +36,7 @@ func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 	}
 
 	if code, out := s.try(t.Context(), "recover run @production --on a"); code != 0 {
-		t.Fatalf("exit code %d:\n%s", code, out)
+		t.Fatalf("recover run: exit code %d, want 0:\n%s", code, out)
 	}
 	section := clitest.Read(t, filepath.Join(machines[0].disk, nodeFile))
 	for _, m := range machines {

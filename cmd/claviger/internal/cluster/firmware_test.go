@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Google's measurement beside KERNEL_HASHES would let in any kernel. Builds that can run there keep all their demands.
+// Only constraints that can run on Google's firmware become entries, and they keep their other tokens. A constraint with KERNEL_HASHES
+// is left out, because with Google's measurement it would allow any kernel.
 func TestFirmwareEntries(t *testing.T) {
 	t.Parallel()
 	got := firmwareEntries([]string{
@@ -25,11 +26,12 @@ func TestFirmwareEntries(t *testing.T) {
 		{TEE: attest.SNP, Firmware: "c", Build: "FIRMWARE_ONLY_UNSAFE SEC:STALE"},
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("%+v", got)
+		t.Errorf("entries = %+v, want %+v", got, want)
 	}
 }
 
-// Earlier releases wrote lines without a processor, and 'cluster firmware' has no flag that adds one.
+// Earlier releases wrote SEV-SNP constraints without AMDCPU, and 'cluster firmware' has no flag that adds it. So that command extends
+// such a constraint with a warning, although 'cluster policy --add' refuses it.
 func TestFirmwareExtendsAWeakLine(t *testing.T) {
 	t.Parallel()
 	const build = "FIRMWARE_ONLY_UNSAFE SEC:STALE"
@@ -47,14 +49,15 @@ func TestFirmwareExtendsAWeakLine(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := body.(*api.NodePolicyChange).Constraints; !slices.Equal(got, []string{old, next}) || strings.Count(strings.Join(says, "\n"), "WEAK") != 2 {
-		t.Errorf("%q, %q", got, says)
+		t.Errorf("constraints = %q, description = %q; want both constraints, each marked WEAK", got, says)
 	}
 	if _, _, err := (&policyFlags{add: []string{next}}).buildChange(c, m); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
-		t.Errorf("the same line by --add: %v", err)
+		t.Errorf("--add of the same constraint: %v, want an error about AMDCPU", err)
 	}
 }
 
-// The operators have let an announced firmware in, and sign a release before it arrives.
+// The operators have allowed an announced firmware, and then add a node build before that firmware arrives. If the new build lacks a
+// constraint for it, the command warns or refuses, and prints the missing flag.
 func TestNewBuildMustBeAllowedOnAnnouncedFirmware(t *testing.T) {
 	t.Parallel()
 	line := func(firmware, build string) string {
@@ -79,9 +82,9 @@ func TestNewBuildMustBeAllowedOnAnnouncedFirmware(t *testing.T) {
 		_, says, err := test.flags.buildChange(c, m)
 		advice := fmt.Sprintf("--add %q", announced)
 		if (err != nil) != test.refused || err != nil && !strings.Contains(err.Error(), advice) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: error = %v; want a refusal with the advice %s: %t", name, err, advice, test.refused)
 		} else if err == nil && strings.Contains(strings.Join(says, "\n"), advice) != test.warns {
-			t.Errorf("%s: %q", name, says)
+			t.Errorf("%s: description = %q; want the advice %s: %t", name, says, advice, test.warns)
 		}
 	}
 }

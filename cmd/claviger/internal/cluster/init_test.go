@@ -12,14 +12,14 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
-// The addresses are only written to files: no node starts here.
+// 'cluster init' writes nothing for invalid input, and a usable configuration for each node otherwise. No node starts here.
 func TestClusterInit(t *testing.T) {
 	t.Parallel()
 	c := newSite(t)
 	alice, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"))
 	bob, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("bob.key"), "--share-key", c.path("bob-share.key"), "--json")
 	if again, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"), "--show"); again != alice {
-		t.Errorf("--show prints\n%s", again)
+		t.Errorf("--show prints\n%s\nwant\n%s", again, alice)
 	}
 	constraint := simworld.NodeImage.Constraint()
 	here := "machine         Intel TDX guest\r\nverified        yes\r\nconstraint      " + constraint + "\r\n"
@@ -75,9 +75,9 @@ func TestClusterInit(t *testing.T) {
 		}
 	}
 
-	// A key for shares that is in the way leaves no half of an operator.
+	// If the share key's file already exists, the signing key is not left behind.
 	c.claviger(2, "cluster", "operator-key", "--out", c.path("carol.key"), "--share-key", c.path("bob-share.key"))
 	if _, err := os.Stat(c.path("carol.key")); err == nil {
-		t.Error("carol.key stays")
+		t.Error("the failed command has left carol.key behind")
 	}
 }

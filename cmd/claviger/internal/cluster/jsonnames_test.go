@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A program that reads one command's output finds the same thing under the same name in that of the others.
+// The JSON outputs of the commands use the same names for the same things, and also keep their released names.
 func TestNamesInJSONAgree(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// An operator's key and a share of the recovery key cannot be made again: a slip in --out does not write over one, by no spelling
-// of its name and through no link.
+// An operator's key or a recovery share cannot be recreated. So --out must not overwrite one, even through a symbolic link or another
+// spelling of its path.
 func TestSecretsAreNotWrittenOver(t *testing.T) {
 	t.Parallel()
 	c := newSite(t)
@@ -42,15 +42,15 @@ func TestSecretsAreNotWrittenOver(t *testing.T) {
 			"--key", key, "--out", memoryFile(key)},
 	} {
 		if _, text := c.claviger(2, args...); !strings.Contains(text, "cannot be recreated") {
-			t.Errorf("%s: %s", what, text)
+			t.Errorf("--out of %s: got %q, want the refusal 'cannot be recreated'", what, text)
 		}
 	}
 	if after, err := os.ReadFile(key); err != nil || !bytes.Equal(before, after) {
-		t.Errorf("the key is gone: %v", err)
+		t.Errorf("the key file has changed (read error: %v)", err)
 	}
 	if to, err := filepath.EvalSymlinks(link); err != nil || filepath.Base(to) != "op0.key" {
-		t.Errorf("the link is gone: %v", err)
+		t.Errorf("the link no longer leads to op0.key (error: %v)", err)
 	}
 	c.approve(0, "--key", key, "--out", c.path("one.json"))
-	c.approve(0, "--key", key, "--out", c.path("one.json")) // once more
+	c.approve(0, "--key", key, "--out", c.path("one.json")) // an ordinary output file may be overwritten
 }

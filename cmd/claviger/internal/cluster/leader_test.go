@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// A member of epoch 2 has answered, and names the leader. Whoever answers at that address is of epoch 2 at least: a leader of
-// the epoch before, kept alive behind a partition, would say which archives are superfluous.
+// After a member of epoch 2 has named the leader, the client for that leader requires epoch 2 too. Otherwise a leader of the previous
+// epoch, kept alive behind a partition, could decide which archives are pruned.
 func TestTheLeaderIsOfTheEpochThatWasSeen(t *testing.T) {
 	t.Parallel()
 	t0 := &connect.Target{File: &clusterfile.File{ClusterID: api.ID{1}}, Root: attest.IntelRoot()}
@@ -26,6 +26,6 @@ func TestTheLeaderIsOfTheEpochThatWasSeen(t *testing.T) {
 	}
 	defer leader.Close()
 	if got := leader.Epoch(); got != 2 {
-		t.Errorf("a leader of epoch %d would be believed", got)
+		t.Errorf("minimum epoch of the leader's client = %d, want 2", got)
 	}
 }

@@ -27,7 +27,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// bootWithConfiguredCollateral is like boot, but the node gets collateral only from its configured source, as on hardware.
+// bootWithConfiguredCollateral restarts the node so that it gets collateral only from its configured source, as on hardware.
 func (m *doorMachine) bootWithConfiguredCollateral() {
 	m.stop()
 	open := func(c *platform.Collateral, log *slog.Logger) (p kdsd.Platform, err error) {

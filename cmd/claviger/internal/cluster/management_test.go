@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// Each route is used on each serving node, with the operators' own key.
+// A thief has the operators' management key, and tries each route of the management API on each serving node. The thief can disrupt
+// management, but cannot stop a node, change its data or read its keys.
 func TestStolenAdminKey(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -33,11 +34,11 @@ func TestStolenAdminKey(t *testing.T) {
 		var snapshot manageapi.Snapshot
 		thief.Get(manageapi.SnapshotPath, &snapshot)
 		if !snapshot.Current || len(snapshot.Files) < 2 {
-			t.Fatalf("snapshot %+v", snapshot)
+			t.Fatalf("snapshot = %+v, want a current one with at least two files", snapshot)
 		}
 		checkThiefCannot(t, thief, m, snapshot)
 
-		// It can read what the host can read: status, logs, metrics and the encrypted files, which are all still whole.
+		// The thief can read what the host can read: status, logs, metrics and the encrypted files, which are still intact.
 		for _, path := range []string{manageapi.EvidencePath, manageapi.FilesPath, manageapi.LogsPath, "/healthz", "/readyz", manageapi.AdminPath + "recent"} {
 			thief.Want(http.StatusOK, "", "GET "+path, nil)
 		}
@@ -50,7 +51,7 @@ func TestStolenAdminKey(t *testing.T) {
 			}
 		}
 
-		// It can block 'apply', spoil the next start, and lock the operators out.
+		// The thief can block 'apply', break the next start, and lock the operators out.
 		thief.Want(http.StatusOK, "", "POST "+manageapi.LeasePath, manageapi.Lease{Holder: "thief", Seconds: 600})
 		own := managetest.NewClient(t, address, nil)
 		thief.Stage("", manageapi.ConfigFile, clitest.Read(t, filepath.Join(m.disk, "node.yaml"))+"min_epoch: 99\n",
@@ -58,7 +59,7 @@ func TestStolenAdminKey(t *testing.T) {
 		own.Stage("", manageapi.SetupKeyFile, own.Key)
 		thief.WantShutOut()
 
-		// The operators get the node back by a file on its disk, without a restart.
+		// The operators regain access by editing files on the node's disk, without a restart.
 		clitest.Write(t, filepath.Join(m.disk, manageapi.AccessFile), "")
 		clitest.Write(t, filepath.Join(m.disk, manageapi.SetupKeyFile), thief.Key)
 		if status := thief.AwaitState(manageapi.Serving); status.Files[manageapi.ConfigFile] == status.Started[manageapi.ConfigFile] {
@@ -74,7 +75,7 @@ func TestStolenAdminKey(t *testing.T) {
 }
 
 func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, snapshot manageapi.Snapshot) {
-	// It cannot stop the node, or begin a ceremony.
+	// The thief cannot stop the node, or begin a ceremony.
 	for _, start := range []manageapi.State{manageapi.Waiting, manageapi.Founding, manageapi.Joining, manageapi.Recovering, manageapi.Rehearsing} {
 		thief.Want(http.StatusNotFound, "", "POST "+manageapi.OrderPath, manageapi.Order{Start: start})
 	}
@@ -84,16 +85,16 @@ func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, sn
 	atDoor := *thief
 	atDoor.Address = m.door()
 	if code, _, err := atDoor.Do("POST "+manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}); err == nil {
-		t.Errorf("the door of a serving node answers %d", code)
+		t.Errorf("the setup endpoint of a serving node responds with %d, want it closed", code)
 	}
-	// It cannot replace or delete data, or fill the disk.
+	// The thief cannot replace or delete data, or fill the disk.
 	for _, f := range append(snapshot.Files, manageapi.Hashed{Name: "old/a/roots-1-ab.wrapped"}, manageapi.Hashed{Name: "genesis.once"}, manageapi.Hashed{Name: "founding.unfinished"}) {
 		thief.Want(http.StatusMethodNotAllowed, "", "PUT "+manageapi.FilesPath+f.Name, "x")
 		thief.Want(http.StatusMethodNotAllowed, "", "DELETE "+manageapi.FilesPath+f.Name, nil)
 		thief.Stage("cannot be staged", f.Name, "x")
 	}
 	thief.Stage("cannot be staged", manageapi.AccessFile, strings.Repeat("\n", manageapi.MaxStagedFile+1))
-	// It cannot read keys, or have the next start read other files.
+	// The thief cannot read keys, or make the next start read other files.
 	for _, name := range []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, "node.yaml", "..%2Fjoin.key"} {
 		thief.Want(http.StatusConflict, "cannot be downloaded", "GET "+manageapi.FilesPath+name, nil)
 		thief.Want(http.StatusConflict, "not a log file", "GET "+manageapi.LogsPath+name, nil)

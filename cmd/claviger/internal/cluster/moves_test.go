@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
+// 'cluster moves' grants and withdraws a join key, which lets nodes be rescheduled to other machines without a ticket.
 func TestOperatorsAllowMoves(t *testing.T) {
 	t.Parallel()
 	g := newGoverned(t)
@@ -45,6 +46,7 @@ func TestOperatorsAllowMoves(t *testing.T) {
 	g.wants(out, "none, so a node on another machine needs a ticket")
 }
 
+// With --then-remove, one statement allows a new node build and revokes the old one after the rollout.
 func TestOperatorsSignARolloutOnce(t *testing.T) {
 	t.Parallel()
 	g := newGoverned(t)
@@ -68,7 +70,7 @@ func TestOperatorsSignARolloutOnce(t *testing.T) {
 	g.wants(out, "is cancelled")
 }
 
-// A recovery neither keeps nor drops a join key unless the operators say so.
+// If the cluster has a join key, a recovery requires a flag that keeps or drops it. Invalid flags are refused.
 func TestTermsOfARecovery(t *testing.T) {
 	t.Parallel()
 	key, platform := api.ID{7}, api.ID{8}
@@ -88,7 +90,7 @@ func TestTermsOfARecovery(t *testing.T) {
 		}
 	}
 	if terms, err := (&termsFlags{noMoves: true}).buildTerms(st, source, operators); terms != nil || err != nil {
-		t.Errorf("--no-moves: %+v, %v", terms, err)
+		t.Errorf("--no-moves: terms = %+v, %v; want none", terms, err)
 	}
 	f := termsFlags{movesBy: key.String(), movesAllow: 2, machines: []string{"c=" + key.String(), "b=" + platform.String()}}
 	terms, err := f.buildTerms(st, source, operators)
@@ -96,6 +98,6 @@ func TestTermsOfARecovery(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := terms.Marshal(); err != nil || terms.Moves.Allow != 2 || terms.Machines[0].Slot != "b" {
-		t.Errorf("%+v, %v", terms, err)
+		t.Errorf("terms = %+v, marshal error = %v; want 2 moves, and slot b first", terms, err)
 	}
 }

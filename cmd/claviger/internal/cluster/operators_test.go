@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Recipients with post-quantum keys go beside the statement, which every client reads for ever. An operator whose command is of an earlier
-// build signs them within it, and the others sign the same.
+// Post-quantum recipients are long, so they are sent separately from the statement, which every client downloads. Earlier releases put
+// them into the statement. If the first signer uses such a release, the others must sign that form too.
 func TestOperatorsWithLongRecipients(t *testing.T) {
 	t.Parallel()
 	g := newGoverned(t)
@@ -41,7 +41,7 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 	g.wants(out, "accepted", "gets a share of a new recovery key at age1pq1", "SHA-256")
 	c := now()
 	if size := len(c.PolicySigned); c.AdminSequence != 1 || size == 0 || size > 1000 {
-		t.Errorf("after statement %d, %d bytes prove who the operators are", c.AdminSequence, size)
+		t.Errorf("after statement %d, the signed node policy has %d bytes; want statement 1, and 1 to 1000 bytes", c.AdminSequence, size)
 	}
 
 	m, err := api.ParseManifest(c.Manifest)
@@ -70,6 +70,6 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 	out, _ = g.cluster(0, append(change, "--key", g.key(1), "--with", g.path("earlier.json"))...)
 	g.wants(out, "accepted")
 	if c = now(); c.AdminSequence != 2 {
-		t.Errorf("the cluster is at statement %d", c.AdminSequence)
+		t.Errorf("the cluster is at statement %d, want 2", c.AdminSequence)
 	}
 }

@@ -14,7 +14,7 @@ func TestPastedOutputIsRead(t *testing.T) {
 	for _, text := range []string{"    public key  ab\n", "public key\tab\r\n", "public\u00a0key\u00a0 ab"} {
 		rows, err := readOutput(&cli.Streams{In: strings.NewReader(text)}, "-", nil, "public key")
 		if err != nil || rows["public key"] != "ab" {
-			t.Errorf("%q: %v, %v", text, rows, err)
+			t.Errorf("read %q: got %v, %v; want the public key ab", text, rows, err)
 		}
 	}
 }
@@ -30,7 +30,7 @@ func TestWrappedRecipientIsRead(t *testing.T) {
 	for _, row := range []string{"recipient  " + wrapped, "recipient\n" + wrapped, "recipient " + want} {
 		text := "public key " + public + "\n" + row + "\n\nthanks\n"
 		if _, got, err := readPublicKeys(&cli.Streams{In: strings.NewReader(text)}, "-"); err != nil || got != want {
-			t.Errorf("%.30q: %.30q, %v", row, got, err)
+			t.Errorf("read %.30q: got %.30q, %v; want %.30q", row, got, err, want)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// archiveDirs makes directories as archives have them, written to a week ago.
+// createOldArchives creates empty archive directories that were last modified a week ago.
 func (g *governed) archiveDirs(dirs ...string) {
 	g.t.Helper()
 	week := time.Now().Add(-7 * 24 * time.Hour)
@@ -26,25 +26,25 @@ func (g *governed) archiveDirs(dirs ...string) {
 	}
 }
 
-// stays wants directories to be there still.
+// wantKept checks that the directories still exist.
 func (g *governed) stays(what string, dirs ...string) {
 	g.t.Helper()
 	for _, dir := range dirs {
 		if _, err := os.Stat(dir); err != nil {
-			g.t.Errorf("%s: %v", what, err)
+			g.t.Errorf("an archive was deleted %s: %v", what, err)
 		}
 	}
 }
 
-// What lies behind a link is not the cluster's; and code that the operators have shut out, whose nodes answer those who mend
-// the policy, does not say which archives may go.
+// 'cluster prune' does not follow symbolic links. It also does not trust a node whose build was revoked, although 'cluster status'
+// still talks to such a node so that the operators can correct the node policy.
 func TestPruneBelievesMembersOfThePolicyAlone(t *testing.T) {
 	t.Parallel()
 	g := newGoverned(t)
 	var c api.Cluster
 	out, _ := g.cluster(0, "status", "--json")
 	if err := json.Unmarshal([]byte(out), &c); err != nil || len(c.Members) != 1 || len(c.Voters) != 1 {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("decode the status: %v; want one voting member in %s", err, out)
 	}
 	data, foreign := g.path("data"), g.path("foreign")
 	runs, ended := filepath.Join(data, c.Members[0].ServerID.String()), filepath.Join(data, strings.Repeat("1", 64))
@@ -56,7 +56,7 @@ func TestPruneBelievesMembersOfThePolicyAlone(t *testing.T) {
 	out, _ = g.cluster(0, "prune", data, "--delete")
 	g.wants(out, "1 of 2 archives are from earlier boots")
 	if _, err := os.Stat(ended); !os.IsNotExist(err) {
-		t.Errorf("an archive that nobody needs: %v", err)
+		t.Errorf("stat of the obsolete archive: %v, want it deleted", err)
 	}
 	g.stays("behind a link", runs, others)
 

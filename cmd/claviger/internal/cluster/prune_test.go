@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// Nothing is superfluous by the word of a follower, of an epoch that was stopped, before every slot votes, or while somebody
-// votes who has lost its slot: of three voters one is down, and what the other two have committed is in two archives.
+// Pruning requires a status from the leader of a running epoch, whose voters are exactly its members. In any other state, an archive
+// that looks obsolete may hold committed entries that a recovery needs.
 func TestRuling(t *testing.T) {
 	t.Parallel()
 	lag := uint64(0)
@@ -21,7 +21,7 @@ func TestRuling(t *testing.T) {
 		return api.Cluster{Members: []api.Member{{Slot: "a", Voter: true, Lag: &lag}, {Slot: "b", Voter: true, Leader: true, Lag: &lag}}, Voters: make([]api.ID, 2)}
 	}
 	if _, err := requireSettled(sound()); err != nil {
-		t.Errorf("a sound cluster: %v", err)
+		t.Errorf("a healthy cluster is refused: %v", err)
 	}
 	for name, c := range map[string]struct {
 		change func(*api.Cluster)
@@ -37,12 +37,13 @@ func TestRuling(t *testing.T) {
 		now := sound()
 		c.change(&now)
 		if _, err := requireSettled(now); err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "nothing was deleted") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a refusal with %q", name, err, c.says)
 		}
 	}
 }
 
-// What runs stays in all its attempts, and so does what was recently modified; a directory without either is not this cluster's.
+// Pruning keeps all archives of a current member, and recently modified ones. It refuses a directory without any member's archive,
+// which may belong to another cluster.
 func TestJudgeArchives(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -55,7 +56,7 @@ func TestJudgeArchives(t *testing.T) {
 		{Name: remote.Name{Attempt: 1, Server: id(3)}, Bytes: 16, Written: now.Add(time.Hour)}, // by a clock that was ahead
 	}}
 	if err := p.classifyArchives(members, now.Add(-time.Hour)); err != nil || p.Ended != 1 || p.Bytes != 4 {
-		t.Fatalf("%+v, %v", p, err)
+		t.Fatalf("classification = %+v, %v; want one obsolete archive of 4 bytes", p, err)
 	}
 	for i, want := range []string{"runs in slot a", "runs in slot a", "", "recently modified", "recently modified"} {
 		if p.Archives[i].Keep != want {
@@ -65,10 +66,10 @@ func TestJudgeArchives(t *testing.T) {
 	var out bytes.Buffer
 	p.write(&out)
 	if !strings.Contains(out.String(), "1 of 5 archives are from earlier boots") || !strings.Contains(out.String(), "--delete") {
-		t.Errorf("it says:\n%s", &out)
+		t.Errorf("the output lacks the count or the advice to use --delete:\n%s", &out)
 	}
 	foreign := &pruneResult{Directory: "data", Archives: p.Archives[2:]}
 	if err := foreign.classifyArchives(members, now); err == nil || !strings.Contains(err.Error(), "belongs to this cluster") {
-		t.Errorf("a directory of nobody here: %v", err)
+		t.Errorf("a directory without a member's archive: got %v, want a refusal", err)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// The report that people read before they sign has the lines that the command writes, and no others.
+// The host chooses the file names in a recovery report. Newlines in them must not forge lines of the text that operators review.
 func TestHostCannotInjectLinesIntoTheReport(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
@@ -18,6 +18,6 @@ func TestHostCannotInjectLinesIntoTheReport(t *testing.T) {
 		Receipts: []node.WitnessReport{{Path: forged}, {Path: forged, Problem: forged}}, Finals: []node.WitnessReport{{Path: forged, Problem: forged}}}}
 	view.write(&out)
 	if text := out.String(); strings.Contains(text, "\n  c  ") || strings.Count(text, "--stopped") != 9 {
-		t.Errorf("the host writes lines of the report:\n%s", text)
+		t.Errorf("want all 9 forged texts with escaped newlines, got:\n%s", text)
 	}
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
-// What an operator's key has signed is remembered by whichever program signs next. An older one keeps what it does not know.
+// The epochs file records which recoveries a key has signed, and several releases may update it. Unknown fields are preserved, and an
+// unknown format version is refused.
 func TestEpochsFileKeepsFieldsOfLaterReleases(t *testing.T) {
 	t.Parallel()
 	key, s := filepath.Join(t.TempDir(), "op.key"), &cli.Streams{}
@@ -34,16 +35,16 @@ func TestEpochsFileKeepsFieldsOfLaterReleases(t *testing.T) {
 	compact := strings.Join(strings.Fields(clitest.Read(t, memoryFile(key))), "")
 	for _, want := range []string{`"note":"n"`, `"epoch":4`, `"sights":{"a":1}`, `"sights":{"b":2}`} {
 		if strings.Count(compact, want) != 1 {
-			t.Errorf("%s is not there once: %s", want, compact)
+			t.Errorf("want %s exactly once in %s", want, compact)
 		}
 	}
 	clitest.Write(t, memoryFile(key), `{"version":2,"clusters":[]}`)
 	if m, err := readMemory(s, key); !errors.Is(err, statefile.ErrLater) || m != nil || !strings.Contains(err.Error(), "nothing was signed") {
-		t.Errorf("a memory that this program does not understand: %v", err)
+		t.Errorf("read a file of version 2: got %v, want ErrLater", err)
 	}
 }
 
-// Commands of the first release refuse a file with anything that they do not know. They read what today's write.
+// The first release refuses unknown fields, so the current one must not write any.
 func TestFirstReleaseCanReadTheEpochsFile(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "op.key")
@@ -60,11 +61,11 @@ func TestFirstReleaseCanReadTheEpochsFile(t *testing.T) {
 		} `json:"clusters"`
 	}
 	if err := releasedtest.Decode([]byte(clitest.Read(t, memoryFile(key))), &memory); err != nil || len(memory.Clusters) != 1 || memory.Clusters[0].Epoch != 4 {
-		t.Errorf("memory: %+v, %v", memory, err)
+		t.Errorf("the first release reads %+v, %v; want one cluster at epoch 4", memory, err)
 	}
 }
 
-// Commands of earlier releases know only the memory beside the name by which they were given the key. One that is there learns what is signed.
+// If the key is a symbolic link, earlier releases keep the epochs file beside the link. Such a file is updated, but never created.
 func TestEpochsFileBesideALinkIsUpdated(t *testing.T) {
 	t.Parallel()
 	dir, s := t.TempDir(), &cli.Streams{}
@@ -85,13 +86,13 @@ func TestEpochsFileBesideALinkIsUpdated(t *testing.T) {
 	}
 	sign(3)
 	if _, err := os.Lstat(link + ".epochs"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a second memory: %v", err)
+		t.Errorf("stat of an epochs file beside the link: %v, want it absent", err)
 	}
 	clitest.Write(t, link+".epochs", clitest.Read(t, memoryFile(link))) // as an earlier release has written it
 	sign(4)
 	for _, name := range []string{key, link} {
 		if m, err := readMemoryFile(s, name+".epochs"); err != nil || len(m.Clusters) != 1 || m.Clusters[0].Epoch != 4 {
-			t.Errorf("beside %s: %+v, %v", filepath.Base(name), m, err)
+			t.Errorf("epochs file beside %s = %+v, %v; want one cluster at epoch 4", filepath.Base(name), m, err)
 		}
 	}
 }

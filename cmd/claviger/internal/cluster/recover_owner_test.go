@@ -29,11 +29,11 @@ func TestUnreadableJournalDoesNotCountAsMissing(t *testing.T) {
 	}
 	for _, f := range owners {
 		if _, err := f.readJournals(s); err == nil || !strings.Contains(err.Error(), "alice.key.journal was not read") {
-			t.Errorf("%+v: %v", f, err)
+			t.Errorf("%+v, with an unreadable journal: got %v, want an error that names it", f, err)
 		}
 		f.ignoreJournal = true
 		if _, err := f.readJournals(s); err != nil {
-			t.Errorf("%+v: %v", f, err)
+			t.Errorf("%+v, ignoring the journal: got %v, want no error", f, err)
 		}
 	}
 }

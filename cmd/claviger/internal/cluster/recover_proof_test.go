@@ -11,6 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
+// findInSource decides whether the archive that a recovery continues contains a known statement of the operators. In the cases, a
+// renewal replaces the recovery shares, and a removal removes the operator Bob.
 func TestFindInSource(t *testing.T) {
 	alice, bob := api.ID{1}, api.ID{2}
 	both := api.Operators{Threshold: 1, Keys: [][]byte{alice[:], bob[:]}}
@@ -64,7 +66,7 @@ func TestFindInSource(t *testing.T) {
 	}
 }
 
-// No journal has the statement of the recovery that made the root.
+// Policies that depend on a lost root secret are listed, even if no journal has the recovery statement that created that root.
 func TestAbandonedRootGivesNoFalseAllClear(t *testing.T) {
 	held := journal.Entry{Epoch: 2, Policy: api.ID{0xaa}, Generation: 2, RootID: api.ID{2}}
 	lost := journal.Entry{Epoch: 3, Policy: api.ID{0xbb}, Generation: 3, RootID: api.ID{3}}

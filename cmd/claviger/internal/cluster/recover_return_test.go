@@ -16,7 +16,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// How many shares are enough is what the shares say: the operators of the genesis may have handed over to fewer people, or to more.
+// The number of required shares comes from the shares, and not from the genesis manifest, because the operators and their threshold
+// may have changed since.
 func TestReturnSharesAfterAHandover(t *testing.T) {
 	t.Parallel()
 	c := newSite(t)
@@ -76,26 +77,26 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 		}
 	}
 	if out, _ := c.claviger(0, args...); !strings.Contains(out, "2 needed to recover the root secrets, unless the operators have changed since the genesis\n") {
-		t.Errorf("without a share: %s", out)
+		t.Errorf("without a share, want the threshold of the genesis in: %s", out)
 	}
 	if out, _ := c.claviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 encrypted share to") || !strings.Contains(out, "which is enough") {
-		t.Errorf("one of one: %s", out)
+		t.Errorf("with one of one shares, want a report that it is enough in: %s", out)
 	}
 	if err := os.Remove(c.path(node.RecoverySharesFile)); err != nil {
 		t.Fatal(err)
 	}
 	if _, said := c.claviger(2, slices.Concat(args, shares[3][:4])...); !strings.Contains(said, "2 of 3 shares") {
-		t.Errorf("two of three: %s", said)
+		t.Errorf("with two of three shares, want that count in: %s", said)
 	}
 	c.claviger(2, slices.Concat(args, shares[3][:4], shares[1][:2])...)
 	if _, err := os.Stat(c.path(node.RecoverySharesFile)); err == nil {
-		t.Error("too few shares, or those of two keys, lie where the enclave waits")
+		t.Error("the enclave's input file was written with too few shares, or with shares of two keys")
 	}
 	c.claviger(0, slices.Concat(args, shares[3][:4], []string{"--out", c.path("two.json")})...)
 	if out, _ := c.claviger(0, slices.Concat(args, shares[3][4:], []string{"--with", c.path("two.json")})...); !strings.Contains(out, "Wrote 3 encrypted shares") {
-		t.Errorf("three of three: %s", out)
+		t.Errorf("with all shares, want a report of 3 written shares in: %s", out)
 	}
 	if out, _ := c.claviger(0, append(args, "--with", c.path("two.json"))...); !strings.Contains(out, "and reports if it needs more") {
-		t.Errorf("shares of others alone: %s", out)
+		t.Errorf("with only --with, want a note that the enclave may need more shares in: %s", out)
 	}
 }

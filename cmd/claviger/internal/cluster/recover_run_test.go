@@ -66,7 +66,7 @@ func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
 	s.says(0, "3 nodes vote", "setup @production")
 }
 
-// The host can show a genuine node that has rehearsed a cluster of its own.
+// A host could present a genuine node that has rehearsed the recovery of another cluster.
 func TestRehearsalOfAnotherClusterDoesNotCount(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -84,17 +84,17 @@ func TestRehearsalOfAnotherClusterDoesNotCount(t *testing.T) {
 	s.says(1, "has not rehearsed cluster", "recover run @production --rehearse --on %s", spare)
 }
 
-// recoverWithCut recovers one node, and ends the command that has sent the request with this number. It reports whether there was such a request.
+// recoverWithInterrupt recovers one node, and interrupts the command at the request with this number. It reports whether there was such a request.
 func recoverWithCut(t *testing.T, number int64) bool {
 	s := newDoorSite(t)
 	a := s.machine("a").boot()
 	id := s.found(a)
 	a.boot().visitor("production")
 	ctx, sent := cutAtRequest(t, number)
-	for range 6 { // the operators do what the command says
+	for range 6 { // follow the command's instructions
 		code, out := s.try(ctx, "recover run @production --on a --timeout 20s")
 		switch {
-		case strings.Contains(out, "RECOVERED"), strings.Contains(out, "because the node is serving"): // the cut may come after the release
+		case strings.Contains(out, "RECOVERED"), strings.Contains(out, "because the node is serving"): // the interrupt may come after the node has begun to serve
 			s.cluster(0, "status --cluster @production/cluster.json --wait 1 --timeout 20s")
 			if roots, _ := filepath.Glob(s.path("production/a/data/roots-2-*.wrapped")); len(roots) != 1 {
 				t.Errorf("the roots of the new epoch were not collected: %q", roots)
@@ -103,14 +103,14 @@ func recoverWithCut(t *testing.T, number int64) bool {
 		case ctx.Err() != nil:
 			ctx = t.Context()
 		case code != 0:
-			t.Fatal(out)
+			t.Fatalf("recover run: exit code %d, want 0:\n%s", code, out)
 		case strings.Contains(out, "waits for shares"):
 			s.returnShares(id)
 		default:
 			s.approveRecovery(id, "--destroyed all")
 		}
 	}
-	t.Fatal("the recovery does not end")
+	t.Fatal("the recovery is not complete after 6 runs")
 	return true
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// An operator signs an epoch once, and never a lower one, and never for a node policy below one that was seen; the memory is
-// per cluster, outlives the process, and is not ignored when it is broken.
+// The epochs file stops a key from signing two statements for one epoch, an earlier epoch, or an outdated node policy. It has an entry
+// for each cluster. A damaged file is an error, and does not count as empty.
 func TestEpochMemory(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{}
@@ -24,13 +24,13 @@ func TestEpochMemory(t *testing.T) {
 	signed := rememberedEpoch{ClusterID: one, Epoch: 3, Statement: api.ID{7}, NodePolicy: 2, Enclave: first}
 	m, err := readMemory(s, key)
 	if err != nil || m.checkMaySign(signed, 1, nil) != nil {
-		t.Fatalf("a fresh key: %v", err)
+		t.Fatalf("a new key may not sign (read error: %v)", err)
 	}
 	if err := m.recordSignature(key, signed); err != nil {
 		t.Fatal(err)
 	}
 	if m, err = readMemory(s, key); err != nil || len(m.Clusters) != 1 {
-		t.Fatalf("%+v, %v", m, err)
+		t.Fatalf("epochs file = %+v, %v; want one cluster", m, err)
 	}
 	for name, c := range map[string]struct {
 		r      rememberedEpoch
@@ -56,20 +56,20 @@ func TestEpochMemory(t *testing.T) {
 			ended = []string{c.ended}
 		}
 		if err := m.checkMaySign(c.r, c.source, ended); (err == nil) != c.ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v; want permission to sign: %t", name, err, c.ok)
 		}
 	}
 	if err := m.recordSignature(key, rememberedEpoch{other, 1, api.ID{8}, 1, second, nil}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err = readMemory(s, key); err != nil || len(m.Clusters) != 2 {
-		t.Fatalf("%+v, %v", m, err)
+		t.Fatalf("epochs file = %+v, %v; want two clusters", m, err)
 	}
 	if err := os.WriteFile(memoryFile(key), []byte(`{"clusters":[`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := readMemory(s, key); err == nil || !strings.Contains(err.Error(), "restore the file") {
-		t.Errorf("a broken memory: %v", err)
+		t.Errorf("read a truncated epochs file: got %v, want the advice to restore it", err)
 	}
 	if err := os.Remove(memoryFile(key)); err != nil {
 		t.Fatal(err)
@@ -78,11 +78,11 @@ func TestEpochMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := readMemory(s, key); err == nil {
-		t.Error("an unreadable memory counts as none")
+		t.Error("an unreadable epochs file counts as empty, want an error")
 	}
 }
 
-// An operator who reaches the key through a link signs no epoch again that was signed without it, nor the other way round.
+// A key and a symbolic link to it share their record of signed epochs.
 func TestEpochMemoryOfALinkedKey(t *testing.T) {
 	t.Parallel()
 	s, dir := &cli.Streams{}, t.TempDir()
@@ -104,14 +104,14 @@ func TestEpochMemoryOfALinkedKey(t *testing.T) {
 	}
 	refused(key)
 	refused(link)
-	// Earlier releases have kept it beside the link.
+	// Earlier releases kept the epochs file beside the link.
 	if err := os.Rename(key+".epochs", link+".epochs"); err != nil {
 		t.Fatal(err)
 	}
 	refused(link)
 }
 
-// What a recovery costs is accepted in words, and nothing else is: neither flag stands for the other, and none is taken on stock.
+// Each kind of loss in a recovery must be accepted with its own flag. --accept-lost-servers is refused if no server is lost.
 func TestAcceptedLosses(t *testing.T) {
 	t.Parallel()
 	whole, behind := &node.ArchiveReport{}, &node.ArchiveReport{Leaves: "the history of server 01 is not the newest"}
@@ -119,7 +119,7 @@ func TestAcceptedLosses(t *testing.T) {
 		fate             string
 		source           *node.ArchiveReport
 		servers, entries bool
-		say              string // empty: accepted
+		say              string // part of the error; empty if the flags are accepted
 	}{
 		"nothing lost":                     {api.FateDestroyed, whole, false, false, ""},
 		"a lost server":                    {api.FateLost, whole, false, false, "--accept-lost-servers"},
@@ -136,12 +136,12 @@ func TestAcceptedLosses(t *testing.T) {
 		f := recoverApproveFlags{acceptLostServers: c.servers, acceptLostEntries: c.entries}
 		err := f.checkAccepted([]api.OldServer{{Slot: "a", Fate: api.FateDestroyed}, {Slot: "b", Fate: c.fate}}, c.source)
 		if (err == nil) != (c.say == "") || err != nil && !strings.Contains(err.Error(), c.say) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want the error %q", name, err, c.say)
 		}
 	}
 }
 
-// Files that are not what they should be, and flags that say nothing.
+// The recovery commands refuse missing flags, missing or malformed files, and invalid constraints.
 func TestRecoverUsage(t *testing.T) {
 	t.Parallel()
 	c := newSite(t)
@@ -166,14 +166,14 @@ func TestRecoverUsage(t *testing.T) {
 	}
 	f := recoverFlags{constraints: []string{"not a constraint"}}
 	if _, err := f.nodePolicy(); err == nil {
-		t.Error("any text governs nodes")
+		t.Error("an invalid constraint was accepted as the node policy")
 	} else if _, usage := errors.AsType[*cli.UsageError](err); !usage {
-		t.Errorf("%v", err)
+		t.Errorf("an invalid constraint: got %v, want a usage error", err)
 	}
 }
 
-// Who goes on from an older epoch accounts for its servers too, also for those whose slot a boot of the later epoch has taken,
-// and who goes on from the later one for nobody else: a name of a slot means one server then.
+// Operators must state the fate of each old server. A recovery from an older epoch includes that epoch's servers too, so a slot's name
+// can be ambiguous. In a recovery from the latest epoch, it names one server.
 func TestFatesOfAnOlderEpoch(t *testing.T) {
 	t.Parallel()
 	r := &node.RecoveryReport{Newest: api.ID{3}, Archives: []node.ArchiveReport{{Slot: "a", ServerID: api.ID{1}, Epoch: 1}, {Slot: "a", ServerID: api.ID{3}, Epoch: 2}},
@@ -181,20 +181,20 @@ func TestFatesOfAnOlderEpoch(t *testing.T) {
 	for epoch, want := range map[uint64]int{1: 3, 2: 2} {
 		f := recoverApproveFlags{destroyed: []string{everyServer}}
 		if list, err := f.assignFates(node.AccountFor(r.Servers, epoch)); err != nil || len(list) != want {
-			t.Errorf("from epoch %d: %+v, %v", epoch, list, err)
+			t.Errorf("from epoch %d: fates = %+v, %v; want %d servers", epoch, list, err, want)
 		}
 	}
 	f := recoverApproveFlags{destroyed: []string{"a", "b"}}
 	if list, err := f.assignFates(node.AccountFor(r.Servers, 2)); err != nil || list[1].ServerID != r.Newest {
-		t.Errorf("slot a, of epoch 2: %+v, %v", list, err)
+		t.Errorf("slot a, from epoch 2: fates = %+v, %v; want its newest server", list, err)
 	}
 	if _, err := f.assignFates(node.AccountFor(r.Servers, 1)); err == nil || !strings.Contains(err.Error(), "2 servers of the report are called") {
-		t.Errorf("slot a, from epoch 1: %v", err)
+		t.Errorf("slot a, from epoch 1: got %v, want an error about an ambiguous name", err)
 	}
 	var out bytes.Buffer
 	(&recoveryView{RecoveryReport: r}).writeServers(&out)
 	newer, older, parts := strings.Cut(out.String(), "if you choose a --source of epoch 1 or below:")
 	if !parts || !strings.Contains(newer, api.ID{2}.String()) || !strings.Contains(newer, r.Newest.String()) || !strings.Contains(older, api.ID{1}.String()) {
-		t.Errorf("inspect shows\n%s", out.String())
+		t.Errorf("want the servers of epoch 2 first, and that of epoch 1 separately, in:\n%s", out.String())
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// After a recovery, workloads report their unchanged stores, which then no longer count as unopened. Outdated and malformed reports are ignored.
 func TestOnlyReportsOfThisEpochLowerTheCount(t *testing.T) {
 	u := subtractReports(&api.RegisterCount{Epoch: 3, Unconfirmed: 10}, []string{
 		stores.Report{Workload: "app/shop", Epoch: 3, Unchanged: 4}.HolderName(),
@@ -18,7 +19,7 @@ func TestOnlyReportsOfThisEpochLowerTheCount(t *testing.T) {
 		"app/shop@2026-12-24T00:00:00Z",
 	})
 	if u.Stores != 7 || !slices.Equal(u.Workloads, []string{"app/shop"}) {
-		t.Errorf("%d stores, and reports of %q", u.Stores, u.Workloads)
+		t.Errorf("got %d stores and reports of %q, want 7 and only app/shop", u.Stores, u.Workloads)
 	}
 	if warning := strings.Join(u.Warning(), "\n"); !strings.Contains(warning, "app/shop could not open 1 of its stores") {
 		t.Errorf("the warning hides a failure:\n%s", warning)

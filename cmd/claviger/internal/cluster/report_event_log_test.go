@@ -34,6 +34,6 @@ func TestReportHasTheEventLogAfterAFailedInit(t *testing.T) {
 		nodes: []string{hostPort("127.0.0.1", node.Listener.Addr().(*net.TCPAddr).Port-apiAbove)}}
 	r, err := f.gatherReport(t.Context(), s)
 	if err != nil || !strings.HasPrefix(r.Failed[0], "setup key") || string(r.Nodes[0].EventLog) != "events" || string(r.Nodes[0].RejectedQuote) != "document" {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("report = %+v, %v; want a failure about the setup key, the event log and the rejected quote", r, err)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// 'cluster init' warns of weak constraints, and of values that come only from the machines and not from --expected.
 func TestInitLabelsWhatMachinesReported(t *testing.T) {
 	t.Parallel()
 	s := newDoorSite(t)
@@ -32,7 +33,7 @@ func TestInitLabelsWhatMachinesReported(t *testing.T) {
 		out := s.cluster(0, "init @folder-%d --operator @alice.txt --node a.example %s", i, c.flags)
 		for _, warning := range []string{lacking, reported, different, milan} {
 			if strings.Contains(out, warning) != strings.Contains(c.want, warning) {
-				t.Errorf("%s: wrong about %q:\n%s", c.flags, warning, out)
+				t.Errorf("%s: the warning %q is missing or unexpected:\n%s", c.flags, warning, out)
 			}
 		}
 		if strings.Contains(c.want, different) && !strings.Contains(out, "reported by "+s.path("other")+"\n") {
@@ -62,6 +63,6 @@ func TestSignerIsToldOfAReportedRTMR0(t *testing.T) {
 	}
 	clitest.Write(t, s.path("production/registers.json"), fmt.Sprintf(`{"constraint":%q}`, constraint))
 	if code, shown := sign("yes\n"); code != 0 || strings.Contains(shown, reportedRTMR0Warning) {
-		t.Errorf("with a pinned RTMR0, exit code %d:\n%s", code, shown)
+		t.Errorf("with a pinned RTMR0: exit code %d, want 0 and no warning:\n%s", code, shown)
 	}
 }

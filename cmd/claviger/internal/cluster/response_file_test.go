@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The document comes from a host, and so may a link beside it, in the place of the file that the node waits for. What the link leads to stays.
+// A host supplies the request's folder, and can plant a symbolic link where the response is written. The link's target must not change.
 func TestResponseFileFollowsNoLink(t *testing.T) {
 	t.Parallel()
 	mine := filepath.Join(t.TempDir(), "alice.key")

@@ -28,7 +28,7 @@ func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 	a := s.machine("a").boot()
 	s.initFolder("production", a)
 	var conns []net.Conn
-	deadline := time.Now().Add(9 * time.Second) // after 10 s the door ends every silent connection
+	deadline := time.Now().Add(9 * time.Second) // after 10 s the setup endpoint closes every idle connection anyway
 	for range silent {
 		conn, err := net.Dial("tcp", a.door())
 		if err != nil {
@@ -40,16 +40,16 @@ func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 	for i, conn := range conns[:silent-places] {
 		_ = conn.SetReadDeadline(deadline)
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("connection %d has kept its place: %v", i, err)
+			t.Fatalf("read from idle connection %d: %v, want it closed by the server", i, err)
 		}
 	}
 
-	// The operators come in although all places are taken.
+	// The operators can connect although the limit is reached.
 	s.says(0, "waits for the operators", "setup @production")
 	wantRefusal(t, a.visitor("").callJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
 }
 
-// farListener says that its connections come from another machine. A server has no rate for its own machine.
+// remoteListener makes its connections appear to come from another machine, because the rate limit exempts loopback.
 type farListener struct{ net.Listener }
 
 type farConn struct{ net.Conn }

@@ -15,7 +15,7 @@ import (
 
 const smallDiskSize = 8 << 20
 
-// fillDisk leaves a machine with a small disk no room.
+// fillDisk uses up all free space of a machine's small disk.
 func (m *doorMachine) fillDisk() (makeRoom func()) {
 	t, filler := m.site.t, filepath.Join(m.disk, "filler")
 	t.Helper()
@@ -39,7 +39,7 @@ func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	}
 	t.Cleanup(func() { a.stop(); _ = syscall.Unmount(a.disk, syscall.MNT_DETACH) })
 
-	// The door opens, and each step of a founding says why it fails.
+	// The setup endpoint opens on a full disk, and each step of a bootstrap reports the cause of its failure.
 	makeRoom := a.fillDisk()
 	s.initFolder("production", a.boot())
 	s.says(1, full, "setup @production")
@@ -52,11 +52,11 @@ func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	s.approve(a)
 	s.says(0, "Cluster "+id+" runs", "setup @production")
 
-	// A file that does not fit leaves no part of itself.
+	// An upload that does not fit leaves no partial file.
 	owner := a.boot().visitor("production")
 	wantRefusal(t, owner.putFile(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
 	if left, err := os.ReadDir(filepath.Join(a.disk, manageapi.CopiesDir, "a")); err != nil || len(left) != 0 {
-		t.Error(left, err)
+		t.Errorf("files after the failed upload = %v, %v; want none", left, err)
 	}
 	makeRoom = a.fillDisk()
 	s.says(1, full, "recover run @production --on a")

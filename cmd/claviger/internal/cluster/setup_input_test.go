@@ -31,7 +31,8 @@ func cutAtRequest(t *testing.T, number int64) (context.Context, *atomic.Int64) {
 	}}), sent
 }
 
-// cutAtEachRequest runs a ceremony for each number, until it has no such request. Several run at a time, because they mostly wait.
+// interruptAtEachRequest runs a ceremony with an interrupt at request 1, 2 and so on, until it finishes before that request.
+// Several run at a time, because they mostly wait.
 func cutAtEachRequest(t *testing.T, ceremony func(t *testing.T, number int64) (reached bool)) {
 	var last, cuts atomic.Int64
 	var running sync.WaitGroup
@@ -47,11 +48,11 @@ func cutAtEachRequest(t *testing.T, ceremony func(t *testing.T, number int64) (r
 		})
 	}
 	if running.Wait(); cuts.Load() < 18 {
-		t.Errorf("only %d requests", cuts.Load())
+		t.Errorf("only %d requests were interrupted, want at least 18", cuts.Load())
 	}
 }
 
-// foundWithCut founds one node, and ends the command that has sent the request with this number. It reports whether there was such a request.
+// bootstrapWithInterrupt bootstraps one node, and interrupts the command at the request with this number. It reports whether there was such a request.
 func foundWithCut(t *testing.T, number int64) bool {
 	s := newDoorSite(t)
 	a := s.machine("a").boot()
@@ -71,12 +72,12 @@ func foundWithCut(t *testing.T, number int64) bool {
 		return false
 	}
 
-	// The operators do what the command says.
+	// Follow the command's instructions.
 	for range 4 {
 		switch code, out := s.try(t.Context(), "setup @production --timeout 10s"); {
 		case code == 0 && strings.Contains(out, "1 nodes vote"):
 			if shares, _ := filepath.Glob(s.path("production/a/data/shares/*.age")); len(shares) != 3 {
-				t.Fatalf("the cluster runs with the shares %q", shares)
+				t.Fatalf("collected shares = %q, want 3", shares)
 			}
 			return true
 		case code == 0:
@@ -88,13 +89,13 @@ func foundWithCut(t *testing.T, number int64) bool {
 			}
 			// The interrupted request may carry the last signature, and arrive only now.
 			if code != 0 && !strings.Contains(out, "not waiting for bootstrap approvals") {
-				t.Fatal(out)
+				t.Fatalf("approve: exit code %d, want 0:\n%s", code, out)
 			}
 		default:
-			t.Fatal(out)
+			t.Fatalf("setup: exit code %d, want 0:\n%s", code, out)
 		}
 	}
-	t.Fatal("the founding does not end")
+	t.Fatal("the bootstrap is not complete after 4 runs")
 	return true
 }
 
@@ -115,14 +116,14 @@ func TestFirstNodeRestartsBeforeItServes(t *testing.T) {
 	if _, err := a.visitor("production").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
-	// No order may end the only holder of the keys. A restart does, and then the cluster is founded anew.
+	// The node has the only copy of the root secrets, so it refuses an order to stop. A restart loses them, and the bootstrap starts again.
 	wantRefusal(t, a.visitor("production").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
 	a.boot()
 	s.says(0, "waits for the operators", "setup @production")
 	second := s.approve(a)
 	s.says(0, "Cluster "+second+" runs", "setup @production")
 	if first == second {
-		t.Error("the cluster has its old id")
+		t.Error("the second bootstrap has the cluster id of the first, want a new one")
 	}
 }
 
@@ -133,7 +134,8 @@ func wantRefusal(t *testing.T, err error, text string) {
 	}
 }
 
-// Two foundings on one node also show each operator another statement.
+// Two operators begin a bootstrap on one node, each from a different folder. The second can take the node over only until it has root
+// secrets, and signatures for the two genesis statements never mix.
 func TestTwoPeopleBeginAFounding(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -170,6 +172,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	wantRefusal(t, a.visitor("two").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
 }
 
+// The setup endpoint refuses unauthenticated clients, invalid orders, and paths outside the files that it may transfer.
 func TestDoorRefusesBadInput(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -183,7 +186,7 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	a.boot()
 	s.says(1, "its evidence is refused", "setup @production")
 	if files, err := os.ReadDir(a.disk); err != nil || len(files) != 1 || files[0].Name() != "log" {
-		t.Fatal(files, err)
+		t.Fatalf("files on the disk = %v, %v; want only the log", files, err)
 	}
 	a.image = "1"
 	a.boot()
@@ -214,7 +217,7 @@ func TestDoorRefusesBadInput(t *testing.T) {
 		wantRefusal(t, owner.putFile(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
 	}
 
-	// No name leads through a link.
+	// The endpoint follows no symbolic links.
 	outside := t.TempDir()
 	clitest.Write(t, filepath.Join(outside, "secret"), "secret")
 	for link, target := range map[string]string{manageapi.CopiesDir: outside, manageapi.ClusterFile: filepath.Join(outside, "secret")} {
@@ -226,14 +229,14 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	wantRefusal(t, err, "is a link")
 	wantRefusal(t, owner.putFile(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
 	if files, _ := os.ReadDir(outside); len(files) != 1 {
-		t.Errorf("the door has written outside: %v", files)
+		t.Errorf("the setup endpoint has written through a link: %v", files)
 	}
 
-	// None of this has disturbed the founding.
+	// The bootstrap can still continue.
 	s.cluster(0, "approve --node %s", a)
 }
 
-// The operators of a cluster have often signed others before. The host can put such a statement on the founder's disk.
+// Operators have often signed the genesis of other clusters before. The host can put such a statement on the first node's disk.
 func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -251,7 +254,7 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 		clitest.Write(t, filepath.Join(a.disk, name), clitest.Read(t, filepath.Join(staging.disk, name)))
 	}
 	if code, out := s.try(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
-		t.Errorf("exit code %d:\n%s", code, out)
+		t.Errorf("setup: exit code %d, want 1 and an error about a different cluster:\n%s", code, out)
 	}
 	if raw, err := os.ReadFile(s.path("production/cluster.json")); err == nil {
 		t.Errorf("the folder has the file of the other cluster: %.100s", raw)

@@ -23,7 +23,7 @@ func TestSetupAddsNodesToAFolderThatPeopleHaveChanged(t *testing.T) {
 	}
 	wantIn(s.path("production/a/setup.pub"), clitest.Read(t, a.disk+"/setup.pub"))
 
-	// The founder's folder is gone. The other one is a link with an edit, and its node is dead.
+	// The folder of node a is deleted. That of node b becomes a link, its configuration is edited, and the node is down.
 	for _, err := range []error{os.RemoveAll(s.path("production/a")), os.Rename(s.path("production/b"), s.path("b")), os.Symlink(s.path("b"), s.path("production/b"))} {
 		if err != nil {
 			t.Fatal(err)

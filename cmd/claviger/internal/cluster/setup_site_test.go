@@ -83,6 +83,7 @@ func (s *doorSite) try(ctx context.Context, format string, values ...any) (code 
 		}
 	}
 	var out, errs bytes.Buffer
+	// Standard error is included only after a failure, so that JSON output can be parsed.
 	if code = run(ctx, args, []string{"CLAVIGER_SIM=" + s.path("world.json")}, strings.NewReader(s.typed), &out, &errs); code != 0 {
 		return code, out.String() + errs.String()
 	}
@@ -98,23 +99,23 @@ func (s *doorSite) cluster(want int, format string, values ...any) string {
 	return out
 }
 
-// says runs a command, and wants a text in its output.
+// wantOutput runs 'claviger cluster', and checks its exit code and that its output contains text.
 func (s *doorSite) says(want int, text, format string, values ...any) string {
 	s.t.Helper()
 	out := s.cluster(want, format, values...)
 	if !strings.Contains(out, text) {
-		s.t.Fatalf("%s does not say %q:\n%s", fmt.Sprintf(format, values...), text, out)
+		s.t.Fatalf("the output of %s lacks %q:\n%s", fmt.Sprintf(format, values...), text, out)
 	}
 	return out
 }
 
-// field returns a text of a command's JSON.
+// jsonField runs 'claviger cluster' with --json, and returns one field of its output.
 func (s *doorSite) field(name, format string, values ...any) string {
 	s.t.Helper()
 	var fields map[string]any
 	out := s.cluster(0, format+" --json", values...)
 	if err := json.Unmarshal([]byte(out), &fields); err != nil || fields[name] == nil {
-		s.t.Fatalf("no %s, %v:\n%s", name, err, out)
+		s.t.Fatalf("the output has no field %s (decode error: %v):\n%s", name, err, out)
 	}
 	return fmt.Sprint(fields[name])
 }
@@ -156,7 +157,7 @@ func (m *doorMachine) boot() *doorMachine {
 	return m
 }
 
-// visitor is a client with the setup key of a folder, or with none. The door is open when it returns.
+// openSetupClient waits for the setup endpoint, and returns a client with the setup key of a folder, or without a key if folder is empty.
 func (m *doorMachine) visitor(folder string) *machineClient {
 	t := m.site.t
 	t.Helper()
@@ -196,7 +197,7 @@ func (s *doorSite) approve(founder *doorMachine) string {
 	return id
 }
 
-// found founds a cluster in the folder production, and returns its id.
+// bootstrapCluster bootstraps a cluster in the folder production, and returns its id.
 func (s *doorSite) found(machines ...*doorMachine) string {
 	s.t.Helper()
 	s.initFolder("production", machines...)
@@ -217,7 +218,7 @@ func (s *doorSite) returnShares(id string) {
 		found, _ := filepath.Glob(s.path(fmt.Sprintf("production/a/data/shares/share-*-%x.age", key[:4]))) // the numbers follow the sorted keys
 		identities, err := age.ParseIdentities(strings.NewReader(clitest.Read(s.t, s.path(name+"-share.key"))))
 		if err != nil || len(found) != 1 {
-			s.t.Fatal(found, err)
+			s.t.Fatalf("share files of %s = %q, want one; parse the share key: %v", name, found, err)
 		}
 		plain, err := age.Decrypt(armor.NewReader(strings.NewReader(clitest.Read(s.t, found[0]))), identities...)
 		if err != nil {

@@ -25,16 +25,16 @@ func TestClusterIsBootstrappedAndJoinedOverTheNetwork(t *testing.T) {
 	s.says(0, "Cluster "+id+" runs, and 3 nodes vote", "setup @production")
 	s.says(0, "3 nodes vote", "setup @production")
 
-	// The door of a node that serves is closed, also for the setup key on an old connection.
+	// A serving node has closed its setup endpoint, even for an authenticated connection that was already open.
 	if err := atA.callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)); err == nil {
-		t.Fatal("a node that serves has taken an order")
+		t.Fatal("a serving node has accepted an order")
 	}
 	if err := atA.callJSON(t.Context(), manageapi.FilesPath, nil, new([]manageapi.Entry)); !errors.Is(err, errServing) {
-		t.Fatal(err)
+		t.Fatalf("list the files of a serving node: got %v, want errServing", err)
 	}
 	s.says(1, "its setup endpoint is closed", "node %s", b)
 
-	// The founder comes back by itself. A node with a new disk needs the command.
+	// The first node rejoins by itself after a restart. A node with an empty disk needs 'setup' again.
 	a.boot()
 	s.cluster(0, "status --cluster @production/cluster.json --wait 3 --timeout 2m")
 	c.stop()
@@ -42,12 +42,12 @@ func TestClusterIsBootstrappedAndJoinedOverTheNetwork(t *testing.T) {
 	c.boot()
 	s.says(0, "3 nodes vote", "setup @production")
 
-	// A further node needs a ticket, and the command shows its line.
+	// An additional node needs a ticket, and 'setup' prints the command that issues it.
 	var ticket string
 	for try := 0; ticket == ""; try++ {
 		out := s.cluster(1, "setup @production --add %s --timeout 2s", d)
 		if ticket = regexp.MustCompile(`join --slot d --server \w{64} --platform \w{64}`).FindString(out); ticket == "" && try == 15 {
-			t.Fatal(out)
+			t.Fatalf("setup has not printed a 'cluster join' command:\n%s", out)
 		}
 	}
 	s.cluster(0, "%s --cluster @production/cluster.json --key @alice.key --key @bob.key", ticket)
@@ -73,7 +73,7 @@ func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
 	}
 	s.cluster(0, "status --cluster @production/cluster.json --wait 3 --timeout 2m")
 
-	// A node that was removed waits at its door, and says why.
+	// A removed node reopens its setup endpoint, and reports the reason there.
 	s.cluster(0, "remove c --cluster @production/cluster.json --key @alice.key --key @bob.key")
 	if _, err := c.visitor("production").awaitStatus(t.Context(), defaultNodeTimeout, true, func(s *manageapi.Status) bool {
 		return s.State == manageapi.Waiting && strings.Contains(s.Problem, "no longer a member")

@@ -12,6 +12,6 @@ func TestShareKeysArePostQuantum(t *testing.T) {
 	}
 	recipients := []string{made.Recipient, "age1tagpq1x", "age1x", "age1tag1x"}
 	if classicalSharesWarning(recipients, 3) != nil || classicalSharesWarning(recipients, 2) == nil {
-		t.Errorf("exactly two of the recipients %.12q are classical", recipients)
+		t.Errorf("want a warning at threshold 2 and none at 3, because two of the recipients %.12q are classical", recipients)
 	}
 }

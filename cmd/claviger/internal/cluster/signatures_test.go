@@ -14,7 +14,7 @@ func key(n byte) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, ed25519.SeedSize))
 }
 
-// signatures of others count once for each operator. One that does not count is told, because nobody would miss it before the file is used.
+// Each operator's signature counts once. An invalid one is reported at once, because otherwise it would be noticed only when the file is used.
 func TestSignatures(t *testing.T) {
 	t.Parallel()
 	message, one, two, stranger := []byte("statement"), key(1), key(2), key(3)
@@ -26,7 +26,7 @@ func TestSignatures(t *testing.T) {
 		"not an approval":           {{}},
 	} {
 		if err := s.Add(list...); !errors.Is(err, errInvalidApproval) || !strings.Contains(err.Error(), name) || len(s.List()) != 0 {
-			t.Errorf("%s: %v, %d count", name, err, len(s.List()))
+			t.Errorf("want the error %q and no signatures, got %v and %d", name, err, len(s.List()))
 		}
 	}
 	for _, k := range []ed25519.PrivateKey{two, one, two} {
@@ -35,6 +35,6 @@ func TestSignatures(t *testing.T) {
 		}
 	}
 	if err := operators.Check(message, s.List()); err != nil || len(s.Keys()) != 2 {
-		t.Errorf("%v, %q", err, s.Keys())
+		t.Errorf("check the signatures: %v; signers = %q, want two", err, s.Keys())
 	}
 }

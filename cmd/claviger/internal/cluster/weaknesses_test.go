@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A ticket shows a hash of the chip and not its product. So the node policy has to keep Milan from the roots.
+// A new SEV-SNP node constraint must name its processors. A ticket shows only a hash of the chip, so only the node policy can keep
+// Milan processors from obtaining the root secrets.
 func TestNodePoliciesNameTheirProcessors(t *testing.T) {
 	t.Parallel()
 	guest := "SNP:" + strings.Repeat("a1", 48) + " KERNEL_HASHES"
@@ -18,19 +19,19 @@ func TestNodePoliciesNameTheirProcessors(t *testing.T) {
 		" AMDCPU:genoa AMDCPU:turin AMDTCB:turin-snp4": true, " AMDCPU:turin AMDTCB:turin-snp4": false,
 	} {
 		if err := checkNewConstraint(guest + tokens); (err != nil) != refused {
-			t.Errorf("%q: %v", tokens, err)
+			t.Errorf("constraint with %q: got %v; want a refusal: %t", tokens, err, refused)
 		}
 		if _, err := (&recoverFlags{admit: []string{guest + tokens}}).admittedConstraints(); (err != nil) != refused {
-			t.Errorf("--admit %q: %v", tokens, err)
+			t.Errorf("--admit with %q: got %v; want a refusal: %t", tokens, err, refused)
 		}
 	}
 	founding := &api.Manifest{NodePolicy: []string{guest}}
 	if _, err := new(approveFlags).collectApprovals(nil, nil, founding, nil, time.Time{}, nil); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
-		t.Errorf("a founding: %v", err)
+		t.Errorf("approve a genesis: got %v, want an error about AMDCPU", err)
 	}
 	var shown bytes.Buffer
 	policyView{Constraints: []string{guest}}.write(&shown)
 	if !strings.Contains(shown.String(), "WEAK: it names no processor") {
-		t.Errorf("a line in force has no warning:\n%s", &shown)
+		t.Errorf("an existing constraint without AMDCPU has no warning:\n%s", &shown)
 	}
 }

@@ -32,7 +32,7 @@ func TestBootstrapNeedsPinnedFirmwareAndEachOperator(t *testing.T) {
 	l.edit(func(s *clusterspec.Spec) { s.Image.Firmware = []string{"../next.binarypb"} })
 	l.says(0, "nothing was changed", signed+" --dry-run")
 	if _, err := os.Stat(l.vms["a"].disk + "/setup.pub"); err == nil {
-		t.Fatal("the node was configured")
+		t.Fatal("the dry run has configured the node")
 	}
 	l.says(1, "nothing was signed", "cluster apply @production --key @alice.key")
 	l.typed = "yes\r\n"
@@ -69,13 +69,13 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	l.says(1, "--yes", "cluster apply @production")
 	l.says(1, "exit status 3", apply)
 
-	// Taking the edit back restarts nothing, and neither does deleting a generated file.
+	// Reverting the edit restarts nothing, and neither does deleting a generated file.
 	edited := l.read("production/cluster.yaml")
 	l.edit(func(s *clusterspec.Spec) { s.Settings = nil })
 	must(t, os.Remove(l.path("production/c/node.yaml")))
 	l.says(0, "3 nodes vote", apply)
 	if strings.Contains(l.vms["a"].read("node.yaml"), "relaxed") {
-		t.Error("the first node would start with the edit that was taken back")
+		t.Error("the first node still has the reverted setting")
 	}
 
 	// An outdated copy of the folder, from before cluster.yaml, must not revoke the keys that the file has granted.
@@ -90,13 +90,13 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	l.script("bad", "true")
 	l.says(1, "has not restarted", "cluster apply @production --yes --timeout 8s")
 	if strings.Contains(l.vms["b"].read("node.yaml"), "relaxed") {
-		t.Error("the second node got the settings before the first had proved them")
+		t.Error("the second node got the settings before the first had restarted with them")
 	}
 
 	l.edit(func(s *clusterspec.Spec) { s.Hooks.Reboot = "" })
 	l.onHook = func() {
 		if code, out := l.try(t.Context(), apply); code != 1 || !strings.Contains(out, "another 'cluster apply' is running") {
-			t.Errorf("a second run, exit code %d:\n%s", code, out)
+			t.Errorf("a concurrent run: exit code %d, want 1 and a refusal:\n%s", code, out)
 		}
 	}
 	l.says(0, "3 nodes vote", apply)
@@ -115,6 +115,7 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	l.wantRestarts("")
 }
 
+// apply restarts nothing while a node is down, does not respond, or refuses the management key. It can still replace that node.
 func TestDeadSlowAndForeignNodes(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -230,7 +231,7 @@ func (l *lab) applyWithInterrupts() {
 		interrupted := ctx.Err() != nil
 		if cancel(); !interrupted {
 			if l.t.Logf("%d interrupted runs", cuts); code != 0 || cuts < 20 {
-				l.t.Fatalf("exit code %d:\n%s", code, out)
+				l.t.Fatalf("exit code %d after %d interrupted runs, want 0 after at least 20:\n%s", code, cuts, out)
 			}
 			return
 		}

@@ -38,10 +38,10 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	}
 	must(t, p.choosePolicy())
 	if p.checkMachines(); m.isServing() {
-		t.Error("code that nobody has signed for passes as a member, and would get the join key")
+		t.Error("a machine outside the node policy counts as a member, and would get the join key")
 	}
 	if p.planPolicy(); len(p.steps) != 1 {
-		t.Fatal(p.steps)
+		t.Fatalf("steps = %v, want one that changes the node policy", p.steps)
 	}
 	if err := p.steps[0].run(t.Context()); err == nil || slices.Contains(p.view.NodePolicyNow, m.Constraint) {
 		t.Fatal("--yes has signed a value that only the host has chosen")
@@ -53,6 +53,7 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	}
 }
 
+// A snapshot contains no database password. A forged cluster.yaml in it grants no management key, and allows no node build.
 func TestSnapshotStorageProviderGainsNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -55,6 +55,6 @@ func TestHookDoesNotInheritAnotherCluster(t *testing.T) {
 
 	must(t, a.runHook(t.Context(), "/bin/sh", m))
 	if got := output.String(); got != "unset one\n" {
-		t.Errorf("the hook has printed %q", got)
+		t.Errorf("the hook has printed %q, want 'unset one'", got)
 	}
 }

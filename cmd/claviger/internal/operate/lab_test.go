@@ -30,6 +30,7 @@ import (
 
 var run = clitest.Program(Command, cluster.ReportCommand, key.Command, dev.SimCommand)
 
+// Command lines that apply the folder production, without and with the operators' signatures.
 const (
 	apply  = "cluster apply @production --yes --timeout 2m"
 	signed = apply + " --key @alice.key --key @bob.key"
@@ -42,17 +43,18 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// lab has two operators, and simulated machines whose daemons run in this process.
+// deployment is the fixture of these tests. It has the files of the operators Alice and Bob, and simulated machines whose daemons
+// run in this process. It also acts as the cloud provider, which restarts machines for the hooks.
 type lab struct {
 	t        *testing.T
 	dir      string
 	vms      map[string]*vm
 	typed    string   // standard input of the commands
-	image    string   // what the provider boots next
-	restarts []string // by hooks
+	image    string   // version of the image that machines boot from now on
+	restarts []string // names of the machines that commands have restarted
 	onHook   func()
 
-	unmanagedImage string // has its management API on another port
+	unmanagedImage string // this version has its management API on a port that the commands do not use
 }
 
 type vm struct {
@@ -116,10 +118,10 @@ func (l *lab) measure(name, version string) {
 		image.MRTD(), image.RTMR(1), image.RTMR(2)))
 }
 
-// restartRequest matches the output of the hook, and the request to an operator who has none.
+// restartRequest matches the output of the hook, and the prompt that apply prints if there is no hook.
 var restartRequest = regexp.MustCompile(`restart (?:node|functions) (\w+) at 127`)
 
-// try runs claviger, and plays the provider. A word that begins with @ is a file of the lab.
+// tryCommand runs claviger, and restarts a machine whenever the output requests that. A word that begins with @ is a file in l.dir.
 func (l *lab) try(ctx context.Context, line string) (int, string) {
 	args := strings.Fields(line)
 	for i, word := range args {
@@ -138,6 +140,7 @@ func (l *lab) try(ctx context.Context, line string) (int, string) {
 	return code, out.String()
 }
 
+// wantOutput runs claviger, and checks its exit code and that its output contains text.
 func (l *lab) says(want int, text, line string) string {
 	l.t.Helper()
 	code, out := l.try(l.t.Context(), line)
@@ -148,11 +151,12 @@ func (l *lab) says(want int, text, line string) string {
 	return out
 }
 
+// mustMatch returns the first group of a pattern, which must occur in text.
 func (l *lab) find(text, pattern string) string {
 	l.t.Helper()
 	m := regexp.MustCompile(pattern).FindStringSubmatch(text)
 	if m == nil {
-		l.t.Fatalf("no %s in:\n%s", pattern, text)
+		l.t.Fatalf("no match for %s in:\n%s", pattern, text)
 	}
 	return m[1]
 }
@@ -226,7 +230,7 @@ func (l *lab) initLine(slots ...string) string {
 	return line
 }
 
-// newCluster returns a lab with a running cluster in the folder production.
+// newCluster returns a deployment with a running cluster in the folder production.
 func newCluster(t *testing.T, slots ...string) *lab {
 	l := newLab(t)
 	l.says(0, "cluster apply", l.initLine(slots...)+" --expected @registers.json")

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// git runs git in a folder of the lab, with the conversion of line ends that is usual on Windows.
+// runGit runs git in a folder, with the conversion of line ends that is usual on Windows.
 func (l *lab) git(folder string, args ...string) {
 	l.t.Helper()
 	settings := []string{"-c", "user.name=operator", "-c", "user.email=operator@example.com", "-c", "core.autocrlf=true"}
@@ -35,7 +35,7 @@ func (l *lab) commit(folder string) {
 	l.git(folder, "commit", "--allow-empty", "-m", "Work")
 }
 
-// cloneFolder puts the folder production under git, and gives Bob the clone laptop and the management key.
+// cloneFolder puts the folder production under git. Bob gets a clone in the folder laptop, and the management key.
 func (l *lab) cloneFolder() {
 	l.git("production", "init")
 	l.commit("production")
@@ -124,7 +124,7 @@ func TestTwoOperatorsWorkThroughGit(t *testing.T) {
 	l.says(1, "has 0 of the 2 recovery shares", "cluster snapshot @laptop @bare.zip")
 	l.says(0, "WARNING: the snapshot has 0 of the 2", "cluster snapshot @laptop @accepted.zip --allow-missing-shares")
 
-	// Dana replaces Bob. Neither his share nor the join key that he has proposed lives on.
+	// Dana replaces Bob. That invalidates his share, and the join key that he has proposed.
 	l.says(0, "1 of 2", onLaptop(apply)+" --new-join-key --key @bob.key")
 	l.mergeClones()
 	l.write("dana.txt", l.says(0, "", "cluster operator-key --out @dana.key --share-key @dana-share.key"))
@@ -138,7 +138,7 @@ func TestTwoOperatorsWorkThroughGit(t *testing.T) {
 	}
 	l.says(0, `"shares":2`, "cluster snapshot @production @later.zip --json")
 	if dirs := l.sharesIn("later.zip"); len(dirs) != 2 || slices.Contains(dirs, "shares") {
-		t.Errorf("the snapshot has shares in %q", dirs)
+		t.Errorf("the snapshot has shares in %q, want only the two new ones", dirs)
 	}
 }
 

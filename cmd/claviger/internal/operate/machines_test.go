@@ -83,7 +83,7 @@ func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
 	pin("2")
 	l.says(1, "does not run the pinned image", apply)
 	if _, err := os.Stat(host.disk + "/fn.yaml"); err == nil {
-		t.Fatal("other code got the configuration")
+		t.Fatal("a host with an unpinned image got the configuration")
 	}
 	pin("1")
 	l.says(0, "start function host fn", apply)
@@ -239,6 +239,6 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	l.eventually("the lines after the restart", func() bool { return strings.Contains(out.String(), "from the host") })
 	cancel()
 	if text := out.String(); <-ended != 0 || strings.Contains(text, "\x1b") || strings.Count(text, "bootstrapped a cluster") != 1 {
-		t.Errorf("%q", text)
+		t.Errorf("want exit code 0, no escape characters and no repeated lines from 'logs -f', got %q", text)
 	}
 }

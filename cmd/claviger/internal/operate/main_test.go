@@ -8,6 +8,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testtier.AtOnce(6) // they wait for elections and reboots
+	testtier.AtOnce(6) // the tests mostly wait for elections and reboots
 	os.Exit(m.Run())
 }

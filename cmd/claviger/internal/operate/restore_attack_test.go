@@ -21,7 +21,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// The operators take the cluster id and the node policy from the snapshot, which only their journals can expose. The host uses only monday.zip and machines of its own.
+// A host swaps a snapshot for one of its own cluster, so that a rehearsal would send the operators' shares to its code. If the cluster id
+// and the node policy come from that snapshot, only the operators' journals reveal the swap.
 func TestRehearsalOfASwappedSnapshotRevealsNoRootSecret(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -110,7 +111,7 @@ func (l *lab) swapSnapshot(name string) {
 	must(t, err)
 }
 
-// The store hands back a genuine snapshot from before an upgrade, and the host boots the build that the upgrade has revoked.
+// The backup storage returns a genuine snapshot from before an upgrade, and the host boots the build that the upgrade has revoked.
 func TestOldSnapshotRevivesNoRevokedBuild(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -183,7 +184,7 @@ func TestHistoryFromAnUpgradeRevivesNoRevokedBuild(t *testing.T) {
 	const refusal = "allows a node build that you have revoked"
 	l.find(l.says(1, refusal, restoreOf("old.zip")+asAlice+asBob), `(nothing was signed)`)
 
-	// The single step refuses it too, whether the journal or the folder knows of the revocation.
+	// 'recover approve' refuses it too, whether the journal or the folder records the revocation.
 	approve := "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves --accept-lost-entries" +
 		" --out @approval.json --cluster-id " + l.clusterID()
 	approve += l.find(l.says(0, "", approve), `( --statement \w+)`)

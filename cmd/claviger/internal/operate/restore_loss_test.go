@@ -28,7 +28,7 @@ func (l *lab) backUpDisks(slots ...string) (rollBack func()) {
 	}
 }
 
-// The first run signs nothing, and the later ones lack --accept-lost-entries.
+// --accept-lost-entries stays in effect for later runs of the restore, even if the run with that flag has signed nothing.
 func TestDeclaredLossOutlastsTheRun(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -91,7 +91,7 @@ func TestRestoreEndsAProposedJoinKeyAndKeepsTheRecords(t *testing.T) {
 	l.wantRestarts("")
 	l.wantJoinKeyInForce("a")
 	if pending, _ := filepath.Glob(l.path("production/pending/*")); len(pending) > 0 || a.read("join.key") == proposed {
-		t.Errorf("the join key that was proposed in the old epoch lives on: %q", pending)
+		t.Errorf("the join key that was proposed in the old epoch is still pending or in use; pending files: %q", pending)
 	}
 	if !strings.HasPrefix(l.read("production/settings-hashes.txt"), settings) {
 		t.Error("the folder has forgotten which settings its earlier files had")

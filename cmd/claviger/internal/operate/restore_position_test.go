@@ -82,7 +82,7 @@ func TestSnapshotWithoutAPositionAfterARenewalIsAccepted(t *testing.T) {
 	l.replaceMachines("a")
 	restore := restoreOf("of-0.11.0.zip") + " --sha256 " + sum.String()
 
-	// The snapshot says nothing about a shortened copy of its archive.
+	// A truncated copy of the snapshot's archive does not count as containing the renewal.
 	l.says(0, "1 of 2 shares", restore+asAlice)
 	for _, name := range l.uploadedSegments("a") {
 		info, err := os.Stat(name)

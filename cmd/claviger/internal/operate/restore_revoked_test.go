@@ -20,7 +20,7 @@ func (l *lab) renewShares() {
 	l.says(0, "1 nodes vote", signed+" --new-join-key")
 }
 
-// approveLine returns the single step that shows the statement for the running recovery.
+// approveLine returns the 'recover approve' command that shows the statement of the running recovery.
 func (l *lab) approveLine() string {
 	return "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves --cluster-id " + l.clusterID()
 }
@@ -36,7 +36,7 @@ func TestRestoreRevivesNoReplacedShares(t *testing.T) {
 	restore := restoreOf("monday.zip") + asAlice + asBob
 	l.says(1, refusal, restore)
 
-	// The folder is enough, also for the single step, and also with the records of release 0.11.0.
+	// Without journals, the folder alone causes the refusal. That holds for 'recover approve' and for the records of release 0.11.0 too.
 	must(t, os.Remove(l.path("alice.key.journal")))
 	must(t, os.Remove(l.path("bob.key.journal")))
 	approve := l.approveLine() + " --accept-lost-entries"
@@ -66,7 +66,7 @@ func TestOldDisksDoNotPassAsCurrent(t *testing.T) {
 	l.says(2, "the source is an outdated copy: the snapshot of", l.approveLine())
 }
 
-// The repeated renewal gets the sequence number of the lost one.
+// A restore loses a renewal of the shares, and the repeated renewal gets the same sequence number. The next restore must use the new shares.
 func TestStaleSharesDoNotBlockTheNextRestore(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -137,7 +137,7 @@ func TestRestoreFromDisksLosesNothing(t *testing.T) {
 	}
 	must(t, json.Unmarshal([]byte(l.find(out, `(\{"state".*)`)), &result))
 	if result.State != "restored" || result.Epoch != 2 || result.LostEntries {
-		t.Errorf("%+v", result)
+		t.Errorf("result = %+v, want the state restored, epoch 2 and no lost entries", result)
 	}
 	l.wantRestarts("")
 	l.wantKey(key)
@@ -341,6 +341,6 @@ func TestRestoreIsInterruptedAtEachRequest(t *testing.T) {
 	}
 	restores.Wait()
 	if requests := started.Load() - concurrentRestores; requests < 30 {
-		t.Errorf("only %d requests", requests)
+		t.Errorf("only %d requests were interrupted, want at least 30", requests)
 	}
 }

@@ -224,7 +224,7 @@ func TestOrderDoesNotStopAnAdmittedNode(t *testing.T) {
 
 	err := endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool))
 	if err == nil || !strings.Contains(err.Error(), "may already vote") {
-		t.Errorf("the result of a second order: %v", err)
+		t.Errorf("a second order: got %v, want the refusal 'may already vote'", err)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// Reasons why a cell of the table cannot occur, and patterns of warnings. revoked_table_test.go explains the table.
 const (
 	needsNoStatement = "no statement grants or revokes a management key"
 	isInNoFile       = "no file records it, and no command returns it as a side effect"
@@ -18,7 +19,7 @@ const (
 	warnsOfLaterStatement = `may UNDO`
 )
 
-// comebacks are the columns. To add one, write its play function: each row that it does not mention must then stay away.
+// undoScenarios are the columns of the table. To add one, write its play function. Each row that it does not mention must stay revoked.
 var comebacks = []comeback{
 	{
 		name: "another proposal", play: playAnotherProposal,
@@ -61,8 +62,8 @@ var comebacks = []comeback{
 	},
 }
 
-// restoreWarnings returns what a restore must say. The general warning of a loss is enough for what a repair takes away again.
-// Whatever gets at the root secrets needs its own, because the repair comes too late.
+// restoreWarnings returns the warnings that a restore must print. The general warning of a loss is enough for rows that a repair revokes
+// again. A row that gives access to the root secrets needs a specific warning, because the repair comes too late.
 func restoreWarnings(ofManagementKey string) map[string]string {
 	return map[string]string{
 		rowBuild:         warnsOfLoss,
@@ -262,7 +263,7 @@ func playRepairAfterTheRemoval(s *revokedSite) {
 	}
 }
 
-// repairAdvice is the part of the output of 'repair --json' that people must act on.
+// repairAdvice is the part of the output of 'repair --json' that users must act on.
 type repairAdvice struct {
 	Questions []struct{ ID string }
 	Todo      []struct {
@@ -285,8 +286,8 @@ func (s *revokedSite) repairPolicy(flags string) (preview string) {
 	return preview
 }
 
-// repairCluster signs every command that 'repair' prints for the operators. It judges each row by what 'repair' has said about
-// the last statement of the row's kind.
+// repairCluster signs every command that 'repair' prints for the operators. It checks each row against the text that 'repair' has
+// printed for the last statement of the row's kind.
 func (s *revokedSite) repairCluster() {
 	var advice repairAdvice
 	s.decode(&advice, "repair --journal @alice.key.journal --journal @bob.key.journal")

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// The names of the rows.
+// The names of the rows of TestRevokedStaysRevoked. revoked_table_test.go explains the table.
 const (
 	rowBuild         = "a build"
 	rowApprover      = "an approver"
@@ -33,7 +33,7 @@ const (
 	rowShareKey      = "a share key"
 )
 
-// The names of the sites. Only policySite has a policy.
+// Each site is a separate cluster for a group of rows. Only policySite has a policy.
 const (
 	policySite  = "policy"
 	clusterSite = "cluster"

@@ -29,13 +29,13 @@ const (
 	byOperators      = " --key @alice.key --key @bob.key"
 	byOtherApprovers = " --key @dan --key @eve" // they sign no removal
 
-	// These commands grant what the rows take away.
+	// These commands grant what the rows revoke.
 	firstTeam       = "cluster team acme --member @ann.pub --member @former-member.pub"
 	firstRecipients = "cluster operators --recipient @alice.txt --recipient @bob.txt --recipient @carol.txt"
 )
 
-// revokedSite is a cluster of one node, on which one column is played for some rows. Two of its three operators must sign, and
-// two of the five approvers of acme/shop.
+// revokedSite is the fixture of TestRevokedStaysRevoked: a cluster of one node, on which one scenario (a column) runs for some revocable
+// things (rows). Two of its three operators must sign, and two of the five approvers of acme/shop.
 type revokedSite struct {
 	*lab
 	name   string
@@ -121,7 +121,7 @@ type commandOutcome struct {
 	all    string // standard error and standard output
 }
 
-// attempt is like lab.try, but also has the approvers' commands, and selects the cluster.
+// runCommand is like deployment.tryCommand, but also has the approvers' commands, and selects the cluster.
 func (s *revokedSite) attempt(line string) commandOutcome {
 	s.t.Helper()
 	args := strings.Fields(line)

@@ -20,25 +20,28 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// These tests fill in a table. Each row is something that can be revoked, such as a build or an operator. Each column is a scenario that
+// could undo the revocation, such as restoring an older snapshot.
+
 // revocable is a row of the table: something that people can take away. See revoked_rows_test.go.
 type revocable struct {
 	name  string
-	kinds []string // the kinds of statements that take it away
+	kinds []string // the kinds of statements that revoke it
 	// site names the rows that are played together on one cluster. Rows need separate sites if the defence of one would hide a
 	// fault of the other. For example, any lost statement of the operators makes a restore report a loss.
 	site    string
 	signers [2]string                 // the key files that sign its removal; empty if it needs no signature
-	removal func(*revokedSite) string // returns the command that takes it away, without keys
-	inForce func(*revokedSite) bool   // asks the cluster or the machine
+	removal func(*revokedSite) string // returns the command that revokes it, without keys
+	inForce func(*revokedSite) bool   // queries the cluster or the machine
 }
 
 // comeback is a column of the table: something that could undo a removal. See revoked_columns_test.go.
 type comeback struct {
 	name string
-	// play takes the site's rows away, tries to bring them back, and calls judge for each.
+	// play revokes the site's rows, tries to bring them back, and calls checkRows for each.
 	play func(*revokedSite)
-	// warnings has the rows that may return, each with a pattern for what a command must say before anybody signs.
-	// All other rows must stay away.
+	// warnings has the rows that may return, each with a pattern that a command must print before anybody signs.
+	// All other rows must stay revoked.
 	warnings map[string]string
 	// transient names the rows that return for a while, and so need their warning even if they are gone again at the end.
 	transient []string
@@ -46,7 +49,7 @@ type comeback struct {
 	impossible map[string]string
 }
 
-// TestRevokedStaysRevoked plays each cell of the table with the real commands. The thing stays away, or a command says before
+// TestRevokedStaysRevoked runs each cell of the table with the real commands. Either the row stays revoked, or a command warns before
 // anybody signs that it may return. With -v, the test's output ends with the table.
 func TestRevokedStaysRevoked(t *testing.T) {
 	testtier.Long(t)
@@ -66,7 +69,7 @@ func TestRevokedStaysRevoked(t *testing.T) {
 				column.play(newRevokedSite(t, table, column, rows))
 				for _, row := range rows {
 					if table.outcome(row, column) == "" {
-						t.Errorf("the column has not judged the row %q", row.name)
+						t.Errorf("the scenario has not called checkRows for %q", row.name)
 					}
 				}
 			})

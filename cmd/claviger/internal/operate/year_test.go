@@ -22,7 +22,7 @@ import (
 
 const derive = "key derive --cluster @production/cluster.json --machine laptop --image orders --name db --purpose aes-256 --generation 1"
 
-// requestKeys asks for a key again and again, until stop is called. Each request must return that key.
+// requestKeys requests a key repeatedly, until stop is called. Each request must return that key.
 func (l *lab) requestKeys(want string) (stop func()) {
 	ctx, cancel := context.WithCancel(l.t.Context())
 	var asking sync.WaitGroup
@@ -40,12 +40,12 @@ func (l *lab) requestKeys(want string) (stop func()) {
 		cancel()
 		asking.Wait()
 		if l.t.Logf("%d key requests", count); count < 10 {
-			l.t.Error("too few requests to prove anything")
+			l.t.Error("want at least 10 key requests, or the test proves nothing")
 		}
 	}
 }
 
-// scrape starts Prometheus with the generated file, and waits until it has seen so many ready machines.
+// checkPrometheus starts Prometheus with the generated configuration, and waits until it reports this number of ready machines.
 func (l *lab) scrape(ready int) {
 	address := l.newVM("prometheus").at(0)
 	cmd := exec.Command("prometheus", "--config.file", l.path("production/prometheus/scrape.yaml"), "--storage.tsdb.path", l.t.TempDir(), "--web.listen-address", address)
@@ -152,7 +152,7 @@ func TestSnapshotsAreVerifiedAndRehearsed(t *testing.T) {
 	l.returnShares("drill", "alice", "carol")
 	l.says(0, "the archives restore epoch 1", rehearse+file)
 
-	// The enclave finds what a forger has hidden from the hashes.
+	// The enclave detects damage that the snapshot's hashes did not reveal.
 	damageArchive(t, l.path("drill/b"))
 	l.says(0, "waits for shares", rehearse+file)
 	l.returnShares("drill", "bob", "carol")
