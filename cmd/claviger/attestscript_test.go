@@ -58,6 +58,6 @@ func jwtLibrary(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 	var claims jwt.Claims
 	if err := token.Claims(&set, &claims); (err != nil) != neg {
-		ts.Fatalf("a generic library says %v", err)
+		ts.Fatalf("verify the token with go-jose: got %v; want a failure: %t", err, neg)
 	}
 }

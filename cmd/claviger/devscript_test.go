@@ -22,6 +22,8 @@ import (
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
+// This file has commands for the scripts in testdata/script. Each comment begins with the arguments. TestScripts has the commands' names.
+
 // poll repeats try until it succeeds.
 func poll(ts *testscript.TestScript, try func() error) {
 	err := try()
@@ -31,7 +33,7 @@ func poll(ts *testscript.TestScript, try func() error) {
 	ts.Check(err)
 }
 
-// freePort NAME sets a variable to a port that nobody else takes while the tests run.
+// freePort NAME sets a variable to a port that is reserved until the script ends.
 func freePort(ts *testscript.TestScript, _ bool, args []string) {
 	port, mark, err := nodetest.Port()
 	ts.Check(err)
@@ -79,7 +81,7 @@ func awaitOut(ts *testscript.TestScript, not bool, args []string) {
 	})
 }
 
-// today NAME [MONTHS DAYS] sets a variable to this day, or one that comes later.
+// setDate NAME [MONTHS DAYS] sets a variable to today's date, plus an offset.
 func today(ts *testscript.TestScript, _ bool, args []string) {
 	var later [2]int
 	for i, text := range args[1:] {
@@ -90,7 +92,7 @@ func today(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[0], time.Now().UTC().AddDate(0, later[0], later[1]).Format(time.DateOnly))
 }
 
-// awaitHost PORT waits for a function runtime. Before it answers it gets keys, which are leaves of the log.
+// awaitHost PORT waits until a function host responds. By then, its own key releases are in the transparency log.
 func awaitHost(ts *testscript.TestScript, _ bool, args []string) {
 	poll(ts, func() error {
 		answer, err := http.Get("http://127.0.0.1:" + args[0])
@@ -101,7 +103,7 @@ func awaitHost(ts *testscript.TestScript, _ bool, args []string) {
 	})
 }
 
-// derived is what the commands below read of a key's JSON.
+// derivedKey is a part of the output of 'key derive --json'.
 type derived struct{ Key, Constraint string }
 
 func readDerived(ts *testscript.TestScript, name string) derived {
@@ -116,7 +118,7 @@ func readDerived(ts *testscript.TestScript, name string) derived {
 // sameKey A B compares the keys of two outputs of key derive.
 func sameKey(ts *testscript.TestScript, neg bool, args []string) {
 	if a, b := readDerived(ts, args[0]), readDerived(ts, args[1]); (a.Key == b.Key) == neg {
-		ts.Fatalf("keys are equal: %t", a.Key == b.Key)
+		ts.Fatalf("keys are equal: %t, want %t", a.Key == b.Key, !neg)
 	}
 }
 
@@ -132,14 +134,14 @@ func nodeOf(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[1], file.Endpoints[0])
 }
 
-// strictly FILE NAME sets a variable to the constraint that a command has printed, for machines without known vulnerabilities.
+// setSecureConstraint FILE NAME sets a variable to the constraint in a command's JSON, with SEC:SECURE in place of SEC:STALE.
 func strictly(ts *testscript.TestScript, _ bool, args []string) {
 	var printed struct{ Constraint string }
 	ts.Check(json.Unmarshal([]byte(ts.ReadFile(args[0])), &printed))
 	ts.Setenv(args[1], strings.Replace(printed.Constraint, "SEC:STALE", "SEC:SECURE", 1))
 }
 
-// ageMatch RECIPIENT IDENTITY encrypts to one and decrypts with the other, as two people would.
+// ageMatch RECIPIENT IDENTITY checks that the identity decrypts what was encrypted to the recipient.
 func ageMatch(ts *testscript.TestScript, _ bool, args []string) {
 	recipient, err := age.ParseX25519Recipient(strings.TrimSpace(ts.ReadFile(args[0])))
 	ts.Check(err)

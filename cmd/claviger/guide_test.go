@@ -9,11 +9,11 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-// shellBlock matches what a guide has for its readers to run.
+// shellBlock matches a block of shell commands in a guide.
 var shellBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
 
-// guide DOC HEADING OUT [OLD NEW]… writes the shell blocks below a heading of a guide, up to the next heading, as one shell script, after
-// replacements of what cannot be the same for every test, such as ports.
+// extractGuideScript DOC HEADING OUT [OLD NEW]… writes the shell blocks of a guide's section as one shell script. It replaces each OLD
+// by its NEW, for example to use a free port.
 func guide(ts *testscript.TestScript, _ bool, args []string) {
 	raw, err := os.ReadFile(filepath.Join(docs, args[0]))
 	ts.Check(err)
@@ -29,7 +29,7 @@ func guide(ts *testscript.TestScript, _ bool, args []string) {
 	script := b.String()
 	for pair := args[3:]; len(pair) > 1; pair = pair[2:] {
 		if !strings.Contains(script, pair[0]) {
-			ts.Fatalf("the guide does not say %q", pair[0])
+			ts.Fatalf("the guide's commands do not contain %q", pair[0])
 		}
 		script = strings.ReplaceAll(script, pair[0], pair[1])
 	}

@@ -44,7 +44,7 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, commands)
 }
 
-// TestScripts runs the command line as a user does; each script is a story with good and bad input.
+// TestScripts runs the scripts in testdata/script, which use the command line with valid and invalid input.
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	cache, shadow := cacheWithEngine(t), t.TempDir()
@@ -81,8 +81,8 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// cacheWithEngine is a cache for scripts, which have no home. It has the compiled JavaScript engine of this user: a second of processor time for
-// each cluster that a script starts.
+// cacheWithEngine returns a cache directory for scripts, which have no home directory. It links to this user's compiled JavaScript engine,
+// which saves a second of processor time for each cluster that a script starts.
 func cacheWithEngine(t testing.TB) string {
 	t.Helper()
 	cache, code := t.TempDir(), engine.KeptCode()
@@ -91,7 +91,7 @@ func cacheWithEngine(t testing.TB) string {
 	}
 	place := filepath.Join(cache, "claviger", "engine")
 	if err := errors.Join(os.MkdirAll(code, 0o700), os.Mkdir(filepath.Dir(place), 0o700), os.Symlink(code, place)); err != nil {
-		t.Log(err) // they compile it
+		t.Log(err) // the scripts then compile the engine themselves
 	}
 	return cache
 }
@@ -117,12 +117,12 @@ func longTier(ts *testscript.TestScript, _ bool, _ []string) {
 	testtier.Long(ts.Value("t").(testing.TB))
 }
 
-// line FILE NAME makes a variable of what a command has printed.
+// setFromFile is "line FILE NAME", which sets a variable to the trimmed content of a file, such as stdout.
 func line(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[1], strings.TrimSpace(ts.ReadFile(args[0])))
 }
 
-// blank FILE MIB [OFFSET TEXT] makes a disk of zeros, but for a text.
+// writeBlankDisk is "blank FILE MIB [OFFSET TEXT]", which writes a disk image of zeros, with an optional text at an offset.
 func blank(ts *testscript.TestScript, _ bool, args []string) {
 	size, err := strconv.Atoi(args[1])
 	ts.Check(err)
@@ -135,7 +135,7 @@ func blank(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), raw, 0o600))
 }
 
-// birth is when the PKI of the scripts starts; scripts verify on the days after it.
+// pkiStart is when the scripts' simulated PKI becomes valid. They verify evidence on the following days.
 var birth = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // mintEvidence is "evidence DIR sgx|tdx [STATUS|debug]", which writes a quote of a simulated platform and its collateral, as files and as bundle.
@@ -256,7 +256,7 @@ func checkCode(ts *testscript.TestScript, _ bool, args []string) {
 	if err := ts.Exec(args[1], args[2:]...); err != nil {
 		exit, ok := errors.AsType[*exec.ExitError](err)
 		if !ok {
-			ts.Fatalf("%v", err)
+			ts.Fatalf("run %s: %v", args[1], err)
 		}
 		got = exit.ExitCode()
 	}
