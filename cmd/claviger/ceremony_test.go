@@ -290,8 +290,14 @@ func (s *recoverySite) verifiesReceipts() {
 		Time                  time.Time
 	}
 	out := s.quiet(0, "log", "verify", "1.json", "--cluster", "cluster.json", "--json")
-	if err := json.Unmarshal([]byte(out), &r); err != nil || r.Name != "db" || r.TEE != "sgx" || r.Constraint == "" || r.Time.IsZero() {
-		s.t.Errorf("%v: %s", err, out)
+	if err := json.Unmarshal([]byte(out), &r); err != nil {
+		s.t.Fatalf("decode the output of 'log verify': %v: %s", err, out)
+	}
+	if r.Name != "db" || r.TEE != "sgx" {
+		s.t.Errorf("the receipt is for the key %q on %q, want db on sgx", r.Name, r.TEE)
+	}
+	if r.Constraint == "" || r.Time.IsZero() {
+		s.t.Errorf("the receipt lacks its constraint or its time: %s", out)
 	}
 	if out := s.quiet(0, "log", "verify", "1.json", "--cluster", "cluster.json"); !strings.Contains(out, "genuine") || !strings.Contains(out, `"db"`) {
 		s.t.Errorf("the output of 'log verify' lacks the verdict or the key's name: %s", out)

@@ -174,7 +174,9 @@ func (v *fakeVM) Write(name string, data []byte) error {
 func (v *fakeVM) Read(name string, _ int) ([]byte, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	e, file, amd := v.entries[path.Dir(name)], path.Base(name), v.kind == enclave.SNP
+	e := v.entries[path.Dir(name)]
+	file := path.Base(name)
+	amd := v.kind == enclave.SNP
 	switch {
 	case name == "/proc/cpuinfo" && v.kind == enclave.TDX:
 		return []byte("flags : fpu tdx_guest\n"), nil
@@ -374,7 +376,8 @@ func fakeMakers(world *sim.World, vms ...*fakeVM) (http.Handler, error) {
 			return nil, err
 		}
 		below := "/" + strings.ToLower(report.SigningKey.String()) + "/v1/" + string(product) + "/"
-		documents["/vcek/v1/"+string(product)+"/crl"], documents[below+"cert_chain"] = list.AMDCRL, []byte(v.chain())
+		documents["/vcek/v1/"+string(product)+"/crl"] = list.AMDCRL
+		documents[below+"cert_chain"] = []byte(v.chain())
 		if v.provider == "" {
 			documents[below+hex.EncodeToString(report.ChipID[:])] = v.below.Leaf
 		}
@@ -422,7 +425,9 @@ func nodeOn(s *cli.Streams, machine platform.Options) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		machine.Collateral, machine.Log, machine.Node = &c.Collateral, log, true
+		machine.Collateral = &c.Collateral
+		machine.Log = log
+		machine.Node = true
 		place, err := platform.Open(machine)
 		if err != nil {
 			return err

@@ -41,7 +41,9 @@ func TestNoFlagIsSilentlyIgnored(t *testing.T) {
 			t.Fatal(err)
 		}
 		cmd.PreRunE, cmd.RunE = nil, func(*cobra.Command, []string) error { return nil }
-		if exit := cli.Run(t.Context(), root, s, args); exit != c.exit || !strings.Contains(said.String(), c.want) || c.want == "" && said.Len() > 0 {
+		exit := cli.Run(t.Context(), root, s, args)
+		unexpectedMessage := c.want == "" && said.Len() > 0
+		if exit != c.exit || !strings.Contains(said.String(), c.want) || unexpectedMessage {
 			t.Errorf("%s: exit code %d with %q, want %d with %q", c.line, exit, &said, c.exit, c.want)
 		}
 	}

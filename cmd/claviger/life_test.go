@@ -167,7 +167,9 @@ func (s *recoverySite) sshKeys(names ...string) {
 			if err != nil {
 				s.t.Fatal(err)
 			}
-			if made = bytes.Compare(last, key.Wire) < 0 && (len(last) > 0 || key.Wire[len(key.Wire)-32] < 0x80); made {
+			// The first key must be in the lower half, so that a greater one is found quickly.
+			made = bytes.Compare(last, key.Wire) < 0 && (len(last) > 0 || key.Wire[len(key.Wire)-32] < 0x80)
+			if made {
 				last = key.Wire
 			}
 		}

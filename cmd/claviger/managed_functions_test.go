@@ -130,7 +130,8 @@ func TestManagedFunctionHost(t *testing.T) {
 	// The backup goes to a new host, before or after that host is configured.
 	for _, configured := range []bool{false, true} {
 		next := fmt.Sprint("next-", configured)
-		if stop = boot(next); configured {
+		stop = boot(next)
+		if configured {
 			admin.Want(http.StatusOK, "", claim, manageapi.Order{Start: manageapi.Waiting})
 			configure()
 			admin.Await("/metrics", "\nclaviger_ready 1\n")

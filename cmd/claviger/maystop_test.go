@@ -38,8 +38,14 @@ func TestMayStopGuidesARollingRestart(t *testing.T) {
 	}
 	for end := time.Now().Add(2 * time.Minute); no.Reason != "majority" || !slices.Equal(no.Away, []string{"c"}); {
 		code, out, errs := claviger(t, env, "cluster", "may-stop", "b", "--json")
-		if err := json.Unmarshal([]byte(out), &no); err != nil || code != 1 || no.May == nil || *no.May || time.Now().After(end) {
-			t.Fatalf("exit code %d, %s%s, %v", code, out, errs, err)
+		if err := json.Unmarshal([]byte(out), &no); err != nil {
+			t.Fatalf("decode the output of may-stop: %v: %s%s", err, out, errs)
+		}
+		if code != 1 || no.May == nil || *no.May {
+			t.Fatalf("may-stop b: exit code %d, want 1 and may_stop false: %s%s", code, out, errs)
+		}
+		if time.Now().After(end) {
+			t.Fatalf("timed out waiting for the reason 'majority' with only c away: %s%s", out, errs)
 		}
 	}
 	comesToSay(t, env, 1, "after 2s, do not stop b: without it 1 of 3 voters are left, and the cluster needs 2\nwait for an answer from c", "cluster", "may-stop", "b", "--wait", "--timeout", "2s")

@@ -52,7 +52,13 @@ func TestFirstKeyOnEachPlatform(t *testing.T) {
 
 // obtainFirstKey runs the page's code blocks. It bootstraps a key node on the first machine, and requests a key from the second.
 func firstKey(t *testing.T, place string, blocks []string) {
-	look, found, start, approve, letIn, guestFile, ask := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[5], blocks[6]
+	look := blocks[0]
+	found := blocks[1]
+	start := blocks[2]
+	approve := blocks[3]
+	letIn := blocks[4]
+	guestFile := blocks[5]
+	ask := blocks[6]
 	fake, nodePlace := fakePlaces[place], place
 	if fake.provider != "" {
 		nodePlace = "c3-and-xeon"
@@ -179,7 +185,8 @@ func fakeWorld(t *testing.T, users ...fakeUser) (*sim.World, string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		vms, u.env = append(vms, vm), []string{connect.SimVariable + "=" + file}
+		vms = append(vms, vm)
+		u.env = []string{connect.SimVariable + "=" + file}
 	}
 	makers, err := fakeMakers(world, vms...)
 	if err != nil {

@@ -62,7 +62,8 @@ func writeHelpSections(t *testing.T, page *strings.Builder, cmd *cobra.Command) 
 	own, _, _ := strings.Cut(out.String(), "\nGlobal Flags:")
 	var help string
 	for line := range strings.Lines(own) {
-		if !cmd.HasParent() || !strings.HasPrefix(line, "  -h, --help ") && !strings.HasPrefix(line, "  -v, --version ") {
+		isGlobalFlag := strings.HasPrefix(line, "  -h, --help ") || strings.HasPrefix(line, "  -v, --version ")
+		if !cmd.HasParent() || !isGlobalFlag {
 			help += strings.TrimRight(line, " \n") + "\n"
 		}
 	}

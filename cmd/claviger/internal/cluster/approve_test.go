@@ -258,7 +258,8 @@ func (c *site) write(name string, v any) {
 func TestClusterApproveRefuses(t *testing.T) {
 	t.Parallel()
 	debug, other := simworld.NodeImage, simworld.NodeImage
-	debug.Debug, other.Name = true, "lookalike"
+	debug.Debug = true
+	other.Name = "lookalike"
 	for name, tc := range map[string]struct {
 		image  sim.Image
 		change func(*api.Manifest)

@@ -19,7 +19,9 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 	for i := range stores {
 		s := backup.Store{Register: fmt.Sprint("notes/store/", i), Version: 5, State: api.ID{byte(i >> 8), byte(i), 1}}
 		m.Stores = append(m.Stores, s)
-		now[i].Version, now[i].Confirmed, at[api.RegisterName(s.Register)] = 7, true, i
+		now[i].Version = 7
+		now[i].Confirmed = true
+		at[api.RegisterName(s.Register)] = i
 	}
 	now[0].Version, now[0].Holds = 5, true // this store has not changed since the backup
 	for i, want := range []int{api.MaxAcceptedStates, api.MaxAcceptedStates, 2, 0} {

@@ -151,7 +151,8 @@ func TestOperatorsChangeACluster(t *testing.T) {
 
 	out, _ = g.cluster(0, "remove", "b", "--key", g.key(0), "--key", g.key(2))
 	g.wants(out, "slot b is removed", "1 of 2 voters stay", "Guest images contain", "accepted")
-	if <-b.Ended; !errors.Is(b.Err, node.ErrRemoved) {
+	<-b.Ended
+	if !errors.Is(b.Err, node.ErrRemoved) {
 		t.Errorf("the removed node ended with %v, want ErrRemoved", b.Err)
 	}
 	_, text = g.cluster(1, "remove", "a", "--key", g.key(0), "--key", g.key(2))
@@ -173,7 +174,8 @@ func (g *governed) led(flags ...string) string {
 	var out string
 	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); {
 		out, _ = g.cluster(0, append([]string{"status"}, flags...)...)
-		if strings.Contains(out, `"leader":true`) || len(flags) == 0 && !strings.Contains(out, "currently no leader") {
+		textHasLeader := len(flags) == 0 && !strings.Contains(out, "currently no leader")
+		if strings.Contains(out, `"leader":true`) || textHasLeader {
 			return out
 		}
 	}
@@ -202,8 +204,17 @@ func (g *governed) status(t *testing.T, b *simcluster.Boot) {
 		if !slices.Equal(m.RTMR, registers) {
 			t.Errorf("member %s: RTMRs = %q, want %q", m.Slot, m.RTMR, registers)
 		}
-		if m.TEE != "tdx" || m.Measurement != hex.EncodeToString(mrtd[:]) || m.TCBStatus != "UpToDate" || m.Level == 0 || m.Admitted == 0 || m.Lag == nil || *m.Lag > 2 {
-			t.Errorf("member %s: %+v", m.Slot, m)
+		if m.TEE != "tdx" || m.Measurement != hex.EncodeToString(mrtd[:]) {
+			t.Errorf("member %s runs %s with %s, want tdx with %x", m.Slot, m.TEE, m.Measurement, mrtd)
+		}
+		if m.TCBStatus != "UpToDate" {
+			t.Errorf("member %s: TCB status = %q, want UpToDate", m.Slot, m.TCBStatus)
+		}
+		if m.Level == 0 || m.Admitted == 0 {
+			t.Errorf("member %s: level = %d, admitted = %d; want both set", m.Slot, m.Level, m.Admitted)
+		}
+		if m.Lag == nil || *m.Lag > 2 {
+			t.Errorf("member %s: want a lag of at most 2 in %s", m.Slot, out)
 		}
 	}
 	if len(c.Members) != 2 || c.Members[1].ServerID != api.ID(b.ServerID()) || len(c.Tickets) != 0 {

@@ -81,7 +81,8 @@ func TestNewBuildMustBeAllowedOnAnnouncedFirmware(t *testing.T) {
 	} {
 		_, says, err := test.flags.buildChange(c, m)
 		advice := fmt.Sprintf("--add %q", announced)
-		if (err != nil) != test.refused || err != nil && !strings.Contains(err.Error(), advice) {
+		lacksAdvice := err != nil && !strings.Contains(err.Error(), advice)
+		if (err != nil) != test.refused || lacksAdvice {
 			t.Errorf("%s: error = %v; want a refusal with the advice %s: %t", name, err, advice, test.refused)
 		} else if err == nil && strings.Contains(strings.Join(says, "\n"), advice) != test.warns {
 			t.Errorf("%s: description = %q; want the advice %s: %t", name, says, advice, test.warns)

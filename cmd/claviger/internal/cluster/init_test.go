@@ -67,11 +67,27 @@ func TestClusterInit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := n.Resolve(c.path("prod/" + slot)); err != nil || n.Slot != slot || len(n.Join) != 2 || n.JoinKey == "" || (n.Genesis != nil) != (slot == "a") {
-			t.Fatalf("%+v, %v", n, err)
+		if err := n.Resolve(c.path("prod/" + slot)); err != nil {
+			t.Fatalf("resolve the configuration of node %s: %v", slot, err)
 		}
-		if g := n.Genesis; g != nil && (g.Operators.Threshold != 2 || g.OpenSlots != 2 || g.Moves.Allow != 20 || !slices.Equal(g.NodePolicy, []string{constraint})) {
-			t.Errorf("%+v", g)
+		if n.Slot != slot {
+			t.Fatalf("slot = %q, want %q", n.Slot, slot)
+		}
+		if len(n.Join) != 2 || n.JoinKey == "" {
+			t.Fatalf("node %s joins %q with the key %q, want two peers and a key", slot, n.Join, n.JoinKey)
+		}
+		g := n.Genesis
+		if (g != nil) != (slot == "a") {
+			t.Fatalf("genesis of node %s = %+v, want one only for node a", slot, g)
+		}
+		if g == nil {
+			continue
+		}
+		if g.Operators.Threshold != 2 || g.OpenSlots != 2 || g.Moves.Allow != 20 {
+			t.Errorf("genesis = %+v, want a threshold of 2, 2 open slots and 20 moves", g)
+		}
+		if !slices.Equal(g.NodePolicy, []string{constraint}) {
+			t.Errorf("node policy = %q, want only %q", g.NodePolicy, constraint)
 		}
 	}
 

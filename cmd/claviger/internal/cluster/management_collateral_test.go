@@ -31,14 +31,16 @@ import (
 func (m *doorMachine) bootWithConfiguredCollateral() {
 	m.stop()
 	open := func(c *platform.Collateral, log *slog.Logger) (p kdsd.Platform, err error) {
-		if c == nil || !c.Offline && c.URL == "" {
+		if c == nil || (!c.Offline && c.URL == "") {
 			return p, errors.New("a test never asks the vendor")
 		}
 		if p.Place, err = (&simworld.Config{World: m.site.path("world.json"), Machine: m.name, Image: m.image}).Start(".", simworld.NodeImage); err != nil {
 			return p, err
 		}
 		source, stop, err := c.Open(p.Root, log)
-		if p.Collateral, p.Early = source, nil; err == nil {
+		p.Collateral = source
+		p.Early = nil
+		if err == nil {
 			m.site.t.Cleanup(func() { _ = stop() })
 		}
 		return p, err

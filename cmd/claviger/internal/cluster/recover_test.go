@@ -135,7 +135,8 @@ func TestAcceptedLosses(t *testing.T) {
 	} {
 		f := recoverApproveFlags{acceptLostServers: c.servers, acceptLostEntries: c.entries}
 		err := f.checkAccepted([]api.OldServer{{Slot: "a", Fate: api.FateDestroyed}, {Slot: "b", Fate: c.fate}}, c.source)
-		if (err == nil) != (c.say == "") || err != nil && !strings.Contains(err.Error(), c.say) {
+		wrongError := err != nil && !strings.Contains(err.Error(), c.say)
+		if (err == nil) != (c.say == "") || wrongError {
 			t.Errorf("%s: got %v, want the error %q", name, err, c.say)
 		}
 	}

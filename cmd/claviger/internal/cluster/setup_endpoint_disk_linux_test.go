@@ -32,7 +32,8 @@ func (m *doorMachine) fillDisk() (makeRoom func()) {
 func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s, full := newDoorSite(t), syscall.ENOSPC.Error()
+	s := newDoorSite(t)
+	full := syscall.ENOSPC.Error()
 	a := s.machine("a")
 	if err := syscall.Mount("tmpfs", a.disk, "tmpfs", 0, fmt.Sprint("mode=700,size=", smallDiskSize)); err != nil {
 		t.Skipf("SKIPPED: no small disk can be made here: %v", err)

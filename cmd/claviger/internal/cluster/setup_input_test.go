@@ -41,13 +41,15 @@ func cutAtEachRequest(t *testing.T, ceremony func(t *testing.T, number int64) (r
 			for reached := true; reached; {
 				number := last.Add(1)
 				reached = false
-				if t.Run(fmt.Sprint(number), func(t *testing.T) { reached = ceremony(t, number) }); reached {
+				t.Run(fmt.Sprint(number), func(t *testing.T) { reached = ceremony(t, number) })
+				if reached {
 					cuts.Add(1)
 				}
 			}
 		})
 	}
-	if running.Wait(); cuts.Load() < 18 {
+	running.Wait()
+	if cuts.Load() < 18 {
 		t.Errorf("only %d requests were interrupted, want at least 18", cuts.Load())
 	}
 }

@@ -129,7 +129,8 @@ func (s *doorSite) machine(name string) *doorMachine {
 	}
 	m := &doorMachine{site: s, name: name, disk: s.t.TempDir(), image: "1", port: base + 1, stop: func() {}}
 	s.t.Cleanup(func() {
-		if m.stop(); s.t.Failed() {
+		m.stop()
+		if s.t.Failed() {
 			s.t.Logf("log of %s:\n%s", name, &m.log)
 		}
 		mark.Close()

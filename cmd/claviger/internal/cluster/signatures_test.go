@@ -17,7 +17,8 @@ func key(n byte) ed25519.PrivateKey {
 // Each operator's signature counts once. An invalid one is reported at once, because otherwise it would be noticed only when the file is used.
 func TestSignatures(t *testing.T) {
 	t.Parallel()
-	message, one, two, stranger := []byte("statement"), key(1), key(2), key(3)
+	message := []byte("statement")
+	one, two, stranger := key(1), key(2), key(3)
 	operators := &api.Operators{Threshold: 2, Keys: [][]byte{one.Public().(ed25519.PublicKey), two.Public().(ed25519.PublicKey)}}
 	s := signatures{Operators: operators, Message: message}
 	for name, list := range map[string][]api.Approval{

@@ -62,7 +62,8 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 	l.write("production/b/node.yaml", generated)
 
 	l.edit(func(s *clusterspec.Spec) {
-		s.Settings, s.Hooks.Reboot = clusterspec.Settings{"fsync": "relaxed"}, "../bad"
+		s.Settings = clusterspec.Settings{"fsync": "relaxed"}
+		s.Hooks.Reboot = "../bad"
 	})
 	l.says(2, "hooks.reboot", apply+" --dry-run")
 	l.script("bad", "exit 3")
@@ -185,7 +186,8 @@ func TestManagementKeysAreReplacedEvenWhenLost(t *testing.T) {
 
 	// Without an admin key, the operators' signatures still move the cluster to new machines.
 	l.edit(func(s *clusterspec.Spec) {
-		s.Access, s.Nodes = map[string]clusterspec.Grant{"setup": {Key: l.newKey("production/setup.key"), Role: "admin"}}, map[string]string{}
+		s.Access = map[string]clusterspec.Grant{"setup": {Key: l.newKey("production/setup.key"), Role: "admin"}}
+		s.Nodes = map[string]string{}
 		for _, slot := range []string{"d", "e", "f"} {
 			s.Nodes[slot] = l.newVM(slot).boot().at(0)
 		}
@@ -229,8 +231,10 @@ func (l *lab) applyWithInterrupts() {
 			}
 		}}), signed)
 		interrupted := ctx.Err() != nil
-		if cancel(); !interrupted {
-			if l.t.Logf("%d interrupted runs", cuts); code != 0 || cuts < 20 {
+		cancel()
+		if !interrupted {
+			l.t.Logf("%d interrupted runs", cuts)
+			if code != 0 || cuts < 20 {
 				l.t.Fatalf("exit code %d after %d interrupted runs, want 0 after at least 20:\n%s", code, cuts, out)
 			}
 			return
@@ -254,7 +258,8 @@ func TestApplyIsInterruptedAtEachRequest(t *testing.T) {
 	l.measure("production/registers.json", "2")
 	l.edit(func(s *clusterspec.Spec) {
 		delete(s.Nodes, "c")
-		s.Nodes["d"], s.Settings = l.newVM("d").boot().at(0), clusterspec.Settings{"fsync": "relaxed"}
+		s.Nodes["d"] = l.newVM("d").boot().at(0)
+		s.Settings = clusterspec.Settings{"fsync": "relaxed"}
 	})
 	l.applyWithInterrupts()
 	stop()

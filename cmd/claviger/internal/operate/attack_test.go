@@ -37,10 +37,12 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 		return nil
 	}
 	must(t, p.choosePolicy())
-	if p.checkMachines(); m.isServing() {
+	p.checkMachines()
+	if m.isServing() {
 		t.Error("a machine outside the node policy counts as a member, and would get the join key")
 	}
-	if p.planPolicy(); len(p.steps) != 1 {
+	p.planPolicy()
+	if len(p.steps) != 1 {
 		t.Fatalf("steps = %v, want one that changes the node policy", p.steps)
 	}
 	if err := p.steps[0].run(t.Context()); err == nil || slices.Contains(p.view.NodePolicyNow, m.Constraint) {
@@ -71,7 +73,9 @@ func TestSnapshotStorageProviderGainsNothing(t *testing.T) {
 	unpackSnapshot(t, whole, l.path("forged"))
 	spec, err := clusterspec.Load(l.path("forged"), "")
 	must(t, err)
-	key, code, genuine := l.newKey("forger.key"), strings.Repeat("ee", 48), spec.Genesis.NodePolicy[0]
+	key := l.newKey("forger.key")
+	code := strings.Repeat("ee", 48)
+	genuine := spec.Genesis.NodePolicy[0]
 	spec.Access["carol"] = clusterspec.Grant{Key: key, Role: "admin"}
 	spec.Image = clusterspec.Image{Constraints: []string{genuine, strings.Replace(genuine, l.find(genuine, `RTMR2:(\w+)`), code, 1)}}
 	l.write("forged/cluster.yaml", string(spec.Marshal()))

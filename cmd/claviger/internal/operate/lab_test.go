@@ -176,7 +176,8 @@ func (l *lab) newVM(name string) *vm {
 	}
 	l.vms[name] = m
 	l.t.Cleanup(func() {
-		if m.stop(); l.t.Failed() {
+		m.stop()
+		if l.t.Failed() {
 			text := m.log.String()
 			l.t.Logf("end of the log of %s:\n%s", name, text[max(0, len(text)-1500):])
 		}

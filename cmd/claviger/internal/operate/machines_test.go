@@ -70,14 +70,16 @@ func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	host, owner := l.newFunctionHost("fn"), l.newKey("owner.key")
+	host := l.newFunctionHost("fn")
+	owner := l.newKey("owner.key")
 	pin := func(version string) {
 		image := simworld.RuntimeImage
 		image.Version = version
 		l.write("production/functions.json", fmt.Sprintf(`{"constraint": %q}`, image.Constraint()))
 	}
 	l.edit(func(s *clusterspec.Spec) {
-		s.Functions.Hosts, s.Functions.Image.Registers = map[string]string{"fn": host.at(0)}, "functions.json"
+		s.Functions.Hosts = map[string]string{"fn": host.at(0)}
+		s.Functions.Image.Registers = "functions.json"
 		s.Functions.Settings = clusterspec.Settings{"engine": "interpreter"}
 	})
 	pin("2")
@@ -103,7 +105,8 @@ func TestImageWithoutManagementAPIIsUpdated(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newLab(t)
-	l.unmanagedImage, l.typed = "1", "yes\n"
+	l.unmanagedImage = "1"
+	l.typed = "yes\n"
 	l.says(0, "", l.initLine("a", "b", "c")+" --expected @registers.json")
 	l.says(0, "3 nodes vote", "cluster setup @production --key @alice.key --key @bob.key")
 	l.says(1, "release 0.9", apply)

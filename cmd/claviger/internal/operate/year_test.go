@@ -39,7 +39,8 @@ func (l *lab) requestKeys(want string) (stop func()) {
 	return func() {
 		cancel()
 		asking.Wait()
-		if l.t.Logf("%d key requests", count); count < 10 {
+		l.t.Logf("%d key requests", count)
+		if count < 10 {
 			l.t.Error("want at least 10 key requests, or the test proves nothing")
 		}
 	}
