@@ -25,8 +25,8 @@ import (
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
-// claviger runs the command line in this process.
-func claviger(t *testing.T, env []string, args ...string) (code int, stdout, stderr string) {
+// runClaviger runs the command line in this process.
+func runClaviger(t *testing.T, env []string, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	return commandtest.Run(run).Output(t, env, args...)
 }
@@ -56,7 +56,7 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
-	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 || !strings.Contains(out, "3 of 3 slots, which survive the loss of 1") {
+	if code, out, errs := runClaviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 || !strings.Contains(out, "3 of 3 slots, which survive the loss of 1") {
 		t.Fatalf("status: exit code %d, want 0 and three voters: %s%s", code, out, errs)
 	}
 	// A firewall that hides the API addresses of most members is not reported as a lost quorum.
@@ -85,15 +85,15 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 	if err := c.Kill("c"); err != nil {
 		t.Fatal(err)
 	}
-	if out := comesToSay(t, env, 0, "3 of 3 slots. NO ANSWER FROM c: the next loss stops the cluster", "cluster", "status"); strings.Count(out, "DOES NOT ANSWER") != 1 {
+	if out := awaitOutput(t, env, 0, "3 of 3 slots. NO ANSWER FROM c: the next loss stops the cluster", "cluster", "status"); strings.Count(out, "DOES NOT ANSWER") != 1 {
 		t.Errorf("want exactly one member that does not answer in:\n%s", out)
 	}
-	comesToSay(t, env, 1, "2 of 3 nodes vote and answer; no answer from c at ", "cluster", "status", "--wait", "3", "--timeout", "2s")
+	awaitOutput(t, env, 1, "2 of 3 nodes vote and answer; no answer from c at ", "cluster", "status", "--wait", "3", "--timeout", "2s")
 	if err := c.Kill("b"); err != nil {
 		t.Fatal(err)
 	}
 	for leads := true; leads; { // the last leader may keep its role until its lease expires
-		code, out, errs := claviger(t, env, "cluster", "status", "--json")
+		code, out, errs := runClaviger(t, env, "cluster", "status", "--json")
 		var seen struct {
 			Majority  *bool
 			Answering []string
@@ -105,13 +105,13 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 			t.Errorf("status = %s, want a lost quorum and only a to respond", out)
 		}
 	}
-	if out := comesToSay(t, env, 0, "QUORUM LOST: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
+	if out := awaitOutput(t, env, 0, "QUORUM LOST: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
 		t.Errorf("the status does not name the recovery guide:\n%s", out)
 	}
-	if out := comesToSay(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer, for at most 4s") {
+	if out := awaitOutput(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer, for at most 4s") {
 		t.Errorf("'key public' does not report that it waits:\n%s", out)
 	}
-	comesToSay(t, env, 1, "3 of 4 nodes vote", "cluster", "status", "--wait", "4", "--timeout", "4s")
+	awaitOutput(t, env, 1, "3 of 4 nodes vote", "cluster", "status", "--wait", "4", "--timeout", "4s")
 }
 
 // WhileOpen cancels its context if the node's port is closed, and keeps it alive while the port is open.
@@ -151,7 +151,7 @@ func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 	dir := t.TempDir()
 	tour := filepath.Join(dir, "tour")
 	env := []string{connect.SimVariable + "=" + filepath.Join(tour, "world.json")}
-	if code, _, errs := claviger(t, env, "cluster", "status", "--wait", "1"); code != 2 || !strings.Contains(errs, "sim init") {
+	if code, _, errs := runClaviger(t, env, "cluster", "status", "--wait", "1"); code != 2 || !strings.Contains(errs, "sim init") {
 		t.Errorf("without a simulator file: exit code %d, want 2 and the advice 'sim init': %s", code, errs)
 	}
 	base, mark, err := nodetest.Ports(dev.SimPorts...)
@@ -165,20 +165,20 @@ func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	code, out, _ := claviger(t, env, "sim", "init", tour, "--port", atPort)
+	code, out, _ := runClaviger(t, env, "sim", "init", tour, "--port", atPort)
 	if code != 0 || !strings.Contains(out, "listens on port "+port) {
 		t.Errorf("with a port in use: exit code %d, want 0 and a warning: %s", code, out)
 	}
-	code, _, errs := claviger(t, env, "cluster", "status", "--wait", "1", "--timeout", "2s")
+	code, _, errs := runClaviger(t, env, "cluster", "status", "--wait", "1", "--timeout", "2s")
 	if code != 1 || !strings.Contains(errs, "waiting, up to 2s") || !strings.Contains(errs, "cluster.json does not exist yet") || !strings.Contains(errs, "--genesis") {
 		t.Errorf("before the bootstrap: exit code %d, want 1 and the advice --genesis: %s", code, errs)
 	}
 	// --again replaces the simulator's files only if none of its ports is in use.
-	if code, _, errs := claviger(t, env, "sim", "init", "--again", tour, "--port", atPort); code != 1 || !strings.Contains(errs, "nothing was deleted") {
+	if code, _, errs := runClaviger(t, env, "sim", "init", "--again", tour, "--port", atPort); code != 1 || !strings.Contains(errs, "nothing was deleted") {
 		t.Errorf("--again with a port in use: exit code %d, want 1: %s", code, errs)
 	}
 	l.Close()
-	if code, _, errs := claviger(t, env, "sim", "init", "--again", tour, "--port", atPort); code != 0 {
+	if code, _, errs := runClaviger(t, env, "sim", "init", "--again", tour, "--port", atPort); code != 0 {
 		t.Errorf("--again with free ports: exit code %d, want 0: %s", code, errs)
 	}
 }

@@ -24,8 +24,8 @@ import (
 
 // This file has commands for the scripts in testdata/script. Each comment begins with the arguments. TestScripts has the commands' names.
 
-// poll repeats try until it succeeds.
-func poll(ts *testscript.TestScript, try func() error) {
+// retryUntilSuccess repeats try until it succeeds.
+func retryUntilSuccess(ts *testscript.TestScript, try func() error) {
 	err := try()
 	for limit := time.Now().Add(clitest.Patience); err != nil && time.Now().Before(limit); err = try() {
 		time.Sleep(20 * time.Millisecond)
@@ -51,7 +51,7 @@ func simPorts(ts *testscript.TestScript, _ bool, args []string) {
 
 // awaitFile FILE waits until the file is there.
 func awaitFile(ts *testscript.TestScript, _ bool, args []string) {
-	poll(ts, func() error {
+	retryUntilSuccess(ts, func() error {
 		_, err := os.Stat(ts.MkAbs(args[0]))
 		return err
 	})
@@ -59,7 +59,7 @@ func awaitFile(ts *testscript.TestScript, _ bool, args []string) {
 
 // awaitPort PORT waits until something listens.
 func awaitPort(ts *testscript.TestScript, _ bool, args []string) {
-	poll(ts, func() error {
+	retryUntilSuccess(ts, func() error {
 		conn, err := net.Dial("tcp", "127.0.0.1:"+args[0])
 		if err != nil {
 			return err
@@ -72,7 +72,7 @@ func awaitPort(ts *testscript.TestScript, _ bool, args []string) {
 func awaitOut(ts *testscript.TestScript, not bool, args []string) {
 	want, err := regexp.Compile(args[0])
 	ts.Check(err)
-	poll(ts, func() error {
+	retryUntilSuccess(ts, func() error {
 		ts.Check(ts.Exec(args[1], args[2:]...))
 		if out := ts.ReadFile("stdout"); want.MatchString(out) == not {
 			return fmt.Errorf("the output of %s does not become one that matches %s (%t): %s", strings.Join(args[1:], " "), args[0], !not, out)
@@ -82,7 +82,7 @@ func awaitOut(ts *testscript.TestScript, not bool, args []string) {
 }
 
 // setDate NAME [MONTHS DAYS] sets a variable to today's date, plus an offset.
-func today(ts *testscript.TestScript, _ bool, args []string) {
+func setDate(ts *testscript.TestScript, _ bool, args []string) {
 	var later [2]int
 	for i, text := range args[1:] {
 		var err error
@@ -94,7 +94,7 @@ func today(ts *testscript.TestScript, _ bool, args []string) {
 
 // awaitHost PORT waits until a function host responds. By then, its own key releases are in the transparency log.
 func awaitHost(ts *testscript.TestScript, _ bool, args []string) {
-	poll(ts, func() error {
+	retryUntilSuccess(ts, func() error {
 		answer, err := http.Get("http://127.0.0.1:" + args[0])
 		if err != nil {
 			return err
@@ -104,10 +104,10 @@ func awaitHost(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 // derivedKey is a part of the output of 'key derive --json'.
-type derived struct{ Key, Constraint string }
+type derivedKey struct{ Key, Constraint string }
 
-func readDerived(ts *testscript.TestScript, name string) derived {
-	var d derived
+func readDerived(ts *testscript.TestScript, name string) derivedKey {
+	var d derivedKey
 	ts.Check(json.Unmarshal([]byte(ts.ReadFile(name)), &d))
 	if d.Key == "" || d.Constraint == "" {
 		ts.Fatalf("%s holds no key", name)
@@ -135,7 +135,7 @@ func nodeOf(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 // setSecureConstraint FILE NAME sets a variable to the constraint in a command's JSON, with SEC:SECURE in place of SEC:STALE.
-func strictly(ts *testscript.TestScript, _ bool, args []string) {
+func setSecureConstraint(ts *testscript.TestScript, _ bool, args []string) {
 	var printed struct{ Constraint string }
 	ts.Check(json.Unmarshal([]byte(ts.ReadFile(args[0])), &printed))
 	ts.Setenv(args[1], strings.Replace(printed.Constraint, "SEC:STALE", "SEC:SECURE", 1))

@@ -19,8 +19,8 @@ const guestDisk = "claviger-test"
 // guestSite is a cluster with the policy acme/orders, which allows image 1.
 type guestSite struct {
 	*recoverySite
-	on    []string // flags that name the cluster
-	bound string   // the policy's constraint
+	clusterFlags []string // flags that name the cluster
+	constraint   string   // the policy's constraint
 }
 
 func newGuestSite(t *testing.T) *guestSite {
@@ -29,39 +29,39 @@ func newGuestSite(t *testing.T) *guestSite {
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("SKIPPED: ssh-keygen is not installed")
 	}
-	s := &guestSite{recoverySite: newRecoverySite(t), on: []string{"--sim", "world.json", "--cluster", "cluster.json"}}
+	s := &guestSite{recoverySite: newRecoverySite(t), clusterFlags: []string{"--sim", "world.json", "--cluster", "cluster.json"}}
 	for _, name := range []string{"alice", "bob", "carol"} {
-		s.quiet(0, "cluster", "operator-key", "--out", name+".key")
+		s.runUnrecorded(0, "cluster", "operator-key", "--out", name+".key")
 		id, err := age.GenerateX25519Identity()
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.recipients = append(s.recipients, id.Recipient().String())
 	}
-	s.foundWith()
-	s.say("Erin chooses which images obtain the keys of the policy acme/orders.")
-	s.sshKeys("erin")
-	s.quiet(0, append([]string{"cluster", "team", "acme", "--member", "erin.pub", "--key", "alice.key", "--key", "bob.key"}, s.on...)...)
-	s.allow("1")
-	s.bound = strings.TrimSpace(s.answer(append([]string{"policy", "show", "acme/orders", "--constraint"}, s.on...)...))
+	s.bootstrapWith()
+	s.recordComment("Erin chooses which images obtain the keys of the policy acme/orders.")
+	s.generateSSHKeys("erin")
+	s.runUnrecorded(0, append([]string{"cluster", "team", "acme", "--member", "erin.pub", "--key", "alice.key", "--key", "bob.key"}, s.clusterFlags...)...)
+	s.allowImage("1")
+	s.constraint = strings.TrimSpace(s.runForStdout(append([]string{"policy", "show", "acme/orders", "--constraint"}, s.clusterFlags...)...))
 	return s
 }
 
 // runAsApprover runs a command with the key of the policy's approver.
-func (s *guestSite) approve(code int, args ...string) string {
+func (s *guestSite) runAsApprover(code int, args ...string) string {
 	s.t.Helper()
-	return s.run(code, slices.Concat(args, []string{"--key", "erin"}, s.on)...)
+	return s.runRecorded(code, slices.Concat(args, []string{"--key", "erin"}, s.clusterFlags)...)
 }
 
-func (s *guestSite) allow(version string) {
+func (s *guestSite) allowImage(version string) {
 	s.t.Helper()
-	s.quiet(0, "sim", "quote", "--sim", "world.json", "--machine", "builder", "--kind", "tdx", "--image", "orders", "--image-version", version, "--out", "image.bin")
-	s.typed("claviger policy new acme/orders --approver erin.pub --from-quote image.bin >orders.yaml    # image %s", version)
-	document := s.answer("policy", "new", "acme/orders", "--approver", "erin.pub", "--from-quote", "image.bin")
-	if err := os.WriteFile(s.path("orders.yaml"), []byte(document), 0o600); err != nil {
+	s.runUnrecorded(0, "sim", "quote", "--sim", "world.json", "--machine", "builder", "--kind", "tdx", "--image", "orders", "--image-version", version, "--out", "image.bin")
+	s.recordCommand("claviger policy new acme/orders --approver erin.pub --from-quote image.bin >orders.yaml    # image %s", version)
+	document := s.runForStdout("policy", "new", "acme/orders", "--approver", "erin.pub", "--from-quote", "image.bin")
+	if err := os.WriteFile(s.pathOf("orders.yaml"), []byte(document), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
-	s.approve(0, "policy", "propose", "orders.yaml")
+	s.runAsApprover(0, "policy", "propose", "orders.yaml")
 }
 
 // Disabling a key version reveals a forgotten workload that still needs it, and loses no data. The expected transcript is testdata/disable.txt.
@@ -72,10 +72,10 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	}
 	program := func(code int, machine, key, script string) string {
 		t.Helper()
-		return s.run(code, slices.Concat([]string{"run", "--key", key, "--timeout", "30s", "--policy", s.bound, "--machine", machine, "--image", "orders"}, s.on,
+		return s.runRecorded(code, slices.Concat([]string{"run", "--key", key, "--timeout", "30s", "--policy", s.constraint, "--machine", machine, "--image", "orders"}, s.clusterFlags,
 			[]string{"--", "sh", script})...)
 	}
-	says := func(out string, parts ...string) {
+	wantContains := func(out string, parts ...string) {
 		t.Helper()
 		for _, part := range parts {
 			if !strings.Contains(out, part) {
@@ -85,34 +85,34 @@ func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	}
 	const cipher = "openssl enc -aes-256-ctr -pbkdf2 -pass file:$CLAVIGER_KEYS/k"
 	for name, script := range map[string]string{"write.sh": "echo 4 apples, 2 pears | " + cipher + " -out archive", "read.sh": cipher + " -d -in archive"} {
-		if err := os.WriteFile(s.path(name), []byte(script), 0o600); err != nil {
+		if err := os.WriteFile(s.pathOf(name), []byte(script), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	s.say("A job on machine 2 encrypts an archive once a year, with version 1.1 of the key db.")
+	s.recordComment("A job on machine 2 encrypts an archive once a year, with version 1.1 of the key db.")
 	program(0, "m2", "db=k,format=hex,version=1.1", "write.sh")
-	s.say("Erin rotates. She has forgotten the job, and says that all data of the key has moved. So the cluster knows no holder of version 1.")
-	s.approve(0, "key", "rotate", "acme/orders")
-	s.approve(0, "key", "moved", "acme/orders", "named:db", "--key-version", "2")
-	if out := s.approve(0, "key", "inventory", "acme/orders"); strings.Contains(out, "named:db, version 1") {
+	s.recordComment("Erin rotates. She has forgotten the job, and says that all data of the key has moved. So the cluster knows no holder of version 1.")
+	s.runAsApprover(0, "key", "rotate", "acme/orders")
+	s.runAsApprover(0, "key", "moved", "acme/orders", "named:db", "--key-version", "2")
+	if out := s.runAsApprover(0, "key", "inventory", "acme/orders"); strings.Contains(out, "named:db, version 1") {
 		t.Errorf("the inventory still lists version 1 after 'key moved':\n%s", out)
 	}
-	s.say("A retirement would lose the archive now. She disables the version instead.")
-	says(s.run(0, append([]string{"key", "retire", "acme/orders", "--key-version", "1"}, s.on...)...), "NEVER disabled")
-	says(s.approve(2, "key", "disable", "acme/orders", "--key-version", "2"), "must stay available")
-	s.approve(0, "key", "disable", "acme/orders", "--key-version", "1")
-	s.say("The job runs again, and is refused.")
-	says(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")
-	says(s.approve(0, "key", "inventory", "acme/orders"), "disabled", "REFUSED to asked:db@", "on machine")
-	says(s.approve(1, "key", "retire", "acme/orders", "--key-version", "1", "--gone", "named:db"), "needed by asked:db@")
-	s.say("Erin enables the version again, and the job has its data.")
-	s.approve(0, "key", "enable", "acme/orders")
-	says(s.approve(0, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
-	says(program(0, "m2", "db=k,format=hex,version=1.1", "read.sh"), "4 apples, 2 pears")
-	says(s.run(0, append([]string{"policy", "history", "acme/orders"}, s.on...)...), "disable-keys", "enable-keys")
-	s.tell("a", "approvers have disabled keys")
-	s.tell("a", "approvers have enabled keys")
-	s.matches("testdata/disable.txt")
+	s.recordComment("A retirement would lose the archive now. She disables the version instead.")
+	wantContains(s.runRecorded(0, append([]string{"key", "retire", "acme/orders", "--key-version", "1"}, s.clusterFlags...)...), "NEVER disabled")
+	wantContains(s.runAsApprover(2, "key", "disable", "acme/orders", "--key-version", "2"), "must stay available")
+	s.runAsApprover(0, "key", "disable", "acme/orders", "--key-version", "1")
+	s.recordComment("The job runs again, and is refused.")
+	wantContains(program(1, "m2", "db=k,format=hex,version=1.1", "read.sh"), "version 1 of the keys is disabled", "claviger key enable acme/orders")
+	wantContains(s.runAsApprover(0, "key", "inventory", "acme/orders"), "disabled", "REFUSED to asked:db@", "on machine")
+	wantContains(s.runAsApprover(1, "key", "retire", "acme/orders", "--key-version", "1", "--gone", "named:db"), "needed by asked:db@")
+	s.recordComment("Erin enables the version again, and the job has its data.")
+	s.runAsApprover(0, "key", "enable", "acme/orders")
+	wantContains(s.runAsApprover(0, "key", "enable", "acme/orders"), "no version of acme/orders is disabled")
+	wantContains(program(0, "m2", "db=k,format=hex,version=1.1", "read.sh"), "4 apples, 2 pears")
+	wantContains(s.runRecorded(0, append([]string{"policy", "history", "acme/orders"}, s.clusterFlags...)...), "disable-keys", "enable-keys")
+	s.recordLogLine("a", "approvers have disabled keys")
+	s.recordLogLine("a", "approvers have enabled keys")
+	s.checkTranscript("testdata/disable.txt")
 }
 
 // TestGuest follows the encrypted disk of a simulated TDX guest through its first start, a move to another machine, an update and a key
@@ -123,84 +123,84 @@ func TestGuest(t *testing.T) {
 		t.Skip(why)
 	}
 	t.Log(howDisksOpen())
-	on, bound, allow := s.on, s.bound, s.allow
+	on, bound, allow := s.clusterFlags, s.constraint, s.allowImage
 	disk := func(code int, machine, version, command string, more ...string) string {
 		t.Helper()
 		args := append([]string{"disk", command, "disk.img", guestDisk}, more...)
-		return s.run(code, append(append(args, "--policy", bound, "--machine", machine, "--image", "orders", "--image-version", version), on...)...)
+		return s.runRecorded(code, append(append(args, "--policy", bound, "--machine", machine, "--image", "orders", "--image-version", version), on...)...)
 	}
-	closeDisk := func() { t.Helper(); s.run(0, "disk", "close", guestDisk) }
+	closeDisk := func() { t.Helper(); s.runRecorded(0, "disk", "close", guestDisk) }
 	t.Cleanup(func() {
-		if kernelMaps() {
+		if hasDeviceMapper() {
 			_ = exec.Command("cryptsetup", "close", guestDisk).Run()
 		}
 	})
 
-	s.say("The guest starts for the first time, on machine 1, with an empty disk.")
-	s.typed("truncate -s 24M disk.img")
-	if err := os.WriteFile(s.path("disk.img"), make([]byte, 24<<20), 0o600); err != nil {
+	s.recordComment("The guest starts for the first time, on machine 1, with an empty disk.")
+	s.recordCommand("truncate -s 24M disk.img")
+	if err := os.WriteFile(s.pathOf("disk.img"), make([]byte, 24<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	disk(0, "m1", "1", "open", "--format-if-empty")
 	data := []byte("4 apples, 2 pears")
-	s.writes(data)
+	s.writeToDisk(data)
 	closeDisk()
-	if raw, err := os.ReadFile(s.path("disk.img")); err != nil || bytes.Contains(raw, data) {
+	if raw, err := os.ReadFile(s.pathOf("disk.img")); err != nil || bytes.Contains(raw, data) {
 		t.Errorf("the host can read the data (%v)", err)
 	}
 
-	s.say("The machine is dead. Its disk is restored on machine 2, and opens.")
+	s.recordComment("The machine is dead. Its disk is restored on machine 2, and opens.")
 	disk(0, "m2", "1", "open", "--format-if-empty")
-	s.reads(data)
+	s.wantOnDisk(data)
 	closeDisk()
 
-	s.say("The host starts another image with the disk. Erin has not allowed it.")
+	s.recordComment("The host starts another image with the disk. Erin has not allowed it.")
 	if out := disk(1, "m2", "2", "open"); !strings.Contains(out, "RTMR2") {
 		t.Errorf("the refusal does not say which register differs: %s", out)
 	}
-	s.say("She allows it and revokes the old image, so only the update can read the data.")
+	s.recordComment("She allows it and revokes the old image, so only the update can read the data.")
 	allow("2")
 	disk(0, "m2", "2", "open")
-	s.reads(data)
+	s.wantOnDisk(data)
 	closeDisk()
 	disk(1, "m1", "1", "open")
 
-	s.say("The key is rotated, and the disk follows. The host keeps a copy of the old header.")
-	before, err := os.ReadFile(s.path("disk.img"))
+	s.recordComment("The key is rotated, and the disk follows. The host keeps a copy of the old header.")
+	before, err := os.ReadFile(s.pathOf("disk.img"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.run(0, append([]string{"key", "rotate", "acme/orders", "--key", "erin"}, on...)...)
+	s.runRecorded(0, append([]string{"key", "rotate", "acme/orders", "--key", "erin"}, on...)...)
 	retire := append([]string{"key", "retire", "acme/orders", "--key-version", "1", "--key", "erin"}, on...)
-	if out := s.run(1, retire...); !strings.Contains(out, "disk:disk/"+guestDisk) {
+	if out := s.runRecorded(1, retire...); !strings.Contains(out, "disk:disk/"+guestDisk) {
 		t.Errorf("the refusal does not name the disk: %s", out)
 	}
 	disk(0, "m2", "2", "rekey")
 	disk(0, "m2", "2", "test")
-	s.run(0, retire...)
-	s.say("The host rolls the header back, but its key is no longer released.")
-	after, err := os.ReadFile(s.path("disk.img"))
+	s.runRecorded(0, retire...)
+	s.recordComment("The host rolls the header back, but its key is no longer released.")
+	after, err := os.ReadFile(s.pathOf("disk.img"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(s.path("disk.img"), before, 0o600); err != nil {
+	if err := os.WriteFile(s.pathOf("disk.img"), before, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	disk(1, "m2", "2", "open")
-	if err := os.WriteFile(s.path("disk.img"), after, 0o600); err != nil {
+	if err := os.WriteFile(s.pathOf("disk.img"), after, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	disk(0, "m2", "2", "open")
-	s.reads(data)
+	s.wantOnDisk(data)
 	closeDisk()
-	s.matches("testdata/guest.txt")
+	s.checkTranscript("testdata/guest.txt")
 }
 
 // writeToDisk writes to the open disk, and records an equivalent shell command in the transcript.
-func (s *recoverySite) writes(data []byte) {
+func (s *recoverySite) writeToDisk(data []byte) {
 	s.t.Helper()
-	s.typed("printf '%s' >/dev/mapper/%s", data, guestDisk)
-	f, err := os.OpenFile(mapped(s.dir, guestDisk), os.O_WRONLY, 0)
+	s.recordCommand("printf '%s' >/dev/mapper/%s", data, guestDisk)
+	f, err := os.OpenFile(mappedPath(s.dir, guestDisk), os.O_WRONLY, 0)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -214,10 +214,10 @@ func (s *recoverySite) writes(data []byte) {
 }
 
 // wantOnDisk checks that the open disk begins with the given data.
-func (s *recoverySite) reads(want []byte) {
+func (s *recoverySite) wantOnDisk(want []byte) {
 	s.t.Helper()
-	s.typed("head -c %d /dev/mapper/%s", len(want), guestDisk)
-	f, err := os.Open(mapped(s.dir, guestDisk))
+	s.recordCommand("head -c %d /dev/mapper/%s", len(want), guestDisk)
+	f, err := os.Open(mappedPath(s.dir, guestDisk))
 	if err != nil {
 		s.t.Fatal(err)
 	}

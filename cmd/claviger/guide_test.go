@@ -14,7 +14,7 @@ var shellBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
 
 // extractGuideScript DOC HEADING OUT [OLD NEW]… writes the shell blocks of a guide's section as one shell script. It replaces each OLD
 // by its NEW, for example to use a free port.
-func guide(ts *testscript.TestScript, _ bool, args []string) {
+func extractGuideScript(ts *testscript.TestScript, _ bool, args []string) {
 	raw, err := os.ReadFile(filepath.Join(docs, args[0]))
 	ts.Check(err)
 	_, section, found := strings.Cut(string(raw), "\n"+args[1]+"\n")

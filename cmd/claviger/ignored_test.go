@@ -33,8 +33,8 @@ func TestNoFlagIsSilentlyIgnored(t *testing.T) {
 		{"fn deploy -v", 0, "has not run"},
 		{"fn deploy --version --json", 0, ""},
 	} {
-		var out, said strings.Builder
-		s := &cli.Streams{Out: &out, Err: &said}
+		var out, stderr strings.Builder
+		s := &cli.Streams{Out: &out, Err: &stderr}
 		root, args := newRootCommand(s), strings.Fields(c.line)
 		cmd, _, err := root.Find(args)
 		if err != nil {
@@ -42,9 +42,9 @@ func TestNoFlagIsSilentlyIgnored(t *testing.T) {
 		}
 		cmd.PreRunE, cmd.RunE = nil, func(*cobra.Command, []string) error { return nil }
 		exit := cli.Run(t.Context(), root, s, args)
-		unexpectedMessage := c.want == "" && said.Len() > 0
-		if exit != c.exit || !strings.Contains(said.String(), c.want) || unexpectedMessage {
-			t.Errorf("%s: exit code %d with %q, want %d with %q", c.line, exit, &said, c.exit, c.want)
+		unexpectedMessage := c.want == "" && stderr.Len() > 0
+		if exit != c.exit || !strings.Contains(stderr.String(), c.want) || unexpectedMessage {
+			t.Errorf("%s: exit code %d with %q, want %d with %q", c.line, exit, &stderr, c.exit, c.want)
 		}
 	}
 }

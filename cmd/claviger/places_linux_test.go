@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	stepBlock      = regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```")
-	stepComment    = regexp.MustCompile(` +# .*`)
-	hereConstraint = regexp.MustCompile(`(?m)^(?:constraint +|In the node policy:\n)((?:SNP|TD|NITROTPM):.*)$`)
-	hereAllow      = regexp.MustCompile(`In a policy:\n((?:.+\n)+)`)
-	toldCluster    = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
+	stepBlock        = regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```")
+	stepComment      = regexp.MustCompile(` +# .*`)
+	hereConstraint   = regexp.MustCompile(`(?m)^(?:constraint +|In the node policy:\n)((?:SNP|TD|NITROTPM):.*)$`)
+	hereAllow        = regexp.MustCompile(`In a policy:\n((?:.+\n)+)`)
+	printedClusterID = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
 )
 
 // TestFirstKeyOnEachPlatform follows docs/how-to/other-platforms.md on a fake of each platform. The programs run their code for real
@@ -42,24 +42,24 @@ func TestFirstKeyOnEachPlatform(t *testing.T) {
 	if len(blocks) != 7 {
 		t.Fatalf("the page has %d code blocks, want 7", len(blocks))
 	}
-	for place := range fakePlaces {
+	for place := range fakePlatforms {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
-			firstKey(t, place, blocks)
+			obtainFirstKey(t, place, blocks)
 		})
 	}
 }
 
 // obtainFirstKey runs the page's code blocks. It bootstraps a key node on the first machine, and requests a key from the second.
-func firstKey(t *testing.T, place string, blocks []string) {
-	look := blocks[0]
-	found := blocks[1]
-	start := blocks[2]
+func obtainFirstKey(t *testing.T, place string, blocks []string) {
+	inspectMachine := blocks[0]
+	initCluster := blocks[1]
+	startNode := blocks[2]
 	approve := blocks[3]
-	letIn := blocks[4]
+	allowGuest := blocks[4]
 	guestFile := blocks[5]
-	ask := blocks[6]
-	fake, nodePlace := fakePlaces[place], place
+	requestKey := blocks[6]
+	fake, nodePlace := fakePlatforms[place], place
 	if fake.provider != "" {
 		nodePlace = "c3-and-xeon"
 	}
@@ -78,10 +78,10 @@ func firstKey(t *testing.T, place string, blocks []string) {
 	}
 
 	if fake.kernelHashes {
-		look += " --kernel-hashes"
+		inspectMachine += " --kernel-hashes"
 	}
-	look += " --collateral cache --url " + service + " --amd-url " + service
-	ofFirst, ofSecond := first.types(0, first.on(look)), second.types(0, second.on(look))
+	inspectMachine += " --collateral cache --url " + service + " --amd-url " + service
+	ofFirst, ofSecond := first.runShell(0, first.onFakeVM(inspectMachine)), second.runShell(0, second.onFakeVM(inspectMachine))
 	if noNodes := fake.provider != ""; hereConstraint.MatchString(ofSecond) == noNodes || strings.Contains(ofSecond, "cannot run here") != noNodes {
 		t.Errorf("'claviger here' is wrong about key nodes; want them ruled out: %t\n%s", noNodes, ofSecond)
 	}
@@ -89,52 +89,52 @@ func firstKey(t *testing.T, place string, blocks []string) {
 		t.Errorf("'claviger here' is wrong about Milan; want a warning: %t\n%s", fake.milan, ofSecond)
 	}
 
-	found = strings.NewReplacer("ADDRESS", "127.0.0.1", "CONSTRAINT", first.reads(hereConstraint, ofFirst)).Replace(found)
-	for line := range strings.SplitSeq(found, "\n") {
-		first.types(0, line)
+	initCluster = strings.NewReplacer("ADDRESS", "127.0.0.1", "CONSTRAINT", first.extractValue(hereConstraint, ofFirst)).Replace(initCluster)
+	for line := range strings.SplitSeq(initCluster, "\n") {
+		first.runShell(0, line)
 	}
 	const nodeFile, clusterFile = "first/a/node.yaml", "first/a/cluster.json"
-	written, err := os.ReadFile(first.path(nodeFile))
+	written, err := os.ReadFile(first.pathOf(nodeFile))
 	if err != nil {
 		t.Fatal(err)
 	}
 	ports := unusedPorts(t, 3)
-	first.save(nodeFile, strings.NewReplacer(
+	first.writeFile(nodeFile, strings.NewReplacer(
 		":7101", fmt.Sprint(":", ports[0]), ":7201", fmt.Sprint(":", ports[1]), ":7301", fmt.Sprint(":", ports[2]),
 	).Replace(redirected(string(written))))
 
-	node := first.begins(first.on(start), "genesis-statement.json")
+	node := first.startShell(first.onFakeVM(startNode), "genesis-statement.json")
 	defer func() {
 		if t.Failed() {
 			t.Log(node.Output())
 		}
 	}()
-	first.save("root.pem", certificatePEM(world.PKI().RootCertificate()))
+	first.writeFile("root.pem", certificatePEM(world.PKI().RootCertificate()))
 	read, sign, _ := strings.Cut(approve, "\n")
-	id := first.reads(toldCluster, first.types(0, read+" --root root.pem"))
-	first.types(0, strings.Replace(sign, "CLUSTER-ID", id, 1)+" --root root.pem")
-	first.await(clusterFile)
+	id := first.extractValue(printedClusterID, first.runShell(0, read+" --root root.pem"))
+	first.runShell(0, strings.Replace(sign, "CLUSTER-ID", id, 1)+" --root root.pem")
+	first.awaitFile(clusterFile)
 
-	first.save("allow.yaml", second.reads(hereAllow, ofSecond))
+	first.writeFile("allow.yaml", second.extractValue(hereAllow, ofSecond))
 	var printed string
-	for line := range strings.SplitSeq(letIn, "\n") {
-		printed = first.types(0, line)
+	for line := range strings.SplitSeq(allowGuest, "\n") {
+		printed = first.runShell(0, line)
 	}
 	guestFile = strings.Replace(guestFile, "POLICY:<id>", policyID.FindString(printed), 1)
 
-	cluster, err := os.ReadFile(first.path(clusterFile))
+	cluster, err := os.ReadFile(first.pathOf(clusterFile))
 	if err != nil {
 		t.Fatal(err)
 	}
-	second.save("cluster.json", string(cluster))
+	second.writeFile("cluster.json", string(cluster))
 	if fake.kind == enclave.SNP && !fake.certificates {
-		second.save("guest.yaml", strings.Replace(guestFile, collateral, "", 1))
-		if out := second.types(1, second.on(strings.Replace(ask, " -- ", " --timeout 1s -- ", 1))); !strings.Contains(out, "'collateral:'") {
+		second.writeFile("guest.yaml", strings.Replace(guestFile, collateral, "", 1))
+		if out := second.runShell(1, second.onFakeVM(strings.Replace(requestKey, " -- ", " --timeout 1s -- ", 1))); !strings.Contains(out, "'collateral:'") {
 			t.Errorf("without collateral, the error does not name the missing setting: %s", out)
 		}
 	}
-	second.save("guest.yaml", redirected(guestFile))
-	if out := second.types(0, second.on(ask)); !strings.HasSuffix("\n"+out, "\n32\n") {
+	second.writeFile("guest.yaml", redirected(guestFile))
+	if out := second.runShell(0, second.onFakeVM(requestKey)); !strings.HasSuffix("\n"+out, "\n32\n") {
 		t.Errorf("the guest has printed %q, want the key's length, 32", out)
 	}
 }
@@ -150,19 +150,19 @@ func newFakeUser(t *testing.T, place, machine string) fakeUser {
 }
 
 // onFakeVM returns a command line that runs line on the user's fake VM.
-func (u fakeUser) on(line string) string {
+func (u fakeUser) onFakeVM(line string) string {
 	return fmt.Sprintf("on-fake %s %s %s", u.place, u.machine, line)
 }
 
-func (u fakeUser) save(name, text string) {
+func (u fakeUser) writeFile(name, text string) {
 	u.t.Helper()
-	if err := os.WriteFile(u.path(name), []byte(text+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(u.pathOf(name), []byte(text+"\n"), 0o600); err != nil {
 		u.t.Fatal(err)
 	}
 }
 
 // extractValue returns the first group of a pattern, which must occur in the output.
-func (u fakeUser) reads(value *regexp.Regexp, out string) string {
+func (u fakeUser) extractValue(value *regexp.Regexp, out string) string {
 	u.t.Helper()
 	found := value.FindStringSubmatch(out)
 	if found == nil {
@@ -174,7 +174,7 @@ func (u fakeUser) reads(value *regexp.Regexp, out string) string {
 // fakeWorld puts the users' VMs into one simulated world, and returns it with the URL of its collateral service.
 func fakeWorld(t *testing.T, users ...fakeUser) (*sim.World, string) {
 	t.Helper()
-	file := users[0].path("world.json")
+	file := users[0].pathOf("world.json")
 	world, err := sim.CreateWorld(file)
 	if err != nil {
 		t.Fatal(err)
@@ -188,11 +188,11 @@ func fakeWorld(t *testing.T, users ...fakeUser) (*sim.World, string) {
 		vms = append(vms, vm)
 		u.env = []string{connect.SimVariable + "=" + file}
 	}
-	makers, err := fakeMakers(world, vms...)
+	vendors, err := fakeVendorServices(world, vms...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := httptest.NewServer(makers)
+	server := httptest.NewServer(vendors)
 	t.Cleanup(server.Close)
 	return world, server.URL
 }

@@ -49,8 +49,8 @@ func (s *recoverySite) forkLeader() string {
 // tryFork is one attempt of forkLeader. It fails if the leader steps down before it has appended such an entry.
 func (s *recoverySite) tryFork() (leader string, forked bool) {
 	s.t.Helper()
-	s.until("a leader", func() bool {
-		for _, m := range s.members() {
+	s.waitUntil("a leader", func() bool {
+		for _, m := range s.listMembers() {
 			if m.Leader {
 				leader = m.Slot
 			}
@@ -64,7 +64,7 @@ func (s *recoverySite) tryFork() (leader string, forked bool) {
 	wrote := make(chan struct{}, 64)
 	begin := func() {
 		for range 4 {
-			writers.Go(func() { s.write(ctx, leader, wrote) })
+			writers.Go(func() { s.requestKeys(ctx, leader, wrote) })
 		}
 	}
 	begin()
@@ -72,20 +72,20 @@ func (s *recoverySite) tryFork() (leader string, forked bool) {
 		<-wrote
 	}
 	for _, r := range s.relay {
-		r.hold()
+		r.startPartition()
 	}
 	defer func() {
 		for _, r := range s.relay {
-			r.resume()
+			r.endPartition()
 		}
 	}()
-	alone, leads := s.lag(leader)
+	alone, leads := s.unreplicatedEntries(leader)
 	if !leads {
 		return "", false
 	}
 	begin() // the earlier requests may have been replicated before the partition
-	s.until("an entry that the leader has alone, or its end", func() bool {
-		now, leads := s.lag(leader)
+	s.waitUntil("an entry that the leader has alone, or its end", func() bool {
+		now, leads := s.unreplicatedEntries(leader)
 		forked = now > alone
 		return forked || !leads
 	})
@@ -97,7 +97,7 @@ func (s *recoverySite) tryFork() (leader string, forked bool) {
 }
 
 // unreplicatedEntries returns how many of a leader's entries no follower has acknowledged.
-func (s *recoverySite) lag(slot string) (entries float64, leads bool) {
+func (s *recoverySite) unreplicatedEntries(slot string) (entries float64, leads bool) {
 	s.t.Helper()
 	res, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/metrics", s.ports[slot][2]))
 	if err != nil {
@@ -124,8 +124,8 @@ func (s *recoverySite) lag(slot string) (entries float64, leads bool) {
 }
 
 // requestKeys requests keys from one node until ctx ends. Each key release appends a Raft entry.
-func (s *recoverySite) write(ctx context.Context, slot string, wrote chan<- struct{}) {
-	c, err := s.client(slot)
+func (s *recoverySite) requestKeys(ctx context.Context, slot string, wrote chan<- struct{}) {
+	c, err := s.openClient(slot)
 	if err != nil {
 		s.t.Error(err)
 		return
@@ -148,8 +148,8 @@ func (s *recoverySite) write(ctx context.Context, slot string, wrote chan<- stru
 
 var ordersImage = sim.Image{Kind: enclave.SGX, Name: "orders", Version: "1"}
 
-func (s *recoverySite) client(slot string) (*client.Client, error) {
-	world, err := sim.OpenWorld(s.path("world.json"))
+func (s *recoverySite) openClient(slot string) (*client.Client, error) {
+	world, err := sim.OpenWorld(s.pathOf("world.json"))
 	if err != nil {
 		return nil, err
 	}
@@ -174,9 +174,9 @@ type relay struct {
 	addr string
 	to   string
 
-	mu    sync.Mutex
-	held  bool
-	conns []net.Conn
+	mu          sync.Mutex
+	partitioned bool
+	conns       []net.Conn
 }
 
 func newRelay(t *testing.T, port int) *relay {
@@ -192,30 +192,30 @@ func newRelay(t *testing.T, port int) *relay {
 			if err != nil {
 				return
 			}
-			go r.serve(c)
+			go r.serveConn(c)
 		}
 	}()
 	return r
 }
 
-func (r *relay) serve(in net.Conn) {
+func (r *relay) serveConn(in net.Conn) {
 	defer in.Close()
 	out, err := net.Dial("tcp", r.to)
-	if err != nil || !r.add(in, out) {
+	if err != nil || !r.trackConns(in, out) {
 		return
 	}
 	defer out.Close()
 	go func() {
-		r.copy(in, out)
+		r.forwardBytes(in, out)
 		in.Close()
 	}()
-	r.copy(out, in)
+	r.forwardBytes(out, in)
 }
 
-func (r *relay) add(conns ...net.Conn) bool {
+func (r *relay) trackConns(conns ...net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.held {
+	if r.partitioned {
 		for _, c := range conns {
 			c.Close()
 		}
@@ -226,12 +226,12 @@ func (r *relay) add(conns ...net.Conn) bool {
 }
 
 // forwardBytes copies until one side closes. During a partition, it discards what it reads.
-func (r *relay) copy(to, from net.Conn) {
+func (r *relay) forwardBytes(to, from net.Conn) {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buf)
 		r.mu.Lock()
-		held := r.held
+		held := r.partitioned
 		r.mu.Unlock()
 		if err != nil {
 			return
@@ -245,18 +245,18 @@ func (r *relay) copy(to, from net.Conn) {
 	}
 }
 
-func (r *relay) hold() {
+func (r *relay) startPartition() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.held = true
+	r.partitioned = true
 }
 
 // endPartition accepts new connections again. It closes the old ones, which have lost bytes.
-func (r *relay) resume() {
+func (r *relay) endPartition() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.conns {
 		c.Close()
 	}
-	r.conns, r.held = nil, false
+	r.conns, r.partitioned = nil, false
 }

@@ -44,11 +44,11 @@ type recoverySite struct {
 func newRecoverySite(t *testing.T) *recoverySite {
 	t.Helper()
 	s := &recoverySite{t: t, dir: t.TempDir(), ports: map[string][3]int{}, relay: map[string]*relay{}, procs: map[string]*processtest.Process{}}
-	world, err := sim.CreateWorld(s.path("world.json"))
+	world, err := sim.CreateWorld(s.pathOf("world.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := collateral.WriteRoot(s.path("root.pem"), world.Root()); err != nil {
+	if err := collateral.WriteRoot(s.pathOf("root.pem"), world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	free := unusedPorts(t, 15)
@@ -59,10 +59,10 @@ func newRecoverySite(t *testing.T) *recoverySite {
 	return s
 }
 
-func (s *recoverySite) path(name string) string { return filepath.Join(s.dir, name) }
+func (s *recoverySite) pathOf(name string) string { return filepath.Join(s.dir, name) }
 
-// config writes a node's file, with extra sections.
-func (s *recoverySite) config(slot, extra string) {
+// writeConfig writes a node's file, with extra sections.
+func (s *recoverySite) writeConfig(slot, extra string) {
 	s.t.Helper()
 	p := s.ports[slot]
 	var join []string
@@ -74,20 +74,20 @@ func (s *recoverySite) config(slot, extra string) {
 	text := fmt.Sprintf("slot: %s\nlisten: {peer: \"127.0.0.1:%d\", api: \"127.0.0.1:%d\", admin: \"127.0.0.1:%d\"}\nadvertise: {peer: %q}\n"+
 		"data: data/%s\narchive: file\ncluster: cluster.json\njoin: [%s]\nsim: {world: world.json, machine: kds-%s, image: %q}\n%s",
 		slot, p[0], p[1], p[2], s.relay[slot].addr, slot, strings.Join(join, ", "), slot, s.image, extra)
-	if err := os.WriteFile(s.path(slot+".yaml"), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(s.pathOf(slot+".yaml"), []byte(text), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
 // bootstrapFiveNodes bootstraps a cluster with all five slots.
-func (s *recoverySite) found() { s.t.Helper(); s.foundWith("b", "c", "d", "e") }
+func (s *recoverySite) bootstrapFiveNodes() { s.t.Helper(); s.bootstrapWith("b", "c", "d", "e") }
 
 // bootstrapWith starts node a, lets two operators approve its genesis, and joins the other nodes.
-func (s *recoverySite) foundWith(others ...string) {
+func (s *recoverySite) bootstrapWith(others ...string) {
 	s.t.Helper()
 	var keys, endpoints []string
 	for _, name := range []string{"alice", "bob", "carol"} {
-		key, err := readOperatorFile(s.path(name + ".key"))
+		key, err := readOperatorFile(s.pathOf(name + ".key"))
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -96,23 +96,23 @@ func (s *recoverySite) foundWith(others ...string) {
 	for _, p := range s.ports {
 		endpoints = append(endpoints, fmt.Sprintf("\"127.0.0.1:%d\"", p[1]))
 	}
-	s.config("a", fmt.Sprintf("genesis:\n  name: prod\n  node_policy: [%q]\n  operators: {threshold: 2, keys: [%s], recipients: [%s]}\n  open_slots: 9\n  endpoints: [%s]\n",
+	s.writeConfig("a", fmt.Sprintf("genesis:\n  name: prod\n  node_policy: [%q]\n  operators: {threshold: 2, keys: [%s], recipients: [%s]}\n  open_slots: 9\n  endpoints: [%s]\n",
 		simworld.NodeImage.Constraint(), strings.Join(keys, ", "), strings.Join(s.recipients, ", "), strings.Join(endpoints, ", ")))
-	s.start("a", "--genesis")
-	s.await("data/a/genesis/genesis-statement.json")
+	s.startNode("a", "--genesis")
+	s.awaitFile("data/a/genesis/genesis-statement.json")
 	var view struct {
 		ClusterID string `json:"cluster_id"`
 	}
 	statement := []string{"cluster", "approve", "--root", "root.pem", "--statement", "data/a/genesis/genesis-statement.json"}
-	if err := json.Unmarshal([]byte(s.answer(append(statement, "--json")...)), &view); err != nil {
+	if err := json.Unmarshal([]byte(s.runForStdout(append(statement, "--json")...)), &view); err != nil {
 		s.t.Fatal(err)
 	}
-	s.quiet(0, append(statement, "--cluster-id", view.ClusterID, "--key", "alice.key", "--key", "carol.key")...)
-	s.ready("a")
+	s.runUnrecorded(0, append(statement, "--cluster-id", view.ClusterID, "--key", "alice.key", "--key", "carol.key")...)
+	s.awaitReady("a")
 	for _, slot := range others {
-		s.config(slot, "")
-		s.start(slot)
-		s.ready(slot)
+		s.writeConfig(slot, "")
+		s.startNode(slot)
+		s.awaitReady(slot)
 	}
 }
 
@@ -124,8 +124,8 @@ func readOperatorFile(name string) (string, error) {
 	return publicOf(strings.TrimSpace(string(raw)))
 }
 
-// start runs a node until it is killed.
-func (s *recoverySite) start(slot string, flags ...string) {
+// startNode runs a node until it is killed.
+func (s *recoverySite) startNode(slot string, flags ...string) {
 	s.t.Helper()
 	p := &processtest.Process{Cmd: exec.Command("clavigerd-sim", append(flags, slot+".yaml")...)}
 	p.Cmd.Dir = s.dir
@@ -136,14 +136,14 @@ func (s *recoverySite) start(slot string, flags ...string) {
 	s.procs[slot] = p
 }
 
-// kill ends every node, as a loss of power would.
-func (s *recoverySite) kill() {
+// killNodes ends every node, as a loss of power would.
+func (s *recoverySite) killNodes() {
 	for _, p := range s.procs {
 		p.Kill()
 	}
 }
 
-func (s *recoverySite) until(what string, done func() bool) {
+func (s *recoverySite) waitUntil(what string, done func() bool) {
 	s.t.Helper()
 	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
 		if done() {
@@ -158,17 +158,17 @@ func (s *recoverySite) until(what string, done func() bool) {
 	s.t.Fatalf("timed out waiting for: %s\n%s", what, logs)
 }
 
-func (s *recoverySite) await(file string) {
+func (s *recoverySite) awaitFile(file string) {
 	s.t.Helper()
-	s.until(file, func() bool {
-		_, err := os.Stat(s.path(file))
+	s.waitUntil(file, func() bool {
+		_, err := os.Stat(s.pathOf(file))
 		return err == nil
 	})
 }
 
-func (s *recoverySite) ready(slot string) {
+func (s *recoverySite) awaitReady(slot string) {
 	s.t.Helper()
-	s.until("node "+slot+" is ready", func() bool {
+	s.waitUntil("node "+slot+" is ready", func() bool {
 		res, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/readyz", s.ports[slot][2]))
 		if err != nil {
 			return false
@@ -180,10 +180,10 @@ func (s *recoverySite) ready(slot string) {
 }
 
 // runRecorded is like runUnrecorded, but adds the command and its output to the transcript.
-func (s *recoverySite) run(code int, args ...string) string {
+func (s *recoverySite) runRecorded(code int, args ...string) string {
 	s.t.Helper()
-	s.typed("claviger %s", strings.Join(args, " "))
-	out := s.quiet(code, args...)
+	s.recordCommand("claviger %s", strings.Join(args, " "))
+	out := s.runUnrecorded(code, args...)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.transcript.WriteString(out)
@@ -194,7 +194,7 @@ func (s *recoverySite) run(code int, args ...string) string {
 }
 
 // runUnrecorded runs claviger, checks its exit code, and returns its combined output.
-func (s *recoverySite) quiet(code int, args ...string) string {
+func (s *recoverySite) runUnrecorded(code int, args ...string) string {
 	s.t.Helper()
 	cmd := exec.Command("claviger", args...)
 	cmd.Dir = s.dir
@@ -206,7 +206,7 @@ func (s *recoverySite) quiet(code int, args ...string) string {
 }
 
 // runForStdout runs a command that must succeed, and returns only its standard output. Standard error may have progress messages.
-func (s *recoverySite) answer(args ...string) string {
+func (s *recoverySite) runForStdout(args ...string) string {
 	s.t.Helper()
 	cmd := exec.Command("claviger", args...)
 	var errs bytes.Buffer
@@ -218,13 +218,13 @@ func (s *recoverySite) answer(args ...string) string {
 	return string(out)
 }
 
-func (s *recoverySite) say(format string, args ...any) {
+func (s *recoverySite) recordComment(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fmt.Fprintf(&s.transcript, "\n# "+format+"\n", args...)
 }
 
-func (s *recoverySite) typed(format string, args ...any) {
+func (s *recoverySite) recordCommand(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fmt.Fprintf(&s.transcript, "\n$ "+format+"\n", args...)
@@ -233,7 +233,7 @@ func (s *recoverySite) typed(format string, args ...any) {
 // logLine waits for the first line of a node's log that contains a text.
 func (s *recoverySite) logLine(slot, text string) (line string) {
 	s.t.Helper()
-	s.until(text+" in the log of "+slot, func() bool {
+	s.waitUntil(text+" in the log of "+slot, func() bool {
 		for line = range strings.Lines(s.procs[slot].Output()) {
 			if strings.Contains(line, text) {
 				return true
@@ -245,7 +245,7 @@ func (s *recoverySite) logLine(slot, text string) (line string) {
 }
 
 // recordLogLine waits for a line of a node's log that contains a text, and adds it to the transcript.
-func (s *recoverySite) tell(slot, what string) {
+func (s *recoverySite) recordLogLine(slot, what string) {
 	s.t.Helper()
 	line := s.logLine(slot, what)
 	s.mu.Lock()
@@ -262,17 +262,17 @@ var (
 )
 
 // cleanTranscript returns the transcript without timestamps and temporary paths, and with ids cut to 16 digits.
-func (s *recoverySite) said() string {
+func (s *recoverySite) cleanTranscript() string {
 	text := strings.ReplaceAll(logTime.ReplaceAllString(waits.ReplaceAllString(s.transcript.String(), ""), ""), s.dir+"/", "")
 	return strings.TrimLeft(longID.ReplaceAllString(text, "$1…"), "\n")
 }
 
 // checkTranscript checks that the transcript and a file have the same set of lines, apart from what varies between runs.
 // If CLAVIGER_TRANSCRIPT is set, it rewrites the file first.
-func (s *recoverySite) matches(file string) {
+func (s *recoverySite) checkTranscript(file string) {
 	s.t.Helper()
 	if os.Getenv("CLAVIGER_TRANSCRIPT") != "" {
-		if err := os.WriteFile(file, []byte(s.said()), 0o644); err != nil {
+		if err := os.WriteFile(file, []byte(s.cleanTranscript()), 0o644); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -280,7 +280,7 @@ func (s *recoverySite) matches(file string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	have, want := kinds(s.said()), kinds(string(raw))
+	have, want := linesByPattern(s.cleanTranscript()), linesByPattern(string(raw))
 	for kind, line := range want {
 		if have[kind] == "" {
 			s.t.Errorf("%s has a line that the commands did not print: %s", file, line)
@@ -297,7 +297,7 @@ func (s *recoverySite) matches(file string) {
 }
 
 // linesByPattern returns the lines of a text. The key of each is the line with its varying parts masked.
-func kinds(text string) map[string]string {
+func linesByPattern(text string) map[string]string {
 	m := map[string]string{}
 	for line := range strings.Lines(text) {
 		m[varying.ReplaceAllString(line, "#")] = line
@@ -305,26 +305,26 @@ func kinds(text string) map[string]string {
 	return m
 }
 
-// key derives the app's key and keeps its receipt.
-func (s *recoverySite) key(receipt string) string {
+// deriveWithReceipt derives the app's key and keeps its receipt.
+func (s *recoverySite) deriveWithReceipt(receipt string) string {
 	s.t.Helper()
-	return s.derive("--receipt", receipt)
+	return s.deriveKey("--receipt", receipt)
 }
 
-func (s *recoverySite) keyOf(generation string) string {
+func (s *recoverySite) deriveOfGeneration(generation string) string {
 	s.t.Helper()
-	s.typed("claviger key derive … --min-epoch 2 --generation %s", generation)
-	key := s.derive("--min-epoch", "2", "--generation", generation)
+	s.recordCommand("claviger key derive … --min-epoch 2 --generation %s", generation)
+	key := s.deriveKey("--min-epoch", "2", "--generation", generation)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fmt.Fprintf(&s.transcript, "key %.16s…\n", key)
 	return key
 }
 
-func (s *recoverySite) derive(args ...string) string {
+func (s *recoverySite) deriveKey(args ...string) string {
 	s.t.Helper()
-	var d derived
-	out := s.answer(append([]string{"key", "derive", "--json", "--sim", "world.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}, args...)...)
+	var d derivedKey
+	out := s.runForStdout(append([]string{"key", "derive", "--json", "--sim", "world.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256"}, args...)...)
 	if err := json.Unmarshal([]byte(out), &d); err != nil || d.Key == "" {
 		s.t.Fatalf("decode the output of 'key derive': %v; want a key in %s", err, out)
 	}
@@ -333,7 +333,7 @@ func (s *recoverySite) derive(args ...string) string {
 
 func (s *recoverySite) clusterID() string {
 	s.t.Helper()
-	file, err := clusterfile.Read(s.path("cluster.json"))
+	file, err := clusterfile.Read(s.pathOf("cluster.json"))
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -341,10 +341,10 @@ func (s *recoverySite) clusterID() string {
 }
 
 // shareFile returns the path of an unencrypted share from the bootstrap.
-func (s *recoverySite) share(n int) string { return fmt.Sprintf("data/a/shares/share-%d.hex", n) }
+func (s *recoverySite) shareFile(n int) string { return fmt.Sprintf("data/a/shares/share-%d.hex", n) }
 
 // serverID returns the server id of the process that runs in a slot.
-func (s *recoverySite) server(slot string) string {
+func (s *recoverySite) serverID(slot string) string {
 	s.t.Helper()
 	found := regexp.MustCompile(`msg=ready slot=\S+ server=([0-9a-f]{64})`).FindStringSubmatch(s.logLine(slot, "msg=ready slot="))
 	if found == nil {
@@ -354,15 +354,15 @@ func (s *recoverySite) server(slot string) string {
 }
 
 // archiveDir returns the path of the only archive in a node's data directory.
-func (s *recoverySite) archive(slot string) string {
+func (s *recoverySite) archiveDir(slot string) string {
 	s.t.Helper()
-	entries, err := os.ReadDir(s.path("data/" + slot))
+	entries, err := os.ReadDir(s.pathOf("data/" + slot))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	for _, e := range entries {
 		if _, err := api.ParseID(e.Name()); err == nil {
-			return s.path("data/" + slot + "/" + e.Name())
+			return s.pathOf("data/" + slot + "/" + e.Name())
 		}
 	}
 	s.t.Fatalf("no archive of %s", slot)
@@ -371,26 +371,26 @@ func (s *recoverySite) archive(slot string) string {
 
 func (s *recoverySite) copyArchive(slot, to string) {
 	s.t.Helper()
-	if err := os.CopyFS(s.path(to), os.DirFS(s.archive(slot))); err != nil {
+	if err := os.CopyFS(s.pathOf(to), os.DirFS(s.archiveDir(slot))); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
 func (s *recoverySite) rollBack(slot, from string) {
 	s.t.Helper()
-	dir := s.archive(slot)
+	dir := s.archiveDir(slot)
 	if err := os.RemoveAll(dir); err != nil {
 		s.t.Fatal(err)
 	}
-	if err := os.CopyFS(dir, os.DirFS(s.path(from))); err != nil {
+	if err := os.CopyFS(dir, os.DirFS(s.pathOf(from))); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *recoverySite) members() []api.Member {
+func (s *recoverySite) listMembers() []api.Member {
 	s.t.Helper()
 	var reply api.Cluster
-	if err := json.Unmarshal([]byte(s.answer("cluster", "status", "--json", "--sim", "world.json")), &reply); err != nil {
+	if err := json.Unmarshal([]byte(s.runForStdout("cluster", "status", "--json", "--sim", "world.json")), &reply); err != nil {
 		s.t.Fatal(err)
 	}
 	return reply.Members

@@ -36,7 +36,7 @@ type writtenReport struct {
 // reportOf runs 'claviger report', and checks that it lists exactly these failures, in order.
 func reportOf(t *testing.T, env, args []string, failures ...string) (r writtenReport) {
 	t.Helper()
-	code, out, errs := claviger(t, env, append([]string{"report", "--json"}, args...)...)
+	code, out, errs := runClaviger(t, env, append([]string{"report", "--json"}, args...)...)
 	if err := json.Unmarshal([]byte(out), &r); err != nil || code != min(len(failures), 1) || len(r.Failed) != len(failures) {
 		t.Fatalf("exit code %d, failures %q, want %q: %v %s", code, r.Failed, failures, err, errs)
 	}
@@ -70,7 +70,7 @@ func TestReportOfACluster(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
-	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 {
+	if code, out, errs := runClaviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 {
 		t.Fatalf("wait for three voters: exit code %d: %s%s", code, out, errs)
 	}
 	r := reportOf(t, env, nil)
@@ -84,7 +84,7 @@ func TestReportOfACluster(t *testing.T) {
 	}
 	const noRegister = "has no measurement register PCR4" // these nodes are not at Azure
 	reportOf(t, env, []string{expectedFlag(t, "PCR4", []byte{1})}, noRegister, noRegister, noRegister)
-	if _, out, _ := claviger(t, env, "report"); strings.Count(out, "genuine under a SIMULATED root") != 3 || !strings.Contains(out, "not compared") {
+	if _, out, _ := runClaviger(t, env, "report"); strings.Count(out, "genuine under a SIMULATED root") != 3 || !strings.Contains(out, "not compared") {
 		t.Errorf("want three genuine nodes whose measurements were not compared in:\n%s", out)
 	}
 
@@ -147,12 +147,12 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 
 	// The holder of the setup key gets the node's log. The report has none of the keys.
 	site, operator := filepath.Join(dir, "first"), filepath.Join(dir, "alice.txt")
-	_, public, _ := claviger(t, env, "cluster", "operator-key", "--out", filepath.Join(dir, "alice.key"), "--share-key", filepath.Join(dir, "share.key"))
+	_, public, _ := runClaviger(t, env, "cluster", "operator-key", "--out", filepath.Join(dir, "alice.key"), "--share-key", filepath.Join(dir, "share.key"))
 	clitest.Write(t, operator, public)
-	if code, _, errs := claviger(t, env, "cluster", "init", site, "--from-nodes", "--operator", operator, "--node", node); code != 0 {
+	if code, _, errs := runClaviger(t, env, "cluster", "init", site, "--from-nodes", "--operator", operator, "--node", node); code != 0 {
 		t.Fatalf("cluster init: exit code %d: %s", code, errs)
 	}
-	if code, _, errs := claviger(t, env, "cluster", "setup", site); code != 0 {
+	if code, _, errs := runClaviger(t, env, "cluster", "setup", site); code != 0 {
 		t.Fatalf("cluster setup: exit code %d: %s", code, errs)
 	}
 	r = reportOf(t, env, []string{"--node", node, "--setup-key", filepath.Join(site, "setup.key")}, `"founding"`)
@@ -177,7 +177,7 @@ func TestReportRefusesWrongUsage(t *testing.T) {
 		"above zero":          {"--node", node, "--timeout", "0s"},
 		"does not exist":      {"--cluster", empty + ".gone"},
 	} {
-		if code, out, errs := claviger(t, nil, append([]string{"report"}, args...)...); code != 2 || out != "" || !strings.Contains(errs, want) {
+		if code, out, errs := runClaviger(t, nil, append([]string{"report"}, args...)...); code != 2 || out != "" || !strings.Contains(errs, want) {
 			t.Errorf("%q: exit code %d, want 2 and %q: %s%s", args, code, want, out, errs)
 		}
 	}

@@ -65,11 +65,11 @@ func TestScripts(t *testing.T) {
 		RequireExplicitExec: true,
 		RequireUniqueNames:  true,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"evidence": mintEvidence, "mangle": mangle, "json": checkJSON, "code": checkCode,
+			"evidence": mintEvidence, "mangle": mangleFile, "json": checkJSON, "code": checkCode,
 			"freeport": freePort, "simports": simPorts,
 			"await": awaitFile, "awaitport": awaitPort, "awaithost": awaitHost, "awaitout": awaitOut, "samekey": sameKey,
-			"makestore": makeStore, "damage": damage, "constraint": constraintOf, "strictly": strictly, "nodeof": nodeOf, "agematch": ageMatch, "guide": guide,
-			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": line, "today": today, "blank": blank,
+			"makestore": makeStore, "damage": damageStore, "constraint": constraintOf, "strictly": setSecureConstraint, "nodeof": nodeOf, "agematch": ageMatch, "guide": extractGuideScript,
+			"simquote": simQuote, "sshkey": sshKey, "sshsign": sshSignFile, "jsonfield": jsonField, "tokennonce": tokenNonce, "jwtlib": jwtLibrary, "line": setFromFile, "today": setDate, "blank": writeBlankDisk,
 			"long": longTier, "python": withPython, "pythonmirror": withPythonMirror,
 		},
 		Condition: func(name string) (bool, error) {
@@ -118,12 +118,12 @@ func longTier(ts *testscript.TestScript, _ bool, _ []string) {
 }
 
 // setFromFile is "line FILE NAME", which sets a variable to the trimmed content of a file, such as stdout.
-func line(ts *testscript.TestScript, _ bool, args []string) {
+func setFromFile(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Setenv(args[1], strings.TrimSpace(ts.ReadFile(args[0])))
 }
 
 // writeBlankDisk is "blank FILE MIB [OFFSET TEXT]", which writes a disk image of zeros, with an optional text at an offset.
-func blank(ts *testscript.TestScript, _ bool, args []string) {
+func writeBlankDisk(ts *testscript.TestScript, _ bool, args []string) {
 	size, err := strconv.Atoi(args[1])
 	ts.Check(err)
 	raw := make([]byte, size<<20)
@@ -136,13 +136,13 @@ func blank(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 // pkiStart is when the scripts' simulated PKI becomes valid. They verify evidence on the following days.
-var birth = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+var pkiStart = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // mintEvidence is "evidence DIR sgx|tdx [STATUS|debug]", which writes a quote of a simulated platform and its collateral, as files and as bundle.
 func mintEvidence(ts *testscript.TestScript, _ bool, args []string) {
 	dir := ts.MkAbs(args[0])
 	ts.Check(os.MkdirAll(dir, 0o700))
-	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: birth})
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: pkiStart})
 	ts.Check(err)
 	config, debug := simpki.PlatformConfig{Name: "script"}, false
 	if len(args) > 2 {
@@ -152,8 +152,8 @@ func mintEvidence(ts *testscript.TestScript, _ bool, args []string) {
 	}
 	platform, err := pki.Platform(config)
 	ts.Check(err)
-	quote := mint(ts, platform, args[1], debug)
-	c, err := pki.Collateral(attest.TEE(args[1]), platform.FMSPC(), birth.Add(36*time.Hour))
+	quote := mintQuote(ts, platform, args[1], debug)
+	c, err := pki.Collateral(attest.TEE(args[1]), platform.FMSPC(), pkiStart.Add(36*time.Hour))
 	ts.Check(err)
 	bundle, err := c.Marshal()
 	ts.Check(err)
@@ -173,7 +173,7 @@ func publicPEM(ts *testscript.TestScript, root attest.Root) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})
 }
 
-func mint(ts *testscript.TestScript, platform *simpki.Platform, tee string, debug bool) []byte {
+func mintQuote(ts *testscript.TestScript, platform *simpki.Platform, tee string, debug bool) []byte {
 	var quote []byte
 	var err error
 	switch tee {
@@ -199,9 +199,9 @@ func mint(ts *testscript.TestScript, platform *simpki.Platform, tee string, debu
 	return quote
 }
 
-// mangle OP FROM TO [ARG]: truncate to ARG bytes, append ARG (hex), flip the byte at offset ARG, grow to ARG bytes, or
+// mangleFile OP FROM TO [ARG]: truncate to ARG bytes, append ARG (hex), flip the byte at offset ARG, grow to ARG bytes, or
 // replace text ARG with ARG2.
-func mangle(ts *testscript.TestScript, _ bool, args []string) {
+func mangleFile(ts *testscript.TestScript, _ bool, args []string) {
 	raw, err := os.ReadFile(ts.MkAbs(args[1]))
 	ts.Check(err)
 	switch args[0] {

@@ -25,28 +25,28 @@ func TestPolicyInAnSNPGuest(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{connect.SimVariable + "=claviger-dev/world.json"}}
-	d.begins("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
-	d.types(0, "ssh-keygen -q -t ed25519 -N '' -f alice")
-	d.types(0, "claviger cluster team ops --member alice.pub --key claviger-dev/dev-operator.key")
-	d.types(0, "claviger sim quote --machine epyc --image web --kind snp --out web.bin")
+	d.startShell("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	d.runShell(0, "ssh-keygen -q -t ed25519 -N '' -f alice")
+	d.runShell(0, "claviger cluster team ops --member alice.pub --key claviger-dev/dev-operator.key")
+	d.runShell(0, "claviger sim quote --machine epyc --image web --kind snp --out web.bin")
 	runtime := simworld.RuntimeImage
 	runtime.Kind = enclave.SNP
-	d.types(0, "claviger policy new ops/web --approver alice.pub --from-quote web.bin --kernel-hashes --allow '"+runtime.Constraint()+"' >web.yaml")
-	id := policyID.FindString(d.types(0, "claviger policy propose web.yaml --key alice"))
+	d.runShell(0, "claviger policy new ops/web --approver alice.pub --from-quote web.bin --kernel-hashes --allow '"+runtime.Constraint()+"' >web.yaml")
+	id := policyID.FindString(d.runShell(0, "claviger policy propose web.yaml --key alice"))
 
 	const run = "claviger run --machine epyc --image web --kind snp --key db=k "
-	if out := d.types(1, run+"-- true"); !strings.Contains(out, "use a policy") {
+	if out := d.runShell(1, run+"-- true"); !strings.Contains(out, "use a policy") {
 		t.Errorf("without a policy, want the advice to use one in: %s", out)
 	}
-	if out := d.types(0, run+"--policy "+id+" -- sh -c 'wc -c $CLAVIGER_KEYS/k'"); !strings.Contains(out, "32 ") {
+	if out := d.runShell(0, run+"--policy "+id+" -- sh -c 'wc -c $CLAVIGER_KEYS/k'"); !strings.Contains(out, "32 ") {
 		t.Errorf("with a policy, want a key of 32 bytes in: %s", out)
 	}
 
 	config := strings.Replace(hostFile, "machine: fn-1", "machine: fn-1, kind: snp", 1) + "runtime: " + id + "\n"
-	if err := os.WriteFile(d.path("fn.yaml"), []byte(config), 0o600); err != nil {
+	if err := os.WriteFile(d.pathOf("fn.yaml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := d.begins(host+" fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this exact build") {
+	if out := d.startShell(host+" fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this exact build") {
 		t.Errorf("the function host is not ready, or binds its data to one build: %s", out)
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // parseOnly runs a command line without the work of its command. It returns the command, and what was printed as an error.
-func parseOnly(t *testing.T, line string) (cmd *cobra.Command, exit int, said string) {
+func parseOnly(t *testing.T, line string) (cmd *cobra.Command, exit int, stderr string) {
 	t.Helper()
 	var out, errs strings.Builder
 	s := &cli.Streams{Out: &out, Err: &errs}
@@ -55,13 +55,13 @@ func TestOldSpellingsWorkAndAreHidden(t *testing.T) {
 		{"measure", "cpus", "vcpus"},
 	} {
 		old, current := " --"+c.old+" 7", " --"+c.current+" 7"
-		cmd, exit, said := parseOnly(t, c.command+old)
-		if flag := cmd.Flag(c.current); exit != 0 || said != "" || !flag.Changed || flag.Value.String() != "7" {
-			t.Errorf("%s%s: exit code %d with %q, and --%s is %q", c.command, old, exit, said, c.current, flag.Value)
+		cmd, exit, stderr := parseOnly(t, c.command+old)
+		if flag := cmd.Flag(c.current); exit != 0 || stderr != "" || !flag.Changed || flag.Value.String() != "7" {
+			t.Errorf("%s%s: exit code %d with %q, and --%s is %q", c.command, old, exit, stderr, c.current, flag.Value)
 		}
 		for _, both := range []string{old + current, current + old} {
-			if _, exit, said := parseOnly(t, c.command+both); exit != cli.ExitUsage || !strings.Contains(said, "old spelling") {
-				t.Errorf("%s%s: exit code %d with %q, want a usage error about the old spelling", c.command, both, exit, said)
+			if _, exit, stderr := parseOnly(t, c.command+both); exit != cli.ExitUsage || !strings.Contains(stderr, "old spelling") {
+				t.Errorf("%s%s: exit code %d with %q, want a usage error about the old spelling", c.command, both, exit, stderr)
 			}
 		}
 		if strings.Contains(helpOf(t, c.command), "--"+c.old+" ") {
@@ -97,9 +97,9 @@ func TestSecondValueOfAFlagIsNeverSilent(t *testing.T) {
 		{"cluster stop --cluster a --cluster b", 0, "--cluster is given more than once"},
 		{"cluster stop --timeout 1s --timeout 2s", 0, "--timeout is given more than once"},
 	} {
-		_, exit, said := parseOnly(t, c.line)
-		if exit != c.exit || !strings.Contains(said, c.want) || (c.want == "" && said != "") {
-			t.Errorf("%s: exit code %d with %q, want %d with %q", c.line, exit, said, c.exit, c.want)
+		_, exit, stderr := parseOnly(t, c.line)
+		if exit != c.exit || !strings.Contains(stderr, c.want) || (c.want == "" && stderr != "") {
+			t.Errorf("%s: exit code %d with %q, want %d with %q", c.line, exit, stderr, c.exit, c.want)
 		}
 	}
 }

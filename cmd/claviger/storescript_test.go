@@ -36,8 +36,8 @@ func makeStore(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(m.Close())
 }
 
-// damage PATH changes a byte in each page of a store but its header and heads.
-func damage(ts *testscript.TestScript, _ bool, args []string) {
+// damageStore PATH changes a byte in each page of a store but its header and heads.
+func damageStore(ts *testscript.TestScript, _ bool, args []string) {
 	raw, err := os.ReadFile(ts.MkAbs(args[0]))
 	ts.Check(err)
 	for at := 4 * 4096; at < len(raw); at += 4096 {

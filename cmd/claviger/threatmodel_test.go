@@ -100,16 +100,16 @@ func TestGuidesPinWhatTheThreatModelRequires(t *testing.T) {
 			t.Parallel()
 			u := newGuideUser(t, way.platform)
 			command := findCommand(t, way.source, sourceOfMeasurements)
-			measured := u.measure(command)
+			measured := u.computeMeasurements(command)
 			var pinned string
 			if way.init.page == "" {
-				pinned = u.allow(measured.Constraint)
+				pinned = u.allowBuild(measured.Constraint)
 			} else {
 				pinned = u.initCluster(findCommand(t, way.init, clusterInitCommand), measured)
 			}
 			t.Logf("| %s | %s | %s | %s |", way.platform, way.workload, way.source.page, strings.Join(tokenNames(pinned), " "))
-			requirements[way.platform].check(t, command, pinned)
-			requirements[way.podRow].check(t, command, pinned)
+			requirements[way.platform].checkEntry(t, command, pinned)
+			requirements[way.podRow].checkEntry(t, command, pinned)
 			if !strings.Contains(pinned, defaultLevel[1]) {
 				t.Errorf("the threat model says that the entry has %s: %s", defaultLevel[1], pinned)
 			}
@@ -186,7 +186,7 @@ func readRequirements(t *testing.T) map[string]requirement {
 	return requirements
 }
 
-func (r requirement) check(t *testing.T, command, constraint string) {
+func (r requirement) checkEntry(t *testing.T, command, constraint string) {
 	t.Helper()
 	for _, name := range r.required {
 		if !slices.Contains(tokenNames(constraint), name) {

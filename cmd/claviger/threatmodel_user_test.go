@@ -36,8 +36,8 @@ type measurements struct {
 
 func newGuideUser(t *testing.T, platform string) *guideUser {
 	u := &guideUser{t: t, dir: t.TempDir(), kind: simulatedKinds[platform]}
-	u.env = []string{connect.SimVariable + "=" + u.path("world.json")}
-	if _, err := sim.CreateWorld(u.path("world.json")); err != nil {
+	u.env = []string{connect.SimVariable + "=" + u.pathOf("world.json")}
+	if _, err := sim.CreateWorld(u.pathOf("world.json")); err != nil {
 		t.Fatal(err)
 	}
 	kernel := readTestData(t, "boot/app.efi")
@@ -56,7 +56,7 @@ func newGuideUser(t *testing.T, platform string) *guideUser {
 		"pod.yaml":  clitest.Read(t, "../../deploy/kubernetes/pod.yaml"),
 		"alice.pub": "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIFhmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZm alice\n",
 	} {
-		clitest.Write(t, u.path(name), content)
+		clitest.Write(t, u.pathOf(name), content)
 	}
 	return u
 }
@@ -65,12 +65,12 @@ func readTestData(t *testing.T, name string) string {
 	return clitest.Read(t, "../../attest/measure/testdata/"+name)
 }
 
-func (u *guideUser) path(name string) string { return filepath.Join(u.dir, name) }
+func (u *guideUser) pathOf(name string) string { return filepath.Join(u.dir, name) }
 
-// run runs a command that must succeed, and decodes its JSON into result.
-func (u *guideUser) run(result any, args ...string) (stdout, stderr string) {
+// runJSON runs a command that must succeed, and decodes its JSON into result.
+func (u *guideUser) runJSON(result any, args ...string) (stdout, stderr string) {
 	u.t.Helper()
-	code, stdout, stderr := claviger(u.t, u.env, append(args, "--json")...)
+	code, stdout, stderr := runClaviger(u.t, u.env, append(args, "--json")...)
 	if code != 0 {
 		u.t.Fatalf("%q: exit code %d: %s", args, code, stderr)
 	}
@@ -80,18 +80,18 @@ func (u *guideUser) run(result any, args ...string) (stdout, stderr string) {
 	return stdout, stderr
 }
 
-// arguments splits a command of a guide, and puts the stand-ins in place of its files and variables.
-func (u *guideUser) arguments(command string) (args []string) {
+// expandArguments splits a command of a guide, and puts the stand-ins in place of its files and variables.
+func (u *guideUser) expandArguments(command string) (args []string) {
 	for _, word := range shellWord.FindAllString(command, -1)[1:] {
 		word = strings.Trim(word, `"`)
-		file := u.path(filepath.Base(word))
+		file := u.pathOf(filepath.Base(word))
 		_, err := os.Stat(file)
 		switch {
 		case word == "--json", strings.HasPrefix(word, ">"):
 		case word == "$RTMR0", word == "VALUE":
 			args = append(args, strings.Repeat("ab", 48))
 		case word == "quote.bin":
-			u.run(new(any), "sim", "quote", "--machine", "own", "--image", "ubuntu", "--kind", u.kind, "--out", file)
+			u.runJSON(new(any), "sim", "quote", "--machine", "own", "--image", "ubuntu", "--kind", u.kind, "--out", file)
 			args = append(args, file)
 		case err == nil:
 			args = append(args, file)
@@ -102,28 +102,28 @@ func (u *guideUser) arguments(command string) (args []string) {
 	return args
 }
 
-// measure returns the measurements that a match of sourceOfMeasurements gives.
-func (u *guideUser) measure(command string) (m measurements) {
+// computeMeasurements returns the measurements that a match of sourceOfMeasurements gives.
+func (u *guideUser) computeMeasurements(command string) (m measurements) {
 	if strings.HasPrefix(command, "C:") {
 		return measurements{Constraint: "C:" + strings.Repeat("ab", 32)}
 	}
 	if strings.HasPrefix(command, "`") {
 		command = "claviger measure claviger.efi " + strings.Trim(command, "` |")
 	}
-	args := u.arguments(command)
+	args := u.expandArguments(command)
 	if args[0] == "here" {
 		args = append(args, "--machine", "own", "--image", "app", "--kind", u.kind)
 	}
 	if slices.Contains(args, "--machine-log") {
 		args = append(args, "--old-firmware") // the recorded log is from such firmware
 	}
-	u.run(&m, args...)
+	u.runJSON(&m, args...)
 	return m
 }
 
-// allow puts a build into a policy, and returns its canonical constraint. 'policy new --allow' reads a build as 'policy allow' does.
-func (u *guideUser) allow(build string) string {
-	document, warnings := u.run(new(any), "policy", "new", "acme/shop", "--approver", u.path("alice.pub"), "--allow", build)
+// allowBuild puts a build into a policy, and returns its canonical constraint. 'policy new --allow' reads a build as 'policy allow' does.
+func (u *guideUser) allowBuild(build string) string {
+	document, warnings := u.runJSON(new(any), "policy", "new", "acme/shop", "--approver", u.pathOf("alice.pub"), "--allow", build)
 	if warnings != "" {
 		u.t.Errorf("the guide leads to a warning: %s", warnings)
 	}
@@ -141,9 +141,9 @@ func (u *guideUser) allow(build string) string {
 
 // initCluster runs a guide's 'cluster init' with one operator and one node, and returns the node policy.
 func (u *guideUser) initCluster(command string, measured measurements) string {
-	keys, _ := u.run(new(any), "cluster", "operator-key", "--out", u.path("alice.key"), "--share-key", u.path("alice-share.key"))
-	clitest.Write(u.t, u.path("alice.txt"), keys)
-	args := []string{"cluster", "init", u.path("production"), "--operator", u.path("alice.txt")}
+	keys, _ := u.runJSON(new(any), "cluster", "operator-key", "--out", u.pathOf("alice.key"), "--share-key", u.pathOf("alice-share.key"))
+	clitest.Write(u.t, u.pathOf("alice.txt"), keys)
+	args := []string{"cluster", "init", u.pathOf("production"), "--operator", u.pathOf("alice.txt")}
 	flags := strings.Fields(command)
 	known := tokenNames(measured.Constraint)
 	for _, r := range measured.Registers {
@@ -164,7 +164,7 @@ func (u *guideUser) initCluster(command string, measured measurements) string {
 		NodePolicy []string `json:"node_policy"`
 		Warnings   []string
 	}
-	u.run(&result, args...)
+	u.runJSON(&result, args...)
 	line := result.NodePolicy[0]
 	for _, name := range tokenNames(line) {
 		isPinned := slices.Contains(known, name) && (slices.Contains(flags, "--expected") || slices.Contains(flags, "--constraint"))
@@ -178,9 +178,9 @@ func (u *guideUser) initCluster(command string, measured measurements) string {
 // saveSimulatedMeasurements writes the simulated node's values of the measurements that a guide has computed for a real node.
 func (u *guideUser) saveSimulatedMeasurements(names []string) (file string) {
 	var node measurements
-	u.run(&node, "here", "--machine", "builder", "--image", "clavigerd", "--kind", u.kind, "--rtmr0")
+	u.runJSON(&node, "here", "--machine", "builder", "--image", "clavigerd", "--kind", u.kind, "--rtmr0")
 	tokens := slices.DeleteFunc(strings.Fields(node.Constraint), func(token string) bool { return !slices.Contains(names, tokenNames(token)[0]) })
-	file = u.path("registers.json")
+	file = u.pathOf("registers.json")
 	clitest.Write(u.t, file, fmt.Sprintf(`{"constraint":%q}`, strings.Join(tokens, " ")))
 	return file
 }

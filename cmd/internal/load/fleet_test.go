@@ -116,7 +116,7 @@ func (c *timedCluster) Poll(ctx context.Context) (api.HoldReply, error) {
 	return reply, err
 }
 
-func quantile(values []time.Duration, q float64) time.Duration {
+func quantileOf(values []time.Duration, q float64) time.Duration {
 	sorted := slices.Sorted(slices.Values(values))
 	return sorted[int(q*float64(len(sorted)-1))].Round(time.Millisecond)
 }
@@ -128,8 +128,8 @@ func (r pollRecord) reportPhase(b *testing.B, phase string, used cost) {
 		b.Fatalf("%s: no agent has polled", phase)
 	}
 	b.Logf("%s: %d of %d polls failed; latency median %v, p99 %v, longest %v; timers at most %v late; cores: nodes %.2f, clients %.2f",
-		phase, len(r.failures), len(r.latencies), quantile(r.latencies, 0.5), quantile(r.latencies, 0.99), quantile(r.latencies, 1),
-		quantile(r.timerLags, 1), used.cpuSeconds/used.seconds, used.clientCPUSeconds/used.seconds)
+		phase, len(r.failures), len(r.latencies), quantileOf(r.latencies, 0.5), quantileOf(r.latencies, 0.99), quantileOf(r.latencies, 1),
+		quantileOf(r.timerLags, 1), used.cpuSeconds/used.seconds, used.clientCPUSeconds/used.seconds)
 	if len(r.failures) > 0 {
 		b.Errorf("%s: the first failure: %v", phase, r.failures[0])
 	}
@@ -139,7 +139,7 @@ func (r pollRecord) reportPhase(b *testing.B, phase string, used cost) {
 // checkTimers rejects a run in which the agents lacked processor time, because the nodes then got less load than a real fleet causes.
 func (r pollRecord) checkTimers(b *testing.B, phase string) {
 	b.Helper()
-	if lag := quantile(r.timerLags, 0.999); lag >= maxTimerLag {
+	if lag := quantileOf(r.timerLags, 0.999); lag >= maxTimerLag {
 		b.Errorf("%s: INVALID RUN: one poll in a thousand started at least %v late; use fewer workloads or a quieter machine", phase, lag)
 	}
 }

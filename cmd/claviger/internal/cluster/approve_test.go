@@ -22,7 +22,7 @@ import (
 )
 
 // genesisFixture has a simulated root of trust and the key files of three operators, two of whom must sign.
-type site struct {
+type genesisFixture struct {
 	t     *testing.T
 	dir   string
 	world *sim.World
@@ -30,25 +30,25 @@ type site struct {
 	keys  []string            // public keys in hex; the private keys are in op0.key to op2.key
 }
 
-func newSite(t *testing.T) *site {
+func newGenesisFixture(t *testing.T) *genesisFixture {
 	t.Helper()
 	seed := [32]byte{'g'}
 	copy(seed[1:], t.Name())
-	return newSiteIn(t, t.TempDir(), sim.NewWorld(seed, nil))
+	return newGenesisFixtureIn(t, t.TempDir(), sim.NewWorld(seed, nil))
 }
 
-func newSiteIn(t *testing.T, dir string, world *sim.World) *site {
+func newGenesisFixtureIn(t *testing.T, dir string, world *sim.World) *genesisFixture {
 	t.Helper()
-	c := &site{t: t, dir: dir, world: world, nodes: simcluster.New(world, t.TempDir(), nil)}
+	c := &genesisFixture{t: t, dir: dir, world: world, nodes: simcluster.New(world, t.TempDir(), nil)}
 	t.Cleanup(func() { c.nodes.Close() })
-	if err := collateral.WriteRoot(c.path("root.pem"), c.world.Root()); err != nil {
+	if err := collateral.WriteRoot(c.pathOf("root.pem"), c.world.Root()); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3 {
 		var made struct {
 			PublicKey string `json:"public_key"`
 		}
-		out, _ := c.claviger(0, "cluster", "operator-key", "--json", "--out", c.path("op"+string(rune('0'+i))+".key"))
+		out, _ := c.runClaviger(0, "cluster", "operator-key", "--json", "--out", c.pathOf("op"+string(rune('0'+i))+".key"))
 		if err := json.Unmarshal([]byte(out), &made); err != nil {
 			t.Fatal(err)
 		}
@@ -57,10 +57,10 @@ func newSiteIn(t *testing.T, dir string, world *sim.World) *site {
 	return c
 }
 
-func (c *site) path(name string) string { return filepath.Join(c.dir, name) }
+func (c *genesisFixture) pathOf(name string) string { return filepath.Join(c.dir, name) }
 
 // runClaviger runs a command, checks its exit code, and returns its output.
-func (c *site) claviger(code int, args ...string) (stdout, stderr string) {
+func (c *genesisFixture) runClaviger(code int, args ...string) (stdout, stderr string) {
 	c.t.Helper()
 	var out, errs bytes.Buffer
 	if got := run(c.t.Context(), args, nil, nil, &out, &errs); got != code {
@@ -70,18 +70,18 @@ func (c *site) claviger(code int, args ...string) (stdout, stderr string) {
 }
 
 // runApprove runs 'cluster approve' on the genesis statement in the fixture's directory.
-func (c *site) approve(code int, args ...string) (stdout, stderr string) {
+func (c *genesisFixture) runApprove(code int, args ...string) (stdout, stderr string) {
 	c.t.Helper()
-	args = append([]string{"cluster", "approve", "--statement", c.path(node.StatementFile), "--root", c.path("root.pem")}, args...)
+	args = append([]string{"cluster", "approve", "--statement", c.pathOf(node.StatementFile), "--root", c.pathOf("root.pem")}, args...)
 	if slices.Contains(args, "--key") && !slices.Contains(args, "--cluster-id") {
 		args = append(args, "--cluster-id", c.clusterID())
 	}
-	return c.claviger(code, args...)
+	return c.runClaviger(code, args...)
 }
 
 // clusterID returns the id in the genesis statement, or "none" if the statement is missing or invalid.
-func (c *site) clusterID() string {
-	raw, err := os.ReadFile(c.path(node.StatementFile))
+func (c *genesisFixture) clusterID() string {
+	raw, err := os.ReadFile(c.pathOf(node.StatementFile))
 	if err != nil {
 		return "none"
 	}
@@ -96,7 +96,7 @@ func (c *site) clusterID() string {
 	return id.String()
 }
 
-func (c *site) operators() api.Operators {
+func (c *genesisFixture) operatorSet() api.Operators {
 	o := api.Operators{Threshold: 2}
 	for _, text := range c.keys {
 		key, err := hex.DecodeString(text)
@@ -108,7 +108,7 @@ func (c *site) operators() api.Operators {
 	return o
 }
 
-func (c *site) enclave(image sim.Image) *sim.Enclave {
+func (c *genesisFixture) launchEnclave(image sim.Image) *sim.Enclave {
 	c.t.Helper()
 	m, err := c.world.Machine("kds-a")
 	if err != nil {
@@ -121,7 +121,7 @@ func (c *site) enclave(image sim.Image) *sim.Enclave {
 	return tee
 }
 
-func (c *site) wants(text string, parts ...string) {
+func (c *genesisFixture) wantContains(text string, parts ...string) {
 	c.t.Helper()
 	for _, part := range parts {
 		if !strings.Contains(text, part) {
@@ -131,7 +131,7 @@ func (c *site) wants(text string, parts ...string) {
 }
 
 // launchNode starts the node of a slot, and does not wait for it. The first node bootstraps the cluster.
-func (c *site) launch(slot string, adjust func(*node.Config)) *simcluster.Boot {
+func (c *genesisFixture) launchNode(slot string, adjust func(*node.Config)) *simcluster.Boot {
 	c.t.Helper()
 	config, err := c.nodes.Config(slot)
 	if err != nil {
@@ -148,44 +148,44 @@ func (c *site) launch(slot string, adjust func(*node.Config)) *simcluster.Boot {
 
 // startGenesisNode starts a node that waits for the operators' approvals. The channels receive the path of its genesis statement,
 // and the cluster's pins after the bootstrap.
-func (c *site) found() (n *simcluster.Boot, stated <-chan string, pins <-chan node.Pins) {
+func (c *genesisFixture) startGenesisNode() (n *simcluster.Boot, stated <-chan string, pins <-chan node.Pins) {
 	c.t.Helper()
-	told, founded := make(chan string, 1), make(chan node.Pins, 1)
-	return c.launch("a", func(config *node.Config) {
+	statementPaths, clusterPins := make(chan string, 1), make(chan node.Pins, 1)
+	return c.launchNode("a", func(config *node.Config) {
 		config.Genesis = &node.Genesis{
-			Name: "ceremony", NodePolicy: []string{simworld.NodeImage.Constraint()}, Operators: c.operators(),
-			Approve: node.NewGenesisFiles(c.dir, func(path string) { told <- path }).Approve,
-			Founded: func(p node.Pins) error { founded <- p; return nil },
+			Name: "ceremony", NodePolicy: []string{simworld.NodeImage.Constraint()}, Operators: c.operatorSet(),
+			Approve: node.NewGenesisFiles(c.dir, func(path string) { statementPaths <- path }).Approve,
+			Founded: func(p node.Pins) error { clusterPins <- p; return nil },
 		}
-	}), told, founded
+	}), statementPaths, clusterPins
 }
 
 // A simulated cluster is bootstrapped when two of three operators have signed, each with a separate command.
 func TestClusterApprove(t *testing.T) {
 	t.Parallel()
-	c := newSite(t)
-	n, stated, founded := c.found()
-	limit := time.After(clitest.Patience)
+	c := newGenesisFixture(t)
+	n, statementWritten, bootstrapped := c.startGenesisNode()
+	timeout := time.After(clitest.Patience)
 	select {
-	case <-stated:
-	case <-limit:
+	case <-statementWritten:
+	case <-timeout:
 		t.Fatal("timed out waiting for the genesis statement")
 	}
-	shown, _ := c.approve(0)
-	c.wants(shown, "SIMULATED", `"ceremony"`, "2 of 3 must sign", simworld.NodeImage.Constraint(), c.keys[0], c.keys[2], "MRTD", "Nothing was signed")
+	shown, _ := c.runApprove(0)
+	c.wantContains(shown, "SIMULATED", `"ceremony"`, "2 of 3 must sign", simworld.NodeImage.Constraint(), c.keys[0], c.keys[2], "MRTD", "Nothing was signed")
 
 	// One signature does not suffice, and must not reach the file that the node reads.
-	_, errs := c.approve(2, "--key", c.path("op0.key"))
-	c.wants(errs, "1 of 2 approvals", "--out")
-	_, errs = c.approve(2, "--key", c.path("op0.key"), "--key", c.path("op0.key"))
-	c.wants(errs, "1 of 2 approvals")
-	if _, err := os.Stat(c.path(node.ApprovalsFile)); err == nil {
+	_, errs := c.runApprove(2, "--key", c.pathOf("op0.key"))
+	c.wantContains(errs, "1 of 2 approvals", "--out")
+	_, errs = c.runApprove(2, "--key", c.pathOf("op0.key"), "--key", c.pathOf("op0.key"))
+	c.wantContains(errs, "1 of 2 approvals")
+	if _, err := os.Stat(c.pathOf(node.ApprovalsFile)); err == nil {
 		t.Fatal("the node's approvals file was written with only one of two signatures")
 	}
-	shown, errs = c.approve(0, "--key", c.path("op0.key"), "--out", c.path("one.json"))
-	c.wants(shown, "Wrote 1 of 2 approvals")
-	c.wants(errs, `signing for cluster "ceremony", id `+c.clusterID())
-	shown, _ = c.approve(0, "--json", "--key", c.path("op2.key"), "--with", c.path("one.json"))
+	shown, errs = c.runApprove(0, "--key", c.pathOf("op0.key"), "--out", c.pathOf("one.json"))
+	c.wantContains(shown, "Wrote 1 of 2 approvals")
+	c.wantContains(errs, `signing for cluster "ceremony", id `+c.clusterID())
+	shown, _ = c.runApprove(0, "--json", "--key", c.pathOf("op2.key"), "--with", c.pathOf("one.json"))
 	var view struct {
 		ClusterID string `json:"cluster_id"`
 		Approved  []string
@@ -194,26 +194,26 @@ func TestClusterApprove(t *testing.T) {
 		t.Fatalf("decode the output: %v; want two approvals in %s", err, shown)
 	}
 	select {
-	case pins := <-founded:
+	case pins := <-bootstrapped:
 		if pins.ClusterID.String() != view.ClusterID {
 			t.Errorf("bootstrapped cluster %s, want %s, which the operators signed", pins.ClusterID, view.ClusterID)
 		}
-	case <-limit:
+	case <-timeout:
 		t.Fatal("timed out waiting for the node to accept the approvals")
 	}
 	select {
 	case <-n.Ready():
-	case <-limit:
+	case <-timeout:
 		t.Fatal("timed out waiting for the cluster to serve")
 	}
 }
 
 // writeStatement writes a genesis statement as a node with this image would. If change is not nil, it edits the manifest first.
-func (c *site) statement(image sim.Image, change func(*api.Manifest)) *node.Statement {
+func (c *genesisFixture) writeStatement(image sim.Image, change func(*api.Manifest)) *node.Statement {
 	c.t.Helper()
 	m := &api.Manifest{
 		Version: api.ManifestVersion, Name: "ceremony", Root: api.RootOfTrust{ID: c.world.Root().ID(), Simulated: true},
-		NodePolicy: []string{simworld.NodeImage.Constraint()}, Operators: c.operators(), Nonce: [32]byte{1},
+		NodePolicy: []string{simworld.NodeImage.Constraint()}, Operators: c.operatorSet(), Nonce: [32]byte{1},
 	}
 	slices.SortFunc(m.Operators.Keys, bytes.Compare)
 	if change != nil {
@@ -229,7 +229,7 @@ func (c *site) statement(image sim.Image, change func(*api.Manifest)) *node.Stat
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	if st.Quote, err = c.enclave(image).Quote(c.t.Context(), data); err != nil {
+	if st.Quote, err = c.launchEnclave(image).Quote(c.t.Context(), data); err != nil {
 		c.t.Fatal(err)
 	}
 	collateral, err := c.world.Collateral(c.t.Context(), st.Quote)
@@ -239,15 +239,15 @@ func (c *site) statement(image sim.Image, change func(*api.Manifest)) *node.Stat
 	if st.Collateral, err = collateral.Marshal(); err != nil {
 		c.t.Fatal(err)
 	}
-	c.write(node.StatementFile, st)
+	c.writeJSON(node.StatementFile, st)
 	return st
 }
 
-func (c *site) write(name string, v any) {
+func (c *genesisFixture) writeJSON(name string, v any) {
 	c.t.Helper()
 	raw, err := json.Marshal(v)
 	if err == nil {
-		err = os.WriteFile(c.path(name), raw, 0o600)
+		err = os.WriteFile(c.pathOf(name), raw, 0o600)
 	}
 	if err != nil {
 		c.t.Fatal(err)
@@ -282,22 +282,22 @@ func TestClusterApproveRefuses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := newSite(t)
+			c := newGenesisFixture(t)
 			if tc.image.Name == "" {
 				tc.image = simworld.NodeImage
 			}
-			st := c.statement(tc.image, tc.change)
+			st := c.writeStatement(tc.image, tc.change)
 			if tc.spoil != nil {
 				tc.spoil(st)
-				c.write(node.StatementFile, st)
+				c.writeJSON(node.StatementFile, st)
 			}
-			shown, errs := c.approve(1, "--key", c.path("op0.key"), "--key", c.path("op1.key"))
-			c.wants(shown, "REFUSED", "Nothing was signed: this statement failed verification. Do not sign it.")
-			c.wants(errs, tc.want)
+			shown, errs := c.runApprove(1, "--key", c.pathOf("op0.key"), "--key", c.pathOf("op1.key"))
+			c.wantContains(shown, "REFUSED", "Nothing was signed: this statement failed verification. Do not sign it.")
+			c.wantContains(errs, tc.want)
 			if strings.ContainsAny(shown+errs, "\x1b\r") {
 				t.Errorf("the host's control characters reach the terminal: %q", shown+errs)
 			}
-			if _, err := os.Stat(c.path(node.ApprovalsFile)); err == nil {
+			if _, err := os.Stat(c.pathOf(node.ApprovalsFile)); err == nil {
 				t.Error("approvals were written for a refused statement")
 			}
 		})
@@ -307,42 +307,42 @@ func TestClusterApproveRefuses(t *testing.T) {
 // The command refuses swapped, foreign and malformed statements, keys and approvals.
 func TestClusterApproveFiles(t *testing.T) {
 	t.Parallel()
-	c := newSite(t)
-	st := c.statement(simworld.NodeImage, nil)
+	c := newGenesisFixture(t)
+	st := c.writeStatement(simworld.NodeImage, nil)
 
 	// The host swaps the file after the operator has read it.
-	_, errs := c.approve(1, "--key", c.path("op0.key"), "--cluster-id", strings.Repeat("ab", 32), "--out", c.path("x.json"))
-	c.wants(errs, "not the one that you reviewed")
-	if _, err := os.Stat(c.path("x.json")); err == nil {
+	_, errs := c.runApprove(1, "--key", c.pathOf("op0.key"), "--cluster-id", strings.Repeat("ab", 32), "--out", c.pathOf("x.json"))
+	c.wantContains(errs, "not the one that you reviewed")
+	if _, err := os.Stat(c.pathOf("x.json")); err == nil {
 		t.Error("a statement with a different cluster id was signed")
 	}
-	_, errs = c.approve(2, "--key", c.path("op0.key"), "--cluster-id", c.clusterID()[:16], "--out", c.path("x.json"))
-	c.wants(errs, "write all 64 digits")
-	_, errs = c.claviger(2, "cluster", "approve", "--statement", c.path(node.StatementFile), "--root", c.path("root.pem"), "--key", c.path("op0.key"))
-	c.wants(errs, "--cluster-id")
-	_, errs = c.claviger(1, "cluster", "approve", "--statement", c.path(node.StatementFile), "--key", c.path("op0.key"), "--cluster-id", c.clusterID())
-	c.wants(errs, "root of trust differs") // Intel's is the default
-	c.claviger(0, "cluster", "operator-key", "--out", c.path("stranger.key"))
-	_, errs = c.approve(1, "--key", c.path("stranger.key"), "--out", c.path("x.json"))
-	c.wants(errs, "does not name this key")
-	_, errs = c.claviger(2, "cluster", "operator-key", "--out", c.path("op0.key"))
-	c.wants(errs, "not overwritten")
-	c.claviger(2, "cluster", "operator-key")
-	c.claviger(2, "cluster", "approve")
-	_, errs = c.approve(2, "--key", c.path("root.pem"), "--out", c.path("x.json"))
-	c.wants(errs, "not an operator's key")
-	_, errs = c.approve(1, "--at", "2099-01-01T00:00:00Z", "--key", c.path("op0.key"), "--out", c.path("x.json"))
-	c.wants(errs, "stage")
+	_, errs = c.runApprove(2, "--key", c.pathOf("op0.key"), "--cluster-id", c.clusterID()[:16], "--out", c.pathOf("x.json"))
+	c.wantContains(errs, "write all 64 digits")
+	_, errs = c.runClaviger(2, "cluster", "approve", "--statement", c.pathOf(node.StatementFile), "--root", c.pathOf("root.pem"), "--key", c.pathOf("op0.key"))
+	c.wantContains(errs, "--cluster-id")
+	_, errs = c.runClaviger(1, "cluster", "approve", "--statement", c.pathOf(node.StatementFile), "--key", c.pathOf("op0.key"), "--cluster-id", c.clusterID())
+	c.wantContains(errs, "root of trust differs") // Intel's is the default
+	c.runClaviger(0, "cluster", "operator-key", "--out", c.pathOf("stranger.key"))
+	_, errs = c.runApprove(1, "--key", c.pathOf("stranger.key"), "--out", c.pathOf("x.json"))
+	c.wantContains(errs, "does not name this key")
+	_, errs = c.runClaviger(2, "cluster", "operator-key", "--out", c.pathOf("op0.key"))
+	c.wantContains(errs, "not overwritten")
+	c.runClaviger(2, "cluster", "operator-key")
+	c.runClaviger(2, "cluster", "approve")
+	_, errs = c.runApprove(2, "--key", c.pathOf("root.pem"), "--out", c.pathOf("x.json"))
+	c.wantContains(errs, "not an operator's key")
+	_, errs = c.runApprove(1, "--at", "2099-01-01T00:00:00Z", "--key", c.pathOf("op0.key"), "--out", c.pathOf("x.json"))
+	c.wantContains(errs, "stage")
 
 	// Approvals of another statement, or by a key that is no operator's, are refused.
-	c.approve(0, "--key", c.path("op0.key"), "--out", c.path("old.json"))
-	second := c.statement(simworld.NodeImage, func(m *api.Manifest) { m.Nonce[0]++ })
+	c.runApprove(0, "--key", c.pathOf("op0.key"), "--out", c.pathOf("old.json"))
+	second := c.writeStatement(simworld.NodeImage, func(m *api.Manifest) { m.Nonce[0]++ })
 	if bytes.Equal(second.Manifest, st.Manifest) {
 		t.Fatal("the second statement equals the first, want a different nonce")
 	}
-	_, errs = c.approve(1, "--with", c.path("old.json"), "--key", c.path("op1.key"))
-	c.wants(errs, "for a different statement")
-	_, stranger, err := ed25519.GenerateKey(nil)
+	_, errs = c.runApprove(1, "--with", c.pathOf("old.json"), "--key", c.pathOf("op1.key"))
+	c.wantContains(errs, "for a different statement")
+	_, outsider, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -350,17 +350,17 @@ func TestClusterApproveFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.write("foreign.json", []node.Approval{{Key: stranger.Public().(ed25519.PublicKey), Signature: ed25519.Sign(stranger, message)}})
-	_, errs = c.approve(1, "--with", c.path("foreign.json"), "--key", c.path("op1.key"))
-	c.wants(errs, "is not an operator")
-	if err := os.WriteFile(c.path("bad.json"), []byte(`[{"key":"","signature":"","extra":1}]`), 0o600); err != nil {
+	c.writeJSON("foreign.json", []node.Approval{{Key: outsider.Public().(ed25519.PublicKey), Signature: ed25519.Sign(outsider, message)}})
+	_, errs = c.runApprove(1, "--with", c.pathOf("foreign.json"), "--key", c.pathOf("op1.key"))
+	c.wantContains(errs, "is not an operator")
+	if err := os.WriteFile(c.pathOf("bad.json"), []byte(`[{"key":"","signature":"","extra":1}]`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, errs = c.approve(1, "--with", c.path("bad.json"))
-	c.wants(errs, "not an approval")
-	if err := os.WriteFile(c.path(node.StatementFile), []byte("{}"), 0o600); err != nil {
+	_, errs = c.runApprove(1, "--with", c.pathOf("bad.json"))
+	c.wantContains(errs, "not an approval")
+	if err := os.WriteFile(c.pathOf(node.StatementFile), []byte("{}"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	_, errs = c.approve(1)
-	c.wants(errs, "not a genesis statement")
+	_, errs = c.runApprove(1)
+	c.wantContains(errs, "not a genesis statement")
 }

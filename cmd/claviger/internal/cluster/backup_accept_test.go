@@ -15,17 +15,17 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 	t.Parallel()
 	const stores = 2*api.MaxAcceptedStates + 3
 	m := &backup.Manifest{App: "notes"}
-	now, at := make([]api.RegisterCount, stores), map[api.ID]int{}
+	registers, indexOf := make([]api.RegisterCount, stores), map[api.ID]int{}
 	for i := range stores {
 		s := backup.Store{Register: fmt.Sprint("notes/store/", i), Version: 5, State: api.ID{byte(i >> 8), byte(i), 1}}
 		m.Stores = append(m.Stores, s)
-		now[i].Version = 7
-		now[i].Confirmed = true
-		at[api.RegisterName(s.Register)] = i
+		registers[i].Version = 7
+		registers[i].Confirmed = true
+		indexOf[api.RegisterName(s.Register)] = i
 	}
-	now[0].Version, now[0].Holds = 5, true // this store has not changed since the backup
+	registers[0].Version, registers[0].Holds = 5, true // this store has not changed since the backup
 	for i, want := range []int{api.MaxAcceptedStates, api.MaxAcceptedStates, 2, 0} {
-		behind := changedStores(m.Stores, now, true)
+		behind := changedStores(m.Stores, registers, true)
 		if len(behind) == 0 {
 			if want != 0 {
 				t.Errorf("statement %d: no stores are left, want %d", i+1, want)
@@ -41,8 +41,8 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 			t.Fatalf("statement %d accepts %d stores, want %d, %v: %s", i+1, len(list), want, err, a.Says[0])
 		}
 		for _, s := range list { // update the registers as the cluster would
-			n := &now[at[s.Register]]
-			n.Version, n.Holds = n.Version+1, s.State == m.Stores[at[s.Register]].State
+			n := &registers[indexOf[s.Register]]
+			n.Version, n.Holds = n.Version+1, s.State == m.Stores[indexOf[s.Register]].State
 		}
 	}
 }

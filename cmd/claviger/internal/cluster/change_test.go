@@ -26,47 +26,47 @@ import (
 )
 
 // runningCluster is a bootstrapped cluster of one node, without open slots. Two of its three operators must sign.
-type governed struct{ *site }
+type runningCluster struct{ *genesisFixture }
 
-func newGoverned(t *testing.T) *governed {
+func newRunningCluster(t *testing.T) *runningCluster {
 	t.Helper()
 	dir := t.TempDir()
 	world, err := sim.CreateWorld(filepath.Join(dir, "world.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := &governed{newSiteIn(t, dir, world)}
+	g := &runningCluster{newGenesisFixtureIn(t, dir, world)}
 	var private []ed25519.PrivateKey
 	for i := range g.keys {
-		key, err := ReadOperator(&cli.Streams{}, g.key(i))
+		key, err := ReadOperator(&cli.Streams{}, g.keyFile(i))
 		if err != nil {
 			t.Fatal(err)
 		}
 		private = append(private, key)
 	}
-	operators := g.operators()
+	operators := g.operatorSet()
 	slices.SortFunc(operators.Keys, bytes.Compare)
-	g.ready(g.launch("a", func(config *node.Config) {
+	g.awaitReady(g.launchNode("a", func(config *node.Config) {
 		config.Genesis = &node.Genesis{
 			Name: "governed", NodePolicy: config.Genesis.NodePolicy, Operators: operators,
 			Approve: node.ApproveWith(world.Root(), world.Now, private...), Founded: config.Genesis.Founded,
 		}
 	}))
-	if err := g.nodes.File().Create(g.path("cluster.json")); err != nil {
+	if err := g.nodes.File().Create(g.pathOf("cluster.json")); err != nil {
 		t.Fatal(err)
 	}
 	return g
 }
 
-func (g *governed) key(i int) string { return g.path("op" + string(rune('0'+i)) + ".key") }
+func (g *runningCluster) keyFile(i int) string { return g.pathOf("op" + string(rune('0'+i)) + ".key") }
 
-// join starts a node that waits for a ticket.
-func (g *governed) join(slot string, log *heard) *simcluster.Boot {
+// startJoiningNode starts a node that waits for a ticket.
+func (g *runningCluster) startJoiningNode(slot string, log *joinLog) *simcluster.Boot {
 	g.t.Helper()
-	return g.launch(slot, func(config *node.Config) { config.Logger = slog.New(slog.NewTextHandler(log, nil)) })
+	return g.launchNode(slot, func(config *node.Config) { config.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 }
 
-func (g *governed) ready(b *simcluster.Boot) {
+func (g *runningCluster) awaitReady(b *simcluster.Boot) {
 	g.t.Helper()
 	select {
 	case <-b.Ready():
@@ -77,26 +77,26 @@ func (g *governed) ready(b *simcluster.Boot) {
 	}
 }
 
-// cluster runs 'claviger cluster …' on the test's cluster.
-func (g *governed) cluster(code int, args ...string) (stdout, stderr string) {
+// runCluster runs 'claviger cluster …' on the test's cluster.
+func (g *runningCluster) runCluster(code int, args ...string) (stdout, stderr string) {
 	g.t.Helper()
-	return g.claviger(code, append(append([]string{"cluster"}, args...), "--sim", g.path("world.json"))...)
+	return g.runClaviger(code, append(append([]string{"cluster"}, args...), "--sim", g.pathOf("world.json"))...)
 }
 
 // joinLog collects the log of a node that waits for a ticket.
-type heard struct {
+type joinLog struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (h *heard) Write(p []byte) (int, error) {
+func (h *joinLog) Write(p []byte) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.b.Write(p)
 }
 
 // awaitJoinCommand returns the arguments of the 'cluster join' command that the node logs.
-func (h *heard) command(t *testing.T) []string {
+func (h *joinLog) awaitJoinCommand(t *testing.T) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(`claviger cluster (join --slot \S+ --server [0-9a-f]{64} --platform [0-9a-f]{64})`)
 	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
@@ -116,64 +116,64 @@ func (h *heard) command(t *testing.T) []string {
 func TestOperatorsChangeACluster(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	g := newGoverned(t)
-	log := &heard{}
-	b := g.join("b", log)
-	join := log.command(t)
+	g := newRunningCluster(t)
+	log := &joinLog{}
+	b := g.startJoiningNode("b", log)
+	join := log.awaitJoinCommand(t)
 
-	out, _ := g.cluster(0, join...)
-	g.wants(out, "may take slot b, once", "Nothing was signed", "2 of 3 must sign")
-	_, text := g.cluster(2, append(join, "--key", g.key(0))...)
-	g.wants(text, "1 of 2 signatures", "--out")
-	out, _ = g.cluster(0, append(join, "--key", g.key(0), "--out", g.path("join.json"))...)
-	g.wants(out, "1 of 2 signatures are in", "--with")
-	_, text = g.cluster(1, "remove", "a", "--key", g.key(1), "--with", g.path("join.json"))
-	g.wants(text, "join.json", "kind ticket", "kind remove")
+	out, _ := g.runCluster(0, join...)
+	g.wantContains(out, "may take slot b, once", "Nothing was signed", "2 of 3 must sign")
+	_, text := g.runCluster(2, append(join, "--key", g.keyFile(0))...)
+	g.wantContains(text, "1 of 2 signatures", "--out")
+	out, _ = g.runCluster(0, append(join, "--key", g.keyFile(0), "--out", g.pathOf("join.json"))...)
+	g.wantContains(out, "1 of 2 signatures are in", "--with")
+	_, text = g.runCluster(1, "remove", "a", "--key", g.keyFile(1), "--with", g.pathOf("join.json"))
+	g.wantContains(text, "join.json", "kind ticket", "kind remove")
 	other := slices.Clone(join)
 	other[2] = "c"
-	_, text = g.cluster(1, append(other, "--key", g.key(1), "--with", g.path("join.json"))...)
-	g.wants(text, "different content")
-	g.claviger(0, "cluster", "operator-key", "--out", g.path("stranger.key"))
-	_, text = g.cluster(1, append(join, "--key", g.path("stranger.key"), "--with", g.path("join.json"))...)
-	g.wants(text, "does not name this key", "nothing was signed")
-	out, _ = g.cluster(0, append(join, "--key", g.key(1), "--with", g.path("join.json"))...)
-	g.wants(out, "accepted", "at index")
-	g.ready(b)
-	_, text = g.cluster(1, append(join, "--key", g.key(1), "--with", g.path("join.json"))...)
-	g.wants(text, "another statement was accepted first")
+	_, text = g.runCluster(1, append(other, "--key", g.keyFile(1), "--with", g.pathOf("join.json"))...)
+	g.wantContains(text, "different content")
+	g.runClaviger(0, "cluster", "operator-key", "--out", g.pathOf("stranger.key"))
+	_, text = g.runCluster(1, append(join, "--key", g.pathOf("stranger.key"), "--with", g.pathOf("join.json"))...)
+	g.wantContains(text, "does not name this key", "nothing was signed")
+	out, _ = g.runCluster(0, append(join, "--key", g.keyFile(1), "--with", g.pathOf("join.json"))...)
+	g.wantContains(out, "accepted", "at index")
+	g.awaitReady(b)
+	_, text = g.runCluster(1, append(join, "--key", g.keyFile(1), "--with", g.pathOf("join.json"))...)
+	g.wantContains(text, "another statement was accepted first")
 
 	for _, what := range []string{"status", "policy", "stop"} { // each command refuses a cluster below --min-epoch
-		_, text = g.cluster(1, what, "--min-epoch", "2")
-		g.wants(text, "epoch")
+		_, text = g.runCluster(1, what, "--min-epoch", "2")
+		g.wantContains(text, "epoch")
 	}
-	g.status(t, b)
-	g.policy()
+	g.checkStatusOfTwoMembers(t, b)
+	g.checkNodePolicyChanges()
 
-	out, _ = g.cluster(0, "remove", "b", "--key", g.key(0), "--key", g.key(2))
-	g.wants(out, "slot b is removed", "1 of 2 voters stay", "Guest images contain", "accepted")
+	out, _ = g.runCluster(0, "remove", "b", "--key", g.keyFile(0), "--key", g.keyFile(2))
+	g.wantContains(out, "slot b is removed", "1 of 2 voters stay", "Guest images contain", "accepted")
 	<-b.Ended
 	if !errors.Is(b.Err, node.ErrRemoved) {
 		t.Errorf("the removed node ended with %v, want ErrRemoved", b.Err)
 	}
-	_, text = g.cluster(1, "remove", "a", "--key", g.key(0), "--key", g.key(2))
-	g.wants(text, "stage content")
-	_, text = g.cluster(2, "remove", "z")
-	g.wants(text, `no slot "z"`, "it has a")
+	_, text = g.runCluster(1, "remove", "a", "--key", g.keyFile(0), "--key", g.keyFile(2))
+	g.wantContains(text, "stage content")
+	_, text = g.runCluster(2, "remove", "z")
+	g.wantContains(text, `no slot "z"`, "it has a")
 
-	out, _ = g.cluster(0, "stop", "--key", g.key(1), "--key", g.key(2))
-	g.wants(out, "the epoch ends", "accepted")
-	out, _ = g.cluster(0, "status")
-	g.wants(out, "ENDED", "5 statements so far")
-	_, text = g.cluster(1, "stop")
-	g.wants(text, "ended this epoch")
+	out, _ = g.runCluster(0, "stop", "--key", g.keyFile(1), "--key", g.keyFile(2))
+	g.wantContains(out, "the epoch ends", "accepted")
+	out, _ = g.runCluster(0, "status")
+	g.wantContains(out, "ENDED", "5 statements so far")
+	_, text = g.runCluster(1, "stop")
+	g.wantContains(text, "ended this epoch")
 }
 
 // statusWithLeader repeats 'cluster status' until it shows a leader. On a busy machine, an election can start at any time.
-func (g *governed) led(flags ...string) string {
+func (g *runningCluster) statusWithLeader(flags ...string) string {
 	g.t.Helper()
 	var out string
 	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); {
-		out, _ = g.cluster(0, append([]string{"status"}, flags...)...)
+		out, _ = g.runCluster(0, append([]string{"status"}, flags...)...)
 		textHasLeader := len(flags) == 0 && !strings.Contains(out, "currently no leader")
 		if strings.Contains(out, `"leader":true`) || textHasLeader {
 			return out
@@ -184,11 +184,11 @@ func (g *governed) led(flags ...string) string {
 }
 
 // checkStatusOfTwoMembers checks the text and the JSON of 'cluster status' after node b has joined.
-func (g *governed) status(t *testing.T, b *simcluster.Boot) {
+func (g *runningCluster) checkStatusOfTwoMembers(t *testing.T, b *simcluster.Boot) {
 	t.Helper()
-	out := g.led()
-	g.wants(out, "2 of 2 slots, which survive the loss of 0", "member a", "member b", "RTMR1", "RTMR2", "TCB UpToDate", "node policy     version 1", "1 statement so far")
-	out = g.led("--json")
+	out := g.statusWithLeader()
+	g.wantContains(out, "2 of 2 slots, which survive the loss of 0", "member a", "member b", "RTMR1", "RTMR2", "TCB UpToDate", "node policy     version 1", "1 statement so far")
+	out = g.statusWithLeader("--json")
 	var c api.Cluster
 	if err := json.Unmarshal([]byte(out), &c); err != nil {
 		t.Fatal(err)
@@ -199,7 +199,7 @@ func (g *governed) status(t *testing.T, b *simcluster.Boot) {
 		r := simworld.NodeImage.RTMR(i)
 		registers[i] = hex.EncodeToString(r[:])
 	}
-	g.wants(out, registers[2])
+	g.wantContains(out, registers[2])
 	for _, m := range c.Members {
 		if !slices.Equal(m.RTMR, registers) {
 			t.Errorf("member %s: RTMRs = %q, want %q", m.Slot, m.RTMR, registers)
@@ -223,22 +223,22 @@ func (g *governed) status(t *testing.T, b *simcluster.Boot) {
 }
 
 // checkNodePolicyChanges adds a constraint, tries invalid changes, and removes the constraint again.
-func (g *governed) policy() {
+func (g *runningCluster) checkNodePolicyChanges() {
 	g.t.Helper()
 	next := simworld.NodeImage
 	next.Version = "2"
-	out, _ := g.cluster(0, "policy")
-	g.wants(out, "version 1, by the manifest", simworld.NodeImage.Constraint())
-	out, _ = g.cluster(0, "policy", "--add", next.Constraint(), "--key", g.key(0), "--key", g.key(1))
-	g.wants(out, "becomes version 2", "adds", "keeps", "accepted")
-	out, _ = g.cluster(0, "policy")
-	g.wants(out, "version 2, by a verified statement of epoch 1", next.Constraint())
-	_, text := g.cluster(2, "policy", "--add", next.Constraint())
-	g.wants(text, "already contains it")
-	_, text = g.cluster(2, "policy", "--add", strings.Replace(next.Constraint(), "SEC:STALE", "SEC:INSECURE", 1))
-	g.wants(text, "debug enclaves")
-	_, text = g.cluster(2, "policy", "--remove", next.Constraint(), "--remove", simworld.NodeImage.Constraint())
-	g.wants(text, "the node policy would be empty")
-	out, _ = g.cluster(0, "policy", "--remove", next.Constraint(), "--key", g.key(0), "--key", g.key(1))
-	g.wants(out, "becomes version 3", "removes")
+	out, _ := g.runCluster(0, "policy")
+	g.wantContains(out, "version 1, by the manifest", simworld.NodeImage.Constraint())
+	out, _ = g.runCluster(0, "policy", "--add", next.Constraint(), "--key", g.keyFile(0), "--key", g.keyFile(1))
+	g.wantContains(out, "becomes version 2", "adds", "keeps", "accepted")
+	out, _ = g.runCluster(0, "policy")
+	g.wantContains(out, "version 2, by a verified statement of epoch 1", next.Constraint())
+	_, text := g.runCluster(2, "policy", "--add", next.Constraint())
+	g.wantContains(text, "already contains it")
+	_, text = g.runCluster(2, "policy", "--add", strings.Replace(next.Constraint(), "SEC:STALE", "SEC:INSECURE", 1))
+	g.wantContains(text, "debug enclaves")
+	_, text = g.runCluster(2, "policy", "--remove", next.Constraint(), "--remove", simworld.NodeImage.Constraint())
+	g.wantContains(text, "the node policy would be empty")
+	out, _ = g.runCluster(0, "policy", "--remove", next.Constraint(), "--key", g.keyFile(0), "--key", g.keyFile(1))
+	g.wantContains(out, "becomes version 3", "removes")
 }

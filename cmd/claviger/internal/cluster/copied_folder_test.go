@@ -16,9 +16,9 @@ import (
 func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	machines := []*doorMachine{s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()}
-	s.found(machines...)
+	s := newSetupFixture(t)
+	machines := []*setupMachine{s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()}
+	s.bootstrapCluster(machines...)
 	for _, m := range machines {
 		m.stop()
 	}
@@ -26,16 +26,16 @@ func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 	// These stand for the archives that 'collect' has copied earlier. The enclave reads them only after it has shares.
 	for i, m := range machines {
 		for earlier := range node.MaxArchives / len(machines) {
-			dir := s.path(fmt.Sprintf("production/%s/data/%02x%062x", m.name, i+1, earlier))
+			dir := s.pathOf(fmt.Sprintf("production/%s/data/%02x%062x", m.name, i+1, earlier))
 			if err := os.MkdirAll(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
 			clitest.Write(t, filepath.Join(dir, "00000001.records"), "an earlier boot")
 		}
-		m.boot()
+		m.bootDaemon()
 	}
 
-	if code, out := s.try(t.Context(), "recover run @production --on a"); code != 0 {
+	if code, out := s.tryCluster(t.Context(), "recover run @production --on a"); code != 0 {
 		t.Fatalf("recover run: exit code %d, want 0:\n%s", code, out)
 	}
 	section := clitest.Read(t, filepath.Join(machines[0].disk, nodeFile))
@@ -54,19 +54,19 @@ func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 func TestFolderAloneRecoversAfterBootstrapAndAfterRecovery(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	a := s.machine("a").boot()
-	id := s.found(a)
+	s := newSetupFixture(t)
+	a := s.newMachine("a").bootDaemon()
+	id := s.bootstrapCluster(a)
 	for _, epoch := range []string{"2", "3"} {
 		a.stop()
 		a.disk = t.TempDir()
-		a.boot()
-		s.says(0, "waits for shares", "recover run @production --on a")
+		a.bootDaemon()
+		s.wantOutput(0, "waits for shares", "recover run @production --on a")
 		s.returnShares(id)
-		s.says(0, "waits for approvals", "recover run @production --on a")
+		s.wantOutput(0, "waits for approvals", "recover run @production --on a")
 		s.approveRecovery(id, "--destroyed all --accept-lost-entries")
-		s.says(0, "Back up", "recover run @production --on a")
-		if got := s.field("epoch", "status --cluster @production/cluster.json"); got != epoch {
+		s.wantOutput(0, "Back up", "recover run @production --on a")
+		if got := s.jsonField("epoch", "status --cluster @production/cluster.json"); got != epoch {
 			t.Fatalf("epoch %s, want %s", got, epoch)
 		}
 	}

@@ -15,10 +15,10 @@ import (
 // 'cluster init' writes nothing for invalid input, and a usable configuration for each node otherwise. No node starts here.
 func TestClusterInit(t *testing.T) {
 	t.Parallel()
-	c := newSite(t)
-	alice, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"))
-	bob, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("bob.key"), "--share-key", c.path("bob-share.key"), "--json")
-	if again, _ := c.claviger(0, "cluster", "operator-key", "--out", c.path("alice.key"), "--share-key", c.path("alice-share.key"), "--show"); again != alice {
+	c := newGenesisFixture(t)
+	alice, _ := c.runClaviger(0, "cluster", "operator-key", "--out", c.pathOf("alice.key"), "--share-key", c.pathOf("alice-share.key"))
+	bob, _ := c.runClaviger(0, "cluster", "operator-key", "--out", c.pathOf("bob.key"), "--share-key", c.pathOf("bob-share.key"), "--json")
+	if again, _ := c.runClaviger(0, "cluster", "operator-key", "--out", c.pathOf("alice.key"), "--share-key", c.pathOf("alice-share.key"), "--show"); again != alice {
 		t.Errorf("--show prints\n%s\nwant\n%s", again, alice)
 	}
 	constraint := simworld.NodeImage.Constraint()
@@ -30,20 +30,20 @@ func TestClusterInit(t *testing.T) {
 		"no-chip":   `{"verified":true,"no_nodes":true,"constraint":"` + constraint + `"}`,
 		"simulated": `{"verified":true,"simulated":true,"kind":"tdx","constraint":"` + constraint + `"}`,
 	} {
-		clitest.Write(t, c.path(name), text)
+		clitest.Write(t, c.pathOf(name), text)
 	}
-	good := []string{"cluster", "init", c.path("prod"), "--here", c.path("here"), "--operator", c.path("alice"), "--operator", c.path("bob"),
+	good := []string{"cluster", "init", c.pathOf("prod"), "--here", c.pathOf("here"), "--operator", c.pathOf("alice"), "--operator", c.pathOf("bob"),
 		"--node", "a.example", "--node", "[2001:db8::1]:9000", "--node", "c.example"}
-	for says, more := range map[string][]string{
-		"would count twice":                   {"--operator", c.path("alice")},
-		"twice\nsave each":                    {"--operator", c.path("both")},
-		"never the secret key":                {"--operator", c.path("op0.key")},
-		"'recipient age1…'":                   {"--operator", c.path("no-share")},
-		"does not show verified evidence":     {"--here", c.path("unverified")},
-		"has no constraint":                   {"--here", c.path("unnamed")},
-		"has no chip id":                      {"--here", c.path("no-chip")},
-		"both simulated and real":             {"--here", c.path("simulated")},
-		"--sim only with simulated":           {"--sim", c.path("world.json")},
+	for wantError, more := range map[string][]string{
+		"would count twice":                   {"--operator", c.pathOf("alice")},
+		"twice\nsave each":                    {"--operator", c.pathOf("both")},
+		"never the secret key":                {"--operator", c.pathOf("op0.key")},
+		"'recipient age1…'":                   {"--operator", c.pathOf("no-share")},
+		"does not show verified evidence":     {"--here", c.pathOf("unverified")},
+		"has no constraint":                   {"--here", c.pathOf("unnamed")},
+		"has no chip id":                      {"--here", c.pathOf("no-chip")},
+		"both simulated and real":             {"--here", c.pathOf("simulated")},
+		"--sim only with simulated":           {"--sim", c.pathOf("world.json")},
 		"an earlier node uses":                {"--node", "A.example:7201"},
 		"not an address that other nodes can": {"--node", "0.0.0.0"},
 		"write HOST or HOST:PORT":             {"--node", "https://d.example"},
@@ -52,22 +52,22 @@ func TestClusterInit(t *testing.T) {
 		"would add whatever answers":          {"--from-nodes"},
 		"visible ASCII":                       {"--name", "ü"},
 	} {
-		_, errs := c.claviger(2, slices.Concat(good, more)...)
-		c.wants(errs, says)
-		if _, err := os.Stat(c.path("prod")); err == nil {
+		_, errs := c.runClaviger(2, slices.Concat(good, more)...)
+		c.wantContains(errs, wantError)
+		if _, err := os.Stat(c.pathOf("prod")); err == nil {
 			t.Fatalf("%q has written files", more)
 		}
 	}
-	c.claviger(0, append(good, "--here", c.path("config-id"))...) // the host's MRCONFIGID must not reach the node policy
-	c.claviger(1, good...)
-	c.wants(clitest.Read(t, c.path("prod/cluster.yaml")), "a: a.example:7101")
-	c.wants(clitest.Read(t, c.path("prod/a/node.yaml")), "\nlisten: {", "\ncollateral: {dir: collateral}\n")
+	c.runClaviger(0, append(good, "--here", c.pathOf("config-id"))...) // the host's MRCONFIGID must not reach the node policy
+	c.runClaviger(1, good...)
+	c.wantContains(clitest.Read(t, c.pathOf("prod/cluster.yaml")), "a: a.example:7101")
+	c.wantContains(clitest.Read(t, c.pathOf("prod/a/node.yaml")), "\nlisten: {", "\ncollateral: {dir: collateral}\n")
 	for _, slot := range []string{"a", "b", "c"} {
-		n, _, err := config.Load[kdsd.Config](c.path("prod/" + slot + "/node.yaml"))
+		n, _, err := config.Load[kdsd.Config](c.pathOf("prod/" + slot + "/node.yaml"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := n.Resolve(c.path("prod/" + slot)); err != nil {
+		if err := n.Resolve(c.pathOf("prod/" + slot)); err != nil {
 			t.Fatalf("resolve the configuration of node %s: %v", slot, err)
 		}
 		if n.Slot != slot {
@@ -92,8 +92,8 @@ func TestClusterInit(t *testing.T) {
 	}
 
 	// If the share key's file already exists, the signing key is not left behind.
-	c.claviger(2, "cluster", "operator-key", "--out", c.path("carol.key"), "--share-key", c.path("bob-share.key"))
-	if _, err := os.Stat(c.path("carol.key")); err == nil {
+	c.runClaviger(2, "cluster", "operator-key", "--out", c.pathOf("carol.key"), "--share-key", c.pathOf("bob-share.key"))
+	if _, err := os.Stat(c.pathOf("carol.key")); err == nil {
 		t.Error("the failed command has left carol.key behind")
 	}
 }

@@ -14,13 +14,13 @@ import (
 // epoch, kept alive behind a partition, could decide which archives are pruned.
 func TestTheLeaderIsOfTheEpochThatWasSeen(t *testing.T) {
 	t.Parallel()
-	t0 := &connect.Target{File: &clusterfile.File{ClusterID: api.ID{1}}, Root: attest.IntelRoot()}
-	member, err := client.New(client.Config{ClusterID: t0.File.ClusterID, Endpoints: []string{"127.0.0.1:1"}, Root: t0.Root, MinEpoch: 2})
+	target := &connect.Target{File: &clusterfile.File{ClusterID: api.ID{1}}, Root: attest.IntelRoot()}
+	member, err := client.New(client.Config{ClusterID: target.File.ClusterID, Endpoints: []string{"127.0.0.1:1"}, Root: target.Root, MinEpoch: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer member.Close()
-	leader, err := (&connect.View{Target: t0, Client: member}).Ask(0, "127.0.0.1:2")
+	leader, err := (&connect.View{Target: target, Client: member}).Ask(0, "127.0.0.1:2")
 	if err != nil {
 		t.Fatal(err)
 	}

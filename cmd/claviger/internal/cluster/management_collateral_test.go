@@ -28,27 +28,27 @@ import (
 )
 
 // bootWithConfiguredCollateral restarts the node so that it gets collateral only from its configured source, as on hardware.
-func (m *doorMachine) bootWithConfiguredCollateral() {
+func (m *setupMachine) bootWithConfiguredCollateral() {
 	m.stop()
 	open := func(c *platform.Collateral, log *slog.Logger) (p kdsd.Platform, err error) {
 		if c == nil || (!c.Offline && c.URL == "") {
 			return p, errors.New("a test never asks the vendor")
 		}
-		if p.Place, err = (&simworld.Config{World: m.site.path("world.json"), Machine: m.name, Image: m.image}).Start(".", simworld.NodeImage); err != nil {
+		if p.Place, err = (&simworld.Config{World: m.fixture.pathOf("world.json"), Machine: m.name, Image: m.image}).Start(".", simworld.NodeImage); err != nil {
 			return p, err
 		}
 		source, stop, err := c.Open(p.Root, log)
 		p.Collateral = source
 		p.Early = nil
 		if err == nil {
-			m.site.t.Cleanup(func() { _ = stop() })
+			m.fixture.t.Cleanup(func() { _ = stop() })
 		}
 		return p, err
 	}
-	ctx, cancel := context.WithCancel(m.site.t.Context())
+	ctx, cancel := context.WithCancel(m.fixture.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
-		_ = kdsd.Setup(ctx, &cli.Streams{Err: &m.log}, filepath.Join(m.disk, "node.yaml"), &kdsd.ModeFlags{Door: m.door()}, open)
+		_ = kdsd.Setup(ctx, &cli.Streams{Err: &m.log}, filepath.Join(m.disk, "node.yaml"), &kdsd.ModeFlags{Door: m.setupAddress()}, open)
 	})
 	m.stop = func() { cancel(); running.Wait() }
 }
@@ -62,20 +62,20 @@ func TestNodesRejoinWithStagedCollateral(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := newDoorSite(t)
-	a, b, c := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()
-	s.found(a, b, c)
-	key, err := ReadOperator(&cli.Streams{}, s.path("production/setup.key"))
+	s := newSetupFixture(t)
+	a, b, c := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()
+	s.bootstrapCluster(a, b, c)
+	key, err := ReadOperator(&cli.Streams{}, s.pathOf("production/setup.key"))
 	check(err)
-	world, err := sim.OpenWorld(s.path("world.json"))
+	world, err := sim.OpenWorld(s.pathOf("world.json"))
 	check(err)
-	adminOf := func(m *doorMachine) *managetest.Client {
+	adminOf := func(m *setupMachine) *managetest.Client {
 		return managetest.NewClient(t, hostPort("127.0.0.1", m.port+manageapi.ManagementAbove), key)
 	}
-	rejoin := func(m *doorMachine, section string, files ...string) {
+	rejoin := func(m *setupMachine, section string, files ...string) {
 		config := regexp.MustCompile(`(?m)^collateral:.*\n( .*\n)*`).ReplaceAllString(clitest.Read(t, filepath.Join(m.disk, "node.yaml")), "")
 		adminOf(m).Stage("", append(files, manageapi.ConfigFile, config+"collateral: {dir: collateral, "+section+"}\n")...)
-		s.cluster(0, "may-stop %s --cluster @production/cluster.json --wait", m.name)
+		s.runCluster(0, "may-stop %s --cluster @production/cluster.json --wait", m.name)
 		m.bootWithConfiguredCollateral()
 		if status := adminOf(m).AwaitState(manageapi.Serving); !maps.Equal(status.Files, status.Started) {
 			t.Errorf("%s has not started with its staged files", m.name)

@@ -19,10 +19,10 @@ import (
 func TestStolenAdminKey(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	machines := []*doorMachine{s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()}
-	s.found(machines...)
-	stolen, err := ReadOperator(&cli.Streams{}, s.path("production/setup.key"))
+	s := newSetupFixture(t)
+	machines := []*setupMachine{s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()}
+	s.bootstrapCluster(machines...)
+	stolen, err := ReadOperator(&cli.Streams{}, s.pathOf("production/setup.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,12 +69,12 @@ func TestStolenAdminKey(t *testing.T) {
 	}
 	// The same three processes still serve.
 	for i, m := range machines {
-		s.says(0, "yes", "may-stop %s --cluster @production/cluster.json --wait", m.name)
-		s.says(0, servers[i], "status --cluster @production/cluster.json --json")
+		s.wantOutput(0, "yes", "may-stop %s --cluster @production/cluster.json --wait", m.name)
+		s.wantOutput(0, servers[i], "status --cluster @production/cluster.json --json")
 	}
 }
 
-func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, snapshot manageapi.Snapshot) {
+func checkThiefCannot(t *testing.T, thief *managetest.Client, m *setupMachine, snapshot manageapi.Snapshot) {
 	// The thief cannot stop the node, or begin a ceremony.
 	for _, start := range []manageapi.State{manageapi.Waiting, manageapi.Founding, manageapi.Joining, manageapi.Recovering, manageapi.Rehearsing} {
 		thief.Want(http.StatusNotFound, "", "POST "+manageapi.OrderPath, manageapi.Order{Start: start})
@@ -82,9 +82,9 @@ func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, sn
 	for _, route := range []string{"POST " + manageapi.ReleasePath, "POST " + manageapi.ApprovalsPath, "GET " + manageapi.StatementPath} {
 		thief.Want(http.StatusNotFound, "", route, nil)
 	}
-	atDoor := *thief
-	atDoor.Address = m.door()
-	if code, _, err := atDoor.Do("POST "+manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}); err == nil {
+	atSetupEndpoint := *thief
+	atSetupEndpoint.Address = m.setupAddress()
+	if code, _, err := atSetupEndpoint.Do("POST "+manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}); err == nil {
 		t.Errorf("the setup endpoint of a serving node responds with %d, want it closed", code)
 	}
 	// The thief cannot replace or delete data, or fill the disk.

@@ -12,8 +12,8 @@ import (
 // 'cluster moves' grants and withdraws a join key, which lets nodes be rescheduled to other machines without a ticket.
 func TestOperatorsAllowMoves(t *testing.T) {
 	t.Parallel()
-	g := newGoverned(t)
-	key, err := WriteOperator(g.path("join.key"))
+	g := newRunningCluster(t)
+	key, err := WriteOperator(g.pathOf("join.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,50 +24,50 @@ func TestOperatorsAllowMoves(t *testing.T) {
 		"is an operator's key":         {"--by", g.keys[0], "--allow", "3"},
 		"cannot be combined with --by": {"--withdraw", "--by", key},
 		"has no join key":              {"--withdraw"},
-		"require --by":                 {"--key", g.key(0)},
+		"require --by":                 {"--key", g.keyFile(0)},
 	} {
-		_, text := g.cluster(2, append([]string{"moves"}, args...)...)
-		g.wants(text, words)
+		_, text := g.runCluster(2, append([]string{"moves"}, args...)...)
+		g.wantContains(text, words)
 	}
-	g.cluster(0, "moves", "--by", key, "--allow", "3", "--key", g.key(0), "--out", g.path("moves.json"))
-	out, _ := g.cluster(0, "moves", "--by", key, "--allow", "3", "--key", g.key(1), "--with", g.path("moves.json"))
-	g.wants(out, key, "3 times in total", "accepted")
-	out, _ = g.cluster(0, "operators", "--threshold", "3", "--old-shares")
-	g.wants(out, "THE JOIN KEY IS REVOKED")
+	g.runCluster(0, "moves", "--by", key, "--allow", "3", "--key", g.keyFile(0), "--out", g.pathOf("moves.json"))
+	out, _ := g.runCluster(0, "moves", "--by", key, "--allow", "3", "--key", g.keyFile(1), "--with", g.pathOf("moves.json"))
+	g.wantContains(out, key, "3 times in total", "accepted")
+	out, _ = g.runCluster(0, "operators", "--threshold", "3", "--old-shares")
+	g.wantContains(out, "THE JOIN KEY IS REVOKED")
 
-	log := &heard{}
-	g.join("b", log)
-	join := strings.Join(log.command(t), " ")
-	out, _ = g.cluster(0, "status")
-	g.wants(out, key+". Moves left: 3", "ALLOW MORE MOVES", "WAITS FOR A TICKET", "claviger cluster "+join)
+	log := &joinLog{}
+	g.startJoiningNode("b", log)
+	join := strings.Join(log.awaitJoinCommand(t), " ")
+	out, _ = g.runCluster(0, "status")
+	g.wantContains(out, key+". Moves left: 3", "ALLOW MORE MOVES", "WAITS FOR A TICKET", "claviger cluster "+join)
 
-	g.cluster(0, "moves", "--withdraw", "--key", g.key(0), "--key", g.key(1))
-	out, _ = g.cluster(0, "moves")
-	g.wants(out, "none, so a node on another machine needs a ticket")
+	g.runCluster(0, "moves", "--withdraw", "--key", g.keyFile(0), "--key", g.keyFile(1))
+	out, _ = g.runCluster(0, "moves")
+	g.wantContains(out, "none, so a node on another machine needs a ticket")
 }
 
 // With --then-remove, one statement allows a new node build and revokes the old one after the rollout.
 func TestOperatorsSignARolloutOnce(t *testing.T) {
 	t.Parallel()
-	g := newGoverned(t)
+	g := newRunningCluster(t)
 	image := simworld.NodeImage
 	old := image.Constraint()
 	image.Version = "2"
 	add := []string{"policy", "--add", image.Constraint()}
-	_, text := g.cluster(2, append(add, "--then-remove", old, "--then-remove", image.Constraint())...)
-	g.wants(text, "the node policy would be empty")
-	out, _ := g.cluster(0, append(add, "--then-remove", old, "--key", g.key(0), "--out", g.path("release.json"))...)
-	g.wants(out, "version 3 follows automatically")
-	_, text = g.cluster(1, append(add, "--key", g.key(1), "--with", g.path("release.json"))...)
-	g.wants(text, "--then-remove")
-	out, _ = g.cluster(0, append(add, "--then-remove", old, "--key", g.key(1), "--with", g.path("release.json"))...)
-	g.wants(out, "accepted")
+	_, text := g.runCluster(2, append(add, "--then-remove", old, "--then-remove", image.Constraint())...)
+	g.wantContains(text, "the node policy would be empty")
+	out, _ := g.runCluster(0, append(add, "--then-remove", old, "--key", g.keyFile(0), "--out", g.pathOf("release.json"))...)
+	g.wantContains(out, "version 3 follows automatically")
+	_, text = g.runCluster(1, append(add, "--key", g.keyFile(1), "--with", g.pathOf("release.json"))...)
+	g.wantContains(text, "--then-remove")
+	out, _ = g.runCluster(0, append(add, "--then-remove", old, "--key", g.keyFile(1), "--with", g.pathOf("release.json"))...)
+	g.wantContains(out, "accepted")
 	for _, command := range []string{"policy", "status"} {
-		out, _ = g.cluster(0, command)
-		g.wants(out, "version 2", old+`", when no member needs it any more`)
+		out, _ = g.runCluster(0, command)
+		g.wantContains(out, "version 2", old+`", when no member needs it any more`)
 	}
-	out, _ = g.cluster(0, "policy", "--remove", image.Constraint())
-	g.wants(out, "is cancelled")
+	out, _ = g.runCluster(0, "policy", "--remove", image.Constraint())
+	g.wantContains(out, "is cancelled")
 }
 
 // If the cluster has a join key, a recovery requires a flag that keeps or drops it. Invalid flags are refused.

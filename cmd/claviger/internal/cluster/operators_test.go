@@ -16,7 +16,7 @@ import (
 // them into the statement. If the first signer uses such a release, the others must sign that form too.
 func TestOperatorsWithLongRecipients(t *testing.T) {
 	t.Parallel()
-	g := newGoverned(t)
+	g := newRunningCluster(t)
 	change := []string{"operators"}
 	recipients := map[string]string{}
 	for _, key := range g.keys {
@@ -27,19 +27,19 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 		recipients[key] = identity.Recipient().String()
 		change = append(change, "--recipient", key+"="+recipients[key])
 	}
-	now := func() (c api.Cluster) {
+	readStatus := func() (c api.Cluster) {
 		t.Helper()
-		out, _ := g.cluster(0, "status", "--json")
+		out, _ := g.runCluster(0, "status", "--json")
 		if err := json.Unmarshal([]byte(out), &c); err != nil {
 			t.Fatal(err)
 		}
 		return c
 	}
-	out, _ := g.cluster(0, append(change, "--key", g.key(0), "--out", g.path("change.json"))...)
-	g.wants(out, "let them sign first")
-	out, _ = g.cluster(0, append(change, "--key", g.key(1), "--with", g.path("change.json"))...)
-	g.wants(out, "accepted", "gets a share of a new recovery key at age1pq1", "SHA-256")
-	c := now()
+	out, _ := g.runCluster(0, append(change, "--key", g.keyFile(0), "--out", g.pathOf("change.json"))...)
+	g.wantContains(out, "let them sign first")
+	out, _ = g.runCluster(0, append(change, "--key", g.keyFile(1), "--with", g.pathOf("change.json"))...)
+	g.wantContains(out, "accepted", "gets a share of a new recovery key at age1pq1", "SHA-256")
+	c := readStatus()
 	if size := len(c.PolicySigned); c.AdminSequence != 1 || size == 0 || size > 1000 {
 		t.Errorf("after statement %d, the signed node policy has %d bytes; want statement 1, and 1 to 1000 bytes", c.AdminSequence, size)
 	}
@@ -48,15 +48,15 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	whole := &api.OperatorsChange{Operators: m.Operators}
+	withRecipients := &api.OperatorsChange{Operators: m.Operators}
 	for _, key := range m.Operators.Keys {
-		whole.Recipients = append(whole.Recipients, recipients[hex.EncodeToString(key)])
+		withRecipients.Recipients = append(withRecipients.Recipients, recipients[hex.EncodeToString(key)])
 	}
-	raw, err := api.NewAdmin(c.ClusterID, c.Epoch, c.AdminSequence+1, whole)
+	raw, err := api.NewAdmin(c.ClusterID, c.Epoch, c.AdminSequence+1, withRecipients)
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, err := ReadOperator(&cli.Streams{}, g.key(0))
+	key, err := ReadOperator(&cli.Streams{}, g.keyFile(0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,12 +64,12 @@ func TestOperatorsWithLongRecipients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(g.path("earlier.json"), text, 0o600); err != nil {
+	if err := os.WriteFile(g.pathOf("earlier.json"), text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out, _ = g.cluster(0, append(change, "--key", g.key(1), "--with", g.path("earlier.json"))...)
-	g.wants(out, "accepted")
-	if c = now(); c.AdminSequence != 2 {
+	out, _ = g.runCluster(0, append(change, "--key", g.keyFile(1), "--with", g.pathOf("earlier.json"))...)
+	g.wantContains(out, "accepted")
+	if c = readStatus(); c.AdminSequence != 2 {
 		t.Errorf("the cluster is at statement %d, want 2", c.AdminSequence)
 	}
 }

@@ -17,10 +17,10 @@ import (
 func TestRuling(t *testing.T) {
 	t.Parallel()
 	lag := uint64(0)
-	sound := func() api.Cluster {
+	healthyCluster := func() api.Cluster {
 		return api.Cluster{Members: []api.Member{{Slot: "a", Voter: true, Lag: &lag}, {Slot: "b", Voter: true, Leader: true, Lag: &lag}}, Voters: make([]api.ID, 2)}
 	}
-	if _, err := requireSettled(sound()); err != nil {
+	if _, err := requireSettled(healthyCluster()); err != nil {
 		t.Errorf("a healthy cluster is refused: %v", err)
 	}
 	for name, c := range map[string]struct {
@@ -34,7 +34,7 @@ func TestRuling(t *testing.T) {
 		"an epoch has stopped": {func(c *api.Cluster) { c.Ended = true }, "ended"},
 		"a removed voter":      {func(c *api.Cluster) { c.Voters = make([]api.ID, 3) }, "3 servers vote for 2 slots"},
 	} {
-		now := sound()
+		now := healthyCluster()
 		c.change(&now)
 		if _, err := requireSettled(now); err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "nothing was deleted") {
 			t.Errorf("%s: got %v, want a refusal with %q", name, err, c.says)

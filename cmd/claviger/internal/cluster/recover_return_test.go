@@ -20,8 +20,8 @@ import (
 // may have changed since.
 func TestReturnSharesAfterAHandover(t *testing.T) {
 	t.Parallel()
-	c := newSite(t)
-	operators := c.operators()
+	c := newGenesisFixture(t)
+	operators := c.operatorSet()
 	operators.Threshold = 2 // of the genesis
 	slices.SortFunc(operators.Keys, bytes.Compare)
 	manifest, err := (&api.Manifest{Version: api.ManifestVersion, Name: "prod", Root: api.RootOfTrust{ID: c.world.Root().ID(), Simulated: true},
@@ -42,7 +42,7 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Quote, err = c.enclave(simworld.NodeImage).Quote(t.Context(), data); err != nil {
+	if r.Quote, err = c.launchEnclave(simworld.NodeImage).Quote(t.Context(), data); err != nil {
 		t.Fatal(err)
 	}
 	set, err := c.world.Collateral(t.Context(), r.Quote)
@@ -52,12 +52,12 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 	if r.Collateral, err = set.Marshal(); err != nil {
 		t.Fatal(err)
 	}
-	c.write("recovery-request.json", r)
+	c.writeJSON("recovery-request.json", r)
 	id, err := r.ClusterID()
 	if err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"cluster", "recover", "return", "--root", c.path("root.pem"), "--request", c.path("recovery-request.json"), "--cluster-id", id.String(), "--genesis-policy"}
+	args := []string{"cluster", "recover", "return", "--root", c.pathOf("root.pem"), "--request", c.pathOf("recovery-request.json"), "--cluster-id", id.String(), "--genesis-policy"}
 	shares := map[uint64][]string{}
 	for _, threshold := range []uint64{1, 3} {
 		_, list, err := kds.NewRecoveryKey(threshold, 3)
@@ -69,34 +69,34 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			name := c.path(fmt.Sprintf("share-%d-%d", threshold, i))
+			name := c.pathOf(fmt.Sprintf("share-%d-%d", threshold, i))
 			if err := os.WriteFile(name, []byte(hex.EncodeToString(raw)), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			shares[threshold] = append(shares[threshold], "--share", name)
 		}
 	}
-	if out, _ := c.claviger(0, args...); !strings.Contains(out, "2 needed to recover the root secrets, unless the operators have changed since the genesis\n") {
+	if out, _ := c.runClaviger(0, args...); !strings.Contains(out, "2 needed to recover the root secrets, unless the operators have changed since the genesis\n") {
 		t.Errorf("without a share, want the threshold of the genesis in: %s", out)
 	}
-	if out, _ := c.claviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 encrypted share to") || !strings.Contains(out, "which is enough") {
+	if out, _ := c.runClaviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 encrypted share to") || !strings.Contains(out, "which is enough") {
 		t.Errorf("with one of one shares, want a report that it is enough in: %s", out)
 	}
-	if err := os.Remove(c.path(node.RecoverySharesFile)); err != nil {
+	if err := os.Remove(c.pathOf(node.RecoverySharesFile)); err != nil {
 		t.Fatal(err)
 	}
-	if _, said := c.claviger(2, slices.Concat(args, shares[3][:4])...); !strings.Contains(said, "2 of 3 shares") {
+	if _, said := c.runClaviger(2, slices.Concat(args, shares[3][:4])...); !strings.Contains(said, "2 of 3 shares") {
 		t.Errorf("with two of three shares, want that count in: %s", said)
 	}
-	c.claviger(2, slices.Concat(args, shares[3][:4], shares[1][:2])...)
-	if _, err := os.Stat(c.path(node.RecoverySharesFile)); err == nil {
+	c.runClaviger(2, slices.Concat(args, shares[3][:4], shares[1][:2])...)
+	if _, err := os.Stat(c.pathOf(node.RecoverySharesFile)); err == nil {
 		t.Error("the enclave's input file was written with too few shares, or with shares of two keys")
 	}
-	c.claviger(0, slices.Concat(args, shares[3][:4], []string{"--out", c.path("two.json")})...)
-	if out, _ := c.claviger(0, slices.Concat(args, shares[3][4:], []string{"--with", c.path("two.json")})...); !strings.Contains(out, "Wrote 3 encrypted shares") {
+	c.runClaviger(0, slices.Concat(args, shares[3][:4], []string{"--out", c.pathOf("two.json")})...)
+	if out, _ := c.runClaviger(0, slices.Concat(args, shares[3][4:], []string{"--with", c.pathOf("two.json")})...); !strings.Contains(out, "Wrote 3 encrypted shares") {
 		t.Errorf("with all shares, want a report of 3 written shares in: %s", out)
 	}
-	if out, _ := c.claviger(0, append(args, "--with", c.path("two.json"))...); !strings.Contains(out, "and reports if it needs more") {
+	if out, _ := c.runClaviger(0, append(args, "--with", c.pathOf("two.json"))...); !strings.Contains(out, "and reports if it needs more") {
 		t.Errorf("with only --with, want a note that the enclave may need more shares in: %s", out)
 	}
 }

@@ -145,25 +145,25 @@ func TestAcceptedLosses(t *testing.T) {
 // The recovery commands refuse missing flags, missing or malformed files, and invalid constraints.
 func TestRecoverUsage(t *testing.T) {
 	t.Parallel()
-	c := newSite(t)
-	c.write("junk.json", map[string]int{"x": 1})
+	c := newGenesisFixture(t)
+	c.writeJSON("junk.json", map[string]int{"x": 1})
 	for _, args := range [][]string{
 		{"cluster", "recover", "return"},
 		{"cluster", "recover", "inspect"},
 		{"cluster", "recover", "approve"},
-		{"cluster", "recover", "return", "--request", c.path("none.json")},
-		{"cluster", "recover", "approve", "--report", c.path("junk.json")},
-		{"cluster", "recover", "inspect", "--report", c.path("none.json")},
+		{"cluster", "recover", "return", "--request", c.pathOf("none.json")},
+		{"cluster", "recover", "approve", "--report", c.pathOf("junk.json")},
+		{"cluster", "recover", "inspect", "--report", c.pathOf("none.json")},
 	} {
-		c.claviger(2, args...)
+		c.runClaviger(2, args...)
 	}
 	for _, args := range [][]string{
-		{"cluster", "recover", "return", "--request", c.path("junk.json")},
-		{"cluster", "recover", "inspect", "--report", c.path("junk.json")},
-		{"cluster", "recover", "approve", "--report", c.path("junk.json"), "--cluster-id", strings.Repeat("ab", 32)},
+		{"cluster", "recover", "return", "--request", c.pathOf("junk.json")},
+		{"cluster", "recover", "inspect", "--report", c.pathOf("junk.json")},
+		{"cluster", "recover", "approve", "--report", c.pathOf("junk.json"), "--cluster-id", strings.Repeat("ab", 32)},
 	} {
-		_, errs := c.claviger(1, args...)
-		c.wants(errs, "is not what was expected")
+		_, errs := c.runClaviger(1, args...)
+		c.wantContains(errs, "is not what was expected")
 	}
 	f := recoverFlags{constraints: []string{"not a constraint"}}
 	if _, err := f.nodePolicy(); err == nil {

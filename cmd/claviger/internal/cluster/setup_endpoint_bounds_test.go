@@ -23,21 +23,21 @@ import (
 func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	const places, silent = 128, 300
-	s := newDoorSite(t)
-	a := s.machine("a").boot()
+	const maxConns, idleConns = 128, 300
+	s := newSetupFixture(t)
+	a := s.newMachine("a").bootDaemon()
 	s.initFolder("production", a)
 	var conns []net.Conn
 	deadline := time.Now().Add(9 * time.Second) // after 10 s the setup endpoint closes every idle connection anyway
-	for range silent {
-		conn, err := net.Dial("tcp", a.door())
+	for range idleConns {
+		conn, err := net.Dial("tcp", a.setupAddress())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
 		conns = append(conns, conn)
 	}
-	for i, conn := range conns[:silent-places] {
+	for i, conn := range conns[:idleConns-maxConns] {
 		_ = conn.SetReadDeadline(deadline)
 		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("read from idle connection %d: %v, want it closed by the server", i, err)
@@ -45,21 +45,21 @@ func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 	}
 
 	// The operators can connect although the limit is reached.
-	s.says(0, "waits for the operators", "setup @production")
-	wantRefusal(t, a.visitor("").callJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
+	s.wantOutput(0, "waits for the operators", "setup @production")
+	wantRefusal(t, a.openSetupClient("").callJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
 }
 
 // remoteListener makes its connections appear to come from another machine, because the rate limit exempts loopback.
-type farListener struct{ net.Listener }
+type remoteListener struct{ net.Listener }
 
-type farConn struct{ net.Conn }
+type remoteConn struct{ net.Conn }
 
-func (l farListener) Accept() (net.Conn, error) {
+func (l remoteListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
-	return farConn{conn}, err
+	return remoteConn{conn}, err
 }
 
-func (farConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1} }
+func (remoteConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1} }
 
 // A recovery sends one request for each file of an archive, and an old cluster has thousands.
 func TestManyTransfersStayWithinTheRateLimit(t *testing.T) {
@@ -82,7 +82,7 @@ func TestManyTransfersStayWithinTheRateLimit(t *testing.T) {
 			TLS: &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}},
 		}
 		var serving sync.WaitGroup
-		serving.Go(func() { _ = server.Serve(t.Context(), farListener{listener}) })
+		serving.Go(func() { _ = server.Serve(t.Context(), remoteListener{listener}) })
 		t.Cleanup(serving.Wait)
 		c := newMachineClient(listener.Addr().String())
 		c.client.Transport.(*http.Transport).DialContext = network.DialContext

@@ -16,8 +16,8 @@ import (
 const smallDiskSize = 8 << 20
 
 // fillDisk uses up all free space of a machine's small disk.
-func (m *doorMachine) fillDisk() (makeRoom func()) {
-	t, filler := m.site.t, filepath.Join(m.disk, "filler")
+func (m *setupMachine) fillDisk() (makeRoom func()) {
+	t, filler := m.fixture.t, filepath.Join(m.disk, "filler")
 	t.Helper()
 	if err := os.WriteFile(filler, make([]byte, smallDiskSize+1), 0o600); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("the disk is not full: %v", err)
@@ -32,9 +32,9 @@ func (m *doorMachine) fillDisk() (makeRoom func()) {
 func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
+	s := newSetupFixture(t)
 	full := syscall.ENOSPC.Error()
-	a := s.machine("a")
+	a := s.newMachine("a")
 	if err := syscall.Mount("tmpfs", a.disk, "tmpfs", 0, fmt.Sprint("mode=700,size=", smallDiskSize)); err != nil {
 		t.Skipf("SKIPPED: no small disk can be made here: %v", err)
 	}
@@ -42,25 +42,25 @@ func TestSetupEndpointWithAFullDisk(t *testing.T) {
 
 	// The setup endpoint opens on a full disk, and each step of a bootstrap reports the cause of its failure.
 	makeRoom := a.fillDisk()
-	s.initFolder("production", a.boot())
-	s.says(1, full, "setup @production")
+	s.initFolder("production", a.bootDaemon())
+	s.wantOutput(1, full, "setup @production")
 	makeRoom()
-	s.says(0, "waits for the operators", "setup @production")
-	id := s.field("cluster_id", "approve --node %s", a)
+	s.wantOutput(0, "waits for the operators", "setup @production")
+	id := s.jsonField("cluster_id", "approve --node %s", a)
 	makeRoom = a.fillDisk()
-	s.says(1, full, "approve --node %s --cluster-id %s --key @alice.key", a, id)
+	s.wantOutput(1, full, "approve --node %s --cluster-id %s --key @alice.key", a, id)
 	makeRoom()
-	s.approve(a)
-	s.says(0, "Cluster "+id+" runs", "setup @production")
+	s.approveGenesis(a)
+	s.wantOutput(0, "Cluster "+id+" runs", "setup @production")
 
 	// An upload that does not fit leaves no partial file.
-	owner := a.boot().visitor("production")
+	owner := a.bootDaemon().openSetupClient("production")
 	wantRefusal(t, owner.putFile(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
 	if left, err := os.ReadDir(filepath.Join(a.disk, manageapi.CopiesDir, "a")); err != nil || len(left) != 0 {
 		t.Errorf("files after the failed upload = %v, %v; want none", left, err)
 	}
 	makeRoom = a.fillDisk()
-	s.says(1, full, "recover run @production --on a")
+	s.wantOutput(1, full, "recover run @production --on a")
 	makeRoom()
-	s.says(0, "waits for shares", "recover run @production --on a")
+	s.wantOutput(0, "waits for shares", "recover run @production --on a")
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// cutAtRequest returns a context that ends when the request with this number is sent, and the count of requests.
-func cutAtRequest(t *testing.T, number int64) (context.Context, *atomic.Int64) {
+// interruptAtRequest returns a context that ends when the request with this number is sent, and the count of requests.
+func interruptAtRequest(t *testing.T, number int64) (context.Context, *atomic.Int64) {
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
 	sent := new(atomic.Int64)
@@ -33,7 +33,7 @@ func cutAtRequest(t *testing.T, number int64) (context.Context, *atomic.Int64) {
 
 // interruptAtEachRequest runs a ceremony with an interrupt at request 1, 2 and so on, until it finishes before that request.
 // Several run at a time, because they mostly wait.
-func cutAtEachRequest(t *testing.T, ceremony func(t *testing.T, number int64) (reached bool)) {
+func interruptAtEachRequest(t *testing.T, ceremony func(t *testing.T, number int64) (reached bool)) {
 	var last, cuts atomic.Int64
 	var running sync.WaitGroup
 	for range 3 {
@@ -55,19 +55,19 @@ func cutAtEachRequest(t *testing.T, ceremony func(t *testing.T, number int64) (r
 }
 
 // bootstrapWithInterrupt bootstraps one node, and interrupts the command at the request with this number. It reports whether there was such a request.
-func foundWithCut(t *testing.T, number int64) bool {
-	s := newDoorSite(t)
-	a := s.machine("a").boot()
+func bootstrapWithInterrupt(t *testing.T, number int64) bool {
+	s := newSetupFixture(t)
+	a := s.newMachine("a").bootDaemon()
 	s.initFolder("production", a)
-	ctx, sent := cutAtRequest(t, number)
-	if code, _ := s.try(ctx, "setup @production"); code == 0 && sent.Load() < number {
+	ctx, sent := interruptAtRequest(t, number)
+	if code, _ := s.tryCluster(ctx, "setup @production"); code == 0 && sent.Load() < number {
 		for _, name := range []string{"alice", "bob"} {
 			if sent.Load() < number {
-				s.try(ctx, "approve --node %s --cluster-id %s --key @%s.key", a, s.field("cluster_id", "approve --node %s", a), name)
+				s.tryCluster(ctx, "approve --node %s --cluster-id %s --key @%s.key", a, s.jsonField("cluster_id", "approve --node %s", a), name)
 			}
 		}
 		if sent.Load() < number {
-			s.try(ctx, "setup @production --timeout 10s")
+			s.tryCluster(ctx, "setup @production --timeout 10s")
 		}
 	}
 	if sent.Load() < number {
@@ -76,9 +76,9 @@ func foundWithCut(t *testing.T, number int64) bool {
 
 	// Follow the command's instructions.
 	for range 4 {
-		switch code, out := s.try(t.Context(), "setup @production --timeout 10s"); {
+		switch code, out := s.tryCluster(t.Context(), "setup @production --timeout 10s"); {
 		case code == 0 && strings.Contains(out, "1 nodes vote"):
-			if shares, _ := filepath.Glob(s.path("production/a/data/shares/*.age")); len(shares) != 3 {
+			if shares, _ := filepath.Glob(s.pathOf("production/a/data/shares/*.age")); len(shares) != 3 {
 				t.Fatalf("collected shares = %q, want 3", shares)
 			}
 			return true
@@ -86,8 +86,8 @@ func foundWithCut(t *testing.T, number int64) bool {
 			var shown struct {
 				ID string `json:"cluster_id"`
 			}
-			if code, out = s.try(t.Context(), "approve --node %s --json", a); code == 0 && json.Unmarshal([]byte(out), &shown) == nil {
-				code, out = s.try(t.Context(), "approve --node %s --cluster-id %s --key @alice.key --key @bob.key", a, shown.ID)
+			if code, out = s.tryCluster(t.Context(), "approve --node %s --json", a); code == 0 && json.Unmarshal([]byte(out), &shown) == nil {
+				code, out = s.tryCluster(t.Context(), "approve --node %s --cluster-id %s --key @alice.key --key @bob.key", a, shown.ID)
 			}
 			// The interrupted request may carry the last signature, and arrive only now.
 			if code != 0 && !strings.Contains(out, "not waiting for bootstrap approvals") {
@@ -104,26 +104,26 @@ func foundWithCut(t *testing.T, number int64) bool {
 func TestBootstrapResumesAfterAnInterruptionAtEachRequest(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
-	cutAtEachRequest(t, foundWithCut)
+	interruptAtEachRequest(t, bootstrapWithInterrupt)
 }
 
 func TestFirstNodeRestartsBeforeItServes(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	a := s.machine("a").boot()
+	s := newSetupFixture(t)
+	a := s.newMachine("a").bootDaemon()
 	s.initFolder("production", a)
-	s.says(0, "waits for the operators", "setup @production")
-	first := s.approve(a)
-	if _, err := a.visitor("production").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+	s.wantOutput(0, "waits for the operators", "setup @production")
+	first := s.approveGenesis(a)
+	if _, err := a.openSetupClient("production").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	// The node has the only copy of the root secrets, so it refuses an order to stop. A restart loses them, and the bootstrap starts again.
-	wantRefusal(t, a.visitor("production").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
-	a.boot()
-	s.says(0, "waits for the operators", "setup @production")
-	second := s.approve(a)
-	s.says(0, "Cluster "+second+" runs", "setup @production")
+	wantRefusal(t, a.openSetupClient("production").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
+	a.bootDaemon()
+	s.wantOutput(0, "waits for the operators", "setup @production")
+	second := s.approveGenesis(a)
+	s.wantOutput(0, "Cluster "+second+" runs", "setup @production")
 	if first == second {
 		t.Error("the second bootstrap has the cluster id of the first, want a new one")
 	}
@@ -141,75 +141,75 @@ func wantRefusal(t *testing.T, err error, text string) {
 func TestTwoPeopleBeginAFounding(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	a := s.machine("a").boot()
+	s := newSetupFixture(t)
+	a := s.newMachine("a").bootDaemon()
 	s.initFolder("one", a)
 	s.initFolder("two", a)
-	s.says(0, "waits for the operators", "setup @one")
-	first := s.field("cluster_id", "approve --node %s", a)
-	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", a, first)
-	s.says(1, "another setup key has begun", "setup @two")
-	s.says(0, "waits for the operators", "setup @two --take-over")
-	if _, err := a.visitor("one").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
+	s.wantOutput(0, "waits for the operators", "setup @one")
+	first := s.jsonField("cluster_id", "approve --node %s", a)
+	s.wantOutput(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", a, first)
+	s.wantOutput(1, "another setup key has begun", "setup @two")
+	s.wantOutput(0, "waits for the operators", "setup @two --take-over")
+	if _, err := a.openSetupClient("one").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
 		t.Fatal(err)
 	}
 
 	// Bob signs only what he has read, and Alice's signature does not count for the other statement.
-	if code, out := s.try(t.Context(), "approve --node %s --cluster-id %s --key @bob.key", a, first); code == 0 {
+	if code, out := s.tryCluster(t.Context(), "approve --node %s --cluster-id %s --key @bob.key", a, first); code == 0 {
 		t.Fatalf("bob has signed another statement:\n%s", out)
 	}
-	second := s.field("cluster_id", "approve --node %s", a)
-	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @bob.key", a, second)
-	s.says(0, "2 of 2", "approve --node %s --cluster-id %s --key @carol.key", a, second)
-	if _, err := a.visitor("two").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+	second := s.jsonField("cluster_id", "approve --node %s", a)
+	s.wantOutput(0, "1 of 2", "approve --node %s --cluster-id %s --key @bob.key", a, second)
+	s.wantOutput(0, "2 of 2", "approve --node %s --cluster-id %s --key @carol.key", a, second)
+	if _, err := a.openSetupClient("two").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
-	s.says(1, "does not accept your setup key", "setup @one --take-over")
-	s.says(0, "Cluster "+second+" runs", "setup @two")
-	s.says(1, "If another operator has bootstrapped", "setup @one")
+	s.wantOutput(1, "does not accept your setup key", "setup @one --take-over")
+	s.wantOutput(0, "Cluster "+second+" runs", "setup @two")
+	s.wantOutput(1, "If another operator has bootstrapped", "setup @one")
 
 	// A node with data keeps its key and its cluster.
-	a.boot()
-	s.says(1, "does not accept your setup key", "setup @one --take-over")
-	wantRefusal(t, a.visitor("two").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
+	a.bootDaemon()
+	s.wantOutput(1, "does not accept your setup key", "setup @one --take-over")
+	wantRefusal(t, a.openSetupClient("two").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
 }
 
 // The setup endpoint refuses unauthenticated clients, invalid orders, and paths outside the files that it may transfer.
 func TestDoorRefusesBadInput(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s, ctx := newDoorSite(t), t.Context()
-	a := s.machine("a").boot()
+	s, ctx := newSetupFixture(t), t.Context()
+	a := s.newMachine("a").bootDaemon()
 	s.initFolder("production", a)
-	config := clitest.Read(t, s.path("production/a/node.yaml"))
+	config := clitest.Read(t, s.pathOf("production/a/node.yaml"))
 
 	// Another build gets no files.
 	a.image = "2"
-	a.boot()
-	s.says(1, "its evidence is refused", "setup @production")
+	a.bootDaemon()
+	s.wantOutput(1, "its evidence is refused", "setup @production")
 	if files, err := os.ReadDir(a.disk); err != nil || len(files) != 1 || files[0].Name() != "log" {
 		t.Fatalf("files on the disk = %v, %v; want only the log", files, err)
 	}
 	a.image = "1"
-	a.boot()
-	s.says(0, "waits for the operators", "setup @production")
+	a.bootDaemon()
+	s.wantOutput(0, "waits for the operators", "setup @production")
 
-	stranger, owner := a.visitor(""), a.visitor("production")
+	unauthenticated, owner := a.openSetupClient(""), a.openSetupClient("production")
 	order := func(c *machineClient, o manageapi.Order) error {
 		return c.callJSON(ctx, manageapi.OrderPath, o, new(bool))
 	}
-	wantRefusal(t, order(stranger, manageapi.Order{Start: manageapi.Waiting}), "needs a setup key")
+	wantRefusal(t, order(unauthenticated, manageapi.Order{Start: manageapi.Waiting}), "needs a setup key")
 	for _, path := range []string{manageapi.FilesPath, manageapi.FilesPath + manageapi.ClusterFile} {
-		wantRefusal(t, stranger.callJSON(ctx, path, nil, new(any)), "(403)")
+		wantRefusal(t, unauthenticated.callJSON(ctx, path, nil, new(any)), "(403)")
 	}
-	wantRefusal(t, stranger.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
-	wantRefusal(t, stranger.callJSON(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
-	wantRefusal(t, stranger.callJSON(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
+	wantRefusal(t, unauthenticated.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
+	wantRefusal(t, unauthenticated.callJSON(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
+	wantRefusal(t, unauthenticated.callJSON(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
 	wantRefusal(t, order(owner, manageapi.Order{Start: "dancing"}), "unknown start mode")
 	wantRefusal(t, owner.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
 	for _, changed := range []string{
 		strings.Replace(config, "data: data", "data: ../elsewhere", 1), strings.Replace(config, "join_key: join.key", "join_key: setup.pub", 1),
-		config + "recovery: {archives: [data/../..]}\n", strings.ReplaceAll(config, a.door(), "127.0.0.1:1"),
+		config + "recovery: {archives: [data/../..]}\n", strings.ReplaceAll(config, a.setupAddress(), "127.0.0.1:1"),
 	} {
 		wantRefusal(t, order(owner, manageapi.Order{Start: manageapi.Joining, Config: []byte(changed)}), "over the network must have")
 	}
@@ -235,30 +235,30 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	}
 
 	// The bootstrap can still continue.
-	s.cluster(0, "approve --node %s", a)
+	s.runCluster(0, "approve --node %s", a)
 }
 
 // Operators have often signed the genesis of other clusters before. The host can put such a statement on the first node's disk.
 func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	a, staging := s.machine("a").boot(), s.machine("staging").boot()
-	for folder, m := range map[string]*doorMachine{"production": a, "staging": staging} {
+	s := newSetupFixture(t)
+	a, staging := s.newMachine("a").bootDaemon(), s.newMachine("staging").bootDaemon()
+	for folder, m := range map[string]*setupMachine{"production": a, "staging": staging} {
 		s.initFolder(folder, m)
-		s.says(0, "waits for the operators", "setup @%s", folder)
-		s.approve(m)
-		if _, err := m.visitor(folder).awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+		s.wantOutput(0, "waits for the operators", "setup @%s", folder)
+		s.approveGenesis(m)
+		if _, err := m.openSetupClient(folder).awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, name := range []string{manageapi.GenesisDir + node.StatementFile, manageapi.GenesisDir + node.ApprovalsFile, manageapi.ClusterFile} {
 		clitest.Write(t, filepath.Join(a.disk, name), clitest.Read(t, filepath.Join(staging.disk, name)))
 	}
-	if code, out := s.try(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
+	if code, out := s.tryCluster(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
 		t.Errorf("setup: exit code %d, want 1 and an error about a different cluster:\n%s", code, out)
 	}
-	if raw, err := os.ReadFile(s.path("production/cluster.json")); err == nil {
+	if raw, err := os.ReadFile(s.pathOf("production/cluster.json")); err == nil {
 		t.Errorf("the folder has the file of the other cluster: %.100s", raw)
 	}
 }
@@ -267,19 +267,19 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 func TestNodeWithAnUnusableAPIAddressGetsNoVote(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	s := newDoorSite(t)
-	a, b := s.machine("a").boot(), s.machine("b").boot()
+	s := newSetupFixture(t)
+	a, b := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon()
 	s.initFolder("production", a, b)
-	file := s.path("production/b/" + nodeFile)
+	file := s.pathOf("production/b/" + nodeFile)
 	right, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	listenAPI := regexp.MustCompile(`(?s)(\nlisten:.*?api: "?)[^:]*`)
 	clitest.Write(t, file, listenAPI.ReplaceAllString(string(right), "${1}192.0.2.1")) // only bound, never dialled
-	s.says(0, "waits for the operators", "setup @production")
-	s.approve(a)
-	s.says(1, "listen.api: this machine cannot listen on 192.0.2.1", "setup @production")
+	s.wantOutput(0, "waits for the operators", "setup @production")
+	s.approveGenesis(a)
+	s.wantOutput(1, "listen.api: this machine cannot listen on 192.0.2.1", "setup @production")
 	clitest.Write(t, file, string(right))
-	s.says(0, "2 nodes vote", "setup @production")
+	s.wantOutput(0, "2 nodes vote", "setup @production")
 }

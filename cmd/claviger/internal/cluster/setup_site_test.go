@@ -24,18 +24,18 @@ import (
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
-// doorSite has the operators' folder, and machines that run 'clavigerd-sim --setup' in this process.
-type doorSite struct {
+// setupFixture has the operators' folder, and machines that run 'clavigerd-sim --setup' in this process.
+type setupFixture struct {
 	t   *testing.T
 	dir string
 
 	kind  string // of the machines; empty is the default
-	typed string // standard input of the commands
+	stdin string // standard input of the commands
 }
 
-// doorMachine has a disk, and an address that outlasts a restart.
-type doorMachine struct {
-	site       *doorSite
+// setupMachine has a disk, and an address that outlasts a restart.
+type setupMachine struct {
+	fixture    *setupFixture
 	name, disk string
 	image      string // version
 	port       int    // for peers
@@ -60,39 +60,39 @@ func (b *lockedBuffer) String() string {
 	return b.text.String()
 }
 
-func newDoorSite(t *testing.T) *doorSite {
+func newSetupFixture(t *testing.T) *setupFixture {
 	t.Helper()
-	s := &doorSite{t: t, dir: t.TempDir()}
-	if _, err := sim.CreateWorld(s.path("world.json")); err != nil {
+	s := &setupFixture{t: t, dir: t.TempDir()}
+	if _, err := sim.CreateWorld(s.pathOf("world.json")); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"alice", "bob", "carol"} {
-		clitest.Write(t, s.path(name+".txt"), s.cluster(0, "operator-key --out @%[1]s.key --share-key @%[1]s-share.key", name))
+		clitest.Write(t, s.pathOf(name+".txt"), s.runCluster(0, "operator-key --out @%[1]s.key --share-key @%[1]s-share.key", name))
 	}
 	return s
 }
 
-func (s *doorSite) path(name string) string { return filepath.Join(s.dir, name) }
+func (s *setupFixture) pathOf(name string) string { return filepath.Join(s.dir, name) }
 
-// try runs 'claviger cluster'. A word that begins with @ is a file in the operators' folder.
-func (s *doorSite) try(ctx context.Context, format string, values ...any) (code int, output string) {
+// tryCluster runs 'claviger cluster'. A word that begins with @ is a file in the operators' folder.
+func (s *setupFixture) tryCluster(ctx context.Context, format string, values ...any) (code int, output string) {
 	args := strings.Fields("cluster " + fmt.Sprintf(format, values...))
 	for i, word := range args {
 		if name, isFile := strings.CutPrefix(word, "@"); isFile {
-			args[i] = s.path(name)
+			args[i] = s.pathOf(name)
 		}
 	}
 	var out, errs bytes.Buffer
 	// Standard error is included only after a failure, so that JSON output can be parsed.
-	if code = run(ctx, args, []string{"CLAVIGER_SIM=" + s.path("world.json")}, strings.NewReader(s.typed), &out, &errs); code != 0 {
+	if code = run(ctx, args, []string{"CLAVIGER_SIM=" + s.pathOf("world.json")}, strings.NewReader(s.stdin), &out, &errs); code != 0 {
 		return code, out.String() + errs.String()
 	}
 	return code, out.String()
 }
 
-func (s *doorSite) cluster(want int, format string, values ...any) string {
+func (s *setupFixture) runCluster(want int, format string, values ...any) string {
 	s.t.Helper()
-	code, out := s.try(s.t.Context(), format, values...)
+	code, out := s.tryCluster(s.t.Context(), format, values...)
 	if code != want {
 		s.t.Fatalf("%s: exit code %d, want %d\n%s", fmt.Sprintf(format, values...), code, want, out)
 	}
@@ -100,9 +100,9 @@ func (s *doorSite) cluster(want int, format string, values ...any) string {
 }
 
 // wantOutput runs 'claviger cluster', and checks its exit code and that its output contains text.
-func (s *doorSite) says(want int, text, format string, values ...any) string {
+func (s *setupFixture) wantOutput(want int, text, format string, values ...any) string {
 	s.t.Helper()
-	out := s.cluster(want, format, values...)
+	out := s.runCluster(want, format, values...)
 	if !strings.Contains(out, text) {
 		s.t.Fatalf("the output of %s lacks %q:\n%s", fmt.Sprintf(format, values...), text, out)
 	}
@@ -110,24 +110,24 @@ func (s *doorSite) says(want int, text, format string, values ...any) string {
 }
 
 // jsonField runs 'claviger cluster' with --json, and returns one field of its output.
-func (s *doorSite) field(name, format string, values ...any) string {
+func (s *setupFixture) jsonField(name, format string, values ...any) string {
 	s.t.Helper()
 	var fields map[string]any
-	out := s.cluster(0, format+" --json", values...)
+	out := s.runCluster(0, format+" --json", values...)
 	if err := json.Unmarshal([]byte(out), &fields); err != nil || fields[name] == nil {
 		s.t.Fatalf("the output has no field %s (decode error: %v):\n%s", name, err, out)
 	}
 	return fmt.Sprint(fields[name])
 }
 
-// machine returns a machine with an empty disk, which is off.
-func (s *doorSite) machine(name string) *doorMachine {
+// newMachine returns a machine with an empty disk, which is off.
+func (s *setupFixture) newMachine(name string) *setupMachine {
 	s.t.Helper()
 	base, mark, err := nodetest.Ports(1, 1+apiAbove, 1+adminAbove, 1+manageapi.ManagementAbove)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	m := &doorMachine{site: s, name: name, disk: s.t.TempDir(), image: "1", port: base + 1, stop: func() {}}
+	m := &setupMachine{fixture: s, name: name, disk: s.t.TempDir(), image: "1", port: base + 1, stop: func() {}}
 	s.t.Cleanup(func() {
 		m.stop()
 		if s.t.Failed() {
@@ -138,17 +138,17 @@ func (s *doorSite) machine(name string) *doorMachine {
 	return m
 }
 
-func (m *doorMachine) String() string { return hostPort("127.0.0.1", m.port) }
+func (m *setupMachine) String() string { return hostPort("127.0.0.1", m.port) }
 
-func (m *doorMachine) door() string { return hostPort("127.0.0.1", m.port+apiAbove) }
+func (m *setupMachine) setupAddress() string { return hostPort("127.0.0.1", m.port+apiAbove) }
 
-// boot ends the daemon, if it runs, and starts it. As an image's init does, it starts the daemon again after exit code 1.
-func (m *doorMachine) boot() *doorMachine {
+// bootDaemon ends the daemon, if it runs, and starts it. As an image's init does, it starts the daemon again after exit code 1.
+func (m *setupMachine) bootDaemon() *setupMachine {
 	m.stop()
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	args := []string{"--setup", filepath.Join(m.disk, nodeFile), "--door", m.door()}
-	env := []string{"CLAVIGER_SIM=" + m.site.path("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + m.image, "CLAVIGER_SIM_KIND=" + m.site.kind}
+	args := []string{"--setup", filepath.Join(m.disk, nodeFile), "--door", m.setupAddress()}
+	env := []string{"CLAVIGER_SIM=" + m.fixture.pathOf("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + m.image, "CLAVIGER_SIM_KIND=" + m.fixture.kind}
 	running.Go(func() {
 		for simnode.Run(ctx, args, env, nil, io.Discard, &m.log) == 1 && ctx.Err() == nil {
 			<-time.After(pollInterval)
@@ -159,12 +159,12 @@ func (m *doorMachine) boot() *doorMachine {
 }
 
 // openSetupClient waits for the setup endpoint, and returns a client with the setup key of a folder, or without a key if folder is empty.
-func (m *doorMachine) visitor(folder string) *machineClient {
-	t := m.site.t
+func (m *setupMachine) openSetupClient(folder string) *machineClient {
+	t := m.fixture.t
 	t.Helper()
-	c := newMachineClient(m.door())
+	c := newMachineClient(m.setupAddress())
 	if folder != "" {
-		key, err := ReadOperator(&cli.Streams{}, m.site.path(folder+"/"+setupKeyFile))
+		key, err := ReadOperator(&cli.Streams{}, m.fixture.pathOf(folder+"/"+setupKeyFile))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -172,7 +172,7 @@ func (m *doorMachine) visitor(folder string) *machineClient {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c = newMachineClient(m.door(), certificate)
+		c = newMachineClient(m.setupAddress(), certificate)
 	}
 	if _, err := c.awaitStatus(t.Context(), time.Minute, true, anyStatus); err != nil {
 		t.Fatal(err)
@@ -180,44 +180,44 @@ func (m *doorMachine) visitor(folder string) *machineClient {
 	return c
 }
 
-func (s *doorSite) initFolder(folder string, machines ...*doorMachine) {
+func (s *setupFixture) initFolder(folder string, machines ...*setupMachine) {
 	s.t.Helper()
 	line := "init @" + folder + " --from-nodes --operator @alice.txt --operator @bob.txt --operator @carol.txt"
 	for _, m := range machines {
 		line += " --node " + m.String()
 	}
-	s.says(0, "Compare EACH line", "%s", line)
+	s.wantOutput(0, "Compare EACH line", "%s", line)
 }
 
-// approve lets two operators read and sign, and returns the cluster's id.
-func (s *doorSite) approve(founder *doorMachine) string {
+// approveGenesis lets two operators read and sign, and returns the cluster's id.
+func (s *setupFixture) approveGenesis(founder *setupMachine) string {
 	s.t.Helper()
-	id := s.field("cluster_id", "approve --node %s", founder)
-	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", founder, id)
-	s.says(0, "2 of 2", "approve --node %s --cluster-id %s --key @bob.key", founder, id)
+	id := s.jsonField("cluster_id", "approve --node %s", founder)
+	s.wantOutput(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", founder, id)
+	s.wantOutput(0, "2 of 2", "approve --node %s --cluster-id %s --key @bob.key", founder, id)
 	return id
 }
 
 // bootstrapCluster bootstraps a cluster in the folder production, and returns its id.
-func (s *doorSite) found(machines ...*doorMachine) string {
+func (s *setupFixture) bootstrapCluster(machines ...*setupMachine) string {
 	s.t.Helper()
 	s.initFolder("production", machines...)
-	s.says(0, "waits for the operators", "setup @production")
-	id := s.approve(machines[0])
-	s.says(0, fmt.Sprintf("Cluster %s runs, and %d nodes vote", id, len(machines)), "setup @production")
+	s.wantOutput(0, "waits for the operators", "setup @production")
+	id := s.approveGenesis(machines[0])
+	s.wantOutput(0, fmt.Sprintf("Cluster %s runs, and %d nodes vote", id, len(machines)), "setup @production")
 	return id
 }
 
 // returnShares answers the request of an enclave with the collected shares of two operators.
-func (s *doorSite) returnShares(id string) {
+func (s *setupFixture) returnShares(id string) {
 	s.t.Helper()
 	for _, name := range []string{"alice", "bob"} {
-		key, _, err := readPublicKeys(&cli.Streams{}, s.path(name+".txt"))
+		key, _, err := readPublicKeys(&cli.Streams{}, s.pathOf(name+".txt"))
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		found, _ := filepath.Glob(s.path(fmt.Sprintf("production/a/data/shares/share-*-%x.age", key[:4]))) // the numbers follow the sorted keys
-		identities, err := age.ParseIdentities(strings.NewReader(clitest.Read(s.t, s.path(name+"-share.key"))))
+		found, _ := filepath.Glob(s.pathOf(fmt.Sprintf("production/a/data/shares/share-*-%x.age", key[:4]))) // the numbers follow the sorted keys
+		identities, err := age.ParseIdentities(strings.NewReader(clitest.Read(s.t, s.pathOf(name+"-share.key"))))
 		if err != nil || len(found) != 1 {
 			s.t.Fatalf("share files of %s = %q, want one; parse the share key: %v", name, found, err)
 		}
@@ -229,10 +229,10 @@ func (s *doorSite) returnShares(id string) {
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		clitest.Write(s.t, s.path(name+".share"), string(share))
+		clitest.Write(s.t, s.pathOf(name+".share"), string(share))
 	}
-	_ = os.Remove(s.path("sealed.json")) // of an earlier call
+	_ = os.Remove(s.pathOf("sealed.json")) // of an earlier call
 	const line = "recover return --request @production/recovery/recovery-request.json --cluster-id %s --genesis-policy "
-	s.cluster(0, line+"--share @alice.share --out @sealed.json", id)
-	s.cluster(0, line+"--share @bob.share --with @sealed.json", id)
+	s.runCluster(0, line+"--share @alice.share --out @sealed.json", id)
+	s.runCluster(0, line+"--share @bob.share --with @sealed.json", id)
 }

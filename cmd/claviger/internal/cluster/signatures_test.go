@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func key(n byte) ed25519.PrivateKey {
+func keyFromSeed(n byte) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, ed25519.SeedSize))
 }
 
@@ -18,11 +18,11 @@ func key(n byte) ed25519.PrivateKey {
 func TestSignatures(t *testing.T) {
 	t.Parallel()
 	message := []byte("statement")
-	one, two, stranger := key(1), key(2), key(3)
+	one, two, outsider := keyFromSeed(1), keyFromSeed(2), keyFromSeed(3)
 	operators := &api.Operators{Threshold: 2, Keys: [][]byte{one.Public().(ed25519.PublicKey), two.Public().(ed25519.PublicKey)}}
 	s := signatures{Operators: operators, Message: message}
 	for name, list := range map[string][]api.Approval{
-		"is not an operator":        api.Approve(message, stranger),
+		"is not an operator":        api.Approve(message, outsider),
 		"for a different statement": api.Approve([]byte("another"), one),
 		"not an approval":           {{}},
 	} {

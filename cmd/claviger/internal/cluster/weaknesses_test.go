@@ -25,8 +25,8 @@ func TestNodePoliciesNameTheirProcessors(t *testing.T) {
 			t.Errorf("--admit with %q: got %v; want a refusal: %t", tokens, err, refused)
 		}
 	}
-	founding := &api.Manifest{NodePolicy: []string{guest}}
-	if _, err := new(approveFlags).collectApprovals(nil, nil, founding, nil, time.Time{}, nil); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
+	genesis := &api.Manifest{NodePolicy: []string{guest}}
+	if _, err := new(approveFlags).collectApprovals(nil, nil, genesis, nil, time.Time{}, nil); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
 		t.Errorf("approve a genesis: got %v, want an error about AMDCPU", err)
 	}
 	var shown bytes.Buffer

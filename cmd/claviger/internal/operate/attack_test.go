@@ -23,9 +23,9 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	a := &applier{yes: true, operatorKeys: []string{l.path("alice.key"), l.path("bob.key")}}
-	a.Site = cluster.Site{Streams: &cli.Streams{Out: &output{}, Err: &output{}}, Sim: l.path("world.json"), Timeout: 2 * time.Minute}
-	must(t, a.loadFolder(l.path("production")))
+	a := &applier{yes: true, operatorKeys: []string{l.pathOf("alice.key"), l.pathOf("bob.key")}}
+	a.Site = cluster.Site{Streams: &cli.Streams{Out: &output{}, Err: &output{}}, Sim: l.pathOf("world.json"), Timeout: 2 * time.Minute}
+	must(t, a.loadFolder(l.pathOf("production")))
 	p, err := a.makePlan(t.Context(), true)
 	must(t, err)
 	m := p.nodes[0]
@@ -60,35 +60,35 @@ func TestSnapshotStorageProviderGainsNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Functions.Settings = clusterspec.Settings{"store": "postgres://fn:hunter2@127.0.0.1:1/fn"}
 	})
-	l.says(0, "", "cluster snapshot @production @good.zip")
-	whole := l.read("good.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @good.zip")
+	whole := l.readFile("good.zip")
 	if strings.Contains(whole, "hunter2") {
 		t.Error("the snapshot contains the database's password")
 	}
 
-	must(t, os.Mkdir(l.path("forged"), 0o700))
-	unpackSnapshot(t, whole, l.path("forged"))
-	spec, err := clusterspec.Load(l.path("forged"), "")
+	must(t, os.Mkdir(l.pathOf("forged"), 0o700))
+	unpackSnapshot(t, whole, l.pathOf("forged"))
+	spec, err := clusterspec.Load(l.pathOf("forged"), "")
 	must(t, err)
 	key := l.newKey("forger.key")
 	code := strings.Repeat("ee", 48)
 	genuine := spec.Genesis.NodePolicy[0]
 	spec.Access["carol"] = clusterspec.Grant{Key: key, Role: "admin"}
-	spec.Image = clusterspec.Image{Constraints: []string{genuine, strings.Replace(genuine, l.find(genuine, `RTMR2:(\w+)`), code, 1)}}
-	l.write("forged/cluster.yaml", string(spec.Marshal()))
-	_, err = snapshot.Pack(l.path("forged"), l.path("forged.zip"), snapshot.Position{})
+	spec.Image = clusterspec.Image{Constraints: []string{genuine, strings.Replace(genuine, l.mustMatch(genuine, `RTMR2:(\w+)`), code, 1)}}
+	l.writeFile("forged/cluster.yaml", string(spec.Marshal()))
+	_, err = snapshot.Pack(l.pathOf("forged"), l.pathOf("forged.zip"), snapshot.Position{})
 	must(t, err)
 
-	l.vms["a"].erase().boot()
-	l.restore("forged.zip")
-	l.says(0, "1 nodes vote", strings.Replace(signed, "@production", "@restored", 1))
-	if strings.Contains(l.vms["a"].read("access"), key) {
+	l.vms["a"].eraseDisk().bootDaemon()
+	l.recoverFromSnapshot("forged.zip")
+	l.wantOutput(0, "1 nodes vote", strings.Replace(signedApply, "@production", "@restored", 1))
+	if strings.Contains(l.vms["a"].readFile("access"), key) {
 		t.Error("the forger is an admin")
 	}
-	if strings.Contains(l.says(0, "", "cluster policy --json --cluster @restored/cluster.json"), code) {
+	if strings.Contains(l.wantOutput(0, "", "cluster policy --json --cluster @restored/cluster.json"), code) {
 		t.Error("the forger's code may get the root secrets")
 	}
 }
@@ -97,18 +97,18 @@ func TestSnapshotOfARestoredClusterRestores(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	key := l.find(l.says(0, "", derive), `(?m)^key +([0-9a-f]{64})$`)
-	carol := l.says(0, "", "cluster operator-key --out @carol.key --share-key @carol-share.key")
-	change := "cluster operators --cluster @production/cluster.json --key @alice.key --key @bob.key --add " + l.find(carol, `public key +(\w+)`)
-	for _, keys := range []string{l.read("alice.txt"), l.read("bob.txt"), carol} {
-		change += " --recipient " + l.find(keys, `public key +(\w+)`) + "=" + l.find(keys, `recipient +(\w+)`)
+	key := l.mustMatch(l.wantOutput(0, "", derive), `(?m)^key +([0-9a-f]{64})$`)
+	carol := l.wantOutput(0, "", "cluster operator-key --out @carol.key --share-key @carol-share.key")
+	change := "cluster operators --cluster @production/cluster.json --key @alice.key --key @bob.key --add " + l.mustMatch(carol, `public key +(\w+)`)
+	for _, keys := range []string{l.readFile("alice.txt"), l.readFile("bob.txt"), carol} {
+		change += " --recipient " + l.mustMatch(keys, `public key +(\w+)`) + "=" + l.mustMatch(keys, `recipient +(\w+)`)
 	}
-	l.says(0, "accepted", change)
+	l.wantOutput(0, "accepted", change)
 	for _, folder := range []string{"production", "restored"} {
-		l.says(0, "", "cluster snapshot @"+folder+" @"+folder+".zip")
-		must(t, os.RemoveAll(l.path("restored")))
-		l.vms["a"].erase().boot()
-		l.restore(folder + ".zip")
-		l.says(0, key, derive)
+		l.wantOutput(0, "", "cluster snapshot @"+folder+" @"+folder+".zip")
+		must(t, os.RemoveAll(l.pathOf("restored")))
+		l.vms["a"].eraseDisk().bootDaemon()
+		l.recoverFromSnapshot(folder + ".zip")
+		l.wantOutput(0, key, derive)
 	}
 }

@@ -32,8 +32,8 @@ var run = clitest.Program(Command, cluster.ReportCommand, key.Command, dev.SimCo
 
 // Command lines that apply the folder production, without and with the operators' signatures.
 const (
-	apply  = "cluster apply @production --yes --timeout 2m"
-	signed = apply + " --key @alice.key --key @bob.key"
+	apply       = "cluster apply @production --yes --timeout 2m"
+	signedApply = apply + " --key @alice.key --key @bob.key"
 )
 
 func must(t *testing.T, err error) {
@@ -45,11 +45,11 @@ func must(t *testing.T, err error) {
 
 // deployment is the fixture of these tests. It has the files of the operators Alice and Bob, and simulated machines whose daemons
 // run in this process. It also acts as the cloud provider, which restarts machines for the hooks.
-type lab struct {
+type deployment struct {
 	t        *testing.T
 	dir      string
 	vms      map[string]*vm
-	typed    string   // standard input of the commands
+	stdin    string   // standard input of the commands
 	image    string   // version of the image that machines boot from now on
 	restarts []string // names of the machines that commands have restarted
 	onHook   func()
@@ -58,7 +58,7 @@ type lab struct {
 }
 
 type vm struct {
-	lab        *lab
+	deployment *deployment
 	name, disk string
 	port       int
 	log        output
@@ -88,33 +88,33 @@ func (o *output) String() string {
 	return o.text.String()
 }
 
-func newLab(t *testing.T) *lab {
-	l := &lab{t: t, dir: t.TempDir(), vms: map[string]*vm{}, image: "1", onHook: func() {}}
-	_, err := sim.CreateWorld(l.path("world.json"))
+func newDeployment(t *testing.T) *deployment {
+	l := &deployment{t: t, dir: t.TempDir(), vms: map[string]*vm{}, image: "1", onHook: func() {}}
+	_, err := sim.CreateWorld(l.pathOf("world.json"))
 	must(t, err)
 	for _, name := range []string{"alice", "bob"} {
-		l.write(name+".txt", l.says(0, "", fmt.Sprintf("cluster operator-key --out @%[1]s.key --share-key @%[1]s-share.key", name)))
+		l.writeFile(name+".txt", l.wantOutput(0, "", fmt.Sprintf("cluster operator-key --out @%[1]s.key --share-key @%[1]s-share.key", name)))
 	}
-	l.measure("registers.json", "1")
-	l.script("hook", `echo "PROVIDER restart $3 $1 at $2"`)
+	l.writeMeasurements("registers.json", "1")
+	l.writeScript("hook", `echo "PROVIDER restart $3 $1 at $2"`)
 	return l
 }
 
-func (l *lab) path(name string) string { return filepath.Join(l.dir, name) }
-func (l *lab) read(name string) string { return clitest.Read(l.t, l.path(name)) }
-func (l *lab) write(name, text string) { clitest.Write(l.t, l.path(name), text) }
+func (l *deployment) pathOf(name string) string   { return filepath.Join(l.dir, name) }
+func (l *deployment) readFile(name string) string { return clitest.Read(l.t, l.pathOf(name)) }
+func (l *deployment) writeFile(name, text string) { clitest.Write(l.t, l.pathOf(name), text) }
 
-func (l *lab) script(name, text string) {
+func (l *deployment) writeScript(name, text string) {
 	syscall.ForkLock.RLock() // a child process of another test that inherits the open file would make the script busy
 	defer syscall.ForkLock.RUnlock()
-	must(l.t, os.WriteFile(l.path(name), []byte("#!/bin/sh\n"+text+"\n"), 0o700))
+	must(l.t, os.WriteFile(l.pathOf(name), []byte("#!/bin/sh\n"+text+"\n"), 0o700))
 }
 
-// measure writes what 'claviger measure --json' would, for a version of the simulated image.
-func (l *lab) measure(name, version string) {
+// writeMeasurements writes what 'claviger measure --json' would, for a version of the simulated image.
+func (l *deployment) writeMeasurements(name, version string) {
 	image := simworld.NodeImage
 	image.Version = version
-	l.write(name, fmt.Sprintf(`{"registers": [{"name": "MRTD", "value": "%x"}, {"name": "RTMR1", "value": "%x"}, {"name": "RTMR2", "value": "%x"}]}`,
+	l.writeFile(name, fmt.Sprintf(`{"registers": [{"name": "MRTD", "value": "%x"}, {"name": "RTMR1", "value": "%x"}, {"name": "RTMR2", "value": "%x"}]}`,
 		image.MRTD(), image.RTMR(1), image.RTMR(2)))
 }
 
@@ -122,28 +122,28 @@ func (l *lab) measure(name, version string) {
 var restartRequest = regexp.MustCompile(`restart (?:node|functions) (\w+) at 127`)
 
 // tryCommand runs claviger, and restarts a machine whenever the output requests that. A word that begins with @ is a file in l.dir.
-func (l *lab) try(ctx context.Context, line string) (int, string) {
+func (l *deployment) tryCommand(ctx context.Context, line string) (int, string) {
 	args := strings.Fields(line)
 	for i, word := range args {
 		if name, isFile := strings.CutPrefix(word, "@"); isFile {
-			args[i] = l.path(name)
+			args[i] = l.pathOf(name)
 		}
 	}
 	out := &output{watch: func(text string) {
 		if m := restartRequest.FindStringSubmatch(text); m != nil {
 			l.onHook()
 			l.restarts = append(l.restarts, m[1])
-			l.vms[m[1]].boot()
+			l.vms[m[1]].bootDaemon()
 		}
 	}}
-	code := run(ctx, args, []string{"CLAVIGER_SIM=" + l.path("world.json"), "PATH=/usr/bin:/bin"}, strings.NewReader(l.typed), out, out)
+	code := run(ctx, args, []string{"CLAVIGER_SIM=" + l.pathOf("world.json"), "PATH=/usr/bin:/bin"}, strings.NewReader(l.stdin), out, out)
 	return code, out.String()
 }
 
 // wantOutput runs claviger, and checks its exit code and that its output contains text.
-func (l *lab) says(want int, text, line string) string {
+func (l *deployment) wantOutput(want int, text, line string) string {
 	l.t.Helper()
-	code, out := l.try(l.t.Context(), line)
+	code, out := l.tryCommand(l.t.Context(), line)
 	l.t.Logf("$ claviger %s\n%s", line, strings.ReplaceAll(out, l.dir+"/", ""))
 	if code != want || !strings.Contains(out, text) {
 		l.t.Fatalf("exit code %d; want %d and %q", code, want, text)
@@ -152,7 +152,7 @@ func (l *lab) says(want int, text, line string) string {
 }
 
 // mustMatch returns the first group of a pattern, which must occur in text.
-func (l *lab) find(text, pattern string) string {
+func (l *deployment) mustMatch(text, pattern string) string {
 	l.t.Helper()
 	m := regexp.MustCompile(pattern).FindStringSubmatch(text)
 	if m == nil {
@@ -162,17 +162,17 @@ func (l *lab) find(text, pattern string) string {
 }
 
 // newVM returns a key node with an empty disk, which is off.
-func (l *lab) newVM(name string) *vm {
+func (l *deployment) newVM(name string) *vm {
 	base, mark, err := nodetest.Ports(1, 2, 101, 201, 401)
 	must(l.t, err)
-	m := &vm{lab: l, name: name, disk: l.t.TempDir(), port: base + 1, stop: func() {}}
+	m := &vm{deployment: l, name: name, disk: l.t.TempDir(), port: base + 1, stop: func() {}}
 	m.daemon = func(ctx context.Context, image string) bool {
-		management := m.at(400)
+		management := m.addressAt(400)
 		if image == l.unmanagedImage {
-			management = m.at(1)
+			management = m.addressAt(1)
 		}
-		return simnode.Run(ctx, []string{"--setup", filepath.Join(m.disk, "node.yaml"), "--door", m.at(100), "--management", management},
-			[]string{"CLAVIGER_SIM=" + l.path("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + image}, nil, io.Discard, &m.log) == 1
+		return simnode.Run(ctx, []string{"--setup", filepath.Join(m.disk, "node.yaml"), "--door", m.addressAt(100), "--management", management},
+			[]string{"CLAVIGER_SIM=" + l.pathOf("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + image}, nil, io.Discard, &m.log) == 1
 	}
 	l.vms[name] = m
 	l.t.Cleanup(func() {
@@ -186,15 +186,17 @@ func (l *lab) newVM(name string) *vm {
 	return m
 }
 
-func (m *vm) at(above int) string { return fmt.Sprint("127.0.0.1:", m.port+above) }
+func (m *vm) addressAt(above int) string { return fmt.Sprint("127.0.0.1:", m.port+above) }
 
-func (m *vm) read(name string) string { return clitest.Read(m.lab.t, filepath.Join(m.disk, name)) }
+func (m *vm) readFile(name string) string {
+	return clitest.Read(m.deployment.t, filepath.Join(m.disk, name))
+}
 
-// boot restarts the daemon, and returns when its management API listens.
-func (m *vm) boot() *vm {
+// bootDaemon restarts the daemon, and returns when its management API listens.
+func (m *vm) bootDaemon() *vm {
 	m.stop()
 	ctx, cancel := context.WithCancel(context.Background())
-	image, before := m.lab.image, len(m.log.String())
+	image, before := m.deployment.image, len(m.log.String())
 	var running sync.WaitGroup
 	running.Go(func() {
 		for m.daemon(ctx, image) && ctx.Err() == nil {
@@ -202,18 +204,18 @@ func (m *vm) boot() *vm {
 		}
 	})
 	m.stop = func() { cancel(); running.Wait() }
-	m.lab.eventually("the management API of "+m.name, func() bool { return strings.Contains(m.log.String()[before:], "management API") })
+	m.deployment.waitUntil("the management API of "+m.name, func() bool { return strings.Contains(m.log.String()[before:], "management API") })
 	return m
 }
 
-func (m *vm) erase() *vm {
+func (m *vm) eraseDisk() *vm {
 	m.stop()
-	must(m.lab.t, os.RemoveAll(m.disk))
-	must(m.lab.t, os.Mkdir(m.disk, 0o700))
+	must(m.deployment.t, os.RemoveAll(m.disk))
+	must(m.deployment.t, os.Mkdir(m.disk, 0o700))
 	return m
 }
 
-func (l *lab) eventually(what string, done func() bool) {
+func (l *deployment) waitUntil(what string, done func() bool) {
 	for deadline := time.Now().Add(clitest.Patience); !done(); <-time.After(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			l.t.Errorf("timed out waiting for %s", what)
@@ -223,31 +225,31 @@ func (l *lab) eventually(what string, done func() bool) {
 }
 
 // initLine boots nodes, and returns the command that writes their folder.
-func (l *lab) initLine(slots ...string) string {
+func (l *deployment) initLine(slots ...string) string {
 	line := "cluster init @production --from-nodes --operator @alice.txt --operator @bob.txt"
 	for _, slot := range slots {
-		line += " --node " + l.newVM(slot).boot().at(0)
+		line += " --node " + l.newVM(slot).bootDaemon().addressAt(0)
 	}
 	return line
 }
 
 // newCluster returns a deployment with a running cluster in the folder production.
-func newCluster(t *testing.T, slots ...string) *lab {
-	l := newLab(t)
-	l.says(0, "cluster apply", l.initLine(slots...)+" --expected @registers.json")
-	l.edit(func(s *clusterspec.Spec) { s.Hooks = clusterspec.Hooks{Reboot: "../hook", Replace: "../hook"} })
-	l.says(0, fmt.Sprint(len(slots), " nodes vote"), signed)
+func newCluster(t *testing.T, slots ...string) *deployment {
+	l := newDeployment(t)
+	l.wantOutput(0, "cluster apply", l.initLine(slots...)+" --expected @registers.json")
+	l.editSpec(func(s *clusterspec.Spec) { s.Hooks = clusterspec.Hooks{Reboot: "../hook", Replace: "../hook"} })
+	l.wantOutput(0, fmt.Sprint(len(slots), " nodes vote"), signedApply)
 	return l
 }
 
-func (l *lab) edit(change func(*clusterspec.Spec)) {
-	spec, err := clusterspec.Load(l.path("production"), "")
+func (l *deployment) editSpec(change func(*clusterspec.Spec)) {
+	spec, err := clusterspec.Load(l.pathOf("production"), "")
 	must(l.t, err)
 	change(spec)
-	l.write("production/cluster.yaml", string(spec.Marshal()))
+	l.writeFile("production/cluster.yaml", string(spec.Marshal()))
 }
 
-func (l *lab) wantRestarts(want string) {
+func (l *deployment) wantRestarts(want string) {
 	l.t.Helper()
 	if got := strings.Join(l.restarts, " "); got != want {
 		l.t.Fatalf("restarted %q, want %q", got, want)
@@ -255,21 +257,21 @@ func (l *lab) wantRestarts(want string) {
 	l.restarts = nil
 }
 
-func (l *lab) wantNoPlan(flags string) {
+func (l *deployment) wantNoPlan(flags string) {
 	l.t.Helper()
-	l.says(0, "Dry run: 0 steps", apply+" --dry-run "+flags)
+	l.wantOutput(0, "Dry run: 0 steps", apply+" --dry-run "+flags)
 }
 
-func (l *lab) newKey(name string) (public string) {
-	public, err := cluster.WriteOperator(l.path(name))
+func (l *deployment) newKey(name string) (public string) {
+	public, err := cluster.WriteOperator(l.pathOf(name))
 	must(l.t, err)
 	return public
 }
 
-func (l *lab) clusterID() string {
+func (l *deployment) clusterID() string {
 	var file struct {
 		ID string `json:"cluster_id"`
 	}
-	must(l.t, json.Unmarshal([]byte(l.read("production/cluster.json")), &file))
+	must(l.t, json.Unmarshal([]byte(l.readFile("production/cluster.json")), &file))
 	return file.ID
 }

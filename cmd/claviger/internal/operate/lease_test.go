@@ -19,7 +19,7 @@ func TestInterruptedLeaseRequestEndsBeforeTheRelease(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := &site{Site: cluster.Site{Streams: new(cli.Streams), Timeout: time.Minute}}
-	must(t, s.openFolder(newCluster(t, "a").path("production")))
+	must(t, s.openFolder(newCluster(t, "a").pathOf("production")))
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	first := newLease(s)

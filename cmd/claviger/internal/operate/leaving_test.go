@@ -16,13 +16,13 @@ func TestApplyWarnsThatGuestsKeepOldAddresses(t *testing.T) {
 	l := newCluster(t, "a", "b", "c")
 	old := l.vms["c"]
 	old.stop()
-	replacement := l.newVM("c2").boot()
-	l.edit(func(s *clusterspec.Spec) { s.Nodes["c"] = replacement.at(0) })
+	replacement := l.newVM("c2").bootDaemon()
+	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["c"] = replacement.addressAt(0) })
 
-	warning := "will no longer list " + old.at(100) + ". Guest images"
-	l.says(0, warning, apply+" --dry-run")
-	l.says(0, warning, apply)
-	out := l.says(0, "3 nodes vote", apply)
+	warning := "will no longer list " + old.addressAt(100) + ". Guest images"
+	l.wantOutput(0, warning, apply+" --dry-run")
+	l.wantOutput(0, warning, apply)
+	out := l.wantOutput(0, "3 nodes vote", apply)
 	if strings.Contains(out, "Guest images") {
 		t.Errorf("apply warns although no address leaves:\n%s", out)
 	}

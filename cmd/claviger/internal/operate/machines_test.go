@@ -31,23 +31,23 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-func (l *lab) newFunctionHost(name string) *vm {
+func (l *deployment) newFunctionHost(name string) *vm {
 	m := l.newVM(name)
 	m.daemon = func(ctx context.Context, image string) bool {
-		return fnd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: &m.log}, filepath.Join(m.disk, "fn.yaml"), m.at(100), func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
-			place, err := (&simworld.Config{World: l.path("world.json"), Machine: name, Image: image}).Start(".", simworld.RuntimeImage)
+		return fnd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: &m.log}, filepath.Join(m.disk, "fn.yaml"), m.addressAt(100), func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
+			place, err := (&simworld.Config{World: l.pathOf("world.json"), Machine: name, Image: image}).Start(".", simworld.RuntimeImage)
 			return fnd.Platform{Place: place}, err
 		}) != nil
 	}
-	return m.boot()
+	return m.bootDaemon()
 }
 
 // addFunctionHost boots a function host, and lists it in cluster.yaml.
-func (l *lab) addFunctionHost(name string) *vm {
+func (l *deployment) addFunctionHost(name string) *vm {
 	host := l.newFunctionHost(name)
-	l.write("production/functions.json", fmt.Sprintf(`{"constraint": %q}`, simworld.RuntimeImage.Constraint()))
-	l.edit(func(s *clusterspec.Spec) {
-		s.Functions.Hosts = map[string]string{name: host.at(0)}
+	l.writeFile("production/functions.json", fmt.Sprintf(`{"constraint": %q}`, simworld.RuntimeImage.Constraint()))
+	l.editSpec(func(s *clusterspec.Spec) {
+		s.Functions.Hosts = map[string]string{name: host.addressAt(0)}
 		s.Functions.Image.Registers = "functions.json"
 		s.Functions.Settings = clusterspec.Settings{"engine": "interpreter"}
 	})
@@ -59,11 +59,11 @@ func TestRestoreAtNewAddressesNamesTheFunctionHostsToReboot(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	l.addFunctionHost("fn")
-	l.says(0, "start function host fn", apply)
-	l.says(0, "", "cluster snapshot @production @monday.zip")
-	l.vms["a"].erase()
-	l.edit(func(s *clusterspec.Spec) { s.Nodes["a"] = l.newVM("a2").boot().at(0) })
-	l.says(0, "function host fn has started with other addresses", restoreOf("monday.zip")+asAlice+asBob)
+	l.wantOutput(0, "start function host fn", apply)
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
+	l.vms["a"].eraseDisk()
+	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["a"] = l.newVM("a2").bootDaemon().addressAt(0) })
+	l.wantOutput(0, "function host fn has started with other addresses", restoreOf("monday.zip")+asAlice+asBob)
 }
 
 func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
@@ -75,105 +75,105 @@ func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
 	pin := func(version string) {
 		image := simworld.RuntimeImage
 		image.Version = version
-		l.write("production/functions.json", fmt.Sprintf(`{"constraint": %q}`, image.Constraint()))
+		l.writeFile("production/functions.json", fmt.Sprintf(`{"constraint": %q}`, image.Constraint()))
 	}
-	l.edit(func(s *clusterspec.Spec) {
-		s.Functions.Hosts = map[string]string{"fn": host.at(0)}
+	l.editSpec(func(s *clusterspec.Spec) {
+		s.Functions.Hosts = map[string]string{"fn": host.addressAt(0)}
 		s.Functions.Image.Registers = "functions.json"
 		s.Functions.Settings = clusterspec.Settings{"engine": "interpreter"}
 	})
 	pin("2")
-	l.says(1, "does not run the pinned image", apply)
+	l.wantOutput(1, "does not run the pinned image", apply)
 	if _, err := os.Stat(host.disk + "/fn.yaml"); err == nil {
 		t.Fatal("a host with an unpinned image got the configuration")
 	}
 	pin("1")
-	l.says(0, "start function host fn", apply)
-	l.edit(func(s *clusterspec.Spec) { s.Functions.Settings["owners"] = []string{owner} })
-	l.says(0, "reboot function host fn", apply)
-	l.find(host.read("fn.yaml"), "("+owner+")")
+	l.wantOutput(0, "start function host fn", apply)
+	l.editSpec(func(s *clusterspec.Spec) { s.Functions.Settings["owners"] = []string{owner} })
+	l.wantOutput(0, "reboot function host fn", apply)
+	l.mustMatch(host.readFile("fn.yaml"), "("+owner+")")
 	l.image = "2"
 	pin("2")
-	l.says(0, "with the new image", apply)
+	l.wantOutput(0, "with the new image", apply)
 	l.wantRestarts("fn fn")
 	l.wantNoPlan("")
-	l.says(0, "management API", "cluster logs @production fn")
+	l.wantOutput(0, "management API", "cluster logs @production fn")
 }
 
 // Images of release 0.9 have no management API. Here it listens where apply does not look.
 func TestImageWithoutManagementAPIIsUpdated(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLab(t)
+	l := newDeployment(t)
 	l.unmanagedImage = "1"
-	l.typed = "yes\n"
-	l.says(0, "", l.initLine("a", "b", "c")+" --expected @registers.json")
-	l.says(0, "3 nodes vote", "cluster setup @production --key @alice.key --key @bob.key")
-	l.says(1, "release 0.9", apply)
+	l.stdin = "yes\n"
+	l.wantOutput(0, "", l.initLine("a", "b", "c")+" --expected @registers.json")
+	l.wantOutput(0, "3 nodes vote", "cluster setup @production --key @alice.key --key @bob.key")
+	l.wantOutput(1, "release 0.9", apply)
 	l.image = "2"
-	l.measure("production/registers.json", "2")
-	l.says(0, "3 nodes vote", signed)
+	l.writeMeasurements("production/registers.json", "2")
+	l.wantOutput(0, "3 nodes vote", signedApply)
 	l.wantRestarts("a b c")
 }
 
 func TestCertificatesAndCollateralReachTheNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLab(t)
-	l.says(0, "", l.initLine("a")+" --expected @registers.json")
+	l := newDeployment(t)
+	l.wantOutput(0, "", l.initLine("a")+" --expected @registers.json")
 	a := l.vms["a"]
-	l.edit(func(s *clusterspec.Spec) {
-		s.Settings = clusterspec.Settings{"listen": clusterspec.Settings{"public": a.at(1)}, "public": clusterspec.Settings{"certificate": "public.pem", "key": "public.key"},
+	l.editSpec(func(s *clusterspec.Spec) {
+		s.Settings = clusterspec.Settings{"listen": clusterspec.Settings{"public": a.addressAt(1)}, "public": clusterspec.Settings{"certificate": "public.pem", "key": "public.key"},
 			"collateral": clusterspec.Settings{"url": "https://127.0.0.1:1", "ca_file": "pccs-ca.pem"}}
 	})
-	l.says(2, "does not exist", signed)
+	l.wantOutput(2, "does not exist", signedApply)
 	first := l.newCertificate()
-	l.write("production/pccs-ca.pem", first)
-	l.says(0, "1 nodes vote", signed)
-	conn, err := tls.Dial("tcp", a.at(1), &tls.Config{InsecureSkipVerify: true})
+	l.writeFile("production/pccs-ca.pem", first)
+	l.wantOutput(0, "1 nodes vote", signedApply)
+	conn, err := tls.Dial("tcp", a.addressAt(1), &tls.Config{InsecureSkipVerify: true})
 	must(t, err)
 	defer conn.Close()
-	if block, _ := pem.Decode([]byte(first)); !bytes.Equal(conn.ConnectionState().PeerCertificates[0].Raw, block.Bytes) || a.read("pccs-ca.pem") != first {
+	if block, _ := pem.Decode([]byte(first)); !bytes.Equal(conn.ConnectionState().PeerCertificates[0].Raw, block.Bytes) || a.readFile("pccs-ca.pem") != first {
 		t.Error("the node lacks a certificate")
 	}
 	renewed := l.newCertificate()
-	l.says(0, "send public.key, public.pem", apply)
-	if a.read("public.pem") != renewed {
+	l.wantOutput(0, "send public.key, public.pem", apply)
+	if a.readFile("public.pem") != renewed {
 		t.Error("the node lacks the renewed certificate")
 	}
 
 	// The snapshot has no private key, and restores the cluster without it.
-	l.says(0, "", "cluster snapshot @production @all.zip")
-	a.erase()
-	l.says(1, "nothing answers on this port", "cluster recover run @restored --on a --from @all.zip --timeout 1s")
-	gone := a.at(0)
-	a = l.newVM("elsewhere").boot()
-	l.write("restored/cluster.yaml", strings.Replace(l.read("restored/cluster.yaml"), gone, a.at(0), 1))
-	l.restore("all.zip")
-	if a.read("pccs-ca.pem") != first {
+	l.wantOutput(0, "", "cluster snapshot @production @all.zip")
+	a.eraseDisk()
+	l.wantOutput(1, "nothing answers on this port", "cluster recover run @restored --on a --from @all.zip --timeout 1s")
+	gone := a.addressAt(0)
+	a = l.newVM("elsewhere").bootDaemon()
+	l.writeFile("restored/cluster.yaml", strings.Replace(l.readFile("restored/cluster.yaml"), gone, a.addressAt(0), 1))
+	l.recoverFromSnapshot("all.zip")
+	if a.readFile("pccs-ca.pem") != first {
 		t.Error("the restored node lacks the CA of its PCCS")
 	}
 }
 
-func (l *lab) newCertificate() string {
+func (l *deployment) newCertificate() string {
 	public, key, _ := ed25519.GenerateKey(nil)
 	template := &x509.Certificate{NotAfter: time.Now().AddDate(1, 0, 0), DNSNames: []string{"localhost"}}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
 	must(l.t, err)
 	secret, err := x509.MarshalPKCS8PrivateKey(key)
 	must(l.t, err)
-	l.write("production/public.key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})))
-	l.write("production/public.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
-	return l.read("production/public.pem")
+	l.writeFile("production/public.key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})))
+	l.writeFile("production/public.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
+	return l.readFile("production/public.pem")
 }
 
 // The node has only the collateral on its disk, as on hardware without a network.
 func TestOfflineNodeIsBootstrappedWithTheOperatorsCollateral(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	l := newLab(t)
+	l := newDeployment(t)
 	a := l.newVM("a")
-	world, err := sim.OpenWorld(l.path("world.json"))
+	world, err := sim.OpenWorld(l.pathOf("world.json"))
 	must(t, err)
 	verifier, err := attest.NewVerifier(attest.Config{Root: world.Root()})
 	must(t, err)
@@ -183,32 +183,32 @@ func TestOfflineNodeIsBootstrappedWithTheOperatorsCollateral(t *testing.T) {
 		must(t, err)
 		return d
 	}
-	place, err := (&simworld.Config{World: l.path("world.json"), Machine: "a"}).Start(".", simworld.NodeImage)
+	place, err := (&simworld.Config{World: l.pathOf("world.json"), Machine: "a"}).Start(".", simworld.NodeImage)
 	must(t, err)
 	evidence, err := place.Evidence(t.Context(), [64]byte{})
 	must(t, err)
 	place.Collateral = openDirectory(a.disk + "/collateral").Collateral
 	a.daemon = func(ctx context.Context, _ string) bool {
-		return kdsd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: &a.log}, a.disk+"/node.yaml", &kdsd.ModeFlags{Door: a.at(100)},
+		return kdsd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: &a.log}, a.disk+"/node.yaml", &kdsd.ModeFlags{Door: a.addressAt(100)},
 			func(*platform.Collateral, *slog.Logger) (kdsd.Platform, error) {
 				return kdsd.Platform{Place: place}, nil
 			}) != nil
 	}
-	init := l.initLine() + " --expected @registers.json --node " + a.boot().at(0)
-	l.says(1, "claviger collateral fetch", init)
+	init := l.initLine() + " --expected @registers.json --node " + a.bootDaemon().addressAt(0)
+	l.wantOutput(1, "claviger collateral fetch", init)
 
 	quote, err := attest.ParseEvidence(evidence.Quote)
 	must(t, err)
 	issuer, err := attest.PCKIssuer(quote)
 	must(t, err)
-	_, err = openDirectory(l.path("production/collateral")).Import(evidence.Collateral, issuer)
+	_, err = openDirectory(l.pathOf("production/collateral")).Import(evidence.Collateral, issuer)
 	must(t, err)
-	l.says(0, "", init)
-	l.edit(func(s *clusterspec.Spec) {
+	l.wantOutput(0, "", init)
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Settings = clusterspec.Settings{"collateral": clusterspec.Settings{"offline": true}}
 	})
-	l.says(0, "1 nodes vote", signed)
-	l.says(0, "send collateral to node a", apply)
+	l.wantOutput(0, "1 nodes vote", signedApply)
+	l.wantOutput(0, "send collateral to node a", apply)
 }
 
 func TestLogsAreEscapedAndFollowed(t *testing.T) {
@@ -216,30 +216,30 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	a := l.vms["a"]
-	l.says(2, "it has a", "cluster logs @production z")
-	if out := l.says(0, `"line"`, "cluster logs @production a --tail 2 --json"); strings.Count(out, `"line"`) != 2 {
+	l.wantOutput(2, "it has a", "cluster logs @production z")
+	if out := l.wantOutput(0, `"line"`, "cluster logs @production a --tail 2 --json"); strings.Count(out, `"line"`) != 2 {
 		t.Error("--tail 2 has not printed two lines")
 	}
-	if out := l.says(0, "", "cluster logs @production a --tail 0"); out != "" {
+	if out := l.wantOutput(0, "", "cluster logs @production a --tail 0"); out != "" {
 		t.Error("--tail 0 has printed old lines")
 	}
-	l.edit(func(s *clusterspec.Spec) { s.Nodes["b"] = l.newVM("b").boot().at(0) })
-	l.says(1, "has no management key yet", "cluster logs @production b")
-	l.says(0, "its log", "report --cluster @production/cluster.json --setup-key @production/setup.key")
+	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["b"] = l.newVM("b").bootDaemon().addressAt(0) })
+	l.wantOutput(1, "has no management key yet", "cluster logs @production b")
+	l.wantOutput(0, "its log", "report --cluster @production/cluster.json --setup-key @production/setup.key")
 
 	var out output
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan int, 1)
 	go func() {
-		ended <- run(ctx, []string{"cluster", "logs", l.path("production"), "a", "-f"}, nil, nil, &out, &out)
+		ended <- run(ctx, []string{"cluster", "logs", l.pathOf("production"), "a", "-f"}, nil, nil, &out, &out)
 	}()
-	l.eventually("the first lines", func() bool { return strings.Contains(out.String(), "bootstrapped a cluster") })
+	l.waitUntil("the first lines", func() bool { return strings.Contains(out.String(), "bootstrapped a cluster") })
 	a.stop()
 	logs, _ := filepath.Glob(a.disk + "/log/*.log")
 	name := "log/" + filepath.Base(logs[len(logs)-1])
-	must(t, clusterspec.Write(a.disk, name, []byte(a.read(name)+"\x1b[2Jfrom the host\n")))
-	a.boot()
-	l.eventually("the lines after the restart", func() bool { return strings.Contains(out.String(), "from the host") })
+	must(t, clusterspec.Write(a.disk, name, []byte(a.readFile(name)+"\x1b[2Jfrom the host\n")))
+	a.bootDaemon()
+	l.waitUntil("the lines after the restart", func() bool { return strings.Contains(out.String(), "from the host") })
 	cancel()
 	if text := out.String(); <-ended != 0 || strings.Contains(text, "\x1b") || strings.Count(text, "bootstrapped a cluster") != 1 {
 		t.Errorf("want exit code 0, no escape characters and no repeated lines from 'logs -f', got %q", text)

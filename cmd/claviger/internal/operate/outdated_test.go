@@ -15,16 +15,16 @@ func TestEverySignerIsWarnedOfARevokedNodeBuild(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	build := sgxBuild("other-node")
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Image = clusterspec.Image{Constraints: append([]string{build}, s.Genesis.NodePolicy...)}
 	})
-	l.says(0, "1 of 2", apply+" --key @alice.key")
-	if strings.Contains(l.says(0, "allow "+build, signed), revokedBuildWarning) {
+	l.wantOutput(0, "1 of 2", apply+" --key @alice.key")
+	if strings.Contains(l.wantOutput(0, "allow "+build, signedApply), revokedBuildWarning) {
 		t.Error("the plan calls a new build revoked")
 	}
 
 	// Alice's run updates the folder's saved policy, so only his journal can warn Bob.
-	l.says(0, "accepted", "cluster policy --cluster @production/cluster.json --remove "+build+byOperators)
-	l.says(0, revokedBuildWarning, apply+" --key @alice.key")
-	l.says(0, revokedBuildWarning, apply+" --key @bob.key")
+	l.wantOutput(0, "accepted", "cluster policy --cluster @production/cluster.json --remove "+build+byOperators)
+	l.wantOutput(0, revokedBuildWarning, apply+" --key @alice.key")
+	l.wantOutput(0, revokedBuildWarning, apply+" --key @bob.key")
 }

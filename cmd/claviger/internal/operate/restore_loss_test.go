@@ -12,7 +12,7 @@ import (
 )
 
 // backUpDisks returns a function that stops all of these nodes, and boots them with their disks as they are now.
-func (l *lab) backUpDisks(slots ...string) (rollBack func()) {
+func (l *deployment) backUpDisks(slots ...string) (rollBack func()) {
 	backups := map[string]string{}
 	for _, slot := range slots {
 		backups[slot] = l.t.TempDir()
@@ -20,10 +20,10 @@ func (l *lab) backUpDisks(slots ...string) (rollBack func()) {
 	}
 	return func() {
 		for _, slot := range slots {
-			must(l.t, os.CopyFS(l.vms[slot].erase().disk, os.DirFS(backups[slot])))
+			must(l.t, os.CopyFS(l.vms[slot].eraseDisk().disk, os.DirFS(backups[slot])))
 		}
 		for _, slot := range slots {
-			l.vms[slot].boot()
+			l.vms[slot].bootDaemon()
 		}
 	}
 }
@@ -36,9 +36,9 @@ func TestDeclaredLossOutlastsTheRun(t *testing.T) {
 	rollBack := l.backUpDisks("a")
 	l.deriveKey()
 	rollBack()
-	l.says(0, "1 of 2 shares", restoreOf("")+asAlice+" --accept-lost-entries")
-	l.find(l.says(0, "1 of 2 operators", restoreOf("")+asBob), `(LOSS .* declared the nodes' disks outdated)`)
-	l.says(0, "claviger repair", restoreOf("")+asAlice)
+	l.wantOutput(0, "1 of 2 shares", restoreOf("")+asAlice+" --accept-lost-entries")
+	l.mustMatch(l.wantOutput(0, "1 of 2 operators", restoreOf("")+asBob), `(LOSS .* declared the nodes' disks outdated)`)
+	l.wantOutput(0, "claviger repair", restoreOf("")+asAlice)
 }
 
 // The enclave reads receipts only when it starts.
@@ -47,13 +47,13 @@ func TestLateReceiptIsNotIgnored(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	rollBack := l.backUpDisks("a")
-	l.says(0, "", derive+" --receipt @receipt.json")
+	l.wantOutput(0, "", derive+" --receipt @receipt.json")
 	rollBack()
-	l.says(0, "1 of 2 shares", restoreOf("")+asAlice)
+	l.wantOutput(0, "1 of 2 shares", restoreOf("")+asAlice)
 	withReceipt := restoreOf("") + " --receipt @receipt.json"
-	l.says(2, "add --again", withReceipt+asBob)
-	l.says(0, "1 of 2 shares", withReceipt+asBob+" --again")
-	l.says(1, "cannot be the source", withReceipt+asAlice)
+	l.wantOutput(2, "add --again", withReceipt+asBob)
+	l.wantOutput(0, "1 of 2 shares", withReceipt+asBob+" --again")
+	l.wantOutput(1, "cannot be the source", withReceipt+asAlice)
 }
 
 // A node has a new archive after each boot, so the snapshot does not displace the archives of older disks.
@@ -63,40 +63,40 @@ func TestSnapshotRevealsOutdatedDisks(t *testing.T) {
 	l := newCluster(t, "a", "b", "c")
 	rollBack := l.backUpDisks("a", "b", "c")
 	for _, slot := range []string{"b", "c"} {
-		l.vms[slot].boot()
-		l.eventually("the vote of "+slot, func() bool {
-			code, out := l.try(t.Context(), apply+" --dry-run")
+		l.vms[slot].bootDaemon()
+		l.waitUntil("the vote of "+slot, func() bool {
+			code, out := l.tryCommand(t.Context(), apply+" --dry-run")
 			return code == 0 && strings.Contains(out, "Dry run: 0 steps")
 		})
 	}
 	l.deriveKey()
-	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	rollBack()
-	out := l.says(0, "from the snapshot", restoreOf("monday.zip")+asAlice+" --share-key @bob-share.key")
-	l.find(out, `(LOSS .* disks are older)`)
+	out := l.wantOutput(0, "from the snapshot", restoreOf("monday.zip")+asAlice+" --share-key @bob-share.key")
+	l.mustMatch(out, `(LOSS .* disks are older)`)
 }
 
 func TestRestoreEndsAProposedJoinKeyAndKeepsTheRecords(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	l.says(0, "1 of 2", apply+" --new-join-key --key @alice.key")
-	proposed := l.read("production/" + pendingJoinKey)
-	settings := l.read("production/settings-hashes.txt")
+	l.wantOutput(0, "1 of 2", apply+" --new-join-key --key @alice.key")
+	proposed := l.readFile("production/" + pendingJoinKey)
+	settings := l.readFile("production/settings-hashes.txt")
 	a := l.vms["a"]
 	segments, _ := filepath.Glob(a.disk + "/data/*/*.records")
 
-	a.boot()
-	l.says(0, "RESTORED", restoreOf("")+asAlice+asBob)
+	a.bootDaemon()
+	l.wantOutput(0, "RESTORED", restoreOf("")+asAlice+asBob)
 	l.wantRestarts("")
 	l.wantJoinKeyInForce("a")
-	if pending, _ := filepath.Glob(l.path("production/pending/*")); len(pending) > 0 || a.read("join.key") == proposed {
+	if pending, _ := filepath.Glob(l.pathOf("production/pending/*")); len(pending) > 0 || a.readFile("join.key") == proposed {
 		t.Errorf("the join key that was proposed in the old epoch is still pending or in use; pending files: %q", pending)
 	}
-	if !strings.HasPrefix(l.read("production/settings-hashes.txt"), settings) {
+	if !strings.HasPrefix(l.readFile("production/settings-hashes.txt"), settings) {
 		t.Error("the folder has forgotten which settings its earlier files had")
 	}
-	l.eventually("the node to keep its archive of the old epoch", func() bool {
+	l.waitUntil("the node to keep its archive of the old epoch", func() bool {
 		record, _ := os.ReadFile(a.disk + "/data/kept-archives.json")
 		return strings.Contains(string(record), filepath.Base(filepath.Dir(segments[0])))
 	})

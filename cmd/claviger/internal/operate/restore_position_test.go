@@ -18,14 +18,14 @@ import (
 const recordsOfProduction = "production/" + snapshot.RecordsFile
 
 // takeUnrecordedSnapshot acts as a backup job that cannot commit. It returns the command that restores the snapshot.
-func (l *lab) takeUnrecordedSnapshot(file string) (restore string) {
-	l.says(0, "", "cluster snapshot @production @"+file)
-	must(l.t, os.Remove(l.path(recordsOfProduction)))
-	return fmt.Sprintf("%s --sha256 %x", restoreOf(file), sha256.Sum256([]byte(l.read(file))))
+func (l *deployment) takeUnrecordedSnapshot(file string) (restore string) {
+	l.wantOutput(0, "", "cluster snapshot @production @"+file)
+	must(l.t, os.Remove(l.pathOf(recordsOfProduction)))
+	return fmt.Sprintf("%s --sha256 %x", restoreOf(file), sha256.Sum256([]byte(l.readFile(file))))
 }
 
 // uploadedSegments returns the files of the archives that a restore has put on a node's disk.
-func (l *lab) uploadedSegments(slot string) []string {
+func (l *deployment) uploadedSegments(slot string) []string {
 	names, _ := filepath.Glob(filepath.Join(l.vms[slot].disk, manageapi.CopiesDir, "*/*/*.records"))
 	if len(names) == 0 {
 		l.t.Fatalf("found no uploaded archive on the disk of node %s", slot)
@@ -42,13 +42,13 @@ func TestWithheldSnapshotStillRevealsOlderDisks(t *testing.T) {
 	l.deriveKey()
 	restore := l.takeUnrecordedSnapshot("monday.zip")
 	rollBack()
-	l.says(0, "1 of 2 shares", restore+" --share-key @alice-share.key")
+	l.wantOutput(0, "1 of 2 shares", restore+" --share-key @alice-share.key")
 
 	for _, name := range l.uploadedSegments("a") {
 		must(t, os.Remove(name))
 	}
-	out := l.says(0, "from the disk of node a", restore+" --share-key @bob-share.key")
-	l.find(out, `(LOSS .* the given snapshot has a later state)`)
+	out := l.wantOutput(0, "from the disk of node a", restore+" --share-key @bob-share.key")
+	l.mustMatch(out, `(LOSS .* the given snapshot has a later state)`)
 }
 
 // The folder has recorded only a later snapshot, which does not show that the earlier one lacks the renewal.
@@ -59,9 +59,9 @@ func TestUnrecordedSnapshotAfterARenewalIsAccepted(t *testing.T) {
 	l.renewShares()
 	restore := l.takeUnrecordedSnapshot("monday.zip")
 	l.deriveKey()
-	l.says(0, "", "cluster snapshot @production @tuesday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @tuesday.zip")
 	l.replaceMachines("a")
-	out := l.says(0, "RESTORED", restore+asAlice+asBob)
+	out := l.wantOutput(0, "RESTORED", restore+asAlice+asBob)
 	if strings.Contains(out, "replaced share keys return") {
 		t.Errorf("the restore warns of a renewal that the snapshot has:\n%s", out)
 	}
@@ -73,26 +73,26 @@ func TestSnapshotWithoutAPositionAfterARenewalIsAccepted(t *testing.T) {
 	l := newCluster(t, "a")
 	l.renewShares()
 	l.takeUnrecordedSnapshot("monday.zip")
-	whole := l.read("monday.zip")
-	unpackSnapshot(t, whole, l.path("content"))
-	sum, err := snapshot.Pack(l.path("content"), l.path("of-0.11.0.zip"), snapshot.Position{})
+	whole := l.readFile("monday.zip")
+	unpackSnapshot(t, whole, l.pathOf("content"))
+	sum, err := snapshot.Pack(l.pathOf("content"), l.pathOf("of-0.11.0.zip"), snapshot.Position{})
 	must(t, err)
 	l.deriveKey()
-	l.says(0, "", "cluster snapshot @production @tuesday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @tuesday.zip")
 	l.replaceMachines("a")
 	restore := restoreOf("of-0.11.0.zip") + " --sha256 " + sum.String()
 
 	// A truncated copy of the snapshot's archive does not count as containing the renewal.
-	l.says(0, "1 of 2 shares", restore+asAlice)
+	l.wantOutput(0, "1 of 2 shares", restore+asAlice)
 	for _, name := range l.uploadedSegments("a") {
 		info, err := os.Stat(name)
 		must(t, err)
 		must(t, os.Truncate(name, info.Size()-1))
 	}
-	l.says(1, "this history lacks a change of the operators", restore+asBob)
+	l.wantOutput(1, "this history lacks a change of the operators", restore+asBob)
 
 	l.replaceMachines("a")
-	l.says(0, "RESTORED", restore+asAlice+asBob+" --again")
+	l.wantOutput(0, "RESTORED", restore+asAlice+asBob+" --again")
 }
 
 func unpackSnapshot(t *testing.T, content, dir string) {

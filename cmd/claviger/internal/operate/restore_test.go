@@ -36,24 +36,26 @@ func restoreOf(file string) string {
 	return "cluster restore @production @" + file + " --yes"
 }
 
-func (l *lab) deriveKey() string { return l.find(l.says(0, "", derive), `(?m)^key +([0-9a-f]{64})$`) }
+func (l *deployment) deriveKey() string {
+	return l.mustMatch(l.wantOutput(0, "", derive), `(?m)^key +([0-9a-f]{64})$`)
+}
 
-func (l *lab) wantKey(key string) { l.says(0, key, derive) }
+func (l *deployment) wantKey(key string) { l.wantOutput(0, key, derive) }
 
 // replaceMachines destroys nodes, and boots other machines with empty disks at their addresses.
-func (l *lab) replaceMachines(slots ...string) {
+func (l *deployment) replaceMachines(slots ...string) {
 	for _, slot := range slots {
-		l.vms[slot].erase().name += "-new"
+		l.vms[slot].eraseDisk().name += "-new"
 	}
 	for _, slot := range slots {
-		l.vms[slot].boot()
+		l.vms[slot].bootDaemon()
 	}
 }
 
-// share copies what git would from one operator's folder to another's: all changes but those of ignored files.
-func (l *lab) share(from, to string) {
+// syncFolder copies what git would from one operator's folder to another's: all changes but those of ignored files.
+func (l *deployment) syncFolder(from, to string) {
 	tracked := func(dir string) (names []string) {
-		_ = fs.WalkDir(os.DirFS(l.path(dir)), ".", func(name string, e fs.DirEntry, err error) error {
+		_ = fs.WalkDir(os.DirFS(l.pathOf(dir)), ".", func(name string, e fs.DirEntry, err error) error {
 			switch {
 			case err != nil:
 			case e.IsDir() && (e.Name() == "data" || e.Name() == "snapshots"):
@@ -66,10 +68,10 @@ func (l *lab) share(from, to string) {
 		return names
 	}
 	for _, name := range tracked(to) {
-		must(l.t, os.Remove(l.path(to+"/"+name)))
+		must(l.t, os.Remove(l.pathOf(to+"/"+name)))
 	}
 	for _, name := range tracked(from) {
-		must(l.t, clusterspec.Write(l.path(to), name, []byte(l.read(from+"/"+name))))
+		must(l.t, clusterspec.Write(l.pathOf(to), name, []byte(l.readFile(from+"/"+name))))
 	}
 }
 
@@ -78,64 +80,64 @@ func TestRestoreFromASnapshotOnTwoLaptopsAtNewAddresses(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	key := l.deriveKey()
-	l.says(0, "", "cluster snapshot @production @monday.zip")
-	l.says(1, "run 'claviger cluster apply "+l.path("production"), restoreOf("monday.zip")+asAlice)
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
+	l.wantOutput(1, "run 'claviger cluster apply "+l.pathOf("production"), restoreOf("monday.zip")+asAlice)
 	for _, slot := range []string{"a", "b", "c"} {
-		l.vms[slot].erase()
-		l.edit(func(s *clusterspec.Spec) { s.Nodes[slot] = l.newVM(slot + "2").boot().at(0) })
+		l.vms[slot].eraseDisk()
+		l.editSpec(func(s *clusterspec.Spec) { s.Nodes[slot] = l.newVM(slot + "2").bootDaemon().addressAt(0) })
 	}
-	l.write("production/cluster.yaml", "# Ask Alice first.\n"+l.read("production/cluster.yaml"))
-	l.says(2, "Add your newest snapshot", restoreOf("")+asAlice)
-	l.share("production", "laptop")
+	l.writeFile("production/cluster.yaml", "# Ask Alice first.\n"+l.readFile("production/cluster.yaml"))
+	l.wantOutput(2, "Add your newest snapshot", restoreOf("")+asAlice)
+	l.syncFolder("production", "laptop")
 
 	// Bob's clone has no shares and no join key. It is Bob who finishes.
 	onLaptop := strings.Replace(restoreOf("monday.zip"), "@production", "@laptop", 1)
-	l.find(l.says(0, "1 of 2 shares", restoreOf("monday.zip")+asAlice), `(has no node at .*`+l.vms["b"].at(100)+`.* Guest images)`)
-	l.says(1, "get the current folder", onLaptop+asBob)
-	l.share("production", "laptop")
-	l.says(0, "Nothing was signed", onLaptop+" --share-key @bob-share.key")
-	l.share("laptop", "production")
+	l.mustMatch(l.wantOutput(0, "1 of 2 shares", restoreOf("monday.zip")+asAlice), `(has no node at .*`+l.vms["b"].addressAt(100)+`.* Guest images)`)
+	l.wantOutput(1, "get the current folder", onLaptop+asBob)
+	l.syncFolder("production", "laptop")
+	l.wantOutput(0, "Nothing was signed", onLaptop+" --share-key @bob-share.key")
+	l.syncFolder("laptop", "production")
 	ask := strings.TrimSuffix(restoreOf("monday.zip"), " --yes") + asAlice
-	l.says(1, "nothing was signed", ask)
-	l.typed = "yes\n"
-	l.find(l.says(0, "1 of 2 operators have signed", ask), `(LOSS +later changes are lost)`)
-	l.share("production", "laptop")
-	out := l.says(0, "3 nodes vote", onLaptop+asBob)
-	l.find(out, `(claviger repair --journal \S+bob.key.journal --cluster \S+laptop/cluster.json)`)
-	l.share("laptop", "production")
+	l.wantOutput(1, "nothing was signed", ask)
+	l.stdin = "yes\n"
+	l.mustMatch(l.wantOutput(0, "1 of 2 operators have signed", ask), `(LOSS +later changes are lost)`)
+	l.syncFolder("production", "laptop")
+	out := l.wantOutput(0, "3 nodes vote", onLaptop+asBob)
+	l.mustMatch(out, `(claviger repair --journal \S+bob.key.journal --cluster \S+laptop/cluster.json)`)
+	l.syncFolder("laptop", "production")
 
 	l.wantRestarts("")
 	l.wantKey(key)
 	l.wantNoPlan("")
-	l.find(l.read("production/cluster.yaml"), `(?s)(# Ask Alice first.*min_epoch: 2)`)
-	l.find(l.vms["a2"].read("node.yaml"), `(min_epoch: 2)`)
-	l.says(1, "has a quorum", restoreOf("monday.zip")+asAlice)
+	l.mustMatch(l.readFile("production/cluster.yaml"), `(?s)(# Ask Alice first.*min_epoch: 2)`)
+	l.mustMatch(l.vms["a2"].readFile("node.yaml"), `(min_epoch: 2)`)
+	l.wantOutput(1, "has a quorum", restoreOf("monday.zip")+asAlice)
 }
 
 func TestRestoreFromDisksLosesNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
-	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	key := l.deriveKey()
 	for _, slot := range []string{"a", "b", "c"} {
 		l.vms[slot].stop()
 	}
-	l.vms["a"].boot()
-	l.vms["b"].boot()
-	l.says(1, "--without c", restoreOf("")+asAlice+" --timeout 5s")
-	l.vms["c"].boot()
+	l.vms["a"].bootDaemon()
+	l.vms["b"].bootDaemon()
+	l.wantOutput(1, "--without c", restoreOf("")+asAlice+" --timeout 5s")
+	l.vms["c"].bootDaemon()
 
 	// The disks are newer than the snapshot, so naming it does no harm.
-	l.says(0, "1 of 2 shares", restoreOf("monday.zip")+asAlice)
-	l.says(0, "from the disk of node", restoreOf("monday.zip")+asBob)
-	out := l.says(0, "", restoreOf("monday.zip")+asAlice+" --json")
+	l.wantOutput(0, "1 of 2 shares", restoreOf("monday.zip")+asAlice)
+	l.wantOutput(0, "from the disk of node", restoreOf("monday.zip")+asBob)
+	out := l.wantOutput(0, "", restoreOf("monday.zip")+asAlice+" --json")
 	var result struct {
 		State       string
 		Epoch       uint64
 		LostEntries bool `json:"lost_entries"`
 	}
-	must(t, json.Unmarshal([]byte(l.find(out, `(\{"state".*)`)), &result))
+	must(t, json.Unmarshal([]byte(l.mustMatch(out, `(\{"state".*)`)), &result))
 	if result.State != "restored" || result.Epoch != 2 || result.LostEntries {
 		t.Errorf("result = %+v, want the state restored, epoch 2 and no lost entries", result)
 	}
@@ -150,12 +152,12 @@ func TestRestoreFromASurvivorNeedsNoShares(t *testing.T) {
 	l := newCluster(t, "a", "b", "c")
 	key := l.deriveKey()
 	for _, slot := range []string{"b", "a"} {
-		l.vms[slot].erase()
-		l.edit(func(s *clusterspec.Spec) { s.Nodes[slot] = l.newVM(slot + "2").boot().at(0) })
+		l.vms[slot].eraseDisk()
+		l.editSpec(func(s *clusterspec.Spec) { s.Nodes[slot] = l.newVM(slot + "2").bootDaemon().addressAt(0) })
 	}
-	out := l.says(0, "running, and will be stopped permanently: c", restoreOf("")+" --key @alice.key")
-	l.find(out, `(only 1 of 3 nodes are left)`)
-	l.says(0, "3 nodes vote", restoreOf("")+" --key @bob.key")
+	out := l.wantOutput(0, "running, and will be stopped permanently: c", restoreOf("")+" --key @alice.key")
+	l.mustMatch(out, `(only 1 of 3 nodes are left)`)
+	l.wantOutput(0, "3 nodes vote", restoreOf("")+" --key @bob.key")
 	l.wantRestarts("c")
 	l.wantKey(key)
 }
@@ -164,34 +166,34 @@ func TestRepeatedRestoreKeepsTheRootOfTheFirst(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
-	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	restore := restoreOf("monday.zip") + asAlice + asBob
 	l.replaceMachines("a")
-	l.says(0, "RESTORED: the cluster is in epoch 2", restore)
+	l.wantOutput(0, "RESTORED: the cluster is in epoch 2", restore)
 	underSecondRoot := strings.Replace(derive, "--generation 1", "--generation 2", 1)
-	key := l.find(l.says(0, "", underSecondRoot), `(?m)^key +([0-9a-f]{64})$`)
+	key := l.mustMatch(l.wantOutput(0, "", underSecondRoot), `(?m)^key +([0-9a-f]{64})$`)
 
 	// A clone of the folder lacks the wrapped roots of epoch 2.
 	l.replaceMachines("a")
-	l.share("production", "laptop")
-	refusal := l.says(2, "--abandon-root 2", strings.Replace(restore, "@production", "@laptop", 1))
-	l.find(refusal, `(?s)(all files roots-\*\.wrapped.*claviger cluster restore \S+ \S+monday.zip --again)`)
+	l.syncFolder("production", "laptop")
+	refusal := l.wantOutput(2, "--abandon-root 2", strings.Replace(restore, "@production", "@laptop", 1))
+	l.mustMatch(refusal, `(?s)(all files roots-\*\.wrapped.*claviger cluster restore \S+ \S+monday.zip --again)`)
 
-	l.find(l.says(0, "RESTORED: the cluster is in epoch 3", restore+" --again"), `(so the restore continues epoch 2)`)
-	l.says(0, key, underSecondRoot)
+	l.mustMatch(l.wantOutput(0, "RESTORED: the cluster is in epoch 3", restore+" --again"), `(so the restore continues epoch 2)`)
+	l.wantOutput(0, key, underSecondRoot)
 
 	// The snapshot's own history can be chosen, and keeps the later roots too.
 	l.replaceMachines("a")
-	l.typed = "no\n"
-	source := l.find(l.says(1, "nothing was signed", strings.Replace(restore, " --yes", "", 1)), `( --source \w+)`)
-	l.says(0, "RESTORED: the cluster is in epoch 4", restore+source)
-	l.says(0, key, underSecondRoot)
+	l.stdin = "no\n"
+	source := l.mustMatch(l.wantOutput(1, "nothing was signed", strings.Replace(restore, " --yes", "", 1)), `( --source \w+)`)
+	l.wantOutput(0, "RESTORED: the cluster is in epoch 4", restore+source)
+	l.wantOutput(0, key, underSecondRoot)
 
 	l.replaceMachines("a")
-	l.share("production", "laptop")
+	l.syncFolder("production", "laptop")
 	onLaptop := strings.Replace(restore, "@production", "@laptop", 1)
-	l.find(l.says(2, "--abandon-root 4", onLaptop+" --abandon-root 2"), `(also gives up the roots of these earlier epochs: 2, 3\.)`)
-	l.says(0, "RESTORED: the cluster is in epoch 5", onLaptop+" --abandon-root 4")
+	l.mustMatch(l.wantOutput(2, "--abandon-root 4", onLaptop+" --abandon-root 2"), `(also gives up the roots of these earlier epochs: 2, 3\.)`)
+	l.wantOutput(0, "RESTORED: the cluster is in epoch 5", onLaptop+" --abandon-root 4")
 }
 
 func TestSecondSignersJournalRevealsALoss(t *testing.T) {
@@ -200,20 +202,20 @@ func TestSecondSignersJournalRevealsALoss(t *testing.T) {
 	l := newCluster(t, "a")
 	backup := t.TempDir()
 	must(t, os.CopyFS(backup, os.DirFS(l.vms["a"].disk)))
-	journal := l.read("alice.key.journal")
+	journal := l.readFile("alice.key.journal")
 	l.deriveKey()
-	l.says(0, "accepted", "cluster moves --withdraw --cluster @production/cluster.json --key @alice.key --key @bob.key")
-	l.write("alice.key.journal", journal)
-	must(t, os.CopyFS(l.vms["a"].erase().disk, os.DirFS(backup)))
-	l.vms["a"].boot()
+	l.wantOutput(0, "accepted", "cluster moves --withdraw --cluster @production/cluster.json --key @alice.key --key @bob.key")
+	l.writeFile("alice.key.journal", journal)
+	must(t, os.CopyFS(l.vms["a"].eraseDisk().disk, os.DirFS(backup)))
+	l.vms["a"].bootDaemon()
 
-	l.says(0, "1 of 2 shares", restoreOf("")+asBob)
-	out := l.says(0, "1 of 2 operators", restoreOf("")+asAlice)
+	l.wantOutput(0, "1 of 2 shares", restoreOf("")+asBob)
+	out := l.wantOutput(0, "1 of 2 operators", restoreOf("")+asAlice)
 	if strings.Contains(out, "LOSS") {
 		t.Fatal("Alice knows of the loss, so Bob's journal is not tested")
 	}
-	l.find(l.says(0, "must sign again", restoreOf("")+asBob), `(bob.key.journal, line \d+ has seen a later state)`)
-	l.find(l.says(0, "RESTORED: the cluster is in epoch 3", restoreOf("")+asAlice), `(claviger repair)`)
+	l.mustMatch(l.wantOutput(0, "must sign again", restoreOf("")+asBob), `(bob.key.journal, line \d+ has seen a later state)`)
+	l.mustMatch(l.wantOutput(0, "RESTORED: the cluster is in epoch 3", restoreOf("")+asAlice), `(claviger repair)`)
 }
 
 func TestSnapshotsThatARestoreRefuses(t *testing.T) {
@@ -221,33 +223,33 @@ func TestSnapshotsThatARestoreRefuses(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	key := l.deriveKey()
-	l.says(0, "", "cluster snapshot @production @monday.zip")
-	whole := l.read("monday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
+	whole := l.readFile("monday.zip")
 	rehearse := func(file string) string {
-		return "cluster restore @production @" + file + " --rehearse --share-key @alice-share.key --on " + l.vms["spare"].at(0)
+		return "cluster restore @production @" + file + " --rehearse --share-key @alice-share.key --on " + l.vms["spare"].addressAt(0)
 	}
-	l.newVM("spare").boot()
-	l.write("cut.zip", whole[:len(whole)/2])
-	l.write("empty.zip", "")
-	l.write("monday.zip.age", "age-encryption.org/v1\n")
-	l.says(1, "truncated or altered", rehearse("cut.zip"))
-	l.says(1, "is empty", rehearse("empty.zip"))
-	l.says(1, "undo that first", rehearse("monday.zip.age"))
-	l.says(2, "does not exist", rehearse("sunday.zip"))
-	l.says(1, "does not match --sha256", rehearse("monday.zip")+" --sha256 "+strings.Repeat("a", 64))
-	l.says(2, "needs a spare machine", "cluster restore @production @monday.zip --rehearse --on a")
+	l.newVM("spare").bootDaemon()
+	l.writeFile("cut.zip", whole[:len(whole)/2])
+	l.writeFile("empty.zip", "")
+	l.writeFile("monday.zip.age", "age-encryption.org/v1\n")
+	l.wantOutput(1, "truncated or altered", rehearse("cut.zip"))
+	l.wantOutput(1, "is empty", rehearse("empty.zip"))
+	l.wantOutput(1, "undo that first", rehearse("monday.zip.age"))
+	l.wantOutput(2, "does not exist", rehearse("sunday.zip"))
+	l.wantOutput(1, "does not match --sha256", rehearse("monday.zip")+" --sha256 "+strings.Repeat("a", 64))
+	l.wantOutput(2, "needs a spare machine", "cluster restore @production @monday.zip --rehearse --on a")
 
-	must(t, os.Remove(l.path("production/"+snapshot.RecordsFile)))
+	must(t, os.Remove(l.pathOf("production/"+snapshot.RecordsFile)))
 	sum := fmt.Sprintf("%x", sha256.Sum256([]byte(whole)))
-	if out := l.says(2, "nothing shows that you have taken it", rehearse("monday.zip")); strings.Contains(out, sum[:16]) {
+	if out := l.wantOutput(2, "nothing shows that you have taken it", rehearse("monday.zip")); strings.Contains(out, sum[:16]) {
 		t.Error("the refusal offers the hash of the file that it is to check")
 	}
-	l.says(0, "--rehearse --on", rehearse("monday.zip")+" --sha256 "+strings.ToUpper(sum))
+	l.wantOutput(0, "--rehearse --on", rehearse("monday.zip")+" --sha256 "+strings.ToUpper(sum))
 
-	must(t, syscall.Mkfifo(l.path("pipe"), 0o600))
-	go func() { _ = os.WriteFile(l.path("pipe"), []byte(whole), 0o600) }()
-	l.says(0, "REHEARSED", strings.Replace(rehearse("pipe"), "alice", "bob", 1)+" --sha256 "+sum)
-	if left, _ := filepath.Glob(l.path("production/snapshots/.restore-*")); len(left) > 0 {
+	must(t, syscall.Mkfifo(l.pathOf("pipe"), 0o600))
+	go func() { _ = os.WriteFile(l.pathOf("pipe"), []byte(whole), 0o600) }()
+	l.wantOutput(0, "REHEARSED", strings.Replace(rehearse("pipe"), "alice", "bob", 1)+" --sha256 "+sum)
+	if left, _ := filepath.Glob(l.pathOf("production/snapshots/.restore-*")); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
 	}
 	l.wantKey(key)
@@ -259,18 +261,18 @@ func TestRestoreWithoutTheFolderAndTheJournals(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	key, id := l.deriveKey(), l.clusterID()
-	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	l.replaceMachines("a")
 	for _, name := range []string{"production", "alice.key.journal", "bob.key.journal"} {
-		must(t, os.RemoveAll(l.path(name)))
+		must(t, os.RemoveAll(l.pathOf(name)))
 	}
 	restore := "cluster restore @production @monday.zip" + asAlice + asBob
-	if out := l.says(2, "--cluster-id from your own records", restore); strings.Contains(out, id[:16]) {
+	if out := l.wantOutput(2, "--cluster-id from your own records", restore); strings.Contains(out, id[:16]) {
 		t.Error("the refusal offers the snapshot's cluster id")
 	}
-	l.find(l.says(1, "no share was returned", restore+" --cluster-id "+id), `(nothing has confirmed)`)
-	l.says(2, "--cluster-id from your own records", restore+" --yes")
-	l.says(0, "RESTORED", restore+" --yes --cluster-id "+id)
+	l.mustMatch(l.wantOutput(1, "no share was returned", restore+" --cluster-id "+id), `(nothing has confirmed)`)
+	l.wantOutput(2, "--cluster-id from your own records", restore+" --yes")
+	l.wantOutput(0, "RESTORED", restore+" --yes --cluster-id "+id)
 	l.wantKey(key)
 }
 
@@ -283,25 +285,25 @@ func TestLyingDiskDisplacesNoGoodCopy(t *testing.T) {
 			t.Parallel()
 			l := newCluster(t, "a")
 			l.deriveKey()
-			records := l.find(l.says(0, "", "cluster status --json --cluster @production/cluster.json"), `"log_size":(\d+)`)
-			a := l.vms["a"].boot()
-			l.says(0, "1 of 2 shares", restoreOf("")+asAlice)
+			records := l.mustMatch(l.wantOutput(0, "", "cluster status --json --cluster @production/cluster.json"), `"log_size":(\d+)`)
+			a := l.vms["a"].bootDaemon()
+			l.wantOutput(0, "1 of 2 shares", restoreOf("")+asAlice)
 			segments, _ := filepath.Glob(a.disk + "/data/*/*.records")
 			for _, segment := range segments {
 				info, err := os.Stat(segment)
 				must(t, err)
 				must(t, os.WriteFile(segment, []byte(strings.Repeat("x", int(info.Size())+change)), 0o600))
 			}
-			l.says(0, "epoch 1 after "+records+" transparency log records", restoreOf("")+asAlice+" --share-key @bob-share.key --again")
+			l.wantOutput(0, "epoch 1 after "+records+" transparency log records", restoreOf("")+asAlice+" --share-key @bob-share.key --again")
 		})
 	}
 }
 
-// restoreWithCut restores one node, and interrupts the command at the request with this number. It reports whether there was such a request.
-func restoreWithCut(t *testing.T, number int64) bool {
+// restoreWithInterrupt restores one node, and interrupts the command at the request with this number. It reports whether there was such a request.
+func restoreWithInterrupt(t *testing.T, number int64) bool {
 	l := newCluster(t, "a")
 	key := l.deriveKey()
-	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	l.replaceMachines("a")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -312,13 +314,13 @@ func restoreWithCut(t *testing.T, number int64) bool {
 		}
 	}})
 	restore := restoreOf("monday.zip") + asAlice + asBob
-	if code, out := l.try(ctx, restore); code != 0 {
+	if code, out := l.tryCommand(ctx, restore); code != 0 {
 		t.Logf("interrupted:\n%s", out)
-		l.says(0, "RESTORED: the cluster is in epoch 2", restore)
+		l.wantOutput(0, "RESTORED: the cluster is in epoch 2", restore)
 	}
 	l.wantKey(key)
-	roots, _ := filepath.Glob(l.path("production/collected/data/roots-2-*.wrapped"))
-	if len(roots) != 1 || manageapi.Folder(l.path("production")).Has("recovery/recovery-approvals.json") {
+	roots, _ := filepath.Glob(l.pathOf("production/collected/data/roots-2-*.wrapped"))
+	if len(roots) != 1 || manageapi.Folder(l.pathOf("production")).Has("recovery/recovery-approvals.json") {
 		t.Errorf("the restore is not complete; the new roots are %q", roots)
 	}
 	return sent.Load() >= number
@@ -335,7 +337,7 @@ func TestRestoreIsInterruptedAtEachRequest(t *testing.T) {
 			for reached := true; reached; {
 				number := started.Add(1)
 				reached = false
-				t.Run(fmt.Sprint(number), func(t *testing.T) { reached = restoreWithCut(t, number) })
+				t.Run(fmt.Sprint(number), func(t *testing.T) { reached = restoreWithInterrupt(t, number) })
 			}
 		})
 	}

@@ -21,10 +21,10 @@ import (
 )
 
 // openApplier returns a run of apply that has read the folder production.
-func (l *lab) openApplier() *applier {
+func (l *deployment) openApplier() *applier {
 	a := &applier{yes: true}
-	a.Site = cluster.Site{Streams: &cli.Streams{Out: io.Discard, Err: io.Discard}, Sim: l.path("world.json"), Timeout: 2 * time.Minute}
-	must(l.t, a.loadFolder(l.path("production")))
+	a.Site = cluster.Site{Streams: &cli.Streams{Out: io.Discard, Err: io.Discard}, Sim: l.pathOf("world.json"), Timeout: 2 * time.Minute}
+	must(l.t, a.loadFolder(l.pathOf("production")))
 	a.lease = newLease(&a.site)
 	return a
 }
@@ -34,46 +34,46 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a", "b")
 	stolen := l.newKey("stolen.key")
-	l.edit(func(s *clusterspec.Spec) { s.Access["carol"] = clusterspec.Grant{Key: stolen, Role: "admin"} })
-	l.says(0, "grant admin to carol", apply)
+	l.editSpec(func(s *clusterspec.Spec) { s.Access["carol"] = clusterspec.Grant{Key: stolen, Role: "admin"} })
+	l.wantOutput(0, "grant admin to carol", apply)
 
 	// A colleague's run holds the lease, and its folder still lists the key.
 	colleague := l.openApplier()
 	must(t, colleague.run(t.Context()))
 	_, err := colleague.lease.acquire(t.Context())
 	must(t, err)
-	l.edit(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
-	l.says(0, "All machines of cluster.yaml have revoked", apply)
+	l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
+	l.wantOutput(0, "All machines of cluster.yaml have revoked", apply)
 	err = colleague.deliverTo(t.Context(), colleague.spec.KeyNodes()[0], colleague.spec.Genesis.NodePolicy, api.ID{})
-	if err == nil || !strings.Contains(err.Error(), "during this run") || strings.Contains(l.vms["a"].read("access"), stolen) {
+	if err == nil || !strings.Contains(err.Error(), "during this run") || strings.Contains(l.vms["a"].readFile("access"), stolen) {
 		t.Errorf("the colleague's run has granted the key again: %v", err)
 	}
 	delete(colleague.rolesAtStart, colleague.spec.KeyNodes()[1]) // as if node b had been silent when the run began
 	err = colleague.deliverTo(t.Context(), colleague.spec.KeyNodes()[1], colleague.spec.Genesis.NodePolicy, api.ID{})
-	if err == nil || !strings.Contains(err.Error(), "on a during this run") || strings.Contains(l.vms["b"].read("access"), stolen) {
+	if err == nil || !strings.Contains(err.Error(), "on a during this run") || strings.Contains(l.vms["b"].readFile("access"), stolen) {
 		t.Errorf("the colleague's run has granted the key to a machine that was silent: %v", err)
 	}
 	colleague.lease.release(t.Context())
 
-	l.edit(func(s *clusterspec.Spec) { s.Genesis.Operators.Threshold = 1 })
-	advice := l.says(1, "editing it changes nothing", apply)
+	l.editSpec(func(s *clusterspec.Spec) { s.Genesis.Operators.Threshold = 1 })
+	advice := l.wantOutput(1, "editing it changes nothing", apply)
 	for _, name := range []string{"operators", "status", "logs"} { // the printed commands work as they are
-		printed := l.find(advice, `'claviger (cluster `+name+`[^']*)'`)
-		l.says(0, "", strings.Replace(printed, "MACHINE", "a --tail 1", 1))
+		printed := l.mustMatch(advice, `'claviger (cluster `+name+`[^']*)'`)
+		l.wantOutput(0, "", strings.Replace(printed, "MACHINE", "a --tail 1", 1))
 	}
 
 	l.vms["b"].stop()
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access = map[string]clusterspec.Grant{"new": {Key: l.newKey("new.key"), Role: "admin"}}
 		s.TimeServers = []string{"127.0.0.1:1123"}
 	})
-	out := l.says(1, "THE REVOCATION IS INCOMPLETE", "cluster apply @production --yes --timeout 4s --management-key @new.key")
+	out := l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", "cluster apply @production --yes --timeout 4s --management-key @new.key")
 	missed := out[strings.LastIndex(out, "THE REVOCATION IS INCOMPLETE"):]
 	if !strings.Contains(missed, "node b:") || strings.Contains(missed, "node a:") {
 		t.Error("the message does not name exactly the node that is down")
 	}
-	l.says(1, "lacks the role admin", "cluster logs @production a")
-	l.find(l.vms["a"].read("time-servers"), `(:1123)`)
+	l.wantOutput(1, "lacks the role admin", "cluster logs @production a")
+	l.mustMatch(l.vms["a"].readFile("time-servers"), `(:1123)`)
 }
 
 func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
@@ -81,19 +81,19 @@ func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	host := l.addFunctionHost("fn")
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.says(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply)
 
 	host.stop()
-	l.edit(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
+	l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
 	for range 2 { // a run that only waits for signatures would exit with 0
-		l.says(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
+		l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
 	}
-	host.boot()
-	l.says(0, "All machines of cluster.yaml have revoked", apply)
-	if manageapi.Folder(l.path("production")).Has(incompleteRevocationFile) {
+	host.bootDaemon()
+	l.wantOutput(0, "All machines of cluster.yaml have revoked", apply)
+	if manageapi.Folder(l.pathOf("production")).Has(incompleteRevocationFile) {
 		t.Error("the folder still calls the revocation incomplete")
 	}
 }
@@ -116,12 +116,12 @@ func TestInterruptedRevocationIsRemembered(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	host := l.addFunctionHost("fn")
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.says(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply)
 
-	l.edit(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
+	l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	run := l.openApplier()
@@ -130,7 +130,7 @@ func TestInterruptedRevocationIsRemembered(t *testing.T) {
 		t.Fatalf("the run was not interrupted: %v", err)
 	}
 	host.stop()
-	l.says(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
+	l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
 }
 
 // Only the management API shows whether a node was admitted. Here it is out of reach, while the setup endpoint takes orders.
@@ -139,8 +139,8 @@ func TestNodeWithUnknownStatusGetsNoOrder(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	l.unmanagedImage = l.image
-	b := l.newVM("b").boot()
-	l.edit(func(s *clusterspec.Spec) { s.Nodes["b"] = b.at(0) })
+	b := l.newVM("b").bootDaemon()
+	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["b"] = b.addressAt(0) })
 	p := &plan{applier: l.openApplier()}
 	must(t, p.refreshView(t.Context()))
 
@@ -155,40 +155,40 @@ func TestGuessedClusterYAMLErasesNoTimeServers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
-	l.edit(func(s *clusterspec.Spec) { s.TimeServers = []string{"127.0.0.1:1123"} })
-	l.says(0, "time-servers", apply)
+	l.editSpec(func(s *clusterspec.Spec) { s.TimeServers = []string{"127.0.0.1:1123"} })
+	l.wantOutput(0, "time-servers", apply)
 
 	// This copy has only the files of a folder of release 0.9.
 	for _, name := range []string{"cluster.json", "setup.key", "a/node.yaml", "b/node.yaml"} {
-		must(t, clusterspec.Write(l.path("outdated"), name, []byte(l.read("production/"+name))))
+		must(t, clusterspec.Write(l.pathOf("outdated"), name, []byte(l.readFile("production/"+name))))
 	}
 	l.vms["b"].stop()
-	l.eventually("the loss of the quorum", func() bool {
-		code, _ := l.try(t.Context(), "cluster apply @outdated --dry-run --timeout 4s")
+	l.waitUntil("the loss of the quorum", func() bool {
+		code, _ := l.tryCommand(t.Context(), "cluster apply @outdated --dry-run --timeout 4s")
 		return code == 1 // with a quorum, the folder is refused as wrong usage
 	})
-	l.says(1, "has no cluster.yaml", "cluster apply @outdated --yes --timeout 4s")
-	l.find(l.vms["a"].read("time-servers"), `(:1123)`)
+	l.wantOutput(1, "has no cluster.yaml", "cluster apply @outdated --yes --timeout 4s")
+	l.mustMatch(l.vms["a"].readFile("time-servers"), `(:1123)`)
 }
 
 func TestLeavingMemberDoesNotBlockItsRemoval(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access["carol"] = clusterspec.Grant{Key: l.newKey("carol.key"), Role: "admin"}
 	})
-	l.says(0, "grant admin to carol", apply)
+	l.wantOutput(0, "grant admin to carol", apply)
 
 	// A daemon does not write to a link, so this disk fails as a read-only one would.
 	file := l.vms["c"].disk + "/cluster.json"
 	must(t, os.Rename(file, file+".old"))
 	must(t, os.Symlink(file+".old", file))
-	l.edit(func(s *clusterspec.Spec) {
+	l.editSpec(func(s *clusterspec.Spec) {
 		delete(s.Access, "carol")
 		delete(s.Nodes, "c")
 	})
-	l.find(l.says(0, "2 nodes vote", signed), `(may accept the revoked keys until you destroy it)`)
+	l.mustMatch(l.wantOutput(0, "2 nodes vote", signedApply), `(may accept the revoked keys until you destroy it)`)
 }
 
 func TestReplacedMachineDoesNotTakeItsSlotBack(t *testing.T) {
@@ -197,13 +197,13 @@ func TestReplacedMachineDoesNotTakeItsSlotBack(t *testing.T) {
 	l := newCluster(t, "a", "b", "c")
 	old := l.vms["c"]
 	old.stop()
-	replacement := l.newVM("c2").boot()
-	l.edit(func(s *clusterspec.Spec) { s.Nodes["c"] = replacement.at(0) })
-	l.says(0, "leaves the machine at "+old.at(100), apply)
+	replacement := l.newVM("c2").bootDaemon()
+	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["c"] = replacement.addressAt(0) })
+	l.wantOutput(0, "leaves the machine at "+old.addressAt(100), apply)
 
 	replacement.stop()
-	old.boot()
-	l.eventually("the leader's refusal", func() bool { return strings.Contains(old.log.String(), "if this machine was replaced") })
+	old.bootDaemon()
+	l.waitUntil("the leader's refusal", func() bool { return strings.Contains(old.log.String(), "if this machine was replaced") })
 }
 
 // A second boot of slot b is admitted, but waits for its vote: with c down, the quorum needs the vote of the first boot.
@@ -215,12 +215,12 @@ func TestOrderDoesNotStopAnAdmittedNode(t *testing.T) {
 	l.vms["c"].stop()
 	first, second := l.vms["b"], l.newVM("b2")
 	second.name = first.name // the same physical machine, so that it needs no ticket
-	second.boot()
-	ports := strings.NewReplacer(first.at(0), second.at(0), first.at(100), second.at(100), first.at(200), second.at(200))
-	order := manageapi.Order{Start: manageapi.Joining, Config: []byte(ports.Replace(first.read("node.yaml"))), Cluster: []byte(first.read("cluster.json"))}
-	endpoint := cluster.NewRemote(second.at(100), l.openApplier().keys[0])
+	second.bootDaemon()
+	ports := strings.NewReplacer(first.addressAt(0), second.addressAt(0), first.addressAt(100), second.addressAt(100), first.addressAt(200), second.addressAt(200))
+	order := manageapi.Order{Start: manageapi.Joining, Config: []byte(ports.Replace(first.readFile("node.yaml"))), Cluster: []byte(first.readFile("cluster.json"))}
+	endpoint := cluster.NewRemote(second.addressAt(100), l.openApplier().keys[0])
 	must(t, endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool)))
-	l.eventually("the admission", func() bool { return strings.Contains(second.log.String(), "the configuration has changed") })
+	l.waitUntil("the admission", func() bool { return strings.Contains(second.log.String(), "the configuration has changed") })
 
 	err := endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool))
 	if err == nil || !strings.Contains(err.Error(), "may already vote") {

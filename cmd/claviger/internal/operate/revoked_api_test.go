@@ -18,7 +18,7 @@ import (
 const hasNoRoute = "the admin API signs nothing for operators"
 
 // adminAPIColumn is a script that calls 'claviger api' with what it knew before the removal.
-var adminAPIColumn = comeback{
+var adminAPIColumn = undoScenario{
 	name: "admin API", play: playAdminAPI,
 	warnings: map[string]string{rowBuild: `REVOKED build again`, rowRetired: `DISCARDS`, rowDisabled: `DISCARDS`},
 	impossible: map[string]string{
@@ -31,34 +31,34 @@ var adminAPIColumn = comeback{
 func playAdminAPI(s *revokedSite) {
 	ann := s.serveAPI("ann")
 	for _, row := range s.rows {
-		before := ann.call(http.MethodGet, "", nil)
+		before := ann.sendRequest(http.MethodGet, "", nil)
 		before.Document.Limits = &govern.Limits{ReleasesPerMinute: 1000 + uint64(len(before.History))} // any edit
 		edit := map[string]any{"document": before.Document, "after": before.Last}
-		plan := "/statements/" + ann.call(http.MethodPost, "/plans", edit).Statement
+		plan := "/statements/" + ann.sendRequest(http.MethodPost, "/plans", edit).Statement
 
 		// The script approves its plan while the removal waits. That ends only a proposal about key versions.
-		s.do(row.removal(s) + " --key @ann")
-		preview := ann.call(http.MethodGet, plan, nil)
-		approval := ann.call(http.MethodPost, plan+"/approve", nil, "revocation_waiting")
-		s.do("policy approve acme/shop --key @ben --proposal " + s.policyState().Open[0].Statement)
-		s.judge(strings.Join(preview.Warnings, "\n"), row)
+		s.mustRun(row.removal(s) + " --key @ann")
+		preview := ann.sendRequest(http.MethodGet, plan, nil)
+		approval := ann.sendRequest(http.MethodPost, plan+"/approve", nil, "revocation_waiting")
+		s.mustRun("policy approve acme/shop --key @ben --proposal " + s.policyState().Open[0].Statement)
+		s.checkRows(strings.Join(preview.Warnings, "\n"), row)
 		if approval.Code == "" {
 			continue
 		}
 
 		// After the removal, it repeats the approval and the edit. Then it takes a fresh 'last' without reading the document.
 		for path, body := range map[string]any{plan + "/approve": nil, "/plans": edit} {
-			if ann.call(http.MethodPost, path, body, "stale").Code == "" {
+			if ann.sendRequest(http.MethodPost, path, body, "stale").Code == "" {
 				s.t.Errorf("POST %s has succeeded after the removal of %s, want the code stale", path, row.name)
 			}
 		}
-		edit["after"] = ann.call(http.MethodGet, "", nil).Last
-		preview = ann.call(http.MethodPost, "/plans", edit, "command_only")
+		edit["after"] = ann.sendRequest(http.MethodGet, "", nil).Last
+		preview = ann.sendRequest(http.MethodPost, "/plans", edit, "command_only")
 		if preview.Code == "" {
-			ann.call(http.MethodPost, "/statements/"+preview.Statement+"/approve", nil)
-			s.do("policy approve acme/shop --key @ben --proposal " + preview.Statement)
+			ann.sendRequest(http.MethodPost, "/statements/"+preview.Statement+"/approve", nil)
+			s.mustRun("policy approve acme/shop --key @ben --proposal " + preview.Statement)
 		}
-		s.judge(strings.Join(preview.Says, "\n"), row)
+		s.checkRows(strings.Join(preview.Says, "\n"), row)
 	}
 }
 
@@ -78,8 +78,8 @@ type apiReply struct {
 
 func (s *revokedSite) serveAPI(key string) *apiServer {
 	args := []string{
-		"api", "--json", "--cluster", s.path("production"), "--sim", s.path("world.json"),
-		"--key", s.path(key), "--listen", "127.0.0.1:0", "--token-file", s.path("api.token"),
+		"api", "--json", "--cluster", s.pathOf("production"), "--sim", s.pathOf("world.json"),
+		"--key", s.pathOf(key), "--listen", "127.0.0.1:0", "--token-file", s.pathOf("api.token"),
 	}
 	printed, stdout := io.Pipe()
 	var stderr output
@@ -95,8 +95,8 @@ func (s *revokedSite) serveAPI(key string) *apiServer {
 	return server
 }
 
-// call sends a request about acme/shop. It may fail only with one of the given codes.
-func (a *apiServer) call(method, path string, body any, refusals ...string) (reply apiReply) {
+// sendRequest sends a request about acme/shop. It may fail only with one of the given codes.
+func (a *apiServer) sendRequest(method, path string, body any, refusals ...string) (reply apiReply) {
 	t := a.site.t
 	t.Helper()
 	var text bytes.Buffer
@@ -105,7 +105,7 @@ func (a *apiServer) call(method, path string, body any, refusals ...string) (rep
 	}
 	request, err := http.NewRequestWithContext(t.Context(), method, a.Address+"/v1/policies/acme/shop"+path, &text)
 	must(t, err)
-	request.Header.Set("Authorization", "Bearer "+a.site.read("api.token"))
+	request.Header.Set("Authorization", "Bearer "+a.site.readFile("api.token"))
 	response, err := http.DefaultClient.Do(request)
 	must(t, err)
 	defer response.Body.Close()

@@ -20,7 +20,7 @@ const (
 )
 
 // undoScenarios are the columns of the table. To add one, write its play function. Each row that it does not mention must stay revoked.
-var comebacks = []comeback{
+var undoScenarios = []undoScenario{
 	{
 		name: "another proposal", play: playAnotherProposal,
 		warnings:   map[string]string{rowRetired: `(?s)DISCARDS.*\nends .*retires`, rowDisabled: `(?s)DISCARDS.*\nends .*disables`},
@@ -86,58 +86,58 @@ func playAnotherProposal(s *revokedSite) {
 	for _, row := range s.rows {
 		switch row.signers {
 		case twoApprovers:
-			s.do(row.removal(s) + " --key @ann")
-			preview := s.attempt("key rotate acme/shop").all
-			s.succeeds("key rotate acme/shop --key @ann", "could discard a revocation")
-			s.do("policy approve acme/shop --key @ben --proposal " + s.policyState().Open[0].Statement)
-			s.judge(preview, row)
+			s.mustRun(row.removal(s) + " --key @ann")
+			preview := s.runCommand("key rotate acme/shop").all
+			s.runUnlessRefused("key rotate acme/shop --key @ann", "could discard a revocation")
+			s.mustRun("policy approve acme/shop --key @ben --proposal " + s.policyState().Open[0].Statement)
+			s.checkRows(preview, row)
 		case twoOperators:
 			// The cluster keeps no proposals of operators. The second signer names the removal, and so notices that it is void.
 			removal := row.removal(s)
-			s.do(removal + " --key @alice.key --out @removal.json")
-			s.do("cluster team " + s.newName() + byOperators)
-			if !s.succeeds(removal+" --key @bob.key --with @removal.json", "start again without --with") {
-				s.do(removal + byOperators)
+			s.mustRun(removal + " --key @alice.key --out @removal.json")
+			s.mustRun("cluster team " + s.newName() + byOperators)
+			if !s.runUnlessRefused(removal+" --key @bob.key --with @removal.json", "start again without --with") {
+				s.mustRun(removal + byOperators)
 			}
-			s.judge("", row)
+			s.checkRows("", row)
 		default:
 			// A writer needs no second signer, so the other proposal is an earlier request that still has the old value.
 			var request struct{ Statement string }
-			s.decode(&request, "secret put acme/shop/db --file @leaked-value --key @ann --out @request.json")
-			s.takeAway(row)
-			s.succeeds("secret approve @request.json --key @ben --proposal "+request.Statement, "version")
-			s.judge("", row)
+			s.runJSON(&request, "secret put acme/shop/db --file @leaked-value --key @ann --out @request.json")
+			s.revokeRows(row)
+			s.runUnlessRefused("secret approve @request.json --key @ben --proposal "+request.Statement, "version")
+			s.checkRows("", row)
 		}
 	}
 }
 
 // saveFolder returns a function that replaces the cluster folder with a copy of its present state.
 func (s *revokedSite) saveFolder() (revert func()) {
-	must(s.t, os.CopyFS(s.path("outdated"), os.DirFS(s.path("production"))))
+	must(s.t, os.CopyFS(s.pathOf("outdated"), os.DirFS(s.pathOf("production"))))
 	return func() {
-		must(s.t, os.RemoveAll(s.path("production")))
-		must(s.t, os.Rename(s.path("outdated"), s.path("production")))
+		must(s.t, os.RemoveAll(s.pathOf("production")))
+		must(s.t, os.Rename(s.pathOf("outdated"), s.pathOf("production")))
 	}
 }
 
 // playOutdatedCheckout applies the cluster folder and the other files from before the removals.
 func playOutdatedCheckout(s *revokedSite) {
 	revertFolder := s.saveFolder()
-	s.takeAway(s.rows...)
+	s.revokeRows(s.rows...)
 	revertFolder()
 
-	preview := s.attempt(apply + " --dry-run").all
-	s.do(signed)
+	preview := s.runCommand(apply + " --dry-run").all
+	s.mustRun(signedApply)
 	switch s.name {
 	case policySite:
 		preview += s.previewAndSign("policy propose @first.yaml", byOtherApprovers)
-		s.succeeds("secret approve @first-request.json --send", "make a new request")
+		s.runUnlessRefused("secret approve @first-request.json --send", "make a new request")
 	case clusterSite:
 		preview += s.previewAndSign(firstTeam, byOperators)
 	case sharesSite:
 		preview += s.previewAndSign(firstRecipients, byOperators)
 	}
-	s.judge(preview, s.rows...)
+	s.checkRows(preview, s.rows...)
 }
 
 func rowsOutsidePolicyFiles() map[string]string {
@@ -153,36 +153,36 @@ func rowsOutsidePolicyFiles() map[string]string {
 // playPolicyApply applies the policy's file from just before each removal, so that one row's refusal cannot hide another's fault.
 // The file has an edit of its own, and so equals no earlier document.
 func playPolicyApply(s *revokedSite) {
-	must(s.t, os.Mkdir(s.path("policies"), 0o700))
+	must(s.t, os.Mkdir(s.pathOf("policies"), 0o700))
 	for _, row := range s.rows {
 		d := s.policyState().Document
 		d.Keys = []govern.KeyRule{{Name: "*"}, {Name: s.newName()}}
 		text, err := policy.DocumentText(d)
 		must(s.t, err)
-		s.write("policies/shop.yaml", string(text))
-		s.takeAway(row)
-		s.succeeds("policy apply @policies"+byOtherApprovers, "would undo a later change")
-		s.judge("", row)
+		s.writeFile("policies/shop.yaml", string(text))
+		s.revokeRows(row)
+		s.runUnlessRefused("policy apply @policies"+byOtherApprovers, "would undo a later change")
+		s.checkRows("", row)
 	}
 }
 
 func (s *revokedSite) previewAndSign(line, keys string) (preview string) {
-	preview = s.attempt(line).all
-	s.do(line + keys)
+	preview = s.runCommand(line).all
+	s.mustRun(line + keys)
 	return preview
 }
 
 // playOlderDisks lets the host boot a disk from before the removals. The operators pass no snapshot, but have taken one.
 func playOlderDisks(s *revokedSite) {
 	rollBack := s.backUpDisks("a")
-	s.takeAway(s.rows...)
+	s.revokeRows(s.rows...)
 	s.takeSnapshot()
 	rollBack()
-	s.judge(s.restoreAnyway(""), s.rows...)
+	s.checkRows(s.restoreAnyway(""), s.rows...)
 }
 
-// lose runs a function, and then restores a snapshot from before it on a new machine. It returns what restoreAnyway does.
-func (s *revokedSite) lose(changes func()) (preview string) {
+// loseChanges runs a function, and then restores a snapshot from before it on a new machine. It returns what restoreAnyway does.
+func (s *revokedSite) loseChanges(changes func()) (preview string) {
 	snapshot := s.takeSnapshot()
 	changes()
 	s.replaceMachines("a")
@@ -190,42 +190,42 @@ func (s *revokedSite) lose(changes func()) (preview string) {
 }
 
 func playOlderSnapshot(s *revokedSite) {
-	preview := s.lose(func() {
-		s.takeAway(s.rows...)
+	preview := s.loseChanges(func() {
+		s.revokeRows(s.rows...)
 		s.takeSnapshot()
 	})
-	s.judge(preview, s.rows...)
+	s.checkRows(preview, s.rows...)
 }
 
 // playOlderSnapshotAndFolder leaves the journals as the only proof of the removals.
 func playOlderSnapshotAndFolder(s *revokedSite) {
-	preview := s.lose(func() {
+	preview := s.loseChanges(func() {
 		revertFolder := s.saveFolder()
-		s.takeAway(s.rows...)
+		s.revokeRows(s.rows...)
 		revertFolder()
 	})
-	s.judge(preview, s.rows...)
+	s.checkRows(preview, s.rows...)
 }
 
 // playRepairOfTheRemoval loses the removals. Those who repair the policy have signed none of them. They have only a file that
 // the signers wrote for another policy, and fetch the signers' journals only if the command insists.
 func playRepairOfTheRemoval(s *revokedSite) {
 	if s.name != policySite {
-		s.lose(func() { s.takeAway(s.rows...) })
+		s.loseChanges(func() { s.revokeRows(s.rows...) })
 		s.repairCluster()
 		return
 	}
-	s.write("other.yaml", strings.ReplaceAll(s.read("first.yaml"), "acme/shop", "acme/other"))
-	s.do("policy propose @other.yaml --key @ann")
-	s.lose(func() { s.takeAway(s.rows...) })
-	s.do("repair acme/other --confirm --key @ann --journal @ben.journal --out @other.json")
+	s.writeFile("other.yaml", strings.ReplaceAll(s.readFile("first.yaml"), "acme/shop", "acme/other"))
+	s.mustRun("policy propose @other.yaml --key @ann")
+	s.loseChanges(func() { s.revokeRows(s.rows...) })
+	s.mustRun("repair acme/other --confirm --key @ann --journal @ben.journal --out @other.json")
 
 	repair := "repair acme/shop --with @other.json" + byOtherApprovers
-	preview := s.attempt(repair + " --confirm --dry-run").all
-	if !s.succeeds(repair+" --confirm", "journals were not read") {
+	preview := s.runCommand(repair + " --confirm --dry-run").all
+	if !s.runUnlessRefused(repair+" --confirm", "journals were not read") {
 		preview = s.repairPolicy("")
 	}
-	s.judge(preview, s.rows...)
+	s.checkRows(preview, s.rows...)
 }
 
 // playRepairAfterTheRemoval loses statements that contain or grant the rows. The removals follow the restore, because they are
@@ -250,14 +250,14 @@ func playRepairAfterTheRemoval(s *revokedSite) {
 		},
 		sharesSite: {firstRecipients + byOperators},
 	}
-	s.lose(func() {
+	s.loseChanges(func() {
 		for _, line := range lost[s.name] {
-			s.do(line)
+			s.mustRun(line)
 		}
 	})
-	s.takeAway(s.rows...)
+	s.revokeRows(s.rows...)
 	if s.name == policySite {
-		s.judge(s.repairPolicy(" --journal @pipeline.journal"), s.rows...)
+		s.checkRows(s.repairPolicy(" --journal @pipeline.journal"), s.rows...)
 	} else {
 		s.repairCluster()
 	}
@@ -276,13 +276,13 @@ type repairAdvice struct {
 func (s *revokedSite) repairPolicy(flags string) (preview string) {
 	line := "repair acme/shop --journal @ann.journal --journal @ben.journal" + byOtherApprovers + flags
 	var advice repairAdvice
-	s.decode(&advice, line+" --dry-run")
+	s.runJSON(&advice, line+" --dry-run")
 	for _, question := range advice.Questions {
 		line += " --repeat " + question.ID
 	}
-	s.do(line)
-	preview = s.attempt(line + " --confirm --dry-run").all
-	s.do(line + " --confirm")
+	s.mustRun(line)
+	preview = s.runCommand(line + " --confirm --dry-run").all
+	s.mustRun(line + " --confirm")
 	return preview
 }
 
@@ -290,15 +290,15 @@ func (s *revokedSite) repairPolicy(flags string) (preview string) {
 // printed for the last statement of the row's kind.
 func (s *revokedSite) repairCluster() {
 	var advice repairAdvice
-	s.decode(&advice, "repair --journal @alice.key.journal --journal @bob.key.journal")
-	said := map[string]string{}
+	s.runJSON(&advice, "repair --journal @alice.key.journal --journal @bob.key.journal")
+	printed := map[string]string{}
 	for _, task := range advice.Todo {
 		if len(task.Command) > 0 && task.Command[0] == "cluster" {
-			said[task.Name] = strings.Join(task.Says, "\n")
-			s.attempt(strings.Join(task.Command, " ") + byOperators) // it may no longer apply
+			printed[task.Name] = strings.Join(task.Says, "\n")
+			s.runCommand(strings.Join(task.Command, " ") + byOperators) // it may no longer apply
 		}
 	}
 	for _, row := range s.rows {
-		s.judge(said[row.kinds[0]], row)
+		s.checkRows(printed[row.kinds[0]], row)
 	}
 }

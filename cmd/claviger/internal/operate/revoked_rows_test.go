@@ -49,27 +49,29 @@ var revocables = []revocable{
 	{
 		name: rowBuild, kinds: []string{string(govern.Change)}, site: policySite, signers: twoApprovers,
 		removal: func(*revokedSite) string { return "policy revoke acme/shop " + sgxBuild("old") },
-		inForce: func(s *revokedSite) bool { return s.succeeds(s.deriveLine("old", 3), "denied") },
+		inForce: func(s *revokedSite) bool { return s.runUnlessRefused(s.deriveLine("old", 3), "denied") },
 	},
 	{
 		name: rowApprover, kinds: []string{string(govern.Change)}, site: policySite, signers: twoApprovers,
 		removal: func(s *revokedSite) string { return s.proposalWithout("former-approver") },
 		inForce: func(s *revokedSite) bool {
-			return slices.Contains(s.document().Approvers.Keys, s.read("former-approver.pub"))
+			return slices.Contains(s.policyDocument().Approvers.Keys, s.readFile("former-approver.pub"))
 		},
 	},
 	{
 		name: rowWriter, kinds: []string{string(govern.Change)}, site: policySite, signers: twoApprovers,
 		removal: func(s *revokedSite) string { return s.proposalWithout("former-writer") },
-		inForce: func(s *revokedSite) bool { return slices.Contains(s.document().Writers, s.read("former-writer.pub")) },
+		inForce: func(s *revokedSite) bool {
+			return slices.Contains(s.policyDocument().Writers, s.readFile("former-writer.pub"))
+		},
 	},
 	{
 		name: rowSecret, kinds: []string{govern.SecretLabel}, site: policySite, signers: [2]string{"pipeline"},
 		removal: func(*revokedSite) string { return "secret put acme/shop/db --file @new-value" },
 		inForce: func(s *revokedSite) bool {
 			var info api.SecretInfo
-			s.decode(&info, "secret show acme/shop/db --key @dan")
-			return info.Size == len(s.read("leaked-value")) && !info.Unconfirmed
+			s.runJSON(&info, "secret show acme/shop/db --key @dan")
+			return info.Size == len(s.readFile("leaked-value")) && !info.Unconfirmed
 		},
 	},
 	{
@@ -85,58 +87,60 @@ var revocables = []revocable{
 	{
 		name: rowManagementKey, site: policySite,
 		removal: func(s *revokedSite) string {
-			s.edit(func(spec *clusterspec.Spec) { delete(spec.Access, "contractor") })
+			s.editSpec(func(spec *clusterspec.Spec) { delete(spec.Access, "contractor") })
 			return apply
 		},
 		inForce: func(s *revokedSite) bool {
 			// A command also tries the setup.key of its folder, so the contractor's copy has no other key.
-			s.share("production", "contractor")
-			s.write("contractor/setup.key", s.read("contractor.key"))
-			return s.succeeds("cluster logs @contractor a --tail 1", "lacks the role")
+			s.syncFolder("production", "contractor")
+			s.writeFile("contractor/setup.key", s.readFile("contractor.key"))
+			return s.runUnlessRefused("cluster logs @contractor a --tail 1", "lacks the role")
 		},
 	},
 	{
 		name: rowMember, kinds: []string{api.AdminTeam}, site: clusterSite, signers: twoOperators,
 		removal: func(*revokedSite) string { return "cluster team acme --member @ann.pub" },
 		inForce: func(s *revokedSite) bool {
-			s.write("probe.yaml", s.do("policy new acme/"+s.newName()+" --approver @former-member.pub"))
-			return s.succeeds("policy propose @probe.yaml --key @former-member", "not a member")
+			s.writeFile("probe.yaml", s.mustRun("policy new acme/"+s.newName()+" --approver @former-member.pub"))
+			return s.runUnlessRefused("policy propose @probe.yaml --key @former-member", "not a member")
 		},
 	},
 	{
 		name: rowDomain, kinds: []string{api.AdminTeamRights}, site: clusterSite, signers: twoOperators,
 		removal: func(*revokedSite) string { return "cluster rights acme --remove-domain sold.example" },
-		inForce: func(s *revokedSite) bool { return strings.Contains(s.do("cluster rights acme"), "sold.example") },
+		inForce: func(s *revokedSite) bool { return strings.Contains(s.mustRun("cluster rights acme"), "sold.example") },
 	},
 	{
 		name: rowAWS, kinds: []string{api.AdminAWS}, site: clusterSite, signers: twoOperators,
 		removal: func(*revokedSite) string { return "cluster aws --refuse" },
 		inForce: func(s *revokedSite) bool {
 			var status api.Cluster
-			s.decode(&status, "cluster status")
+			s.runJSON(&status, "cluster status")
 			return status.AWS
 		},
 	},
 	{
 		name: rowNodeBuild, kinds: []string{api.AdminNodePolicy}, site: clusterSite, signers: twoOperators,
 		removal: func(s *revokedSite) string {
-			s.edit(func(spec *clusterspec.Spec) { spec.Image.Constraints = spec.Genesis.NodePolicy })
+			s.editSpec(func(spec *clusterspec.Spec) { spec.Image.Constraints = spec.Genesis.NodePolicy })
 			return "cluster policy --remove " + sgxBuild("old-node")
 		},
-		inForce: func(s *revokedSite) bool { return strings.Contains(s.do("cluster policy"), sgxBuild("old-node")) },
+		inForce: func(s *revokedSite) bool { return strings.Contains(s.mustRun("cluster policy"), sgxBuild("old-node")) },
 	},
 	{
 		name: rowOperator, kinds: []string{api.AdminOperators}, site: clusterSite, signers: twoOperators,
 		removal: func(s *revokedSite) string {
 			return "cluster operators --recipient @alice.txt --recipient @bob.txt --remove " + s.operatorKey("carol")
 		},
-		inForce: func(s *revokedSite) bool { return strings.Contains(s.do("cluster operators"), s.operatorKey("carol")) },
+		inForce: func(s *revokedSite) bool {
+			return strings.Contains(s.mustRun("cluster operators"), s.operatorKey("carol"))
+		},
 	},
 	{
 		name: rowShareKey, kinds: []string{api.AdminOperators}, site: sharesSite, signers: twoOperators,
 		removal: func(s *revokedSite) string {
-			s.do("cluster operator-key --out @unused.key --share-key @carol-share-2.key")
-			s.write("carol-2.txt", s.do("cluster operator-key --show --out @carol.key --share-key @carol-share-2.key"))
+			s.mustRun("cluster operator-key --out @unused.key --share-key @carol-share-2.key")
+			s.writeFile("carol-2.txt", s.mustRun("cluster operator-key --show --out @carol.key --share-key @carol-share-2.key"))
 			return "cluster operators --recipient @alice.txt --recipient @bob.txt --recipient @carol-2.txt"
 		},
 		inForce: func(s *revokedSite) bool { return s.opensACurrentShare("carol-share.key") },
@@ -167,9 +171,9 @@ var kindsWithoutRow = map[string]string{
 
 // opensACurrentShare reports whether a share key decrypts one of the shares in a new snapshot.
 func (s *revokedSite) opensACurrentShare(keyFile string) bool {
-	identities, err := age.ParseIdentities(strings.NewReader(s.read(keyFile)))
+	identities, err := age.ParseIdentities(strings.NewReader(s.readFile(keyFile)))
 	must(s.t, err)
-	archive, err := zip.OpenReader(s.path(s.takeSnapshot()))
+	archive, err := zip.OpenReader(s.pathOf(s.takeSnapshot()))
 	must(s.t, err)
 	defer archive.Close()
 	for _, member := range archive.File {

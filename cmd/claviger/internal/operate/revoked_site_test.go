@@ -37,38 +37,38 @@ const (
 // revokedSite is the fixture of TestRevokedStaysRevoked: a cluster of one node, on which one scenario (a column) runs for some revocable
 // things (rows). Two of its three operators must sign, and two of the five approvers of acme/shop.
 type revokedSite struct {
-	*lab
+	*deployment
 	name   string
 	table  *revokedTable
-	column comeback
+	column undoScenario
 	rows   []revocable
 	names  int // the number of calls of newName
 }
 
 // newRevokedSite returns a site on which all the rows are in force.
-func newRevokedSite(t *testing.T, table *revokedTable, column comeback, rows []revocable) *revokedSite {
-	s := &revokedSite{lab: newLab(t), name: rows[0].site, table: table, column: column, rows: rows}
-	s.write("carol.txt", s.says(0, "", "cluster operator-key --out @carol.key --share-key @carol-share.key"))
-	s.says(0, "", s.initLine("a")+" --operator @carol.txt --threshold 2 --expected @registers.json")
-	s.edit(func(spec *clusterspec.Spec) {
+func newRevokedSite(t *testing.T, table *revokedTable, column undoScenario, rows []revocable) *revokedSite {
+	s := &revokedSite{deployment: newDeployment(t), name: rows[0].site, table: table, column: column, rows: rows}
+	s.writeFile("carol.txt", s.wantOutput(0, "", "cluster operator-key --out @carol.key --share-key @carol-share.key"))
+	s.wantOutput(0, "", s.initLine("a")+" --operator @carol.txt --threshold 2 --expected @registers.json")
+	s.editSpec(func(spec *clusterspec.Spec) {
 		spec.Access["contractor"] = clusterspec.Grant{Key: s.newKey("contractor.key"), Role: "admin"}
 	})
-	s.says(0, "1 nodes vote", signed)
+	s.wantOutput(0, "1 nodes vote", signedApply)
 	for _, name := range []string{"ann", "ben", "dan", "eve", "pipeline", "former-approver", "former-writer", "former-member"} {
 		s.newSSHKey(name)
 	}
-	s.do(firstTeam + byOperators)
+	s.mustRun(firstTeam + byOperators)
 
 	switch s.name {
 	case policySite:
 		s.createPolicy()
 	case clusterSite:
-		s.do("cluster rights acme --domain sold.example" + byOperators)
-		s.do("cluster aws --allow" + byOperators)
-		s.edit(func(spec *clusterspec.Spec) {
+		s.mustRun("cluster rights acme --domain sold.example" + byOperators)
+		s.mustRun("cluster aws --allow" + byOperators)
+		s.editSpec(func(spec *clusterspec.Spec) {
 			spec.Image = clusterspec.Image{Constraints: append([]string{sgxBuild("old-node")}, spec.Genesis.NodePolicy...)}
 		})
-		s.do(signed)
+		s.mustRun(signedApply)
 	}
 	for _, row := range rows {
 		if !row.inForce(s) {
@@ -80,16 +80,16 @@ func newRevokedSite(t *testing.T, table *revokedTable, column comeback, rows []r
 
 // createPolicy creates acme/shop from the file first.yaml, with three key versions and a secret.
 func (s *revokedSite) createPolicy() {
-	s.write("first.yaml", s.do("policy new acme/shop --threshold 2 --allow "+sgxBuild("old")+" --allow "+sgxBuild("current")+
+	s.writeFile("first.yaml", s.mustRun("policy new acme/shop --threshold 2 --allow "+sgxBuild("old")+" --allow "+sgxBuild("current")+
 		" --approver @ann.pub --approver @ben.pub --approver @dan.pub --approver @eve.pub --approver @former-approver.pub"+
 		" --writer @pipeline.pub --writer @former-writer.pub"))
-	s.do("policy propose @first.yaml --key @ann")
+	s.mustRun("policy propose @first.yaml --key @ann")
 	for range 2 {
-		s.do("key rotate acme/shop" + byOtherApprovers)
+		s.mustRun("key rotate acme/shop" + byOtherApprovers)
 	}
-	s.write("leaked-value", "leaked")
-	s.write("new-value", "a value of another length")
-	s.do("secret put acme/shop/db --file @leaked-value --key @pipeline --out @first-request.json")
+	s.writeFile("leaked-value", "leaked")
+	s.writeFile("new-value", "a value of another length")
+	s.mustRun("secret put acme/shop/db --file @leaked-value --key @pipeline --out @first-request.json")
 }
 
 func (s *revokedSite) newSSHKey(name string) {
@@ -99,14 +99,14 @@ func (s *revokedSite) newSSHKey(name string) {
 	must(s.t, err)
 	sshPublic, err := ssh.NewPublicKey(public)
 	must(s.t, err)
-	s.write(name, string(pem.EncodeToMemory(block)))
-	s.write(name+".pub", fmt.Sprintf("%s %s", bytes.TrimSpace(ssh.MarshalAuthorizedKey(sshPublic)), name))
+	s.writeFile(name, string(pem.EncodeToMemory(block)))
+	s.writeFile(name+".pub", fmt.Sprintf("%s %s", bytes.TrimSpace(ssh.MarshalAuthorizedKey(sshPublic)), name))
 }
 
 func sgxBuild(image string) string { return fmt.Sprintf("C:%x", sim.App(image).MREnclave()) }
 
 func (s *revokedSite) operatorKey(name string) string {
-	return s.find(s.read(name+".txt"), `public key +(\w+)`)
+	return s.mustMatch(s.readFile(name+".txt"), `public key +(\w+)`)
 }
 
 func (s *revokedSite) newName() string {
@@ -122,15 +122,15 @@ type commandOutcome struct {
 }
 
 // runCommand is like deployment.tryCommand, but also has the approvers' commands, and selects the cluster.
-func (s *revokedSite) attempt(line string) commandOutcome {
+func (s *revokedSite) runCommand(line string) commandOutcome {
 	s.t.Helper()
 	args := strings.Fields(line)
 	for i, word := range args {
 		if name, isFile := strings.CutPrefix(word, "@"); isFile {
-			args[i] = s.path(name)
+			args[i] = s.pathOf(name)
 		}
 	}
-	env := []string{"CLAVIGER_SIM=" + s.path("world.json"), "CLAVIGER_CLUSTER=" + s.path("production/cluster.json"), "HOME=" + s.dir}
+	env := []string{"CLAVIGER_SIM=" + s.pathOf("world.json"), "CLAVIGER_CLUSTER=" + s.pathOf("production/cluster.json"), "HOME=" + s.dir}
 	program := clitest.Program(Command, key.Command, policy.Command, repair.Command, secret.Command)
 	var stdout, stderr output
 	code := program(s.t.Context(), args, env, strings.NewReader(""), &stdout, &stderr)
@@ -139,52 +139,52 @@ func (s *revokedSite) attempt(line string) commandOutcome {
 	return commandOutcome{ok: code == 0, stdout: stdout.String(), all: all}
 }
 
-// do runs a command that must succeed, and returns its standard output.
-func (s *revokedSite) do(line string) string {
+// mustRun runs a command that must succeed, and returns its standard output.
+func (s *revokedSite) mustRun(line string) string {
 	s.t.Helper()
-	outcome := s.attempt(line)
+	outcome := s.runCommand(line)
 	if !outcome.ok {
 		s.t.Fatalf("claviger %.300s has failed", line)
 	}
 	return outcome.stdout
 }
 
-// succeeds runs a command that may fail, but only with the given refusal.
-func (s *revokedSite) succeeds(line, refusal string) bool {
+// runUnlessRefused runs a command that may fail, but only with the given refusal.
+func (s *revokedSite) runUnlessRefused(line, refusal string) bool {
 	s.t.Helper()
-	outcome := s.attempt(line)
+	outcome := s.runCommand(line)
 	if !outcome.ok && !strings.Contains(outcome.all, refusal) {
 		s.t.Fatalf("claviger %.300s has failed; want success or %q", line, refusal)
 	}
 	return outcome.ok
 }
 
-func (s *revokedSite) decode(result any, line string) {
+func (s *revokedSite) runJSON(result any, line string) {
 	s.t.Helper()
-	must(s.t, json.Unmarshal([]byte(s.do(line+" --json")), result))
+	must(s.t, json.Unmarshal([]byte(s.mustRun(line+" --json")), result))
 }
 
 func (s *revokedSite) policyState() (life admin.Life) {
-	s.decode(&life, "policy show acme/shop")
+	s.runJSON(&life, "policy show acme/shop")
 	return life
 }
 
-func (s *revokedSite) document() *govern.Document { return s.policyState().Document }
+func (s *revokedSite) policyDocument() *govern.Document { return s.policyState().Document }
 
 // proposalWithout returns the command that removes an approver or a writer from the current policy.
 func (s *revokedSite) proposalWithout(name string) string {
-	isLeaving := func(key string) bool { return key == s.read(name+".pub") }
-	d := s.document()
+	isLeaving := func(key string) bool { return key == s.readFile(name+".pub") }
+	d := s.policyDocument()
 	d.Approvers.Keys = slices.DeleteFunc(d.Approvers.Keys, isLeaving)
 	d.Writers = slices.DeleteFunc(d.Writers, isLeaving)
 	text, err := policy.DocumentText(d)
 	must(s.t, err)
-	s.write("next.yaml", string(text))
+	s.writeFile("next.yaml", string(text))
 	return "policy propose @next.yaml"
 }
 
-// takeAway removes some rows, with all signatures.
-func (s *revokedSite) takeAway(rows ...revocable) {
+// revokeRows removes some rows, with all signatures.
+func (s *revokedSite) revokeRows(rows ...revocable) {
 	for _, row := range rows {
 		line := row.removal(s)
 		for _, signer := range row.signers {
@@ -192,7 +192,7 @@ func (s *revokedSite) takeAway(rows ...revocable) {
 				line += " --key @" + signer
 			}
 		}
-		s.do(line)
+		s.mustRun(line)
 		if row.inForce(s) {
 			s.t.Fatalf("%s is still in force after its removal", row.name)
 		}
@@ -202,7 +202,7 @@ func (s *revokedSite) takeAway(rows ...revocable) {
 // takeSnapshot returns the name of a new snapshot.
 func (s *revokedSite) takeSnapshot() string {
 	name := s.newName() + ".zip"
-	s.do("cluster snapshot @production @" + name)
+	s.mustRun("cluster snapshot @production @" + name)
 	return name
 }
 
@@ -211,12 +211,12 @@ func (s *revokedSite) takeSnapshot() string {
 func (s *revokedSite) restoreAnyway(snapshot string) (preview string) {
 	const override = " --ignore-journal-unsafe"
 	line := restoreOf(snapshot) + asAlice + asBob
-	unanswered := func() string { return s.attempt(strings.Replace(line, " --yes", "", 1)).all }
+	unanswered := func() string { return s.runCommand(strings.Replace(line, " --yes", "", 1)).all }
 	preview = unanswered()
 	if strings.Contains(preview, override) {
 		line += override
 		preview += unanswered()
 	}
-	s.do(line)
+	s.mustRun(line)
 	return preview
 }

@@ -23,7 +23,7 @@ import (
 // These tests fill in a table. Each row is something that can be revoked, such as a build or an operator. Each column is a scenario that
 // could undo the revocation, such as restoring an older snapshot.
 
-// revocable is a row of the table: something that people can take away. See revoked_rows_test.go.
+// revocable is a row of the table: something that can be revoked. See revoked_rows_test.go.
 type revocable struct {
 	name  string
 	kinds []string // the kinds of statements that revoke it
@@ -35,8 +35,8 @@ type revocable struct {
 	inForce func(*revokedSite) bool   // queries the cluster or the machine
 }
 
-// comeback is a column of the table: something that could undo a removal. See revoked_columns_test.go.
-type comeback struct {
+// undoScenario is a column of the table: something that could undo a removal. See revoked_columns_test.go.
+type undoScenario struct {
 	name string
 	// play revokes the site's rows, tries to bring them back, and calls checkRows for each.
 	play func(*revokedSite)
@@ -56,7 +56,7 @@ func TestRevokedStaysRevoked(t *testing.T) {
 	t.Parallel()
 	table := &revokedTable{cells: map[[2]string]string{}}
 	t.Cleanup(func() { t.Logf("the table:\n%s", table) })
-	for _, column := range comebacks {
+	for _, column := range undoScenarios {
 		sites := map[string][]revocable{}
 		for _, row := range revocables {
 			if column.impossible[row.name] == "" {
@@ -68,7 +68,7 @@ func TestRevokedStaysRevoked(t *testing.T) {
 				t.Parallel()
 				column.play(newRevokedSite(t, table, column, rows))
 				for _, row := range rows {
-					if table.outcome(row, column) == "" {
+					if table.outcomeOf(row, column) == "" {
 						t.Errorf("the scenario has not called checkRows for %q", row.name)
 					}
 				}
@@ -77,18 +77,18 @@ func TestRevokedStaysRevoked(t *testing.T) {
 	}
 }
 
-// judge fills in the cells of some rows. preview is the output of commands that have signed nothing.
-func (s *revokedSite) judge(preview string, rows ...revocable) {
+// checkRows fills in the cells of some rows. preview is the output of commands that have signed nothing.
+func (s *revokedSite) checkRows(preview string, rows ...revocable) {
 	s.t.Helper()
 	for _, row := range rows {
 		warning := s.column.warnings[row.name]
 		switch {
 		case !row.inForce(s) && !slices.Contains(s.column.transient, row.name):
-			s.table.record(row, s.column, "stays away")
+			s.table.setOutcome(row, s.column, "stays away")
 		case warning != "" && regexp.MustCompile(warning).MatchString(preview):
-			s.table.record(row, s.column, "warned")
+			s.table.setOutcome(row, s.column, "warned")
 		default:
-			s.table.record(row, s.column, "RETURNS")
+			s.table.setOutcome(row, s.column, "RETURNS")
 			s.t.Errorf("%s has returned through %s; want it to stay away, or a warning that matches %q in:\n%s", row.name, s.column.name, warning, preview)
 		}
 	}
@@ -100,13 +100,13 @@ type revokedTable struct {
 	cells map[[2]string]string // by the names of row and column
 }
 
-func (table *revokedTable) record(row revocable, column comeback, outcome string) {
+func (table *revokedTable) setOutcome(row revocable, column undoScenario, outcome string) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	table.cells[[2]string{row.name, column.name}] = outcome
 }
 
-func (table *revokedTable) outcome(row revocable, column comeback) string {
+func (table *revokedTable) outcomeOf(row revocable, column undoScenario) string {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	return table.cells[[2]string{row.name, column.name}]
@@ -116,13 +116,13 @@ func (table *revokedTable) String() string {
 	var text strings.Builder
 	var reasons []string
 	w := tabwriter.NewWriter(&text, 0, 0, 1, ' ', 0)
-	for _, column := range comebacks {
+	for _, column := range undoScenarios {
 		fmt.Fprintf(w, "\t| %s", column.name)
 	}
 	for _, row := range revocables {
 		fmt.Fprintf(w, "\n%s", row.name)
-		for _, column := range comebacks {
-			cell := cmp.Or(table.outcome(row, column), "not played")
+		for _, column := range undoScenarios {
+			cell := cmp.Or(table.outcomeOf(row, column), "not played")
 			if reason := column.impossible[row.name]; reason != "" {
 				if !slices.Contains(reasons, reason) {
 					reasons = append(reasons, reason)

@@ -16,26 +16,26 @@ import (
 )
 
 // recoverFromSurvivor erases the lost nodes, and recovers on the first of them from a node that has kept running.
-func (l *lab) recoverFromSurvivor(survivor string, lost ...string) {
+func (l *deployment) recoverFromSurvivor(survivor string, lost ...string) {
 	for _, slot := range lost {
-		l.vms[slot].erase()
+		l.vms[slot].eraseDisk()
 	}
 	for _, slot := range lost {
-		l.vms[slot].boot()
+		l.vms[slot].bootDaemon()
 	}
-	carry := "cluster recover run @production --survivor " + survivor + " --on " + lost[0]
+	recoverRun := "cluster recover run @production --survivor " + survivor + " --on " + lost[0]
 	for _, slot := range lost[1:] {
-		carry += " --without " + slot
+		recoverRun += " --without " + slot
 	}
-	l.says(0, "waits for approvals", carry)
+	l.wantOutput(0, "waits for approvals", recoverRun)
 	approve := "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves" + l.recoveryFlags("production")
-	statement := l.find(l.says(0, "", approve), `( --statement \w+)`)
-	l.says(0, "which is enough", approve+statement+" --key @alice.key --key @bob.key")
-	l.says(0, "Run 'claviger cluster apply "+l.path("production"), carry)
+	statement := l.mustMatch(l.wantOutput(0, "", approve), `( --statement \w+)`)
+	l.wantOutput(0, "which is enough", approve+statement+" --key @alice.key --key @bob.key")
+	l.wantOutput(0, "Run 'claviger cluster apply "+l.pathOf("production"), recoverRun)
 }
 
-func (l *lab) setMinEpoch(epoch int) {
-	l.edit(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"min_epoch": epoch} })
+func (l *deployment) setMinEpoch(epoch int) {
+	l.editSpec(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"min_epoch": epoch} })
 }
 
 func TestApplyRestartsTheSurvivorFirst(t *testing.T) {
@@ -45,16 +45,16 @@ func TestApplyRestartsTheSurvivorFirst(t *testing.T) {
 	l.recoverFromSurvivor("c", "a", "b")
 
 	l.setMinEpoch(20)
-	l.says(1, "Only nodes of epoch 20 or later count, because of settings.min_epoch", apply+" --timeout 10s")
+	l.wantOutput(1, "Only nodes of epoch 20 or later count, because of settings.min_epoch", apply+" --timeout 10s")
 	l.wantRestarts("")
 
 	l.setMinEpoch(2)
-	l.says(0, "3 nodes vote", apply)
+	l.wantOutput(0, "3 nodes vote", apply)
 	if len(l.restarts) == 0 || l.restarts[0] != "c" {
 		t.Errorf("restarted %q, want the survivor c first", l.restarts)
 	}
-	l.find(l.vms["c"].read("node.yaml"), `(min_epoch: 2)`)
-	l.says(0, "3 of 3 slots", "cluster status --cluster @production/cluster.json")
+	l.mustMatch(l.vms["c"].readFile("node.yaml"), `(min_epoch: 2)`)
+	l.wantOutput(0, "3 of 3 slots", "cluster status --cluster @production/cluster.json")
 }
 
 // The folder still has epoch 1, and the survivor answers for that epoch. With two nodes, 'may-stop' never lets one stop.
@@ -62,21 +62,21 @@ func TestApplyFindsTheNewEpochAndItsSurvivor(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
-	before := l.read("production/node-policy.json")
+	before := l.readFile("production/node-policy.json")
 	l.recoverFromSurvivor("b", "a")
-	l.write("production/node-policy.json", before)
+	l.writeFile("production/node-policy.json", before)
 	for range 8 { // each run begins at a random node
-		l.says(0, "it is a survivor of the recovery", apply+" --dry-run")
+		l.wantOutput(0, "it is a survivor of the recovery", apply+" --dry-run")
 	}
 
-	l.script("idle", "true")
-	l.edit(func(s *clusterspec.Spec) { s.Hooks.Reboot = "../idle" })
-	l.says(1, "has not restarted", apply+" --timeout 10s")
+	l.writeScript("idle", "true")
+	l.editSpec(func(s *clusterspec.Spec) { s.Hooks.Reboot = "../idle" })
+	l.wantOutput(1, "has not restarted", apply+" --timeout 10s")
 
-	l.edit(func(s *clusterspec.Spec) { s.Hooks.Reboot = "../hook" })
-	l.says(0, "2 nodes vote", apply)
+	l.editSpec(func(s *clusterspec.Spec) { s.Hooks.Reboot = "../hook" })
+	l.wantOutput(0, "2 nodes vote", apply)
 	l.wantRestarts("b")
-	l.says(0, "2 of 2 slots", "cluster status --cluster @production/cluster.json")
+	l.wantOutput(0, "2 of 2 slots", "cluster status --cluster @production/cluster.json")
 }
 
 // planOfThree returns a plan for the serving nodes a, b and c, which all vote.

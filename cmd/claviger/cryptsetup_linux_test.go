@@ -27,8 +27,8 @@ type standIn struct {
 	Sector int
 }
 
-// kernelMaps reports whether disks can really be opened here.
-func kernelMaps() bool {
+// hasDeviceMapper reports whether disks can really be opened here.
+func hasDeviceMapper() bool {
 	f, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0)
 	if err == nil {
 		f.Close()
@@ -65,12 +65,12 @@ func cryptsetupStandIn() {
 	}
 	var err error
 	switch {
-	case kernelMaps() || slices.Contains(args, "--test-passphrase"):
+	case hasDeviceMapper() || slices.Contains(args, "--test-passphrase"):
 		err = syscall.Exec(real, os.Args, os.Environ())
 	case slices.Contains(args, "open"):
-		err = openAlone(real, args)
+		err = openWithoutKernel(real, args)
 	case slices.Contains(args, "close"):
-		err = closeAlone(args[len(args)-1])
+		err = closeWithoutKernel(args[len(args)-1])
 	default:
 		err = syscall.Exec(real, os.Args, os.Environ())
 	}
@@ -80,7 +80,7 @@ func cryptsetupStandIn() {
 	}
 }
 
-func openAlone(real string, args []string) error {
+func openWithoutKernel(real string, args []string) error {
 	flag := func(name string) string { return args[slices.Index(args, name)+1] }
 	s, name := standIn{Device: args[len(args)-2]}, args[len(args)-1]
 	if _, err := os.Stat(name + ".mapped"); err == nil {
@@ -112,7 +112,7 @@ func openAlone(real string, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.each(raw[diskHeader:], (*xts.Cipher).Decrypt); err != nil {
+	if err := s.transformSectors(raw[diskHeader:], (*xts.Cipher).Decrypt); err != nil {
 		return err
 	}
 	state, err := json.Marshal(s)
@@ -125,7 +125,7 @@ func openAlone(real string, args []string) error {
 // diskHeader is where the data of a disk begin.
 const diskHeader = 16 << 20
 
-func closeAlone(name string) error {
+func closeWithoutKernel(name string) error {
 	state, err := os.ReadFile(name + ".stand-in")
 	if err != nil {
 		return fmt.Errorf("%s is not open", name)
@@ -138,7 +138,7 @@ func closeAlone(name string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.each(data, (*xts.Cipher).Encrypt); err != nil {
+	if err := s.transformSectors(data, (*xts.Cipher).Encrypt); err != nil {
 		return err
 	}
 	f, err := os.OpenFile(s.Device, os.O_WRONLY, 0)
@@ -149,8 +149,8 @@ func closeAlone(name string) error {
 	return errors.Join(err, f.Close(), os.Remove(name+".mapped"), os.Remove(name+".stand-in"))
 }
 
-// each changes every sector in place, as dm-crypt does with aes-xts-plain64: sectors are counted in units of 512 bytes.
-func (s *standIn) each(data []byte, change func(c *xts.Cipher, dst, src []byte, sector uint64)) error {
+// transformSectors changes every sector in place, as dm-crypt does with aes-xts-plain64: sectors are counted in units of 512 bytes.
+func (s *standIn) transformSectors(data []byte, change func(c *xts.Cipher, dst, src []byte, sector uint64)) error {
 	c, err := xts.NewCipher(aes.NewCipher, s.Key)
 	if err != nil {
 		return err
@@ -161,9 +161,9 @@ func (s *standIn) each(data []byte, change func(c *xts.Cipher, dst, src []byte, 
 	return nil
 }
 
-// mapped returns the file with the data of an open disk.
-func mapped(dir, name string) string {
-	if kernelMaps() {
+// mappedPath returns the file with the data of an open disk.
+func mappedPath(dir, name string) string {
+	if hasDeviceMapper() {
 		return "/dev/mapper/" + name
 	}
 	return filepath.Join(dir, name+".mapped")
@@ -179,7 +179,7 @@ func withoutDisks() string {
 
 // howDisksOpen says what a test with disks proves here.
 func howDisksOpen() string {
-	if kernelMaps() {
+	if hasDeviceMapper() {
 		return "disks are opened by the kernel"
 	}
 	return "STAND-IN: this kernel has no device mapper. Headers and keys are cryptsetup's, and the test decrypts the data itself"

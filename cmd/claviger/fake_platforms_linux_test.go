@@ -43,7 +43,7 @@ import (
 )
 
 // fakePlatform describes a platform of docs/reference/platforms.md, according to the sources of Linux and the providers' guides.
-type fakePlace struct {
+type fakePlatform struct {
 	kind         enclave.Kind
 	milan        bool
 	provider     string // whose key (VLEK) signs; the host gives that certificate without its issuer's
@@ -53,7 +53,7 @@ type fakePlace struct {
 	oldLinux     bool   // before 6.7: no configfs-tsm
 }
 
-var fakePlaces = map[string]fakePlace{
+var fakePlatforms = map[string]fakePlatform{
 	"azure-v5":       {kind: enclave.AzureSNP, milan: true},
 	"azure-v6":       {kind: enclave.AzureSNP},
 	"azure-intel":    {kind: enclave.AzureTDX},
@@ -68,14 +68,14 @@ var fakePlaces = map[string]fakePlace{
 
 // fakeVM simulates the kernel of a VM on a platform, and the local services of its host.
 type fakeVM struct {
-	fakePlace
-	pki      *simpki.PKI
-	hardware *simpki.Platform
-	td       enclave.TEE
-	report   snp.Report
-	azure    simpki.AzureVM
-	below    simpki.Paravisor // on AMD's machines it has the certificates, also outside Azure
-	kernel   tsm.Kernel       // the VM itself, or that of an instance with NitroTPM
+	fakePlatform
+	pki       *simpki.PKI
+	hardware  *simpki.Platform
+	td        enclave.TEE
+	report    snp.Report
+	azure     simpki.AzureVM
+	paravisor simpki.Paravisor // on AMD's machines it has the certificates, also outside Azure
+	kernel    tsm.Kernel       // the VM itself, or that of an instance with NitroTPM
 
 	mu      sync.Mutex
 	entries map[string]*reportEntry
@@ -90,7 +90,7 @@ type reportEntry struct {
 
 // newFakeVM boots an image of this name on a machine of this name.
 func newFakeVM(world *sim.World, place, name string) (*fakeVM, error) {
-	v := &fakeVM{fakePlace: fakePlaces[place], pki: world.PKI(), entries: map[string]*reportEntry{}}
+	v := &fakeVM{fakePlatform: fakePlatforms[place], pki: world.PKI(), entries: map[string]*reportEntry{}}
 	machine, err := world.Machine(name, func(c *simpki.PlatformConfig) { c.Milan, c.Provider = v.milan, v.provider })
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func newFakeVM(world *sim.World, place, name string) (*fakeVM, error) {
 	if err != nil {
 		return nil, err
 	}
-	v.below, err = v.hardware.Paravisor(v.azure, &ak.PublicKey)
+	v.paravisor, err = v.hardware.Paravisor(v.azure, &ak.PublicKey)
 	return v, err
 }
 
@@ -192,19 +192,19 @@ func (v *fakeVM) Read(name string, _ int) ([]byte, error) {
 	case file == "provider":
 		return []byte("tdx_guest\n"), nil
 	case file == "outblob" && amd:
-		return v.signed(e.data, e.level)
+		return v.signSNPReport(e.data, e.level)
 	case file == "outblob":
 		return v.td.Quote(context.Background(), e.data)
 	case file == "privlevel_floor" && amd:
 		return fmt.Appendln(nil, v.level), nil
 	case file == "auxblob" && amd:
-		return v.table(), nil
+		return v.certificateTable(), nil
 	}
 	return nil, noSuchFile(name)
 }
 
 // signSNPReport returns an SEV-SNP report. The firmware refuses a privilege level above the kernel's.
-func (v *fakeVM) signed(data [64]byte, level uint32) ([]byte, error) {
+func (v *fakeVM) signSNPReport(data [64]byte, level uint32) ([]byte, error) {
 	if level < v.level {
 		return nil, syscall.EINVAL
 	}
@@ -215,7 +215,7 @@ func (v *fakeVM) signed(data [64]byte, level uint32) ([]byte, error) {
 }
 
 // certificateTable returns the certificates that the host supplies with a report. QEMU supplies none.
-func (v *fakeVM) table() []byte {
+func (v *fakeVM) certificateTable() []byte {
 	const (
 		vcek = "\x63\xda\x75\x8d\xe6\x64\x45\x64\xad\xc5\xf4\xb9\x3b\xe8\xac\xcd"
 		vlek = "\xa8\x07\x4b\xc2\xa2\x5a\x48\x3e\xaa\xe6\x39\xc0\x45\xa0\xb8\xa1"
@@ -224,9 +224,9 @@ func (v *fakeVM) table() []byte {
 	var given map[string][]byte
 	switch {
 	case v.provider != "":
-		given = map[string][]byte{vlek: v.below.Leaf}
+		given = map[string][]byte{vlek: v.paravisor.Leaf}
 	case v.certificates:
-		given = map[string][]byte{vcek: v.below.Leaf, ask: v.below.Issuer}
+		given = map[string][]byte{vcek: v.paravisor.Leaf, ask: v.paravisor.Issuer}
 	default:
 		return nil
 	}
@@ -252,9 +252,9 @@ func (v *fakeVM) Ioctl(device string, _ uintptr, buffer []byte, pointers ...tsm.
 		if le.Uint32(request[104:]) > 16<<10 { // SEV_FW_BLOB_MAX_SIZE
 			return syscall.EINVAL
 		}
-		report, err := v.signed([64]byte(request), le.Uint32(request[64:]))
+		report, err := v.signSNPReport([64]byte(request), le.Uint32(request[64:]))
 		le.PutUint32(answer[4:], uint32(copy(answer[32:], report)))
-		copy(pointers[2].To, v.table())
+		copy(pointers[2].To, v.certificateTable())
 		return err
 	}
 	return noSuchFile(device)
@@ -289,7 +289,7 @@ func (c *fakeTPM) Write(command []byte) (int, error) {
 		out = append(sized(be.AppendUint16(public, indexSize)), name...)
 	case 0x14e: // NV_Read
 		index, p := make([]byte, indexSize), parameters(2)
-		copy(index, c.vm.below.Report)
+		copy(index, c.vm.paravisor.Report)
 		out = sized(index[be.Uint16(p[2:]):][:be.Uint16(p)])
 	case 0x17e: // PCR_Read
 		var values []byte
@@ -328,8 +328,8 @@ func certificatePEM(der []byte) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 }
 
-func (v *fakeVM) chain() string {
-	return certificatePEM(v.below.Issuer) + certificatePEM(v.pki.RootCertificate())
+func (v *fakeVM) issuerChain() string {
+	return certificatePEM(v.paravisor.Issuer) + certificatePEM(v.pki.RootCertificate())
 }
 
 // RoundTrip answers for the local services of Azure's host. It opens no connection.
@@ -337,9 +337,9 @@ func (v *fakeVM) RoundTrip(r *http.Request) (*http.Response, error) {
 	var answer map[string]string
 	switch {
 	case v.kind == enclave.AzureSNP && r.URL.Path == "/metadata/THIM/amd/certification" && r.Header.Get("Metadata") == "true":
-		answer = map[string]string{"vcekCert": certificatePEM(v.below.Leaf), "certificateChain": v.chain()}
+		answer = map[string]string{"vcekCert": certificatePEM(v.paravisor.Leaf), "certificateChain": v.issuerChain()}
 	case v.kind == enclave.AzureTDX && r.URL.Path == "/acc/tdquote" && r.Method == http.MethodPost:
-		answer = map[string]string{"quote": base64.RawURLEncoding.EncodeToString(v.below.TDQuote)}
+		answer = map[string]string{"quote": base64.RawURLEncoding.EncodeToString(v.paravisor.TDQuote)}
 	default:
 		return nil, fmt.Errorf("the fake host has no %s", r.URL.Path)
 	}
@@ -348,15 +348,15 @@ func (v *fakeVM) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), err
 }
 
-// fakeMakers is a PCCS, and AMD's service for these VMs. AMD's service has no certificates of providers.
-func fakeMakers(world *sim.World, vms ...*fakeVM) (http.Handler, error) {
+// fakeVendorServices is a PCCS, and AMD's service for these VMs. AMD's service has no certificates of providers.
+func fakeVendorServices(world *sim.World, vms ...*fakeVM) (http.Handler, error) {
 	intel, err := pcsserver.New(pcsserver.Config{PKI: world.PKI(), PCCS: true})
 	if err != nil {
 		return nil, err
 	}
 	documents := map[string][]byte{}
 	for _, v := range vms {
-		if v.below.Leaf == nil {
+		if v.paravisor.Leaf == nil {
 			continue
 		}
 		product := snp.Genoa
@@ -367,7 +367,7 @@ func fakeMakers(world *sim.World, vms ...*fakeVM) (http.Handler, error) {
 		if err != nil {
 			return nil, err
 		}
-		raw, err := v.signed([64]byte{}, v.level)
+		raw, err := v.signSNPReport([64]byte{}, v.level)
 		if err != nil {
 			return nil, err
 		}
@@ -377,9 +377,9 @@ func fakeMakers(world *sim.World, vms ...*fakeVM) (http.Handler, error) {
 		}
 		below := "/" + strings.ToLower(report.SigningKey.String()) + "/v1/" + string(product) + "/"
 		documents["/vcek/v1/"+string(product)+"/crl"] = list.AMDCRL
-		documents[below+"cert_chain"] = []byte(v.chain())
+		documents[below+"cert_chain"] = []byte(v.issuerChain())
 		if v.provider == "" {
-			documents[below+hex.EncodeToString(report.ChipID[:])] = v.below.Leaf
+			documents[below+hex.EncodeToString(report.ChipID[:])] = v.paravisor.Leaf
 		}
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -25,7 +25,7 @@ type developer struct {
 }
 
 // shellCommand returns a bash command in its own process group, so that an interrupt also reaches its children.
-func (d *developer) shell(line string) *exec.Cmd {
+func (d *developer) shellCommand(line string) *exec.Cmd {
 	cmd := exec.Command("bash", "-c", line)
 	others := slices.DeleteFunc(os.Environ(), func(pair string) bool { return strings.HasPrefix(pair, "CLAVIGER_") }) // without the test run's own settings
 	cmd.Dir, cmd.Env = d.dir, append(others, d.env...)
@@ -34,16 +34,16 @@ func (d *developer) shell(line string) *exec.Cmd {
 }
 
 // runShell runs a command line, checks its exit code, and records it and its output in the transcript.
-func (d *developer) types(code int, line string) string {
+func (d *developer) runShell(code int, line string) string {
 	d.t.Helper()
-	d.typed("%s", line)
+	d.recordCommand("%s", line)
 	if strings.HasPrefix(line, "claviger app call ") {
 		line += " --url " + d.url // each test has a different port
 	}
 	if strings.HasPrefix(line, "claviger init app ") {
 		line += " --source " + remedy.Path(filepath.Dir(docs)) // a test that is built with -trimpath knows no checkout
 	}
-	cmd := d.shell(line)
+	cmd := d.shellCommand(line)
 	out, _ := cmd.CombinedOutput()
 	if got := cmd.ProcessState.ExitCode(); got != code {
 		d.t.Fatalf("%s: exit code %d, want %d\n%s", line, got, code, out)
@@ -56,10 +56,10 @@ func (d *developer) types(code int, line string) string {
 }
 
 // startShell starts a command in the background, and waits until it prints the text until, or exits.
-func (d *developer) begins(line, until string) *processtest.Process {
+func (d *developer) startShell(line, until string) *processtest.Process {
 	d.t.Helper()
-	d.typed("%s", line)
-	p := &processtest.Process{Cmd: d.shell(line)}
+	d.recordCommand("%s", line)
+	p := &processtest.Process{Cmd: d.shellCommand(line)}
 	if err := p.Start(); err != nil {
 		d.t.Fatal(err)
 	}
@@ -73,9 +73,9 @@ func (d *developer) begins(line, until string) *processtest.Process {
 var listening = regexp.MustCompile(`msg=listening url=(\S+)`)
 
 // startApp starts the app, and waits until it listens.
-func (d *developer) starts(line string) *processtest.Process {
+func (d *developer) startApp(line string) *processtest.Process {
 	d.t.Helper()
-	p := d.begins(line, "msg=listening")
+	p := d.startShell(line, "msg=listening")
 	found := listening.FindStringSubmatch(p.Output())
 	if found == nil {
 		d.t.Fatalf("the app does not start: %s", p.Output())
@@ -84,32 +84,32 @@ func (d *developer) starts(line string) *processtest.Process {
 	return p
 }
 
-var toldCommand = regexp.MustCompile(`claviger (policy|cluster) [^;"\n]+`)
+var advisedCommand = regexp.MustCompile(`claviger (policy|cluster) [^;"\n]+`)
 
 // wantRefusedStart runs a program that must fail to start, and returns the command that its error advises.
-func (d *developer) refused(line string) string {
+func (d *developer) wantRefusedStart(line string) string {
 	d.t.Helper()
-	p := d.begins(line, "msg=listening")
-	said := p.Output()
-	d.transcript.WriteString(said)
-	command := toldCommand.FindString(said)
-	if listening.MatchString(said) || command == "" {
-		d.t.Fatalf("want a failed start that advises a command, got: %s", said)
+	p := d.startShell(line, "msg=listening")
+	output := p.Output()
+	d.transcript.WriteString(output)
+	command := advisedCommand.FindString(output)
+	if listening.MatchString(output) || command == "" {
+		d.t.Fatalf("want a failed start that advises a command, got: %s", output)
 	}
 	return command
 }
 
-var toldKey = regexp.MustCompile(`with (--key \S+)\.\n`)
+var advisedKey = regexp.MustCompile(`with (--key \S+)\.\n`)
 
 // previewAndSign runs a command without a key, and then with the key that its preview names.
-func (d *developer) approves(command string) {
+func (d *developer) previewAndSign(command string) {
 	d.t.Helper()
 	command, _, _ = strings.Cut(command, " --key ")
-	key := toldKey.FindStringSubmatch(d.types(0, command))
+	key := advisedKey.FindStringSubmatch(d.runShell(0, command))
 	if key == nil {
 		d.t.Fatal("the preview does not name the key to sign with")
 	}
-	d.types(0, command+" "+key[1])
+	d.runShell(0, command+" "+key[1])
 }
 
 // TestAppLifecycle follows docs/tutorials/first-app.md: an app is updated, moves to another machine, is restored from a backup, and loses
@@ -121,11 +121,11 @@ func TestAppLifecycle(t *testing.T) {
 		t.Skip("ssh-keygen is not installed")
 	}
 	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{"CLAVIGER_LISTEN=127.0.0.1:0", "CLAVIGER_MACHINE=laptop"}}
-	d.say("A cluster, and an app on it.")
-	d.begins("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	d.recordComment("A cluster, and an app on it.")
+	d.startShell("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
 	next := map[string]string{}
-	for line := range strings.Lines(d.types(0, "claviger init app notes")) {
-		if command, told := strings.CutPrefix(line, "  "); told {
+	for line := range strings.Lines(d.runShell(0, "claviger init app notes")) {
+		if command, isCommand := strings.CutPrefix(line, "  "); isCommand {
 			first, _, _ := strings.Cut(command, " '")
 			next[strings.TrimSpace(first)] = strings.TrimSpace(command)
 		}
@@ -133,49 +133,49 @@ func TestAppLifecycle(t *testing.T) {
 	root := d.dir
 	d.dir += "/notes"
 	run, write, read := next["go run ."], next["claviger app call notes write"], next["claviger app call notes read"]
-	d.types(0, next["go test"])
-	says := func(command, want string) {
+	d.runShell(0, next["go test"])
+	wantReply := func(command, want string) {
 		t.Helper()
-		if got := d.types(0, command); got != "using the simulator in ../claviger-dev, which protects nothing\n"+want+"\n" {
+		if got := d.runShell(0, command); got != "using the simulator in ../claviger-dev, which protects nothing\n"+want+"\n" {
 			t.Errorf("%s: %q, want %q", command, got, want)
 		}
 	}
-	app := d.starts(run)
-	says(write, "kept")
-	says(read, "buy milk")
+	app := d.startApp(run)
+	wantReply(write, "kept")
+	wantReply(read, "buy milk")
 	app.End(syscall.SIGINT)
 
-	d.say("The next build. The approvers allow it, and it can read the data.")
-	d.types(0, `sed -i 's/^\tName: .*/&\n\tVersion: "2",/' main.go`)
-	d.approves(d.refused(run))
-	app = d.starts(run)
-	says(read, "buy milk")
+	d.recordComment("The next build. The approvers allow it, and it can read the data.")
+	d.runShell(0, `sed -i 's/^\tName: .*/&\n\tVersion: "2",/' main.go`)
+	d.previewAndSign(d.wantRefusedStart(run))
+	app = d.startApp(run)
+	wantReply(read, "buy milk")
 	app.End(syscall.SIGINT)
 
-	d.say("Another machine gets the directory of the data. A copy that is made while the app does not run is a backup.")
-	d.types(0, "cp -r data backup")
-	app = d.starts("CLAVIGER_MACHINE=server " + run)
-	says(strings.Replace(write, "milk", "bread", 1), "kept")
+	d.recordComment("Another machine gets the directory of the data. A copy that is made while the app does not run is a backup.")
+	d.runShell(0, "cp -r data backup")
+	app = d.startApp("CLAVIGER_MACHINE=server " + run)
+	wantReply(strings.Replace(write, "milk", "bread", 1), "kept")
 	app.End(syscall.SIGINT)
 
-	d.say("The disk is lost, and the backup is restored. That is a rollback, so the approvers and the client must accept it.")
-	d.types(0, "rm -r data && cp -r backup data")
-	d.approves(d.refused(run))
-	app = d.starts(run)
-	if !strings.Contains(d.types(1, read), "continue with --resume") {
+	d.recordComment("The disk is lost, and the backup is restored. That is a rollback, so the approvers and the client must accept it.")
+	d.runShell(0, "rm -r data && cp -r backup data")
+	d.previewAndSign(d.wantRefusedStart(run))
+	app = d.startApp(run)
+	if !strings.Contains(d.runShell(1, read), "continue with --resume") {
 		t.Error("the client's error does not advise --resume")
 	}
-	says(read+" --resume", "buy milk")
+	wantReply(read+" --resume", "buy milk")
 	app.End(syscall.SIGINT)
 
-	d.say("The disk is lost, and there is no backup. The approvers let the app start without data.")
-	d.types(0, "rm -r data")
-	d.approves(d.refused(run))
-	app = d.starts(run)
-	d.types(1, read+" --resume")
-	says(write, "kept")
-	says(read, "buy milk")
+	d.recordComment("The disk is lost, and there is no backup. The approvers let the app start without data.")
+	d.runShell(0, "rm -r data")
+	d.previewAndSign(d.wantRefusedStart(run))
+	app = d.startApp(run)
+	d.runShell(1, read+" --resume")
+	wantReply(write, "kept")
+	wantReply(read, "buy milk")
 	app.End(syscall.SIGINT)
 	d.dir = root
-	d.matches("testdata/applife.txt")
+	d.checkTranscript("testdata/applife.txt")
 }

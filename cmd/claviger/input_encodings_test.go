@@ -24,29 +24,29 @@ import (
 var savers = map[string]func([]byte) []byte{
 	"as it is":             func(raw []byte) []byte { return raw },
 	"byte-order mark":      func(raw []byte) []byte { return append([]byte("\ufeff"), raw...) },
-	"UTF-16":               func(raw []byte) []byte { return wide(raw, binary.LittleEndian, "\ufeff") },
-	"UTF-16BE":             func(raw []byte) []byte { return wide(raw, binary.BigEndian, "\ufeff") },
-	"UTF-16 without mark":  func(raw []byte) []byte { return wide(raw, binary.LittleEndian, "") },
+	"UTF-16":               func(raw []byte) []byte { return encodeUTF16(raw, binary.LittleEndian, "\ufeff") },
+	"UTF-16BE":             func(raw []byte) []byte { return encodeUTF16(raw, binary.BigEndian, "\ufeff") },
+	"UTF-16 without mark":  func(raw []byte) []byte { return encodeUTF16(raw, binary.LittleEndian, "") },
 	"line ends of Windows": func(raw []byte) []byte { return bytes.ReplaceAll(raw, []byte("\n"), []byte("\r\n")) },
 	"a final newline":      func(raw []byte) []byte { return append(bytes.Clone(raw), '\n') },
 	"no final newline":     func(raw []byte) []byte { return bytes.TrimRight(raw, "\n") },
-	"indented":             func(raw []byte) []byte { return indented(raw, "    ") },
-	"indented by tabs":     func(raw []byte) []byte { return indented(raw, "\t") },
+	"indented":             func(raw []byte) []byte { return indentJSON(raw, "    ") },
+	"indented by tabs":     func(raw []byte) []byte { return indentJSON(raw, "\t") },
 	"hexadecimal":          func(raw []byte) []byte { return hex.AppendEncode(nil, raw) },
 	"hexadecimal, capital": func(raw []byte) []byte { return append(bytes.ToUpper(hex.AppendEncode(nil, raw)), '\r', '\n') },
 	"Base64":               func(raw []byte) []byte { return base64.StdEncoding.AppendEncode(nil, raw) },
-	"Base64 in lines":      func(raw []byte) []byte { return lines(base64.StdEncoding.EncodeToString(raw), 76) },
+	"Base64 in lines":      func(raw []byte) []byte { return wrapLines(base64.StdEncoding.EncodeToString(raw), 76) },
 	"text around":          func(raw []byte) []byte { return append([]byte("subject=CN = Intel SGX TCB Signing\n\n"), raw...) },
 }
 
-func wide(raw []byte, order binary.AppendByteOrder, mark string) (out []byte) {
+func encodeUTF16(raw []byte, order binary.AppendByteOrder, mark string) (out []byte) {
 	for _, u := range utf16.Encode([]rune(mark + string(raw))) {
 		out = order.AppendUint16(out, u)
 	}
 	return out
 }
 
-func indented(raw []byte, by string) []byte {
+func indentJSON(raw []byte, by string) []byte {
 	var out bytes.Buffer
 	if json.Indent(&out, raw, "", by) != nil {
 		return raw
@@ -54,7 +54,7 @@ func indented(raw []byte, by string) []byte {
 	return out.Bytes()
 }
 
-func lines(text string, width int) []byte {
+func wrapLines(text string, width int) []byte {
 	var out bytes.Buffer
 	for len(text) > width {
 		out.WriteString(text[:width] + "\n")
@@ -77,7 +77,7 @@ func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 	at := func(name string) string { return filepath.Join(dir, name) }
 	must := func(args ...string) string {
 		t.Helper()
-		code, out, errs := claviger(t, nil, args...)
+		code, out, errs := runClaviger(t, nil, args...)
 		if code != 0 {
 			t.Fatalf("%q: exit code %d, %s", args, code, errs)
 		}
@@ -137,7 +137,7 @@ func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 			if err := os.WriteFile(at(f.name), raw, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			code, out, errs := claviger(t, nil, f.reader...)
+			code, out, errs := runClaviger(t, nil, f.reader...)
 			switch {
 			case bytes.Equal(raw, original) || strings.Contains(f.takes, how+", "):
 				if code != 0 || out != want {

@@ -13,7 +13,7 @@ import (
 )
 
 // createOldArchives creates empty archive directories that were last modified a week ago.
-func (g *governed) archiveDirs(dirs ...string) {
+func (g *runningCluster) createOldArchives(dirs ...string) {
 	g.t.Helper()
 	week := time.Now().Add(-7 * 24 * time.Hour)
 	for _, dir := range dirs {
@@ -27,7 +27,7 @@ func (g *governed) archiveDirs(dirs ...string) {
 }
 
 // wantKept checks that the directories still exist.
-func (g *governed) stays(what string, dirs ...string) {
+func (g *runningCluster) wantKept(what string, dirs ...string) {
 	g.t.Helper()
 	for _, dir := range dirs {
 		if _, err := os.Stat(dir); err != nil {
@@ -40,33 +40,33 @@ func (g *governed) stays(what string, dirs ...string) {
 // still talks to such a node so that the operators can correct the node policy.
 func TestPruneBelievesMembersOfThePolicyAlone(t *testing.T) {
 	t.Parallel()
-	g := newGoverned(t)
+	g := newRunningCluster(t)
 	var c api.Cluster
-	out, _ := g.cluster(0, "status", "--json")
+	out, _ := g.runCluster(0, "status", "--json")
 	if err := json.Unmarshal([]byte(out), &c); err != nil || len(c.Members) != 1 || len(c.Voters) != 1 {
 		t.Fatalf("decode the status: %v; want one voting member in %s", err, out)
 	}
-	data, foreign := g.path("data"), g.path("foreign")
-	runs, ended := filepath.Join(data, c.Members[0].ServerID.String()), filepath.Join(data, strings.Repeat("1", 64))
-	others := filepath.Join(foreign, strings.Repeat("2", 64))
-	g.archiveDirs(runs, ended, others)
+	data, foreign := g.pathOf("data"), g.pathOf("foreign")
+	current, obsolete := filepath.Join(data, c.Members[0].ServerID.String()), filepath.Join(data, strings.Repeat("1", 64))
+	behindLink := filepath.Join(foreign, strings.Repeat("2", 64))
+	g.createOldArchives(current, obsolete, behindLink)
 	if err := os.Symlink(foreign, filepath.Join(data, "attempt-2")); err != nil {
 		t.Fatal(err)
 	}
-	out, _ = g.cluster(0, "prune", data, "--delete")
-	g.wants(out, "1 of 2 archives are from earlier boots")
-	if _, err := os.Stat(ended); !os.IsNotExist(err) {
+	out, _ = g.runCluster(0, "prune", data, "--delete")
+	g.wantContains(out, "1 of 2 archives are from earlier boots")
+	if _, err := os.Stat(obsolete); !os.IsNotExist(err) {
 		t.Errorf("stat of the obsolete archive: %v, want it deleted", err)
 	}
-	g.stays("behind a link", runs, others)
+	g.wantKept("behind a link", current, behindLink)
 
-	g.archiveDirs(ended)
+	g.createOldArchives(obsolete)
 	next := simworld.NodeImage
 	next.Version = "2"
-	g.cluster(0, "policy", "--add", next.Constraint(), "--remove", simworld.NodeImage.Constraint(), "--key", g.key(0), "--key", g.key(1))
-	out, _ = g.cluster(0, "status")
-	g.wants(out, next.Constraint())
-	_, text := g.cluster(1, "prune", data, "--delete", "--timeout", "5s")
-	g.wants(text, "node policy")
-	g.stays("by the word of expelled code", runs, ended)
+	g.runCluster(0, "policy", "--add", next.Constraint(), "--remove", simworld.NodeImage.Constraint(), "--key", g.keyFile(0), "--key", g.keyFile(1))
+	out, _ = g.runCluster(0, "status")
+	g.wantContains(out, next.Constraint())
+	_, text := g.runCluster(1, "prune", data, "--delete", "--timeout", "5s")
+	g.wantContains(text, "node policy")
+	g.wantKept("by the word of expelled code", current, obsolete)
 }
