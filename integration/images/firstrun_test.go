@@ -64,7 +64,7 @@ gcloud() {
 
 // TestFirstRun follows docs/how-to/google.md. The image that the page packs for Google boots up to its daemon's refusal. The nodes then get
 // the image with the simulated daemon. One of them has the devices of the TDX guide. The blocks for the guest run in
-// integration.TestGoogleGuide.
+// integration/manual.TestGoogleGuide.
 func TestFirstRun(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)

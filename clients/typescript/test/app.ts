@@ -1,5 +1,5 @@
 // What the client does with an enclave app, and with a host that misbehaves. It runs in Node and in browsers:
-// integration/typescript_app_test.go.
+// integration/typescript/app_test.go.
 
 import { DhkemP256HkdfSha256, DhkemX25519HkdfSha256 } from '@hpke/core';
 

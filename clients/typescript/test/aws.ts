@@ -1,5 +1,5 @@
 // Policies for AWS beside Go's constraints, and calls of apps on simulated AWS. It runs in Node and in browsers:
-// integration/typescript_aws_policy_test.go.
+// integration/typescript/aws_policy_test.go.
 
 import { App, AttestationError, Client, verifyAttestation, verifyQuote, type Code, type Policy } from '../src/index.js';
 import { fromBase64, toHex, utf8 } from '../src/bytes.js';

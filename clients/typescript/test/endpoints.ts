@@ -1,4 +1,4 @@
-// A race among hosts ends, however long each of them takes to fail: integration/typescript_test.go.
+// A race among hosts ends, however long each of them takes to fail: integration/typescript/typescript_test.go.
 
 import { Endpoints } from '../src/endpoints.js';
 

@@ -1,5 +1,5 @@
 // Asks the client's verifier what the Go package attest was asked, and compares the answers. It runs in Node and in browsers:
-// integration/typescript_evidence_test.go.
+// integration/typescript/evidence_test.go.
 
 import type { AMDRoots } from '../src/attest/amdroots.js';
 import { verifyEvidence, type AnyCollateral } from '../src/attest/verify.js';

@@ -1,4 +1,4 @@
-// What the client does with a real function host, and with one that lies. It runs in Node and in browsers: integration/typescript_test.go.
+// What the client does with a real function host, and with one that lies. It runs in Node and in browsers: integration/typescript/typescript_test.go.
 
 import { CallError, Client, HostError, outcomeOf, StatementError, type Deployment, type KeyStatement } from '../src/index.js';
 

@@ -1,4 +1,4 @@
-// The table of outcomes is the same as in Go: integration/typescript_test.go.
+// The table of outcomes is the same as in Go: integration/typescript/typescript_test.go.
 
 import { CallError, finalCodes, outcomeOf, type Outcome } from '../src/errors.js';
 

@@ -1,5 +1,5 @@
 // What the client accepts of genuine evidence, and what it says about the rest. It runs in Node and in browsers:
-// integration/typescript_policy_test.go.
+// integration/typescript/policy_test.go.
 
 import { App, AttestationError, HostError, verifyAttestation, verifyQuote, type AttestationCode, type Code, type Policy } from '../src/index.js';
 

@@ -1,4 +1,4 @@
-// What the client does when the keys of a function host are rotated and retired: integration/typescript_test.go.
+// What the client does when the keys of a function host are rotated and retired: integration/typescript/typescript_test.go.
 
 import { Client, StatementError, type Deployment, type Memory } from '../src/index.js';
 

@@ -1,4 +1,4 @@
-// Requests to the Hono app of integration/worker_test.go, in Node and in browsers.
+// Requests to the Hono app of integration/typescript/worker_test.go, in Node and in browsers.
 
 import { CallError, Client, type Options } from '../src/index.js';
 import { workerResponse } from '../src/worker.js';

@@ -19,7 +19,11 @@ func Checkout(path ...string) string {
 
 // checkoutRoot looks for this package's folder instead of go.mod, because the repository has nested modules.
 var checkoutRoot = sync.OnceValue(func() string {
-	for dir := packageDir; ; dir = filepath.Dir(dir) {
+	start, err := filepath.EvalSymlinks(packageDir) // filepath.WalkDir does not enter a root that is a link
+	if err != nil {
+		panic(err)
+	}
+	for dir := start; ; dir = filepath.Dir(dir) {
 		if _, err := os.Stat(filepath.Join(dir, "internal", "testing", "harness")); err == nil {
 			return dir
 		}

@@ -19,8 +19,3 @@
 //
 // The compatibility suite does not use this package, because it must drive earlier releases.
 package harness
-
-import "time"
-
-// Timeout limits each wait for something that must happen. It does not measure speed, and only ends a test that hangs.
-const Timeout = 2 * time.Minute

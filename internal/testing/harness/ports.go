@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -10,6 +11,12 @@ import (
 func Port(t testing.TB) int {
 	t.Helper()
 	return Ports(t, 0)
+}
+
+// Address is like Port, but returns "127.0.0.1:PORT".
+func Address(t testing.TB) string {
+	t.Helper()
+	return fmt.Sprint("127.0.0.1:", Port(t))
 }
 
 // Ports is like Port, for servers that derive their ports from a base port. It reserves the base plus each offset, and returns the base.

@@ -15,7 +15,11 @@ type Block struct {
 	Start, End int    // byte offsets in the page, which include the fences
 }
 
-var fencedBlock = regexp.MustCompile("(?ms)^( *)```([^`\n]*)\n(.*?)^ *```")
+// BlockPattern is the regular expression of a block, for tests that look for blocks and phrases in one pass. Its two groups are the
+// language and the text, which keeps its indentation.
+const BlockPattern = "```([^`\n]*)\n((?s:.*?))(?m:^) *```"
+
+var fencedBlock = regexp.MustCompile("(?m)^( *)" + BlockPattern)
 
 // Blocks returns all blocks of a page, in order.
 func Blocks(page string) (blocks []Block) {

@@ -1,0 +1,132 @@
+package benchmarks
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/benchtest"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// BenchmarkAgentBesideVault measures the agent beside a genuine Vault, in turns. Both get the same requests over plain HTTP on loopback,
+// with one connection for each client. Vault has its fastest form: one node in memory, a root token and no audit device.
+//
+//	go test ./integration/benchmarks -run - -bench AgentBesideVault -benchtime 3x
+func BenchmarkAgentBesideVault(b *testing.B) {
+	if _, err := exec.LookPath("vault"); err != nil {
+		b.Skip("SKIPPED: there is no vault in the PATH")
+	}
+	value := strings.Repeat("0123", 50)
+	ours, theirs := startAgentWith(b, value), startDevVaultWith(b, value)
+	for _, clients := range []int{1, 16, 256} {
+		b.Run(fmt.Sprint(clients), func(b *testing.B) {
+			ratios := map[string][]float64{}
+			for b.Loop() {
+				for _, r := range []struct{ name, request, body string }{
+					{"kv", "GET /v1/secret/data/db", ""},
+					{"transit", "PUT /v1/transit/encrypt/cards", `{"plaintext":"` + value + `"}`},
+				} {
+					agent, vault := ours.rate(b, clients, r.request, r.body), theirs.rate(b, clients, r.request, r.body)
+					ratios[r.name] = append(ratios[r.name], agent/vault)
+					b.Logf("%3d clients, %-7s agent %6.0f/s, Vault %6.0f/s", clients, r.name, agent, vault)
+				}
+			}
+			for name, all := range ratios {
+				slices.Sort(all)
+				b.ReportMetric(all[len(all)/2], name+"-of-vault")
+			}
+			b.ReportMetric(0, "ns/op")
+		})
+	}
+}
+
+// vaultAPI is a server of Vault's API.
+type vaultAPI struct{ address, token string }
+
+// rate returns the requests of a second. The clients share the cores with the server, so they do as little as they can.
+func (v vaultAPI) rate(b *testing.B, clients int, request, body string) float64 {
+	raw := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: %s\r\nX-Vault-Token: %s\r\nContent-Length: %d\r\n\r\n%s", request, v.address, v.token, len(body), body)
+	var calls []func() error
+	for range clients {
+		conn, err := net.Dial("tcp", v.address)
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close()
+		replies := bufio.NewReader(conn)
+		calls = append(calls, func() error {
+			if _, err := conn.Write(raw); err != nil {
+				return err
+			}
+			reply, err := http.ReadResponse(replies, nil)
+			if err != nil {
+				return err
+			}
+			defer reply.Body.Close()
+			if reply.StatusCode != http.StatusOK {
+				return fmt.Errorf("%s: %s", request, reply.Status)
+			}
+			_, err = io.Copy(io.Discard, reply.Body)
+			return err
+		})
+	}
+	return benchtest.CallsPerSecond(b, calls)
+}
+
+// typist returns a user in an empty folder, who has this tree's programs.
+func typist(b *testing.B) func(background bool, line string) string {
+	dir := b.TempDir()
+	env := append(os.Environ(), "HOME="+dir, "PATH="+harness.CommandDir(b, "claviger")+":"+os.Getenv("PATH"))
+	return func(background bool, line string) string {
+		cmd := exec.Command("bash", "-ec", line)
+		cmd.Dir, cmd.Env = dir, env
+		if background {
+			if err := cmd.Start(); err != nil {
+				b.Fatal(err)
+			}
+			b.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+			return ""
+		}
+		var out []byte
+		harness.Eventually(b, func() (err error) {
+			again := exec.Command("bash", "-ec", line)
+			again.Dir, again.Env = dir, env
+			out, err = again.Output()
+			return err
+		})
+		return string(out)
+	}
+}
+
+func startAgentWith(b *testing.B, value string) vaultAPI {
+	run, port := typist(b), testcluster.ReservePorts(b)
+	run(true, fmt.Sprintf("exec claviger dev --public 127.0.0.1:0 --functions 127.0.0.1:%d >dev.log", port+1))
+	run(false, "grep 'Interrupt to stop' dev.log")
+	run(false, `ssh-keygen -q -t ed25519 -N '' -f alice
+claviger cluster team acme --member alice.pub --key claviger-dev/dev-operator.key
+claviger sim quote --kind tdx --machine m1 --image shop --out shop.bin
+claviger policy new acme/shop --approver alice.pub --from-quote shop.bin >policy.yaml
+claviger policy propose policy.yaml --key alice
+printf `+value+` | claviger secret put acme/shop/db --key alice`)
+	address := fmt.Sprint("127.0.0.1:", port+2)
+	run(true, `exec claviger agent --machine m1 --image shop --policy "$(claviger policy show acme/shop --constraint)" --vault-token-file token --vault `+address)
+	return vaultAPI{address, run(false, "cat token")}
+}
+
+func startDevVaultWith(b *testing.B, value string) vaultAPI {
+	run, address := typist(b), fmt.Sprint("127.0.0.1:", testcluster.ReservePorts(b)+1)
+	run(true, "exec vault server -dev -dev-root-token-id root -dev-listen-address "+address)
+	for _, command := range []string{"kv put secret/db value=" + value, "secrets enable transit", "write -f transit/keys/cards"} {
+		run(false, "VAULT_TOKEN=root VAULT_ADDR=http://"+address+" vault "+command)
+	}
+	return vaultAPI{address, "root"}
+}

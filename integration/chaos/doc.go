@@ -1,0 +1,20 @@
+// Package chaos checks that a cluster stays consistent under random faults and hostile hosts.
+//
+// TestProcessChaos starts clavigerd-sim processes. Where the machine allows it, each has its own network namespace, on a switch that the
+// test controls. The test then injects faults in rounds:
+//
+//   - Processes: kill -9, SIGSTOP, interrupted admissions, clones and impostors.
+//   - Network: partitions, one-way links, and lost, late or duplicated packets.
+//   - Machines: full disks, data folders that are rolled back, wiped or swapped, and clocks that are wrong by days.
+//
+// A "tolerated" round affects a minority of the slots. In a "wild" round, every node may be frozen, cut off or given a wrong time, but a
+// majority keeps its root secrets. Meanwhile, clients ask random nodes for keys and for the size of the transparency log, and intruders
+// ask for keys that they must not get.
+//
+// After each round the test removes all faults. Every slot must then have a ready node, and keys must be released again. Porcupine checks
+// that the clients' history is linearizable as one counter. Receipts, roots, keys, terms, configurations and applied indexes must agree,
+// and each receipt of a policy must match one line of its audit trail. The flag -chaos.blind and TestCounterHistories show that the check
+// can fail.
+//
+//	CLAVIGER_TEST_ALL=1 go test ./integration/chaos -run TestProcessChaos -v -timeout 40m -args -chaos.minutes=30 -chaos.seed=1 -chaos.nodes=5
+package chaos

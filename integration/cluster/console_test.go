@@ -1,0 +1,313 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/integration/internal/browsertest"
+	"github.com/claviger/claviger/integration/internal/shelltest"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/integration/internal/texttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// hostile is what people and function hosts put into names.
+const hostile = `<img src=x onerror=document.title=1>`
+
+// consoleScript runs a cluster, a policy whose change waits, a function host, and the console. LOOK is an address that looks at the page and
+// answers when it is done.
+const consoleScript = `
+ssh-keygen -q -t ed25519 -N '' -C 'NAME' -f alice
+ssh-keygen -q -t ed25519 -N '' -C bob -f bob
+export CLAVIGER_SIM=claviger-dev/world.json
+claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0 >dev.log & dev=$!
+until grep -q 'Interrupt to stop' dev.log; do kill -0 $dev; sleep 0.1; done
+mkdir functions
+cat >fn.yaml <<END
+listen: {api: 127.0.0.1:0, admin: 127.0.0.1:0}
+data: functions
+cluster: claviger-dev/cluster.json
+open_to_any_owner: true
+sim: {world: claviger-dev/world.json, machine: fn-1}
+END
+claviger-fn-sim fn.yaml 2>fn.log & fn=$!
+claviger cluster team acme --member alice.pub --key claviger-dev/dev-operator.key
+claviger sim quote --machine laptop --image orders --image-version 1 --signer acme --prod 3 --svn 1 --out quote.bin
+claviger policy new acme/orders --approver alice.pub --approver bob.pub --threshold 2 --signer --from-quote quote.bin >orders.yaml
+claviger policy propose orders.yaml --key alice
+claviger key derive --machine laptop --image orders --image-version 1 --signer acme --prod 3 --svn 1 --name db --purpose aes-256 \
+	--constraint "$(claviger policy show acme/orders --constraint)"
+claviger key derive --machine laptop --image other --name db --purpose aes-256 --constraint "$(claviger policy show acme/orders --constraint)" && exit 1
+sed 's/min_svn: 1/min_svn: 2/' orders.yaml >raised.yaml
+claviger policy propose raised.yaml --key alice
+until grep -q 'msg=ready' fn.log; do kill -0 $fn; sleep 0.1; done
+listens() { grep -o " $1=127[0-9.:]*" fn.log | cut -d= -f2; }
+claviger fn init passwords --host "http://$(listens api)"
+claviger fn deploy --dir passwords
+claviger fn call --dir passwords add '"my long token"' '"example.org"' '"ada"' '"hunter2"'
+claviger console --team acme --key alice --functions "http://$(listens admin)" OTHERS --deployment passwords/deployment.json >console.log & console=$!
+until grep -q http console.log; do kill -0 $console; sleep 0.1; done
+curl -sS --data "$(grep -o 'http://.*' console.log)" LOOK
+kill $console $fn $dev
+`
+
+// TestConsole opens the page of 'claviger console' in Chromium, also as wide as phones are: it shows the cluster, function hosts, a policy whose
+// change waits and who would lose access by it. What people and hosts have typed is text there.
+func TestConsole(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	for _, program := range []string{"chromium", "ssh-keygen", "curl"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skip(program + " is not installed")
+		}
+	}
+	save := os.Getenv("CLAVIGER_SCREENSHOT") // for docs/how-to/monitoring.md
+	other := httptest.NewServer(http.HandlerFunc(hostileHost))
+	defer other.Close()
+	looked := false
+	look := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		url, err := io.ReadAll(r.Body)
+		if err == nil {
+			err = lookAtConsole(r.Context(), t, string(url), save)
+		}
+		if err != nil {
+			t.Error(err)
+		}
+		looked = true
+	}))
+	defer look.Close()
+	name, others := hostile, "--functions "+other.URL
+	if save != "" {
+		name, others = "alice", ""
+	}
+	shelltest.Run(t, t.TempDir(), strings.NewReplacer("NAME", name, "OTHERS", others, "LOOK", look.URL).Replace(consoleScript))
+	if !looked {
+		t.Error("nobody has looked at the page")
+	}
+}
+
+// TestConsoleInAnOutage ends the database of a function host, and then most nodes of the cluster: the page names that, and not what comes of
+// it.
+func TestConsoleInAnOutage(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	if _, err := exec.LookPath("chromium"); err != nil {
+		t.Skip("chromium is not installed")
+	}
+	database, w := postgrestest.Start(t), testcluster.New(t)
+	for _, flags := range [][]string{{"a", "--genesis"}, {"b"}, {"c"}} {
+		w.StartNode(flags[0], flags[1:]...)
+	}
+	file := filepath.Join(w.Dir, "fn.yaml")
+	raw, err := os.ReadFile(file)
+	if err == nil {
+		err = os.WriteFile(file, fmt.Appendf(raw, "\nstore: %q\n", database.URL()), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml")
+	w.AwaitVoters(3)
+	admin := texttest.ReadSetting(t, file, "admin: ")
+	url := w.StartConsole(admin)
+	b, err := browsertest.Open(t.Context(), t)
+	if err == nil {
+		err = b.SetScreen(360, 740, "dark")
+	}
+	if err == nil {
+		err = b.Call("Page.navigate", map[string]any{"url": url}, nil)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The page shows one cause in the end, with all of these texts.
+	until := func(texts ...string) {
+		t.Helper()
+		wanted, err := json.Marshal(texts)
+		if err == nil {
+			err = b.Eval(`new Promise((done) => {
+				const look = () => {
+					const waits = [...document.querySelectorAll('#summary, #waits article')].map((e) => e.innerText);
+					`+string(wanted)+`.every((text) => waits.at(-1)?.includes(text)) && waits.length < 3 ? done() : setTimeout(look, 100);
+				};
+				look();
+			})`, nil)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	until("Healthy. No pending actions.")
+	database.Stop(t)
+	until("Function hosts cannot use the database.", "function host "+admin, "pg_isready")
+	w.Nodes["b"].Kill()
+	w.Nodes["c"].Kill()
+	until("The cluster has lost its quorum.", "No answer from b, c.", "function host "+admin, "claviger cluster status")
+	if dir := os.Getenv("CLAVIGER_SCREENSHOTS"); dir != "" {
+		_ = b.SaveScreenshot(filepath.Join(dir, "outage.png"))
+	}
+}
+
+// TestConsoleIsNotHealthyWhileAPassphraseIsPending: while the command waits for the passphrase of a key, nobody answers about policies. The page does not call that
+// health.
+func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	if _, err := exec.LookPath("chromium"); err != nil {
+		t.Skip("chromium is not installed")
+	}
+	files := http.FileServer(http.Dir("../../cmd/claviger/internal/console/console"))
+	var gone atomic.Bool
+	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if gone.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		switch r.URL.Path {
+		case "/data/policies":
+			<-r.Context().Done()
+		case "/data/functions":
+			_, _ = io.WriteString(w, `{"hosts": [], "projects": [], "refusals": []}`)
+		case "/data/waits":
+			_, _ = io.WriteString(w, `{"waits": []}`)
+		default:
+			files.ServeHTTP(w, r)
+		}
+	}))
+	defer page.Close()
+	b, err := browsertest.Open(t.Context(), t)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer page.CloseClientConnections()
+	var says string
+	err = errors.Join(b.Call("Page.enable", map[string]any{}, nil),
+		b.Call("Page.addScriptToEvaluateOnNewDocument", map[string]any{"source": `const later = setTimeout; window.setTimeout = (f, ms) => later(f, ms / 100)`}, nil),
+		b.Call("Page.navigate", map[string]any{"url": page.URL + "/#secret"}, nil),
+		b.Eval(`new Promise((done) => {
+			const look = () => document.getElementById('policies')?.dataset.old ? done(document.getElementById('policies').dataset.old) : setTimeout(look, 5000);
+			look();
+		})`, &says))
+	if err != nil || !strings.Contains(says, "may ask for your key") {
+		t.Errorf("the page says %q, %v", says, err)
+	}
+	// Nor does its last verdict stay when the command has ended.
+	gone.Store(true)
+	err = b.Eval(`new Promise((done) => {
+		const look = () => document.getElementById('summary').textContent.startsWith('No answer') ? done() : setTimeout(look, 5000);
+		look();
+	})`, nil)
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// hostileHost is a function host that wants to do more than to be read.
+func hostileHost(w http.ResponseWriter, _ *http.Request) {
+	long := strings.Repeat("w", 300)
+	_ = json.NewEncoder(w).Encode(functions.Status{
+		Now: time.Now(), Reason: "reason " + hostile + long, Missing: "missing " + hostile, Release: long, Address: "javascript:alert(1)",
+		Calls: functions.CallStatus{Outcomes: map[string]int{"outcome " + hostile: 3}, Longest: []functions.RunningCall{{Project: long, Function: "function " + hostile, Millis: 1e9}}},
+		Projects: []functions.ProjectStatus{
+			{ID: "id " + hostile, Calls: 3, Refused: 3, Refusal: functions.Code("refusal " + hostile), RefusedAt: time.Now()}, {ID: "constructor"}, {ID: "__proto__"},
+		},
+	})
+}
+
+// visitViews follows the link to each view, and ends at the overview.
+const visitViews = `(async () => {
+	const until = async (test) => { while (!test()) await new Promise((later) => setTimeout(later, 50)); };
+	await until(() => document.body?.dataset.ready);
+	const page = { wide: 0, text: '', small: [] };
+	for (const tab of [...document.querySelectorAll('nav a')].reverse()) {
+		tab.click();
+		await until(() => tab.ariaCurrent && document.querySelector('#policy h2'));
+		page.wide = Math.max(page.wide, document.documentElement.scrollWidth - innerWidth);
+		page.text += document.body.innerText;
+		page.small.push(...[...document.querySelectorAll('nav a, button, input, summary')].filter((e) => e.checkVisibility() && e.getBoundingClientRect().height < 44).map((e) => e.outerHTML));
+	}
+	return { ...page, images: document.images.length, title: document.title };
+})()`
+
+// lookAtConsole looks at the page in the sizes of phones and desks.
+func lookAtConsole(ctx context.Context, t *testing.T, url, save string) error {
+	b, err := browsertest.Open(ctx, t)
+	if err != nil {
+		return err
+	}
+	for _, window := range []struct {
+		width, height int
+		scheme        string
+	}{{320, 640, "dark"}, {360, 740, "light"}, {1100, 1180, "light"}} {
+		if err := b.SetScreen(window.width, window.height, window.scheme); err != nil {
+			return err
+		}
+		if err := b.Call("Page.navigate", map[string]any{"url": url[:strings.Index(url, "#")] + "?" + window.scheme + url[strings.Index(url, "#"):]}, nil); err != nil {
+			return err
+		}
+		var page struct {
+			Wide, Images int
+			Title, Text  string
+			Small        []string
+		}
+		if err := b.Eval(visitViews, &page); err != nil {
+			return err
+		}
+		if page.Wide > 0 {
+			t.Errorf("in a window of %d pixels the page is %d wider", window.width, page.Wide)
+		}
+		if len(page.Small) > 0 && window.width < 600 {
+			t.Errorf("too small for a finger: %q", page.Small)
+		}
+		want := []string{"Simulated.", "3 of 3 nodes answer", "Keys, secrets and certificates", "db key, policy acme/orders", "policy_denied", "days left", "passwords", "Team acme",
+			"Refused build: C:", "Waiting: change", "LOSES access", "want ISVSVN of at least 2, got ISVSVN 1",
+			"A change to the policy acme/orders needs 1 more signature", "It can be signed by bob", "answered in the last ten minutes"}
+		if save == "" {
+			want = append(want, hostile, `says: "reason `+hostile, "missing "+hostile, "outcome "+hostile, "function "+hostile, "id "+hostile, "refusal "+hostile, "1 of 2 hosts are ready", "__proto__")
+		}
+		for _, w := range want {
+			if !strings.Contains(page.Text, w) {
+				t.Errorf("the page does not show %q", w)
+			}
+		}
+		if page.Images != 0 || page.Title != "Overview · Claviger" {
+			t.Errorf("names have become markup: %d images, the title %q", page.Images, page.Title)
+		}
+		if t.Failed() {
+			t.Logf("in a window of %d pixels: %s", window.width, page.Text)
+			break
+		}
+	}
+	if dir := os.Getenv("CLAVIGER_SCREENSHOTS"); dir != "" {
+		_ = b.SaveScreenshot(filepath.Join(dir, "real.png"))
+	}
+	if save != "" {
+		return b.SaveScreenshot(save)
+	}
+	// Who looks for a project finds it, by its name or id.
+	var found string
+	err = b.Eval(`new Promise((done) => {
+		const find = document.getElementById('find'), table = document.getElementById('found');
+		location.hash = location.hash.replace('overview', 'functions');
+		new MutationObserver(() => table.textContent.includes('proto') || done(table.textContent)).observe(table, { childList: true });
+		find.value = 'PASSW';
+		find.dispatchEvent(new Event('input'));
+	})`, &found)
+	if !strings.Contains(found, "passwords") || strings.Contains(found, "proto") {
+		t.Errorf("it finds %q", found)
+	}
+	return err
+}

@@ -1,0 +1,201 @@
+package cluster
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/raftstore/archive/remote"
+)
+
+// TestPrune: nodes that restart leave archives behind, on files, in databases and with an archive server. What the leader
+// does not know as the archive of a boot in a slot goes, once it has rested and when it is asked for; nothing else does. What
+// is left is enough to recover from: the same key, after every node has died at once.
+func TestPrune(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	w := testcluster.New(t)
+	_, address := startArchiveServer(w, "127.0.0.1:0")
+	configureArchive(w, "a", "archive: file")
+	configureArchive(w, "c", "archive: remote\narchive_server: "+address)
+	w.StartNode("a", "--genesis")
+	w.StartNode("b")
+	w.StartNode("c")
+	w.AwaitVoters(3)
+	first := w.DeriveKey("laptop")
+	stores := []string{"data/a", "data/b", "archives"}
+	ended := map[string][]string{}
+	for _, dir := range stores {
+		ended[dir] = archivesIn(w, dir)
+	}
+	for _, slot := range []string{"a", "b", "c"} {
+		w.Nodes[slot].Kill()
+		w.StartNode(slot)
+		w.AwaitVoters(3)
+	}
+	link := plantDecoys(w, stores[0])
+
+	for _, dir := range stores {
+		both := archivesIn(w, dir)
+		if r := pruneArchives(w, dir, "--delete"); r.Ended != 0 || len(r.Archives) != 2 || !slices.Equal(archivesIn(w, dir), both) {
+			t.Errorf("%s: what was written to just now was pruned: %+v", dir, r)
+		}
+		if r := pruneArchives(w, dir, "--idle", "0s"); r.Ended != 1 || r.Bytes == 0 || r.Deleted || !slices.Equal(archivesIn(w, dir), both) {
+			t.Errorf("%s: nothing was to be deleted yet: %+v", dir, r)
+		}
+		r := pruneArchives(w, dir, "--idle", "0s", "--delete")
+		left := archivesIn(w, dir)
+		if r.Ended != 1 || !r.Deleted || len(left) != 1 || !slices.Contains(both, left[0]) || slices.Contains(ended[dir], left[0]) {
+			t.Errorf("%s: had %q, of which %q have ended; left are %q: %+v", dir, both, ended[dir], left, r)
+		}
+	}
+	if _, err := os.Stat(filepath.Join(link, "precious")); err != nil {
+		t.Errorf("behind a link: %v", err)
+	}
+	refuseToPrune(w)
+
+	for _, slot := range []string{"a", "b", "c"} {
+		w.Nodes[slot].Kill()
+	}
+	recoverFrom(w, "a", "data/a")
+	if again := w.DeriveKey("laptop", "--min-epoch", "2", "--generation", "1"); again != first {
+		t.Error("the key changed with a recovery from what was left")
+	}
+}
+
+// archivesIn lists the archives in a data directory, as a recovery finds them.
+func archivesIn(w *testcluster.Cluster, dir string) (ids []string) {
+	w.T.Helper()
+	names, err := remote.Directory{Root: filepath.Join(w.Dir, dir)}.List()
+	if err != nil || len(names) == 0 {
+		w.T.Fatalf("%s: %v, %v", dir, names, err)
+	}
+	for _, n := range names {
+		ids = append(ids, n.String())
+	}
+	return ids
+}
+
+// plantDecoys puts beside archives what is none: a link to a directory, named as a server.
+func plantDecoys(w *testcluster.Cluster, dir string) (target string) {
+	w.T.Helper()
+	target = w.T.TempDir()
+	for _, err := range []error{
+		os.WriteFile(filepath.Join(target, "precious"), nil, 0o600),
+		os.Symlink(target, filepath.Join(w.Dir, dir, strings.Repeat("5", 64))),
+	} {
+		if err != nil {
+			w.T.Fatal(err)
+		}
+	}
+	return target
+}
+
+type pruned struct {
+	Archives []struct{ Server string }
+	Ended    int
+	Bytes    int64 `json:"ended_bytes"`
+	Deleted  bool
+}
+
+func pruneArchives(w *testcluster.Cluster, dir string, flags ...string) (p pruned) {
+	w.T.Helper()
+	out := w.Claviger(append([]string{"cluster", "prune", dir, "--sim", "world.json", "--json"}, flags...)...)
+	if err := json.Unmarshal([]byte(out), &p); err != nil {
+		w.T.Fatalf("%v: %s", err, out)
+	}
+	return p
+}
+
+// refuseToPrune is about directories that are not this cluster's, or of which the leader cannot be asked.
+func refuseToPrune(w *testcluster.Cluster) {
+	w.T.Helper()
+	other := filepath.Join(w.Dir, "other", strings.Repeat("7", 64))
+	if err := os.MkdirAll(other, 0o700); err != nil {
+		w.T.Fatal(err)
+	}
+	for _, c := range []struct {
+		says string
+		code int
+		args []string
+	}{
+		{"belongs to this cluster", 2, []string{"other"}},
+		{"no archive in", 2, []string{"nothing"}},
+		{"--idle", 2, []string{"data/a", "--idle=-1s"}},
+		{"epoch", 1, []string{"data/a", "--min-epoch", "9"}},
+	} {
+		r := w.Run(append([]string{"claviger", "cluster", "prune", "--sim", "world.json", "--idle", "0s", "--delete", "--timeout", "5s"}, c.args...)...)
+		if r.Code != c.code || !strings.Contains(r.Stderr, c.says) {
+			w.T.Errorf("prune %v: exit code %d, %s", c.args, r.Code, r.Stderr)
+		}
+	}
+	if _, err := os.Stat(other); err != nil {
+		w.T.Errorf("another cluster's archive: %v", err)
+	}
+}
+
+var statementHash = regexp.MustCompile(`(?m)^statement +SHA-256 ([0-9a-f]{16})`)
+
+// recoverFrom brings the cluster back from archives on files, by shares and the signature of the one operator.
+func recoverFrom(w *testcluster.Cluster, slot, archives string) {
+	w.T.Helper()
+	w.Claviger("sim", "quote", "--sim", "world.json", "--machine", "laptop", "--image", "orders", "--out", "quote.bin", "--root-out", "root.pem")
+	var cluster struct {
+		ID string `json:"cluster_id"`
+	}
+	raw, err := os.ReadFile(filepath.Join(w.Dir, "cluster.json"))
+	if err == nil {
+		err = json.Unmarshal(raw, &cluster)
+	}
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	name := filepath.Join(w.Dir, slot+".yaml")
+	if raw, err = os.ReadFile(name); err == nil {
+		err = os.WriteFile(name, append(raw, "\nrecovery: {archives: ["+archives+"]}\n"...), 0o600)
+	}
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.Nodes[slot] = w.StartDaemon("the recovery waits", "clavigerd-sim", "--recover", slot+".yaml")
+	dir, known := "data/"+slot+"/recovery/", []string{"--root", "root.pem", "--cluster-id", cluster.ID}
+	returns := append([]string{"cluster", "recover", "return", "--request", dir + "recovery-request.json", "--genesis-policy"}, known...)
+	shares, err := filepath.Glob(filepath.Join(w.Dir, "data/a/shares/share-*.hex"))
+	if err != nil || len(shares) == 0 {
+		w.T.Fatalf("shares: %v, %v", shares, err)
+	}
+	for _, s := range shares {
+		returns = append(returns, "--share", s)
+	}
+	w.Claviger(returns...)
+	w.AwaitFile(dir + "recovery-report.json")
+	approve := append([]string{"cluster", "recover", "approve", "--report", dir + "recovery-report.json", "--destroyed", "all"}, known...)
+	shown := w.Claviger(approve...)
+	hash := statementHash.FindStringSubmatch(shown)
+	if hash == nil {
+		w.T.Fatalf("no statement in:\n%s", shown)
+	}
+	w.Claviger(append(approve, "--statement", hash[1], "--key", "operator.key")...)
+	awaitReady(w, slot)
+}
+
+// awaitReady waits until a node says that it is.
+func awaitReady(w *testcluster.Cluster, slot string) {
+	w.T.Helper()
+	said := ""
+	for limit := time.Now().Add(harness.Timeout); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
+		code, body := queryReadiness(w, slot)
+		if said = body; code == 200 {
+			return
+		}
+	}
+	w.T.Fatalf("node %s is not ready: %s\n%s", slot, said, w.Nodes[slot].Tail())
+}

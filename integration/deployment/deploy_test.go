@@ -1,0 +1,229 @@
+package deployment
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/integration/internal/texttest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/api"
+)
+
+var (
+	execStart = regexp.MustCompile(`(?m)^ExecStart=(\S+)( --%i)? /var/lib/(\S+)/\S+\.yaml$`)
+	stateDir  = regexp.MustCompile(`(?m)^StateDirectory=(\S+)$`)
+	extraTree = regexp.MustCompile(`(?m)^(?:ExtraTrees=|    )(\.\./[^:\s]+):`)
+)
+
+// TestUnitsStartTheDaemons starts what the systemd units start, with the configurations of the guides. No command line is wrong
+// usage; here they end because there is no enclave, or because the port is taken.
+func TestUnitsStartTheDaemons(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	configs := daemonConfigurations(t)
+	archive := configurations(t, "docs/reference/configuration.md")[3:]
+	if len(archive) != 1 {
+		t.Fatalf("docs/reference/configuration.md has %d configurations of the archive server", len(archive))
+	}
+	configs["claviger-archive"] = texttest.ReplaceOnce(t, archive[0], "127.0.0.1:7400", taken.Addr().String())
+	units, err := filepath.Glob("../../deploy/systemd/*.service")
+	if err != nil || len(units) != 4 {
+		t.Fatalf("%d units, %v", len(units), err)
+	}
+	for _, unit := range units {
+		text := repo.ReadFile(t, unit[len("../../"):])
+		start, state := execStart.FindStringSubmatch(text), stateDir.FindStringSubmatch(text)
+		if start == nil || state == nil || state[1] != start[3] {
+			t.Errorf("%s starts %q with the directory %q", unit, start, state)
+			continue
+		}
+		flags := [][]string{nil}
+		if start[2] != "" { // the instances that the page names
+			flags = [][]string{{"--genesis"}, {"--recover"}, {"--rehearse"}}
+		}
+		for _, f := range flags {
+			if code, out := started(t, start[1], configs[start[1]], f...); !pastConfiguration.MatchString(out) {
+				t.Errorf("%s: %s %q ends with exit code %d:\n%s", unit, start[1], f, code, out)
+			}
+		}
+	}
+}
+
+// TestGuestUnitsStart starts what the units of guests start. Outside a TDX guest that ends for this reason, and not for a wrong command
+// line.
+func TestGuestUnitsStart(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	units, err := filepath.Glob("../../deploy/systemd/guest/*.service")
+	if err != nil || len(units) != 4 {
+		t.Fatalf("%d units, %v", len(units), err)
+	}
+	for _, unit := range units {
+		_, line, found := strings.Cut(repo.ReadFile(t, unit[len("../../"):]), "\nExecStart=claviger ")
+		if !found {
+			t.Fatalf("%s does not start claviger", unit)
+		}
+		line, _, _ = strings.Cut(line, "\n")
+		for from, to := range map[string]string{"$OPTIONS": "--config " + guestConfig(t), "$DEVICE": "/dev/null", "%i": "data",
+			"credentials ": "credentials --key db=db.key --socket " + filepath.Join(t.TempDir(), "s") + " ",
+			"agent ":       "agent --vault 127.0.0.1:0 --vault-token-file " + filepath.Join(t.TempDir(), "token") + " "} {
+			line = strings.ReplaceAll(line, from, to)
+		}
+		for _, name := range []string{"claviger-guest", "claviger"} { // which hands over to the former beside it
+			out, err := exec.Command(harness.Command(t, name), strings.Fields(line)...).CombinedOutput()
+			if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 || !strings.Contains(string(out), "TDX guest") {
+				t.Errorf("%s: %s %s: %v\n%s", unit, name, line, err, out)
+			}
+		}
+		withoutAES := exec.Command(harness.Command(t, "claviger-guest"), strings.Fields(line)...)
+		withoutAES.Env = append(os.Environ(), "GODEBUG=cpu.aes=off")
+		if out, _ := withoutAES.CombinedOutput(); runtime.GOARCH == "amd64" && !strings.Contains(string(out), "no AES instructions") {
+			t.Errorf("%s without AES instructions:\n%s", unit, out)
+		}
+	}
+}
+
+// guestConfig writes the configuration of the guide, with a cluster file.
+func guestConfig(t *testing.T) string {
+	t.Helper()
+	shown := configurations(t, "docs/reference/guest.md")
+	if len(shown) != 1 {
+		t.Fatalf("docs/reference/guest.md has %d configurations", len(shown))
+	}
+	m := api.Manifest{Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}}, NodePolicy: []string{"C:aa"}, Nonce: [32]byte{2},
+		Operators: api.Operators{Threshold: 1, Keys: [][]byte{bytes.Repeat([]byte{3}, 32)}}}
+	manifest, err := m.Marshal()
+	if err != nil {
+		t.Fatal(err)
+	}
+	key := make([]byte, 32)
+	id, err := api.ClusterID(manifest, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	raw, err := json.Marshal(map[string]any{"cluster_id": id, "manifest": manifest, "identity_key": key, "endpoints": []string{"127.0.0.1:1"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "cluster.json"), raw, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	config := filepath.Join(dir, "guest.yaml")
+	if err := os.WriteFile(config, []byte(strings.ReplaceAll(shown[0], "<64 hex digits>", id.String())), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return config
+}
+
+// kernelCommandLine matches that setting of mkosi, with its indented lines.
+var kernelCommandLine = regexp.MustCompile(`(?m)^KernelCommandLine=(.*(?:\n[ \t]+.*)*)`)
+
+// TestImagesIgnoreUEFIVariables: the owner of a VM sets these variables, and no register shows them.
+func TestImagesIgnoreUEFIVariables(t *testing.T) {
+	profiles, err := filepath.Glob("../../deploy/image/mkosi.profiles/*.conf")
+	if err != nil || len(profiles) == 0 {
+		t.Fatalf("the profiles %q: %v", profiles, err)
+	}
+	for _, profile := range profiles {
+		var options []string
+		recipe := repo.ReadFile(t, "deploy/image/mkosi.conf") + repo.ReadFile(t, profile[len("../../"):])
+		for _, setting := range kernelCommandLine.FindAllStringSubmatch(recipe, -1) {
+			added := strings.Fields(setting[1])
+			if options = append(options, added...); len(added) == 0 { // an empty setting resets the list
+				options = nil
+			}
+		}
+		for _, option := range []string{"efi=noruntime", "nohibernate", "noresume"} {
+			if !slices.Contains(options, option) || slices.Contains(options, "efi=runtime") {
+				t.Errorf("%s boots without %s: %q", profile, option, options)
+			}
+		}
+	}
+}
+
+// TestImageRecipesCopyOnlyExistingFiles: what the container file and the description of the disk image copy is a command, or a file.
+func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	var built []string
+	for line := range strings.Lines(repo.ReadFile(t, "deploy/Containerfile")) {
+		if files, found := strings.CutPrefix(line, "COPY --chmod=755 "); found {
+			names := strings.Fields(files)
+			built = append(built, names[:len(names)-1]...)
+		}
+	}
+	configs, err := filepath.Glob("../../deploy/image/mkosi.profiles/*.conf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := 0
+	for _, config := range append(configs, "../../deploy/image/mkosi.conf", "../../deploy/image/init.conf") {
+		for _, m := range extraTree.FindAllStringSubmatch(repo.ReadFile(t, config[len("../../"):]), -1) {
+			if name, found := strings.CutPrefix(m[1], "../../dist/linux-amd64/"); found {
+				built = append(built, name)
+				continue
+			}
+			files++
+			if _, err := os.Stat(filepath.Join("../../deploy/image", m[1])); err != nil {
+				t.Errorf("%s: %v", config, err)
+			}
+		}
+	}
+	if len(built) != 9 || files != 7 {
+		t.Fatalf("found the commands %q and %d files", built, files)
+	}
+	for _, name := range built {
+		if _, err := os.Stat(harness.Command(t, name)); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// Somebody has changed a file of a dependency where the go command keeps what it has unpacked. No release is built with it.
+func TestReleaseRefusesChangedModules(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	downloads, err := exec.Command("go", "env", "GOMODCACHE").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	modules := t.TempDir()
+	run := func(name string, args ...string) (string, error) {
+		cmd := exec.Command(name, args...)
+		cmd.Dir = harness.Checkout()
+		cmd.Env = append(os.Environ(), "GOMODCACHE="+modules, "GOPROXY=file://"+strings.TrimSpace(string(downloads))+"/cache/download", "GOSUMDB=off", "GOFLAGS=-modcacherw")
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	if out, err := run("go", "mod", "download", "go.etcd.io/bbolt"); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	files, err := filepath.Glob(filepath.Join(modules, "go.etcd.io/bbolt@*/db.go"))
+	if err != nil || len(files) != 1 {
+		t.Fatalf("%q, %v", files, err)
+	}
+	if err := os.WriteFile(files[0], []byte("package bbolt\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := run("deploy/release", t.TempDir()); err == nil || !strings.Contains(out, "a dependency does not match go.sum") {
+		t.Errorf("a release with a changed dependency: %v\n%s", err, out)
+	}
+}

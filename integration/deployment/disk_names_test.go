@@ -1,0 +1,57 @@
+package deployment
+
+import (
+	"os"
+	"os/exec"
+	"path"
+	"regexp"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/integration/internal/shelltest"
+)
+
+// fakeIdentify runs google-disk-name on /dev/null. The ioctls succeed, and the vendor's part of the data holds $NAME.
+const fakeIdentify = `
+BEGIN { *CORE::GLOBAL::ioctl = sub (*$$) { "0 but true" } }
+my $code = do { local $/; <> };
+my $json = qq({"device_name":"$ENV{NAME}","disk_type":"PERSISTENT"});
+$code =~ s/^vec\(my \$data.*$/$& substr(\$data, 384, length \$json) = \$json;/m or die "the script has changed\n";
+@ARGV = "/dev/null";
+eval $code or die $@;
+`
+
+func TestGoogleDisksGetTheirDeviceNames(t *testing.T) {
+	t.Parallel()
+	shelltest.NeedPrograms(t, "perl")
+	for name, valid := range map[string]bool{"db-data": true, "db.data": true, "DB_1": true, "": false, "../sda": false, "db data": false} {
+		cmd := exec.CommandContext(t.Context(), "perl", "-e", fakeIdentify, "../../deploy/image/guest/usr/lib/claviger/google-disk-name")
+		cmd.Env = append(os.Environ(), "NAME="+name)
+		out, err := cmd.Output()
+		if (err == nil) != valid || (string(out) == name+"\n") != valid {
+			t.Errorf("the disk %q gets the name %q: %v", name, out, err)
+		}
+	}
+}
+
+// Azure attaches data disks to three SCSI controllers. The controller f8b3781a has the boot disk, which must not take a data disk's name.
+func TestAzureDataDisksGetNamesOnEveryController(t *testing.T) {
+	t.Parallel()
+	rules := repo.ReadFile(t, "deploy/image/guest/usr/lib/udev/rules.d/60-claviger-disks.rules")
+	patterns := regexp.MustCompile(`ATTRS\{device_id\}=="([^"]*)".*disk/azure/data/by-lun/`).FindAllStringSubmatch(rules, -1)
+	for controller, want := range map[string]int{"f8b3781a": 0, "f8b3781b": 1, "f8b3781c": 1, "f8b3781d": 1} {
+		matches := 0
+		for _, pattern := range patterns {
+			matched, err := path.Match(pattern[1], "{"+controller+"-1e82-4818-a1c3-63d806ec15bb}")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if matched {
+				matches++
+			}
+		}
+		if matches != want {
+			t.Errorf("%d rules name the disks of the controller %s, want %d", matches, controller, want)
+		}
+	}
+}

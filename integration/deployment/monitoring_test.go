@@ -1,0 +1,50 @@
+package deployment
+
+import (
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/texttest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// monitoring is where the alerts and the dashboard are.
+var monitoring = harness.Checkout("deploy", "monitoring")
+
+// TestAlerts plays days on which something fails, and one on which nothing does.
+func TestAlerts(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	promtool, err := exec.LookPath("promtool")
+	if err != nil {
+		t.Skip("SKIPPED: there is no promtool, which Debian has in its package prometheus")
+	}
+	for _, args := range [][]string{{"check", "rules", "alerts.yaml"}, {"test", "rules", "alerts_test.yaml"}} {
+		cmd := exec.CommandContext(t.Context(), promtool, args...)
+		cmd.Dir = monitoring
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
+		}
+	}
+}
+
+var alertName = regexp.MustCompile(`(?m)^ +- alert: (\w+)$`)
+
+// TestEveryAlertIsTested needs no promtool.
+func TestEveryAlertIsTested(t *testing.T) {
+	t.Parallel()
+	rules, tests := texttest.ReadFile(t, filepath.Join(monitoring, "alerts.yaml")), texttest.ReadFile(t, filepath.Join(monitoring, "alerts_test.yaml"))
+	names := alertName.FindAllStringSubmatch(rules, -1)
+	if len(names) < 10 {
+		t.Fatalf("only %d alerts", len(names))
+	}
+	for _, name := range names {
+		if !strings.Contains(tests, `{alertname="`+name[1]+`"`) {
+			t.Errorf("alerts_test.yaml has no day on which %s fires", name[1])
+		}
+	}
+}

@@ -1,0 +1,155 @@
+package hosts
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// failure is one thing that goes wrong, and the words by which operators must learn of it.
+type failure struct {
+	name        string
+	cause, mend func() // without mend it lasts
+	goesOn      func() // what clients do meanwhile; may be nil
+	alert       string
+	lingers     bool   // the alert looks back, and outlasts the failure
+	console     string // the one cause that it adds
+	at, readyz  string // a daemon, and how its answer begins
+}
+
+// TestOperatorsAreAlertedToEachFailure breaks one thing after the other at a site of three nodes, two function hosts and a database. For each it prints what a
+// Prometheus with our rules, the console and /readyz say, and checks that the cause is in it. An alert counts when it is pending, because some
+// rules wait for an hour; TestAlerts has the times.
+//
+//	CLAVIGER_TEST_ALL=1 go test -v -timeout 30m ./integration/hosts -run TestOperatorsAreAlertedToEachFailure
+func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
+	testtier.Release(t)
+	n := startNight(t)
+	for i, f := range n.failures(t) {
+		before, begin := n.look(t), time.Now()
+		f.cause()
+		var now nightView
+		insist(t, func() error {
+			if f.goesOn != nil {
+				f.goesOn()
+			}
+			now = n.look(t).since(before)
+			return f.isIn(now)
+		})
+		t.Logf("%d. %s, after %v\n%s", i+1, f.name, time.Since(begin).Round(time.Second), now)
+		if f.mend == nil {
+			continue
+		}
+		f.mend()
+		insist(t, func() error {
+			if now = n.look(t).since(before); len(now.causes)+len(now.notReady) > 0 || !f.lingers && now.alerted(f.alert) {
+				return fmt.Errorf("%s is mended, and still:\n%s", f.name, now)
+			}
+			return nil
+		})
+	}
+}
+
+// isIn returns nil if all three say what they should.
+func (f *failure) isIn(v nightView) error {
+	ready, lacks := v.notReady[f.at]
+	switch {
+	case !v.alerted(f.alert):
+		return fmt.Errorf("%s: no alert says %q:\n%s", f.name, f.alert, v)
+	case len(v.causes) != 1 || !strings.Contains(v.causes[0].What+" "+v.causes[0].Why, f.console) || v.causes[0].Do == "":
+		return fmt.Errorf("%s: the console does not have %q as its one cause, with what to do:\n%s", f.name, f.console, v)
+	case lacks != (f.at != "") || !strings.HasPrefix(ready, f.readyz) || f.at == "" && len(v.notReady) > 0:
+		return fmt.Errorf("%s: /readyz of %q does not say %q:\n%s", f.name, f.at, f.readyz, v)
+	}
+	return nil
+}
+
+func (n *night) failures(t *testing.T) []failure {
+	tables := []string{"claviger_functions.page", "claviger_functions.head"}
+	signal := func(s syscall.Signal) func() {
+		return func() {
+			if err := n.archive.Cmd.Process.Signal(s); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	quota := func(keys string) func() {
+		return func() {
+			n.Claviger("cluster", "quotas", "--machine", keys, "--key", "operator.key", "--sim", "world.json")
+		}
+	}
+	upToDate := strings.Replace(sim.App("orders").Constraint(), "SEC:STALE", "SEC:SECURE", 1)
+	n.DeriveKey("laptop", "--constraint", upToDate)
+	asks := func() { n.Run(testcluster.DeriveArgs("laptop", "--constraint", upToDate, "--timeout", "3s")...) }
+	return []failure{{
+		name:  "a node is killed",
+		cause: func() { n.Nodes["c"].Kill() }, mend: func() { n.StartNode("c") },
+		alert: "The node in slot c does not answer its leader", console: "Node c does not answer", at: "c", readyz: noAnswer,
+	}, {
+		name:  "a disk hangs",
+		cause: signal(syscall.SIGSTOP), goesOn: asks, mend: signal(syscall.SIGCONT),
+		alert: "is not ready: disk", console: "The disk of node c hangs", at: "c", readyz: "not ready: disk: a write to the archive is stalled",
+	}, {
+		name:  "the database is away",
+		cause: func() { n.server.Crash(t) }, mend: func() { n.server.Run(t) },
+		alert: "is not ready: database", console: "Function hosts cannot use the database", at: "fn-0", readyz: "not ready: database",
+	}, {
+		name:  "the database is full",
+		cause: func() { n.server.Full(t, true, tables...) }, mend: func() { n.server.Full(t, false, tables...) },
+		alert: "is not ready: database", console: "until the database has free space", at: "fn-0", readyz: "not ready: database: calls that write data are refused",
+	}, {
+		name:  "a function host is killed",
+		cause: func() { n.daemon["fn-1"].Kill() }, mend: func() { n.host(t, "fn-1", "", "") },
+		alert: "Nothing answers at " + n.admin["fn-1"], console: "Nothing answers at " + n.admin["fn-1"], at: "fn-1", readyz: noAnswer,
+	}, {
+		name:  "a certificate has ended",
+		cause: func() { n.certify(t, -time.Hour) }, mend: func() { n.certify(t, 90*24*time.Hour) },
+		alert: "(public) of " + n.admin["b"] + " has expired", console: "The certificate for browsers has expired",
+	}, {
+		name:  "a machine has used up its quota",
+		cause: quota("1"), goesOn: asks, mend: quota("1000"),
+		alert: "refuses keys, secrets or certificates, because a quota is used up", lingers: true, console: "1 machine has used up its quota",
+	}, {
+		name:  "Intel publishes its next evaluation",
+		cause: func() { n.Claviger("sim", "evaluation", "--sim", "world.json") }, goesOn: asks,
+		alert: "refused keys under Intel's next evaluation", console: "machines will be refused keys",
+	}, {
+		name: "the source of collateral has been away for 25 days",
+		cause: func() {
+			n.WriteFile("no-collateral", "")
+			n.Claviger("sim", "day", time.Now().AddDate(0, 0, 25).Format(time.DateOnly), "--sim", "world.json")
+		},
+		alert: "The collateral of " + n.admin["a"] + " expires in", console: "wait for collateral",
+	}, {
+		name:  "most nodes are killed",
+		cause: func() { n.Nodes["b"].Kill(); n.Nodes["c"].Kill() },
+		alert: "No node of the cluster has a leader", console: "The cluster has lost its quorum", at: "a", readyz: "not ready: quorum",
+	}}
+}
+
+// certify gives node b a certificate for browsers that ends after so long.
+func (n *night) certify(t *testing.T, left time.Duration) {
+	t.Helper()
+	template := &x509.Certificate{DNSNames: []string{"localhost"}, NotBefore: time.Now().AddDate(0, 0, -90), NotAfter: time.Now().Add(left)}
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.WriteFile("privkey.pem", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})))
+	n.WriteFile("fullchain.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})))
+}

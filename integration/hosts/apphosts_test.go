@@ -1,0 +1,313 @@
+package hosts
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave/app"
+	"github.com/claviger/claviger/enclave/mailbox"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/policy"
+)
+
+// What the app does with letters: each has a number, and its answer is the number before.
+const (
+	ledgerApp   = "ledger"
+	atOnce      = "at-once"
+	streamed    = "streamed"
+	later       = "later" // by a worker of any instance
+	whatHasCome = "list"
+)
+
+// appHost is one process: an instance of an app, which takes letters until it is killed. It tells its address.
+func appHost(ctx context.Context, o *hostOrder) error {
+	cluster, err := os.ReadFile(o.Cluster)
+	if err != nil {
+		return err
+	}
+	settings := map[string]string{
+		"CLAVIGER_SIM": o.World, "CLAVIGER_MACHINE": o.Machine, "CLAVIGER_STORE": o.Database, "CLAVIGER_LISTEN": "127.0.0.1:0",
+		"CLAVIGER_DATA": filepath.Join(filepath.Dir(o.World), o.Machine),
+	}
+	enter := func(tx *app.Tx, l *app.Letter, number []byte) ([]byte, error) {
+		key := slices.Concat([]byte(l.Topic+"/"), l.Sender.Bytes())
+		list, _, err := tx.Get(key)
+		if err != nil {
+			return nil, err
+		}
+		before := "0"
+		if all := strings.Fields(string(list)); len(all) > 0 {
+			before = all[len(all)-1]
+		}
+		return []byte(before), tx.Put(key, fmt.Appendf(list, "%s ", number))
+	}
+	answer := func(tx *app.Tx, l *app.Letter) error {
+		before, err := enter(tx, l, l.Body)
+		return errors.Join(err, tx.Answer(l, before))
+	}
+	work := func(ctx context.Context, a *app.App) {
+		for {
+			l, err := a.Box.Next(ctx)
+			if err != nil {
+				return
+			}
+			if err := l.Acknowledge(ctx, func(tx *app.Tx) error { return answer(tx, l) }); err != nil {
+				l.GiveBack()
+			}
+		}
+	}
+	return app.Run(ctx, app.Config{
+		Name: ledgerApp, Cluster: cluster, Getenv: func(name string) string { return settings[name] }, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Topics: map[string]app.Topic{
+			atOnce: {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return answer(tx, l) }},
+			streamed: {Stream: func(_ context.Context, l *app.Letter, in io.Reader) (o mailbox.Outcome, err error) {
+				var before bytes.Buffer
+				body, err := io.ReadAll(in)
+				o.Answer = &before
+				o.Commit = func(tx *app.Tx) error {
+					last, err := enter(tx, l, bytes.TrimSpace(body))
+					before.Reset()
+					before.Write(last)
+					return err
+				}
+				return o, err
+			}},
+			later: {},
+			whatHasCome: {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error {
+				list, _, err := tx.Get(slices.Concat(l.Body, []byte("/"), l.Sender.Bytes()))
+				return errors.Join(err, tx.Answer(l, list))
+			}},
+		},
+		Start: func(ctx context.Context, a *app.App) error {
+			for range 2 {
+				go work(ctx, a)
+			}
+			_, err := fmt.Println(a.URL)
+			return err
+		},
+	})
+}
+
+// anyInstance sends each request to any instance, as a load balancer does. Unlike a balancer it does not send a stream again that nobody has read.
+type anyInstance struct{ *balancer }
+
+func (b anyInstance) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Body != nil && r.GetBody == nil {
+		return b.try(r)
+	}
+	return b.balancer.RoundTrip(r)
+}
+
+// correspondent is a client that sends numbered letters.
+type correspondent struct {
+	*client.Client
+	answers *atomic.Int64        // of all correspondents
+	letters map[string][]outcome // by topic
+	said    map[string]int       // errors
+	longest map[string]time.Duration
+	disorder,
+	doubles int
+}
+
+// send sends a number and returns the one before it, by the word of the app.
+func (c *correspondent) send(ctx context.Context, topic string, n int) (before int, err error) {
+	var answer []byte
+	body := []byte(strconv.Itoa(n))
+	if topic == streamed {
+		var in io.ReadCloser
+		if in, err = c.Stream(ctx, topic, bytes.NewReader(append(bytes.Repeat([]byte(" "), 100_000), body...))); err == nil {
+			answer, err = io.ReadAll(in)
+			in.Close()
+		}
+	} else {
+		answer, err = c.Call(ctx, topic, body)
+	}
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(string(answer))
+}
+
+// write sends letters until ctx ends, and finds out what became of those without an answer.
+func (c *correspondent) write(ctx context.Context, t *testing.T) {
+	last := map[string]int{}
+	for n := 1; ctx.Err() == nil; n++ {
+		topic := []string{atOnce, streamed, later}[n%3]
+		begin := time.Now()
+		before, err := c.send(t.Context(), topic, n)
+		o := outcome{number: n, done: err == nil}
+		if err != nil {
+			c.said[plain(err)]++
+			taken, err := c.taken(t.Context(), topic)
+			if err != nil {
+				t.Errorf("VIOLATION: the app does not know what became of letter %d: %v", n, err)
+				c.disorder++
+				return
+			}
+			o.done, o.never = taken, !taken
+		} else if before < last[topic] || before >= n {
+			t.Errorf("VIOLATION: letter %d came after %d, and %d was acknowledged", n, before, last[topic])
+			c.disorder++
+		}
+		c.longest[topic] = max(c.longest[topic], time.Since(begin).Round(time.Millisecond))
+		if err == nil {
+			c.answers.Add(1)
+		}
+		if o.done {
+			last[topic] = n
+		}
+		c.letters[topic] = append(c.letters[topic], o)
+	}
+}
+
+// taken asks until it gets an answer.
+func (c *correspondent) taken(ctx context.Context, topic string) (bool, error) {
+	for {
+		taken, err := c.Taken(ctx, topic)
+		if _, refused := errors.AsType[*client.Refused](err); err == nil || refused || errors.Is(err, client.ErrRolledBack) || errors.Is(err, client.ErrStale) || ctx.Err() != nil {
+			return taken, err
+		}
+	}
+}
+
+// check compares what the app has with what the client was told. A letter that was taken for a worker may still wait for one.
+func (c *correspondent) check(t *testing.T) {
+	for topic, letters := range c.letters {
+		times := c.times(t, topic)
+		for late := time.Now().Add(time.Minute); time.Now().Before(late) && slices.ContainsFunc(letters, func(o outcome) bool { return o.done && times[o.number] == 0 }); {
+			time.Sleep(100 * time.Millisecond)
+			times = c.times(t, topic)
+		}
+		for _, o := range letters {
+			if n := times[o.number]; n > 1 || o.done && n != 1 || o.never && n != 0 {
+				t.Errorf("VIOLATION: a letter on %s, %+v, has acted %d times", topic, o, n)
+				c.doubles++
+			}
+		}
+	}
+}
+
+// times asks the app how often each letter has acted, and looks at their order.
+func (c *correspondent) times(t *testing.T, topic string) map[int]int {
+	var list []byte
+	err := errors.New("not asked")
+	for try := 0; err != nil && try < 20; try++ {
+		list, err = c.Call(t.Context(), whatHasCome, []byte(topic))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	times, last := map[int]int{}, 0
+	for _, text := range strings.Fields(string(list)) {
+		n, err := strconv.Atoi(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if times[n]++; n < last {
+			t.Errorf("VIOLATION: letter %d has acted after %d", n, last)
+			c.disorder++
+		}
+		last = n
+	}
+	return times
+}
+
+// plain is the kind of an error, for counting.
+func plain(err error) string {
+	if p, ok := errors.AsType[*client.Problem](err); ok {
+		return p.Code
+	}
+	if e, ok := errors.AsType[*net.OpError](err); ok {
+		return e.Op
+	}
+	return fmt.Sprintf("%.80s", err)
+}
+
+// TestAppHostsAreKilled lets clients write to an app through a balancer while one instance after the other is killed and started again, and the
+// database fails over. Each letter acts once if it was acknowledged, and once at most in any case; those of one client on a topic act in their
+// order. Answers come at once, as a stream, or later from a worker of any instance.
+//
+//	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -run TestAppHostsAreKilled -args -hosts=4 -hosts.time=1m
+func TestAppHostsAreKilled(t *testing.T) {
+	testtier.Long(t)
+	site := startFunctionSite(t, 0, true)
+	o := site.order
+	o.Functions, o.App = false, true
+	ctx, end := context.WithCancel(t.Context())
+	var running, writing sync.WaitGroup
+	t.Cleanup(func() { end(); running.Wait() })
+	// It takes an instance some 10 seconds to find out that another one is gone, and the others may not live that long.
+	running.Go(func() { site.keepAlive(ctx, t, o, "steady", false) })
+	for i := range *hosts {
+		running.Go(func() { site.keepAlive(ctx, t, o, fmt.Sprintf("host-%d", i), true) })
+	}
+	for site.size() < min(2, *hosts) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	verifier, err := attest.NewVerifier(attest.Config{Root: site.world.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	constraint, err := policy.ParseConstraint(sim.App(ledgerApp).Constraint())
+	if err != nil {
+		t.Fatal(err)
+	}
+	web := &http.Client{Transport: anyInstance{site.balancer}}
+	people := make([]*correspondent, 2**hosts)
+	during, enough := context.WithCancel(t.Context())
+	defer writing.Wait()
+	defer enough()
+	var answers atomic.Int64
+	for i := range people {
+		c, err := client.New(client.Config{Host: &client.HTTP{URL: "http://site/enclave", Client: web}, Verifier: verifier, Constraint: constraint})
+		if err != nil {
+			t.Fatal(err)
+		}
+		people[i] = &correspondent{Client: c, answers: &answers, letters: map[string][]outcome{}, said: map[string]int{}, longest: map[string]time.Duration{}}
+		writing.Go(func() { people[i].write(during, t) })
+	}
+	time.Sleep(*hostsTime / 2)
+	failovers := site.database.fail(grows(t, func() int { return int(answers.Load()) }, len(people)))
+	time.Sleep(*hostsTime / 2)
+	for late := time.Now().Add(5 * *hostsTime); site.kills.Load() < int64(*hosts) && time.Now().Before(late); { // a busy machine starts them slowly
+		time.Sleep(100 * time.Millisecond)
+	}
+	enough()
+	writing.Wait()
+
+	letters, failures, longest, disorder, doubles := map[string]int{}, map[string]int{}, map[string]time.Duration{}, 0, 0
+	for _, c := range people {
+		c.check(t)
+		for topic, list := range c.letters {
+			letters[topic] += len(list)
+			longest[topic] = max(longest[topic], c.longest[topic])
+		}
+		for what, n := range c.said {
+			failures[what] += n
+		}
+		disorder, doubles = disorder+c.disorder, doubles+c.doubles
+	}
+	t.Logf("%d instances, killed %d times, %s: letters %v, failures %v, the longest waits %v; violations of order: %d, of at-most-once: %d",
+		*hosts+1, site.kills.Load(), failovers, letters, failures, longest, disorder, doubles)
+	if letters[atOnce] < 10 || letters[streamed] < 10 || letters[later] < 10 || site.kills.Load() == 0 {
+		t.Error("too little has happened to mean anything")
+	}
+}

@@ -1,0 +1,444 @@
+package hosts
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// callsLedger counts how often each number of each caller was added, and in which order.
+const callsLedger = `
+export async function add(caller, number) {
+	const last = await kv.get('last/' + caller, 'json') ?? 0;
+	await kv.put('last/' + caller, JSON.stringify(number));
+	await kv.increment('times/' + caller + '/' + number);
+	return last;
+}
+export async function times(caller, number) { return await kv.get('times/' + caller + '/' + number, 'json') ?? 0; }
+export async function tick() { await kv.increment('ticks'); }
+export async function nothing() {}
+export async function ticks() { return await kv.get('ticks', 'json') ?? 0; }
+`
+
+// balancer sends each request to any host that is there.
+type balancer struct {
+	mu    sync.Mutex
+	hosts map[string]string // by machine
+	pids  map[string]int
+	kills atomic.Int64
+	least int // hosts that serve at any time: others are killed
+}
+
+// functionSite is a cluster of one node, a database with a standby, and function hosts.
+type functionSite struct {
+	*balancer
+	database failing
+	server   *postgrestest.Server // where it does not fail
+	world    *sim.World
+	cluster  *simcluster.Cluster
+	order    hostOrder // of its hosts
+	end      func()
+}
+
+// startFunctionSite starts a site whose hosts are killed and started again, or not.
+func startFunctionSite(t testing.TB, hosts int, kill bool) *functionSite {
+	t.Helper()
+	dir := t.TempDir()
+	s := &functionSite{balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}}}
+	if kill {
+		s.database = startFailing(t)
+	} else {
+		s.server = postgrestest.Start(t, "max_connections=500")
+		s.database.url = s.server.URL() + "&pool_max_conns=4"
+	}
+	o := hostOrder{Functions: true, World: filepath.Join(dir, "world.json"), Cluster: filepath.Join(dir, "cluster.json"), Database: s.database.url, Schema: "functions"}
+	var err error
+	if s.world, err = sim.CreateWorld(o.World); err != nil {
+		t.Fatal(err)
+	}
+	if s.cluster, err = simcluster.Start(t.Context(), s.world, dir, simcluster.Slots[:1], slog.New(slog.DiscardHandler)); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.cluster.File().Create(o.Cluster); err != nil {
+		t.Fatal(err)
+	}
+	s.order = o
+	var running sync.WaitGroup
+	ctx, cancel := context.WithCancel(t.Context())
+	s.end = sync.OnceFunc(func() {
+		cancel()
+		running.Wait()
+		s.cluster.Close()
+	})
+	t.Cleanup(s.end)
+	if kill {
+		s.least = hosts - max(1, hosts/4)
+	}
+	for i := range hosts {
+		running.Go(func() {
+			o := o
+			o.Clock = wrongClock(i)
+			s.keepAlive(ctx, t, o, fmt.Sprintf("host-%d", i), kill)
+		})
+	}
+	for s.size() < hosts {
+		time.Sleep(10 * time.Millisecond)
+	}
+	return s
+}
+
+// wrongClock is how far the clock of a host is off: that of one in four is, by a minute, ahead and behind in turns.
+func wrongClock(host int) time.Duration {
+	if host%4 != 3 {
+		return 0
+	}
+	return time.Minute * time.Duration(1-2*(host/4%2))
+}
+
+// wrongClocks is how many of the first hosts have one.
+func wrongClocks(hosts int) (n int) {
+	for i := range hosts {
+		if wrongClock(i) != 0 {
+			n++
+		}
+	}
+	return n
+}
+
+func (b *balancer) set(machine, at string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if at == "" {
+		delete(b.hosts, machine)
+	} else {
+		b.hosts[machine] = at
+	}
+}
+
+func (b *balancer) RoundTrip(r *http.Request) (*http.Response, error) {
+	for {
+		resp, err := b.try(r)
+		if e, ok := errors.AsType[*net.OpError](err); !ok || e.Op != "dial" || r.Context().Err() != nil {
+			return resp, err
+		}
+		if r.Body, err = r.GetBody(); err != nil { // nobody has seen it
+			return nil, err
+		}
+	}
+}
+
+var errNoHost = errors.New("no host")
+
+func (b *balancer) try(r *http.Request) (*http.Response, error) {
+	b.mu.Lock()
+	var all []string
+	for _, at := range b.hosts {
+		all = append(all, at)
+	}
+	b.mu.Unlock()
+	if len(all) == 0 {
+		return nil, errNoHost
+	}
+	at, err := url.Parse(all[rand.N(len(all))])
+	if err != nil {
+		return nil, err
+	}
+	r = r.Clone(r.Context())
+	r.URL.Host = at.Host
+	return toHosts.RoundTrip(r)
+}
+
+// toHosts keeps a connection for each caller, as real balancers do.
+var toHosts = &http.Transport{MaxIdleConnsPerHost: 100, IdleConnTimeout: 90 * time.Second}
+
+// TestFunctionHostsAreKilled lets callers change data through a balancer while one function host after the other is killed and started
+// again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case. The acknowledged calls of
+// one caller happen in their order. One host in four has a wrong clock, and a schedule runs no more often for that.
+func TestFunctionHostsAreKilled(t *testing.T) {
+	testtier.Long(t)
+	site := startFunctionSite(t, *hosts, true)
+	_, owner, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	target := site.target(t, owner, "ledger")
+	caller := func() *functions.Client {
+		return &functions.Client{Endpoint: "http://site", HTTP: &http.Client{Transport: site.balancer, Timeout: time.Minute}, Target: target, Once: true}
+	}
+	begin := time.Now()
+	insist(t, func() error {
+		settings := functions.Settings{Schedules: []functions.Schedule{{Cron: "* * * * *", Function: "tick"}}}
+		_, err := caller().DeployWith(t.Context(), owner, "ledger", []byte(callsLedger), 1, settings)
+		if errors.Is(err, functions.ErrStaleSequence) { // the host was killed after it had deployed
+			return nil
+		}
+		return err
+	})
+	var told tally
+	var calling sync.WaitGroup
+	during, end := context.WithCancel(t.Context())
+	defer calling.Wait()
+	defer end()
+	for i := range 2 * *hosts {
+		calling.Go(func() { told.call(during, t, caller(), fmt.Sprintf("caller-%d", i)) })
+	}
+	time.Sleep(*hostsTime / 2)
+	failovers := site.database.fail(grows(t, told.answered, 2**hosts))
+	time.Sleep(*hostsTime / 2)
+	end()
+	calling.Wait()
+	kills := site.kills.Load()
+	told.check(t, caller())
+	told.checkSchedule(t, caller(), begin)
+	t.Logf("%d hosts, %d with a clock that is a minute off, killed %d times, %s: outcomes %v, the longest wait %v; violations: %d\n    %s",
+		*hosts, wrongClocks(*hosts), kills, failovers, told.outcomes, told.longest.Round(time.Millisecond), told.violations, told.reasons())
+	if strings.Contains(told.reasons(), string(functions.CodeStorageRolledBack)) {
+		t.Error("callers were told of an older state of the database, and the failover has lost nothing")
+	}
+	if told.done < 20 {
+		t.Error("too little has happened to mean anything")
+	}
+}
+
+// insist does something until it succeeds, because hosts may be killed meanwhile.
+func insist(t testing.TB, do func() error) {
+	t.Helper()
+	limit := time.Now().Add(harness.Timeout)
+	for err := do(); err != nil; err = do() {
+		if time.Now().After(limit) {
+			t.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+func (b *balancer) size() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.hosts)
+}
+
+func (s *functionSite) target(t testing.TB, owner ed25519.PrivateKey, project string) functions.Target {
+	t.Helper()
+	c, err := client.New(client.Config{ClusterID: s.cluster.File().ClusterID, Endpoints: s.cluster.File().Endpoints, Root: s.world.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	key, err := c.PublicKey(t.Context(), functions.KeyRequest(sim.App(functionsImage).Constraint()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, err := functions.ProjectIDOf(owner.Public().(ed25519.PublicKey), project)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return functions.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: functions.HashCode([]byte(callsLedger))}
+}
+
+// keepAlive runs a host until ctx ends. With often, it kills it now and then, and starts it again.
+func (b *balancer) keepAlive(ctx context.Context, t testing.TB, o hostOrder, machine string, often bool) {
+	for ctx.Err() == nil {
+		alive, kill := context.WithCancel(ctx)
+		err := o.live(alive, machine, 0, func(pid int, at string) {
+			b.set(machine, at)
+			b.mu.Lock()
+			b.pids[machine] = pid
+			b.mu.Unlock()
+			if often { // from when it serves: a busy machine starts hosts slowly
+				time.AfterFunc(*hostsTime/4+rand.N(*hostsTime/2), func() { b.killWhenSpared(alive, machine, kill) })
+			}
+		})
+		kill()
+		b.set(machine, "")
+		if _, ended := errors.AsType[*exec.ExitError](err); ended {
+			t.Log(err)
+			time.Sleep(time.Second) // as systemd waits
+		} else if err != nil {
+			t.Error(err)
+			return
+		}
+		if ctx.Err() == nil {
+			b.kills.Add(1)
+		}
+	}
+}
+
+// killWhenSpared kills a host as soon as enough others serve, unless its life has ended.
+func (b *balancer) killWhenSpared(life context.Context, machine string, kill func()) {
+	for life.Err() == nil {
+		b.mu.Lock()
+		spared := len(b.hosts) > b.least
+		if spared {
+			delete(b.hosts, machine)
+		}
+		b.mu.Unlock()
+		if spared {
+			kill()
+			return
+		}
+		select {
+		case <-life.Done():
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+// tally is what callers were told.
+type tally struct {
+	mu                       sync.Mutex
+	calls                    map[string][]outcome
+	done, failed, violations int
+	longest                  time.Duration
+	errors                   map[string]int
+	outcomes                 map[functions.Outcome]int
+}
+
+type outcome struct {
+	number int
+	done   bool
+	never  bool // it was refused
+}
+
+// call adds one number after the other, and begins no further one when ctx has ended. Each answer names the call that ran before it. That is
+// the last acknowledged one, or one with an unknown outcome. Such a call may run late, but only one answer can name it.
+func (a *tally) call(ctx context.Context, t *testing.T, c *functions.Client, caller string) {
+	unknown := map[int]bool{}
+	for n, last := 1, 0; ctx.Err() == nil; n++ {
+		args, _ := json.Marshal([]any{caller, n})
+		begin := time.Now()
+		r, err := c.Call(t.Context(), "add", args)
+		took := time.Since(begin)
+		a.mu.Lock()
+		word := functions.OutcomeOf(err)
+		// These hosts are honest, so their refusals in the clear must be true, too.
+		o := outcome{n, word == functions.OutcomeHappened, word == functions.OutcomeNotHappened || err != nil && !errors.Is(err, functions.ErrUnknown)}
+		if a.calls == nil {
+			a.calls, a.errors, a.outcomes = map[string][]outcome{}, map[string]int{}, map[functions.Outcome]int{}
+		}
+		a.outcomes[word]++
+		a.calls[caller] = append(a.calls[caller], o)
+		a.longest = max(a.longest, took)
+		if err == nil {
+			a.done++
+			before := 0
+			if json.Unmarshal(r.Value, &before) != nil || before != last && !unknown[before] {
+				a.violations++
+				t.Errorf("VIOLATION: %s has added %d after %s; %d was acknowledged, and these are unknown: %v", caller, n, r.Value, last, unknown)
+			} else if before < last {
+				t.Logf("call %d of %s had an unknown outcome, and ran after %d", before, caller, last)
+			}
+			delete(unknown, before)
+			last = n
+		} else {
+			if !o.never {
+				unknown[n] = true
+			}
+			a.failed++
+			a.errors[plainly(reason(err))]++
+		}
+		a.mu.Unlock()
+		if errors.Is(err, functions.ErrBusy) {
+			time.Sleep(busyPause)
+		}
+	}
+}
+
+// busyPause is how long callers wait who were told that the site is busy.
+const busyPause = 500 * time.Millisecond
+
+// answered is how many calls have succeeded.
+func (a *tally) answered() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.done
+}
+
+// reasons are what callers were told of failures, and how often.
+func (a *tally) reasons() string {
+	var lines []string
+	for text, n := range a.errors {
+		lines = append(lines, fmt.Sprintf("%d × %s", n, text))
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "\n    ")
+}
+
+// check looks how often each call has happened.
+func (a *tally) check(t *testing.T, c *functions.Client) {
+	t.Helper()
+	for caller, calls := range a.calls {
+		for _, o := range calls {
+			args, _ := json.Marshal([]any{caller, o.number})
+			var times int
+			insist(t, func() error {
+				r, err := c.Call(t.Context(), "times", args)
+				if err != nil {
+					return err
+				}
+				return json.Unmarshal(r.Value, &times)
+			})
+			if times > 1 || o.done && times != 1 || o.never && times != 0 {
+				a.violations++
+				t.Errorf("VIOLATION: call %d of %s, %+v, has happened %d times", o.number, caller, o, times)
+			}
+		}
+	}
+}
+
+// checkSchedule looks how often a schedule for each minute has run: once at most for each minute that has begun on the clock of any host.
+// With sixteen hosts or more it waits for the first run. Dead processes own the schedule for a part of the time, and a clock may be ahead.
+func (a *tally) checkSchedule(t *testing.T, c *functions.Client, deployed time.Time) {
+	t.Helper()
+	const manyHosts, firstRun = 16, 5 * time.Minute
+	var runs int64
+	for ; ; time.Sleep(time.Second) {
+		insist(t, func() error {
+			r, err := c.Call(t.Context(), "ticks", []byte("[]"))
+			if err != nil {
+				return err
+			}
+			return json.Unmarshal(r.Value, &runs)
+		})
+		if runs > 0 || *hosts < manyHosts {
+			break
+		}
+		if time.Since(deployed) > *hostsTime+firstRun {
+			t.Errorf("the schedule has not run in %v", time.Since(deployed).Round(time.Second))
+			break
+		}
+	}
+	var behind, ahead time.Duration
+	for i := range *hosts {
+		behind, ahead = min(behind, wrongClock(i)), max(ahead, wrongClock(i))
+	}
+	minutes := time.Now().Add(ahead).Unix()/60 - deployed.Add(behind).Unix()/60
+	t.Logf("the schedule has run %d times, and %d minutes have begun on the clocks of the hosts", runs, minutes)
+	if runs > minutes {
+		a.violations++
+		t.Error("VIOLATION: the schedule has run twice for one minute")
+	}
+}

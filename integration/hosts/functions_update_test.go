@@ -1,0 +1,127 @@
+package hosts
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/integration/internal/texttest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+// TestFunctionHostUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade function hosts": a project moves from a host whose
+// keys belong to one build to one whose keys belong to a policy, and from then on builds follow each other over the same files.
+func TestFunctionHostUpdate(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	w := testcluster.New(t)
+	w.StartNode("a", "--genesis")
+	alice := governtest.New(1)
+	w.Claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
+	document := func(builds ...string) string {
+		return "policy: ops/functions\nallow:\n" + strings.Join(builds, "\n") + "\napprovers: {threshold: 1, keys: [" + alice.Text() + "]}\n"
+	}
+	second, third := w.HostPolicyEntry("2"), w.HostPolicyEntry("3")
+	runtime := w.ApprovePolicy(alice, document(second))
+
+	// A host as it has always been: only this very build opens what it stores.
+	w.StartDaemon("msg=ready", "claviger-fn-sim", "fn.yaml")
+	w.DeployPasswordManager(t)
+	from := "http://" + texttest.ReadSetting(t, filepath.Join(w.Dir, "fn.yaml"), "api: ")
+
+	// The next build, bound to the policy. The owner moves the project there.
+	api, admin := harness.Address(t), harness.Address(t)
+	w.WriteHostConfig("second.yaml", "2", "data/policy", runtime, api, admin)
+	host := w.StartDaemon("msg=ready", "claviger-fn-sim", "second.yaml")
+	project := filepath.Join("passwords", "project.yaml")
+	raw, err := os.ReadFile(filepath.Join(w.Dir, project))
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := regexp.MustCompile(`(?m)^runtime: .*`).ReplaceAllString(string(raw), "runtime: "+runtime)
+	w.WriteFile(project, regexp.MustCompile(`(?m)^host: \S+`).ReplaceAllString(text, "host: http://"+api))
+	w.Claviger("fn", "move", "--dir", "passwords", "--sim", "world.json", "--from", from)
+	entry := []string{"claviger", "fn", "call", "--dir", "passwords", "--sim", "world.json", "get", `"my long token"`, `"example.org"`}
+	want := "{\"user\":\"ada\",\"password\":\"hunter2\"}\n"
+	if r := w.Run(entry...); r.Stdout != want {
+		t.Fatalf("after the move: %+v", r)
+	}
+
+	// The build after that takes over the files. Callers see that nobody answers for a moment, and nothing else.
+	w.WriteHostConfig("third.yaml", "3", "data/policy", runtime, harness.Address(t), harness.Address(t))
+	if r := w.Run("claviger-fn-sim", "third.yaml"); r.Code == 0 || !strings.Contains(r.Stderr, "allow 1") {
+		t.Errorf("a build that the policy does not name yet: %+v", r)
+	}
+	w.ApprovePolicy(alice, document(second, third))
+	w.WriteHostConfig("third.yaml", "3", "data/policy", runtime, api, admin)
+	stop := callAgainAndAgain(w, entry, want)
+	if code := host.Stop(t); code != 0 {
+		t.Errorf("the second build ended with exit code %d", code)
+	}
+	w.StartDaemon("msg=ready", "claviger-fn-sim", "third.yaml")
+	stop()
+
+	// The second build is shut out, with the files on its disk.
+	w.ApprovePolicy(alice, document(third))
+	w.WriteHostConfig("second.yaml", "2", "data/policy", runtime, harness.Address(t), harness.Address(t))
+	if r := w.Run("claviger-fn-sim", "second.yaml"); r.Code == 0 || !strings.Contains(r.Stderr, "policy denied") {
+		t.Errorf("a build that was shut out: %+v", r)
+	}
+}
+
+// callers call at the same time while a host is replaced.
+const callers = 6
+
+// callAgainAndAgain calls until stop, which waits for three more answers to each caller. Each answer is the right one, or nobody answers. It
+// returns once everybody has had an answer.
+func callAgainAndAgain(w *testcluster.Cluster, command []string, want string) (stop func()) {
+	ctx, cancel := context.WithCancel(w.T.Context())
+	var work, begun sync.WaitGroup
+	w.T.Cleanup(func() { cancel(); work.Wait() })
+	var mu sync.Mutex
+	sent, answered, gap := 0, 0, time.Duration(0)
+	begun.Add(callers)
+	for range callers {
+		work.Go(func() {
+			first := sync.OnceFunc(begun.Done)
+			defer first()
+			last, limit := time.Now(), time.Now().Add(harness.Timeout)
+			for more := 3; more > 0 && time.Now().Before(limit); {
+				r := w.Run(command...)
+				mu.Lock()
+				sent++
+				switch {
+				case r.Code != 0 && !strings.Contains(r.Stderr, "connection refused") && !strings.Contains(r.Stderr, "EOF") && !strings.Contains(r.Stderr, "reset"):
+					w.T.Errorf("call %d: %s", sent, r.Stderr)
+				case r.Code == 0 && r.Stdout != want:
+					w.T.Errorf("call %d: %s", sent, r.Stdout)
+				case r.Code == 0:
+					answered++
+					gap, last = max(gap, time.Since(last)), time.Now()
+					first()
+					if ctx.Err() != nil {
+						more--
+					}
+				}
+				mu.Unlock()
+			}
+		})
+	}
+	begun.Wait()
+	return func() {
+		cancel()
+		work.Wait()
+		w.T.Logf("%d callers, %d calls, %d while nobody listened, longest time of a caller without an answer %.2f s", callers, sent, sent-answered, gap.Seconds())
+		if answered < 3*callers {
+			w.T.Errorf("%d answers", answered)
+		}
+	}
+}

@@ -1,0 +1,99 @@
+package hosts
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/revision"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+// A shut-out build may know the token of an earlier mover. So a rotation ends an open move of the script, and the refusals lead to a new one.
+func TestRotationEndsAMove(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	rotateInAMove(t, true)
+}
+
+func TestMoveGoesOnAfterARotation(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	rotateInAMove(t, false)
+}
+
+func rotateInAMove(t *testing.T, byScript bool) {
+	w := testcluster.New(t)
+	w.StartNode("a", "--genesis")
+	alice := governtest.New(1)
+	w.Claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
+	runtime := w.ApprovePolicy(alice, "policy: ops/functions\nallow:\n"+w.HostPolicyEntry("2")+"\napprovers: {threshold: 1, keys: ["+alice.Text()+"]}\n")
+	var hosts [2]string
+	for i, name := range []string{"old", "new"} {
+		api := harness.Address(t)
+		w.WriteHostConfig(name+".yaml", "2", "data/"+name, runtime, api, harness.Address(t))
+		w.StartDaemon("msg=ready", "claviger-fn-sim", name+".yaml")
+		hosts[i] = "http://" + api
+	}
+	fn := func(code int, want, command, host string, args ...string) {
+		t.Helper()
+		r := w.Run(append([]string{"claviger", "fn", command, "--dir", "passwords", "--sim", "world.json", "--host", host}, args...)...)
+		if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, want) {
+			t.Fatalf("fn %s %q: want %q: %+v", command, args, want, r)
+		}
+	}
+	w.Claviger("fn", "init", "passwords", "--host", hosts[0], "--runtime", runtime)
+	fn(0, "", "deploy", hosts[0])
+	fn(0, "", "call", hosts[0], "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
+
+	target, err := url.Parse(hosts[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if byScript {
+			r.Header.Set(revision.Header, "10")
+		}
+		return nil
+	}
+	var orders atomic.Int32
+	failing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Upgrade")                                                                                          // calls in frames would pass unseen
+		if strings.HasSuffix(r.URL.Path, "/complete") || !byScript && r.URL.Path == "/v1/orders" && orders.Add(1) == 3 { // the first page
+			http.Error(w, "the network fails", http.StatusBadGateway)
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	defer failing.Close()
+	fn(1, "Nothing is lost", "move", failing.URL, "--from", hosts[0])
+
+	w.Claviger("key", "rotate", "ops/functions", "--sim", "world.json", "--out", "rotate.json")
+	statement, err := os.ReadFile(filepath.Join(w.Dir, "rotate.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.WriteFile("rotate.sig", string(alice.Sign(govern.Namespace, statement)))
+	w.Claviger("policy", "submit", "rotate.json", "rotate.sig", "--sim", "world.json")
+
+	if byScript {
+		fn(1, "has only a part of an earlier migration", "move", hosts[1], "--from", hosts[0])
+		fn(0, "", "move", hosts[1], "--from", hosts[0], "--back")
+		fn(0, "", "delete", hosts[1], "passwords")
+	} else {
+		fn(1, "project_elsewhere", "call", hosts[0], "list", `"my long token"`)
+	}
+	fn(0, "", "move", hosts[1], "--from", hosts[0])
+	fn(0, "hunter2", "call", hosts[1], "get", `"my long token"`, `"example.org"`)
+}

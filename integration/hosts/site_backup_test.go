@@ -1,0 +1,263 @@
+package hosts
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/policy"
+)
+
+// databasePassword is in every URL. The server does not ask for it.
+const databasePassword = "correct-horse-battery"
+
+func withPassword(url string) string { return url + "&password=" + databasePassword }
+
+// types runs a command as people do, and puts it into the log of the test.
+func (s *daemonSite) types(t *testing.T, code int, args ...string) string {
+	t.Helper()
+	r := s.Run(append([]string{"claviger"}, args...)...)
+	said := r.Stdout + r.Stderr
+	t.Logf("$ claviger %s\n%s", strings.Join(args, " "), said)
+	if r.Code != code || strings.Contains(said, databasePassword) {
+		t.Fatalf("exit code %d, want %d and no password", r.Code, code)
+	}
+	return said
+}
+
+// restores checks a backup, and restores it into a new database on a new server, behind PgBouncer. The old server is lost.
+func (s *daemonSite) restores(t *testing.T, file string) {
+	t.Helper()
+	raw, err := os.ReadFile(filepath.Join(s.Dir, file))
+	if err != nil || bytes.Contains(raw, []byte(databasePassword)) {
+		t.Fatalf("the backup has the password, or is not there: %v", err)
+	}
+	if said := s.types(t, 0, "backup", "check", file, "--cluster", "cluster.json", "--sim", "world.json"); !strings.Contains(said, "must then be approved") {
+		t.Error("it does not say that changes are lost")
+	}
+	s.types(t, 2, "backup", "restore", file, s.store)
+	s.types(t, 2, "backup", "restore", file, "data/restored")
+	s.server.Stop(t)
+	s.server = postgrestest.Start(t)
+	s.store = withPassword(s.server.URL())
+	raw[len(raw)/3] ^= 1
+	s.WriteFile("damaged.backup", string(raw))
+	if said := s.types(t, 1, "backup", "restore", "damaged.backup", s.store); !strings.Contains(said, "damaged") {
+		t.Error("it does not say that the backup is damaged")
+	}
+	s.types(t, 0, "backup", "restore", file, withPassword(s.server.Pooler(t))+"&default_query_exec_mode=cache_describe")
+}
+
+// acceptsAll is the command that a process names while it waits on a restored database.
+var acceptsAll = regexp.MustCompile(`claviger (cluster registers --accept-all [\w.]+)`)
+
+// acceptAll gives the one command that the processes name, and waits until all of them are ready.
+func (s *daemonSite) acceptAll(t *testing.T, waiting ...*processtest.Process) {
+	t.Helper()
+	var command []string
+	for _, p := range waiting {
+		if command = acceptsAll.FindStringSubmatch(p.Tail()); command == nil || strings.Contains(p.Tail(), "msg=ready") {
+			t.Fatalf("it does not wait, or names no command: %s", p.Tail())
+		}
+	}
+	t.Log(waiting[0].Tail())
+	s.types(t, 0, append(strings.Fields(command[1]), "--key", "operator.key", "--sim", "world.json")...)
+	for _, p := range waiting {
+		s.await(t, "a process goes on by itself", func() bool { return strings.Contains(p.Tail(), "msg=ready") })
+		if strings.Contains(p.Tail(), databasePassword) {
+			t.Errorf("the log has the password: %s", p.Tail())
+		}
+	}
+}
+
+// TestBackupOfFunctionHosts: two hosts are backed up under calls, and lost with their database. Two other hosts go on from the backup after one
+// statement. With -v it shows what people type.
+func TestBackupOfFunctionHosts(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := startDaemonSite(t)
+	s.store = withPassword(s.store)
+	s.host(t, "fn-0", "", "")
+	s.host(t, "fn-1", "", "")
+	projects := []*functions.Client{s.deploy(t, "first", callsLedger, functions.Settings{}), s.deploy(t, "second", callsLedger, functions.Settings{})}
+	add := func(c *functions.Client, n int) (before int, err error) {
+		r, err := c.Call(t.Context(), "add", fmt.Appendf(nil, `["ada", %d]`, n))
+		if err != nil {
+			return 0, err
+		}
+		err = json.Unmarshal(r.Value, &before)
+		return before, err
+	}
+	// Each number goes to the first project, and then to the second.
+	var count atomic.Int64
+	ctx, end := context.WithCancel(t.Context())
+	var calling sync.WaitGroup
+	defer calling.Wait()
+	defer end()
+	calling.Go(func() {
+		for n := 1; ctx.Err() == nil; n++ {
+			for _, c := range projects {
+				if _, err := add(c, n); err != nil {
+					t.Errorf("a call beside the backup: %v", err)
+					return
+				}
+			}
+			count.Store(int64(n))
+		}
+	})
+	s.await(t, "the first calls", func() bool { return count.Load() >= 3 })
+	least := int(count.Load())
+	s.types(t, 0, "backup", "create", "data/fn-1", "monday.backup")
+	most := int(count.Load()) + 1
+	s.await(t, "calls after the backup", func() bool { return int(count.Load()) > most })
+	end()
+	calling.Wait()
+	for _, name := range []string{"fn-0", "fn-1"} {
+		s.daemon[name].Kill()
+		s.set(name, "")
+	}
+
+	s.restores(t, "monday.backup")
+	var waiting []*processtest.Process
+	for _, name := range []string{"fn-2", "fn-3"} {
+		api := harness.Address(t)
+		s.admin[name] = harness.Address(t)
+		s.WriteFile(name+".yaml", fmt.Sprintf("listen: {api: %s, admin: %s}\ndata: data/%s\ncluster: cluster.json\nopen_to_any_owner: true\nstore: %q\n"+
+			"log: {level: info, format: text}\nsim: {world: world.json, machine: %s, clock: clock}\n", api, s.admin[name], name, s.store, name))
+		waiting = append(waiting, s.StartDaemon("waiting for approval", "claviger-fn-sim", name+".yaml"))
+		s.set(name, "http://"+api)
+		if ready, alert := s.missing(name); !acceptsAll.MatchString(ready) || alert != "operators" {
+			t.Errorf("/readyz says %q, and %q is missing", ready, alert)
+		}
+	}
+	s.acceptAll(t, waiting...)
+	var had [2]int
+	for i, name := range []string{"first", "second"} {
+		c := s.client(t, name, callsLedger) // which has seen nothing
+		for n := 1000_000; n < 1000_004; n++ {
+			before, err := add(c, n)
+			if had[i] == 0 {
+				had[i] = before
+			} else if before != n-1 {
+				t.Errorf("%d came after %d", n, before)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if had[1] < least || had[0] > most || had[0] != had[1] && had[0] != had[1]+1 {
+		t.Errorf("the projects had %v. The backup began after %d, and ended before %d", had, least, most+1)
+	}
+	s.types(t, 0, "backup", "create", "data/fn-2", "tuesday.backup")
+}
+
+// instance starts an instance of the app of appHost, and returns when its log has a text. It joins the balancer when it serves.
+func (s *daemonSite) instance(t *testing.T, name, until string) *processtest.Process {
+	t.Helper()
+	order, err := json.Marshal(hostOrder{App: true, Machine: name, Database: s.store, World: filepath.Join(s.Dir, "world.json"), Cluster: filepath.Join(s.Dir, "cluster.json")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &processtest.Process{Cmd: exec.Command(os.Args[0])}
+	p.Cmd.Env, p.Cmd.Stdout = append(os.Environ(), hostVariable+"="+string(order)), io.Discard
+	p.OnLine = func(line string) {
+		if _, url, ok := strings.Cut(line, "msg=listening url="); ok {
+			s.set(name, url)
+		}
+	}
+	if err := p.Start(); err != nil {
+		t.Fatal(err)
+	}
+	harness.Supervise(t, name, p)
+	s.await(t, name+" says "+until, func() bool { return strings.Contains(p.Tail(), until) || !p.Lives() })
+	if !p.Lives() {
+		t.Fatal(p.Tail())
+	}
+	return p
+}
+
+// TestBackupOfAppInstances is TestBackupOfFunctionHosts for an app.
+func TestBackupOfAppInstances(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	s := startDaemonSite(t)
+	s.store = withPassword(s.store)
+	old := []*processtest.Process{s.instance(t, "app-0", "msg=listening"), s.instance(t, "app-1", "msg=listening")}
+	s.await(t, "both serve", func() bool { return s.size() == 2 })
+	world, err := sim.OpenWorld(filepath.Join(s.Dir, "world.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	verifier, err := attest.NewVerifier(attest.Config{Root: world.Root()})
+	constraint, bad := policy.ParseConstraint(sim.App(ledgerApp).Constraint())
+	if err != nil || bad != nil {
+		t.Fatal(err, bad)
+	}
+	c, err := client.New(client.Config{Host: &client.HTTP{URL: "http://site/enclave", Client: &http.Client{Transport: anyInstance{s.balancer}}}, Verifier: verifier, Constraint: constraint})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ada := &correspondent{Client: c}
+	var count atomic.Int64
+	ctx, end := context.WithCancel(t.Context())
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	defer end()
+	writing.Go(func() {
+		for n := 1; ctx.Err() == nil; n++ {
+			if _, err := ada.send(t.Context(), atOnce, n); err != nil {
+				t.Errorf("a letter beside the backup: %v", err)
+				return
+			}
+			count.Store(int64(n))
+		}
+	})
+	s.await(t, "the first letters", func() bool { return count.Load() >= 3 })
+	least := int(count.Load())
+	s.types(t, 0, "backup", "create", "app-1", "monday.backup")
+	most := int(count.Load()) + 1
+	s.await(t, "letters after the backup", func() bool { return int(count.Load()) > most })
+	end()
+	writing.Wait()
+	for i, p := range old {
+		p.Kill()
+		s.set(fmt.Sprint("app-", i), "")
+	}
+
+	s.restores(t, "monday.backup")
+	s.acceptAll(t, s.instance(t, "app-2", "waiting for approval"), s.instance(t, "app-3", "waiting for approval"))
+	s.await(t, "both serve", func() bool { return s.size() == 2 })
+	if _, err := ada.send(t.Context(), atOnce, 1000_000); !errors.Is(err, client.ErrRolledBack) {
+		t.Errorf("a client that has seen more: %v", err)
+	}
+	if err := ada.Resume(t.Context(), atOnce); err != nil {
+		t.Fatal(err)
+	}
+	if had, err := ada.send(t.Context(), atOnce, 1000_001); err != nil || had < least || had > most {
+		t.Errorf("the app had %d. The backup began after %d, and ended before %d: %v", had, least, most+1, err)
+	}
+	if before, err := ada.send(t.Context(), atOnce, 1000_002); err != nil || before != 1000_001 {
+		t.Errorf("the next letter came after %d: %v", before, err)
+	}
+}

@@ -1,0 +1,427 @@
+package hosts
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/integration/internal/texttest"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+var (
+	rotationProjects = flag.Int("rotation.projects", 1000, "projects of the host that BenchmarkRotation rotates")
+	rotationMiB      = flag.Int("rotation.mib", 1024, "their data. The first project has a quarter of it")
+)
+
+const rotationLedger = `
+export async function fill(from, count) {
+	const value = crypto.getRandomValues(new Uint8Array(16384));
+	for (let i = from; i < from + count; i++) await kv.put('v/' + i, value);
+}
+export async function tick() { await kv.increment('ticks'); }
+export async function state() { return [crypto.getProjectKey(), (await kv.get('v/0', 'bytes')).byteLength]; }
+`
+
+// BenchmarkRotation rotates and retires the keys of a function host under calls. It reports the time, the longest call, and the host's memory.
+//
+//	go test -v -timeout 1h ./integration/hosts -run '^$' -bench Rotation -benchtime 1x
+func BenchmarkRotation(b *testing.B) {
+	for _, place := range []string{"files", "database"} {
+		b.Run(place, func(b *testing.B) {
+			s := startDaemonSite(b)
+			if place == "files" {
+				s.store = ""
+			}
+			s.underPolicy("2")
+			s.image = "2"
+			limits := fmt.Sprintf("limits: {projects: %d, project_mib: %d}\n", *rotationProjects, *rotationMiB/2)
+			s.host(b, "fn", "", limits)
+			clients := s.fillProjects(b)
+			want := statesOf(b, clients)
+			busy := clients[:4] // the large project, and three small ones
+
+			quiet := time.After(5 * time.Second)
+			s.reportCalls(b, "before", busy, func() { <-quiet })
+			began := time.Now()
+			s.reportCalls(b, "during", busy, func() {
+				s.aboutKeys(b, "rotate")
+				for tick := time.Tick(100 * time.Millisecond); !s.daemon["fn"].Says("all stores have moved"); <-tick {
+					if !s.daemon["fn"].Lives() {
+						b.Fatal(s.daemon["fn"].Tail())
+					}
+				}
+			})
+			b.ReportMetric(time.Since(began).Seconds(), "s/rotation")
+			s.aboutKeys(b, "retire", "--counter", "1")
+			s.daemon["fn"].Stop(b)
+			s.host(b, "fn", "", limits)
+			for i := range clients {
+				clients[i] = s.client(b, fmt.Sprint("p", i), rotationLedger)
+			}
+			if !slices.Equal(statesOf(b, clients), want) {
+				b.Fatal("projects have other keys or data after the retirement")
+			}
+		})
+	}
+}
+
+// fillProjects deploys the projects, and gives them their data in values of 16 KiB.
+func (s *daemonSite) fillProjects(b *testing.B) []*functions.Client {
+	values := *rotationMiB * 64
+	clients := make([]*functions.Client, *rotationProjects)
+	for i := range clients {
+		clients[i] = s.deploy(b, fmt.Sprint("p", i), rotationLedger, functions.Settings{})
+		count := values / 4
+		if i > 0 {
+			count = (values-count)/(len(clients)-1) + 1
+		}
+		for from := 0; from < count; from += 128 {
+			if _, err := clients[i].Call(b.Context(), "fill", fmt.Appendf(nil, "[%d,%d]", from, min(128, count-from))); err != nil {
+				b.Fatal(err)
+			}
+		}
+	}
+	return clients
+}
+
+func statesOf(b *testing.B, clients []*functions.Client) (states []string) {
+	for _, c := range clients {
+		r, err := c.Call(b.Context(), "state", []byte("[]"))
+		if err != nil {
+			b.Fatal(err)
+		}
+		states = append(states, string(r.Value))
+	}
+	return states
+}
+
+// aboutKeys has the approver of underPolicy sign a command of 'claviger key'.
+func (s *daemonSite) aboutKeys(t testing.TB, command ...string) {
+	s.Claviger(slices.Concat([]string{"key"}, command, []string{"ops/functions", "--sim", "world.json", "--out", "keys.json"})...)
+	text, err := os.ReadFile(filepath.Join(s.Dir, "keys.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.WriteFile("keys.sig", string(governtest.New(1).Sign(govern.Namespace, text)))
+	s.Claviger("policy", "submit", "keys.json", "keys.sig", "--sim", "world.json")
+}
+
+var residentKiB = regexp.MustCompile(`VmRSS:\s+(\d+)`)
+
+// reportCalls lets each client write again and again while work runs. A call that fails ends the benchmark.
+func (s *daemonSite) reportCalls(b *testing.B, when string, clients []*functions.Client, work func()) {
+	var mu sync.Mutex
+	var waits []time.Duration
+	resident, ended := 0, make(chan struct{})
+	var callers errgroup.Group
+	for _, c := range clients {
+		callers.Go(func() error {
+			for {
+				select {
+				case <-ended:
+					return nil
+				case <-time.After(10 * time.Millisecond):
+				}
+				began := time.Now()
+				if _, err := c.Call(b.Context(), "tick", []byte("[]")); err != nil {
+					return err
+				}
+				took, now := time.Since(began), 0
+				status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.daemon["fn"].Cmd.Process.Pid)) // other systems report 0
+				if found := residentKiB.FindSubmatch(status); found != nil {
+					_, _ = fmt.Sscan(string(found[1]), &now)
+				}
+				mu.Lock()
+				waits, resident = append(waits, took), max(resident, now)
+				mu.Unlock()
+			}
+		})
+	}
+	work()
+	close(ended)
+	if err := callers.Wait(); err != nil {
+		b.Fatal(err)
+	}
+	slices.Sort(waits)
+	b.Logf("%s the rotation: %d calls, median %v, longest %v; the host has up to %d MiB", when, len(waits),
+		waits[len(waits)/2].Round(time.Millisecond/10), waits[len(waits)-1].Round(time.Millisecond), resident>>10)
+}
+
+// What one call costs, by part. Processor times are in milliseconds.
+const (
+	ofHosts    = iota // function hosts
+	ofDatabase        // PostgreSQL, all processes
+	ofNodes           // key nodes, all three
+	ofLog             // KiB that the database writes ahead
+	ofEntries         // entries in the log of the cluster
+	parts
+)
+
+var partNames = [parts]string{"hosts, ms", "database, ms", "key nodes, ms", "WAL, KiB", "raft entries"}
+
+type cost [parts]float64
+
+// callKinds are what sites do: the function, and the projects and callers that share the load.
+var callKinds = []struct {
+	name, function    string
+	projects, callers int
+}{
+	{"computes", "nothing", 8, sizesCallers}, {"reads", "ticks", 8, sizesCallers}, {"writes", "tick", 8, sizesCallers},
+	{"writes, one project", "tick", 1, sizesCallers}, {"writes alone", "tick", 1, 1},
+}
+
+const sizesCallers = 16
+
+// BenchmarkSizes measures what calls cost a site in each of its parts with one, two and four function hosts, makes a model of it, and lets that
+// predict a mix on three hosts. docs/reference/benchmarks.md has the result.
+//
+//	go test -v ./integration/hosts -run '^$' -bench Sizes -benchtime 1x -args -hosts.time=3s
+func BenchmarkSizes(t *testing.B) {
+	s := startDaemonSite(t)
+	s.StartNode("b")
+	s.StartNode("c")
+	var clients []*functions.Client
+	points := make([]map[int]cost, len(callKinds)) // by the number of hosts
+	t.Logf("%-6s %-20s %8s  %-10s %s", "hosts", "each call", "calls/s", "limit", strings.Join(partNames[:], "  "))
+	for hosts := 1; hosts <= 4; hosts++ {
+		s.host(t, fmt.Sprintf("fn-%d", hosts), "", "")
+		for i := len(clients); i < 8; i++ {
+			clients = append(clients, s.deploy(t, fmt.Sprintf("sizes-%d", i), callsLedger, functions.Settings{}))
+		}
+		if hosts == 3 {
+			continue // the model does not know it
+		}
+		idle := s.idle(t, hosts)
+		for kind, k := range callKinds {
+			if points[kind] == nil {
+				points[kind] = map[int]cost{}
+			}
+			points[kind][hosts] = s.load(t, fmt.Sprintf("%-6d %-20s", hosts, k.name), idle, clients, func() int { return kind })
+		}
+	}
+	s.daemon["fn-4"].Stop(t)
+	s.set("fn-4", "")
+	delete(s.pids, "fn-4")
+	share := []float64{0.5, 0.35, 0.15, 0}
+	got := s.load(t, fmt.Sprintf("%-6d %-20s", 3, "50 % 35 % 15 %"), s.idle(t, 3), clients, func() int {
+		switch n := rand.Float64(); {
+		case n < share[0]:
+			return 0
+		case n < share[0]+share[1]:
+			return 1
+		}
+		return 2
+	})
+	for part := range got {
+		want := 0.0
+		for kind, n := range share {
+			want += n * predict(points[kind], part, 3)
+		}
+		// Few writes share few commits.
+		most := want + share[2]*(predict(points[4], part, 3)-predict(points[2], part, 3))
+		t.Logf("%-14s it is %.3f; the model says %.3f (%+.0f %%), and %.3f (%+.0f %%) for writes that share no commits", partNames[part], got[part],
+			want, 100*(want/got[part]-1), most, 100*(most/got[part]-1))
+	}
+}
+
+// predict draws a line through what was measured. Of the calls that come to one of n hosts, the share (n-1)/n is relayed to another one.
+func predict(points map[int]cost, part, hosts int) float64 {
+	x := func(hosts int) float64 { return float64(hosts-1) / float64(hosts) }
+	var n, sx, sy, sxx, sxy float64
+	for hosts, c := range points {
+		n, sx, sy, sxx, sxy = n+1, sx+x(hosts), sy+c[part], sxx+x(hosts)*x(hosts), sxy+x(hosts)*c[part]
+	}
+	slope := (n*sxy - sx*sy) / (n*sxx - sx*sx)
+	return (sy-slope*sx)/n + slope*x(hosts)
+}
+
+// idle is what the site uses in a second while nobody calls.
+func (s *daemonSite) idle(t testing.TB, hosts int) (c cost) {
+	t.Helper()
+	before, began := s.spent(t), time.Now()
+	time.Sleep(*hostsTime)
+	after, took := s.spent(t), time.Since(began).Seconds()
+	for part := range c {
+		c[part] = (after[part] - before[part]) / took
+	}
+	t.Logf("%-6d %-20s %8s  %-10s %s", hosts, "a second without any", "", "", c)
+	return c
+}
+
+// String is a row of the table.
+func (c cost) String() (text string) {
+	for part, n := range c {
+		text += fmt.Sprintf("%*.3f  ", len(partNames[part]), n)
+	}
+	return text
+}
+
+// load lets callers call for a while and returns what each call has cost beside what the site uses anyway.
+func (s *daemonSite) load(t testing.TB, title string, idle cost, clients []*functions.Client, next func() int) cost {
+	t.Helper()
+	run := func(last time.Duration) int64 {
+		var done atomic.Int64
+		var calling sync.WaitGroup
+		until := time.Now().Add(last)
+		for i := range sizesCallers {
+			calling.Go(func() {
+				for time.Now().Before(until) {
+					k := callKinds[next()]
+					if i >= k.callers {
+						return
+					}
+					_, err := clients[i%k.projects].Call(context.Background(), k.function, []byte("[]"))
+					if err == nil {
+						done.Add(1)
+					} else if !errors.Is(err, functions.ErrBusy) {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		calling.Wait()
+		return done.Load()
+	}
+	run(*hostsTime / 4) // every host opens the projects
+	before, busy, began := s.spent(t), machineBusy(t), time.Now()
+	calls := float64(run(*hostsTime))
+	took := time.Since(began)
+	after := s.spent(t)
+	var c cost
+	for part := range c {
+		c[part] = (after[part] - before[part] - idle[part]*took.Seconds()) / math.Max(1, calls)
+	}
+	share := (machineBusy(t) - busy).Seconds() / took.Seconds() / float64(runtime.NumCPU())
+	limit := "processors"
+	if share < 0.9 {
+		limit = "waiting"
+	}
+	t.Logf("%s %8.0f  %-10s %s", title, calls/took.Seconds(), limit, c)
+	return c
+}
+
+// spent is what the parts of the site have used up to now.
+func (s *daemonSite) spent(t testing.TB) (c cost) {
+	t.Helper()
+	for _, pid := range s.pids {
+		c[ofHosts] += processorTime(t, strconv.Itoa(pid), false)
+	}
+	for _, n := range s.Nodes {
+		c[ofNodes] += processorTime(t, strconv.Itoa(n.Cmd.Process.Pid), false)
+	}
+	raw, err := os.ReadFile(filepath.Join(s.server.Dir, "data", "postmaster.pid"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	postmaster, _, _ := strings.Cut(string(raw), "\n")
+	c[ofDatabase] = processorTime(t, postmaster, true)
+	stats, _ := filepath.Glob("/proc/[0-9]*/stat")
+	for _, name := range stats {
+		if pid := filepath.Base(filepath.Dir(name)); parentOf(pid) == postmaster {
+			c[ofDatabase] += processorTime(t, pid, false)
+		}
+	}
+	db, err := pgx.Connect(t.Context(), s.server.Admin())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close(t.Context())
+	if err := db.QueryRow(t.Context(), "select (pg_current_wal_insert_lsn() - '0/0')::float8 / 1024").Scan(&c[ofLog]); err != nil {
+		t.Fatal(err)
+	}
+	c[ofEntries] = s.applied(t)
+	return c
+}
+
+// applied is how many entries the log of the cluster has.
+func (s *daemonSite) applied(t testing.TB) float64 {
+	t.Helper()
+	s.admin["a"] = texttest.ReadSetting(t, filepath.Join(s.Dir, "a.yaml"), "admin: ")
+	defer delete(s.admin, "a")
+	for line := range strings.Lines(s.ask("a", "/metrics")) {
+		if value, ok := strings.CutPrefix(line, "claviger_raft_applied_index "); ok {
+			n, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return n
+		}
+	}
+	t.Fatal("the node says nothing about its log")
+	return 0
+}
+
+// statOf are the fields of /proc/PID/stat from the third on; see proc(5).
+func statOf(pid string) []string {
+	raw, err := os.ReadFile("/proc/" + pid + "/stat")
+	if err != nil {
+		return nil // it has ended
+	}
+	return strings.Fields(string(raw[strings.LastIndexByte(string(raw), ')')+1:]))
+}
+
+func parentOf(pid string) string {
+	if f := statOf(pid); len(f) > 1 {
+		return f[1]
+	}
+	return ""
+}
+
+// processorTime is what a process has taken, in milliseconds, and its children that have ended if that is asked for.
+func processorTime(t testing.TB, pid string, children bool) (ms float64) {
+	t.Helper()
+	f := statOf(pid)
+	if len(f) < 15 {
+		return 0
+	}
+	last := 13
+	if children {
+		last = 15
+	}
+	for _, text := range f[11:last] {
+		ticks, err := strconv.ParseFloat(text, 64)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ms += 10 * ticks
+	}
+	return ms
+}
+
+// machineBusy is the time that all processors have worked, whoever for.
+func machineBusy(t testing.TB) time.Duration {
+	t.Helper()
+	raw, err := os.ReadFile("/proc/stat")
+	if err != nil {
+		t.Skip("SKIPPED: no processor times here: ", err)
+	}
+	line, _, _ := strings.Cut(string(raw), "\n")
+	var ticks int64
+	for i, text := range strings.Fields(line)[1:] {
+		if n, err := strconv.ParseInt(text, 10, 64); err == nil && i != 3 && i != 4 && i < 7 { // idle and iowait; other machines' time; guests count twice
+			ticks += n
+		}
+	}
+	return time.Duration(ticks) * 10 * time.Millisecond
+}

@@ -1,0 +1,230 @@
+package hosts
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// TestFunctionHostsDuringDependencyFailures lets callers change data on three function hosts while the parts that these need go wrong, one after the other. What
+// callers were told must be true, hosts must say what they lack, and all of it must end by itself. One host reaches the database through
+// PgBouncer.
+//
+//	CLAVIGER_TEST_ALL=1 go test -v ./integration/hosts -run TestFunctionHostsDuringDependencyFailures
+func TestFunctionHostsDuringDependencyFailures(t *testing.T) {
+	testtier.Release(t)
+	s := startDaemonSite(t)
+	s.host(t, "fn-0", "", "")
+	s.store = s.server.Pooler(t) + "&default_query_exec_mode=cache_describe"
+	s.host(t, "fn-1", "", "")
+	proxy := postgrestest.NewProxy(t, s.server)
+	s.store = proxy.URL()
+	s.host(t, "fn-2", "", "")
+	s.host(t, "fn-3", "", "")
+
+	t.Run("cluster away", func(t *testing.T) {
+		node := s.Nodes["a"].Cmd.Process
+		signal := func(what syscall.Signal) {
+			if err := node.Signal(what); err != nil {
+				t.Error(err)
+			}
+		}
+		s.day(t, "cluster away", func(d *badDay) {
+			signal(syscall.SIGSTOP)
+			defer signal(syscall.SIGCONT)
+			s.lacks(t, d, "cluster", time.Minute, "fn-0", "fn-1", "fn-2", "fn-3")
+		}).wants(t, "busy")
+	})
+	t.Run("database full", func(t *testing.T) {
+		s.day(t, "database full", func(d *badDay) {
+			s.server.Full(t, true, "claviger_functions.page", "claviger_functions.head")
+			defer s.server.Full(t, false, "claviger_functions.page", "claviger_functions.head")
+			s.lacks(t, d, "database", 15*time.Second, "fn-0", "fn-1", "fn-2", "fn-3")
+		}).wants(t, "storage_full")
+	})
+	t.Run("database slow", func(t *testing.T) {
+		s.day(t, "database slow", func(d *badDay) {
+			proxy.Delay(300 * time.Millisecond)
+			defer proxy.Delay(0)
+			was := d.told.answered()
+			s.await(t, "calls over slow connections", func() bool { d.look(s); return d.told.answered() >= was+20 })
+		})
+	})
+	t.Run("database silent", func(t *testing.T) {
+		s.day(t, "database silent", func(d *badDay) {
+			proxy.Hold()
+			defer proxy.Release()
+			s.lacks(t, d, "database", 15*time.Second, "fn-2", "fn-3")
+		})
+	})
+	t.Run("database restored", s.restored)
+}
+
+// lacks waits until hosts say that they miss a part, and lets that last.
+func (s *daemonSite) lacks(t *testing.T, d *badDay, part string, last time.Duration, hosts ...string) {
+	t.Helper()
+	begin := time.Now()
+	s.await(t, "hosts miss the "+part, func() bool {
+		d.look(s)
+		for _, name := range hosts {
+			if _, alert := s.missing(name); alert != part {
+				return false
+			}
+		}
+		return time.Since(begin) >= last
+	})
+}
+
+// wants checks that callers have heard of it.
+func (d *badDay) wants(t *testing.T, code functions.Code) {
+	t.Helper()
+	if !strings.Contains(d.told.reasons(), "functions: "+string(code)) {
+		t.Errorf("no caller was told %s", code)
+	}
+}
+
+// acceptance is the command that a refusal of old data names.
+var acceptance = regexp.MustCompile(`claviger cluster registers --constraint '([^']+)' --name (\S+) --accept ([0-9a-f]+)`)
+
+// accept runs the command that a refusal names, as operators do.
+func (s *daemonSite) accept(t *testing.T, refusal string) {
+	t.Helper()
+	m := acceptance.FindStringSubmatch(refusal)
+	if m == nil {
+		t.Fatalf("no command in %q", refusal)
+	}
+	s.Claviger("cluster", "registers", "--constraint", m[1], "--name", m[2], "--accept", m[3], "--key", "operator.key", "--sim", "world.json")
+}
+
+// restored puts back an older state of the database while hosts are at work. They refuse it until operators accept it.
+func (s *daemonSite) restored(t *testing.T) {
+	c := s.deploy(t, "restored", callsLedger, functions.Settings{})
+	add := func() error {
+		_, err := c.Call(t.Context(), "tick", []byte("[]"))
+		return err
+	}
+	s.await(t, "a call", func() bool { return add() == nil })
+	restore := s.server.Backup(t)
+	s.awaitReady(t)
+	s.await(t, "a call after the backup", func() bool { return add() == nil })
+	// A call may change only its project's store. A new project changes the hosts' store too, so that each host must notice the restore.
+	attempts := 0
+	s.await(t, "a deployment after the backup", func() bool {
+		attempts++
+		project := fmt.Sprint("after-backup-", attempts)
+		_, err := s.client(t, project, callsLedger).DeployWith(t.Context(), s.owner, project, []byte(callsLedger), 1, functions.Settings{})
+		return err == nil
+	})
+	restore()
+	d := s.newDay()
+	said := map[string]bool{}
+	s.await(t, "the refusal of the old state", func() bool {
+		err := add()
+		if err == nil {
+			t.Fatal("VIOLATION: data from the backup is served")
+		}
+		said[plainly(reason(err))] = true
+		return strings.Contains(err.Error(), string(functions.CodeStorageRolledBack))
+	})
+	s.lacks(t, d, "operators", 0, "fn-0", "fn-1", "fn-2", "fn-3")
+	t.Logf("callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", list(said), list(d.ready), list(d.alerts), list(d.log))
+	// First the store of the hosts, which says how new each project is. A project that has a register of its own names another command.
+	s.accept(t, s.ask("fn-0", "/readyz"))
+	for name, p := range s.daemon {
+		p.Kill()
+		s.host(t, name, "", "")
+	}
+	s.awaitReady(t)
+	c.AcceptOlderStateUnsafe()
+	err := add()
+	if errors.Is(err, functions.ErrStaleSession) { // a client with Once relies on a session for five seconds
+		err = add()
+	}
+	if err != nil && strings.Contains(err.Error(), string(functions.CodeStorageRolledBack)) {
+		s.accept(t, err.Error())
+		err = add()
+	}
+	if err != nil {
+		t.Errorf("after the old state was accepted: %v", err)
+	}
+}
+
+// TestSiteScheduleOfAKilledHost kills a function host while it runs a schedule. Another one runs it again, and what it stores happens once.
+func TestSiteScheduleOfAKilledHost(t *testing.T) {
+	testtier.Long(t)
+	const hosts = 3
+	began, answer := make(chan int, 16), make(chan struct{})
+	s := startDaemonSite(t)
+	// Each host lets functions call a server of its own, so a request says which one runs the function.
+	var services []string
+	for i := range hosts {
+		service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			began <- i
+			select {
+			case <-answer:
+			case <-r.Context().Done():
+			}
+		}))
+		defer service.Close()
+		services = append(services, service.URL)
+		s.host(t, fmt.Sprintf("fn-%d", i), "", fmt.Sprintf("fetch: {private: [%q]}\n", service.URL))
+	}
+	code := callsLedger + fmt.Sprintf(`
+export async function look() {
+	for (const url of ['%s']) {
+		try { await fetch(url); } catch { continue; }
+		await kv.increment('ticks');
+		return;
+	}
+	throw new Error('no server answers');
+}`, strings.Join(services, "', '"))
+	c, first := s.client(t, "report", code), -1
+	for sequence := uint64(1); first < 0; sequence++ {
+		// The hosts' clock says that the next minute is near. A busy machine can miss it, and then deploys for another minute.
+		now := time.Now()
+		ahead := (110 - now.Second()) % 60
+		s.WriteFile("clock", fmt.Sprint(ahead))
+		minute := now.Add(time.Duration(ahead)*time.Second + 10*time.Second).UTC().Minute()
+		settings := functions.Settings{Fetch: services, Schedules: []functions.Schedule{{Cron: fmt.Sprintf("%d * * * *", minute), Function: "look"}}}
+		if _, err := c.DeployWith(t.Context(), s.owner, "report", []byte(code), sequence, settings); err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case first = <-began:
+		case <-time.After(time.Minute):
+			if sequence == 3 {
+				t.Fatal("the schedule does not run")
+			}
+		}
+	}
+	t.Logf("host %d runs it and is killed", first)
+	s.set(fmt.Sprintf("fn-%d", first), "")
+	s.daemon[fmt.Sprintf("fn-%d", first)].Kill()
+	begin := time.Now()
+	s.await(t, "another host runs it", func() bool { return len(began) > 0 })
+	second := <-began
+	t.Logf("host %d runs it again after %v", second, time.Since(begin).Round(time.Second))
+	close(answer)
+	ticks := func() string {
+		r, err := c.Call(t.Context(), "ticks", []byte("[]"))
+		if err != nil {
+			return err.Error()
+		}
+		return string(r.Value)
+	}
+	s.await(t, "the schedule has run", func() bool { return ticks() == "1" })
+	s.host(t, fmt.Sprintf("fn-%d", first), "", "")
+	if got := ticks(); got != "1" || len(began) > 0 || first == second {
+		t.Errorf("it has run %s times, by hosts %d, %d and %d others", got, first, second, len(began))
+	}
+}

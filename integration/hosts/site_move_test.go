@@ -1,0 +1,196 @@
+package hosts
+
+import (
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// TestHostMovesWithOneCommand moves function hosts from their files into a database with 'claviger store move'.
+func TestHostMovesWithOneCommand(t *testing.T) {
+	testtier.Long(t)
+	t.Run("under calls", func(t *testing.T) {
+		t.Parallel()
+		movesUnderCalls(t)
+	})
+	t.Run("killed in the middle", func(t *testing.T) {
+		t.Parallel()
+		killedWhileItMoves(t)
+	})
+}
+
+// withPassword returns the URL of the site's database with a password, which the server may not ask for.
+func (s *daemonSite) withPassword(t *testing.T) (database, password string) {
+	t.Helper()
+	u, err := url.Parse(s.server.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	password, has := u.User.Password()
+	if !has {
+		password = "no-word-for-logs"
+		u.User = url.UserPassword(u.User.Username(), password)
+	}
+	return u.String(), password
+}
+
+// moveFails gives the command for the host fn-0, and expects exit code 1 with a text.
+func (s *daemonSite) moveFails(t *testing.T, want string, args ...string) (said string) {
+	t.Helper()
+	r := s.Run(append([]string{"claviger", "store", "move", "data/fn-0"}, args...)...)
+	if said = r.Stdout + r.Stderr; r.Code != 1 || !strings.Contains(said, want) {
+		t.Errorf("exit code %d, want 1 and %q:\n%s", r.Code, want, said)
+	}
+	return said
+}
+
+// filesOf lists files of the host fn-0.
+func (s *daemonSite) filesOf(pattern string) []string {
+	names, _ := filepath.Glob(filepath.Join(s.Dir, "data/fn-0", pattern))
+	return names
+}
+
+func movesUnderCalls(t *testing.T) {
+	s := startDaemonSite(t)
+	database, password := s.withPassword(t)
+	s.store = ""
+	s.underPolicy("1")
+	s.image = "1"
+	s.host(t, "fn-0", "", "")
+	first := s.daemon["fn-0"]
+	var told [2]tally
+	var clients [2]*functions.Client
+	var ends [2]func()
+	for i := range told {
+		clients[i] = s.deploy(t, fmt.Sprint("busy-", i), callsLedger, functions.Settings{})
+		ends[i] = told[i].load(t, clients[i], "caller")
+		defer ends[i]()
+	}
+	idle := s.deploy(t, "idle", callsLedger, functions.Settings{})
+	if _, err := idle.Call(t.Context(), "tick", []byte("[]")); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitCalls(t, &told[0])
+
+	said := s.moveFails(t, "nothing was changed", strings.Replace(database, "?", "-missing?", 1))
+	said += s.moveFails(t, "name its URL")
+	note := filepath.Join(s.Dir, "data/fn-0/store.url.json")
+	if err := os.Mkdir(note, 0o700); err != nil { // the host joins the database, and cannot note that
+		t.Fatal(err)
+	}
+	said += s.moveFails(t, "again with the same database", database)
+	if err := os.RemoveAll(note); err != nil {
+		t.Fatal(err)
+	}
+	s.server.Exec(t, "create database "+postgrestest.Database+"2 owner "+postgrestest.Role)
+	said += s.moveFails(t, "have used another database", strings.Replace(database, "?", "2?", 1))
+	if len(s.filesOf("store.url.json")) != 0 || len(s.filesOf("project-*.a")) != 3 {
+		t.Fatalf("a refused command has changed the files: %q", s.filesOf("*"))
+	}
+
+	cmd := exec.CommandContext(t.Context(), harness.Command(t, "claviger"), "store", "move", "data/fn-0", "-")
+	cmd.Dir, cmd.Stdin = s.Dir, strings.NewReader(database+"\n")
+	out, err := cmd.CombinedOutput()
+	if t.Logf("claviger store move data/fn-0 -\n%s", out); err != nil || !strings.Contains(string(out), "3 of 3 projects") {
+		t.Fatalf("the move: %v", err)
+	}
+	if left := s.filesOf("project-*.a"); len(left) > 0 || !first.Lives() {
+		t.Fatalf("left in files: %q; the process lives: %v", left, first.Lives())
+	}
+	s.awaitCalls(t, &told[0])
+	said += string(out) + s.Claviger("store", "move", "data/fn-0", database)
+	said += s.moveFails(t, "already has a database", database+"&pool_max_conns=5")
+
+	s.store = database
+	s.host(t, "fn-1", "", "")
+	s.awaitCalls(t, &told[1])
+	for i := range told {
+		ends[i]()
+	}
+	for i := range told {
+		told[i].unnoticed(t, clients[i])
+	}
+	said += first.Output()
+	if said += s.ask("fn-0", "/status") + s.ask("fn-0", "/metrics"); strings.Contains(said, password) {
+		t.Error("the password is in the log, the status or what the command says")
+	}
+
+	// The configuration has no store, and the host comes up on the database.
+	first.Kill()
+	s.store = ""
+	s.host(t, "fn-0", "", "")
+	s.set("fn-1", "")
+	s.awaitResult(t, idle, "ticks", "1")
+}
+
+// slowLedger has a call that lasts, and so holds up the move of its project.
+const slowLedger = callsLedger + `export async function spin() { for (;;) {} }`
+
+func killedWhileItMoves(t *testing.T) {
+	s := startDaemonSite(t)
+	database := s.store
+	s.store = ""
+	const limits = "limits: {call_seconds: 300}\n"
+	s.host(t, "fn-0", "", limits)
+	var clients []*functions.Client
+	last := 0 // projects move in the order of their ids
+	for i := range 5 {
+		c := s.deploy(t, fmt.Sprint("p", i), slowLedger, functions.Settings{Limits: functions.Limits{Time: 2 * harness.Timeout}})
+		if _, err := c.Call(t.Context(), "tick", []byte("[]")); err != nil {
+			t.Fatal(err)
+		}
+		if clients = append(clients, c); c.Target.Project.String() > clients[last].Target.Project.String() {
+			last = i
+		}
+	}
+	busy := clients[(last+1)%len(clients)]
+	var told tally
+	end := told.load(t, busy, "caller")
+	defer end()
+	spun := make(chan error, 1)
+	go func() {
+		_, err := clients[last].Call(t.Context(), "spin", []byte("[]"))
+		spun <- err
+	}()
+	s.await(t, "the long call runs", func() bool { return strings.Contains(s.ask("fn-0", "/status"), `"function":"spin"`) })
+
+	command := s.StartDaemon("the host now uses the database", "claviger", "store", "move", "data/fn-0", database, "--without-policy")
+	s.await(t, "all other projects have moved", func() bool { return len(s.filesOf("project-*.a")) == 1 })
+	s.awaitCalls(t, &told)
+	s.set("fn-0", "")
+	s.daemon["fn-0"].Kill()
+	end()
+	<-spun
+	if <-command.Done(); command.Cmd.ProcessState.ExitCode() != 1 || !strings.Contains(command.Tail(), "repeat the command") {
+		t.Errorf("the command ends with %v:\n%s", command.Cmd.ProcessState, command.Tail())
+	}
+	s.moveFails(t, "Start the function host")
+
+	// A file that is no store cannot move, and the command names its project.
+	broken := strings.Repeat("ab", 32)
+	s.WriteFile("data/fn-0/project-"+broken+".a", "no store")
+	s.host(t, "fn-0", "", limits)
+	s.moveFails(t, broken)
+	if err := os.Remove(filepath.Join(s.Dir, "data/fn-0/project-"+broken+".a")); err != nil {
+		t.Fatal(err)
+	}
+	s.Claviger("store", "move", "data/fn-0")
+
+	s.daemon["fn-0"].Kill()
+	s.set("fn-0", "")
+	s.store = database
+	s.host(t, "fn-1", "", limits)
+	for _, c := range clients {
+		s.awaitResult(t, c, "ticks", "1")
+	}
+	told.check(t, busy)
+}

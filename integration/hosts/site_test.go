@@ -1,0 +1,290 @@
+package hosts
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// daemonSite is a cluster of one node, a database, and function hosts, each the command that operators start.
+type daemonSite struct {
+	*testcluster.Cluster
+	*balancer
+	server  *postgrestest.Server
+	store   string            // URL of the database; empty: hosts that start keep their projects in files
+	runtime string            // what the keys of hosts are bound to; empty: their build
+	image   string            // of hosts that start: another one has other measurements
+	api     map[string]string // addresses, also of hosts that are off
+	admin   map[string]string
+	daemon  map[string]*processtest.Process
+	owner   ed25519.PrivateKey
+}
+
+// startDaemonSite starts the cluster and the database. Hosts come with host.
+func startDaemonSite(t testing.TB) *daemonSite {
+	t.Helper()
+	s := newDaemonSite(t)
+	s.StartNode("a", "--genesis")
+	return s
+}
+
+// newDaemonSite starts only the database.
+func newDaemonSite(t testing.TB) *daemonSite {
+	t.Helper()
+	server := postgrestest.Start(t, "max_connections=200")
+	s := newSiteWithFiles(t, testcluster.New(t))
+	s.server, s.store = server, server.URL()
+	return s
+}
+
+// newSiteWithFiles starts nothing, and needs no database.
+func newSiteWithFiles(t testing.TB, w *testcluster.Cluster) *daemonSite {
+	t.Helper()
+	harness.Command(t, "claviger-fn-sim") // builds it before any caller waits for a host
+	s := &daemonSite{
+		Cluster: w, balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}},
+		api: map[string]string{}, admin: map[string]string{}, daemon: map[string]*processtest.Process{},
+	}
+	var err error
+	if _, s.owner, err = ed25519.GenerateKey(nil); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// host starts a function host. More is added to its configuration; program is the path of another build than today's.
+func (s *daemonSite) host(t testing.TB, name, program, more string) {
+	t.Helper()
+	if s.admin[name] == "" {
+		s.api[name], s.admin[name] = harness.Address(t), harness.Address(t)
+	}
+	if s.store != "" {
+		more += fmt.Sprintf("store: %q\n", s.store)
+	}
+	file := name + ".yaml"
+	s.WriteFile(file, fmt.Sprintf(`listen: {api: %s, admin: %s}
+data: data/%s
+cluster: cluster.json
+runtime: %q
+open_to_any_owner: true
+log: {level: info, format: text}
+sim: {world: world.json, machine: %s, clock: clock, image: %q}
+%s`, s.api[name], s.admin[name], name, s.runtime, name, s.image, more))
+	p := s.StartDaemon("msg=ready", cmp.Or(program, "claviger-fn-sim"), file)
+	if program != "" { // earlier releases write that line a moment before they serve
+		s.await(t, name+" serves", func() bool {
+			return strings.Contains(bodyOf("http://"+s.api[name]+"/v1/runtime"), "session")
+		})
+	}
+	s.daemon[name] = p
+	s.mu.Lock()
+	s.pids[name] = p.Cmd.Process.Pid
+	s.mu.Unlock()
+	s.set(name, "http://"+s.api[name])
+}
+
+// client returns one of a project that is to have the code.
+func (s *daemonSite) client(t testing.TB, project, code string) *functions.Client {
+	t.Helper()
+	world, err := sim.OpenWorld(filepath.Join(s.Dir, "world.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	file, err := clusterfile.Read(filepath.Join(s.Dir, "cluster.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := client.New(client.Config{ClusterID: file.ClusterID, Endpoints: file.Endpoints, Root: world.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	key, err := c.PublicKey(t.Context(), functions.KeyRequest(cmp.Or(s.runtime, simworld.RuntimeImage.Constraint())))
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, err := functions.ProjectIDOf(s.owner.Public().(ed25519.PublicKey), project)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &functions.Client{
+		Endpoint: "http://site", HTTP: &http.Client{Transport: s.balancer, Timeout: time.Minute}, Once: true,
+		Target: functions.Target{RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: functions.HashCode([]byte(code))},
+	}
+}
+
+// deploy deploys a project and returns a client of it.
+func (s *daemonSite) deploy(t testing.TB, project, code string, settings functions.Settings) *functions.Client {
+	t.Helper()
+	c := s.client(t, project, code)
+	if _, err := c.DeployWith(t.Context(), s.owner, project, []byte(code), 1, settings); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// ask reads from the admin listener of a host.
+func (s *daemonSite) ask(host, path string) string {
+	return bodyOf("http://" + s.admin[host] + path)
+}
+
+// bodyOf returns the answer to a GET, or why there is none.
+func bodyOf(url string) string {
+	resp, err := http.Get(url)
+	if err != nil {
+		return err.Error()
+	}
+	defer resp.Body.Close()
+	raw, _ := io.ReadAll(resp.Body)
+	return strings.TrimSpace(string(raw))
+}
+
+// missing is what a host says that it lacks, in /readyz and for alerts.
+func (s *daemonSite) missing(host string) (ready, alert string) {
+	ready = s.ask(host, "/readyz")
+	for line := range strings.Lines(s.ask(host, "/metrics")) {
+		if part, ok := strings.CutPrefix(strings.TrimSpace(line), "claviger_missing{part="); ok && strings.HasSuffix(part, " 1") {
+			alert = strings.Trim(strings.TrimSuffix(part, "} 1"), `"`)
+		}
+	}
+	return ready, alert
+}
+
+// await waits until a condition holds.
+func (s *daemonSite) await(t testing.TB, what string, done func() bool) {
+	t.Helper()
+	for limit := time.Now().Add(harness.Timeout); !done(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(limit) {
+			t.Fatalf("did not happen: %s", what)
+		}
+	}
+}
+
+// awaitReady waits until all hosts that serve are ready.
+func (s *daemonSite) awaitReady(t *testing.T) {
+	t.Helper()
+	for name := range s.admin {
+		s.await(t, name+" is ready", func() bool { return s.ask(name, "/readyz") == "ready" })
+	}
+}
+
+// badDay is what people see of one: callers, operators, and what reads the log.
+type badDay struct {
+	told          tally
+	ready, alerts map[string]bool
+	log, before   map[string]bool // warnings
+}
+
+// day lets callers change data while something goes wrong, and until it is mended and all hosts are ready. Then each call must have happened
+// as its caller was told.
+func (s *daemonSite) day(t *testing.T, name string, during func(*badDay)) *badDay {
+	t.Helper()
+	project := strings.ReplaceAll(strings.ToLower(name), " ", "-")
+	c := s.deploy(t, project, callsLedger, functions.Settings{})
+	d := s.newDay()
+	ctx, end := context.WithCancel(t.Context())
+	var calling sync.WaitGroup
+	defer calling.Wait()
+	defer end()
+	for i := range 4 {
+		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
+		calling.Go(func() { d.told.call(ctx, t, caller, fmt.Sprintf("caller-%d", i)) })
+	}
+	s.await(t, "the first calls", func() bool { return d.told.answered() >= 4 })
+	during(d)
+	s.awaitReady(t)
+	was := d.told.answered()
+	s.await(t, "calls after "+name, func() bool { return d.told.answered() >= was+8 })
+	end()
+	calling.Wait()
+	d.told.check(t, c)
+	d.look(s)
+	t.Logf("%s: %d calls, %d failures, the longest wait %v; violations: %d\n  callers: %s\n  /readyz: %s\n  claviger_missing: %s\n  log: %s", name,
+		d.told.done, d.told.failed, d.told.longest.Round(time.Millisecond), d.told.violations, d.told.reasons(),
+		list(d.ready), list(d.alerts), list(d.log))
+	return d
+}
+
+// warnings are those in the logs of the hosts, as far as these are kept.
+func (s *daemonSite) warnings() map[string]bool {
+	lines := map[string]bool{}
+	for _, p := range s.daemon {
+		for line := range strings.Lines(p.Tail()) {
+			if strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR") {
+				lines[line] = true
+			}
+		}
+	}
+	return lines
+}
+
+func (s *daemonSite) newDay() *badDay {
+	return &badDay{ready: map[string]bool{}, alerts: map[string]bool{}, log: map[string]bool{}, before: s.warnings()}
+}
+
+// look notes what the hosts say now.
+func (d *badDay) look(s *daemonSite) {
+	for name := range s.admin {
+		ready, alert := s.missing(name)
+		d.ready[plainly(ready)] = true
+		if alert != "" {
+			d.alerts[alert] = true
+		}
+	}
+	for line := range s.warnings() {
+		if !d.before[line] {
+			d.log[plainly(line)] = true
+		}
+	}
+}
+
+func list(set map[string]bool) string {
+	return strings.Join(slices.Sorted(maps.Keys(set)), "\n    ")
+}
+
+var (
+	changing = regexp.MustCompile(`time=\S+ |[0-9a-f]{16,}|127\.0\.0\.1:[0-9]+|\d+ms\b`)
+	counted  = regexp.MustCompile(`version \d+`)
+)
+
+// plainly leaves out of a text what is another one each time.
+func plainly(text string) string {
+	text = counted.ReplaceAllString(changing.ReplaceAllString(strings.TrimSpace(text), "…"), "version …")
+	return text[:min(len(text), 500)]
+}
+
+// reason is what a caller reads of an error.
+func reason(err error) string {
+	if refused, ok := errors.AsType[*functions.CallError](err); ok {
+		return refused.Error()
+	}
+	if problem, ok := errors.AsType[*functions.Problem](err); ok {
+		return problem.Error()
+	}
+	for next := err; next != nil; next = errors.Unwrap(next) {
+		err = next
+	}
+	return err.Error()
+}

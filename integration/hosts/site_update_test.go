@@ -1,0 +1,307 @@
+package hosts
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/enclave/functions"
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/integration/internal/texttest"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// TestSiteUpdate updates function hosts while callers change data.
+func TestSiteUpdate(t *testing.T) {
+	testtier.Long(t)
+	t.Run("two builds on one database", func(t *testing.T) {
+		t.Parallel()
+		buildsSideBySide(t, "")
+	})
+	t.Run("files of an earlier release", func(t *testing.T) {
+		t.Parallel()
+		filesOfTheRelease(t)
+	})
+}
+
+// TestSiteUpdateFromTheRelease updates nodes and hosts of the last release to this tree.
+func TestSiteUpdateFromTheRelease(t *testing.T) {
+	testtier.Long(t)
+	programs := repo.BuildRelease(t, lastRelease, "claviger-fn-sim", "clavigerd-sim")
+	old := programs[0]
+	t.Run("nodes", func(t *testing.T) { nodesOfTheRelease(t, programs[1]) })
+	t.Run("side by side on one database", func(t *testing.T) { buildsSideBySide(t, old) })
+	t.Run("backups meanwhile", func(t *testing.T) { backupsOfAnUpdate(t, old) })
+}
+
+// underPolicy binds the hosts that start from now on to a policy. It returns what changes the images that the policy lets in.
+func (s *daemonSite) underPolicy(images ...string) (allow func(images ...string)) {
+	alice := governtest.New(1)
+	s.Claviger("cluster", "team", "ops", "--sim", "world.json", "--member", alice.Text(), "--key", "operator.key")
+	allow = func(images ...string) {
+		document := "policy: ops/functions\nallow:\n"
+		for _, image := range images {
+			document += s.HostPolicyEntry(image) + "\n"
+		}
+		s.runtime = s.ApprovePolicy(alice, document+"approvers: {threshold: 1, keys: ["+alice.Text()+"]}\n")
+	}
+	allow(images...)
+	return allow
+}
+
+// load lets four callers change the data of a project, until end.
+func (a *tally) load(t *testing.T, c *functions.Client, name string) (end func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var calling sync.WaitGroup
+	for i := range 4 {
+		caller := &functions.Client{Endpoint: c.Endpoint, HTTP: c.HTTP, Target: c.Target, Once: true}
+		calling.Go(func() { a.call(ctx, t, caller, fmt.Sprintf("%s-%d", name, i)) })
+	}
+	return func() {
+		cancel()
+		calling.Wait()
+	}
+}
+
+// stalled is how long hosts wait for each other, and for the last calls of one that ends. A machine that holds up a call for so long can make it
+// fail.
+const stalled = 3 * time.Second
+
+// unnoticed checks that each call has happened as its caller was told, and that none has failed.
+func (a *tally) unnoticed(t *testing.T, c *functions.Client) {
+	t.Helper()
+	a.check(t, c)
+	t.Logf("%d calls, %d failures, the longest wait %v; violations: %d\n    %s", a.done, a.failed, a.longest.Round(time.Millisecond), a.violations, a.reasons())
+	if a.failed > 0 && a.longest < stalled {
+		t.Error("callers have noticed the update")
+	}
+}
+
+// awaitCalls waits for some more answers.
+func (s *daemonSite) awaitCalls(t *testing.T, told *tally) {
+	t.Helper()
+	was := told.answered()
+	s.await(t, "more calls", func() bool { return told.answered() >= was+20 })
+}
+
+// awaitResult calls a function until it returns what is wanted.
+func (s *daemonSite) awaitResult(t *testing.T, c *functions.Client, function, want string) {
+	t.Helper()
+	s.await(t, function+" returns "+want, func() bool {
+		r, err := c.Call(t.Context(), function, []byte("[]"))
+		return err == nil && string(r.Value) == want
+	})
+}
+
+// retire stops a host. The balancer sends it requests until it is not ready any more.
+func (s *daemonSite) retire(t *testing.T, name string) {
+	t.Helper()
+	p := s.daemon[name]
+	if err := p.Cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	s.await(t, name+" is not ready", func() bool { return s.ask(name, "/readyz") != "ready" })
+	s.set(name, "")
+	if <-p.Done(); p.Cmd.ProcessState.ExitCode() != 0 {
+		t.Errorf("%s ended with %v", name, p.Cmd.ProcessState)
+	}
+}
+
+// buildsSideBySide replaces hosts one after the other by a build with other measurements, takes one step back, and goes on. Callers notice
+// nothing, because the policy gives both builds the same keys. The old build is a program among the binaries; empty: today's.
+func buildsSideBySide(t *testing.T, oldProgram string) {
+	const old, next = "1", "2"
+	program := map[string]string{old: oldProgram}
+	s := startDaemonSite(t)
+	if s.HostPolicyEntry(old) == s.HostPolicyEntry(next) {
+		t.Fatal("both builds have the same measurements")
+	}
+	allow := s.underPolicy(old)
+	s.image = old
+	s.host(t, "fn-0", oldProgram, "")
+	s.host(t, "fn-1", oldProgram, "")
+	c := s.deploy(t, "update", callsLedger, functions.Settings{})
+	var told tally
+	end := told.load(t, c, "caller")
+	defer end()
+	allow(old, next)
+	steps := []struct{ host, image string }{{"fn-0", next}, {"fn-0", old}, {"fn-1", next}, {"fn-0", next}}
+	for n, step := range steps {
+		// A call that nobody waits for is left to the next build, or to the other host.
+		if _, err := c.Start(t.Context(), "tick", []byte("[]")); err != nil {
+			t.Errorf("step %d: %v", n, err)
+		}
+		s.retire(t, step.host)
+		s.image = step.image
+		s.host(t, step.host, program[step.image], "")
+		s.awaitCalls(t, &told)
+		// Any build deploys, and each one runs it.
+		code := callsLedger + fmt.Sprintf("export function step() { return %d; }\n", n)
+		other := s.client(t, "other", code)
+		if _, err := other.DeployWith(t.Context(), s.owner, "other", []byte(code), uint64(n+1), functions.Settings{}); err != nil {
+			t.Fatalf("step %d: deploying: %v", n, err)
+		}
+		for _, at := range s.api {
+			s.awaitResult(t, &functions.Client{Endpoint: "http://" + at, Target: other.Target}, "step", fmt.Sprint(n))
+		}
+	}
+	allow(next)
+	s.awaitCalls(t, &told)
+	end()
+	told.unnoticed(t, c)
+	s.awaitResult(t, c, "ticks", fmt.Sprint(len(steps)))
+}
+
+// Commits of releases.
+const (
+	filesRelease = "96f6fc3250aac82a7c5202774d123157ae952e02" // its function host keeps projects in files only
+	lastRelease  = "01d1ee4ea39f9bd58c00d752ed5cb1bd16bc79cb"
+)
+
+// nodesOfTheRelease replaces the nodes of a cluster one after the other, while a function host commits and an app asks for its key.
+func nodesOfTheRelease(t *testing.T, oldNode string) {
+	w := testcluster.New(t)
+	w.Nodes["a"] = w.StartDaemon("msg=ready", oldNode, "--genesis", "a.yaml")
+	for _, slot := range []string{"b", "c"} {
+		w.Nodes[slot] = w.StartDaemon("msg=ready", oldNode, slot+".yaml")
+	}
+	w.AwaitVoters(3)
+	s := &daemonSite{Cluster: w, balancer: &balancer{hosts: map[string]string{}, pids: map[string]int{}},
+		api: map[string]string{}, admin: map[string]string{}, daemon: map[string]*processtest.Process{}, owner: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
+	s.host(t, "fn-0", "", "")
+	c := s.deploy(t, "ledger", callsLedger, functions.Settings{})
+	level := func() uint64 {
+		var status struct {
+			Level uint64 `json:"level"`
+		}
+		if err := json.Unmarshal([]byte(w.Claviger("cluster", "status", "--sim", "world.json", "--json")), &status); err != nil {
+			t.Fatal(err)
+		}
+		return status.Level
+	}
+	before := level()
+	var told tally
+	end, stopAsking := told.load(t, c, "caller"), w.KeepDerivingKey(w.DeriveKey("laptop"))
+	defer end()
+	for _, slot := range []string{"b", "a", "c"} {
+		if now := level(); now != before || now == 0 {
+			t.Errorf("with a node of the release, the feature level has gone from %d to %d", before, now)
+		}
+		w.StopNode(slot)
+		w.StartNode(slot)
+		w.AwaitVoters(3)
+		s.awaitCalls(t, &told)
+	}
+	s.await(t, "the feature level of this tree", func() bool { return level() == state.KnownLevel() })
+	s.awaitCalls(t, &told)
+	end()
+	told.check(t, c)
+	t.Logf("level %d to %d: %d keys, %d calls, %d failures; violations: %d", before, level(), stopAsking(), told.done, told.failed, told.violations)
+}
+
+// filesOfTheRelease replaces a host of an earlier release by one of this tree that has a database. The new host moves the projects there while it
+// serves. Then a second host serves them, too, and the release refuses its old files.
+func filesOfTheRelease(t *testing.T) {
+	old := repo.BuildRelease(t, filesRelease, "claviger-fn-sim")[0]
+	s := startDaemonSite(t)
+	s.underPolicy("1", "2")
+	database := s.store
+	s.store, s.image = "", "1"
+	s.host(t, "fn-0", old, "")
+	c := s.deploy(t, "busy", callsLedger, functions.Settings{})
+	idle := s.deploy(t, "idle", callsLedger, functions.Settings{}) // nobody calls it until it has moved
+	accepted, err := idle.Start(t.Context(), "tick", []byte("[]"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.awaitResult(t, idle, "ticks", "1")
+	var told tally
+	end := told.load(t, c, "before")
+	defer end()
+	s.awaitCalls(t, &told)
+	end() // nobody answers while the only host starts again
+	s.retire(t, "fn-0")
+	data := filepath.Join(s.Dir, "data")
+	if err := os.CopyFS(filepath.Join(data, "copy"), os.DirFS(filepath.Join(data, "fn-0"))); err != nil {
+		t.Fatal(err)
+	}
+
+	s.store, s.image = database, "2"
+	s.host(t, "fn-0", "", "")
+	end = told.load(t, c, "after")
+	defer end()
+	files := func(pattern string) int {
+		found, _ := filepath.Glob(filepath.Join(data, "fn-0", pattern)) // fails for bad patterns only
+		return len(found)
+	}
+	s.await(t, "both projects are in the database", func() bool { return files("project-*.a") == 0 && files("moved-*.a") == 2 })
+	s.host(t, "fn-1", "", "")
+	s.awaitCalls(t, &told)
+	end()
+	s.set("fn-0", "") // the host that never had the files answers for everything
+	told.unnoticed(t, c)
+	s.awaitResult(t, idle, "ticks", "1")
+	if _, err := idle.Result(t.Context(), accepted); err != nil {
+		t.Errorf("the result of a call that the release has accepted: %v", err)
+	}
+
+	s.store, s.image = "", "1"
+	s.host(t, "copy", old, "")
+	stranger := &functions.Client{Endpoint: "http://" + s.api["copy"], Target: c.Target} // has seen no newer data
+	if _, err := stranger.Call(t.Context(), "ticks", []byte("[]")); !errors.Is(err, functions.ErrStorage) {
+		t.Errorf("the release with the files of before the move: %v", err)
+	}
+}
+
+// backupsOfAnUpdate takes backups of a host with files while the policy lets in two builds: under load, and while the old build ends. Each one is
+// whole, or there is none. The new build serves from the last one on another machine, when the policy has shut the old build out.
+func backupsOfAnUpdate(t *testing.T, oldProgram string) {
+	s := startDaemonSite(t)
+	allow := s.underPolicy("1")
+	s.store, s.image = "", "1"
+	s.host(t, "fn-0", oldProgram, "")
+	c := s.deploy(t, "ledger", callsLedger, functions.Settings{})
+	var told tally
+	end := told.load(t, c, "caller")
+	defer end()
+	s.awaitCalls(t, &told)
+	allow("1", "2")
+	s.Claviger("backup", "create", "data/fn-0", "load.backup")
+	end()
+	s.Claviger("backup", "create", "data/fn-0", "last.backup")
+	racing := make(chan testcluster.Result)
+	go func() { racing <- s.Run("claviger", "backup", "create", "data/fn-0", "racing.backup") }()
+	s.retire(t, "fn-0")
+	whole := []string{"load.backup", "last.backup"}
+	if r := <-racing; r.Code == 0 {
+		whole = append(whole, "racing.backup")
+	} else if _, err := os.Stat(filepath.Join(s.Dir, "racing.backup")); err == nil {
+		t.Errorf("a backup has failed, and left its file: %s", r.Stderr)
+	}
+	allow("2")
+	for _, name := range whole {
+		s.Claviger("backup", "check", name)
+	}
+	damaged := []byte(texttest.ReadFile(t, filepath.Join(s.Dir, "last.backup")))
+	damaged[len(damaged)/2] ^= 1
+	s.WriteFile("damaged.backup", string(damaged))
+	if r := s.Run("claviger", "backup", "restore", "damaged.backup", "data/fn-1"); r.Code == 0 {
+		t.Fatalf("a damaged backup is restored: %s", r.Stdout)
+	}
+	s.Claviger("backup", "restore", "last.backup", "data/fn-1")
+	s.image = "2"
+	s.host(t, "fn-1", "", "")
+	told.unnoticed(t, c)
+}

@@ -1,0 +1,176 @@
+package hosts
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/postgres"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// hostOrder is what a host process gets to know.
+type hostOrder struct {
+	World, Cluster, Database, Schema, Machine string
+	App                                       bool // the host is an instance of an app
+	Keys                                      int
+	Heads                                     bool          // each value is in a store of its own, and all of them share a register
+	Functions                                 bool          // the host serves functions
+	Clock                                     time.Duration // by which its clock is ahead, where it serves functions
+	Stores                                    int           // of a host that writes to that many; see BenchmarkRegisters
+}
+
+// hostStep is one line of what a host tells of its operations: that it begins one, or what came of it.
+type hostStep struct {
+	At      int64  // nanoseconds of the machine's monotonic clock, which all processes share
+	Op      int    // counts the operations of a process
+	Begins  bool   `json:",omitempty"`
+	Key     int    `json:",omitempty"`
+	Write   string `json:",omitempty"` // the value that takes the place of the one before; none for reading
+	Found   string `json:",omitempty"` // the value before
+	Unknown bool   `json:",omitempty"`
+	Refused string `json:",omitempty"` // nothing has happened, and why
+}
+
+func monotonic() int64 {
+	var t unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &t); err != nil {
+		panic(err)
+	}
+	return t.Nano()
+}
+
+// storeHost is one process: an enclave that reads and replaces values until it is killed.
+func storeHost(ctx context.Context, raw string) error {
+	var o hostOrder
+	if err := json.Unmarshal([]byte(raw), &o); err != nil {
+		return err
+	}
+	if o.App {
+		return appHost(ctx, &o)
+	}
+	if o.Functions {
+		return functionHost(ctx, &o)
+	}
+	if o.Stores > 0 {
+		return writeStores(ctx, &o)
+	}
+	stores, err := openStores(ctx, &o)
+	if err != nil {
+		return err
+	}
+	out := bufio.NewWriter(os.Stdout)
+	tell := func(s hostStep) error { return errors.Join(json.NewEncoder(out).Encode(s), out.Flush()) }
+	for n := 1; ctx.Err() == nil; n++ {
+		s := hostStep{Op: n, Key: rand.IntN(o.Keys)}
+		if rand.IntN(3) > 0 {
+			s.Write = fmt.Sprintf("%s.%d.%d", o.Machine, os.Getpid(), n)
+		}
+		s.At, s.Begins = monotonic(), true
+		if err := tell(s); err != nil {
+			return err
+		}
+		s.Begins = false
+		s.Found, err = replaceValue(ctx, stores[s.Key%len(stores)], s.Key, s.Write)
+		s.At = monotonic()
+		switch {
+		case err == nil:
+		case s.Write == "" || errors.Is(err, persist.ErrConflict):
+			s.Refused = err.Error()
+		default:
+			s.Unknown = true
+		}
+		if err := tell(s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replaceValue reads a value, and writes another one if there is one.
+func replaceValue(ctx context.Context, m *persist.Map, key int, write string) (found string, err error) {
+	name := fmt.Appendf(nil, "value/%d", key)
+	look := func(tx *persist.Tx) error {
+		v, _, err := tx.Get(name)
+		found = string(v)
+		return err
+	}
+	if write == "" {
+		return found, m.View(ctx, look)
+	}
+	err = m.Update(ctx, func(tx *persist.Tx) error { return errors.Join(look(tx), tx.Put(name, []byte(write))) })
+	return found, err
+}
+
+// openStores opens the store, or one for each value, as an enclave on a machine of its own does, with a key and a register of the cluster.
+func openStores(ctx context.Context, o *hostOrder) ([]*persist.Map, error) {
+	world, err := sim.OpenWorld(o.World)
+	if err != nil {
+		return nil, err
+	}
+	machine, err := world.Machine(o.Machine)
+	if err != nil {
+		return nil, err
+	}
+	tee, err := machine.Launch(sim.App("ledger"))
+	if err != nil {
+		return nil, err
+	}
+	file, err := clusterfile.Read(o.Cluster)
+	if err != nil {
+		return nil, err
+	}
+	c, err := client.New(client.Config{
+		ClusterID: file.ClusterID, Endpoints: file.Endpoints, Root: world.Root(), Attest: ratls.Attester(tee.Quote, world.Collateral),
+	})
+	if err != nil {
+		return nil, err
+	}
+	constraint := sim.App("ledger").Constraint()
+	key, _, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "ledger", Purpose: "aes-256"})
+	if err != nil {
+		return nil, err
+	}
+	table, err := postgres.Open(ctx, postgres.Config{URL: o.Database, Schema: o.Schema})
+	if err != nil {
+		return nil, err
+	}
+	open := func(name string, heads *persist.Heads) (*persist.Map, error) {
+		own, err := c.Register(constraint, name)
+		if err != nil {
+			return nil, err
+		}
+		options := persist.Options{Table: table, Name: name, Key: key, Register: own}
+		if heads != nil {
+			options.Register = heads.Register(name, own, nil)
+		}
+		return persist.OpenOrCreate(ctx, options)
+	}
+	ledger, err := open("ledger", nil)
+	if err != nil || !o.Heads {
+		return []*persist.Map{ledger}, err
+	}
+	heads, err := persist.NewHeads(ledger, "", func() bool { return true })
+	if err != nil {
+		return nil, err
+	}
+	stores := make([]*persist.Map, o.Keys)
+	for i := range stores {
+		if stores[i], err = open(fmt.Sprintf("ledger-%d", i), heads); err != nil {
+			return nil, err
+		}
+	}
+	return stores, nil
+}

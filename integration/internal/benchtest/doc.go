@@ -1,0 +1,2 @@
+// Package benchtest has the measurements and statistics that the benchmarks of several suites use.
+package benchtest

@@ -1,0 +1,213 @@
+//go:build linux
+
+package lifecycle
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	functionclient "github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/enclave/sim"
+	appclient "github.com/claviger/claviger/enclave/webhost/client"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/integration/internal/workloadtest"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// The kinds of callers that ask nodes for keys.
+const (
+	plainHTTP = "attested HTTP, one node, no retry"
+	goClient  = "`kds/client`"
+)
+
+const callerGap = 200 * time.Millisecond
+
+func (s *weatherSite) simWorld() *sim.World {
+	s.T.Helper()
+	world, err := sim.OpenWorld(s.path("world.json"))
+	s.check(err)
+	return world
+}
+
+// keyCallers returns two callers for each node: one that asks only this node, and a kds/client that begins with it.
+func (s *weatherSite) keyCallers() (callers []steadyCaller) {
+	s.T.Helper()
+	world, want := s.simWorld(), s.DeriveKey("laptop")
+	file, err := clusterfile.Read(s.path("cluster.json"))
+	s.check(err)
+	request := api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256"}
+	body, err := json.Marshal(request)
+	s.check(err)
+	for node := range s.seats {
+		machine, err := world.Machine(s.unique("vm-"))
+		s.check(err)
+		app, err := machine.Launch(sim.App("orders"))
+		s.check(err)
+		evidence, endpoint := ratls.Attester(app.Quote, world.Collateral), s.seats[node].api
+
+		dialer := &ratls.Dialer{Config: workloadtest.TLSConfig(s.T, world, file.ClusterID, client.Protocol, &ratls.Boot{Attest: evidence})}
+		plain := &http.Client{Transport: &http.Transport{DialTLSContext: dialer.DialContext}, Timeout: callerDeadline}
+		callers = append(callers, steadyCaller{kind: plainHTTP, node: node, gap: callerGap, ask: func(context.Context) error {
+			var reply api.KeyReply
+			err := workloadtest.Post(plain, "https://"+endpoint+"/v1/keys", body, &reply)
+			return wantAnswer(hex.EncodeToString(reply.Key), want, err)
+		}})
+
+		c, err := client.Open(s.path("cluster.json"), client.Config{Root: world.Root(), Attest: evidence, Endpoints: []string{endpoint}})
+		s.check(err)
+		s.T.Cleanup(func() { c.Close() })
+		callers = append(callers, steadyCaller{kind: goClient, node: anyNode, gap: callerGap, ask: func(ctx context.Context) error {
+			key, _, err := c.Key(ctx, request)
+			if err != nil {
+				return err
+			}
+			defer key.Destroy()
+			return wantAnswer(hex.EncodeToString(key.Reveal()), want, nil)
+		}})
+	}
+	return callers
+}
+
+// commandCaller starts a new process for each key, so it knows nothing about the nodes.
+func (s *weatherSite) commandCaller() steadyCaller {
+	want := s.DeriveKey("laptop")
+	return steadyCaller{kind: "`claviger key derive`", node: anyNode, gap: time.Second, ask: func(context.Context) error {
+		var reply struct{ Key string }
+		out, err := s.command(nil, testcluster.DeriveArgs("laptop")[1:]...)
+		if err == nil {
+			err = json.Unmarshal([]byte(out), &reply)
+		}
+		return wantAnswer(reply.Key, want, err)
+	}}
+}
+
+func (s *weatherSite) newColumn(n *tenant, id string) *column {
+	return &column{y: s.yearWorld, tenant: n, id: id, machine: s.unique("vm-")}
+}
+
+// functionCaller starts a function host, and increments a counter there. A call that is lost or runs twice shows in the next answer.
+func (s *weatherSite) functionCaller(n *tenant) steadyCaller {
+	s.T.Helper()
+	h := newHostUser(s.newColumn(n, "host"), false).(*hostUser)
+	s.check(h.start())
+	s.users = append(s.users, s.watch("host", h.process))
+	s.check(h.initProject())
+	s.WriteFile("host/index.js", "export async function count() { return await kv.increment('calls'); }")
+	s.must("fn", "deploy", "--dir", "host")
+	project, err := functionclient.Open(s.T.Context(), functionclient.Options{
+		Cluster: s.path("cluster.json"), Deployment: s.path("host/deployment.json"), Host: "http://" + h.listen, Runtime: n.policy, Root: s.simWorld().Root(),
+	})
+	s.check(err)
+	last, unknown := 0, 0
+	return steadyCaller{kind: "function, a write", node: anyNode, gap: callerGap, ask: func(ctx context.Context) error {
+		result, err := project.Client.Call(ctx, "count", []byte("[]"))
+		if err != nil {
+			unknown++
+			return err
+		}
+		least, most := last+1, last+1+unknown
+		if unknown = 0; json.Unmarshal(result.Value, &last) != nil || last < least || last > most {
+			return fmt.Errorf("%w: the counter is %s, want %d to %d", errWrongAnswer, result.Value, least, most)
+		}
+		return nil
+	}}
+}
+
+// appCaller starts testdata/diary, and writes entries. Each goes into a map, under a key of the app, and into a sealed blob.
+func (s *weatherSite) appCaller(n *tenant) steadyCaller {
+	s.T.Helper()
+	buildDiary(s.T)
+	a := newAppUser(s.newColumn(n, "app"), false).(*appUser)
+	s.check(a.start())
+	s.users = append(s.users, s.watch("app", a.process))
+	c, err := appclient.Open(s.T.Context(), appclient.Options{
+		Cluster: s.path("cluster.json"), URL: "http://" + a.listen, App: a.name, Policy: n.policy, Root: s.simWorld().Root(),
+	})
+	s.check(err)
+	var entries []string
+	ask := func(ctx context.Context) error {
+		text := s.unique("entry-")
+		answer, err := c.Call(ctx, "write", fmt.Append(nil, len(entries), " ", text))
+		if err == nil && len(answer) > 0 {
+			err = errors.New(string(answer))
+		}
+		if err == nil {
+			entries = append(entries, text)
+		}
+		return err
+	}
+	return steadyCaller{kind: "app, a write", node: anyNode, gap: callerGap, ask: ask, audit: func(ctx context.Context) error {
+		answer, err := c.Call(ctx, "read", nil)
+		return wantAnswer(string(answer), strings.Join(entries, " "), err)
+	}}
+}
+
+// agentCallers start an agent. They use a key that it has not cached, a secret that it has, and its files.
+func (s *weatherSite) agentCallers(n *tenant) []steadyCaller {
+	s.T.Helper()
+	agent, web := s.startAgent(n), &http.Client{Timeout: callerDeadline}
+	s.users = append(s.users, agent.Process)
+	var reply struct {
+		Data struct {
+			Ciphertext string
+			Plaintext  []byte
+		}
+	}
+	ciphertexts := map[string]string{} // by the key's name, which is also the plaintext
+	encrypt := func(context.Context) error {
+		name := s.unique("key-")
+		err := agent.door.Send(web, "POST", "transit/encrypt/"+name, agent.door.Token, map[string]any{"plaintext": []byte(name)}, &reply)
+		if err == nil {
+			ciphertexts[name] = reply.Data.Ciphertext
+		}
+		return err
+	}
+	decryptElsewhere := func(context.Context) error {
+		other := s.startAgent(n).door
+		for name, ciphertext := range ciphertexts {
+			err := other.Send(web, "POST", "transit/decrypt/"+name, other.Token, map[string]any{"ciphertext": ciphertext}, &reply)
+			if err := wantAnswer(string(reply.Data.Plaintext), name, err); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	readSecret := func(context.Context) error {
+		var reply struct {
+			Data struct{ Data struct{ Value string } }
+		}
+		err := agent.door.Send(web, "GET", "secret/data/db", agent.door.Token, nil, &reply)
+		return wantAnswer(reply.Data.Data.Value, weatherSecret, err)
+	}
+	return []steadyCaller{
+		{kind: "agent, a transit key that is not cached", node: anyNode, gap: 3 * callerGap, ask: encrypt, audit: decryptElsewhere},
+		{kind: "agent, a secret", node: anyNode, gap: callerGap, ask: readSecret},
+		{kind: "agent, its files", node: anyNode, gap: callerGap, ask: func(context.Context) error { return agent.checkFiles() }},
+	}
+}
+
+// checkFiles wants the secret, and a key with a valid certificate.
+func (a runningAgent) checkFiles() error {
+	value, err := os.ReadFile(filepath.Join(a.files, "secrets/db"))
+	both, err2 := os.ReadFile(filepath.Join(a.files, "tls/both.pem"))
+	if err := wantAnswer(string(value), weatherSecret, errors.Join(err, err2)); err != nil {
+		return err
+	}
+	pair, err := tls.X509KeyPair(both, both)
+	if now := time.Now(); err != nil || now.Before(pair.Leaf.NotBefore) || now.After(pair.Leaf.NotAfter) {
+		return errors.Join(fmt.Errorf("%w: the certificate is not valid", errWrongAnswer), err)
+	}
+	return nil
+}

@@ -1,0 +1,318 @@
+//go:build linux
+
+package lifecycle
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
+)
+
+const (
+	longestScene = 20 * time.Second // also of two scenes together, if both stop something
+	shortPause   = 3 * time.Second  // a node holds requests through such a pause and the election after it
+	farApart     = 150 * time.Millisecond
+	oneDay       = 24 * time.Hour
+)
+
+var sceneLengths = []time.Duration{300 * time.Millisecond, time.Second, shortPause, 5 * time.Second, 12 * time.Second, longestScene, longestScene}
+
+// sceneKind is what a cloud does to nodes.
+type sceneKind int
+
+const (
+	nodesPaused sceneKind = iota
+	diskStalls
+	archiveSilent
+	clockWrong
+	nodesApart
+	nodeKilled
+	usersPaused
+)
+
+// scene is one event of the weather.
+type scene struct {
+	name   string
+	kind   sceneKind
+	nodes  []int         // counted from the leader
+	amount time.Duration // the error of a clock, or the delay between nodes each way
+
+	start, length time.Duration // within a round
+}
+
+var (
+	allPaused       = scene{name: "all nodes paused", kind: nodesPaused, nodes: []int{0, 1, 2}}
+	leaderPaused    = scene{name: "the leader paused", kind: nodesPaused, nodes: []int{0}}
+	followerPaused  = scene{name: "a follower paused", kind: nodesPaused, nodes: []int{1}}
+	followersPaused = scene{name: "both followers paused", kind: nodesPaused, nodes: []int{1, 2}}
+	leaderKilled    = scene{name: "the leader killed", kind: nodeKilled, nodes: []int{0}}
+	leaderStalls    = scene{name: "the leader's disk stalls", kind: diskStalls, nodes: []int{0}}
+	followerStalls  = scene{name: "a follower's disk stalls", kind: diskStalls, nodes: []int{2}}
+	archiveStops    = scene{name: "the archive server is silent", kind: archiveSilent, nodes: []int{0, 1, 2}}
+	leaderAhead     = scene{name: "the leader's clock 40 days ahead", kind: clockWrong, nodes: []int{0}, amount: 40 * oneDay}
+	followerAhead   = scene{name: "a follower's clock 40 days ahead", kind: clockWrong, nodes: []int{2}, amount: 40 * oneDay}
+	everyUserPaused = scene{name: "host, app and agent paused", kind: usersPaused}
+
+	weatherScenes = []scene{
+		allPaused, leaderPaused, followerPaused, followersPaused, leaderKilled, apartBy(75 * time.Millisecond), apartBy(farApart),
+		leaderStalls, followerStalls, archiveStops, leaderAhead, followerAhead, everyUserPaused,
+		{name: "the leader's clock an hour ahead", kind: clockWrong, nodes: []int{0}, amount: time.Hour},
+		{name: "the leader's clock a day behind", kind: clockWrong, nodes: []int{0}, amount: -oneDay},
+		{name: "a follower's clock nine years behind", kind: clockWrong, nodes: []int{1}, amount: -9 * 365 * oneDay},
+	}
+)
+
+func apartBy(delay time.Duration) scene {
+	return scene{name: fmt.Sprintf("nodes %v apart", delay), kind: nodesApart, amount: delay}
+}
+
+func (s scene) during(start, length time.Duration) scene {
+	s.start, s.length = start, length
+	return s
+}
+
+// weatherRound is one scene, or two that overlap. The cluster is whole before it.
+type weatherRound []scene
+
+func (r weatherRound) String() string {
+	var parts []string
+	for _, s := range r {
+		text := fmt.Sprintf("%s for %v", s.name, s.length)
+		if s.start > 0 {
+			text += fmt.Sprintf(" from %v on", s.start)
+		}
+		parts = append(parts, text)
+	}
+	return strings.Join(parts, ", and ")
+}
+
+// weatherSchedule returns the rounds of a seed. Every second round has two scenes. Each scene opens a round before any opens another.
+func weatherSchedule(seed uint64) (next func() weatherRound) {
+	random, pair := rand.New(rand.NewPCG(seed, 0)), true
+	length := func() time.Duration { return sceneLengths[random.IntN(len(sceneLengths))] }
+	var deck []int
+	return func() weatherRound {
+		if len(deck) == 0 {
+			deck = random.Perm(len(weatherScenes))
+		}
+		first := weatherScenes[deck[0]].during(0, length())
+		if deck, pair = deck[1:], !pair; !pair {
+			return weatherRound{first}
+		}
+		others := slices.DeleteFunc(slices.Clone(weatherScenes), func(s scene) bool { return !first.goesWith(s) })
+		start := time.Duration(random.Int64N(int64(first.length) / 2)).Truncate(100 * time.Millisecond)
+		second := others[random.IntN(len(others))].during(start, length())
+		if first.stops() && second.stops() {
+			second.length = min(second.length, longestScene-start)
+		}
+		return weatherRound{first, second}
+	}
+}
+
+// stops reports whether the scene takes a process or its disk away.
+func (s scene) stops() bool {
+	return s.kind != clockWrong && s.kind != nodesApart
+}
+
+func (s scene) goesWith(next scene) bool {
+	switch {
+	case s.kind == nodeKilled: // nothing more can happen to that node
+		return !slices.Equal(s.nodes, next.nodes)
+	case s.kind == next.kind: // two wrong clocks would be a majority
+		return s.name != next.name && (s.kind == nodesPaused || s.kind == diskStalls)
+	}
+	return true
+}
+
+func TestCloudFaultSchedule(t *testing.T) {
+	t.Parallel()
+	next, again, seen := weatherSchedule(1), weatherSchedule(1), map[string]bool{}
+	for i := range 1000 {
+		round := next()
+		if round.String() != again().String() || len(round) != 1+i%2 {
+			t.Fatalf("round %d is %v", i, round)
+		}
+		for _, s := range round {
+			if s.start >= round[0].length || s.length <= 0 || s.stops() && round[0].stops() && s.start+s.length > longestScene {
+				t.Errorf("round %d is %v", i, round)
+			}
+		}
+		if seen[round[0].name] = true; i+1 == len(weatherScenes) && len(seen) != len(weatherScenes) {
+			t.Errorf("the first rounds have only %v", seen)
+		}
+	}
+}
+
+// stage is a cluster of three nodes that scenes can happen to.
+type stage interface {
+	// awaitWhole waits until all nodes vote and serve, and returns the leader.
+	awaitWhole() (leader int)
+	// begin starts a scene at these nodes.
+	begin(s scene, nodes []int) (end func())
+}
+
+// play lets a round happen, and returns at its end.
+func (r weatherRound) play(on stage, past *weatherRecord) {
+	type step struct {
+		at time.Duration
+		do func()
+	}
+	var steps []step
+	leader := on.awaitWhole()
+	began := time.Now()
+	for _, s := range r {
+		var nodes []int
+		for _, n := range s.nodes {
+			nodes = append(nodes, (leader+n)%3)
+		}
+		past.add(playedScene{s, nodes, began.Add(s.start)})
+		var end func()
+		steps = append(steps, step{s.start, func() { end = on.begin(s, nodes) }}, step{s.start + s.length, func() { end() }})
+	}
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.at, b.at) })
+	for _, s := range steps {
+		time.Sleep(time.Until(began.Add(s.at)))
+		s.do()
+	}
+}
+
+type playedScene struct {
+	scene
+	at    []int
+	began time.Time
+}
+
+// weatherRecord has the scenes of the current round.
+type weatherRecord struct {
+	mu     sync.Mutex
+	scenes []playedScene
+}
+
+func (r *weatherRecord) add(s playedScene) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.scenes = append(r.scenes, s)
+}
+
+func (r *weatherRecord) forget() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.scenes = nil
+}
+
+// nodesAway returns the nodes that could not serve at some time of a request, and why. A short pause does not count. A killed node
+// is away until the cluster is whole again.
+func (r *weatherRecord) nodesAway(from, to time.Time) map[int][]sceneKind {
+	const comeback = 2 * time.Second // a node needs a moment to notice that its trouble is over
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	away := map[int][]sceneKind{}
+	for _, s := range r.scenes {
+		mild := s.kind == nodesPaused && s.length <= shortPause || s.kind == clockWrong && s.amount.Abs() <= oneDay
+		over := s.kind != nodeKilled && from.After(s.began.Add(s.length+comeback))
+		for _, node := range s.at {
+			if !mild && !over && s.began.Before(to) {
+				away[node] = append(away[node], s.kind)
+			}
+		}
+	}
+	return away
+}
+
+// pauses stops processes, as a hypervisor stops VMs. A process goes on when its last pause has ended.
+type pauses map[*processtest.Process]int
+
+func (all pauses) begin(processes ...*processtest.Process) (end func()) {
+	for _, p := range processes {
+		all[p]++
+		_ = p.Cmd.Process.Signal(syscall.SIGSTOP) // another scene may have killed it
+	}
+	return func() {
+		for _, p := range processes {
+			if all[p]--; all[p] == 0 {
+				_ = p.Cmd.Process.Signal(syscall.SIGCONT)
+			}
+		}
+	}
+}
+
+// slowLink is a TCP proxy that delays or holds bytes, and loses none.
+type slowLink struct {
+	delay  atomic.Int64 // each way
+	stalls atomic.Int64 // no byte passes while it is above zero
+}
+
+func (l *slowLink) delayBy(d time.Duration) (end func()) {
+	l.delay.Store(int64(d))
+	return func() { l.delay.Store(0) }
+}
+
+func (l *slowLink) stall() (end func()) {
+	l.stalls.Add(1)
+	return func() { l.stalls.Add(-1) }
+}
+
+// to returns an address that leads to the target through the link.
+func (l *slowLink) to(t testing.TB, target string) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", harness.Address(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			near, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				time.Sleep(2 * time.Duration(l.delay.Load())) // TCP's handshake
+				far, err := net.Dial("tcp", target)
+				if err != nil {
+					near.Close()
+					return
+				}
+				go l.carry(near, far)
+				l.carry(far, near)
+			}()
+		}
+	}()
+	return listener.Addr().String()
+}
+
+func (l *slowLink) carry(to, from net.Conn) {
+	type part struct {
+		due  time.Time
+		data []byte
+	}
+	parts := make(chan part, 4096)
+	defer close(parts)
+	go func() {
+		defer to.Close()
+		for p := range parts {
+			time.Sleep(time.Until(p.due))
+			for l.stalls.Load() > 0 {
+				time.Sleep(10 * time.Millisecond)
+			}
+			_, _ = to.Write(p.data) // the other direction notices a broken connection
+		}
+	}()
+	for buf := make([]byte, 32<<10); ; {
+		n, err := from.Read(buf)
+		if parts <- (part{time.Now().Add(time.Duration(l.delay.Load())), slices.Clone(buf[:n])}); err != nil {
+			return
+		}
+	}
+}

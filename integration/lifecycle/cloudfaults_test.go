@@ -1,0 +1,359 @@
+//go:build linux
+
+package lifecycle
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"iter"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/integration/internal/vaulttest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+var (
+	weatherTime    = flag.Duration("weather.time", time.Minute, "how long TestCloudFaults begins new rounds")
+	weatherSeed    = flag.Uint64("weather.seed", 1, "the schedule of TestCloudFaults")
+	weatherSkip    = flag.Int("weather.skip", 0, "leave out this many rounds of the schedule, to get to one that has failed")
+	weatherRepeats = flag.Int("weather.repeats", 1, "how often TestLeaderFailoverWithHighLatency kills at each distance, and TestRevocationRemovesAgentFiles shuts out")
+	shutOutCommit  = flag.String("weather.commit", "", "run TestRevocationRemovesAgentFiles with the programs of this commit")
+)
+
+// TestCloudFaults pauses nodes, stalls their disks, sets their clocks, moves them apart and kills their leader, under steady load. A majority is
+// back after 20 s at most, and callers wait 30 s. No request may fail, no answer may be wrong, and no process may end.
+//
+// The exception is a caller that asks one node once. It may fail while that node or a majority is away, and these failures are counted apart.
+func TestCloudFaults(t *testing.T) {
+	testtier.Release(t)
+	next := weatherSchedule(*weatherSeed)
+	for range *weatherSkip {
+		next()
+	}
+	t.Log("seed", *weatherSeed)
+	playWeather(t, func(yield func(weatherRound) bool) {
+		for began := time.Now(); time.Since(began) < *weatherTime && yield(next()); {
+		}
+	})
+}
+
+// TestCloudFaultsWorstCases has the hardest rounds, which a schedule may miss.
+func TestCloudFaultsWorstCases(t *testing.T) {
+	testtier.Release(t)
+	const second, rest = time.Second, longestScene - time.Second
+	rounds := []weatherRound{
+		{allPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
+		{followersPaused.during(0, longestScene), apartBy(farApart).during(9*second, longestScene)},
+		{archiveStops.during(0, longestScene), leaderKilled.during(second, rest)},
+		{archiveStops.during(0, longestScene), leaderAhead.during(5*second, longestScene)},
+		{leaderKilled.during(0, 5*second), followerPaused.during(0, longestScene)},
+		{followerAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
+		{leaderAhead.during(0, longestScene), leaderKilled.during(second, 5*second)},
+		{leaderAhead.during(0, longestScene), allPaused.during(second, longestScene)},
+		{leaderStalls.during(0, longestScene), followerStalls.during(second, rest)},
+		{everyUserPaused.during(0, longestScene), leaderPaused.during(second, rest)},
+	}
+	playWeather(t, slices.Values(rounds[min(*weatherSkip, len(rounds)):]))
+}
+
+func playWeather(t *testing.T, schedule iter.Seq[weatherRound]) {
+	s := newWeatherSite(t, "")
+	shop := s.addShop()
+	load := startLoad(t, slices.Concat(s.keyCallers(), []steadyCaller{s.commandCaller(), s.functionCaller(shop), s.appCaller(shop)}, s.agentCallers(shop)))
+	rounds, total, began := 0, map[string]loadCounts{}, time.Now()
+	defer func() {
+		table := "| client | requests | failed | wrong | longest wait |\n|---|---|---|---|---|\n"
+		for _, kind := range load.kinds() {
+			n := total[kind]
+			table += fmt.Sprintf("| %s | %d | %d | %d | %.1f s |\n", kind, n.requests, n.failed, n.wrong, n.longest.Seconds())
+		}
+		t.Logf("%d rounds in %v:\n%sFailures of plain HTTP while its node or a majority was away: %d. Processes that ended: %d.",
+			rounds, time.Since(began).Round(time.Second), table, total[plainHTTP].unserved, len(s.ended()))
+	}()
+	for round := range schedule {
+		rounds++
+		t.Logf("%s round %d: %v", time.Now().Format("15:04:05.000"), *weatherSkip+rounds, round)
+		counts, failures := load.play(round, s)
+		var longest time.Duration
+		for kind, n := range counts {
+			total[kind], longest = total[kind].plus(n), max(longest, n.longest)
+		}
+		t.Logf("  the longest wait was %.1f s; plain HTTP failed %d times", longest.Seconds(), counts[plainHTTP].failed)
+		wantNoFailures(t, failures)
+	}
+	load.stop()
+	counts, failures := load.take()
+	for kind, n := range counts {
+		total[kind] = total[kind].plus(n)
+	}
+	wantNoFailures(t, failures)
+	for _, c := range load.callers {
+		if c.audit == nil {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
+		if err := c.audit(ctx); err != nil {
+			total[c.kind] = total[c.kind].plus(loadCounts{wrong: 1})
+			t.Errorf("%s, reading all again: %v", c.kind, err)
+		}
+		cancel()
+	}
+	s.awaitWhole()
+}
+
+func wantNoFailures(t *testing.T, failures []string) {
+	t.Helper()
+	if len(failures) > 0 {
+		t.Errorf("%d requests went wrong, first:\n%s", len(failures), strings.Join(failures[:min(len(failures), 8)], "\n"))
+	}
+}
+
+// TestLeaderFailoverWithHighLatency kills the leader of nodes that are far apart. No request to the others may fail. Times are printed, not judged,
+// because votes split at random.
+func TestLeaderFailoverWithHighLatency(t *testing.T) {
+	testtier.Release(t)
+	s := newWeatherSite(t, "")
+	load, others := startLoad(t, s.keyCallers()), s.keyCallers()
+	probe := others[slices.IndexFunc(others, func(c steadyCaller) bool { return c.kind == goClient })]
+	table := "| each way | terms | requests | failed | first answer after |\n|---|---|---|---|---|\n"
+	for _, delay := range []time.Duration{0, 30 * time.Millisecond, 75 * time.Millisecond, farApart} {
+		var terms, times []string
+		var total loadCounts
+		for range *weatherRepeats {
+			together := s.network.delayBy(delay)
+			s.check(probe.ask(t.Context()))
+			time.Sleep(3 * time.Second) // the nodes get used to the distance, and the probe learns the members
+			leader := s.awaitWhole()
+			survivor := (leader + 1) % 3
+			before := s.term(survivor)
+
+			killed := time.Now()
+			load.past.add(playedScene{leaderKilled, []int{leader}, killed})
+			restart := s.begin(leaderKilled, []int{leader})
+			ctx, cancel := context.WithTimeout(t.Context(), callerDeadline)
+			s.check(probe.ask(ctx))
+			cancel()
+			times = append(times, fmt.Sprintf("%.1f", time.Since(killed).Seconds()))
+			terms = append(terms, fmt.Sprint(s.term(survivor)-before))
+
+			together()
+			restart()
+			counts, failures := load.play(nil, s)
+			wantNoFailures(t, failures)
+			total = total.plus(counts[goClient]).plus(counts[plainHTTP])
+		}
+		table += fmt.Sprintf("| %v | %s | %d | %d | %s s |\n", delay, strings.Join(terms, ", "), total.requests-total.atKilled,
+			total.failed-total.atKilled, strings.Join(times, ", "))
+	}
+	t.Logf("without the requests that only the killed node could answer:\n%s", table)
+}
+
+func (s *weatherSite) term(node int) float64 {
+	s.T.Helper()
+	m, err := testcluster.Metrics(s.seats[node].admin)
+	s.check(err)
+	return m["claviger_raft_term"]
+}
+
+// TestRevocationRemovesAgentFiles measures the time from a policy that shuts a build out until its agent has removed the secret and the TLS key.
+func TestRevocationRemovesAgentFiles(t *testing.T) {
+	testtier.Release(t)
+	const promised, probeInterval = 6 * time.Second, 5 * time.Second // docs/reference/agent.md
+	release := ""
+	if *shutOutCommit != "" {
+		repo.BuildRelease(t, *shutOutCommit, "claviger", "clavigerd-sim", "claviger-archive")
+		release = "-" + (*shutOutCommit)[:7]
+	}
+	s := newWeatherSite(t, release)
+	shop := s.addShop()
+	var times []time.Duration
+	for i := range *weatherRepeats {
+		agent := s.startAgent(shop)
+		s.check(agent.checkFiles())
+		time.Sleep(probeInterval * time.Duration(i) / time.Duration(*weatherRepeats)) // each shut-out meets another phase of the agent's probes
+		s.version++
+		s.allow(shop, s.version)
+		shutOut := time.Now()
+		for _, name := range []string{"secrets/db", "tls/key.pem"} {
+			for ; time.Since(shutOut) < harness.Timeout; time.Sleep(5 * time.Millisecond) {
+				if _, err := os.Stat(filepath.Join(agent.files, name)); errors.Is(err, fs.ErrNotExist) {
+					break
+				}
+			}
+		}
+		times = append(times, time.Since(shutOut).Round(10*time.Millisecond))
+		s.kill(agent.Process)
+	}
+	if slices.Sort(times); slices.Max(times) > promised {
+		t.Errorf("the docs promise %v", promised)
+	}
+	t.Logf("the files were gone after %v", times)
+}
+
+// BenchmarkWeatherBesideVault plays the same scenes for Claviger and for a genuine Vault, one after the other. Both have three nodes with
+// their default settings. Vault's own Go client takes one address, so each node has its callers. Requests to a killed node do not count.
+// Vault's disks and clocks are out of the test's reach. It needs Vault in the PATH, and takes about ten minutes:
+//
+//	go test ./integration/lifecycle -run - -bench WeatherBesideVault -benchtime 1x -v -timeout 30m
+func BenchmarkWeatherBesideVault(b *testing.B) {
+	if _, err := exec.LookPath("vault"); err != nil {
+		b.Skip("SKIPPED: there is no vault in the PATH")
+	}
+	rounds := []weatherRound{
+		{allPaused.during(0, time.Second)},
+		{leaderPaused.during(0, shortPause)},
+		{followersPaused.during(0, shortPause)},
+		{followerPaused.during(0, longestScene)},
+		{leaderPaused.during(0, longestScene)},
+		{followersPaused.during(0, longestScene)},
+		{allPaused.during(0, longestScene)},
+		{leaderKilled.during(0, longestScene)},
+		{apartBy(farApart).during(0, longestScene), leaderKilled.during(3*time.Second, 17*time.Second)},
+	}
+	head, rows := "| failed of all requests; the longest wait |", make([]string, len(rounds))
+	measure := func(b *testing.B, on stage, callers []steadyCaller) {
+		load := startLoad(b, callers)
+		head += " " + strings.Join(load.kinds(), " | ") + " |"
+		for i, round := range rounds {
+			counts, _ := load.play(round, on)
+			for _, kind := range load.kinds() {
+				n := counts[kind]
+				if n.wrong > 0 {
+					b.Errorf("%s, %v: %d wrong answers", kind, round, n.wrong)
+				}
+				rows[i] += fmt.Sprintf(" %d of %d; %.1f s |", n.failed-n.atKilled, n.requests-n.atKilled, n.longest.Seconds())
+			}
+		}
+		b.ReportMetric(0, "ns/op")
+	}
+	b.Run("Claviger", func(b *testing.B) {
+		s := newWeatherSite(b, "")
+		measure(b, s, s.keyCallers())
+	})
+	b.Run("Vault", func(b *testing.B) {
+		s := &vaultStage{b: b, paused: pauses{}}
+		s.Vault = vaulttest.Start(b, func(address string) string { return s.network.to(b, address) })
+		measure(b, s, s.callers())
+	})
+	table := head + "\n" + strings.Repeat("|---", strings.Count(head, "|")-1) + "|\n"
+	for i, round := range rounds {
+		table += fmt.Sprintf("| %v |%s\n", round, rows[i])
+	}
+	fmt.Print(table) // go test does not show the log of a benchmark that has parts
+}
+
+// vaultStage lets scenes happen to Vault.
+type vaultStage struct {
+	*vaulttest.Vault
+	b       *testing.B
+	network slowLink
+	paused  pauses
+}
+
+func (s *vaultStage) awaitWhole() (leader int) {
+	s.b.Helper()
+	admin := s.NewClient()
+	defer admin.CloseIdleConnections()
+	harness.Eventually(s.b, func() error {
+		var state struct {
+			Data struct {
+				Healthy bool
+				Leader  string
+				Voters  []string
+			}
+		}
+		if err := s.Send(admin, "GET", "sys/storage/raft/autopilot/state", s.RootToken, nil, &state); err != nil {
+			return err
+		}
+		if !state.Data.Healthy || len(state.Data.Voters) != 3 {
+			return fmt.Errorf("the cluster is not whole: %+v", state.Data)
+		}
+		_, err := fmt.Sscanf(state.Data.Leader, "node-%d", &leader)
+		return err
+	})
+	return leader
+}
+
+func (s *vaultStage) begin(sc scene, nodes []int) (end func()) {
+	var processes []*processtest.Process
+	for _, node := range nodes {
+		processes = append(processes, s.Nodes[node])
+	}
+	switch sc.kind {
+	case nodesPaused:
+		return s.paused.begin(processes...)
+	case nodesApart:
+		return s.network.delayBy(sc.amount)
+	case nodeKilled:
+		processes[0].Kill()
+		return func() {
+			s.StartNode(s.b, nodes[0])
+			s.Unseal(s.b, nodes[0])
+		}
+	}
+	panic(sc.name)
+}
+
+// callers returns two for each node. A write is replicated, as a release of Claviger is. A decryption is not.
+func (s *vaultStage) callers() (callers []steadyCaller) {
+	s.b.Helper()
+	program := harness.Program{Package: ".", Dir: "testdata/vaultcaller"}.Install(s.b, "vaultcaller")
+	const plaintext = "c2VjcmV0"
+	for node, url := range s.URLs {
+		write, read := s.startCaller(program, url), s.startCaller(program, url)
+		encrypted, err := read("transit/encrypt/app", `{"plaintext":"`+plaintext+`"}`)
+		if err != nil {
+			s.b.Fatal(err)
+		}
+		callers = append(callers, steadyCaller{kind: "Vault, a write to KV", node: node, gap: callerGap, ask: func(context.Context) error {
+			_, err := write(fmt.Sprint("kv/data/caller-", node), `{"data":{"password":"secret"}}`)
+			return err
+		}}, steadyCaller{kind: "Vault, a decryption", node: node, gap: callerGap, ask: func(context.Context) error {
+			data, err := read("transit/decrypt/app", fmt.Sprintf(`{"ciphertext":%q}`, encrypted["ciphertext"]))
+			return wantAnswer(fmt.Sprint(data["plaintext"]), plaintext, err)
+		}})
+	}
+	return callers
+}
+
+// startCaller starts testdata/vaultcaller for one node.
+func (s *vaultStage) startCaller(program, url string) (ask func(path, body string) (map[string]any, error)) {
+	s.b.Helper()
+	cmd := exec.Command(program)
+	cmd.Env, cmd.Stderr = []string{"VAULT_ADDR=" + url, "VAULT_TOKEN=" + s.RootToken, "VAULT_CACERT=" + filepath.Join(s.Dir, "ca.pem")}, os.Stderr
+	in, err := cmd.StdinPipe()
+	out, err2 := cmd.StdoutPipe()
+	if err := errors.Join(err, err2, cmd.Start()); err != nil {
+		s.b.Fatal(err)
+	}
+	s.b.Cleanup(func() { in.Close(); _ = cmd.Wait() })
+	answers := json.NewDecoder(out)
+	return func(path, body string) (map[string]any, error) {
+		var answer struct {
+			Data  map[string]any
+			Error string
+		}
+		_, err := fmt.Fprintln(in, path, body)
+		if err := errors.Join(err, answers.Decode(&answer)); err != nil {
+			return nil, err
+		}
+		if answer.Error != "" {
+			return nil, errors.New(answer.Error)
+		}
+		return answer.Data, nil
+	}
+}

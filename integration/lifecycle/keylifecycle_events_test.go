@@ -1,0 +1,319 @@
+//go:build linux
+
+package lifecycle
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// yearEvent is a row of integration/lifecycle/keylifecycle.md. It is played as the other pages prescribe. With interrupt, processes are killed in the middle of it.
+type yearEvent struct {
+	name string
+	play func(y *yearWorld, interrupt bool)
+}
+
+var (
+	moveEvent       = yearEvent{"move", (*yearWorld).move}
+	firmwareEvent   = yearEvent{"new firmware", (*yearWorld).newFirmware}
+	kernelEvent     = yearEvent{"new kernel", (*yearWorld).newKernel}
+	releaseEvent    = yearEvent{"new release", (*yearWorld).newRelease}
+	rotationEvent   = yearEvent{"rotation", (*yearWorld).rotate}
+	retirementEvent = yearEvent{"retirement", (*yearWorld).retire}
+	recoveryEvent   = yearEvent{"recovery", (*yearWorld).recoverCluster}
+	restoreEvent    = yearEvent{"restore", (*yearWorld).restore}
+
+	yearEvents = []yearEvent{moveEvent, firmwareEvent, kernelEvent, releaseEvent, rotationEvent, retirementEvent, recoveryEvent, restoreEvent}
+)
+
+// move starts one node, and all users, on machines that nobody has had.
+func (y *yearWorld) move(interrupt bool) {
+	slot := yearSlots[y.moves%len(yearSlots)]
+	y.moves++
+	y.Nodes[slot].Kill()
+	if interrupt {
+		y.slots[slot].machine = y.unique("vm-")
+		y.launchNode(slot, "", []string{"msg="})
+		y.killUsers()
+		y.Nodes[slot].Kill()
+	}
+	y.slots[slot].machine = y.unique("vm-")
+	y.bootNode(slot)
+	for _, c := range y.users() {
+		c.machine = y.unique("vm-")
+	}
+	y.restartUsers()
+}
+
+// restartUsers leaves users without a policy stopped, because their new image may fail.
+func (y *yearWorld) restartUsers() {
+	y.each(func(c *column) error {
+		if c.stop(syscall.SIGTERM); c.tenant.policy == "" {
+			return nil
+		}
+		return c.start()
+	})
+}
+
+func (y *yearWorld) killUsers() {
+	y.each(func(c *column) error { return c.restart(syscall.SIGKILL) })
+}
+
+func (y *yearWorld) killLeader() {
+	leader := y.AwaitVoters(len(yearSlots))
+	y.Nodes[leader].Kill()
+	y.bootNode(leader)
+}
+
+// restartNodes restarts one node after the other.
+func (y *yearWorld) restartNodes(interrupt bool) {
+	for i, slot := range yearSlots {
+		y.StopNode(slot)
+		y.bootNode(slot)
+		if y.AwaitVoters(len(yearSlots)); interrupt && i == 0 {
+			y.killLeader()
+		}
+	}
+}
+
+// newFirmware is announced by the provider, and let in before it arrives.
+func (y *yearWorld) newFirmware(interrupt bool) {
+	y.announceFirmware(interrupt)
+	y.installFirmware(interrupt)
+}
+
+func (y *yearWorld) announceFirmware(bool) {
+	y.endorsement = y.unique("endorsement-")
+	y.must("sim", "firmware", "--announce", y.endorsement)
+	y.must("cluster", "firmware", y.endorsement, "--key", "operator.key")
+	y.letFirmwareIn()
+}
+
+// letFirmwareIn gives the announced firmware to the builds of all policies.
+func (y *yearWorld) letFirmwareIn() {
+	for _, n := range y.governed() {
+		y.must("policy", "firmware", n.policyName(), y.endorsement, "--key", "approver")
+	}
+}
+
+func (y *yearWorld) installFirmware(interrupt bool) {
+	y.must("sim", "firmware")
+	y.endorsement = ""
+	if y.firmware++; interrupt {
+		y.killUsers()
+	}
+	y.restartNodes(interrupt)
+	y.restartUsers()
+}
+
+// newKernel gives the users new images. The old ones are shut out afterwards.
+func (y *yearWorld) newKernel(interrupt bool) {
+	for _, n := range y.governed() {
+		y.allow(n, y.version, y.version+1)
+	}
+	if y.version++; interrupt {
+		y.killLeader()
+		y.killUsers()
+	}
+	y.restartUsers()
+	for _, n := range y.governed() {
+		y.allow(n, y.version)
+	}
+	if y.endorsement != "" {
+		y.letFirmwareIn()
+	}
+}
+
+// newRelease gives new images to the nodes, and then to the users.
+func (y *yearWorld) newRelease(interrupt bool) {
+	y.nodeVersion++
+	next := []string{y.build(y.vm, nodeImage, y.nodeVersion)}
+	if y.endorsement != "" {
+		next = append(next, sim.Image{Kind: y.vm, Name: nodeImage, Version: fmt.Sprint(y.nodeVersion), Firmware: y.firmware + 1}.Constraint())
+	}
+	slices.Sort(next)
+	args := []string{"cluster", "policy", "--key", "operator.key"}
+	for _, line := range next {
+		args = append(args, "--add", line)
+	}
+	for _, old := range y.NodePolicy() {
+		flag := "--remove" // its firmware is gone
+		if y.onAWS() || slices.ContainsFunc(next, func(line string) bool { return strings.Fields(line)[0] == strings.Fields(old)[0] }) {
+			flag = "--then-remove"
+		}
+		args = append(args, flag, old)
+	}
+	y.must(args...)
+	y.restartNodes(interrupt)
+	y.newKernel(interrupt)
+	y.check(keepTrying(func() error {
+		if now := y.NodePolicy(); !slices.Equal(now, next) {
+			return fmt.Errorf("the old build of the nodes has not ended: %q", now)
+		}
+		return nil
+	}))
+}
+
+// rotate does not wait for the stores, so the next event can meet them on their way.
+func (y *yearWorld) rotate(interrupt bool) {
+	if interrupt {
+		y.rotateAndFreeze()
+		y.each(func(c *column) error { c.stop(syscall.SIGKILL); return nil })
+		y.killLeader()
+		y.each((*column).start)
+		return
+	}
+	for _, n := range y.governed() {
+		y.must("key", "rotate", n.policyName(), "--key", "approver")
+		n.counter++
+	}
+}
+
+// rotateAndFreeze returns when each app and function host is stopped with SIGSTOP, in the middle of its rotation.
+func (y *yearWorld) rotateAndFreeze() {
+	frozen := make(chan error, 1)
+	before := map[*column]int{}
+	y.eachStore(func(c *column) error { return c.keyUser.(interface{ fill() error }).fill() })
+	for _, c := range y.storeUsers() {
+		var err error
+		before[c], err = c.stores().output()
+		y.check(err)
+	}
+	go func() {
+		frozen <- inParallel(y.storeUsers(), func(c *column) error { return c.stores().freezeInRotation(before[c]) })
+	}()
+	y.rotate(false)
+	y.check(<-frozen)
+	for _, c := range y.storeUsers() {
+		if c.stores().hasMoved() {
+			y.T.Logf("%s was too fast: its rotation was over before the signal", c.id)
+		}
+	}
+}
+
+func (y *yearWorld) storeUsers() []*column {
+	return slices.DeleteFunc(y.users(), func(c *column) bool { return c.stores() == nil })
+}
+
+func (y *yearWorld) eachStore(do func(*column) error) {
+	y.T.Helper()
+	y.check(inParallel(y.storeUsers(), do))
+}
+
+// retire ends the oldest version.
+func (y *yearWorld) retire(interrupt bool) {
+	for _, n := range y.governed() {
+		y.retireUpTo(n, n.oldest, interrupt)
+	}
+	if interrupt {
+		y.killLeader()
+		y.killUsers()
+	}
+}
+
+// tryRetirement returns what 'key retire' prints, and whether the version has ended.
+func (y *yearWorld) tryRetirement(n *tenant, counter int, flags ...string) (output string, done bool) {
+	y.T.Helper()
+	out, err := y.command(nil, append([]string{"key", "retire", n.policyName(), "--counter", fmt.Sprint(counter), "--key", "approver"}, flags...)...)
+	if err != nil {
+		return err.Error(), false
+	}
+	n.oldest = counter + 1
+	return out, true
+}
+
+// retireUpTo lets the cluster say who must act: only admins whose user is named move their data. Stores move by themselves. A new backup
+// follows, because the retirement ends the earlier ones.
+func (y *yearWorld) retireUpTo(n *tenant, counter int, interrupt bool, flags ...string) (output string) {
+	y.T.Helper()
+	moved := map[*column]bool{}
+	y.check(keepTrying(func() error {
+		var done bool
+		if output, done = y.tryRetirement(n, counter, flags...); done {
+			return nil
+		}
+		named := slices.DeleteFunc(slices.Clone(n.users), func(c *column) bool { return moved[c] || !strings.Contains(output, c.holder()) })
+		for _, c := range named {
+			moved[c] = true
+		}
+		y.check(inParallel(named, func(c *column) error { return c.reencrypt(interrupt) }))
+		return errors.New(output)
+	}))
+	y.check(inParallel(n.users, (*column).save))
+	return output
+}
+
+// recoverCluster loses all nodes at once. With a join key they come back on other machines. The users run on.
+func (y *yearWorld) recoverCluster(interrupt bool) { y.recoverWith(interrupt) }
+
+// recoverWith takes more flags for the operators' approval.
+func (y *yearWorld) recoverWith(interrupt bool, flags ...string) {
+	known := []string{"--root", "root.pem", "--cluster-id", y.field("cluster_id", "cluster", "status")}
+	for _, constraint := range y.NodePolicy() {
+		known = append(known, "--constraint", constraint)
+	}
+	var archives []string
+	for _, slot := range yearSlots {
+		if y.Nodes[slot].Lives() {
+			y.check(y.Nodes[slot].Cmd.Process.Kill())
+		}
+	}
+	for _, slot := range yearSlots {
+		<-y.Nodes[slot].Done()
+		if archives = append(archives, y.slots[slot].data); y.joinKey != "" {
+			y.slots[slot].machine = y.unique("vm-")
+		}
+	}
+	report := y.returnShares(archives, known)
+	if interrupt {
+		y.Nodes["a"].Kill()
+		report = y.returnShares(archives, known)
+	}
+	approve := slices.Concat([]string{"cluster", "recover", "approve", "--report", report, "--destroyed", "all"}, known, flags)
+	if y.joinKey != "" {
+		approve = append(approve, "--moves-by", y.joinKey, "--moves-allow", "100")
+	}
+	y.must(slices.Concat(approve, []string{"--statement", y.field("statement_sha256", approve...), "--key", "operator.key"})...)
+	y.generation++
+	y.check(y.Nodes["a"].Await(harness.Timeout, "msg=ready"))
+	y.bootNode("b")
+	y.bootNode("c")
+	if y.AwaitVoters(len(yearSlots)); interrupt {
+		y.killLeader()
+		y.killUsers()
+	}
+}
+
+// returnShares starts the recovering node, and returns the name of its report.
+func (y *yearWorld) returnShares(archives, known []string) string {
+	list, err := json.Marshal(archives)
+	y.check(err)
+	y.launchNode("a", fmt.Sprintf("recovery: {archives: %s}", list), []string{"the recovery waits"}, "--recover")
+	dir := y.slots["a"].data + "/recovery/"
+	args := slices.Concat([]string{"cluster", "recover", "return", "--request", dir + "recovery-request.json"}, known)
+	shares, err := filepath.Glob(y.path("data/a/shares/share-*.hex"))
+	y.check(err)
+	for _, share := range shares {
+		args = append(args, "--share", share)
+	}
+	y.must(args...)
+	y.AwaitFile(dir + "recovery-report.json")
+	return dir + "recovery-report.json"
+}
+
+// restore loses the disks and databases of all users, and goes back to their last backups.
+func (y *yearWorld) restore(interrupt bool) {
+	y.each(func(c *column) error {
+		c.stop(syscall.SIGKILL)
+		c.entries = c.saved.entries
+		return c.keyUser.restore(c.saved.file, interrupt)
+	})
+}

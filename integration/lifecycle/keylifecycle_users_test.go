@@ -1,0 +1,229 @@
+//go:build linux
+
+package lifecycle
+
+import (
+	"cmp"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// keyUser keeps numbered entries under keys of the cluster. The methods of different users run at the same time.
+type keyUser interface {
+	// create is the first start.
+	create() error
+	start() error
+	stop(with syscall.Signal)
+	write(number int, text string) error
+	read() ([]string, error)
+	backup(file string) error
+	// restore starts a user that is stopped from a backup. With interrupt, its daemon is killed once on the way.
+	restore(file string, interrupt bool) error
+	// holder is how 'key retire' names this user, if only its admin can move it.
+	holder() string
+	// reencrypt is what the admin does then.
+	reencrypt(interrupt bool) error
+}
+
+// userKind is a column of integration/lifecycle/keylifecycle.md.
+type userKind struct {
+	title, id string
+	source    string // the package or file of the product that gets the keys
+	make      func(*column) keyUser
+}
+
+// userKinds begins with the four that have stores.
+var userKinds = []userKind{
+	{"app, files", "app", "enclave/app", func(c *column) keyUser { return newAppUser(c, false) }},
+	{"app, PostgreSQL", "app-db", "enclave/app", func(c *column) keyUser { return newAppUser(c, true) }},
+	{"functions, files", "host", "enclave/functions", func(c *column) keyUser { return newHostUser(c, false) }},
+	{"functions, PostgreSQL", "host-db", "enclave/functions", func(c *column) keyUser { return newHostUser(c, true) }},
+	{"disk", "disk", "cmd/internal/guest.DiskCommand", func(c *column) keyUser { return diskUser{guestUser{c}} }},
+	{"`run`", "run", "cmd/internal/guest.RunCommand", func(c *column) keyUser { return newRunUser(c) }},
+	{"`credentials`", "credentials", "cmd/internal/guest.CredentialsCommand", newCredentialsUser},
+	{"public key", "inbox", "cmd/claviger/internal/key", func(c *column) keyUser { return inboxUser{guestUser{c}} }},
+}
+
+// withoutColumn says why other code that deals with keys needs no column.
+var withoutColumn = map[string]string{
+	"cmd/internal/fnd":                                 "it starts enclave/functions",
+	"cmd/internal/guest.RunKeyCommand":                 "it moves the keys of run and credentials, in their retirement",
+	"cmd/internal/agent":                               "it keeps no data; vault.TestLifeOfTransit has its rotation, retirement and recoveries",
+	"cmd/internal/agent/agenttest":                     "it runs agents in tests",
+	"cmd/internal/guest.AgentCommand":                  "it starts cmd/internal/agent",
+	"cmd/internal/guest.ContainerCommand":              "it gets its secrets from the credentials service, and keeps volumes on the disk",
+	"cmd/internal/guest.ContainerLogsCommand":          "it keeps no data, and gets its certificate from the agent",
+	"cmd/internal/simsite":                             "the demo keeps no data",
+	"cmd/internal/luks":                                "it is the header of a disk",
+	"kds":                                              "it is the cluster",
+	"kds/httpapi":                                      "it is the cluster",
+	"kds/node":                                         "it is the cluster",
+	"enclave/functions/internal/catalog":               "it is a part of enclave/functions",
+	"enclave/functions/internal/keyring":               "it is a part of enclave/functions",
+	"enclave/functions/internal/project":               "it is a part of enclave/functions",
+	"enclave/app/apptest":                              "it runs apps in their tests",
+	"cmd/claviger/internal/store":                      "it only reads the stores of apps and hosts",
+	"cmd/claviger/internal/admin":                      "it only prints the versions that workloads report",
+	"cmd/claviger/internal/repair":                     "it only prints the versions that workloads report",
+	"internal/lifecycle/holder":                        "it takes only the constraint of an image from enclave/seal",
+	"enclave/seal":                                     "the app's columns seal blobs",
+	"internal/lifecycle/workloadkeys":                  "the other users get their keys through it",
+	"internal/lifecycle/workloadkeys/workloadkeystest": "it is a fake for tests",
+	"internal/lifecycle/keyroot":                       "it is a part of disks and enclave/seal",
+	"internal/lifecycle/stores":                        "it is the stores of apps and function hosts",
+	".":                                                "internal/sealing implements it",
+	"internal/lifecycle/blobs":                         "it is a part of internal/sealing and enclave/app",
+	"internal/lifecycle/admission":                     "it only explains refusals",
+	"kds/client":                                       "the other users get their keys through it",
+}
+
+// column is one user, and the entries that it must have.
+type column struct {
+	keyUser
+	y       *yearWorld
+	tenant  *tenant
+	kind    userKind
+	id      string
+	machine string
+	entries []string
+	saved   savedCopy // the newest backup
+}
+
+type savedCopy struct {
+	file    string
+	entries []string
+}
+
+func (c *column) command(args ...string) (string, error) {
+	return c.y.command(c, args...)
+}
+
+// binding is what the user's keys belong to.
+func (c *column) binding(kind enclave.Kind, image string) string {
+	return cmp.Or(c.tenant.policy, c.y.build(kind, image, c.y.version))
+}
+
+// stores returns nil for a user in a guest.
+func (c *column) stores() *storeUser {
+	if s, ok := c.keyUser.(interface{ stores() *storeUser }); ok {
+		return s.stores()
+	}
+	return nil
+}
+
+// request repeats a request until it works, and logs the first failure.
+func (c *column) request(try func() error) error {
+	first := try()
+	if first == nil {
+		return nil
+	}
+	c.y.T.Logf("%s tries again: %v", c.id, first)
+	return keepTrying(try)
+}
+
+// add writes one more entry.
+func (c *column) add(label string) error {
+	text := c.y.unique(strings.ReplaceAll(label, " ", "-") + "-")
+	err := c.request(func() error { return c.write(len(c.entries), text) })
+	if err == nil {
+		c.entries = append(slices.Clip(c.entries), text)
+	}
+	return err
+}
+
+// verify wants exactly the entries that were written.
+func (c *column) verify() error {
+	var texts []string
+	err := c.request(func() (err error) {
+		texts, err = c.read()
+		return err
+	})
+	if err == nil && !slices.Equal(texts, c.entries) {
+		return fmt.Errorf("it has %q, want %q", texts, c.entries)
+	}
+	return err
+}
+
+func (c *column) restart(with syscall.Signal) error {
+	c.stop(with)
+	return c.start()
+}
+
+func (c *column) save() error {
+	c.saved = savedCopy{c.y.unique("backup-"), c.entries}
+	return c.backup(c.saved.file)
+}
+
+// TestKeyLifecycleCoversEveryWorkload fails for new code that gets keys from a cluster, until it has a column in the year's table or a reason for none.
+func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
+	t.Parallel()
+	found, known := usersOfKeys(t), maps.Clone(withoutColumn)
+	for _, kind := range slices.Concat(userKinds, policyKinds) {
+		known[kind.source] = kind.title
+	}
+	for _, name := range found {
+		if known[name] == "" {
+			t.Errorf("%s gets keys from a cluster: add it to userKinds and integration/lifecycle/keylifecycle.md, or say in withoutColumn why it needs no column", name)
+		}
+	}
+	for name := range known {
+		if !slices.Contains(found, name) {
+			t.Errorf("%s gets no keys any more: remove its line", name)
+		}
+	}
+}
+
+// usersOfKeys lists the packages that import workloadkeys or seal, or that write a KeyRequest. In the guest's package each command counts.
+func usersOfKeys(t *testing.T) []string {
+	const guests = "cmd/internal/guest"
+	sources, err := repo.ReadPackages(harness.Checkout())
+	if err != nil {
+		t.Fatal(err)
+	}
+	found := map[string]bool{}
+	for _, s := range sources {
+		if slices.Contains(s.Imports, repo.Module+"/internal/lifecycle/workloadkeys") || slices.Contains(s.Imports, repo.Module+"/enclave/seal") {
+			found[s.Path] = true
+		}
+		inspectPackage(t, s.Path, func(n ast.Node) {
+			switch n := n.(type) {
+			case *ast.SelectorExpr:
+				if from, ok := n.X.(*ast.Ident); ok && from.Name == "api" && n.Sel.Name == "KeyRequest" {
+					found[s.Path] = true
+				}
+			case *ast.FuncDecl:
+				if s.Path == guests && n.Name.IsExported() && strings.HasSuffix(n.Name.Name, "Command") {
+					found[guests+"."+n.Name.Name] = true
+				}
+			}
+		})
+	}
+	delete(found, guests)
+	return slices.Sorted(maps.Keys(found))
+}
+
+func inspectPackage(t *testing.T, dir string, visit func(ast.Node)) {
+	files, _ := filepath.Glob(harness.Checkout(dir, "*.go")) // fails for bad patterns only
+	for _, name := range files {
+		if strings.HasSuffix(name, "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ast.Inspect(file, func(n ast.Node) bool { visit(n); return true })
+	}
+}

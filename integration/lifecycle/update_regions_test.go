@@ -1,0 +1,100 @@
+//go:build linux
+
+package lifecycle
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// BenchmarkUpdateBetweenRegions measures the longest time without a key during a rolling update of nodes that are 150 ms apart. After
+// each updated node, the leader is paused for three seconds. Elections depend on the order of the nodes' ids, which are random. So
+// nodes restart until the one with the other release has had the lowest, the middle and the highest id.
+//
+//	go test ./integration/lifecycle -run - -bench UpdateBetweenRegions -benchtime 1x -v -timeout 30m
+func BenchmarkUpdateBetweenRegions(b *testing.B) {
+	for _, released := range []string{"abbeeaa2", "55ffa48b"} {
+		b.Run(released, func(b *testing.B) {
+			repo.BuildRelease(b, released, "clavigerd-sim", "claviger", "claviger-archive")
+			old := "-" + released[:7]
+			s := newWeatherSite(b, old)
+			c := s.clientOfAllNodes()
+			restart := func(node int, release string) {
+				s.kill(s.Nodes[yearSlots[node]])
+				s.release = release
+				s.startNode(node)
+				s.awaitWhole()
+			}
+			var longest time.Duration
+			for updated, odd := range []struct {
+				node    int
+				release string
+			}{{0, ""}, {2, old}} {
+				restart(updated, "")
+				for seen, tries := map[int]bool{}, 0; len(seen) < len(yearSlots); tries++ {
+					if rank := s.rankOfID(c, odd.node); !seen[rank] {
+						gap := s.gapAfterLeaderPause(c)
+						seen[rank], longest = true, max(longest, gap)
+						b.Logf("%d updated, the single node has id %d of 3: %v without a key", updated+1, rank+1, gap.Round(100*time.Millisecond))
+					} else if tries%3 == 2 { // the two other ids may leave little room
+						restart(1, []string{old, ""}[updated])
+					} else {
+						restart(odd.node, odd.release)
+					}
+				}
+			}
+			b.ReportMetric(longest.Seconds(), "s-without-key")
+		})
+	}
+}
+
+func (s *weatherSite) clientOfAllNodes() *client.Client {
+	world := s.simWorld()
+	file, err := clusterfile.Read(s.path("cluster.json"))
+	s.check(err)
+	machine, err := world.Machine(s.unique("vm-"))
+	s.check(err)
+	app, err := machine.Launch(sim.App("orders"))
+	s.check(err)
+	c, err := client.New(client.Config{ClusterID: file.ClusterID, Root: world.Root(), Attest: ratls.Attester(app.Quote, world.Collateral),
+		Endpoints: []string{s.seats[0].api, s.seats[1].api, s.seats[2].api}})
+	s.check(err)
+	s.T.Cleanup(func() { c.Close() })
+	return c
+}
+
+// rankOfID returns how many members have a lower id than a node.
+func (s *weatherSite) rankOfID(c *client.Client, node int) int {
+	cluster, err := c.Cluster(s.T.Context())
+	s.check(err)
+	slices.SortFunc(cluster.Members, func(a, b api.Member) int { return bytes.Compare(a.ServerID[:], b.ServerID[:]) })
+	return slices.IndexFunc(cluster.Members, func(m api.Member) bool { return m.Slot == yearSlots[node] })
+}
+
+// gapAfterLeaderPause returns the longest wait for a key in the 15 seconds from the start of the pause. It gives up after 90 seconds.
+func (s *weatherSite) gapAfterLeaderPause(c *client.Client) (longest time.Duration) {
+	defer s.awaitWhole()
+	leader := s.awaitWhole()
+	defer s.network.delayBy(150 * time.Millisecond)()
+	time.AfterFunc(3*time.Second, s.paused.begin(s.Nodes[yearSlots[leader]]))
+	for end := time.Now().Add(15 * time.Second); time.Now().Before(end); {
+		ctx, cancel := context.WithTimeout(s.T.Context(), 90*time.Second)
+		began := time.Now()
+		if _, _, err := c.Key(ctx, api.KeyRequest{Constraint: sim.App("orders").Constraint(), Name: "db", Purpose: "aes-256"}); ctx.Err() == nil {
+			s.check(err)
+		}
+		cancel()
+		longest = max(longest, time.Since(began))
+	}
+	return longest
+}

@@ -1,0 +1,231 @@
+package manual
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+const install = "go install " + repo.Module + "/cmd/...@latest"
+
+// TestFirstHour types what a new user types, each time in an empty folder. The user has Go, and no checkout, git, OpenSSH or Node. With -v
+// it prints the transcripts. They leave out the flags that choose free ports.
+func TestFirstHour(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	env := laptopWithGo(t)
+	for _, story := range []struct {
+		name string
+		most int
+		tell func(*newUser)
+	}{{"key", 3, firstKey}, {"function", 4, firstFunction}, {"app", 6, firstApp}, {"cluster", 8, firstCluster}} {
+		t.Run(story.name, func(t *testing.T) {
+			u := &newUser{t: t, dir: t.TempDir(), env: env, port: testcluster.ReservePorts(t)}
+			defer func() { t.Logf("%d commands:\n\n%s", u.count, &u.transcript) }()
+			story.tell(u)
+			if u.count > story.most {
+				t.Errorf("%d commands, and the promise is %d", u.count, story.most)
+			}
+		})
+	}
+}
+
+func firstKey(u *newUser) {
+	u.types(install)
+	u.starts("claviger dev", "Interrupt to stop")
+	u.types("claviger key derive --machine laptop --image orders --name db --purpose aes-256", `^using the simulator`, `^key +[0-9a-f]{64}$`)
+}
+
+func firstFunction(u *newUser) {
+	u.types(install)
+	u.starts("claviger dev", "Interrupt to stop")
+	u.types("claviger fn init passwords")
+	u.types("claviger fn call --dir passwords --deploy add 'my long token' example.org ada hunter2", `^using the simulator`)
+	u.aside("claviger fn call --dir passwords get 'my long token' example.org", `^{"user":"ada","password":"hunter2"}$`)
+}
+
+func firstApp(u *newUser) {
+	u.types(install)
+	u.starts("claviger dev", "Interrupt to stop")
+	if out := u.types("claviger init app notes", `go\.mod, go\.sum to notes`); !strings.Contains(out, "  cd notes\n  go test\n  go run .\n") {
+		u.t.Error("the user is told to do more")
+	}
+	u.types("cd notes")
+	u.dir = filepath.Join(u.dir, "notes")
+	u.starts("go run .", "msg=listening")
+	u.types("claviger app call notes write 'buy milk'", `^kept$`)
+	u.aside("claviger app call notes read", `^buy milk$`)
+	u.aside("claviger policy allow dev/notes C:"+strings.Repeat("74", 32)+" --key ../claviger-dev/dev-approver", "The change has been applied")
+
+	// Two clones, far from the simulator, give the same program.
+	build := regexp.MustCompile(`(?m)^GOTOOLCHAIN=.*`).Find(u.read("README.md"))
+	if !bytes.Contains(u.read("go.mod"), []byte(repo.Module+" "+laptopVersion)) || build == nil {
+		u.t.Fatalf("the README has the build command %q, and go.mod is\n%s", build, u.read("go.mod"))
+	}
+	var programs [][]byte
+	for range 2 {
+		clone := &newUser{t: u.t, dir: u.t.TempDir(), env: u.env}
+		for _, name := range []string{"go.mod", "go.sum", "main.go", "cluster.json"} {
+			clone.write(name, u.read(name))
+		}
+		clone.types(string(build))
+		programs = append(programs, clone.read("notes"))
+	}
+	if !bytes.Equal(programs[0], programs[1]) {
+		u.t.Error("two clones give different programs")
+	}
+}
+
+// firstCluster counts from the moment when the operators have their keys. The simulator stands for three machines, and for the copying between them.
+func firstCluster(u *newUser) {
+	u.aside(install)
+	u.aside("claviger sim init hardware >/dev/null")
+	u.aside("export CLAVIGER_SIM=hardware/world.json")
+	u.env = append([]string{"CLAVIGER_SIM=hardware/world.json"}, u.env...)
+	for _, name := range []string{"alice", "bob", "carol"} {
+		u.aside(fmt.Sprintf("claviger cluster operator-key --out %[1]s.key --share-key %[1]s-share.key >%[1]s.txt", name))
+	}
+	u.types("claviger here --machine kds-a --image clavigerd --kind tdx >here.txt")
+	u.types(fmt.Sprintf("claviger cluster init production --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt "+
+		"--node 127.0.0.1:%d --node 127.0.0.1:%d --node 127.0.0.1:%d", u.port+1, u.port+2, u.port+3))
+	founder := u.starts("clavigerd-sim --genesis production/a/node.yaml", "bootstrap is waiting")
+	const approve = "claviger cluster approve --statement production/a/data/genesis/genesis-statement.json"
+	id := regexp.MustCompile(`--cluster-id [0-9a-f]{64}`).FindString(u.types(approve, `^operators +2 of 3`, `^join key .*\n +lets 2 more nodes join, which get the root secrets`, "^Nothing was signed"))
+	u.types(approve+" "+id+" --key alice.key --out alice.json", "^Wrote 1 of 2")
+	u.types(approve+" "+id+" --key bob.key --with alice.json", "^Wrote 2 approvals")
+	founder("bootstrapped a cluster")
+	fmt.Fprint(&u.transcript, "(production/a/cluster.json is copied to the other two machines)\n\n")
+	for _, slot := range []string{"b", "c"} {
+		u.write("production/"+slot+"/cluster.json", u.read("production/a/cluster.json"))
+		u.starts("clavigerd-sim production/"+slot+"/node.yaml", "")
+	}
+	u.aside("claviger cluster status --cluster production/a/cluster.json --wait 3 --timeout 3m", `^member c`, `^join key .*Moves left: 20`)
+	if shares, _ := filepath.Glob(filepath.Join(u.dir, "production/a/data/shares/*.age")); len(shares) != 3 {
+		u.t.Errorf("the shares are %q", shares)
+	}
+}
+
+// newUser types into the terminals of one folder.
+type newUser struct {
+	t          *testing.T
+	dir        string
+	env        []string
+	variables  string // assignments that precede each command, for shell variables that a page has not exported
+	port       int    // the base of free ports; with 0, commands keep their default ports
+	count      int
+	transcript strings.Builder
+}
+
+func (u *newUser) shell(line string) *exec.Cmd {
+	fmt.Fprintf(&u.transcript, "$ %s\n", line)
+	env := u.env
+	if u.port != 0 {
+		line += u.portFlags(line)
+		env = append([]string{fmt.Sprintf("CLAVIGER_LISTEN=127.0.0.1:%d", u.port+302)}, env...)
+	}
+	cmd := exec.Command("bash", "-c", u.variables+line)
+	cmd.Dir = u.dir
+	cmd.Env = append([]string{}, env...) // nil would inherit the test's environment
+	return cmd
+}
+
+// portFlags returns the flags that move a command from its default ports to the user's free ones.
+func (u *newUser) portFlags(line string) string {
+	for start, flags := range map[string]string{
+		"claviger dev":      fmt.Sprintf(" --functions 127.0.0.1:%d --public 127.0.0.1:0", u.port+301),
+		"claviger fn init":  fmt.Sprintf(" --host http://127.0.0.1:%d", u.port+301),
+		"claviger app call": fmt.Sprintf(" --url http://127.0.0.1:%d", u.port+302),
+		"claviger sim init": fmt.Sprintf(" --port %d", u.port),
+	} {
+		if strings.HasPrefix(line, start) {
+			return flags
+		}
+	}
+	return ""
+}
+
+// types gives a command that counts. Its output must have lines that match the patterns.
+func (u *newUser) types(line string, patterns ...string) string {
+	u.t.Helper()
+	u.count++
+	return u.run(line, patterns)
+}
+
+// aside gives a command that prepares or checks the story.
+func (u *newUser) aside(line string, patterns ...string) {
+	u.t.Helper()
+	fmt.Fprint(&u.transcript, "(not counted) ")
+	u.run(line, patterns)
+}
+
+func (u *newUser) run(line string, patterns []string) string {
+	u.t.Helper()
+	out, err := u.shell(line).CombinedOutput()
+	fmt.Fprintf(&u.transcript, "%s\n", regexp.MustCompile(`(?m)^go: downloading .*\n`).ReplaceAll(out, nil))
+	if err != nil {
+		u.t.Fatalf("%s: %v\n%s", line, err, out)
+	}
+	for _, pattern := range patterns {
+		if !regexp.MustCompile("(?m)" + pattern).Match(out) {
+			u.t.Errorf("%s prints no line %s", line, pattern)
+		}
+	}
+	return string(out)
+}
+
+// starts leaves a command running in another terminal, and waits until it has printed a text. Await waits for a later text.
+func (u *newUser) starts(line, text string) (await func(text string)) {
+	u.t.Helper()
+	u.count++
+	p := u.startInBackground(line)
+	shown := 0
+	await = func(text string) {
+		u.t.Helper()
+		if err := p.Await(8*time.Minute, text); err != nil { // 'go run' compiles first
+			u.t.Fatalf("%s: %v", line, err)
+		}
+		out := p.Output()
+		fmt.Fprintf(&u.transcript, "%s\n", out[shown:])
+		shown = len(out)
+	}
+	await(text)
+	return await
+}
+
+// startInBackground starts a command in its own process group, so that its children end with it.
+func (u *newUser) startInBackground(line string) *processtest.Process {
+	u.t.Helper()
+	cmd := u.shell(line)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.WaitDelay = 10 * time.Second
+	return harness.Start(u.t, line, cmd)
+}
+
+func (u *newUser) read(name string) []byte {
+	u.t.Helper()
+	raw, err := os.ReadFile(filepath.Join(u.dir, name))
+	if err != nil {
+		u.t.Fatal(err)
+	}
+	return raw
+}
+
+func (u *newUser) write(name string, raw []byte) {
+	u.t.Helper()
+	if err := os.WriteFile(filepath.Join(u.dir, name), raw, 0o600); err != nil {
+		u.t.Fatal(err)
+	}
+}

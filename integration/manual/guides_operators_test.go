@@ -1,0 +1,51 @@
+package manual
+
+import (
+	"regexp"
+	"strings"
+)
+
+const (
+	operatorsGuide   = "docs/how-to/operators.md"
+	outdatedSnapshot = "sunday.zip" // from before Carol has left
+)
+
+func (s *guideStory) carolsKey() string {
+	return s.must(`grep -oE -m1 '\b[0-9a-f]{64}\b' carol.txt`)
+}
+
+// removeOperator takes a snapshot, and then removes Carol with the command of the guide. Nobody takes her place.
+func (s *guideStory) removeOperator() {
+	s.note("== an operator leaves")
+	s.must("claviger cluster snapshot production %s", outdatedSnapshot)
+	example := s.reader.steps(operatorsGuide, "Replace an operator")[0].command
+	command := regexp.MustCompile(`--remove \S+ --add \S+`).ReplaceAllString(example, "--remove "+s.carolsKey())
+	command = strings.Replace(command, " --recipient dana.txt", "", 1)
+	s.must("%s", command)
+	s.must("%s", strings.Replace(command, "--key alice.key --out", "--key bob.key --with", 1))
+	s.must("claviger cluster apply production --yes")
+}
+
+// tryOutdatedSnapshot follows the guide with the snapshot that still has Carol. One of its commands must refuse that.
+func (s *guideStory) tryOutdatedSnapshot() {
+	for _, step := range s.reader.steps(recoveryGuide, "Restore from a snapshot") {
+		said := s.run(strings.Replace(step.command, "monday.zip", outdatedSnapshot, 1) + " --yes")
+		if !said.failed {
+			continue
+		}
+		if !strings.Contains(said.text, "--ignore-journal-unsafe") {
+			s.t.Fatalf("the outdated snapshot is refused for another reason than its operators:\n$ %s\n%s", said.command, said.text)
+		}
+		return
+	}
+	s.t.Fatal("AN OPERATOR RETURNS: the guide's commands restore a snapshot from before the change of operators")
+}
+
+// checkOperators checks that a restore has neither removed Carol nor brought her back.
+func (s *guideStory) checkOperators() {
+	operators := s.must("claviger cluster operators --cluster production/cluster.json")
+	got := strings.Contains(operators, s.carolsKey())
+	if want := s.values[operatorsFactor] == sameOperators; got != want {
+		s.t.Errorf("OTHER OPERATORS: after the restore, Carol is an operator: %t, want %t:\n%s", got, want, operators)
+	}
+}

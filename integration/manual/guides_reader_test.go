@@ -1,0 +1,286 @@
+package manual
+
+import (
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+)
+
+const (
+	recoveryGuide        = "docs/how-to/recovery.md"
+	rotationGuide        = "docs/how-to/rotation.md"
+	backupGuide          = "docs/how-to/backups.md"
+	kubernetesGuide      = "docs/how-to/kubernetes.md"
+	troubleshootingGuide = "docs/how-to/troubleshooting.md"
+	keyVersionsPage      = "docs/reference/key-versions.md"
+)
+
+// A guideReader stands for the operators and approvers of a site. It has their keys, and knows only what pages and messages say, in the
+// notation of guides_notation_test.go. It never sees a key of a workload or asks the judge, so it cannot try an answer.
+type guideReader struct {
+	t         *testing.T
+	terminal  *guideTerminal
+	clusterID string
+
+	// What the reader knows of its own actions. Advice that states one of these conditions is followed only if it holds.
+	restoredBackup bool
+	allStarted     bool
+
+	lostSecrets []string // the commands that the last 'claviger repair' has listed, up to the name of the value's file
+}
+
+// maxAdvice bounds the commands that one command can lead to, in case messages send the reader in a circle.
+const maxAdvice = 12
+
+var (
+	// exampleNames maps the examples of other tutorials to this site.
+	exampleNames = strings.NewReplacer("dev/notes", guidePolicy, "claviger-dev/cluster.json", "cluster.json", "claviger-dev/dev-approver", "alice")
+
+	approversCommand  = regexp.MustCompile(`^claviger (repair|key (rotate|enable|disable|moved|retire|inventory)|policy registers)\b`)
+	lostSecretCommand = regexp.MustCompile(`claviger secret put .* --file`)
+	keyFlag           = regexp.MustCompile(` --key \S+`)
+	ifBackupRestored  = regexp.MustCompile(`restored on purpose|intended restore|is from a backup`)
+	ifAllStarted      = regexp.MustCompile(allStartedPhrase)
+)
+
+// steps returns the steps of some sections of a page. A section without a command means that the page has changed.
+func (r *guideReader) steps(page string, titles ...string) (steps []guideStep) {
+	r.t.Helper()
+	for _, title := range titles {
+		section, _ := sectionOf(exampleNames.Replace(repo.ReadFile(r.t, page)), title)
+		found := stepsOf(section)
+		if len(found) == 0 {
+			r.t.Fatalf("%s has no section %q with a command", page, title)
+		}
+		steps = append(steps, found...)
+	}
+	return steps
+}
+
+// follow carries out steps in their order. It stops at an event that does not come about. If onEvent is nil, it ignores events.
+func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happened bool)) {
+	r.t.Helper()
+	for i, step := range steps {
+		if step.event == secretsAreWritten {
+			r.writeLostSecrets()
+			continue
+		}
+		if step.event != noEvent {
+			if onEvent != nil && !onEvent(step.event) {
+				return
+			}
+			continue
+		}
+		said := r.carryOut(withSecondApprover(step.command), steps[i+1:], map[string]bool{})
+		if said.failed {
+			r.t.Fatalf("THE GUIDE ENDS: its command fails, and the message has no command that helps:\n$ %s\n%s", said.command, said.text)
+		}
+	}
+}
+
+// writeLostSecrets writes only the secrets that a repair has listed. The reader does not know what the writer has done.
+func (r *guideReader) writeLostSecrets() {
+	for _, command := range r.lostSecrets {
+		r.terminal.must("%s %s %s", command, secretValueFile, approverKeys)
+	}
+}
+
+// carryOut runs a command, and then what its output asks for. Later are the remaining steps of the page, and done the printed commands
+// that were run.
+func (r *guideReader) carryOut(command string, later []guideStep, done map[string]bool) (said guideOutput) {
+	for range maxAdvice {
+		said = r.terminal.run(command)
+		if subcommand.FindString(command) == "claviger repair" {
+			r.lostSecrets = lostSecretCommand.FindAllString(said.text, -1)
+		}
+		if flags := r.requestedFlags(said); flags != "" && !isLeftToPage(command, said, later) {
+			command = withoutReviewedStatement(command) + flags
+			continue
+		}
+		helped := false
+		for _, printed := range r.printedCommands(said) {
+			if done[printed] || len(done) == maxAdvice || isLeftToPage(printed, said, later) {
+				continue
+			}
+			done[printed] = true
+			result := r.carryOut(printed, later, done)
+			if said.failed && subcommand.FindString(printed) == subcommand.FindString(command) {
+				return result // the refusal has printed the corrected command
+			}
+			helped = helped || !result.failed
+		}
+		wantsRepetition := said.failed || repeatRequest.MatchString(said.text)
+		if !helped || !wantsRepetition {
+			break
+		}
+	}
+	return said
+}
+
+// withoutReviewedStatement turns a signing command into its preview again. Further flags change the statement that was reviewed.
+func withoutReviewedStatement(command string) string {
+	if !strings.Contains(command, " --statement ") {
+		return command
+	}
+	return regexp.MustCompile(` --(key|statement) \S+`).ReplaceAllString(command, "")
+}
+
+// isLeftToPage reports whether a successful command merely announces a command that the page comes to later.
+func isLeftToPage(command string, said guideOutput, later []guideStep) bool {
+	isSame := func(step guideStep) bool {
+		return subcommand.FindString(step.command) == subcommand.FindString(command)
+	}
+	return !said.failed && slices.ContainsFunc(later, isSame)
+}
+
+// requestedFlags returns the flags that a message asks for and the command lacks. The reader fills in only values that it owns.
+func (r *guideReader) requestedFlags(said guideOutput) (flags string) {
+	own := map[string]string{
+		"--cluster-id": "--cluster-id " + r.clusterID,
+		"--share-key":  "--share-key alice-share.key --share-key bob-share.key",
+		"--key":        operatorKeys,
+	}
+	if approversCommand.MatchString(said.command) {
+		own["--key"] = approverKeys
+	}
+	for _, flag := range flagsOfMessage(said.text) {
+		name, _, _ := strings.Cut(flag.text, " ")
+		if filled, isOwn := own[name]; isOwn {
+			flag.text = filled
+		}
+		if r.applies(flag) && !slices.Contains(strings.Fields(said.command), name) {
+			flags += " " + flag.text
+		}
+	}
+	return flags
+}
+
+func (r *guideReader) printedCommands(said guideOutput) (commands []string) {
+	for _, printed := range commandsOfMessage(said.text) {
+		printed.text = signed(printed.text)
+		// 'repair --all' prints its plans even if it fails, and they mention commands that are no answer to the failure.
+		isRefusal := said.failed && !strings.Contains(said.command, "repair --all ")
+		isMention := printed.quoted && !isRefusal
+		if !isMention && !strings.HasSuffix(printed.text, "--help") && r.applies(printed) {
+			commands = append(commands, printed.text)
+		}
+	}
+	return commands
+}
+
+// applies reports whether advice is complete, and states no condition that the reader knows to be false.
+func (r *guideReader) applies(a advice) bool {
+	if ifBackupRestored.MatchString(a.context) && !r.restoredBackup {
+		return false
+	}
+	if ifAllStarted.MatchString(a.context) && !r.allStarted {
+		return false
+	}
+	if strings.Contains(a.context, "did not exist before the recovery") { // this site's policy is older than its snapshot
+		return false
+	}
+	return !placeholder.MatchString(a.text)
+}
+
+// signed completes a command for approvers with the name of their policy, and with their keys.
+func signed(command string) string {
+	name := approversCommand.FindString(command)
+	if name == "" || strings.HasSuffix(command, "--help") {
+		return command
+	}
+	arguments := strings.Replace(keyFlag.ReplaceAllString(command[len(name):], "")+" ", " POLICY ", " ", 1)
+	namesNoPolicy := arguments == " " || strings.HasPrefix(arguments, " --")
+	if namesNoPolicy && !strings.Contains(arguments, " --all ") {
+		arguments = " " + guidePolicy + arguments
+	}
+	if strings.HasSuffix(name, "inventory") {
+		return name + arguments + "--key alice"
+	}
+	return name + arguments + approverKeys
+}
+
+// withSecondApprover adds Bob's key to an example that shows only one signer.
+func withSecondApprover(command string) string {
+	passesFile := strings.Contains(command, " --out ") || strings.Contains(command, " --with ")
+	if passesFile || !keyFlag.MatchString(command) {
+		return command
+	}
+	return signed(command)
+}
+
+// example returns the first complete command of a page that begins with some words, in a block or inline.
+func (r *guideReader) example(page, words string) string {
+	r.t.Helper()
+	command := regexp.MustCompile(words + " " + guidePolicy + " [^`\n#]+").FindString(repo.ReadFile(r.t, page))
+	if command == "" {
+		r.t.Fatalf("%s has no example of '%s'", page, words)
+	}
+	return withSecondApprover(strings.TrimSpace(command))
+}
+
+// remedy runs the next command that a refusal or troubleshooting.md offers. It reports false if none is left.
+func (r *guideReader) remedy(refusal guideOutput, done map[string]bool) bool {
+	var commands []string
+	if flags := r.requestedFlags(refusal); flags != "" {
+		commands = append(commands, refusal.command+flags)
+	}
+	commands = append(commands, r.printedCommands(refusal)...)
+	for _, remedy := range remediesFor(repo.ReadFile(r.t, troubleshootingGuide), refusal.text) {
+		commands = append(commands, r.commandsOfRemedy(remedy, refusal.command)...)
+	}
+	for _, command := range commands {
+		if !done[command] {
+			done[command] = true
+			r.carryOut(command, nil, map[string]bool{})
+			return true
+		}
+	}
+	return false
+}
+
+// redeployment returns a program's flags as a refusal asks for them, or else as they are.
+func (r *guideReader) redeployment(flags, withBothVersions string, refusal guideOutput) string {
+	if strings.Contains(refusal.text, "deployment with both versions") {
+		return withBothVersions
+	}
+	setting := settingRequest.FindStringSubmatch(refusal.text)
+	if setting == nil {
+		return flags
+	}
+	return strings.Replace(flags, versionSetting.FindString(flags), ","+setting[1], 1)
+}
+
+func (r *guideReader) commandsOfRemedy(remedy, refusedCommand string) (commands []string) {
+	for _, at := range inlineCode.FindAllStringSubmatchIndex(remedy, -1) {
+		code := remedy[at[2]:at[3]]
+		if !r.applies(advice{text: signed(code), context: remedy[:at[0]]}) {
+			continue
+		}
+		flags, isForRefused := strings.CutPrefix("claviger "+code, subcommand.FindString(refusedCommand)+" --")
+		if isForRefused {
+			commands = append(commands, refusedCommand+" --"+flags)
+		} else if strings.HasPrefix(code, "claviger ") {
+			commands = append(commands, signed(code))
+		}
+	}
+	for _, target := range sectionLink.FindAllStringSubmatch(remedy, -1) {
+		page := troubleshootingGuide
+		if target[1] != "" {
+			page = path.Join(path.Dir(page), target[1])
+		}
+		section, _ := sectionOf(exampleNames.Replace(repo.ReadFile(r.t, page)), target[2])
+		for _, step := range stepsOf(section) {
+			if step.event == allWorkloadsRun && !r.allStarted {
+				break
+			}
+			if step.event == noEvent && r.applies(advice{text: step.command, context: remedy}) {
+				commands = append(commands, withSecondApprover(step.command))
+			}
+		}
+	}
+	return commands
+}

@@ -1,0 +1,113 @@
+package manual
+
+import (
+	"strings"
+)
+
+func (s *guideStory) backUpAt(step string) {
+	if s.values[backupFactor] != step {
+		return
+	}
+	s.note("== backup")
+	if !s.storeHasFailed() {
+		s.reader.follow(s.reader.steps(backupGuide, "Create a backup"), nil)
+	}
+	s.must("mkdir backup; cp -a --sparse=always disk.img volumes backup")
+	for _, item := range s.programs.items {
+		item.program.backedUp = true
+	}
+	s.judge.backedUp()
+	s.hasBackup = true
+}
+
+// restoreBackup replaces the data of a stopped workload. A program keeps its current command, because settings are not part of a backup.
+func (s *guideStory) restoreBackup(w *guideWorkload) {
+	s.note("== the backup returns")
+	w.backupDue = false
+	w.isRestored = true
+	if w == s.projects && !s.storeHasFailed() {
+		s.restoreHost()
+	}
+	if w == s.sealers {
+		s.must("cp -a backup/%[1]s/. %[1]s", sealedVolume)
+	}
+	if w == s.guest {
+		s.must("cp --sparse=always backup/disk.img .")
+	}
+	for _, item := range w.items {
+		if p := item.program; p != nil && p.backedUp {
+			s.must("rm -r %[1]s; cp -a backup/%[1]s %[1]s", p.volume)
+		}
+		if !item.inCluster {
+			s.judge.backupRestored(item.name)
+		}
+	}
+}
+
+// restoreHost follows the backup guide, with the place of the lost directory as its new one.
+func (s *guideStory) restoreHost() {
+	s.must("rm -r data")
+	s.reader.restoredBackup = true
+	steps := s.reader.steps(backupGuide, "Restore it", "Accept a backup")
+	for i := range steps {
+		steps[i].command = strings.ReplaceAll(steps[i].command, " restored", " data")
+	}
+	s.reader.follow(steps, func(guideEvent) bool {
+		s.host.start()
+		return s.host.process.Says("--accept-all") // otherwise it needs no acceptance, and the guide has ended
+	})
+}
+
+// restoreCluster destroys the cluster, and has the reader restore and repair it.
+func (s *guideStory) restoreCluster(isLast bool) {
+	s.note("== the cluster is lost")
+	for _, w := range s.workloads() {
+		w.backupDue = isLast && s.hasBackup && s.values[backupReturnFactor] == withCluster
+		if w.starts != keepsRunning || w.backupDue {
+			s.stop(w)
+		}
+	}
+	s.loseCluster()
+	s.judge.clusterRestored()
+	s.reader.allStarted = false
+	// A second restore prefers the first one's archive in the folder to any older snapshot, so it has nothing to refuse.
+	isFirst := !isLast || s.values[restoresFactor] == "1"
+	if isFirst && s.values[operatorsFactor] == operatorLeaves {
+		s.tryOutdatedSnapshot()
+	}
+	s.withScratchFolders(func() {
+		s.reader.follow(s.reader.steps(recoveryGuide, "Restore from a snapshot", "Repair after lost entries"), s.startWorkloads)
+	})
+	s.checkOperators()
+	s.startWorkloads(allWorkloadsRun)
+}
+
+// startWorkloads answers an event of the recovery guide. The late workloads wait until the guide needs all of them.
+func (s *guideStory) startWorkloads(event guideEvent) (happened bool) {
+	if event == allWorkloadsRun {
+		for _, w := range s.workloads() {
+			s.start(w)
+		}
+		s.reader.allStarted = s.openAll()
+		return s.reader.allStarted
+	}
+	for _, w := range s.workloads() {
+		if w.stopped && w.starts != afterConfirmation {
+			s.startEarly(w)
+		}
+	}
+	return true
+}
+
+// startEarly starts a workload during the repair, when it may still be refused. Nobody calls the projects at that time.
+func (s *guideStory) startEarly(w *guideWorkload) {
+	s.start(w)
+	if w == s.projects {
+		return
+	}
+	for _, item := range w.items {
+		if got, said := item.read(); !said.failed {
+			s.judge.read(item.name, got)
+		}
+	}
+}

@@ -1,0 +1,134 @@
+package manual
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/integration/internal/testcluster"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// rotate follows the rotation guide to its end.
+func (s *guideStory) rotate() {
+	s.createVersion()
+	s.backUpAt(atNewVersion)
+	s.awaitStores()
+	for _, item := range s.guest.items {
+		s.open(item)
+	}
+	s.resealBlobs()
+	s.reencryptPrograms()
+	s.reader.follow(s.reader.steps(rotationGuide, "Re-encrypt the data", "Disable the old version"), nil)
+	s.backUpAt(atRotationEnd)
+}
+
+func (s *guideStory) createVersion() {
+	s.host.rotationsDone = strings.Count(s.host.process.Output(), storesMoved)
+	s.reader.follow(s.reader.steps(rotationGuide, "Create the new version"), nil)
+	s.judge.rotated()
+	s.version++
+}
+
+// storeHasFailed lets the story go on without the function host's store, to find the failures of the other items.
+func (s *guideStory) storeHasFailed() bool {
+	return s.judge.hasFailed(s.projects.items[0].name)
+}
+
+// awaitStores waits until the function host has re-encrypted its stores.
+func (s *guideStory) awaitStores() {
+	// The reader can confirm a repair before a running host has noticed the restore. Its store must then be accepted, as its error says.
+	if s.projects.starts == keepsRunning {
+		s.open(s.projects.items[0])
+	}
+	if s.storeHasFailed() {
+		return
+	}
+	harness.Eventually(s.t, func() error {
+		if strings.Count(s.host.process.Output(), storesMoved) == s.host.rotationsDone {
+			return fmt.Errorf("the function host has not re-encrypted its stores:\n%s", s.host.process.Tail())
+		}
+		return nil
+	})
+}
+
+// reencryptPrograms redeploys each program as its page says. A program re-encrypts its data during the first redeployment.
+func (s *guideStory) reencryptPrograms() {
+	var running []guideItem
+	for _, item := range s.programs.items {
+		if p := item.program; len(p.changes) > 0 && s.open(item) {
+			p.deployed = p.changes[0]
+			running = append(running, item)
+		}
+	}
+	if len(running) == 0 && !s.t.Failed() {
+		s.t.Fatal("no guide shows how a program re-encrypts its data")
+	}
+	running = slices.DeleteFunc(running, func(item guideItem) bool { return !s.open(item) })
+	s.backUpAt(atRedeployment)
+	for _, item := range running {
+		if item.program.otherKey == "" {
+			s.t.Fatalf("%s gets no second key from %s", item.name, item.program.deployed)
+		}
+		s.write(item.program.volume+"/reencrypted", "")
+		s.judge.reencrypted(item.name, item.program.otherKey)
+	}
+	s.backUpAt(atReencryption)
+	for _, item := range running {
+		for _, change := range item.program.changes[1:] {
+			if strings.HasPrefix(change, "--key ") {
+				item.program.deployed = change
+				s.open(item)
+			} else {
+				s.must("%s", change)
+			}
+		}
+	}
+}
+
+// followRefusedRetirement rotates, and tries to retire the first version. The refusal lists the project without data. That project has
+// nothing to re-encrypt, so the reader moves it as the page shows. The cluster may refuse that too.
+func (s *guideStory) followRefusedRetirement() {
+	s.note("== retirement")
+	s.createVersion()
+	s.awaitStores()
+	s.open(s.projects.items[1])
+	refusal := s.run(s.reader.example(keyVersionsPage, "claviger key retire"))
+	if !refusal.failed {
+		s.t.Fatalf("the first version was retired, although a key without a record and a project need it:\n%s", refusal.text)
+	}
+	holder := regexp.MustCompile(`program:functions/project/[0-9a-f]+`).FindString(refusal.text)
+	if holder == "" {
+		s.t.Fatalf("the refusal does not list the project:\n%s", refusal.text)
+	}
+	move := regexp.MustCompile(`[a-z]+:\S+`).ReplaceAllString(s.reader.example(keyVersionsPage, "claviger key moved"), holder)
+	move = strings.Replace(move, "--key-version 2", fmt.Sprint("--key-version ", s.version), 1)
+	s.reader.carryOut(move, nil, map[string]bool{})
+}
+
+// addSecondHost deploys the project without data to another function host, and calls it at both.
+func (s *guideStory) addSecondHost() {
+	item := s.projects.items[1]
+	first, said := item.read()
+	if said.failed {
+		return // the judge has seen that
+	}
+	other := &guideHost{site: s.guideSite, name: "other", port: testcluster.ReservePorts(s.t) + 1}
+	other.start()
+	s.must("cp -r signer signer-2; cd signer-2; rm -f seen.json; sed -i 's/:%d/:%d/' project.yaml deployment.json", s.host.port, other.port)
+	second, said := s.readWithRemedies(guideItem{read: func() (guideReading, guideOutput) {
+		if said := other.run("claviger fn deploy --dir signer-2"); said.failed {
+			return guideReading{}, said
+		}
+		return other.keyItem("signer-2").read()
+	}})
+	if said.failed {
+		s.judge.stayedClosed(item.name, said.text)
+		return
+	}
+	s.judge.readAtTwoHosts(item.name, first, second)
+}
+
+// storesMoved is what a function host logs when it has re-encrypted its data after a rotation.
+const storesMoved = "all stores have moved to the newest key version"

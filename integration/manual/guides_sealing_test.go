@@ -1,0 +1,92 @@
+package manual
+
+import (
+	"context"
+	"encoding/hex"
+	"os"
+	"path/filepath"
+
+	"github.com/claviger/claviger"
+	"github.com/claviger/claviger/integration/internal/workloadtest"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// sealedVolume has the blobs of the programs that call claviger.Open.
+const sealedVolume = "volumes/sealed"
+
+// A guideSealer is a program in the guest that calls claviger.Open. It keeps one blob, and names one key version in its source.
+type guideSealer struct {
+	site    *guideSite
+	pin     string
+	name    string // of its file, and of its key
+	version uint64
+}
+
+// addSealer starts such a program with the newest version.
+func (s *guideStory) addSealer(name string) {
+	s.must("mkdir -p %s", sealedVolume)
+	p := &guideSealer{site: s.guideSite, name: name, version: uint64(s.version)}
+	p.pin = s.must("claviger policy show %s --pin 2>/dev/null", guidePolicy)
+	p.write("nothing")
+	s.add(s.sealers, guideItem{name: "the sealed file " + name, hasRecord: true, read: p.read, write: p.write})
+}
+
+// resealBlobs does what the rotation guide asks for sealed blobs.
+func (s *guideStory) resealBlobs() {
+	for _, item := range s.sealers.items {
+		if s.open(item) {
+			s.judge.wrote(item.name, item.write("sealed again"))
+		}
+	}
+}
+
+// run starts the program for one piece of work.
+func (p *guideSealer) run(work func(ctx context.Context, keys *claviger.Keys, file string) error) error {
+	ctx, cancel := context.WithTimeout(p.site.t.Context(), harness.Timeout)
+	defer cancel()
+	keys, err := workloadtest.OpenKeys(ctx, p.pin, "orders", map[string]string{
+		"CLAVIGER_SIM":      filepath.Join(p.site.dir, "hardware", "world.json"),
+		"CLAVIGER_MACHINE":  "guest",
+		"CLAVIGER_SIM_KIND": "tdx",
+	})
+	if err != nil {
+		return err
+	}
+	defer keys.Close()
+	return work(ctx, keys, filepath.Join(p.site.dir, sealedVolume, p.name))
+}
+
+func (p *guideSealer) write(data string) (acknowledged string) {
+	err := p.run(func(ctx context.Context, keys *claviger.Keys, file string) error {
+		blob, err := keys.Seal(ctx, []byte(data), nil)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(file, blob, 0o600)
+	})
+	if err != nil {
+		p.site.t.Fatalf("sealing %s: %v", p.name, err)
+	}
+	return data
+}
+
+func (p *guideSealer) read() (got guideReading, _ guideOutput) {
+	err := p.run(func(ctx context.Context, keys *claviger.Keys, file string) error {
+		blob, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		data, err := keys.Unseal(ctx, blob, nil)
+		if err != nil {
+			return err
+		}
+		key, err := keys.Key(ctx, p.name, p.version)
+		got = guideReading{data: string(data), key: hex.EncodeToString(key)}
+		return err
+	})
+	if err != nil {
+		p.site.note("The program of the sealed file %s says: %v", p.name, err)
+		return got, guideOutput{command: "orders", text: err.Error() + "\n", failed: true}
+	}
+	return got, guideOutput{}
+}

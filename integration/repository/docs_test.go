@@ -1,0 +1,130 @@
+package repository
+
+import (
+	"flag"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// named matches a test as the tables of attacks name it: `package.Test`.
+var named = regexp.MustCompile("`([a-z0-9/-]+)\\.(Test[A-Za-z0-9_]+)`")
+
+// attackIndexRow matches a row of docs/audit/attacks.md, and captures the design document that it links to.
+var attackIndexRow = regexp.MustCompile(`(?m)^\|.*\(\.\./\.\./([\w/]+/DESIGN\.md)`)
+
+var writeAttacks = flag.Bool("attacks.write", false, "correct the packages of the tests in the tables of attacks")
+
+// TestAttacksNameTests: every test in the tables of attacks exists, in the package that the page names.
+func TestAttacksNameTests(t *testing.T) {
+	t.Parallel()
+	const index = "docs/audit/attacks.md"
+	found := checkNamedTests(t, index, 1)
+	checked := map[string]bool{}
+	for _, row := range attackIndexRow.FindAllStringSubmatch(repo.ReadFile(t, index), -1) {
+		design := row[1]
+		if !checked[design] {
+			checked[design] = true
+			found += checkNamedTests(t, design, 1)
+		}
+	}
+	if found < 250 {
+		t.Errorf("found only %d names of tests through %s", found, index)
+	}
+	checkNamedTests(t, "raftstore/DESIGN.md", 50)
+	checkNamedTests(t, "docs/explanation/threat-model.md", 15)
+}
+
+// checkNamedTests returns how many tests a page names.
+func checkNamedTests(t *testing.T, name string, atLeast int) int {
+	t.Helper()
+	page, found := repo.ReadFile(t, name), 0
+	tests := map[string][]string{}
+	has := func(dir, test string) bool {
+		if tests[dir] == nil {
+			tests[dir] = testsOf(t, harness.Checkout(dir))
+		}
+		return slices.Contains(tests[dir], test)
+	}
+	corrected := named.ReplaceAllStringFunc(page, func(text string) string {
+		found++
+		m := named.FindStringSubmatch(text)
+		if has(m[1], m[2]) {
+			return text
+		}
+		var now []string
+		for _, dir := range packages(t) {
+			if has(dir, m[2]) {
+				now = append(now, dir)
+			}
+		}
+		if len(now) != 1 {
+			t.Errorf("%s names %s in %s; the packages with such a test are %q", name, m[2], m[1], now)
+			return text
+		}
+		if !*writeAttacks {
+			t.Errorf("%s is in %s and no longer in %s: give go test -run TestAttacksNameTests ./integration/repository -attacks.write", m[2], now[0], m[1])
+		}
+		return "`" + now[0] + "." + m[2] + "`"
+	})
+	if found < atLeast {
+		t.Fatalf("found only %d names of tests in %s", found, name)
+	}
+	if *writeAttacks && corrected != page {
+		if err := os.WriteFile(harness.Checkout(name), []byte(corrected), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return found
+}
+
+// packages returns the directories that have tests.
+func packages(t *testing.T) (dirs []string) {
+	t.Helper()
+	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() && d.Name() == "node_modules" {
+			return filepath.SkipDir
+		}
+		if strings.HasSuffix(path, "_test.go") {
+			dirs = append(dirs, filepath.ToSlash(filepath.Dir(path[len("../../"):])))
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	slices.Sort(dirs)
+	return slices.Compact(dirs)
+}
+
+// testsOf returns the names of the test functions in a directory.
+func testsOf(t *testing.T, dir string) []string {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := []string{"-"} // so that an empty directory is not read again
+	for _, file := range files {
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, decl := range parsed.Decls {
+			if fn, ok := decl.(*ast.FuncDecl); ok && fn.Recv == nil {
+				names = append(names, fn.Name.Name)
+			}
+		}
+	}
+	return names
+}

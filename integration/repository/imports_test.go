@@ -1,0 +1,259 @@
+package repository
+
+import (
+	"fmt"
+	"go/parser"
+	"go/token"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/testing/harness"
+)
+
+// check returns one sentence per broken rule, sorted.
+func check(rules map[string]rule, sources []repo.Package) []string {
+	var broken []string
+	for _, src := range sources {
+		r, known := rules[src.Path]
+		if !known {
+			broken = append(broken, fmt.Sprintf("%s: not in the import table; decide what it may import and add it", src.Path))
+			continue
+		}
+		for _, imp := range src.Imports {
+			if why := r.refuses(imp); why != "" {
+				broken = append(broken, fmt.Sprintf("%s imports %s: %s", src.Path, imp, why))
+			}
+		}
+		if r.pure {
+			for _, at := range src.ClockReads {
+				broken = append(broken, fmt.Sprintf("%s reads the clock at %s: a pure package is handed instants", src.Path, at))
+			}
+		}
+	}
+	slices.Sort(broken)
+	return broken
+}
+
+// refuses says why the package may not import imp, or "" if it may.
+func (r rule) refuses(imp string) string {
+	if r.pure {
+		switch {
+		case imp == "crypto/rand" && !r.random, imp == "math/rand", imp == "math/rand/v2":
+			return "a pure package has no randomness"
+		case imp == "os", strings.HasPrefix(imp, "os/"), imp == "syscall", imp == "net", strings.HasPrefix(imp, "net/http"),
+			imp == "log", strings.HasPrefix(imp, "log/"):
+			return "a pure package does no I/O and no logging"
+		}
+	}
+	own, ours := strings.CutPrefix(imp, repo.Module+"/")
+	if imp == repo.Module {
+		own, ours = ".", true
+	}
+	switch {
+	case !ours:
+		return ""
+	case slices.Contains(ground, own):
+		if r.pure && !importTable[own].pure {
+			return "a pure package does no I/O and no logging"
+		}
+		return ""
+	case slices.Contains(simulators, own):
+		if !r.sim && !slices.Contains(r.may, own) {
+			return "the simulators stay out of production code"
+		}
+		return ""
+	case slices.Contains(r.may, own), slices.Contains(r.may, "*") && !strings.HasPrefix(own, "integration") && !strings.HasPrefix(own, "cmd/"):
+		return ""
+	}
+	return "the import table has no such arrow"
+}
+
+// impureArrows finds lines of the table itself that would let a pure package reach an impure one.
+func impureArrows(rules map[string]rule) []string {
+	var broken []string
+	for from, r := range rules {
+		for _, to := range r.may {
+			if r.pure && !rules[to].pure {
+				broken = append(broken, fmt.Sprintf("%s is pure and may import %s, which is not", from, to))
+			}
+		}
+	}
+	slices.Sort(broken)
+	return broken
+}
+
+func TestImportTable(t *testing.T) {
+	t.Parallel()
+	sources, err := repo.ReadPackages(harness.Checkout())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(sources) < 20 {
+		t.Fatalf("found only %d packages: the test does not look at the module", len(sources))
+	}
+	for _, sentence := range append(check(importTable, sources), impureArrows(importTable)...) {
+		t.Error(sentence)
+	}
+	t.Logf("%d packages checked against the import table", len(sources))
+}
+
+// TestProductionLinksNoSimulator lists everything the production daemons link, with and without the tag for EGo, and what an app
+// links with the tags that leave the simulator out.
+func TestProductionLinksNoSimulator(t *testing.T) {
+	t.Parallel()
+	daemons := []string{"cmd/clavigerd", "cmd/claviger-fn", "cmd/claviger-guest"}
+	for tags, binaries := range map[string][]string{"": daemons, "ego": append([]string{".", "enclave/app"}, daemons...), "nosim": {".", "enclave/app"}} {
+		for _, binary := range binaries {
+			t.Run(binary+" tags="+tags, func(t *testing.T) {
+				t.Parallel()
+				list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-tags", tags, "./"+binary)
+				list.Dir = harness.Checkout()
+				list.Stderr = os.Stderr
+				out, err := list.Output()
+				if err != nil {
+					t.Fatalf("go list -deps ./%s: %v", binary, err)
+				}
+				deps := strings.Fields(string(out))
+				if !slices.Contains(deps, repo.Module+"/kds/client") && !slices.Contains(deps, repo.Module+"/kds/node") {
+					t.Fatalf("%d dependencies and none is the project's core: the test does not look at the binary", len(deps))
+				}
+				for _, found := range linkedSimulators(deps) {
+					t.Errorf("%s links %s", binary, found)
+				}
+				for _, found := range linkedMappers(deps) {
+					t.Errorf("%s links %s: a database that maps its file has no place in an enclave", binary, found)
+				}
+			})
+		}
+	}
+}
+
+// linkedMappers finds the databases that map their file and follow pointers in it. In an enclave that file is the host's:
+// one changed offset makes the next append read or write wherever the host likes, or crash.
+func linkedMappers(deps []string) []string {
+	var found []string
+	for _, dep := range deps {
+		for _, banned := range []string{"go.etcd.io/bbolt", "github.com/boltdb/bolt", "github.com/hashicorp/raft-boltdb", repo.Module + "/raftstore/archive/bolt"} {
+			if dep == banned || strings.HasPrefix(dep, banned+"/") {
+				found = append(found, dep)
+			}
+		}
+	}
+	return found
+}
+
+func linkedSimulators(deps []string) []string {
+	var found []string
+	for _, dep := range deps {
+		own, _ := strings.CutPrefix(dep, repo.Module+"/")
+		if slices.Contains(simulators, own) || strings.HasSuffix(own, "-sim") || strings.HasPrefix(own, "cmd/internal/sim") || own == "cmd/internal/simsite" {
+			found = append(found, own)
+		}
+	}
+	return found
+}
+
+// TestImportCheckerReportsEachBrokenRule feeds the checker graphs that break one rule each: a checker that cannot fail proves nothing.
+func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
+	t.Parallel()
+	own := func(p string) string { return repo.Module + "/" + p }
+	for _, tc := range []struct {
+		name string
+		src  repo.Package
+		want string // part of the only sentence; "" means that nothing is wrong
+	}{
+		{"allowed arrow", repo.Package{Path: "policy", Imports: []string{own("attest"), "strings", "time"}}, ""},
+		{"ground floor", repo.Package{Path: "attest/tcb", Imports: []string{own("internal/textfile")}}, ""},
+		{"pure with files of the ground floor", repo.Package{Path: "policy", Imports: []string{own("internal/durable")}}, "no I/O"},
+		{"foreign module", repo.Package{Path: "kds/api", Imports: []string{"github.com/fxamacker/cbor/v2"}}, ""},
+		{"unknown package", repo.Package{Path: "attest/extra"}, "not in the import table"},
+		{"unknown nested package", repo.Package{Path: "attest/internal/x"}, "not in the import table"},
+		{"arrow against the house", repo.Package{Path: "attest", Imports: []string{own("policy")}}, "no such arrow"},
+		{"codec imports the core", repo.Package{Path: "attest/sgx", Imports: []string{own("attest")}}, "no such arrow"},
+		{"core imports a command", repo.Package{Path: "kds", Imports: []string{own("cmd/claviger")}}, "no such arrow"},
+		{"prefix is not a match", repo.Package{Path: "policy", Imports: []string{own("attestation")}}, "no such arrow"},
+		{"simulator in a daemon", repo.Package{Path: "cmd/clavigerd", Imports: []string{own("enclave/sim")}}, "simulators stay out"},
+		{"simulated PKI in a node", repo.Package{Path: "kds/node", Imports: []string{own("attest/simpki")}}, "simulators stay out"},
+		{"simulator in its daemon", repo.Package{Path: "cmd/internal/simnode", Imports: []string{own("enclave/sim"), own("kds/node")}}, ""},
+		{"command in a library", repo.Package{Path: "kds/node", Imports: []string{own("cmd/internal/config")}}, "no such arrow"},
+		{"tests are not a library", repo.Package{Path: "kds/node", Imports: []string{own("integration")}}, "no such arrow"},
+		{"pure with http", repo.Package{Path: "policy", Imports: []string{"net/http"}}, "no I/O"},
+		{"pure with os", repo.Package{Path: "attest/pck", Imports: []string{"os"}}, "no I/O"},
+		{"pure with exec", repo.Package{Path: "attest/pck", Imports: []string{"os/exec"}}, "no I/O"},
+		{"pure with slog", repo.Package{Path: "kds/state", Imports: []string{"log/slog"}}, "no I/O"},
+		{"pure with randomness", repo.Package{Path: "kds/derive", Imports: []string{"crypto/rand"}}, "no randomness"},
+		{"secret with randomness", repo.Package{Path: "enclave/secret", Imports: []string{"crypto/rand"}}, ""},
+		{"secret with math/rand", repo.Package{Path: "enclave/secret", Imports: []string{"math/rand/v2"}}, "no randomness"},
+		{"impure with os", repo.Package{Path: "kds/node", Imports: []string{"os", "net/http", "log/slog"}, ClockReads: []string{"node.go:1"}}, ""},
+		{"pure with a clock", repo.Package{Path: "attest", ClockReads: []string{"verify.go:7"}}, "reads the clock at verify.go:7"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
+			got := check(importTable, []repo.Package{tc.src})
+			switch {
+			case tc.want == "" && len(got) != 0:
+				t.Errorf("refused: %q", got)
+			case tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)):
+				t.Errorf("got %q, want one sentence with %q", got, tc.want)
+			}
+		})
+	}
+}
+
+func TestPurePackageCannotReachAnImpureOne(t *testing.T) {
+	t.Parallel()
+	rules := map[string]rule{"a": {pure: true, may: []string{"b", "c"}}, "b": {pure: true}, "c": {}}
+	if got := impureArrows(rules); len(got) != 1 || !strings.Contains(got[0], "may import c") {
+		t.Errorf("got %q, want the arrow from a to c", got)
+	}
+}
+
+func TestLinkedSimulators(t *testing.T) {
+	t.Parallel()
+	got := linkedSimulators([]string{"os", repo.Module + "/kds", repo.Module + "/enclave/sim", repo.Module + "/attest/simpki", repo.Module + "/enclave/simple"})
+	if want := []string{"enclave/sim", "attest/simpki"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestLinkedMappers(t *testing.T) {
+	t.Parallel()
+	got := linkedMappers([]string{"os", "github.com/hashicorp/raft", "go.etcd.io/bbolt/internal/common", "github.com/hashicorp/raft-boltdb/v2",
+		repo.Module + "/raftstore/archive/bolt", repo.Module + "/raftstore/archive/file", "go.etcd.io/bboltish"})
+	want := []string{"go.etcd.io/bbolt/internal/common", "github.com/hashicorp/raft-boltdb/v2", repo.Module + "/raftstore/archive/bolt"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestClockReads(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		name, code string
+		want       int
+	}{
+		{"plain", `package p; import "time"; func f() time.Time { return time.Now() }`, 1},
+		{"as a value", `package p; import "time"; var clock = time.Now`, 1},
+		{"renamed", `package p; import t "time"; var clock = t.Now`, 1},
+		{"since", `package p; import "time"; func f(x time.Time) time.Duration { return time.Since(x) }`, 1},
+		{"dot", `package p; import . "time"; func f() Time { return Now() }`, 1},
+		{"no clock", `package p; import "time"; func f(now time.Time) time.Time { return now.Add(time.Hour) }`, 0},
+		{"another Now", `package p; type c struct{}; func (c) Now() int { return 0 }; func f(time c) int { return time.Now() }`, 0},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
+			fset := token.NewFileSet()
+			file, err := parser.ParseFile(fset, "p.go", tc.code, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := repo.ClockReads(fset, file); len(got) != tc.want {
+				t.Errorf("found %v, want %d", got, tc.want)
+			}
+		})
+	}
+}

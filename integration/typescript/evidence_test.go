@@ -1,0 +1,164 @@
+package typescript
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/nitro"
+	"github.com/claviger/claviger/attest/pck"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/attest/tcb"
+	"github.com/claviger/claviger/attest/vectortest"
+	"github.com/claviger/claviger/integration/internal/browsertest"
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// question is evidence for the verifier of clients/typescript, and what package attest says about it.
+type question struct {
+	Name       string         `json:"name"`
+	Quote      int            `json:"quote"` // its place among the contents, as are those of collateral
+	Collateral map[string]int `json:"collateral,omitempty"`
+	At         int64          `json:"at"` // in milliseconds
+	Root       string         `json:"root"`
+	Roots      map[string]int `json:"roots,omitempty"` // keys of AMD's to trust instead of the real ones: the places of their moduli
+	Claims     *attest.Claims `json:"claims,omitempty"`
+	Accepted   bool           `json:"accepted,omitempty"` // without claims
+	Stage      attest.Stage   `json:"stage,omitempty"`
+	Code       string         `json:"code,omitempty"`
+	Says       string         `json:"says,omitempty"` // a part of the message
+
+	AWSRoot []byte          `json:"awsRoot,omitempty"` // a SubjectPublicKeyInfo to trust instead of AWS's
+	Valid   *bool           `json:"valid,omitempty"`   // what a reference case of AWS expects, with its demand
+	Demand  json.RawMessage `json:"demand,omitempty"`
+}
+
+// questions is what clients/typescript/test/evidence.ts is asked.
+type questions struct {
+	Contents  [][]byte   `json:"contents"`
+	Questions []question `json:"questions"`
+
+	known map[string]int
+}
+
+func (q *questions) content(raw []byte) int {
+	n, ok := q.known[string(raw)]
+	if !ok {
+		if q.known == nil {
+			q.known = map[string]int{}
+		}
+		n = len(q.Contents)
+		q.known[string(raw)], q.Contents = n, append(q.Contents, append([]byte{}, raw...)) // null would be no Base64
+	}
+	return n
+}
+
+// ask adds evidence with the verdict of v, and returns that.
+func (q *questions) ask(v *attest.Verifier, name string, quote []byte, c *attest.Collateral, at time.Time) (claims *attest.Claims, err error) {
+	root := v.Root().ID()
+	one := question{Name: name, Quote: q.content(quote), At: at.UnixMilli(), Root: hex.EncodeToString(root[:])}
+	switch {
+	case c == nil:
+	case c.AMDCRL != nil:
+		one.Collateral = map[string]int{"amdCRL": q.content(c.AMDCRL)}
+	default:
+		one.Collateral = map[string]int{
+			"tcbInfo": q.content(c.TCBInfo), "qeIdentity": q.content(c.QEIdentity), "tcbSigningChain": q.content(c.TCBSigningChain),
+			"pckCRL": q.content(c.PCKCRL), "rootCRL": q.content(c.RootCRL),
+		}
+	}
+	parsed, err := attest.ParseEvidence(quote)
+	if err == nil {
+		var verified *attest.Verified
+		if verified, err = v.Verify(parsed, c, at); err == nil {
+			one.Claims = new(verified.Claims())
+		}
+	}
+	if refusal, ok := errors.AsType[*attest.Error](err); ok {
+		one.Stage, one.Code = refusal.Stage, refusalCode(err)
+	}
+	q.Questions = append(q.Questions, one)
+	return one.Claims, err
+}
+
+// refusalCode is the client's code for what a refusal says of time, revocation and whose collateral it is; empty for others.
+func refusalCode(err error) string {
+	for _, known := range []struct {
+		err  error
+		code string
+	}{
+		{attest.ErrClock, "clock_behind"}, {pck.ErrValidity, "expired"}, {tcb.ErrValidity, "expired"}, {pck.ErrRevoked, "revoked"},
+		{attest.ErrNoPCKChain, "no_pck_chain"}, {pck.ErrCRLIssuer, "wrong_collateral"}, {attest.ErrMismatch, "wrong_collateral"},
+		{snp.ErrEarly, "clock_behind"}, {snp.ErrExpired, "expired"}, {snp.ErrCRLExpired, "expired"}, {snp.ErrRevoked, "revoked"}, {snp.ErrCRL, "wrong_collateral"},
+		{nitro.ErrEarly, "clock_behind"}, {nitro.ErrExpired, "expired"},
+	} {
+		if errors.Is(err, known.err) {
+			return known.code
+		}
+	}
+	return ""
+}
+
+// compare has the client answer everything, in Node and in Chromium.
+func (q *questions) compare(t *testing.T) {
+	t.Helper()
+	raw, err := json.Marshal(q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, answer := range runTypeScript(t, repo.TypeScriptClient+"/test/evidence.ts", raw, nil) {
+		var got struct {
+			Checks, Accepted, Refused int
+			Failed                    []string
+			Milliseconds              float64
+		}
+		if err := json.Unmarshal(answer, &got); err != nil || got.Checks != len(q.Questions) {
+			t.Errorf("%s: %d checks of %d, %v", name, got.Checks, len(q.Questions), err)
+		}
+		for _, failure := range got.Failed[:min(len(got.Failed), 10)] {
+			t.Errorf("%s: %.2000s", name, failure)
+		}
+		t.Logf("%s: %d checks: %d quotes accepted and %d refused as by Go, %d not; %.1f ms to verify a quote (median)",
+			name, got.Checks, got.Accepted, got.Refused, len(got.Failed), got.Milliseconds)
+	}
+}
+
+// TestTypeScriptClientVectors compares the client with package attest, which is compared with Intel's library, on real evidence and on
+// mutations of it.
+func TestTypeScriptClientVectors(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	browsertest.NeedPackages(t)
+	v, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	q, accepted, refused := new(questions), 0, 0
+	ask := func(name string, part map[string][]byte, at time.Time) error {
+		_, err := q.ask(v, name, part[vectortest.Quote], &attest.Collateral{
+			TCBInfo: part[vectortest.TCBInfo], QEIdentity: part[vectortest.QEIdentity], TCBSigningChain: part[vectortest.TCBChain],
+			PCKCRL: part[vectortest.PCKCRL], RootCRL: part[vectortest.RootCRL],
+		}, at)
+		return err
+	}
+	for _, c := range vectortest.Cases(t) {
+		if ask(c.ID, c.Read(t), c.At()) == nil {
+			accepted++
+		}
+	}
+	for _, n := range vectortest.Negatives(t) {
+		if err := ask(n.ID+" "+n.Label, n.Read(t), n.At()); err != nil {
+			refused++
+		} else if n.IntelRefuses() {
+			t.Errorf("%s: accepted, Intel says %v", n.ID, n.Intel)
+		}
+	}
+	if accepted == 0 || refused == 0 {
+		t.Fatalf("%d accepted, %d refused", accepted, refused)
+	}
+	q.compare(t)
+}

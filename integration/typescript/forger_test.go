@@ -1,0 +1,252 @@
+package typescript
+
+import (
+	"bytes"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"math/big"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/attest/tdx"
+)
+
+// forger is an Intel of the test's own, which signs whatever it is told to. Only a verifier that pins its root can be deceived
+// by it, and then only what is signed stands between evidence and verdict.
+type forger struct {
+	verifier *attest.Verifier
+	keys     map[string]*ecdsa.PrivateKey
+	sgx      *sgx.Quote // of a simulated machine, as are the documents; all signatures are made again
+	tdx      *tdx.Quote
+	bundles  map[attest.TEE]*attest.Collateral
+	machine  pkix.Extension // of its PCK certificate
+}
+
+// forgery is what a forger changes before it signs. All of it may be nil.
+type forgery struct {
+	tee      attest.TEE // SGX if empty
+	cert     func(who string, c *x509.Certificate)
+	public   func(who string) any    // another public key in a certificate
+	chain    func(pem string) string // of the quote
+	list     func(who string, l *x509.RevocationList)
+	document func(text string) string // TCB info and QE identity, one after the other
+	qe       func(r *sgx.Report)
+	key      func(attestation *[64]byte) // what the QE vouches for
+	td       func(b *tdx.Body, more *tdx.Body15)
+	finished func(quote []byte, c *attest.Collateral) []byte
+}
+
+var forgedAt = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+
+func newForger(t *testing.T) *forger {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	f := &forger{keys: map[string]*ecdsa.PrivateKey{}, bundles: map[attest.TEE]*attest.Collateral{}}
+	for _, who := range []string{"root", "ca", "leaf", "signing", "attestation"} {
+		key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+		must(err)
+		f.keys[who] = key
+	}
+	var err error
+	f.verifier, err = attest.NewVerifier(attest.Config{Root: attest.SimulatedRoot(&f.keys["root"].PublicKey)})
+	must(err)
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{7}, Now: forgedAt})
+	must(err)
+	m, err := pki.Platform(simpki.PlatformConfig{Name: "machine"})
+	must(err)
+	raw, err := m.QuoteSGX(sgx.Report{Attributes: [16]byte{5}, MREnclave: [32]byte{1}, ReportData: [64]byte{2}})
+	must(err)
+	f.sgx, err = sgx.ParseQuote(raw)
+	must(err)
+	raw, err = m.QuoteTDX5(tdx.Body{TDAttributes: [8]byte{3: 0x10}, MRTD: [48]byte{1}}, new(tdx.Body15), nil)
+	must(err)
+	f.tdx, err = tdx.ParseQuote(raw)
+	must(err)
+	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
+		f.bundles[tee], err = pki.Collateral(tee, m.FMSPC(), forgedAt)
+		must(err)
+	}
+	block, _ := pem.Decode(m.Chain())
+	leaf, err := x509.ParseCertificate(block.Bytes)
+	must(err)
+	for _, extension := range leaf.Extensions {
+		if extension.Id.String() == "1.2.840.113741.1.13.1" {
+			f.machine = extension
+		}
+	}
+	return f
+}
+
+// make makes evidence with a change.
+func (f *forger) make(t *testing.T, change forgery) ([]byte, *attest.Collateral) {
+	t.Helper()
+	certs := map[string]*x509.Certificate{}
+	pemOf := func(who ...string) string {
+		var text strings.Builder
+		for _, w := range who {
+			if certs[w] == nil {
+				certs[w] = f.certify(t, w, certs, change)
+			}
+			_ = pem.Encode(&text, &pem.Block{Type: "CERTIFICATE", Bytes: certs[w].Raw})
+		}
+		return text.String()
+	}
+	c := &attest.Collateral{TCBSigningChain: []byte(pemOf("signing", "root")), RootCRL: f.list(t, "root", certs, change)}
+	chain := pemOf("leaf", "ca", "root")
+	c.PCKCRL = f.list(t, "ca", certs, change)
+	if change.chain != nil {
+		chain = change.chain(chain)
+	}
+	base := f.bundles[attest.SGX]
+	var quote []byte
+	if change.tee == attest.TDX {
+		base = f.bundles[attest.TDX]
+		q, more := *f.tdx, *f.tdx.Body15
+		q.Body15 = &more
+		if change.td != nil {
+			change.td(&q.Body, q.Body15)
+		}
+		f.vouch(t, (*sgx.Auth)(&q.Auth), chain, change)
+		q.Auth.Signature = f.sign(t, "attestation", q.AppendSigned(nil))
+		quote = q.Append(nil)
+	} else {
+		q := *f.sgx
+		f.vouch(t, &q.Auth, chain, change)
+		q.Auth.Signature = f.sign(t, "attestation", q.AppendSigned(nil))
+		quote = q.Append(nil)
+	}
+	c.TCBInfo = f.document(t, "tcbInfo", base.TCBInfo, change)
+	c.QEIdentity = f.document(t, "enclaveIdentity", base.QEIdentity, change)
+	if change.finished != nil {
+		quote = change.finished(quote, c)
+	}
+	return quote, c
+}
+
+// certify issues a certificate of Intel's PKI. The CA and the signer are issued by the root, the leaf by the CA.
+func (f *forger) certify(t *testing.T, who string, certs map[string]*x509.Certificate, change forgery) *x509.Certificate {
+	t.Helper()
+	names := map[string]string{
+		"root": "Intel SGX Root CA", "ca": "Intel SGX PCK Platform CA", "leaf": "Intel SGX PCK Certificate", "signing": "Intel SGX TCB Signing",
+	}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(int64(100 + len(who))), Subject: pkix.Name{CommonName: names[who], Organization: []string{"Intel Corporation"}},
+		NotBefore: forgedAt.AddDate(-1, 0, 0), NotAfter: forgedAt.AddDate(1, 0, 0), BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature,
+	}
+	if who == "root" || who == "ca" {
+		template.IsCA, template.KeyUsage = true, x509.KeyUsageCertSign|x509.KeyUsageCRLSign
+	}
+	if who == "leaf" {
+		template.ExtraExtensions = []pkix.Extension{f.machine}
+	}
+	if change.cert != nil {
+		change.cert(who, template)
+	}
+	issuer, parent := map[string]string{"root": "root", "ca": "root", "signing": "root", "leaf": "ca"}[who], template
+	if issuer != who {
+		if certs[issuer] == nil {
+			certs[issuer] = f.certify(t, issuer, certs, change)
+		}
+		parent = new(*certs[issuer])
+		parent.PublicKey = nil // else it has to be that of the forger's key
+	}
+	var public any = &f.keys[who].PublicKey
+	if change.public != nil {
+		if other := change.public(who); other != nil {
+			public = other
+		}
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, public, f.keys[issuer])
+	if err != nil {
+		t.Fatalf("%s: %v", who, err)
+	}
+	cert, err := x509.ParseCertificate(der)
+	if err != nil { // some faults are for the readers to find
+		cert = &x509.Certificate{Raw: der, RawSubject: template.RawSubject, Subject: template.Subject}
+	}
+	return cert
+}
+
+func (f *forger) list(t *testing.T, who string, certs map[string]*x509.Certificate, change forgery) []byte {
+	t.Helper()
+	template := &x509.RevocationList{Number: big.NewInt(1), ThisUpdate: forgedAt.AddDate(0, -1, 0), NextUpdate: forgedAt.AddDate(0, 1, 0)}
+	if change.list != nil {
+		change.list(who, template)
+	}
+	issuer := *certs[who]
+	issuer.KeyUsage |= x509.KeyUsageCRLSign // the function looks at it
+	if len(issuer.SubjectKeyId) == 0 {
+		issuer.SubjectKeyId = []byte{1}
+	}
+	der, err := x509.CreateRevocationList(rand.Reader, template, &issuer, f.keys[who])
+	if err != nil {
+		t.Fatalf("list of %s: %v", who, err)
+	}
+	return der
+}
+
+// document signs a document of a simulated Intel again.
+func (f *forger) document(t *testing.T, name string, envelope []byte, change forgery) []byte {
+	t.Helper()
+	text, found := strings.CutPrefix(string(envelope), `{"`+name+`":`)
+	text, _, cut := strings.Cut(text, `,"signature":"`)
+	if !found || !cut {
+		t.Fatalf("%s is not as expected", name)
+	}
+	if change.document != nil {
+		text = change.document(text)
+	}
+	return fmt.Appendf(nil, `{%q:%s,"signature":"%x"}`, name, text, f.sign(t, "signing", []byte(text)))
+}
+
+// vouch puts the forger's attestation key into a quote, with the word of the QE and of the machine for it.
+func (f *forger) vouch(t *testing.T, auth *sgx.Auth, chain string, change forgery) {
+	t.Helper()
+	point, err := f.keys["attestation"].PublicKey.Bytes()
+	if err != nil {
+		t.Fatal(err)
+	}
+	auth.AttestationKey = [64]byte(point[1:])
+	if change.key != nil {
+		change.key(&auth.AttestationKey)
+	}
+	report, err := sgx.ParseReport(auth.QEReport[:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	bound := sha256.Sum256(append(bytes.Clone(auth.AttestationKey[:]), auth.QEAuthData...))
+	copy(report.ReportData[:], bound[:])
+	if change.qe != nil {
+		change.qe(report)
+	}
+	auth.QEReport = [sgx.ReportSize]byte(report.Append(nil))
+	auth.QEReportSignature = f.sign(t, "leaf", auth.QEReport[:])
+	auth.CertData = []byte(chain)
+}
+
+func (f *forger) sign(t *testing.T, who string, text []byte) (signature [64]byte) {
+	t.Helper()
+	digest := sha256.Sum256(text)
+	r, s, err := ecdsa.Sign(rand.Reader, f.keys[who], digest[:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.FillBytes(signature[:32])
+	s.FillBytes(signature[32:])
+	return signature
+}

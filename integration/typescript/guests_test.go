@@ -1,0 +1,351 @@
+package typescript
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/sha512"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"fmt"
+	"maps"
+	"math/big"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/integration/internal/browsertest"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// guestForger is an AMD of the test's own, which signs whatever it is told to.
+type guestForger struct {
+	verifier *attest.Verifier
+	root     *ecdsa.PrivateKey
+	issuer   *ecdsa.PrivateKey
+	chip     *ecdsa.PrivateKey
+}
+
+// guestForgery is what a guestForger changes before it signs. All of it may be nil.
+type guestForgery struct {
+	report    func(r *snp.Report)
+	cert      func(who string, c *x509.Certificate) // root (the issuer's issuer), issuer, leaf
+	public    func(who string) any                  // another public key in a certificate
+	extension map[string]any                        // AMD's, by the end of its identifier: another value, or nil for none
+	list      func(root *x509.Certificate, l *x509.RevocationList)
+	finished  func(report []byte, parts [][]byte, c *attest.Collateral) []byte
+}
+
+func newGuestForger(t *testing.T) *guestForger {
+	t.Helper()
+	f := new(guestForger)
+	for key, curve := range map[**ecdsa.PrivateKey]elliptic.Curve{&f.root: elliptic.P256(), &f.issuer: elliptic.P256(), &f.chip: elliptic.P384()} {
+		var err error
+		if *key, err = ecdsa.GenerateKey(curve, rand.Reader); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var err error
+	if f.verifier, err = attest.NewVerifier(attest.Config{Root: attest.SimulatedRoot(&f.root.PublicKey)}); err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.Collateral) {
+	t.Helper()
+	must := func(raw []byte, err error) []byte {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return raw
+	}
+	template := func(who, name string) *x509.Certificate {
+		c := &x509.Certificate{
+			SerialNumber: big.NewInt(5), Subject: pkix.Name{CommonName: name}, NotBefore: forgedAt.AddDate(-1, 0, 0), NotAfter: forgedAt.AddDate(1, 0, 0),
+			BasicConstraintsValid: true, IsCA: who != "leaf", KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		}
+		if who == "root" {
+			c.SubjectKeyId = must(f.root.PublicKey.Bytes())
+		}
+		if change.cert != nil {
+			change.cert(who, c)
+		}
+		return c
+	}
+	public := func(who string, key any) any {
+		if change.public != nil {
+			if other := change.public(who); other != nil {
+				return other
+			}
+		}
+		return key
+	}
+	root, issuer, leaf := template("root", "ARK-Genoa"), template("issuer", "SEV-Genoa"), template("leaf", "SEV-VCEK")
+	least := snp.Components{BootLoader: 10, TEE: 1, SNP: 0x20, Microcode: 0x60}
+	chip := [64]byte{1, 2, 3}
+	fields := map[string]any{"1": 0, "2": "Genoa-B1", "3.1": 10, "3.2": 1, "3.3": 0x20, "3.8": 0x60, "4": chip[:]}
+	maps.Copy(fields, change.extension)
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		value := fields[name]
+		raw, bare := value.([]byte)
+		if value == nil {
+			continue
+		}
+		if !bare {
+			raw = must(asn1.Marshal(value))
+		}
+		id := asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1}
+		for part := range strings.SplitSeq(name, ".") {
+			id = append(id, int(part[0]-'0'))
+		}
+		leaf.ExtraExtensions = append(leaf.ExtraExtensions, pkix.Extension{Id: id, Value: raw})
+	}
+	issuerDER := must(x509.CreateCertificate(rand.Reader, issuer, root, public("issuer", &f.issuer.PublicKey), f.root))
+	leafDER := must(x509.CreateCertificate(rand.Reader, leaf, issuer, public("leaf", &f.chip.PublicKey), f.issuer))
+	list := &x509.RevocationList{Number: big.NewInt(3), ThisUpdate: forgedAt.AddDate(0, -1, 0), NextUpdate: forgedAt.AddDate(0, 1, 0)}
+	if change.list != nil {
+		change.list(root, list)
+	}
+	c := &attest.Collateral{AMDCRL: must(x509.CreateRevocationList(rand.Reader, list, root, f.root))}
+
+	r := &snp.Report{
+		Version: 3, Policy: 1<<17 | snp.PolicySMT | 0x0137, CPU: &snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}, ChipID: chip, GuestSVN: 4, PlatformInfo: 0x25,
+		Measurement: [48]byte{1}, ReportData: [64]byte{2}, HostData: [32]byte{3}, CurrentFirmware: snp.Firmware{Major: 1, Minor: 55, Build: 40},
+	}
+	r.ReportedTCB = least.TCB(snp.Genoa)
+	r.CurrentTCB, r.CommittedTCB, r.LaunchTCB = r.ReportedTCB, r.ReportedTCB, r.ReportedTCB
+	if change.report != nil {
+		change.report(r)
+	}
+	digest := sha512.Sum384(r.AppendSigned(nil))
+	x, y, err := ecdsa.Sign(rand.Reader, f.chip, digest[:])
+	if err != nil {
+		t.Fatal(err)
+	}
+	x.FillBytes(r.R[:])
+	y.FillBytes(r.S[:])
+	report := r.Append(nil)
+	if change.finished != nil {
+		return change.finished(report, [][]byte{leafDER, issuerDER}, c), c
+	}
+	evidence, _ := attest.SNPEvidence(report, leafDER, issuerDER) // a report that cannot be read is for both to refuse
+	return evidence, c
+}
+
+// guestFaults has one for each refusal of SEV-SNP evidence, and what is good beside them.
+func guestFaults(t *testing.T) map[string]guestForgery {
+	t.Helper()
+	stranger, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	report := func(change func(*snp.Report)) guestForgery { return guestForgery{report: change} }
+	cert := func(of string, change func(*x509.Certificate)) guestForgery {
+		return guestForgery{cert: func(who string, c *x509.Certificate) {
+			if who == of {
+				change(c)
+			}
+		}}
+	}
+	named := func(of, name string) guestForgery {
+		return cert(of, func(c *x509.Certificate) { c.Subject.CommonName = name })
+	}
+	extension := func(name string, value any) guestForgery {
+		return guestForgery{extension: map[string]any{name: value}}
+	}
+	list := func(change func(*x509.RevocationList)) guestForgery {
+		return guestForgery{list: func(_ *x509.Certificate, l *x509.RevocationList) { change(l) }}
+	}
+	finished := func(change func(raw []byte) []byte) guestForgery {
+		return guestForgery{finished: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
+			raw, _ := attest.SNPEvidence(report, parts[0], parts[1])
+			return change(raw)
+		}}
+	}
+	vlek := map[string]any{"4": nil, "5": "Cloud"}
+	return map[string]guestForgery{
+		"good: nothing": {}, "good: a masked chip": report(func(r *snp.Report) { r.ChipID, r.MaskChipKey = snp.ChipID{}, true }),
+		"good: version 2":       report(func(r *snp.Report) { r.Version, r.CPU = 2, nil }),
+		"good: version 5":       report(func(r *snp.Report) { r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
+		"good: version 6":       report(func(r *snp.Report) { r.Version, r.Mitigations = 6, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
+		"good: all of a policy": report(func(r *snp.Report) { r.Policy, r.PlatformInfo, r.VMPL = 1<<26-1, 1<<64-1, 3 }),
+		"good: signed launch": report(func(r *snp.Report) {
+			r.IDKeyDigest, r.AuthorKeyDigest, r.AuthorKeyEnabled = [48]byte{7}, [48]byte{8}, true
+		}),
+		"good: old launch": report(func(r *snp.Report) { r.LaunchTCB[6] = 1 }), "good: can go back": report(func(r *snp.Report) { r.CommittedTCB[7] = 1 }),
+		"good: an unknown stepping": report(func(r *snp.Report) { r.CPU.Stepping = 9 }), "good: Siena": report(func(r *snp.Report) { r.CPU.Model, r.CPU.Stepping = 0xA0, 2 }),
+		"good: a cloud's key": {
+			extension: vlek, report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} },
+			cert: func(who string, c *x509.Certificate) {
+				if who == "issuer" {
+					c.Subject.CommonName = "SEV-VLEK-Genoa"
+				}
+			},
+		},
+		"good: a debug guest, which is for policy": report(func(r *snp.Report) { r.Policy |= snp.PolicyDebug }),
+		"a cloud's key below the chips' issuer":    {extension: vlek, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }},
+		"a chip's key called a cloud's":            report(func(r *snp.Report) { r.SigningKey = snp.VLEK }), "no key": report(func(r *snp.Report) { r.SigningKey = 7 }),
+		"version 7": report(func(r *snp.Report) { r.Version = 7 }), "version 1": report(func(r *snp.Report) { r.Version = 1 }),
+		"an unknown policy": report(func(r *snp.Report) { r.Policy |= 1 << 26 }), "a cleared bit of the policy": report(func(r *snp.Report) { r.Policy &^= 1 << 17 }),
+		"other firmware": report(func(r *snp.Report) { r.ReportedTCB[0]++ }), "another chip": report(func(r *snp.Report) { r.ChipID[9]++ }),
+		"another processor": report(func(r *snp.Report) { r.CPU.Model = 1 }), "an unknown processor": report(func(r *snp.Report) { r.CPU.Family = 0x17 }),
+		"a stranger's key":   {public: func(who string) any { return map[string]any{"leaf": &stranger.PublicKey}[who] }},
+		"a stranger between": {public: func(who string) any { return map[string]any{"issuer": &stranger.PublicKey}[who] }},
+		"no authority":       cert("issuer", func(c *x509.Certificate) { c.IsCA = false }), "another name between": named("issuer", "SEV-Milan"), "another root's name": named("root", "ARK-Rome"),
+		"another product's root": named("root", "ARK-Milan"),
+		"an old issuer":          cert("issuer", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an early issuer":        cert("issuer", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
+		"an old key":             cert("leaf", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an early key":           cert("leaf", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
+		"another structure":      extension("1", 1), "another product": extension("2", "Milan-B0"), "no product": extension("2", nil), "an unknown product": extension("2", "Rome"),
+		"no version": extension("3.3", nil), "a large version": extension("3.3", 256), "a small chip": extension("4", []byte{1, 2, 3}), "chip and cloud": extension("5", "Cloud"), "neither": extension("4", nil),
+		"revoked": list(func(l *x509.RevocationList) {
+			l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(5), RevocationTime: forgedAt}}
+		}),
+		"an old list": list(func(l *x509.RevocationList) { l.NextUpdate = forgedAt.Add(-time.Second) }), "a list of tomorrow": list(func(l *x509.RevocationList) { l.ThisUpdate = forgedAt.Add(time.Second) }),
+		"good: another is revoked": list(func(l *x509.RevocationList) {
+			l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(6), RevocationTime: forgedAt}}
+		}),
+		"another's list": {list: func(root *x509.Certificate, _ *x509.RevocationList) { root.Subject.CommonName = "ARK-Milan" }},
+		"truncated":      finished(func(raw []byte) []byte { return raw[:len(raw)-1] }), "behind the end": finished(func(raw []byte) []byte { return append(raw, 0) }),
+		"a fourth part": finished(func(raw []byte) []byte { return append(raw, 0, 0, 0, 0) }), "another kind": finished(func(raw []byte) []byte { raw[21] = 9; return raw }),
+		"a reserved byte": finished(func(raw []byte) []byte { raw[22+4+0x4D] = 1; return raw }), "a changed measurement": finished(func(raw []byte) []byte { raw[22+4+0x90]++; return raw }),
+		"a changed signature": finished(func(raw []byte) []byte { raw[22+4+0x2A0]++; return raw }), "a long signature": finished(func(raw []byte) []byte { raw[22+4+0x2A0+48] = 1; return raw }),
+		"the envelope alone": finished(func(raw []byte) []byte { return raw[:21] }), "too much": finished(func(raw []byte) []byte { return append(raw, make([]byte, attest.MaxQuote)...) }),
+		"a large certificate": {finished: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
+			raw, _ := attest.SNPEvidence(report, append(parts[0], make([]byte, snp.MaxCertificate)...), parts[1])
+			return raw
+		}},
+	}
+}
+
+// guestMachine is a machine of this kind, whose processor and firmware AMD vouches for.
+func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) guestForgery {
+	chip, structure, name := [64]byte{1, 2, 3}, 0, string(product)
+	id := chip[:]
+	if product == snp.Turin {
+		id, structure = chip[:8], 1
+	}
+	return guestForgery{
+		extension: map[string]any{
+			"1": structure, "2": name + "-B0", "4": id, "3.1": int(firmware.BootLoader), "3.2": int(firmware.TEE), "3.3": int(firmware.SNP), "3.8": int(firmware.Microcode),
+			"3.9": int(firmware.FMC),
+		},
+		cert: func(who string, c *x509.Certificate) {
+			c.Subject.CommonName = map[string]string{"root": "ARK-" + name, "issuer": "SEV-" + name, "leaf": "SEV-VCEK"}[who]
+		},
+		report: func(r *snp.Report) {
+			r.CPU, r.ReportedTCB = &cpu, firmware.TCB(product)
+			r.CurrentTCB, r.CommittedTCB, r.LaunchTCB = r.ReportedTCB, r.ReportedTCB, r.ReportedTCB
+		},
+	}
+}
+
+// guestMachines are machines of every kind, each with the least firmware that is up to date, and a little less.
+func guestMachines() map[string]guestForgery {
+	all := map[string]guestForgery{}
+	for product, cpus := range map[snp.Product][]snp.CPU{
+		snp.Milan: {{Family: 0x19, Model: 1, Stepping: 0}, {Family: 0x19, Model: 1, Stepping: 1}, {Family: 0x19, Model: 1, Stepping: 2}},
+		snp.Genoa: {{Family: 0x19, Model: 0x11, Stepping: 0}, {Family: 0x19, Model: 0x11, Stepping: 1}, {Family: 0x19, Model: 0x11, Stepping: 2}, {Family: 0x19, Model: 0xA0, Stepping: 2}},
+		snp.Turin: {{Family: 0x1A, Model: 2, Stepping: 0}, {Family: 0x1A, Model: 2, Stepping: 1}, {Family: 0x1A, Model: 0x11, Stepping: 0}},
+	} {
+		for _, cpu := range cpus {
+			least := snp.MinimumOf(product, &cpu)
+			least.BootLoader, least.SNP = 4, max(least.SNP, 1)
+			older, olderCode := least, least
+			older.SNP--
+			olderCode.Microcode--
+			for what, firmware := range map[string]snp.Components{"least": least, "older": older, "older microcode": olderCode} {
+				all[fmt.Sprintf("good: %s %v, %s", product, cpu, what)] = guestMachine(product, cpu, firmware)
+			}
+		}
+	}
+	return all
+}
+
+// askAroundDeadlines asks about each processor just before and at each day from which further bulletins count. Each machine has
+// one of the versions that a bulletin names, or lacks one thing.
+func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
+	t.Helper()
+	deadlines := snp.Deadlines(time.Time{})
+	machines := guestMachines()
+	for name, machine := range guestMachines() {
+		if !strings.HasSuffix(name, "least") {
+			continue
+		}
+		for what, change := range map[string]func(*snp.Report){
+			"all fixes": func(*snp.Report) {}, "no alias check": func(r *snp.Report) { r.PlatformInfo &^= snp.PlatformAliasCheck },
+			"no bit 0 at launch": func(r *snp.Report) { r.Mitigations.Launch = 2 }, "no bit 1 now": func(r *snp.Report) { r.Mitigations.Current = 1 },
+			"launched by SNP 0x1A": func(r *snp.Report) { r.LaunchTCB[6] = 0x1A }, "launched by SNP 0x1B": func(r *snp.Report) { r.LaunchTCB[6] = 0x1B },
+		} {
+			changed := machine
+			changed.report = func(r *snp.Report) { machine.report(r); change(r) }
+			machines[name+", "+what] = changed
+		}
+	}
+	for name, machine := range machines {
+		for _, deadline := range deadlines {
+			later := machine
+			later.cert = func(who string, c *x509.Certificate) {
+				machine.cert(who, c)
+				c.NotAfter = deadline.Add(time.Hour)
+			}
+			later.list = func(_ *x509.Certificate, l *x509.RevocationList) { l.NextUpdate = deadline.Add(time.Hour) }
+			later.report = func(r *snp.Report) {
+				r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 3, Current: 3}
+				machine.report(r)
+			}
+			evidence, c := f.make(t, later)
+			for _, at := range []time.Time{deadline.Add(-time.Second), deadline} {
+				if _, err := q.ask(f.verifier, fmt.Sprintf("%s, at %s", name, at), evidence, c, at); err != nil {
+					t.Errorf("%s, at %s: %v", name, at, err)
+				}
+			}
+		}
+	}
+}
+
+// TestTypeScriptClientGuests has package attest and the client judge evidence of SEV-SNP guests that AMD would not sign.
+func TestTypeScriptClientGuests(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	browsertest.NeedPackages(t)
+	f, q := newGuestForger(t), new(questions)
+	stages := map[attest.Stage]int{}
+	cases := guestFaults(t)
+	maps.Copy(cases, guestMachines())
+	for name, change := range cases {
+		evidence, c := f.make(t, change)
+		_, err := q.ask(f.verifier, name, evidence, c, forgedAt)
+		if stage := q.Questions[len(q.Questions)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
+			t.Errorf("%s: stage %q, %v", name, stage, err)
+		} else {
+			stages[stage]++
+		}
+	}
+	askAroundDeadlines(t, f, q)
+	intel := newForger(t)
+	evidence, list := f.make(t, guestForgery{})
+	quote, c := intel.make(t, forgery{})
+	if _, err := q.ask(f.verifier, "Intel's collateral", evidence, c, forgedAt); err == nil {
+		t.Error("Intel's collateral for a machine of AMD's")
+	}
+	if _, err := q.ask(intel.verifier, "AMD's collateral", quote, list, forgedAt); err == nil {
+		t.Error("AMD's collateral for a machine of Intel's")
+	}
+	if _, err := q.ask(newGuestForger(t).verifier, "another root", evidence, list, forgedAt); err == nil {
+		t.Error("a guest below another root")
+	}
+	for _, stage := range []attest.Stage{"", "parse", "chain", "revocation", "signature"} {
+		if stages[stage] == 0 {
+			t.Errorf("nothing ends at stage %q: %v", stage, stages)
+		}
+	}
+	q.compare(t)
+}

@@ -1,0 +1,283 @@
+package typescript
+
+import (
+	"bytes"
+	"crypto/sha512"
+	endian "encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/azure"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/attest/simpki"
+	"github.com/claviger/claviger/attest/snp"
+	"github.com/claviger/claviger/attest/tdx"
+	"github.com/claviger/claviger/integration/internal/browsertest"
+	"github.com/claviger/claviger/integration/internal/repo"
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// TestTypeScriptClientPolicies has the client of apps judge evidence of many kinds by policies, in Node and in Chromium: see
+// clients/typescript/test/policy.ts.
+func TestTypeScriptClientPolicies(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	browsertest.NeedPackages(t)
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: forgedAt})
+	if err != nil {
+		t.Fatal(err)
+	}
+	challenge := bytes.Repeat([]byte{6}, 32)
+	documents := map[string]json.RawMessage{
+		"sgx": attestation(t, pki, shown{}), "tdx": attestation(t, pki, shown{td: septVEDisable}), "for a challenge": attestation(t, pki, shown{challenge: challenge}),
+		"sgx in debug mode": attestation(t, pki, shown{debug: true}), "tdx in debug mode": attestation(t, pki, shown{td: septVEDisable, debug: true}),
+		"tdx that can be interrupted": attestation(t, pki, shown{td: 1 << 30}), "tdx with an unknown attribute": attestation(t, pki, shown{td: septVEDisable | 1<<12}),
+		"tdx with ICSSD":        attestation(t, pki, shown{td: septVEDisable | 1<<16}),
+		"tdx under profiling":   attestation(t, pki, shown{td: septVEDisable | 1<<5}),
+		"tdx that can be moved": attestation(t, pki, shown{td: septVEDisable | 1<<29}),
+		"sgx on an old machine": attestation(t, pki, shown{tcb: attest.StatusOutOfDate}), "sgx on a revoked machine": attestation(t, pki, shown{tcb: attest.StatusRevoked}),
+		"of long ago": attestation(t, pki, shown{at: forgedAt.AddDate(0, -10, 0)}),
+		"snp":         attestation(t, pki, shown{snp: &snp.Report{}}), "snp in debug mode": attestation(t, pki, shown{snp: &snp.Report{Policy: snp.PolicyDebug}}),
+		"snp that can be moved": attestation(t, pki, shown{snp: &snp.Report{Policy: snp.PolicyMigration}}), "snp at another level": attestation(t, pki, shown{snp: &snp.Report{VMPL: 2}}),
+		"snp on an old machine": attestation(t, pki, shown{snp: &snp.Report{}, tcb: attest.StatusOutOfDate}),
+		"azure-snp":             attestation(t, pki, shown{azure: true, snp: &snp.Report{}}), "azure-snp in debug mode": attestation(t, pki, shown{azure: true, snp: &snp.Report{Policy: snp.PolicyDebug}}),
+		"azure-tdx": attestation(t, pki, shown{azure: true, td: septVEDisable}), "azure-tdx that can be interrupted": attestation(t, pki, shown{azure: true, td: 1 << 30}),
+		"azure-snp with a stateless TPM": attestation(t, pki, shown{azure: true, snp: &snp.Report{}, stateless: true}),
+		"azure-tdx with a bound report":  attestation(t, pki, shown{azure: true, td: septVEDisable, boundReport: true}),
+	}
+	root := pki.Root().ID()
+	input, err := json.Marshal(map[string]any{"now": forgedAt.UnixMilli(), "root": hex.EncodeToString(root[:]), "documents": documents})
+	if err != nil {
+		t.Fatal(err)
+	}
+	app := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if asked, err := hex.DecodeString(r.URL.Query().Get("challenge")); err == nil && r.URL.Path == "/app/attestation" {
+			_, _ = w.Write(attestation(t, pki, shown{challenge: asked}))
+		}
+	})
+	for name, answer := range runTypeScript(t, repo.TypeScriptClient+"/test/policy.ts", input, app) {
+		var got struct {
+			Checks int
+			Failed []string
+		}
+		if err := json.Unmarshal(answer, &got); err != nil || got.Checks < 140 || len(got.Failed) > 0 {
+			t.Errorf("%s: %d checks, %v: %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
+		}
+		t.Logf("%s: %d checks", name, got.Checks)
+	}
+}
+
+const septVEDisable = 1 << 28
+
+// shown is what an app shows; the zero value is an SGX enclave on a good machine.
+type shown struct {
+	td        uint64 // attributes of a TD
+	snp       *snp.Report
+	azure     bool // a VM there, above one of the two
+	debug     bool
+	tcb       attest.Status
+	challenge []byte
+	at        time.Time // of the collateral
+
+	stateless, boundReport bool // on Azure
+}
+
+// attestation makes the document that clients/typescript/DESIGN.md describes.
+func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
+	t.Helper()
+	field := func(b []byte, value string) []byte {
+		return append(endian.BigEndian.AppendUint32(b, uint32(len(value))), value...)
+	}
+	key := bytes.Repeat([]byte{9}, 32)
+	document := map[string]any{"claviger_attestation": 1, "key_type": "x25519", "public_key": key}
+	bound := field(nil, "claviger/attestation/v1")
+	if s.challenge != nil {
+		bound, document["challenges"] = field(nil, "claviger/attestation/challenges/v1"), [][]byte{s.challenge}
+	}
+	bound = field(field(bound, "x25519"), string(key))
+	if s.challenge != nil {
+		bound = field(bound, string(s.challenge))
+	}
+	m, err := pki.Platform(simpki.PlatformConfig{Name: "machine " + string(s.tcb), TCB: s.tcb})
+	if err != nil {
+		t.Error(err)
+		return nil
+	}
+	tee := attest.SGX
+	if s.snp != nil {
+		tee = attest.SNP
+		s.snp.Measurement, s.snp.IDKeyDigest, s.snp.HostData, s.snp.GuestSVN, s.snp.ReportData = [48]byte{11}, [48]byte{12}, [32]byte{13}, 4, sha512.Sum512(bound)
+	}
+	if s.azure {
+		vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 9: {9}, 11: {11}}, SNP: s.snp, StatelessTPM: s.stateless}
+		if s.boundReport {
+			vm.UserData = attest.AzureUserData(sha512.Sum512(bound))
+		}
+		if s.snp == nil {
+			tee, vm.TD = attest.TDX, &tdx.Body{MRTD: [48]byte{4}, RTMR: [4][48]byte{1: {5}, 2: {6}}}
+			endian.LittleEndian.PutUint64(vm.TD.TDAttributes[:], s.td)
+		}
+		document["quote"], err = m.QuoteAzure(vm, sha512.Sum512(bound))
+	} else if s.snp != nil {
+		document["quote"], err = m.QuoteSNP(*s.snp)
+	} else if s.td == 0 {
+		r := sgx.Report{Attributes: [16]byte{5}, MREnclave: [32]byte{1}, MRSigner: [32]byte{2}, ISVProdID: 7, ISVSVN: 4, ReportData: sha512.Sum512(bound)}
+		if s.debug {
+			r.Attributes[0] |= 2
+		}
+		document["quote"], err = m.QuoteSGX(r)
+	} else {
+		tee = attest.TDX
+		b := tdx.Body{MRTD: [48]byte{4}, RTMR: [4][48]byte{1: {5}, 2: {6}}, ReportData: sha512.Sum512(bound)}
+		endian.LittleEndian.PutUint64(b.TDAttributes[:], s.td)
+		if s.debug {
+			b.TDAttributes[0] |= 1
+		}
+		document["quote"], err = m.QuoteTDX5(b, &tdx.Body15{MRServiceTD: [48]byte{8}}, nil)
+	}
+	if err != nil {
+		t.Error(err)
+		return nil
+	}
+	if s.at.IsZero() {
+		s.at = forgedAt
+	}
+	collateral, err := pki.Collateral(tee, m.FMSPC(), s.at)
+	if err != nil {
+		t.Error(err)
+		return nil
+	}
+	bundle, err := collateral.Marshal()
+	if err != nil {
+		t.Error(err)
+		return nil
+	}
+	document["collateral"] = json.RawMessage(bundle)
+	raw, err := json.Marshal(document)
+	if err != nil {
+		t.Error(err)
+	}
+	return raw
+}
+
+// TestTypeScriptClientEvaluates has the client evaluate machines of all states, and levels, statuses and versions drawn by chance.
+func TestTypeScriptClientEvaluates(t *testing.T) {
+	testtier.Long(t)
+	t.Parallel()
+	browsertest.NeedPackages(t)
+	q, f := new(questions), newForger(t)
+	statuses := map[attest.Status]int{}
+	note := func(claims *attest.Claims, err error) {
+		if err == nil {
+			statuses[claims.TCB.Status]++
+		}
+	}
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{8}, Now: forgedAt})
+	if err != nil {
+		t.Fatal(err)
+	}
+	v, err := attest.NewVerifier(attest.Config{Root: pki.Root()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	components := []attest.Status{attest.StatusUpToDate, attest.StatusOutOfDate, attest.StatusRevoked, attest.StatusNotSupported}
+	for i, status := range append([]attest.Status{attest.StatusSWHardeningNeeded, attest.StatusConfigurationNeeded, attest.StatusConfigurationAndSWHardeningNeeded,
+		attest.StatusOutOfDateConfigurationNeeded}, components...) {
+		for j, part := range components {
+			m, err := pki.Platform(simpki.PlatformConfig{Name: fmt.Sprint(status, part), TCB: status, QE: part, Module: components[(i+j)%4], ModuleNow: attest.StatusUpToDate})
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, evidence := range quotesOf(t, m) {
+				c, err := pki.Collateral(evidence.tee, m.FMSPC(), forgedAt)
+				if err != nil {
+					t.Fatal(err)
+				}
+				note(q.ask(v, fmt.Sprint(status, part, evidence.tee), evidence.quote, c, forgedAt))
+			}
+		}
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	for i := range 300 {
+		quote, c := f.make(t, randomTCB(random))
+		note(q.ask(f.verifier, fmt.Sprintf("by chance %d", i), quote, c, forgedAt))
+	}
+	if len(statuses) != 10 {
+		t.Errorf("not all statuses: %v", statuses)
+	}
+	q.compare(t)
+}
+
+type evidence struct {
+	tee   attest.TEE
+	quote []byte
+}
+
+func quotesOf(t *testing.T, m *simpki.Platform) (all []evidence) {
+	t.Helper()
+	td := tdx.Body{TDAttributes: [8]byte{3: 0x10}, MRTD: [48]byte{1}}
+	for _, make := range []func() (attest.TEE, []byte, error){
+		func() (attest.TEE, []byte, error) {
+			q, err := m.QuoteSGX(sgx.Report{MREnclave: [32]byte{1}})
+			return attest.SGX, q, err
+		},
+		func() (attest.TEE, []byte, error) {
+			q, err := m.QuoteSGX5(sgx.Report{Attributes: [16]byte{2}})
+			return attest.SGX, q, err
+		},
+		func() (attest.TEE, []byte, error) { q, err := m.QuoteTDX(td); return attest.TDX, q, err },
+		func() (attest.TEE, []byte, error) { q, err := m.QuoteTDX5(td, nil, nil); return attest.TDX, q, err },
+		func() (attest.TEE, []byte, error) {
+			q, err := m.QuoteTDX5(td, new(tdx.Body15), nil)
+			return attest.TDX, q, err
+		},
+		func() (attest.TEE, []byte, error) {
+			q, err := m.QuoteTDX5(td, new(tdx.Body15), new(tdx.Body15Ex))
+			return attest.TDX, q, err
+		},
+	} {
+		tee, quote, err := make()
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, evidence{tee, quote})
+	}
+	return all
+}
+
+// randomTCB draws SVNs around those of the levels, and statuses for these.
+func randomTCB(r *rand.Rand) forgery {
+	names := []string{"UpToDate", "SWHardeningNeeded", "ConfigurationNeeded", "ConfigurationAndSWHardeningNeeded", "OutOfDate", "OutOfDateConfigurationNeeded", "Revoked", "Invented"}
+	near := func(n int) byte { return byte(max(0, n+r.IntN(5)-2)) }
+	change := forgery{
+		document: func(text string) string {
+			for _, status := range names[:7] {
+				if r.IntN(3) == 0 {
+					text = strings.Replace(text, fmt.Sprintf(`"tcbStatus":%q`, status), fmt.Sprintf(`"tcbStatus":%q`, names[r.IntN(len(names))]), 1+r.IntN(3))
+				}
+			}
+			for _, svn := range []int{5, 9, 10, 11} {
+				if r.IntN(4) == 0 {
+					text = strings.Replace(text, fmt.Sprintf(`svn":%d`, svn), fmt.Sprintf(`svn":%d`, near(svn)), 1+r.IntN(4))
+				}
+			}
+			return text
+		},
+		qe: func(q *sgx.Report) { q.ISVSVN = uint16(near(7)) },
+	}
+	if r.IntN(4) > 0 {
+		change.tee = attest.TDX
+		change.td = func(b *tdx.Body, more *tdx.Body15) {
+			b.TEETCBSVN = [16]byte{near(7), byte(r.IntN(2)), near(10), 15: byte(r.IntN(2))}
+			more.TEETCBSVN2 = [16]byte{near(11), byte(r.IntN(2)), near(11)}
+		}
+	}
+	return change
+}
