@@ -57,7 +57,7 @@ func TestGibibyteStreamTakesLittleMemory(t *testing.T) {
 	}
 }
 
-// BenchmarkStream reports how many times as long 16 MiB take as with bare AES-256-GCM in chunks of the same size.
+// BenchmarkStream reports the time for a stream of 16 MiB, relative to bare AES-256-GCM with the same chunk size.
 func BenchmarkStream(b *testing.B) {
 	keys := newFixture(b).open(b, "m")
 	data := bytes.Repeat([]byte{1}, 16<<20)
@@ -79,7 +79,7 @@ func BenchmarkStream(b *testing.B) {
 	})
 }
 
-// BenchmarkBlob reports how many times as long a blob of 1 KiB takes as in an app.
+// BenchmarkBlob reports the time for a blob of 1 KiB, relative to the same call in enclave/app.
 func BenchmarkBlob(b *testing.B) {
 	f := newFixture(b)
 	keys := f.open(b, "m")

@@ -29,7 +29,7 @@ func TestAuction(t *testing.T) {
 	// The earliest of the highest bids wins, and pays the second price. Closing twice changes nothing, and later bids are refused.
 	end := mustCall[map[string]any](p, "close", a.Auction, a.Seller)
 	if again := mustCall[map[string]any](p, "close", a.Auction, a.Seller); fmt.Sprint(end) != fmt.Sprint(again) {
-		t.Errorf("closed again: %v, before %v", again, end)
+		t.Errorf("the second close returned %v, want the result of the first, %v", again, end)
 	}
 	p.wantException("the auction is over", "bid", a.Auction, 900)
 	p.wantResult(`{"won":true,"price":300}`, "won", a.Auction, ada.Bidder)
@@ -42,7 +42,7 @@ func TestAuction(t *testing.T) {
 	}
 	const want = "map[bids:3 item:a boat open:false outcome:map[price:300 sold:true] reserve:100]"
 	if got := fmt.Sprint(end); got != want {
-		t.Errorf("the end says %s, want %s", got, want)
+		t.Errorf("close returned %s, want %s", got, want)
 	}
 }
 

@@ -41,7 +41,7 @@ type project struct {
 	remote *functions.Project
 }
 
-// startEngine starts the engine.
+// startEngine starts a compiling engine whose deadlines are long enough for a slow machine.
 func startEngine(t testing.TB) *engine.Engine {
 	t.Helper()
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Code: engine.KeptCode()})
@@ -50,7 +50,7 @@ func startEngine(t testing.TB) *engine.Engine {
 	return e
 }
 
-// deployExample deploys an example in a project that takes no other code.
+// deployExample deploys an example in a project whose code cannot be replaced.
 func deployExample(t testing.TB, example string) *project {
 	t.Helper()
 	code, err := os.ReadFile(filepath.Join(example, "index.js"))
@@ -205,7 +205,7 @@ func exercisePasswordManager(t *testing.T, p *engine.Program) {
 	record := bytes.Clone(s.kv["passwords/"+ada])
 	for _, v := range s.kv {
 		if len(s.kv) != 2 || bytes.Contains(v, []byte("pa55")) || bytes.Contains(v, []byte("example")) {
-			t.Fatalf("%d records, or plain text in one", len(s.kv))
+			t.Fatalf("the store has %d records; want 2, and no plaintext in them", len(s.kv))
 		}
 	}
 	want(`"ok"`, "addEntry", ada, "master", entry("https://two.example", "pa55-two"))

@@ -80,7 +80,7 @@ func TestHospitals(t *testing.T) {
 	north.wantResult(`{"north":true,"south":false,"west":false}`, "contribute", study, records("north", 1000))
 	south.wantResult(`{"north":true,"south":true,"west":false}`, "contribute", study, records("south", 1000))
 
-	// Nobody gets a model from fewer hospitals, or a second one from other records.
+	// The model is available only once all hospitals have contributed, and a hospital cannot change its records to get a second model.
 	north.wantException("records of west are missing", "model")
 	north.wantException("once", "contribute", study, records("north", 999))
 	west.wantResult(`{"north":true,"south":true,"west":true}`, "contribute", study, records("west", 1000))

@@ -33,7 +33,7 @@ func TestSalaries(t *testing.T) {
 	}) bool {
 		return s.Name == "Bob" && s.Badge == bob.Badge && !s.Ready
 	}) {
-		t.Errorf("Bob's badge is %s; shown is %+v", bob.Badge, people)
+		t.Errorf("want Bob with the badge %s and without a salary, but look returned %+v", bob.Badge, people)
 	}
 
 	p.wantResult(`{"waiting":3}`, "submit", r, ada.Secret, 50_000)

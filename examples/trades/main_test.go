@@ -36,7 +36,7 @@ const (
 
 var wheat = terms{Buyer: mill, Seller: bank, Instrument: "WHEAT-MAR", Quantity: 500, PriceCents: 21_050}
 
-// market is the app on a simulated machine. It is also the host, which records all letters, answers and logs.
+// market is the app on a simulated machine. It also acts as the host, and records all messages, responses and logs in seen.
 type market struct {
 	*apptest.Door
 	t       *testing.T
@@ -128,7 +128,7 @@ func (m *market) logIn(c *credential) *user {
 	m.t.Helper()
 	u := m.newUser()
 	if session := ask[login.Session](u, "login", c.sign(u.key, time.Hour)); session.Party != c.certificate.Subject.Organization[0] {
-		m.t.Fatalf("logged in as %q", session.Party)
+		m.t.Fatalf("logged in as %q, want the certificate's organization", session.Party)
 	}
 	return u
 }
@@ -188,7 +188,7 @@ func TestTradeCountsWhenBothHaveConfirmed(t *testing.T) {
 	lists(buyer, "positions", position{wheat.Instrument, 380})
 	lists(seller, "positions", position{wheat.Instrument, -380})
 	if rest := ask[[]trade](seller, "trades", page{Skip: 1}); !slices.Equal(rest, []trade{second}) {
-		t.Errorf("after the first trade: %+v", rest)
+		t.Errorf("trades with skip 1 = %+v, want only the second trade", rest)
 	}
 }
 
@@ -224,7 +224,7 @@ func TestCertificates(t *testing.T) {
 		reason     string
 	}{
 		{newRoot(t).issue(bank), "unknown authority"},
-		{m.root.issue(fund).issue(bank), "not accepted"}, // a party is no authority
+		{m.root.issue(fund).issue(bank), "not accepted"}, // a party's certificate is not a CA
 		{m.root.issue(bank, expiresIn(-time.Minute)), "expired"},
 		{m.root.issue("Desk", authority, expiresIn(-time.Minute)).issue(bank), "expired"},
 		{m.root.issue(bank, func(c *credential) { c.certificate.ExtKeyUsage[0] = x509.ExtKeyUsageServerAuth }), "key usage"},
@@ -263,7 +263,7 @@ func TestReplayedLogin(t *testing.T) {
 	owner.refused("login", longer, "has not signed")
 	owner.refused("login", certificate.sign(owner.key, login.MaxAge+time.Hour), "must end within")
 
-	// After the end of the session, neither the request nor the host's copy of the sealed letter opens another.
+	// Once the session has expired, replaying the request or the host's copy of the encrypted message does not open a new one.
 	m.ahead.Store(int64(2 * time.Hour))
 	owner.refused("login", request, "must end within")
 	_, err := m.Deliver(t.Context(), bytes.NewReader(letter))
@@ -273,7 +273,7 @@ func TestReplayedLogin(t *testing.T) {
 	lists[trade](owner, "trades")
 }
 
-// A clerk's sender key may act at a register for training. The real one trusts the same authority.
+// A login for one trade register, such as a training system, is refused by another that trusts the same CA.
 func TestLoginForAnotherRegister(t *testing.T) {
 	t.Parallel()
 	m := newNamedMarket(t, "\ufeffreal\r\n")
@@ -323,7 +323,7 @@ func TestBadRequests(t *testing.T) {
 	lists[trade](u, "trades")
 }
 
-// The host reads traffic, logs and the disk, moves the app, and puts an older disk back.
+// The host finds no trade data in traffic, logs or the disk. It can move the app to another machine, but cannot roll back its disk.
 func TestHost(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
@@ -351,7 +351,7 @@ func TestHost(t *testing.T) {
 	}
 	there.SetDisk(unconfirmed)
 	if err := there.Refused(m.config); !errors.Is(err, persist.ErrRolledBack) {
-		t.Errorf("a disk from before the confirmation: %v", err)
+		t.Errorf("starting with a disk from before the confirmation: error = %v, want ErrRolledBack", err)
 	}
 }
 
@@ -362,7 +362,7 @@ func TestBuildWithoutTrust(t *testing.T) {
 		"no certificate": {"trust/cluster.json": {}, "trust/ca.pem": {Data: []byte("not PEM")}},
 	} {
 		if _, err := configure(files); err == nil || !strings.Contains(err.Error(), reason) {
-			t.Errorf("%v, want %q", err, reason)
+			t.Errorf("configure: error = %v, want %q", err, reason)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// The addresses of the page.
+// The example addresses in docs/how-to/aws.md.
 var (
 	readerAddress = netip.MustParseAddr("203.0.113.7")
 	nodeAddresses = []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("198.51.100.3")}
@@ -62,7 +62,7 @@ func (list rules) allowTCP(peer netip.Addr, port uint16) bool {
 	return false
 }
 
-// cloud runs moto, and a simulated machine for each of its instances.
+// cloud runs moto, a mock of the AWS API, and a simulated machine for each of its instances.
 type cloud struct {
 	t        *testing.T
 	dir      string

@@ -33,7 +33,7 @@ nft "add rule ip relay output ip daddr 198.51.100.0/24 ip daddr != $0 ip protoco
 func newHost(t *testing.T, address netip.Addr) *host {
 	h := &host{address: address, calls: make(chan func())}
 	go func() {
-		runtime.LockOSThread() // for good, so that no other goroutine gets this thread
+		runtime.LockOSThread() // never unlocked, so that no other goroutine gets this thread
 		for call := range h.calls {
 			call()
 		}

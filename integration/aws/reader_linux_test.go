@@ -28,15 +28,17 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// reader follows the page, with an empty account and a copy of the parts of the checkout that the page uses.
+// reader is a user who follows the page docs/how-to/aws.md, with an empty AWS account and a copy of the parts of the checkout that the
+// page uses.
 type reader struct {
 	*cloud
 	home       string
-	lines      []string // of the page, which have not been typed yet
+	lines      []string // the page's commands that have not run yet
 	transcribe bool
 }
 
-// prepareHome copies no state or setting of a real deployment. The reader's own setting has no line end.
+// prepareHome sets up the reader's home directory. It copies no state or settings of a real deployment from the checkout. The file
+// terraform.tfvars lacks its final newline on purpose.
 const prepareHome = `mkdir -p deploy/aws examples/compose ~/.ssh
 cp -R "$source"/deploy/aws/{*.tf,shop.yaml,hooks} deploy/aws
 cp -R "$source"/examples/compose/{compose.yaml,image.conf,db,web} examples/compose

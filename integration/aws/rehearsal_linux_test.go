@@ -18,7 +18,8 @@ const (
 	replaceNodeA = "deploy/aws/hooks/replace a 198.51.100.1 node"
 )
 
-// TestRehearsal types every line of the page. In between, it makes the mistakes that must not cost a machine or a disk.
+// TestRehearsal runs every command of the AWS guide. In between, it makes typical mistakes, and checks that they destroy no machine or
+// disk.
 func TestRehearsal(t *testing.T) {
 	r := newReader(t)
 	r.transcribe = true

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// sampleSteps is a CI script with one step for each possible result. The test appends it to .ci/lib.
 const sampleSteps = `
 records=checks
 steps=('good passes' 'partial skips')

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the calls that EGo answers differently from Linux, without an error that would tell the program.
+// This file emulates the system calls that succeed in EGo, but with other results than on Linux.
 
 // fill writes the result of a call into the guest's memory.
 func (g *guest) fill(address uint64, result any) answer {
@@ -30,8 +30,8 @@ func (g *guest) prlimit(a arguments) answer   { return g.pretendLimit(a[1], a[2]
 func (g *guest) getrlimit(a arguments) answer { return g.pretendLimit(a[0], 0, a[1]) }
 func (g *guest) setrlimit(a arguments) answer { return g.pretendLimit(a[0], a[1], 0) }
 
-// pretendLimit reads and sets a limit that binds nobody, as edgelessrt's src/ertlibc/resource.cpp does. The process keeps the limits
-// with which its host started it. An address of zero means that the caller does not set, or does not read.
+// pretendLimit reads and sets a resource limit that is never enforced, as edgelessrt's src/ertlibc/resource.cpp does. The process keeps
+// the limits with which its host started it. An address of zero means that the caller does not set the limit, or does not read it.
 func (g *guest) pretendLimit(resource, newAddress, oldAddress uint64) answer {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -55,7 +55,7 @@ func (g *guest) pretendLimit(resource, newAddress, oldAddress uint64) answer {
 	return answer{}
 }
 
-// initialLimits are what a program reads first. The stack's size is the imitation's own: glibc gives it to each thread.
+// initialLimits returns the limits that a program sees at its start. The stack size is not EGo's: glibc uses it for each new thread.
 func initialLimits() map[uint64]unix.Rlimit {
 	return map[uint64]unix.Rlimit{
 		unix.RLIMIT_NOFILE: {Cur: 992, Max: 1 << 20},
@@ -71,7 +71,7 @@ func (g *guest) statfs(a arguments) answer {
 
 func (g *guest) lstat(a arguments) answer { return g.statFollowingLinks(a[0], a[1]) }
 
-// fstatat gets the calls that are relative to an open directory, or that have flags.
+// serveFstatat handles the calls that are relative to an open directory, or that have flags.
 func (g *guest) fstatat(a arguments) answer {
 	if !fromRoot(0).allows(a) {
 		return g.refuse("newfstatat", unix.EBADF)
@@ -137,8 +137,9 @@ func (g *guest) bind(a arguments) answer {
 	return pass
 }
 
-// openatBelow gets the calls that are relative to an open directory, which EGo refuses. But os.RemoveAll works in EGo, whose Go removes
-// by path. The guest has stock Go, which descends by descriptors, so it may open directories in that way, and no files.
+// openatBelow handles the calls that are relative to an open directory, which EGo refuses. It makes an exception for os.RemoveAll, which
+// works in EGo because EGo's Go removes files by path. The guest is built with stock Go, which descends by descriptors, so it may open
+// directories in that way, but not files.
 func (g *guest) openatBelow(a arguments) answer {
 	const descends = unix.O_DIRECTORY | unix.O_NOFOLLOW
 	if a[2]&descends == descends {

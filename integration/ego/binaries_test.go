@@ -65,7 +65,7 @@ func (b *built) compile(name, pkg string, flags ...string) error {
 	return nil
 }
 
-// noStaticC says why EGo's package, which is in C in part, cannot be linked into a program without libraries.
+// noStaticC returns the reason why this system cannot link C code statically, or "" if it can. EGo's package is partly written in C.
 func noStaticC() string {
 	settings, err := exec.Command("go", "env", "CGO_ENABLED", "CC").Output()
 	if err != nil {

@@ -9,17 +9,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// call is one system call as EGo's runtime has it. Within its limits the host's Linux does it.
+// call describes how EGo's runtime handles one system call. If the arguments are within the limits, the host's kernel executes it.
 type call struct {
 	name   string
 	limits []limit
-	// serve answers in place of Linux: beyond the limits, or always if there are none. Without it EGo refuses what is beyond.
+	// serve handles the call in place of the kernel if an argument is outside the limits, or always if there are no limits. If serve is nil,
+	// a call outside the limits is refused.
 	serve func(*guest, arguments) answer
 }
 
 type arguments = [6]uint64
 
-// limit is what an argument may be, in its low 32 bits, and what EGo answers otherwise.
+// limit lists the allowed values of an argument's low 32 bits, and the error that EGo returns for any other value.
 type limit struct {
 	argument int
 	values   []uint32
@@ -28,7 +29,7 @@ type limit struct {
 
 func (l limit) allows(a arguments) bool { return slices.Contains(l.values, uint32(a[l.argument])) }
 
-// answer is the result of a call: a value, an error, or whatever Linux makes of it.
+// answer is the result of a system call: a value, an error, or the decision to pass the call to the kernel.
 type answer struct {
 	value int64
 	errno unix.Errno
@@ -37,10 +38,10 @@ type answer struct {
 
 var pass = answer{pass: true}
 
-// served are the calls that a program finds in EGo 1.9, by the source that dispatches them. What is not here it answers with
-// ENOSYS. The sources are those of edgelessrt, and of openenclave e2da405b with edgelessrt's 3rdparty/openenclave/ert.patch.
+// supportedCalls lists the system calls of EGo 1.9, grouped by the source file that dispatches them. EGo returns ENOSYS for all others.
+// The sources are those of edgelessrt, and of openenclave e2da405b with edgelessrt's 3rdparty/openenclave/ert.patch.
 var served = merge(
-	// edgelessrt, src/ert/libc/syscalls.c: always there, for the C library. Memory is the enclave's (src/ert/libc/mman.c).
+	// edgelessrt, src/ert/libc/syscalls.c: the calls that the C library needs. Only enclave memory can be mapped (src/ert/libc/mman.c).
 	calls{
 		unix.SYS_FUTEX:           {name: "futex"},
 		unix.SYS_SET_TID_ADDRESS: {name: "set_tid_address"},
@@ -48,7 +49,7 @@ var served = merge(
 		unix.SYS_MUNMAP:          {name: "munmap"},
 		unix.SYS_MADVISE:         {name: "madvise"},
 	},
-	// edgelessrt, src/ertlibc/syscall.cpp. Programs find no signals and no executable memory, and are not told.
+	// edgelessrt, src/ertlibc/syscall.cpp. Installing a signal handler and making memory executable succeed, but have no effect.
 	calls{
 		unix.SYS_SCHED_YIELD:       {name: "sched_yield"},
 		unix.SYS_CLOCK_GETTIME:     {name: "clock_gettime"},
@@ -84,7 +85,7 @@ var served = merge(
 		sysFreeClaims:   {name: "EGo's free claims", serve: (*guest).free},
 	},
 	// openenclave, syscall/syscall.c, after the changes of arguments in edgelessrt's src/ert/libc/syscalls.c. Its mount, umount2
-	// and socketpair are not imitated, and so refused.
+	// and socketpair are not emulated, so the emulator refuses them.
 	calls{
 		unix.SYS_ACCEPT:          {name: "accept"},
 		unix.SYS_ACCEPT4:         {name: "accept4"},
@@ -164,16 +165,16 @@ var served = merge(
 		unix.SYS_WRITE:           {name: "write"},
 		unix.SYS_WRITEV:          {name: "writev"},
 	},
-	// Not EGo's: stock Go and glibc need these to run at all. EGo's Go has its own way of doing the same, which is to ask the
-	// runtime for threads and thread-local storage, or does without.
+	// EGo lacks these calls, but stock Go and glibc cannot run without them. EGo's own Go does not need them, because it gets threads and
+	// thread-local storage from EGo's runtime.
 	calls{
-		unix.SYS_BRK:             {name: "brk", serve: linux}, // glibc's first call: see guest.begin
+		unix.SYS_BRK:             {name: "brk", serve: linux}, // glibc's first call: see guest.attachToProcess
 		unix.SYS_ARCH_PRCTL:      {name: "arch_prctl"},
 		unix.SYS_SET_ROBUST_LIST: {name: "set_robust_list"},
 		unix.SYS_RSEQ:            {name: "rseq"},
 		unix.SYS_CLONE:           {name: "clone", serve: (*guest).newThread},
-		unix.SYS_CLONE3:          {name: "clone3", serve: lacking}, // glibc then takes clone
-		unix.SYS_PRCTL:           {name: "prctl", serve: lacking},  // Go gives its memory names
+		unix.SYS_CLONE3:          {name: "clone3", serve: lacking}, // glibc falls back to clone
+		unix.SYS_PRCTL:           {name: "prctl", serve: lacking},  // Go uses it to name memory mappings
 		unix.SYS_RT_SIGRETURN:    {name: "rt_sigreturn"},           // the launcher may still get a signal
 		unix.SYS_RESTART_SYSCALL: {name: "restart_syscall"},        // the kernel's own, after a process was stopped
 		unix.SYS_EXIT:            {name: "exit", serve: (*guest).endThread},
@@ -190,7 +191,7 @@ func merge(tables ...calls) calls {
 	return all
 }
 
-// absent names calls that EGo lacks, for reports. It need not be complete.
+// unsupportedCallNames gives reports the names of calls that EGo lacks. It need not be complete.
 var absent = map[uint32]string{
 	unix.SYS_FCHMOD: "fchmod", unix.SYS_CHMOD: "chmod", unix.SYS_FCHMODAT2: "fchmodat2", unix.SYS_FCHOWN: "fchown", unix.SYS_FCHOWNAT: "fchownat",
 	unix.SYS_UTIMENSAT: "utimensat", unix.SYS_FALLOCATE: "fallocate", unix.SYS_SYNC_FILE_RANGE: "sync_file_range", unix.SYS_STATX: "statx",
@@ -203,16 +204,16 @@ var absent = map[uint32]string{
 	unix.SYS_MOUNT: "mount", unix.SYS_UMOUNT2: "umount2", unix.SYS_PIDFD_SEND_SIGNAL: "pidfd_send_signal", unix.SYS_GETCPU: "getcpu",
 }
 
-// fromRoot: a path is relative to the working directory or to nothing, never to an open directory.
+// onlyWorkingDirectory requires a directory argument to be AT_FDCWD, so that a path cannot be relative to an open directory.
 func fromRoot(argument int) limit {
 	here := int32(unix.AT_FDCWD)
 	return limit{argument, []uint32{uint32(here)}, unix.EBADF}
 }
 
-// among: the argument is one of values, flags for the most part.
+// onlyValues requires an argument, usually flags, to have one of the values.
 func among(argument int, values ...uint32) limit { return limit{argument, values, unix.EINVAL} }
 
-// nowhere is the descriptor of memory that is no file.
+// noDescriptor is the file descriptor -1, which mmap takes for anonymous memory.
 const nowhere = 1<<32 - 1
 
 func linux(*guest, arguments) answer      { return pass }

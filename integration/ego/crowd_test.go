@@ -21,14 +21,16 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// crowdSize is how many do the same at a time: more than an enclave has threads.
+// concurrentClients is the number of clients of each kind. It exceeds the number of threads that an enclave has.
 const crowdSize = maxThreads + 15
 
 const crowdCode = `export async function put(v) { await kv.put("k", v); return kv.get("k"); }`
 
-// crowd comes to all daemons at once. Owners deploy projects and call them, each of which has a store of its own: every change
-// holds a thread until it is on the disk. Strangers connect to a node with clocks that are hours ahead: what it shows to others
-// is too old for them, so each gets a quote of its own, which holds a thread while it is made. Apps ask for keys.
+// runConcurrentClients loads all daemons at once, to show that they stay within EGo's thread limit. There are three kinds of client:
+//   - Owners deploy and call projects. Each project has its own store, and each write blocks a thread until it is on the disk.
+//   - Apps request keys.
+//   - Unauthenticated clients connect to a node with clocks that are hours ahead. The node's cached evidence is too old for them, so
+//     each needs a new quote, which also blocks a thread.
 func (s *site) crowd() error {
 	runtime, err := s.runtimeKey(s.t.Context(), nil)
 	if err != nil {
@@ -46,7 +48,7 @@ func (s *site) crowd() error {
 	return group.Wait()
 }
 
-// config is that of an app, or without a TEE that of somebody else. The nodes get collateral by themselves.
+// clientConfig configures an app's client, or an unauthenticated one if tee is nil. It sends no collateral, because the nodes fetch it.
 func (s *site) config(tee enclave.TEE) client.Config {
 	c := client.Config{ClusterID: s.cluster, Endpoints: []string{s.at(101), s.at(102), s.at(103)}, Root: s.world.Root()}
 	if tee != nil {
@@ -55,7 +57,7 @@ func (s *site) config(tee enclave.TEE) client.Config {
 	return c
 }
 
-// runtimeKey asks a node for the key that calls of functions are sealed to.
+// runtimeKey fetches from a node the public key to which function calls are encrypted.
 func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.PublicKeyReply, error) {
 	config := s.config(nil)
 	config.Clock, config.Endpoints = clock, config.Endpoints[:1]
@@ -67,7 +69,7 @@ func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.Publ
 	return c.PublicKey(ctx, functions.KeyRequest(runtimeImage.Constraint()))
 }
 
-// app asks for a key from a machine of its own.
+// requestKeyAsApp requests a key from a new simulated machine.
 func (s *site) app(ctx context.Context, i int) error {
 	machine, err := s.world.Machine(fmt.Sprint("crowd-", i))
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// borne are the calls that the product may try, that EGo lacks, and why it does well without.
+// toleratedRefusals lists the system calls that the product may attempt although EGo refuses them. Each value says why that is harmless.
 var borne = map[refusal]string{
 	{"pipe2", unix.ENOSYS}: "only a busy engine asks for a pipe. Without one, Go polls the network every 10 ms",
 	{"openat", unix.EBADF}: "manageapi.Folder then opens the file by its path. TestNoCallsRelativeToADirectory looks for other callers",
@@ -24,7 +24,7 @@ var borne = map[refusal]string{
 
 var whole = flag.Bool("ego.whole", false, "also run the slow parts: the SGX guide, and a recovery")
 
-// TestCluster is the product under EGo's limits, in both ways of running it.
+// TestCluster runs the daemons under EGo's limits, once configured through the management API and once through files.
 func TestCluster(t *testing.T) {
 	t.Parallel()
 	t.Run("managed", testManagedCluster)
@@ -34,9 +34,9 @@ func TestCluster(t *testing.T) {
 	}
 }
 
-// testClusterFromFiles configures the daemons through files: three key nodes found a cluster, an app gets its key, a function host gets its own
-// and serves functions, a crowd comes, and what was killed comes back with its data. With -ego.whole one node of three then brings the
-// cluster back.
+// testClusterFromFiles bootstraps three key nodes and starts a function host from configuration files. They must serve keys and function
+// calls, also under load, and keep their data when they are killed. With -ego.whole, it also recovers the cluster from one surviving
+// node.
 func testClusterFromFiles(t *testing.T) {
 	s := newSite(t)
 	nodes := map[string]*process{"a": s.found()}
@@ -61,12 +61,12 @@ func testClusterFromFiles(t *testing.T) {
 	s.kill(nodes["b"])
 	s.join("b")
 	if again := s.key("--endpoint", s.at(102)); again != key {
-		t.Error("the node that came back leads to another key")
+		t.Error("after its restart, node b returns a different key")
 	}
 	s.kill(functions)
 	s.serveFunctions("interpreter", "msg=ready")
 	if got := s.run("fn", "call", "--dir", "passwords", "--sim", "world.json", "get", `"my long token"`, `"example.org"`); got != "{\"user\":\"ada\",\"password\":\"hunter2\"}\n" {
-		t.Errorf("the function host that came back answers %q", got)
+		t.Errorf("after its restart, the function host returns %q, want the stored entry", got)
 	}
 	if *whole {
 		s.recover([]*process{nodes["a"], nodes["c"]}, s.at(2))
@@ -77,21 +77,22 @@ func testClusterFromFiles(t *testing.T) {
 	s.judge()
 }
 
-// withoutExecutableMemory starts a function host that compiles. It cannot live, so it has to say why before.
+// checkCompilerExplainsItsCrash starts a function host with the compiling engine. EGo has no executable memory, so the host crashes, and
+// must log the remedy before that.
 func (s *site) withoutExecutableMemory() {
 	s.t.Helper()
 	p := s.serveFunctions("compiler", "write engine: interpreter")
 	select {
 	case <-p.Done():
 		if status := p.Cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGSEGV {
-			s.t.Errorf("compiled functions ended with %v", p.Cmd.ProcessState)
+			s.t.Errorf("the host with the compiling engine ended with %v, want SIGSEGV", p.Cmd.ProcessState)
 		}
 	case <-time.After(patience):
-		s.t.Error("compiled functions run in memory that is not executable")
+		s.t.Error("the host with the compiling engine still runs, although its memory should not be executable")
 	}
 }
 
-// key derives a key for an app on a machine outside.
+// deriveKey derives a key with the command line, as a simulated app outside the emulator.
 func (s *site) key(more ...string) string {
 	s.t.Helper()
 	var k struct{ Key string }
@@ -102,7 +103,7 @@ func (s *site) key(more ...string) string {
 	return k.Key
 }
 
-// metrics come without /proc, which most programs take some from.
+// checkMetrics checks that a daemon serves metrics although EGo has no /proc, which the usual collectors read.
 func (s *site) metrics(port int) {
 	s.t.Helper()
 	resp, err := http.Get("http://" + s.at(port) + "/metrics")
@@ -112,7 +113,7 @@ func (s *site) metrics(port int) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != http.StatusOK || !strings.Contains(string(body), "# TYPE claviger_") {
-		s.t.Errorf("metrics: status %d, %v: %.200s", resp.StatusCode, err, body)
+		s.t.Errorf("GET /metrics: status %d, %v; want 200 with Claviger's metrics: %.200s", resp.StatusCode, err, body)
 	}
 }
 
@@ -127,25 +128,25 @@ func (s *site) judge() {
 	}
 }
 
-// checkSystemCalls ends all enclaves and looks at what they have asked for.
+// checkSystemCalls ends all enclaves, and fails if one of them attempted a call that EGo refuses and that is not tolerated.
 func (s *site) checkSystemCalls() {
 	s.t.Helper()
 	for _, p := range s.running {
 		select {
-		case <-p.Done(): // and is accounted for
+		case <-p.Done(): // already ended
 		default:
 			s.kill(p)
 		}
 	}
-	s.t.Logf("at most %d threads of %d in one enclave; the product asked for what EGo lacks:\n%s", s.threads, maxThreads, list(s.refused))
+	s.t.Logf("at most %d threads of %d in one enclave; refused system calls:\n%s", s.threads, maxThreads, list(s.refused))
 	for what := range s.refused {
 		if borne[what] == "" {
-			s.t.Errorf("EGo refuses %s: the product has to do without, or the reason why it may fail belongs into the list", what)
+			s.t.Errorf("EGo refuses %s: avoid this call in the product, or add it to toleratedRefusals with the reason why it may fail", what)
 		}
 	}
 }
 
-// TestSimulationIsRefused: in EGo's simulation mode seal keys are zero, and whoever sealed with one would have sealed nothing.
+// A node refuses to start in EGo's simulation mode. Seal keys are all zero there, so sealing would protect nothing.
 func TestSimulationIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -153,6 +154,6 @@ func TestSimulationIsRefused(t *testing.T) {
 	p := startGuest(t, host{mounts: map[string]string{"/data": s.path("a")}}, "node", "--root", "/data/root.pem", "/data/node.yaml")
 	err := p.Wait()
 	if r := p.guest.result(); err == nil || r.fault != nil || p.Cmd.ProcessState.ExitCode() != 1 || !p.Says("seal key is all zero") {
-		t.Errorf("%v, %v: %s", err, r.fault, p.Output())
+		t.Errorf("the node ended with %v (emulator fault: %v), want exit code 1 and a refusal of the zero seal key: %s", err, r.fault, p.Output())
 	}
 }

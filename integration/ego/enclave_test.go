@@ -19,9 +19,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/egotest"
 )
 
-// The calls that EGo adds, as in its enclave/ert.go and edgelessrt's src/ertlibc/syscall.cpp. Those that verify local reports (1002)
-// and make seal keys by policy (1005) are refused. The product verifies evidence by itself: sysVerify is for apps that have EGo's
-// helpers only.
+// The system calls that EGo adds, as in its enclave/ert.go and edgelessrt's src/ertlibc/syscall.cpp. The emulator refuses those that
+// verify local reports (1002) and derive seal keys by policy (1005). The product has its own verifier, so only apps that use EGo's
+// library call sysVerify.
 const (
 	sysRemoteReport = 1000
 	sysFreeReport   = 1001
@@ -33,7 +33,7 @@ const (
 	sysLocalReport  = 1009
 )
 
-// Results of Open Enclave (openenclave, include/openenclave/bits/result.h), which come as values and not as errors.
+// Result codes of Open Enclave (openenclave, include/openenclave/bits/result.h). A call returns them as its value, and not as errno.
 const (
 	resultInvalidParameter = 3
 	resultVerifyFailed     = 8
@@ -45,7 +45,7 @@ var resultTexts = map[uint64]string{
 	resultInvalidParameter: "OE_INVALID_PARAMETER", resultVerifyFailed: "OE_VERIFY_FAILED", resultUnsupported: "OE_UNSUPPORTED", resultPlatformError: "OE_PLATFORM_ERROR",
 }
 
-// give hands the guest bytes in the runtime's memory: their address and size go to where the guest wants them.
+// returnBuffer copies b into the runtime's heap, and stores its address and its size at the two given addresses in the guest.
 func (g *guest) give(b []byte, address, size uint64) answer {
 	at, err := g.memory.allocate(b)
 	if err == nil {
@@ -92,8 +92,8 @@ func (g *guest) remoteReport(a arguments) answer {
 	return g.give(report, a[4], a[5])
 }
 
-// verifyEvidence takes a report and its size, and where to put the claims and their number. The product's verifier plays Open
-// Enclave's, with the simulated Intel as root. Claims that EGo does without are missing: the TCB info, of which it takes advisories.
+// verifyEvidence takes a report and its size, and where to put the claims and their number. The product's verifier stands in for Open
+// Enclave's, under the simulated Intel root. The TCB info is left out, because EGo reads only advisories from it.
 func (g *guest) verifyEvidence(a arguments) answer {
 	if g.host.enclave == nil {
 		return answer{value: resultUnsupported}
@@ -115,7 +115,7 @@ func (g *guest) verifyEvidence(a arguments) answer {
 		{"security_version", binary.LittleEndian.AppendUint32(nil, uint32(r.SecurityVersion))}, {"sgx_report_data", r.Data},
 		{"product_id", r.ProductID}, {"tcb_status", make([]byte, 4)}, // up to date
 	}
-	// An array of oe_claim_t: name, value, size. What they point to comes behind it.
+	// The result is an array of oe_claim_t (name, value, size), followed by the data that it points to.
 	const claimSize = 24
 	at, err := g.memory.allocate(make([]byte, blockSize))
 	if err != nil {
@@ -139,7 +139,8 @@ func (g *guest) verifyEvidence(a arguments) answer {
 	return answer{}
 }
 
-// localReport is what the processor says of the enclave. It costs no quote, so it comes from a machine that makes quotes at once.
+// localReport returns the processor's report on the enclave. On hardware that needs no slow quote, so the body comes from a simulated
+// machine without a delay.
 func (g *guest) localReport(a arguments) answer {
 	if g.host.enclave == nil {
 		return answer{value: resultUnsupported}

@@ -25,34 +25,35 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// maxThreads is what 'ego sign' gives an enclave (32), less the two that EGo keeps (_set_concurrency_limits in EGo's
-// src/enc.cpp). EGo's Go then makes further work wait. Stock Go cannot, so the imitation ends a guest that needs one more.
+// maxThreads is the 32 threads that 'ego sign' gives an enclave, minus the two that EGo reserves (_set_concurrency_limits in EGo's
+// src/enc.cpp). At that limit, EGo's Go queues further work. Stock Go cannot, so the emulator kills a guest that needs another thread.
 const maxThreads = 30
 
-// guest is a process that takes this package for EGo's runtime.
+// guest is a process that runs under this package's emulation of EGo's runtime. A seccomp filter sends its system calls to a supervisor
+// in the test process, which answers them as EGo would.
 type guest struct {
 	cmd      *exec.Cmd
 	host     host
-	listener int // where the kernel tells what the guest asks for
+	listener int // the descriptor for seccomp notifications
 	over     chan struct{}
 
-	begun  bool // the guest's own code runs, and no longer the launcher's
+	begun  bool // the guest's program has replaced the launcher
 	memory *memory
 
 	mu            sync.Mutex
 	threads, most int
 	refused       map[refusal]int
-	pretended     map[uint64]unix.Rlimit // the limits that the guest believes it has, by resource
-	fault         error                  // of the imitation, or why it has ended the guest
-	clock         error                  // why the guest's clock is as fine as the host's
+	pretended     map[uint64]unix.Rlimit // the limits that getrlimit reports to the guest, by resource
+	fault         error                  // an error of the emulator, or its reason for killing the guest
+	clock         error                  // why the emulator could not make the guest's clock coarse
 }
 
-// host is the machine below the enclave.
+// host describes the machine on which an enclave runs.
 type host struct {
-	program   string            // what it runs; empty: egoguest
-	enclave   *sim.Enclave      // what the guest is on the simulator; nil: EGo's simulation mode
-	mounts    map[string]string // declared mounts: where in the enclave, and the host's directory
-	disk      time.Duration     // that it takes to make a file durable, during which the guest's thread waits
+	program   string            // the binary to run; empty means egoguest
+	enclave   *sim.Enclave      // the guest's identity on the simulator; nil means EGo's simulation mode
+	mounts    map[string]string // the host's directory for each mount point in the enclave
+	disk      time.Duration     // how long fsync blocks the guest's thread
 	openFiles uint64            // the soft limit with which the host starts the enclave; zero: that of the guide
 
 	environment []string // variables that the host adds; they take precedence over the declared ones
@@ -73,7 +74,7 @@ func guideOpenFiles(t testing.TB) uint64 {
 	return limit
 }
 
-// refusal is something that EGo does not do for a program.
+// refusal is a system call that EGo refuses, with the error that it returns.
 type refusal struct {
 	call  string
 	errno unix.Errno
@@ -81,8 +82,8 @@ type refusal struct {
 
 func (r refusal) String() string { return r.call + ": " + unix.ErrnoName(r.errno) }
 
-// environment has the names that an enclave's configuration declares. EGo's Go preempts nobody by a signal. The number of
-// processors is the one that EGo sets on a host with many.
+// environment stands for the variables that an enclave's configuration declares. EGo's Go does not preempt goroutines with signals, and
+// GOMAXPROCS has the value that EGo sets on a large host.
 var environment = []string{"GODEBUG=asyncpreemptoff=1", "GOMAXPROCS=28"}
 
 // launch starts a guest. Its standard output and error are those of cmd, whose path and arguments are the guest's.
@@ -111,7 +112,7 @@ func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	}
 	g := &guest{cmd: cmd, host: h, over: make(chan struct{}), threads: 1, most: 1, refused: map[refusal]int{}, pretended: initialLimits()}
 	if g.listener, err = receive(ours); err != nil {
-		_ = cmd.Wait() // it has said why
+		_ = cmd.Wait() // the launcher has printed the reason
 		return nil, err
 	}
 	go g.supervise()
@@ -128,7 +129,7 @@ func socketPair() (ours, theirs *os.File, err error) {
 
 var errNoListener = errors.New("the guest has not put itself under a filter")
 
-// receive waits for the descriptor that the launcher sends.
+// receiveListener waits for the launcher to send the descriptor for seccomp notifications.
 func receive(socket *os.File) (int, error) {
 	one, rights := make([]byte, 1), make([]byte, unix.CmsgSpace(4))
 	_, n, _, _, err := unix.Recvmsg(int(socket.Fd()), one, rights, unix.MSG_CMSG_CLOEXEC)
@@ -164,7 +165,7 @@ type (
 	}
 )
 
-// supervise answers the guest until it ends.
+// superviseCalls answers the guest's system calls until it ends.
 func (g *guest) supervise() {
 	var slow sync.WaitGroup
 	defer func() {
@@ -184,17 +185,17 @@ func (g *guest) supervise() {
 			return
 		}
 		if waiting[0].Revents&unix.POLLIN == 0 {
-			return // nobody is left to ask
+			return // the guest has ended
 		}
 		var n notification
 		if err := g.control(unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&n)); errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EINTR) {
-			continue // who asked has been killed
+			continue // the calling thread has been killed
 		} else if err != nil {
 			g.end(err)
 			return
 		}
 		switch n.number {
-		case sysRemoteReport, unix.SYS_FSYNC, unix.SYS_FDATASYNC: // the host takes its time over these
+		case sysRemoteReport, unix.SYS_FSYNC, unix.SYS_FDATASYNC: // these are slow, and must not block other calls
 			slow.Go(func() { g.respond(&n) })
 		default:
 			g.respond(&n)
@@ -209,7 +210,7 @@ func (g *guest) respond(n *notification) {
 		r.flags = unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE
 	}
 	if err := g.control(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&r)); err != nil && !errors.Is(err, unix.ENOENT) {
-		g.end(err) // ENOENT: it has been killed since
+		g.end(err) // ENOENT only means that the calling thread has been killed
 	}
 }
 
@@ -220,10 +221,10 @@ func (g *guest) control(request uintptr, argument unsafe.Pointer) error {
 	return nil
 }
 
-// decide does what EGo would do.
+// emulateCall returns EGo's answer to a system call.
 func (g *guest) decide(n *notification) answer {
 	if !g.begun {
-		// The launcher's last thread, until the kernel has put the guest's program in its place. That begins with brk.
+		// Calls come from the launcher until execveat has replaced it. The first call of the guest's program is brk.
 		if n.number != unix.SYS_BRK {
 			return pass
 		}
@@ -247,10 +248,10 @@ func (g *guest) decide(n *notification) answer {
 			return g.refuse(c.name, l.errno)
 		}
 	}
-	return pass // the filter had no need to ask
+	return pass // all arguments are within the limits
 }
 
-// begin prepares the process that has asked for the first time.
+// attachToProcess opens the guest's memory and patches its clock. It runs at the guest's first system call.
 func (g *guest) begin(n *notification) (err error) {
 	g.begun = true
 	if g.memory, err = openMemory(n.pid); err != nil {
@@ -261,7 +262,7 @@ func (g *guest) begin(n *notification) (err error) {
 		g.clock = err
 		g.mu.Unlock()
 	}
-	id := n.id // still there, so the memory is that of the process that asked
+	id := n.id // if the notification is still valid, the PID has not been reused
 	return g.control(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&id))
 }
 
@@ -272,7 +273,7 @@ func (g *guest) refuse(name string, errno unix.Errno) answer {
 	return answer{errno: errno}
 }
 
-// newThread counts, and ends the guest when it needs more threads than it has. There is one process.
+// newThread counts a new thread, and kills the guest if that exceeds maxThreads. It refuses new processes.
 func (g *guest) newThread(a arguments) answer {
 	if a[0]&unix.CLONE_THREAD == 0 {
 		return g.refuse("clone of a process", unix.ENOSYS)
@@ -290,7 +291,7 @@ func (g *guest) newThread(a arguments) answer {
 
 var errThreads = errors.New("out of threads")
 
-// sync lets the disk take its time.
+// delaySync simulates a slow disk.
 func (g *guest) sync(arguments) answer {
 	time.Sleep(g.host.disk)
 	return pass
@@ -303,7 +304,7 @@ func (g *guest) endThread(arguments) answer {
 	return pass
 }
 
-// end ends the guest for a fault, of which the first is kept.
+// killWithFault kills the guest. Only the first fault is recorded.
 func (g *guest) end(fault error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -313,12 +314,12 @@ func (g *guest) end(fault error) {
 	_ = g.cmd.Process.Kill() // it may have ended
 }
 
-// result is what a guest has asked for, once it has ended.
+// result is what the supervisor has recorded about a guest that has ended.
 type result struct {
-	threads int // at most at a time
+	threads int // the peak number
 	refused map[refusal]int
 	fault   error
-	clock   error // see guest
+	clock   error // see guest.clockErr
 }
 
 func (g *guest) result() result {
@@ -328,7 +329,7 @@ func (g *guest) result() result {
 	return result{g.most, maps.Clone(g.refused), g.fault, g.clock}
 }
 
-// list writes refusals for people.
+// formatRefusals returns one line for each refused call, with its count.
 func list(refused map[refusal]int) string {
 	var lines []string
 	for r, n := range refused {

@@ -28,9 +28,9 @@ import (
 
 var plainApp = sim.Image{Kind: enclave.SGX, Name: "an app with EGo's helpers", Signer: "acme", ProdID: 3, SVN: 1, Version: "1"}
 
-// TestEGosHelpers runs a program that was written for EGo and knows nothing of this module, with EGo's public package: it verifies a node
-// and gets its key from it, and serves a client that verifies it. Played are the processor's quotes, Intel, and the C library that
-// verifies quotes in EGo's runtime.
+// TestEGosHelpers runs a program that uses only EGo's public package, and nothing from this module. The program verifies a node and gets
+// its key from it, and then serves a client that verifies the program. The test simulates the processor's quotes, Intel's services, and
+// the C library that verifies quotes in EGo's runtime.
 func TestEGosHelpers(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -40,21 +40,21 @@ func TestEGosHelpers(t *testing.T) {
 	node := nodeImage.MREnclave()
 	request := fmt.Sprintf(`{"constraint":%q,"name":"db","purpose":"aes-256"}`, constraint)
 
-	s.write("app/data", "") // what an enclave mounts has to be there
+	s.write("app/data", "") // creates the directory that the enclave mounts
 	p := s.start("app", plainApp, 0, "\n", "ask", "https://"+s.at(401), hex.EncodeToString(node[:]), request)
 	<-p.Done()
 	status, body, _ := strings.Cut(p.Output(), " ")
 	var got api.KeyReply
 	if err := json.Unmarshal([]byte(body), &got); status != "200" || err != nil || got.ClusterID != s.cluster {
-		t.Fatalf("the app printed %s: %v", p.Output(), err)
+		t.Fatalf("the app printed %s (%v), want status 200 and a key from this cluster", p.Output(), err)
 	}
 	if key := s.keyOf(t.Context(), constraint); !bytes.Equal(got.Key, key) {
-		t.Error("with our own client it has another key")
+		t.Error("the app gets different keys through EGo's library and through kds/client")
 	}
 	p = s.start("app", plainApp, 0, "\n", "ask", "https://"+s.at(401), strings.Repeat("00", 32), request)
 	<-p.Done()
 	if !strings.Contains(p.Output(), "not the node that the app trusts") {
-		t.Errorf("a node of other code: %s", p.Output())
+		t.Errorf("the app expects another MRENCLAVE, and must refuse the node, but printed: %s", p.Output())
 	}
 
 	s.start("app", plainApp, 0, "serving", "serve", s.at(402))
@@ -81,11 +81,11 @@ func TestEGosHelpers(t *testing.T) {
 	defer resp.Body.Close()
 	said, err := io.ReadAll(resp.Body)
 	if err != nil || string(said) != "hello from EGo" || seen.SGX == nil || seen.SGX.MREnclave != plainApp.MREnclave() {
-		t.Errorf("a client of the app: %q, %v, enclave %+v", said, err, seen.SGX)
+		t.Errorf("GET from the app = %q, %v, with the claims %+v; want its greeting and its MRENCLAVE", said, err, seen.SGX)
 	}
 }
 
-// policy founds one that lets the app in, with evidence as EGo's helpers make it.
+// createPolicy creates a policy that allows plainApp with the key-bound evidence of EGo's library, and returns its constraint.
 func (s *site) policy(ctx context.Context) string {
 	s.t.Helper()
 	c := s.client(nil)
@@ -111,7 +111,7 @@ func (s *site) policy(ctx context.Context) string {
 	return policy.Governed(govern.Hash(text)).String()
 }
 
-// keyOf is the key that the app gets with our own client.
+// requestKeyWithClient returns the key that plainApp gets through kds/client.
 func (s *site) keyOf(ctx context.Context, constraint string) []byte {
 	s.t.Helper()
 	machine, err := s.world.Machine("elsewhere")

@@ -18,32 +18,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// insideVariable tells the test binary that it is the first program of a guest: it makes the guest's surroundings and becomes
-// the guest.
+// launcherVariable makes the test binary act as the launcher, which sets up a guest's mounts, limits and seccomp filter, and then
+// executes the guest's program. Its value is a launchPlan in JSON.
 const insideVariable = "CLAVIGER_EGO_INSIDE"
 
-// plan is what the guest finds when it starts.
+// launchPlan tells the launcher which program to run, and in which environment.
 type plan struct {
 	Binary string
 	Args   []string
 	Env    []string
 	Root   string            // an empty directory, to mount the root on
-	Mounts map[string]string // declared mounts: where in the enclave, and the host's directory
+	Mounts map[string]string // the host's directory for each mount point in the enclave
 
 	OpenFiles uint64 // the soft limit, as far as the hard limit allows
 }
 
-// exitCannot is how the first program ends if it does not become the guest.
+// exitLaunchFailed is the launcher's exit code if it cannot execute the guest's program.
 const exitCannot = 77
 
-// skipOrFail ends a test whose guest did not start. Containers, for one, often give no private mounts or no filter.
+// skipOrFail ends a test whose guest did not start. It skips if the system forbids private mounts or seccomp filters, as containers often
+// do.
 func skipOrFail(t testing.TB, err error, said string) {
 	t.Helper()
 	switch {
 	case errors.Is(err, errNoListener), errors.Is(err, unix.EPERM), errors.Is(err, unix.ENOSPC):
 		t.Skipf("SKIPPED: this system does not let a process have a root, a seccomp filter and a supervisor of its own: %v: %s", err, said)
 	case err != nil:
-		t.Fatal(err, said)
+		t.Fatalf("start the guest: %v\n%s", err, said)
 	}
 }
 
@@ -61,9 +62,9 @@ func TestMain(m *testing.M) {
 	os.Exit(exitCannot)
 }
 
-// become returns only if it fails.
+// execGuest replaces this process with the guest's program. It returns only if it fails.
 func become(raw string) error {
-	runtime.LockOSThread() // the filter is the thread's, and so is what it executes
+	runtime.LockOSThread() // the filter applies to one thread, which must also call execveat
 	var p plan
 	if err := json.Unmarshal([]byte(raw), &p); err != nil {
 		return err
@@ -135,8 +136,9 @@ func changeRoot(root string, mounts map[string]string) error {
 // guestSocket is the first of exec.Cmd's ExtraFiles.
 const guestSocket = 3
 
-// confine puts this thread under the filter and sends the supervisor the descriptor that it answers on. Until that has arrived
-// nobody answers: so nothing happens in between in which Go could ask for more than the two calls.
+// installFilter puts this thread under the seccomp filter, and sends the notification descriptor to the supervisor. A filtered call would
+// block until the supervisor has that descriptor. So everything is allocated first, and Go's runtime makes no call between seccomp and
+// sendmsg.
 func confine(socket int) error {
 	filter := program()
 	prog := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
@@ -159,8 +161,8 @@ func confine(socket int) error {
 	return nil
 }
 
-// program lets the calls through that EGo serves as Linux does, and asks the supervisor about all others. To ask takes time, in
-// which Go may start another thread, so what is frequent is decided here.
+// buildFilter returns a BPF program that allows the calls that behave in EGo as on Linux, and sends all others to the supervisor.
+// Frequent calls must be decided in the filter: the supervisor is slow, and Go may start another thread while one waits for it.
 func program() []unix.SockFilter {
 	const load, equal, ret = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
 	const number, architecture, firstArgument = 0, 4, 16 // offsets in struct seccomp_data
@@ -178,7 +180,7 @@ func program() []unix.SockFilter {
 		for _, l := range c.limits {
 			check = append(check, unix.SockFilter{Code: load, K: uint32(firstArgument + 8*l.argument)})
 			for i, v := range l.values {
-				check = append(check, unix.SockFilter{Code: equal, Jt: uint8(len(l.values) - i), K: v}) // over the rest of them, and ask
+				check = append(check, unix.SockFilter{Code: equal, Jt: uint8(len(l.values) - i), K: v}) // a match jumps to the next limit
 			}
 			check = append(check, ask)
 		}

@@ -36,13 +36,13 @@ func probe(t *testing.T, args ...string) (output string, r result, ended error) 
 	return out.String(), g.result(), ended
 }
 
-// TestEmulatorEnforcesEGoLimits tries in the imitation what EGo refuses, and some of what it does. A guest that could do more than in EGo
-// would prove nothing.
+// TestEmulatorEnforcesEGoLimits checks that the emulator refuses what EGo refuses, and allows a sample of what EGo allows. The other
+// tests would prove nothing if the emulator were more permissive than EGo.
 func TestEmulatorEnforcesEGoLimits(t *testing.T) {
 	t.Parallel()
 	out, r, ended := probe(t, "probe", "/data")
 	if ended != nil || r.fault != nil {
-		t.Fatalf("%v, %v:\n%s", ended, r.fault, out)
+		t.Fatalf("the probe ended with %v (emulator fault: %v), want success:\n%s", ended, r.fault, out)
 	}
 	want := map[string]string{
 		"write, sync and rename": "", "list a directory": "", "mode by name": "", "time": "", "environment": "", "empty root": "",
@@ -52,7 +52,7 @@ func TestEmulatorEnforcesEGoLimits(t *testing.T) {
 		"lstat follows links": "", "invented free space": "", "Unix socket": unix.ENOENT.Error(), "TLS roots": "",
 		"raise the limit on open files": "", "open many files": unix.EMFILE.Error(),
 	}
-	if r.clock != nil { // kernels may forbid to change the code of another process
+	if r.clock != nil { // some kernels forbid changing the code of another process
 		t.Logf("SKIPPED: the clock is not coarse: %v", r.clock)
 		want["time"] = "finer"
 	}
@@ -64,30 +64,30 @@ func TestEmulatorEnforcesEGoLimits(t *testing.T) {
 		}
 	}
 	if len(want) > 0 {
-		t.Errorf("not tried: %q", slices.Sorted(maps.Keys(want)))
+		t.Errorf("the probe printed no result for %q", slices.Sorted(maps.Keys(want)))
 	}
 	if r.refused[refusal{"fchmod", unix.ENOSYS}] != 1 {
-		t.Errorf("the report lacks what was refused:\n%s", list(r.refused))
+		t.Errorf("want one refused fchmod, but the emulator recorded:\n%s", list(r.refused))
 	}
 }
 
-// TestTooManyThreads: the thread that EGo does not have ends the program.
+// The emulator kills a program that needs more threads than EGo has, and runs one that needs fewer.
 func TestTooManyThreads(t *testing.T) {
 	t.Parallel()
 	if out, r, ended := probe(t, "probe", "15"); ended != nil || r.fault != nil || r.threads < 16 {
-		t.Errorf("15 threads: %v, %v, at most %d: %s", ended, r.fault, r.threads, out)
+		t.Errorf("with 15 threads, the probe ended with %v (emulator fault: %v) and a peak of %d; want success and at least 16: %s", ended, r.fault, r.threads, out)
 	}
 	if out, r, ended := probe(t, "probe", "40"); ended == nil || !errors.Is(r.fault, errThreads) || strings.Contains(out, "alive") {
-		t.Errorf("40 threads: %v, %v: %s", ended, r.fault, out)
+		t.Errorf("with 40 threads, the probe ended with %v (emulator fault: %v), want it killed with errThreads: %s", ended, r.fault, out)
 	}
 }
 
-// TestNilDereference: there are no signals, so Go cannot make a panic of it.
+// A nil dereference kills the process. EGo delivers no signals, so Go cannot turn the fault into a panic.
 func TestNilDereference(t *testing.T) {
 	t.Parallel()
 	_, _, ended := probe(t, "probe", "nil")
 	exit, ok := errors.AsType[*exec.ExitError](ended)
 	if !ok || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGSEGV {
-		t.Errorf("it ended with %v", ended)
+		t.Errorf("after a nil dereference, the probe ended with %v, want SIGSEGV", ended)
 	}
 }

@@ -33,17 +33,17 @@ func testManagedCluster(t *testing.T) {
 	s.kill(nodes["b"])
 	s.await(s.startManagedNode("b"), "msg=ready")
 	if again := s.key("--endpoint", s.at(102)); again != key {
-		t.Error("the node that came back leads to another key")
+		t.Error("after its restart, node b returns a different key")
 	}
 	if log := s.manage("logs", "a"); !strings.Contains(log, "msg=ready") {
-		t.Errorf("the log of node a is\n%s", log)
+		t.Errorf("the log of node a lacks msg=ready:\n%s", log)
 	}
 	s.manage("snapshot", "now.zip")
 	s.checkSnapshot("now.zip")
 
 	s.addManagedFunctionHost()
 	if log := s.manage("logs", "fn"); !strings.Contains(log, "msg=ready") {
-		t.Errorf("the log of the function host is\n%s", log)
+		t.Errorf("the log of the function host lacks msg=ready:\n%s", log)
 	}
 	s.judge()
 }

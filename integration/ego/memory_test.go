@@ -15,8 +15,8 @@ import (
 	"sync"
 )
 
-// heapVariable is an environment variable of the guest, whose value nobody reads: EGo's runtime returns pointers to memory of
-// its own, and these bytes on the guest's stack are the imitation's.
+// EGo's runtime returns pointers into its own heap, so the emulator needs memory inside the guest. It uses the value of the environment
+// variable heapVariable, which lies on the guest's stack, and which the guest never reads.
 const (
 	heapVariable = "EDG_HEAP"
 	heapSize     = blocks * blockSize
@@ -47,13 +47,13 @@ func openMemory(pid uint32) (*memory, error) {
 	return m, nil
 }
 
-// find looks for the heap in the environment, whose place the kernel tells in fields 50 and 51 of stat.
+// findHeap returns the address of heapVariable's value. Fields 50 and 51 of /proc/PID/stat give the bounds of the environment.
 func (m *memory) find(pid uint32) (uint64, error) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err
 	}
-	_, rest, _ := strings.Cut(string(stat), ") ") // behind the second field, which may hold blanks
+	_, rest, _ := strings.Cut(string(stat), ") ") // skip the second field, which may contain spaces
 	fields := strings.Fields(rest)
 	if len(fields) < 49 {
 		return 0, fmt.Errorf("%w: stat has %d fields", errMemory, len(fields)+2)
@@ -118,8 +118,8 @@ func (m *memory) free(at uint64) {
 	}
 }
 
-// coarseClock is EGo's clock: whatever clock a program asks for, it is told the time of the host kernel's last tick. Programs
-// read the clock without a system call, from code that the kernel maps into them; so that code is changed.
+// makeClockCoarse emulates EGo's clocks, which return the time of the host kernel's last tick. Programs read the clock through the vDSO,
+// without a system call, so it patches the guest's vDSO.
 func (m *memory) coarseClock(pid uint32) error {
 	begin, size, err := sharedCode(pid)
 	if err != nil {
@@ -162,7 +162,7 @@ func (m *memory) coarseClock(pid uint32) error {
 	return nil
 }
 
-// sharedCode finds the code that the kernel maps into every process.
+// findVDSO returns the location of the vDSO, the code that the kernel maps into every process.
 func sharedCode(pid uint32) (begin uint64, size int, err error) {
 	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
 	if err != nil {

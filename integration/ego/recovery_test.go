@@ -7,8 +7,8 @@ import (
 	"fmt"
 )
 
-// recover ends two nodes for good and founds a new epoch of the cluster on node a, from the survivor b and the archives that a has
-// left.
+// recoverCluster kills two nodes, and starts a new epoch of the cluster on node a. It recovers from the surviving node b and from a's
+// archives.
 func (s *site) recover(lost []*process, survivor string) {
 	s.t.Helper()
 	for _, p := range lost {

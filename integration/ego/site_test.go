@@ -36,17 +36,17 @@ var (
 	runtimeImage = sim.Image{Kind: enclave.SGX, Name: "claviger-fn", Signer: "claviger", ProdID: 2, SVN: 1, Version: "1"}
 )
 
-// Both are short beside real ones, and hold a thread of the guest for as long. Only the function host has a slow disk: nodes
-// write one after the other.
+// Quotes and fsync block a thread of the guest for these times, which are shorter than on real hardware. Only the function host gets the
+// slow disk, because a node does not write concurrently.
 const (
 	quoteTime = 20 * time.Millisecond
 	diskTime  = 30 * time.Millisecond
 )
 
-// patience bounds each wait for what must happen. It is no measure of speed: it only ends a test that hangs.
+// waitTimeout bounds each wait. It does not test speed, and only ends a test that hangs.
 const patience = 2 * time.Minute
 
-// site is a directory outside, where people work, and the enclaves whose declared mounts are below it.
+// site is the operator's working directory, together with the enclaves that mount its subdirectories.
 type site struct {
 	t       *testing.T
 	dir     string
@@ -59,7 +59,7 @@ type site struct {
 
 	managedCollateral string // the section for daemons with --setup, in YAML
 
-	threads int             // the most that one enclave had
+	threads int             // the peak number in any one enclave
 	refused map[refusal]int // by all enclaves that have ended
 }
 
@@ -135,8 +135,8 @@ func (s *site) run(args ...string) string {
 	return string(out)
 }
 
-// start starts a daemon in an enclave on the machine called name, whose declared mount is the directory called so, and waits
-// until it says ready.
+// startDaemon starts a daemon in an enclave on the named machine, and waits until it logs the text ready. The enclave mounts the
+// subdirectory with the machine's name at /data.
 func (s *site) start(name string, image sim.Image, disk time.Duration, ready string, args ...string) *process {
 	s.t.Helper()
 	p := s.startOn(name, image, host{mounts: map[string]string{"/data": s.path(name)}, disk: disk}, args...)
@@ -189,13 +189,13 @@ func (s *site) await(p *process, text string) {
 	}
 }
 
-// kill ends an enclave as kill -9 of EGo's host does, and notes what it has asked for.
+// killEnclave ends an enclave as kill -9 of EGo's host process does, and records its threads and its refused calls.
 func (s *site) kill(p *process) {
 	s.t.Helper()
 	p.Kill()
 	r := p.guest.result()
 	if r.fault != nil {
-		s.t.Errorf("%s: %v", p.name, r.fault)
+		s.t.Errorf("the emulator has killed %s: %v", p.name, r.fault)
 	}
 	s.t.Logf("%s: at most %d threads of %d", p.name, r.threads, maxThreads)
 	s.threads = max(s.threads, r.threads)
@@ -224,13 +224,13 @@ collateral: {dir: collateral, url: %s}
 %s`, slot, s.at(i), s.at(100+i), s.at(200+i), s.listen, strings.Join(join, ", "), s.pccs, more))
 }
 
-// found starts the first node, as an operator who approves its genesis.
+// bootstrapCluster starts the first node, and approves its genesis statement as the operator.
 func (s *site) found() *process {
 	s.t.Helper()
 	seed := bytes.Repeat([]byte{7}, ed25519.SeedSize)
 	s.write("operator.key", hex.EncodeToString(seed)+"\n")
 	operator := hex.EncodeToString(ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey))
-	holder, err := age.GenerateX25519Identity() // of the one share
+	holder, err := age.GenerateX25519Identity() // receives the only recovery share
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -264,7 +264,7 @@ func (s *site) join(slot string) *process {
 	return s.start(slot, nodeImage, 0, "msg=ready", "node", "--root", "/data/root.pem", "/data/node.yaml")
 }
 
-// serveFunctions starts the function host with an engine, and waits until it says ready.
+// serveFunctions starts the function host with an engine, and waits until it logs the text ready.
 func (s *site) serveFunctions(engine, ready string) *process {
 	s.t.Helper()
 	s.write("fn/root.pem", s.read("root.pem"))

@@ -15,7 +15,8 @@ import (
 // relativeCall matches Go's ways to use a path that is relative to an open directory.
 var relativeCall = regexp.MustCompile(`\bos\.Open(In)?Root\(|\.Readdir\(|\b(unix|syscall)\.(Open|Fstat|Mkdir|Unlink|Rename|Link|Symlink|Readlink|Fchmod|Fchown|Faccess)at2?\(`)
 
-// TestNoCallsRelativeToADirectory reads the sources of all that runs in an enclave, because a guest tries only the code that it reaches.
+// No code that runs in an enclave may use a path relative to an open directory. This test searches the sources, because the emulator sees
+// only the code that other tests execute.
 func TestNoCallsRelativeToADirectory(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -61,7 +61,7 @@ func startScript(t testing.TB, binary string, confined, translated bool, args ..
 	t.Cleanup(g.process.Kill)
 	g.pid, g.in, g.out = cmd.Process.Pid, in, bufio.NewScanner(out)
 	if got, want := g.line(), fmt.Sprint("translated: ", translated); got != want {
-		t.Fatalf("the guest says %q, want %q", got, want)
+		t.Fatalf("the guest printed %q, want %q", got, want)
 	}
 	return g
 }
@@ -74,7 +74,7 @@ func (g *scriptGuest) line() string {
 	return g.out.Text()
 }
 
-// call returns the next line that the guest prints.
+// callFunction calls a function of the script, and returns the next line that the guest prints.
 func (g *scriptGuest) call(function string) string {
 	g.t.Helper()
 	if _, err := fmt.Fprintln(g.in, function); err != nil {
@@ -93,7 +93,7 @@ func (g *scriptGuest) processorTime() time.Duration {
 	return time.Duration(used.Nano())
 }
 
-// TestTranslatedHostileCode runs hostile scripts where a signal ends the process, and nothing preempts a goroutine.
+// The translated engine survives hostile scripts under EGo's limits, where any signal kills the process and goroutines are not preempted.
 func TestTranslatedHostileCode(t *testing.T) {
 	t.Parallel()
 	testtier.Long(t)
@@ -115,16 +115,16 @@ func TestTranslatedHostileCode(t *testing.T) {
 		}
 	}
 	if got := g.call("deep"); got != "1500" {
-		t.Errorf("after the hostile calls: %s", got)
+		t.Errorf("after the hostile calls, deep() = %s, want 1500", got)
 	}
 
 	g = startScript(t, executable(t, "egoguest"), true, true, "--deadline", "5s", source)
-	// The collector stops all goroutines, so it ends first only if the loop gives way.
+	// A garbage collection stops all goroutines, so it finishes before the deadline only if the loop yields.
 	if first, second := g.call("endless"), g.line(); first != "collected" || !strings.Contains(second, "time") {
-		t.Errorf("an endless loop: %s, then %s", first, second)
+		t.Errorf("an endless loop printed %q and then %q, want a garbage collection and then a timeout", first, second)
 	}
 	if got := g.call("deep"); got != "1500" {
-		t.Errorf("after the endless loop: %s", got)
+		t.Errorf("after the endless loop, deep() = %s, want 1500", got)
 	}
 }
 
@@ -148,7 +148,7 @@ func BenchmarkJavaScript(b *testing.B) {
 				before := g.processorTime()
 				for range calls {
 					if got := g.call(task); got != want || strings.HasPrefix(got, "error") {
-						b.Fatalf("%s, and with the compiler %s", got, want)
+						b.Fatalf("the task returned %s, want the compiler's result %s and no error", got, want)
 					}
 				}
 				return (g.processorTime() - before).Seconds() / float64(calls)

@@ -22,7 +22,7 @@ var (
 	nodeServers = []string{"kds-a.example", "kds-b.example", "kds-c.example"}
 )
 
-// workstation is the shell of somebody who follows the SGX guide. Each server is a folder below "servers".
+// workstation is the shell of a user who follows the SGX guide. Each server is a folder below "servers".
 type workstation struct {
 	*site
 	env []string
@@ -89,7 +89,7 @@ func (w *workstation) typeCommand(command string) {
 	}
 }
 
-// enclaveSettings is the part of enclave.json that the imitation applies.
+// enclaveSettings is the part of enclave.json that the emulator applies.
 type enclaveSettings struct {
 	Mounts []struct{ Source, Target string }
 	Env    []declaredVariable

@@ -23,7 +23,7 @@ import (
 
 const checkout = "../.."
 
-// keptFolder returns the folder for all that later runs can use again. It skips the test if this machine cannot build and boot images.
+// cacheFolder returns the folder for files that later runs can reuse. It skips the test if this machine cannot build and boot images.
 func keptFolder(t *testing.T) string {
 	t.Helper()
 	folder := os.Getenv("CLAVIGER_IMAGES")
@@ -49,7 +49,7 @@ func exists(name string) bool {
 	return err == nil
 }
 
-// made has a lock for each file that a test has asked for.
+// buildResults has the state of makeOnce for each file that a test has requested.
 var made sync.Map
 
 // makeOnce calls build once in each run for each name. Other tests that need the same file wait.
@@ -89,8 +89,8 @@ func program(t *testing.T, command string) string {
 	return makeOnce(t, name, func() { goBuild(t, command, name) })
 }
 
-// simulated is like program, but the binary finds its world and its machine by itself: see testdata/simulated.go.txt. Each version has
-// another measurement on the simulator.
+// buildSimulatedCommand is like buildCommand, but the binary embeds the simulator's file and detects its machine's name: see
+// testdata/simulated.go.txt. Each version has a different measurement on the simulator.
 func simulated(t *testing.T, command, version string) string {
 	t.Helper()
 	name := filepath.Join(keptFolder(t), "simulated", command+"-"+version)
@@ -117,7 +117,7 @@ func goBuild(t *testing.T, command, out string, flags ...string) {
 // recipe is a profile of deploy/image with its inputs.
 type recipe struct {
 	profile  string
-	programs map[string]string // the file for each name in dist/linux-amd64, but for the init
+	programs map[string]string // the file for each name in dist/linux-amd64, except claviger-init
 	files    map[string]string // the text of added or changed files, by their path in the checkout
 	extra    map[string]string // the text of more files, by their path in the image
 	options  []string          // of deploy/image/build
@@ -200,7 +200,7 @@ func hashFolder(t *testing.T, folder string) string {
 	return fmt.Sprintf("%x", sum.Sum(nil)[:6])
 }
 
-// deleteUnusedImages makes room, because each change of a program gives new images.
+// deleteUnusedImages deletes the images that no test has used for a day. Each change of a program adds new ones.
 func deleteUnusedImages(t *testing.T, folder string) {
 	t.Helper()
 	check(t, os.MkdirAll(folder, 0o755))

@@ -71,7 +71,7 @@ func (c *composeSite) packedImages() string {
 	return filepath.Join(toolsFolder(c.t), "var/cache/claviger-containers")
 }
 
-// enter runs a command of the user.
+// runAsUser runs a command with the build settings and the database password in its environment.
 func (c *composeSite) enter(command string) string {
 	c.t.Helper()
 	return c.runAfter(c.prelude, command)
@@ -282,7 +282,7 @@ func (c *composeSite) bootProduction() {
 	}
 }
 
-// readProductionLogs finds out why the worker has crashed, and what has become of the push.
+// readProductionLogs checks that a log reader can see why the worker crashed, and that a hook declined the Git push.
 func (c *composeSite) readProductionLogs() {
 	flags := " --address " + c.address(composeMachine) + " --policy dev/notes --cluster ../lab/cluster.json --key ../reader"
 	c.eventually("claviger guest ps" + flags)

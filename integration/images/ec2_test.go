@@ -107,7 +107,7 @@ func (s *site) tryVariableStores(img *image, normal map[int]string) {
 	}
 }
 
-// bootOnEC2 gives the guest two volumes for its data, and then one.
+// bootOnEC2 checks that the guest refuses to choose between two empty volumes, and that it works on EC2's devices with one.
 func (g *guest) bootOnEC2() {
 	g.disk, g.boots = emptyDisk(g.t, 128<<20), 0
 	m := g.boot(hardware{name: "shop", ec2: true, image: g.image.raw, disks: []string{g.disk, emptyDisk(g.t, 128<<20)}})
@@ -144,7 +144,7 @@ func expectedOnEC2(t *testing.T, img *image) map[int]string {
 		values[pcr] = r.Value
 	}
 	if len(values) != 6 || !strings.HasPrefix(answer.Constraint, "NITROTPM:"+values[4]) {
-		t.Fatalf("claviger measure says %+v", answer)
+		t.Fatalf("claviger measure printed %+v, want six PCRs and a NitroTPM constraint with PCR4", answer)
 	}
 	return values
 }

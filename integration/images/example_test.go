@@ -177,7 +177,7 @@ func TestGuestContents(t *testing.T) {
 			cmd.Env = append(os.Environ(), "BUILDROOT="+root, "OUTPUTDIR="+t.TempDir())
 			out, err := cmd.CombinedOutput()
 			if strings.Contains(string(out), c.setting+" = "+c.value+"'") == accepted || (err == nil) != (accepted || c.setting != "allow") {
-				t.Errorf("%s, accepted %v: %v\n%s", c.file, accepted, err, out)
+				t.Errorf("guest.check with %s: %v; want the file accepted = %v, and the setting suggested otherwise:\n%s", c.file, err, accepted, out)
 			}
 			writeFile(t, filepath.Join(root, "usr/lib/claviger/settings", c.setting), c.value+"\n")
 		}

@@ -26,7 +26,7 @@ func firstRunBlocks(t *testing.T) (blocks []string) {
 	return blocks
 }
 
-// TestFirstRunLeavesNoCommandOut: tests run the shell blocks. So the other blocks may have only Google's commands.
+// Every command in the Google guide is tested. Tests run only its shell blocks, so the other blocks may contain only gcloud commands.
 func TestFirstRunLeavesNoCommandOut(t *testing.T) {
 	page := readPage(t, "how-to/google.md")
 	for _, block := range codeBlock.FindAllStringSubmatch(page, -1) {
@@ -62,8 +62,8 @@ gcloud() {
   esac
 }`
 
-// TestFirstRun follows docs/how-to/google.md. The image that the page packs for Google boots up to its daemon's refusal. The nodes then get
-// the image with the simulated daemon. One of them has the devices of the TDX guide. The blocks for the guest run in
+// TestFirstRun follows docs/how-to/google.md. The image that the page packs for Google boots until its daemon finds no TEE. The nodes then
+// get the image with the simulated daemon. One of them has the devices of the TDX guide. The blocks for the guest run in
 // integration/manual.TestGoogleGuide.
 func TestFirstRun(t *testing.T) {
 	testtier.Release(t)
@@ -84,7 +84,7 @@ func TestFirstRun(t *testing.T) {
 	s.runAfter(playedCloud, project)
 	s.runAfter(playedCloud, machines)
 	if created := readFile(t, filepath.Join(s.dir, "instances")); created != "kds-a\nkds-b\nkds-c\n" {
-		t.Fatalf("the page creates %q", created)
+		t.Fatalf("the page creates the instances %q, want kds-a, kds-b and kds-c", created)
 	}
 	img := simulatedNode(t, "1")
 	var nodes []*machine
@@ -140,7 +140,8 @@ func bootWithoutTEE(s *site, dist string) {
 	m.checkRegisters(img)
 }
 
-// checkReport runs the page's last command. The simulator makes its RTMRs up, so the report must find fault with them, and with nothing else.
+// checkReport runs the page's last command. The simulator's RTMRs do not match the image, so the report must list them as its only
+// failures.
 func checkReport(s *site, command, clusterID string) {
 	t := s.t
 	s.runAfter(playedCloud, strings.TrimSpace(command)+" || [ $? = 1 ]")
@@ -152,7 +153,7 @@ func checkReport(s *site, command, clusterID string) {
 	}
 	for _, failure := range report.Failed {
 		if !strings.Contains(failure, "RTMR") {
-			t.Errorf("the report says: %s", failure)
+			t.Errorf("the report has a failure that is not about an RTMR: %s", failure)
 		}
 	}
 }

@@ -22,7 +22,7 @@ type guest struct {
 	*site
 	image *image
 	disk  string
-	boots int    // at which its service has run
+	boots int    // how often its service has started
 	key   string // the hash of that service's key, which must never change
 }
 
@@ -75,7 +75,7 @@ func (g *guest) bootAfterRecovery() {
 	g.bootAndCheck("boot after the recovery").cutPower()
 }
 
-// bootAndCheck asks the guest's service for all that it has got through the real units.
+// bootAndCheck boots the guest, and checks that the real systemd units give its service the disk, the key, the secret and a certificate.
 func (g *guest) bootAndCheck(occasion string) *machine {
 	g.t.Helper()
 	return g.bootAndCheckOn(occasion, hardware{})
@@ -128,7 +128,7 @@ func (g *guest) httpsClient() func(name string) string {
 	}
 }
 
-// encryptedData is what the probe says if /dev/mapper/data is a link to a LUKS2 volume.
+// encryptedData is what the probe prints if /dev/mapper/data is a link to a LUKS2 volume.
 const encryptedData = "CRYPT-LUKS2 ../dm-"
 
 // guestState waits for the end of the boot, and returns what testdata/guest/usr/local/bin/probe has printed.

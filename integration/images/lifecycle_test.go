@@ -19,7 +19,7 @@ var walkParts = flag.String("walk.parts", "power,guest,functions,update,recovery
 
 var slots = []string{"a", "b", "c"}
 
-// walk is a cluster of three emulated nodes, and its operators.
+// lifecycle is a cluster of three emulated nodes, with the state that the parts of the test share.
 type walk struct {
 	*site
 	nodes     map[string]*machine // by slot
@@ -29,7 +29,8 @@ type walk struct {
 	guest     *guest
 }
 
-// TestImagesFromBootstrapToRestore goes the way to production: a founding, a loss of power, a guest, a function host, an update, a recovery and a restore.
+// TestImagesFromBootstrapToRestore runs the real images through a cluster's lifecycle: bootstrap, a power failure, a guest, a function
+// host, an update, a recovery and a restore. An app's key must stay the same throughout.
 func TestImagesFromBootstrapToRestore(t *testing.T) {
 	testtier.Release(t)
 	w := &walk{site: newSite(t), nodes: map[string]*machine{}}
@@ -79,7 +80,7 @@ func (w *walk) found() {
 	w.checkCluster()
 }
 
-// checkCluster waits for three nodes, compares their registers with their image, and asks for the key.
+// checkCluster waits for three nodes, compares their registers with their image, and requests the app's key.
 func (w *walk) checkCluster() {
 	w.t.Helper()
 	w.run("claviger cluster status --cluster cluster.json --wait 3 --timeout 3m")
@@ -89,7 +90,8 @@ func (w *walk) checkCluster() {
 	w.checkKey()
 }
 
-// checkKey names the root generation, as an app does for its data, because a recovery adds one.
+// checkKey checks that the app's key is unchanged. It names the root generation, as an app does for its data, because a recovery adds
+// one.
 func (w *walk) checkKey() {
 	w.t.Helper()
 	out := w.mustTry("claviger key derive --cluster cluster.json --machine laptop --image orders --name db --purpose aes-256 --generation 1 --timeout 2m")
@@ -108,7 +110,7 @@ func (w *walk) bootAgain(slot string) *machine {
 	return w.nodes[slot]
 }
 
-// losePower takes the founder, which has never started as a member.
+// losePower cuts the power of the node that bootstrapped the cluster, so that this node has to join for the first time.
 func (w *walk) losePower() {
 	w.nodes["a"].cutPower()
 	w.transcribe("# kds-a loses power")
@@ -151,7 +153,7 @@ sim: {world: world.json, machine: functions, kind: tdx}
 	find(w.t, w.run(call+"get 'my long token' example.org"), `("password":"hunter2")`)
 }
 
-// steadyRequests asks for the key until the file stop exists, and ends at the first failure.
+// steadyRequests requests the key until the file stop exists, and ends at the first failure.
 const steadyRequests = `
 count=0
 until [ -e stop ]; do
@@ -227,7 +229,8 @@ func (w *walk) restore() {
 	w.checkCluster()
 }
 
-// takeTurnsToRestore plays two operators, with the commands of the guide and another snapshot, or none.
+// takeTurnsToRestore runs the guide's commands for both operators. It replaces the guide's snapshot with the given one, which may be
+// empty.
 func (w *walk) takeTurnsToRestore(snapshot string) {
 	var out string
 	for _, command := range commandsOf(w.t, "how-to/recovery.md", "Restore from a snapshot") {
@@ -238,7 +241,7 @@ func (w *walk) takeTurnsToRestore(snapshot string) {
 	find(w.t, out, `(RESTORED)`)
 }
 
-// pinSimulatedNode stands in for 'claviger measure --json', because the simulated daemon makes its registers up.
+// pinSimulatedNode stands in for 'claviger measure --json', because the simulated daemon's measurements do not come from its image.
 func (s *site) pinSimulatedNode(file, version string) {
 	build := simworld.NodeImage
 	build.Version = version

@@ -161,7 +161,7 @@ func (m *machine) monitor(command string) string {
 		var answer struct{ Return, Error any }
 		check(m.t, answers.Decode(&answer))
 		if answer.Error != nil {
-			m.t.Fatalf("%s: %v", command, answer.Error)
+			m.t.Fatalf("QEMU's monitor refused %q: %v", command, answer.Error)
 		}
 		if text, ok := answer.Return.(string); ok {
 			return text

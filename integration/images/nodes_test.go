@@ -17,7 +17,7 @@ const (
 	nodeIsReady = `msg=ready`
 )
 
-// dataDiskSize is small, because the init reads an empty disk whole.
+// dataDiskSize is small, because claviger-init reads the whole disk to check that it is empty.
 const dataDiskSize = 256 << 20
 
 // simulatedNode builds the profile node-disk with clavigerd-sim. Each version has another measurement on the simulator.
@@ -31,14 +31,14 @@ func simulatedNodeRecipe(t *testing.T, profile, version string) recipe {
 	return recipe{profile: profile, programs: map[string]string{"clavigerd": simulated(t, "clavigerd-sim", version)}}
 }
 
-// reaches waits for a line of the console, and notes the time since power.
+// awaitState waits for a line on the console, and records the time since power-on.
 func (m *machine) reaches(state, pattern string) {
 	m.t.Helper()
 	m.waitFor(pattern)
 	m.site.transcribe("# %s: %s %v after power", m.hardware.name, state, m.uptime())
 }
 
-// TestSharedFolder boots the profile node, whose data is in a folder of the host. The node founds a cluster there.
+// TestSharedFolder boots the profile node, whose data is in a folder of the host. The node bootstraps a cluster there.
 func TestSharedFolder(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)

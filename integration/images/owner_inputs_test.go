@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 )
 
-// This file makes what the owner of a VM can give it: UEFI variables, programs for the firmware, and changed disks.
+// This file builds the inputs that the owner of a VM controls: UEFI variables, EFI programs, and modified disks.
 
 // littleEndian joins numbers, bytes and strings.
 func littleEndian(values ...any) (out []byte) {
@@ -42,7 +42,7 @@ const (
 	systemdVendor = "8cf2644b-4b0b-428f-9387-6d876050dc67"
 )
 
-// variableAttributes say that a variable is not volatile, and that firmware and kernel can read it.
+// variableAttributes marks a variable as non-volatile, and as readable by the firmware and the kernel.
 const variableAttributes = uint32(7)
 
 type variable struct {

@@ -19,7 +19,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// The subtests here are the rows of deploy/image/DESIGN.md.
+// These tests act as a hostile owner of a VM. Each input that the owner controls must either be ignored by the image, or change a
+// measurement register. Each subtest corresponds to a row of the tables in deploy/image/DESIGN.md.
 
 const swapUUID = "0a1b2c3d-0000-4000-8000-000000000001"
 
@@ -40,7 +41,8 @@ func ownerOptions() []string {
 	return nil
 }
 
-// ownerHardware has all inputs that no register of a constraint shows, so that one boot tries them all.
+// ownerHardware returns a VM with all hostile inputs that change no measurement register of a constraint, so that one boot tests them
+// all.
 func ownerHardware(t *testing.T, name string, img *image, data string) hardware {
 	t.Helper()
 	swap := emptyDisk(t, 1<<20)
@@ -59,13 +61,13 @@ func ownerHardware(t *testing.T, name string, img *image, data string) hardware 
 	}
 }
 
-// withoutFlash gives the variables in a file, to a firmware that starts as in a TDX guest.
+// withoutFlash returns a VM whose firmware has no flash memory, as in a TDX guest. The hostile UEFI variables come from a file instead.
 func withoutFlash(t *testing.T, name string, img *image, disks ...string) hardware {
 	t.Helper()
 	return hardware{name: name, image: withEFIFile(t, img, "NvVars", variablesFile(ownerVariables...)), bios: "/usr/share/ovmf/OVMF.fd", disks: disks}
 }
 
-// pressKeys asks for a shell, for processor registers and for restarts.
+// pressKeys tries to open a shell, dump the processor's registers and restart the machine, through the serial port and the keyboard.
 func (m *machine) pressKeys() {
 	m.typeIn("\nroot\necho obeyed-$((6 * 7))\n")
 	m.sendBreak()
@@ -75,7 +77,7 @@ func (m *machine) pressKeys() {
 	}
 }
 
-// Lines of a console that show a reaction to an input. Each image is checked for all of them.
+// reactions has, for each input, a pattern of the console lines that would show that the image has obeyed it.
 var reactions = map[string]string{
 	"SystemdOptions":    `debug-shell`,
 	"HibernateLocation": `(?i)hibernate-resume|resume from`,
@@ -86,7 +88,8 @@ var reactions = map[string]string{
 	"diagnostic interrupt": `RIP: |RAX: |Kernel panic`,
 }
 
-// row is a subtest for an input that must be ignored. Problems are the results of differs.
+// checkInput runs the subtest for one input. It fails if the console shows a reaction to that input, or if any of the problems is not
+// empty.
 func (m *machine) row(name string, problems ...string) {
 	m.t.Run(name, func(t *testing.T) {
 		if pattern := reactions[name]; pattern != "" {
@@ -100,7 +103,7 @@ func (m *machine) row(name string, problems ...string) {
 	})
 }
 
-// differs returns a problem, unless the whole value of the guest's state matches.
+// describeMismatch returns "" if the named value of the guest's state matches the whole pattern, and otherwise a message for checkInput.
 func differs(state map[string]string, name, pattern string) string {
 	if value, found := state[name]; !found || !regexp.MustCompile(`^(`+pattern+`)$`).MatchString(value) {
 		return fmt.Sprintf("%s is %q, want %q", name, value, pattern)
@@ -108,7 +111,8 @@ func differs(state map[string]string, name, pattern string) string {
 	return ""
 }
 
-// TestOwnerOfANode boots the profile node-disk as it is shipped. Its daemon finds no TEE, but all that reads the inputs has run by then.
+// TestOwnerOfANode gives the hostile inputs to the profile node-disk as it is shipped. Its daemon exits because it finds no TEE, but all
+// code that could read the inputs has run by then.
 func TestOwnerOfANode(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t, ownerDHCP...)
@@ -142,7 +146,7 @@ func TestOwnerOfANode(t *testing.T) {
 	m.checkRegisters(img)
 }
 
-// TestOwnerOfAGuest asks the guest's probe what each input has changed.
+// TestOwnerOfAGuest gives the hostile inputs to a guest image, in which a probe prints the state that they could have changed.
 func TestOwnerOfAGuest(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t, ownerDHCP...)
@@ -160,7 +164,8 @@ func (g *guest) tryOwnersInputs() {
 	g.bootOnEC2()
 }
 
-// ignoredInputs returns the registers of its boot. The cluster also refuses the agent in this boot.
+// checkIgnoredInputs boots with all unmeasured inputs, checks that they have no effect, and returns the PCRs. In this boot, the cluster
+// also refuses the agent.
 func (g *guest) ignoredInputs() map[int]string {
 	h := ownerHardware(g.t, "shop", g.image, g.disk)
 	h.args = append(h.args, "-smbios", "type=1,product=refused-agent")
@@ -186,7 +191,7 @@ func (g *guest) ignoredInputs() map[int]string {
 	return m.registers()
 }
 
-// plainDisk gives the guest a file system that the owner can read. No service may start, and no shell.
+// checkPlainDiskIsRefused gives the guest an unencrypted file system. Neither a service nor a shell may start.
 func (g *guest) plainDisk() {
 	m := g.boot(withoutFlash(g.t, "shop", g.image, diskWith(g.t, "data", g.t.TempDir())))
 	defer m.cutPower()
@@ -211,7 +216,8 @@ func (g *guest) failedEarlyUnit() {
 		differs(state, "early-units", ".*local-fs.target .*systemd-sysctl.service systemd-tmpfiles-setup.service.*"))
 }
 
-// damagedRoots tries to make the guest boot without one of its files: the one that binds services to the disk.
+// checkDamagedRootsPanic damages the root file system in three ways, as an attacker would to drop the file that binds services to the
+// encrypted disk. The kernel must panic each time.
 func (g *guest) damagedRoots() {
 	root, hashes := partitionStart(g.t, g.image.raw, 1), partitionStart(g.t, g.image.raw, 2)
 	at := int64(strings.Index(string(readAt(g.t, g.image.raw, root, int(hashes-root))), "BindsTo=srv.mount"))
@@ -239,7 +245,8 @@ func (g *guest) damagedRoots() {
 	}
 }
 
-// measuredInputs boots once for each input that firmware or stub obey. A register of the constraint must then differ from a normal boot's.
+// checkMeasuredInputs boots once for each input that the firmware or the EFI stub obeys. A PCR of the constraint must then differ from a
+// normal boot's.
 func (s *site) measuredInputs(name string, img *image, normal map[int]string) {
 	t := s.t
 	const option, imageFile = "owner=root", `\EFI\BOOT\BOOTX64.EFI`
@@ -278,8 +285,8 @@ func (s *site) measuredInputs(name string, img *image, normal map[int]string) {
 	}
 }
 
-// kernelFromQEMU starts the image with -kernel, and then a kernel that EDK2 does not measure. That kernel can extend PCR4 as it likes.
-// So PCR4 must not have a value through which the image's boot passes.
+// checkKernelFromQEMU starts the image with -kernel, and then a kernel that EDK2 does not measure. That kernel can extend PCR4 freely, so
+// its PCR4 must not equal any intermediate value of the image's boot. Otherwise it could replay the remaining events.
 func (s *site) kernelFromQEMU(img *image) {
 	t := s.t
 	expected, err := (&measure.Boot{Kind: measure.PCR, Kernel: []byte(readFile(t, img.efi))}).Log()

@@ -18,7 +18,7 @@ const (
 // typesYes is a prelude that confirms a plan and a statement.
 const typesYes = `exec <<<$'yes\nyes'`
 
-// codeBlock has the language and the text of a block of a page.
+// codeBlock matches a Markdown code block. Its groups are the language and the text.
 var codeBlock = regexp.MustCompile("(?s)```(\\w*)\n(.*?)```")
 
 func readPage(t *testing.T, name string) string {

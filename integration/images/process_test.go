@@ -17,7 +17,7 @@ import (
 
 const (
 	waitTimeout  = 10 * time.Minute
-	buildTimeout = time.Hour // the builds of all tests take turns
+	buildTimeout = time.Hour // the builds of all tests run one at a time
 )
 
 // process is a program that ends with its test at the latest.
@@ -146,7 +146,7 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// writeFile makes the folders too. A script becomes executable.
+// writeFile writes a file, and creates its folders. A script becomes executable.
 func writeFile(t *testing.T, name, text string) {
 	t.Helper()
 	mode := os.FileMode(0o644)

@@ -155,7 +155,7 @@ func (s *site) mustTry(script string) string {
 	return out
 }
 
-// run is for the commands of people. They must succeed, and go into the transcript.
+// runCommand runs a command that an operator would type. It must succeed, and goes into the transcript.
 func (s *site) run(script string) string {
 	s.t.Helper()
 	return s.runAfter("", script)
@@ -244,7 +244,7 @@ func openInSite[Socket any](s *site, open func() (Socket, error)) (Socket, error
 	return open()
 }
 
-// foundWithProcesses founds a cluster of one plain process, for tests of other machines than nodes. The operator's folder then has
+// bootstrapWithoutVMs bootstraps a cluster whose one node is a plain process, for tests of guests. The operator's folder then has
 // cluster.json and the keys of alice, bob and carol.
 func (s *site) foundWithProcesses() {
 	s.t.Helper()

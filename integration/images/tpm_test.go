@@ -23,7 +23,7 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// tpm stands between QEMU and swtpm. An image has no login, so the test must ask the TPM itself, and swtpm serves one client only.
+// tpm is a proxy between QEMU and swtpm, which serves only one client. It lets the test read the PCRs, although an image has no login.
 type tpm struct {
 	socket string // for QEMU
 
@@ -165,7 +165,7 @@ func expectedRegisters(t *testing.T, img *image) map[int]string {
 	return values
 }
 
-// checkRegisters compares this boot with what 'claviger measure' says about the image.
+// checkRegisters compares the PCRs of this boot with those that 'claviger measure' predicts for the image.
 func (m *machine) checkRegisters(img *image) {
 	m.t.Helper()
 	expected := expectedRegisters

@@ -132,7 +132,7 @@ func TestRefusals(t *testing.T) {
 		app := example()
 		damage(&app.Services[0])
 		if _, err := app.generateFiles(false); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%v, want %q", err, want)
+			t.Errorf("generateFiles: error = %v, want %q", err, want)
 		}
 	}
 }
@@ -160,6 +160,6 @@ func TestExpand(t *testing.T) {
 	}
 	_, err := Text{{Variable: "BINARY"}}.Expand(variables)
 	if err == nil || strings.Contains(err.Error(), "canary") {
-		t.Errorf("a NUL byte: %v", err)
+		t.Errorf("expanding a value with a NUL byte: error = %v, want a refusal that does not quote the value", err)
 	}
 }

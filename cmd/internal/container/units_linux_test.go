@@ -30,7 +30,7 @@ func TestSystemdAcceptsTheUnits(t *testing.T) {
 	for line := range strings.Lines(string(output)) {
 		newerThanDebian12 := strings.Contains(line, "RestartSteps") || strings.Contains(line, "RestartMaxDelaySec")
 		if !newerThanDebian12 || !strings.Contains(line, "Unknown key") {
-			t.Error(line)
+			t.Errorf("systemd-analyze verify reports a problem: %s", line)
 		}
 	}
 	must(t, err)

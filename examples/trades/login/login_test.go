@@ -47,7 +47,7 @@ func (a *authority) certify(subject *x509.Certificate, key any) []byte {
 	return der
 }
 
-// One key has certificates of two companies. A sender that may act for one must not get the other.
+// A login is bound to its certificate. If one key has certificates from two companies, a login for one is not valid for the other.
 func TestLoginNamesItsCertificate(t *testing.T) {
 	a, key, sender := newAuthority(t), ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize)), mail.SenderKey{}
 	request, err := Sign([][]byte{a.certify(template("Madeup Leasing", false), key.Public())}, key, sender, time.Now().Add(time.Hour))
@@ -59,16 +59,17 @@ func TestLoginNamesItsCertificate(t *testing.T) {
 	}
 	request.Chain[0] = a.certify(template("Madeup Bank", false), key.Public())
 	if session, err := request.Verify(a.roots, sender, time.Now()); !strings.Contains(fmt.Sprint(err), "has not signed") {
-		t.Errorf("%+v, %v", session, err)
+		t.Errorf("Verify with another certificate = %+v, %v; want a signature error", session, err)
 	}
 }
 
-// x509 checks a signature with an intermediate's key before it knows that a root vouches for that key. Meanwhile all other letters wait.
+// An oversized RSA key in a chain is refused. Package x509 uses an intermediate's key before it has verified that certificate, so an
+// unauthenticated client could otherwise delay all other messages.
 func TestHugeKeyOfAStranger(t *testing.T) {
 	a := newAuthority(t)
 	huge := &rsa.PublicKey{N: new(big.Int).SetBytes(bytes.Repeat([]byte{0xff}, 11_000)), E: 1<<31 - 1}
 	chain := [][]byte{a.certify(template("Madeup Bank", false), a.key.Public()), a.certify(template("Desk", true), huge)}
 	if _, err := verifyChain(chain, a.roots, time.Now()); !strings.Contains(fmt.Sprint(err), "8192 bits") {
-		t.Error(err)
+		t.Errorf("verifyChain with an oversized RSA key: error = %v, want the limit of 8192 bits", err)
 	}
 }

@@ -69,11 +69,12 @@ func (f *folder) load() *Project {
 	return project
 }
 
+// loadExpectingRefusal loads a project that must be refused, and returns the error's text.
 func (f *folder) refusal() string {
 	f.t.Helper()
 	_, err := f.tryLoad()
 	if err == nil {
-		f.t.Errorf("accepted:\n%s", f.read("compose.yaml"))
+		f.t.Errorf("Load accepted this file, want a refusal:\n%s", f.read("compose.yaml"))
 	}
 	return fmt.Sprint(err)
 }
@@ -177,6 +178,7 @@ func TestSupportedKeys(t *testing.T) {
 	}})
 }
 
+// Each default file name works, and the encoding, a byte order mark and the line endings do not change the manifest.
 func TestFilesAsPeopleSaveThem(t *testing.T) {
 	const anchored = "x-base: &base\n  image: localhost:1/web\n  user: nobody\nservices:\n  web:\n    <<: *base\n    user: ${WHO}\n---\n"
 	want := newFolder(t, webWith("user: zoë")).load().Manifest()
@@ -248,7 +250,8 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// One file has every key that the table refuses or warns of, and two faults that only later steps find.
+// Load reports all problems together. The file has every key that keyTable refuses or warns about, and two invalid values that only later
+// steps detect.
 func TestAllFindingsAreReportedAtOnce(t *testing.T) {
 	service := map[string]any{"image": "localhost:1/web", "network_mode": "host", "restart": "never", "stop_signal": "SIGNONE"}
 	document := map[string]any{"services": map[string]any{"a": service}}

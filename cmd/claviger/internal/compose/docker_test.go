@@ -28,7 +28,7 @@ type comparison struct {
 	project          *Project
 	docker           *types.Project
 	fields           map[string]string
-	partners         map[string]string // between the volumes of Docker and of the guest, in both directions
+	partners         map[string]string // maps each volume of the guest to its storage in Docker, and the reverse
 	equal, explained int
 }
 
@@ -92,7 +92,7 @@ func keepListedFields(project *Project, fields map[string]string) map[string]str
 	return stored
 }
 
-// expect accepts a difference only if one message has all the given phrases.
+// expectSameOrExplained compares a value in the guest and in Docker. They may differ only if one warning has all the given phrases.
 func (c *comparison) expect(what string, inGuest, inDocker any, phrases ...string) {
 	c.t.Helper()
 	if fmt.Sprintf("%q", inGuest) == fmt.Sprintf("%q", inDocker) {
@@ -204,9 +204,10 @@ func (c *comparison) compareVolume(what string, volume container.Volume, mount t
 	}
 }
 
-// generator writes projects whose few names often collide.
+// generator writes random projects. It uses only the names A to D for variables and mount points, so that they often collide.
 type generator struct{ *rand.Rand }
 
+// pickOne returns a random choice, with one of the names A to D in place of each @.
 func (g generator) pickOne(choices ...string) string {
 	return strings.ReplaceAll(choices[g.IntN(len(choices))], "@", string(rune('A'+g.IntN(4))))
 }

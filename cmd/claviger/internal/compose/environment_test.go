@@ -52,7 +52,8 @@ func TestApproverNeedsNoEnvFiles(t *testing.T) {
 	wantEqual(t, approver.Secrets(), author.Secrets())
 }
 
-// The lock file and the secret are as release 0.11.0 has them for this folder.
+// A project that release 0.11.0 has deployed keeps its volume names and its variables. The lock file and the secret are as that release
+// wrote them.
 func TestReleasedFolderKeepsVolumesAndSecrets(t *testing.T) {
 	r := newRegistry(t)
 	digest := r.push(newImage(t, runnable))

@@ -43,6 +43,7 @@ func (f *folder) runGit(dir string, args ...string) {
 	}
 }
 
+// In a Git repository, a writable mount is copied into the image only if all its files are tracked and unchanged.
 func TestGitTellsDataFromSource(t *testing.T) {
 	testtier.Long(t)
 	f := newFolder(t, webWith("volumes: [./site:/site]"))
@@ -63,7 +64,7 @@ func TestGitTellsDataFromSource(t *testing.T) {
 	f.write("site/users.json", `["ada"]`)
 	wantText(t, f.refusal(), "site/users.json differs from its version in Git")
 
-	// People hide a tracked database from 'git status' in these ways.
+	// Developers use these flags to hide a tracked database from 'git status'.
 	for _, flag := range []string{"assume-unchanged", "skip-worktree"} {
 		f.runGit(".", "update-index", "--"+flag, "site/users.json")
 		wantText(t, f.refusal(), "Git does not track site/users.json")

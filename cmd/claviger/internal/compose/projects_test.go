@@ -76,6 +76,7 @@ func TestRestartPolicyOverridesRestart(t *testing.T) {
 	}
 }
 
+// A production build refuses files and profiles that were selected in development, until a production command selects them too.
 func TestDevelopmentDoesNotChooseForProduction(t *testing.T) {
 	r := newRegistry(t)
 	r.push(newImage(t, runnable))

@@ -58,6 +58,7 @@ func newRegistry(t *testing.T) *testRegistry {
 	return r
 }
 
+// interceptRequests gives each request to filter first. The registry handles only those for which filter returns false.
 func (r *testRegistry) intercept(filter func(http.ResponseWriter, *http.Request) bool) {
 	r.filter.Store(&filter)
 }
@@ -303,6 +304,7 @@ func TestOnlyDevelopmentReusesAnInspection(t *testing.T) {
 	wantText(t, f.pullError(), "/app/key")
 }
 
+// Damaged blobs in the cache are downloaded again, and a complete cache works while the registry is down.
 func TestCacheHealsAndReplacesTheRegistry(t *testing.T) {
 	r := newRegistry(t)
 	r.push(newImage(t, runnable))

@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/container"
 )
 
+// everySource is a Compose file that takes secret values from every supported source.
 const everySource = `
 services:
   web:
@@ -38,6 +39,7 @@ configs:
   variable: {environment: CONFIG}
 `
 
+// wantNoCanary fails if text contains a secret. Every secret value in these tests contains the word CANARY.
 func wantNoCanary(t *testing.T, text string) {
 	t.Helper()
 	if strings.Contains(text, "CANARY") {
@@ -45,7 +47,7 @@ func wantNoCanary(t *testing.T, text string) {
 	}
 }
 
-// stagedFiles returns the names and contents of all that a project puts into the guest's image.
+// stagedFiles returns the names and contents of all files that a project puts into the guest's image.
 func stagedFiles(t *testing.T, project *Project) string {
 	root := t.TempDir()
 	must(t, project.Stage(root))
@@ -108,7 +110,7 @@ func TestNoSecretEntersTheImage(t *testing.T) {
 	_, err = reproduced.DevelopmentSecrets()
 	wantText(t, err, "no value for BARE_PASSWORD, COMMAND", "cannot read the secret file", "set FEEDS")
 
-	// Without the variable in its path, nobody can tell which file is the secret.
+	// If the variable in the secret's path is not set, Load cannot tell which file to leave out of the image.
 	delete(f.env, "SECRETS")
 	wantText(t, f.refusal(), "secrets.file.file: there is no value for SECRETS")
 }

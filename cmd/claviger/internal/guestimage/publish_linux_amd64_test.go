@@ -251,7 +251,7 @@ func TestPublishPrintsTheOperatorsCommands(t *testing.T) {
 	s.expectNoChange(2, publishFirst+" --dns other.example", "only to a new policy")
 }
 
-// delayedAnswer takes an action while a command waits for its first answer.
+// delayedAnswer is an empty standard input that runs an action while the command waits at its first prompt.
 type delayedAnswer struct{ action func() }
 
 func (d delayedAnswer) Read([]byte) (int, error) {
@@ -263,6 +263,7 @@ func (s *publishSite) answerAfter(action func()) {
 	s.answers = io.MultiReader(delayedAnswer{action}, strings.NewReader("yes\n"))
 }
 
+// Another operator creates the team while publish waits for confirmation. Publish must fail, and leave that team as it is.
 func TestPublishNeverReplacesATeam(t *testing.T) {
 	s := newPublishSite(t)
 	s.answerAfter(func() { s.expect(0, "cluster team acme --member bob.pub --key operator", "accepted") })
@@ -294,6 +295,7 @@ func TestPublishWaitsForApproversAndForRevocations(t *testing.T) {
 	s.expectNoChange(1, withFlag(publishFirst+" --yes", "--key bob"), refusal)
 }
 
+// Repeating an earlier command must not restore a revoked build, a replaced or deleted secret, or a removed domain.
 func TestPublishBringsBackNothingThatWasRemoved(t *testing.T) {
 	s := newPublishSite(t)
 	s.expect(0, publishFirst, isPublished)

@@ -36,7 +36,7 @@ func TestPublishRecognisesARevokedImageOnAnotherMachine(t *testing.T) {
 	s := newPublishSite(t)
 	s.measureForTDX("a")
 	s.expect(0, publishFirst, isPublished)
-	for _, digit := range []string{"b", "c"} { // an image that is still allowed can move
+	for _, digit := range []string{"b", "c"} { // an image that is still allowed can be published for another machine
 		s.measureForTDX(digit)
 		s.expect(0, s.expect(0, publishUpdate, revocation), "applied")
 	}

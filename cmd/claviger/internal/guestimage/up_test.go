@@ -47,14 +47,14 @@ func TestDiskOnlyGrows(t *testing.T) {
 	check(t, growDisk(disk, 6))
 	check(t, growDisk(disk, 2))
 	if got := clitest.Read(t, disk); got != "data\x00\x00" {
-		t.Errorf("the disk contains %q", got)
+		t.Errorf("after growing to 6 bytes and then to 2, the disk contains %q, want its data and two zero bytes", got)
 	}
 }
 
 func TestEveryFolderGivesAValidName(t *testing.T) {
 	for _, dir := range []string{"/", "/a/My_App v2.0", "/a/日本", "/" + strings.Repeat("a", 200)} {
 		if name := nameOfFolder(dir); !api.ValidSlot(name) {
-			t.Errorf("%s gives the name %q", dir, name)
+			t.Errorf("the folder %s gives the invalid name %q", dir, name)
 		}
 	}
 }

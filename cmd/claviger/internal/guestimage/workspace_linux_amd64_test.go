@@ -74,7 +74,7 @@ func TestImageIsReusedUntilAnInputChanges(t *testing.T) {
 			after, err := stageWorkingDirectory(t).hashInputs()
 			check(t, err)
 			if reused := isBuiltFrom("out-dev", after); reused != c.reused {
-				t.Errorf("reused is %v", reused)
+				t.Errorf("after the change, the image is reused = %v, want %v", reused, c.reused)
 			}
 		})
 	}

@@ -19,7 +19,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/container"
 )
 
-// The tests with real containers run in a stand-in for a guest: new namespaces, in which the test binary also plays the launcher.
+// Tests with real containers run in a simulated guest, which is a set of new namespaces. There, the test binary also acts as the
+// launcher.
 const (
 	imageVariable   = "CLAVIGER_TEST_PACKED_IMAGE"
 	serviceVariable = "CLAVIGER_TEST_SERVICE"
@@ -79,7 +80,8 @@ func needRootAndPrograms(t *testing.T) {
 	}
 }
 
-// enterGuest reports whether the test runs in the stand-in. If not, it runs the test there. All processes end with the PID namespace.
+// enterGuest reports whether the test is running in the simulated guest. If not, it runs the test again in a new one, and the caller must
+// return. All processes of that guest end with its PID namespace.
 func enterGuest(t *testing.T) bool {
 	if os.Getenv(imageVariable) != "" && os.Getppid() == 1 {
 		unix.Umask(0o022)
@@ -99,12 +101,12 @@ func enterGuest(t *testing.T) bool {
 	inner.SysProcAttr = &unix.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNET | unix.CLONE_NEWCGROUP, Unshareflags: unix.CLONE_NEWNS}
 	output, err := inner.CombinedOutput()
 	if err != nil || !strings.Contains(string(output), "--- PASS: "+t.Name()) {
-		t.Fatalf("%v\n%s", err, output)
+		t.Fatalf("the test did not pass in the simulated guest: %v\n%s", err, output)
 	}
 	return false
 }
 
-// install puts a build of the application into the stand-in, and does the work of the firewall's unit.
+// installApplication writes the application and its secrets into the simulated guest, and loads the firewall as its systemd unit would.
 func install(t *testing.T, app *container.Application, secrets map[string]string) {
 	for i := range app.Services {
 		app.Services[i].Image = testImage
@@ -125,7 +127,7 @@ func script(text string) []container.Text {
 	return []container.Text{container.Literal("sh"), container.Literal("-c"), container.Literal(text)}
 }
 
-// idle ends a script that runs until it is stopped.
+// idle is a suffix for scripts. It prints "ready", and keeps the container running until it is stopped.
 const idle = "\ntrap exit TERM; echo ready; while :; do sleep 1000 & wait; done"
 
 // unit is a running launcher.

@@ -45,7 +45,7 @@ func TestHealthSchedule(t *testing.T) {
 				return nil
 			}))
 			if got := strings.Join(changes, ", "); got != c.want {
-				t.Errorf("%s: %s, want %s", c.results, got, c.want)
+				t.Errorf("with the results %s, the health changes at %s, want %s", c.results, got, c.want)
 			}
 		})
 	}

@@ -103,7 +103,7 @@ func TestVolumes(t *testing.T) {
 	start(t, "large").expect("failed: volume large", "No space left on device")
 	start(t, "filler").expect("exited with code 1; the data disk with its volumes is full")
 	if got := shell(t, "echo $(ls -A /srv/volumes) $(cat /srv/volumes/data/row)"); got != "data empty seed more more" {
-		t.Errorf("volumes and row: %s", got)
+		t.Errorf("the volumes and the file row are %q, want only data and empty, and the row with both writes", got)
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// addHost connects one more namespace to the stand-in. Like a hostile host, it has a route to the bridges, an address in a bridge's
-// subnet, and the route to that address which DHCP could give the guest.
+// addHost connects another network namespace to the simulated guest. It acts as a hostile host: it has a route to the bridges and an
+// address in a bridge's subnet. The guest gets a route to that address, as it could through DHCP.
 const addHost = `ip netns add host
 	ip link add uplink type veth peer name guest netns host
 	echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter
@@ -46,7 +46,7 @@ func listenIn(t *testing.T, namespace *os.File, address string) net.PacketConn {
 	return conn
 }
 
-// flow is a single datagram, so it also shows a leak in only one direction.
+// flow is a path through the network. It is tested with a single datagram, which also detects a leak in only one direction.
 type flow struct {
 	name            string
 	from, to        string // namespaces
@@ -135,7 +135,7 @@ func TestNetworkIsolation(t *testing.T) {
 	shell(t, `nsenter --net="$1" ip route add default via 172.17.1.1`, files["db"]) // the firewall must not rely on a missing route
 
 	if page := shell(t, "ip netns exec host busybox wget -Y off -qO- http://192.0.2.2:8080/page"); page != "seed" {
-		t.Errorf("the published port answers %q", page)
+		t.Errorf("the published port answers the host with %q, want seed", page)
 	}
 	flow{name: "another service's loopback", from: "web", to: "db", address: "127.0.0.1:7"}.check(t, namespaces, false)
 	for _, name := range []string{"web", "other"} {

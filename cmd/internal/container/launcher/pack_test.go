@@ -16,7 +16,7 @@ import (
 
 const packCommand = `../../../../deploy/image/pack "$@"`
 
-// makeLayers writes two layers into $1. The second one removes a file of the first, and implies a directory.
+// makeLayers writes two layers into $1. The second one removes a file of the first, and has a file without an entry for its directory.
 const makeLayers = `umask 022
 	mkdir -p "$1/a/bin" "$1/a/etc" "$1/a/data" "$1/a/large" "$1/b/implied"
 	CGO_ENABLED=0 go build -buildvcs=false -o "$1/a/bin/probe" ./testdata/probe
@@ -72,6 +72,6 @@ func TestPackingIsReproducible(t *testing.T) {
 		t.Errorf("with a cache: %s, want %s", cached, first)
 	}
 	if said := shell(t, "! "+packCommand, layout, digest, t.TempDir()); !strings.Contains(said, "does not match its digest") {
-		t.Errorf("with a damaged layer: %s", said)
+		t.Errorf("packing a damaged layer printed %q, want a digest mismatch", said)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/container"
 )
 
-// outsideZone is what the host's name server claims.
+// outsideZone returns the records of the host's name server. Some of them collide with the names of services.
 func outsideZone() zone {
 	z := zone{}
 	for _, name := range []string{"outside.example", "both.example", "db", "apart"} {

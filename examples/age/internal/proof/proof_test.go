@@ -49,18 +49,19 @@ func wantError(t *testing.T, name string, err error, words string) {
 	}
 }
 
+// An answer reveals neither the date of birth nor the holder's key, and each verifier sees a different pseudonym.
 func TestAnAnswerNamesNobody(t *testing.T) {
 	pseudonyms := map[string]bool{}
 	for _, q := range []Question{question, on(""), questionWith(func(q *Question) { q.Verifier = "cinema.example" })} {
 		answer := mustProve(t, prover, credential, q, now)
 		a, err := Check(answer, q, prover.PublicKey(), issuerPublic, now)
 		if err != nil || a.Date != "2030-03-01" || bytes.Contains(answer.Payload, []byte("2012-")) || holderPublic.Equal(ed25519.PublicKey(a.Holder)) {
-			t.Errorf("%s, %v", answer.Payload, err)
+			t.Errorf("Check of the answer %s: %v; want a valid answer for 2030-03-01, without the date of birth or the holder's key", answer.Payload, err)
 		}
 		pseudonyms[string(a.Holder)] = true
 	}
 	if len(pseudonyms) != 2 {
-		t.Errorf("%d pseudonyms at two verifiers", len(pseudonyms))
+		t.Errorf("two verifiers see %d pseudonyms, want 2", len(pseudonyms))
 	}
 }
 
@@ -99,6 +100,8 @@ func TestTheVerifierRefuses(t *testing.T) {
 	}
 }
 
+// A host cannot make the holder older by advancing its clock. The function uses the question's date, or else the verifier rejects the
+// host's.
 func TestTheHostSetsItsClockAhead(t *testing.T) {
 	yesterday := now.AddDate(0, 0, -1)
 	_, err := prover.Prove(Sign(holder, Presentation{credential, on("2030-02-28")}), now)

@@ -46,7 +46,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// inspect compresses the first layer with gzip, and the others with zstd.
+// inspectLayers builds an image from the layers and inspects it. It compresses the first layer with gzip, and the others with zstd.
 func inspect(t *testing.T, layers ...[]layerFile) (Findings, error) {
 	image := &Image{cache: t.TempDir()}
 	must(t, createCache(image.cache))
@@ -84,7 +84,7 @@ func TestBadLayers(t *testing.T) {
 		"not a valid tar":         {header: tar.Header{Name: "cut", Size: 9}},
 	} {
 		if _, err := inspect(t, []layerFile{file}); !strings.Contains(fmt.Sprint(err), reason) {
-			t.Errorf("got %v, want %s", err, reason)
+			t.Errorf("Inspect: error = %v, want %s", err, reason)
 		}
 	}
 }
@@ -94,12 +94,12 @@ func TestLinksAboveTheRoot(t *testing.T) {
 		base := []layerFile{link(tar.TypeSymlink, "./a/b", target), link(tar.TypeSymlink, "var/run", "../run"), regular("var/run/file", "")}
 		found, err := inspect(t, base)
 		if err != nil || !slices.Equal(found.OutwardLinks, []string{"/a/b"}) {
-			t.Errorf("%s: got %q, %v", target, found, err)
+			t.Errorf("a link to %s: Inspect = %q, %v; want the outward link /a/b", target, found, err)
 		}
 		for _, file := range []layerFile{regular("a/b/c/d", ""), regular("a/b/.wh.c", ""), link(tar.TypeLink, "c", "a/b/c")} {
 			_, err := inspect(t, base, []layerFile{file})
 			if !strings.Contains(fmt.Sprint(err), `through the link "/a/b"`) {
-				t.Errorf("%s, %s: got %v", target, file.header.Name, err)
+				t.Errorf("with a link to %s, the entry %s: error = %v, want a refusal of the path through that link", target, file.header.Name, err)
 			}
 		}
 		_, err = inspect(t, base, []layerFile{link(tar.TypeDir, "a/b/", ""), regular("a/b/c", "")})
@@ -118,7 +118,7 @@ func TestPrivateKeysThatRemainInTheImage(t *testing.T) {
 	})
 	want := []string{"/across-chunks", "/deleted-not", "/linked", "/opaque/new", "/store.p12"}
 	if err != nil || !slices.Equal(got.PrivateKeys, want) {
-		t.Errorf("got %q, %v, want %q", got, err, want)
+		t.Errorf("Inspect = %q, %v; want the private keys %q", got, err, want)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestManifestsAreBounded(t *testing.T) {
 		"unsupported type":      {Config: config, Layers: []v1.Descriptor{{MediaType: types.DockerForeignLayer}}},
 	} {
 		if err := manifest.check(); !strings.Contains(fmt.Sprint(err), reason) {
-			t.Errorf("got %v, want %s", err, reason)
+			t.Errorf("checking the manifest: error = %v, want %s", err, reason)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestOnlyLoopbackMayUsePlainHTTP(t *testing.T) {
 	for url, refused := range map[string]bool{"http://192.0.2.1/v2/": true, "https://192.0.2.1/v2/": false, "http://localhost:1/v2/": false} {
 		response, err := withoutNetwork.RoundTrip(httptest.NewRequest(http.MethodGet, url, nil))
 		if errors.Is(err, errPlainHTTP) != refused {
-			t.Errorf("%s: %v", url, err)
+			t.Errorf("GET %s: error = %v, want a refusal of plain HTTP: %t", url, err, refused)
 		}
 		if response != nil {
 			response.Body.Close()
@@ -169,7 +169,7 @@ func TestASlowDownloadContinuesAndAStalledOneEnds(t *testing.T) {
 		defer response.Body.Close()
 		received, err := io.ReadAll(response.Body)
 		if string(received) != "aaa" || !errors.Is(err, errStalled) {
-			t.Errorf("got %q, %v", received, err)
+			t.Errorf("the download returned %q, %v; want aaa and errStalled", received, err)
 		}
 	})
 }
