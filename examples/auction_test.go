@@ -14,7 +14,9 @@ func TestAuction(t *testing.T) {
 	p := deployExample(t, "auction")
 	a := mustCall[auction](p, "open", "a boat", 100)
 	p.wantResult(`{"item":"a boat","reserve":100,"bids":0,"open":true,"outcome":null}`, "look", a.Auction)
-	ada, bob, eve := mustCall[bid](p, "bid", a.Auction, 300), mustCall[bid](p, "bid", a.Auction, 250), mustCall[bid](p, "bid", a.Auction, 300)
+	ada := mustCall[bid](p, "bid", a.Auction, 300)
+	bob := mustCall[bid](p, "bid", a.Auction, 250)
+	eve := mustCall[bid](p, "bid", a.Auction, 300)
 
 	// While the auction is open, no call reveals a bid.
 	p.wantResult(`{"item":"a boat","reserve":100,"bids":3,"open":true,"outcome":null}`, "look", a.Auction)

@@ -108,7 +108,8 @@ func TestHospitalNoticesAnotherStudy(t *testing.T) {
 	names := []string{"north", "south", "west"}
 	fill := func() (north *project, study string, records json.RawMessage) {
 		as, madeUp := deployHospitals(t, names...)
-		study, records = mustCall[string](as["north"], "begin", names), mustCall[json.RawMessage](madeUp, "records", "north", 100)
+		study = mustCall[string](as["north"], "begin", names)
+		records = mustCall[json.RawMessage](madeUp, "records", "north", 100)
 		for _, name := range names[1:] {
 			mustCall[json.RawMessage](as[name], "contribute", study, records)
 		}

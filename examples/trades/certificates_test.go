@@ -26,7 +26,9 @@ type credential struct {
 type option func(*credential)
 
 func authority(c *credential) {
-	c.certificate.IsCA, c.certificate.KeyUsage, c.certificate.ExtKeyUsage = true, x509.KeyUsageCertSign, nil
+	c.certificate.IsCA = true
+	c.certificate.KeyUsage = x509.KeyUsageCertSign
+	c.certificate.ExtKeyUsage = nil
 }
 
 func expiresIn(d time.Duration) option {

@@ -250,7 +250,8 @@ func TestCertificates(t *testing.T) {
 func TestReplayedLogin(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	certificate, owner, thief := m.root.issue(bank), m.newUser(), m.newUser()
+	certificate := m.root.issue(bank)
+	owner, thief := m.newUser(), m.newUser()
 	request := certificate.sign(owner.key, time.Hour)
 	ask[login.Session](owner, "login", request)
 	letter := m.lastLetter

@@ -79,7 +79,8 @@ func TestResultsOfSteps(t *testing.T) {
 		{"echo change >edited && " + commit + "INPUT=edited bash ci", 0, ran},
 	} {
 		cmd := exec.CommandContext(t.Context(), "bash", "-c", c.command)
-		cmd.Dir, cmd.Env = dir, []string{"PATH=" + os.Getenv("PATH"), "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)}
+		cmd.Dir = dir
+		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)}
 		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != c.code || !strings.Contains(string(out), c.want) {
 			t.Fatalf("%s: %v, want exit code %d and %q:\n%s", c.command, err, c.code, c.want, out)

@@ -60,7 +60,8 @@ func (s *site) config(tee enclave.TEE) client.Config {
 // runtimeKey fetches from a node the public key to which function calls are encrypted.
 func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.PublicKeyReply, error) {
 	config := s.config(nil)
-	config.Clock, config.Endpoints = clock, config.Endpoints[:1]
+	config.Clock = clock
+	config.Endpoints = config.Endpoints[:1]
 	c, err := client.New(config)
 	if err != nil {
 		return api.PublicKeyReply{}, err

@@ -99,7 +99,9 @@ func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 		return nil, err
 	}
 	defer ours.Close()
-	cmd.Path, cmd.Args, cmd.Env = "/proc/self/exe", []string{"guest"}, append(environment, insideVariable+"="+string(raw))
+	cmd.Path = "/proc/self/exe"
+	cmd.Args = []string{"guest"}
+	cmd.Env = append(environment, insideVariable+"="+string(raw))
 	cmd.ExtraFiles = []*os.File{theirs}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL} // a guest without a supervisor would hang
 	if uid := os.Getuid(); uid != 0 {

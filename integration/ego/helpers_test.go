@@ -89,7 +89,8 @@ func TestEGosHelpers(t *testing.T) {
 func (s *site) policy(ctx context.Context) string {
 	s.t.Helper()
 	c := s.client(nil)
-	alice, operator := governtest.New(1), ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
+	alice := governtest.New(1)
+	operator := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 	raw, err := api.NewAdmin(s.cluster, 1, 1, &api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1})
 	if err == nil {
 		_, err = c.Operate(ctx, api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, operator)})

@@ -164,7 +164,11 @@ func confine(socket int) error {
 // buildFilter returns a BPF program that allows the calls that behave in EGo as on Linux, and sends all others to the supervisor.
 // Frequent calls must be decided in the filter: the supervisor is slow, and Go may start another thread while one waits for it.
 func program() []unix.SockFilter {
-	const load, equal, ret = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
+	const (
+		load  = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+		equal = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+		ret   = unix.BPF_RET | unix.BPF_K
+	)
 	const number, architecture, firstArgument = 0, 4, 16 // offsets in struct seccomp_data
 	ask := unix.SockFilter{Code: ret, K: unix.SECCOMP_RET_USER_NOTIF}
 	p := []unix.SockFilter{

@@ -59,7 +59,9 @@ func TestEmulatorEnforcesEGoLimits(t *testing.T) {
 	for line := range strings.Lines(out) {
 		name, got, _ := strings.Cut(strings.TrimSpace(line), ": ")
 		says, known := want[name]
-		if delete(want, name); !known || says == "" && got != "<nil>" || !strings.Contains(got, says) {
+		delete(want, name)
+		failedUnexpectedly := says == "" && got != "<nil>"
+		if !known || failedUnexpectedly || !strings.Contains(got, says) {
 			t.Errorf("%s: %s, want %q", name, got, says)
 		}
 	}

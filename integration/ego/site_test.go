@@ -160,7 +160,8 @@ func (s *site) startOn(name string, image sim.Image, h host, args ...string) *pr
 	p.name = name
 	s.running = append(s.running, p)
 	s.t.Cleanup(func() {
-		if p.Kill(); s.t.Failed() { // programs in EGo get no other signal that they could obey
+		p.Kill() // a program in EGo cannot handle a gentler signal
+		if s.t.Failed() {
 			r := p.guest.result()
 			s.t.Logf("%s ended with at most %d threads, %v; log:\n%s", name, r.threads, r.fault, p.Output())
 		}

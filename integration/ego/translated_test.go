@@ -59,7 +59,9 @@ func startScript(t testing.TB, binary string, confined, translated bool, args ..
 	})
 	skipOrFail(t, err, g.process.Output())
 	t.Cleanup(g.process.Kill)
-	g.pid, g.in, g.out = cmd.Process.Pid, in, bufio.NewScanner(out)
+	g.pid = cmd.Process.Pid
+	g.in = in
+	g.out = bufio.NewScanner(out)
 	if got, want := g.line(), fmt.Sprint("translated: ", translated); got != want {
 		t.Fatalf("the guest printed %q, want %q", got, want)
 	}

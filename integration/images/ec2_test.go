@@ -27,7 +27,9 @@ func TestNodeOnEC2(t *testing.T) {
 	t.Parallel()
 	s.mustTry(fmt.Sprint("ip link set site mtu ", ec2MTU))
 	img := buildImage(t, recipe{profile: "node-disk", programs: map[string]string{"clavigerd": program(t, "clavigerd")}})
-	bootVolume, data, foreign := copyFile(t, img.raw), emptyDisk(t, dataDiskSize), diskWith(t, "photos", t.TempDir())
+	bootVolume := copyFile(t, img.raw)
+	data := emptyDisk(t, dataDiskSize)
+	foreign := diskWith(t, "photos", t.TempDir())
 	check(t, os.Truncate(bootVolume, 1<<30)) // a volume has whole GiB
 	before := string(readAt(t, foreign, 0, 1<<20))
 
@@ -93,7 +95,8 @@ func (s *site) tryVariableStores(img *image, normal map[int]string) {
 		{"boot option", 12, hardware{image: img.raw, variables: first(loadOption(imageFile, wideString("owner=root")))}},
 		{"UEFI shell", 4, hardware{image: withEFIFile(s.t, img, "startup.nsh", []byte("fs0:"+imageFile+"\r\n")), variables: first(firmwareOption(shell))}},
 	} {
-		input.hardware.name, input.hardware.ec2 = "node", true
+		input.hardware.name = "node"
+		input.hardware.ec2 = true
 		m := s.boot(input.hardware)
 		m.waitFor(`EFI stub: Measured initrd|claviger-init: `) // another command line has no console
 		m.cutPower()
@@ -109,7 +112,8 @@ func (s *site) tryVariableStores(img *image, normal map[int]string) {
 
 // bootOnEC2 checks that the guest refuses to choose between two empty volumes, and that it works on EC2's devices with one.
 func (g *guest) bootOnEC2() {
-	g.disk, g.boots = emptyDisk(g.t, 128<<20), 0
+	g.disk = emptyDisk(g.t, 128<<20)
+	g.boots = 0
 	m := g.boot(hardware{name: "shop", ec2: true, image: g.image.raw, disks: []string{g.disk, emptyDisk(g.t, 128<<20)}})
 	m.waitFor(`has 2 EBS volumes without partitions`)
 	m.cutPower()

@@ -176,7 +176,9 @@ func TestGuestContents(t *testing.T) {
 			cmd := exec.Command("sh", "-ec", checkout+`/deploy/image/guest.check; find "$OUTPUTDIR" -type f -exec cat {} +`)
 			cmd.Env = append(os.Environ(), "BUILDROOT="+root, "OUTPUTDIR="+t.TempDir())
 			out, err := cmd.CombinedOutput()
-			if strings.Contains(string(out), c.setting+" = "+c.value+"'") == accepted || (err == nil) != (accepted || c.setting != "allow") {
+			suggestsSetting := strings.Contains(string(out), c.setting+" = "+c.value+"'")
+			wantSuccess := accepted || c.setting != "allow" // the other findings are only warnings
+			if suggestsSetting == accepted || (err == nil) != wantSuccess {
 				t.Errorf("guest.check with %s: %v; want the file accepted = %v, and the setting suggested otherwise:\n%s", c.file, err, accepted, out)
 			}
 			writeFile(t, filepath.Join(root, "usr/lib/claviger/settings", c.setting), c.value+"\n")

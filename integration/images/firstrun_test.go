@@ -70,7 +70,12 @@ func TestFirstRun(t *testing.T) {
 	s := newSite(t)
 	t.Parallel()
 	blocks := firstRunBlocks(t)
-	build, project, machines, describe, sign, report := blocks[0], blocks[1], blocks[2], blocks[3], blocks[4], blocks[len(blocks)-1]
+	build := blocks[0]
+	project := blocks[1]
+	machines := blocks[2]
+	describe := blocks[3]
+	sign := blocks[4]
+	report := blocks[len(blocks)-1]
 
 	dist := buildAsThePageSays(s, build)
 	output(t, exec.Command("cp", dist+"/first-run/registers.json", s.dir))

@@ -83,7 +83,9 @@ func (g *guest) bootAndCheck(occasion string) *machine {
 
 func (g *guest) bootAndCheckOn(occasion string, h hardware) *machine {
 	g.t.Helper()
-	h.name, h.image, h.disks = "shop", g.image.raw, []string{g.disk}
+	h.name = "shop"
+	h.image = g.image.raw
+	h.disks = []string{g.disk}
 	m := g.boot(h)
 	state := m.guestState()
 	g.transcribe("# shop: %s: services started %v after power", occasion, m.uptime())
@@ -94,7 +96,8 @@ func (g *guest) bootAndCheckOn(occasion string, h hardware) *machine {
 	}
 	m.waitFor(`shop\[\d+\]: ACCEPT`)
 	get := g.httpsClient()
-	if g.boots++; get("boots") != strings.Repeat("boot\n", g.boots) {
+	g.boots++
+	if get("boots") != strings.Repeat("boot\n", g.boots) {
 		g.t.Errorf("%s: the disk has %q after %d boots", occasion, get("boots"), g.boots)
 	}
 	if file, answer := get("password"), get("vault"); file != guestPassword || !strings.Contains(answer, `"value":"`+guestPassword+`"`) {

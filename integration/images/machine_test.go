@@ -54,7 +54,8 @@ func (s *site) boot(h hardware) *machine {
 	s.boots++
 	boot := s.boots
 	s.mu.Unlock()
-	dir, tap := filepath.Join(s.private, strconv.Itoa(boot)), fmt.Sprintf("tap%d", boot)
+	dir := filepath.Join(s.private, strconv.Itoa(boot))
+	tap := fmt.Sprintf("tap%d", boot)
 	check(s.t, os.Mkdir(dir, 0o700))
 	bank, mac, mtu := "sha256", macAddress(n), 1460
 	if h.ec2 {

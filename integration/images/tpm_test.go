@@ -134,7 +134,8 @@ func readTPMMessage(r io.Reader) ([]byte, error) {
 // registers returns PCR 0 to 15 of the machine's bank, in hex. It also works after the machine has ended.
 func (m *machine) registers() map[int]string {
 	m.t.Helper()
-	values, bank := map[int]string{}, tpm2.TPMAlgSHA256
+	values := map[int]string{}
+	bank := tpm2.TPMAlgSHA256
 	if m.hardware.ec2 {
 		bank = tpm2.TPMAlgSHA384
 	}
@@ -173,7 +174,8 @@ func (m *machine) checkRegisters(img *image) {
 		expected = expectedOnEC2
 	}
 	got, want := m.registers(), expected(m.t, img)
-	pcrs, equal := slices.Sorted(maps.Keys(want)), true
+	pcrs := slices.Sorted(maps.Keys(want))
+	equal := true
 	for _, pcr := range pcrs {
 		if got[pcr] != want[pcr] {
 			equal = false

@@ -49,7 +49,9 @@ func (a *authority) certify(subject *x509.Certificate, key any) []byte {
 
 // A login is bound to its certificate. If one key has certificates from two companies, a login for one is not valid for the other.
 func TestLoginNamesItsCertificate(t *testing.T) {
-	a, key, sender := newAuthority(t), ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize)), mail.SenderKey{}
+	a := newAuthority(t)
+	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize))
+	sender := mail.SenderKey{}
 	request, err := Sign([][]byte{a.certify(template("Madeup Leasing", false), key.Public())}, key, sender, time.Now().Add(time.Hour))
 	if err != nil {
 		t.Fatal(err)

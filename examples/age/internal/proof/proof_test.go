@@ -55,8 +55,17 @@ func TestAnAnswerNamesNobody(t *testing.T) {
 	for _, q := range []Question{question, on(""), questionWith(func(q *Question) { q.Verifier = "cinema.example" })} {
 		answer := mustProve(t, prover, credential, q, now)
 		a, err := Check(answer, q, prover.PublicKey(), issuerPublic, now)
-		if err != nil || a.Date != "2030-03-01" || bytes.Contains(answer.Payload, []byte("2012-")) || holderPublic.Equal(ed25519.PublicKey(a.Holder)) {
-			t.Errorf("Check of the answer %s: %v; want a valid answer for 2030-03-01, without the date of birth or the holder's key", answer.Payload, err)
+		if err != nil {
+			t.Fatalf("Check of the answer %s: %v", answer.Payload, err)
+		}
+		if a.Date != "2030-03-01" {
+			t.Errorf("the answer's date = %q, want 2030-03-01", a.Date)
+		}
+		if bytes.Contains(answer.Payload, []byte("2012-")) {
+			t.Errorf("the answer reveals the date of birth: %s", answer.Payload)
+		}
+		if holderPublic.Equal(ed25519.PublicKey(a.Holder)) {
+			t.Errorf("the answer reveals the holder's key: %s", answer.Payload)
 		}
 		pseudonyms[string(a.Holder)] = true
 	}
