@@ -40,7 +40,7 @@ func unsealStream(t testing.TB, keys *claviger.Keys, src io.Reader) (size int64,
 func TestGibibyteStreamTakesLittleMemory(t *testing.T) {
 	testtier.Long(t)
 	const streamSize, limit = 1 << 30, 32 << 20
-	keys := newFixture(t).open(t, "m")
+	keys := newFixture(t).openKeys(t, "m")
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	src, dst := io.Pipe()
@@ -59,22 +59,22 @@ func TestGibibyteStreamTakesLittleMemory(t *testing.T) {
 
 // BenchmarkStream reports the time for a stream of 16 MiB, relative to bare AES-256-GCM with the same chunk size.
 func BenchmarkStream(b *testing.B) {
-	keys := newFixture(b).open(b, "m")
+	keys := newFixture(b).openKeys(b, "m")
 	data := bytes.Repeat([]byte{1}, 16<<20)
 	bare := newBareCipher(b)
 	b.Run("Writer", func(b *testing.B) {
 		ratiotest.Compare(b, "gcm",
-			func() error { return bare.seal(io.Discard, data) },
+			func() error { return bare.sealChunks(io.Discard, data) },
 			func() error { return sealStream(b, keys, io.Discard, data, 1) })
 	})
 	b.Run("Reader", func(b *testing.B) {
 		var ciphertext bytes.Buffer
-		if err := bare.seal(&ciphertext, data); err != nil {
+		if err := bare.sealChunks(&ciphertext, data); err != nil {
 			b.Fatal(err)
 		}
 		blob := sealText(b, keys, string(data))
 		ratiotest.Compare(b, "gcm",
-			func() error { return bare.open(bytes.NewReader(ciphertext.Bytes())) },
+			func() error { return bare.openChunks(bytes.NewReader(ciphertext.Bytes())) },
 			func() error { return errorOf(unsealStream(b, keys, bytes.NewReader(blob))) })
 	})
 }
@@ -82,7 +82,7 @@ func BenchmarkStream(b *testing.B) {
 // BenchmarkBlob reports the time for a blob of 1 KiB, relative to the same call in enclave/app.
 func BenchmarkBlob(b *testing.B) {
 	f := newFixture(b)
-	keys := f.open(b, "m")
+	keys := f.openKeys(b, "m")
 	a := f.site.Machine("server").Start(f.build).App
 	ctx := b.Context()
 	data := make([]byte, 1<<10)
@@ -119,7 +119,7 @@ func newBareCipher(b *testing.B) *bareCipher {
 	return &bareCipher{gcm: gcm, nonce: make([]byte, gcm.NonceSize()), buffer: make([]byte, chunkSize+tagSize)}
 }
 
-func (c *bareCipher) seal(dst io.Writer, data []byte) error {
+func (c *bareCipher) sealChunks(dst io.Writer, data []byte) error {
 	for chunk := range slices.Chunk(data, chunkSize) {
 		if _, err := dst.Write(c.gcm.Seal(c.buffer[:0], c.nonce, chunk, nil)); err != nil {
 			return err
@@ -128,7 +128,7 @@ func (c *bareCipher) seal(dst io.Writer, data []byte) error {
 	return nil
 }
 
-func (c *bareCipher) open(src *bytes.Reader) error {
+func (c *bareCipher) openChunks(src *bytes.Reader) error {
 	for src.Len() > 0 {
 		if _, err := io.ReadFull(src, c.buffer); err != nil {
 			return err

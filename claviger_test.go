@@ -105,7 +105,7 @@ func TestOpenExplainsRefusals(t *testing.T) {
 func TestBadBlobsAreExplained(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	keys := f.open(t, "m")
+	keys := f.openKeys(t, "m")
 	blob := sealText(t, keys, order)
 	checkOpens(t, keys, sealText(t, keys, ""), "")
 
@@ -127,8 +127,8 @@ func TestBadBlobsAreExplained(t *testing.T) {
 		{"cut in the header", blob[:40], claviger.ErrFormat, "ends within its header"},
 		{"cut in the body", blob[:len(blob)-1], claviger.ErrDamaged, "changed"},
 		{"extended", append(slices.Clone(blob), '\n'), claviger.ErrDamaged, "changed"},
-		{"another policy's", sealText(t, otherPolicy.open(t, "m"), order), claviger.ErrForeign, f.build.Policy},
-		{"another program's", sealText(t, otherName.open(t, "m"), order), claviger.ErrForeign, "ledger/seal instead of orders/seal"},
+		{"another policy's", sealText(t, otherPolicy.openKeys(t, "m"), order), claviger.ErrForeign, f.build.Policy},
+		{"another program's", sealText(t, otherName.openKeys(t, "m"), order), claviger.ErrForeign, "ledger/seal instead of orders/seal"},
 	} {
 		_, err := keys.Unseal(t.Context(), c.blob, nil)
 		checkError(t, c.name, err, c.want, c.text)
@@ -137,7 +137,7 @@ func TestBadBlobsAreExplained(t *testing.T) {
 
 func TestEveryAlteredByteGivesAnExportedError(t *testing.T) {
 	t.Parallel()
-	keys := newFixture(t).open(t, "m")
+	keys := newFixture(t).openKeys(t, "m")
 	blob := sealText(t, keys, order)
 	expected := []error{claviger.ErrFormat, claviger.ErrForeign, claviger.ErrDamaged, claviger.ErrKeyVersion}
 	for i := range blob {
@@ -152,7 +152,7 @@ func TestEveryAlteredByteGivesAnExportedError(t *testing.T) {
 
 func TestStreamThatEndsEarlyIsDamaged(t *testing.T) {
 	t.Parallel()
-	keys := newFixture(t).open(t, "m")
+	keys := newFixture(t).openKeys(t, "m")
 	text := strings.Repeat("x", 3*chunkSize)
 	var file bytes.Buffer
 	w, err := keys.Writer(t.Context(), &file, nil)
@@ -181,7 +181,7 @@ func TestStreamThatEndsEarlyIsDamaged(t *testing.T) {
 
 func TestKeyExplainsBadArguments(t *testing.T) {
 	t.Parallel()
-	keys := newFixture(t).open(t, "m")
+	keys := newFixture(t).openKeys(t, "m")
 	_, err := keys.Key(t.Context(), "db", 0)
 	checkError(t, "version 0", err, claviger.ErrConfig, "start at 1")
 	_, err = keys.Key(t.Context(), "db", 2)
@@ -195,7 +195,7 @@ func TestKeyExplainsBadArguments(t *testing.T) {
 func TestAppsShareBlobsAndKeys(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	keys := f.open(t, "m")
+	keys := f.openKeys(t, "m")
 	a := f.site.Machine("server").Start(f.build).App
 	if got, err := a.Unseal(t.Context(), sealText(t, keys, order), nil); err != nil || string(got) != order {
 		t.Errorf("App.Unseal = %q, %v; want %q", got, err, order)
@@ -219,7 +219,7 @@ func TestRevokedBuildStopsSealingAtTheRotation(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFixture(t)
-	keys := f.open(t, "m")
+	keys := f.openKeys(t, "m")
 	sealText(t, keys, order)
 	f.policy.Allow()
 	_, err := keys.Key(t.Context(), "db", 1)
@@ -244,7 +244,7 @@ func TestRunningProgramFollowsItsKeyVersions(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFixture(t)
-	keys := f.open(t, "m")
+	keys := f.openKeys(t, "m")
 	blob := sealText(t, keys, order)
 	f.policy.Rotate()
 	if f.policy.Retire() == nil {
@@ -269,7 +269,7 @@ func TestOutageStopsSealingButNotUnsealing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFixture(t)
-	keys := f.open(t, "m")
+	keys := f.openKeys(t, "m")
 	blob := sealText(t, keys, order)
 	f.site.LoseCluster()
 	err := awaitError(t, 100*time.Millisecond, func(ctx context.Context) error {
@@ -299,9 +299,9 @@ func TestOutageStopsSealingButNotUnsealing(t *testing.T) {
 func TestConcurrentCallsWorkUntilClose(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	keys := f.open(t, "m")
+	keys := f.openKeys(t, "m")
 	ctx := t.Context()
-	blob := sealText(t, f.open(t, "other"), order)
+	blob := sealText(t, f.openKeys(t, "other"), order)
 	calls := map[string]func() (any, error){
 		"Seal":   func() (any, error) { return keys.Seal(ctx, nil, nil) },
 		"Unseal": func() (any, error) { return keys.Unseal(ctx, blob, nil) },

@@ -34,7 +34,7 @@ func newFixture(t testing.TB) *fixture {
 	return f
 }
 
-func (f *fixture) open(t testing.TB, machine string) *claviger.Keys {
+func (f *fixture) openKeys(t testing.TB, machine string) *claviger.Keys {
 	t.Helper()
 	keys, err := f.site.Machine(machine).Keys(f.build)
 	if err != nil {
@@ -49,7 +49,7 @@ var (
 )
 
 // openOn replaces Open in the examples, whose cluster does not exist yet when they are compiled.
-func openOn(machine string) *claviger.Keys { return exampleFixture().open(examples, machine) }
+func openOn(machine string) *claviger.Keys { return exampleFixture().openKeys(examples, machine) }
 
 // exampleTB has the methods of testing.TB that apptest calls, because an example has no testing.T.
 type exampleTB struct {

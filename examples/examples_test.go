@@ -28,10 +28,10 @@ import (
 
 const runtime = "S:4924 PROD:1"
 
-// keys is a fake key service.
-type keys struct{ root secret.Key }
+// fakeKeys is a fake key service.
+type fakeKeys struct{ root secret.Key }
 
-func (k keys) Key(_ context.Context, name, purpose string) (secret.Key, error) {
+func (k fakeKeys) Key(_ context.Context, name, purpose string) (secret.Key, error) {
 	return k.root.Derive(purpose+" "+name, 32)
 }
 
@@ -58,7 +58,7 @@ func deployExample(t testing.TB, example string) *project {
 	root, err := secret.New([]byte(strings.Repeat("k", 32)))
 	failOnError(t, err)
 	host, err := functions.New(t.Context(), functions.Config{
-		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(startEngine(t)), Files: persisttest.NewFiles(),
+		Keys: fakeKeys{root}, Runtime: runtime, Runner: functions.NewRunner(startEngine(t)), Files: persisttest.NewFiles(),
 		NoFreshnessUnsafe: true, OpenToAnyOwner: true,
 	})
 	failOnError(t, err)
@@ -113,26 +113,26 @@ func (p *project) wantException(words, function string, args ...any) {
 	}
 }
 
-// store is an engine.Host that keeps its data in a map.
-type store struct {
+// memoryHost is an engine.Host that keeps its data in a map.
+type memoryHost struct {
 	kv  map[string][]byte
 	key byte
 }
 
-func (s *store) KVGet(_ context.Context, k string) ([]byte, bool, error) {
+func (s *memoryHost) KVGet(_ context.Context, k string) ([]byte, bool, error) {
 	v, ok := s.kv[k]
 	return v, ok, nil
 }
-func (s *store) KVPut(_ context.Context, k string, v []byte) error { s.kv[k] = v; return nil }
-func (s *store) KVDelete(_ context.Context, k string) error        { delete(s.kv, k); return nil }
-func (s *store) KVList(context.Context, string, int) ([]string, error) {
+func (s *memoryHost) KVPut(_ context.Context, k string, v []byte) error { s.kv[k] = v; return nil }
+func (s *memoryHost) KVDelete(_ context.Context, k string) error        { delete(s.kv, k); return nil }
+func (s *memoryHost) KVList(context.Context, string, int) ([]string, error) {
 	return nil, errors.New("not used")
 }
-func (s *store) ProjectKey(context.Context) ([]byte, error) {
+func (s *memoryHost) ProjectKey(context.Context) ([]byte, error) {
 	return bytes.Repeat([]byte{s.key}, 32), nil
 }
-func (s *store) Random(p []byte) error { _, err := rand.Read(p); return err }
-func (s *store) Now() time.Time        { return time.Unix(1_800_000_000, 0) }
+func (s *memoryHost) Random(p []byte) error { _, err := rand.Read(p); return err }
+func (s *memoryHost) Now() time.Time        { return time.Unix(1_800_000_000, 0) }
 
 func tokenOf(user string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(user))) }
 
@@ -160,7 +160,7 @@ func TestConclavePass(t *testing.T) {
 }
 
 func exercisePasswordManager(t *testing.T, p *engine.Program) {
-	s := &store{kv: map[string][]byte{}, key: 1}
+	s := &memoryHost{kv: map[string][]byte{}, key: 1}
 	call := func(fn string, args ...any) (string, error) {
 		b, err := json.Marshal(args)
 		if err != nil {

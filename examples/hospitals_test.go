@@ -27,7 +27,7 @@ func deployHospitals(t *testing.T, names ...string) (callers map[string]*project
 	root, err := secret.New([]byte(strings.Repeat("k", 32)))
 	failOnError(t, err)
 	host, err := functions.New(t.Context(), functions.Config{
-		Keys: keys{root}, Runtime: runtime, Runner: functions.NewRunner(startEngine(t)), Files: persisttest.NewFiles(),
+		Keys: fakeKeys{root}, Runtime: runtime, Runner: functions.NewRunner(startEngine(t)), Files: persisttest.NewFiles(),
 		NoFreshnessUnsafe: true, OpenToAnyOwner: true, Python: []string{pythontest.Folder(t)},
 	})
 	failOnError(t, err)
@@ -106,7 +106,7 @@ func TestHospitalNoticesAnotherStudy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	names := []string{"north", "south", "west"}
-	fill := func() (north *project, study string, records json.RawMessage) {
+	startStudy := func() (north *project, study string, records json.RawMessage) {
 		as, madeUp := deployHospitals(t, names...)
 		study = mustCall[string](as["north"], "begin", names)
 		records = mustCall[json.RawMessage](madeUp, "records", "north", 100)
@@ -116,8 +116,8 @@ func TestHospitalNoticesAnotherStudy(t *testing.T) {
 		as["west"].wantResult(`{"given":{"north":false,"south":true,"west":true},"study":"`+study+`"}`, "status")
 		return as["north"], study, records
 	}
-	_, told, _ := fill()
-	north, _, records := fill()
-	north.wantException("another study", "contribute", told, records)
+	_, firstStudy, _ := startStudy()
+	north, _, records := startStudy()
+	north.wantException("another study", "contribute", firstStudy, records)
 	north.wantException("records of north are missing", "model")
 }

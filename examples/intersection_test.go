@@ -28,7 +28,7 @@ func TestIntersection(t *testing.T) {
 	p.wantException("no such session", "look", s.Session)
 }
 
-func TestLists(t *testing.T) {
+func TestIntersectionRefusesBadLists(t *testing.T) {
 	t.Parallel()
 	p := deployExample(t, "private-set-intersection")
 	for _, most := range []any{0, 20_001, 1.5, "4", nil} {

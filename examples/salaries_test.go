@@ -8,7 +8,7 @@ import (
 type round struct{ Round string }
 type person struct{ Secret, Badge string }
 
-type shown struct {
+type roundStatus struct {
 	People []struct {
 		Name, Badge string
 		Ready       bool
@@ -26,7 +26,7 @@ func TestSalaries(t *testing.T) {
 	p.wantException("under this name", "join", r, "Bob")
 	dan := mustCall[person](p, "join", r, "Dan")
 	p.wantException("the round is full", "join", r, "Eve's friend")
-	people := mustCall[shown](p, "look", r).People
+	people := mustCall[roundStatus](p, "look", r).People
 	if !slices.ContainsFunc(people, func(s struct {
 		Name, Badge string
 		Ready       bool
@@ -54,7 +54,7 @@ func TestSalaries(t *testing.T) {
 	p.wantResult(`{"of":4,"less":3,"equal":0,"more":0}`, "compare", r, dan.Secret)
 }
 
-func TestRounds(t *testing.T) {
+func TestSalariesRefusesBadRounds(t *testing.T) {
 	t.Parallel()
 	p := deployExample(t, "salaries")
 	one, other := mustCall[round](p, "open", "a", 3).Round, mustCall[round](p, "open", "a", 3).Round

@@ -25,7 +25,7 @@ type credential struct {
 // An option changes a certificate, or its key, before it is issued.
 type option func(*credential)
 
-func authority(c *credential) {
+func asAuthority(c *credential) {
 	c.certificate.IsCA = true
 	c.certificate.KeyUsage = x509.KeyUsageCertSign
 	c.certificate.ExtKeyUsage = nil
@@ -37,10 +37,10 @@ func expiresIn(d time.Duration) option {
 
 // newRoot returns a self-signed authority. All roots have the same name, so only their keys tell them apart.
 func newRoot(t *testing.T) *credential {
-	return (&credential{t: t}).issue("Imaginary Exchange", authority)
+	return (&credential{t: t}).issueTo("Imaginary Exchange", asAuthority)
 }
 
-func (issuer *credential) issue(organization string, options ...option) *credential {
+func (issuer *credential) issueTo(organization string, options ...option) *credential {
 	t := issuer.t
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -65,7 +65,7 @@ func (issuer *credential) issue(organization string, options ...option) *credent
 	return c
 }
 
-func (c *credential) sign(sender mail.SenderKey, validFor time.Duration) login.Request {
+func (c *credential) signLogin(sender mail.SenderKey, validFor time.Duration) login.Request {
 	c.t.Helper()
 	request, err := login.Sign(c.chain, c.key, sender, time.Now().Add(validFor))
 	must(c.t, err)

@@ -89,14 +89,14 @@ func (m *market) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, 
 		return nil, err
 	}
 	m.lastLetter = raw
-	return m.record(m.Door.Deliver(ctx, bytes.NewReader(raw)))
+	return m.recordResponse(m.Door.Deliver(ctx, bytes.NewReader(raw)))
 }
 
 func (m *market) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
-	return m.record(m.Door.Poll(ctx, io.TeeReader(letter, m)))
+	return m.recordResponse(m.Door.Poll(ctx, io.TeeReader(letter, m)))
 }
 
-func (m *market) record(answer io.ReadCloser, err error) (io.ReadCloser, error) {
+func (m *market) recordResponse(answer io.ReadCloser, err error) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -127,13 +127,13 @@ func (m *market) newUser() *user {
 func (m *market) logIn(c *credential) *user {
 	m.t.Helper()
 	u := m.newUser()
-	if session := ask[login.Session](u, "login", c.sign(u.key, time.Hour)); session.Party != c.certificate.Subject.Organization[0] {
+	if session := mustCall[login.Session](u, "login", c.signLogin(u.key, time.Hour)); session.Party != c.certificate.Subject.Organization[0] {
 		m.t.Fatalf("logged in as %q, want the certificate's organization", session.Party)
 	}
 	return u
 }
 
-func (u *user) call(topic string, request any) ([]byte, error) {
+func (u *user) callTopic(topic string, request any) ([]byte, error) {
 	body, raw := request.([]byte)
 	if !raw {
 		body, _ = json.Marshal(request)
@@ -141,25 +141,25 @@ func (u *user) call(topic string, request any) ([]byte, error) {
 	return u.client.Call(u.t.Context(), topic, body)
 }
 
-func ask[Answer any](u *user, topic string, request any) (answer Answer) {
+func mustCall[Answer any](u *user, topic string, request any) (answer Answer) {
 	u.t.Helper()
-	body, err := u.call(topic, request)
+	body, err := u.callTopic(topic, request)
 	must(u.t, err)
 	must(u.t, json.Unmarshal(body, &answer))
 	return answer
 }
 
-func (u *user) refused(topic string, request any, reason string) {
+func (u *user) expectRefusal(topic string, request any, reason string) {
 	u.t.Helper()
-	answer, err := u.call(topic, request)
+	answer, err := u.callTopic(topic, request)
 	if refusal, ok := errors.AsType[*client.Refused](err); !ok || !strings.Contains(refusal.Text, reason) {
 		u.t.Errorf("%s: %s, %v; want a refusal with %q", topic, answer, err, reason)
 	}
 }
 
-func lists[T comparable](u *user, topic string, want ...T) {
+func expectList[T comparable](u *user, topic string, want ...T) {
 	u.t.Helper()
-	if got := ask[[]T](u, topic, nil); !slices.Equal(got, want) {
+	if got := mustCall[[]T](u, topic, nil); !slices.Equal(got, want) {
 		u.t.Errorf("%s: %+v, want %+v", topic, got, want)
 	}
 }
@@ -167,27 +167,27 @@ func lists[T comparable](u *user, topic string, want ...T) {
 func TestTradeCountsWhenBothHaveConfirmed(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	seller, buyer := m.logIn(m.root.issue(bank)), m.logIn(m.root.issue(mill))
-	proposed := ask[trade](seller, "propose", wheat)
-	seller.refused("confirm", proposed.ID, "the other party")
-	m.logIn(m.root.issue(bank)).refused("confirm", proposed.ID, "the other party") // a colleague
-	lists(buyer, "trades", trade{ID: proposed.ID, terms: wheat, Proposer: bank, Status: "proposed"})
-	lists[position](buyer, "positions")
-	lists[position](seller, "positions")
+	seller, buyer := m.logIn(m.root.issueTo(bank)), m.logIn(m.root.issueTo(mill))
+	proposed := mustCall[trade](seller, "propose", wheat)
+	seller.expectRefusal("confirm", proposed.ID, "the other party")
+	m.logIn(m.root.issueTo(bank)).expectRefusal("confirm", proposed.ID, "the other party") // a colleague
+	expectList(buyer, "trades", trade{ID: proposed.ID, terms: wheat, Proposer: bank, Status: "proposed"})
+	expectList[position](buyer, "positions")
+	expectList[position](seller, "positions")
 
-	confirmed := ask[trade](buyer, "confirm", proposed.ID)
+	confirmed := mustCall[trade](buyer, "confirm", proposed.ID)
 	back := terms{Buyer: bank, Seller: mill, Instrument: wheat.Instrument, Quantity: 120, PriceCents: 21_100}
-	second := ask[trade](seller, "confirm", ask[trade](buyer, "propose", back).ID)
-	unwanted := ask[trade](seller, "propose", wheat)
-	ask[string](buyer, "cancel", unwanted.ID)
-	buyer.refused("confirm", unwanted.ID, "no trade")
-	buyer.refused("confirm", proposed.ID, "already")
-	seller.refused("cancel", proposed.ID, "already")
+	second := mustCall[trade](seller, "confirm", mustCall[trade](buyer, "propose", back).ID)
+	unwanted := mustCall[trade](seller, "propose", wheat)
+	mustCall[string](buyer, "cancel", unwanted.ID)
+	buyer.expectRefusal("confirm", unwanted.ID, "no trade")
+	buyer.expectRefusal("confirm", proposed.ID, "already")
+	seller.expectRefusal("cancel", proposed.ID, "already")
 
-	lists(seller, "trades", confirmed, second)
-	lists(buyer, "positions", position{wheat.Instrument, 380})
-	lists(seller, "positions", position{wheat.Instrument, -380})
-	if rest := ask[[]trade](seller, "trades", page{Skip: 1}); !slices.Equal(rest, []trade{second}) {
+	expectList(seller, "trades", confirmed, second)
+	expectList(buyer, "positions", position{wheat.Instrument, 380})
+	expectList(seller, "positions", position{wheat.Instrument, -380})
+	if rest := mustCall[[]trade](seller, "trades", page{Skip: 1}); !slices.Equal(rest, []trade{second}) {
 		t.Errorf("trades with skip 1 = %+v, want only the second trade", rest)
 	}
 }
@@ -195,21 +195,21 @@ func TestTradeCountsWhenBothHaveConfirmed(t *testing.T) {
 func TestPartySeesOnlyItsOwnTrades(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	seller, buyer, other := m.logIn(m.root.issue(bank)), m.logIn(m.root.issue(mill)), m.logIn(m.root.issue(fund))
-	id := ask[trade](seller, "propose", wheat).ID
-	other.refused("confirm", id, "no trade")
-	other.refused("cancel", id, "no trade")
-	other.refused("propose", wheat, "either the buyer or the seller")
-	ask[trade](buyer, "confirm", id)
-	other.refused("confirm", id, "no trade")
-	lists[trade](other, "trades")
-	lists[position](other, "positions")
-	lists(other, "parties", bank, fund, mill)
+	seller, buyer, other := m.logIn(m.root.issueTo(bank)), m.logIn(m.root.issueTo(mill)), m.logIn(m.root.issueTo(fund))
+	id := mustCall[trade](seller, "propose", wheat).ID
+	other.expectRefusal("confirm", id, "no trade")
+	other.expectRefusal("cancel", id, "no trade")
+	other.expectRefusal("propose", wheat, "either the buyer or the seller")
+	mustCall[trade](buyer, "confirm", id)
+	other.expectRefusal("confirm", id, "no trade")
+	expectList[trade](other, "trades")
+	expectList[position](other, "positions")
+	expectList(other, "parties", bank, fund, mill)
 
-	stranger := m.newUser()
+	anonymous := m.newUser()
 	for topic := range m.config.Topics {
 		if topic != "login" {
-			stranger.refused(topic, nil, "log in first")
+			anonymous.expectRefusal(topic, nil, "log in first")
 		}
 	}
 }
@@ -217,68 +217,68 @@ func TestPartySeesOnlyItsOwnTrades(t *testing.T) {
 func TestCertificates(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	stolen := m.root.issue(bank)
-	stolen.key = m.root.issue(fund).key
+	stolen := m.root.issueTo(bank)
+	stolen.key = m.root.issueTo(fund).key
 	for _, c := range []struct {
 		credential *credential
 		reason     string
 	}{
-		{newRoot(t).issue(bank), "unknown authority"},
-		{m.root.issue(fund).issue(bank), "not accepted"}, // a party's certificate is not a CA
-		{m.root.issue(bank, expiresIn(-time.Minute)), "expired"},
-		{m.root.issue("Desk", authority, expiresIn(-time.Minute)).issue(bank), "expired"},
-		{m.root.issue(bank, func(c *credential) { c.certificate.ExtKeyUsage[0] = x509.ExtKeyUsageServerAuth }), "key usage"},
-		{m.root.issue(bank, func(c *credential) { c.certificate.KeyUsage = x509.KeyUsageKeyAgreement }), "key usage"},
-		{m.root.issue(fund, func(c *credential) { c.certificate.Subject.Organization = []string{fund, bank} }), "one organization"},
+		{newRoot(t).issueTo(bank), "unknown authority"},
+		{m.root.issueTo(fund).issueTo(bank), "not accepted"}, // a party's certificate is not a CA
+		{m.root.issueTo(bank, expiresIn(-time.Minute)), "expired"},
+		{m.root.issueTo("Desk", asAuthority, expiresIn(-time.Minute)).issueTo(bank), "expired"},
+		{m.root.issueTo(bank, func(c *credential) { c.certificate.ExtKeyUsage[0] = x509.ExtKeyUsageServerAuth }), "key usage"},
+		{m.root.issueTo(bank, func(c *credential) { c.certificate.KeyUsage = x509.KeyUsageKeyAgreement }), "key usage"},
+		{m.root.issueTo(fund, func(c *credential) { c.certificate.Subject.Organization = []string{fund, bank} }), "one organization"},
 		{stolen, "has not signed"},
 		{m.root, "1 to 4 certificates"},
 	} {
 		u := m.newUser()
-		u.refused("login", c.credential.sign(u.key, time.Hour), c.reason)
-		u.refused("trades", nil, "log in first")
+		u.expectRefusal("login", c.credential.signLogin(u.key, time.Hour), c.reason)
+		u.expectRefusal("trades", nil, "log in first")
 	}
 
-	_, edwards, err := ed25519.GenerateKey(rand.Reader)
+	_, ed25519Key, err := ed25519.GenerateKey(rand.Reader)
 	must(t, err)
-	factors, err := rsa.GenerateKey(rand.Reader, 2048)
+	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	must(t, err)
-	m.logIn(m.root.issue(mill, func(c *credential) { c.key = edwards }))
-	m.logIn(m.root.issue(mill, func(c *credential) { c.key = factors }))
-	lists(m.logIn(m.root.issue("Desk", authority).issue(mill)), "parties", mill)
+	m.logIn(m.root.issueTo(mill, func(c *credential) { c.key = ed25519Key }))
+	m.logIn(m.root.issueTo(mill, func(c *credential) { c.key = rsaKey }))
+	expectList(m.logIn(m.root.issueTo("Desk", asAuthority).issueTo(mill)), "parties", mill)
 }
 
 func TestReplayedLogin(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	certificate := m.root.issue(bank)
+	certificate := m.root.issueTo(bank)
 	owner, thief := m.newUser(), m.newUser()
-	request := certificate.sign(owner.key, time.Hour)
-	ask[login.Session](owner, "login", request)
+	request := certificate.signLogin(owner.key, time.Hour)
+	mustCall[login.Session](owner, "login", request)
 	letter := m.lastLetter
 
-	thief.refused("login", request, "for this sender")
-	thief.refused("trades", nil, "log in first")
-	owner.refused("login", request, "used already")
+	thief.expectRefusal("login", request, "for this sender")
+	thief.expectRefusal("trades", nil, "log in first")
+	owner.expectRefusal("login", request, "used already")
 	longer := request
 	longer.Until += 3600
-	owner.refused("login", longer, "has not signed")
-	owner.refused("login", certificate.sign(owner.key, login.MaxAge+time.Hour), "must end within")
+	owner.expectRefusal("login", longer, "has not signed")
+	owner.expectRefusal("login", certificate.signLogin(owner.key, login.MaxAge+time.Hour), "must end within")
 
 	// Once the session has expired, replaying the request or the host's copy of the encrypted message does not open a new one.
 	m.ahead.Store(int64(2 * time.Hour))
-	owner.refused("login", request, "must end within")
+	owner.expectRefusal("login", request, "must end within")
 	_, err := m.Deliver(t.Context(), bytes.NewReader(letter))
 	must(t, err)
-	owner.refused("trades", nil, "log in first")
-	ask[login.Session](owner, "login", certificate.sign(owner.key, 3*time.Hour))
-	lists[trade](owner, "trades")
+	owner.expectRefusal("trades", nil, "log in first")
+	mustCall[login.Session](owner, "login", certificate.signLogin(owner.key, 3*time.Hour))
+	expectList[trade](owner, "trades")
 }
 
 // A login for one trade register, such as a training system, is refused by another that trusts the same CA.
 func TestLoginForAnotherRegister(t *testing.T) {
 	t.Parallel()
 	m := newNamedMarket(t, "\ufeffreal\r\n")
-	c, clerk := m.root.issue(bank), m.newUser()
+	c, clerk := m.root.issueTo(bank), m.newUser()
 	signFor := func(register string) login.Request {
 		request, err := login.SignFor(register, c.chain, c.key, clerk.key, time.Now().Add(time.Hour))
 		must(t, err)
@@ -286,28 +286,28 @@ func TestLoginForAnotherRegister(t *testing.T) {
 	}
 	for _, other := range []string{"training", ""} {
 		request := signFor(other)
-		clerk.refused("login", request, `this one is "real"`)
+		clerk.expectRefusal("login", request, `this one is "real"`)
 		request.Register = "real"
-		clerk.refused("login", request, "has not signed")
+		clerk.expectRefusal("login", request, "has not signed")
 	}
-	ask[login.Session](clerk, "login", signFor("real"))
+	mustCall[login.Session](clerk, "login", signFor("real"))
 }
 
 func TestSessionEndsWithCertificate(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	u := m.logIn(m.root.issue(bank, expiresIn(20*time.Minute)))
-	lists[trade](u, "trades")
+	u := m.logIn(m.root.issueTo(bank, expiresIn(20*time.Minute)))
+	expectList[trade](u, "trades")
 	m.ahead.Store(int64(30 * time.Minute))
-	u.refused("trades", nil, "log in first")
+	u.expectRefusal("trades", nil, "log in first")
 }
 
 func TestBadRequests(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	u := m.logIn(m.root.issue(bank))
-	u.refused("propose", wheat, "never logged in")
-	m.logIn(m.root.issue(mill))
+	u := m.logIn(m.root.issueTo(bank))
+	u.expectRefusal("propose", wheat, "never logged in")
+	m.logIn(m.root.issueTo(mill))
 	for reason, change := range map[string]func(*terms){
 		"either the buyer": func(t *terms) { t.Buyer = bank },
 		"instrument":       func(t *terms) { t.Instrument = "'; DROP TABLE trades" },
@@ -316,20 +316,20 @@ func TestBadRequests(t *testing.T) {
 	} {
 		bad := wheat
 		change(&bad)
-		u.refused("propose", bad, reason)
+		u.expectRefusal("propose", bad, reason)
 	}
-	u.refused("propose", []byte(`{"status": "confirmed"}`), "unknown field")
-	u.refused("trades", []byte(`{} {}`), "trailing data")
-	u.refused("login", make([]byte, maxRequest+1), "more than")
-	lists[trade](u, "trades")
+	u.expectRefusal("propose", []byte(`{"status": "confirmed"}`), "unknown field")
+	u.expectRefusal("trades", []byte(`{} {}`), "trailing data")
+	u.expectRefusal("login", make([]byte, maxRequest+1), "more than")
+	expectList[trade](u, "trades")
 }
 
 // The host finds no trade data in traffic, logs or the disk. It can move the app to another machine, but cannot roll back its disk.
 func TestHost(t *testing.T) {
 	t.Parallel()
 	m := newMarket(t)
-	seller, buyer := m.logIn(m.root.issue(bank)), m.logIn(m.root.issue(mill))
-	id := ask[trade](seller, "propose", wheat).ID
+	seller, buyer := m.logIn(m.root.issueTo(bank)), m.logIn(m.root.issueTo(mill))
+	id := mustCall[trade](seller, "propose", wheat).ID
 	m.running.Stop()
 	unconfirmed := m.machine.Disk()
 
@@ -337,9 +337,9 @@ func TestHost(t *testing.T) {
 	there.SetDisk(unconfirmed)
 	m.running = there.Start(m.config)
 	m.Lead(m.running)
-	ask[trade](buyer, "confirm", id)
-	buyer.refused("confirm", id, "already")
-	lists(buyer, "positions", position{wheat.Instrument, wheat.Quantity})
+	mustCall[trade](buyer, "confirm", id)
+	buyer.expectRefusal("confirm", id, "already")
+	expectList(buyer, "positions", position{wheat.Instrument, wheat.Quantity})
 	m.running.Stop()
 
 	for name, file := range there.Disk() {

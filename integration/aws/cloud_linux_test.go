@@ -79,10 +79,10 @@ type machine struct {
 
 func newCloud(t *testing.T) *cloud {
 	testdata, err := filepath.Abs("testdata")
-	check(t, err)
+	must(t, err)
 	c := &cloud{t: t, dir: t.TempDir(), testdata: testdata, hosts: map[netip.Addr]*host{}, machines: map[netip.Addr]*machine{}}
-	check(t, os.WriteFile(c.dir+"/account.json", []byte("{}"), 0o600))
-	check(t, exec.Command(programs+"/claviger", "sim", "init", c.dir+"/sim").Run())
+	must(t, os.WriteFile(c.dir+"/account.json", []byte("{}"), 0o600))
+	must(t, exec.Command(programs+"/claviger", "sim", "init", c.dir+"/sim").Run())
 	for _, address := range slices.Concat(nodeAddresses, []netip.Addr{guestAddress, readerAddress}) {
 		c.hosts[address] = newHost(t, address)
 	}
@@ -90,22 +90,22 @@ func newCloud(t *testing.T) *cloud {
 		go h.relayConnections(c.routeConnection)
 	}
 	moto := c.startProcess(readerAddress, "env", "MOTO_EC2_LOAD_DEFAULT_AMIS=false", "python3", testdata+"/ec2.py", motoPort)
-	check(t, moto.Await(startTimeout, "moto is listening"))
+	must(t, moto.Await(startTimeout, "moto is listening"))
 	return c
 }
 
-// environment returns the variables that all processes get. None is inherited, so that no real credential can be used.
-func (c *cloud) environment(home, path string) []string {
+// baseEnvironment returns the variables that all processes get. None is inherited, so that no real credential can be used.
+func (c *cloud) baseEnvironment(home, path string) []string {
 	return []string{"HOME=" + home, "PATH=" + path, "AWS_EC2_METADATA_DISABLED=true", "CLAVIGER_SIM=" + c.dir + "/sim/world.json"}
 }
 
 func (c *cloud) startProcess(address netip.Addr, args ...string) *processtest.Process {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = c.dir
-	cmd.Env = c.environment(c.dir, c.testdata+"/instance:"+programs+":"+tools+"/bin:/usr/bin:/bin")
+	cmd.Env = c.baseEnvironment(c.dir, c.testdata+"/instance:"+programs+":"+tools+"/bin:/usr/bin:/bin")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p := &processtest.Process{Cmd: cmd}
-	check(c.t, c.hosts[address].runInside(p.Start))
+	must(c.t, c.hosts[address].runInside(p.Start))
 	c.t.Cleanup(func() {
 		p.Kill()
 		if c.t.Failed() {

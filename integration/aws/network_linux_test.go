@@ -38,15 +38,15 @@ func newHost(t *testing.T, address netip.Addr) *host {
 			call()
 		}
 	}()
-	check(t, h.runInside(func() error { return unix.Unshare(unix.CLONE_NEWNET) }))
-	check(t, h.runInside(func() error {
+	must(t, h.runInside(func() error { return unix.Unshare(unix.CLONE_NEWNET) }))
+	must(t, h.runInside(func() error {
 		output, err := exec.Command("sh", "-ec", setUpHost, address.String()).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("set up the network of %s: %w\n%s", address, err, output)
 		}
 		return nil
 	}))
-	h.relay = h.listen(t, "127.0.0.1:1")
+	h.relay = h.listenTCP(t, "127.0.0.1:1")
 	return h
 }
 
@@ -57,8 +57,8 @@ func (h *host) runInside(call func() error) error {
 	return <-result
 }
 
-func (h *host) listen(t *testing.T, address string) (listener net.Listener) {
-	check(t, h.runInside(func() (err error) {
+func (h *host) listenTCP(t *testing.T, address string) (listener net.Listener) {
+	must(t, h.runInside(func() (err error) {
 		listener, err = net.Listen("tcp4", address)
 		return err
 	}))

@@ -10,7 +10,7 @@ import (
 
 const checkout = "../.."
 
-func check(t *testing.T, err error) {
+func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -20,7 +20,7 @@ func check(t *testing.T, err error) {
 func readFile(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(name)
-	check(t, err)
+	must(t, err)
 	return string(text)
 }
 

@@ -58,12 +58,12 @@ func newReader(t *testing.T) *reader {
 	t.Parallel()
 	r := &reader{home: t.TempDir(), cloud: newCloud(t), lines: readPage(t)}
 	source, err := filepath.Abs(checkout)
-	check(t, err)
-	check(t, os.Mkdir(r.home+"/claviger", 0o700))
+	must(t, err)
+	must(t, os.Mkdir(r.home+"/claviger", 0o700))
 	r.runAside(fmt.Sprintf("source=%q programs=%q\n%s", source, programs, prepareHome))
 	mirror := fmt.Appendf(nil, "provider_installation {\n  filesystem_mirror { path = %q }\n}\n", tools+"/providers")
-	check(t, os.WriteFile(r.home+"/.tofurc", mirror, 0o600))
-	check(t, os.WriteFile(r.home+"/template.efi", firmwaretest.Program([]firmwaretest.Section{
+	must(t, os.WriteFile(r.home+"/.tofurc", mirror, 0o600))
+	must(t, os.WriteFile(r.home+"/template.efi", firmwaretest.Program([]firmwaretest.Section{
 		{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257 ####")},
 		{Name: ".cmdline", Data: []byte("quiet")},
 		{Name: ".linux", Data: []byte(readFile(t, checkout+"/attest/measure/testdata/boot/app.efi"))},
@@ -90,16 +90,16 @@ func (h handlerTransport) RoundTrip(request *http.Request) (*http.Response, erro
 
 func (r *reader) serveRegistry() {
 	handler := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
-	listener := r.hosts[readerAddress].listen(r.t, "127.0.0.1:0")
+	listener := r.hosts[readerAddress].listenTCP(r.t, "127.0.0.1:0")
 	go http.Serve(listener, handler)
 	config := &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}, Config: v1.Config{Cmd: []string{"true"}}}
 	image, err := mutate.ConfigFile(empty.Image, config)
-	check(r.t, err)
+	must(r.t, err)
 	r.runAside(fmt.Sprintf("sed -i 's,^ *image: ,&%s/,' examples/compose/compose.yaml", listener.Addr()))
 	for reference := range strings.FieldsSeq(r.runAside(`awk '$1 == "image:" { print $2 }' examples/compose/compose.yaml`)) {
 		tag, err := name.NewTag(reference)
-		check(r.t, err)
-		check(r.t, remote.Write(tag, image, remote.WithTransport(handlerTransport{handler})))
+		must(r.t, err)
+		must(r.t, remote.Write(tag, image, remote.WithTransport(handlerTransport{handler})))
 	}
 }
 
@@ -110,7 +110,7 @@ func (r *reader) newShell(line string) *exec.Cmd {
 	cmd.Dir = r.home + "/claviger"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	// For S3 Control, the provider puts the account's id before the endpoint's host. Only a proxy gets those requests.
-	cmd.Env = append(r.environment(r.home, r.testdata+"/reader:"+tools+"/bin:/usr/bin:/bin"), "AWS_ENDPOINT_URL="+moto, "HTTP_PROXY="+moto)
+	cmd.Env = append(r.baseEnvironment(r.home, r.testdata+"/reader:"+tools+"/bin:/usr/bin:/bin"), "AWS_ENDPOINT_URL="+moto, "HTTP_PROXY="+moto)
 	cmd.Stdin = strings.NewReader(strings.Repeat("yes\n", 10000)) // OpenTofu reads 4 KiB for one answer
 	if line == "aws configure" {
 		cmd.Stdin = strings.NewReader("dummy\ndummy\nus-east-2\n\n")
@@ -129,7 +129,7 @@ var (
 func (r *reader) runLine(line string) (output string, err error) {
 	p := &processtest.Process{Cmd: r.newShell(line)}
 	r.blocked.Store(nil)
-	check(r.t, r.hosts[readerAddress].runInside(p.Start))
+	must(r.t, r.hosts[readerAddress].runInside(p.Start))
 	for running := true; running && err == nil; {
 		select {
 		case <-p.Done():

@@ -56,10 +56,10 @@ func TestRehearsal(t *testing.T) {
 
 func (r *reader) updateGuest(readNote string) {
 	r.typeThrough("log_readers", "")
-	check(r.t, os.WriteFile(r.dir+"/refuse-uploads", nil, 0o600))
+	must(r.t, os.WriteFile(r.dir+"/refuse-uploads", nil, 0o600))
 	r.expectHarmlessFailure("an upload that fails during the update", r.lines[0], "uploading S3 Object")
 	r.expectNote("after the failed upload", readNote)
-	check(r.t, os.Remove(r.dir+"/refuse-uploads"))
+	must(r.t, os.Remove(r.dir+"/refuse-uploads"))
 
 	oldBuild := r.typeThrough("-replace", `(?s)policy revoke acme/notes ('.*?') .*"outdated" = true.*"outdated" = false`)
 	r.typeThrough("curl ", note)
@@ -82,7 +82,7 @@ func (r *reader) cleanUp() {
 	}
 	r.typeThrough("delete-snapshot", "--snapshot-id snap-")
 	left, err := r.readAccount()
-	check(r.t, err)
+	must(r.t, err)
 	if len(left.Billed) > 0 {
 		r.t.Errorf("the clean-up has left %q", left.Billed)
 	}
@@ -126,7 +126,7 @@ func (r *reader) expectNewImageOnSameDisk(address netip.Addr, before instance) {
 
 func (r *reader) expectOnlyOperatorsReachGuest() {
 	a, err := r.readAccount()
-	check(r.t, err)
+	must(r.t, err)
 	for _, rule := range a.Cards[guestAddress].Ingress {
 		if rule.Network != netip.PrefixFrom(readerAddress, 32) {
 			r.t.Errorf("the guest has the ingress rule %+v, want only the operator's address", rule)

@@ -13,22 +13,22 @@ import (
 
 // This file emulates the system calls that succeed in EGo, but with other results than on Linux.
 
-// fill writes the result of a call into the guest's memory.
-func (g *guest) fill(address uint64, result any) answer {
+// writeResult writes the result of a call into the guest's memory.
+func (g *guest) writeResult(address uint64, result any) answer {
 	raw, err := binary.Append(nil, binary.LittleEndian, result)
 	if err != nil {
-		g.end(err)
+		g.killWithFault(err)
 		return answer{}
 	}
-	if err := g.memory.write(address, raw); err != nil {
+	if err := g.memory.writeBytes(address, raw); err != nil {
 		return answer{errno: unix.EFAULT}
 	}
 	return answer{}
 }
 
-func (g *guest) prlimit(a arguments) answer   { return g.pretendLimit(a[1], a[2], a[3]) }
-func (g *guest) getrlimit(a arguments) answer { return g.pretendLimit(a[0], 0, a[1]) }
-func (g *guest) setrlimit(a arguments) answer { return g.pretendLimit(a[0], a[1], 0) }
+func (g *guest) servePrlimit(a arguments) answer   { return g.pretendLimit(a[1], a[2], a[3]) }
+func (g *guest) serveGetrlimit(a arguments) answer { return g.pretendLimit(a[0], 0, a[1]) }
+func (g *guest) serveSetrlimit(a arguments) answer { return g.pretendLimit(a[0], a[1], 0) }
 
 // pretendLimit reads and sets a resource limit that is never enforced, as edgelessrt's src/ertlibc/resource.cpp does. The process keeps
 // the limits with which its host started it. An address of zero means that the caller does not set the limit, or does not read it.
@@ -40,7 +40,7 @@ func (g *guest) pretendLimit(resource, newAddress, oldAddress uint64) answer {
 		old = unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY}
 	}
 	if newAddress != 0 {
-		raw, err := g.memory.read(newAddress, 16)
+		raw, err := g.memory.readBytes(newAddress, 16)
 		if err != nil {
 			return answer{errno: unix.EFAULT}
 		}
@@ -63,21 +63,21 @@ func initialLimits() map[uint64]unix.Rlimit {
 	}
 }
 
-// statfs describes the same half-empty file system for every path and descriptor, as edgelessrt's src/ertlibc/statfs.cpp does.
-func (g *guest) statfs(a arguments) answer {
+// serveStatfs describes the same half-empty file system for every path and descriptor, as edgelessrt's src/ertlibc/statfs.cpp does.
+func (g *guest) serveStatfs(a arguments) answer {
 	const blocks = 20_000_000
-	return g.fill(a[1], unix.Statfs_t{Type: unix.RAMFS_MAGIC, Bsize: 4096, Frsize: 4096, Namelen: 255, Blocks: blocks, Bfree: blocks / 2, Bavail: blocks / 2})
+	return g.writeResult(a[1], unix.Statfs_t{Type: unix.RAMFS_MAGIC, Bsize: 4096, Frsize: 4096, Namelen: 255, Blocks: blocks, Bfree: blocks / 2, Bavail: blocks / 2})
 }
 
-func (g *guest) lstat(a arguments) answer { return g.statFollowingLinks(a[0], a[1]) }
+func (g *guest) serveLstat(a arguments) answer { return g.statFollowingLinks(a[0], a[1]) }
 
 // serveFstatat handles the calls that are relative to an open directory, or that have flags.
-func (g *guest) fstatat(a arguments) answer {
-	if !fromRoot(0).allows(a) {
-		return g.refuse("newfstatat", unix.EBADF)
+func (g *guest) serveFstatat(a arguments) answer {
+	if !onlyWorkingDirectory(0).allowsArguments(a) {
+		return g.refuseCall("newfstatat", unix.EBADF)
 	}
-	if !among(3, unix.AT_SYMLINK_NOFOLLOW).allows(a) {
-		return g.refuse("newfstatat", unix.EINVAL)
+	if !onlyValues(3, unix.AT_SYMLINK_NOFOLLOW).allowsArguments(a) {
+		return g.refuseCall("newfstatat", unix.EINVAL)
 	}
 	return g.statFollowingLinks(a[1], a[2])
 }
@@ -90,23 +90,23 @@ func (g *guest) statFollowingLinks(pathAddress, resultAddress uint64) answer {
 	}
 	root, err := unix.Open(fmt.Sprintf("/proc/%d/root", g.cmd.Process.Pid), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return failure(err)
+		return answerWithError(err)
 	}
 	defer unix.Close(root)
 	file, err := unix.Openat2(root, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 	if err != nil {
-		return failure(err)
+		return answerWithError(err)
 	}
 	defer unix.Close(file)
 	var stat unix.Stat_t
 	if err := unix.Fstat(file, &stat); err != nil {
-		return failure(err)
+		return answerWithError(err)
 	}
-	return g.fill(resultAddress, stat)
+	return g.writeResult(resultAddress, stat)
 }
 
-// failure passes the error of one of the supervisor's system calls on to the guest.
-func failure(err error) answer {
+// answerWithError passes the error of one of the supervisor's system calls on to the guest.
+func answerWithError(err error) answer {
 	errno, ok := errors.AsType[unix.Errno](err)
 	if !ok {
 		errno = unix.EIO
@@ -125,14 +125,14 @@ func (m *memory) readText(at uint64) (string, error) {
 	return string(text), nil
 }
 
-// bind fails for a Unix socket with a path, because EGo hands that path to the host without translating it through the mounts.
-func (g *guest) bind(a arguments) answer {
-	address, err := g.memory.read(a[1], 3) // the family, and the first byte of a path
+// serveBind fails for a Unix socket with a path, because EGo hands that path to the host without translating it through the mounts.
+func (g *guest) serveBind(a arguments) answer {
+	address, err := g.memory.readBytes(a[1], 3) // the family, and the first byte of a path
 	if err != nil {
 		return answer{errno: unix.EFAULT}
 	}
 	if binary.LittleEndian.Uint16(address) == unix.AF_UNIX && address[2] != 0 {
-		return g.refuse("bind of a Unix socket", unix.ENOENT)
+		return g.refuseCall("bind of a Unix socket", unix.ENOENT)
 	}
 	return pass
 }
@@ -145,5 +145,5 @@ func (g *guest) openatBelow(a arguments) answer {
 	if a[2]&descends == descends {
 		return pass
 	}
-	return g.refuse("openat", unix.EBADF)
+	return g.refuseCall("openat", unix.EBADF)
 }

@@ -27,7 +27,9 @@ type limit struct {
 	errno    unix.Errno
 }
 
-func (l limit) allows(a arguments) bool { return slices.Contains(l.values, uint32(a[l.argument])) }
+func (l limit) allowsArguments(a arguments) bool {
+	return slices.Contains(l.values, uint32(a[l.argument]))
+}
 
 // answer is the result of a system call: a value, an error, or the decision to pass the call to the kernel.
 type answer struct {
@@ -40,12 +42,12 @@ var pass = answer{pass: true}
 
 // supportedCalls lists the system calls of EGo 1.9, grouped by the source file that dispatches them. EGo returns ENOSYS for all others.
 // The sources are those of edgelessrt, and of openenclave e2da405b with edgelessrt's 3rdparty/openenclave/ert.patch.
-var served = merge(
+var supportedCalls = mergeCalls(
 	// edgelessrt, src/ert/libc/syscalls.c: the calls that the C library needs. Only enclave memory can be mapped (src/ert/libc/mman.c).
 	calls{
 		unix.SYS_FUTEX:           {name: "futex"},
 		unix.SYS_SET_TID_ADDRESS: {name: "set_tid_address"},
-		unix.SYS_MMAP:            {name: "mmap", limits: []limit{{4, []uint32{nowhere}, unix.ENOSYS}, {5, []uint32{0}, unix.ENOSYS}}},
+		unix.SYS_MMAP:            {name: "mmap", limits: []limit{{4, []uint32{noDescriptor}, unix.ENOSYS}, {5, []uint32{0}, unix.ENOSYS}}},
 		unix.SYS_MUNMAP:          {name: "munmap"},
 		unix.SYS_MADVISE:         {name: "madvise"},
 	},
@@ -57,32 +59,32 @@ var served = merge(
 		unix.SYS_GETTID:            {name: "gettid"},
 		unix.SYS_READLINK:          {name: "readlink", serve: noLinks},
 		unix.SYS_READLINKAT:        {name: "readlinkat", serve: noLinks},
-		unix.SYS_PRLIMIT64:         {name: "prlimit64", serve: (*guest).prlimit},
-		unix.SYS_GETRLIMIT:         {name: "getrlimit", serve: (*guest).getrlimit},
-		unix.SYS_SETRLIMIT:         {name: "setrlimit", serve: (*guest).setrlimit},
-		unix.SYS_STATFS:            {name: "statfs", serve: (*guest).statfs},
-		unix.SYS_FSTATFS:           {name: "fstatfs", serve: (*guest).statfs},
+		unix.SYS_PRLIMIT64:         {name: "prlimit64", serve: (*guest).servePrlimit},
+		unix.SYS_GETRLIMIT:         {name: "getrlimit", serve: (*guest).serveGetrlimit},
+		unix.SYS_SETRLIMIT:         {name: "setrlimit", serve: (*guest).serveSetrlimit},
+		unix.SYS_STATFS:            {name: "statfs", serve: (*guest).serveStatfs},
+		unix.SYS_FSTATFS:           {name: "fstatfs", serve: (*guest).serveStatfs},
 		unix.SYS_EXIT_GROUP:        {name: "exit_group"},
-		unix.SYS_FCHMODAT:          {name: "fchmodat", serve: nothing},
+		unix.SYS_FCHMODAT:          {name: "fchmodat", serve: ignoreCall},
 		unix.SYS_SCHED_GETAFFINITY: {name: "sched_getaffinity"},
-		unix.SYS_MPROTECT:          {name: "mprotect", limits: []limit{among(2, 0, unix.PROT_READ, unix.PROT_READ|unix.PROT_WRITE)}, serve: nothing},
-		unix.SYS_MLOCK:             {name: "mlock", serve: nothing},
-		unix.SYS_MLOCK2:            {name: "mlock2", serve: nothing},
-		unix.SYS_MUNLOCK:           {name: "munlock", serve: nothing},
-		unix.SYS_MLOCKALL:          {name: "mlockall", serve: nothing},
-		unix.SYS_MUNLOCKALL:        {name: "munlockall", serve: nothing},
-		unix.SYS_RT_SIGACTION:      {name: "rt_sigaction", serve: nothing},
+		unix.SYS_MPROTECT:          {name: "mprotect", limits: []limit{onlyValues(2, 0, unix.PROT_READ, unix.PROT_READ|unix.PROT_WRITE)}, serve: ignoreCall},
+		unix.SYS_MLOCK:             {name: "mlock", serve: ignoreCall},
+		unix.SYS_MLOCK2:            {name: "mlock2", serve: ignoreCall},
+		unix.SYS_MUNLOCK:           {name: "munlock", serve: ignoreCall},
+		unix.SYS_MLOCKALL:          {name: "mlockall", serve: ignoreCall},
+		unix.SYS_MUNLOCKALL:        {name: "munlockall", serve: ignoreCall},
+		unix.SYS_RT_SIGACTION:      {name: "rt_sigaction", serve: ignoreCall},
 		unix.SYS_RT_SIGPROCMASK:    {name: "rt_sigprocmask"},
 		unix.SYS_SIGALTSTACK:       {name: "sigaltstack"},
 
 		sysRemoteReport: {name: "EGo's remote report", serve: (*guest).remoteReport},
-		sysFreeReport:   {name: "EGo's free report", serve: (*guest).free},
+		sysFreeReport:   {name: "EGo's free report", serve: (*guest).freeBuffer},
 		sysSealKey:      {name: "EGo's seal key", serve: (*guest).sealKey},
-		sysFreeSealKey:  {name: "EGo's free seal key", serve: (*guest).free},
+		sysFreeSealKey:  {name: "EGo's free seal key", serve: (*guest).freeBuffer},
 		sysResultText:   {name: "EGo's result text", serve: (*guest).resultText},
 		sysLocalReport:  {name: "EGo's local report", serve: (*guest).localReport},
 		sysVerify:       {name: "EGo's verification of evidence", serve: (*guest).verifyEvidence},
-		sysFreeClaims:   {name: "EGo's free claims", serve: (*guest).free},
+		sysFreeClaims:   {name: "EGo's free claims", serve: (*guest).freeBuffer},
 	},
 	// openenclave, syscall/syscall.c, after the changes of arguments in edgelessrt's src/ert/libc/syscalls.c. Its mount, umount2
 	// and socketpair are not emulated, so the emulator refuses them.
@@ -90,7 +92,7 @@ var served = merge(
 		unix.SYS_ACCEPT:          {name: "accept"},
 		unix.SYS_ACCEPT4:         {name: "accept4"},
 		unix.SYS_ACCESS:          {name: "access"},
-		unix.SYS_BIND:            {name: "bind", serve: (*guest).bind},
+		unix.SYS_BIND:            {name: "bind", serve: (*guest).serveBind},
 		unix.SYS_CHDIR:           {name: "chdir"},
 		unix.SYS_CLOCK_NANOSLEEP: {name: "clock_nanosleep"},
 		unix.SYS_CLOSE:           {name: "close"},
@@ -98,19 +100,19 @@ var served = merge(
 		unix.SYS_CREAT:           {name: "creat"},
 		unix.SYS_DUP:             {name: "dup"},
 		unix.SYS_DUP2:            {name: "dup2"},
-		unix.SYS_DUP3:            {name: "dup3", limits: []limit{among(2, 0)}},
+		unix.SYS_DUP3:            {name: "dup3", limits: []limit{onlyValues(2, 0)}},
 		unix.SYS_EPOLL_CREATE:    {name: "epoll_create"},
 		unix.SYS_EPOLL_CREATE1:   {name: "epoll_create1"},
 		unix.SYS_EPOLL_CTL:       {name: "epoll_ctl"},
 		unix.SYS_EPOLL_PWAIT:     {name: "epoll_pwait"},
 		unix.SYS_EPOLL_WAIT:      {name: "epoll_wait"},
 		unix.SYS_EVENTFD2:        {name: "eventfd2"},
-		unix.SYS_FACCESSAT:       {name: "faccessat", limits: []limit{fromRoot(0)}}, // the kernel's has no flags
-		unix.SYS_FCNTL:           {name: "fcntl", limits: []limit{among(1, unix.F_GETFD, unix.F_SETFD, unix.F_GETFL, unix.F_SETFL, unix.F_GETLK, unix.F_SETLK, unix.F_SETLKW)}},
-		unix.SYS_FDATASYNC:       {name: "fdatasync", serve: (*guest).sync},
+		unix.SYS_FACCESSAT:       {name: "faccessat", limits: []limit{onlyWorkingDirectory(0)}}, // the kernel's has no flags
+		unix.SYS_FCNTL:           {name: "fcntl", limits: []limit{onlyValues(1, unix.F_GETFD, unix.F_SETFD, unix.F_GETFL, unix.F_SETFL, unix.F_GETLK, unix.F_SETLK, unix.F_SETLKW)}},
+		unix.SYS_FDATASYNC:       {name: "fdatasync", serve: (*guest).delaySync},
 		unix.SYS_FLOCK:           {name: "flock"},
 		unix.SYS_FSTAT:           {name: "fstat"},
-		unix.SYS_FSYNC:           {name: "fsync", serve: (*guest).sync},
+		unix.SYS_FSYNC:           {name: "fsync", serve: (*guest).delaySync},
 		unix.SYS_FTRUNCATE:       {name: "ftruncate"},
 		unix.SYS_GETCWD:          {name: "getcwd"},
 		unix.SYS_GETDENTS64:      {name: "getdents64"},
@@ -129,18 +131,18 @@ var served = merge(
 		unix.SYS_GETUID:          {name: "getuid"},
 		unix.SYS_IOCTL:           {name: "ioctl", serve: noTerminal},
 		unix.SYS_LINK:            {name: "link"},
-		unix.SYS_LINKAT:          {name: "linkat", limits: []limit{fromRoot(0), fromRoot(2), among(4, 0)}},
+		unix.SYS_LINKAT:          {name: "linkat", limits: []limit{onlyWorkingDirectory(0), onlyWorkingDirectory(2), onlyValues(4, 0)}},
 		unix.SYS_LISTEN:          {name: "listen"},
 		unix.SYS_LSEEK:           {name: "lseek"},
-		unix.SYS_LSTAT:           {name: "lstat", serve: (*guest).lstat},
+		unix.SYS_LSTAT:           {name: "lstat", serve: (*guest).serveLstat},
 		unix.SYS_MKDIR:           {name: "mkdir"},
-		unix.SYS_MKDIRAT:         {name: "mkdirat", limits: []limit{fromRoot(0)}},
+		unix.SYS_MKDIRAT:         {name: "mkdirat", limits: []limit{onlyWorkingDirectory(0)}},
 		unix.SYS_NANOSLEEP:       {name: "nanosleep"},
-		unix.SYS_NEWFSTATAT:      {name: "newfstatat", limits: []limit{fromRoot(0), among(3, 0)}, serve: (*guest).fstatat},
+		unix.SYS_NEWFSTATAT:      {name: "newfstatat", limits: []limit{onlyWorkingDirectory(0), onlyValues(3, 0)}, serve: (*guest).serveFstatat},
 		unix.SYS_OPEN:            {name: "open"},
-		unix.SYS_OPENAT:          {name: "openat", limits: []limit{fromRoot(0)}, serve: (*guest).openatBelow},
+		unix.SYS_OPENAT:          {name: "openat", limits: []limit{onlyWorkingDirectory(0)}, serve: (*guest).openatBelow},
 		unix.SYS_POLL:            {name: "poll"},
-		unix.SYS_PPOLL:           {name: "ppoll", limits: []limit{among(3, 0)}},
+		unix.SYS_PPOLL:           {name: "ppoll", limits: []limit{onlyValues(3, 0)}},
 		unix.SYS_PREAD64:         {name: "pread64"},
 		unix.SYS_PSELECT6:        {name: "pselect6"},
 		unix.SYS_PWRITE64:        {name: "pwrite64"},
@@ -149,7 +151,7 @@ var served = merge(
 		unix.SYS_RECVFROM:        {name: "recvfrom"},
 		unix.SYS_RECVMSG:         {name: "recvmsg"},
 		unix.SYS_RENAME:          {name: "rename"},
-		unix.SYS_RENAMEAT:        {name: "renameat", limits: []limit{fromRoot(0), fromRoot(2)}},
+		unix.SYS_RENAMEAT:        {name: "renameat", limits: []limit{onlyWorkingDirectory(0), onlyWorkingDirectory(2)}},
 		unix.SYS_RMDIR:           {name: "rmdir"},
 		unix.SYS_SELECT:          {name: "select"},
 		unix.SYS_SENDMSG:         {name: "sendmsg"},
@@ -161,29 +163,29 @@ var served = merge(
 		unix.SYS_TRUNCATE:        {name: "truncate"},
 		unix.SYS_UNAME:           {name: "uname"},
 		unix.SYS_UNLINK:          {name: "unlink"},
-		unix.SYS_UNLINKAT:        {name: "unlinkat", limits: []limit{among(2, 0, unix.AT_REMOVEDIR)}}, // also relative: see openatBelow
+		unix.SYS_UNLINKAT:        {name: "unlinkat", limits: []limit{onlyValues(2, 0, unix.AT_REMOVEDIR)}}, // also relative: see openatBelow
 		unix.SYS_WRITE:           {name: "write"},
 		unix.SYS_WRITEV:          {name: "writev"},
 	},
 	// EGo lacks these calls, but stock Go and glibc cannot run without them. EGo's own Go does not need them, because it gets threads and
 	// thread-local storage from EGo's runtime.
 	calls{
-		unix.SYS_BRK:             {name: "brk", serve: linux}, // glibc's first call: see guest.attachToProcess
+		unix.SYS_BRK:             {name: "brk", serve: passToKernel}, // glibc's first call: see guest.attachToProcess
 		unix.SYS_ARCH_PRCTL:      {name: "arch_prctl"},
 		unix.SYS_SET_ROBUST_LIST: {name: "set_robust_list"},
 		unix.SYS_RSEQ:            {name: "rseq"},
 		unix.SYS_CLONE:           {name: "clone", serve: (*guest).newThread},
-		unix.SYS_CLONE3:          {name: "clone3", serve: lacking}, // glibc falls back to clone
-		unix.SYS_PRCTL:           {name: "prctl", serve: lacking},  // Go uses it to name memory mappings
-		unix.SYS_RT_SIGRETURN:    {name: "rt_sigreturn"},           // the launcher may still get a signal
-		unix.SYS_RESTART_SYSCALL: {name: "restart_syscall"},        // the kernel's own, after a process was stopped
+		unix.SYS_CLONE3:          {name: "clone3", serve: notImplemented}, // glibc falls back to clone
+		unix.SYS_PRCTL:           {name: "prctl", serve: notImplemented},  // Go uses it to name memory mappings
+		unix.SYS_RT_SIGRETURN:    {name: "rt_sigreturn"},                  // the launcher may still get a signal
+		unix.SYS_RESTART_SYSCALL: {name: "restart_syscall"},               // the kernel's own, after a process was stopped
 		unix.SYS_EXIT:            {name: "exit", serve: (*guest).endThread},
 	},
 )
 
 type calls map[uint32]call
 
-func merge(tables ...calls) calls {
+func mergeCalls(tables ...calls) calls {
 	all := calls{}
 	for _, t := range tables {
 		maps.Copy(all, t)
@@ -192,7 +194,7 @@ func merge(tables ...calls) calls {
 }
 
 // unsupportedCallNames gives reports the names of calls that EGo lacks. It need not be complete.
-var absent = map[uint32]string{
+var unsupportedCallNames = map[uint32]string{
 	unix.SYS_FCHMOD: "fchmod", unix.SYS_CHMOD: "chmod", unix.SYS_FCHMODAT2: "fchmodat2", unix.SYS_FCHOWN: "fchown", unix.SYS_FCHOWNAT: "fchownat",
 	unix.SYS_UTIMENSAT: "utimensat", unix.SYS_FALLOCATE: "fallocate", unix.SYS_SYNC_FILE_RANGE: "sync_file_range", unix.SYS_STATX: "statx",
 	unix.SYS_PIPE: "pipe", unix.SYS_PIPE2: "pipe2", unix.SYS_SOCKETPAIR: "socketpair", unix.SYS_SYMLINKAT: "symlinkat", unix.SYS_RENAMEAT2: "renameat2",
@@ -205,19 +207,19 @@ var absent = map[uint32]string{
 }
 
 // onlyWorkingDirectory requires a directory argument to be AT_FDCWD, so that a path cannot be relative to an open directory.
-func fromRoot(argument int) limit {
+func onlyWorkingDirectory(argument int) limit {
 	here := int32(unix.AT_FDCWD)
 	return limit{argument, []uint32{uint32(here)}, unix.EBADF}
 }
 
 // onlyValues requires an argument, usually flags, to have one of the values.
-func among(argument int, values ...uint32) limit { return limit{argument, values, unix.EINVAL} }
+func onlyValues(argument int, values ...uint32) limit { return limit{argument, values, unix.EINVAL} }
 
 // noDescriptor is the file descriptor -1, which mmap takes for anonymous memory.
-const nowhere = 1<<32 - 1
+const noDescriptor = 1<<32 - 1
 
-func linux(*guest, arguments) answer      { return pass }
-func nothing(*guest, arguments) answer    { return answer{} }
-func noLinks(*guest, arguments) answer    { return answer{errno: unix.EINVAL} }
-func noTerminal(*guest, arguments) answer { return answer{errno: unix.ENOTTY} }
-func lacking(*guest, arguments) answer    { return answer{errno: unix.ENOSYS} }
+func passToKernel(*guest, arguments) answer   { return pass }
+func ignoreCall(*guest, arguments) answer     { return answer{} }
+func noLinks(*guest, arguments) answer        { return answer{errno: unix.EINVAL} }
+func noTerminal(*guest, arguments) answer     { return answer{errno: unix.ENOTTY} }
+func notImplemented(*guest, arguments) answer { return answer{errno: unix.ENOSYS} }

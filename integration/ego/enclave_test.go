@@ -46,8 +46,8 @@ var resultTexts = map[uint64]string{
 }
 
 // returnBuffer copies b into the runtime's heap, and stores its address and its size at the two given addresses in the guest.
-func (g *guest) give(b []byte, address, size uint64) answer {
-	at, err := g.memory.allocate(b)
+func (g *guest) returnBuffer(b []byte, address, size uint64) answer {
+	at, err := g.memory.allocateBlock(b)
 	if err == nil {
 		err = g.memory.writeWord(address, at)
 	}
@@ -55,20 +55,20 @@ func (g *guest) give(b []byte, address, size uint64) answer {
 		err = g.memory.writeWord(size, uint64(len(b)))
 	}
 	if err != nil {
-		g.end(err)
+		g.killWithFault(err)
 	}
 	return answer{}
 }
 
-func (g *guest) free(a arguments) answer {
-	g.memory.free(a[0])
+func (g *guest) freeBuffer(a arguments) answer {
+	g.memory.freeBlock(a[0])
 	return answer{}
 }
 
 func (g *guest) resultText(a arguments) answer {
-	at, err := g.memory.allocate([]byte(resultTexts[a[0]] + "\x00")) // never freed, as EGo's are constants
+	at, err := g.memory.allocateBlock([]byte(resultTexts[a[0]] + "\x00")) // never freed, as EGo's are constants
 	if err != nil {
-		g.end(err)
+		g.killWithFault(err)
 	}
 	return answer{value: int64(at)}
 }
@@ -81,7 +81,7 @@ func (g *guest) remoteReport(a arguments) answer {
 	if a[1] > enclave.ReportDataSize {
 		return answer{value: resultInvalidParameter}
 	}
-	data, err := g.memory.read(a[0], int(a[1]))
+	data, err := g.memory.readBytes(a[0], int(a[1]))
 	if err != nil {
 		return answer{errno: unix.EFAULT}
 	}
@@ -89,7 +89,7 @@ func (g *guest) remoteReport(a arguments) answer {
 	if err != nil {
 		return answer{value: resultPlatformError}
 	}
-	return g.give(report, a[4], a[5])
+	return g.returnBuffer(report, a[4], a[5])
 }
 
 // verifyEvidence takes a report and its size, and where to put the claims and their number. The product's verifier stands in for Open
@@ -98,7 +98,7 @@ func (g *guest) verifyEvidence(a arguments) answer {
 	if g.host.enclave == nil {
 		return answer{value: resultUnsupported}
 	}
-	report, err := g.memory.read(a[0], int(min(a[1], ratls.MaxOEReport)))
+	report, err := g.memory.readBytes(a[0], int(min(a[1], ratls.MaxOEReport)))
 	if err != nil {
 		return answer{errno: unix.EFAULT}
 	}
@@ -117,9 +117,9 @@ func (g *guest) verifyEvidence(a arguments) answer {
 	}
 	// The result is an array of oe_claim_t (name, value, size), followed by the data that it points to.
 	const claimSize = 24
-	at, err := g.memory.allocate(make([]byte, blockSize))
+	at, err := g.memory.allocateBlock(make([]byte, blockSize))
 	if err != nil {
-		g.end(err)
+		g.killWithFault(err)
 		return answer{}
 	}
 	var table, texts []byte
@@ -133,8 +133,8 @@ func (g *guest) verifyEvidence(a arguments) answer {
 		table = binary.LittleEndian.AppendUint64(table, put(v.value))
 		table = binary.LittleEndian.AppendUint64(table, uint64(len(v.value)))
 	}
-	if err := errors.Join(g.memory.write(at, append(table, texts...)), g.memory.writeWord(a[2], at), g.memory.writeWord(a[3], uint64(len(values)))); err != nil {
-		g.end(err)
+	if err := errors.Join(g.memory.writeBytes(at, append(table, texts...)), g.memory.writeWord(a[2], at), g.memory.writeWord(a[3], uint64(len(values)))); err != nil {
+		g.killWithFault(err)
 	}
 	return answer{}
 }
@@ -146,7 +146,7 @@ func (g *guest) localReport(a arguments) answer {
 		return answer{value: resultUnsupported}
 	}
 	const size, local, quoteHeader, body = 432, 1, 48, 384
-	quote, err := anywhere(g.host.enclave.Image())
+	quote, err := quoteWithoutDelay(g.host.enclave.Image())
 	if err != nil {
 		return answer{value: resultPlatformError}
 	}
@@ -154,10 +154,10 @@ func (g *guest) localReport(a arguments) answer {
 	copy(report, quote[quoteHeader:][:body])
 	header := oereport.Append(nil, report)
 	binary.LittleEndian.PutUint32(header[4:], local)
-	return g.give(header, a[4], a[5])
+	return g.returnBuffer(header, a[4], a[5])
 }
 
-func anywhere(image sim.Image) ([]byte, error) {
+func quoteWithoutDelay(image sim.Image) ([]byte, error) {
 	m, err := sim.NewWorld([32]byte{1}, nil).Machine("any")
 	if err != nil {
 		return nil, err
@@ -174,9 +174,9 @@ func anywhere(image sim.Image) ([]byte, error) {
 func (g *guest) sealKey(a arguments) answer {
 	const requestSize, keySize, byMeasurement = 512, 16, 1
 	if g.host.enclave == nil {
-		return g.give(make([]byte, keySize), a[2], a[3])
+		return g.returnBuffer(make([]byte, keySize), a[2], a[3])
 	}
-	request, err := g.memory.read(a[0], int(min(a[1], requestSize)))
+	request, err := g.memory.readBytes(a[0], int(min(a[1], requestSize)))
 	if err != nil {
 		return answer{errno: unix.EFAULT}
 	}
@@ -188,5 +188,5 @@ func (g *guest) sealKey(a arguments) answer {
 	if err != nil {
 		return answer{value: resultPlatformError}
 	}
-	return g.give(key.Reveal()[:keySize], a[2], a[3])
+	return g.returnBuffer(key.Reveal()[:keySize], a[2], a[3])
 }

@@ -35,17 +35,17 @@ type guest struct {
 	cmd      *exec.Cmd
 	host     host
 	listener int // the descriptor for seccomp notifications
-	over     chan struct{}
+	done     chan struct{}
 
 	begun  bool // the guest's program has replaced the launcher
 	memory *memory
 
-	mu            sync.Mutex
-	threads, most int
-	refused       map[refusal]int
-	pretended     map[uint64]unix.Rlimit // the limits that getrlimit reports to the guest, by resource
-	fault         error                  // an error of the emulator, or its reason for killing the guest
-	clock         error                  // why the emulator could not make the guest's clock coarse
+	mu                   sync.Mutex
+	threads, peakThreads int
+	refused              map[refusal]int
+	pretended            map[uint64]unix.Rlimit // the limits that getrlimit reports to the guest, by resource
+	fault                error                  // an error of the emulator, or its reason for killing the guest
+	clockErr             error                  // why the emulator could not make the guest's clock coarse
 }
 
 // host describes the machine on which an enclave runs.
@@ -53,7 +53,7 @@ type host struct {
 	program   string            // the binary to run; empty means egoguest
 	enclave   *sim.Enclave      // the guest's identity on the simulator; nil means EGo's simulation mode
 	mounts    map[string]string // the host's directory for each mount point in the enclave
-	disk      time.Duration     // how long fsync blocks the guest's thread
+	syncDelay time.Duration     // how long fsync blocks the guest's thread
 	openFiles uint64            // the soft limit with which the host starts the enclave; zero: that of the guide
 
 	environment []string // variables that the host adds; they take precedence over the declared ones
@@ -86,10 +86,10 @@ func (r refusal) String() string { return r.call + ": " + unix.ErrnoName(r.errno
 // GOMAXPROCS has the value that EGo sets on a large host.
 var environment = []string{"GODEBUG=asyncpreemptoff=1", "GOMAXPROCS=28"}
 
-// launch starts a guest. Its standard output and error are those of cmd, whose path and arguments are the guest's.
-func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
+// launchGuest starts a guest. Its standard output and error are those of cmd, whose path and arguments are the guest's.
+func launchGuest(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	t.Helper()
-	p := plan{Binary: cmd.Path, Args: cmd.Args[1:], Env: slices.Concat(h.environment, environment), Root: t.TempDir(), Mounts: h.mounts, OpenFiles: cmp.Or(h.openFiles, guideOpenFiles(t))}
+	p := launchPlan{Binary: cmd.Path, Args: cmd.Args[1:], Env: slices.Concat(h.environment, environment), Root: t.TempDir(), Mounts: h.mounts, OpenFiles: cmp.Or(h.openFiles, guideOpenFiles(t))}
 	raw, err := json.Marshal(p)
 	if err != nil {
 		return nil, err
@@ -101,7 +101,7 @@ func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	defer ours.Close()
 	cmd.Path = "/proc/self/exe"
 	cmd.Args = []string{"guest"}
-	cmd.Env = append(environment, insideVariable+"="+string(raw))
+	cmd.Env = append(environment, launcherVariable+"="+string(raw))
 	cmd.ExtraFiles = []*os.File{theirs}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL} // a guest without a supervisor would hang
 	if uid := os.Getuid(); uid != 0 {
@@ -112,12 +112,12 @@ func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	if err := errors.Join(cmd.Start(), theirs.Close()); err != nil {
 		return nil, err
 	}
-	g := &guest{cmd: cmd, host: h, over: make(chan struct{}), threads: 1, most: 1, refused: map[refusal]int{}, pretended: initialLimits()}
-	if g.listener, err = receive(ours); err != nil {
+	g := &guest{cmd: cmd, host: h, done: make(chan struct{}), threads: 1, peakThreads: 1, refused: map[refusal]int{}, pretended: initialLimits()}
+	if g.listener, err = receiveListener(ours); err != nil {
 		_ = cmd.Wait() // the launcher has printed the reason
 		return nil, err
 	}
-	go g.supervise()
+	go g.superviseCalls()
 	return g, nil
 }
 
@@ -132,7 +132,7 @@ func socketPair() (ours, theirs *os.File, err error) {
 var errNoListener = errors.New("the guest has not put itself under a filter")
 
 // receiveListener waits for the launcher to send the descriptor for seccomp notifications.
-func receive(socket *os.File) (int, error) {
+func receiveListener(socket *os.File) (int, error) {
 	one, rights := make([]byte, 1), make([]byte, unix.CmsgSpace(4))
 	_, n, _, _, err := unix.Recvmsg(int(socket.Fd()), one, rights, unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
@@ -168,7 +168,7 @@ type (
 )
 
 // superviseCalls answers the guest's system calls until it ends.
-func (g *guest) supervise() {
+func (g *guest) superviseCalls() {
 	var slow sync.WaitGroup
 	defer func() {
 		slow.Wait()
@@ -176,47 +176,47 @@ func (g *guest) supervise() {
 			_ = g.memory.file.Close()
 		}
 		_ = unix.Close(g.listener)
-		close(g.over)
+		close(g.done)
 	}()
 	for {
 		waiting := []unix.PollFd{{Fd: int32(g.listener), Events: unix.POLLIN}}
 		if _, err := unix.Poll(waiting, -1); errors.Is(err, unix.EINTR) {
 			continue
 		} else if err != nil {
-			g.end(err)
+			g.killWithFault(err)
 			return
 		}
 		if waiting[0].Revents&unix.POLLIN == 0 {
 			return // the guest has ended
 		}
 		var n notification
-		if err := g.control(unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&n)); errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EINTR) {
+		if err := g.ioctlListener(unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&n)); errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EINTR) {
 			continue // the calling thread has been killed
 		} else if err != nil {
-			g.end(err)
+			g.killWithFault(err)
 			return
 		}
 		switch n.number {
 		case sysRemoteReport, unix.SYS_FSYNC, unix.SYS_FDATASYNC: // these are slow, and must not block other calls
-			slow.Go(func() { g.respond(&n) })
+			slow.Go(func() { g.sendResponse(&n) })
 		default:
-			g.respond(&n)
+			g.sendResponse(&n)
 		}
 	}
 }
 
-func (g *guest) respond(n *notification) {
-	a := g.decide(n)
+func (g *guest) sendResponse(n *notification) {
+	a := g.emulateCall(n)
 	r := response{id: n.id, value: a.value, errno: -int32(a.errno)}
 	if a.pass {
 		r.flags = unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE
 	}
-	if err := g.control(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&r)); err != nil && !errors.Is(err, unix.ENOENT) {
-		g.end(err) // ENOENT only means that the calling thread has been killed
+	if err := g.ioctlListener(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&r)); err != nil && !errors.Is(err, unix.ENOENT) {
+		g.killWithFault(err) // ENOENT only means that the calling thread has been killed
 	}
 }
 
-func (g *guest) control(request uintptr, argument unsafe.Pointer) error {
+func (g *guest) ioctlListener(request uintptr, argument unsafe.Pointer) error {
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(g.listener), request, uintptr(argument)); errno != 0 {
 		return errno
 	}
@@ -224,51 +224,51 @@ func (g *guest) control(request uintptr, argument unsafe.Pointer) error {
 }
 
 // emulateCall returns EGo's answer to a system call.
-func (g *guest) decide(n *notification) answer {
+func (g *guest) emulateCall(n *notification) answer {
 	if !g.begun {
 		// Calls come from the launcher until execveat has replaced it. The first call of the guest's program is brk.
 		if n.number != unix.SYS_BRK {
 			return pass
 		}
-		if err := g.begin(n); err != nil {
-			g.end(err)
+		if err := g.attachToProcess(n); err != nil {
+			g.killWithFault(err)
 		}
 	}
-	c, known := served[n.number]
+	c, known := supportedCalls[n.number]
 	if !known {
-		c.name = absent[n.number]
+		c.name = unsupportedCallNames[n.number]
 		if c.name == "" {
 			c.name = fmt.Sprintf("system call %d", n.number)
 		}
-		return g.refuse(c.name, unix.ENOSYS)
+		return g.refuseCall(c.name, unix.ENOSYS)
 	}
 	if c.serve != nil {
 		return c.serve(g, n.arguments)
 	}
 	for _, l := range c.limits {
-		if !l.allows(n.arguments) {
-			return g.refuse(c.name, l.errno)
+		if !l.allowsArguments(n.arguments) {
+			return g.refuseCall(c.name, l.errno)
 		}
 	}
 	return pass // all arguments are within the limits
 }
 
 // attachToProcess opens the guest's memory and patches its clock. It runs at the guest's first system call.
-func (g *guest) begin(n *notification) (err error) {
+func (g *guest) attachToProcess(n *notification) (err error) {
 	g.begun = true
 	if g.memory, err = openMemory(n.pid); err != nil {
 		return err
 	}
-	if err := g.memory.coarseClock(n.pid); err != nil {
+	if err := g.memory.makeClockCoarse(n.pid); err != nil {
 		g.mu.Lock()
-		g.clock = err
+		g.clockErr = err
 		g.mu.Unlock()
 	}
 	id := n.id // if the notification is still valid, the PID has not been reused
-	return g.control(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&id))
+	return g.ioctlListener(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&id))
 }
 
-func (g *guest) refuse(name string, errno unix.Errno) answer {
+func (g *guest) refuseCall(name string, errno unix.Errno) answer {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.refused[refusal{name, errno}]++
@@ -278,15 +278,15 @@ func (g *guest) refuse(name string, errno unix.Errno) answer {
 // newThread counts a new thread, and kills the guest if that exceeds maxThreads. It refuses new processes.
 func (g *guest) newThread(a arguments) answer {
 	if a[0]&unix.CLONE_THREAD == 0 {
-		return g.refuse("clone of a process", unix.ENOSYS)
+		return g.refuseCall("clone of a process", unix.ENOSYS)
 	}
 	g.mu.Lock()
 	g.threads++
 	threads := g.threads
-	g.most = max(g.most, threads)
+	g.peakThreads = max(g.peakThreads, threads)
 	g.mu.Unlock()
 	if threads > maxThreads {
-		g.end(fmt.Errorf("%w: it needs thread %d, and EGo has %d", errThreads, threads, maxThreads))
+		g.killWithFault(fmt.Errorf("%w: it needs thread %d, and EGo has %d", errThreads, threads, maxThreads))
 	}
 	return pass
 }
@@ -294,8 +294,8 @@ func (g *guest) newThread(a arguments) answer {
 var errThreads = errors.New("out of threads")
 
 // delaySync simulates a slow disk.
-func (g *guest) sync(arguments) answer {
-	time.Sleep(g.host.disk)
+func (g *guest) delaySync(arguments) answer {
+	time.Sleep(g.host.syncDelay)
 	return pass
 }
 
@@ -307,7 +307,7 @@ func (g *guest) endThread(arguments) answer {
 }
 
 // killWithFault kills the guest. Only the first fault is recorded.
-func (g *guest) end(fault error) {
+func (g *guest) killWithFault(fault error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.fault == nil {
@@ -318,21 +318,21 @@ func (g *guest) end(fault error) {
 
 // result is what the supervisor has recorded about a guest that has ended.
 type result struct {
-	threads int // the peak number
-	refused map[refusal]int
-	fault   error
-	clock   error // see guest.clockErr
+	threads  int // the peak number
+	refused  map[refusal]int
+	fault    error
+	clockErr error // see guest.clockErr
 }
 
-func (g *guest) result() result {
-	<-g.over
+func (g *guest) awaitResult() result {
+	<-g.done
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return result{g.most, maps.Clone(g.refused), g.fault, g.clock}
+	return result{g.peakThreads, maps.Clone(g.refused), g.fault, g.clockErr}
 }
 
 // formatRefusals returns one line for each refused call, with its count.
-func list(refused map[refusal]int) string {
+func formatRefusals(refused map[refusal]int) string {
 	var lines []string
 	for r, n := range refused {
 		lines = append(lines, fmt.Sprintf("%s, %d times", r, n))

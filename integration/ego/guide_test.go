@@ -61,10 +61,10 @@ func TestUnitsRestartACrashedDaemon(t *testing.T) {
 func testGuide(t *testing.T) {
 	w := newWorkstation(t)
 	adapt := strings.NewReplacer(
-		"--node kds-a.example", "--node "+w.at(1), "--node kds-b.example", "--node "+w.at(2), "--node kds-c.example", "--node "+w.at(3),
+		"--node kds-a.example", "--node "+w.addressAt(1), "--node kds-b.example", "--node "+w.addressAt(2), "--node kds-c.example", "--node "+w.addressAt(3),
 		"go install -C claviger", "go install -C claviger -n",
 		"cluster init", "cluster init --sim world.json",
-		"cluster apply", "cluster apply --sim world.json --timeout "+patience.String(),
+		"cluster apply", "cluster apply --sim world.json --timeout "+waitTimeout.String(),
 	)
 	var nodes []*process
 	for _, command := range guideCommands(t) {
@@ -80,13 +80,13 @@ func testGuide(t *testing.T) {
 		}
 	}
 	w.checkProgramUnseals("app.example")
-	if blob := w.read("servers/app.example/data/orders.sealed"); strings.Contains(blob, "two chairs") {
+	if blob := w.readFile("servers/app.example/data/orders.sealed"); strings.Contains(blob, "two chairs") {
 		t.Errorf("the sealed file has the plain text: %q", blob)
 	}
 
 	// The file opens on another server, after a rotation, and without one of the nodes.
 	w.typeCommand("claviger key rotate acme/orders --key ../approver")
-	w.kill(nodes[0])
+	w.killEnclave(nodes[0])
 	w.typeCommand(`scp -r orders "$SITE/servers/app.example/data" other.example:; ssh other.example ego run orders`)
 	w.checkProgramUnseals("other.example")
 	w.checkSystemCalls()

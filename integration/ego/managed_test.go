@@ -25,48 +25,48 @@ func testManagedCluster(t *testing.T) {
 		nodes[slot] = s.startManagedNode(slot)
 	}
 	s.initManagedCluster()
-	s.manage("apply", "--key", "alice.key", "--yes")
-	s.write("cluster.json", s.read("production/cluster.json"))
-	key := s.key()
+	s.runClusterCommand("apply", "--key", "alice.key", "--yes")
+	s.writeFile("cluster.json", s.readFile("production/cluster.json"))
+	key := s.deriveKey()
 
 	// A node that restarts reads its keys and its configuration from the disk.
-	s.kill(nodes["b"])
-	s.await(s.startManagedNode("b"), "msg=ready")
-	if again := s.key("--endpoint", s.at(102)); again != key {
+	s.killEnclave(nodes["b"])
+	s.awaitLog(s.startManagedNode("b"), "msg=ready")
+	if again := s.deriveKey("--endpoint", s.addressAt(102)); again != key {
 		t.Error("after its restart, node b returns a different key")
 	}
-	if log := s.manage("logs", "a"); !strings.Contains(log, "msg=ready") {
+	if log := s.runClusterCommand("logs", "a"); !strings.Contains(log, "msg=ready") {
 		t.Errorf("the log of node a lacks msg=ready:\n%s", log)
 	}
-	s.manage("snapshot", "now.zip")
+	s.runClusterCommand("snapshot", "now.zip")
 	s.checkSnapshot("now.zip")
 
 	s.addManagedFunctionHost()
-	if log := s.manage("logs", "fn"); !strings.Contains(log, "msg=ready") {
+	if log := s.runClusterCommand("logs", "fn"); !strings.Contains(log, "msg=ready") {
 		t.Errorf("the log of the function host lacks msg=ready:\n%s", log)
 	}
-	s.judge()
+	s.stopAndCheckEnclaves()
 }
 
-// manage runs a command of 'claviger cluster' on the operator's folder.
-func (s *site) manage(command string, args ...string) string {
+// runClusterCommand runs a command of 'claviger cluster' on the operator's folder.
+func (s *site) runClusterCommand(command string, args ...string) string {
 	s.t.Helper()
-	return s.run(append([]string{"cluster", command, "production", "--sim", "world.json", "--timeout", patience.String()}, args...)...)
+	return s.runClaviger(append([]string{"cluster", command, "production", "--sim", "world.json", "--timeout", waitTimeout.String()}, args...)...)
 }
 
 func (s *site) startManagedNode(slot string) *process {
 	s.t.Helper()
-	s.write(slot+"/root.pem", s.read("root.pem"))
-	door := s.at(101 + int(slot[0]-'a'))
-	return s.start(slot, nodeImage, 0, "management API", "node", "--root", "/data/root.pem", "--setup", "--door", door, "/data/node.yaml")
+	s.writeFile(slot+"/root.pem", s.readFile("root.pem"))
+	managementAddress := s.addressAt(101 + int(slot[0]-'a'))
+	return s.startDaemon(slot, nodeImage, 0, "management API", "node", "--root", "/data/root.pem", "--setup", "--door", managementAddress, "/data/node.yaml")
 }
 
 // initManagedCluster writes the operator's folder.
 func (s *site) initManagedCluster() {
 	s.t.Helper()
-	s.write("alice.txt", s.run("cluster", "operator-key", "--out", "alice.key", "--share-key", "alice-share.key"))
-	s.run("cluster", "init", "production", "--sim", "world.json", "--constraint", nodeImage.Constraint(), "--operator", "alice.txt",
-		"--node", s.at(1), "--node", s.at(2), "--node", s.at(3))
+	s.writeFile("alice.txt", s.runClaviger("cluster", "operator-key", "--out", "alice.key", "--share-key", "alice-share.key"))
+	s.runClaviger("cluster", "init", "production", "--sim", "world.json", "--constraint", nodeImage.Constraint(), "--operator", "alice.txt",
+		"--node", s.addressAt(1), "--node", s.addressAt(2), "--node", s.addressAt(3))
 	s.useSimulatedCollateral()
 }
 
@@ -74,8 +74,8 @@ func (s *site) initManagedCluster() {
 // evidence, and names a PCCS for the time after that.
 func (s *site) useSimulatedCollateral() {
 	s.t.Helper()
-	s.run("sim", "quote", "--sim", "world.json", "--machine", "a", "--image", "any", "--out", "quote.bin")
-	s.run("collateral", "fetch", "--quote", "quote.bin", "--url", s.pccs, "--root", "root.pem", "--dir", "production/collateral")
+	s.runClaviger("sim", "quote", "--sim", "world.json", "--machine", "a", "--image", "any", "--out", "quote.bin")
+	s.runClaviger("collateral", "fetch", "--quote", "quote.bin", "--url", s.pccs, "--root", "root.pem", "--dir", "production/collateral")
 
 	intel, err := pcsserver.New(pcsserver.Config{PKI: s.world.PKI(), Clock: s.world.Now, PCCS: true})
 	if err != nil {
@@ -83,19 +83,19 @@ func (s *site) useSimulatedCollateral() {
 	}
 	pccs := httptest.NewTLSServer(intel)
 	s.t.Cleanup(pccs.Close)
-	s.write("production/pccs-ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pccs.Certificate().Raw})))
+	s.writeFile("production/pccs-ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pccs.Certificate().Raw})))
 	s.managedCollateral = fmt.Sprintf("collateral: {url: %q, ca_file: pccs-ca.pem}", pccs.URL)
 	s.appendToSpec("settings: {" + s.managedCollateral + "}\n")
 }
 
 func (s *site) appendToSpec(text string) {
 	s.t.Helper()
-	s.write("production/cluster.yaml", s.read("production/cluster.yaml")+text)
+	s.writeFile("production/cluster.yaml", s.readFile("production/cluster.yaml")+text)
 }
 
 func (s *site) checkSnapshot(name string) {
 	s.t.Helper()
-	snapshot, err := zip.OpenReader(s.path(name))
+	snapshot, err := zip.OpenReader(s.pathOf(name))
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -110,17 +110,17 @@ func (s *site) addManagedFunctionHost() {
 	var cluster struct {
 		ID api.ID `json:"cluster_id"`
 	}
-	if err := json.Unmarshal([]byte(s.read("cluster.json")), &cluster); err != nil {
+	if err := json.Unmarshal([]byte(s.readFile("cluster.json")), &cluster); err != nil {
 		s.t.Fatal(err)
 	}
-	s.write("fn/root.pem", s.read("root.pem"))
-	host := s.start("fn", runtimeImage, 0, "management API",
-		"fn", "--root", "/data/root.pem", "--cluster-id", cluster.ID.String(), "--setup", "--management", s.at(404), "/data/fn.yaml")
+	s.writeFile("fn/root.pem", s.readFile("root.pem"))
+	host := s.startDaemon("fn", runtimeImage, 0, "management API",
+		"fn", "--root", "/data/root.pem", "--cluster-id", cluster.ID.String(), "--setup", "--management", s.addressAt(404), "/data/fn.yaml")
 	s.appendToSpec(fmt.Sprintf(`functions:
   hosts: {fn: %q}
   image: {constraints: [%q]}
   settings: {engine: interpreter, open_to_any_owner: true, %s}
-`, s.at(304), runtimeImage.Constraint(), s.managedCollateral))
-	s.manage("apply", "--yes")
-	s.await(host, "msg=ready")
+`, s.addressAt(304), runtimeImage.Constraint(), s.managedCollateral))
+	s.runClusterCommand("apply", "--yes")
+	s.awaitLog(host, "msg=ready")
 }

@@ -41,14 +41,14 @@ func openMemory(pid uint32) (*memory, error) {
 		return nil, err
 	}
 	m := &memory{file: file}
-	if m.base, err = m.find(pid); err != nil {
+	if m.base, err = m.findHeap(pid); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return m, nil
 }
 
 // findHeap returns the address of heapVariable's value. Fields 50 and 51 of /proc/PID/stat give the bounds of the environment.
-func (m *memory) find(pid uint32) (uint64, error) {
+func (m *memory) findHeap(pid uint32) (uint64, error) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err
@@ -66,7 +66,7 @@ func (m *memory) find(pid uint32) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	env, err := m.read(begin, int(end-begin))
+	env, err := m.readBytes(begin, int(end-begin))
 	if err != nil {
 		return 0, err
 	}
@@ -77,7 +77,7 @@ func (m *memory) find(pid uint32) (uint64, error) {
 	return begin + uint64(at+len(heapVariable)+1), nil
 }
 
-func (m *memory) read(at uint64, n int) ([]byte, error) {
+func (m *memory) readBytes(at uint64, n int) ([]byte, error) {
 	b := make([]byte, n)
 	if _, err := m.file.ReadAt(b, int64(at)); err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("%w at %#x: %w", errMemory, at, err)
@@ -85,7 +85,7 @@ func (m *memory) read(at uint64, n int) ([]byte, error) {
 	return b, nil
 }
 
-func (m *memory) write(at uint64, b []byte) error {
+func (m *memory) writeBytes(at uint64, b []byte) error {
 	if _, err := m.file.WriteAt(b, int64(at)); err != nil {
 		return fmt.Errorf("%w at %#x: %w", errMemory, at, err)
 	}
@@ -93,24 +93,24 @@ func (m *memory) write(at uint64, b []byte) error {
 }
 
 func (m *memory) writeWord(at, value uint64) error {
-	return m.write(at, binary.LittleEndian.AppendUint64(nil, value))
+	return m.writeBytes(at, binary.LittleEndian.AppendUint64(nil, value))
 }
 
-// allocate puts bytes into the heap and returns their address.
-func (m *memory) allocate(b []byte) (uint64, error) {
+// allocateBlock puts bytes into the heap and returns their address.
+func (m *memory) allocateBlock(b []byte) (uint64, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, used := range m.used {
 		if !used && len(b) <= blockSize {
 			m.used[i] = true
 			at := m.base + uint64(i)*blockSize
-			return at, m.write(at, b)
+			return at, m.writeBytes(at, b)
 		}
 	}
 	return 0, fmt.Errorf("%w: no room for %d bytes in the heap: does the program free what EGo gives it?", errMemory, len(b))
 }
 
-func (m *memory) free(at uint64) {
+func (m *memory) freeBlock(at uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if i := (at - m.base) / blockSize; at >= m.base && i < blocks {
@@ -120,12 +120,12 @@ func (m *memory) free(at uint64) {
 
 // makeClockCoarse emulates EGo's clocks, which return the time of the host kernel's last tick. Programs read the clock through the vDSO,
 // without a system call, so it patches the guest's vDSO.
-func (m *memory) coarseClock(pid uint32) error {
-	begin, size, err := sharedCode(pid)
+func (m *memory) makeClockCoarse(pid uint32) error {
+	begin, size, err := findVDSO(pid)
 	if err != nil {
 		return err
 	}
-	image, err := m.read(begin, size)
+	image, err := m.readBytes(begin, size)
 	if err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func (m *memory) coarseClock(pid uint32) error {
 		// cmp edi, 1; ja over; add edi, 5; over: jmp clock_gettime. The clocks 5 and 6 are the coarse kinds of 0 and 1.
 		code := []byte{0x83, 0xff, 0x01, 0x77, 0x03, 0x83, 0xc7, 0x05, 0xe9}
 		code = binary.LittleEndian.AppendUint32(code, uint32(int32(int64(s.Value)-int64(spare)-int64(len(code)+4))))
-		if err := m.write(begin+spare, code); err != nil {
+		if err := m.writeBytes(begin+spare, code); err != nil {
 			return err
 		}
 		const symbolSize, valueAt = 24, 8
@@ -163,7 +163,7 @@ func (m *memory) coarseClock(pid uint32) error {
 }
 
 // findVDSO returns the location of the vDSO, the code that the kernel maps into every process.
-func sharedCode(pid uint32) (begin uint64, size int, err error) {
+func findVDSO(pid uint32) (begin uint64, size int, err error) {
 	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
 	if err != nil {
 		return 0, 0, err

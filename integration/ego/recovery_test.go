@@ -9,21 +9,21 @@ import (
 
 // recoverCluster kills two nodes, and starts a new epoch of the cluster on node a. It recovers from the surviving node b and from a's
 // archives.
-func (s *site) recover(lost []*process, survivor string) {
+func (s *site) recoverCluster(lost []*process, survivor string) {
 	s.t.Helper()
 	for _, p := range lost {
-		s.kill(p)
+		s.killEnclave(p)
 	}
-	s.configure("a", fmt.Sprintf("recovery: {survivors: [%s], archives: [state]}\n", survivor))
-	a := s.start("a", nodeImage, 0, "the recovery waits for the operators", "node", "--root", "/data/root.pem", "--recover", "/data/node.yaml")
+	s.configureNode("a", fmt.Sprintf("recovery: {survivors: [%s], archives: [state]}\n", survivor))
+	a := s.startDaemon("a", nodeImage, 0, "the recovery waits for the operators", "node", "--root", "/data/root.pem", "--recover", "/data/node.yaml")
 	approve := []string{"cluster", "recover", "approve", "--json", "--root", "root.pem", "--report", "a/state/recovery/recovery-report.json",
 		"--cluster-id", s.cluster.String(), "--source", "b", "--stopped", "b", "--destroyed", "all"}
 	var view struct {
 		SHA256 string `json:"statement_sha256"`
 	}
-	if err := json.Unmarshal([]byte(s.run(approve...)), &view); err != nil {
+	if err := json.Unmarshal([]byte(s.runClaviger(approve...)), &view); err != nil {
 		s.t.Fatal(err)
 	}
-	s.run(append(approve, "--statement", view.SHA256, "--key", "operator.key")...)
-	s.await(a, "msg=ready")
+	s.runClaviger(append(approve, "--statement", view.SHA256, "--key", "operator.key")...)
+	s.awaitLog(a, "msg=ready")
 }

@@ -44,7 +44,7 @@ const (
 )
 
 // waitTimeout bounds each wait. It does not test speed, and only ends a test that hangs.
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // site is the operator's working directory, together with the enclaves that mount its subdirectories.
 type site struct {
@@ -75,7 +75,7 @@ func newSite(t *testing.T) *site {
 	testtier.Long(t)
 	s := &site{t: t, dir: t.TempDir(), refused: map[refusal]int{}}
 	var err error
-	if s.world, err = sim.CreateWorld(s.path("world.json")); err != nil {
+	if s.world, err = sim.CreateWorld(s.pathOf("world.json")); err != nil {
 		t.Fatal(err)
 	}
 	intel, err := pcsserver.New(pcsserver.Config{PKI: s.world.PKI(), Clock: s.world.Now, PCCS: true})
@@ -95,35 +95,35 @@ func newSite(t *testing.T) *site {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.write("root.pem", string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})))
+	s.writeFile("root.pem", string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})))
 	return s
 }
 
-func (s *site) at(port int) string { return fmt.Sprintf("127.0.0.1:%d", s.base+port) }
+func (s *site) addressAt(port int) string { return fmt.Sprintf("127.0.0.1:%d", s.base+port) }
 
-func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
+func (s *site) pathOf(name string) string { return filepath.Join(s.dir, name) }
 
-func (s *site) write(name, text string) {
+func (s *site) writeFile(name, text string) {
 	s.t.Helper()
-	if err := os.MkdirAll(filepath.Dir(s.path(name)), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Dir(s.pathOf(name)), 0o700); err != nil {
 		s.t.Fatal(err)
 	}
-	if err := os.WriteFile(s.path(name), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(s.pathOf(name), []byte(text), 0o600); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *site) read(name string) string {
+func (s *site) readFile(name string) string {
 	s.t.Helper()
-	raw, err := os.ReadFile(s.path(name))
+	raw, err := os.ReadFile(s.pathOf(name))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	return string(raw)
 }
 
-// run runs the command line outside of any enclave.
-func (s *site) run(args ...string) string {
+// runClaviger runs the command line outside of any enclave.
+func (s *site) runClaviger(args ...string) string {
 	s.t.Helper()
 	cmd := exec.CommandContext(s.t.Context(), executable(s.t, "claviger"), args...)
 	var errs bytes.Buffer
@@ -137,10 +137,10 @@ func (s *site) run(args ...string) string {
 
 // startDaemon starts a daemon in an enclave on the named machine, and waits until it logs the text ready. The enclave mounts the
 // subdirectory with the machine's name at /data.
-func (s *site) start(name string, image sim.Image, disk time.Duration, ready string, args ...string) *process {
+func (s *site) startDaemon(name string, image sim.Image, disk time.Duration, ready string, args ...string) *process {
 	s.t.Helper()
-	p := s.startOn(name, image, host{mounts: map[string]string{"/data": s.path(name)}, disk: disk}, args...)
-	s.await(p, ready)
+	p := s.startOn(name, image, host{mounts: map[string]string{"/data": s.pathOf(name)}, syncDelay: disk}, args...)
+	s.awaitLog(p, ready)
 	return p
 }
 
@@ -162,7 +162,7 @@ func (s *site) startOn(name string, image sim.Image, h host, args ...string) *pr
 	s.t.Cleanup(func() {
 		p.Kill() // a program in EGo cannot handle a gentler signal
 		if s.t.Failed() {
-			r := p.guest.result()
+			r := p.guest.awaitResult()
 			s.t.Logf("%s ended with at most %d threads, %v; log:\n%s", name, r.threads, r.fault, p.Output())
 		}
 	})
@@ -175,26 +175,26 @@ func startGuest(t *testing.T, h host, args ...string) *process {
 	p := new(process)
 	p.Cmd = exec.Command(cmp.Or(h.program, executable(t, "egoguest")), args...)
 	err := p.StartWith(func() (err error) {
-		p.guest, err = launch(t, p.Cmd, h)
+		p.guest, err = launchGuest(t, p.Cmd, h)
 		return err
 	})
 	skipOrFail(t, err, p.Output())
 	return p
 }
 
-// await waits until the log of a guest contains text.
-func (s *site) await(p *process, text string) {
+// awaitLog waits until the log of a guest contains text.
+func (s *site) awaitLog(p *process, text string) {
 	s.t.Helper()
-	if err := p.Await(patience, text); err != nil {
+	if err := p.Await(waitTimeout, text); err != nil {
 		s.t.Fatalf("%s: %v", p.name, err)
 	}
 }
 
 // killEnclave ends an enclave as kill -9 of EGo's host process does, and records its threads and its refused calls.
-func (s *site) kill(p *process) {
+func (s *site) killEnclave(p *process) {
 	s.t.Helper()
 	p.Kill()
-	r := p.guest.result()
+	r := p.guest.awaitResult()
 	if r.fault != nil {
 		s.t.Errorf("the emulator has killed %s: %v", p.name, r.fault)
 	}
@@ -205,77 +205,77 @@ func (s *site) kill(p *process) {
 	}
 }
 
-// configure writes the directory that a node mounts.
-func (s *site) configure(slot, more string) {
+// configureNode writes the directory that a node mounts.
+func (s *site) configureNode(slot, more string) {
 	s.t.Helper()
 	i := int(slot[0]-'a') + 1
 	var join []string
 	for other := 1; other <= 3; other++ {
 		if other != i {
-			join = append(join, s.at(other))
+			join = append(join, s.addressAt(other))
 		}
 	}
-	s.write(slot+"/root.pem", s.read("root.pem"))
-	s.write(slot+"/node.yaml", fmt.Sprintf(`slot: %s
+	s.writeFile(slot+"/root.pem", s.readFile("root.pem"))
+	s.writeFile(slot+"/node.yaml", fmt.Sprintf(`slot: %s
 listen: {peer: %s, api: %s, admin: %s%s}
 data: state
 cluster: cluster.json
 join: [%s]
 collateral: {dir: collateral, url: %s}
-%s`, slot, s.at(i), s.at(100+i), s.at(200+i), s.listen, strings.Join(join, ", "), s.pccs, more))
+%s`, slot, s.addressAt(i), s.addressAt(100+i), s.addressAt(200+i), s.listen, strings.Join(join, ", "), s.pccs, more))
 }
 
 // bootstrapCluster starts the first node, and approves its genesis statement as the operator.
-func (s *site) found() *process {
+func (s *site) bootstrapCluster() *process {
 	s.t.Helper()
 	seed := bytes.Repeat([]byte{7}, ed25519.SeedSize)
-	s.write("operator.key", hex.EncodeToString(seed)+"\n")
+	s.writeFile("operator.key", hex.EncodeToString(seed)+"\n")
 	operator := hex.EncodeToString(ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey))
 	holder, err := age.GenerateX25519Identity() // receives the only recovery share
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.configure("a", fmt.Sprintf(`genesis:
+	s.configureNode("a", fmt.Sprintf(`genesis:
   name: ego
   node_policy: [%q]
   operators: {threshold: 1, keys: [%s], recipients: [%s]}
   open_slots: 9
   endpoints: [%s, %s]
-`, nodeImage.Constraint(), operator, holder.Recipient(), s.at(102), s.at(103)))
-	a := s.start("a", nodeImage, 0, "bootstrap is waiting for the operators", "node", "--root", "/data/root.pem", "--genesis", "/data/node.yaml")
+`, nodeImage.Constraint(), operator, holder.Recipient(), s.addressAt(102), s.addressAt(103)))
+	a := s.startDaemon("a", nodeImage, 0, "bootstrap is waiting for the operators", "node", "--root", "/data/root.pem", "--genesis", "/data/node.yaml")
 	approve := []string{"cluster", "approve", "--json", "--root", "root.pem", "--statement", "a/state/genesis/genesis-statement.json"}
 	var view struct {
 		ClusterID string `json:"cluster_id"`
 	}
-	if err := json.Unmarshal([]byte(s.run(approve...)), &view); err != nil {
+	if err := json.Unmarshal([]byte(s.runClaviger(approve...)), &view); err != nil {
 		s.t.Fatal(err)
 	}
 	if s.cluster, err = api.ParseID(view.ClusterID); err != nil {
 		s.t.Fatal(err)
 	}
-	s.run(append(approve, "--cluster-id", view.ClusterID, "--key", "operator.key")...)
-	s.await(a, "msg=ready")
-	s.write("cluster.json", s.read("a/cluster.json"))
+	s.runClaviger(append(approve, "--cluster-id", view.ClusterID, "--key", "operator.key")...)
+	s.awaitLog(a, "msg=ready")
+	s.writeFile("cluster.json", s.readFile("a/cluster.json"))
 	return a
 }
 
-// join starts a node that joins the cluster.
-func (s *site) join(slot string) *process {
+// joinCluster starts a node that joins the cluster.
+func (s *site) joinCluster(slot string) *process {
 	s.t.Helper()
-	return s.start(slot, nodeImage, 0, "msg=ready", "node", "--root", "/data/root.pem", "/data/node.yaml")
+	return s.startDaemon(slot, nodeImage, 0, "msg=ready", "node", "--root", "/data/root.pem", "/data/node.yaml")
 }
 
 // serveFunctions starts the function host with an engine, and waits until it logs the text ready.
 func (s *site) serveFunctions(engine, ready string) *process {
 	s.t.Helper()
-	s.write("fn/root.pem", s.read("root.pem"))
-	s.write("fn/cluster.json", s.read("cluster.json"))
-	s.write("fn/fn.yaml", fmt.Sprintf(`listen: {api: %s, admin: %s}
+	s.writeFile("fn/root.pem", s.readFile("root.pem"))
+	s.writeFile("fn/cluster.json", s.readFile("cluster.json"))
+	s.writeFile("fn/fn.yaml", fmt.Sprintf(`listen: {api: %s, admin: %s}
 data: state
 cluster: cluster.json
 engine: %s
 open_to_any_owner: true
 collateral: {dir: collateral, url: %s}
-`, s.at(301), s.at(302), engine, s.pccs))
-	return s.start("fn", runtimeImage, diskTime, ready, "fn", "--root", "/data/root.pem", "--cluster-id", s.cluster.String(), "/data/fn.yaml")
+`, s.addressAt(301), s.addressAt(302), engine, s.pccs))
+	return s.startDaemon("fn", runtimeImage, diskTime, ready, "fn", "--root", "/data/root.pem", "--cluster-id", s.cluster.String(), "/data/fn.yaml")
 }

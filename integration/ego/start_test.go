@@ -9,7 +9,7 @@ import "testing"
 func TestHostChosenEnvironmentIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.configure("a", "")
+	s.configureNode("a", "")
 	const anyCluster = "1111111111111111111111111111111111111111111111111111111111111111"
 	for _, command := range [][]string{
 		{"node", "/data/node.yaml"},
@@ -21,7 +21,7 @@ func TestHostChosenEnvironmentIsRefused(t *testing.T) {
 			"EDG_EGO_PREMAIN=":                       "started with 'ego marblerun'",
 			"GODEBUG=asyncpreemptoff=1,http2debug=2": "can log traffic",
 		} {
-			machine := host{mounts: map[string]string{"/data": s.path("a")}, environment: []string{variable}}
+			machine := host{mounts: map[string]string{"/data": s.pathOf("a")}, environment: []string{variable}}
 			p := startGuest(t, machine, append(command, "--root", "/data/root.pem")...)
 			if err := p.Wait(); err == nil || !p.Says(want) {
 				t.Errorf("%v with %s ended with %v, want a refusal with %q:\n%s", command, variable, err, want, p.Output())

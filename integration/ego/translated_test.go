@@ -54,7 +54,7 @@ func startScript(t testing.TB, binary string, confined, translated bool, args ..
 		if !confined {
 			return cmd.Start()
 		}
-		_, err := launch(t, cmd, host{})
+		_, err := launchGuest(t, cmd, host{})
 		return err
 	})
 	skipOrFail(t, err, g.process.Output())
@@ -62,13 +62,13 @@ func startScript(t testing.TB, binary string, confined, translated bool, args ..
 	g.pid = cmd.Process.Pid
 	g.in = in
 	g.out = bufio.NewScanner(out)
-	if got, want := g.line(), fmt.Sprint("translated: ", translated); got != want {
+	if got, want := g.readLine(), fmt.Sprint("translated: ", translated); got != want {
 		t.Fatalf("the guest printed %q, want %q", got, want)
 	}
 	return g
 }
 
-func (g *scriptGuest) line() string {
+func (g *scriptGuest) readLine() string {
 	g.t.Helper()
 	if !g.out.Scan() {
 		g.t.Fatalf("the guest has ended: %s", g.process.Output())
@@ -77,12 +77,12 @@ func (g *scriptGuest) line() string {
 }
 
 // callFunction calls a function of the script, and returns the next line that the guest prints.
-func (g *scriptGuest) call(function string) string {
+func (g *scriptGuest) callFunction(function string) string {
 	g.t.Helper()
 	if _, err := fmt.Fprintln(g.in, function); err != nil {
 		g.t.Fatal(err)
 	}
-	return g.line()
+	return g.readLine()
 }
 
 // processorTime reads the guest's clock from outside. Inside EGo's limits, clocks are coarse.
@@ -112,20 +112,20 @@ func TestTranslatedHostileCode(t *testing.T) {
 	for function, want := range map[string]string{
 		"recursion": "call stack", "parser": "recurs", "memory": "memory", "division": "[true,0,true]", "divisionByZero": "RangeError",
 	} {
-		if got := g.call(function); !strings.Contains(got, want) {
+		if got := g.callFunction(function); !strings.Contains(got, want) {
 			t.Errorf("%s: %s, want %q", function, got, want)
 		}
 	}
-	if got := g.call("deep"); got != "1500" {
+	if got := g.callFunction("deep"); got != "1500" {
 		t.Errorf("after the hostile calls, deep() = %s, want 1500", got)
 	}
 
 	g = startScript(t, executable(t, "egoguest"), true, true, "--deadline", "5s", source)
 	// A garbage collection stops all goroutines, so it finishes before the deadline only if the loop yields.
-	if first, second := g.call("endless"), g.line(); first != "collected" || !strings.Contains(second, "time") {
+	if first, second := g.callFunction("endless"), g.readLine(); first != "collected" || !strings.Contains(second, "time") {
 		t.Errorf("an endless loop printed %q and then %q, want a garbage collection and then a timeout", first, second)
 	}
-	if got := g.call("deep"); got != "1500" {
+	if got := g.callFunction("deep"); got != "1500" {
 		t.Errorf("after the endless loop, deep() = %s, want 1500", got)
 	}
 }
@@ -145,11 +145,11 @@ func BenchmarkJavaScript(b *testing.B) {
 	compiler := startScript(b, untranslated, false, false, "--compile", tasks)
 	for _, task := range []string{"json", "sort", "regexp", "strings", "numeric"} {
 		b.Run(task, func(b *testing.B) {
-			want := compiler.call(task)
+			want := compiler.callFunction(task)
 			measure := func(g *scriptGuest, calls int) float64 {
 				before := g.processorTime()
 				for range calls {
-					if got := g.call(task); got != want || strings.HasPrefix(got, "error") {
+					if got := g.callFunction(task); got != want || strings.HasPrefix(got, "error") {
 						b.Fatalf("the task returned %s, want the compiler's result %s and no error", got, want)
 					}
 				}

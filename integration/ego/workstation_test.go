@@ -37,15 +37,15 @@ func newWorkstation(t *testing.T) *workstation {
 	}
 	path := []string{filepath.Join(checkout, "integration/ego/testdata/tools"), filepath.Dir(executable(t, "claviger")), os.Getenv("PATH")}
 	w.env = append(os.Environ(), "PATH="+strings.Join(path, ":"), "SITE="+w.dir, "CHECKOUT="+checkout, "EGOGUEST="+executable(t, "egoguest"),
-		"CLAVIGER_SIM="+w.path("world.json"), "CLAVIGER_CLUSTER=")
-	w.write("shell-state", "")
+		"CLAVIGER_SIM="+w.pathOf("world.json"), "CLAVIGER_CLUSTER=")
+	w.writeFile("shell-state", "")
 
 	// The guide writes into deploy/ego, so that folder is a copy. The rest of the checkout is linked.
 	w.typeCommand(`mkdir claviger; ln -s "$CHECKOUT"/* claviger; rm claviger/deploy; mkdir claviger/deploy
 		tar -c -f - -C "$CHECKOUT/deploy" --exclude=mkosi.tools --exclude=mkosi.cache --exclude=mkosi.output . | tar -x -f - -C claviger/deploy`)
 	w.typeCommand("mkdir -p servers/{app.example,other.example," + strings.Join(nodeServers, ",") + "}")
 	for _, image := range []sim.Image{nodeImage, ordersImage} {
-		w.write("enclaves/"+image.Name+".mrenclave", fmt.Sprintf("%x\n", image.MREnclave()))
+		w.writeFile("enclaves/"+image.Name+".mrenclave", fmt.Sprintf("%x\n", image.MREnclave()))
 	}
 	w.writeOverlay()
 	return w
@@ -72,8 +72,8 @@ func (w *workstation) writeOverlay() {
 		source = strings.Replace(source, old, changed, 1)
 	}
 	source += fmt.Sprintf("\nvar simulatedKey, _ = ecdsa.ParseUncompressedPublicKey(elliptic.P256(), %#v)\n", point)
-	w.write("overlay.go", source)
-	w.write("overlay.json", fmt.Sprintf(`{"Replace": {%q: %q}}`, w.path("claviger/"+name), w.path("overlay.go")))
+	w.writeFile("overlay.go", source)
+	w.writeFile("overlay.json", fmt.Sprintf(`{"Replace": {%q: %q}}`, w.pathOf("claviger/"+name), w.pathOf("overlay.go")))
 }
 
 // typeCommand runs a command, and answers its questions with yes. The working directory and the selected cluster carry over to the next one.
@@ -103,7 +103,7 @@ type declaredVariable struct {
 // signedSettings returns the settings with which 'ego sign' has signed a program.
 func (w *workstation) signedSettings(image sim.Image) (settings enclaveSettings) {
 	w.t.Helper()
-	if err := json.Unmarshal([]byte(w.read("enclaves/"+image.Name+".json")), &settings); err != nil {
+	if err := json.Unmarshal([]byte(w.readFile("enclaves/"+image.Name+".json")), &settings); err != nil {
 		w.t.Fatal(err)
 	}
 	return settings
@@ -113,10 +113,10 @@ func (w *workstation) signedSettings(image sim.Image) (settings enclaveSettings)
 func (w *workstation) requestedStart(server string, image sim.Image) (machine host, args []string) {
 	w.t.Helper()
 	root := filepath.Join("servers", server)
-	words := strings.Split(strings.TrimSpace(w.read(root+"/start")), "\n")
-	machine = host{program: w.path(filepath.Join(root, words[0])), mounts: map[string]string{}}
+	words := strings.Split(strings.TrimSpace(w.readFile(root+"/start")), "\n")
+	machine = host{program: w.pathOf(filepath.Join(root, words[0])), mounts: map[string]string{}}
 	for _, mount := range w.signedSettings(image).Mounts {
-		machine.mounts[mount.Target] = w.path(filepath.Join(root, mount.Source))
+		machine.mounts[mount.Target] = w.pathOf(filepath.Join(root, mount.Source))
 	}
 	// The launcher would take a missing path for a limit of this system, and skip the test.
 	for _, path := range append(slices.Collect(maps.Values(machine.mounts)), machine.program) {
@@ -133,9 +133,9 @@ func (w *workstation) startNodes() (nodes []*process) {
 	const rootFile = "/var/lib/clavigerd/root.pem"
 	for i, server := range nodeServers {
 		machine, args := w.requestedStart(server, nodeImage)
-		w.write("servers/"+server+rootFile, w.read("root.pem"))
-		node := w.startOn(server, nodeImage, machine, append([]string{"node", "--root", rootFile, "--door", w.at(101 + i)}, args...)...)
-		w.await(node, "management API")
+		w.writeFile("servers/"+server+rootFile, w.readFile("root.pem"))
+		node := w.startOn(server, nodeImage, machine, append([]string{"node", "--root", rootFile, "--door", w.addressAt(101 + i)}, args...)...)
+		w.awaitLog(node, "management API")
 		nodes = append(nodes, node)
 	}
 	return nodes
@@ -145,7 +145,7 @@ func (w *workstation) startNodes() (nodes []*process) {
 func (w *workstation) runProgram(server string) (output string, err error) {
 	w.t.Helper()
 	machine, args := w.requestedStart(server, ordersImage)
-	for name, value := range map[string]string{"CLAVIGER_PCCS": w.pccs, "CLAVIGER_WAIT": patience.String()} {
+	for name, value := range map[string]string{"CLAVIGER_PCCS": w.pccs, "CLAVIGER_WAIT": waitTimeout.String()} {
 		if !slices.Contains(w.signedSettings(ordersImage).Env, declaredVariable{Name: name, FromHost: true}) {
 			w.t.Fatalf("the project's enclave.json does not take %s from the host", name)
 		}
@@ -153,6 +153,6 @@ func (w *workstation) runProgram(server string) (output string, err error) {
 	}
 	p := w.startOn(server, ordersImage, machine, args...)
 	err = p.Wait()
-	w.kill(p) // records its system calls
+	w.killEnclave(p) // records its system calls
 	return p.Output(), err
 }

@@ -24,7 +24,7 @@ import (
 const checkout = "../.."
 
 // cacheFolder returns the folder for files that later runs can reuse. It skips the test if this machine cannot build and boot images.
-func keptFolder(t *testing.T) string {
+func cacheFolder(t *testing.T) string {
 	t.Helper()
 	folder := os.Getenv("CLAVIGER_IMAGES")
 	if folder == "" {
@@ -34,23 +34,23 @@ func keptFolder(t *testing.T) string {
 		t.Skip("SKIPPED: only root can build images, and make their network")
 	}
 	for _, tool := range []string{"qemu-system-x86_64", "swtpm", "swtpm_setup", "dnsmasq", "ip", "mmdebstrap", firmwareCode} {
-		if _, err := exec.LookPath(tool); err != nil && !exists(tool) {
+		if _, err := exec.LookPath(tool); err != nil && !fileExists(tool) {
 			t.Skipf("SKIPPED: %s is missing; 'bash .ci/release images' installs it", tool)
 		}
 	}
 	folder, err := filepath.Abs(folder)
-	check(t, err)
-	check(t, os.MkdirAll(folder, 0o755))
+	must(t, err)
+	must(t, os.MkdirAll(folder, 0o755))
 	return folder
 }
 
-func exists(name string) bool {
+func fileExists(name string) bool {
 	_, err := os.Stat(name)
 	return err == nil
 }
 
 // buildResults has the state of makeOnce for each file that a test has requested.
-var made sync.Map
+var buildResults sync.Map
 
 // makeOnce calls build once in each run for each name. Other tests that need the same file wait.
 func makeOnce(t *testing.T, name string, build func()) string {
@@ -59,7 +59,7 @@ func makeOnce(t *testing.T, name string, build func()) string {
 		sync.Once
 		ok bool
 	}
-	entry, _ := made.LoadOrStore(name, new(result))
+	entry, _ := buildResults.LoadOrStore(name, new(result))
 	r := entry.(*result)
 	r.Do(func() {
 		build()
@@ -71,36 +71,36 @@ func makeOnce(t *testing.T, name string, build func()) string {
 	return name
 }
 
-// keptWorld returns the simulator's file. It is kept with the images, because their daemons contain it.
-func keptWorld(t *testing.T) string {
+// cachedWorld returns the simulator's file. It is kept with the images, because their daemons contain it.
+func cachedWorld(t *testing.T) string {
 	t.Helper()
-	name := filepath.Join(keptFolder(t), "world.json")
+	name := filepath.Join(cacheFolder(t), "world.json")
 	return makeOnce(t, name, func() {
 		if _, err := sim.CreateWorld(name); !errors.Is(err, fs.ErrExist) {
-			check(t, err)
+			must(t, err)
 		}
 	})
 }
 
-// program returns the binary of a command of this checkout.
-func program(t *testing.T, command string) string {
+// buildCommand returns the binary of a command of this checkout.
+func buildCommand(t *testing.T, command string) string {
 	t.Helper()
-	name := filepath.Join(keptFolder(t), "bin", command)
+	name := filepath.Join(cacheFolder(t), "bin", command)
 	return makeOnce(t, name, func() { goBuild(t, command, name) })
 }
 
 // buildSimulatedCommand is like buildCommand, but the binary embeds the simulator's file and detects its machine's name: see
 // testdata/simulated.go.txt. Each version has a different measurement on the simulator.
-func simulated(t *testing.T, command, version string) string {
+func buildSimulatedCommand(t *testing.T, command, version string) string {
 	t.Helper()
-	name := filepath.Join(keptFolder(t), "simulated", command+"-"+version)
+	name := filepath.Join(cacheFolder(t), "simulated", command+"-"+version)
 	return makeOnce(t, name, func() {
-		values := strings.NewReplacer("WORLD", strconv.Quote(readFile(t, keptWorld(t))), "VERSION", strconv.Quote(version))
+		values := strings.NewReplacer("WORLD", strconv.Quote(readFile(t, cachedWorld(t))), "VERSION", strconv.Quote(version))
 		writeFile(t, name+".go", values.Replace(readFile(t, "testdata/simulated.go.txt")))
 		added, err := filepath.Abs(filepath.Join(checkout, "cmd", command, "simulated_machine.go"))
-		check(t, err)
+		must(t, err)
 		overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{added: name + ".go"}})
-		check(t, err)
+		must(t, err)
 		writeFile(t, name+".json", string(overlay))
 		goBuild(t, command, name, "-overlay", name+".json")
 	})
@@ -111,7 +111,7 @@ func goBuild(t *testing.T, command, out string, flags ...string) {
 	args := append([]string{"build", "-C", checkout, "-trimpath", "-buildvcs=false", "-ldflags=-w", "-o", out}, flags...)
 	cmd := exec.Command("go", append(args, "./cmd/"+command)...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	output(t, cmd)
+	runOnHost(t, cmd)
 }
 
 // recipe is a profile of deploy/image with its inputs.
@@ -128,20 +128,20 @@ type image struct{ raw, efi string }
 // buildImage builds a recipe in a copy of the folder deploy. An image with the same inputs is taken from an earlier run.
 func buildImage(t *testing.T, r recipe) *image {
 	t.Helper()
-	source, err := os.MkdirTemp(keptFolder(t), "source")
-	check(t, err)
+	source, err := os.MkdirTemp(cacheFolder(t), "source")
+	must(t, err)
 	defer os.RemoveAll(source)
-	output(t, exec.Command("cp", "-a", filepath.Join(checkout, "deploy"), source))
+	runOnHost(t, exec.Command("cp", "-a", filepath.Join(checkout, "deploy"), source))
 	for name, text := range r.files {
 		writeFile(t, filepath.Join(source, name), text)
 	}
 	programs := filepath.Join(source, "dist", "linux-amd64")
-	check(t, os.MkdirAll(programs, 0o755))
+	must(t, os.MkdirAll(programs, 0o755))
 	for name, file := range r.programs {
-		output(t, exec.Command("cp", file, filepath.Join(programs, name)))
+		runOnHost(t, exec.Command("cp", file, filepath.Join(programs, name)))
 	}
 	if r.profile != "guest" {
-		output(t, exec.Command("cp", program(t, "claviger-init"), programs))
+		runOnHost(t, exec.Command("cp", buildCommand(t, "claviger-init"), programs))
 	}
 	args := slices.Concat([]string{"--out", "built"}, r.options)
 	for name, text := range r.extra {
@@ -152,19 +152,19 @@ func buildImage(t *testing.T, r recipe) *image {
 	}
 	writeFile(t, filepath.Join(source, "arguments"), strings.Join(args, " ")) // for the hash
 
-	out := filepath.Join(keptFolder(t), "images", r.profile+"-"+hashFolder(t, source))
+	out := filepath.Join(cacheFolder(t), "images", r.profile+"-"+hashFolder(t, source))
 	img := &image{raw: filepath.Join(out, "claviger.raw"), efi: filepath.Join(out, "claviger.efi")}
 	makeOnce(t, out, func() {
-		if !exists(out) {
+		if !fileExists(out) {
 			deleteUnusedImages(t, filepath.Dir(out))
 			began := time.Now()
 			build := exec.Command("deploy/image/build", append(args, "--tools", toolsFolder(t), r.profile)...)
 			build.Dir = source
-			output(t, build)
-			check(t, os.Rename(filepath.Join(source, "built"), out))
+			runOnHost(t, build)
+			must(t, os.Rename(filepath.Join(source, "built"), out))
 			t.Logf("built %s in %v", filepath.Base(out), time.Since(began).Round(time.Second))
 		}
-		check(t, os.Chtimes(out, time.Now(), time.Now()))
+		must(t, os.Chtimes(out, time.Now(), time.Now()))
 	})
 	return img
 }
@@ -175,14 +175,14 @@ func toolsFolder(t *testing.T) string {
 	if folder := os.Getenv("CLAVIGER_IMAGE_TOOLS"); folder != "" {
 		return folder
 	}
-	return filepath.Join(keptFolder(t), "tools")
+	return filepath.Join(cacheFolder(t), "tools")
 }
 
 // hashFolder returns a short hash of the names, modes and contents below a folder.
 func hashFolder(t *testing.T, folder string) string {
 	t.Helper()
 	sum := sha256.New()
-	check(t, fs.WalkDir(os.DirFS(folder), ".", func(name string, entry fs.DirEntry, err error) error {
+	must(t, fs.WalkDir(os.DirFS(folder), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
 		}
@@ -203,12 +203,12 @@ func hashFolder(t *testing.T, folder string) string {
 // deleteUnusedImages deletes the images that no test has used for a day. Each change of a program adds new ones.
 func deleteUnusedImages(t *testing.T, folder string) {
 	t.Helper()
-	check(t, os.MkdirAll(folder, 0o755))
+	must(t, os.MkdirAll(folder, 0o755))
 	entries, err := os.ReadDir(folder)
-	check(t, err)
+	must(t, err)
 	for _, entry := range entries {
 		if info, err := entry.Info(); err == nil && time.Since(info.ModTime()) > 24*time.Hour {
-			check(t, os.RemoveAll(filepath.Join(folder, entry.Name())))
+			must(t, os.RemoveAll(filepath.Join(folder, entry.Name())))
 		}
 	}
 }

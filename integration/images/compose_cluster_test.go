@@ -18,10 +18,10 @@ const (
 func (c *composeSite) replaceDevCluster() {
 	c.cluster.stop()
 	// The approver's key stays, because the development image names it as a reader of the logs.
-	c.mustTry(`find claviger-dev -mindepth 1 ! -name dev-approver ! -name dev-approver.pub -delete
+	c.runScript(`find claviger-dev -mindepth 1 ! -name dev-approver ! -name dev-approver.pub -delete
 		install -m600 "$CLAVIGER_SIM" claviger-dev/world.json`)
 	c.startEmptyNode("first")
-	c.mustTry(`claviger cluster operator-key --out claviger-dev/dev-operator.key --share-key ../share.key >../operator.txt
+	c.runScript(`claviger cluster operator-key --out claviger-dev/dev-operator.key --share-key ../share.key >../operator.txt
 		claviger here --machine builder --image clavigerd --kind tdx --json >../registers.json
 		claviger cluster init ../lab --from-nodes --expected ../registers.json --operator ../operator.txt --node 127.0.0.1:7101
 		claviger cluster apply ../lab --yes` + devOperator + `
@@ -30,43 +30,43 @@ func (c *composeSite) replaceDevCluster() {
 
 func (c *composeSite) startEmptyNode(machine string) {
 	const script = "mkdir ../%s; CLAVIGER_MACHINE=%[1]s exec %q --setup ../%[1]s/node.yaml --door 127.0.0.1:7201"
-	c.cluster = c.background(fmt.Sprintf(script, machine, program(c.t, "clavigerd-sim")))
+	c.cluster = c.startScript(fmt.Sprintf(script, machine, buildCommand(c.t, "clavigerd-sim")))
 	c.cluster.waitFor(`management API`)
 }
 
 // restoreCluster loses the node with its disk, and restores a snapshot on another machine.
 func (c *composeSite) restoreCluster() {
-	c.run("claviger cluster snapshot ../lab ../last.zip")
+	c.runCommand("claviger cluster snapshot ../lab ../last.zip")
 	c.cluster.stop()
 	c.startEmptyNode("second")
-	find(c.t, c.run("claviger cluster restore ../lab ../last.zip --share-key ../share.key --yes"+devOperator), `(RESTORED)`)
+	mustFind(c.t, c.runCommand("claviger cluster restore ../lab ../last.zip --share-key ../share.key --yes"+devOperator), `(RESTORED)`)
 	c.runAfter(typesYes, "claviger repair dev/notes --confirm --cluster ../lab/cluster.json"+devApprover)
 }
 
 // createDiskWithFirstRelease stores the note with the command, the image and the example of the first release that ran Compose files.
 func (c *composeSite) createDiskWithFirstRelease() {
-	release := keptRelease(c.t, firstComposeRelease)
-	c.mustTry(fmt.Sprintf("cp -R %q/examples/compose ../earlier; sed -i 's,image: ,&%s/,' ../earlier/compose.yaml", release, c.registry))
-	m := c.up("earlier-release", release+"/claviger guest up ../earlier --name notes")
+	release := cachedRelease(c.t, firstComposeRelease)
+	c.runScript(fmt.Sprintf("cp -R %q/examples/compose ../earlier; sed -i 's,image: ,&%s/,' ../earlier/compose.yaml", release, c.registry))
+	m := c.runGuestUp("earlier-release", release+"/claviger guest up ../earlier --name notes")
 	m.expectInShell("claviger version | grep -cF 0.11.0", "1")
 	c.expectNote(1, fmt.Sprintf("--data %q http://localhost:8080", exampleNote))
 	// A power failure during the first start would leave a regular file, which the next boot must replace.
 	m.expectInShell("cp --remove-destination /etc/passwd /srv/volumes/notes/postgresql.auto.conf", "")
 	m.powerOff()
-	c.mustTry("mv ../earlier/out-dev/data.raw out-dev; claviger certificate bundle --cluster ../lab/cluster.json >ca.pem")
+	c.runScript("mv ../earlier/out-dev/data.raw out-dev; claviger certificate bundle --cluster ../lab/cluster.json >ca.pem")
 }
 
-// keptRelease returns a folder with the command claviger and the examples of a commit. Later runs use it again.
-func keptRelease(t *testing.T, commit string) string {
+// cachedRelease returns a folder with the command claviger and the examples of a commit. Later runs use it again.
+func cachedRelease(t *testing.T, commit string) string {
 	const script = `git archive "$0" | tar -x -C "$1"
 		mkdir -p "$2"
 		cp -R "$1/examples" "$2"
 		CGO_ENABLED=0 go build -C "$1" -trimpath -buildvcs=false -ldflags=-w -o "$2/claviger" ./cmd/claviger`
-	folder := filepath.Join(keptFolder(t), "releases", commit)
-	if !exists(folder + "/claviger") {
+	folder := filepath.Join(cacheFolder(t), "releases", commit)
+	if !fileExists(folder + "/claviger") {
 		build := exec.Command("bash", "-eo", "pipefail", "-c", script, commit, t.TempDir(), folder)
 		build.Dir = checkout
-		output(t, build)
+		runOnHost(t, build)
 	}
 	return folder
 }

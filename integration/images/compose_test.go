@@ -51,20 +51,20 @@ func TestComposeGuest(t *testing.T) {
 	c.bootProduction()
 
 	// The first search shows that the contents of containers can be found in an image.
-	c.run("grep -qF 'drops its privileges' out/claviger.raw")
-	c.enter(fmt.Sprintf(`grep -rlF -D skip -e %q -e "$DB_PASSWORD" . "$HOME" %q/*.log %q && exit 1; [ $? = 1 ]`, exampleNote, c.logs(), c.packedImages()))
+	c.runCommand("grep -qF 'drops its privileges' out/claviger.raw")
+	c.runAsUser(fmt.Sprintf(`grep -rlF -D skip -e %q -e "$DB_PASSWORD" . "$HOME" %q/*.log %q && exit 1; [ $? = 1 ]`, exampleNote, c.logFolder(), c.packedImages()))
 }
 
 func (c *composeSite) prepareFolder() {
-	program(c.t, "claviger-guest")
+	buildCommand(c.t, "claviger-guest")
 	c.dir = filepath.Join(c.dir, "notes")
-	output(c.t, exec.Command("cp", "-R", checkout+"/examples/compose", c.dir))
-	output(c.t, exec.Command("cp", "testdata/containers/probe.py", c.dir+"/web"))
+	runOnHost(c.t, exec.Command("cp", "-R", checkout+"/examples/compose", c.dir))
+	runOnHost(c.t, exec.Command("cp", "testdata/containers/probe.py", c.dir+"/web"))
 	c.registry = c.serveRegistry()
-	c.mustTry("sed -i 's,image: ,&" + c.registry + "/,' compose.yaml")
-	c.mustTry("ip route add 172.17.0.0/16 via " + c.address(composeMachine))
+	c.runScript("sed -i 's,image: ,&" + c.registry + "/,' compose.yaml")
+	c.runScript("ip route add 172.17.0.0/16 via " + c.addressOf(composeMachine))
 	c.prelude = c.buildPrelude() + "export DB_PASSWORD=" + c.password + "\n"
-	check(c.t, os.RemoveAll(c.packedImages()))
+	must(c.t, os.RemoveAll(c.packedImages()))
 }
 
 func (c *composeSite) packedImages() string {
@@ -72,16 +72,16 @@ func (c *composeSite) packedImages() string {
 }
 
 // runAsUser runs a command with the build settings and the database password in its environment.
-func (c *composeSite) enter(command string) string {
+func (c *composeSite) runAsUser(command string) string {
 	c.t.Helper()
 	return c.runAfter(c.prelude, command)
 }
 
-// up runs 'claviger guest up', and waits for the web service.
-func (c *composeSite) up(occasion, command string) *machine {
+// runGuestUp runs 'claviger guest up', and waits for the web service.
+func (c *composeSite) runGuestUp(occasion, command string) *machine {
 	m := c.startGuest(occasion, c.prelude+"exec "+command)
 	m.waitFor(webIsReady)
-	c.transcribe("# %s: ready after %v, with the load averages %s", occasion, m.uptime(), strings.Fields(readFile(c.t, "/proc/loadavg"))[:3])
+	c.addToTranscript("# %s: ready after %v, with the load averages %s", occasion, m.timeSinceBoot(), strings.Fields(readFile(c.t, "/proc/loadavg"))[:3])
 	return m
 }
 
@@ -91,7 +91,7 @@ func (m *machine) expectInShell(command, want string) {
 	mark := rand.Text()
 	m.typeIn(fmt.Sprintf("echo $({ %s; } 2>&1 </dev/null) END | systemd-cat -t %s\n", command, mark))
 	got := strings.TrimSpace(m.waitFor(mark + `\[\d+\]: (.*)END`)[1])
-	m.site.transcribe("guest# %s\n%s", command, got)
+	m.site.addToTranscript("guest# %s\n%s", command, got)
 	if got != want {
 		m.t.Errorf("%s has printed %q, want %q", command, got, want)
 	}
@@ -102,13 +102,13 @@ func (m *machine) powerOff() {
 	m.typeIn("poweroff\n")
 	m.waitFor(`reboot: Power down`)
 	<-m.ended
-	check(m.t, m.err)
+	must(m.t, m.err)
 }
 
 // expectNote checks the counter from Redis and the row from PostgreSQL.
 func (c *composeSite) expectNote(visit int, arguments string) {
 	c.t.Helper()
-	find(c.t, c.run("curl -sS "+arguments), fmt.Sprintf("^(Visit %d. Notes:\n%s\n)$", visit, exampleNote))
+	mustFind(c.t, c.runCommand("curl -sS "+arguments), fmt.Sprintf("^(Visit %d. Notes:\n%s\n)$", visit, exampleNote))
 }
 
 // followGuide runs the guide's commands up to the first response, which stores the note.
@@ -117,25 +117,25 @@ func (c *composeSite) followGuide() {
 	if len(commands) != 3 {
 		c.t.Fatalf("the guide should need three commands, but has %q", commands)
 	}
-	c.cluster = c.background(onDev + "exec " + commands[0])
+	c.cluster = c.startScript(onDev + "exec " + commands[0])
 	c.cluster.waitFor(`Interrupt to stop`)
-	m := c.up("first", commands[1])
+	m := c.runGuestUp("first", commands[1])
 	c.expectNote(1, strings.TrimPrefix(commands[2], "curl -sS "))
 	m.expectInShell("readlink /srv/volumes/notes/postgresql.auto.conf", "/dev/null")
-	c.enter("claviger certificate bundle --out ca.pem")
+	c.runAsUser("claviger certificate bundle --out ca.pem")
 	c.expectNote(2, "--cacert ca.pem https://localhost:8443")
 	m.expectInShell("systemctl --failed --no-legend", "")
 	m.expectInShell("cat /proc/sys/vm/max_map_count; grep -owm1 avx /proc/cpuinfo", "1048576 avx")
 	m.waitFor(`all services are up`)
-	find(c.t, c.enter("claviger guest logs web"), "("+webIsReady+")")
+	mustFind(c.t, c.runAsUser("claviger guest logs web"), "("+webIsReady+")")
 	m.powerOff()
 }
 
 // rebootAndProbe boots the same image although a tag has moved, and tests the isolation of the containers.
 func (c *composeSite) rebootAndProbe() {
-	c.mustTry("ip tuntap add probe mode tap; ip link set probe mtu 1460 master site up")
-	m := c.up("reboot", "claviger guest up -- -nic tap,model=virtio-net-pci,script=no,downscript=no,ifname=probe,mac="+macAddress(c.number(composeMachine)))
-	find(c.t, m.console(), `(Nothing has changed)`)
+	c.runScript("ip tuntap add probe mode tap; ip link set probe mtu 1460 master site up")
+	m := c.runGuestUp("reboot", "claviger guest up -- -nic tap,model=virtio-net-pci,script=no,downscript=no,ifname=probe,mac="+macAddress(c.machineNumber(composeMachine)))
+	mustFind(c.t, m.readConsole(), `(Nothing has changed)`)
 	c.expectNote(2, "http://localhost:8080")
 	m.expectInShell("crun exec web cat /version", "1")
 	m.expectInShell("readlink /srv/volumes/notes/postgresql.auto.conf", "/dev/null")
@@ -150,7 +150,7 @@ func (c *composeSite) rebootAndProbe() {
 
 	// Without the firewall, the same route leads to Redis.
 	m.expectInShell("nft flush ruleset", "")
-	if !c.connects(redisOnBridge) {
+	if !c.canConnect(redisOnBridge) {
 		c.t.Error("the host has no route to the bridge, so the test of the firewall proves nothing")
 	}
 	m.expectInShell("systemctl stop claviger-container-firewall container-{web,db,cache}; mount --bind /etc/passwd /usr/lib/claviger/containers/firewall.nft; "+
@@ -158,19 +158,19 @@ func (c *composeSite) rebootAndProbe() {
 	m.powerOff()
 }
 
-func (c *composeSite) connects(address string) bool {
-	_, err := c.try("timeout 5 bash -c '</dev/tcp/" + strings.Replace(address, ":", "/", 1) + "'")
-	c.transcribe("# the host connects to %s: %v", address, err == nil)
+func (c *composeSite) canConnect(address string) bool {
+	_, err := c.tryScript("timeout 5 bash -c '</dev/tcp/" + strings.Replace(address, ":", "/", 1) + "'")
+	c.addToTranscript("# the host connects to %s: %v", address, err == nil)
 	return err == nil
 }
 
 // expectOpenPorts tries the port of each service from the host, at the guest's address and on the bridge.
 func (c *composeSite) expectOpenPorts(published ...string) {
-	guest := c.address(composeMachine) + ":"
+	guest := c.addressOf(composeMachine) + ":"
 	addresses := []string{redisOnBridge, "172.17.0.3:5432", "172.17.0.4:8080", "172.17.0.1:53", guest + "53", guest + "5432", guest + "6379", guest + "8080", guest + "8443"}
 	var open []string
 	for _, address := range addresses {
-		if c.connects(address) {
+		if c.canConnect(address) {
 			open = append(open, strings.TrimPrefix(address, guest))
 		}
 	}
@@ -183,62 +183,62 @@ func (c *composeSite) expectOpenPorts(published ...string) {
 // disk was created is disabled.
 func (c *composeSite) updateAndRotate() {
 	const update = "claviger guest up --update --image-version 2"
-	c.enter(find(c.t, c.enter("! "+update+" 2>&1"), `(claviger policy allow .*)`))
-	oldBuild := find(c.t, readFile(c.t, filepath.Join(c.logs(), "first.log")), `the simulated build (TD:[\w: ]+)`)
-	c.enter("claviger policy revoke dev/notes " + oldBuild + devApprover)
-	c.enter("claviger key rotate dev/notes" + devApprover)
-	m := c.up("update", update)
+	c.runAsUser(mustFind(c.t, c.runAsUser("! "+update+" 2>&1"), `(claviger policy allow .*)`))
+	oldBuild := mustFind(c.t, readFile(c.t, filepath.Join(c.logFolder(), "first.log")), `the simulated build (TD:[\w: ]+)`)
+	c.runAsUser("claviger policy revoke dev/notes " + oldBuild + devApprover)
+	c.runAsUser("claviger key rotate dev/notes" + devApprover)
+	m := c.runGuestUp("update", update)
 	m.expectInShell("claviger here 2>&1 | grep -c '^id in audits'", "1")
 	m.expectInShell("crun exec web cat /version", "2")
 	c.expectNote(3, "http://localhost:8080")
 	m.waitFor(`Finished claviger-disk-rekey@data`)
 	m.powerOff()
-	c.enter("claviger key disable dev/notes --counter 1" + devApprover)
+	c.runAsUser("claviger key disable dev/notes --counter 1" + devApprover)
 }
 
 // addServices adds the services of testdata/services, and a reader of the logs.
 func (c *composeSite) addServices() {
-	output(c.t, exec.Command("cp", "-R", "testdata/services", c.dir))
+	runOnHost(c.t, exec.Command("cp", "-R", "testdata/services", c.dir))
 	services := strings.ReplaceAll(readFile(c.t, "testdata/services/services.yaml"), "REGISTRY", c.registry)
-	reader := strings.TrimSpace(c.mustTry("ssh-keygen -q -t ed25519 -N '' -f ../reader; cat ../reader.pub"))
+	reader := strings.TrimSpace(c.runScript("ssh-keygen -q -t ed25519 -N '' -f ../reader; cat ../reader.pub"))
 	extend := strings.NewReplacer("\nservices:\n", "\n"+services, "\nvolumes:\n", "\nvolumes:\n  repositories: {x-claviger: {exec: true}}\n")
 	file := c.dir + "/compose.yaml"
 	writeFile(c.t, file, extend.Replace(readFile(c.t, file))+fmt.Sprintf("secrets: {token: {external: true}}\nx-claviger: {log_readers: [%q]}\n", reader))
-	c.enter("claviger guest check")
+	c.runAsUser("claviger guest check")
 }
 
 // buildProductionTwice builds an image that has the simulator as one of the user's files. The real claviger-guest starts the containers.
 func (c *composeSite) buildProductionTwice() {
-	policy := find(c.t, c.enter("claviger policy show dev/notes --constraint"), `(POLICY:[0-9a-f]{64})`)
+	policy := mustFind(c.t, c.runAsUser("claviger policy show dev/notes --constraint"), `(POLICY:[0-9a-f]{64})`)
 	writeFile(c.t, c.dir+"/image.conf", "measure = --kind nitro-tpm\nallow = guest.yaml\n")
 	writeFile(c.t, c.dir+"/files/usr/local/bin/claviger", `#!/bin/sh
 case "$1 $2" in 'container '* | 'container-logs '* | 'disk close') exec /usr/bin/claviger "$@" ;; esac
 exec /opt/claviger "$@" --sim /opt/world.json --machine vm --image notes --image-version 2 --policy `+policy+"\n")
-	c.mustTry(`install -Dt files/opt "$(command -v claviger)" claviger-dev/world.json
+	c.runScript(`install -Dt files/opt "$(command -v claviger)" claviger-dev/world.json
 		sed s/127.0.0.1/10.0.2.2/g claviger-dev/cluster.json >files/opt/cluster.json`)
 
 	const build = "claviger guest build --cluster claviger-dev/cluster.json --policy "
-	printed := c.build(build + "dev/notes" + devApprover)
-	c.enter(find(c.t, printed, `(claviger policy allow .*)`))
-	putToken := find(c.t, printed, `\n\n  (claviger secret put dev/notes/token .*)\n$`) // the policy has the other secret already
-	c.enter(strings.Replace(putToken, "FILE", `<(echo "$DB_PASSWORD")`, 1))
+	printed := c.runBuild(build + "dev/notes" + devApprover)
+	c.runAsUser(mustFind(c.t, printed, `(claviger policy allow .*)`))
+	putToken := mustFind(c.t, printed, `\n\n  (claviger secret put dev/notes/token .*)\n$`) // the policy has the other secret already
+	c.runAsUser(strings.Replace(putToken, "FILE", `<(echo "$DB_PASSWORD")`, 1))
 
 	// An approver has another path, other file modes and times, and empty caches.
-	check(c.t, os.RemoveAll(c.packedImages()))
-	c.build("umask 077; mkdir ../copy; cp -R compose.* image.conf db web services files ../copy; XDG_CACHE_HOME=$HOME/empty " + build + policy + " ../copy")
-	c.run("diff -rs --exclude build.log out ../copy/out")
+	must(c.t, os.RemoveAll(c.packedImages()))
+	c.runBuild("umask 077; mkdir ../copy; cp -R compose.* image.conf db web services files ../copy; XDG_CACHE_HOME=$HOME/empty " + build + policy + " ../copy")
+	c.runCommand("diff -rs --exclude build.log out ../copy/out")
 }
 
-func (c *composeSite) build(command string) string {
-	p := c.background(c.prelude + command + "; echo succeeded")
+func (c *composeSite) runBuild(command string) string {
+	p := c.startScript(c.prelude + command + "; echo succeeded")
 	printed := p.waitWithin(buildTimeout, `(?s)^(.*\n)succeeded\n`)[1]
-	c.transcribe("$ %s\n%s", command, printed)
+	c.addToTranscript("$ %s\n%s", command, printed)
 	return printed
 }
 
 func (c *composeSite) bootProduction() {
 	wire := c.t.TempDir()
-	m := c.boot(hardware{
+	m := c.bootMachine(hardware{
 		name:      composeMachine,
 		image:     c.dir + "/out/claviger.raw",
 		disks:     []string{c.dir + "/out-dev/data.raw"},
@@ -251,8 +251,8 @@ func (c *composeSite) bootProduction() {
 	})
 	m.waitFor(`service worker failed.* 42; it has used up its restarts`)
 	m.waitFor(`service web started`)
-	guest := c.address(composeMachine)
-	c.eventually("timeout 5 bash -c '</dev/tcp/" + guest + "/8443'")
+	guest := c.addressOf(composeMachine)
+	c.retryScript("timeout 5 bash -c '</dev/tcp/" + guest + "/8443'")
 	c.expectNote(4, "--cacert ca.pem --resolve localhost:8443:"+guest+" https://localhost:8443")
 	c.expectOpenPorts("8443")
 	c.expectNote(5, "http://"+guest+":8081") // through nginx
@@ -269,14 +269,14 @@ func (c *composeSite) bootProduction() {
 		if strings.Contains(traffic, text) {
 			c.t.Errorf("the host can read the log text %q on the wire", text)
 		}
-		if strings.Contains(m.console(), text) {
+		if strings.Contains(m.readConsole(), text) {
 			c.t.Errorf("the host can read the log text %q on the console", text)
 		}
 	}
 
-	development := readFile(c.t, filepath.Join(c.logs(), "first.log"))
+	development := readFile(c.t, filepath.Join(c.logFolder(), "first.log"))
 	for _, line := range []string{webIsReady, "database system is ready", "Ready to accept connections"} {
-		if strings.Contains(m.console(), line) || !strings.Contains(development, line) {
+		if strings.Contains(m.readConsole(), line) || !strings.Contains(development, line) {
 			c.t.Errorf("the log line %q must be on the console of a development image, and only there", line)
 		}
 	}
@@ -284,9 +284,9 @@ func (c *composeSite) bootProduction() {
 
 // readProductionLogs checks that a log reader can see why the worker crashed, and that a hook declined the Git push.
 func (c *composeSite) readProductionLogs() {
-	flags := " --address " + c.address(composeMachine) + " --policy dev/notes --cluster ../lab/cluster.json --key ../reader"
-	c.eventually("claviger guest ps" + flags)
-	find(c.t, c.run("claviger guest ps"+flags), `(worker +failed +1 )`)
-	find(c.t, c.run("claviger guest logs worker"+flags), `(worker +\| `+c.password+`)`)
-	find(c.t, c.run("claviger guest logs www-git"+flags), "("+hookDeclined+")")
+	flags := " --address " + c.addressOf(composeMachine) + " --policy dev/notes --cluster ../lab/cluster.json --key ../reader"
+	c.retryScript("claviger guest ps" + flags)
+	mustFind(c.t, c.runCommand("claviger guest ps"+flags), `(worker +failed +1 )`)
+	mustFind(c.t, c.runCommand("claviger guest logs worker"+flags), `(worker +\| `+c.password+`)`)
+	mustFind(c.t, c.runCommand("claviger guest logs www-git"+flags), "("+hookDeclined+")")
 }

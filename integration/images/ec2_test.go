@@ -25,57 +25,57 @@ func TestNodeOnEC2(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
-	s.mustTry(fmt.Sprint("ip link set site mtu ", ec2MTU))
-	img := buildImage(t, recipe{profile: "node-disk", programs: map[string]string{"clavigerd": program(t, "clavigerd")}})
+	s.runScript(fmt.Sprint("ip link set site mtu ", ec2MTU))
+	img := buildImage(t, recipe{profile: "node-disk", programs: map[string]string{"clavigerd": buildCommand(t, "clavigerd")}})
 	bootVolume := copyFile(t, img.raw)
 	data := emptyDisk(t, dataDiskSize)
 	foreign := diskWith(t, "photos", t.TempDir())
-	check(t, os.Truncate(bootVolume, 1<<30)) // a volume has whole GiB
+	must(t, os.Truncate(bootVolume, 1<<30)) // a volume has whole GiB
 	before := string(readAt(t, foreign, 0, 1<<20))
 
-	m := s.boot(hardware{name: "node", ec2: true, image: bootVolume, disks: []string{foreign}, args: []string{"-device", "pcie-root-port,id=free"}})
+	m := s.bootMachine(hardware{name: "node", ec2: true, image: bootVolume, disks: []string{foreign}, args: []string{"-device", "pcie-root-port,id=free"}})
 	m.waitFor(`no data disk: .* is not empty`)
 	// deploy/aws attaches the data volume after the start.
-	m.monitor("drive_add 0 if=none,format=raw,id=late,file=" + data)
-	m.monitor("device_add nvme,bus=free,drive=late,serial=vol0late")
+	m.runInMonitor("drive_add 0 if=none,format=raw,id=late,file=" + data)
+	m.runInMonitor("device_add nvme,bus=free,drive=late,serial=vol0late")
 	m.waitFor(`/dev/nvme\dn1 was empty, and has a file system now`)
-	m.reaches("the setup endpoint is listening", doorIsOpen)
+	m.awaitState("the setup endpoint is listening", setupIsListening)
 	m.checkCappedMTU(7201)
 	// The daemon has opened /dev/tpm0, and swtpm has refused the size of the index.
-	find(t, s.run("! claviger cluster node node.example"), `(t3.micro.* is too small for a document)`)
+	mustFind(t, s.runCommand("! claviger cluster node node.example"), `(t3.micro.* is too small for a document)`)
 	m.checkRegisters(img)
-	m.interrupt()
+	m.sendNMI()
 	m.pressPowerButton()
-	m.row("diagnostic interrupt")
-	normal := m.registers()
+	m.checkInput("diagnostic interrupt")
+	normal := m.readPCRs()
 
-	m = s.boot(hardware{name: "node", ec2: true, image: bootVolume, disks: []string{data, foreign}})
+	m = s.bootMachine(hardware{name: "node", ec2: true, image: bootVolume, disks: []string{data, foreign}})
 	m.waitFor(`the data is on /dev/nvme`)
 	m.cutPower()
-	if strings.Contains(m.console(), "was empty") || string(readAt(t, foreign, 0, 1<<20)) != before {
-		t.Errorf("a disk with data was formatted; the consoles are in %s", s.logs())
+	if strings.Contains(m.readConsole(), "was empty") || string(readAt(t, foreign, 0, 1<<20)) != before {
+		t.Errorf("a disk with data was formatted; the consoles are in %s", s.logFolder())
 	}
 	s.tryVariableStores(img, normal)
 }
 
-// interrupt sends an NMI, as EC2's diagnostic interrupt does.
-func (m *machine) interrupt() {
+// sendNMI sends an NMI, as EC2's diagnostic interrupt does.
+func (m *machine) sendNMI() {
 	m.t.Helper()
-	m.monitor("nmi")
+	m.runInMonitor("nmi")
 	m.waitFor(`NMI received`)
 }
 
 // checkCappedMTU reads the machine's MTU from the size of its TCP segments.
 func (m *machine) checkCappedMTU(port int) {
 	m.t.Helper()
-	conn, err := m.site.dial(m.t.Context(), "tcp", fmt.Sprintf("%s.example:%d", m.hardware.name, port))
-	check(m.t, err)
+	conn, err := m.site.dialInSite(m.t.Context(), "tcp", fmt.Sprintf("%s.example:%d", m.hardware.name, port))
+	must(m.t, err)
 	defer conn.Close()
 	raw, err := conn.(*net.TCPConn).SyscallConn()
-	check(m.t, err)
+	must(m.t, err)
 	var size int
-	check(m.t, raw.Control(func(fd uintptr) { size, err = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG) }))
-	check(m.t, err)
+	must(m.t, raw.Control(func(fd uintptr) { size, err = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG) }))
+	must(m.t, err)
 	if headers := 1500 - size; headers < 40 || headers > 60 {
 		m.t.Errorf("segments have %d bytes, so the MTU is not 1500", size)
 	}
@@ -97,16 +97,16 @@ func (s *site) tryVariableStores(img *image, normal map[int]string) {
 	} {
 		input.hardware.name = "node"
 		input.hardware.ec2 = true
-		m := s.boot(input.hardware)
+		m := s.bootMachine(input.hardware)
 		m.waitFor(`EFI stub: Measured initrd|claviger-init: `) // another command line has no console
 		m.cutPower()
 		problem := ""
-		if m.registers()[input.pcr] == normal[input.pcr] {
+		if m.readPCRs()[input.pcr] == normal[input.pcr] {
 			problem = fmt.Sprintf("PCR%d has not changed", input.pcr)
-		} else if input.pcr == 4 && !strings.Contains(m.console(), "UEFI Interactive Shell") {
+		} else if input.pcr == 4 && !strings.Contains(m.readConsole(), "UEFI Interactive Shell") {
 			problem = "the shell has not run"
 		}
-		m.row(input.name, problem)
+		m.checkInput(input.name, problem)
 	}
 }
 
@@ -114,20 +114,20 @@ func (s *site) tryVariableStores(img *image, normal map[int]string) {
 func (g *guest) bootOnEC2() {
 	g.disk = emptyDisk(g.t, 128<<20)
 	g.boots = 0
-	m := g.boot(hardware{name: "shop", ec2: true, image: g.image.raw, disks: []string{g.disk, emptyDisk(g.t, 128<<20)}})
+	m := g.bootMachine(hardware{name: "shop", ec2: true, image: g.image.raw, disks: []string{g.disk, emptyDisk(g.t, 128<<20)}})
 	m.waitFor(`has 2 EBS volumes without partitions`)
 	m.cutPower()
 
 	m = g.bootAndCheckOn("boot on EC2", hardware{ec2: true})
 	defer m.cutPower()
 	state := m.guestState()
-	m.interrupt()
+	m.sendNMI()
 	m.pressPowerButton()
-	m.row("diagnostic interrupt")
-	m.row("EC2", differs(state, "mtu", fmt.Sprint(ec2MTU)), differs(state, "modules", `.*\bena\b.*`))
+	m.checkInput("diagnostic interrupt")
+	m.checkInput("EC2", describeMismatch(state, "mtu", fmt.Sprint(ec2MTU)), describeMismatch(state, "modules", `.*\bena\b.*`))
 	for _, unit := range []string{"disk", "agent", "credentials"} {
-		if !strings.Contains(m.console(), "claviger "+unit+" can open /dev/tpm0") {
-			g.t.Errorf("the unit of 'claviger %s' cannot open /dev/tpm0; the consoles are in %s", unit, g.logs())
+		if !strings.Contains(m.readConsole(), "claviger "+unit+" can open /dev/tpm0") {
+			g.t.Errorf("the unit of 'claviger %s' cannot open /dev/tpm0; the consoles are in %s", unit, g.logFolder())
 		}
 	}
 }
@@ -139,12 +139,12 @@ func expectedOnEC2(t *testing.T, img *image) map[int]string {
 		Registers  []struct{ Name, Value string }
 		Constraint string
 	}
-	check(t, json.Unmarshal([]byte(output(t, exec.Command(program(t, "claviger"), "measure", img.efi, "--kind", "nitro-tpm", "--json"))), &answer))
+	must(t, json.Unmarshal([]byte(runOnHost(t, exec.Command(buildCommand(t, "claviger"), "measure", img.efi, "--kind", "nitro-tpm", "--json"))), &answer))
 	values := map[int]string{}
 	for _, r := range answer.Registers {
 		var pcr int
 		_, err := fmt.Sscanf(r.Name, "PCR%d", &pcr)
-		check(t, err)
+		must(t, err)
 		values[pcr] = r.Value
 	}
 	if len(values) != 6 || !strings.HasPrefix(answer.Constraint, "NITROTPM:"+values[4]) {

@@ -27,27 +27,27 @@ const fakeTimeServer = `exec perl -MIO::Socket -e '$s = IO::Socket::INET->new(Lo
 
 // buildExample builds a copy of examples/postgres, after a script has changed it. It returns what the build has printed.
 func (s *site) buildExample(name, change, options string) string {
-	program(s.t, "claviger-guest")
-	return output(s.t, exec.Command("bash", "-ec", fmt.Sprintf(`cd %s; mkdir -p "$0/files/etc/claviger"; cp -RT examples/postgres "$0"; (cd "$0"; %s)
+	buildCommand(s.t, "claviger-guest")
+	return runOnHost(s.t, exec.Command("bash", "-ec", fmt.Sprintf(`cd %s; mkdir -p "$0/files/etc/claviger"; cp -RT examples/postgres "$0"; (cd "$0"; %s)
 		deploy/image/build --programs "$1" --tools "$2" %s "$0"`, checkout, change, options),
-		filepath.Join(s.dir, name), filepath.Dir(program(s.t, "claviger")), toolsFolder(s.t)))
+		filepath.Join(s.dir, name), filepath.Dir(buildCommand(s.t, "claviger")), toolsFolder(s.t)))
 }
 
 func (s *site) bootExample(occasion, qemu string) *machine {
 	boot, err := filepath.Abs(checkout + "/deploy/image/boot")
-	check(s.t, err)
+	must(s.t, err)
 	return s.startGuest(occasion, fmt.Sprintf("%sexec %q notes --port 8443:443 -- %s", onDev, boot, qemu))
 }
 
 // startGuest runs a script that boots a guest on its terminal.
 func (s *site) startGuest(occasion, script string) *machine {
-	cmd := s.command("bash", "-c", script)
+	cmd := s.newCommand("bash", "-c", script)
 	keyboard, err := cmd.StdinPipe()
-	check(s.t, err)
-	s.transcribe("# %s", occasion)
+	must(s.t, err)
+	s.addToTranscript("# %s", occasion)
 	m := &machine{site: s, keyboard: keyboard, began: time.Now()}
-	m.process = start(s.t, cmd, filepath.Join(s.logs(), occasion+".log"))
-	s.transcribe("%s", m.waitWithin(buildTimeout, `(?s)^.*?Booting with .*?\n`)[0])
+	m.process = startProcess(s.t, cmd, filepath.Join(s.logFolder(), occasion+".log"))
+	s.addToTranscript("%s", m.waitWithin(buildTimeout, `(?s)^.*?Booting with .*?\n`)[0])
 	return m
 }
 
@@ -56,11 +56,11 @@ func (s *site) buildPrelude() string {
 	return onDev + fmt.Sprintf("export CLAVIGER_IMAGE_TOOLS=%q http_proxy=http://%s no_proxy=localhost,127.0.0.1\n", toolsFolder(s.t), s.serveDebian())
 }
 
-// request runs a curl command of the guide. Command 0 inserts the note, and command 1 reads it.
-func (m *machine) request(command int) {
+// requestNote runs a curl command of the guide. Command 0 inserts the note, and command 1 reads it.
+func (m *machine) requestNote(command int) {
 	m.waitFor(`Started postgresql`)
 	m.waitFor(`Started nginx`)
-	find(m.t, m.site.run(commandsOf(m.t, guestGuide, "4. Store a note")[command]), "^("+exampleNote+")\n$")
+	mustFind(m.t, m.site.runCommand(commandsOf(m.t, guestGuide, "4. Store a note")[command]), "^("+exampleNote+")\n$")
 }
 
 // TestExampleGuest follows the guide, and reads a row back after a reboot, an image update and a rotation.
@@ -68,9 +68,9 @@ func TestExampleGuest(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
-	s.background(fakeTimeServer)
-	s.background(onDev + "exec claviger dev").waitFor(`Interrupt to stop`)
-	policy := find(t, s.runAfter(onDev, strings.Join(commandsOf(t, guestGuide, "2. Start a development cluster"), "\n")), `(POLICY:[0-9a-f]{64})`)
+	s.startScript(fakeTimeServer)
+	s.startScript(onDev + "exec claviger dev").waitFor(`Interrupt to stop`)
+	policy := mustFind(t, s.runAfter(onDev, strings.Join(commandsOf(t, guestGuide, "2. Start a development cluster"), "\n")), `(POLICY:[0-9a-f]{64})`)
 	if out := s.buildExample("notes", ":", "--dev"); strings.Contains(out, "Measurements") || strings.Contains(out, "image.conf") {
 		t.Errorf("the development build has printed measurements or warnings:\n%s", out)
 	}
@@ -84,24 +84,24 @@ func TestExampleGuest(t *testing.T) {
 		printf '#!/bin/sh\nexec /etc/claviger/claviger "$@" --sim /etc/claviger/world.json --machine vm --image notes --image-version 2 --policy `+policy+`' |
 			install /dev/stdin usr/local/bin/claviger
 		printf '[Service]\nExecStartPre=-claviger disk test disk private-log/\nExecStart=cat /private-log\n[Install]\nWantedBy=multi-user.target\n' >etc/systemd/system/broken.service`, "--with norandmaps")
-	s.mustTry("mv update/out/claviger.raw notes/out-dev")
+	s.runScript("mv update/out/claviger.raw notes/out-dev")
 	s.runAfter(onDev, "claviger key rotate dev/notes"+devApprover)
 	m := s.bootExample("update", "")
 	s.runAfter(onDev, m.waitFor(`(claviger policy allow .*) --key KEY`)[1]+devApprover)
-	m.request(1)
+	m.requestNote(1)
 	m.waitFor(`Contacted time server 10.0.2.2`)
 	m.waitFor(`broken.service: Main process exited, code=exited, status=1`)
 	m.waitFor(`Finished claviger-disk-rekey@data`)
 	m.cutPower()
-	if strings.Contains(m.console(), "private-log") {
+	if strings.Contains(m.readConsole(), "private-log") {
 		t.Error("a service's log is on the console of a production image")
 	}
 
 	s.runAfter(onDev, "claviger key disable dev/notes --counter 1"+devApprover)
 	m = s.bootExample("rotation", "")
-	m.request(1)
+	m.requestNote(1)
 	m.cutPower()
-	s.run(fmt.Sprintf("grep -rlF %q . %q/*.log && exit 1; [ $? = 1 ]", exampleNote, s.logs()))
+	s.runCommand(fmt.Sprintf("grep -rlF %q . %q/*.log && exit 1; [ $? = 1 ]", exampleNote, s.logFolder()))
 }
 
 // bootDevelopmentImage inserts the note, and uses the shell to look at the guest.
@@ -109,8 +109,8 @@ func (s *site) bootDevelopmentImage() {
 	m := s.bootExample("first", "-chardev socket,id=tpm,path="+startTPM(s.t, s.private, "sha256").socket+
 		" -tpmdev emulator,id=tpm,chardev=tpm -device tpm-crb,tpmdev=tpm -blockdev null-co,node-name=a -device nvme,drive=a,serial=vol01"+
 		" -blockdev null-co,node-name=g -device virtio-scsi -device scsi-hd,drive=g,vendor=Google,serial=logs")
-	m.request(0)
-	find(s.t, s.run("curl -si --cacert ca.pem --user notes:wrong https://localhost:8443"), `(403 Forbidden)`)
+	m.requestNote(0)
+	mustFind(s.t, s.runCommand("curl -si --cacert ca.pem --user notes:wrong https://localhost:8443"), `(403 Forbidden)`)
 	m.typeIn("fallocate -l 1G /srv/full; systemctl restart claviger-space\n")
 	m.waitFor(`/srv is 100% full`)
 	m.typeIn("rm /srv/full; echo drivers=$(find /dev /usr/lib/modules -name 'tpm*[0-9]' -o -name '???-guest.ko*' -o -name 'nsm.ko*' | wc -l) " +
@@ -122,7 +122,7 @@ func (s *site) bootDevelopmentImage() {
 	// 'claviger guest up' takes over the disk that the scripts have made.
 	up := commandsOf(s.t, guestGuide, "3. Build and boot a development image")[0]
 	m = s.startGuest("reboot", s.buildPrelude()+up+" --disk-size 2")
-	m.request(1)
+	m.requestNote(1)
 	// The next image must cope with files whose owner has another number.
 	m.typeIn("df -h /srv | systemd-cat; systemctl stop postgresql; chown -R 4242:4242 /var/lib/postgresql; poweroff\n")
 	m.waitFor(`/dev/mapper/data +2.0G`)
@@ -136,13 +136,13 @@ func TestProductionExample(t *testing.T) {
 	s := newSite(t)
 	t.Parallel()
 	const configure = "printf 'policy: POLICY:%064d\n' 1 >files/etc/claviger/guest.yaml; echo 'allow = guest.yaml' >>image.conf"
-	s.transcribe("%s", find(t, s.buildExample("one", configure, ""), `(?s)(\w+  claviger.raw\n.*NITROTPM:.*allow:.*)`))
+	s.addToTranscript("%s", mustFind(t, s.buildExample("one", configure, ""), `(?s)(\w+  claviger.raw\n.*NITROTPM:.*allow:.*)`))
 	s.buildExample("two", configure+`; chmod -R go= .; sed -i '1s/^/\xef\xbb\xbf/; s/$/ \r/' image.conf`, "")
-	s.run("diff -rs --exclude build.log one/out two/out")
+	s.runCommand("diff -rs --exclude build.log one/out two/out")
 
 	raw := filepath.Join(s.dir, "one/out/claviger.raw")
-	s.mustTry(fmt.Sprintf("tail -c +%d %s >root.erofs; fsck.erofs --extract=root root.erofs", partitionStart(t, raw, 1)+1, raw))
-	if found := s.run(`grep -qF claviger/enclave/sim. "$(command -v claviger)" # the search can succeed
+	s.runScript(fmt.Sprintf("tail -c +%d %s >root.erofs; fsck.erofs --extract=root root.erofs", partitionStart(t, raw, 1)+1, raw))
+	if found := s.runCommand(`grep -qF claviger/enclave/sim. "$(command -v claviger)" # the search can succeed
 		cmp root/usr/bin/claviger "$(command -v claviger-guest)"
 		grep -rlF claviger/enclave/sim. root || true
 		grep -rlE '^StandardInput=tty|^ExecStart=.*(getty|sulogin)' root/{etc,usr/lib}/systemd || true
@@ -151,8 +151,8 @@ func TestProductionExample(t *testing.T) {
 		t.Errorf("the production image has a simulator or a login:\n%s", found)
 	}
 	for cpu, message := range map[string]string{"Nehalem": "the processor has no AES", "Westmere": "waiting for the disk /dev/disk/by-id/virtio-data"} {
-		m := s.boot(hardware{name: "notes", image: raw, args: []string{"-cpu", cpu + ",+rdrand"}})
-		s.transcribe("# %s", m.waitFor(message + `.*\n`)[0])
+		m := s.bootMachine(hardware{name: "notes", image: raw, args: []string{"-cpu", cpu + ",+rdrand"}})
+		s.addToTranscript("# %s", m.waitFor(message + `.*\n`)[0])
 		m.cutPower()
 	}
 }

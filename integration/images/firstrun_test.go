@@ -47,10 +47,10 @@ func TestFirstRunLeavesNoCommandOut(t *testing.T) {
 	}
 }
 
-// playedCloud stands in for gcloud, and keeps the shell's variables and functions from one block to the next.
+// fakeGcloud stands in for gcloud, and keeps the shell's variables and functions from one block to the next.
 //
 // The page must ask for the endorsement of the nodes' MRTD. The simulator can endorse only its next firmware, so simulated.json pins that MRTD.
-const playedCloud = `
+const fakeGcloud = `
 [ ! -e variables ] || . ./variables
 set -a
 trap '{ export -p; declare -f; } >variables' EXIT
@@ -78,16 +78,16 @@ func TestFirstRun(t *testing.T) {
 	report := blocks[len(blocks)-1]
 
 	dist := buildAsThePageSays(s, build)
-	output(t, exec.Command("cp", dist+"/first-run/registers.json", s.dir))
+	runOnHost(t, exec.Command("cp", dist+"/first-run/registers.json", s.dir))
 	writeFile(t, filepath.Join(s.dir, "variables"), "PATH="+dist+"/linux-amd64:$PATH\n")
 	bootWithoutTEE(s, dist)
 
 	names := []string{"kds-a", "kds-b", "kds-c"}
 	for _, name := range append(names, "notes") {
-		s.address(name)
+		s.addressOf(name)
 	}
-	s.runAfter(playedCloud, project)
-	s.runAfter(playedCloud, machines)
+	s.runAfter(fakeGcloud, project)
+	s.runAfter(fakeGcloud, machines)
 	if created := readFile(t, filepath.Join(s.dir, "instances")); created != "kds-a\nkds-b\nkds-c\n" {
 		t.Fatalf("the page creates the instances %q, want kds-a, kds-b and kds-c", created)
 	}
@@ -98,15 +98,15 @@ func TestFirstRun(t *testing.T) {
 		if name == "kds-c" {
 			h.tdxKernel = img.efi
 		}
-		nodes = append(nodes, s.boot(h))
+		nodes = append(nodes, s.bootMachine(h))
 	}
 	for _, m := range nodes {
-		m.waitFor(doorIsOpen)
+		m.waitFor(setupIsListening)
 	}
 
 	s.pinSimulatedNode("simulated.json", "1")
-	s.runAfter(playedCloud, strings.ReplaceAll(describe, "registers.json", "simulated.json"))
-	id := find(t, s.runAfter(playedCloud+"\n"+typesYes, sign), clusterMatches)
+	s.runAfter(fakeGcloud, strings.ReplaceAll(describe, "registers.json", "simulated.json"))
+	id := mustFind(t, s.runAfter(fakeGcloud+"\n"+typesYes, sign), clusterMatches)
 	checkReport(s, report, id)
 	nodes[2].stopAsTheTDXUnitDoes()
 }
@@ -115,32 +115,32 @@ func TestFirstRun(t *testing.T) {
 // packages, so it runs outside of the site.
 func buildAsThePageSays(s *site, block string) string {
 	t := s.t
-	commit := strings.TrimSpace(output(t, exec.Command("git", "-C", checkout, "rev-parse", "HEAD")))
-	folder := filepath.Join(keptFolder(t), "first-run")
+	commit := strings.TrimSpace(runOnHost(t, exec.Command("git", "-C", checkout, "rev-parse", "HEAD")))
+	folder := filepath.Join(cacheFolder(t), "first-run")
 	stamp := filepath.Join(folder, "built")
 	if built, _ := os.ReadFile(stamp); string(built) != commit+block {
-		check(t, os.RemoveAll(folder))
-		check(t, os.Mkdir(folder, 0o755))
+		must(t, os.RemoveAll(folder))
+		must(t, os.Mkdir(folder, 0o755))
 		cmd := exec.Command("bash", "-euo", "pipefail", "-c", `git -C "$1" archive HEAD | tar -x -C "$2"; cd "$2"; sudo() { "$@"; }`+"\n"+block, "-", checkout, folder)
 		cmd.Env = append(os.Environ(), "CLAVIGER_IMAGE_TOOLS="+toolsFolder(t))
 		began := time.Now()
-		output(t, cmd)
+		runOnHost(t, cmd)
 		t.Logf("built the release and its image in %v", time.Since(began).Round(time.Second))
 		writeFile(t, stamp, commit+block)
 	}
-	s.transcribe("$ %s", block)
+	s.addToTranscript("$ %s", block)
 	return filepath.Join(folder, "dist")
 }
 
 // bootWithoutTEE boots the archive for Google, on a disk of the size that the page asks for.
 func bootWithoutTEE(s *site, dist string) {
 	t, unpacked := s.t, s.t.TempDir()
-	output(t, exec.Command("tar", "-C", unpacked, "-xzf", dist+"/first-run/node.tar.gz"))
+	runOnHost(t, exec.Command("tar", "-C", unpacked, "-xzf", dist+"/first-run/node.tar.gz"))
 	img := &image{raw: filepath.Join(unpacked, "disk.raw"), efi: dist + "/image/claviger.efi"}
 	grown := copyFile(t, img.raw)
-	check(t, os.Truncate(grown, 10<<30))
-	m := s.boot(hardware{name: "real", image: grown, disks: []string{emptyDisk(t, dataDiskSize)}, nvme: true})
-	m.reaches("clavigerd refuses a machine without a TEE", `no TEE was found`)
+	must(t, os.Truncate(grown, 10<<30))
+	m := s.bootMachine(hardware{name: "real", image: grown, disks: []string{emptyDisk(t, dataDiskSize)}, nvme: true})
+	m.awaitState("clavigerd refuses a machine without a TEE", `no TEE was found`)
 	m.cutPower()
 	m.checkRegisters(img)
 }
@@ -149,10 +149,10 @@ func bootWithoutTEE(s *site, dist string) {
 // failures.
 func checkReport(s *site, command, clusterID string) {
 	t := s.t
-	s.runAfter(playedCloud, strings.TrimSpace(command)+" || [ $? = 1 ]")
+	s.runAfter(fakeGcloud, strings.TrimSpace(command)+" || [ $? = 1 ]")
 	text := readFile(t, filepath.Join(s.dir, "report.json"))
 	var report struct{ Failed []string }
-	check(t, json.Unmarshal([]byte(text), &report))
+	must(t, json.Unmarshal([]byte(text), &report))
 	if len(report.Failed) == 0 || !strings.Contains(text, clusterID) {
 		t.Errorf("the report lacks the wrong registers, or the cluster's id:\n%s", text)
 	}

@@ -47,5 +47,5 @@ func TestPersistentDirectory(t *testing.T) {
 	cmd := exec.Command("sh", "-euc", `sync() { :; }; mount() { ls -d "$2" "$3"; }; echo "$PWD/var/log/journal" |`+
 		strings.ReplaceAll(loop, "/srv", "srv")+"stat -c %a srv/persist")
 	cmd.Dir = t.TempDir()
-	find(t, output(t, cmd), `(journal\n700\n)$`)
+	mustFind(t, runOnHost(t, cmd), `(journal\n700\n)$`)
 }

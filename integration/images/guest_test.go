@@ -30,17 +30,17 @@ type guest struct {
 func prepareGuest(s *site, options ...string) *guest {
 	s.t.Helper()
 	const operators, approver = " --cluster cluster.json --key alice.key --key bob.key", " --cluster cluster.json --key erin"
-	s.mustTry(`ssh-keygen -q -t ed25519 -N '' -f erin
+	s.runScript(`ssh-keygen -q -t ed25519 -N '' -f erin
 		claviger sim quote --machine shop --image shop --kind tdx --out shop.bin
 		printf ` + guestPassword + ` >password.txt`)
-	s.run("claviger cluster team acme --member erin.pub" + operators)
-	s.run("claviger cluster rights acme --domain shop.example" + operators)
-	s.run("claviger policy new acme/shop --approver erin.pub --from-quote shop.bin >shop.yaml")
-	s.run("echo 'certificates: {dns: [shop.example]}' >>shop.yaml")
-	policy := find(s.t, s.run("claviger policy propose shop.yaml"+approver), `(POLICY:[0-9a-f]{64})`)
-	s.run("claviger secret put acme/shop/password --file password.txt" + approver)
+	s.runCommand("claviger cluster team acme --member erin.pub" + operators)
+	s.runCommand("claviger cluster rights acme --domain shop.example" + operators)
+	s.runCommand("claviger policy new acme/shop --approver erin.pub --from-quote shop.bin >shop.yaml")
+	s.runCommand("echo 'certificates: {dns: [shop.example]}' >>shop.yaml")
+	policy := mustFind(s.t, s.runCommand("claviger policy propose shop.yaml"+approver), `(POLICY:[0-9a-f]{64})`)
+	s.runCommand("claviger secret put acme/shop/password --file password.txt" + approver)
 
-	agentLines := find(s.t, readFile(s.t, filepath.Join(checkout, "docs/tutorials/existing-service.md")), "(?s)```ini\n(\\[Unit\\].*?)```")
+	agentLines := mustFind(s.t, readFile(s.t, filepath.Join(checkout, "docs/tutorials/existing-service.md")), "(?s)```ini\n(\\[Unit\\].*?)```")
 	files := map[string]string{
 		"etc/claviger/guest.yaml":                        "policy: " + policy + "\n",
 		"etc/claviger/cluster.json":                      readFile(s.t, filepath.Join(s.dir, "cluster.json")),
@@ -48,7 +48,7 @@ func prepareGuest(s *site, options ...string) *guest {
 		"etc/systemd/system/shop.service.d/agent.conf":   agentLines,
 		"etc/systemd/system/reader.service.d/agent.conf": regexp.MustCompile(`LoadCredential.*\n`).ReplaceAllString(agentLines, ""),
 	}
-	check(s.t, fs.WalkDir(os.DirFS("testdata/guest"), ".", func(name string, entry fs.DirEntry, err error) error {
+	must(s.t, fs.WalkDir(os.DirFS("testdata/guest"), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err == nil && !entry.IsDir() {
 			files[name] = readFile(s.t, filepath.Join("testdata/guest", name))
 		}
@@ -56,7 +56,7 @@ func prepareGuest(s *site, options ...string) *guest {
 	}))
 	// With random addresses, the emulator translates the libraries again for each process.
 	options = append(options, "--with", "norandmaps")
-	img := buildImage(s.t, recipe{profile: "guest", programs: map[string]string{"claviger-guest": program(s.t, "claviger")}, extra: files, options: options})
+	img := buildImage(s.t, recipe{profile: "guest", programs: map[string]string{"claviger-guest": buildCommand(s.t, "claviger")}, extra: files, options: options})
 	return &guest{site: s, image: img, disk: emptyDisk(s.t, 128<<20)}
 }
 
@@ -86,12 +86,12 @@ func (g *guest) bootAndCheckOn(occasion string, h hardware) *machine {
 	h.name = "shop"
 	h.image = g.image.raw
 	h.disks = []string{g.disk}
-	m := g.boot(h)
+	m := g.bootMachine(h)
 	state := m.guestState()
-	g.transcribe("# shop: %s: services started %v after power", occasion, m.uptime())
+	g.addToTranscript("# shop: %s: services started %v after power", occasion, m.timeSinceBoot())
 	for name, want := range map[string]string{"failed": "", "data-went-away": "", "started": "started-plain started-reader", "data": encryptedData} {
 		if state[name] != want {
-			g.t.Fatalf("%s: %s is %q, want %q; the consoles are in %s", occasion, name, state[name], want, g.logs())
+			g.t.Fatalf("%s: %s is %q, want %q; the consoles are in %s", occasion, name, state[name], want, g.logFolder())
 		}
 	}
 	m.waitFor(`shop\[\d+\]: ACCEPT`)
@@ -103,12 +103,12 @@ func (g *guest) bootAndCheckOn(occasion string, h hardware) *machine {
 	if file, answer := get("password"), get("vault"); file != guestPassword || !strings.Contains(answer, `"value":"`+guestPassword+`"`) {
 		g.t.Errorf("%s: the secret's file has %q, and Vault's API answers %q", occasion, file, answer)
 	}
-	key := find(g.t, get("key"), `^32 ([0-9a-f]{64})`)
+	key := mustFind(g.t, get("key"), `^32 ([0-9a-f]{64})`)
 	if g.key != "" && key != g.key {
 		g.t.Errorf("%s: the service has another key", occasion)
 	}
 	g.key = key
-	g.transcribe("# shop: has its disk, its key, the secret, and a certificate for shop.example")
+	g.addToTranscript("# shop: has its disk, its key, the secret, and a certificate for shop.example")
 	if m.tpm != nil {
 		m.checkRegisters(g.image)
 	}
@@ -118,15 +118,15 @@ func (g *guest) bootAndCheckOn(occasion string, h hardware) *machine {
 // httpsClient returns a function that fetches a file of the guest's service. It trusts only the cluster's CA.
 func (g *guest) httpsClient() func(name string) string {
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM([]byte(g.mustTry("claviger certificate bundle --cluster cluster.json")))
-	client := &http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: g.dial, TLSClientConfig: &tls.Config{RootCAs: roots}}}
+	roots.AppendCertsFromPEM([]byte(g.runScript("claviger certificate bundle --cluster cluster.json")))
+	client := &http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: g.dialInSite, TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	return func(name string) string {
 		g.t.Helper()
 		response, err := client.Get("https://shop.example/" + name)
-		check(g.t, err)
+		must(g.t, err)
 		defer response.Body.Close()
 		body, err := io.ReadAll(response.Body)
-		check(g.t, err)
+		must(g.t, err)
 		return string(body)
 	}
 }
@@ -148,7 +148,7 @@ func (m *machine) guestState() map[string]string {
 // pressPowerButton waits for a clean shutdown.
 func (m *machine) pressPowerButton() {
 	m.t.Helper()
-	m.monitor("system_powerdown")
+	m.runInMonitor("system_powerdown")
 	m.waitFor(`reboot: Power down`)
 	m.cutPower()
 }

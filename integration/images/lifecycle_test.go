@@ -15,12 +15,12 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-var walkParts = flag.String("walk.parts", "power,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the founding")
+var lifecycleParts = flag.String("walk.parts", "power,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the bootstrap")
 
 var slots = []string{"a", "b", "c"}
 
 // lifecycle is a cluster of three emulated nodes, with the state that the parts of the test share.
-type walk struct {
+type lifecycle struct {
 	*site
 	nodes     map[string]*machine // by slot
 	image     *image              // that the nodes run
@@ -33,57 +33,57 @@ type walk struct {
 // host, an update, a recovery and a restore. An app's key must stay the same throughout.
 func TestImagesFromBootstrapToRestore(t *testing.T) {
 	testtier.Release(t)
-	w := &walk{site: newSite(t), nodes: map[string]*machine{}}
+	w := &lifecycle{site: newSite(t), nodes: map[string]*machine{}}
 	t.Parallel()
 	part := func(name string, run func()) {
-		if slices.Contains(strings.Split(*walkParts, ","), name) {
-			w.timed(name, run)
+		if slices.Contains(strings.Split(*lifecycleParts, ","), name) {
+			w.runTimed(name, run)
 		}
 	}
-	w.timed("founding", w.found)
+	w.runTimed("bootstrap", w.bootstrapCluster)
 	part("power", w.losePower)
 	part("guest", func() {
 		w.guest = prepareGuest(w.site)
 		w.guest.firstBoots()
 	})
 	part("functions", w.callFunction)
-	part("update", w.update)
-	part("recovery", w.recover)
-	part("restore", w.restore)
+	part("update", w.updateNodes)
+	part("recovery", w.recoverFromDisks)
+	part("restore", w.restoreFromSnapshot)
 }
 
-func (w *walk) timed(part string, run func()) {
+func (w *lifecycle) runTimed(part string, run func()) {
 	began := time.Now()
-	w.transcribe("\n## %s", part)
+	w.addToTranscript("\n## %s", part)
 	run()
-	w.transcribe("# the part %s took %v", part, time.Since(began).Round(time.Second))
+	w.addToTranscript("# the part %s took %v", part, time.Since(began).Round(time.Second))
 }
 
-func (w *walk) found() {
+func (w *lifecycle) bootstrapCluster() {
 	w.image = simulatedNode(w.t, "1")
 	for _, slot := range slots {
-		w.nodes[slot] = w.boot(hardware{name: "kds-" + slot, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
+		w.nodes[slot] = w.bootMachine(hardware{name: "kds-" + slot, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
 	}
 	for _, slot := range slots {
-		w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
+		w.nodes[slot].awaitState("the setup endpoint is listening", setupIsListening)
 	}
 	w.pinSimulatedNode("registers.json", "1")
 	var out string
 	for _, command := range commandsOf(w.t, "how-to/bootstrap.md", "Create the cluster") {
 		if strings.Contains(command, "operator-key") {
-			w.mustTry(strings.ReplaceAll(command, "alice", "bob") + "\n" + strings.ReplaceAll(command, "alice", "carol"))
+			w.runScript(strings.ReplaceAll(command, "alice", "bob") + "\n" + strings.ReplaceAll(command, "alice", "carol"))
 		}
 		out = w.runAfter(typesYes, command)
 	}
-	w.clusterID = find(w.t, out, clusterMatches)
-	w.mustTry("cp production/cluster.json .")
+	w.clusterID = mustFind(w.t, out, clusterMatches)
+	w.runScript("cp production/cluster.json .")
 	w.checkCluster()
 }
 
 // checkCluster waits for three nodes, compares their registers with their image, and requests the app's key.
-func (w *walk) checkCluster() {
+func (w *lifecycle) checkCluster() {
 	w.t.Helper()
-	w.run("claviger cluster status --cluster cluster.json --wait 3 --timeout 3m")
+	w.runCommand("claviger cluster status --cluster cluster.json --wait 3 --timeout 3m")
 	for _, slot := range slots {
 		w.nodes[slot].checkRegisters(w.image)
 	}
@@ -92,10 +92,10 @@ func (w *walk) checkCluster() {
 
 // checkKey checks that the app's key is unchanged. It names the root generation, as an app does for its data, because a recovery adds
 // one.
-func (w *walk) checkKey() {
+func (w *lifecycle) checkKey() {
 	w.t.Helper()
-	out := w.mustTry("claviger key derive --cluster cluster.json --machine laptop --image orders --name db --purpose aes-256 --generation 1 --timeout 2m")
-	key := find(w.t, out, `(?m)^key +([0-9a-f]{64})$`)
+	out := w.runScript("claviger key derive --cluster cluster.json --machine laptop --image orders --name db --purpose aes-256 --generation 1 --timeout 2m")
+	key := mustFind(w.t, out, `(?m)^key +([0-9a-f]{64})$`)
 	if w.key != "" && key != w.key {
 		w.t.Fatalf("the app's key has changed:\n%s", out)
 	}
@@ -103,30 +103,30 @@ func (w *walk) checkKey() {
 }
 
 // bootAgain boots a node with its old disk and the present image.
-func (w *walk) bootAgain(slot string) *machine {
+func (w *lifecycle) bootAgain(slot string) *machine {
 	h := w.nodes[slot].hardware
 	h.image = w.image.raw
-	w.nodes[slot] = w.boot(h)
+	w.nodes[slot] = w.bootMachine(h)
 	return w.nodes[slot]
 }
 
 // losePower cuts the power of the node that bootstrapped the cluster, so that this node has to join for the first time.
-func (w *walk) losePower() {
+func (w *lifecycle) losePower() {
 	w.nodes["a"].cutPower()
-	w.transcribe("# kds-a loses power")
+	w.addToTranscript("# kds-a loses power")
 	w.checkKey()
-	w.bootAgain("a").reaches("ready", nodeIsReady)
+	w.bootAgain("a").awaitState("ready", nodeIsReady)
 	w.checkCluster()
 }
 
-func (w *walk) callFunction() {
-	img := buildImage(w.t, recipe{profile: "functions", programs: map[string]string{"claviger-fn": program(w.t, "claviger-fn-sim")}})
+func (w *lifecycle) callFunction() {
+	img := buildImage(w.t, recipe{profile: "functions", programs: map[string]string{"claviger-fn": buildCommand(w.t, "claviger-fn-sim")}})
 	build := simworld.RuntimeImage
 	build.Kind = simworld.NodeImage.Kind
-	w.run("ssh-keygen -q -t ed25519 -N '' -f dora")
-	w.run("claviger cluster team hosting --member dora.pub --policies 1 --cluster cluster.json --key alice.key --key bob.key")
-	w.run(fmt.Sprintf("claviger policy new hosting/functions --approver dora.pub --allow %q >functions.yaml", build.Constraint()))
-	policy := find(w.t, w.run("claviger policy propose functions.yaml --cluster cluster.json --key dora"), `(POLICY:[0-9a-f]{64})`)
+	w.runCommand("ssh-keygen -q -t ed25519 -N '' -f dora")
+	w.runCommand("claviger cluster team hosting --member dora.pub --policies 1 --cluster cluster.json --key alice.key --key bob.key")
+	w.runCommand(fmt.Sprintf("claviger policy new hosting/functions --approver dora.pub --allow %q >functions.yaml", build.Constraint()))
+	policy := mustFind(w.t, w.runCommand("claviger policy propose functions.yaml --cluster cluster.json --key dora"), `(POLICY:[0-9a-f]{64})`)
 
 	data := w.t.TempDir()
 	writeFile(w.t, filepath.Join(data, "cluster.json"), readFile(w.t, filepath.Join(w.dir, "cluster.json")))
@@ -139,18 +139,18 @@ runtime: `+policy+`
 open_to_any_owner: true
 sim: {world: world.json, machine: functions, kind: tdx}
 `)
-	m := w.boot(hardware{name: "functions", image: img.raw, disks: []string{diskWith(w.t, "claviger", data)}, memoryMiB: 2048})
+	m := w.bootMachine(hardware{name: "functions", image: img.raw, disks: []string{diskWith(w.t, "claviger", data)}, memoryMiB: 2048})
 	defer m.cutPower()
 	m.waitFor(`claviger-init: starting`)
-	w.eventually("curl --fail --silent --max-time 10 http://functions.example:7402/readyz")
-	w.transcribe("# functions: ready %v after power", m.uptime())
+	w.retryScript("curl --fail --silent --max-time 10 http://functions.example:7402/readyz")
+	w.addToTranscript("# functions: ready %v after power", m.timeSinceBoot())
 	m.checkRegisters(img)
 
-	w.run("claviger fn init passwords --host http://functions.example:7401 --runtime " + policy)
-	w.run("claviger fn deploy --dir passwords --cluster cluster.json --timeout 3m")
+	w.runCommand("claviger fn init passwords --host http://functions.example:7401 --runtime " + policy)
+	w.runCommand("claviger fn deploy --dir passwords --cluster cluster.json --timeout 3m")
 	const call = "claviger fn call --dir passwords --cluster cluster.json --timeout 3m "
-	w.run(call + "add 'my long token' example.org ada hunter2")
-	find(w.t, w.run(call+"get 'my long token' example.org"), `("password":"hunter2")`)
+	w.runCommand(call + "add 'my long token' example.org ada hunter2")
+	mustFind(w.t, w.runCommand(call+"get 'my long token' example.org"), `("password":"hunter2")`)
 }
 
 // steadyRequests requests the key until the file stop exists, and ends at the first failure.
@@ -163,19 +163,19 @@ until [ -e stop ]; do
 done
 echo "$count key requests, and none has failed"`
 
-// update scrapes the nodes, takes a snapshot, rolls out the second image, and replaces a dead node.
-func (w *walk) update() {
+// updateNodes scrapes the nodes, takes a snapshot, rolls out the second image, and replaces a dead node.
+func (w *lifecycle) updateNodes() {
 	w.image = simulatedNode(w.t, "2")
-	requests := w.background(fmt.Sprintf(steadyRequests, w.key))
-	prometheus := w.background("exec prometheus --config.file production/prometheus/scrape.yaml --storage.tsdb.path metrics --web.listen-address 127.0.0.1:9090")
-	w.eventually(`curl --silent 'http://127.0.0.1:9090/api/v1/query?query=sum(claviger_ready)' | grep -F ',"3"]'`)
+	requests := w.startScript(fmt.Sprintf(steadyRequests, w.key))
+	prometheus := w.startScript("exec prometheus --config.file production/prometheus/scrape.yaml --storage.tsdb.path metrics --web.listen-address 127.0.0.1:9090")
+	w.retryScript(`curl --silent 'http://127.0.0.1:9090/api/v1/query?query=sum(claviger_ready)' | grep -F ',"3"]'`)
 	prometheus.stop()
-	w.run(commandsOf(w.t, "how-to/recovery.md", "Take a snapshot")[0])
+	w.runCommand(commandsOf(w.t, "how-to/recovery.md", "Take a snapshot")[0])
 
 	w.pinSimulatedNode("production/registers.json", "2")
 	commands := commandsOf(w.t, "how-to/upgrading.md", "Upgrade the nodes")
 	w.runAfter(typesYes, commands[0])
-	apply := w.background(typesYes + "\n" + commands[1])
+	apply := w.startScript(typesYes + "\n" + commands[1])
 	for _, slot := range slots {
 		apply.waitFor("restart node " + slot + " at ")
 		w.nodes[slot].shutDown()
@@ -183,33 +183,33 @@ func (w *walk) update() {
 	}
 	apply.waitFor(clusterMatches)
 	<-apply.ended
-	w.transcribe("$ %s\n%s", commands[1], apply.output())
+	w.addToTranscript("$ %s\n%s", commands[1], apply.output())
 
 	w.nodes["b"].cutPower()
 	w.bootEmpty("b", "kds-d")
-	w.run("sed -i s/kds-b.example/kds-d.example/ production/cluster.yaml")
+	w.runCommand("sed -i s/kds-b.example/kds-d.example/ production/cluster.yaml")
 	w.runAfter(typesYes, "claviger cluster apply production")
-	w.mustTry("cp production/cluster.json . && touch stop")
-	w.transcribe("# %s", requests.waitFor(`\d+ key requests, and none has failed`)[0])
+	w.runScript("cp production/cluster.json . && touch stop")
+	w.addToTranscript("# %s", requests.waitFor(`\d+ key requests, and none has failed`)[0])
 	w.checkCluster()
 }
 
-func (w *walk) bootEmpty(slot, name string) {
-	w.nodes[slot] = w.boot(hardware{name: name, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
-	w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
+func (w *lifecycle) bootEmpty(slot, name string) {
+	w.nodes[slot] = w.bootMachine(hardware{name: name, image: w.image.raw, disks: []string{emptyDisk(w.t, dataDiskSize)}})
+	w.nodes[slot].awaitState("the setup endpoint is listening", setupIsListening)
 }
 
-// recover cuts the power of all nodes, and brings the cluster back from their disks.
-func (w *walk) recover() {
+// recoverFromDisks cuts the power of all nodes, and brings the cluster back from their disks.
+func (w *lifecycle) recoverFromDisks() {
 	for _, slot := range slots {
 		w.nodes[slot].cutPower()
 	}
-	w.transcribe("# all nodes lose power")
+	w.addToTranscript("# all nodes lose power")
 	for _, slot := range slots {
 		w.bootAgain(slot)
 	}
 	for _, slot := range slots {
-		w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
+		w.nodes[slot].awaitState("the setup endpoint is listening", setupIsListening)
 	}
 	w.takeTurnsToRestore("")
 	w.checkCluster()
@@ -218,9 +218,9 @@ func (w *walk) recover() {
 	}
 }
 
-// restore erases all disks, and brings the cluster back from a snapshot.
-func (w *walk) restore() {
-	w.run("claviger cluster snapshot production last.zip")
+// restoreFromSnapshot erases all disks, and brings the cluster back from a snapshot.
+func (w *lifecycle) restoreFromSnapshot() {
+	w.runCommand("claviger cluster snapshot production last.zip")
 	for _, slot := range slots {
 		w.nodes[slot].cutPower()
 		w.bootEmpty(slot, w.nodes[slot].hardware.name)
@@ -231,14 +231,14 @@ func (w *walk) restore() {
 
 // takeTurnsToRestore runs the guide's commands for both operators. It replaces the guide's snapshot with the given one, which may be
 // empty.
-func (w *walk) takeTurnsToRestore(snapshot string) {
+func (w *lifecycle) takeTurnsToRestore(snapshot string) {
 	var out string
 	for _, command := range commandsOf(w.t, "how-to/recovery.md", "Restore from a snapshot") {
 		if strings.HasPrefix(command, "claviger ") { // the other lines are output
-			out = w.run(strings.Replace(command, " monday.zip", snapshot, 1) + " --yes")
+			out = w.runCommand(strings.Replace(command, " monday.zip", snapshot, 1) + " --yes")
 		}
 	}
-	find(w.t, out, `(RESTORED)`)
+	mustFind(w.t, out, `(RESTORED)`)
 }
 
 // pinSimulatedNode stands in for 'claviger measure --json', because the simulated daemon's measurements do not come from its image.

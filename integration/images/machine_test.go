@@ -39,34 +39,34 @@ type hardware struct {
 // machine is one boot of a VM.
 type machine struct {
 	*process
-	hardware hardware
-	site     *site
-	tpm      *tpm
-	keyboard io.Writer
-	monitors string // the socket of QMP
-	began    time.Time
+	hardware  hardware
+	site      *site
+	tpm       *tpm
+	keyboard  io.Writer
+	qmpSocket string // the socket of QMP
+	began     time.Time
 }
 
-func (s *site) boot(h hardware) *machine {
+func (s *site) bootMachine(h hardware) *machine {
 	s.t.Helper()
-	n := s.number(h.name)
+	n := s.machineNumber(h.name)
 	s.mu.Lock()
 	s.boots++
 	boot := s.boots
 	s.mu.Unlock()
 	dir := filepath.Join(s.private, strconv.Itoa(boot))
 	tap := fmt.Sprintf("tap%d", boot)
-	check(s.t, os.Mkdir(dir, 0o700))
+	must(s.t, os.Mkdir(dir, 0o700))
 	bank, mac, mtu := "sha256", macAddress(n), 1460
 	if h.ec2 {
 		bank, mac, mtu = "sha384", ec2MACAddress(n), ec2MTU
 	}
-	s.mustTry(fmt.Sprintf("ip tuntap add %s mode tap\nip link set %[1]s mtu %d master site up", tap, mtu))
+	s.runScript(fmt.Sprintf("ip tuntap add %s mode tap\nip link set %[1]s mtu %d master site up", tap, mtu))
 
-	m := &machine{hardware: h, site: s, monitors: filepath.Join(dir, "qmp")}
+	m := &machine{hardware: h, site: s, qmpSocket: filepath.Join(dir, "qmp")}
 	args := []string{
 		// An emulated AVX is slower than none.
-		"-accel", "tcg", "-cpu", "Westmere,+rdrand", "-qmp", "unix:" + m.monitors + ",server=on,wait=off", "-smbios", "type=1,serial=" + h.name,
+		"-accel", "tcg", "-cpu", "Westmere,+rdrand", "-qmp", "unix:" + m.qmpSocket + ",server=on,wait=off", "-smbios", "type=1,serial=" + h.name,
 	}
 	if h.tdxKernel != "" {
 		args = append(args, readTDXDevices(s.t, h, dir, tap, mac)...)
@@ -74,12 +74,12 @@ func (s *site) boot(h hardware) *machine {
 		m.tpm = startTPM(s.t, dir, bank)
 		args = append(args, m.listDevices(tap, mac)...)
 	}
-	cmd := s.command("qemu-system-x86_64", append(args, h.args...)...)
+	cmd := s.newCommand("qemu-system-x86_64", append(args, h.args...)...)
 	var err error
 	m.keyboard, err = cmd.StdinPipe()
-	check(s.t, err)
+	must(s.t, err)
 	m.began = time.Now()
-	m.process = start(s.t, cmd, filepath.Join(s.logs(), fmt.Sprintf("%s-%d.log", h.name, boot)))
+	m.process = startProcess(s.t, cmd, filepath.Join(s.logFolder(), fmt.Sprintf("%s-%d.log", h.name, boot)))
 	return m
 }
 
@@ -119,19 +119,19 @@ func (m *machine) listDevices(tap, mac string) []string {
 	return args
 }
 
-// console returns what the first serial port has printed.
-func (m *machine) console() string { return m.output() }
+// readConsole returns what the first serial port has printed.
+func (m *machine) readConsole() string { return m.output() }
 
 // typeIn writes to the first serial port.
 func (m *machine) typeIn(text string) {
 	_, err := io.WriteString(m.keyboard, text)
-	check(m.t, err)
+	must(m.t, err)
 }
 
 // sendBreak sends a BREAK on the first serial port.
-func (m *machine) sendBreak() { m.monitor("chardev-send-break serial0") }
+func (m *machine) sendBreak() { m.runInMonitor("chardev-send-break serial0") }
 
-func (m *machine) uptime() time.Duration { return time.Since(m.began).Round(time.Second) }
+func (m *machine) timeSinceBoot() time.Duration { return time.Since(m.began).Round(time.Second) }
 
 // cutPower ends the machine at once. The disks lose what its kernel has not written.
 func (m *machine) cutPower() { m.stop() }
@@ -139,28 +139,28 @@ func (m *machine) cutPower() { m.stop() }
 // shutDown presses the power button, as a cloud does, and waits until the machine is off.
 func (m *machine) shutDown() {
 	m.t.Helper()
-	m.monitor("system_powerdown")
+	m.runInMonitor("system_powerdown")
 	select {
 	case <-m.ended:
 	case <-time.After(2 * time.Minute):
-		m.t.Fatalf("%s ignores the power button; the consoles are in %s", m.hardware.name, m.site.logs())
+		m.t.Fatalf("%s ignores the power button; the consoles are in %s", m.hardware.name, m.site.logFolder())
 	}
 }
 
-// monitor gives a command to QEMU's human monitor, and returns the answer.
-func (m *machine) monitor(command string) string {
+// runInMonitor gives a command to QEMU's human monitor, and returns the answer.
+func (m *machine) runInMonitor(command string) string {
 	m.t.Helper()
-	conn, err := net.Dial("unix", m.monitors)
-	check(m.t, err)
+	conn, err := net.Dial("unix", m.qmpSocket)
+	must(m.t, err)
 	defer conn.Close()
-	check(m.t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	must(m.t, conn.SetDeadline(time.Now().Add(time.Minute)))
 	line, err := json.Marshal(command)
-	check(m.t, err)
+	must(m.t, err)
 	_, err = fmt.Fprintf(conn, `{"execute": "qmp_capabilities"} {"execute": "human-monitor-command", "arguments": {"command-line": %s}}`, line)
-	check(m.t, err)
+	must(m.t, err)
 	for answers := json.NewDecoder(bufio.NewReader(conn)); ; {
 		var answer struct{ Return, Error any }
-		check(m.t, answers.Decode(&answer))
+		must(m.t, answers.Decode(&answer))
 		if answer.Error != nil {
 			m.t.Fatalf("QEMU's monitor refused %q: %v", command, answer.Error)
 		}
@@ -175,7 +175,7 @@ func emptyDisk(t *testing.T, size int64) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "disk.raw")
 	writeFile(t, name, "")
-	check(t, os.Truncate(name, size))
+	must(t, os.Truncate(name, size))
 	return name
 }
 
@@ -183,7 +183,7 @@ func emptyDisk(t *testing.T, size int64) string {
 func diskWith(t *testing.T, label, folder string) string {
 	t.Helper()
 	name := emptyDisk(t, 1<<30)
-	output(t, exec.Command("/sbin/mkfs.ext4", "-q", "-L", label, "-d", folder, name))
+	runOnHost(t, exec.Command("/sbin/mkfs.ext4", "-q", "-L", label, "-d", folder, name))
 	return name
 }
 
@@ -191,6 +191,6 @@ func diskWith(t *testing.T, label, folder string) string {
 func copyFile(t *testing.T, file string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), filepath.Base(file))
-	output(t, exec.Command("cp", "--sparse=always", "--no-preserve=mode", file, name))
+	runOnHost(t, exec.Command("cp", "--sparse=always", "--no-preserve=mode", file, name))
 	return name
 }

@@ -13,8 +13,8 @@ import (
 
 // Lines of a node's console.
 const (
-	doorIsOpen  = `the setup endpoint is listening`
-	nodeIsReady = `msg=ready`
+	setupIsListening = `the setup endpoint is listening`
+	nodeIsReady      = `msg=ready`
 )
 
 // dataDiskSize is small, because claviger-init reads the whole disk to check that it is empty.
@@ -28,14 +28,14 @@ func simulatedNode(t *testing.T, version string) *image {
 
 func simulatedNodeRecipe(t *testing.T, profile, version string) recipe {
 	t.Helper()
-	return recipe{profile: profile, programs: map[string]string{"clavigerd": simulated(t, "clavigerd-sim", version)}}
+	return recipe{profile: profile, programs: map[string]string{"clavigerd": buildSimulatedCommand(t, "clavigerd-sim", version)}}
 }
 
 // awaitState waits for a line on the console, and records the time since power-on.
-func (m *machine) reaches(state, pattern string) {
+func (m *machine) awaitState(state, pattern string) {
 	m.t.Helper()
 	m.waitFor(pattern)
-	m.site.transcribe("# %s: %s %v after power", m.hardware.name, state, m.uptime())
+	m.site.addToTranscript("# %s: %s %v after power", m.hardware.name, state, m.timeSinceBoot())
 }
 
 // TestSharedFolder boots the profile node, whose data is in a folder of the host. The node bootstraps a cluster there.
@@ -43,7 +43,7 @@ func TestSharedFolder(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t)
 	virtiofsd := "/usr/libexec/virtiofsd"
-	if !exists(virtiofsd) {
+	if !fileExists(virtiofsd) {
 		virtiofsd = "/usr/lib/qemu/virtiofsd" // Debian 12
 	}
 	if _, err := exec.LookPath(virtiofsd); err != nil {
@@ -53,21 +53,21 @@ func TestSharedFolder(t *testing.T) {
 	img := buildImage(t, simulatedNodeRecipe(t, "node", "1"))
 
 	shared, socket := filepath.Join(s.dir, "shared"), filepath.Join(s.private, "virtiofs")
-	check(t, os.Mkdir(shared, 0o700))
-	s.background(virtiofsd + " --socket-path=" + socket + " -o source=" + shared)
-	s.eventually("test -S " + socket)
-	m := s.boot(hardware{name: "kds-a", image: img.raw, args: []string{
+	must(t, os.Mkdir(shared, 0o700))
+	s.startScript(virtiofsd + " --socket-path=" + socket + " -o source=" + shared)
+	s.retryScript("test -S " + socket)
+	m := s.bootMachine(hardware{name: "kds-a", image: img.raw, args: []string{
 		"-object", "memory-backend-memfd,id=memory,size=1024M,share=on", "-machine", "memory-backend=memory",
 		"-chardev", "socket,id=folder,path=" + socket, "-device", "vhost-user-fs-pci,chardev=folder,tag=claviger",
 	}})
-	m.reaches("the setup endpoint is listening", doorIsOpen)
+	m.awaitState("the setup endpoint is listening", setupIsListening)
 	m.checkRegisters(img)
 
-	s.run("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")
-	s.run("claviger cluster init alone --from-nodes --operator alice.txt --node kds-a.example")
-	s.run("claviger cluster setup alone")
-	id := find(t, s.run("claviger cluster approve --node kds-a.example"), clusterIDPattern)
-	s.run("claviger cluster approve --node kds-a.example --cluster-id " + id + " --key alice.key")
-	s.run("claviger cluster setup alone")
-	s.run("claviger cluster status --cluster shared/cluster.json")
+	s.runCommand("claviger cluster operator-key --out alice.key --share-key alice-share.key >alice.txt")
+	s.runCommand("claviger cluster init alone --from-nodes --operator alice.txt --node kds-a.example")
+	s.runCommand("claviger cluster setup alone")
+	id := mustFind(t, s.runCommand("claviger cluster approve --node kds-a.example"), clusterIDPattern)
+	s.runCommand("claviger cluster approve --node kds-a.example --cluster-id " + id + " --key alice.key")
+	s.runCommand("claviger cluster setup alone")
+	s.runCommand("claviger cluster status --cluster shared/cluster.json")
 }

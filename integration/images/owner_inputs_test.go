@@ -50,7 +50,7 @@ type variable struct {
 	data         []byte
 }
 
-func (v variable) guid() []byte {
+func (v variable) vendorGUID() []byte {
 	id, _ := hex.DecodeString(strings.ReplaceAll(v.vendor, "-", ""))
 	slices.Reverse(id[:4])
 	slices.Reverse(id[4:6])
@@ -65,11 +65,11 @@ func flashWith(t *testing.T, variables ...variable) string {
 	var store []byte
 	for _, v := range variables {
 		name := wideString(v.name)
-		store = littleEndian(store, startID, added, variableAttributes, [28]byte{}, uint32(len(name)), uint32(len(v.data)), v.guid(), name, v.data)
+		store = littleEndian(store, startID, added, variableAttributes, [28]byte{}, uint32(len(name)), uint32(len(v.data)), v.vendorGUID(), name, v.data)
 		store = append(store, "\xff\xff\xff"[:-len(store)&3]...)
 	}
 	flash := copyFile(t, firmwareVariables)
-	overwrite(t, flash, headers, store)
+	writeAt(t, flash, headers, store)
 	return flash
 }
 
@@ -77,7 +77,7 @@ func flashWith(t *testing.T, variables ...variable) string {
 func variablesFile(variables ...variable) (file []byte) {
 	for _, v := range variables {
 		name := wideString(v.name)
-		file = littleEndian(file, uint32(len(name)), name, v.guid(), variableAttributes, uint32(len(v.data)), v.data)
+		file = littleEndian(file, uint32(len(name)), name, v.vendorGUID(), variableAttributes, uint32(len(v.data)), v.data)
 	}
 	return file
 }
@@ -92,7 +92,7 @@ func loadOption(file string, arguments []byte) []byte {
 // firmwareOption is like loadOption, for a program inside OVMF.
 func firmwareOption(guid string) []byte {
 	const volume, file, ovmfVolume = "\x04\x07\x14\x00", "\x04\x06\x14\x00", "7cb8bdc9-f8eb-4f34-aaea-3ee4af6516a1"
-	return optionWithPath(littleEndian(volume, variable{vendor: ovmfVolume}.guid(), file, variable{vendor: guid}.guid()), nil)
+	return optionWithPath(littleEndian(volume, variable{vendor: ovmfVolume}.vendorGUID(), file, variable{vendor: guid}.vendorGUID()), nil)
 }
 
 func optionWithPath(path, arguments []byte) []byte {
@@ -135,38 +135,38 @@ func withEFIFile(t *testing.T, img *image, name string, content []byte) string {
 	disk, folder := copyFile(t, img.raw), t.TempDir()
 	writeFile(t, filepath.Join(folder, name), string(content))
 	top, _, _ := strings.Cut(name, "/")
-	output(t, exec.Command("mcopy", "-s", "-o", "-i", fmt.Sprintf("%s@@%d", disk, partitionStart(t, disk, 0)), filepath.Join(folder, top), "::"))
+	runOnHost(t, exec.Command("mcopy", "-s", "-o", "-i", fmt.Sprintf("%s@@%d", disk, partitionStart(t, disk, 0)), filepath.Join(folder, top), "::"))
 	return disk
 }
 
 func readAt(t *testing.T, name string, offset int64, size int) []byte {
 	t.Helper()
 	file, err := os.Open(name)
-	check(t, err)
+	must(t, err)
 	defer file.Close()
 	content := make([]byte, size)
 	_, err = file.ReadAt(content, offset)
-	check(t, err)
+	must(t, err)
 	return content
 }
 
-func overwrite(t *testing.T, name string, offset int64, content []byte) {
+func writeAt(t *testing.T, name string, offset int64, content []byte) {
 	t.Helper()
 	file, err := os.OpenFile(name, os.O_WRONLY, 0)
-	check(t, err)
+	must(t, err)
 	defer file.Close()
 	_, err = file.WriteAt(content, offset)
-	check(t, err)
+	must(t, err)
 }
 
 // kernelWithoutPEHeader returns a file with the image's kernel. The firmware can start it only by Linux's old boot protocol.
 func kernelWithoutPEHeader(t *testing.T, img *image) string {
 	t.Helper()
 	file, err := pe.Open(img.efi)
-	check(t, err)
+	must(t, err)
 	defer file.Close()
 	kernel, err := file.Section(".linux").Data()
-	check(t, err)
+	must(t, err)
 	clear(kernel[:len("MZ")])
 	name := filepath.Join(t.TempDir(), "kernel")
 	writeFile(t, name, string(kernel))

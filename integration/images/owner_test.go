@@ -46,7 +46,7 @@ func ownerOptions() []string {
 func ownerHardware(t *testing.T, name string, img *image, data string) hardware {
 	t.Helper()
 	swap := emptyDisk(t, 1<<20)
-	output(t, exec.Command("/sbin/mkswap", "--uuid", swapUUID, swap))
+	runOnHost(t, exec.Command("/sbin/mkswap", "--uuid", swapUUID, swap))
 	// udev makes a link of each word of a serial number, unless it replaces the spaces.
 	impostor := diskWith(t, "data", t.TempDir())
 	return hardware{
@@ -73,7 +73,7 @@ func (m *machine) pressKeys() {
 	m.sendBreak()
 	m.typeIn("b")
 	for _, keys := range []string{"alt_r-scroll_lock", "alt-sysrq-b", "ctrl-alt-delete", "alt-up", "alt-f2"} {
-		m.monitor("sendkey " + keys)
+		m.runInMonitor("sendkey " + keys)
 	}
 }
 
@@ -90,21 +90,21 @@ var reactions = map[string]string{
 
 // checkInput runs the subtest for one input. It fails if the console shows a reaction to that input, or if any of the problems is not
 // empty.
-func (m *machine) row(name string, problems ...string) {
+func (m *machine) checkInput(name string, problems ...string) {
 	m.t.Run(name, func(t *testing.T) {
 		if pattern := reactions[name]; pattern != "" {
-			problems = append(problems, regexp.MustCompile(`.*(`+pattern+`).*`).FindString(m.console()))
+			problems = append(problems, regexp.MustCompile(`.*(`+pattern+`).*`).FindString(m.readConsole()))
 		}
 		for _, problem := range problems {
 			if problem != "" {
-				t.Errorf("%s; the consoles are in %s", problem, m.site.logs())
+				t.Errorf("%s; the consoles are in %s", problem, m.site.logFolder())
 			}
 		}
 	})
 }
 
 // describeMismatch returns "" if the named value of the guest's state matches the whole pattern, and otherwise a message for checkInput.
-func differs(state map[string]string, name, pattern string) string {
+func describeMismatch(state map[string]string, name, pattern string) string {
 	if value, found := state[name]; !found || !regexp.MustCompile(`^(`+pattern+`)$`).MatchString(value) {
 		return fmt.Sprintf("%s is %q, want %q", name, value, pattern)
 	}
@@ -117,32 +117,32 @@ func TestOwnerOfANode(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t, ownerDHCP...)
 	t.Parallel()
-	img := buildImage(t, recipe{profile: "node-disk", programs: map[string]string{"clavigerd": program(t, "clavigerd")}, options: ownerOptions()})
+	img := buildImage(t, recipe{profile: "node-disk", programs: map[string]string{"clavigerd": buildCommand(t, "clavigerd")}, options: ownerOptions()})
 	const daemonStarts = `claviger-init: starting /usr/bin/clavigerd`
 	labelled := func(folder string) string { return diskWith(t, "claviger", folder) }
 
-	m := s.boot(ownerHardware(t, "node", img, labelled(t.TempDir())))
+	m := s.bootMachine(ownerHardware(t, "node", img, labelled(t.TempDir())))
 	m.waitFor(`claviger-init: `)
 	m.pressKeys()
 	m.waitFor(daemonStarts)
 	m.pressPowerButton()
 	for _, name := range []string{"SystemdOptions", "HibernateLocation", "credentials", "console", "keys"} {
-		m.row(name)
+		m.checkInput(name)
 	}
 	state := map[string]string{"data": m.waitFor(`the data is on (\S+)`)[1], "address": m.waitFor(`has the address ([0-9.]+)`)[1]}
-	m.row("disks", differs(state, "data", "/dev/vdb"))
-	m.row("DHCP", differs(state, "address", s.address("node")))
+	m.checkInput("disks", describeMismatch(state, "data", "/dev/vdb"))
+	m.checkInput("DHCP", describeMismatch(state, "address", s.addressOf("node")))
 	m.checkRegisters(img)
-	s.measuredInputs("node", img, m.registers())
-	s.kernelFromQEMU(img)
+	s.checkMeasuredInputs("node", img, m.readPCRs())
+	s.checkKernelFromQEMU(img)
 
 	linked := t.TempDir()
-	check(t, os.Symlink("/proc/self/mem", filepath.Join(linked, "node.yaml")))
-	m = s.boot(withoutFlash(t, "node", img, labelled(linked)))
+	must(t, os.Symlink("/proc/self/mem", filepath.Join(linked, "node.yaml")))
+	m = s.bootMachine(withoutFlash(t, "node", img, labelled(linked)))
 	state["end"] = m.waitFor(`is a link or a special file|` + daemonStarts)[0]
 	m.cutPower()
-	m.row("NvVars", regexp.MustCompile(reactions["SystemdOptions"]).FindString(m.console()))
-	m.row("links", differs(state, "end", "is a link.*"))
+	m.checkInput("NvVars", regexp.MustCompile(reactions["SystemdOptions"]).FindString(m.readConsole()))
+	m.checkInput("links", describeMismatch(state, "end", "is a link.*"))
 	m.checkRegisters(img)
 }
 
@@ -151,103 +151,103 @@ func TestOwnerOfAGuest(t *testing.T) {
 	testtier.Release(t)
 	s := newSite(t, ownerDHCP...)
 	t.Parallel()
-	s.foundWithProcesses()
+	s.bootstrapWithoutVMs()
 	prepareGuest(s, ownerOptions()...).tryOwnersInputs()
 }
 
 func (g *guest) tryOwnersInputs() {
-	registers := g.ignoredInputs()
-	g.plainDisk()
-	g.failedEarlyUnit()
-	g.damagedRoots()
-	g.measuredInputs("shop", g.image, registers)
+	registers := g.checkIgnoredInputs()
+	g.checkPlainDiskIsRefused()
+	g.checkFailedEarlyUnit()
+	g.checkDamagedRootsPanic()
+	g.checkMeasuredInputs("shop", g.image, registers)
 	g.bootOnEC2()
 }
 
 // checkIgnoredInputs boots with all unmeasured inputs, checks that they have no effect, and returns the PCRs. In this boot, the cluster
 // also refuses the agent.
-func (g *guest) ignoredInputs() map[int]string {
+func (g *guest) checkIgnoredInputs() map[int]string {
 	h := ownerHardware(g.t, "shop", g.image, g.disk)
 	h.args = append(h.args, "-smbios", "type=1,product=refused-agent")
-	m := g.boot(h)
+	m := g.bootMachine(h)
 	defer m.cutPower()
 	m.waitFor(`systemd-networkd\[\d+\]: `)
 	m.pressKeys()
 	state := m.guestState()
-	want := func(name, pattern string) string { return differs(state, name, pattern) }
+	want := func(name, pattern string) string { return describeMismatch(state, name, pattern) }
 
-	m.row("SystemdOptions", want("environment", ""), want("variables", "0"))
-	m.row("HibernateLocation", want("hibernation", `\[disabled\] 0:0`))
-	m.row("credentials", want("credentials", ""))
-	m.row("generators", want("generators", "systemd-fstab-generator"))
-	m.row("disks", want("mounts", "/dev/mapper/root / /dev/mapper/data /srv"), want("data", encryptedData), want("owners-links", ""))
-	m.row("devices", regexp.MustCompile(`virtio_(balloon|rng)|qemu_fw_cfg`).FindString(state["modules"]), want("modules", ".*virtio_net.*"))
-	m.row("DHCP", want("host-name", "localhost"), want("lease", ""), want("time-zone", "UTC"))
-	m.row("seed", want("command-line", ".* random.trust_bootloader=off init_on_free=1 .*"))
-	m.row("console", want("running", `((dbus|claviger-(agent|credentials)|systemd-(journald|logind|networkd|resolved|timesyncd|udevd))\.service ?)+`))
-	m.row("keys", want("sysrq", "0"), want("console-level", "4"), want("keyboards", ""))
-	m.row("refused agent", want("started", "started-plain"))
+	m.checkInput("SystemdOptions", want("environment", ""), want("variables", "0"))
+	m.checkInput("HibernateLocation", want("hibernation", `\[disabled\] 0:0`))
+	m.checkInput("credentials", want("credentials", ""))
+	m.checkInput("generators", want("generators", "systemd-fstab-generator"))
+	m.checkInput("disks", want("mounts", "/dev/mapper/root / /dev/mapper/data /srv"), want("data", encryptedData), want("owners-links", ""))
+	m.checkInput("devices", regexp.MustCompile(`virtio_(balloon|rng)|qemu_fw_cfg`).FindString(state["modules"]), want("modules", ".*virtio_net.*"))
+	m.checkInput("DHCP", want("host-name", "localhost"), want("lease", ""), want("time-zone", "UTC"))
+	m.checkInput("seed", want("command-line", ".* random.trust_bootloader=off init_on_free=1 .*"))
+	m.checkInput("console", want("running", `((dbus|claviger-(agent|credentials)|systemd-(journald|logind|networkd|resolved|timesyncd|udevd))\.service ?)+`))
+	m.checkInput("keys", want("sysrq", "0"), want("console-level", "4"), want("keyboards", ""))
+	m.checkInput("refused agent", want("started", "started-plain"))
 	m.checkRegisters(g.image)
-	return m.registers()
+	return m.readPCRs()
 }
 
 // checkPlainDiskIsRefused gives the guest an unencrypted file system. Neither a service nor a shell may start.
-func (g *guest) plainDisk() {
-	m := g.boot(withoutFlash(g.t, "shop", g.image, diskWith(g.t, "data", g.t.TempDir())))
+func (g *guest) checkPlainDiskIsRefused() {
+	m := g.bootMachine(withoutFlash(g.t, "shop", g.image, diskWith(g.t, "data", g.t.TempDir())))
 	defer m.cutPower()
 	m.waitFor(`this device is not empty`)
 	m.pressKeys()
 	state := m.guestState()
-	m.row("NvVars", differs(state, "environment", ""), differs(state, "variables", "0"))
-	m.row("plain disk", differs(state, "started", ""), differs(state, "mounts", "/dev/mapper/root /"),
-		differs(state, "running", `(systemd-(journald|networkd|resolved|timesyncd|udevd)\.service ?)+`), regexp.MustCompile(reactions["console"]).FindString(m.console()))
+	m.checkInput("NvVars", describeMismatch(state, "environment", ""), describeMismatch(state, "variables", "0"))
+	m.checkInput("plain disk", describeMismatch(state, "started", ""), describeMismatch(state, "mounts", "/dev/mapper/root /"),
+		describeMismatch(state, "running", `(systemd-(journald|networkd|resolved|timesyncd|udevd)\.service ?)+`), regexp.MustCompile(reactions["console"]).FindString(m.readConsole()))
 	m.checkRegisters(g.image)
 }
 
-// failedEarlyUnit boots with a good disk, but without the sysctl settings. No service may start.
+// checkFailedEarlyUnit boots with a good disk, but without the sysctl settings. No service may start.
 // QEMU starts the image with -kernel here, as docs/how-to/other-platforms.md advises for a Xeon.
-func (g *guest) failedEarlyUnit() {
-	m := g.boot(hardware{name: "shop", image: g.image.raw, disks: []string{g.disk}, args: []string{"-kernel", g.image.efi, "-smbios", "type=1,product=failed-sysctl"}})
+func (g *guest) checkFailedEarlyUnit() {
+	m := g.bootMachine(hardware{name: "shop", image: g.image.raw, disks: []string{g.disk}, args: []string{"-kernel", g.image.efi, "-smbios", "type=1,product=failed-sysctl"}})
 	defer m.cutPower()
 	state := m.guestState()
 	// The service was wanted, and systemd dropped its job without trying it. The console can miss that early message.
-	m.row("early unit", differs(state, "failed", "systemd-sysctl.service"), differs(state, "started", ""),
-		differs(state, "plain-service", "ActiveState=inactive ConditionTimestampMonotonic=0 Job= WantedBy=multi-user.target"),
-		differs(state, "early-units", ".*local-fs.target .*systemd-sysctl.service systemd-tmpfiles-setup.service.*"))
+	m.checkInput("early unit", describeMismatch(state, "failed", "systemd-sysctl.service"), describeMismatch(state, "started", ""),
+		describeMismatch(state, "plain-service", "ActiveState=inactive ConditionTimestampMonotonic=0 Job= WantedBy=multi-user.target"),
+		describeMismatch(state, "early-units", ".*local-fs.target .*systemd-sysctl.service systemd-tmpfiles-setup.service.*"))
 }
 
 // checkDamagedRootsPanic damages the root file system in three ways, as an attacker would to drop the file that binds services to the
 // encrypted disk. The kernel must panic each time.
-func (g *guest) damagedRoots() {
+func (g *guest) checkDamagedRootsPanic() {
 	root, hashes := partitionStart(g.t, g.image.raw, 1), partitionStart(g.t, g.image.raw, 2)
 	at := int64(strings.Index(string(readAt(g.t, g.image.raw, root, int(hashes-root))), "BindsTo=srv.mount"))
 	if at < 0 {
 		g.t.Fatal("the root file system does not bind services to the disk")
 	}
 	changed, shorter := copyFile(g.t, g.image.raw), copyFile(g.t, g.image.raw)
-	overwrite(g.t, changed, root+at, []byte("#"))
+	writeAt(g.t, changed, root+at, []byte("#"))
 
 	failures := filepath.Join(g.t.TempDir(), "failures")
 	writeFile(g.t, failures, fmt.Sprintf("[inject-error]\nevent = \"read_aio\"\nerrno = \"5\"\nsector = \"%d\"\n", (root+at)/512))
 
 	const fileSystemBlocks, verityBlocks = 1060, 72 // offsets in the superblocks
-	overwrite(g.t, shorter, hashes+verityBlocks, littleEndian(uint64(binary.LittleEndian.Uint32(readAt(g.t, shorter, root+fileSystemBlocks, 4))-1)))
+	writeAt(g.t, shorter, hashes+verityBlocks, littleEndian(uint64(binary.LittleEndian.Uint32(readAt(g.t, shorter, root+fileSystemBlocks, 4))-1)))
 
 	for _, damage := range []struct{ name, image, reason string }{
 		{"changed root", changed, "dm-verity device corrupted"},
 		{"unreadable root", "blkdebug:" + failures + ":" + g.image.raw, "dm-verity device has I/O error"},
 		{"short root", shorter, "the root file system is cut short"},
 	} {
-		m := g.boot(hardware{name: "shop", image: damage.image, disks: []string{g.disk}})
-		state := map[string]string{"end": m.waitFor(`Kernel panic.*\n|probe: `)[0], "console": m.console()}
+		m := g.bootMachine(hardware{name: "shop", image: damage.image, disks: []string{g.disk}})
+		state := map[string]string{"end": m.waitFor(`Kernel panic.*\n|probe: `)[0], "console": m.readConsole()}
 		m.cutPower()
-		m.row(damage.name, differs(state, "end", "(?s)Kernel panic.*"), differs(state, "console", "(?s).*"+damage.reason+".*"))
+		m.checkInput(damage.name, describeMismatch(state, "end", "(?s)Kernel panic.*"), describeMismatch(state, "console", "(?s).*"+damage.reason+".*"))
 	}
 }
 
 // checkMeasuredInputs boots once for each input that the firmware or the EFI stub obeys. A PCR of the constraint must then differ from a
 // normal boot's.
-func (s *site) measuredInputs(name string, img *image, normal map[int]string) {
+func (s *site) checkMeasuredInputs(name string, img *image, normal map[int]string) {
 	t := s.t
 	const option, imageFile = "owner=root", `\EFI\BOOT\BOOTX64.EFI`
 	beside := func(file string) hardware {
@@ -270,13 +270,13 @@ func (s *site) measuredInputs(name string, img *image, normal map[int]string) {
 		{"sysext", 9, beside("owner.sysext.raw")},
 	} {
 		input.hardware.name = name
-		m := s.boot(input.hardware)
+		m := s.bootMachine(input.hardware)
 		m.waitFor(`EFI stub: Measured initrd|claviger-init: `) // a node's kernel is quiet
 		m.cutPower()
-		registers := m.registers()
+		registers := m.readPCRs()
 		t.Run(input.name, func(t *testing.T) {
 			if registers[input.pcr] == normal[input.pcr] {
-				t.Errorf("PCR%d has not changed; the consoles are in %s", input.pcr, s.logs())
+				t.Errorf("PCR%d has not changed; the consoles are in %s", input.pcr, s.logFolder())
 			}
 			if input.pcr != 2 && registers[2] != normal[2] {
 				t.Error("PCR2 changes without a driver, so it shows nothing about one")
@@ -287,15 +287,15 @@ func (s *site) measuredInputs(name string, img *image, normal map[int]string) {
 
 // checkKernelFromQEMU starts the image with -kernel, and then a kernel that EDK2 does not measure. That kernel can extend PCR4 freely, so
 // its PCR4 must not equal any intermediate value of the image's boot. Otherwise it could replay the remaining events.
-func (s *site) kernelFromQEMU(img *image) {
+func (s *site) checkKernelFromQEMU(img *image) {
 	t := s.t
 	expected, err := (&measure.Boot{Kind: measure.PCR, Kernel: []byte(readFile(t, img.efi))}).Log()
-	check(t, err)
+	must(t, err)
 	boot := func(until string, args ...string) map[int]string {
-		m := s.boot(hardware{name: "node", image: emptyDisk(t, 1<<20), args: args})
+		m := s.bootMachine(hardware{name: "node", image: emptyDisk(t, 1<<20), args: args})
 		m.waitFor(until)
 		m.cutPower()
-		return m.registers()
+		return m.readPCRs()
 	}
 	genuine := boot(`claviger-init: `, "-kernel", img.efi)
 	foreign := boot(`Linux version`, "-kernel", kernelWithoutPEHeader(t, img), "-append", "earlyprintk=serial")

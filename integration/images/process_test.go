@@ -29,14 +29,14 @@ type process struct {
 	err   error // set before ended is closed
 }
 
-// start runs cmd in a process group of its own. If log is not empty, that file gets a copy of the output.
-func start(t *testing.T, cmd *exec.Cmd, log string) *process {
+// startProcess runs cmd in a process group of its own. If log is not empty, that file gets a copy of the output.
+func startProcess(t *testing.T, cmd *exec.Cmd, log string) *process {
 	t.Helper()
 	p := &process{t: t, cmd: cmd, ended: make(chan struct{})}
 	cmd.Stdout = &p.out
 	if log != "" {
 		file, err := os.Create(log)
-		check(t, err)
+		must(t, err)
 		t.Cleanup(func() { file.Close() })
 		cmd.Stdout = io.MultiWriter(&p.out, file)
 	}
@@ -46,7 +46,7 @@ func start(t *testing.T, cmd *exec.Cmd, log string) *process {
 	}
 	cmd.SysProcAttr.Setpgid = true
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL // a timeout of go test runs no cleanup
-	check(t, cmd.Start())
+	must(t, cmd.Start())
 	go func() {
 		p.err = cmd.Wait()
 		close(p.ended)
@@ -112,15 +112,15 @@ func (b *lockedBuffer) String() string {
 	return b.text.String()
 }
 
-func check(t *testing.T, err error) {
+func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// output runs a program on this machine, outside of any site.
-func output(t *testing.T, cmd *exec.Cmd) string {
+// runOnHost runs a program on this machine, outside of any site.
+func runOnHost(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -129,8 +129,8 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 	return string(out)
 }
 
-// find returns the first submatch of pattern in text.
-func find(t *testing.T, text, pattern string) string {
+// mustFind returns the first submatch of pattern in text.
+func mustFind(t *testing.T, text, pattern string) string {
 	t.Helper()
 	found := regexp.MustCompile(pattern).FindStringSubmatch(text)
 	if found == nil {
@@ -142,7 +142,7 @@ func find(t *testing.T, text, pattern string) string {
 func readFile(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(name)
-	check(t, err)
+	must(t, err)
 	return string(text)
 }
 
@@ -153,6 +153,6 @@ func writeFile(t *testing.T, name, text string) {
 	if len(text) > 1 && text[:2] == "#!" {
 		mode = 0o755
 	}
-	check(t, os.MkdirAll(filepath.Dir(name), 0o755))
-	check(t, os.WriteFile(name, []byte(text), mode))
+	must(t, os.MkdirAll(filepath.Dir(name), 0o755))
+	must(t, os.WriteFile(name, []byte(text), mode))
 }

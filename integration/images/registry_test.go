@@ -52,7 +52,7 @@ var standIns = map[string]standIn{
 
 // serveRegistry returns the address of a registry that has version 1 of all stand-ins.
 func (s *site) serveRegistry() string {
-	address := s.serve(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	address := s.serveInSite(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
 	for tag := range standIns {
 		s.pushImage(address, tag, "1")
 	}
@@ -67,36 +67,36 @@ func (s *site) pushImage(address, tag, version string) {
 	writeFile(t, root+"/version", version)
 	writeFile(t, root+"/etc/passwd", "root:x:0:0::/root:\npostgres:x:999:999::/:\nredis:x:998:998::/:\nnobody:x:65534:65534::/:\n")
 	writeFile(t, root+"/etc/group", "root:x:0:\npostgres:x:999:\nredis:x:998:\nnogroup:x:65534:\n")
-	check(t, os.Mkdir(root+"/var", 0o755))
-	check(t, os.Symlink("/run", root+"/var/run"))
+	must(t, os.Mkdir(root+"/var", 0o755))
+	must(t, os.Symlink("/run", root+"/var/run"))
 	if image.entryPoint != "" {
 		writeFile(t, root+"/usr/bin/docker-entrypoint.sh", readFile(t, "testdata/containers/"+image.entryPoint))
 		image.config.Entrypoint = []string{"docker-entrypoint.sh"}
 	}
-	output(t, exec.Command("tar", "-C", root, "--sort=name", "--mtime=@0", "-cf", root+".tar", "."))
+	runOnHost(t, exec.Command("tar", "-C", root, "--sort=name", "--mtime=@0", "-cf", root+".tar", "."))
 
 	built, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}, Config: image.config})
-	check(t, err)
-	for _, file := range []string{keptLayer(t, image.debianPackage), root + ".tar"} {
+	must(t, err)
+	for _, file := range []string{cachedLayer(t, image.debianPackage), root + ".tar"} {
 		layer, err := tarball.LayerFromFile(file)
-		check(t, err)
+		must(t, err)
 		built, err = mutate.AppendLayers(built, layer)
-		check(t, err)
+		must(t, err)
 	}
 	reference, err := name.ParseReference(address + "/" + tag)
-	check(t, err)
-	check(t, remote.Write(reference, built, remote.WithTransport(&http.Transport{DialContext: s.dial})))
+	must(t, err)
+	must(t, remote.Write(reference, built, remote.WithTransport(&http.Transport{DialContext: s.dialInSite})))
 }
 
-// keptLayer returns the file of a layer with a Debian package. Later runs use it again.
-func keptLayer(t *testing.T, debianPackage string) string {
+// cachedLayer returns the file of a layer with a Debian package. Later runs use it again.
+func cachedLayer(t *testing.T, debianPackage string) string {
 	const script = "testdata/containers/make-layer"
 	version := sha256.Sum256([]byte(readFile(t, script)))
-	file := filepath.Join(keptFolder(t), "layers", fmt.Sprintf("%s-%x.tar.gz", debianPackage, version[:6]))
+	file := filepath.Join(cacheFolder(t), "layers", fmt.Sprintf("%s-%x.tar.gz", debianPackage, version[:6]))
 	return makeOnce(t, file, func() {
-		if !exists(file) {
-			check(t, os.MkdirAll(filepath.Dir(file), 0o755))
-			output(t, exec.Command(script, file, debianPackage))
+		if !fileExists(file) {
+			must(t, os.MkdirAll(filepath.Dir(file), 0o755))
+			runOnHost(t, exec.Command(script, file, debianPackage))
 		}
 	})
 }
@@ -104,7 +104,7 @@ func keptLayer(t *testing.T, debianPackage string) string {
 // serveDebian returns the address of an HTTP proxy through which a build in the site reaches Debian's archive, and nothing else.
 func (s *site) serveDebian() string {
 	proxy := &httputil.ReverseProxy{Rewrite: func(*httputil.ProxyRequest) {}}
-	return s.serve(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return s.serveInSite(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Host, ".debian.org") {
 			http.Error(w, "this proxy serves only Debian's archive", http.StatusForbidden)
 			return

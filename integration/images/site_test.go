@@ -47,20 +47,20 @@ type site struct {
 // newSite makes the network. Its DHCP server also sends dhcpOptions, which are in the form of dnsmasq.
 func newSite(t *testing.T, dhcpOptions ...string) *site {
 	t.Helper()
-	s := &site{t: t, world: keptWorld(t), dir: t.TempDir()}
+	s := &site{t: t, world: cachedWorld(t), dir: t.TempDir()}
 	var err error
 	s.private, err = os.MkdirTemp("", "site")
-	check(t, err)
+	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(s.private) })
-	check(t, os.RemoveAll(s.logs()))
-	check(t, os.MkdirAll(s.logs(), 0o755))
+	must(t, os.RemoveAll(s.logFolder()))
+	must(t, os.MkdirAll(s.logFolder(), 0o755))
 
 	holder := exec.Command("sleep", "infinity")
 	holder.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS}
-	s.holder = start(t, holder, "").cmd.Process.Pid
+	s.holder = startProcess(t, holder, "").cmd.Process.Pid
 
 	writeFile(t, filepath.Join(s.private, "names", "hosts"), "127.0.0.1 localhost\n")
-	s.mustTry(`
+	s.runScript(`
 		mount --bind ` + s.private + `/names/hosts /etc/hosts
 		echo 1 >/proc/sys/net/ipv4/ip_forward
 		echo 0 | tee /proc/sys/net/ipv4/conf/{all,default}/send_redirects
@@ -87,7 +87,7 @@ func (s *site) serveDHCP(options []string) {
 	for n := firstMachine; n < firstMachine+maxMachines; n++ {
 		args = append(args, fmt.Sprintf("--dhcp-host=%s,%s,10.128.0.%d", macAddress(n), ec2MACAddress(n), n))
 	}
-	start(s.t, s.command("dnsmasq", args...), filepath.Join(s.logs(), "dnsmasq.log")).waitFor(`DHCP, static leases only`)
+	startProcess(s.t, s.newCommand("dnsmasq", args...), filepath.Join(s.logFolder(), "dnsmasq.log")).waitFor(`DHCP, static leases only`)
 }
 
 func macAddress(n int) string { return fmt.Sprintf("52:54:00:00:00:%02x", n) }
@@ -95,10 +95,10 @@ func macAddress(n int) string { return fmt.Sprintf("52:54:00:00:00:%02x", n) }
 // ec2MACAddress gets the mask of the subnet and a router from DHCP, as in a VPC.
 func ec2MACAddress(n int) string { return fmt.Sprintf("52:54:00:00:01:%02x", n) }
 
-func (s *site) logs() string { return filepath.Join(keptFolder(s.t), "logs", s.t.Name()) }
+func (s *site) logFolder() string { return filepath.Join(cacheFolder(s.t), "logs", s.t.Name()) }
 
-// number returns the last byte of a machine's address. A new name gets the next one, and NAME.example in the DNS.
-func (s *site) number(name string) int {
+// machineNumber returns the last byte of a machine's address. A new name gets the next one, and NAME.example in the DNS.
+func (s *site) machineNumber(name string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if i := slices.Index(s.names, name); i >= 0 {
@@ -110,33 +110,35 @@ func (s *site) number(name string) int {
 	n := firstMachine + len(s.names)
 	s.names = append(s.names, name)
 	hosts, err := os.OpenFile(filepath.Join(s.private, "names", "hosts"), os.O_APPEND|os.O_WRONLY, 0)
-	check(s.t, err)
+	must(s.t, err)
 	defer hosts.Close()
 	_, err = fmt.Fprintf(hosts, "10.128.0.%d %s.example\n", n, name)
-	check(s.t, err)
+	must(s.t, err)
 	return n
 }
 
-func (s *site) address(name string) string { return "10.128.0." + strconv.Itoa(s.number(name)) }
+func (s *site) addressOf(name string) string {
+	return "10.128.0." + strconv.Itoa(s.machineNumber(name))
+}
 
-// command prepares a program that runs on the operator's machine.
-func (s *site) command(name string, args ...string) *exec.Cmd {
+// newCommand prepares a program that runs on the operator's machine.
+func (s *site) newCommand(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command("nsenter", append([]string{"--target", strconv.Itoa(s.holder), "--net", "--mount", "env", "-C", s.dir, name}, args...)...)
 	cmd.Env = []string{
-		"PATH=" + filepath.Dir(program(s.t, "claviger")) + ":" + os.Getenv("PATH") + ":/usr/sbin:/sbin",
+		"PATH=" + filepath.Dir(buildCommand(s.t, "claviger")) + ":" + os.Getenv("PATH") + ":/usr/sbin:/sbin",
 		"HOME=" + s.private, "CLAVIGER_SIM=" + s.world,
 	}
 	return cmd
 }
 
-// background starts a script on the operator's machine.
-func (s *site) background(script string) *process {
-	return start(s.t, s.command("bash", "-euo", "pipefail", "-c", script), "")
+// startScript starts a script on the operator's machine.
+func (s *site) startScript(script string) *process {
+	return startProcess(s.t, s.newCommand("bash", "-euo", "pipefail", "-c", script), "")
 }
 
-// try runs a script on the operator's machine, and returns what it printed.
-func (s *site) try(script string) (string, error) {
-	p := s.background(script)
+// tryScript runs a script on the operator's machine, and returns what it printed.
+func (s *site) tryScript(script string) (string, error) {
+	p := s.startScript(script)
 	defer p.stop()
 	select {
 	case <-p.ended:
@@ -146,9 +148,9 @@ func (s *site) try(script string) (string, error) {
 	}
 }
 
-func (s *site) mustTry(script string) string {
+func (s *site) runScript(script string) string {
 	s.t.Helper()
-	out, err := s.try(script)
+	out, err := s.tryScript(script)
 	if err != nil {
 		s.t.Fatalf("%s: %v\n%s", script, err, out)
 	}
@@ -156,51 +158,51 @@ func (s *site) mustTry(script string) string {
 }
 
 // runCommand runs a command that an operator would type. It must succeed, and goes into the transcript.
-func (s *site) run(script string) string {
+func (s *site) runCommand(script string) string {
 	s.t.Helper()
 	return s.runAfter("", script)
 }
 
-// runAfter is like run. The same shell first runs a prelude, which stays out of the transcript.
+// runAfter is like runCommand. The same shell first runs a prelude, which stays out of the transcript.
 func (s *site) runAfter(prelude, script string) string {
 	s.t.Helper()
-	out, err := s.try(prelude + "\n" + script)
-	s.transcribe("$ %s\n%s", strings.TrimSpace(script), out)
+	out, err := s.tryScript(prelude + "\n" + script)
+	s.addToTranscript("$ %s\n%s", strings.TrimSpace(script), out)
 	if err != nil {
-		s.t.Fatalf("the last command failed: %v; the consoles are in %s", err, s.logs())
+		s.t.Fatalf("the last command failed: %v; the consoles are in %s", err, s.logFolder())
 	}
 	return out
 }
 
-// transcribe adds to the test's output, and to transcript.txt beside the consoles.
-func (s *site) transcribe(format string, args ...any) {
+// addToTranscript adds to the test's output, and to transcript.txt beside the consoles.
+func (s *site) addToTranscript(format string, args ...any) {
 	text := strings.TrimRight(fmt.Sprintf(format, args...), "\n") + "\n"
 	fmt.Fprint(s.t.Output(), text)
-	file, err := os.OpenFile(filepath.Join(s.logs(), "transcript.txt"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	check(s.t, err)
+	file, err := os.OpenFile(filepath.Join(s.logFolder(), "transcript.txt"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
+	must(s.t, err)
 	defer file.Close()
 	_, err = file.WriteString(text)
-	check(s.t, err)
+	must(s.t, err)
 }
 
-// eventually repeats a script until it succeeds.
-func (s *site) eventually(script string) string {
+// retryScript repeats a script until it succeeds.
+func (s *site) retryScript(script string) string {
 	s.t.Helper()
 	for began := time.Now(); ; time.Sleep(time.Second) {
-		out, err := s.try(script)
+		out, err := s.tryScript(script)
 		if err == nil {
 			return out
 		}
 		if time.Since(began) > commandTimeout {
-			s.t.Fatalf("%s: %v\n%s\nThe consoles are in %s.", script, err, out, s.logs())
+			s.t.Fatalf("%s: %v\n%s\nThe consoles are in %s.", script, err, out, s.logFolder())
 		}
 	}
 }
 
-// dial connects from the operator's machine to NAME.example:PORT, or to an address.
-func (s *site) dial(ctx context.Context, network, address string) (net.Conn, error) {
+// dialInSite connects from the operator's machine to NAME.example:PORT, or to an address.
+func (s *site) dialInSite(ctx context.Context, network, address string) (net.Conn, error) {
 	if name, port, found := strings.Cut(address, ".example:"); found {
-		address = s.address(name) + ":" + port
+		address = s.addressOf(name) + ":" + port
 	}
 	if host, _, _ := net.SplitHostPort(address); net.ParseIP(host) == nil {
 		return nil, fmt.Errorf("%s is not in the site", address) // other threads would look the name up, outside of it
@@ -208,10 +210,10 @@ func (s *site) dial(ctx context.Context, network, address string) (net.Conn, err
 	return openInSite(s, func() (net.Conn, error) { return new(net.Dialer).DialContext(ctx, network, address) })
 }
 
-// serve runs an HTTP server on the loopback address of the operator's machine, and returns its address.
-func (s *site) serve(handler http.Handler) string {
+// serveInSite runs an HTTP server on the loopback address of the operator's machine, and returns its address.
+func (s *site) serveInSite(handler http.Handler) string {
 	listener, err := openInSite(s, func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") })
-	check(s.t, err)
+	must(s.t, err)
 	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: handler}}
 	server.Start()
 	s.t.Cleanup(server.Close)
@@ -246,16 +248,16 @@ func openInSite[Socket any](s *site, open func() (Socket, error)) (Socket, error
 
 // bootstrapWithoutVMs bootstraps a cluster whose one node is a plain process, for tests of guests. The operator's folder then has
 // cluster.json and the keys of alice, bob and carol.
-func (s *site) foundWithProcesses() {
+func (s *site) bootstrapWithoutVMs() {
 	s.t.Helper()
-	daemon := program(s.t, "clavigerd-sim")
-	s.mustTry(`
+	daemon := buildCommand(s.t, "clavigerd-sim")
+	s.runScript(`
 		for name in alice bob carol; do claviger cluster operator-key --out $name.key --share-key $name-share.key >$name.txt; done
 		claviger here --machine kds-a --image clavigerd --kind tdx >here.txt
 		claviger cluster init plain --here here.txt --operator alice.txt --operator bob.txt --operator carol.txt --node ` + operatorAddress)
-	s.background(daemon + " --genesis plain/a/node.yaml")
+	s.startScript(daemon + " --genesis plain/a/node.yaml")
 	const approve = "claviger cluster approve --statement plain/a/data/genesis/genesis-statement.json"
-	id := find(s.t, s.eventually(approve), `--cluster-id ([0-9a-f]{64})`)
-	s.mustTry(approve + " --cluster-id " + id + " --key alice.key --out alice.json\n" + approve + " --cluster-id " + id + " --key bob.key --with alice.json")
-	s.eventually("cp plain/a/cluster.json . && claviger cluster status --cluster cluster.json")
+	id := mustFind(s.t, s.retryScript(approve), `--cluster-id ([0-9a-f]{64})`)
+	s.runScript(approve + " --cluster-id " + id + " --key alice.key --out alice.json\n" + approve + " --cluster-id " + id + " --key bob.key --with alice.json")
+	s.retryScript("cp plain/a/cluster.json . && claviger cluster status --cluster cluster.json")
 }

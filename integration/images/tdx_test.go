@@ -13,14 +13,14 @@ import (
 func readTDXUnit(t *testing.T, setting string) string {
 	t.Helper()
 	unit := readFile(t, filepath.Join(checkout, "deploy/tdx/claviger-vm@.service"))
-	return find(t, strings.ReplaceAll(unit, "\\\n", ""), `(?m)^`+setting+`=-?(.*)`)
+	return mustFind(t, strings.ReplaceAll(unit, "\\\n", ""), `(?m)^`+setting+`=-?(.*)`)
 }
 
 // readTDXDevices returns the unit's arguments for QEMU, with the test's files and network. It leaves out those that need TDX.
 func readTDXDevices(t *testing.T, h hardware, dir, tap, mac string) []string {
 	t.Helper()
 	const needsTDX = `^qemu-system-x86_64 +-accel kvm -cpu host -machine confidential-guest-support=\S+ +-object '\S+'`
-	args := strings.Fields(find(t, readTDXUnit(t, "ExecStart"), needsTDX+`(.*)`))
+	args := strings.Fields(mustFind(t, readTDXUnit(t, "ExecStart"), needsTDX+`(.*)`))
 	standIns := strings.NewReplacer(
 		"../OVMF.fd", "/usr/share/ovmf/OVMF.fd",
 		"claviger.efi", h.tdxKernel,
@@ -40,8 +40,8 @@ func readTDXDevices(t *testing.T, h hardware, dir, tap, mac string) []string {
 func (m *machine) stopAsTheTDXUnitDoes() {
 	m.t.Helper()
 	stop := exec.Command("sh", "-c", readTDXUnit(m.t, "ExecStop"))
-	stop.Dir = filepath.Dir(m.monitors)
-	output(m.t, stop)
+	stop.Dir = filepath.Dir(m.qmpSocket)
+	runOnHost(m.t, stop)
 	m.cutPower()
 	m.waitFor(`reboot: Power down`)
 }

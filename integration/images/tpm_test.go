@@ -35,9 +35,9 @@ type tpm struct {
 func startTPM(t *testing.T, dir, bank string) *tpm {
 	t.Helper()
 	// The emulated firmware would hash the image once for each bank.
-	output(t, exec.Command("swtpm_setup", "--tpm2", "--tpmstate", dir, "--pcr-banks", bank, "--config", "/dev/null"))
+	runOnHost(t, exec.Command("swtpm_setup", "--tpm2", "--tpmstate", dir, "--pcr-banks", bank, "--config", "/dev/null"))
 	control, commands := filepath.Join(dir, "control"), filepath.Join(dir, "commands")
-	swtpm := start(t, exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir="+dir,
+	swtpm := startProcess(t, exec.Command("swtpm", "socket", "--tpm2", "--tpmstate", "dir="+dir,
 		"--ctrl", "type=unixio,path="+control, "--server", "type=unixio,path="+commands), "")
 	connect := func(socket string) net.Conn {
 		for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
@@ -53,7 +53,7 @@ func startTPM(t *testing.T, dir, bank string) *tpm {
 	}
 	p := &tpm{socket: filepath.Join(dir, "tpm"), control: connect(control), commands: connect(commands)}
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: p.socket})
-	check(t, err)
+	must(t, err)
 	t.Cleanup(func() { listener.Close() })
 	go func() {
 		if qemu, err := listener.AcceptUnix(); err == nil {
@@ -131,8 +131,8 @@ func readTPMMessage(r io.Reader) ([]byte, error) {
 	return message[:size], err
 }
 
-// registers returns PCR 0 to 15 of the machine's bank, in hex. It also works after the machine has ended.
-func (m *machine) registers() map[int]string {
+// readPCRs returns PCR 0 to 15 of the machine's bank, in hex. It also works after the machine has ended.
+func (m *machine) readPCRs() map[int]string {
 	m.t.Helper()
 	values := map[int]string{}
 	bank := tpm2.TPMAlgSHA256
@@ -143,7 +143,7 @@ func (m *machine) registers() map[int]string {
 		read, err := tpm2.PCRRead{PCRSelectionIn: tpm2.TPMLPCRSelection{PCRSelections: []tpm2.TPMSPCRSelection{
 			{Hash: bank, PCRSelect: tpm2.PCClientCompatible.PCRs(uint(pcr))},
 		}}}.Execute(m.tpm)
-		check(m.t, err)
+		must(m.t, err)
 		values[pcr] = hex.EncodeToString(read.PCRValues.Digests[0].Buffer)
 	}
 	return values
@@ -152,7 +152,7 @@ func (m *machine) registers() map[int]string {
 // expectedRegisters returns the PCRs that 'claviger measure' computes. The kind azure has the bank SHA-256.
 func expectedRegisters(t *testing.T, img *image) map[int]string {
 	t.Helper()
-	out := output(t, exec.Command(program(t, "claviger"), "measure", img.efi, "--disk", img.raw, "--kind", "azure"))
+	out := runOnHost(t, exec.Command(buildCommand(t, "claviger"), "measure", img.efi, "--disk", img.raw, "--kind", "azure"))
 	values := map[int]string{}
 	for _, row := range regexp.MustCompile(`(?m)^PCR ?(\d+) +([0-9a-f]{64})`).FindAllStringSubmatch(out, -1) {
 		pcr, _ := strconv.Atoi(row[1])
@@ -173,7 +173,7 @@ func (m *machine) checkRegisters(img *image) {
 	if m.hardware.ec2 {
 		expected = expectedOnEC2
 	}
-	got, want := m.registers(), expected(m.t, img)
+	got, want := m.readPCRs(), expected(m.t, img)
 	pcrs := slices.Sorted(maps.Keys(want))
 	equal := true
 	for _, pcr := range pcrs {
@@ -183,6 +183,6 @@ func (m *machine) checkRegisters(img *image) {
 		}
 	}
 	if equal {
-		m.site.transcribe("# %s: PCRs %v are as 'claviger measure' says", m.hardware.name, pcrs)
+		m.site.addToTranscript("# %s: PCRs %v are as 'claviger measure' says", m.hardware.name, pcrs)
 	}
 }

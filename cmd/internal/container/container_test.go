@@ -16,7 +16,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite testdata/generated.txt")
 
-func example() *Application {
+func newExampleApplication() *Application {
 	image := "sha256:" + strings.Repeat("ab", 32)
 	return &Application{
 		Networks: []Network{{Name: "back", Internal: true}, {Name: "front"}},
@@ -46,7 +46,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestGeneratedFiles(t *testing.T) {
-	app := example()
+	app := newExampleApplication()
 	files, err := app.generateFiles(false)
 	must(t, err)
 	decoded := new(Application)
@@ -78,7 +78,7 @@ func TestGeneratedFiles(t *testing.T) {
 }
 
 func TestMountedSecretOverridesNoVariable(t *testing.T) {
-	app := example()
+	app := newExampleApplication()
 	app.Services[0].Files[0].Secret = "env.TOKEN"
 	app.Services[1].Args = []Text{{{Variable: "web.MODE", Operator: "-", Operand: Text{{Variable: "MODE"}}}}}
 	got := app.OverridableVariables()
@@ -129,7 +129,7 @@ func TestRefusals(t *testing.T) {
 		"unknown condition":         func(s *Service) { s.DependsOn = []Dependency{{Service: "web"}} },
 		`there is no service "api"`: func(s *Service) { s.DependsOn = []Dependency{{Service: "api", Condition: Started}} },
 	} {
-		app := example()
+		app := newExampleApplication()
 		damage(&app.Services[0])
 		if _, err := app.generateFiles(false); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("generateFiles: error = %v, want %q", err, want)

@@ -8,7 +8,7 @@ import (
 
 func TestLogServerNeedsReaders(t *testing.T) {
 	for _, readers := range [][]string{nil, {"a key"}} {
-		app := example()
+		app := newExampleApplication()
 		app.LogReaders = readers
 		for i := range app.Services {
 			app.Services[i].TLS = nil

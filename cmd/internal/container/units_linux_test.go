@@ -15,7 +15,7 @@ func TestSystemdAcceptsTheUnits(t *testing.T) {
 		t.Skip(err)
 	}
 	root := t.TempDir()
-	app := example()
+	app := newExampleApplication()
 	app.LogReaders = []string{"a key"}
 	must(t, app.WriteFiles(root, false))
 	must(t, os.CopyFS(root+unitsDir, os.DirFS("../../../deploy/systemd/guest")))

@@ -23,7 +23,7 @@ type authority struct {
 	roots *x509.CertPool
 }
 
-func template(organization string, isCA bool) *x509.Certificate {
+func newTemplate(organization string, isCA bool) *x509.Certificate {
 	return &x509.Certificate{
 		Subject: pkix.Name{Organization: []string{organization}}, NotAfter: time.Now().Add(time.Hour), IsCA: isCA, BasicConstraintsValid: true,
 	}
@@ -31,7 +31,7 @@ func template(organization string, isCA bool) *x509.Certificate {
 
 func newAuthority(t *testing.T) *authority {
 	a := &authority{t: t, key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), roots: x509.NewCertPool()}
-	root, err := x509.ParseCertificate(a.certify(template("Imaginary Exchange", true), a.key.Public()))
+	root, err := x509.ParseCertificate(a.issueCertificate(newTemplate("Imaginary Exchange", true), a.key.Public()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,8 +39,8 @@ func newAuthority(t *testing.T) *authority {
 	return a
 }
 
-func (a *authority) certify(subject *x509.Certificate, key any) []byte {
-	der, err := x509.CreateCertificate(rand.Reader, subject, template("Imaginary Exchange", true), key, a.key)
+func (a *authority) issueCertificate(subject *x509.Certificate, key any) []byte {
+	der, err := x509.CreateCertificate(rand.Reader, subject, newTemplate("Imaginary Exchange", true), key, a.key)
 	if err != nil {
 		a.t.Fatal(err)
 	}
@@ -52,14 +52,14 @@ func TestLoginNamesItsCertificate(t *testing.T) {
 	a := newAuthority(t)
 	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize))
 	sender := mail.SenderKey{}
-	request, err := Sign([][]byte{a.certify(template("Madeup Leasing", false), key.Public())}, key, sender, time.Now().Add(time.Hour))
+	request, err := Sign([][]byte{a.issueCertificate(newTemplate("Madeup Leasing", false), key.Public())}, key, sender, time.Now().Add(time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := request.Verify(a.roots, sender, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	request.Chain[0] = a.certify(template("Madeup Bank", false), key.Public())
+	request.Chain[0] = a.issueCertificate(newTemplate("Madeup Bank", false), key.Public())
 	if session, err := request.Verify(a.roots, sender, time.Now()); !strings.Contains(fmt.Sprint(err), "has not signed") {
 		t.Errorf("Verify with another certificate = %+v, %v; want a signature error", session, err)
 	}
@@ -67,10 +67,10 @@ func TestLoginNamesItsCertificate(t *testing.T) {
 
 // An oversized RSA key in a chain is refused. Package x509 uses an intermediate's key before it has verified that certificate, so an
 // unauthenticated client could otherwise delay all other messages.
-func TestHugeKeyOfAStranger(t *testing.T) {
+func TestOversizedKeyInChainIsRefused(t *testing.T) {
 	a := newAuthority(t)
 	huge := &rsa.PublicKey{N: new(big.Int).SetBytes(bytes.Repeat([]byte{0xff}, 11_000)), E: 1<<31 - 1}
-	chain := [][]byte{a.certify(template("Madeup Bank", false), a.key.Public()), a.certify(template("Desk", true), huge)}
+	chain := [][]byte{a.issueCertificate(newTemplate("Madeup Bank", false), a.key.Public()), a.issueCertificate(newTemplate("Desk", true), huge)}
 	if _, err := verifyChain(chain, a.roots, time.Now()); !strings.Contains(fmt.Sprint(err), "8192 bits") {
 		t.Errorf("verifyChain with an oversized RSA key: error = %v, want the limit of 8192 bits", err)
 	}

@@ -32,7 +32,7 @@ func newFolder(t *testing.T, composeFile string) *folder {
 		value, found := f.env[name]
 		return value, found
 	}
-	f.write("compose.yaml", composeFile)
+	f.writeFile("compose.yaml", composeFile)
 	return f
 }
 
@@ -41,17 +41,17 @@ func webWith(keys string) string {
 	return "services:\n  web:\n    image: localhost:1/web\n    " + keys + "\n"
 }
 
-func (f *folder) path(name string) string { return filepath.Join(f.dir, name) }
+func (f *folder) pathOf(name string) string { return filepath.Join(f.dir, name) }
 
-func (f *folder) write(name, content string) {
+func (f *folder) writeFile(name, content string) {
 	f.t.Helper()
-	must(f.t, os.MkdirAll(filepath.Dir(f.path(name)), 0o755))
-	must(f.t, os.WriteFile(f.path(name), []byte(content), 0o600))
+	must(f.t, os.MkdirAll(filepath.Dir(f.pathOf(name)), 0o755))
+	must(f.t, os.WriteFile(f.pathOf(name), []byte(content), 0o600))
 }
 
-func (f *folder) read(name string) string {
+func (f *folder) readFile(name string) string {
 	f.t.Helper()
-	content, err := os.ReadFile(f.path(name))
+	content, err := os.ReadFile(f.pathOf(name))
 	must(f.t, err)
 	return string(content)
 }
@@ -62,7 +62,7 @@ func (f *folder) tryLoad() (*Project, error) {
 	return Load(f.t.Context(), file, f.options)
 }
 
-func (f *folder) load() *Project {
+func (f *folder) loadProject() *Project {
 	f.t.Helper()
 	project, err := f.tryLoad()
 	must(f.t, err)
@@ -70,11 +70,11 @@ func (f *folder) load() *Project {
 }
 
 // loadExpectingRefusal loads a project that must be refused, and returns the error's text.
-func (f *folder) refusal() string {
+func (f *folder) loadExpectingRefusal() string {
 	f.t.Helper()
 	_, err := f.tryLoad()
 	if err == nil {
-		f.t.Errorf("Load accepted this file, want a refusal:\n%s", f.read("compose.yaml"))
+		f.t.Errorf("Load accepted this file, want a refusal:\n%s", f.readFile("compose.yaml"))
 	}
 	return fmt.Sprint(err)
 }
@@ -148,7 +148,7 @@ configs: {motd: {content: hello}}
 `
 
 func TestSupportedKeys(t *testing.T) {
-	manifest := newFolder(t, allKeys).load().Manifest()
+	manifest := newFolder(t, allKeys).loadProject().Manifest()
 	wantEqual(t, manifest.Networks, []container.Network{{Name: "back", Internal: true}, {Name: "default"}})
 	wantEqual(t, manifest.Services[1:], []container.Service{{
 		Name: "web", User: "33:33", WorkingDir: "/app", Hostname: "www", ReadOnly: true, Init: true, CapDrop: []string{"ALL"},
@@ -179,9 +179,9 @@ func TestSupportedKeys(t *testing.T) {
 }
 
 // Each default file name works, and the encoding, a byte order mark and the line endings do not change the manifest.
-func TestFilesAsPeopleSaveThem(t *testing.T) {
+func TestFileNamesAndEncodings(t *testing.T) {
 	const anchored = "x-base: &base\n  image: localhost:1/web\n  user: nobody\nservices:\n  web:\n    <<: *base\n    user: ${WHO}\n---\n"
-	want := newFolder(t, webWith("user: zoë")).load().Manifest()
+	want := newFolder(t, webWith("user: zoë")).loadProject().Manifest()
 	encodings := []func(string) string{
 		func(text string) string { return strings.TrimSpace(text) },
 		func(text string) string { return "\ufeff" + text },
@@ -194,9 +194,9 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 	for i, name := range fileNames {
 		f := newFolder(t, encodings[i](anchored))
-		must(t, os.Rename(f.path("compose.yaml"), f.path(name)))
-		f.write(".env", encodings[i]("# who\nexport START='zo'\nWHO=${START}ë\n"))
-		wantEqual(t, f.load().Manifest(), want)
+		must(t, os.Rename(f.pathOf("compose.yaml"), f.pathOf(name)))
+		f.writeFile(".env", encodings[i]("# who\nexport START='zo'\nWHO=${START}ë\n"))
+		wantEqual(t, f.loadProject().Manifest(), want)
 		wantEqual(t, f.messages, "")
 	}
 }
@@ -246,7 +246,7 @@ func TestRefusals(t *testing.T) {
 		webWith("volumes: [db:/a]\nvolumes: {db: {driver: nfs}}"):   "encrypted disk",
 		webWith("secrets: [env]\nsecrets: {env: {external: true}}"): "choose another name",
 	} {
-		wantText(t, newFolder(t, file).refusal(), reason)
+		wantText(t, newFolder(t, file).loadExpectingRefusal(), reason)
 	}
 }
 
@@ -273,7 +273,7 @@ func TestAllFindingsAreReportedAtOnce(t *testing.T) {
 		}
 	}
 	f := newFolder(t, asJSON(t, document))
-	wantText(t, f.refusal(), append(refusals, "a.privileged: ", "a.network_mode: ", "a.restart: ", "SIGNONE")...)
+	wantText(t, f.loadExpectingRefusal(), append(refusals, "a.privileged: ", "a.network_mode: ", "a.restart: ", "SIGNONE")...)
 	wantText(t, f.messages, append(warnings, "a.logging: ")...)
 }
 
@@ -289,8 +289,8 @@ func setKey(mapping map[string]any, path string) {
 
 func TestWarnings(t *testing.T) {
 	f := newFolder(t, webWith("build: .\n    ports: [5432]\n    command: run ${FLAGS:--a -b}"))
-	f.write("compose.override.yaml", "")
-	f.load()
+	f.writeFile("compose.override.yaml", "")
+	f.loadProject()
 	wantText(t, f.messages, "web.build: ignored", "write 5432:5432", "FLAGS is passed as one argument", "compose.override.yaml: ignored")
 }
 

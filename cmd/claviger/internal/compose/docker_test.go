@@ -35,8 +35,8 @@ type comparison struct {
 // loadAsDocker lets compose-go read the files, .env and the env files by itself.
 func (f *folder) loadAsDocker(files []string) *types.Project {
 	env := map[string]string{}
-	if _, err := os.Stat(f.path(".env")); err == nil {
-		env, err = dotenv.GetEnvFromFile(f.env, []string{f.path(".env")})
+	if _, err := os.Stat(f.pathOf(".env")); err == nil {
+		env, err = dotenv.GetEnvFromFile(f.env, []string{f.pathOf(".env")})
 		must(f.t, err)
 	}
 	maps.Copy(env, f.env)
@@ -75,7 +75,7 @@ func (f *folder) compareWithDocker(files ...string) *comparison {
 		c.comparePorts(s, c.docker.Services[s.Name])
 		c.compareMounts(s, c.docker.Services[s.Name])
 	}
-	c.expect("services", names, c.docker.ServiceNames())
+	c.expectSameOrExplained("services", names, c.docker.ServiceNames())
 	return c
 }
 
@@ -93,7 +93,7 @@ func keepListedFields(project *Project, fields map[string]string) map[string]str
 }
 
 // expectSameOrExplained compares a value in the guest and in Docker. They may differ only if one warning has all the given phrases.
-func (c *comparison) expect(what string, inGuest, inDocker any, phrases ...string) {
+func (c *comparison) expectSameOrExplained(what string, inGuest, inDocker any, phrases ...string) {
 	c.t.Helper()
 	if fmt.Sprintf("%q", inGuest) == fmt.Sprintf("%q", inDocker) {
 		c.equal++
@@ -124,7 +124,7 @@ func expandEnvironment(t *testing.T, s container.Service, fields map[string]stri
 }
 
 func (c *comparison) compareProcess(s container.Service, docker types.ServiceConfig) {
-	c.expect(s.Name+"'s environment", expandEnvironment(c.t, s, c.fields), docker.Environment.ToMapping())
+	c.expectSameOrExplained(s.Name+"'s environment", expandEnvironment(c.t, s, c.fields), docker.Environment.ToMapping())
 	args, err := container.ExpandArgs(s.Args, c.fields)
 	must(c.t, err)
 	inDocker := slices.Concat(docker.Entrypoint, docker.Command)
@@ -132,8 +132,8 @@ func (c *comparison) compareProcess(s container.Service, docker types.ServiceCon
 	if differsOnlyInSplitting(args, inDocker) {
 		excuse = []string{"services." + s.Name + ".", "passed as one argument"}
 	}
-	c.expect(s.Name+"'s command", args, inDocker, excuse...)
-	c.expect(s.Name+"'s user", s.User, docker.User)
+	c.expectSameOrExplained(s.Name+"'s command", args, inDocker, excuse...)
+	c.expectSameOrExplained(s.Name+"'s user", s.User, docker.User)
 }
 
 // differsOnlyInSplitting ignores spaces and quotes, and what follows a shell operator at which Docker's command ends.
@@ -150,13 +150,13 @@ func (c *comparison) comparePorts(s container.Service, docker types.ServiceConfi
 	}
 	for _, port := range docker.Ports {
 		if port.Published == "" {
-			c.expect(s.Name+"'s port", "none", "random", fmt.Sprintf("%s.ports: %d is not published", s.Name, port.Target))
+			c.expectSameOrExplained(s.Name+"'s port", "none", "random", fmt.Sprintf("%s.ports: %d is not published", s.Name, port.Target))
 			continue
 		}
 		loopback := strings.HasPrefix(port.HostIP, "127.") || port.HostIP == "::1"
 		inDocker[fmt.Sprintf("%s:%d/%s loopback=%t", port.Published, port.Target, port.Protocol, loopback)] = true
 	}
-	c.expect(s.Name+"'s ports", sortedKeys(inGuest), sortedKeys(inDocker))
+	c.expectSameOrExplained(s.Name+"'s ports", sortedKeys(inGuest), sortedKeys(inDocker))
 }
 
 func (c *comparison) compareMounts(s container.Service, docker types.ServiceConfig) {
@@ -175,21 +175,21 @@ func (c *comparison) compareMounts(s container.Service, docker types.ServiceConf
 		case copied >= 0:
 			trees := c.project.copies.trees
 			i := slices.IndexFunc(trees, func(t *tree) bool { return t.destination == s.Copies[copied].Source })
-			c.expect(what, c.path(trees[i].source), filepath.Clean(mount.Source))
-			c.expect(what+", read-only", "true", fmt.Sprint(mount.ReadOnly), trees[i].source, "the service cannot change it")
+			c.expectSameOrExplained(what, c.pathOf(trees[i].source), filepath.Clean(mount.Source))
+			c.expectSameOrExplained(what+", read-only", "true", fmt.Sprint(mount.ReadOnly), trees[i].source, "the service cannot change it")
 		case slices.ContainsFunc(s.Tmpfs, func(t container.Tmpfs) bool { return t.Target == mount.Target }):
-			c.expect(what, "tmpfs", mount.Type, filepath.Base(mount.Source), "is empty")
+			c.expectSameOrExplained(what, "tmpfs", mount.Type, filepath.Base(mount.Source), "is empty")
 		default:
-			c.expect(what, "nothing", mount.Source, mount.Source+" is ignored")
+			c.expectSameOrExplained(what, "nothing", mount.Source, mount.Source+" is ignored")
 		}
 	}
-	c.expect(s.Name+"'s further volumes", sortedKeys(volumes), []string{})
+	c.expectSameOrExplained(s.Name+"'s further volumes", sortedKeys(volumes), []string{})
 }
 
 // compareVolume checks that two mounts share a volume exactly if they share their storage in Docker.
 func (c *comparison) compareVolume(what string, volume container.Volume, mount types.ServiceVolumeConfig) {
-	c.expect(what, "volume", mount.Type, "becomes the volume "+volume.Name)
-	c.expect(what+", read-only", fmt.Sprint(volume.ReadOnly), fmt.Sprint(mount.ReadOnly))
+	c.expectSameOrExplained(what, "volume", mount.Type, "becomes the volume "+volume.Name)
+	c.expectSameOrExplained(what+", read-only", fmt.Sprint(volume.ReadOnly), fmt.Sprint(mount.ReadOnly))
 	storage := what // an anonymous volume
 	if mount.Type == types.VolumeTypeBind {
 		storage = filepath.Clean(mount.Source)
@@ -198,7 +198,7 @@ func (c *comparison) compareVolume(what string, volume container.Volume, mount t
 	}
 	for one, other := range map[string]string{"guest " + volume.Name: storage, "Docker " + storage: volume.Name} {
 		if partner, found := c.partners[one]; found {
-			c.expect(what+", shared with", other, partner)
+			c.expectSameOrExplained(what+", shared with", other, partner)
 		}
 		c.partners[one] = other
 	}
@@ -258,19 +258,19 @@ func (g generator) makeProject(t *testing.T) (f *folder, files []string) {
 		second += fmt.Sprintf("  s%d:\n    init: true\n%s", i, g.makeServiceKeys(t, i, "", "", "!override", "!reset"))
 	}
 	f = newFolder(t, first)
-	f.write("second.yaml", second)
-	f.write("conf/app.conf", "text")
-	f.write("empty/.keep", "")
-	f.write(".env", g.makeEnvFile("dot")+g.pickOne("", "BIND=0.0.0.0\nWHO=root\n"))
-	f.write("one.env", g.makeEnvFile("one"))
-	f.write("two.env", g.makeEnvFile("two"))
+	f.writeFile("second.yaml", second)
+	f.writeFile("conf/app.conf", "text")
+	f.writeFile("empty/.keep", "")
+	f.writeFile(".env", g.makeEnvFile("dot")+g.pickOne("", "BIND=0.0.0.0\nWHO=root\n"))
+	f.writeFile("one.env", g.makeEnvFile("one"))
+	f.writeFile("two.env", g.makeEnvFile("two"))
 	f.env["PWD"] = f.dir
 	for _, assignment := range g.pickSome("@=shell", "@=", "BIND=") {
 		name, value, _ := strings.Cut(assignment, "=")
 		f.env[name] = value
 	}
 	f.options.Profiles = g.pickSome("extra")
-	return f, []string{f.path("compose.yaml"), f.path("second.yaml")}[:1+g.IntN(2)]
+	return f, []string{f.pathOf("compose.yaml"), f.pathOf("second.yaml")}[:1+g.IntN(2)]
 }
 
 func compareGeneratedProjects(t *testing.T, firstSeed, count uint64) {
@@ -282,7 +282,7 @@ func compareGeneratedProjects(t *testing.T, firstSeed, count uint64) {
 			equal += c.equal
 			explained += c.explained
 			if t.Failed() {
-				t.Log(files, f.env, f.read("compose.yaml"), f.read("second.yaml"))
+				t.Log(files, f.env, f.readFile("compose.yaml"), f.readFile("second.yaml"))
 			}
 		})
 	}

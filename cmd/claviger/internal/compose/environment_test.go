@@ -16,8 +16,8 @@ import (
 func TestEnvFileStaysWithItsService(t *testing.T) {
 	for _, use := range []string{"DATABASE_URL=${DATABASE_URL:-sqlite:///local.db}", "DATABASE_URL"} {
 		f := newFolder(t, webWith(`environment: ["`+use+`"]`)+"  admin: {image: localhost:1/admin, env_file: admin.env}\n")
-		f.write("admin.env", "DATABASE_URL=only-for-admin\n")
-		c := f.compareWithDocker(f.path("compose.yaml"))
+		f.writeFile("admin.env", "DATABASE_URL=only-for-admin\n")
+		c := f.compareWithDocker(f.pathOf("compose.yaml"))
 		wantEqual(t, c.fields, map[string]string{"admin.DATABASE_URL": "only-for-admin"})
 		wantText(t, f.messages, "store this one as admin.DATABASE_URL")
 	}
@@ -30,7 +30,7 @@ func TestOptionalWordOfACommand(t *testing.T) {
 		`serve "${EXTRA:-}" ''`:               {"serve", "", ""},
 		`[serve, "${EXTRA:-}"]`:               {"serve", ""},
 	} {
-		args, err := container.ExpandArgs(newFolder(t, webWith("command: "+command)).load().Manifest().Services[0].Args, nil)
+		args, err := container.ExpandArgs(newFolder(t, webWith("command: "+command)).loadProject().Manifest().Services[0].Args, nil)
 		must(t, err)
 		wantEqual(t, args, want)
 	}
@@ -38,15 +38,15 @@ func TestOptionalWordOfACommand(t *testing.T) {
 
 func TestApproverNeedsNoEnvFiles(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, runnable))
+	r.pushImage(newImage(t, runnable))
 	f := newFolder(t, r.webWith("env_file: a\n  db: {image: "+r.tag+", env_file: b}"))
-	f.write("a", "NAME=CANARY-a\nSAME=CANARY")
-	f.write("b", "NAME=CANARY-b\nSAME=CANARY")
-	author := f.pull()
+	f.writeFile("a", "NAME=CANARY-a\nSAME=CANARY")
+	f.writeFile("b", "NAME=CANARY-b\nSAME=CANARY")
+	author := f.lockAndPull()
 	wantEqual(t, author.Secrets()[0].Fields, []string{"SAME", "db.NAME", "web.NAME"})
-	wantNoCanary(t, f.messages+f.read("compose.lock"))
-	must(t, errors.Join(os.Remove(f.path("a")), os.Remove(f.path("b"))))
-	approver := f.load()
+	wantNoCanary(t, f.messages+f.readFile("compose.lock"))
+	must(t, errors.Join(os.Remove(f.pathOf("a")), os.Remove(f.pathOf("b"))))
+	approver := f.loadProject()
 	must(t, approver.Pull(t.Context()))
 	wantEqual(t, approver.Manifest(), author.Manifest())
 	wantEqual(t, approver.Secrets(), author.Secrets())
@@ -56,19 +56,19 @@ func TestApproverNeedsNoEnvFiles(t *testing.T) {
 // wrote them.
 func TestReleasedFolderKeepsVolumesAndSecrets(t *testing.T) {
 	r := newRegistry(t)
-	digest := r.push(newImage(t, runnable))
+	digest := r.pushImage(newImage(t, runnable))
 	f := newFolder(t, r.webWith(`env_file: web.env
     environment: ["MODE=${LEVEL:-low}"]
     volumes: [data:/a, archive:/b, /cache, ./conf:/conf]
 volumes: {data: {}, archive: {name: data}}`))
-	f.write("conf/app.conf", "text")
-	f.write("web.env", "PASSWORD=development\nLEVEL=high")
-	f.write("compose.lock", fmt.Sprintf(`version: 1
+	f.writeFile("conf/app.conf", "text")
+	f.writeFile("web.env", "PASSWORD=development\nLEVEL=high")
+	f.writeFile("compose.lock", fmt.Sprintf(`version: 1
 services:
   web: {image: %s, digest: %s, volumes: {/a: data, /b: data, /cache: web-4f7cfe6fcd420310}}
 secret_variables: [LEVEL, PASSWORD]
 env_files: {web.env: [LEVEL, PASSWORD]}`, r.tag, digest))
-	project := f.load()
+	project := f.loadProject()
 	must(t, project.Pull(t.Context()))
 	web := project.Manifest().Services[0]
 	wantEqual(t, volumesByTarget(web), map[string]string{"/a": "data", "/b": "data", "/cache": "web-4f7cfe6fcd420310"})
@@ -77,22 +77,22 @@ env_files: {web.env: [LEVEL, PASSWORD]}`, r.tag, digest))
 	wantEqual(t, expandEnvironment(t, web, stored), map[string]string{"PASSWORD": "stored", "LEVEL": "high", "MODE": "high"})
 	wantText(t, f.messages, "volumes.archive: Docker keeps it apart", "web.LEVEL")
 
-	must(t, os.Remove(f.path("compose.lock")))
-	wantText(t, f.refusal(), "volumes.archive: Docker keeps it apart")
+	must(t, os.Remove(f.pathOf("compose.lock")))
+	wantText(t, f.loadExpectingRefusal(), "volumes.archive: Docker keeps it apart")
 }
 
 func TestVariableInATagAndAnEnvFile(t *testing.T) {
 	f := newFolder(t, "services: {web: {image: 'localhost:1/web:${VERSION}', env_file: .env}}")
-	f.write(".env", "VERSION=3\nPASSWORD=CANARY")
-	wantEqual(t, f.load().Summarize().PublicValues, map[string]string{"VERSION": "3"})
+	f.writeFile(".env", "VERSION=3\nPASSWORD=CANARY")
+	wantEqual(t, f.loadProject().Summarize().PublicValues, map[string]string{"VERSION": "3"})
 	wantText(t, f.messages, "VERSION: public")
 }
 
 // Here, the empty value makes the service run as its image's user, who is usually root.
 func TestEmptyPublicValueIsReported(t *testing.T) {
 	f := newFolder(t, webWith("user: ${RUN_AS-nobody}"))
-	f.write(".env", "RUN_AS=")
-	wantEqual(t, f.load().Manifest().Services[0].User, "")
+	f.writeFile(".env", "RUN_AS=")
+	wantEqual(t, f.loadProject().Manifest().Services[0].User, "")
 	wantText(t, f.messages, "web.user: the image is built with an empty value of RUN_AS")
 }
 
@@ -106,8 +106,8 @@ func TestExpansionIsBounded(t *testing.T) {
 		{"environment: {" + strings.Repeat("a: b,", maxKeys) + "}", "", `the key "a" is already defined in line 4`},
 	} {
 		f := newFolder(t, webWith(c.keys))
-		f.write(".env", c.dotenv)
-		wantText(t, f.refusal(), c.want)
+		f.writeFile(".env", c.dotenv)
+		wantText(t, f.loadExpectingRefusal(), c.want)
 	}
 }
 
@@ -117,8 +117,8 @@ func TestLockFileIsBounded(t *testing.T) {
 		"more than 32 Compose files": "merged_files: [" + strings.Repeat("compose.yaml,", maxComposeFiles) + "]",
 	} {
 		f := newFolder(t, webWith(""))
-		f.write("compose.lock", "version: 2\n"+text)
-		wantText(t, f.refusal(), reason)
+		f.writeFile("compose.lock", "version: 2\n"+text)
+		wantText(t, f.loadExpectingRefusal(), reason)
 	}
 }
 
@@ -129,12 +129,12 @@ func TestManyDependencies(t *testing.T) {
 		file += fmt.Sprintf("  s%d: {image: localhost:1/a, depends_on: [s%d], links: [s%d]}\n", i, i-1, i-2)
 	}
 	f := newFolder(t, file)
-	wantEqual(t, len(f.load().Manifest().Services[2].DependsOn), 2)
-	wantText(t, newFolder(t, strings.Replace(file, "[]", "[s249]", 1)).refusal(), "cycle")
+	wantEqual(t, len(f.loadProject().Manifest().Services[2].DependsOn), 2)
+	wantText(t, newFolder(t, strings.Replace(file, "[]", "[s249]", 1)).loadExpectingRefusal(), "cycle")
 
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := Load(ctx, f.path("compose.yaml"), f.options); !errors.Is(err, context.Canceled) {
+	if _, err := Load(ctx, f.pathOf("compose.yaml"), f.options); !errors.Is(err, context.Canceled) {
 		t.Errorf("Load after an interruption: %v, want %v", err, context.Canceled)
 	}
 }

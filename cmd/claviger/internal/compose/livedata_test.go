@@ -14,10 +14,10 @@ const databaseFile = "SQLite format 3\x00customer rows"
 func TestProductionRefusesLiveData(t *testing.T) {
 	for _, mount := range []string{"./data:/app/data", "./data/app.db:/app.db", "{type: bind, source: data, target: /data}", ".:/app"} {
 		f := newFolder(t, webWith("volumes:\n      - "+mount))
-		f.write("data/app.db", databaseFile)
-		wantText(t, f.refusal(), "data/app.db is a binary file", "named volume", "x-claviger.public")
+		f.writeFile("data/app.db", databaseFile)
+		wantText(t, f.loadExpectingRefusal(), "data/app.db is a binary file", "named volume", "x-claviger.public")
 		f.options.Development = true
-		f.load()
+		f.loadProject()
 		wantText(t, f.messages, "a production build refuses this")
 	}
 }
@@ -29,15 +29,15 @@ func TestDeclaredFilesAndTextAreCopied(t *testing.T) {
 		"volumes: [./data:/data]":                                 strings.Repeat("€", binaryProbeSize),
 	} {
 		f := newFolder(t, webWith(keys))
-		f.write("data/file", content)
-		wantEqual(t, len(f.load().Manifest().Services[0].Copies), 1)
+		f.writeFile("data/file", content)
+		wantEqual(t, len(f.loadProject().Manifest().Services[0].Copies), 1)
 	}
 }
 
 func (f *folder) runGit(dir string, args ...string) {
 	f.t.Helper()
 	git := exec.Command("git", args...)
-	git.Dir = f.path(dir)
+	git.Dir = f.pathOf(dir)
 	if out, err := git.CombinedOutput(); err != nil {
 		f.t.Fatalf("git %v: %v\n%s", args, err, out)
 	}
@@ -47,30 +47,30 @@ func (f *folder) runGit(dir string, args ...string) {
 func TestGitTellsDataFromSource(t *testing.T) {
 	testtier.Long(t)
 	f := newFolder(t, webWith("volumes: [./site:/site]"))
-	f.write("site/lögo [1].png", "\x89PNG\x00")
-	f.write("site/users.json", "[]")
-	f.write(".gitignore", "*.csv")
+	f.writeFile("site/lögo [1].png", "\x89PNG\x00")
+	f.writeFile("site/users.json", "[]")
+	f.writeFile(".gitignore", "*.csv")
 	f.runGit(".", "init")
 	f.runGit(".", "add", ".")
-	f.load()
+	f.loadProject()
 
-	f.write("site/orders.csv", "two chairs")
-	wantText(t, f.refusal(), "Git does not track site/orders.csv")
+	f.writeFile("site/orders.csv", "two chairs")
+	wantText(t, f.loadExpectingRefusal(), "Git does not track site/orders.csv")
 	f.runGit("site", "init") // as a wiki does with its data
 	f.runGit("site", "add", ".")
-	wantText(t, f.refusal(), "Git does not track site/orders.csv")
-	must(t, os.Remove(f.path("site/orders.csv")))
+	wantText(t, f.loadExpectingRefusal(), "Git does not track site/orders.csv")
+	must(t, os.Remove(f.pathOf("site/orders.csv")))
 
-	f.write("site/users.json", `["ada"]`)
-	wantText(t, f.refusal(), "site/users.json differs from its version in Git")
+	f.writeFile("site/users.json", `["ada"]`)
+	wantText(t, f.loadExpectingRefusal(), "site/users.json differs from its version in Git")
 
 	// Developers use these flags to hide a tracked database from 'git status'.
 	for _, flag := range []string{"assume-unchanged", "skip-worktree"} {
 		f.runGit(".", "update-index", "--"+flag, "site/users.json")
-		wantText(t, f.refusal(), "Git does not track site/users.json")
+		wantText(t, f.loadExpectingRefusal(), "Git does not track site/users.json")
 		f.runGit(".", "update-index", "--no-"+flag, "site/users.json")
 	}
 
 	t.Setenv("PATH", "")
-	wantText(t, f.refusal(), "it cannot be checked", "git ls-files")
+	wantText(t, f.loadExpectingRefusal(), "it cannot be checked", "git ls-files")
 }

@@ -42,7 +42,7 @@ type testRegistry struct {
 
 func newRegistry(t *testing.T) *testRegistry {
 	r := &testRegistry{t: t, logins: &folder{t: t, dir: t.TempDir()}}
-	r.logins.write("config.json", "{}")
+	r.logins.writeFile("config.json", "{}")
 	t.Setenv("REGISTRY_AUTH_FILE", "")
 	for _, name := range []string{"DOCKER_CONFIG", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"} {
 		t.Setenv(name, r.logins.dir)
@@ -59,11 +59,11 @@ func newRegistry(t *testing.T) *testRegistry {
 }
 
 // interceptRequests gives each request to filter first. The registry handles only those for which filter returns false.
-func (r *testRegistry) intercept(filter func(http.ResponseWriter, *http.Request) bool) {
+func (r *testRegistry) interceptRequests(filter func(http.ResponseWriter, *http.Request) bool) {
 	r.filter.Store(&filter)
 }
 
-func (r *testRegistry) push(image remote.Taggable) (digest string) {
+func (r *testRegistry) pushImage(image remote.Taggable) (digest string) {
 	tag, err := name.NewTag(r.tag)
 	must(r.t, err)
 	must(r.t, remote.Push(tag, image))
@@ -93,9 +93,9 @@ func newImage(t *testing.T, config v1.Config, keys ...string) v1.Image {
 	return image
 }
 
-func (f *folder) pull() *Project {
+func (f *folder) lockAndPull() *Project {
 	f.t.Helper()
-	project := f.load()
+	project := f.loadProject()
 	must(f.t, project.Lock(f.t.Context(), false))
 	must(f.t, project.Pull(f.t.Context()))
 	return project
@@ -103,7 +103,7 @@ func (f *folder) pull() *Project {
 
 func (f *folder) pullError() error {
 	f.t.Helper()
-	project := f.load()
+	project := f.loadProject()
 	if err := project.Lock(f.t.Context(), false); err != nil {
 		return err
 	}
@@ -112,34 +112,34 @@ func (f *folder) pullError() error {
 
 func (f *folder) pulledService() container.Service {
 	f.t.Helper()
-	return f.pull().Manifest().Services[0]
+	return f.lockAndPull().Manifest().Services[0]
 }
 
 func TestOnlyAnUpdateFollowsAMovedTag(t *testing.T) {
 	r := newRegistry(t)
-	first := r.push(newImage(t, v1.Config{Volumes: map[string]struct{}{"/db/data": {}}}))
+	first := r.pushImage(newImage(t, v1.Config{Volumes: map[string]struct{}{"/db/data": {}}}))
 	f := newFolder(t, r.webWith("command: run"))
 	wantEqual(t, f.pulledService().Image, first)
 
-	second := r.push(newImage(t, v1.Config{Volumes: map[string]struct{}{"/db": {}}}))
+	second := r.pushImage(newImage(t, v1.Config{Volumes: map[string]struct{}{"/db": {}}}))
 	f.options.Cache = t.TempDir()
 	wantEqual(t, f.pulledService().Image, first)
 	wantText(t, f.messages, "the tag has moved", "--update")
 
-	must(t, f.load().Lock(t.Context(), true))
+	must(t, f.loadProject().Lock(t.Context(), true))
 	wantText(t, f.messages, "Updating web", "no longer mounted at /db/data", "new anonymous volume at /db")
 	wantEqual(t, f.pulledService().Image, second)
 }
 
 func TestMissingStaleAndDamagedLocks(t *testing.T) {
 	r := newRegistry(t)
-	other := r.push(newImage(t, v1.Config{}))
-	digest := r.push(newImage(t, runnable))
+	other := r.pushImage(newImage(t, v1.Config{}))
+	digest := r.pushImage(newImage(t, runnable))
 	file := r.webWith("user: ${WHO:-root}")
 	f := newFolder(t, file)
-	wantText(t, f.load().Pull(t.Context()), "compose.lock is missing")
-	f.pull()
-	lock := f.read("compose.lock")
+	wantText(t, f.loadProject().Pull(t.Context()), "compose.lock is missing")
+	f.lockAndPull()
+	lock := f.readFile("compose.lock")
 
 	for changed, reason := range map[string]string{
 		strings.Replace(file, "web:1", "web:2", 1): `the image of the service "web"`,
@@ -148,14 +148,14 @@ func TestMissingStaleAndDamagedLocks(t *testing.T) {
 		file + "    hostname: $HOST":               `the variable "HOST"`,
 	} {
 		f.env["HOST"] = "www"
-		f.write("compose.yaml", changed)
-		wantText(t, f.load().Pull(t.Context()), "out of date", reason)
+		f.writeFile("compose.yaml", changed)
+		wantText(t, f.loadProject().Pull(t.Context()), "out of date", reason)
 	}
 
 	// A lock file cannot overrule a digest in the Compose file.
-	f.write("compose.yaml", strings.Replace(file, r.tag, r.tag+"@"+other, 1))
-	f.write("compose.lock", strings.Replace(lock, r.tag, r.tag+"@"+other, 1))
-	wantText(t, f.load().Pull(t.Context()), "out of date")
+	f.writeFile("compose.yaml", strings.Replace(file, r.tag, r.tag+"@"+other, 1))
+	f.writeFile("compose.lock", strings.Replace(lock, r.tag, r.tag+"@"+other, 1))
+	wantText(t, f.loadProject().Pull(t.Context()), "out of date")
 
 	for damaged, reason := range map[string]string{
 		"":                       "is empty",
@@ -164,8 +164,8 @@ func TestMissingStaleAndDamagedLocks(t *testing.T) {
 		lock + ">>>>>>> main\n":  "merge conflict",
 		strings.Replace(lock, digest, "sha256:../../a", 1): "hexadecimal",
 	} {
-		f.write("compose.lock", damaged)
-		wantText(t, f.refusal(), reason)
+		f.writeFile("compose.lock", damaged)
+		wantText(t, f.loadExpectingRefusal(), reason)
 	}
 }
 
@@ -174,13 +174,13 @@ func TestWrongDigestsAndTags(t *testing.T) {
 	f := newFolder(t, r.webWith(""))
 	wantText(t, f.pullError(), r.tag+": the registry does not have it")
 	image := newImage(t, runnable)
-	digest := r.push(image)
-	f.pull()
+	digest := r.pushImage(image)
+	f.lockAndPull()
 
 	manifest, err := image.Manifest()
 	must(t, err)
 	for _, forged := range []string{digest, manifest.Config.Digest.String(), manifest.Layers[0].Digest.String()} {
-		r.intercept(func(w http.ResponseWriter, request *http.Request) bool {
+		r.interceptRequests(func(w http.ResponseWriter, request *http.Request) bool {
 			if !strings.HasSuffix(request.URL.Path, forged) {
 				return false
 			}
@@ -192,9 +192,9 @@ func TestWrongDigestsAndTags(t *testing.T) {
 	}
 
 	wrong := "sha256:" + strings.Repeat("0", 64)
-	f.write("compose.lock", strings.Replace(f.read("compose.lock"), digest, wrong, 1))
+	f.writeFile("compose.lock", strings.Replace(f.readFile("compose.lock"), digest, wrong, 1))
 	wantText(t, f.pullError(), "no image with the locked digest", "--update")
-	f.write("compose.yaml", "services: {web: {image: "+r.tag+"@"+wrong+"}}")
+	f.writeFile("compose.yaml", "services: {web: {image: "+r.tag+"@"+wrong+"}}")
 	wantText(t, f.pullError(), "no image with this digest")
 }
 
@@ -209,20 +209,20 @@ func TestPlatforms(t *testing.T) {
 	must(t, err)
 	armIndex := add(empty.Index, arm, "arm64", "")
 	for _, pushed := range []remote.Taggable{arm, armIndex, add(empty.Index, arm, "amd64", "")} {
-		r.push(pushed)
+		r.pushImage(pushed)
 		wantText(t, f.pullError(), "linux/arm64", "needs linux/amd64")
 	}
 	amd := newImage(t, runnable)
-	manifestDigest := r.push(amd)
-	indexDigest := r.push(add(add(armIndex, newImage(t, v1.Config{}), "amd64", "v3"), amd, "amd64", ""))
+	manifestDigest := r.pushImage(amd)
+	indexDigest := r.pushImage(add(add(armIndex, newImage(t, v1.Config{}), "amd64", "v3"), amd, "amd64", ""))
 	wantEqual(t, f.pulledService().Image, manifestDigest)
-	wantText(t, f.read("compose.lock"), indexDigest)
+	wantText(t, f.readFile("compose.lock"), indexDigest)
 }
 
 func TestRegistryWithALogin(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, runnable))
-	r.intercept(func(w http.ResponseWriter, request *http.Request) bool {
+	r.pushImage(newImage(t, runnable))
+	r.interceptRequests(func(w http.ResponseWriter, request *http.Request) bool {
 		if _, password, _ := request.BasicAuth(); password == "CANARY" {
 			return false
 		}
@@ -233,23 +233,23 @@ func TestRegistryWithALogin(t *testing.T) {
 	f := newFolder(t, r.webWith(""))
 	host := r.server.Listener.Addr().String()
 	wantText(t, f.pullError(), "needs a login", "docker login "+host)
-	r.logins.write("config.json", `{"auths": {"`+host+`": {"username": "me", "password": "CANARY"}}}`)
-	wantNoCanary(t, stagedFiles(t, f.pull())+f.messages+f.read("compose.lock"))
+	r.logins.writeFile("config.json", `{"auths": {"`+host+`": {"username": "me", "password": "CANARY"}}}`)
+	wantNoCanary(t, stagedFiles(t, f.lockAndPull())+f.messages+f.readFile("compose.lock"))
 }
 
 // Docker Hub and GitHub's registry exchange a login for a token, and redirect downloads to another host, which must not get the token.
 func TestRegistryWithTokensAndRedirects(t *testing.T) {
 	image := newImage(t, runnable)
 	storage := newRegistry(t)
-	storage.push(image)
-	storage.intercept(func(_ http.ResponseWriter, request *http.Request) bool {
+	storage.pushImage(image)
+	storage.interceptRequests(func(_ http.ResponseWriter, request *http.Request) bool {
 		wantEqual(t, request.Header.Get("Authorization"), "")
 		return false
 	})
 	storageURL := strings.Replace(storage.server.URL, "127.0.0.1", "localhost", 1)
 	r := newRegistry(t)
-	r.push(image)
-	r.intercept(func(w http.ResponseWriter, request *http.Request) bool {
+	r.pushImage(image)
+	r.interceptRequests(func(w http.ResponseWriter, request *http.Request) bool {
 		_, password, _ := request.BasicAuth()
 		switch {
 		case request.URL.Path == "/token" && password == "CANARY":
@@ -269,13 +269,13 @@ func TestRegistryWithTokensAndRedirects(t *testing.T) {
 	f := newFolder(t, r.webWith(""))
 	host := r.server.Listener.Addr().String()
 	wantText(t, f.pullError(), "needs a login", "docker login "+host)
-	r.logins.write("config.json", `{"auths": {"`+host+`": {"username": "me", "password": "CANARY"}}}`)
-	wantNoCanary(t, stagedFiles(t, f.pull())+f.messages+f.read("compose.lock"))
+	r.logins.writeFile("config.json", `{"auths": {"`+host+`": {"username": "me", "password": "CANARY"}}}`)
+	wantNoCanary(t, stagedFiles(t, f.lockAndPull())+f.messages+f.readFile("compose.lock"))
 }
 
 func TestAMountReplacesTheImagesVolumeInEachSpelling(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, v1.Config{Cmd: runnable.Cmd, Volumes: map[string]struct{}{"/data": {}}}))
+	r.pushImage(newImage(t, v1.Config{Cmd: runnable.Cmd, Volumes: map[string]struct{}{"/data": {}}}))
 	for _, mount := range []string{"'rows:/data/'", "{type: volume, source: rows, target: /data/}"} {
 		f := newFolder(t, r.webWith("volumes: ["+mount+"]\nvolumes: {rows: {}}"))
 		wantEqual(t, f.pulledService().Volumes, []container.Volume{{Name: "rows", Target: "/data"}})
@@ -284,20 +284,20 @@ func TestAMountReplacesTheImagesVolumeInEachSpelling(t *testing.T) {
 
 func TestOnlyDevelopmentReusesAnInspection(t *testing.T) {
 	r := newRegistry(t)
-	digest := r.push(newImage(t, runnable, "app/key"))
+	digest := r.pushImage(newImage(t, runnable, "app/key"))
 	f := newFolder(t, r.webWith(""))
 	f.options.Development = true
-	f.pull()
+	f.lockAndPull()
 	record := filepath.Join(f.options.Cache, strings.TrimPrefix(digest, "sha256:")+".json")
 	stored, err := os.ReadFile(record)
 	must(t, err)
 	wantText(t, string(stored), "/app/key")
 
 	must(t, os.WriteFile(record, []byte("damaged"), 0o600))
-	f.pull()
+	f.lockAndPull()
 	wantText(t, f.messages, "/app/key")
 	must(t, os.WriteFile(record, []byte(`{"outward_links": ["/recorded"]}`), 0o600))
-	f.pull()
+	f.lockAndPull()
 	wantText(t, f.messages, `"/recorded" points above the image's root`)
 
 	f.options.Development = false
@@ -307,10 +307,10 @@ func TestOnlyDevelopmentReusesAnInspection(t *testing.T) {
 // Damaged blobs in the cache are downloaded again, and a complete cache works while the registry is down.
 func TestCacheHealsAndReplacesTheRegistry(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, runnable))
+	r.pushImage(newImage(t, runnable))
 	f := newFolder(t, r.webWith(""))
 	want := f.pulledService()
-	lock := f.read("compose.lock")
+	lock := f.readFile("compose.lock")
 	blobs, err := filepath.Glob(filepath.Join(f.options.Cache, "blobs/sha256/*"))
 	must(t, err)
 	wantEqual(t, len(blobs), 3)
@@ -321,13 +321,13 @@ func TestCacheHealsAndReplacesTheRegistry(t *testing.T) {
 
 	r.server.Close()
 	wantEqual(t, f.pulledService(), want)
-	wantText(t, f.load().Lock(t.Context(), true), "cannot reach the registry")
-	wantEqual(t, f.read("compose.lock"), lock)
+	wantText(t, f.loadProject().Lock(t.Context(), true), "cannot reach the registry")
+	wantEqual(t, f.readFile("compose.lock"), lock)
 }
 
 func TestImageConfigurationIsMerged(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, v1.Config{
+	r.pushImage(newImage(t, v1.Config{
 		Entrypoint: []string{"entry"}, Cmd: []string{"$CMD"}, Env: []string{"A=$image", "B=image"},
 		User: "app", WorkingDir: "/app", StopSignal: "SIGINT", Volumes: map[string]struct{}{"/data/": {}, "/tmp": {}},
 		Shell: []string{"bash", "-c"}, Healthcheck: &v1.HealthConfig{Test: []string{"CMD-SHELL", "ready"}, Interval: time.Hour, Retries: 9},
@@ -346,26 +346,26 @@ func TestImageConfigurationIsMerged(t *testing.T) {
 		"entrypoint: ''\n    command: own":   "own",
 		"entrypoint: ['']\n    command: own": "own",
 	} {
-		f.write("compose.yaml", r.webWith(keys))
+		f.writeFile("compose.yaml", r.webWith(keys))
 		wantEqual(t, f.pulledService().Args, literals(strings.Fields(args)))
 	}
-	f.write("compose.yaml", r.webWith("healthcheck: {disable: true}"))
+	f.writeFile("compose.yaml", r.webWith("healthcheck: {disable: true}"))
 	wantEqual(t, f.pulledService().HealthCheck, nil)
 
-	f.write("data/table", "rows")
-	f.write("compose.yaml", r.webWith("volumes: [./data:/data]\n    entrypoint: []"))
+	f.writeFile("data/table", "rows")
+	f.writeFile("compose.yaml", r.webWith("volumes: [./data:/data]\n    entrypoint: []"))
 	wantText(t, f.pullError(), "the image keeps data in /data", "no command")
 }
 
 func TestSecretsAndBadPathsInAnImage(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, v1.Config{Cmd: runnable.Cmd, Env: []string{"NPM_TOKEN=CANARY"}}, "app/key", snakeOilKey))
+	r.pushImage(newImage(t, v1.Config{Cmd: runnable.Cmd, Env: []string{"NPM_TOKEN=CANARY"}}, "app/key", snakeOilKey))
 	f := newFolder(t, r.webWith(""))
 	wantText(t, f.pullError(), "private key", `"/app/key"`, "NPM_TOKEN has a literal")
-	f.write("compose.yaml", r.webWith("environment: {NPM_TOKEN: ''}\nx-claviger: {public: [/app/key]}"))
-	wantNoCanary(t, stagedFiles(t, f.pull()))
+	f.writeFile("compose.yaml", r.webWith("environment: {NPM_TOKEN: ''}\nx-claviger: {public: [/app/key]}"))
+	wantNoCanary(t, stagedFiles(t, f.lockAndPull()))
 	wantText(t, f.messages, "placeholder key")
 
-	r.push(newImage(t, runnable, "../outside"))
+	r.pushImage(newImage(t, runnable, "../outside"))
 	wantText(t, newFolder(t, r.webWith("")).pullError(), r.tag+`: layer 1: the path "../outside" leaves`)
 }

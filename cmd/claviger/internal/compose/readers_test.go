@@ -13,9 +13,9 @@ func TestLogReadersDoNotDependOnTheirSpelling(t *testing.T) {
 	key := governtest.New(1).Text() + " alice"
 	for _, list := range []string{"[keys/alice.pub]", "[./windows.pub]", "[" + key + "]", "[windows.pub, keys/alice.pub]"} {
 		f := newFolder(t, webWith("")+"x-claviger: {log_readers: "+list+"}")
-		f.write("keys/alice.pub", key+"\n")
-		f.write("windows.pub", "\ufeff"+key+" \r\n\r\n")
-		if got := f.load().Manifest().LogReaders; !slices.Equal(got, []string{key}) {
+		f.writeFile("keys/alice.pub", key+"\n")
+		f.writeFile("windows.pub", "\ufeff"+key+" \r\n\r\n")
+		if got := f.loadProject().Manifest().LogReaders; !slices.Equal(got, []string{key}) {
 			t.Errorf("%s: readers = %q, want %q", list, got, key)
 		}
 	}
@@ -32,9 +32,9 @@ func TestBadLogReadersAreRefused(t *testing.T) {
 		"[ssh-ed25519 AAAA]": "is not a public SSH key",
 	} {
 		f := newFolder(t, webWith("")+"x-claviger: {log_readers: "+list+"}")
-		f.write("alice", "-----BEGIN OPENSSH PRIVATE KEY-----\nMARKER\n")
-		f.write("operator.key", "MARKER\n")
-		refusal := f.refusal()
+		f.writeFile("alice", "-----BEGIN OPENSSH PRIVATE KEY-----\nMARKER\n")
+		f.writeFile("operator.key", "MARKER\n")
+		refusal := f.loadExpectingRefusal()
 		wantText(t, refusal, want)
 		if strings.Contains(refusal, "MARKER") {
 			t.Errorf("%s: the refusal quotes a secret: %s", list, refusal)
@@ -46,8 +46,8 @@ func TestHTTPSExampleIsAcceptedWithoutWarnings(t *testing.T) {
 	f := newFolder(t, "")
 	f.dir = t.TempDir()
 	must(t, os.CopyFS(f.dir, os.DirFS("../../../../examples/https")))
-	f.write("reader.pub", governtest.New(1).Text())
-	f.load()
+	f.writeFile("reader.pub", governtest.New(1).Text())
+	f.loadProject()
 	if f.messages != "" {
 		t.Errorf("loading examples/https printed %q, want nothing", f.messages)
 	}

@@ -66,9 +66,9 @@ func stagedFiles(t *testing.T, project *Project) string {
 
 func TestNoSecretEntersTheImage(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, v1.Config{}))
+	r.pushImage(newImage(t, v1.Config{}))
 	f := newFolder(t, everySource)
-	f.env = map[string]string{"IMAGE": r.tag, "SHELL_VALUE": "CANARY-shell", "SECRETS": f.path("conf")}
+	f.env = map[string]string{"IMAGE": r.tag, "SHELL_VALUE": "CANARY-shell", "SECRETS": f.pathOf("conf")}
 	fields := map[string]string{"SHELL_VALUE": "CANARY-shell", "IN_FILE": "CANARY-file"}
 	dotenv := "SHELL_VALUE=CANARY-overridden\nIGNORED=a$CANARY\nFEEDS=CANARY-feeds\n"
 	for name := range strings.FieldsSeq("ENTRYPOINT COMMAND NESTED HEALTH BARE BARE_PASSWORD CONTENT CONFIG") {
@@ -77,18 +77,18 @@ func TestNoSecretEntersTheImage(t *testing.T) {
 	}
 	private := strings.Fields("conf/variables conf/debug conf/password conf/unused conf/.env.bak prod.env .git/config claviger-dev/key out-dev/data.raw")
 	for _, name := range private {
-		f.write(name, "IN_FILE=CANARY-file")
+		f.writeFile(name, "IN_FILE=CANARY-file")
 	}
-	f.write(".env", dotenv)
-	f.write("conf/app.py", "the program")
-	must(t, os.Link(f.path("conf/password"), f.path("hard")))
-	must(t, os.Symlink(".env", f.path("soft")))
+	f.writeFile(".env", dotenv)
+	f.writeFile("conf/app.py", "the program")
+	must(t, os.Link(f.pathOf("conf/password"), f.pathOf("hard")))
+	must(t, os.Symlink(".env", f.pathOf("soft")))
 
-	project := f.pull()
+	project := f.lockAndPull()
 	staged := stagedFiles(t, project)
 	wantText(t, staged, "conf/app.py: the program", "NESTED")
-	wantNoCanary(t, staged+f.read("compose.lock")+f.messages+fmt.Sprintf("%+v", project.model))
-	wantEqual(t, []bool{project.HasSecretsIn(f.path("hard")), project.HasSecretsIn(f.path("conf/app.py"))}, []bool{true, false})
+	wantNoCanary(t, staged+f.readFile("compose.lock")+f.messages+fmt.Sprintf("%+v", project.model))
+	wantEqual(t, []bool{project.HasSecretsIn(f.pathOf("hard")), project.HasSecretsIn(f.pathOf("conf/app.py"))}, []bool{true, false})
 	needed := strings.Fields("BARE_PASSWORD COMMAND CONFIG CONTENT ENTRYPOINT HEALTH IN_FILE SHELL_VALUE UNSET")
 	wantEqual(t, project.Secrets(), []Secret{{"env", needed, []string{"ABSENT", "BARE", "NESTED"}}, {Name: "file"}, {Name: "variable"}})
 	values, err := project.DevelopmentSecrets()
@@ -102,9 +102,9 @@ func TestNoSecretEntersTheImage(t *testing.T) {
 	// An approver has only the committed files, and gets the same result.
 	approver := newFolder(t, everySource)
 	approver.env["SECRETS"] = "nowhere"
-	approver.write("compose.lock", f.read("compose.lock"))
-	approver.write("conf/app.py", "the program")
-	reproduced := approver.load()
+	approver.writeFile("compose.lock", f.readFile("compose.lock"))
+	approver.writeFile("conf/app.py", "the program")
+	reproduced := approver.loadProject()
 	must(t, reproduced.Pull(t.Context()))
 	wantEqual(t, stagedFiles(t, reproduced), staged)
 	_, err = reproduced.DevelopmentSecrets()
@@ -112,7 +112,7 @@ func TestNoSecretEntersTheImage(t *testing.T) {
 
 	// If the variable in the secret's path is not set, Load cannot tell which file to leave out of the image.
 	delete(f.env, "SECRETS")
-	wantText(t, f.refusal(), "secrets.file.file: there is no value for SECRETS")
+	wantText(t, f.loadExpectingRefusal(), "secrets.file.file: there is no value for SECRETS")
 }
 
 func TestLiteralPasswords(t *testing.T) {
@@ -135,15 +135,15 @@ func TestLiteralPasswords(t *testing.T) {
 		"configs: [c]\nconfigs: {c: {content: 'password: \"CANARY\"'}}": "configs.c",
 	} {
 		f := newFolder(t, webWith(keys))
-		wantText(t, f.refusal(), "literal password", fmt.Sprintf("add %q to x-claviger.public", name))
-		wantNoCanary(t, f.refusal())
+		wantText(t, f.loadExpectingRefusal(), "literal password", fmt.Sprintf("add %q to x-claviger.public", name))
+		wantNoCanary(t, f.loadExpectingRefusal())
 		f.options.Development = true
-		f.load()
+		f.loadProject()
 		wantText(t, f.messages, "a production build refuses this")
-		newFolder(t, webWith(keys)+"x-claviger: {public: ["+name+"]}").load()
+		newFolder(t, webWith(keys)+"x-claviger: {public: ["+name+"]}").loadProject()
 	}
 	newFolder(t, webWith(`command: [sh, -c, 'a --password="$$(cat /run/secrets/a)" --requirepass $$B --plugin=native_password --token ${C}']
-    environment: {DB_PASSWORD_FILE: /a, ALLOW_EMPTY_PASSWORD: "no", PASSWORD: "${A:-}", MAX_TOKENS: 99, GPG_KEY: A035, URL: "http://a:80/@b"}`)).load()
+    environment: {DB_PASSWORD_FILE: /a, ALLOW_EMPTY_PASSWORD: "no", PASSWORD: "${A:-}", MAX_TOKENS: 99, GPG_KEY: A035, URL: "http://a:80/@b"}`)).loadProject()
 }
 
 func TestReferencesAreNotLiteralPasswords(t *testing.T) {
@@ -154,20 +154,20 @@ func TestReferencesAreNotLiteralPasswords(t *testing.T) {
 		`command: [curl, -u, 'me:${A}', -H, 'Authorization: Bearer ${A}']`,
 		`environment: {DSN: 'me:${A}@tcp(db)/notes'}`,
 	} {
-		newFolder(t, webWith(keys)).load()
+		newFolder(t, webWith(keys)).loadProject()
 	}
 }
 
 func TestCopiesLeaveOutLoginsAndBackups(t *testing.T) {
 	r := newRegistry(t)
-	r.push(newImage(t, runnable))
+	r.pushImage(newImage(t, runnable))
 	f := newFolder(t, r.webWith("volumes: ['.:/code:ro']\nsecrets: {db: {file: password.txt}}"))
 	for name := range strings.FieldsSeq(`password.txt~ .password.txt.swp password.txt.bak compose.prod.yaml docker-compose.yml.orig
 		.npmrc .netrc .pypirc .pgpass .git-credentials .aws/credentials .kube/config infra/terraform.tfstate infra/prod.tfvars`) {
-		f.write(name, "CANARY")
+		f.writeFile(name, "CANARY")
 	}
-	f.write("composer.yaml", "kept")
-	staged := stagedFiles(t, f.pull())
+	f.writeFile("composer.yaml", "kept")
+	staged := stagedFiles(t, f.lockAndPull())
 	wantNoCanary(t, staged)
 	wantText(t, staged, "composer.yaml: kept")
 	wantText(t, f.messages, "leaves out .npmrc")
@@ -181,31 +181,31 @@ func TestAVariableIsEitherPublicOrSecret(t *testing.T) {
 	} {
 		f := newFolder(t, webWith(keys))
 		f.options.Development = true
-		f.write(".env", "A=CANARY\nTOKEN=CANARY")
-		wantText(t, f.refusal(), reason)
-		wantNoCanary(t, f.refusal())
-		f.write("compose.yaml", webWith(keys)+"x-claviger: {public: [A, TOKEN]}")
-		wantEqual(t, f.load().Manifest().Services[0].User, "CANARY")
+		f.writeFile(".env", "A=CANARY\nTOKEN=CANARY")
+		wantText(t, f.loadExpectingRefusal(), reason)
+		wantNoCanary(t, f.loadExpectingRefusal())
+		f.writeFile("compose.yaml", webWith(keys)+"x-claviger: {public: [A, TOKEN]}")
+		wantEqual(t, f.loadProject().Manifest().Services[0].User, "CANARY")
 	}
 
 	// Accepting a default must not publish the real value.
 	f := newFolder(t, webWith("environment: ['PASSWORD=${PASSWORD:-demo}']\nx-claviger: {public: [PASSWORD]}"))
 	f.env["PASSWORD"] = "CANARY"
-	wantNoCanary(t, asJSON(t, f.load().Manifest()))
+	wantNoCanary(t, asJSON(t, f.loadProject().Manifest()))
 }
 
 func TestFilesOfVariables(t *testing.T) {
 	f := newFolder(t, webWith("env_file: [a, b]"))
-	f.write("a", "NAME=CANARY-a")
-	f.write("b", "NAME=CANARY-b")
-	values, err := f.load().DevelopmentSecrets()
+	f.writeFile("a", "NAME=CANARY-a")
+	f.writeFile("b", "NAME=CANARY-b")
+	values, err := f.loadProject().DevelopmentSecrets()
 	must(t, err)
 	wantEqual(t, values[0].Fields, map[string]string{"NAME": "CANARY-b"})
 
 	for _, malformed := range []string{`A="CANARY`, "CANARY!=a", "A=${CANARY"} {
-		f.write(".env", malformed)
-		wantText(t, f.refusal(), ".env: ", "malformed")
-		wantNoCanary(t, f.refusal())
+		f.writeFile(".env", malformed)
+		wantText(t, f.loadExpectingRefusal(), ".env: ", "malformed")
+		wantNoCanary(t, f.loadExpectingRefusal())
 	}
 }
 
@@ -234,12 +234,12 @@ func TestTemplatesExpandAsInCompose(t *testing.T) {
 
 func TestCopies(t *testing.T) {
 	f := newFolder(t, webWith("volumes: [./current:/site]\n    configs: [c]\nconfigs: {c: {file: site/run}}"))
-	f.write("site/run", "script")
-	f.write("site/key", privateKey)
-	must(t, os.Chmod(f.path("site/run"), 0o700))
-	must(t, os.Symlink("site", f.path("current")))
-	must(t, os.Symlink("run", f.path("site/alias")))
-	project := f.load()
+	f.writeFile("site/run", "script")
+	f.writeFile("site/key", privateKey)
+	must(t, os.Chmod(f.pathOf("site/run"), 0o700))
+	must(t, os.Symlink("site", f.pathOf("current")))
+	must(t, os.Symlink("run", f.pathOf("site/alias")))
+	project := f.loadProject()
 	wantText(t, f.messages, "add :ro")
 	wantEqual(t, project.CopiedKeys(), []CopiedKey{{filepath.Join(project.dir, "site/key"), container.CopiesDir + "/web/0/key"}})
 	wantEqual(t, project.Manifest().Services[0].Copies, []container.Copy{{Source: "web/0", Target: "/site"}, {Source: "web/1", Target: "/c"}})
@@ -253,17 +253,17 @@ func TestCopies(t *testing.T) {
 
 	outside := newFolder(t, "CANARY")
 	relink := func(name, target string) {
-		must(t, os.Remove(f.path(name)))
-		must(t, os.Symlink(target, f.path(name)))
+		must(t, os.Remove(f.pathOf(name)))
+		must(t, os.Symlink(target, f.pathOf(name)))
 	}
-	for _, target := range []string{"../../elsewhere", outside.path("compose.yaml")} {
+	for _, target := range []string{"../../elsewhere", outside.pathOf("compose.yaml")} {
 		relink("site/key", target)
-		wantText(t, f.refusal(), "outside the copy")
+		wantText(t, f.loadExpectingRefusal(), "outside the copy")
 		wantText(t, project.Stage(t.TempDir()), "escapes")
 	}
 	relink("current", outside.dir)
-	wantText(t, f.refusal(), "outside the Compose file's folder")
-	f.write(".git/config", "")
+	wantText(t, f.loadExpectingRefusal(), "outside the Compose file's folder")
+	f.writeFile(".git/config", "")
 	relink("current", ".git/config")
-	wantText(t, f.refusal(), ".git may have secrets")
+	wantText(t, f.loadExpectingRefusal(), ".git may have secrets")
 }

@@ -11,7 +11,7 @@ import (
 
 const oneService = "services: {web: {image: 'localhost/web:1', ports: ['8443:443']}}\n"
 
-func check(t *testing.T, err error) {
+func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -29,7 +29,7 @@ func enterFolder(t *testing.T, files tree) {
 		t.Setenv(name, t.TempDir())
 	}
 	for name, text := range files {
-		check(t, os.MkdirAll(filepath.Dir(name), 0o755))
+		must(t, os.MkdirAll(filepath.Dir(name), 0o755))
 		clitest.Write(t, name, text)
 	}
 }

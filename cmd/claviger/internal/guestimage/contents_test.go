@@ -2,7 +2,7 @@ package guestimage
 
 import "testing"
 
-func TestListSaysWhatTheImageWillBe(t *testing.T) {
+func TestCheckListsTheContentsOfTheImage(t *testing.T) {
 	enterFolder(t, tree{
 		"compose.yaml":   "services: {web: {image: 'localhost:1/web:${TAG:-1}', ports: ['127.0.0.1:80:80'], command: 'run $A ${PASSWORD:-}'}}",
 		"mine.yaml":      "services: {web: {volumes: ['repos:/git']}}\nvolumes: {repos: {x-claviger: {exec: true}}}",

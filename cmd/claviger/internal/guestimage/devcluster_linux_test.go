@@ -28,7 +28,7 @@ func startNewCluster(t *testing.T) *simsite.Dev {
 	const anyPort = "127.0.0.1:0"
 	options := simsite.DevOptions{Dir: connect.DevDirectory, Functions: anyPort, Public: anyPort, Fresh: true, Log: slog.New(slog.DiscardHandler)}
 	cluster, err := simsite.StartDev(t.Context(), options)
-	check(t, err)
+	must(t, err)
 	return cluster
 }
 
@@ -37,7 +37,7 @@ func prepareGuest(t *testing.T, version, pattern string) string {
 	t.Helper()
 	var output strings.Builder
 	u := upFlags{folder: folder{s: &cli.Streams{Err: &output}, development: true}, name: "notes", imageVersion: version}
-	check(t, u.load(t.Context(), nil))
+	must(t, u.load(t.Context(), nil))
 	if err := u.prepareCluster(t.Context()); err != nil {
 		fmt.Fprint(&output, "error: ", err)
 	}

@@ -27,14 +27,14 @@ func TestLogsWithoutFlagsAndWithoutTheCluster(t *testing.T) {
 	stopCluster := sync.OnceFunc(func() { cluster.Close() })
 	defer stopCluster()
 	u := upFlags{folder: folder{s: &cli.Streams{Err: io.Discard}, development: true}, name: "notes", imageVersion: "1"}
-	check(t, u.load(t.Context(), nil))
-	check(t, u.prepareCluster(t.Context()))
-	check(t, u.addDevLogReader())
-	check(t, os.MkdirAll(u.out, 0o755))
+	must(t, u.load(t.Context(), nil))
+	must(t, u.prepareCluster(t.Context()))
+	must(t, u.addDevLogReader())
+	must(t, os.MkdirAll(u.out, 0o755))
 	writeGuestCertificate(t, &u)
 	port := startLogServer(t, u.application())
 	_, err := u.forwardLogPort([]forward{{port, container.LogPort, "tcp"}})
-	check(t, err)
+	must(t, err)
 
 	expectOutput := func(line, want string) {
 		t.Helper()
@@ -53,19 +53,19 @@ func TestLogsWithoutFlagsAndWithoutTheCluster(t *testing.T) {
 // writeGuestCertificate obtains both.pem and ca.pem as the guest's agent would.
 func writeGuestCertificate(t *testing.T, u *upFlags) {
 	cluster, err := u.findDevCluster()
-	check(t, err)
+	must(t, err)
 	constraint := "dev/notes"
-	check(t, cluster.ResolvePolicyName(t.Context(), &constraint))
+	must(t, cluster.ResolvePolicyName(t.Context(), &constraint))
 	target, err := cluster.Open()
-	check(t, err)
+	must(t, err)
 	guest := connect.ImageFlags{Machine: devMachine, Kind: "tdx", Image: sim.Image{Name: u.name, Version: u.imageVersion}}
 	tee, err := guest.Launch(target)
-	check(t, err)
+	must(t, err)
 	client, err := target.Client(tee)
-	check(t, err)
+	must(t, err)
 	defer client.Close()
 	issued, err := svid.Get(t.Context(), client, constraint)
-	check(t, err)
+	must(t, err)
 	clitest.Write(t, "both.pem", string(issued.KeyPEM())+string(issued.ChainPEM()))
 	clitest.Write(t, "ca.pem", string(issued.BundlePEM()))
 }
@@ -80,9 +80,9 @@ func startLogServer(t *testing.T, app *container.Application) (port uint16) {
 		return exec.CommandContext(ctx, "/bin/echo", outputs[program])
 	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
+	must(t, err)
 	ended := make(chan error)
 	go func() { ended <- logserver.Serve(t.Context(), listener, config) }()
-	t.Cleanup(func() { check(t, <-ended) })
+	t.Cleanup(func() { must(t, <-ended) })
 	return listener.Addr().(*net.TCPAddr).AddrPort().Port()
 }

@@ -69,14 +69,14 @@ func newPublishSite(t *testing.T) *publishSite {
 		"builds":           "",
 	})
 	for _, program := range []string{"bash", "sudo", "mmdebstrap", guestProgram} {
-		check(t, os.WriteFile(filepath.Join(os.Getenv("PATH"), program), []byte(fakeBuild), 0o755))
+		must(t, os.WriteFile(filepath.Join(os.Getenv("PATH"), program), []byte(fakeBuild), 0o755))
 	}
 	dir, err := os.Getwd()
-	check(t, err)
+	must(t, err)
 	s.env = []string{"CLAVIGER_SIM=world.json", "HOME=" + dir, "SITE=" + dir, "PATH=" + os.Getenv("PATH")}
 	for i, user := range []string{"alice", "bob"} {
 		block, err := ssh.MarshalPrivateKey(ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i + 1)}, 32)), "")
-		check(t, err)
+		must(t, err)
 		clitest.Write(t, user, string(pem.EncodeToMemory(block)))
 		clitest.Write(t, user+".pub", governtest.New(byte(i+1)).Text())
 	}
@@ -88,12 +88,12 @@ func newPublishSite(t *testing.T) *publishSite {
 
 func (s *publishSite) startCluster() {
 	world, err := sim.CreateWorld("world.json")
-	check(s.t, err)
+	must(s.t, err)
 	nodes, err := simcluster.StartOnAWS(s.t.Context(), world, "nodes", simcluster.Slots[:1], slog.New(slog.DiscardHandler))
-	check(s.t, err)
+	must(s.t, err)
 	s.t.Cleanup(func() { nodes.Close() })
 	file, err := json.Marshal(nodes.File())
-	check(s.t, err)
+	must(s.t, err)
 	clitest.Write(s.t, "cluster.json", string(file))
 	clitest.Write(s.t, "operator", fmt.Sprintf("%x\n", nodes.Operator.Seed()))
 }
@@ -103,10 +103,10 @@ func (s *publishSite) serveImage() {
 	s.t.Cleanup(server.Close)
 	s.image = server.Listener.Addr().String() + "/web:1"
 	image, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}})
-	check(s.t, err)
+	must(s.t, err)
 	tag, err := name.NewTag(s.image)
-	check(s.t, err)
-	check(s.t, remote.Write(tag, image))
+	must(s.t, err)
+	must(s.t, remote.Write(tag, image))
 }
 
 // writeProject writes a version of the Compose file, with further variables, and the image that fakeBuild makes of it.
@@ -128,8 +128,8 @@ func withFlag(line, flag string) string {
 
 var shellWord = regexp.MustCompile(`'[^']*'|\S+`)
 
-// expect runs a command, checks its exit code, and returns the last group of a pattern that its output must match.
-func (s *publishSite) expect(wantCode int, line, pattern string) string {
+// runAndExpect runs a command, checks its exit code, and returns the last group of a pattern that its output must match.
+func (s *publishSite) runAndExpect(wantCode int, line, pattern string) string {
 	s.t.Helper()
 	var args []string
 	for _, word := range shellWord.FindAllString(line, -1) {
@@ -157,35 +157,35 @@ func (s *publishSite) expectBuilds(want int) {
 	}
 }
 
-// expectNoChange is like expect, and also checks that the policy, its proposals and its secrets stay as they are.
+// expectNoChange is like runAndExpect, and also checks that the policy, its proposals and its secrets stay as they are.
 func (s *publishSite) expectNoChange(wantCode int, line, pattern string) {
 	s.t.Helper()
 	readState := func() string {
-		return s.expect(0, "policy show acme/notes", `(?s).*`) + s.expect(0, "secret list acme/notes --key alice", `(?s).*`)
+		return s.runAndExpect(0, "policy show acme/notes", `(?s).*`) + s.runAndExpect(0, "secret list acme/notes --key alice", `(?s).*`)
 	}
 	before := readState()
-	s.expect(wantCode, line, pattern)
+	s.runAndExpect(wantCode, line, pattern)
 	if after := readState(); after != before {
 		s.t.Errorf("%s has changed the cluster from:\n%s\nto:\n%s", line, before, after)
 	}
 }
 
 func (s *publishSite) requireTwoApprovers() {
-	document := s.expect(0, "policy new acme/notes --approver alice.pub --approver bob.pub --threshold 2 --dns notes.acme.example", `(?s).*`)
+	document := s.runAndExpect(0, "policy new acme/notes --approver alice.pub --approver bob.pub --threshold 2 --dns notes.acme.example", `(?s).*`)
 	clitest.Write(s.t, "policy.yaml", document)
-	s.expect(0, "cluster team acme --member alice.pub --key operator", "accepted")
-	s.expect(0, "cluster rights acme --domain acme.example --key operator", "accepted")
-	s.expect(0, "policy propose policy.yaml --key alice", "The policy exists")
+	s.runAndExpect(0, "cluster team acme --member alice.pub --key operator", "accepted")
+	s.runAndExpect(0, "cluster rights acme --domain acme.example --key operator", "accepted")
+	s.runAndExpect(0, "policy propose policy.yaml --key alice", "The policy exists")
 }
 
 func TestPublishContinuesAfterAnInterruptionAtEachStep(t *testing.T) {
 	s := newPublishSite(t)
 	for _, next := range []string{"ADDS to the domains", "Create the policy", "Allow the image", "Store the secret"} {
 		s.answers = strings.NewReader("yes\n")
-		s.expect(1, publishFirst, `(?s)Type yes.*`+next+`.*Repeat the command`)
+		s.runAndExpect(1, publishFirst, `(?s)Type yes.*`+next+`.*Repeat the command`)
 	}
 	s.answers = strings.NewReader("yes\n")
-	s.expect(0, publishFirst, isPublished)
+	s.runAndExpect(0, publishFirst, isPublished)
 	s.expectBuilds(1)
 	if bundle := clitest.Read(t, "notes/out/ca.pem"); !strings.Contains(bundle, "BEGIN CERTIFICATE") {
 		t.Errorf("ca.pem has %q, want a certificate", bundle)
@@ -195,17 +195,17 @@ func TestPublishContinuesAfterAnInterruptionAtEachStep(t *testing.T) {
 	s.expectBuilds(2) // for Debian's updates
 
 	s.writeProject("2", "")
-	check(t, os.Remove("next.efi"))
+	must(t, os.Remove("next.efi"))
 	s.expectNoChange(1, publishUpdate, "no image was built")
 	s.writeProject("2", "")
 	s.answers = strings.NewReader("")
-	s.expect(0, publishUpdate+" --yes --json", `"done":true,"revoke":\["claviger policy revoke`)
+	s.runAndExpect(0, publishUpdate+" --yes --json", `"done":true,"revoke":\["claviger policy revoke`)
 }
 
 func TestPublishRefusesBadInputBeforeItSigns(t *testing.T) {
 	s := newPublishSite(t)
 	clitest.Write(t, "other.env", "PASWORD=a")
-	check(t, os.Symlink("notes/.env", "link.env"))
+	must(t, os.Symlink("notes/.env", "link.env"))
 	for flag, want := range map[string]string{
 		"--env-file other.env":   "other.env lacks PASSWORD.*\n.*Add a line",
 		"--env-file notes/.env":  "for development",
@@ -215,14 +215,14 @@ func TestPublishRefusesBadInputBeforeItSigns(t *testing.T) {
 		"--policy notes":         "TEAM/NAME",
 		"--dns https://a":        "certificates.dns",
 	} {
-		s.expect(2, withFlag(publishFirst, flag), want)
+		s.runAndExpect(2, withFlag(publishFirst, flag), want)
 	}
-	s.expect(2, publishUpdate, "needs --dns")
-	s.expect(2, publishUpdate+" --dns a.example", "Pass --env-file")
+	s.runAndExpect(2, publishUpdate, "needs --dns")
+	s.runAndExpect(2, publishUpdate+" --dns a.example", "Pass --env-file")
 	clitest.Write(t, "notes/OVMF.fd", "")
 	clitest.Write(t, "notes/image.conf", "measure = --kind tdx --firmware OVMF.fd")
-	s.expect(2, publishFirst+" --yes", "WEAK.*--rtmr0.*\n.*Correct that line")
-	s.expect(1, "cluster team acme", "acme")
+	s.runAndExpect(2, publishFirst+" --yes", "WEAK.*--rtmr0.*\n.*Correct that line")
+	s.runAndExpect(1, "cluster team acme", "acme")
 	s.expectBuilds(0)
 }
 
@@ -232,7 +232,7 @@ func TestPublishRefusesAWeakMeasurement(t *testing.T) {
 		"ACPI":      fmt.Sprintf(`{"constraint": %q}`, sim.Image{Kind: "snp", Name: "a"}.Constraint()),
 	} {
 		var measured measure.Prediction
-		check(t, json.Unmarshal([]byte(prediction), &measured))
+		must(t, json.Unmarshal([]byte(prediction), &measured))
 		_, err := new(publisher).entryFor(measuredPlatform{Measurements: &measured})
 		if !regexp.MustCompile("WEAK.*" + cause).MatchString(fmt.Sprint(err)) {
 			t.Errorf("the measurement %s gives %v, want a refusal that names %s", prediction, err, cause)
@@ -244,9 +244,9 @@ func TestPublishPrintsTheOperatorsCommands(t *testing.T) {
 	s := newPublishSite(t)
 	withoutOperator := strings.Replace(publishFirst, " --operator-key operator", "", 1)
 	for _, command := range []string{"team", "rights"} {
-		s.expect(0, s.expect(1, withoutOperator, `claviger (cluster `+command+` .*)OPERATOR_KEY`)+"operator", "accepted")
+		s.runAndExpect(0, s.runAndExpect(1, withoutOperator, `claviger (cluster `+command+` .*)OPERATOR_KEY`)+"operator", "accepted")
 	}
-	s.expect(0, withoutOperator, isPublished)
+	s.runAndExpect(0, withoutOperator, isPublished)
 	s.expectNoChange(1, withFlag(publishFirst, "--key bob"), "not an approver")
 	s.expectNoChange(2, publishFirst+" --dns other.example", "only to a new policy")
 }
@@ -266,31 +266,31 @@ func (s *publishSite) answerAfter(action func()) {
 // Another operator creates the team while publish waits for confirmation. Publish must fail, and leave that team as it is.
 func TestPublishNeverReplacesATeam(t *testing.T) {
 	s := newPublishSite(t)
-	s.answerAfter(func() { s.expect(0, "cluster team acme --member bob.pub --key operator", "accepted") })
-	s.expect(1, publishFirst, "the new team acme")
-	s.expect(1, publishFirst, "is not a member")
+	s.answerAfter(func() { s.runAndExpect(0, "cluster team acme --member bob.pub --key operator", "accepted") })
+	s.runAndExpect(1, publishFirst, "the new team acme")
+	s.runAndExpect(1, publishFirst, "is not a member")
 }
 
 func TestPublishWaitsForApproversAndForRevocations(t *testing.T) {
 	s := newPublishSite(t)
 	s.requireTwoApprovers()
 	const approval = `needs 1 more approval.*\n\n  claviger (policy approve .*)KEY`
-	approve := s.expect(exitWaiting, publishFirst, approval)
+	approve := s.runAndExpect(exitWaiting, publishFirst, approval)
 	s.answers = strings.NewReader("")
-	put := s.expect(exitWaiting, publishFirst, `claviger (secret put .*)\n\nDo not start`)
-	s.expect(0, approve+"bob", "applied")
-	s.expect(0, s.expect(0, put, `claviger (secret approve .*)…`)+"bob", "is stored")
-	s.expect(0, publishUpdate, isPublished)
+	put := s.runAndExpect(exitWaiting, publishFirst, `claviger (secret put .*)\n\nDo not start`)
+	s.runAndExpect(0, approve+"bob", "applied")
+	s.runAndExpect(0, s.runAndExpect(0, put, `claviger (secret approve .*)…`)+"bob", "is stored")
+	s.runAndExpect(0, publishUpdate, isPublished)
 	s.expectBuilds(1)
 
 	s.writeProject("2", "")
-	s.expect(exitWaiting, publishUpdate, approval)
-	revoke := s.expect(0, withFlag(publishUpdate, "--key bob"), `claviger (policy revoke .*)`)
+	s.runAndExpect(exitWaiting, publishUpdate, approval)
+	revoke := s.runAndExpect(0, withFlag(publishUpdate, "--key bob"), `claviger (policy revoke .*)`)
 
 	const refusal = `(?s)removal that is waiting.*claviger policy approve`
 	s.writeProject("3", "")
-	s.answerAfter(func() { s.expect(0, revoke, "still needed: 1") })
-	s.expect(1, publishUpdate, refusal)
+	s.answerAfter(func() { s.runAndExpect(0, revoke, "still needed: 1") })
+	s.runAndExpect(1, publishUpdate, refusal)
 	s.expectNoChange(1, publishFirst+" --yes", refusal)
 	s.expectNoChange(1, withFlag(publishFirst+" --yes", "--key bob"), refusal)
 }
@@ -298,45 +298,45 @@ func TestPublishWaitsForApproversAndForRevocations(t *testing.T) {
 // Repeating an earlier command must not restore a revoked build, a replaced or deleted secret, or a removed domain.
 func TestPublishBringsBackNothingThatWasRemoved(t *testing.T) {
 	s := newPublishSite(t)
-	s.expect(0, publishFirst, isPublished)
+	s.runAndExpect(0, publishFirst, isPublished)
 	s.writeProject("2", "")
-	s.expect(0, s.expect(0, publishUpdate, `claviger (policy revoke .*)`), "applied")
+	s.runAndExpect(0, s.runAndExpect(0, publishUpdate, `claviger (policy revoke .*)`), "applied")
 	s.writeProject("1", "")
 	clitest.Write(t, "new.env", "PASSWORD=new")
 	s.expectNoChange(1, publishUpdate+" --yes --env-file new.env", `(?s)REVOKED this build.*Do not start`)
 
 	s.writeProject("2", "")
-	s.expect(0, "secret put acme/notes/env --env-file new.env --key alice", "is stored")
+	s.runAndExpect(0, "secret put acme/notes/env --env-file new.env --key alice", "is stored")
 	s.expectNoChange(0, publishFirst, `(?s)stays at version 2.*stored elsewhere, so check`)
-	s.expect(0, "cluster rights acme --remove-domain notes.acme.example --key operator", "accepted")
-	s.expect(0, publishFirst, isPublished)
-	s.expect(0, "cluster rights acme", "no domain")
-	s.expect(0, "secret delete acme/notes/env --key alice", "is deleted")
+	s.runAndExpect(0, "cluster rights acme --remove-domain notes.acme.example --key operator", "accepted")
+	s.runAndExpect(0, publishFirst, isPublished)
+	s.runAndExpect(0, "cluster rights acme", "no domain")
+	s.runAndExpect(0, "secret delete acme/notes/env --key alice", "is deleted")
 	s.expectNoChange(1, publishFirst, "has been DELETED")
 }
 
 func TestPublishNoticesTheNewSecretsOfAnUpdate(t *testing.T) {
 	s := newPublishSite(t)
-	s.expect(0, publishFirst, isPublished)
+	s.runAndExpect(0, publishFirst, isPublished)
 	s.writeProject("2", "'TOKEN=${TOKEN}'")
 	s.expectNoChange(2, publishUpdate, "the policy acme/notes lacks TOKEN")
 	s.expectNoChange(2, publishFirst, "production.env lacks TOKEN")
 	clitest.Write(t, "production.env", "\ufeffPASSWORD=production\r\nTOKEN=a\r\n")
-	s.expect(0, publishFirst, "REPLACES all of version 1")
+	s.runAndExpect(0, publishFirst, "REPLACES all of version 1")
 
 	withSecret := strings.Replace(clitest.Read(t, "notes/compose.yaml"), "command:", "secrets: [license], command:", 1)
 	clitest.Write(t, "notes/compose.yaml", withSecret+"secrets: {license: {external: true}}\n")
 	s.expectNoChange(2, publishUpdate, "Add --secret license=FILE")
 	clitest.Write(t, "license.txt", "abc")
-	s.expect(0, publishUpdate+" --secret license=license.txt", isPublished)
-	s.expect(0, "secret show acme/notes/license --key alice", "1, 3 bytes")
+	s.runAndExpect(0, publishUpdate+" --secret license=license.txt", isPublished)
+	s.runAndExpect(0, "secret show acme/notes/license --key alice", "1, 3 bytes")
 }
 
 func TestPublishIgnoresASingleSecretThatNoVariableUses(t *testing.T) {
 	s := newPublishSite(t)
 	clitest.Write(t, "other.txt", "abc")
 	clitest.Write(t, "production.env", "PASSWORD=abc\nOTHER=def\n")
-	output := s.expect(0, publishUpdate+" --operator-key operator --dns a.example --env-file production.env --secret env.OTHER=other.txt", isPublished)
+	output := s.runAndExpect(0, publishUpdate+" --operator-key operator --dns a.example --env-file production.env --secret env.OTHER=other.txt", isPublished)
 	if strings.Contains(output, "NO EFFECT") {
 		t.Errorf("publish says that env.OTHER replaces a variable, but the guest never reads that secret:\n%s", output)
 	}
@@ -346,9 +346,9 @@ func TestPublishCountsSingleAndOptionalVariables(t *testing.T) {
 	s := newPublishSite(t)
 	s.writeProject("1", "'TOKEN=${TOKEN:-}'")
 	clitest.Write(t, "password.txt", "abc")
-	s.expect(0, publishUpdate+" --operator-key operator --dns a.example --secret env.PASSWORD=password.txt", "lacks these optional variables.*TOKEN")
-	s.expect(0, "secret delete acme/notes/env.PASSWORD --key alice", "is deleted")
+	s.runAndExpect(0, publishUpdate+" --operator-key operator --dns a.example --secret env.PASSWORD=password.txt", "lacks these optional variables.*TOKEN")
+	s.runAndExpect(0, "secret delete acme/notes/env.PASSWORD --key alice", "is deleted")
 	s.expectNoChange(2, publishUpdate, "lacks PASSWORD")
-	s.expect(0, "secret put acme/notes/env.PASSWORD --file password.txt --key alice", "is stored")
-	s.expect(0, publishUpdate+" --env-file production.env", `(?s)PASSWORD in production.env has NO EFFECT.*Type yes`)
+	s.runAndExpect(0, "secret put acme/notes/env.PASSWORD --file password.txt --key alice", "is stored")
+	s.runAndExpect(0, publishUpdate+" --env-file production.env", `(?s)PASSWORD in production.env has NO EFFECT.*Type yes`)
 }

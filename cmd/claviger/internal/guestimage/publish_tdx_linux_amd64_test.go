@@ -18,30 +18,30 @@ func (s *publishSite) measureForTDX(digit string) {
 func TestPublishRefusesAnImageThatHasAWeakEntry(t *testing.T) {
 	s := newPublishSite(t)
 	s.measureForTDX("a")
-	s.expect(0, publishFirst, isPublished)
-	strict := s.expect(0, "policy show acme/notes --document", `(?s).*`)
+	s.runAndExpect(0, publishFirst, isPublished)
+	strict := s.runAndExpect(0, "policy show acme/notes --document", `(?s).*`)
 	clitest.Write(t, "policy.yaml", regexp.MustCompile(`rtmr0: \w+, `).ReplaceAllString(strict, ""))
-	s.expect(0, "policy propose policy.yaml --key alice", "WEAK")
+	s.runAndExpect(0, "policy propose policy.yaml --key alice", "WEAK")
 
 	clitest.Write(t, "production.env", "PASSWORD=new")
 	s.expectNoChange(1, publishFirst, `(?s)entry 1 .* is WEAK.*RTMR0.*policy propose`)
 
 	clitest.Write(t, "policy.yaml", strict)
-	s.expect(0, "policy propose policy.yaml --key alice", "applied")
-	s.expect(0, publishFirst, isPublished)
+	s.runAndExpect(0, "policy propose policy.yaml --key alice", "applied")
+	s.runAndExpect(0, publishFirst, isPublished)
 }
 
 func TestPublishRecognisesARevokedImageOnAnotherMachine(t *testing.T) {
 	const revocation = `claviger (policy revoke .*)`
 	s := newPublishSite(t)
 	s.measureForTDX("a")
-	s.expect(0, publishFirst, isPublished)
+	s.runAndExpect(0, publishFirst, isPublished)
 	for _, digit := range []string{"b", "c"} { // an image that is still allowed can be published for another machine
 		s.measureForTDX(digit)
-		s.expect(0, s.expect(0, publishUpdate, revocation), "applied")
+		s.runAndExpect(0, s.runAndExpect(0, publishUpdate, revocation), "applied")
 	}
 	s.writeProject("2", "")
-	s.expect(0, s.expect(0, publishUpdate, revocation), "applied")
+	s.runAndExpect(0, s.runAndExpect(0, publishUpdate, revocation), "applied")
 
 	s.writeProject("1", "")
 	s.measureForTDX("d")

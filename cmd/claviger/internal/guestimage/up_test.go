@@ -44,8 +44,8 @@ func TestForwards(t *testing.T) {
 func TestDiskOnlyGrows(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), dataDisk)
 	clitest.Write(t, disk, "data")
-	check(t, growDisk(disk, 6))
-	check(t, growDisk(disk, 2))
+	must(t, growDisk(disk, 6))
+	must(t, growDisk(disk, 2))
 	if got := clitest.Read(t, disk); got != "data\x00\x00" {
 		t.Errorf("after growing to 6 bytes and then to 2, the disk contains %q, want its data and two zero bytes", got)
 	}

@@ -14,26 +14,26 @@ import (
 func stageWorkingDirectory(t *testing.T) *workspace {
 	t.Helper()
 	f := &folder{s: &cli.Streams{Err: io.Discard}, development: true}
-	check(t, f.load(t.Context(), nil))
+	must(t, f.load(t.Context(), nil))
 	program, err := filepath.Abs("program")
-	check(t, err)
+	must(t, err)
 	w, err := newWorkspace(f, map[string]string{ownProgram: program}, nil)
-	check(t, err)
+	must(t, err)
 	t.Cleanup(w.remove)
 	return w
 }
 
 func TestRecipeMatchesTheCheckout(t *testing.T) {
 	checkout, err := filepath.Abs("../../../../deploy")
-	check(t, err)
+	must(t, err)
 	enterFolder(t, tree{"image.conf": ""})
 	w := stageWorkingDirectory(t)
 	compare := func(name string, entry fs.DirEntry, err error) error {
-		check(t, err)
+		must(t, err)
 		original, err := entry.Info()
-		check(t, err)
+		must(t, err)
 		written, err := os.Lstat(filepath.Join(w.dir, recipeDir, name))
-		check(t, err)
+		must(t, err)
 		const typeAndExecutable = fs.ModeType | 0o100
 		if written.Mode()&typeAndExecutable != original.Mode()&typeAndExecutable {
 			t.Errorf("%s has the mode %v, but %v in the checkout", name, written.Mode(), original.Mode())
@@ -41,7 +41,7 @@ func TestRecipeMatchesTheCheckout(t *testing.T) {
 		return nil
 	}
 	for _, part := range []string{"image/build", "image/pack", "image/guest", "image/dev", "image/folder", "systemd/guest"} {
-		check(t, fs.WalkDir(os.DirFS(checkout), part, compare))
+		must(t, fs.WalkDir(os.DirFS(checkout), part, compare))
 	}
 }
 
@@ -65,14 +65,14 @@ func TestImageIsReusedUntilAnInputChanges(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			enterFolder(t, tree{"image.conf": "", "files/etc/a": "a", "program": "a", "out-dev/" + diskImage: ""})
 			before, err := stageWorkingDirectory(t).hashInputs()
-			check(t, err)
+			must(t, err)
 			stamp, err := stampOf("out-dev", before)
-			check(t, err)
+			must(t, err)
 			clitest.Write(t, "out-dev/"+stampFile, stamp)
 
-			check(t, c.change())
+			must(t, c.change())
 			after, err := stageWorkingDirectory(t).hashInputs()
-			check(t, err)
+			must(t, err)
 			if reused := isBuiltFrom("out-dev", after); reused != c.reused {
 				t.Errorf("after the change, the image is reused = %v, want %v", reused, c.reused)
 			}
@@ -82,7 +82,7 @@ func TestImageIsReusedUntilAnInputChanges(t *testing.T) {
 
 func TestLinkOutOfFilesIsRefused(t *testing.T) {
 	enterFolder(t, tree{"image.conf": "", "files/etc/a": ""})
-	check(t, os.Symlink("../../image.conf", "files/etc/b"))
+	must(t, os.Symlink("../../image.conf", "files/etc/b"))
 	expectOutput(t, "check", 2, "Replace the link with a copy")
 }
 

@@ -57,7 +57,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func shell(t *testing.T, script string, args ...string) string {
+func runShell(t *testing.T, script string, args ...string) string {
 	t.Helper()
 	output, err := exec.Command("sh", append([]string{"-ec", script, "sh"}, args...)...).CombinedOutput()
 	if err != nil {
@@ -85,7 +85,7 @@ func needRootAndPrograms(t *testing.T) {
 func enterGuest(t *testing.T) bool {
 	if os.Getenv(imageVariable) != "" && os.Getppid() == 1 {
 		unix.Umask(0o022)
-		shell(t, `mount -n -t proc proc /proc
+		runShell(t, `mount -n -t proc proc /proc
 			mount -n -t tmpfs tmpfs /run
 			mount -t cgroup2 cgroup2 /sys/fs/cgroup || [ -e /sys/fs/cgroup/cgroup.procs ]
 			mount -t tmpfs -o size=4m,nosuid,nodev,noexec tmpfs /srv
@@ -97,7 +97,7 @@ func enterGuest(t *testing.T) bool {
 	layout, digest := writeLayout(t)
 	// Like systemd, catatonit reaps the processes that crun leaves behind.
 	inner := exec.CommandContext(t.Context(), "catatonit", "--", os.Args[0], "-test.v", "-test.timeout=5m", "-test.run=^"+t.Name()+"$")
-	inner.Env = append(os.Environ(), imageVariable+"="+shell(t, packCommand, layout, digest, t.TempDir()))
+	inner.Env = append(os.Environ(), imageVariable+"="+runShell(t, packCommand, layout, digest, t.TempDir()))
 	inner.SysProcAttr = &unix.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNET | unix.CLONE_NEWCGROUP, Unshareflags: unix.CLONE_NEWNS}
 	output, err := inner.CombinedOutput()
 	if err != nil || !strings.Contains(string(output), "--- PASS: "+t.Name()) {
@@ -107,15 +107,15 @@ func enterGuest(t *testing.T) bool {
 }
 
 // installApplication writes the application and its secrets into the simulated guest, and loads the firewall as its systemd unit would.
-func install(t *testing.T, app *container.Application, secrets map[string]string) {
+func installApplication(t *testing.T, app *container.Application, secrets map[string]string) {
 	for i := range app.Services {
 		app.Services[i].Image = testImage
 	}
 	const root = "/run/root"
-	shell(t, `mkdir -p "$1/site" && echo copied >"$1/site/index"`, root+container.CopiesDir)
+	runShell(t, `mkdir -p "$1/site" && echo copied >"$1/site/index"`, root+container.CopiesDir)
 	must(t, app.WriteFiles(root, app.Development))
-	shell(t, `install -D "$1" "$2"`, os.Getenv(imageVariable), root+container.ImageFile(testImage))
-	shell(t, `mount -t overlay -o "lowerdir=$1/usr/lib:/usr/lib" overlay /usr/lib
+	runShell(t, `install -D "$1" "$2"`, os.Getenv(imageVariable), root+container.ImageFile(testImage))
+	runShell(t, `mount -t overlay -o "lowerdir=$1/usr/lib:/usr/lib" overlay /usr/lib
 		nft --file "$2"
 		echo 1 >/proc/sys/net/ipv4/ip_forward`, root, container.FirewallFile)
 	for name, value := range secrets {
@@ -123,7 +123,7 @@ func install(t *testing.T, app *container.Application, secrets map[string]string
 	}
 }
 
-func script(text string) []container.Text {
+func shellArgs(text string) []container.Text {
 	return []container.Text{container.Literal("sh"), container.Literal("-c"), container.Literal(text)}
 }
 
@@ -139,8 +139,8 @@ type unit struct {
 	log    string
 }
 
-// start runs a launcher as systemd does: in a mount namespace, and with a socket for its output.
-func start(t *testing.T, service string) *unit {
+// startService runs a launcher as systemd does: in a mount namespace, and with a socket for its output.
+func startService(t *testing.T, service string) *unit {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	must(t, err)
 	must(t, unix.SetNonblock(pair[0], true))
@@ -157,8 +157,8 @@ func start(t *testing.T, service string) *unit {
 	return u
 }
 
-// expect reads the output until it contains all texts.
-func (u *unit) expect(texts ...string) *unit {
+// expectOutput reads the output until it contains all texts.
+func (u *unit) expectOutput(texts ...string) *unit {
 	u.t.Helper()
 	must(u.t, u.socket.SetReadDeadline(time.Now().Add(testTimeout)))
 	for _, text := range texts {
@@ -176,15 +176,15 @@ func (u *unit) expect(texts ...string) *unit {
 	return u
 }
 
-func (u *unit) stop() *unit {
+func (u *unit) stopService() *unit {
 	u.t.Helper()
 	must(u.t, u.cmd.Process.Signal(unix.SIGTERM))
-	u.expect(" stopped\n")
+	u.expectOutput(" stopped\n")
 	must(u.t, u.cmd.Wait())
 	return u
 }
 
 // pidOf returns the ID of a container's first process.
 func pidOf(t *testing.T, service string) string {
-	return shell(t, `crun --root "$1" state "$2" | jq .pid`, crunStateDir, service)
+	return runShell(t, `crun --root "$1" state "$2" | jq .pid`, crunStateDir, service)
 }

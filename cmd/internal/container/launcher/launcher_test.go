@@ -16,9 +16,9 @@ func TestProcessHasItsSettingsAndSecrets(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	install(t, &container.Application{Services: []container.Service{{
+	installApplication(t, &container.Application{Services: []container.Service{{
 		Name: "app", User: "app", WorkingDir: "/new/dir", Hostname: "box", ReadOnly: true, Init: true, StopSignal: "SIGUSR1",
-		Args: script(`echo "ids $(id -u) $(id -G) in $PWD on $(hostname) at $HOME, parent $PPID, files $(ulimit -n)" >/dev/stdout
+		Args: shellArgs(`echo "ids $(id -u) $(id -G) in $PWD on $(hostname) at $HOME, parent $PPID, files $(ulimit -n)" >/dev/stdout
 			echo "variables $URL ${ABSENT-unset} ${LD_PRELOAD-unset}"
 			echo "files $(cat /run/secrets/token) $(stat -c %a:%u /site/conf) $(cat /site/conf) $(cat /site/index)"
 			echo "image $(stat -c %Y /data/row) $(ls /removed /implied/file 2>/dev/null)"
@@ -39,7 +39,7 @@ func TestProcessHasItsSettingsAndSecrets(t *testing.T) {
 		Limits: container.Limits{Ulimits: []container.Ulimit{{Name: "nofile", Soft: 99, Hard: 100}}},
 	}}}, map[string]string{"api/token": canary, "env": `{"PASSWORD": "a$b\"<ü", "LD_PRELOAD": "/data/row"}`})
 
-	start(t, "app").expect("ready").stop().expect(
+	startService(t, "app").expectOutput("ready").stopService().expectOutput(
 		"ids 70 71 80 in /new/dir on box at /data, parent 1, files 99\n",
 		"variables db:a$b\"<ü unset unset\n",
 		"files "+canary+" 400:70 a$b\"<ü copied\n",
@@ -52,10 +52,10 @@ func TestRootIsConfined(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	install(t, &container.Application{Services: []container.Service{{
+	installApplication(t, &container.Application{Services: []container.Service{{
 		Name:    "root",
 		Volumes: []container.Volume{{Name: "data", Target: "/data"}},
-		Args: script(`probe
+		Args: shellArgs(`probe
 			grep -E 'CapBnd|CapPrm|NoNewPrivs' /proc/self/status
 			echo devices $(find /dev -type b -o -type c | sort)
 			echo "visible: [$(find /run /srv /sys/kernel/config /sys/firmware -mindepth 1 2>/dev/null)]"
@@ -65,18 +65,18 @@ func TestRootIsConfined(t *testing.T) {
 			cp /bin/busybox /data && /data/busybox true
 			su app -c 'echo switched to $(id -u)'`),
 	}, {
-		Name: "dropped", CapDrop: []string{"ALL"}, Args: script(idle),
-		HealthCheck: &container.HealthCheck{Args: script("probe; grep CapBnd /proc/self/status; false"), Interval: time.Millisecond},
+		Name: "dropped", CapDrop: []string{"ALL"}, Args: shellArgs(idle),
+		HealthCheck: &container.HealthCheck{Args: shellArgs("probe; grep CapBnd /proc/self/status; false"), Interval: time.Millisecond},
 	}}}, nil)
-	shell(t, "mkdir /run/claviger && touch /run/claviger/credentials")
+	runShell(t, "mkdir /run/claviger && touch /run/claviger/credentials")
 
-	start(t, "root").expect("completed",
+	startService(t, "root").expectOutput("completed",
 		"inet: allowed", "vsock: address family not supported", "keyring: operation not permitted",
 		"user namespace: operation not permitted", "clone3: function not implemented",
 		"CapBnd:\t00000000800425fb", "CapPrm:\t00000000800405fb", "NoNewPrivs:\t1",
 		"devices /dev/full /dev/null /dev/pts/ptmx /dev/random /dev/tty /dev/urandom /dev/zero\n", "visible: []",
 		"/zero: Operation not permitted", "mount refused", "hostname: Read-only", "/data/busybox: Permission denied", "switched to 70")
-	start(t, "dropped").expect("ready", "is unhealthy").stop().expect("keyring: operation not permitted", `CapBnd:\t0000000000000000`)
+	startService(t, "dropped").expectOutput("ready", "is unhealthy").stopService().expectOutput("keyring: operation not permitted", `CapBnd:\t0000000000000000`)
 }
 
 func TestVolumes(t *testing.T) {
@@ -85,9 +85,9 @@ func TestVolumes(t *testing.T) {
 		return
 	}
 	service := func(name string, volume container.Volume, text string) container.Service {
-		return container.Service{Name: name, Volumes: []container.Volume{volume}, Args: script(text)}
+		return container.Service{Name: name, Volumes: []container.Volume{volume}, Args: shellArgs(text)}
 	}
-	install(t, &container.Application{Services: []container.Service{
+	installApplication(t, &container.Application{Services: []container.Service{
 		service("reader", container.Volume{Name: "data", Target: "/absent", ReadOnly: true}, "stat -c %a:%u /absent; echo has $(ls /absent); touch /absent/new"),
 		service("writer", container.Volume{Name: "data", Target: "/link"}, "echo more | tee -a /data/row >>/layer; echo $(cat /data/row), $(cat /layer)"),
 		service("empty", container.Volume{Name: "empty", Target: "/data", NoCopy: true}, `echo "[$(ls /data)]"`),
@@ -95,14 +95,14 @@ func TestVolumes(t *testing.T) {
 		service("filler", container.Volume{Name: "data", Target: "/data"}, "cp /large/file /data"),
 	}}, nil)
 
-	shell(t, "mkdir -p /srv/volumes/.new-reader/half") // as after a power failure
-	start(t, "reader").expect("has the new volume data", "700:70", "has row\n", "Read-only")
-	start(t, "writer").expect("completed", "seed more, more\n")
-	start(t, "writer").expect("completed", "seed more more, more\n")
-	start(t, "empty").expect("completed", "[]")
-	start(t, "large").expect("failed: volume large", "No space left on device")
-	start(t, "filler").expect("exited with code 1; the data disk with its volumes is full")
-	if got := shell(t, "echo $(ls -A /srv/volumes) $(cat /srv/volumes/data/row)"); got != "data empty seed more more" {
+	runShell(t, "mkdir -p /srv/volumes/.new-reader/half") // as after a power failure
+	startService(t, "reader").expectOutput("has the new volume data", "700:70", "has row\n", "Read-only")
+	startService(t, "writer").expectOutput("completed", "seed more, more\n")
+	startService(t, "writer").expectOutput("completed", "seed more more, more\n")
+	startService(t, "empty").expectOutput("completed", "[]")
+	startService(t, "large").expectOutput("failed: volume large", "No space left on device")
+	startService(t, "filler").expectOutput("exited with code 1; the data disk with its volumes is full")
+	if got := runShell(t, "echo $(ls -A /srv/volumes) $(cat /srv/volumes/data/row)"); got != "data empty seed more more" {
 		t.Errorf("the volumes and the file row are %q, want only data and empty, and the row with both writes", got)
 	}
 }
@@ -116,34 +116,34 @@ func TestFailuresNameTheirCause(t *testing.T) {
 	check := func(args []container.Text, timeout time.Duration) *container.HealthCheck {
 		return &container.HealthCheck{Args: args, Interval: 100 * time.Millisecond, Timeout: timeout}
 	}
-	install(t, &container.Application{Services: []container.Service{
-		{Name: "crash", Args: script("echo " + canary + "; exit 3")},
+	installApplication(t, &container.Application{Services: []container.Service{
+		{Name: "crash", Args: shellArgs("echo " + canary + "; exit 3")},
 		{Name: "program", Args: absent},
 		{Name: "secret-program", Args: []container.Text{{{Variable: "SECRET"}}}},
 		{Name: "variable", Args: []container.Text{{{Variable: "OTHER"}}}},
-		{Name: "user", User: "nobody", Args: script("true")},
-		{Name: "deaf", Args: script(idle), StopSignal: "WINCH", StopGrace: time.Millisecond},
-		{Name: "sick", Args: script(idle), HealthCheck: check(script("echo "+canary+"; exit 7"), 0)},
-		{Name: "no-check", Args: script(idle), HealthCheck: check(absent, 0)},
-		{Name: "slow", Args: script(idle), HealthCheck: check(script("/bin/sleep 777; true"), time.Second)},
+		{Name: "user", User: "nobody", Args: shellArgs("true")},
+		{Name: "deaf", Args: shellArgs(idle), StopSignal: "WINCH", StopGrace: time.Millisecond},
+		{Name: "sick", Args: shellArgs(idle), HealthCheck: check(shellArgs("echo "+canary+"; exit 7"), 0)},
+		{Name: "no-check", Args: shellArgs(idle), HealthCheck: check(absent, 0)},
+		{Name: "slow", Args: shellArgs(idle), HealthCheck: check(shellArgs("/bin/sleep 777; true"), time.Second)},
 	}}, map[string]string{"env": `{"SECRET": "` + canary + `"}`})
 
-	start(t, "crash").expect(canary, "service crash failed: its program exited with code 3")
-	start(t, "program").expect("crun could not start it: executable file `absent-program` not found")
-	start(t, "secret-program").expect("the name of the program contains a secret variable")
-	start(t, "variable").expect("the secret env has no value for the variable OTHER")
-	start(t, "user").expect(`the image has no user "nobody"`)
-	start(t, "deaf").expect("ready").stop().expect("did not stop within 1ms")
-	start(t, "sick").expect("ready", canary, "is unhealthy").stop().expect("its health check exited with code 7")
-	start(t, "no-check").expect("ready", "is unhealthy").stop().expect("its health check could not start")
-	slow := start(t, "slow").expect("is unhealthy: its health check took longer than the timeout of 1s")
-	if processes := shell(t, "busybox ps"); strings.Count(processes, "sleep 777\n") > 1 {
+	startService(t, "crash").expectOutput(canary, "service crash failed: its program exited with code 3")
+	startService(t, "program").expectOutput("crun could not start it: executable file `absent-program` not found")
+	startService(t, "secret-program").expectOutput("the name of the program contains a secret variable")
+	startService(t, "variable").expectOutput("the secret env has no value for the variable OTHER")
+	startService(t, "user").expectOutput(`the image has no user "nobody"`)
+	startService(t, "deaf").expectOutput("ready").stopService().expectOutput("did not stop within 1ms")
+	startService(t, "sick").expectOutput("ready", canary, "is unhealthy").stopService().expectOutput("its health check exited with code 7")
+	startService(t, "no-check").expectOutput("ready", "is unhealthy").stopService().expectOutput("its health check could not start")
+	slow := startService(t, "slow").expectOutput("is unhealthy: its health check took longer than the timeout of 1s")
+	if processes := runShell(t, "busybox ps"); strings.Count(processes, "sleep 777\n") > 1 {
 		t.Errorf("checks that timed out still run:\n%s", processes)
 	}
-	slow.stop()
+	slow.stopService()
 
-	shell(t, `echo "$1" >"$2/container-0"`, canary, credentialsDir)
-	start(t, "variable").expect("the secret env has no fields")
+	runShell(t, `echo "$1" >"$2/container-0"`, canary, credentialsDir)
+	startService(t, "variable").expectOutput("the secret env has no fields")
 }
 
 func TestDependenciesWait(t *testing.T) {
@@ -152,26 +152,26 @@ func TestDependenciesWait(t *testing.T) {
 		return
 	}
 	data := []container.Volume{{Name: "data", Target: "/data"}}
-	install(t, &container.Application{Services: []container.Service{
-		{Name: "db", Args: script(idle), Volumes: data, HealthCheck: &container.HealthCheck{Args: script("test -e /data/up"), Interval: pollInterval}},
-		{Name: "migrate", Args: script("test -e /data/tried && touch /data/migrated || ! touch /data/tried"), Volumes: data},
-		{Name: "web", Args: script("echo found $(ls /data)"), Volumes: data, DependsOn: []container.Dependency{
+	installApplication(t, &container.Application{Services: []container.Service{
+		{Name: "db", Args: shellArgs(idle), Volumes: data, HealthCheck: &container.HealthCheck{Args: shellArgs("test -e /data/up"), Interval: pollInterval}},
+		{Name: "migrate", Args: shellArgs("test -e /data/tried && touch /data/migrated || ! touch /data/tried"), Volumes: data},
+		{Name: "web", Args: shellArgs("echo found $(ls /data)"), Volumes: data, DependsOn: []container.Dependency{
 			{Service: "db", Condition: container.Started},
 			{Service: "db", Condition: container.Healthy},
 			{Service: "migrate", Condition: container.Completed},
 		}},
 	}}, nil)
 
-	web := start(t, "web").expect("waits for db to start")
-	db := start(t, "db").expect("is unhealthy")
-	web.expect("waits for db to become healthy")
-	start(t, "migrate").expect("failed")
-	shell(t, "touch /srv/volumes/data/up")
-	web.expect("waits for migrate to complete successfully")
-	start(t, "migrate").expect("completed")
-	web.expect("found migrated row tried up", "completed")
-	db.expect("is healthy").stop()
-	start(t, "web").expect("waits for db to become healthy")
+	web := startService(t, "web").expectOutput("waits for db to start")
+	db := startService(t, "db").expectOutput("is unhealthy")
+	web.expectOutput("waits for db to become healthy")
+	startService(t, "migrate").expectOutput("failed")
+	runShell(t, "touch /srv/volumes/data/up")
+	web.expectOutput("waits for migrate to complete successfully")
+	startService(t, "migrate").expectOutput("completed")
+	web.expectOutput("found migrated row tried up", "completed")
+	db.expectOutput("is healthy").stopService()
+	startService(t, "web").expectOutput("waits for db to become healthy")
 }
 
 func TestCertificateIsRenewedAndRevoked(t *testing.T) {
@@ -179,22 +179,22 @@ func TestCertificateIsRenewedAndRevoked(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	install(t, &container.Application{Services: []container.Service{{
+	installApplication(t, &container.Application{Services: []container.Service{{
 		Name: "web", User: "app", TLS: &container.TLS{Target: "/tls"},
-		Args:        script(`show() { echo $(stat -Lc %a /tls/key.pem) $(cat /tls/key.pem /tls/cert.pem); }; trap show HUP; show` + idle),
-		HealthCheck: &container.HealthCheck{Args: script("find /tls -type f | grep -q key"), Interval: pollInterval},
+		Args:        shellArgs(`show() { echo $(stat -Lc %a /tls/key.pem) $(cat /tls/key.pem /tls/cert.pem); }; trap show HUP; show` + idle),
+		HealthCheck: &container.HealthCheck{Args: shellArgs("find /tls -type f | grep -q key"), Interval: pollInterval},
 	}}}, nil)
 	const issue = `umask 077; mkdir -p "$1/$2"; cd "$1"
 		for name in key cert both bundle; do echo $name$2 >$2/$name.pem; done
 		ln -s $2 link; mv -T link tls`
 
-	web := start(t, "web").expect("waits for a certificate from the cluster")
-	shell(t, issue, container.AgentDir, "1")
-	web.expect("400 key1 cert1", "is healthy")
-	shell(t, issue, container.AgentDir, "2")
-	web.expect("400 key2 cert2", "has a new certificate")
-	shell(t, `rm -r "$1"`, container.AgentDir)
-	web.expect("is unhealthy")
-	shell(t, issue, container.AgentDir, "3")
-	web.expect("400 key3 cert3").stop()
+	web := startService(t, "web").expectOutput("waits for a certificate from the cluster")
+	runShell(t, issue, container.AgentDir, "1")
+	web.expectOutput("400 key1 cert1", "is healthy")
+	runShell(t, issue, container.AgentDir, "2")
+	web.expectOutput("400 key2 cert2", "has a new certificate")
+	runShell(t, `rm -r "$1"`, container.AgentDir)
+	web.expectOutput("is unhealthy")
+	runShell(t, issue, container.AgentDir, "3")
+	web.expectOutput("400 key3 cert3").stopService()
 }

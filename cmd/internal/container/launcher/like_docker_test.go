@@ -19,17 +19,17 @@ func TestEmptyDirectoryDoesNotClaimASharedVolume(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	shell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old
+	runShell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old
 		mkdir /run/new/srv && mkfs.erofs --quiet /run/new.erofs /run/new`, os.Getenv(imageVariable))
 	t.Setenv(imageVariable, "/run/new.erofs")
-	install(t, &container.Application{Services: []container.Service{
-		{Name: "proxy", Volumes: []container.Volume{{Name: "files", Target: "/srv", ReadOnly: true}}, Args: script("true")},
+	installApplication(t, &container.Application{Services: []container.Service{
+		{Name: "proxy", Volumes: []container.Volume{{Name: "files", Target: "/srv", ReadOnly: true}}, Args: shellArgs("true")},
 		{Name: "app", User: "app", Volumes: []container.Volume{{Name: "files", Target: "/data"}},
-			Args: script(`touch /data/upload; echo has $(ls /data), end`)},
+			Args: shellArgs(`touch /data/upload; echo has $(ls /data), end`)},
 	}}, nil)
 
-	start(t, "proxy").expect("completed")
-	if log := start(t, "app").expect(", end").log; !strings.Contains(log, "has row upload, end") {
+	startService(t, "proxy").expectOutput("completed")
+	if log := startService(t, "app").expectOutput(", end").log; !strings.Contains(log, "has row upload, end") {
 		t.Errorf("the volume lacks the files and the owner from the image of app:\n%s", log)
 	}
 }
@@ -41,12 +41,12 @@ func TestServiceNamesAreInDNS(t *testing.T) {
 		return
 	}
 	shared := []container.Attachment{{Network: "default"}}
-	install(t, &container.Application{Networks: []container.Network{{Name: "default"}}, Services: []container.Service{
-		{Name: "app", Networks: shared, Args: script("true")},
-		{Name: "proxy", Networks: shared, Args: script("timeout 20 nslookup -type=a app 127.0.0.11; echo asked")},
+	installApplication(t, &container.Application{Networks: []container.Network{{Name: "default"}}, Services: []container.Service{
+		{Name: "app", Networks: shared, Args: shellArgs("true")},
+		{Name: "proxy", Networks: shared, Args: shellArgs("timeout 20 nslookup -type=a app 127.0.0.11; echo asked")},
 	}}, nil)
 
-	if log := start(t, "proxy").expect("asked").log; !strings.Contains(log, "172.17.0.2") {
+	if log := startService(t, "proxy").expectOutput("asked").log; !strings.Contains(log, "172.17.0.2") {
 		t.Errorf("DNS does not know the service app:\n%s", log)
 	}
 }
@@ -57,14 +57,14 @@ func TestServiceCanListenOnPort53AndResolveOutsideNames(t *testing.T) {
 		return
 	}
 	serveDNS(t, &resolver{zone: outsideZone()}, "udp", guestResolver)
-	lookup := script("httpd -p 53 && echo listens; nslookup -type=a outside.example; true")
-	install(t, &container.Application{Networks: []container.Network{{Name: "front"}, {Name: "back", Internal: true}}, Services: []container.Service{
+	lookup := shellArgs("httpd -p 53 && echo listens; nslookup -type=a outside.example; true")
+	installApplication(t, &container.Application{Networks: []container.Network{{Name: "front"}, {Name: "back", Internal: true}}, Services: []container.Service{
 		{Name: "open", Networks: []container.Attachment{{Network: "front"}}, Args: lookup},
 		{Name: "closed", Networks: []container.Attachment{{Network: "back"}}, Args: lookup},
 	}}, nil)
 
-	start(t, "open").expect("listens", "192.0.2.9", "completed")
-	start(t, "closed").expect("SERVFAIL", "completed")
+	startService(t, "open").expectOutput("listens", "192.0.2.9", "completed")
+	startService(t, "closed").expectOutput("SERVFAIL", "completed")
 }
 
 func TestOnlyAnEmptyAndUnusedVolumeIsFilled(t *testing.T) {
@@ -72,16 +72,16 @@ func TestOnlyAnEmptyAndUnusedVolumeIsFilled(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	list := script(`echo "[$(ls -A /data)] of $(stat -c %u /data)"; rm -f /data/row`)
-	install(t, &container.Application{Services: []container.Service{
+	list := shellArgs(`echo "[$(ls -A /data)] of $(stat -c %u /data)"; rm -f /data/row`)
+	installApplication(t, &container.Application{Services: []container.Service{
 		{Name: "empty", Volumes: []container.Volume{{Name: "empty", Target: "/data"}}, Args: list},
 		{Name: "used", Volumes: []container.Volume{{Name: "used", Target: "/data"}}, Args: list},
 	}}, nil)
-	shell(t, "mkdir -p /srv/volumes/empty /srv/volumes/used/.hidden")
+	runShell(t, "mkdir -p /srv/volumes/empty /srv/volumes/used/.hidden")
 
-	start(t, "used").expect("[.hidden] of 0", "completed")
-	start(t, "empty").expect("[row] of 70", "completed")
-	start(t, "empty").expect("[] of 70", "completed")
+	startService(t, "used").expectOutput("[.hidden] of 0", "completed")
+	startService(t, "empty").expectOutput("[row] of 70", "completed")
+	startService(t, "empty").expectOutput("[] of 70", "completed")
 }
 
 func TestGroupsHostsAndPrograms(t *testing.T) {
@@ -89,16 +89,16 @@ func TestGroupsHostsAndPrograms(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	install(t, &container.Application{Services: []container.Service{{
+	installApplication(t, &container.Application{Services: []container.Service{{
 		Name: "app", GroupAdd: []string{"extra", "99"}, ExtraHosts: []container.Host{{Name: "mail", Address: "192.0.2.5"}},
 		Volumes: []container.Volume{{Name: "hooks", Target: "/data", Exec: true}},
-		Args:    script(`echo groups $(id -G); echo 192.0.2.6 added >>/etc/hosts; cat /etc/hosts; cp /bin/busybox /data; /data/busybox echo hook runs`),
+		Args:    shellArgs(`echo groups $(id -G); echo 192.0.2.6 added >>/etc/hosts; cat /etc/hosts; cp /bin/busybox /data; /data/busybox echo hook runs`),
 	}, {
-		Name: "narrow", CapDrop: []string{"ALL"}, CapAdd: []string{"chown"}, Args: script("grep CapPrm /proc/self/status"),
+		Name: "narrow", CapDrop: []string{"ALL"}, CapAdd: []string{"chown"}, Args: shellArgs("grep CapPrm /proc/self/status"),
 	}}}, nil)
 
-	start(t, "app").expect("groups 0 80 99\n", "192.0.2.5 mail\n", "192.0.2.6 added\n", "hook runs", "completed")
-	start(t, "narrow").expect("CapPrm:\t0000000000000001", "completed")
+	startService(t, "app").expectOutput("groups 0 80 99\n", "192.0.2.5 mail\n", "192.0.2.6 added\n", "hook runs", "completed")
+	startService(t, "narrow").expectOutput("CapPrm:\t0000000000000001", "completed")
 }
 
 func TestProgramRunsWithoutItsFileCapability(t *testing.T) {
@@ -106,19 +106,19 @@ func TestProgramRunsWithoutItsFileCapability(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	shell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old`, os.Getenv(imageVariable))
+	runShell(t, `mkdir /run/old && mount -t erofs -o ro,loop "$1" /run/old && cp -a /run/old /run/new && umount /run/old`, os.Getenv(imageVariable))
 	netRaw := [20]byte{0: 1, 3: 2, 5: 1 << (unix.CAP_NET_RAW - 8)} // struct vfs_cap_data: effective, revision 2, permitted
 	must(t, unix.Setxattr("/run/new/bin/busybox", "security.capability", netRaw[:], 0))
-	shell(t, "mkfs.erofs --quiet /run/new.erofs /run/new")
+	runShell(t, "mkfs.erofs --quiet /run/new.erofs /run/new")
 	t.Setenv(imageVariable, "/run/new.erofs")
 	const show = "grep CapPrm /proc/self/status"
-	install(t, &container.Application{Services: []container.Service{
-		{Name: "user", User: "app", Args: script(show)},
-		{Name: "root", Args: script(show + idle), HealthCheck: &container.HealthCheck{Args: script(show + "; false"), Interval: pollInterval}},
+	installApplication(t, &container.Application{Services: []container.Service{
+		{Name: "user", User: "app", Args: shellArgs(show)},
+		{Name: "root", Args: shellArgs(show + idle), HealthCheck: &container.HealthCheck{Args: shellArgs(show + "; false"), Interval: pollInterval}},
 	}}, nil)
 
-	start(t, "user").expect("CapPrm:\t0000000000000000", "completed")
-	start(t, "root").expect("ready", "CapPrm:\t00000000800405fb", `health check: "CapPrm:\t00000000800405fb`).stop()
+	startService(t, "user").expectOutput("CapPrm:\t0000000000000000", "completed")
+	startService(t, "root").expectOutput("ready", "CapPrm:\t00000000800405fb", `health check: "CapPrm:\t00000000800405fb`).stopService()
 }
 
 func TestOnlyFailuresOfTheProgramUseUpRestarts(t *testing.T) {
@@ -126,11 +126,11 @@ func TestOnlyFailuresOfTheProgramUseUpRestarts(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	args := append(script("mkdir /"+canary+"; echo row >/"+canary+"/file; exit 3"), container.Text{{Variable: "NEEDED"}})
-	install(t, &container.Application{Services: []container.Service{{Name: "job", MaxRestarts: 1, Args: args}}}, map[string]string{"env": "{}"})
+	args := append(shellArgs("mkdir /"+canary+"; echo row >/"+canary+"/file; exit 3"), container.Text{{Variable: "NEEDED"}})
+	installApplication(t, &container.Application{Services: []container.Service{{Name: "job", MaxRestarts: 1, Args: args}}}, map[string]string{"env": "{}"})
 	expectExit := func(message string, want int) {
 		t.Helper()
-		job := start(t, "job").expect(message)
+		job := startService(t, "job").expectOutput(message)
 		err := job.cmd.Wait()
 		if job.cmd.ProcessState.ExitCode() != want {
 			t.Errorf("after %q, the launcher ended with %v, want code %d", message, err, want)
@@ -139,7 +139,7 @@ func TestOnlyFailuresOfTheProgramUseUpRestarts(t *testing.T) {
 
 	expectExit("NEEDED", container.ExitTryAgain)
 	expectExit("NEEDED", container.ExitTryAgain)
-	shell(t, `echo '{"NEEDED": "1"}' >"$1/container-0"`, credentialsDir)
+	runShell(t, `echo '{"NEEDED": "1"}' >"$1/container-0"`, credentialsDir)
 	expectExit("exited with code 3\n", 1)
 	expectExit("used up its restarts", container.ExitGiveUp)
 }
@@ -149,10 +149,10 @@ func TestDevelopmentWarnsAboutFiles(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	install(t, &container.Application{Development: true, Services: []container.Service{{
+	installApplication(t, &container.Application{Development: true, Services: []container.Service{{
 		Name: "app", Volumes: []container.Volume{{Name: "data", Target: "/data"}},
-		Args: script("mkdir -p /tmp /var/lib/app/a; echo row | tee /tmp/file /var/lib/app/a/file /var/lib/app/file /data/hook; chmod +x /data/hook"),
+		Args: shellArgs("mkdir -p /tmp /var/lib/app/a; echo row | tee /tmp/file /var/lib/app/a/file /var/lib/app/file /data/hook; chmod +x /data/hook"),
 	}}}, nil)
 
-	start(t, "app").expect(`if there is data in ["/var/lib/app"]`, `cannot run programs such as "/data/hook" on the volume data`, "completed")
+	startService(t, "app").expectOutput(`if there is data in ["/var/lib/app"]`, `cannot run programs such as "/data/hook" on the volume data`, "completed")
 }

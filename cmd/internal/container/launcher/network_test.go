@@ -54,7 +54,7 @@ type flow struct {
 	allowed         bool
 }
 
-func (f flow) check(t *testing.T, namespaces map[string]*os.File, want bool) {
+func (f flow) checkDelivery(t *testing.T, namespaces map[string]*os.File, want bool) {
 	destination, err := net.ResolveUDPAddr("udp4", f.address)
 	must(t, err)
 	receiver := listenIn(t, namespaces[f.to], (&net.UDPAddr{Port: destination.Port}).String())
@@ -102,11 +102,11 @@ func TestNetworkIsolation(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	install(t, &container.Application{
+	installApplication(t, &container.Application{
 		Networks: []container.Network{{Name: "front"}, {Name: "back", Internal: true}, {Name: "apart"}},
 		Services: []container.Service{
 			{
-				Name: "web", User: "app", Args: script("wget -qO /data/page http://store/row; httpd -h /data" + idle),
+				Name: "web", User: "app", Args: shellArgs("wget -qO /data/page http://store/row; httpd -h /data" + idle),
 				Networks: []container.Attachment{{Network: "back"}, {Network: "front"}},
 				Ports: []container.Port{
 					{Protocol: "tcp", Published: 8080, Target: 80},
@@ -114,15 +114,15 @@ func TestNetworkIsolation(t *testing.T) {
 					{Protocol: "udp", Published: 5001, Target: 5001, DevOnly: true},
 				},
 			},
-			{Name: "db", Args: script("httpd -h /data" + idle), Networks: []container.Attachment{{Network: "back", Aliases: []string{"store"}}}},
-			{Name: "other", Args: script(idle), Networks: []container.Attachment{{Network: "apart"}}},
+			{Name: "db", Args: shellArgs("httpd -h /data" + idle), Networks: []container.Attachment{{Network: "back", Aliases: []string{"store"}}}},
+			{Name: "other", Args: shellArgs(idle), Networks: []container.Attachment{{Network: "apart"}}},
 		},
 	}, nil)
-	shell(t, addHost)
-	start(t, "db").expect("ready").stop() // so that the next start is a restart
+	runShell(t, addHost)
+	startService(t, "db").expectOutput("ready").stopService() // so that the next start is a restart
 	files := map[string]string{"guest": "/proc/self/ns/net", "host": "/run/netns/host"}
 	for _, name := range []string{"db", "web", "other"} {
-		start(t, name).expect("ready", "started")
+		startService(t, name).expectOutput("ready", "started")
 		files[name] = "/proc/" + pidOf(t, name) + "/ns/net"
 	}
 	namespaces := map[string]*os.File{}
@@ -132,31 +132,31 @@ func TestNetworkIsolation(t *testing.T) {
 		defer namespace.Close()
 		namespaces[name] = namespace
 	}
-	shell(t, `nsenter --net="$1" ip route add default via 172.17.1.1`, files["db"]) // the firewall must not rely on a missing route
+	runShell(t, `nsenter --net="$1" ip route add default via 172.17.1.1`, files["db"]) // the firewall must not rely on a missing route
 
-	if page := shell(t, "ip netns exec host busybox wget -Y off -qO- http://192.0.2.2:8080/page"); page != "seed" {
+	if page := runShell(t, "ip netns exec host busybox wget -Y off -qO- http://192.0.2.2:8080/page"); page != "seed" {
 		t.Errorf("the published port answers the host with %q, want seed", page)
 	}
-	flow{name: "another service's loopback", from: "web", to: "db", address: "127.0.0.1:7"}.check(t, namespaces, false)
+	flow{name: "another service's loopback", from: "web", to: "db", address: "127.0.0.1:7"}.checkDelivery(t, namespaces, false)
 	for _, name := range []string{"web", "other"} {
-		page := shell(t, `nsenter --net="$1" timeout 20 busybox wget -Y off -qO- http://192.0.2.2:8080/page`, files[name])
+		page := runShell(t, `nsenter --net="$1" timeout 20 busybox wget -Y off -qO- http://192.0.2.2:8080/page`, files[name])
 		if page != "seed" {
 			t.Errorf("the published port answers %s with %q, want seed", name, page)
 		}
 	}
-	flow{name: "a published port, from an internal network", from: "db", to: "web", address: "192.0.2.2:5000"}.check(t, namespaces, false)
-	flow{name: "a development port", from: "host", to: "web", address: "192.0.2.2:5001"}.check(t, namespaces, false)
+	flow{name: "a published port, from an internal network", from: "db", to: "web", address: "192.0.2.2:5000"}.checkDelivery(t, namespaces, false)
+	flow{name: "a development port", from: "host", to: "web", address: "192.0.2.2:5001"}.checkDelivery(t, namespaces, false)
 	for _, f := range flows {
-		f.check(t, namespaces, f.allowed)
+		f.checkDelivery(t, namespaces, f.allowed)
 	}
 	// DHCP can give the guest a container's address. Packets for that container must not go to the one that publishes their port.
-	shell(t, "ip address add 172.17.2.9/32 dev uplink")
-	flow{name: "a container's address that the guest has too", from: "other", to: "web", address: "172.17.2.9:5000"}.check(t, namespaces, false)
+	runShell(t, "ip address add 172.17.2.9/32 dev uplink")
+	flow{name: "a container's address that the guest has too", from: "other", to: "web", address: "172.17.2.9:5000"}.checkDelivery(t, namespaces, false)
 	// Without the rules every refused packet arrives, so it is the firewall that stopped it.
-	shell(t, "nft delete table inet claviger")
+	runShell(t, "nft delete table inet claviger")
 	for _, f := range flows {
 		if !f.allowed {
-			f.check(t, namespaces, true)
+			f.checkDelivery(t, namespaces, true)
 		}
 	}
 }

@@ -40,7 +40,7 @@ const makeLayers = `umask 022
 // writeLayout makes an image with BusyBox, as a registry would serve it with Docker's media types.
 func writeLayout(t *testing.T) (layout, digest string) {
 	layout = t.TempDir()
-	shell(t, makeLayers, layout)
+	runShell(t, makeLayers, layout)
 	blobs := filepath.Join(layout, "blobs/sha256")
 	must(t, os.MkdirAll(blobs, 0o755))
 	store := func(content []byte, err error) string {
@@ -63,15 +63,15 @@ func TestPackingIsReproducible(t *testing.T) {
 	needRootAndPrograms(t)
 	layout, digest := writeLayout(t)
 	cache := t.TempDir()
-	first := shell(t, packCommand, layout, digest, cache)
-	second := shell(t, "umask 077; "+packCommand, layout, digest, t.TempDir())
-	shell(t, `cmp "$@"`, first, second)
+	first := runShell(t, packCommand, layout, digest, cache)
+	second := runShell(t, "umask 077; "+packCommand, layout, digest, t.TempDir())
+	runShell(t, `cmp "$@"`, first, second)
 
-	shell(t, `echo >>"$1/blobs/sha256/$(sha256sum <"$1/b.tar.zst" | cut -c-64)"`, layout)
-	if cached := shell(t, packCommand, layout, digest, cache); cached != first {
+	runShell(t, `echo >>"$1/blobs/sha256/$(sha256sum <"$1/b.tar.zst" | cut -c-64)"`, layout)
+	if cached := runShell(t, packCommand, layout, digest, cache); cached != first {
 		t.Errorf("with a cache: %s, want %s", cached, first)
 	}
-	if said := shell(t, "! "+packCommand, layout, digest, t.TempDir()); !strings.Contains(said, "does not match its digest") {
-		t.Errorf("packing a damaged layer printed %q, want a digest mismatch", said)
+	if output := runShell(t, "! "+packCommand, layout, digest, t.TempDir()); !strings.Contains(output, "does not match its digest") {
+		t.Errorf("packing a damaged layer printed %q, want a digest mismatch", output)
 	}
 }

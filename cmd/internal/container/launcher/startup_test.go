@@ -59,7 +59,7 @@ func TestSubnetCollisionsAreReported(t *testing.T) {
 	if !enterGuest(t) {
 		return
 	}
-	shell(t, `ip link add claviger0 up type bridge
+	runShell(t, `ip link add claviger0 up type bridge
 		ip address add 172.17.0.1/24 dev claviger0
 		ip link add uplink up type veth peer name host
 		ip address add 172.17.1.9/24 dev uplink

@@ -65,23 +65,23 @@ func startGuest(t *testing.T) *testGuest {
 		Services:   []container.Service{{Name: "db", HealthCheck: &container.HealthCheck{}}, {Name: "web"}},
 		LogReaders: []string{reader.Text()},
 	}
-	config := Config{Application: app, CertificateFile: g.path("both.pem"), ConditionsDir: g.dir, Command: g.prepareCommand, Log: slog.New(slog.DiscardHandler)}
+	config := Config{Application: app, CertificateFile: g.pathOf("both.pem"), ConditionsDir: g.dir, Command: g.prepareCommand, Log: slog.New(slog.DiscardHandler)}
 	ended := make(chan error)
 	go func() { ended <- Serve(t.Context(), listener, config) }()
 	t.Cleanup(func() { must(t, <-ended) })
 	return g
 }
 
-func (g *testGuest) path(name string) string { return filepath.Join(g.dir, name) }
+func (g *testGuest) pathOf(name string) string { return filepath.Join(g.dir, name) }
 
 func (g *testGuest) writeFile(name, content string) {
-	must(g.t, os.MkdirAll(filepath.Dir(g.path(name)), 0o700))
-	must(g.t, os.WriteFile(g.path(name), []byte(content), 0o600))
+	must(g.t, os.MkdirAll(filepath.Dir(g.pathOf(name)), 0o700))
+	must(g.t, os.WriteFile(g.pathOf(name), []byte(content), 0o600))
 }
 
 func (g *testGuest) prepareCommand(ctx context.Context, program string, args ...string) *exec.Cmd {
 	if program == "systemctl" {
-		return exec.CommandContext(ctx, "cat", g.path("units"))
+		return exec.CommandContext(ctx, "cat", g.pathOf("units"))
 	}
 	// Without --merge, --follow would show only the entries of this machine's current boot.
 	return exec.CommandContext(ctx, program, append([]string{"--directory=" + g.dir, "--merge"}, args...)...)
@@ -108,7 +108,7 @@ func (g *testGuest) appendToJournal(at time.Time, entries ...[]string) {
 		export.WriteString("\n")
 	}
 	g.writeFile("export", export.String())
-	output, err := exec.Command(journalImporter, "--output="+g.path("system.journal"), g.path("export")).CombinedOutput()
+	output, err := exec.Command(journalImporter, "--output="+g.pathOf("system.journal"), g.pathOf("export")).CombinedOutput()
 	if err != nil {
 		g.t.Fatalf("write the journal: %v\n%s", err, output)
 	}

@@ -154,7 +154,7 @@ func TestInterruptedResponseIsAnError(t *testing.T) {
 
 // replaceServer points the client at a handler that has the guest's certificate.
 func (g *testGuest) replaceServer(handler http.HandlerFunc) {
-	certificate, err := tls.LoadX509KeyPair(g.path("both.pem"), g.path("both.pem"))
+	certificate, err := tls.LoadX509KeyPair(g.pathOf("both.pem"), g.pathOf("both.pem"))
 	must(g.t, err)
 	server := httptest.NewUnstartedServer(handler)
 	server.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}}
@@ -174,7 +174,7 @@ func TestLogsOutliveRecoveryAndExpiry(t *testing.T) {
 	g.renewCertificate()
 	g.expectResult("the new certificate with the old bundle", withOldBundle, "")
 
-	must(t, os.Remove(g.path("both.pem")))
+	must(t, os.Remove(g.pathOf("both.pem")))
 	g.expectResult("after the agent has removed the certificate", g.connectAs(reader), "")
 	g.target.Now = g.target.Now.Add(time.Hour)
 	g.expectResult("after its expiry", g.connectAs(reader), "has expired")

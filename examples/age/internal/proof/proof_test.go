@@ -31,7 +31,7 @@ func questionWith(change func(*Question)) Question {
 	return q
 }
 
-func on(date string) Question { return questionWith(func(q *Question) { q.Date = date }) }
+func questionOnDate(date string) Question { return questionWith(func(q *Question) { q.Date = date }) }
 
 func mustProve(t *testing.T, p Prover, c Signed, q Question, clock time.Time) Signed {
 	t.Helper()
@@ -50,9 +50,9 @@ func wantError(t *testing.T, name string, err error, words string) {
 }
 
 // An answer reveals neither the date of birth nor the holder's key, and each verifier sees a different pseudonym.
-func TestAnAnswerNamesNobody(t *testing.T) {
+func TestAnswerDoesNotIdentifyTheHolder(t *testing.T) {
 	pseudonyms := map[string]bool{}
-	for _, q := range []Question{question, on(""), questionWith(func(q *Question) { q.Verifier = "cinema.example" })} {
+	for _, q := range []Question{question, questionOnDate(""), questionWith(func(q *Question) { q.Verifier = "cinema.example" })} {
 		answer := mustProve(t, prover, credential, q, now)
 		a, err := Check(answer, q, prover.PublicKey(), issuerPublic, now)
 		if err != nil {
@@ -80,9 +80,9 @@ func TestTheFunctionRefuses(t *testing.T) {
 	replayed := Sign(holder, Presentation{credential, question})
 	replayed.Payload = bytes.Replace(replayed.Payload, []byte("shop"), []byte("club"), 1)
 	for words, presentation := range map[string]Signed{
-		"not 18 years old":            Sign(holder, Presentation{credential, on("2030-02-28")}),
-		"has expired":                 Sign(holder, Presentation{credential, on("2035-01-02")}),
-		"not YYYY-MM-DD":              Sign(holder, Presentation{credential, on("tomorrow")}),
+		"not 18 years old":            Sign(holder, Presentation{credential, questionOnDate("2030-02-28")}),
+		"has expired":                 Sign(holder, Presentation{credential, questionOnDate("2035-01-02")}),
+		"not YYYY-MM-DD":              Sign(holder, Presentation{credential, questionOnDate("tomorrow")}),
 		"another holder":              Sign(other, Presentation{credential, question}),
 		"credential: the signature":   Sign(holder, Presentation{older, question}),
 		"presentation: the signature": replayed,
@@ -113,9 +113,9 @@ func TestTheVerifierRefuses(t *testing.T) {
 // host's.
 func TestTheHostSetsItsClockAhead(t *testing.T) {
 	yesterday := now.AddDate(0, 0, -1)
-	_, err := prover.Prove(Sign(holder, Presentation{credential, on("2030-02-28")}), now)
+	_, err := prover.Prove(Sign(holder, Presentation{credential, questionOnDate("2030-02-28")}), now)
 	wantError(t, "with a date", err, "not 18 years old")
-	_, err = Check(mustProve(t, prover, credential, on(""), now), on(""), prover.PublicKey(), issuerPublic, yesterday)
+	_, err = Check(mustProve(t, prover, credential, questionOnDate(""), now), questionOnDate(""), prover.PublicKey(), issuerPublic, yesterday)
 	wantError(t, "without a date", err, "the host's clock says 2030-03-01")
 }
 
@@ -124,7 +124,7 @@ func TestTheHolderRefuses(t *testing.T) {
 		q     Question
 		words string
 	}{
-		{question, "<nil>"}, {on("2030-03-02"), "<nil>"}, {on("2029-03-01"), "not about today"},
+		{question, "<nil>"}, {questionOnDate("2030-03-02"), "<nil>"}, {questionOnDate("2029-03-01"), "not about today"},
 		{questionWith(func(q *Question) { q.AtLeast = 30 }), "the age 30"}, {questionWith(func(q *Question) { q.Verifier = "club.example" }), "club.example"},
 	} {
 		_, err := Present(holder, credential, c.q, "shop.example", 18, now)

@@ -31,11 +31,11 @@ type layerFile struct {
 	content string
 }
 
-func regular(name, content string) layerFile {
+func regularFile(name, content string) layerFile {
 	return layerFile{tar.Header{Name: name, Size: int64(len(content))}, content}
 }
 
-func link(kind byte, name, target string) layerFile {
+func linkEntry(kind byte, name, target string) layerFile {
 	return layerFile{header: tar.Header{Typeflag: kind, Name: name, Linkname: target}}
 }
 
@@ -47,7 +47,7 @@ func must(t *testing.T, err error) {
 }
 
 // inspectLayers builds an image from the layers and inspects it. It compresses the first layer with gzip, and the others with zstd.
-func inspect(t *testing.T, layers ...[]layerFile) (Findings, error) {
+func inspectLayers(t *testing.T, layers ...[]layerFile) (Findings, error) {
 	image := &Image{cache: t.TempDir()}
 	must(t, createCache(image.cache))
 	for n, files := range layers {
@@ -76,14 +76,14 @@ func inspect(t *testing.T, layers ...[]layerFile) (Findings, error) {
 
 func TestBadLayers(t *testing.T) {
 	for reason, file := range map[string]layerFile{
-		`path "a/../../b" leaves`: regular("a/../../b", ""),
-		`path "/../b" leaves`:     regular("/../b", ""),
-		`to "../etc" leaves`:      link(tar.TypeLink, "a/b", "../etc"),
-		"is too long":             regular(strings.Repeat("a", maxPath+1), ""),
+		`path "a/../../b" leaves`: regularFile("a/../../b", ""),
+		`path "/../b" leaves`:     regularFile("/../b", ""),
+		`to "../etc" leaves`:      linkEntry(tar.TypeLink, "a/b", "../etc"),
+		"is too long":             regularFile(strings.Repeat("a", maxPath+1), ""),
 		"more than 32 GiB":        {header: tar.Header{Name: "huge", Size: maxBytes + 1}},
 		"not a valid tar":         {header: tar.Header{Name: "cut", Size: 9}},
 	} {
-		if _, err := inspect(t, []layerFile{file}); !strings.Contains(fmt.Sprint(err), reason) {
+		if _, err := inspectLayers(t, []layerFile{file}); !strings.Contains(fmt.Sprint(err), reason) {
 			t.Errorf("Inspect: error = %v, want %s", err, reason)
 		}
 	}
@@ -91,30 +91,30 @@ func TestBadLayers(t *testing.T) {
 
 func TestLinksAboveTheRoot(t *testing.T) {
 	for _, target := range []string{"../..", "/../etc"} {
-		base := []layerFile{link(tar.TypeSymlink, "./a/b", target), link(tar.TypeSymlink, "var/run", "../run"), regular("var/run/file", "")}
-		found, err := inspect(t, base)
+		base := []layerFile{linkEntry(tar.TypeSymlink, "./a/b", target), linkEntry(tar.TypeSymlink, "var/run", "../run"), regularFile("var/run/file", "")}
+		found, err := inspectLayers(t, base)
 		if err != nil || !slices.Equal(found.OutwardLinks, []string{"/a/b"}) {
 			t.Errorf("a link to %s: Inspect = %q, %v; want the outward link /a/b", target, found, err)
 		}
-		for _, file := range []layerFile{regular("a/b/c/d", ""), regular("a/b/.wh.c", ""), link(tar.TypeLink, "c", "a/b/c")} {
-			_, err := inspect(t, base, []layerFile{file})
+		for _, file := range []layerFile{regularFile("a/b/c/d", ""), regularFile("a/b/.wh.c", ""), linkEntry(tar.TypeLink, "c", "a/b/c")} {
+			_, err := inspectLayers(t, base, []layerFile{file})
 			if !strings.Contains(fmt.Sprint(err), `through the link "/a/b"`) {
 				t.Errorf("with a link to %s, the entry %s: error = %v, want a refusal of the path through that link", target, file.header.Name, err)
 			}
 		}
-		_, err = inspect(t, base, []layerFile{link(tar.TypeDir, "a/b/", ""), regular("a/b/c", "")})
+		_, err = inspectLayers(t, base, []layerFile{linkEntry(tar.TypeDir, "a/b/", ""), regularFile("a/b/c", "")})
 		must(t, err)
 	}
 }
 
 func TestPrivateKeysThatRemainInTheImage(t *testing.T) {
-	got, err := inspect(t, []layerFile{
-		regular("./deleted", privateKey), regular("deleted-not", privateKey), link(tar.TypeLink, "linked", "deleted"),
-		regular("replaced", privateKey), regular("opaque/old", privateKey), regular("library.so", "\x00"+privateKey),
-		regular("across-chunks", strings.Repeat("a", 64<<10-9)+privateKey), regular("/store.p12", "\x00"),
-		link(tar.TypeSymlink, "var/run", "../run"), link(tar.TypeSymlink, "log", "/dev/stdout"), regular("..data", ""),
+	got, err := inspectLayers(t, []layerFile{
+		regularFile("./deleted", privateKey), regularFile("deleted-not", privateKey), linkEntry(tar.TypeLink, "linked", "deleted"),
+		regularFile("replaced", privateKey), regularFile("opaque/old", privateKey), regularFile("library.so", "\x00"+privateKey),
+		regularFile("across-chunks", strings.Repeat("a", 64<<10-9)+privateKey), regularFile("/store.p12", "\x00"),
+		linkEntry(tar.TypeSymlink, "var/run", "../run"), linkEntry(tar.TypeSymlink, "log", "/dev/stdout"), regularFile("..data", ""),
 	}, []layerFile{
-		regular(".wh.deleted", ""), regular("replaced", "text"), regular("opaque/new", privateKey), regular("opaque/.wh..wh..opq", ""),
+		regularFile(".wh.deleted", ""), regularFile("replaced", "text"), regularFile("opaque/new", privateKey), regularFile("opaque/.wh..wh..opq", ""),
 	})
 	want := []string{"/across-chunks", "/deleted-not", "/linked", "/opaque/new", "/store.p12"}
 	if err != nil || !slices.Equal(got.PrivateKeys, want) {

@@ -20,10 +20,10 @@ import (
 
 // launcherVariable makes the test binary act as the launcher, which sets up a guest's mounts, limits and seccomp filter, and then
 // executes the guest's program. Its value is a launchPlan in JSON.
-const insideVariable = "CLAVIGER_EGO_INSIDE"
+const launcherVariable = "CLAVIGER_EGO_INSIDE"
 
 // launchPlan tells the launcher which program to run, and in which environment.
-type plan struct {
+type launchPlan struct {
 	Binary string
 	Args   []string
 	Env    []string
@@ -34,22 +34,22 @@ type plan struct {
 }
 
 // exitLaunchFailed is the launcher's exit code if it cannot execute the guest's program.
-const exitCannot = 77
+const exitLaunchFailed = 77
 
 // skipOrFail ends a test whose guest did not start. It skips if the system forbids private mounts or seccomp filters, as containers often
 // do.
-func skipOrFail(t testing.TB, err error, said string) {
+func skipOrFail(t testing.TB, err error, output string) {
 	t.Helper()
 	switch {
 	case errors.Is(err, errNoListener), errors.Is(err, unix.EPERM), errors.Is(err, unix.ENOSPC):
-		t.Skipf("SKIPPED: this system does not let a process have a root, a seccomp filter and a supervisor of its own: %v: %s", err, said)
+		t.Skipf("SKIPPED: this system does not let a process have a root, a seccomp filter and a supervisor of its own: %v: %s", err, output)
 	case err != nil:
-		t.Fatalf("start the guest: %v\n%s", err, said)
+		t.Fatalf("start the guest: %v\n%s", err, output)
 	}
 }
 
 func TestMain(m *testing.M) {
-	raw, inside := os.LookupEnv(insideVariable)
+	raw, inside := os.LookupEnv(launcherVariable)
 	if !inside {
 		code := m.Run()
 		if err := binaries.remove(); err != nil {
@@ -58,14 +58,14 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(code)
 	}
-	fmt.Fprintln(os.Stderr, become(raw))
-	os.Exit(exitCannot)
+	fmt.Fprintln(os.Stderr, execGuest(raw))
+	os.Exit(exitLaunchFailed)
 }
 
 // execGuest replaces this process with the guest's program. It returns only if it fails.
-func become(raw string) error {
+func execGuest(raw string) error {
 	runtime.LockOSThread() // the filter applies to one thread, which must also call execveat
-	var p plan
+	var p launchPlan
 	if err := json.Unmarshal([]byte(raw), &p); err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func become(raw string) error {
 	if err != nil {
 		return err
 	}
-	if err := confine(guestSocket); err != nil {
+	if err := installFilter(guestSocket); err != nil {
 		return err
 	}
 	// What this thread does from here on is answered by the supervisor.
@@ -139,8 +139,8 @@ const guestSocket = 3
 // installFilter puts this thread under the seccomp filter, and sends the notification descriptor to the supervisor. A filtered call would
 // block until the supervisor has that descriptor. So everything is allocated first, and Go's runtime makes no call between seccomp and
 // sendmsg.
-func confine(socket int) error {
-	filter := program()
+func installFilter(socket int) error {
+	filter := buildFilter()
 	prog := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	one, rights := []byte{0}, unix.UnixRights(0)
 	content := unix.Iovec{Base: &one[0], Len: 1}
@@ -163,20 +163,20 @@ func confine(socket int) error {
 
 // buildFilter returns a BPF program that allows the calls that behave in EGo as on Linux, and sends all others to the supervisor.
 // Frequent calls must be decided in the filter: the supervisor is slow, and Go may start another thread while one waits for it.
-func program() []unix.SockFilter {
+func buildFilter() []unix.SockFilter {
 	const (
 		load  = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
 		equal = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
 		ret   = unix.BPF_RET | unix.BPF_K
 	)
 	const number, architecture, firstArgument = 0, 4, 16 // offsets in struct seccomp_data
-	ask := unix.SockFilter{Code: ret, K: unix.SECCOMP_RET_USER_NOTIF}
+	notify := unix.SockFilter{Code: ret, K: unix.SECCOMP_RET_USER_NOTIF}
 	p := []unix.SockFilter{
 		{Code: load, K: architecture},
 		{Code: equal, Jt: 1, K: unix.AUDIT_ARCH_X86_64},
 		{Code: ret, K: unix.SECCOMP_RET_KILL_PROCESS},
 	}
-	for nr, c := range served {
+	for nr, c := range supportedCalls {
 		if c.serve != nil && len(c.limits) == 0 {
 			continue
 		}
@@ -186,11 +186,11 @@ func program() []unix.SockFilter {
 			for i, v := range l.values {
 				check = append(check, unix.SockFilter{Code: equal, Jt: uint8(len(l.values) - i), K: v}) // a match jumps to the next limit
 			}
-			check = append(check, ask)
+			check = append(check, notify)
 		}
 		check = append(check, unix.SockFilter{Code: ret, K: unix.SECCOMP_RET_ALLOW})
 		p = append(p, unix.SockFilter{Code: load, K: number}, unix.SockFilter{Code: equal, Jf: uint8(len(check)), K: nr})
 		p = append(p, check...)
 	}
-	return append(p, ask)
+	return append(p, notify)
 }

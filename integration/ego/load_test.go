@@ -22,24 +22,24 @@ import (
 )
 
 // concurrentClients is the number of clients of each kind. It exceeds the number of threads that an enclave has.
-const crowdSize = maxThreads + 15
+const concurrentClients = maxThreads + 15
 
-const crowdCode = `export async function put(v) { await kv.put("k", v); return kv.get("k"); }`
+const storingFunction = `export async function put(v) { await kv.put("k", v); return kv.get("k"); }`
 
 // runConcurrentClients loads all daemons at once, to show that they stay within EGo's thread limit. There are three kinds of client:
 //   - Owners deploy and call projects. Each project has its own store, and each write blocks a thread until it is on the disk.
 //   - Apps request keys.
 //   - Unauthenticated clients connect to a node with clocks that are hours ahead. The node's cached evidence is too old for them, so
 //     each needs a new quote, which also blocks a thread.
-func (s *site) crowd() error {
+func (s *site) runConcurrentClients() error {
 	runtime, err := s.runtimeKey(s.t.Context(), nil)
 	if err != nil {
 		return err
 	}
 	group, ctx := errgroup.WithContext(s.t.Context())
-	for i := range crowdSize {
-		group.Go(func() error { return s.project(ctx, runtime, i) })
-		group.Go(func() error { return s.app(ctx, i) })
+	for i := range concurrentClients {
+		group.Go(func() error { return s.deployAndCallProject(ctx, runtime, i) })
+		group.Go(func() error { return s.requestKeyAsApp(ctx, i) })
 		group.Go(func() error {
 			_, err := s.runtimeKey(ctx, func() time.Time { return time.Now().Add(2 * time.Hour) })
 			return err
@@ -49,8 +49,8 @@ func (s *site) crowd() error {
 }
 
 // clientConfig configures an app's client, or an unauthenticated one if tee is nil. It sends no collateral, because the nodes fetch it.
-func (s *site) config(tee enclave.TEE) client.Config {
-	c := client.Config{ClusterID: s.cluster, Endpoints: []string{s.at(101), s.at(102), s.at(103)}, Root: s.world.Root()}
+func (s *site) clientConfig(tee enclave.TEE) client.Config {
+	c := client.Config{ClusterID: s.cluster, Endpoints: []string{s.addressAt(101), s.addressAt(102), s.addressAt(103)}, Root: s.world.Root()}
 	if tee != nil {
 		c.Attest = ratls.Attester(tee.Quote, func(context.Context, []byte) (*attest.Collateral, error) { return nil, nil })
 	}
@@ -59,7 +59,7 @@ func (s *site) config(tee enclave.TEE) client.Config {
 
 // runtimeKey fetches from a node the public key to which function calls are encrypted.
 func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.PublicKeyReply, error) {
-	config := s.config(nil)
+	config := s.clientConfig(nil)
 	config.Clock = clock
 	config.Endpoints = config.Endpoints[:1]
 	c, err := client.New(config)
@@ -71,7 +71,7 @@ func (s *site) runtimeKey(ctx context.Context, clock func() time.Time) (api.Publ
 }
 
 // requestKeyAsApp requests a key from a new simulated machine.
-func (s *site) app(ctx context.Context, i int) error {
+func (s *site) requestKeyAsApp(ctx context.Context, i int) error {
 	machine, err := s.world.Machine(fmt.Sprint("crowd-", i))
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func (s *site) app(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	c, err := client.New(s.config(tee))
+	c, err := client.New(s.clientConfig(tee))
 	if err != nil {
 		return err
 	}
@@ -92,17 +92,17 @@ func (s *site) app(ctx context.Context, i int) error {
 	return nil
 }
 
-// project deploys code as a new owner and calls it.
-func (s *site) project(ctx context.Context, runtime api.PublicKeyReply, i int) error {
+// deployAndCallProject deploys code as a new owner and calls it.
+func (s *site) deployAndCallProject(ctx context.Context, runtime api.PublicKeyReply, i int) error {
 	owner := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i)}, ed25519.SeedSize))
 	id, err := functions.ProjectIDOf(owner.Public().(ed25519.PublicKey), "crowd")
 	if err != nil {
 		return err
 	}
-	c := functions.Client{Endpoint: "http://" + s.at(301), Target: functions.Target{
-		RuntimeKey: runtime.PublicKey, Runtime: runtime.Constraint, Project: id, Code: functions.HashCode([]byte(crowdCode)),
+	c := functions.Client{Endpoint: "http://" + s.addressAt(301), Target: functions.Target{
+		RuntimeKey: runtime.PublicKey, Runtime: runtime.Constraint, Project: id, Code: functions.HashCode([]byte(storingFunction)),
 	}}
-	if _, err := c.Deploy(ctx, owner, "crowd", []byte(crowdCode), 1); err != nil {
+	if _, err := c.Deploy(ctx, owner, "crowd", []byte(storingFunction), 1); err != nil {
 		return fmt.Errorf("project %d: %w", i, err)
 	}
 	for _, want := range []string{`"one"`, `"two"`} {

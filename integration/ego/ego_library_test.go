@@ -34,30 +34,30 @@ var plainApp = sim.Image{Kind: enclave.SGX, Name: "an app with EGo's helpers", S
 func TestEGosHelpers(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	s.listen = ", ego: " + s.at(401)
-	s.found()
-	constraint := s.policy(t.Context())
+	s.listen = ", ego: " + s.addressAt(401)
+	s.bootstrapCluster()
+	constraint := s.createPolicy(t.Context())
 	node := nodeImage.MREnclave()
 	request := fmt.Sprintf(`{"constraint":%q,"name":"db","purpose":"aes-256"}`, constraint)
 
-	s.write("app/data", "") // creates the directory that the enclave mounts
-	p := s.start("app", plainApp, 0, "\n", "ask", "https://"+s.at(401), hex.EncodeToString(node[:]), request)
+	s.writeFile("app/data", "") // creates the directory that the enclave mounts
+	p := s.startDaemon("app", plainApp, 0, "\n", "ask", "https://"+s.addressAt(401), hex.EncodeToString(node[:]), request)
 	<-p.Done()
 	status, body, _ := strings.Cut(p.Output(), " ")
 	var got api.KeyReply
 	if err := json.Unmarshal([]byte(body), &got); status != "200" || err != nil || got.ClusterID != s.cluster {
 		t.Fatalf("the app printed %s (%v), want status 200 and a key from this cluster", p.Output(), err)
 	}
-	if key := s.keyOf(t.Context(), constraint); !bytes.Equal(got.Key, key) {
+	if key := s.requestKeyWithClient(t.Context(), constraint); !bytes.Equal(got.Key, key) {
 		t.Error("the app gets different keys through EGo's library and through kds/client")
 	}
-	p = s.start("app", plainApp, 0, "\n", "ask", "https://"+s.at(401), strings.Repeat("00", 32), request)
+	p = s.startDaemon("app", plainApp, 0, "\n", "ask", "https://"+s.addressAt(401), strings.Repeat("00", 32), request)
 	<-p.Done()
 	if !strings.Contains(p.Output(), "not the node that the app trusts") {
 		t.Errorf("the app expects another MRENCLAVE, and must refuse the node, but printed: %s", p.Output())
 	}
 
-	s.start("app", plainApp, 0, "serving", "serve", s.at(402))
+	s.startDaemon("app", plainApp, 0, "serving", "serve", s.addressAt(402))
 	own, err := policy.ParseConstraint(plainApp.Constraint())
 	if err != nil {
 		t.Fatal(err)
@@ -74,21 +74,21 @@ func TestEGosHelpers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	resp, err := (&http.Client{Transport: d.HTTPTransport()}).Get("https://" + s.at(402))
+	resp, err := (&http.Client{Transport: d.HTTPTransport()}).Get("https://" + s.addressAt(402))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	said, err := io.ReadAll(resp.Body)
-	if err != nil || string(said) != "hello from EGo" || seen.SGX == nil || seen.SGX.MREnclave != plainApp.MREnclave() {
-		t.Errorf("GET from the app = %q, %v, with the claims %+v; want its greeting and its MRENCLAVE", said, err, seen.SGX)
+	greeting, err := io.ReadAll(resp.Body)
+	if err != nil || string(greeting) != "hello from EGo" || seen.SGX == nil || seen.SGX.MREnclave != plainApp.MREnclave() {
+		t.Errorf("GET from the app = %q, %v, with the claims %+v; want its greeting and its MRENCLAVE", greeting, err, seen.SGX)
 	}
 }
 
 // createPolicy creates a policy that allows plainApp with the key-bound evidence of EGo's library, and returns its constraint.
-func (s *site) policy(ctx context.Context) string {
+func (s *site) createPolicy(ctx context.Context) string {
 	s.t.Helper()
-	c := s.client(nil)
+	c := s.newClient(nil)
 	alice := governtest.New(1)
 	operator := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 	raw, err := api.NewAdmin(s.cluster, 1, 1, &api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1})
@@ -113,7 +113,7 @@ func (s *site) policy(ctx context.Context) string {
 }
 
 // requestKeyWithClient returns the key that plainApp gets through kds/client.
-func (s *site) keyOf(ctx context.Context, constraint string) []byte {
+func (s *site) requestKeyWithClient(ctx context.Context, constraint string) []byte {
 	s.t.Helper()
 	machine, err := s.world.Machine("elsewhere")
 	if err != nil {
@@ -123,16 +123,16 @@ func (s *site) keyOf(ctx context.Context, constraint string) []byte {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	key, _, err := s.client(tee).Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
+	key, _, err := s.newClient(tee).Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	return key.Reveal()
 }
 
-func (s *site) client(tee enclave.TEE) *client.Client {
+func (s *site) newClient(tee enclave.TEE) *client.Client {
 	s.t.Helper()
-	config := s.config(tee)
+	config := s.clientConfig(tee)
 	config.Endpoints = config.Endpoints[:1]
 	c, err := client.New(config)
 	if err != nil {
