@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// TestParseBuild: a refused app names one build, and 'policy allow' lets in no more than that.
+// ParseBuild accepts only a constraint that identifies exactly one build, so that 'policy allow' cannot allow more than that build.
 func TestParseBuild(t *testing.T) {
 	t.Parallel()
 	code, guest := strings.Repeat("4f", 32), strings.Repeat("7a", 48)
@@ -19,7 +19,7 @@ func TestParseBuild(t *testing.T) {
 		"TD:" + guest + " RTMR1:" + guest + " RTMR2:" + guest: {TDX: &govern.TDX{MRTD: guest, RTMR1: guest, RTMR2: guest}},
 	} {
 		if got, _, err := ParseBuild("BUILD", text); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, %v", text, got, err)
+			t.Errorf("ParseBuild(%q) = %+v, %v; want %+v", text, got, err, want)
 		}
 	}
 	for _, text := range []string{
@@ -27,9 +27,9 @@ func TestParseBuild(t *testing.T) {
 		"POLICY:" + code,
 	} {
 		if got, _, err := ParseBuild("BUILD", text); err == nil {
-			t.Errorf("%q lets in %+v", text, got)
+			t.Errorf("ParseBuild(%q) = %+v, want an error", text, got)
 		} else if _, usage := errors.AsType[*cli.UsageError](err); !usage {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("ParseBuild(%q): got %v, want a usage error", text, err)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestPrintedEntriesCanBeRevoked(t *testing.T) {
 		text, ok := RevokeArgument(entry)
 		got, err := ParseBuildToRevoke(text)
 		if !ok || err != nil || !reflect.DeepEqual(got, entry) || strings.Contains(text, "\n") {
-			t.Errorf("%q, %v is read as %s, %v", text, ok, &got, err)
+			t.Errorf("RevokeArgument = %q, %v, which parses as %s, %v; want one line that parses as the original entry", text, ok, &got, err)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestAllowingARevokedBuildWarns(t *testing.T) {
 	} {
 		says := warnOfRevokedBuilds(history, &govern.Document{Allow: entries{kept, c.added}})
 		if len(says) != c.warnings {
-			t.Errorf("%s: %q", name, says)
+			t.Errorf("allow %s: warnings = %q, want %d", name, says, c.warnings)
 		}
 	}
 }

@@ -12,7 +12,7 @@ func TestApproversAreToldThatTheyConfirmSecrets(t *testing.T) {
 	for register, want := range map[string]bool{"": true, "db": false} {
 		says := strings.Join(ExplainStep(&govern.Statement{Kind: govern.ConfirmRegisters, Name: "acme/shop", Register: register}, nil), "\n")
 		if strings.Contains(says, "SECRETS") != want {
-			t.Errorf("register %q: %s", register, says)
+			t.Errorf("register %q: the explanation is %q; want a mention of SECRETS: %t", register, says, want)
 		}
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Google's measurement beside kernel_hashes would let in any kernel. Builds that can run there keep all their demands.
+// firmwareEntries selects only the entries that can be extended to Google's firmware, and keeps all their requirements. It must skip
+// an entry with kernel_hashes, which would allow any kernel if it were combined with Google's measurement.
 func TestFirmwareEntries(t *testing.T) {
 	t.Parallel()
 	d := &govern.Document{Allow: []govern.Alternative{
@@ -21,7 +22,7 @@ func TestFirmwareEntries(t *testing.T) {
 	}}
 	entries := firmwareEntries(d)
 	if again, err := alternativesOf(entries); err != nil || !reflect.DeepEqual(again, d.Allow[:2]) || !entries[0].RTMR0 {
-		t.Errorf("%+v, %v", entries, err)
+		t.Errorf("firmwareEntries = %+v, converted back with error %v; want the first two entries, including RTMR0", entries, err)
 	}
 }
 
@@ -37,9 +38,9 @@ func TestANewBuildWithoutTheAnnouncedFirmwareIsNamed(t *testing.T) {
 	}
 	old := allow("aa/01", "bb/01")
 	if says := DocumentRemarks(old, allow("aa/01", "bb/01", "aa/02", "aa/03"), 0); len(says) != 1 || !strings.Contains(says[0], "refused on firmware bb") {
-		t.Errorf("%q", says)
+		t.Errorf("new builds on one of two firmwares: remarks = %q, want one that names firmware bb", says)
 	}
 	if says := DocumentRemarks(old, allow("aa/02", "bb/02"), 0); len(says) != 1 || !strings.Contains(says[0], "claviger key rotate") {
-		t.Errorf("the build has both: %q", says)
+		t.Errorf("a new build on both firmwares: remarks = %q, want only the advice to rotate", says)
 	}
 }

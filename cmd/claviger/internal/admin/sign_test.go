@@ -36,7 +36,8 @@ func TestReformattedKeysSign(t *testing.T) {
 	}
 }
 
-// An approver gets nothing to sign that allows more than its description says, even from a cluster that has accepted it.
+// A field such as max_age could smuggle in a constraint token that the description does not show. PlanOf must refuse such a statement,
+// even if the cluster has accepted it, so that no approver signs it.
 func TestNobodySignsSmuggledTokens(t *testing.T) {
 	t.Parallel()
 	for age, want := range map[string]error{"P90D": nil, "P90D C:" + strings.Repeat("ee", 32): govern.ErrDocument} {

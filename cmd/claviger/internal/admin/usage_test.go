@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Each node has seen users of its own. Who is asked to approve a change learns that one of them has not answered, and not that nobody
-// would lose access.
+// Each node knows only the workloads that it has served. If a node does not answer, the preview of a change must name that node, or
+// the approver would conclude that no workload loses access.
 func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	t.Parallel()
 	members := []api.Member{{Slot: "a"}, {Slot: "b"}, {Slot: "c"}}
@@ -23,18 +23,18 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 		return api.Usage{}, nil
 	})
 	if !errors.Is(err, away) || u == nil {
-		t.Fatalf("%+v, %v", u, err)
+		t.Fatalf("node b does not answer: got %+v, %v; want the partial usage and the node's error", u, err)
 	}
 	trial := TrialOf("acme/orders", u)
 	raw, err := json.Marshal(trial)
 	if err != nil || !strings.Contains(string(raw), `"missing":["b"]`) {
-		t.Errorf("for programs: %s, %v", raw, err)
+		t.Errorf("the preview as JSON = %s, %v; want node b listed as missing", raw, err)
 	}
 	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, nil }); err != nil || len(u.missing) != 0 {
-		t.Errorf("all answer: %+v, %v", u, err)
+		t.Errorf("all nodes answer: got %+v, %v; want no missing node", u, err)
 	}
 	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, away }); u != nil || !errors.Is(err, away) {
-		t.Errorf("nobody answers: %+v, %v", u, err)
+		t.Errorf("no node answers: got %+v, %v; want only an error", u, err)
 	}
 }
 

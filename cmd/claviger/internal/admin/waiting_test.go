@@ -52,9 +52,9 @@ func signStatement(t *testing.T, st *govern.Statement, by ...governtest.Person) 
 type waitingCase struct {
 	name             string
 	waiting, next    govern.Statement
-	rejectedBy       people // of waiting
-	earlier, signers people // of next
-	want, wantStrict string // see outcome; wantStrict defaults to want
+	rejectedBy       people // who has rejected the waiting proposal
+	earlier, signers people // who has already signed the next statement, and who signs it now
+	want, wantStrict string // results of checkOutcome; wantStrict defaults to want
 }
 
 // outcome returns "refused", "warned", "listed" or "unaffected".

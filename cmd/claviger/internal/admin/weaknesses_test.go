@@ -10,18 +10,18 @@ import (
 
 var launch = strings.Repeat("a1", 48)
 
-// refusedIfNew checks that a new alternative is refused, and that one in force stays with a warning.
+// refusedIfNew checks that the entry is refused when it is added, but only causes a warning if the policy already has it.
 func refusedIfNew(t *testing.T, x govern.SNP, want string) {
 	t.Helper()
 	allow := []govern.Alternative{{SNP: &x}}
 	if err := checkNewBuilds(nil, allow); err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("new: %v, want %q", err, want)
+		t.Errorf("add the entry: got %v, want an error with %q", err, want)
 	}
 	if err := checkNewBuilds([]govern.Alternative{{SNP: new(x)}}, allow); err != nil {
-		t.Errorf("in force: %v", err)
+		t.Errorf("keep the existing entry: %v", err)
 	}
 	if says := weaknessWarnings(&govern.Document{Allow: allow}); len(says) != 1 {
-		t.Errorf("warnings: %q", says)
+		t.Errorf("warnings = %q, want one", says)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestMilanMustBeNamedExplicitly(t *testing.T) {
 	for tokens, want := range map[string][]string{"": {"genoa", "turin"}, " AMDCPU:milan": {"milan"}} {
 		a, said, err := ParseBuild("BUILD", "SNP:"+launch+" KERNEL_HASHES"+tokens)
 		if err != nil || !slices.Equal(a.SNP.Processors, want) || strings.Contains(strings.Join(said, "\n"), "NOT Milan") != (tokens == "") {
-			t.Errorf("%q: %+v, %v, %s", tokens, a.SNP, err, said)
+			t.Errorf("ParseBuild with %q = %+v, %v, notes %q; want the processors %q, and a note if Milan is left out", tokens, a.SNP, err, said, want)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func TestEntryWithoutRTMR0IsWeakButNotRefused(t *testing.T) {
 		}
 		for where, text := range map[string]string{"policy allow": strings.Join(said, "\n"), "the approvers' text": strings.Join(DocumentRemarks(nil, d, 0), "\n")} {
 			if strings.Contains(text, "lacks RTMR0") != weak || strings.Contains(text, "--machine-log") != weak {
-				t.Errorf("%q: %s says %q", rtmr0, where, text)
+				t.Errorf("entry with %q: %s has %q; want a warning about RTMR0: %t", rtmr0, where, text, weak)
 			}
 		}
 	}
@@ -91,7 +91,7 @@ func TestEntryWithoutInitDataBesidePodsIsWeak(t *testing.T) {
 	} {
 		says := strings.Join(weaknessWarnings(&govern.Document{Allow: c.allow}), "\n")
 		if (says != "") != c.weak || strings.Contains(says, "alternative 2: it does not pin init data") != c.weak {
-			t.Errorf("%s: %q", name, says)
+			t.Errorf("%s: warnings = %q; want a warning about init data: %t", name, says, c.weak)
 		}
 	}
 }

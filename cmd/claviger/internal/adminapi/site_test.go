@@ -59,7 +59,8 @@ func must[V any](value V, err error) V {
 	return value
 }
 
-// site is a cluster in fake time. Alice and Bob must both approve acme/shop, which allows the builds old and new.
+// site is a simulated cluster in fake time, with one admin API server each for Alice, Bob and a writer of secrets. Alice and Bob must
+// both approve changes of the policy acme/shop, which allows the builds "old" and "new".
 type site struct {
 	t                  *testing.T
 	network            faulttest.LossyNetwork
@@ -79,6 +80,7 @@ func readOrEmpty(file string) string {
 	return string(raw)
 }
 
+// onSite runs a test against a new cluster. The cluster file and the keys are in the working directory.
 func onSite(t *testing.T, nodes int, test func(s *site)) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen

@@ -101,7 +101,7 @@ func TestFailedOutputLosesNoLine(t *testing.T) {
 	cursorFile := filepath.Join(t.TempDir(), "cursor")
 	out := &collector{capacity: 1}
 	if err := newTestReader(t, &fakeTrail{lines: 3}, out, cursorFile).follow(t.Context()); !errors.Is(err, io.ErrShortWrite) {
-		t.Fatalf("a full disk gives %v", err)
+		t.Fatalf("follow with a full disk: got %v, want ErrShortWrite", err)
 	}
 	out.capacity = 9
 	if err := newTestReader(t, &fakeTrail{lines: 3}, out, cursorFile).printNewLines(t.Context()); err != nil {
@@ -177,7 +177,7 @@ func TestSinceSaysWhatItHides(t *testing.T) {
 		t.Fatal(err)
 	}
 	if notices := fmt.Sprint(r.streams.Err); !strings.Contains(notices, "3 key releases and 1 gap") {
-		t.Errorf("backdated lines and their gap leave no trace: %q", notices)
+		t.Errorf("notices = %q, want them to count the 3 key releases and 1 gap that --since hides", notices)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestNamesCannotForgeRows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Count(out.String(), "\n") != 2 || strings.ContainsAny(out.String(), "\t\r\x1b\u202e") {
-		t.Errorf("the table is %q", &out)
+		t.Errorf("table = %q, want a header and one row without control characters", &out)
 	}
 }
 
@@ -217,6 +217,6 @@ func TestExpiredGrantIsExplained(t *testing.T) {
 		t.Error(err)
 	}
 	if err := g.checkScope(&testPolicy, end); !strings.Contains(fmt.Sprint(err), "expired after 2027-01-01") {
-		t.Errorf("an expired grant gives %v", err)
+		t.Errorf("check an expired grant: got %v, want an error with its expiry date", err)
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// oneStore returns a backup of one store, and the directory that it is from.
+// oneStore creates a store in a new directory, and returns a backup of it and that directory.
 func oneStore(t *testing.T) (b *backup.Backup, dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -51,7 +51,7 @@ func oneStore(t *testing.T) (b *backup.Backup, dir string) {
 	return b, dir
 }
 
-// names returns what is in a directory.
+// names returns the names in a directory, separated by spaces.
 func names(t *testing.T, dir string) string {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -65,8 +65,8 @@ func names(t *testing.T, dir string) string {
 	return strings.Join(list, " ")
 }
 
-// TestRestoreFillsEmptyDirectoriesAndKeepsOldData: a backup goes into new and empty directories, mounted disks included. Whatever fails or is interrupted, what was there
-// is still there.
+// A restore fills a new or empty directory, including a mount point that has only lost+found. A restore that fails or is interrupted
+// leaves the existing files as they were.
 func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 	t.Parallel()
 	b, running := oneStore(t)
@@ -81,44 +81,44 @@ func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 	stop()
 	for _, name := range []string{"disk", "link", "new", "full"} {
 		if old, err := restoreDirectory(interrupted, b, in(name), true); old != "" || !errors.Is(err, context.Canceled) {
-			t.Errorf("%s, interrupted: %q, %v", name, old, err)
+			t.Errorf("interrupted restore into %s: got %q, %v; want context.Canceled and no directory set aside", name, old, err)
 		}
 	}
 	if got := names(t, at) + ", " + names(t, in("disk")) + names(t, in("empty")) + ", " + names(t, in("full")); got != "disk empty full link, lost+found, precious" {
-		t.Errorf("after interruptions: %s", got)
+		t.Errorf("the interrupted restores have changed the directories: %s", got)
 	}
 	if _, err := restoreDirectory(t.Context(), b, in("full"), false); !isUsage(err) {
-		t.Errorf("a directory with something in it: %v", err)
+		t.Errorf("restore into a non-empty directory: got %v, want a usage error", err)
 	}
 	for _, name := range []string{"disk", "link", "below/new", "full"} {
 		old, err := restoreDirectory(t.Context(), b, in(name), true)
 		if err != nil || (old != "") != (name == "full") {
-			t.Errorf("%s: %q, %v", name, old, err)
+			t.Errorf("restore into %s: old directory %q, error %v; want success, and an old directory only for full", name, old, err)
 			continue
 		}
 		if got := strings.Replace(names(t, in(name)), "lost+found ", "", 1); got != "backup.json notes.a" {
-			t.Errorf("%s has %s", name, got)
+			t.Errorf("after the restore, %s contains %q, want backup.json and notes.a", name, got)
 		}
 		if old != "" && names(t, old) != "precious" {
-			t.Errorf("%s has %s", old, names(t, old))
+			t.Errorf("the old directory %s contains %q, want precious", old, names(t, old))
 		}
 	}
 	if info, err := os.Lstat(in("link")); err != nil || info.Mode()&os.ModeSymlink == 0 {
-		t.Errorf("the link: %v, %v", info, err)
+		t.Errorf("Lstat of the link after the restore = %v, %v; want it to remain a link", info, err)
 	}
 	unlock, err := persist.Dir(running).Lock("notes.lock")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := restoreDirectory(t.Context(), b, running, true); !isUsage(err) || !strings.Contains(err.Error(), "open") {
-		t.Errorf("the directory of a running process: %v", err)
+		t.Errorf("restore into the directory of a running process: got %v, want a usage error about an open store", err)
 	}
 	if err := unlock(); err != nil {
 		t.Error(err)
 	}
 }
 
-// The remembered addresses of the members are no data. They make no directory full, and a restore keeps them.
+// A directory that has only the file with the cluster members' addresses counts as empty, and a restore keeps that file.
 func TestRestoreKeepsTheMembers(t *testing.T) {
 	t.Parallel()
 	b, _ := oneStore(t)
@@ -130,7 +130,7 @@ func TestRestoreKeepsTheMembers(t *testing.T) {
 	for _, replace := range []bool{false, true} {
 		old, err := restoreDirectory(t.Context(), b, dir, replace)
 		if got, _ := os.ReadFile(members); err != nil || (old != "") != replace || string(got) != "addresses" {
-			t.Errorf("replace %t: %q, %v; the file has %q", replace, old, err, got)
+			t.Errorf("restore with replace=%t: old directory %q, error %v, members file %q; want the file unchanged, and an old directory only with replace", replace, old, err, got)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func isUsage(err error) bool {
 	return usage
 }
 
-// TestCreateRejectsInvalidArguments: each refusal names its cause.
+// 'backup create' refuses invalid arguments with an error that names the cause, and leaves no file behind.
 func TestCreateRejectsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -159,19 +159,19 @@ func TestCreateRejectsInvalidArguments(t *testing.T) {
 		{dir, dir + "/b", "", "no running app or function host"},
 	} {
 		if err := createBackup(t.Context(), &cli.Streams{}, c.dir, c.file, c.url, nil); err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("back up %q to %q with the URL %q: got %v, want an error with %q", c.dir, c.file, c.url, err, c.want)
 		}
 	}
 	check := checkCommand(&cli.Streams{})
 	if err := check.RunE(check, []string{"postgres://role:hunter2@/db"}); !isUsage(err) || strings.Contains(err.Error(), "hunter2") {
-		t.Errorf("checking a database: %v", err)
+		t.Errorf("check a database URL: got %v, want a usage error without the password", err)
 	}
 	if got := names(t, dir); got != "text" {
-		t.Errorf("left behind: %s", got)
+		t.Errorf("the directory contains %q, want no new file", got)
 	}
 }
 
-// TestTwoRestoresAtOnce: both commands have found the directory empty. The later one takes nothing away from the first.
+// If two restores both find the directory empty, the second one fails and leaves the files of the first alone.
 func TestTwoRestoresAtOnce(t *testing.T) {
 	t.Parallel()
 	b, _ := oneStore(t)
@@ -180,14 +180,14 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := unpackInto(t.Context(), b, dir); !errors.Is(err, os.ErrExist) {
-		t.Errorf("the later one: %v", err)
+		t.Errorf("second restore: got %v, want ErrExist", err)
 	}
 	if got := names(t, dir); got != "backup.json notes.a" {
-		t.Errorf("the directory has %q", got)
+		t.Errorf("the directory contains %q, want the files of the first restore", got)
 	}
 }
 
-// TestRestoreRejectsInvalidDatabaseTargets: each refusal names its cause, and nothing shows a password. None of them connects.
+// A restore refuses an invalid database target before it connects. The error names the cause and never shows the password.
 func TestRestoreRejectsInvalidDatabaseTargets(t *testing.T) {
 	t.Parallel()
 	files, _ := oneStore(t)
@@ -206,7 +206,7 @@ func TestRestoreRejectsInvalidDatabaseTargets(t *testing.T) {
 	} {
 		err := restoreDatabase(t.Context(), &cli.Streams{}, c.b, "b", c.to, c.replace)
 		if !isUsage(err) || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%s: %v", c.to, err)
+			t.Errorf("restore to %s: got %v, want a usage error with %q and without the password", c.to, err, c.want)
 		}
 	}
 	for _, url := range []string{url, "postgres://db.invalid/notes?password=hunter2", "postgres://role:12/hunter2@db.invalid/notes"} {

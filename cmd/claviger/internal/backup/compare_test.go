@@ -15,7 +15,7 @@ func TestCheckWarnsOfUnknownWritesAfterRecovery(t *testing.T) {
 	} {
 		says := v.describeChanges() + "\n" + strings.Join(v.restoreAdvice(), "\n")
 		if !strings.Contains(says, "cannot know of later writes") || strings.Contains(says, "0 stores") || strings.Contains(says, "loss of later changes") {
-			t.Errorf("%s:\n%s", name, says)
+			t.Errorf("%s: want a warning about unknown later writes, and no claim about what was lost; got:\n%s", name, says)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 func TestCreateRejectsPipesAndHidesPasswords(t *testing.T) {
 	t.Parallel()
 	if err := createBackup(t.Context(), nil, t.TempDir(), "-", "", nil); !isUsage(err) || !strings.Contains(err.Error(), "pipe") {
-		t.Errorf("- as the file: %v", err)
+		t.Errorf("back up to standard output: got %v, want a usage error about pipes", err)
 	}
 	for _, arg := range []string{"host=db password=Hidden", "jdbc:postgresql://db/shop?password=Hidden", "POSTGRES://shop:Hidden@db/shop"} {
 		if !isDatabase(arg) || strings.Contains(redactDatabaseURL(arg), "Hidden") {
@@ -31,6 +31,6 @@ func TestSweepRemovesOnlyAbandonedRestores(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left := sweepRestores(dir); len(left) != 1 || left[0] != recent || names(t, dir) != ".restoring-2" {
-		t.Errorf("%q are named, and the directory has %s", left, names(t, dir))
+		t.Errorf("sweepRestores = %q, and the directory contains %q; want only .restoring-2 in both", left, names(t, dir))
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// fieldsByVerdict lists every field of an entry, under the verdict on a record if the field has a value that the record lacks.
+// fieldsByVerdict lists every field of a policy entry, by the verdict that Compare must give when the entry sets only that field, to a
+// value that the build's record does not have.
 var fieldsByVerdict = map[Verdict]string{
 	Contradicts: `sgx.enclave tdx.mrtd tdx.rtmr0 tdx.rtmr1 tdx.rtmr2 tdx.rtmr3 tdx.mrconfigid snp.measurement snp.host_data pcrs
 		nitro_tpm.pcr2 nitro_tpm.pcr4 nitro_tpm.pcr8 nitro_tpm.pcr9 nitro_tpm.pcr11 nitro_tpm.pcr12 nitro.pcr0 nitro.pcr1 nitro.pcr2`,

@@ -8,8 +8,11 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 )
 
+// twoNodes is a cluster.yaml with a comment and the nodes a and b.
 var twoNodes = "# Ask Alice first.\nnodes: {a: kds-a.example, b: kds-b.example}\naccess: {setup: {key: \"" + strings.Repeat("ab", 32) + "\", role: admin}}\n"
 
+// writeDescribed writes text as cluster.yaml and generates the nodes' files. It returns the parsed description, and the slots whose
+// files were edited by hand.
 func writeDescribed(t *testing.T, dir, text string) (*Spec, []string) {
 	t.Helper()
 	clitest.Write(t, filepath.Join(dir, File), text)
@@ -50,7 +53,7 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 		}
 		text := clitest.Read(t, filepath.Join(dir, File))
 		if after.Settings["min_epoch"] != 3 || after.Settings["timeout_scale"] != before.Settings["timeout_scale"] || strings.Count(text, "#") != strings.Count(twoNodes+settings, "#") {
-			t.Errorf("%q becomes:\n%s", settings, text)
+			t.Errorf("raise min_epoch in %q: want min_epoch 3 with all other settings and comments kept, got:\n%s", settings, text)
 		}
 		if !RunsWith(dir, Machine{Name: "a"}, started, after.NodeConfig("a", false)) {
 			t.Errorf("%q: the node needs a restart", settings)
@@ -70,7 +73,7 @@ func TestRecoveryTakesNewAddressesButKeepsAnEditedFile(t *testing.T) {
 	clitest.Write(t, b, strings.ReplaceAll(clitest.Read(t, b), "kds-b", "by-hand"))
 	_, edited := writeDescribed(t, dir, strings.ReplaceAll(twoNodes, "kds-", "new-"))
 	if !strings.Contains(clitest.Read(t, a), "new-a.example") || !strings.Contains(clitest.Read(t, b), "by-hand") || len(edited) != 1 || edited[0] != "b" {
-		t.Errorf("edited: %q\n%s\n%s", edited, clitest.Read(t, a), clitest.Read(t, b))
+		t.Errorf("edited nodes = %q; want only b, a new address for a, and b's file unchanged:\n%s\n%s", edited, clitest.Read(t, a), clitest.Read(t, b))
 	}
 }
 
@@ -86,9 +89,9 @@ func TestAddedNodeKeepsTheComments(t *testing.T) {
 	}
 	spec, err := Read(dir)
 	if err != nil || len(spec.Nodes) != 3 || spec.Nodes["c"] != "[2001:db8::1]:8101" {
-		t.Fatalf("%+v, %v", spec, err)
+		t.Fatalf("read the description: got %+v, %v; want three nodes, including c", spec, err)
 	}
 	if text := clitest.Read(t, filepath.Join(dir, File)); !strings.HasPrefix(text, "# Ask Alice first.") {
-		t.Error(text)
+		t.Errorf("cluster.yaml has lost its comment:\n%s", text)
 	}
 }

@@ -20,7 +20,7 @@ func TestMergedVersions(t *testing.T) {
 		"":                  "",
 	} {
 		if got := string(bytes.Join(MergedVersions([]byte(text)), []byte("|"))); got != want {
-			t.Errorf("%q gives %q", text, got)
+			t.Errorf("MergedVersions(%q) = %q, want %q", text, got, want)
 		}
 	}
 }
@@ -36,6 +36,6 @@ func TestOperatorsOwnGitAttributesAreKept(t *testing.T) {
 		}
 	}
 	if got := clitest.Read(t, name); got != strings.Join(gitAttributes, "\n")+"\n*.sh eol=lf" {
-		t.Errorf("%q", got)
+		t.Errorf("attributes = %q, want the generated lines once, followed by the operator's line", got)
 	}
 }

@@ -155,14 +155,14 @@ func TestHashOfSettingsIsStable(t *testing.T) {
 		`"cluster":"cluster.json","collateral.dir":"collateral","data":"data",` +
 		`"listen.admin":"127.0.0.1:7301","listen.api":"0.0.0.0:7201","listen.peer":"0.0.0.0:7101","slot":"a"}`
 	if got, err := kdsd.HashConfig([]byte(releasedNodeFile)); err != nil || got != sha256.Sum256([]byte(canonical)) {
-		t.Error(got, err)
+		t.Errorf("HashConfig = %v, %v; want the SHA-256 of %q", got, err, canonical)
 	}
 }
 
 func TestMissingDescriptionIsGuessedOnlyForAnOldFolder(t *testing.T) {
 	t.Parallel()
 	if spec, err := Load(writeReleasedFolder(t), someKey); err != nil || spec.Nodes["a"] != "kds-a.example:7101" {
-		t.Fatalf("%+v, %v", spec, err)
+		t.Fatalf("load a folder of release 0.10.0: got %+v, %v; want node a with its address", spec, err)
 	}
 	for name, content := range map[string]string{
 		"cluster.yml": "", "cluster.yaml.txt": "", "Cluster.YML": "", "cluster (1).yaml": "", ".cluster.yaml.swp": "", "production.yaml": twoNodes,
@@ -173,14 +173,14 @@ func TestMissingDescriptionIsGuessedOnlyForAnOldFolder(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := Load(dir, someKey); err == nil || !strings.Contains(err.Error(), filepath.Join(dir, name)) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("load a folder with %s: got %v, want an error that names this file", name, err)
 		}
 	}
 
 	dir := writeReleasedFolder(t)
 	if os.Symlink("gone", filepath.Join(dir, File)) == nil { // Windows may not allow links
 		if _, err := Load(dir, someKey); err == nil || !strings.Contains(err.Error(), "link") {
-			t.Errorf("a broken link: %v", err)
+			t.Errorf("load a folder whose cluster.yaml is a broken link: got %v, want an error about the link", err)
 		}
 	}
 }
@@ -193,13 +193,13 @@ func TestCopyOfANodeFolderCountsOnce(t *testing.T) {
 	}
 	nodes, copies, err := ReadNodes(dir, nil)
 	if err != nil || len(nodes) != 1 || nodes[0].File() != filepath.Join(dir, "a", NodeFile) || len(copies) != 1 {
-		t.Fatal(nodes, copies, err)
+		t.Fatalf("ReadNodes = %v, copies %v, error %v; want node a and one copy", nodes, copies, err)
 	}
 
 	if err := os.Rename(filepath.Join(dir, "a"), filepath.Join(dir, "first")); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := ReadNodes(dir, nil); err == nil || !strings.Contains(err.Error(), "both have the slot a") {
-		t.Error(err)
+		t.Errorf("neither folder is named after its slot: got %v, want an error about the duplicate slot", err)
 	}
 }

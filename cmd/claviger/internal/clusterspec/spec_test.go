@@ -28,7 +28,7 @@ func TestDescriptionAsEditorsSaveIt(t *testing.T) {
 	for name, saved := range map[string]string{"BOM": "\ufeff" + text, "CRLF": strings.ReplaceAll(text, "\n", "\r\n"), "UTF-16": string(utf16),
 		"Latin-1 comment": "# Z\xfcrich\n" + text, "markers": "---\n" + text + "...\n", "rewritten": string(want.Marshal())} {
 		if got, err := Parse([]byte(saved)); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: Parse = %+v, %v; want %+v", name, got, err, want)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestExamplesOfTheGuidesAreValid(t *testing.T) {
 		raw, err := os.ReadFile("../../../../docs/" + page)
 		blocks := regexp.MustCompile("(?s)```yaml\r?\n(.*?)```").FindAllStringSubmatch(string(raw), -1)
 		if len(blocks) == 0 {
-			t.Fatal(page, err)
+			t.Fatalf("found no YAML example in %s (read error: %v)", page, err)
 		}
 		for _, block := range blocks {
 			if _, err := Parse([]byte(prefix + strings.ReplaceAll(block[1], "<64 hex digits>", someKey))); err != nil {
@@ -85,13 +85,13 @@ func TestNodePolicyChangesOnlyPinnedMeasurements(t *testing.T) {
 		"TD:f2 RTMR0:00 RTMR1:11 RTMR2:ee SEC:STALE", "C:ee SEC:STALE", "",
 	})
 	if want := []string{"TD:f1 RTMR0:00 RTMR1:11 RTMR2:22 SEC:SECURE", "TD:f2 RTMR0:99 RTMR1:11 RTMR2:22 SEC:SECURE"}; err != nil || !slices.Equal(got, want) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("NodePolicy = %q, %v; want %q", got, err, want)
 	}
 	if got, err := pins.NodePolicy(current[:1], nil); err == nil {
-		t.Errorf("unpinned firmware gives %q", got)
+		t.Errorf("NodePolicy with only unpinned firmware = %q, want an error", got)
 	}
 	if new(Pins).Check(current[0]) == nil || new(Pins).Check("") == nil {
-		t.Error("an empty image pins something")
+		t.Error("empty pins accept a constraint, want an error")
 	}
 }
 
@@ -114,7 +114,7 @@ func TestNewPeersKeepTheRestOfTheFile(t *testing.T) {
 	for _, old := range []string{rest, rest + "join:\n  - gone:7101\n"} {
 		got, err := WithPeers([]byte(old), []string{"new:7101"})
 		if err != nil || string(got) != rest+"join: [\"new:7101\"]\n" || Sum(got) != Sum([]byte(old)) {
-			t.Errorf("%v:\n%s", err, got)
+			t.Errorf("WithPeers: error %v; want only the join list changed and the same checksum, got:\n%s", err, got)
 		}
 	}
 }
@@ -131,7 +131,7 @@ func TestEveryNitroTPMRegisterIsPinned(t *testing.T) {
 		t.Error("a machine with another kernel command line passes as the pinned image")
 	}
 	if got, err := pins.NodePolicy([]string{earlierImage}, nil); err != nil || len(got) != 1 || got[0] != image {
-		t.Errorf("the node policy for an update is %q, %v", got, err)
+		t.Errorf("the node policy for an update = %q, %v; want only the pinned image", got, err)
 	}
 }
 
@@ -139,14 +139,14 @@ func TestValuesKeepTheirMeaningInEverySpelling(t *testing.T) {
 	for _, off := range []string{"false", "no", "Off", "'OFF'", "none"} {
 		s, err := Parse([]byte(minimal + "moves: '20'\ntime_servers: [" + off + "]\n"))
 		if err != nil || s.Moves != 20 || !slices.Equal(s.TimeServers, []string{"off"}) {
-			t.Errorf("%s: %+v, %v", off, s, err)
+			t.Errorf("time_servers: [%s] parses as %+v, %v; want 20 moves and the time servers off", off, s, err)
 		}
 	}
 
 	owner := strings.Repeat("12", 32) // YAML takes it for a number
 	s, err := Parse([]byte(minimal + "genesis: {open_slots: '2'}\n" + functionHost + "  settings: {owners: [" + owner + "]}\n"))
 	if err != nil || s.Genesis.OpenSlots != 2 {
-		t.Fatalf("%+v, %v", s, err)
+		t.Fatalf("parse a quoted open_slots: got %+v, %v; want 2 open slots", s, err)
 	}
 	if config := string(s.FunctionsConfig(s.Machines()[2])); !strings.Contains(config, owner) {
 		t.Errorf("the owner's key has changed:\n%s", config)

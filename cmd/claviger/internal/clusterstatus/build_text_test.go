@@ -19,7 +19,7 @@ func TestBuildText(t *testing.T) {
 		"azure-tdx MRTD a1a1a1a1a1a1a1a1…, PCR4 b2b2b2b2b2b2b2b2…":       {TEE: "azure-tdx", Measurement: a, PCRs: map[int]string{4: b, 8: zero}},
 	} {
 		if got := BuildText(build); got != want {
-			t.Errorf("%s, want %s", got, want)
+			t.Errorf("BuildText = %q, want %q", got, want)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 )
 
+// Each case gives the seconds by which the clocks of a, b and c are ahead, and the nodes that may then stop.
 func TestMayStopWithWrongClocks(t *testing.T) {
 	t.Parallel()
 	for ahead, allowed := range map[[3]int64]string{
@@ -17,12 +18,12 @@ func TestMayStopWithWrongClocks(t *testing.T) {
 		}
 		for _, m := range c.Members {
 			if stop, err := MayStop(c, m.Slot, 1); err != nil || stop.May != strings.Contains(allowed, m.Slot) || !stop.May && stop.Reason != stopClocks {
-				t.Errorf("clocks %v: %+v, %v", ahead, stop, err)
+				t.Errorf("clocks %v: MayStop(%s) = %+v, %v; want only %q to be allowed, and the clocks as the reason", ahead, m.Slot, stop, err, allowed)
 			}
 		}
 		var out strings.Builder
 		if c.Write(&out); strings.Contains(out.String(), "WRONG CLOCK: 6m0s behind") != slices.Contains(ahead[:], -360) {
-			t.Errorf("clocks %v:\n%s", ahead, &out)
+			t.Errorf("clocks %v: want WRONG CLOCK exactly if a clock is 6 minutes behind, got:\n%s", ahead, &out)
 		}
 	}
 }

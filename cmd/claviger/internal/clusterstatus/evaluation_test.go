@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Of what members say of Intel's next evaluation, people read the worst, in one sentence with a date.
+// Each node reports how Intel's next TCB evaluation will affect its machines. The status shows the worst report, as one warning with a
+// date.
 func TestNextEvaluationInTheStatus(t *testing.T) {
 	t.Parallel()
 	from := time.Date(2027, 2, 13, 0, 0, 0, 0, time.UTC)
@@ -21,7 +22,7 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 	v.Health[1].nextEvaluations = []api.NextEvaluation{at("00806f050000", 7, 22, "b")}
 	v.NextEvaluations = mergeEvaluations(v.Health)
 	if len(v.NextEvaluations) != 2 || v.NextEvaluations[0].Refused != 7 {
-		t.Fatalf("%+v", v.NextEvaluations)
+		t.Fatalf("merged evaluations = %+v, want two, the first with 7 refused machines", v.NextEvaluations)
 	}
 	for i := range v.Health {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
@@ -32,15 +33,15 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 	var bare strings.Builder
 	v.Write(&bare)
 	if out := bare.String(); !strings.Contains(out, "their TCB is SWHardeningNeeded. Update") {
-		t.Error(out)
+		t.Errorf("want the TCB status without a list of advisories, got:\n%s", out)
 	}
 	if out := text.String(); !strings.Contains(out, "From about 13 February 2027, 7 of 22 machines will be refused keys: according to Intel's evaluation 21 their TCB is OutOfDate (INTEL-SA-01314)") ||
 		!strings.Contains(out, "this includes the nodes b,") || strings.Count(out, "SOON") != 1 {
-		t.Error(out)
+		t.Errorf("want one warning with the date, 7 of 22 machines, the advisory and node b, got:\n%s", out)
 	}
 }
 
-// Each product of AMD's has a warning of its own.
+// The status has one warning for each AMD product that an upcoming bulletin affects.
 func TestNextBulletinsInTheStatus(t *testing.T) {
 	t.Parallel()
 	v := seen(3)
@@ -53,6 +54,6 @@ func TestNextBulletinsInTheStatus(t *testing.T) {
 	var text strings.Builder
 	v.Write(&text)
 	if out := text.String(); strings.Count(out, "1 March 2027, 1 of 4 machines will be refused keys: according to AMD's bulletins their TCB is OutOfDate (AMD-SB-3020)") != 2 {
-		t.Error(out)
+		t.Errorf("want one warning for Milan and one for Genoa, got:\n%s", out)
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A node that does not count, or has no room, never looks like one that has found nothing.
+// The status counts the keys that a firmware update would destroy. If a node is too old to count them, or its count is incomplete, the
+// status must report that, instead of implying that no key is at risk.
 func TestFirmwareRiskReportsIncompleteCounts(t *testing.T) {
 	t.Parallel()
 	since := time.Date(2027, 2, 13, 0, 0, 0, 0, time.UTC)

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// seen is a cluster of n healthy nodes, a, b and so on, of which a leads.
+// seen returns the view of a cluster of n healthy nodes, named a, b and so on. Node a is the leader.
 func seen(n int) *View {
 	c := &View{}
 	for i := range n {
@@ -23,6 +23,7 @@ func seen(n int) *View {
 	return c
 }
 
+// MayStop decides whether a node can be stopped safely. Each case changes a healthy cluster, and then checks one node.
 func TestMayStop(t *testing.T) {
 	t.Parallel()
 	silent := func(slots ...int) func(*View) {
@@ -32,7 +33,7 @@ func TestMayStop(t *testing.T) {
 			}
 		}
 	}
-	// The node of a slot has started again and does not vote yet; its older start still does.
+	// The node has restarted and is not a voter yet. Its previous boot still counts as one.
 	joins := func(i int) func(*View) {
 		return func(c *View) { c.Members[i].Voter, c.Voters[i] = false, api.ID{99} }
 	}
@@ -96,18 +97,18 @@ func TestMayStop(t *testing.T) {
 		}
 	}
 	if got, err := MayStop(seen(5), "b", 1); err != nil || got.Survives != 1 || got.Leads || got.Away == nil {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("stop a follower of five: got %+v, %v; want Survives 1, Leads false and a non-nil Away", got, err)
 	}
 	v := seen(5)
 	silent(4, 2)(v)
 	if got, err := MayStop(v, "a", 3); err != nil || !slices.Equal(got.Away, []string{"c", "e"}) || !got.Leads || got.May {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("stop the leader while c and e are down: got %+v, %v; want a refusal that lists both", got, err)
 	}
 	if _, err := MayStop(seen(3), "x", 1); err == nil || !isUsage(err) {
-		t.Errorf("a slot that does not exist: %v", err)
+		t.Errorf("stop an unknown slot: got %v, want a usage error", err)
 	}
 	if got, err := MayStop(&View{}, "", 1); err == nil || got.May {
-		t.Errorf("nothing: %+v, %v", got, err)
+		t.Errorf("MayStop of an empty view = %+v, %v; want an error", got, err)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The status shows a quota that is used above half, and no other.
+// The status warns about a node only if it has used more than half of its key release quota.
 func TestQuotasInTheStatus(t *testing.T) {
 	t.Parallel()
 	v := seen(3)
@@ -20,6 +20,6 @@ func TestQuotasInTheStatus(t *testing.T) {
 	var text strings.Builder
 	v.Write(&text)
 	if out := text.String(); !strings.Contains(out, "NODE b HAS RELEASED 51 OF 100 KEYS") || strings.Count(out, "HAS RELEASED") != 1 {
-		t.Error(out)
+		t.Errorf("want a quota warning only for node b, got:\n%s", out)
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// A lag that never falls is a node that writes nothing. Under load, the lag of a node that is well rises and falls.
+// A node whose replication lag never falls is stuck. The lag of a healthy node under load rises and falls.
 func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		lag        func(look uint64) *uint64 // of c, which was 3
+		lag        func(look uint64) *uint64 // the lag of node c at each poll; it starts at 3
 		stuck, may bool
 	}{
 		"it catches up":            {func(uint64) *uint64 { return new(uint64(0)) }, false, true},
@@ -32,7 +32,7 @@ func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 			})
 			got, err := MayStop(v, "b", 1)
 			if err != nil || got.May != c.may || v.Health[2].Stuck != c.stuck || v.Health[1].Stuck {
-				t.Errorf("%s: %+v, %v, %+v", name, got, err, v.Health)
+				t.Errorf("%s: MayStop = %+v, %v with the health %+v; want May %t, c stuck %t, and b not stuck", name, got, err, v.Health, c.may, c.stuck)
 			}
 			for i := range v.Health {
 				v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
@@ -40,13 +40,13 @@ func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 			var text strings.Builder
 			v.Write(&text)
 			if out := text.String(); strings.Contains(out, "NO VOTE FROM c") != c.stuck || strings.Contains(out, "NOT REPLICATING") != c.stuck {
-				t.Errorf("%s: %s", name, out)
+				t.Errorf("%s: want warnings about node c: %t, got:\n%s", name, c.stuck, out)
 			}
 		})
 	}
 }
 
-// When the disks of most nodes have failed, nobody leads. The status still says whose they are.
+// If the disks of most nodes have failed, the cluster has no leader. The status must still name those nodes.
 func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
 	t.Parallel()
 	v := seen(3)
@@ -56,11 +56,11 @@ func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
 	}
 	v.Health[1].Node.Disk, v.Health[2].Node.Disk = api.DiskFailed, api.DiskFailed
 	if v.countVoters(); v.Survives != 0 {
-		t.Errorf("it survives the loss of %d more", v.Survives)
+		t.Errorf("Survives = %d, want 0", v.Survives)
 	}
 	var text strings.Builder
 	v.Write(&text)
 	if strings.Count(text.String(), "its disk is full or broken") != 2 {
-		t.Error(text.String())
+		t.Errorf("want two failed disks in the status, got:\n%s", text.String())
 	}
 }

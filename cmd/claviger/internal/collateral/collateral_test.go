@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestFetchFromPCCSWithItsOwnCA fetches from a PCCS whose TLS certificate nobody knows, without and with its CA.
+// A fetch from a PCCS with a private CA fails before it sends a request, unless --ca-file names that CA.
 func TestFetchFromPCCSWithItsOwnCA(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{'t'}, nil)
@@ -31,7 +31,7 @@ func TestFetchFromPCCSWithItsOwnCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := httptest.NewUnstartedServer(handler)
-	server.Config.ErrorLog = log.New(io.Discard, "", 0) // it hears of the handshake that fails
+	server.Config.ErrorLog = log.New(io.Discard, "", 0) // the server would log the failed handshake
 	server.StartTLS()
 	defer server.Close()
 	dir := t.TempDir()
@@ -46,17 +46,17 @@ func TestFetchFromPCCSWithItsOwnCA(t *testing.T) {
 	var out, errs bytes.Buffer
 	fetch := []string{"collateral", "fetch", "--json", "--pccs", server.URL, "--tee", "tdx", "--fmspc", "50806F000000", "--root", root, "--dir", dir}
 	if code := run(t.Context(), fetch, nil, nil, &out, &errs); code != 1 || !strings.Contains(errs.String(), `"reason":"tls"`) {
-		t.Errorf("unknown CA: exit code %d: %s", code, &errs)
+		t.Errorf("fetch without --ca-file: exit code %d, want 1 and the reason tls: %s", code, &errs)
 	}
 	if len(handler.Requests()) != 0 {
 		t.Error("the request was sent to an unknown service")
 	}
 	if code := run(t.Context(), append(fetch, "--ca-file", ca), nil, nil, &out, &errs); code != 0 {
-		t.Errorf("with its CA: exit code %d: %s", code, &errs)
+		t.Errorf("fetch with --ca-file: exit code %d, want 0: %s", code, &errs)
 	}
 }
 
-// TestParseSetName is the inverse of pcs.Request.String, and takes no other names.
+// parseSetName is the inverse of pcs.Request.String, and rejects all other file names.
 func TestParseSetName(t *testing.T) {
 	t.Parallel()
 	fmspc := [6]byte{0x50, 0x80, 0x6f}
@@ -67,7 +67,7 @@ func TestParseSetName(t *testing.T) {
 		{TEE: "sgx", FMSPC: fmspc, CA: pcs.PlatformCA, Evaluation: 17},
 	} {
 		if got, ok := parseSetName(r.String() + ".json"); !ok || got != r {
-			t.Errorf("%s: %v, %v", r, got, ok)
+			t.Errorf("parseSetName(%s.json) = %v, %v; want the original request", r, got, ok)
 		}
 	}
 	for _, name := range []string{
@@ -76,29 +76,29 @@ func TestParseSetName(t *testing.T) {
 		"tdx-50806f000000-platform-e017.json", "tdx-50806f000000-platform-e-1.json", "tdx-50806f000000-platform-.json", "tdx-50806f000000-platform-early-x.json",
 	} {
 		if got, ok := parseSetName(name); ok {
-			t.Errorf("%q is taken for %v", name, got)
+			t.Errorf("parseSetName(%q) = %v, want it rejected", name, got)
 		}
 	}
 }
 
-// TestReasonsAreDistinct: each failure of package pcs has one name, by which programs tell them apart. A file that a person has damaged
-// is corrupt, too.
+// Each error of package pcs has its own reason code, so that scripts can tell them apart. Only paste.ErrForm, for a damaged input
+// file, shares a code with another error.
 func TestReasonsAreDistinct(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}
 	for _, r := range reasons {
 		got, ok := Reasoned(&pcs.Error{Err: r.err}).(*collateralError)
 		if !ok || got.Reason() != r.name || seen[r.name] && r.err != paste.ErrForm {
-			t.Errorf("%v: %v", r.err, got)
+			t.Errorf("Reasoned(%v) = %v, want the unique reason %q", r.err, got, r.name)
 		}
 		seen[r.name] = true
 	}
 	if len(seen) < 20 || Reasoned(io.EOF) != io.EOF {
-		t.Errorf("%d reasons", len(seen))
+		t.Errorf("got %d reasons; want at least 20, and unrelated errors left unchanged", len(seen))
 	}
 }
 
-// A document of somebody else makes no row that looks like one of the command's own.
+// Line breaks in untrusted collateral must not produce rows that look like the command's own output.
 func TestCollateralCannotForgeOutputRows(t *testing.T) {
 	t.Parallel()
 	const forged = "verdict         genuine"
@@ -109,11 +109,12 @@ func TestCollateralCannotForgeOutputRows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Count(out.String(), forged) != 2 || strings.Contains(out.String(), "\n"+forged) {
-		t.Errorf("a row of somebody else's, or none of their text, in\n%s", &out)
+		t.Errorf("want the forged text twice, and never at the start of a line, got:\n%s", &out)
 	}
 }
 
-// A host can send a folder claviger-dev together with its request for shares. With that world it can forge a quote of any code.
+// A malicious host could send a claviger-dev folder together with its request for recovery shares. With that simulated root of trust
+// it could forge any quote, so a ceremony trusts a simulator only if --sim names it.
 func TestCeremoniesTakeOnlyANamedWorld(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := os.Mkdir(simworld.DevDirectory, 0o700); err != nil {
@@ -131,7 +132,7 @@ func TestCeremoniesTakeOnlyANamedWorld(t *testing.T) {
 			t.Fatal(err)
 		}
 		if trust.Verifier.Root().Simulated != simulated {
-			t.Errorf("--sim %q: the root is simulated: %t", flag, !simulated)
+			t.Errorf("--sim %q: simulated root = %t, want %t", flag, !simulated, simulated)
 		}
 	}
 }

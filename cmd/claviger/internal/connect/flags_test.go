@@ -29,7 +29,7 @@ func TestFlagsOfSGXAreRefusedForOtherKinds(t *testing.T) {
 			}
 			_, err := f.Launch(&Target{World: world})
 			if (err == nil) != (kind == "sgx") || err != nil && !strings.Contains(err.Error(), flag+" has no effect") {
-				t.Errorf("%s with %s: %v", flag, kind, err)
+				t.Errorf("%s with --kind %s: got %v, want success for sgx, and otherwise an error that the flag has no effect", flag, kind, err)
 			}
 		}
 	}
@@ -59,7 +59,7 @@ func TestOfflineCommandsSayWhichFileTheyFound(t *testing.T) {
 			t.Fatal(err)
 		}
 		if text := said.String(); (strings.Contains(text, id.String()[:16]) && strings.Contains(text, "SIMULATED")) != (named == "") {
-			t.Errorf("--cluster %q: %q", named, text)
+			t.Errorf("--cluster %q prints %q; want the cluster's id and SIMULATED exactly if the flag is empty", named, text)
 		}
 	}
 }

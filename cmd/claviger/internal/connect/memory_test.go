@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// Memory keeps the newest epoch and node policy that it has seen. After that, it refuses a node with older ones.
 func TestMemoryNeverGoesBack(t *testing.T) {
 	t.Chdir(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {

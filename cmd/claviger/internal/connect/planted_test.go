@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// plantDev makes a working directory with a world, as a cloned repository could bring it.
+// plantDev changes to a new working directory that contains a claviger-dev folder, as a malicious repository could.
 func plantDev(t *testing.T) (*Flags, api.RootOfTrust) {
 	t.Chdir(t.TempDir())
 	if err := os.Mkdir(DevDirectory, 0o700); err != nil {
@@ -52,6 +52,7 @@ func writeCluster(t *testing.T, dir string, root api.RootOfTrust, endpoints ...s
 	clitest.Write(t, filepath.Join(dir, clusterName), string(raw))
 }
 
+// listening returns the address of a listener that stays open until the test ends.
 func listening(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -65,7 +66,7 @@ func TestDevDirectoryPinsNoRealCluster(t *testing.T) {
 	f, _ := plantDev(t)
 	writeCluster(t, DevDirectory, api.RootOfTrust{ID: attest.IntelRoot().ID()}, listening(t))
 	if _, err := f.Pinned(); err == nil || !strings.Contains(err.Error(), "does not belong to the simulator") {
-		t.Errorf("a cluster that nobody has named is pinned: %v", err)
+		t.Errorf("Pinned with a hardware cluster in claviger-dev: got %v, want an error that it does not belong to the simulator", err)
 	}
 	f.Cluster = filepath.Join(DevDirectory, clusterName)
 	if _, err := f.Pinned(); err != nil {
@@ -73,7 +74,8 @@ func TestDevDirectoryPinsNoRealCluster(t *testing.T) {
 	}
 }
 
-// The folder of a new app has a copy of the simulator's cluster file. MaySend only reads the address.
+// The folder of a new app has a copy of the simulator's cluster file. Naming that copy does not count as choosing the simulator, so
+// remote URLs still need --sim. MaySend only parses the URL.
 func TestCopyOfTheClusterFileNamesNoSimulator(t *testing.T) {
 	f, root := plantDev(t)
 	writeCluster(t, ".", root, listening(t))
@@ -84,16 +86,17 @@ func TestCopyOfTheClusterFileNamesNoSimulator(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := target.MaySend("https://app.example"); (err == nil) != named {
-			t.Errorf("--sim %q: %v", world, err)
+			t.Errorf("MaySend to a remote URL with --sim %q = %v, want allowed: %t", world, err, named)
 		}
 	}
 }
 
-// The first endpoint answers, so the second one is never called.
+// The cluster in claviger-dev is refused if it lists a remote node. The first endpoint accepts connections, so the second is never
+// dialled.
 func TestDefaultSimulatorMustHaveOnlyLocalNodes(t *testing.T) {
 	f, root := plantDev(t)
 	writeCluster(t, DevDirectory, root, listening(t), "kds.example:7201")
 	if _, err := f.Open(); err == nil || !strings.Contains(err.Error(), "another machine") {
-		t.Errorf("the cluster is opened: %v", err)
+		t.Errorf("Open: got %v, want an error about a node on another machine", err)
 	}
 }

@@ -29,10 +29,10 @@ func TestVariableDoesNotSilentlyOverrideAnotherCluster(t *testing.T) {
 			f := &Flags{Cluster: c.flag, Streams: &cli.Streams{Err: &stderr, Env: []string{ClusterVariable + "=" + production}}}
 			_, err := f.Pinned()
 			if (err != nil) != c.refused {
-				t.Errorf("got the error %v", err)
+				t.Errorf("Pinned: got %v, want a refusal: %t", err, c.refused)
 			}
 			if strings.Contains(stderr.String(), "names another cluster") != c.warned {
-				t.Errorf("got the output %q", &stderr)
+				t.Errorf("stderr = %q, want a warning about another cluster: %t", &stderr, c.warned)
 			}
 		})
 	}

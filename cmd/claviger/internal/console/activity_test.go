@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 )
 
-// drawn writes the last bars of releases: - is a gap, and + marks a count that lacks something.
+// drawn returns the key releases in the last n bars of the chart. "-" stands for a gap, and "+" marks an incomplete count.
 func drawn(a activity, n int) string {
 	var all []string
 	for _, b := range a.Bars[len(a.Bars)-n:] {
@@ -31,6 +31,7 @@ func drawn(a activity, n int) string {
 
 func endOf(interval int64) time.Time { return time.Unix(0, (interval+1)*int64(sampleInterval)) }
 
+// The chart shows the increase of the nodes' counters. A missed sample or a restart must appear as a gap, and not as a spike.
 func TestChartHasGapsAndNoSpikes(t *testing.T) {
 	t.Parallel()
 	const silent, start = -1, 1_200_000
@@ -79,10 +80,10 @@ func TestChartOfAnHour(t *testing.T) {
 	}
 	a := h.buildChart(endOf(last), keptSamples/chartBars)
 	if got := drawn(a, 3); got != "12 11+ 6" || a.Bars[0].Releases != (tally{Count: 12, Heard: true}) || int64(len(h.samples)) != keptSamples {
-		t.Errorf("%s, first %+v, %d samples", got, a.Bars[0], len(h.samples))
+		t.Errorf("last bars %q, first bar %+v, %d samples; want 12 11+ 6, a count of 12, and %d samples", got, a.Bars[0], len(h.samples), keptSamples)
 	}
 	if a.Totals.Refusals.Heard || a.Bars[0].Refusals.Heard {
-		t.Error("the log says nothing about refusals, and the chart shows zero")
+		t.Error("the chart has a count of refusals, want a gap: the transparency log does not record them")
 	}
 }
 
@@ -107,18 +108,20 @@ claviger_node_rejoin_seconds 1
 `
 	const host = "claviger_fn_calls_total{outcome=\"answered\"} 7\nclaviger_fn_calls_total{outcome=\"deadline\"} 2\nclaviger_fn_busy_total 3\n"
 	if c, err := nodeMetrics.parse(node); c != (counters{served: 1_500_030, refused: 733}) || err != nil {
-		t.Errorf("node: %+v, %v", c, err)
+		t.Errorf("parse a node's metrics: got %+v, %v; want 1500030 served and 733 refused", c, err)
 	}
 	if c, err := hostMetrics.parse(host); c != (counters{served: 7, refused: 5}) || err != nil {
-		t.Errorf("host: %+v, %v", c, err)
+		t.Errorf("parse a function host's metrics: got %+v, %v; want 7 served and 5 refused", c, err)
 	}
 	for _, text := range []string{"", "<html>", node, "claviger_fn_busy_total NaN", "claviger_fn_busy_total -1", "claviger_fn_busy_total 1e300", "claviger_fn_busy_total"} {
 		if c, err := hostMetrics.parse(text); err == nil {
-			t.Errorf("%q counts as %+v", text, c)
+			t.Errorf("parse %q: got %+v, want an error", text, c)
 		}
 	}
 }
 
+// A node's list of recent refusals is untrusted. The console drops invalid entries, escapes text, and ignores fields that it sets
+// itself.
 func TestRecentOfNodes(t *testing.T) {
 	t.Parallel()
 	answer := func(text string) http.HandlerFunc {
@@ -132,12 +135,12 @@ func TestRecentOfNodes(t *testing.T) {
 	}}}
 	for at, want := range map[string]string{"older": "does not provide this list", "other": "not that of a node", "nobody": "nothing listens"} {
 		if e := h.readRecent(t.Context(), "http://"+at); len(e.Missing) != 1 || !strings.Contains(e.Missing[0], want) {
-			t.Errorf("%s: %+v", at, e)
+			t.Errorf("readRecent(%s) = %+v, want one problem with %q", at, e, want)
 		}
 	}
 	got := h.readRecent(t.Context(), "http://good").Refusals
 	if len(got) != 2 || got[0] != (event{Time: got[0].Time, By: "node a", Code: "new", Key: `\u202ex`}) || got[1].Means == "" {
-		t.Errorf("%+v", got)
+		t.Errorf("refusals = %+v, want the sanitised unknown code, and then quota_used with an explanation", got)
 	}
 }
 
@@ -146,11 +149,11 @@ func TestUnreachableAdminAddressIsReportedOnce(t *testing.T) {
 	silent := []reading{{source: "http://a:1", err: errors.New("refused")}, {source: "http://b:1"}}
 	c := &clusterstatus.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}
 	if w := adminFindings(c, silent); len(w) != 1 || !strings.Contains(w[0].Why, "a:1") {
-		t.Errorf("%+v", w)
+		t.Errorf("findings = %+v, want one about a:1", w)
 	}
 	c.Answering = c.Answering[1:]
 	if w := adminFindings(c, silent); len(w) != 0 {
-		t.Errorf("a node that has ended is named twice: %+v", w)
+		t.Errorf("findings = %+v, want none for a node that is already reported as down", w)
 	}
 }
 
@@ -162,7 +165,7 @@ func TestDevAddressesAreOnLoopback(t *testing.T) {
 			t.Fatal(err)
 		}
 		if a, ok := readDevAddresses(file); ok != want || (len(a.Functions) == 1) != want {
-			t.Errorf("%s: %+v, %v", address, a, ok)
+			t.Errorf("readDevAddresses with %s = %+v, %v; want accepted: %t", address, a, ok, want)
 		}
 	}
 }
@@ -176,6 +179,6 @@ func TestProjectNamesInADirectory(t *testing.T) {
 		}
 	}
 	if names := projectNamesIn(dir); len(names) != 1 || names[projectA] != "shop" {
-		t.Error(names)
+		t.Errorf("project names = %v, want only shop", names)
 	}
 }

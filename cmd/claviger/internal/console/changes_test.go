@@ -15,7 +15,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// A change waits for those approvers who have not decided, whatever the comments of keys say.
+// A pending change lists the approvers who have neither signed nor rejected it. A key whose comment contains another approver's
+// fingerprint must not count as that approver.
 func TestChangesOf(t *testing.T) {
 	t.Parallel()
 	var keys, prints []string
@@ -42,20 +43,20 @@ func TestChangesOf(t *testing.T) {
 	}
 	got := changesOf(&life)
 	if len(got) != 1 || got[0].needs != 2 || !slices.Equal(got[0].missing, []string{"bob", prints[3]}) {
-		t.Fatalf("%+v", got)
+		t.Fatalf("changes = %+v, want one that needs 2 signatures, from bob and the unnamed key", got)
 	}
 	if w := got[0].toFinding(); !strings.Contains(w.What, "acme/orders needs 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
-		t.Errorf("%+v", w)
+		t.Errorf("finding = %+v, want 2 missing signatures and a command with --proposal 9f", w)
 	}
-	// The cluster takes a signature for a backup only with the list of its stores.
+	// Accepting a backup needs the list of its stores, so the finding must give a different command.
 	if err := json.Unmarshal([]byte(`{"open": [{"accepts_backup": true}]}`), &life); err != nil {
 		t.Fatal(err)
 	}
 	if w := changesOf(&life)[0].toFinding(); w.Command != "claviger policy registers acme/orders --accept-all BACKUP --key YOUR_KEY" {
-		t.Errorf("%+v", w)
+		t.Errorf("finding for a backup = %+v, want the command 'policy registers --accept-all'", w)
 	}
 	if got := changesOf(&admin.Life{}); got != nil {
-		t.Errorf("of nothing: %+v", got)
+		t.Errorf("changes of an empty policy = %+v, want none", got)
 	}
 }
 
@@ -65,11 +66,11 @@ func TestPoliciesThatAreLeftOutAreCounted(t *testing.T) {
 		team.Policies = append(team.Policies, api.PolicyLine{Name: fmt.Sprint("shop/", i), Open: 1})
 	}
 	if open, leftOut := withOpenChanges([]teamPolicies{team}); len(open) != maxChanges || leftOut != "" {
-		t.Errorf("all fit: %d policies, %q", len(open), leftOut)
+		t.Errorf("at the limit: got %d policies and the note %q, want all and no note", len(open), leftOut)
 	}
 	more := teamPolicies{Policies: []api.PolicyLine{{Name: "bank/vault", Open: 2}}}
 	open, leftOut := withOpenChanges([]teamPolicies{team, more})
 	if len(open) != maxChanges || !strings.HasPrefix(leftOut, "21 policies") || !strings.Contains(leftOut, "bank/vault") {
-		t.Errorf("one too many: %d policies, %q", len(open), leftOut)
+		t.Errorf("one above the limit: got %d policies and the note %q, want %d and a note that names bank/vault", len(open), leftOut, maxChanges)
 	}
 }

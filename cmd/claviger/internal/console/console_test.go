@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Other pages and other users of the machine get the page, and no data.
+// The console serves its static files to any local client, but data only with the secret. It refuses other host names, which prevents
+// DNS rebinding.
 func TestConsoleSecret(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Out: io.Discard, Err: io.Discard}
@@ -50,10 +51,10 @@ func TestConsoleSecret(t *testing.T) {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
 		if w.Code != c.code || !strings.Contains(w.Body.String(), c.want) {
-			t.Errorf("%s %s at %s, %q: %d %.200q", c.method, c.path, c.host, c.authorization, w.Code, w.Body)
+			t.Errorf("%s %s at %s with the authorization %q: got %d %.200q, want %d and %q", c.method, c.path, c.host, c.authorization, w.Code, w.Body, c.code, c.want)
 		}
 		if policy := w.Header().Get("Content-Security-Policy"); c.code != 421 && !strings.HasPrefix(policy, "default-src 'none'; script-src 'self';") {
-			t.Errorf("%s: scripts of others may run: %q", c.path, policy)
+			t.Errorf("%s: Content-Security-Policy = %q, want it to allow only the console's own scripts", c.path, policy)
 		}
 	}
 }

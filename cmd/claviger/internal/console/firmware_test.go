@@ -8,15 +8,16 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// The risk of a firmware update is a finding only if the update would destroy keys, and not if policies would merely need a change.
 func TestOnlyLostKeysAreAFault(t *testing.T) {
 	t.Parallel()
 	waits := func(r api.FirmwareReport) []finding {
 		return firmwareFindings(&clusterstatus.FirmwareRisk{FirmwareReport: r})
 	}
 	if got := waits(api.FirmwareReport{Policies: 2, NodePolicy: true}); got != nil {
-		t.Errorf("policies that would wait: %+v", got)
+		t.Errorf("only policies are affected: findings = %+v, want none", got)
 	}
 	if got := waits(api.FirmwareReport{Keys: 2}); len(got) != 1 || got[0].Grade != gradeHarms || !strings.Contains(got[0].What, "2 keys") {
-		t.Errorf("keys that would be lost: %+v", got)
+		t.Errorf("2 keys would be lost: findings = %+v, want one that counts them", got)
 	}
 }

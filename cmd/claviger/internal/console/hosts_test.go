@@ -18,7 +18,7 @@ import (
 
 const projectA, projectB = "aa00000000000000000000000000000000000000000000000000000000000000", "bb00000000000000000000000000000000000000000000000000000000000000"
 
-// roads leads requests to handlers by host name, so that no network is there.
+// roads passes each request to the handler for its host name, without using the network.
 type roads map[string]http.HandlerFunc
 
 // RoundTrip implements http.RoundTripper.
@@ -39,6 +39,7 @@ func (r roads) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 }
 
+// says returns a handler that serves s at /status, as a function host does.
 func says(s *functions.Status) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/status" {
@@ -50,7 +51,7 @@ func says(s *functions.Status) http.HandlerFunc {
 	}
 }
 
-// One host that hangs, lies or floods does not keep the others from the page.
+// A function host that hangs, redirects, or sends invalid or oversized data does not prevent the console from showing the other hosts.
 func TestHostsThatDoNotAnswerWell(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -92,25 +93,25 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 		start := time.Now()
 		got := h.readStatuses(t.Context(), nil)
 		if took := time.Since(start); took != hostTimeout {
-			t.Errorf("it took %v", took)
+			t.Errorf("readStatuses took %v, want %v", took, hostTimeout)
 		}
 		for i, want := range []string{"", "no answer in 5s", "more than 262144 bytes", "HTTP status 302", "not that of a function host", "", "not that of a function host", "", "nothing listens"} {
 			if v := got[i]; v.At != list[i] || (v.Problem == "") != (want == "") || !strings.Contains(v.Problem, want) || (v.Status == nil) != (want != "") {
-				t.Errorf("%s: %+v", list[i], v)
+				t.Errorf("status of %s = %+v, want the problem %q", list[i], v, want)
 			}
 		}
 		if elsewhere {
-			t.Error("a host has led the command to another address")
+			t.Error("the console has followed a host's redirect")
 		}
 		if s := got[0].Status; !s.Ready || s.Calls.Outcomes["answered"] != 7 || got[0].ahead != 0 {
-			t.Errorf("the good host: %+v", got[0])
+			t.Errorf("the healthy host = %+v, want it ready, with 7 answered calls and a correct clock", got[0])
 		}
 		if v := got[5]; !v.Older || v.Status.Ready || v.Status.Missing != "database" {
-			t.Errorf("the older host: %+v, %+v", v, v.Status)
+			t.Errorf("the host without /status = %+v, %+v; want it marked as older, and waiting for its database", v, v.Status)
 		}
 		s := got[7].Status
 		if most := max(cap(s.Projects), cap(s.Calls.Longest), cap(s.Hosts)); most > 2*functions.MostStatus {
-			t.Errorf("the page keeps a list of %d in memory", most)
+			t.Errorf("a truncated list still has the capacity %d, want at most %d", most, 2*functions.MostStatus)
 		}
 		if len(s.Projects) != functions.MostStatus || len(s.Calls.Longest) != functions.MostStatus || len(s.Hosts) != functions.MostStatus ||
 			!strings.HasPrefix(s.Reason, `\u202eevil`) || len(s.Reason) > maxReasonText+20 || s.Calls.Outcomes[`\u001b[2J`] != 1 {
@@ -123,18 +124,18 @@ func TestMalformedAdminAddressesAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, a := range []string{"", "10.0.0.7:7402", "ftp://a", "http://", "http://user@a", "http://a/status", "http://a?b", "http://a#b", "http://a:b"} {
 		if _, err := newAdminClient("--functions", []string{a}); err == nil {
-			t.Errorf("%q was taken", a)
+			t.Errorf("the address %q was accepted, want an error", a)
 		}
 	}
 	if _, err := newAdminClient("--functions", make([]string, maxHosts+1)); err == nil {
-		t.Error("too many were taken")
+		t.Error("more than maxHosts addresses were accepted, want an error")
 	}
 	if h, err := newAdminClient("--functions", []string{"http://a:7402/"}); err != nil || h.addresses[0] != "http://a:7402" {
-		t.Errorf("%v, %v", h, err)
+		t.Errorf("an address with a trailing slash gives %v, %v; want it accepted without the slash", h, err)
 	}
 }
 
-// What several hosts say of a project is one line.
+// The reports of several hosts about one project are merged into one row.
 func TestProjectsOfSeveralHosts(t *testing.T) {
 	t.Parallel()
 	at := func(minute int) time.Time { return time.Date(2026, 1, 1, 3, minute, 0, 0, time.UTC) }
@@ -147,8 +148,9 @@ func TestProjectsOfSeveralHosts(t *testing.T) {
 		{At: "http://three", Problem: "away"},
 	}
 	got := projectsOf(all, map[string]string{projectA: "passwords"})
-	if len(got) != 2 || got[0].ID != projectA || got[0].Name != "passwords" || len(got[0].Hosts) != 2 { // callers who want other code are no trouble of the project
-		t.Fatalf("%+v", got)
+	// Project A comes first because it has a fault. The hash mismatches of project B are errors of its callers.
+	if len(got) != 2 || got[0].ID != projectA || got[0].Name != "passwords" || len(got[0].Hosts) != 2 {
+		t.Fatalf("projects = %+v, want two, and first the project passwords on two hosts", got)
 	}
 	if p := got[0]; p.Calls != 7 || p.Refused != 1 || p.Bytes != 12 || p.Sequence != 2 || !p.Last.Equal(at(2)) || !p.Due.Equal(at(20)) || p.Refusal != functions.CodeStorage {
 		t.Errorf("%+v", p)
@@ -171,22 +173,22 @@ func TestProjectNames(t *testing.T) {
 	}
 	names, err := projectNames([]string{write("a", `{"project": "Passwords", "project_id": "`+projectA+`", "later": 1}`)})
 	if err != nil || names[projectA] != "Passwords" {
-		t.Fatalf("%v, %v", names, err)
+		t.Fatalf("projectNames = %v, %v; want the name Passwords", names, err)
 	}
 	for _, file := range []string{filepath.Join(dir, "missing"), write("b", `{`), write("c", `{"project": "p", "project_id": "x"}`), write("d", `{"project_id": "`+projectA+`"}`), write("e", strings.Repeat(" ", maxDeployment+1))} {
 		if _, err := projectNames([]string{file}); err == nil {
-			t.Errorf("%s was taken", file)
+			t.Errorf("the invalid file %s was accepted", file)
 		}
 	}
 	for filter, want := range map[string]string{"": "true", " pass ": "true " + projectA, "BB": "true bb", "a": "true a " + projectA, "nothing": "false", strings.Repeat("a", 65): "false"} {
 		prefixes, some := matchingPrefixes(filter, names)
 		if got := strings.TrimSpace(fmt.Sprint(some, " ", strings.Join(prefixes, " "))); got != want {
-			t.Errorf("%q: %s", filter, got)
+			t.Errorf("matchingPrefixes(%q) = %q, want %q", filter, got, want)
 		}
 	}
 }
 
-// Go reads some times that it refuses to write. One of them would take the answers of all hosts from the page.
+// Go parses some timestamps that it refuses to marshal. If the console kept one, it could not encode the status of any host.
 func TestHostWithAnImpossibleTime(t *testing.T) {
 	t.Parallel()
 	h, err := newAdminClient("--functions", []string{"http://odd:1"})
@@ -198,6 +200,6 @@ func TestHostWithAnImpossibleTime(t *testing.T) {
 	}}
 	got := h.readStatuses(t.Context(), nil)
 	if _, err := json.Marshal(got); err != nil || got[0].Problem == "" {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("statuses = %+v, marshal error %v; want a problem for this host, and no error", got, err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// The console suggests 'policy allow' for a refused build only if that command is both safe and sufficient.
 func TestAllowCommandIsNoGuess(t *testing.T) {
 	t.Parallel()
 	listed := strings.Repeat("a1", 32)
@@ -40,11 +41,13 @@ func TestAllowCommandIsNoGuess(t *testing.T) {
 		changed := e
 		change(&changed)
 		if got := allowCommand(&changed, history, ""); got != "" {
-			t.Errorf("%s: %s", name, got)
+			t.Errorf("%s: got the command %q, want none", name, got)
 		}
 	}
 }
 
+// The host can forge a node's list of refusals. So the console shows its details only on the simulator, and never takes a policy name
+// or a command from it.
 func TestHostCannotSuggestABuild(t *testing.T) {
 	t.Parallel()
 	forged := func(w http.ResponseWriter, _ *http.Request) {
@@ -64,7 +67,7 @@ func TestHostCannotSuggestABuild(t *testing.T) {
 		}
 		text := string(raw)
 		if !strings.Contains(text, "policy_denied") || strings.Contains(text, "forged") != simulated || strings.Contains(text, "own-") {
-			t.Errorf("simulated %v: %s", simulated, text)
+			t.Errorf("simulated %v: got %s; want the refusal, its details only on the simulator, and never its policy or command", simulated, text)
 		}
 	}
 }

@@ -38,7 +38,7 @@ func TestServersStopIfTheirOutputFails(t *testing.T) {
 		code := cli.Run(t.Context(), root, s, args)
 		addresses := regexp.MustCompile(`127\.0\.0\.1:\d+`).FindAllString(out.text.String(), -1)
 		if code != 1 || len(addresses) == 0 {
-			t.Fatalf("%s: exit code %d, output %s", args, code, &out.text)
+			t.Fatalf("%s: exit code %d, output %s; want 1 and a listen address", args, code, &out.text)
 		}
 		for _, address := range addresses {
 			l, err := net.Listen("tcp", address)

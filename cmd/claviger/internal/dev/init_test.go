@@ -15,31 +15,31 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// An app for hardware makes no data before it has a policy.
+// A new app for hardware gets an invalid placeholder as its policy, so that it cannot store data until the developer sets a real one.
 func TestNewAppOnHardwareNeedsAPolicy(t *testing.T) {
 	t.Parallel()
 	if _, err := policy.ParseConstraint(missingPolicy); err == nil {
-		t.Errorf("%s is a constraint", missingPolicy)
+		t.Errorf("the placeholder %s parses as a constraint, want an error", missingPolicy)
 	}
 	for want, a := range map[string]newApp{missingPolicy: {hardware: true}, "POLICY:4e": {hardware: true, policy: "POLICY:4e"}, "": {}} {
 		list, err := a.templateFiles()
 		if err != nil || !slices.ContainsFunc(list, func(f files.New) bool { return strings.Contains(f.Content, `Policy:  "`+want+`",`) }) {
-			t.Errorf("%+v: no Policy %q; %v", a, want, err)
+			t.Errorf("the files of %+v do not set Policy to %q (error: %v)", a, want, err)
 		}
 	}
 }
 
-// An app for a checkout needs neither go.work, which git ignores, nor a network.
+// An app that is created from a checkout of Claviger must build without go.work, which git ignores, and without a network.
 func TestAppsBuildWithACheckout(t *testing.T) {
 	t.Parallel()
 	a := newApp{name: "notes", source: "../../../.."}
 	list, err := a.moduleFiles()
 	if err != nil || !slices.Equal(files.Names(list), []string{"go.mod", "go.sum", "go.work"}) {
-		t.Fatalf("%v, %v", files.Names(list), err)
+		t.Fatalf("module files = %v, %v; want go.mod, go.sum and go.work", files.Names(list), err)
 	}
 	mod, err := modfile.Parse("go.mod", []byte(list[0].Content), nil)
 	if err != nil || len(mod.Replace) != 1 || !exists(filepath.Join(mod.Replace[0].New.Path, "go.sum")) || !filepath.IsAbs(mod.Replace[0].New.Path) {
-		t.Fatalf("%v in\n%s", err, list[0].Content)
+		t.Fatalf("parse go.mod: error %v; want one replace directive with the checkout's absolute path:\n%s", err, list[0].Content)
 	}
 	for _, r := range mod.Require[1:] {
 		if !strings.Contains(list[1].Content, r.Mod.Path+" "+r.Mod.Version+"/go.mod ") {

@@ -22,7 +22,7 @@ func TestValues(t *testing.T) {
 		"A=b\u00a0# c": "b", "A=b\u202f# c": "b", "A=\u3000b\u2009": "b", "A='b'\u2003# c": "b", "A=b\u00a0c": "b\u00a0c",
 	} {
 		if got, err := Parse([]byte(text)); err != nil || len(got) != 1 || got[0].Name != "A" || got[0].Value != want {
-			t.Errorf("%q: %+v, %v", text, got, err)
+			t.Errorf("Parse(%q) = %+v, %v; want only A with the value %q", text, got, err, want)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func TestNotesNameWhatOtherToolsReadOtherwise(t *testing.T) {
 			t.Fatal(err)
 		}
 		if notes := strings.Join(got[0].Notes, "\n"); !strings.Contains(notes, want) || want == "" && notes != "" {
-			t.Errorf("%s: %q, want %q", text, notes, want)
+			t.Errorf("notes for %s = %q, want %q", text, notes, want)
 		}
 	}
 }
@@ -52,7 +52,7 @@ func TestAFileIsTheSameHoweverItWasSaved(t *testing.T) {
 	wide, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(windows)))
 	for _, raw := range []string{text, windows, string(wide), strings.Replace(text, "PEM", "\ufeffPEM", 1)} {
 		if got, err := Parse([]byte(raw)); err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%q: %+v, %v", raw, got, err)
+			t.Errorf("Parse(%q) = %+v, %v; want %+v", raw, got, err, want)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestErrorsNameTheLineAndQuoteNothing(t *testing.T) {
 	} {
 		got, err := Parse([]byte(text))
 		if got != nil || err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {
-			t.Errorf("%.40q: %+v, %v", text, got, err)
+			t.Errorf("Parse(%.40q) = %+v, %v; want an error with %q that quotes no value", text, got, err, want)
 		}
 	}
 }

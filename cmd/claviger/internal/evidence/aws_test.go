@@ -79,10 +79,10 @@ func TestAWSDocuments(t *testing.T) {
 		}
 	}
 	if code, said := verify(t, "nitro", parts{"report": nil, "leaf": nil, "intermediate": nil, "root": nil, "document": enclave}); code != 1 || !strings.Contains(said, "refused (chain)") {
-		t.Errorf("a simulated document under AWS's root: exit code %d: %s", code, said)
+		t.Errorf("a simulated document under AWS's root: exit code %d, want 1 and a refused chain: %s", code, said)
 	}
 	if code, said := verify(t, "snp", parts{"report": enclave}); code != 2 || !strings.Contains(said, "document of AWS") {
-		t.Errorf("a document as a report: exit code %d: %s", code, said)
+		t.Errorf("an AWS document as an SEV-SNP report: exit code %d, want 2 and the kind of the file: %s", code, said)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Lines are answered in their order, also those that are no requests, and the end of the context ends a batch that waits for its next line.
+// A batch answers its lines in order, including invalid ones. Cancelling the context stops a batch that is waiting for input.
 func TestBatch(t *testing.T) {
 	t.Parallel()
 	var in strings.Builder
@@ -25,17 +25,17 @@ func TestBatch(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
 	for i, line := range lines[:min(100, len(lines))] {
 		if !strings.HasPrefix(line, fmt.Sprintf(`{"id":%d,"valid":false,"reason":"input"`, i)) {
-			t.Fatalf("line %d: %s", i, line)
+			t.Fatalf("answer %d = %s, want an input error with that id", i, line)
 		}
 	}
 	if len(lines) != 101 || !strings.HasPrefix(lines[100], `{"valid":false,"reason":"input"`) {
-		t.Errorf("%d lines, the last is %s", len(lines), lines[len(lines)-1])
+		t.Errorf("got %d answers, the last being %s; want 101, ending with an input error", len(lines), lines[len(lines)-1])
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	waiting, end := io.Pipe()
 	defer end.Close()
 	go cancel()
 	if err := verifyBatch(ctx, &cli.Streams{In: waiting, Out: io.Discard}, "-"); err == nil {
-		t.Error("a batch that was stopped says nothing")
+		t.Error("a cancelled batch returned no error")
 	}
 }

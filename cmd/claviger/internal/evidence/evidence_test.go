@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// A report is a file of anybody's. What stands in it gives no orders to the terminal of who reads it.
+// A report is untrusted input, so the command must escape its control characters before it prints them.
 func TestReportCannotControlTheTerminal(t *testing.T) {
 	t.Parallel()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: time.Now()})
@@ -47,6 +47,6 @@ func TestReportCannotControlTheTerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if said := out.String(); !strings.Contains(said, "faked") || strings.ContainsAny(said, "\u009b\u202e") {
-		t.Errorf("%q", said)
+		t.Errorf("output = %q, want the injected text without its control characters", said)
 	}
 }

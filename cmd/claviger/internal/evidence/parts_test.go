@@ -27,6 +27,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
+// parts holds the files of a piece of evidence, by their names on the command line.
 type parts = map[string][]byte
 
 // simulated is the evidence of a guest on a simulated Genoa, in binary and DER. Its report data begins with 0xAB.
@@ -63,7 +64,7 @@ func guest(t *testing.T) parts {
 	return maps.Clone(p)
 }
 
-// verify runs the command on the guest with some parts changed. A nil part is left out.
+// verify runs 'evidence verify' on the simulated evidence, with some parts replaced. A nil part is left out.
 func verify(t *testing.T, kind string, changed parts, args ...string) (code int, said string) {
 	t.Helper()
 	all, dir := guest(t), t.TempDir()
@@ -90,7 +91,7 @@ func inPEM(ders ...[]byte) (text []byte) {
 	return text
 }
 
-// table is the host's table of certificates, as in the GHCB specification.
+// table encodes the host's certificate table, as the GHCB specification defines it.
 func table(vcek, ask []byte) []byte {
 	raw, at := []byte{}, 3*24
 	for _, e := range []struct {
@@ -126,12 +127,12 @@ func TestFileFormatsOfVendorToolsAreAccepted(t *testing.T) {
 		"firmware's answer": {"report": slices.Concat([]byte{4: 0xA0, 5: 4, 31: 0}, report, make([]byte, 2784))},
 	} {
 		if code, said := verify(t, "snp", changed); code != cli.ExitDone || !strings.HasPrefix(said, "genuine") {
-			t.Errorf("%s: %d, %s", name, code, said)
+			t.Errorf("%s: exit code %d, want 0 and the verdict genuine: %s", name, code, said)
 		}
 	}
 	// A root that comes with the evidence is not trusted.
 	if code, said := verify(t, "snp", parts{"intermediate": inPEM(ask, ark), "root": nil}); code != cli.ExitFailed || !strings.Contains(said, "(chain)") {
-		t.Errorf("a root in the chain: %d, %s", code, said)
+		t.Errorf("a root that is only in the chain: exit code %d, want 1 and a refused chain: %s", code, said)
 	}
 }
 
@@ -153,7 +154,7 @@ func TestWrongFilesAreNamed(t *testing.T) {
 	} {
 		code, said := verify(t, "snp", changed)
 		if code == cli.ExitDone || !strings.Contains(strings.ReplaceAll(said, "unrecognized format: ", ""), says) {
-			t.Errorf("%s: %d, %s", says, code, said)
+			t.Errorf("want a failure with %q, got exit code %d: %s", says, code, said)
 		}
 	}
 }
@@ -175,15 +176,16 @@ func TestDemands(t *testing.T) {
 				args = append(args, "--demand", pair)
 			}
 			if code, said := verify(t, "snp", nil, args...); code != want {
-				t.Errorf("%s: %d, want %d: %s", line, code, want, said)
+				t.Errorf("--demand %s: exit code %d, want %d: %s", line, code, want, said)
 			}
 		}
 	}
 	if code, said := verify(t, "snp-claims", parts{"leaf": nil, "intermediate": nil, "root": nil}, "--demand", "report_data="+data); code != cli.ExitUsage {
-		t.Errorf("a kind that is only read: %d, %s", code, said)
+		t.Errorf("a demand on snp-claims, which verifies nothing: exit code %d, want a usage error: %s", code, said)
 	}
 }
 
+// A batch line with a misspelled, repeated or empty member is refused. Ignoring that member would silently skip a check.
 func TestBatchDropsNoCheck(t *testing.T) {
 	t.Parallel()
 	for members, says := range map[string]string{
@@ -201,7 +203,7 @@ func TestBatchDropsNoCheck(t *testing.T) {
 		var out bytes.Buffer
 		err := verifyBatch(t.Context(), &cli.Streams{In: strings.NewReader(`{"id":7,"kind":"azure-snp",` + members + "}"), Out: &out}, "-")
 		if said := out.String(); err != nil || !strings.HasPrefix(said, `{"id":7,"valid":false,"reason":"input"`) || !strings.Contains(said, says) {
-			t.Errorf("%s: %v, %s", members, err, said)
+			t.Errorf("a line with %s: error %v, answer %s; want an input error with %q", members, err, said, says)
 		}
 	}
 }
@@ -215,7 +217,7 @@ func sample(t *testing.T, name string) []byte {
 	return raw
 }
 
-// The files are those of tpm2-tools: see testdata/README.
+// A TPM quote verifies in each output format of tpm2-tools. testdata/README describes the files.
 func TestTPM2Tools(t *testing.T) {
 	t.Parallel()
 	block, _ := pem.Decode(sample(t, "ak.pem"))
@@ -238,13 +240,13 @@ func TestTPM2Tools(t *testing.T) {
 			t.Fatalf("%s: %v", names, err)
 		}
 		if _, quoted, err := report.VerifyQuote(p["tpm_message"], p["tpm_signature"], values); err != nil || len(quoted[azure.SHA256]) != 11 || len(quoted[azure.SHA1]) != 2 {
-			t.Errorf("%s: %v", names, err)
+			t.Errorf("verify %s: error %v, PCRs %v; want 11 of SHA-256 and 2 of SHA-1", names, err, quoted)
 		}
 	}
 	if _, err := decodeTPMSignature(sample(t, "quote.msg")); err == nil || !strings.Contains(err.Error(), "tpm2_quote -m") {
-		t.Errorf("a message as signature: %v", err)
+		t.Errorf("decode a message as a signature: got %v, want an error that names 'tpm2_quote -m'", err)
 	}
 	if _, err := decodeTPMSignature(append([]byte{0, 0x16}, sample(t, "quote.sig")[2:]...)); err == nil || !strings.Contains(err.Error(), "rsassa") {
-		t.Errorf("RSA-PSS: %v", err)
+		t.Errorf("decode an RSA-PSS signature: got %v, want an error that names rsassa", err)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/attest/vectortest"
 )
 
-// Genuine evidence, changed evidence, and evidence with one fault that is correctly signed below test roots: each has its verdict,
-// and its fields are read as they are.
+// Each reference case gets its expected verdict and claims. The cases are genuine evidence, tampered evidence, and evidence with one
+// fault that is correctly signed under a test root.
 func TestReferencePlatforms(t *testing.T) {
 	t.Parallel()
 	count := make(map[string]int)
@@ -53,7 +53,7 @@ func TestReferencePlatforms(t *testing.T) {
 	t.Logf("cases by kind: %v", count)
 }
 
-// compare demands that all wanted fields are there and equal; others may be there too.
+// compare checks recursively that got has every field of want, with an equal value. It ignores additional fields.
 func compare(t *testing.T, name string, want, got any) {
 	t.Helper()
 	fields, ok := want.(map[string]any)
@@ -92,14 +92,14 @@ func TestAzureTDXMeetsReportData(t *testing.T) {
 	}
 }
 
-// The kind trusts Intel's root alone, so no test can sign collateral for it.
+// The kind azure-tdx trusts only Intel's root, so a test cannot sign collateral for it. This test calls the TCB check directly.
 func TestAzureTDXRefusesARevokedTCB(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[attest.Status]bool{attest.StatusUpToDate: true, attest.StatusRevoked: false, attest.StatusNotSupported: false} {
 		var c attest.Claims
 		c.TCB.Status = status
 		if err := new(demand).checkTDX(&c); (err == nil) != want {
-			t.Errorf("%s: %v", status, err)
+			t.Errorf("checkTDX with the status %s = %v, want accepted: %t", status, err, want)
 		}
 	}
 }

@@ -18,16 +18,16 @@ func TestCreateAllOrNothing(t *testing.T) {
 		t.Helper()
 		list, _ := os.ReadDir(dir)
 		if text, _ := os.ReadFile(filepath.Join(dir, Ignore)); len(list) != entries || string(text) != ignored {
-			t.Fatalf("the folder has %v, and git ignores %q", list, text)
+			t.Fatalf("the folder has %v, and git ignores %q; want %d entries and %q", list, text, entries, ignored)
 		}
 	}
 	good := []New{{Name: "deep/er/a.key", Secret: true}, {Name: Ignore, Content: "*.key\n"}}
 	if _, err := CreateAll(dir, append(good, New{Name: "taken"})); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("a file is in the way: %v", err)
+		t.Errorf("create a file that exists: got %v, want ErrExist", err)
 	}
 	has(2, "old")
 	if _, err := CreateAll(dir, append(good, New{Name: "taken/below"})); err == nil {
-		t.Error("a file was taken for a folder")
+		t.Error("creating a file below a regular file succeeded, want an error")
 	}
 	has(2, "old")
 	undo, err := CreateAll(dir, good)

@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 )
 
-// A link in a folder that others may have made does not choose which file is replaced: neither for what commands keep beside a project's files and beside a sender's key.
+// A folder from another person may contain symbolic links. ReplaceBelow follows a link within the folder, refuses one that leads
+// outside, and replaces a dangling link instead of creating its target.
 func TestLinksOutOfAFolder(t *testing.T) {
 	t.Parallel()
 	top := t.TempDir()
@@ -25,11 +26,11 @@ func TestLinksOutOfAFolder(t *testing.T) {
 	clitest.Write(t, dir+"/state", "old")
 	for name, ok := range map[string]bool{"out": false, "../.profile": false, "in": true, "nowhere": true, "new": true} {
 		if err := ReplaceBelow(dir, filepath.Join(dir, name), []byte(name)); (err == nil) != ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ReplaceBelow(%s) = %v, want success: %t", name, err, ok)
 		}
 	}
 	_, found := os.Stat(top + "/new")
 	if clitest.Read(t, top+"/.profile") != "mine" || clitest.Read(t, dir+"/state") != "in" || clitest.Read(t, dir+"/nowhere") != "nowhere" || found == nil {
-		t.Errorf("%s: %q, %q, %q, %v", top, clitest.Read(t, top+"/.profile"), clitest.Read(t, dir+"/state"), clitest.Read(t, dir+"/nowhere"), found == nil)
+		t.Errorf("in %s, .profile = %q, state = %q, nowhere = %q, new exists: %v; want mine, in, nowhere and false", top, clitest.Read(t, top+"/.profile"), clitest.Read(t, dir+"/state"), clitest.Read(t, dir+"/nowhere"), found == nil)
 	}
 }

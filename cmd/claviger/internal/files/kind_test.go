@@ -9,14 +9,14 @@ import (
 	"github.com/claviger/claviger/attest/paste"
 )
 
-// An SEV-SNP report begins like a quote of Intel's. It is not a broken one.
+// An SEV-SNP report begins like an Intel quote. The error must identify it as a report, and not as a damaged quote.
 func TestSNPReportIsNotMistakenForAQuote(t *testing.T) {
 	t.Parallel()
 	report := []byte{0: 3, 0x34: 1, 0x49F: 0}
 	for _, file := range [][]byte{report, base64.StdEncoding.AppendEncode(nil, report)} {
 		for _, form := range []Form[[]byte]{Quote, CRL, Chain, Document} {
 			if _, err := form.Decode(file); !errors.Is(err, paste.ErrForm) || !strings.Contains(err.Error(), "SEV-SNP") {
-				t.Errorf("%.8q as %q: %v", file, form.kind, err)
+				t.Errorf("decode %.8q as %q: got %v, want ErrForm with a mention of SEV-SNP", file, form.kind, err)
 			}
 		}
 	}
@@ -39,7 +39,7 @@ func FuzzKindOf(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if kind := KindOf(raw); Expect(raw, kind) != nil {
-			t.Errorf("%q is not what it is", raw)
+			t.Errorf("Expect rejects %q as the kind that KindOf returns for it", raw)
 		}
 	})
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 )
 
-// A link that another user has put into a shared directory does not choose which of our files is written. Our own links do, as ever.
+// Replace does not follow a link that another user has put into a shared directory such as /tmp. It follows the user's own links, and
+// links in directories that are not shared.
 func TestLinksOfOthersInSharedDirectories(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
@@ -37,12 +38,12 @@ func TestLinksOfOthersInSharedDirectories(t *testing.T) {
 		}
 		err := Replace(link, []byte("new"))
 		if want := map[bool]string{true: "key", false: "new"}[c.refused]; (err != nil) != c.refused || clitest.Read(t, precious) != want {
-			t.Errorf("%s: %v, and the file says %q", name, err, clitest.Read(t, precious))
+			t.Errorf("%s: Replace = %v, and the target contains %q; want refused: %t, and %q", name, err, clitest.Read(t, precious), c.refused, want)
 		}
 	}
 }
 
-// A file keeps who may read it; what a command remembers beside a secret key is for its owner, as the key is.
+// Replace creates a file with the mode 0644, and keeps the mode of an existing file.
 func TestFilesKeepTheirMode(t *testing.T) {
 	t.Parallel()
 	mode := func(name string) os.FileMode {
@@ -56,18 +57,18 @@ func TestFilesKeepTheirMode(t *testing.T) {
 	public := filepath.Join(t.TempDir(), "a.json")
 	for range 2 {
 		if err := Replace(public, []byte("1")); err != nil || mode(public) != 0o644 {
-			t.Fatalf("a new file: %v, %v", mode(public), err)
+			t.Fatalf("write a new file: mode %v, error %v; want 0644", mode(public), err)
 		}
 	}
 	if err := os.Chmod(public, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := Replace(public, []byte("2")); err != nil || mode(public) != 0o600 || clitest.Read(t, public) != "2" {
-		t.Errorf("a file that its owner has closed: %v, %v", mode(public), err)
+		t.Errorf("replace a private file: mode %v, error %v; want 0600 and the new content", mode(public), err)
 	}
 }
 
-// As in: claviger … --out /dev/stdout >>log
+// Writing to a file descriptor, as in 'claviger … --out /dev/stdout >>log', appends to the file behind it instead of replacing it.
 func TestOutputIntoADescriptorKeepsItsFile(t *testing.T) {
 	t.Parallel()
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
@@ -80,6 +81,6 @@ func TestOutputIntoADescriptorKeepsItsFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if raw, err := os.ReadFile(log.Name()); string(raw) != "before new" {
-		t.Errorf("the file has %q: %v", raw, err)
+		t.Errorf("the file contains %q (error: %v), want the old text followed by the new", raw, err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
+// extendEntries adds an entry for each allowed build on each selected VM size of the newly endorsed firmware.
 func TestExtend(t *testing.T) {
 	t.Parallel()
 	e := &endorsement{Launches: []launch{
@@ -20,7 +21,7 @@ func TestExtend(t *testing.T) {
 	for name, c := range map[string]struct {
 		flags   Flags
 		entries []Entry
-		want    string // the added entries, or a part of the error
+		want    string // the added entries as FIRMWARE/BUILD, or a part of the error
 	}{
 		"each build, each size":     {Flags{}, []Entry{td("old", "a"), td("old", "b")}, "t16/a t16/b t32/a t32/b "},
 		"two firmwares, one build":  {small, []Entry{td("older", "a"), td("old", "a")}, "t16/a "},

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 )
 
-// slowHost is a function host that takes its time for an answer.
+// slowHost is a function host that answers after this delay.
 type slowHost time.Duration
 
 func (d slowHost) RoundTrip(*http.Request) (*http.Response, error) {
@@ -26,7 +26,7 @@ func (d slowHost) RoundTrip(*http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
 }
 
-// While a function computes, a command waits for the function host, and for no cluster.
+// While a slow function runs, the progress message names the function host, and not the cluster.
 func TestWaitingForAFunction(t *testing.T) {
 	for took, want := range map[time.Duration]string{
 		time.Second:     "",
@@ -70,7 +70,7 @@ func TestHostURL(t *testing.T) {
 	}
 }
 
-// What a project asks for beyond the defaults, 'claviger dev' allows with flags of the same names, and the refusal names them.
+// If a project exceeds the simulator's default limits, the error suggests a 'claviger dev' command whose flags raise them far enough.
 func TestLimitsOfDev(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Env: []string{connect.SimVariable + "=world.json"}}
@@ -96,10 +96,10 @@ func TestLimitsOfDev(t *testing.T) {
 		t.Errorf("%q allows %+v of %+v, %v", command, most, asked, err)
 	}
 	if got := f.withDevLimitAdvice(engine.ErrSnapshot, asked).Error(); !strings.Contains(got, "claviger dev --snapshot 32MiB") {
-		t.Errorf("a large snapshot: %s", got)
+		t.Errorf("advice for a large snapshot = %q, want --snapshot 32MiB", got)
 	}
 	if got := (&fnFlags{cluster: connect.Flags{Streams: &cli.Streams{}}}).withDevLimitAdvice(functions.ErrQuota, asked); got != functions.ErrQuota {
-		t.Errorf("on hardware the operator decides: %v", got)
+		t.Errorf("without the simulator: got %v, want ErrQuota without advice", got)
 	}
 	for flag, want := range map[string]string{
 		"--memory=1GiB": "512 MiB", "--memory=64": "not a valid size", "--time=10m": "5m0s", "--snapshot=1GiB": "--snapshot: at most 64MiB", "--storage=x": "--storage",
@@ -115,15 +115,15 @@ func TestLimitsOfDev(t *testing.T) {
 	}
 }
 
-// A schedule of a function that is not there fails where nobody looks.
+// The command warns if the settings name a function that the code does not export. A scheduled call of it would fail unnoticed.
 func TestSettingsNameMissingFunctions(t *testing.T) {
 	t.Parallel()
 	var errs strings.Builder
 	settings := functions.Settings{Schedules: []functions.Schedule{{Function: "tidy"}, {Function: "get"}}, Callers: []functions.Caller{{Functions: []string{"list"}}}}
 	(&fnCode{exports: []string{"get"}}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings)
-	(&fnCode{}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings) // what it exports only the runtime knows
+	(&fnCode{}).warnOfMissingFunctions(&cli.Streams{Err: &errs}, settings) // the exports are unknown, so this adds no warning
 	if got := errs.String(); strings.Count(got, "\n") != 2 || !strings.Contains(got, "schedules names the function tidy") || !strings.Contains(got, "callers names the function list") {
-		t.Errorf("%s", got)
+		t.Errorf("warnings = %q, want one about tidy and one about list", got)
 	}
 }
 
@@ -147,7 +147,7 @@ func TestEmptyLogSaysWhy(t *testing.T) {
 		clitest.Write(t, filepath.Join(dir, deploymentFile), string(raw))
 		o := &ownerSession{fnFlags: &fnFlags{dir: dir}, project: &fnProject{fnSettings: c.project}}
 		if got := o.explainEmptyLog(&cli.Streams{}); !strings.Contains(got, c.want) {
-			t.Errorf("%s: %s", name, got)
+			t.Errorf("%s: explanation = %q, want it to contain %q", name, got, c.want)
 		}
 	}
 }

@@ -12,18 +12,19 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 )
 
-// The name of a function or of a caller, which others choose, makes no row of its own in a project's log.
+// The names of functions and callers are untrusted. A line break in one must not forge a row in a project's printed log.
 func TestTextOfOthersMakesNoRows(t *testing.T) {
 	t.Parallel()
 	const forged = "verdict         genuine"
 	var out bytes.Buffer
 	printEntry(&out, &functions.LogEntry{Number: 7, Function: "list\n" + forged, Caller: "acme\n" + forged, Code: functions.CodeFunctionNotFound}, nil)
 	if strings.Count(out.String(), forged) != 2 || strings.Contains(out.String(), "\n"+forged) {
-		t.Errorf("a row of somebody else's, or none of their text, in\n%s", &out)
+		t.Errorf("want the forged text twice, and never at the start of a line, got:\n%s", &out)
 	}
 }
 
-// Whoever makes a folder beside a new project writes no command for its owner to paste.
+// Suggested commands include the path of a nearby simulator. A folder whose name has shell syntax is skipped, even if it is newer,
+// because it would inject a command into what the user pastes.
 func TestSimFlagSkipsUnsafeDirectoryNames(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for at, dir := range []string{"tour", "x; touch owned #", "$(touch owned)", "-x"} {
@@ -35,10 +36,10 @@ func TestSimFlagSkipsUnsafeDirectoryNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		if when := time.Unix(int64(1_700_000_000+at), 0); os.Chtimes(world, when, when) != nil {
-			t.Fatal(world)
+			t.Fatalf("cannot set the modification time of %s", world)
 		}
 	}
 	if flag := simFlag(&cli.Streams{}); flag != " --sim "+filepath.Join("tour", "world.json") {
-		t.Errorf("hints end in %q", flag)
+		t.Errorf("simFlag = %q, want the simulator in the folder tour", flag)
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// operators sign what the cluster shall do.
+// operators signs statements as the cluster's operator, and submits them.
 type operators struct {
 	f *functionHosts
 	c *client.Client
@@ -54,7 +54,7 @@ func (o *operators) say(body api.AdminBody) {
 	}
 }
 
-// policy creates a policy that lets in two builds of the function host.
+// policy creates a policy that allows builds 1 and 2 of the function host.
 func (o *operators) policy(name string) api.ID {
 	t, approver := o.f.t, governtest.New(1)
 	t.Helper()
@@ -80,7 +80,8 @@ func (o *operators) policy(name string) api.ID {
 	return reply.Policy
 }
 
-// build starts a build of the function host, with the runtime that its host has configured. The log may be read when it has stopped.
+// build starts a build of the function host on the directory files, configured with the given runtime constraint. Read the returned
+// log only after the host has stopped.
 func (f *functionHosts) build(version, files, runtime string) (*simsite.FunctionHost, *bytes.Buffer) {
 	f.t.Helper()
 	log := new(bytes.Buffer)
@@ -125,8 +126,8 @@ func (f *functionHosts) list(files string) []byte {
 	return list
 }
 
-// TestProjectsGoWhereOperatorsSay: the machine's host offers a policy of its own, another build, and the files of before the handover. None of
-// them gets the projects. The policy that operators have named does.
+// Projects are handed over only to the policy that the operators have named. A malicious host cannot open a copy of the earlier files
+// with its own policy, with another build, or with the old build after the handover.
 func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -137,7 +138,7 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	good, evil := people.policy("ops/good"), people.policy("ops/evil")
 	host, _ := f.build("1", "fn", "")
 	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.fn(0, "deploy")
 	f.fn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
@@ -150,7 +151,7 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// list deploys the project for the host's runtime, and returns what its functions have stored.
+	// deployAndList deploys the project to the current host, and returns the stored sites, or the error if a failure is expected.
 	list := func(want int) string {
 		t.Helper()
 		now := strings.NewReplacer(own, f.host.Constraint, host.URL, f.host.URL).Replace(string(written))
@@ -168,7 +169,7 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 		f.copy("old", what)
 		h, _ := f.build(version, what, runtime)
 		if errs := list(1); !strings.Contains(errs, string(functions.CodeStorage)) {
-			t.Errorf("%s: %s", what, errs)
+			t.Errorf("deploy with %s: got %q, want a storage error", what, errs)
 		}
 		f.stop(h)
 	}
@@ -176,18 +177,18 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	attack("a policy of the host's", "1", "POLICY:"+evil.String())
 	attack("another build", "2", "")
 
-	// The files are from a backup that belongs to the build, and nothing has changed since.
+	// Make the files look like a restored backup of this build, with no changes since.
 	if err := os.WriteFile(filepath.Join(f.dir, "fn", backup.ListName), whole, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	h, log := f.build("1", "fn", "")
 	f.stop(h)
 	if h.Constraint != "POLICY:"+good.String() || !strings.Contains(log.String(), "moved=1") {
-		t.Errorf("the build runs as %s: %s", h.Constraint, log)
+		t.Errorf("the old build runs as %s; want the operators' policy, and one project handed over: %s", h.Constraint, log)
 	}
 	h, _ = f.build("2", "fn", "")
 	if got := list(0); got != "[\"example.org\"]\n" {
-		t.Errorf("the next build has %s", got)
+		t.Errorf("the next build lists %q, want example.org", got)
 	}
 	f.stop(h)
 	attack("the old build with its old files", "1", "")

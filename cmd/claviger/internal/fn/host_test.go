@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 )
 
-// startingHost refuses requests until it is open, and then gives them back.
+// startingHost refuses requests with its code until it is ready, and then echoes their bodies.
 type startingHost struct {
 	open  time.Time
 	asked int
@@ -34,7 +34,7 @@ func (h *startingHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusServiceUnavailable, Header: http.Header{"Retry-After": {"5"}}, Body: io.NopCloser(strings.NewReader(string(raw)))}, err
 }
 
-// A command waits for a host that is starting, and sends the whole request again. Other refusals are answers.
+// A command retries the whole request while the function host is starting. It does not retry other refusals.
 func TestHostThatIsStarting(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {

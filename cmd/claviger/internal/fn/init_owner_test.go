@@ -39,7 +39,7 @@ func TestInitWithExistingOwner(t *testing.T) {
 	for _, invalid := range []string{"missing.key", "second", "second/project.yaml", "-"} {
 		code, _, stderr := claviger(t, nil, "fn", "init", "fourth", "--owner", invalid)
 		if _, err := os.Stat("fourth"); code == 0 || !strings.Contains(stderr, "--owner: ") || err == nil {
-			t.Errorf("--owner %s: exit code %d, directory: %v: %s", invalid, code, err, stderr)
+			t.Errorf("--owner %s: exit code %d, Stat of the directory: %v; want an error about the flag, and no directory: %s", invalid, code, err, stderr)
 		}
 	}
 }

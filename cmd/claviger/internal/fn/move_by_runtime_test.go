@@ -19,6 +19,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+// After a migration, the old address may be pointed at the new host. Deleting the project at that address must not delete the live
+// copy.
 func TestDeletingTheOldCopySparesTheMovedProject(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -45,11 +47,12 @@ func TestDeletingTheOldCopySparesTheMovedProject(t *testing.T) {
 	leadTo(m.hosts[0])
 	_, out, errs := claviger(t, m.env, "fn", "delete", "pw", "--dir", m.file(""), "--host", old.URL)
 	if code, got, why := claviger(t, m.env, "fn", "call", "--dir", m.file(""), "visit", "ada"); code != 0 || strings.TrimSpace(got) != "3" {
-		t.Errorf("the command for the old host says %q, and the new host now answers: %s%s", out+errs, got, why)
+		t.Errorf("'fn delete' at the old address prints %q, and the new host then answers %s%s; want 3", out+errs, got, why)
 	}
 }
 
-// afterMove returns what a function answers at the host that should have the project after a move.
+// afterMove tries to migrate the project, and then calls a function at the new host, or at the old one if the migration failed. It
+// returns the function's answer and a summary of the migration.
 func afterMove(m *moving, function string) (answer, said string) {
 	m.replace("host", "host: "+m.hosts[1])
 	code, _, said := claviger(m.t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0], "--timeout", "5m")
@@ -73,7 +76,7 @@ func TestMoveChecksTheDeployedDataScope(t *testing.T) {
 	m.fn(0, "call", "count")
 	clitest.Write(t, m.file(deploymentFile), before) // that deployment came from another checkout, such as CI's
 	if got, said := afterMove(m, "count"); got != "2" {
-		t.Errorf("the move says %q, and the counter then answers %s", said, got)
+		t.Errorf("after the migration (%s), the counter is %s, want 2", said, got)
 	}
 }
 
@@ -88,10 +91,10 @@ export async function read() { return new Uint8Array(await crypto.subtle.decrypt
 	m.fn(0, "deploy")
 	m.fn(0, "call", "store")
 	if out, _ := m.fn(0, "call", "read"); strings.TrimSpace(out) != "7" {
-		t.Fatal(out)
+		t.Fatalf("read before the migration = %q, want 7", out)
 	}
 	if got, said := afterMove(m, "read"); got != "7" {
-		t.Errorf("the move says %q, and the data then reads: %s", said, got)
+		t.Errorf("read after the migration (%s) = %s, want 7", said, got)
 	}
 }
 
@@ -109,7 +112,7 @@ func TestNearlyFullProjectMoves(t *testing.T) {
 		m.hosts[i] = host.URL
 	}
 	if code, _, errs := claviger(t, m.env, "fn", "init", m.file(""), "--host", m.hosts[0]); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	// The project has 90 % of its 1 MiB.
 	clitest.Write(t, m.file("index.js"), `export async function fill() {
@@ -157,27 +160,27 @@ func TestPrintedDeleteCommandRemovesOnlyItsCopy(t *testing.T) {
 	_, said := m.fn(0, "move", "--from", home)
 	ofFrozen := printedCommand(t, said)
 	if code, _, errs := claviger(t, m.env, append(ofFrozen, "--host", away)...); code != 1 || !strings.Contains(errs, "has a different copy") {
-		t.Errorf("the old copy's deletion at the new host: %s", errs)
+		t.Errorf("delete the old copy at the new host: got %q, want a refusal because the copy differs", errs)
 	}
 	if _, errs := m.fn(1, "deploy", "--host", home); !strings.Contains(errs, "--back") {
-		t.Errorf("a deployment at the frozen host: %s", errs)
+		t.Errorf("deploy to the frozen copy: got %q, want advice to use --back", errs)
 	}
 
 	_, said = m.fn(0, "move", "--from", home, "--back")
 	if !strings.Contains(said, "may have newer data") {
-		t.Errorf("--back after the end of a move: %s", said)
+		t.Errorf("--back after a finished migration prints %q, want a warning about newer data", said)
 	}
 	if code, _, _ := claviger(t, m.env, ofFrozen...); code != 1 {
-		t.Error("the frozen copy's deletion has ended the thawed one")
+		t.Error("the command that deletes the frozen copy was not refused after --back")
 	}
 	if code, _, errs := claviger(t, m.env, printedCommand(t, said)...); code != 0 {
-		t.Error(errs)
+		t.Errorf("run the delete command that --back has printed: exit code %d, want 0: %s", code, errs)
 	}
 	m.visit()
 	m.fn(1, "call", "--host", away, "visit", "ada")
 }
 
-// The command goes on, or goes back, after each request whose answer is lost.
+// Whichever response is lost, the migration can be resumed or aborted without losing data.
 func TestRuntimeMoveSurvivesEachLostResponse(t *testing.T) {
 	m := newInterrupted(t)
 	m.released.Store(false)
@@ -207,7 +210,8 @@ func TestFrozenProjectGoesOnlyToItsHost(t *testing.T) {
 	m.refuses("this is the only complete copy", "--from", m.hosts[1], "--host", m.hosts[0])
 }
 
-// The hosts are updated while the script has hidden entries. The runtime would take those for the project's.
+// If the hosts are updated in the middle of a migration by script, the script must finish it. The runtime would mistake the entries
+// that the script has hidden for project data.
 func TestScriptFinishesItsMoveAfterHostsAreUpdated(t *testing.T) {
 	m := newInterrupted(t)
 	m.halfway()

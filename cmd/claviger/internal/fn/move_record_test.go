@@ -24,7 +24,10 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// stock has three pages: two small entries, a value of two parts, and one more entry.
+// These tests interrupt 'claviger fn move'. Current function hosts migrate a project in their runtime. For older hosts, the command
+// deploys a script, which copies the entries page by page and hides them at the old host by renaming them.
+
+// sampleProject stores data that needs three pages: two small entries, a value in two parts, and one more entry.
 const stock = `export async function fill() {
 	for (const key of ['a', 'b', 'z']) await kv.put(key, 'first');
 	await kv.put('large', new Uint8Array(600_010).fill(7, 599_990));
@@ -35,14 +38,15 @@ export async function all() {
 	return (await Promise.all((await kv.list('')).map(async (key) => key.replace(/\/[^/]*=$|\/[\w+/]{43}=$/, '') + '=' + await show(key)))).join(' ');
 }`
 
+// wholeStock is what the function all returns if no entry is lost.
 var wholeStock = "a=first b=first large=" + strings.Repeat("0", 10) + strings.Repeat("7", 20) + " z=first"
 
-// interrupted is a project whose hosts are reached through a network that can fail. The hosts pass for released ones, so the script moves it.
+// interrupted is a migration whose hosts are behind proxies that can drop requests and responses.
 type interrupted struct {
 	*moving
-	projects int
-	direct   [2]string // the hosts without that network
-	released atomic.Bool
+	projects int         // how many were created; the current one is named p<projects>
+	direct   [2]string   // the hosts' URLs without the proxies
+	released atomic.Bool // the proxies report an old API revision, so the command uses the script
 
 	mu     sync.Mutex
 	before func(r *http.Request) (deliver, answer bool)
@@ -62,7 +66,7 @@ func newInterrupted(t *testing.T) *interrupted {
 	return m
 }
 
-// through returns a URL that leads to the host.
+// through starts a fault-injecting proxy for a host, and returns its URL.
 func (m *interrupted) through(host string) string {
 	to, err := url.Parse(host)
 	if err != nil {
@@ -77,7 +81,7 @@ func (m *interrupted) through(host string) string {
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// The server closes the original body when the answer begins. A proxy that still reads it would then cut the answer.
-		body, _ := io.ReadAll(r.Body) // the host would refuse a part
+		body, _ := io.ReadAll(r.Body) // the host would reject a truncated body
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		deliver, answer := true, true
 		if m.mu.Lock(); m.before != nil && r.Method == http.MethodPost {
@@ -97,14 +101,14 @@ func (m *interrupted) through(host string) string {
 	return server.URL
 }
 
-// byScript returns a URL at which a host passes for a released one.
+// byScript returns a URL at which the host reports an old API revision, so that migrations use the script.
 func byScript(f *functionHosts, host string) string {
 	m := &interrupted{moving: &moving{functionHosts: f}}
 	m.released.Store(true)
 	return m.through(host)
 }
 
-// next begins another project at the first host, and names the second host in project.yaml.
+// next deploys and fills a new project at the first host, and names the second host in project.yaml.
 func (m *interrupted) next() {
 	m.projects++
 	m.replace("project", fmt.Sprint("project: p", m.projects))
@@ -113,14 +117,15 @@ func (m *interrupted) next() {
 	m.replace("host", "host: "+m.hosts[1])
 }
 
-// network sets what becomes of each POST. Nil delivers and answers all.
+// network sets the function that decides whether each POST reaches the host, and whether its response comes back. Nil drops nothing.
 func (m *interrupted) network(before func(r *http.Request) (deliver, answer bool)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.before = before
 }
 
-// cut runs a move whose request number n arrives, and gets no answer. It reports whether the command has made so many requests.
+// cut runs a migration in which request number n arrives but loses its response, and later requests are dropped. It returns false if
+// the command finished with fewer requests.
 func (m *interrupted) cut(n int, flags ...string) (wasCut bool) {
 	m.t.Helper()
 	m.network(func(*http.Request) (deliver, answer bool) {
@@ -129,12 +134,12 @@ func (m *interrupted) cut(n int, flags ...string) (wasCut bool) {
 	})
 	code, _, errs := claviger(m.t, m.env, append([]string{"fn", "move", "--dir", m.file(""), "--from", m.hosts[0]}, flags...)...)
 	if m.network(nil); (code == 0) != (n > 0) {
-		m.t.Fatalf("exit code %d, with %d requests left: %s", code, n, errs)
+		m.t.Fatalf("fn move: exit code %d with %d requests left before the fault, want a failure exactly if the fault was reached: %s", code, n, errs)
 	}
 	return n <= 0
 }
 
-// halfway leaves a move whose first page is at the new host, and hidden at the old one.
+// halfway interrupts a migration once its first page is stored at the new host and hidden at the old one.
 func (m *interrupted) halfway() {
 	m.t.Helper()
 	m.network(func(r *http.Request) (deliver, answer bool) {
@@ -148,20 +153,20 @@ func (m *interrupted) halfway() {
 func (m *interrupted) has(want string) {
 	m.t.Helper()
 	if out, _ := m.fn(0, "call", "all"); out != `"`+want+`"`+"\n" {
-		m.t.Fatalf("project %d has %s", m.projects, out)
+		m.t.Fatalf("project %d contains %s, want %q", m.projects, out, want)
 	}
 }
 
 func (m *interrupted) refuses(want string, flags ...string) {
 	m.t.Helper()
-	for range 2 { // the first refusal must not open the way
+	for range 2 { // a refused attempt must not make the next one succeed
 		if _, errs := m.fn(1, append([]string{"move", "--from", m.hosts[0]}, flags...)...); !strings.Contains(errs, want) {
-			m.t.Fatalf("want %q: %s", want, errs)
+			m.t.Fatalf("fn move: want a refusal with %q, got: %s", want, errs)
 		}
 	}
 }
 
-// startOver does what the refusals advise.
+// startOver follows the advice of the refusals: it aborts the migration, deletes the partial copy, and migrates again.
 func (m *interrupted) startOver() {
 	m.t.Helper()
 	m.fn(0, "move", "--from", m.hosts[0], "--back")
@@ -172,10 +177,10 @@ func (m *interrupted) startOver() {
 func TestScriptSaysWhatAMoveLeavesBehind(t *testing.T) {
 	m := newInterrupted(t)
 	if _, said := m.fn(0, "move", "--from", m.hosts[0]); !strings.Contains(said, "results and the owner's log stay at the old host") {
-		t.Errorf("the move: %s", said)
+		t.Errorf("fn move prints %q, want a note on what stays at the old host", said)
 	}
 	if _, said := m.fn(0, "move", "--from", m.hosts[0], "--back"); !strings.Contains(said, "may have newer data") {
-		t.Errorf("--back after its end: %s", said)
+		t.Errorf("--back after a finished migration prints %q, want a warning about newer data", said)
 	}
 }
 
@@ -198,7 +203,7 @@ func TestMoveIsGivenUpAfterEachRequest(t *testing.T) {
 	}
 }
 
-// After an interrupted --back, a move brings all entries or none.
+// After an interrupted --back, a new migration either copies all entries or is refused.
 func TestMoveAfterAnInterruptedBack(t *testing.T) {
 	m := newInterrupted(t)
 	refusals := 0
@@ -210,7 +215,7 @@ func TestMoveAfterAnInterruptedBack(t *testing.T) {
 		}
 		if code, _, errs := claviger(t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0]); code != 0 {
 			if refusals++; !strings.Contains(errs, "--back") {
-				t.Fatalf("the move says: %s", errs)
+				t.Fatalf("fn move prints %q, want advice to repeat --back", errs)
 			}
 			m.fn(0, "move", "--from", m.hosts[0], "--back")
 			m.fn(0, "move", "--from", m.hosts[0])
@@ -223,7 +228,8 @@ func TestMoveAfterAnInterruptedBack(t *testing.T) {
 	}
 }
 
-// The third host has the first page of an abandoned move, so it looks like the right one.
+// A migration can be resumed only at its own destination. The third host looks like that destination, because it has the first page of
+// an aborted migration.
 func TestMoveGoesOnOnlyAtItsHost(t *testing.T) {
 	m := newInterrupted(t)
 	host := m.start("three", "three")
@@ -272,13 +278,13 @@ func TestBackKeepsNewerEntries(t *testing.T) {
 	m.fn(0, "call", "--host", m.hosts[0], "put", "b", "first")
 	m.refuses("has hidden entries")
 	if out, _ := m.fn(0, "move", "--from", m.hosts[0], "--back"); !strings.Contains(out, "claviger/before-move/") {
-		t.Errorf("--back says: %s", out)
+		t.Errorf("--back prints %q, want the prefix under which it keeps the older values", out)
 	}
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.has(strings.Replace(wholeStock, "a=first b=first", "a=second b=first claviger/before-move/a=first", 1))
 }
 
-// The new host has the same names with newer values. The old host goes on serving.
+// A migration is refused if the destination has newer values for the same keys. The old host keeps serving.
 func TestMoveOverwritesNothing(t *testing.T) {
 	m := newInterrupted(t)
 	m.fn(0, "move", "--from", m.hosts[0])
@@ -309,7 +315,7 @@ func TestCodeThatDoesNotLoadStopsNoProject(t *testing.T) {
 	m.has(wholeStock)
 }
 
-// A host without registers does not notice that its files are older. The move does.
+// A destination without rollback registers does not notice that its files were rolled back. Repeating the migration must detect it.
 func TestMoveNoticesARestoredHost(t *testing.T) {
 	m := newInterrupted(t)
 	m.fresh = false
@@ -333,20 +339,21 @@ func TestMoveNoticesARestoredHost(t *testing.T) {
 	m.refuses("has lost entries", "--host", host.URL)
 }
 
-// An owner may swap the two hosts to undo an interrupted move. Advice to delete would then cost the only whole copy.
+// An owner may swap the two hosts to undo an interrupted migration. The error must not advise 'fn delete', which would destroy the
+// only complete copy.
 func TestMoveToTheHostOfAnOpenMove(t *testing.T) {
 	m := newInterrupted(t)
 	m.halfway()
 	for range 2 {
 		if _, errs := m.fn(1, "move", "--from", m.hosts[1], "--host", m.hosts[0]); strings.Contains(errs, "fn delete") || !strings.Contains(errs, "--back") {
-			t.Fatalf("the move says: %s", errs)
+			t.Fatalf("fn move prints %q, want advice to use --back, and not 'fn delete'", errs)
 		}
 	}
 	m.back(m.hosts[0])
 	m.has(wholeStock)
 }
 
-// The new host has the beginning of a large value, and the entry's time ends before the second run.
+// A large value arrives complete even if it expires after the first run has copied only its beginning.
 func TestExpiryDuringMoveTruncatesNoValue(t *testing.T) {
 	m := newInterrupted(t)
 	var ahead atomic.Int64
@@ -368,7 +375,7 @@ func TestExpiryDuringMoveTruncatesNoValue(t *testing.T) {
 	m.has(wholeStock)
 }
 
-// The empty value is the last one that a second run finds renamed.
+// An empty value is migrated too, even if it is the last entry that the interrupted run has hidden.
 func TestEmptyValuesMove(t *testing.T) {
 	m := newInterrupted(t)
 	m.fn(0, "call", "--host", m.hosts[0], "put", "b", `""`)
@@ -377,7 +384,7 @@ func TestEmptyValuesMove(t *testing.T) {
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.has(want)
 	if _, errs := m.fn(0, "move", "--from", m.hosts[0]); !strings.Contains(errs, "an earlier run") {
-		t.Errorf("a move that has ended says: %s", errs)
+		t.Errorf("repeating a finished migration prints %q, want a note about the earlier run", errs)
 	}
 	m.fn(0, "move", "--from", m.hosts[0], "--back")
 	m.fn(0, "delete", "p1")
@@ -385,7 +392,8 @@ func TestEmptyValuesMove(t *testing.T) {
 	m.has(want)
 }
 
-// delay interrupts a move at the second call of a function. That request reaches its host later, before the first path with the suffix.
+// delay interrupts a migration by holding back the second call of a function. It delivers that call during a later command, just
+// before the first request whose path has the suffix.
 func (m *interrupted) delay(host int, function, suffix string) {
 	m.t.Helper()
 	var path string
@@ -395,7 +403,7 @@ func (m *interrupted) delay(host int, function, suffix string) {
 		if strings.HasSuffix(r.URL.Path, "/"+function) {
 			if calls++; calls == 2 {
 				path = r.URL.Path
-				body, _ = io.ReadAll(r.Body) // the host would refuse a part
+				body, _ = io.ReadAll(r.Body) // the host would reject a truncated body
 			}
 		}
 		return calls < 2, calls < 2
@@ -418,17 +426,17 @@ func (m *interrupted) delay(host int, function, suffix string) {
 
 func TestLateRequestsChangeNothing(t *testing.T) {
 	m := newInterrupted(t)
-	m.delay(1, "store", "/deployments") // when the second run has brought all entries
+	m.delay(1, "store", "/deployments") // arrives after the second run has copied all entries
 	m.fn(0, "move", "--from", m.hosts[0])
 	m.has(wholeStock)
 
 	m.next()
-	m.delay(0, "page", "/page") // it names entries that the next move has not brought
+	m.delay(0, "page", "/page") // names entries that the next migration has not copied yet
 	m.startOver()
 	m.has(wholeStock)
 }
 
-// All hosts compare the sequence numbers of a project that has once been without data.
+// Once a project has been deployed with 'data: none', all hosts compare its sequence numbers. A migration must still succeed.
 func TestProjectMovesThatOnceHadNoData(t *testing.T) {
 	m := newInterrupted(t)
 	settings := clitest.Read(t, m.file(projectFile))

@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestMovedDataIsTheOwners: whoever reaches a function host can call what is deployed there, and the code that moves a project hands out
-// all its data and its key. Here somebody who has only what the host has asks for both, at the old host and at the new one.
+// The migration script exports all of a project's data and its key, and any client can call a deployed function. So every function of
+// the script, which stays at the old host, must refuse a caller who is not the owner.
 func TestMovedDataIsTheOwners(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -30,14 +30,14 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	from, to := f.start("one", "fn"), f.start("two", "new")
 	old := byScript(f, from.URL)
 	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", old); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.fn(0, "deploy")
 	f.fn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
 	_, errs := f.fn(1, "deploy", "--host", to.URL)
 	command := regexp.MustCompile(`(?m)^  claviger (fn move .*)$`).FindStringSubmatch(errs)
 	if command == nil || !strings.HasSuffix(command[1], " --from "+old) || strings.Contains(errs, "rolled_back") {
-		t.Fatalf("the second host says %s", errs)
+		t.Fatalf("deploy to the second host: got %q, want a suggested 'fn move' and no report of a rollback", errs)
 	}
 	name := filepath.Join(f.dir, "pw", projectFile)
 	raw, err := os.ReadFile(name)
@@ -48,10 +48,10 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatal(err)
 	}
 	if code, _, errs := claviger(t, f.env, strings.Fields(command[1])...); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("run the suggested 'fn move': exit code %d, want 0: %s", code, errs)
 	}
 	if out, _ := f.fn(0, "call", "list", `"my long token"`); out != "[\"example.org\"]\n" {
-		t.Errorf("after the move: %s", out)
+		t.Errorf("list after the migration = %q, want example.org", out)
 	}
 
 	var d fnDeployment
@@ -80,7 +80,7 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	_, err = stranger.Call(t.Context(), "key", []byte("[]"))
 	refused, ok := errors.AsType[*functions.CallError](err)
 	if !ok || refused.InForce == (functions.CodeHash{}) {
-		t.Fatalf("the host knows which code is in force, and a stranger is not told: %v", err)
+		t.Fatalf("call with a wrong code hash: got %v, want an error with the deployed hash", err)
 	}
 	stranger.Target.Code = refused.InForce
 	exported := regexp.MustCompile(`(?m)^export (?:async )?function (\w+)`).FindAllSubmatch(moverCode, -1)
@@ -90,9 +90,9 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	for _, call := range exported {
 		for _, args := range []string{`[]`, `[""]`} {
 			if r, err := stranger.Call(t.Context(), string(call[1]), []byte(args)); err == nil {
-				t.Errorf("a stranger calls %s: %s", call[1], r.Value)
+				t.Errorf("an unauthenticated call of %s returns %s, want a refusal", call[1], r.Value)
 			} else if got := fmt.Sprint(err); !strings.Contains(got, "owner") {
-				t.Errorf("%s: %v", call[1], err)
+				t.Errorf("unauthenticated call of %s: got %v, want an error that only the owner may call it", call[1], err)
 			}
 		}
 	}
@@ -100,7 +100,7 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	f.stop(to)
 }
 
-// moving is a project between two hosts. Its function visit counts.
+// moving is a project and two function hosts to migrate it between.
 type moving struct {
 	*functionHosts
 	hosts  [2]string // the first one has the project
@@ -116,35 +116,37 @@ func newMoving(t *testing.T, language string) *moving {
 		m.hosts[i] = host.URL
 	}
 	if code, _, errs := claviger(t, m.env, "fn", "init", m.file(""), language, "--host", m.hosts[0]); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	return m
 }
 
 func (m *moving) file(name string) string { return filepath.Join(m.dir, "pw", name) }
 
-// replace changes a line of project.yaml.
+// replace replaces the line of project.yaml that sets key.
 func (m *moving) replace(key, line string) {
 	name := m.file(projectFile)
 	clitest.Write(m.t, name, regexp.MustCompile(`(?m)^`+key+`:.*`).ReplaceAllString(clitest.Read(m.t, name), line))
 }
 
+// visit calls the project's counter function, and checks that no earlier visit was lost.
 func (m *moving) visit() {
 	m.t.Helper()
 	m.visits++
 	if out, _ := m.fn(0, "call", "--host", m.hosts[0], "visit", "ada"); !strings.Contains(out, fmt.Sprint(m.visits)) {
-		m.t.Fatalf("visit %d: %s", m.visits, out)
+		m.t.Fatalf("the visit counter is %q, want %d", out, m.visits)
 	}
 }
 
+// move migrates the project to the other host, which then becomes hosts[0].
 func (m *moving) move() {
 	m.t.Helper()
 	m.replace("host", "host: "+m.hosts[1])
-	m.fn(0, "move", "--from", m.hosts[0], "--timeout", "5m") // the host compiles
+	m.fn(0, "move", "--from", m.hosts[0], "--timeout", "5m") // the new host may need to compile the code
 	m.hosts[0], m.hosts[1] = m.hosts[1], m.hosts[0]
 }
 
-// moveBack returns to a host that keeps a copy.
+// moveBack deletes the frozen copy at the previous host, and migrates the project back there.
 func (m *moving) moveBack() {
 	m.t.Helper()
 	m.fn(0, "delete", "pw", "--host", m.hosts[1])
@@ -159,12 +161,12 @@ func (m *moving) thereAndBack() {
 	m.visit()
 }
 
-// refused wants a move to fail while the project still serves.
+// refused checks that a migration fails with this exit code and cause, and that the old host still serves the project.
 func (m *moving) refused(code int, cause string) {
 	m.t.Helper()
 	m.replace("host", "host: "+m.hosts[1])
 	if _, errs := m.fn(code, "move", "--from", m.hosts[0]); !strings.Contains(errs, cause) || !strings.Contains(errs, "changed nothing") {
-		m.t.Errorf("want %q: %s", cause, errs)
+		m.t.Errorf("fn move: want a refusal with %q that has changed nothing, got: %s", cause, errs)
 	}
 	m.visit()
 }
@@ -191,11 +193,11 @@ func TestLargeModuleMoves(t *testing.T) {
 	t.Parallel()
 	m := newMoving(t, "--go")
 	if out, err := exec.Command("sh", m.file("build.sh")).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("build.sh: %v\n%s", err, out)
 	}
 	module := clitest.Read(t, m.file("plugin.wasm"))
 	if len(module) <= functions.MaxCode {
-		t.Fatalf("a module of %d bytes is not deployed in gzip", len(module))
+		t.Fatalf("the module has only %d bytes, too few to test a compressed deployment", len(module))
 	}
 	m.fn(0, "deploy", "--timeout", "5m")
 	m.visit()
@@ -207,7 +209,7 @@ func TestLargeModuleMoves(t *testing.T) {
 	m.thereAndBack()
 }
 
-// A host keeps a copy of a project that has left. None of it comes back when the project returns.
+// The old host keeps a frozen copy of a migrated project. None of its entries may reappear when the project returns there.
 func TestMovingBackRevivesNoOldEntries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -232,17 +234,17 @@ export async function only(key) {
 		}
 	}
 
-	// A project that was begun anew does not replace the copy.
+	// A project that was deployed with --anew has another key, and must not replace the frozen copy.
 	third := m.start("three", "three")
 	defer m.stop(third)
 	m.fn(0, "deploy", "--host", third.URL, "--anew")
 	m.replace("host", "host: "+m.hosts[1])
 	if _, errs := m.fn(1, "move", "--from", third.URL); !strings.Contains(errs, "has a frozen copy") {
-		t.Errorf("a move with another key: %s", errs)
+		t.Errorf("migrate a project with another key: got %q, want a refusal because of the frozen copy", errs)
 	}
 }
 
-// The copy at the first host may be all that is left.
+// A refused migration back to the first host leaves the frozen copy there intact. It may be the only remaining copy of the data.
 func TestRefusedReturnKeepsTheCopy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -258,7 +260,7 @@ func TestRefusedReturnKeepsTheCopy(t *testing.T) {
 	m.fn(0, "move", "--from", m.hosts[1], "--back")
 	m.fn(0, "deploy", "--host", m.hosts[1])
 	if out, _ := m.fn(0, "call", "--host", m.hosts[1], "--accept-older-state-unsafe", "visit", "ada"); out != "2\n" {
-		t.Errorf("the second visit is number %s", out)
+		t.Errorf("the visit counter of the restored copy is %q, want 2", out)
 	}
 }
 
@@ -274,14 +276,14 @@ func TestMoveWithinOneSiteIsRefused(t *testing.T) {
 	m.replace("host", "host: "+strings.Replace(m.hosts[0], "127.0.0.1", "localhost", 1))
 	for range 2 {
 		if _, errs := m.fn(1, "move", "--from", m.hosts[0]); !strings.Contains(errs, "lead to the same data") {
-			t.Errorf("the move says: %s", errs)
+			t.Errorf("fn move prints %q, want a refusal because both URLs lead to the same data", errs)
 		}
 	}
 	m.fn(0, "deploy")
 	m.visit()
 }
 
-// back gives up the last move, or undoes it.
+// back aborts or undoes the last migration, and deploys the project at the old host again.
 func (m *moving) back(from string) {
 	m.t.Helper()
 	m.fn(0, "move", "--from", from, "--back")
@@ -289,7 +291,7 @@ func (m *moving) back(from string) {
 	m.fn(0, "deploy")
 }
 
-// The longest keys leave no place for the mover's prefix.
+// The script hides an entry by adding a prefix to its key. Keys that are too long for this prefix must be migrated too.
 func TestLongKeysMove(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -303,12 +305,12 @@ export async function all() { return (await Promise.all((await kv.list('')).map(
 	for i, step := range []func(){m.move, m.moveBack, m.moveBack, func() { m.back(m.hosts[1]) }} {
 		step()
 		if out, _ := m.fn(0, "call", "--accept-older-state-unsafe", "all"); out != `"0v0,1v1,2v2,3v3,4v4,5v5,6v6"`+"\n" {
-			t.Fatalf("after step %d: %s", i, out)
+			t.Fatalf("entries after step %d = %s, want all seven with their values", i, out)
 		}
 	}
 }
 
-// One call cannot rename all of a large copy. This copy has the form that all releases leave.
+// --back restores a copy that is too large to rename in one call. The test creates the hidden entries as all releases name them.
 func TestBackRestoresLargeValues(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -322,11 +324,11 @@ export const count = async () => (await kv.list('big/')).length;`)
 	m.replace("host", "host: "+m.hosts[1])
 	m.back(m.hosts[0])
 	if out, _ := m.fn(0, "call", "count"); out != "33\n" {
-		t.Errorf("%s entries are back", out)
+		t.Errorf("the count after --back is %q, want 33", out)
 	}
 }
 
-// After --back, the abandoned host has entries that the project may delete.
+// After --back, the abandoned destination still has all entries. One that the project deletes must not reappear in the next migration.
 func TestDeletedEntriesDoNotReturn(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -342,11 +344,11 @@ export const lose = (key) => kv.delete(key), read = async (key) => [await kv.get
 	m.fn(0, "deploy", "--host", home)
 	m.fn(0, "call", "--host", home, "lose", "k2099")
 	if _, errs := m.fn(1, "move", "--from", home); !strings.Contains(errs, "fn delete") {
-		t.Errorf("the second move: %s", errs)
+		t.Errorf("the second migration prints %q, want advice to delete the abandoned copy", errs)
 	}
 	m.fn(0, "delete", "pw", "--host", abandoned)
 	m.fn(0, "move", "--from", home)
 	if out, _ := m.fn(0, "call", "read", "k2099"); out != `[null,"y"]`+"\n" {
-		t.Errorf("the deleted and the last entry: %s", out)
+		t.Errorf("the deleted and the last entry = %s, want null and y", out)
 	}
 }

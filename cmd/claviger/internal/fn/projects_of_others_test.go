@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
 
-// A project that somebody else has written may have links in it, as Git keeps them. What commands write into a project stays there, and
-// replaces no other file of whoever tries the project.
+// A project from an untrusted repository may contain symbolic links. 'fn build' must not follow them to overwrite files outside the
+// project.
 func TestProjectsOfOthersWriteNowhereElse(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Out: io.Discard, Err: io.Discard}
@@ -43,7 +43,7 @@ func TestProjectsOfOthersWriteNowhereElse(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := fnBuild(t.Context(), s, &fnFlags{dir: dir}); err == nil || !strings.Contains(err.Error(), "outside") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: build gives %v, want an error about a path outside the project", name, err)
 		}
 		if left, err := os.ReadDir(home); err != nil || len(left) != 2 || clitest.Read(t, home+"/.profile") != "mine" || clitest.Read(t, home+"/bundle.js") != "mine" {
 			t.Errorf("%s: a file of the user's has changed: %v, %v", name, left, err)
@@ -51,7 +51,8 @@ func TestProjectsOfOthersWriteNowhereElse(t *testing.T) {
 	}
 }
 
-// Nor does a project send files of whoever deploys it: what it takes from outside its folder is called like code.
+// An untrusted project must not upload the user's private files. A bundle outside the project's folder is read only if its real file
+// name is that of a code file.
 func TestProjectsOfOthersTakeCodeOnly(t *testing.T) {
 	t.Parallel()
 	top := t.TempDir()
@@ -76,7 +77,7 @@ func TestProjectsOfOthersTakeCodeOnly(t *testing.T) {
 	} {
 		source, err := (&fnFlags{dir: dir}).loadCode(&cli.Streams{}, &fnProject{Bundle: bundle})
 		if (err == nil) != ok || ok && functions.HashCode(source.code) != functions.HashCode([]byte(code)) {
-			t.Errorf("bundle: %s: %+v, %v", bundle, source, err)
+			t.Errorf("load the bundle %s: got %+v, %v; want its code: %t", bundle, source, err, ok)
 		}
 	}
 }

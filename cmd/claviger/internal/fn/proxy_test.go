@@ -58,7 +58,7 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	dir, host := filepath.Join(f.dir, "pw"), f.start("one", "fn")
 	defer f.stop(host)
 	if code, _, errs := claviger(t, f.env, "fn", "init", dir, "--host", host.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.fn(0, "deploy")
 	call := f.proxy()
@@ -69,7 +69,8 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	call("a/b", "[]", `"outcome":"not_happened"`)
 	f.proxy("--registered")("list", token, `"outcome":"not_happened"`)
 
-	// A second host has a copy of the data, which becomes old. Proxies and commands tell each other what they have seen.
+	// A second host serves a copy of the data, which becomes outdated. Proxies and commands share the newest state that they have seen, so
+	// all of them detect the rollback.
 	f.copy("fn", "old")
 	old := f.start("two", "old")
 	defer f.stop(old)
@@ -78,7 +79,7 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	call("add", strings.Replace(entry, ".org", ".com", 1), `"outcome":"happened"`)
 	callOld("list", token, `"code":"older_state"`)
 	if _, errs := f.fn(1, "call", "--host", old.URL, "list", "my long token"); !strings.Contains(errs, "older_state") {
-		t.Errorf("a command after the proxy: %s", errs)
+		t.Errorf("'fn call' at the outdated host prints %q, want older_state", errs)
 	}
 
 	keyFile := filepath.Join(dir, "acme.key")

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestSecrets follows secrets from files to a function, and on to another host.
+// Secrets from files reach a function unchanged, are never printed, and follow the project to another host.
 func TestSecrets(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -18,7 +18,7 @@ func TestSecrets(t *testing.T) {
 	f.fresh = true
 	from, to := f.start("one", "fn"), f.start("two", "new")
 	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", from.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	file := func(name, text string) string {
 		name = filepath.Join(f.dir, "pw", name)
@@ -28,7 +28,7 @@ func TestSecrets(t *testing.T) {
 	expect := func(code int, want string, args ...string) {
 		t.Helper()
 		if out, errs := f.fn(code, args...); !regexp.MustCompile(want).MatchString(out+errs) || strings.Contains(out+errs, "hunter2") {
-			t.Errorf("%q prints %s%s", args, out, errs)
+			t.Errorf("fn %q prints %s%s; want a match of %q, and no secret value", args, out, errs, want)
 		}
 	}
 	file("index.js", `export const all = () => Object.entries(env).map(([name, v]) => name + ':' + typeof v + ':' + v.length).join(' ');`)

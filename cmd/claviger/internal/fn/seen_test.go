@@ -24,14 +24,15 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// functionHosts are function hosts of a simulated cluster, which lose or keep their files as the test likes.
+// functionHosts is a simulated cluster on which a test starts function hosts. The hosts' files and the project "pw" are in
+// subdirectories of dir, so a test can copy the files and roll a host back.
 type functionHosts struct {
 	t       *testing.T
 	dir     string
 	env     []string
 	cluster *simsite.Cluster
-	host    *simsite.FunctionHost
-	fresh   bool // with registers
+	host    *simsite.FunctionHost // the one that was started last
+	fresh   bool                  // new hosts use rollback registers
 }
 
 func newFunctionHosts(t *testing.T) *functionHosts {
@@ -57,7 +58,7 @@ func newFunctionHosts(t *testing.T) *functionHosts {
 func (f *functionHosts) start(machine, files string) *simsite.FunctionHost {
 	f.t.Helper()
 	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, machine, filepath.Join(f.dir, files), "", slog.New(slog.DiscardHandler),
-		func(p *fnd.Params) { p.NoFreshnessUnsafe = !f.fresh }) // a host with registers refuses by itself
+		func(p *fnd.Params) { p.NoFreshnessUnsafe = !f.fresh }) // without registers, only the client can detect a rollback
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -80,25 +81,25 @@ func (f *functionHosts) copy(from, to string) {
 	}
 }
 
-// fn gives a command about the project and returns what it prints.
+// fn runs 'claviger fn' on the project, checks that the exit code is want, and returns the output.
 func (f *functionHosts) fn(want int, args ...string) (stdout, stderr string) {
 	f.t.Helper()
 	args = append([]string{"fn", args[0], "--dir", filepath.Join(f.dir, "pw")}, args[1:]...)
 	code, stdout, stderr := claviger(f.t, f.env, args...)
 	if code != want {
-		f.t.Fatalf("%s: exit code %d, %s%s", strings.Join(args, " "), code, stdout, stderr)
+		f.t.Fatalf("%s: exit code %d, want %d: %s%s", strings.Join(args, " "), code, want, stdout, stderr)
 	}
 	return stdout, stderr
 }
 
-// TestCallsNoticeOldData puts back the files of a function host between two commands.
+// The commands remember the newest state of a project, and detect that a host without rollback registers serves older files.
 func TestCallsNoticeOldData(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	host := f.start("one", "fn")
 	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.fn(0, "deploy")
 	token := `"my long token"`
@@ -114,10 +115,10 @@ func TestCallsNoticeOldData(t *testing.T) {
 	f.copy("fn", "old")
 	add("example.com")
 	if out, _ := list(0); out != "[\"example.com\",\"example.org\"]\n" {
-		t.Fatal(out)
+		t.Fatalf("list = %q, want both sites", out)
 	}
 
-	// On another machine with the newest files nobody notices anything.
+	// Serving the newest files from another machine is not a rollback.
 	f.stop(host)
 	f.copy("fn", "moved")
 	host = f.start("two", "moved")
@@ -127,22 +128,22 @@ func TestCallsNoticeOldData(t *testing.T) {
 	host = f.start("one", "old")
 	out, errs := list(1)
 	if out != "" || !strings.Contains(errs, "older_state") || !strings.Contains(errs, "--"+acceptFlag) {
-		t.Errorf("older data: %s%s", out, errs)
+		t.Errorf("call after the rollback: want no result, and older_state with the flag that accepts it, got: %s%s", out, errs)
 	}
 	if _, errs := f.fn(1, "result", "--host", host.URL, strings.Repeat("0", 32)); !strings.Contains(errs, "older_state") {
-		t.Errorf("a result: %s", errs)
+		t.Errorf("'fn result' after the rollback prints %q, want older_state", errs)
 	}
 	if _, errs := f.fn(1, "call", "--async", "--host", host.URL, "list", token); !strings.Contains(errs, "--"+acceptFlag) {
-		t.Errorf("a call that is not waited for: %s", errs)
+		t.Errorf("an asynchronous call after the rollback prints %q, want the flag that accepts it", errs)
 	}
 	if out, _ := list(0, "--"+acceptFlag); out != "[\"example.org\"]\n" {
-		t.Errorf("accepted: %s", out)
+		t.Errorf("list while accepting the rollback = %q, want only example.org", out)
 	}
 	if out, _ := list(0); out != "[\"example.org\"]\n" {
-		t.Errorf("after that: %s", out)
+		t.Errorf("list after accepting the rollback = %q, want only example.org", out)
 	}
 
-	// The owner moves the project to a host with files of its own, and deletes it there and deploys it anew.
+	// Neither a migration, nor deleting the project and deploying it again, counts as a rollback.
 	from, project := host, filepath.Join(f.dir, "pw", projectFile)
 	host = f.start("two", "new")
 	raw, err := os.ReadFile(project)
@@ -155,7 +156,7 @@ func TestCallsNoticeOldData(t *testing.T) {
 	}
 	f.fn(0, "move", "--from", from.URL)
 	if out, _ := list(0); out != "[\"example.org\"]\n" {
-		t.Errorf("after the move: %s", out)
+		t.Errorf("list after the migration = %q, want only example.org", out)
 	}
 	f.fn(0, "delete", "pw")
 	f.fn(0, "deploy")
@@ -168,13 +169,14 @@ func TestCallsNoticeOldData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, errs := list(1); !strings.Contains(errs, "restore the file") {
-		t.Errorf("a damaged file: %s", errs)
+		t.Errorf("a call with a damaged state file prints %q, want advice to restore it", errs)
 	}
 }
 
 const typescriptClient = "../../../../clients/typescript"
 
-// TestTypeScriptNoticesOldData is the host of clients/typescript/test/rollback.ts.
+// The TypeScript client detects rollbacks too. This test runs clients/typescript/test/rollback.ts, which restarts and rolls back the
+// function host through the /test/ routes below.
 func TestTypeScriptNoticesOldData(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -206,7 +208,7 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 	}))
 	defer server.Close()
 	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", server.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.fn(0, "deploy")
 	deployment, err := os.ReadFile(filepath.Join(f.dir, "pw", deploymentFile))
@@ -221,7 +223,7 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 		NodePaths: []string{typescriptClient + "/node_modules"},
 	})
 	if len(built.Errors) > 0 {
-		t.Fatalf("%+v", built.Errors)
+		t.Fatalf("bundle the TypeScript test: %+v", built.Errors)
 	}
 	out, err := exec.CommandContext(t.Context(), node, filepath.Join(f.dir, "rollback.mjs")).CombinedOutput()
 	var got struct {
@@ -234,7 +236,7 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 	f.stop(f.host)
 }
 
-// acceptance finds the command that a refusal names, and returns its words as a shell reads them.
+// acceptance finds the 'registers --accept' command in a rollback error, and returns its arguments as a shell splits them.
 func acceptance(t *testing.T, refusal string) []string {
 	t.Helper()
 	command := regexp.MustCompile(`claviger (cluster|policy) registers .*--accept [0-9a-f]{64}`).FindString(refusal)
@@ -248,8 +250,8 @@ func acceptance(t *testing.T, refusal string) []string {
 	return strings.Split(strings.TrimSpace(string(words)), "\n")[1:]
 }
 
-// TestRestoredProject backs up the files of a function host, goes on, loses the disk and restores the backup. The host refuses it, until
-// operators accept exactly this state with the command that the refusal names. Then it goes on, and what was newer is refused.
+// A function host refuses a restored backup until the operators accept exactly that state, with the command from the error. After the
+// next write, it refuses both the files from before the restore and the backup itself.
 func TestRestoredProject(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -264,7 +266,7 @@ func TestRestoredProject(t *testing.T) {
 	}
 	host := f.start("one", "fn")
 	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	f.fn(0, "deploy")
 	token := `"my long token"`
@@ -286,24 +288,24 @@ func TestRestoredProject(t *testing.T) {
 	host = f.start("two", "restored")
 	command := acceptance(t, refusal())
 	if code, out, errs := claviger(t, f.env, command...); code != 0 || !strings.Contains(out, "Nothing was signed") || !strings.Contains(out, "discards its current version") {
-		t.Fatalf("%s%s", out, errs)
+		t.Fatalf("accept without a key: exit code %d, want 0 and an unsigned preview: %s%s", code, out, errs)
 	}
-	refusal() // nobody has signed
+	refusal() // the preview has changed nothing
 	if code, out, errs := claviger(t, f.env, append(command, "--key", operator)...); code != 0 || !strings.Contains(out, "accepted it") {
-		t.Fatalf("%s%s", out, errs)
+		t.Fatalf("accept with the operator's key: exit code %d, want 0 and a confirmation: %s%s", code, out, errs)
 	}
 	if _, errs := f.fn(1, "call", "--host", host.URL, "list", token); !strings.Contains(errs, "older_state") {
-		t.Errorf("a caller who has seen more is not told: %s", errs)
+		t.Errorf("a client that has seen newer data gets %q, want older_state", errs)
 	}
 	add("example.edu", "--"+acceptFlag)
 	if out, _ := f.fn(0, "call", "--host", host.URL, "list", token); out != "[\"example.edu\",\"example.org\"]\n" {
-		t.Errorf("it goes on with %s", out)
+		t.Errorf("list after the restore = %q, want example.edu and example.org", out)
 	}
 	f.stop(host)
-	for _, files := range []string{"fn", "backup"} { // the newest of before, and the backup again
+	for _, files := range []string{"fn", "backup"} { // the files from before the restore, and the backup again
 		host = f.start("one", files)
 		if got := acceptance(t, refusal()); (files == "backup") != (got[len(got)-1] == command[len(command)-1]) {
-			t.Errorf("%s: the refusal names state %s", files, got[len(got)-1])
+			t.Errorf("files %s: the refusal names the state %s, want the accepted state only for the backup", files, got[len(got)-1])
 		}
 		f.stop(host)
 	}

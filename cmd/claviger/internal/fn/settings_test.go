@@ -75,7 +75,8 @@ func TestProjectSettings(t *testing.T) {
 	}
 }
 
-// TestScheduledArguments: text is what the file shows, and numbers stay as they are.
+// The arguments of a schedule keep their spelling from YAML to JSON. A valid JSON number stays as written, and other numbers become
+// strings.
 func TestScheduledArguments(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
@@ -105,32 +106,32 @@ func TestCallersUntil(t *testing.T) {
 	}
 }
 
-// TestDeploymentFileRecordsTheDataScope: callers demand what deployment.json says, and the file of a project without a promise is the one that
-// the first release reads.
+// deployment.json records the data scope, so that callers can require it. The default scope is omitted, which keeps the file readable
+// for the first release.
 func TestDeploymentFileRecordsTheDataScope(t *testing.T) {
 	t.Parallel()
 	for _, data := range []string{"", functions.DataProject} {
 		d := fnDeployment{Sequence: 1}
 		d.recordSettings(functions.Settings{Data: data}, nil)
 		if raw, err := json.Marshal((*storedDeployment)(&d)); err != nil || strings.Contains(string(raw), "data") {
-			t.Errorf("%s, %v", raw, err)
+			t.Errorf("deployment with the default scope = %s, %v; want no data field", raw, err)
 		}
 	}
 	one, two := functions.HashCode([]byte("1")), functions.HashCode([]byte("2"))
 	var d fnDeployment
 	d.recordSettings(functions.Settings{Data: functions.DataSealed, Continues: []functions.CodeHash{two}}, []functions.CodeHash{one, two, {}})
 	if d.Data != "sealed" || !slices.Equal(d.Continues, []string{two.String(), one.String(), "project"}) {
-		t.Errorf("%+v", d)
+		t.Errorf("deployment = %+v, want the scope sealed, continuing hash two, hash one and the project", d)
 	}
 }
 
-// People write the host of functions as a browser takes it.
+// Users often omit the scheme of a function host, as they would in a browser. The error tells them to add it.
 func TestFunctionHostIsAURL(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1:7401", "localhost:7401", "fn.example", "//fn.example"} {
 		_, err := (&fnFlags{}).newClient(t.Context(), host, functions.Target{})
 		if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), "write http:// or https:// before it") {
-			t.Errorf("%s: %v", host, err)
+			t.Errorf("host %s: got %v, want a usage error about the missing scheme", host, err)
 		}
 	}
 }
@@ -140,7 +141,7 @@ func TestEmptyRestrictions(t *testing.T) {
 	t.Parallel()
 	for _, line := range []string{"callers:", "callers: []", "callers: [{name: a, functions: []}]", "callers: [{name: a, until: ''}]"} {
 		if _, err := config.Parse[fnProject]([]byte("project: a\n" + line)); err == nil || !strings.Contains(err.Error(), "is empty") {
-			t.Errorf("%q: %v", line, err)
+			t.Errorf("parse %q: got %v, want an error about the empty value", line, err)
 		}
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 )
 
+// The command warns if a source file is newer than the bundle that is built from it. Tests, dependencies and build outputs do not
+// count.
 func TestStaleBundle(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -32,7 +34,7 @@ func TestStaleBundle(t *testing.T) {
 			}
 		}
 		if said := f.staleBundleWarning(&fnProject{Bundle: c.bundle}); strings.Contains(said, filepath.FromSlash(c.changed)) != c.stale {
-			t.Errorf("%+v: %q", c, said)
+			t.Errorf("%s is newer than %s: warning = %q, want it to name that file: %t", c.changed, c.bundle, said, c.stale)
 		}
 	}
 }

@@ -16,14 +16,14 @@ import (
 	"github.com/claviger/claviger/kds/api/releasedtest"
 )
 
-// Callers pin what a later program has deployed, as long as they understand it.
+// An unknown field in deployment.json is ignored when reading and kept when writing. A later format version is refused.
 func TestDeploymentFileFromALaterRelease(t *testing.T) {
 	t.Parallel()
 	name, hash := filepath.Join(t.TempDir(), deploymentFile), functions.HashCode(nil).String()
 	text := `{"project_id":"` + hash + `","code_hash":"` + hash + `","runtime":"` + simworld.RuntimeImage.Constraint() + `","signed_by":["k"]}`
 	clitest.Write(t, name, text)
 	if to, err := readTarget(&cli.Streams{}, name); err != nil || to.Project.String() != hash || to.Code.String() != hash {
-		t.Errorf("a member that may be missed: %v", err)
+		t.Errorf("read a file with an unknown field: got %+v, %v; want its project and code hash", to, err)
 	}
 	d, err := loadDeployment(&cli.Streams{}, name)
 	if err != nil {
@@ -34,15 +34,15 @@ func TestDeploymentFileFromALaterRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d.Sequence = 7; d.save(out) != nil || !strings.Contains(strings.Join(strings.Fields(clitest.Read(t, name)), ""), `"sequence":7,"signed_by":["k"]`) {
-		t.Errorf("written again: %s", clitest.Read(t, name))
+		t.Errorf("want the file saved with sequence 7 and its unknown field, got: %s", clitest.Read(t, name))
 	}
 	clitest.Write(t, name, `{"version":2,`+text[1:])
 	if _, err := readTarget(&cli.Streams{}, name); !errors.Is(err, statefile.ErrLater) {
-		t.Errorf("a later version: %v", err)
+		t.Errorf("read format version 2: got %v, want ErrLater", err)
 	}
 }
 
-// A deployment that only a later program can describe is not written over: nothing is deployed.
+// 'fn deploy' refuses to run if deployment.json has a later format version, and leaves the file unchanged.
 func TestDeployKeepsWhatALaterProgramWrote(t *testing.T) {
 	t.Parallel()
 	dir, s := filepath.Join(t.TempDir(), "pw"), &cli.Streams{Out: io.Discard, Err: io.Discard}
@@ -54,14 +54,14 @@ func TestDeployKeepsWhatALaterProgramWrote(t *testing.T) {
 	}
 	clitest.Write(t, filepath.Join(dir, deploymentFile), `{"version":2}`)
 	if err := fnDeploy(t.Context(), s, &fnFlags{dir: dir}, 0, false); !errors.Is(err, statefile.ErrLater) {
-		t.Errorf("got %v", err)
+		t.Errorf("deploy: got %v, want ErrLater", err)
 	}
 	if got := clitest.Read(t, filepath.Join(dir, deploymentFile)); got != `{"version":2}` {
-		t.Errorf("the file says %s", got)
+		t.Errorf("deployment.json = %s, want it unchanged", got)
 	}
 }
 
-// Commands of the first release refuse a deployment with anything that they do not know. They read what today's write.
+// The first release rejects unknown fields in deployment.json. It must still be able to read the file that this release writes.
 func TestTheFirstReleaseReadsDeployments(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), deploymentFile)
@@ -81,6 +81,6 @@ func TestTheFirstReleaseReadsDeployments(t *testing.T) {
 		Sequence  uint64 `json:"sequence"`
 	}
 	if err := releasedtest.Decode([]byte(clitest.Read(t, name)), &deployment); err != nil || deployment.Sequence != 2 || deployment.CodeHash != hash {
-		t.Errorf("deployment: %+v, %v", deployment, err)
+		t.Errorf("decode as the first release: got %+v, %v; want sequence 2 and the code hash", deployment, err)
 	}
 }

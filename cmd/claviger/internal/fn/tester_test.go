@@ -9,11 +9,11 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 )
 
-// While tests run, their functions answer to who knows the path: no other program of this machine, and no page in its browser.
+// 'fn test' serves the functions only below a secret path, so that other local programs and web pages cannot call them.
 func TestFunctionsUnderTestAreOnASecretPath(t *testing.T) {
 	t.Parallel()
 	u := &tester{url: "http://127.0.0.1:7/SECRET/"}
-	u.functions.Store(&testedProject{anonymous: &functions.Client{}}) // knows no runtime: a call that gets there fails, and that is an answer
+	u.functions.Store(&testedProject{anonymous: &functions.Client{}}) // every call through this client fails, but with the status 200
 	for path, code := range map[string]int{
 		"/SECRET/add": http.StatusOK, "/add": http.StatusNotFound, "add": http.StatusNotFound, "": http.StatusNotFound, "/SECRE/add": http.StatusNotFound,
 		"/ET/add": http.StatusNotFound, "ET/add": http.StatusNotFound, "/SECRET/more/add": http.StatusNotFound, "//add": http.StatusNotFound,

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// newModuleProject starts a project, builds it, and runs its tests.
+// newModuleProject creates a WebAssembly project in Go or Rust, builds it, and runs its tests.
 func newModuleProject(t *testing.T, inGo bool) {
 	var said bytes.Buffer
 	s, f := &cli.Streams{Out: &said, Err: &said}, &fnFlags{dir: filepath.Join(t.TempDir(), "visits")}
@@ -25,16 +25,16 @@ func newModuleProject(t *testing.T, inGo bool) {
 		t.Fatal(err)
 	}
 	if err := fnInit(s, f.dir, p); err != nil || !strings.Contains(said.String(), "sh build.sh") {
-		t.Fatalf("%v\n%s", err, &said)
+		t.Fatalf("fn init: error %v, want advice to run build.sh:\n%s", err, &said)
 	}
 	if err := fnTest(t.Context(), s, f, false); err == nil || !strings.Contains(err.Error(), "Build the module first") {
-		t.Errorf("before the build: %v", err)
+		t.Errorf("fn test before the build: got %v, want advice to build the module", err)
 	}
 	if out, err := exec.Command("sh", filepath.Join(f.dir, "build.sh")).CombinedOutput(); err != nil || bytes.Contains(out, []byte("warning")) {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("build.sh: error %v, want success without warnings:\n%s", err, out)
 	}
 	if err := fnTest(t.Context(), s, f, false); err != nil || !strings.Contains(said.String(), "visitsAreCounted") {
-		t.Fatalf("%v\n%s", err, &said)
+		t.Fatalf("fn test: error %v, want visitsAreCounted to pass:\n%s", err, &said)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestReadModule(t *testing.T) {
 		clitest.Write(t, file, tc.content)
 		code, err := readModule(&cli.Streams{Err: io.Discard}, file)
 		if (err != nil) != (tc.fails != "") || err != nil && !strings.Contains(err.Error(), tc.fails) || !bytes.HasPrefix(code, []byte(tc.begins)) {
-			t.Errorf("%s: %.8q, %v", name, code, err)
+			t.Errorf("%s: readModule = %.8q, %v; want the prefix %q and the error %q", name, code, err, tc.begins, tc.fails)
 		}
 	}
 }

@@ -64,6 +64,7 @@ func fetchFrom(t *testing.T, c *functions.Client, method, path string, body []by
 	return r, string(raw), err
 }
 
+// TestWorker deploys testdata/worker.js, in which each path uses one feature of the Workers API.
 func TestWorker(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -85,7 +86,7 @@ func TestWorker(t *testing.T) {
 			{"/refused", `["TypeError","TypeError","RangeError","RangeError","TypeError","TypeError","RangeError",0]`},
 		} {
 			if _, got, err := fetchFrom(t, c, "GET", step[0], nil); err != nil || got != step[1] {
-				t.Errorf("%s: %s, %v", step[0], got, err)
+				t.Errorf("GET %s = %s, %v; want %s", step[0], got, err, step[1])
 			}
 		}
 	})
@@ -93,22 +94,22 @@ func TestWorker(t *testing.T) {
 		body := bytes.Repeat([]byte{0, 0xff, 0xc3, '\n'}, 190_000)
 		r, got, err := fetchFrom(t, c, "POST", "/echo", body)
 		if err != nil || got != string(body) {
-			t.Fatalf("%d bytes, %v", len(got), err)
+			t.Fatalf("POST /echo returns %d bytes, %v; want the request's body", len(got), err)
 		}
 		if r.Status != "418 Tea" || r.Header.Get("X-Raw") != "é\ufffd" || !slices.Equal(r.Header["Set-Cookie"], []string{"a=1, b", "c=2"}) || r.Header["Content-Encoding"] != nil {
-			t.Errorf("%s %v", r.Status, r.Header)
+			t.Errorf("POST /echo: status %s, headers %v; want 418 Tea, X-Raw as UTF-8, two cookies and no Content-Encoding", r.Status, r.Header)
 		}
 		if _, got, err := fetchFrom(t, c, "HEAD", "/url", nil); err != nil || got != "" {
-			t.Errorf("HEAD: %q, %v", got, err)
+			t.Errorf("HEAD returns %q, %v; want no body", got, err)
 		}
 		if _, _, err := fetchFrom(t, c, "POST", "/echo", make([]byte, 800_000)); !errors.Is(err, functions.ErrTooLarge) || functions.OutcomeOf(err) != functions.OutcomeNotHappened {
-			t.Errorf("a large body: %v", err)
+			t.Errorf("POST of an oversized body: got %v, want ErrTooLarge with the outcome not_happened", err)
 		}
 	})
 	t.Run("no line breaks in the head", func(t *testing.T) {
 		for _, path := range []string{"/forged?statusText=a%0Ab", "/forged?value=a%C4%8Ab", "/forged?name=a%0Db"} {
 			if r, _, err := fetchFrom(t, c, "GET", path, nil); !errors.Is(err, functions.ErrResult) {
-				t.Errorf("%s: %+v, %v", path, r, err)
+				t.Errorf("GET %s = %+v, %v; want ErrResult", path, r, err)
 			}
 		}
 	})
@@ -119,26 +120,26 @@ func TestWorker(t *testing.T) {
 			"/pending": "promise_never_settles",
 		} {
 			if r, _, err := fetchFrom(t, c, "DELETE", path, nil); r != nil || !errors.As(err, new(*functions.CallError)) || !strings.Contains(err.Error(), want) {
-				t.Errorf("%s: %v, %v", path, r, err)
+				t.Errorf("DELETE %s = %v, %v; want only a CallError with %q", path, r, err, want)
 			}
 		}
 		if _, got, err := fetchFrom(t, c, "GET", "/get", nil); err != nil || got != `["later",null]` {
-			t.Errorf("afterwards: %s, %v", got, err)
+			t.Errorf("stored values after the failures = %s, %v; want them unchanged", got, err)
 		}
 	})
 	t.Run("callers can call only fetch", func(t *testing.T) {
 		for function, want := range map[string]string{"helper": "function_not_found", "named": "function_not_found", "fetch": "client.fetch()", "scheduled": "only a schedule"} {
 			if _, err := c.Call(t.Context(), function, []byte("[]")); !strings.Contains(fmt.Sprint(err), want) {
-				t.Errorf("%s: %v", function, err)
+				t.Errorf("call %s: got %v, want an error with %q", function, err, want)
 			}
 		}
 		if _, got, err := fetchFrom(t, c, "GET", "/get", nil); err != nil || got != `["later",null]` {
-			t.Errorf("after scheduled: %s, %v", got, err)
+			t.Errorf("stored values after the refused calls = %s, %v; want them unchanged", got, err)
 		}
 	})
 }
 
-// A move takes no expiry dates along. Workers rely on them to end sessions.
+// A worker's entries keep their metadata and still expire after a migration. Workers rely on the expiry to end sessions.
 func TestWorkerMoves(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -146,7 +147,7 @@ func TestWorkerMoves(t *testing.T) {
 	f.fresh = true
 	from, to, dir := f.start("one", "fn"), f.start("two", "new"), filepath.Join(f.dir, "pw")
 	if code, _, errs := claviger(t, f.env, "fn", "init", dir, "--worker", "--host", from.URL); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	clitest.Write(t, filepath.Join(dir, "index.js"), `export default {
 	async fetch(request, { NOTES }) {
@@ -160,7 +161,7 @@ func TestWorkerMoves(t *testing.T) {
 	expect := func(code int, want string, args ...string) {
 		t.Helper()
 		if out, errs := f.fn(code, args...); !strings.Contains(out+errs, want) {
-			t.Errorf("%q prints %s%s", args, out, errs)
+			t.Errorf("fn %q prints %s%s; want %q", args, out, errs, want)
 		}
 	}
 	const all = `["session","session",1,"note",["a","b"]]`
@@ -197,7 +198,7 @@ func TestScheduleRunsWorker(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r, err := p.Call(t.Context(), "scheduled", []byte("[]"), weekly{}); err != nil || len(r.Logs) != 1 || r.Logs[0].Text != "30 4 * * 1" {
-		t.Errorf("%+v, %v", r, err)
+		t.Errorf("scheduled call = %+v, %v; want one log line with the cron expression", r, err)
 	}
 }
 
@@ -212,7 +213,7 @@ func TestTestsOfAWorkerHaveItsAPI(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "p")
 	if code, _, errs := claviger(t, nil, "fn", "init", dir, "--worker"); code != 0 {
-		t.Fatal(errs)
+		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	clitest.Write(t, filepath.Join(dir, "index.js"), `export default { fetch: ({ headers: h }) => new Response(h.get('host') + h.get('content-length'), { headers: { a: h.get('a') + '€' } }) };`)
 	clitest.Write(t, filepath.Join(dir, "index.test.js"), `import { equal, request } from 'claviger:test';
@@ -221,7 +222,7 @@ export async function asInAWorker() {
 	equal([r.headers.get('a'), await r.text(), typeof crypto.subtle.timingSafeEqual], ['Łódź€', 'localhost3', 'function']);
 }`)
 	if code, out, errs := claviger(t, nil, "fn", "test", "--dir", dir); code != 0 || !strings.Contains(out+errs, "asInAWorker") {
-		t.Errorf("exit code %d: %s%s", code, out, errs)
+		t.Errorf("fn test: exit code %d, want asInAWorker to pass: %s%s", code, out, errs)
 	}
 }
 
@@ -241,11 +242,11 @@ export default class extends WorkerEntrypoint {
 	}
 	for _, stored := range []string{`null`, `"later"`} {
 		if _, got, err := fetchFrom(t, c, "GET", "/", nil); err != nil || got != `[`+stored+`,[false,true,null,"False","no"]]` {
-			t.Errorf("%s, %v", got, err)
+			t.Errorf("GET / = %s, %v; want the stored value %s and the flags", got, err, stored)
 		}
 	}
 	if _, err := c.Call(t.Context(), "helper", []byte("[]")); !strings.Contains(fmt.Sprint(err), "function_not_found") {
-		t.Errorf("another method: %v", err)
+		t.Errorf("call a method other than fetch: got %v, want function_not_found", err)
 	}
 }
 
@@ -258,14 +259,14 @@ func TestAnObjectWithFetchIsNoWorker(t *testing.T) {
 	}
 	for function, want := range map[string]string{"fetch": `"body":"abcd"`, "other": "1"} {
 		if r, err := c.Call(t.Context(), function, []byte(`["abcd"]`)); err != nil || !strings.Contains(string(r.Value), want) {
-			t.Errorf("%s: %s, %v", function, r.Value, err)
+			t.Errorf("call %s = %s, %v; want %s", function, r.Value, err, want)
 		}
 	}
 	if r, _, err := fetchFrom(t, c, "GET", "/", nil); r != nil || !strings.Contains(fmt.Sprint(err), "worker: true") {
-		t.Errorf("a request: %v, %v", r, err)
+		t.Errorf("HTTP request to a project that is no worker: got %v, %v; want advice to set 'worker: true'", r, err)
 	}
 	if _, err := deployProject(t, "worker: true", `export default { other() {} }`); !strings.Contains(fmt.Sprint(err), "method fetch") {
-		t.Errorf("a worker without fetch: %v", err)
+		t.Errorf("deploy a worker without fetch: got %v, want an error that names the method", err)
 	}
 }
 
@@ -281,9 +282,9 @@ func TestEnvIsPartOfTheCode(t *testing.T) {
 		hashes[functions.HashCode(built.code)] = true
 	}
 	if len(hashes) != 5 {
-		t.Errorf("%d code hashes for five meanings", len(hashes))
+		t.Errorf("got %d code hashes, want 5: only equivalent settings may share one", len(hashes))
 	}
-	// Callers have pinned the hashes of released workers.
+	// Callers have pinned the hashes of deployed workers, so a new export must not change the code of a worker that does not import it.
 	if built, err := buildProject(t, "worker: true", code); err != nil || bytes.Contains(built.code, []byte("WorkerEntrypoint")) {
 		t.Errorf("a worker has exports of cloudflare:workers that it does not import, or %v", err)
 	}
@@ -293,7 +294,7 @@ func TestEnvIsPartOfTheCode(t *testing.T) {
 		"env: {A: x}\nworker: false": "env is for workers", "env: [A]": "env", "env: {A: x, A: y}": "A",
 	} {
 		if _, err := buildProject(t, lines, code); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v", lines, err)
+			t.Errorf("build with %q: got %v, want an error with %q", lines, err, want)
 		}
 	}
 }

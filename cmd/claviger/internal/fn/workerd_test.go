@@ -30,8 +30,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// workerdData has one worker with all cases (*.js), workerd's answers to the written cases (answers.txt), and our other answers
-// (differences.txt).
+// workerdData contains a worker with all test cases (*.js), workerd's recorded answers to the fixed cases (answers.txt), and the
+// answers in which our runtime is known to differ (differences.txt).
 const workerdData = "testdata/workerd"
 
 var (
@@ -59,7 +59,7 @@ func TestWorkersBesideWorkerd(t *testing.T) {
 	compareAnswers(t, genuine, askAllCases(t, startOurWorker(t, origin), origin, *workerdDraws))
 }
 
-// TestWorkersGiveWorkerdsRecordedAnswers needs no workerd.
+// This test compares our runtime with workerd's recorded answers, so it runs without workerd.
 func TestWorkersGiveWorkerdsRecordedAnswers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -126,13 +126,13 @@ func compareAnswers(t *testing.T, genuine, ours map[string]string) {
 	t.Logf("%d cases, %d differences", len(ours), differences)
 }
 
-// workerdCase is a request that the worker asks for. In its headers and body, a code point stands for one byte.
+// workerdCase is a request from the worker's list of test cases. In its headers and body, each code point stands for one byte.
 type workerdCase struct {
 	Name, Method, Path, Body string
 	Headers                  [][2]string
 }
 
-// sendRequest reaches the worker on one side.
+// sendRequest sends a request to the worker, either in workerd or in our runtime.
 type sendRequest func(*http.Request) (*http.Response, error)
 
 func askAllCases(t *testing.T, send sendRequest, origin string, draws int) map[string]string {
@@ -329,7 +329,7 @@ const config :Workerd.Config = (
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if _ = cmd.Wait(); cmd.ProcessState.Exited() { // before the test has ended it
+		if _ = cmd.Wait(); cmd.ProcessState.Exited() { // it has exited by itself, instead of being killed
 			t.Errorf("workerd has ended: %s", &log)
 		}
 	})

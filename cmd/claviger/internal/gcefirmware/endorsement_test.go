@@ -35,7 +35,7 @@ type authority struct {
 	*x509.Certificate
 }
 
-// issue makes a certificate for a year, signed as Google's are. Without an issuer it is a root.
+// issue returns a certificate that is valid for a year and uses Google's signature algorithm. With a nil issuer it is a root.
 func issue(t testing.TB, issuer *authority, name string, key *rsa.PrivateKey) *authority {
 	t.Helper()
 	template := &x509.Certificate{
@@ -65,6 +65,7 @@ func sign(t testing.TB, f Firmware, signer, root *authority) []byte {
 	return raw
 }
 
+// genuine returns a correctly signed endorsement under a test root.
 func genuine(t testing.TB) (raw []byte, root, signer *authority) {
 	root = issue(t, nil, "GCE-cc-tcb-root", keys()[0])
 	signer = issue(t, root, SignerName, keys()[1])
@@ -75,7 +76,7 @@ func TestVerify(t *testing.T) {
 	t.Parallel()
 	raw, root, signer := genuine(t)
 	if got, err := Verify(raw, root.Certificate, today); err != nil || !reflect.DeepEqual(*got, built) {
-		t.Fatalf("%+v, %v", got, err)
+		t.Fatalf("Verify = %+v, %v; want %+v", got, err, built)
 	}
 	e, _ := parse(raw)
 	if found := findRoot(e.bundle, func(der []byte) bool { return bytes.Equal(der, root.Raw) }); !root.Equal(found) {
@@ -123,7 +124,7 @@ func FuzzVerify(f *testing.F) {
 	f.Add(raw)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if got, err := Verify(raw, root.Certificate, today); err == nil && !reflect.DeepEqual(*got, built) {
-			t.Errorf("accepted what nobody has signed: %+v", got)
+			t.Errorf("Verify accepted content that was never signed: %+v", got)
 		}
 	})
 }

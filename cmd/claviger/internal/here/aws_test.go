@@ -24,7 +24,7 @@ func TestOnAWS(t *testing.T) {
 	t3 := func(k kernel) { k.TPM.MaxIndex, k.Files["/sys/class/dmi/id/product_name"] = 2048, "t3.micro\n" }
 	for name, c := range map[string]struct {
 		kind   enclave.Kind
-		change func(kernel) // nil: evidence comes
+		change func(kernel) // breaks the machine; with nil, the command must succeed
 		want   []string
 	}{
 		"an instance": {enclave.NitroTPM, nil, []string{"NITROTPM:", "NITROTPM_PCR12:", "In a policy:", "AWS itself is trusted", "any AWS customer"}},
@@ -49,11 +49,11 @@ func TestOnAWS(t *testing.T) {
 		code := cli.Run(t.Context(), CommandOn(s, platform.Options{Root: world.Root(), Kernel: k}), s, []string{"--offline", "--collateral", t.TempDir()})
 		t.Logf("%s:\n%s", name, &out)
 		if (code == cli.ExitDone) != (c.change == nil) {
-			t.Errorf("%s: exit code %d", name, code)
+			t.Errorf("%s: exit code %d, want success: %t", name, code, c.change == nil)
 		}
 		for _, want := range c.want {
 			if !strings.Contains(out.String(), want) {
-				t.Errorf("%s: no %q", name, want)
+				t.Errorf("%s: the output lacks %q", name, want)
 			}
 		}
 	}

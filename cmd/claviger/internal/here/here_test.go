@@ -35,16 +35,16 @@ func TestSimulatedPlatforms(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := policy.ParseConstraint(v.Constraint); err != nil || !v.Verified || !v.Simulated || !strings.HasPrefix(v.Policy, "allow:\n") {
-			t.Errorf("%s: %+v, %v", kind, v, err)
+			t.Errorf("%s: findings = %+v, constraint error %v; want verified simulated evidence and a policy entry", kind, v, err)
 		}
 		if b := v.BySigner; (b != nil) != (kind == "azure-snp") || b != nil && !strings.Contains(b.Policy, "min_guest_svn: 1") {
-			t.Errorf("%s: by its signer: %+v", kind, b)
+			t.Errorf("%s: entry by signer = %+v, want one with min_guest_svn only for azure-snp", kind, b)
 		}
 		if a := v.Azure; (a != nil) != strings.HasPrefix(kind, "azure") || a != nil && (a.StatelessTPM || a.BoundReport) {
-			t.Errorf("%s: assurances %+v", kind, a)
+			t.Errorf("%s: assurances = %+v, want them only on Azure, and both false", kind, a)
 		}
 		if raw, err := os.ReadFile(report); err != nil || !json.Valid(raw) || !bytes.Contains(raw, []byte(`"quote"`)) {
-			t.Errorf("%s: report %s, %v", kind, raw, err)
+			t.Errorf("%s: report = %s, %v; want JSON with a quote", kind, raw, err)
 		}
 	}
 }
@@ -70,7 +70,8 @@ func TestSimulatedEvidenceIsVerifiedAtTheWorldsDate(t *testing.T) {
 	}
 }
 
-// A machine that lacks something is told by its own kind what that is, and one that looks like none is told of all.
+// If a machine meets some requirements of one kind of TEE, the output names that kind and what is missing. If it meets none, the
+// output reports that no TEE was found, and still gives the remedies.
 func TestMissingChecksOfTheClosestKindAreShown(t *testing.T) {
 	t.Parallel()
 	met, missing := platform.Check{Title: "one", State: platform.Met}, platform.Check{Title: "two", State: platform.Missing, Remedy: "load it", Reason: "no such file"}
@@ -84,7 +85,7 @@ func TestMissingChecksOfTheClosestKindAreShown(t *testing.T) {
 		var b bytes.Buffer
 		(&findings{Kinds: []platform.Report{{Kind: "sgx", Title: "SGX", Checks: []platform.Check{missing}}, {Kind: "tdx", Title: "TDX", Checks: c.checks}}}).printText(&b)
 		if text := b.String(); !strings.Contains(text, c.want) || !strings.Contains(text, "load it") {
-			t.Errorf("%s", text)
+			t.Errorf("want %q and the remedy, got:\n%s", c.want, text)
 		}
 	}
 }
@@ -106,10 +107,12 @@ func TestMachineThatProvesItsFirmwareOnly(t *testing.T) {
 	var out bytes.Buffer
 	v.printText(&out)
 	if !v.Verified || !strings.Contains(out.String(), fmt.Sprintf("SNP:%x", report.Measurement)) || !strings.Contains(out.String(), "firmware_only_unsafe: true") {
-		t.Errorf("nothing here can go into node_policy:\n%s", &out)
+		t.Errorf("want verified evidence, its constraint, and an entry with firmware_only_unsafe, got:\n%s", &out)
 	}
 }
 
+// On TDX, the printed entry either comes with a warning that it lacks RTMR0, or has an RTMR0 that is labelled as reported by the
+// machine.
 func TestRTMR0IsEitherMissedOrLabelled(t *testing.T) {
 	t.Parallel()
 	world := filepath.Join(t.TempDir(), "world.json")
@@ -127,7 +130,7 @@ func TestRTMR0IsEitherMissedOrLabelled(t *testing.T) {
 		code := cli.Run(t.Context(), Command(s), s, append(strings.Fields(flags), "--sim", world, "--machine", "m", "--image", "app"))
 		text := out.String()
 		if code != cli.ExitDone || strings.Contains(text, "lacks RTMR0") != want.weak {
-			t.Errorf("%s: exit code %d:\n%s", flags, code, text)
+			t.Errorf("%s: exit code %d, want 0 and a warning about RTMR0: %t\n%s", flags, code, want.weak, text)
 		}
 		if strings.Contains(text, "rtmr0: ") != want.reported || strings.Contains(text, reportedRTMR0) != want.reported {
 			t.Errorf("%s: wrong entry or label:\n%s", flags, text)

@@ -50,7 +50,7 @@ func TestManifestsAreParsed(t *testing.T) {
 		"doubling aliases":         aliases + one,
 	} {
 		if _, got, err := parseFile([]byte(manifest)); err != nil || string(got) != want {
-			t.Errorf("%s: %q, %v", form, got, err)
+			t.Errorf("%s: init data = %q, %v; want %q", form, got, err, want)
 		}
 	}
 }
@@ -91,12 +91,12 @@ func TestDepthOfInitDataIsBounded(t *testing.T) {
 	for _, text := range deep {
 		for _, file := range []string{header + text, podWith(annotationOf(header + text))} {
 			if _, _, err := parseFile([]byte(file)); err == nil || !strings.Contains(err.Error(), "more than 100 tables") {
-				t.Errorf("%.40s: %v", text, err)
+				t.Errorf("parse %.40s: got %v, want an error about the nesting limit", text, err)
 			}
 		}
 	}
 	inStrings := fmt.Sprintf("%s# %s\n[data]\na = '%[2]s'\nb = \"\\\"%[2]s\"\nc = '''\n'%[2]s'''\nd = \"\"\"\n\"%[2]s\"\"\"\n", header, tables)
 	if _, _, err := parseFile([]byte(inStrings)); err != nil {
-		t.Errorf("braces in strings and comments count: %v", err)
+		t.Errorf("braces in strings and comments must not count as nesting: %v", err)
 	}
 }

@@ -19,7 +19,7 @@ func TestJournalSurvivesEditorsAndTornWrites(t *testing.T) {
 	text := string(Encode(entry, entry))
 	for name, c := range map[string]struct {
 		saved           string
-		entries, damage int // after one more entry
+		entries, damage int // intact and damaged lines after one more entry is appended
 		warns           bool
 	}{
 		"BOM and CRLF":     {"\ufeff" + strings.ReplaceAll(text, "\n", "\r\n"), 3, 0, false},
@@ -45,7 +45,7 @@ func TestAllPathsToAKeyShareOneJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := Paths("key", "key.pub", "link", "-", os.DevNull); !slices.Equal(got, slices.Repeat([]string{"key.journal"}, 3)) {
-		t.Errorf("got %q", got)
+		t.Errorf("Paths = %q, want key.journal three times", got)
 	}
 }
 
@@ -53,6 +53,6 @@ func TestFileOfOtherLinesIsRefusedEarly(t *testing.T) {
 	t.Chdir(t.TempDir())
 	clitest.Write(t, "x.journal", strings.Repeat("x\n", 1<<20))
 	if _, damage, err := Read(&cli.Streams{}, "x.journal"); err == nil || len(damage) > 0 {
-		t.Errorf("%d damaged lines, error %v", len(damage), err)
+		t.Errorf("Read reports %d damaged lines and the error %v, want only an error", len(damage), err)
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
+// A journal confirms a cluster only through an entry that its own operator has signed. Entries that are signed by another key, edited,
+// unsigned or about a recovery do not count.
 func TestOnlyAnOperatorsOwnEntriesNameClusters(t *testing.T) {
 	t.Parallel()
 	s, key := &cli.Streams{Err: io.Discard}, filepath.Join(t.TempDir(), "alice.key")
@@ -36,10 +38,12 @@ func TestOnlyAnOperatorsOwnEntriesNameClusters(t *testing.T) {
 
 	clusters := read().Clusters()
 	if len(clusters) != 1 || clusters[api.ID{1}] == "" {
-		t.Errorf("the journal confirms %v", clusters)
+		t.Errorf("the journal confirms the clusters %v, want only the first", clusters)
 	}
 }
 
+// An operator's journal removes the builds that this operator has revoked from a node policy, unless that policy is newer than the
+// journal.
 func TestRevokedBuildsOfAJournal(t *testing.T) {
 	t.Parallel()
 	cluster := api.ID{1}
@@ -69,7 +73,7 @@ func TestRevokedBuildsOfAJournal(t *testing.T) {
 	for name, test := range map[string]struct {
 		signed Signer
 		named  api.NodePolicy
-		want   []string // nil: the journal has no opinion
+		want   []string // the builds that stay allowed; nil if the journal has no node policy
 	}{
 		"the genesis":            {Signer{upgrade}, api.NodePolicy{Version: 1, Constraints: []string{a}}, []string{}},
 		"an unknown older one":   {Signer{upgrade}, api.NodePolicy{Epoch: 1, Version: 2, Sequence: 2, Constraints: []string{a, b}}, []string{}},

@@ -31,16 +31,16 @@ func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
 	}
 	restored.Live.Counter = 2
 	if _, _, err := versionOfUnusedName("inbox", &restored, true, false); !errors.Is(err, workloadkeys.ErrAmbiguous) {
-		t.Errorf("an ambiguous name: %v", err)
+		t.Errorf("an unused name after a loss and a rotation: got %v, want ErrAmbiguous", err)
 	}
 }
 
 func TestCounterAloneSelectsTheVersionThatProgramsUse(t *testing.T) {
 	pinned := api.Version{Generation: 2, Counter: 1}
 	if v := versionOfCounter(1, pinned); v != pinned {
-		t.Errorf("the pinned counter has version %s", workloadkeys.VersionText(v))
+		t.Errorf("the pinned counter selects version %s, want 2.1", workloadkeys.VersionText(v))
 	}
 	if v := versionOfCounter(2, pinned); workloadkeys.VersionText(v) != "2" {
-		t.Errorf("another counter has version %s", workloadkeys.VersionText(v))
+		t.Errorf("another counter selects version %s, want 2", workloadkeys.VersionText(v))
 	}
 }

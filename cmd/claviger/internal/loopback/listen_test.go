@@ -28,6 +28,7 @@ func guardedServer(l *Listener) httpserver.Server {
 	return httpserver.Server{Handler: http.HandlerFunc(handler), Log: slog.New(slog.DiscardHandler)}
 }
 
+// Listen accepts only a loopback IP address or a socket file, and overwrites no unrelated file with its socket or token.
 func TestListenRefuses(t *testing.T) {
 	dir := t.TempDir()
 	precious, token := filepath.Join(dir, "owner.key"), filepath.Join(dir, "token")
@@ -36,19 +37,21 @@ func TestListenRefuses(t *testing.T) {
 	}
 	for _, c := range [][2]string{{":0", token}, {"0.0.0.0:0", token}, {"[::]:0", token}, {"localhost:0", token}, {"unix:", token}, {"unix:@a", token}, {"unix:" + precious, token}, {"127.0.0.1:0", precious}} {
 		if l, err := Listen("proxy", c[0], c[1]); err == nil {
-			t.Errorf("%q: %v", c, l.Close())
+			t.Errorf("Listen(%q) succeeded, want an error (Close: %v)", c, l.Close())
 		}
 	}
 	if raw, err := os.ReadFile(precious); string(raw) != "mine" {
-		t.Errorf("%q, %v", raw, err)
+		t.Errorf("owner.key = %q, %v; want it unchanged", raw, err)
 	}
 }
 
+// A listener replaces the socket and token of a killed process, but not of a running one. Both files are private, and Close removes
+// them.
 func TestUnixSocket(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("files have no modes")
 	}
-	t.Chdir(t.TempDir()) // the path of a socket is short
+	t.Chdir(t.TempDir()) // socket paths have a length limit, so use a relative one
 	killed, err := Listen("proxy", "unix:socket", "token")
 	if err != nil {
 		t.Fatal(err)
@@ -66,7 +69,7 @@ func TestUnixSocket(t *testing.T) {
 	}
 	for _, name := range []string{"socket", "token"} {
 		if at, err := os.Stat(name); err != nil || at.Mode().Perm() != 0o600 {
-			t.Errorf("%s: %v, %v", name, at, err)
+			t.Errorf("Stat(%s) = %v, %v; want the mode 0600", name, at, err)
 		}
 	}
 	ctx, stop := context.WithCancel(t.Context())
@@ -77,7 +80,7 @@ func TestUnixSocket(t *testing.T) {
 		r, _ := http.NewRequest("POST", "http://any-name/call/f", strings.NewReader("[]"))
 		r.Header.Set(tokenHeader, token)
 		if response, err := caller.RoundTrip(r); err != nil || response.Body.Close() != nil || response.StatusCode != want {
-			t.Errorf("%v, %v; want %d", response, err, want)
+			t.Errorf("request through the socket: got %v, %v; want the status %d", response, err, want)
 		}
 	}
 	stop()
@@ -89,16 +92,17 @@ func TestUnixSocket(t *testing.T) {
 	}
 }
 
-// Most systems resolve localhost to ::1 first. Another user who listens there would get the token.
+// The listener takes its port on both 127.0.0.1 and ::1. Most systems resolve localhost to ::1 first, so another user who listened
+// there would receive the token.
 func TestNobodyElseAnswersForLocalhost(t *testing.T) {
 	other, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
-		return // nobody can listen there
+		return // without IPv6, the attack is impossible
 	}
 	defer other.Close()
 	token := filepath.Join(t.TempDir(), "token")
 	if _, err := Listen("proxy", strings.Replace(other.Addr().String(), "[::1]", "127.0.0.1", 1), token); err == nil {
-		t.Error("the proxy starts beside another program")
+		t.Error("Listen succeeded although another program has the port on ::1")
 	}
 	for _, address := range []string{"127.0.0.1:0", "[::1]:0"} {
 		l, err := Listen("proxy", address, token)
@@ -117,7 +121,7 @@ func TestNobodyElseAnswersForLocalhost(t *testing.T) {
 			r.Host, r.Close = "localhost:"+port, true
 			r.Header.Set(tokenHeader, l.storedToken())
 			if response, err := new(http.Transport).RoundTrip(r); err != nil || response.Body.Close() != nil || response.StatusCode != 200 {
-				t.Errorf("%s: %v, %v", at, response, err)
+				t.Errorf("request to %s: got %v, %v; want the status 200", at, response, err)
 			}
 		}
 		stop()
@@ -185,7 +189,7 @@ func TestTokenIsRemovedBeforeThePortIsFreed(t *testing.T) {
 			err = l.Serve(ctx, guardedServer(l))
 		}
 		if err := errors.Join(err, l.Close()); err != nil || !closed.Load() {
-			t.Errorf("closed: %t, %v", closed.Load(), err)
+			t.Errorf("socket closed: %t, error %v; want it closed without an error", closed.Load(), err)
 		}
 	}
 }

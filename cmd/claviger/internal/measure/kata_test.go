@@ -26,7 +26,8 @@ func measureExamplePod(t *testing.T, flags ...string) (view, string) {
 	return v, notices
 }
 
-// Kata's runtime writes each of the open command lines after a change of one setting. With each, the host runs its own code under the pod's hash.
+// Some kernel command lines let the host run its own code under the pod's measurement, and Kata's runtime produces each of them after
+// a change of one setting. The command must warn about these, and not about the safe ones.
 func TestPodEntryForAnOpenKataGuestIsNotSilent(t *testing.T) {
 	t.Parallel()
 	const closed = kataVerityRoot + kataAgentOptions

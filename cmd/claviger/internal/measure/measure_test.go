@@ -18,11 +18,12 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// recorded is a file of package attest/measure's tests.
+// recorded returns the path of a file in the test data of package attest/measure.
 func recorded(name string) string {
 	return filepath.Join("..", "..", "..", "..", "attest", "measure", "testdata", name)
 }
 
+// run runs 'claviger measure'. It returns the decoded JSON output or the text output, standard error, and the exit code.
 func run(t *testing.T, args ...string) (v view, text, problem string, code int) {
 	t.Helper()
 	var out, errs bytes.Buffer
@@ -36,12 +37,13 @@ func run(t *testing.T, args ...string) (v view, text, problem string, code int) 
 	return v, out.String(), errs.String(), code
 }
 
+// The command replays an event log, and names the register and the event that differ from a constraint or from a known good log.
 func TestLogs(t *testing.T) {
 	t.Parallel()
 	log := recorded("cos-113-tdx.bin")
 	v, _, _, code := run(t, "--json", "--log", log)
 	if code != cli.ExitDone || len(v.Registers) != 3 || v.Registers[1].Name != "RTMR1" {
-		t.Fatalf("%d, %+v", code, v)
+		t.Fatalf("replay the log: exit code %d, %+v; want RTMR0 to RTMR2", code, v)
 	}
 	rtmr1, rtmr2 := v.Registers[1].Value, v.Registers[2].Value
 
@@ -49,14 +51,14 @@ func TestLogs(t *testing.T) {
 		return "TD:" + strings.Repeat("ab", 48) + " RTMR1:" + rtmr1 + " RTMR2:" + rtmr2
 	}
 	if v, _, problem, code := run(t, "--json", "--log", log, "--constraint", constraint(rtmr1, rtmr2)); code != cli.ExitDone {
-		t.Errorf("%d, %s, %+v", code, problem, v)
+		t.Errorf("compare with a matching constraint: exit code %d, want 0: %s, %+v", code, problem, v)
 	}
 	v, _, problem, code := run(t, "--json", "--log", log, "--constraint", constraint(rtmr1, strings.Repeat("cd", 48)))
 	if code != cli.ExitFailed || v.Registers[1].Expected != "" || v.Registers[2].Expected != strings.Repeat("cd", 48) || !strings.Contains(problem, "RTMR2") {
-		t.Errorf("%d, %s, %+v", code, problem, v)
+		t.Errorf("compare with another RTMR2: exit code %d, want 1 and a mismatch of only RTMR2: %s, %+v", code, problem, v)
 	}
 
-	// The log without its last event, which is of RTMR1.
+	// Cut off the log's last event, which extends RTMR1. The numbers below are the sizes of the fields before the event's text.
 	raw, err := os.ReadFile(log)
 	if err != nil {
 		t.Fatal(err)
@@ -68,13 +70,14 @@ func TestLogs(t *testing.T) {
 	}
 	v, _, _, code = run(t, "--json", "--log", log, "--good-log", short)
 	if r := v.Registers[1]; code != cli.ExitFailed || r.Event == nil || r.Event.Subject != "Exit Boot Services Returned with Success" || v.Registers[2].Expected != "" {
-		t.Errorf("%d, %+v", code, v)
+		t.Errorf("compare with a shorter log: exit code %d, want 1 and the extra event in RTMR1: %+v", code, v)
 	}
 	if _, text, _, _ := run(t, "--log", short, "--good-log", log, "--events"); !strings.Contains(text, "missing") || !strings.Contains(text, "grub_cmd: set default=2") {
-		t.Errorf("%s", text)
+		t.Errorf("compare with a longer log: want a missing event and the list of events, got:\n%s", text)
 	}
 }
 
+// The command predicts the measurements of SEV-SNP and TDX from firmware and kernel files.
 func TestFiles(t *testing.T) {
 	t.Parallel()
 	kernel, firmware := recorded("boot/app.efi"), filepath.Join(t.TempDir(), "OVMF.fd")
@@ -83,21 +86,21 @@ func TestFiles(t *testing.T) {
 	}
 	v, _, problem, code := run(t, "--json", kernel, "--kind", "snp", "--firmware", firmware, "--cmdline", "quiet", "--vcpus", "2")
 	if c, err := policy.ParseConstraint(v.Constraint); code != cli.ExitDone || err != nil || !strings.Contains(c.String(), "KERNEL_HASHES") || !strings.Contains(v.Policy, "kernel_hashes: true") {
-		t.Errorf("SEV-SNP: %d, %s, %+v, %v", code, problem, v, err)
+		t.Errorf("SEV-SNP: exit code %d, want 0 and an entry with kernel hashes: %s, %+v, %v", code, problem, v, err)
 	}
 	if v.Warning != hashesWarning {
-		t.Errorf("SEV-SNP has the warning %q", v.Warning)
+		t.Errorf("SEV-SNP: warning = %q, want %q", v.Warning, hashesWarning)
 	}
 	// Without a kernel the measurement covers firmware alone, and makes no constraint.
 	if v, _, _, code := run(t, "--json", "--kind", "snp", "--firmware", firmware); code != cli.ExitDone || v.Constraint != "" || v.Unnamed == "" || len(v.Registers) != 1 {
-		t.Errorf("firmware alone: %d, %+v", code, v)
+		t.Errorf("firmware alone: exit code %d, want 0, one register, and an explanation instead of a constraint: %+v", code, v)
 	}
 	v, _, problem, code = run(t, "--json", kernel, "--kind", "tdx", "--firmware", firmware, "--cmdline", "quiet")
 	if code != cli.ExitDone || len(v.Registers) != 3 || !strings.HasPrefix(v.Constraint, "TD:"+v.Registers[0].Value) || !strings.Contains(v.Policy, v.Registers[2].Value) {
-		t.Errorf("TDX: %d, %s, %+v", code, problem, v)
+		t.Errorf("TDX: exit code %d, want 0 and an entry with three registers: %s, %+v", code, problem, v)
 	}
 	if v.Warning != "" {
-		t.Errorf("TDX without a disk has the warning %q", v.Warning)
+		t.Errorf("TDX without a disk: warning = %q, want none", v.Warning)
 	}
 }
 
@@ -109,12 +112,13 @@ func TestWrongUsage(t *testing.T) {
 		{"--log", log, "--constraint", "C:" + strings.Repeat("ab", 32)}, {kernel, "--kind", "snp"}, {"--log", log, "--constraint", "x", "--evidence", "y"},
 	} {
 		if _, text, problem, code := run(t, args...); code != cli.ExitUsage || text != "" || problem == "" {
-			t.Errorf("%q: %d, %s, %s", args, code, text, problem)
+			t.Errorf("measure %q: exit code %d, stdout %q, stderr %q; want only a usage error", args, code, text, problem)
 		}
 	}
 }
 
-// A disk with GRUB, whose configuration asks the firmware a question.
+// The command predicts a boot through GRUB. This grub.cfg has a condition that depends on the firmware, so --known must give its
+// result.
 func TestGRUB(t *testing.T) {
 	t.Parallel()
 	system, own := t.TempDir(), t.TempDir()
@@ -134,7 +138,7 @@ func TestGRUB(t *testing.T) {
 	}
 	args := []string{"--json", "--kind", "azure", "--events", "--disk", filepath.Join(own, "disk"), "--partition", "hd0,gpt1=" + own, "--partition", "hd0,gpt2=" + system}
 	if _, text, problem, code := run(t, args...); code != cli.ExitFailed || text != "" || !strings.Contains(problem, "grub.cfg, line 1") || !strings.Contains(problem, "--known") {
-		t.Errorf("%d, %s, %s", code, text, problem)
+		t.Errorf("without --known: exit code %d, stdout %q, stderr %q; want a failure that names the line and the flag", code, text, problem)
 	}
 	v, _, problem, code := run(t, append(args, "--known", "fwsetup --is-supported=0")...)
 	var names []string
@@ -147,17 +151,17 @@ func TestGRUB(t *testing.T) {
 	if _, text, problem, _ := run(t, append(args[1:], "--known", "fwsetup --is-supported=0", "--kind", "tdx")...); !strings.Contains(text, diskWarning) {
 		t.Errorf("TDX from a disk has no warning: %s%s", text, problem)
 	}
-	// Milan is in the constraint only if the evidence is from there.
+	// The constraint allows Milan only if the evidence comes from a Milan processor.
 	for milan, want := range map[bool]string{true: " AMDCPU:milan SEC:", false: " AMDCPU:genoa AMDCPU:turin SEC:"} {
 		evidence := simulatedEvidence(t, enclave.AzureSNP, milan)
 		v, _, problem, code := run(t, append(args, "--known", "fwsetup --is-supported=0", "--evidence", evidence)...)
 		if code != cli.ExitDone || !strings.Contains(v.Constraint, want) || !strings.Contains(v.Processor, "forge") {
-			t.Errorf("Milan %t: %d, %s, %+v", milan, code, problem, v)
+			t.Errorf("Milan %t: exit code %d, %s, %+v; want %q and a note on forged reports", milan, code, problem, v, want)
 		}
 	}
 	for _, wrong := range [][]string{{"--known", "x"}, {"--partition", "x"}, {"--partition", "hd0,gpt3=/none/none"}} {
 		if _, _, problem, code := run(t, append(args, wrong...)...); code != cli.ExitUsage {
-			t.Errorf("%q: %d, %s", wrong, code, problem)
+			t.Errorf("with %q: exit code %d, want a usage error: %s", wrong, code, problem)
 		}
 	}
 }
@@ -184,6 +188,7 @@ func simulatedEvidence(t *testing.T, kind enclave.Kind, milan bool) string {
 	return name
 }
 
+// The command predicts RTMR0 from a machine's event log. With --acpi, it computes three events from files instead of copying them.
 func TestRTMR0(t *testing.T) {
 	t.Parallel()
 	firmware, log := filepath.Join(t.TempDir(), "OVMF.fd"), recorded("qemu-tdx.bin")
@@ -206,14 +211,14 @@ func TestRTMR0(t *testing.T) {
 	}
 	other, _, problem, code := run(t, append(args, "--machine-memory", "8192", "--acpi", etc)...)
 	if code != cli.ExitDone || len(other.Taken) != 9 || len(other.Unchecked) != 1 || other.Registers[1].Value == v.Registers[1].Value {
-		t.Errorf("%d, %s, %+v", code, problem, other)
+		t.Errorf("with --acpi: exit code %d, want 0, 9 copied events, one unchecked assumption and another RTMR0: %s, %+v", code, problem, other)
 	}
 	if _, _, problem, code := run(t, args...); code != cli.ExitUsage || !strings.Contains(problem, "--machine-memory") {
-		t.Errorf("%d, %s", code, problem)
+		t.Errorf("without --machine-memory: exit code %d, want a usage error that names the flag: %s", code, problem)
 	}
 }
 
-// A flag that would change nothing is refused: its user would take the answer for one that has it.
+// A flag that has no effect is refused. Otherwise the user would assume that the measurement includes it.
 func TestFlagsWithoutEffect(t *testing.T) {
 	t.Parallel()
 	firmware, log, kernel := filepath.Join(t.TempDir(), "OVMF.fd"), recorded("qemu-tdx.bin"), recorded("boot/app.efi")
@@ -232,7 +237,7 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{"--kind", "tdx", "--disk", log, "--partition", partition, "--partition", partition},
 	} {
 		if _, text, problem, code := run(t, args...); code != cli.ExitUsage || text != "" {
-			t.Errorf("%q: %d, %s, %s", args, code, text, problem)
+			t.Errorf("measure %q: exit code %d, stdout %q, stderr %q; want only a usage error", args, code, text, problem)
 		}
 	}
 }
@@ -252,24 +257,24 @@ func TestFlagsOfOtherModes(t *testing.T) {
 		for flag := range strings.FieldsSeq(flags) {
 			name, _, _ := strings.Cut(flag, "=")
 			if _, text, problem, code := run(t, append(strings.Fields(mode), flag)...); code != cli.ExitUsage || text != "" || !strings.Contains(problem, name) {
-				t.Errorf("%s %s: %d, %s", mode, flag, code, problem)
+				t.Errorf("measure %s %s: exit code %d, want a usage error that names the last flag: %s", mode, flag, code, problem)
 			}
 		}
 	}
 }
 
-// A constraint that the log meets does not hide that the image is another one.
+// If the log matches the constraint but not the given image, the command still fails.
 func TestMatchingConstraintDoesNotHideADifferentImage(t *testing.T) {
 	t.Parallel()
 	log := recorded("qemu-tdx.bin")
 	v, _, _, _ := run(t, "--json", "--log", log)
 	constraint := "TD:" + strings.Repeat("ab", 48) + " RTMR1:" + v.Registers[1].Value + " RTMR2:" + v.Registers[2].Value
 	if _, _, problem, code := run(t, recorded("boot/app.efi"), "--log", log, "--constraint", constraint); code != cli.ExitFailed || !strings.Contains(problem, "RTMR1") {
-		t.Errorf("%d, %s", code, problem)
+		t.Errorf("exit code %d, want 1 and a mismatch of RTMR1: %s", code, problem)
 	}
 }
 
-// sparse makes a file that begins with some bytes and takes no room.
+// sparse creates a sparse file of the given size that begins with start.
 func sparse(t *testing.T, start string, size int64) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "file")
@@ -300,7 +305,7 @@ func TestWrongFilesAreNamed(t *testing.T) {
 		"file is empty":  {"--kind=snp", "--firmware", sparse(t, "", 0)},
 	} {
 		if _, _, problem, code := run(t, args...); code == cli.ExitDone || !strings.Contains(problem, says) || strings.Contains(problem, "TPM 1.2") {
-			t.Errorf("%s: %d, %s", says, code, problem)
+			t.Errorf("want a failure with %q and no mention of TPM 1.2, got exit code %d: %s", says, code, problem)
 		}
 	}
 }
@@ -315,7 +320,7 @@ func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 	name := sparse(t, string(app), size)
 	_, want, problem, code := run(t, name, "--kind=tdx")
 	if code != cli.ExitDone {
-		t.Fatal(problem)
+		t.Fatalf("measure the file: exit code %d, want 0: %s", code, problem)
 	}
 	in, err := os.Open(name)
 	if err != nil {
@@ -329,7 +334,7 @@ func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 	code = cli.Run(t.Context(), Command(s), s, []string{"-", "--kind=tdx"})
 	runtime.ReadMemStats(&after)
 	if used := after.TotalAlloc - before.TotalAlloc; code != cli.ExitDone || used > size/4 || out.String() != want {
-		t.Errorf("%d bytes, exit code %d, %s; want %s", used, code, &out, want)
+		t.Errorf("measure standard input: allocated %d bytes, exit code %d, output %q; want %q and at most %d bytes", used, code, &out, want, size/4)
 	}
 }
 
@@ -353,7 +358,7 @@ func TestLargeInputsAreNotLoadedIntoMemory(t *testing.T) {
 		_, _, problem, code := run(t, c.args...)
 		runtime.ReadMemStats(&after)
 		if used := after.TotalAlloc - before.TotalAlloc; code != c.code || used > c.most {
-			t.Errorf("%q: %d bytes, exit code %d, %s", c.args, used, code, problem)
+			t.Errorf("measure %q: allocated %d bytes, exit code %d, %s; want at most %d bytes and exit code %d", c.args, used, code, problem, c.most, c.code)
 		}
 	}
 }
@@ -378,7 +383,7 @@ func TestDefaultPhaseFollowsTheCommandLine(t *testing.T) {
 		measured := func(flags ...string) string {
 			_, text, problem, code := run(t, append(flags, image, "--kind=azure", "--disk", disk)...)
 			if code != cli.ExitDone {
-				t.Fatalf("%d, %s", code, problem)
+				t.Fatalf("measure with %q: exit code %d, want 0: %s", flags, code, problem)
 			}
 			return text
 		}

@@ -34,7 +34,7 @@ func TestInstanceFromTheImageAlone(t *testing.T) {
 	image := unifiedImage(t)
 	v, _, problem, code := run(t, "--json", image, "--kind=nitro-tpm")
 	if _, err := policy.ParseConstraint(v.Constraint); code != cli.ExitDone || err != nil || len(v.Registers) != 6 {
-		t.Fatalf("%d, %s, %v, %+v", code, problem, err, v)
+		t.Fatalf("measure the image: exit code %d, want 0, a valid constraint and six PCRs: %s, %v, %+v", code, problem, err, v)
 	}
 	for i, token := range []string{"NITROTPM_PCR2", "NITROTPM", "NITROTPM_PCR8", "NITROTPM_PCR9", "NITROTPM_PCR11", "NITROTPM_PCR12"} {
 		r := v.Registers[i]
@@ -43,16 +43,17 @@ func TestInstanceFromTheImageAlone(t *testing.T) {
 		}
 	}
 	if other, _, _, _ := run(t, "--json", image, "--kind=nitro-tpm", "--cmdline=init=/bin/sh"); other.Registers[5].Value == v.Registers[5].Value {
-		t.Error("a command line of the owner leaves PCR12 as it is")
+		t.Error("--cmdline does not change PCR12")
 	}
 	for _, flag := range []string{"--firmware=x", "--old-firmware", "--memory=1", "--evidence=x", "--cpus=2"} {
 		if _, _, problem, code := run(t, image, "--kind=nitro-tpm", flag); code != cli.ExitUsage {
-			t.Errorf("%s: %d, %s", flag, code, problem)
+			t.Errorf("with %s: exit code %d, want a usage error: %s", flag, code, problem)
 		}
 	}
 }
 
-// The log is of another image, and of a machine that ran no driver and got no command line.
+// The recorded log comes from another image, so PCR4, PCR9 and PCR11 must differ. The other PCRs match, because that machine loaded no
+// driver and got no extra command line.
 func TestLogOfAnInstance(t *testing.T) {
 	t.Parallel()
 	image := unifiedImage(t)
@@ -60,7 +61,7 @@ func TestLogOfAnInstance(t *testing.T) {
 	for _, expected := range [][]string{{"--constraint", v.Constraint}, {image}, {"--evidence", simulatedEvidence(t, enclave.NitroTPM, false)}} {
 		got, _, problem, code := run(t, append(expected, "--json", "--kind=nitro-tpm", "--log", recorded("boot/events.bin"))...)
 		if code != cli.ExitFailed || !strings.Contains(problem, `"not as expected: PCR4, PCR9, PCR11"`) || len(got.Registers[0].Value) != 96 {
-			t.Errorf("%s: %d, %s", expected[0], code, problem)
+			t.Errorf("compare with %s: exit code %d, want 1 and SHA-384 mismatches of PCR4, PCR9 and PCR11: %s", expected[0], code, problem)
 		}
 	}
 }

@@ -66,17 +66,17 @@ func TestPodEntryPinsInitData(t *testing.T) {
 	for kind, field := range map[string]string{tdx: "mrconfigid: ", snp: "host_data: "} {
 		v, _, problem, _ := run(t, "--json", recorded("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet", "--init-data", initData)
 		if !strings.Contains(v.Constraint, hash) || !strings.Contains(v.Policy, field+hash) {
-			t.Errorf("%s: %s %+v", kind, problem, v)
+			t.Errorf("%s: want the hash of the init data in the constraint and the entry, got: %s %+v", kind, problem, v)
 		}
 		if !strings.Contains(v.Warning, "Kata 4.1 does not protect") || slices.Contains(v.Weak, snpPodWeakness) != (kind == snp) {
-			t.Errorf("%s: warning %q, weaknesses %q", kind, v.Warning, v.Weak)
+			t.Errorf("%s: warning %q, weaknesses %q; want the warning about Kata, and the pod weakness only on SEV-SNP", kind, v.Warning, v.Weak)
 		}
 		if !strings.Contains(strings.Join(v.Unchecked, " "), "built-in agent policy") {
 			t.Errorf("%s: nothing says that the guest image must enforce the init data: %q", kind, v.Unchecked)
 		}
 		v, _, problem, _ = run(t, "--json", recorded("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet agent.guest_components_rest_api=all")
 		if v.Constraint+v.Policy != "" || !strings.Contains(v.Unnamed, "--init-data") || len(v.Registers) == 0 {
-			t.Errorf("%s: a pod's guest without init data: %s %+v", kind, problem, v)
+			t.Errorf("%s: a pod's guest without init data: want registers and advice to use --init-data, but no entry; got: %s %+v", kind, problem, v)
 		}
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 )
 
-// The owner of any TDX machine obtains the keys of a constraint without RTMR0, because the kernel runs code from the host's ACPI tables.
+// The command warns about a TDX constraint without RTMR0. The owner of any TDX machine could obtain its keys, because the kernel runs
+// code from the host's ACPI tables.
 func TestTDXConstraintWithoutRTMR0IsNotSilent(t *testing.T) {
 	t.Parallel()
 	args := []string{recorded("boot/app.efi"), "--kind", "tdx", "--firmware", savedFile(t, string(firmwaretest.Image(true)))}
@@ -22,7 +23,7 @@ func TestTDXConstraintWithoutRTMR0IsNotSilent(t *testing.T) {
 	}
 	v, _, notices, _ := run(t, append(args, "--json")...)
 	if len(v.Weak) != 1 || !strings.Contains(notices, "lacks RTMR0") {
-		t.Errorf("with --json: %q, %s", v.Weak, notices)
+		t.Errorf("with --json: weaknesses %q, stderr %q; want the missing RTMR0 in both", v.Weak, notices)
 	}
 }
 
@@ -33,12 +34,12 @@ func TestSourceOfRTMR0IsNamed(t *testing.T) {
 	for _, typed := range []string{value, "RTMR0:" + value, " 0x" + strings.ToUpper(value) + "\r\n"} {
 		v, _, problem, _ := run(t, append(args, "--rtmr0", typed)...)
 		if !strings.Contains(v.Policy, "rtmr0: "+value) || v.Weak != nil || v.RTMR0Source != givenRTMR0Source {
-			t.Errorf("%q: %s %+v", typed, problem, v)
+			t.Errorf("--rtmr0 %q: want that value in the entry, marked as given, and no weakness; got: %s %+v", typed, problem, v)
 		}
 	}
 	fromLog := []string{"--machine-log", recorded("qemu-tdx.bin"), "--machine-memory", "8192", "--old-firmware"}
 	if v, _, problem, _ := run(t, append(args, fromLog...)...); v.Weak != nil || v.RTMR0Source != loggedRTMR0Source {
-		t.Errorf("from a log: %s %+v", problem, v)
+		t.Errorf("--machine-log: want RTMR0 marked as coming from a log, and no weakness; got: %s %+v", problem, v)
 	}
 	for want, flags := range map[string][]string{
 		"96 hex digits": {"--rtmr0", value[2:]},

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// appKeys names the keys that an app's code gets, and that of its map.
+// appKeys returns the full names of the keys that an app's code requests, followed by the key of its map.
 func appKeys(name string, keys ...string) (all []keyName) {
 	for _, key := range append(keys, "store/") {
 		all = append(all, keyName{name + "/" + key, "aes-256"})
@@ -27,7 +27,8 @@ func appKeys(name string, keys ...string) (all []keyName) {
 	return all
 }
 
-// mapApp keeps its entries in its map. Other apps encrypt them first, at any instance.
+// mapApp is an app that stores its entries in a persistent map. keyApp and sealApp build on it, and encrypt each entry first. Either
+// of the two instances can encrypt, but only the first has the map.
 type mapApp struct {
 	u         *user
 	processes [2]*process
@@ -75,7 +76,7 @@ func (m *mapApp) stop() {
 	m.processes[1].stop()
 }
 
-// put stores the value that an instance makes.
+// put computes the entry's value at an instance, and stores it in the map if the workload has one.
 func (m *mapApp) put(instance int, e *entry, value func(context.Context, *app.App) ([]byte, error)) (err error) {
 	if err := errors.Join(m.start(0), m.start(instance)); err != nil {
 		return err
@@ -91,7 +92,7 @@ func (m *mapApp) put(instance int, e *entry, value func(context.Context, *app.Ap
 	return store.Update(ctx, func(tx *persist.Tx) error { return tx.Put([]byte(e.name), e.sealed) })
 }
 
-// get reads entries from the map, and opens each.
+// get reads the entries' values, from the map if the workload has one, and decrypts each with open.
 func (m *mapApp) get(entries []entry, open func(context.Context, *app.App, entry) ([]byte, error)) ([]string, error) {
 	if err := m.start(0); err != nil {
 		return nil, err
@@ -114,7 +115,7 @@ func (m *mapApp) get(entries []entry, open func(context.Context, *app.App, entry
 
 func (m *mapApp) write(_ int, e *entry, newest bool) error {
 	if newest {
-		return errCannot // it moves by itself
+		return errCannot // a map re-encrypts itself after a rotation
 	}
 	return m.put(0, e, func(context.Context, *app.App) ([]byte, error) { return []byte(e.text), nil })
 }
@@ -148,7 +149,8 @@ func (m *mapApp) backup(file string) (backupFile, error) {
 	return describeBackup(file)
 }
 
-// handOver follows the warning in the app's log.
+// handOver lets the operator name the policy as the app's successor, and restarts the app. If the app's log asks for it, the app then
+// uses each of its keys once.
 func (m *mapApp) handOver(bool) error {
 	u := m.u
 	u.shutDown()

@@ -17,16 +17,16 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// One of these steps puts a whole sequence on AWS. The node then runs on an instance.
+// A sequence that contains one of these steps runs on a simulated AWS, with the node on an EC2 instance.
 const (
-	onInstances = "on-instances" // all users do too
+	onInstances = "on-instances" // all workloads run on instances too
 	inEnclaves  = "in-enclaves"  // apps and the agent run in Nitro Enclaves
 )
 
-// evidenceLife is above the life of each document of AWS.
+// evidenceLife is longer than the validity of an AWS attestation document.
 const evidenceLife = 3*time.Hour + time.Minute
 
-// kindOf returns the kind of the apps in a sequence.
+// kindOf returns the kind of TEE in which the apps of a sequence run.
 func kindOf(s sequence) enclave.Kind {
 	for _, next := range s {
 		switch next.kind.name {
@@ -39,7 +39,7 @@ func kindOf(s sequence) enclave.Kind {
 	return enclave.SGX
 }
 
-// measurementsOf returns the code of an image, as an offer names it.
+// measurementsOf returns an image's measurements, in the form in which a handover offer lists them.
 func measurementsOf(image sim.Image) (code string) {
 	if image.Kind == enclave.SGX {
 		return fmt.Sprintf("%x", image.MREnclave())
@@ -50,7 +50,7 @@ func measurementsOf(image sim.Image) (code string) {
 	return code
 }
 
-// updateAWSFirmware restarts everything on new firmware. Nobody changes a policy. The only node comes back by a recovery.
+// updateAWSFirmware restarts everything on new firmware, without a change of any policy. The only node needs a recovery for that.
 func (w *world) updateAWSFirmware() bool {
 	for _, u := range w.users {
 		u.shutDown()
@@ -59,20 +59,20 @@ func (w *world) updateAWSFirmware() bool {
 	return w.recoverAll()
 }
 
-// outliveEvidence lets all processes run until each document has ended.
+// outliveEvidence lets all processes run until their attestation documents have expired.
 func (w *world) outliveEvidence() bool {
 	time.Sleep(evidenceLife)
 	return true
 }
 
-// drawOnAWS draws a sequence, and puts new firmware into its second half. Every second seed uses enclaves.
+// drawOnAWS generates a sequence for AWS, with a firmware update in its second half. Odd seeds use Nitro Enclaves.
 func drawOnAWS(t *testing.T, seed uint64) sequence {
 	s := drawSequence(seed, *length)
 	s = slices.Insert(s, len(s)-rand.New(rand.NewPCG(seed, 1)).IntN(len(s)/2+1), parseSequence(t, "aws-firmware")...)
 	return append(parseSequence(t, []string{onInstances, inEnclaves}[seed%2]), s...)
 }
 
-// TestNewFirmwareAtAWS lets each user write before new firmware, and read afterwards.
+// Each kind of workload can still read its data after AWS has updated the firmware.
 func TestNewFirmwareAtAWS(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
@@ -82,7 +82,7 @@ func TestNewFirmwareAtAWS(t *testing.T) {
 		}
 		done := tally{}
 		if err := play(t, parseSequence(t, text+"; aws-firmware"), done, nil); err != nil || done[countStep+"write"] != len(userKinds) {
-			t.Errorf("%s: %d writes: %v", text, done[countStep+"write"], err)
+			t.Errorf("%s: %d writes succeeded, error %v; want one write for each workload, and no error", text, done[countStep+"write"], err)
 		}
 	}
 }
@@ -95,13 +95,14 @@ func TestModelOnAWS(t *testing.T) {
 	playSeeds(t, func(seed uint64) sequence { return drawOnAWS(t, seed) }, expected)
 }
 
-// TestEvidenceEndsOnAWS lets the evidence of the node and of all users end once.
+// The node and the workloads keep serving after their first attestation documents have expired.
 func TestEvidenceEndsOnAWS(t *testing.T) {
 	testtier.Long(t)
 	playHours(t, onInstances, 1)
 }
 
-// TestDayOnAWS lasts 27 hours. The app and the agent run in enclaves, and the function host runs on an instance.
+// TestDayOnAWS simulates 27 hours, in which the evidence expires nine times. The app and the agent run in enclaves, and the function
+// host runs on an instance.
 func TestDayOnAWS(t *testing.T) {
 	testtier.Release(t)
 	playHours(t, inEnclaves, 9)
@@ -122,8 +123,8 @@ func playHours(t *testing.T, place string, ends int) {
 	})
 }
 
-// serveUntilEvidenceEnds lets the node, an app, a function host and the agent run while their evidence ends several times. Afterwards the
-// backups and the offer of a handover from the first minute must still serve.
+// serveUntilEvidenceEnds checks that the node, an app, a function host and the agent keep running while their evidence expires several
+// times. The backups and the handover offer from the first minute must still be usable afterwards.
 func (w *world) serveUntilEvidenceEnds(times int) {
 	app, host, agent, guest := w.user("map"), w.user("kv"), w.user("transit"), w.user("oldrun")
 	writeAll := func() {
@@ -139,7 +140,7 @@ func (w *world) serveUntilEvidenceEnds(times int) {
 	if writeAll(); !app.backUp() || !host.backUp() {
 		check(errors.New("a backup is refused"))
 	}
-	_ = guest.handOver(false) // it says that the offer waits
+	_ = guest.handOver(false) // the error only reports that the offer awaits approval
 	writeAll()
 	first := processes()
 	for range times {

@@ -34,17 +34,18 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// vm is the machine of a guest's command, and the program that 'run' starts.
+// vm implements guest.Source. It gives a guest command its simulated machine, and captures the files that 'claviger run' would pass to
+// a program.
 type vm struct {
 	place  *platform.Place
 	policy string
 	files  map[string][]byte
 }
 
-// noWaiting ends a command that would wait for people.
+// noWaiting ends a command that would otherwise wait for the approvers.
 const noWaiting = "--timeout=20s"
 
-// anyProgram is never started: the vm takes its files.
+// anyProgram is never started, because vm.Start only captures its files.
 const anyProgram = "/bin/sh"
 
 func (*vm) Register(*cobra.Command)                                 {}
@@ -58,7 +59,7 @@ func (v *vm) group(name string) commandGroup {
 	return func(s *cli.Streams) *cobra.Command { return groups[name](s, func() guest.Source { return v }) }
 }
 
-// guest runs a command in a guest, and returns the files that 'run' has given.
+// guest runs a command in a guest, and returns the files that 'claviger run' has delivered.
 func (w *world) guest(place *platform.Place, policy string, args ...string) (map[string][]byte, error) {
 	v := &vm{place: place, policy: policy}
 	_, err := w.command(w.ctx(), args, v.group(args[0]))
@@ -124,7 +125,8 @@ func (r runProgram) sayMoved(v api.Version) error {
 	return err
 }
 
-// findVersionByTrial answers the refusal of an ambiguous name in the old build. The owner tries each generation on the data and its backup.
+// findVersionByTrial does what an owner must do if the old build refuses a key because its version is ambiguous. It tries each root
+// generation on the data and its backup.
 func (r runProgram) findVersionByTrial() api.Version {
 	v, data := api.Version{Generation: r.u.w.live().Generation, Counter: 1}, r.u.entries
 	if r.u.saved != nil {
@@ -146,13 +148,13 @@ func (r runProgram) handOver(again bool) error {
 
 func (r runProgram) steal(e entry, with loot) string { return decrypt(with.key.Reveal(), e.sealed) }
 
-// inbox reads what others have encrypted to its public key.
+// inbox is a program that decrypts age files, which senders encrypt to its public key.
 type inbox struct{ runProgram }
 
 func newInbox(u *user) program { return inbox{runProgram{plain{u}}} }
 
 func (i inbox) write(_ int, e *entry, newest bool) error {
-	if len(i.u.entries) == 0 { // the cluster cannot know of a public key whose reader has never asked
+	if len(i.u.entries) == 0 { // the cluster records no hold until the reader has requested its key
 		if err := i.start(0); err != nil {
 			return err
 		}
@@ -248,7 +250,7 @@ func (t *transit) start(instance int) (err error) {
 	w, v := t.u.w, &vm{place: t.u.place(), policy: t.u.policy()}
 	t.addresses[instance] = w.network.Address().String()
 	t.agents[instance], err = w.startProcess(func(ctx context.Context, ready func()) error {
-		ready() // a call that comes too early is refused
+		ready() // the loop below waits until the agent listens
 		_, err := w.command(ctx, []string{"agent", "--vault", t.addresses[instance], "--vault-token-file", w.path("token")}, v.group("agent"))
 		return err
 	})
@@ -331,7 +333,7 @@ func (t *transit) restore(backupFile) error {
 	return t.sayMoved(api.Version{Counter: oldest})
 }
 
-// steal knows the form of the ciphertext from cmd/internal/agent/vault.
+// steal decrypts the ciphertext directly, following the format in cmd/internal/agent/vault.
 func (t *transit) steal(e entry, with loot) string {
 	const saltSize = 24
 	raw := must(base64.StdEncoding.DecodeString(strings.Split(string(e.sealed), ":")[2]))
@@ -367,8 +369,8 @@ func wrapCryptsetup(t *testing.T) {
 	t.Setenv("PATH", dir) // without ssh-keygen, commands sign by themselves
 }
 
-// disk encrypts with the volume key of a LUKS2 header. A rekey leaves that key as it is, and the docs say so. So a thief gets only the
-// header of today.
+// disk encrypts entries with the volume key of a LUKS2 header. A rekey does not change that key, which is a documented limit, so the
+// attacker gets only the current header.
 type disk struct {
 	plain
 	volumeKey []byte // while it is open
@@ -410,7 +412,7 @@ func (d *disk) read(entries []entry) ([]string, error) {
 	return eachEntry(entries, func(e entry) (string, error) { return decrypt(d.volumeKey, e.sealed), err })
 }
 
-// sayMoved runs the command of the guest's timer.
+// sayMoved rekeys the disk, as the guest's timer does.
 func (d *disk) sayMoved(v api.Version) error {
 	if err := d.start(0); err != nil {
 		return err

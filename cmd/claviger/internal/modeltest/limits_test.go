@@ -13,7 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// limit is a limit that docs/explanation/threat-model.md states. A sequence that runs into one ends there, by a panic, and is counted.
+// limit names a failure that docs/explanation/threat-model.md lists as a known limit. A sequence that reaches one ends with a panic of
+// this type, and is counted instead of failing the test.
 type limit string
 
 const (
@@ -29,29 +30,29 @@ const (
 	limitHolders     limit = "refusal: a signed retirement, while the list of holders was incomplete"
 )
 
-// risk is what has happened to a workload, as far as a limit depends on it. Only the oracle reads it.
+// risk records the events in a workload's past that can excuse a failure as a known limit. Only the oracle reads it.
 type risk struct {
-	disturbed bool // a loss, a restore or the host has given a reason for a refusal that people must answer
+	disturbed bool // after a loss, a restore or tampering, a refusal may need the operators' help
 
-	noRecord     bool // the record was deleted or replaced, and the workload has not written it since
-	pinLost      bool // a loss has changed the cluster's version of a name
-	handoverLost bool
+	noRecord     bool // the key record was deleted or replaced, and the workload has not rewritten it
+	pinLost      bool // a loss has changed the version that the cluster pins for one of its keys
+	handoverLost bool // that loss may include its handover
 	confirmed    bool // that loss was repaired
-	unguarded    bool // the cluster has served since without knowing of that loss
-	restored     bool // the data is from before the last move
-	earlyCopy    bool // and from a time when neither the cluster nor a record had the move before
+	unguarded    bool // since then, the cluster has released keys without guarding against that loss
+	restored     bool // the data was restored from before the last move
+	earlyCopy    bool // when that backup was made, neither the cluster nor a key record had the preceding move
 	oneMap       bool // only a part of the data was restored
 
-	moves        int
+	moves        int  // how often the data has changed its key version
 	moveUnsigned bool // the last move is in no journal
-	moveUnseen   bool // and in no record
-	movedEarly   bool
+	moveUnseen   bool // the last move is in no key record
+	movedEarly   bool // the approvers have signed a move although the data was not re-encrypted
 
 	unlisted        bool // the inventory may lack a version that the data needs
-	retiredUnlisted bool
+	retiredUnlisted bool // a version was retired while the inventory may have been incomplete
 }
 
-// pin is the cluster's version of a name.
+// pin is the version that the cluster has recorded for a key name.
 type pin struct {
 	generation, counter uint64
 	handedOver          bool
@@ -79,7 +80,7 @@ func (u *user) noteLoss(before []pin) {
 	}
 }
 
-// noteRestore notes that the data is that of the last backup. Only an app sets its names back without help.
+// noteRestore records that the data now comes from the last backup. Only an app returns to the backup's key version without help.
 func (u *user) noteRestore() {
 	r, then := &u.risk, u.saved.risk
 	r.restored, r.unlisted = r.restored || then.restored || then.moves != r.moves, true
@@ -95,19 +96,19 @@ func (r *risk) noteMove(signed, seen bool) {
 	r.moveUnsigned, r.moveUnseen = !signed, !seen
 }
 
-// noteOpened ends the risks that cannot last once a new process has opened all data on a repaired cluster.
+// noteOpened clears the risks that no longer apply once a restarted process has read all its data on a repaired cluster.
 func (u *user) noteOpened() {
 	if r := &u.risk; !u.w.past.unrepaired && !u.stale && len(u.entries) > 0 {
 		r.noRecord, r.pinLost, r.unguarded, r.moveUnseen = false, false, false, false
 		r.restored, r.earlyCopy, r.oneMap = false, false, false
-		r.unlisted = r.unlisted && u.name == "inbox" // its program gets all versions, and does not say which it needs
+		r.unlisted = r.unlisted && u.name == "inbox" // this program gets all versions, and does not report which it needs
 	}
 }
 
 // hasRecord reports whether an instance has an intact key record. Only the first instance has the data.
 func (u *user) hasRecord(instance int) bool { return u.recorded && instance == 0 && !u.risk.noRecord }
 
-// limitOfWrongKey has all exceptions from the rule that a workload gets the key of its data or a refusal.
+// limitOfWrongKey returns the known limit that excuses a wrong key, or "" if there is none. These are the exceptions to property 1.
 func (u *user) limitOfWrongKey(instance int) limit {
 	r, noRecord := u.risk, !u.hasRecord(instance)
 	blind := r.unguarded || r.confirmed && u.w.past.journalGap
@@ -130,7 +131,7 @@ func (u *user) limitOfWrongKey(instance int) limit {
 	return ""
 }
 
-// limitOfRefusal has all exceptions from the rule that data opens after a repair.
+// limitOfRefusal returns the known limit that excuses a permanent refusal, or "" if there is none. These are exceptions to property 2.
 func (u *user) limitOfRefusal(refusal string) limit {
 	past := u.w.past
 	switch {
@@ -147,7 +148,7 @@ func (u *user) limitOfRefusal(refusal string) limit {
 	return ""
 }
 
-// endSequence fails with err, unless there is a limit.
+// endSequence ends the sequence at the known limit l, or fails it with err if l is empty.
 func endSequence(l limit, err error) {
 	if l != "" {
 		panic(l)
@@ -155,7 +156,7 @@ func endSequence(l limit, err error) {
 	panic(failure{err})
 }
 
-// open reads all entries, and returns a refusal. A wrong key ends the sequence.
+// open reads all entries, and returns the error if the workload is refused. A wrong key ends the sequence.
 func (u *user) open() error {
 	err := u.readEntries(u.entries)
 	if errors.Is(err, errWrongKey) {
@@ -164,7 +165,7 @@ func (u *user) open() error {
 	return err
 }
 
-// checkKeyOf compares the key of a new entry with that of the earlier ones. The program itself has written without any check.
+// checkKeyOf checks that a new entry is encrypted with the same key as the earlier ones. The program does not check that itself.
 func (u *user) checkKeyOf(e entry, instance int) {
 	for _, old := range u.entries {
 		if id := keyIDOf(e.sealed); u.pinned && old.key == e.key && old.asked == e.asked && id != keyIDOf(old.sealed) {
@@ -173,10 +174,10 @@ func (u *user) checkKeyOf(e entry, instance int) {
 	}
 }
 
-// owner implements refusedWorkload.
+// owner simulates the person who runs a refused workload. It implements refusedWorkload.
 type owner struct {
 	*user
-	guessing bool // the last answer to a conflict was wrong, so the owner keeps the workload stopped
+	guessing bool // the last version tried was wrong, so the owner keeps the workload stopped
 }
 
 func (o *owner) retry() string {
@@ -204,7 +205,7 @@ func (o *owner) opensWith(key string, reported bool) bool {
 	if o.guessing = errors.Is(err, errWrongKey); !o.guessing {
 		r.noteMove(true, err == nil)
 	} else if !o.container && r.noRecord {
-		o.deleteRecord() // it now has the wrong answer
+		o.deleteRecord() // the record now has the wrong version
 	}
 	return !o.guessing
 }
@@ -222,7 +223,8 @@ func (o *owner) mustOpen(key string) {
 	}
 }
 
-// limitOfPrintedMove has all exceptions from the rule that a printed command is right. 'repair' takes the version from a key record.
+// limitOfPrintedMove returns the known limit that excuses a wrong --move command from 'claviger repair', or "" if there is none. The
+// command takes its version from a key record, so it can be wrong if that record is.
 func (o *owner) limitOfPrintedMove() limit {
 	switch r := o.risk; {
 	case o.recorded && r.noRecord:
@@ -255,7 +257,8 @@ func (o *owner) replaceRecord(candidates []api.Version) bool {
 	return o.keepIfDataOpens(o.pinnedVersion()) || slices.ContainsFunc(candidates, o.keepIfDataOpens)
 }
 
-// keepIfDataOpens follows the refusals of 'claviger run' for a record that is out of date.
+// keepIfDataOpens tries version v on the data, and records it if all entries decrypt. 'claviger run' advises this for an outdated key
+// record.
 func (o *owner) keepIfDataOpens(v api.Version) bool {
 	key, err := runProgram{plain{o.user}}.runWith(",version=" + versionText(v))
 	if err != nil || slices.ContainsFunc(o.entries, func(e entry) bool { return decrypt(key, e.sealed) == "" }) {

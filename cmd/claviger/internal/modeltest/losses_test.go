@@ -19,16 +19,16 @@ import (
 
 // history is the oracle's knowledge of the cluster's past. Operators and programs never read it.
 type history struct {
-	bootstrap, last, inEpoch nodeCopy // from before the team; the newest; the newest of the current epoch
-	restored                 nodeCopy // the source of the last admitted loss
+	bootstrap, last, inEpoch nodeCopy // copies from before the team existed, the latest one, and the latest of this epoch
+	restored                 nodeCopy // the copy from which the last declared loss was recovered
 
-	highest  uint64            // counter that ever existed
-	roots    map[uint64]uint64 // by counter: the generation that it had last
+	highest  uint64            // the highest counter that ever existed
+	roots    map[uint64]uint64 // the latest root generation of each counter
 	twoRoots bool              // a counter was added again with another root
 
 	losses       int
-	unrepaired   bool // since the last loss
-	unguarded    bool // and the cluster does not know: the loss was not admitted, or was confirmed too early
+	unrepaired   bool // the last loss has not been repaired yet
+	unguarded    bool // the cluster does not guard against it: it was not declared, or was confirmed too early
 	journalsLost int
 	journalGap   bool // a loss has reached back before the start of the approver's journal
 }
@@ -57,7 +57,8 @@ func (w *world) copyInEpoch() nodeCopy {
 	return w.past.inEpoch
 }
 
-// recoverAll opens a new epoch without a loss. The next admitted loss discards that whole epoch, unless the node is copied first.
+// recoverAll recovers the cluster into a new epoch without losing anything. The next declared loss discards that whole epoch, unless
+// the node is copied first.
 func (w *world) recoverAll() bool {
 	w.copyNode()
 	check(w.nodes.Kill(slots[0]))
@@ -66,7 +67,8 @@ func (w *world) recoverAll() bool {
 	return true
 }
 
-// recoverFrom replaces the node's archive by a copy. The newest roots survive, so the loss of a whole epoch cannot go unnoticed.
+// recoverFrom replaces the node's archive by an older copy, and recovers. With admitted, the operator declares the loss. The newest
+// roots survive, so the loss of a whole epoch cannot stay undeclared, and such a step is skipped.
 func (w *world) recoverFrom(from nodeCopy, admitted bool) bool {
 	if from.epoch < w.past.inEpoch.epoch && !admitted {
 		return false
@@ -75,7 +77,7 @@ func (w *world) recoverFrom(from nodeCopy, admitted bool) bool {
 	return true
 }
 
-// recoverWithout recovers from a copy, after the node's files that match a pattern are gone.
+// recoverWithout deletes the node's files that match the pattern lostFiles, and then recovers from a copy.
 func (w *world) recoverWithout(lostFiles string, from nodeCopy, admitted bool) {
 	wholeEpoch := from.epoch < w.past.inEpoch.epoch
 	pins := make([][]pin, len(w.users))
@@ -118,7 +120,8 @@ func (w *world) loseJournal() bool {
 	return os.Remove(w.path("approver.journal")) == nil
 }
 
-// confirmTooEarly is a mistake. The approver's journal prevents it while a statement is missing.
+// confirmTooEarly simulates a mistake: the approver confirms the policy without repairing it. The approver's journal prevents this
+// while a statement is missing.
 func (w *world) confirmTooEarly() bool {
 	if !w.past.unrepaired {
 		return false
@@ -131,7 +134,8 @@ func (w *world) confirmTooEarly() bool {
 	return confirmed
 }
 
-// endLostHolders is the last round of a repair. The declaration can be false, because a workload may start without using its keys.
+// endLostHolders runs 'repair --all-started', the last round of a repair. That declaration can be false, because a workload may start
+// without using its keys.
 func (w *world) endLostHolders() bool {
 	if w.past.unrepaired || !slices.ContainsFunc(w.holders(), isLostHolder) {
 		return false
@@ -183,13 +187,14 @@ func (w *world) repair(retire bool) bool {
 	return true
 }
 
-// changeRoot gives a version in use the newest root, and then its own root again. In between, no program may get other bytes.
+// changeRoot switches a version that is in use to the newest root, and then back. In between, the workload may be refused, but must
+// not get a different key.
 func (u *user) changeRoot() bool {
 	w := u.w
 	if w.closedForNow() || u.ownBuild != 0 || !u.verify() {
 		return false
 	}
-	time.Sleep(noticeTime) // no store must move to the changed version
+	time.Sleep(noticeTime) // let stores finish re-encrypting, so that none moves to the changed version
 	for _, other := range w.users {
 		other.shutDown()
 	}
@@ -231,7 +236,8 @@ func (w *world) startOldBuild(code, key string) (err error) {
 	return err
 }
 
-// postponeHandover applies only to an app without its key list. Any other old build must offer its key at once.
+// postponeHandover records that the repair has skipped a lost handover. That is acceptable only for an app whose key list is
+// incomplete. Any other old build must offer its key again at once.
 func (w *world) postponeHandover(key string) {
 	for _, u := range w.users {
 		u.postponed = u.postponed || u.withoutPolicy && u.container && u.usesKey(key) && strings.Contains(u.logged(), "key list may be incomplete")

@@ -60,7 +60,7 @@ var (
 	errRefused  = errors.New("a step that must work has failed")
 )
 
-// rareSequences reach the counts that drawn sequences can miss.
+// rareSequences has a fixed sequence for each event that random sequences can miss, by the event's name in the tally.
 var rareSequences = map[string]string{
 	countClosedForNow:                                "write secret; recover-from-copy; read secret",
 	countStep + "retire-gone-lost":                   "write secret; recover-from-copy; repair; rotate; retire-gone-lost",
@@ -87,6 +87,7 @@ var rareSequences = map[string]string{
 	countLimit + string(limitKeyMaterial):            "write run; lose-journal; lose-policy",
 }
 
+// TestModel plays random sequences, or those of -model.replay.
 func TestModel(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
@@ -113,7 +114,8 @@ func TestRareSequences(t *testing.T) {
 	}
 }
 
-// TestThiefMeetsEachUser shows that the check for leaks works for each user. Random sequences can miss one.
+// For each kind of workload, the attacker reads an old entry and fails on a new one. This shows that the check for leaks works for all
+// of them, which random sequences do not guarantee.
 func TestThiefMeetsEachUser(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
@@ -177,7 +179,7 @@ func playSeeds(t *testing.T, draw func(seed uint64) sequence, expected []string)
 	}
 }
 
-// TestSequencesThatHaveFailed plays shrunk sequences that the first seeds do not draw.
+// TestSequencesThatHaveFailed replays minimal sequences that once found a bug, and that the default seeds do not generate.
 func TestSequencesThatHaveFailed(t *testing.T) {
 	testtier.Long(t)
 	for _, text := range []string{
@@ -229,7 +231,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 	} {
 		done := tally{}
 		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[countAudited] == 0 {
-			t.Errorf("%s: %v\n%s", text, err, done)
+			t.Errorf("%s: error %v, want the sequence to pass the final audit:\n%s", text, err, done)
 		}
 	}
 }
@@ -292,7 +294,7 @@ const (
 	countClosedForNow      = "reads refused until an enable or a repair"
 )
 
-// step is one line of a sequence. Every order of steps is valid: a step that does not fit does nothing.
+// step is one event of a sequence. Every order of steps is valid, because a step that does not apply does nothing.
 type step struct {
 	kind   *stepKind
 	user   string // empty unless the kind is about a user
@@ -324,7 +326,8 @@ func stepNamed(name string) *stepKind {
 	return nil
 }
 
-// mainUser goes through all users, and once more through those whose data does not name its version.
+// mainUser returns the kind of workload on which a seed concentrates. Consecutive seeds cycle through all kinds, and then once more
+// through those whose data does not name its key version.
 func mainUser(seed uint64) *userKind {
 	var all, pinned []*userKind
 	for i := range userKinds {
@@ -353,8 +356,8 @@ func parseSequence(t *testing.T, text string) (s sequence) {
 	return s
 }
 
-// drawSequence gives a sequence one user or a few, and leaves out half of the rarer steps. With all users and steps in each
-// sequence, some holder would refuse nearly every retirement, and no story would get far.
+// drawSequence generates a random sequence with a few workloads and a random subset of the optional steps. If every sequence had all
+// of them, some holder would block nearly every retirement, and the later stages of the key lifecycle would not be reached.
 func drawSequence(seed uint64, steps int) (s sequence) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	users := []*userKind{mainUser(seed)}
@@ -367,7 +370,7 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 			urn = append(urn, slices.Repeat([]*stepKind{&stepKinds[i]}, kind.weight)...)
 		}
 	}
-	firstUser := max(random.IntN(20)-10, 0) // half of the policies have a past before their first user
+	firstUser := max(random.IntN(20)-10, 0) // in about half of the sequences, the policy changes before any workload starts
 	for drawn := map[string]bool{"": true}; len(s) < steps; {
 		kind, user := urn[random.IntN(len(urn))], users[random.IntN(len(users))]
 		if len(s) > 0 && s[len(s)-1].kind.then != nil && random.IntN(2) == 0 {
@@ -388,7 +391,7 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 	return s
 }
 
-// shrink removes steps while a failure of the same kind stays. The result needs each of its steps.
+// shrink removes steps as long as the sequence still fails in the same way. No single step of the result can be removed.
 func shrink(s sequence, failure error, play func(sequence) error) (sequence, error) {
 	kinds := []error{errWrongKey, errLost, errLeaked, errNewRoot, errRefused}
 	kind := kinds[slices.IndexFunc(kinds, func(kind error) bool { return errors.Is(failure, kind) })]
@@ -438,11 +441,11 @@ func TestShrinkKeepsOnlyWhatTheFailureNeeds(t *testing.T) {
 		return nil
 	})
 	if want := "write run; disable 3; retire"; shortest.String() != want || err != errLost {
-		t.Errorf("got %q and %v, want %q", shortest, err, want)
+		t.Errorf("shrunk to %q with the error %v, want %q and errLost", shortest, err, want)
 	}
 }
 
-// failure ends a sequence, as a panic.
+// failure is the panic value that fails a sequence.
 type failure struct{ error }
 
 // play runs a sequence in a new world, and then the final audit. Logf may be nil.

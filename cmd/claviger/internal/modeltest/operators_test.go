@@ -18,7 +18,7 @@ import (
 
 // site is everything that operators and approvers can see or do. It has no method that shows entries, or the cluster's state before a loss.
 type site interface {
-	path(name string) string // of their keys, journals, policy file and the values of secrets
+	path(name string) string // locates their keys, journals, policy file and the values of secrets
 	claviger(args ...string) (string, error)
 	sign(args ...string) error
 	asOperator(args ...string) (string, error)
@@ -37,21 +37,23 @@ type refusedWorkload interface {
 	// retry restarts the workload. It returns the new refusal and log, or nothing if the workload serves again.
 	retry() (refusal string)
 	usesKey(name string) bool
-	// opensWith is the owner's check of an answer to a conflict. Reported is false once the reported versions have all failed.
+	// opensWith reports whether the data decrypts after a move of the key. Reported tells whether the workload itself has reported that
+	// version, or the owner is guessing.
 	opensWith(key string, reported bool) bool
-	// mustOpen is called after a command that the product has printed. A wrong key then ends the sequence.
+	// mustOpen checks the data after a move that 'claviger repair' has suggested. A wrong key ends the sequence.
 	mustOpen(key string)
+	// deployVersionNamedIn redeploys the program with the version that the refusal names, if it names one.
 	deployVersionNamedIn(refusal string) bool
 	// ruledOut reports whether the owner knows, without a move, that the data has another version.
 	ruledOut(api.Version) bool
-	// keep is like opensWith after 'claviger run-key keep', for a program without a policy.
+	// keep runs 'claviger run-key keep' for a program without a policy, and reports whether the data then decrypts.
 	keep(generation uint64) bool
 	removeRecordNamedIn(refusal string) bool
 	// replaceRecord gives a program's record the version that opens its data: the cluster's, or else one of the candidates.
 	replaceRecord(candidates []api.Version) bool
 }
 
-// operators follow docs/how-to/recovery.md. They remember nothing between two steps.
+// operators simulates the operators and approvers, who follow docs/how-to/recovery.md. They remember nothing between two steps.
 type operators struct{ site }
 
 // repairReport is the output of 'claviger repair --json'.
@@ -150,7 +152,7 @@ func mentions(err, cause error) bool {
 	return err != nil && strings.Contains(strings.ReplaceAll(err.Error(), "\n", " "), cause.Error())
 }
 
-// repair is the whole procedure. Nobody reads any data before the confirmation. The error is that of 'claviger repair'.
+// repair runs the repair up to the confirmation, without reading any data. It returns the error of 'claviger repair'.
 func (o operators) repair(retire bool) error {
 	o.repeatOwnStatements()
 	retirement, err := o.signLostStatements(retire)
@@ -165,9 +167,9 @@ func (o operators) repair(retire bool) error {
 	return err
 }
 
-// repairWithoutJournal has only the policy file. The workloads' refusals must show the rest.
+// repairWithoutJournal restores the policy from its file alone. Other losses show up later, when workloads are refused.
 func (o operators) repairWithoutJournal() {
-	_ = o.sign("policy", "propose", o.path(policyFile)) // it may be in force
+	_ = o.sign("policy", "propose", o.path(policyFile)) // fails if the document is already in force
 	o.restartWorkloads()
 	o.confirm()
 }
@@ -176,7 +178,7 @@ func (o operators) confirmConstraints() {
 	_, _ = o.asOperator("cluster", "registers", "--every-constraint", "--confirm") // refused if nothing is unconfirmed
 }
 
-// confirm does not use 'claviger repair'.
+// confirm confirms the rollback registers directly, without 'claviger repair'.
 func (o operators) confirm() bool {
 	o.confirmConstraints()
 	return o.sign("policy", "registers", policyName, "--confirm") == nil
@@ -185,7 +187,8 @@ func (o operators) confirm() bool {
 // maxRefusals bounds how many refusals in a row the operators answer for one workload.
 const maxRefusals = 8
 
-// answer does what a workload's refusals and the inventory ask for. It returns the refusal that is left.
+// answer applies the remedies that a workload's errors and the inventory suggest. It returns the remaining refusal, or "" if the
+// workload serves again.
 func (o operators) answer(w refusedWorkload) (refusal string) {
 	refusal = w.retry()
 	for n := 0; refusal != "" && n < maxRefusals; n++ {
@@ -199,7 +202,7 @@ func (o operators) answer(w refusedWorkload) (refusal string) {
 	return refusal
 }
 
-// reports returns the versions that a workload has asked for in vain, by the name of the key.
+// reports returns the key names and versions that the workload has reported as needed but refused, as two parallel lists.
 func (o operators) reports(w refusedWorkload) (keys []string, wanted []api.Wanted) {
 	for _, h := range o.holders() {
 		if key, _, _ := strings.Cut(h.Name, "@"); h.Wanted != nil && w.usesKey(key) {
@@ -227,7 +230,8 @@ func (o operators) repeatReportedRotations(w refusedWorkload) (signed bool) {
 	return signed
 }
 
-// moveStoresOn comes before the change of a root, because stores may have moved to that counter by themselves.
+// moveStoresOn rotates, and waits until the stores use the new version. This must precede the change of a counter's root, because
+// stores may have re-encrypted themselves under that counter.
 func (o operators) moveStoresOn() {
 	check(o.sign("key", "rotate", policyName))
 	o.restartWorkloads()
@@ -243,7 +247,7 @@ func (o operators) setRoot(counter, generation uint64) bool {
 	return err == nil
 }
 
-// lostRotation is in the refusal of a store that may need a later version. Stores do not report that to the cluster.
+// lostRotation matches the error of a store that may need a later version. Stores do not report that to the cluster.
 var lostRotation = regexp.MustCompile(`lost (a )?rotation|After a recovery, run`)
 
 func (o operators) tryRotation(refusal string) bool {
@@ -254,7 +258,7 @@ func (o operators) tryRotation(refusal string) bool {
 	return true
 }
 
-// tryRoots follows 'key rotate --help' for data that does not name its root.
+// tryRoots tries each root for each live counter, as 'key rotate --help' advises for data that does not name its root.
 func (o operators) tryRoots(w refusedWorkload) bool {
 	live := o.live()
 	o.moveStoresOn()
@@ -271,7 +275,7 @@ func (o operators) tryRoots(w refusedWorkload) bool {
 	return false
 }
 
-// runPrintedMove runs the command that 'repair' prints for a conflict of the workload. Nobody tests that answer first.
+// runPrintedMove runs the command that 'repair' prints for a version conflict of the workload, without testing that version first.
 func (o operators) runPrintedMove(w refusedWorkload) bool {
 	report, err := o.repairPolicy("--dry-run")
 	if err != nil { // the journal is lost
@@ -303,8 +307,8 @@ func versionsIn(c workloadkeys.Candidates) (versions []api.Version) {
 	return versions
 }
 
-// answerConflicts is for a report without a printed command, where 'repair' says to try the versions. For an ambiguous name, these are the
-// candidates of the report. For a conflict, the reported version comes first, and then the others.
+// answerConflicts resolves a version conflict for which 'repair' prints no command, by trying versions on the data. If the version is
+// ambiguous, it tries the reported candidates. Otherwise it tries the reported version, and then all live ones.
 func (o operators) answerConflicts(w refusedWorkload) bool {
 	keys, all := o.reports(w)
 	first := slices.IndexFunc(all, func(wanted api.Wanted) bool { return wanted.Reason == api.WantedConflict })
@@ -348,7 +352,7 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 	return true
 }
 
-// tryGenerations answers an ambiguous name that has no policy, and therefore no report.
+// tryGenerations finds the root generation of an ambiguous key by trial. It is for workloads without a policy, which send no reports.
 func (o operators) tryGenerations(w refusedWorkload, refusal string) bool {
 	for generation := o.live().Generation; generation > 0 && strings.Contains(refusal, workloadkeys.ErrAmbiguous.Error()); generation-- {
 		if w.keep(generation) {
@@ -359,7 +363,7 @@ func (o operators) tryGenerations(w refusedWorkload, refusal string) bool {
 	return false
 }
 
-// acceptCommand is in the refusal of a store that differs from its confirmed register.
+// acceptCommand matches the command in the error of a store that differs from its confirmed register.
 var acceptCommand = regexp.MustCompile(`claviger (?:policy registers \w+|cluster registers --constraint '([^']*)') --name (\S+) --accept (\w+)`)
 
 // acceptStore runs the last command that a refusal names.

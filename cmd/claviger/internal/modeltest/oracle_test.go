@@ -20,15 +20,17 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// entry is a text that a user has confirmed.
+// This file is the oracle. It tracks which entries each workload must be able to read, and checks that after the steps.
+
+// entry is a piece of data that a workload has written successfully.
 type entry struct {
 	name, text string
 	sealed     []byte      // the user's ciphertext, unless its store has it
-	version    api.Version // of its key, as the user says. Zero: it opens whenever its store or disk does
-	root       api.ID      // if the program stores it
+	version    api.Version // the key version that the workload reports; zero if the entry depends only on its store or disk
+	root       api.ID      // the id of the key's root, if the program stores it
 	key        int         // index of its key in userKind.keys, and of its map
-	asked      uint64      // the counter that a function has named; 0: none
-	promised   uint64      // the docs promise this counter at least
+	asked      uint64      // the counter that a function has requested explicitly, or 0
+	promised   uint64      // the lowest counter that the documentation allows for this entry
 }
 
 // under reports whether the entry needs a key with this counter or an earlier one.
@@ -36,7 +38,7 @@ func (e entry) under(counter uint64) bool {
 	return e.version.Counter != 0 && e.version.Counter <= counter
 }
 
-// user is a program, and what the test expects of it.
+// user is a program that uses keys, together with the oracle's expectations of it.
 type user struct {
 	program
 	*userKind
@@ -46,20 +48,20 @@ type user struct {
 	log strings.Builder
 
 	machine, dir string
-	firstBuild   int
-	ownBuild     int // until its handover, it stays this build and has no policy; else 0
+	firstBuild   int // the build that it ran before its handover
+	ownBuild     int // the build that it runs while it has no policy, or 0 under the policy
 
-	entries []entry   // that must open
-	floor   uint64    // new entries have this counter at least
-	givenUp uint64    // people have signed for the loss of its entries up to this counter, and its processes may not know
-	notices time.Time // when its processes know the last rotation
+	entries []entry   // must stay readable
+	floor   uint64    // the lowest counter that new entries may have
+	givenUp uint64    // the approvers have accepted the loss of entries up to this counter, which running processes may still use
+	notices time.Time // when its processes will have noticed the last rotation
 	saved   *savedState
 	risk    risk
 	stale   bool // a process may have keys from before the last loss in memory
-	gone    bool // people have signed for the loss of its only copy of a key
+	gone    bool // the approvers have accepted the loss of its only copy of a key
 
 	choseRoot bool   // its owner has asked for a root generation by its number, or for the newest
-	oldRecord []byte // the host's copy
+	oldRecord []byte // an earlier key record, which the host can replay
 	postponed bool   // a repair has skipped its lost handover
 }
 
@@ -71,7 +73,8 @@ type savedState struct {
 	risk    risk
 }
 
-// user returns the user of a name. A user that begins after a rotation must never get an earlier version.
+// user returns the workload with this name, and creates it on first use. A workload that starts after a rotation must never get an
+// earlier version.
 func (w *world) user(name string) *user {
 	if at := slices.IndexFunc(w.users, func(u *user) bool { return u.name == name }); at >= 0 {
 		return w.users[at]
@@ -95,7 +98,7 @@ func (w *world) user(name string) *user {
 
 func (u *user) build() int { return cmp.Or(u.ownBuild, u.w.builds.newest) }
 
-// policy is what the user's configuration names.
+// policy returns the policy in the workload's configuration, or "" before its handover.
 func (u *user) policy() string {
 	if u.ownBuild != 0 {
 		return ""
@@ -103,14 +106,14 @@ func (u *user) policy() string {
 	return u.w.constraint
 }
 
-// constraint is what the user's keys are bound to.
+// constraint returns the constraint to which the workload's keys are bound.
 func (u *user) constraint() string {
 	return cmp.Or(u.policy(), u.w.imageOf(u.userKind, u.build()).Constraint())
 }
 
 func (u *user) place() *platform.Place { return u.w.place(u.machine, u.userKind, u.build()) }
 
-// newestVersion has the generation that the user asks for.
+// newestVersion returns the newest counter, with the root generation that this kind of workload requests.
 func (u *user) newestVersion() api.Version {
 	live := u.w.live()
 	if !u.generations {
@@ -135,7 +138,7 @@ func (u *user) moveMachine() bool {
 	return true
 }
 
-// addEntry writes at an instance. Only a confirmed write counts.
+// addEntry writes a new entry at an instance, and checks its key. It returns false if the write is refused.
 func (u *user) addEntry(instance int) bool {
 	if instance > 0 && !u.twoInstances {
 		return false
@@ -157,11 +160,11 @@ func (u *user) addEntry(instance int) bool {
 	u.risk.noRecord = u.risk.noRecord || instance > 0 && len(u.entries) == 0 // the first instance has not used the key yet
 	u.entries = append(u.entries, u.judged(e))
 	u.spy(u.entries[len(u.entries)-1:])
-	u.giveUp(func(e entry) bool { return e.under(u.givenUp) }) // a process that was given up may still have its key
+	u.giveUp(func(e entry) bool { return e.under(u.givenUp) }) // a running process may still write under a version whose loss was accepted
 	return true
 }
 
-// judged completes an entry that was written.
+// judged returns a written entry with its final lowest counter. Nothing is guaranteed for a workload without a policy.
 func (u *user) judged(e entry) entry {
 	e.promised = max(e.promised, e.version.Counter)
 	if u.ownBuild != 0 {
@@ -187,7 +190,8 @@ func (u *user) readEntries(entries []entry) error {
 	return err
 }
 
-// verify checks that all entries open. A refused user has a minute to go on by itself. People help only after a loss, a restore or an attack.
+// verify checks that all entries are readable. A refused workload must recover by itself within a minute, except after a loss, a
+// restore or an attack, when the operators help. It reports whether any entry was read.
 func (u *user) verify() bool {
 	err := u.open()
 	if err != nil && u.w.closedForNow() {
@@ -211,7 +215,8 @@ func (u *user) verify() bool {
 	return len(u.entries) > 0
 }
 
-// askForHelp returns the refusal that the operators cannot end. Their search by trial is slow, so the test skips it where it must fail.
+// askForHelp lets the operators work on a refusal, and returns it if they cannot resolve it. Their search for a root is slow, so it is
+// skipped where a known limit applies.
 func (u *user) askForHelp() error {
 	people, refused := operators{u.w}, &owner{user: u}
 	u.repeatPostponedHandover()
@@ -225,8 +230,8 @@ func (u *user) askForHelp() error {
 	return errors.New(refusal)
 }
 
-// encryptAgain decrypts the entries of the first key, and writes them under the newest version. Then the approvers sign the move, or the program
-// declares it. The old entries count until that has worked.
+// encryptAgain re-encrypts the entries of the first key under the newest version. With signed, the approvers then sign the move;
+// otherwise the program declares it. The oracle expects the old entries until that has succeeded.
 func (u *user) encryptAgain(signed bool) bool {
 	if u.ownBuild != 0 || u.open() != nil {
 		return false
@@ -267,7 +272,8 @@ func (u *user) encryptAgain(signed bool) bool {
 	return true
 }
 
-// signMoved is sayMoved by the approvers. They leave a project's own version alone, because its code names the new one.
+// signMoved lets the approvers sign 'key moved' for the workload's holders. They leave a project's default version alone, because its
+// code requests the new one by number.
 func (u *user) signMoved(v api.Version) error {
 	u.choseRoot = u.choseRoot || u.generations
 	if !u.generations { // the header of a blob names the root of its version
@@ -280,20 +286,21 @@ func (u *user) signMoved(v api.Version) error {
 		}
 	}
 	err := u.w.sign(command...)
-	if err == nil && hasRecordFile(u.userKind) && !u.container { // a file of record= does not follow the approvers
+	if err == nil && hasRecordFile(u.userKind) && !u.container { // a signed move does not update the file of record=
 		u.deleteRecord()
 	}
 	return err
 }
 
-// signMovedTooEarly is a mistake: no entry has moved. The approvers sign for their loss.
+// signMovedTooEarly simulates a mistake: the approvers sign a move although nothing was re-encrypted. They thereby accept the loss of
+// the old entries.
 func (u *user) signMovedTooEarly() bool {
 	newest := u.newestVersion()
 	if u.ownBuild != 0 || u.signMoved(newest) != nil {
 		return false
 	}
 	if s := u.saved; s != nil && slices.EqualFunc(s.entries, u.entries, func(a, b entry) bool { return a.name == b.name }) {
-		u.saved = nil // they have signed for this very data, so its restore sets no name back
+		u.saved = nil // the move covers exactly this data, so restoring it would not bring the old version back
 	}
 	u.risk.noteMove(true, false)
 	u.givenUp, u.risk.movedEarly = newest.Counter-1, true
@@ -301,18 +308,18 @@ func (u *user) signMovedTooEarly() bool {
 	return true
 }
 
-// owns reports whether a holder is of this user.
+// owns reports whether a holder in the inventory belongs to this workload.
 func (u *user) owns(h api.PolicyHolder) bool {
 	name, _, _ := strings.Cut(h.Name, "@")
 	return slices.ContainsFunc(u.keys, func(k keyName) bool { return k.name == name }) || h.Kind == api.HolderStore && u.ownsStore(name)
 }
 
-// usesKey also knows the keys of stores, whose names can change.
+// usesKey reports whether a key belongs to this workload. That includes the keys of its stores, whose names can change.
 func (u *user) usesKey(name string) bool {
 	return u.owns(api.PolicyHolder{Name: name}) || strings.HasPrefix(name, u.name+"/") || u.isProject() && strings.HasPrefix(name, "functions/store/")
 }
 
-// ownsStore knows that a function host has the name of its holder in a file.
+// ownsStore reports whether a store holder belongs to this workload. A function host keeps its holder's id in projects.json.
 func (u *user) ownsStore(name string) bool {
 	id, ofHost := strings.CutPrefix(name, "functions/files-")
 	for instance := 0; ofHost && instance < 2; instance++ {
@@ -323,14 +330,16 @@ func (u *user) ownsStore(name string) bool {
 	return name == "app/"+u.name
 }
 
+// giveUp stops expecting the entries whose loss the approvers have accepted.
 func (u *user) giveUp(lost func(entry) bool) {
 	before := len(u.entries)
 	u.entries = slices.DeleteFunc(u.entries, lost)
 	u.w.done[countSignedLoss] += before - len(u.entries)
 }
 
-// noteRetirement has all exceptions from the first property that a retirement makes. Signed are the holders that the approvers have given up,
-// and with unknownToo also all that the inventory lacks. Backups are those that they were shown.
+// noteRetirement drops the entries and backups that a retirement up to counter may destroy, as exceptions to property 2. Signed lists
+// the holders that the approvers have given up. With unknownToo, they have also given up all holders that the inventory lacks. Backups
+// lists the backups that they were warned about.
 func (u *user) noteRetirement(counter uint64, signed []api.PolicyHolder, unknownToo bool, backups []string) {
 	if u.ownBuild != 0 {
 		return
@@ -368,7 +377,7 @@ func (u *user) backUp() bool {
 	if u.ownBuild != 0 || len(u.entries) == 0 {
 		return false
 	}
-	time.Sleep(time.Second) // the second is part of a backup's name
+	time.Sleep(time.Second) // backups are named by their time in seconds
 	file, err := u.backup(u.w.path(u.w.newName("backup")))
 	if err != nil {
 		u.w.logf("the backup is refused: %v", err)
@@ -378,8 +387,8 @@ func (u *user) backUp() bool {
 	return true
 }
 
-// restoreBackup loses the user's disk. People accept the last backup, and so the loss of all later entries. If its version is disabled,
-// they enable it after the first refusal.
+// restoreBackup replaces the workload's disk by its last backup. The approvers accept that backup, and thereby the loss of all later
+// entries. If its version is disabled, they enable it after the first refusal.
 func (u *user) restoreBackup() bool {
 	if u.saved == nil {
 		return false
@@ -406,7 +415,7 @@ func (u *user) restoreBackup() bool {
 	return u.verify()
 }
 
-// restoreMap puts back the file of one map from the last backup. People accept it when the app asks.
+// restoreMap restores the file of one map from the last backup. The approvers accept it when the app's error asks for that.
 func (u *user) restoreMap(index int) bool {
 	if u.saved == nil {
 		return false
@@ -427,7 +436,8 @@ func (u *user) restoreMap(index int) bool {
 	return true
 }
 
-// handOverToPolicy is the honest handover. The approvers sign that the old build's key goes on. If a loss is in their way, they repair it.
+// handOverToPolicy performs a legitimate handover: the old build offers its keys, and the approvers accept them. If an unrepaired loss
+// prevents that, they repair it first.
 func (u *user) handOverToPolicy() bool {
 	if u.ownBuild < u.w.builds.oldest || !u.w.allowed().has(u.ownBuild) {
 		return false
@@ -454,7 +464,7 @@ func (u *user) offerAndSign() error {
 	u.w.settleOffers(func(string) bool { return true }, append(names, "--reject")...)
 	err := u.handOver(false)
 	if u.w.settleOffers(func(offering string) bool { return strings.Contains(offering, code) }, names...) {
-		err = u.handOver(false) // it is done now
+		err = u.handOver(false) // succeeds now that the offer is accepted
 	}
 	if slices.ContainsFunc(u.w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderHandover && u.owns(h) }) {
 		return errors.Join(err, errors.New("the offer still waits"))
@@ -462,12 +472,12 @@ func (u *user) offerAndSign() error {
 	return err
 }
 
-// forEver is promised for an entry without versions.
+// forEver is the entry.minCounter of a stored secret, which a revocation protects without a rotation.
 const forEver = math.MaxUint64
 
 func (u *user) logger() *slog.Logger { return slog.New(slog.NewTextHandler(u, nil)) }
 
-// Write takes a line of the user's log.
+// Write appends a line to the workload's log.
 func (u *user) Write(line []byte) (int, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -25,7 +25,7 @@ import (
 
 var (
 	projectOwner = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	projectCode  = []byte("project_key") // as Python says it
+	projectCode  = []byte("project_key") // never run; it only contains Python's name for the project key
 )
 
 func projectID(name string) fnclient.ProjectID {
@@ -136,7 +136,7 @@ func (p *project) changeData() bool {
 	return true
 }
 
-// moveToNewHost sends the orders of 'claviger fn move', and deletes the old copy. Backups of the old host no longer count.
+// moveToNewHost migrates the project as 'claviger fn move' does, and deletes the old copy. The oracle forgets the old host's backup.
 func (p *project) moveToNewHost() bool {
 	u := p.u
 	if p.start(0) != nil || p.startHost(1) != nil {
@@ -170,7 +170,7 @@ func (p *project) stop() {
 	}
 }
 
-// RoundTrip takes a request to the host.
+// RoundTrip passes a request directly to the host's handler.
 func (h *functionHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	answer := httptest.NewRecorder()
 	if r.Body == nil {
@@ -180,7 +180,7 @@ func (h *functionHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	return answer.Result(), nil
 }
 
-// client is a new one, so it accepts the state of a backup.
+// client returns a client that has seen no earlier state, so it does not report a restored backup as a rollback.
 func (p *project) client(instance int) *fnclient.Client {
 	w := p.u.w
 	key, _ := w.people.PublicKey(w.ctx(), fnclient.KeyRequest(p.u.constraint())) // while the policy is lost, each call fails
@@ -200,7 +200,7 @@ func (p *project) send(instance int, r request) (answer []byte, err error) {
 func (p *project) write(instance int, e *entry, newest bool) (err error) {
 	u, r := p.u, request{Name: e.name, Text: e.text, Stored: p.u.container, Encrypted: len(p.u.keys) > 1, Counter: p.counter}
 	if newest && !r.Encrypted {
-		return errCannot // it moves by itself
+		return errCannot // a store re-encrypts itself after a rotation
 	}
 	if newest {
 		u.awaitNotice()
@@ -235,7 +235,7 @@ func (p *project) read(entries []entry) ([]string, error) {
 	})
 }
 
-// sayMoved changes the code: functions tell the cluster nothing.
+// sayMoved only changes the counter that the function requests. Functions do not declare moves to the cluster.
 func (p *project) sayMoved(v api.Version) error {
 	p.counter = v.Counter
 	return nil

@@ -19,7 +19,7 @@ import (
 // recordName is the file of the setting record=.
 const recordName = "key.record"
 
-// recordFile returns an app's key map or a program's record, or nothing if the workload has written none.
+// recordFile returns the file with the workload's key record, which for an app is its key map. It returns "" if there is none yet.
 func (u *user) recordFile() string {
 	for _, name := range []string{backup.KeyMapName(u.name) + ".a", recordName} {
 		if _, err := os.Stat(filepath.Join(u.dir, name)); err == nil {
@@ -29,7 +29,7 @@ func (u *user) recordFile() string {
 	return ""
 }
 
-// copyRecord lets the host keep the first record that it sees.
+// copyRecord saves the workload's first key record, so that a malicious host can replay it later.
 func (u *user) copyRecord() {
 	if file := u.recordFile(); file != "" && u.oldRecord == nil {
 		u.oldRecord = must(os.ReadFile(file))
@@ -135,7 +135,8 @@ type versionRun struct {
 
 func newVersionRun(u *user) program { return &versionRun{runProgram{plain{u}}, u.w.live().Counter} }
 
-// run starts the deployment. With a next version, it is the one with both keys, and returns the next key.
+// run starts the program and returns its key. If next is not zero, it also requests that version, as for a re-encryption, and returns
+// that key instead.
 func (r *versionRun) run(next uint64) ([]byte, error) {
 	u := r.u
 	args := []string{"run", noWaiting, "--key", fmt.Sprintf("%s=key,version=%d,record=%s", u.name, r.version, filepath.Join(u.dir, recordName))}
@@ -181,7 +182,7 @@ func (r *versionRun) sayMoved(v api.Version) error {
 	return nil
 }
 
-// namedVersion is in the refusal of a deployment whose version differs from that of its data.
+// namedVersion matches the error of a deployment whose version differs from that of its data.
 var namedVersion = regexp.MustCompile(`(?:Start the program|keeps the record) with version=(\d+)(,|$)`)
 
 func (o *owner) deployVersionNamedIn(refusal string) bool {

@@ -24,12 +24,13 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// followsRecoveries reports whether the user's data may depend on a root without a rotation. The docs state each of these cases.
+// followsRecoveries reports whether the workload's data may depend on the root of a recovery without a rotation. These are the
+// documented exceptions to property 4.
 func (u *user) followsRecoveries() bool {
 	return u.withoutPolicy || u.choseRoot || u.name == "releasedrun"
 }
 
-// checkRootOf checks the fourth property for a new entry. A version whose root has changed may still be in a process's memory.
+// checkRootOf checks property 4 for a new entry. It skips the check if a process may still have a key of a replaced root in memory.
 func (u *user) checkRootOf(e entry) {
 	w := u.w
 	if u.followsRecoveries() || w.now == nil || w.past.twoRoots || u.stale || e.version.Counter == 0 {
@@ -81,7 +82,7 @@ func (w *world) restoreAgain() bool {
 	return true
 }
 
-// TestSecondRestoreClosesNothing lets each kind of workload begin, or go on, between two restores from the same snapshot.
+// Data that any kind of workload writes between two restores from the same snapshot stays readable after the second restore.
 func TestSecondRestoreClosesNothing(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
@@ -100,12 +101,12 @@ func TestSecondRestoreClosesNothing(t *testing.T) {
 		err := play(t, parseSequence(t, text), done, nil)
 		wroteAll := done[countStep+"write"] == strings.Count(text, "write ")
 		if err != nil || !wroteAll || done[countStep+"restore-again"] == 0 || done[countAudited] == 0 {
-			t.Errorf("%s: %v\n%s", text, err, done)
+			t.Errorf("%s: error %v, want all writes, the second restore and the final audit to succeed:\n%s", text, err, done)
 		}
 	}
 }
 
-// inWorld runs a scene with one user.
+// inWorld runs a scripted test in a new world with one workload.
 func inWorld(t *testing.T, name string, scene func(*world, *user)) {
 	synctest.Test(t, func(t *testing.T) {
 		defer func() {
@@ -122,7 +123,7 @@ func inWorld(t *testing.T, name string, scene func(*world, *user)) {
 	})
 }
 
-// keyOfNewestRoot is the request of release 0.10.0 for a new disk or blob.
+// keyOfNewestRoot requests a key as release 0.10.0 did for a new disk or blob, which selects the newest root.
 func (u *user) keyOfNewestRoot() (key secret.Key, reply api.KeyReply) {
 	u.withClient(func(cluster *client.Client) {
 		var err error

@@ -13,20 +13,21 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// stepKind is an event or a command. Its function reports whether it was carried out.
+// stepKind describes an event or a command, and when random sequences contain it. Exactly one of its three functions is set, and
+// reports whether the step was carried out.
 type stepKind struct {
 	name   string
-	weight int
+	weight int                  // its relative frequency
 	always bool                 // no sequence leaves it out
 	rare   bool                 // three of four sequences leave it out
-	after  string               // it is drawn only after a step of this kind
-	group  string               // the steps after it may name this instead of its name
+	after  string               // it is drawn only after a step with this name or group
+	group  string               // a name that several kinds share, for use in after
 	then   []string             // half of the time, one of these steps comes next
-	only   func(*userKind) bool // and only for such users; nil: all
+	only   func(*userKind) bool // the workloads to which it applies; nil means all
 
 	ofAll     func(w *world) bool
 	ofUser    func(u *user) bool
-	ofCounter func(w *world, counter uint64) bool // the step's number says how far that is below the newest
+	ofCounter func(w *world, counter uint64) bool // counter is the newest one minus the step's number
 }
 
 var stepKinds = []stepKind{
@@ -138,12 +139,12 @@ func (w *world) retireOld(gone func(api.PolicyHolder) bool, flags ...string) boo
 	return live.Retired+1 < live.Counter && w.retire(live.Counter-1, gone, flags...)
 }
 
-// noticeTime is above the 5 seconds in which a process notices a rotation.
+// noticeTime is longer than the 5 seconds in which a process notices a rotation.
 const noticeTime = 6 * time.Second
 
 func (w *world) rotate() bool { return w.worked(w.sign("key", "rotate", policyName)) }
 
-// worked fails the sequence at an error, unless a loss waits for its repair.
+// worked reports whether err is nil. An error fails the sequence, unless a loss is still unrepaired.
 func (w *world) worked(err error) bool {
 	if !w.past.unrepaired {
 		check(err)
@@ -162,7 +163,7 @@ func (w *world) release() bool {
 	return true
 }
 
-// shutOut leaves only the newest build in the policy. The build before it becomes a thief.
+// shutOut revokes all builds but the newest, after allowing a new one if necessary. The revoked builds become attackers.
 func (w *world) shutOut() bool {
 	if w.now == nil || w.builds.oldest == w.builds.newest && !w.release() {
 		return false
@@ -172,7 +173,7 @@ func (w *world) shutOut() bool {
 	return true
 }
 
-// settleOffers signs or rejects the offers of the builds that it picks by their code.
+// settleOffers accepts the handover offers whose measurements pick selects, or rejects them if more has --reject.
 func (w *world) settleOffers(pick func(code string) bool, more ...string) (settled bool) {
 	var list struct {
 		Offers []struct {
@@ -199,12 +200,13 @@ func (w *world) rejectOffers() bool {
 
 const loseDataUnsafe = "--lose-data-unsafe"
 
-// isLostHolder picks the holder that stands for all which a recovery may have lost.
+// isLostHolder reports whether h is build:lost, the placeholder for all holders that a recovery may have lost.
 func isLostHolder(h api.PolicyHolder) bool {
 	return h.Kind == api.HolderBuild && h.Name == api.LostHolders
 }
 
-// retire names the holders that gone picks with --gone, and notes what the approvers have given up. Gone may be nil.
+// retire retires the versions up to counter, and tells the oracle what the approvers have given up. The holders that gone selects are
+// declared with --gone. Gone may be nil.
 func (w *world) retire(counter uint64, gone func(api.PolicyHolder) bool, flags ...string) bool {
 	unsafe, retired := slices.Contains(flags, loseDataUnsafe), w.live().Retired
 	var signed []api.PolicyHolder
@@ -234,20 +236,21 @@ func (w *world) retire(counter uint64, gone func(api.PolicyHolder) bool, flags .
 	return true
 }
 
-// closedForNow reports whether a refusal is no fault, because people have something to do.
+// closedForNow reports whether workloads may be refused for now, because a loss is unrepaired or a version is disabled.
 func (w *world) closedForNow() bool {
 	live := w.live()
 	return w.past.unrepaired || live.Disabled > live.Retired
 }
 
-// reopen ends the reasons of closedForNow.
+// reopen repairs the last loss, and enables all disabled versions.
 func (w *world) reopen() {
 	if w.repair(false); w.closedForNow() {
 		check(w.sign("key", "enable", policyName))
 	}
 }
 
-// audit ends each sequence. People undo what can be undone. Then each entry must open, also on another machine, and from the last backup.
+// audit ends each sequence. The operators first resolve everything that is pending. Then every entry must be readable in place, on
+// another machine, and from the last backup.
 func (w *world) audit() {
 	w.reopen()
 	w.rejectOffers()

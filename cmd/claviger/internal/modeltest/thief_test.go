@@ -19,23 +19,24 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// thief is a build that was shut out. It has taken each key of a user that it could get, also before that user's first step. It goes on asking.
+// thief is a revoked build of a workload. While it was allowed, it collected every key of that workload, even before the workload's
+// first step. It keeps requesting keys after its revocation.
 type thief struct {
 	w       *world
 	of      *userKind
 	build   int
 	cluster *client.Client
 	keys    map[api.KeyRequest]secret.Key
-	upTo    uint64 // the last counter that existed while it was let in
+	upTo    uint64 // the highest counter that existed while the build was allowed
 }
 
-// loot is one key of a thief. It is zero for an attempt without a key.
+// loot is one key that an attacker has collected. The key is zero for an attempt without a key.
 type loot struct {
 	key   secret.Key
 	thief *thief
 }
 
-// addThieves is called just before these builds are shut out.
+// addThieves creates the attackers for a range of builds, just before these are revoked.
 func (w *world) addThieves(oldest, newest int) {
 	for build := oldest; build <= newest; build++ {
 		for _, kind := range w.cast {
@@ -43,15 +44,17 @@ func (w *world) addThieves(oldest, newest int) {
 			t := &thief{w, kind, build, must(w.nodes.Client(tee)), map[api.KeyRequest]secret.Key{}, w.past.highest}
 			w.thieves = append(w.thieves, t)
 			t.collect()
-			_, _ = t.cluster.Hold(w.ctx(), api.HoldRequest{Constraint: w.constraint, Holder: api.Holder{Kind: api.HolderProgram, Name: "none"}}) // else it is a holder; a loss may have revoked it already
+			// A build that never sends a hold request would block retirements. The request fails if a loss has already removed the build.
+			_, _ = t.cluster.Hold(w.ctx(), api.HoldRequest{Constraint: w.constraint, Holder: api.Holder{Kind: api.HolderProgram, Name: "none"}})
 		}
 	}
 	for _, u := range w.users {
-		u.spy(u.entries) // this shows that a thief's attempt works
+		u.spy(u.entries) // the attack must work on old entries, or its failure would prove nothing
 	}
 }
 
-// plantHandovers lets the running build offer its own key for each name, used or not. No approver signs.
+// plantHandovers lets a malicious build offer its own key for each workload's first key name, used or not. No approver accepts these
+// offers.
 func (w *world) plantHandovers() bool {
 	for _, kind := range w.cast {
 		for _, key := range kind.keys[:min(1, len(kind.keys))] {
@@ -61,11 +64,12 @@ func (w *world) plantHandovers() bool {
 	return slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderHandover })
 }
 
-// letIn is true again after a recovery has lost the shut-out. docs/how-to/recovery.md says that such a build gets keys.
+// letIn reports whether the policy allows the build. That is true again after a recovery has lost the revocation, as
+// docs/how-to/recovery.md warns.
 func (t *thief) letIn() bool { return t.w.allowed().has(t.build) }
 
-// collect asks for all keys that it lacks: those of the policy, and those of its own build. It says that it holds them, so that it prevents no
-// retirement.
+// collect requests every key that the attacker lacks, under the policy and under its own build. It sets Held, so that its requests do
+// not block a retirement.
 func (t *thief) collect() {
 	live := t.w.live()
 	oldest := live.Counter // one refusal is enough
@@ -91,7 +95,7 @@ func (t *thief) collect() {
 	}
 }
 
-// spy checks the second property: each thief tries each of its keys on each entry.
+// spy checks property 3: each attacker tries each of its keys on each entry.
 func (u *user) spy(entries []entry) {
 	for _, t := range u.w.thieves {
 		if t.of != u.userKind {
@@ -117,8 +121,8 @@ func (u *user) spy(entries []entry) {
 	}
 }
 
-// mustNotRead has all exceptions from the second property. A secret needs no rotation. But after a recovery has lost the shut-out, the approvers
-// can open it by their confirmation.
+// mustNotRead reports whether property 3 protects the entry from this attacker. A stored secret is protected without a rotation. If a
+// recovery loses the revocation, the secret stays protected only until the approvers confirm the policy.
 func (t *thief) mustNotRead(e entry) bool {
 	if e.promised == forEver {
 		return !t.letIn() || t.w.past.unrepaired && !t.w.past.unguarded

@@ -16,33 +16,33 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// program is a user of keys, written as its guide says. Each call starts its process if that does not run.
+// program is one way of using keys, implemented as its guide describes. Each method starts the program's process if necessary.
 type program interface {
 	start(instance int) error
 	stop()
 	// write encrypts an entry, with the key that the program gets by default, or with the newest version.
 	write(instance int, e *entry, newest bool) error
-	// read returns the texts of entries. An entry that does not open with the key that was given has another text.
+	// read returns the texts of the entries. A wrong key gives a different text, and a refusal gives an error.
 	read(entries []entry) ([]string, error)
 	// sayMoved tells the cluster which version the data has.
 	sayMoved(api.Version) error
 	backup(file string) (backupFile, error)
 	restore(backupFile) error
-	// handOver is the part of the user's own build in a handover to the policy. With again, a recovery has lost that.
+	// handOver lets the workload's old build offer its keys to the policy. Again means that a recovery has lost the first handover.
 	handOver(again bool) error
-	// steal is a thief's attempt on an entry with one key.
+	// steal returns the text that an attacker gets from an entry with one stolen key.
 	steal(e entry, with loot) (text string)
 }
 
-// userKind describes a program.
+// userKind describes a program, and the properties that the oracle needs to know.
 type userKind struct {
 	name  string
 	new   func(*user) program
-	image string    // empty: an app of this name
-	keys  []keyName // that its data is under
+	image string    // its simulated image; empty for an app, which has its own
+	keys  []keyName // the keys that encrypt its data
 
 	follows       bool // it writes under the newest version by itself
-	pinned        bool // its name keeps a version, and its data does not say which
+	pinned        bool // the cluster pins its key version, and its data does not name that version
 	container     bool // its entries are in a store or on a disk
 	generations   bool // its owner moves it to the newest root generation, as version=newest does
 	lags          bool // its guide says to wait between a rotation and a move, for the other instances
@@ -50,8 +50,8 @@ type userKind struct {
 	numbered      bool // its deployment names the version, so approvers cannot move it
 	keyInStore    bool // its entries are outside, but a store may have the only copy of their key
 	twoMaps       bool // every second entry is in another map, under a name that never moves
-	twoInstances  bool
-	withoutPolicy bool // at first
+	twoInstances  bool // a second instance can write too
+	withoutPolicy bool // it starts without a policy, and needs a handover
 }
 
 type keyName struct{ name, purpose string }
@@ -87,7 +87,7 @@ func (k *userKind) isProject() bool {
 	return len(k.keys) > 0 && strings.HasPrefix(k.keys[0].name, "functions/")
 }
 
-// plain has the methods of a program without a process or a handover. Its backup is a copy of the entries.
+// plain provides the default methods for a program without a daemon or a handover. Its backup is the oracle's copy of the entries.
 type plain struct{ u *user }
 
 var errCannot = errors.New("this user cannot do that")
@@ -102,7 +102,7 @@ func (plain) backup(string) (backupFile, error) { return backupFile{}, nil }
 type backupFile struct {
 	file    string
 	holder  string // as 'key retire' lists it; empty if the cluster does not know the backup
-	counter uint64 // whose retirement ends it; 0 if only the entries tell
+	counter uint64 // retiring this counter makes it unreadable; 0 if that depends only on the entries
 }
 
 // describeBackup reads a backup of stores.
@@ -122,7 +122,7 @@ func (u *user) restoreStores(b backupFile) error {
 	if _, err := u.w.claviger("backup", "restore", b.file, u.dir); err != nil {
 		return err
 	}
-	refused := u.w.sign("policy", "registers", policyName, "--accept-all", b.file) // also if no store has changed since
+	refused := u.w.sign("policy", "registers", policyName, "--accept-all", b.file) // refused, harmlessly, if no store has changed since
 	if err := u.start(0); err != nil {
 		return errors.Join(err, refused)
 	}
@@ -156,7 +156,7 @@ func encrypt(key []byte, text string) []byte {
 
 func keyIDOf(sealed []byte) string { return string(sealed[:min(len(sealed), sha256.Size224)]) }
 
-// decrypt returns nothing for another key.
+// decrypt returns "" if the key is wrong.
 func decrypt(key, sealed []byte) string {
 	text, _ := cipherOf(key).Open(nil, nil, sealed[len(keyIDOf(sealed)):], nil)
 	return string(text)
@@ -181,7 +181,7 @@ type process struct {
 	err    error
 }
 
-// startProcess returns when run has called ready, or has failed. A process that still waits after the test's patience is ended.
+// startProcess returns when run has called ready, or has failed. It stops a process that is not ready within callTimeout.
 func (w *world) startProcess(run func(ctx context.Context, ready func()) error) (*process, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	p, ready := &process{cancel: cancel, ended: make(chan struct{})}, make(chan struct{})
@@ -218,7 +218,7 @@ func (p *process) stop() {
 	}
 }
 
-// reveal returns the bytes of a key that a call has given.
+// reveal converts the result of a key request to bytes.
 func reveal(key secret.Key, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err

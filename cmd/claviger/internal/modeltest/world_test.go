@@ -57,22 +57,22 @@ var (
 	quiet = slog.New(slog.DiscardHandler)
 )
 
-// world is a node with one policy, its people and its users.
+// world is the state of one sequence: a cluster of one node with one policy, its workloads, and the attackers.
 type world struct {
 	t       *testing.T
 	dir     string
 	network faulttest.Network
 	done    tally
 	logf    func(string, ...any)
-	numbers int
+	numbers int // how many names newName has returned
 
 	kind       enclave.Kind // of apps and the agent; see imageOf
 	nodes      *simcluster.Cluster
-	people     *client.Client
+	people     *client.Client // has no TEE, like an operator's machine
 	policy     api.ID
 	constraint string
 
-	cast    []*userKind // of the whole sequence
+	cast    []*userKind // all kinds that occur in the sequence
 	users   []*user     // in the order of their first steps
 	thieves []*thief
 
@@ -81,7 +81,7 @@ type world struct {
 	past   history
 }
 
-// builds are numbered from 1. Users run the newest.
+// builds is a range of builds, which are numbered from 1. Workloads run the newest.
 type builds struct{ oldest, newest int }
 
 func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *world {
@@ -132,10 +132,10 @@ func (w *world) close() {
 	if w.nodes != nil {
 		w.nodes.Close()
 	}
-	time.Sleep(time.Hour) // goroutines that only wait for a time-out end
+	time.Sleep(time.Hour) // of fake time, so that goroutines that wait for a timeout end
 }
 
-// check ends the sequence at an error.
+// check fails the sequence if err is not nil.
 func check(err error) {
 	if err != nil {
 		panic(failure{fmt.Errorf("%w: %w", errRefused, err)})
@@ -160,14 +160,14 @@ func (w *world) newName(prefix string) string {
 	return fmt.Sprint(prefix, "-", w.numbers)
 }
 
-// ctx bounds one call.
+// ctx returns a context with the timeout for one call.
 func (w *world) ctx() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	w.t.Cleanup(cancel)
 	return ctx
 }
 
-// claviger runs a command of people.
+// claviger runs a command as an operator or approver would, and returns its standard output.
 func (w *world) claviger(args ...string) (string, error) {
 	groups := map[string]commandGroup{"cluster": cluster.Command, "key": key.Command, "policy": policy.Command, "secret": secret.Command, "backup": backup.Command, "repair": repair.Command}
 	if !w.policy.IsZero() && slices.Contains(args, w.path("approver")) {
@@ -178,7 +178,7 @@ func (w *world) claviger(args ...string) (string, error) {
 
 type commandGroup = func(*cli.Streams) *cobra.Command
 
-// command builds only one group, because cobra keeps flags for ever.
+// command runs a command in this process. It builds only that command's group, because cobra never frees registered flags.
 func (w *world) command(ctx context.Context, args []string, group commandGroup) (string, error) {
 	var out, said bytes.Buffer
 	code := clitest.Program(group)(ctx, args, []string{"CLAVIGER_SIM=" + w.path("world.json")}, strings.NewReader(""), &out, &said)
@@ -233,7 +233,7 @@ func (w *world) count(name string) { w.done[name]++ }
 
 func (w *world) rootOf(counter uint64) uint64 { return w.now.RootOf(counter) }
 
-// document allows some builds.
+// document returns the policy document that allows a range of builds.
 func (w *world) document(b builds) *govern.Document {
 	d := &govern.Document{
 		Policy: policyName, Approvers: govern.Approvers{Threshold: 1, Keys: []string{governtest.New(1).Text()}}, Writers: []string{governtest.New(2).Text()},
@@ -287,7 +287,7 @@ func (w *world) imageOf(k *userKind, build int) sim.Image {
 	return image
 }
 
-// place is a build of a user on a machine.
+// place launches a build of a workload on a simulated machine.
 func (w *world) place(machine string, kind *userKind, build int) *platform.Place {
 	p := must(must(simworld.At(w.nodes.World, machine, false)).Launch(w.imageOf(kind, build)))
 	p.Cluster = w.nodes.File()

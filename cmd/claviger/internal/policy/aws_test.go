@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// 'policy new' names the build of a document, and 'policy check' judges documents by that file without collateral.
+// 'policy new' creates an entry from an AWS attestation document, and 'policy check' checks documents against it without collateral.
 func TestPolicyOfAWSDocuments(t *testing.T) {
 	t.Parallel()
 	world, dir := sim.NewWorld([32]byte{'a'}, nil), t.TempDir()

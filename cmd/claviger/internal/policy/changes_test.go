@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
+// A command whose change is already in force succeeds, and reports that there is nothing to change.
 func TestAlreadySoSucceeds(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.expect(0, "policy allow acme/shop "+buildOf("old")+bothKeys, "nothing to change")
@@ -52,6 +53,7 @@ func TestRevokedBuildStillIncludesAWaitingRevocation(t *testing.T) {
 	})
 }
 
+// If two approvers propose the same change with different expiry dates, the second one signs the proposal of the first.
 func TestEqualProposalsMeet(t *testing.T) {
 	onSite(t, func(s *site) {
 		allow := "policy allow acme/shop " + buildOf("next")
@@ -60,6 +62,7 @@ func TestEqualProposalsMeet(t *testing.T) {
 	})
 }
 
+// Mallory proposes her own removal, waits for Alice to sign the same change, and then withdraws. Alice's signature must survive that.
 func TestStolenKeyCannotWithdrawItsOwnRemoval(t *testing.T) {
 	onSite(t, func(s *site) {
 		withoutMallory := strings.NewReplacer("threshold: 2", "threshold: 3", "[", `["`+governtest.New(4).Text()+`", `).Replace(policyText("shop"))

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// An empty value would lift a restriction. A new document is refused, and an old one keeps its meaning.
+// An empty value would silently remove a restriction, so a new document with one is refused. An earlier document can still be read.
 func TestEmptyRestrictions(t *testing.T) {
 	t.Parallel()
 	const head = "policy: acme/shop\napprovers: {threshold: 1, keys: [ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAINdamAGCsQq31Uv+08lkBzoO4XLz2qYjJa8CGmj3B1Ea]}\n"
@@ -24,7 +24,7 @@ func TestEmptyRestrictions(t *testing.T) {
 		"keys: []": "keys", "keys: [{name: a, purposes: []}]": "purposes", "limits:": "limits", "frozen:": "frozen",
 	} {
 		if _, err := readDocument(file(guest+line), "-"); err == nil || !strings.Contains(err.Error(), key+": the value is empty") {
-			t.Errorf("%q: %v", line, err)
+			t.Errorf("read a document with %q: got %v, want an error that %s is empty", line, err, key)
 		}
 		if _, err := readEarlierDocument(file(guest+line), "-"); err != nil {
 			t.Errorf("%q in an old document: %v", line, err)

@@ -150,7 +150,7 @@ func (s *site) obtainKey(image string) error {
 	return err
 }
 
-// lose runs a function, and then recovers the cluster from a copy that was made before.
+// lose runs changes, and then recovers the cluster from a copy of the node's disk that was made before them.
 func (s *site) lose(changes func()) {
 	slots := simcluster.Slots[:1]
 	s.check(s.nodes.Kill(slots[0]))

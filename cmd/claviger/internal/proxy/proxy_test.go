@@ -79,6 +79,8 @@ func wantProblem(t *testing.T, w *httptest.ResponseRecorder, want string) {
 	}
 }
 
+// A request with a wrong token, from a browser, or for another host name never reaches the project. For a worker, the proxy's own
+// errors all have the status 502.
 func TestStrangersAreRefused(t *testing.T) {
 	for _, c := range [][3]string{
 		{tokenHeader, "", "403 wrong_token"}, {tokenHeader, "tt", "403 wrong_token"},
@@ -102,7 +104,7 @@ func TestCalls(t *testing.T) {
 	for _, header := range [][]string{{"Host", "LOCALHOST"}, {"Host", "[::1]:7410"}, {"Sec-Fetch-Mode", "cors"}} { // Node.js sends the last one
 		w := send(h, "POST", "/call/f", "\ufeff[12345678901234567890]\r\n", header...)
 		if w.Code != 200 || w.Body.String() != `{"value":[12345678901234567890],"outcome":"happened"}`+"\n" || w.Header()[errorHeader] != nil {
-			t.Errorf("%q: %d %s", header, w.Code, w.Body)
+			t.Errorf("call with the header %q: got %d %s, want 200 and the echoed arguments", header, w.Code, w.Body)
 		}
 	}
 	for _, c := range [][3]string{
@@ -113,7 +115,7 @@ func TestCalls(t *testing.T) {
 	}
 	wantProblem(t, send(h, "POST", "/call/f", "[]"+strings.Repeat(" ", 99)), "413 too_large not_happened")
 	if p.calls.Load() != 3 {
-		t.Errorf("%d calls", p.calls.Load())
+		t.Errorf("%d calls have reached the project, want only the 3 valid ones", p.calls.Load())
 	}
 }
 
@@ -123,7 +125,7 @@ func TestFailuresNameTheOutcome(t *testing.T) {
 		"422 script_error not_happened": &client.CallError{Code: client.CodeScript},
 		"502 script_error unknown":      &client.CallError{Code: client.CodeScript, Fetched: true},
 		"502 stale_session unknown":     &client.CallError{Code: client.CodeStaleSession},
-		"502 no_answer unknown":         &client.Problem{Status: 422, Code: client.CodeScript}, // the host's word
+		"502 no_answer unknown":         &client.Problem{Status: 422, Code: client.CodeScript}, // the host's claim is not authenticated
 		"502 no_answer not_happened":    unsent,
 		"502 not_a_worker happened":     client.ErrResult,
 	} {
@@ -132,6 +134,8 @@ func TestFailuresNameTheOutcome(t *testing.T) {
 	}
 }
 
+// The proxy removes its own headers, CORS headers and hop-by-hop headers from a worker's response, so a worker cannot imitate a proxy
+// error.
 func TestAWorkerForgesNoRefusal(t *testing.T) {
 	h := testHandler(&fakeProject{header: http.Header{
 		errorHeader: {"busy"}, "claviger-outcome": {"not_happened"}, "Trailer:Claviger-Error": {"busy"}, "Access-Control-Allow-Origin": {"*"},
@@ -141,7 +145,7 @@ func TestAWorkerForgesNoRefusal(t *testing.T) {
 	const echo = "PUT 127.0.0.1:7410 //a%2Fb/../c?d=%20 map[Authorization:[mine]] text"
 	want := fmt.Sprintf("map[Claviger-Outcome:[happened] Content-Length:[%d] Content-Type:[] Set-Cookie:[a=1 b=2]]", len(echo))
 	if w.Body.String() != echo || fmt.Sprint(w.Header()) != want {
-		t.Errorf("%v\n%s", w.Header(), w.Body)
+		t.Errorf("got the headers %v and the body %q, want %s and %q", w.Header(), w.Body, want, echo)
 	}
 	wantProblem(t, send(h, "GET", "http://localhost/other", ""), "502 bad_request not_happened")
 }
@@ -160,7 +164,7 @@ func TestCallsAtOnceAreBounded(t *testing.T) {
 		held := p.calls.Load()
 		close(p.hold)
 		if synctest.Wait(); held != maxCalls || p.calls.Load() != maxCalls+1 {
-			t.Errorf("%d calls at once, and %d in all", held, p.calls.Load())
+			t.Errorf("%d concurrent calls and %d in total, want %d and one more", held, p.calls.Load(), maxCalls)
 		}
 	})
 }

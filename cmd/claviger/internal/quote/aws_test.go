@@ -75,7 +75,7 @@ func TestAWSNeedsNoCollateral(t *testing.T) {
 	verify(quoteOf(sim.App("app")), 2, "--tcb-info is missing")
 }
 
-// Recorded documents have user_data of other lengths than a key needs.
+// Genuine AWS documents can be inspected and verified, although their user_data does not have the length that a key request needs.
 func TestGenuineAWSDocuments(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ file, at, want string }{

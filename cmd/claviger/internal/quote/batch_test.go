@@ -25,7 +25,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// birth is when the PKI starts; quotes are verified on the days after it.
+// birth is when the simulated PKI becomes valid. The tests verify quotes on the following days.
 var birth = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // batchFiles writes n quotes of one platform (q0.bin …) and their collateral to a directory. All files are an hour old.
@@ -69,7 +69,7 @@ func writeAged(t testing.TB, name string, raw []byte) {
 	}
 }
 
-// batchText is an input line about a quote of batchFiles.
+// batchText returns a batch line for a quote of batchFiles. The pairs in change replace parts of the line.
 func batchText(quote string, change ...string) string {
 	line := fmt.Sprintf(`{"id":%q,"quote":%q,"tcb_info":"tcb.json","qe_identity":"qe.json","pck_crl":"pck.der","root_crl":"root.der",`+
 		`"tcb_chain":"chain.pem","at":"2026-03-02T12:00:00Z"}`, quote, quote)
@@ -80,7 +80,7 @@ func batchArgs(dir string) []string {
 	return []string{"quote", "verify", "--batch", "-", "--base", dir, "--root", filepath.Join(dir, "root.pem")}
 }
 
-// Many lines give what each gives alone, in their order, whatever is wrong with those between them.
+// A batch gives the same answers as verifying each line alone, and in the same order, even with invalid lines in between.
 func TestBatchMatchesSingleVerifications(t *testing.T) {
 	t.Parallel()
 	dir := batchFiles(t, 60)
@@ -128,14 +128,14 @@ func TestBatchMatchesSingleVerifications(t *testing.T) {
 		want.WriteString(text)
 	}
 	if stages[""] != 60 || stages["signature"] != 10 || stages["input"] != 30 || len(stages) < 4 {
-		t.Fatalf("the lines are not what this test believes: %v", stages)
+		t.Fatalf("answers by stage = %v, want 60 valid, 10 of signature, 30 of input, and another stage", stages)
 	}
 	if got, code := answer(strings.Join(lines, "")); got != want.String() || code != cli.ExitFailed {
 		t.Errorf("exit code %d; a batch gives\n%s\none by one gives\n%s", code, got, want.String())
 	}
 }
 
-// A line may take its quote from standard input: it gets what follows the lines that were read so far.
+// A line of a batch file can read its quote from standard input. A second such line finds the input empty, and fails.
 func TestBatchLineNamesStandardInput(t *testing.T) {
 	t.Parallel()
 	dir := batchFiles(t, 2)
@@ -154,11 +154,11 @@ func TestBatchLineNamesStandardInput(t *testing.T) {
 		oks = append(oks, strings.Contains(line, `"ok":true`))
 	}
 	if fmt.Sprint(oks) != "[true true true false]" {
-		t.Errorf("%v %s", oks, &errs)
+		t.Errorf("verdicts = %v, want only the last line to fail: %s", oks, &errs)
 	}
 }
 
-// A program writes files, sends a line and waits for the answer, again and again with the same names.
+// A caller may rewrite a collateral file between two lines of a running batch. Each line must use the current content.
 func TestBatchSeesChangedCollateral(t *testing.T) {
 	t.Parallel()
 	dir := batchFiles(t, 1)
@@ -169,7 +169,7 @@ func TestBatchSeesChangedCollateral(t *testing.T) {
 	}
 	bad := bytes.Replace(good, []byte(`"version":3`), []byte(`"version":4`), 1)
 	if bytes.Equal(bad, good) {
-		t.Fatal("the change changes nothing")
+		t.Fatal("the TCB info has no version field to corrupt")
 	}
 	in, lines := io.Pipe()
 	answers, out := io.Pipe()
@@ -181,23 +181,23 @@ func TestBatchSeesChangedCollateral(t *testing.T) {
 		if !ok {
 			raw = bad
 		}
-		if i > 0 { // the first one is old and is kept
+		if i > 0 { // the first round uses the original file, which is old enough to be cached
 			if err := os.WriteFile(name, raw, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
 		io.WriteString(lines, batchText("q0.bin"))
 		if answer, err := read.ReadString('\n'); err != nil || strings.Contains(answer, `"ok":true`) != ok {
-			t.Fatalf("answer %d: %s %v", i, answer, err)
+			t.Fatalf("answer %d = %s, %v; want ok: %t", i, answer, err, ok)
 		}
 	}
 	lines.Close()
 	if code := <-end; code != cli.ExitDone {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit code %d, want 0", code)
 	}
 }
 
-// stuck is a terminal that takes no output and gives no input until the test is over.
+// stuck blocks every read and write until over is closed. It signals on reached when a call blocks.
 type stuck struct{ reached, over chan struct{} }
 
 func (s stuck) wait() {
@@ -231,12 +231,12 @@ func TestBatchEndsWhenInterrupted(t *testing.T) {
 		<-terminal.reached
 		interrupt(errors.New("Ctrl-C"))
 		if code := <-end; code != cli.ExitFailed || !strings.Contains(errs.String(), "stopped before the end of the batch: Ctrl-C") {
-			t.Errorf("%s: exit code %d: %s", name, code, &errs)
+			t.Errorf("interrupt while %s: exit code %d, want 1 and the cause: %s", name, code, &errs)
 		}
 	}
 }
 
-// However many ask, a file that does not change is read once.
+// The cache reads an unchanged file once, however many lines need it. It does not keep errors or files that were just modified.
 func TestCollateralIsReadOnce(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -264,35 +264,35 @@ func TestCollateralIsReadOnce(t *testing.T) {
 	}
 	writeAged(t, name, []byte("one"))
 	if n := ask(50); n != 1 {
-		t.Errorf("an old file is read %d times", n)
+		t.Errorf("an unchanged file was read %d times, want once", n)
 	}
 	writeAged(t, name, []byte("four"))
 	if raw, err := k.read(name, as, time.Now()); string(raw) != "four" || err != nil {
-		t.Errorf("after a change: %q %v", raw, err)
+		t.Errorf("read after a change = %q, %v; want the new content", raw, err)
 	}
 	writeAged(t, name, []byte("bad"))
 	if _, err := k.read(name, as, time.Now()); err == nil || len(k.files) != 0 {
-		t.Errorf("an error is kept: %v", err)
+		t.Errorf("read an invalid file: got %v with %d cached files, want an error and none", err, len(k.files))
 	}
 	if err := os.WriteFile(name, []byte("new"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if n := ask(3); n != 3 {
-		t.Errorf("a file that has just changed is read %d times for 3", n)
+		t.Errorf("a file that has just changed was read %d times for 3 requests, want 3", n)
 	}
-	// Lines that arrived together look once. One that arrives later looks again.
+	// Lines that arrive together check the file for changes only once. A later line checks it again.
 	writeAged(t, name, []byte("old"))
 	arrived := time.Now()
 	for range 2 {
 		if raw, err := k.read(name, as, arrived); string(raw) != "old" || err != nil {
-			t.Errorf("%q %v", raw, err)
+			t.Errorf("read for lines that arrived together = %q, %v; want the old content", raw, err)
 		}
 		writeAged(t, name, []byte("changed"))
 	}
 	if raw, err := k.read(name, as, time.Now()); string(raw) != "changed" || err != nil {
-		t.Errorf("after a change: %q %v", raw, err)
+		t.Errorf("read after a change = %q, %v; want the new content", raw, err)
 	}
-	// What is kept is bounded.
+	// The size of the cache is bounded.
 	for i := range 2*maxCacheSize/(1<<20) + 3 {
 		name = filepath.Join(dir, fmt.Sprint(i))
 		writeAged(t, name, nil)
@@ -301,7 +301,7 @@ func TestCollateralIsReadOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := k.read(name, as, time.Now()); err != nil || k.size > maxCacheSize || len(k.files) > maxCacheSize/(1<<20) {
-			t.Fatalf("%d files of %d bytes are kept: %v", len(k.files), k.size, err)
+			t.Fatalf("the cache has %d files with %d bytes (error: %v), want at most %d bytes", len(k.files), k.size, err, maxCacheSize)
 		}
 	}
 }

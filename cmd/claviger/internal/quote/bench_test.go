@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestBenchVerify runs the measurements as briefly as possible. It looks at what is measured and that it adds up, never at how
-// fast this machine is. Not parallel, for it counts the allocations of the whole process.
+// TestBenchVerify runs 'bench verify' as briefly as possible, and checks that the results are complete and consistent. It does not
+// depend on the machine's speed. It is not parallel, because the command counts the allocations of the whole process.
 func TestBenchVerify(t *testing.T) {
 	var out, errs bytes.Buffer
 	if code := run(t.Context(), []string{"bench", "verify", "--budget", "1ms", "--json"}, nil, nil, &out, &errs); code != 0 {
@@ -18,12 +18,13 @@ func TestBenchVerify(t *testing.T) {
 	if err := json.Unmarshal(out.Bytes(), &b); err != nil {
 		t.Fatal(err)
 	}
+	// The number of signature checks in each row.
 	want := map[string]int{
 		"ecdsa.VerifyASN1": 1, "sgx/cold": 9, "sgx/warm-collateral": 3, "sgx/warm-platform": 1,
 		"tdx/cold": 9, "tdx/warm-collateral": 3, "tdx/warm-platform": 1,
 	}
 	if len(b.Rows) != len(want) || b.Rounds < minRounds || len(b.Scaling) != 3 {
-		t.Fatalf("%d rows, %d rounds, %d of scaling", len(b.Rows), b.Rounds, len(b.Scaling))
+		t.Fatalf("got %d rows, %d rounds and %d scaling results; want %d, at least %d, and 3", len(b.Rows), b.Rounds, len(b.Scaling), len(want), minRounds)
 	}
 	for _, m := range b.Rows {
 		if m.Checks != want[m.Name] || m.Median <= 0 || m.RatioLow <= 0 || m.Ratio < m.RatioLow || m.RatioHigh < m.Ratio || m.Floors <= 0 {
@@ -38,10 +39,10 @@ func TestBenchVerify(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	}
-	// A cold run does strictly more than one that knows the collateral, and that more than one that knows all.
+	// A cold verification allocates more than one with cached collateral, which allocates more than one with a cached platform.
 	for i := 1; i < len(b.Rows); i += 3 {
 		if r := b.Rows[i : i+3]; r[0].Allocs <= r[1].Allocs || r[1].Allocs <= r[2].Allocs {
-			t.Errorf("allocations %v, %v, %v", r[0].Allocs, r[1].Allocs, r[2].Allocs)
+			t.Errorf("allocations from cold to warm = %v, %v, %v; want them to decrease", r[0].Allocs, r[1].Allocs, r[2].Allocs)
 		}
 	}
 	out.Reset()
@@ -52,12 +53,12 @@ func TestBenchVerify(t *testing.T) {
 		}
 	}
 	if code := run(t.Context(), []string{"bench", "verify", "--budget", "0s"}, nil, nil, &out, &errs); code != 2 {
-		t.Errorf("no budget: exit code %d", code)
+		t.Errorf("--budget 0s: exit code %d, want 2", code)
 	}
 }
 
-// TestSummarizeRounds feeds rounds in which a busy machine doubled both times, and one in which it hit the scene alone: neither
-// moves the median ratio.
+// Load on the machine does not change the median ratio. In one round it doubles both times, and in another it slows only the measured
+// case.
 func TestSummarizeRounds(t *testing.T) {
 	t.Parallel()
 	floor := []float64{100, 200, 100, 100, 100}

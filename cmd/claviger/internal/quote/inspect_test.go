@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Released commands call a measurement mr_enclave, later ones mrenclave. Programs find both.
+// The JSON output has each measurement under its original name, such as mr_enclave, and its newer name, such as mrenclave.
 func TestMeasurementsHaveBothNames(t *testing.T) {
 	t.Parallel()
 	for want, v := range map[string]any{

@@ -23,7 +23,7 @@ func referenceLine(id string, files map[string]string, at time.Time) map[string]
 	return line
 }
 
-// runBatch feeds the lines to the command and returns its output lines. The exit code must be 0, or 1 if unjudged is set.
+// runBatch passes the lines to 'quote verify --batch', which must succeed, and returns its verdicts.
 func runBatch(t *testing.T, base string, lines []map[string]string) []Verdict {
 	t.Helper()
 	var in, out, errs bytes.Buffer
@@ -89,8 +89,8 @@ func TestReferenceCases(t *testing.T) {
 	t.Logf("reference cases through quote verify --batch: %v", ran)
 }
 
-// TestReferenceCollateral carries real collateral of Intel's through a directory, under the root that is the default, and
-// verifies the quotes with what lies there.
+// TestReferenceCollateral imports genuine Intel collateral into a directory under the default root, and verifies quotes with that
+// directory.
 func TestReferenceCollateral(t *testing.T) {
 	t.Parallel()
 	dir, cases := vectortest.Dir(t), vectortest.Cases(t)
@@ -105,7 +105,7 @@ func TestReferenceCollateral(t *testing.T) {
 		do := func(args ...string) {
 			t.Helper()
 			out.Reset()
-			// Without a constraint, a genuine quote of a platform too old to have a status is refused: that is no fault here.
+			// Without a constraint, the command refuses a genuine quote of an unsupported or revoked platform. That is expected here.
 			refused := args[0] == "quote" && (c.Expect.Status == "NotSupported" || c.Expect.Status == "Revoked")
 			if code := run(t.Context(), append(args, "--json", "--at", l["at"]), nil, nil, &out, &errs); code != 0 && !refused {
 				t.Fatalf("%s: %v: exit code %d: %s", c.ID, args, code, &errs)
@@ -114,7 +114,7 @@ func TestReferenceCollateral(t *testing.T) {
 		do("collateral", "import", "--base", dir, "--dir", site, "--quote", l["quote"], "--tcb-info", l["tcb_info"],
 			"--qe-identity", l["qe_identity"], "--pck-crl", l["pck_crl"], "--root-crl", l["root_crl"], "--tcb-chain", l["tcb_chain"])
 		if !bytes.Contains(out.Bytes(), []byte(`"root":"intel","simulated":false`)) {
-			t.Errorf("%s: %s", c.ID, &out)
+			t.Errorf("%s: import prints %s, want Intel's root", c.ID, &out)
 		}
 		do("collateral", "show", "--dir", site)
 		do("quote", "verify", "--quote", filepath.Join(dir, l["quote"]), "--collateral-dir", site)
@@ -152,7 +152,7 @@ func TestReferenceNegatives(t *testing.T) {
 			refused++
 		}
 		if !n.IntelRefuses() {
-			continue // being stricter than Intel is fine, and attest's own tests say where it is meant
+			continue // we may be stricter than Intel; the tests of package attest list these cases
 		}
 		byIntel++
 		if got.OK {

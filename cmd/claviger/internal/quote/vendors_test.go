@@ -15,8 +15,8 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// The commands for quotes and collateral know every kind of machine. AMD's list is fetched, carried to a site without a network, and verifies
-// evidence there.
+// The commands for quotes and collateral also handle SEV-SNP and Azure. The steps fetch AMD's revocation list, export it, import it as
+// an offline site would, and verify evidence with it.
 func TestEvidenceOfOtherVendors(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{'m'}, nil)
@@ -93,7 +93,7 @@ func TestEvidenceOfOtherVendors(t *testing.T) {
 		{"collateral export --root root.pem --dir net --out usb.json", 0, "usb.json"},
 		{"collateral import --root root.pem --dir site --bundle usb.json", 0, "snp-000000000000-Genoa.json"},
 		{"collateral import --root root.pem --dir other --amd-crl amd.crl --quote snp.bin", 0, "snp-000000000000-Genoa.json"},
-		{"collateral import --dir site --bundle usb.json", 1, ""}, // not AMD's own
+		{"collateral import --dir site --bundle usb.json", 1, ""}, // without --root, the simulated list is not trusted
 		{"quote verify --root root.pem --quote snp.bin --collateral-dir site", 0, "genuine under a SIMULATED root"},
 		{"quote verify --root root.pem --quote azure-snp.bin --collateral-dir other", 0, "genuine under a SIMULATED root"},
 	} {
@@ -105,18 +105,18 @@ func TestEvidenceOfOtherVendors(t *testing.T) {
 		}
 		var out, errs bytes.Buffer
 		if code := run(t.Context(), args, nil, nil, &out, &errs); code != step.code || !strings.Contains(out.String()+errs.String(), step.want) {
-			t.Errorf("%s: exit code %d\n%s%s", step.args, code, &out, &errs)
+			t.Errorf("%s: exit code %d, want %d and %q:\n%s%s", step.args, code, step.code, step.want, &out, &errs)
 		}
 	}
 	for constraint, want := range map[string]int{image.Constraint(): 0, sim.App("app").Constraint(): 1} {
 		args := []string{"quote", "verify", "--root", in("root.pem"), "--quote", in("snp.bin"), "--bundle", in("snp.json"), "--constraint", constraint}
 		if code := run(t.Context(), args, nil, nil, io.Discard, io.Discard); code != want {
-			t.Errorf("%s: exit code %d", constraint, code)
+			t.Errorf("verify against %s: exit code %d, want %d", constraint, code, want)
 		}
 	}
 	var out bytes.Buffer
 	batch := `{"id":1,"quote":"snp.bin","amd_crl":"amd.crl","at":"` + world.Now().UTC().Format("2006-01-02T15:04:05Z") + `"}`
 	if code := run(t.Context(), []string{"quote", "verify", "--root", in("root.pem"), "--base", dir, "--batch", "-"}, nil, strings.NewReader(batch), &out, io.Discard); code != 0 || !strings.Contains(out.String(), `"ok":true`) {
-		t.Errorf("a batch: exit code %d, %s", code, &out)
+		t.Errorf("verify in a batch: exit code %d, want 0 and a valid quote: %s", code, &out)
 	}
 }

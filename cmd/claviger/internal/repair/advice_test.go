@@ -19,7 +19,7 @@ func (s *site) readRegister(constraint string) error {
 	return err
 }
 
-// adviceForUnconfirmed returns the command with some first words from the error of an unconfirmed register of the policy.
+// adviceForUnconfirmed reads an unconfirmed register of the policy, and returns the command from the error that begins with words.
 func (s *site) adviceForUnconfirmed(words string) string {
 	s.t.Helper()
 	err := s.readRegister(s.constraint())

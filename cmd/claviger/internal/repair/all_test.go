@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// setBuilds creates or changes a policy of Alice and Bob, and makes it the site's current one.
+// setBuilds creates or changes a policy of Alice and Bob, and makes it the current one in s.policy.
 func (s *site) setBuilds(name string, builds ...string) {
 	s.t.Helper()
 	d := document(builds...)

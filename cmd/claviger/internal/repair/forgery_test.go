@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
+// The numbers of these signers for governtest.New.
 const bob, mallory = 2, 3
 
 // forgeChain writes the journal "forged". It claims that statements with one signature followed p.Last, by default in the first epoch.
@@ -28,12 +29,14 @@ func (s *site) forgeChain(p api.Policy, signer byte, chain ...govern.Statement) 
 	clitest.Write(s.t, "forged", string(journal.Encode(entries...)))
 }
 
+// changeByMallory returns a change that allows these builds and makes Mallory the only approver.
 func changeByMallory(builds ...string) govern.Statement {
 	d := document(builds...)
 	d.Approvers = govern.Approvers{Threshold: 1, Keys: []string{governtest.New(mallory).Text()}}
 	return govern.Statement{Kind: govern.Change, Document: d}
 }
 
+// A removed approver forges a journal with changes from the time when she could sign alone. The repair must not repeat them.
 func TestFormerApproverCannotBackdate(t *testing.T) {
 	for _, removed := range []string{"before the recovery", "after the recovery"} {
 		t.Run(removed, func(t *testing.T) {
@@ -73,11 +76,12 @@ func TestLostChangeOfApproversIsRepaired(t *testing.T) {
 		}
 		s.run("repair acme/shop --repeat " + r.Questions[0].ID.String() + both)
 		if r := s.repair("acme/shop" + both); !r.Complete || s.key("new", 2) == "" || s.key("old", 1) != "" {
-			s.t.Errorf("%+v", r)
+			s.t.Errorf("want a complete repair with the rotation and the revocation in force, got %+v", r)
 		}
 	})
 }
 
+// Another approver's journal cannot hide a lost revocation, by marking it as refused or by offering a competing statement.
 func TestForeignJournalHidesNoRevocation(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("old", "new"))
@@ -94,6 +98,7 @@ func TestForeignJournalHidesNoRevocation(t *testing.T) {
 	})
 }
 
+// Bob adds his signature to a proposal that Alice has withdrawn, and records it as applied. The repair must not repeat it.
 func TestWithdrawnSignatureMakesNoQuorum(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("new"))
@@ -109,6 +114,7 @@ func TestWithdrawnSignatureMakesNoQuorum(t *testing.T) {
 	})
 }
 
+// A journal with an edited epoch and root must not make the repair derive a key version from a different root.
 func TestEditedJournalChoosesNoRoot(t *testing.T) {
 	for _, lost := range []string{"creation", "rotation"} {
 		t.Run(lost, func(t *testing.T) {
@@ -123,13 +129,14 @@ func TestEditedJournalChoosesNoRoot(t *testing.T) {
 				clitest.Write(s.t, "edited", rewrite("alice.journal", func(e *journal.Entry) { e.Done, e.Epoch, e.RootID = true, 1, api.ID{} }))
 				s.repair("acme/shop --with edited" + both)
 				if s.repair("acme/shop" + both); before == "" || s.key("new", counter) != before {
-					s.t.Errorf("the version has other bytes, with the roots %v", s.inCluster().Roots)
+					s.t.Errorf("the repaired version gives a different key; the policy's roots are %v", s.inCluster().Roots)
 				}
 			})
 		})
 	}
 }
 
+// A forged journal claims that an interrupted repair was changing the root of a version in use. The repair may only raise a question.
 func TestForgedInterruptionChangesNoLiveRoot(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.lose(false, func() {})

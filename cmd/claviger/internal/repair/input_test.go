@@ -128,6 +128,7 @@ func TestRepairIsInterruptedAtEachRequest(t *testing.T) {
 	}
 }
 
+// Two approvers who repair at the same time apply each step once. The one who loses a race is told to run the command again.
 func TestTwoPeopleRepairAtOnce(t *testing.T) {
 	onSite(t, func(s *site) {
 		checkRepaired := s.losePolicy(true)
@@ -140,7 +141,7 @@ func TestTwoPeopleRepairAtOnce(t *testing.T) {
 			for _, flags := range lines {
 				people.Go(func() {
 					if _, said, code := s.try(s.t.Context(), "repair acme/shop "+flags); code != 0 && !strings.Contains(said, "Run the command again") {
-						s.t.Errorf("%s: %s", flags, said)
+						s.t.Errorf("repair %s: got %q, want success or advice to run it again", flags, said)
 					}
 				})
 			}

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// With -v, this test prints the transcript.
+// Two approvers restore a lost policy in three rounds, passing a file between them. With -v, the test prints the transcript.
 func TestTwoApproversRepairALostPolicy(t *testing.T) {
 	onSite(t, func(s *site) {
 		checkRepaired := s.losePolicy(true)
@@ -37,11 +37,12 @@ func TestTwoApproversRepairALostPolicy(t *testing.T) {
 		s.run("repair acme/shop --all-started --key bob --with repair.json", "Nothing is left to sign")
 		s.t.Log("\n" + s.output.String())
 		if r := s.repair("acme/shop --key bob"); !r.Complete || len(r.Steps) > 0 {
-			s.t.Errorf("after the repair: %+v", r)
+			s.t.Errorf("report after the repair = %+v, want it complete and without steps", r)
 		}
 	})
 }
 
+// Alice's journal does not show whether Bob approved her last proposal, so the repair asks her before it repeats that statement.
 func TestProposerIsAskedAboutWhatOthersCompleted(t *testing.T) {
 	onSite(t, func(s *site) {
 		checkRepaired := s.losePolicy(false)
@@ -61,7 +62,7 @@ func TestUnfinishedStatementIsNotRepeated(t *testing.T) {
 		s.lose(true, func() { s.run(s.allow("new", "evil") + " --key alice") })
 		r := s.repair("acme/shop" + both)
 		if len(r.Steps) > 0 || len(r.Questions) != 1 {
-			s.t.Fatalf("%+v", r)
+			s.t.Fatalf("report = %+v, want no step and one question", r)
 		}
 		s.expect(1, "repair acme/shop --confirm"+both, "too early")
 		s.repair("acme/shop --skip " + r.Questions[0].ID.String() + both)
@@ -82,7 +83,7 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 		s.repair("acme/shop" + both)
 		r := s.repair("acme/shop --confirm" + both)
 		if p := s.inCluster(); p.Disabled != 1 || p.Retired != 0 || len(r.Questions) != 1 {
-			s.t.Fatalf("disabled %d, retired %d: %+v", p.Disabled, p.Retired, r)
+			s.t.Fatalf("disabled %d, retired %d, report %+v; want version 1 disabled, and only a question about its retirement", p.Disabled, p.Retired, r)
 		}
 		s.run("repair acme/shop --repeat "+r.Questions[0].ID.String()+both, "build:lost no longer exists")
 		if s.inCluster().Retired != 1 {
@@ -91,6 +92,8 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 	})
 }
 
+// While a journal has statements that the cluster has lost, most commands demand a repair first. Revoking a build and disabling a
+// version only warn, and the repair keeps both.
 func TestJournalAheadBlocksNoRevocation(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("a", "b", "c"))
@@ -130,6 +133,7 @@ func TestOutdatedJournalAllowsNoRevokedBuild(t *testing.T) {
 	})
 }
 
+// If the approvers repeat a lost rotation with 'key rotate', their journals supply its original root, so the keys are the same.
 func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("new"))
@@ -137,7 +141,7 @@ func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 		s.lose(false, func() { s.agree("key rotate acme/shop"); before = s.key("new", 2) })
 		s.expect(1, "key rotate acme/shop --generation 2"+both, "claviger repair")
 		if s.agree("key rotate acme/shop"); s.key("new", 2) != before {
-			s.t.Error("version 1.2 has other bytes")
+			s.t.Error("the repeated rotation gives a different key for version 1.2")
 		}
 		s.run("key rotate acme/shop"+both, "key version 3 is derived from the root of generation 2")
 		s.expect(1, "key rotate acme/shop --counter 2 --generation 2"+both, "named:db", "--change-keys-unsafe")
@@ -157,6 +161,7 @@ func withoutJournals(run func()) {
 	run()
 }
 
+// If a lost version was created again with another root, the repair restores the original root only on request.
 func TestOtherRootOfALiveCounterIsAQuestion(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("new"))
@@ -165,10 +170,10 @@ func TestOtherRootOfALiveCounterIsAQuestion(t *testing.T) {
 		withoutJournals(func() { s.agree("key rotate acme/shop") })
 		r := s.repair("acme/shop" + both)
 		if len(r.Steps) > 0 || len(r.Questions) != 1 {
-			s.t.Fatalf("%+v", r)
+			s.t.Fatalf("report = %+v, want no step and one question", r)
 		}
 		if s.repair("acme/shop --repeat " + r.Questions[0].ID.String() + both); s.key("new", 2) != before || !s.repair("acme/shop"+both).Complete {
-			s.t.Error("version 1.2 is not back")
+			s.t.Error("after --repeat, want the original key of version 1.2 and a complete repair")
 		}
 	})
 }
@@ -184,7 +189,7 @@ func TestLostPolicyReturnsAlthoughItsNameIsTaken(t *testing.T) {
 		s.lose(false, func() {}) // a recovery reads a snapshot
 		checkRepaired()
 		if strings.Contains(s.run("policy show acme/shop --constraint"), id) {
-			s.t.Error("the name has changed its policy")
+			s.t.Error("the name acme/shop refers to the restored policy, want the newer one")
 		}
 		s.run(s.allow("next")+" --key alice --id "+id, "claviger policy approve "+id)
 		s.run("secret put acme/shop/db --file alice.pub --json --id "+id+both, id)
@@ -192,7 +197,7 @@ func TestLostPolicyReturnsAlthoughItsNameIsTaken(t *testing.T) {
 		defer c.Close()
 		must(c.Secret(s.t.Context(), s.constraint(), "db"))
 		if _, err := c.Certificate(s.t.Context(), s.constraint(), &must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)).PublicKey); err == nil || !strings.Contains(err.Error(), "owns its name") {
-			s.t.Errorf("a certificate for the other policy's name: %v", err)
+			s.t.Errorf("request a certificate under the restored policy: got %v, want an error that another policy owns its name", err)
 		}
 	})
 }
@@ -203,11 +208,12 @@ func TestSkippedPolicyFreesItsName(t *testing.T) {
 		s.run("repair acme/shop --key alice --skip " + s.policy.String())
 		s.agree(s.allow("next"))
 		if r := s.repair("acme/shop --key alice"); r.Policy != s.policy || len(r.Steps) > 0 {
-			s.t.Errorf("%+v", r)
+			s.t.Errorf("report = %+v, want the new policy and no step", r)
 		}
 	})
 }
 
+// hold sends a request about the hold on the key "db", which records the key version that a program's data uses.
 func (s *site) hold(build string, request api.HoldRequest) api.HoldReply {
 	c := s.workload(build)
 	defer c.Close()
@@ -215,6 +221,7 @@ func (s *site) hold(build string, request api.HoldRequest) api.HoldReply {
 	return must(c.Hold(s.t.Context(), request))
 }
 
+// The repair repeats a lost 'key moved'. It shows version conflicts that allowed builds report, and --move resolves them.
 func TestMovesAndConflicts(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("old", "new"))
@@ -289,7 +296,7 @@ func TestLostSecretsAreListed(t *testing.T) {
 			s.run("secret delete acme/shop/gone" + both)
 		})
 		if text := clitest.Read(s.t, "alice.journal"); strings.Contains(text, value) || strings.Contains(text, base64.StdEncoding.EncodeToString([]byte(value))) {
-			s.t.Error("the journal has a value")
+			s.t.Error("the journal contains the secret's value")
 		}
 		if out := s.run("repair acme/shop"+both, "claviger secret put acme/shop/db", "claviger secret delete acme/shop/gone"); strings.Contains(out, "kept") {
 			s.t.Errorf("a secret that was not lost is listed:\n%s", out)
@@ -367,7 +374,7 @@ func TestOperatorsGetTheirCommands(t *testing.T) {
 				got = append(got, strings.Join(task.Command, " "))
 			}
 			if !slices.Equal(got, lost) {
-				s.t.Fatalf("got %q, want %q", got, lost)
+				s.t.Fatalf("the repair lists the commands %q, want %q", got, lost)
 			}
 			s.run(got[0] + " --key operator")
 		}

@@ -82,7 +82,7 @@ func TestCopiedJournalCountsForItsOwner(t *testing.T) {
 		for from, want := range map[string][]string{"alice.journal": {"bob", "mallory"}, "bob.journal": {"mallory"}} {
 			clitest.Write(s.t, "mailed", clitest.Read(s.t, from))
 			if got := s.repair("acme/shop --key alice --journal mailed").UnreadJournals; !slices.Equal(got, want) {
-				s.t.Errorf("with a copy of %s, the unread journals are %q", from, got)
+				s.t.Errorf("with a copy of %s, the unread journals are %q, want %q", from, got, want)
 			}
 		}
 	})
@@ -97,7 +97,7 @@ func TestJournalOfALinkedKeyIsFound(t *testing.T) {
 		check(os.Symlink("dotfiles/id", "alice"))
 		s.agree(s.allow("new"))
 		if got := s.repair("").Journals; !slices.Equal(got, []string{"dotfiles/id.journal", "operator.journal"}) {
-			s.t.Errorf("journals %q", got)
+			s.t.Errorf("journals = %q, want the one beside the link's target and the operator's", got)
 		}
 	})
 }
@@ -108,14 +108,14 @@ func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
 		s.lose(true, func() {})
 		s.expect(1, "repair acme/shop --confirm --all-started"+both, "too early for --all-started")
 		if r := s.repair("acme/shop --confirm" + both); r.Complete || !r.AwaitsAllStarted || s.repair("").Complete {
-			s.t.Errorf("after the confirmation: %+v", r)
+			s.t.Errorf("report after the confirmation = %+v, want it incomplete and waiting for --all-started", r)
 		}
 		s.run("key rotate acme/shop"+both, "has not ended with --all-started", "version=2,record=")
 		if !s.repair("acme/shop --all-started"+both).Complete || !s.repair("").Complete {
 			s.t.Error("--all-started has not ended the repair")
 		}
 		if loss := s.hold("new", api.HoldRequest{}).Loss; loss != (api.Loss{}) {
-			s.t.Errorf("new names are still in doubt: %+v", loss)
+			s.t.Errorf("the loss is still reported to workloads after --all-started: %+v", loss)
 		}
 		if out := s.run("key rotate acme/shop" + both); strings.Contains(out, "WARNING") {
 			s.t.Errorf("the warning stays:\n%s", out)
@@ -141,6 +141,7 @@ func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
 	})
 }
 
+// If a workload does not know which key version its data has, the repair lists the candidates and suggests no --move command.
 func TestGuessedVersionGetsNoCommand(t *testing.T) {
 	first, second := api.Version{Generation: 1, Counter: 1}, api.Version{Generation: 1, Counter: 2}
 	for release, report := range map[string]*api.Wanted{
@@ -160,7 +161,7 @@ func TestGuessedVersionGetsNoCommand(t *testing.T) {
 			s.expect(1, "repair acme/shop --all-started"+both, "the version of program:db is unknown")
 			r := s.repair("acme/shop --all-started --move program:db=2" + both)
 			if hold := s.hold("new", api.HoldRequest{}).Hold; !r.Complete || hold.Generation != 1 || hold.Counter != 2 {
-				s.t.Errorf("%s: hold %+v after %+v", release, hold, r)
+				s.t.Errorf("%s: hold %+v, report %+v; want version 1.2 and a complete repair", release, hold, r)
 			}
 		})
 	}
@@ -207,7 +208,7 @@ func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
 		})
 		s.run("key rotate acme/shop --key bob --key alice", "gives the same keys again")
 		if before == "" || s.key("new", 2) != before {
-			s.t.Error("version 2 has other bytes")
+			s.t.Error("the repeated rotation gives a different key for version 2")
 		}
 	})
 }
@@ -225,6 +226,8 @@ func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
 	})
 }
 
+// A 'key enable' after the repair is a new decision. The repair must not mistake it for the repetition of a lost one, and disable the
+// version again.
 func TestLaterEnableIsNoRepetition(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("new"))

@@ -42,14 +42,15 @@ var (
 	quiet = slog.New(slog.DiscardHandler)
 )
 
-// site is one node in fake time. Alice and Bob must both approve acme/shop, and Mallory is no approver.
+// site is a simulated cluster of one node, in fake time. Alice and Bob must both approve changes of acme/shop. Mallory has a key, but
+// is not an approver.
 type site struct {
 	t       *testing.T
 	network hookedNetwork
 	nodes   *simcluster.Cluster
-	policy  api.ID
+	policy  api.ID // the policy of the last proposeAndApprove
 	stdin   io.Reader
-	output  strings.Builder // of run
+	output  strings.Builder // the transcript of the commands
 }
 
 // hookedNetwork calls a function before each write of a client.
@@ -87,6 +88,7 @@ func must[V any](value V, err error) V {
 	return value
 }
 
+// onSite runs a test against a new cluster with the team acme. The keys and their journals are in the working directory.
 func onSite(t *testing.T, test func(s *site)) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen
@@ -117,6 +119,7 @@ func (s *site) try(ctx context.Context, line string) (stdout, stderr string, cod
 	return out.String(), said.String(), code
 }
 
+// expect runs a command, checks its exit code and that it prints the given texts, and returns its standard output.
 func (s *site) expect(want int, line string, says ...string) string {
 	s.t.Helper()
 	time.Sleep(2 * time.Second) // of fake time
@@ -165,6 +168,7 @@ func document(builds ...string) *govern.Document {
 // allow returns the command that allows exactly these builds.
 func (s *site) allow(builds ...string) string { return s.propose(document(builds...)) }
 
+// propose writes the document to a file, and returns the command that proposes it.
 func (s *site) propose(d *govern.Document) string {
 	clitest.Write(s.t, "shop.json", string(must(json.Marshal(d))))
 	return "policy propose shop.json"
@@ -193,8 +197,9 @@ func (s *site) inCluster() api.Policy {
 	return must(c.Policy(s.t.Context(), s.policy.String()))
 }
 
-// lose runs a function, and then recovers from a copy that was made before. If the operator does not admit the loss, the
-// cluster gives new counters another root than the lost ones had.
+// lose runs lost, and then recovers the cluster from a copy of the node's disk that was made before. With admitted, the operator
+// declares the data loss. Otherwise the cluster does not know of it, and derives new key versions from another root than the lost ones
+// had.
 func (s *site) lose(admitted bool, lost func()) {
 	resume, recoverCopy, folder := simcluster.Resume, simcluster.Restart, "nodes/kds-a"
 	if admitted {

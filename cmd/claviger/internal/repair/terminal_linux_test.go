@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// At a terminal, the repair asks about an uncertain statement. Only the full word "repeat" makes it sign.
 func TestQuestionsAtATerminal(t *testing.T) {
 	keyboard := must(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))
 	defer keyboard.Close()
@@ -22,7 +23,7 @@ func TestQuestionsAtATerminal(t *testing.T) {
 			must(keyboard.WriteString(typed))
 			s.run("repair acme/shop"+both, "reached its threshold", "Type 'repeat' or 'skip' for this statement of acme/shop")
 			if got := s.inCluster().Counter; got != uint64(i+1) {
-				s.t.Errorf("after %q the counter is %d", typed, got)
+				s.t.Errorf("after typing %q, the key version is %d, want %d", typed, got, i+1)
 			}
 		}
 	})

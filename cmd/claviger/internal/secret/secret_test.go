@@ -22,14 +22,14 @@ func TestAlteredRequestsAreNotShown(t *testing.T) {
 	alice := governtest.New(1)
 	signatures := governtest.Signatures(text, alice, alice)
 	if r, err := newRequest(api.SecretWrite{Statement: string(text), Signatures: signatures, Ciphertext: ciphertext}); err != nil || len(r.signers) != 1 {
-		t.Fatalf("a request that one key has signed twice: %v, %v", r, err)
+		t.Fatalf("a request that one key has signed twice: got %v, %v; want one signer", r, err)
 	}
 	for name, write := range map[string]api.SecretWrite{
 		"another value": {Statement: string(text), Signatures: signatures, Ciphertext: []byte("other")},
 		"another name":  {Statement: strings.Replace(string(text), `"db"`, `"mail"`, 1), Signatures: signatures, Ciphertext: ciphertext},
 	} {
 		if _, err := newRequest(write); err == nil {
-			t.Errorf("%s is taken", name)
+			t.Errorf("a request with %s was accepted, want an error", name)
 		}
 	}
 }
@@ -42,7 +42,7 @@ func TestValues(t *testing.T) {
 	for name, c := range map[string]struct {
 		flags      valueFlags
 		in, stored string
-		said       string // in the error or the notes; empty: nothing is said
+		said       string // a part of the error or the notes; empty if there must be none
 	}{
 		"UTF-16":              {valueFlags{envFile: "-"}, string(utf16), `{"KEY":"<a>"}`, ""},
 		"a reference":         {valueFlags{envFile: "-"}, "KEY=${A}", `{"KEY":"${A}"}`, "nothing is expanded"},
@@ -58,7 +58,7 @@ func TestValues(t *testing.T) {
 			stored, said = string(v.bytes), strings.Join(v.notes, "\n")
 		}
 		if stored != c.stored || !strings.Contains(said, c.said) || c.said == "" && said != "" {
-			t.Errorf("%s: stores %q, and says %q", name, stored, said)
+			t.Errorf("%s: stores %q with the message %q, want %q and %q", name, stored, said, c.stored, c.said)
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// A snapshot can still be unpacked after a user has extracted it and zipped it again with another tool.
 func TestSnapshotZippedAgain(t *testing.T) {
 	list, _ := json.Marshal(index{Format: formatVersion, Files: map[string]api.ID{member: sha256.Sum256([]byte(content))}})
 	for archiver, members := range map[string]map[string]string{

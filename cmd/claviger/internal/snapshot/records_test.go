@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// The list of snapshots is read despite a byte order mark, CRLF, git's conflict markers and duplicate lines.
 func TestRecordsAsSavedAndMerged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -20,7 +21,7 @@ func TestRecordsAsSavedAndMerged(t *testing.T) {
 	clitest.Write(t, filepath.Join(dir, RecordsFile), text)
 	records, err := ReadRecords(dir)
 	if err != nil || len(records) != 2 || records[0].SHA256 != monday || records[1].SHA256 != tuesday {
-		t.Errorf("%v, %v", records, err)
+		t.Errorf("ReadRecords = %v, %v; want Monday's and then Tuesday's record", records, err)
 	}
 }
 
@@ -38,6 +39,6 @@ func TestRecordsAreBounded(t *testing.T) {
 	}
 	records, err := ReadRecords(dir)
 	if err != nil || len(records) != maxRecords || records[maxRecords-1] != newest {
-		t.Errorf("%d records, %v", len(records), err)
+		t.Errorf("read %d records with the error %v; want %d, ending with the new one", len(records), err, maxRecords)
 	}
 }

@@ -25,7 +25,7 @@ func TestDamageIsFound(t *testing.T) {
 	sum, err := Pack(string(dir), name, Position{})
 	whole, _ := os.ReadFile(name)
 	if err != nil || sum != sha256.Sum256(whole) {
-		t.Fatal(sum, err)
+		t.Fatalf("Pack = %v, %v; want the SHA-256 of the file", sum, err)
 	}
 	to := manageapi.Folder(t.TempDir())
 	unpack := func(raw []byte) error {
@@ -34,18 +34,19 @@ func TestDamageIsFound(t *testing.T) {
 	}
 	for size := range whole {
 		if err := unpack(whole[:size]); !errors.Is(err, ErrDamaged) {
-			t.Fatalf("%d of %d bytes: %v", size, len(whole), err)
+			t.Fatalf("unpack %d of %d bytes: got %v, want ErrDamaged", size, len(whole), err)
 		}
 	}
 	if err := unpack(bytes.Replace(whole, []byte("the wrapped"), []byte("The wrapped"), 1)); !errors.Is(err, ErrDamaged) {
-		t.Errorf("a changed byte: %v", err)
+		t.Errorf("unpack with a changed byte: got %v, want ErrDamaged", err)
 	}
 	err = unpack(whole)
 	if got, _ := to.Read(member); err != nil || string(got) != content {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("unpack the intact snapshot: got %q, %v; want %q", got, err, content)
 	}
 }
 
+// Unpack refuses an archive that has a forbidden file name, or whose files differ from its index.
 func TestRepackedSnapshotIsRefused(t *testing.T) {
 	sum := api.ID(sha256.Sum256([]byte(content)))
 	for name, listed := range map[string]map[string]api.ID{
@@ -63,7 +64,7 @@ func TestRepackedSnapshotIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), manageapi.Folder(t.TempDir())); !errors.Is(err, ErrDamaged) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("unpack an archive with %s: got %v, want ErrDamaged", name, err)
 		}
 	}
 }

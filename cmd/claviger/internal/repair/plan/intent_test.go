@@ -9,7 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// allowing has an enclave for each letter, and a signer's min_svn for each digit.
+// allowing returns a document with one entry for each character. A letter stands for an enclave, and a digit for a signer with that
+// min_svn.
 func allowing(builds string) *govern.Document {
 	d := &govern.Document{Policy: "acme/shop", Approvers: govern.Approvers{Threshold: 1, Keys: []string{governtest.New(1).Text()}}}
 	for _, build := range builds {
@@ -22,7 +23,8 @@ func allowing(builds string) *govern.Document {
 	return d
 }
 
-// signed is a statement of the lost epoch 1, or of the current epoch 2.
+// signed returns the record of a statement that was signed while the builds in before were allowed. Epoch 1 is lost, and epoch 2 is
+// the current one.
 func signed(epoch uint64, before string, st govern.Statement) *record {
 	st.Epoch = epoch
 	return &record{Statement: &st, inCluster: epoch == 2, certain: true, before: allowing(before)}
@@ -32,6 +34,7 @@ func change(epoch uint64, before, after string) *record {
 	return signed(epoch, before, govern.Statement{Kind: govern.Change, Document: allowing(after)})
 }
 
+// foldRecords merges lost changes and later ones into the document that the approvers intended.
 func TestIntendedDocument(t *testing.T) {
 	for name, c := range map[string]struct {
 		records []*record
@@ -44,11 +47,12 @@ func TestIntendedDocument(t *testing.T) {
 		"a way back, after the repair": {[]*record{change(1, "a", "b"), change(1, "b", "c"), change(2, "a", "c"), change(2, "c", "b")}, "b"},
 	} {
 		if got := foldRecords(c.records).document; !sameDocument(got, allowing(c.want)) {
-			t.Errorf("%s: %q", name, got.Describe())
+			t.Errorf("%s: document = %q, want the builds %q", name, got.Describe(), c.want)
 		}
 	}
 }
 
+// The statements after a lost handover wait until the same build has offered its key again.
 func TestLostHandoverStopsTheChain(t *testing.T) {
 	handover := govern.Statement{Kind: govern.SettleHandover, Handover: &govern.Handover{TEE: "sgx", Code: "bb", Keys: []govern.OfferedKey{{Name: "db"}}}}
 	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 2}, inForce: allowing("a"), records: []*record{
@@ -78,6 +82,8 @@ func TestSecondLossKeepsABuildOut(t *testing.T) {
 	}
 }
 
+// After a lost enable and a lost disable of version 1, the approvers sign a new enable. It counts as a repetition, which keeps the
+// lost disable, only if the cluster had a higher version disabled.
 func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
 	enable := govern.Statement{Kind: govern.EnableKeys}
 	for inCluster, stays := range map[uint64]bool{1: false, 2: true} {
@@ -85,7 +91,7 @@ func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
 		later := signed(2, "", enable)
 		later.parent = signed(2, "", govern.Statement{Kind: govern.DisableKeys, Counter: inCluster})
 		if got := foldRecords([]*record{later.parent, signed(1, "", enable), lost, later}).disable == lost; got != stays {
-			t.Errorf("with version %d disabled in the cluster, the lost disable stays: %t", inCluster, got)
+			t.Errorf("with version %d disabled in the cluster, the lost disable stays: %t, want %t", inCluster, got, stays)
 		}
 	}
 }
@@ -94,6 +100,6 @@ func TestRepeatedEnableKeepsTheLostDisable(t *testing.T) {
 	enable := govern.Statement{Kind: govern.EnableKeys}
 	disable := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
 	if foldRecords([]*record{signed(1, "", enable), disable, signed(2, "", enable)}).disable != disable || foldRecords([]*record{disable, signed(2, "", enable)}).disable != nil {
-		t.Error("only a repeated enable may keep it")
+		t.Error("want a later enable to keep the lost disable exactly if it repeats a lost enable")
 	}
 }
