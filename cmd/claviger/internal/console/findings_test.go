@@ -66,9 +66,9 @@ func TestFindings(t *testing.T) {
 		observations
 		want string // "GRADE CAUSE: AFFECTED" for each finding, separated by "; "
 	}{
-		"nothing was asked": {observations{}, ""},
-		"all works":         {observations{cluster: members(""), hosts: []hostView{host("fn-1", ""), host("fn-2", "")}}, ""},
-		"no majority": {observations{cluster: members("bc"), hosts: []hostView{host("fn-1", "quorum", failing(functions.CodeStorage)), host("fn-2", "cluster"), host("fn-3", "database")}},
+		"no observations": {observations{}, ""},
+		"healthy":         {observations{cluster: members(""), hosts: []hostView{host("fn-1", ""), host("fn-2", "")}}, ""},
+		"no quorum": {observations{cluster: members("bc"), hosts: []hostView{host("fn-1", "quorum", failing(functions.CodeStorage)), host("fn-2", "cluster"), host("fn-3", "database")}},
 			"stops The cluster has lost its quorum: function host fn-1:7402, function host fn-2:7402, function host fn-3:7402, apps that ask for keys, 1 project whose calls are refused"},
 		"no cluster": {observations{clusterErr: errors.New("refused"), hosts: []hostView{host("fn-1", "cluster", failing(functions.CodeBusy))}},
 			"stops The cluster is unreachable from this machine: function host fn-1:7402, 1 project whose calls are refused"},
@@ -78,39 +78,39 @@ func TestFindings(t *testing.T) {
 			"stops Function hosts cannot use the database: function host fn-1:7402, function host fn-2:7402, 1 project whose calls are refused"},
 		"no database for a host": {observations{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", failing(functions.CodeMemory))}},
 			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms Calls exceeded their memory limit: project passwords: 3 of 9 calls"},
-		"no database, and worse": {observations{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorageRolledBack))}},
+		"no database, and a rollback": {observations{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorageRolledBack))}},
 			"stops Function hosts cannot use the database: function host fn-1:7402; stops The data was rolled back: project passwords: 3 of 9 calls"},
 		"no database for a host, and its projects": {observations{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorage)), host("fn-2", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectB, Accepted: 8, Oldest: night.Add(-time.Hour)}}
 		})}}, "stops Some function hosts cannot use the database, and others can: function host fn-1:7402, 1 project whose calls are refused, asynchronous calls of 1 project"},
-		"a node":               {observations{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
-		"a disk that hangs":    {observations{cluster: stuck}, "harms Node c is not replicating"},
-		"collateral":           {observations{cluster: old}, "harms Node b waits for collateral. It expires in 2 days"},
-		"old collateral":       {observations{cluster: aged}, "harms The newest collateral is 4 days old"},
-		"collateral of all":    {observations{cluster: all}, "harms Nodes a, b, c wait for collateral. It expires in 2 days"},
-		"collateral has ended": {observations{cluster: ended}, "stops Node b waits for collateral"},
-		"a host": {observations{cluster: members(""), hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}, host("fn-2", "", func(s *functions.Status) {
+		"a node is down":     {observations{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
+		"a disk that hangs":  {observations{cluster: stuck}, "harms Node c is not replicating"},
+		"collateral expires": {observations{cluster: old}, "harms Node b waits for collateral. It expires in 2 days"},
+		"old collateral":     {observations{cluster: aged}, "harms The newest collateral is 4 days old"},
+		"collateral of all":  {observations{cluster: all}, "harms Nodes a, b, c wait for collateral. It expires in 2 days"},
+		"collateral expired": {observations{cluster: ended}, "stops Node b waits for collateral"},
+		"a host is down": {observations{cluster: members(""), hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}, host("fn-2", "", func(s *functions.Status) {
 			s.Hosts = []functions.PeerStatus{{Address: "http://fn-1:7401", Gone: true, Silent: 20}, {Address: "http://fn-3:7401", Gone: true, Silent: 25}, {Address: "http://fn-4:7401"}}
 		})}}, "stops Nothing answers at fn-1:7402; harms Function hosts have stopped sending heartbeats"},
-		"a host for itself": {observations{hosts: []hostView{host("fn-1", "other")}}, "stops The function host fn-1:7402 is not ready"},
-		"a clock":           {observations{hosts: []hostView{clock}}, "harms The clock of fn-1:7402 is 5m0s behind"},
+		"a host is not ready": {observations{hosts: []hostView{host("fn-1", "other")}}, "stops The function host fn-1:7402 is not ready"},
+		"a wrong clock":       {observations{hosts: []hostView{clock}}, "harms The clock of fn-1:7402 is 5m0s behind"},
 		"busy": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
 			"harms The function host fn-1:7402 is at its limit of concurrent calls: 2 calls recently refused as busy"},
 		"busy, beside a host without a database": {observations{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
 			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms The function host fn-2:7402 is at its limit of concurrent calls: 2 calls recently refused as busy"},
-		"turns": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
+		"queued calls": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
 			s.Calls.Longest = []functions.RunningCall{{Project: projectB, Millis: 60_000}, {Project: projectA, Millis: 7000, Waits: true}}
 		})}}, "harms Calls at fn-1:7402 are queued for a long time: a call of project passwords, for 7 seconds"},
-		"disk":       {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Disk = functions.Share{Used: 99, Limit: 100} })}}, "harms The project storage of"},
-		"a project":  {observations{hosts: []hostView{host("fn-1", "", failing(functions.CodeStorageRolledBack))}}, "stops The data was rolled back: project passwords: 3 of 9 calls"},
-		"callers":    {observations{hosts: []hostView{host("fn-1", "", failing(functions.CodeHashMismatch))}}, ""},
-		"a new code": {observations{hosts: []hostView{host("fn-1", "", failing("whatever"))}}, ""},
+		"a full disk":   {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Disk = functions.Share{Used: 99, Limit: 100} })}}, "harms The project storage of"},
+		"a rollback":    {observations{hosts: []hostView{host("fn-1", "", failing(functions.CodeStorageRolledBack))}}, "stops The data was rolled back: project passwords: 3 of 9 calls"},
+		"caller errors": {observations{hosts: []hostView{host("fn-1", "", failing(functions.CodeHashMismatch))}}, ""},
+		"a new code":    {observations{hosts: []hostView{host("fn-1", "", failing("whatever"))}}, ""},
 		"accepted calls, and other hosts": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectA, Accepted: 8, Oldest: night.Add(-time.Hour)}, {ID: projectB, Calls: 40, Overtaken: 20}}
 		})}}, "harms Calls of project bb0000000000… wait for commits of other hosts: 20 conflicting commits; harms Asynchronous calls of project passwords have been queued since 02:00 UTC: up to 8 calls"},
 		"no policies":              {observations{cluster: members(""), unreadReason: "denied"}, "harms This page cannot read all policies"},
 		"no policies in an outage": {observations{cluster: members("bc"), unreadReason: "denied"}, "stops The cluster has lost its quorum: apps that ask for keys"},
-		"a policy": {observations{cluster: members("b"), changes: []pendingChange{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false}}},
+		"a pending policy change": {observations{cluster: members("b"), changes: []pendingChange{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false}}},
 			"harms Node b does not answer; asks A change to the policy acme/orders needs 1 more signature: raises min_svn"},
 	} {
 		var got []string
@@ -211,7 +211,7 @@ func TestFindingsNameTheCause(t *testing.T) {
 		"most disks":                       {observations{cluster: noDisks}, gradeStops, "The disk of node b hangs. The disk of node c is full or broken.", "cannot reach"},
 		"most nodes, and a disk":           {observations{cluster: noNodes}, gradeStops, "The cluster has lost its quorum", "disk"},
 		"a certificate of two nodes":       {observations{cluster: reporting(soon, soon)}, gradeHarms, "PCCS expires on 14 January 2026 at 03:00 UTC. Without it, nodes get no newer collateral. [node b node c]", "browsers"},
-		"a certificate has ended":          {observations{cluster: reporting(certificate(api.CertificatePublic, night))}, gradeStops, "for browsers has expired", "PCCS"},
+		"a certificate has expired":        {observations{cluster: reporting(certificate(api.CertificatePublic, night))}, gradeStops, "for browsers has expired", "PCCS"},
 		"a certificate is missing":         {observations{cluster: reporting(certificate(api.CertificatePublic, time.Time{}))}, gradeStops, "for browsers is missing", "expired"},
 		"a machine at two nodes":           {observations{cluster: reporting(api.NodeReport{MachinesAtQuota: 1}, api.NodeReport{MachinesAtQuota: 1})}, gradeHarms, "1 machine has used up its quota of 5 keys", "--binding"},
 		"many policies":                    {observations{cluster: reporting(api.NodeReport{BindingsAtQuota: api.MaxAtQuota})}, gradeHarms, "At least 100 constraints or policies have used up their quota of 50", "--machine"},

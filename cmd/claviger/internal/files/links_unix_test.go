@@ -24,9 +24,9 @@ func TestLinksOfOthersInSharedDirectories(t *testing.T) {
 		owner   int
 		refused bool
 	}{
-		"somebody else's, shared":                  {0o777 | os.ModeSticky, 12345, true},
-		"ours, shared":                             {0o777 | os.ModeSticky, 0, false},
-		"somebody else's, and nobody else's place": {0o755, 12345, false},
+		"another user's link, shared directory":  {0o777 | os.ModeSticky, 12345, true},
+		"own link, shared directory":             {0o777 | os.ModeSticky, 0, false},
+		"another user's link, private directory": {0o755, 12345, false},
 	} {
 		dir := t.TempDir()
 		precious, link := filepath.Join(dir, "precious"), filepath.Join(dir, "approvals.json")

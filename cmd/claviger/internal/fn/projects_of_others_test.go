@@ -19,8 +19,8 @@ func TestProjectsOfOthersWriteNowhereElse(t *testing.T) {
 	t.Parallel()
 	s := &cli.Streams{Out: io.Discard, Err: io.Discard}
 	for name, plant := range map[string]func(dir, home string) error{
-		"the map":       func(dir, home string) error { return os.Symlink(home+"/.profile", dir+"/build/bundle.js.map") },
-		"a link behind": func(dir, home string) error { return os.Symlink("../../home/.profile", dir+"/build/bundle.js.map") },
+		"the map":         func(dir, home string) error { return os.Symlink(home+"/.profile", dir+"/build/bundle.js.map") },
+		"a relative link": func(dir, home string) error { return os.Symlink("../../home/.profile", dir+"/build/bundle.js.map") },
 		"the folder": func(dir, home string) error {
 			if err := os.Remove(dir + "/build"); err != nil {
 				return err

@@ -93,7 +93,7 @@ func TestVerify(t *testing.T) {
 		"a signer below another root":        {sign(t, built, issue(t, twin, SignerName, keys()[1]), twin), trusted, 0, ErrSignature},
 		"the certificate without its key":    {sign(t, built, &authority{twin.key, signer.Certificate}, root), trusted, 0, ErrSignature},
 		"a signer for something else":        {sign(t, built, issue(t, root, "GCE-svsm-signer", keys()[1]), root), trusted, 0, ErrSignature},
-		"a certificate that has ended":       {raw, trusted, 366, ErrSignature},
+		"a certificate that has expired":     {raw, trusted, 366, ErrSignature},
 		"no measurement":                     {sign(t, Firmware{Signed: today}, signer, root), trusted, 0, ErrFormat},
 		"a second content":                   {slices.Concat(raw, encodeBytesField(outerSigned, e.signed)), trusted, 0, ErrFormat},
 		"too long":                           {slices.Concat(raw, encodeBytesField(99, make([]byte, MaxSize))), trusted, 0, ErrFormat},

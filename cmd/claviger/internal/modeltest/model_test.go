@@ -55,7 +55,7 @@ var (
 var (
 	errWrongKey = errors.New("a workload got a wrong key, without a refusal")
 	errLost     = errors.New("data is lost")
-	errLeaked   = errors.New("a build that was shut out reads new data")
+	errLeaked   = errors.New("a revoked build reads new data")
 	errNewRoot  = errors.New("data depends on a root that nobody has signed for")
 	errRefused  = errors.New("a step that must work has failed")
 )
@@ -279,8 +279,8 @@ const (
 	countStep              = "steps carried out: "
 	countTried             = "steps drawn: "
 	countOpened            = "entries opened by "
-	countStolen            = "old entries that a thief has read, of "
-	countHidden            = "new entries that a thief could not read, of "
+	countStolen            = "old entries that an attacker has read, of "
+	countHidden            = "new entries that an attacker could not read, of "
 	countLimit             = "sequences ended by a limit: "
 	countTampered          = "records deleted or replaced, of "
 	countAudited           = "sequences that passed the final audit"
@@ -288,9 +288,9 @@ const (
 	countLostEpoch         = "losses of a whole epoch"
 	countLostInEpoch       = "losses within an epoch"
 	countDuringRepair      = "steps between a loss and the end of its repair"
-	allUsers               = "all users"
+	allUsers               = "all workloads"
 	countRefusedRetirement = "retirements refused for a holder"
-	countSignedLoss        = "entries whose loss people have signed"
+	countSignedLoss        = "entries whose loss the approvers have signed"
 	countClosedForNow      = "reads refused until an enable or a repair"
 )
 

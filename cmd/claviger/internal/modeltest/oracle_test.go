@@ -81,7 +81,7 @@ func (w *world) user(name string) *user {
 	}
 	at := slices.IndexFunc(userKinds, func(k userKind) bool { return k.name == name })
 	if at < 0 {
-		check(fmt.Errorf("there is no user %q", name))
+		check(fmt.Errorf("there is no workload %q", name))
 	}
 	u := &user{userKind: &userKinds[at], w: w, machine: w.newName("machine"), dir: w.path(w.newName(name)), floor: w.live().Counter}
 	if u.withoutPolicy {

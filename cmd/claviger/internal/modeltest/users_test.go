@@ -90,7 +90,7 @@ func (k *userKind) isProject() bool {
 // plain provides the default methods for a program without a daemon or a handover. Its backup is the oracle's copy of the entries.
 type plain struct{ u *user }
 
-var errCannot = errors.New("this user cannot do that")
+var errCannot = errors.New("this workload cannot do that")
 
 func (plain) start(int) error                   { return nil }
 func (plain) restore(backupFile) error          { return nil }
