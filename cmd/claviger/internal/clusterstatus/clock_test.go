@@ -17,12 +17,13 @@ func TestMayStopWithWrongClocks(t *testing.T) {
 			c.Health[i].ClockAhead = ahead[i]
 		}
 		for _, m := range c.Members {
-			if stop, err := MayStop(c, m.Slot, 1); err != nil || stop.May != strings.Contains(allowed, m.Slot) || !stop.May && stop.Reason != stopClocks {
+			if stop, err := MayStop(c, m.Slot, 1); err != nil || stop.May != strings.Contains(allowed, m.Slot) || (!stop.May && stop.Reason != stopClocks) {
 				t.Errorf("clocks %v: MayStop(%s) = %+v, %v; want only %q to be allowed, and the clocks as the reason", ahead, m.Slot, stop, err, allowed)
 			}
 		}
 		var out strings.Builder
-		if c.Write(&out); strings.Contains(out.String(), "WRONG CLOCK: 6m0s behind") != slices.Contains(ahead[:], -360) {
+		c.Write(&out)
+		if strings.Contains(out.String(), "WRONG CLOCK: 6m0s behind") != slices.Contains(ahead[:], -360) {
 			t.Errorf("clocks %v: want WRONG CLOCK exactly if a clock is 6 minutes behind, got:\n%s", ahead, &out)
 		}
 	}

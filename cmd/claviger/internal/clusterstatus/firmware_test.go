@@ -24,7 +24,8 @@ func TestFirmwareRiskReportsIncompleteCounts(t *testing.T) {
 	} {
 		var text strings.Builder
 		r := firmwareRiskOf(health)
-		if r.write(cli.Rows{W: &text}); !strings.Contains(text.String(), want) {
+		r.write(cli.Rows{W: &text})
+		if !strings.Contains(text.String(), want) {
 			t.Errorf("no %q in:\n%s", want, &text)
 		}
 	}

@@ -92,8 +92,18 @@ func TestMayStop(t *testing.T) {
 			c.as(v)
 		}
 		got, err := MayStop(v, c.slot, c.most)
-		if err != nil || got.Reason != c.want || got.May != (c.want == stopReady) || !strings.Contains(got.Text, c.says) || got.May != (got.Text == "") {
-			t.Errorf("%s: %+v, %v", name, got, err)
+		if err != nil {
+			t.Errorf("%s: MayStop: %v", name, err)
+			continue
+		}
+		if got.Reason != c.want || got.May != (c.want == stopReady) {
+			t.Errorf("%s: MayStop = %+v, want the reason %v", name, got, c.want)
+		}
+		if !strings.Contains(got.Text, c.says) {
+			t.Errorf("%s: explanation = %q, want it to contain %q", name, got.Text, c.says)
+		}
+		if got.May != (got.Text == "") {
+			t.Errorf("%s: MayStop = %+v, want an explanation exactly if the node may not stop", name, got)
 		}
 	}
 	if got, err := MayStop(seen(5), "b", 1); err != nil || got.Survives != 1 || got.Leads || got.Away == nil {

@@ -88,7 +88,7 @@ func TestReasonsAreDistinct(t *testing.T) {
 	seen := map[string]bool{}
 	for _, r := range reasons {
 		got, ok := Reasoned(&pcs.Error{Err: r.err}).(*collateralError)
-		if !ok || got.Reason() != r.name || seen[r.name] && r.err != paste.ErrForm {
+		if !ok || got.Reason() != r.name || (seen[r.name] && r.err != paste.ErrForm) {
 			t.Errorf("Reasoned(%v) = %v, want the unique reason %q", r.err, got, r.name)
 		}
 		seen[r.name] = true

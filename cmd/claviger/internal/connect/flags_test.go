@@ -28,7 +28,7 @@ func TestFlagsOfSGXAreRefusedForOtherKinds(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err := f.Launch(&Target{World: world})
-			if (err == nil) != (kind == "sgx") || err != nil && !strings.Contains(err.Error(), flag+" has no effect") {
+			if (err == nil) != (kind == "sgx") || (err != nil && !strings.Contains(err.Error(), flag+" has no effect")) {
 				t.Errorf("%s with --kind %s: got %v, want success for sgx, and otherwise an error that the flag has no effect", flag, kind, err)
 			}
 		}

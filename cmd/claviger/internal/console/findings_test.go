@@ -56,10 +56,12 @@ func TestFindings(t *testing.T) {
 	clock.ahead = -5 * time.Minute
 	old, ended, stuck := members(""), members(""), members("")
 	stuck.Health[2].Stuck = true
-	old.Health[1].Collateral, ended.Health[1].Collateral = new(night.Add(50*time.Hour)), new(night.Add(-time.Hour))
+	old.Health[1].Collateral = new(night.Add(50 * time.Hour))
+	ended.Health[1].Collateral = new(night.Add(-time.Hour))
 	aged, all := members(""), members("")
 	for i := range old.Health {
-		aged.Health[i].Issued, all.Health[i].Collateral = new(night.Add(-100*time.Hour)), new(night.Add(time.Duration(100-25*i)*time.Hour))
+		aged.Health[i].Issued = new(night.Add(-100 * time.Hour))
+		all.Health[i].Collateral = new(night.Add(time.Duration(100-25*i) * time.Hour))
 		old.Health[i].Issued = new(night.Add(-100 * time.Hour))
 	}
 	for name, c := range map[string]struct {
@@ -199,9 +201,13 @@ func TestFindingsNameTheCause(t *testing.T) {
 	certificate := func(use string, until time.Time) api.NodeReport {
 		return api.NodeReport{Certificates: []api.CertificateEnd{{Use: use, Until: until}, {Use: api.CertificatePublic, Until: night.AddDate(0, 0, 15)}}}
 	}
-	hangs, failed, soon := api.NodeReport{Disk: api.DiskHangs}, api.NodeReport{Disk: api.DiskFailed}, certificate(api.CertificatePCCS, night.AddDate(0, 0, 13))
-	noDisks, noNodes := reporting(hangs, failed), members("ab")
-	noDisks.Majority, noNodes.Health[2].Node = new(true), hangs
+	hangs := api.NodeReport{Disk: api.DiskHangs}
+	failed := api.NodeReport{Disk: api.DiskFailed}
+	soon := certificate(api.CertificatePCCS, night.AddDate(0, 0, 13))
+	noDisks := reporting(hangs, failed)
+	noDisks.Majority = new(true)
+	noNodes := members("ab")
+	noNodes.Health[2].Node = hangs
 	for name, c := range map[string]struct {
 		observations
 		grade, says, not string
@@ -232,7 +238,7 @@ func TestFewMovesLeft(t *testing.T) {
 	for left, want := range map[uint64]string{0: "allows 0 more moves.", 1: "allows 1 more move.", clusterstatus.FewMoves: ""} {
 		c := members("")
 		c.Moves = api.Moves{Key: api.ID{1}, Left: left}
-		if got := memberFindings(c, night); (len(got) == 1) != (want != "") || want != "" && !strings.HasSuffix(got[0].What, want) {
+		if got := memberFindings(c, night); (len(got) == 1) != (want != "") || (want != "" && !strings.HasSuffix(got[0].What, want)) {
 			t.Errorf("%d moves left: findings = %+v, want %q", left, got, want)
 		}
 	}

@@ -113,9 +113,14 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 		if most := max(cap(s.Projects), cap(s.Calls.Longest), cap(s.Hosts)); most > 2*functions.MostStatus {
 			t.Errorf("a truncated list still has the capacity %d, want at most %d", most, 2*functions.MostStatus)
 		}
-		if len(s.Projects) != functions.MostStatus || len(s.Calls.Longest) != functions.MostStatus || len(s.Hosts) != functions.MostStatus ||
-			!strings.HasPrefix(s.Reason, `\u202eevil`) || len(s.Reason) > maxReasonText+20 || s.Calls.Outcomes[`\u001b[2J`] != 1 {
-			t.Errorf("the host that lies: %+v", s)
+		if len(s.Projects) != functions.MostStatus || len(s.Calls.Longest) != functions.MostStatus || len(s.Hosts) != functions.MostStatus {
+			t.Errorf("kept %d projects, %d calls and %d hosts, want %d of each", len(s.Projects), len(s.Calls.Longest), len(s.Hosts), functions.MostStatus)
+		}
+		if !strings.HasPrefix(s.Reason, `\u202eevil`) || len(s.Reason) > maxReasonText+20 {
+			t.Errorf("the malicious host's reason = %q, want it escaped and truncated", s.Reason)
+		}
+		if s.Calls.Outcomes[`\u001b[2J`] != 1 {
+			t.Errorf("the malicious host's outcomes = %#v, want their names escaped", s.Calls.Outcomes)
 		}
 	})
 }
@@ -152,12 +157,25 @@ func TestProjectsOfSeveralHosts(t *testing.T) {
 	if len(got) != 2 || got[0].ID != projectA || got[0].Name != "passwords" || len(got[0].Hosts) != 2 {
 		t.Fatalf("projects = %+v, want two, and first the project passwords on two hosts", got)
 	}
-	if p := got[0]; p.Calls != 7 || p.Refused != 1 || p.Bytes != 12 || p.Sequence != 2 || !p.Last.Equal(at(2)) || !p.Due.Equal(at(20)) || p.Refusal != functions.CodeStorage {
-		t.Errorf("%+v", p)
+	p := got[0]
+	if p.Calls != 7 || p.Refused != 1 {
+		t.Errorf("merged project = %+v, want the sums of 7 calls and 1 refusal", p)
+	}
+	if p.Bytes != 12 || p.Sequence != 2 || p.Refusal != functions.CodeStorage {
+		t.Errorf("merged project = %+v, want the size, sequence number and refusal of host two", p)
+	}
+	if !p.Last.Equal(at(2)) || !p.Due.Equal(at(20)) {
+		t.Errorf("merged project = %+v, want the latest call and the earliest due time", p)
 	}
 	refusals := refusalsOf(all)
-	if len(refusals) != 2 || refusals[0].Code != "storage_failed" || refusals[0].Calls != 4 || refusals[0].Means == "" || refusals[1].Means != "" {
-		t.Errorf("%+v", refusals)
+	if len(refusals) != 2 {
+		t.Fatalf("refusals = %+v, want two", refusals)
+	}
+	if refusals[0].Code != "storage_failed" || refusals[0].Calls != 4 || refusals[0].Means == "" {
+		t.Errorf("first refusal = %+v, want 4 calls with storage_failed, and an explanation", refusals[0])
+	}
+	if refusals[1].Means != "" {
+		t.Errorf("second refusal = %+v, want no explanation for an unknown code", refusals[1])
 	}
 }
 

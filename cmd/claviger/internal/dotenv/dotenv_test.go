@@ -38,7 +38,7 @@ func TestNotesNameWhatOtherToolsReadOtherwise(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if notes := strings.Join(got[0].Notes, "\n"); !strings.Contains(notes, want) || want == "" && notes != "" {
+		if notes := strings.Join(got[0].Notes, "\n"); !strings.Contains(notes, want) || (want == "" && notes != "") {
 			t.Errorf("notes for %s = %q, want %q", text, notes, want)
 		}
 	}

@@ -30,7 +30,7 @@ func TestReferencePlatforms(t *testing.T) {
 			t.Errorf("%s: %v", c.ID, a.usageErr)
 			continue
 		}
-		if want := c.Expect.Valid; (a.Valid == nil) != (want == nil) || want != nil && *a.Valid != *want {
+		if want := c.Expect.Valid; (a.Valid == nil) != (want == nil) || (want != nil && *a.Valid != *want) {
 			t.Errorf("%s: valid %v, reason %q: %s", c.ID, a.Valid, a.Reason, a.Detail)
 			continue
 		}

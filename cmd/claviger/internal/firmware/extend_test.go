@@ -40,7 +40,7 @@ func TestExtend(t *testing.T) {
 		for _, b := range added {
 			got += fmt.Sprintf("%s/%s ", b.Firmware, b.Build)
 		}
-		if err == nil && got != c.want || err != nil && !strings.Contains(err.Error(), c.want) {
+		if (err == nil && got != c.want) || (err != nil && !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s: %q, %v; want %q", name, got, err, c.want)
 		}
 	}

@@ -64,7 +64,7 @@ func TestHostURL(t *testing.T) {
 		"": "write http://", "ftp://a": "use the form http://127.0.0.1:7401", "http://": "use the form",
 	} {
 		err := checkHostURL("--host", text)
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 	}
@@ -91,9 +91,17 @@ func TestLimitsOfDev(t *testing.T) {
 		t.Fatal(err)
 	}
 	most, snapshot, storage, err := l.Parse()
-	if err != nil || most.Memory < asked.Memory || most.Time < asked.Time || most.Bundle < asked.Bundle || most.Arguments < asked.Arguments ||
-		most.Result < asked.Result || snapshot != 0 || storage != 0 {
-		t.Errorf("%q allows %+v of %+v, %v", command, most, asked, err)
+	if err != nil {
+		t.Fatalf("parse the suggested flags %q: %v", command, err)
+	}
+	if most.Memory < asked.Memory || most.Time < asked.Time {
+		t.Errorf("%q allows %+v, want at least the memory and time of %+v", command, most, asked)
+	}
+	if most.Bundle < asked.Bundle || most.Arguments < asked.Arguments || most.Result < asked.Result {
+		t.Errorf("%q allows %+v, want at least the sizes of %+v", command, most, asked)
+	}
+	if snapshot != 0 || storage != 0 {
+		t.Errorf("%q sets the snapshot limit %v and the storage limit %v, want neither", command, snapshot, storage)
 	}
 	if got := f.withDevLimitAdvice(engine.ErrSnapshot, asked).Error(); !strings.Contains(got, "claviger dev --snapshot 32MiB") {
 		t.Errorf("advice for a large snapshot = %q, want --snapshot 32MiB", got)

@@ -84,7 +84,8 @@ func (m *interrupted) through(host string) string {
 		body, _ := io.ReadAll(r.Body) // the host would reject a truncated body
 		r.Body = io.NopCloser(bytes.NewReader(body))
 		deliver, answer := true, true
-		if m.mu.Lock(); m.before != nil && r.Method == http.MethodPost {
+		m.mu.Lock()
+		if m.before != nil && r.Method == http.MethodPost {
 			deliver, answer = m.before(r)
 		}
 		m.mu.Unlock()
@@ -133,7 +134,8 @@ func (m *interrupted) cut(n int, flags ...string) (wasCut bool) {
 		return n >= 0, n > 0
 	})
 	code, _, errs := claviger(m.t, m.env, append([]string{"fn", "move", "--dir", m.file(""), "--from", m.hosts[0]}, flags...)...)
-	if m.network(nil); (code == 0) != (n > 0) {
+	m.network(nil)
+	if (code == 0) != (n > 0) {
 		m.t.Fatalf("fn move: exit code %d with %d requests left before the fault, want a failure exactly if the fault was reached: %s", code, n, errs)
 	}
 	return n <= 0
@@ -214,7 +216,8 @@ func TestMoveAfterAnInterruptedBack(t *testing.T) {
 			break
 		}
 		if code, _, errs := claviger(t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0]); code != 0 {
-			if refusals++; !strings.Contains(errs, "--back") {
+			refusals++
+			if !strings.Contains(errs, "--back") {
 				t.Fatalf("fn move prints %q, want advice to repeat --back", errs)
 			}
 			m.fn(0, "move", "--from", m.hosts[0], "--back")
@@ -418,7 +421,8 @@ func (m *interrupted) delay(host int, function, suffix string) {
 		return true, true
 	})
 	m.t.Cleanup(func() {
-		if m.network(nil); !delivered {
+		m.network(nil)
+		if !delivered {
 			m.t.Errorf("the late call of %s has not arrived", function)
 		}
 	})

@@ -230,8 +230,16 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 		Checks int
 		Failed []string
 	}
-	if err != nil || json.Unmarshal(out, &got) != nil || got.Checks < 14 || len(got.Failed) > 0 || copies != 1 {
-		t.Errorf("%v: %s", err, out)
+	if err != nil {
+		t.Errorf("run the TypeScript test: %v: %s", err, out)
+	} else if err := json.Unmarshal(out, &got); err != nil {
+		t.Errorf("parse the TypeScript test's output: %v: %s", err, out)
+	}
+	if got.Checks < 14 || len(got.Failed) > 0 {
+		t.Errorf("%d checks ran, and %q failed; want at least 14 and no failure", got.Checks, got.Failed)
+	}
+	if copies != 1 {
+		t.Errorf("the TypeScript test has requested %d copies of the host's files, want 1", copies)
 	}
 	f.stop(f.host)
 }

@@ -70,8 +70,14 @@ func TestProjectSettings(t *testing.T) {
 	}
 	s := fnSettings{Data: "code", Continues: []string{" " + strings.ToUpper(someHash), "project"}}
 	got, err := s.toSettings(projectFile)
-	if err != nil || got.Data != functions.DataCode || len(got.Continues) != 2 || got.Continues[0].String() != someHash || got.Continues[1] != (functions.CodeHash{}) {
-		t.Errorf("%+v, %v", got, err)
+	if err != nil {
+		t.Fatalf("convert %+v: %v", s, err)
+	}
+	if got.Data != functions.DataCode {
+		t.Errorf("data = %q, want %q", got.Data, functions.DataCode)
+	}
+	if len(got.Continues) != 2 || got.Continues[0].String() != someHash || got.Continues[1] != (functions.CodeHash{}) {
+		t.Errorf("continues = %v, want %s and the zero hash", got.Continues, someHash)
 	}
 }
 

@@ -33,7 +33,8 @@ func TestDeploymentFileFromALaterRelease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.Sequence = 7; d.save(out) != nil || !strings.Contains(strings.Join(strings.Fields(clitest.Read(t, name)), ""), `"sequence":7,"signed_by":["k"]`) {
+	d.Sequence = 7
+	if d.save(out) != nil || !strings.Contains(strings.Join(strings.Fields(clitest.Read(t, name)), ""), `"sequence":7,"signed_by":["k"]`) {
 		t.Errorf("want the file saved with sequence 7 and its unknown field, got: %s", clitest.Read(t, name))
 	}
 	clitest.Write(t, name, `{"version":2,`+text[1:])

@@ -21,7 +21,8 @@ func TestFunctionsUnderTestAreOnASecretPath(t *testing.T) {
 		r := httptest.NewRequest(http.MethodPost, "http://127.0.0.1:7/", strings.NewReader("[]"))
 		r.URL.Path = path
 		w := httptest.NewRecorder()
-		if u.ServeHTTP(w, r); w.Code != code {
+		u.ServeHTTP(w, r)
+		if w.Code != code {
 			t.Errorf("%q: status %d, want %d: %s", path, w.Code, code, w.Body)
 		}
 	}

@@ -68,7 +68,7 @@ func TestReadModule(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "plugin.wasm")
 		clitest.Write(t, file, tc.content)
 		code, err := readModule(&cli.Streams{Err: io.Discard}, file)
-		if (err != nil) != (tc.fails != "") || err != nil && !strings.Contains(err.Error(), tc.fails) || !bytes.HasPrefix(code, []byte(tc.begins)) {
+		if (err != nil) != (tc.fails != "") || (err != nil && !strings.Contains(err.Error(), tc.fails)) || !bytes.HasPrefix(code, []byte(tc.begins)) {
 			t.Errorf("%s: readModule = %.8q, %v; want the prefix %q and the error %q", name, code, err, tc.begins, tc.fails)
 		}
 	}

@@ -170,7 +170,7 @@ func askCase(t *testing.T, send sendRequest, c workerdCase) string {
 	switch {
 	case response.Header.Get("X-Value") != "":
 		return string(body)
-	case err != nil || response.StatusCode == http.StatusInternalServerError && response.Header.Get("X-Own") == "":
+	case err != nil || (response.StatusCode == http.StatusInternalServerError && response.Header.Get("X-Own") == ""):
 		return "failed" // workerd's form of an uncaught exception
 	}
 	if c.Method != http.MethodHead { // the length is in the body
@@ -329,7 +329,8 @@ const config :Workerd.Config = (
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if _ = cmd.Wait(); cmd.ProcessState.Exited() { // it has exited by itself, instead of being killed
+		_ = cmd.Wait()
+		if cmd.ProcessState.Exited() { // it has exited by itself, instead of being killed
 			t.Errorf("workerd has ended: %s", &log)
 		}
 	})

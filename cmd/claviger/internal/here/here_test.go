@@ -37,10 +37,10 @@ func TestSimulatedPlatforms(t *testing.T) {
 		if _, err := policy.ParseConstraint(v.Constraint); err != nil || !v.Verified || !v.Simulated || !strings.HasPrefix(v.Policy, "allow:\n") {
 			t.Errorf("%s: findings = %+v, constraint error %v; want verified simulated evidence and a policy entry", kind, v, err)
 		}
-		if b := v.BySigner; (b != nil) != (kind == "azure-snp") || b != nil && !strings.Contains(b.Policy, "min_guest_svn: 1") {
+		if b := v.BySigner; (b != nil) != (kind == "azure-snp") || (b != nil && !strings.Contains(b.Policy, "min_guest_svn: 1")) {
 			t.Errorf("%s: entry by signer = %+v, want one with min_guest_svn only for azure-snp", kind, b)
 		}
-		if a := v.Azure; (a != nil) != strings.HasPrefix(kind, "azure") || a != nil && (a.StatelessTPM || a.BoundReport) {
+		if a := v.Azure; (a != nil) != strings.HasPrefix(kind, "azure") || (a != nil && (a.StatelessTPM || a.BoundReport)) {
 			t.Errorf("%s: assurances = %+v, want them only on Azure, and both false", kind, a)
 		}
 		if raw, err := os.ReadFile(report); err != nil || !json.Valid(raw) || !bytes.Contains(raw, []byte(`"quote"`)) {

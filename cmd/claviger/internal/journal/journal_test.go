@@ -33,8 +33,18 @@ func TestJournalSurvivesEditorsAndTornWrites(t *testing.T) {
 		clitest.Write(t, "key.journal", c.saved)
 		Append(s, []string{"key.journal"}, entry)
 		entries, damage, err := Read(s, "key.journal")
-		if err != nil || len(entries) != c.entries || len(damage) != c.damage || said.Len() > 0 != c.warns || entries[0].Statement != entry.Statement {
-			t.Errorf("%s: %d entries, %v, %v, %s", name, len(entries), damage, err, &said)
+		if err != nil || len(entries) != c.entries {
+			t.Errorf("%s: read %d entries with the error %v, want %d", name, len(entries), err, c.entries)
+			continue
+		}
+		if len(damage) != c.damage {
+			t.Errorf("%s: damaged lines = %v, want %d", name, damage, c.damage)
+		}
+		if warned := said.Len() > 0; warned != c.warns {
+			t.Errorf("%s: stderr = %q, want a warning: %t", name, &said, c.warns)
+		}
+		if entries[0].Statement != entry.Statement {
+			t.Errorf("%s: first statement = %q, want %q", name, entries[0].Statement, entry.Statement)
 		}
 	}
 }

@@ -180,12 +180,14 @@ func TestTokenIsRemovedBeforeThePortIsFreed(t *testing.T) {
 		}
 		var closed atomic.Bool
 		l.socket = watchedSocket{l.socket, func() {
-			if closed.Store(true); l.storedToken() != "" {
+			closed.Store(true)
+			if l.storedToken() != "" {
 				t.Error("the port is free, and callers still find a token")
 			}
 		}}
 		ctx, stop := context.WithCancel(t.Context())
-		if stop(); serves {
+		stop()
+		if serves {
 			err = l.Serve(ctx, guardedServer(l))
 		}
 		if err := errors.Join(err, l.Close()); err != nil || !closed.Load() {

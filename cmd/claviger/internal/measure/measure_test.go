@@ -145,8 +145,17 @@ func TestGRUB(t *testing.T) {
 	for _, r := range v.Registers {
 		names = append(names, r.Name)
 	}
-	if code != cli.ExitDone || strings.Join(names, " ") != "PCR4 PCR5 PCR8 PCR9 PCR11 PCR12" || len(v.Registers[2].Events) != 8 || !strings.Contains(v.Unnamed, "PCR8:"+v.Registers[2].Value) || len(v.Unchecked) != 1 {
-		t.Errorf("%d, %s, %+v", code, problem, v)
+	if code != cli.ExitDone {
+		t.Fatalf("with --known: exit code %d, want 0: %s", code, problem)
+	}
+	if want := "PCR4 PCR5 PCR8 PCR9 PCR11 PCR12"; strings.Join(names, " ") != want {
+		t.Fatalf("registers = %q, want %s", names, want)
+	}
+	if pcr8 := v.Registers[2]; len(pcr8.Events) != 8 || !strings.Contains(v.Unnamed, "PCR8:"+pcr8.Value) {
+		t.Errorf("PCR8 = %+v, want 8 events, and its value in %q", pcr8, v.Unnamed)
+	}
+	if len(v.Unchecked) != 1 {
+		t.Errorf("unchecked assumptions = %q, want one", v.Unchecked)
 	}
 	if _, text, problem, _ := run(t, append(args[1:], "--known", "fwsetup --is-supported=0", "--kind", "tdx")...); !strings.Contains(text, diskWarning) {
 		t.Errorf("TDX from a disk has no warning: %s%s", text, problem)
@@ -197,8 +206,14 @@ func TestRTMR0(t *testing.T) {
 	}
 	args := []string{"--json", recorded("boot/app.efi"), "--kind", "tdx", "--firmware", firmware, "--machine-log", log, "--old-firmware"}
 	v, _, problem, code := run(t, append(args, "--machine-memory", "8192")...)
-	if code != cli.ExitDone || len(v.Registers) != 4 || v.Registers[1].Name != "RTMR0" || !strings.Contains(v.Constraint, "RTMR0:"+v.Registers[1].Value) || len(v.Taken) != 12 || v.Unchecked != nil {
-		t.Errorf("%d, %s, %+v", code, problem, v)
+	if code != cli.ExitDone || len(v.Registers) != 4 {
+		t.Fatalf("with --machine-log: exit code %d, want 0 and four registers: %s, %+v", code, problem, v)
+	}
+	if v.Registers[1].Name != "RTMR0" || !strings.Contains(v.Constraint, "RTMR0:"+v.Registers[1].Value) {
+		t.Errorf("second register = %+v, want the RTMR0 of %s", v.Registers[1], v.Constraint)
+	}
+	if len(v.Taken) != 12 || v.Unchecked != nil {
+		t.Errorf("%d events are copied from the log, and %q is unchecked; want 12 and nothing", len(v.Taken), v.Unchecked)
 	}
 	etc := t.TempDir()
 	for _, name := range []string{"table-loader/raw", "acpi/rsdp/raw", "acpi/tables/raw"} {

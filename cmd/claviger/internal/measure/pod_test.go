@@ -52,8 +52,15 @@ func TestInitDataHash(t *testing.T) {
 	} {
 		for _, content := range []string{initDataWith(algorithm), "\ufeff" + manifestWith(initDataWith(algorithm))} {
 			v, _, problem, _ := run(t, "--json", "--init-data", savedFile(t, content))
-			if problem != "" || len(v.Registers) != 2 || v.Registers[0].Value != want || v.Registers[1].Value != want[:64] || v.Constraint+v.Policy != "" {
-				t.Errorf("%s: %s %+v", algorithm, problem, v)
+			if problem != "" || len(v.Registers) != 2 {
+				t.Errorf("%s: stderr %q, registers %+v; want no warning and two registers", algorithm, problem, v.Registers)
+				continue
+			}
+			if v.Registers[0].Value != want || v.Registers[1].Value != want[:64] {
+				t.Errorf("%s: registers = %+v, want %s and its first 32 bytes", algorithm, v.Registers, want)
+			}
+			if v.Constraint+v.Policy != "" {
+				t.Errorf("%s: constraint %q, entry %q; want neither for init data alone", algorithm, v.Constraint, v.Policy)
 			}
 		}
 	}

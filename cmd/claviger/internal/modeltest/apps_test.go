@@ -55,7 +55,11 @@ func (m *mapApp) start(instance int) error {
 		}
 		var err error
 		if m.processes[instance], err = u.w.startProcess(func(ctx context.Context, ready func()) error {
-			cfg.Start = func(_ context.Context, a *app.App) error { m.apps[instance] = a; ready(); return nil }
+			cfg.Start = func(_ context.Context, a *app.App) error {
+				m.apps[instance] = a
+				ready()
+				return nil
+			}
 			return app.Run(ctx, cfg)
 		}); err != nil {
 			return err

@@ -137,7 +137,8 @@ func (w *world) serveUntilEvidenceEnds(times int) {
 	processes := func() [3]*process {
 		return [3]*process{app.program.(*mapApp).processes[0], host.program.(*project).hosts[0].process, agent.program.(*transit).agents[0]}
 	}
-	if writeAll(); !app.backUp() || !host.backUp() {
+	writeAll()
+	if !app.backUp() || !host.backUp() {
 		check(errors.New("a backup is refused"))
 	}
 	_ = guest.handOver(false) // the error only reports that the offer awaits approval

@@ -105,7 +105,9 @@ func (r runProgram) write(_ int, e *entry, newest bool) error {
 		settings = ",version=newest"
 	}
 	key, err := r.key(settings)
-	if e.sealed, e.version = encrypt(key, e.text), r.u.pinnedVersion(); newest {
+	e.sealed = encrypt(key, e.text)
+	e.version = r.u.pinnedVersion()
+	if newest {
 		e.version = r.u.newestVersion()
 	}
 	return err
@@ -160,7 +162,8 @@ func (i inbox) write(_ int, e *entry, newest bool) error {
 		}
 	}
 	args := []string{"key", "public", "--age", "--name", i.u.name, "--constraint", i.u.policy()}
-	if e.version = i.u.pinnedVersion(); newest {
+	e.version = i.u.pinnedVersion()
+	if newest {
 		e.version = i.u.newestVersion()
 	}
 	if newest {
@@ -206,7 +209,8 @@ type secrets struct{ plain }
 func newSecrets(u *user) program { return secrets{plain{u}} }
 
 func (s secrets) write(_ int, e *entry, newest bool) error {
-	if e.promised = forEver; newest {
+	e.promised = forEver
+	if newest {
 		return errCannot
 	}
 	w := s.u.w

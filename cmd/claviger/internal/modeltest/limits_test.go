@@ -70,11 +70,15 @@ func (u *user) pins() (all []pin) {
 func (u *user) noteLoss(before []pin) {
 	r := &u.risk
 	r.confirmed = r.confirmed && r.pinLost
-	r.unguarded = r.unguarded && r.pinLost || u.w.past.unguarded
+	r.unguarded = (r.unguarded && r.pinLost) || u.w.past.unguarded
 	if !slices.Equal(before, u.pins()) {
-		r.pinLost, r.handoverLost = true, r.handoverLost || u.withoutPolicy && u.ownBuild == 0
+		r.pinLost = true
+		r.handoverLost = r.handoverLost || (u.withoutPolicy && u.ownBuild == 0)
 	}
-	r.disturbed, r.unlisted, u.stale, u.floor = true, true, true, 0
+	r.disturbed = true
+	r.unlisted = true
+	u.stale = true
+	u.floor = 0
 	if u.saved != nil {
 		u.saved.holder, u.saved.floor = "", 0
 	}
@@ -83,9 +87,10 @@ func (u *user) noteLoss(before []pin) {
 // noteRestore records that the data now comes from the last backup. Only an app returns to the backup's key version without help.
 func (u *user) noteRestore() {
 	r, then := &u.risk, u.saved.risk
-	r.restored, r.unlisted = r.restored || then.restored || then.moves != r.moves, true
+	r.restored = r.restored || then.restored || then.moves != r.moves
+	r.unlisted = true
 	r.earlyCopy = then.pinLost && then.moves > 0 && (then.moveUnseen || then.noRecord)
-	r.disturbed = r.disturbed || r.restored && !u.container
+	r.disturbed = r.disturbed || (r.restored && !u.container)
 	if r.restored {
 		r.noteMove(false, !then.moveUnseen)
 	}
@@ -99,8 +104,13 @@ func (r *risk) noteMove(signed, seen bool) {
 // noteOpened clears the risks that no longer apply once a restarted process has read all its data on a repaired cluster.
 func (u *user) noteOpened() {
 	if r := &u.risk; !u.w.past.unrepaired && !u.stale && len(u.entries) > 0 {
-		r.noRecord, r.pinLost, r.unguarded, r.moveUnseen = false, false, false, false
-		r.restored, r.earlyCopy, r.oneMap = false, false, false
+		r.noRecord = false
+		r.pinLost = false
+		r.unguarded = false
+		r.moveUnseen = false
+		r.restored = false
+		r.earlyCopy = false
+		r.oneMap = false
 		r.unlisted = r.unlisted && u.name == "inbox" // this program gets all versions, and does not report which it needs
 	}
 }
@@ -111,15 +121,17 @@ func (u *user) hasRecord(instance int) bool { return u.recorded && instance == 0
 // limitOfWrongKey returns the known limit that excuses a wrong key, or "" if there is none. These are the exceptions to property 1.
 func (u *user) limitOfWrongKey(instance int) limit {
 	r, noRecord := u.risk, !u.hasRecord(instance)
-	blind := r.unguarded || r.confirmed && u.w.past.journalGap
+	blind := r.unguarded || (r.confirmed && u.w.past.journalGap)
 	// Until the confirmation, a workload without records must be refused. An outdated record can agree with the outdated hold.
-	served := r.confirmed || u.recorded && instance == 0
+	served := r.confirmed || (u.recorded && instance == 0)
+	rootUnknown := u.w.past.twoRoots && u.w.past.journalGap && !u.pinned
+	unrecordedMoveLost := r.pinLost && r.moves > 0 && (noRecord || r.moveUnseen)
 	switch {
-	case noRecord && (r.pinLost && blind || u.w.past.twoRoots && u.w.past.journalGap && !u.pinned):
+	case noRecord && ((r.pinLost && blind) || rootUnknown):
 		return limitUnnoticed
 	case noRecord && r.restored:
 		return limitRestored
-	case r.pinLost && r.moves > 0 && (noRecord || r.moveUnseen) && (r.moveUnsigned && served || blind):
+	case unrecordedMoveLost && ((r.moveUnsigned && served) || blind):
 		return limitUnseenMove
 	case u.recorded && u.container && r.noRecord && r.pinLost && r.moves > 0:
 		return limitTampered
@@ -196,7 +208,9 @@ func (o *owner) retry() string {
 
 func (o *owner) opensWith(key string, reported bool) bool {
 	r := &o.risk
-	if !reported && o.guessing && o.hasRecord(0) && !r.oneMap && !r.moveUnseen && !r.movedEarly && !r.retiredUnlisted && !o.w.past.journalGap {
+	recordIsCurrent := o.hasRecord(0) && !r.oneMap && !r.moveUnseen && !r.movedEarly
+	clusterIsComplete := !r.retiredUnlisted && !o.w.past.journalGap
+	if !reported && o.guessing && recordIsCurrent && clusterIsComplete {
 		panic(failure{fmt.Errorf("%w: %s has a record, but reports another version than that of its data", errWrongKey, o.name)})
 	}
 	o.shutDown()
@@ -243,7 +257,7 @@ func (o *owner) keep(generation uint64) bool {
 
 func (o *owner) removeRecordNamedIn(refusal string) bool {
 	file := o.recordFile()
-	if file == "" || !o.risk.noRecord && !o.risk.movedEarly || !strings.Contains(refusal, strings.TrimSuffix(filepath.Base(file), ".a")) {
+	if file == "" || (!o.risk.noRecord && !o.risk.movedEarly) || !strings.Contains(refusal, strings.TrimSuffix(filepath.Base(file), ".a")) {
 		return false
 	}
 	o.w.count(countRemedy + "a removed record")
@@ -251,7 +265,7 @@ func (o *owner) removeRecordNamedIn(refusal string) bool {
 }
 
 func (o *owner) replaceRecord(candidates []api.Version) bool {
-	if r := o.risk; filepath.Base(o.recordFile()) != recordName || !r.noRecord && !r.movedEarly && !r.moveUnseen {
+	if r := o.risk; filepath.Base(o.recordFile()) != recordName || (!r.noRecord && !r.movedEarly && !r.moveUnseen) {
 		return false // without one of these causes, an outdated record is a defect
 	}
 	return o.keepIfDataOpens(o.pinnedVersion()) || slices.ContainsFunc(candidates, o.keepIfDataOpens)

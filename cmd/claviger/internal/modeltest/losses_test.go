@@ -97,7 +97,8 @@ func (w *world) recoverWithout(lostFiles string, from nodeCopy, admitted bool) {
 	w.nodes = must(restart(w.t.Context(), w.nodes.World, w.path("nodes"), slots, w.nodes.Memory(), quiet))
 	check(os.RemoveAll(w.path("nodes/kds-copy")))
 	w.copyNode()
-	if w.observe(); admitted && w.now != nil && !slices.ContainsFunc(w.holders(), isLostHolder) {
+	w.observe()
+	if admitted && w.now != nil && !slices.ContainsFunc(w.holders(), isLostHolder) {
 		check(errors.New("the recovery has not admitted its loss"))
 	}
 
@@ -204,7 +205,8 @@ func (u *user) changeRoot() bool {
 		return false
 	}
 	_ = u.open()
-	if u.shutDown(); !(operators{w}).setRoot(counter, root) {
+	u.shutDown()
+	if !(operators{w}).setRoot(counter, root) {
 		check(errors.New("the version does not get its root back"))
 	}
 	w.past.twoRoots = twoRoots
@@ -213,7 +215,8 @@ func (u *user) changeRoot() bool {
 
 func (w *world) restartWorkloads() {
 	for _, u := range w.users {
-		if u.shutDown(); !u.gone {
+		u.shutDown()
+		if !u.gone {
 			_ = u.start(0) // a later read shows the refusal
 		}
 	}
@@ -240,7 +243,9 @@ func (w *world) startOldBuild(code, key string) (err error) {
 // incomplete. Any other old build must offer its key again at once.
 func (w *world) postponeHandover(key string) {
 	for _, u := range w.users {
-		u.postponed = u.postponed || u.withoutPolicy && u.container && u.usesKey(key) && strings.Contains(u.logged(), "key list may be incomplete")
+		if !u.postponed && u.withoutPolicy && u.container && u.usesKey(key) {
+			u.postponed = strings.Contains(u.logged(), "key list may be incomplete")
+		}
 	}
 }
 
@@ -252,7 +257,8 @@ func (u *user) repeatPostponedHandover() {
 	u.ownBuild = u.firstBuild
 	err := u.offerAndSign()
 	u.shutDown()
-	if u.ownBuild = 0; err == nil && slices.ContainsFunc(u.pins(), func(p pin) bool { return p.handedOver }) {
+	u.ownBuild = 0
+	if err == nil && slices.ContainsFunc(u.pins(), func(p pin) bool { return p.handedOver }) {
 		u.postponed = false
 		u.w.count(countRemedy + "a postponed handover")
 	}

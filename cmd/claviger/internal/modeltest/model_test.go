@@ -108,7 +108,9 @@ func TestRareSequences(t *testing.T) {
 	wrapCryptsetup(t)
 	for count, text := range rareSequences {
 		done := tally{}
-		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[count] == 0 || done[countAudited] == 0 && !strings.HasPrefix(count, countLimit) {
+		err := play(t, parseSequence(t, text), done, nil)
+		endedEarly := done[countAudited] == 0 && !strings.HasPrefix(count, countLimit)
+		if err != nil || done[count] == 0 || endedEarly {
 			t.Errorf("%s: want %q: %v\n%s", text, count, err, done)
 		}
 	}
@@ -166,7 +168,8 @@ func playSeeds(t *testing.T, draw func(seed uint64) sequence, expected []string)
 			}
 		}
 	}
-	if t.Logf("%d sequences of %d steps:\n%s", *seeds, *length, done); t.Failed() || *seeds < fewSeeds || *onlyUser != "" {
+	t.Logf("%d sequences of %d steps:\n%s", *seeds, *length, done)
+	if t.Failed() || *seeds < fewSeeds || *onlyUser != "" {
 		return
 	}
 	if audited := uint64(done[countAudited]); audited*3 < *seeds*2 {
@@ -256,7 +259,7 @@ func expectedCounts() []string {
 			countRemedy+"a move to the reported version")
 	}
 	for _, kind := range stepKinds {
-		if _, rare := rareSequences[countStep+kind.name]; !rare && (kind.weight > 2 || kind.weight > 0 && *seeds >= manySeeds) {
+		if _, rare := rareSequences[countStep+kind.name]; !rare && (kind.weight > 2 || (kind.weight > 0 && *seeds >= manySeeds)) {
 			names = append(names, countStep+kind.name)
 		}
 	}
@@ -331,7 +334,8 @@ func stepNamed(name string) *stepKind {
 func mainUser(seed uint64) *userKind {
 	var all, pinned []*userKind
 	for i := range userKinds {
-		if all = append(all, &userKinds[i]); userKinds[i].pinned {
+		all = append(all, &userKinds[i])
+		if userKinds[i].pinned {
 			pinned = append(pinned, &userKinds[i])
 		}
 	}
@@ -366,7 +370,7 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 	}
 	var urn []*stepKind
 	for i, kind := range stepKinds {
-		if kind.always || random.IntN(2) > 0 && (!kind.rare || random.IntN(2) > 0) {
+		if kind.always || (random.IntN(2) > 0 && (!kind.rare || random.IntN(2) > 0)) {
 			urn = append(urn, slices.Repeat([]*stepKind{&stepKinds[i]}, kind.weight)...)
 		}
 	}
@@ -377,7 +381,9 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 			then := s[len(s)-1].kind.then
 			kind = stepNamed(then[random.IntN(len(then))])
 		}
-		if !drawn[kind.after] || kind.only != nil && !kind.only(user) || kind.ofUser != nil && len(s) < firstUser {
+		wrongWorkload := kind.only != nil && !kind.only(user)
+		tooEarly := kind.ofUser != nil && len(s) < firstUser
+		if !drawn[kind.after] || wrongWorkload || tooEarly {
 			continue
 		}
 		next := step{kind: kind}
@@ -386,7 +392,9 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 		} else if kind.ofCounter != nil {
 			next.number = []uint64{0, 1, 1, 1, 2, 3}[random.IntN(6)]
 		}
-		s, drawn[kind.name], drawn[kind.group] = append(s, next), true, true
+		s = append(s, next)
+		drawn[kind.name] = true
+		drawn[kind.group] = true
 	}
 	return s
 }
@@ -473,7 +481,8 @@ func play(t *testing.T, s sequence, done tally, logf func(string, ...any)) (err 
 			if w.past.unrepaired {
 				done[countDuringRepair]++
 			}
-			if done[countTried+next.kind.name]++; w.take(next) {
+			done[countTried+next.kind.name]++
+			if w.take(next) {
 				done[countStep+next.kind.name]++
 			}
 			synctest.Wait()

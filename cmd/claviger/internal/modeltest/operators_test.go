@@ -107,7 +107,10 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 		}
 		before := len(tried)
 		answers, retirement = nil, nil
-		skip := func(id string) { answers, tried["skip "+id] = append(answers, "--skip", id), true }
+		skip := func(id string) {
+			answers = append(answers, "--skip", id)
+			tried["skip "+id] = true
+		}
 		for _, q := range report.Questions {
 			if q.Kind == govern.RetireKeys && retire {
 				retirement = append(retirement, "--repeat", q.ID)

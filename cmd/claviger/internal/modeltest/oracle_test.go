@@ -87,7 +87,8 @@ func (w *world) user(name string) *user {
 	if u.withoutPolicy {
 		u.firstBuild, u.ownBuild, u.floor = w.builds.newest, w.builds.newest, 0
 	}
-	if u.risk.disturbed = w.past.losses > 0; w.past.unrepaired || slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderBuild }) {
+	u.risk.disturbed = w.past.losses > 0
+	if w.past.unrepaired || slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderBuild }) {
 		u.floor = 0 // docs/reference/key-versions.md: a name may then have data that the cluster does not know
 	}
 	check(os.Mkdir(u.dir, 0o700))
@@ -129,7 +130,9 @@ func (u *user) awaitNotice() {
 
 func (u *user) shutDown() {
 	u.stop()
-	u.notices, u.givenUp, u.stale = time.Time{}, 0, false
+	u.notices = time.Time{}
+	u.givenUp = 0
+	u.stale = false
 }
 
 func (u *user) moveMachine() bool {
@@ -157,7 +160,7 @@ func (u *user) addEntry(instance int) bool {
 	u.checkKeyOf(e, instance)
 	u.checkRootOf(e)
 	u.copyRecord()
-	u.risk.noRecord = u.risk.noRecord || instance > 0 && len(u.entries) == 0 // the first instance has not used the key yet
+	u.risk.noRecord = u.risk.noRecord || (instance > 0 && len(u.entries) == 0) // the first instance has not used the key yet
 	u.entries = append(u.entries, u.judged(e))
 	u.spy(u.entries[len(u.entries)-1:])
 	u.giveUp(func(e entry) bool { return e.under(u.givenUp) }) // a running process may still write under a version whose loss was accepted
@@ -224,7 +227,7 @@ func (u *user) askForHelp() error {
 	for u.w.live().Counter < u.w.past.highest && people.tryRotation(refusal) {
 		refusal = people.answer(refused)
 	}
-	if refusal == "" || u.w.past.twoRoots && u.limitOfRefusal(refusal) == "" && people.tryRoots(refused) {
+	if refusal == "" || (u.w.past.twoRoots && u.limitOfRefusal(refusal) == "" && people.tryRoots(refused)) {
 		return nil
 	}
 	return errors.New(refusal)
@@ -265,7 +268,8 @@ func (u *user) encryptAgain(signed bool) bool {
 	if signed || !u.isProject() {
 		u.risk.noteMove(signed, !signed)
 	}
-	if u.entries = next; !u.w.past.unrepaired {
+	u.entries = next
+	if !u.w.past.unrepaired {
 		u.floor = max(u.floor, version.Counter)
 	}
 	u.spy(u.entries)
@@ -281,7 +285,12 @@ func (u *user) signMoved(v api.Version) error {
 	}
 	command := []string{"key", "moved", policyName, "--generation", fmt.Sprint(v.Generation), "--counter", fmt.Sprint(v.Counter)}
 	for _, h := range u.w.holders() {
-		if u.owns(h) && !(u.twoMaps && h.Name == u.keys[1].name) && (h.Kind == api.HolderProgram && !u.isProject() || h.Kind == api.HolderNamed) {
+		if !u.owns(h) {
+			continue
+		}
+		ofSecondMap := u.twoMaps && h.Name == u.keys[1].name
+		movable := (h.Kind == api.HolderProgram && !u.isProject()) || h.Kind == api.HolderNamed
+		if !ofSecondMap && movable {
 			command = append(command, h.Kind+":"+h.Name)
 		}
 	}
@@ -311,12 +320,12 @@ func (u *user) signMovedTooEarly() bool {
 // owns reports whether a holder in the inventory belongs to this workload.
 func (u *user) owns(h api.PolicyHolder) bool {
 	name, _, _ := strings.Cut(h.Name, "@")
-	return slices.ContainsFunc(u.keys, func(k keyName) bool { return k.name == name }) || h.Kind == api.HolderStore && u.ownsStore(name)
+	return slices.ContainsFunc(u.keys, func(k keyName) bool { return k.name == name }) || (h.Kind == api.HolderStore && u.ownsStore(name))
 }
 
 // usesKey reports whether a key belongs to this workload. That includes the keys of its stores, whose names can change.
 func (u *user) usesKey(name string) bool {
-	return u.owns(api.PolicyHolder{Name: name}) || strings.HasPrefix(name, u.name+"/") || u.isProject() && strings.HasPrefix(name, "functions/store/")
+	return u.owns(api.PolicyHolder{Name: name}) || strings.HasPrefix(name, u.name+"/") || (u.isProject() && strings.HasPrefix(name, "functions/store/"))
 }
 
 // ownsStore reports whether a store holder belongs to this workload. A function host keeps its holder's id in projects.json.
@@ -363,12 +372,18 @@ func (u *user) noteRetirement(counter uint64, signed []api.PolicyHolder, unknown
 	}
 	if slices.ContainsFunc(signed, whole) {
 		u.shutDown() // it is gone, so it writes no more
-		if u.giveUp(func(entry) bool { return u.container }); !u.container {
+		u.giveUp(func(entry) bool { return u.container })
+		if !u.container {
 			u.dir = u.w.path(u.w.newName(u.name))
 		}
 	}
-	// The cluster knows no plain copies, and the docs say that they end with their version.
-	if s := u.saved; s != nil && (slices.Contains(backups, s.holder) || s.holder == "" && (s.counter != 0 && s.counter <= counter || slices.ContainsFunc(s.entries, ofRetiredKey))) {
+	s := u.saved
+	if s == nil {
+		return
+	}
+	// The cluster does not list plain file copies. As documented, they become unreadable when their version is retired.
+	needsRetiredKey := (s.counter != 0 && s.counter <= counter) || slices.ContainsFunc(s.entries, ofRetiredKey)
+	if slices.Contains(backups, s.holder) || (s.holder == "" && needsRetiredKey) {
 		u.saved = nil
 	}
 }
@@ -394,13 +409,16 @@ func (u *user) restoreBackup() bool {
 		return false
 	}
 	u.moveMachine()
-	u.entries, u.floor, u.dir = slices.Clone(u.saved.entries), u.saved.floor, u.w.path(u.w.newName(u.name))
+	u.entries = slices.Clone(u.saved.entries)
+	u.floor = u.saved.floor
+	u.dir = u.w.path(u.w.newName(u.name))
 	u.noteRestore()
 	u.risk.noRecord = u.saved.risk.noRecord
 	err := u.restore(u.saved.backupFile)
 	if u.w.closedForNow() {
 		u.verify()
-		if u.w.reopen(); err != nil {
+		u.w.reopen()
+		if err != nil {
 			u.shutDown()
 			u.dir = u.w.path(u.w.newName(u.name))
 			err = u.restore(u.saved.backupFile)
@@ -431,7 +449,9 @@ func (u *user) restoreMap(index int) bool {
 		}
 	}
 	u.noteRestore()
-	u.floor, u.risk.oneMap, u.risk.disturbed = 0, true, true
+	u.floor = 0
+	u.risk.oneMap = true
+	u.risk.disturbed = true
 	u.verify()
 	return true
 }
@@ -442,7 +462,8 @@ func (u *user) handOverToPolicy() bool {
 	if u.ownBuild < u.w.builds.oldest || !u.w.allowed().has(u.ownBuild) {
 		return false
 	}
-	if u.shutDown(); u.risk.disturbed && !u.verify() {
+	u.shutDown()
+	if u.risk.disturbed && !u.verify() {
 		return false
 	}
 	if !u.w.worked(u.offerAndSign()) {

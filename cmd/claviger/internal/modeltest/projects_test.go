@@ -99,7 +99,7 @@ func (p *project) startHost(instance int) (err error) {
 // start deploys the project if the host lacks the newest deployment. Only a project without data runs at a second host.
 func (p *project) start(instance int) error {
 	u, dir := p.u, p.u.instanceDir(instance)
-	if instance > 0 && (p.settings.Data != fnclient.DataNone || u.ownBuild != 0 || u.keyInStore && p.start(0) != nil) {
+	if instance > 0 && (p.settings.Data != fnclient.DataNone || u.ownBuild != 0 || (u.keyInStore && p.start(0) != nil)) {
 		return errCannot
 	}
 	if err := p.startHost(instance); err != nil {
@@ -107,7 +107,7 @@ func (p *project) start(instance int) error {
 	}
 	if p.deployed[dir] == p.sequence {
 		// This opens the store. A deployment with an unknown outcome may have failed, and is then repeated.
-		if _, err := p.send(instance, request{}); u.container && len(u.entries) > 0 || !errors.Is(err, fnclient.ErrProjectNotFound) {
+		if _, err := p.send(instance, request{}); (u.container && len(u.entries) > 0) || !errors.Is(err, fnclient.ErrProjectNotFound) {
 			return err
 		}
 	}
@@ -157,7 +157,9 @@ func (p *project) moveToNewHost() bool {
 	}
 	must(m.From.DeleteCopy(ctx, projectOwner, u.name, m.Old.Name))
 	u.shutDown()
-	u.dir, u.saved, p.sequence = u.instanceDir(1), nil, m.New.Sequence+1
+	u.dir = u.instanceDir(1)
+	u.saved = nil
+	p.sequence = m.New.Sequence + 1
 	return true
 }
 
@@ -198,7 +200,8 @@ func (p *project) send(instance int, r request) (answer []byte, err error) {
 }
 
 func (p *project) write(instance int, e *entry, newest bool) (err error) {
-	u, r := p.u, request{Name: e.name, Text: e.text, Stored: p.u.container, Encrypted: len(p.u.keys) > 1, Counter: p.counter}
+	u := p.u
+	r := request{Name: e.name, Text: e.text, Stored: p.u.container, Encrypted: len(p.u.keys) > 1, Counter: p.counter}
 	if newest && !r.Encrypted {
 		return errCannot // a store re-encrypts itself after a rotation
 	}
@@ -216,7 +219,8 @@ func (p *project) write(instance int, e *entry, newest bool) (err error) {
 		p.pinned = cmp.Or(u.pins()[0].counter, p.pinned)
 	}
 	e.promised, e.asked = max(e.promised, r.Counter), r.Counter
-	if e.version = (api.Version{Generation: api.FirstGeneration, Counter: r.Counter}); r.Stored || u.keyInStore {
+	e.version = api.Version{Generation: api.FirstGeneration, Counter: r.Counter}
+	if r.Stored || u.keyInStore {
 		e.version = api.Version{} // the store keeps all versions of the key
 	} else if r.Counter == 0 {
 		e.version = u.pinnedVersion()
@@ -267,7 +271,10 @@ func (p *project) backup(file string) (backupFile, error) {
 	if err := p.start(0); err != nil {
 		return backupFile{}, err
 	}
-	u, h, to, ctx := p.u, p.hosts[0], must(os.Create(file)), p.u.w.ctx()
+	u := p.u
+	h := p.hosts[0]
+	to := must(os.Create(file))
+	ctx := p.u.w.ctx()
 	defer to.Close()
 	m := backup.Manifest{Cluster: u.w.nodes.Pins.ClusterID, Constraint: u.constraint()}
 	if err := stores.WriteBackup(ctx, to, m, h.keys, u.logger(), func(w *backup.Writer) error { return h.Backup(ctx, w) }); err != nil {
@@ -277,7 +284,8 @@ func (p *project) backup(file string) (backupFile, error) {
 }
 
 func (p *project) restore(b backupFile) error {
-	if p.deployed[p.u.dir] = p.sequence; p.u.keyInStore { // the backup may have another setting of 'data'
+	p.deployed[p.u.dir] = p.sequence
+	if p.u.keyInStore { // the backup may have another setting of 'data'
 		p.sequence++
 	}
 	return p.u.restoreStores(b)
@@ -332,7 +340,8 @@ func (r *request) run(ctx context.Context, host engine.Host) (value []byte, err 
 		return nil, err
 	}
 	if r.Text != "" {
-		if value = []byte(r.Text); r.Encrypted {
+		value = []byte(r.Text)
+		if r.Encrypted {
 			value = encrypt(key, r.Text)
 		}
 		if r.Stored {
@@ -340,7 +349,8 @@ func (r *request) run(ctx context.Context, host engine.Host) (value []byte, err 
 		}
 		return value, err
 	}
-	if value = r.Sealed; r.Stored {
+	value = r.Sealed
+	if r.Stored {
 		value, _, err = host.KVGet(ctx, r.Name)
 	}
 	if r.Encrypted {

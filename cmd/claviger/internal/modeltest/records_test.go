@@ -206,7 +206,7 @@ func (r releasedRun) key() (key []byte, err error) {
 	u.withClient(func(cluster *client.Client) {
 		var now api.HoldReply
 		request := api.HoldRequest{Constraint: u.policy(), Holder: api.Holder{Kind: api.HolderProgram, Name: u.name}}
-		if now, err = cluster.Hold(u.w.ctx(), request); err == nil && (now.Unconfirmed || now.Hold.Counter == 0 && now.Offered != nil) {
+		if now, err = cluster.Hold(u.w.ctx(), request); err == nil && (now.Unconfirmed || (now.Hold.Counter == 0 && now.Offered != nil)) {
 			err = fmt.Errorf("key %s waits for the approvers", u.name)
 		}
 		if err == nil && now.Hold.Counter == 0 {

@@ -165,7 +165,7 @@ func (w *world) release() bool {
 
 // shutOut revokes all builds but the newest, after allowing a new one if necessary. The revoked builds become attackers.
 func (w *world) shutOut() bool {
-	if w.now == nil || w.builds.oldest == w.builds.newest && !w.release() {
+	if w.now == nil || (w.builds.oldest == w.builds.newest && !w.release()) {
 		return false
 	}
 	w.addThieves(w.builds.oldest, w.builds.newest-1)
@@ -244,7 +244,8 @@ func (w *world) closedForNow() bool {
 
 // reopen repairs the last loss, and enables all disabled versions.
 func (w *world) reopen() {
-	if w.repair(false); w.closedForNow() {
+	w.repair(false)
+	if w.closedForNow() {
 		check(w.sign("key", "enable", policyName))
 	}
 }
@@ -258,7 +259,8 @@ func (w *world) audit() {
 		u.verify()
 		u.moveMachine()
 		u.verify()
-		if u.spy(u.entries); u.pinned && !u.gone {
+		u.spy(u.entries)
+		if u.pinned && !u.gone {
 			u.addEntry(1)
 		}
 		u.restoreBackup()

@@ -125,7 +125,7 @@ func (u *user) spy(entries []entry) {
 // recovery loses the revocation, the secret stays protected only until the approvers confirm the policy.
 func (t *thief) mustNotRead(e entry) bool {
 	if e.promised == forEver {
-		return !t.letIn() || t.w.past.unrepaired && !t.w.past.unguarded
+		return !t.letIn() || (t.w.past.unrepaired && !t.w.past.unguarded)
 	}
 	return e.promised > t.upTo
 }

@@ -207,14 +207,19 @@ func (w *world) asOperator(args ...string) (string, error) {
 func (w *world) observe() {
 	before := w.now
 	now, err := w.people.Policy(w.ctx(), w.policy.String())
-	if w.now = nil; errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
+	w.now = nil
+	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		return
 	}
 	check(err)
-	w.now, w.past.highest = &now, max(w.past.highest, now.Counter)
+	w.now = &now
+	w.past.highest = max(w.past.highest, now.Counter)
 	for counter := uint64(1); counter <= now.Counter; counter++ {
 		root, known := w.past.roots[counter]
-		w.past.roots[counter], w.past.twoRoots = now.RootOf(counter), w.past.twoRoots || known && root != now.RootOf(counter)
+		w.past.roots[counter] = now.RootOf(counter)
+		if known && root != now.RootOf(counter) {
+			w.past.twoRoots = true
+		}
 	}
 	if before != nil && before.Counter == now.Counter {
 		return
@@ -242,7 +247,8 @@ func (w *world) document(b builds) *govern.Document {
 	for build := b.oldest; build <= b.newest; build++ {
 		for _, kind := range append([]*userKind{{image: guestImage}}, w.cast...) {
 			if code := strings.TrimSuffix(w.imageOf(kind, build).Constraint(), " SEC:STALE"); !named[code] {
-				named[code], d.Allow = true, append(d.Allow, must(govern.AlternativeOf(must(userinput.ParseConstraint("the image", code)))))
+				named[code] = true
+				d.Allow = append(d.Allow, must(govern.AlternativeOf(must(userinput.ParseConstraint("the image", code)))))
 			}
 		}
 	}

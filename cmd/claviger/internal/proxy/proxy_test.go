@@ -27,14 +27,16 @@ type fakeProject struct {
 }
 
 func (p *fakeProject) Call(_ context.Context, _ string, args []byte) (client.Result, error) {
-	if p.calls.Add(1); p.hold != nil {
+	p.calls.Add(1)
+	if p.hold != nil {
 		<-p.hold
 	}
 	return client.Result{Value: args}, p.err
 }
 
 func (p *fakeProject) Fetch(r *http.Request) (*client.Response, error) {
-	if p.calls.Add(1); p.err != nil {
+	p.calls.Add(1)
+	if p.err != nil {
 		return nil, p.err
 	}
 	body, _ := io.ReadAll(r.Body)
@@ -163,7 +165,8 @@ func TestCallsAtOnceAreBounded(t *testing.T) {
 		synctest.Wait()
 		held := p.calls.Load()
 		close(p.hold)
-		if synctest.Wait(); held != maxCalls || p.calls.Load() != maxCalls+1 {
+		synctest.Wait()
+		if held != maxCalls || p.calls.Load() != maxCalls+1 {
 			t.Errorf("%d concurrent calls and %d in total, want %d and one more", held, p.calls.Load(), maxCalls)
 		}
 	})

@@ -27,16 +27,29 @@ func TestBenchVerify(t *testing.T) {
 		t.Fatalf("got %d rows, %d rounds and %d scaling results; want %d, at least %d, and 3", len(b.Rows), b.Rounds, len(b.Scaling), len(want), minRounds)
 	}
 	for _, m := range b.Rows {
-		if m.Checks != want[m.Name] || m.Median <= 0 || m.RatioLow <= 0 || m.Ratio < m.RatioLow || m.RatioHigh < m.Ratio || m.Floors <= 0 {
-			t.Errorf("%+v", m)
+		if m.Checks != want[m.Name] {
+			t.Errorf("%s has %d signature checks, want %d", m.Name, m.Checks, want[m.Name])
 		}
-		if floor := m.Name == b.Rows[0].Name; floor && m.Ratio != 1 || !floor && (m.Reach == 0 || m.Allocs < 1 || m.Bytes < 1) {
-			t.Errorf("%+v", m)
+		if m.Median <= 0 || m.RatioLow <= 0 || m.Floors <= 0 {
+			t.Errorf("row = %+v, want a positive Median, RatioLow and Floors", m)
+		}
+		if m.Ratio < m.RatioLow || m.RatioHigh < m.Ratio {
+			t.Errorf("row = %+v, want Ratio between RatioLow and RatioHigh", m)
+		}
+		isBaseline := m.Name == b.Rows[0].Name
+		if isBaseline && m.Ratio != 1 {
+			t.Errorf("ratio of the baseline = %v, want 1", m.Ratio)
+		}
+		if !isBaseline && (m.Reach == 0 || m.Allocs < 1 || m.Bytes < 1) {
+			t.Errorf("row = %+v, want a target ratio and allocations", m)
 		}
 	}
 	for _, s := range b.Scaling {
-		if s.Cores < 1 || s.One <= 0 || s.All <= 0 || s.Ratio <= 0 || s.Best <= 0 {
-			t.Errorf("%+v", s)
+		if s.Cores < 1 {
+			t.Errorf("scaling = %+v, want at least one core", s)
+		}
+		if s.One <= 0 || s.All <= 0 || s.Ratio <= 0 || s.Best <= 0 {
+			t.Errorf("scaling = %+v, want only positive figures", s)
 		}
 	}
 	// A cold verification allocates more than one with cached collateral, which allocates more than one with a cached platform.
@@ -63,7 +76,13 @@ func TestSummarizeRounds(t *testing.T) {
 	t.Parallel()
 	floor := []float64{100, 200, 100, 100, 100}
 	m := summarizeRounds(&benchCase{name: "x", checks: 3, targetRatio: 1.3}, []float64{330, 660, 330, 330, 9000}, floor)
-	if m.Ratio < 1.0999 || m.Ratio > 1.1001 || m.Floors < 3.2999 || m.Floors > 3.3001 || m.Median != 330 || m.Reach != 1.3 {
-		t.Errorf("%+v", m)
+	if m.Ratio < 1.0999 || m.Ratio > 1.1001 {
+		t.Errorf("Ratio = %v, want 1.1", m.Ratio)
+	}
+	if m.Floors < 3.2999 || m.Floors > 3.3001 {
+		t.Errorf("Floors = %v, want 3.3", m.Floors)
+	}
+	if m.Median != 330 || m.Reach != 1.3 {
+		t.Errorf("Median = %v and Reach = %v, want 330 and 1.3", m.Median, m.Reach)
 	}
 }

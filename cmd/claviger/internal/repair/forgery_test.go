@@ -128,7 +128,8 @@ func TestEditedJournalChoosesNoRoot(t *testing.T) {
 				s.lose(false, func() { s.agree(line); before = s.key("new", counter) })
 				clitest.Write(s.t, "edited", rewrite("alice.journal", func(e *journal.Entry) { e.Done, e.Epoch, e.RootID = true, 1, api.ID{} }))
 				s.repair("acme/shop --with edited" + both)
-				if s.repair("acme/shop" + both); before == "" || s.key("new", counter) != before {
+				s.repair("acme/shop" + both)
+				if before == "" || s.key("new", counter) != before {
 					s.t.Errorf("the repaired version gives a different key; the policy's roots are %v", s.inCluster().Roots)
 				}
 			})

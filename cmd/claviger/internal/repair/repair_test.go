@@ -140,7 +140,8 @@ func TestRotationByHandTakesTheLostRoot(t *testing.T) {
 		var before string
 		s.lose(false, func() { s.agree("key rotate acme/shop"); before = s.key("new", 2) })
 		s.expect(1, "key rotate acme/shop --generation 2"+both, "claviger repair")
-		if s.agree("key rotate acme/shop"); s.key("new", 2) != before {
+		s.agree("key rotate acme/shop")
+		if s.key("new", 2) != before {
 			s.t.Error("the repeated rotation gives a different key for version 1.2")
 		}
 		s.run("key rotate acme/shop"+both, "key version 3 is derived from the root of generation 2")
@@ -172,7 +173,8 @@ func TestOtherRootOfALiveCounterIsAQuestion(t *testing.T) {
 		if len(r.Steps) > 0 || len(r.Questions) != 1 {
 			s.t.Fatalf("report = %+v, want no step and one question", r)
 		}
-		if s.repair("acme/shop --repeat " + r.Questions[0].ID.String() + both); s.key("new", 2) != before || !s.repair("acme/shop"+both).Complete {
+		s.repair("acme/shop --repeat " + r.Questions[0].ID.String() + both)
+		if s.key("new", 2) != before || !s.repair("acme/shop"+both).Complete {
 			s.t.Error("after --repeat, want the original key of version 1.2 and a complete repair")
 		}
 	})

@@ -152,7 +152,8 @@ func (s *site) agree(line string) {
 		Done              bool
 	}
 	check(json.Unmarshal([]byte(s.run(line+" --json --key alice")), &step))
-	if s.policy = step.Policy; !step.Done {
+	s.policy = step.Policy
+	if !step.Done {
 		s.run(fmt.Sprintf("policy approve %s --proposal %s --key bob", step.Policy, step.Statement))
 	}
 }

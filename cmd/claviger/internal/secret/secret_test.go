@@ -57,7 +57,7 @@ func TestValues(t *testing.T) {
 		} else {
 			stored, said = string(v.bytes), strings.Join(v.notes, "\n")
 		}
-		if stored != c.stored || !strings.Contains(said, c.said) || c.said == "" && said != "" {
+		if stored != c.stored || !strings.Contains(said, c.said) || (c.said == "" && said != "") {
 			t.Errorf("%s: stores %q with the message %q, want %q and %q", name, stored, said, c.stored, c.said)
 		}
 	}
