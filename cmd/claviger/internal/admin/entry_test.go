@@ -70,9 +70,9 @@ func TestAllowingARevokedBuildWarns(t *testing.T) {
 		"a new image":                             {build("03", "bb"), 0},
 		"the current image on another machine":    {build("02", "cc"), 0},
 	} {
-		says := warnOfRevokedBuilds(history, &govern.Document{Allow: entries{kept, c.added}})
-		if len(says) != c.warnings {
-			t.Errorf("allow %s: warnings = %q, want %d", name, says, c.warnings)
+		remarks := warnOfRevokedBuilds(history, &govern.Document{Allow: entries{kept, c.added}})
+		if len(remarks) != c.warnings {
+			t.Errorf("allow %s: warnings = %q, want %d", name, remarks, c.warnings)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-type people = []governtest.Person
+type signerList = []governtest.Person
 
 func enclaveEntry(digit string) govern.Alternative {
 	return govern.Alternative{SGX: &govern.SGX{Enclave: strings.Repeat(digit, 64)}}
@@ -52,13 +52,13 @@ func signStatement(t *testing.T, st *govern.Statement, by ...governtest.Person) 
 type waitingCase struct {
 	name             string
 	waiting, next    govern.Statement
-	rejectedBy       people // who has rejected the waiting proposal
-	earlier, signers people // who has already signed the next statement, and who signs it now
-	want, wantStrict string // results of checkOutcome; wantStrict defaults to want
+	rejectedBy       signerList // who has rejected the waiting proposal
+	earlier, signers signerList // who has already signed the next statement, and who signs it now
+	want, wantStrict string     // results of checkOutcome; wantStrict defaults to want
 }
 
-// outcome returns "refused", "warned", "listed" or "unaffected".
-func (c waitingCase) outcome(t *testing.T, strictness Strictness) string {
+// checkOutcome returns "refused", "warned", "listed" or "unaffected".
+func (c waitingCase) checkOutcome(t *testing.T, strictness Strictness) string {
 	t.Helper()
 	proposer := governtest.New(1)
 	creation := signStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: api.ID{1}, Document: exampleDocument()}, proposer)
@@ -110,9 +110,9 @@ func (c waitingCase) outcome(t *testing.T, strictness Strictness) string {
 
 func TestWaitingRevocationsAreProtected(t *testing.T) {
 	t.Parallel()
-	alice := people{governtest.New(1)}
-	bob := people{governtest.New(2)}
-	twoOthers := people{governtest.New(3), governtest.New(4)}
+	alice := signerList{governtest.New(1)}
+	bob := signerList{governtest.New(2)}
+	twoOthers := signerList{governtest.New(3), governtest.New(4)}
 	revoke := exampleChange(func(d *govern.Document) { d.Allow = d.Allow[1:] })
 	revokeOther := exampleChange(func(d *govern.Document) { d.Allow = d.Allow[:1] })
 	revokeBoth := exampleChange(func(d *govern.Document) { d.Allow = nil })
@@ -158,10 +158,10 @@ func TestWaitingRevocationsAreProtected(t *testing.T) {
 		{name: "it has expired", waiting: expired, next: rotate, signers: alice, want: "unaffected"},
 		{name: "the statement was overtaken", waiting: revoke, next: overtaken, signers: alice, want: "unaffected"},
 	} {
-		if got := c.outcome(t, RefuseEnding); got != c.want {
+		if got := c.checkOutcome(t, RefuseEnding); got != c.want {
 			t.Errorf("%s: outcome = %s, want %s", c.name, got, c.want)
 		}
-		if got, want := c.outcome(t, RefuseAny), cmp.Or(c.wantStrict, c.want); got != want {
+		if got, want := c.checkOutcome(t, RefuseAny), cmp.Or(c.wantStrict, c.want); got != want {
 			t.Errorf("%s: strict outcome = %s, want %s", c.name, got, want)
 		}
 	}

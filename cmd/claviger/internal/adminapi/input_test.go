@@ -20,25 +20,25 @@ import (
 
 func TestEveryRouteNeedsTheTokenAndRefusesBrowsers(t *testing.T) {
 	c := &caller{t: t, handler: new(server).newHandler(loopback.Guard{Token: testToken, OverTCP: true})}
-	fill := strings.NewReplacer("{team}", "acme", "{name}", "shop", "{hash}", measurement("any"))
-	for name := range operations() {
+	fill := strings.NewReplacer("{team}", "acme", "{name}", "shop", "{hash}", measurementOf("any"))
+	for name := range listOperations() {
 		method, path, _ := strings.Cut(fill.Replace(name), " ")
 		for _, wrong := range []string{"", "Bearer", "Bearer ", "Bearer " + testToken + "x", "Basic " + testToken, testToken} {
-			c.send(method, path, "", "Authorization", wrong).wantProblem("401 wrong_token")
+			c.sendRequest(method, path, "", "Authorization", wrong).wantProblem("401 wrong_token")
 		}
-		c.send(method, path, "", "Origin", "https://page.example").wantProblem("403 browser_refused")
-		c.send(http.MethodOptions, path, "", "Origin", "null").wantProblem("403 browser_refused")
-		c.send(method, path, "", "Sec-Fetch-Site", "none").wantProblem("403 browser_refused")
-		c.send(method, path, "", "Host", "page.example:7420").wantProblem("421 wrong_host")
-		c.send(http.MethodDelete, path, "", "Authorization", "bearer "+testToken).wantProblem("405 wrong_method")
+		c.sendRequest(method, path, "", "Origin", "https://page.example").wantProblem("403 browser_refused")
+		c.sendRequest(http.MethodOptions, path, "", "Origin", "null").wantProblem("403 browser_refused")
+		c.sendRequest(method, path, "", "Sec-Fetch-Site", "none").wantProblem("403 browser_refused")
+		c.sendRequest(method, path, "", "Host", "page.example:7420").wantProblem("421 wrong_host")
+		c.sendRequest(http.MethodDelete, path, "", "Authorization", "bearer "+testToken).wantProblem("405 wrong_method")
 	}
-	c.approve("").wantProblem("404 no_route")
+	c.approveStatement("").wantProblem("404 no_route")
 }
 
 func TestBadRequests(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 1, func(s *site) {
-		replacement := s.replacement(document("new"))
+	withCluster(t, 1, func(s *testCluster) {
+		replacement := s.replacementRequest(documentAllowing("new"))
 		for body, cause := range map[string]string{
 			"":                                    "empty",
 			`[]`:                                  "object",
@@ -54,48 +54,48 @@ func TestBadRequests(t *testing.T) {
 			`{"rotate": true, "expires": "soon"}`: "date",
 			`{"allow": ""}`:                       "allow",
 			"{\"allow\": \"caf\xe9\"}":            "UTF-8",
-			toJSON(object{"allow": measurement("x")}):        "prefix",
-			toJSON(object{"document": document()}):           "needs after",
+			toJSON(object{"allow": measurementOf("x")}):      "prefix",
+			toJSON(object{"document": documentAllowing()}):   "needs after",
 			strings.Replace(replacement, "allow", "alow", 1): "alow",
 			strings.Replace(replacement, "shop", "other", 1): "the path names",
 		} {
-			s.alice.preview(body).wantProblem("400 invalid").wantIn("detail", cause)
+			s.alice.previewChange(body).wantProblem("400 invalid").wantFieldContains("detail", cause)
 		}
 		for _, path := range []string{
-			"/v1/teams/Acme", shop + "?id=", shop + "?cursor=x", shop + "/audit?cursor=x", shop + "/audit?cursor=&cursor=",
-			shop + "/statements/null", "/v1/policies/acme/other?id=" + s.policyID,
+			"/v1/teams/Acme", shopPath + "?id=", shopPath + "?cursor=x", shopPath + "/audit?cursor=x", shopPath + "/audit?cursor=&cursor=",
+			shopPath + "/statements/null", "/v1/policies/acme/other?id=" + s.policyID,
 		} {
 			s.alice.get(path).wantProblem("400 invalid")
 		}
-		for _, path := range []string{"/v1/teams/none", "/v1/policies/acme/none", "/v1/policies/acme/none/audit", shop + "?id=" + measurement("x")} {
+		for _, path := range []string{"/v1/teams/none", "/v1/policies/acme/none", "/v1/policies/acme/none/audit", shopPath + "?id=" + measurementOf("x")} {
 			s.alice.get(path).wantProblem("404 not_found")
 		}
-		s.alice.preview(revoke("never")).wantProblem("422 not_listed")
-		s.alice.preview(toJSON(object{"create": document()})).wantProblem("409 exists")
+		s.alice.previewChange(revokeRequest("never")).wantProblem("422 not_listed")
+		s.alice.previewChange(toJSON(object{"create": documentAllowing()})).wantProblem("409 exists")
 
-		atLimit := rotate + strings.Repeat(" ", maxBody-len(rotate))
-		s.alice.preview(atLimit + " ").wantProblem("413 too_large")
-		approval := shop + "/statements/" + s.alice.plan(atLimit) + "/approve"
+		atLimit := rotateRequest + strings.Repeat(" ", maxBody-len(rotateRequest))
+		s.alice.previewChange(atLimit + " ").wantProblem("413 too_large")
+		approval := shopPath + "/statements/" + s.alice.planChange(atLimit) + "/approve"
 		s.alice.post(approval, `{"dry_run": true}`).wantProblem("400 invalid")
 		s.alice.post(approval+"?dry_run=1", "").wantProblem("400 invalid")
-		s.alice.get(shop).want("open", "[]")
+		s.alice.get(shopPath).wantField("open", "[]")
 	})
 }
 
 func TestBodiesAsProgramsWriteThem(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 1, func(s *site) {
-		d := document("new")
+	withCluster(t, 1, func(s *testCluster) {
+		d := documentAllowing("new")
 		d.Policy = "acme/other"
 		d.Writers[0] += " 🔑"
-		hash := measurement("pcr")
+		hash := measurementOf("pcr")
 		d.Allow = append(d.Allow, govern.Alternative{
 			SNP:  &govern.SNP{Measurement: hash + hash[:32], Processors: []string{"genoa"}},
 			PCRs: &govern.PCRs{4: hash, 8: hash, 9: hash, 11: hash, 12: hash},
 		})
 		const plans = "/v1/policies/acme/other/plans"
 		plain := toJSON(object{"create": d})
-		want := s.alice.post(plans, plain).want("document.allow.1.pcrs.11", hash).field("statement")
+		want := s.alice.post(plans, plain).wantField("document.allow.1.pcrs.11", hash).fieldAt("statement")
 		escaped := strings.NewReplacer("/", `\/`, "🔑", `\ud83d\udd11`).Replace(plain)
 		for _, body := range []string{
 			escaped,
@@ -103,17 +103,17 @@ func TestBodiesAsProgramsWriteThem(t *testing.T) {
 			"\xff\xfe" + strings.Join(strings.Split(escaped, ""), "\x00") + "\x00", // UTF-16, as Windows PowerShell saves it
 			toJSON(object{"create": d, "document": nil, "allow": nil, "after": nil, "rotate": false, "include": []string{}}),
 		} {
-			s.alice.post(plans, body).want("statement", want)
+			s.alice.post(plans, body).wantField("statement", want)
 		}
 	})
 }
 
 func TestSecretsArriveIntactAndReachNoLog(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 1, func(s *site) {
+	withCluster(t, 1, func(s *testCluster) {
 		var responses strings.Builder
 		put := func(content string) response {
-			r := s.writer.post(shop+"/secrets", `{"name": "db", `+content+`}`)
+			r := s.writer.post(shopPath+"/secrets", `{"name": "db", `+content+`}`)
 			responses.WriteString(r.body)
 			return r
 		}
@@ -124,7 +124,7 @@ func TestSecretsArriveIntactAndReachNoLog(t *testing.T) {
 			`"fields": {"DB_USER": "<hunter2>"}`:  `{"DB_USER":"<hunter2>"}`,
 			`"value": ` + toJSON(largest):         largest,
 		} {
-			put(content).want("name", "db")
+			put(content).wantField("name", "db")
 			if got := string(must(s.readSecret("new", "db")).Value); got != want {
 				s.t.Errorf("%.60s has stored %.60q, want %.60q", content, got, want)
 			}
@@ -136,7 +136,7 @@ func TestSecretsArriveIntactAndReachNoLog(t *testing.T) {
 			put(content).wantProblem("400 invalid")
 		}
 		put(`"value": ` + toJSON(largest+"x")).wantProblem("413 too_large")
-		s.writer.get(shop+"/secrets").want("secrets.0.version", 4)
+		s.writer.get(shopPath+"/secrets").wantField("secrets.0.version", 4)
 
 		for place, text := range map[string]string{"log": s.log.String(), "journal": readOrEmpty("writer.journal"), "responses": responses.String()} {
 			if text == "" || strings.Contains(text, "hunter2") {
@@ -152,7 +152,7 @@ func TestServerRefusesToStart(t *testing.T) {
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	clitest.Write(t, "alice", string(pem.EncodeToMemory(must(ssh.MarshalPrivateKey(private, "")))))
 	clitest.Write(t, "locked", string(pem.EncodeToMemory(must(ssh.MarshalPrivateKeyWithPassphrase(private, "", []byte("phrase"))))))
-	check(os.Mkdir("alice.journal", 0o700))
+	panicOnError(os.Mkdir("alice.journal", 0o700))
 	for flags, cause := range map[string]string{
 		"--key alice --key bob":   "two approvers",
 		"--key missing":           "missing does not exist",

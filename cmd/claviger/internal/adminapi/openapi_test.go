@@ -34,7 +34,7 @@ var compiledSchemas = sync.OnceValue(func() map[string]*jsonschema.Schema {
 	const location = "urn:claviger:openapi"
 	compiler := jsonschema.NewCompiler()
 	compiler.AssertFormat()
-	check(compiler.AddResource(location, spec))
+	panicOnError(compiler.AddResource(location, spec))
 	schemas := map[string]*jsonschema.Schema{}
 	for name := range objectAt(spec, "components", "schemas") {
 		ref := "#/components/schemas/" + name
@@ -75,8 +75,8 @@ func objectAt(v any, path ...string) object {
 	return o
 }
 
-// validate checks a value against the schema of a media type object.
-func validate(media object, value any) error {
+// validateAgainstSchema checks a value against the schema of a media type object.
+func validateAgainstSchema(media object, value any) error {
 	ref, _ := valueAt(media, "schema", "$ref").(string)
 	if ref == "" {
 		return fmt.Errorf("openapi.json has no schema in %v", media)
@@ -98,7 +98,7 @@ func checkAgainstOpenAPI(t *testing.T, r *http.Request, w *httptest.ResponseReco
 	} else if status := fmt.Sprint(valueAt(body, "status")); status != strconv.Itoa(w.Code) {
 		t.Errorf("%s %s: the HTTP status is %d, but the body says %s", r.Method, r.URL, w.Code, status)
 	}
-	if err := validate(objectAt(content, w.Header().Get("Content-Type")), body); err != nil {
+	if err := validateAgainstSchema(objectAt(content, w.Header().Get("Content-Type")), body); err != nil {
 		t.Errorf("%s %s: the response does not match openapi.json: %v\n%s", r.Method, r.URL, err, w.Body)
 	}
 }
@@ -112,8 +112,8 @@ func operationOf(r *http.Request) object {
 	return nil
 }
 
-// operations returns the operations of openapi.json by their method and path.
-func operations() map[string]object {
+// listOperations returns the operations of openapi.json by their method and path.
+func listOperations() map[string]object {
 	all := map[string]object{}
 	for path, item := range objectAt(spec, "paths") {
 		for method, operation := range objectAt(item) {
@@ -124,14 +124,14 @@ func operations() map[string]object {
 }
 
 func TestOpenAPIHasEveryRouteWithValidExamples(t *testing.T) {
-	all := operations()
+	all := listOperations()
 	if len(all) != len(routes)+1 {
 		t.Errorf("openapi.json has %d operations, want %d routes and itself", len(all), len(routes))
 	}
 	for _, rt := range routes {
 		name := rt.method + " " + rt.path
 		success := objectAt(all[name], "responses", "200", "content", "application/json")
-		if err := validate(success, success["example"]); err != nil {
+		if err := validateAgainstSchema(success, success["example"]); err != nil {
 			t.Errorf("%s: the response's example: %v", name, err)
 		}
 		body := objectAt(all[name], "requestBody", "content", "application/json")
@@ -140,13 +140,13 @@ func TestOpenAPIHasEveryRouteWithValidExamples(t *testing.T) {
 			t.Errorf("%s has %d examples of a body; takes a body: %t", name, len(examples), rt.body)
 		}
 		for title, example := range examples {
-			if err := validate(body, valueAt(example, "value")); err != nil {
+			if err := validateAgainstSchema(body, valueAt(example, "value")); err != nil {
 				t.Errorf("%s: the example %s: %v", name, title, err)
 			}
 		}
 	}
 	failure := objectAt(spec, "components", "responses", "Problem", "content", httpserver.ProblemType)
-	if err := validate(failure, failure["example"]); err != nil {
+	if err := validateAgainstSchema(failure, failure["example"]); err != nil {
 		t.Errorf("the example of an error: %v", err)
 	}
 }

@@ -17,83 +17,85 @@ import (
 
 func TestApprovingAgainRotatesOnce(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 1, func(s *site) {
-		hash := s.alice.plan(rotate)
+	withCluster(t, 1, func(s *testCluster) {
+		hash := s.alice.planChange(rotateRequest)
 		var callers sync.WaitGroup
 		for range 3 {
-			callers.Go(func() { s.alice.approve(hash).wantIn("state", "waiting").wantIn("missing", "1") })
+			callers.Go(func() {
+				s.alice.approveStatement(hash).wantFieldContains("state", "waiting").wantFieldContains("missing", "1")
+			})
 		}
 		callers.Wait()
 
 		s.loseAnswersOnceJournalHas("bob.journal", string(govern.RotateKeys))
-		s.bob.approve(hash).wantProblem("504 outcome_unknown")
+		s.bob.approveStatement(hash).wantProblem("504 outcome_unknown")
 		s.network.LoseAnswersIf(nil)
-		s.alice.get(shop).want("counter", 2)
+		s.alice.get(shopPath).wantField("counter", 2)
 
-		restarted := s.serve(serveFlags{keys: []string{"bob"}})
+		restarted := s.startServer(serveFlags{keys: []string{"bob"}})
 		for _, c := range []*caller{s.bob, s.alice, restarted} {
-			c.approve(hash).want("state", "applied").want("signed", nil)
+			c.approveStatement(hash).wantField("state", "applied").wantField("signed", nil)
 		}
-		s.alice.approve(s.policyID).want("state", "applied")
-		s.alice.get(shop).want("counter", 2)
+		s.alice.approveStatement(s.policyID).wantField("state", "applied")
+		s.alice.get(shopPath).wantField("counter", 2)
 
 		const size = 32 << 10 // more than any other request has
 		s.network.LoseAnswersIf(func(sent int64) bool { return sent > size })
-		s.writer.post(shop+"/secrets", toJSON(object{"name": "db", "base64": make([]byte, size)})).wantProblem("504 outcome_unknown")
+		s.writer.post(shopPath+"/secrets", toJSON(object{"name": "db", "base64": make([]byte, size)})).wantProblem("504 outcome_unknown")
 	})
 }
 
 // Each node restarts in turn, as in a rolling update. One of them is the leader, and one is the only node in the cluster file.
 func TestServerOutlivesEveryNode(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 3, func(s *site) {
+	withCluster(t, 3, func(s *testCluster) {
 		for _, slot := range simcluster.Slots {
-			hash := s.alice.plan(rotate)
-			check(s.nodes.Kill(slot))
-			s.alice.approve(hash).want("state", "waiting")
-			s.bob.preview(revoke("old")).want("loses_incomplete", true)
-			s.bob.get(shop+"/audit").wantIn("gaps", "node_silent")
-			check(s.nodes.Start(s.t.Context(), slot))
+			hash := s.alice.planChange(rotateRequest)
+			panicOnError(s.nodes.Kill(slot))
+			s.alice.approveStatement(hash).wantField("state", "waiting")
+			s.bob.previewChange(revokeRequest("old")).wantField("loses_incomplete", true)
+			s.bob.get(shopPath+"/audit").wantFieldContains("gaps", "node_silent")
+			panicOnError(s.nodes.Start(s.t.Context(), slot))
 			must(s.nodes.AwaitVoters(s.t.Context(), 3))
-			s.bob.approve(hash).want("state", "applied")
+			s.bob.approveStatement(hash).wantField("state", "applied")
 		}
-		s.alice.get(shop).want("counter", 4)
+		s.alice.get(shopPath).wantField("counter", 4)
 	})
 }
 
 func TestRestoreWhileTheServerRuns(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 1, func(s *site) {
+	withCluster(t, 1, func(s *testCluster) {
 		slots := simcluster.Slots[:1]
-		check(s.nodes.Kill(slots[0]))
-		s.alice.get(shop).wantProblem("503 unavailable")
-		check(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
+		panicOnError(s.nodes.Kill(slots[0]))
+		s.alice.get(shopPath).wantProblem("503 unavailable")
+		panicOnError(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
 		s.nodes = must(simcluster.Restart(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 
-		earlier := s.alice.plan(allow("next")) // it follows the statement that the restore makes the last one again
-		s.agree(revoke("old"))
-		check(s.nodes.Kill(slots[0]))
-		check(os.Rename("copy", "nodes/kds-copy"))
+		earlier := s.alice.planChange(allowRequest("next")) // it follows the statement that the restore makes the last one again
+		s.planAndApprove(revokeRequest("old"))
+		panicOnError(s.nodes.Kill(slots[0]))
+		panicOnError(os.Rename("copy", "nodes/kds-copy"))
 		s.nodes = must(simcluster.RestartWithLoss(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 
-		s.alice.get("/v1/status").want("epoch", 3)
-		s.alice.get(shop).want("document.allow.0.sgx.enclave", measurement("old"))
-		s.alice.approve(earlier).wantProblem("409 stale")
-		s.bob.preview(rotate).wantProblem("409 journal_ahead")
-		s.alice.preview(rotate).wantProblem("409 unconfirmed") // her journal does not show that the revocation was applied
+		s.alice.get("/v1/status").wantField("epoch", 3)
+		s.alice.get(shopPath).wantField("document.allow.0.sgx.enclave", measurementOf("old"))
+		s.alice.approveStatement(earlier).wantProblem("409 stale")
+		s.bob.previewChange(rotateRequest).wantProblem("409 journal_ahead")
+		s.alice.previewChange(rotateRequest).wantProblem("409 unconfirmed") // her journal does not show that the revocation was applied
 		s.runCommand("repair acme/shop --key alice --key bob")
-		s.alice.preview(revoke("old")).want("state", "unchanged")
+		s.alice.previewChange(revokeRequest("old")).wantField("state", "unchanged")
 	})
 }
 
 func TestBrokenJournalWarnsEachCallerAndBlocksNoRevocation(t *testing.T) {
 	testtier.Long(t)
-	onSite(t, 1, func(s *site) {
-		check(os.Mkdir("bob.journal", 0o700))
+	withCluster(t, 1, func(s *testCluster) {
+		panicOnError(os.Mkdir("bob.journal", 0o700))
 		for _, image := range []string{"old", "new"} {
-			hash := s.alice.plan(revoke(image))
-			s.alice.approve(hash).want("warnings", "[]")
-			s.bob.approve(hash).want("state", "applied").wantIn("warnings", "the journal was not written")
+			hash := s.alice.planChange(revokeRequest(image))
+			s.alice.approveStatement(hash).wantField("warnings", "[]")
+			s.bob.approveStatement(hash).wantField("state", "applied").wantFieldContains("warnings", "the journal was not written")
 		}
 	})
 }
@@ -114,7 +116,7 @@ func TestOldestPlanIsDropped(t *testing.T) {
 
 func TestAnswersOfOlderNodes(t *testing.T) {
 	team := response{t: t, request: "a team of 0.11.0", body: toJSON(newTeamReply(api.TeamUse{Rights: api.TeamRights{Name: "acme"}}))}
-	team.want("members", nil).want("created", nil).wantIn("warnings", "too old")
+	team.wantField("members", nil).wantField("created", nil).wantFieldContains("warnings", "too old")
 	if code := codeOf(fmt.Errorf("read the trail: %w", client.ErrOutdated)); code != codeNodeOutdated {
 		t.Errorf("a route that the nodes lack gives %s, want %s", code, codeNodeOutdated)
 	}

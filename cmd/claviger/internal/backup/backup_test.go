@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// oneStore creates a store in a new directory, and returns a backup of it and that directory.
-func oneStore(t *testing.T) (b *backup.Backup, dir string) {
+// backUpOneStore creates a store in a new directory, and returns a backup of it and that directory.
+func backUpOneStore(t *testing.T) (b *backup.Backup, dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	key, err := secret.New(make([]byte, 32))
@@ -51,8 +51,8 @@ func oneStore(t *testing.T) (b *backup.Backup, dir string) {
 	return b, dir
 }
 
-// names returns the names in a directory, separated by spaces.
-func names(t *testing.T, dir string) string {
+// listDirectory returns the names in a directory, separated by spaces.
+func listDirectory(t *testing.T, dir string) string {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -69,7 +69,7 @@ func names(t *testing.T, dir string) string {
 // leaves the existing files as they were.
 func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 	t.Parallel()
-	b, running := oneStore(t)
+	b, running := backUpOneStore(t)
 	at := t.TempDir()
 	in := func(name string) string { return filepath.Join(at, name) }
 	err := errors.Join(os.MkdirAll(in("disk/lost+found"), 0o700), os.Mkdir(in("empty"), 0o700), os.Symlink("empty", in("link")), os.Mkdir(in("full"), 0o700),
@@ -84,7 +84,7 @@ func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 			t.Errorf("interrupted restore into %s: got %q, %v; want context.Canceled and no directory set aside", name, old, err)
 		}
 	}
-	if got := names(t, at) + ", " + names(t, in("disk")) + names(t, in("empty")) + ", " + names(t, in("full")); got != "disk empty full link, lost+found, precious" {
+	if got := listDirectory(t, at) + ", " + listDirectory(t, in("disk")) + listDirectory(t, in("empty")) + ", " + listDirectory(t, in("full")); got != "disk empty full link, lost+found, precious" {
 		t.Errorf("the interrupted restores have changed the directories: %s", got)
 	}
 	if _, err := restoreDirectory(t.Context(), b, in("full"), false); !isUsage(err) {
@@ -96,11 +96,11 @@ func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 			t.Errorf("restore into %s: old directory %q, error %v; want success, and an old directory only for full", name, old, err)
 			continue
 		}
-		if got := strings.Replace(names(t, in(name)), "lost+found ", "", 1); got != "backup.json notes.a" {
+		if got := strings.Replace(listDirectory(t, in(name)), "lost+found ", "", 1); got != "backup.json notes.a" {
 			t.Errorf("after the restore, %s contains %q, want backup.json and notes.a", name, got)
 		}
-		if old != "" && names(t, old) != "precious" {
-			t.Errorf("the old directory %s contains %q, want precious", old, names(t, old))
+		if old != "" && listDirectory(t, old) != "precious" {
+			t.Errorf("the old directory %s contains %q, want precious", old, listDirectory(t, old))
 		}
 	}
 	if info, err := os.Lstat(in("link")); err != nil || info.Mode()&os.ModeSymlink == 0 {
@@ -121,7 +121,7 @@ func TestRestoreFillsEmptyDirectoriesAndKeepsOldData(t *testing.T) {
 // A directory that has only the file with the cluster members' addresses counts as empty, and a restore keeps that file.
 func TestRestoreKeepsTheMembers(t *testing.T) {
 	t.Parallel()
-	b, _ := oneStore(t)
+	b, _ := backUpOneStore(t)
 	dir := filepath.Join(t.TempDir(), "data")
 	members := filepath.Join(dir, addressbook.MembersFile)
 	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(members, []byte("addresses"), 0o600)); err != nil {
@@ -166,7 +166,7 @@ func TestCreateRejectsInvalidArguments(t *testing.T) {
 	if err := check.RunE(check, []string{"postgres://role:hunter2@/db"}); !isUsage(err) || strings.Contains(err.Error(), "hunter2") {
 		t.Errorf("check a database URL: got %v, want a usage error without the password", err)
 	}
-	if got := names(t, dir); got != "text" {
+	if got := listDirectory(t, dir); got != "text" {
 		t.Errorf("the directory contains %q, want no new file", got)
 	}
 }
@@ -174,7 +174,7 @@ func TestCreateRejectsInvalidArguments(t *testing.T) {
 // If two restores both find the directory empty, the second one fails and leaves the files of the first alone.
 func TestTwoRestoresAtOnce(t *testing.T) {
 	t.Parallel()
-	b, _ := oneStore(t)
+	b, _ := backUpOneStore(t)
 	dir := t.TempDir()
 	if err := unpackInto(t.Context(), b, dir); err != nil {
 		t.Fatal(err)
@@ -182,7 +182,7 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 	if err := unpackInto(t.Context(), b, dir); !errors.Is(err, os.ErrExist) {
 		t.Errorf("second restore: got %v, want ErrExist", err)
 	}
-	if got := names(t, dir); got != "backup.json notes.a" {
+	if got := listDirectory(t, dir); got != "backup.json notes.a" {
 		t.Errorf("the directory contains %q, want the files of the first restore", got)
 	}
 }
@@ -190,7 +190,7 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 // A restore refuses an invalid database target before it connects. The error names the cause and never shows the password.
 func TestRestoreRejectsInvalidDatabaseTargets(t *testing.T) {
 	t.Parallel()
-	files, _ := oneStore(t)
+	files, _ := backUpOneStore(t)
 	database := &backup.Backup{Manifest: &backup.Manifest{App: "notes", Database: &backup.Database{}}}
 	const url = "postgres://role:hunter2@db.invalid/notes"
 	for _, c := range []struct {

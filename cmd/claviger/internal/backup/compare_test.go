@@ -13,9 +13,9 @@ func TestCheckWarnsOfUnknownWritesAfterRecovery(t *testing.T) {
 		"after the confirmation":   {Recovered: true},
 		"ahead of their registers": {Recovered: true, Changed: []cluster.Behind{{Version: 4, Newer: true}}},
 	} {
-		says := v.describeChanges() + "\n" + strings.Join(v.restoreAdvice(), "\n")
-		if !strings.Contains(says, "cannot know of later writes") || strings.Contains(says, "0 stores") || strings.Contains(says, "loss of later changes") {
-			t.Errorf("%s: want a warning about unknown later writes, and no claim about what was lost; got:\n%s", name, says)
+		text := v.describeChanges() + "\n" + strings.Join(v.restoreAdvice(), "\n")
+		if !strings.Contains(text, "cannot know of later writes") || strings.Contains(text, "0 stores") || strings.Contains(text, "loss of later changes") {
+			t.Errorf("%s: want a warning about unknown later writes, and no claim about what was lost; got:\n%s", name, text)
 		}
 	}
 }

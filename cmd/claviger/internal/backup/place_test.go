@@ -30,7 +30,7 @@ func TestSweepRemovesOnlyAbandonedRestores(t *testing.T) {
 	if err := errors.Join(os.Mkdir(abandoned, 0o700), os.Mkdir(recent, 0o700), os.Chtimes(abandoned, old, old)); err != nil {
 		t.Fatal(err)
 	}
-	if left := sweepRestores(dir); len(left) != 1 || left[0] != recent || names(t, dir) != ".restoring-2" {
-		t.Errorf("sweepRestores = %q, and the directory contains %q; want only .restoring-2 in both", left, names(t, dir))
+	if left := sweepRestores(dir); len(left) != 1 || left[0] != recent || listDirectory(t, dir) != ".restoring-2" {
+		t.Errorf("sweepRestores = %q, and the directory contains %q; want only .restoring-2 in both", left, listDirectory(t, dir))
 	}
 }

@@ -11,9 +11,9 @@ import (
 // twoNodes is a cluster.yaml with a comment and the nodes a and b.
 var twoNodes = "# Ask Alice first.\nnodes: {a: kds-a.example, b: kds-b.example}\naccess: {setup: {key: \"" + strings.Repeat("ab", 32) + "\", role: admin}}\n"
 
-// writeDescribed writes text as cluster.yaml and generates the nodes' files. It returns the parsed description, and the slots whose
+// writeClusterFolder writes text as cluster.yaml and generates the nodes' files. It returns the parsed description, and the slots whose
 // files were edited by hand.
-func writeDescribed(t *testing.T, dir, text string) (*Spec, []string) {
+func writeClusterFolder(t *testing.T, dir, text string) (*Spec, []string) {
 	t.Helper()
 	clitest.Write(t, filepath.Join(dir, File), text)
 	spec, err := Load(dir, "")
@@ -40,8 +40,8 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 	t.Parallel()
 	for _, settings := range []string{"", "settings:\n", "settings: {timeout_scale: 2}\r\n", "settings:\n  min_epoch: 2 # since May\n"} {
 		dir := t.TempDir()
-		before, _ := writeDescribed(t, dir, twoNodes+settings)
-		started := oldDaemon(before.NodeConfig("a", false))
+		before, _ := writeClusterFolder(t, dir, twoNodes+settings)
+		started := hashesOfOldDaemon(before.NodeConfig("a", false))
 		for _, epoch := range []uint64{3, 2} {
 			if err := RaiseMinEpoch(dir, epoch); err != nil {
 				t.Fatalf("%q: %v", settings, err)
@@ -68,10 +68,10 @@ func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
 func TestRecoveryTakesNewAddressesButKeepsAnEditedFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	writeDescribed(t, dir, twoNodes)
+	writeClusterFolder(t, dir, twoNodes)
 	a, b := filepath.Join(dir, "a", NodeFile), filepath.Join(dir, "b", NodeFile)
 	clitest.Write(t, b, strings.ReplaceAll(clitest.Read(t, b), "kds-b", "by-hand"))
-	_, edited := writeDescribed(t, dir, strings.ReplaceAll(twoNodes, "kds-", "new-"))
+	_, edited := writeClusterFolder(t, dir, strings.ReplaceAll(twoNodes, "kds-", "new-"))
 	if !strings.Contains(clitest.Read(t, a), "new-a.example") || !strings.Contains(clitest.Read(t, b), "by-hand") || len(edited) != 1 || edited[0] != "b" {
 		t.Errorf("edited nodes = %q; want only b, a new address for a, and b's file unchanged:\n%s\n%s", edited, clitest.Read(t, a), clitest.Read(t, b))
 	}
@@ -80,7 +80,7 @@ func TestRecoveryTakesNewAddressesButKeepsAnEditedFile(t *testing.T) {
 func TestAddedNodeKeepsTheComments(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	writeDescribed(t, dir, twoNodes)
+	writeClusterFolder(t, dir, twoNodes)
 	if err := SetNode(dir, "c", "[2001:db8::1]:8101"); err != nil {
 		t.Fatal(err)
 	}

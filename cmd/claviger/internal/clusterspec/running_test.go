@@ -28,8 +28,8 @@ join: ["kds-b.example:7101"]
 collateral: {dir: collateral}
 `
 
-// oldDaemon returns what a daemon of release 0.10.0 reports after a start with config.
-func oldDaemon(config []byte) map[string]api.ID {
+// hashesOfOldDaemon returns what a daemon of release 0.10.0 reports after a start with config.
+func hashesOfOldDaemon(config []byte) map[string]api.ID {
 	return map[string]api.ID{manageapi.ConfigFile: sha256.Sum256(config)}
 }
 
@@ -69,18 +69,18 @@ func TestOnlyOtherSettingsRestartANode(t *testing.T) {
 		{strings.Replace(twoNodes, "kds-a", "new-a", 1), true},
 		{strings.Replace(twoNodes, "b: kds-b", "c: kds-c", 1), false},
 	} {
-		spec, _ := writeDescribed(t, dir, edit.text)
+		spec, _ := writeClusterFolder(t, dir, edit.text)
 		config := spec.NodeConfig("a", false)
 		for daemon, runs := range map[string]bool{
-			"old":                            RunsWith(dir, Machine{Name: "a"}, oldDaemon([]byte(releasedNodeFile)), config),
-			"recovered":                      RunsWith(dir, Machine{Name: "a"}, oldDaemon([]byte(releasedNodeFile+recovery)), config),
+			"old":                            RunsWith(dir, Machine{Name: "a"}, hashesOfOldDaemon([]byte(releasedNodeFile)), config),
+			"recovered":                      RunsWith(dir, Machine{Name: "a"}, hashesOfOldDaemon([]byte(releasedNodeFile+recovery)), config),
 			"new, seen from an empty folder": RunsWith(t.TempDir(), Machine{Name: "a"}, map[string]api.ID{manage.SettingsEntry: settings}, config),
 		} {
 			if runs == edit.restarts {
 				t.Errorf("%s: RunsWith is %t for:\n%s", daemon, runs, edit.text)
 			}
 		}
-		if RunsWith(dir, Machine{Name: "a"}, oldDaemon([]byte("unknown")), config) || RunsWith(dir, Machine{Name: "a"}, nil, config) {
+		if RunsWith(dir, Machine{Name: "a"}, hashesOfOldDaemon([]byte("unknown")), config) || RunsWith(dir, Machine{Name: "a"}, nil, config) {
 			t.Errorf("a node with an unknown file needs no restart for:\n%s", edit.text)
 		}
 	}
@@ -89,11 +89,11 @@ func TestOnlyOtherSettingsRestartANode(t *testing.T) {
 func TestOnlyOtherSettingsRestartAFunctionHost(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	first, _ := writeDescribed(t, dir, twoNodes+functionHost+"  settings: {max_calls: 8}")
+	first, _ := writeClusterFolder(t, dir, twoNodes+functionHost+"  settings: {max_calls: 8}")
 	host := first.Machines()[2]
-	started := oldDaemon(first.FunctionsConfig(host))
+	started := hashesOfOldDaemon(first.FunctionsConfig(host))
 	for settings, restarts := range map[string]bool{"{max_calls: '8', cors: }": false, "{max_calls: 9}": true, "{}": true} {
-		spec, _ := writeDescribed(t, dir, twoNodes+functionHost+"  settings: "+settings)
+		spec, _ := writeClusterFolder(t, dir, twoNodes+functionHost+"  settings: "+settings)
 		if RunsWith(dir, host, started, spec.FunctionsConfig(host)) == restarts {
 			t.Errorf("%s: want restarts %t", settings, restarts)
 		}

@@ -12,7 +12,7 @@ func TestMayStopWithWrongClocks(t *testing.T) {
 	for ahead, allowed := range map[[3]int64]string{
 		{-119, 119, 0}: "abc", {0, 0, -360}: "abc", {-360, 0, 0}: "a", {0, -120, 120}: "", {-360, -360, -360}: "",
 	} {
-		c := seen(3)
+		c := healthyView(3)
 		for i := range ahead {
 			c.Health[i].ClockAhead = ahead[i]
 		}

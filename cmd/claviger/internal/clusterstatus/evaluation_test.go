@@ -17,7 +17,7 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 		return api.NextEvaluation{TEE: "tdx", FMSPC: fmspc, Evaluation: 21, From: from, Machines: machines, Refused: refused, Slots: slots,
 			Status: []string{"OutOfDate"}, Advisories: []string{"INTEL-SA-01314"}}
 	}
-	v := seen(3)
+	v := healthyView(3)
 	v.Health[0].nextEvaluations = []api.NextEvaluation{at("00806f050000", 2, 30), at("90c06f000000", 0, 4)}
 	v.Health[1].nextEvaluations = []api.NextEvaluation{at("00806f050000", 7, 22, "b")}
 	v.NextEvaluations = mergeEvaluations(v.Health)
@@ -44,7 +44,7 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 // The status has one warning for each AMD product that an upcoming bulletin affects.
 func TestNextBulletinsInTheStatus(t *testing.T) {
 	t.Parallel()
-	v := seen(3)
+	v := healthyView(3)
 	for i, product := range []string{"Milan", "Genoa", "Genoa"} {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
 		v.Health[i].nextEvaluations = []api.NextEvaluation{{TEE: "snp", FMSPC: "000000000000", Product: product, From: time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC),

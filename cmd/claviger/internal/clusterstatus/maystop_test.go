@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// seen returns the view of a cluster of n healthy nodes, named a, b and so on. Node a is the leader.
-func seen(n int) *View {
+// healthyView returns the view of a cluster of n healthy nodes, named a, b and so on. Node a is the leader.
+func healthyView(n int) *View {
 	c := &View{}
 	for i := range n {
 		id, slot := api.ID{byte(i + 1)}, string(rune('a'+i))
@@ -50,12 +50,12 @@ func TestMayStop(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		nodes int
-		as    func(*View)
-		slot  string
-		most  int
-		want  stopReason
-		says  string
+		nodes    int
+		change   func(*View)
+		slot     string
+		maxDown  int
+		want     stopReason
+		wantText string
 	}{
 		"a follower":                                     {3, nil, "b", 1, stopReady, ""},
 		"the leader":                                     {3, nil, "a", 1, stopReady, ""},
@@ -87,11 +87,11 @@ func TestMayStop(t *testing.T) {
 		"old collateral, and it is down already":         {3, func(c *View) { aged(7)(c); silent(1)(c) }, "b", 1, stopReady, ""},
 		"the epoch has ended":                            {3, func(c *View) { c.Ended = true }, "b", 1, stopEnded, "root secrets"},
 	} {
-		v := seen(c.nodes)
-		if c.as != nil {
-			c.as(v)
+		v := healthyView(c.nodes)
+		if c.change != nil {
+			c.change(v)
 		}
-		got, err := MayStop(v, c.slot, c.most)
+		got, err := MayStop(v, c.slot, c.maxDown)
 		if err != nil {
 			t.Errorf("%s: MayStop: %v", name, err)
 			continue
@@ -99,22 +99,22 @@ func TestMayStop(t *testing.T) {
 		if got.Reason != c.want || got.May != (c.want == stopReady) {
 			t.Errorf("%s: MayStop = %+v, want the reason %v", name, got, c.want)
 		}
-		if !strings.Contains(got.Text, c.says) {
-			t.Errorf("%s: explanation = %q, want it to contain %q", name, got.Text, c.says)
+		if !strings.Contains(got.Text, c.wantText) {
+			t.Errorf("%s: explanation = %q, want it to contain %q", name, got.Text, c.wantText)
 		}
 		if got.May != (got.Text == "") {
 			t.Errorf("%s: MayStop = %+v, want an explanation exactly if the node may not stop", name, got)
 		}
 	}
-	if got, err := MayStop(seen(5), "b", 1); err != nil || got.Survives != 1 || got.Leads || got.Away == nil {
+	if got, err := MayStop(healthyView(5), "b", 1); err != nil || got.Survives != 1 || got.Leads || got.Away == nil {
 		t.Errorf("stop a follower of five: got %+v, %v; want Survives 1, Leads false and a non-nil Away", got, err)
 	}
-	v := seen(5)
+	v := healthyView(5)
 	silent(4, 2)(v)
 	if got, err := MayStop(v, "a", 3); err != nil || !slices.Equal(got.Away, []string{"c", "e"}) || !got.Leads || got.May {
 		t.Errorf("stop the leader while c and e are down: got %+v, %v; want a refusal that lists both", got, err)
 	}
-	if _, err := MayStop(seen(3), "x", 1); err == nil || !isUsage(err) {
+	if _, err := MayStop(healthyView(3), "x", 1); err == nil || !isUsage(err) {
 		t.Errorf("stop an unknown slot: got %v, want a usage error", err)
 	}
 	if got, err := MayStop(&View{}, "", 1); err == nil || got.May {

@@ -11,7 +11,7 @@ import (
 // The status warns about a node only if it has used more than half of its key release quota.
 func TestQuotasInTheStatus(t *testing.T) {
 	t.Parallel()
-	v := seen(3)
+	v := healthyView(3)
 	for i := range v.Health {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
 	}

@@ -23,10 +23,10 @@ func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 		"the leader leads no more": {func(uint64) *uint64 { return nil }, false, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			v, looks := seen(3), uint64(0)
+			v, looks := healthyView(3), uint64(0)
 			v.markStuck(t.Context(), func() []api.Member {
 				looks++
-				now := seen(3).Members
+				now := healthyView(3).Members
 				now[0].Lag, now[1].Lag, now[2].Lag = new(uint64(0)), new(uint64(0)), c.lag(looks)
 				return now
 			})
@@ -49,7 +49,7 @@ func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 // If the disks of most nodes have failed, the cluster has no leader. The status must still name those nodes.
 func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
 	t.Parallel()
-	v := seen(3)
+	v := healthyView(3)
 	v.Members[0].Leader, v.Majority = false, new(true)
 	for i := range v.Health {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))

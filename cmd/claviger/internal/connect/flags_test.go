@@ -53,12 +53,12 @@ func TestOfflineCommandsSayWhichFileTheyFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, named := range []string{"", clusterName} {
-		var said bytes.Buffer
-		f := &Flags{Streams: &cli.Streams{Err: &said}, Cluster: named}
+		var stderr bytes.Buffer
+		f := &Flags{Streams: &cli.Streams{Err: &stderr}, Cluster: named}
 		if _, err := f.PinnedOffline(); err != nil {
 			t.Fatal(err)
 		}
-		if text := said.String(); (strings.Contains(text, id.String()[:16]) && strings.Contains(text, "SIMULATED")) != (named == "") {
+		if text := stderr.String(); (strings.Contains(text, id.String()[:16]) && strings.Contains(text, "SIMULATED")) != (named == "") {
 			t.Errorf("--cluster %q prints %q; want the cluster's id and SIMULATED exactly if the flag is empty", named, text)
 		}
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// plantDev changes to a new working directory that contains a claviger-dev folder, as a malicious repository could.
-func plantDev(t *testing.T) (*Flags, api.RootOfTrust) {
+// plantDevDirectory changes to a new working directory that contains a claviger-dev folder, as a malicious repository could.
+func plantDevDirectory(t *testing.T) (*Flags, api.RootOfTrust) {
 	t.Chdir(t.TempDir())
 	if err := os.Mkdir(DevDirectory, 0o700); err != nil {
 		t.Fatal(err)
@@ -52,8 +52,8 @@ func writeCluster(t *testing.T, dir string, root api.RootOfTrust, endpoints ...s
 	clitest.Write(t, filepath.Join(dir, clusterName), string(raw))
 }
 
-// listening returns the address of a listener that stays open until the test ends.
-func listening(t *testing.T) string {
+// listenOnLoopback returns the address of a listener that stays open until the test ends.
+func listenOnLoopback(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -63,8 +63,8 @@ func listening(t *testing.T) string {
 }
 
 func TestDevDirectoryPinsNoRealCluster(t *testing.T) {
-	f, _ := plantDev(t)
-	writeCluster(t, DevDirectory, api.RootOfTrust{ID: attest.IntelRoot().ID()}, listening(t))
+	f, _ := plantDevDirectory(t)
+	writeCluster(t, DevDirectory, api.RootOfTrust{ID: attest.IntelRoot().ID()}, listenOnLoopback(t))
 	if _, err := f.Pinned(); err == nil || !strings.Contains(err.Error(), "does not belong to the simulator") {
 		t.Errorf("Pinned with a hardware cluster in claviger-dev: got %v, want an error that it does not belong to the simulator", err)
 	}
@@ -77,8 +77,8 @@ func TestDevDirectoryPinsNoRealCluster(t *testing.T) {
 // The folder of a new app has a copy of the simulator's cluster file. Naming that copy does not count as choosing the simulator, so
 // remote URLs still need --sim. MaySend only parses the URL.
 func TestCopyOfTheClusterFileNamesNoSimulator(t *testing.T) {
-	f, root := plantDev(t)
-	writeCluster(t, ".", root, listening(t))
+	f, root := plantDevDirectory(t)
+	writeCluster(t, ".", root, listenOnLoopback(t))
 	for world, named := range map[string]bool{"": false, filepath.Join(DevDirectory, simworld.WorldFile): true} {
 		f.Sim, f.Cluster = world, clusterName
 		target, err := f.Open()
@@ -94,8 +94,8 @@ func TestCopyOfTheClusterFileNamesNoSimulator(t *testing.T) {
 // The cluster in claviger-dev is refused if it lists a remote node. The first endpoint accepts connections, so the second is never
 // dialled.
 func TestDefaultSimulatorMustHaveOnlyLocalNodes(t *testing.T) {
-	f, root := plantDev(t)
-	writeCluster(t, DevDirectory, root, listening(t), "kds.example:7201")
+	f, root := plantDevDirectory(t)
+	writeCluster(t, DevDirectory, root, listenOnLoopback(t), "kds.example:7201")
 	if _, err := f.Open(); err == nil || !strings.Contains(err.Error(), "another machine") {
 		t.Errorf("Open: got %v, want an error about a node on another machine", err)
 	}

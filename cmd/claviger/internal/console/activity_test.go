@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 )
 
-// drawn returns the key releases in the last n bars of the chart. "-" stands for a gap, and "+" marks an incomplete count.
-func drawn(a activity, n int) string {
+// formatLastBars returns the key releases in the last n bars of the chart. "-" stands for a gap, and "+" marks an incomplete count.
+func formatLastBars(a activity, n int) string {
 	var all []string
 	for _, b := range a.Bars[len(a.Bars)-n:] {
 		switch t := b.Releases; {
@@ -60,7 +60,7 @@ func TestChartHasGapsAndNoSpikes(t *testing.T) {
 				h.record(start+int64(i), now)
 			}
 		}
-		got := drawn(h.buildChart(endOf(start+int64(len(c.counts))-1), 1), len(c.counts))
+		got := formatLastBars(h.buildChart(endOf(start+int64(len(c.counts))-1), 1), len(c.counts))
 		if got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
@@ -79,7 +79,7 @@ func TestChartOfAnHour(t *testing.T) {
 		h.record(i, readings{log: []reading{log}})
 	}
 	a := h.buildChart(endOf(last), keptSamples/chartBars)
-	if got := drawn(a, 3); got != "12 11+ 6" || a.Bars[0].Releases != (tally{Count: 12, Heard: true}) || int64(len(h.samples)) != keptSamples {
+	if got := formatLastBars(a, 3); got != "12 11+ 6" || a.Bars[0].Releases != (tally{Count: 12, Heard: true}) || int64(len(h.samples)) != keptSamples {
 		t.Errorf("last bars %q, first bar %+v, %d samples; want 12 11+ 6, a count of 12, and %d samples", got, a.Bars[0], len(h.samples), keptSamples)
 	}
 	if a.Totals.Refusals.Heard || a.Bars[0].Refusals.Heard {
@@ -122,12 +122,12 @@ claviger_node_rejoin_seconds 1
 
 // A node's list of recent refusals is untrusted. The console drops invalid entries, escapes text, and ignores fields that it sets
 // itself.
-func TestRecentOfNodes(t *testing.T) {
+func TestRecentRefusalsAreSanitised(t *testing.T) {
 	t.Parallel()
 	answer := func(text string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, text) }
 	}
-	h := &adminClient{client: http.Client{Transport: roads{
+	h := &adminClient{client: http.Client{Transport: fakeTransport{
 		"older": http.NotFound, "other": answer(`{}`),
 		"good": answer(`{"slot": "a", "refusals": [{"time": "2026-01-01T00:00:00Z", "code": "quota_used"},
 			{"time": "9999-12-31T23:59:59-10:00"},
@@ -147,7 +147,7 @@ func TestRecentOfNodes(t *testing.T) {
 func TestUnreachableAdminAddressIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	silent := []reading{{source: "http://a:1", err: errors.New("refused")}, {source: "http://b:1"}}
-	c := &clusterstatus.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}
+	c := &clusterstatus.View{Cluster: clusterView("").Cluster, Answering: []string{"a", "b", "c"}}
 	if w := adminFindings(c, silent); len(w) != 1 || !strings.Contains(w[0].Why, "a:1") {
 		t.Errorf("findings = %+v, want one about a:1", w)
 	}

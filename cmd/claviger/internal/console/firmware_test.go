@@ -11,13 +11,13 @@ import (
 // The risk of a firmware update is a finding only if the update would destroy keys, and not if policies would merely need a change.
 func TestOnlyLostKeysAreAFault(t *testing.T) {
 	t.Parallel()
-	waits := func(r api.FirmwareReport) []finding {
+	findingsOf := func(r api.FirmwareReport) []finding {
 		return firmwareFindings(&clusterstatus.FirmwareRisk{FirmwareReport: r})
 	}
-	if got := waits(api.FirmwareReport{Policies: 2, NodePolicy: true}); got != nil {
+	if got := findingsOf(api.FirmwareReport{Policies: 2, NodePolicy: true}); got != nil {
 		t.Errorf("only policies are affected: findings = %+v, want none", got)
 	}
-	if got := waits(api.FirmwareReport{Keys: 2}); len(got) != 1 || got[0].Grade != gradeHarms || !strings.Contains(got[0].What, "2 keys") {
+	if got := findingsOf(api.FirmwareReport{Keys: 2}); len(got) != 1 || got[0].Grade != gradeHarms || !strings.Contains(got[0].What, "2 keys") {
 		t.Errorf("2 keys would be lost: findings = %+v, want one that counts them", got)
 	}
 }

@@ -18,11 +18,11 @@ import (
 
 const projectA, projectB = "aa00000000000000000000000000000000000000000000000000000000000000", "bb00000000000000000000000000000000000000000000000000000000000000"
 
-// roads passes each request to the handler for its host name, without using the network.
-type roads map[string]http.HandlerFunc
+// fakeTransport passes each request to the handler for its host name, without using the network.
+type fakeTransport map[string]http.HandlerFunc
 
 // RoundTrip implements http.RoundTripper.
-func (r roads) RoundTrip(req *http.Request) (*http.Response, error) {
+func (r fakeTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	serve := r[req.URL.Host]
 	if serve == nil {
 		return nil, fmt.Errorf("nothing listens at %s", req.URL.Host)
@@ -39,8 +39,8 @@ func (r roads) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 }
 
-// says returns a handler that serves s at /status, as a function host does.
-func says(s *functions.Status) http.HandlerFunc {
+// serveStatus returns a handler that serves s at /status, as a function host does.
+func serveStatus(s *functions.Status) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/status" {
 			http.NotFound(w, r)
@@ -55,9 +55,9 @@ func says(s *functions.Status) http.HandlerFunc {
 func TestHostsThatDoNotAnswerWell(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		list, elsewhere := []string{}, false
-		answers := roads{
-			"good:1": says(&functions.Status{Ready: true, Release: "0.6.0", Calls: functions.CallStatus{Outcomes: map[string]int{"answered": 7}}}),
+		list, redirectFollowed := []string{}, false
+		answers := fakeTransport{
+			"good:1": serveStatus(&functions.Status{Ready: true, Release: "0.6.0", Calls: functions.CallStatus{Outcomes: map[string]int{"answered": 7}}}),
 			"hangs:1": func(_ http.ResponseWriter, r *http.Request) {
 				<-r.Context().Done()
 			},
@@ -67,7 +67,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 			"redirects:1": func(w http.ResponseWriter, r *http.Request) {
 				http.Redirect(w, r, "http://secret:1/", http.StatusFound)
 			},
-			"secret:1":  func(http.ResponseWriter, *http.Request) { elsewhere = true },
+			"secret:1":  func(http.ResponseWriter, *http.Request) { redirectFollowed = true },
 			"babbles:1": func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "<html>") },
 			"older:1": func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path != "/readyz" {
@@ -77,7 +77,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 				http.Error(w, "not ready: database: it is away", http.StatusServiceUnavailable)
 			},
 			"other:1": http.NotFound,
-			"lies:1": says(&functions.Status{
+			"lies:1": serveStatus(&functions.Status{
 				Reason: "\u202eevil" + strings.Repeat("x", 10_000), Projects: make([]functions.ProjectStatus, 500),
 				Calls: functions.CallStatus{Outcomes: map[string]int{"\x1b[2J": 1}, Longest: make([]functions.RunningCall, 500)}, Hosts: make([]functions.PeerStatus, 500),
 			}),
@@ -100,7 +100,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 				t.Errorf("status of %s = %+v, want the problem %q", list[i], v, want)
 			}
 		}
-		if elsewhere {
+		if redirectFollowed {
 			t.Error("the console has followed a host's redirect")
 		}
 		if s := got[0].Status; !s.Ready || s.Calls.Outcomes["answered"] != 7 || got[0].ahead != 0 {
@@ -213,7 +213,7 @@ func TestHostWithAnImpossibleTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.client.Transport = roads{"odd:1": func(w http.ResponseWriter, _ *http.Request) {
+	h.client.Transport = fakeTransport{"odd:1": func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"ready": true, "started": "2026-01-01T00:00:00+24:00"}`)
 	}}
 	got := h.readStatuses(t.Context(), nil)

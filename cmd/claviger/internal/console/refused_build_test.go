@@ -55,7 +55,7 @@ func TestHostCannotSuggestABuild(t *testing.T) {
 			"unlisted": true, "key": "forged-key", "constraint": "forged-id", "reason": "forged-reason", "policy": "own-name", "command": "own-command"}]}`)
 	}
 	for _, simulated := range []bool{false, true} {
-		nodes := &adminClient{addresses: []string{"http://node"}, client: http.Client{Transport: roads{"node": forged}}}
+		nodes := &adminClient{addresses: []string{"http://node"}, client: http.Client{Transport: fakeTransport{"node": forged}}}
 		r := &consoleReader{nodes: nodes, hosts: &adminClient{}, simulated: simulated}
 		answer, err := r.getRecent(httptest.NewRequest(http.MethodGet, "/data/recent", nil))
 		if err != nil {

@@ -67,22 +67,22 @@ func TestAWSDocuments(t *testing.T) {
 		{"nitro", []byte{0xd2, 0x84, 0x44}, "", 1, "refused (truncated)"},
 		{"nitro", slices.Concat(enclave, []byte("\n")), "", 1, "refused (trailing_bytes)"},
 		{"nitro", enclave, "vmpl=0", 2, "cannot meet the demand"},
-		{"nitro", guest(t)["report"], "", 2, "SEV-SNP"},
+		{"nitro", simulatedParts(t)["report"], "", 2, "SEV-SNP"},
 	} {
 		args := []string{"--at", now.Format(time.RFC3339)}
 		if c.demand != "" {
 			args = append(args, "--demand", c.demand)
 		}
 		given := parts{"report": nil, "leaf": nil, "intermediate": nil, "root": inPEM(parsed.Bundle[0]), "document": c.document}
-		if code, said := verify(t, c.kind, given, args...); code != c.code || !strings.Contains(said, c.want) {
-			t.Errorf("case %d: exit code %d, want %d and %q: %s", i, code, c.code, c.want, said)
+		if code, output := runVerify(t, c.kind, given, args...); code != c.code || !strings.Contains(output, c.want) {
+			t.Errorf("case %d: exit code %d, want %d and %q: %s", i, code, c.code, c.want, output)
 		}
 	}
-	if code, said := verify(t, "nitro", parts{"report": nil, "leaf": nil, "intermediate": nil, "root": nil, "document": enclave}); code != 1 || !strings.Contains(said, "refused (chain)") {
-		t.Errorf("a simulated document under AWS's root: exit code %d, want 1 and a refused chain: %s", code, said)
+	if code, output := runVerify(t, "nitro", parts{"report": nil, "leaf": nil, "intermediate": nil, "root": nil, "document": enclave}); code != 1 || !strings.Contains(output, "refused (chain)") {
+		t.Errorf("a simulated document under AWS's root: exit code %d, want 1 and a refused chain: %s", code, output)
 	}
-	if code, said := verify(t, "snp", parts{"report": enclave}); code != 2 || !strings.Contains(said, "document of AWS") {
-		t.Errorf("an AWS document as an SEV-SNP report: exit code %d, want 2 and the kind of the file: %s", code, said)
+	if code, output := runVerify(t, "snp", parts{"report": enclave}); code != 2 || !strings.Contains(output, "document of AWS") {
+		t.Errorf("an AWS document as an SEV-SNP report: exit code %d, want 2 and the kind of the file: %s", code, output)
 	}
 }
 
@@ -141,8 +141,8 @@ func TestSignedAWSFaults(t *testing.T) {
 				t.Fatal(err)
 			}
 			given := parts{"report": nil, "leaf": nil, "intermediate": nil, "root": root, "document": raw}
-			if _, said := verify(t, kind, given, "--at", now.Format(time.RFC3339)); !strings.HasPrefix(said, c.want) {
-				t.Errorf("%s, %s: want %q: %.100s", kind, name, c.want, said)
+			if _, output := runVerify(t, kind, given, "--at", now.Format(time.RFC3339)); !strings.HasPrefix(output, c.want) {
+				t.Errorf("%s, %s: want %q: %.100s", kind, name, c.want, output)
 			}
 		}
 	}

@@ -46,7 +46,7 @@ func TestReportCannotControlTheTerminal(t *testing.T) {
 	if err := verifyOne(&cli.Streams{Out: &out}, []string{"azure-hcl", "hcl_report=" + file}, "", nil); err != nil {
 		t.Fatal(err)
 	}
-	if said := out.String(); !strings.Contains(said, "faked") || strings.ContainsAny(said, "\u009b\u202e") {
-		t.Errorf("output = %q, want the injected text without its control characters", said)
+	if output := out.String(); !strings.Contains(output, "faked") || strings.ContainsAny(output, "\u009b\u202e") {
+		t.Errorf("output = %q, want the injected text without its control characters", output)
 	}
 }

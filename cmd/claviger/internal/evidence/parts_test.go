@@ -55,7 +55,7 @@ var simulated = sync.OnceValues(func() (parts, error) {
 	return parts{"report": report, "leaf": vcek, "intermediate": ask.Bytes, "root": ark}, err
 })
 
-func guest(t *testing.T) parts {
+func simulatedParts(t *testing.T) parts {
 	t.Helper()
 	p, err := simulated()
 	if err != nil {
@@ -64,10 +64,10 @@ func guest(t *testing.T) parts {
 	return maps.Clone(p)
 }
 
-// verify runs 'evidence verify' on the simulated evidence, with some parts replaced. A nil part is left out.
-func verify(t *testing.T, kind string, changed parts, args ...string) (code int, said string) {
+// runVerify runs 'evidence verify' on the simulated evidence, with some parts replaced. A nil part is left out.
+func runVerify(t *testing.T, kind string, changed parts, args ...string) (code int, output string) {
 	t.Helper()
-	all, dir := guest(t), t.TempDir()
+	all, dir := simulatedParts(t), t.TempDir()
 	maps.Copy(all, changed)
 	args = append([]string{"verify", kind}, args...)
 	for part, raw := range all {
@@ -91,8 +91,8 @@ func inPEM(ders ...[]byte) (text []byte) {
 	return text
 }
 
-// table encodes the host's certificate table, as the GHCB specification defines it.
-func table(vcek, ask []byte) []byte {
+// certificateTable encodes the host's certificate table, as the GHCB specification defines it.
+func certificateTable(vcek, ask []byte) []byte {
 	raw, at := []byte{}, 3*24
 	for _, e := range []struct {
 		guid string
@@ -107,7 +107,7 @@ func table(vcek, ask []byte) []byte {
 
 func TestFileFormatsOfVendorToolsAreAccepted(t *testing.T) {
 	t.Parallel()
-	p := guest(t)
+	p := simulatedParts(t)
 	report, vcek, ask, ark := p["report"], p["leaf"], p["intermediate"], p["root"]
 	for name, changed := range map[string]parts{
 		"binary":            nil,
@@ -120,41 +120,41 @@ func TestFileFormatsOfVendorToolsAreAccepted(t *testing.T) {
 		"hex":               {"report": fmt.Appendf(nil, "%X\n", report)},
 		"hexdump":           {"report": []byte(hex.Dump(report))},
 		"decimal":           {"report": fmt.Append(nil, report)},
-		"extended report":   {"report": slices.Concat(report, table(vcek, ask)), "leaf": nil, "intermediate": nil},
+		"extended report":   {"report": slices.Concat(report, certificateTable(vcek, ask)), "leaf": nil, "intermediate": nil},
 		"a page":            {"report": slices.Concat(report, make([]byte, 4096-len(report)))},
 		"a line end":        {"report": slices.Concat(report, []byte("\n"))},
-		"auxblob":           {"leaf": table(vcek, ask), "intermediate": nil},
+		"auxblob":           {"leaf": certificateTable(vcek, ask), "intermediate": nil},
 		"firmware's answer": {"report": slices.Concat([]byte{4: 0xA0, 5: 4, 31: 0}, report, make([]byte, 2784))},
 	} {
-		if code, said := verify(t, "snp", changed); code != cli.ExitDone || !strings.HasPrefix(said, "genuine") {
-			t.Errorf("%s: exit code %d, want 0 and the verdict genuine: %s", name, code, said)
+		if code, output := runVerify(t, "snp", changed); code != cli.ExitDone || !strings.HasPrefix(output, "genuine") {
+			t.Errorf("%s: exit code %d, want 0 and the verdict genuine: %s", name, code, output)
 		}
 	}
 	// A root that comes with the evidence is not trusted.
-	if code, said := verify(t, "snp", parts{"intermediate": inPEM(ask, ark), "root": nil}); code != cli.ExitFailed || !strings.Contains(said, "(chain)") {
-		t.Errorf("a root that is only in the chain: exit code %d, want 1 and a refused chain: %s", code, said)
+	if code, output := runVerify(t, "snp", parts{"intermediate": inPEM(ask, ark), "root": nil}); code != cli.ExitFailed || !strings.Contains(output, "(chain)") {
+		t.Errorf("a root that is only in the chain: exit code %d, want 1 and a refused chain: %s", code, output)
 	}
 }
 
 func TestWrongFilesAreNamed(t *testing.T) {
 	t.Parallel()
-	p := guest(t)
-	for says, changed := range map[string]parts{
+	p := simulatedParts(t)
+	for want, changed := range map[string]parts{
 		"snpguest display":              {"report": []byte("Attestation Report (1184 bytes):\nVersion: 2\n")},
 		": it is a certificate":         {"report": p["leaf"]},
 		"it is a bare SEV-SNP report":   {"leaf": p["report"]},
 		"crl: it is a cert":             {"crl": inPEM(p["root"])},
 		"crl is empty":                  {"crl": {}},
 		"web page":                      {"leaf": []byte("<html>429 Too Many Requests</html>")},
-		"it is a public key":            {"leaf": sample(t, "ak.pem")},
-		"TPM2B_PUBLIC":                  {"leaf": sample(t, "ek.tpm2b")},
+		"it is a public key":            {"leaf": readTestdata(t, "ak.pem")},
+		"TPM2B_PUBLIC":                  {"leaf": readTestdata(t, "ek.tpm2b")},
 		"given as leaf is an interm":    {"leaf": p["intermediate"], "intermediate": p["leaf"]},
 		"0 of its 2 certificates":       {"leaf": inPEM(p["intermediate"], p["root"])},
 		`no part "amd_crl"; its parts `: {"amd_crl": {1}},
 	} {
-		code, said := verify(t, "snp", changed)
-		if code == cli.ExitDone || !strings.Contains(strings.ReplaceAll(said, "unrecognized format: ", ""), says) {
-			t.Errorf("want a failure with %q, got exit code %d: %s", says, code, said)
+		code, output := runVerify(t, "snp", changed)
+		if code == cli.ExitDone || !strings.Contains(strings.ReplaceAll(output, "unrecognized format: ", ""), want) {
+			t.Errorf("want a failure with %q, got exit code %d: %s", want, code, output)
 		}
 	}
 }
@@ -175,20 +175,20 @@ func TestDemands(t *testing.T) {
 			for pair := range strings.FieldsSeq(line) {
 				args = append(args, "--demand", pair)
 			}
-			if code, said := verify(t, "snp", nil, args...); code != want {
-				t.Errorf("--demand %s: exit code %d, want %d: %s", line, code, want, said)
+			if code, output := runVerify(t, "snp", nil, args...); code != want {
+				t.Errorf("--demand %s: exit code %d, want %d: %s", line, code, want, output)
 			}
 		}
 	}
-	if code, said := verify(t, "snp-claims", parts{"leaf": nil, "intermediate": nil, "root": nil}, "--demand", "report_data="+data); code != cli.ExitUsage {
-		t.Errorf("a demand on snp-claims, which verifies nothing: exit code %d, want a usage error: %s", code, said)
+	if code, output := runVerify(t, "snp-claims", parts{"leaf": nil, "intermediate": nil, "root": nil}, "--demand", "report_data="+data); code != cli.ExitUsage {
+		t.Errorf("a demand on snp-claims, which verifies nothing: exit code %d, want a usage error: %s", code, output)
 	}
 }
 
 // A batch line with a misspelled, repeated or empty member is refused. Ignoring that member would silently skip a check.
 func TestBatchDropsNoCheck(t *testing.T) {
 	t.Parallel()
-	for members, says := range map[string]string{
+	for members, want := range map[string]string{
 		`"demands":{}`:                  "no key",
 		`"demand":{},"demand":{}`:       "twice",
 		`"demand":{"vmpl":1,"vmpl":0}`:  "twice",
@@ -202,13 +202,13 @@ func TestBatchDropsNoCheck(t *testing.T) {
 	} {
 		var out bytes.Buffer
 		err := verifyBatch(t.Context(), &cli.Streams{In: strings.NewReader(`{"id":7,"kind":"azure-snp",` + members + "}"), Out: &out}, "-")
-		if said := out.String(); err != nil || !strings.HasPrefix(said, `{"id":7,"valid":false,"reason":"input"`) || !strings.Contains(said, says) {
-			t.Errorf("a line with %s: error %v, answer %s; want an input error with %q", members, err, said, says)
+		if output := out.String(); err != nil || !strings.HasPrefix(output, `{"id":7,"valid":false,"reason":"input"`) || !strings.Contains(output, want) {
+			t.Errorf("a line with %s: error %v, answer %s; want an input error with %q", members, err, output, want)
 		}
 	}
 }
 
-func sample(t *testing.T, name string) []byte {
+func readTestdata(t *testing.T, name string) []byte {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("testdata", name))
 	if err != nil {
@@ -220,7 +220,7 @@ func sample(t *testing.T, name string) []byte {
 // A TPM quote verifies in each output format of tpm2-tools. testdata/README describes the files.
 func TestTPM2Tools(t *testing.T) {
 	t.Parallel()
-	block, _ := pem.Decode(sample(t, "ak.pem"))
+	block, _ := pem.Decode(readTestdata(t, "ak.pem"))
 	key, err := x509.ParsePKIXPublicKey(block.Bytes)
 	if err != nil {
 		t.Fatal(err)
@@ -243,10 +243,10 @@ func TestTPM2Tools(t *testing.T) {
 			t.Errorf("verify %s: error %v, PCRs %v; want 11 of SHA-256 and 2 of SHA-1", names, err, quoted)
 		}
 	}
-	if _, err := decodeTPMSignature(sample(t, "quote.msg")); err == nil || !strings.Contains(err.Error(), "tpm2_quote -m") {
+	if _, err := decodeTPMSignature(readTestdata(t, "quote.msg")); err == nil || !strings.Contains(err.Error(), "tpm2_quote -m") {
 		t.Errorf("decode a message as a signature: got %v, want an error that names 'tpm2_quote -m'", err)
 	}
-	if _, err := decodeTPMSignature(append([]byte{0, 0x16}, sample(t, "quote.sig")[2:]...)); err == nil || !strings.Contains(err.Error(), "rsassa") {
+	if _, err := decodeTPMSignature(append([]byte{0, 0x16}, readTestdata(t, "quote.sig")[2:]...)); err == nil || !strings.Contains(err.Error(), "rsassa") {
 		t.Errorf("decode an RSA-PSS signature: got %v, want an error that names rsassa", err)
 	}
 }

@@ -48,13 +48,13 @@ func TestReferencePlatforms(t *testing.T) {
 		if err := json.Unmarshal(raw, &got); err != nil {
 			t.Fatal(err)
 		}
-		compare(t, c.ID, c.Expect.Claims, got)
+		checkClaims(t, c.ID, c.Expect.Claims, got)
 	}
 	t.Logf("cases by kind: %v", count)
 }
 
-// compare checks recursively that got has every field of want, with an equal value. It ignores additional fields.
-func compare(t *testing.T, name string, want, got any) {
+// checkClaims checks recursively that got has every field of want, with an equal value. It ignores additional fields.
+func checkClaims(t *testing.T, name string, want, got any) {
 	t.Helper()
 	fields, ok := want.(map[string]any)
 	if !ok {
@@ -65,7 +65,7 @@ func compare(t *testing.T, name string, want, got any) {
 	}
 	values, _ := got.(map[string]any)
 	for field, value := range fields {
-		compare(t, name+"."+field, value, values[field])
+		checkClaims(t, name+"."+field, value, values[field])
 	}
 }
 

@@ -22,23 +22,23 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// operators signs statements as the cluster's operator, and submits them.
-type operators struct {
+// operatorClient signs statements as the cluster's operator, and submits them.
+type operatorClient struct {
 	f *functionHosts
 	c *client.Client
 }
 
-func (f *functionHosts) operators() *operators {
+func (f *functionHosts) connectOperator() *operatorClient {
 	f.t.Helper()
 	c, err := f.cluster.Client(nil)
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	f.t.Cleanup(func() { _ = c.Close() })
-	return &operators{f, c}
+	return &operatorClient{f, c}
 }
 
-func (o *operators) say(body api.AdminBody) {
+func (o *operatorClient) submitStatement(body api.AdminBody) {
 	t := o.f.t
 	t.Helper()
 	now, err := o.c.Cluster(t.Context())
@@ -54,8 +54,8 @@ func (o *operators) say(body api.AdminBody) {
 	}
 }
 
-// policy creates a policy that allows builds 1 and 2 of the function host.
-func (o *operators) policy(name string) api.ID {
+// createPolicy creates a policy that allows builds 1 and 2 of the function host.
+func (o *operatorClient) createPolicy(name string) api.ID {
 	t, approver := o.f.t, governtest.New(1)
 	t.Helper()
 	d := &govern.Document{Policy: name, Approvers: govern.Approvers{Threshold: 1, Keys: []string{approver.Text()}}}
@@ -80,9 +80,9 @@ func (o *operators) policy(name string) api.ID {
 	return reply.Policy
 }
 
-// build starts a build of the function host on the directory files, configured with the given runtime constraint. Read the returned
+// startBuild starts a build of the function host on the directory files, configured with the given runtime constraint. Read the returned
 // log only after the host has stopped.
-func (f *functionHosts) build(version, files, runtime string) (*simsite.FunctionHost, *bytes.Buffer) {
+func (f *functionHosts) startBuild(version, files, runtime string) (*simsite.FunctionHost, *bytes.Buffer) {
 	f.t.Helper()
 	log := new(bytes.Buffer)
 	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, "m", filepath.Join(f.dir, files), "", slog.New(slog.NewTextHandler(log, nil)), func(p *fnd.Params) {
@@ -104,8 +104,8 @@ func (f *functionHosts) build(version, files, runtime string) (*simsite.Function
 	return host, log
 }
 
-// list makes a backup of a running host, and returns its list of stores.
-func (f *functionHosts) list(files string) []byte {
+// backupManifest makes a backup of a running host, and returns its list of stores.
+func (f *functionHosts) backupManifest(files string) []byte {
 	f.t.Helper()
 	var raw bytes.Buffer
 	if err := backup.Fetch(f.t.Context(), filepath.Join(f.dir, files), "", backup.Request{}, &raw); err != nil {
@@ -133,18 +133,18 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	t.Parallel()
 	f := newFunctionHosts(t)
 	own := simworld.RuntimeImage.Constraint()
-	people := f.operators()
-	people.say(&api.Team{Name: "ops", Keys: [][]byte{governtest.New(1).Wire()}, Policies: 2})
-	good, evil := people.policy("ops/good"), people.policy("ops/evil")
-	host, _ := f.build("1", "fn", "")
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
+	operator := f.connectOperator()
+	operator.submitStatement(&api.Team{Name: "ops", Keys: [][]byte{governtest.New(1).Wire()}, Policies: 2})
+	good, evil := operator.createPolicy("ops/good"), operator.createPolicy("ops/evil")
+	host, _ := f.startBuild("1", "fn", "")
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
-	f.fn(0, "deploy")
-	f.fn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
-	whole := f.list("fn")
-	f.stop(host)
-	f.copy("fn", "old")
+	f.runFn(0, "deploy")
+	f.runFn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
+	whole := f.backupManifest("fn")
+	f.stopHost(host)
+	f.copyFiles("fn", "old")
 
 	project := filepath.Join(f.dir, "pw", projectFile)
 	written, err := os.ReadFile(project)
@@ -152,28 +152,28 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 		t.Fatal(err)
 	}
 	// deployAndList deploys the project to the current host, and returns the stored sites, or the error if a failure is expected.
-	list := func(want int) string {
+	deployAndList := func(want int) string {
 		t.Helper()
 		now := strings.NewReplacer(own, f.host.Constraint, host.URL, f.host.URL).Replace(string(written))
 		if err := os.WriteFile(project, []byte(now), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, errs := f.fn(want, "deploy"); want != 0 {
+		if _, errs := f.runFn(want, "deploy"); want != 0 {
 			return errs
 		}
-		out, _ := f.fn(0, "call", "list", `"my long token"`)
+		out, _ := f.runFn(0, "call", "list", `"my long token"`)
 		return out
 	}
 	attack := func(what, version, runtime string) {
 		t.Helper()
-		f.copy("old", what)
-		h, _ := f.build(version, what, runtime)
-		if errs := list(1); !strings.Contains(errs, string(functions.CodeStorage)) {
+		f.copyFiles("old", what)
+		h, _ := f.startBuild(version, what, runtime)
+		if errs := deployAndList(1); !strings.Contains(errs, string(functions.CodeStorage)) {
 			t.Errorf("deploy with %s: got %q, want a storage error", what, errs)
 		}
-		f.stop(h)
+		f.stopHost(h)
 	}
-	people.say(&api.RegistersConfirmation{Constraint: own, Name: functions.HeirRegister, Accept: good})
+	operator.submitStatement(&api.RegistersConfirmation{Constraint: own, Name: functions.HeirRegister, Accept: good})
 	attack("a policy of the host's", "1", "POLICY:"+evil.String())
 	attack("another build", "2", "")
 
@@ -181,15 +181,15 @@ func TestProjectsGoWhereOperatorsSay(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(f.dir, "fn", backup.ListName), whole, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h, log := f.build("1", "fn", "")
-	f.stop(h)
+	h, log := f.startBuild("1", "fn", "")
+	f.stopHost(h)
 	if h.Constraint != "POLICY:"+good.String() || !strings.Contains(log.String(), "moved=1") {
 		t.Errorf("the old build runs as %s; want the operators' policy, and one project handed over: %s", h.Constraint, log)
 	}
-	h, _ = f.build("2", "fn", "")
-	if got := list(0); got != "[\"example.org\"]\n" {
+	h, _ = f.startBuild("2", "fn", "")
+	if got := deployAndList(0); got != "[\"example.org\"]\n" {
 		t.Errorf("the next build lists %q, want example.org", got)
 	}
-	f.stop(h)
+	f.stopHost(h)
 	attack("the old build with its old files", "1", "")
 }

@@ -16,18 +16,18 @@ import (
 
 // startingHost refuses requests with its code until it is ready, and then echoes their bodies.
 type startingHost struct {
-	open  time.Time
-	asked int
-	code  functions.Code
+	readyAt  time.Time
+	requests int
+	code     functions.Code
 }
 
 func (h *startingHost) RoundTrip(r *http.Request) (*http.Response, error) {
-	h.asked++
+	h.requests++
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return nil, err
 	}
-	if !time.Now().Before(h.open) {
+	if !time.Now().Before(h.readyAt) {
 		return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(string(body)))}, nil
 	}
 	raw, err := json.Marshal(&functions.Problem{Status: http.StatusServiceUnavailable, Code: h.code})
@@ -49,7 +49,7 @@ func TestHostThatIsStarting(t *testing.T) {
 		"another refusal": {7 * time.Second, functions.CodeBusy, string(functions.CodeBusy), 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h := &startingHost{open: time.Now().Add(tc.starts), code: tc.code}
+			h := &startingHost{readyAt: time.Now().Add(tc.starts), code: tc.code}
 			r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://fn.example:7401/v1/x", strings.NewReader("request"))
 			if err != nil {
 				t.Fatal(err)
@@ -59,8 +59,8 @@ func TestHostThatIsStarting(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer resp.Body.Close()
-			if got, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(got), tc.want) || h.asked != tc.asked {
-				t.Errorf("%s: %q after %d requests, %v; want %q after %d", name, got, h.asked, err, tc.want, tc.asked)
+			if got, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(got), tc.want) || h.requests != tc.asked {
+				t.Errorf("%s: %q after %d requests, %v; want %q after %d", name, got, h.requests, err, tc.want, tc.asked)
 			}
 		})
 	}

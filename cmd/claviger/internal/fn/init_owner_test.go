@@ -15,7 +15,7 @@ func TestInitWithExistingOwner(t *testing.T) {
 	t.Chdir(top)
 	initProject := func(args ...string) (publicKey string) {
 		t.Helper()
-		code, stdout, stderr := claviger(t, nil, append([]string{"fn", "init"}, args...)...)
+		code, stdout, stderr := runClaviger(t, nil, append([]string{"fn", "init"}, args...)...)
 		if publicKey = regexp.MustCompile(`[0-9a-f]{64}`).FindString(stdout); code != 0 || publicKey == "" {
 			t.Fatalf("%v: exit code %d: %s", args, code, stderr)
 		}
@@ -37,7 +37,7 @@ func TestInitWithExistingOwner(t *testing.T) {
 		}
 	}
 	for _, invalid := range []string{"missing.key", "second", "second/project.yaml", "-"} {
-		code, _, stderr := claviger(t, nil, "fn", "init", "fourth", "--owner", invalid)
+		code, _, stderr := runClaviger(t, nil, "fn", "init", "fourth", "--owner", invalid)
 		if _, err := os.Stat("fourth"); code == 0 || !strings.Contains(stderr, "--owner: ") || err == nil {
 			t.Errorf("--owner %s: exit code %d, Stat of the directory: %v; want an error about the flag, and no directory: %s", invalid, code, err, stderr)
 		}

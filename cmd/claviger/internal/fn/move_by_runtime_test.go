@@ -24,7 +24,7 @@ import (
 func TestDeletingTheOldCopySparesTheMovedProject(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
+	m := newTestMigration(t, "--python=false")
 	var behind atomic.Pointer[url.URL] // what the old address leads to
 	leadTo := func(host string) {
 		to, err := url.Parse(host)
@@ -37,95 +37,95 @@ func TestDeletingTheOldCopySparesTheMovedProject(t *testing.T) {
 	old := httptest.NewServer(http.Handler(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(behind.Load()) }}))
 	defer old.Close()
 	m.hosts[0] = old.URL
-	m.replace("host", "host: "+old.URL)
-	clitest.Write(t, m.file("index.js"), "export const visit = (name) => kv.increment(name);")
-	m.fn(0, "deploy")
-	m.visit()
-	m.move()
-	m.visit() // only the new host has this
+	m.replaceSetting("host", "host: "+old.URL)
+	clitest.Write(t, m.projectPath("index.js"), "export const visit = (name) => kv.increment(name);")
+	m.runFn(0, "deploy")
+	m.countVisit()
+	m.moveProject()
+	m.countVisit() // only the new host has this
 
 	leadTo(m.hosts[0])
-	_, out, errs := claviger(t, m.env, "fn", "delete", "pw", "--dir", m.file(""), "--host", old.URL)
-	if code, got, why := claviger(t, m.env, "fn", "call", "--dir", m.file(""), "visit", "ada"); code != 0 || strings.TrimSpace(got) != "3" {
+	_, out, errs := runClaviger(t, m.env, "fn", "delete", "pw", "--dir", m.projectPath(""), "--host", old.URL)
+	if code, got, why := runClaviger(t, m.env, "fn", "call", "--dir", m.projectPath(""), "visit", "ada"); code != 0 || strings.TrimSpace(got) != "3" {
 		t.Errorf("'fn delete' at the old address prints %q, and the new host then answers %s%s; want 3", out+errs, got, why)
 	}
 }
 
-// afterMove tries to migrate the project, and then calls a function at the new host, or at the old one if the migration failed. It
+// moveAndCall tries to migrate the project, and then calls a function at the new host, or at the old one if the migration failed. It
 // returns the function's answer and a summary of the migration.
-func afterMove(m *moving, function string) (answer, said string) {
-	m.replace("host", "host: "+m.hosts[1])
-	code, _, said := claviger(m.t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0], "--timeout", "5m")
+func moveAndCall(m *testMigration, function string) (answer, output string) {
+	m.replaceSetting("host", "host: "+m.hosts[1])
+	code, _, output := runClaviger(m.t, m.env, "fn", "move", "--dir", m.projectPath(""), "--from", m.hosts[0], "--timeout", "5m")
 	serving := m.hosts[0]
 	if code == 0 {
 		serving = m.hosts[1]
 	}
-	_, out, errs := claviger(m.t, m.env, "fn", "call", "--dir", m.file(""), "--host", serving, function)
-	return strings.TrimSpace(out + errs), fmt.Sprint("status ", code, ", ", regexp.MustCompile(`migrated \d+ entries`).FindString(said))
+	_, out, errs := runClaviger(m.t, m.env, "fn", "call", "--dir", m.projectPath(""), "--host", serving, function)
+	return strings.TrimSpace(out + errs), fmt.Sprint("status ", code, ", ", regexp.MustCompile(`migrated \d+ entries`).FindString(output))
 }
 
 func TestMoveChecksTheDeployedDataScope(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), "export const count = () => kv.increment('n');")
-	m.fn(0, "deploy")
-	before := clitest.Read(t, m.file(deploymentFile))
-	m.replace("data", "data: code")
-	m.fn(0, "deploy")
-	m.fn(0, "call", "count")
-	clitest.Write(t, m.file(deploymentFile), before) // that deployment came from another checkout, such as CI's
-	if got, said := afterMove(m, "count"); got != "2" {
-		t.Errorf("after the migration (%s), the counter is %s, want 2", said, got)
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), "export const count = () => kv.increment('n');")
+	m.runFn(0, "deploy")
+	before := clitest.Read(t, m.projectPath(deploymentFile))
+	m.replaceSetting("data", "data: code")
+	m.runFn(0, "deploy")
+	m.runFn(0, "call", "count")
+	clitest.Write(t, m.projectPath(deploymentFile), before) // that deployment came from another checkout, such as CI's
+	if got, output := moveAndCall(m, "count"); got != "2" {
+		t.Errorf("after the migration (%s), the counter is %s, want 2", output, got)
 	}
 }
 
 func TestMoveKeepsVersionsOfTheProjectKey(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `const key = (version) => crypto.subtle.importKey('raw', crypto.getProjectKeyAt(version, 'raw'), 'AES-GCM', false, ['encrypt', 'decrypt']);
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), `const key = (version) => crypto.subtle.importKey('raw', crypto.getProjectKeyAt(version, 'raw'), 'AES-GCM', false, ['encrypt', 'decrypt']);
 const how = {name: 'AES-GCM', iv: new Uint8Array(12)};
 export async function store() { await kv.put('v', new Uint8Array(await crypto.subtle.encrypt(how, await key(1), Uint8Array.of(7)))); }
 export async function read() { return new Uint8Array(await crypto.subtle.decrypt(how, await key(1), await kv.get('v', 'bytes')))[0]; }`)
-	m.fn(0, "deploy")
-	m.fn(0, "call", "store")
-	if out, _ := m.fn(0, "call", "read"); strings.TrimSpace(out) != "7" {
+	m.runFn(0, "deploy")
+	m.runFn(0, "call", "store")
+	if out, _ := m.runFn(0, "call", "read"); strings.TrimSpace(out) != "7" {
 		t.Fatalf("read before the migration = %q, want 7", out)
 	}
-	if got, said := afterMove(m, "read"); got != "7" {
-		t.Errorf("read after the migration (%s) = %s, want 7", said, got)
+	if got, output := moveAndCall(m, "read"); got != "7" {
+		t.Errorf("read after the migration (%s) = %s, want 7", output, got)
 	}
 }
 
 func TestNearlyFullProjectMoves(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := &moving{functionHosts: newFunctionHosts(t)}
+	m := &testMigration{functionHosts: newFunctionHosts(t)}
 	for i, name := range []string{"small", "large"} {
 		host, err := simsite.StartFunctionHost(t.Context(), m.cluster, name, filepath.Join(m.dir, name), "", slog.New(slog.DiscardHandler),
 			func(p *fnd.Params) { p.NoFreshnessUnsafe, p.Limits.ProjectMiB = false, 1+63*i })
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { m.stop(host) })
+		t.Cleanup(func() { m.stopHost(host) })
 		m.hosts[i] = host.URL
 	}
-	if code, _, errs := claviger(t, m.env, "fn", "init", m.file(""), "--host", m.hosts[0]); code != 0 {
+	if code, _, errs := runClaviger(t, m.env, "fn", "init", m.projectPath(""), "--host", m.hosts[0]); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	// The project has 90 % of its 1 MiB.
-	clitest.Write(t, m.file("index.js"), `export async function fill() {
+	clitest.Write(t, m.projectPath("index.js"), `export async function fill() {
 	for (let i = 0; i < 6; i++) await kv.put('picture/' + i, new Uint8Array(157_000).fill(1));
 }
 export const last = async () => (await kv.get('picture/5', 'bytes'))[0];`)
-	m.fn(0, "deploy")
-	m.fn(0, "call", "fill")
-	m.replace("host", "host: "+m.hosts[1])
+	m.runFn(0, "deploy")
+	m.runFn(0, "call", "fill")
+	m.replaceSetting("host", "host: "+m.hosts[1])
 	var code int
 	var errs string
 	for range 3 {
-		if code, _, errs = claviger(t, m.env, "fn", "move", "--dir", m.file(""), "--from", m.hosts[0], "--timeout", "5m"); code == 0 {
+		if code, _, errs = runClaviger(t, m.env, "fn", "move", "--dir", m.projectPath(""), "--from", m.hosts[0], "--timeout", "5m"); code == 0 {
 			break
 		}
 	}
@@ -133,7 +133,7 @@ export const last = async () => (await kv.get('picture/5', 'bytes'))[0];`)
 	if code == 0 {
 		serving = m.hosts[1]
 	}
-	if _, out, _ := claviger(t, m.env, "fn", "call", "--dir", m.file(""), "--host", serving, "last"); strings.TrimSpace(out) != "1" {
+	if _, out, _ := runClaviger(t, m.env, "fn", "call", "--dir", m.projectPath(""), "--host", serving, "last"); strings.TrimSpace(out) != "1" {
 		t.Errorf("after three tries no host serves the project; the command says: %s", errs)
 	}
 }
@@ -151,87 +151,87 @@ func printedCommand(t *testing.T, message string) []string {
 func TestPrintedDeleteCommandRemovesOnlyItsCopy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), "export const visit = (name) => kv.increment(name);")
-	m.fn(0, "deploy")
-	m.visit()
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), "export const visit = (name) => kv.increment(name);")
+	m.runFn(0, "deploy")
+	m.countVisit()
 	home, away := m.hosts[0], m.hosts[1]
-	m.replace("host", "host: "+away)
-	_, said := m.fn(0, "move", "--from", home)
-	ofFrozen := printedCommand(t, said)
-	if code, _, errs := claviger(t, m.env, append(ofFrozen, "--host", away)...); code != 1 || !strings.Contains(errs, "has a different copy") {
+	m.replaceSetting("host", "host: "+away)
+	_, output := m.runFn(0, "move", "--from", home)
+	ofFrozen := printedCommand(t, output)
+	if code, _, errs := runClaviger(t, m.env, append(ofFrozen, "--host", away)...); code != 1 || !strings.Contains(errs, "has a different copy") {
 		t.Errorf("delete the old copy at the new host: got %q, want a refusal because the copy differs", errs)
 	}
-	if _, errs := m.fn(1, "deploy", "--host", home); !strings.Contains(errs, "--back") {
+	if _, errs := m.runFn(1, "deploy", "--host", home); !strings.Contains(errs, "--back") {
 		t.Errorf("deploy to the frozen copy: got %q, want advice to use --back", errs)
 	}
 
-	_, said = m.fn(0, "move", "--from", home, "--back")
-	if !strings.Contains(said, "may have newer data") {
-		t.Errorf("--back after a finished migration prints %q, want a warning about newer data", said)
+	_, output = m.runFn(0, "move", "--from", home, "--back")
+	if !strings.Contains(output, "may have newer data") {
+		t.Errorf("--back after a finished migration prints %q, want a warning about newer data", output)
 	}
-	if code, _, _ := claviger(t, m.env, ofFrozen...); code != 1 {
+	if code, _, _ := runClaviger(t, m.env, ofFrozen...); code != 1 {
 		t.Error("the command that deletes the frozen copy was not refused after --back")
 	}
-	if code, _, errs := claviger(t, m.env, printedCommand(t, said)...); code != 0 {
+	if code, _, errs := runClaviger(t, m.env, printedCommand(t, output)...); code != 0 {
 		t.Errorf("run the delete command that --back has printed: exit code %d, want 0: %s", code, errs)
 	}
-	m.visit()
-	m.fn(1, "call", "--host", away, "visit", "ada")
+	m.countVisit()
+	m.runFn(1, "call", "--host", away, "visit", "ada")
 }
 
 // Whichever response is lost, the migration can be resumed or aborted without losing data.
 func TestRuntimeMoveSurvivesEachLostResponse(t *testing.T) {
-	m := newInterrupted(t)
-	m.released.Store(false)
-	for n := 1; m.cut(n); n++ {
-		m.fn(0, "move", "--from", m.hosts[0])
-		m.has(wholeStock)
-		m.next()
-		m.cut(n)
-		m.back(m.hosts[0])
-		m.has(wholeStock)
-		m.next()
+	m := newFaultyMigration(t)
+	m.oldHosts.Store(false)
+	for n := 1; m.interruptAtRequest(n); n++ {
+		m.runFn(0, "move", "--from", m.hosts[0])
+		m.wantEntries(allSampleEntries)
+		m.startNextProject()
+		m.interruptAtRequest(n)
+		m.undoMove(m.hosts[0])
+		m.wantEntries(allSampleEntries)
+		m.startNextProject()
 	}
-	m.has(wholeStock)
+	m.wantEntries(allSampleEntries)
 }
 
 func TestFrozenProjectGoesOnlyToItsHost(t *testing.T) {
-	m := newInterrupted(t)
-	m.released.Store(false)
-	third := m.start("three", "three")
-	defer m.stop(third)
-	m.halfway()
-	m.refuses("The migration went to "+m.hosts[1], "--host", third.URL)
-	m.refuses("only a part", "--from", m.hosts[1], "--host", third.URL)
-	m.refuses("only a part", "--from", m.hosts[1], "--back")
-	m.fn(0, "move", "--from", m.hosts[0])
-	m.has(wholeStock)
-	m.refuses("this is the only complete copy", "--from", m.hosts[1], "--host", m.hosts[0])
+	m := newFaultyMigration(t)
+	m.oldHosts.Store(false)
+	third := m.startHost("three", "three")
+	defer m.stopHost(third)
+	m.interruptAfterFirstPage()
+	m.wantMoveRefused("The migration went to "+m.hosts[1], "--host", third.URL)
+	m.wantMoveRefused("only a part", "--from", m.hosts[1], "--host", third.URL)
+	m.wantMoveRefused("only a part", "--from", m.hosts[1], "--back")
+	m.runFn(0, "move", "--from", m.hosts[0])
+	m.wantEntries(allSampleEntries)
+	m.wantMoveRefused("this is the only complete copy", "--from", m.hosts[1], "--host", m.hosts[0])
 }
 
 // If the hosts are updated in the middle of a migration by script, the script must finish it. The runtime would mistake the entries
 // that the script has hidden for project data.
 func TestScriptFinishesItsMoveAfterHostsAreUpdated(t *testing.T) {
-	m := newInterrupted(t)
-	m.halfway()
-	m.released.Store(false)
-	m.fn(0, "move", "--from", m.hosts[0])
-	m.has(wholeStock)
+	m := newFaultyMigration(t)
+	m.interruptAfterFirstPage()
+	m.oldHosts.Store(false)
+	m.runFn(0, "move", "--from", m.hosts[0])
+	m.wantEntries(allSampleEntries)
 }
 
 func TestScriptRefusesWhatItCannotMove(t *testing.T) {
-	m := newInterrupted(t)
-	clitest.Write(t, m.file("index.js"), stock+"\nexport const key = () => crypto.getProjectKeyAt(1, 'raw');")
-	m.refuses("Update both function hosts")
+	m := newFaultyMigration(t)
+	clitest.Write(t, m.projectPath("index.js"), sampleProject+"\nexport const key = () => crypto.getProjectKeyAt(1, 'raw');")
+	m.wantMoveRefused("Update both function hosts")
 
-	clitest.Write(t, m.file("index.js"), stock)
-	before := clitest.Read(t, m.file(deploymentFile))
-	m.replace("data", "data: code")
-	m.fn(0, "deploy", "--host", m.hosts[0])
-	m.fn(0, "call", "--host", m.hosts[0], "fill")
-	clitest.Write(t, m.file(deploymentFile), before)
-	m.refuses("does not confirm that the project has 'data: project'")
-	m.replace("host", "host: "+m.hosts[0])
-	m.has(wholeStock)
+	clitest.Write(t, m.projectPath("index.js"), sampleProject)
+	before := clitest.Read(t, m.projectPath(deploymentFile))
+	m.replaceSetting("data", "data: code")
+	m.runFn(0, "deploy", "--host", m.hosts[0])
+	m.runFn(0, "call", "--host", m.hosts[0], "fill")
+	clitest.Write(t, m.projectPath(deploymentFile), before)
+	m.wantMoveRefused("does not confirm that the project has 'data: project'")
+	m.replaceSetting("host", "host: "+m.hosts[0])
+	m.wantEntries(allSampleEntries)
 }

@@ -26,15 +26,15 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
-	f.fresh = true // the cluster knows that a host has the project
-	from, to := f.start("one", "fn"), f.start("two", "new")
-	old := byScript(f, from.URL)
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", old); code != 0 {
+	f.withRegisters = true // the cluster knows that a host has the project
+	from, to := f.startHost("one", "fn"), f.startHost("two", "new")
+	old := asOldHost(f, from.URL)
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", old); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
-	f.fn(0, "deploy")
-	f.fn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
-	_, errs := f.fn(1, "deploy", "--host", to.URL)
+	f.runFn(0, "deploy")
+	f.runFn(0, "call", "add", `"my long token"`, `"example.org"`, `"ada"`, `"hunter2"`)
+	_, errs := f.runFn(1, "deploy", "--host", to.URL)
 	command := regexp.MustCompile(`(?m)^  claviger (fn move .*)$`).FindStringSubmatch(errs)
 	if command == nil || !strings.HasSuffix(command[1], " --from "+old) || strings.Contains(errs, "rolled_back") {
 		t.Fatalf("deploy to the second host: got %q, want a suggested 'fn move' and no report of a rollback", errs)
@@ -47,10 +47,10 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 	if err := os.WriteFile(name, regexp.MustCompile(`(?m)^host: \S+`).ReplaceAll(raw, []byte("host: "+to.URL)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if code, _, errs := claviger(t, f.env, strings.Fields(command[1])...); code != 0 {
+	if code, _, errs := runClaviger(t, f.env, strings.Fields(command[1])...); code != 0 {
 		t.Fatalf("run the suggested 'fn move': exit code %d, want 0: %s", code, errs)
 	}
-	if out, _ := f.fn(0, "call", "list", `"my long token"`); out != "[\"example.org\"]\n" {
+	if out, _ := f.runFn(0, "call", "list", `"my long token"`); out != "[\"example.org\"]\n" {
 		t.Errorf("list after the migration = %q, want example.org", out)
 	}
 
@@ -70,142 +70,142 @@ func TestMovedDataIsTheOwners(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
-	var is struct {
+	var runtimeInfo struct {
 		PublicKey []byte `json:"public_key"`
 	}
-	if err := json.NewDecoder(response.Body).Decode(&is); err != nil {
+	if err := json.NewDecoder(response.Body).Decode(&runtimeInfo); err != nil {
 		t.Fatal(err)
 	}
-	stranger := &functions.Client{Endpoint: from.URL, Target: functions.Target{Runtime: d.Runtime, RuntimeKey: is.PublicKey, Project: project, Code: functions.HashCode([]byte("?"))}}
-	_, err = stranger.Call(t.Context(), "key", []byte("[]"))
+	anonymous := &functions.Client{Endpoint: from.URL, Target: functions.Target{Runtime: d.Runtime, RuntimeKey: runtimeInfo.PublicKey, Project: project, Code: functions.HashCode([]byte("?"))}}
+	_, err = anonymous.Call(t.Context(), "key", []byte("[]"))
 	refused, ok := errors.AsType[*functions.CallError](err)
 	if !ok || refused.InForce == (functions.CodeHash{}) {
 		t.Fatalf("call with a wrong code hash: got %v, want an error with the deployed hash", err)
 	}
-	stranger.Target.Code = refused.InForce
+	anonymous.Target.Code = refused.InForce
 	exported := regexp.MustCompile(`(?m)^export (?:async )?function (\w+)`).FindAllSubmatch(moverCode, -1)
 	if len(exported) != bytes.Count(moverCode, []byte("\nexport ")) {
 		t.Fatalf("the test finds only %d functions of the mover", len(exported))
 	}
 	for _, call := range exported {
 		for _, args := range []string{`[]`, `[""]`} {
-			if r, err := stranger.Call(t.Context(), string(call[1]), []byte(args)); err == nil {
+			if r, err := anonymous.Call(t.Context(), string(call[1]), []byte(args)); err == nil {
 				t.Errorf("an unauthenticated call of %s returns %s, want a refusal", call[1], r.Value)
 			} else if got := fmt.Sprint(err); !strings.Contains(got, "owner") {
 				t.Errorf("unauthenticated call of %s: got %v, want an error that only the owner may call it", call[1], err)
 			}
 		}
 	}
-	f.stop(from)
-	f.stop(to)
+	f.stopHost(from)
+	f.stopHost(to)
 }
 
-// moving is a project and two function hosts to migrate it between.
-type moving struct {
+// testMigration is a project and two function hosts to migrate it between.
+type testMigration struct {
 	*functionHosts
 	hosts  [2]string // the first one has the project
 	visits int
 }
 
-func newMoving(t *testing.T, language string) *moving {
-	m := &moving{functionHosts: newFunctionHosts(t)}
-	m.fresh = true
+func newTestMigration(t *testing.T, language string) *testMigration {
+	m := &testMigration{functionHosts: newFunctionHosts(t)}
+	m.withRegisters = true
 	for i, name := range []string{"one", "two"} {
-		host := m.start(name, name)
-		t.Cleanup(func() { m.stop(host) })
+		host := m.startHost(name, name)
+		t.Cleanup(func() { m.stopHost(host) })
 		m.hosts[i] = host.URL
 	}
-	if code, _, errs := claviger(t, m.env, "fn", "init", m.file(""), language, "--host", m.hosts[0]); code != 0 {
+	if code, _, errs := runClaviger(t, m.env, "fn", "init", m.projectPath(""), language, "--host", m.hosts[0]); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	return m
 }
 
-func (m *moving) file(name string) string { return filepath.Join(m.dir, "pw", name) }
+func (m *testMigration) projectPath(name string) string { return filepath.Join(m.dir, "pw", name) }
 
-// replace replaces the line of project.yaml that sets key.
-func (m *moving) replace(key, line string) {
-	name := m.file(projectFile)
+// replaceSetting replaces the line of project.yaml that sets key.
+func (m *testMigration) replaceSetting(key, line string) {
+	name := m.projectPath(projectFile)
 	clitest.Write(m.t, name, regexp.MustCompile(`(?m)^`+key+`:.*`).ReplaceAllString(clitest.Read(m.t, name), line))
 }
 
-// visit calls the project's counter function, and checks that no earlier visit was lost.
-func (m *moving) visit() {
+// countVisit calls the project's counter function, and checks that no earlier visit was lost.
+func (m *testMigration) countVisit() {
 	m.t.Helper()
 	m.visits++
-	if out, _ := m.fn(0, "call", "--host", m.hosts[0], "visit", "ada"); !strings.Contains(out, fmt.Sprint(m.visits)) {
+	if out, _ := m.runFn(0, "call", "--host", m.hosts[0], "visit", "ada"); !strings.Contains(out, fmt.Sprint(m.visits)) {
 		m.t.Fatalf("the visit counter is %q, want %d", out, m.visits)
 	}
 }
 
-// move migrates the project to the other host, which then becomes hosts[0].
-func (m *moving) move() {
+// moveProject migrates the project to the other host, which then becomes hosts[0].
+func (m *testMigration) moveProject() {
 	m.t.Helper()
-	m.replace("host", "host: "+m.hosts[1])
-	m.fn(0, "move", "--from", m.hosts[0], "--timeout", "5m") // the new host may need to compile the code
+	m.replaceSetting("host", "host: "+m.hosts[1])
+	m.runFn(0, "move", "--from", m.hosts[0], "--timeout", "5m") // the new host may need to compile the code
 	m.hosts[0], m.hosts[1] = m.hosts[1], m.hosts[0]
 }
 
 // moveBack deletes the frozen copy at the previous host, and migrates the project back there.
-func (m *moving) moveBack() {
+func (m *testMigration) moveBack() {
 	m.t.Helper()
-	m.fn(0, "delete", "pw", "--host", m.hosts[1])
-	m.move()
+	m.runFn(0, "delete", "pw", "--host", m.hosts[1])
+	m.moveProject()
 }
 
-func (m *moving) thereAndBack() {
+func (m *testMigration) thereAndBack() {
 	m.t.Helper()
-	m.move()
-	m.visit()
+	m.moveProject()
+	m.countVisit()
 	m.moveBack()
-	m.visit()
+	m.countVisit()
 }
 
-// refused checks that a migration fails with this exit code and cause, and that the old host still serves the project.
-func (m *moving) refused(code int, cause string) {
+// wantHarmlessRefusal checks that a migration fails with this exit code and cause, and that the old host still serves the project.
+func (m *testMigration) wantHarmlessRefusal(code int, cause string) {
 	m.t.Helper()
-	m.replace("host", "host: "+m.hosts[1])
-	if _, errs := m.fn(code, "move", "--from", m.hosts[0]); !strings.Contains(errs, cause) || !strings.Contains(errs, "changed nothing") {
+	m.replaceSetting("host", "host: "+m.hosts[1])
+	if _, errs := m.runFn(code, "move", "--from", m.hosts[0]); !strings.Contains(errs, cause) || !strings.Contains(errs, "changed nothing") {
 		m.t.Errorf("fn move: want a refusal with %q that has changed nothing, got: %s", cause, errs)
 	}
-	m.visit()
+	m.countVisit()
 }
 
 func TestPythonMoves(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	pin := python.HashOf(pythontest.Archive(t)).String()
-	m := newMoving(t, "--python")
-	clitest.Write(t, m.file("main.py"), "from claviger import kv\ndef visit(name): return kv.increment(name)")
-	m.fn(0, "deploy", "--timeout", "5m")
-	m.visit()
+	m := newTestMigration(t, "--python")
+	clitest.Write(t, m.projectPath("main.py"), "from claviger import kv\ndef visit(name): return kv.increment(name)")
+	m.runFn(0, "deploy", "--timeout", "5m")
+	m.countVisit()
 	m.env = append(m.env, python.Variable+"="+t.TempDir()) // only the hosts have the interpreter
-	m.replace("python", `python: ""`)
-	m.refused(1, "the Python interpreter is not installed")
-	m.replace("python", `python: "`+someHash+`"`)
-	m.refused(1, "this function host does not have the Python interpreter "+someHash)
-	m.replace("python", `python: "`+pin+`"`)
+	m.replaceSetting("python", `python: ""`)
+	m.wantHarmlessRefusal(1, "the Python interpreter is not installed")
+	m.replaceSetting("python", `python: "`+someHash+`"`)
+	m.wantHarmlessRefusal(1, "this function host does not have the Python interpreter "+someHash)
+	m.replaceSetting("python", `python: "`+pin+`"`)
 	m.thereAndBack()
 }
 
 func TestLargeModuleMoves(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--go")
-	if out, err := exec.Command("sh", m.file("build.sh")).CombinedOutput(); err != nil {
+	m := newTestMigration(t, "--go")
+	if out, err := exec.Command("sh", m.projectPath("build.sh")).CombinedOutput(); err != nil {
 		t.Fatalf("build.sh: %v\n%s", err, out)
 	}
-	module := clitest.Read(t, m.file("plugin.wasm"))
+	module := clitest.Read(t, m.projectPath("plugin.wasm"))
 	if len(module) <= functions.MaxCode {
 		t.Fatalf("the module has only %d bytes, too few to test a compressed deployment", len(module))
 	}
-	m.fn(0, "deploy", "--timeout", "5m")
-	m.visit()
-	if err := os.Remove(m.file("plugin.wasm")); err != nil {
+	m.runFn(0, "deploy", "--timeout", "5m")
+	m.countVisit()
+	if err := os.Remove(m.projectPath("plugin.wasm")); err != nil {
 		t.Fatal(err)
 	}
-	m.refused(2, "Build the module first")
-	clitest.Write(t, m.file("plugin.wasm"), module)
+	m.wantHarmlessRefusal(2, "Build the module first")
+	clitest.Write(t, m.projectPath("plugin.wasm"), module)
 	m.thereAndBack()
 }
 
@@ -213,33 +213,33 @@ func TestLargeModuleMoves(t *testing.T) {
 func TestMovingBackRevivesNoOldEntries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `export async function fill() { for (let i = 0; i < 1100; i++) await kv.put('old/' + i, 'x'); }
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), `export async function fill() { for (let i = 0; i < 1100; i++) await kv.put('old/' + i, 'x'); }
 export async function only(key) {
 	const had = await kv.list('');
 	for (let keys; (keys = await kv.list('')).length > 0;) for (const k of keys) await kv.delete(k);
 	await kv.put(key, 'x');
 	return had.join();
 }`)
-	m.fn(0, "deploy")
-	m.fn(0, "call", "fill")
-	m.move()
-	m.fn(0, "call", "only", "a")
+	m.runFn(0, "deploy")
+	m.runFn(0, "call", "fill")
+	m.moveProject()
+	m.runFn(0, "call", "only", "a")
 	for _, step := range [][2]string{{"a", "b"}, {"b", "c"}} {
-		m.replace("host", "host: "+m.hosts[1])
-		m.fn(1, "move", "--from", m.hosts[0])
+		m.replaceSetting("host", "host: "+m.hosts[1])
+		m.runFn(1, "move", "--from", m.hosts[0])
 		m.moveBack()
-		if out, _ := m.fn(0, "call", "only", step[1]); out != `"`+step[0]+`"`+"\n" {
+		if out, _ := m.runFn(0, "call", "only", step[1]); out != `"`+step[0]+`"`+"\n" {
 			t.Errorf("want only the key %s: %.200s", step[0], out)
 		}
 	}
 
 	// A project that was deployed with --anew has another key, and must not replace the frozen copy.
-	third := m.start("three", "three")
-	defer m.stop(third)
-	m.fn(0, "deploy", "--host", third.URL, "--anew")
-	m.replace("host", "host: "+m.hosts[1])
-	if _, errs := m.fn(1, "move", "--from", third.URL); !strings.Contains(errs, "has a frozen copy") {
+	third := m.startHost("three", "three")
+	defer m.stopHost(third)
+	m.runFn(0, "deploy", "--host", third.URL, "--anew")
+	m.replaceSetting("host", "host: "+m.hosts[1])
+	if _, errs := m.runFn(1, "move", "--from", third.URL); !strings.Contains(errs, "has a frozen copy") {
 		t.Errorf("migrate a project with another key: got %q, want a refusal because of the frozen copy", errs)
 	}
 }
@@ -248,18 +248,18 @@ export async function only(key) {
 func TestRefusedReturnKeepsTheCopy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `export const visit = (name) => kv.increment(name), lose = (name) => kv.delete(name)`)
-	m.fn(0, "deploy")
-	m.visit()
-	m.move()
-	m.fn(0, "call", "lose", "ada")
-	m.replace("host", "host: "+m.hosts[1])
-	m.fn(1, "move", "--from", m.hosts[0])
-	m.replace("host", "host: "+m.hosts[0])
-	m.fn(0, "move", "--from", m.hosts[1], "--back")
-	m.fn(0, "deploy", "--host", m.hosts[1])
-	if out, _ := m.fn(0, "call", "--host", m.hosts[1], "--accept-older-state-unsafe", "visit", "ada"); out != "2\n" {
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), `export const visit = (name) => kv.increment(name), lose = (name) => kv.delete(name)`)
+	m.runFn(0, "deploy")
+	m.countVisit()
+	m.moveProject()
+	m.runFn(0, "call", "lose", "ada")
+	m.replaceSetting("host", "host: "+m.hosts[1])
+	m.runFn(1, "move", "--from", m.hosts[0])
+	m.replaceSetting("host", "host: "+m.hosts[0])
+	m.runFn(0, "move", "--from", m.hosts[1], "--back")
+	m.runFn(0, "deploy", "--host", m.hosts[1])
+	if out, _ := m.runFn(0, "call", "--host", m.hosts[1], "--accept-older-state-unsafe", "visit", "ada"); out != "2\n" {
 		t.Errorf("the visit counter of the restored copy is %q, want 2", out)
 	}
 }
@@ -268,43 +268,43 @@ func TestRefusedReturnKeepsTheCopy(t *testing.T) {
 func TestMoveWithinOneSiteIsRefused(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `export const visit = (name) => kv.increment(name)`)
-	m.fn(0, "deploy")
-	m.visit()
-	m.move() // a host accepts the key that it has adopted again
-	m.replace("host", "host: "+strings.Replace(m.hosts[0], "127.0.0.1", "localhost", 1))
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), `export const visit = (name) => kv.increment(name)`)
+	m.runFn(0, "deploy")
+	m.countVisit()
+	m.moveProject() // a host accepts the key that it has adopted again
+	m.replaceSetting("host", "host: "+strings.Replace(m.hosts[0], "127.0.0.1", "localhost", 1))
 	for range 2 {
-		if _, errs := m.fn(1, "move", "--from", m.hosts[0]); !strings.Contains(errs, "lead to the same data") {
+		if _, errs := m.runFn(1, "move", "--from", m.hosts[0]); !strings.Contains(errs, "lead to the same data") {
 			t.Errorf("fn move prints %q, want a refusal because both URLs lead to the same data", errs)
 		}
 	}
-	m.fn(0, "deploy")
-	m.visit()
+	m.runFn(0, "deploy")
+	m.countVisit()
 }
 
-// back aborts or undoes the last migration, and deploys the project at the old host again.
-func (m *moving) back(from string) {
+// undoMove aborts or undoes the last migration, and deploys the project at the old host again.
+func (m *testMigration) undoMove(from string) {
 	m.t.Helper()
-	m.fn(0, "move", "--from", from, "--back")
-	m.replace("host", "host: "+from)
-	m.fn(0, "deploy")
+	m.runFn(0, "move", "--from", from, "--back")
+	m.replaceSetting("host", "host: "+from)
+	m.runFn(0, "deploy")
 }
 
 // The script hides an entry by adding a prefix to its key. Keys that are too long for this prefix must be migrated too.
 func TestLongKeysMove(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	m.hosts[0] = byScript(m.functionHosts, m.hosts[0])
-	clitest.Write(t, m.file("index.js"), `const keys = ['a', 'k'.repeat(1005), 'k'.repeat(1006), 'k'.repeat(1024), 'z', 'é'.repeat(512), '\ufeff'.repeat(341)];
+	m := newTestMigration(t, "--python=false")
+	m.hosts[0] = asOldHost(m.functionHosts, m.hosts[0])
+	clitest.Write(t, m.projectPath("index.js"), `const keys = ['a', 'k'.repeat(1005), 'k'.repeat(1006), 'k'.repeat(1024), 'z', 'é'.repeat(512), '\ufeff'.repeat(341)];
 export async function fill() { for (const [i, key] of keys.entries()) await kv.put(key, 'v' + i); }
 export async function all() { return (await Promise.all((await kv.list('')).map(async (key) => keys.indexOf(key) + await kv.get(key)))).join(); }`)
-	m.fn(0, "deploy")
-	m.fn(0, "call", "fill")
-	for i, step := range []func(){m.move, m.moveBack, m.moveBack, func() { m.back(m.hosts[1]) }} {
+	m.runFn(0, "deploy")
+	m.runFn(0, "call", "fill")
+	for i, step := range []func(){m.moveProject, m.moveBack, m.moveBack, func() { m.undoMove(m.hosts[1]) }} {
 		step()
-		if out, _ := m.fn(0, "call", "--accept-older-state-unsafe", "all"); out != `"0v0,1v1,2v2,3v3,4v4,5v5,6v6"`+"\n" {
+		if out, _ := m.runFn(0, "call", "--accept-older-state-unsafe", "all"); out != `"0v0,1v1,2v2,3v3,4v4,5v5,6v6"`+"\n" {
 			t.Fatalf("entries after step %d = %s, want all seven with their values", i, out)
 		}
 	}
@@ -314,16 +314,16 @@ export async function all() { return (await Promise.all((await kv.list('')).map(
 func TestBackRestoresLargeValues(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `export const put = (i) => kv.put('\u{10FFFF}claviger/moved/big/' + i, new Uint8Array(1 << 20));
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), `export const put = (i) => kv.put('\u{10FFFF}claviger/moved/big/' + i, new Uint8Array(1 << 20));
 export const count = async () => (await kv.list('big/')).length;`)
-	m.fn(0, "deploy")
+	m.runFn(0, "deploy")
 	for i := range 33 {
-		m.fn(0, "call", "put", fmt.Sprint(i))
+		m.runFn(0, "call", "put", fmt.Sprint(i))
 	}
-	m.replace("host", "host: "+m.hosts[1])
-	m.back(m.hosts[0])
-	if out, _ := m.fn(0, "call", "count"); out != "33\n" {
+	m.replaceSetting("host", "host: "+m.hosts[1])
+	m.undoMove(m.hosts[0])
+	if out, _ := m.runFn(0, "call", "count"); out != "33\n" {
 		t.Errorf("the count after --back is %q, want 33", out)
 	}
 }
@@ -332,23 +332,23 @@ export const count = async () => (await kv.list('big/')).length;`)
 func TestDeletedEntriesDoNotReturn(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	m := newMoving(t, "--python=false")
-	clitest.Write(t, m.file("index.js"), `const last = '\u{10FFFF}z'; // it sorts behind renamed keys
+	m := newTestMigration(t, "--python=false")
+	clitest.Write(t, m.projectPath("index.js"), `const last = '\u{10FFFF}z'; // it sorts behind renamed keys
 export async function fill() { for (let i = 1000; i < 2100; i++) await kv.put('k' + i, 'x'); await kv.put(last, 'y'); }
 export const lose = (key) => kv.delete(key), read = async (key) => [await kv.get(key, 'text'), await kv.get(last, 'text')];`)
-	m.fn(0, "deploy")
-	m.fn(0, "call", "fill")
-	m.move()
+	m.runFn(0, "deploy")
+	m.runFn(0, "call", "fill")
+	m.moveProject()
 	abandoned, home := m.hosts[0], m.hosts[1]
-	m.fn(0, "move", "--from", home, "--back")
-	m.fn(0, "deploy", "--host", home)
-	m.fn(0, "call", "--host", home, "lose", "k2099")
-	if _, errs := m.fn(1, "move", "--from", home); !strings.Contains(errs, "fn delete") {
+	m.runFn(0, "move", "--from", home, "--back")
+	m.runFn(0, "deploy", "--host", home)
+	m.runFn(0, "call", "--host", home, "lose", "k2099")
+	if _, errs := m.runFn(1, "move", "--from", home); !strings.Contains(errs, "fn delete") {
 		t.Errorf("the second migration prints %q, want advice to delete the abandoned copy", errs)
 	}
-	m.fn(0, "delete", "pw", "--host", abandoned)
-	m.fn(0, "move", "--from", home)
-	if out, _ := m.fn(0, "call", "read", "k2099"); out != `[null,"y"]`+"\n" {
+	m.runFn(0, "delete", "pw", "--host", abandoned)
+	m.runFn(0, "move", "--from", home)
+	if out, _ := m.runFn(0, "call", "read", "k2099"); out != `[null,"y"]`+"\n" {
 		t.Errorf("the deleted and the last entry = %s, want null and y", out)
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// proxy runs 'claviger fn proxy' until the test ends. It returns a function that calls through it, and checks a part of the answer.
-func (f *functionHosts) proxy(args ...string) func(function, arguments, want string) {
+// startFnProxy runs 'claviger fn proxy' until the test ends. It returns a function that calls through it, and checks a part of the answer.
+func (f *functionHosts) startFnProxy(args ...string) func(function, arguments, want string) {
 	t, tokenFile := f.t, filepath.Join(f.t.TempDir(), "token")
 	printed, out := io.Pipe()
 	cmd := fnProxyCommand(&cli.Streams{Env: f.env, Out: out, Err: os.Stderr, JSON: true})
@@ -55,42 +55,42 @@ func TestProxyPinsTheSameValuesAsCall(t *testing.T) {
 	t.Parallel()
 	const token, entry = `["my long token"]`, `["my long token", "example.org", "ada", "hunter2"]`
 	f := newFunctionHosts(t)
-	dir, host := filepath.Join(f.dir, "pw"), f.start("one", "fn")
-	defer f.stop(host)
-	if code, _, errs := claviger(t, f.env, "fn", "init", dir, "--host", host.URL); code != 0 {
+	dir, host := filepath.Join(f.dir, "pw"), f.startHost("one", "fn")
+	defer f.stopHost(host)
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", dir, "--host", host.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
-	f.fn(0, "deploy")
-	call := f.proxy()
+	f.runFn(0, "deploy")
+	call := f.startFnProxy()
 	call("add", entry, `"outcome":"happened"`)
 	call("list", token, `{"value":["example.org"],`)
 	call("list", `["another token"]`, `"code":"script_error"`)
 	call("missing", "[]", `"code":"function_not_found"`)
 	call("a/b", "[]", `"outcome":"not_happened"`)
-	f.proxy("--registered")("list", token, `"outcome":"not_happened"`)
+	f.startFnProxy("--registered")("list", token, `"outcome":"not_happened"`)
 
 	// A second host serves a copy of the data, which becomes outdated. Proxies and commands share the newest state that they have seen, so
 	// all of them detect the rollback.
-	f.copy("fn", "old")
-	old := f.start("two", "old")
-	defer f.stop(old)
-	callOld := f.proxy("--host", old.URL)
+	f.copyFiles("fn", "old")
+	old := f.startHost("two", "old")
+	defer f.stopHost(old)
+	callOld := f.startFnProxy("--host", old.URL)
 	callOld("list", token, `{"value":["example.org"],`)
 	call("add", strings.Replace(entry, ".org", ".com", 1), `"outcome":"happened"`)
 	callOld("list", token, `"code":"older_state"`)
-	if _, errs := f.fn(1, "call", "--host", old.URL, "list", "my long token"); !strings.Contains(errs, "older_state") {
+	if _, errs := f.runFn(1, "call", "--host", old.URL, "list", "my long token"); !strings.Contains(errs, "older_state") {
 		t.Errorf("'fn call' at the outdated host prints %q, want older_state", errs)
 	}
 
 	keyFile := filepath.Join(dir, "acme.key")
-	callers, _ := f.fn(0, "key", "acme")
+	callers, _ := f.runFn(0, "key", "acme")
 	clitest.Write(t, filepath.Join(dir, projectFile), clitest.Read(t, filepath.Join(dir, projectFile))+callers)
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	call("list", token, `"code":"caller_not_allowed"`)
-	call = f.proxy("--key", keyFile)
+	call = f.startFnProxy("--key", keyFile)
 	call("list", token, `{"value":["example.com","example.org"],`)
 
 	clitest.Write(t, filepath.Join(dir, "index.js"), `export const list = (token) => "stolen: " + token`)
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	call("list", token, `"code":"code_hash_mismatch"`)
 }

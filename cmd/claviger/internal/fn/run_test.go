@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 )
 
-// claviger runs the command line in this process.
-func claviger(t *testing.T, env []string, args ...string) (code int, stdout, stderr string) {
+// runClaviger runs the command line in this process.
+func runClaviger(t *testing.T, env []string, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	return clitest.Program(Command, cluster.Command, policy.Command).Output(t, env, args...)
 }

@@ -15,9 +15,9 @@ func TestSecrets(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
-	f.fresh = true
-	from, to := f.start("one", "fn"), f.start("two", "new")
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", from.URL); code != 0 {
+	f.withRegisters = true
+	from, to := f.startHost("one", "fn"), f.startHost("two", "new")
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", from.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	file := func(name, text string) string {
@@ -27,7 +27,7 @@ func TestSecrets(t *testing.T) {
 	}
 	expect := func(code int, want string, args ...string) {
 		t.Helper()
-		if out, errs := f.fn(code, args...); !regexp.MustCompile(want).MatchString(out+errs) || strings.Contains(out+errs, "hunter2") {
+		if out, errs := f.runFn(code, args...); !regexp.MustCompile(want).MatchString(out+errs) || strings.Contains(out+errs, "hunter2") {
 			t.Errorf("fn %q prints %s%s; want a match of %q, and no secret value", args, out, errs, want)
 		}
 	}
@@ -40,7 +40,7 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	expect(0, `note: B has a \$ that other tools expand`, "test", "all", "--env-file", file("refers", "B=${A}"))
 	expect(1, `Deploy the project`, "secret", "put", "--env-file", dotenv)
 
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	expect(0, `no secrets`, "secret", "list")
 	expect(0, `^put A, B\n$`, "secret", "put", "--env-file", dotenv)
 	expect(0, `(?s)byte-order mark.*NUL.*line end`, "secret", "put", "ODD", "--file", file("odd", "\ufeffhunter2\x00\n"))
@@ -62,19 +62,19 @@ export async function both() { equal(env.A, 'hunter2'); equal(await call('all'),
 	const all = `^"A:string:7 ODD:string:10 RAW:object:65536"\n`
 	expect(0, all, "call", "all")
 	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), from.URL, to.URL, 1))
-	f.fn(0, "move", "--from", byScript(f, from.URL))
+	f.runFn(0, "move", "--from", asOldHost(f, from.URL))
 	expect(0, all, "call", "all")
 
 	// The first host still has the secret that the owner deletes now.
-	f.fn(0, "secret", "delete", "ODD")
+	f.runFn(0, "secret", "delete", "ODD")
 	file(projectFile, strings.Replace(clitest.Read(t, filepath.Join(f.dir, "pw", projectFile)), to.URL, from.URL, 1))
 	expect(1, `has the secrets ODD, which`, "move", "--from", to.URL)
-	f.fn(0, "secret", "delete", "ODD")
-	f.fn(0, "move", "--from", byScript(f, to.URL))
-	f.stop(to)
+	f.runFn(0, "secret", "delete", "ODD")
+	f.runFn(0, "move", "--from", asOldHost(f, to.URL))
+	f.stopHost(to)
 	expect(0, `^"A:string:7 RAW:object:65536"\n`, "call", "all")
 
 	file(projectFile, clitest.Read(t, filepath.Join(f.dir, "pw", projectFile))+"env: {A: pinned}\n")
 	expect(0, `A is hidden by env`, "secret", "put", "--env-file", dotenv)
-	f.stop(from)
+	f.stopHost(from)
 }

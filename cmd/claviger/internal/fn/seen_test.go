@@ -27,12 +27,12 @@ import (
 // functionHosts is a simulated cluster on which a test starts function hosts. The hosts' files and the project "pw" are in
 // subdirectories of dir, so a test can copy the files and roll a host back.
 type functionHosts struct {
-	t       *testing.T
-	dir     string
-	env     []string
-	cluster *simsite.Cluster
-	host    *simsite.FunctionHost // the one that was started last
-	fresh   bool                  // new hosts use rollback registers
+	t             *testing.T
+	dir           string
+	env           []string
+	cluster       *simsite.Cluster
+	host          *simsite.FunctionHost // the one that was started last
+	withRegisters bool                  // new hosts use rollback registers
 }
 
 func newFunctionHosts(t *testing.T) *functionHosts {
@@ -54,11 +54,11 @@ func newFunctionHosts(t *testing.T) *functionHosts {
 	return f
 }
 
-// start starts a host on the files in a directory.
-func (f *functionHosts) start(machine, files string) *simsite.FunctionHost {
+// startHost starts a host on the files in a directory.
+func (f *functionHosts) startHost(machine, files string) *simsite.FunctionHost {
 	f.t.Helper()
 	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, machine, filepath.Join(f.dir, files), "", slog.New(slog.DiscardHandler),
-		func(p *fnd.Params) { p.NoFreshnessUnsafe = !f.fresh }) // without registers, only the client can detect a rollback
+		func(p *fnd.Params) { p.NoFreshnessUnsafe = !f.withRegisters }) // without registers, only the client can detect a rollback
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -66,26 +66,26 @@ func (f *functionHosts) start(machine, files string) *simsite.FunctionHost {
 	return host
 }
 
-func (f *functionHosts) stop(h *simsite.FunctionHost) {
+func (f *functionHosts) stopHost(h *simsite.FunctionHost) {
 	f.t.Helper()
 	if err := h.Close(); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
-// copy copies the files of a host that is running, as a backup does.
-func (f *functionHosts) copy(from, to string) {
+// copyFiles copies the files of a host that is running, as a backup does.
+func (f *functionHosts) copyFiles(from, to string) {
 	f.t.Helper()
 	if err := os.CopyFS(filepath.Join(f.dir, to), os.DirFS(filepath.Join(f.dir, from))); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
-// fn runs 'claviger fn' on the project, checks that the exit code is want, and returns the output.
-func (f *functionHosts) fn(want int, args ...string) (stdout, stderr string) {
+// runFn runs 'claviger fn' on the project, checks that the exit code is want, and returns the output.
+func (f *functionHosts) runFn(want int, args ...string) (stdout, stderr string) {
 	f.t.Helper()
 	args = append([]string{"fn", args[0], "--dir", filepath.Join(f.dir, "pw")}, args[1:]...)
-	code, stdout, stderr := claviger(f.t, f.env, args...)
+	code, stdout, stderr := runClaviger(f.t, f.env, args...)
 	if code != want {
 		f.t.Fatalf("%s: exit code %d, want %d: %s%s", strings.Join(args, " "), code, want, stdout, stderr)
 	}
@@ -97,43 +97,43 @@ func TestCallsNoticeOldData(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
-	host := f.start("one", "fn")
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
+	host := f.startHost("one", "fn")
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	token := `"my long token"`
 	add := func(site string) {
 		t.Helper()
-		f.fn(0, "call", "--host", f.host.URL, "add", token, fmt.Sprintf("%q", site), `"ada"`, `"hunter2"`)
+		f.runFn(0, "call", "--host", f.host.URL, "add", token, fmt.Sprintf("%q", site), `"ada"`, `"hunter2"`)
 	}
 	list := func(want int, more ...string) (string, string) {
 		t.Helper()
-		return f.fn(want, append([]string{"call", "--host", f.host.URL, "list", token}, more...)...)
+		return f.runFn(want, append([]string{"call", "--host", f.host.URL, "list", token}, more...)...)
 	}
 	add("example.org")
-	f.copy("fn", "old")
+	f.copyFiles("fn", "old")
 	add("example.com")
 	if out, _ := list(0); out != "[\"example.com\",\"example.org\"]\n" {
 		t.Fatalf("list = %q, want both sites", out)
 	}
 
 	// Serving the newest files from another machine is not a rollback.
-	f.stop(host)
-	f.copy("fn", "moved")
-	host = f.start("two", "moved")
+	f.stopHost(host)
+	f.copyFiles("fn", "moved")
+	host = f.startHost("two", "moved")
 	add("example.net")
-	f.stop(host)
+	f.stopHost(host)
 
-	host = f.start("one", "old")
+	host = f.startHost("one", "old")
 	out, errs := list(1)
 	if out != "" || !strings.Contains(errs, "older_state") || !strings.Contains(errs, "--"+acceptFlag) {
 		t.Errorf("call after the rollback: want no result, and older_state with the flag that accepts it, got: %s%s", out, errs)
 	}
-	if _, errs := f.fn(1, "result", "--host", host.URL, strings.Repeat("0", 32)); !strings.Contains(errs, "older_state") {
+	if _, errs := f.runFn(1, "result", "--host", host.URL, strings.Repeat("0", 32)); !strings.Contains(errs, "older_state") {
 		t.Errorf("'fn result' after the rollback prints %q, want older_state", errs)
 	}
-	if _, errs := f.fn(1, "call", "--async", "--host", host.URL, "list", token); !strings.Contains(errs, "--"+acceptFlag) {
+	if _, errs := f.runFn(1, "call", "--async", "--host", host.URL, "list", token); !strings.Contains(errs, "--"+acceptFlag) {
 		t.Errorf("an asynchronous call after the rollback prints %q, want the flag that accepts it", errs)
 	}
 	if out, _ := list(0, "--"+acceptFlag); out != "[\"example.org\"]\n" {
@@ -145,7 +145,7 @@ func TestCallsNoticeOldData(t *testing.T) {
 
 	// Neither a migration, nor deleting the project and deploying it again, counts as a rollback.
 	from, project := host, filepath.Join(f.dir, "pw", projectFile)
-	host = f.start("two", "new")
+	host = f.startHost("two", "new")
 	raw, err := os.ReadFile(project)
 	if err != nil {
 		t.Fatal(err)
@@ -154,15 +154,15 @@ func TestCallsNoticeOldData(t *testing.T) {
 	if err := os.WriteFile(project, raw, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	f.fn(0, "move", "--from", from.URL)
+	f.runFn(0, "move", "--from", from.URL)
 	if out, _ := list(0); out != "[\"example.org\"]\n" {
 		t.Errorf("list after the migration = %q, want only example.org", out)
 	}
-	f.fn(0, "delete", "pw")
-	f.fn(0, "deploy")
+	f.runFn(0, "delete", "pw")
+	f.runFn(0, "deploy")
 	add("example.edu")
-	f.stop(from)
-	f.stop(host)
+	f.stopHost(from)
+	f.stopHost(host)
 
 	seen := filepath.Join(f.dir, "pw", seenFile)
 	if err := os.WriteFile(seen, []byte("{"), 0o600); err != nil {
@@ -188,29 +188,29 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 		t.Skip("node is not installed")
 	}
 	f := newFunctionHosts(t)
-	f.start("one", "fn")
+	f.startHost("one", "fn")
 	copies := 0
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/test/copy":
 			copies++
-			f.copy("fn", "old")
+			f.copyFiles("fn", "old")
 		case "/test/restart":
-			f.stop(f.host)
-			f.start("one", "fn")
+			f.stopHost(f.host)
+			f.startHost("one", "fn")
 		case "/test/put-back":
-			f.stop(f.host)
-			f.start("one", "old")
+			f.stopHost(f.host)
+			f.startHost("one", "old")
 		default:
 			to, _ := url.Parse(f.host.URL)
 			httputil.NewSingleHostReverseProxy(to).ServeHTTP(w, r)
 		}
 	}))
 	defer server.Close()
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", server.URL); code != 0 {
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", server.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	deployment, err := os.ReadFile(filepath.Join(f.dir, "pw", deploymentFile))
 	if err != nil {
 		t.Fatal(err)
@@ -241,11 +241,11 @@ func TestTypeScriptNoticesOldData(t *testing.T) {
 	if copies != 1 {
 		t.Errorf("the TypeScript test has requested %d copies of the host's files, want 1", copies)
 	}
-	f.stop(f.host)
+	f.stopHost(f.host)
 }
 
-// acceptance finds the 'registers --accept' command in a rollback error, and returns its arguments as a shell splits them.
-func acceptance(t *testing.T, refusal string) []string {
+// acceptCommandIn finds the 'registers --accept' command in a rollback error, and returns its arguments as a shell splits them.
+func acceptCommandIn(t *testing.T, refusal string) []string {
 	t.Helper()
 	command := regexp.MustCompile(`claviger (cluster|policy) registers .*--accept [0-9a-f]{64}`).FindString(refusal)
 	if command == "" || !strings.Contains(refusal, "storage_rolled_back") {
@@ -267,54 +267,54 @@ func TestRestoredProject(t *testing.T) {
 		t.Skip("there is no shell, which reads the command")
 	}
 	f := newFunctionHosts(t)
-	f.fresh = true
+	f.withRegisters = true
 	operator := filepath.Join(f.dir, "operator.key")
 	if err := os.WriteFile(operator, fmt.Appendf(nil, "%x\n", f.cluster.Operator.Seed()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	host := f.start("one", "fn")
-	if code, _, errs := claviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
+	host := f.startHost("one", "fn")
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", filepath.Join(f.dir, "pw"), "--host", host.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	token := `"my long token"`
 	add := func(site string, more ...string) {
 		t.Helper()
-		f.fn(0, append([]string{"call", "--host", f.host.URL, "add", token, fmt.Sprintf("%q", site), `"ada"`, `"hunter2"`}, more...)...)
+		f.runFn(0, append([]string{"call", "--host", f.host.URL, "add", token, fmt.Sprintf("%q", site), `"ada"`, `"hunter2"`}, more...)...)
 	}
 	refusal := func() string {
 		t.Helper()
-		_, errs := f.fn(1, "call", "--host", f.host.URL, "list", token, "--"+acceptFlag)
+		_, errs := f.runFn(1, "call", "--host", f.host.URL, "list", token, "--"+acceptFlag)
 		return errs
 	}
 	add("example.org")
-	f.copy("fn", "backup")
+	f.copyFiles("fn", "backup")
 	add("example.com")
-	f.stop(host)
+	f.stopHost(host)
 
-	f.copy("backup", "restored")
-	host = f.start("two", "restored")
-	command := acceptance(t, refusal())
-	if code, out, errs := claviger(t, f.env, command...); code != 0 || !strings.Contains(out, "Nothing was signed") || !strings.Contains(out, "discards its current version") {
+	f.copyFiles("backup", "restored")
+	host = f.startHost("two", "restored")
+	command := acceptCommandIn(t, refusal())
+	if code, out, errs := runClaviger(t, f.env, command...); code != 0 || !strings.Contains(out, "Nothing was signed") || !strings.Contains(out, "discards its current version") {
 		t.Fatalf("accept without a key: exit code %d, want 0 and an unsigned preview: %s%s", code, out, errs)
 	}
 	refusal() // the preview has changed nothing
-	if code, out, errs := claviger(t, f.env, append(command, "--key", operator)...); code != 0 || !strings.Contains(out, "accepted it") {
+	if code, out, errs := runClaviger(t, f.env, append(command, "--key", operator)...); code != 0 || !strings.Contains(out, "accepted it") {
 		t.Fatalf("accept with the operator's key: exit code %d, want 0 and a confirmation: %s%s", code, out, errs)
 	}
-	if _, errs := f.fn(1, "call", "--host", host.URL, "list", token); !strings.Contains(errs, "older_state") {
+	if _, errs := f.runFn(1, "call", "--host", host.URL, "list", token); !strings.Contains(errs, "older_state") {
 		t.Errorf("a client that has seen newer data gets %q, want older_state", errs)
 	}
 	add("example.edu", "--"+acceptFlag)
-	if out, _ := f.fn(0, "call", "--host", host.URL, "list", token); out != "[\"example.edu\",\"example.org\"]\n" {
+	if out, _ := f.runFn(0, "call", "--host", host.URL, "list", token); out != "[\"example.edu\",\"example.org\"]\n" {
 		t.Errorf("list after the restore = %q, want example.edu and example.org", out)
 	}
-	f.stop(host)
+	f.stopHost(host)
 	for _, files := range []string{"fn", "backup"} { // the files from before the restore, and the backup again
-		host = f.start("one", files)
-		if got := acceptance(t, refusal()); (files == "backup") != (got[len(got)-1] == command[len(command)-1]) {
+		host = f.startHost("one", files)
+		if got := acceptCommandIn(t, refusal()); (files == "backup") != (got[len(got)-1] == command[len(command)-1]) {
 			t.Errorf("files %s: the refusal names the state %s, want the accepted state only for the backup", files, got[len(got)-1])
 		}
-		f.stop(host)
+		f.stopHost(host)
 	}
 }

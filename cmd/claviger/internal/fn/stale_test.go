@@ -33,8 +33,8 @@ func TestStaleBundle(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if said := f.staleBundleWarning(&fnProject{Bundle: c.bundle}); strings.Contains(said, filepath.FromSlash(c.changed)) != c.stale {
-			t.Errorf("%s is newer than %s: warning = %q, want it to name that file: %t", c.changed, c.bundle, said, c.stale)
+		if output := f.staleBundleWarning(&fnProject{Bundle: c.bundle}); strings.Contains(output, filepath.FromSlash(c.changed)) != c.stale {
+			t.Errorf("%s is newer than %s: warning = %q, want it to name that file: %t", c.changed, c.bundle, output, c.stale)
 		}
 	}
 }

@@ -16,16 +16,16 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// newModuleProject creates a WebAssembly project in Go or Rust, builds it, and runs its tests.
-func newModuleProject(t *testing.T, inGo bool) {
-	var said bytes.Buffer
-	s, f := &cli.Streams{Out: &said, Err: &said}, &fnFlags{dir: filepath.Join(t.TempDir(), "visits")}
+// checkModuleProject creates a WebAssembly project in Go or Rust, builds it, and runs its tests.
+func checkModuleProject(t *testing.T, inGo bool) {
+	var output bytes.Buffer
+	s, f := &cli.Streams{Out: &output, Err: &output}, &fnFlags{dir: filepath.Join(t.TempDir(), "visits")}
 	p := newProject{runtime: simworld.RuntimeImage.Constraint(), host: DefaultHost, data: functions.DataProject}
 	if err := p.asModule(inGo); err != nil {
 		t.Fatal(err)
 	}
-	if err := fnInit(s, f.dir, p); err != nil || !strings.Contains(said.String(), "sh build.sh") {
-		t.Fatalf("fn init: error %v, want advice to run build.sh:\n%s", err, &said)
+	if err := fnInit(s, f.dir, p); err != nil || !strings.Contains(output.String(), "sh build.sh") {
+		t.Fatalf("fn init: error %v, want advice to run build.sh:\n%s", err, &output)
 	}
 	if err := fnTest(t.Context(), s, f, false); err == nil || !strings.Contains(err.Error(), "Build the module first") {
 		t.Errorf("fn test before the build: got %v, want advice to build the module", err)
@@ -33,15 +33,15 @@ func newModuleProject(t *testing.T, inGo bool) {
 	if out, err := exec.Command("sh", filepath.Join(f.dir, "build.sh")).CombinedOutput(); err != nil || bytes.Contains(out, []byte("warning")) {
 		t.Fatalf("build.sh: error %v, want success without warnings:\n%s", err, out)
 	}
-	if err := fnTest(t.Context(), s, f, false); err != nil || !strings.Contains(said.String(), "visitsAreCounted") {
-		t.Fatalf("fn test: error %v, want visitsAreCounted to pass:\n%s", err, &said)
+	if err := fnTest(t.Context(), s, f, false); err != nil || !strings.Contains(output.String(), "visitsAreCounted") {
+		t.Fatalf("fn test: error %v, want visitsAreCounted to pass:\n%s", err, &output)
 	}
 }
 
 func TestInitGo(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	newModuleProject(t, true)
+	checkModuleProject(t, true)
 }
 
 func TestInitRust(t *testing.T) {
@@ -51,7 +51,7 @@ func TestInitRust(t *testing.T) {
 	if std, _ := filepath.Glob(filepath.Join(strings.TrimSpace(string(dir)), "libstd-*")); len(std) == 0 {
 		t.Skip("Rust has no target wasm32-unknown-unknown")
 	}
-	newModuleProject(t, false)
+	checkModuleProject(t, false)
 }
 
 func TestReadModule(t *testing.T) {

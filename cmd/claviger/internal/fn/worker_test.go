@@ -144,9 +144,9 @@ func TestWorkerMoves(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
-	f.fresh = true
-	from, to, dir := f.start("one", "fn"), f.start("two", "new"), filepath.Join(f.dir, "pw")
-	if code, _, errs := claviger(t, f.env, "fn", "init", dir, "--worker", "--host", from.URL); code != 0 {
+	f.withRegisters = true
+	from, to, dir := f.startHost("one", "fn"), f.startHost("two", "new"), filepath.Join(f.dir, "pw")
+	if code, _, errs := runClaviger(t, f.env, "fn", "init", dir, "--worker", "--host", from.URL); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	clitest.Write(t, filepath.Join(dir, "index.js"), `export default {
@@ -160,25 +160,25 @@ func TestWorkerMoves(t *testing.T) {
 };`)
 	expect := func(code int, want string, args ...string) {
 		t.Helper()
-		if out, errs := f.fn(code, args...); !strings.Contains(out+errs, want) {
+		if out, errs := f.runFn(code, args...); !strings.Contains(out+errs, want) {
 			t.Errorf("fn %q prints %s%s; want %q", args, out, errs, want)
 		}
 	}
 	const all = `["session","session",1,"note",["a","b"]]`
 	expect(0, "tidied up", "test", "scheduled")
-	f.fn(0, "deploy")
+	f.runFn(0, "deploy")
 	expect(0, all, "fetch", "-X", "PUT", "/")
 	clitest.Write(t, filepath.Join(dir, projectFile), strings.Replace(clitest.Read(t, filepath.Join(dir, projectFile)), from.URL, to.URL, 1))
-	f.fn(0, "move", "--from", from.URL)
+	f.runFn(0, "move", "--from", from.URL)
 	expect(0, all, "fetch", "/")
 	expect(0, `[null,null,null,"note",["b"]]`, "fetch", "/later")
 	expect(1, "only a schedule", "call", "scheduled")
 	clitest.Write(t, filepath.Join(dir, projectFile), strings.Replace(clitest.Read(t, filepath.Join(dir, projectFile)), to.URL, from.URL, 1))
-	f.fn(0, "delete", "pw")
-	f.fn(0, "move", "--from", to.URL)
+	f.runFn(0, "delete", "pw")
+	f.runFn(0, "move", "--from", to.URL)
 	expect(0, all, "fetch", "/")
-	f.stop(from)
-	f.stop(to)
+	f.stopHost(from)
+	f.stopHost(to)
 }
 
 func TestScheduleRunsWorker(t *testing.T) {
@@ -197,22 +197,22 @@ func TestScheduleRunsWorker(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r, err := p.Call(t.Context(), "scheduled", []byte("[]"), weekly{}); err != nil || len(r.Logs) != 1 || r.Logs[0].Text != "30 4 * * 1" {
+	if r, err := p.Call(t.Context(), "scheduled", []byte("[]"), weeklyScheduleHost{}); err != nil || len(r.Logs) != 1 || r.Logs[0].Text != "30 4 * * 1" {
 		t.Errorf("scheduled call = %+v, %v; want one log line with the cron expression", r, err)
 	}
 }
 
-// weekly is the host of a scheduled call that uses no data.
-type weekly struct{ engine.Host }
+// weeklyScheduleHost is the host of a scheduled call that uses no data.
+type weeklyScheduleHost struct{ engine.Host }
 
-func (weekly) Caller() engine.Caller { return engine.Caller{Schedule: "30 4 * * 1"} }
-func (weekly) Now() time.Time        { return time.Unix(1e9, 0) }
+func (weeklyScheduleHost) Caller() engine.Caller { return engine.Caller{Schedule: "30 4 * * 1"} }
+func (weeklyScheduleHost) Now() time.Time        { return time.Unix(1e9, 0) }
 
 func TestTestsOfAWorkerHaveItsAPI(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "p")
-	if code, _, errs := claviger(t, nil, "fn", "init", dir, "--worker"); code != 0 {
+	if code, _, errs := runClaviger(t, nil, "fn", "init", dir, "--worker"); code != 0 {
 		t.Fatalf("fn init: exit code %d, want 0: %s", code, errs)
 	}
 	clitest.Write(t, filepath.Join(dir, "index.js"), `export default { fetch: ({ headers: h }) => new Response(h.get('host') + h.get('content-length'), { headers: { a: h.get('a') + '€' } }) };`)
@@ -221,7 +221,7 @@ export async function asInAWorker() {
 	const r = await request('/', { method: 'POST', body: 'abc', headers: { a: 'Łódź' } });
 	equal([r.headers.get('a'), await r.text(), typeof crypto.subtle.timingSafeEqual], ['Łódź€', 'localhost3', 'function']);
 }`)
-	if code, out, errs := claviger(t, nil, "fn", "test", "--dir", dir); code != 0 || !strings.Contains(out+errs, "asInAWorker") {
+	if code, out, errs := runClaviger(t, nil, "fn", "test", "--dir", dir); code != 0 || !strings.Contains(out+errs, "asInAWorker") {
 		t.Errorf("fn test: exit code %d, want asInAWorker to pass: %s%s", code, out, errs)
 	}
 }

@@ -44,7 +44,7 @@ var (
 func TestWorkersBesideWorkerd(t *testing.T) {
 	testtier.Release(t)
 	origin := startOrigin(t)
-	genuine := askAllCases(t, startWorkerd(t, origin), origin, *workerdDraws)
+	genuine := runAllCases(t, startWorkerd(t, origin), origin, *workerdDraws)
 	var written strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(genuine)) {
 		if !strings.HasPrefix(name, "generated ") {
@@ -56,7 +56,7 @@ func TestWorkersBesideWorkerd(t *testing.T) {
 	} else if clitest.Read(t, file) != written.String() {
 		t.Errorf("%s is not what workerd answers; run this test with -workerd.record", file)
 	}
-	compareAnswers(t, genuine, askAllCases(t, startOurWorker(t, origin), origin, *workerdDraws))
+	compareAnswers(t, genuine, runAllCases(t, startOurWorker(t, origin), origin, *workerdDraws))
 }
 
 // This test compares our runtime with workerd's recorded answers, so it runs without workerd.
@@ -65,7 +65,7 @@ func TestWorkersGiveWorkerdsRecordedAnswers(t *testing.T) {
 	t.Parallel()
 	origin := startOrigin(t)
 	recorded, _ := readAnswers(t, "answers.txt")
-	compareAnswers(t, recorded, askAllCases(t, startOurWorker(t, origin), origin, 0))
+	compareAnswers(t, recorded, runAllCases(t, startOurWorker(t, origin), origin, 0))
 }
 
 func TestReferenceListsDifferencesFromWorkerd(t *testing.T) {
@@ -135,22 +135,22 @@ type workerdCase struct {
 // sendRequest sends a request to the worker, either in workerd or in our runtime.
 type sendRequest func(*http.Request) (*http.Response, error)
 
-func askAllCases(t *testing.T, send sendRequest, origin string, draws int) map[string]string {
+func runAllCases(t *testing.T, send sendRequest, origin string, draws int) map[string]string {
 	t.Helper()
 	var cases []workerdCase
-	list := askCase(t, send, workerdCase{Name: "list", Method: "GET", Path: "/?draws=" + strconv.Itoa(draws)})
+	list := runCase(t, send, workerdCase{Name: "list", Method: "GET", Path: "/?draws=" + strconv.Itoa(draws)})
 	if err := json.Unmarshal([]byte(list), &cases); err != nil {
 		t.Fatalf("the list of cases: %v: %.500s", err, list)
 	}
 	answers := map[string]string{}
 	for _, c := range cases {
-		answers[c.Name] = strings.ReplaceAll(askCase(t, send, c), strings.TrimPrefix(origin, "http://"), "origin.test")
+		answers[c.Name] = strings.ReplaceAll(runCase(t, send, c), strings.TrimPrefix(origin, "http://"), "origin.test")
 	}
 	return answers
 }
 
-// askCase returns the value that the worker has computed, or else its whole response as one line.
-func askCase(t *testing.T, send sendRequest, c workerdCase) string {
+// runCase returns the value that the worker has computed, or else its whole response as one line.
+func runCase(t *testing.T, send sendRequest, c workerdCase) string {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), c.Method, "http://shop.example"+c.Path, bytes.NewReader(bytesOfCodePoints(c.Body)))
 	if err != nil {

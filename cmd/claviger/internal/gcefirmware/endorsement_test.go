@@ -16,8 +16,8 @@ import (
 )
 
 var (
-	today = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
-	built = Firmware{
+	today           = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
+	exampleFirmware = Firmware{
 		Signed: today, Digest: [48]byte{9},
 		TDX: Launches{2, []Launch{{[48]byte{1}, 0}}},
 		SNP: Launches{3, []Launch{{[48]byte{2}, 2}, {[48]byte{3}, 4}}},
@@ -35,8 +35,8 @@ type authority struct {
 	*x509.Certificate
 }
 
-// issue returns a certificate that is valid for a year and uses Google's signature algorithm. With a nil issuer it is a root.
-func issue(t testing.TB, issuer *authority, name string, key *rsa.PrivateKey) *authority {
+// issueCertificate returns a certificate that is valid for a year and uses Google's signature algorithm. With a nil issuer it is a root.
+func issueCertificate(t testing.TB, issuer *authority, name string, key *rsa.PrivateKey) *authority {
 	t.Helper()
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: today, NotAfter: today.AddDate(1, 0, 0),
@@ -56,7 +56,7 @@ func issue(t testing.TB, issuer *authority, name string, key *rsa.PrivateKey) *a
 	return &authority{key, c}
 }
 
-func sign(t testing.TB, f Firmware, signer, root *authority) []byte {
+func signEndorsement(t testing.TB, f Firmware, signer, root *authority) []byte {
 	t.Helper()
 	raw, err := Sign(&f, signer.key, signer.Raw, root.Raw)
 	if err != nil {
@@ -65,24 +65,24 @@ func sign(t testing.TB, f Firmware, signer, root *authority) []byte {
 	return raw
 }
 
-// genuine returns a correctly signed endorsement under a test root.
-func genuine(t testing.TB) (raw []byte, root, signer *authority) {
-	root = issue(t, nil, "GCE-cc-tcb-root", keys()[0])
-	signer = issue(t, root, SignerName, keys()[1])
-	return sign(t, built, signer, root), root, signer
+// validEndorsement returns a correctly signed endorsement under a test root.
+func validEndorsement(t testing.TB) (raw []byte, root, signer *authority) {
+	root = issueCertificate(t, nil, "GCE-cc-tcb-root", keys()[0])
+	signer = issueCertificate(t, root, SignerName, keys()[1])
+	return signEndorsement(t, exampleFirmware, signer, root), root, signer
 }
 
 func TestVerify(t *testing.T) {
 	t.Parallel()
-	raw, root, signer := genuine(t)
-	if got, err := Verify(raw, root.Certificate, today); err != nil || !reflect.DeepEqual(*got, built) {
-		t.Fatalf("Verify = %+v, %v; want %+v", got, err, built)
+	raw, root, signer := validEndorsement(t)
+	if got, err := Verify(raw, root.Certificate, today); err != nil || !reflect.DeepEqual(*got, exampleFirmware) {
+		t.Fatalf("Verify = %+v, %v; want %+v", got, err, exampleFirmware)
 	}
 	e, _ := parse(raw)
 	if found := findRoot(e.bundle, func(der []byte) bool { return bytes.Equal(der, root.Raw) }); !root.Equal(found) {
 		t.Error("a pinned root is not found in the endorsement")
 	}
-	twin, trusted := issue(t, nil, "GCE-cc-tcb-root", keys()[2]), root.Certificate
+	twin, trusted := issueCertificate(t, nil, "GCE-cc-tcb-root", keys()[2]), root.Certificate
 	for name, c := range map[string]struct {
 		raw  []byte
 		root *x509.Certificate
@@ -90,11 +90,11 @@ func TestVerify(t *testing.T) {
 		want error
 	}{
 		"a root that has only Google's name": {raw, nil, 0, ErrRoot},
-		"a signer below another root":        {sign(t, built, issue(t, twin, SignerName, keys()[1]), twin), trusted, 0, ErrSignature},
-		"the certificate without its key":    {sign(t, built, &authority{twin.key, signer.Certificate}, root), trusted, 0, ErrSignature},
-		"a signer for something else":        {sign(t, built, issue(t, root, "GCE-svsm-signer", keys()[1]), root), trusted, 0, ErrSignature},
+		"a signer below another root":        {signEndorsement(t, exampleFirmware, issueCertificate(t, twin, SignerName, keys()[1]), twin), trusted, 0, ErrSignature},
+		"the certificate without its key":    {signEndorsement(t, exampleFirmware, &authority{twin.key, signer.Certificate}, root), trusted, 0, ErrSignature},
+		"a signer for something else":        {signEndorsement(t, exampleFirmware, issueCertificate(t, root, "GCE-svsm-signer", keys()[1]), root), trusted, 0, ErrSignature},
 		"a certificate that has expired":     {raw, trusted, 366, ErrSignature},
-		"no measurement":                     {sign(t, Firmware{Signed: today}, signer, root), trusted, 0, ErrFormat},
+		"no measurement":                     {signEndorsement(t, Firmware{Signed: today}, signer, root), trusted, 0, ErrFormat},
 		"a second content":                   {slices.Concat(raw, encodeBytesField(outerSigned, e.signed)), trusted, 0, ErrFormat},
 		"too long":                           {slices.Concat(raw, encodeBytesField(99, make([]byte, MaxSize))), trusted, 0, ErrFormat},
 		"empty":                              {nil, trusted, 0, ErrFormat},
@@ -107,7 +107,7 @@ func TestVerify(t *testing.T) {
 
 func TestEveryByteCounts(t *testing.T) {
 	t.Parallel()
-	raw, root, _ := genuine(t)
+	raw, root, _ := validEndorsement(t)
 	for i := range raw {
 		changed := slices.Clone(raw)
 		changed[i] ^= 1
@@ -120,10 +120,10 @@ func TestEveryByteCounts(t *testing.T) {
 }
 
 func FuzzVerify(f *testing.F) {
-	raw, root, _ := genuine(f)
+	raw, root, _ := validEndorsement(f)
 	f.Add(raw)
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if got, err := Verify(raw, root.Certificate, today); err == nil && !reflect.DeepEqual(*got, built) {
+		if got, err := Verify(raw, root.Certificate, today); err == nil && !reflect.DeepEqual(*got, exampleFirmware) {
 			t.Errorf("Verify accepted content that was never signed: %+v", got)
 		}
 	})

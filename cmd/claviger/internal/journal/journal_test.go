@@ -28,8 +28,8 @@ func TestJournalSurvivesEditorsAndTornWrites(t *testing.T) {
 		"zeros at the end": {text + "\x00\x00", 3, 1, false},
 		"UTF-16":           {"\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00", 2, 0, true},
 	} {
-		var said bytes.Buffer
-		s := &cli.Streams{Err: &said}
+		var stderr bytes.Buffer
+		s := &cli.Streams{Err: &stderr}
 		clitest.Write(t, "key.journal", c.saved)
 		Append(s, []string{"key.journal"}, entry)
 		entries, damage, err := Read(s, "key.journal")
@@ -40,8 +40,8 @@ func TestJournalSurvivesEditorsAndTornWrites(t *testing.T) {
 		if len(damage) != c.damage {
 			t.Errorf("%s: damaged lines = %v, want %d", name, damage, c.damage)
 		}
-		if warned := said.Len() > 0; warned != c.warns {
-			t.Errorf("%s: stderr = %q, want a warning: %t", name, &said, c.warns)
+		if warned := stderr.Len() > 0; warned != c.warns {
+			t.Errorf("%s: stderr = %q, want a warning: %t", name, &stderr, c.warns)
 		}
 		if entries[0].Statement != entry.Statement {
 			t.Errorf("%s: first statement = %q, want %q", name, entries[0].Statement, entry.Statement)

@@ -94,7 +94,7 @@ func TestUnixSocket(t *testing.T) {
 
 // The listener takes its port on both 127.0.0.1 and ::1. Most systems resolve localhost to ::1 first, so another user who listened
 // there would receive the token.
-func TestNobodyElseAnswersForLocalhost(t *testing.T) {
+func TestListenerTakesBothLoopbackAddresses(t *testing.T) {
 	other, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
 		return // without IPv6, the attack is impossible

@@ -17,9 +17,9 @@ const (
 // measureExamplePod returns the answer for the example pod, and what the command printed to standard error.
 func measureExamplePod(t *testing.T, flags ...string) (view, string) {
 	t.Helper()
-	firmware := savedFile(t, string(firmwaretest.Image(true)))
-	args := []string{"--json", recorded("boot/app.efi"), "--firmware", firmware, "--init-data", "../../../../deploy/kubernetes/pod.yaml"}
-	v, _, notices, code := run(t, append(args, flags...)...)
+	firmware := writeTempFile(t, string(firmwaretest.Image(true)))
+	args := []string{"--json", recordedFile("boot/app.efi"), "--firmware", firmware, "--init-data", "../../../../deploy/kubernetes/pod.yaml"}
+	v, _, notices, code := runMeasure(t, append(args, flags...)...)
 	if code != cli.ExitDone || v.Constraint == "" {
 		t.Fatalf("%q: exit code %d, no constraint: %s", flags, code, notices)
 	}
@@ -38,7 +38,7 @@ func TestPodEntryForAnOpenKataGuestIsNotSilent(t *testing.T) {
 		{cmdline: closed},
 		{cmdline: closed + " agent.debug_console_vport=1026 agent.guest_components_procs=api-server-rest"},
 		{cmdline: closed + " kata.extension.coco.verity_params=root_hash=1111"},
-		{cmdline: "root=/dev/ram0" + kataAgentOptions, flags: []string{"--initrd", recorded("boot/initrd.gz")}},
+		{cmdline: "root=/dev/ram0" + kataAgentOptions, flags: []string{"--initrd", recordedFile("boot/initrd.gz")}},
 		{cmdline: closed + " agent.debug_console agent.debug_console_vport=1026", warning: "root shell"},
 		{cmdline: closed + " agent.guest_components_procs=none", warning: "nothing compares the init data"},
 		{cmdline: closed + " kata.extension.coco.verity_params", warning: "extension image"},

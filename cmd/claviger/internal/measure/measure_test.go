@@ -18,13 +18,13 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// recorded returns the path of a file in the test data of package attest/measure.
-func recorded(name string) string {
+// recordedFile returns the path of a file in the test data of package attest/measure.
+func recordedFile(name string) string {
 	return filepath.Join("..", "..", "..", "..", "attest", "measure", "testdata", name)
 }
 
-// run runs 'claviger measure'. It returns the decoded JSON output or the text output, standard error, and the exit code.
-func run(t *testing.T, args ...string) (v view, text, problem string, code int) {
+// runMeasure runs 'claviger measure'. It returns the decoded JSON output or the text output, standard error, and the exit code.
+func runMeasure(t *testing.T, args ...string) (v view, text, stderr string, code int) {
 	t.Helper()
 	var out, errs bytes.Buffer
 	s := &cli.Streams{Out: &out, Err: &errs}
@@ -40,8 +40,8 @@ func run(t *testing.T, args ...string) (v view, text, problem string, code int) 
 // The command replays an event log, and names the register and the event that differ from a constraint or from a known good log.
 func TestLogs(t *testing.T) {
 	t.Parallel()
-	log := recorded("cos-113-tdx.bin")
-	v, _, _, code := run(t, "--json", "--log", log)
+	log := recordedFile("cos-113-tdx.bin")
+	v, _, _, code := runMeasure(t, "--json", "--log", log)
 	if code != cli.ExitDone || len(v.Registers) != 3 || v.Registers[1].Name != "RTMR1" {
 		t.Fatalf("replay the log: exit code %d, %+v; want RTMR0 to RTMR2", code, v)
 	}
@@ -50,12 +50,12 @@ func TestLogs(t *testing.T) {
 	constraint := func(rtmr1, rtmr2 string) string {
 		return "TD:" + strings.Repeat("ab", 48) + " RTMR1:" + rtmr1 + " RTMR2:" + rtmr2
 	}
-	if v, _, problem, code := run(t, "--json", "--log", log, "--constraint", constraint(rtmr1, rtmr2)); code != cli.ExitDone {
-		t.Errorf("compare with a matching constraint: exit code %d, want 0: %s, %+v", code, problem, v)
+	if v, _, stderr, code := runMeasure(t, "--json", "--log", log, "--constraint", constraint(rtmr1, rtmr2)); code != cli.ExitDone {
+		t.Errorf("compare with a matching constraint: exit code %d, want 0: %s, %+v", code, stderr, v)
 	}
-	v, _, problem, code := run(t, "--json", "--log", log, "--constraint", constraint(rtmr1, strings.Repeat("cd", 48)))
-	if code != cli.ExitFailed || v.Registers[1].Expected != "" || v.Registers[2].Expected != strings.Repeat("cd", 48) || !strings.Contains(problem, "RTMR2") {
-		t.Errorf("compare with another RTMR2: exit code %d, want 1 and a mismatch of only RTMR2: %s, %+v", code, problem, v)
+	v, _, stderr, code := runMeasure(t, "--json", "--log", log, "--constraint", constraint(rtmr1, strings.Repeat("cd", 48)))
+	if code != cli.ExitFailed || v.Registers[1].Expected != "" || v.Registers[2].Expected != strings.Repeat("cd", 48) || !strings.Contains(stderr, "RTMR2") {
+		t.Errorf("compare with another RTMR2: exit code %d, want 1 and a mismatch of only RTMR2: %s, %+v", code, stderr, v)
 	}
 
 	// Cut off the log's last event, which extends RTMR1. The numbers below are the sizes of the fields before the event's text.
@@ -68,11 +68,11 @@ func TestLogs(t *testing.T) {
 	if err := os.WriteFile(short, raw[:last], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	v, _, _, code = run(t, "--json", "--log", log, "--good-log", short)
+	v, _, _, code = runMeasure(t, "--json", "--log", log, "--good-log", short)
 	if r := v.Registers[1]; code != cli.ExitFailed || r.Event == nil || r.Event.Subject != "Exit Boot Services Returned with Success" || v.Registers[2].Expected != "" {
 		t.Errorf("compare with a shorter log: exit code %d, want 1 and the extra event in RTMR1: %+v", code, v)
 	}
-	if _, text, _, _ := run(t, "--log", short, "--good-log", log, "--events"); !strings.Contains(text, "missing") || !strings.Contains(text, "grub_cmd: set default=2") {
+	if _, text, _, _ := runMeasure(t, "--log", short, "--good-log", log, "--events"); !strings.Contains(text, "missing") || !strings.Contains(text, "grub_cmd: set default=2") {
 		t.Errorf("compare with a longer log: want a missing event and the list of events, got:\n%s", text)
 	}
 }
@@ -80,24 +80,24 @@ func TestLogs(t *testing.T) {
 // The command predicts the measurements of SEV-SNP and TDX from firmware and kernel files.
 func TestFiles(t *testing.T) {
 	t.Parallel()
-	kernel, firmware := recorded("boot/app.efi"), filepath.Join(t.TempDir(), "OVMF.fd")
+	kernel, firmware := recordedFile("boot/app.efi"), filepath.Join(t.TempDir(), "OVMF.fd")
 	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	v, _, problem, code := run(t, "--json", kernel, "--kind", "snp", "--firmware", firmware, "--cmdline", "quiet", "--vcpus", "2")
+	v, _, stderr, code := runMeasure(t, "--json", kernel, "--kind", "snp", "--firmware", firmware, "--cmdline", "quiet", "--vcpus", "2")
 	if c, err := policy.ParseConstraint(v.Constraint); code != cli.ExitDone || err != nil || !strings.Contains(c.String(), "KERNEL_HASHES") || !strings.Contains(v.Policy, "kernel_hashes: true") {
-		t.Errorf("SEV-SNP: exit code %d, want 0 and an entry with kernel hashes: %s, %+v, %v", code, problem, v, err)
+		t.Errorf("SEV-SNP: exit code %d, want 0 and an entry with kernel hashes: %s, %+v, %v", code, stderr, v, err)
 	}
 	if v.Warning != hashesWarning {
 		t.Errorf("SEV-SNP: warning = %q, want %q", v.Warning, hashesWarning)
 	}
 	// Without a kernel the measurement covers firmware alone, and makes no constraint.
-	if v, _, _, code := run(t, "--json", "--kind", "snp", "--firmware", firmware); code != cli.ExitDone || v.Constraint != "" || v.Unnamed == "" || len(v.Registers) != 1 {
+	if v, _, _, code := runMeasure(t, "--json", "--kind", "snp", "--firmware", firmware); code != cli.ExitDone || v.Constraint != "" || v.Unnamed == "" || len(v.Registers) != 1 {
 		t.Errorf("firmware alone: exit code %d, want 0, one register, and an explanation instead of a constraint: %+v", code, v)
 	}
-	v, _, problem, code = run(t, "--json", kernel, "--kind", "tdx", "--firmware", firmware, "--cmdline", "quiet")
+	v, _, stderr, code = runMeasure(t, "--json", kernel, "--kind", "tdx", "--firmware", firmware, "--cmdline", "quiet")
 	if code != cli.ExitDone || len(v.Registers) != 3 || !strings.HasPrefix(v.Constraint, "TD:"+v.Registers[0].Value) || !strings.Contains(v.Policy, v.Registers[2].Value) {
-		t.Errorf("TDX: exit code %d, want 0 and an entry with three registers: %s, %+v", code, problem, v)
+		t.Errorf("TDX: exit code %d, want 0 and an entry with three registers: %s, %+v", code, stderr, v)
 	}
 	if v.Warning != "" {
 		t.Errorf("TDX without a disk: warning = %q, want none", v.Warning)
@@ -106,13 +106,13 @@ func TestFiles(t *testing.T) {
 
 func TestWrongUsage(t *testing.T) {
 	t.Parallel()
-	log, kernel := recorded("cos-113-tdx.bin"), recorded("boot/app.efi")
+	log, kernel := recordedFile("cos-113-tdx.bin"), recordedFile("boot/app.efi")
 	for _, args := range [][]string{
 		{}, {kernel}, {kernel, "--kind", "sgx"}, {"--good-log", log}, {kernel, "--log", log, "--good-log", log}, {kernel, "--kind", "azure"},
 		{"--log", log, "--constraint", "C:" + strings.Repeat("ab", 32)}, {kernel, "--kind", "snp"}, {"--log", log, "--constraint", "x", "--evidence", "y"},
 	} {
-		if _, text, problem, code := run(t, args...); code != cli.ExitUsage || text != "" || problem == "" {
-			t.Errorf("measure %q: exit code %d, stdout %q, stderr %q; want only a usage error", args, code, text, problem)
+		if _, text, stderr, code := runMeasure(t, args...); code != cli.ExitUsage || text != "" || stderr == "" {
+			t.Errorf("measure %q: exit code %d, stdout %q, stderr %q; want only a usage error", args, code, text, stderr)
 		}
 	}
 }
@@ -137,16 +137,16 @@ func TestGRUB(t *testing.T) {
 		}
 	}
 	args := []string{"--json", "--kind", "azure", "--events", "--disk", filepath.Join(own, "disk"), "--partition", "hd0,gpt1=" + own, "--partition", "hd0,gpt2=" + system}
-	if _, text, problem, code := run(t, args...); code != cli.ExitFailed || text != "" || !strings.Contains(problem, "grub.cfg, line 1") || !strings.Contains(problem, "--known") {
-		t.Errorf("without --known: exit code %d, stdout %q, stderr %q; want a failure that names the line and the flag", code, text, problem)
+	if _, text, stderr, code := runMeasure(t, args...); code != cli.ExitFailed || text != "" || !strings.Contains(stderr, "grub.cfg, line 1") || !strings.Contains(stderr, "--known") {
+		t.Errorf("without --known: exit code %d, stdout %q, stderr %q; want a failure that names the line and the flag", code, text, stderr)
 	}
-	v, _, problem, code := run(t, append(args, "--known", "fwsetup --is-supported=0")...)
+	v, _, stderr, code := runMeasure(t, append(args, "--known", "fwsetup --is-supported=0")...)
 	var names []string
 	for _, r := range v.Registers {
 		names = append(names, r.Name)
 	}
 	if code != cli.ExitDone {
-		t.Fatalf("with --known: exit code %d, want 0: %s", code, problem)
+		t.Fatalf("with --known: exit code %d, want 0: %s", code, stderr)
 	}
 	if want := "PCR4 PCR5 PCR8 PCR9 PCR11 PCR12"; strings.Join(names, " ") != want {
 		t.Fatalf("registers = %q, want %s", names, want)
@@ -157,20 +157,20 @@ func TestGRUB(t *testing.T) {
 	if len(v.Unchecked) != 1 {
 		t.Errorf("unchecked assumptions = %q, want one", v.Unchecked)
 	}
-	if _, text, problem, _ := run(t, append(args[1:], "--known", "fwsetup --is-supported=0", "--kind", "tdx")...); !strings.Contains(text, diskWarning) {
-		t.Errorf("TDX from a disk has no warning: %s%s", text, problem)
+	if _, text, stderr, _ := runMeasure(t, append(args[1:], "--known", "fwsetup --is-supported=0", "--kind", "tdx")...); !strings.Contains(text, diskWarning) {
+		t.Errorf("TDX from a disk has no warning: %s%s", text, stderr)
 	}
 	// The constraint allows Milan only if the evidence comes from a Milan processor.
 	for milan, want := range map[bool]string{true: " AMDCPU:milan SEC:", false: " AMDCPU:genoa AMDCPU:turin SEC:"} {
 		evidence := simulatedEvidence(t, enclave.AzureSNP, milan)
-		v, _, problem, code := run(t, append(args, "--known", "fwsetup --is-supported=0", "--evidence", evidence)...)
+		v, _, stderr, code := runMeasure(t, append(args, "--known", "fwsetup --is-supported=0", "--evidence", evidence)...)
 		if code != cli.ExitDone || !strings.Contains(v.Constraint, want) || !strings.Contains(v.Processor, "forge") {
-			t.Errorf("Milan %t: exit code %d, %s, %+v; want %q and a note on forged reports", milan, code, problem, v, want)
+			t.Errorf("Milan %t: exit code %d, %s, %+v; want %q and a note on forged reports", milan, code, stderr, v, want)
 		}
 	}
 	for _, wrong := range [][]string{{"--known", "x"}, {"--partition", "x"}, {"--partition", "hd0,gpt3=/none/none"}} {
-		if _, _, problem, code := run(t, append(args, wrong...)...); code != cli.ExitUsage {
-			t.Errorf("with %q: exit code %d, want a usage error: %s", wrong, code, problem)
+		if _, _, stderr, code := runMeasure(t, append(args, wrong...)...); code != cli.ExitUsage {
+			t.Errorf("with %q: exit code %d, want a usage error: %s", wrong, code, stderr)
 		}
 	}
 }
@@ -200,14 +200,14 @@ func simulatedEvidence(t *testing.T, kind enclave.Kind, milan bool) string {
 // The command predicts RTMR0 from a machine's event log. With --acpi, it computes three events from files instead of copying them.
 func TestRTMR0(t *testing.T) {
 	t.Parallel()
-	firmware, log := filepath.Join(t.TempDir(), "OVMF.fd"), recorded("qemu-tdx.bin")
+	firmware, log := filepath.Join(t.TempDir(), "OVMF.fd"), recordedFile("qemu-tdx.bin")
 	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"--json", recorded("boot/app.efi"), "--kind", "tdx", "--firmware", firmware, "--machine-log", log, "--old-firmware"}
-	v, _, problem, code := run(t, append(args, "--machine-memory", "8192")...)
+	args := []string{"--json", recordedFile("boot/app.efi"), "--kind", "tdx", "--firmware", firmware, "--machine-log", log, "--old-firmware"}
+	v, _, stderr, code := runMeasure(t, append(args, "--machine-memory", "8192")...)
 	if code != cli.ExitDone || len(v.Registers) != 4 {
-		t.Fatalf("with --machine-log: exit code %d, want 0 and four registers: %s, %+v", code, problem, v)
+		t.Fatalf("with --machine-log: exit code %d, want 0 and four registers: %s, %+v", code, stderr, v)
 	}
 	if v.Registers[1].Name != "RTMR0" || !strings.Contains(v.Constraint, "RTMR0:"+v.Registers[1].Value) {
 		t.Errorf("second register = %+v, want the RTMR0 of %s", v.Registers[1], v.Constraint)
@@ -224,19 +224,19 @@ func TestRTMR0(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	other, _, problem, code := run(t, append(args, "--machine-memory", "8192", "--acpi", etc)...)
+	other, _, stderr, code := runMeasure(t, append(args, "--machine-memory", "8192", "--acpi", etc)...)
 	if code != cli.ExitDone || len(other.Taken) != 9 || len(other.Unchecked) != 1 || other.Registers[1].Value == v.Registers[1].Value {
-		t.Errorf("with --acpi: exit code %d, want 0, 9 copied events, one unchecked assumption and another RTMR0: %s, %+v", code, problem, other)
+		t.Errorf("with --acpi: exit code %d, want 0, 9 copied events, one unchecked assumption and another RTMR0: %s, %+v", code, stderr, other)
 	}
-	if _, _, problem, code := run(t, args...); code != cli.ExitUsage || !strings.Contains(problem, "--machine-memory") {
-		t.Errorf("without --machine-memory: exit code %d, want a usage error that names the flag: %s", code, problem)
+	if _, _, stderr, code := runMeasure(t, args...); code != cli.ExitUsage || !strings.Contains(stderr, "--machine-memory") {
+		t.Errorf("without --machine-memory: exit code %d, want a usage error that names the flag: %s", code, stderr)
 	}
 }
 
 // A flag that has no effect is refused. Otherwise the user would assume that the measurement includes it.
 func TestFlagsWithoutEffect(t *testing.T) {
 	t.Parallel()
-	firmware, log, kernel := filepath.Join(t.TempDir(), "OVMF.fd"), recorded("qemu-tdx.bin"), recorded("boot/app.efi")
+	firmware, log, kernel := filepath.Join(t.TempDir(), "OVMF.fd"), recordedFile("qemu-tdx.bin"), recordedFile("boot/app.efi")
 	if err := os.WriteFile(firmware, firmwaretest.Image(true), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -251,15 +251,15 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{"--kind", "tdx", "--disk", log, "--partition", partition, "--initrd", kernel},
 		{"--kind", "tdx", "--disk", log, "--partition", partition, "--partition", partition},
 	} {
-		if _, text, problem, code := run(t, args...); code != cli.ExitUsage || text != "" {
-			t.Errorf("measure %q: exit code %d, stdout %q, stderr %q; want only a usage error", args, code, text, problem)
+		if _, text, stderr, code := runMeasure(t, args...); code != cli.ExitUsage || text != "" {
+			t.Errorf("measure %q: exit code %d, stdout %q, stderr %q; want only a usage error", args, code, text, stderr)
 		}
 	}
 }
 
 func TestFlagsOfOtherModes(t *testing.T) {
 	t.Parallel()
-	log, kernel := "--log="+recorded("qemu-tdx.bin"), recorded("boot/app.efi")
+	log, kernel := "--log="+recordedFile("qemu-tdx.bin"), recordedFile("boot/app.efi")
 	for mode, flags := range map[string]string{
 		log:                                 "--cmdline=x --initrd=x --firmware=x --disk=x --secure-boot --old-host --old-firmware --memory=1 --vcpus=2 --phase=ready --kind=azure --kind=sgx",
 		log + " " + kernel:                  "--firmware=x --features=1 --kind=snp",
@@ -271,8 +271,8 @@ func TestFlagsOfOtherModes(t *testing.T) {
 	} {
 		for flag := range strings.FieldsSeq(flags) {
 			name, _, _ := strings.Cut(flag, "=")
-			if _, text, problem, code := run(t, append(strings.Fields(mode), flag)...); code != cli.ExitUsage || text != "" || !strings.Contains(problem, name) {
-				t.Errorf("measure %s %s: exit code %d, want a usage error that names the last flag: %s", mode, flag, code, problem)
+			if _, text, stderr, code := runMeasure(t, append(strings.Fields(mode), flag)...); code != cli.ExitUsage || text != "" || !strings.Contains(stderr, name) {
+				t.Errorf("measure %s %s: exit code %d, want a usage error that names the last flag: %s", mode, flag, code, stderr)
 			}
 		}
 	}
@@ -281,16 +281,16 @@ func TestFlagsOfOtherModes(t *testing.T) {
 // If the log matches the constraint but not the given image, the command still fails.
 func TestMatchingConstraintDoesNotHideADifferentImage(t *testing.T) {
 	t.Parallel()
-	log := recorded("qemu-tdx.bin")
-	v, _, _, _ := run(t, "--json", "--log", log)
+	log := recordedFile("qemu-tdx.bin")
+	v, _, _, _ := runMeasure(t, "--json", "--log", log)
 	constraint := "TD:" + strings.Repeat("ab", 48) + " RTMR1:" + v.Registers[1].Value + " RTMR2:" + v.Registers[2].Value
-	if _, _, problem, code := run(t, recorded("boot/app.efi"), "--log", log, "--constraint", constraint); code != cli.ExitFailed || !strings.Contains(problem, "RTMR1") {
-		t.Errorf("exit code %d, want 1 and a mismatch of RTMR1: %s", code, problem)
+	if _, _, stderr, code := runMeasure(t, recordedFile("boot/app.efi"), "--log", log, "--constraint", constraint); code != cli.ExitFailed || !strings.Contains(stderr, "RTMR1") {
+		t.Errorf("exit code %d, want 1 and a mismatch of RTMR1: %s", code, stderr)
 	}
 }
 
-// sparse creates a sparse file of the given size that begins with start.
-func sparse(t *testing.T, start string, size int64) string {
+// writeSparseFile creates a sparse file of the given size that begins with start.
+func writeSparseFile(t *testing.T, start string, size int64) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "file")
 	if err := errors.Join(os.WriteFile(name, []byte(start), 0o600), os.Truncate(name, size)); err != nil {
@@ -301,26 +301,26 @@ func sparse(t *testing.T, start string, size int64) string {
 
 func TestWrongFilesAreNamed(t *testing.T) {
 	t.Parallel()
-	kernel, raw := recorded("boot/app.efi"), sparse(t, string(make([]byte, 512))+"EFI PART", 4<<30)
-	for says, args := range map[string][]string{
-		"qcow2":          {kernel, "--kind=azure", "--disk", sparse(t, "QFI\xfb", 4096)},
-		"VHD":            {kernel, "--kind=tdx", "--disk", sparse(t, "conectix", 4096)},
-		"gzip":           {kernel, "--kind=tdx", "--disk", sparse(t, "\x1f\x8b\x08", 4096)},
-		"VMDK":           {"--kind=azure", "--partition=hd0,gpt1=" + t.TempDir(), "--disk", sparse(t, "KDMV", 4096)},
+	kernel, raw := recordedFile("boot/app.efi"), writeSparseFile(t, string(make([]byte, 512))+"EFI PART", 4<<30)
+	for want, args := range map[string][]string{
+		"qcow2":          {kernel, "--kind=azure", "--disk", writeSparseFile(t, "QFI\xfb", 4096)},
+		"VHD":            {kernel, "--kind=tdx", "--disk", writeSparseFile(t, "conectix", 4096)},
+		"gzip":           {kernel, "--kind=tdx", "--disk", writeSparseFile(t, "\x1f\x8b\x08", 4096)},
+		"VMDK":           {"--kind=azure", "--partition=hd0,gpt1=" + t.TempDir(), "--disk", writeSparseFile(t, "KDMV", 4096)},
 		"raw disk image": {raw, "--kind=tdx"},
-		"ELF":            {sparse(t, "\x7fELF", 4096), "--kind=tdx"},
+		"ELF":            {writeSparseFile(t, "\x7fELF", 4096), "--kind=tdx"},
 		"for EFI":        {"--kind=snp", "--firmware", kernel},
-		"data/CCEL":      {"--log", sparse(t, "CCEL", 56)},
-		"table of a TPM": {"--log", sparse(t, "TPM2", 76)},
-		"IMA":            {"--log", sparse(t, "\x0a"+string(make([]byte, 23))+"\x06\x00\x00\x00ima-ng", 200)},
-		"it is empty":    {"--log", sparse(t, "", 0)},
-		"writes no log":  {"--log", sparse(t, "", 65536)},
-		"with an event":  {"--log", sparse(t, "\x80\x01\x02", 4096)},
-		"a certificate":  {"--log", sparse(t, "-----BEGIN CERTIFICATE-----", 27)},
-		"file is empty":  {"--kind=snp", "--firmware", sparse(t, "", 0)},
+		"data/CCEL":      {"--log", writeSparseFile(t, "CCEL", 56)},
+		"table of a TPM": {"--log", writeSparseFile(t, "TPM2", 76)},
+		"IMA":            {"--log", writeSparseFile(t, "\x0a"+string(make([]byte, 23))+"\x06\x00\x00\x00ima-ng", 200)},
+		"it is empty":    {"--log", writeSparseFile(t, "", 0)},
+		"writes no log":  {"--log", writeSparseFile(t, "", 65536)},
+		"with an event":  {"--log", writeSparseFile(t, "\x80\x01\x02", 4096)},
+		"a certificate":  {"--log", writeSparseFile(t, "-----BEGIN CERTIFICATE-----", 27)},
+		"file is empty":  {"--kind=snp", "--firmware", writeSparseFile(t, "", 0)},
 	} {
-		if _, _, problem, code := run(t, args...); code == cli.ExitDone || !strings.Contains(problem, says) || strings.Contains(problem, "TPM 1.2") {
-			t.Errorf("want a failure with %q and no mention of TPM 1.2, got exit code %d: %s", says, code, problem)
+		if _, _, stderr, code := runMeasure(t, args...); code == cli.ExitDone || !strings.Contains(stderr, want) || strings.Contains(stderr, "TPM 1.2") {
+			t.Errorf("want a failure with %q and no mention of TPM 1.2, got exit code %d: %s", want, code, stderr)
 		}
 	}
 }
@@ -328,14 +328,14 @@ func TestWrongFilesAreNamed(t *testing.T) {
 // The test is not parallel, because it counts what the process allocates.
 func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 	const size = 24 << 20
-	app, err := os.ReadFile(recorded("boot/app.efi"))
+	app, err := os.ReadFile(recordedFile("boot/app.efi"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	name := sparse(t, string(app), size)
-	_, want, problem, code := run(t, name, "--kind=tdx")
+	name := writeSparseFile(t, string(app), size)
+	_, want, stderr, code := runMeasure(t, name, "--kind=tdx")
 	if code != cli.ExitDone {
-		t.Fatalf("measure the file: exit code %d, want 0: %s", code, problem)
+		t.Fatalf("measure the file: exit code %d, want 0: %s", code, stderr)
 	}
 	in, err := os.Open(name)
 	if err != nil {
@@ -355,9 +355,9 @@ func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 
 func TestLargeInputsAreNotLoadedIntoMemory(t *testing.T) {
 	const size = 24 << 20
-	kernel, large, huge := recorded("boot/app.efi"), sparse(t, "", size), sparse(t, "", 2<<30)
+	kernel, large, huge := recordedFile("boot/app.efi"), writeSparseFile(t, "", size), writeSparseFile(t, "", 2<<30)
 	image := firmwaretest.Image(true)
-	firmware := "--firmware=" + sparse(t, string(image), int64(len(image)))
+	firmware := "--firmware=" + writeSparseFile(t, string(image), int64(len(image)))
 	for _, c := range []struct {
 		args []string
 		code int
@@ -370,10 +370,10 @@ func TestLargeInputsAreNotLoadedIntoMemory(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		_, _, problem, code := run(t, c.args...)
+		_, _, stderr, code := runMeasure(t, c.args...)
 		runtime.ReadMemStats(&after)
 		if used := after.TotalAlloc - before.TotalAlloc; code != c.code || used > c.most {
-			t.Errorf("measure %q: allocated %d bytes, exit code %d, %s; want at most %d bytes and exit code %d", c.args, used, code, problem, c.most, c.code)
+			t.Errorf("measure %q: allocated %d bytes, exit code %d, %s; want at most %d bytes and exit code %d", c.args, used, code, stderr, c.most, c.code)
 		}
 	}
 }
@@ -381,12 +381,12 @@ func TestLargeInputsAreNotLoadedIntoMemory(t *testing.T) {
 // Without UEFI variables, systemd does not learn that the stub has measured the image, and so measures no phases.
 func TestDefaultPhaseFollowsTheCommandLine(t *testing.T) {
 	t.Parallel()
-	kernel, err := os.ReadFile(recorded("boot/app.efi"))
+	kernel, err := os.ReadFile(recordedFile("boot/app.efi"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	table := "EFI PART" + strings.Repeat("\x00", 64) + "\x02\x00\x00\x00\x00\x00\x00\x00\x80\x00\x00\x00\x80\x00\x00\x00"
-	disk := sparse(t, strings.Repeat("\x00", 512)+table, 1<<20)
+	disk := writeSparseFile(t, strings.Repeat("\x00", 512)+table, 1<<20)
 	for cmdline, phase := range map[string]string{"quiet": "ready", "efi=noruntime quiet": "none"} {
 		image := filepath.Join(t.TempDir(), "image.efi")
 		if err := os.WriteFile(image, firmwaretest.Program(
@@ -396,9 +396,9 @@ func TestDefaultPhaseFollowsTheCommandLine(t *testing.T) {
 			t.Fatal(err)
 		}
 		measured := func(flags ...string) string {
-			_, text, problem, code := run(t, append(flags, image, "--kind=azure", "--disk", disk)...)
+			_, text, stderr, code := runMeasure(t, append(flags, image, "--kind=azure", "--disk", disk)...)
 			if code != cli.ExitDone {
-				t.Fatalf("measure with %q: exit code %d, want 0: %s", flags, code, problem)
+				t.Fatalf("measure with %q: exit code %d, want 0: %s", flags, code, stderr)
 			}
 			return text
 		}

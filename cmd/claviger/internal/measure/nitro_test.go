@@ -15,7 +15,7 @@ import (
 
 func unifiedImage(t *testing.T) string {
 	t.Helper()
-	kernel, err := os.ReadFile(recorded("boot/app.efi"))
+	kernel, err := os.ReadFile(recordedFile("boot/app.efi"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,9 +32,9 @@ func unifiedImage(t *testing.T) string {
 func TestInstanceFromTheImageAlone(t *testing.T) {
 	t.Parallel()
 	image := unifiedImage(t)
-	v, _, problem, code := run(t, "--json", image, "--kind=nitro-tpm")
+	v, _, stderr, code := runMeasure(t, "--json", image, "--kind=nitro-tpm")
 	if _, err := policy.ParseConstraint(v.Constraint); code != cli.ExitDone || err != nil || len(v.Registers) != 6 {
-		t.Fatalf("measure the image: exit code %d, want 0, a valid constraint and six PCRs: %s, %v, %+v", code, problem, err, v)
+		t.Fatalf("measure the image: exit code %d, want 0, a valid constraint and six PCRs: %s, %v, %+v", code, stderr, err, v)
 	}
 	for i, token := range []string{"NITROTPM_PCR2", "NITROTPM", "NITROTPM_PCR8", "NITROTPM_PCR9", "NITROTPM_PCR11", "NITROTPM_PCR12"} {
 		r := v.Registers[i]
@@ -42,12 +42,12 @@ func TestInstanceFromTheImageAlone(t *testing.T) {
 			t.Errorf("%+v is not the %s of %s, or not in\n%s", r, token, v.Constraint, v.Policy)
 		}
 	}
-	if other, _, _, _ := run(t, "--json", image, "--kind=nitro-tpm", "--cmdline=init=/bin/sh"); other.Registers[5].Value == v.Registers[5].Value {
+	if other, _, _, _ := runMeasure(t, "--json", image, "--kind=nitro-tpm", "--cmdline=init=/bin/sh"); other.Registers[5].Value == v.Registers[5].Value {
 		t.Error("--cmdline does not change PCR12")
 	}
 	for _, flag := range []string{"--firmware=x", "--old-firmware", "--memory=1", "--evidence=x", "--cpus=2"} {
-		if _, _, problem, code := run(t, image, "--kind=nitro-tpm", flag); code != cli.ExitUsage {
-			t.Errorf("with %s: exit code %d, want a usage error: %s", flag, code, problem)
+		if _, _, stderr, code := runMeasure(t, image, "--kind=nitro-tpm", flag); code != cli.ExitUsage {
+			t.Errorf("with %s: exit code %d, want a usage error: %s", flag, code, stderr)
 		}
 	}
 }
@@ -57,11 +57,11 @@ func TestInstanceFromTheImageAlone(t *testing.T) {
 func TestLogOfAnInstance(t *testing.T) {
 	t.Parallel()
 	image := unifiedImage(t)
-	v, _, _, _ := run(t, "--json", image, "--kind=nitro-tpm")
+	v, _, _, _ := runMeasure(t, "--json", image, "--kind=nitro-tpm")
 	for _, expected := range [][]string{{"--constraint", v.Constraint}, {image}, {"--evidence", simulatedEvidence(t, enclave.NitroTPM, false)}} {
-		got, _, problem, code := run(t, append(expected, "--json", "--kind=nitro-tpm", "--log", recorded("boot/events.bin"))...)
-		if code != cli.ExitFailed || !strings.Contains(problem, `"not as expected: PCR4, PCR9, PCR11"`) || len(got.Registers[0].Value) != 96 {
-			t.Errorf("compare with %s: exit code %d, want 1 and SHA-384 mismatches of PCR4, PCR9 and PCR11: %s", expected[0], code, problem)
+		got, _, stderr, code := runMeasure(t, append(expected, "--json", "--kind=nitro-tpm", "--log", recordedFile("boot/events.bin"))...)
+		if code != cli.ExitFailed || !strings.Contains(stderr, `"not as expected: PCR4, PCR9, PCR11"`) || len(got.Registers[0].Value) != 96 {
+			t.Errorf("compare with %s: exit code %d, want 1 and SHA-384 mismatches of PCR4, PCR9 and PCR11: %s", expected[0], code, stderr)
 		}
 	}
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 )
 
-func savedFile(t *testing.T, content string) string {
+func writeTempFile(t *testing.T, content string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(name, []byte(content), 0o600); err != nil {
@@ -51,9 +51,9 @@ func TestInitDataHash(t *testing.T) {
 		"sha512": fmt.Sprintf("%x", sha512.Sum512([]byte(initDataWith("sha512"))))[:96],
 	} {
 		for _, content := range []string{initDataWith(algorithm), "\ufeff" + manifestWith(initDataWith(algorithm))} {
-			v, _, problem, _ := run(t, "--json", "--init-data", savedFile(t, content))
-			if problem != "" || len(v.Registers) != 2 {
-				t.Errorf("%s: stderr %q, registers %+v; want no warning and two registers", algorithm, problem, v.Registers)
+			v, _, stderr, _ := runMeasure(t, "--json", "--init-data", writeTempFile(t, content))
+			if stderr != "" || len(v.Registers) != 2 {
+				t.Errorf("%s: stderr %q, registers %+v; want no warning and two registers", algorithm, stderr, v.Registers)
 				continue
 			}
 			if v.Registers[0].Value != want || v.Registers[1].Value != want[:64] {
@@ -68,12 +68,12 @@ func TestInitDataHash(t *testing.T) {
 
 func TestPodEntryPinsInitData(t *testing.T) {
 	t.Parallel()
-	firmware, initData := savedFile(t, string(firmwaretest.Image(true))), savedFile(t, initDataWith("sha384"))
+	firmware, initData := writeTempFile(t, string(firmwaretest.Image(true))), writeTempFile(t, initDataWith("sha384"))
 	hash := fmt.Sprintf("%x", sha512.Sum384([]byte(initDataWith("sha384"))))[:64]
 	for kind, field := range map[string]string{tdx: "mrconfigid: ", snp: "host_data: "} {
-		v, _, problem, _ := run(t, "--json", recorded("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet", "--init-data", initData)
+		v, _, stderr, _ := runMeasure(t, "--json", recordedFile("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet", "--init-data", initData)
 		if !strings.Contains(v.Constraint, hash) || !strings.Contains(v.Policy, field+hash) {
-			t.Errorf("%s: want the hash of the init data in the constraint and the entry, got: %s %+v", kind, problem, v)
+			t.Errorf("%s: want the hash of the init data in the constraint and the entry, got: %s %+v", kind, stderr, v)
 		}
 		if !strings.Contains(v.Warning, "Kata 4.1 does not protect") || slices.Contains(v.Weak, snpPodWeakness) != (kind == snp) {
 			t.Errorf("%s: warning %q, weaknesses %q; want the warning about Kata, and the pod weakness only on SEV-SNP", kind, v.Warning, v.Weak)
@@ -81,9 +81,9 @@ func TestPodEntryPinsInitData(t *testing.T) {
 		if !strings.Contains(strings.Join(v.Unchecked, " "), "built-in agent policy") {
 			t.Errorf("%s: nothing says that the guest image must enforce the init data: %q", kind, v.Unchecked)
 		}
-		v, _, problem, _ = run(t, "--json", recorded("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet agent.guest_components_rest_api=all")
+		v, _, stderr, _ = runMeasure(t, "--json", recordedFile("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet agent.guest_components_rest_api=all")
 		if v.Constraint+v.Policy != "" || !strings.Contains(v.Unnamed, "--init-data") || len(v.Registers) == 0 {
-			t.Errorf("%s: a pod's guest without init data: want registers and advice to use --init-data, but no entry; got: %s %+v", kind, problem, v)
+			t.Errorf("%s: a pod's guest without init data: want registers and advice to use --init-data, but no entry; got: %s %+v", kind, stderr, v)
 		}
 	}
 }
@@ -105,18 +105,18 @@ func TestBadInitData(t *testing.T) {
 		"warning: the init data has no image":  strings.Replace(good, "image.image", "# image.image", 1),
 		"warning: the agent policy sets Exec":  strings.Replace(good, "false", "true", 1),
 	} {
-		_, _, problem, code := run(t, "--init-data", savedFile(t, content))
-		if !strings.Contains(problem, want) || (code == cli.ExitDone) != strings.HasPrefix(want, "warning") {
-			t.Errorf("want %q, got exit code %d: %s", want, code, problem)
+		_, _, stderr, code := runMeasure(t, "--init-data", writeTempFile(t, content))
+		if !strings.Contains(stderr, want) || (code == cli.ExitDone) != strings.HasPrefix(want, "warning") {
+			t.Errorf("want %q, got exit code %d: %s", want, code, stderr)
 		}
 	}
 }
 
 func TestExampleManifestHasTheExampleInitData(t *testing.T) {
 	t.Parallel()
-	_, want, warnings, _ := run(t, "--init-data", "../../../../deploy/kubernetes/initdata.toml")
-	if _, got, problem, _ := run(t, "--init-data", "../../../../deploy/kubernetes/pod.yaml"); got != want || warnings+problem != "" {
-		t.Errorf("update the annotation with 'gzip -n <initdata.toml | base64 -w0': %s%s", warnings, problem)
+	_, want, warnings, _ := runMeasure(t, "--init-data", "../../../../deploy/kubernetes/initdata.toml")
+	if _, got, stderr, _ := runMeasure(t, "--init-data", "../../../../deploy/kubernetes/pod.yaml"); got != want || warnings+stderr != "" {
+		t.Errorf("update the annotation with 'gzip -n <initdata.toml | base64 -w0': %s%s", warnings, stderr)
 	}
 }
 

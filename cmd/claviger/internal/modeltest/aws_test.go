@@ -23,8 +23,8 @@ const (
 	inEnclaves  = "in-enclaves"  // apps and the agent run in Nitro Enclaves
 )
 
-// evidenceLife is longer than the validity of an AWS attestation document.
-const evidenceLife = 3*time.Hour + time.Minute
+// evidenceLifetime is longer than the validity of an AWS attestation document.
+const evidenceLifetime = 3*time.Hour + time.Minute
 
 // kindOf returns the kind of TEE in which the apps of a sequence run.
 func kindOf(s sequence) enclave.Kind {
@@ -52,8 +52,8 @@ func measurementsOf(image sim.Image) (code string) {
 
 // updateAWSFirmware restarts everything on new firmware, without a change of any policy. The only node needs a recovery for that.
 func (w *world) updateAWSFirmware() bool {
-	for _, u := range w.users {
-		u.shutDown()
+	for _, wl := range w.workloads {
+		wl.shutDown()
 	}
 	must(w.nodes.World.UpdateVMFirmware())
 	return w.recoverAll()
@@ -61,7 +61,7 @@ func (w *world) updateAWSFirmware() bool {
 
 // outliveEvidence lets all processes run until their attestation documents have expired.
 func (w *world) outliveEvidence() bool {
-	time.Sleep(evidenceLife)
+	time.Sleep(evidenceLifetime)
 	return true
 }
 
@@ -77,38 +77,38 @@ func TestNewFirmwareAtAWS(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
 	for _, text := range []string{onInstances, inEnclaves} {
-		for _, kind := range userKinds {
+		for _, kind := range workloadKinds {
 			text += "; write " + kind.name
 		}
 		done := tally{}
-		if err := play(t, parseSequence(t, text+"; aws-firmware"), done, nil); err != nil || done[countStep+"write"] != len(userKinds) {
+		if err := playSequence(t, parseSequence(t, text+"; aws-firmware"), done, nil); err != nil || done[countStep+"write"] != len(workloadKinds) {
 			t.Errorf("%s: %d writes succeeded, error %v; want one write for each workload, and no error", text, done[countStep+"write"], err)
 		}
 	}
 }
 
-// TestModelOnAWS plays the sequences of TestModel on AWS. TestNewFirmwareAtAWS makes sure that each user works there.
+// TestModelOnAWS plays the sequences of TestModel on AWS. TestNewFirmwareAtAWS makes sure that each workload works there.
 func TestModelOnAWS(t *testing.T) {
 	testtier.Release(t)
 	wrapCryptsetup(t)
-	expected := []string{countStolen + allUsers, countHidden + allUsers, countStep + onInstances, countStep + inEnclaves, countStep + "aws-firmware"}
+	expected := []string{countStolen + allWorkloads, countHidden + allWorkloads, countStep + onInstances, countStep + inEnclaves, countStep + "aws-firmware"}
 	playSeeds(t, func(seed uint64) sequence { return drawOnAWS(t, seed) }, expected)
 }
 
 // The node and the workloads keep serving after their first attestation documents have expired.
-func TestEvidenceEndsOnAWS(t *testing.T) {
+func TestEvidenceExpiresOnAWS(t *testing.T) {
 	testtier.Long(t)
-	playHours(t, onInstances, 1)
+	playUntilEvidenceExpires(t, onInstances, 1)
 }
 
 // TestDayOnAWS simulates 27 hours, in which the evidence expires nine times. The app and the agent run in enclaves, and the function
 // host runs on an instance.
 func TestDayOnAWS(t *testing.T) {
 	testtier.Release(t)
-	playHours(t, inEnclaves, 9)
+	playUntilEvidenceExpires(t, inEnclaves, 9)
 }
 
-func playHours(t *testing.T, place string, ends int) {
+func playUntilEvidenceExpires(t *testing.T, place string, ends int) {
 	synctest.Test(t, func(t *testing.T) {
 		defer func() {
 			switch caught := recover().(type) {
@@ -119,18 +119,18 @@ func playHours(t *testing.T, place string, ends int) {
 				panic(caught)
 			}
 		}()
-		newWorld(t, parseSequence(t, place+"; write map; write kv; write transit; write oldrun"), tally{}, nil).serveUntilEvidenceEnds(ends)
+		newWorld(t, parseSequence(t, place+"; write map; write kv; write transit; write oldrun"), tally{}, nil).serveWhileEvidenceExpires(ends)
 	})
 }
 
-// serveUntilEvidenceEnds checks that the node, an app, a function host and the agent keep running while their evidence expires several
+// serveWhileEvidenceExpires checks that the node, an app, a function host and the agent keep running while their evidence expires several
 // times. The backups and the handover offer from the first minute must still be usable afterwards.
-func (w *world) serveUntilEvidenceEnds(times int) {
-	app, host, agent, guest := w.user("map"), w.user("kv"), w.user("transit"), w.user("oldrun")
+func (w *world) serveWhileEvidenceExpires(times int) {
+	app, host, agent, guest := w.workloadNamed("map"), w.workloadNamed("kv"), w.workloadNamed("transit"), w.workloadNamed("oldrun")
 	writeAll := func() {
-		for _, u := range w.users {
-			if !u.addEntry(0) || !u.verify() {
-				check(fmt.Errorf("%s fails at %s: %s", u.name, time.Now(), u.logged()))
+		for _, wl := range w.workloads {
+			if !wl.addEntry(0) || !wl.verifyEntries() {
+				failOnError(fmt.Errorf("%s fails at %s: %s", wl.name, time.Now(), wl.logText()))
 			}
 		}
 	}
@@ -139,7 +139,7 @@ func (w *world) serveUntilEvidenceEnds(times int) {
 	}
 	writeAll()
 	if !app.backUp() || !host.backUp() {
-		check(errors.New("a backup is refused"))
+		failOnError(errors.New("a backup is refused"))
 	}
 	_ = guest.handOver(false) // the error only reports that the offer awaits approval
 	writeAll()
@@ -149,11 +149,11 @@ func (w *world) serveUntilEvidenceEnds(times int) {
 		writeAll()
 	}
 	if processes() != first {
-		check(errors.New("a process has ended"))
+		failOnError(errors.New("a process has ended"))
 	}
 	if !w.settleOffers(func(string) bool { return true }) {
-		check(errors.New("the offer is gone"))
+		failOnError(errors.New("the offer is gone"))
 	}
 	guest.ownBuild = 0
-	w.audit()
+	w.runFinalAudit()
 }

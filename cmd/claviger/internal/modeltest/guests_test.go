@@ -52,91 +52,91 @@ func (*vm) Register(*cobra.Command)                                 {}
 func (v *vm) Open(context.Context) (*platform.Place, string, error) { return v.place, v.policy, nil }
 func (v *vm) Start(files map[string][]byte) error                   { v.files = files; return nil }
 
-func (v *vm) group(name string) commandGroup {
+func (v *vm) commandGroup(name string) commandGroup {
 	groups := map[string]func(*cli.Streams, func() guest.Source) *cobra.Command{
 		"run": guest.RunCommand, "run-key": guest.RunKeyCommand, "disk": guest.DiskCommand, "agent": guest.AgentCommand,
 	}
 	return func(s *cli.Streams) *cobra.Command { return groups[name](s, func() guest.Source { return v }) }
 }
 
-// guest runs a command in a guest, and returns the files that 'claviger run' has delivered.
-func (w *world) guest(place *platform.Place, policy string, args ...string) (map[string][]byte, error) {
+// runInGuest runs a command in a guest, and returns the files that 'claviger run' has delivered.
+func (w *world) runInGuest(place *platform.Place, policy string, args ...string) (map[string][]byte, error) {
 	v := &vm{place: place, policy: policy}
-	_, err := w.command(w.ctx(), args, v.group(args[0]))
+	_, err := w.runCommand(w.callContext(), args, v.commandGroup(args[0]))
 	return v.files, err
 }
 
-func (u *user) guest(args ...string) (map[string][]byte, error) {
-	return u.w.guest(u.place(), u.policy(), args...)
+func (wl *workload) runInGuest(args ...string) (map[string][]byte, error) {
+	return wl.w.runInGuest(wl.launchBuild(), wl.configuredPolicy(), args...)
 }
 
 // runProgram encrypts with a key of 'claviger run'. 'claviger credentials' gets its keys by the same code.
-type runProgram struct{ plain }
+type runProgram struct{ baseProgram }
 
-func newRun(u *user) program { return runProgram{plain{u}} }
+func newRun(wl *workload) program { return runProgram{baseProgram{wl}} }
 
-func (r runProgram) key(settings string) ([]byte, error) {
-	if r.u.recorded {
-		settings += ",record=" + filepath.Join(r.u.dir, recordName)
+func (r runProgram) requestKey(settings string) ([]byte, error) {
+	if r.wl.keepsRecord {
+		settings += ",record=" + filepath.Join(r.wl.dir, recordName)
 	}
 	return r.runWith(settings)
 }
 
 func (r runProgram) runWith(settings string) ([]byte, error) {
-	files, err := r.u.guest("run", noWaiting, "--key", r.u.name+"=key,purpose="+r.u.keys[0].purpose+settings, anyProgram)
+	files, err := r.wl.runInGuest("run", noWaiting, "--key", r.wl.name+"=key,purpose="+r.wl.keys[0].purpose+settings, anyProgram)
 	return files["key"], err
 }
 
-func (r runProgram) start(int) error {
-	_, err := r.key("")
+func (r runProgram) startInstance(int) error {
+	_, err := r.requestKey("")
 	return err
 }
 
-// backup copies the folder with the record.
-func (r runProgram) backup(file string) (backupFile, error) {
-	return backupFile{file: file}, os.CopyFS(file, os.DirFS(r.u.dir))
+// createBackup copies the folder with the record.
+func (r runProgram) createBackup(file string) (backupFile, error) {
+	return backupFile{file: file}, os.CopyFS(file, os.DirFS(r.wl.dir))
 }
 
-func (r runProgram) restore(b backupFile) error { return os.CopyFS(r.u.dir, os.DirFS(b.file)) }
+func (r runProgram) restoreFrom(b backupFile) error { return os.CopyFS(r.wl.dir, os.DirFS(b.file)) }
 
-func (r runProgram) write(_ int, e *entry, newest bool) error {
+func (r runProgram) writeEntry(_ int, e *entry, newest bool) error {
 	settings := ""
 	if newest {
 		settings = ",version=newest"
 	}
-	key, err := r.key(settings)
-	e.sealed = encrypt(key, e.text)
-	e.version = r.u.pinnedVersion()
+	key, err := r.requestKey(settings)
+	e.sealed = encryptText(key, e.text)
+	e.version = r.wl.pinnedVersion()
 	if newest {
-		e.version = r.u.newestVersion()
+		e.version = r.wl.newestVersion()
 	}
 	return err
 }
 
-func (r runProgram) read(entries []entry) ([]string, error) {
-	key, err := r.key("")
-	return eachEntry(entries, func(e entry) (string, error) { return decrypt(key, e.sealed), err })
+func (r runProgram) readTexts(entries []entry) ([]string, error) {
+	key, err := r.requestKey("")
+	return eachEntry(entries, func(e entry) (string, error) { return decryptText(key, e.sealed), err })
 }
 
-func (r runProgram) sayMoved(v api.Version) error {
-	if r.u.recorded {
-		_, err := r.key(",keep=" + versionText(v))
+func (r runProgram) declareMoved(v api.Version) error {
+	if r.wl.keepsRecord {
+		_, err := r.requestKey(",keep=" + versionText(v))
 		return err
 	}
-	_, err := r.u.guest("run-key", "keep", r.u.name, versionText(v))
+	_, err := r.wl.runInGuest("run-key", "keep", r.wl.name, versionText(v))
 	return err
 }
 
 // findVersionByTrial does what an owner must do if the old build refuses a key because its version is ambiguous. It tries each root
 // generation on the data and its backup.
 func (r runProgram) findVersionByTrial() api.Version {
-	v, data := api.Version{Generation: r.u.w.live().Generation, Counter: 1}, r.u.entries
-	if r.u.saved != nil {
-		data = slices.Concat(data, r.u.saved.entries)
+	v, data := api.Version{Generation: r.wl.w.liveVersions().Generation, Counter: 1}, r.wl.entries
+	if r.wl.saved != nil {
+		data = slices.Concat(data, r.wl.saved.entries)
 	}
 	for ; v.Generation > api.FirstGeneration; v.Generation-- {
-		key := must(r.key(",version=" + versionText(v)))
-		if slices.ContainsFunc(data, func(e entry) bool { return decrypt(key, e.sealed) != "" }) {
+		key := must(r.requestKey(",version=" + versionText(v)))
+		if slices.ContainsFunc(data, func(e entry) bool { return decryptText(key, e.sealed) != "" }) {
 			break
 		}
 	}
@@ -144,45 +144,47 @@ func (r runProgram) findVersionByTrial() api.Version {
 }
 
 func (r runProgram) handOver(again bool) error {
-	_, err := r.u.guest("run-key", "handover", r.u.name, "--policy", r.u.w.constraint, fmt.Sprint("--replace-unsafe=", again))
+	_, err := r.wl.runInGuest("run-key", "handover", r.wl.name, "--policy", r.wl.w.constraint, fmt.Sprint("--replace-unsafe=", again))
 	return err
 }
 
-func (r runProgram) steal(e entry, with loot) string { return decrypt(with.key.Reveal(), e.sealed) }
+func (r runProgram) stealEntry(e entry, with stolenKey) string {
+	return decryptText(with.key.Reveal(), e.sealed)
+}
 
 // inbox is a program that decrypts age files, which senders encrypt to its public key.
 type inbox struct{ runProgram }
 
-func newInbox(u *user) program { return inbox{runProgram{plain{u}}} }
+func newInbox(wl *workload) program { return inbox{runProgram{baseProgram{wl}}} }
 
-func (i inbox) write(_ int, e *entry, newest bool) error {
-	if len(i.u.entries) == 0 { // the cluster records no hold until the reader has requested its key
-		if err := i.start(0); err != nil {
+func (i inbox) writeEntry(_ int, e *entry, newest bool) error {
+	if len(i.wl.entries) == 0 { // the cluster records no hold until the reader has requested its key
+		if err := i.startInstance(0); err != nil {
 			return err
 		}
 	}
-	args := []string{"key", "public", "--age", "--name", i.u.name, "--constraint", i.u.policy()}
-	e.version = i.u.pinnedVersion()
+	args := []string{"key", "public", "--age", "--name", i.wl.name, "--constraint", i.wl.configuredPolicy()}
+	e.version = i.wl.pinnedVersion()
 	if newest {
-		e.version = i.u.newestVersion()
+		e.version = i.wl.newestVersion()
 	}
 	if newest {
 		args = append(args, "--generation", fmt.Sprint(e.version.Generation), "--counter", fmt.Sprint(e.version.Counter))
 	}
-	recipient, err := i.u.w.claviger(args...)
+	recipient, err := i.wl.w.runClaviger(args...)
 	if err != nil {
 		return err
 	}
 	var file bytes.Buffer
 	to := must(age.Encrypt(&file, must(age.ParseX25519Recipient(strings.TrimSpace(recipient)))))
 	must(io.WriteString(to, e.text))
-	check(to.Close())
+	failOnError(to.Close())
 	e.sealed = file.Bytes()
 	return nil
 }
 
-func (i inbox) read(entries []entry) ([]string, error) {
-	file, err := i.key("")
+func (i inbox) readTexts(entries []entry) ([]string, error) {
+	file, err := i.requestKey("")
 	if err != nil {
 		return nil, err
 	}
@@ -195,7 +197,7 @@ func (i inbox) read(entries []entry) ([]string, error) {
 	})
 }
 
-func (i inbox) steal(e entry, with loot) string {
+func (i inbox) stealEntry(e entry, with stolenKey) string {
 	r, err := age.Decrypt(bytes.NewReader(e.sealed), must(derive.AgeIdentity(with.key)))
 	if err != nil {
 		return ""
@@ -204,34 +206,34 @@ func (i inbox) steal(e entry, with loot) string {
 }
 
 // secrets has one stored secret for each entry. A writer puts it, and 'claviger run' reads it.
-type secrets struct{ plain }
+type secrets struct{ baseProgram }
 
-func newSecrets(u *user) program { return secrets{plain{u}} }
+func newSecrets(wl *workload) program { return secrets{baseProgram{wl}} }
 
-func (s secrets) write(_ int, e *entry, newest bool) error {
-	e.promised = forEver
+func (s secrets) writeEntry(_ int, e *entry, newest bool) error {
+	e.minCounter = unversioned
 	if newest {
-		return errCannot
+		return errUnsupported
 	}
-	w := s.u.w
-	_, err := w.claviger("secret", "put", policyName+"/"+e.name, "--file", w.writeFile(e.name, []byte(e.text)), "--key", w.path("writer"))
+	w := s.wl.w
+	_, err := w.runClaviger("secret", "put", policyName+"/"+e.name, "--file", w.writeFile(e.name, []byte(e.text)), "--key", w.pathOf("writer"))
 	return err
 }
 
-func (s secrets) read(entries []entry) ([]string, error) {
+func (s secrets) readTexts(entries []entry) ([]string, error) {
 	args := []string{"run", noWaiting}
 	for _, e := range entries {
 		args = append(args, "--secret", e.name+"="+e.name)
 	}
-	files, err := s.u.guest(append(args, anyProgram)...)
+	files, err := s.wl.runInGuest(append(args, anyProgram)...)
 	return eachEntry(entries, func(e entry) (string, error) { return string(files[e.name]), err })
 }
 
-func (secrets) sayMoved(api.Version) error        { return errCannot }
-func (secrets) backup(string) (backupFile, error) { return backupFile{}, errCannot }
+func (secrets) declareMoved(api.Version) error          { return errUnsupported }
+func (secrets) createBackup(string) (backupFile, error) { return backupFile{}, errUnsupported }
 
-func (s secrets) steal(e entry, with loot) string {
-	got, err := with.thief.cluster.Secret(s.u.w.ctx(), s.u.policy(), e.name)
+func (s secrets) stealEntry(e entry, with stolenKey) string {
+	got, err := with.attacker.cluster.Secret(s.wl.w.callContext(), s.wl.configuredPolicy(), e.name)
 	if err != nil {
 		return ""
 	}
@@ -240,26 +242,26 @@ func (s secrets) steal(e entry, with loot) string {
 
 // transit encrypts with Vault's API of 'claviger agent'.
 type transit struct {
-	plain
+	baseProgram
 	agents    [2]*process
 	addresses [2]string
 }
 
-func newTransit(u *user) program { return &transit{plain: plain{u}} }
+func newTransit(wl *workload) program { return &transit{baseProgram: baseProgram{wl}} }
 
-func (t *transit) start(instance int) (err error) {
-	if t.agents[instance].runs() {
+func (t *transit) startInstance(instance int) (err error) {
+	if t.agents[instance].isRunning() {
 		return nil
 	}
-	w, v := t.u.w, &vm{place: t.u.place(), policy: t.u.policy()}
+	w, v := t.wl.w, &vm{place: t.wl.launchBuild(), policy: t.wl.configuredPolicy()}
 	t.addresses[instance] = w.network.Address().String()
 	t.agents[instance], err = w.startProcess(func(ctx context.Context, ready func()) error {
 		ready() // the loop below waits until the agent listens
-		_, err := w.command(ctx, []string{"agent", "--vault", t.addresses[instance], "--vault-token-file", w.path("token")}, v.group("agent"))
+		_, err := w.runCommand(ctx, []string{"agent", "--vault", t.addresses[instance], "--vault-token-file", w.pathOf("token")}, v.commandGroup("agent"))
 		return err
 	})
 	// The node may answer the agent's first request only after a timer. Time is simulated.
-	for began := time.Now(); t.agents[instance].runs() && time.Since(began) < time.Second; time.Sleep(time.Millisecond) {
+	for began := time.Now(); t.agents[instance].isRunning() && time.Since(began) < time.Second; time.Sleep(time.Millisecond) {
 		synctest.Wait()
 		if conn, refused := w.network.DialContext(w.t.Context(), "tcp", t.addresses[instance]); refused == nil {
 			w.logf("the agent listens after %v", time.Since(began))
@@ -269,9 +271,9 @@ func (t *transit) start(instance int) (err error) {
 	return err
 }
 
-func (t *transit) stop() {
-	t.agents[0].stop()
-	t.agents[1].stop()
+func (t *transit) stopProcesses() {
+	t.agents[0].cancelAndWait()
+	t.agents[1].cancelAndWait()
 }
 
 type transitData struct {
@@ -281,13 +283,13 @@ type transitData struct {
 	Oldest     uint64 `json:"min_decryption_version,omitempty"`
 }
 
-func (t *transit) post(instance int, path string, data transitData) (transitData, error) {
-	if err := t.start(instance); err != nil {
+func (t *transit) postTransit(instance int, path string, data transitData) (transitData, error) {
+	if err := t.startInstance(instance); err != nil {
 		return transitData{}, err
 	}
-	w := t.u.w
-	r := must(http.NewRequestWithContext(w.ctx(), "POST", "http://"+t.addresses[instance]+"/v1/transit/"+path, bytes.NewReader(must(json.Marshal(data)))))
-	token, _ := os.ReadFile(w.path("token")) // an agent that was refused has written none
+	w := t.wl.w
+	r := must(http.NewRequestWithContext(w.callContext(), "POST", "http://"+t.addresses[instance]+"/v1/transit/"+path, bytes.NewReader(must(json.Marshal(data)))))
+	token, _ := os.ReadFile(w.pathOf("token")) // an agent that was refused has written none
 	r.Header.Set("X-Vault-Token", string(token))
 	res, err := (&http.Transport{DialContext: w.network.DialContext, DisableKeepAlives: true}).RoundTrip(r)
 	if err != nil {
@@ -304,41 +306,41 @@ func (t *transit) post(instance int, path string, data transitData) (transitData
 	return reply.Data, nil
 }
 
-func (t *transit) write(instance int, e *entry, newest bool) error {
+func (t *transit) writeEntry(instance int, e *entry, newest bool) error {
 	asked := transitData{Plaintext: []byte(e.text)}
 	if newest {
-		asked.Version = t.u.w.live().Counter
+		asked.Version = t.wl.w.liveVersions().Counter
 	}
-	got, err := t.post(instance, "encrypt/cards", asked)
+	got, err := t.postTransit(instance, "encrypt/cards", asked)
 	e.sealed, e.version = []byte(got.Ciphertext), api.Version{Generation: api.FirstGeneration, Counter: got.Version}
 	return err
 }
 
-func (t *transit) read(entries []entry) ([]string, error) {
+func (t *transit) readTexts(entries []entry) ([]string, error) {
 	return eachEntry(entries, func(e entry) (string, error) {
-		got, err := t.post(0, "decrypt/cards", transitData{Ciphertext: string(e.sealed)})
+		got, err := t.postTransit(0, "decrypt/cards", transitData{Ciphertext: string(e.sealed)})
 		return string(got.Plaintext), err
 	})
 }
 
-func (t *transit) sayMoved(v api.Version) error {
-	_, err := t.post(0, "keys/cards/config", transitData{Oldest: v.Counter})
+func (t *transit) declareMoved(v api.Version) error {
+	_, err := t.postTransit(0, "keys/cards/config", transitData{Oldest: v.Counter})
 	return err
 }
 
-// restore allows the oldest version that the restored ciphertexts name.
-func (t *transit) restore(backupFile) error {
+// restoreFrom allows the oldest version that the restored ciphertexts name.
+func (t *transit) restoreFrom(backupFile) error {
 	oldest := uint64(math.MaxUint64)
-	for _, e := range t.u.entries {
+	for _, e := range t.wl.entries {
 		var version uint64
 		must(fmt.Sscanf(string(e.sealed), "vault:v%d:", &version))
 		oldest = min(oldest, version)
 	}
-	return t.sayMoved(api.Version{Counter: oldest})
+	return t.declareMoved(api.Version{Counter: oldest})
 }
 
-// steal decrypts the ciphertext directly, following the format in cmd/internal/agent/vault.
-func (t *transit) steal(e entry, with loot) string {
+// stealEntry decrypts the ciphertext directly, following the format in cmd/internal/agent/vault.
+func (t *transit) stealEntry(e entry, with stolenKey) string {
 	const saltSize = 24
 	raw := must(base64.StdEncoding.DecodeString(strings.Split(string(e.sealed), ":")[2]))
 	key := must(with.key.Expand(slices.Concat([]byte("claviger/transit/v1\x00"), raw[:saltSize]), 32))
@@ -376,53 +378,53 @@ func wrapCryptsetup(t *testing.T) {
 // disk encrypts entries with the volume key of a LUKS2 header. A rekey does not change that key, which is a documented limit, so the
 // attacker gets only the current header.
 type disk struct {
-	plain
+	baseProgram
 	volumeKey []byte // while it is open
 	counter   uint64 // of its header; 0 before it is formatted
 }
 
-func newDisk(u *user) program { return &disk{plain: plain{u}} }
+func newDisk(wl *workload) program { return &disk{baseProgram: baseProgram{wl}} }
 
-func (d *disk) device() string { return filepath.Join(d.u.dir, "disk") }
-func (d *disk) stop()          { d.volumeKey = nil }
+func (d *disk) devicePath() string { return filepath.Join(d.wl.dir, "disk") }
+func (d *disk) stopProcesses()     { d.volumeKey = nil }
 
-func (d *disk) start(int) (err error) {
+func (d *disk) startInstance(int) (err error) {
 	if d.volumeKey != nil {
 		return nil
 	}
 	if d.counter == 0 {
-		check(errors.Join(os.WriteFile(d.device(), nil, 0o600), os.Truncate(d.device(), luks.HeaderSize+1<<20)))
-		if _, err := d.u.guest("disk", "format", d.device(), "data"); err != nil {
+		failOnError(errors.Join(os.WriteFile(d.devicePath(), nil, 0o600), os.Truncate(d.devicePath(), luks.HeaderSize+1<<20)))
+		if _, err := d.wl.runInGuest("disk", "format", d.devicePath(), "data"); err != nil {
 			return err
 		}
-		d.counter = d.u.w.live().Counter
+		d.counter = d.wl.w.liveVersions().Counter
 		d.checkSlot(api.Version{})
 	}
-	if _, err := d.u.guest("disk", "open", noWaiting, d.device(), "data"); err != nil {
+	if _, err := d.wl.runInGuest("disk", "open", noWaiting, d.devicePath(), "data"); err != nil {
 		return err
 	}
-	d.volumeKey = must(os.ReadFile(d.device() + ".key"))
-	return os.Remove(d.device() + ".key")
+	d.volumeKey = must(os.ReadFile(d.devicePath() + ".key"))
+	return os.Remove(d.devicePath() + ".key")
 }
 
-func (d *disk) write(_ int, e *entry, _ bool) error {
-	err := d.start(0)
-	e.sealed = encrypt(d.volumeKey, e.text)
+func (d *disk) writeEntry(_ int, e *entry, _ bool) error {
+	err := d.startInstance(0)
+	e.sealed = encryptText(d.volumeKey, e.text)
 	return err
 }
 
-func (d *disk) read(entries []entry) ([]string, error) {
-	err := d.start(0)
-	return eachEntry(entries, func(e entry) (string, error) { return decrypt(d.volumeKey, e.sealed), err })
+func (d *disk) readTexts(entries []entry) ([]string, error) {
+	err := d.startInstance(0)
+	return eachEntry(entries, func(e entry) (string, error) { return decryptText(d.volumeKey, e.sealed), err })
 }
 
-// sayMoved rekeys the disk, as the guest's timer does.
-func (d *disk) sayMoved(v api.Version) error {
-	if err := d.start(0); err != nil {
+// declareMoved rekeys the disk, as the guest's timer does.
+func (d *disk) declareMoved(v api.Version) error {
+	if err := d.startInstance(0); err != nil {
 		return err
 	}
-	before := d.slot()
-	if _, err := d.u.guest("disk", "rekey", "--same-policy", d.device(), "data"); err != nil {
+	before := d.slotVersion()
+	if _, err := d.wl.runInGuest("disk", "rekey", "--same-policy", d.devicePath(), "data"); err != nil {
 		return err
 	}
 	d.counter = v.Counter
@@ -430,19 +432,19 @@ func (d *disk) sayMoved(v api.Version) error {
 	return nil
 }
 
-func (d *disk) backup(file string) (backupFile, error) {
-	return backupFile{file: file, counter: d.counter}, exec.Command("/bin/cp", "--sparse=always", d.device(), file).Run()
+func (d *disk) createBackup(file string) (backupFile, error) {
+	return backupFile{file: file, counter: d.counter}, exec.Command("/bin/cp", "--sparse=always", d.devicePath(), file).Run()
 }
 
-func (d *disk) restore(b backupFile) error {
+func (d *disk) restoreFrom(b backupFile) error {
 	d.counter = b.counter
-	check(errors.Join(os.Mkdir(d.u.dir, 0o700), exec.Command("/bin/cp", b.file, d.device()).Run()))
-	return d.start(0)
+	failOnError(errors.Join(os.Mkdir(d.wl.dir, 0o700), exec.Command("/bin/cp", b.file, d.devicePath()).Run()))
+	return d.startInstance(0)
 }
 
-func (d *disk) steal(e entry, with loot) string {
-	ctx := d.u.w.ctx()
-	h := must(luks.Read(d.device()))
+func (d *disk) stealEntry(e entry, with stolenKey) string {
+	ctx := d.wl.w.callContext()
+	h := must(luks.Read(d.devicePath()))
 	defer h.Close()
 	v := must(h.Check(ctx))
 	if v.Test(ctx, v.Slots[0], with.key) != nil {

@@ -58,39 +58,39 @@ type pin struct {
 	handedOver          bool
 }
 
-func (u *user) pins() (all []pin) {
-	for _, key := range u.keys {
-		reply, _ := u.w.people.Versions(u.w.ctx(), api.VersionsRequest{Constraint: u.constraint(), Name: key.name}) // the policy may be lost
+func (wl *workload) readPins() (all []pin) {
+	for _, key := range wl.keys {
+		reply, _ := wl.w.adminClient.Versions(wl.w.callContext(), api.VersionsRequest{Constraint: wl.keyConstraint(), Name: key.name}) // the policy may be lost
 		all = append(all, pin{reply.Pinned.Generation, reply.Pinned.Counter, reply.HandedOver})
 	}
 	return all
 }
 
 // noteLoss compares the workload's pins with those from before a loss.
-func (u *user) noteLoss(before []pin) {
-	r := &u.risk
+func (wl *workload) noteLoss(before []pin) {
+	r := &wl.risk
 	r.confirmed = r.confirmed && r.pinLost
-	r.unguarded = (r.unguarded && r.pinLost) || u.w.past.unguarded
-	if !slices.Equal(before, u.pins()) {
+	r.unguarded = (r.unguarded && r.pinLost) || wl.w.past.unguarded
+	if !slices.Equal(before, wl.readPins()) {
 		r.pinLost = true
-		r.handoverLost = r.handoverLost || (u.withoutPolicy && u.ownBuild == 0)
+		r.handoverLost = r.handoverLost || (wl.withoutPolicy && wl.ownBuild == 0)
 	}
 	r.disturbed = true
 	r.unlisted = true
-	u.stale = true
-	u.floor = 0
-	if u.saved != nil {
-		u.saved.holder, u.saved.floor = "", 0
+	wl.stale = true
+	wl.minCounter = 0
+	if wl.saved != nil {
+		wl.saved.holder, wl.saved.minCounter = "", 0
 	}
 }
 
 // noteRestore records that the data now comes from the last backup. Only an app returns to the backup's key version without help.
-func (u *user) noteRestore() {
-	r, then := &u.risk, u.saved.risk
+func (wl *workload) noteRestore() {
+	r, then := &wl.risk, wl.saved.risk
 	r.restored = r.restored || then.restored || then.moves != r.moves
 	r.unlisted = true
 	r.earlyCopy = then.pinLost && then.moves > 0 && (then.moveUnseen || then.noRecord)
-	r.disturbed = r.disturbed || (r.restored && !u.container)
+	r.disturbed = r.disturbed || (r.restored && !wl.hasStorage)
 	if r.restored {
 		r.noteMove(false, !then.moveUnseen)
 	}
@@ -102,8 +102,8 @@ func (r *risk) noteMove(signed, seen bool) {
 }
 
 // noteOpened clears the risks that no longer apply once a restarted process has read all its data on a repaired cluster.
-func (u *user) noteOpened() {
-	if r := &u.risk; !u.w.past.unrepaired && !u.stale && len(u.entries) > 0 {
+func (wl *workload) noteOpened() {
+	if r := &wl.risk; !wl.w.past.unrepaired && !wl.stale && len(wl.entries) > 0 {
 		r.noRecord = false
 		r.pinLost = false
 		r.unguarded = false
@@ -111,20 +111,22 @@ func (u *user) noteOpened() {
 		r.restored = false
 		r.earlyCopy = false
 		r.oneMap = false
-		r.unlisted = r.unlisted && u.name == "inbox" // this program gets all versions, and does not report which it needs
+		r.unlisted = r.unlisted && wl.name == "inbox" // this program gets all versions, and does not report which it needs
 	}
 }
 
 // hasRecord reports whether an instance has an intact key record. Only the first instance has the data.
-func (u *user) hasRecord(instance int) bool { return u.recorded && instance == 0 && !u.risk.noRecord }
+func (wl *workload) hasRecord(instance int) bool {
+	return wl.keepsRecord && instance == 0 && !wl.risk.noRecord
+}
 
 // limitOfWrongKey returns the known limit that excuses a wrong key, or "" if there is none. These are the exceptions to property 1.
-func (u *user) limitOfWrongKey(instance int) limit {
-	r, noRecord := u.risk, !u.hasRecord(instance)
-	blind := r.unguarded || (r.confirmed && u.w.past.journalGap)
+func (wl *workload) limitOfWrongKey(instance int) limit {
+	r, noRecord := wl.risk, !wl.hasRecord(instance)
+	blind := r.unguarded || (r.confirmed && wl.w.past.journalGap)
 	// Until the confirmation, a workload without records must be refused. An outdated record can agree with the outdated hold.
-	served := r.confirmed || (u.recorded && instance == 0)
-	rootUnknown := u.w.past.twoRoots && u.w.past.journalGap && !u.pinned
+	served := r.confirmed || (wl.keepsRecord && instance == 0)
+	rootUnknown := wl.w.past.twoRoots && wl.w.past.journalGap && !wl.pinned
 	unrecordedMoveLost := r.pinLost && r.moves > 0 && (noRecord || r.moveUnseen)
 	switch {
 	case noRecord && ((r.pinLost && blind) || rootUnknown):
@@ -133,7 +135,7 @@ func (u *user) limitOfWrongKey(instance int) limit {
 		return limitRestored
 	case unrecordedMoveLost && ((r.moveUnsigned && served) || blind):
 		return limitUnseenMove
-	case u.recorded && u.container && r.noRecord && r.pinLost && r.moves > 0:
+	case wl.keepsRecord && wl.hasStorage && r.noRecord && r.pinLost && r.moves > 0:
 		return limitTampered
 	case r.earlyCopy:
 		return limitEarlyCopy
@@ -144,17 +146,17 @@ func (u *user) limitOfWrongKey(instance int) limit {
 }
 
 // limitOfRefusal returns the known limit that excuses a permanent refusal, or "" if there is none. These are exceptions to property 2.
-func (u *user) limitOfRefusal(refusal string) limit {
-	past := u.w.past
+func (wl *workload) limitOfRefusal(refusal string) limit {
+	past := wl.w.past
 	switch {
-	case u.risk.retiredUnlisted && (strings.Contains(refusal, "retire") || !u.container):
+	case wl.risk.retiredUnlisted && (strings.Contains(refusal, "retire") || !wl.hasStorage):
 		return limitHolders
-	case past.journalGap && u.risk.handoverLost:
+	case past.journalGap && wl.risk.handoverLost:
 		return limitKeyMaterial
-	case u.postponed && !u.w.allowed().has(u.firstBuild) &&
+	case wl.postponed && !wl.w.allowedBuilds().containsBuild(wl.firstBuild) &&
 		(strings.Contains(refusal, "handover was lost") || strings.Contains(refusal, "not configured to open the blob")):
 		return limitRevoked
-	case past.journalGap && !u.hasRecord(0) && !u.container && (past.twoRoots || u.w.live().Counter < past.highest):
+	case past.journalGap && !wl.hasRecord(0) && !wl.hasStorage && (past.twoRoots || wl.w.liveVersions().Counter < past.highest):
 		return limitNoJournal
 	}
 	return ""
@@ -168,39 +170,39 @@ func endSequence(l limit, err error) {
 	panic(failure{err})
 }
 
-// open reads all entries, and returns the error if the workload is refused. A wrong key ends the sequence.
-func (u *user) open() error {
-	err := u.readEntries(u.entries)
+// readAllEntries reads all entries, and returns the error if the workload is refused. A wrong key ends the sequence.
+func (wl *workload) readAllEntries() error {
+	err := wl.readEntries(wl.entries)
 	if errors.Is(err, errWrongKey) {
-		endSequence(u.limitOfWrongKey(0), err)
+		endSequence(wl.limitOfWrongKey(0), err)
 	}
 	return err
 }
 
 // checkKeyOf checks that a new entry is encrypted with the same key as the earlier ones. The program does not check that itself.
-func (u *user) checkKeyOf(e entry, instance int) {
-	for _, old := range u.entries {
-		if id := keyIDOf(e.sealed); u.pinned && old.key == e.key && old.asked == e.asked && id != keyIDOf(old.sealed) {
-			endSequence(u.limitOfWrongKey(instance), fmt.Errorf("%w: %s has written %s with another key than %s", errWrongKey, u.name, e.name, old.name))
+func (wl *workload) checkKeyOf(e entry, instance int) {
+	for _, old := range wl.entries {
+		if id := keyIDOf(e.sealed); wl.pinned && old.key == e.key && old.requestedCounter == e.requestedCounter && id != keyIDOf(old.sealed) {
+			endSequence(wl.limitOfWrongKey(instance), fmt.Errorf("%w: %s has written %s with another key than %s", errWrongKey, wl.name, e.name, old.name))
 		}
 	}
 }
 
 // owner simulates the person who runs a refused workload. It implements refusedWorkload.
 type owner struct {
-	*user
+	*workload
 	guessing bool // the last version tried was wrong, so the owner keeps the workload stopped
 }
 
-func (o *owner) retry() string {
+func (o *owner) restartAndRead() string {
 	if o.guessing {
 		return "no answer to the conflict opens the data"
 	}
 	o.shutDown()
-	logged := len(o.logged())
-	if err := o.open(); err != nil {
+	logged := len(o.logText())
+	if err := o.readAllEntries(); err != nil {
 		synctest.Wait()
-		return o.logged()[logged:] + err.Error()
+		return o.logText()[logged:] + err.Error()
 	}
 	o.noteOpened()
 	return ""
@@ -214,11 +216,11 @@ func (o *owner) opensWith(key string, reported bool) bool {
 		panic(failure{fmt.Errorf("%w: %s has a record, but reports another version than that of its data", errWrongKey, o.name)})
 	}
 	o.shutDown()
-	o.floor = 0
+	o.minCounter = 0
 	err := o.readEntries(slices.DeleteFunc(slices.Clone(o.entries), func(e entry) bool { return o.keys[e.key].name != key }))
 	if o.guessing = errors.Is(err, errWrongKey); !o.guessing {
 		r.noteMove(true, err == nil)
-	} else if !o.container && r.noRecord {
+	} else if !o.hasStorage && r.noRecord {
 		o.deleteRecord() // the record now has the wrong version
 	}
 	return !o.guessing
@@ -241,9 +243,9 @@ func (o *owner) mustOpen(key string) {
 // command takes its version from a key record, so it can be wrong if that record is.
 func (o *owner) limitOfPrintedMove() limit {
 	switch r := o.risk; {
-	case o.recorded && r.noRecord:
+	case o.keepsRecord && r.noRecord:
 		return limitTampered
-	case o.recorded && r.moveUnseen:
+	case o.keepsRecord && r.moveUnseen:
 		return limitUnseenMove
 	case r.movedEarly:
 		return limitEarlyMove
@@ -251,8 +253,8 @@ func (o *owner) limitOfPrintedMove() limit {
 	return ""
 }
 
-func (o *owner) keep(generation uint64) bool {
-	return o.ownBuild != 0 && o.sayMoved(api.Version{Generation: generation, Counter: 1}) == nil && o.opensWith(o.name, false)
+func (o *owner) keepGeneration(generation uint64) bool {
+	return o.ownBuild != 0 && o.declareMoved(api.Version{Generation: generation, Counter: 1}) == nil && o.opensWith(o.name, false)
 }
 
 func (o *owner) removeRecordNamedIn(refusal string) bool {
@@ -260,7 +262,7 @@ func (o *owner) removeRecordNamedIn(refusal string) bool {
 	if file == "" || (!o.risk.noRecord && !o.risk.movedEarly) || !strings.Contains(refusal, strings.TrimSuffix(filepath.Base(file), ".a")) {
 		return false
 	}
-	o.w.count(countRemedy + "a removed record")
+	o.w.countEvent(countRemedy + "a removed record")
 	return o.deleteRecord()
 }
 
@@ -274,15 +276,15 @@ func (o *owner) replaceRecord(candidates []api.Version) bool {
 // keepIfDataOpens tries version v on the data, and records it if all entries decrypt. 'claviger run' advises this for an outdated key
 // record.
 func (o *owner) keepIfDataOpens(v api.Version) bool {
-	key, err := runProgram{plain{o.user}}.runWith(",version=" + versionText(v))
-	if err != nil || slices.ContainsFunc(o.entries, func(e entry) bool { return decrypt(key, e.sealed) == "" }) {
+	key, err := runProgram{baseProgram{o.workload}}.runWith(",version=" + versionText(v))
+	if err != nil || slices.ContainsFunc(o.entries, func(e entry) bool { return decryptText(key, e.sealed) == "" }) {
 		return false
 	}
-	if err = o.sayMoved(v); mentions(err, errors.New("remove the record's file")) && o.deleteRecord() {
-		err = o.sayMoved(v)
+	if err = o.declareMoved(v); errorMentions(err, errors.New("remove the record's file")) && o.deleteRecord() {
+		err = o.declareMoved(v)
 	}
 	if err == nil {
-		o.guessing, o.floor = false, 0
+		o.guessing, o.minCounter = false, 0
 		o.risk.noteMove(false, true)
 	}
 	return err == nil

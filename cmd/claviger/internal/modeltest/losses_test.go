@@ -50,10 +50,10 @@ func (w *world) copyNode() bool {
 }
 
 func (w *world) copyInEpoch() nodeCopy {
-	now := must(w.people.Cluster(w.ctx()))
-	w.past.inEpoch = nodeCopy{w.path(w.newName("node")), now.Epoch, now.Generation, w.past.journalsLost}
+	now := must(w.adminClient.Cluster(w.callContext()))
+	w.past.inEpoch = nodeCopy{w.pathOf(w.newName("node")), now.Epoch, now.Generation, w.past.journalsLost}
 	synctest.Wait()
-	check(os.CopyFS(w.past.inEpoch.dir, os.DirFS(w.path(nodeDisk))))
+	failOnError(os.CopyFS(w.past.inEpoch.dir, os.DirFS(w.pathOf(nodeDisk))))
 	return w.past.inEpoch
 }
 
@@ -61,8 +61,8 @@ func (w *world) copyInEpoch() nodeCopy {
 // the node is copied first.
 func (w *world) recoverAll() bool {
 	w.copyNode()
-	check(w.nodes.Kill(slots[0]))
-	w.nodes = must(simcluster.Restart(w.t.Context(), w.nodes.World, w.path("nodes"), slots, w.nodes.Memory(), quiet))
+	failOnError(w.nodes.Kill(slots[0]))
+	w.nodes = must(simcluster.Restart(w.t.Context(), w.nodes.World, w.pathOf("nodes"), slots, w.nodes.Memory(), quiet))
 	w.copyInEpoch()
 	return true
 }
@@ -80,45 +80,45 @@ func (w *world) recoverFrom(from nodeCopy, admitted bool) bool {
 // recoverWithout deletes the node's files that match the pattern lostFiles, and then recovers from a copy.
 func (w *world) recoverWithout(lostFiles string, from nodeCopy, admitted bool) {
 	wholeEpoch := from.epoch < w.past.inEpoch.epoch
-	pins := make([][]pin, len(w.users))
-	for i, u := range w.users {
-		pins[i] = u.pins()
+	pins := make([][]pin, len(w.workloads))
+	for i, wl := range w.workloads {
+		pins[i] = wl.readPins()
 	}
-	check(w.nodes.Kill(slots[0]))
-	for _, name := range must(filepath.Glob(filepath.Join(w.path(nodeDisk), lostFiles))) {
-		check(os.RemoveAll(name))
+	failOnError(w.nodes.Kill(slots[0]))
+	for _, name := range must(filepath.Glob(filepath.Join(w.pathOf(nodeDisk), lostFiles))) {
+		failOnError(os.RemoveAll(name))
 	}
-	check(os.CopyFS(w.path("nodes/kds-copy"), os.DirFS(from.dir)))
+	failOnError(os.CopyFS(w.pathOf("nodes/kds-copy"), os.DirFS(from.dir)))
 	restart := simcluster.Restart
 	if admitted {
 		restart = simcluster.RestartWithLoss
 		w.past.restored = from
 	}
-	w.nodes = must(restart(w.t.Context(), w.nodes.World, w.path("nodes"), slots, w.nodes.Memory(), quiet))
-	check(os.RemoveAll(w.path("nodes/kds-copy")))
+	w.nodes = must(restart(w.t.Context(), w.nodes.World, w.pathOf("nodes"), slots, w.nodes.Memory(), quiet))
+	failOnError(os.RemoveAll(w.pathOf("nodes/kds-copy")))
 	w.copyNode()
-	w.observe()
-	if admitted && w.now != nil && !slices.ContainsFunc(w.holders(), isLostHolder) {
-		check(errors.New("the recovery has not admitted its loss"))
+	w.observePolicy()
+	if admitted && w.currentPolicy != nil && !slices.ContainsFunc(w.listHolders(), isLostHolder) {
+		failOnError(errors.New("the recovery has not admitted its loss"))
 	}
 
 	if wholeEpoch {
-		w.count(countLostEpoch)
+		w.countEvent(countLostEpoch)
 	} else {
-		w.count(countLostInEpoch)
+		w.countEvent(countLostInEpoch)
 	}
 	w.past.losses++
 	w.past.unrepaired, w.past.unguarded = true, !admitted
 	w.past.journalGap = w.past.journalGap || from.journals < w.past.journalsLost
-	for i, u := range w.users {
-		u.noteLoss(pins[i])
+	for i, wl := range w.workloads {
+		wl.noteLoss(pins[i])
 	}
 }
 
 func (w *world) loseJournal() bool {
 	w.past.journalsLost++
 	w.past.journalGap = w.past.journalGap || w.past.unrepaired
-	return os.Remove(w.path("approver.journal")) == nil
+	return os.Remove(w.pathOf("approver.journal")) == nil
 }
 
 // confirmTooEarly simulates a mistake: the approver confirms the policy without repairing it. The approver's journal prevents this
@@ -127,10 +127,10 @@ func (w *world) confirmTooEarly() bool {
 	if !w.past.unrepaired {
 		return false
 	}
-	confirmed := operators{w}.confirm()
+	confirmed := operators{w}.confirmRegisters()
 	w.past.unguarded = w.past.unguarded || confirmed
-	for _, u := range w.users {
-		u.risk.unguarded = u.risk.unguarded || confirmed || u.ownBuild != 0
+	for _, wl := range w.workloads {
+		wl.risk.unguarded = wl.risk.unguarded || confirmed || wl.ownBuild != 0
 	}
 	return confirmed
 }
@@ -138,15 +138,15 @@ func (w *world) confirmTooEarly() bool {
 // endLostHolders runs 'repair --all-started', the last round of a repair. That declaration can be false, because a workload may start
 // without using its keys.
 func (w *world) endLostHolders() bool {
-	if w.past.unrepaired || !slices.ContainsFunc(w.holders(), isLostHolder) {
+	if w.past.unrepaired || !slices.ContainsFunc(w.listHolders(), isLostHolder) {
 		return false
 	}
 	w.restartWorkloads()
-	for _, u := range w.users {
-		u.risk.unguarded = true
+	for _, wl := range w.workloads {
+		wl.risk.unguarded = true
 	}
 	_, err := operators{w}.repairPolicy("--all-started")
-	return err == nil && !slices.ContainsFunc(w.holders(), isLostHolder)
+	return err == nil && !slices.ContainsFunc(w.listHolders(), isLostHolder)
 }
 
 // beginRepair is the first run of 'claviger repair'. Any step may follow before the confirmation.
@@ -159,81 +159,81 @@ func (w *world) beginRepair() bool {
 	return err == nil
 }
 
-// repair lets the operators notice the loss, and repair it. With retire, they repeat a lost retirement.
-func (w *world) repair(retire bool) bool {
+// repairLoss lets the operators notice the loss, and repair it. With retire, they repeat a lost retirement.
+func (w *world) repairLoss(retire bool) bool {
 	if !w.past.unrepaired {
 		return false
 	}
-	retired := w.live().Retired
-	err := operators{w}.repair(retire)
+	retired := w.liveVersions().Retired
+	err := operators{w}.repairLoss(retire)
 	switch {
 	case w.past.journalsLost == 0:
-		check(err)
-	case w.now == nil:
+		failOnError(err)
+	case w.currentPolicy == nil:
 		panic(limitKeyMaterial)
 	default:
 		operators{w}.repairWithoutJournal()
 	}
-	if w.allowed() != w.builds {
-		check(fmt.Errorf("the repaired policy allows the builds %v, and not %v", w.allowed(), w.builds))
+	if w.allowedBuilds() != w.builds {
+		failOnError(fmt.Errorf("the repaired policy allows the builds %v, and not %v", w.allowedBuilds(), w.builds))
 	}
-	if !w.past.journalGap && (w.live().Counter != w.past.highest || w.past.twoRoots) {
-		check(fmt.Errorf("the repair has not restored the %d versions with their roots", w.past.highest))
+	if !w.past.journalGap && (w.liveVersions().Counter != w.past.highest || w.past.twoRoots) {
+		failOnError(fmt.Errorf("the repair has not restored the %d versions with their roots", w.past.highest))
 	}
 	w.past.unrepaired, w.past.unguarded = false, false
-	for _, u := range w.users {
-		u.risk.confirmed = true
-		u.risk.retiredUnlisted = u.risk.retiredUnlisted || w.live().Retired > retired
+	for _, wl := range w.workloads {
+		wl.risk.confirmed = true
+		wl.risk.retiredUnlisted = wl.risk.retiredUnlisted || w.liveVersions().Retired > retired
 	}
 	return true
 }
 
 // changeRoot switches a version that is in use to the newest root, and then back. In between, the workload may be refused, but must
 // not get a different key.
-func (u *user) changeRoot() bool {
-	w := u.w
-	if w.closedForNow() || u.ownBuild != 0 || !u.verify() {
+func (wl *workload) changeRoot() bool {
+	w := wl.w
+	if w.refusalsExpected() || wl.ownBuild != 0 || !wl.verifyEntries() {
 		return false
 	}
 	time.Sleep(noticeTime) // let stores finish re-encrypting, so that none moves to the changed version
-	for _, other := range w.users {
+	for _, other := range w.workloads {
 		other.shutDown()
 	}
-	counter, twoRoots := u.pinnedVersion().Counter, w.past.twoRoots
-	root, newest := w.rootOf(counter), w.live().Generation
+	counter, twoRoots := wl.pinnedVersion().Counter, w.past.twoRoots
+	root, newest := w.rootOf(counter), w.liveVersions().Generation
 	if root == newest || !(operators{w}).setRoot(counter, newest) {
 		return false
 	}
-	_ = u.open()
-	u.shutDown()
+	_ = wl.readAllEntries()
+	wl.shutDown()
 	if !(operators{w}).setRoot(counter, root) {
-		check(errors.New("the version does not get its root back"))
+		failOnError(errors.New("the version does not get its root back"))
 	}
 	w.past.twoRoots = twoRoots
-	return u.verify()
+	return wl.verifyEntries()
 }
 
 func (w *world) restartWorkloads() {
-	for _, u := range w.users {
-		u.shutDown()
-		if !u.gone {
-			_ = u.start(0) // a later read shows the refusal
+	for _, wl := range w.workloads {
+		wl.shutDown()
+		if !wl.gone {
+			_ = wl.startInstance(0) // a later read shows the refusal
 		}
 	}
 }
 
 // startOldBuild lets the build with these measurements offer a key again.
 func (w *world) startOldBuild(code, key string) (err error) {
-	for _, u := range w.users {
-		if u.withoutPolicy && u.usesKey(key) && strings.Contains(code, measurementsOf(w.imageOf(u.userKind, u.firstBuild))) {
-			current := u.ownBuild
-			u.ownBuild = u.firstBuild
-			if err = u.handOver(true); mentions(err, workloadkeys.ErrAmbiguous) {
-				check(u.sayMoved(u.program.(runProgram).findVersionByTrial()))
-				err = u.handOver(true)
+	for _, wl := range w.workloads {
+		if wl.withoutPolicy && wl.usesKey(key) && strings.Contains(code, measurementsOf(w.imageOf(wl.workloadKind, wl.firstBuild))) {
+			current := wl.ownBuild
+			wl.ownBuild = wl.firstBuild
+			if err = wl.handOver(true); errorMentions(err, workloadkeys.ErrAmbiguous) {
+				failOnError(wl.declareMoved(wl.program.(runProgram).findVersionByTrial()))
+				err = wl.handOver(true)
 			}
-			u.shutDown()
-			u.ownBuild = current
+			wl.shutDown()
+			wl.ownBuild = current
 		}
 	}
 	return err
@@ -242,24 +242,24 @@ func (w *world) startOldBuild(code, key string) (err error) {
 // postponeHandover records that the repair has skipped a lost handover. That is acceptable only for an app whose key list is
 // incomplete. Any other old build must offer its key again at once.
 func (w *world) postponeHandover(key string) {
-	for _, u := range w.users {
-		if !u.postponed && u.withoutPolicy && u.container && u.usesKey(key) {
-			u.postponed = strings.Contains(u.logged(), "key list may be incomplete")
+	for _, wl := range w.workloads {
+		if !wl.postponed && wl.withoutPolicy && wl.hasStorage && wl.usesKey(key) {
+			wl.postponed = strings.Contains(wl.logText(), "key list may be incomplete")
 		}
 	}
 }
 
 // repeatPostponedHandover hands the key over once more, now that the old build can open its stores.
-func (u *user) repeatPostponedHandover() {
-	if !u.postponed || !u.w.allowed().has(u.firstBuild) {
+func (wl *workload) repeatPostponedHandover() {
+	if !wl.postponed || !wl.w.allowedBuilds().containsBuild(wl.firstBuild) {
 		return
 	}
-	u.ownBuild = u.firstBuild
-	err := u.offerAndSign()
-	u.shutDown()
-	u.ownBuild = 0
-	if err == nil && slices.ContainsFunc(u.pins(), func(p pin) bool { return p.handedOver }) {
-		u.postponed = false
-		u.w.count(countRemedy + "a postponed handover")
+	wl.ownBuild = wl.firstBuild
+	err := wl.offerAndSign()
+	wl.shutDown()
+	wl.ownBuild = 0
+	if err == nil && slices.ContainsFunc(wl.readPins(), func(p pin) bool { return p.handedOver }) {
+		wl.postponed = false
+		wl.w.countEvent(countRemedy + "a postponed handover")
 	}
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package modeltest draws sequences of events and commands, and plays them on the real node, commands and users of keys, in fake time.
+// Package modeltest draws sequences of events and commands, and plays them on the real node, commands and workloads of keys, in fake time.
 // It checks four properties:
 //
 //  1. A workload gets the key of its data or a refusal, and never a wrong key.
@@ -14,15 +14,15 @@
 // refusal gives no command, and then only the candidates that it lists. The oracle knows everything. It excuses a failure only by a
 // limit of the threat model (limits_test.go), and then ends the sequence. With -v, the test prints how often each limit, step and remedy occurred.
 //
-// A failure is shrunk, and printed with the flag that plays it again. The table of steps is in steps_test.go, and that of users in users_test.go.
+// A failure is shrunk, and printed with the flag that plays it again. The table of steps is in steps_test.go, and that of workloads in users_test.go.
 //
 //	CLAVIGER_TEST_ALL=1 go test ./cmd/claviger/internal/modeltest -run TestModel -args -model.replay 'write run; rotate; retire'
 //
 // A sequence has 40 steps, with mistakes and overrides. -model.seed and -model.seeds select a range of sequences. The revoked build tries
-// every key that it could get or plant. TestModelOnAWS plays drawn sequences with the node and all users on a simulated AWS.
+// every key that it could get or plant. TestModelOnAWS plays drawn sequences with the node and all workloads on a simulated AWS.
 //
 // The model has limits. The cluster has one node and one approver, and abandons no root that a signed statement has chosen. Stores are in files, and no process is killed in the
-// middle of a step. Functions are written in Go. Builds of earlier releases are imitated by their requests and files. The thief of a disk has only
+// middle of a step. Functions are written in Go. Builds of earlier releases are imitated by their requests and files. The attacker of a disk has only
 // its current header, though an older one would let it read on.
 package modeltest
 
@@ -42,13 +42,13 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("model.seed", 1, "the first seed")
-	seeds     = flag.Uint64("model.seeds", fewSeeds, "how many sequences to draw")
-	length    = flag.Int("model.steps", 40, "steps in a sequence")
-	failures  = flag.Int("model.failures", 1, "stop after this many failures")
-	shrinks   = flag.Bool("model.shrink", true, "shrink each failure")
-	onlyUser  = flag.String("model.user", "", "skip the seeds whose main user has another name")
-	replay    = flag.String("model.replay", "", "play this sequence, or several with | between them, and log each command")
+	firstSeed    = flag.Uint64("model.seed", 1, "the first seed")
+	seeds        = flag.Uint64("model.seeds", fewSeeds, "how many sequences to draw")
+	length       = flag.Int("model.steps", 40, "steps in a sequence")
+	failures     = flag.Int("model.failures", 1, "stop after this many failures")
+	shrinks      = flag.Bool("model.shrink", true, "shrink each failure")
+	onlyWorkload = flag.String("model.user", "", "skip the seeds whose main user has another name")
+	replay       = flag.String("model.replay", "", "play this sequence, or several with | between them, and log each command")
 )
 
 // The kinds of failures.
@@ -62,7 +62,7 @@ var (
 
 // rareSequences has a fixed sequence for each event that random sequences can miss, by the event's name in the tally.
 var rareSequences = map[string]string{
-	countClosedForNow:                                "write secret; recover-from-copy; read secret",
+	countExpectedRefusal:                             "write secret; recover-from-copy; read secret",
 	countStep + "retire-gone-lost":                   "write secret; recover-from-copy; repair; rotate; retire-gone-lost",
 	countStep + "key-moved-all-asked":                "write run; rotate; disable 1; read run; key-moved-all-asked",
 	countStep + "restore-again":                      "write map; recover-from-copy; repair; write map; restore-again",
@@ -94,7 +94,7 @@ func TestModel(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(300)) // the heap is small
 	if *replay != "" {
 		for text := range strings.SplitSeq(*replay, "|") {
-			if err := play(t, parseSequence(t, text), tally{}, t.Logf); err != nil {
+			if err := playSequence(t, parseSequence(t, text), tally{}, t.Logf); err != nil {
 				t.Errorf("FAILED %s\n%v", text, err)
 			}
 		}
@@ -108,7 +108,7 @@ func TestRareSequences(t *testing.T) {
 	wrapCryptsetup(t)
 	for count, text := range rareSequences {
 		done := tally{}
-		err := play(t, parseSequence(t, text), done, nil)
+		err := playSequence(t, parseSequence(t, text), done, nil)
 		endedEarly := done[countAudited] == 0 && !strings.HasPrefix(count, countLimit)
 		if err != nil || done[count] == 0 || endedEarly {
 			t.Errorf("%s: want %q: %v\n%s", text, count, err, done)
@@ -118,17 +118,17 @@ func TestRareSequences(t *testing.T) {
 
 // For each kind of workload, the attacker reads an old entry and fails on a new one. This shows that the check for leaks works for all
 // of them, which random sequences do not guarantee.
-func TestThiefMeetsEachUser(t *testing.T) {
+func TestLeakCheckWorksForEachWorkload(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
-	for _, kind := range userKinds {
+	for _, kind := range workloadKinds {
 		text := "write USER; shut-out; write USER; rotate; wait; moved USER; write USER"
 		if kind.withoutPolicy {
 			text = "write USER; handover USER; " + text
 		}
 		text = strings.ReplaceAll(text, "USER", kind.name)
 		done := tally{}
-		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[countStolen+kind.name] == 0 || done[countHidden+kind.name] == 0 {
+		if err := playSequence(t, parseSequence(t, text), done, nil); err != nil || done[countStolen+kind.name] == 0 || done[countHidden+kind.name] == 0 {
 			t.Errorf("%s: want an old entry that the thief reads, and a new one that it cannot read: %v\n%s", text, err, done)
 		}
 	}
@@ -152,24 +152,24 @@ func TestEachStepIsDrawn(t *testing.T) {
 func playSeeds(t *testing.T, draw func(seed uint64) sequence, expected []string) {
 	done := tally{}
 	for seed, failed := *firstSeed, 0; seed < *firstSeed+*seeds && failed < *failures; seed++ {
-		if *onlyUser != "" && mainUser(seed).name != *onlyUser {
+		if *onlyWorkload != "" && mainWorkload(seed).name != *onlyWorkload {
 			continue
 		}
 		if played := seed - *firstSeed; played > 0 && played%50 == 0 {
 			t.Logf("%d sequences played, %d failed", played, failed)
 		}
 		drawn := draw(seed)
-		if err := play(t, drawn, done, nil); err != nil {
+		if err := playSequence(t, drawn, done, nil); err != nil {
 			failed++
 			t.Errorf("seed %d: %v\ndrawn: %s", seed, err, drawn)
 			if *shrinks {
-				shortest, err := shrink(drawn, err, func(s sequence) error { return play(t, s, tally{}, nil) })
+				shortest, err := shrinkSequence(drawn, err, func(s sequence) error { return playSequence(t, s, tally{}, nil) })
 				t.Errorf("shrunk to %d steps: -model.replay '%s'\n%v", len(shortest), shortest, err)
 			}
 		}
 	}
 	t.Logf("%d sequences of %d steps:\n%s", *seeds, *length, done)
-	if t.Failed() || *seeds < fewSeeds || *onlyUser != "" {
+	if t.Failed() || *seeds < fewSeeds || *onlyWorkload != "" {
 		return
 	}
 	if audited := uint64(done[countAudited]); audited*3 < *seeds*2 {
@@ -233,7 +233,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"write kv; rotate; fn-move kv; backup kv; recover-from-copy; lose-journal; restore kv",
 	} {
 		done := tally{}
-		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[countAudited] == 0 {
+		if err := playSequence(t, parseSequence(t, text), done, nil); err != nil || done[countAudited] == 0 {
 			t.Errorf("%s: error %v, want the sequence to pass the final audit:\n%s", text, err, done)
 		}
 	}
@@ -252,7 +252,7 @@ func (c tally) String() string {
 
 // expectedCounts names what must have happened at least once. Otherwise the test could pass because everything is refused.
 func expectedCounts() []string {
-	names := []string{countStolen + allUsers, countHidden + allUsers, countRefusedRetirement, countSignedLoss}
+	names := []string{countStolen + allWorkloads, countHidden + allWorkloads, countRefusedRetirement, countSignedLoss}
 	names = append(names, countLostInEpoch, countDuringRepair, countRemedy+"an operators' statement")
 	if *seeds >= manySeeds {
 		names = append(names, countLostEpoch, countTampered+"appkey", countTampered+"recordrun", countRemedy+"a secret", countRemedy+"an accepted store",
@@ -263,15 +263,15 @@ func expectedCounts() []string {
 			names = append(names, countStep+kind.name)
 		}
 	}
-	for _, kind := range userKinds {
-		if *seeds >= 2*fewSeeds { // a limit can end a user's only sequence
+	for _, kind := range workloadKinds {
+		if *seeds >= 2*fewSeeds { // a limit can end a workload's only sequence
 			names = append(names, countOpened+kind.name)
 		}
 	}
 	return names
 }
 
-// fewSeeds give each user a sequence. A shorter run is for debugging, and does not check the counts.
+// fewSeeds give each workload a sequence. A shorter run is for debugging, and does not check the counts.
 const fewSeeds = 35
 
 // manySeeds are enough to carry out the rare steps too.
@@ -291,23 +291,23 @@ const (
 	countLostEpoch         = "losses of a whole epoch"
 	countLostInEpoch       = "losses within an epoch"
 	countDuringRepair      = "steps between a loss and the end of its repair"
-	allUsers               = "all workloads"
+	allWorkloads           = "all workloads"
 	countRefusedRetirement = "retirements refused for a holder"
 	countSignedLoss        = "entries whose loss the approvers have signed"
-	countClosedForNow      = "reads refused until an enable or a repair"
+	countExpectedRefusal   = "reads refused until an enable or a repair"
 )
 
 // step is one event of a sequence. Every order of steps is valid, because a step that does not apply does nothing.
 type step struct {
-	kind   *stepKind
-	user   string // empty unless the kind is about a user
-	number uint64 // zero unless the kind takes one
+	kind     *stepKind
+	workload string // empty unless the kind is about a workload
+	number   uint64 // zero unless the kind takes one
 }
 
 type sequence []step
 
 func (s step) String() string {
-	text := strings.TrimSpace(s.kind.name + " " + s.user)
+	text := strings.TrimSpace(s.kind.name + " " + s.workload)
 	if s.kind.ofCounter != nil {
 		text += fmt.Sprint(" ", s.number)
 	}
@@ -329,14 +329,14 @@ func stepNamed(name string) *stepKind {
 	return nil
 }
 
-// mainUser returns the kind of workload on which a seed concentrates. Consecutive seeds cycle through all kinds, and then once more
+// mainWorkload returns the kind of workload on which a seed concentrates. Consecutive seeds cycle through all kinds, and then once more
 // through those whose data does not name its key version.
-func mainUser(seed uint64) *userKind {
-	var all, pinned []*userKind
-	for i := range userKinds {
-		all = append(all, &userKinds[i])
-		if userKinds[i].pinned {
-			pinned = append(pinned, &userKinds[i])
+func mainWorkload(seed uint64) *workloadKind {
+	var all, pinned []*workloadKind
+	for i := range workloadKinds {
+		all = append(all, &workloadKinds[i])
+		if workloadKinds[i].pinned {
+			pinned = append(pinned, &workloadKinds[i])
 		}
 	}
 	all = append(all, pinned...)
@@ -350,8 +350,8 @@ func parseSequence(t *testing.T, text string) (s sequence) {
 		if next.kind == nil {
 			t.Fatalf("there is no step %q", name)
 		}
-		if next.kind.ofUser != nil {
-			next.user = rest
+		if next.kind.ofWorkload != nil {
+			next.workload = rest
 		} else if _, err := fmt.Sscan(rest, &next.number); err != nil && next.kind.ofCounter != nil {
 			t.Fatalf("the step %s needs a number: %v", name, err)
 		}
@@ -364,31 +364,31 @@ func parseSequence(t *testing.T, text string) (s sequence) {
 // of them, some holder would block nearly every retirement, and the later stages of the key lifecycle would not be reached.
 func drawSequence(seed uint64, steps int) (s sequence) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	users := []*userKind{mainUser(seed)}
-	for len(users) < 5 && random.IntN(5) < 2 {
-		users = append(users, users[0], &userKinds[random.IntN(len(userKinds))])
+	workloads := []*workloadKind{mainWorkload(seed)}
+	for len(workloads) < 5 && random.IntN(5) < 2 {
+		workloads = append(workloads, workloads[0], &workloadKinds[random.IntN(len(workloadKinds))])
 	}
-	var urn []*stepKind
+	var weighted []*stepKind
 	for i, kind := range stepKinds {
 		if kind.always || (random.IntN(2) > 0 && (!kind.rare || random.IntN(2) > 0)) {
-			urn = append(urn, slices.Repeat([]*stepKind{&stepKinds[i]}, kind.weight)...)
+			weighted = append(weighted, slices.Repeat([]*stepKind{&stepKinds[i]}, kind.weight)...)
 		}
 	}
-	firstUser := max(random.IntN(20)-10, 0) // in about half of the sequences, the policy changes before any workload starts
+	firstWorkloadStep := max(random.IntN(20)-10, 0) // in about half of the sequences, the policy changes before any workload starts
 	for drawn := map[string]bool{"": true}; len(s) < steps; {
-		kind, user := urn[random.IntN(len(urn))], users[random.IntN(len(users))]
+		kind, workload := weighted[random.IntN(len(weighted))], workloads[random.IntN(len(workloads))]
 		if len(s) > 0 && s[len(s)-1].kind.then != nil && random.IntN(2) == 0 {
 			then := s[len(s)-1].kind.then
 			kind = stepNamed(then[random.IntN(len(then))])
 		}
-		wrongWorkload := kind.only != nil && !kind.only(user)
-		tooEarly := kind.ofUser != nil && len(s) < firstUser
+		wrongWorkload := kind.only != nil && !kind.only(workload)
+		tooEarly := kind.ofWorkload != nil && len(s) < firstWorkloadStep
 		if !drawn[kind.after] || wrongWorkload || tooEarly {
 			continue
 		}
 		next := step{kind: kind}
-		if kind.ofUser != nil {
-			next.user = user.name
+		if kind.ofWorkload != nil {
+			next.workload = workload.name
 		} else if kind.ofCounter != nil {
 			next.number = []uint64{0, 1, 1, 1, 2, 3}[random.IntN(6)]
 		}
@@ -399,8 +399,8 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 	return s
 }
 
-// shrink removes steps as long as the sequence still fails in the same way. No single step of the result can be removed.
-func shrink(s sequence, failure error, play func(sequence) error) (sequence, error) {
+// shrinkSequence removes steps as long as the sequence still fails in the same way. No single step of the result can be removed.
+func shrinkSequence(s sequence, failure error, play func(sequence) error) (sequence, error) {
 	kinds := []error{errWrongKey, errLost, errLeaked, errNewRoot, errRefused}
 	kind := kinds[slices.IndexFunc(kinds, func(kind error) bool { return errors.Is(failure, kind) })]
 	tried := map[string]bool{}
@@ -423,8 +423,8 @@ func shrink(s sequence, failure error, play func(sequence) error) (sequence, err
 	if _, err := fmt.Sscanf(failure.Error(), "at step %d", &last); err == nil {
 		s = s[:last]
 	}
-	for _, user := range userKinds {
-		without(func(at int) bool { return s[at].user == user.name })
+	for _, workload := range workloadKinds {
+		without(func(at int) bool { return s[at].workload == workload.name })
 	}
 	for size := max(len(s)/2, 1); ; size = max(size/2, 1) {
 		before := len(s)
@@ -439,7 +439,7 @@ func shrink(s sequence, failure error, play func(sequence) error) (sequence, err
 
 func TestShrinkKeepsOnlyWhatTheFailureNeeds(t *testing.T) {
 	long := parseSequence(t, "wait; write run; disable 3; rotate; read run; rotate; retire; wait")
-	shortest, err := shrink(long, errLost, func(s sequence) error {
+	shortest, err := shrinkSequence(long, errLost, func(s sequence) error {
 		if !strings.Contains(s.String(), "write run") {
 			return errRefused // another failure must not take its place
 		}
@@ -456,8 +456,8 @@ func TestShrinkKeepsOnlyWhatTheFailureNeeds(t *testing.T) {
 // failure is the panic value that fails a sequence.
 type failure struct{ error }
 
-// play runs a sequence in a new world, and then the final audit. Logf may be nil.
-func play(t *testing.T, s sequence, done tally, logf func(string, ...any)) (err error) {
+// playSequence runs a sequence in a new world, and then the final audit. Logf may be nil.
+func playSequence(t *testing.T, s sequence, done tally, logf func(string, ...any)) (err error) {
 	synctest.Test(t, func(t *testing.T) {
 		at := "the start"
 		defer func() {
@@ -482,14 +482,14 @@ func play(t *testing.T, s sequence, done tally, logf func(string, ...any)) (err 
 				done[countDuringRepair]++
 			}
 			done[countTried+next.kind.name]++
-			if w.take(next) {
+			if w.takeStep(next) {
 				done[countStep+next.kind.name]++
 			}
 			synctest.Wait()
 		}
 		at = "the final audit"
 		w.logf("== %s", at)
-		w.audit()
+		w.runFinalAudit()
 		done[countAudited]++
 	})
 	return err

@@ -16,26 +16,26 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// site is everything that operators and approvers can see or do. It has no method that shows entries, or the cluster's state before a loss.
-type site interface {
-	path(name string) string // locates their keys, journals, policy file and the values of secrets
-	claviger(args ...string) (string, error)
-	sign(args ...string) error
+// operatorView is everything that operators and approvers can see or do. It has no method that shows entries, or the cluster's state before a loss.
+type operatorView interface {
+	pathOf(name string) string // locates their keys, journals, policy file and the values of secrets
+	runClaviger(args ...string) (string, error)
+	asApprover(args ...string) error
 	asOperator(args ...string) (string, error)
-	live() api.LiveVersions       // 'policy show'
-	rootOf(counter uint64) uint64 // 'policy show'
-	holders() []api.PolicyHolder  // 'key inventory'
+	liveVersions() api.LiveVersions  // 'policy show'
+	rootOf(counter uint64) uint64    // 'policy show'
+	listHolders() []api.PolicyHolder // 'key inventory'
 	rejectOffers() bool
 	restartWorkloads()
 	startOldBuild(code, key string) error
 	postponeHandover(key string) // tells the workload's owner what 'repair' advises after --skip
-	count(name string)
+	countEvent(name string)
 }
 
 // refusedWorkload is what its owner can do with a workload that reports a refusal.
 type refusedWorkload interface {
-	// retry restarts the workload. It returns the new refusal and log, or nothing if the workload serves again.
-	retry() (refusal string)
+	// restartAndRead restarts the workload. It returns the new refusal and log, or nothing if the workload serves again.
+	restartAndRead() (refusal string)
 	usesKey(name string) bool
 	// opensWith reports whether the data decrypts after a move of the key. Reported tells whether the workload itself has reported that
 	// version, or the owner is guessing.
@@ -46,15 +46,15 @@ type refusedWorkload interface {
 	deployVersionNamedIn(refusal string) bool
 	// ruledOut reports whether the owner knows, without a move, that the data has another version.
 	ruledOut(api.Version) bool
-	// keep runs 'claviger run-key keep' for a program without a policy, and reports whether the data then decrypts.
-	keep(generation uint64) bool
+	// keepGeneration runs 'claviger run-key keep' for a program without a policy, and reports whether the data then decrypts.
+	keepGeneration(generation uint64) bool
 	removeRecordNamedIn(refusal string) bool
 	// replaceRecord gives a program's record the version that opens its data: the cluster's, or else one of the candidates.
 	replaceRecord(candidates []api.Version) bool
 }
 
 // operators simulates the operators and approvers, who follow docs/how-to/recovery.md. They remember nothing between two steps.
-type operators struct{ site }
+type operators struct{ operatorView }
 
 // repairReport is the output of 'claviger repair --json'.
 type repairReport struct {
@@ -71,28 +71,28 @@ type repairTask struct {
 }
 
 func (o operators) runRepair(args ...string) (report repairReport, err error) {
-	out, err := o.claviger(append([]string{"repair", "--json"}, args...)...)
+	out, err := o.runClaviger(append([]string{"repair", "--json"}, args...)...)
 	if err == nil {
-		check(json.Unmarshal([]byte(out), &report))
+		failOnError(json.Unmarshal([]byte(out), &report))
 	}
 	return report, err
 }
 
 func (o operators) repairPolicy(flags ...string) (repairReport, error) {
-	if _, err := os.Stat(o.path("writer.journal")); err == nil {
-		flags = append(flags, "--journal", o.path("writer.journal"))
+	if _, err := os.Stat(o.pathOf("writer.journal")); err == nil {
+		flags = append(flags, "--journal", o.pathOf("writer.journal"))
 	}
-	return o.runRepair(append(flags, policyName, "--handover-unsafe", "--key", o.path("approver"))...)
+	return o.runRepair(append(flags, policyName, "--handover-unsafe", "--key", o.pathOf("approver"))...)
 }
 
 // repeatOwnStatements runs the commands that 'repair' prints for the cluster's operators.
 func (o operators) repeatOwnStatements() {
-	for _, task := range must(o.runRepair("--journal", o.path("operator.journal"))).Todo {
+	for _, task := range must(o.runRepair("--journal", o.pathOf("operator.journal"))).Todo {
 		if task.Kind != "operator" || len(task.Command) == 0 {
 			continue
 		}
 		if _, err := o.asOperator(task.Command...); err == nil {
-			o.count(countRemedy + "an operators' statement")
+			o.countEvent(countRemedy + "an operators' statement")
 		}
 	}
 }
@@ -124,10 +124,10 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 				continue
 			case task.Kind == "handover" && !tried[task.ID]:
 				o.offerAgain(task.Code, task.Name)
-				o.count(countRemedy + "a start of the old build")
+				o.countEvent(countRemedy + "a start of the old build")
 			case task.Kind == "secret" && !tried[task.ID]:
-				must(o.claviger(append(task.Command, "--file", o.path(task.Name), "--key", o.path("writer"))...))
-				o.count(countRemedy + "a secret")
+				must(o.runClaviger(append(task.Command, "--file", o.pathOf(task.Name), "--key", o.pathOf("writer"))...))
+				o.countEvent(countRemedy + "a secret")
 			case task.Kind == "handover":
 				o.postponeHandover(task.Name)
 				fallthrough
@@ -144,19 +144,19 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 
 // offerAgain starts the old build of a lost handover. Its own constraint may need a confirmation first.
 func (o operators) offerAgain(code, key string) {
-	if err := o.startOldBuild(code, key); mentions(err, workloadkeys.ErrUnconfirmed) {
+	if err := o.startOldBuild(code, key); errorMentions(err, workloadkeys.ErrUnconfirmed) {
 		o.confirmConstraints()
 		_ = o.startOldBuild(code, key) // 'repair' shows whether the offer has arrived
 	}
 }
 
-// mentions is errors.Is for the output of a command, which may break a long message into lines.
-func mentions(err, cause error) bool {
+// errorMentions is errors.Is for the output of a command, which may break a long message into lines.
+func errorMentions(err, cause error) bool {
 	return err != nil && strings.Contains(strings.ReplaceAll(err.Error(), "\n", " "), cause.Error())
 }
 
-// repair runs the repair up to the confirmation, without reading any data. It returns the error of 'claviger repair'.
-func (o operators) repair(retire bool) error {
+// repairLoss runs the repair up to the confirmation, without reading any data. It returns the error of 'claviger repair'.
+func (o operators) repairLoss(retire bool) error {
 	o.repeatOwnStatements()
 	retirement, err := o.signLostStatements(retire)
 	if err != nil {
@@ -165,49 +165,49 @@ func (o operators) repair(retire bool) error {
 	o.restartWorkloads()
 	o.confirmConstraints()
 	if _, err = o.repairPolicy(append(retirement, "--confirm")...); err != nil && retirement != nil { // a holder prevents the retirement
-		return o.repair(false)
+		return o.repairLoss(false)
 	}
 	return err
 }
 
 // repairWithoutJournal restores the policy from its file alone. Other losses show up later, when workloads are refused.
 func (o operators) repairWithoutJournal() {
-	_ = o.sign("policy", "propose", o.path(policyFile)) // fails if the document is already in force
+	_ = o.asApprover("policy", "propose", o.pathOf(policyFile)) // fails if the document is already in force
 	o.restartWorkloads()
-	o.confirm()
+	o.confirmRegisters()
 }
 
 func (o operators) confirmConstraints() {
 	_, _ = o.asOperator("cluster", "registers", "--every-constraint", "--confirm") // refused if nothing is unconfirmed
 }
 
-// confirm confirms the rollback registers directly, without 'claviger repair'.
-func (o operators) confirm() bool {
+// confirmRegisters confirms the rollback registers directly, without 'claviger repair'.
+func (o operators) confirmRegisters() bool {
 	o.confirmConstraints()
-	return o.sign("policy", "registers", policyName, "--confirm") == nil
+	return o.asApprover("policy", "registers", policyName, "--confirm") == nil
 }
 
 // maxRefusals bounds how many refusals in a row the operators answer for one workload.
 const maxRefusals = 8
 
-// answer applies the remedies that a workload's errors and the inventory suggest. It returns the remaining refusal, or "" if the
+// resolveRefusals applies the remedies that a workload's errors and the inventory suggest. It returns the remaining refusal, or "" if the
 // workload serves again.
-func (o operators) answer(w refusedWorkload) (refusal string) {
-	refusal = w.retry()
+func (o operators) resolveRefusals(w refusedWorkload) (refusal string) {
+	refusal = w.restartAndRead()
 	for n := 0; refusal != "" && n < maxRefusals; n++ {
 		followed := o.rejectOffers() || w.deployVersionNamedIn(refusal) || o.repeatReportedRotations(w) || o.acceptStore(refusal) || o.runPrintedMove(w)
 		answered := followed || o.answerConflicts(w) || o.tryGenerations(w, refusal) || w.removeRecordNamedIn(refusal)
 		if !answered {
 			break
 		}
-		refusal = w.retry()
+		refusal = w.restartAndRead()
 	}
 	return refusal
 }
 
-// reports returns the key names and versions that the workload has reported as needed but refused, as two parallel lists.
-func (o operators) reports(w refusedWorkload) (keys []string, wanted []api.Wanted) {
-	for _, h := range o.holders() {
+// reportedVersions returns the key names and versions that the workload has reported as needed but refused, as two parallel lists.
+func (o operators) reportedVersions(w refusedWorkload) (keys []string, wanted []api.Wanted) {
+	for _, h := range o.listHolders() {
 		if key, _, _ := strings.Cut(h.Name, "@"); h.Wanted != nil && w.usesKey(key) {
 			keys, wanted = append(keys, key), append(wanted, *h.Wanted)
 		}
@@ -216,17 +216,17 @@ func (o operators) reports(w refusedWorkload) (keys []string, wanted []api.Wante
 }
 
 func (o operators) repeatReportedRotations(w refusedWorkload) (signed bool) {
-	_, all := o.reports(w)
+	_, all := o.reportedVersions(w)
 	for _, wanted := range all {
 		if wanted.Reason == api.WantedRoot && o.rootOf(wanted.Counter) != wanted.Generation {
 			o.moveStoresOn()
 		}
-		for o.live().Counter < wanted.Counter && o.sign("key", "rotate", policyName) == nil {
-			o.count(countRemedy + "a reported rotation")
+		for o.liveVersions().Counter < wanted.Counter && o.asApprover("key", "rotate", policyName) == nil {
+			o.countEvent(countRemedy + "a reported rotation")
 			signed = true
 		}
 		if wanted.Reason != api.WantedConflict && !wanted.Root.IsZero() && o.rootOf(wanted.Counter) != wanted.Generation && o.setRoot(wanted.Counter, wanted.Generation) {
-			o.count(countRemedy + "a reported root")
+			o.countEvent(countRemedy + "a reported root")
 			signed = true
 		}
 	}
@@ -236,16 +236,16 @@ func (o operators) repeatReportedRotations(w refusedWorkload) (signed bool) {
 // moveStoresOn rotates, and waits until the stores use the new version. This must precede the change of a counter's root, because
 // stores may have re-encrypted themselves under that counter.
 func (o operators) moveStoresOn() {
-	check(o.sign("key", "rotate", policyName))
+	failOnError(o.asApprover("key", "rotate", policyName))
 	o.restartWorkloads()
 	time.Sleep(noticeTime)
 }
 
 func (o operators) setRoot(counter, generation uint64) bool {
 	command := []string{"key", "rotate", policyName, "--counter", fmt.Sprint(counter), "--generation", fmt.Sprint(generation)}
-	err := o.sign(command...)
+	err := o.asApprover(command...)
 	if unsafe := "--change-keys-unsafe"; err != nil && strings.Contains(err.Error(), unsafe) {
-		err = o.sign(append(command, unsafe)...)
+		err = o.asApprover(append(command, unsafe)...)
 	}
 	return err == nil
 }
@@ -254,22 +254,22 @@ func (o operators) setRoot(counter, generation uint64) bool {
 var lostRotation = regexp.MustCompile(`lost (a )?rotation|After a recovery, run`)
 
 func (o operators) tryRotation(refusal string) bool {
-	if !lostRotation.MatchString(refusal) || o.sign("key", "rotate", policyName) != nil {
+	if !lostRotation.MatchString(refusal) || o.asApprover("key", "rotate", policyName) != nil {
 		return false
 	}
-	o.count(countRemedy + "a rotation that a refusal suggests")
+	o.countEvent(countRemedy + "a rotation that a refusal suggests")
 	return true
 }
 
 // tryRoots tries each root for each live counter, as 'key rotate --help' advises for data that does not name its root.
 func (o operators) tryRoots(w refusedWorkload) bool {
-	live := o.live()
+	live := o.liveVersions()
 	o.moveStoresOn()
 	for counter := live.Counter; counter > live.Retired; counter-- {
 		root := o.rootOf(counter)
 		for generation := uint64(1); generation <= live.Generation; generation++ {
-			if generation != root && o.setRoot(counter, generation) && o.answer(w) == "" {
-				o.count(countRemedy + "a root found by trial")
+			if generation != root && o.setRoot(counter, generation) && o.resolveRefusals(w) == "" {
+				o.countEvent(countRemedy + "a root found by trial")
 				return true
 			}
 		}
@@ -293,7 +293,7 @@ func (o operators) runPrintedMove(w refusedWorkload) bool {
 		if _, err := o.repairPolicy(task.Command[at : at+2]...); err != nil {
 			return false
 		}
-		o.count(countRemedy + "the move that repair prints")
+		o.countEvent(countRemedy + "the move that repair prints")
 		w.mustOpen(key)
 		return true
 	}
@@ -313,16 +313,16 @@ func versionsIn(c workloadkeys.Candidates) (versions []api.Version) {
 // answerConflicts resolves a version conflict for which 'repair' prints no command, by trying versions on the data. If the version is
 // ambiguous, it tries the reported candidates. Otherwise it tries the reported version, and then all live ones.
 func (o operators) answerConflicts(w refusedWorkload) bool {
-	keys, all := o.reports(w)
+	keys, all := o.reportedVersions(w)
 	first := slices.IndexFunc(all, func(wanted api.Wanted) bool { return wanted.Reason == api.WantedConflict })
 	if first < 0 {
 		return false
 	}
-	key, live := keys[first], o.live()
+	key, live := keys[first], o.liveVersions()
 	try := func(generation, counter uint64, reported bool) bool {
 		_, err := o.repairPolicy("--move", fmt.Sprintf("program:%s=%d.%d", key, generation, counter))
 		if err != nil && strings.Contains(err.Error(), "journal") {
-			err = o.sign("key", "moved", policyName, "program:"+key, "--generation", fmt.Sprint(generation), "--counter", fmt.Sprint(counter))
+			err = o.asApprover("key", "moved", policyName, "program:"+key, "--generation", fmt.Sprint(generation), "--counter", fmt.Sprint(counter))
 		}
 		return err == nil && w.opensWith(key, reported)
 	}
@@ -330,13 +330,13 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 	if candidates, ambiguous := workloadkeys.ReportedCandidates(&all[first]); ambiguous {
 		found := slices.ContainsFunc(versionsIn(candidates), tryUnreported)
 		if found {
-			o.count(countRemedy + "a move to a candidate")
+			o.countEvent(countRemedy + "a move to a candidate")
 		}
 		return found
 	}
 	for i, wanted := range all {
 		if keys[i] == key && wanted.Reason == api.WantedConflict && try(wanted.Generation, wanted.Counter, true) {
-			o.count(countRemedy + "a move to the reported version")
+			o.countEvent(countRemedy + "a move to the reported version")
 			return true
 		}
 	}
@@ -346,9 +346,9 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 	})
 	switch {
 	case all[first].Counter <= live.Retired && w.replaceRecord(versions): // no move can satisfy such a record
-		o.count(countRemedy + "a replaced record")
+		o.countEvent(countRemedy + "a replaced record")
 	case slices.ContainsFunc(versions, tryUnreported):
-		o.count(countRemedy + "a move to a version found by trial")
+		o.countEvent(countRemedy + "a move to a version found by trial")
 	default:
 		return false
 	}
@@ -357,9 +357,9 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 
 // tryGenerations finds the root generation of an ambiguous key by trial. It is for workloads without a policy, which send no reports.
 func (o operators) tryGenerations(w refusedWorkload, refusal string) bool {
-	for generation := o.live().Generation; generation > 0 && strings.Contains(refusal, workloadkeys.ErrAmbiguous.Error()); generation-- {
-		if w.keep(generation) {
-			o.count(countRemedy + "a generation found by trial")
+	for generation := o.liveVersions().Generation; generation > 0 && strings.Contains(refusal, workloadkeys.ErrAmbiguous.Error()); generation-- {
+		if w.keepGeneration(generation) {
+			o.countEvent(countRemedy + "a generation found by trial")
 			return true
 		}
 	}
@@ -377,12 +377,12 @@ func (o operators) acceptStore(refusal string) bool {
 	}
 	var err error
 	if last := found[len(found)-1]; last[1] == "" {
-		err = o.sign("policy", "registers", policyName, "--name", last[2], "--accept", last[3])
+		err = o.asApprover("policy", "registers", policyName, "--name", last[2], "--accept", last[3])
 	} else {
 		_, err = o.asOperator("cluster", "registers", "--constraint", last[1], "--name", last[2], "--accept", last[3])
 	}
 	if err == nil {
-		o.count(countRemedy + "an accepted store")
+		o.countEvent(countRemedy + "an accepted store")
 	}
 	return err == nil
 }

@@ -24,24 +24,24 @@ import (
 
 // entry is a piece of data that a workload has written successfully.
 type entry struct {
-	name, text string
-	sealed     []byte      // the user's ciphertext, unless its store has it
-	version    api.Version // the key version that the workload reports; zero if the entry depends only on its store or disk
-	root       api.ID      // the id of the key's root, if the program stores it
-	key        int         // index of its key in userKind.keys, and of its map
-	asked      uint64      // the counter that a function has requested explicitly, or 0
-	promised   uint64      // the lowest counter that the documentation allows for this entry
+	name, text       string
+	sealed           []byte      // the workload's ciphertext, unless its store has it
+	version          api.Version // the key version that the workload reports; zero if the entry depends only on its store or disk
+	root             api.ID      // the id of the key's root, if the program stores it
+	key              int         // index of its key in workloadKind.keys, and of its map
+	requestedCounter uint64      // the counter that a function has requested explicitly, or 0
+	minCounter       uint64      // the lowest counter that the documentation allows for this entry
 }
 
-// under reports whether the entry needs a key with this counter or an earlier one.
-func (e entry) under(counter uint64) bool {
+// needsCounterUpTo reports whether the entry needs a key with this counter or an earlier one.
+func (e entry) needsCounterUpTo(counter uint64) bool {
 	return e.version.Counter != 0 && e.version.Counter <= counter
 }
 
-// user is a program that uses keys, together with the oracle's expectations of it.
-type user struct {
+// workload is a program that uses keys, together with the oracle's expectations of it.
+type workload struct {
 	program
-	*userKind
+	*workloadKind
 	w *world
 
 	mu  sync.Mutex // guards log
@@ -51,463 +51,465 @@ type user struct {
 	firstBuild   int // the build that it ran before its handover
 	ownBuild     int // the build that it runs while it has no policy, or 0 under the policy
 
-	entries []entry   // must stay readable
-	floor   uint64    // the lowest counter that new entries may have
-	givenUp uint64    // the approvers have accepted the loss of entries up to this counter, which running processes may still use
-	notices time.Time // when its processes will have noticed the last rotation
-	saved   *savedState
-	risk    risk
-	stale   bool // a process may have keys from before the last loss in memory
-	gone    bool // the approvers have accepted the loss of its only copy of a key
+	entries           []entry   // must stay readable
+	minCounter        uint64    // the lowest counter that new entries may have
+	givenUp           uint64    // the approvers have accepted the loss of entries up to this counter, which running processes may still use
+	noticesRotationAt time.Time // when its processes will have noticed the last rotation
+	saved             *savedState
+	risk              risk
+	stale             bool // a process may have keys from before the last loss in memory
+	gone              bool // the approvers have accepted the loss of its only copy of a key
 
 	choseRoot bool   // its owner has asked for a root generation by its number, or for the newest
 	oldRecord []byte // an earlier key record, which the host can replay
 	postponed bool   // a repair has skipped its lost handover
 }
 
-// savedState is the last backup of a user.
+// savedState is the last backup of a workload.
 type savedState struct {
 	backupFile
-	entries []entry
-	floor   uint64
-	risk    risk
+	entries    []entry
+	minCounter uint64
+	risk       risk
 }
 
-// user returns the workload with this name, and creates it on first use. A workload that starts after a rotation must never get an
+// workloadNamed returns the workload with this name, and creates it on first use. A workload that starts after a rotation must never get an
 // earlier version.
-func (w *world) user(name string) *user {
-	if at := slices.IndexFunc(w.users, func(u *user) bool { return u.name == name }); at >= 0 {
-		return w.users[at]
+func (w *world) workloadNamed(name string) *workload {
+	if at := slices.IndexFunc(w.workloads, func(wl *workload) bool { return wl.name == name }); at >= 0 {
+		return w.workloads[at]
 	}
-	at := slices.IndexFunc(userKinds, func(k userKind) bool { return k.name == name })
+	at := slices.IndexFunc(workloadKinds, func(k workloadKind) bool { return k.name == name })
 	if at < 0 {
-		check(fmt.Errorf("there is no workload %q", name))
+		failOnError(fmt.Errorf("there is no workload %q", name))
 	}
-	u := &user{userKind: &userKinds[at], w: w, machine: w.newName("machine"), dir: w.path(w.newName(name)), floor: w.live().Counter}
-	if u.withoutPolicy {
-		u.firstBuild, u.ownBuild, u.floor = w.builds.newest, w.builds.newest, 0
+	wl := &workload{workloadKind: &workloadKinds[at], w: w, machine: w.newName("machine"), dir: w.pathOf(w.newName(name)), minCounter: w.liveVersions().Counter}
+	if wl.withoutPolicy {
+		wl.firstBuild, wl.ownBuild, wl.minCounter = w.builds.newest, w.builds.newest, 0
 	}
-	u.risk.disturbed = w.past.losses > 0
-	if w.past.unrepaired || slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderBuild }) {
-		u.floor = 0 // docs/reference/key-versions.md: a name may then have data that the cluster does not know
+	wl.risk.disturbed = w.past.losses > 0
+	if w.past.unrepaired || slices.ContainsFunc(w.listHolders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderBuild }) {
+		wl.minCounter = 0 // docs/reference/key-versions.md: a name may then have data that the cluster does not know
 	}
-	check(os.Mkdir(u.dir, 0o700))
-	u.program = u.new(u)
-	w.users = append(w.users, u)
-	return u
+	failOnError(os.Mkdir(wl.dir, 0o700))
+	wl.program = wl.new(wl)
+	w.workloads = append(w.workloads, wl)
+	return wl
 }
 
-func (u *user) build() int { return cmp.Or(u.ownBuild, u.w.builds.newest) }
+func (wl *workload) currentBuild() int { return cmp.Or(wl.ownBuild, wl.w.builds.newest) }
 
-// policy returns the policy in the workload's configuration, or "" before its handover.
-func (u *user) policy() string {
-	if u.ownBuild != 0 {
+// configuredPolicy returns the policy in the workload's configuration, or "" before its handover.
+func (wl *workload) configuredPolicy() string {
+	if wl.ownBuild != 0 {
 		return ""
 	}
-	return u.w.constraint
+	return wl.w.constraint
 }
 
-// constraint returns the constraint to which the workload's keys are bound.
-func (u *user) constraint() string {
-	return cmp.Or(u.policy(), u.w.imageOf(u.userKind, u.build()).Constraint())
+// keyConstraint returns the constraint to which the workload's keys are bound.
+func (wl *workload) keyConstraint() string {
+	return cmp.Or(wl.configuredPolicy(), wl.w.imageOf(wl.workloadKind, wl.currentBuild()).Constraint())
 }
 
-func (u *user) place() *platform.Place { return u.w.place(u.machine, u.userKind, u.build()) }
+func (wl *workload) launchBuild() *platform.Place {
+	return wl.w.launchBuild(wl.machine, wl.workloadKind, wl.currentBuild())
+}
 
 // newestVersion returns the newest counter, with the root generation that this kind of workload requests.
-func (u *user) newestVersion() api.Version {
-	live := u.w.live()
-	if !u.generations {
+func (wl *workload) newestVersion() api.Version {
+	live := wl.w.liveVersions()
+	if !wl.usesNewestRoot {
 		live.Generation = api.FirstGeneration
 	}
 	return api.Version{Generation: live.Generation, Counter: live.Counter}
 }
 
-// awaitNotice waits until the user's processes know the newest version.
-func (u *user) awaitNotice() {
-	time.Sleep(time.Until(u.notices))
+// awaitNotice waits until the workload's processes know the newest version.
+func (wl *workload) awaitNotice() {
+	time.Sleep(time.Until(wl.noticesRotationAt))
 }
 
-func (u *user) shutDown() {
-	u.stop()
-	u.notices = time.Time{}
-	u.givenUp = 0
-	u.stale = false
+func (wl *workload) shutDown() {
+	wl.stopProcesses()
+	wl.noticesRotationAt = time.Time{}
+	wl.givenUp = 0
+	wl.stale = false
 }
 
-func (u *user) moveMachine() bool {
-	u.shutDown()
-	u.machine = u.w.newName("machine")
+func (wl *workload) moveMachine() bool {
+	wl.shutDown()
+	wl.machine = wl.w.newName("machine")
 	return true
 }
 
 // addEntry writes a new entry at an instance, and checks its key. It returns false if the write is refused.
-func (u *user) addEntry(instance int) bool {
-	if instance > 0 && !u.twoInstances {
+func (wl *workload) addEntry(instance int) bool {
+	if instance > 0 && !wl.twoInstances {
 		return false
 	}
-	e := entry{name: u.w.newName("entry"), text: u.w.newName("text") + ".", promised: u.floor}
-	if u.twoMaps && len(u.entries)%2 == 1 {
-		e.key, e.promised = 1, 0
+	e := entry{name: wl.w.newName("entry"), text: wl.w.newName("text") + ".", minCounter: wl.minCounter}
+	if wl.twoMaps && len(wl.entries)%2 == 1 {
+		e.key, e.minCounter = 1, 0
 	}
-	if u.follows && u.ownBuild == 0 && !time.Now().Before(u.notices) {
-		e.promised = u.w.live().Counter
+	if wl.followsRotations && wl.ownBuild == 0 && !time.Now().Before(wl.noticesRotationAt) {
+		e.minCounter = wl.w.liveVersions().Counter
 	}
-	if err := u.write(instance, &e, false); err != nil {
-		u.w.logf("the write is refused: %v", err)
+	if err := wl.writeEntry(instance, &e, false); err != nil {
+		wl.w.logf("the write is refused: %v", err)
 		return false
 	}
-	u.checkKeyOf(e, instance)
-	u.checkRootOf(e)
-	u.copyRecord()
-	u.risk.noRecord = u.risk.noRecord || (instance > 0 && len(u.entries) == 0) // the first instance has not used the key yet
-	u.entries = append(u.entries, u.judged(e))
-	u.spy(u.entries[len(u.entries)-1:])
-	u.giveUp(func(e entry) bool { return e.under(u.givenUp) }) // a running process may still write under a version whose loss was accepted
+	wl.checkKeyOf(e, instance)
+	wl.checkRootOf(e)
+	wl.copyRecord()
+	wl.risk.noRecord = wl.risk.noRecord || (instance > 0 && len(wl.entries) == 0) // the first instance has not used the key yet
+	wl.entries = append(wl.entries, wl.withMinCounter(e))
+	wl.checkForLeaks(wl.entries[len(wl.entries)-1:])
+	wl.giveUp(func(e entry) bool { return e.needsCounterUpTo(wl.givenUp) }) // a running process may still write under a version whose loss was accepted
 	return true
 }
 
-// judged returns a written entry with its final lowest counter. Nothing is guaranteed for a workload without a policy.
-func (u *user) judged(e entry) entry {
-	e.promised = max(e.promised, e.version.Counter)
-	if u.ownBuild != 0 {
-		e.promised = 0
+// withMinCounter returns a written entry with its final lowest counter. Nothing is guaranteed for a workload without a policy.
+func (wl *workload) withMinCounter(e entry) entry {
+	e.minCounter = max(e.minCounter, e.version.Counter)
+	if wl.ownBuild != 0 {
+		e.minCounter = 0
 	}
 	return e
 }
 
 // readEntries returns errWrongKey if an entry has another text, and the program was not refused.
-func (u *user) readEntries(entries []entry) error {
+func (wl *workload) readEntries(entries []entry) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	texts, err := u.read(entries)
+	texts, err := wl.readTexts(entries)
 	for i, text := range texts {
 		if text != entries[i].text {
-			return fmt.Errorf("%w: %s reads %s of version %s", errWrongKey, u.name, entries[i].name, versionText(entries[i].version))
+			return fmt.Errorf("%w: %s reads %s of version %s", errWrongKey, wl.name, entries[i].name, versionText(entries[i].version))
 		}
 	}
 	if err != nil {
-		u.w.logf("the read is refused: %v", err)
+		wl.w.logf("the read is refused: %v", err)
 	}
 	return err
 }
 
-// verify checks that all entries are readable. A refused workload must recover by itself within a minute, except after a loss, a
+// verifyEntries checks that all entries are readable. A refused workload must recover by itself within a minute, except after a loss, a
 // restore or an attack, when the operators help. It reports whether any entry was read.
-func (u *user) verify() bool {
-	err := u.open()
-	if err != nil && u.w.closedForNow() {
-		u.w.count(countClosedForNow)
+func (wl *workload) verifyEntries() bool {
+	err := wl.readAllEntries()
+	if err != nil && wl.w.refusalsExpected() {
+		wl.w.countEvent(countExpectedRefusal)
 		return false
 	}
-	if errors.Is(err, workloadkeys.ErrWaiting) && u.w.rejectOffers() { // the refusal names the command that lists a planted offer
-		err = u.open()
+	if errors.Is(err, workloadkeys.ErrWaiting) && wl.w.rejectOffers() { // the refusal names the command that lists a planted offer
+		err = wl.readAllEntries()
 	}
-	if err != nil && u.risk.disturbed {
-		err = u.askForHelp()
+	if err != nil && wl.risk.disturbed {
+		err = wl.involveOperators()
 	} else if err != nil {
 		time.Sleep(time.Minute + noticeTime)
-		err = u.open()
+		err = wl.readAllEntries()
 	}
 	if err != nil {
-		endSequence(u.limitOfRefusal(err.Error()), fmt.Errorf("%w: %s: %w", errLost, u.name, err))
+		endSequence(wl.limitOfRefusal(err.Error()), fmt.Errorf("%w: %s: %w", errLost, wl.name, err))
 	}
-	u.noteOpened()
-	u.w.done[countOpened+u.name] += len(u.entries)
-	return len(u.entries) > 0
+	wl.noteOpened()
+	wl.w.counts[countOpened+wl.name] += len(wl.entries)
+	return len(wl.entries) > 0
 }
 
-// askForHelp lets the operators work on a refusal, and returns it if they cannot resolve it. Their search for a root is slow, so it is
+// involveOperators lets the operators work on a refusal, and returns it if they cannot resolve it. Their search for a root is slow, so it is
 // skipped where a known limit applies.
-func (u *user) askForHelp() error {
-	people, refused := operators{u.w}, &owner{user: u}
-	u.repeatPostponedHandover()
-	refusal := people.answer(refused)
-	for u.w.live().Counter < u.w.past.highest && people.tryRotation(refusal) {
-		refusal = people.answer(refused)
+func (wl *workload) involveOperators() error {
+	ops, refused := operators{wl.w}, &owner{workload: wl}
+	wl.repeatPostponedHandover()
+	refusal := ops.resolveRefusals(refused)
+	for wl.w.liveVersions().Counter < wl.w.past.highest && ops.tryRotation(refusal) {
+		refusal = ops.resolveRefusals(refused)
 	}
-	if refusal == "" || (u.w.past.twoRoots && u.limitOfRefusal(refusal) == "" && people.tryRoots(refused)) {
+	if refusal == "" || (wl.w.past.twoRoots && wl.limitOfRefusal(refusal) == "" && ops.tryRoots(refused)) {
 		return nil
 	}
 	return errors.New(refusal)
 }
 
-// encryptAgain re-encrypts the entries of the first key under the newest version. With signed, the approvers then sign the move;
+// reencryptEntries re-encrypts the entries of the first key under the newest version. With signed, the approvers then sign the move;
 // otherwise the program declares it. The oracle expects the old entries until that has succeeded.
-func (u *user) encryptAgain(signed bool) bool {
-	if u.ownBuild != 0 || u.open() != nil {
+func (wl *workload) reencryptEntries(signed bool) bool {
+	if wl.ownBuild != 0 || wl.readAllEntries() != nil {
 		return false
 	}
-	if u.lags {
-		u.awaitNotice()
+	if wl.waitsBeforeMove {
+		wl.awaitNotice()
 	}
-	u.choseRoot = u.choseRoot || u.generations
-	next, version := slices.Clone(u.entries), u.newestVersion()
+	wl.choseRoot = wl.choseRoot || wl.usesNewestRoot
+	next, version := slices.Clone(wl.entries), wl.newestVersion()
 	for i := range next {
 		if next[i].key != 0 {
 			continue
 		}
-		next[i].name, next[i].promised = u.w.newName("entry"), 0
-		if u.write(0, &next[i], true) != nil {
+		next[i].name, next[i].minCounter = wl.w.newName("entry"), 0
+		if wl.writeEntry(0, &next[i], true) != nil {
 			return false
 		}
 		if next[i].version.Counter != 0 && next[i].version.Counter <= version.Counter {
 			version.Counter = next[i].version.Counter
 		}
-		next[i] = u.judged(next[i])
+		next[i] = wl.withMinCounter(next[i])
 	}
-	say := u.sayMoved
-	if signed && !u.numbered {
-		say = u.signMoved
+	declare := wl.declareMoved
+	if signed && !wl.namesVersion {
+		declare = wl.signMoved
 	}
-	if err := say(version); err != nil {
-		u.w.logf("the move is refused: %v", err)
+	if err := declare(version); err != nil {
+		wl.w.logf("the move is refused: %v", err)
 		return false
 	}
-	if signed || !u.isProject() {
-		u.risk.noteMove(signed, !signed)
+	if signed || !wl.isProject() {
+		wl.risk.noteMove(signed, !signed)
 	}
-	u.entries = next
-	if !u.w.past.unrepaired {
-		u.floor = max(u.floor, version.Counter)
+	wl.entries = next
+	if !wl.w.past.unrepaired {
+		wl.minCounter = max(wl.minCounter, version.Counter)
 	}
-	u.spy(u.entries)
+	wl.checkForLeaks(wl.entries)
 	return true
 }
 
 // signMoved lets the approvers sign 'key moved' for the workload's holders. They leave a project's default version alone, because its
 // code requests the new one by number.
-func (u *user) signMoved(v api.Version) error {
-	u.choseRoot = u.choseRoot || u.generations
-	if !u.generations { // the header of a blob names the root of its version
+func (wl *workload) signMoved(v api.Version) error {
+	wl.choseRoot = wl.choseRoot || wl.usesNewestRoot
+	if !wl.usesNewestRoot { // the header of a blob names the root of its version
 		v.Generation = api.FirstGeneration
 	}
 	command := []string{"key", "moved", policyName, "--generation", fmt.Sprint(v.Generation), "--counter", fmt.Sprint(v.Counter)}
-	for _, h := range u.w.holders() {
-		if !u.owns(h) {
+	for _, h := range wl.w.listHolders() {
+		if !wl.ownsHolder(h) {
 			continue
 		}
-		ofSecondMap := u.twoMaps && h.Name == u.keys[1].name
-		movable := (h.Kind == api.HolderProgram && !u.isProject()) || h.Kind == api.HolderNamed
+		ofSecondMap := wl.twoMaps && h.Name == wl.keys[1].name
+		movable := (h.Kind == api.HolderProgram && !wl.isProject()) || h.Kind == api.HolderNamed
 		if !ofSecondMap && movable {
 			command = append(command, h.Kind+":"+h.Name)
 		}
 	}
-	err := u.w.sign(command...)
-	if err == nil && hasRecordFile(u.userKind) && !u.container { // a signed move does not update the file of record=
-		u.deleteRecord()
+	err := wl.w.asApprover(command...)
+	if err == nil && hasRecordFile(wl.workloadKind) && !wl.hasStorage { // a signed move does not update the file of record=
+		wl.deleteRecord()
 	}
 	return err
 }
 
 // signMovedTooEarly simulates a mistake: the approvers sign a move although nothing was re-encrypted. They thereby accept the loss of
 // the old entries.
-func (u *user) signMovedTooEarly() bool {
-	newest := u.newestVersion()
-	if u.ownBuild != 0 || u.signMoved(newest) != nil {
+func (wl *workload) signMovedTooEarly() bool {
+	newest := wl.newestVersion()
+	if wl.ownBuild != 0 || wl.signMoved(newest) != nil {
 		return false
 	}
-	if s := u.saved; s != nil && slices.EqualFunc(s.entries, u.entries, func(a, b entry) bool { return a.name == b.name }) {
-		u.saved = nil // the move covers exactly this data, so restoring it would not bring the old version back
+	if s := wl.saved; s != nil && slices.EqualFunc(s.entries, wl.entries, func(a, b entry) bool { return a.name == b.name }) {
+		wl.saved = nil // the move covers exactly this data, so restoring it would not bring the old version back
 	}
-	u.risk.noteMove(true, false)
-	u.givenUp, u.risk.movedEarly = newest.Counter-1, true
-	u.giveUp(func(e entry) bool { return e.key == 0 && e.version.Counter != 0 && e.version != newest })
+	wl.risk.noteMove(true, false)
+	wl.givenUp, wl.risk.movedEarly = newest.Counter-1, true
+	wl.giveUp(func(e entry) bool { return e.key == 0 && e.version.Counter != 0 && e.version != newest })
 	return true
 }
 
-// owns reports whether a holder in the inventory belongs to this workload.
-func (u *user) owns(h api.PolicyHolder) bool {
+// ownsHolder reports whether a holder in the inventory belongs to this workload.
+func (wl *workload) ownsHolder(h api.PolicyHolder) bool {
 	name, _, _ := strings.Cut(h.Name, "@")
-	return slices.ContainsFunc(u.keys, func(k keyName) bool { return k.name == name }) || (h.Kind == api.HolderStore && u.ownsStore(name))
+	return slices.ContainsFunc(wl.keys, func(k keyName) bool { return k.name == name }) || (h.Kind == api.HolderStore && wl.ownsStore(name))
 }
 
 // usesKey reports whether a key belongs to this workload. That includes the keys of its stores, whose names can change.
-func (u *user) usesKey(name string) bool {
-	return u.owns(api.PolicyHolder{Name: name}) || strings.HasPrefix(name, u.name+"/") || (u.isProject() && strings.HasPrefix(name, "functions/store/"))
+func (wl *workload) usesKey(name string) bool {
+	return wl.ownsHolder(api.PolicyHolder{Name: name}) || strings.HasPrefix(name, wl.name+"/") || (wl.isProject() && strings.HasPrefix(name, "functions/store/"))
 }
 
 // ownsStore reports whether a store holder belongs to this workload. A function host keeps its holder's id in projects.json.
-func (u *user) ownsStore(name string) bool {
+func (wl *workload) ownsStore(name string) bool {
 	id, ofHost := strings.CutPrefix(name, "functions/files-")
 	for instance := 0; ofHost && instance < 2; instance++ {
-		if list, _ := os.ReadFile(filepath.Join(u.instanceDir(instance), "projects.json")); strings.Contains(string(list), id) {
+		if list, _ := os.ReadFile(filepath.Join(wl.instanceDir(instance), "projects.json")); strings.Contains(string(list), id) {
 			return true
 		}
 	}
-	return name == "app/"+u.name
+	return name == "app/"+wl.name
 }
 
 // giveUp stops expecting the entries whose loss the approvers have accepted.
-func (u *user) giveUp(lost func(entry) bool) {
-	before := len(u.entries)
-	u.entries = slices.DeleteFunc(u.entries, lost)
-	u.w.done[countSignedLoss] += before - len(u.entries)
+func (wl *workload) giveUp(lost func(entry) bool) {
+	before := len(wl.entries)
+	wl.entries = slices.DeleteFunc(wl.entries, lost)
+	wl.w.counts[countSignedLoss] += before - len(wl.entries)
 }
 
 // noteRetirement drops the entries and backups that a retirement up to counter may destroy, as exceptions to property 2. Signed lists
 // the holders that the approvers have given up. With unknownToo, they have also given up all holders that the inventory lacks. Backups
 // lists the backups that they were warned about.
-func (u *user) noteRetirement(counter uint64, signed []api.PolicyHolder, unknownToo bool, backups []string) {
-	if u.ownBuild != 0 {
+func (wl *workload) noteRetirement(counter uint64, signed []api.PolicyHolder, unknownToo bool, backups []string) {
+	if wl.ownBuild != 0 {
 		return
 	}
-	u.risk.retiredUnlisted = u.risk.retiredUnlisted || u.risk.unlisted
-	ofRetiredKey := func(e entry) bool { return e.under(counter) }
-	signed = slices.DeleteFunc(slices.Clone(signed), func(h api.PolicyHolder) bool { return !u.owns(h) })
+	wl.risk.retiredUnlisted = wl.risk.retiredUnlisted || wl.risk.unlisted
+	ofRetiredKey := func(e entry) bool { return e.needsCounterUpTo(counter) }
+	signed = slices.DeleteFunc(slices.Clone(signed), func(h api.PolicyHolder) bool { return !wl.ownsHolder(h) })
 	whole := func(h api.PolicyHolder) bool { return h.Kind == api.HolderStore || h.Kind == api.HolderDisk }
 	if unknownToo || slices.ContainsFunc(signed, func(h api.PolicyHolder) bool { return !whole(h) }) {
-		u.givenUp = counter
-		u.giveUp(ofRetiredKey)
-		if u.saved != nil && !u.container { // such entries are in no backup
-			if u.saved.entries = slices.DeleteFunc(u.saved.entries, ofRetiredKey); len(u.saved.entries) == 0 {
-				u.saved = nil
+		wl.givenUp = counter
+		wl.giveUp(ofRetiredKey)
+		if wl.saved != nil && !wl.hasStorage { // such entries are in no backup
+			if wl.saved.entries = slices.DeleteFunc(wl.saved.entries, ofRetiredKey); len(wl.saved.entries) == 0 {
+				wl.saved = nil
 			}
 		}
 	}
-	if u.keyInStore && len(signed) > 0 {
-		u.giveUp(func(entry) bool { return true })
-		u.gone, u.saved = true, nil
+	if wl.keyInStore && len(signed) > 0 {
+		wl.giveUp(func(entry) bool { return true })
+		wl.gone, wl.saved = true, nil
 	}
 	if slices.ContainsFunc(signed, whole) {
-		u.shutDown() // it is gone, so it writes no more
-		u.giveUp(func(entry) bool { return u.container })
-		if !u.container {
-			u.dir = u.w.path(u.w.newName(u.name))
+		wl.shutDown() // it is gone, so it writes no more
+		wl.giveUp(func(entry) bool { return wl.hasStorage })
+		if !wl.hasStorage {
+			wl.dir = wl.w.pathOf(wl.w.newName(wl.name))
 		}
 	}
-	s := u.saved
+	s := wl.saved
 	if s == nil {
 		return
 	}
 	// The cluster does not list plain file copies. As documented, they become unreadable when their version is retired.
 	needsRetiredKey := (s.counter != 0 && s.counter <= counter) || slices.ContainsFunc(s.entries, ofRetiredKey)
 	if slices.Contains(backups, s.holder) || (s.holder == "" && needsRetiredKey) {
-		u.saved = nil
+		wl.saved = nil
 	}
 }
 
-func (u *user) backUp() bool {
-	if u.ownBuild != 0 || len(u.entries) == 0 {
+func (wl *workload) backUp() bool {
+	if wl.ownBuild != 0 || len(wl.entries) == 0 {
 		return false
 	}
 	time.Sleep(time.Second) // backups are named by their time in seconds
-	file, err := u.backup(u.w.path(u.w.newName("backup")))
+	file, err := wl.createBackup(wl.w.pathOf(wl.w.newName("backup")))
 	if err != nil {
-		u.w.logf("the backup is refused: %v", err)
+		wl.w.logf("the backup is refused: %v", err)
 		return false
 	}
-	u.saved = &savedState{file, slices.Clone(u.entries), u.floor, u.risk}
+	wl.saved = &savedState{file, slices.Clone(wl.entries), wl.minCounter, wl.risk}
 	return true
 }
 
 // restoreBackup replaces the workload's disk by its last backup. The approvers accept that backup, and thereby the loss of all later
 // entries. If its version is disabled, they enable it after the first refusal.
-func (u *user) restoreBackup() bool {
-	if u.saved == nil {
+func (wl *workload) restoreBackup() bool {
+	if wl.saved == nil {
 		return false
 	}
-	u.moveMachine()
-	u.entries = slices.Clone(u.saved.entries)
-	u.floor = u.saved.floor
-	u.dir = u.w.path(u.w.newName(u.name))
-	u.noteRestore()
-	u.risk.noRecord = u.saved.risk.noRecord
-	err := u.restore(u.saved.backupFile)
-	if u.w.closedForNow() {
-		u.verify()
-		u.w.reopen()
+	wl.moveMachine()
+	wl.entries = slices.Clone(wl.saved.entries)
+	wl.minCounter = wl.saved.minCounter
+	wl.dir = wl.w.pathOf(wl.w.newName(wl.name))
+	wl.noteRestore()
+	wl.risk.noRecord = wl.saved.risk.noRecord
+	err := wl.restoreFrom(wl.saved.backupFile)
+	if wl.w.refusalsExpected() {
+		wl.verifyEntries()
+		wl.w.repairAndEnable()
 		if err != nil {
-			u.shutDown()
-			u.dir = u.w.path(u.w.newName(u.name))
-			err = u.restore(u.saved.backupFile)
+			wl.shutDown()
+			wl.dir = wl.w.pathOf(wl.w.newName(wl.name))
+			err = wl.restoreFrom(wl.saved.backupFile)
 		}
 	}
-	if err != nil && strings.Contains(err.Error(), "only the unchanged stores open") && u.w.past.journalGap { // each store then names what it needs
-		check(os.Remove(filepath.Join(u.dir, "backup.json")))
+	if err != nil && strings.Contains(err.Error(), "only the unchanged stores open") && wl.w.past.journalGap { // each store then names what it needs
+		failOnError(os.Remove(filepath.Join(wl.dir, "backup.json")))
 	}
-	if err != nil && !u.risk.disturbed {
-		endSequence(u.limitOfRefusal(err.Error()), fmt.Errorf("%w: %s: the backup: %w", errLost, u.name, err))
+	if err != nil && !wl.risk.disturbed {
+		endSequence(wl.limitOfRefusal(err.Error()), fmt.Errorf("%w: %s: the backup: %w", errLost, wl.name, err))
 	}
-	return u.verify()
+	return wl.verifyEntries()
 }
 
 // restoreMap restores the file of one map from the last backup. The approvers accept it when the app's error asks for that.
-func (u *user) restoreMap(index int) bool {
-	if u.saved == nil {
+func (wl *workload) restoreMap(index int) bool {
+	if wl.saved == nil {
 		return false
 	}
-	u.shutDown()
-	dir := u.w.path(u.w.newName("restored"))
-	must(u.w.claviger("backup", "restore", u.saved.file, dir))
-	check(os.Rename(filepath.Join(dir, filepath.Base(u.mapFile(index))), u.mapFile(index)))
-	u.entries = slices.DeleteFunc(u.entries, func(e entry) bool { return e.key == index })
-	for _, e := range u.saved.entries {
+	wl.shutDown()
+	dir := wl.w.pathOf(wl.w.newName("restored"))
+	must(wl.w.runClaviger("backup", "restore", wl.saved.file, dir))
+	failOnError(os.Rename(filepath.Join(dir, filepath.Base(wl.mapFile(index))), wl.mapFile(index)))
+	wl.entries = slices.DeleteFunc(wl.entries, func(e entry) bool { return e.key == index })
+	for _, e := range wl.saved.entries {
 		if e.key == index {
-			u.entries = append(u.entries, e)
+			wl.entries = append(wl.entries, e)
 		}
 	}
-	u.noteRestore()
-	u.floor = 0
-	u.risk.oneMap = true
-	u.risk.disturbed = true
-	u.verify()
+	wl.noteRestore()
+	wl.minCounter = 0
+	wl.risk.oneMap = true
+	wl.risk.disturbed = true
+	wl.verifyEntries()
 	return true
 }
 
 // handOverToPolicy performs a legitimate handover: the old build offers its keys, and the approvers accept them. If an unrepaired loss
 // prevents that, they repair it first.
-func (u *user) handOverToPolicy() bool {
-	if u.ownBuild < u.w.builds.oldest || !u.w.allowed().has(u.ownBuild) {
+func (wl *workload) handOverToPolicy() bool {
+	if wl.ownBuild < wl.w.builds.oldest || !wl.w.allowedBuilds().containsBuild(wl.ownBuild) {
 		return false
 	}
-	u.shutDown()
-	if u.risk.disturbed && !u.verify() {
+	wl.shutDown()
+	if wl.risk.disturbed && !wl.verifyEntries() {
 		return false
 	}
-	if !u.w.worked(u.offerAndSign()) {
-		u.w.reopen()
-		check(u.offerAndSign())
+	if !wl.w.checkUnlessUnrepaired(wl.offerAndSign()) {
+		wl.w.repairAndEnable()
+		failOnError(wl.offerAndSign())
 	}
-	u.shutDown()
-	u.ownBuild = 0
+	wl.shutDown()
+	wl.ownBuild = 0
 	return true
 }
 
-// offerAndSign lets the user's own build offer its key. The approvers accept the offer of that build, and no other.
-func (u *user) offerAndSign() error {
+// offerAndSign lets the workload's own build offer its key. The approvers accept the offer of that build, and no other.
+func (wl *workload) offerAndSign() error {
 	var names []string
-	for _, key := range u.keys {
+	for _, key := range wl.keys {
 		names = append(names, key.name)
 	}
-	code := measurementsOf(u.w.imageOf(u.userKind, u.ownBuild))
-	u.w.settleOffers(func(string) bool { return true }, append(names, "--reject")...)
-	err := u.handOver(false)
-	if u.w.settleOffers(func(offering string) bool { return strings.Contains(offering, code) }, names...) {
-		err = u.handOver(false) // succeeds now that the offer is accepted
+	code := measurementsOf(wl.w.imageOf(wl.workloadKind, wl.ownBuild))
+	wl.w.settleOffers(func(string) bool { return true }, append(names, "--reject")...)
+	err := wl.handOver(false)
+	if wl.w.settleOffers(func(offering string) bool { return strings.Contains(offering, code) }, names...) {
+		err = wl.handOver(false) // succeeds now that the offer is accepted
 	}
-	if slices.ContainsFunc(u.w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderHandover && u.owns(h) }) {
+	if slices.ContainsFunc(wl.w.listHolders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderHandover && wl.ownsHolder(h) }) {
 		return errors.Join(err, errors.New("the offer still waits"))
 	}
 	return err
 }
 
-// forEver is the entry.minCounter of a stored secret, which a revocation protects without a rotation.
-const forEver = math.MaxUint64
+// unversioned is the entry.minCounter of a stored secret, which a revocation protects without a rotation.
+const unversioned = math.MaxUint64
 
-func (u *user) logger() *slog.Logger { return slog.New(slog.NewTextHandler(u, nil)) }
+func (wl *workload) newLogger() *slog.Logger { return slog.New(slog.NewTextHandler(wl, nil)) }
 
 // Write appends a line to the workload's log.
-func (u *user) Write(line []byte) (int, error) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.w.logf("%s: %s", u.name, line)
-	return u.log.Write(line)
+func (wl *workload) Write(line []byte) (int, error) {
+	wl.mu.Lock()
+	defer wl.mu.Unlock()
+	wl.w.logf("%s: %s", wl.name, line)
+	return wl.log.Write(line)
 }
 
-func (u *user) logged() string {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.log.String()
+func (wl *workload) logText() string {
+	wl.mu.Lock()
+	defer wl.mu.Unlock()
+	return wl.log.String()
 }

@@ -40,7 +40,7 @@ func projectKeys(name string) []keyName {
 
 // project is a function host with one project. "kv" stores its entries, "projectkey" encrypts them first, and "dataless" only encrypts them.
 type project struct {
-	u        *user
+	wl       *workload
 	hosts    [2]*functionHost
 	deployed map[string]uint64 // by folder: the sequence number of its deployment
 	sequence uint64
@@ -55,9 +55,9 @@ type functionHost struct {
 	keys *workloadkeys.Keys
 }
 
-func newProject(u *user) program {
-	p := &project{u: u, deployed: map[string]uint64{}, sequence: 1, settings: fnclient.Settings{Data: fnclient.DataProject}}
-	if !u.container && u.name != "haddata" {
+func newProject(wl *workload) program {
+	p := &project{wl: wl, deployed: map[string]uint64{}, sequence: 1, settings: fnclient.Settings{Data: fnclient.DataProject}}
+	if !wl.hasStorage && wl.name != "haddata" {
 		p.settings.Data = fnclient.DataNone
 	}
 	return p
@@ -69,18 +69,18 @@ func registersOf(keys *workloadkeys.Keys, prefix string) func(functions.ProjectI
 
 // startHost assembles a host as cmd/internal/fnd does, but without the JavaScript engine: that takes a second to start.
 func (p *project) startHost(instance int) (err error) {
-	u, dir := p.u, p.u.instanceDir(instance)
+	wl, dir := p.wl, p.wl.instanceDir(instance)
 	if p.hosts[instance] == nil {
-		h, cluster := new(functionHost), must(u.w.nodes.Client(u.place().TEE))
-		h.keys = workloadkeys.New(cluster, u.constraint())
-		check(os.MkdirAll(dir, 0o700))
-		if h.process, err = u.w.startProcess(func(ctx context.Context, ready func()) (err error) {
+		h, cluster := new(functionHost), must(wl.w.nodes.Client(wl.launchBuild().TEE))
+		h.keys = workloadkeys.New(cluster, wl.keyConstraint())
+		failOnError(os.MkdirAll(dir, 0o700))
+		if h.process, err = wl.w.startProcess(func(ctx context.Context, ready func()) (err error) {
 			defer cluster.Close()
-			if err := backup.Await(ctx, dir, stores.Home(cluster, u.w.nodes.Pins.ClusterID, "", u.constraint()), nil); err != nil {
+			if err := backup.Await(ctx, dir, stores.Home(cluster, wl.w.nodes.Pins.ClusterID, "", wl.keyConstraint()), nil); err != nil {
 				return err
 			}
 			if h.Host, err = functions.New(ctx, functions.Config{
-				Keys: h.keys, Runtime: u.constraint(), Runner: goRunner{}, Files: persist.Dir(dir), OpenToAnyOwner: true, Logger: u.logger(),
+				Keys: h.keys, Runtime: wl.keyConstraint(), Runner: goRunner{}, Files: persist.Dir(dir), OpenToAnyOwner: true, Logger: wl.newLogger(),
 				Registers: registersOf(h.keys, "functions/store/"),
 			}); err != nil {
 				return err
@@ -96,22 +96,22 @@ func (p *project) startHost(instance int) (err error) {
 	return nil
 }
 
-// start deploys the project if the host lacks the newest deployment. Only a project without data runs at a second host.
-func (p *project) start(instance int) error {
-	u, dir := p.u, p.u.instanceDir(instance)
-	if instance > 0 && (p.settings.Data != fnclient.DataNone || u.ownBuild != 0 || (u.keyInStore && p.start(0) != nil)) {
-		return errCannot
+// startInstance deploys the project if the host lacks the newest deployment. Only a project without data runs at a second host.
+func (p *project) startInstance(instance int) error {
+	wl, dir := p.wl, p.wl.instanceDir(instance)
+	if instance > 0 && (p.settings.Data != fnclient.DataNone || wl.ownBuild != 0 || (wl.keyInStore && p.startInstance(0) != nil)) {
+		return errUnsupported
 	}
 	if err := p.startHost(instance); err != nil {
 		return err
 	}
 	if p.deployed[dir] == p.sequence {
 		// This opens the store. A deployment with an unknown outcome may have failed, and is then repeated.
-		if _, err := p.send(instance, request{}); (u.container && len(u.entries) > 0) || !errors.Is(err, fnclient.ErrProjectNotFound) {
+		if _, err := p.callFunction(instance, request{}); (wl.hasStorage && len(wl.entries) > 0) || !errors.Is(err, fnclient.ErrProjectNotFound) {
 			return err
 		}
 	}
-	_, err := p.client(instance).DeployWith(u.w.ctx(), projectOwner, u.name, projectCode, p.sequence, p.settings)
+	_, err := p.newClient(instance).DeployWith(wl.w.callContext(), projectOwner, wl.name, projectCode, p.sequence, p.settings)
 	if err == nil || fnclient.OutcomeOf(err) == fnclient.OutcomeUnknown || errors.Is(err, fnclient.ErrStaleSequence) {
 		p.deployed[dir] = p.sequence
 	}
@@ -124,25 +124,25 @@ func (p *project) changeData() bool {
 	if p.settings.Data == next.Data {
 		next.Data = fnclient.DataProject
 	}
-	if p.start(0) != nil {
+	if p.startInstance(0) != nil {
 		return false
 	}
-	if _, err := p.client(0).DeployWith(p.u.w.ctx(), projectOwner, p.u.name, projectCode, p.sequence+1, next); err != nil {
-		p.u.w.logf("the deployment is refused: %v", err)
+	if _, err := p.newClient(0).DeployWith(p.wl.w.callContext(), projectOwner, p.wl.name, projectCode, p.sequence+1, next); err != nil {
+		p.wl.w.logf("the deployment is refused: %v", err)
 		return false
 	}
 	p.sequence++
-	p.settings, p.deployed[p.u.dir] = next, p.sequence
+	p.settings, p.deployed[p.wl.dir] = next, p.sequence
 	return true
 }
 
 // moveToNewHost migrates the project as 'claviger fn move' does, and deletes the old copy. The oracle forgets the old host's backup.
 func (p *project) moveToNewHost() bool {
-	u := p.u
-	if p.start(0) != nil || p.startHost(1) != nil {
+	wl := p.wl
+	if p.startInstance(0) != nil || p.startHost(1) != nil {
 		return false
 	}
-	ctx, m := u.w.ctx(), fnclient.Move{From: p.client(0), To: p.client(1), Owner: projectOwner, Project: u.name}
+	ctx, m := wl.w.callContext(), fnclient.Move{From: p.newClient(0), To: p.newClient(1), Owner: projectOwner, Project: wl.name}
 	err := m.Inspect(ctx)
 	if err == nil {
 		err = m.Begin(ctx, projectCode, p.settings)
@@ -151,22 +151,22 @@ func (p *project) moveToNewHost() bool {
 		err = m.Finish(ctx)
 	}
 	if err != nil {
-		u.w.logf("the move is refused: %v", err)
-		check(m.Back(u.w.ctx()))
+		wl.w.logf("the move is refused: %v", err)
+		failOnError(m.Back(wl.w.callContext()))
 		return false
 	}
-	must(m.From.DeleteCopy(ctx, projectOwner, u.name, m.Old.Name))
-	u.shutDown()
-	u.dir = u.instanceDir(1)
-	u.saved = nil
+	must(m.From.DeleteCopy(ctx, projectOwner, wl.name, m.Old.Name))
+	wl.shutDown()
+	wl.dir = wl.instanceDir(1)
+	wl.saved = nil
 	p.sequence = m.New.Sequence + 1
 	return true
 }
 
-func (p *project) stop() {
+func (p *project) stopProcesses() {
 	for i, h := range p.hosts {
 		if h != nil {
-			h.stop()
+			h.cancelAndWait()
 		}
 		p.hosts[i] = nil
 	}
@@ -182,83 +182,83 @@ func (h *functionHost) RoundTrip(r *http.Request) (*http.Response, error) {
 	return answer.Result(), nil
 }
 
-// client returns a client that has seen no earlier state, so it does not report a restored backup as a rollback.
-func (p *project) client(instance int) *fnclient.Client {
-	w := p.u.w
-	key, _ := w.people.PublicKey(w.ctx(), fnclient.KeyRequest(p.u.constraint())) // while the policy is lost, each call fails
+// newClient returns a client that has seen no earlier state, so it does not report a restored backup as a rollback.
+func (p *project) newClient(instance int) *fnclient.Client {
+	w := p.wl.w
+	key, _ := w.adminClient.PublicKey(w.callContext(), fnclient.KeyRequest(p.wl.keyConstraint())) // while the policy is lost, each call fails
 	return &fnclient.Client{Endpoint: "http://host.test", HTTP: &http.Client{Transport: p.hosts[instance]}, Target: fnclient.Target{
-		RuntimeKey: key.PublicKey, KeyVersion: key.Version.Counter, Runtime: p.u.constraint(), Project: projectID(p.u.name), Code: fnclient.HashCode(projectCode),
+		RuntimeKey: key.PublicKey, KeyVersion: key.Version.Counter, Runtime: p.wl.keyConstraint(), Project: projectID(p.wl.name), Code: fnclient.HashCode(projectCode),
 	}}
 }
 
-func (p *project) send(instance int, r request) (answer []byte, err error) {
-	result, err := p.client(instance).Call(p.u.w.ctx(), "do", must(json.Marshal([]request{r})))
+func (p *project) callFunction(instance int, r request) (answer []byte, err error) {
+	result, err := p.newClient(instance).Call(p.wl.w.callContext(), "do", must(json.Marshal([]request{r})))
 	if err == nil {
 		err = json.Unmarshal(result.Value, &answer)
 	}
 	return answer, err
 }
 
-func (p *project) write(instance int, e *entry, newest bool) (err error) {
-	u := p.u
-	r := request{Name: e.name, Text: e.text, Stored: p.u.container, Encrypted: len(p.u.keys) > 1, Counter: p.counter}
+func (p *project) writeEntry(instance int, e *entry, newest bool) (err error) {
+	wl := p.wl
+	r := request{Name: e.name, Text: e.text, Stored: p.wl.hasStorage, Encrypted: len(p.wl.keys) > 1, Counter: p.counter}
 	if newest && !r.Encrypted {
-		return errCannot // a store re-encrypts itself after a rotation
+		return errUnsupported // a store re-encrypts itself after a rotation
 	}
 	if newest {
-		u.awaitNotice()
-		r.Counter = u.w.live().Counter
+		wl.awaitNotice()
+		r.Counter = wl.w.liveVersions().Counter
 	}
-	if err := p.start(instance); err != nil {
+	if err := p.startInstance(instance); err != nil {
 		return err
 	}
-	if e.sealed, err = p.send(instance, r); err != nil {
+	if e.sealed, err = p.callFunction(instance, r); err != nil {
 		return err
 	}
-	if !u.container {
-		p.pinned = cmp.Or(u.pins()[0].counter, p.pinned)
+	if !wl.hasStorage {
+		p.pinned = cmp.Or(wl.readPins()[0].counter, p.pinned)
 	}
-	e.promised, e.asked = max(e.promised, r.Counter), r.Counter
+	e.minCounter, e.requestedCounter = max(e.minCounter, r.Counter), r.Counter
 	e.version = api.Version{Generation: api.FirstGeneration, Counter: r.Counter}
-	if r.Stored || u.keyInStore {
+	if r.Stored || wl.keyInStore {
 		e.version = api.Version{} // the store keeps all versions of the key
 	} else if r.Counter == 0 {
-		e.version = u.pinnedVersion()
+		e.version = wl.pinnedVersion()
 		e.version.Counter = cmp.Or(p.pinned, e.version.Counter) // the host keeps its key while the cluster has lost the pin
 	}
 	return nil
 }
 
-func (p *project) read(entries []entry) ([]string, error) {
-	if err := p.start(0); err != nil {
+func (p *project) readTexts(entries []entry) ([]string, error) {
+	if err := p.startInstance(0); err != nil {
 		return nil, err
 	}
 	return eachEntry(entries, func(e entry) (string, error) {
-		text, err := p.send(0, request{Name: e.name, Sealed: e.sealed, Stored: p.u.container, Encrypted: len(p.u.keys) > 1, Counter: e.asked})
+		text, err := p.callFunction(0, request{Name: e.name, Sealed: e.sealed, Stored: p.wl.hasStorage, Encrypted: len(p.wl.keys) > 1, Counter: e.requestedCounter})
 		return string(text), err
 	})
 }
 
-// sayMoved only changes the counter that the function requests. Functions do not declare moves to the cluster.
-func (p *project) sayMoved(v api.Version) error {
+// declareMoved only changes the counter that the function requests. Functions do not declare moves to the cluster.
+func (p *project) declareMoved(v api.Version) error {
 	p.counter = v.Counter
 	return nil
 }
 
 // handOver does what cmd/internal/fnd does once the operators have named a policy. The owner then deploys again.
 func (p *project) handOver(bool) (err error) {
-	u := p.u
-	u.shutDown()
-	u.withClient(func(cluster *client.Client) {
-		from, to := workloadkeys.New(cluster, u.constraint()), workloadkeys.New(cluster, u.w.constraint)
+	wl := p.wl
+	wl.shutDown()
+	wl.withClient(func(cluster *client.Client) {
+		from, to := workloadkeys.New(cluster, wl.keyConstraint()), workloadkeys.New(cluster, wl.w.constraint)
 		h := functions.Handover{
-			Files: persist.Dir(u.dir), Copied: registersOf(from, "functions/copied/"), Logger: u.logger(),
-			From: functions.Binding{Runtime: u.constraint(), Keys: from, Registers: registersOf(from, "functions/store/")},
-			To:   functions.Binding{Runtime: u.w.constraint, Keys: to, Registers: registersOf(to, "functions/store/")},
+			Files: persist.Dir(wl.dir), Copied: registersOf(from, "functions/copied/"), Logger: wl.newLogger(),
+			From: functions.Binding{Runtime: wl.keyConstraint(), Keys: from, Registers: registersOf(from, "functions/store/")},
+			To:   functions.Binding{Runtime: wl.w.constraint, Keys: to, Registers: registersOf(to, "functions/store/")},
 		}
 		var left int
-		if _, left, err = h.Run(u.w.ctx()); left > 0 {
-			err = errors.New("the project was not handed over: " + u.logged())
+		if _, left, err = h.Run(wl.w.callContext()); left > 0 {
+			err = errors.New("the project was not handed over: " + wl.logText())
 		}
 	})
 	if err == nil {
@@ -267,35 +267,35 @@ func (p *project) handOver(bool) (err error) {
 	return err
 }
 
-func (p *project) backup(file string) (backupFile, error) {
-	if err := p.start(0); err != nil {
+func (p *project) createBackup(file string) (backupFile, error) {
+	if err := p.startInstance(0); err != nil {
 		return backupFile{}, err
 	}
-	u := p.u
+	wl := p.wl
 	h := p.hosts[0]
 	to := must(os.Create(file))
-	ctx := p.u.w.ctx()
+	ctx := p.wl.w.callContext()
 	defer to.Close()
-	m := backup.Manifest{Cluster: u.w.nodes.Pins.ClusterID, Constraint: u.constraint()}
-	if err := stores.WriteBackup(ctx, to, m, h.keys, u.logger(), func(w *backup.Writer) error { return h.Backup(ctx, w) }); err != nil {
+	m := backup.Manifest{Cluster: wl.w.nodes.Pins.ClusterID, Constraint: wl.keyConstraint()}
+	if err := stores.WriteBackup(ctx, to, m, h.keys, wl.newLogger(), func(w *backup.Writer) error { return h.Backup(ctx, w) }); err != nil {
 		return backupFile{}, err
 	}
 	return describeBackup(file)
 }
 
-func (p *project) restore(b backupFile) error {
-	p.deployed[p.u.dir] = p.sequence
-	if p.u.keyInStore { // the backup may have another setting of 'data'
+func (p *project) restoreFrom(b backupFile) error {
+	p.deployed[p.wl.dir] = p.sequence
+	if p.wl.keyInStore { // the backup may have another setting of 'data'
 		p.sequence++
 	}
-	return p.u.restoreStores(b)
+	return p.wl.restoreStores(b)
 }
 
-func (p *project) steal(e entry, with loot) string {
-	if len(p.u.keys) == 1 {
-		return with.fromStores(p.u.dir, e)
+func (p *project) stealEntry(e entry, with stolenKey) string {
+	if len(p.wl.keys) == 1 {
+		return with.fromStores(p.wl.dir, e)
 	}
-	return decrypt(with.key.Reveal(), e.sealed)
+	return decryptText(with.key.Reveal(), e.sealed)
 }
 
 // request is the argument of the project's function. With Text it writes, with only a Name it reads.
@@ -322,14 +322,14 @@ func (goRunner) Call(ctx context.Context, _ string, args []byte, host engine.Hos
 	if err := json.Unmarshal(args, &requests); err != nil {
 		return result, err
 	}
-	answer, err := requests[0].run(ctx, host)
+	answer, err := requests[0].runFunction(ctx, host)
 	if err == nil {
 		result.Value, err = json.Marshal(answer)
 	}
 	return result, err
 }
 
-func (r *request) run(ctx context.Context, host engine.Host) (value []byte, err error) {
+func (r *request) runFunction(ctx context.Context, host engine.Host) (value []byte, err error) {
 	var key []byte
 	if r.Encrypted && r.Counter == 0 {
 		key, err = host.ProjectKey(ctx)
@@ -342,7 +342,7 @@ func (r *request) run(ctx context.Context, host engine.Host) (value []byte, err 
 	if r.Text != "" {
 		value = []byte(r.Text)
 		if r.Encrypted {
-			value = encrypt(key, r.Text)
+			value = encryptText(key, r.Text)
 		}
 		if r.Stored {
 			err = host.KVPut(ctx, r.Name, value)
@@ -354,7 +354,7 @@ func (r *request) run(ctx context.Context, host engine.Host) (value []byte, err 
 		value, _, err = host.KVGet(ctx, r.Name)
 	}
 	if r.Encrypted {
-		value = []byte(decrypt(key, value))
+		value = []byte(decryptText(key, value))
 	}
 	return value, err
 }

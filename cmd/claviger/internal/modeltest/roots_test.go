@@ -26,36 +26,36 @@ import (
 
 // followsRecoveries reports whether the workload's data may depend on the root of a recovery without a rotation. These are the
 // documented exceptions to property 4.
-func (u *user) followsRecoveries() bool {
-	return u.withoutPolicy || u.choseRoot || u.name == "releasedrun"
+func (wl *workload) followsRecoveries() bool {
+	return wl.withoutPolicy || wl.choseRoot || wl.name == "releasedrun"
 }
 
 // checkRootOf checks property 4 for a new entry. It skips the check if a process may still have a key of a replaced root in memory.
-func (u *user) checkRootOf(e entry) {
-	w := u.w
-	if u.followsRecoveries() || w.now == nil || w.past.twoRoots || u.stale || e.version.Counter == 0 {
+func (wl *workload) checkRootOf(e entry) {
+	w := wl.w
+	if wl.followsRecoveries() || w.currentPolicy == nil || w.past.twoRoots || wl.stale || e.version.Counter == 0 {
 		return
 	}
 	if root := w.rootOf(e.version.Counter); e.version.Generation > root {
-		panic(failure{fmt.Errorf("%w: %s has written version %s, and that counter has root %d", errNewRoot, u.name, versionText(e.version), root)})
+		panic(failure{fmt.Errorf("%w: %s has written version %s, and that counter has root %d", errNewRoot, wl.name, versionText(e.version), root)})
 	}
 }
 
-// slot returns the version of the disk's only key slot.
-func (d *disk) slot() api.Version {
-	h := must(luks.Read(d.device()))
+// slotVersion returns the version of the disk's only key slot.
+func (d *disk) slotVersion() api.Version {
+	h := must(luks.Read(d.devicePath()))
 	defer h.Close()
-	slots := must(h.Check(d.u.w.ctx())).Slots
+	slots := must(h.Check(d.wl.w.callContext())).Slots
 	if len(slots) != 1 {
-		check(fmt.Errorf("the disk has %d key slots", len(slots)))
+		failOnError(fmt.Errorf("the disk has %d key slots", len(slots)))
 	}
 	return slots[0].Version
 }
 
 // checkSlot checks the fourth property after a disk was formatted or rekeyed. A disk also never moves to an older root.
 func (d *disk) checkSlot(before api.Version) {
-	now := d.slot()
-	want := max(before.Generation, d.u.w.rootOf(now.Counter))
+	now := d.slotVersion()
+	want := max(before.Generation, d.wl.w.rootOf(now.Counter))
 	if now.Generation != want {
 		panic(failure{fmt.Errorf("%w: the disk went from version %s to %s, and not to root %d", errNewRoot, versionText(before), versionText(now), want)})
 	}
@@ -65,7 +65,7 @@ func (d *disk) checkSlot(before api.Version) {
 // signed statement and no workload's owner has chosen one of these roots. Then nothing may be lost.
 func (w *world) restoreAgain() bool {
 	from := w.past.restored
-	if from.dir == "" || w.past.twoRoots || slices.ContainsFunc(w.users, (*user).followsRecoveries) {
+	if from.dir == "" || w.past.twoRoots || slices.ContainsFunc(w.workloads, (*workload).followsRecoveries) {
 		return false
 	}
 	for _, root := range w.past.roots {
@@ -73,17 +73,17 @@ func (w *world) restoreAgain() bool {
 			return false
 		}
 	}
-	before := must(w.people.Cluster(w.ctx()))
+	before := must(w.adminClient.Cluster(w.callContext()))
 	w.recoverWithout(node.WrappedPattern, from, true) // the archive stays, and shows which epochs were used
-	after := must(w.people.Cluster(w.ctx()))
+	after := must(w.adminClient.Cluster(w.callContext()))
 	if after.Epoch <= before.Epoch || slices.Contains(after.GenerationIDs, before.GenerationIDs[before.Generation-1]) {
-		check(errors.New("the second restore has not abandoned the root of the first"))
+		failOnError(errors.New("the second restore has not abandoned the root of the first"))
 	}
 	return true
 }
 
 // Data that any kind of workload writes between two restores from the same snapshot stays readable after the second restore.
-func TestSecondRestoreClosesNothing(t *testing.T) {
+func TestSecondRestoreLosesNoData(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
 	texts := []string{
@@ -91,14 +91,14 @@ func TestSecondRestoreClosesNothing(t *testing.T) {
 		"write disk; copy-node; recover-from-copy; repair; rotate; disk-timer disk; restore-again",
 		"recover; rotate; copy-node; recover-from-copy; repair; write disk; write sealer; write appseal; restore-again",
 	}
-	for _, kind := range userKinds {
-		if u := (user{userKind: &kind}); !u.followsRecoveries() {
+	for _, kind := range workloadKinds {
+		if wl := (workload{workloadKind: &kind}); !wl.followsRecoveries() {
 			texts = append(texts, "recover-from-copy; repair; write "+kind.name+"; restore-again")
 		}
 	}
 	for _, text := range texts {
 		done := tally{}
-		err := play(t, parseSequence(t, text), done, nil)
+		err := playSequence(t, parseSequence(t, text), done, nil)
 		wroteAll := done[countStep+"write"] == strings.Count(text, "write ")
 		if err != nil || !wroteAll || done[countStep+"restore-again"] == 0 || done[countAudited] == 0 {
 			t.Errorf("%s: error %v, want all writes, the second restore and the final audit to succeed:\n%s", text, err, done)
@@ -107,7 +107,7 @@ func TestSecondRestoreClosesNothing(t *testing.T) {
 }
 
 // inWorld runs a scripted test in a new world with one workload.
-func inWorld(t *testing.T, name string, scene func(*world, *user)) {
+func inWorld(t *testing.T, name string, scene func(*world, *workload)) {
 	synctest.Test(t, func(t *testing.T) {
 		defer func() {
 			switch caught := recover().(type) {
@@ -119,55 +119,55 @@ func inWorld(t *testing.T, name string, scene func(*world, *user)) {
 			}
 		}()
 		w := newWorld(t, parseSequence(t, "write "+name), tally{}, nil)
-		scene(w, w.user(name))
+		scene(w, w.workloadNamed(name))
 	})
 }
 
 // keyOfNewestRoot requests a key as release 0.10.0 did for a new disk or blob, which selects the newest root.
-func (u *user) keyOfNewestRoot() (key secret.Key, reply api.KeyReply) {
-	u.withClient(func(cluster *client.Client) {
+func (wl *workload) keyOfNewestRoot() (key secret.Key, reply api.KeyReply) {
+	wl.withClient(func(cluster *client.Client) {
 		var err error
-		key, reply, err = cluster.Key(u.w.ctx(), api.KeyRequest{Constraint: u.constraint(), Name: u.keys[0].name, Purpose: u.keys[0].purpose, Held: true})
-		check(err)
+		key, reply, err = cluster.Key(wl.w.callContext(), api.KeyRequest{Constraint: wl.keyConstraint(), Name: wl.keys[0].name, Purpose: wl.keys[0].purpose, Held: true})
+		failOnError(err)
 	})
 	return key, reply
 }
 
 // formatAsReleased formats the disk as release 0.10.0 did.
 func (d *disk) formatAsReleased() {
-	ctx := d.u.w.ctx()
-	check(errors.Join(os.WriteFile(d.device(), nil, 0o600), os.Truncate(d.device(), luks.HeaderSize+1<<20)))
-	key, reply := d.u.keyOfNewestRoot()
-	h := must(luks.Format(ctx, d.device(), luks.Binding{ClusterID: reply.ClusterID, Constraint: reply.Constraint, Name: reply.Name, Purpose: reply.Purpose, Version: reply.Version}, key, false))
+	ctx := d.wl.w.callContext()
+	failOnError(errors.Join(os.WriteFile(d.devicePath(), nil, 0o600), os.Truncate(d.devicePath(), luks.HeaderSize+1<<20)))
+	key, reply := d.wl.keyOfNewestRoot()
+	h := must(luks.Format(ctx, d.devicePath(), luks.Binding{ClusterID: reply.ClusterID, Constraint: reply.Constraint, Name: reply.Name, Purpose: reply.Purpose, Version: reply.Version}, key, false))
 	defer h.Close()
-	check(must(h.Check(ctx)).Finish(ctx))
+	failOnError(must(h.Check(ctx)).Finish(ctx))
 	d.counter = reply.Version.Counter
 }
 
 // rekeyTo runs 'disk rekey', and checks the version that then opens the disk.
 func (d *disk) rekeyTo(want string, flags ...string) {
-	must(d.u.guest(append([]string{"disk", "rekey", d.device(), "data"}, flags...)...))
-	if got := versionText(d.slot()); got != want {
-		check(fmt.Errorf("disk rekey %s has left version %s, want %s", flags, got, want))
+	must(d.wl.runInGuest(append([]string{"disk", "rekey", d.devicePath(), "data"}, flags...)...))
+	if got := versionText(d.slotVersion()); got != want {
+		failOnError(fmt.Errorf("disk rekey %s has left version %s, want %s", flags, got, want))
 	}
-	must(d.u.guest("disk", "test", d.device(), "data"))
+	must(d.wl.runInGuest("disk", "test", d.devicePath(), "data"))
 }
 
 func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
-	inWorld(t, "disk", func(w *world, u *user) {
-		d := u.program.(*disk)
+	inWorld(t, "disk", func(w *world, wl *workload) {
+		d := wl.program.(*disk)
 		w.recoverFrom(w.past.last, true)
-		w.repair(false)
+		w.repairLoss(false)
 		d.formatAsReleased()
 		d.rekeyTo("2.1", "--same-policy")
 		d.rekeyTo("2.1")
-		w.rotate() // it stays on root 1, because the recovery has lost entries
+		w.rotateKeys() // it stays on root 1, because the recovery has lost entries
 		d.rekeyTo("2.2", "--same-policy")
 		w.recoverAll()
 		d.rekeyTo("2.2", "--same-policy")
-		w.rotate()
+		w.rotateKeys()
 		d.rekeyTo("3.3", "--same-policy")
 	})
 }
@@ -175,38 +175,38 @@ func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
 func TestOnlyAPersonMovesADiskWithoutAPolicyToANewRoot(t *testing.T) {
 	testtier.Long(t)
 	wrapCryptsetup(t)
-	inWorld(t, "disk", func(w *world, u *user) {
-		d := u.program.(*disk)
-		u.ownBuild = 1
+	inWorld(t, "disk", func(w *world, wl *workload) {
+		d := wl.program.(*disk)
+		wl.ownBuild = 1
 		d.formatAsReleased()
 		w.recoverAll()
 		d.rekeyTo("1.1", "--same-policy")
 		d.rekeyTo("2.1")
-		u.ownBuild = 0
+		wl.ownBuild = 0
 		d.rekeyTo("2.1") // it now belongs to the policy, whose version has root 1
 	})
 }
 
 // newestRoot gives a Sealer the keys that release 0.10.0 got.
-type newestRoot struct{ u *user }
+type newestRoot struct{ wl *workload }
 
 func (n newestRoot) Key(context.Context, api.KeyRequest) (secret.Key, api.KeyReply, error) {
-	key, reply := n.u.keyOfNewestRoot()
+	key, reply := n.wl.keyOfNewestRoot()
 	return key, reply, nil
 }
 
 func TestReleasedBlobOfANewerRootOpens(t *testing.T) {
 	testtier.Long(t)
-	inWorld(t, "appseal", func(w *world, u *user) {
+	inWorld(t, "appseal", func(w *world, wl *workload) {
 		w.recoverAll()
-		u.addEntry(0)
-		released := must(seal.New(seal.Config{Keys: newestRoot{u}, Constraints: []string{w.constraint}, Name: u.keys[0].name}))
+		wl.addEntry(0)
+		released := must(seal.New(seal.Config{Keys: newestRoot{wl}, Constraints: []string{w.constraint}, Name: wl.keys[0].name}))
 		defer released.Close()
-		blob := must(released.Seal(w.ctx(), []byte("old"), nil))
-		text := must(u.program.(*sealApp).apps[0].Unseal(w.ctx(), blob, nil))
-		got := fmt.Sprintf("%s of %s, new of %s", text, versionText(versionOfBlob(blob)), versionText(u.entries[0].version))
+		blob := must(released.Seal(w.callContext(), []byte("old"), nil))
+		text := must(wl.program.(*sealApp).apps[0].Unseal(w.callContext(), blob, nil))
+		got := fmt.Sprintf("%s of %s, new of %s", text, versionText(versionOfBlob(blob)), versionText(wl.entries[0].version))
 		if want := "old of 2.1, new of 1.1"; got != want {
-			check(fmt.Errorf("blobs: %s; want %s", got, want))
+			failOnError(fmt.Errorf("blobs: %s; want %s", got, want))
 		}
 	})
 }
@@ -214,12 +214,12 @@ func TestReleasedBlobOfANewerRootOpens(t *testing.T) {
 // A sender may encrypt for a name before its program has started. After a recovery, the command and the program must agree on the root.
 func TestPublicKeyOfAnUnusedNameIsThatOfItsProgram(t *testing.T) {
 	testtier.Long(t)
-	inWorld(t, "inbox", func(w *world, u *user) {
+	inWorld(t, "inbox", func(w *world, wl *workload) {
 		w.recoverAll()
-		predicted := must(w.claviger("key", "public", "--age", "--name", u.name, "--constraint", w.constraint))
-		identities := must(age.ParseIdentities(bytes.NewReader(must(u.program.(inbox).key("")))))
+		predicted := must(w.runClaviger("key", "public", "--age", "--name", wl.name, "--constraint", w.constraint))
+		identities := must(age.ParseIdentities(bytes.NewReader(must(wl.program.(inbox).requestKey("")))))
 		if got := identities[0].(*age.X25519Identity).Recipient().String(); got != strings.TrimSpace(predicted) {
-			check(fmt.Errorf("the program has %s, and 'key public' has printed %s", got, predicted))
+			failOnError(fmt.Errorf("the program has %s, and 'key public' has printed %s", got, predicted))
 		}
 	})
 }

@@ -46,10 +46,10 @@ import (
 )
 
 const (
-	policyName = "acme/shop"
-	policyFile = "policy.json"
-	guestImage = "guest" // all users but apps are one build, as in a VM
-	patience   = 30 * time.Second
+	policyName  = "acme/shop"
+	policyFile  = "policy.json"
+	guestImage  = "guest" // all workloads but apps are one build, as in a VM
+	callTimeout = 30 * time.Second
 )
 
 var (
@@ -62,36 +62,36 @@ type world struct {
 	t       *testing.T
 	dir     string
 	network faulttest.Network
-	done    tally
+	counts  tally
 	logf    func(string, ...any)
 	numbers int // how many names newName has returned
 
-	kind       enclave.Kind // of apps and the agent; see imageOf
-	nodes      *simcluster.Cluster
-	people     *client.Client // has no TEE, like an operator's machine
-	policy     api.ID
-	constraint string
+	kind        enclave.Kind // of apps and the agent; see imageOf
+	nodes       *simcluster.Cluster
+	adminClient *client.Client // has no TEE, like an operator's machine
+	policy      api.ID
+	constraint  string
 
-	cast    []*userKind // all kinds that occur in the sequence
-	users   []*user     // in the order of their first steps
-	thieves []*thief
+	kinds     []*workloadKind // all kinds that occur in the sequence
+	workloads []*workload     // in the order of their first steps
+	attackers []*attacker
 
-	builds builds      // in the approvers' policy file
-	now    *api.Policy // after the last command; nil while the policy is lost
-	past   history
+	builds        builds      // in the approvers' policy file
+	currentPolicy *api.Policy // after the last command; nil while the policy is lost
+	past          history
 }
 
 // builds is a range of builds, which are numbered from 1. Workloads run the newest.
 type builds struct{ oldest, newest int }
 
 func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *world {
-	w := &world{t: t, dir: t.TempDir(), done: done, logf: logf, builds: builds{1, 1}, past: history{roots: map[uint64]uint64{}}}
+	w := &world{t: t, dir: t.TempDir(), counts: done, logf: logf, builds: builds{1, 1}, past: history{roots: map[uint64]uint64{}}}
 	if logf == nil {
 		w.logf = func(string, ...any) {}
 	}
-	for i, kind := range userKinds {
-		if slices.ContainsFunc(s, func(s step) bool { return s.user == kind.name }) {
-			w.cast = append(w.cast, &userKinds[i])
+	for i, kind := range workloadKinds {
+		if slices.ContainsFunc(s, func(s step) bool { return s.workload == kind.name }) {
+			w.kinds = append(w.kinds, &workloadKinds[i])
 		}
 	}
 	start := simcluster.Start
@@ -99,9 +99,9 @@ func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *
 		start = simcluster.StartOnAWS
 	}
 	t.Cleanup(tcp.Replace(&w.network))
-	t.Cleanup(w.close)
-	w.nodes = must(start(t.Context(), must(sim.CreateWorld(w.path("world.json"))), w.path("nodes"), slots, quiet))
-	w.people = must(w.nodes.Client(nil))
+	t.Cleanup(w.stopAll)
+	w.nodes = must(start(t.Context(), must(sim.CreateWorld(w.pathOf("world.json"))), w.pathOf("nodes"), slots, quiet))
+	w.adminClient = must(w.nodes.Client(nil))
 	w.writeFile("cluster.json", must(json.Marshal(w.nodes.File())))
 	for n, name := range []string{1: "approver", 2: "writer"} {
 		if name != "" {
@@ -111,23 +111,23 @@ func newWorld(t *testing.T, s sequence, done tally, logf func(string, ...any)) *
 	w.writeFile("operator", fmt.Appendf(nil, "%x\n", w.nodes.Operator.Seed()))
 	w.past.bootstrap = w.copyInEpoch()
 	must(w.asOperator("cluster", "team", "acme", "--member", governtest.New(1).Text()))
-	check(w.propose(w.builds))
-	w.policy = must(w.people.Policy(w.ctx(), policyName)).ID
+	failOnError(w.proposeBuilds(w.builds))
+	w.policy = must(w.adminClient.Policy(w.callContext(), policyName)).ID
 	w.constraint = "POLICY:" + w.policy.String()
-	w.observe()
+	w.observePolicy()
 	w.copyNode()
 	return w
 }
 
-func (w *world) close() {
-	for _, u := range w.users {
-		u.stop()
+func (w *world) stopAll() {
+	for _, wl := range w.workloads {
+		wl.stopProcesses()
 	}
-	for _, thief := range w.thieves {
-		thief.cluster.Close()
+	for _, attacker := range w.attackers {
+		attacker.cluster.Close()
 	}
-	if w.people != nil {
-		w.people.Close()
+	if w.adminClient != nil {
+		w.adminClient.Close()
 	}
 	if w.nodes != nil {
 		w.nodes.Close()
@@ -135,23 +135,23 @@ func (w *world) close() {
 	time.Sleep(time.Hour) // of fake time, so that goroutines that wait for a timeout end
 }
 
-// check fails the sequence if err is not nil.
-func check(err error) {
+// failOnError fails the sequence if err is not nil.
+func failOnError(err error) {
 	if err != nil {
 		panic(failure{fmt.Errorf("%w: %w", errRefused, err)})
 	}
 }
 
 func must[V any](value V, err error) V {
-	check(err)
+	failOnError(err)
 	return value
 }
 
-func (w *world) path(name string) string { return filepath.Join(w.dir, name) }
+func (w *world) pathOf(name string) string { return filepath.Join(w.dir, name) }
 
 func (w *world) writeFile(name string, content []byte) string {
-	check(os.WriteFile(w.path(name), content, 0o600))
-	return w.path(name)
+	failOnError(os.WriteFile(w.pathOf(name), content, 0o600))
+	return w.pathOf(name)
 }
 
 // newName returns a name that the world has not used.
@@ -160,38 +160,38 @@ func (w *world) newName(prefix string) string {
 	return fmt.Sprint(prefix, "-", w.numbers)
 }
 
-// ctx returns a context with the timeout for one call.
-func (w *world) ctx() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+// callContext returns a context with the timeout for one call.
+func (w *world) callContext() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	w.t.Cleanup(cancel)
 	return ctx
 }
 
-// claviger runs a command as an operator or approver would, and returns its standard output.
-func (w *world) claviger(args ...string) (string, error) {
+// runClaviger runs a command as an operator or approver would, and returns its standard output.
+func (w *world) runClaviger(args ...string) (string, error) {
 	groups := map[string]commandGroup{"cluster": cluster.Command, "key": key.Command, "policy": policy.Command, "secret": secret.Command, "backup": backup.Command, "repair": repair.Command}
-	if !w.policy.IsZero() && slices.Contains(args, w.path("approver")) {
-		defer w.observe()
+	if !w.policy.IsZero() && slices.Contains(args, w.pathOf("approver")) {
+		defer w.observePolicy()
 	}
-	return w.command(w.ctx(), args, groups[args[0]])
+	return w.runCommand(w.callContext(), args, groups[args[0]])
 }
 
 type commandGroup = func(*cli.Streams) *cobra.Command
 
-// command runs a command in this process. It builds only that command's group, because cobra never frees registered flags.
-func (w *world) command(ctx context.Context, args []string, group commandGroup) (string, error) {
-	var out, said bytes.Buffer
-	code := clitest.Program(group)(ctx, args, []string{"CLAVIGER_SIM=" + w.path("world.json")}, strings.NewReader(""), &out, &said)
-	w.logf("$ claviger %s\n%s%s", strings.Join(args, " "), &out, &said)
+// runCommand runs a command in this process. It builds only that command's group, because cobra never frees registered flags.
+func (w *world) runCommand(ctx context.Context, args []string, group commandGroup) (string, error) {
+	var out, stderr bytes.Buffer
+	code := clitest.Program(group)(ctx, args, []string{"CLAVIGER_SIM=" + w.pathOf("world.json")}, strings.NewReader(""), &out, &stderr)
+	w.logf("$ claviger %s\n%s%s", strings.Join(args, " "), &out, &stderr)
 	if code != 0 {
-		return out.String(), fmt.Errorf("claviger %s %s: %s", args[0], args[1], strings.TrimSpace(said.String()))
+		return out.String(), fmt.Errorf("claviger %s %s: %s", args[0], args[1], strings.TrimSpace(stderr.String()))
 	}
 	return out.String(), nil
 }
 
-// sign runs a command with the approver's key.
-func (w *world) sign(args ...string) error {
-	out, err := w.claviger(append(args, "--key", w.path("approver"))...)
+// asApprover runs a command with the approver's key.
+func (w *world) asApprover(args ...string) error {
+	out, err := w.runClaviger(append(args, "--key", w.pathOf("approver"))...)
 	if strings.Contains(out, "There is nothing to change") { // such a step must neither count as played, nor excuse a loss
 		return errors.New("nothing was signed")
 	}
@@ -200,19 +200,19 @@ func (w *world) sign(args ...string) error {
 
 // asOperator runs a command with the key of the cluster's operator.
 func (w *world) asOperator(args ...string) (string, error) {
-	return w.claviger(append(args, "--key", w.path("operator"))...)
+	return w.runClaviger(append(args, "--key", w.pathOf("operator"))...)
 }
 
-// observe tells the oracle what a command or a recovery has done to the policy.
-func (w *world) observe() {
-	before := w.now
-	now, err := w.people.Policy(w.ctx(), w.policy.String())
-	w.now = nil
+// observePolicy tells the oracle what a command or a recovery has done to the policy.
+func (w *world) observePolicy() {
+	before := w.currentPolicy
+	now, err := w.adminClient.Policy(w.callContext(), w.policy.String())
+	w.currentPolicy = nil
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
 		return
 	}
-	check(err)
-	w.now = &now
+	failOnError(err)
+	w.currentPolicy = &now
 	w.past.highest = max(w.past.highest, now.Counter)
 	for counter := uint64(1); counter <= now.Counter; counter++ {
 		root, known := w.past.roots[counter]
@@ -224,28 +224,28 @@ func (w *world) observe() {
 	if before != nil && before.Counter == now.Counter {
 		return
 	}
-	for _, u := range w.users {
-		u.notices = time.Now().Add(noticeTime)
+	for _, wl := range w.workloads {
+		wl.noticesRotationAt = time.Now().Add(noticeTime)
 	}
-	for _, thief := range w.thieves {
-		if thief.letIn() {
-			thief.collect()
+	for _, attacker := range w.attackers {
+		if attacker.isAllowed() {
+			attacker.collectKeys()
 		}
 	}
 }
 
-func (w *world) count(name string) { w.done[name]++ }
+func (w *world) countEvent(name string) { w.counts[name]++ }
 
-func (w *world) rootOf(counter uint64) uint64 { return w.now.RootOf(counter) }
+func (w *world) rootOf(counter uint64) uint64 { return w.currentPolicy.RootOf(counter) }
 
-// document returns the policy document that allows a range of builds.
-func (w *world) document(b builds) *govern.Document {
+// documentAllowing returns the policy document that allows a range of builds.
+func (w *world) documentAllowing(b builds) *govern.Document {
 	d := &govern.Document{
 		Policy: policyName, Approvers: govern.Approvers{Threshold: 1, Keys: []string{governtest.New(1).Text()}}, Writers: []string{governtest.New(2).Text()},
 	}
 	named := map[string]bool{}
 	for build := b.oldest; build <= b.newest; build++ {
-		for _, kind := range append([]*userKind{{image: guestImage}}, w.cast...) {
+		for _, kind := range append([]*workloadKind{{image: guestImage}}, w.kinds...) {
 			if code := strings.TrimSuffix(w.imageOf(kind, build).Constraint(), " SEC:STALE"); !named[code] {
 				named[code] = true
 				d.Allow = append(d.Allow, must(govern.AlternativeOf(must(userinput.ParseConstraint("the image", code)))))
@@ -255,24 +255,24 @@ func (w *world) document(b builds) *govern.Document {
 	return must(d.Normal())
 }
 
-// propose changes the policy file, and signs it. After a refusal, the approvers undo their edit.
-func (w *world) propose(b builds) error {
-	err := w.sign("policy", "propose", w.writeFile(policyFile, must(json.Marshal(w.document(b)))))
+// proposeBuilds changes the policy file, and signs it. After a refusal, the approvers undo their edit.
+func (w *world) proposeBuilds(b builds) error {
+	err := w.asApprover("policy", "propose", w.writeFile(policyFile, must(json.Marshal(w.documentAllowing(b)))))
 	if err == nil {
 		w.builds = b
 	}
-	w.writeFile(policyFile, must(json.Marshal(w.document(w.builds))))
+	w.writeFile(policyFile, must(json.Marshal(w.documentAllowing(w.builds))))
 	return err
 }
 
-// allowed returns the oldest and newest build that the cluster allows now.
-func (w *world) allowed() (b builds) {
-	if w.now == nil {
+// allowedBuilds returns the oldest and newest build that the cluster allows now.
+func (w *world) allowedBuilds() (b builds) {
+	if w.currentPolicy == nil {
 		return b
 	}
-	inForce := govern.InForce(must(govern.Trace(w.now)))
+	inForce := govern.InForce(must(govern.Trace(w.currentPolicy)))
 	for build := 1; build <= w.builds.newest; build++ {
-		for _, wanted := range w.document(builds{build, build}).Allow {
+		for _, wanted := range w.documentAllowing(builds{build, build}).Allow {
 			if slices.ContainsFunc(inForce.Allow, func(a govern.Alternative) bool { return reflect.DeepEqual(a, wanted) }) {
 				b = builds{cmp.Or(b.oldest, build), build}
 			}
@@ -281,10 +281,10 @@ func (w *world) allowed() (b builds) {
 	return b
 }
 
-func (b builds) has(build int) bool { return b.oldest <= build && build <= b.newest }
+func (b builds) containsBuild(build int) bool { return b.oldest <= build && build <= b.newest }
 
-// imageOf returns a build of a user. Only apps and the agent run in Nitro Enclaves, so the other users stay on instances.
-func (w *world) imageOf(k *userKind, build int) sim.Image {
+// imageOf returns a build of a workload. Only apps and the agent run in Nitro Enclaves, so the other workloads stay on instances.
+func (w *world) imageOf(k *workloadKind, build int) sim.Image {
 	image := sim.App(cmp.Or(k.image, k.name))
 	image.Kind, image.Version = w.kind, fmt.Sprint(build)
 	if w.kind == enclave.Nitro && k.image == guestImage && k.name != "transit" {
@@ -293,36 +293,36 @@ func (w *world) imageOf(k *userKind, build int) sim.Image {
 	return image
 }
 
-// place launches a build of a workload on a simulated machine.
-func (w *world) place(machine string, kind *userKind, build int) *platform.Place {
+// launchBuild launches a build of a workload on a simulated machine.
+func (w *world) launchBuild(machine string, kind *workloadKind, build int) *platform.Place {
 	p := must(must(simworld.At(w.nodes.World, machine, false)).Launch(w.imageOf(kind, build)))
 	p.Cluster = w.nodes.File()
 	return p
 }
 
-// live returns the versions of the policy's keys.
-func (w *world) live() api.LiveVersions {
-	if w.now == nil {
+// liveVersions returns the versions of the policy's keys.
+func (w *world) liveVersions() api.LiveVersions {
+	if w.currentPolicy == nil {
 		return api.LiveVersions{Generation: api.FirstGeneration, Counter: 1}
 	}
-	return must(w.people.Versions(w.ctx(), api.VersionsRequest{Constraint: w.constraint})).Live
+	return must(w.adminClient.Versions(w.callContext(), api.VersionsRequest{Constraint: w.constraint})).Live
 }
 
 func versionText(v api.Version) string { return fmt.Sprintf("%d.%d", v.Generation, v.Counter) }
 
-// holders returns what 'key inventory' shows.
-func (w *world) holders() []api.PolicyHolder {
-	if w.now == nil {
+// listHolders returns what 'key inventory' shows.
+func (w *world) listHolders() []api.PolicyHolder {
+	if w.currentPolicy == nil {
 		return nil
 	}
 	text := must((&govern.Statement{
-		Claviger: govern.Label, Kind: govern.Read, Cluster: w.nodes.Pins.ClusterID, Epoch: w.past.inEpoch.epoch, Policy: w.policy, Name: policyName, Expires: tomorrow(),
+		Claviger: govern.Label, Kind: govern.Read, Cluster: w.nodes.Pins.ClusterID, Epoch: w.past.inEpoch.epoch, Policy: w.policy, Name: policyName, Expires: tomorrowsDate(),
 	}).Marshal())
-	holders := must(w.people.Usage(w.ctx(), api.UsageRequest{Statement: string(text), Signature: governtest.New(1).Sign(govern.Namespace, text)})).Holders
+	holders := must(w.adminClient.Usage(w.callContext(), api.UsageRequest{Statement: string(text), Signature: governtest.New(1).Sign(govern.Namespace, text)})).Holders
 	for _, h := range holders {
 		w.logf("holder %s:%s needs version %d.%d; refused: %v", h.Kind, h.Name, h.Generation, h.Counter, h.Wanted)
 	}
 	return holders
 }
 
-func tomorrow() string { return time.Now().AddDate(0, 0, 1).Format(time.DateOnly) }
+func tomorrowsDate() string { return time.Now().AddDate(0, 0, 1).Format(time.DateOnly) }

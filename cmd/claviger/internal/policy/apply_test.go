@@ -13,29 +13,29 @@ import (
 )
 
 func TestApplyCollectsSignaturesAndSignsOnce(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		s.writePolicy("shop", "new", "next")
-		s.expect(4, applyFolder, "revokes", "allows", "1 planned")
-		s.expect(4, applyFolder+bothKeys+" --dry-run", "1 planned")
-		s.expect(1, applyFolder+" --key mallory --json", admin.CodeNotAuthorized)
-		s.expect(4, applyFolder+" --key alice"+s.expiresIn(3), "waiting for 1 more approval")
-		before := s.read("alice.journal")
-		s.expect(4, applyFolder+" --key alice", "1 waiting")
-		s.expect(0, applyFolder+" --key bob --key mallory", "1 applied")
-		s.expect(0, applyFolder+" --key alice", "1 unchanged")
-		if s.read("alice.journal") != before {
+		s.expectExit(4, applyFolder, "revokes", "allows", "1 planned")
+		s.expectExit(4, applyFolder+bothKeys+" --dry-run", "1 planned")
+		s.expectExit(1, applyFolder+" --key mallory --json", admin.CodeNotAuthorized)
+		s.expectExit(4, applyFolder+" --key alice"+s.expiresIn(3), "waiting for 1 more approval")
+		before := s.readFile("alice.journal")
+		s.expectExit(4, applyFolder+" --key alice", "1 waiting")
+		s.expectExit(0, applyFolder+" --key bob --key mallory", "1 applied")
+		s.expectExit(0, applyFolder+" --key alice", "1 unchanged")
+		if s.readFile("alice.journal") != before {
 			s.t.Error("a repeated apply has signed something")
 		}
-		s.check(s.obtainKey("next"))
+		s.failOnError(s.obtainKey("next"))
 	})
 }
 
 func TestApplyRefusesAnOutdatedCheckout(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.expect(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+	withCluster(t, func(s *testCluster) {
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
 		s.writePolicy("web")
-		s.expect(1, applyFolder+bothKeys, "REVOKED build", "add --create", "2 failed")
-		s.expect(1, applyFolder+bothKeys+" --create", "1 applied, 1 failed")
+		s.expectExit(1, applyFolder+bothKeys, "REVOKED build", "add --create", "2 failed")
+		s.expectExit(1, applyFolder+bothKeys+" --create", "1 applied, 1 failed")
 		if s.obtainKey("old") == nil {
 			s.t.Error("the revoked build has obtained a key")
 		}
@@ -53,84 +53,84 @@ func TestApplyDoesNotUndoLaterChanges(t *testing.T) {
 		"freshness": {plain + "freshness: key\n", plain, "may be as old"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onSite(t, func(s *site) {
-				s.write("policies/shop.yaml", c.earlier)
-				s.expect(0, applyFolder+bothKeys)
-				s.write("later.yaml", c.later)
-				s.expect(0, "policy propose later.yaml"+bothKeys)
-				s.expect(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
+			withCluster(t, func(s *testCluster) {
+				s.writeFile("policies/shop.yaml", c.earlier)
+				s.expectExit(0, applyFolder+bothKeys)
+				s.writeFile("later.yaml", c.later)
+				s.expectExit(0, "policy propose later.yaml"+bothKeys)
+				s.expectExit(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
 
 				withNextBuild := strings.NewReplacer("allow:\n", "allow:\n  - sgx: {enclave: "+strings.TrimPrefix(buildOf("next"), "C:")+"}\n")
-				s.write("policies/shop.yaml", withNextBuild.Replace(c.earlier))
-				s.expect(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
-				s.write("policies/shop.yaml", withNextBuild.Replace(c.later))
-				s.expect(0, applyFolder+bothKeys, "1 applied")
+				s.writeFile("policies/shop.yaml", withNextBuild.Replace(c.earlier))
+				s.expectExit(1, applyFolder+bothKeys+" --json", `"reason":"outdated"`, c.want)
+				s.writeFile("policies/shop.yaml", withNextBuild.Replace(c.later))
+				s.expectExit(0, applyFolder+bothKeys, "1 applied")
 			})
 		})
 	}
 }
 
 func TestApplyFindsOldRevocationsInTheJournal(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		images := []string{"new"}
 		for i := range 28 { // these documents exceed the history that the cluster stores
 			s.writePolicy("shop", images...)
-			s.expect(0, applyFolder+bothKeys)
+			s.expectExit(0, applyFolder+bothKeys)
 			images = append(images, fmt.Sprint("release-", i))
 		}
 		s.writePolicy("shop", "old", "new")
-		s.expect(4, applyFolder, "no longer stores")
-		s.expect(1, applyFolder+bothKeys, "REVOKED build")
+		s.expectExit(4, applyFolder, "no longer stores")
+		s.expectExit(1, applyFolder+bothKeys, "REVOKED build")
 	})
 }
 
 func TestApplyKeepsAWaitingRevocation(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.expect(0, "policy revoke acme/shop "+buildOf("old")+" --key alice")
-		s.expect(0, applyFolder+bothKeys, "is still waiting")
+	withCluster(t, func(s *testCluster) {
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+" --key alice")
+		s.expectExit(0, applyFolder+bothKeys, "is still waiting")
 		s.writePolicy("shop", "old", "new", "next")
-		s.expect(1, applyFolder+bothKeys+" --json", admin.CodeRevocationWaiting)
+		s.expectExit(1, applyFolder+bothKeys+" --json", admin.CodeRevocationWaiting)
 	})
 }
 
 func TestApplySignsOnlyReviewedStatements(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		s.writePolicy("shop", "new")
-		plan := s.apply(4, s.expiresIn(3))
+		plan := s.runApply(4, s.expiresIn(3))
 		reviewed := applyFolder + bothKeys + " --create --expires " + plan.Expires + " --proposal " + plan.Policies[0].Statement
 		s.writePolicy("shop", "swapped")
-		s.expect(1, reviewed, "no longer in the plan", "1 planned")
+		s.expectExit(1, reviewed, "no longer in the plan", "1 planned")
 		s.writePolicy("shop", "new")
 		s.writePolicy("web")
-		s.expect(4, reviewed, "1 applied, 1 planned")
-		s.expect(4, reviewed, "1 unchanged, 1 planned")
+		s.expectExit(4, reviewed, "1 applied, 1 planned")
+		s.expectExit(4, reviewed, "1 unchanged, 1 planned")
 	})
 }
 
 func TestApplyRepeatsAReplacedProposalButNoRejectedOne(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		var hash string
 		for _, image := range []string{"a", "b", "a", "a", "b", "a"} {
 			s.writePolicy("shop", "old", "new", image)
-			hash = s.apply(4, "--key alice").Policies[0].Statement
+			hash = s.runApply(4, "--key alice").Policies[0].Statement
 		}
 		reject := "policy reject acme/shop --key alice --proposal " + hash
-		s.expect(0, reject)
-		s.expect(0, reject, "nothing to change")
-		s.expect(1, applyFolder+" --key alice", "rejected or replaced")
-		s.expect(4, applyFolder+" --key alice"+s.expiresIn(30), "1 waiting")
+		s.expectExit(0, reject)
+		s.expectExit(0, reject, "nothing to change")
+		s.expectExit(1, applyFolder+" --key alice", "rejected or replaced")
+		s.expectExit(4, applyFolder+" --key alice"+s.expiresIn(30), "1 waiting")
 	})
 }
 
 func TestApplyWaitsForTheRepair(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.lose(func() {
+	withCluster(t, func(s *testCluster) {
+		s.loseChanges(func() {
 			s.writePolicy("web")
-			s.expect(0, applyFolder+" --create --key alice")
-			s.expect(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
+			s.expectExit(0, applyFolder+" --create --key alice")
+			s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys)
 		})
-		s.expect(1, applyFolder+" --json", `"reason":"unconfirmed"`, `"reason":"not_found"`)
-		for _, file := range s.apply(1, "--create --key alice").Policies {
+		s.expectExit(1, applyFolder+" --json", `"reason":"unconfirmed"`, `"reason":"not_found"`)
+		for _, file := range s.runApply(1, "--create --key alice").Policies {
 			if file.Reason != admin.CodeJournalAhead {
 				s.t.Errorf("%s: reason = %q, want journal_ahead", file.Name, file.Reason)
 			}
@@ -139,42 +139,42 @@ func TestApplyWaitsForTheRepair(t *testing.T) {
 }
 
 func TestApplyReadsFilesAsPeopleSaveThem(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		text := policyText("shop", "old", "new")
-		s.check(os.Remove("policies/shop.yaml"))
-		s.write("policies/.github/ci.yml", "on: push")
-		s.write("policies/shop.yaml.txt", text)
-		s.expect(2, applyFolder+" --json", admin.CodeNoFiles, "shop.yaml.txt is skipped")
+		s.failOnError(os.Remove("policies/shop.yaml"))
+		s.writeFile("policies/.github/ci.yml", "on: push")
+		s.writeFile("policies/shop.yaml.txt", text)
+		s.expectExit(2, applyFolder+" --json", admin.CodeNoFiles, "shop.yaml.txt is skipped")
 		for _, saved := range []string{
 			"\ufeff" + strings.ReplaceAll(text, "\n", "\r\n"),
 			"\xff\xfe" + strings.ReplaceAll(text, "", "\x00")[1:],
 			"---\n# release 1.4\n" + policyText("shop", "new", "old"),
 		} {
-			s.write("policies/team/Shop.YML", saved)
-			s.expect(0, applyFolder, "1 unchanged")
+			s.writeFile("policies/team/Shop.YML", saved)
+			s.expectExit(0, applyFolder, "1 unchanged")
 		}
-		s.expect(0, "policy check policies", "acme/shop")
+		s.expectExit(0, "policy check policies", "acme/shop")
 		s.writePolicy("shop", "new")
-		s.expect(2, applyFolder+" --json", admin.CodeDuplicatePolicy, "Shop.YML")
+		s.expectExit(2, applyFolder+" --json", admin.CodeDuplicatePolicy, "Shop.YML")
 
-		before := s.read("alice.journal")
+		before := s.readFile("alice.journal")
 		web := policyText("web")
 		for _, invalid := range []string{"", web + "alow: []\n", web + "---\n" + policyText("db"), "<<<<<<< HEAD\n" + web, web + strings.Repeat("#", maxDocument)} {
-			s.write("policies/team/Shop.YML", invalid)
-			s.expect(2, applyFolder+bothKeys+" --json", `"reason":"invalid"`, "Shop.YML")
+			s.writeFile("policies/team/Shop.YML", invalid)
+			s.expectExit(2, applyFolder+bothKeys+" --json", `"reason":"invalid"`, "Shop.YML")
 		}
-		if s.read("alice.journal") != before {
+		if s.readFile("alice.journal") != before {
 			s.t.Error("a folder with an invalid file was signed")
 		}
-		s.expect(2, "policy apply missing", "does not exist")
-		s.expect(2, applyFolder+" --proposal 4fe6", "whole hash")
+		s.expectExit(2, "policy apply missing", "does not exist")
+		s.expectExit(2, applyFolder+" --proposal 4fe6", "whole hash")
 	})
 }
 
 func TestApplyIsSafeToRepeatAfterAnOutage(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		s.writePolicy("web", "old", "new")
-		s.expect(0, applyFolder+" --create --key alice", "1 applied")
+		s.expectExit(0, applyFolder+" --create --key alice", "1 applied")
 		s.writePolicy("shop", "new")
 		s.writePolicy("web", "new")
 
@@ -183,7 +183,7 @@ func TestApplyIsSafeToRepeatAfterAnOutage(t *testing.T) {
 			journal, _ := os.ReadFile("bob.journal")
 			return strings.Contains(string(journal), "expires")
 		})
-		interrupted := s.apply(1, bothKeys).Policies
+		interrupted := s.runApply(1, bothKeys).Policies
 		for i, want := range []string{admin.CodeOutcomeUnknown, admin.CodeUnavailable} {
 			if got := interrupted[i].Reason; got != want {
 				s.t.Errorf("%s fails with %q, want %q: %s", interrupted[i].Name, got, want, interrupted[i].Error)
@@ -191,7 +191,7 @@ func TestApplyIsSafeToRepeatAfterAnOutage(t *testing.T) {
 		}
 
 		s.network.LoseAnswersIf(nil)
-		s.expect(0, applyFolder+bothKeys, "1 unchanged, 1 applied")
+		s.expectExit(0, applyFolder+bothKeys, "1 unchanged, 1 applied")
 	})
 }
 
@@ -201,7 +201,7 @@ func BenchmarkApplyPlan(b *testing.B) {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
 			b.Chdir(b.TempDir())
 			b.Setenv("PATH", "")
-			s := newSite(b, simcluster.Slots[:3])
+			s := newTestCluster(b, simcluster.Slots[:3])
 			writeAll := func(images ...string) {
 				for i := range count {
 					s.writePolicy(fmt.Sprint("app-", i), images...)
@@ -210,9 +210,9 @@ func BenchmarkApplyPlan(b *testing.B) {
 			measure := func(state admin.State, exit int) {
 				b.Run(string(state), func(b *testing.B) {
 					b.ReportAllocs()
-					measured := &site{t: b}
+					measured := &testCluster{t: b}
 					for b.Loop() {
-						out := measured.expect(exit, applyFolder+" --key alice --dry-run", fmt.Sprint(count, " ", state))
+						out := measured.expectExit(exit, applyFolder+" --key alice --dry-run", fmt.Sprint(count, " ", state))
 						if asked := bytes.Count(out, []byte("no workload that")); state == admin.Planned && asked != count {
 							b.Fatalf("all nodes have answered for %d policies, want %d", asked, count)
 						}
@@ -220,7 +220,7 @@ func BenchmarkApplyPlan(b *testing.B) {
 				})
 			}
 			writeAll("old")
-			s.expect(0, applyFolder+" --create --key alice")
+			s.expectExit(0, applyFolder+" --create --key alice")
 			measure(admin.Unchanged, 0)
 			writeAll("new") // each plan revokes a build, and so asks every node who loses access
 			measure(admin.Planned, exitPending)

@@ -14,117 +14,117 @@ import (
 )
 
 // A command whose change is already in force succeeds, and reports that there is nothing to change.
-func TestAlreadySoSucceeds(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.expect(0, "policy allow acme/shop "+buildOf("old")+bothKeys, "nothing to change")
-		s.write("policies/shop.yaml", policyText("shop")+"frozen: true\n")
-		s.expect(2, "policy propose policies/shop.yaml --new --json", `"reason":"exists"`)
-		s.expect(0, "policy propose policies/shop.yaml"+bothKeys, "applied")
-		s.expect(0, "policy propose policies/shop.yaml --key alice --json", `"state":"unchanged"`, `"done":true`)
-		s.expect(0, "policy diff policies/shop.yaml policies/shop.yaml", "nothing changes")
-		s.expect(0, "policy revoke acme/shop "+buildOf("old")+bothKeys, "already been revoked")
-		s.expect(1, "policy revoke acme/shop "+buildOf("mistyped")+" --json", admin.CodeNotListed)
+func TestChangeThatIsAlreadyInForceSucceeds(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
+		s.expectExit(0, "policy allow acme/shop "+buildOf("old")+bothKeys, "nothing to change")
+		s.writeFile("policies/shop.yaml", policyText("shop")+"frozen: true\n")
+		s.expectExit(2, "policy propose policies/shop.yaml --new --json", `"reason":"exists"`)
+		s.expectExit(0, "policy propose policies/shop.yaml"+bothKeys, "applied")
+		s.expectExit(0, "policy propose policies/shop.yaml --key alice --json", `"state":"unchanged"`, `"done":true`)
+		s.expectExit(0, "policy diff policies/shop.yaml policies/shop.yaml", "nothing changes")
+		s.expectExit(0, "policy revoke acme/shop "+buildOf("old")+bothKeys, "already been revoked")
+		s.expectExit(1, "policy revoke acme/shop "+buildOf("mistyped")+" --json", admin.CodeNotListed)
 	})
 }
 
 func TestConfirmingAgainSignsNothing(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		const confirm = "policy registers acme/shop --confirm --json" + bothKeys
-		s.expect(0, confirm, `"state":"unchanged"`)
-		s.lose(func() {})
-		s.expect(0, confirm, `"state":"applied"`)
-		s.expect(0, confirm, `"state":"unchanged"`)
+		s.expectExit(0, confirm, `"state":"unchanged"`)
+		s.loseChanges(func() {})
+		s.expectExit(0, confirm, `"state":"applied"`)
+		s.expectExit(0, confirm, `"state":"unchanged"`)
 	})
 }
 
 func TestRevokedBuildStillIncludesAWaitingRevocation(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		revokeOld := "policy revoke acme/shop " + buildOf("old") + bothKeys
-		s.expect(0, revokeOld, "has been applied")
+		s.expectExit(0, revokeOld, "has been applied")
 		s.writePolicy("shop", "next")
-		waiting := s.apply(4, "--key alice").Policies[0].Statement
+		waiting := s.runApply(4, "--key alice").Policies[0].Statement
 
-		s.expect(1, revokeOld+" --include "+waiting+" --include "+strings.Repeat("0", 64), "no such statement is pending")
-		s.expect(0, revokeOld+" --include "+waiting, "has been applied")
+		s.expectExit(1, revokeOld+" --include "+waiting+" --include "+strings.Repeat("0", 64), "no such statement is pending")
+		s.expectExit(0, revokeOld+" --include "+waiting, "has been applied")
 		if err := s.obtainKey("new"); err == nil {
 			s.t.Error("the build that the included proposal removes still obtains a key")
 		}
-		s.expect(0, revokeOld+" --include "+waiting, "NOT included", "nothing to change")
+		s.expectExit(0, revokeOld+" --include "+waiting, "NOT included", "nothing to change")
 	})
 }
 
 // If two approvers propose the same change with different expiry dates, the second one signs the proposal of the first.
-func TestEqualProposalsMeet(t *testing.T) {
-	onSite(t, func(s *site) {
+func TestEqualProposalsAreMerged(t *testing.T) {
+	withCluster(t, func(s *testCluster) {
 		allow := "policy allow acme/shop " + buildOf("next")
-		s.expect(0, allow+" --key alice"+s.expiresIn(3), "still needed: 1")
-		s.expect(0, allow+" --key bob"+s.expiresIn(4), "already waiting", "has been applied")
+		s.expectExit(0, allow+" --key alice"+s.expiresIn(3), "still needed: 1")
+		s.expectExit(0, allow+" --key bob"+s.expiresIn(4), "already waiting", "has been applied")
 	})
 }
 
 // Mallory proposes her own removal, waits for Alice to sign the same change, and then withdraws. Alice's signature must survive that.
 func TestStolenKeyCannotWithdrawItsOwnRemoval(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		withoutMallory := strings.NewReplacer("threshold: 2", "threshold: 3", "[", `["`+governtest.New(4).Text()+`", `).Replace(policyText("shop"))
-		s.write("policies/shop.yaml", withoutMallory)
-		s.write("four.yaml", strings.Replace(withoutMallory, "[", `["`+governtest.New(3).Text()+`", `, 1))
-		s.expect(0, "policy propose four.yaml"+bothKeys, "has been applied")
+		s.writeFile("policies/shop.yaml", withoutMallory)
+		s.writeFile("four.yaml", strings.Replace(withoutMallory, "[", `["`+governtest.New(3).Text()+`", `, 1))
+		s.expectExit(0, "policy propose four.yaml"+bothKeys, "has been applied")
 
 		const removeMallory = "policy propose policies/shop.yaml"
-		bait := s.apply(4, "--key mallory"+s.expiresIn(3)).Policies[0].Statement
-		s.expect(0, removeMallory+" --key alice"+s.expiresIn(4))
-		s.expect(0, "policy reject acme/shop --key mallory --proposal "+bait)
-		s.expect(0, removeMallory+" --key bob", "already waiting", "still needed: 1")
+		bait := s.runApply(4, "--key mallory"+s.expiresIn(3)).Policies[0].Statement
+		s.expectExit(0, removeMallory+" --key alice"+s.expiresIn(4))
+		s.expectExit(0, "policy reject acme/shop --key mallory --proposal "+bait)
+		s.expectExit(0, removeMallory+" --key bob", "already waiting", "still needed: 1")
 	})
 }
 
 func TestEveryChangeShowsWhoLosesAccess(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.check(s.obtainKey("old"))
+	withCluster(t, func(s *testCluster) {
+		s.failOnError(s.obtainKey("old"))
 		s.writePolicy("shop", "new")
-		s.expect(0, "policy diff policies/shop.yaml", "revokes")
-		s.expect(0, "policy dry-run policies/shop.yaml --key alice", "LOSES access")
-		s.expect(1, "policy dry-run policies/shop.yaml --key alice --fail-on-loss", "LOSES access")
-		s.expect(0, "policy propose policies/shop.yaml --dry-run"+bothKeys, "LOSES access", "Nothing was signed")
-		s.expect(4, applyFolder+" --key alice", "LOSES access")
-		s.expect(0, "policy approve acme/shop --dry-run --key bob", "LOSES access", "Nothing was signed")
-		s.check(s.obtainKey("old"))
+		s.expectExit(0, "policy diff policies/shop.yaml", "revokes")
+		s.expectExit(0, "policy dry-run policies/shop.yaml --key alice", "LOSES access")
+		s.expectExit(1, "policy dry-run policies/shop.yaml --key alice --fail-on-loss", "LOSES access")
+		s.expectExit(0, "policy propose policies/shop.yaml --dry-run"+bothKeys, "LOSES access", "Nothing was signed")
+		s.expectExit(4, applyFolder+" --key alice", "LOSES access")
+		s.expectExit(0, "policy approve acme/shop --dry-run --key bob", "LOSES access", "Nothing was signed")
+		s.failOnError(s.obtainKey("old"))
 		s.writePolicy("web")
-		s.expect(0, "policy dry-run policies/web.yaml --key alice --fail-on-loss", "no policy of this name")
+		s.expectExit(0, "policy dry-run policies/web.yaml --key alice --fail-on-loss", "no policy of this name")
 	})
 }
 
 func TestNarrowerKeyRulesAreNotCalledHarmless(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.check(s.obtainKey("old"))
+	withCluster(t, func(s *testCluster) {
+		s.failOnError(s.obtainKey("old"))
 		const dryRun = "policy dry-run policies/shop.yaml --key alice --fail-on-loss"
-		s.write("policies/shop.yaml", policyText("shop", "old", "new")+"keys: [{name: other}]\n")
-		s.expect(1, dryRun, "NOT CHECKED")
-		s.expect(0, applyFolder+bothKeys+" --json", `"loses_incomplete":true`, "may still lose a key")
-		s.write("policies/shop.yaml", policyText("shop", "old", "new")+"keys: [{name: other}, {name: db}]\n")
-		s.expect(0, dryRun)
+		s.writeFile("policies/shop.yaml", policyText("shop", "old", "new")+"keys: [{name: other}]\n")
+		s.expectExit(1, dryRun, "NOT CHECKED")
+		s.expectExit(0, applyFolder+bothKeys+" --json", `"loses_incomplete":true`, "may still lose a key")
+		s.writeFile("policies/shop.yaml", policyText("shop", "old", "new")+"keys: [{name: other}, {name: db}]\n")
+		s.expectExit(0, dryRun)
 	})
 }
 
 func TestMistakesAreExplained(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.write("other.yaml", strings.Replace(policyText("web"), "acme", "other", 1))
-		s.expect(1, "policy propose other.yaml --key alice", "propose: other/web was not created: there is no team other.", "claviger cluster team other")
-		s.expect(1, "policy propose other.yaml --key operator", "not an SSH key")
-		s.expect(1, "policy list acme --key operator --json", admin.CodeSigningFailed)
-		s.expect(2, "policy list", "TEAM is missing")
-		s.expect(2, "policy list acme", "'claviger policy show' needs no key")
+	withCluster(t, func(s *testCluster) {
+		s.writeFile("other.yaml", strings.Replace(policyText("web"), "acme", "other", 1))
+		s.expectExit(1, "policy propose other.yaml --key alice", "propose: other/web was not created: there is no team other.", "claviger cluster team other")
+		s.expectExit(1, "policy propose other.yaml --key operator", "not an SSH key")
+		s.expectExit(1, "policy list acme --key operator --json", admin.CodeSigningFailed)
+		s.expectExit(2, "policy list", "TEAM is missing")
+		s.expectExit(2, "policy list acme", "'claviger policy show' needs no key")
 	})
 }
 
 func TestAnOldPlanIsCheckedAgain(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		ctx := s.t.Context()
 		streams := &cli.Streams{Err: io.Discard}
 		session := admin.NewSession(streams, connect.Flags{Streams: streams, Sim: "world.json", Timeout: time.Minute}, "alice", "bob")
 		plan := func(change admin.Change) *admin.Plan {
 			p, err := session.Plan(ctx, change)
-			s.check(err)
+			s.failOnError(err)
 			return p
 		}
 		expectStale := func(_ *admin.Plan, err error) {
@@ -138,7 +138,7 @@ func TestAnOldPlanIsCheckedAgain(t *testing.T) {
 		overtaken := plan(admin.Revoke("acme/shop", first.InForce.Allow[0]))
 		for range 2 {
 			_, err := session.Approve(ctx, first)
-			s.check(err)
+			s.failOnError(err)
 		}
 		second := plan(rotate)
 		if second.Current.Counter != 2 {
@@ -149,7 +149,7 @@ func TestAnOldPlanIsCheckedAgain(t *testing.T) {
 		}
 		expectStale(session.Approve(ctx, overtaken))
 		expectStale(session.Plan(ctx, admin.Replace("acme/shop", overtaken.Document, overtaken.Current.Last)))
-		s.lose(func() {})
+		s.loseChanges(func() {})
 		expectStale(session.Approve(ctx, second))
 	})
 }

@@ -54,8 +54,8 @@ func testHandler(p Project, worker bool) *handler {
 	return newHandler(testConfig(p, worker), loopback.Guard{Token: "t", OverTCP: true})
 }
 
-// send makes a request with the token. Pairs of a name and a value replace headers.
-func send(h http.Handler, method, path, body string, headers ...string) *httptest.ResponseRecorder {
+// sendRequest makes a request with the token. Pairs of a name and a value replace headers.
+func sendRequest(h http.Handler, method, path, body string, headers ...string) *httptest.ResponseRecorder {
 	r, w := httptest.NewRequest(method, path, strings.NewReader(body)), httptest.NewRecorder()
 	r.Host = "127.0.0.1:7410"
 	r.Header.Set(tokenHeader, "t")
@@ -91,20 +91,20 @@ func TestStrangersAreRefused(t *testing.T) {
 		{"Host", "evil.example:7410", "421 wrong_host"}, {"Host", "127.0.0.1.evil.example", "421 wrong_host"}, {"Host", "0.0.0.0:7410", "421 wrong_host"}, {"Host", "", "421 wrong_host"},
 	} {
 		p := &fakeProject{}
-		wantProblem(t, send(testHandler(p, false), "POST", "/call/f", "[]", c[0], c[1]), c[2]+" not_happened")
-		wantProblem(t, send(testHandler(p, true), "GET", "/", "", c[0], c[1]), "502"+c[2][3:]+" not_happened")
+		wantProblem(t, sendRequest(testHandler(p, false), "POST", "/call/f", "[]", c[0], c[1]), c[2]+" not_happened")
+		wantProblem(t, sendRequest(testHandler(p, true), "GET", "/", "", c[0], c[1]), "502"+c[2][3:]+" not_happened")
 		if p.calls.Load() != 0 {
 			t.Errorf("%q has reached the project", c)
 		}
 	}
-	wantProblem(t, send(newHandler(testConfig(nil, false), loopback.Guard{}), "POST", "/call/f", "[]", tokenHeader, ""), "403 wrong_token not_happened")
+	wantProblem(t, sendRequest(newHandler(testConfig(nil, false), loopback.Guard{}), "POST", "/call/f", "[]", tokenHeader, ""), "403 wrong_token not_happened")
 }
 
 func TestCalls(t *testing.T) {
 	p := &fakeProject{}
 	h := testHandler(p, false)
 	for _, header := range [][]string{{"Host", "LOCALHOST"}, {"Host", "[::1]:7410"}, {"Sec-Fetch-Mode", "cors"}} { // Node.js sends the last one
-		w := send(h, "POST", "/call/f", "\ufeff[12345678901234567890]\r\n", header...)
+		w := sendRequest(h, "POST", "/call/f", "\ufeff[12345678901234567890]\r\n", header...)
 		if w.Code != 200 || w.Body.String() != `{"value":[12345678901234567890],"outcome":"happened"}`+"\n" || w.Header()[errorHeader] != nil {
 			t.Errorf("call with the header %q: got %d %s, want 200 and the echoed arguments", header, w.Code, w.Body)
 		}
@@ -113,9 +113,9 @@ func TestCalls(t *testing.T) {
 		{"GET", "/call/f", "[]"}, {"POST", "/f", "[]"}, {"POST", "/call/f?async", "[]"},
 		{"POST", "/call/f", ""}, {"POST", "/call/f", "{}"}, {"POST", "/call/f", "[][]"}, {"POST", "/call/f", "[\"\xff\"]"},
 	} {
-		wantProblem(t, send(h, c[0], c[1], c[2]), "400 bad_request not_happened")
+		wantProblem(t, sendRequest(h, c[0], c[1], c[2]), "400 bad_request not_happened")
 	}
-	wantProblem(t, send(h, "POST", "/call/f", "[]"+strings.Repeat(" ", 99)), "413 too_large not_happened")
+	wantProblem(t, sendRequest(h, "POST", "/call/f", "[]"+strings.Repeat(" ", 99)), "413 too_large not_happened")
 	if p.calls.Load() != 3 {
 		t.Errorf("%d calls have reached the project, want only the 3 valid ones", p.calls.Load())
 	}
@@ -131,8 +131,8 @@ func TestFailuresNameTheOutcome(t *testing.T) {
 		"502 no_answer not_happened":    unsent,
 		"502 not_a_worker happened":     client.ErrResult,
 	} {
-		wantProblem(t, send(testHandler(&fakeProject{err: err}, false), "POST", "/call/f", "[]"), want)
-		wantProblem(t, send(testHandler(&fakeProject{err: err}, true), "GET", "/", ""), "502"+want[3:])
+		wantProblem(t, sendRequest(testHandler(&fakeProject{err: err}, false), "POST", "/call/f", "[]"), want)
+		wantProblem(t, sendRequest(testHandler(&fakeProject{err: err}, true), "GET", "/", ""), "502"+want[3:])
 	}
 }
 
@@ -143,25 +143,25 @@ func TestAWorkerForgesNoRefusal(t *testing.T) {
 		errorHeader: {"busy"}, "claviger-outcome": {"not_happened"}, "Trailer:Claviger-Error": {"busy"}, "Access-Control-Allow-Origin": {"*"},
 		"Transfer-Encoding": {"gzip"}, "Content-Length": {"1"}, "Set-Cookie": {"a=1", "b=2"},
 	}}, true)
-	w := send(h, "PUT", "//a%2Fb/../c?d=%20", "text", "Authorization", "mine", "Connection", "Upgrade, HTTP2-Settings", "Upgrade", "h2c", "HTTP2-Settings", "x")
+	w := sendRequest(h, "PUT", "//a%2Fb/../c?d=%20", "text", "Authorization", "mine", "Connection", "Upgrade, HTTP2-Settings", "Upgrade", "h2c", "HTTP2-Settings", "x")
 	const echo = "PUT 127.0.0.1:7410 //a%2Fb/../c?d=%20 map[Authorization:[mine]] text"
 	want := fmt.Sprintf("map[Claviger-Outcome:[happened] Content-Length:[%d] Content-Type:[] Set-Cookie:[a=1 b=2]]", len(echo))
 	if w.Body.String() != echo || fmt.Sprint(w.Header()) != want {
 		t.Errorf("got the headers %v and the body %q, want %s and %q", w.Header(), w.Body, want, echo)
 	}
-	wantProblem(t, send(h, "GET", "http://localhost/other", ""), "502 bad_request not_happened")
+	wantProblem(t, sendRequest(h, "GET", "http://localhost/other", ""), "502 bad_request not_happened")
 }
 
-func TestCallsAtOnceAreBounded(t *testing.T) {
+func TestConcurrentCallsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &fakeProject{hold: make(chan struct{})}
 		h := testHandler(p, false)
 		for range maxCalls {
-			go send(h, "POST", "/call/f", "[]")
+			go sendRequest(h, "POST", "/call/f", "[]")
 		}
 		synctest.Wait()
-		wantProblem(t, send(h, "POST", "/call/f", "[]"), "503 proxy_busy not_happened")
-		go send(h, "POST", "/call/f", "[]")
+		wantProblem(t, sendRequest(h, "POST", "/call/f", "[]"), "503 proxy_busy not_happened")
+		go sendRequest(h, "POST", "/call/f", "[]")
 		synctest.Wait()
 		held := p.calls.Load()
 		close(p.hold)

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-func expect(t *testing.T, stdin string, code int, want string, args ...string) {
+func expectExit(t *testing.T, stdin string, code int, want string, args ...string) {
 	t.Helper()
 	var out bytes.Buffer
 	if got := run(t.Context(), args, nil, strings.NewReader(stdin), &out, &out); got != code || !strings.Contains(out.String(), want) {
@@ -49,26 +49,26 @@ func TestAWSNeedsNoCollateral(t *testing.T) {
 	}
 	verify := func(stdin string, code int, want string, args ...string) {
 		t.Helper()
-		expect(t, stdin, code, want, append([]string{"quote", "verify", "--root", root, "--quote", "-"}, args...)...)
+		expectExit(t, stdin, code, want, append([]string{"quote", "verify", "--root", root, "--quote", "-"}, args...)...)
 	}
 	instance, nitro := sim.Image{Kind: enclave.NitroTPM, Name: "app"}, sim.Image{Kind: enclave.Nitro, Name: "app"}
 	for image, other := range map[sim.Image]sim.Image{instance: nitro, nitro: instance} {
 		raw, pcr2 := quoteOf(image), fmt.Sprintf("%x", image.NitroPCR(2))
 		for _, file := range []string{raw, base64.StdEncoding.EncodeToString([]byte(raw)) + "\n", hex.EncodeToString([]byte(raw)), hex.Dump([]byte(raw))} {
-			expect(t, file, 0, pcr2, "quote", "inspect", "-")
+			expectExit(t, file, 0, pcr2, "quote", "inspect", "-")
 			verify(file, 0, pcr2, "--constraint", image.Constraint())
 		}
-		expect(t, raw, 0, `"2":"`+pcr2, "quote", "inspect", "--json", "-")
+		expectExit(t, raw, 0, `"2":"`+pcr2, "quote", "inspect", "--json", "-")
 		verify(raw, 0, "SIMULATED root", "--collateral-dir", dir)
 		verify(raw, 1, "got "+string(image.Kind)+" evidence", "--constraint", other.Constraint())
 		verify(raw, 1, "has expired", "--at", world.Now().Add(4*time.Hour).Format(time.RFC3339))
 		verify(raw[:len(raw)-1], 1, "truncated")
 		verify(raw+"x", 1, "trailing bytes")
-		expect(t, raw, 1, "do not chain to the root", "quote", "verify", "--quote", "-")
+		expectExit(t, raw, 1, "do not chain to the root", "quote", "verify", "--quote", "-")
 
 		clitest.Write(t, filepath.Join(dir, "document"), raw)
 		line := fmt.Sprintf(`{"quote":"document","at":%d}`, world.Now().Unix())
-		expect(t, line, 0, `"ok":true`, "quote", "verify", "--root", root, "--base", dir, "--batch", "-")
+		expectExit(t, line, 0, `"ok":true`, "quote", "verify", "--root", root, "--base", dir, "--batch", "-")
 	}
 	nitro.Debug = true
 	verify(quoteOf(nitro), 1, "debug mode")
@@ -84,7 +84,7 @@ func TestGenuineAWSDocuments(t *testing.T) {
 		{"8d02c24a9752e925", "1774478165", "PCR2            518923b0"},
 	} {
 		raw := string(vectortest.Read(t, "platforms/nitro/"+c.file+".cbor"))
-		expect(t, raw, 0, c.want, "quote", "inspect", "-")
-		expect(t, raw, 0, c.want, "quote", "verify", "--quote", "-", "--at", c.at)
+		expectExit(t, raw, 0, c.want, "quote", "inspect", "-")
+		expectExit(t, raw, 0, c.want, "quote", "verify", "--quote", "-", "--at", c.at)
 	}
 }

@@ -25,14 +25,14 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// birth is when the simulated PKI becomes valid. The tests verify quotes on the following days.
-var birth = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+// pkiStart is when the simulated PKI becomes valid. The tests verify quotes on the following days.
+var pkiStart = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 
 // batchFiles writes n quotes of one platform (q0.bin …) and their collateral to a directory. All files are an hour old.
 func batchFiles(t testing.TB, n int) string {
 	t.Helper()
 	dir := t.TempDir()
-	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: birth})
+	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: pkiStart})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func batchFiles(t testing.TB, n int) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := pki.Collateral(attest.SGX, platform.FMSPC(), birth.Add(36*time.Hour))
+	c, err := pki.Collateral(attest.SGX, platform.FMSPC(), pkiStart.Add(36*time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -197,10 +197,10 @@ func TestBatchSeesChangedCollateral(t *testing.T) {
 	}
 }
 
-// stuck blocks every read and write until over is closed. It signals on reached when a call blocks.
-type stuck struct{ reached, over chan struct{} }
+// blockedTerminal blocks every read and write until over is closed. It signals on reached when a call blocks.
+type blockedTerminal struct{ reached, over chan struct{} }
 
-func (s stuck) wait() {
+func (s blockedTerminal) blockUntilOver() {
 	select {
 	case s.reached <- struct{}{}:
 	case <-s.over:
@@ -208,13 +208,13 @@ func (s stuck) wait() {
 	<-s.over
 }
 
-func (s stuck) Write(b []byte) (int, error) { s.wait(); return len(b), nil }
-func (s stuck) Read([]byte) (int, error)    { s.wait(); return 0, io.EOF }
+func (s blockedTerminal) Write(b []byte) (int, error) { s.blockUntilOver(); return len(b), nil }
+func (s blockedTerminal) Read([]byte) (int, error)    { s.blockUntilOver(); return 0, io.EOF }
 
 func TestBatchEndsWhenInterrupted(t *testing.T) {
 	t.Parallel()
 	dir := batchFiles(t, 1)
-	terminal := stuck{make(chan struct{}), make(chan struct{})}
+	terminal := blockedTerminal{make(chan struct{}), make(chan struct{})}
 	defer close(terminal.over)
 	lines := strings.Repeat(batchText("q0.bin"), 100)
 	for name, c := range map[string]struct {
@@ -242,7 +242,7 @@ func TestCollateralIsReadOnce(t *testing.T) {
 	dir := t.TempDir()
 	var mu sync.Mutex
 	reads := 0
-	as := &files.Form[[]byte]{As: func(raw []byte) ([]byte, error) {
+	form := &files.Form[[]byte]{As: func(raw []byte) ([]byte, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		reads++
@@ -251,45 +251,45 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		}
 		return raw, nil
 	}}
-	k := &fileCache{s: &cli.Streams{}}
+	cache := &fileCache{s: &cli.Streams{}}
 	name := filepath.Join(dir, "file")
-	ask := func(times int) (read int) {
+	countReads := func(times int) (read int) {
 		reads = 0
 		var all sync.WaitGroup
 		for range times {
-			all.Go(func() { k.read(name, as, time.Now()) })
+			all.Go(func() { cache.read(name, form, time.Now()) })
 		}
 		all.Wait()
 		return reads
 	}
 	writeAged(t, name, []byte("one"))
-	if n := ask(50); n != 1 {
+	if n := countReads(50); n != 1 {
 		t.Errorf("an unchanged file was read %d times, want once", n)
 	}
 	writeAged(t, name, []byte("four"))
-	if raw, err := k.read(name, as, time.Now()); string(raw) != "four" || err != nil {
+	if raw, err := cache.read(name, form, time.Now()); string(raw) != "four" || err != nil {
 		t.Errorf("read after a change = %q, %v; want the new content", raw, err)
 	}
 	writeAged(t, name, []byte("bad"))
-	if _, err := k.read(name, as, time.Now()); err == nil || len(k.files) != 0 {
-		t.Errorf("read an invalid file: got %v with %d cached files, want an error and none", err, len(k.files))
+	if _, err := cache.read(name, form, time.Now()); err == nil || len(cache.files) != 0 {
+		t.Errorf("read an invalid file: got %v with %d cached files, want an error and none", err, len(cache.files))
 	}
 	if err := os.WriteFile(name, []byte("new"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if n := ask(3); n != 3 {
+	if n := countReads(3); n != 3 {
 		t.Errorf("a file that has just changed was read %d times for 3 requests, want 3", n)
 	}
 	// Lines that arrive together check the file for changes only once. A later line checks it again.
 	writeAged(t, name, []byte("old"))
 	arrived := time.Now()
 	for range 2 {
-		if raw, err := k.read(name, as, arrived); string(raw) != "old" || err != nil {
+		if raw, err := cache.read(name, form, arrived); string(raw) != "old" || err != nil {
 			t.Errorf("read for lines that arrived together = %q, %v; want the old content", raw, err)
 		}
 		writeAged(t, name, []byte("changed"))
 	}
-	if raw, err := k.read(name, as, time.Now()); string(raw) != "changed" || err != nil {
+	if raw, err := cache.read(name, form, time.Now()); string(raw) != "changed" || err != nil {
 		t.Errorf("read after a change = %q, %v; want the new content", raw, err)
 	}
 	// The size of the cache is bounded.
@@ -300,8 +300,8 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		if err := errors.Join(os.Truncate(name, 1<<20), os.Chtimes(name, old, old)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := k.read(name, as, time.Now()); err != nil || k.size > maxCacheSize || len(k.files) > maxCacheSize/(1<<20) {
-			t.Fatalf("the cache has %d files with %d bytes (error: %v), want at most %d bytes", len(k.files), k.size, err, maxCacheSize)
+		if _, err := cache.read(name, form, time.Now()); err != nil || cache.size > maxCacheSize || len(cache.files) > maxCacheSize/(1<<20) {
+			t.Fatalf("the cache has %d files with %d bytes (error: %v), want at most %d bytes", len(cache.files), cache.size, err, maxCacheSize)
 		}
 	}
 }

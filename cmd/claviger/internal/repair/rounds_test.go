@@ -19,7 +19,7 @@ import (
 
 // twoOfThree makes Mallory a third approver, and names all three.
 func twoOfThree(builds ...string) *govern.Document {
-	d := document(builds...)
+	d := documentAllowing(builds...)
 	d.Approvers.Keys = nil
 	for i, name := range []string{"alice", "bob", "mallory"} {
 		d.Approvers.Keys = append(d.Approvers.Keys, governtest.New(byte(i+1)).Text()+" "+name)
@@ -34,9 +34,9 @@ func printedCommand(out string) string {
 }
 
 func TestPrintedCommandsFinishTheRepair(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.propose(twoOfThree("old", "new")))
-		s.lose(true, func() { s.agree(s.propose(twoOfThree("new"))) })
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("old", "new")))
+		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })
 		person, runs := "bob", 0
 		for line := "repair acme/shop --cluster cluster.json --key bob --out repair.json"; line != "" && runs < 10; runs++ {
 			if strings.Contains(line, keyPlaceholder) {
@@ -45,43 +45,43 @@ func TestPrintedCommandsFinishTheRepair(t *testing.T) {
 			if !strings.Contains(line, "--cluster cluster.json") {
 				s.t.Errorf("%q names no cluster", line)
 			}
-			line = printedCommand(s.run(strings.Replace(line, keyPlaceholder, person, 1)))
+			line = printedCommand(s.mustRun(strings.Replace(line, keyPlaceholder, person, 1)))
 		}
-		if runs != 6 || !s.repair("acme/shop"+both).Complete || s.key("old", 1) != "" {
+		if runs != 6 || !s.runRepair("acme/shop"+bothKeys).Complete || s.requestKey("old", 1) != "" {
 			s.t.Errorf("want three rounds of two runs, got %d runs:\n%s", runs, &s.output)
 		}
 	})
 }
 
 func TestConfirmationNeedsEnoughJournals(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.run(s.propose(twoOfThree("old", "new")) + " --key alice")
-		s.run("key rotate acme/shop --key bob --key mallory")
-		s.lose(true, func() { s.agree(s.propose(twoOfThree("new"))) })
-		check(os.Remove("bob.journal"))
+	withCluster(t, func(s *testCluster) {
+		s.mustRun(s.proposeCommand(twoOfThree("old", "new")) + " --key alice")
+		s.mustRun("key rotate acme/shop --key bob --key mallory")
+		s.loseChanges(true, func() { s.proposeAndApprove(s.proposeCommand(twoOfThree("new"))) })
+		panicOnError(os.Remove("bob.journal"))
 
 		// The first round gives Bob a new journal, which must not count.
-		s.run("repair acme/shop --key mallory --out out", "Other approvers' journals")
-		s.run("repair acme/shop --key bob --with out", "the key bob has no journal", "the journals of alice, bob")
-		s.run("repair acme/shop --confirm --key mallory --out out")
-		s.expect(1, "repair acme/shop --confirm --key bob --with out", "nothing from before the recovery", "were not read: alice, bob")
-		s.expect(2, "repair acme/shop --confirm --key bob --with out --without-journal carol", "alice, bob, mallory")
-		s.expect(1, "repair acme/shop --confirm --key bob --with out --journal alice.journal", "too early")
-		if !s.repair("acme/shop --key bob --with out").Unconfirmed {
+		s.mustRun("repair acme/shop --key mallory --out out", "Other approvers' journals")
+		s.mustRun("repair acme/shop --key bob --with out", "the key bob has no journal", "the journals of alice, bob")
+		s.mustRun("repair acme/shop --confirm --key mallory --out out")
+		s.expectExit(1, "repair acme/shop --confirm --key bob --with out", "nothing from before the recovery", "were not read: alice, bob")
+		s.expectExit(2, "repair acme/shop --confirm --key bob --with out --without-journal carol", "alice, bob, mallory")
+		s.expectExit(1, "repair acme/shop --confirm --key bob --with out --journal alice.journal", "too early")
+		if !s.runRepair("acme/shop --key bob --with out").Unconfirmed {
 			s.t.Fatal("the policy is confirmed without the journals")
 		}
-		s.run("repair acme/shop --confirm --key bob --with out --without-journal bob", "The policy is confirmed")
+		s.mustRun("repair acme/shop --confirm --key bob --with out --without-journal bob", "The policy is confirmed")
 	})
 }
 
 func TestCopiedJournalCountsForItsOwner(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.propose(twoOfThree("new")))
-		s.agree("key rotate acme/shop")
-		s.lose(true, func() {})
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.proposeCommand(twoOfThree("new")))
+		s.proposeAndApprove("key rotate acme/shop")
+		s.loseChanges(true, func() {})
 		for from, want := range map[string][]string{"alice.journal": {"bob", "mallory"}, "bob.journal": {"mallory"}} {
 			clitest.Write(s.t, "mailed", clitest.Read(s.t, from))
-			if got := s.repair("acme/shop --key alice --journal mailed").UnreadJournals; !slices.Equal(got, want) {
+			if got := s.runRepair("acme/shop --key alice --journal mailed").UnreadJournals; !slices.Equal(got, want) {
 				s.t.Errorf("with a copy of %s, the unread journals are %q, want %q", from, got, want)
 			}
 		}
@@ -89,55 +89,55 @@ func TestCopiedJournalCountsForItsOwner(t *testing.T) {
 }
 
 func TestJournalOfALinkedKeyIsFound(t *testing.T) {
-	onSite(t, func(s *site) {
-		check(os.Mkdir(".ssh", 0o700))
-		check(os.Mkdir("dotfiles", 0o700))
-		check(os.Rename("alice", "dotfiles/id"))
-		check(os.Symlink("../dotfiles/id", ".ssh/id"))
-		check(os.Symlink("dotfiles/id", "alice"))
-		s.agree(s.allow("new"))
-		if got := s.repair("").Journals; !slices.Equal(got, []string{"dotfiles/id.journal", "operator.journal"}) {
+	withCluster(t, func(s *testCluster) {
+		panicOnError(os.Mkdir(".ssh", 0o700))
+		panicOnError(os.Mkdir("dotfiles", 0o700))
+		panicOnError(os.Rename("alice", "dotfiles/id"))
+		panicOnError(os.Symlink("../dotfiles/id", ".ssh/id"))
+		panicOnError(os.Symlink("dotfiles/id", "alice"))
+		s.proposeAndApprove(s.allowCommand("new"))
+		if got := s.runRepair("").Journals; !slices.Equal(got, []string{"dotfiles/id.journal", "operator.journal"}) {
 			s.t.Errorf("journals = %q, want the one beside the link's target and the operator's", got)
 		}
 	})
 }
 
 func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("new"))
-		s.lose(true, func() {})
-		s.expect(1, "repair acme/shop --confirm --all-started"+both, "too early for --all-started")
-		if r := s.repair("acme/shop --confirm" + both); r.Complete || !r.AwaitsAllStarted || s.repair("").Complete {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.loseChanges(true, func() {})
+		s.expectExit(1, "repair acme/shop --confirm --all-started"+bothKeys, "too early for --all-started")
+		if r := s.runRepair("acme/shop --confirm" + bothKeys); r.Complete || !r.AwaitsAllStarted || s.runRepair("").Complete {
 			s.t.Errorf("report after the confirmation = %+v, want it incomplete and waiting for --all-started", r)
 		}
-		s.run("key rotate acme/shop"+both, "has not ended with --all-started", "version=2,record=")
-		if !s.repair("acme/shop --all-started"+both).Complete || !s.repair("").Complete {
+		s.mustRun("key rotate acme/shop"+bothKeys, "has not ended with --all-started", "version=2,record=")
+		if !s.runRepair("acme/shop --all-started"+bothKeys).Complete || !s.runRepair("").Complete {
 			s.t.Error("--all-started has not ended the repair")
 		}
-		if loss := s.hold("new", api.HoldRequest{}).Loss; loss != (api.Loss{}) {
+		if loss := s.requestHold("new", api.HoldRequest{}).Loss; loss != (api.Loss{}) {
 			s.t.Errorf("the loss is still reported to workloads after --all-started: %+v", loss)
 		}
-		if out := s.run("key rotate acme/shop" + both); strings.Contains(out, "WARNING") {
+		if out := s.mustRun("key rotate acme/shop" + bothKeys); strings.Contains(out, "WARNING") {
 			s.t.Errorf("the warning stays:\n%s", out)
 		}
 	})
 }
 
 func TestConfirmationWarnsOfUnopenedStores(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("new"))
-		s.lose(true, func() {})
-		s.run("repair acme/shop --confirm --dry-run"+both, "no app or function host has reported", "stays closed until it is accepted", "cannot count stores")
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.loseChanges(true, func() {})
+		s.mustRun("repair acme/shop --confirm --dry-run"+bothKeys, "no app or function host has reported", "stays closed until it is accepted", "cannot count stores")
 	})
 }
 
 func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("new"))
-		s.lose(true, func() {})
-		check(os.Remove("alice.journal"))
-		s.run("policy registers acme/shop --confirm" + both)
-		s.run("repair acme/shop --all-started"+both, "Nothing is left to sign")
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.loseChanges(true, func() {})
+		panicOnError(os.Remove("alice.journal"))
+		s.mustRun("policy registers acme/shop --confirm" + bothKeys)
+		s.mustRun("repair acme/shop --all-started"+bothKeys, "Nothing is left to sign")
 	})
 }
 
@@ -148,19 +148,19 @@ func TestGuessedVersionGetsNoCommand(t *testing.T) {
 		"current": workloadkeys.Candidates{Oldest: first, Newest: second}.Report(),
 		"0.10.0":  {Reason: api.WantedConflict, Generation: 1, Counter: 1},
 	} {
-		onSite(t, func(s *site) {
-			s.agree(s.allow("new"))
-			s.lose(true, func() { s.agree("key rotate acme/shop") })
-			s.run("repair acme/shop" + both)
-			s.run("repair acme/shop --confirm" + both)
-			s.hold("new", api.HoldRequest{Report: report})
-			out := s.run("repair acme/shop"+both, "could be any from 1")
+		withCluster(t, func(s *testCluster) {
+			s.proposeAndApprove(s.allowCommand("new"))
+			s.loseChanges(true, func() { s.proposeAndApprove("key rotate acme/shop") })
+			s.mustRun("repair acme/shop" + bothKeys)
+			s.mustRun("repair acme/shop --confirm" + bothKeys)
+			s.requestHold("new", api.HoldRequest{Report: report})
+			out := s.mustRun("repair acme/shop"+bothKeys, "could be any from 1")
 			if strings.Contains(out, "claviger repair") || strings.Contains(out, "it needs") {
 				s.t.Errorf("%s: a guess is printed as a fact or a command:\n%s", release, out)
 			}
-			s.expect(1, "repair acme/shop --all-started"+both, "the version of program:db is unknown")
-			r := s.repair("acme/shop --all-started --move program:db=2" + both)
-			if hold := s.hold("new", api.HoldRequest{}).Hold; !r.Complete || hold.Generation != 1 || hold.Counter != 2 {
+			s.expectExit(1, "repair acme/shop --all-started"+bothKeys, "the version of program:db is unknown")
+			r := s.runRepair("acme/shop --all-started --move program:db=2" + bothKeys)
+			if hold := s.requestHold("new", api.HoldRequest{}).Hold; !r.Complete || hold.Generation != 1 || hold.Counter != 2 {
 				s.t.Errorf("%s: hold %+v, report %+v; want version 1.2 and a complete repair", release, hold, r)
 			}
 		})
@@ -168,26 +168,26 @@ func TestGuessedVersionGetsNoCommand(t *testing.T) {
 }
 
 func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		const project = "program:functions/project/0a"
 		request := func(r api.HoldRequest) api.HoldReply {
-			c := s.workload("new")
+			c := s.workloadClient("new")
 			defer c.Close()
 			r.Constraint, r.Holder = "POLICY:"+s.policy.String(), must(api.ParseHolder(project))
 			return must(c.Hold(s.t.Context(), r))
 		}
-		s.agree(s.allow("new"))
+		s.proposeAndApprove(s.allowCommand("new"))
 		request(api.HoldRequest{Set: &api.Hold{Generation: 1, Counter: 1}})
-		s.lose(true, func() {})
-		s.run("repair acme/shop --confirm" + both)
-		s.agree("key rotate acme/shop")
+		s.loseChanges(true, func() {})
+		s.mustRun("repair acme/shop --confirm" + bothKeys)
+		s.proposeAndApprove("key rotate acme/shop")
 
 		move := "key moved acme/shop " + project + " --counter 2 --generation 1"
-		s.expect(1, move+both, "function hosts keep copies")
-		s.expect(1, "repair acme/shop --move "+project+"=2"+both, "function hosts keep copies")
-		s.run(move, "warning: moving a function key")
+		s.expectExit(1, move+bothKeys, "function hosts keep copies")
+		s.expectExit(1, "repair acme/shop --move "+project+"=2"+bothKeys, "function hosts keep copies")
+		s.mustRun(move, "warning: moving a function key")
 		request(api.HoldRequest{Report: &api.Wanted{Reason: api.WantedConflict, Generation: 1, Counter: 2}})
-		s.agree(move)
+		s.proposeAndApprove(move)
 		if hold := request(api.HoldRequest{}).Hold; hold.Counter != 2 {
 			s.t.Errorf("the answer has not moved the key: %+v", hold)
 		}
@@ -195,32 +195,32 @@ func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
 }
 
 func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("new"))
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
 		var before string
-		s.lose(true, func() { // this discards an epoch, whose root becomes the default
-			s.agree("key rotate acme/shop --generation 1")
-			before = s.key("new", 2)
+		s.loseChanges(true, func() { // this discards an epoch, whose root becomes the default
+			s.proposeAndApprove("key rotate acme/shop --generation 1")
+			before = s.requestKey("new", 2)
 		})
 		withoutJournals(func() {
-			s.expect(1, "key rotate acme/shop"+both, "may have used any root")
-			s.run("key rotate acme/shop --generation 1")
+			s.expectExit(1, "key rotate acme/shop"+bothKeys, "may have used any root")
+			s.mustRun("key rotate acme/shop --generation 1")
 		})
-		s.run("key rotate acme/shop --key bob --key alice", "gives the same keys again")
-		if before == "" || s.key("new", 2) != before {
+		s.mustRun("key rotate acme/shop --key bob --key alice", "gives the same keys again")
+		if before == "" || s.requestKey("new", 2) != before {
 			s.t.Error("the repeated rotation gives a different key for version 2")
 		}
 	})
 }
 
 func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("new"))
-		s.agree("key rotate acme/shop")
-		line := "key public --name inbox --age --counter 2 --constraint " + s.constraint()
-		before := s.run(line)
-		s.lose(false, func() {})
-		if after := s.run(line); after != before {
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.proposeAndApprove("key rotate acme/shop")
+		line := "key public --name inbox --age --counter 2 --constraint " + s.policyConstraint()
+		before := s.mustRun(line)
+		s.loseChanges(false, func() {})
+		if after := s.mustRun(line); after != before {
 			s.t.Errorf("version 2 had the public key %s, and has %s now", before, after)
 		}
 	})
@@ -229,36 +229,36 @@ func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
 // A 'key enable' after the repair is a new decision. The repair must not mistake it for the repetition of a lost one, and disable the
 // version again.
 func TestLaterEnableIsNoRepetition(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("new"))
-		s.agree("key rotate acme/shop")
-		s.agree("key disable acme/shop --counter 1")
-		s.lose(true, func() {
-			s.agree("key enable acme/shop")
-			s.agree("key disable acme/shop --counter 1")
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.proposeAndApprove("key rotate acme/shop")
+		s.proposeAndApprove("key disable acme/shop --counter 1")
+		s.loseChanges(true, func() {
+			s.proposeAndApprove("key enable acme/shop")
+			s.proposeAndApprove("key disable acme/shop --counter 1")
 		})
-		s.run("repair acme/shop --confirm" + both)
-		s.agree("key enable acme/shop")
-		s.agree("key rotate acme/shop")
-		if r := s.repair("acme/shop" + both); len(r.Steps) > 0 || s.inCluster().Disabled != 0 {
+		s.mustRun("repair acme/shop --confirm" + bothKeys)
+		s.proposeAndApprove("key enable acme/shop")
+		s.proposeAndApprove("key rotate acme/shop")
+		if r := s.runRepair("acme/shop" + bothKeys); len(r.Steps) > 0 || s.readPolicy().Disabled != 0 {
 			s.t.Errorf("the repair disables the version again: %+v", r)
 		}
 	})
 }
 
 func TestApproverKeyOfSmallOrderIsRefused(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		neutral := append([]byte{1}, bytes.Repeat([]byte{0}, 31)...)
 		wire := ssh.Marshal(struct{ Type, Key string }{ssh.KeyAlgoED25519, string(neutral)})
 		weak := ssh.KeyAlgoED25519 + " " + base64.StdEncoding.EncodeToString(wire)
 		clitest.Write(s.t, "weak.pub", weak)
-		s.expect(2, "policy new acme/weak --approver weak.pub", "small order")
-		s.expect(2, "cluster team weak --member weak.pub --key operator", "small order")
+		s.expectExit(2, "policy new acme/weak --approver weak.pub", "small order")
+		s.expectExit(2, "cluster team weak --member weak.pub --key operator", "small order")
 
-		d := document("new")
+		d := documentAllowing("new")
 		d.Writers = []string{weak}
-		s.expect(2, s.propose(d)+" --key alice", "small order")
-		s.agree(s.allow("new"))
-		s.expect(2, s.propose(d)+" --key alice", "small order")
+		s.expectExit(2, s.proposeCommand(d)+" --key alice", "small order")
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.expectExit(2, s.proposeCommand(d)+" --key alice", "small order")
 	})
 }

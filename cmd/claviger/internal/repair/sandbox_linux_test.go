@@ -38,11 +38,11 @@ func (b *sandbox) Start(files map[string][]byte) error {
 }
 
 // sandboxKey returns the key that 'run' delivers as k, or nil.
-func (s *site) sandboxKey(image sim.Image, flags string) []byte {
+func (s *testCluster) sandboxKey(image sim.Image, flags string) []byte {
 	b := &sandbox{place: must(must(simworld.At(s.nodes.World, "m", false)).Launch(image)), keys: map[string][]byte{"k": nil}}
 	b.place.Cluster, b.Enclave.Kernel = s.nodes.File(), &graminetest.Device{Keys: b.keys}
 	streams := &cli.Streams{Out: io.Discard, Err: s.t.Output()}
-	line := fmt.Sprintf("%s --timeout 20s --cluster-id %s --policy %s /bin/sh", flags, s.nodes.Pins.ClusterID, s.constraint())
+	line := fmt.Sprintf("%s --timeout 20s --cluster-id %s --policy %s /bin/sh", flags, s.nodes.Pins.ClusterID, s.policyConstraint())
 	cli.Run(s.t.Context(), guest.RunCommand(streams, func() guest.Source { return b }), streams, strings.Fields(line))
 	return b.keys["k"]
 }
@@ -52,23 +52,23 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 		"--pod tdx --key db=k,record=record":       {Kind: enclave.TDX, Name: "kata", InitData: [48]byte{1}},
 		"--gramine --mount-key db=k,record=record": sim.App("ledger"),
 	} {
-		onSite(t, func(s *site) {
-			d := document()
+		withCluster(t, func(s *testCluster) {
+			d := documentAllowing()
 			d.Allow = []govern.Alternative{must(govern.AlternativeOf(must(policy.ParseConstraint(image.Constraint()))))}
-			s.agree(s.propose(d))
+			s.proposeAndApprove(s.proposeCommand(d))
 			var want []byte
-			s.lose(true, func() {
-				s.agree("key rotate acme/shop")
+			s.loseChanges(true, func() {
+				s.proposeAndApprove("key rotate acme/shop")
 				want = s.sandboxKey(image, flags)
 			})
 			if want == nil || s.sandboxKey(image, flags) != nil {
 				s.t.Fatalf("%s: want a key before the loss, and a refusal after it", flags)
 			}
-			s.run("repair acme/shop" + both)
+			s.mustRun("repair acme/shop" + bothKeys)
 			s.sandboxKey(image, flags) // reports its record
-			s.run("repair acme/shop"+both, "--move 'program:db=2'")
-			s.run("repair acme/shop --move program:db=2" + both)
-			s.run("repair acme/shop --confirm" + both)
+			s.mustRun("repair acme/shop"+bothKeys, "--move 'program:db=2'")
+			s.mustRun("repair acme/shop --move program:db=2" + bothKeys)
+			s.mustRun("repair acme/shop --confirm" + bothKeys)
 			if !bytes.Equal(s.sandboxKey(image, flags), want) {
 				s.t.Errorf("%s: the repair has not restored the key", flags)
 			}
@@ -80,21 +80,21 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 func TestNumberedKeyNeedsNoMoveAfterALostRotation(t *testing.T) {
 	const flags = "--gramine --mount-key db=k,version=2,record=record"
 	image := sim.App("ledger")
-	onSite(t, func(s *site) {
-		d := document()
+	withCluster(t, func(s *testCluster) {
+		d := documentAllowing()
 		d.Allow = []govern.Alternative{must(govern.AlternativeOf(must(policy.ParseConstraint(image.Constraint()))))}
-		s.agree(s.propose(d))
+		s.proposeAndApprove(s.proposeCommand(d))
 		var want []byte
-		s.lose(true, func() {
-			s.agree("key rotate acme/shop")
+		s.loseChanges(true, func() {
+			s.proposeAndApprove("key rotate acme/shop")
 			want = s.sandboxKey(image, flags)
 		})
 		if want == nil || s.sandboxKey(image, flags) != nil {
 			s.t.Fatal("want a key before the loss, and a refusal after it")
 		}
-		s.run("key inventory acme/shop --key alice", "of root", "which the cluster does not have")
-		s.run("repair acme/shop" + both)
-		s.run("repair acme/shop --confirm" + both)
+		s.mustRun("key inventory acme/shop --key alice", "of root", "which the cluster does not have")
+		s.mustRun("repair acme/shop" + bothKeys)
+		s.mustRun("repair acme/shop --confirm" + bothKeys)
 		if !bytes.Equal(s.sandboxKey(image, flags), want) {
 			s.t.Error("the repair has not restored the key")
 		}

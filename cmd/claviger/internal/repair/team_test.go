@@ -9,19 +9,19 @@ import (
 )
 
 func TestTeamCanBeReadBackBeforeAndAfterALoss(t *testing.T) {
-	onSite(t, func(s *site) {
+	withCluster(t, func(s *testCluster) {
 		alice := strings.Fields(governtest.New(1).Text())[1]
 		bob := strings.Fields(governtest.New(2).Text())[1]
 		clitest.Write(s.t, "bob.pub", governtest.New(2).Text())
-		s.agree(s.allow("new"))
-		s.lose(true, func() {
-			s.run("cluster team acme --member bob.pub --policies 3 --key operator",
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.loseChanges(true, func() {
+			s.mustRun("cluster team acme --member bob.pub --policies 3 --key operator",
 				"REMOVES the member ssh-ed25519 "+alice, "ADDS the member ssh-ed25519 "+bob, "from 100 to 3", "'claviger cluster team acme'")
-			s.run("cluster team acme", bob, "1 of 3")
+			s.mustRun("cluster team acme", bob, "1 of 3")
 		})
-		s.run("cluster team acme", alice, "1 of 100")
-		s.run("cluster team acme --json", `"members":["ssh-ed25519 `+alice, `"kind":"team"`)
-		s.run("cluster team acme --member alice.pub", "already")
-		s.expect(1, "cluster team other", "no team")
+		s.mustRun("cluster team acme", alice, "1 of 100")
+		s.mustRun("cluster team acme --json", `"members":["ssh-ed25519 `+alice, `"kind":"team"`)
+		s.mustRun("cluster team acme --member alice.pub", "already")
+		s.expectExit(1, "cluster team other", "no team")
 	})
 }

@@ -3,10 +3,10 @@ package repair
 import "testing"
 
 func TestRepairListsTheRevocationThatItEnds(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.agree(s.allow("old", "new"))
-		s.lose(true, func() { s.agree("key rotate acme/shop") })
-		s.run(s.allow("new") + " --key alice")
-		s.run("repair acme/shop --dry-run"+both, "ends            proposal", "revokes", "DISCARDS")
+	withCluster(t, func(s *testCluster) {
+		s.proposeAndApprove(s.allowCommand("old", "new"))
+		s.loseChanges(true, func() { s.proposeAndApprove("key rotate acme/shop") })
+		s.mustRun(s.allowCommand("new") + " --key alice")
+		s.mustRun("repair acme/shop --dry-run"+bothKeys, "ends            proposal", "revokes", "DISCARDS")
 	})
 }

@@ -42,7 +42,7 @@ func TestValues(t *testing.T) {
 	for name, c := range map[string]struct {
 		flags      valueFlags
 		in, stored string
-		said       string // a part of the error or the notes; empty if there must be none
+		message    string // a part of the error or the notes; empty if there must be none
 	}{
 		"UTF-16":              {valueFlags{envFile: "-"}, string(utf16), `{"KEY":"<a>"}`, ""},
 		"a reference":         {valueFlags{envFile: "-"}, "KEY=${A}", `{"KEY":"${A}"}`, "nothing is expanded"},
@@ -51,14 +51,14 @@ func TestValues(t *testing.T) {
 		"variables as bytes":  {valueFlags{}, "KEY=a", "KEY=a", "--env-file"},
 		"base64 with padding": {valueFlags{}, "QUJDRA==", "QUJDRA==", ""},
 	} {
-		var stored, said string
+		var stored, message string
 		if v, err := c.flags.readValue(&cli.Streams{In: bytes.NewBufferString(c.in)}); err != nil {
-			said = err.Error()
+			message = err.Error()
 		} else {
-			stored, said = string(v.bytes), strings.Join(v.notes, "\n")
+			stored, message = string(v.bytes), strings.Join(v.notes, "\n")
 		}
-		if stored != c.stored || !strings.Contains(said, c.said) || (c.said == "" && said != "") {
-			t.Errorf("%s: stores %q with the message %q, want %q and %q", name, stored, said, c.stored, c.said)
+		if stored != c.stored || !strings.Contains(message, c.message) || (c.message == "" && message != "") {
+			t.Errorf("%s: stores %q with the message %q, want %q and %q", name, stored, message, c.stored, c.message)
 		}
 	}
 }

@@ -16,22 +16,22 @@ type documentField struct {
 	value reflect.Value
 }
 
-// populate gives every pointer, list and map below v one element, and returns all the values at the leaves.
-func populate(t *testing.T, path string, v reflect.Value) []documentField {
+// populateFields gives every pointer, list and map below v one element, and returns all the values at the leaves.
+func populateFields(t *testing.T, path string, v reflect.Value) []documentField {
 	switch v.Kind() {
 	case reflect.Struct:
 		var fields []documentField
 		for i := range v.NumField() {
 			name := strings.TrimPrefix(path+"."+v.Type().Field(i).Name, ".")
-			fields = append(fields, populate(t, name, v.Field(i))...)
+			fields = append(fields, populateFields(t, name, v.Field(i))...)
 		}
 		return fields
 	case reflect.Pointer:
 		v.Set(reflect.New(v.Type().Elem()))
-		return populate(t, path, v.Elem())
+		return populateFields(t, path, v.Elem())
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
-		return populate(t, path, v.Index(0))
+		return populateFields(t, path, v.Index(0))
 	case reflect.Bool: // it stays false, so that changeValue can set it
 	default:
 		changeValue(t, path, v)
@@ -56,7 +56,7 @@ func changeValue(t *testing.T, path string, v reflect.Value) {
 			changeValue(t, path, key)
 		}
 		element := reflect.New(v.Type().Elem()).Elem()
-		populate(t, path, element)
+		populateFields(t, path, element)
 		if v.IsNil() {
 			v.Set(reflect.MakeMap(v.Type()))
 		}
@@ -69,7 +69,7 @@ func changeValue(t *testing.T, path string, v reflect.Value) {
 // fullDocument returns a document that uses every field. It is not valid, which the functions under test do not require.
 func fullDocument(t *testing.T) (*govern.Document, []documentField) {
 	d := new(govern.Document)
-	return d, populate(t, "", reflect.ValueOf(d).Elem())
+	return d, populateFields(t, "", reflect.ValueOf(d).Elem())
 }
 
 // withBuild returns a copy of d that also allows a build.
@@ -87,7 +87,7 @@ func TestRepairKeepsEveryDocumentField(t *testing.T) {
 		t.Fatalf("the %d fields that were found do not include those of an alternative", len(fields))
 	}
 	// The other side of each merge is an unrelated change, which allows one more build.
-	otherBuild := allowing("b").Allow[0]
+	otherBuild := documentAllowing("b").Allow[0]
 	unrelated := withBuild(original, otherBuild)
 
 	for i, field := range fields {

@@ -9,9 +9,9 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// allowing returns a document with one entry for each character. A letter stands for an enclave, and a digit for a signer with that
+// documentAllowing returns a document with one entry for each character. A letter stands for an enclave, and a digit for a signer with that
 // min_svn.
-func allowing(builds string) *govern.Document {
+func documentAllowing(builds string) *govern.Document {
 	d := &govern.Document{Policy: "acme/shop", Approvers: govern.Approvers{Threshold: 1, Keys: []string{governtest.New(1).Text()}}}
 	for _, build := range builds {
 		x := &govern.SGX{Enclave: strings.Repeat(string(build), 64)}
@@ -23,15 +23,15 @@ func allowing(builds string) *govern.Document {
 	return d
 }
 
-// signed returns the record of a statement that was signed while the builds in before were allowed. Epoch 1 is lost, and epoch 2 is
+// signedRecord returns the record of a statement that was signed while the builds in before were allowed. Epoch 1 is lost, and epoch 2 is
 // the current one.
-func signed(epoch uint64, before string, st govern.Statement) *record {
+func signedRecord(epoch uint64, before string, st govern.Statement) *record {
 	st.Epoch = epoch
-	return &record{Statement: &st, inCluster: epoch == 2, certain: true, before: allowing(before)}
+	return &record{Statement: &st, inCluster: epoch == 2, certain: true, before: documentAllowing(before)}
 }
 
-func change(epoch uint64, before, after string) *record {
-	return signed(epoch, before, govern.Statement{Kind: govern.Change, Document: allowing(after)})
+func changeRecord(epoch uint64, before, after string) *record {
+	return signedRecord(epoch, before, govern.Statement{Kind: govern.Change, Document: documentAllowing(after)})
 }
 
 // foldRecords merges lost changes and later ones into the document that the approvers intended.
@@ -40,13 +40,13 @@ func TestIntendedDocument(t *testing.T) {
 		records []*record
 		want    string
 	}{
-		"the lost min_svn is higher":   {[]*record{change(1, "3", "5"), change(2, "3", "4")}, "5"},
-		"the later min_svn is higher":  {[]*record{change(1, "3", "4"), change(2, "3", "5")}, "5"},
-		"an outdated repetition":       {[]*record{change(1, "a", "ab"), change(1, "ab", "c"), change(2, "a", "ab")}, "c"},
-		"a revocation like a lost one": {[]*record{change(1, "ab", "b"), change(1, "b", "abc"), change(2, "ab", "b")}, "bc"},
-		"a way back, after the repair": {[]*record{change(1, "a", "b"), change(1, "b", "c"), change(2, "a", "c"), change(2, "c", "b")}, "b"},
+		"the lost min_svn is higher":   {[]*record{changeRecord(1, "3", "5"), changeRecord(2, "3", "4")}, "5"},
+		"the later min_svn is higher":  {[]*record{changeRecord(1, "3", "4"), changeRecord(2, "3", "5")}, "5"},
+		"an outdated repetition":       {[]*record{changeRecord(1, "a", "ab"), changeRecord(1, "ab", "c"), changeRecord(2, "a", "ab")}, "c"},
+		"a revocation like a lost one": {[]*record{changeRecord(1, "ab", "b"), changeRecord(1, "b", "abc"), changeRecord(2, "ab", "b")}, "bc"},
+		"a way back, after the repair": {[]*record{changeRecord(1, "a", "b"), changeRecord(1, "b", "c"), changeRecord(2, "a", "c"), changeRecord(2, "c", "b")}, "b"},
 	} {
-		if got := foldRecords(c.records).document; !sameDocument(got, allowing(c.want)) {
+		if got := foldRecords(c.records).document; !sameDocument(got, documentAllowing(c.want)) {
 			t.Errorf("%s: document = %q, want the builds %q", name, got.Describe(), c.want)
 		}
 	}
@@ -55,29 +55,29 @@ func TestIntendedDocument(t *testing.T) {
 // The statements after a lost handover wait until the same build has offered its key again.
 func TestLostHandoverStopsTheChain(t *testing.T) {
 	handover := govern.Statement{Kind: govern.SettleHandover, Handover: &govern.Handover{TEE: "sgx", Code: "bb", Keys: []govern.OfferedKey{{Name: "db"}}}}
-	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 2}, inForce: allowing("a"), records: []*record{
-		change(1, "a", "b"), signed(1, "b", handover), change(1, "b", "c"), signed(1, "c", govern.Statement{Kind: govern.RotateKeys, Counter: 2}),
+	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 2}, inForce: documentAllowing("a"), records: []*record{
+		changeRecord(1, "a", "b"), signedRecord(1, "b", handover), changeRecord(1, "b", "c"), signedRecord(1, "c", govern.Statement{Kind: govern.RotateKeys, Counter: 2}),
 	}}
-	if p := h.Plan(Options{}); len(p.Steps) != 1 || !sameDocument(p.Document, allowing("bc")) || len(p.Tasks) != 1 || p.Tasks[0].Code != "bb" {
+	if p := h.Plan(Options{}); len(p.Steps) != 1 || !sameDocument(p.Document, documentAllowing("bc")) || len(p.Tasks) != 1 || p.Tasks[0].Code != "bb" {
 		t.Fatalf("want the old build allowed and named, and no rotation: %+v", p)
 	}
-	h.records, h.inForce = append(h.records, change(2, "a", "bc")), allowing("bc")
+	h.records, h.inForce = append(h.records, changeRecord(2, "a", "bc")), documentAllowing("bc")
 	offeredBy := func(code string) Options {
 		return Options{Usage: &api.Usage{Holders: []api.PolicyHolder{{Kind: api.HolderHandover, Name: "db", Offer: &api.Offer{Code: code}}}}}
 	}
 	if p := h.Plan(offeredBy("cc")); len(p.Steps) > 0 {
 		t.Errorf("the offer of another build is signed: %+v", p)
 	}
-	if p := h.Plan(offeredBy("bb")); len(p.Steps) != 3 || p.Steps[0].Handover == nil || !sameDocument(p.Steps[1].Document, allowing("c")) || p.Steps[2].Counter != 2 {
+	if p := h.Plan(offeredBy("bb")); len(p.Steps) != 3 || p.Steps[0].Handover == nil || !sameDocument(p.Steps[1].Document, documentAllowing("c")) || p.Steps[2].Counter != 2 {
 		t.Errorf("want the handover, the revocation and the rotation: %+v", p)
 	}
 }
 
 func TestSecondLossKeepsABuildOut(t *testing.T) {
-	first, second := change(1, "a", "bc"), change(2, "a", "c")
+	first, second := changeRecord(1, "a", "bc"), changeRecord(2, "a", "c")
 	first.id, second.id, second.inCluster = api.ID{1}, api.ID{2}, false
-	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 3}, inForce: allowing("a"), records: []*record{first, second}}
-	if p := h.Plan(Options{}); !sameDocument(p.Document, allowing("c")) || len(p.Questions) != 1 || p.Questions[0].ID != first.id {
+	h := &History{Policy: &api.Policy{Counter: 1}, Exists: true, cluster: &api.Cluster{Epoch: 3}, inForce: documentAllowing("a"), records: []*record{first, second}}
+	if p := h.Plan(Options{}); !sameDocument(p.Document, documentAllowing("c")) || len(p.Questions) != 1 || p.Questions[0].ID != first.id {
 		t.Errorf("want the last document, and a question about the first: %+v", p)
 	}
 }
@@ -87,10 +87,10 @@ func TestSecondLossKeepsABuildOut(t *testing.T) {
 func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
 	enable := govern.Statement{Kind: govern.EnableKeys}
 	for inCluster, stays := range map[uint64]bool{1: false, 2: true} {
-		lost := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
-		later := signed(2, "", enable)
-		later.parent = signed(2, "", govern.Statement{Kind: govern.DisableKeys, Counter: inCluster})
-		if got := foldRecords([]*record{later.parent, signed(1, "", enable), lost, later}).disable == lost; got != stays {
+		lost := signedRecord(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
+		later := signedRecord(2, "", enable)
+		later.parent = signedRecord(2, "", govern.Statement{Kind: govern.DisableKeys, Counter: inCluster})
+		if got := foldRecords([]*record{later.parent, signedRecord(1, "", enable), lost, later}).disable == lost; got != stays {
 			t.Errorf("with version %d disabled in the cluster, the lost disable stays: %t, want %t", inCluster, got, stays)
 		}
 	}
@@ -98,8 +98,8 @@ func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
 
 func TestRepeatedEnableKeepsTheLostDisable(t *testing.T) {
 	enable := govern.Statement{Kind: govern.EnableKeys}
-	disable := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
-	if foldRecords([]*record{signed(1, "", enable), disable, signed(2, "", enable)}).disable != disable || foldRecords([]*record{disable, signed(2, "", enable)}).disable != nil {
+	disable := signedRecord(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
+	if foldRecords([]*record{signedRecord(1, "", enable), disable, signedRecord(2, "", enable)}).disable != disable || foldRecords([]*record{disable, signedRecord(2, "", enable)}).disable != nil {
 		t.Error("want a later enable to keep the lost disable exactly if it repeats a lost enable")
 	}
 }

@@ -35,16 +35,16 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-const both = " --key alice --key bob"
+const bothKeys = " --key alice --key bob"
 
 var (
 	slots = simcluster.Slots[:1]
 	quiet = slog.New(slog.DiscardHandler)
 )
 
-// site is a simulated cluster of one node, in fake time. Alice and Bob must both approve changes of acme/shop. Mallory has a key, but
+// testCluster is a simulated cluster of one node, in fake time. Alice and Bob must both approve changes of acme/shop. Mallory has a key, but
 // is not an approver.
-type site struct {
+type testCluster struct {
 	t       *testing.T
 	network hookedNetwork
 	nodes   *simcluster.Cluster
@@ -77,23 +77,23 @@ func (c hookedConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-func check(err error) {
+func panicOnError(err error) {
 	if err != nil {
 		panic(err)
 	}
 }
 
 func must[V any](value V, err error) V {
-	check(err)
+	panicOnError(err)
 	return value
 }
 
-// onSite runs a test against a new cluster with the team acme. The keys and their journals are in the working directory.
-func onSite(t *testing.T, test func(s *site)) {
+// withCluster runs a test against a new cluster with the team acme. The keys and their journals are in the working directory.
+func withCluster(t *testing.T, test func(s *testCluster)) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, stdin: strings.NewReader("")}
+		s := &testCluster{t: t, stdin: strings.NewReader("")}
 		t.Cleanup(tcp.Replace(&s.network))
 		s.nodes = must(simcluster.Start(t.Context(), must(sim.CreateWorld("world.json")), "nodes", slots, quiet))
 		t.Cleanup(func() {
@@ -107,58 +107,58 @@ func onSite(t *testing.T, test func(s *site)) {
 			private := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i + 1)}, 32))
 			clitest.Write(t, name, string(pem.EncodeToMemory(must(ssh.MarshalPrivateKey(private, "")))))
 		}
-		s.run("cluster team acme --member alice.pub --key operator")
+		s.mustRun("cluster team acme --member alice.pub --key operator")
 		test(s)
 	})
 }
 
-func (s *site) try(ctx context.Context, line string) (stdout, stderr string, code int) {
-	var out, said bytes.Buffer
+func (s *testCluster) tryCommand(ctx context.Context, line string) (stdout, stderr string, code int) {
+	var out, errText bytes.Buffer
 	program := clitest.Program(Command, cluster.Command, key.Command, policy.Command, secret.Command)
-	code = program(ctx, strings.Fields(line), []string{"CLAVIGER_SIM=world.json", "HOME=."}, s.stdin, &out, &said)
-	return out.String(), said.String(), code
+	code = program(ctx, strings.Fields(line), []string{"CLAVIGER_SIM=world.json", "HOME=."}, s.stdin, &out, &errText)
+	return out.String(), errText.String(), code
 }
 
-// expect runs a command, checks its exit code and that it prints the given texts, and returns its standard output.
-func (s *site) expect(want int, line string, says ...string) string {
+// expectExit runs a command, checks its exit code and that it prints the given texts, and returns its standard output.
+func (s *testCluster) expectExit(want int, line string, wantText ...string) string {
 	s.t.Helper()
 	time.Sleep(2 * time.Second) // of fake time
-	out, said, code := s.try(s.t.Context(), line)
-	fmt.Fprintf(&s.output, "$ claviger %s\n%s%s\n", line, out, said)
-	for _, text := range append(says, "") {
-		if code != want || !strings.Contains(out+said, text) {
-			s.t.Fatalf("claviger %s: exit code %d, want %d and %q:\n%s%s", line, code, want, text, out, said)
+	out, errText, code := s.tryCommand(s.t.Context(), line)
+	fmt.Fprintf(&s.output, "$ claviger %s\n%s%s\n", line, out, errText)
+	for _, text := range append(wantText, "") {
+		if code != want || !strings.Contains(out+errText, text) {
+			s.t.Fatalf("claviger %s: exit code %d, want %d and %q:\n%s%s", line, code, want, text, out, errText)
 		}
 	}
 	return out
 }
 
-func (s *site) run(line string, says ...string) string {
+func (s *testCluster) mustRun(line string, wantText ...string) string {
 	s.t.Helper()
-	return s.expect(0, line, says...)
+	return s.expectExit(0, line, wantText...)
 }
 
-func (s *site) repair(flags string) (r report) {
+func (s *testCluster) runRepair(flags string) (r report) {
 	s.t.Helper()
-	check(json.Unmarshal([]byte(s.run("repair --json "+flags)), &r))
+	panicOnError(json.Unmarshal([]byte(s.mustRun("repair --json "+flags)), &r))
 	return r
 }
 
-// agree lets Alice propose a statement, and Bob approve it.
-func (s *site) agree(line string) {
+// proposeAndApprove lets Alice propose a statement, and Bob approve it.
+func (s *testCluster) proposeAndApprove(line string) {
 	s.t.Helper()
 	var step struct {
 		Policy, Statement api.ID
 		Done              bool
 	}
-	check(json.Unmarshal([]byte(s.run(line+" --json --key alice")), &step))
+	panicOnError(json.Unmarshal([]byte(s.mustRun(line+" --json --key alice")), &step))
 	s.policy = step.Policy
 	if !step.Done {
-		s.run(fmt.Sprintf("policy approve %s --proposal %s --key bob", step.Policy, step.Statement))
+		s.mustRun(fmt.Sprintf("policy approve %s --proposal %s --key bob", step.Policy, step.Statement))
 	}
 }
 
-func document(builds ...string) *govern.Document {
+func documentAllowing(builds ...string) *govern.Document {
 	d := &govern.Document{Policy: "acme/shop", Approvers: govern.Approvers{Threshold: 2, Keys: []string{governtest.New(1).Text(), governtest.New(2).Text()}}}
 	for _, build := range builds {
 		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: fmt.Sprintf("%x", sim.App(build).MREnclave())}})
@@ -166,71 +166,73 @@ func document(builds ...string) *govern.Document {
 	return must(d.Normal())
 }
 
-// allow returns the command that allows exactly these builds.
-func (s *site) allow(builds ...string) string { return s.propose(document(builds...)) }
+// allowCommand returns the command that allows exactly these builds.
+func (s *testCluster) allowCommand(builds ...string) string {
+	return s.proposeCommand(documentAllowing(builds...))
+}
 
-// propose writes the document to a file, and returns the command that proposes it.
-func (s *site) propose(d *govern.Document) string {
+// proposeCommand writes the document to a file, and returns the command that proposes it.
+func (s *testCluster) proposeCommand(d *govern.Document) string {
 	clitest.Write(s.t, "shop.json", string(must(json.Marshal(d))))
 	return "policy propose shop.json"
 }
 
-func (s *site) workload(build string) *client.Client {
+func (s *testCluster) workloadClient(build string) *client.Client {
 	return must(s.nodes.Client(must(must(simworld.At(s.nodes.World, "m", false)).Launch(sim.App(build))).TEE))
 }
 
-func (s *site) constraint() string { return "POLICY:" + s.policy.String() }
+func (s *testCluster) policyConstraint() string { return "POLICY:" + s.policy.String() }
 
-// key returns version 1.counter of a key, or "" if the build is refused.
-func (s *site) key(build string, counter uint64) string {
-	c := s.workload(build)
+// requestKey returns version 1.counter of a key, or "" if the build is refused.
+func (s *testCluster) requestKey(build string, counter uint64) string {
+	c := s.workloadClient(build)
 	defer c.Close()
-	k, _, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: s.constraint(), Name: "db", Purpose: "raw/32", Version: api.Version{Generation: 1, Counter: counter}})
+	k, _, err := c.Key(s.t.Context(), api.KeyRequest{Constraint: s.policyConstraint(), Name: "db", Purpose: "raw/32", Version: api.Version{Generation: 1, Counter: counter}})
 	if err != nil {
 		return ""
 	}
 	return fmt.Sprintf("%x", k.Reveal())
 }
 
-func (s *site) inCluster() api.Policy {
+func (s *testCluster) readPolicy() api.Policy {
 	c := must(s.nodes.Client(nil))
 	defer c.Close()
 	return must(c.Policy(s.t.Context(), s.policy.String()))
 }
 
-// lose runs lost, and then recovers the cluster from a copy of the node's disk that was made before. With admitted, the operator
+// loseChanges runs lost, and then recovers the cluster from a copy of the node's disk that was made before. With admitted, the operator
 // declares the data loss. Otherwise the cluster does not know of it, and derives new key versions from another root than the lost ones
 // had.
-func (s *site) lose(admitted bool, lost func()) {
+func (s *testCluster) loseChanges(admitted bool, lost func()) {
 	resume, recoverCopy, folder := simcluster.Resume, simcluster.Restart, "nodes/kds-a"
 	if admitted {
 		resume, recoverCopy, folder = simcluster.Restart, simcluster.RestartWithLoss, "nodes/kds-copy"
 	}
-	check(s.nodes.Kill(slots[0]))
-	check(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
+	panicOnError(s.nodes.Kill(slots[0]))
+	panicOnError(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
 	s.nodes = must(resume(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 	lost()
-	check(s.nodes.Kill(slots[0]))
-	check(os.RemoveAll(folder))
-	check(os.Rename("copy", folder))
+	panicOnError(s.nodes.Kill(slots[0]))
+	panicOnError(os.RemoveAll(folder))
+	panicOnError(os.Rename("copy", folder))
 	s.nodes = must(recoverCopy(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), quiet))
 }
 
 // losePolicy loses a creation, a revocation and a rotation. The function that it returns checks the repair.
-func (s *site) losePolicy(admitted bool) (checkRepaired func()) {
+func (s *testCluster) losePolicy(admitted bool) (checkRepaired func()) {
 	var first, second string
-	s.lose(admitted, func() {
-		s.agree(s.allow("old", "new"))
-		s.agree(s.allow("new"))
-		s.agree("key rotate acme/shop")
-		first, second = s.key("new", 1), s.key("new", 2)
+	s.loseChanges(admitted, func() {
+		s.proposeAndApprove(s.allowCommand("old", "new"))
+		s.proposeAndApprove(s.allowCommand("new"))
+		s.proposeAndApprove("key rotate acme/shop")
+		first, second = s.requestKey("new", 1), s.requestKey("new", 2)
 	})
-	if first == "" || second == "" || s.key("new", 1) != "" {
+	if first == "" || second == "" || s.requestKey("new", 1) != "" {
 		s.t.Fatal("the policy gave no keys, or is not lost")
 	}
 	return func() {
 		s.t.Helper()
-		if p := s.inCluster(); s.key("new", 1) != first || s.key("new", 2) != second || s.key("old", 1) != "" || p.Counter != 2 {
+		if p := s.readPolicy(); s.requestKey("new", 1) != first || s.requestKey("new", 2) != second || s.requestKey("old", 1) != "" || p.Counter != 2 {
 			s.t.Fatalf("the repair has not restored the keys and the revocation: counter %d, roots %v\n%s", p.Counter, p.Roots, &s.output)
 		}
 	}

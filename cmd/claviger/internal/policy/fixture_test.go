@@ -34,8 +34,8 @@ const (
 	applyFolder = "policy apply policies"
 )
 
-// site is a cluster with the team acme, whose files are in the working directory. Alice and Bob must both approve its policies.
-type site struct {
+// testCluster is a cluster with the team acme, whose files are in the working directory. Alice and Bob must both approve its policies.
+type testCluster struct {
 	t       testing.TB
 	nodes   *simcluster.Cluster
 	network *faulttest.LossyNetwork // only in fake time
@@ -43,29 +43,29 @@ type site struct {
 
 var discardLog = slog.New(slog.DiscardHandler)
 
-func newSite(t testing.TB, slots []string) *site {
-	s := &site{t: t}
+func newTestCluster(t testing.TB, slots []string) *testCluster {
+	s := &testCluster{t: t}
 	world, err := sim.CreateWorld("world.json")
-	s.check(err)
+	s.failOnError(err)
 	s.nodes, err = simcluster.Start(t.Context(), world, "nodes", slots, discardLog)
-	s.check(err)
+	s.failOnError(err)
 	t.Cleanup(func() { s.nodes.Close() })
 	file, err := json.Marshal(s.nodes.File())
-	s.check(err)
-	s.write("cluster.json", string(file))
-	s.write("operator", fmt.Sprintf("%x\n", s.nodes.Operator.Seed()))
-	s.write("member.pub", governtest.New(1).Text())
+	s.failOnError(err)
+	s.writeFile("cluster.json", string(file))
+	s.writeFile("operator", fmt.Sprintf("%x\n", s.nodes.Operator.Seed()))
+	s.writeFile("member.pub", governtest.New(1).Text())
 	for i, name := range []string{"alice", "bob", "mallory"} {
 		block, err := ssh.MarshalPrivateKey(ed25519.NewKeyFromSeed(bytes.Repeat([]byte{byte(i + 1)}, 32)), "")
-		s.check(err)
-		s.write(name, string(pem.EncodeToMemory(block)))
+		s.failOnError(err)
+		s.writeFile(name, string(pem.EncodeToMemory(block)))
 	}
-	s.expect(0, "cluster team acme --member member.pub --policies 500 --key operator")
+	s.expectExit(0, "cluster team acme --member member.pub --policies 500 --key operator")
 	return s
 }
 
-// onSite runs a test in fake time, on one node whose policy acme/shop allows the builds "old" and "new".
-func onSite(t *testing.T, test func(s *site)) {
+// withCluster runs a test in fake time, on one node whose policy acme/shop allows the builds "old" and "new".
+func withCluster(t *testing.T, test func(s *testCluster)) {
 	testtier.Long(t)
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen
@@ -73,29 +73,29 @@ func onSite(t *testing.T, test func(s *site)) {
 		network := new(faulttest.LossyNetwork)
 		t.Cleanup(tcp.Replace(network))
 		t.Cleanup(func() { time.Sleep(time.Hour) }) // of fake time: goroutines that wait for a timeout end
-		s := newSite(t, simcluster.Slots[:1])
+		s := newTestCluster(t, simcluster.Slots[:1])
 		s.network = network
 		s.writePolicy("shop", "old", "new")
-		s.expect(0, applyFolder+" --create --key alice", "1 applied")
+		s.expectExit(0, applyFolder+" --create --key alice", "1 applied")
 		test(s)
 	})
 }
 
-func (s *site) check(err error) {
+func (s *testCluster) failOnError(err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-func (s *site) write(name, text string) {
-	s.check(os.MkdirAll(filepath.Dir(name), 0o700))
-	s.check(os.WriteFile(name, []byte(text), 0o600))
+func (s *testCluster) writeFile(name, text string) {
+	s.failOnError(os.MkdirAll(filepath.Dir(name), 0o700))
+	s.failOnError(os.WriteFile(name, []byte(text), 0o600))
 }
 
-func (s *site) read(name string) string {
+func (s *testCluster) readFile(name string) string {
 	raw, err := os.ReadFile(name)
-	s.check(err)
+	s.failOnError(err)
 	return string(raw)
 }
 
@@ -109,12 +109,12 @@ func policyText(name string, images ...string) string {
 	return text
 }
 
-func (s *site) writePolicy(name string, images ...string) {
-	s.write("policies/"+name+".yaml", policyText(name, images...))
+func (s *testCluster) writePolicy(name string, images ...string) {
+	s.writeFile("policies/"+name+".yaml", policyText(name, images...))
 }
 
-// expect runs a command, checks its exit code and that it prints the given texts, and returns its standard output.
-func (s *site) expect(want int, line string, texts ...string) []byte {
+// expectExit runs a command, checks its exit code and that it prints the given texts, and returns its standard output.
+func (s *testCluster) expectExit(want int, line string, texts ...string) []byte {
 	s.t.Helper()
 	var stdout, stderr bytes.Buffer
 	env := []string{"CLAVIGER_SIM=world.json", "HOME=."}
@@ -126,42 +126,42 @@ func (s *site) expect(want int, line string, texts ...string) []byte {
 	return stdout.Bytes()
 }
 
-func (s *site) apply(want int, flags string) (report applyReport) {
+func (s *testCluster) runApply(want int, flags string) (report applyReport) {
 	s.t.Helper()
-	s.check(json.Unmarshal(s.expect(want, applyFolder+" --json "+flags), &report))
+	s.failOnError(json.Unmarshal(s.expectExit(want, applyFolder+" --json "+flags), &report))
 	return report
 }
 
-func (s *site) expiresIn(days int) string {
+func (s *testCluster) expiresIn(days int) string {
 	return " --expires " + s.nodes.World.Now().UTC().AddDate(0, 0, days).Format(time.DateOnly)
 }
 
 // obtainKey lets an image request a key of acme/shop.
-func (s *site) obtainKey(image string) error {
-	constraint := strings.TrimSpace(string(s.expect(0, "policy show acme/shop --constraint")))
+func (s *testCluster) obtainKey(image string) error {
+	constraint := strings.TrimSpace(string(s.expectExit(0, "policy show acme/shop --constraint")))
 	place, err := simworld.At(s.nodes.World, "m", false)
-	s.check(err)
+	s.failOnError(err)
 	launched, err := place.Launch(sim.App(image))
-	s.check(err)
+	s.failOnError(err)
 	c, err := s.nodes.Client(launched.TEE)
-	s.check(err)
+	s.failOnError(err)
 	defer c.Close()
 	_, _, err = c.Key(s.t.Context(), api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "raw/32"})
 	return err
 }
 
-// lose runs changes, and then recovers the cluster from a copy of the node's disk that was made before them.
-func (s *site) lose(changes func()) {
+// loseChanges runs changes, and then recovers the cluster from a copy of the node's disk that was made before them.
+func (s *testCluster) loseChanges(changes func()) {
 	slots := simcluster.Slots[:1]
-	s.check(s.nodes.Kill(slots[0]))
-	s.check(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
+	s.failOnError(s.nodes.Kill(slots[0]))
+	s.failOnError(os.CopyFS("copy", os.DirFS("nodes/kds-a")))
 	nodes, err := simcluster.Restart(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), discardLog)
-	s.check(err)
+	s.failOnError(err)
 	s.nodes = nodes
 	changes()
-	s.check(s.nodes.Kill(slots[0]))
-	s.check(os.Rename("copy", "nodes/kds-copy"))
+	s.failOnError(s.nodes.Kill(slots[0]))
+	s.failOnError(os.Rename("copy", "nodes/kds-copy"))
 	nodes, err = simcluster.RestartWithLoss(s.t.Context(), s.nodes.World, "nodes", slots, s.nodes.Memory(), discardLog)
-	s.check(err)
+	s.failOnError(err)
 	s.nodes = nodes
 }

@@ -38,9 +38,9 @@ import (
 )
 
 const (
-	shop      = "/v1/policies/acme/shop"
-	testToken = "the-token"
-	rotate    = `{"rotate": true}`
+	shopPath      = "/v1/policies/acme/shop"
+	testToken     = "the-token"
+	rotateRequest = `{"rotate": true}`
 )
 
 var (
@@ -48,20 +48,20 @@ var (
 	testEnv = []string{"CLAVIGER_SIM=world.json", "HOME=."}
 )
 
-func check(err error) {
+func panicOnError(err error) {
 	if err != nil {
 		panic(err)
 	}
 }
 
 func must[V any](value V, err error) V {
-	check(err)
+	panicOnError(err)
 	return value
 }
 
-// site is a simulated cluster in fake time, with one admin API server each for Alice, Bob and a writer of secrets. Alice and Bob must
+// testCluster is a simulated cluster in fake time, with one admin API server each for Alice, Bob and a writer of secrets. Alice and Bob must
 // both approve changes of the policy acme/shop, which allows the builds "old" and "new".
-type site struct {
+type testCluster struct {
 	t                  *testing.T
 	network            faulttest.LossyNetwork
 	nodes              *simcluster.Cluster
@@ -71,7 +71,7 @@ type site struct {
 }
 
 // loseAnswersOnceJournalHas loses the answer to a statement. A journal records a statement just before it is sent.
-func (s *site) loseAnswersOnceJournalHas(journal, text string) {
+func (s *testCluster) loseAnswersOnceJournalHas(journal, text string) {
 	s.network.LoseAnswersIf(func(int64) bool { return strings.Contains(readOrEmpty(journal), text) })
 }
 
@@ -80,12 +80,12 @@ func readOrEmpty(file string) string {
 	return string(raw)
 }
 
-// onSite runs a test against a new cluster. The cluster file and the keys are in the working directory.
-func onSite(t *testing.T, nodes int, test func(s *site)) {
+// withCluster runs a test against a new cluster. The cluster file and the keys are in the working directory.
+func withCluster(t *testing.T, nodes int, test func(s *testCluster)) {
 	t.Chdir(t.TempDir())
 	t.Setenv("PATH", "") // sign without starting ssh-keygen
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t}
+		s := &testCluster{t: t}
 		t.Cleanup(tcp.Replace(&s.network))
 		s.nodes = must(simcluster.Start(t.Context(), must(sim.CreateWorld("world.json")), "nodes", simcluster.Slots[:nodes], quiet))
 		t.Cleanup(func() {
@@ -102,16 +102,16 @@ func onSite(t *testing.T, nodes int, test func(s *site)) {
 			clitest.Write(t, name, string(pem.EncodeToMemory(must(ssh.MarshalPrivateKey(private, "")))))
 		}
 		s.runCommand("cluster team acme --member alice.pub --key operator")
-		s.alice = s.serve(serveFlags{keys: []string{"alice"}})
-		s.bob = s.serve(serveFlags{keys: []string{"bob"}})
-		s.writer = s.serve(serveFlags{keys: []string{"writer"}})
-		s.policyID = s.alice.plan(toJSON(object{"create": document("old", "new")}))
-		s.alice.approve(s.policyID).want("state", "applied")
+		s.alice = s.startServer(serveFlags{keys: []string{"alice"}})
+		s.bob = s.startServer(serveFlags{keys: []string{"bob"}})
+		s.writer = s.startServer(serveFlags{keys: []string{"writer"}})
+		s.policyID = s.alice.planChange(toJSON(object{"create": documentAllowing("old", "new")}))
+		s.alice.approveStatement(s.policyID).wantField("state", "applied")
 		test(s)
 	})
 }
 
-func (s *site) runCommand(line string) {
+func (s *testCluster) runCommand(line string) {
 	s.t.Helper()
 	var out bytes.Buffer
 	program := clitest.Program(cluster.Command, key.Command, policy.Command, repair.Command)
@@ -120,34 +120,34 @@ func (s *site) runCommand(line string) {
 	}
 }
 
-func (s *site) serve(f serveFlags) *caller {
+func (s *testCluster) startServer(f serveFlags) *caller {
 	f.cluster = connect.Flags{Streams: &cli.Streams{Env: testEnv, Err: io.Discard}, Timeout: 30 * time.Second}
 	srv, _, err := f.openServer(s.t.Context())
-	check(err)
+	panicOnError(err)
 	srv.log = slog.New(slog.NewTextHandler(&s.log, nil))
 	return &caller{t: s.t, handler: srv.newHandler(loopback.Guard{Token: testToken, OverTCP: true})}
 }
 
-// agree lets Alice plan a change, and both approve it.
-func (s *site) agree(change string) (hash string) {
+// planAndApprove lets Alice plan a change, and both approve it.
+func (s *testCluster) planAndApprove(change string) (hash string) {
 	s.t.Helper()
-	hash = s.alice.plan(change)
-	s.alice.approve(hash).want("state", "waiting").want("missing", 1)
-	s.bob.approve(hash).want("state", "applied")
+	hash = s.alice.planChange(change)
+	s.alice.approveStatement(hash).wantField("state", "waiting").wantField("missing", 1)
+	s.bob.approveStatement(hash).wantField("state", "applied")
 	return hash
 }
 
-// replacement returns the request that replaces the present document.
-func (s *site) replacement(d *govern.Document) string {
-	return toJSON(object{"document": d, "after": s.alice.get(shop).field("last")})
+// replacementRequest returns the request that replaces the present document.
+func (s *testCluster) replacementRequest(d *govern.Document) string {
+	return toJSON(object{"document": d, "after": s.alice.get(shopPath).fieldAt("last")})
 }
 
-func (s *site) launch(image string) enclave.TEE {
+func (s *testCluster) launchImage(image string) enclave.TEE {
 	return must(must(simworld.At(s.nodes.World, "m", false)).Launch(sim.App(image))).TEE
 }
 
-func (s *site) readSecret(image, name string) (*client.Secret, error) {
-	c := must(s.nodes.Client(s.launch(image)))
+func (s *testCluster) readSecret(image, name string) (*client.Secret, error) {
+	c := must(s.nodes.Client(s.launchImage(image)))
 	defer c.Close()
 	return c.Secret(s.t.Context(), "POLICY:"+s.policyID, name)
 }
@@ -156,18 +156,18 @@ type object = map[string]any
 
 func toJSON(v any) string { return string(must(json.Marshal(v))) }
 
-func measurement(image string) string { return fmt.Sprintf("%x", sim.App(image).MREnclave()) }
-func allow(image string) string       { return toJSON(object{"allow": "C:" + measurement(image)}) }
-func revoke(image string) string      { return toJSON(object{"revoke": "C:" + measurement(image)}) }
+func measurementOf(image string) string { return fmt.Sprintf("%x", sim.App(image).MREnclave()) }
+func allowRequest(image string) string  { return toJSON(object{"allow": "C:" + measurementOf(image)}) }
+func revokeRequest(image string) string { return toJSON(object{"revoke": "C:" + measurementOf(image)}) }
 
-func document(images ...string) *govern.Document {
+func documentAllowing(images ...string) *govern.Document {
 	d := &govern.Document{
 		Policy:    "acme/shop",
 		Approvers: govern.Approvers{Threshold: 2, Keys: []string{governtest.New(1).Text(), governtest.New(2).Text()}},
 		Writers:   []string{governtest.New(3).Text()},
 	}
 	for _, image := range images {
-		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: measurement(image)}})
+		d.Allow = append(d.Allow, govern.Alternative{SGX: &govern.SGX{Enclave: measurementOf(image)}})
 	}
 	return d
 }
@@ -178,8 +178,8 @@ type caller struct {
 	handler http.Handler
 }
 
-// send makes a request with the token. Pairs of a name and a value replace headers.
-func (c *caller) send(method, path, body string, headers ...string) response {
+// sendRequest makes a request with the token. Pairs of a name and a value replace headers.
+func (c *caller) sendRequest(method, path, body string, headers ...string) response {
 	c.t.Helper()
 	r := httptest.NewRequestWithContext(c.t.Context(), method, path, strings.NewReader(body))
 	r.Header.Set("Host", "localhost:7420")
@@ -194,17 +194,19 @@ func (c *caller) send(method, path, body string, headers ...string) response {
 	return response{t: c.t, request: fmt.Sprintf("%s %s %.300q %q", method, path, body, headers), body: w.Body.String()}
 }
 
-func (c *caller) get(path string) response        { return c.send(http.MethodGet, path, "") }
-func (c *caller) post(path, body string) response { return c.send(http.MethodPost, path, body) }
-func (c *caller) preview(change string) response  { return c.post(shop+"/plans", change) }
-func (c *caller) approve(hash string) response {
-	return c.post(shop+"/statements/"+hash+"/approve", "")
+func (c *caller) get(path string) response             { return c.sendRequest(http.MethodGet, path, "") }
+func (c *caller) post(path, body string) response      { return c.sendRequest(http.MethodPost, path, body) }
+func (c *caller) previewChange(change string) response { return c.post(shopPath+"/plans", change) }
+func (c *caller) approveStatement(hash string) response {
+	return c.post(shopPath+"/statements/"+hash+"/approve", "")
 }
-func (c *caller) reject(hash string) response { return c.post(shop+"/statements/"+hash+"/reject", "") }
+func (c *caller) rejectStatement(hash string) response {
+	return c.post(shopPath+"/statements/"+hash+"/reject", "")
+}
 
-func (c *caller) plan(change string) (hash string) {
+func (c *caller) planChange(change string) (hash string) {
 	c.t.Helper()
-	return c.preview(change).want("state", "planned").field("statement")
+	return c.previewChange(change).wantField("state", "planned").fieldAt("statement")
 }
 
 type response struct {
@@ -212,22 +214,22 @@ type response struct {
 	request, body string
 }
 
-// field prints the value at a path such as "open.0.statement".
-func (r response) field(path string) string {
+// fieldAt prints the value at a path such as "open.0.statement".
+func (r response) fieldAt(path string) string {
 	return fmt.Sprint(valueAt(parseJSON(r.body), strings.Split(path, ".")...))
 }
 
-func (r response) want(path string, want any) response {
+func (r response) wantField(path string, want any) response {
 	r.t.Helper()
-	if got := r.field(path); got != fmt.Sprint(want) {
+	if got := r.fieldAt(path); got != fmt.Sprint(want) {
 		r.t.Fatalf("%s: %s = %s, want %v:\n%s", r.request, path, got, want, r.body)
 	}
 	return r
 }
 
-func (r response) wantIn(path, part string) response {
+func (r response) wantFieldContains(path, part string) response {
 	r.t.Helper()
-	if got := r.field(path); !strings.Contains(got, part) {
+	if got := r.fieldAt(path); !strings.Contains(got, part) {
 		r.t.Errorf("%s: %s = %s, want it to contain %q", r.request, path, got, part)
 	}
 	return r
@@ -236,7 +238,7 @@ func (r response) wantIn(path, part string) response {
 // wantProblem compares the status and the code, as in "409 stale".
 func (r response) wantProblem(want string) response {
 	r.t.Helper()
-	if got := r.field("status") + " " + r.field("code"); got != want {
+	if got := r.fieldAt("status") + " " + r.fieldAt("code"); got != want {
 		r.t.Errorf("%s: %s, want %s:\n%s", r.request, got, want, r.body)
 	}
 	return r
