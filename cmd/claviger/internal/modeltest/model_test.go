@@ -1,29 +1,5 @@
 //go:build linux
 
-// Package modeltest draws sequences of events and commands, and plays them on the real node, commands and workloads of keys, in fake time.
-// It checks four properties:
-//
-//  1. A workload gets the key of its data or a refusal, and never a wrong key.
-//  2. Each confirmed entry opens, at the latest after a repair, unless people have signed for the loss of its holder.
-//  3. A build that was revoked before a rotation reads no entry that was written under the new version.
-//  4. Under a policy, new data depends only on the root of its version. So a second restore from a snapshot, which abandons the root of the
-//     first one, closes nothing unless approvers have signed a rotation to that root (roots_test.go).
-//
-// The simulated operators (operators_test.go) know only their journals, their files and the output of commands. Programs write with whatever key
-// they get. People run the commands that refusals and 'repair' print, and these must be right. An owner tests versions on the data only where a
-// refusal gives no command, and then only the candidates that it lists. The oracle knows everything. It excuses a failure only by a
-// limit of the threat model (limits_test.go), and then ends the sequence. With -v, the test prints how often each limit, step and remedy occurred.
-//
-// A failure is shrunk, and printed with the flag that plays it again. The table of steps is in steps_test.go, and that of workloads in users_test.go.
-//
-//	CLAVIGER_TEST_ALL=1 go test ./cmd/claviger/internal/modeltest -run TestModel -args -model.replay 'write run; rotate; retire'
-//
-// A sequence has 40 steps, with mistakes and overrides. -model.seed and -model.seeds select a range of sequences. The revoked build tries
-// every key that it could get or plant. TestModelOnAWS plays drawn sequences with the node and all workloads on a simulated AWS.
-//
-// The model has limits. The cluster has one node and one approver, and abandons no root that a signed statement has chosen. Stores are in files, and no process is killed in the
-// middle of a step. Functions are written in Go. Builds of earlier releases are imitated by their requests and files. The attacker of a disk has only
-// its current header, though an older one would let it read on.
 package modeltest
 
 import (
