@@ -16,15 +16,14 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/claviger/claviger/internal/pause"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 // acmeSite runs the configuration of examples/https on loopback, with Pebble in place of Let's Encrypt.
@@ -43,9 +42,7 @@ func TestHTTPSExampleObtainsAndKeepsItsCertificate(t *testing.T) {
 			t.Skip(err)
 		}
 	}
-	port, reservation, err := nodetest.Ports(0, 1, 2)
-	failOnError(t, err)
-	defer reservation.Close()
+	port := harness.Ports(t, 0, 1, 2)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	s := &acmeSite{t: t, ctx: ctx, dir: t.TempDir(), acmePort: port, managementPort: port + 1, httpsPort: port + 2, roots: x509.NewCertPool()}
@@ -111,19 +108,10 @@ func (s *acmeSite) startPebble() (stop func()) {
 }
 
 func (s *acmeSite) startProgram(program string, args ...string) (stop func()) {
-	ctx, kill := context.WithCancel(s.ctx)
-	cmd := exec.CommandContext(ctx, program, args...)
+	cmd := exec.CommandContext(s.ctx, program, args...)
 	cmd.Dir = s.dir
 	cmd.Env = []string{"HOME=" + s.dir, "XDG_DATA_HOME=" + s.dir, "SSL_CERT_FILE=cert.pem", "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0"}
-	cmd.Stdout = s.t.Output()
-	cmd.Stderr = cmd.Stdout
-	failOnError(s.t, cmd.Start())
-	stop = sync.OnceFunc(func() {
-		kill()
-		_ = cmd.Wait() // reports only that it was killed
-	})
-	s.t.Cleanup(stop)
-	return stop
+	return harness.Start(s.t, program, cmd).Kill
 }
 
 // fetchWhenReady returns a page, as soon as a port of loopback has a valid certificate for the name.

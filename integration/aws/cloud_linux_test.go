@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
@@ -106,12 +107,7 @@ func (c *cloud) startProcess(address netip.Addr, args ...string) *processtest.Pr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p := &processtest.Process{Cmd: cmd}
 	must(c.t, c.hosts[address].runInside(p.Start))
-	c.t.Cleanup(func() {
-		p.Kill()
-		if c.t.Failed() {
-			c.t.Logf("%s on %s:\n%s", args, address, p.Tail())
-		}
-	})
+	harness.Supervise(c.t, fmt.Sprintf("%s on %s", args, address), p)
 	return p
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -24,13 +25,16 @@ func TestMain(m *testing.M) {
 		testtier.AtOnce(4) // the provider mostly waits
 		os.Exit(m.Run())
 	}
-	build := []string{"go", "build", "-C", checkout, "-o", programs + "/", "./cmd/claviger", "./cmd/claviger-guest", "./cmd/clavigerd-sim"}
-	isolate := []string{"unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc", "env", isolatedVariable + "=1"}
-	for _, args := range [][]string{build, slices.Concat(isolate, os.Args)} {
-		cmd := exec.Command(args[0], args[1:]...)
-		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-		if err := cmd.Run(); err != nil {
-			log.Fatalf("%s: %v", args[0], err)
+	for _, name := range []string{"claviger", "claviger-guest", "clavigerd-sim"} {
+		program := harness.Program{Package: "./cmd/" + name}
+		if err := program.Build(filepath.Join(programs, name)); err != nil {
+			log.Fatal(err)
 		}
+	}
+	isolate := []string{"--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc", "env", isolatedVariable + "=1"}
+	cmd := exec.Command("unshare", slices.Concat(isolate, os.Args)...)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	if err := cmd.Run(); err != nil {
+		log.Fatalf("run the tests with unshare: %v", err)
 	}
 }

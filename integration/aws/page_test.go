@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
 const checkout = "../.."
@@ -24,16 +26,13 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-var (
-	codeBlock = regexp.MustCompile("(?s)```\\w*\n(.*?)```")
-	// shellLine matches a line with its indented continuations.
-	shellLine = regexp.MustCompile(`(?m)^\S.*(\n  .*)*`)
-)
+// shellLine matches a line with its indented continuations.
+var shellLine = regexp.MustCompile(`(?m)^\S.*(\n  .*)*`)
 
 // readPage returns the lines of all code blocks of the guide.
 func readPage(t *testing.T) (lines []string) {
-	for _, block := range codeBlock.FindAllStringSubmatch(readFile(t, checkout+"/docs/how-to/aws.md"), -1) {
-		lines = append(lines, shellLine.FindAllString(block[1], -1)...)
+	for _, block := range markdowntest.Code(readFile(t, checkout+"/docs/how-to/aws.md")) {
+		lines = append(lines, shellLine.FindAllString(block, -1)...)
 	}
 	return lines
 }

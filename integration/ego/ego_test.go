@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 // toleratedRefusals lists the system calls that the product may attempt although EGo refuses them. Each value says why that is harmless.
@@ -87,7 +89,7 @@ func (s *site) checkCompilerExplainsItsCrash() {
 		if status := p.Cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != syscall.SIGSEGV {
 			s.t.Errorf("the host with the compiling engine ended with %v, want SIGSEGV", p.Cmd.ProcessState)
 		}
-	case <-time.After(waitTimeout):
+	case <-time.After(harness.Timeout):
 		s.t.Error("the host with the compiling engine still runs, although its memory should not be executable")
 	}
 }

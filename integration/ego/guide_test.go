@@ -8,11 +8,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
 func readSource(t testing.TB, name string) string {
 	t.Helper()
-	raw, err := os.ReadFile("../../" + name)
+	raw, err := os.ReadFile(harness.Checkout(name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,8 +32,9 @@ func guideCommands(t *testing.T) (commands []string) {
 	if !found {
 		t.Fatalf("%s lacks the headings around its commands", guidePage)
 	}
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindAllStringSubmatch(text, -1) {
-		commands = append(commands, strings.Split(strings.ReplaceAll(block[1], "\\\n", ""), "\n")...)
+	for _, block := range markdowntest.Code(text, "sh") {
+		block = strings.TrimSuffix(block, "\n")
+		commands = append(commands, strings.Split(strings.ReplaceAll(block, "\\\n", ""), "\n")...)
 	}
 	return commands
 }
@@ -64,7 +68,7 @@ func testGuide(t *testing.T) {
 		"--node kds-a.example", "--node "+w.addressAt(1), "--node kds-b.example", "--node "+w.addressAt(2), "--node kds-c.example", "--node "+w.addressAt(3),
 		"go install -C claviger", "go install -C claviger -n",
 		"cluster init", "cluster init --sim world.json",
-		"cluster apply", "cluster apply --sim world.json --timeout "+waitTimeout.String(),
+		"cluster apply", "cluster apply --sim world.json --timeout "+harness.Timeout.String(),
 	)
 	var nodes []*process
 	for _, command := range guideCommands(t) {

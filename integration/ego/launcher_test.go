@@ -16,6 +16,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 // launcherVariable makes the test binary act as the launcher, which sets up a guest's mounts, limits and seccomp filter, and then
@@ -51,12 +53,7 @@ func skipOrFail(t testing.TB, err error, output string) {
 func TestMain(m *testing.M) {
 	raw, inside := os.LookupEnv(launcherVariable)
 	if !inside {
-		code := m.Run()
-		if err := binaries.remove(); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			code = 1
-		}
-		os.Exit(code)
+		os.Exit(harness.Run(m))
 	}
 	fmt.Fprintln(os.Stderr, execGuest(raw))
 	os.Exit(exitLaunchFailed)

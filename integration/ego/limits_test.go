@@ -23,7 +23,7 @@ import (
 func runProbe(t *testing.T, args ...string) (output string, r result, ended error) {
 	t.Helper()
 	testtier.Long(t)
-	cmd := exec.Command(executable(t, "egoguest"), args...)
+	cmd := exec.Command(buildGuest(t, guestTags), args...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	data := t.TempDir()

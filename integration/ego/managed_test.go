@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -31,7 +32,7 @@ func testManagedCluster(t *testing.T) {
 
 	// A node that restarts reads its keys and its configuration from the disk.
 	s.killEnclave(nodes["b"])
-	s.awaitLog(s.startManagedNode("b"), "msg=ready")
+	harness.Await(s.t, &s.startManagedNode("b").Process, "msg=ready")
 	if again := s.deriveKey("--endpoint", s.addressAt(102)); again != key {
 		t.Error("after its restart, node b returns a different key")
 	}
@@ -51,7 +52,7 @@ func testManagedCluster(t *testing.T) {
 // runClusterCommand runs a command of 'claviger cluster' on the operator's folder.
 func (s *site) runClusterCommand(command string, args ...string) string {
 	s.t.Helper()
-	return s.runClaviger(append([]string{"cluster", command, "production", "--sim", "world.json", "--timeout", waitTimeout.String()}, args...)...)
+	return s.runClaviger(append([]string{"cluster", command, "production", "--sim", "world.json", "--timeout", harness.Timeout.String()}, args...)...)
 }
 
 func (s *site) startManagedNode(slot string) *process {
@@ -122,5 +123,5 @@ func (s *site) addManagedFunctionHost() {
   settings: {engine: interpreter, open_to_any_owner: true, %s}
 `, s.addressAt(304), runtimeImage.Constraint(), s.managedCollateral))
 	s.runClusterCommand("apply", "--yes")
-	s.awaitLog(host, "msg=ready")
+	harness.Await(s.t, &host.Process, "msg=ready")
 }

@@ -5,6 +5,8 @@ package ego
 import (
 	"encoding/json"
 	"fmt"
+
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 // recoverCluster kills two nodes, and starts a new epoch of the cluster on node a. It recovers from the surviving node b and from a's
@@ -25,5 +27,5 @@ func (s *site) recoverCluster(lost []*process, survivor string) {
 		s.t.Fatal(err)
 	}
 	s.runClaviger(append(approve, "--statement", view.SHA256, "--key", "operator.key")...)
-	s.awaitLog(a, "msg=ready")
+	harness.Await(s.t, &a.Process, "msg=ready")
 }

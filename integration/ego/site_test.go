@@ -24,10 +24,10 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 // The programs on the simulator. The function runtime is the one that 'claviger fn init' writes into new projects.
@@ -42,9 +42,6 @@ const (
 	quoteTime = 20 * time.Millisecond
 	diskTime  = 30 * time.Millisecond
 )
-
-// waitTimeout bounds each wait. It does not test speed, and only ends a test that hangs.
-const waitTimeout = 2 * time.Minute
 
 // site is the operator's working directory, together with the enclaves that mount its subdirectories.
 type site struct {
@@ -85,12 +82,7 @@ func newSite(t *testing.T) *site {
 	server := httptest.NewServer(intel)
 	t.Cleanup(server.Close)
 	s.pccs = server.URL
-	base, mark, err := nodetest.Ports(1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302, 304, 305, 401, 402, 403, 404)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { mark.Close() })
-	s.base = base
+	s.base = harness.Ports(t, 1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302, 304, 305, 401, 402, 403, 404)
 	der, err := x509.MarshalPKIXPublicKey(s.world.Root().Key)
 	if err != nil {
 		t.Fatal(err)
@@ -125,7 +117,7 @@ func (s *site) readFile(name string) string {
 // runClaviger runs the command line outside of any enclave.
 func (s *site) runClaviger(args ...string) string {
 	s.t.Helper()
-	cmd := exec.CommandContext(s.t.Context(), executable(s.t, "claviger"), args...)
+	cmd := exec.CommandContext(s.t.Context(), harness.Command(s.t, "claviger"), args...)
 	var errs bytes.Buffer
 	cmd.Dir, cmd.Stderr = s.dir, &errs
 	out, err := cmd.Output()
@@ -140,7 +132,7 @@ func (s *site) runClaviger(args ...string) string {
 func (s *site) startDaemon(name string, image sim.Image, disk time.Duration, ready string, args ...string) *process {
 	s.t.Helper()
 	p := s.startOn(name, image, host{mounts: map[string]string{"/data": s.pathOf(name)}, syncDelay: disk}, args...)
-	s.awaitLog(p, ready)
+	harness.Await(s.t, &p.Process, ready)
 	return p
 }
 
@@ -159,13 +151,13 @@ func (s *site) startOn(name string, image sim.Image, h host, args ...string) *pr
 	p := startGuest(s.t, h, args...)
 	p.name = name
 	s.running = append(s.running, p)
-	s.t.Cleanup(func() {
-		p.Kill() // a program in EGo cannot handle a gentler signal
+	s.t.Cleanup(func() { // runs after Supervise has killed the guest
 		if s.t.Failed() {
 			r := p.guest.awaitResult()
-			s.t.Logf("%s ended with at most %d threads, %v; log:\n%s", name, r.threads, r.fault, p.Output())
+			s.t.Logf("%s had at most %d threads; emulator fault: %v", name, r.threads, r.fault)
 		}
 	})
+	harness.Supervise(s.t, name, &p.Process)
 	return p
 }
 
@@ -173,21 +165,13 @@ func (s *site) startOn(name string, image sim.Image, h host, args ...string) *pr
 func startGuest(t *testing.T, h host, args ...string) *process {
 	t.Helper()
 	p := new(process)
-	p.Cmd = exec.Command(cmp.Or(h.program, executable(t, "egoguest")), args...)
+	p.Cmd = exec.Command(cmp.Or(h.program, buildGuest(t, guestTags)), args...)
 	err := p.StartWith(func() (err error) {
 		p.guest, err = launchGuest(t, p.Cmd, h)
 		return err
 	})
 	skipOrFail(t, err, p.Output())
 	return p
-}
-
-// awaitLog waits until the log of a guest contains text.
-func (s *site) awaitLog(p *process, text string) {
-	s.t.Helper()
-	if err := p.Await(waitTimeout, text); err != nil {
-		s.t.Fatalf("%s: %v", p.name, err)
-	}
 }
 
 // killEnclave ends an enclave as kill -9 of EGo's host process does, and records its threads and its refused calls.
@@ -254,7 +238,7 @@ func (s *site) bootstrapCluster() *process {
 		s.t.Fatal(err)
 	}
 	s.runClaviger(append(approve, "--cluster-id", view.ClusterID, "--key", "operator.key")...)
-	s.awaitLog(a, "msg=ready")
+	harness.Await(s.t, &a.Process, "msg=ready")
 	s.writeFile("cluster.json", s.readFile("a/cluster.json"))
 	return a
 }

@@ -9,7 +9,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -108,7 +107,7 @@ func TestTranslatedHostileCode(t *testing.T) {
 		export function divisionByZero() { return 1n / 0n }
 		export function endless() { kv.delete("collect"); for (;;); }`
 	// These calls must end for a reason other than their deadline, however slow the machine is.
-	g := startScript(t, executable(t, "egoguest"), true, true, source)
+	g := startScript(t, buildGuest(t, guestTags), true, true, source)
 	for function, want := range map[string]string{
 		"recursion": "call stack", "parser": "recurs", "memory": "memory", "division": "[true,0,true]", "divisionByZero": "RangeError",
 	} {
@@ -120,7 +119,7 @@ func TestTranslatedHostileCode(t *testing.T) {
 		t.Errorf("after the hostile calls, deep() = %s, want 1500", got)
 	}
 
-	g = startScript(t, executable(t, "egoguest"), true, true, "--deadline", "5s", source)
+	g = startScript(t, buildGuest(t, guestTags), true, true, "--deadline", "5s", source)
 	// A garbage collection stops all goroutines, so it finishes before the deadline only if the loop yields.
 	if first, second := g.callFunction("endless"), g.readLine(); first != "collected" || !strings.Contains(second, "time") {
 		t.Errorf("an endless loop printed %q and then %q, want a garbage collection and then a timeout", first, second)
@@ -136,11 +135,8 @@ var tasks string
 // BenchmarkJavaScript compares the processor time of five tasks in three processes, which take turns: interpreted and translated under
 // EGo's limits, and compiled by wazero outside. Each ratio is a median, and has the compiler's time as 1.
 func BenchmarkJavaScript(b *testing.B) {
-	translated := startScript(b, executable(b, "egoguest"), true, true, tasks)
-	if err := binaries.compileGuest("untranslated", "ego"); err != nil {
-		b.Fatal(err)
-	}
-	untranslated := filepath.Join(binaries.dir, "untranslated")
+	translated := startScript(b, buildGuest(b, guestTags), true, true, tasks)
+	untranslated := buildGuest(b, "ego")
 	interpreter := startScript(b, untranslated, true, false, tasks)
 	compiler := startScript(b, untranslated, false, false, "--compile", tasks)
 	for _, task := range []string{"json", "sort", "regexp", "strings", "numeric"} {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 var (
@@ -31,12 +32,9 @@ type workstation struct {
 func newWorkstation(t *testing.T) *workstation {
 	t.Helper()
 	w := &workstation{site: newSite(t)}
-	checkout, err := filepath.Abs("../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	path := []string{filepath.Join(checkout, "integration/ego/testdata/tools"), filepath.Dir(executable(t, "claviger")), os.Getenv("PATH")}
-	w.env = append(os.Environ(), "PATH="+strings.Join(path, ":"), "SITE="+w.dir, "CHECKOUT="+checkout, "EGOGUEST="+executable(t, "egoguest"),
+	checkout := harness.Checkout()
+	path := []string{filepath.Join(checkout, "integration/ego/testdata/tools"), harness.CommandDir(t, "claviger"), os.Getenv("PATH")}
+	w.env = append(os.Environ(), "PATH="+strings.Join(path, ":"), "SITE="+w.dir, "CHECKOUT="+checkout, "EGOGUEST="+buildGuest(t, guestTags),
 		"CLAVIGER_SIM="+w.pathOf("world.json"), "CLAVIGER_CLUSTER=")
 	w.writeFile("shell-state", "")
 
@@ -135,7 +133,7 @@ func (w *workstation) startNodes() (nodes []*process) {
 		machine, args := w.requestedStart(server, nodeImage)
 		w.writeFile("servers/"+server+rootFile, w.readFile("root.pem"))
 		node := w.startOn(server, nodeImage, machine, append([]string{"node", "--root", rootFile, "--door", w.addressAt(101 + i)}, args...)...)
-		w.awaitLog(node, "management API")
+		harness.Await(w.t, &node.Process, "management API")
 		nodes = append(nodes, node)
 	}
 	return nodes
@@ -145,7 +143,7 @@ func (w *workstation) startNodes() (nodes []*process) {
 func (w *workstation) runProgram(server string) (output string, err error) {
 	w.t.Helper()
 	machine, args := w.requestedStart(server, ordersImage)
-	for name, value := range map[string]string{"CLAVIGER_PCCS": w.pccs, "CLAVIGER_WAIT": waitTimeout.String()} {
+	for name, value := range map[string]string{"CLAVIGER_PCCS": w.pccs, "CLAVIGER_WAIT": harness.Timeout.String()} {
 		if !slices.Contains(w.signedSettings(ordersImage).Env, declaredVariable{Name: name, FromHost: true}) {
 			w.t.Fatalf("the project's enclave.json does not take %s from the host", name)
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 const checkout = "../.."
@@ -97,8 +98,7 @@ func buildSimulatedCommand(t *testing.T, command, version string) string {
 	return makeOnce(t, name, func() {
 		values := strings.NewReplacer("WORLD", strconv.Quote(readFile(t, cachedWorld(t))), "VERSION", strconv.Quote(version))
 		writeFile(t, name+".go", values.Replace(readFile(t, "testdata/simulated.go.txt")))
-		added, err := filepath.Abs(filepath.Join(checkout, "cmd", command, "simulated_machine.go"))
-		must(t, err)
+		added := harness.Checkout("cmd", command, "simulated_machine.go")
 		overlay, err := json.Marshal(map[string]any{"Replace": map[string]string{added: name + ".go"}})
 		must(t, err)
 		writeFile(t, name+".json", string(overlay))
@@ -106,12 +106,15 @@ func buildSimulatedCommand(t *testing.T, command, version string) string {
 	})
 }
 
+// goBuild builds a command that can run in an image. The build is reproducible, so that unchanged sources find their cached image.
 func goBuild(t *testing.T, command, out string, flags ...string) {
 	t.Helper()
-	args := append([]string{"build", "-C", checkout, "-trimpath", "-buildvcs=false", "-ldflags=-w", "-o", out}, flags...)
-	cmd := exec.Command("go", append(args, "./cmd/"+command)...)
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	runOnHost(t, cmd)
+	program := harness.Program{
+		Package: "./cmd/" + command,
+		Flags:   append([]string{"-trimpath", "-buildvcs=false"}, flags...),
+		Env:     []string{"CGO_ENABLED=0"},
+	}
+	must(t, program.Build(out))
 }
 
 // recipe is a profile of deploy/image with its inputs.

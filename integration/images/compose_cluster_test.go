@@ -16,7 +16,7 @@ const (
 
 // replaceDevCluster puts a cluster of one real node in the place of 'claviger dev', which has no snapshots.
 func (c *composeSite) replaceDevCluster() {
-	c.cluster.stop()
+	c.cluster.Kill()
 	// The approver's key stays, because the development image names it as a reader of the logs.
 	c.runScript(`find claviger-dev -mindepth 1 ! -name dev-approver ! -name dev-approver.pub -delete
 		install -m600 "$CLAVIGER_SIM" claviger-dev/world.json`)
@@ -37,7 +37,7 @@ func (c *composeSite) startEmptyNode(machine string) {
 // restoreCluster loses the node with its disk, and restores a snapshot on another machine.
 func (c *composeSite) restoreCluster() {
 	c.runCommand("claviger cluster snapshot ../lab ../last.zip")
-	c.cluster.stop()
+	c.cluster.Kill()
 	c.startEmptyNode("second")
 	mustFind(c.t, c.runCommand("claviger cluster restore ../lab ../last.zip --share-key ../share.key --yes"+devOperator), `(RESTORED)`)
 	c.runAfter(typesYes, "claviger repair dev/notes --confirm --cluster ../lab/cluster.json"+devApprover)

@@ -101,8 +101,7 @@ func (m *machine) expectInShell(command, want string) {
 func (m *machine) powerOff() {
 	m.typeIn("poweroff\n")
 	m.waitFor(`reboot: Power down`)
-	<-m.ended
-	must(m.t, m.err)
+	must(m.t, m.Wait())
 }
 
 // expectNote checks the counter from Redis and the row from PostgreSQL.

@@ -12,32 +12,30 @@ import (
 	"testing"
 	"time"
 
+	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // firstRunBlocks returns the shell blocks of docs/how-to/google.md, in their order.
-func firstRunBlocks(t *testing.T) (blocks []string) {
+func firstRunBlocks(t *testing.T) []string {
 	t.Helper()
-	for _, block := range codeBlock.FindAllStringSubmatch(readPage(t, "how-to/google.md"), -1) {
-		if block[1] == "sh" {
-			blocks = append(blocks, block[2])
-		}
-	}
-	return blocks
+	return markdowntest.Code(readPage(t, "how-to/google.md"), "sh")
 }
 
 // Every command in the Google guide is tested. Tests run only its shell blocks, so the other blocks may contain only gcloud commands.
 func TestFirstRunLeavesNoCommandOut(t *testing.T) {
 	page := readPage(t, "how-to/google.md")
-	for _, block := range codeBlock.FindAllStringSubmatch(page, -1) {
-		for line := range strings.Lines(block[2]) {
-			if block[1] != "sh" && (!strings.HasPrefix(line, "gcloud ") || strings.Contains(line, "--command")) {
+	prose := page
+	for _, block := range markdowntest.Blocks(page) {
+		prose = strings.Replace(prose, page[block.Start:block.End], "", 1)
+		for line := range strings.Lines(block.Text) {
+			if block.Language != "sh" && (!strings.HasPrefix(line, "gcloud ") || strings.Contains(line, "--command")) {
 				t.Errorf("no test runs %q", line)
 			}
 		}
 	}
 	blocks := firstRunBlocks(t)
-	for _, inline := range regexp.MustCompile("`((?:claviger|deploy/)[^`]*)`").FindAllStringSubmatch(codeBlock.ReplaceAllString(page, ""), -1) {
+	for _, inline := range regexp.MustCompile("`((?:claviger|deploy/)[^`]*)`").FindAllStringSubmatch(prose, -1) {
 		if !strings.Contains(strings.Join(blocks, ""), inline[1]) {
 			t.Errorf("no test runs %q", inline[1])
 		}

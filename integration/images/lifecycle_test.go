@@ -169,7 +169,7 @@ func (w *lifecycle) updateNodes() {
 	requests := w.startScript(fmt.Sprintf(steadyRequests, w.key))
 	prometheus := w.startScript("exec prometheus --config.file production/prometheus/scrape.yaml --storage.tsdb.path metrics --web.listen-address 127.0.0.1:9090")
 	w.retryScript(`curl --silent 'http://127.0.0.1:9090/api/v1/query?query=sum(claviger_ready)' | grep -F ',"3"]'`)
-	prometheus.stop()
+	prometheus.Kill()
 	w.runCommand(commandsOf(w.t, "how-to/recovery.md", "Take a snapshot")[0])
 
 	w.pinSimulatedNode("production/registers.json", "2")
@@ -182,8 +182,8 @@ func (w *lifecycle) updateNodes() {
 		w.bootAgain(slot)
 	}
 	apply.waitFor(clusterMatches)
-	<-apply.ended
-	w.addToTranscript("$ %s\n%s", commands[1], apply.output())
+	<-apply.Done()
+	w.addToTranscript("$ %s\n%s", commands[1], apply.Output())
 
 	w.nodes["b"].cutPower()
 	w.bootEmpty("b", "kds-d")

@@ -120,7 +120,7 @@ func (m *machine) listDevices(tap, mac string) []string {
 }
 
 // readConsole returns what the first serial port has printed.
-func (m *machine) readConsole() string { return m.output() }
+func (m *machine) readConsole() string { return m.Output() }
 
 // typeIn writes to the first serial port.
 func (m *machine) typeIn(text string) {
@@ -134,14 +134,14 @@ func (m *machine) sendBreak() { m.runInMonitor("chardev-send-break serial0") }
 func (m *machine) timeSinceBoot() time.Duration { return time.Since(m.began).Round(time.Second) }
 
 // cutPower ends the machine at once. The disks lose what its kernel has not written.
-func (m *machine) cutPower() { m.stop() }
+func (m *machine) cutPower() { m.Kill() }
 
 // shutDown presses the power button, as a cloud does, and waits until the machine is off.
 func (m *machine) shutDown() {
 	m.t.Helper()
 	m.runInMonitor("system_powerdown")
 	select {
-	case <-m.ended:
+	case <-m.Done():
 	case <-time.After(2 * time.Minute):
 		m.t.Fatalf("%s ignores the power button; the consoles are in %s", m.hardware.name, m.site.logFolder())
 	}

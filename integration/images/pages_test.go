@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
 // How 'cluster approve' and 'cluster apply' print a cluster's id.
@@ -17,9 +19,6 @@ const (
 
 // typesYes is a prelude that confirms a plan and a statement.
 const typesYes = `exec <<<$'yes\nyes'`
-
-// codeBlock matches a Markdown code block. Its groups are the language and the text.
-var codeBlock = regexp.MustCompile("(?s)```(\\w*)\n(.*?)```")
 
 func readPage(t *testing.T, name string) string {
 	t.Helper()
@@ -32,11 +31,11 @@ func commandsOf(t *testing.T, page, heading string) []string {
 	_, section, _ := strings.Cut(readPage(t, page), "# "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n##")
 	var commands []string
-	for _, block := range codeBlock.FindAllStringSubmatch(section, -1) {
-		if block[1] == "yaml" {
+	for _, block := range markdowntest.Blocks(section) {
+		if block.Language == "yaml" {
 			continue
 		}
-		for line := range strings.Lines(regexp.MustCompile(`\\\n *`).ReplaceAllString(block[2], "")) {
+		for line := range strings.Lines(regexp.MustCompile(`\\\n *`).ReplaceAllString(block.Text, "")) {
 			line, _, _ = strings.Cut(line, " # ")
 			if line = strings.TrimSpace(line); line != "" {
 				commands = append(commands, line)

@@ -3,16 +3,16 @@
 package images
 
 import (
-	"bytes"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
 const (
@@ -22,56 +22,36 @@ const (
 
 // process is a program that ends with its test at the latest.
 type process struct {
-	t     *testing.T
-	cmd   *exec.Cmd
-	out   lockedBuffer
-	ended chan struct{}
-	err   error // set before ended is closed
+	processtest.Process
+	t *testing.T
 }
 
 // startProcess runs cmd in a process group of its own. If log is not empty, that file gets a copy of the output.
+// Unlike harness.Start, it prints nothing after a failure, because a test starts many processes.
 func startProcess(t *testing.T, cmd *exec.Cmd, log string) *process {
 	t.Helper()
-	p := &process{t: t, cmd: cmd, ended: make(chan struct{})}
-	cmd.Stdout = &p.out
+	p := &process{t: t}
+	p.Cmd = cmd
+	logFile := io.Discard
 	if log != "" {
 		file, err := os.Create(log)
 		must(t, err)
 		t.Cleanup(func() { file.Close() })
-		cmd.Stdout = io.MultiWriter(&p.out, file)
+		logFile = file
 	}
-	cmd.Stderr, cmd.WaitDelay = cmd.Stdout, time.Second
+	cmd.WaitDelay = time.Second
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = new(syscall.SysProcAttr)
 	}
 	cmd.SysProcAttr.Setpgid = true
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL // a timeout of go test runs no cleanup
-	must(t, cmd.Start())
-	go func() {
-		p.err = cmd.Wait()
-		close(p.ended)
-	}()
-	t.Cleanup(p.stop)
+	must(t, p.StartWith(func() error {
+		cmd.Stdout = io.MultiWriter(cmd.Stdout, logFile) // StartWith has set Stdout to the process's own log
+		cmd.Stderr = cmd.Stdout
+		return cmd.Start()
+	}))
+	t.Cleanup(p.Kill)
 	return p
-}
-
-func (p *process) output() string { return p.out.String() }
-
-func (p *process) hasEnded() bool {
-	select {
-	case <-p.ended:
-		return true
-	default:
-		return false
-	}
-}
-
-// stop kills the process and its children.
-func (p *process) stop() {
-	if !p.hasEnded() {
-		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) // it may just have ended
-		<-p.ended
-	}
 }
 
 // waitFor waits until the output matches, and returns the submatches.
@@ -84,7 +64,8 @@ func (p *process) waitWithin(timeout time.Duration, pattern string) []string {
 	p.t.Helper()
 	wanted := regexp.MustCompile(pattern)
 	for began := time.Now(); ; time.Sleep(200 * time.Millisecond) {
-		ended, out := p.hasEnded(), p.output()
+		ended := !p.Lives() // read first, so that the output of an ended process is complete
+		out := p.Output()
 		if found := wanted.FindStringSubmatch(out); found != nil {
 			return found
 		}
@@ -92,24 +73,6 @@ func (p *process) waitWithin(timeout time.Duration, pattern string) []string {
 			p.t.Fatalf("no %q after %v (ended: %v). The output ends with:\n%s", pattern, time.Since(began).Round(time.Second), ended, out[max(0, len(out)-4000):])
 		}
 	}
-}
-
-// lockedBuffer collects the output of a process.
-type lockedBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
 }
 
 func must(t *testing.T, err error) {

@@ -57,7 +57,7 @@ func newSite(t *testing.T, dhcpOptions ...string) *site {
 
 	holder := exec.Command("sleep", "infinity")
 	holder.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS}
-	s.holder = startProcess(t, holder, "").cmd.Process.Pid
+	s.holder = startProcess(t, holder, "").Cmd.Process.Pid
 
 	writeFile(t, filepath.Join(s.private, "names", "hosts"), "127.0.0.1 localhost\n")
 	s.runScript(`
@@ -139,12 +139,12 @@ func (s *site) startScript(script string) *process {
 // tryScript runs a script on the operator's machine, and returns what it printed.
 func (s *site) tryScript(script string) (string, error) {
 	p := s.startScript(script)
-	defer p.stop()
+	defer p.Kill()
 	select {
-	case <-p.ended:
-		return p.output(), p.err
+	case <-p.Done():
+		return p.Output(), p.Wait()
 	case <-time.After(commandTimeout):
-		return p.output(), context.DeadlineExceeded
+		return p.Output(), context.DeadlineExceeded
 	}
 }
 

@@ -46,8 +46,8 @@ func startTPM(t *testing.T, dir, bank string) *tpm {
 				t.Cleanup(func() { conn.Close() })
 				return conn
 			}
-			if swtpm.hasEnded() || time.Since(began) > time.Minute {
-				t.Fatalf("swtpm: %v\n%s", err, swtpm.output())
+			if !swtpm.Lives() || time.Since(began) > time.Minute {
+				t.Fatalf("swtpm: %v\n%s", err, swtpm.Output())
 			}
 		}
 	}
