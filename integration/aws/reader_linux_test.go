@@ -3,8 +3,6 @@ package aws
 import (
 	"errors"
 	"fmt"
-	"io"
-	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -16,14 +14,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/registry"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
-	"github.com/claviger/claviger/internal/testing/firmwaretest"
+	"github.com/claviger/claviger/internal/testing/imagetest"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -63,12 +57,8 @@ func newReader(t *testing.T) *reader {
 	r.runAside(fmt.Sprintf("source=%q programs=%q\n%s", source, programs, prepareHome))
 	mirror := fmt.Appendf(nil, "provider_installation {\n  filesystem_mirror { path = %q }\n}\n", tools+"/providers")
 	must(t, os.WriteFile(r.home+"/.tofurc", mirror, 0o600))
-	must(t, os.WriteFile(r.home+"/template.efi", firmwaretest.Program([]firmwaretest.Section{
-		{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257 ####")},
-		{Name: ".cmdline", Data: []byte("quiet")},
-		{Name: ".linux", Data: []byte(readFile(t, checkout+"/attest/measure/testdata/boot/app.efi"))},
-		{Name: ".initrd", Data: []byte(strings.Repeat("H", 64))}, // see testdata/reader/sudo
-	}...), 0o600))
+	template := imagetest.UnifiedKernel(t, "quiet", strings.Repeat("H", 64)) // see testdata/reader/sudo
+	must(t, os.WriteFile(r.home+"/template.efi", template, 0o600))
 	r.serveRegistry()
 	return r
 }
@@ -89,17 +79,13 @@ func (h handlerTransport) RoundTrip(request *http.Request) (*http.Response, erro
 }
 
 func (r *reader) serveRegistry() {
-	handler := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
+	handler := imagetest.NewRegistry()
 	listener := r.hosts[readerAddress].listenTCP(r.t, "127.0.0.1:0")
 	go http.Serve(listener, handler)
-	config := &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}, Config: v1.Config{Cmd: []string{"true"}}}
-	image, err := mutate.ConfigFile(empty.Image, config)
-	must(r.t, err)
+	image := imagetest.NewImage(r.t, v1.Config{Cmd: []string{"true"}})
 	r.runAside(fmt.Sprintf("sed -i 's,^ *image: ,&%s/,' examples/compose/compose.yaml", listener.Addr()))
 	for reference := range strings.FieldsSeq(r.runAside(`awk '$1 == "image:" { print $2 }' examples/compose/compose.yaml`)) {
-		tag, err := name.NewTag(reference)
-		must(r.t, err)
-		must(r.t, remote.Write(tag, image, remote.WithTransport(handlerTransport{handler})))
+		imagetest.Push(r.t, reference, image, remote.WithTransport(handlerTransport{handler}))
 	}
 }
 

@@ -5,8 +5,6 @@ package images
 import (
 	"crypto/sha256"
 	"fmt"
-	"io"
-	"log"
 	"net/http"
 	"net/http/httputil"
 	"os"
@@ -15,13 +13,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/registry"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/claviger/claviger/internal/testing/imagetest"
 )
 
 const webImage = "python:3.13-slim"
@@ -52,7 +48,7 @@ var standIns = map[string]standIn{
 
 // serveRegistry returns the address of a registry that has version 1 of all stand-ins.
 func (s *site) serveRegistry() string {
-	address := s.serveInSite(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	address := s.serveInSite(imagetest.NewRegistry())
 	for tag := range standIns {
 		s.pushImage(address, tag, "1")
 	}
@@ -75,17 +71,14 @@ func (s *site) pushImage(address, tag, version string) {
 	}
 	runOnHost(t, exec.Command("tar", "-C", root, "--sort=name", "--mtime=@0", "-cf", root+".tar", "."))
 
-	built, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}, Config: image.config})
-	must(t, err)
+	var layers []v1.Layer
 	for _, file := range []string{cachedLayer(t, image.debianPackage), root + ".tar"} {
 		layer, err := tarball.LayerFromFile(file)
 		must(t, err)
-		built, err = mutate.AppendLayers(built, layer)
-		must(t, err)
+		layers = append(layers, layer)
 	}
-	reference, err := name.ParseReference(address + "/" + tag)
-	must(t, err)
-	must(t, remote.Write(reference, built, remote.WithTransport(&http.Transport{DialContext: s.dialInSite})))
+	built := imagetest.NewImage(t, image.config, layers...)
+	imagetest.Push(t, address+"/"+tag, built, remote.WithTransport(&http.Transport{DialContext: s.dialInSite}))
 }
 
 // cachedLayer returns the file of a layer with a Debian package. Later runs use it again.

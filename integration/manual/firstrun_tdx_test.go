@@ -4,27 +4,18 @@ package manual
 
 import (
 	"fmt"
-	"io"
-	"log"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/registry"
-	v1 "github.com/google/go-containerregistry/pkg/v1"
-	emptyimage "github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
-
 	"github.com/claviger/claviger/integration/internal/repo"
 	"github.com/claviger/claviger/integration/internal/testcluster"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/imagetest"
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -133,7 +124,7 @@ func newTDXUser(t *testing.T) *newUser {
 	checkout := harness.Checkout()
 	u.aside("claviger sim init sim && mkdir -p bin builder deploy examples dist/image")
 	u.aside(fmt.Sprintf("cp -r %q/deploy/tdx deploy && cp -r %[1]q/examples/compose examples", checkout))
-	u.aside(fmt.Sprintf("sed -i 's,^    image: .*,    image: %s,' examples/compose/compose.yaml", serveEmptyContainerImage(t)))
+	u.aside(fmt.Sprintf("sed -i 's,^    image: .*,    image: %s,' examples/compose/compose.yaml", imagetest.ServeEmptyImage(t)))
 	writeTDXStandIns(u)
 
 	var nodes []string
@@ -150,11 +141,7 @@ func newTDXUser(t *testing.T) *newUser {
 // writeTDXStandIns writes small images and firmware, and the programs that would build images or contact a server.
 func writeTDXStandIns(u *newUser) {
 	for file, initrd := range map[string]string{"dist/image/claviger.efi": "first", "next.efi": "first", "second.efi": "second"} {
-		u.write(file, firmwaretest.Program([]firmwaretest.Section{
-			{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257 ####")},
-			{Name: ".linux", Data: []byte(repo.ReadFile(u.t, "attest/measure/testdata/boot/app.efi"))},
-			{Name: ".initrd", Data: []byte(initrd)},
-		}...))
+		u.write(file, imagetest.UnifiedKernel(u.t, "", initrd))
 	}
 	disk := make([]byte, 1<<16)
 	copy(disk[512:], "EFI PART")
@@ -172,23 +159,4 @@ func writeTDXStandIns(u *newUser) {
 		u.write(program, []byte("#!/bin/sh -e\n"+script+"\n"))
 	}
 	u.aside("chmod +x deploy/release bin/* builder/*")
-}
-
-// serveEmptyContainerImage returns the name of an image in a registry on loopback.
-func serveEmptyContainerImage(t *testing.T) string {
-	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
-	t.Cleanup(server.Close)
-	config := &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}, Config: v1.Config{Cmd: []string{"serve"}}}
-	image, err := mutate.ConfigFile(emptyimage.Image, config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	tag, err := name.NewTag(server.Listener.Addr().String() + "/empty:1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := remote.Write(tag, image); err != nil {
-		t.Fatal(err)
-	}
-	return tag.String()
 }

@@ -106,6 +106,7 @@ var importTable = map[string]rule{
 	"cmd/claviger/internal/gcefirmware": {pure: true, random: true},
 	"internal/testing/firmwaretest":     {pure: true},
 	"internal/testing/processtest":      {},
+	"internal/testing/imagetest":        {may: []string{"internal/testing/firmwaretest", "internal/testing/harness"}},
 	"internal/testing/markdowntest":     {},
 	"internal/testing/harness":          {may: []string{"internal/testing/processtest", "kds/node/nodetest"}},
 	"internal/testing/swtpmtest":        {},

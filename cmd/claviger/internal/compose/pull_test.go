@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -16,7 +15,6 @@ import (
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/registry"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
@@ -25,6 +23,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 
 	"github.com/claviger/claviger/cmd/internal/container"
+	"github.com/claviger/claviger/internal/testing/imagetest"
 )
 
 const privateKey = "-----BEGIN " + "PRIVATE KEY-----\nnot really\n"
@@ -47,7 +46,7 @@ func newRegistry(t *testing.T) *testRegistry {
 	for _, name := range []string{"DOCKER_CONFIG", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"} {
 		t.Setenv(name, r.logins.dir)
 	}
-	handler := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
+	handler := imagetest.NewRegistry()
 	r.server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
 		if filter := r.filter.Load(); filter == nil || !(*filter)(w, request) {
 			handler.ServeHTTP(w, request)
@@ -86,11 +85,7 @@ func newImage(t *testing.T, config v1.Config, keys ...string) v1.Image {
 		must(t, err)
 	}
 	must(t, archive.Close())
-	image, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", Config: config})
-	must(t, err)
-	image, err = mutate.AppendLayers(image, static.NewLayer(layer.Bytes(), types.OCIUncompressedLayer))
-	must(t, err)
-	return image
+	return imagetest.NewImage(t, config, static.NewLayer(layer.Bytes(), types.OCIUncompressedLayer))
 }
 
 func (f *folder) lockAndPull() *Project {

@@ -7,21 +7,13 @@ import (
 	"encoding/pem"
 	"fmt"
 	"io"
-	"log"
 	"log/slog"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 
-	"github.com/google/go-containerregistry/pkg/name"
-	"github.com/google/go-containerregistry/pkg/registry"
-	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"github.com/google/go-containerregistry/pkg/v1/empty"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
-	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
@@ -31,7 +23,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/firmwaretest"
+	"github.com/claviger/claviger/internal/testing/imagetest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
@@ -54,14 +46,13 @@ echo >>"$SITE/builds"
 type publishSite struct {
 	t       *testing.T
 	env     []string
-	image   string // in a local registry
-	kernel  string
+	image   string    // in a local registry
 	answers io.Reader // the next command's standard input; by default it always says yes
 }
 
 func newPublishSite(t *testing.T) *publishSite {
 	testtier.Long(t)
-	s := &publishSite{t: t, kernel: clitest.Read(t, "../../../../attest/measure/testdata/boot/app.efi")}
+	s := &publishSite{t: t}
 	enterFolder(t, tree{
 		"notes/image.conf": "measure = --kind nitro-tpm\nallow = guest.yaml\ntime_servers = ntp.example",
 		"notes/.env":       "PASSWORD=development",
@@ -81,7 +72,7 @@ func newPublishSite(t *testing.T) *publishSite {
 		clitest.Write(t, user+".pub", governtest.New(byte(i+1)).Text())
 	}
 	s.startCluster()
-	s.serveImage()
+	s.image = imagetest.ServeEmptyImage(t)
 	s.writeProject("1", "")
 	return s
 }
@@ -98,27 +89,11 @@ func (s *publishSite) startCluster() {
 	clitest.Write(s.t, "operator", fmt.Sprintf("%x\n", nodes.Operator.Seed()))
 }
 
-func (s *publishSite) serveImage() {
-	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
-	s.t.Cleanup(server.Close)
-	s.image = server.Listener.Addr().String() + "/web:1"
-	image, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", RootFS: v1.RootFS{Type: "layers"}})
-	must(s.t, err)
-	tag, err := name.NewTag(s.image)
-	must(s.t, err)
-	must(s.t, remote.Write(tag, image))
-}
-
 // writeProject writes a version of the Compose file, with further variables, and the image that fakeBuild makes of it.
 func (s *publishSite) writeProject(version, variables string) {
 	const format = "services: {web: {image: '%s', command: [serve, '%s'], environment: ['PASSWORD=${PASSWORD}', %s], x-claviger: {tls: /run/tls}}}\n"
 	clitest.Write(s.t, "notes/compose.yaml", fmt.Sprintf(format, s.image, version, variables))
-	clitest.Write(s.t, "next.efi", string(firmwaretest.Program([]firmwaretest.Section{
-		{Name: ".sdmagic", Data: []byte("#### LoaderInfo: systemd-stub 257 ####")},
-		{Name: ".cmdline", Data: []byte("quiet")},
-		{Name: ".linux", Data: []byte(s.kernel)},
-		{Name: ".initrd", Data: []byte(version)},
-	}...)))
+	clitest.Write(s.t, "next.efi", string(imagetest.UnifiedKernel(s.t, "quiet", version)))
 }
 
 // withFlag adds a flag with its value to a command line, in place of an earlier value.
