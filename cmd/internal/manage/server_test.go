@@ -2,7 +2,6 @@ package manage
 
 import (
 	"bytes"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -15,8 +14,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 type waitingDaemon struct{}
@@ -36,10 +35,7 @@ func failOnError(t *testing.T, err error) {
 
 // startServer returns a client with the setup key.
 func startServer(t *testing.T) (*managetest.Client, *Settings) {
-	port, mark, err := nodetest.Ports(1)
-	failOnError(t, err)
-	t.Cleanup(func() { mark.Close() })
-	admin := managetest.NewClient(t, fmt.Sprint("127.0.0.1:", port+1), nil)
+	admin := managetest.NewClient(t, harness.Address(t), nil)
 	settings := &Settings{Folder: manageapi.Folder(t.TempDir()), Config: "node.yaml", Log: slog.New(slog.DiscardHandler), Extra: []string{manageapi.PublicCertFile, manageapi.PublicKeyFile}}
 	failOnError(t, settings.Claim(admin.Key))
 	server, err := NewServer(waitingDaemon{}, settings, &platform.Place{Root: attest.Root{Simulated: true}}, settings.Log)

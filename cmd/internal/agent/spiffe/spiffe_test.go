@@ -23,6 +23,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/cmd/internal/agent/renewal"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -285,9 +286,8 @@ func TestGoSPIFFE(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	program := t.TempDir() + "/peer"
-	build := exec.CommandContext(t.Context(), "go", "build", "-C", "peer", "-buildvcs=false", "-o", program)
-	build.Stderr = os.Stderr
-	agenttest.Must(0, build.Run())(t)
+	peer := harness.Program{Package: ".", Dir: "peer", Flags: []string{"-buildvcs=false"}}
+	agenttest.Must(0, peer.Build(program))(t)
 	cluster := agenttest.NewCluster(t)
 	shop, billing := newGuest(t, cluster, program, "shop"), newGuest(t, cluster, program, "billing")
 	address, stopServer := shop.startPeer("server", billing.id)

@@ -16,9 +16,9 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 // comparedCase is a request from testdata/beside_vault.txt, with its expected difference from Vault.
@@ -278,11 +278,7 @@ func runVault(t *testing.T) (url string) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		t.Skip("SKIPPED: vault comes from conda-forge, and micromamba has not installed it")
 	}
-	port, reservation, err := nodetest.Ports(0, 1) // Vault's cluster port is the next one after its API port
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { reservation.Close() })
+	port := harness.Ports(t, 0, 1) // Vault's cluster port is the next one after its API port
 	address := fmt.Sprint("127.0.0.1:", port)
 	cmd := exec.CommandContext(t.Context(), "vault", "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+address)
 	out, ended := &readyWriter{ready: make(chan struct{})}, make(chan error, 1)
