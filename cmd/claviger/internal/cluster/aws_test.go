@@ -55,7 +55,7 @@ func TestCeremoniesOnAWSWorkWithADayBetweenSteps(t *testing.T) {
 	s.wantOutput(0, "REHEARSED", "recover run @production --rehearse --on %s", spare)
 
 	for _, m := range []*setupMachine{a, b, c} {
-		m.stop()
+		m.Stop()
 	}
 	for _, m := range []*setupMachine{a, b, c} {
 		m.bootDaemon()

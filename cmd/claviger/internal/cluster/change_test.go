@@ -11,7 +11,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -20,6 +19,9 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -61,7 +63,7 @@ func newRunningCluster(t *testing.T) *runningCluster {
 func (g *runningCluster) keyFile(i int) string { return g.pathOf("op" + string(rune('0'+i)) + ".key") }
 
 // startJoiningNode starts a node that waits for a ticket.
-func (g *runningCluster) startJoiningNode(slot string, log *joinLog) *simcluster.Boot {
+func (g *runningCluster) startJoiningNode(slot string, log *processtest.Log) *simcluster.Boot {
 	g.t.Helper()
 	return g.launchNode(slot, func(config *node.Config) { config.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 }
@@ -83,32 +85,12 @@ func (g *runningCluster) runCluster(code int, args ...string) (stdout, stderr st
 	return g.runClaviger(code, append(append([]string{"cluster"}, args...), "--sim", g.pathOf("world.json"))...)
 }
 
-// joinLog collects the log of a node that waits for a ticket.
-type joinLog struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (h *joinLog) Write(p []byte) (int, error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.b.Write(p)
-}
-
 // awaitJoinCommand returns the arguments of the 'cluster join' command that the node logs.
-func (h *joinLog) awaitJoinCommand(t *testing.T) []string {
+func awaitJoinCommand(t *testing.T, log *processtest.Log) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(`claviger cluster (join --slot \S+ --server [0-9a-f]{64} --platform [0-9a-f]{64})`)
-	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
-		h.mu.Lock()
-		found := pattern.FindStringSubmatch(h.b.String())
-		h.mu.Unlock()
-		if found != nil {
-			return strings.Fields(found[1])
-		}
-	}
-	t.Fatal("the waiting node has not logged a 'cluster join' command")
-	return nil
+	faulttest.Within(t, harness.Timeout, "the node logs a 'cluster join' command", func() bool { return pattern.MatchString(log.String()) })
+	return strings.Fields(pattern.FindStringSubmatch(log.String())[1])
 }
 
 // Operators preview changes and sign them in turn. They admit a node with the command from its log, change the node policy and
@@ -117,9 +99,9 @@ func TestOperatorsChangeACluster(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	g := newRunningCluster(t)
-	log := &joinLog{}
+	log := &processtest.Log{}
 	b := g.startJoiningNode("b", log)
-	join := log.awaitJoinCommand(t)
+	join := awaitJoinCommand(t, log)
 
 	out, _ := g.runCluster(0, join...)
 	g.wantContains(out, "may take slot b, once", "Nothing was signed", "2 of 3 must sign")

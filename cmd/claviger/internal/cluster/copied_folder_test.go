@@ -20,7 +20,7 @@ func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 	machines := []*setupMachine{s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()}
 	s.bootstrapCluster(machines...)
 	for _, m := range machines {
-		m.stop()
+		m.Stop()
 	}
 
 	// These stand for the archives that 'collect' has copied earlier. The enclave reads them only after it has shares.
@@ -58,7 +58,7 @@ func TestFolderAloneRecoversAfterBootstrapAndAfterRecovery(t *testing.T) {
 	a := s.newMachine("a").bootDaemon()
 	id := s.bootstrapCluster(a)
 	for _, epoch := range []string{"2", "3"} {
-		a.stop()
+		a.Stop()
 		a.disk = t.TempDir()
 		a.bootDaemon()
 		s.wantOutput(0, "waits for shares", "recover run @production --on a")

@@ -5,13 +5,13 @@ import (
 	"context"
 	"encoding/pem"
 	"errors"
+	"io"
 	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
 	"regexp"
-	"sync"
 	"testing"
 
 	"github.com/claviger/claviger/attest"
@@ -29,7 +29,6 @@ import (
 
 // bootWithConfiguredCollateral restarts the node so that it gets collateral only from its configured source, as on hardware.
 func (m *setupMachine) bootWithConfiguredCollateral() {
-	m.stop()
 	open := func(c *platform.Collateral, log *slog.Logger) (p kdsd.Platform, err error) {
 		if c == nil || (!c.Offline && c.URL == "") {
 			return p, errors.New("a test never asks the vendor")
@@ -45,12 +44,10 @@ func (m *setupMachine) bootWithConfiguredCollateral() {
 		}
 		return p, err
 	}
-	ctx, cancel := context.WithCancel(m.fixture.t.Context())
-	var running sync.WaitGroup
-	running.Go(func() {
-		_ = kdsd.Setup(ctx, &cli.Streams{Err: &m.log}, filepath.Join(m.disk, "node.yaml"), &kdsd.ModeFlags{Door: m.setupAddress()}, open)
+	m.Boot(func(ctx context.Context, log io.Writer) int {
+		_ = kdsd.Setup(ctx, &cli.Streams{Err: log}, filepath.Join(m.disk, "node.yaml"), &kdsd.ModeFlags{Door: m.setupAddress()}, open)
+		return 0 // no restart: the first attempt must succeed
 	})
-	m.stop = func() { cancel(); running.Wait() }
 }
 
 func TestNodesRejoinWithStagedCollateral(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -35,9 +36,9 @@ func TestOperatorsAllowMoves(t *testing.T) {
 	out, _ = g.runCluster(0, "operators", "--threshold", "3", "--old-shares")
 	g.wantContains(out, "THE JOIN KEY IS REVOKED")
 
-	log := &joinLog{}
+	log := &processtest.Log{}
 	g.startJoiningNode("b", log)
-	join := strings.Join(log.awaitJoinCommand(t), " ")
+	join := strings.Join(awaitJoinCommand(t, log), " ")
 	out, _ = g.runCluster(0, "status")
 	g.wantContains(out, key+". Moves left: 3", "ALLOW MORE MOVES", "WAITS FOR A TICKET", "claviger cluster "+join)
 

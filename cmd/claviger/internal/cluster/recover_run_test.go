@@ -30,7 +30,7 @@ func TestRehearsalAndRecoveryOverTheNetwork(t *testing.T) {
 	s.wantOutput(1, "LEAVE THAT NODE RUNNING", "recover run @production --on a")
 
 	for _, m := range []*setupMachine{a, b, c} {
-		m.stop()
+		m.Stop()
 	}
 	a.bootDaemon()
 	b.bootDaemon()
@@ -54,8 +54,8 @@ func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
 	a, b, c := s.newMachine("a").bootDaemon(), s.newMachine("b").bootDaemon(), s.newMachine("c").bootDaemon()
 	id := s.bootstrapCluster(a, b, c)
 	// The leader a stops last. Otherwise it could hand over to b, whose first entry as leader might never reach c.
-	b.stop()
-	a.stop()
+	b.Stop()
+	a.Stop()
 	a.bootDaemon()
 	b.bootDaemon()
 	s.wantOutput(1, "--survivor c", "recover run @production --on a")

@@ -38,7 +38,7 @@ func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	if err := syscall.Mount("tmpfs", a.disk, "tmpfs", 0, fmt.Sprint("mode=700,size=", smallDiskSize)); err != nil {
 		t.Skipf("SKIPPED: no small disk can be made here: %v", err)
 	}
-	t.Cleanup(func() { a.stop(); _ = syscall.Unmount(a.disk, syscall.MNT_DETACH) })
+	t.Cleanup(func() { a.Stop(); _ = syscall.Unmount(a.disk, syscall.MNT_DETACH) })
 
 	// The setup endpoint opens on a full disk, and each step of a bootstrap reports the cause of its failure.
 	makeRoom := a.fillDisk()

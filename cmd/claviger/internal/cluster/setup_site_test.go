@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -21,7 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/kds/node/nodetest"
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 // setupFixture has the operators' folder, and machines that run 'clavigerd-sim --setup' in this process.
@@ -35,29 +34,11 @@ type setupFixture struct {
 
 // setupMachine has a disk, and an address that outlasts a restart.
 type setupMachine struct {
+	*harness.Daemon
 	fixture    *setupFixture
 	name, disk string
 	image      string // version
 	port       int    // for peers
-	log        lockedBuffer
-	stop       func()
-}
-
-type lockedBuffer struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
 }
 
 func newSetupFixture(t *testing.T) *setupFixture {
@@ -123,18 +104,9 @@ func (s *setupFixture) jsonField(name, format string, values ...any) string {
 // newMachine returns a machine with an empty disk, which is off.
 func (s *setupFixture) newMachine(name string) *setupMachine {
 	s.t.Helper()
-	base, mark, err := nodetest.Ports(1, 1+apiAbove, 1+adminAbove, 1+manageapi.ManagementAbove)
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	m := &setupMachine{fixture: s, name: name, disk: s.t.TempDir(), image: "1", port: base + 1, stop: func() {}}
-	s.t.Cleanup(func() {
-		m.stop()
-		if s.t.Failed() {
-			s.t.Logf("log of %s:\n%s", name, &m.log)
-		}
-		mark.Close()
-	})
+	base := harness.Ports(s.t, 1, 1+apiAbove, 1+adminAbove, 1+manageapi.ManagementAbove)
+	m := &setupMachine{fixture: s, name: name, disk: s.t.TempDir(), image: "1", port: base + 1}
+	m.Daemon = harness.NewDaemon(s.t, name)
 	return m
 }
 
@@ -142,19 +114,13 @@ func (m *setupMachine) String() string { return hostPort("127.0.0.1", m.port) }
 
 func (m *setupMachine) setupAddress() string { return hostPort("127.0.0.1", m.port+apiAbove) }
 
-// bootDaemon ends the daemon, if it runs, and starts it. As an image's init does, it starts the daemon again after exit code 1.
+// bootDaemon starts or restarts the daemon, and does not wait for it.
 func (m *setupMachine) bootDaemon() *setupMachine {
-	m.stop()
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
 	args := []string{"--setup", filepath.Join(m.disk, nodeFile), "--door", m.setupAddress()}
 	env := []string{"CLAVIGER_SIM=" + m.fixture.pathOf("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + m.image, "CLAVIGER_SIM_KIND=" + m.fixture.kind}
-	running.Go(func() {
-		for simnode.Run(ctx, args, env, nil, io.Discard, &m.log) == 1 && ctx.Err() == nil {
-			<-time.After(pollInterval)
-		}
+	m.Boot(func(ctx context.Context, log io.Writer) int {
+		return simnode.Run(ctx, args, env, nil, io.Discard, log)
 	})
-	m.stop = func() { cancel(); running.Wait() }
 	return m
 }
 

@@ -37,7 +37,7 @@ func TestClusterIsBootstrappedAndJoinedOverTheNetwork(t *testing.T) {
 	// The first node rejoins by itself after a restart. A node with an empty disk needs 'setup' again.
 	a.bootDaemon()
 	s.runCluster(0, "status --cluster @production/cluster.json --wait 3 --timeout 2m")
-	c.stop()
+	c.Stop()
 	c.disk = t.TempDir()
 	c.bootDaemon()
 	s.wantOutput(0, "3 nodes vote", "setup @production")
