@@ -130,9 +130,8 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	})
 
 	rejoin := func() {
-		before := len(c.log.String())
 		c.bootDaemon()
-		l.waitUntil("c to serve", func() bool { return strings.Contains(c.log.String()[before:], "the setup endpoint is closed") })
+		must(t, c.Await("the setup endpoint is closed"))
 		l.wantOutput(0, "", "cluster status --cluster @production/cluster.json --wait 3 --timeout 2m")
 	}
 	must(t, clusterspec.Write(c.disk, "setup.pub", []byte(l.newKey("other.key"))))
@@ -142,7 +141,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 	rejoin()
 	l.wantOutput(1, "does not accept your management key", signedApply)
 	l.wantOutput(1, "does not accept your management key", "cluster setup @production")
-	c.stop()
+	c.Stop()
 	l.wantOutput(1, "permanently gone", signedApply)
 	var silent net.Listener
 	var err error
@@ -194,7 +193,7 @@ func TestManagementKeysAreReplacedEvenWhenLost(t *testing.T) {
 	})
 	l.wantOutput(0, "3 nodes vote", signedApply)
 	for _, slot := range []string{"a", "b", "c"} {
-		l.vms[slot].stop()
+		l.vms[slot].Stop()
 	}
 	l.vms["d"].eraseDisk().bootDaemon()
 	l.wantOutput(0, "3 nodes vote", apply)

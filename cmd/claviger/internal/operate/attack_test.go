@@ -4,6 +4,7 @@ package operate
 
 import (
 	"errors"
+	"io"
 	"os"
 	"regexp"
 	"slices"
@@ -24,7 +25,7 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a")
 	a := &applier{yes: true, operatorKeys: []string{l.pathOf("alice.key"), l.pathOf("bob.key")}}
-	a.Site = cluster.Site{Streams: &cli.Streams{Out: &output{}, Err: &output{}}, Sim: l.pathOf("world.json"), Timeout: 2 * time.Minute}
+	a.Site = cluster.Site{Streams: &cli.Streams{Out: io.Discard, Err: io.Discard}, Sim: l.pathOf("world.json"), Timeout: 2 * time.Minute}
 	must(t, a.loadFolder(l.pathOf("production")))
 	p, err := a.makePlan(t.Context(), true)
 	must(t, err)

@@ -3,7 +3,6 @@
 package operate
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -25,7 +23,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/kds/node/nodetest"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
 var run = clitest.Program(Command, cluster.ReportCommand, key.Command, dev.SimCommand)
@@ -57,35 +56,24 @@ type deployment struct {
 	unmanagedImage string // this version has its management API on a port that the commands do not use
 }
 
+// vm is a simulated machine. Its disk and its addresses survive a restart.
 type vm struct {
+	*harness.Daemon
 	deployment *deployment
 	name, disk string
-	port       int
-	log        output
-	daemon     func(ctx context.Context, image string) (again bool)
-	stop       func()
+	port       int // for peers
+	program    func(ctx context.Context, image string, log io.Writer) (exitCode int)
 }
 
-// output is a buffer for several goroutines. It passes each write to watch.
-type output struct {
-	mu    sync.Mutex
-	text  bytes.Buffer
+// watchedLog passes each write to watch before it records it.
+type watchedLog struct {
+	processtest.Log
 	watch func(string)
 }
 
-func (o *output) Write(p []byte) (int, error) {
-	if o.watch != nil {
-		o.watch(string(p))
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.Write(p)
-}
-
-func (o *output) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.text.String()
+func (w *watchedLog) Write(p []byte) (int, error) {
+	w.watch(string(p))
+	return w.Log.Write(p)
 }
 
 func newDeployment(t *testing.T) *deployment {
@@ -129,7 +117,7 @@ func (l *deployment) tryCommand(ctx context.Context, line string) (int, string) 
 			args[i] = l.pathOf(name)
 		}
 	}
-	out := &output{watch: func(text string) {
+	out := &watchedLog{watch: func(text string) {
 		if m := restartRequest.FindStringSubmatch(text); m != nil {
 			l.onHook()
 			l.restarts = append(l.restarts, m[1])
@@ -163,29 +151,23 @@ func (l *deployment) mustMatch(text, pattern string) string {
 
 // newVM returns a key node with an empty disk, which is off.
 func (l *deployment) newVM(name string) *vm {
-	base, mark, err := nodetest.Ports(1, 2, 101, 201, 401)
-	must(l.t, err)
-	m := &vm{deployment: l, name: name, disk: l.t.TempDir(), port: base + 1, stop: func() {}}
-	m.daemon = func(ctx context.Context, image string) bool {
+	base := harness.Ports(l.t, 1, 2, 101, 201, 401)
+	m := &vm{deployment: l, name: name, disk: l.t.TempDir(), port: base + 1}
+	m.Daemon = harness.NewDaemon(l.t, name)
+	m.program = func(ctx context.Context, image string, log io.Writer) int {
 		management := m.addressAt(400)
 		if image == l.unmanagedImage {
 			management = m.addressAt(1)
 		}
 		return simnode.Run(ctx, []string{"--setup", filepath.Join(m.disk, "node.yaml"), "--door", m.addressAt(100), "--management", management},
-			[]string{"CLAVIGER_SIM=" + l.pathOf("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + image}, nil, io.Discard, &m.log) == 1
+			[]string{"CLAVIGER_SIM=" + l.pathOf("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + image}, nil, io.Discard, log)
 	}
 	l.vms[name] = m
-	l.t.Cleanup(func() {
-		m.stop()
-		if l.t.Failed() {
-			text := m.log.String()
-			l.t.Logf("end of the log of %s:\n%s", name, text[max(0, len(text)-1500):])
-		}
-		mark.Close()
-	})
 	return m
 }
 
+// addressAt returns the address at an offset from the peer port: 100 is the API and the setup endpoint, 200 the admin listener, and
+// 400 the management API. Tests use 1 as a spare port.
 func (m *vm) addressAt(above int) string { return fmt.Sprint("127.0.0.1:", m.port+above) }
 
 func (m *vm) readFile(name string) string {
@@ -194,22 +176,16 @@ func (m *vm) readFile(name string) string {
 
 // bootDaemon restarts the daemon, and returns when its management API listens.
 func (m *vm) bootDaemon() *vm {
-	m.stop()
-	ctx, cancel := context.WithCancel(context.Background())
-	image, before := m.deployment.image, len(m.log.String())
-	var running sync.WaitGroup
-	running.Go(func() {
-		for m.daemon(ctx, image) && ctx.Err() == nil {
-			<-time.After(pollInterval)
-		}
-	})
-	m.stop = func() { cancel(); running.Wait() }
-	m.deployment.waitUntil("the management API of "+m.name, func() bool { return strings.Contains(m.log.String()[before:], "management API") })
+	image := m.deployment.image
+	m.Boot(func(ctx context.Context, log io.Writer) int { return m.program(ctx, image, log) })
+	if err := m.Await("management API"); err != nil {
+		m.deployment.t.Error(err) // not Fatal, because a hook's output arrives in another goroutine
+	}
 	return m
 }
 
 func (m *vm) eraseDisk() *vm {
-	m.stop()
+	m.Stop()
 	must(m.deployment.t, os.RemoveAll(m.disk))
 	must(m.deployment.t, os.Mkdir(m.disk, 0o700))
 	return m

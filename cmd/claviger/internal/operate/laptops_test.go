@@ -148,7 +148,7 @@ func TestSnapshotOfTheLastSurvivorIsRestoredFromTwoClones(t *testing.T) {
 	l := newCluster(t, "a", "b")
 	key := l.deriveKey()
 	l.cloneFolder()
-	l.vms["b"].stop()
+	l.vms["b"].Stop()
 	l.wantOutput(1, "may lack the latest changes", "cluster snapshot @laptop @last.zip --allow-missing-shares")
 	l.replaceMachines("a", "b")
 	l.mergeClones()

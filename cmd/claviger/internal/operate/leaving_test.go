@@ -15,7 +15,7 @@ func TestApplyWarnsThatGuestsKeepOldAddresses(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	old := l.vms["c"]
-	old.stop()
+	old.Stop()
 	replacement := l.newVM("c2").bootDaemon()
 	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["c"] = replacement.addressAt(0) })
 

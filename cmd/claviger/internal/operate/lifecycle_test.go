@@ -17,6 +17,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -48,11 +49,10 @@ func (l *deployment) requestKeys(want string) (stop func()) {
 
 // checkPrometheus starts Prometheus with the generated configuration, and waits until it reports this number of ready machines.
 func (l *deployment) checkPrometheus(ready int) {
-	address := l.newVM("prometheus").addressAt(0)
+	address := fmt.Sprint("127.0.0.1:", harness.Port(l.t))
 	cmd := exec.Command("prometheus", "--config.file", l.pathOf("production/prometheus/scrape.yaml"), "--storage.tsdb.path", l.t.TempDir(), "--web.listen-address", address)
-	cmd.Stderr = &l.vms["prometheus"].log
-	must(l.t, cmd.Start())
-	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+	prometheus := harness.Start(l.t, "prometheus", cmd)
+	defer prometheus.Kill()
 	l.waitUntil("Prometheus", func() bool {
 		answer, err := http.Get("http://" + address + "/api/v1/query?query=sum(claviger_ready)")
 		if err != nil {
@@ -108,7 +108,7 @@ func TestUpdateReplaceAndRestoreUnderLoad(t *testing.T) {
 	l.wantOutput(0, "policy-3", apply+" --key @bob.key")
 	l.wantRestarts("a b c")
 
-	l.vms["b"].stop()
+	l.vms["b"].Stop()
 	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["b"] = l.newVM("b2").bootDaemon().addressAt(0) })
 	l.wantOutput(0, "3 nodes vote", apply)
 	l.wantRestarts("")

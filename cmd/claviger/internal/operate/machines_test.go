@@ -28,16 +28,25 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
+func exitCodeOf(err error) int {
+	if err != nil {
+		return 1
+	}
+	return 0
+}
+
 func (l *deployment) newFunctionHost(name string) *vm {
 	m := l.newVM(name)
-	m.daemon = func(ctx context.Context, image string) bool {
-		return fnd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: &m.log}, filepath.Join(m.disk, "fn.yaml"), m.addressAt(100), func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
+	m.program = func(ctx context.Context, image string, log io.Writer) int {
+		err := fnd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: log}, filepath.Join(m.disk, "fn.yaml"), m.addressAt(100), func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
 			place, err := (&simworld.Config{World: l.pathOf("world.json"), Machine: name, Image: image}).Start(".", simworld.RuntimeImage)
 			return fnd.Platform{Place: place}, err
-		}) != nil
+		})
+		return exitCodeOf(err)
 	}
 	return m.bootDaemon()
 }
@@ -188,11 +197,12 @@ func TestOfflineNodeIsBootstrappedWithTheOperatorsCollateral(t *testing.T) {
 	evidence, err := place.Evidence(t.Context(), [64]byte{})
 	must(t, err)
 	place.Collateral = openDirectory(a.disk + "/collateral").Collateral
-	a.daemon = func(ctx context.Context, _ string) bool {
-		return kdsd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: &a.log}, a.disk+"/node.yaml", &kdsd.ModeFlags{Door: a.addressAt(100)},
+	a.program = func(ctx context.Context, _ string, log io.Writer) int {
+		err := kdsd.Setup(ctx, &cli.Streams{Out: io.Discard, Err: log}, a.disk+"/node.yaml", &kdsd.ModeFlags{Door: a.addressAt(100)},
 			func(*platform.Collateral, *slog.Logger) (kdsd.Platform, error) {
 				return kdsd.Platform{Place: place}, nil
-			}) != nil
+			})
+		return exitCodeOf(err)
 	}
 	init := l.initLine() + " --expected @registers.json --node " + a.bootDaemon().addressAt(0)
 	l.wantOutput(1, "claviger collateral fetch", init)
@@ -227,14 +237,14 @@ func TestLogsAreEscapedAndFollowed(t *testing.T) {
 	l.wantOutput(1, "has no management key yet", "cluster logs @production b")
 	l.wantOutput(0, "its log", "report --cluster @production/cluster.json --setup-key @production/setup.key")
 
-	var out output
+	var out processtest.Log
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan int, 1)
 	go func() {
 		ended <- run(ctx, []string{"cluster", "logs", l.pathOf("production"), "a", "-f"}, nil, nil, &out, &out)
 	}()
 	l.waitUntil("the first lines", func() bool { return strings.Contains(out.String(), "bootstrapped a cluster") })
-	a.stop()
+	a.Stop()
 	logs, _ := filepath.Glob(a.disk + "/log/*.log")
 	name := "log/" + filepath.Base(logs[len(logs)-1])
 	must(t, clusterspec.Write(a.disk, name, []byte(a.readFile(name)+"\x1b[2Jfrom the host\n")))

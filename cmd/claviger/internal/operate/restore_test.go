@@ -121,7 +121,7 @@ func TestRestoreFromDisksLosesNothing(t *testing.T) {
 	l.wantOutput(0, "", "cluster snapshot @production @monday.zip")
 	key := l.deriveKey()
 	for _, slot := range []string{"a", "b", "c"} {
-		l.vms[slot].stop()
+		l.vms[slot].Stop()
 	}
 	l.vms["a"].bootDaemon()
 	l.vms["b"].bootDaemon()

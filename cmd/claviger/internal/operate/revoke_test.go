@@ -62,7 +62,7 @@ func TestKeysAreRevokedWithoutLeaseOrQuorum(t *testing.T) {
 		l.wantOutput(0, "", strings.Replace(printed, "MACHINE", "a --tail 1", 1))
 	}
 
-	l.vms["b"].stop()
+	l.vms["b"].Stop()
 	l.editSpec(func(s *clusterspec.Spec) {
 		s.Access = map[string]clusterspec.Grant{"new": {Key: l.newKey("new.key"), Role: "admin"}}
 		s.TimeServers = []string{"127.0.0.1:1123"}
@@ -86,7 +86,7 @@ func TestRepeatedRunRemembersAnIncompleteRevocation(t *testing.T) {
 	})
 	l.wantOutput(0, "grant admin to carol", apply)
 
-	host.stop()
+	host.Stop()
 	l.editSpec(func(s *clusterspec.Spec) { delete(s.Access, "carol") })
 	for range 2 { // a run that only waits for signatures would exit with 0
 		l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
@@ -129,7 +129,7 @@ func TestInterruptedRevocationIsRemembered(t *testing.T) {
 	if err := run.run(ctx); !errors.Is(err, context.Canceled) {
 		t.Fatalf("the run was not interrupted: %v", err)
 	}
-	host.stop()
+	host.Stop()
 	l.wantOutput(1, "THE REVOCATION IS INCOMPLETE", apply+" --new-join-key")
 }
 
@@ -162,7 +162,7 @@ func TestGuessedClusterYAMLErasesNoTimeServers(t *testing.T) {
 	for _, name := range []string{"cluster.json", "setup.key", "a/node.yaml", "b/node.yaml"} {
 		must(t, clusterspec.Write(l.pathOf("outdated"), name, []byte(l.readFile("production/"+name))))
 	}
-	l.vms["b"].stop()
+	l.vms["b"].Stop()
 	l.waitUntil("the loss of the quorum", func() bool {
 		code, _ := l.tryCommand(t.Context(), "cluster apply @outdated --dry-run --timeout 4s")
 		return code == 1 // with a quorum, the folder is refused as wrong usage
@@ -196,14 +196,14 @@ func TestReplacedMachineDoesNotTakeItsSlotBack(t *testing.T) {
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	old := l.vms["c"]
-	old.stop()
+	old.Stop()
 	replacement := l.newVM("c2").bootDaemon()
 	l.editSpec(func(s *clusterspec.Spec) { s.Nodes["c"] = replacement.addressAt(0) })
 	l.wantOutput(0, "leaves the machine at "+old.addressAt(100), apply)
 
-	replacement.stop()
+	replacement.Stop()
 	old.bootDaemon()
-	l.waitUntil("the leader's refusal", func() bool { return strings.Contains(old.log.String(), "if this machine was replaced") })
+	l.waitUntil("the leader's refusal", func() bool { return strings.Contains(old.Log.String(), "if this machine was replaced") })
 }
 
 // A second boot of slot b is admitted, but waits for its vote: with c down, the quorum needs the vote of the first boot.
@@ -212,7 +212,7 @@ func TestOrderDoesNotStopAnAdmittedNode(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
-	l.vms["c"].stop()
+	l.vms["c"].Stop()
 	first, second := l.vms["b"], l.newVM("b2")
 	second.name = first.name // the same physical machine, so that it needs no ticket
 	second.bootDaemon()
@@ -220,7 +220,7 @@ func TestOrderDoesNotStopAnAdmittedNode(t *testing.T) {
 	order := manageapi.Order{Start: manageapi.Joining, Config: []byte(ports.Replace(first.readFile("node.yaml"))), Cluster: []byte(first.readFile("cluster.json"))}
 	endpoint := cluster.NewRemote(second.addressAt(100), l.openApplier().keys[0])
 	must(t, endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool)))
-	l.waitUntil("the admission", func() bool { return strings.Contains(second.log.String(), "the configuration has changed") })
+	l.waitUntil("the admission", func() bool { return strings.Contains(second.Log.String(), "the configuration has changed") })
 
 	err := endpoint.Call(t.Context(), manageapi.OrderPath, order, new(bool))
 	if err == nil || !strings.Contains(err.Error(), "may already vote") {

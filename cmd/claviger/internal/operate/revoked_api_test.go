@@ -12,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/adminapi"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -82,7 +83,7 @@ func (s *revokedSite) serveAPI(key string) *apiServer {
 		"--key", s.pathOf(key), "--listen", "127.0.0.1:0", "--token-file", s.pathOf("api.token"),
 	}
 	printed, stdout := io.Pipe()
-	var stderr output
+	var stderr processtest.Log
 	go func() {
 		defer stdout.Close()
 		clitest.Program(adminapi.Command)(s.t.Context(), args, nil, strings.NewReader(""), stdout, &stderr)

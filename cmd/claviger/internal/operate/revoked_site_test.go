@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -132,7 +133,7 @@ func (s *revokedSite) runCommand(line string) commandOutcome {
 	}
 	env := []string{"CLAVIGER_SIM=" + s.pathOf("world.json"), "CLAVIGER_CLUSTER=" + s.pathOf("production/cluster.json"), "HOME=" + s.dir}
 	program := clitest.Program(Command, key.Command, policy.Command, repair.Command, secret.Command)
-	var stdout, stderr output
+	var stdout, stderr processtest.Log
 	code := program(s.t.Context(), args, env, strings.NewReader(""), &stdout, &stderr)
 	all := strings.ReplaceAll(stderr.String()+stdout.String(), s.dir+"/", "")
 	s.t.Logf("$ claviger %.300s\n%.4000s", line, all)
