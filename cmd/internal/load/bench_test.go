@@ -92,7 +92,7 @@ func (s *site) waitUntil(what string, done func() bool) {
 	s.Helper()
 	for start := time.Now(); !done(); time.Sleep(20 * time.Millisecond) {
 		if time.Since(start) > waitTimeout {
-			s.Fatalf("%s did not happen\n%s", what, s.nodes[0].Tail())
+			s.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -27,6 +26,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -47,6 +47,8 @@ const (
 	apiPorts    = 101 // above the first port of 'claviger sim init'
 	adminPorts  = 201
 )
+
+func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 // site is a cluster of three processes, with the clients and policies of the simulated workloads.
 type site struct {
@@ -74,17 +76,14 @@ func must[T any](v T, err error) T {
 
 // newSite writes the nodes' configurations, with further lines.
 func newSite(t testing.TB, settings string) *site {
-	s := &site{TB: t, dir: filepath.Join(t.TempDir(), "site"), bin: *binaries, port: findPorts()}
-	run := func(name string, args ...string) {
-		if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", name, err, out)
-		}
-	}
+	s := &site{TB: t, dir: filepath.Join(t.TempDir(), "site"), bin: *binaries, port: reservePorts(t)}
 	if s.bin == "" {
-		s.bin = t.TempDir()
-		run("go", "build", "-o", s.bin, "../../claviger", "../../clavigerd-sim")
+		s.bin = harness.CommandDir(t, "claviger", "clavigerd-sim")
 	}
-	run(filepath.Join(s.bin, "claviger"), "sim", "init", s.dir, "--port", strconv.Itoa(s.port))
+	simInit := exec.Command(filepath.Join(s.bin, "claviger"), "sim", "init", s.dir, "--port", strconv.Itoa(s.port))
+	if out, err := simInit.CombinedOutput(); err != nil {
+		t.Fatalf("claviger sim init: %v\n%s", err, out)
+	}
 	for _, slot := range slots {
 		text := strings.Replace(string(must(os.ReadFile(s.pathOf(slot+".yaml")))), "archive: bolt", "archive: file", 1)
 		panicOnError(os.WriteFile(s.pathOf(slot+".yaml"), []byte(text+"\n"+settings), 0o600))
@@ -93,17 +92,9 @@ func newSite(t testing.TB, settings string) *site {
 	return s
 }
 
-// findPorts searches below the ephemeral ports, so that no client takes the port of a restarting node.
-func findPorts() int {
-	port := 10000 + rand.N(10000)
-	for i := range 12 {
-		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port+i/3*100+i%3+1))
-		if err != nil {
-			return findPorts()
-		}
-		l.Close()
-	}
-	return port
+// reservePorts reserves the ports that 'claviger sim init' derives from its base port, and returns that base.
+func reservePorts(t testing.TB) int {
+	return harness.Ports(t, 1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302, 303)
 }
 
 func (s *site) pathOf(name string) string { return filepath.Join(s.dir, name) }
@@ -111,13 +102,11 @@ func (s *site) pathOf(name string) string { return filepath.Join(s.dir, name) }
 func (s *site) apiAddress(node int) string { return fmt.Sprint("127.0.0.1:", s.port+apiPorts+node) }
 
 func (s *site) startNode(node int, flags ...string) {
-	p := &processtest.Process{Cmd: exec.Command(filepath.Join(s.bin, "clavigerd-sim"), append(flags, s.pathOf(slots[node]+".yaml"))...)}
-	p.Cmd.Env = append(os.Environ(), "CLAVIGER_SIM="+s.pathOf("world.json"))
-	p.Cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	panicOnError(p.Start())
-	s.Cleanup(p.Kill)
-	s.nodes[node] = p
-	panicOnError(p.Await(waitTimeout, "msg=ready"))
+	cmd := exec.Command(filepath.Join(s.bin, "clavigerd-sim"), append(flags, s.pathOf(slots[node]+".yaml"))...)
+	cmd.Env = append(os.Environ(), "CLAVIGER_SIM="+s.pathOf("world.json"))
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	s.nodes[node] = harness.Start(s, "node "+slots[node], cmd)
+	harness.Await(s, s.nodes[node], "msg=ready")
 }
 
 // bootstrapCluster starts the nodes, and creates the policies.
