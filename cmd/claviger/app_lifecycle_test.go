@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -59,10 +60,7 @@ func (d *developer) runShell(code int, line string) string {
 func (d *developer) startShell(line, until string) *processtest.Process {
 	d.t.Helper()
 	d.recordCommand("%s", line)
-	p := &processtest.Process{Cmd: d.shellCommand(line)}
-	if err := p.Start(); err != nil {
-		d.t.Fatal(err)
-	}
+	p := harness.Start(d.t, line, d.shellCommand(line))
 	d.t.Cleanup(func() { p.End(syscall.SIGINT) })
 	if err := p.Await(clitest.Patience, until); err != nil && p.Lives() {
 		d.t.Fatalf("wait for the output of %s: %v", line, err)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -25,18 +24,10 @@ import (
 func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	claviger, err := exec.LookPath("claviger")
-	if err != nil {
-		t.Fatal(err)
-	}
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")
 	}
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", filepath.Dir(claviger), "../claviger-fn-sim").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{connect.SimVariable + "=claviger-dev/world.json"}}
-	d.startShell("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	d := newFunctionHostOperator(t)
 	write := func(name, text string) {
 		if err := os.WriteFile(d.pathOf(name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)

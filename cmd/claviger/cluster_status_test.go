@@ -21,8 +21,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/commandtest"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 // runClaviger runs the command line in this process.
@@ -60,11 +60,7 @@ func TestStatusReportsALostQuorum(t *testing.T) {
 		t.Fatalf("status: exit code %d, want 0 and three voters: %s%s", code, out, errs)
 	}
 	// A firewall that hides the API addresses of most members is not reported as a lost quorum.
-	closed, mark, err := nodetest.Port() // reserved, but without a listener
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer mark.Close()
+	closed := harness.Port(t) // reserved, but without a listener
 	var f connect.Flags
 	f.Register(&cli.Streams{Env: env, Err: io.Discard}, pflag.NewFlagSet("", pflag.ContinueOnError))
 	if err := f.Look(t.Context(), func(ctx context.Context, v *connect.View) error {
@@ -122,11 +118,7 @@ func TestWhileOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer open.Close()
-	closed, mark, err := nodetest.Port() // reserved, but without a listener
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer mark.Close()
+	closed := harness.Port(t) // reserved, but without a listener
 	lives, cancel := connect.WhileOpen(t.Context(), open.Addr().String())
 	defer cancel()
 	ends, cancel := connect.WhileOpen(t.Context(), "127.0.0.1:"+strconv.Itoa(closed))
@@ -154,11 +146,7 @@ func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 	if code, _, errs := runClaviger(t, env, "cluster", "status", "--wait", "1"); code != 2 || !strings.Contains(errs, "sim init") {
 		t.Errorf("without a simulator file: exit code %d, want 2 and the advice 'sim init': %s", code, errs)
 	}
-	base, mark, err := nodetest.Ports(dev.SimPorts...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer mark.Close()
+	base := harness.Ports(t, dev.SimPorts...)
 	atPort, port := strconv.Itoa(base), strconv.Itoa(base+1)
 	l, err := net.Listen("tcp", "127.0.0.1:"+port)
 	if err != nil {

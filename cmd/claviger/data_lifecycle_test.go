@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
@@ -229,6 +230,18 @@ var (
 	policyID  = regexp.MustCompile(`POLICY:([0-9a-f]{64})`)
 )
 
+// newFunctionHostOperator starts 'claviger dev', and returns a developer whose shell also has claviger-fn-sim.
+func newFunctionHostOperator(t *testing.T) *developer {
+	t.Helper()
+	path := harness.CommandDir(t, "claviger-fn-sim") + string(os.PathListSeparator) + os.Getenv("PATH")
+	d := &developer{
+		recoverySite: &recoverySite{t: t, dir: t.TempDir()},
+		env:          []string{"PATH=" + path, connect.SimVariable + "=claviger-dev/world.json"},
+	}
+	d.startShell("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	return d
+}
+
 // startFunctionHost starts a function host and returns where it serves. The transcript has the lines of its log that name commands or a policy.
 func (d *developer) startFunctionHost() (p *processtest.Process, url string) {
 	d.t.Helper()
@@ -250,18 +263,10 @@ func (d *developer) startFunctionHost() (p *processtest.Process, url string) {
 func TestFunctionHostKeepsProjectsAcrossBuilds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	claviger, err := exec.LookPath("claviger")
-	if err != nil {
-		t.Fatal(err)
-	}
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")
 	}
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", filepath.Dir(claviger), "../claviger-fn-sim").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{connect.SimVariable + "=claviger-dev/world.json"}}
-	d.startShell("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	d := newFunctionHostOperator(t)
 	if err := os.WriteFile(d.pathOf("fn.yaml"), []byte(hostFile), 0o600); err != nil {
 		t.Fatal(err)
 	}

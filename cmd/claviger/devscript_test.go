@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"testing"
 	"time"
 
 	"filippo.io/age"
@@ -19,7 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
-	"github.com/claviger/claviger/kds/node/nodetest"
+	"github.com/claviger/claviger/internal/testing/harness"
 )
 
 // This file has commands for the scripts in testdata/script. Each comment begins with the arguments. TestScripts has the commands' names.
@@ -35,17 +36,13 @@ func retryUntilSuccess(ts *testscript.TestScript, try func() error) {
 
 // freePort NAME sets a variable to a port that is reserved until the script ends.
 func freePort(ts *testscript.TestScript, _ bool, args []string) {
-	port, mark, err := nodetest.Port()
-	ts.Check(err)
-	ts.Defer(func() { mark.Close() })
+	port := harness.Port(ts.Value("t").(testing.TB))
 	ts.Setenv(args[0], strconv.Itoa(port))
 }
 
 // simPorts NAME is like freePort, for the base port of 'claviger sim init'.
 func simPorts(ts *testscript.TestScript, _ bool, args []string) {
-	base, reservation, err := nodetest.Ports(dev.SimPorts...)
-	ts.Check(err)
-	ts.Defer(func() { reservation.Close() })
+	base := harness.Ports(ts.Value("t").(testing.TB), dev.SimPorts...)
 	ts.Setenv(args[0], strconv.Itoa(base))
 }
 

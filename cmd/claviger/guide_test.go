@@ -3,14 +3,12 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"github.com/rogpeppe/go-internal/testscript"
-)
 
-// shellBlock matches a block of shell commands in a guide.
-var shellBlock = regexp.MustCompile("(?s)```sh\n(.*?)```")
+	"github.com/claviger/claviger/internal/testing/markdowntest"
+)
 
 // extractGuideScript DOC HEADING OUT [OLD NEW]… writes the shell blocks of a guide's section as one shell script. It replaces each OLD
 // by its NEW, for example to use a free port.
@@ -22,11 +20,7 @@ func extractGuideScript(ts *testscript.TestScript, _ bool, args []string) {
 		ts.Fatalf("%s has no heading %q", args[0], args[1])
 	}
 	section, _, _ = strings.Cut(section, "\n##")
-	var b strings.Builder
-	for _, block := range shellBlock.FindAllStringSubmatch(section, -1) {
-		b.WriteString(block[1])
-	}
-	script := b.String()
+	script := markdowntest.Script(section)
 	for pair := args[3:]; len(pair) > 1; pair = pair[2:] {
 		if !strings.Contains(script, pair[0]) {
 			ts.Fatalf("the guide's commands do not contain %q", pair[0])

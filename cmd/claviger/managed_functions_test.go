@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -25,17 +24,18 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
-// runDaemonUntilStop runs a daemon in this process, at most until the test ends.
-func runDaemonUntilStop(t *testing.T, daemon func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	running.Go(func() { daemon(ctx) })
-	t.Cleanup(running.Wait)
-	return func() { cancel(); running.Wait() }
+// runDaemonOnce runs a daemon in this process, and does not restart it after a failure.
+func runDaemonOnce(t *testing.T, name string, run func(ctx context.Context, log io.Writer)) *harness.Daemon {
+	daemon := harness.NewDaemon(t, name)
+	daemon.Boot(func(ctx context.Context, log io.Writer) int {
+		run(ctx, log)
+		return 0
+	})
+	return daemon
 }
 
 // A function host is claimed, configured, backed up and restored through its management API.
@@ -44,11 +44,7 @@ func runDaemonUntilStop(t *testing.T, daemon func(context.Context)) (stop func()
 // starts would keep a closed listener open between its fork and its exec.
 func TestManagedFunctionHost(t *testing.T) {
 	testtier.Long(t)
-	port, mark, err := nodetest.Ports(append([]int{303}, dev.SimPorts...)...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer mark.Close()
+	port := harness.Ports(t, append([]int{303}, dev.SimPorts...)...)
 	dir, address := t.TempDir(), fmt.Sprint("127.0.0.1:", port+303)
 	world := dir + "/site/world.json"
 	claviger := func(code int, text, line string) string { // @ stands for dir
@@ -61,8 +57,8 @@ func TestManagedFunctionHost(t *testing.T) {
 		return out.String()
 	}
 	claviger(0, "", fmt.Sprint("sim init @site --port ", port))
-	runDaemonUntilStop(t, func(ctx context.Context) {
-		simnode.Run(ctx, []string{"--genesis", dir + "/site/a.yaml"}, nil, nil, io.Discard, io.Discard)
+	runDaemonOnce(t, "node a", func(ctx context.Context, log io.Writer) {
+		simnode.Run(ctx, []string{"--genesis", dir + "/site/a.yaml"}, nil, nil, io.Discard, log)
 	})
 	claviger(0, "", "cluster status --wait 1")
 	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, 32))
@@ -74,12 +70,13 @@ func TestManagedFunctionHost(t *testing.T) {
 	}
 	boot := func(name string) (stop func()) {
 		defer admin.Await(manageapi.StatusPath, manageapi.KindFunctions)
-		return runDaemonUntilStop(t, func(ctx context.Context) {
-			_ = fnd.Setup(ctx, &cli.Streams{Err: t.Output()}, filepath.Join(dir, name, "fn.yaml"), address, func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
+		host := runDaemonOnce(t, "function host "+name, func(ctx context.Context, log io.Writer) {
+			_ = fnd.Setup(ctx, &cli.Streams{Err: log}, filepath.Join(dir, name, "fn.yaml"), address, func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
 				place, err := (&simworld.Config{World: world, Machine: name}).Start(dir, simworld.RuntimeImage)
 				return fnd.Platform{Place: place, Code: engine.KeptCode()}, err
 			})
 		})
+		return host.Stop
 	}
 	const claim = "POST " + manageapi.OrderPath
 

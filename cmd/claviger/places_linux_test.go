@@ -12,11 +12,12 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
+	"github.com/claviger/claviger/internal/testing/markdowntest"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
-	stepBlock        = regexp.MustCompile("(?s)```(?:sh|yaml)\n(.*?)```")
 	stepComment      = regexp.MustCompile(` +# .*`)
 	hereConstraint   = regexp.MustCompile(`(?m)^(?:constraint +|In the node policy:\n)((?:SNP|TD|NITROTPM):.*)$`)
 	hereAllow        = regexp.MustCompile(`In a policy:\n((?:.+\n)+)`)
@@ -36,8 +37,8 @@ func TestFirstKeyOnEachPlatform(t *testing.T) {
 		t.Fatal(err)
 	}
 	var blocks []string
-	for _, found := range stepBlock.FindAllStringSubmatch(string(page), -1) {
-		blocks = append(blocks, strings.TrimSpace(stepComment.ReplaceAllString(found[1], "")))
+	for _, block := range markdowntest.Code(string(page), "sh", "yaml") {
+		blocks = append(blocks, strings.TrimSpace(stepComment.ReplaceAllString(block, "")))
 	}
 	if len(blocks) != 7 {
 		t.Fatalf("the page has %d code blocks, want 7", len(blocks))
@@ -98,17 +99,12 @@ func obtainFirstKey(t *testing.T, place string, blocks []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ports := unusedPorts(t, 3)
+	ports := []int{harness.Port(t), harness.Port(t), harness.Port(t)}
 	first.writeFile(nodeFile, strings.NewReplacer(
 		":7101", fmt.Sprint(":", ports[0]), ":7201", fmt.Sprint(":", ports[1]), ":7301", fmt.Sprint(":", ports[2]),
 	).Replace(redirected(string(written))))
 
-	node := first.startShell(first.onFakeVM(startNode), "genesis-statement.json")
-	defer func() {
-		if t.Failed() {
-			t.Log(node.Output())
-		}
-	}()
+	first.startShell(first.onFakeVM(startNode), "genesis-statement.json")
 	first.writeFile("root.pem", certificatePEM(world.PKI().RootCertificate()))
 	read, sign, _ := strings.Cut(approve, "\n")
 	id := first.extractValue(printedClusterID, first.runShell(0, read+" --root root.pem"))

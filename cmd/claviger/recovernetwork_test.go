@@ -18,23 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
-
-// unusedPorts are ports that nobody else uses until the test ends, also while nothing listens on them: a killed node's port
-// must be there when it starts again.
-func unusedPorts(t testing.TB, n int) (ports []int) {
-	t.Helper()
-	for range n {
-		port, mark, err := nodetest.Port()
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { mark.Close() })
-		ports = append(ports, port)
-	}
-	return ports
-}
 
 // forkLeader partitions the leader under load, kills it once it has an entry that no other node has, and returns its slot.
 func (s *recoverySite) forkLeader() string {

@@ -15,13 +15,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
-	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/processtest"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -51,9 +51,8 @@ func newRecoverySite(t *testing.T) *recoverySite {
 	if err := collateral.WriteRoot(s.pathOf("root.pem"), world.Root()); err != nil {
 		t.Fatal(err)
 	}
-	free := unusedPorts(t, 15)
-	for i, slot := range []string{"a", "b", "c", "d", "e"} {
-		s.ports[slot] = [3]int(free[3*i:])
+	for _, slot := range []string{"a", "b", "c", "d", "e"} {
+		s.ports[slot] = [3]int{harness.Port(t), harness.Port(t), harness.Port(t)}
 		s.relay[slot] = newRelay(t, s.ports[slot][0])
 	}
 	return s
@@ -127,13 +126,9 @@ func readOperatorFile(name string) (string, error) {
 // startNode runs a node until it is killed.
 func (s *recoverySite) startNode(slot string, flags ...string) {
 	s.t.Helper()
-	p := &processtest.Process{Cmd: exec.Command("clavigerd-sim", append(flags, slot+".yaml")...)}
-	p.Cmd.Dir = s.dir
-	if err := p.Start(); err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(p.Kill)
-	s.procs[slot] = p
+	cmd := exec.Command("clavigerd-sim", append(flags, slot+".yaml")...) // TestMain provides this command without a build
+	cmd.Dir = s.dir
+	s.procs[slot] = harness.Start(s.t, "node "+slot, cmd)
 }
 
 // killNodes ends every node, as a loss of power would.
@@ -145,17 +140,7 @@ func (s *recoverySite) killNodes() {
 
 func (s *recoverySite) waitUntil(what string, done func() bool) {
 	s.t.Helper()
-	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); time.Sleep(20 * time.Millisecond) {
-		if done() {
-			return
-		}
-	}
-	logs := ""
-	for slot, p := range s.procs {
-		log := p.Output()
-		logs += slot + ": " + log[max(0, len(log)-800):] + "\n"
-	}
-	s.t.Fatalf("timed out waiting for: %s\n%s", what, logs)
+	faulttest.Within(s.t, harness.Timeout, what, done)
 }
 
 func (s *recoverySite) awaitFile(file string) {

@@ -7,7 +7,6 @@ import (
 	"io"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/claviger/claviger/attest"
@@ -17,8 +16,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
-	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
 type writtenReport struct {
@@ -57,12 +56,8 @@ func expectedFlag(t *testing.T, name string, value []byte) string {
 
 // freeNode returns an address at which nobody listens, as --node takes it, and that of its setup endpoint.
 // It reserves all ports that 'cluster init' derives from that address.
-func freeNode(t *testing.T) (node, door string) {
-	port, mark, err := nodetest.Ports(0, clusterspec.APIAbove, clusterspec.AdminAbove, manageapi.ManagementAbove)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { mark.Close() })
+func freeNode(t *testing.T) (node, setupAddress string) {
+	port := harness.Ports(t, 0, clusterspec.APIAbove, clusterspec.AdminAbove, manageapi.ManagementAbove)
 	return fmt.Sprint("127.0.0.1:", port), fmt.Sprint("127.0.0.1:", port+clusterspec.APIAbove)
 }
 
@@ -95,14 +90,18 @@ func TestReportOfACluster(t *testing.T) {
 	reportOf(t, env, []string{"--node", fmt.Sprint("127.0.0.1:", port-100)}, "specify it with --cluster")
 }
 
-// doorWatch tells when a node's log says that its door is open.
-type doorWatch struct{ opened func() }
-
-func (w doorWatch) Write(line []byte) (int, error) {
-	if strings.Contains(string(line), "the setup endpoint is listening") {
-		w.opened()
+// startWaitingNode starts a simulated node with an empty disk, waits for its setup endpoint, and returns its address for --node.
+func startWaitingNode(t *testing.T, env []string) string {
+	t.Helper()
+	address, setupAddress := freeNode(t)
+	args := []string{"--setup", filepath.Join(t.TempDir(), "node.yaml"), "--door", setupAddress}
+	node := runDaemonOnce(t, "node a", func(ctx context.Context, log io.Writer) {
+		simnode.Run(ctx, args, env, nil, io.Discard, log)
+	})
+	if err := node.Await("the setup endpoint is listening"); err != nil {
+		t.Fatal(err)
 	}
-	return len(line), nil
+	return address
 }
 
 func TestReportAfterAFailedBootstrap(t *testing.T) {
@@ -114,16 +113,8 @@ func TestReportAfterAFailedBootstrap(t *testing.T) {
 		t.Fatal(err)
 	}
 	env := []string{connect.SimVariable + "=" + world, "CLAVIGER_MACHINE=a", "CLAVIGER_SIM_KIND=tdx"}
-	node, door := freeNode(t)
+	node := startWaitingNode(t, env)
 	dead, _ := freeNode(t)
-	starting, started := context.WithTimeout(t.Context(), clitest.Patience)
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
-	running.Go(func() {
-		defer started()
-		simnode.Run(t.Context(), []string{"--setup", filepath.Join(dir, "node.yaml"), "--door", door}, env, nil, io.Discard, doorWatch{started})
-	})
-	<-starting.Done()
 
 	const waits = `is not serving, and reports that it is "waiting"`
 	r := reportOf(t, env, []string{"--node", node, "--node", dead, "--cluster", filepath.Join(dir, "none.json")}, "does not exist", waits, "nothing answers on this port")

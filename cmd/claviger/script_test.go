@@ -31,6 +31,7 @@ import (
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/download"
 	"github.com/claviger/claviger/internal/python/pythontest"
+	"github.com/claviger/claviger/internal/testing/harness"
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
@@ -41,8 +42,13 @@ func TestMain(m *testing.M) {
 		testtier.AtOnce(4)
 		debug.SetGCPercent(400) // thousands of short commands run in this process, and spend half their time on garbage
 	}
-	testscript.Main(m, commands)
+	testscript.Main(harnessedTests{m}, commands)
 }
+
+// harnessedTests makes testscript.Main call harness.Run, but only when this binary runs the tests and not one of the commands.
+type harnessedTests struct{ m *testing.M }
+
+func (h harnessedTests) Run() int { return harness.Run(h.m) }
 
 // TestScripts runs the scripts in testdata/script, which use the command line with valid and invalid input.
 func TestScripts(t *testing.T) {

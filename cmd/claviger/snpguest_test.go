@@ -3,11 +3,9 @@ package main
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/internal/testing/testtier"
@@ -20,12 +18,7 @@ func TestPolicyInAnSNPGuest(t *testing.T) {
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")
 	}
-	host := filepath.Join(t.TempDir(), "claviger-fn-sim")
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", host, "../claviger-fn-sim").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	d := &developer{recoverySite: &recoverySite{t: t, dir: t.TempDir()}, env: []string{connect.SimVariable + "=claviger-dev/world.json"}}
-	d.startShell("claviger dev --functions 127.0.0.1:0 --public 127.0.0.1:0", "Interrupt to stop")
+	d := newFunctionHostOperator(t)
 	d.runShell(0, "ssh-keygen -q -t ed25519 -N '' -f alice")
 	d.runShell(0, "claviger cluster team ops --member alice.pub --key claviger-dev/dev-operator.key")
 	d.runShell(0, "claviger sim quote --machine epyc --image web --kind snp --out web.bin")
@@ -46,7 +39,7 @@ func TestPolicyInAnSNPGuest(t *testing.T) {
 	if err := os.WriteFile(d.pathOf("fn.yaml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out := d.startShell(host+" fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this exact build") {
+	if out := d.startShell("claviger-fn-sim fn.yaml", "msg=ready").Output(); !hostReady.MatchString(out) || strings.Contains(out, "only this exact build") {
 		t.Errorf("the function host is not ready, or binds its data to one build: %s", out)
 	}
 }

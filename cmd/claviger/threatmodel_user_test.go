@@ -1,21 +1,17 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 	"github.com/claviger/claviger/policy"
@@ -187,16 +183,6 @@ func (u *guideUser) saveSimulatedMeasurements(names []string) (file string) {
 
 // startNode returns the address of a simulated node that waits for its setup.
 func (u *guideUser) startNode() string {
-	address, setupAddress := freeNode(u.t)
 	env := append([]string{"CLAVIGER_MACHINE=a", "CLAVIGER_SIM_KIND=" + u.kind}, u.env...)
-	args := []string{"--setup", filepath.Join(u.t.TempDir(), "node.yaml"), "--door", setupAddress}
-	starting, started := context.WithTimeout(u.t.Context(), clitest.Patience)
-	var running sync.WaitGroup
-	u.t.Cleanup(running.Wait)
-	running.Go(func() {
-		defer started()
-		simnode.Run(u.t.Context(), args, env, nil, io.Discard, doorWatch{started})
-	})
-	<-starting.Done()
-	return address
+	return startWaitingNode(u.t, env)
 }
