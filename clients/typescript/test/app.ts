@@ -1,4 +1,4 @@
-// What the client does with an enclave app, and with a host that misbehaves. It runs in Node and in browsers:
+// Tests the client against an enclave app and a malicious host. It runs in Node and in browsers, started by
 // integration/typescript/app_test.go.
 
 import { DhkemP256HkdfSha256, DhkemX25519HkdfSha256 } from '@hpke/core';
@@ -14,7 +14,7 @@ export interface Setting {
 }
 
 export async function run({ policy: fixed, vectors }: Setting, site: string): Promise<{ checks: number; failed: string[] }> {
-	/** Lets days pass for the apps, and returns their time. */
+	/** Advances the apps' clock by some days, and returns the new time. */
 	const clock = async (days: number) => Number(await (await fetch(`${site}/app/clock?days=${days}`)).text()), now = await clock(0);
 	const failed: string[] = [], policy = { ...fixed, now: () => new Date(now) }, url = `${site}/app/enclave/`, text = (raw: Uint8Array) => new TextDecoder().decode(raw);
 	let checks = 0;
@@ -32,7 +32,7 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 		const app = await App.at(`${url}${kind}`, policy);
 		check(`a call ${kind}`, text(await app.call('echo', 'héllo')) === 'héllo', '');
 		const big = new Uint8Array(300_000).map((_, i) => i % 251), back = await app.call('echo', big);
-		check(`a large one ${kind}`, back.length === big.length && back.every((b, i) => b === big[i]), back.length);
+		check(`a large call ${kind}`, back.length === big.length && back.every((b, i) => b === big[i]), back.length);
 	}
 	/** Sends messages of these lengths, and returns the sizes that the host sees. */
 	const sizesWith = async (padding: Padding | undefined, ...lengths: number[]) => {
@@ -76,20 +76,20 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	} });
 	await rotating.call('add', 'a');
 	await fetch(`${url}rotating/rotate`);
-	check('a letter to the older key', await outcome(rotating.call('add', 'b')) === 'ab' && proofs === 1, proofs);
-	check('the next one goes to the newest', await outcome(rotating.call('add', 'c')) === 'abc' && proofs === 2, proofs);
+	check('a message to the older key', await outcome(rotating.call('add', 'b')) === 'ab' && proofs === 1, proofs);
+	check('the next message uses the newest key', await outcome(rotating.call('add', 'c')) === 'abc' && proofs === 2, proofs);
 	await fetch(`${url}rotating/rotate`);
 	await fetch(`${url}rotating/retire`);
-	check('a letter to a retired key', await outcome(rotating.call('add', 'd')) === 'abcd' && proofs === 3, proofs);
+	check('a message to a retired key', await outcome(rotating.call('add', 'd')) === 'abcd' && proofs === 3, proofs);
 
 	const app = await App.at(url, policy);
 	const many = await Promise.all(Array.from({ length: 10 }, (_, i) => app.call('echo', `call ${i}`)));
-	check('at once', many.every((b, i) => text(b) === `call ${i}`), many.map(text));
+	check('concurrent calls', many.every((b, i) => text(b) === `call ${i}`), many.map(text));
 	await refused('a refusal', 'refused', app.call('deny', ''));
 	check('after a refusal', text(await app.call('echo', 'again')) === 'again', '');
-	// A refusal for the topic or the time is not noted, so the host can deliver the letter later.
-	await refused('no topic', 'topic', app.send('nothing', ''), true);
-	await refused('no second letter while the first cannot be given up', 'topic', app.send('nothing', ''));
+	// A refusal for the topic or the time is not recorded, so the host can still deliver the message later.
+	await refused('an unknown topic', 'topic', app.send('nothing', ''), true);
+	await refused('no second message while the first cannot be cancelled', 'topic', app.send('nothing', ''));
 	let ahead = 0;
 	const hasty = await App.at(url, { ...fixed, now: () => new Date(now + ahead) });
 	ahead = 5 * 86_400_000;
@@ -97,9 +97,9 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	ahead = 0;
 	check('the clock is set right', await outcome(hasty.call('echo', 'x')) === 'x', '');
 	const id = await app.send('later', 'a question'), post = await app.next();
-	check('a post that comes later', post.answers === id && text(post.body) === 'an answer' && post.topic === 'later', post);
+	check('an asynchronous response', post.answers === id && text(post.body) === 'an answer' && post.topic === 'later', post);
 
-	// A host that loses answers: the enclave takes each message once.
+	// The host drops responses. The enclave must process each message exactly once.
 	const losing = (times: number): typeof fetch => async (to, init) => {
 		const response = await fetch(to, init);
 		if (init?.method !== 'POST' || times-- <= 0) return response;
@@ -109,16 +109,16 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	check('answers get lost', text(await lost.call('count', '')) === '1' && text(await lost.call('count', '')) === '2', '');
 	const down = await App.at(url, policy, { fetch: losing(4) });
 	await outcome(down.call('count', ''));
-	check('a letter that was taken in spite of errors', text(await down.call('count', '')) === '2', '');
+	check('a message that was processed despite errors', text(await down.call('count', '')) === '2', '');
 
-	// A host that changes what it carries.
+	// The host tampers with responses.
 	const changing = (change: (raw: Uint8Array<ArrayBuffer>) => Uint8Array<ArrayBuffer>): typeof fetch => async (to, init) => {
 		const response = await fetch(to, init);
 		return init?.method === 'POST' ? new Response(change(new Uint8Array(await response.arrayBuffer()))) : response;
 	};
 	let first: Uint8Array<ArrayBuffer> | undefined;
 	const forgeries: [string, (raw: Uint8Array<ArrayBuffer>) => Uint8Array<ArrayBuffer>][] = [
-		['a changed answer', (raw) => raw.map((b, i) => i === raw.length - 20 ? b ^ 1 : b)], ['a short one', (raw) => raw.subarray(0, raw.length - 1)], ['none', () => new Uint8Array(0)],
+		['a changed answer', (raw) => raw.map((b, i) => i === raw.length - 20 ? b ^ 1 : b)], ['a truncated answer', (raw) => raw.subarray(0, raw.length - 1)], ['an empty answer', () => new Uint8Array(0)],
 		['an earlier one', (raw) => first ??= raw],
 	];
 	for (const [name, change] of forgeries) {
@@ -137,7 +137,7 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	await refused('an empty store', 'rolled_back', busy.call('echo', 'after'));
 	await refused('an empty store, on another topic', 'rolled_back', busy.call('count', 'after'));
 
-	// Somebody whom the app recognises, on a page that is loaded again and again.
+	// A sender keeps its key and its state across page reloads.
 	const sender = await crypto.subtle.generateKey({ name: 'ECDSA', namedCurve: 'P-256' }, false, ['sign', 'verify']);
 	let state: string | undefined;
 	const again = (from = state, change: AppOptions = {}) => App.at(url, policy, { sender, memory: { load: () => from, save: (text) => { state = text; } }, ...change });
@@ -145,39 +145,39 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	const early = state, visit = await again();
 	check('a second visit', text(await visit.call('count', '')) === '2', state);
 	const asked = await visit.send('later', ''), unread = await visit.next(), read = await (await again()).next();
-	check('a post that was not acted on', unread.answers === asked && read.answers === asked, read);
+	check('an unacknowledged response is delivered again', unread.answers === asked && read.answers === asked, read);
 	await read.done();
 	const third = await again();
-	check('one that was', text(await third.call('count', '')) === '3' && (await outcome(third.next(AbortSignal.timeout(200))) as Error).name === 'TimeoutError', state);
+	check('an acknowledged response is not delivered again', text(await third.call('count', '')) === '3' && (await outcome(third.next(AbortSignal.timeout(200))) as Error).name === 'TimeoutError', state);
 	const full = await again(state, { memory: { load: () => state, save: () => Promise.reject(new RangeError('full')) } });
-	check('a state that cannot be kept', await outcome(full.call('count', '')) instanceof RangeError, '');
+	check('a state that cannot be saved', await outcome(full.call('count', '')) instanceof RangeError, '');
 	check('nothing was sent', text(await (await again()).call('count', '')) === '4', state);
 	await refused('an old state', 'stale', (await again(early)).call('count', ''));
 	check('without a state', text(await App.at(url, policy, { sender }).then((a) => a.call('count', ''))) === '5', '');
 	const elsewhere: typeof fetch = (to, init) => fetch((to as string).replace('/enclave/', '/enclave/p256/'), init);
-	await refused('a store that was put back', 'rolled_back', (await again(state, { fetch: elsewhere })).call('echo', ''));
-	check('no state', await outcome(again('{}')) instanceof TypeError, '');
-	let questions = 0; // another instance may know more
+	await refused('a store that was rolled back', 'rolled_back', (await again(state, { fetch: elsewhere })).call('echo', ''));
+	check('a malformed state', await outcome(again('{}')) instanceof TypeError, '');
+	let questions = 0; // the client retries, because another instance may have newer collateral
 	const counting: typeof fetch = (to, init) => { questions++; return fetch(to, init); };
 	const hidden = await outcome(again(state?.replace('"evaluation":', '"evaluation":9'), { fetch: counting }));
 	check('older collateral than before', hidden instanceof AttestationError && hidden.code === 'old_collateral' && questions === 4, [hidden, questions]);
 	const guest = await App.at(`${url}snp/`, policy, { sender, memory: { load: () => state, save: () => undefined } });
-	check('moved to a machine of AMD’s, which has no such number', guest.claims.tee === 'snp', guest.claims);
+	check('the app moves to SEV-SNP, which has no evaluation number', guest.claims.tee === 'snp', guest.claims);
 
-	// Nobody waits for the answer to a call that was given up: it goes to nobody else, and takes no room. There is room for five.
+	// The response to an aborted call is discarded. It reaches no other caller, and does not count against the limit of five.
 	const given = new AbortController(), few = await App.at(`${url}few/`, policy, { fetch: (to, init) => {
 		if ((to as string).endsWith('/poll')) given.abort();
 		return fetch(to, init);
 	} });
 	const late = await outcome(few.call('later', '', given.signal));
-	check('given up while it waits', (late as Error).name === 'AbortError', late);
+	check('a call is aborted while it polls', (late as Error).name === 'AbortError', late);
 	const calls: unknown[] = [];
 	for (let i = 0; i < 12; i++) calls.push(await outcome(few.call('echo', `${i}`)));
-	check('calls after that', calls.every((got, i) => got === `${i}`), calls.map(String));
+	check('calls after an aborted call', calls.every((got, i) => got === `${i}`), calls.map(String));
 	const wanted = await few.send('echo', 'mine'), got = await few.next();
-	check('the next post', got.answers === wanted && text(got.body) === 'mine', got);
+	check('the next response after an aborted call', got.answers === wanted && text(got.body) === 'mine', got);
 
-	// The enclave forgets who is silent for long, if it has no room. The clocks of both sides go on by days.
+	// A full mailbox evicts senders that have long been inactive. The test advances the clocks of both sides by days.
 	const small = `${url}small/`;
 	let time = await clock(9), kept: string | undefined;
 	const later = { ...fixed, now: () => new Date(time) };
@@ -188,29 +188,29 @@ export async function run({ policy: fixed, vectors }: Setting, site: string): Pr
 	};
 	await visitor();
 	await visitor();
-	check('no room for all', await strangers() < 4, kept);
-	// An app that is full cannot note that it has refused a letter. Its host can deliver that later, unless the client gives it up first.
+	check('a full mailbox refuses new senders', await strangers() < 4, kept);
+	// A full mailbox cannot record a refusal. The host can deliver that message later, unless the client cancels it first.
 	const turned = await App.at(small, later);
-	await refused('a refusal that is not noted', 'unknown', turned.call('echo', 'x'));
+	await refused('a refusal that is not recorded', 'unknown', turned.call('echo', 'x'));
 	time = await clock(9);
-	check('given up before the next one', await outcome(turned.call('echo', 'x')) === 'x', kept);
-	check('room after nine days', await strangers() > 0, kept);
+	check('the refused message is cancelled before the next call', await outcome(turned.call('echo', 'x')) === 'x', kept);
+	check('new senders are accepted after nine days', await strangers() > 0, kept);
 	time = await clock(9);
-	// Begun anew: a letter that was given up, and two. Without that it would be the fourth.
-	check('forgotten, and taken again', await outcome(visitor()) === 'x' && await outcome(visitor()) === 'x' && kept?.includes('"echo":[3,') === true, kept);
+	// The sequence restarts with one cancelled message and two calls, so it ends at 3. Without a restart it would end at 4.
+	check('an evicted sender restarts its sequence', await outcome(visitor()) === 'x' && await outcome(visitor()) === 'x' && kept?.includes('"echo":[3,') === true, kept);
 
-	// The host sets the enclave's clock ahead and writes letters of its own, until the enclave has forgotten who is there every day.
+	// The host sets the enclave's clock ahead and sends its own messages, until the enclave evicts an active sender.
 	const today = time, daily = await App.at(small, { ...fixed, now: () => new Date(today) }, { sender, memory: { load: () => kept, save: () => undefined } });
-	check('there every day', await outcome(daily.call('echo', 'x')) === 'x', kept);
+	check('a call of an active sender', await outcome(daily.call('echo', 'x')) === 'x', kept);
 	time = await clock(9);
-	check('room by the host’s clock', await strangers() > 0, kept);
-	await refused('forgotten by the host’s clock alone', 'rolled_back', daily.call('echo', 'x'));
+	check('new senders are accepted after the host advances the clock', await strangers() > 0, kept);
+	await refused('an early eviction is reported as a rollback', 'rolled_back', daily.call('echo', 'x'));
 
 	const aborted = await outcome(app.call('later', '', AbortSignal.abort()));
 	check('aborted', (aborted as Error).name === 'AbortError', aborted);
 	const waiting = new AbortController(), never = outcome(app.next(waiting.signal));
 	waiting.abort();
-	check('given up', (await never as Error).name === 'AbortError', await never);
+	check('next is aborted while it waits', (await never as Error).name === 'AbortError', await never);
 
 	for (const { suite, answer_private_key: secret, answer_secret: answers, answers: all } of vectors.letters) {
 		if (suite !== 'x25519' && suite !== 'p256') continue;

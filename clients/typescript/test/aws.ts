@@ -1,4 +1,4 @@
-// Policies for AWS beside Go's constraints, and calls of apps on simulated AWS. It runs in Node and in browsers:
+// Compares policies for AWS with Go's constraints, and calls apps on simulated AWS. It runs in Node and in browsers, started by
 // integration/typescript/aws_policy_test.go.
 
 import { App, AttestationError, Client, verifyAttestation, verifyQuote, type Code, type Policy } from '../src/index.js';
@@ -11,7 +11,7 @@ export interface Setting {
 	/** Attestation documents and code, by their names. */
 	documents: Record<string, { quote: string }>;
 	codes: Record<string, Code>;
-	/** What Go says: accepted, or the code of a refusal. */
+	/** The verdicts of the Go verifier: accepted, or the code of a refusal. */
 	verdicts: { document: string; code: string; want: string }[];
 }
 
@@ -43,8 +43,8 @@ export async function run({ now, root, documents, codes, verdicts }: Setting, si
 		check(`${kind} with rules for collateral`, await judge(kind, either({ minEvaluation: 99, maxCollateralDays: 0 })), 'accepted');
 		check(`${kind} with the host's collateral`, await judge(kind, either(), { collateral: 7 }), 'accepted');
 		check(`${kind} with the host's key`, await judge(kind, either(), { public_key: btoa('k'.repeat(32)) }), 'wrong_key');
-		check(`${kind} before its end`, await judge(kind, either(after(179))), 'accepted');
-		check(`${kind} after its end`, await judge(kind, either({ ...after(181), clockToleranceSeconds: 3600 })), 'expired');
+		check(`${kind} before it expires`, await judge(kind, either(after(179))), 'accepted');
+		check(`${kind} after it expires`, await judge(kind, either({ ...after(181), clockToleranceSeconds: 3600 })), 'expired');
 		check(`${kind} by a slow clock`, await judge(kind, either(after(-6))), 'clock_behind');
 		check(`${kind} by a tolerated clock`, await judge(kind, either({ ...after(-6), clockToleranceSeconds: 600 })), 'accepted');
 		check(`${kind} of a simulator`, await judge(kind, { code: codes[kind] as Code, ...after(0) }), 'untrusted', 'root of AWS');
@@ -68,7 +68,7 @@ export async function run({ now, root, documents, codes, verdicts }: Setting, si
 	return { checks, failed };
 }
 
-/** Calls an app before and after the end of its first document. The sender has seen a high evaluation number of Intel's. */
+/** Calls an app before and after its first document expires. The sender's state has a high Intel TCB evaluation number. */
 async function callApp(site: string, kind: string, policy: Policy, check: (name: string, got: unknown, want: string) => void): Promise<void> {
 	const pass = async (minutes: number) => Number(await (await fetch(`${site}/clock?minutes=${minutes}`)).text());
 	let time = await pass(0), asked = 0, state: string | undefined, withheld = false;
@@ -84,9 +84,9 @@ async function callApp(site: string, kind: string, policy: Policy, check: (name:
 	const app = await open();
 	check(`the claims of ${kind}`, `${app.claims.tee}.`, `${kind}.`);
 	time = await pass(179);
-	check(`a call before the end on ${kind}`, [await echo(app), asked, state?.includes('"evaluation":99')], 'héllo,1,true');
+	check(`a call before expiry on ${kind}`, [await echo(app), asked, state?.includes('"evaluation":99')], 'héllo,1,true');
 	time = await pass(2);
-	check(`a call after the end on ${kind}`, [await echo(app), asked, '.'], 'héllo,2,.');
+	check(`a call after expiry on ${kind}`, [await echo(app), asked, '.'], 'héllo,2,.');
 	time = await pass(181);
 	withheld = true;
 	check(`a host that withholds new evidence on ${kind}`, await echo(app), 'HostError');

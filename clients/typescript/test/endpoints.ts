@@ -1,8 +1,8 @@
-// A race among hosts ends, however long each of them takes to fail: integration/typescript/typescript_test.go.
+// Tests that Endpoints.race ends, however long each host takes to fail. Started by integration/typescript/typescript_test.go.
 
 import { Endpoints } from '../src/endpoints.js';
 
-/** Runs the work for a minute of fake time, and returns what it has given or thrown by then. */
+/** Runs the work for a minute of fake time, and returns its result or error message. */
 async function inFakeTime(work: () => Promise<unknown>): Promise<unknown> {
 	const real = { setTimeout, clearTimeout }, timers = new Map<number, { due: number; fire: () => void }>();
 	let now = 0, lastID = 0, outcome: unknown = 'no end';

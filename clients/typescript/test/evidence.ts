@@ -1,4 +1,4 @@
-// Asks the client's verifier what the Go package attest was asked, and compares the answers. It runs in Node and in browsers:
+// Compares the client's verifier with the Go package attest on the same evidence. It runs in Node and in browsers, started by
 // integration/typescript/evidence_test.go.
 
 import type { AMDRoots } from '../src/attest/amdroots.js';
@@ -8,21 +8,21 @@ import { fromBase64, toBase64 } from '../src/bytes.js';
 
 interface Question {
 	name: string;
-	/** Parts of the evidence, by the number of their content. */
+	/** Parts of the evidence, as indexes into Questions.contents. */
 	quote: number;
 	collateral?: Record<string, number>;
-	/** Keys of AMD’s to trust instead of the real ones: their moduli. */
+	/** The moduli of root keys to trust instead of AMD's. */
 	roots?: Record<string, number>;
-	/** In milliseconds. */
+	/** The time of verification, in milliseconds since 1970. */
 	at: number;
 	root: string;
-	/** What Go said: the claims, or the stage that refused, and the code where it is certain. */
+	/** Go's result: the claims, or the stage that refused, and the code where it is certain. */
 	claims?: unknown;
-	/** It accepted, and made no claims. */
+	/** Go accepted the evidence, but there are no claims to compare. */
 	accepted?: boolean;
 	stage?: string;
 	code?: string;
-	/** A part of the message. */
+	/** Text that the error message must contain. */
 	says?: string;
 	/** A key to trust instead of that of AWS. */
 	awsRoot?: string;
@@ -40,7 +40,7 @@ export interface Questions { contents: string[]; questions: Question[] }
 
 export interface Answers { checks: number; failed: string[]; accepted: number; refused: number; milliseconds: number }
 
-/** Equal values have equal texts. */
+/** Encodes JSON with sorted keys, so that values can be compared as text. */
 const text = (v: unknown): string => JSON.stringify(v, (_, member: unknown) => typeof member === 'object' && member !== null && !Array.isArray(member)
 	? Object.fromEntries(Object.entries(member).sort(([a], [b]) => a < b ? -1 : 1)) : member);
 

@@ -1,11 +1,11 @@
-// What the client does with a real function host, and with one that lies. It runs in Node and in browsers: integration/typescript/typescript_test.go.
+// Tests the client against a real function host and a malicious one. It runs in Node and in browsers, started by integration/typescript/typescript_test.go.
 
 import { CallError, Client, HostError, outcomeOf, StatementError, type Deployment, type KeyStatement } from '../src/index.js';
 
 export interface Setting {
 	host: string;
 	cluster: string;
-	/** Of the project that 'claviger fn init' writes. */
+	/** The deployment of the project that 'claviger fn init' writes. */
 	deployment: Deployment;
 }
 
@@ -29,14 +29,14 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const client = (change: Partial<{ cluster: string; deployment: Deployment; fetch: Fetch; once: boolean }> = {}) => new Client({ host, cluster, deployment, ...change });
 	const token = 'a token for checks', honest = client();
 
-	// The first token claims the store, for all who run this.
+	// The project accepts only the first token that it sees, so all runs use the same one.
 	const stored = await honest.call('add', token, 'example.org', 'adä', 'hunter2');
 	check('add', JSON.stringify(stored) === '{"stored":"example.org"}', stored);
 	await honest.call('remove', token, 'long');
 	const entry = await honest.call<{ user: string }>('get', token, 'example.org');
 	check('get', entry.user === 'adä', entry);
 	const many = await Promise.all(Array.from({ length: 8 }, () => client().call<string[]>('list', token)));
-	check('at once', many.every((l) => l.length === 1), many);
+	check('concurrent calls', many.every((l) => l.length === 1), many);
 	const long = 'x'.repeat(100_000);
 	await honest.call('add', token, 'long', 'ada', long);
 	const back = await honest.call<{ password: string }>('get', token, 'long');
@@ -51,8 +51,8 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		const construction = Promise.resolve().then(() => client({ [option]: value }));
 		await refused(`${option} of the type ${typeof value}`, (e) => e instanceof TypeError && e.message.startsWith(`the option ${option} `), construction);
 	}
-	await refused('no function', (e) => e instanceof CallError && e.code === 'function_not_found', honest.call('nothing'));
-	await refused('no name', (e) => e instanceof TypeError, honest.call('../x'));
+	await refused('an unknown function', (e) => e instanceof CallError && e.code === 'function_not_found', honest.call('nothing'));
+	await refused('an invalid function name', (e) => e instanceof TypeError, honest.call('../x'));
 	await refused('other code', (e) => e instanceof CallError && e.code === 'code_hash_mismatch', client({ deployment: { ...deployment, code_hash: 'ab'.repeat(32) } }).call('list', token));
 	await refused('more than was promised', (e) => e instanceof CallError && e.code === 'promise_not_made', client({ deployment: { ...deployment, data: 'sealed' } }).call('list', token));
 	await refused('another runtime', (e) => e instanceof StatementError, client({ deployment: { ...deployment, runtime: `C:${'ab'.repeat(32)}` } }).call('list', token));
@@ -61,7 +61,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	gone.abort();
 	await refused('aborted', (e) => (e as Error).name === 'AbortError', client().callWith({ signal: gone.signal }, 'list', token));
 
-	// A call that nobody waits for.
+	// Asynchronous calls.
 	const later = async (id: string): Promise<unknown> => {
 		for (;;) {
 			try {
@@ -73,10 +73,10 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		}
 	};
 	const listed = await later(await honest.start('list', token));
-	check('a result that comes later', Array.isArray(listed) && listed.length === 2, listed);
-	await refused('a failure that comes later', (e) => e instanceof CallError && e.code === 'script_error', honest.start('list', 'another token').then(later));
+	check('the result of an asynchronous call', Array.isArray(listed) && listed.length === 2, listed);
+	await refused('the failure of an asynchronous call', (e) => e instanceof CallError && e.code === 'script_error', honest.start('list', 'another token').then(later));
 	await refused('no such call', (e) => e instanceof CallError && e.code === 'invocation_not_found', honest.result('00'.repeat(16)));
-	await refused('no id', (e) => e instanceof TypeError, honest.result('x'));
+	await refused('an invalid invocation id', (e) => e instanceof TypeError, honest.result('x'));
 	await refused('a call that the host loses', (e) => (e as { invocation?: string }).invocation?.length === 32,
 		client({ fetch: async (url, init) => init?.method === 'POST' ? new Response('', { status: 502 }) : fetch(url, init) }).start('list', token));
 
@@ -87,19 +87,19 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 		await refused(want, (e) => e instanceof HostError && e.message.includes(want) && e.message.includes('may have run') && !e.message.includes('secret'),
 			client({ fetch: async (url, init) => init?.method === 'POST' ? answer : fetch(url, init) }).call('list', token));
 	}
-	await refused('a password', (e) => e instanceof TypeError && !e.message.includes('secret'),
+	await refused('a password in the URL', (e) => e instanceof TypeError && !e.message.includes('secret'),
 		new Client({ host: host.replace('//', '//ada:secret@'), cluster, deployment }).call('list', token));
 
 	const keyed = await new Client({ host, cluster, deployment: { ...deployment, logs: 'owner' }, key: 'ab'.repeat(32) }).call<string[]>('list', token);
 	check('a key where none is needed', keyed.length === 2, keyed);
 
-	// A host that changes the cluster's word, to read what is sealed.
+	// The host tampers with the cluster's key statement, in order to decrypt calls.
 	const statement = await (await fetch(`${host}/v1/runtime/key`)).json() as KeyStatement;
 	const lying = (s: unknown): Fetch => async (url, init) => address(url).endsWith('/v1/runtime/key') ? json(s) : fetch(url, init);
 	const own = btoa('k'.repeat(32));
 	const lies: [string, Partial<KeyStatement['key']>][] = [
 		['its own key', { public_key: own }], ['a wider constraint', { constraint: `${deployment.runtime} SEC:INSECURE` }], ['another name', { name: 'functions/other' }],
-		['another epoch', { epoch: statement.key.epoch + 1 }], ['a part of an epoch', { epoch: statement.key.epoch + 0.5 }], ['an epoch before the first', { epoch: statement.key.epoch - 256 }], ['a signature of its own', { signature: btoa('s'.repeat(64)) }], ['no signature', { signature: '' }],
+		['another epoch', { epoch: statement.key.epoch + 1 }], ['a fractional epoch', { epoch: statement.key.epoch + 0.5 }], ['an epoch before the first', { epoch: statement.key.epoch - 256 }], ['a signature of its own', { signature: btoa('s'.repeat(64)) }], ['no signature', { signature: '' }],
 		['another realm', { realm: 'production' }], ['another generation', { version: { ...statement.key.version, generation: 2 } }],
 	];
 	for (const [name, change] of lies) {
@@ -119,13 +119,13 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	};
 	await client({ fetch: answering((reply) => last = reply) }).call('list', token);
 	const forgeries: [string, (reply: string) => string][] = [
-		['an earlier answer', () => last ?? ''], ['a changed one', (r) => `${r.slice(0, 100)}${r[100] === 'A' ? 'B' : 'A'}${r.slice(101)}`], ['a short one', (r) => r.slice(0, 40)], ['none', () => ''],
+		['an earlier answer', () => last ?? ''], ['a changed answer', (r) => `${r.slice(0, 100)}${r[100] === 'A' ? 'B' : 'A'}${r.slice(101)}`], ['a truncated answer', (r) => r.slice(0, 40)], ['an empty answer', () => ''],
 	];
 	for (const [name, forge] of forgeries) {
 		await refused(`the host gives ${name}`, (e) => e instanceof Error && !(e instanceof CallError), client({ fetch: answering(forge) }).call('list', token));
 	}
 
-	// A host that answers without end, or writes to a terminal.
+	// The host sends an endless response, or terminal control characters.
 	for (const path of ['/v1/runtime', '/v1/runtime/key', '/list']) {
 		for (const status of [200, 500]) {
 			let sent = 0;
@@ -141,7 +141,7 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	const coloured: Fetch = () => Promise.resolve(new Response(JSON.stringify({ code: 'x\u001b[2J', detail: `\u202e\u0007${'é'.repeat(5000)}` }), { status: 500 }));
 	await refused('a host that writes to a terminal', (e) => e instanceof HostError && e.code === 'x?[2J' && /^\?\?é{1000,1100} \(reported/.test(e.message), client({ fetch: coloured }).call('list', token));
 
-	// A false session makes the enclave refuse. The client asks again, a few times.
+	// The enclave refuses a forged session. The client retries a few times with a new session.
 	let asked = 0;
 	const falsely = (times: number): Fetch => async (url, init) => {
 		const response = await fetch(url, init);
@@ -163,12 +163,12 @@ export async function run({ host, cluster, deployment }: Setting): Promise<{ che
 	await refused('a refusal', (e) => e instanceof CallError && !e.unknown, careful.call('nothing'));
 	asked = 0;
 	await refused('a refusal of a repeated call', (e) => e instanceof CallError && e.code === 'function_not_found' && e.unknown, client({ fetch: falsely(1) }).call('nothing'));
-	await refused('a call for later that may have been taken', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ once: true, fetch: falsely(1000) }).start('list', token));
+	await refused('an asynchronous call that may have been accepted', (e) => e instanceof CallError && e.unknown && 'invocation' in e, client({ once: true, fetch: falsely(1000) }).start('list', token));
 	const busyFor = (method: string): Fetch => (url, init) => (init?.method ?? 'GET') === method ? Promise.resolve(new Response('{"code":"busy"}', { status: 503 })) : fetch(url, init);
 	await refused('busy before the call was sent', (e) => outcomeOf(e) === 'not_happened', client({ fetch: busyFor('GET') }).call('list', token));
-	await refused('busy in the clear', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('POST') }).call('list', token));
-	await refused('a result without a host', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('GET') }).result('00'.repeat(16)));
-	await refused('a host that is none', (e) => e instanceof HostError && e.status === 404, new Client({ host: `${host}/x`, cluster, deployment }).call('list', token));
+	await refused('an unauthenticated busy response', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('POST') }).call('list', token));
+	await refused('a result from a busy host', (e) => e instanceof HostError && e.outcome === 'unknown', client({ fetch: busyFor('GET') }).result('00'.repeat(16)));
+	await refused('a URL that is not a function host', (e) => e instanceof HostError && e.status === 404, new Client({ host: `${host}/x`, cluster, deployment }).call('list', token));
 
 	// Several hosts: the first one has a fault, and the second is the real one.
 	const beside = async (fault: Fetch) => {

@@ -1,4 +1,4 @@
-// The table of outcomes is the same as in Go: integration/typescript/typescript_test.go.
+// Tests that error codes have the same outcomes as in Go. Started by integration/typescript/typescript_test.go.
 
 import { CallError, finalCodes, outcomeOf, type Outcome } from '../src/errors.js';
 

@@ -1,9 +1,9 @@
-// What the client accepts of genuine evidence, and what it says about the rest. It runs in Node and in browsers:
+// Tests which genuine evidence a policy accepts, and the errors for the rest. It runs in Node and in browsers, started by
 // integration/typescript/policy_test.go.
 
 import { App, AttestationError, HostError, verifyAttestation, verifyQuote, type AttestationCode, type Code, type Policy } from '../src/index.js';
 
-/** Documents that apps have shown, by what is special about them. */
+/** Attestation documents of apps, by their descriptions. */
 export interface Setting { now: number; root: string; documents: Record<string, Record<string, unknown>> }
 
 const day = 86_400_000, fill = (byte: string, bytes: number) => byte.padEnd(2 * bytes, '0');
@@ -16,14 +16,14 @@ const none = fill('', 32), pcrs = { 4: fill('04', 32), 8: none, 9: fill('09', 32
 /** A register into which systemd has put a separator, and nothing else. */
 const separated = '3d458cfe55cc03ea1f443f1562beec8df51c75e14a9fcf9a7234a13f198e7969';
 
-/** Code for machines of AMD’s and on Azure, for which evidence, and what comes of it. */
-const makers: [string, string, Code | Code[], 'accepted' | AttestationCode, string?][] = [
+/** Cases for SEV-SNP and Azure: label, document, allowed code, expected result, and text of the error. */
+const amdAndAzureCases: [string, string, Code | Code[], 'accepted' | AttestationCode, string?][] = [
 	['a guest', 'snp', guest, 'accepted'], ['a guest by its owner', 'snp', { ...owner, kernelHashes: true }, 'accepted'], ['any kernel', 'snp', { ...launch, firmwareOnlyUnsafe: true }, 'accepted'],
 	['all of a guest', 'snp', { ...guest, hostData: fill('0d', 32), vmpl: 0, processors: ['milan', 'genoa'], minTCB: ['genoa-snp23-microcode84', 'turin-fmc1'] }, 'accepted'],
 	['another guest', 'snp', { measurement: fill('ff', 48), kernelHashes: true }, 'wrong_code', `measurement is ${fill('0b', 48)}`], ['another owner of a guest', 'snp', { idKey: fill('ff', 48), kernelHashes: true }, 'wrong_code', 'idKey is'],
 	['an old guest', 'snp', { ...owner, minGuestSVN: 5, kernelHashes: true }, 'wrong_code', 'guestSVN is 4'], ['other host data', 'snp', { ...guest, hostData: none }, 'wrong_code', 'hostData is'],
 	['another processor', 'snp', { ...guest, processors: ['turin'] }, 'wrong_code', 'processor is genoa'], ['newer firmware', 'snp', { ...guest, minTCB: ['genoa-snp255'] }, 'wrong_code', 'firmware is boot_loader 10'],
-	['another level', 'snp at another level', guest, 'wrong_code', 'vmpl is 2'], ['the named level', 'snp at another level', { ...guest, vmpl: 2 }, 'accepted'],
+	['another VMPL', 'snp at another level', guest, 'wrong_code', 'vmpl is 2'], ['the named VMPL', 'snp at another level', { ...guest, vmpl: 2 }, 'accepted'],
 	['a guest in debug mode', 'snp in debug mode', guest, 'debug'], ['a movable guest', 'snp that can be moved', guest, 'td_attributes', 'migration agent'],
 	['SGX for SNP', 'sgx', guest, 'wrong_code'], ['SNP for SGX', 'snp', build, 'wrong_code', 'snp'], ['SNP for TDX', 'snp', image, 'wrong_code'], ['TDX for SNP', 'tdx', guest, 'wrong_code'], ['one of many', 'snp', [build, image, guest], 'accepted'],
 	['a VM', 'azure-snp', { ...launch, pcrs }, 'accepted'], ['a VM on TDX', 'azure-tdx', { mrtd: fill('04', 48), pcrs }, 'accepted'], ['a VM by the paravisor’s owner', 'azure-snp', { ...owner, pcrs }, 'accepted'],
@@ -35,16 +35,16 @@ const makers: [string, string, Code | Code[], 'accepted' | AttestationCode, stri
 	['a VM in debug mode', 'azure-snp in debug mode', { ...launch, pcrs }, 'debug'], ['an interruptible VM', 'azure-tdx that can be interrupted', { mrtd: fill('04', 48), pcrs }, 'td_attributes', 'SEPT_VE_DISABLE'],
 ];
 
-/** Code with a slip of the pen. */
+/** Invalid values of Policy.code. */
 const badCode: [string, unknown][] = [
-	['a guest without a kernel', launch], ['a guest with two answers', { ...guest, firmwareOnlyUnsafe: true }], ['false for hashes', { ...launch, kernelHashes: false }], ['two guests in one', { ...guest, ...owner }], ['an owner of zeros', { idKey: fill('', 48), kernelHashes: true }],
-	['a level that does not exist', { ...guest, vmpl: 4 }], ['no processors', { ...guest, processors: [] }], ['an unknown processor', { ...guest, processors: ['rome'] }], ['a guest with registers of a TD', { ...guest, rtmr1: fill('05', 48) }],
+	['a guest without a kernel', launch], ['both kernelHashes and firmwareOnlyUnsafe', { ...guest, firmwareOnlyUnsafe: true }], ['false for hashes', { ...launch, kernelHashes: false }], ['two guests in one', { ...guest, ...owner }], ['an owner of zeros', { idKey: fill('', 48), kernelHashes: true }],
+	['a VMPL that does not exist', { ...guest, vmpl: 4 }], ['no processors', { ...guest, processors: [] }], ['an unknown processor', { ...guest, processors: ['rome'] }], ['a guest with registers of a TD', { ...guest, rtmr1: fill('05', 48) }],
 	['firmware without versions', { ...guest, minTCB: ['genoa'] }], ['an unknown part', { ...guest, minTCB: ['genoa-bios3'] }], ['a part twice', { ...guest, minTCB: ['genoa-snp3-snp4'] }], ['FMC before Turin', { ...guest, minTCB: ['genoa-fmc3'] }],
 	['a product twice', { ...guest, minTCB: ['genoa-snp3', 'genoa-tee4'] }], ['no firmware', { ...guest, minTCB: [] }], ['a large version', { ...guest, minTCB: ['genoa-snp256'] }],
-	['PCRs alone', { pcrs }], ['no PCRs', { ...launch, pcrs: {} }], ['undefined PCRs', { ...launch, pcrs: undefined }], ['PCRs beside a kernel', { ...guest, pcrs }], ['PCRs beside RTMRs', { ...image, pcrs }], ['PCRs beside host data', { ...launch, hostData: none, pcrs }], ['PCRs beside a level', { ...launch, vmpl: 0, pcrs }],
+	['PCRs alone', { pcrs }], ['no PCRs', { ...launch, pcrs: {} }], ['undefined PCRs', { ...launch, pcrs: undefined }], ['PCRs beside a kernel', { ...guest, pcrs }], ['PCRs beside RTMRs', { ...image, pcrs }], ['PCRs beside host data', { ...launch, hostData: none, pcrs }], ['PCRs beside a VMPL', { ...launch, vmpl: 0, pcrs }],
 	...[4, 8, 9, 11, 12].map((n): [string, unknown] => [`no PCR${n}`, { ...launch, pcrs: { ...pcrs, [n]: undefined } }]), ['a PCR that does not exist', { ...launch, pcrs: { ...pcrs, 24: none } }], ['a short PCR', { ...launch, pcrs: { ...pcrs, 7: '00' } }],
 	['no boot loader', { ...launch, pcrs: { ...pcrs, 4: none } }], ['no command line', { ...launch, pcrs: { ...pcrs, 9: none, 11: none } }], ['separators for a command line', { ...launch, pcrs: { ...pcrs, 9: separated, 11: none } }],
-	['a TPM outside Azure', { ...guest, statelessTPM: true }], ['false for a demand', { ...launch, pcrs, boundReport: false }],
+	['a TPM outside Azure', { ...guest, statelessTPM: true }], ['false for boundReport', { ...launch, pcrs, boundReport: false }],
 	['any kernel beside PCRs', { ...launch, firmwareOnlyUnsafe: true, pcrs }],
 ];
 
@@ -58,7 +58,7 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	const document = (name: string, change: Record<string, unknown> = {}) => JSON.stringify({ ...documents[name], ...change });
 	const policy = (code: Code | Code[], change: Partial<Policy> = {}): Policy => ({ code, simulatedRoot: root, now: () => new Date(now), ...change });
 	const outcome = (work: Promise<unknown>) => work.then(() => 'accepted', (e: unknown) => e);
-	/** Every refusal has a code, and says what to do behind a semicolon. */
+	/** Every refusal has a code, and gives a remedy after a semicolon. */
 	const expect = async (name: string, want: 'accepted' | AttestationCode, work: Promise<unknown>, says = '') => {
 		const got = await outcome(work);
 		check(name, want === 'accepted' ? got === want : got instanceof AttestationError && got.code === want && /\S; \S/.test(got.message) && got.message.includes(says), got);
@@ -70,7 +70,7 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 
 	const codes: [string, string, Code | Code[], 'accepted' | AttestationCode, string?][] = [
 		['the signer', 'sgx', signer, 'accepted'], ['one of two', 'sgx', [image, build], 'accepted'], ['an image', 'tdx', image, 'accepted'],
-		['as people paste it', 'sgx', { mrenclave: ` 0x${fill('01', 32).toUpperCase()}\n` }, 'accepted'],
+		['a pasted measurement with a prefix and white space', 'sgx', { mrenclave: ` 0x${fill('01', 32).toUpperCase()}\n` }, 'accepted'],
 		['another build', 'sgx', { mrenclave: fill('ff', 32) }, 'wrong_code', `mrenclave is ${fill('01', 32)}`], ['another product', 'sgx', { ...signer, product: 8 }, 'wrong_code', 'product is 7'],
 		['an old version', 'sgx', { ...signer, minSVN: 5 }, 'wrong_code', 'svn is 4'], ['SGX for TDX', 'sgx', image, 'wrong_code', 'sgx'], ['TDX for SGX', 'tdx', build, 'wrong_code', 'tdx'],
 		['another kernel', 'tdx', { ...image, rtmr1: fill('ff', 48) }, 'wrong_code', 'rtmr1 is'], ['firmware only', 'tdx', { mrtd: fill('04', 48), firmwareOnlyUnsafe: true }, 'accepted'],
@@ -78,24 +78,24 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 		['debug', 'sgx in debug mode', build, 'debug'], ['debug', 'tdx in debug mode', image, 'debug'],
 		['interruptible', 'tdx that can be interrupted', image, 'td_attributes', 'SEPT_VE_DISABLE'], ['unknown attributes', 'tdx with an unknown attribute', image, 'td_attributes', '1000'],
 		['a defence against single-stepping', 'tdx with ICSSD', image, 'accepted'], ['profiling', 'tdx under profiling', image, 'td_attributes', 'profile'],
-		['movable', 'tdx that can be moved', image, 'td_attributes', 'mrservicetd'], ['movable by whom', 'tdx that can be moved', { ...image, mrservicetd: fill('08', 48) }, 'accepted'],
+		['movable', 'tdx that can be moved', image, 'td_attributes', 'mrservicetd'], ['movable by a named service TD', 'tdx that can be moved', { ...image, mrservicetd: fill('08', 48) }, 'accepted'],
 	];
 	for (const [name, which, code, want, says] of codes) await expect(name, want, judge(which, policy(code)), says);
 
-	for (const [name, which, code, want, says] of makers) await expect(name, want, judge(which, policy(code)), says);
+	for (const [name, which, code, want, says] of amdAndAzureCases) await expect(name, want, judge(which, policy(code)), says);
 
 	const old = 'sgx on an old machine';
 	await expect('an old machine', 'tcb_status', judge(old, policy(build)), 'OutOfDate (INTEL-SA-');
-	await expect('an old machine that will do', 'accepted', judge(old, policy(build, { tcb: ['UpToDate', 'OutOfDate'] })));
+	await expect('an old machine whose status is allowed', 'accepted', judge(old, policy(build, { tcb: ['UpToDate', 'OutOfDate'] })));
 	await expect('other advisories', 'tcb_status', judge(old, policy(build, { tcb: ['OutOfDate'], advisories: ['INTEL-SA-00828'] })), 'INTEL-SA-01153');
 	await expect('these advisories', 'accepted', judge(old, policy(build, { tcb: ['OutOfDate'], advisories: ['INTEL-SA-00828', 'INTEL-SA-01153'] })));
 	await expect('an old machine of AMD’s', 'tcb_status', judge('snp on an old machine', policy(guest)), 'OutOfDate (AMD-SB-');
-	await expect('an old machine of AMD’s that will do', 'accepted', judge('snp on an old machine', policy(guest, { tcb: ['OutOfDate'], minEvaluation: 1000 })));
-	await expect('an old list of AMD’s', 'old_collateral', judge('snp', policy(guest, { maxCollateralDays: 4, now: () => new Date(now + 5 * day) })), 'revocation list');
+	await expect('an old AMD machine whose status is allowed', 'accepted', judge('snp on an old machine', policy(guest, { tcb: ['OutOfDate'], minEvaluation: 1000 })));
+	await expect('an old AMD revocation list', 'old_collateral', judge('snp', policy(guest, { maxCollateralDays: 4, now: () => new Date(now + 5 * day) })), 'revocation list');
 	await expect('a revoked machine', 'tcb_status', judge('sgx on a revoked machine', policy(build, { tcb: ['OutOfDate', 'TDRelaunchAdvised'] })));
 	await expect('an early evaluation', 'old_collateral', judge('sgx', policy(build, { minEvaluation: 1000 })), '1000');
 
-	// The clock of the device. Collateral is from the start of the day, and good for 30.
+	// The clock of the device. Collateral is from the start of the day, and valid for 30 days.
 	const at = (days: number, change: Partial<Policy> = {}) => judge('sgx', policy(build, { now: () => new Date(now + days * day), ...change }));
 	await expect('a clock that is a day behind', 'clock_behind', at(-1), 'the clock of this device is behind');
 	await expect('a day of tolerance', 'accepted', at(-1, { clockToleranceSeconds: 86_400 }));
@@ -104,9 +104,9 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	await expect('older collateral', 'old_collateral', at(5, { maxCollateralDays: 4 }), 'the clock of this device is ahead');
 	await expect('this device’s clock', 'expired', verifyAttestation(document('of long ago'), { code: build, simulatedRoot: root }), 'the clock of this device says 20');
 
-	// A host that changes what it carries.
+	// The host tampers with the document.
 	const own = btoa('k'.repeat(32)), changes: [string, Record<string, unknown>, AttestationCode][] = [
-		['a key of its own', { public_key: own }, 'wrong_key'], ['another type of key', { key_type: 'p256' }, 'wrong_key'], ['challenges behind it', { challenges: [own] }, 'wrong_key'],
+		['a key of its own', { public_key: own }, 'wrong_key'], ['another type of key', { key_type: 'p256' }, 'wrong_key'], ['added challenges', { challenges: [own] }, 'wrong_key'],
 		['a short challenge', { challenges: ['AAAA'] }, 'malformed'], ['another version', { claviger_attestation: 2 }, 'unsupported'], ['no key', { public_key: undefined }, 'malformed'],
 		['no quote', { quote: '' }, 'malformed'], ['Base64 of another form', { quote: 'AAB=' }, 'malformed'], ['another’s evidence', { quote: documents.tdx?.quote }, 'wrong_collateral'],
 		['no collateral', { collateral: null }, 'malformed'], ['another’s collateral', { collateral: documents.tdx?.collateral }, 'wrong_collateral'],
@@ -114,8 +114,8 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	];
 	for (const [name, change, want] of changes) await expect(`the host shows ${name}`, want, judge('sgx', policy(build), change));
 	await expect('a member of a later version', 'accepted', judge('sgx', policy(build), { later: [1.5, -1, null] }));
-	await expect('something else', 'malformed', verifyAttestation('<!doctype html>', policy(build)));
-	await expect('too much', 'malformed', verifyAttestation(document('sgx') + ' '.repeat(512 << 10), policy(build)), 'the limit is');
+	await expect('an HTML page', 'malformed', verifyAttestation('<!doctype html>', policy(build)));
+	await expect('an oversized document', 'malformed', verifyAttestation(document('sgx') + ' '.repeat(512 << 10), policy(build)), 'the limit is');
 	await expect('a repeated key', 'malformed', verifyAttestation(document('sgx').replace('{', `{"public_key":"${own}",`), policy(build)), 'repeated');
 	await expect('without a challenge', 'replayed', verifyAttestation(document('sgx'), policy(build), new Uint8Array(32)));
 	await expect('for another challenge', 'replayed', verifyAttestation(document('for a challenge'), policy(build), new Uint8Array(32).fill(1)));
@@ -133,13 +133,13 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 		await expect(`${kind} with other trailing bytes`, 'malformed', verifyWithTail('\0x\0'));
 	}
 
-	// Policies with a slip of the pen, as JavaScript lets them through.
+	// Invalid policies, which a JavaScript caller can pass because it has no type checks.
 	const slips: [string, unknown][] = [
 		['nothing', undefined], ['no code', {}], ['an empty list', { code: [] }], ['code that is null', { code: [null] }], ['no measurement', { code: {} }], ['zeros', { code: { mrenclave: '0'.repeat(64) } }],
-		['a short one', { code: { mrenclave: '01' } }], ['a misspelled key', { code: build, maxCollateralDay: 1 }], ['a misspelled register', { code: { ...image, rtmr_0: fill('01', 48) } }],
+		['a short measurement', { code: { mrenclave: '01' } }], ['a misspelled key', { code: build, maxCollateralDay: 1 }], ['a misspelled register', { code: { ...image, rtmr_0: fill('01', 48) } }],
 		['no kernel', { code: { mrtd: fill('04', 48) } }], ['an undefined kernel', { code: { ...image, rtmr1: undefined } }], ['undefined for true', { code: { mrtd: fill('04', 48), firmwareOnlyUnsafe: undefined } }], ['false for true', { code: { mrtd: fill('04', 48), firmwareOnlyUnsafe: false } }],
 		['no version', { code: { mrsigner: fill('02', 32), product: 7 } }], ['two kinds', { code: { ...build, ...signer } }], ['a revoked state', { code: build, tcb: ['Revoked'] }],
-		['no time', { code: build, now: () => new Date('x') }], ['one time', { code: build, now: new Date(now) }], ['no number', { code: build, clockToleranceSeconds: NaN }], ['less than nothing', { code: build, maxCollateralDays: -1 }], ['no root', { code: build, simulatedRoot: '' }],
+		['an invalid date', { code: build, now: () => new Date('x') }], ['a date instead of a clock function', { code: build, now: new Date(now) }], ['NaN as the tolerance', { code: build, clockToleranceSeconds: NaN }], ['a negative age', { code: build, maxCollateralDays: -1 }], ['no root', { code: build, simulatedRoot: '' }],
 	];
 	for (const [what, code] of badCode) slips.push([what, { code }]);
 	for (const [name, slip] of slips) await expect(`a policy with ${name}`, 'policy', verifyAttestation(document('sgx'), slip as Policy));
@@ -150,6 +150,6 @@ export async function run({ now, root, documents }: Setting, site: string): Prom
 	const endless = await outcome(App.at(site, policy(build), { fetch: () => Promise.resolve(new Response(new ReadableStream({ pull: (c) => c.enqueue(new Uint8Array(1 << 16)) }))) }));
 	check('an endless answer', endless instanceof HostError && endless.code === 'too_large', endless);
 	const nobody = await outcome(App.at(`${site}/nobody`, policy(build)));
-	check('nobody there', nobody instanceof HostError && nobody.status === 404 && nobody.message.includes('check the URL'), nobody);
+	check('a URL without an app', nobody instanceof HostError && nobody.status === 404 && nobody.message.includes('check the URL'), nobody);
 	return { checks, failed };
 }

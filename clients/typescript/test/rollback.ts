@@ -1,4 +1,4 @@
-// What the client does when a function host puts back old data. cmd/claviger/internal/fn/seen_test.go is the host, and does what it is asked.
+// Tests that the client detects a rollback. cmd/claviger/internal/fn/seen_test.go runs the function host, and rolls it back on request.
 
 import { CallError, Client, type Deployment, type Memory } from '../src/index.js';
 
@@ -49,14 +49,14 @@ export async function run(setting: Setting): Promise<{ checks: number; failed: s
 	await host('put-back');
 	await notices('a call that reads', reader.call('list', token));
 	await notices('a call that writes', add(client, 'three'));
-	await notices('a call that nobody waits for', client.start('list', token));
+	await notices('an asynchronous call', client.start('list', token));
 	await notices('a result', client.result('00'.repeat(16)));
 	await notices('a page that was loaded again', new Client({ ...setting, memory }).call('list', token));
 	await notices('a runtime that looks older', plain.call('list', token));
 	const old = await new Client(setting).call<string[]>('list', token);
-	check('who knows nothing', old.length === 1, old);
+	check('a new client cannot detect the rollback', old.length === 1, old);
 	for (const site of ['a', 'b', 'c', 'd']) await add(new Client(setting), site);
-	await notices('written over', reader.call('list', token));
+	await notices('a rollback followed by new writes', reader.call('list', token));
 
 	taken.text = memory.text;
 	const accepts = new Client({ ...setting, memory: taken });
@@ -64,12 +64,12 @@ export async function run(setting: Setting): Promise<{ checks: number; failed: s
 	const accepted = await accepts.call<string[]>('list', token);
 	check('accepted', accepted.length === 5, accepted);
 	const later = await new Client({ ...setting, memory: taken }).call<string[]>('list', token);
-	check('accepted for good', later.length === 5, later);
+	check('the acceptance is saved', later.length === 5, later);
 
 	const spoilt = await new Client({ ...setting, memory: { load: () => '{', save: () => undefined } }).call('list', token).then(() => undefined, (e: unknown) => e);
-	check('a memory that is spoilt', spoilt instanceof Error, spoilt);
+	check('a corrupt saved state', spoilt instanceof Error, spoilt);
 	const full = new Client({ ...setting, memory: { load: () => undefined, save: () => { throw new Error('full'); } } });
 	const listed = await full.call<string[]>('list', token);
-	check('a memory that is full', listed.length === 5, listed);
+	check('a state that cannot be saved', listed.length === 5, listed);
 	return { checks, failed };
 }

@@ -1,4 +1,4 @@
-// What the client does when the keys of a function host are rotated and retired: integration/typescript/typescript_test.go.
+// Tests the client while the keys of a function host are rotated and retired. Started by integration/typescript/typescript_test.go.
 
 import { Client, StatementError, type Deployment, type Memory } from '../src/index.js';
 
@@ -11,7 +11,7 @@ export async function run({ cluster, deployment }: Setting, site: string): Promi
 		checks++;
 		if (!ok) failed.push(`${name}: ${got instanceof Error ? `${got.name}: ${got.message}` : JSON.stringify(got)}`);
 	};
-	/** Has the approvers do something, and returns the newest version. */
+	/** Makes the approvers rotate or retire keys, and returns the newest version. */
 	const approvers = async (does: string) => Number(await (await fetch(`${site}/app/${does}`, { method: 'POST' })).text());
 	const outcome = (work: Promise<unknown>) => work.catch((e: unknown) => e);
 	const kept = (text?: string): Memory & { text: string | undefined } => ({ text, load() { return this.text; }, save(next) { this.text = next; } });
@@ -22,7 +22,7 @@ export async function run({ cluster, deployment }: Setting, site: string): Promi
 
 	const memory = kept(), open = new Client({ host, cluster, deployment, memory, once: true }), idle = new Client({ host, cluster, deployment });
 	await open.call('add', token, `site ${Math.random()}`, 'ada', 'hunter2');
-	await lists('before', idle);
+	await lists('before the rotation', idle);
 	const saved = memory.text ?? '', statement = await (await fetch(`${host}/v1/runtime/key`)).text();
 
 	const rotated = { ...deployment, key_version: await approvers('rotate') };
@@ -41,9 +41,9 @@ export async function run({ cluster, deployment }: Setting, site: string): Promi
 	};
 	await lists('a page with the retired key', new Client({ host, cluster, deployment, fetch: counts }));
 	check('the retired key opens nothing', refusals === 1, refusals);
-	await lists('a page that was idle, with a mark of before', idle);
+	await lists('a page that was idle, with a mark from before the rotation', idle);
 
-	// The marks of a memory are still shown: the enclave refuses one that was changed. Earlier releases saved no runtime.
+	// The client still sends its saved rollback marks, so the enclave refuses a changed one. Earlier releases saved no runtime.
 	const { runtime, ...released } = JSON.parse(saved) as { runtime: string; states: string[] };
 	for (const [name, doc] of [['a memory', { ...released, runtime }], ['a memory of an earlier release', released]] as const) {
 		await lists(name, new Client({ host, cluster, deployment, memory: kept(JSON.stringify(doc)) }));
