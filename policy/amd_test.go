@@ -185,6 +185,7 @@ func TestCheckAzure(t *testing.T) {
 	}
 }
 
+// Constraints for SEV-SNP and Azure have one canonical form, and invalid combinations of their tokens are refused.
 func TestOtherMakersForm(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{

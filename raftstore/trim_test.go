@@ -24,7 +24,7 @@ type recovered struct {
 	log      map[uint64]Record
 }
 
-// recoverFrom replays sealed records by the meanings said at RecordKind.
+// recoverFrom replays sealed records as RecordKind documents them.
 func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recovered {
 	t.Helper()
 	o, err := NewOpener(n.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: n.id})

@@ -16,7 +16,7 @@ import (
 // countDials counts the channels that from has ever opened to to.
 func (n *testNet) countDials(from, to *testNode) int { return n.pipes.Dialled(from.id, to.id) }
 
-// Followers are connected before they need it, and an election dials nobody.
+// Followers connect to each other in advance, so an election needs no new connections.
 func TestFailoverFindsConnectionsOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()

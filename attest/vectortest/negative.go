@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Negative is a changed case, and what each step of Intel's library says about it.
+// Negative is a modified Case, with the verdict of each step of Intel's library.
 type Negative struct {
 	ID    string
 	Label string // what was changed
@@ -65,7 +65,7 @@ func Negatives(t testing.TB) []Negative {
 // At is the time to verify at.
 func (n *Negative) At() time.Time { return time.Unix(n.Time, 0).UTC() }
 
-// quoteStepPassed matches what Intel's quote step says about evidence that is genuine, whatever its TCB status.
+// quoteStepPassed matches the results of Intel's quote verification for genuine evidence, whatever its TCB status.
 var quoteStepPassed = regexp.MustCompile(
 	`^STATUS_(OK|TCB_(SW_HARDENING_NEEDED|CONFIGURATION_(AND_SW_HARDENING_)?NEEDED|OUT_OF_DATE(_CONFIGURATION_NEEDED)?|TD_RELAUNCH_ADVISED(_CONFIGURATION_NEEDED)?))\(`)
 
@@ -79,7 +79,7 @@ func (n *Negative) IntelRefuses() bool {
 	return !quoteStepPassed.MatchString(n.Intel.Quote)
 }
 
-// Read returns the content of each part, changed.
+// Read returns the content of each part, with the mutations applied.
 func (n *Negative) Read(t testing.TB) map[string][]byte {
 	t.Helper()
 	content := n.Base.Read(t)
@@ -101,7 +101,7 @@ func (n *Negative) Read(t testing.TB) map[string][]byte {
 	return content
 }
 
-// apply returns raw with the mutation, or why that cannot be.
+// apply returns raw with the mutation applied, or an error if it does not fit.
 func (m *Mutation) apply(raw []byte) ([]byte, string) {
 	raw = bytes.Clone(raw)
 	data, err := hex.DecodeString(m.Hex)

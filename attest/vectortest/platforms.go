@@ -10,15 +10,15 @@ import (
 	"testing"
 )
 
-// PlatformCase is a piece of evidence of AMD's, Azure's or AWS's machines, and what is right about it.
+// PlatformCase is evidence from an AMD, Azure or AWS machine, with the expected results.
 type PlatformCase struct {
 	ID     string
 	Kind   string
 	Files  map[string]string // part: absolute path
-	Time   int64             // to judge at, in seconds since 1970; 0 where the case is only read
+	Time   int64             // to verify at, in seconds since 1970; 0 if the case is only parsed
 	Demand json.RawMessage
 	Expect struct {
-		Valid  *bool // nil: only the fields count
+		Valid  *bool // nil if only the fields are compared
 		Reason string
 		Claims map[string]any
 	}

@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// Dir returns the folder of the vectors, as an absolute path. Where there is none it skips the test, and says what to do in
-// one line.
+// Dir returns the absolute path of the vectors' folder. If the folder is missing, it skips the test with instructions.
 func Dir(t testing.TB) string {
 	t.Helper()
 	dir := os.Getenv("CLAVIGER_VECTORS")
@@ -48,8 +47,8 @@ func repository(t testing.TB) string {
 	}
 }
 
-// Glob returns the files below Dir that match the pattern. That there is none is a failure: a test of nothing would pass for
-// ever.
+// Glob returns the files below Dir that match the pattern. It fails the test if there are none, because a test without input would
+// always pass.
 func Glob(t testing.TB, pattern string) []string {
 	t.Helper()
 	dir := Dir(t)
@@ -83,7 +82,7 @@ const (
 	TCBChain   = "tcb_chain"
 )
 
-// Case is real evidence, and what Intel's library says about it.
+// Case is evidence from real hardware, with the verdict of Intel's library.
 type Case struct {
 	ID, Name string // only some have a name
 	Time     int64  // to verify at, in seconds since 1970

@@ -57,6 +57,7 @@ func TestLifeOfAProject(t *testing.T) {
 	}
 }
 
+// Projects are isolated: they share neither data nor keys, and cannot read the function host's own records.
 func TestProjectsAreApart(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)

@@ -422,6 +422,7 @@ func TestKeysAreRotated(t *testing.T) {
 	}
 }
 
+// A sender can cancel a message that has not arrived, and a late delivery is then refused. An accepted message cannot be cancelled.
 func TestLettersThatAreGivenUp(t *testing.T) {
 	t.Parallel()
 	o := newTestApp(t, nil)

@@ -107,7 +107,7 @@ func TestCacheBounds(t *testing.T) {
 	}
 }
 
-// TestCacheKeepsWhatIsUsed: a stream of content that nobody asks for again does not displace what is asked for.
+// A stream of entries that are used only once does not evict entries that are used repeatedly.
 func TestCacheKeepsWhatIsUsed(t *testing.T) {
 	t.Parallel()
 	c := New[int](ways, 100)

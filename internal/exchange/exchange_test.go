@@ -418,7 +418,7 @@ func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 	})
 }
 
-// A connection ends when nobody uses it, and nobody notices.
+// An idle connection is closed without affecting callers.
 func TestIdle(t *testing.T) {
 	runWithServer(t, echoBody, func(b *fixture) {
 		for range 3 {

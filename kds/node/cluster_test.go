@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// The life of a cluster: genesis, two joins, a key, the leader's crash, the
-// same key, the crashed node's return as a new server, a graceful stop.
+// A cluster is bootstrapped, and two nodes join. It releases the same key before and after the leader crashes. The crashed node
+// then rejoins as a new server, and the test ends with a graceful stop.
 func TestClusterLife(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {

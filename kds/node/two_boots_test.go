@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// hiddenFromPeers is the network of a boot whose host lets it dial nobody any more.
+// hiddenFromPeers is the network of a boot whose host blocks its outgoing connections.
 type hiddenFromPeers struct {
 	network
 	cut *atomic.Bool

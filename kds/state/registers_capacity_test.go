@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// Debug enclaves have a separate limit on rollback registers, so they cannot exhaust the capacity of production enclaves.
 func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
 	t.Parallel()
 	var s registers

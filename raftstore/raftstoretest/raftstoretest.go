@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// List is a machine that keeps every entry in order. The entry "panic" makes it panic.
+// List is a state machine that keeps every entry in order. The entry "panic" makes it panic.
 type List struct {
 	mu      sync.Mutex
 	entries []string
@@ -131,13 +131,13 @@ type Store interface {
 	AddVoter(ctx context.Context, id raftstore.ServerID, address string, previous uint64) (uint64, error)
 }
 
-// Eventually waits until f says yes. The limit only ends a test that hangs.
+// Eventually waits until f returns true. Its timeout only ends a test that hangs.
 func Eventually(t testing.TB, what string, f func() bool) {
 	t.Helper()
 	faulttest.Within(t, 2*time.Minute, what, f)
 }
 
-// Genesis founds a cluster of one server, and waits until that leads.
+// Genesis bootstraps a cluster of one server, and waits until that server is the leader.
 func Genesis(t testing.TB, s *raftstore.Store) {
 	t.Helper()
 	if err := s.Genesis(); err != nil {
@@ -146,7 +146,7 @@ func Genesis(t testing.TB, s *raftstore.Store) {
 	Eventually(t, "the first server leads", func() bool { return s.SafeRead(t.Context()) == nil })
 }
 
-// Leader waits until one of them leads.
+// Leader waits until one of the stores is the leader, and returns it.
 func Leader[S Store](t testing.TB, among []S) (leader S) {
 	t.Helper()
 	Eventually(t, "somebody leads", func() bool {
@@ -159,7 +159,7 @@ func Leader[S Store](t testing.TB, among []S) (leader S) {
 	return leader
 }
 
-// Join makes a new server a voter. On a busy machine leaders change meanwhile, so every step is for the server that leads.
+// Join makes a new server a voter. It finds the leader again for each step, because the leader can change on a busy machine.
 func Join[S Store](t testing.TB, among []S, joiner S, id raftstore.ServerID, address string) {
 	t.Helper()
 	Eventually(t, "the new server votes", func() bool {
@@ -170,7 +170,7 @@ func Join[S Store](t testing.TB, among []S, joiner S, id raftstore.ServerID, add
 		at := slices.IndexFunc(list, func(m raftstore.Member) bool { return m.ID == id })
 		switch {
 		case at < 0:
-			_, _ = leader.AddNonvoter(ctx, id, address, index) // the next look at the members says what came of it
+			_, _ = leader.AddNonvoter(ctx, id, address, index) // the next check of the members shows whether it worked
 		case !list[at].Voter && joiner.AppliedIndex() >= index:
 			_, _ = leader.AddVoter(ctx, id, address, index)
 		}
@@ -178,7 +178,8 @@ func Join[S Store](t testing.TB, among []S, joiner S, id raftstore.ServerID, add
 	})
 }
 
-// Propose proposes an entry to those who lead, and returns the one that has acknowledged it. Without one, the outcome may be unknown.
+// Propose proposes an entry to the stores that act as leader, and returns the one that acknowledged it. If none did, the outcome
+// may be unknown.
 func Propose[S Store](t testing.TB, among []S, entry string) (leader S, acknowledged bool) {
 	for _, s := range among {
 		if !s.IsLeader() {

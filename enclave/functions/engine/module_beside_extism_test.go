@@ -103,6 +103,7 @@ func buildRustKit(t *testing.T) []byte {
 	return runBuild(t, cargo, filepath.Join(target, "wasm32-unknown-unknown", "release", "kit.wasm"))
 }
 
+// Plugins in C, Go and Rust behave as they do in Extism's own runtime, apart from the listed differences.
 func TestModulesBesideExtism(t *testing.T) {
 	testtier.Release(t)
 	dir := t.TempDir()

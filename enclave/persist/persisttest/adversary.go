@@ -16,9 +16,9 @@ type Pieces map[string][]byte
 
 // Host gives an attacker full control over the stored data of one store.
 type Host interface {
-	// Pieces returns a copy of what is there.
+	// Pieces returns a copy of the stored data.
 	Pieces() (Pieces, error)
-	// SetPieces replaces all of it.
+	// SetPieces replaces all stored data.
 	SetPieces(Pieces) error
 }
 
@@ -64,7 +64,7 @@ type attacker struct {
 	outcome  Outcome
 }
 
-// live makes a store and keeps what the host sees after each commit.
+// live creates a store, and records what the host sees after each commit.
 func (a *attacker) live(ctx context.Context, commits int) error {
 	m, err := persist.Create(ctx, a.options)
 	if err != nil {
@@ -150,8 +150,8 @@ func (a *attacker) use(ctx context.Context, o persist.Options) (string, error) {
 	return got, err
 }
 
-// mix shows the newest state with some pieces of an earlier one in all combinations, if there are few, and otherwise one and two
-// at a time.
+// mix opens the newest state with some pieces replaced by those of an earlier state. It tries all combinations if there are few
+// pieces, and otherwise one and two pieces at a time.
 func (a *attacker) mix(ctx context.Context, i int, old, newest Pieces, most int) error {
 	var differ []string
 	for name := range newest {
@@ -198,7 +198,7 @@ func (a *attacker) mix(ctx context.Context, i int, old, newest Pieces, most int)
 	return nil
 }
 
-// damage loses, cuts, changes and exchanges pieces.
+// damage removes, truncates, changes and swaps pieces.
 func (a *attacker) damage(ctx context.Context, newest Pieces) error {
 	names := slices.Sorted(maps.Keys(newest))
 	for i, name := range names {

@@ -196,7 +196,7 @@ func testConflicts(t *testing.T, s suite) {
 	}
 	wantHead(t, b, s.store, 0, version(2, "me").Head)
 	wantHead(t, b, s.store, 1, version(1, "me").Head)
-	// Also when it is the same commit again.
+	// The same applies to a repeated commit.
 	c := version(3, "me", randomPage(10))
 	commit(t, a, s.store, c)
 	if err := a.Commit(t.Context(), s.store, c); !errors.Is(err, persist.ErrConflict) {
@@ -442,7 +442,7 @@ func testConcurrentCreation(t *testing.T, s suite) {
 	}
 }
 
-// testJoint commits several stores at a time, as hosts do that have one of them in common.
+// testJoint commits several stores together, from hosts that share one of the stores.
 func testJoint(t *testing.T, s suite) {
 	joint := func(table persist.Table) persist.Joint {
 		j, ok := table.(persist.Joint)

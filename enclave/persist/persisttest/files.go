@@ -17,8 +17,8 @@ var ErrInjected = errors.New("persisttest: injected fault")
 
 const sector = 512
 
-// Files is a file layer in memory that knows what a power loss may leave: every
-// write, truncation, creation and rename is pending until the matching Sync.
+// Files is an in-memory file layer that simulates power loss. Every write, truncation, creation and rename is pending until the
+// matching Sync.
 type Files struct {
 	mu      sync.Mutex
 	now     map[string]*file // what the process sees
@@ -60,9 +60,8 @@ func (f *Files) Ops() int {
 	return f.ops
 }
 
-// Crash returns what a disk may hold after a power loss now: of each file the
-// synced contents and a subset, chosen by pick(n) in [0, n), of the pending
-// sectors. Locks are gone.
+// Crash returns what a disk may hold after a power loss now. Each file has its synced contents, and a subset of its pending
+// sectors. pick(n) chooses that subset, and returns a number in [0, n). The result has no locks.
 func (f *Files) Crash(pick func(int) int) *Files {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -8,8 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Register is a freshness register in memory. The zero value is a register never
-// used.
+// Register is an in-memory rollback register. The zero value has never been written.
 type Register struct {
 	mu      sync.Mutex
 	version uint64
@@ -26,7 +25,7 @@ type Register struct {
 // ErrLost is the error of a Swap whose answer was lost or that was refused.
 var ErrLost = errors.New("persisttest: no answer from the register")
 
-// Lose is as if LoseAnswer had been set before the next Swap, while others use the register.
+// Lose makes the next Swap lose its answer. Unlike setting LoseAnswer, it is safe while other goroutines use the register.
 func (r *Register) Lose(answers int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

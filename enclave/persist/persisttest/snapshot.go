@@ -46,7 +46,7 @@ func (s *snapshot) Pages(ctx context.Context, asked []persist.StorePage) ([][]by
 
 func (s *snapshot) Close() {}
 
-// Fill takes the stores that persist.RestoreRows gives, as Fill of package postgres does: all of them, or none.
+// Fill imports the stores from persist.RestoreRows atomically, like Fill in package postgres.
 func (t *Table) Fill(ctx context.Context, inTheWay func(store string) bool, read func(put func([]persist.StoreCommit) error) error) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Table is a table in memory, which forgets nothing. The zero value is empty.
+// Table is an in-memory table that keeps all old versions. The zero value is empty.
 type Table struct {
 	mu     sync.Mutex
 	stores map[string]*rows

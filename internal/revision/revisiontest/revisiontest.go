@@ -1,4 +1,4 @@
-// Package revisiontest keeps the messages of an interface to the rules of package revision.
+// Package revisiontest checks that the messages of an API follow the rules of package revision.
 package revisiontest
 
 import (
@@ -12,9 +12,9 @@ import (
 	"github.com/claviger/claviger/internal/revision"
 )
 
-// Fields fails the test unless every field that can be reached from the messages is either recorded, which means that it
-// belongs to revision 1, or says in its tag when it came: with one of the revisions from 2 to newest. Recorded are lines
-// "Type.field", with the field's name in the encoding.
+// Fields checks every field that is reachable from the messages. A field must either be recorded, which means that it belongs to
+// revision 1, or have a tag that names a revision from 2 to newest. Recorded fields are lines of the form "Type.field", with the
+// field's encoded name.
 func Fields(t *testing.T, recorded string, newest uint64, messages ...any) {
 	t.Helper()
 	var found []string
@@ -39,7 +39,7 @@ func Fields(t *testing.T, recorded string, newest uint64, messages ...any) {
 	}
 }
 
-// judge says what is wrong with a field.
+// judge describes how a field breaks the rules, if it does.
 func judge(f reflect.StructField, name, options string, first bool, newest uint64) string {
 	tag := revision.TagOf(f)
 	text, tagged := f.Tag.Lookup("since")

@@ -1,4 +1,4 @@
-// Package commandtest looks at every command and flag of a binary, those that are added later too.
+// Package commandtest checks every command and flag of a binary. It finds them through shell completion, so it covers new ones too.
 package commandtest
 
 import (
@@ -60,8 +60,8 @@ func complete(t *testing.T, run Run, path []string, word string) (offers []strin
 	return offers
 }
 
-// RefusesEmptyFlags gives every flag of every command an empty value, as a script does that forgot to set a variable. Left out are
-// those whose empty value means something.
+// RefusesEmptyFlags checks that every flag rejects an empty value, which a script passes if a variable is unset. It skips the flags
+// in but, for which an empty value is valid.
 func RefusesEmptyFlags(t *testing.T, run Run, but ...string) {
 	t.Helper()
 	for _, c := range Commands(t, run) {
@@ -78,12 +78,12 @@ func RefusesEmptyFlags(t *testing.T, run Run, but ...string) {
 	}
 }
 
-// full is a disk without room, or a reader that has gone.
+// full is a writer that always fails, like a full disk or a closed pipe.
 type full struct{}
 
 func (full) Write([]byte) (int, error) { return 0, io.ErrShortWrite }
 
-// FailsWithoutOutput runs every command with an output that takes nothing.
+// FailsWithoutOutput checks that --help and --version of every command fail if standard output cannot be written.
 func FailsWithoutOutput(t *testing.T, run Run) {
 	t.Helper()
 	for _, c := range Commands(t, run) {

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// Hash is what the report in a certificate says of its public key.
+// Hash computes the report data that binds a certificate's report to its public key.
 type Hash func(publicKey any) ([]byte, error)
 
 // HashPublicKey is the Hash of EGo.
@@ -44,7 +44,7 @@ func createServerConfig(hash func(any) ([]byte, error), getRemoteReport func([]b
 //go:linkname createClientConfig github.com/edgelesssys/ego/internal/attestation.CreateAttestationClientTLSConfig
 func createClientConfig(verifyRemoteReport func([]byte) (attestation.Report, error), options struct{ IgnoreErr error }, verifyReport func(attestation.Report) error) *tls.Config
 
-// Runtime is what an app in EGo has below it.
+// Runtime provides the two enclave functions that EGo's helpers need.
 type Runtime struct {
 	Quote  func(ctx context.Context, reportData [64]byte) ([]byte, error)
 	Verify func(ctx context.Context, quote []byte) (*attest.Verified, error)
@@ -57,7 +57,7 @@ func On(tee *sim.Enclave) Runtime {
 	}}
 }
 
-// Verify trusts the simulated Intel of a world.
+// Verify verifies a quote with the root of trust and the collateral of a simulated world.
 func Verify(ctx context.Context, world *sim.World, raw []byte) (*attest.Verified, error) {
 	quote, err := attest.Parse(raw)
 	if err != nil {
@@ -119,7 +119,7 @@ func (r Runtime) ServerConfig(hash Hash) (*tls.Config, error) {
 	return createServerConfig(hash, r.RemoteReport)
 }
 
-// ClientConfig connects to enclaves whose report check accepts.
+// ClientConfig returns a TLS configuration that accepts an enclave if check accepts its report.
 func (r Runtime) ClientConfig(check func(attestation.Report) error) *tls.Config {
 	return createClientConfig(r.VerifyRemoteReport, struct{ IgnoreErr error }{}, check)
 }

@@ -1,13 +1,13 @@
-// Package faulttest is for tests in which networks, disks and machines fail. It has what such tests share, whatever they test:
+// Package faulttest provides shared tools for tests that inject network, disk and machine faults:
 //
-//   - [Pipes] connect the servers of a test. The test ends them, and holds answers back.
-//   - [Network] has listeners and connections in memory, for whole servers in fake time.
-//   - [History] is what clients saw. It must be one that the specification allows, such as [Registers].
-//   - [Outcome] compares what an attack came to with raftstore/DESIGN.md.
+//   - [Pipes] connect the servers of a test, which can close connections and delay responses.
+//   - [Network] provides in-memory listeners and connections, so that whole servers can run in fake time.
+//   - [History] records the operations of clients, for a linearizability check against a model such as [Registers].
+//   - [Outcome] compares the result of an attack with raftstore/DESIGN.md.
 //
-// Chaos has two homes. In raftstore it runs in a bubble of testing/synctest: the adversary has every message in its hands, an hour takes
-// seconds, and a seed repeats a run. A bubble cannot have processes. So integration has the key nodes as processes, and the hosts that share a
-// database, in real time, with real disks and packets. There one type of process is started, heard and killed for all of them.
+// There are two kinds of chaos test. Those in raftstore run in testing/synctest, where the adversary controls every message, an hour
+// takes seconds, and a seed reproduces a run. Processes cannot run in fake time, so the tests below integration run key nodes, and
+// hosts that share a database, as processes with real time, disks and networking.
 //
-// Faults that only one system knows stay with its tests.
+// Faults that are specific to one system belong in that system's tests.
 package faulttest

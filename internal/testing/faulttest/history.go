@@ -10,8 +10,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// History is what the clients of a system saw. Its clock ticks at every call and every return, so it also orders what happens at one
-// instant of a bubble. The zero value is empty.
+// History records the operations of a system's clients. Its logical clock ticks at every call and return, so it also orders events
+// that have the same fake time in testing/synctest. The zero value is empty.
 type History struct {
 	mu    sync.Mutex
 	clock int64
@@ -26,7 +26,7 @@ func (h *History) Tick() int64 {
 	return h.clock
 }
 
-// Add takes note of an operation.
+// Add records an operation.
 func (h *History) Add(o porcupine.Operation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -43,11 +43,11 @@ func (h *History) Operations() []porcupine.Operation {
 // ErrNotLinearizable means that no order of the operations explains what clients were told.
 var ErrNotLinearizable = errors.New("the history is not linearizable")
 
-// checkTime is the limit of a check, in real time: on a machine that is busy the first run may need longer than the history deserves.
+// checkTime is the timeout of a check, in real time. It is generous, because the machine may be busy.
 const checkTime = 90 * time.Second
 
-// Check says whether the operations have an order that the model allows. In a bubble of testing/synctest the clock stands still while it
-// computes, so call it outside.
+// Check returns an error unless the operations are linearizable under the model. Call it outside testing/synctest, whose clock does
+// not advance during a computation, so the timeout would never expire.
 func Check(m porcupine.Model, ops []porcupine.Operation) error {
 	switch porcupine.CheckOperationsTimeout(m, ops, checkTime) {
 	case porcupine.Ok:

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Outcome is for the end of a test that performs an attack: it says what the attack came to, in the same words in every run.
-// raftstore/DESIGN.md must say the same in the row that names the test.
+// Outcome reports the result of an attack at the end of a test. The text must be the same in every run, and must match the row of
+// raftstore/DESIGN.md that names the test.
 func Outcome(t testing.TB, what string) {
 	t.Helper()
 	t.Log(what)

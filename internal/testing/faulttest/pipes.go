@@ -13,14 +13,14 @@ type Pipes[N comparable] struct {
 	made map[[2]N]int
 }
 
-// pipe is the end of who has dialled.
+// pipe is the dialer's end of a connection.
 type pipe[N comparable] struct {
 	net.Conn
 	pipes    *Pipes[N]
 	from, to N
 }
 
-// Dial makes a connection and returns its ends: near is that of from.
+// Dial creates a connection. The end near belongs to the dialer, and far to the server that it dials.
 func (p *Pipes[N]) Dial(from, to N) (near, far net.Conn) {
 	a, b := net.Pipe()
 	c := &pipe[N]{a, p, from, to}
@@ -34,14 +34,14 @@ func (p *Pipes[N]) Dial(from, to N) (near, far net.Conn) {
 	return c, b
 }
 
-// Dialled says how many connections from has made to to, those that have ended too.
+// Dialled returns the number of connections that one server has opened to another, including closed ones.
 func (p *Pipes[N]) Dialled(from, to N) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.made[[2]N{from, to}]
 }
 
-// Cut ends the connections for which f says so.
+// Cut closes the connections for which f returns true.
 func (p *Pipes[N]) Cut(f func(from, to N) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -53,7 +53,7 @@ func (p *Pipes[N]) Cut(f func(from, to N) bool) {
 	}
 }
 
-// Hold keeps back the answers to what a server has asked, until release is called.
+// Hold delays the responses to a server's requests until release is called.
 func (p *Pipes[N]) Hold(asker N) (release func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -24,15 +24,15 @@ func (o Op) String() string {
 	return map[Op]string{Read: "read", Set: "set", Append: "append", Swap: "swap"}[o]
 }
 
-// Call is what a client asks of the register of a key. A value that it writes is written by nobody else, and has a comma at its end if
-// others may be appended to it.
+// Call is a client's request to the register of a key. Each written value must be unique, and must end with a comma if other values
+// may be appended to it.
 type Call struct {
 	Op         Op
 	Key, Value string
 }
 
-// Answer is what the client was told: what the register holds now, or for Swap what it held before. Known is false where the client
-// cannot know whether its write has happened or ever will.
+// Answer is the response to a Call: the register's current value, or for Swap its previous value. Known is false if the outcome of
+// a write is unknown.
 type Answer struct {
 	Value string
 	Known bool
@@ -81,7 +81,7 @@ var Registers = porcupine.Model{
 	},
 }
 
-// CheckRegisters is Check for Registers. It is quicker, and its error has the operations that people should look at.
+// CheckRegisters is like Check with the model Registers. It is faster, and its error lists the relevant operations.
 func CheckRegisters(ops []porcupine.Operation) error {
 	ops = decided(ops)
 	err := Check(Registers, ops)
@@ -91,10 +91,10 @@ func CheckRegisters(ops []porcupine.Operation) error {
 	return err
 }
 
-// decided makes a history quicker to check and changes nothing about its being linearizable. Every write has a token of its own, which
-// stays in the value until the next set. A write of unknown outcome whose token nobody has seen may as well not have happened. One
-// whose token was seen happened before whoever saw it first had returned, and what it made is known: the value that was seen, up to
-// that token. Without that, porcupine would try such writes in every order.
+// decided resolves writes with unknown outcomes, which porcupine would otherwise try in every order. It does not change whether the
+// history is linearizable. Every write has a unique token, which stays in the value until the next set. If no client saw the token,
+// the write can be treated as not having happened. Otherwise it happened before the first operation that saw it returned, and its
+// result is the observed value up to that token.
 func decided(h []porcupine.Operation) []porcupine.Operation {
 	type token struct{ key, text string }
 	type firstSeen struct {
@@ -133,8 +133,7 @@ func decided(h []porcupine.Operation) []porcupine.Operation {
 	return out
 }
 
-// culprit is the operations on the first key whose part of the history is not linearizable, up to the first return at which it no longer
-// is.
+// culprit finds the first key whose history is not linearizable, and returns its operations up to the first violation.
 func culprit(ops []porcupine.Operation) string {
 	for _, part := range Registers.Partition(ops) {
 		if !refuted(part) {
@@ -161,7 +160,7 @@ func refuted(part []porcupine.Operation) bool {
 	return porcupine.CheckOperationsTimeout(Registers, part, 5*time.Second) == porcupine.Illegal
 }
 
-// upTo is the history as it stood at the return of operation n-1: what had been called by then and not returned is of unknown outcome.
+// upTo returns the history at the time when operation n-1 returned. Operations that were still running have an unknown outcome.
 func upTo(byReturn []porcupine.Operation, n int) []porcupine.Operation {
 	part := slices.Clone(byReturn[:n])
 	end := part[n-1].Return

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Eventually waits until f says yes, for 20 seconds at most. In a bubble of testing/synctest these are the bubble's.
+// Eventually waits up to 20 seconds for f to return true. Inside testing/synctest, that is fake time.
 func Eventually(t testing.TB, what string, f func() bool) {
 	t.Helper()
 	Within(t, 20*time.Second, what, f)

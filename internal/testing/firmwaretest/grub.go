@@ -2,8 +2,8 @@ package firmwaretest
 
 import "debug/elf"
 
-// GRUB returns GRUB's program for EFI, as far as its modules and the directory of its configuration go. With search it belongs to the versions that look
-// for their configuration on other partitions.
+// GRUB returns a stand-in for GRUB's EFI program, which has only its modules and its configuration directory. If search is set, it
+// imitates the versions that search other partitions for their configuration.
 func GRUB(directory string, search bool, modules ...string) []byte {
 	object := func(kind uint32, data []byte) []byte { return append(encode(kind, uint32(8+len(data))), data...) }
 	list := object(3, []byte(directory+"\x00"))

@@ -1,4 +1,4 @@
-// Package ratiotest measures work beside a peer that it is compared with. Both run in turns, so a noisy machine disturbs them alike.
+// Package ratiotest compares the speed of two functions. They run alternately, so noise on the machine affects both alike.
 package ratiotest
 
 import (
@@ -13,8 +13,8 @@ const (
 	long   = 40 * time.Millisecond // of each side in a round
 )
 
-// Compare measures for each iteration of b how many times as long work takes as its peer, and reports the median of many rounds:
-// name-ratio by the clock, and name-cpu-ratio by the processor time of the process, which other processes disturb less.
+// Compare measures the time of work relative to that of its peer, and reports the median of many rounds. The metric name-ratio uses
+// wall-clock time. The metric name-cpu-ratio uses processor time, which other processes disturb less.
 func Compare(b *testing.B, name string, peer, work func() error) {
 	b.Helper()
 	var byClock, byCPU []float64
@@ -42,7 +42,7 @@ func Compare(b *testing.B, name string, peer, work func() error) {
 
 // batch is how often a function runs in a round.
 func batch(b *testing.B, f func() error) int {
-	_, _ = measure(b, 1, f) // what the first one prepares does not count
+	_, _ = measure(b, 1, f) // warm up
 	one, _ := measure(b, 3, f)
 	return max(1, int(long.Seconds()/one))
 }
@@ -50,7 +50,7 @@ func batch(b *testing.B, f func() error) int {
 // measure returns the time of one run in seconds, and its processor time.
 func measure(b *testing.B, n int, f func() error) (clock, cpu float64) {
 	b.Helper()
-	runtime.GC() // nobody pays for the garbage of another
+	runtime.GC() // exclude the cost of collecting earlier garbage
 	start, used := time.Now(), processorTime()
 	for range n {
 		if err := f(); err != nil {

@@ -1,4 +1,4 @@
-// Package swtpmtest gives a test a TPM that others wrote: the program swtpm.
+// Package swtpmtest runs swtpm, an independent TPM implementation, for tests.
 package swtpmtest
 
 import (
@@ -32,7 +32,7 @@ func Start(t *testing.T) func() (io.ReadWriteCloser, error) {
 	}
 	t.Cleanup(func() { _ = command.Wait() })
 	return func() (io.ReadWriteCloser, error) {
-		for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) { // the program opens its socket when it likes
+		for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) { // swtpm needs time to open its socket
 			c, err := net.Dial("unix", socket)
 			if err == nil || time.Now().After(deadline) {
 				return c, err

@@ -1,5 +1,4 @@
-// Package threadstest shows in tests that a call waits for its place among those
-// that hold a thread.
+// Package threadstest checks that a call respects the limit on blocked threads in package threads.
 package threadstest
 
 import (
@@ -9,8 +8,7 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Bounded fails the test if call, which must use threads.Hold, gets on while all
-// places are taken. A correct call always passes.
+// Bounded fails the test if call, which must use threads.Hold, proceeds while all slots are taken. A correct call always passes.
 func Bounded(t testing.TB, name string, call func() error) {
 	t.Helper()
 	free, taken, left := make(chan struct{}), make(chan struct{}), make(chan struct{})

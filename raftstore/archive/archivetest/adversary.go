@@ -16,15 +16,15 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// world is what the adversary has: the disks of several boots, all sealed under
-// one key, which is worse than the truth, where each boot has its own.
+// world holds the adversary's material: the disks of several boots. All are encrypted with one key. That favours the adversary,
+// because in production each boot has its own key.
 type world struct {
 	k     Kind
 	me    boot
 	truth truth
 	kinds []raftstore.RecordKind // of the genuine records
-	// kept is the disk with all three parts of the archive, as after drops that
-	// failed; trimmed has the last part only; older is kept as it was earlier.
+	// kept has all three parts of the archive, as after failed drops. trimmed has only the last part, and older is an earlier copy of
+	// kept.
 	kept, trimmed, older image
 	clone                history // another history under the same identity: a fork
 	other                history // another boot of the same cluster
@@ -36,7 +36,7 @@ type history struct {
 	disk  image // under the id of me
 }
 
-// write runs a store of one server on a new archive, which takes two snapshots on its way.
+// write runs a single server on a new archive, and takes two snapshots. It returns an early and the final image of the disk.
 func write(t testing.TB, k Kind, b boot, prefix string) (older, disk image, g truth) {
 	t.Helper()
 	_, servers := found(t, k, b)
@@ -93,7 +93,7 @@ func (w *world) history(t testing.TB, b boot) history {
 	return history{g, disk.as(b.id(), w.me.id())}
 }
 
-// checkpoints are the places of the checkpoints among the genuine records, from 0.
+// checkpoints returns the zero-based positions of the checkpoints among the genuine records.
 func (w *world) checkpoints() (at []int) {
 	for i, k := range w.kinds {
 		if k == raftstore.RecordCheckpoint {
@@ -103,8 +103,7 @@ func (w *world) checkpoints() (at []int) {
 	return at
 }
 
-// rebuild writes any records into an archive that is sound in itself, as an
-// adversary does who knows the format and has the disk for as long as it likes.
+// rebuild writes arbitrary records into a well-formed archive, as an adversary who knows the format could.
 func (w *world) rebuild(t testing.TB, records [][]byte) image {
 	t.Helper()
 	root := filepath.Join(t.TempDir(), "archives")
@@ -123,8 +122,8 @@ func (w *world) rebuild(t testing.TB, records [][]byte) image {
 	return imageOf(t, root)
 }
 
-// expect says which records must open of a list, without any cryptography: those
-// that are the genuine ones in their order, from the first or from a checkpoint.
+// expect predicts, without cryptography, which records of a list must open. These are the genuine records in their original order,
+// starting at the first record or at a checkpoint.
 func (w *world) expect(list [][]byte) (first, last uint64) {
 	at := func(i int, sealed []byte) bool {
 		return i < len(w.truth.sealed) && bytes.Equal(w.truth.sealed[i], sealed)
@@ -212,9 +211,8 @@ func (tb *table) add(class, name string, o outcome) {
 	tb.rows = append(tb.rows, row{class, name, o.String()})
 }
 
-// Adversary plays a hostile disk against archives of the kind and prints a table
-// of what a recovery then opens. Nothing wrong ever opens, nothing panics here,
-// memory is bounded by what is read.
+// Adversary tampers with archives of the given kind, and logs a table of the records that a recovery can then open. It checks that
+// no forged record opens, that nothing panics in this process, and that memory use is bounded by the size of the input.
 func Adversary(t *testing.T, k Kind) {
 	w := newWorld(t, k)
 	tb := &table{t: t, w: w}

@@ -11,10 +11,9 @@ import (
 	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
-// Blind changes and hides the files of running stores, all of them, again and
-// again: the stores answer, elect, take snapshots and bring up a new server as
-// if nothing had happened, because they never read. What is acknowledged after
-// it is right on every machine.
+// Blind checks that running stores never read their archives. It repeatedly corrupts all their files, and makes them unreadable.
+// The stores must still serve, elect a leader, take snapshots and add a server, and every state machine must have the acknowledged
+// entries.
 func Blind(t *testing.T, k Kind) {
 	n, servers := found(t, k, boot{name: "a"}, boot{name: "b", key: 1}, boot{name: "c", key: 2})
 	rnd := rand.New(rand.NewPCG(3, 5))

@@ -12,8 +12,7 @@ import (
 	"strings"
 )
 
-// bytes plays the adversary who knows nothing of the format: every byte of every
-// file, or, where reading is slow, some at equal distances.
+// bytes attacks without knowledge of the format. It changes every byte of every file, or evenly spaced bytes if reading is slow.
 func (tb *table) bytes() {
 	w := tb.w
 	for _, name := range w.kept.names() {
@@ -59,7 +58,7 @@ func (img image) crowd() image {
 	return c
 }
 
-// sweep makes one change to a file at each place and sums up how reading ended.
+// sweep applies one change at each position of a file, and summarizes the results of reading it.
 func (tb *table) sweep(class, name, file string, change func(b []byte, i int) []byte) {
 	tb.t.Helper()
 	ends, root := map[string]int{}, tb.w.kept.write(tb.t)
@@ -93,7 +92,7 @@ func sorted[V any](m map[string]V) iter.Seq2[string, V] {
 	}
 }
 
-// segments plays the adversary who knows the append-only files.
+// segments attacks the format of the append-only files.
 func (tb *table) segments() {
 	w := tb.w
 	segs := w.kept.names()
@@ -129,7 +128,7 @@ func (tb *table) segments() {
 	add("grow", "the middle file is a directory", w.kept.without(segs[1]).with(filepath.Join(segs[1], "x"), nil))
 }
 
-// Offsets in a page of bbolt and in its heads, and the sum over a head.
+// Offsets in a bbolt page and in its meta pages ("heads"), including that of the checksum.
 const (
 	pageType, pageCount, pageElements           = 8, 10, 16
 	headMagic, headPageSize, headRoot, headFree = 16, 24, 32, 48
@@ -143,7 +142,7 @@ func sumHead(page []byte) {
 	binary.LittleEndian.PutUint64(page[headSum:], h.Sum64())
 }
 
-// pages plays the adversary who knows bbolt's pages, and keeps their sums right.
+// pages attacks the format of bbolt's pages, and keeps their checksums valid.
 func (tb *table) pages() {
 	w := tb.w
 	name := w.kept.names()[0]
@@ -222,7 +221,7 @@ func newerHead(b []byte) int {
 	return 1
 }
 
-// pagesOf lists the numbers of the pages of one type that say their own number.
+// pagesOf lists the pages of one type whose header has the correct page number.
 func pagesOf(b []byte, want uint16) func(func(int) bool) {
 	return func(yield func(int) bool) {
 		for i := headPages; (i+1)*pageSize <= len(b); i++ {

@@ -21,14 +21,14 @@ const childEnv = "CLAVIGER_ARCHIVETEST_CHILD"
 // Child returns the argument that [Again] gave, in the process that it started.
 func Child() (arg string, ok bool) { return os.LookupEnv(childEnv) }
 
-// Again is a command that runs this test binary's test of that name, which finds arg with [Child].
+// Again returns a command that runs the named test of this binary in a child process, where [Child] returns arg.
 func Again(ctx context.Context, test, arg string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+test+"$", "-test.v", "-test.timeout=60s")
 	cmd.Env = append(os.Environ(), childEnv+"="+arg)
 	return cmd
 }
 
-// PrintRecords is what the child of [ReadInChild] does.
+// PrintRecords sends records from a child process to [ReadInChild].
 func PrintRecords(records iter.Seq2[[]byte, error]) error {
 	pipe := os.NewFile(3, "records")
 	out := bufio.NewWriter(pipe)
@@ -49,9 +49,8 @@ func PrintRecords(records iter.Seq2[[]byte, error]) error {
 	return pipe.Close()
 }
 
-// ReadInChild reads records in a process that may crash, by running test, which
-// calls PrintRecords, with arg. Rss, if not nil, learns the most memory such a
-// process had, in bytes.
+// ReadInChild reads records in a child process, because the reader may crash. It runs the named test with arg, and that test must
+// call PrintRecords. If rss is not nil, it is raised to the child's peak memory use in bytes.
 func ReadInChild(t testing.TB, test, arg string, rss *int64) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -86,7 +85,7 @@ func ReadInChild(t testing.TB, test, arg string, rss *int64) iter.Seq2[[]byte, e
 	}
 }
 
-// readPrinted hands on what a child prints; done is false if it ended in the middle.
+// readPrinted yields the records that a child sends. done is false if the output ends early.
 func readPrinted(r io.Reader, yield func([]byte, error) bool) (done bool) {
 	for {
 		var head [5]byte
@@ -110,7 +109,7 @@ func readPrinted(r io.Reader, yield func([]byte, error) bool) (done bool) {
 	}
 }
 
-// crashReason finds what Go says when a process dies.
+// crashReason returns the line in which the Go runtime reports a crash.
 func crashReason(output string) string {
 	for line := range strings.Lines(output) {
 		for _, sign := range []string{"unexpected fault address", "SIGSEGV", "SIGBUS", "panic:", "fatal error", "stack overflow", "out of memory"} {

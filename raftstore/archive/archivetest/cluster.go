@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
-// recorder is an archive that remembers what it passed on: the truth that a disk is held against.
+// recorder wraps an archive, and keeps a copy of each record for comparison with the disk.
 type recorder struct {
 	raftstore.Archive
 	mu     sync.Mutex
@@ -42,7 +42,7 @@ func (r *recorder) all() [][]byte {
 	return slices.Clone(r.sealed)
 }
 
-// boot says which boot of which server a store is.
+// boot configures the identity and the archive of one store.
 type boot struct {
 	name    string
 	cluster byte
@@ -94,7 +94,7 @@ func start(t testing.TB, n *raftstoretest.Net, k Kind, b boot) *server {
 	return s
 }
 
-// found makes a cluster of the boots, all of them voters.
+// found bootstraps a cluster with one voter for each boot.
 func found(t testing.TB, k Kind, boots ...boot) (*raftstoretest.Net, []*server) {
 	t.Helper()
 	n := &raftstoretest.Net{}

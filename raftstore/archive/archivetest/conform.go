@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Conform runs the whole suite but for Stores, Adversary and Blind.
+// Conform runs the whole suite except Stores, Adversary and Blind.
 func Conform(t *testing.T, k Kind) {
 	for _, c := range []struct {
 		name string
@@ -102,7 +102,7 @@ func testOrder(t *testing.T, k Kind) {
 	some := 0
 	for range k.Records(t, b.root, testID) {
 		if some++; some == 7 {
-			break // a reader that has enough must not be called again
+			break // the iterator must not yield again after a break
 		}
 	}
 	if some != 7 {
@@ -256,8 +256,8 @@ func testClosed(t *testing.T, k Kind) {
 	b.holds([][]byte{[]byte("one")})
 }
 
-// testOneAtATime calls from many goroutines, one at a time, as the store does,
-// on two archives at once; the race detector says whether that is enough.
+// testOneAtATime calls an archive from many goroutines, but never concurrently, as the store does. It uses two archives in
+// parallel, so that the race detector finds any need for further locking.
 func testOneAtATime(t *testing.T, k Kind) {
 	var archives sync.WaitGroup
 	for range 2 {

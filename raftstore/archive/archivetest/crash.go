@@ -12,9 +12,8 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// testDurable: Sync succeeds only if the kernel has been asked to make the
-// records durable and has said yes; what it acknowledged is in the files without
-// any Close.
+// testDurable checks that Sync succeeds only after the kernel has confirmed that the records are durable. They must then be in the
+// files without a call to Close.
 func testDurable(t *testing.T, k Kind) {
 	th := newThread(t)
 	b := k.bench(t, th.Place)
@@ -38,15 +37,14 @@ func testDurable(t *testing.T, k Kind) {
 	}
 }
 
-// crash is one state that a disk may be found in after the power went.
+// crash is one possible state of a disk after a power loss.
 type crash struct {
 	name string
 	img  image
 }
 
-// crashes lists the states between two images: before, all of which was durable,
-// and after, whose difference was being written. Plain files are appended to, so
-// any part of the new bytes may be there, with zeros or rubbish behind it.
+// crashes lists the states that a power loss can leave while the durable image before is being changed into after. Plain files are
+// append-only, so a part of the new bytes may be present, followed by zeros or garbage.
 func (k Kind) crashes(before, after image) []crash {
 	if k.Paged {
 		return pagedCrashes(before, after)
@@ -83,10 +81,9 @@ const (
 	sectorSize = 512 // what a disk writes in one piece
 )
 
-// pagedCrashes is the same for a file of pages that are never changed in place,
-// except the two heads, of which one is written when everything else is durable.
-// First any sectors of the new pages are there, under the old head; then all of
-// them, and any part of the new head.
+// pagedCrashes is like crashes, for a copy-on-write file of pages. Only the two meta pages ("heads") change in place, and one of
+// them is written after all other pages are durable. So a crash leaves either some new sectors under the old head, or all of them
+// and a part of the new head.
 func pagedCrashes(before, after image) []crash {
 	var out []crash
 	rnd := rand.New(rand.NewPCG(1, 2))
@@ -137,8 +134,7 @@ func pagedCrashes(before, after image) []crash {
 	return out
 }
 
-// testCrash tears the last record at every byte: all that was acknowledged
-// before is there, and nothing but the record in flight may follow.
+// testCrash tears the last record at every byte. All acknowledged records must survive, and only the record in flight may follow.
 func testCrash(t *testing.T, k Kind) {
 	b := k.bench(t, nil)
 	want := sample(9)
@@ -158,7 +154,7 @@ func testCrash(t *testing.T, k Kind) {
 		if len(got) == 9 && bytes.Equal(got[8], want[8]) {
 			whole++
 		}
-		// What follows the acknowledged may be rubbish: whether it is a record is for the Opener to say.
+		// Garbage may follow the acknowledged records. Rejecting it is the job of the Opener.
 		if len(got) > 9 && err == nil {
 			t.Fatalf("%s: %d records and no error", c.name, len(got))
 		}
@@ -170,8 +166,7 @@ func testCrash(t *testing.T, k Kind) {
 		k.Name, len(states), whole, torn)
 }
 
-// testTrimCrash stops between the steps of trimming. What was synced behind the
-// cut is there at each of them.
+// testTrimCrash simulates a crash after each step of trimming. Records that were synced after the cut must always survive.
 func testTrimCrash(t *testing.T, k Kind) {
 	b := k.bench(t, nil)
 	r := sample(8)
@@ -198,7 +193,7 @@ func testTrimCrash(t *testing.T, k Kind) {
 	}
 }
 
-// failedDrop is an archive of four records whose drop of the first three has failed by a fault of the disk.
+// failedDrop returns an archive of four records, in which a disk fault has made the drop of the first three fail.
 func failedDrop(t *testing.T, k Kind, fault []Rule) (b *bench, written [][]byte) {
 	t.Helper()
 	th := newThread(t)
@@ -216,7 +211,7 @@ func failedDrop(t *testing.T, k Kind, fault []Rule) (b *bench, written [][]byte)
 	return b, written
 }
 
-// testDropOnAFullDisk: a drop for which there is no room takes nothing; what was acknowledged can be read.
+// testDropOnAFullDisk checks that all acknowledged records stay readable after a drop fails for lack of space.
 func testDropOnAFullDisk(t *testing.T, k Kind) {
 	b, written := failedDrop(t, k, writesFail(syscall.ENOSPC))
 	got, err := k.read(t, imageOf(t, b.root), testID)
@@ -225,13 +220,12 @@ func testDropOnAFullDisk(t *testing.T, k Kind) {
 	}
 }
 
-// testDropThatIsNotDurable: a drop whose fsync fails takes nothing that counts. In a database
-// the kernel may show a head that the disk does not have, and the next record
-// would be written over what the disk's own head leads to: so that is final.
+// testDropThatIsNotDurable checks that a drop whose fsync fails loses no record after the cut. For a database, the failure must be
+// permanent: the kernel may cache a head that the disk lacks, so the next record could overwrite pages that the durable head needs.
 func testDropThatIsNotDurable(t *testing.T, k Kind) {
 	b, written := failedDrop(t, k, syncsFail(syscall.EIO))
 	if k.Paged {
-		if err := b.Sync(); err == nil { // of nothing: the disk is not asked
+		if err := b.Sync(); err == nil { // nothing is pending, so this does not reach the disk
 			t.Fatal("the archive goes on")
 		}
 		b.final("a drop that was not made durable")
@@ -239,7 +233,8 @@ func testDropThatIsNotDurable(t *testing.T, k Kind) {
 	b.within(crash{"as it was left", imageOf(t, b.root)}, written[3:], written)
 }
 
-// dropCrashes leaves any of the files that a drop removes, and the note where to begin, torn or whole.
+// dropCrashes checks the states that a crash during a drop can leave. The file that names the first segment may be torn, and any of
+// the dropped files may still exist.
 func (b *bench) dropCrashes(before image, least, most [][]byte) {
 	b.t.Helper()
 	after := imageOf(b.t, b.root)
@@ -266,7 +261,7 @@ func (b *bench) dropCrashes(before image, least, most [][]byte) {
 	}
 }
 
-// within checks that one of the two lists can be read.
+// within checks that the records of a crashed disk equal either least or most.
 func (b *bench) within(c crash, least, most [][]byte) {
 	b.t.Helper()
 	got, err := b.k.read(b.t, c.img, testID)
@@ -275,7 +270,7 @@ func (b *bench) within(c crash, least, most [][]byte) {
 	}
 }
 
-// testFaults: each way a disk fails is reported once, with its reason, and is final; what was acknowledged before stays.
+// testFaults checks that each disk fault is reported with its cause, is permanent, and loses no acknowledged record.
 func testFaults(t *testing.T, k Kind) {
 	for _, f := range diskFaults() {
 		t.Run(f.Name, func(t *testing.T) {
@@ -295,7 +290,7 @@ func testFaults(t *testing.T, k Kind) {
 			if err == nil {
 				t.Fatal("nothing failed")
 			}
-			// A client is told one errno, which asks something of an operator, and the text of the others.
+			// A remote client receives only ENOSPC as an errno, because an operator must act on it. Other errors arrive as text.
 			if !errors.Is(err, f.Errno) && (!k.Distant || f.Errno == syscall.ENOSPC) {
 				t.Errorf("the reason is lost: %v", err)
 			}
@@ -321,7 +316,7 @@ func appendAndSync(a raftstore.Archive) error {
 	return errors.Join(a.Append([]byte("in flight")), a.Sync())
 }
 
-// diskFaults are the faults that a filter can make; a disk that is full in the middle of a write is [Full].
+// diskFaults returns the faults that a seccomp filter can inject. [Full] tests a disk that fills up during a write.
 func diskFaults() []diskFault {
 	return []diskFault{
 		{"disk full", writesFail(syscall.ENOSPC), syscall.ENOSPC, appendAndSync},

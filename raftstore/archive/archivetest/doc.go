@@ -1,15 +1,12 @@
-// Package archivetest is what every archive of a raftstore.Store has to pass:
+// Package archivetest is the conformance suite for the archives of a raftstore.Store:
 //
-//   - [Conform]: order, bounds, durability before acknowledgement, Cut and Drop,
-//     what a crash may leave at every byte of the last record, and that each way
-//     a disk fails is final and reported;
-//   - [Stores]: a cluster of three real stores on the archive, one of whose disks
-//     fails: that store stops with a raftstore.ArchiveError and the cluster goes on;
-//   - [Adversary]: a disk that flips, cuts, swaps, replays, mixes and grows what
-//     was written; its table says what a recovery then opens;
-//   - [Blind]: a running store does not notice what happens to its files.
+//   - [Conform] checks order, limits, durability before acknowledgement, Cut and Drop, and a crash at every byte of the last
+//     record. Each disk fault must be reported, and must fail the archive permanently.
+//   - [Stores] breaks one disk in a cluster of three real stores. That store must stop with a raftstore.ArchiveError, while
+//     the cluster continues.
+//   - [Adversary] flips, truncates, swaps, replays, mixes and extends stored data, and logs what a recovery can then open.
+//   - [Blind] checks that changes to its files do not affect a running store.
 //
-// Faults of the disk are made by the kernel: calls are done on a thread of their
-// own under a seccomp filter that answers with the error (thread.go). Nothing
-// is mocked below the archive.
+// The kernel injects the disk faults: the archive runs on its own thread, under a seccomp filter that returns the error
+// (thread.go). Nothing below the archive is mocked.
 package archivetest

@@ -16,9 +16,8 @@ import (
 	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
-// Confined runs test again in a process that lives under rules from its begin,
-// all threads of it, and returns what it printed; a failure there is err. The
-// test there calls [Confine] first. Where there are no filters the test is skipped.
+// Confined runs a test again in a child process, and returns its output and any failure. The child must call [Confine] first, so
+// that seccomp rules apply to all its threads. The test is skipped on systems without seccomp.
 func Confined(t *testing.T, test, root string) (output string, err error) {
 	t.Helper()
 	if !filtersWork {
@@ -35,7 +34,7 @@ func Confined(t *testing.T, test, root string) (output string, err error) {
 
 const cannotConfine = "CANNOT CONFINE"
 
-// Confine puts this whole process under rules for good. It fails the test where that cannot be done.
+// Confine applies seccomp rules to the whole process permanently, or fails the test.
 func Confine(t *testing.T, rules ...Rule) {
 	t.Helper()
 	if err := install(true, rules); err != nil {
@@ -43,8 +42,7 @@ func Confine(t *testing.T, rules ...Rule) {
 	}
 }
 
-// Bites checks that the filters of Enclave and NoReading are really there: what
-// they refuse fails in this process with the errors that they give.
+// Bites checks that the filters Enclave and NoReading are active: the refused system calls must fail with the filters' errors.
 func Bites(t *testing.T, dir string) {
 	t.Helper()
 	if _, err := os.ReadDir(dir); !errors.Is(err, syscall.ENOSYS) {
@@ -88,9 +86,8 @@ func confinedBoots(dir string) []boot {
 
 const confinedEntries = 10
 
-// ConfinedStores is for a process that is confined: a cluster of three on
-// archives below dir, with snapshots, dropped parts and a change of leader.
-// CheckConfined looks at what it has left, from a process that can read.
+// ConfinedStores runs three stores in a confined process, with archives below dir. They take snapshots, trim their archives and
+// change the leader. CheckConfined then verifies the archives from an unconfined process.
 func ConfinedStores(t *testing.T, k Kind, dir string) {
 	_, servers := found(t, k, confinedBoots(dir)...)
 	want := acknowledge(t, servers, "one", 3*confinedEntries)

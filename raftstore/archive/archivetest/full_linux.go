@@ -12,8 +12,8 @@ import (
 	"testing"
 )
 
-// Full fills a real file system of one MiB: the write that meets its end is cut
-// short by the kernel and the next one says ENOSPC. It needs the right to mount.
+// Full fills a real file system of one MiB. The kernel shortens the write that reaches the limit, and fails the next with ENOSPC.
+// It needs permission to mount.
 func Full(t *testing.T, k Kind) {
 	root := t.TempDir()
 	if err := syscall.Mount("archivetest", root, "tmpfs", 0, "size=1m"); err != nil {
@@ -27,9 +27,8 @@ func Full(t *testing.T, k Kind) {
 	fill(t, k, root, syscall.ENOSPC)
 }
 
-// ShortWrite runs the test that calls it again, in a process of its own: it may
-// write files of up to 1 MiB and 777 bytes, so that the kernel cuts a write short
-// at a place that is no boundary of anything, and then says EFBIG.
+// ShortWrite runs the calling test again in a child process, with a file size limit of 1 MiB and 777 bytes. The kernel therefore
+// shortens a write at an unaligned offset, and then returns EFBIG.
 func ShortWrite(t *testing.T, k Kind) {
 	root, ok := Child()
 	if !ok {
@@ -48,7 +47,7 @@ func ShortWrite(t *testing.T, k Kind) {
 	fill(t, k, root, syscall.EFBIG)
 }
 
-// fill appends until it fails, and checks that the failure is final and what was acknowledged is there.
+// fill appends until an error occurs. It checks that the failure is permanent, and that the acknowledged records survive.
 func fill(t *testing.T, k Kind, root string, want syscall.Errno) {
 	t.Helper()
 	a, err := k.Create(t, root, testID, nil)
@@ -64,7 +63,7 @@ func fill(t *testing.T, k Kind, root string, want syscall.Errno) {
 		}
 		acknowledged = append(acknowledged, r)
 	}
-	lost := k.Paged || k.Distant && want != syscall.ENOSPC // the errno is only text: bbolt says so of growing its file
+	lost := k.Paged || k.Distant && want != syscall.ENOSPC // the errno arrives only as text, as when bbolt cannot grow its file
 	if err == nil || !errors.Is(err, want) && !lost {
 		t.Fatalf("after %d records: %v, want %v", len(acknowledged), err, want)
 	}

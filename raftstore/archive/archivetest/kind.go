@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Place runs a constructor and says where the archive's calls are made; a nil Place is the caller's own goroutine.
+// Place runs an archive's constructor, and chooses the thread that makes its system calls. A nil Place uses the caller's goroutine.
 type Place func(func() (raftstore.Archive, error)) (raftstore.Archive, error)
 
 func (p Place) make(f func() (raftstore.Archive, error)) (raftstore.Archive, error) {
@@ -25,19 +25,19 @@ func (p Place) make(f func() (raftstore.Archive, error)) (raftstore.Archive, err
 // Kind is one kind of archive under test.
 type Kind struct {
 	Name string
-	// Create makes an archive below root whose system calls are made in place.
+	// Create creates an archive below root. Its system calls run on the thread that place chooses.
 	Create func(t testing.TB, root string, id raftstore.ServerID, place Place) (raftstore.Archive, error)
-	// Records reads what is below root and not open.
+	// Records reads an archive below root, which must not be open.
 	Records func(t testing.TB, root string, id raftstore.ServerID) iter.Seq2[[]byte, error]
 	// Exists and RecordSize are the errors for a second archive of one id and for a record out of bounds.
 	Exists, RecordSize error
 	MaxRecord          int
-	// Paged says that files change in place, by pages of 4096 bytes of which the first two are the heads: bbolt.
+	// Paged is set for bbolt, whose file changes in place in pages of 4096 bytes. The first two are the meta pages ("heads").
 	Paged bool
-	// Distant says that the calls in place are made in answer to a client: faults
-	// reach it as text, and only those that it must tell apart as their errno.
+	// Distant is set for a remote archive, where a server makes the system calls. Its client receives faults as text, and an errno
+	// only where it must distinguish the fault.
 	Distant bool
-	// Stride is how many bytes lie between those that the adversary changes one after the other; 0 means every byte.
+	// Stride is the distance between the bytes that the adversary changes. 0 means every byte.
 	Stride int
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// lists plays the adversary who rewrites the archive record by record.
+// lists attacks by rewriting the archive record by record.
 func (tb *table) lists() {
 	w, g := tb.w, tb.w.truth.sealed
 	n, check := len(g), w.checkpoints()
@@ -94,7 +94,7 @@ func (tb *table) lists() {
 		}
 		tb.add(c.class, c.name, tb.must(tb.read(w.rebuild(tb.t, c.list)), int(first), int(last)))
 	}
-	// A fork is genuine in itself: which of two is meant is for the comparison of archives to say. They do not mix.
+	// Each fork is valid by itself, and only a comparison of archives can choose between them. Their records must not mix.
 	at := clone[w.cloneCheckpoint():]
 	tb.fork("a clone's archive, the same identity", clone, 1, len(clone))
 	tb.fork("a clone's checkpoint, then this chain", slices.Concat(at[:1], g[check[1]+1:]), w.cloneCheckpoint()+1, w.cloneCheckpoint()+1)
@@ -102,7 +102,7 @@ func (tb *table) lists() {
 	tb.everyRecord(func(i int) [][]byte { return without(i, i+1) }, "cut", "each record in turn is missing")
 }
 
-// cloneCheckpoint is the place of the clone's last checkpoint.
+// cloneCheckpoint returns the position of the clone's last checkpoint.
 func (w *world) cloneCheckpoint() int {
 	opener, err := raftstore.NewOpener(w.clone.truth.key, w.clone.truth.chain)
 	last := -1

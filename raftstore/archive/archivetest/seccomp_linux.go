@@ -12,8 +12,8 @@ import (
 // filtersWork says whether this system can refuse system calls.
 const filtersWork = true
 
-// Rule refuses one system call with an error, always or when an argument, of
-// which the low 32 bits count, is not Value (Op '!') or is greater (Op '>').
+// Rule makes one system call fail with an error. It applies always, or only if the low 32 bits of an argument differ from Value (Op
+// '!') or exceed it (Op '>').
 type Rule struct {
 	Call  uintptr
 	Errno syscall.Errno
@@ -71,7 +71,7 @@ func program(rules []Rule) []instruction {
 	return append(p, instruction{bpfRet, 0, 0, retAllow})
 }
 
-// install puts the calling thread, or the whole process, under rules for good.
+// install applies rules permanently to the calling thread, or to the whole process.
 func install(process bool, rules []Rule) error {
 	p := program(rules)
 	prog := struct {
@@ -101,8 +101,8 @@ func refuse(errno syscall.Errno, calls ...uintptr) []Rule {
 	return rules
 }
 
-// writesFail refuses the writes of archives, which name their place in the file.
-// write(2) is left alone: on the same thread, go test logs which files are opened.
+// writesFail refuses the positional writes that archives use. It allows write(2), because go test logs opened files on the same
+// thread.
 func writesFail(errno syscall.Errno) []Rule {
 	return refuse(errno, syscall.SYS_PWRITE64, syscall.SYS_PWRITEV)
 }
@@ -130,7 +130,7 @@ func Enclave() []Rule {
 	return append(rules, refuse(syscall.ENOSYS, syscall.SYS_GETDENTS64, syscall.SYS_SYMLINKAT, syscall.SYS_LINKAT, syscall.SYS_FALLOCATE)...)
 }
 
-// NoReading refuses to read from any descriptor; only the eight bytes with which Go's poller wakes itself are left.
+// NoReading refuses all reads, except those of up to eight bytes, which Go's poller needs to wake itself.
 func NoReading() []Rule {
 	return append(refuse(syscall.EPERM, syscall.SYS_PREAD64, syscall.SYS_PREADV, syscall.SYS_READV, syscall.SYS_SENDFILE, syscall.SYS_SPLICE, sysCopyFileRange, sysIOUringSetup),
 		Rule{Call: syscall.SYS_READ, Errno: syscall.EPERM, Arg: 2, Op: '>', Value: 8})

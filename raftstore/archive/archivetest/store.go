@@ -10,18 +10,18 @@ import (
 	"github.com/claviger/claviger/raftstore/raftstoretest"
 )
 
-// storeFault is a fault of one server's disk, how a store meets it and what it calls it.
+// storeFault describes a fault of one server's disk, when it occurs, and how the store must report it.
 type storeFault struct {
 	name   string
 	rules  []Rule            // refused on the thread of the archive, or
 	breaks func(root string) // something else goes wrong
 	errno  syscall.Errno
 	ops    []string
-	trim   bool // it is met when the store takes a snapshot
+	trim   bool // the fault occurs when the store takes a snapshot
 }
 
-// Stores runs three stores with archives of the kind and breaks the disk of one,
-// the leader's and a follower's. More are further faults, by name.
+// Stores runs three stores with archives of the given kind, and breaks one disk: the leader's in one run, and a follower's in
+// another. The caller can add further faults by name.
 func Stores(t *testing.T, k Kind, more map[string]func(root string)) {
 	faults := []storeFault{
 		{name: "disk full", rules: writesFail(syscall.ENOSPC), errno: syscall.ENOSPC, ops: []string{"append", "sync"}},
@@ -79,7 +79,7 @@ func storeWithFault(t *testing.T, k Kind, f storeFault, which int) {
 	victim.recoverable(t, k, before)
 }
 
-// stoppedBy checks that the store stops by itself, says why and answers nothing.
+// stoppedBy checks that the store stops by itself, reports the cause, and serves no more requests.
 func (s *server) stoppedBy(t *testing.T, k Kind, f storeFault) {
 	t.Helper()
 	<-s.Done()

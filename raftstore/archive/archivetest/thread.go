@@ -7,8 +7,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// thread makes calls on one thread of the system, which can be put under a
-// filter that the rest of the process does not feel. It ends with its test.
+// thread runs calls on one OS thread, whose seccomp filter does not affect the rest of the process. It ends with its test.
 type thread struct{ work chan func() }
 
 // newThread starts a thread, or skips the test where the system has no filters.

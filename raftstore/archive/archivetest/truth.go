@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// truth is what one store has written, from its first record on, whatever was dropped since.
+// truth holds all records that one store has written, including those that were dropped later.
 type truth struct {
 	key    secret.Key
 	chain  raftstore.Chain
@@ -21,7 +21,7 @@ func (s *server) truth(t testing.TB) truth {
 	return truth{s.boot.archiveKey(t), s.boot.chain(), s.archive.all()}
 }
 
-// outcome is what a recovery makes of an archive.
+// outcome describes which records of an archive a recovery can open.
 type outcome struct {
 	records []raftstore.Record
 	first   uint64 // sequence numbers of the records that open; 0 for none
@@ -39,8 +39,7 @@ func (o outcome) String() string {
 
 func (o outcome) whole() bool { return o.last == uint64(o.of) }
 
-// judge opens what was read as a recovery would. Whatever opens must be byte for
-// byte the genuine record of its place: anything else is a wrong record.
+// judge opens the records as a recovery would. Each record that opens must equal the genuine record at its position.
 func judge(t testing.TB, g truth, read [][]byte, ended error) outcome {
 	t.Helper()
 	o := outcome{of: len(g.sealed), why: "then the archive ends"}

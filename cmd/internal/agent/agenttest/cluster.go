@@ -63,7 +63,7 @@ func (c *Cluster) people() *client.Client {
 	return people
 }
 
-// Guest makes the policy acme/NAME with certificates for NAME.acme.test, and returns the Config of an agent that it lets in.
+// Guest creates the policy acme/NAME with certificates for NAME.acme.test, and returns the Config of an agent that it allows.
 func (c *Cluster) Guest(name, lifetime string) agent.Config {
 	id := c.govern(c.people(), &govern.Statement{Kind: govern.Create, Document: document(name, lifetime)})
 	tee := Must(Must(c.nodes.World.Machine(name))(c.t).Launch(sim.App(name)))(c.t)
@@ -87,7 +87,7 @@ func (c *Cluster) govern(people *client.Client, s *govern.Statement) api.ID {
 	return Must(people.Govern(c.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)}))(c.t).Policy
 }
 
-// SetLifetime changes the policy of a guest.
+// SetLifetime changes the lifetime of certificates in a guest's policy.
 func (c *Cluster) SetLifetime(name, lifetime string) {
 	c.Sign(name, govern.Statement{Kind: govern.Change, Document: document(name, lifetime)})
 }
@@ -132,7 +132,7 @@ func (c *Cluster) Recover() {
 	c.nodes = Must(simcluster.Restart(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
 }
 
-// Lose runs a function in an epoch of its own, and then recovers the cluster from the epoch before.
+// Lose runs a function in a new epoch, and then recovers the cluster from the previous epoch, so the function's changes are lost.
 func (c *Cluster) Lose(lost func()) {
 	old := c.t.TempDir()
 	if err := errors.Join(c.nodes.Close(), os.CopyFS(old, os.DirFS(c.disks))); err != nil {

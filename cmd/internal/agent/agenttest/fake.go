@@ -34,7 +34,7 @@ type Fake struct {
 	state FakeState
 }
 
-// FakeState is all that a test can change and see.
+// FakeState is the state of a Fake that a test can read and change.
 type FakeState struct {
 	Err            error // of all calls
 	CertificateErr error
@@ -55,7 +55,7 @@ func NewFake() *Fake {
 	return &Fake{state: FakeState{Lifetime: time.Hour, Epoch: 1, Secrets: map[string]client.Secret{}, Bundle: []*x509.Certificate{{Raw: []byte("CA 1")}}}}
 }
 
-// Config is for Start.
+// Config returns the configuration to pass to Start.
 func (f *Fake) Config() agent.Config { return agent.Config{Cluster: f, Policy: "POLICY:fake"} }
 
 // Change changes the state, and returns a copy. The function may be nil.

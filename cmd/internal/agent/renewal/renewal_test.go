@@ -72,6 +72,7 @@ func TestRenewalByElapsedTime(t *testing.T) {
 	}
 }
 
+// During a cluster outage, the certificate stays in use until it expires. The agent gets a new one soon after the outage.
 func TestClusterAwayForAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()

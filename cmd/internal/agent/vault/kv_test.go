@@ -130,6 +130,7 @@ func TestCacheIsBounded(t *testing.T) {
 	})
 }
 
+// After its build is revoked, the agent serves neither cached secrets nor keys, until the policy allows it again.
 func TestShutOutBetweenTwoReads(t *testing.T) {
 	withFixture(t, func(w *fixture) {
 		w.putSecret("db", 1, "hunter2")
@@ -155,6 +156,7 @@ func TestShutOutBetweenTwoReads(t *testing.T) {
 	})
 }
 
+// During a cluster outage, the agent serves cached secrets and keys for agent.DefaultOffline, and then returns 503.
 func TestClusterAwayForAnHour(t *testing.T) {
 	withFixture(t, func(w *fixture) {
 		w.putSecret("db", 1, "hunter2")

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/commandtest"
 )
 
-// Program returns the entry of a binary that has some commands only, so that the test of a group neither links nor builds the whole one.
+// Program returns the entry point of a binary with only the given commands, so that their tests need not link the whole binary.
 func Program(commands ...func(*cli.Streams) *cobra.Command) commandtest.Run {
 	return func(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}

@@ -22,5 +22,5 @@ func Read(t *testing.T, name string) string {
 	return string(raw)
 }
 
-// Patience bounds each wait of a test for what must happen. It is no measure of speed: it only ends a test that hangs.
+// Patience is the timeout for events that a test expects. It is generous, because its only purpose is to end a test that hangs.
 const Patience = 2 * time.Minute

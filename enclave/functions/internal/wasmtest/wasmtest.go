@@ -28,10 +28,10 @@ type Module struct {
 // U returns an unsigned LEB128.
 func U(n int) string { return string(binary.AppendUvarint(nil, uint64(n))) }
 
-// Sized puts its length before s.
+// Sized prefixes s with its length.
 func Sized(s string) string { return U(len(s)) + s }
 
-// Vector puts their number before the entries.
+// Vector prefixes the entries with their count.
 func Vector(entries ...string) string { return U(len(entries)) + strings.Join(entries, "") }
 
 // Bytes returns the binary format.
@@ -61,7 +61,8 @@ func (m Module) Bytes() []byte {
 	return []byte(out)
 }
 
-// Merging returns a function of one i32 in which so many blocks end, each with other values in all locals. It runs some code after that.
+// Merging returns a function with one i32 parameter and the given number of nested blocks. At the end of each block, a compiler
+// must merge different values of all locals. The code in then runs after the blocks.
 func Merging(locals, blocks int, then string) Function {
 	var set, use string
 	for i := range locals {

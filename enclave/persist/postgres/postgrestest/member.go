@@ -22,8 +22,8 @@ func (m *Member) Boot(t testing.TB) {
 // Kill ends Patroni and PostgreSQL at the same moment, with kill -9. Connections to them are refused from then on.
 func (m *Member) Kill(t testing.TB) { t.Helper(); m.end(t, syscall.SIGKILL) }
 
-// Freeze stops Patroni and PostgreSQL until thaw is called. Clients get neither an answer nor a refusal, as from a machine without power. A
-// primary that thaws takes itself for the primary, until its Patroni has found out.
+// Freeze suspends Patroni and PostgreSQL until thaw is called. Clients get no response, as from a machine without power. A resumed
+// primary keeps acting as the primary until its Patroni notices that it was replaced.
 func (m *Member) Freeze() (thaw func()) {
 	pids := m.stop()
 	return func() { signal(pids, syscall.SIGCONT) }
@@ -47,7 +47,7 @@ func (m *Member) end(t testing.TB, with syscall.Signal) {
 			t.Fatalf("processes %v of %s do not end", m.processes(), m.Name)
 		}
 	}
-	// After kill -9 the files name a process that may be a zombie for long, or somebody else's soon. A machine that boots has neither.
+	// Remove the lock files that kill -9 leaves. Their process id may belong to a zombie or to another process, unlike after a reboot.
 	locks, _ := filepath.Glob(filepath.Join(m.files.Dir, ".s.PGSQL.*.lock")) // fails for bad patterns only
 	for _, name := range append(locks, filepath.Join(m.files.data(), "postmaster.pid")) {
 		_ = os.Remove(name) // after other signals it is gone
@@ -72,8 +72,8 @@ func signal(pids []int, s syscall.Signal) {
 	}
 }
 
-// processes returns Patroni and all that it has started. Patroni detaches PostgreSQL, so neither parent nor process group tells them. But they
-// work in the member's own directory, and run one of few programs.
+// processes returns Patroni and the processes that it has started. Patroni detaches PostgreSQL, so the parent and the process group
+// do not identify them. They are found by their working directory and program instead.
 func (m *Member) processes() (pids []int) {
 	dir, _ := filepath.EvalSymlinks(m.files.Dir)
 	all, _ := filepath.Glob("/proc/[0-9]*") // fails for bad patterns only

@@ -75,7 +75,7 @@ func StartPatroni(t testing.TB, settings string, address func() string) *Patroni
 	return p
 }
 
-// memberFile has what differs between machines, and what a test can do without: passwords, a watchdog, memory.
+// memberFile is the configuration of one member. It omits or reduces what tests do not need: passwords, a watchdog and memory.
 const memberFile = `scope: claviger
 name: %[1]s
 restapi: {listen: '%[2]s', connect_address: '%[2]s'}
@@ -96,7 +96,7 @@ bootstrap:
     %[7]s
 `
 
-// tool is a program on the PATH. It gets none of the variables that would lead it to other servers than those of the test.
+// tool prepares a program from the PATH, without the environment variables that could direct it to servers outside the test.
 func (s *Server) tool(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
 	cmd.Dir, cmd.SysProcAttr = s.Dir, politely(s.as)
@@ -158,7 +158,7 @@ func (p *Patroni) with(role string) *Member {
 	return p.Members[i]
 }
 
-// askTime bounds one question to a member, which may be frozen.
+// askTime is the timeout of one request to a member, which may be frozen.
 const askTime = 3 * time.Second
 
 func answers(url string) bool {

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// place is where servers live: in memory if there is plenty, since they wait for the disk all the time.
+// place returns the parent directory for servers. It prefers a file system in memory with enough space, to avoid disk latency.
 func place() string {
 	const shm, plenty = "/dev/shm", 1 << 30
 	var fs syscall.Statfs_t
@@ -64,8 +64,8 @@ func readAs(as *syscall.SysProcAttr) (undo func()) {
 	}
 }
 
-// Small returns the URL of a new database that has only some megabytes of disk. That takes a file system of its own, which only
-// root can make; others are skipped.
+// Small returns the URL of a new database with only a few megabytes of disk. That needs a separate file system, so the test is
+// skipped unless it runs as root.
 func (s *Server) Small(t testing.TB, megabytes int) string {
 	t.Helper()
 	if s.as.Credential == nil {

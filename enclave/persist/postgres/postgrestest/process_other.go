@@ -22,7 +22,7 @@ func politely(as *syscall.SysProcAttr) *syscall.SysProcAttr { return as }
 
 func readAs(*syscall.SysProcAttr) (undo func()) { return func() {} }
 
-// Small returns the URL of a new database that has only some megabytes of disk, where such a disk can be made: not here.
+// Small skips the test, because it can create a small disk only on Linux.
 func (s *Server) Small(t testing.TB, _ int) string {
 	t.Helper()
 	t.Skip("SKIPPED: small disks are made on Linux only")

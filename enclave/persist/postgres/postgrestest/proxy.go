@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// Proxy stands before a [Server], on an address of this machine, and loses or holds back what it is told to.
+// Proxy forwards connections from a local address to a [Server], and drops or delays messages on demand.
 type Proxy struct {
 	listener net.Listener
 	socket   string
@@ -105,7 +105,7 @@ func (p *Proxy) Release() {
 	})
 }
 
-// Delay lets each answer take so much longer.
+// Delay adds latency to each answer.
 func (p *Proxy) Delay(d time.Duration) { p.set(func() { p.delay = d }) }
 
 // Cut ends all connections.
@@ -123,7 +123,7 @@ func (p *Proxy) set(change func()) {
 	change()
 }
 
-// take returns what shall happen to this commit, once, and the channel to close then.
+// take consumes the fault that is scheduled for the next commit. It also returns the channel to close after the fault.
 func (p *Proxy) take() (l loss, lost chan struct{}) {
 	p.set(func() { l, lost, p.lose = p.lose, p.lost, nothing })
 	return l, lost
@@ -195,7 +195,7 @@ func commits(m pgproto3.FrontendMessage) bool {
 	return ok && strings.EqualFold(parse.Query, "commit")
 }
 
-// answers passes on what the server says. When a commit is to look lost, it stops at the confirmation.
+// answers forwards the server's messages. To lose the answer to a commit, it stops at the confirmation.
 func (p *Proxy) answers(client, server net.Conn, losing *atomic.Pointer[chan struct{}]) {
 	defer client.Close()
 	buf := make([]byte, 64<<10)
