@@ -289,6 +289,7 @@ func answerAfterADay[Q, A any](a *awsSite, from, to string, answer func(context.
 	}
 }
 
+// Bootstrapping, joining and rescheduling a node on AWS all succeed if the operators take a day to sign.
 func TestFoundingJoinAndMoveOnAWSWaitADay(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {

@@ -25,7 +25,7 @@ type Register struct {
 // ErrLost is the error of a Swap whose answer was lost or that was refused.
 var ErrLost = errors.New("persisttest: no answer from the register")
 
-// Lose makes the next Swap lose its answer. Unlike setting LoseAnswer, it is safe while other goroutines use the register.
+// Lose sets LoseAnswer. It is safe while other goroutines use the register.
 func (r *Register) Lose(answers int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

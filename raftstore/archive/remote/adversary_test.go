@@ -155,8 +155,8 @@ func answerInOrder(answers ...[]byte) func(net.Conn) {
 	}
 }
 
-// A server may say anything. The client believes an acknowledgement, as it must
-// believe a disk, and nothing else; what breaks the protocol ends the archive.
+// The server is untrusted. The client relies only on its acknowledgements, as it would on a disk's. Any protocol violation fails
+// the archive.
 func TestLyingServer(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -355,8 +355,8 @@ func TestAStoppedServerKeepsWhatItHas(t *testing.T) {
 	}
 }
 
-// The server's own life: it lists and reads what it keeps, refuses to read what
-// is being written, and ends with its context while a client is connected.
+// The server lists and reads its archives, and refuses to read one that is being written. It stops when its context ends, even
+// while a client is connected.
 func TestServer(t *testing.T) {
 	t.Parallel()
 	root := filepath.Join(t.TempDir(), "archives")
