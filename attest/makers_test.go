@@ -156,7 +156,7 @@ func TestAMDChainAndCRLVerifySeparately(t *testing.T) {
 		stage attest.Stage
 	}{
 		"of another root": {foreignVerifier, *list, o.now, attest.StageRevocation}, "expired": {o.verifier, *list, o.now.AddDate(0, 2, 0), attest.StageRevocation},
-		"of two makers": {o.verifier, attest.Collateral{AMDCRL: list.AMDCRL, RootCRL: []byte{1}}, o.now, attest.StageParse},
+		"of two vendors": {o.verifier, attest.Collateral{AMDCRL: list.AMDCRL, RootCRL: []byte{1}}, o.now, attest.StageParse},
 	} {
 		r, err := c.v.VerifyCollateral(&c.c, nil, c.at)
 		if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != c.stage || r != nil {

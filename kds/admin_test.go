@@ -36,8 +36,8 @@ func TestOperateSaysWhatIsWrong(t *testing.T) {
 	}{
 		"no statement":          {api.AdminRequest{Statement: []byte("x"), Approvals: good.Approvals}, "form"},
 		"another cluster's":     {signAdminRequest(t, api.ID{9}, 1, 1, ticket("b")), "cluster"},
-		"nobody's":              {api.AdminRequest{Statement: good.Statement}, "signatures"},
-		"a stranger's":          {api.AdminRequest{Statement: good.Statement, Approvals: api.Approve(good.Statement, ed25519.NewKeyFromSeed(append(make([]byte, 31), 1)))}, "signatures"},
+		"unsigned":              {api.AdminRequest{Statement: good.Statement}, "signatures"},
+		"an unknown signer":     {api.AdminRequest{Statement: good.Statement, Approvals: api.Approve(good.Statement, ed25519.NewKeyFromSeed(append(make([]byte, 31), 1)))}, "signatures"},
 		"another epoch's":       {signAdminRequest(t, w.id, 2, 1, ticket("b")), "epoch"},
 		"too late in the order": {signAdminRequest(t, w.id, 1, 2, ticket("b")), "sequence"},
 		"policy, no constraint": {signAdminRequest(t, w.id, 1, 1, policy("nonsense")), "content"},

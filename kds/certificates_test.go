@@ -305,5 +305,5 @@ func TestFirstNodeOfAnEpochIssuesCertificatesAlone(t *testing.T) {
 	w.startNodes("b", "e")
 	w.ahead["b"] = 2 * time.Hour
 	_, err := w.requestCertificate("b")
-	wantErrorText(t, "the founder's clock is ahead of a second node's", err, "no quorum has confirmed")
+	wantErrorText(t, "the first node's clock is ahead of a second node's", err, "no quorum has confirmed")
 }

@@ -31,8 +31,8 @@ func TestNoTokensInsideValues(t *testing.T) {
 		ev  api.Evidence
 	}{
 		"a build below min_svn":      {&govern.TCB{MaxAge: "P90D S:" + signer + " PROD:7"}, old},
-		"a stranger":                 {&govern.TCB{MaxAge: "P90D" + strings.Repeat("\n", 60) + "C:" + code}, strange},
-		"a stranger, by an advisory": {&govern.TCB{Advisories: []string{"INTEL-SA-00334 C:" + code}}, strange},
+		"other code":                 {&govern.TCB{MaxAge: "P90D" + strings.Repeat("\n", 60) + "C:" + code}, strange},
+		"other code, by an advisory": {&govern.TCB{Advisories: []string{"INTEL-SA-00334 C:" + code}}, strange},
 		"a debug enclave":            {&govern.TCB{MaxAge: "P90D SEC:INSECURE"}, debugged},
 	} {
 		w.wantKeyRefused(name, c.ev, policyKeyRequest(p), api.CodePolicyDenied)

@@ -114,7 +114,7 @@ func TestOnlyOperatorsListFirmwareUses(t *testing.T) {
 	posing, renewed := sign(stranger, w.id, 1, 0), sign(operatorKey, w.id, 1, 2*time.Hour)
 	posing.Operator, renewed.Time = renewed.Operator, w.clock.Unix()
 	for name, req := range map[string]api.FirmwareRequest{
-		"unsigned": {}, "a stranger": sign(stranger, w.id, 1, 0), "a stranger who names an operator": posing,
+		"unsigned": {}, "an unknown signer": sign(stranger, w.id, 1, 0), "an unknown signer who names an operator": posing,
 		"another cluster": sign(operatorKey, api.ID{1}, 1, 0), "another epoch": sign(operatorKey, w.id, 2, 0),
 		"old": sign(operatorKey, w.id, 1, 2*time.Hour), "early": sign(operatorKey, w.id, 1, -2*time.Hour), "old with a new time": renewed,
 	} {

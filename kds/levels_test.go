@@ -40,7 +40,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 		"nodes by a policy":            {nodes(policy.Governed([32]byte{1}).String()), 0},
 		"a debug build beside another": {&api.NodePolicyChange{Parent: 1, Constraints: []string{"C:0" + constraint[3:66] + " SEC:INSECURE", nodePolicy}}, 0},
 		"a team":                       {&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1}, state.LevelPolicies},
-		"a team with a key of nobody":  {&api.Team{Name: "acme", Keys: [][]byte{{0}, bob.Wire()}, Policies: 1}, 0},
+		"a team with a malformed key":  {&api.Team{Name: "acme", Keys: [][]byte{{0}, bob.Wire()}, Policies: 1}, 0},
 		"all registers":                {registers(""), state.LevelRegisters},
 		"registers of code":            {registers(constraint), state.LevelRegisters},
 		"registers of a policy":        {registers(policy.Governed([32]byte{1}).String()), 0},

@@ -78,7 +78,7 @@ func TestApproversAcceptALongList(t *testing.T) {
 			all.Wait()
 		})
 	}
-	refused("a stranger", request(w.id, states, mallory))
+	refused("an unknown signer", request(w.id, states, mallory))
 	refused("another list", request(w.id, other, alice, bob))
 	refused("half of the list", request(w.id, states[:len(states)/2], alice, bob))
 	refused("another cluster", request(api.ID{1}, states, alice, bob))

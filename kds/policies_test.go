@@ -104,7 +104,7 @@ func TestKeysOutliveABuild(t *testing.T) {
 	if _, err := w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4) }), alice, bob); err != nil {
 		t.Fatal(err)
 	}
-	refusal := w.wantKeyRefused("the build that was shut out", one, policyKeyRequest(p), api.CodePolicyDenied)
+	refusal := w.wantKeyRefused("the revoked build", one, policyKeyRequest(p), api.CodePolicyDenied)
 	if len(refusal.Failures) != 1 || refusal.Failures[0].Clause != "REVOKE" || !strings.HasPrefix(refusal.Failures[0].Alternative, "allow 1") {
 		t.Errorf("explained by %+v, want one REVOKE failure of allow 1", refusal.Failures)
 	}
@@ -217,7 +217,7 @@ func aPolicyChangesBetweenCheckAndRelease(t *testing.T, level uint64) {
 		_, err := w.submitStatement(change, alice, bob)
 		return err
 	}
-	w.wantKeyRefused("a build that is shut out on the way", w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), policyKeyRequest(p), api.CodePolicyDenied)
+	w.wantKeyRefused("a build that is revoked during the request", w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport()), policyKeyRequest(p), api.CodePolicyDenied)
 }
 
 // A node that lags asks the others before it says that there is no such policy.
@@ -285,7 +285,7 @@ func TestGovernSaysWhatIsWrong(t *testing.T) {
 		by    []governtest.Person
 		stage string
 	}{
-		"by a stranger":        {change(none), []governtest.Person{mallory}, "signatures"},
+		"by an unknown signer": {change(none), []governtest.Person{mallory}, "signatures"},
 		"of another epoch":     {change(func(s *govern.Statement) { s.Epoch = 2 }), []governtest.Person{alice}, "epoch"},
 		"overtaken":            {change(func(s *govern.Statement) { s.After[0]++ }), []governtest.Person{alice}, "sequence"},
 		"of no policy":         {change(func(s *govern.Statement) { s.Policy[0]++ }), []governtest.Person{alice}, "cluster"},
@@ -358,13 +358,13 @@ func TestUsage(t *testing.T) {
 		t.Errorf("second build = %+v, want it to keep access", u.Evidence[1])
 	}
 	for name, err := range map[string]error{
-		"a stranger":           errorOf(ask(mallory, none, nil)),
+		"an unknown signer":    errorOf(ask(mallory, none, nil)),
 		"another epoch":        errorOf(ask(bob, func(s *govern.Statement) { s.Epoch = 2 }, nil)),
 		"another policy":       errorOf(ask(bob, func(s *govern.Statement) { s.Policy[0]++ }, nil)),
 		"yesterday's question": errorOf(ask(bob, func(s *govern.Statement) { s.Expires = "2026-02-28" }, nil)),
 		"a question for ever":  errorOf(ask(bob, func(s *govern.Statement) { s.Expires = "2026-05-01" }, nil)),
 		"a change as question": errorOf(ask(bob, func(s *govern.Statement) { s.Kind, s.Counter, s.After = govern.RotateKeys, 2, p.Last }, nil)),
-		"a document of nobody": errorOf(ask(bob, none, &govern.Document{})),
+		"an empty document":    errorOf(ask(bob, none, &govern.Document{})),
 	} {
 		if !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 			t.Errorf("%s: got %v, want CodeStatement", name, err)
@@ -439,7 +439,7 @@ func TestPolicyList(t *testing.T) {
 	text, signature := session(bob, one)
 	_, other := session(bob)
 	for name, err := range map[string]error{
-		"usage for a stranger":             usage(mallory, p.ID),
+		"usage for an unknown signer":      usage(mallory, p.ID),
 		"usage of no policy":               usage(bob, api.ID{}),
 		"usage by a word about others":     usage(bob, p.ID, func(s *govern.Statement) { s.Name = "zeta" }),
 		"a list by a word about one":       errorOf(w.service.Policies(t.Context(), api.ListRequest{Statement: text, Signature: signature})),

@@ -28,7 +28,7 @@ func TestListTellsStrangersNoNames(t *testing.T) {
 	for name, c := range map[string]struct {
 		who  governtest.Person
 		want int
-	}{"a stranger": {mallory, 0}, "an approver of the first and the last": {bob, 2}, "one of the team": {alice, last + 2}} {
+	}{"an unknown signer": {mallory, 0}, "an approver of the first and the last": {bob, 2}, "one of the team": {alice, last + 2}} {
 		seen, requests := 0, 0
 		for after := ""; requests == 0 || after != ""; requests++ {
 			list := must[api.PolicyList](t)(w.service.Policies(t.Context(), api.ListRequest{Statement: string(text), Signature: governtest.Signatures(text, c.who)[0], After: after}))

@@ -212,7 +212,7 @@ func TestWhatTheHostTriesWithSecrets(t *testing.T) {
 	wantErrorText(t, "the host relays evidence", w.wantReadRefused(relayed, "db", api.CodeEvidenceRefused), "binding")
 
 	must[api.StatementReply](t)(w.submitStatement(w.nextStatement(govern.Change, func(s *govern.Statement) { s.Document = ordersDocument(4, withWriter) }), alice, bob))
-	wantErrorText(t, "a build that is shut out reads", w.wantReadRefused(ev, "db", api.CodePolicyDenied), "REVOKE")
+	wantErrorText(t, "a revoked build reads", w.wantReadRefused(ev, "db", api.CodePolicyDenied), "REVOKE")
 	wantErrorText(t, "it asks for a name that does not exist", w.wantReadRefused(ev, "none", api.CodePolicyDenied), "REVOKE")
 	_, err = w.service.ListSecrets(t.Context(), ev, api.SecretListRequest{Constraint: policyKeyRequest(w.ordersPolicy).Constraint})
 	wantErrorText(t, "it lists", err, "REVOKE")
@@ -318,7 +318,7 @@ func TestWhoListsSecrets(t *testing.T) {
 		t.Errorf("last secret = %+v, want s/256 with 5 bytes, written by %s", last, fingerprint)
 	}
 	_, err := list(mallory, "acme", "")
-	wantErrorText(t, "a stranger lists", err, "neither a writer nor an approver")
+	wantErrorText(t, "an unknown signer lists", err, "neither a writer nor an approver")
 	_, err = list(alice, "bank", "")
 	wantErrorText(t, "a signature for another team", err, "it is about bank")
 }

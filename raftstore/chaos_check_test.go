@@ -99,7 +99,7 @@ func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 		"terms and votes that rise":         {[]Record{{Kind: RecordTerm, Term: 1}, vote(1, 'A'), {Kind: RecordTerm, Term: 2}, vote(2, 'B'), entry(2, 2, "x")}, ""},
 		"a term that falls":                 {[]Record{{Kind: RecordTerm, Term: 2}, {Kind: RecordTerm, Term: 1}}, "term fell"},
 		"two votes in one term":             {[]Record{vote(1, 'A'), vote(1, 'B')}, "voted twice"},
-		"a vote for a stranger":             {[]Record{vote(1, 'X')}, "never admitted"},
+		"a vote for a non-member":           {[]Record{vote(1, 'X')}, "never admitted"},
 		"a vote for who was not admitted":   {[]Record{vote(1, 'U')}, "never admitted"},
 		"an entry of a term to come":        {[]Record{{Kind: RecordTerm, Term: 1}, entry(2, 2, "x")}, "in term 1"},
 		"an entry of a term without leader": {[]Record{{Kind: RecordTerm, Term: 7}, entry(2, 5, "x")}, "nobody has led"},

@@ -210,7 +210,7 @@ func (w *chaosCluster) bootstrapCluster() bool {
 		_, _, err := first.Propose(w.ctx, admitEntry(0, first.id))
 		return err == nil
 	}) {
-		w.addViolation("the founder does not lead")
+		w.addViolation("the bootstrapped server does not lead")
 		return false
 	}
 	for slot := 1; slot < w.initialSlots; slot++ {

@@ -218,7 +218,7 @@ func TestBrokenPipelinesAreNotReopenedAtOnce(t *testing.T) {
 		for range 600 { // for a minute, as often as raft may ask
 			_, err := tr.AppendEntriesPipeline(peer.raftID(), raftAddress(peer, "b:1"))
 			if err == nil {
-				t.Fatal("a pipeline to nobody")
+				t.Fatal("opened a pipeline to an unreachable server")
 			}
 			if !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 				dials++

@@ -329,7 +329,7 @@ func TestAcks(t *testing.T) {
 		"two of five, one twice":      {conf("abcde", ""), []ack{{'b', 7, false}, {'b', 7, false}}, false},
 		"two of five":                 {conf("abcde", ""), []ack{{'b', 7, false}, {'c', 7, false}}, true},
 		"a nonvoter":                  {conf("abc", "d"), []ack{{'d', 7, false}}, false},
-		"a stranger":                  {conf("abc", ""), []ack{{'x', 7, false}}, false},
+		"a non-member":                {conf("abc", ""), []ack{{'x', 7, false}}, false},
 		"sent before":                 {conf("abc", ""), []ack{{'b', 7, true}, {'c', 7, true}}, false},
 		"of an earlier term":          {conf("abc", ""), []ack{{'b', 6, false}}, false},
 		"of a later term":             {conf("abc", ""), []ack{{'b', 8, false}}, false},

@@ -109,7 +109,7 @@ func TestTransferIsRefused(t *testing.T) {
 		if _, err := a.AddNonvoter(t.Context(), stranger.id, stranger.addr, prev); err != nil {
 			t.Fatal(err)
 		}
-		for name, id := range map[string]ServerID{"itself": a.id, "a nonvoter": stranger.id, "a stranger": {9}} {
+		for name, id := range map[string]ServerID{"itself": a.id, "a nonvoter": stranger.id, "a non-member": {9}} {
 			if err := a.TransferLeadershipTo(t.Context(), id); !errors.Is(err, ErrPeer) {
 				t.Errorf("transfer to %s: %v, want ErrPeer", name, err)
 			}

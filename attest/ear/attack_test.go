@@ -261,19 +261,19 @@ func TestPayloadAttacksTDX(t *testing.T) {
 	header, _ := base64.RawURLEncoding.DecodeString(parts[0])
 	zeros := strings.Repeat("00", 48)
 	for name, e := range map[string]struct{ from, to string }{
-		"no MRTD":            {`"mrtd"`, `"MRTD"`},
-		"three RTMRs":        {`"rtmr":["` + zeros + `",`, `"rtmr":[`},
-		"five RTMRs":         {`"rtmr":[`, `"rtmr":["` + zeros + `",`},
-		"RTMR cut":           {`"rtmr":["00`, `"rtmr":["`},
-		"no attributes":      {`"td_attributes"`, `"attributes"`},
-		"no report":          {`"tdx":{"mr`, `"x":{"mr`},
-		"two reports":        {`"tee":"tdx"`, `"sgx":{},"tee":"tdx"`},
-		"no platform":        {`"platform":{"ca"`, `"x":{"ca"`},
-		"platform not an id": {`"platform":{`, `"platform":{"id":"00"},"x":{`},
-		"no root":            {`"root":{`, `"x":{`},
-		"root not said":      {`"simulated":false`, `"x":false`},
-		"no TCB":             {`"tcb":{`, `"x":{`},
-		"TEE unknown":        {`"tee":"tdx"`, `"tee":"sev"`},
+		"no MRTD":                 {`"mrtd"`, `"MRTD"`},
+		"three RTMRs":             {`"rtmr":["` + zeros + `",`, `"rtmr":[`},
+		"five RTMRs":              {`"rtmr":[`, `"rtmr":["` + zeros + `",`},
+		"RTMR cut":                {`"rtmr":["00`, `"rtmr":["`},
+		"no attributes":           {`"td_attributes"`, `"attributes"`},
+		"no report":               {`"tdx":{"mr`, `"x":{"mr`},
+		"two reports":             {`"tee":"tdx"`, `"sgx":{},"tee":"tdx"`},
+		"no platform":             {`"platform":{"ca"`, `"x":{"ca"`},
+		"platform not an id":      {`"platform":{`, `"platform":{"id":"00"},"x":{`},
+		"no root":                 {`"root":{`, `"x":{`},
+		"simulated claim missing": {`"simulated":false`, `"x":false`},
+		"no TCB":                  {`"tcb":{`, `"x":{`},
+		"TEE unknown":             {`"tee":"tdx"`, `"tee":"sev"`},
 	} {
 		bad := strings.Replace(string(raw), e.from, e.to, 1)
 		if bad == string(raw) {

@@ -129,7 +129,7 @@ func TestAppraisalContradictions(t *testing.T) {
 		"another label":                {sgx, func(a *Appraisal) { a.Label = "sev" }, ErrMalformed},
 		"no claims":                    {sgx, func(a *Appraisal) { a.Claims = nil }, ErrInconsistent},
 		"claims without evidence":      {Reject(attest.StageChain), func(a *Appraisal) { a.Claims = sgx.Claims }, ErrInconsistent},
-		"a status that nobody knows":   {sgx, func(a *Appraisal) { a.Status = 7 }, ErrInconsistent},
+		"an unknown status":            {sgx, func(a *Appraisal) { a.Status = 7 }, ErrInconsistent},
 		"better than its vector":       {sgx, func(a *Appraisal) { a.Vector.Hardware = KnownVulnerabilities }, ErrInconsistent},
 		"none over a warning":          {sgx, func(a *Appraisal) { a.Status, a.Vector.Hardware = None, KnownVulnerabilities }, ErrInconsistent},
 		"none over a clean vector":     {sgx, func(a *Appraisal) { a.Status = None }, nil},
@@ -166,16 +166,16 @@ func TestAppraiseRequiresCompleteClaims(t *testing.T) {
 		policy Policy
 		good   bool
 	}{
-		"SGX":                 {func(*attest.Claims) {}, sgx, Policy{}, true},
-		"TDX":                 {func(*attest.Claims) {}, tdx, Policy{}, true},
-		"SGX without its":     {func(c *attest.Claims) { c.SGX = nil }, sgx, Policy{}, false},
-		"TDX without its":     {func(c *attest.Claims) { c.TDX = nil }, tdx, Policy{}, false},
-		"TDX called SGX":      {func(c *attest.Claims) { c.TEE = attest.SGX }, tdx, Policy{}, false},
-		"SGX called TDX":      {func(c *attest.Claims) { c.TEE = attest.TDX }, sgx, Policy{}, false},
-		"accepted by nobody":  {func(*attest.Claims) {}, sgx, Policy{Accepted: true}, false},
-		"refused by nobody":   {func(*attest.Claims) {}, sgx, Policy{Failures: []Failure{{}}}, false},
-		"code, by nobody":     {func(*attest.Claims) {}, sgx, Policy{Executables: ApprovedAtBoot}, false},
-		"code of another day": {func(*attest.Claims) {}, sgx, Policy{ID: "p", Executables: 99}, false},
+		"SGX":                          {func(*attest.Claims) {}, sgx, Policy{}, true},
+		"TDX":                          {func(*attest.Claims) {}, tdx, Policy{}, true},
+		"SGX without its":              {func(c *attest.Claims) { c.SGX = nil }, sgx, Policy{}, false},
+		"TDX without its":              {func(c *attest.Claims) { c.TDX = nil }, tdx, Policy{}, false},
+		"TDX called SGX":               {func(c *attest.Claims) { c.TEE = attest.SGX }, tdx, Policy{}, false},
+		"SGX called TDX":               {func(c *attest.Claims) { c.TEE = attest.TDX }, sgx, Policy{}, false},
+		"accepted without a policy id": {func(*attest.Claims) {}, sgx, Policy{Accepted: true}, false},
+		"refused without a policy id":  {func(*attest.Claims) {}, sgx, Policy{Failures: []Failure{{}}}, false},
+		"code without a policy id":     {func(*attest.Claims) {}, sgx, Policy{Executables: ApprovedAtBoot}, false},
+		"code of another day":          {func(*attest.Claims) {}, sgx, Policy{ID: "p", Executables: 99}, false},
 	} {
 		c := tt.from
 		tt.claims(&c)

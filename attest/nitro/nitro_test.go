@@ -357,7 +357,7 @@ func FuzzDocument(f *testing.F) {
 		}
 		switch {
 		case err == nil && !signed[string(must(json.Marshal(d)))]:
-			t.Fatalf("nobody signed %+v", d)
+			t.Fatalf("accepted a document that was never signed: %+v", d)
 		case err != nil && !slices.ContainsFunc(named, func(reason error) bool { return errors.Is(err, reason) }):
 			t.Fatalf("a refusal without a reason: %v", err)
 		}

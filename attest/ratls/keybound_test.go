@@ -206,12 +206,12 @@ func TestKeyBoundConfigDenies(t *testing.T) {
 	b := newFixture(t)
 	hash := [32]byte{1}
 	server := map[string]*KeyBoundConfig{
-		"nil":              nil,
-		"zero":             {},
-		"nobody attests":   {Key: must(NewKey())},
-		"foreign format":   {Attest: b.keyQuote("node"), Format: "sha-1"},
-		"our ALPN":         {Attest: b.keyQuote("node"), NextProtos: []string{"h2", alpn}},
-		"optional but one": {Attest: b.keyQuote("node"), Verify: b.keyVerify, PeerOptional: true, PeerKey: &hash},
+		"nil":                  nil,
+		"zero":                 {},
+		"neither side attests": {Key: must(NewKey())},
+		"foreign format":       {Attest: b.keyQuote("node"), Format: "sha-1"},
+		"our ALPN":             {Attest: b.keyQuote("node"), NextProtos: []string{"h2", alpn}},
+		"optional but one":     {Attest: b.keyQuote("node"), Verify: b.keyVerify, PeerOptional: true, PeerKey: &hash},
 	}
 	for name, cfg := range server {
 		if _, err := KeyBoundServerTLS(t.Context(), cfg); !errors.Is(err, ErrConfig) {

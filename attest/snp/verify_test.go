@@ -187,7 +187,7 @@ func TestVerify(t *testing.T) {
 		"revoked":                              {crl: a.issueCRL(t, "ARK-Milan", 7), want: snp.ErrRevoked},
 		"a list that is too old":               {crl: a.issueCRL(t, "ARK-Milan"), late: 32 * 24 * time.Hour, want: snp.ErrCRLExpired},
 		"a list of others":                     {crl: a.issueCRL(t, "ARK-Turin"), want: snp.ErrCRL},
-		"a list by nobody":                     {crl: newAMD(t).issueCRL(t, "ARK-Milan"), want: snp.ErrCRL},
+		"a list from another root":             {crl: newAMD(t).issueCRL(t, "ARK-Milan"), want: snp.ErrCRL},
 	} {
 		spec := chip{product: "Milan-B0", chip: id, tcb: snp.Components{BootLoader: 4, SNP: 24, Microcode: 219}, key: key}
 		if c.change != nil {

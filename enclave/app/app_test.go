@@ -256,7 +256,7 @@ func TestWaitsForTheCluster(t *testing.T) {
 	select {
 	case <-open:
 	default:
-		t.Error("the app has not said that it waits")
+		t.Error("the app has not reported that it waits")
 	}
 }
 

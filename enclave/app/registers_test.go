@@ -50,7 +50,7 @@ func TestMapStopsOnRefusalButNotOnOutage(t *testing.T) {
 		"old collateral":     {api.NewProblem(api.CodeEvidenceRefused, "expired"), never, never},
 		"a wrong clock here": {client.ErrNode, never, never},
 		"no quote":           {ratls.ErrAttest, never, never},
-		"a shut-out":         {api.NewProblem(api.CodePolicyDenied, "no"), never, 0},
+		"a revoked build":    {api.NewProblem(api.CodePolicyDenied, "no"), never, 0},
 		"the app ends":       {nil, time.Minute, time.Minute + swapTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -137,7 +137,7 @@ func TestFramesCarryLargeBodies(t *testing.T) {
 			t.Fatalf("%d bytes of the body budget are still reserved, want 0", n)
 		}
 		defer w.host.bodies.Release(bodyBudgetBytes)
-		s.expectCallCounts(t, "without room for bodies", 2, 0, func() {
+		s.expectCallCounts(t, "with the body budget exhausted", 2, 0, func() {
 			mustCall(t, c, "echo", "small")
 			if _, err := c.Call(t.Context(), "echo", args(large)); !errors.Is(err, ErrBusy) {
 				t.Errorf("the large call: %v, want ErrBusy", err)

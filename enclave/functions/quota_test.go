@@ -131,7 +131,7 @@ func TestCatalogueIsParsedStrictly(t *testing.T) {
 		t.Error("the catalog's list did not survive a power loss")
 	}
 	for name, raw := range map[string][]byte{
-		"torn": append(good[:32:32], 1, 2, 3), "twice": append(good[:32:32], good...), "gone": nil, "a stranger's": make([]byte, 64),
+		"torn": append(good[:32:32], 1, 2, 3), "twice": append(good[:32:32], good...), "gone": nil, "unknown entries": make([]byte, 64),
 	} {
 		files.Set(catalog.ListFile, raw)
 		w.restart()

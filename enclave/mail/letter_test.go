@@ -212,9 +212,9 @@ func TestLettersCannotBeForgedOrForwarded(t *testing.T) {
 	}
 	stolen := l.returnAddr.signature
 	for name, key := range map[string]crypto.Signer{
-		"with a signature of a letter to somebody else": fixedSigner{from.key.Public(), stolen},
-		"with a signature of nobody":                    fixedSigner{from.key.Public(), make([]byte, signatureSize)},
-		"with a short signature":                        fixedSigner{from.key.Public(), stolen[:63]},
+		"with a signature for another recipient": fixedSigner{from.key.Public(), stolen},
+		"with a signature of zeros":              fixedSigner{from.key.Public(), make([]byte, signatureSize)},
+		"with a short signature":                 fixedSigner{from.key.Public(), stolen[:63]},
 	} {
 		forger := mustGet[*Sender](t)(NewSender(key))
 		forged, _ := letterOf(t, forger, id, NewHeading("vote"), "yes")

@@ -33,7 +33,7 @@ func TestOrder(t *testing.T) {
 		{"reordered", ada, second, ErrGap}, {"first", ada, first, nil}, {"replayed", ada, first, ErrDuplicate}, {"dropped before it", ada, third, ErrGap},
 		{"another sender has an order of its own", bob, second, ErrGap}, {"another topic too", ada, Heading{Topic: "b", Sequence: 2, ID: LetterID{1}, Previous: first.ID}, ErrGap},
 		{"second", ada, second, nil}, {"another second", ada, twin, ErrForked}, {"after another second", ada, twin.Next(), ErrForked},
-		{"an old one", ada, first, ErrDuplicate}, {"no topic", ada, NewHeading("c"), ErrTopic}, {"a stranger", newTestSender(t), first, ErrSender},
+		{"an old one", ada, first, ErrDuplicate}, {"no topic", ada, NewHeading("c"), ErrTopic}, {"another sender", newTestSender(t), first, ErrSender},
 		{"bob's first", bob, NewHeading("a"), nil}, {"third", ada, third, nil},
 	} {
 		letter, _ := letterOf(t, step.from, id, step.h, "")

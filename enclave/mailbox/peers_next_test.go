@@ -135,7 +135,7 @@ func TestInstanceIsGone(t *testing.T) {
 func TestBusyInstanceTakesOverFromDeadPeer(t *testing.T) {
 	t.Parallel()
 	for name, work := range map[string]func(b *instance) *mailbox.Letter{
-		"busy with letters of strangers": func(b *instance) *mailbox.Letter {
+		"busy with messages of other senders": func(b *instance) *mailbox.Letter {
 			l := b.claimNext()
 			time.Sleep(3300 * time.Millisecond)
 			return l

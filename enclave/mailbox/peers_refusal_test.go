@@ -50,7 +50,7 @@ func TestRefusedHereTakenThere(t *testing.T) {
 // accepted the message. The sender must be told that the outcome is unknown.
 func TestRefusalIsNotNoted(t *testing.T) {
 	t.Parallel()
-	for name, forgotten := range map[string]bool{"no room": false, "forgotten": true} {
+	for name, forgotten := range map[string]bool{"mailbox full": false, "forgotten": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			now, first := time.Unix(1_800_000_000, 0), true

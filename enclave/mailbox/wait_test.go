@@ -31,7 +31,7 @@ func TestPollsWaitForPosts(t *testing.T) {
 		}
 		synctest.Wait()
 		if len(replies) != 0 {
-			t.Fatal("a post for somebody else ends the wait")
+			t.Fatal("a response for another client ended the wait")
 		}
 		if err := o.postTo(ada, "hello"); err != nil {
 			t.Fatal(err)

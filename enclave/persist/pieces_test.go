@@ -45,7 +45,7 @@ func TestCommitsInAFragmentedFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	const chunks = 2048
-	for name, piece := range map[string]byte{"single pages": 0x7f, "pairs": 0x3f, "no room": 0xff} {
+	for name, piece := range map[string]byte{"single pages": 0x7f, "pairs": 0x3f, "no free pages": 0xff} {
 		o := Options{Key: key, Name: "store", NoFreshnessUnsafe: true, Files: Dir(t.TempDir())}
 		if err := o.checkAndSetDefaults(); err != nil {
 			t.Fatal(err)

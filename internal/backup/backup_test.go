@@ -167,7 +167,7 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 	}
 	err = Await(t.Context(), dir, home, nil)
 	if !errors.Is(err, ErrNotAccepted) || !strings.Contains(err.Error(), "2 of 2") || !strings.Contains(err.Error(), "claviger cluster registers --accept-all "+filepath.Join(dir, ListName)) {
-		t.Errorf("nobody has accepted it: %v", err)
+		t.Errorf("before the backup is accepted: %v", err)
 	}
 	told := 0
 	err = Await(t.Context(), dir, home, func(error) {
@@ -181,7 +181,7 @@ func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 		}
 	})
 	if err != nil || told != 1 {
-		t.Errorf("after people have accepted both: %v, told %d times", err, told)
+		t.Errorf("after both were accepted: %v, with %d notifications", err, told)
 	}
 	if _, err := os.Stat(filepath.Join(dir, ListName)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the list is still there: %v", err)

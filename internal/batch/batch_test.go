@@ -81,7 +81,7 @@ func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 		}
 		synctest.Wait()
 		if _, err := g.Call(t.Context(), 4); err != nil || time.Since(start) != 3*time.Second/2 {
-			t.Errorf("the batch of nobody went on: %v, %v", time.Since(start), err)
+			t.Errorf("the batch continued after all callers had left: %v, %v", time.Since(start), err)
 		}
 	})
 }
@@ -229,7 +229,7 @@ func TestStuckBatches(t *testing.T) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		if g.running != 0 || g.watching {
-			t.Errorf("%d batches run without questions, and somebody watches: %t", g.running, g.watching)
+			t.Errorf("the idle group has %d running batches, and watching = %t", g.running, g.watching)
 		}
 	})
 }

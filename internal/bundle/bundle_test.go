@@ -397,6 +397,6 @@ func TestModules(t *testing.T) {
 		t.Errorf("the bundle lacks the supplied module:\n%s", r.Code)
 	}
 	if _, err := Build(Options{Dir: dir, Entry: "index.js"}); err == nil {
-		t.Error("found a module that nobody gave")
+		t.Error("found a module that was not supplied")
 	}
 }

@@ -23,17 +23,17 @@ func TestReadBody(t *testing.T) {
 		room       int64
 		want       error
 	}{
-		"nothing":         {},
-		"small":           {size: 10, says: 10},
-		"all":             {size: most, says: most, room: most},
-		"of its own":      {size: Own - 1, says: Own - 1},
-		"unknown length":  {size: most, says: -1, room: most},
-		"says too much":   {size: most + 1, says: most + 1, want: ErrTooLarge},
-		"has too much":    {size: most + 1, says: -1, room: most, want: ErrTooLarge},
-		"no room":         {size: most, says: most, room: 100 << 10, want: ErrNoRoom},
-		"cut":             {size: 10, says: 20, fails: io.ErrUnexpectedEOF, want: ErrCut},
-		"another failure": {size: 10, says: 20, fails: cut, want: cut},
-		"slow":            {size: 10, says: 20, fails: os.ErrDeadlineExceeded, want: ErrSlow},
+		"nothing":               {},
+		"small":                 {size: 10, says: 10},
+		"all":                   {size: most, says: most, room: most},
+		"of its own":            {size: Own - 1, says: Own - 1},
+		"unknown length":        {size: most, says: -1, room: most},
+		"says too much":         {size: most + 1, says: most + 1, want: ErrTooLarge},
+		"has too much":          {size: most + 1, says: -1, room: most, want: ErrTooLarge},
+		"over the memory limit": {size: most, says: most, room: 100 << 10, want: ErrNoRoom},
+		"cut":                   {size: 10, says: 20, fails: io.ErrUnexpectedEOF, want: ErrCut},
+		"another failure":       {size: 10, says: 20, fails: cut, want: cut},
+		"slow":                  {size: 10, says: 20, fails: os.ErrDeadlineExceeded, want: ErrSlow},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

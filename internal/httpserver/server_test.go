@@ -296,14 +296,14 @@ func TestSlowClientsEnd(t *testing.T) {
 		from, to  time.Duration
 		read, all time.Duration
 	}{
-		"silence":                 {from: headerTimeout, to: headerTimeout},
-		"half a header":           {say: "GET / HTTP/1.1\r\nHo", from: headerTimeout, to: headerTimeout},
-		"half a body":             {say: fmt.Sprintf(post, ""), from: Stall, to: Stall + time.Second},
-		"half a body nobody read": {say: fmt.Sprintf(post, "short"), from: Stall, to: Stall + time.Second},
-		"half a body, a bound":    {say: fmt.Sprintf(post, ""), read: 5 * time.Second, from: 5 * time.Second, to: 6 * time.Second},
-		"a deaf client":           {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, from: Stall, to: Stall},
-		"a deaf client, a bound":  {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, all: 5 * time.Second, from: 5 * time.Second, to: 5 * time.Second},
-		"nothing more":            {say: get, from: idleTimeout, to: idleTimeout},
+		"silence":                               {from: headerTimeout, to: headerTimeout},
+		"half a header":                         {say: "GET / HTTP/1.1\r\nHo", from: headerTimeout, to: headerTimeout},
+		"half a body":                           {say: fmt.Sprintf(post, ""), from: Stall, to: Stall + time.Second},
+		"half a body, unread":                   {say: fmt.Sprintf(post, "short"), from: Stall, to: Stall + time.Second},
+		"half a body, a bound":                  {say: fmt.Sprintf(post, ""), read: 5 * time.Second, from: 5 * time.Second, to: 6 * time.Second},
+		"client does not read":                  {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, from: Stall, to: Stall},
+		"client does not read, overall timeout": {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, all: 5 * time.Second, from: 5 * time.Second, to: 5 * time.Second},
+		"nothing more":                          {say: get, from: idleTimeout, to: idleTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -191,7 +191,7 @@ func TestExpiringPCCSCertificateIsLogged(t *testing.T) {
 				}
 			}
 			if got := strings.Count(log.String(), "THE PCCS CERTIFICATE IS EXPIRING"); got != want {
-				t.Errorf("day %d: said %d times, want %d", day, got, want)
+				t.Errorf("day %d: logged %d times, want %d", day, got, want)
 			}
 			time.Sleep(24 * time.Hour)
 		}
@@ -231,7 +231,7 @@ func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 // that sends Retry-After is not asked again.
 func TestServicesThatAreAwayHoldNobodyUp(t *testing.T) {
 	t.Parallel()
-	for name, refusal := range map[string]error{"silence": nil, "a request for patience": &pcs.Error{Err: pcs.ErrRateLimited, RetryAfter: 2 * time.Minute}} {
+	for name, refusal := range map[string]error{"silence": nil, "rate limiting": &pcs.Error{Err: pcs.ErrRateLimited, RetryAfter: 2 * time.Minute}} {
 		synctest.Test(t, func(t *testing.T) {
 			pki, server, _, quote := newSimulatedPCCS(t)
 			verifier, err := attest.NewVerifier(attest.Config{Root: pki.Root()})

@@ -29,7 +29,7 @@ func TestKindOf(t *testing.T) {
 	}{
 		"no error":                        {nil, Other},
 		"no quorum":                       {api.NewProblem(api.CodeNoQuorum, ""), Other},
-		"words of a stranger":             {errors.New(refused(attest.StageRevocation, pck.ErrRevoked).Error()), Other},
+		"only the text of a refusal":      {errors.New(refused(attest.StageRevocation, pck.ErrRevoked).Error()), Other},
 		"an expired list":                 {refused(attest.StageRevocation, snp.ErrCRLExpired), Unproved},
 		"revoked collateral":              {refused(attest.StageCollateral, pck.ErrRevoked), Unproved},
 		"the date of a quote":             {api.NewProblem(api.Code(ratls.CodeStale), ""), Unproved},

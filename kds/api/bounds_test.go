@@ -235,10 +235,10 @@ func TestLatestNodePolicyOfAStatement(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, signed := range map[string]SignedAdmin{
-		"another kind":  {Statement: stop, Approvals: Approve(stop, newSigner(9).PrivateKey)},
-		"not signed":    {Statement: stop},
-		"no statement":  {},
-		"of a stranger": {Statement: stop, Approvals: Approve(stop, newSigner(8).PrivateKey)},
+		"another kind":         {Statement: stop, Approvals: Approve(stop, newSigner(9).PrivateKey)},
+		"not signed":           {Statement: stop},
+		"no statement":         {},
+		"of an unknown signer": {Statement: stop, Approvals: Approve(stop, newSigner(8).PrivateKey)},
 	} {
 		raw, err := signed.Marshal()
 		if err != nil {

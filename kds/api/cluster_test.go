@@ -92,10 +92,10 @@ func TestDescribedNodePolicy(t *testing.T) {
 		t.Errorf("epoch %d and sequence %d, want 3 and 1", p.Epoch, p.Sequence)
 	}
 	for name, change := range map[string]func(*Cluster){
-		"another version":       func(c *Cluster) { c.NodePolicy = 3 },
-		"other constraints":     func(c *Cluster) { c.NodePolicyNow = []string{"C:cc"} },
-		"the manifest's own":    func(c *Cluster) { c.PolicySigned = nil },
-		"signed for a stranger": func(c *Cluster) { c.ClusterID[0]++ },
+		"another version":               func(c *Cluster) { c.NodePolicy = 3 },
+		"other constraints":             func(c *Cluster) { c.NodePolicyNow = []string{"C:cc"} },
+		"the manifest's own":            func(c *Cluster) { c.PolicySigned = nil },
+		"signed for another cluster id": func(c *Cluster) { c.ClusterID[0]++ },
 	} {
 		c, _ := newClusterDescription(t)
 		change(c)

@@ -78,7 +78,7 @@ func FuzzLogHead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		head, err := (LogHead{text}).Open(key.Public(), id)
 		if err == nil && (head.Epoch != 3 || head.N != 70 || ID(head.Hash) != ID{2}) {
-			t.Errorf("a head that nobody signed: %+v in %q", head, text)
+			t.Errorf("accepted a forged head: %+v in %q", head, text)
 		}
 	})
 }

@@ -91,7 +91,7 @@ func TestMandates(t *testing.T) {
 
 	good := signed
 	for name, s := range map[string]*SignedAdmin{
-		"the first operators": say(policy(6), firstKeys), "one of two": say(policy(6), thirdKeys[:1]), "nobody": say(policy(6), nil),
+		"the first operators": say(policy(6), firstKeys), "one of two": say(policy(6), thirdKeys[:1]), "no signers": say(policy(6), nil),
 	} {
 		if raw, err := NextMandate(good, s); err != nil {
 			t.Error(err)

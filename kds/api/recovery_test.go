@@ -41,7 +41,7 @@ func TestApprovals(t *testing.T) {
 	slices.Reverse(reversed)
 	for name, list := range map[string][]Approval{
 		"none": nil, "one": Approve(msg, keys[0]), "reversed": reversed,
-		"twice the same": append(Approve(msg, keys[0]), Approve(msg, keys[0])...), "a stranger": Approve(msg, keys[0], newSigner(7).PrivateKey),
+		"twice the same": append(Approve(msg, keys[0]), Approve(msg, keys[0])...), "an unknown signer": Approve(msg, keys[0], newSigner(7).PrivateKey),
 		"another message": Approve([]byte("another"), keys...), "no keys": make([]Approval, 2), "too many": make([]Approval, 4),
 	} {
 		if err := o.Check(msg, list); !errors.Is(err, ErrApprovals) {
@@ -101,7 +101,7 @@ func TestAdminRoundTrip(t *testing.T) {
 	}
 	for name, body := range map[string]AdminBody{
 		"policy without a parent": &NodePolicyChange{Constraints: []string{"C:aa"}}, "policy without constraints": &NodePolicyChange{Parent: 1},
-		"ticket for nobody": &Ticket{Slot: "a", PlatformID: ID{2}}, "ticket for any machine": &Ticket{Slot: "a", ServerID: ID{2}},
+		"ticket without a server id": &Ticket{Slot: "a", PlatformID: ID{2}}, "ticket for any machine": &Ticket{Slot: "a", ServerID: ID{2}},
 		"ticket for no slot": &Ticket{ServerID: ID{1}, PlatformID: ID{2}}, "removal of nothing": &RemoveSlot{},
 	} {
 		if _, err := NewAdmin(ID{1}, 1, 1, body); !errors.Is(err, ErrAdmin) {
@@ -163,12 +163,12 @@ func TestRecoveryStatement(t *testing.T) {
 	}
 	for name, change := range map[string]func(*RecoveryStatement){
 		"label": func(s *RecoveryStatement) { s.Label = AdminLabel }, "cluster": func(s *RecoveryStatement) { s.ClusterID = ID{} },
-		"epoch": func(s *RecoveryStatement) { s.Epoch = 1 }, "an epoch that nobody finds": func(s *RecoveryStatement) { s.Epoch = MaxEpoch + 1 }, "generation": func(s *RecoveryStatement) { s.Generation = 1 },
+		"epoch": func(s *RecoveryStatement) { s.Epoch = 1 }, "an epoch above MaxEpoch": func(s *RecoveryStatement) { s.Epoch = MaxEpoch + 1 }, "generation": func(s *RecoveryStatement) { s.Generation = 1 },
 		"the epoch of the source": func(s *RecoveryStatement) { s.Epoch = s.Source.Epoch }, "a source without an epoch": func(s *RecoveryStatement) { s.Source.Epoch = 0 },
 		"source": func(s *RecoveryStatement) { s.Source.ServerID = ID{} }, "log": func(s *RecoveryStatement) { s.Source.LogSize = 0 },
 		"node policy": func(s *RecoveryStatement) { s.Source.NodePolicy = 0 }, "no id": func(s *RecoveryStatement) { s.Old[0].ServerID = ID{} },
 		"enclave": func(s *RecoveryStatement) { s.Enclave = ID{} }, "state": func(s *RecoveryStatement) { s.Source.StateSHA256 = ID{} },
-		"index": func(s *RecoveryStatement) { s.Source.Applied = 0 }, "nobody": func(s *RecoveryStatement) { s.Old = nil },
+		"index": func(s *RecoveryStatement) { s.Source.Applied = 0 }, "no old servers": func(s *RecoveryStatement) { s.Old = nil },
 		"unsorted": func(s *RecoveryStatement) { slices.Reverse(s.Old) }, "twice": func(s *RecoveryStatement) { s.Old[1] = s.Old[0] },
 		"too many": func(s *RecoveryStatement) { s.Old = make([]OldServer, MaxOldServers+1) }, "no slot": func(s *RecoveryStatement) { s.Old[0].Slot = "" },
 		"fate": func(s *RecoveryStatement) { s.Old[0].Fate = "" }, "lost": func(s *RecoveryStatement) { s.Old[0].Fate = FateLost },

@@ -152,7 +152,7 @@ func FuzzRegisterReceipt(f *testing.F) {
 	f.Add([]byte{0x86})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if w, err := OpenRegisterReceipt(b, key.Public().(ed25519.PublicKey), ID{1}); err == nil && (!bytes.Equal(b, raw) || w.Version != 1<<50) {
-			t.Fatalf("a receipt that nobody has made: %x", b)
+			t.Fatalf("accepted a forged receipt: %x", b)
 		}
 	})
 }

@@ -46,11 +46,11 @@ func (s *site) newestPolicy() {
 	s.startNode("old:1")
 	s.startNode("new:1", showing(signedPolicy(t, s.cluster, 99, 5, 1, newer)))
 	for name, policy := range map[string][]byte{
-		"a stranger's signature": signedPolicy(t, s.cluster, 98, 5, 1, newer),
-		"another cluster's":      signedPolicy(t, newCluster(t, 77, world().Root(), newer), 99, 5, 1, newer),
-		"a later epoch's":        signedPolicy(t, s.cluster, 99, 6, 1, newer),
-		"garbage":                []byte("policy"),
-		"none":                   nil,
+		"an unknown signer": signedPolicy(t, s.cluster, 98, 5, 1, newer),
+		"another cluster's": signedPolicy(t, newCluster(t, 77, world().Root(), newer), 99, 5, 1, newer),
+		"a later epoch's":   signedPolicy(t, s.cluster, 99, 6, 1, newer),
+		"garbage":           []byte("policy"),
+		"none":              nil,
 	} {
 		s.startNode("bad:1", showing(policy))
 		if _, err := s.newClient([]string{"bad:1"}).Cluster(t.Context()); !errors.Is(err, ErrNode) {

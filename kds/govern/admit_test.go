@@ -89,7 +89,7 @@ func TestAdmit(t *testing.T) {
 		evidence *attest.Verified
 		want     []string
 	}{
-		"nobody is let in":                   {nil, nil, current, []string{"allow"}},
+		"no build is allowed":                {nil, nil, current, []string{"allow"}},
 		"a product":                          {[]govern.Alternative{signed}, nil, current, nil},
 		"an old version":                     {[]govern.Alternative{signed}, nil, evidence(1, attest.StatusUpToDate), []string{"REVOKE"}},
 		"another enclave":                    {[]govern.Alternative{other}, nil, current, []string{"C"}},

@@ -54,7 +54,7 @@ func TestDocumentBounds(t *testing.T) {
 		"a purpose twice":   func(d *govern.Document) { d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{"age", "age"}}} },
 		"a status twice":    func(d *govern.Document) { d.Allow[0].TCB = &govern.TCB{Accept: []string{"UpToDate", "UpToDate"}} },
 		"a rule of no name": func(d *govern.Document) { d.Keys = []govern.KeyRule{{}} },
-		"nobody has to":     func(d *govern.Document) { d.Approvers.Threshold = 0 },
+		"threshold of zero": func(d *govern.Document) { d.Approvers.Threshold = 0 },
 	} {
 		if err := newDocument(spoil).Check(); !errors.Is(err, govern.ErrDocument) {
 			t.Errorf("%s: got %v, want ErrDocument", name, err)

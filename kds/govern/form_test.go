@@ -40,7 +40,7 @@ func TestStatementOfADocument(t *testing.T) {
 		"too many approvers":    {func(d *govern.Document) { d.Approvers.Keys = people(govern.MaxApprovers + 1) }, false},
 		"all have to approve":   {func(d *govern.Document) { d.Approvers.Threshold = 2 }, true},
 		"more than there are":   {func(d *govern.Document) { d.Approvers.Threshold = 3 }, false},
-		"nobody has to":         {func(d *govern.Document) { d.Approvers.Threshold = 0 }, false},
+		"threshold of zero":     {func(d *govern.Document) { d.Approvers.Threshold = 0 }, false},
 		"an approver twice":     {func(d *govern.Document) { d.Approvers.Keys[1] = alice.Text() + " me again" }, false},
 		"an approver of no key": {func(d *govern.Document) { d.Approvers.Keys[0] = "alice" }, false},
 	} {

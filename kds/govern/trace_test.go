@@ -61,7 +61,7 @@ func TestTrace(t *testing.T) {
 	for name, forge := range map[string]func(*api.Policy){
 		"signed by one of two":       func(p *api.Policy) { sign(&p.Steps[1], alice) },
 		"signed by one, twice":       func(p *api.Policy) { sign(&p.Steps[1], alice, alice) },
-		"signed by a stranger":       func(p *api.Policy) { sign(&p.Steps[1], alice, bob, governtest.New(66)) },
+		"signed by an unknown key":   func(p *api.Policy) { sign(&p.Steps[1], alice, bob, governtest.New(66)) },
 		"with another's signature":   func(p *api.Policy) { p.Steps[1].Signatures = p.Steps[2].Signatures },
 		"one left out":               func(p *api.Policy) { p.Steps = slices.Delete(p.Steps, 1, 2); p.Steps[1].Number, p.Accepted = 2, 2 },
 		"the last left out":          func(p *api.Policy) { p.Steps = p.Steps[:2] },
@@ -95,7 +95,7 @@ func TestDifferences(t *testing.T) {
 		"a threshold": {func(d *govern.Document) { d.Approvers.Threshold = 2 }, []string{"changes   need 2 of 2 approvers, previously 1 of 2"}},
 		"an approver": {func(d *govern.Document) { d.Approvers.Keys = d.Approvers.Keys[:1] },
 			[]string{"no longer an approver: " + bob.Text(), "changes   need 1 of 1 approvers, previously 1 of 2"}},
-		"nobody": {func(d *govern.Document) { d.Allow = nil }, []string{"revokes   " + old.Allow[0].String(), "allows no builds"}},
+		"no builds": {func(d *govern.Document) { d.Allow = nil }, []string{"revokes   " + old.Allow[0].String(), "allows no builds"}},
 		"keys": {func(d *govern.Document) {
 			d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{"age"}}, {Name: "x"}}
 		}, []string{"has keys  db for age, x"}},
@@ -105,7 +105,7 @@ func TestDifferences(t *testing.T) {
 		}, []string{"allows    the SGX enclave " + enclave, "allows    TDs with MRTD aa RTMR1 bb and ANY kernel under that firmware"}},
 		"older evidence": {func(d *govern.Document) { d.Freshness = govern.FreshKey },
 			[]string{"evidence  may be as old as the client's TLS key, as with EGo's own helpers"}},
-		"the end": {func(d *govern.Document) { d.Frozen = true }, []string{"FREEZES the policy: nobody can change it afterwards"}},
+		"frozen": {func(d *govern.Document) { d.Frozen = true }, []string{"FREEZES the policy: nobody can change it afterwards"}},
 		"platforms": {func(d *govern.Document) {
 			d.Allow[0].TCB = &govern.TCB{Accept: []string{"UpToDate"}, Advisories: []string{"INTEL-SA-00334"}, MinEvaluation: 17, MaxAge: "P14D"}
 		}, []string{"allows    " + old.Allow[0].String() + " on platforms that are UpToDate with no advisories other than INTEL-SA-00334 by collateral of evaluation 17 or later no older than P14D",

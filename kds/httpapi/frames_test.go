@@ -102,7 +102,7 @@ func TestFramesAndHTTPGiveTheSameAnswers(t *testing.T) {
 		"refusals":  func(context.Context) error { return api.NewProblem(api.CodeBusy, "later") },
 		"panics":    func(context.Context) error { panic("at the disco") },
 	} {
-		for who, peer := range map[string]*ratls.Peer{"an enclave": &attested, "a stranger": nil} {
+		for who, peer := range map[string]*ratls.Peer{"an enclave": &attested, "an unauthenticated client": nil} {
 			t.Run(name+" to "+who, func(t *testing.T) {
 				t.Parallel()
 				h, err := New(Config{Service: &registrar{fake: &fake{do: do}}, Logger: slog.New(slog.DiscardHandler)})

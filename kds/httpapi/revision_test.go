@@ -115,7 +115,7 @@ func TestClientNewerThanNode(t *testing.T) {
 		"a field, needs forgotten":         {plain, "1001", "", 501, api.CodeNodeOutdated},
 		"a field inside":                   {nested, "1001", "", 501, api.CodeNodeOutdated},
 		"a value":                          {"}", "1001", "1001", 501, api.CodeNodeOutdated},
-		"a field that nobody knows":        {plain, ownRevision, "", 400, api.CodeBadRequest},
+		"a field of no revision":           {plain, ownRevision, "", 400, api.CodeBadRequest},
 		"a field of the first release":     {plain, "", "", 400, api.CodeBadRequest},
 		"needs of a client of its own age": {"}", "", "1001", 400, api.CodeBadRequest},
 		"a key twice":                      {`,"policy":"p","name":"m"}`, "1001", "", 400, api.CodeBadRequest},

@@ -323,7 +323,7 @@ func TestConfigDenies(t *testing.T) {
 		"bad slot":            func(c *Config) { c.Slot = "../x" },
 		"no cluster":          func(c *Config) { c.ClusterID = api.ID{} },
 		"genesis and cluster": func(c *Config) { c.Genesis = &Genesis{} },
-		"nobody to join":      func(c *Config) { c.Join = nil },
+		"no peers to join":    func(c *Config) { c.Join = nil },
 		"bad address":         func(c *Config) { c.Join = []string{"nowhere"} },
 		"no data":             func(c *Config) { c.DataDir = "" },
 	} {

@@ -479,7 +479,7 @@ func TestRolloutOnAWS(t *testing.T) {
 			<-old.done
 			s.restartNode(old, next)
 		}
-		waitUntil(t, "the old build is shut out", func() bool {
+		waitUntil(t, "the old build is revoked", func() bool {
 			return slices.Equal(s.awaitLeader().replica.view().NodePolicyText, []string{next.Constraint()})
 		})
 	})

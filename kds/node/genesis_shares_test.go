@@ -89,11 +89,11 @@ func TestRecipientsOfOperators(t *testing.T) {
 		g    Genesis
 		says string
 	}{
-		"too few":      {Genesis{Operators: operators, Recipients: []string{one}, ShareFiles: files}, "1 recipients"},
-		"one twice":    {Genesis{Operators: operators, Recipients: []string{one, one}, ShareFiles: files}, "twice"},
-		"none":         {Genesis{Operators: operators, Recipients: []string{one, ""}, ShareFiles: files}, "recipient 2"},
-		"nobody takes": {Genesis{Operators: operators, Recipients: []string{one, two}}, "ShareFiles"},
-		"in the clear": {Genesis{Operators: operators, Recipients: []string{one, two}, ShareFiles: files, Shares: func([]kds.Share) error { return nil }}, "cannot be used with Shares"},
+		"too few":       {Genesis{Operators: operators, Recipients: []string{one}, ShareFiles: files}, "1 recipients"},
+		"one twice":     {Genesis{Operators: operators, Recipients: []string{one, one}, ShareFiles: files}, "twice"},
+		"none":          {Genesis{Operators: operators, Recipients: []string{one, ""}, ShareFiles: files}, "recipient 2"},
+		"no ShareFiles": {Genesis{Operators: operators, Recipients: []string{one, two}}, "ShareFiles"},
+		"in the clear":  {Genesis{Operators: operators, Recipients: []string{one, two}, ShareFiles: files, Shares: func([]kds.Share) error { return nil }}, "cannot be used with Shares"},
 	} {
 		if err := c.g.checkRecipients(); !errors.Is(err, ErrConfig) || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%s: %v, want ErrConfig with %q", name, err, c.says)

@@ -151,7 +151,7 @@ func TestOtherKindsWaitForAnUpdate(t *testing.T) {
 	}
 	s.mustOperate(admin, wider)
 	s.awaitReady(s.runNewNode(s.nodeConfig("d", s.launchEnclave("machine-d", imageOn(enclave.SNP, nodeImage)))))
-	l.stopAndReport(t, "update to the release with other makers", time.Since(start))
+	l.stopAndReport(t, "update to the release with other vendors", time.Since(start))
 }
 
 // When a provider replaces the firmware, a node waits until the operators allow it. Other code on that firmware still gets a

@@ -134,7 +134,7 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 			"another epoch's":          {make(id, 2, 1, stop, s.operator), "epoch"},
 			"a later one":              {make(id, 1, 2, stop, s.operator), "sequence"},
 			"a stranger's":             {make(id, 1, 1, stop, unauthorized), "signatures"},
-			"nobody's":                 {unsigned, "signatures"},
+			"unsigned":                 {unsigned, "signatures"},
 			"signatures of another":    {tampered, "signatures"},
 			"a policy for debug nodes": {make(id, 1, 1, debug, s.operator), "content"},
 		} {

@@ -53,7 +53,7 @@ func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	cfg := s.nodeConfig("b", s.launchEnclave("machine-b", nodeImage))
 	cfg.Collateral = src.getCollateral
 	b := s.runNewNode(cfg)
-	waitUntil(t, "it says what is missing, also after its patience", func() bool {
+	waitUntil(t, "it reports what is missing, also after its timeout", func() bool {
 		code, body := getReadyz(t, b)
 		return src.asked.Load() > 4 && code != http.StatusOK && strings.HasPrefix(body, "not ready: collateral: ") && strings.Contains(body, "collateral for this node's platform: unreachable")
 	})

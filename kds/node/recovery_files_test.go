@@ -122,13 +122,13 @@ func FuzzRecoveryFiles(f *testing.F) {
 		var q RecoveryRequest
 		if api.DecodeJSON(text, MaxRecoveryFile, &q) == nil {
 			if _, err := q.Verify(Judge{Verifier: v, Now: now}); err == nil {
-				t.Fatal("a request without evidence is believed")
+				t.Fatal("a request without evidence was accepted")
 			}
 		}
 		var r RecoveryReport
 		if api.DecodeJSON(text, MaxRecoveryFile, &r) == nil {
 			if _, err := r.Verify(Judge{Verifier: v, Now: now}); err == nil {
-				t.Fatal("a report without evidence is believed")
+				t.Fatal("a report without evidence was accepted")
 			}
 			r.Archive(r.Newest)
 		}

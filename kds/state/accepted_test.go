@@ -129,7 +129,7 @@ func TestApproversAcceptAState(t *testing.T) {
 		want := map[string]error{"another version": ErrRegister, "another epoch": ErrEpoch, "another cluster": ErrStatement, "another policy": ErrPolicy}[name]
 		expectRejected(t, name, m, approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, change), alice, bob), want)
 	}
-	expectRejected(t, "a stranger", m, approvedBy(t, confirmation, mallory), ErrApprover)
+	expectRejected(t, "an unknown signer", m, approvedBy(t, confirmation, mallory), ErrApprover)
 	if got := mustApply(t, m, approvedBy(t, confirmation, alice)); got != (Governed{Policy: p.ID, Missing: 1}) {
 		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}

@@ -103,7 +103,7 @@ func TestAttacksOnListsInParts(t *testing.T) {
 
 	unauthorized := *confirmation
 	unauthorized.Approvals = api.Approve(unauthorized.Statement, operatorKeys[2])
-	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: unauthorized}, ErrStatement)
+	expectRejected(t, "an unknown signer", m, &OperateStates{Operate: unauthorized}, ErrStatement)
 	expectRejected(t, "a statement that accepts no list", m, &OperateStates{Operate: *operatorSigned(adminStatement(t, m, &api.Stop{}))}, ErrParts)
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "store1999", 1, 200))
 	expectRejected(t, "a store has changed after the parts", m, last, ErrRegister)

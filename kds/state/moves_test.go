@@ -225,7 +225,7 @@ func TestRecoveryTerms(t *testing.T) {
 		terms *RecoverTerms
 		want  error
 	}{
-		"of a stranger":        {unauthorized, ErrRecovery},
+		"of an unknown signer": {unauthorized, ErrRecovery},
 		"of another cluster":   {p.termsEntry(func(t *api.RecoveryTerms) { t.ClusterID[0]++ }), ErrRecovery},
 		"of another epoch":     {p.termsEntry(func(t *api.RecoveryTerms) { t.Epoch++ }), ErrRecovery},
 		"of another enclave":   {p.termsEntry(func(t *api.RecoveryTerms) { t.Enclave[0]++ }), ErrRecovery},

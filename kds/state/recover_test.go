@@ -175,14 +175,14 @@ func TestRecovery(t *testing.T) {
 		expectRejected(t, "another boot of a slot's own machine", m, rejoin, ErrFounder)
 		early := releaseEntry(1)
 		early.Epoch, early.NodePolicy = 2, 2
-		expectRejected(t, "a release before the founder", m, early, ErrFounder)
+		expectRejected(t, "a release before the first node", m, early, ErrFounder)
 		newer := collateralEntry(4)
 		newer.Epoch = 2
 		if err, bad := m.Apply(m.View().Applied+1, mustEncode(t, newer)).(error); bad {
 			t.Fatalf("add collateral before the first admission: %v, want it accepted", err)
 		}
 		recoveringBoot.CollateralVersion, other.CollateralVersion = 2, 2
-		expectRejected(t, "the founder, before the new root", m, recoveringBoot, ErrUncommitted)
+		expectRejected(t, "the first node, before the new root", m, recoveringBoot, ErrUncommitted)
 		if got := applyNext(t, m, rootsEntry(2, 1, 2)); got != (Committed{2}) {
 			t.Fatalf("the roots: %v, want %+v", got, Committed{2})
 		}
@@ -258,7 +258,7 @@ func TestRecoveryAttacks(t *testing.T) {
 	rehash := func(p *recoveryPlan) { p.statement.Source.StateSHA256 = sha256.Sum256(p.snapshot) }
 	atOnce := map[string]func(*recoveryPlan){
 		"signed by one": func(p *recoveryPlan) { p.keys = operatorKeys[:1] },
-		"signed by strangers": func(p *recoveryPlan) {
+		"signed by unknown keys": func(p *recoveryPlan) {
 			p.keys = []ed25519.PrivateKey{operatorKeys[0], ed25519.NewKeyFromSeed(make([]byte, 32))}
 		},
 		"another cluster":        func(p *recoveryPlan) { p.statement.ClusterID = api.ID{1} },

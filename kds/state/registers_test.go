@@ -356,7 +356,7 @@ func TestPeopleConfirmRegisters(t *testing.T) {
 		t.Errorf("one of two approvers: %+v, want %+v", got, Governed{Policy: p.ID, Missing: 1})
 	}
 	unconfirmed(0, 0, 2)
-	expectRejected(t, "a stranger", m, approvedBy(t, confirm(""), mallory), ErrApprover)
+	expectRejected(t, "an unknown signer", m, approvedBy(t, confirm(""), mallory), ErrApprover)
 	for range 2 { // the second round is a retry after a lost response
 		if got := mustApply(t, m, approvedBy(t, confirm("db"), bob)); got != (Governed{Policy: p.ID, Done: true}) {
 			t.Errorf("both approvers: %+v, want %+v", got, Governed{Policy: p.ID, Done: true})

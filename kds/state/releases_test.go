@@ -188,11 +188,11 @@ func TestJoinRefusesMalformed(t *testing.T) {
 	}
 	for name, e := range map[string]Entry{
 		"no release": collateralEntry(1), "no leaf": &Release{Epoch: 1, CollateralKey: sgxCollateralKey}, "no collateral": &Release{Epoch: 1, Leaf: [32]byte{1}},
-		"no epoch":       bad(func(e *ReleaseGoverned) { e.Release.Epoch = 0 }),
-		"half a policy":  bad(func(e *ReleaseGoverned) { e.Last = [32]byte{} }),
-		"no policy":      bad(func(e *ReleaseGoverned) { e.Policy, e.Last = [32]byte{}, [32]byte{} }),
-		"nobody uses it": bad(func(e *ReleaseGoverned) { e.Use = Use{} }),
-		"a short build":  bad(func(e *ReleaseGoverned) { e.Use.Measurement = []byte{1} }),
+		"no epoch":      bad(func(e *ReleaseGoverned) { e.Release.Epoch = 0 }),
+		"half a policy": bad(func(e *ReleaseGoverned) { e.Last = [32]byte{} }),
+		"no policy":     bad(func(e *ReleaseGoverned) { e.Policy, e.Last = [32]byte{}, [32]byte{} }),
+		"an empty Use":  bad(func(e *ReleaseGoverned) { e.Use = Use{} }),
+		"a short build": bad(func(e *ReleaseGoverned) { e.Use.Measurement = []byte{1} }),
 	} {
 		if _, err := Join(e); !errors.Is(err, ErrEntry) {
 			t.Errorf("%s: %v, want ErrEntry", name, err)

@@ -104,7 +104,7 @@ func TestRolloutsThatAreRefused(t *testing.T) {
 	for name, e := range map[string]*BeginRollout{
 		"it adds a build":          rolloutTo(t, m, bothBuilds, []string{"C:cc"}),
 		"it removes nothing":       rolloutTo(t, m, bothBuilds, bothBuilds),
-		"a stranger has signed it": changed(func(e *BeginRollout) { e.Then.Approvals = api.Approve(e.Then.Statement, joinKey) }),
+		"signed by a non-operator": changed(func(e *BeginRollout) { e.Then.Approvals = api.Approve(e.Then.Statement, joinKey) }),
 		"another sequence number":  changed(func(e *BeginRollout) { e.Then = *operatorSigned(later) }),
 		"another parent": changed(func(e *BeginRollout) {
 			e.Then = *operatorSigned(adminStatement(t, m, &api.NodePolicyChange{Parent: 1, Constraints: newBuild}))

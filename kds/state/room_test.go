@@ -32,7 +32,7 @@ func TestPolicyRoom(t *testing.T) {
 		t.Errorf("at full capacity, the policy keeps %d statements, want none and a successful rotation", len(p.Past))
 	}
 	m.data.policies.usedBytes = MaxGoverned
-	expectRejected(t, "a policy without room", m, approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
+	expectRejected(t, "a policy beyond the capacity", m, approvedBy(t, createStatement(t, policyDocument(1, func(d *govern.Document) { d.Policy = "acme/two" })), alice), ErrFull)
 }
 
 // When one team has filled the capacity for policies, other approvers can still propose, reject and approve a change that

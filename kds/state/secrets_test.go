@@ -72,7 +72,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 		"version 0": func(_ *data, s *Secret) { s.Version = 0 }, "an epoch to come": func(_ *data, s *Secret) { s.Epoch = 2 },
 		"a root to come": func(_ *data, s *Secret) { s.Generation = 2 }, "no writer": func(_ *data, s *Secret) { s.Writers = nil },
 		"deleted, with a value": func(_ *data, s *Secret) { s.Format = "" }, "a loss to come": func(d *data, _ *Secret) { d.secrets.lossEpoch = 2 },
-		"a CA to come": func(d *data, _ *Secret) { d.authority.Oldest = 2 }, "a stranger's clock": func(d *data, _ *Secret) { d.authority.Clocks = []clockReport{{Slot: "x", Time: 1}} },
+		"a CA to come": func(d *data, _ *Secret) { d.authority.Oldest = 2 }, "a non-member's clock": func(d *data, _ *Secret) { d.authority.Clocks = []clockReport{{Slot: "x", Time: 1}} },
 		"rights of no team": func(d *data, _ *Secret) { d.teamRights.put([]byte("x"), &api.TeamRights{Name: "x"}) },
 	} {
 		spoilt, s := &Machine{knownLevel: m.knownLevel, data: m.data}, *want

@@ -20,7 +20,7 @@ func TestIncompleteShareOutIsMalformed(t *testing.T) {
 		"no key":            {func(e *ShareOut) { e.RecoveryKey = nil }, false},
 		"the longest key":   {func(e *ShareOut) { e.RecoveryKey = make([]byte, api.MaxRecoveryKey) }, true},
 		"a longer key":      {func(e *ShareOut) { e.RecoveryKey = make([]byte, api.MaxRecoveryKey+1) }, false},
-		"for nobody":        {func(e *ShareOut) { e.Files = nil }, false},
+		"no share files":    {func(e *ShareOut) { e.Files = nil }, false},
 		"an empty share":    {func(e *ShareOut) { e.Files = [][]byte{{1}, nil} }, false},
 		"for all operators": {func(e *ShareOut) { e.Files = filesOf(api.MaxOperators) }, true},
 		"for more of them":  {func(e *ShareOut) { e.Files = filesOf(api.MaxOperators + 1) }, false},

@@ -137,7 +137,7 @@ func TestRestoreRefusals(t *testing.T) {
 		"expelled member":    change(func(s *snapshot) { s.Expelled, s.Sequence = [][32]byte{s.Members[0].PlatformID}, 9 }),
 		"expelled twice":     change(func(s *snapshot) { s.Expelled, s.Sequence = [][32]byte{{5}, {5}}, 9 }),
 		"open slots":         change(func(s *snapshot) { s.Opened = api.MaxOpenSlots + 1 }),
-		"nobody":             change(func(s *snapshot) { s.Members = nil }),
+		"no members":         change(func(s *snapshot) { s.Members = nil }),
 		"future admission":   change(func(s *snapshot) { s.Members[0].Admitted = s.Applied + 1 }),
 		"member's level":     change(func(s *snapshot) { s.Members[0].Level = 0 }),
 		"member's code":      change(func(s *snapshot) { s.Members[0].Measurement = nil }),

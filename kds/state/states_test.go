@@ -55,7 +55,7 @@ func TestOperatorsAcceptManyStates(t *testing.T) {
 	expectRejected(t, "states beside another statement", m, &OperateStates{Operate: *operatorSigned(adminStatement(t, m, &api.Stop{})), States: states}, ErrStatement)
 	unauthorized := *confirmation(hash)
 	unauthorized.Approvals = api.Approve(unauthorized.Statement, operatorKeys[2])
-	expectRejected(t, "a stranger's signature", m, &OperateStates{Operate: unauthorized, States: states}, ErrStatement)
+	expectRejected(t, "an unknown operator key", m, &OperateStates{Operate: unauthorized, States: states}, ErrStatement)
 	unchanged("after refusals")
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, one, "b", 6, 6))
 	expectRejected(t, "one of them has moved on since", m, &OperateStates{Operate: *confirmation(hash), States: states}, ErrRegister)
@@ -106,7 +106,7 @@ func TestApproversAcceptManyStates(t *testing.T) {
 	with := func(g *Govern, states []byte) *GovernStates { return &GovernStates{Govern: *g, States: states} }
 	other := bytes.Clone(states)
 	other[len(other)-10] ^= 1
-	expectRejected(t, "a stranger", m, with(approvedBy(t, confirmation, mallory), states), ErrApprover)
+	expectRejected(t, "an unknown approver key", m, with(approvedBy(t, confirmation, mallory), states), ErrApprover)
 	expectRejected(t, "no list", m, approvedBy(t, confirmation, alice, bob), ErrStatement)
 	expectRejected(t, "another list", m, with(approvedBy(t, confirmation, alice, bob), other), ErrStatement)
 	expectRejected(t, "another policy", m, with(approvedBy(t, nextPolicyStatement(t, m, govern.ConfirmRegisters, func(s *govern.Statement) { s.Accept, s.Policy = hash, api.ID{9} }), alice, bob), states), ErrPolicy)

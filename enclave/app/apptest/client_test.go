@@ -76,11 +76,11 @@ func TestClientOpenKeepsItsSenderAcrossRuns(t *testing.T) {
 	}
 
 	for name, change := range map[string]func(*client.Options){
-		"nobody is trusted": func(o *client.Options) { o.Policy = "" },
-		"no constraint":     func(o *client.Options) { o.Policy = "anybody" },
-		"no address":        func(o *client.Options) { o.URL = "" },
-		"no name":           func(o *client.Options) { o.App = "" },
-		"no sender's key":   func(o *client.Options) { o.Sender = cluster },
+		"no policy to trust": func(o *client.Options) { o.Policy = "" },
+		"no constraint":      func(o *client.Options) { o.Policy = "anybody" },
+		"no address":         func(o *client.Options) { o.URL = "" },
+		"no name":            func(o *client.Options) { o.App = "" },
+		"no sender's key":    func(o *client.Options) { o.Sender = cluster },
 	} {
 		o := options
 		change(&o)

@@ -255,7 +255,7 @@ func TestNamesFollowTheAcceptedCopy(t *testing.T) {
 		wantBlob(t, v.App, blob, "text")
 
 		v.restoreAndAccept(after)
-		v.wantVersion("db", 2, "after people have taken the acceptance back")
+		v.wantVersion("db", 2, "after the acceptance was withdrawn")
 
 		v.restoreAndAccept(before)
 		mustSucceed(t, v.App.MoveKey(ctx, "db", 2))

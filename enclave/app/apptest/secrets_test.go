@@ -55,5 +55,5 @@ func TestSecrets(t *testing.T) {
 		t.Error(err)
 	}
 	p.Allow()
-	missing("after the build was shut out", false)
+	missing("after the build was revoked", false)
 }

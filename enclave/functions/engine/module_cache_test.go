@@ -59,7 +59,7 @@ func TestModuleWithoutAHolderIsCountedOrForgotten(t *testing.T) {
 				t.Errorf("load a module whose initializer traps: %v, want a ScriptError", err)
 			}
 		}},
-		"the caller has no room": {good, func(b Bundle) {
+		"the caller has no memory": {good, func(b Bundle) {
 			b.Reserve = func(_, compiling int64) error {
 				if compiling == 0 {
 					return full

@@ -198,12 +198,12 @@ func TestConfigAndState(t *testing.T) {
 	ada, bob := w.newUser(nil, nil), w.newUser(nil, nil)
 	w.checkEcho(ada, "x")
 	for name, change := range map[string]func(*client.Config){
-		"no host":            func(c *client.Config) { c.Host = nil },
-		"no constraint":      func(c *client.Config) { c.Constraint = client.Config{}.Constraint },
-		"no verifier":        func(c *client.Config) { c.Verifier = nil },
-		"a state of nobody":  func(c *client.Config) { c.State = ada.state },
-		"a state of another": func(c *client.Config) { c.Sender, c.State = bob.sender, ada.state },
-		"a damaged state":    func(c *client.Config) { c.Sender, c.State = ada.sender, ada.state[1:] },
+		"no host":                    func(c *client.Config) { c.Host = nil },
+		"no constraint":              func(c *client.Config) { c.Constraint = client.Config{}.Constraint },
+		"no verifier":                func(c *client.Config) { c.Verifier = nil },
+		"a state without its sender": func(c *client.Config) { c.State = ada.state },
+		"a state of another":         func(c *client.Config) { c.Sender, c.State = bob.sender, ada.state },
+		"a damaged state":            func(c *client.Config) { c.Sender, c.State = ada.sender, ada.state[1:] },
 		"a state that is later": func(c *client.Config) {
 			c.Sender, c.State = ada.sender, bytes.Replace(ada.state, []byte(": 1"), []byte(": 9"), 1)
 		},

@@ -109,7 +109,7 @@ func TestHostPretendsToHaveForgotten(t *testing.T) {
 				time.Sleep(24 * time.Hour)
 				s.ahead = 9 * 24 * time.Hour
 				if s.sendFromNewSenders(1) != 1 {
-					t.Fatal("the enclave has forgotten nobody")
+					t.Fatal("the enclave has evicted no sender")
 				}
 				s.ahead = 0
 				if err := talk(t, s.openClient(ada, &state)); !errors.Is(err, client.ErrRolledBack) {

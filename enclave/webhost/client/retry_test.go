@@ -164,7 +164,7 @@ func TestLongSilence(t *testing.T) {
 		}
 		time.Sleep(9 * 24 * time.Hour)
 		if err := call(ada, &state); err != nil || !strings.Contains(string(state), `"sequence": 2`) {
-			t.Errorf("ada, who was forgotten, has not begun anew: %v %s", err, state)
+			t.Errorf("the evicted sender has not restarted its sequence: %v %s", err, state)
 		}
 		if err := call(ada, &state); err != nil {
 			t.Error(err)

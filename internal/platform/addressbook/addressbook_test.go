@@ -34,7 +34,7 @@ func TestBook(t *testing.T) {
 		}
 	}
 	if err := (Book{b.File, b.ClusterID, nil}).Save(want); err != nil || !slices.Equal(b.Load(), want) {
-		t.Errorf("a founder's file: %v, %v", b.Load(), err)
+		t.Errorf("the first node's file: %v, %v", b.Load(), err)
 	}
 }
 

@@ -159,7 +159,7 @@ func TestAShutOutAndARevocationRemoveTheFiles(t *testing.T) {
 	other := document("other", "1h")
 	other.Policy = "acme/shop"
 	c.Sign("shop", govern.Statement{Kind: govern.Change, Document: other})
-	t.Log("after a shut-out:", shop())
+	t.Log("after revoking the build:", shop())
 
 	Must(c.nodes.World.Machine("bank"))(t).Revoke()
 	cfg := c.Guest("news", "1h") // its evidence delivers the new revocation list

@@ -364,12 +364,12 @@ func TestWhatAStrangerTries(t *testing.T) {
 		prepare func(file string) error
 		text    string
 	}{
-		"a stranger's pid file names root's process": {func(f string) error { return os.Chown(f, agenttest.Nobody, -1) }, "belongs to user 65534"},
-		"strangers can write the pid file":           {func(f string) error { return os.Chmod(f, 0o666) }, "only its owner can write"},
-		"the pid file is a link to root's":           {func(f string) error { return errors.Join(os.Rename(f, f+"2"), os.Symlink(f+"2", f)) }, "is a link"},
-		"the pid file is a hard link to root's":      {func(f string) error { return os.Link(f, f+"2") }, "with one name"},
-		"the pid file is a pipe that never ends":     {func(f string) error { return errors.Join(os.Remove(f), unix.Mkfifo(f, 0o600)) }, "regular file"},
-		"the pid file names all processes":           {func(f string) error { return os.WriteFile(f, []byte("-1\n"), 0) }, "does not begin with a process id"},
+		"another user's pid file names root's process": {func(f string) error { return os.Chown(f, agenttest.Nobody, -1) }, "belongs to user 65534"},
+		"other users can write the pid file":           {func(f string) error { return os.Chmod(f, 0o666) }, "only its owner can write"},
+		"the pid file is a link to root's":             {func(f string) error { return errors.Join(os.Rename(f, f+"2"), os.Symlink(f+"2", f)) }, "is a link"},
+		"the pid file is a hard link to root's":        {func(f string) error { return os.Link(f, f+"2") }, "with one name"},
+		"the pid file is a pipe that never ends":       {func(f string) error { return errors.Join(os.Remove(f), unix.Mkfifo(f, 0o600)) }, "regular file"},
+		"the pid file names all processes":             {func(f string) error { return os.WriteFile(f, []byte("-1\n"), 0) }, "does not begin with a process id"},
 	} {
 		p := &program{pidFilePath: t.TempDir() + "/pid"}
 		agenttest.Must(0, errors.Join(os.WriteFile(p.pidFilePath, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFilePath)))(t)
@@ -393,15 +393,15 @@ func TestOnlyAVerdictRemovesTheFiles(t *testing.T) {
 		err  error
 		gone bool
 	}{
-		"an expired list":            {expired, false},
-		"revoked collateral":         {refusal(attest.StageCollateral, pck.ErrRevoked), false},
-		"max_age":                    {denial(tooOld), false},
-		"max_age, and another build": {denial(tooOld, api.Failure{Alternative: "allow 2: C:bb", Clause: "C"}), false},
-		"words of a stranger":        {errors.New(refusal(attest.StageRevocation, pck.ErrRevoked).Error()), false},
-		"a shut-out, and max_age":    {denial(tooOld, otherCode), true},
-		"a shut-out":                 {denial(otherCode), true},
-		"a revocation by Intel":      {refusal(attest.StageRevocation, pck.ErrRevoked), true},
-		"a revocation by AMD":        {refusal(attest.StageRevocation, snp.ErrRevoked), true},
+		"an expired list":              {expired, false},
+		"revoked collateral":           {refusal(attest.StageCollateral, pck.ErrRevoked), false},
+		"max_age":                      {denial(tooOld), false},
+		"max_age, and another build":   {denial(tooOld, api.Failure{Alternative: "allow 2: C:bb", Clause: "C"}), false},
+		"only the text of a refusal":   {errors.New(refusal(attest.StageRevocation, pck.ErrRevoked).Error()), false},
+		"a revoked build, and max_age": {denial(tooOld, otherCode), true},
+		"a revoked build":              {denial(otherCode), true},
+		"a revocation by Intel":        {refusal(attest.StageRevocation, pck.ErrRevoked), true},
+		"a revocation by AMD":          {refusal(attest.StageRevocation, snp.ErrRevoked), true},
 	} {
 		inFakeTime(t, func(t *testing.T, w *fixture) {
 			w.Put("db", "hunter2")

@@ -211,17 +211,17 @@ func TestWhatAStrangerTries(t *testing.T) {
 	w := newFixture(t)
 	running := agenttest.Must(w.startAgent("--spiffe-group", fmt.Sprint(group)))(t)
 	_, err := w.dialAsNobody()
-	t.Logf("a stranger connects: %v", err)
+	t.Logf("another user connects: %v", err)
 	if !errors.Is(err, os.ErrPermission) {
 		t.Error("the socket's mode allows an unauthorized user to connect")
 	}
 	agenttest.AsNobody(t, nil, func() { err = os.Remove(w.socket) })
-	t.Logf("a stranger removes the socket, to listen there: %v", err)
+	t.Logf("another user removes the socket, to listen there: %v", err)
 	if !errors.Is(err, os.ErrPermission) {
 		t.Error("an unauthorized user was not denied the removal of the socket")
 	}
 	agenttest.Must(0, os.Chmod(w.socket, 0o666))(t)
-	w.wantStatus("a stranger asks after a chmod 666", w.fetchSVID(agenttest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
+	w.wantStatus("another user's request after a chmod 666", w.fetchSVID(agenttest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
 	if !strings.Contains(running.Log(), "uid=65534") {
 		t.Error("the log does not name the unauthorized user")
 	}
@@ -234,7 +234,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 	for _, c := range []struct {
 		who           string
 		limit, member int
-	}{{"a stranger", maxUnauthorizedConns, 1}, {"a member of the group", maxUserConns, group}} {
+	}{{"an unauthorized user", maxUnauthorizedConns, 1}, {"a member of the group", maxUserConns, group}} {
 		var last net.Conn
 		for range c.limit + 1 {
 			last = agenttest.Must(w.dialAsNobody(c.member))(t)

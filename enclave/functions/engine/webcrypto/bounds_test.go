@@ -49,7 +49,7 @@ func TestBounds(t *testing.T) {
 	}{
 		"a salt of 512 MiB":            {Request{Do: "sign", Algorithm: "RSA-PSS", Hash: 256, Salt: 512 << 20}, private, nil, nil, ErrUnsupported},
 		"a salt beyond all numbers":    {Request{Do: "verify", Algorithm: "RSA-PSS", Hash: 256, Salt: math.MaxInt}, public, make([]byte, 256), nil, ErrUnsupported},
-		"a salt without room":          {Request{Do: "sign", Algorithm: "RSA-PSS", Hash: 256, Salt: 256 - 32 - 1}, private, nil, nil, ErrOperation},
+		"a salt too long for the key":  {Request{Do: "sign", Algorithm: "RSA-PSS", Hash: 256, Salt: 256 - 32 - 1}, private, nil, nil, ErrOperation},
 		"iterations that overflow":     {Request{Do: "derive", Algorithm: "PBKDF2", Hash: 256, Length: 8192, Iterations: 1 << 56}, nil, nil, nil, ErrOperation},
 		"iterations for several parts": {Request{Do: "derive", Algorithm: "PBKDF2", Hash: 256, Length: 64, Iterations: MaxIterations/2 + 1}, nil, nil, nil, ErrOperation},
 		"a long private key":           {Request{Do: "import", Format: "pkcs8", Algorithm: "RSA-PSS"}, nil, nil, long, ErrUnsupported},

@@ -71,12 +71,12 @@ func TestOutcomeOf(t *testing.T) {
 		"a call that has not ended":      {refusal(CodePending, KindResult), OutcomeUnknown, false},
 		"a refused question":             {refusal(CodeOlderState, KindResult), OutcomeUnknown, true},
 		"a stored exception":             {RefusalOf(&ReplyMessage{Code: CodeScript, State: []byte{1}}, KindResult), OutcomeNotHappened, true},
-		"a deployment without room":      {refusal(CodeQuota, KindDeployment), OutcomeUnknown, true},
+		"a deployment over quota":        {refusal(CodeQuota, KindDeployment), OutcomeUnknown, true},
 		"a deployment that is forged":    {refusal(CodeBadSignature, KindDeployment), OutcomeNotHappened, true},
 		"a problem before sending":       {NotSent(&Problem{Code: CodeBusy}), OutcomeNotHappened, false},
 		"a repetition that was not sent": {MayHaveRun(NotSent(context.Canceled)), OutcomeUnknown, false},
 		"a reply that does not open":     {ErrReply, OutcomeUnknown, false},
-		"an error of somebody else":      {context.Canceled, OutcomeUnknown, false},
+		"an unrelated error":             {context.Canceled, OutcomeUnknown, false},
 	} {
 		if got := OutcomeOf(c.err); got != c.want || errors.Is(c.err, ErrRefused) != c.refused {
 			t.Errorf("%s: %s, refused %t; want %s, %t", name, got, errors.Is(c.err, ErrRefused), c.want, c.refused)

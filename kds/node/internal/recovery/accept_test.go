@@ -34,7 +34,7 @@ func TestAccept(t *testing.T) {
 		"an older copy, in words": {change: func(r *recovery, s *api.RecoveryStatement) {
 			s.Source, s.Accept = findHistory(r.archives, b).Outcome.Source, api.AcceptEntriesSentence
 		}},
-		"a server that nobody speaks of":            {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old = s.Old[1:] }, say: "does not declare the fate"},
+		"a server without a declared fate":          {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old = s.Old[1:] }, say: "does not declare the fate"},
 		"stopped, without proof":                    {change: func(_ *recovery, s *api.RecoveryStatement) { s.Old[1].Fate = api.FateStopped }, say: "final checkpoint is missing"},
 		"a slot that is new":                        {prepare: func(r *recovery) { r.Slot = "d" }},
 		"a policy that the operators have replaced": {prepare: func(r *recovery) { r.MinNodePolicy = 2 }, say: "have seen version 2"},

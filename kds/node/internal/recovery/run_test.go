@@ -153,7 +153,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("signatures were requested %d times, want 2", signed)
 	}
 	if !strings.Contains(said.String(), "some wrapped roots could not be used") {
-		t.Errorf("nothing is said of the file that is missing: %s", said.String())
+		t.Errorf("the log does not mention the missing file: %s", said.String())
 	}
 	for _, dirs := range [][]string{{shorter, disk}, {disk, shorter}} {
 		r := w.newRecovery()

@@ -116,7 +116,7 @@ func TestUnusableLogsAreRefused(t *testing.T) {
 		"another cluster":               {h: logOf(t, 1, first), id: api.ID{1}},
 		"another epoch":                 {h: logOf(t, 2, first), id: id},
 		"no cluster":                    {h: logOf(t, 1), id: id},
-		"an entry that nobody knows":    {h: logOf(t, 1, first, []byte{0xff}), id: id, unread: true},
+		"an unknown kind of entry":      {h: logOf(t, 1, first, []byte{0xff}), id: id, unread: true},
 		"a log that has lost its start": {h: &history.History{Entries: logOf(t, 1, first).Entries[1:]}, id: id, unread: true},
 	} {
 		if o, err := Of(x.h, x.id); err == nil || o != nil || errors.Is(err, ErrUnread) != x.unread {
