@@ -22,7 +22,7 @@ func signAdminRequest(t *testing.T, cluster api.ID, epoch, sequence uint64, body
 }
 
 // Operate refuses an invalid statement, names the stage that failed, and changes no state.
-func TestOperateSaysWhatIsWrong(t *testing.T) {
+func TestOperateNamesTheFailedStage(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ticket := func(slot string) api.AdminBody {

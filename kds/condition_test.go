@@ -22,7 +22,7 @@ func TestNoTokensInsideValues(t *testing.T) {
 	good := w.newEvidence(machine, appReport())
 	key := w.mustRelease(good, policyKeyRequest(p))
 	old := w.newEvidence(machine, appReport(func(r *sgx.Report) { r.MREnclave[0], r.ISVSVN = 0xb2, 1 })) // below min_svn
-	strange := w.newEvidence(machine, appReport(func(r *sgx.Report) { r.MREnclave, r.MRSigner = [32]byte{0xee}, [32]byte{0xee} }))
+	otherCode := w.newEvidence(machine, appReport(func(r *sgx.Report) { r.MREnclave, r.MRSigner = [32]byte{0xee}, [32]byte{0xee} }))
 	debugged := w.newEvidence(machine, appReport(enableDebug))
 
 	signer, code := strings.Repeat("49", 32), "ee"+strings.Repeat("00", 31)
@@ -31,8 +31,8 @@ func TestNoTokensInsideValues(t *testing.T) {
 		ev  api.Evidence
 	}{
 		"a build below min_svn":      {&govern.TCB{MaxAge: "P90D S:" + signer + " PROD:7"}, old},
-		"other code":                 {&govern.TCB{MaxAge: "P90D" + strings.Repeat("\n", 60) + "C:" + code}, strange},
-		"other code, by an advisory": {&govern.TCB{Advisories: []string{"INTEL-SA-00334 C:" + code}}, strange},
+		"other code":                 {&govern.TCB{MaxAge: "P90D" + strings.Repeat("\n", 60) + "C:" + code}, otherCode},
+		"other code, by an advisory": {&govern.TCB{Advisories: []string{"INTEL-SA-00334 C:" + code}}, otherCode},
 		"a debug enclave":            {&govern.TCB{MaxAge: "P90D SEC:INSECURE"}, debugged},
 	} {
 		w.wantKeyRefused(name, c.ev, policyKeyRequest(p), api.CodePolicyDenied)
@@ -61,11 +61,11 @@ func TestNoTokensInsideValues(t *testing.T) {
 }
 
 // commitUnchecked commits a statement without validating its document, as an earlier release would.
-func (w *world) commitUnchecked(st *govern.Statement, people ...governtest.Person) {
+func (w *world) commitUnchecked(st *govern.Statement, signers ...governtest.Person) {
 	w.t.Helper()
 	st.Claviger, st.Cluster = govern.Label, w.id
 	text := must[[]byte](w.t)(st.Marshal())
-	signatures := must[[][]byte](w.t)(verifyAndSortSignatures(text, governtest.Signatures(text, people...)))
+	signatures := must[[][]byte](w.t)(verifyAndSortSignatures(text, governtest.Signatures(text, signers...)))
 	done := must[state.Governed](w.t)(state.Commit[state.Governed](w.t.Context(), w.store.Submit, &state.Govern{Time: w.clock.Unix(), Statement: text, Signatures: signatures}))
 	if !done.Done {
 		w.t.Fatalf("%d signatures are missing", done.Missing)

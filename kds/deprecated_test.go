@@ -130,8 +130,8 @@ func TestServiceDoesNotFollowItsConfig(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	s := must[*Service](t)(New(w.releasedConfig()))
-	stranger := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)}))
-	foreign := w.newJudge(w.machine, stranger.Root()).Verifier()
+	otherPKI := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)}))
+	foreign := w.newJudge(w.machine, otherPKI.Root()).Verifier()
 	s.Verifier, s.Assessor.Verifier, s.Assessor.Source = foreign, foreign, nil
 	s.Assessor = &Assessor{Machine: w.machine, Verifier: foreign, Clock: s.Clock}
 	s.Machine, s.Clock, s.Secrets, s.Replica, s.Peers, s.Logger = state.New(), nil, nil, nil, nil, nil
@@ -139,7 +139,7 @@ func TestServiceDoesNotFollowItsConfig(t *testing.T) {
 	if _, err := s.Release(t.Context(), ev, newKeyRequest()); err != nil {
 		t.Errorf("honest evidence: got %v, want success", err)
 	}
-	p := must[*simpki.Platform](t)(stranger.Platform(simpki.PlatformConfig{Name: "one"}))
+	p := must[*simpki.Platform](t)(otherPKI.Platform(simpki.PlatformConfig{Name: "one"}))
 	ev.Quote = must[[]byte](t)(p.QuoteSGX(appReport()))
 	if _, err := s.Release(t.Context(), ev, newKeyRequest()); !errors.Is(err, &api.Problem{Code: api.CodeEvidenceRefused}) {
 		t.Errorf("evidence under another root of trust: got %v, want CodeEvidenceRefused", err)

@@ -110,11 +110,11 @@ func TestOnlyOperatorsListFirmwareUses(t *testing.T) {
 	sign := func(key ed25519.PrivateKey, id api.ID, epoch uint64, age time.Duration) api.FirmwareRequest {
 		return must[api.FirmwareRequest](t)(api.NewFirmwareRequest(key, id, epoch, w.clock.Add(-age)))
 	}
-	stranger := ed25519.NewKeyFromSeed(slices.Repeat([]byte{66}, ed25519.SeedSize))
-	posing, renewed := sign(stranger, w.id, 1, 0), sign(operatorKey, w.id, 1, 2*time.Hour)
+	attacker := ed25519.NewKeyFromSeed(slices.Repeat([]byte{66}, ed25519.SeedSize))
+	posing, renewed := sign(attacker, w.id, 1, 0), sign(operatorKey, w.id, 1, 2*time.Hour)
 	posing.Operator, renewed.Time = renewed.Operator, w.clock.Unix()
 	for name, req := range map[string]api.FirmwareRequest{
-		"unsigned": {}, "an unknown signer": sign(stranger, w.id, 1, 0), "an unknown signer who names an operator": posing,
+		"unsigned": {}, "an unknown signer": sign(attacker, w.id, 1, 0), "an unknown signer who names an operator": posing,
 		"another cluster": sign(operatorKey, api.ID{1}, 1, 0), "another epoch": sign(operatorKey, w.id, 2, 0),
 		"old": sign(operatorKey, w.id, 1, 2*time.Hour), "early": sign(operatorKey, w.id, 1, -2*time.Hour), "old with a new time": renewed,
 	} {
@@ -133,10 +133,10 @@ func TestStrangerCannotHideFirmwareUses(t *testing.T) {
 	ask := func(ev api.Evidence, name string) {
 		w.mustRelease(ev, api.KeyRequest{Constraint: byValue, Name: name, Purpose: "aes-256"})
 	}
-	own, stranger := w.snpEvidence("own"), w.snpEvidence("stranger")
+	own, attacker := w.snpEvidence("own"), w.snpEvidence("stranger")
 	ask(own, "before")
 	for i := range usesPerMachine + 1 {
-		ask(stranger, fmt.Sprint("made-up-", i))
+		ask(attacker, fmt.Sprint("made-up-", i))
 	}
 	ask(own, "after")
 	r, names := w.firmwareReport(), w.firmwareNames()

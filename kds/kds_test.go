@@ -119,8 +119,8 @@ func TestRefusals(t *testing.T) {
 	w.wantKeyRefused("production enclave in the debug realm", honest, insecure, api.CodePolicyDenied)
 
 	foreign := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)}))
-	stranger := must[*simpki.Platform](t)(foreign.Platform(simpki.PlatformConfig{Name: "good"}))
-	if p := w.wantKeyRefused("another root of trust", w.newEvidence(stranger, appReport()), newKeyRequest(), api.CodeEvidenceRefused); p.Stage != "chain" {
+	foreignPlatform := must[*simpki.Platform](t)(foreign.Platform(simpki.PlatformConfig{Name: "good"}))
+	if p := w.wantKeyRefused("another root of trust", w.newEvidence(foreignPlatform, appReport()), newKeyRequest(), api.CodeEvidenceRefused); p.Stage != "chain" {
 		t.Errorf("stage %q, want chain", p.Stage)
 	}
 	forged := honest

@@ -52,9 +52,9 @@ func TestApproversAcceptALongList(t *testing.T) {
 	w, p := newPolicyWorld(t, ordersDocument(3))
 	states, hash := longList(t, 1)
 	other, _ := longList(t, 2)
-	request := func(cluster api.ID, states []byte, people ...governtest.Person) api.StatementRequest {
+	request := func(cluster api.ID, states []byte, signers ...governtest.Person) api.StatementRequest {
 		text := must[[]byte](t)(w.nextStatement(govern.ConfirmRegisters, func(s *govern.Statement) { s.Claviger, s.Cluster, s.Accept = govern.Label, cluster, hash }).Marshal())
-		return api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, people...), States: states}
+		return api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, signers...), States: states}
 	}
 	refused := func(name string, req api.StatementRequest) {
 		t.Helper()
@@ -169,7 +169,7 @@ func TestLongListIsOvertaken(t *testing.T) {
 func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 	t.Parallel()
 	junk := make([]byte, api.MaxStates+1)
-	for name, stranger := range map[string]func(w *world) error{
+	for name, sendUnsigned := range map[string]func(w *world) error{
 		"operate": func(w *world) error {
 			_, err := w.service.Operate(w.t.Context(), api.AdminRequest{Statement: []byte{1}, States: junk})
 			return err
@@ -191,14 +191,14 @@ func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 			}
 			must[api.AdminReply](t)(w.service.Operate(t.Context(), req))
 		}
-		if err := stranger(w); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || w.registersOf(constraint) != longStores {
+		if err := sendUnsigned(w); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || w.registersOf(constraint) != longStores {
 			t.Errorf("%s: got %v, with %d registers; want CodeStatement and %d registers", name, err, w.registersOf(constraint), longStores)
 		}
 	}
 }
 
 // A request with both recipients and states is refused, and the node does not propose it a second time.
-func TestStatesBesideRecipients(t *testing.T) {
+func TestRequestWithStatesAndRecipientsIsRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	req := signAdminRequest(t, w.id, 1, 1, &api.RegistersConfirmation{Constraint: constraint})

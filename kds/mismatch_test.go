@@ -18,7 +18,7 @@ func TestMismatchedConfigServesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ev := w.newEvidence(w.newPlatform("one", ""), appReport())
-	stranger := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)})).Root()
+	otherRoot := must[*simpki.PKI](t)(simpki.New(simpki.Config{Seed: [32]byte{2}, Now: start.AddDate(0, -6, 0)})).Root()
 	hardware := w.pki.Root()
 	hardware.Simulated = false
 	for name, c := range map[string]struct {
@@ -29,7 +29,7 @@ func TestMismatchedConfigServesNothing(t *testing.T) {
 		"zero secrets":           {func(c *Config) { c.Secrets = new(Secrets) }, api.CodeInternal},
 		"no genesis":             {func(c *Config) { c.Judge = w.newJudge(state.New(), w.pki.Root()) }, api.CodeNoQuorum},
 		"Intel's root":           {func(c *Config) { c.Judge = w.newJudge(w.machine, attest.IntelRoot()) }, api.CodeInternal},
-		"another simulator's":    {func(c *Config) { c.Judge = w.newJudge(w.machine, stranger) }, api.CodeInternal},
+		"another simulator's":    {func(c *Config) { c.Judge = w.newJudge(w.machine, otherRoot) }, api.CodeInternal},
 		"the key, as hardware's": {func(c *Config) { c.Judge = w.newJudge(w.machine, hardware) }, api.CodeInternal},
 	} {
 		config := w.newConfig()

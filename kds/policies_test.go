@@ -34,12 +34,12 @@ func ordersDocument(svn uint16, change ...func(*govern.Document)) *govern.Docume
 	return d
 }
 
-// submitStatement submits a statement with the signatures of people.
-func (w *world) submitStatement(st *govern.Statement, people ...governtest.Person) (api.StatementReply, error) {
+// submitStatement submits a statement with the signatures of signers.
+func (w *world) submitStatement(st *govern.Statement, signers ...governtest.Person) (api.StatementReply, error) {
 	w.t.Helper()
 	st.Claviger, st.Cluster = govern.Label, w.id
 	text := must[[]byte](w.t)(st.Marshal())
-	return w.service.Govern(w.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, people...)})
+	return w.service.Govern(w.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, signers...)})
 }
 
 // newPolicyWorld bootstraps a cluster with team acme and its policy.

@@ -12,7 +12,7 @@ import (
 
 // A denial's clauses show whether a wrong clock could have caused it. A node that doubts its clock answers CodeBusy instead of
 // such a denial, and still returns all other denials.
-func TestNodeThatCannotJudgeAnswersBusy(t *testing.T) {
+func TestNodeThatDoubtsItsClockAnswersBusy(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		constraint string

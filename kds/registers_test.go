@@ -112,13 +112,13 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 	if step.Epoch == 0 {
 		t.Error("the step has no epoch")
 	}
-	stranger := *u
-	stranger.bindingID[0] ^= 1
+	otherEnclave := *u
+	otherEnclave.bindingID[0] ^= 1
 	for name, tc := range map[string]struct {
 		u    *bindingClient
 		step *api.RegisterStep
 	}{
-		"of another register": {u, proof("other", 0)}, "of another enclave": {&stranger, proof("db", 0)}, "of nothing": {u, proof("unwritten", 1)},
+		"of another register": {u, proof("other", 0)}, "of another enclave": {&otherEnclave, proof("db", 0)}, "of nothing": {u, proof("unwritten", 1)},
 	} {
 		if step, ok := w.service.toLogStep(tc.u, tc.step); ok {
 			t.Errorf("a receipt %s is accepted: %+v", name, step)
@@ -196,7 +196,7 @@ func TestRegistersNeedTheQuorum(t *testing.T) {
 
 // After a recovery that lost entries, the operators' confirmation covers the registers of constraints. A policy's registers,
 // including unwritten ones, need its approvers' confirmation.
-func TestWhoConfirmsLostRegisters(t *testing.T) {
+func TestLostRegistersNeedOperatorsOrApprovers(t *testing.T) {
 	t.Parallel()
 	w, p := newPolicyWorld(t, ordersDocument(3))
 	ev := w.newEvidence(w.newPlatform("one", attest.StatusUpToDate), appReport())

@@ -53,10 +53,10 @@ func (w *holdWorld) draftSecret(name string, value []byte) (*govern.SecretStatem
 	return st, ciphertext
 }
 
-func (w *holdWorld) sendSecret(st *govern.SecretStatement, ciphertext []byte, people ...governtest.Person) error {
+func (w *holdWorld) sendSecret(st *govern.SecretStatement, ciphertext []byte, signers ...governtest.Person) error {
 	w.t.Helper()
 	text := must[[]byte](w.t)(st.Marshal())
-	_, err := w.service.WriteSecret(w.t.Context(), api.SecretWrite{Statement: string(text), Signatures: governtest.Signatures(text, people...), Ciphertext: ciphertext})
+	_, err := w.service.WriteSecret(w.t.Context(), api.SecretWrite{Statement: string(text), Signatures: governtest.Signatures(text, signers...), Ciphertext: ciphertext})
 	return err
 }
 
@@ -294,7 +294,7 @@ func TestQuotaForSecrets(t *testing.T) {
 	}
 }
 
-func TestWhoListsSecrets(t *testing.T) {
+func TestPermissionToListSecrets(t *testing.T) {
 	w := newSecretWorld(t)
 	for i := range api.MaxSecretPage + 1 {
 		w.putSecret(fmt.Sprintf("s/%03d", i), []byte("value"))
@@ -358,7 +358,7 @@ func TestSecretsNeedTheirLevelAndAPolicy(t *testing.T) {
 	}
 }
 
-func TestEarlierClientsAreToldOfWriters(t *testing.T) {
+func TestPolicyWithWritersNeedsANewerClient(t *testing.T) {
 	w := newSecretWorld(t)
 	w.rotateKeys()
 	earlier := api.WithReader(t.Context(), revisionSecrets-1)

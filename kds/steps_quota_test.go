@@ -19,7 +19,7 @@ import (
 // registers that other workloads need.
 func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
-	stranger := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
+	attacker := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
 	begun, requests, taken := time.Now(), 0, 0
 	for binding, got := 1, 1; got > 0; binding++ {
 		text := fmt.Sprintf("%s C:%064x SEC:INSECURE", code, binding)
@@ -29,7 +29,7 @@ func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 			for i := range steps {
 				steps[i] = swapStep(fmt.Sprint(got+i), 1, 1)
 			}
-			reply, err := w.sendSteps(stranger, text, steps...)
+			reply, err := w.sendSteps(attacker, text, steps...)
 			if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 				t.Fatalf("create registers: got %v, want success or CodeQuota", err)
 			}
@@ -54,7 +54,7 @@ func TestOneMachineLeavesRoomForRegisters(t *testing.T) {
 // A machine with a quota of ten keys a day cannot flood the log with steps that always conflict.
 func TestRefusedStepsHaveAQuota(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	stranger := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
+	attacker := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug))
 	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
 	for i := range steps {
 		steps[i] = swapStep("a", 1<<63, 1)
@@ -66,7 +66,7 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 	}
 	const requests = 200
 	for range requests {
-		reply, err := w.sendSteps(stranger, code+" SEC:INSECURE", steps...)
+		reply, err := w.sendSteps(attacker, code+" SEC:INSECURE", steps...)
 		if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 			t.Fatalf("swap at a wrong version: got %v, want a conflict or CodeQuota", err)
 		}
@@ -84,24 +84,24 @@ func TestRefusedStepsHaveAQuota(t *testing.T) {
 func TestTheQuotaOfStepsStopsOnlyCostlyOnes(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	machine, text := w.newPlatform("shared", attest.StatusUpToDate), code+" SEC:INSECURE"
-	stranger := w.newEvidence(machine, appReport(enableDebug))
-	must[api.RegisterReply](t)(w.sendSteps(stranger, text, swapStep("a", 1, 1)))
+	attacker := w.newEvidence(machine, appReport(enableDebug))
+	must[api.RegisterReply](t)(w.sendSteps(attacker, text, swapStep("a", 1, 1)))
 	for range minStepQuota - bindingCost {
-		must[api.RegisterReply](t)(w.sendSteps(stranger, text, swapStep("never", 2, 1)))
+		must[api.RegisterReply](t)(w.sendSteps(attacker, text, swapStep("never", 2, 1)))
 	}
 	atQuota := func() int { return must[api.Cluster](t)(w.service.Cluster(t.Context())).Node.MachinesAtQuota }
 	before := atQuota()
-	if reply, err := w.sendSteps(stranger, text, swapStep("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
+	if reply, err := w.sendSteps(attacker, text, swapStep("b", 1, 1)); err != nil || reply.Results[0].Outcome != api.RegisterFull {
 		t.Errorf("a new register: got %+v, %v; want RegisterFull", reply.Results, err)
 	}
 	if counted := testutil.ToFloat64(w.service.metrics.stepsOverQuota); before != 0 || atQuota() != 1 || counted != 1 {
 		t.Errorf("machines at their quota: got %d, then %d; %v steps counted; want 0, 1 and 1", before, atQuota(), counted)
 	}
 	hold := api.HoldRequest{Constraint: text, Holder: api.Holder{Kind: api.HolderProgram, Name: "db"}, Set: &api.Hold{Generation: 1, Counter: 1}}
-	if _, err := w.service.Hold(t.Context(), stranger, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
+	if _, err := w.service.Hold(t.Context(), attacker, hold); !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 		t.Errorf("a new hold: got %v, want CodeQuota", err)
 	}
-	if reply, err := w.sendSteps(stranger, text, swapStep("a", 2, 2)); err != nil || reply.Results[0].Outcome != api.RegisterDone {
+	if reply, err := w.sendSteps(attacker, text, swapStep("a", 2, 2)); err != nil || reply.Results[0].Outcome != api.RegisterDone {
 		t.Errorf("a register in use: got %+v, %v; want RegisterDone", reply, err)
 	}
 	if got := w.stepOutcomes(w.newEvidence(machine, appReport()), swapStep("db", 1, 1)); got[0] != api.RegisterDone {
@@ -175,8 +175,8 @@ func TestDroppedRegistersAreNotCalledRemoved(t *testing.T) {
 // This is TestRefusedStepsHaveAQuota with one more request at the start.
 func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
-	stranger, text := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug)), code+" SEC:INSECURE"
-	must[api.RegisterReply](t)(w.sendSteps(stranger, text, swapStep("a", 1, 1)))
+	attacker, text := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport(enableDebug)), code+" SEC:INSECURE"
+	must[api.RegisterReply](t)(w.sendSteps(attacker, text, swapStep("a", 1, 1)))
 	steps := make([]api.RegisterStep, api.MaxRegisterSteps)
 	for i := range steps {
 		steps[i] = swapStep("a", 1<<63, 1)
@@ -188,7 +188,7 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	}
 	const requests = 200
 	for range requests {
-		reply, err := w.sendSteps(stranger, text, steps...)
+		reply, err := w.sendSteps(attacker, text, steps...)
 		if err != nil && !errors.Is(err, &api.Problem{Code: api.CodeQuota}) {
 			t.Fatalf("swap at a wrong version: got %v, want a conflict or CodeQuota", err)
 		}
@@ -221,9 +221,9 @@ func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
 
 func TestOneMachineMakesFewBindings(t *testing.T) {
 	w, _ := newQuotaWorld(t, api.DefaultReleaseQuotas())
-	stranger, made := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport()), 0
+	attacker, made := w.newEvidence(w.newPlatform("stranger", attest.StatusUpToDate), appReport()), 0
 	for binding := range 300 {
-		reply := must[api.RegisterReply](t)(w.sendSteps(stranger, fmt.Sprintf("%s C:%064x", constraint, binding+1), swapStep("db", 1, 1)))
+		reply := must[api.RegisterReply](t)(w.sendSteps(attacker, fmt.Sprintf("%s C:%064x", constraint, binding+1), swapStep("db", 1, 1)))
 		if reply.Results[0].Outcome == api.RegisterDone {
 			made++
 		}

@@ -48,7 +48,7 @@ func TestEvidenceOfAWS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	kinds, nobody := map[evidenceKind]bool{}, new(govern.Document).Enforce()
+	kinds, emptyPolicy := map[evidenceKind]bool{}, new(govern.Document).Enforce()
 	for _, image := range []sim.Image{
 		{Kind: enclave.NitroTPM, Name: "app"}, {Kind: enclave.NitroTPM, Name: "app"},
 		{Kind: enclave.Nitro, Name: "app", Signer: "a role"}, {Kind: enclave.Nitro, Name: "app", Signer: "another role"},
@@ -81,7 +81,7 @@ func TestEvidenceOfAWS(t *testing.T) {
 		for _, n := range numbers {
 			want.PCRs[n] = fmt.Sprintf("%x", image.NitroPCR(n))
 		}
-		if got := compareVerdicts(evidenceUse{evidence: v}, nobody, nobody, world.Now()).Build; !reflect.DeepEqual(got, want) {
+		if got := compareVerdicts(evidenceUse{evidence: v}, emptyPolicy, emptyPolicy, world.Now()).Build; !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v is listed as %+v, want %+v", image, got, want)
 		}
 	}

@@ -30,7 +30,7 @@ func (w *world) warmCache(ev api.Evidence, req api.KeyRequest) {
 
 // A cached verification does not outlive its basis. If the collateral or the time changes between two requests on one channel,
 // the second is refused for that reason.
-func TestWarmChannelIsJudgedForEachRelease(t *testing.T) {
+func TestCachedEvidenceIsRecheckedForEachRelease(t *testing.T) {
 	t.Parallel()
 	today := func(w *world, name string) api.Evidence {
 		return w.newEvidence(w.newPlatform(name, attest.StatusUpToDate), appReport())

@@ -45,20 +45,20 @@ func (b azureBoot) newEvidence(t *testing.T) (*attest.Quote, *attest.Verified) {
 	check(err)
 	ak, err := pki.AK()
 	check(err)
-	said := fmt.Sprintf(`{"keys":[{"kid":"HCLAkPub","kty":"RSA","e":"AQAB","n":%q}],"vm-configuration":{"tpm-enabled":true,"tpm-persisted":%t},"user-data":"%x"}`,
+	runtimeData := fmt.Sprintf(`{"keys":[{"kid":"HCLAkPub","kty":"RSA","e":"AQAB","n":%q}],"vm-configuration":{"tpm-enabled":true,"tpm-persisted":%t},"user-data":"%x"}`,
 		base64.RawURLEncoding.EncodeToString(ak.N.Bytes()), b.persisted, b.userData)
-	r, digest := snp.Report{Measurement: [48]byte{1}}, sha256.Sum256([]byte(said))
+	r, digest := snp.Report{Measurement: [48]byte{1}}, sha256.Sum256([]byte(runtimeData))
 	copy(r.ReportData[:], digest[:])
 	report, vcek, err := machine.ReportSNP(r)
 	check(err)
 	hcl := append(append([]byte("HCLA\x02"), make([]byte, 27)...), report...)
-	for _, n := range []int{len(said) + 20, 1, 2, 1, len(said)} {
+	for _, n := range []int{len(runtimeData) + 20, 1, 2, 1, len(runtimeData)} {
 		hcl = binary.LittleEndian.AppendUint32(hcl, uint32(n))
 	}
 	chain, err := pki.AMDChain()
 	check(err)
 	ask, _ := pem.Decode(chain)
-	parts := attest.AzureParts{HCLReport: append(hcl, said...), PCRs: b.pcrs, Leaf: vcek, Issuer: ask.Bytes}
+	parts := attest.AzureParts{HCLReport: append(hcl, runtimeData...), PCRs: b.pcrs, Leaf: vcek, Issuer: ask.Bytes}
 	challenge := attest.AzureChallenge(parts.ReportData)
 	parts.Message, parts.Signature, err = simpki.QuotePCRs(ak, b.pcrs, challenge[:])
 	check(err)

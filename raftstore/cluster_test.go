@@ -109,7 +109,7 @@ func TestGenesisOnce(t *testing.T) {
 	})
 }
 
-func TestNobodyBootstrapsByItself(t *testing.T) {
+func TestServerDoesNotBootstrapByItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().startNode(t, "alone")
 		time.Sleep(time.Minute)

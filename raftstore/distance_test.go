@@ -82,10 +82,10 @@ func (c *lineCounter) Write(p []byte) (int, error) {
 
 func TestLongRoundTripsAreLogged(t *testing.T) {
 	for _, c := range []struct {
-		name  string
-		scale uint8
-		trips []time.Duration // in ms, repeated
-		said  bool
+		name        string
+		scale       uint8
+		trips       []time.Duration // in ms, repeated
+		wantWarning bool
 	}{
 		{"three regions", 1, []time.Duration{300}, false},
 		{"hiccups", 1, []time.Duration{900, 900, 900, 10}, false},
@@ -99,8 +99,8 @@ func TestLongRoundTripsAreLogged(t *testing.T) {
 			for i := range 3 * slowRoundTripsToWarn {
 				tr.noteRoundTrip(ServerID{2}.raftID(), time.Now().Add(-c.trips[i%len(c.trips)]*time.Millisecond))
 			}
-			if n := log.lines.Load(); n > 1 || (n == 1) != c.said {
-				t.Errorf("%s: %d warnings; want a single warning: %t", c.name, n, c.said)
+			if n := log.lines.Load(); n > 1 || (n == 1) != c.wantWarning {
+				t.Errorf("%s: %d warnings; want a single warning: %t", c.name, n, c.wantWarning)
 			}
 		})
 	}

@@ -93,7 +93,7 @@ func (m *sleepyMachine) Apply(index uint64, entry []byte) any {
 
 // When a leader stops, raft does not answer the proposals in its queues. Their callers must still return, or they would keep
 // the store in memory. synctest fails the test if a goroutine remains.
-func TestShutdownLeavesNobodyWaiting(t *testing.T) {
+func TestShutdownEndsPendingProposals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.machines["a"] = &sleepyMachine{}

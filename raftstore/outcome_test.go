@@ -9,7 +9,7 @@ import (
 )
 
 // ErrOutcomeUnknown and a context's error mean that the entry may be committed. Every other error means that it never will be.
-func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
+func TestErrorsDistinguishUnknownOutcomes(t *testing.T) {
 	type does = func(*Store, context.Context, []byte) (uint64, any, error)
 	for how, do := range map[string]does{"propose": (*Store).Propose, "submit": (*Store).Submit} {
 		for name, c := range map[string]struct {
@@ -50,7 +50,7 @@ func TestErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 }
 
 // A follower that stops or halts after the leader accepted its entry reports an unknown outcome.
-func TestFollowersErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
+func TestFollowerErrorsDistinguishUnknownOutcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		end  func(n *testNode)
 		also error

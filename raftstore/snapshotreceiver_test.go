@@ -48,7 +48,7 @@ func TestSnapshotsAreReceivedOneAtATime(t *testing.T) {
 }
 
 // Receiving a snapshot allocates memory for each chunk once, and does not grow one large slice.
-func TestSnapshotsAreNotCopiedWhileTheyCome(t *testing.T) {
+func TestSnapshotsAreReceivedWithoutCopying(t *testing.T) {
 	const chunks = 512
 	peer := ServerID{2}
 	tr := newTransport(ServerID{1}, "a:1", failingDialer{}, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))

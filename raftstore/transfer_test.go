@@ -104,12 +104,12 @@ func TestTransferIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.startCluster(t, "a", "b")
-		a, b, stranger := nodes[0], nodes[1], net.startNode(t, "x")
+		a, b, nonvoter := nodes[0], nodes[1], net.startNode(t, "x")
 		_, prev := a.Members()
-		if _, err := a.AddNonvoter(t.Context(), stranger.id, stranger.addr, prev); err != nil {
+		if _, err := a.AddNonvoter(t.Context(), nonvoter.id, nonvoter.addr, prev); err != nil {
 			t.Fatal(err)
 		}
-		for name, id := range map[string]ServerID{"itself": a.id, "a nonvoter": stranger.id, "a non-member": {9}} {
+		for name, id := range map[string]ServerID{"itself": a.id, "a nonvoter": nonvoter.id, "a non-member": {9}} {
 			if err := a.TransferLeadershipTo(t.Context(), id); !errors.Is(err, ErrPeer) {
 				t.Errorf("transfer to %s: %v, want ErrPeer", name, err)
 			}

@@ -136,7 +136,7 @@ func firstKey(raw []byte) string {
 
 // The hardware report must contain the hash of the runtime data. On SEV-SNP it must also come from the paravisor's VMPL,
 // because the guest OS can request a report with any data at a less privileged one.
-func TestVouched(t *testing.T) {
+func TestHardwareReportBindsRuntimeData(t *testing.T) {
 	t.Parallel()
 	v := newVM(t)
 	r, err := azure.ParseReport(v.snp)

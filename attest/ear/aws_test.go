@@ -21,7 +21,7 @@ func TestResultsOfAWS(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
 	for _, tee := range []attest.TEE{attest.Nitro, attest.NitroTPM} {
-		for left, life := range map[time.Duration]time.Duration{time.Hour: DefaultLifetime, time.Minute: time.Minute, 0: time.Second} {
+		for left, lifetime := range map[time.Duration]time.Duration{time.Hour: DefaultLifetime, time.Minute: time.Minute, 0: time.Second} {
 			c := awsClaims(tee, left)
 			r := must[*Result](t)(Verify(must[string](t)(Issue(s, newStatement(t, c, accepted))), publicKeysOf(t, s), now, nonce))
 			e := r.Evidence
@@ -40,8 +40,8 @@ func TestResultsOfAWS(t *testing.T) {
 			if r.Appraisal.Vector.RuntimeOpaque != IsolatedByAWS {
 				t.Errorf("%s: runtime-opaque = %d, want IsolatedByAWS", tee, r.Appraisal.Vector.RuntimeOpaque)
 			}
-			if r.Expires.Sub(now) != life {
-				t.Errorf("%s with %v left: lifetime = %v, want %v", tee, left, r.Expires.Sub(now), life)
+			if r.Expires.Sub(now) != lifetime {
+				t.Errorf("%s with %v left: lifetime = %v, want %v", tee, left, r.Expires.Sub(now), lifetime)
 			}
 			if bytes.Contains(r.Appraisal.Claims, []byte("i-0abcdef")) {
 				t.Errorf("%s: the claims reveal the instance ID: %s", tee, r.Appraisal.Claims)

@@ -103,7 +103,7 @@ func TestNotFound(t *testing.T) {
 			if !errors.Is(err, pcs.ErrNotFound) || b.countRequests(pcsserver.TCBInfo)-before != attempts {
 				t.Errorf("%s: %d attempts, %v; want %d and ErrNotFound", url, b.countRequests(pcsserver.TCBInfo)-before, err, attempts)
 			}
-			if said := strings.Contains(err.Error(), "cannot reach Intel's service"); said != (attempts > 1) {
+			if mentioned := strings.Contains(err.Error(), "cannot reach Intel's service"); mentioned != (attempts > 1) {
 				t.Errorf("%s: got %v, want the hint about reaching Intel only for a PCCS", url, err)
 			}
 		}

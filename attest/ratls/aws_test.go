@@ -35,7 +35,7 @@ func (b *fixture) verifyNitro(ev Evidence, at time.Time) (*attest.Verified, erro
 	return b.verifier.Verify(quote, nil, at)
 }
 
-func TestChannelWantsExactUserData(t *testing.T) {
+func TestChannelRequiresExactUserData(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
 	for length, want := range map[int]error{64: nil, 0: attest.ErrUserData, 63: attest.ErrUserData, 65: attest.ErrUserData} {
@@ -54,10 +54,10 @@ func TestChannelWantsExactUserData(t *testing.T) {
 func TestBootRenewsAWSDocumentsInTime(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)
-	for _, life := range []time.Duration{time.Minute, 8 * time.Minute, 3 * time.Hour} {
+	for _, lifetime := range []time.Duration{time.Minute, 8 * time.Minute, 3 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			now := instant
-			boot := &Boot{Clock: func() time.Time { return now }, Attest: b.nitroAttester(func(d *simpki.NitroDocument) { d.At, d.LeafLife = now, life })}
+			boot := &Boot{Clock: func() time.Time { return now }, Attest: b.nitroAttester(func(d *simpki.NitroDocument) { d.At, d.LeafLife = now, lifetime })}
 			for _, minutes := range []time.Duration{0, 2, 2, 9, 24, 200} {
 				now = now.Add(minutes * time.Minute)
 				ev, err := boot.Evidence(t.Context())
@@ -65,7 +65,7 @@ func TestBootRenewsAWSDocumentsInTime(t *testing.T) {
 					_, err = b.verifyNitro(ev, now)
 				}
 				if err != nil {
-					t.Errorf("leaves of %v, at %v: %v", life, now, err)
+					t.Errorf("leaves of %v, at %v: %v", lifetime, now, err)
 				}
 				synctest.Wait() // for a renewal in the background
 			}

@@ -96,16 +96,16 @@ func TestRefusalEndsTheConversation(t *testing.T) {
 		if _, err := conn.Write(tc.send); err != nil {
 			t.Fatal(err)
 		}
-		said, err := io.ReadAll(conn) // fails unless the connection is closed cleanly
+		received, err := io.ReadAll(conn) // fails unless the connection is closed cleanly
 		s := <-out
 		if s.err == nil {
 			t.Errorf("%s: the server's handshake succeeded, want an error", name)
 		}
-		if tc.answers != (len(said) != 0) {
-			t.Errorf("%s: the server sent %x, want an answer: %t", name, said, tc.answers)
+		if tc.answers != (len(received) != 0) {
+			t.Errorf("%s: the server sent %x, want an answer: %t", name, received, tc.answers)
 		}
-		if tc.answers && (err != nil || !bytes.HasPrefix(said, []byte{byte(kindRefuse)})) {
-			t.Errorf("%s: read %x, %v; want a refusal frame and a clean close", name, said, err)
+		if tc.answers && (err != nil || !bytes.HasPrefix(received, []byte{byte(kindRefuse)})) {
+			t.Errorf("%s: read %x, %v; want a refusal frame and a clean close", name, received, err)
 		}
 	}
 }

@@ -226,7 +226,7 @@ func TestVerify(t *testing.T) {
 // makeVLEK makes the certificate one of a cloud provider's key.
 func makeVLEK(c *chip) { c.chip, c.provider = nil, "CN=cloud" }
 
-func TestNewVerifierWantsKeys(t *testing.T) {
+func TestNewVerifierRequiresKeys(t *testing.T) {
 	t.Parallel()
 	for name, roots := range map[string]snp.Roots{"none": {}, "another kind": {snp.Milan: "key"}} {
 		if v, err := snp.NewVerifier(roots, snp.Caches{}); !errors.Is(err, snp.ErrConfig) || v != nil {

@@ -66,7 +66,7 @@ func TestIntegers(t *testing.T) {
 }
 
 // An error gives the JSON path of the invalid value.
-func TestErrorsNameThePlace(t *testing.T) {
+func TestErrorsIncludeTheJSONPath(t *testing.T) {
 	t.Parallel()
 	for old, tc := range map[string]struct{ with, says string }{
 		`"version":3`:                      {`"version":"3"`, "tcbInfo.version has"},

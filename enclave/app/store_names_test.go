@@ -28,7 +28,7 @@ func newStartCountingApp(site *apptest.Site, table persist.Table, name, mapName 
 	}}
 }
 
-func TestTwoAppsWantOneStoreName(t *testing.T) {
+func TestStoreNameConflictBetweenApps(t *testing.T) {
 	t.Parallel()
 	site := apptest.New(t)
 	for _, c := range []struct {

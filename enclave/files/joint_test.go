@@ -151,7 +151,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			const last = 4
-			life := func(p jointStores) (done int) {
+			runWorkload := func(p jointStores) (done int) {
 				for n := 1; n <= last; n++ {
 					err := p.updateWithFiles(t, func(tx *persist.Tx, f *files.FS) error {
 						return errors.Join(tx.Put([]byte("n"), []byte{byte(n)}), f.WriteFile("n", []byte{byte(n)}, 0o600),
@@ -171,7 +171,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 			disk := persisttest.NewFiles()
 			p := newJointStores(t, disk, same)
 			disk.FailAt(0, false)
-			if done := life(p); done != last {
+			if done := runWorkload(p); done != last {
 				t.Fatalf("%d transactions committed without faults, want %d", done, last)
 			}
 			steps, found := disk.Ops(), map[int]int{}
@@ -179,7 +179,7 @@ func TestTransactionPowerLoss(t *testing.T) {
 				disk := persisttest.NewFiles()
 				p := newJointStores(t, disk, same)
 				disk.FailAt(step, true)
-				done := life(p)
+				done := runWorkload(p)
 				for seed := range uint64(3) {
 					after := openJointStores(t, disk.Crash(rand.New(rand.NewPCG(uint64(step), seed)).IntN), same, persist.Open)
 					var entry []byte

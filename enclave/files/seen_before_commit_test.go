@@ -135,7 +135,7 @@ func TestNoSyncedWriteGoesToARolledBackFile(t *testing.T) {
 }
 
 // A slow commit blocks neither readers nor users of other files. Files that are opened meanwhile see its changes afterwards.
-func TestOthersGoOnDuringACommit(t *testing.T) {
+func TestCommitDoesNotBlockOtherFilesOrReaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		register := new(heldSwap)
 		o := storeOptions(t, persisttest.NewFiles())

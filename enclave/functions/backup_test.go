@@ -24,7 +24,7 @@ import (
 // A backup is a consistent snapshot of all projects, even while callers write and there are more projects than MaxOpen. Callers
 // write each order to project 0 and then to project 1, so the backup must have no order that is only in project 1. A project with
 // damaged files is left out, and does not affect the others.
-func TestBackupWhileCallsGoOn(t *testing.T) {
+func TestBackupIsConsistentDuringCalls(t *testing.T) {
 	t.Parallel()
 	const projects, callers = 6, 3
 	registers, mu := map[ProjectID]*persisttest.Register{}, sync.Mutex{}

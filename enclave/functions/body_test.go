@@ -141,7 +141,7 @@ func TestSlowBodiesEnd(t *testing.T) {
 }
 
 // While the body budget is exhausted, small calls succeed and large calls are refused as busy.
-func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
+func TestLargeBodiesDoNotBlockSmallOnes(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
 	w.deploy("p", "v1", 1)
@@ -165,7 +165,7 @@ func TestLargeBodiesDoNotKeepOutSmallOnes(t *testing.T) {
 	}
 }
 
-func TestBodiesSayTheirLength(t *testing.T) {
+func TestBodiesNeedAValidContentLength(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
 	target := w.server.URL + "/v1/functions/" + strings.Repeat("0", 64) + "/x"

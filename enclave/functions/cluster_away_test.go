@@ -38,7 +38,7 @@ func (s hangingRegister) Swap(ctx context.Context, version uint64, digest [32]by
 
 // While the cluster is unreachable, calls fail with ErrBusy: first after a timeout, and immediately once the host has noticed the
 // outage. They succeed again when the cluster is back.
-func TestCallsWhileTheClusterIsAway(t *testing.T) {
+func TestCallsDuringAClusterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 2, func(c *Config) {

@@ -218,8 +218,8 @@ func TestSealed(t *testing.T) {
 	checkResult(t, mustCall(t, o.deployNext("good", sealed), "get", "k"), `"v"`)
 }
 
-// TestPromises: a call runs only if the owner promised as much as the caller demands.
-func TestPromises(t *testing.T) {
+// TestCallRequiresTheOwnersPromises: a call runs only if the owner promised as much as the caller demands.
+func TestCallRequiresTheOwnersPromises(t *testing.T) {
 	t.Parallel()
 	o := newProjectOwner(t)
 	levels := []string{"", DataProject, DataCode, DataSealed}

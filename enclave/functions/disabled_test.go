@@ -50,7 +50,7 @@ func (l *logText) Write(p []byte) (int, error) {
 }
 
 // Once a host has re-encrypted its projects, disabling the old key version changes nothing, and the host never requests it.
-func TestMovedHostAsksForNoDisabledVersion(t *testing.T) {
+func TestReencryptedHostRequestsNoDisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, r *rotatingSite) {
 		c := r.deployNext("p", "v1", Settings{})
 		r.deployNext("none", "v1", Settings{Data: DataNone})

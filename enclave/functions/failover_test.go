@@ -62,7 +62,7 @@ func TestReplacedPrimaryDoesNotReportNewProjectMissing(t *testing.T) {
 }
 
 // A call to a nonexistent project holds a permit, so during a cluster outage it must fail as quickly as other calls.
-func TestInventedProjectWhileTheClusterIsAway(t *testing.T) {
+func TestUnknownProjectFailsFastDuringAClusterOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var on atomic.Bool
 		s := newSite(t, 1, func(c *Config) {

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-func TestLifeOfAProject(t *testing.T) {
+func TestProjectLifecycle(t *testing.T) {
 	t.Parallel()
 	w := newTestHost(t)
 	expectRefusal(t, w.client("p", "v1"), CodeProjectNotFound, "echo")
@@ -331,7 +331,7 @@ func TestCallsEndWithTheirContext(t *testing.T) {
 	})
 }
 
-func TestTheLogTellsTheHostLittle(t *testing.T) {
+func TestLogLeaksNoCallContents(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
 	var level slog.LevelVar

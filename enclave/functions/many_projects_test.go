@@ -190,7 +190,7 @@ func TestNewSchedulesBeginAtOnce(t *testing.T) {
 }
 
 // The projects of all hosts share the quota TableBytes. When it is used up, reads and deletions still work.
-func TestRoomInTheTable(t *testing.T) {
+func TestHostsShareTheTableQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 256 << 10 })
 		c, other := s.deployNext("p", "v1", Settings{}), s.deployNext("q", "v1", Settings{})
@@ -245,7 +245,7 @@ func TestRoomInTheTable(t *testing.T) {
 
 // A project frees quota on one host, and another project uses it. A second host must not assume that the first project still has
 // it.
-func TestRoomGivenBackOnAnotherHost(t *testing.T) {
+func TestTableQuotaFreedOnAnotherHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2, func(c *Config) { c.TableBytes = 200 << 10 })
 		s.partitionHosts()

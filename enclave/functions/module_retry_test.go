@@ -74,7 +74,7 @@ func TestNewSecretNeedsNoCompilation(t *testing.T) {
 }
 
 // A caller cancels every call that needs a compilation. A retry still succeeds, because the host keeps the compiled module.
-func TestModuleOutlastsACallerWhoLeaves(t *testing.T) {
+func TestCompiledModuleSurvivesACancelledCall(t *testing.T) {
 	t.Parallel()
 	code := smallModule
 	w := newLocalTestHost(t, newWatchedCompiler(t).configureHost)
@@ -98,7 +98,7 @@ func TestModuleOutlastsACallerWhoLeaves(t *testing.T) {
 }
 
 // An owner cancels every deployment that needs a compilation. A retry still succeeds.
-func TestModuleOutlastsAnOwnerWhoLeaves(t *testing.T) {
+func TestCompiledModuleSurvivesACancelledDeployment(t *testing.T) {
 	t.Parallel()
 	for _, place := range []string{"files", "registers", "table"} {
 		t.Run(place, func(t *testing.T) {

@@ -281,8 +281,8 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "plugin.wasm")
 	build := exec.Command("go", "build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", file, "./engine/testdata/wasm/large")
 	build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
-	if said, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build the Go module: %v\n%s", err, said)
+	if buildOutput, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the Go module: %v\n%s", err, buildOutput)
 	}
 	module := must(os.ReadFile(file))
 	if len(module) < 7<<20 {

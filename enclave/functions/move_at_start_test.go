@@ -27,8 +27,8 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 		s.cfg.Files, s.cfg.Table, s.cfg.Address = files, nil, ""
 		s.startHost()
 		c := s.deployNext("p", "v1", Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}})
-		anew := s.deployNext("q", "v1", Settings{})
-		mustCall(t, anew, "put", "k", "v")
+		redeployed := s.deployNext("q", "v1", Settings{})
+		mustCall(t, redeployed, "put", "k", "v")
 		mustCall(t, c, "add", "count")
 		key := mustCall(t, c, "key")
 		ended, err := c.Start(t.Context(), "add", args("count"))
@@ -62,7 +62,7 @@ func TestProjectsMoveIntoTheTable(t *testing.T) {
 			if _, err := c.Result(t.Context(), ended); err != nil {
 				t.Errorf("result from before the migration: %v", err)
 			}
-			if got := mustCall(t, anew, "get", "k"); got != `"v"` {
+			if got := mustCall(t, redeployed, "get", "k"); got != `"v"` {
 				t.Errorf(`the other project has %s, want "v"`, got)
 			}
 		}

@@ -112,8 +112,8 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 			}
 		})
 		synctest.Wait()
-		const crowd = 20
-		for range crowd {
+		const waitingCalls = 20
+		for range waitingCalls {
 			all.Go(func() { mustCall(t, c, "add", "count") })
 		}
 		all.Go(func() {
@@ -125,7 +125,7 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 		mustCall(t, other, "add", "count")
 		s.resumeCall()
 		all.Wait()
-		if got := mustCall(t, c, "get", "count"); len(got) != crowd+3 || got[1] != 's' {
+		if got := mustCall(t, c, "get", "count"); len(got) != waitingCalls+3 || got[1] != 's' {
 			t.Errorf("after all calls: %s, want s followed by 20 x", got)
 		}
 		if left := s.firstHost().InFiles(); len(left) != 1 || left[0] != s.projectID("q") {
@@ -135,7 +135,7 @@ func TestCallsWaitForTheirProjectOnly(t *testing.T) {
 }
 
 // While a long call keeps a project from moving, its other calls wait only for a moment.
-func TestLongCallHoldsUpOnlyTheMove(t *testing.T) {
+func TestLongCallDelaysOnlyTheMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Largest.Time = time.Minute })
 		c := s.deployNext("p", "v1", Settings{})
@@ -289,7 +289,7 @@ func (s *commitHookTable) Commit(ctx context.Context, store string, c *persist.C
 
 // The cluster fails while a project is copied, so it is unknown whether the files or the table are current. The project's schedule
 // resumes by itself when the cluster is back.
-func TestScheduleGoesOnAfterAnOutageInTheMove(t *testing.T) {
+func TestScheduleResumesAfterAnOutageInTheMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := new(unreliableTable)
 		s, table := newSiteWithFiles(t, cutOffBy(network))
@@ -365,7 +365,7 @@ func TestCallsGiveUpOnAStalledMove(t *testing.T) {
 }
 
 // The schedule of a project that is being copied holds no worker slot, so other projects' schedules still run.
-func TestSchedulesGoOnBesideAStalledMove(t *testing.T) {
+func TestSchedulesRunDuringAStalledMigration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, table := newSiteWithFiles(t, func(c *Config) { c.Runner.(*fakeRunner).parallel = 2 })
 		ticks := Settings{Schedules: []Schedule{{Every: time.Minute, Function: "add", Args: args("ticks")}}}

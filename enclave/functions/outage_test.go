@@ -49,7 +49,7 @@ func (u *unreliableTable) CommitAll(ctx context.Context, all []persist.StoreComm
 
 // While the database is down, calls fail without damage, and they succeed again when it is back. A host that is shown an older
 // state of the database reports a rollback, and refuses to use it.
-func TestDatabaseAwayOrOld(t *testing.T) {
+func TestDatabaseOutageAndRollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := &unreliableTable{Table: new(persisttest.Table)}
 		s := newSite(t, 2, func(c *Config) { c.Table = table })

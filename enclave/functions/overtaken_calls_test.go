@@ -29,7 +29,7 @@ func measureDuration(do func()) time.Duration {
 }
 
 // Long computations do not block other calls of the same project, and no update is lost.
-func TestLongCallsHoldUpNobody(t *testing.T) {
+func TestLongCallsDoNotBlockOtherCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)
 		w.deploy("p", "v1", 1)
@@ -288,7 +288,7 @@ func TestSlowCallAmongQuickOnes(t *testing.T) {
 }
 
 // A call that holds the write lock on a crashed host does not block writers on other hosts.
-func TestWriterOfADeadHostHoldsUpNobody(t *testing.T) {
+func TestWriteLockOfACrashedHostBlocksNoWriter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		time.Sleep(2 * site.Pulse)

@@ -279,9 +279,9 @@ func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLocalTestHost(t)
 		capacity := w.host.cfg.Budget.Limit() / w.runner.Largest()
-		var crowd errgroup.Group
+		var callGroup errgroup.Group
 		for range 2 * capacity {
-			crowd.Go(func() error {
+			callGroup.Go(func() error {
 				_, free, err := w.host.pool.Load(t.Context(), func() (project.Program, error) {
 					time.Sleep(time.Second)
 					return w.runner.Load(t.Context(), []byte("v1"))
@@ -292,7 +292,7 @@ func TestMoreProgramsLoadThanFitTheBudget(t *testing.T) {
 				return err
 			})
 		}
-		if err := crowd.Wait(); err != nil || w.host.cfg.Budget.Used() != 0 {
+		if err := callGroup.Wait(); err != nil || w.host.cfg.Budget.Used() != 0 {
 			t.Errorf("concurrent loads: %v, with %d bytes still in use, want success and 0", err, w.host.cfg.Budget.Used())
 		}
 	})

@@ -142,7 +142,7 @@ func TestHostThatIsDownKeepsItsVersion(t *testing.T) {
 }
 
 // A project that cannot be re-encrypted blocks the retirement of its key version. Re-encryption resumes when the disk works again.
-func TestFullDiskHoldsUpARetirement(t *testing.T) {
+func TestFullDiskBlocksARetirement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)
@@ -311,7 +311,7 @@ func (f *unreadableFiles) Open(name string) (persist.File, error) {
 	return f.Files.Open(name)
 }
 
-func TestUnreadableProjectHoldsUpARetirement(t *testing.T) {
+func TestUnreadableProjectBlocksARetirement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRotatingSite(t, false)
 		r.deploy("p", "v1", 1)

@@ -179,7 +179,7 @@ func TestHostCannotChooseASecret(t *testing.T) {
 	w.wantSecret("p", "v1", `null`)
 }
 
-func TestOldSecretIsNotPutBack(t *testing.T) {
+func TestSecretCannotBeRolledBack(t *testing.T) {
 	t.Parallel()
 	w := newSite(t, 1, func(c *Config) { c.Table, c.Address = nil, "" }).testHost
 	w.deploy("p", "v1", 1)

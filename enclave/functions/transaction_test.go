@@ -59,7 +59,7 @@ func TestLateWriterReportsNoRollback(t *testing.T) {
 }
 
 // A writing call starts without checking for a newer deployment. It must not be refused under the caller limits of a replaced one.
-func TestReplacedLimitsRefuseNobody(t *testing.T) {
+func TestReplacedCallerLimitsDoNotApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t, 2)
 		s.partitionHosts()

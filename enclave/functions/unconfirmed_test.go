@@ -166,7 +166,7 @@ func TestEntryExpiresDuringItsCommit(t *testing.T) {
 
 // A function that has so far only read and fetched runs without the write lock. Once it writes before a fetch it must take the
 // lock, or two concurrent calls would both pay.
-func TestFirstWriteBeforeFetchTakesTheTurn(t *testing.T) {
+func TestFirstWriteBeforeFetchTakesTheWriteLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var open atomic.Bool
 		var payments atomic.Int64

@@ -92,17 +92,17 @@ func (c *counter) readConfirmed() (n int) {
 }
 
 // sendConcurrently starts 16 senders in a fixed order, without waiting for responses in between, and returns them with their replies.
-func (c *counter) sendConcurrently(topic string) (people []*testSender, replies []*wire.Reply) {
+func (c *counter) sendConcurrently(topic string) (clients []*testSender, replies []*wire.Reply) {
 	replies = make([]*wire.Reply, 16)
 	var all sync.WaitGroup
 	for i := range replies {
 		p := c.newSender()
-		people = append(people, p)
+		clients = append(clients, p)
 		all.Go(func() { replies[i] = p.deliverMessage(p.nextHeading(topic), "") })
 		synctest.Wait()
 	}
 	all.Wait()
-	return people, replies
+	return clients, replies
 }
 
 type partner struct{ committed *atomic.Int64 }
@@ -167,7 +167,7 @@ func TestLettersShareCommits(t *testing.T) {
 }
 
 // The first message is written but not confirmed. The others have read its changes, and one is refused because of them.
-func TestFailedCommitTellsEachSenderTheTruth(t *testing.T) {
+func TestFailedCommitReportsEachSendersOutcome(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCounter(t, true)
@@ -178,14 +178,14 @@ func TestFailedCommitTellsEachSenderTheTruth(t *testing.T) {
 			return nil
 		}
 		c.register.away.Store(true)
-		people, replies := c.sendConcurrently("count")
+		clients, replies := c.sendConcurrently("count")
 		c.register.away.Store(false)
 		c.reopenStore()
 		for i, r := range replies {
 			if r.Code != wire.Unknown || len(r.Posts) > 0 || r.Last != 0 {
 				t.Errorf("sender %d gets %+v, want an unknown outcome", i, r)
 			}
-			if later := people[i].sendPoll(wire.Poll{Topic: "count"}); (later.Last == 1) != (i == 0) || len(later.Posts) != int(later.Last) {
+			if later := clients[i].sendPoll(wire.Poll{Topic: "count"}); (later.Last == 1) != (i == 0) || len(later.Posts) != int(later.Last) {
 				t.Errorf("sender %d asks what became of its message, and gets %+v", i, later)
 			}
 		}

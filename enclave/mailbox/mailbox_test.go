@@ -415,8 +415,8 @@ func TestKeysAreRotated(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	stranger := newTestApp(t, nil).newSender()
-	letter, _ := stranger.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, "x")
+	otherAppSender := newTestApp(t, nil).newSender()
+	letter, _ := otherAppSender.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, "x")
 	if err := o.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mail.ErrOpen) {
 		t.Errorf("a message to none of the keys: %v", err)
 	}
@@ -529,8 +529,8 @@ func TestSendersAndLimits(t *testing.T) {
 	}
 	ada.mustSend("echo", "x")
 	crowded := newTestApp(t, func(c *mailbox.Config) { c.Limits.Arriving = 10_000 })
-	somebody := crowded.newSender()
-	letter, _ := somebody.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, somebody.encodeFront()+strings.Repeat("x", 20_000))
+	newcomer := crowded.newSender()
+	letter, _ := newcomer.sealMessage(mail.NewHeading("echo"), wire.LetterInfo, newcomer.encodeFront()+strings.Repeat("x", 20_000))
 	if err := crowded.Deliver(t.Context(), bytes.NewReader(letter), io.Discard); !errors.Is(err, mailbox.ErrBusy) {
 		t.Errorf("no memory for a message: %v", err)
 	}

@@ -23,11 +23,11 @@ func TestNextAtSeveralInstances(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		instances := newInstances(t, 2, nil)
 		const senders, letters = 4, 6
-		people := make([]*testSender, senders)
-		for i := range people {
-			people[i] = instances[0].newSender()
+		clients := make([]*testSender, senders)
+		for i := range clients {
+			clients[i] = instances[0].newSender()
 			for n := range letters {
-				people[i].switchTo(instances[n%2]).mustSend("later", fmt.Sprint(n))
+				clients[i].switchTo(instances[n%2]).mustSend("later", fmt.Sprint(n))
 			}
 		}
 		var mu sync.Mutex
@@ -70,7 +70,7 @@ func TestNextAtSeveralInstances(t *testing.T) {
 			})
 		}
 		working.Wait()
-		for _, p := range people {
+		for _, p := range clients {
 			if got := instances[1].readJournal(p); got != "0 1 2 3 4 5 " {
 				t.Errorf("messages were applied as %q", got)
 			}

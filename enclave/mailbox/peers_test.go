@@ -159,18 +159,18 @@ func TestLettersAtAnyInstance(t *testing.T) {
 
 // A long poll returns soon after another instance posts a response. Until then, all waiting polls together read the store once
 // a second.
-func TestPollsHearOtherInstances(t *testing.T) {
+func TestPollsSeeResponsesOfOtherInstances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		instances := newInstances(t, 2, nil)
 		a, b := instances[0], instances[1]
 		const clients, idle = 10, 30
 		replies := make(chan time.Time, clients)
-		people := make([]*testSender, clients)
-		for i := range people {
-			people[i] = a.newSender()
+		pollers := make([]*testSender, clients)
+		for i := range pollers {
+			pollers[i] = a.newSender()
 			go func() {
-				if reply := people[i].sendPoll(wire.Poll{Wait: 45}); joinBodies(reply.Posts) == "hello" {
+				if reply := pollers[i].sendPoll(wire.Poll{Wait: 45}); joinBodies(reply.Posts) == "hello" {
 					replies <- time.Now()
 				}
 			}()
@@ -181,7 +181,7 @@ func TestPollsHearOtherInstances(t *testing.T) {
 		if looks := a.conn.heads.Load() - before; looks > idle+1 {
 			t.Errorf("%d reads of the store in %d idle seconds, want one a second", looks, idle)
 		}
-		for _, p := range people[1:] {
+		for _, p := range pollers[1:] {
 			posted := time.Now()
 			if err := b.postTo(p, "hello"); err != nil {
 				t.Fatal(err)

@@ -82,7 +82,7 @@ func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 }
 
 // A host has several connections, and some of them can lead to the old primary while others have found the new one.
-func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
+func TestMissingPageIsCheckedOnThePrimary(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		happens func(table *failedOverTable, before *persisttest.Table, store string)

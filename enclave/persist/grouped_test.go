@@ -117,7 +117,7 @@ func TestGroupedTransactionsShareCommits(t *testing.T) {
 	})
 }
 
-func TestWritersWhoReturnShareOneCommit(t *testing.T) {
+func TestRepeatingWritersShareOneCommitPerRound(t *testing.T) {
 	const rounds = 20
 	// write returns the swaps and the time that some writers need. Each one pauses a little before it writes again.
 	write := func(t *testing.T, m *persist.Map, r *countingRegister, writers int) (int64, time.Duration) {

@@ -159,7 +159,7 @@ func TestFirstCommitAfterARotationUsesTheNewKey(t *testing.T) {
 	})
 }
 
-func TestMoreRotationsThanAHeadHasRoomFor(t *testing.T) {
+func TestMoreRotationsThanFitInAHead(t *testing.T) {
 	inBothBackends(t, func(t *testing.T, o persist.Options, keys *rotatingKeys) {
 		m := mustCreate(t, o)
 		fillMixed(t, m, 30)

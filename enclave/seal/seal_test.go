@@ -159,8 +159,8 @@ func TestRotation(t *testing.T) {
 		c.retired = 1
 		_, err := newTestSealer(t, c, orders).Unseal(t.Context(), old, aad)
 		var blob *BlobError
-		var said *api.Problem
-		if !errors.As(err, &blob) || blob.Header.Version.Counter != 1 || !errors.As(err, &said) || !strings.Contains(err.Error(), orders+", key seal, version 1.1") {
+		var problem *api.Problem
+		if !errors.As(err, &blob) || blob.Header.Version.Counter != 1 || !errors.As(err, &problem) || !strings.Contains(err.Error(), orders+", key seal, version 1.1") {
 			t.Errorf("retired: %v", err)
 		}
 	})

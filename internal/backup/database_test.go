@@ -86,13 +86,13 @@ func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 		}
 		home := &Home{App: "shop", Cluster: api.ID{1}, Constraints: []string{"C:aa"}}
 		home.Register = func(_, name string) (persist.Register, error) { return s.registers[name], nil }
-		for file, said := range map[string]string{"/backups/monday.backup": "monday.backup", "x; reboot": placeholderFileName} {
+		for file, shownName := range map[string]string{"/backups/monday.backup": "monday.backup", "x; reboot": placeholderFileName} {
 			s.table = new(persisttest.Table)
 			if err := b.Fill(ctx, s.table, file); err != nil {
 				t.Fatal(err)
 			}
-			if err := AwaitTable(ctx, s.table, home, nil); !errors.Is(err, ErrNotAccepted) || !strings.HasSuffix(err.Error(), "claviger cluster registers --accept-all "+said) {
-				t.Errorf("AwaitTable after restoring %s: %v, want ErrNotAccepted with a command for %s", file, err, said)
+			if err := AwaitTable(ctx, s.table, home, nil); !errors.Is(err, ErrNotAccepted) || !strings.HasSuffix(err.Error(), "claviger cluster registers --accept-all "+shownName) {
+				t.Errorf("AwaitTable after restoring %s: %v, want ErrNotAccepted with a command for %s", file, err, shownName)
 			}
 		}
 		if err := AwaitTable(ctx, s.table, &Home{App: "shop", Cluster: api.ID{2}}, nil); err == nil || !strings.Contains(err.Error(), "belongs to cluster") {

@@ -17,9 +17,9 @@ import (
 func TestOrdersAreTheOperators(t *testing.T) {
 	t.Parallel()
 	const path, password = "/work", "the password"
-	server, dir, strangers := httptest.NewUnstartedServer(nil), t.TempDir(), t.TempDir()
+	server, dir, otherDir := httptest.NewUnstartedServer(nil), t.TempDir(), t.TempDir()
 	door, err := NewDoor(dir, server.Listener.Addr(), nil)
-	if _, other := NewDoor(strangers, server.Listener.Addr(), nil); err != nil || other != nil {
+	if _, other := NewDoor(otherDir, server.Listener.Addr(), nil); err != nil || other != nil {
 		t.Fatalf("create two endpoints: %v, %v", err, other)
 	}
 	var followed atomic.Int64
@@ -28,7 +28,7 @@ func TestOrdersAreTheOperators(t *testing.T) {
 		say(len(*order))
 		say(0)
 	}, http.NotFoundHandler())
-	if _, other := WithOrders[int, int](door, strangers, path, nil, nil); err != nil || other != nil {
+	if _, other := WithOrders[int, int](door, otherDir, path, nil, nil); err != nil || other != nil {
 		t.Fatalf("enable orders for two directories: %v, %v", err, other)
 	}
 	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -47,7 +47,7 @@ func TestOrdersAreTheOperators(t *testing.T) {
 		return Give(t.Context(), dir, "", path, &order, func(n int) { lines = append(lines, n) })
 	}
 
-	if err := give(strangers, password); !errors.Is(err, ErrNotRunning) {
+	if err := give(otherDir, password); !errors.Is(err, ErrNotRunning) {
 		t.Errorf("with another secret: %v", err)
 	}
 	for _, body := range []string{"", `"plain"`, strings.Repeat("x", maxOrder+1)} {
@@ -96,8 +96,8 @@ func newTapped(t *testing.T) *tapped {
 			n.last.Store(&body)
 		}
 		r.Body = io.NopCloser(bytes.NewReader(body))
-		if stranger := n.impostor.Load(); stranger != nil {
-			(*stranger)(w, r)
+		if impostorHandler := n.impostor.Load(); impostorHandler != nil {
+			(*impostorHandler)(w, r)
 			return
 		}
 		n.orders.ServeHTTP(w, r)

@@ -43,7 +43,7 @@ func TestBeginRemovesWhatIsStale(t *testing.T) {
 }
 
 // Windows editors put a byte-order mark in front, or write UTF-16.
-func TestTextAsPeopleSaveIt(t *testing.T) {
+func TestTextWithBOMOrInUTF16(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "f")
 	for _, text := range []string{"[]", "\xef\xbb\xbf[]", "\xff\xfe[\x00]\x00"} {

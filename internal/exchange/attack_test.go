@@ -35,9 +35,9 @@ func TestBadClients(t *testing.T) {
 	huge := framing.AppendHead(nil, kindRequest, int(kindRequest.maxContentSize())+1)
 	headless := framing.AppendHead(nil, kindRequest, 8)
 	headless = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(headless, 1), 99)
-	var crowd []byte
+	var tooManyRequests []byte
 	for id := range uint32(MaxRequests + 1) {
-		crowd = append(crowd, encodeTestRequest(id+1, "/wait", "")...)
+		tooManyRequests = append(tooManyRequests, encodeTestRequest(id+1, "/wait", "")...)
 	}
 	for name, tc := range map[string]struct {
 		say     []byte
@@ -56,7 +56,7 @@ func TestBadClients(t *testing.T) {
 		"id 0":                    {say: encodeTestRequest(0, "/", "")},
 		"the same request twice":  {say: joinFrames(encodeTestRequest(1, "/", ""), encodeTestRequest(1, "/", "")), answers: 1},
 		"an older id":             {say: joinFrames(encodeTestRequest(2, "/", ""), encodeTestRequest(1, "/", "")), answers: 1},
-		"one request too many":    {say: crowd},
+		"one request too many":    {say: tooManyRequests},
 		"a line break":            {say: corruptRequest("b", "\n")},
 		"a header in small":       {say: corruptRequest("A", "a")},
 		"a header with a space":   {say: corruptRequest("A", " ")},

@@ -383,8 +383,8 @@ func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
 				b.Errorf("response for %s = %.60s, want %s", path, got, want)
 			}
 		}
-		if said := b.log.String(); strings.Count(said, "panic serving") != 2 || strings.Contains(said, "secret") {
-			b.Errorf("log = %q, want two panics without their values", said)
+		if logged := b.log.String(); strings.Count(logged, "panic serving") != 2 || strings.Contains(logged, "secret") {
+			b.Errorf("log = %q, want two panics without their values", logged)
 		}
 	})
 }

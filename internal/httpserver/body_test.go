@@ -18,22 +18,22 @@ func TestReadBody(t *testing.T) {
 	const most = 300 << 10
 	cut := errors.New("cut")
 	for name, tc := range map[string]struct {
-		size, says int64
-		fails      error
-		room       int64
-		want       error
+		size, declared int64
+		fails          error
+		memoryLimit    int64
+		want           error
 	}{
 		"nothing":               {},
-		"small":                 {size: 10, says: 10},
-		"all":                   {size: most, says: most, room: most},
-		"of its own":            {size: Own - 1, says: Own - 1},
-		"unknown length":        {size: most, says: -1, room: most},
-		"says too much":         {size: most + 1, says: most + 1, want: ErrTooLarge},
-		"has too much":          {size: most + 1, says: -1, room: most, want: ErrTooLarge},
-		"over the memory limit": {size: most, says: most, room: 100 << 10, want: ErrNoRoom},
-		"cut":                   {size: 10, says: 20, fails: io.ErrUnexpectedEOF, want: ErrCut},
-		"another failure":       {size: 10, says: 20, fails: cut, want: cut},
-		"slow":                  {size: 10, says: 20, fails: os.ErrDeadlineExceeded, want: ErrSlow},
+		"small":                 {size: 10, declared: 10},
+		"all":                   {size: most, declared: most, memoryLimit: most},
+		"of its own":            {size: Own - 1, declared: Own - 1},
+		"unknown length":        {size: most, declared: -1, memoryLimit: most},
+		"says too much":         {size: most + 1, declared: most + 1, want: ErrTooLarge},
+		"has too much":          {size: most + 1, declared: -1, memoryLimit: most, want: ErrTooLarge},
+		"over the memory limit": {size: most, declared: most, memoryLimit: 100 << 10, want: ErrNoRoom},
+		"cut":                   {size: 10, declared: 20, fails: io.ErrUnexpectedEOF, want: ErrCut},
+		"another failure":       {size: 10, declared: 20, fails: cut, want: cut},
+		"slow":                  {size: 10, declared: 20, fails: os.ErrDeadlineExceeded, want: ErrSlow},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -43,11 +43,11 @@ func TestReadBody(t *testing.T) {
 				body = io.MultiReader(body, iotest.ErrReader(tc.fails))
 			}
 			r := httptest.NewRequest("POST", "/", body)
-			r.ContentLength = tc.says
+			r.ContentLength = tc.declared
 			taken := int64(0)
 			got, err := ReadBody(httptest.NewRecorder(), r, most, func(more int64) bool {
 				taken += more
-				return taken <= tc.room
+				return taken <= tc.memoryLimit
 			})
 			if !errors.Is(err, tc.want) {
 				t.Errorf("ReadBody: %v, want %v", err, tc.want)

@@ -44,16 +44,16 @@ func (p *pipes) Close() error {
 
 func (p *pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipes", Net: "unix"} }
 
-type piped struct {
+type addressedConn struct {
 	net.Conn
 	from string
 }
 
-func (c piped) RemoteAddr() net.Addr { return &net.UnixAddr{Name: c.from, Net: "unix"} }
+func (c addressedConn) RemoteAddr() net.Addr { return &net.UnixAddr{Name: c.from, Net: "unix"} }
 
 func (p *pipes) dial(from string) net.Conn {
 	ours, theirs := net.Pipe()
-	p.conns <- piped{theirs, from}
+	p.conns <- addressedConn{theirs, from}
 	return ours
 }
 
@@ -291,18 +291,18 @@ func TestSlowClientsEnd(t *testing.T) {
 	t.Parallel()
 	const post = "POST /%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{"
 	for name, tc := range map[string]struct {
-		say       string
-		deaf      bool
-		from, to  time.Duration
-		read, all time.Duration
+		say        string
+		neverReads bool
+		from, to   time.Duration
+		read, all  time.Duration
 	}{
 		"silence":                               {from: headerTimeout, to: headerTimeout},
 		"half a header":                         {say: "GET / HTTP/1.1\r\nHo", from: headerTimeout, to: headerTimeout},
 		"half a body":                           {say: fmt.Sprintf(post, ""), from: Stall, to: Stall + time.Second},
 		"half a body, unread":                   {say: fmt.Sprintf(post, "short"), from: Stall, to: Stall + time.Second},
 		"half a body, a bound":                  {say: fmt.Sprintf(post, ""), read: 5 * time.Second, from: 5 * time.Second, to: 6 * time.Second},
-		"client does not read":                  {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, from: Stall, to: Stall},
-		"client does not read, overall timeout": {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", deaf: true, all: 5 * time.Second, from: 5 * time.Second, to: 5 * time.Second},
+		"client does not read":                  {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", neverReads: true, from: Stall, to: Stall},
+		"client does not read, overall timeout": {say: "GET /large HTTP/1.1\r\nHost: a\r\n\r\n", neverReads: true, all: 5 * time.Second, from: 5 * time.Second, to: 5 * time.Second},
 		"nothing more":                          {say: get, from: idleTimeout, to: idleTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -322,7 +322,7 @@ func TestSlowClientsEnd(t *testing.T) {
 				c := l.dial(attacker)
 				defer c.Close()
 				go io.WriteString(c, tc.say)
-				if tc.deaf {
+				if tc.neverReads {
 					if err := <-finished; err == nil {
 						t.Error("an answer that nobody reads was written")
 					}

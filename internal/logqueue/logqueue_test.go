@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestStuckReaderBlocksNobody(t *testing.T) {
+func TestStuckReaderDoesNotBlockLogging(t *testing.T) {
 	for start, notice := range map[string]string{"t": "lines=7\n", "{": `"lines":7}` + "\n"} {
 		synctest.Test(t, func(t *testing.T) {
 			console, out := io.Pipe()

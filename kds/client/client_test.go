@@ -193,7 +193,7 @@ func TestHandshakeRefusalIsFinal(t *testing.T) {
 }
 
 // A node that cannot judge evidence at the moment says so in the handshake; that is no refusal.
-func TestHandshakeTroubleIsRetried(t *testing.T) {
+func TestTemporaryHandshakeFailureIsRetried(t *testing.T) {
 	inSite(t, func(s *site) {
 		tries := 0
 		s.startNode("a:1", func(n *nodeConfig) {

@@ -103,8 +103,8 @@ func (s *site) anyMember() {
 	if _, err := c.Attest(t.Context(), api.AttestRequest{Quote: []byte{1}}); !errors.Is(err, ErrConfig) {
 		t.Errorf("a verdict: got %v, want ErrConfig", err)
 	}
-	stranger := newCluster(t, 55, world().Root(), nodeImage.Constraint())
-	s.startNode("b:1", func(cfg *nodeConfig) { cfg.cluster = stranger })
+	otherCluster := newCluster(t, 55, world().Root(), nodeImage.Constraint())
+	s.startNode("b:1", func(cfg *nodeConfig) { cfg.cluster = otherCluster })
 	if _, err := s.newClient([]string{"b:1"}, func(cfg *Config) { cfg.AnyMember = true }).Cluster(t.Context()); err == nil {
 		t.Error("a node of another cluster was accepted")
 	}

@@ -102,8 +102,8 @@ func TestHowToAccept(t *testing.T) {
 				s.Errorf("HowToAccept = %s\nwant %s", got, want)
 			}
 		}
-		for word, want := range map[string]string{"az-AZ/09:._": "az-AZ/09:._", "a b": "'a b'", "a*": "'a*'"} {
-			if got := remedy.Word(word); got != want {
+		for epochVersion, want := range map[string]string{"az-AZ/09:._": "az-AZ/09:._", "a b": "'a b'", "a*": "'a*'"} {
+			if got := remedy.Word(epochVersion); got != want {
 				s.Errorf("quoted word = %s, want %s", got, want)
 			}
 		}
@@ -228,12 +228,12 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 
 // A reply of "done" must have the requested version and digest, even if it is validly signed.
 func TestSwapReplyMustMatchTheRequest(t *testing.T) {
-	for name, said := range map[string]api.RegisterResult{"version": {Version: 8, Digest: api.ID{1}}, "digest": {Version: 7, Digest: api.ID{2}}} {
+	for name, reported := range map[string]api.RegisterResult{"version": {Version: 8, Digest: api.ID{1}}, "digest": {Version: 7, Digest: api.ID{2}}} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {
 				s.startNode("a:1").service.answerStep = func(api.RegisterStep) api.RegisterResult {
-					said.Outcome, said.Epoch, said.Confirmed = api.RegisterDone, 5, true
-					return said
+					reported.Outcome, reported.Epoch, reported.Confirmed = api.RegisterDone, 5, true
+					return reported
 				}
 				if err := s.openRegister("a:1").Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrReply) {
 					s.Errorf("got %v, want ErrReply", err)
@@ -248,19 +248,19 @@ func TestNewestReceiptIsKept(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.startNode("a:1")
 		r := s.openRegister("a:1")
-		type word struct{ epoch, version uint64 }
-		for _, step := range []struct{ said, kept word }{
-			{word{5, 7}, word{5, 7}}, {word{5, 8}, word{5, 8}}, {word{5, 6}, word{5, 8}}, {word{6, 2}, word{6, 2}}, {word{5, 9}, word{6, 2}}, {word{6, 3}, word{6, 3}},
+		type epochVersion struct{ epoch, version uint64 }
+		for _, step := range []struct{ reported, kept epochVersion }{
+			{epochVersion{5, 7}, epochVersion{5, 7}}, {epochVersion{5, 8}, epochVersion{5, 8}}, {epochVersion{5, 6}, epochVersion{5, 8}}, {epochVersion{6, 2}, epochVersion{6, 2}}, {epochVersion{5, 9}, epochVersion{6, 2}}, {epochVersion{6, 3}, epochVersion{6, 3}},
 		} {
 			n.service.answerStep = func(api.RegisterStep) api.RegisterResult {
-				return api.RegisterResult{Outcome: api.RegisterConflict, Version: step.said.version, Epoch: step.said.epoch, Confirmed: true}
+				return api.RegisterResult{Outcome: api.RegisterConflict, Version: step.reported.version, Epoch: step.reported.epoch, Confirmed: true}
 			}
 			if err := r.Swap(s.Context(), 100, [32]byte{1}); !errors.Is(err, persist.ErrConflict) {
 				s.Fatalf("swap at a wrong version: got %v, want ErrConflict", err)
 			}
 			w, err := api.OpenRegisterReceipt(r.Receipt(), n.service.cluster.identity.Public(), n.service.cluster.id)
-			if err != nil || (word{w.Epoch, w.Version}) != step.kept {
-				s.Errorf("after %v: %+v, %v; want %v", step.said, w, err, step.kept)
+			if err != nil || (epochVersion{w.Epoch, w.Version}) != step.kept {
+				s.Errorf("after %v: %+v, %v; want %v", step.reported, w, err, step.kept)
 			}
 		}
 	})

@@ -136,16 +136,16 @@ func (c cluster) issueToken(req api.AttestRequest, epoch uint64, changes ...func
 	for _, change := range changes {
 		change(&claims, &st)
 	}
-	var said ear.Policy
+	var policyResult ear.Policy
 	if req.Constraint != "" {
 		id, err := api.PolicyURN(req.Constraint)
 		if err != nil {
 			return "", err
 		}
-		said = ear.Policy{ID: id, Accepted: true, Executables: ear.ApprovedAtBoot}
+		policyResult = ear.Policy{ID: id, Accepted: true, Executables: ear.ApprovedAtBoot}
 	}
 	var err error
-	if st.Appraisal, err = ear.Appraise(claims, said); err != nil {
+	if st.Appraisal, err = ear.Appraise(claims, policyResult); err != nil {
 		return "", err
 	}
 	st.Appraisal.Verdict.Epoch, st.Appraisal.Verdict.Constraint = epoch, req.Constraint

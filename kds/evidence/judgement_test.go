@@ -59,7 +59,7 @@ func TestSameEvidenceOnAnotherChannel(t *testing.T) {
 }
 
 // Even for cached evidence, the node queries its collateral source, which may be the only one to know of a revocation.
-func TestWarmChannelAsksTheSource(t *testing.T) {
+func TestCachedEvidenceStillQueriesTheSource(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	p := w.newPlatform("one")

@@ -17,7 +17,7 @@ import (
 )
 
 // Each step advances the clock, assesses a quote, and checks how often the collateral source has been queried so far.
-func TestWhenTheSourceIsAsked(t *testing.T) {
+func TestWhenTheCollateralSourceIsQueried(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		after time.Duration

@@ -109,12 +109,12 @@ func TestAWSInYAML(t *testing.T) {
 		}
 		before := d.Allow[0].String()
 		normal, err := d.Normal()
-		said := strings.Join(normal.Describe(), "\n")
+		description := strings.Join(normal.Describe(), "\n")
 		if err != nil {
-			said = err.Error()
+			description = err.Error()
 		}
-		if !strings.Contains(said, registers.Replace(want)) || (err == nil) != strings.Contains(want, " with ") {
-			t.Errorf("%s: got %s, want text that contains %q", text, said, want)
+		if !strings.Contains(description, registers.Replace(want)) || (err == nil) != strings.Contains(want, " with ") {
+			t.Errorf("%s: got %s, want text that contains %q", text, description, want)
 		}
 		if d.Allow[0].String() != before {
 			t.Errorf("%s: Normal changed its argument", text)

@@ -22,7 +22,7 @@ import (
 // Marshal enforces the limits on which the state machine relies, even if the document was never checked.
 func TestStatementOfADocument(t *testing.T) {
 	t.Parallel()
-	people := func(n int) (keys []string) {
+	approverKeys := func(n int) (keys []string) {
 		for i := range n {
 			keys = append(keys, governtest.New(byte(i+1)).Text())
 		}
@@ -36,8 +36,8 @@ func TestStatementOfADocument(t *testing.T) {
 		"too many of them":      {func(d *govern.Document) { d.Allow = make([]govern.Alternative, govern.MaxAlternatives+1) }, false},
 		"rules for keys":        {func(d *govern.Document) { d.Keys = make([]govern.KeyRule, govern.MaxKeyRules) }, true},
 		"too many rules":        {func(d *govern.Document) { d.Keys = make([]govern.KeyRule, govern.MaxKeyRules+1) }, false},
-		"approvers":             {func(d *govern.Document) { d.Approvers.Keys = people(govern.MaxApprovers) }, true},
-		"too many approvers":    {func(d *govern.Document) { d.Approvers.Keys = people(govern.MaxApprovers + 1) }, false},
+		"approvers":             {func(d *govern.Document) { d.Approvers.Keys = approverKeys(govern.MaxApprovers) }, true},
+		"too many approvers":    {func(d *govern.Document) { d.Approvers.Keys = approverKeys(govern.MaxApprovers + 1) }, false},
 		"all have to approve":   {func(d *govern.Document) { d.Approvers.Threshold = 2 }, true},
 		"more than there are":   {func(d *govern.Document) { d.Approvers.Threshold = 3 }, false},
 		"threshold of zero":     {func(d *govern.Document) { d.Approvers.Threshold = 0 }, false},

@@ -155,8 +155,8 @@ func TestRatchet(t *testing.T) {
 		})
 	}
 	for name, tc := range map[string]struct {
-		life []*govern.Document
-		want error
+		versions []*govern.Document
+		want     error
 	}{
 		"of guests, it falls after a pause": {[]*govern.Document{guests(3), none, guests(2)}, govern.ErrRatchet},
 		"of guests, it rises":               {[]*govern.Document{guests(2), none, guests(3)}, nil},
@@ -170,7 +170,7 @@ func TestRatchet(t *testing.T) {
 		var old *govern.Document
 		var floors []govern.Floor
 		var err error
-		for _, d := range tc.life {
+		for _, d := range tc.versions {
 			if floors, err = d.Follow(old, floors); err != nil {
 				break
 			}

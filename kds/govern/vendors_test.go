@@ -63,10 +63,10 @@ func TestDescriptionNamesAMDAndAzureMeasurements(t *testing.T) {
 		{govern.Alternative{TDX: &govern.TDX{MRTD: m}, PCRs: pcrs}, []string{"MRTD " + m, "Azure", "PCR12 " + r}},
 	} {
 		d := &govern.Document{Allow: []govern.Alternative{c.a}}
-		said := strings.Join(d.Describe(), "\n")
+		description := strings.Join(d.Describe(), "\n")
 		for _, want := range c.says {
-			if !strings.Contains(said, want) {
-				t.Errorf("%q does not say %q", said, want)
+			if !strings.Contains(description, want) {
+				t.Errorf("%q does not say %q", description, want)
 			}
 		}
 	}

@@ -77,8 +77,8 @@ func formatResponse(t *testing.T, res *http.Response) string {
 		t.Fatal(err)
 	}
 	header := maps.Clone(res.Header)
-	if said := header.Get("Content-Length"); said != "" && said != strconv.FormatInt(res.ContentLength, 10) {
-		t.Errorf("Content-Length header = %s, want %d", said, res.ContentLength)
+	if declared := header.Get("Content-Length"); declared != "" && declared != strconv.FormatInt(res.ContentLength, 10) {
+		t.Errorf("Content-Length header = %s, want %d", declared, res.ContentLength)
 	}
 	delete(header, "Content-Length")
 	delete(header, "Date")

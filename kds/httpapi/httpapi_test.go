@@ -293,7 +293,7 @@ func TestBadRequests(t *testing.T) {
 }
 
 // The refusal of an oversized body states the limit.
-func TestTooLargeSaysHowMuch(t *testing.T) {
+func TestOversizedBodyErrorStatesTheLimit(t *testing.T) {
 	t.Parallel()
 	s := newFixture(t, nil)
 	for path, want := range map[string]string{"/v1/cluster": "takes no body", "/v1/keys": "exceeds 16384 bytes"} {

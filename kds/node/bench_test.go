@@ -153,7 +153,7 @@ func BenchmarkSlowQuotes(b *testing.B) {
 
 // BenchmarkCrowd has a thousand apps, each in a TDX guest of its own, ask three such nodes for a key within one second.
 func BenchmarkCrowd(b *testing.B) {
-	const crowd = 1000
+	const appCount = 1000
 	s := newSite(b)
 	for i, slot := range []string{"a", "b", "c"} {
 		cfg := s.nodeConfig(slot, withSlowQuotes(s.launchEnclave("machine-"+slot, nodeImage)))
@@ -162,16 +162,16 @@ func BenchmarkCrowd(b *testing.B) {
 		}
 		s.awaitReady(s.runNewNode(cfg))
 	}
-	clients := make([]*client.Client, crowd)
+	clients := make([]*client.Client, appCount)
 	for i := range clients {
 		clients[i] = s.clientOf(withSlowQuotes(s.launchEnclave(fmt.Sprint("app-", i), appImage)), s.apiEndpoints()...)
 	}
 	for b.Loop() {
 		var wg sync.WaitGroup
-		took, errs := make([]time.Duration, crowd), make([]error, crowd)
+		took, errs := make([]time.Duration, appCount), make([]error, appCount)
 		for i, c := range clients {
 			wg.Go(func() {
-				time.Sleep(time.Duration(i) * time.Second / crowd)
+				time.Sleep(time.Duration(i) * time.Second / appCount)
 				start := time.Now()
 				_, _, errs[i] = c.Key(b.Context(), api.KeyRequest{Constraint: appImage.Constraint(), Name: "db", Purpose: "aes-256"})
 				took[i] = time.Since(start)
@@ -185,6 +185,6 @@ func BenchmarkCrowd(b *testing.B) {
 				b.Log(err)
 			}
 		}
-		b.Logf("%d of %d got their key: p50 %.0f ms, p99 %.0f ms", crowd-failed, crowd, percentileMillis(took, 50), percentileMillis(took, 99))
+		b.Logf("%d of %d got their key: p50 %.0f ms, p99 %.0f ms", appCount-failed, appCount, percentileMillis(took, 50), percentileMillis(took, 99))
 	}
 }

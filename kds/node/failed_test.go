@@ -57,9 +57,9 @@ func TestLostQuorumIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) { n.tune.supersedeGrace = 200 * time.Millisecond }
-	var said logBuffer
+	var logged logBuffer
 	cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
-	cfg.Logger = slog.New(slog.NewTextHandler(&said, nil))
+	cfg.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 	s.configureGenesis(&cfg)
 	a := s.runNewNode(cfg)
 	s.awaitReady(a)
@@ -68,7 +68,7 @@ func TestLostQuorumIsReported(t *testing.T) {
 		n.Close()
 	}
 	waitUntil(t, "the log says so", func() bool {
-		text := said.String()
+		text := logged.String()
 		return strings.Contains(text, "QUORUM LOST") && strings.Contains(text, "docs/how-to/recovery.md") && strings.Contains(text, "voters=3 answer=1")
 	})
 	if code, body := getReadyz(t, a); code == http.StatusOK || !strings.Contains(body, "docs/how-to/recovery.md") {

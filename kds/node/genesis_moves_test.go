@@ -21,9 +21,9 @@ func TestGenesisWithAJoinKey(t *testing.T) {
 	var got Statement
 	approve := cfg.Genesis.Approve
 	cfg.Genesis.Approve = func(ctx context.Context, st *Statement) ([]Approval, error) { got = *st; return approve(ctx, st) }
-	founder := s.runNewNode(cfg)
-	s.awaitReady(founder)
-	if moves := founder.replica.view().Moves; moves.Key != (api.ID{7}) || moves.Left != 20 {
+	firstNode := s.runNewNode(cfg)
+	s.awaitReady(firstNode)
+	if moves := firstNode.replica.view().Moves; moves.Key != (api.ID{7}) || moves.Left != 20 {
 		t.Errorf("join key in force = %+v, want the genesis key with 20 moves", moves)
 	}
 	v, err := attest.NewVerifier(attest.Config{Root: s.world.Root()})

@@ -27,9 +27,9 @@ func newAgeRecipient(t *testing.T) string {
 func TestHostWantsShares(t *testing.T) {
 	mine, hosts := newAgeRecipient(t), newAgeRecipient(t)
 	for name, attack := range map[string]struct {
-		founded []string                // in the host's configuration
-		shown   func(s *Statement)      // what the operator gets to see
-		refuses func(s *Statement) bool // whether the operator notices and refuses
+		configured []string                // in the host's configuration
+		shown      func(s *Statement)      // what the operator gets to see
+		refuses    func(s *Statement) bool // whether the operator notices and refuses
 	}{
 		"its own recipient is shown": {[]string{hosts}, func(*Statement) {}, func(s *Statement) bool { return s.Recipients[0] != mine }},
 		"the operator's is shown":    {[]string{hosts}, func(s *Statement) { s.Recipients[0] = mine }, nil},
@@ -39,7 +39,7 @@ func TestHostWantsShares(t *testing.T) {
 			s := newSite(t)
 			cfg := s.nodeConfig("a", s.launchEnclave("machine-a", nodeImage))
 			s.configureGenesis(&cfg)
-			cfg.Genesis.Recipients = attack.founded
+			cfg.Genesis.Recipients = attack.configured
 			cfg.Genesis.ShareFiles = func(f []ShareFile) error { t.Errorf("%d shares have left the enclave", len(f)); return nil }
 			sign := cfg.Genesis.Approve
 			cfg.Genesis.Approve = func(ctx context.Context, st *Statement) ([]Approval, error) {

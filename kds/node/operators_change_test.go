@@ -24,7 +24,7 @@ import (
 )
 
 // newOperators are operators who come after the first ones, with the age identities of their shares, in the order of their keys.
-func newOperators(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.Identity, change *api.OperatorsChange) {
+func newOperators(t *testing.T, n int) (keys []ed25519.PrivateKey, identities []age.Identity, change *api.OperatorsChange) {
 	t.Helper()
 	change = &api.OperatorsChange{Operators: api.Operators{Threshold: 2}}
 	for i := range n {
@@ -40,11 +40,11 @@ func newOperators(t *testing.T, n int) (keys []ed25519.PrivateKey, people []age.
 		if err != nil {
 			t.Fatal(err)
 		}
-		people = append(people, id)
+		identities = append(identities, id)
 		change.Operators.Keys = append(change.Operators.Keys, k.Public().(ed25519.PublicKey))
 		change.Recipients = append(change.Recipients, id.Recipient().String())
 	}
-	return keys, people, change
+	return keys, identities, change
 }
 
 // After a change of the operators, only the new ones can sign, and they get shares of a new recovery key. Old and new clients
@@ -66,7 +66,7 @@ func TestOperatorsHandOver(t *testing.T) {
 			_, err = app.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, keys...)})
 			return err
 		}
-		keys, people, change := newOperators(t, 3)
+		keys, identities, change := newOperators(t, 3)
 		if err := submit(change, keys[0], keys[1]); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) {
 			t.Errorf("a change that only the new operators signed: %v, want api.CodeStatement", err)
 		}
@@ -95,7 +95,7 @@ func TestOperatorsHandOver(t *testing.T) {
 
 		// Every node writes the shares to its disk, each encrypted to one operator.
 		var shares []kds.Share
-		for i, id := range people {
+		for i, id := range identities {
 			for _, n := range l.nodes {
 				names := filepath.Join(n.cfg.DataDir, SharesDir(1), "share-*.age")
 				waitUntil(t, "the shares are written", func() bool { files, _ := filepath.Glob(names); return len(files) == 3 })
@@ -163,7 +163,7 @@ func TestSharesOfAnEarlierHandover(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		keys, people, change := newOperators(t, 3) // two of three
+		keys, identities, change := newOperators(t, 3) // two of three
 		submit(change, l.keys[0], l.keys[1])
 		submit(&api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: change.Operators.Keys[2:]}}, keys[0], keys[1])
 
@@ -178,7 +178,7 @@ func TestSharesOfAnEarlierHandover(t *testing.T) {
 		}
 		checkRecoveryFiles(t, n.Node, SharesDir(sequence))
 		var shares []kds.Share
-		for i, id := range people {
+		for i, id := range identities {
 			name := fmt.Sprintf("share-%d-%x.age", i+1, change.Operators.Keys[i][:4])
 			shares = append(shares, openShare(t, filepath.Join(n.cfg.DataDir, SharesDir(sequence), name), id))
 		}

@@ -372,9 +372,9 @@ func (s *site) createPolicies(n *runningNode, count int) []api.ID {
 	}
 	ids := make([]api.ID, count)
 	next := make(chan int)
-	var makers sync.WaitGroup
+	var creators sync.WaitGroup
 	for range 64 {
-		makers.Go(func() {
+		creators.Go(func() {
 			for i := range next {
 				text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: view.ClusterID, Document: &govern.Document{
 					Policy: fmt.Sprintf("acme/app-%d", i), Allow: []govern.Alternative{allowImage(appImage)},
@@ -394,7 +394,7 @@ func (s *site) createPolicies(n *runningNode, count int) []api.ID {
 		next <- i
 	}
 	close(next)
-	makers.Wait()
+	creators.Wait()
 	return ids
 }
 

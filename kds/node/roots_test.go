@@ -197,12 +197,12 @@ func (l *recoverySite) expectOneRootKept(dead []*runningNode, keys map[string][]
 		s.Epoch, s.Accept = 5, api.AcceptSentence(false, true)
 	})
 	cfg := l.recoverConfig("a", r)
-	var said logBuffer
-	cfg.Logger = slog.New(slog.NewTextHandler(&said, nil))
+	var logged logBuffer
+	cfg.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 	n := l.runNewNode(cfg)
 	l.awaitReady(n)
 	got, _ := l.keyOf(l.newAppClient(n.APIAddr()), 2)
-	text, carried := said.String(), 0
+	text, carried := logged.String(), 0
 	for file, key := range keys {
 		named := strings.Contains(text, "ROOTS ARE LEFT BEHIND") && strings.Contains(text, filepath.Base(file))
 		if bytes.Equal(got, key) {

@@ -189,7 +189,7 @@ func TestForgedRemovalIsNotBelieved(t *testing.T) {
 	defer l.Close()
 	go l.Accept()
 	_, err = nodes[0].peers.Dial(t.Context(), nodes[1].boot.id, ln.Addr().String())
-	if _, believed := errors.AsType[*ratls.RefusedError](err); err == nil || believed {
+	if _, isRefusal := errors.AsType[*ratls.RefusedError](err); err == nil || isRefusal {
 		t.Errorf("the host's answer: %v, want a failed handshake that does not count as a refusal", err)
 	}
 }

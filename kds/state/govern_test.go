@@ -36,10 +36,10 @@ func clusterID(t testing.TB) api.ID {
 	return id
 }
 
-// approvedBy returns an entry with a policy statement and these people's signatures.
-func approvedBy(t testing.TB, text []byte, people ...governtest.Person) *Govern {
+// approvedBy returns an entry with a policy statement and the signatures of signers.
+func approvedBy(t testing.TB, text []byte, signers ...governtest.Person) *Govern {
 	t.Helper()
-	return &Govern{Time: 1_800_000_000, Statement: text, Signatures: governtest.Signatures(text, people...)} // 2027-01-15
+	return &Govern{Time: 1_800_000_000, Statement: text, Signatures: governtest.Signatures(text, signers...)} // 2027-01-15
 }
 
 func marshalStatement(t testing.TB, s *govern.Statement) []byte {
@@ -121,7 +121,7 @@ func ordersPolicy(t testing.TB, m *Machine) *Policy {
 
 // A policy is created and changed, and its keys are rotated and retired. Approvals may arrive separately, and repeating one has
 // no effect.
-func TestPolicyLife(t *testing.T) {
+func TestPolicyLifecycle(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
 	p := ordersPolicy(t, m)

@@ -88,7 +88,7 @@ func genSteps(t testing.TB, rt *rapid.T) Entry {
 // genGovern draws the creation of a policy, or the first change of it.
 func genGovern(t testing.TB, rt *rapid.T) Entry {
 	first := createStatement(t, policyDocument(1))
-	people := rapid.SampledFrom([][]governtest.Person{{alice}, {bob}, {alice, bob}}).Draw(rt, "signers")
+	signers := rapid.SampledFrom([][]governtest.Person{{alice}, {bob}, {alice, bob}}).Draw(rt, "signers")
 	s := &govern.Statement{Claviger: govern.Label, Cluster: clusterID(t), Epoch: 1, Policy: govern.Hash(first), After: govern.Hash(first), Expires: "2027-01-20"}
 	switch rapid.IntRange(0, 6).Draw(rt, "statement") {
 	case 5, 6:
@@ -106,7 +106,7 @@ func genGovern(t testing.TB, rt *rapid.T) Entry {
 	case 3:
 		return auditedBatch(t, releaseOf(&Policy{ID: s.Policy, Last: s.After}, rapid.Uint64Max(2).Draw(rt, "day"), rapid.ByteMax(1).Draw(rt, "build")))
 	}
-	return approvedBy(t, marshalStatement(t, s), people...)
+	return approvedBy(t, marshalStatement(t, s), signers...)
 }
 
 func genBody(rt *rapid.T) api.AdminBody {

@@ -102,7 +102,7 @@ func TestStrangersFillTheirQuota(t *testing.T) {
 
 // AMD's revocation lists last a year, so a cluster without Intel machines has an old time floor. Quotas then refill by the
 // nodes' clocks, and one host still gains at most a day and a half by changing its own clock.
-func TestQuotasComeBackWithoutNewCollateral(t *testing.T) {
+func TestQuotasRefillWithoutNewCollateral(t *testing.T) {
 	t.Parallel()
 	const hour = 3600
 	m, now := machineWithQuotas(t)
@@ -161,7 +161,7 @@ func TestOperatorsSetQuotas(t *testing.T) {
 
 // A node proposes nothing while its quota is exhausted. A quota that is lowered far below the usage must therefore refill
 // without any log entry.
-func TestLoweredQuotaComesBack(t *testing.T) {
+func TestLoweredQuotaRefills(t *testing.T) {
 	t.Parallel()
 	m, now := machineWithQuotas(t)
 	countAccepted(t, m, constraintReleases(t, "a", now, 24))

@@ -39,7 +39,7 @@ func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
 	}
 }
 
-func TestTheDebugRoomOutlastsSnapshotsAndRecoveries(t *testing.T) {
+func TestDebugLimitSurvivesSnapshotsAndRecoveries(t *testing.T) {
 	t.Parallel()
 	m, id := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry()), [32]byte{1}
 	mustApplySteps(t, m, currentBasis(m), newStep(StepSwap, id, "earlier", 1, 1), newStep(StepDebugSwap, id, "a", 1, 1), newStep(StepDebugSwap, id, "b", 1, 1),
@@ -79,7 +79,7 @@ func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
 	}
 }
 
-func TestDebugRoomAndDropNeedTheirLevel(t *testing.T) {
+func TestDebugLimitAndDropNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	g := genesisEntry(t)
 	g.Level = LevelDebugRoom - 1

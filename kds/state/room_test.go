@@ -76,9 +76,9 @@ func TestRoomForRevocations(t *testing.T) {
 
 	id, _ := m.PolicyNamed("acme/large")
 	l, _ := m.Policy(id)
-	shut := marshalStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: clusterID(t), Epoch: 1, Policy: id, After: l.Last, Expires: "2027-01-20",
+	revocation := marshalStatement(t, &govern.Statement{Claviger: govern.Label, Kind: govern.Change, Cluster: clusterID(t), Epoch: 1, Policy: id, After: l.Last, Expires: "2027-01-20",
 		Document: policyDocument(3, large(25), func(d *govern.Document) { d.Policy = "acme/large" })})
-	mustApply(t, m, approvedBy(t, shut, alice, bob))
+	mustApply(t, m, approvedBy(t, revocation, alice, bob))
 }
 
 // No binding can use all rollback registers. Constraints, which anybody can invent, leave half of the capacity to policies.

@@ -84,7 +84,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 	}
 }
 
-func TestAllTeamsShareTheRoomForSecrets(t *testing.T) {
+func TestAllTeamsShareTheCapacityForSecrets(t *testing.T) {
 	t.Parallel()
 	m := machineWithPolicy(t)
 	m.data.secrets.usedBytes = secretsCapacity - 100

@@ -62,7 +62,7 @@ func TestNodePolicyKeepsItsProof(t *testing.T) {
 }
 
 // Entitled predicts whether Apply accepts an admission, with the same errors.
-func TestEntitledIsWhatApplySays(t *testing.T) {
+func TestEntitledAgreesWithApply(t *testing.T) {
 	t.Parallel()
 	m := machineWith(t, genesisEntry(t), collateralEntry(1), admitEntry())
 	first := admitEntry()

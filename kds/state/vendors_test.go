@@ -9,7 +9,7 @@ import (
 
 // All nodes reject entries about AMD and Azure machines while an older build may be a member, because that build would halt at
 // some of them.
-func TestOtherMakersNeedTheirLevel(t *testing.T) {
+func TestAMDAndAzureNeedTheirLevel(t *testing.T) {
 	t.Parallel()
 	low := genesisEntry(t)
 	low.Level = LevelMakers - 1

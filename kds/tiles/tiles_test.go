@@ -390,7 +390,7 @@ func TestReceipts(t *testing.T) {
 	}
 }
 
-func TestPlaces(t *testing.T) {
+func TestInvalidLogURLsAndOversizedFiles(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"", "https://", "https://example.com/log?x=1", "http://[::1"} {
 		if _, err := At(name, nil); !errors.Is(err, ErrPlace) {

@@ -272,12 +272,12 @@ func TestArchiveAttacks(t *testing.T) {
 	want := n.machine.All()
 	other := newWorld(t)
 	other.key = w.key
-	stranger := other.bootstrapCluster(2)[0]
+	foreignNode := other.bootstrapCluster(2)[0]
 	for i := range 30 {
-		other.mustPropose([]*node{stranger}, fmt.Sprintf("entry %d", i))
+		other.mustPropose([]*node{foreignNode}, fmt.Sprintf("entry %d", i))
 	}
-	other.stopNodes(stranger)
-	foreign := readRecords(t, stranger.dir)
+	other.stopNodes(foreignNode)
+	foreign := readRecords(t, foreignNode.dir)
 
 	// An archive that is cut between records replays to a prefix of the state, or gives ErrIncomplete.
 	whole, incomplete := 0, 0
@@ -349,7 +349,7 @@ func TestArchiveAttacks(t *testing.T) {
 	for name, f := range map[string]func() (*history.History, error){
 		"another key": func() (*history.History, error) { return history.Inspect(yieldSealed(early), random, chainOf(n.id)) },
 		"another server": func() (*history.History, error) {
-			return history.Inspect(yieldSealed(early), w.key, chainOf(stranger.id))
+			return history.Inspect(yieldSealed(early), w.key, chainOf(foreignNode.id))
 		},
 		"another epoch": func() (*history.History, error) {
 			return history.Inspect(yieldSealed(early), w.key, raftstore.Chain{ClusterID: clusterID, Epoch: 2, Server: n.id})

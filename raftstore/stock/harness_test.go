@@ -194,9 +194,9 @@ func (s *stockNode) stop() {
 }
 
 // setPartitions puts each list of servers into its own partition, and breaks the connections between partitions.
-func (n *stockNet) setPartitions(rooms ...[]*stockNode) {
+func (n *stockNet) setPartitions(groups ...[]*stockNode) {
 	n.mu.Lock()
-	for i, list := range rooms {
+	for i, list := range groups {
 		for _, s := range list {
 			s.partition = i
 		}

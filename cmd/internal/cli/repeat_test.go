@@ -16,9 +16,9 @@ func TestRepeatReturnsTheLastFailureWhenStopped(t *testing.T) {
 	t.Parallel()
 	forked := errors.New("the log was rewritten")
 	for name, c := range map[string]struct {
-		looks []error
-		want  error
-		said  int
+		looks     []error
+		want      error
+		wantLines int
 	}{
 		"well":            {[]error{nil, nil}, nil, 0},
 		"failing":         {[]error{nil, forked, forked}, forked, 1},
@@ -37,8 +37,8 @@ func TestRepeatReturnsTheLastFailureWhenStopped(t *testing.T) {
 				look++
 				return c.looks[look-1]
 			})
-			if err != c.want || strings.Count(errs.String(), "\n") != c.said {
-				t.Errorf("%s: Repeat returned %v and printed %s; want %v and %d lines", name, err, &errs, c.want, c.said)
+			if err != c.want || strings.Count(errs.String(), "\n") != c.wantLines {
+				t.Errorf("%s: Repeat returned %v and printed %s; want %v and %d lines", name, err, &errs, c.want, c.wantLines)
 			}
 			for line := range strings.Lines(errs.String()) {
 				var f Failure

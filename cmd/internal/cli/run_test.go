@@ -119,8 +119,8 @@ func TestEveryCommandHasVersionFlag(t *testing.T) {
 			t.Errorf("%q: exit code %d, %s; want success and the version", path, code, &out)
 		}
 		out.Reset()
-		if code, said := runTool(t, &out, append(path, "--version", "1")...); code != ExitUsage || out.Len() > 0 {
-			t.Errorf("%q beside an argument: exit code %d, %s%s; want a usage error without output", path, code, &out, said)
+		if code, errOutput := runTool(t, &out, append(path, "--version", "1")...); code != ExitUsage || out.Len() > 0 {
+			t.Errorf("%q beside an argument: exit code %d, %s%s; want a usage error without output", path, code, &out, errOutput)
 		}
 		var b Build
 		code, _ := runTool(t, &out, append(path, "--version", "--json")...)
@@ -191,8 +191,8 @@ func TestOnlyVersionReadsTheBinary(t *testing.T) {
 			read = true
 			return "00", nil
 		}
-		if code, said := runTool(t, io.Discard, strings.Fields(line)...); code != 0 || read != want {
-			t.Errorf("%q: exit code %d, has read the binary: %t, %s; want 0 and %t", line, code, read, said, want)
+		if code, errOutput := runTool(t, io.Discard, strings.Fields(line)...); code != 0 || read != want {
+			t.Errorf("%q: exit code %d, has read the binary: %t, %s; want 0 and %t", line, code, read, errOutput, want)
 		}
 	}
 }

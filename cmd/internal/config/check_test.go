@@ -168,9 +168,9 @@ func TestValuesOfTheWrongTypeAreRefused(t *testing.T) {
 }
 
 // nestToFileLimit returns the deepest nesting that fits into MaxFile.
-func nestToFileLimit(open, shut string) string {
-	n := MaxFile/(len(open)+len(shut)) - 16
-	return strings.Repeat(open, n) + strings.Repeat(shut, n)
+func nestToFileLimit(open, closing string) string {
+	n := MaxFile/(len(open)+len(closing)) - 16
+	return strings.Repeat(open, n) + strings.Repeat(closing, n)
 }
 
 // The encoding, line endings and extra whitespace of a file do not change the result.

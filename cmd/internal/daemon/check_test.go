@@ -189,9 +189,9 @@ func TestFailedStartHasTheExitCodeOfCheck(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		var said strings.Builder
-		if code := run(t.Context(), []string{file}, nil, nil, &said, &said); code != want || strings.Contains(said.String(), "Hidden") {
-			t.Errorf("%s: exit code %d, want %d: %s", text, code, want, &said)
+		var output strings.Builder
+		if code := run(t.Context(), []string{file}, nil, nil, &output, &output); code != want || strings.Contains(output.String(), "Hidden") {
+			t.Errorf("%s: exit code %d, want %d: %s", text, code, want, &output)
 		}
 	}
 }

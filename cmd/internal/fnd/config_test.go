@@ -15,7 +15,7 @@ func validConfig() Config {
 }
 
 // By default no owner may deploy. A list of owners cannot be combined with OpenToAnyOwner.
-func TestNobodyDeploysUnlessNamed(t *testing.T) {
+func TestOnlyListedOwnersMayDeploy(t *testing.T) {
 	t.Parallel()
 	c := validConfig()
 	if a, err := c.parseAccess(); err != nil || a.Anyone || len(a.Owners) != 0 {

@@ -36,11 +36,11 @@ func claimedHost(t *testing.T) (*managedHost, *tls.ConnectionState) {
 // fail.
 func TestUploadDoesNotOutlastATakeOver(t *testing.T) {
 	t.Parallel()
-	h, stranger := claimedHost(t)
+	h, callerTLS := claimedHost(t)
 	body, sender := io.Pipe()
 	parts := multipart.NewWriter(sender)
 	r := httptest.NewRequest(http.MethodPost, manageapi.RestorePath, body)
-	r.TLS = stranger
+	r.TLS = callerTLS
 	r.Header.Set("Content-Type", parts.FormDataContentType())
 	go func() {
 		_, _ = io.WriteString(sender, "\r\n") // returns when the handler reads

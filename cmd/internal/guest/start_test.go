@@ -32,11 +32,11 @@ func TestUserAndGroupByNameOrNumber(t *testing.T) {
 
 func TestWaitForApproversDoesNotBlameTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var said []string
-		s := &session{timeout: startTimeout, warn: func(text string) { said = append(said, text) }}
+		var warnings []string
+		s := &session{timeout: startTimeout, warn: func(text string) { warnings = append(warnings, text) }}
 		err := s.withTimeout(t.Context(), func(context.Context) error { return fmt.Errorf("version 1 is disabled%w", workloadkeys.ErrDisabled) })
-		if !errors.Is(err, workloadkeys.ErrDisabled) || len(said) != 1 || !strings.Contains(said[0], "disabled") {
-			t.Errorf("withTimeout returned %v and warned %q; want ErrDisabled and one warning about it", err, said)
+		if !errors.Is(err, workloadkeys.ErrDisabled) || len(warnings) != 1 || !strings.Contains(warnings[0], "disabled") {
+			t.Errorf("withTimeout returned %v and warned %q; want ErrDisabled and one warning about it", err, warnings)
 		}
 	})
 }

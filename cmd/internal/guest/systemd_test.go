@@ -49,8 +49,8 @@ func TestSystemd(t *testing.T) {
 	for name, want := range map[string]string{
 		"host": "is ignored", "given": key, "misspelt": none, "refused": none, "mistyped": none, "cut": none, "killed": none,
 	} {
-		said := regexp.MustCompile(`(?m)^` + name + `: .*?\r*$`).Find(out)
-		if got := strings.TrimSpace(string(said)); got != name+": "+want {
+		printed := regexp.MustCompile(`(?m)^` + name + `: .*?\r*$`).Find(out)
+		if got := strings.TrimSpace(string(printed)); got != name+": "+want {
 			t.Errorf("%q, want %s: %s", got, name, want)
 		} else {
 			t.Log(got)

@@ -107,7 +107,7 @@ func TestInterruptedCeremonyIsAnError(t *testing.T) {
 
 // On hardware, a bootstrap needs either recipients for the recovery shares or --without-recovery-key. Only the simulator writes
 // plaintext shares.
-func TestWhoGetsShares(t *testing.T) {
+func TestBootstrapRequiresShareRecipients(t *testing.T) {
 	t.Parallel()
 	log := slog.New(slog.DiscardHandler)
 	clear := func([]kds.Share) error { return nil }

@@ -154,7 +154,7 @@ func TestRestoreOfACopyUnderADisabledVersion(t *testing.T) {
 
 // An app that has re-encrypted its data does not block the retirement: its mail, maps, keys, blobs and backups never request
 // the disabled version.
-func TestMovedAppAsksForNoDisabledVersion(t *testing.T) {
+func TestReencryptedAppRequestsNoDisabledVersion(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		ctx := t.Context()
 		v.cfg.Topics = map[string]app.Topic{"echo": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error { return tx.Answer(l, l.Body) }}}

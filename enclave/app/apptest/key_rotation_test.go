@@ -43,7 +43,7 @@ func rotateMailKey(t *testing.T, p *Policy) {
 }
 
 // Two instances accept messages to both the new and the old key, right after a rotation and without a restart.
-func TestLettersFollowARotation(t *testing.T) {
+func TestMessagesAreAcceptedAcrossARotation(t *testing.T) {
 	t.Parallel()
 	site := New(t)
 	cfg := app.Config{Name: "lines", Table: new(persisttest.Table), Topics: map[string]app.Topic{"add": {Handle: func(_ context.Context, tx *app.Tx, l *app.Letter) error {

@@ -132,10 +132,10 @@ func TestNoInstanceSealsBelowTheHold(t *testing.T) {
 func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 	t.Parallel()
 	site, old, ctx := New(t), app.Config{Name: "vault"}, t.Context()
-	mended := old
-	mended.Version = "2"
+	patched := old
+	patched.Version = "2"
 	p := site.Policy(old)
-	old.Policy, mended.Policy = p.Constraint(), p.Constraint()
+	old.Policy, patched.Policy = p.Constraint(), p.Constraint()
 
 	running := site.Machine("m").Start(old)
 	known, _, err := running.App.Cluster.Key(ctx, api.KeyRequest{Constraint: old.Policy, Name: "vault/key/db2", Purpose: "aes-256"})
@@ -144,9 +144,9 @@ func TestNewNameOfAnAppGetsTheNewVersion(t *testing.T) {
 	}
 	running.Stop()
 
-	p.Allow(mended)
+	p.Allow(patched)
 	p.Rotate()
-	key, err := site.Machine("m").Start(mended).App.Key(ctx, "db2", "aes-256")
+	key, err := site.Machine("m").Start(patched).App.Key(ctx, "db2", "aes-256")
 	if err != nil || key.Equal(known) {
 		t.Errorf("the first App.Key of a name, after the rotation, is the key of version 1, or none: %v", err)
 	}
@@ -295,8 +295,8 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 		wantBlob(t, a, late, "late")
 		wantBlob(t, a, between, "between")
 	}
-	stranger := site.Machine("o").Start(app.Config{Name: "vault", Version: "3"}).App
-	if _, err := heir.Unseal(ctx, sealText(t, stranger, "forged"), nil); !errors.Is(err, seal.ErrForeign) {
+	otherBuild := site.Machine("o").Start(app.Config{Name: "vault", Version: "3"}).App
+	if _, err := heir.Unseal(ctx, sealText(t, otherBuild, "forged"), nil); !errors.Is(err, seal.ErrForeign) {
 		t.Errorf("a blob of a build that has handed nothing over: %v", err)
 	}
 

@@ -211,7 +211,7 @@ func TestUpdateAfterPowerLoss(t *testing.T) {
 		mustExec(t, s.db, fill)
 		return s
 	}
-	life := func(s *shop) {
+	runWorkload := func(s *shop) {
 		tx, err := s.db.Begin()
 		mustSucceed(t, err)
 		defer tx.Rollback()
@@ -226,13 +226,13 @@ func TestUpdateAfterPowerLoss(t *testing.T) {
 	disk := persisttest.NewFiles()
 	s := begin(disk)
 	disk.FailAt(0, false)
-	life(s)
+	runWorkload(s)
 	steps, journals := disk.Ops(), 0
 	for step := 1; step <= steps; step++ {
 		disk := persisttest.NewFiles()
 		s := begin(disk)
 		disk.FailAt(step, true)
-		life(s)
+		runWorkload(s)
 		after := openShop(t, disk.Crash(rand.New(rand.NewPCG(uint64(step), 1)).IntN), true, persist.Open, params)
 		if i, err := after.fs.Stat("app.db-journal"); err == nil && i.Size() > 0 {
 			journals++

@@ -90,7 +90,7 @@ func (f *fakeRuntime) sealedReply(r *http.Request) []byte {
 }
 
 // A request that changes something gets a fresh session, and is sent once.
-func TestOnlyReadingOrdersAreRepeated(t *testing.T) {
+func TestOnlyReadOnlyOrdersAreRetried(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	for name, c := range map[string]struct {

@@ -221,7 +221,7 @@ func BenchmarkNetworkBesideLongCalls(b *testing.B) {
 }
 
 // Two long calls of one program alternate in time slices, so neither waits until the other ends.
-func TestCallsOfOneProgramTakeTurns(t *testing.T) {
+func TestCallsOfOneProgramAreTimeSliced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, s := &scheduler{free: 1}, recentDemand(time.Second)

@@ -116,7 +116,7 @@ func TestWaitingForTheHostIsNotACallsTime(t *testing.T) {
 }
 
 // A request waits for the Host on its own goroutine. The script must not get that time for computing.
-func TestScriptComputesInItsOwnTimeBesideAWaitingRequest(t *testing.T) {
+func TestPendingRequestDoesNotExtendComputeTime(t *testing.T) {
 	t.Parallel()
 	const limit = 100 * time.Millisecond
 	code := `export function spin() { fetch("https://a.example/"); for (;;) {} }`

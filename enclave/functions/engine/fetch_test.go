@@ -277,7 +277,7 @@ func TestSleepersLeaveTheirPlace(t *testing.T) {
 
 // Requests that are still pending when the function returns are cancelled, and counted in the log. Aborted and answered ones are not
 // counted.
-func TestFetchThatNobodyAwaits(t *testing.T) {
+func TestUnawaitedFetchIsCancelled(t *testing.T) {
 	t.Parallel()
 	host := newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
 		if strings.HasSuffix(r.URL, "/never") {

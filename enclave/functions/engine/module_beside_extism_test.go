@@ -108,8 +108,8 @@ func TestModulesBesideExtism(t *testing.T) {
 	testtier.Release(t)
 	dir := t.TempDir()
 	// The last stable version, 1.0.3, lacks imports of today's kits.
-	if said, err := exec.Command("npm", "install", "--prefix", dir, "--ignore-scripts", "--no-audit", "--no-fund", "@extism/extism@2.0.0-rc13").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, said)
+	if npmOutput, err := exec.Command("npm", "install", "--prefix", dir, "--ignore-scripts", "--no-audit", "--no-fund", "@extism/extism@2.0.0-rc13").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, npmOutput)
 	}
 	const library, command = "-mexec-model=reactor", "-DCOMMAND"
 	commandCases := casesOf(map[string][]string{"_start": {"", "text", "exit"}})

@@ -27,8 +27,8 @@ func buildGo(t testing.TB, dir string, flags ...string) []byte {
 
 func runBuild(t testing.TB, cmd *exec.Cmd, file string) []byte {
 	t.Helper()
-	if said, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %v\n%s", cmd.Args, err, said)
+	if buildOutput, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v\n%s", cmd.Args, err, buildOutput)
 	}
 	wasm, err := os.ReadFile(file)
 	if err != nil {

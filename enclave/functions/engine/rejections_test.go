@@ -69,7 +69,7 @@ func TestManyRejections(t *testing.T) {
 }
 
 // Promise jobs that are not awaited still run as part of the call, but timers do not. Endless jobs are stopped, with a log line.
-func TestWorkThatNobodyAwaits(t *testing.T) {
+func TestUnawaitedPromisesAndTimers(t *testing.T) {
 	t.Parallel()
 	p := loadProgram(t, `export default {
 		save() { (async () => { for (const k of ["a", "b", "c"]) { await kv.get(k); await kv.put(k, k) } })(); return "saved" },

@@ -67,8 +67,8 @@ func TestMigrationsAreComplete(t *testing.T) {
 	}
 }
 
-// TestSchemasAreApart uses two schemas of one database, with names that need quotes.
-func TestSchemasAreApart(t *testing.T) {
+// TestSchemasAreIsolated uses two schemas of one database, with names that need quotes.
+func TestSchemasAreIsolated(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	odd := schema + ` "; drop schema Ä`
 	a, b := openTable(t, Config{URL: url, Schema: schema}), openTable(t, Config{URL: url, Schema: odd})

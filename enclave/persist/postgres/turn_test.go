@@ -56,7 +56,7 @@ func TestWritersQueue(t *testing.T) {
 }
 
 // A writer continues without the lock when all connections for locks are in use.
-func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
+func TestLocksOfOtherStoresBlockNoWriter(t *testing.T) {
 	server := postgrestest.Shared(t)
 	table := openTable(t, Config{URL: server.URL(), Schema: server.Schema(t)})
 	for range maxLockConns {

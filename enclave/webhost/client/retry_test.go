@@ -145,7 +145,7 @@ func TestLongSilence(t *testing.T) {
 			}
 		}
 		early := options.Files.(*persisttest.Files).Clone()
-		strangers := func() (taken int) {
+		sendFromOthers := func() (taken int) {
 			for range 3 {
 				if err := call(mustGet[*mail.Sender](t)(mail.NewRandomSender()), new([]byte)); err == nil {
 					taken++
@@ -155,11 +155,11 @@ func TestLongSilence(t *testing.T) {
 			}
 			return taken
 		}
-		if n := strangers(); n != 1 {
+		if n := sendFromOthers(); n != 1 {
 			t.Errorf("%d new senders were accepted beside ada, want 1", n)
 		}
 		time.Sleep(9 * 24 * time.Hour)
-		if n := strangers(); n == 0 {
+		if n := sendFromOthers(); n == 0 {
 			t.Error("no new sender was accepted, although the others were idle for nine days")
 		}
 		time.Sleep(9 * 24 * time.Hour)

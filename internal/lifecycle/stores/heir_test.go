@@ -22,7 +22,7 @@ func (a answer) Read(context.Context) (uint64, [32]byte, error) {
 func (a answer) Swap(context.Context, uint64, [32]byte) error { return a.err }
 
 // Heir does not trust a value from before a recovery, because operators may have withdrawn that policy since.
-func TestHeir(t *testing.T) {
+func TestHeirIgnoresValuesFromBeforeARecovery(t *testing.T) {
 	t.Parallel()
 	named := "POLICY:91" + strings.Repeat("0", 62)
 	lost := errors.New("no answer")

@@ -16,7 +16,7 @@ import (
 
 // A workload starts twice. The second start finds stores from before the rotation, although the cluster has recorded that all
 // were re-encrypted. They block the retirement again.
-func TestRestoredStoresHoldUpARetirement(t *testing.T) {
+func TestRestoredStoresBlockARetirement(t *testing.T) {
 	policy, holder := workloadkeystest.NewPolicy("shop"), workloadkeys.Holder{Kind: workloadkeys.Store, Name: "app/shop"}
 	policy.Rotate()
 	for start := range 2 {

@@ -69,11 +69,11 @@ func TestRingRefreshIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		keys := &slowKeys{Source: workloadkeystest.NewPolicy("p").Keys()}
 		r := newRing(t, keys)
-		var strangers sync.WaitGroup
+		var callers sync.WaitGroup
 		var crowded atomic.Int64
 		end := time.Now().Add(time.Second)
 		for range 100 {
-			strangers.Go(func() {
+			callers.Go(func() {
 				for ; time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 					if errors.Is(r.Refresh(t.Context()), workloadkeys.ErrCrowded) {
 						crowded.Add(1)
@@ -81,7 +81,7 @@ func TestRingRefreshIsRateLimited(t *testing.T) {
 				}
 			})
 		}
-		strangers.Wait()
+		callers.Wait()
 		if n := keys.questions.Load(); n < 5 || n > 12 || crowded.Load() == 0 {
 			t.Errorf("%d questions in a second; %d callers did not wait", n, crowded.Load())
 		}

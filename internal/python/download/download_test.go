@@ -152,11 +152,11 @@ func TestUnwritableCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, s.cache = range []string{s.cache, ""} {
-		said := ""
-		s.uncached, s.notice = nil, func(text string) { said += text }
+		noticeText := ""
+		s.uncached, s.notice = nil, func(text string) { noticeText += text }
 		for range 2 {
-			if got, err := s.Get(t.Context(), hash); err != nil || python.HashOf(got) != hash || strings.Count(said, "cannot be cached") != 1 {
-				t.Errorf("cache %q: %v, after %q", s.cache, err, said)
+			if got, err := s.Get(t.Context(), hash); err != nil || python.HashOf(got) != hash || strings.Count(noticeText, "cannot be cached") != 1 {
+				t.Errorf("cache %q: %v, after %q", s.cache, err, noticeText)
 			}
 		}
 	}
@@ -168,13 +168,13 @@ func TestMirrorWithASignedQuery(t *testing.T) {
 			w.Write(archive)
 		}
 	})
-	said := ""
-	s.mirror, s.notice = s.mirror+"?sig=s3cr3t", func(text string) { said += text }
+	noticeText := ""
+	s.mirror, s.notice = s.mirror+"?sig=s3cr3t", func(text string) { noticeText += text }
 	if _, err := s.Get(t.Context(), hash); err != nil {
 		t.Error(err)
 	}
-	if _, err := s.Get(t.Context(), python.Hash{1}); err == nil || strings.Contains(said+err.Error(), "s3cr3t") {
-		t.Errorf("%v, after %q", err, said)
+	if _, err := s.Get(t.Context(), python.Hash{1}); err == nil || strings.Contains(noticeText+err.Error(), "s3cr3t") {
+		t.Errorf("%v, after %q", err, noticeText)
 	}
 }
 

@@ -124,8 +124,8 @@ func TestSecretsHandOver(t *testing.T) {
 	if !slices.Equal(a, b) {
 		t.Error("the identity key changed on the way")
 	}
-	stranger := must[*Secrets](t)(GenerateSecrets())
-	if s, err := ParseSecrets(raw, stranger.Identity().Public()); !errors.Is(err, ErrSecrets) || s != nil {
+	otherSecrets := must[*Secrets](t)(GenerateSecrets())
+	if s, err := ParseSecrets(raw, otherSecrets.Identity().Public()); !errors.Is(err, ErrSecrets) || s != nil {
 		t.Errorf("secrets of another cluster: got %v, want ErrSecrets and no result", err)
 	}
 	for name, bad := range map[string][]byte{"empty": nil, "cut": raw[:len(raw)-1], "trailing": append(slices.Clone(raw), 0)} {

@@ -37,7 +37,7 @@ func TestEncryptedShares(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stranger, err := age.GenerateX25519Identity()
+	otherIdentity, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestEncryptedShares(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: got %v, want success", name, err)
 		}
-		if _, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), stranger); err == nil {
+		if _, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), otherIdentity); err == nil {
 			t.Errorf("%s: another identity decrypted the share", name)
 		}
 		r, err := age.Decrypt(armor.NewReader(bytes.NewReader(file)), key.identity)

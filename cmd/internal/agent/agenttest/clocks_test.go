@@ -151,7 +151,7 @@ func withFiles(t *testing.T, c *Cluster, name string) (awaitRemoval func() time.
 	}
 }
 
-func TestAShutOutAndARevocationRemoveTheFiles(t *testing.T) {
+func TestRevokedBuildOrPlatformLosesItsFiles(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	c := NewCluster(t)

@@ -208,7 +208,7 @@ func TestOutdatedVersionDoesNotReplaceAFile(t *testing.T) {
 	})
 }
 
-func TestVersionThatComesAgainAfterARecovery(t *testing.T) {
+func TestSecretVersionReusedAfterARecovery(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *fixture) {
 		w.Put("a", "before")
 		w.startAgent()

@@ -143,8 +143,8 @@ func TestAgreement(t *testing.T) {
 		if two, err := Run(&r, theirs, nil, myPublic); err != nil || !bytes.Equal(one, two) {
 			t.Errorf("%s: the other side has another secret, %v", name, err)
 		}
-		_, stranger := newPair(t, Request{Algorithm: "ECDH", Curve: "P-521"})
-		if _, err := Run(&r, mine, nil, stranger); !errors.Is(err, ErrData) {
+		_, otherCurveKey := newPair(t, Request{Algorithm: "ECDH", Curve: "P-521"})
+		if _, err := Run(&r, mine, nil, otherCurveKey); !errors.Is(err, ErrData) {
 			t.Errorf("%s with a key of another curve: %v; want ErrData", name, err)
 		}
 	}

@@ -130,7 +130,7 @@ func TestFileHasNoUser(t *testing.T) {
 }
 
 // The host can be emptied only if the URL has no special scheme, no credentials and no port.
-func TestHostCanGo(t *testing.T) {
+func TestSettingAnEmptyHost(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		"a://h/d": "a:///d", "a://u@h/d": "a://u@h/d", "a://:p@h/d": "a://:p@h/d", "a://h:1/d": "a://h:1/d", "https://h/d": "https://h/d",

@@ -25,14 +25,14 @@ func (c *crowdedCompiler) Compile(_ context.Context, b engine.Bundle) (release f
 func TestCompiledModuleKeepsMemoryForItsLoad(t *testing.T) {
 	t.Parallel()
 	pl := testProject(t).pool
-	before, crowd := pl.Budget.Used(), &crowdedCompiler{budget: pl.Budget}
-	pl.Runner = crowd
+	before, compiler := pl.Budget.Used(), &crowdedCompiler{budget: pl.Budget}
+	pl.Runner = compiler
 	_, free, err := pl.evaluateBundle(t.Context(), engine.Bundle{}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	free()
-	if left := pl.Budget.Used() - crowd.taken - before; left != 0 {
+	if left := pl.Budget.Used() - compiler.taken - before; left != 0 {
 		t.Errorf("%d bytes of the budget stay reserved, want 0", left)
 	}
 	if !pl.newCode.TryAcquire(pl.Budget.Limit() / 2) {

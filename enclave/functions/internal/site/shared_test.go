@@ -152,10 +152,10 @@ func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 		s.peers.http.Transport = transport(func(*http.Request) (*http.Response, error) {
 			return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
 		})
-		var crowd sync.WaitGroup
+		var relays sync.WaitGroup
 		var servedHere atomic.Int32
 		for range 100 {
-			crowd.Go(func() {
+			relays.Go(func() {
 				r := httptest.NewRequest(http.MethodPost, "/call", nil)
 				r.Header.Set(RelayHeader, "false")
 				if relayed, err := s.Relay(r, id, []byte("{}"), func(*http.Response) {}); !relayed && err == nil {
@@ -163,7 +163,7 @@ func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 				}
 			})
 		}
-		crowd.Wait()
+		relays.Wait()
 		if servedHere.Load() > 0 {
 			t.Errorf("a host that is not the owner serves %d requests, want 0", servedHere.Load())
 		}

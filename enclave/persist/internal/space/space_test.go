@@ -224,12 +224,12 @@ func TestCensus(t *testing.T) {
 // One search reads a bounded part of the bitmap, and the next ones go on from there.
 func TestTakeLooksAtFewChunks(t *testing.T) {
 	t.Parallel()
-	const end, room = 400 * chunkPages, 150
+	const end, freeChunk = 400 * chunkPages, 150
 	loads := 0
 	s, err := New(func(c uint64) ([]byte, error) {
 		loads++
 		raw := bytes.Repeat([]byte{255}, ChunkSize)
-		if c == room {
+		if c == freeChunk {
 			raw[7] = 0
 		}
 		return raw, nil
@@ -237,7 +237,7 @@ func TestTakeLooksAtFewChunks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, want := range []uint64{end, end + 8, room*chunkPages + 56} {
+	for i, want := range []uint64{end, end + 8, freeChunk*chunkPages + 56} {
 		loads = 0
 		if at, err := s.Take(8); at != want || err != nil || loads > maxChunkLoads+1 {
 			t.Errorf("search %d: page %d, want %d, after %d loads (%v)", i, at, want, loads, err)

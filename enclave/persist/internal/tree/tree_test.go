@@ -38,9 +38,9 @@ func (m *memoryPages) Read(_ context.Context, r *Ref) ([]byte, error) {
 
 func (m *memoryPages) Write(content []byte) (r Ref, err error) {
 	_, err = rand.Read(r.ID[:])
-	room := (len(content) + PageSize - 1) / PageSize * PageSize
-	r.Pages, r.At = uint16(room/PageSize), 1<<39+uint64(len(m.pages))
-	m.pages[r.ID] = append(bytes.Clone(content), make([]byte, room-len(content))...)
+	paddedSize := (len(content) + PageSize - 1) / PageSize * PageSize
+	r.Pages, r.At = uint16(paddedSize/PageSize), 1<<39+uint64(len(m.pages))
+	m.pages[r.ID] = append(bytes.Clone(content), make([]byte, paddedSize-len(content))...)
 	return r, err
 }
 

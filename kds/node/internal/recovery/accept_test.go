@@ -131,7 +131,7 @@ func TestIncarnation(t *testing.T) {
 }
 
 // The fates that operators declare are checked against live servers and final checkpoints.
-func TestFates(t *testing.T) {
+func TestDeclaredFatesAreChecked(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	fate := func(s *api.RecoveryStatement, id api.ID, fate string) {

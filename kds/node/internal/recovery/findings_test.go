@@ -131,7 +131,7 @@ func TestEndsAreOrderedAsElectionsDo(t *testing.T) {
 }
 
 // A slot remembers who held it before, and in which order.
-func TestPlaceOfAFormerBoot(t *testing.T) {
+func TestSlotRemembersTheOrderOfFormerBoots(t *testing.T) {
 	t.Parallel()
 	members := []state.Member{{Slot: "x", ServerID: api.ID{7}, Incarnation: 9}, {Slot: "a", ServerID: c, Incarnation: 5, Former: [][32]byte{a, b}}}
 	for id, want := range map[api.ID]uint64{a: 3, b: 4, c: 5, self: 0} {

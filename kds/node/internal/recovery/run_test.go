@@ -109,8 +109,8 @@ func TestRun(t *testing.T) {
 	}
 	cutTail(t, shorter)
 	c := w.newRecovery().Config
-	var said strings.Builder
-	c.Log = slog.New(slog.NewTextHandler(&said, nil))
+	var logged strings.Builder
+	c.Log = slog.New(slog.NewTextHandler(&logged, nil))
 	c.Archives, c.Records = []string{disk, copied, other, filepath.Join(other, self.String()), filepath.Join(other, b.String())}, file.Records
 	c.Wrapped = []string{filepath.Join(other, "none"), filepath.Join(other, wrapped.FileOf(w.secrets))}
 	asked := 0
@@ -152,8 +152,8 @@ func TestRun(t *testing.T) {
 	if signed != 2 {
 		t.Errorf("signatures were requested %d times, want 2", signed)
 	}
-	if !strings.Contains(said.String(), "some wrapped roots could not be used") {
-		t.Errorf("the log does not mention the missing file: %s", said.String())
+	if !strings.Contains(logged.String(), "some wrapped roots could not be used") {
+		t.Errorf("the log does not mention the missing file: %s", logged.String())
 	}
 	for _, dirs := range [][]string{{shorter, disk}, {disk, shorter}} {
 		r := w.newRecovery()
@@ -202,9 +202,9 @@ func TestRoots(t *testing.T) {
 	if err := strange.checkHasRootsOf(h); !errors.Is(err, ErrRefused) || strange.secretsFor(h) != nil || strange.generationFor(h) != 0 {
 		t.Errorf("another cluster's: %v, want ErrRefused and no secrets", err)
 	}
-	var said strings.Builder
-	rs.logAbandonedRoots(slog.New(slog.NewTextHandler(&said, nil)), h.Outcome.Machine.View(), one)
-	if text := said.String(); !strings.Contains(text, wrapped.FileOf(two)) || strings.Contains(text, wrapped.FileOf(one)) || strings.Contains(text, wrapped.FileOf(w.secrets)) {
+	var logged strings.Builder
+	rs.logAbandonedRoots(slog.New(slog.NewTextHandler(&logged, nil)), h.Outcome.Machine.View(), one)
+	if text := logged.String(); !strings.Contains(text, wrapped.FileOf(two)) || strings.Contains(text, wrapped.FileOf(one)) || strings.Contains(text, wrapped.FileOf(w.secrets)) {
 		t.Errorf("the log says %s, want only the abandoned set named", text)
 	}
 	if !slices.Equal(one.GenerationIDs()[:1], w.secrets.GenerationIDs()) {

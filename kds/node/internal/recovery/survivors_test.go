@@ -201,7 +201,7 @@ type noRetryNode struct{ Node }
 func (noRetryNode) IsPermanent(error) bool { return true }
 
 // Stop retries a few times after a lost connection, but returns a permanent refusal at once.
-func TestStopIsAskedForAgain(t *testing.T) {
+func TestStopRetriesAfterALostConnection(t *testing.T) {
 	t.Parallel()
 	for name, x := range map[string]struct {
 		err   error

@@ -54,9 +54,9 @@ func TestLook(t *testing.T) {
 				}
 				return Show(c, stopped, log)
 			})
-			said, records, err := Look(c)
-			if err != nil || said != stopped {
-				t.Fatalf("%s: stopped %t, %v, want %t", name, said, err, stopped)
+			reported, records, err := Look(c)
+			if err != nil || reported != stopped {
+				t.Fatalf("%s: stopped %t, %v, want %t", name, reported, err, stopped)
 			}
 			var got []raftstore.Record
 			for r, err := range records {
@@ -73,7 +73,7 @@ func TestLook(t *testing.T) {
 }
 
 // A host that cuts the channel, or a survivor that is broken, does not pass off a part of a log as the whole.
-func TestLogThatIsNotWhole(t *testing.T) {
+func TestIncompleteLogIsRefused(t *testing.T) {
 	t.Parallel()
 	one := recordsMessage{Records: []raftstore.Record{{Kind: raftstore.RecordLog, Index: 1, Term: 1}}}
 	for name, say := range map[string]func(net.Conn) error{
