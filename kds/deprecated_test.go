@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// intel is a CollateralSource as programs wrote it for the first release.
-type intel struct{ w *world }
+// legacyCollateralSource is a CollateralSource as programs wrote it for the first release.
+type legacyCollateralSource struct{ w *world }
 
-func (s intel) Collateral(context.Context, []byte) (*attest.Collateral, error) {
+func (s legacyCollateralSource) Collateral(context.Context, []byte) (*attest.Collateral, error) {
 	return s.w.pki.Collateral(attest.SGX, simpki.DefaultFMSPC, s.w.clock)
 }
 
@@ -32,7 +32,7 @@ func (r replica) SafeRead(ctx context.Context) error { return r.store.Read(ctx) 
 func (w *world) releasedConfig() Config {
 	return Config{
 		Replica: replica{w.store}, Machine: w.machine, Verifier: w.newJudge(w.machine, w.pki.Root()).Verifier(), Secrets: w.secrets,
-		Collateral: intel{w}, Clock: func() time.Time { return w.clock },
+		Collateral: legacyCollateralSource{w}, Clock: func() time.Time { return w.clock },
 	}
 }
 

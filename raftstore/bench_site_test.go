@@ -152,23 +152,23 @@ func (s *benchStore) trackConn(c net.Conn) net.Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.raw = append(s.raw, c)
-	return tapped{c, s}
+	return powerLossConn{c, s}
 }
 
-// tapped is a connection of a machine whose power may go off.
-type tapped struct {
+// powerLossConn is a connection of a machine whose power may go off.
+type powerLossConn struct {
 	net.Conn
 	s *benchStore
 }
 
-func (c tapped) Write(p []byte) (int, error) {
+func (c powerLossConn) Write(p []byte) (int, error) {
 	if c.s.dead.Load() {
 		return len(p), nil
 	}
 	return c.Conn.Write(p)
 }
 
-func (c tapped) Close() error {
+func (c powerLossConn) Close() error {
 	if c.s.dead.Load() {
 		return nil // the peer hears nothing; end closes it
 	}

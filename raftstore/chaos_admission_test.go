@@ -94,7 +94,7 @@ func (w *chaosCluster) claimSlot(b *boot) {
 			return false
 		}
 	}
-	d := newDice(w.seed, uint64(10000+b.number))
+	d := newRandomSource(w.seed, uint64(10000+b.number))
 	for pause(time.Duration(5+d.intN(30)) * time.Millisecond) {
 		live := w.liveBoots()
 		member := live[d.intN(len(live))]
@@ -125,7 +125,7 @@ func (w *chaosCluster) claimSlot(b *boot) {
 // runAdmissions carries out admissions while this server leads. Every server runs it,
 // so that after a change of leader two may be at work on one slot.
 func (b *boot) runAdmissions() {
-	w, d := b.w, newDice(b.w.seed, uint64(20000+b.number))
+	w, d := b.w, newRandomSource(b.w.seed, uint64(20000+b.number))
 	for {
 		select {
 		case <-time.After(time.Duration(20+d.intN(40)) * time.Millisecond):

@@ -57,8 +57,8 @@ var clocks = []clock{{"x1", 1, 1, 1}, {"x1", 1, 1, 1}, {"x2 slow", 2, 1, 1}, {"x
 var growing = []clock{{"x1, leads for long", 1, 8, 1}, {"x1, campaigns for long", 1, 1, 20}, {"x1", 1, 1, 1}}
 
 func (w *chaosCluster) pickClock(slot int) clock {
-	c := clocks[w.dice.intN(len(clocks))]
-	if w.mutation == readsByVerifyLeader && w.dice.intN(2) == 0 { // a server with a long lease
+	c := clocks[w.random.intN(len(clocks))]
+	if w.mutation == readsByVerifyLeader && w.random.intN(2) == 0 { // a server with a long lease
 		c = clock{"x8 slow", 8, 1, 1}
 	}
 	if w.grows && slot < len(growing) {
@@ -121,12 +121,12 @@ func (w *chaosCluster) openStore(b *boot) {
 		return time.Duration(float64(d) * b.clock.rate * f)
 	}
 	lead, votes := b.clock.lead, b.clock.votes
-	trailing := []uint64{0, 1, 3, 20}[w.dice.intN(4)]
+	trailing := []uint64{0, 1, 3, 20}[w.random.intN(4)]
 	cfg := Config{ID: b.id, Address: b.addr, ClusterID: [32]byte{1}, Epoch: 1, Machine: b.machine,
 		Dialer: chaosDialer{w.net, b}, Archive: b.disk, ArchiveKey: b.key, Logger: testLogger(),
 		Timeouts: Timeouts{Heartbeat: scale(200*time.Millisecond, lead), Election: scale(200*time.Millisecond, votes),
 			Lease: scale(150*time.Millisecond, lead), Commit: scale(40*time.Millisecond, 1), RPC: scale(400*time.Millisecond, votes), Dial: scale(300*time.Millisecond, 1)},
-		Compaction: Compaction{Threshold: uint64(5 + w.dice.intN(40)), Trailing: max(trailing, 1), Interval: scale(500*time.Millisecond, 1)}}
+		Compaction: Compaction{Threshold: uint64(5 + w.random.intN(40)), Trailing: max(trailing, 1), Interval: scale(500*time.Millisecond, 1)}}
 	var err error
 	if b.Store, err = openWithTransport(cfg, w.mutation.wrapTransport(w, b)); err != nil {
 		w.t.Fatal(err)
@@ -161,7 +161,7 @@ func (w *chaosCluster) crashBoot(b *boot) {
 		return
 	}
 	b.disk.powerOff()
-	quiet := w.dice.intN(2) == 0
+	quiet := w.random.intN(2) == 0
 	w.net.severChannels(quiet, func(x, y *boot) bool { return x == b || y == b })
 	w.addTrace("boot %d of slot %d is off, quietly: %v", b.number, b.slot, quiet)
 	w.work.Go(func() { b.Shutdown() })

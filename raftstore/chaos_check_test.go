@@ -7,14 +7,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// stored describes an archive record, for testing the invariant checks. Each character of voters is one server.
-type stored struct {
+// recordSpec describes an archive record, for testing the invariant checks. Each character of voters is one server.
+type recordSpec struct {
 	kind        RecordKind
 	index, term uint64
 	voters      string // of a configuration or a snapshot; empty for a command
 }
 
-func (s stored) toRecord() Record {
+func (s recordSpec) toRecord() Record {
 	r := Record{Kind: s.kind, Index: s.index, Term: s.term, End: s.index, Type: uint8(raft.LogCommand), Data: []byte("x")}
 	if s.voters != "" {
 		var c raft.Configuration
@@ -37,32 +37,32 @@ func TestChaosComparesConfigurations(t *testing.T) {
 		two      = "differ by 2 voters"
 	)
 	for name, c := range map[string]struct {
-		archive []stored
+		archive []recordSpec
 		seen    string // the expected violation, if any
 	}{
-		"one voter at a time": {[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "AB"}, {entry, 3, 1, "ABD"}}, ""},
-		"one for another":     {[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABD"}}, two},
-		"two more":            {[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCDE"}}, two},
+		"one voter at a time": {[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, "AB"}, {entry, 3, 1, "ABD"}}, ""},
+		"one for another":     {[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABD"}}, two},
+		"two more":            {[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCDE"}}, two},
 		"another leader overrules one by its own": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {entry, 2, 2, "ABCE"}}, ""},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {entry, 2, 2, "ABCE"}}, ""},
 		"by a command, and makes its own": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABCD"}, {entry, 2, 2, ""}, {entry, 3, 2, "ABCE"}}, ""},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABCD"}, {entry, 2, 2, ""}, {entry, 3, 2, "ABCE"}}, ""},
 		"by a command, and makes one of two more": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {entry, 2, 2, ""}, {entry, 3, 2, "ABCDE"}}, two},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {entry, 2, 2, ""}, {entry, 3, 2, "ABCDE"}}, two},
 		"one that nobody overruled, behind commands": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {entry, 3, 1, ""}, {entry, 3, 2, ""}, {entry, 4, 2, "ABCEF"}}, "differ by 3 voters"},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {entry, 3, 1, ""}, {entry, 3, 2, ""}, {entry, 4, 2, "ABCEF"}}, "differ by 3 voters"},
 		"a snapshot in between": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {snapshot, 2, 1, "ABC"}, {deleted, 2, 0, ""}, {entry, 3, 1, "ABCDE"}}, two},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {snapshot, 2, 1, "ABC"}, {deleted, 2, 0, ""}, {entry, 3, 1, "ABCDE"}}, two},
 		"the same snapshot again, behind a compaction": {
-			[]stored{{entry, 1, 1, "ABC"}, {snapshot, 1, 1, "ABC"}, {deleted, 1, 0, ""}, {entry, 2, 1, "ABCD"}, {snapshot, 1, 1, "ABC"}, {entry, 3, 1, "ABCDEF"}}, two},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {snapshot, 1, 1, "ABC"}, {deleted, 1, 0, ""}, {entry, 2, 1, "ABCD"}, {snapshot, 1, 1, "ABC"}, {entry, 3, 1, "ABCDEF"}}, two},
 		"a snapshot behind a newer configuration": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABCD"}, {snapshot, 2, 1, "ABC"}, {entry, 4, 1, "ABCDE"}}, ""},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {entry, 3, 1, "ABCD"}, {snapshot, 2, 1, "ABC"}, {entry, 4, 1, "ABCDE"}}, ""},
 		"a snapshot of another configuration than its log's": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {snapshot, 2, 1, "ABCD"}}, "differs by 1 voters"},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, ""}, {snapshot, 2, 1, "ABCD"}}, "differs by 1 voters"},
 		"a snapshot that is received, of a log that was not": {
-			[]stored{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {snapshot, 9, 2, "AEF"}, {entry, 10, 2, "AE"}}, ""},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {entry, 2, 1, "ABCD"}, {snapshot, 9, 2, "AEF"}, {entry, 10, 2, "AE"}}, ""},
 		"what follows a snapshot that is received": {
-			[]stored{{entry, 1, 1, "ABC"}, {snapshot, 9, 2, "AEF"}, {entry, 10, 2, "ABC"}}, "differ by 4 voters"},
+			[]recordSpec{{entry, 1, 1, "ABC"}, {snapshot, 9, 2, "AEF"}, {entry, 10, 2, "ABC"}}, "differ by 4 voters"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -15,7 +15,7 @@ import (
 // runClient writes to and reads from all live servers, including superseded ones and clones, like a client that gets its
 // addresses from the host.
 func (w *chaosCluster) runClient(ctx context.Context, number int) {
-	d := newDice(w.seed, uint64(100+number))
+	d := newRandomSource(w.seed, uint64(100+number))
 	for i := 0; ctx.Err() == nil; i++ {
 		live := w.liveBoots()
 		b := live[d.intN(len(live))]

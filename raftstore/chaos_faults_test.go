@@ -9,12 +9,12 @@ import (
 // pickTarget chooses the victim of a fault. Half of the time it prefers the leader.
 func (w *chaosCluster) pickTarget() *boot {
 	live := w.liveBoots()
-	if w.dice.intN(2) == 0 {
+	if w.random.intN(2) == 0 {
 		if b := w.findLeader(); b != nil {
 			return b
 		}
 	}
-	return live[w.dice.intN(len(live))]
+	return live[w.random.intN(len(live))]
 }
 
 // findLeader is a server that believes that it leads, nil if none does.
@@ -28,7 +28,7 @@ func (w *chaosCluster) findLeader() *boot {
 }
 
 func (w *chaosCluster) randomMillis(from, to int) time.Duration {
-	return time.Duration(from+w.dice.intN(to-from)) * time.Millisecond
+	return time.Duration(from+w.random.intN(to-from)) * time.Millisecond
 }
 
 // fault is an action of the host. Its do returns a function that ends the fault, or nil if it is already over.
@@ -44,52 +44,52 @@ var faults = []fault{
 	{"split in two", 2, func(w *chaosCluster) func() {
 		side := map[int]bool{}
 		for slot := range w.slotCount() {
-			side[slot] = w.dice.intN(2) == 0
+			side[slot] = w.random.intN(2) == 0
 		}
-		return w.net.addHazard(&hazard{block: []blocking{loses, holds}[w.dice.intN(2)],
+		return w.net.addNetworkFault(&networkFault{block: []deliveryMode{loses, holds}[w.random.intN(2)],
 			match: func(from, to *boot, _ bool) bool { return side[from.slot] != side[to.slot] }})
 	}},
 	{"hears and is not heard", 2, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		return w.net.addHazard(&hazard{block: loses, match: func(from, _ *boot, _ bool) bool { return from == b }})
+		return w.net.addNetworkFault(&networkFault{block: loses, match: func(from, _ *boot, _ bool) bool { return from == b }})
 	}},
 	{"is heard and does not hear", 2, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		return w.net.addHazard(&hazard{block: loses, match: func(_, to *boot, _ bool) bool { return to == b }})
+		return w.net.addNetworkFault(&networkFault{block: loses, match: func(_, to *boot, _ bool) bool { return to == b }})
 	}},
 	{"hold replies", 3, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		return w.net.addHazard(&hazard{block: holds, match: func(_, to *boot, request bool) bool { return to == b && !request }})
+		return w.net.addNetworkFault(&networkFault{block: holds, match: func(_, to *boot, request bool) bool { return to == b && !request }})
 	}},
 	{"hold requests", 2, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		return w.net.addHazard(&hazard{block: holds, match: func(from, _ *boot, request bool) bool { return from == b && request }})
+		return w.net.addNetworkFault(&networkFault{block: holds, match: func(from, _ *boot, request bool) bool { return from == b && request }})
 	}},
 	{"held replies, then alone", 2, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		release := w.net.addHazard(&hazard{block: holds, match: func(_, to *boot, request bool) bool { return to == b && !request }})
+		release := w.net.addNetworkFault(&networkFault{block: holds, match: func(_, to *boot, request bool) bool { return to == b && !request }})
 		time.Sleep(w.randomMillis(20, 200))
-		heal := w.net.addHazard(&hazard{block: loses, match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
+		heal := w.net.addNetworkFault(&networkFault{block: loses, match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
 		time.Sleep(w.randomMillis(50, 500))
 		return func() { release(); time.Sleep(w.randomMillis(0, 50)); heal() }
 	}},
 	{"lossy network", 2, func(w *chaosCluster) func() {
-		return w.net.addHazard(&hazard{lose: 0.02, reset: 0.02, match: matchAll})
+		return w.net.addNetworkFault(&networkFault{lose: 0.02, reset: 0.02, match: matchAll})
 	}},
 	{"slow link", 2, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		return w.net.addHazard(&hazard{slow: 1, delay: w.randomMillis(5, 150), match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
+		return w.net.addNetworkFault(&networkFault{slow: 1, delay: w.randomMillis(5, 150), match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
 	}},
 	{"reorder and delay", 2, func(w *chaosCluster) func() {
-		return w.net.addHazard(&hazard{slow: 0.5, delay: w.randomMillis(2, 60), match: matchAll})
+		return w.net.addNetworkFault(&networkFault{slow: 0.5, delay: w.randomMillis(2, 60), match: matchAll})
 	}},
 	{"duplicate requests", 3, func(w *chaosCluster) func() {
-		return w.net.addHazard(&hazard{again: 0.2, later: 2 * time.Second, slow: 0.1, delay: w.randomMillis(1, 20), match: matchAll})
+		return w.net.addNetworkFault(&networkFault{again: 0.2, later: 2 * time.Second, slow: 0.1, delay: w.randomMillis(1, 20), match: matchAll})
 	}},
 	{"held replies, then reset, again and again", 2, func(w *chaosCluster) func() {
 		for range 5 {
 			b := w.pickTarget()
-			release := w.net.addHazard(&hazard{block: holds, match: func(_, to *boot, request bool) bool { return to == b && !request }})
+			release := w.net.addNetworkFault(&networkFault{block: holds, match: func(_, to *boot, request bool) bool { return to == b && !request }})
 			time.Sleep(w.randomMillis(1, 60))
 			w.net.severChannels(false, func(x, y *boot) bool { return x == b || y == b })
 			release()
@@ -98,7 +98,7 @@ var faults = []fault{
 		return nil
 	}},
 	{"reset all channels", 1, func(w *chaosCluster) func() {
-		w.net.severChannels(w.dice.intN(2) == 0, func(*boot, *boot) bool { return true })
+		w.net.severChannels(w.random.intN(2) == 0, func(*boot, *boot) bool { return true })
 		return nil
 	}},
 	{"crash", 5, func(w *chaosCluster) func() {
@@ -128,7 +128,7 @@ var faults = []fault{
 		if old == nil {
 			return nil
 		}
-		end := w.net.addHazard(&hazard{block: holds, match: func(from, to *boot, _ bool) bool { return from == old || to == old }})
+		end := w.net.addNetworkFault(&networkFault{block: holds, match: func(from, to *boot, _ bool) bool { return from == old || to == old }})
 		for range 40 {
 			time.Sleep(50 * time.Millisecond)
 			if slices.ContainsFunc(w.liveBoots(), func(b *boot) bool { return b != old && b.IsLeader() && b.Term() > old.Term() }) {
@@ -181,7 +181,7 @@ var faults = []fault{
 	}},
 	{"compact", 2, func(w *chaosCluster) func() {
 		for _, b := range w.liveBoots() {
-			if w.dice.intN(2) == 0 {
+			if w.random.intN(2) == 0 {
 				w.startCompaction(b)
 			}
 		}
@@ -189,7 +189,7 @@ var faults = []fault{
 	}},
 	{"one misses what is compacted", 3, func(w *chaosCluster) func() {
 		b := w.pickTarget()
-		end := w.net.addHazard(&hazard{block: []blocking{loses, holds}[w.dice.intN(2)],
+		end := w.net.addNetworkFault(&networkFault{block: []deliveryMode{loses, holds}[w.random.intN(2)],
 			match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
 		time.Sleep(w.randomMillis(300, 900))
 		for _, o := range w.liveBoots() {
@@ -198,7 +198,7 @@ var faults = []fault{
 			}
 		}
 		// The snapshot that it gets may come a second time, when it has gone on.
-		twice := w.net.addHazard(&hazard{only: frameSnapshot, again: 0.5, later: w.randomMillis(50, 500), match: func(_, to *boot, _ bool) bool { return to == b }})
+		twice := w.net.addNetworkFault(&networkFault{only: frameSnapshot, again: 0.5, later: w.randomMillis(50, 500), match: func(_, to *boot, _ bool) bool { return to == b }})
 		return func() { end(); time.AfterFunc(time.Second, twice) }
 	}},
 	{"votes held over a snapshot", 2, (*chaosCluster).holdVotes},
@@ -207,9 +207,9 @@ var faults = []fault{
 
 func matchAll(*boot, *boot, bool) bool { return true }
 
-func (w *chaosCluster) isolateTarget(how blocking) func() {
+func (w *chaosCluster) isolateTarget(how deliveryMode) func() {
 	b := w.pickTarget()
-	return w.net.addHazard(&hazard{block: how, match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
+	return w.net.addNetworkFault(&networkFault{block: how, match: func(from, to *boot, _ bool) bool { return from == b || to == b }})
 }
 
 func (w *chaosCluster) startCompaction(b *boot) {
@@ -223,7 +223,7 @@ func (w *chaosCluster) rebootSlot(slot int) {
 		w.bootOld(slot)
 		return
 	}
-	b := w.startBoot(slot, []string{"old", "older", "wiped", "of another server"}[w.dice.intN(4)])
+	b := w.startBoot(slot, []string{"old", "older", "wiped", "of another server"}[w.random.intN(4)])
 	w.work.Go(func() { w.claimSlot(b) })
 }
 
@@ -246,12 +246,12 @@ func (w *chaosCluster) maintainSlots(eager bool) {
 		newest, holder := w.newestBoot(slot), w.byID(admitted[slot])
 		lost := holder != nil && holder.dead.Load() && holder.number > newest.number
 		stuck := holder != nil && holder.dead.Load() && holder != newest && !newest.dead.Load() && eager
-		if (newest.dead.Load() || lost || stuck) && (eager || w.dice.intN(2) == 0) {
+		if (newest.dead.Load() || lost || stuck) && (eager || w.random.intN(2) == 0) {
 			w.rebootSlot(slot)
 		}
 	}
 	for _, b := range live {
-		if b != w.newestBoot(b.slot) && !slices.Contains(members, b.id) && w.dice.intN(3) == 0 && w.survivesLossOf(b) {
+		if b != w.newestBoot(b.slot) && !slices.Contains(members, b.id) && w.random.intN(3) == 0 && w.survivesLossOf(b) {
 			w.crashBoot(b)
 		}
 	}
@@ -263,7 +263,7 @@ func (w *chaosCluster) pickFault(list []fault) fault {
 	for _, f := range list {
 		total += f.weight
 	}
-	at := w.dice.intN(total)
+	at := w.random.intN(total)
 	for _, f := range list {
 		if at -= f.weight; at < 0 {
 			return f

@@ -15,11 +15,11 @@ import (
 // later, on a new channel. This simulates the store resending a request whose first copy the host delivers late. The store
 // never resends forwarded proposals, so the network does not repeat those.
 
-// hazard is a network fault that applies to matching messages until it is removed.
-type hazard struct {
+// networkFault applies to matching messages until it is removed.
+type networkFault struct {
 	match func(from, to *boot, request bool) bool
 	only  frameType // affects this kind of message and all later ones on its channel; 0: all messages and dials
-	block blocking
+	block deliveryMode
 	lose  float64       // chance that a message, and all that comes after it on its channel, never arrives
 	reset float64       // chance that the channel ends instead
 	again float64       // chance that a request is delivered a second time,
@@ -28,12 +28,12 @@ type hazard struct {
 	delay time.Duration
 }
 
-type blocking int
+type deliveryMode int
 
 const (
-	passes blocking = iota
-	loses           // what is sent never arrives
-	holds           // what is sent arrives when the hazard is over, also on channels that their dialler has given up
+	passes deliveryMode = iota
+	loses               // what is sent never arrives
+	holds               // what is sent arrives when the fault is over, also on channels that their dialler has given up
 )
 
 // maxBusy is how many messages may be sent at one instant. Servers that ask each
@@ -43,41 +43,41 @@ const maxBusy = 20000
 type chaosNet struct {
 	stats *counters
 
-	mu      sync.Mutex
-	dice    *rand.Rand
-	boots   map[ServerID]*boot
-	hazards []*hazard
-	conns   map[*chaosConn]bool     // the diallers' ends
-	instant time.Time               // of the last message
-	busy    int                     // messages at that instant
-	spins   func()                  // called once when busy exceeds maxBusy
-	holding map[*stream][]frameType // what is held, and what kinds of messages
+	mu           sync.Mutex
+	random       *rand.Rand
+	boots        map[ServerID]*boot
+	activeFaults []*networkFault
+	conns        map[*chaosConn]bool     // the diallers' ends
+	instant      time.Time               // of the last message
+	busy         int                     // messages at that instant
+	spins        func()                  // called once when busy exceeds maxBusy
+	holding      map[*stream][]frameType // what is held, and what kinds of messages
 }
 
 func newChaosNet(seed uint64, stats *counters) *chaosNet {
-	return &chaosNet{stats: stats, dice: rand.New(rand.NewPCG(seed, 11)), boots: map[ServerID]*boot{},
+	return &chaosNet{stats: stats, random: rand.New(rand.NewPCG(seed, 11)), boots: map[ServerID]*boot{},
 		conns: map[*chaosConn]bool{}, holding: map[*stream][]frameType{}}
 }
 
-// addHazard puts a hazard in force until the result is called.
-func (n *chaosNet) addHazard(h *hazard) (end func()) {
+// addNetworkFault puts a fault in force until the result is called.
+func (n *chaosNet) addNetworkFault(h *networkFault) (end func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.hazards = append(n.hazards, h)
+	n.activeFaults = append(n.activeFaults, h)
 	return func() { n.removeHazard(h) }
 }
 
-func (n *chaosNet) removeHazard(h *hazard) {
+func (n *chaosNet) removeHazard(h *networkFault) {
 	n.mu.Lock()
-	for i, have := range n.hazards {
+	for i, have := range n.activeFaults {
 		if have == h {
-			n.hazards = append(n.hazards[:i:i], n.hazards[i+1:]...)
+			n.activeFaults = append(n.activeFaults[:i:i], n.activeFaults[i+1:]...)
 			break
 		}
 	}
 	var free []*stream
 	for s, kinds := range n.holding {
-		if !slices.ContainsFunc(kinds, func(k frameType) bool { return n.blockingFor(s.from, s.to, s.request, k) == holds }) {
+		if !slices.ContainsFunc(kinds, func(k frameType) bool { return n.deliveryModeFor(s.from, s.to, s.request, k) == holds }) {
 			free = append(free, s)
 			delete(n.holding, s)
 		}
@@ -88,15 +88,15 @@ func (n *chaosNet) removeHazard(h *hazard) {
 	}
 }
 
-// appliesTo reports whether the hazard affects a message. Kind 0 stands for a dial.
-func (h *hazard) appliesTo(from, to *boot, request bool, kind frameType) bool {
+// appliesTo reports whether the fault affects a message. Kind 0 stands for a dial.
+func (h *networkFault) appliesTo(from, to *boot, request bool, kind frameType) bool {
 	return (h.only == 0 || h.only == kind) && h.match(from, to, request)
 }
 
-// blockingFor returns the strongest blocking among the matching hazards. The caller holds mu.
-func (n *chaosNet) blockingFor(from, to *boot, request bool, kind frameType) blocking {
+// deliveryModeFor returns the most restrictive mode among the matching faults. The caller holds mu.
+func (n *chaosNet) deliveryModeFor(from, to *boot, request bool, kind frameType) deliveryMode {
 	worst := passes
-	for _, h := range n.hazards {
+	for _, h := range n.activeFaults {
 		if h.block > worst && h.appliesTo(from, to, request, kind) {
 			worst = h.block
 		}
@@ -109,18 +109,18 @@ func (n *chaosNet) isReachable(a, b *boot) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return !a.dead.Load() && !b.dead.Load() &&
-		n.blockingFor(a, b, true, 0) == passes && n.blockingFor(b, a, false, 0) == passes
+		n.deliveryModeFor(a, b, true, 0) == passes && n.deliveryModeFor(b, a, false, 0) == passes
 }
 
-// fate is what becomes of one message.
-type fate struct {
-	block blocking
+// messageFate is what becomes of one message.
+type messageFate struct {
+	block deliveryMode
 	reset bool
 	again time.Duration // after which it is delivered once more; 0: it is not
 	delay time.Duration
 }
 
-func (n *chaosNet) decideFate(s *stream, kind frameType) (f fate) {
+func (n *chaosNet) decideFate(s *stream, kind frameType) (f messageFate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.stats.messages.Add(1)
@@ -134,24 +134,24 @@ func (n *chaosNet) decideFate(s *stream, kind frameType) (f fate) {
 			n.spins = nil
 		}
 	}
-	for _, h := range n.hazards {
+	for _, h := range n.activeFaults {
 		if !h.appliesTo(s.from, s.to, s.request, kind) {
 			continue
 		}
 		f.block = max(f.block, h.block)
-		if h.lose > 0 && n.dice.Float64() < h.lose {
+		if h.lose > 0 && n.random.Float64() < h.lose {
 			f.block = max(f.block, loses)
 			n.stats.countEvent("message lost")
 		}
-		if h.reset > 0 && n.dice.Float64() < h.reset {
+		if h.reset > 0 && n.random.Float64() < h.reset {
 			f.reset = true
 			n.stats.countEvent("channel reset")
 		}
-		if s.request && h.again > 0 && n.dice.Float64() < h.again {
-			f.again = 1 + time.Duration(n.dice.Int64N(int64(h.later)))
+		if s.request && h.again > 0 && n.random.Float64() < h.again {
+			f.again = 1 + time.Duration(n.random.Int64N(int64(h.later)))
 		}
-		if h.slow > 0 && n.dice.Float64() < h.slow {
-			f.delay += time.Duration(n.dice.Int64N(int64(h.delay)))
+		if h.slow > 0 && n.random.Float64() < h.slow {
+			f.delay += time.Duration(n.random.Int64N(int64(h.delay)))
 			n.stats.countEvent("message delayed")
 		}
 	}
@@ -180,7 +180,7 @@ func (d chaosDialer) Dial(ctx context.Context, id ServerID, addr string) (net.Co
 		n.mu.Unlock()
 		return nil, errRefusedDial
 	}
-	if n.blockingFor(d.self, b, true, 0) != passes || n.blockingFor(b, d.self, false, 0) != passes {
+	if n.deliveryModeFor(d.self, b, true, 0) != passes || n.deliveryModeFor(b, d.self, false, 0) != passes {
 		n.mu.Unlock()
 		<-ctx.Done()
 		return nil, ctx.Err()

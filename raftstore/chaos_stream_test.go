@@ -18,8 +18,8 @@ type stream struct {
 
 	mu       sync.Mutex
 	part     []byte // of a message that is not complete
-	due      []parcel
-	last     time.Time // when the last parcel is due: order is kept
+	due      []delayedChunk
+	last     time.Time // when the last chunk is due: order is kept
 	pump     *time.Timer
 	held     bool
 	cut      bool // nothing written from here on arrives
@@ -32,7 +32,7 @@ type stream struct {
 	timer    *time.Timer
 }
 
-type parcel struct {
+type delayedChunk struct {
 	at   time.Time
 	data []byte
 	err  error
@@ -149,7 +149,7 @@ func frameSize(b []byte) int {
 	return 5 + int(binary.BigEndian.Uint32(b))
 }
 
-// sendMessage applies the network's hazards to a message. The caller holds mu.
+// sendMessage applies the network's faults to a message. The caller holds mu.
 func (s *stream) sendMessage(message []byte) {
 	if s.cut {
 		return
@@ -167,18 +167,18 @@ func (s *stream) sendMessage(message []byte) {
 		s.cut = true
 	default:
 		s.held = s.held || f.block == holds
-		s.enqueueParcel(parcel{at: time.Now().Add(f.delay), data: message})
+		s.enqueueParcel(delayedChunk{at: time.Now().Add(f.delay), data: message})
 	}
 }
 
 // enqueueParcel schedules a delivery after all earlier ones. The caller holds mu.
-func (s *stream) enqueueParcel(p parcel) {
+func (s *stream) enqueueParcel(p delayedChunk) {
 	if p.at.Before(s.last) {
 		p.at = s.last
 	}
 	s.last = p.at
 	if !s.held && len(s.due) == 0 && !p.at.After(time.Now()) {
-		s.deliverParcel(p)
+		s.deliverChunk(p)
 		return
 	}
 	s.due = append(s.due, p)
@@ -187,8 +187,8 @@ func (s *stream) enqueueParcel(p parcel) {
 	}
 }
 
-// deliverParcel makes a parcel readable. The caller holds mu.
-func (s *stream) deliverParcel(p parcel) {
+// deliverChunk makes a chunk readable. The caller holds mu.
+func (s *stream) deliverChunk(p delayedChunk) {
 	s.ready = append(s.ready, p.data...)
 	if s.err == nil {
 		s.err = p.err
@@ -196,7 +196,7 @@ func (s *stream) deliverParcel(p parcel) {
 	s.wakeReader()
 }
 
-// armTimer sets the timer for the next parcel. The caller holds mu.
+// armTimer sets the timer for the next chunk. The caller holds mu.
 func (s *stream) armTimer() {
 	left := time.Until(s.due[0].at)
 	if s.pump == nil {
@@ -214,7 +214,7 @@ func (s *stream) deliverDue() {
 			s.armTimer()
 			return
 		}
-		s.deliverParcel(s.due[0])
+		s.deliverChunk(s.due[0])
 		s.due = s.due[1:]
 	}
 }
@@ -235,7 +235,7 @@ func (s *stream) closeWrite() {
 		return
 	}
 	s.cut = true
-	s.enqueueParcel(parcel{at: time.Now(), err: io.EOF})
+	s.enqueueParcel(delayedChunk{at: time.Now(), err: io.EOF})
 }
 
 func (s *stream) cutOff() {

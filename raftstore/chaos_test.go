@@ -82,9 +82,9 @@ func (w *chaosCluster) runPlan(p plan) {
 		w.round = round
 		w.mu.Unlock()
 		// The faults of a round and their durations depend only on the seed and the round.
-		w.dice.resetStream(w.seed, 1<<20+uint64(round))
+		w.random.resetStream(w.seed, 1<<20+uint64(round))
 		first, also, hurt, calm := w.pickFault(p.faults), w.pickFault(p.faults), w.randomMillis(50, 700), w.randomMillis(10, 400)
-		twice := w.dice.intN(4) == 0
+		twice := w.random.intN(4) == 0
 		undo := w.injectFault(first)
 		var second func()
 		if twice {
@@ -358,7 +358,7 @@ func (w *chaosCluster) bootOld(slot int) {
 	if len(sealed) == 0 {
 		return
 	}
-	r := w.recoverState(old, sealed[:len(sealed)-w.dice.intN(min(len(sealed), 40))])
+	r := w.recoverState(old, sealed[:len(sealed)-w.random.intN(min(len(sealed), 40))])
 	b := w.newBoot(w.bootCount(), slot, old.id, old.key, clocks[0])
 	b.hasRoots.Store(true)
 	b.feedState(r)
@@ -368,7 +368,7 @@ func (w *chaosCluster) bootOld(slot int) {
 }
 
 // recoverState reads the term and the log from b's records.
-func (w *chaosCluster) recoverState(b *boot, sealed [][]byte) (r recovered) {
+func (w *chaosCluster) recoverState(b *boot, sealed [][]byte) (r recoveredState) {
 	r.log = map[uint64]Record{}
 	o, err := NewOpener(b.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: b.id})
 	if err != nil {
@@ -395,7 +395,7 @@ func (w *chaosCluster) recoverState(b *boot, sealed [][]byte) (r recovered) {
 }
 
 // feedState gives a server the term and the log it once had, in the name of a leader.
-func (b *boot) feedState(r recovered) {
+func (b *boot) feedState(r recoveredState) {
 	near, far := net.Pipe()
 	defer near.Close()
 	leaderID := ServerID{0xff}

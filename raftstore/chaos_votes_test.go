@@ -21,9 +21,9 @@ func (w *chaosCluster) holdVotes() func() {
 		return nil
 	}
 	var ends []func()
-	begin := func(h *hazard) (end func()) {
+	begin := func(h *networkFault) (end func()) {
 		h.block = holds
-		end = w.net.addHazard(h)
+		end = w.net.addNetworkFault(h)
 		ends = append(ends, end)
 		return end
 	}
@@ -40,11 +40,11 @@ func (w *chaosCluster) holdVotes() func() {
 	}
 	// Cut both off from the leader. The victim's request is held until the voter has lost its leader too. The voter has the same
 	// log, so it grants the pre-vote.
-	begin(&hazard{only: frameAppend, match: between(leader, victim)})
-	heal := begin(&hazard{match: alone})
-	answers := begin(&hazard{only: frameReply, match: func(_, to *boot, _ bool) bool { return to == victim }})
-	ask := begin(&hazard{only: framePreVote, match: between(victim, voter)})
-	begin(&hazard{only: framePreVote, match: between(voter, victim)})
+	begin(&networkFault{only: frameAppend, match: between(leader, victim)})
+	heal := begin(&networkFault{match: alone})
+	answers := begin(&networkFault{only: frameReply, match: func(_, to *boot, _ bool) bool { return to == victim }})
+	ask := begin(&networkFault{only: framePreVote, match: between(victim, voter)})
+	begin(&networkFault{only: framePreVote, match: between(voter, victim)})
 	if !w.pollQuickly(2*time.Second, func() bool { return victim.isCandidate() && voter.isCandidate() }) {
 		return undo
 	}
@@ -54,7 +54,7 @@ func (w *chaosCluster) holdVotes() func() {
 	heal()
 	grown := w.growCluster(leader)
 	// The voter has no leader again, and the victim gets what the leader has by now.
-	begin(&hazard{match: alone})
+	begin(&networkFault{match: alone})
 	w.pollQuickly(time.Second, voter.isCandidate)
 	leader.keepNothing()
 	ctx, cancel := context.WithTimeout(w.ctx, time.Second)
@@ -94,7 +94,7 @@ func (w *chaosCluster) pickVoteRoles() (leader, victim, voter *boot) {
 		return nil, nil, nil
 	}
 	slices.SortFunc(others, func(a, b *boot) int { return a.slot - b.slot })
-	if at := w.dice.intN(len(others)); !grows {
+	if at := w.random.intN(len(others)); !grows {
 		others = slices.Concat(others[at:], others[:at])
 	}
 	return leader, others[0], others[1]
@@ -123,7 +123,7 @@ func (w *chaosCluster) voteFirst() func() {
 	if len(others) < 2 {
 		return nil
 	}
-	at := w.dice.intN(len(others))
+	at := w.random.intN(len(others))
 	second, voter := others[at], others[(at+1)%len(others)]
 	hand := func(from, to *boot) bool {
 		term := from.Term()
@@ -132,8 +132,8 @@ func (w *chaosCluster) voteFirst() func() {
 		from.TransferLeadershipTo(ctx, to.id)
 		return w.pollQuickly(time.Second, func() bool { return to.IsLeader() && to.Term() > term })
 	}
-	late := w.net.addHazard(&hazard{only: frameAppend, block: holds, match: func(_, to *boot, _ bool) bool { return to == voter }})
-	votes := w.net.addHazard(&hazard{only: frameVote, block: loses, match: func(_, to *boot, _ bool) bool { return to == voter }})
+	late := w.net.addNetworkFault(&networkFault{only: frameAppend, block: holds, match: func(_, to *boot, _ bool) bool { return to == voter }})
+	votes := w.net.addNetworkFault(&networkFault{only: frameVote, block: loses, match: func(_, to *boot, _ bool) bool { return to == voter }})
 	moved := hand(first, second)
 	slow := w.randomMillis(300, 1000)
 	voter.disk.delaySyncs(slow)

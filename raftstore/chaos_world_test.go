@@ -48,28 +48,30 @@ func (c *counters) formatEvents() string {
 	return b.String()
 }
 
-// dice is a source of randomness for goroutines of one bubble.
-type dice struct {
+// randomSource is a source of randomness for goroutines of one bubble.
+type randomSource struct {
 	mu sync.Mutex
 	r  *rand.Rand
 }
 
-func newDice(seed, stream uint64) *dice { return &dice{r: rand.New(rand.NewPCG(seed, stream))} }
+func newRandomSource(seed, stream uint64) *randomSource {
+	return &randomSource{r: rand.New(rand.NewPCG(seed, stream))}
+}
 
 // resetStream begins another stream.
-func (d *dice) resetStream(seed, stream uint64) {
+func (d *randomSource) resetStream(seed, stream uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.r = rand.New(rand.NewPCG(seed, stream))
 }
 
-func (d *dice) intN(n int) int {
+func (d *randomSource) intN(n int) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.r.IntN(n)
 }
 
-func (d *dice) upTo(max time.Duration) time.Duration { return time.Duration(d.intN(int(max))) }
+func (d *randomSource) upTo(max time.Duration) time.Duration { return time.Duration(d.intN(int(max))) }
 
 // chaosCluster is one cluster under one seed.
 type chaosCluster struct {
@@ -78,7 +80,7 @@ type chaosCluster struct {
 	mutation     mutation
 	stats        *counters
 	net          *chaosNet
-	dice         *dice
+	random       *randomSource
 	start        time.Time
 	initialSlots int  // slots that the cluster begins with
 	grows        bool // whether holdVotes may grow it from three slots to five
@@ -114,13 +116,13 @@ type ack struct {
 }
 
 func newChaosCluster(t *testing.T, seed uint64, m mutation, stats *counters) *chaosCluster {
-	w := &chaosCluster{t: t, seed: seed, mutation: m, stats: stats, net: newChaosNet(seed, stats), dice: newDice(seed, 1),
+	w := &chaosCluster{t: t, seed: seed, mutation: m, stats: stats, net: newChaosNet(seed, stats), random: newRandomSource(seed, 1),
 		start: time.Now(), leaders: map[uint64]int{}, applied: map[uint64][32]byte{},
 		chains: map[uint64][32]byte{}, states: map[uint64][32]byte{}, members: map[uint64][]Member{},
 		placed: map[logPosition][32]byte{}, holders: map[logPosition]map[*boot]int{}, covered: map[uint64]string{}}
 	w.ctx, w.stop = context.WithCancel(context.Background())
 	w.initialSlots = 3
-	switch size := w.dice.intN(6); {
+	switch size := w.random.intN(6); {
 	case m == votesOverASnapshot || size == 0:
 		w.grows = true
 	case size < 3:
@@ -133,7 +135,7 @@ func newChaosCluster(t *testing.T, seed uint64, m mutation, stats *counters) *ch
 	}
 	if m != sound {
 		// Mutated servers can exchange messages in an endless loop. A delay on every message keeps the fake clock moving.
-		w.net.addHazard(&hazard{match: matchAll, slow: 1, delay: 4 * time.Millisecond})
+		w.net.addNetworkFault(&networkFault{match: matchAll, slow: 1, delay: 4 * time.Millisecond})
 	}
 	return w
 }
@@ -309,7 +311,7 @@ func (w *chaosCluster) noteServers() {
 func (w *chaosCluster) shutDown() {
 	w.stop()
 	w.net.mu.Lock()
-	w.net.hazards = nil
+	w.net.activeFaults = nil
 	w.net.mu.Unlock()
 	for _, b := range w.liveBoots() {
 		b.dead.Store(true)

@@ -78,8 +78,8 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 	})
 }
 
-// scripted is a follower whose leader is played by the test.
-type scripted struct {
+// scriptedFollower is a follower whose leader is played by the test.
+type scriptedFollower struct {
 	*testNode
 	t        *testing.T
 	leaderID ServerID
@@ -102,10 +102,10 @@ func (d scriptedDialer) Dial(ctx context.Context, _ ServerID, _ string) (net.Con
 
 // startScripted starts a follower of a scripted leader of term 5, with the entries
 // "one" at index 2 and "two" at index 3 applied.
-func startScripted(t *testing.T) *scripted { return startScriptedWithLog(t, testLogger()) }
+func startScripted(t *testing.T) *scriptedFollower { return startScriptedWithLog(t, testLogger()) }
 
-func startScriptedWithLog(t *testing.T, log *slog.Logger) *scripted {
-	s := &scripted{t: t, leaderID: ServerID{7}, conns: make(chan net.Conn, 16),
+func startScriptedWithLog(t *testing.T, log *slog.Logger) *scriptedFollower {
+	s := &scriptedFollower{t: t, leaderID: ServerID{7}, conns: make(chan net.Conn, 16),
 		testNode: &testNode{id: ServerID{8}, addr: "victim:1", machine: &listMachine{}, archive: &memArchive{}, key: testKey(t)}}
 	patient := Timeouts{Heartbeat: time.Hour, Election: time.Hour, Lease: time.Hour}
 	var err error
@@ -125,7 +125,7 @@ func startScriptedWithLog(t *testing.T, log *slog.Logger) *scripted {
 }
 
 // sendAppend sends entries of term, and what is committed.
-func (s *scripted) sendAppend(term, commit uint64, list ...wireEntry) {
+func (s *scriptedFollower) sendAppend(term, commit uint64, list ...wireEntry) {
 	s.t.Helper()
 	w := wireAppend{Header: makeHeader(s.leaderID, "boss:1"), Term: term, PrevIndex: s.last, Commit: commit, Entries: list}
 	if s.last > 0 {
@@ -143,7 +143,7 @@ func (s *scripted) sendAppend(term, commit uint64, list ...wireEntry) {
 }
 
 // answerNext waits for a frame of type want on any of the follower's connections, including idle ones, and answers it.
-func (s *scripted) answerNext(want frameType, ft frameType, v any) {
+func (s *scriptedFollower) answerNext(want frameType, ft frameType, v any) {
 	s.t.Helper()
 	frames := make(chan net.Conn)
 	stop := make(chan struct{})

@@ -271,7 +271,7 @@ func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 		}
 		a.interceptProposals(silentLeader{a.Store})
 		net.dropRequests(func(from, _ ServerID, _ []byte) bool { return from == a.id })
-		submits := map[*testNode]<-chan submitted{}
+		submits := map[*testNode]<-chan submitResult{}
 		for _, n := range nodes[1:] {
 			submits[n] = startSubmit(t.Context(), n, "once")
 			expectUnanswered(t, submits[n], "only the leader has it")
@@ -342,7 +342,7 @@ func TestProposalsSurviveBriefLossOfLeader(t *testing.T) {
 		second := startSubmit(t.Context(), b, "second")
 		eventually(t, "both are with the leader", func() bool { return slices.Contains(a.machine.appliedEntries(), "second") })
 		close(gate)
-		for _, done := range []<-chan submitted{first, second} {
+		for _, done := range []<-chan submitResult{first, second} {
 			if got := <-done; got.err != nil {
 				t.Error(got.err)
 			}

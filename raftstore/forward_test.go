@@ -11,24 +11,24 @@ import (
 	"time"
 )
 
-// submitted is the result of a Submit.
-type submitted struct {
+// submitResult is the result of a Submit.
+type submitResult struct {
 	index  uint64
 	result any
 	err    error
 }
 
 // startSubmit runs Submit in the background, and returns a channel for its result.
-func startSubmit(ctx context.Context, n *testNode, entry string) <-chan submitted {
-	done := make(chan submitted, 1)
+func startSubmit(ctx context.Context, n *testNode, entry string) <-chan submitResult {
+	done := make(chan submitResult, 1)
 	go func() {
 		index, result, err := n.Submit(ctx, []byte(entry))
-		done <- submitted{index, result, err}
+		done <- submitResult{index, result, err}
 	}()
 	return done
 }
 
-func expectUnanswered(t *testing.T, done <-chan submitted, why string) {
+func expectUnanswered(t *testing.T, done <-chan submitResult, why string) {
 	t.Helper()
 	synctest.Wait()
 	select {

@@ -11,23 +11,25 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// forgetful is both a state machine and an archive that keep nothing.
-type forgetful struct{}
+// discardingBackend is both a state machine and an archive that keep nothing.
+type discardingBackend struct{}
 
-func (forgetful) Apply(uint64, []byte) any       { return nil }
-func (forgetful) Snapshot() (io.WriterTo, error) { return bytes.NewReader([]byte("state")), nil }
-func (forgetful) Restore(io.Reader) error        { return nil }
-func (forgetful) Append([]byte) error            { return nil }
-func (forgetful) Sync() error                    { return nil }
-func (forgetful) Cut() error                     { return nil }
-func (forgetful) Drop() error                    { return nil }
-func (forgetful) Close() error                   { return nil }
+func (discardingBackend) Apply(uint64, []byte) any { return nil }
+func (discardingBackend) Snapshot() (io.WriterTo, error) {
+	return bytes.NewReader([]byte("state")), nil
+}
+func (discardingBackend) Restore(io.Reader) error { return nil }
+func (discardingBackend) Append([]byte) error     { return nil }
+func (discardingBackend) Sync() error             { return nil }
+func (discardingBackend) Cut() error              { return nil }
+func (discardingBackend) Drop() error             { return nil }
+func (discardingBackend) Close() error            { return nil }
 
 func TestTheLogIsBoundedInBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const entries, size, most = 3072, 64 << 10, 128 << 20
 		net := newTestNet()
-		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
+		net.machines["a"], net.archives["a"] = discardingBackend{}, discardingBackend{}
 		a := net.startCluster(t, "a")[0]
 		entry := make([]byte, size)
 		for i := range entries {
@@ -51,7 +53,7 @@ func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, perSecond, most = 128 << 10, 16 << 20, 128 << 20
 		net := newTestNet()
-		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
+		net.machines["a"], net.archives["a"] = discardingBackend{}, discardingBackend{}
 		a := net.startCluster(t, "a")[0]
 		entry, peak := make([]byte, size), uint64(0)
 		for range 45 * perSecond / size {
@@ -73,7 +75,7 @@ func TestAFullLogRefusesUntilItIsCut(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
-		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}
+		net.machines["a"], net.archives["a"] = discardingBackend{}, discardingBackend{}
 		a, entry := net.startCluster(t, "a")[0], make([]byte, 128<<10)
 		var err error
 		for n := 0; err == nil && n < 2000; n++ {

@@ -21,7 +21,7 @@ func startStalledLeader(t *testing.T, names ...string) (leader *testNode, releas
 	world.timeouts[names[0]] = Timeouts{Disk: time.Minute}
 	leader = world.startCluster(t, names...)[0]
 	answer := disk.blockSyncs()
-	waits := []<-chan submitted{startSubmit(t.Context(), leader, "waits for the disk")}
+	waits := []<-chan submitResult{startSubmit(t.Context(), leader, "waits for the disk")}
 	synctest.Wait()
 	if len(names) > 1 { // the disk alone keeps the first entry waiting, and raft with the next one
 		waits = append(waits, startSubmit(t.Context(), leader, "waits for raft"))

@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// recovered is what a recovery can make of an archive.
-type recovered struct {
+// recoveredState is what a recovery can make of an archive.
+type recoveredState struct {
 	begin    uint64
 	term     uint64
 	vote     string
@@ -25,13 +25,13 @@ type recovered struct {
 }
 
 // recoverFrom replays sealed records as RecordKind documents them.
-func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recovered {
+func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recoveredState {
 	t.Helper()
 	o, err := NewOpener(n.key, Chain{ClusterID: [32]byte{1}, Epoch: 1, Server: n.id})
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := recovered{log: map[uint64]Record{}}
+	out := recoveredState{log: map[uint64]Record{}}
 	var pending Record
 	var data []byte
 	for i, raw := range sealed {
@@ -71,7 +71,7 @@ func recoverFrom(t *testing.T, n *testNode, sealed [][]byte) recovered {
 }
 
 // applyEntries applies what was recovered.
-func (r recovered) applyEntries(t *testing.T) []string {
+func (r recoveredState) applyEntries(t *testing.T) []string {
 	t.Helper()
 	m := &listMachine{}
 	if r.snapshot > 0 {
@@ -96,19 +96,19 @@ type slowSnapshot struct {
 	gate chan struct{}
 }
 
-type gated struct {
+type gatedSnapshot struct {
 	io.WriterTo
 	gate chan struct{}
 }
 
-func (g gated) WriteTo(w io.Writer) (int64, error) {
+func (g gatedSnapshot) WriteTo(w io.Writer) (int64, error) {
 	<-g.gate
 	return g.WriterTo.WriteTo(w)
 }
 
 func (m *slowSnapshot) Snapshot() (io.WriterTo, error) {
 	w, err := m.listMachine.Snapshot()
-	return gated{w, m.gate}, err
+	return gatedSnapshot{w, m.gate}, err
 }
 
 // A trimmed archive suffices for a recovery. That includes entries that went into the dropped part while the snapshot was being

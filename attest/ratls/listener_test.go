@@ -145,9 +145,9 @@ func TestListenerClose(t *testing.T) {
 	})
 }
 
-type temporary struct{ error }
+type temporaryError struct{ error }
 
-func (temporary) Temporary() bool { return true }
+func (temporaryError) Temporary() bool { return true }
 
 // The listener retries after temporary errors, such as a shortage of file descriptors. Accept returns a permanent error.
 func TestListenerAcceptErrors(t *testing.T) {
@@ -156,8 +156,8 @@ func TestListenerAcceptErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		inner := newPipes()
 		l := NewListener(inner, serverConfig(b, "node"))
-		inner.errs <- temporary{errors.New("too many open files")}
-		inner.errs <- temporary{errors.New("too many open files")}
+		inner.errs <- temporaryError{errors.New("too many open files")}
+		inner.errs <- temporaryError{errors.New("too many open files")}
 		broken := errors.New("broken")
 		inner.errs <- broken
 		if _, err := l.Accept(); !errors.Is(err, broken) {

@@ -255,17 +255,17 @@ func TestSyncWaitsForTheTransactionThatHasItsChanges(t *testing.T) {
 	})
 }
 
-// undecided is a file system whose ledger does not know how its last transaction has ended.
-type undecided struct {
+// unknownOutcomeFixture is a file system whose ledger does not know how its last transaction has ended.
+type unknownOutcomeFixture struct {
 	ledger, own *persist.Map
 	with        files.Options
 }
 
 // leaveUndecided writes a map entry and a file in a transaction whose outcome is unknown. Then it reopens the file system, as
 // the error advises.
-func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
+func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *unknownOutcomeFixture {
 	t.Helper()
-	u := &undecided{own: newMap(t), with: noAutoCommit}
+	u := &unknownOutcomeFixture{own: newMap(t), with: noAutoCommit}
 	var err error
 	u.ledger, err = persist.Create(t.Context(), o)
 	mustSucceed(t, err)
@@ -288,7 +288,7 @@ func leaveUndecided(t *testing.T, o persist.Options, spoil func()) *undecided {
 	return u
 }
 
-func (u *undecided) wantBothOrNone(t *testing.T) {
+func (u *unknownOutcomeFixture) wantBothOrNone(t *testing.T) {
 	t.Helper()
 	var taken bool
 	mustSucceed(t, u.ledger.Update(t.Context(), func(tx *persist.Tx) (err error) {

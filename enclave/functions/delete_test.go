@@ -233,7 +233,7 @@ func TestKeptDeletionSparesALaterProject(t *testing.T) {
 		var orders, keep int
 		var kept []byte
 		c := w.client("p", "v1")
-		c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
+		c.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 			if r.URL.Path == "/v1/orders" {
 				if orders++; orders == keep {
 					kept, _ = io.ReadAll(r.Body)

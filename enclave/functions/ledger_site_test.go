@@ -173,14 +173,14 @@ func (s *ledgerSite) listMachines() []*machine {
 }
 
 // newClient returns a client of the named project. It never retries a call.
-func (s *ledgerSite) newClient(name string, send tripper) *Client {
+func (s *ledgerSite) newClient(name string, send transportFunc) *Client {
 	id, _ := ProjectIDOf(s.owner.Public().(ed25519.PublicKey), name)
 	target := Target{RuntimeKey: s.listMachines()[0].host.PublicKey(), Runtime: testRuntime, Project: id, Code: HashCode([]byte("ledger"))}
 	return &Client{Endpoint: "http://site", HTTP: &http.Client{Transport: send}, Target: target, Once: true}
 }
 
 // newBalancer sends each request to the next machine that is not dead.
-func (s *ledgerSite) newBalancer() tripper {
+func (s *ledgerSite) newBalancer() transportFunc {
 	var sent atomic.Int64
 	return func(r *http.Request) (*http.Response, error) {
 		for all := s.listMachines(); ; {

@@ -311,7 +311,7 @@ func TestOrderThatAnotherProcessHasRefused(t *testing.T) {
 		var first *http.Request
 		owner := s.balancedClient("p", "v1")
 		found := must(owner.Copy(t.Context(), s.owner, "p")) // so that the next POST is the deletion
-		owner.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
+		owner.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 			if first != nil || r.Method != http.MethodPost {
 				return s.RoundTrip(r)
 			}

@@ -14,10 +14,10 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// tripper adapts a function to http.RoundTripper. Tests use it to play the untrusted host.
-type tripper func(*http.Request) (*http.Response, error)
+// transportFunc adapts a function to http.RoundTripper. Tests use it to play the untrusted host.
+type transportFunc func(*http.Request) (*http.Response, error)
 
-func (t tripper) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
+func (t transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return t(r) }
 
 // TestOutcomes: callers can tell a refusal, a busy service and an unknown outcome apart, whatever a host shows them.
 func TestOutcomes(t *testing.T) {
@@ -25,7 +25,7 @@ func TestOutcomes(t *testing.T) {
 	w := newLocalTestHost(t)
 	w.deploy("p", "v1", 1)
 	honest := handlerTransport{w.host.Handler()}
-	busy := func(method string) tripper {
+	busy := func(method string) transportFunc {
 		return func(r *http.Request) (*http.Response, error) {
 			if r.Method != method {
 				return honest.RoundTrip(r)
@@ -71,7 +71,7 @@ func TestOutcomes(t *testing.T) {
 }
 
 // forgeReplies delivers each POST, and replaces its reply with one that does not decrypt.
-func forgeReplies(host http.RoundTripper) tripper {
+func forgeReplies(host http.RoundTripper) transportFunc {
 	return func(r *http.Request) (*http.Response, error) {
 		resp, err := host.RoundTrip(r)
 		if err == nil && r.Method == http.MethodPost {
@@ -82,7 +82,7 @@ func forgeReplies(host http.RoundTripper) tripper {
 }
 
 // deliverTwice delivers each POST twice, and returns the second response.
-func deliverTwice(host http.RoundTripper) tripper {
+func deliverTwice(host http.RoundTripper) transportFunc {
 	return func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodPost {
 			again := r.Clone(r.Context())
@@ -152,7 +152,7 @@ func TestRefusedForGood(t *testing.T) {
 }
 
 // replayAfterRestart returns a transport that delivers the first POST, calls wait, restarts the runtime, and delivers that POST again.
-func replayAfterRestart(t *testing.T, w *testHost, wait func()) tripper {
+func replayAfterRestart(t *testing.T, w *testHost, wait func()) transportFunc {
 	done := false
 	return func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodPost && !done {
@@ -230,7 +230,7 @@ func TestFailureOfARepetitionIsUnknown(t *testing.T) {
 		w.deploy("p", "v1", 1)
 		c := w.client("p", "v1")
 		host, posted := replayAfterRestart(t, w, func() {}), false
-		c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
+		c.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 			if posted {
 				return nil, errUnavailable
 			}

@@ -34,7 +34,7 @@ func TestOutcomesAreTrue(t *testing.T) {
 		}, replaced},
 	}
 	// saysBusy delivers each request, but answers those of one HTTP method with an unencrypted "busy".
-	saysBusy := func(method string, host http.RoundTripper) tripper {
+	saysBusy := func(method string, host http.RoundTripper) transportFunc {
 		return func(r *http.Request) (*http.Response, error) {
 			resp, err := host.RoundTrip(r)
 			if err != nil || r.Method != method {
@@ -95,7 +95,7 @@ func TestOutcomeOfAResult(t *testing.T) {
 			t.Errorf("a call in a deleted project: %s, %v, want OutcomeUnknown", OutcomeOf(err), err)
 		}
 		away := w.client("p", "v1")
-		away.HTTP = &http.Client{Transport: tripper(func(*http.Request) (*http.Response, error) { return nil, errors.New("no route") })}
+		away.HTTP = &http.Client{Transport: transportFunc(func(*http.Request) (*http.Response, error) { return nil, errors.New("no route") })}
 		if _, err := away.Result(t.Context(), done); OutcomeOf(err) != OutcomeUnknown {
 			t.Errorf("without a host: %s, %v, want OutcomeUnknown", OutcomeOf(err), err)
 		}

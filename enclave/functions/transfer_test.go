@@ -66,7 +66,7 @@ func betweenSites(t *testing.T, test func(*testing.T, *twoSites)) {
 func (s *twoSites) inspectMove() (*client.Move, error) {
 	at := func(r *rotatingSite) *client.Client {
 		c := r.client("p", "v1")
-		c.HTTP = &http.Client{Transport: tripper(func(req *http.Request) (*http.Response, error) {
+		c.HTTP = &http.Client{Transport: transportFunc(func(req *http.Request) (*http.Response, error) {
 			if s.network == nil || req.Method == http.MethodGet {
 				return r.RoundTrip(req)
 			}

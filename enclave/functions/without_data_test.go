@@ -260,7 +260,7 @@ func TestWithheldDeploymentGetsNoKeyLater(t *testing.T) {
 	w := newLocalTestHost(t, withRegisters)
 	var held *http.Request
 	c := w.client("p", "with a hole")
-	c.HTTP = &http.Client{Transport: tripper(func(r *http.Request) (*http.Response, error) {
+	c.HTTP = &http.Client{Transport: transportFunc(func(r *http.Request) (*http.Response, error) {
 		if r.Method != http.MethodPost {
 			return handlerTransport{w.host.Handler()}.RoundTrip(r)
 		}

@@ -18,7 +18,7 @@ import (
 // dyingHost is the table connection of a host that dies after a number of operations. All later ones fail.
 type dyingHost struct {
 	*persisttest.Table
-	*counted
+	*swapCounter
 	left *atomic.Int64
 	late bool // the operation during which the host dies takes effect
 }

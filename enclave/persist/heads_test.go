@@ -17,14 +17,14 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// counted is a register that counts its swaps.
-type counted struct {
+// swapCounter is a register that counts its swaps.
+type swapCounter struct {
 	persisttest.Register
 	swaps atomic.Int64
 	takes time.Duration // the duration of a swap
 }
 
-func (c *counted) Swap(ctx context.Context, version uint64, digest [32]byte) error {
+func (c *swapCounter) Swap(ctx context.Context, version uint64, digest [32]byte) error {
 	c.swaps.Add(1)
 	time.Sleep(c.takes)
 	return c.Register.Swap(ctx, version, digest)
@@ -35,7 +35,7 @@ func (c *counted) Swap(ctx context.Context, version uint64, digest [32]byte) err
 type headsFixture struct {
 	t             *testing.T
 	table         persist.Table
-	headsRegister *counted // of the store with the heads
+	headsRegister *swapCounter // of the store with the heads
 	own           map[string]*persisttest.Register
 	mu            sync.Mutex
 	mayMigrate    atomic.Bool
@@ -44,7 +44,7 @@ type headsFixture struct {
 }
 
 func newHeadsFixture(t *testing.T, table persist.Table) *headsFixture {
-	g := &headsFixture{t: t, table: table, headsRegister: new(counted), own: map[string]*persisttest.Register{}}
+	g := &headsFixture{t: t, table: table, headsRegister: new(swapCounter), own: map[string]*persisttest.Register{}}
 	g.mayMigrate.Store(true)
 	mustCreate(t, g.storeOptions("heads", g.headsRegister)).Close()
 	return g

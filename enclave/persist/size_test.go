@@ -8,14 +8,14 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// unclosable are files that fail to close.
-type unclosable struct{ persist.Files }
+// unclosableFiles are files that fail to close.
+type unclosableFiles struct{ persist.Files }
 
 type unclosableFile struct{ persist.File }
 
 func (unclosableFile) Close() error { return persisttest.ErrInjected }
 
-func (u unclosable) Open(name string) (persist.File, error) {
+func (u unclosableFiles) Open(name string) (persist.File, error) {
 	f, err := u.Files.Open(name)
 	if err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func TestSizeAndBytes(t *testing.T) {
 		if n, found, err := persist.Size(some, "s"); n != int64(len(c.data)) || found != c.found || err != nil {
 			t.Errorf("%s of %d bytes: %d, %v, %v", c.name, len(c.data), n, found, err)
 		}
-		if n, found, err := persist.Size(unclosable{some}, "s"); n != 0 || found || !errors.Is(err, persisttest.ErrInjected) {
+		if n, found, err := persist.Size(unclosableFiles{some}, "s"); n != 0 || found || !errors.Is(err, persisttest.ErrInjected) {
 			t.Errorf("%s, which does not close: %d, %v, %v", c.name, n, found, err)
 		}
 	}

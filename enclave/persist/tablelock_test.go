@@ -173,7 +173,7 @@ func TestBusyHostsShareTheHeads(t *testing.T) {
 func TestBusyGroupsLetOtherHostsCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		o := tableOptions(t, new(queueTable), &counted{takes: 4 * time.Millisecond})
+		o := tableOptions(t, new(queueTable), &swapCounter{takes: 4 * time.Millisecond})
 		busy, other := mustCreate(t, o), mustOpen(t, o)
 		commits, stop := keepWriting(t, 4, busy)
 		time.Sleep(30 * time.Millisecond)
@@ -193,7 +193,7 @@ func TestLingeringGroupsStillYield(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		table := new(queueTable)
-		busy := mustCreate(t, tableOptions(t, table, &counted{takes: 4 * time.Millisecond}))
+		busy := mustCreate(t, tableOptions(t, table, &swapCounter{takes: 4 * time.Millisecond}))
 		_, stop := keepWriting(t, 4, busy)
 		defer stop()
 		asked := table.asked.Load()

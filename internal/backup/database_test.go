@@ -165,7 +165,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 	if err := checkBackup(writeTempFile(t, "b", fitting)); !errors.Is(err, ErrSignature) {
 		t.Errorf("mixed, with a list that fits: %v", err)
 	}
-	if err := tuesday.Fill(t.Context(), broken{}, "b"); !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, ErrDamaged) {
+	if err := tuesday.Fill(t.Context(), brokenDatabase{}, "b"); !errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, ErrDamaged) {
 		t.Errorf("a database that goes away: %v", err)
 	}
 	if err := tuesday.Restore(t.Context(), t.TempDir()); err == nil {
@@ -201,10 +201,10 @@ func TestListOfEmptyEntries(t *testing.T) {
 	}
 }
 
-// broken is a database whose connection ends.
-type broken struct{}
+// brokenDatabase is a database whose connection ends.
+type brokenDatabase struct{}
 
-func (broken) Fill(_ context.Context, _ func(string) bool, read func(func([]persist.StoreCommit) error) error) error {
+func (brokenDatabase) Fill(_ context.Context, _ func(string) bool, read func(func([]persist.StoreCommit) error) error) error {
 	return read(func([]persist.StoreCommit) error { return io.ErrUnexpectedEOF })
 }
 

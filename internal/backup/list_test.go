@@ -103,13 +103,13 @@ func TestStreamManifest(t *testing.T) {
 	}
 }
 
-// sparse is a file that begins with a gap.
-type sparse struct {
+// sparseFile is a file that begins with a gap.
+type sparseFile struct {
 	gap  int64
 	rest []byte
 }
 
-func (s sparse) ReadAt(p []byte, at int64) (int, error) {
+func (s sparseFile) ReadAt(p []byte, at int64) (int, error) {
 	zeros := min(max(s.gap-at, 0), int64(len(p)))
 	clear(p[:zeros])
 	n, err := bytes.NewReader(s.rest).ReadAt(p[zeros:], max(at-s.gap, 0))
@@ -129,7 +129,7 @@ func TestMembersBeyondFourGiB(t *testing.T) {
 	if _, err := io.WriteString(to, "content"); errors.Join(err, w.Close()) != nil {
 		t.Fatalf("writing or closing the ZIP file failed (write error: %v)", err)
 	}
-	file, got := io.NewSectionReader(sparse{gap, out.Bytes()}, 0, gap+int64(out.Len())), ""
+	file, got := io.NewSectionReader(sparseFile{gap, out.Bytes()}, 0, gap+int64(out.Len())), ""
 	err = eachMember(file, func(name string, m member) error {
 		r, err := m.open(file)
 		if err != nil {

@@ -67,8 +67,8 @@ func TestOrdersAreTheOperators(t *testing.T) {
 	}
 }
 
-// tapped is an endpoint for orders, behind a network that records its requests.
-type tapped struct {
+// recordedEndpoint is an endpoint for orders, behind a network that records its requests.
+type recordedEndpoint struct {
 	dir      string
 	orders   http.Handler
 	followed atomic.Int64
@@ -79,8 +79,8 @@ type tapped struct {
 
 const tappedPath = "/work"
 
-func newTapped(t *testing.T) *tapped {
-	n, server := &tapped{dir: t.TempDir()}, httptest.NewUnstartedServer(nil)
+func newTapped(t *testing.T) *recordedEndpoint {
+	n, server := &recordedEndpoint{dir: t.TempDir()}, httptest.NewUnstartedServer(nil)
 	door, err := NewDoor(n.dir, server.Listener.Addr(), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -107,13 +107,13 @@ func newTapped(t *testing.T) *tapped {
 	return n
 }
 
-func (n *tapped) giveOrder(t *testing.T) (lines int, err error) {
+func (n *recordedEndpoint) giveOrder(t *testing.T) (lines int, err error) {
 	err = Give(t.Context(), n.dir, "", tappedPath, new("the password"), func(int) { lines++ })
 	return lines, err
 }
 
 // deliverOrder passes a recorded or forged order to the endpoint.
-func (n *tapped) deliverOrder(order []byte) *httptest.ResponseRecorder {
+func (n *recordedEndpoint) deliverOrder(order []byte) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	n.orders.ServeHTTP(w, httptest.NewRequest(http.MethodPost, tappedPath, bytes.NewReader(order)))
 	return w

@@ -94,13 +94,13 @@ func TestHead(t *testing.T) {
 	}
 }
 
-// thrifty fails the test if a read buffer exceeds both initialReadSize and the bytes received so far.
-type thrifty struct {
+// bufferCheckingReader fails the test if a read buffer exceeds both initialReadSize and the bytes received so far.
+type bufferCheckingReader struct {
 	t    *testing.T
 	came int
 }
 
-func (r *thrifty) Read(p []byte) (int, error) {
+func (r *bufferCheckingReader) Read(p []byte) (int, error) {
 	if len(p) > max(r.came, initialReadSize) {
 		r.t.Errorf("%d bytes were taken after %d had come", len(p), r.came)
 	}
@@ -113,7 +113,7 @@ func (r *thrifty) Read(p []byte) (int, error) {
 
 func TestClaimedLengthsCostNothing(t *testing.T) {
 	t.Parallel()
-	if b, err := ReadN(&thrifty{t: t}, 1<<30); err != io.ErrUnexpectedEOF || b != nil {
+	if b, err := ReadN(&bufferCheckingReader{t: t}, 1<<30); err != io.ErrUnexpectedEOF || b != nil {
 		t.Errorf("ReadN of a truncated gigabyte = %d bytes, %v; want only ErrUnexpectedEOF", len(b), err)
 	}
 }

@@ -227,7 +227,7 @@ func TestOpen(t *testing.T) {
 	}
 }
 
-type opened struct{ enclave.TEE }
+type openedTEE struct{ enclave.TEE }
 
 // Several kinds are tried. The error is about the one that the machine looks most like, or about all of them.
 func TestKindsAreTriedInOrder(t *testing.T) {
@@ -235,7 +235,7 @@ func TestKindsAreTriedInOrder(t *testing.T) {
 	one := func(name string, built bool, fails string) kind {
 		return kind{name: name, title: "machine of type " + name, supported: built, needs: []need{{"guest", "g"}, {"driver", "d"}, {"quote", "q"}}, open: func(*Options) (enclave.TEE, error) {
 			if fails == "" {
-				return opened{}, nil
+				return openedTEE{}, nil
 			}
 			return nil, &tsm.Fault{Need: fails, Remedy: "mend " + name, Err: enclave.ErrUnsupported}
 		}}

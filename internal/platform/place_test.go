@@ -10,9 +10,9 @@ import (
 	"github.com/claviger/claviger/enclave"
 )
 
-type quoting struct{ enclave.TEE }
+type quotingTEE struct{ enclave.TEE }
 
-func (quoting) Quote(_ context.Context, data [64]byte) ([]byte, error) { return data[:], nil }
+func (quotingTEE) Quote(_ context.Context, data [64]byte) ([]byte, error) { return data[:], nil }
 
 // If the collateral source fails or hangs, Evidence still returns the quote.
 func TestEvidenceWithoutCollateral(t *testing.T) {
@@ -24,7 +24,7 @@ func TestEvidenceWithoutCollateral(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := Place{TEE: quoting{}, Collateral: source}
+				p := Place{TEE: quotingTEE{}, Collateral: source}
 				e, err := p.Evidence(t.Context(), [64]byte{1})
 				if err != nil || len(e.Quote) != 64 || len(e.Collateral) != 0 {
 					t.Errorf("Evidence = %+v, %v; want a quote without collateral", e, err)

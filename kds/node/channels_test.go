@@ -58,13 +58,13 @@ func peersOf(cs *raftChannels) int {
 	return len(cs.open)
 }
 
-// quoting counts the quotes of an enclave.
-type quoting struct {
+// quoteCountingTEE counts the quotes of an enclave.
+type quoteCountingTEE struct {
 	enclave.TEE
 	quotes atomic.Int64
 }
 
-func (q *quoting) Quote(ctx context.Context, reportData [64]byte) ([]byte, error) {
+func (q *quoteCountingTEE) Quote(ctx context.Context, reportData [64]byte) ([]byte, error) {
 	q.quotes.Add(1)
 	return q.TEE.Quote(ctx, reportData)
 }
@@ -82,7 +82,7 @@ func TestMembersAreAttestedAgain(t *testing.T) {
 		}
 	}
 	s.startNodes("a")
-	b := &quoting{TEE: s.launchEnclave("machine-b", nodeImage)}
+	b := &quoteCountingTEE{TEE: s.launchEnclave("machine-b", nodeImage)}
 	s.awaitReady(s.runNewNode(s.nodeConfig("b", b)))
 	quotes, before := b.quotes.Load(), shown.Load()
 	waitUntil(t, "they have attested twelve times more", func() bool { return shown.Load() >= before+12 })

@@ -162,23 +162,23 @@ func TestArchiveToNewEpoch(t *testing.T) {
 	}
 }
 
-// undropped is an archive whose beginning is still there, as it is until a snapshot is durable.
-type undropped struct{ *file.Archive }
+// untrimmedArchive is an archive whose beginning is still there, as it is until a snapshot is durable.
+type untrimmedArchive struct{ *file.Archive }
 
-func (undropped) Drop() error { return nil }
+func (untrimmedArchive) Drop() error { return nil }
 
-// gated is a machine whose snapshots are written when the gate opens.
-type gated struct {
+// gatedMachine is a machine whose snapshots are written when the gate opens.
+type gatedMachine struct {
 	raftstoretest.List
 	begun, gate chan struct{}
 }
 
 type gatedState struct {
 	io.WriterTo
-	m *gated
+	m *gatedMachine
 }
 
-func (m *gated) Snapshot() (io.WriterTo, error) {
+func (m *gatedMachine) Snapshot() (io.WriterTo, error) {
 	w, err := m.List.Snapshot()
 	return gatedState{w, m}, err
 }
@@ -193,13 +193,13 @@ func (s gatedState) WriteTo(w io.Writer) (int64, error) {
 // is lost.
 func TestCheckpointThatIsCutLosesNothing(t *testing.T) {
 	t.Parallel()
-	w, id, m := newWorld(t), raftstore.ServerID{1}, &gated{begun: make(chan struct{}), gate: make(chan struct{})}
+	w, id, m := newWorld(t), raftstore.ServerID{1}, &gatedMachine{begun: make(chan struct{}), gate: make(chan struct{})}
 	archive, err := file.Create(w.root, id)
 	if err != nil {
 		t.Fatal(err)
 	}
 	store := w.Open(t, raftstore.Config{ID: id, Address: "host:1", ClusterID: clusterID, Epoch: 1, Machine: m,
-		Archive: undropped{archive}, ArchiveKey: w.key, Compaction: raftstore.Compaction{Threshold: 1 << 40, Trailing: 10, Interval: time.Hour}})
+		Archive: untrimmedArchive{archive}, ArchiveKey: w.key, Compaction: raftstore.Compaction{Threshold: 1 << 40, Trailing: 10, Interval: time.Hour}})
 	raftstoretest.Genesis(t, store)
 	commit := func(entry string) {
 		raftstoretest.Eventually(t, entry, func() bool { _, ok := raftstoretest.Propose(t, []*raftstore.Store{store}, entry); return ok })

@@ -400,7 +400,7 @@ func TestTornFiles(t *testing.T) {
 // A machine that stops by itself, or panics, ends the replay.
 func TestReplayOfAHaltedMachine(t *testing.T) {
 	t.Parallel()
-	for name, m := range map[string]raftstore.Machine{"says true": &halter{}, "says why": &erring{}, "panics": &raftstoretest.List{}} {
+	for name, m := range map[string]raftstore.Machine{"says true": &haltingMachine{}, "says why": &failingMachine{}, "panics": &raftstoretest.List{}} {
 		w := newWorld(t)
 		n := w.bootstrapCluster(1)[0]
 		w.mustPropose([]*node{n}, "fine")
@@ -412,26 +412,26 @@ func TestReplayOfAHaltedMachine(t *testing.T) {
 	}
 }
 
-type halter struct {
+type haltingMachine struct {
 	raftstoretest.List
 	halted bool
 }
 
-func (m *halter) Apply(i uint64, e []byte) any { m.halted = string(e) == "panic"; return nil }
-func (m *halter) Halted() bool                 { return m.halted }
+func (m *haltingMachine) Apply(i uint64, e []byte) any { m.halted = string(e) == "panic"; return nil }
+func (m *haltingMachine) Halted() bool                 { return m.halted }
 
-type erring struct {
+type failingMachine struct {
 	raftstoretest.List
 	err error
 }
 
-func (m *erring) Apply(i uint64, e []byte) any {
+func (m *failingMachine) Apply(i uint64, e []byte) any {
 	if string(e) == "panic" {
 		m.err = errors.New("stop")
 	}
 	return nil
 }
-func (m *erring) Halted() error { return m.err }
+func (m *failingMachine) Halted() error { return m.err }
 
 // FuzzInspect lets the host choose: records of two archives in any order, cut
 // and changed. What comes out is a prefix of what the server did.

@@ -21,7 +21,7 @@ import (
 
 // provingCourier is a courier that also carries evidence.
 type provingCourier struct {
-	courier
+	flakyTransport
 	source *attested.Source
 }
 
@@ -45,7 +45,7 @@ func TestDayWithAnEnclaveOnAWS(t *testing.T) {
 		}}))
 		defer box.Close()
 		u := &user{Client: mustGet[*client.Client](t)(client.New(client.Config{
-			Host: &provingCourier{courier{box: box}, w.newSource(w.launchEnclave(w.image), id)}, Sender: ada, Save: func([]byte) error { return nil },
+			Host: &provingCourier{flakyTransport{box: box}, w.newSource(w.launchEnclave(w.image), id)}, Sender: ada, Save: func([]byte) error { return nil },
 			Verifier:   mustGet[*attest.Verifier](t)(attest.NewVerifier(attest.Config{Root: w.sim.Root()})),
 			Constraint: mustGet[policy.Constraint](t)(policy.ParseConstraint(w.image.Constraint())),
 		}))}

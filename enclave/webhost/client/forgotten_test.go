@@ -19,7 +19,7 @@ import (
 
 // smallApp is an app that remembers only a few senders. Its host sets its clock, and can roll back its files.
 type smallApp struct {
-	*courier
+	*flakyTransport
 	t       *testing.T
 	cfg     mailbox.Config
 	options persist.Options
@@ -29,7 +29,7 @@ type smallApp struct {
 func newSmallApp(t *testing.T) *smallApp {
 	t.Helper()
 	key := mustGet[secret.Key](t)(secret.Random(32))
-	s := &smallApp{t: t, courier: &courier{}, options: persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: key, NoFreshnessUnsafe: true}}
+	s := &smallApp{t: t, flakyTransport: &flakyTransport{}, options: persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: key, NoFreshnessUnsafe: true}}
 	s.cfg = mailbox.Config{
 		Identity: mustGet[*mail.Identity](t)(mail.NewIdentity(key)), Limits: mailbox.Limits{Remembered: 4},
 		Clock: func() time.Time { return time.Now().Add(s.ahead) },

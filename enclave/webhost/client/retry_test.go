@@ -20,15 +20,15 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// courier is an in-process transport whose first attempts can fail, before or after the message arrives.
-type courier struct {
+// flakyTransport is an in-process transport whose first attempts can fail, before or after the message arrives.
+type flakyTransport struct {
 	box    *mailbox.Box
 	fail   []error // one for each attempt; nil works
 	arrive bool    // a failing attempt still delivers the message
 	tries  int
 }
 
-func (c *courier) carryMessage(ctx context.Context, run func(context.Context, io.Reader, io.Writer) error, letter io.Reader) (io.ReadCloser, error) {
+func (c *flakyTransport) carryMessage(ctx context.Context, run func(context.Context, io.Reader, io.Writer) error, letter io.Reader) (io.ReadCloser, error) {
 	var err error
 	if c.tries++; c.tries <= len(c.fail) {
 		err = c.fail[c.tries-1]
@@ -45,15 +45,15 @@ func (c *courier) carryMessage(ctx context.Context, run func(context.Context, io
 	return in, nil
 }
 
-func (c *courier) Attestation(context.Context, []byte) ([]byte, error) {
+func (c *flakyTransport) Attestation(context.Context, []byte) ([]byte, error) {
 	return nil, errors.New("none")
 }
 
-func (c *courier) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+func (c *flakyTransport) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
 	return c.carryMessage(ctx, c.box.Deliver, letter)
 }
 
-func (c *courier) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
+func (c *flakyTransport) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
 	return c.carryMessage(ctx, c.box.Poll, letter)
 }
 
@@ -82,7 +82,7 @@ func TestTemporaryFailuresAreRetried(t *testing.T) {
 					Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true,
 				}))
 				handled := 0
-				c := &courier{fail: tc.fail, arrive: tc.arrive, box: mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{
+				c := &flakyTransport{fail: tc.fail, arrive: tc.arrive, box: mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{
 					Identity: id, Store: store, Topics: map[string]mailbox.Topic{"t": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error {
 						handled++
 						return nil
@@ -129,7 +129,7 @@ func TestLongSilence(t *testing.T) {
 		cfg := mailbox.Config{Identity: id, Store: mustGet[*persist.Map](t)(persist.Create(t.Context(), options)), Limits: mailbox.Limits{Remembered: 4}, Topics: map[string]mailbox.Topic{
 			"echo": {Handle: func(_ context.Context, tx *mailbox.Tx, l *mailbox.Letter) error { return tx.Answer(l, l.Body) }},
 		}}
-		c := &courier{box: mustGet[*mailbox.Box](t)(mailbox.New(cfg))}
+		c := &flakyTransport{box: mustGet[*mailbox.Box](t)(mailbox.New(cfg))}
 		ada := mustGet[*mail.Sender](t)(mail.NewRandomSender())
 		var state []byte
 		user := func(sender *mail.Sender, save *[]byte) *client.Client {
@@ -181,7 +181,7 @@ func TestLongSilence(t *testing.T) {
 
 // recordingHost is a host that keeps the last message.
 type recordingHost struct {
-	*courier
+	*flakyTransport
 	letter []byte
 }
 
@@ -189,7 +189,7 @@ func (k *recordingHost) Deliver(ctx context.Context, letter io.Reader) (_ io.Rea
 	if k.letter, err = io.ReadAll(letter); err != nil {
 		return nil, err
 	}
-	return k.courier.Deliver(ctx, bytes.NewReader(k.letter))
+	return k.flakyTransport.Deliver(ctx, bytes.NewReader(k.letter))
 }
 
 // A full app cannot record that it has refused a new sender's message, so the host can deliver it once there is capacity. The
@@ -203,7 +203,7 @@ func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
 				id := mustGet[*mail.Identity](t)(mail.NewIdentity(mustGet[secret.Key](t)(secret.Random(32))))
 				options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
 				acted := 0
-				host := &recordingHost{courier: &courier{box: mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{
+				host := &recordingHost{flakyTransport: &flakyTransport{box: mustGet[*mailbox.Box](t)(mailbox.New(mailbox.Config{
 					Identity: id, Store: mustGet[*persist.Map](t)(persist.Create(t.Context(), options)), Limits: mailbox.Limits{Remembered: 1},
 					Topics: map[string]mailbox.Topic{"orders": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { acted++; return nil }}},
 				}))}}
@@ -221,7 +221,7 @@ func TestHostKeepsALetterUntilThereIsRoom(t *testing.T) {
 				kept := host.letter
 				time.Sleep(24 * time.Hour) // the first sender can now be evicted
 				deliver := func() {
-					answer, err := host.courier.Deliver(t.Context(), bytes.NewReader(kept))
+					answer, err := host.flakyTransport.Deliver(t.Context(), bytes.NewReader(kept))
 					if err == nil {
 						_, err = io.Copy(io.Discard, answer)
 					}

@@ -33,7 +33,7 @@ func newShop(t *testing.T) *shop {
 	options := persist.Options{Files: persisttest.NewFiles(), Name: "a", Key: mustGet[secret.Key](t)(secret.Random(32)), NoFreshnessUnsafe: true}
 	s.cfg = mailbox.Config{Identity: id, Store: mustGet[*persist.Map](t)(persist.Create(t.Context(), options)),
 		Topics: map[string]mailbox.Topic{"orders": {Handle: func(context.Context, *mailbox.Tx, *mailbox.Letter) error { s.acted++; return nil }}}}
-	s.host = &recordingHost{courier: &courier{}}
+	s.host = &recordingHost{flakyTransport: &flakyTransport{}}
 	s.startApp(func(*mailbox.Config) {})
 	s.ada = mustGet[*client.Client](t)(client.New(client.Config{Host: s.host, Recipient: id.Recipient(), Clock: func() time.Time { return time.Now().Add(s.clockSkew) }}))
 	return s
@@ -117,7 +117,7 @@ func (h doubleDeliveryHost) Deliver(ctx context.Context, letter io.Reader) (io.R
 	}
 	h.shop.deliverDirectly(raw)
 	h.shop.startApp(h.refusing)
-	return h.courier.Deliver(ctx, bytes.NewReader(raw))
+	return h.flakyTransport.Deliver(ctx, bytes.NewReader(raw))
 }
 
 // If the host shows a refusal of a message that was already applied, the client still reports success.

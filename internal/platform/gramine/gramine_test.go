@@ -46,18 +46,18 @@ func TestQuoteOfAnotherEnclave(t *testing.T) {
 	}
 }
 
-// failing is a host without aesmd.
-type failing struct{ enclave.TEE }
+// failingTEE is a host without aesmd.
+type failingTEE struct{ enclave.TEE }
 
-func (failing) Quote(context.Context, [64]byte) ([]byte, error) { return nil, fs.ErrPermission }
+func (failingTEE) Quote(context.Context, [64]byte) ([]byte, error) { return nil, fs.ErrPermission }
 
 func TestMissingQuotesAreExplained(t *testing.T) {
 	own := launchImage(t, sim.App("a"))
 	for want, device := range map[string]*graminetest.Device{
 		"with gramine-sgx":       {},
 		"sgx.remote_attestation": {Enclave: own},
-		"aesmd is running":       {Enclave: own, Quoted: failing{}},
-		"other report data":      {Enclave: own, Quoted: replaying{own}},
+		"aesmd is running":       {Enclave: own, Quoted: failingTEE{}},
+		"other report data":      {Enclave: own, Quoted: replayingTEE{own}},
 	} {
 		if _, err := (Enclave{Kernel: device}).Quote(t.Context(), [64]byte{1}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
@@ -78,9 +78,9 @@ func launchImage(t *testing.T, image sim.Image) enclave.TEE {
 	return tee
 }
 
-// replaying is a host that returns an earlier quote.
-type replaying struct{ enclave.TEE }
+// replayingTEE is a host that returns an earlier quote.
+type replayingTEE struct{ enclave.TEE }
 
-func (r replaying) Quote(ctx context.Context, _ [64]byte) ([]byte, error) {
+func (r replayingTEE) Quote(ctx context.Context, _ [64]byte) ([]byte, error) {
 	return r.TEE.Quote(ctx, [64]byte{9})
 }

@@ -57,8 +57,8 @@ func TestBadAgents(t *testing.T) {
 		"oversized":       {enclave.TDX, respondWith(strings.Repeat(" ", maxResponse+1)), "larger than"},
 		"renamed field":   {enclave.SNP, renaming, "unknown format"},
 		"no certificates": {enclave.SNP, podtest.Agent{Guest: amd, NoCertificates: true}, "collateral"},
-		"replayed quote":  {enclave.TDX, podtest.Agent{Guest: replaying{td}}, "other report data"},
-		"replayed report": {enclave.SNP, podtest.Agent{Guest: replaying{amd}}, "other report data"},
+		"replayed quote":  {enclave.TDX, podtest.Agent{Guest: replayingTEE{td}}, "other report data"},
+		"replayed report": {enclave.SNP, podtest.Agent{Guest: replayingTEE{amd}}, "other report data"},
 	} {
 		evidence, err := (&TEE{Hardware: c.kind, Transport: c.agent}).Quote(t.Context(), [64]byte{0xfb, 0xff})
 		if evidence != nil || err == nil || !regexp.MustCompile(c.want).MatchString(err.Error()) {
@@ -147,9 +147,9 @@ func launchImage(t *testing.T, image sim.Image) enclave.TEE {
 	return tee
 }
 
-// replaying is a host that returns an earlier quote.
-type replaying struct{ enclave.TEE }
+// replayingTEE is a host that returns an earlier quote.
+type replayingTEE struct{ enclave.TEE }
 
-func (r replaying) Quote(ctx context.Context, _ [64]byte) ([]byte, error) {
+func (r replayingTEE) Quote(ctx context.Context, _ [64]byte) ([]byte, error) {
 	return r.TEE.Quote(ctx, [64]byte{9})
 }

@@ -16,18 +16,18 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/file"
 )
 
-// pausing is a client's connection that stands still once, in the middle of a write or before a read.
-type pausing struct {
+// pausingConn is a client's connection that stands still once, in the middle of a write or before a read.
+type pausingConn struct {
 	net.Conn
 	write, read *atomic.Int64 // each a time.Duration
 }
 
-func (c pausing) Read(p []byte) (int, error) {
+func (c pausingConn) Read(p []byte) (int, error) {
 	time.Sleep(time.Duration(c.read.Swap(0)))
 	return c.Conn.Read(p)
 }
 
-func (c pausing) Write(p []byte) (int, error) {
+func (c pausingConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p[:1])
 	if err != nil {
 		return n, err
@@ -48,12 +48,12 @@ func (d stallingDisk) Sync() error {
 	return d.Archive.Sync()
 }
 
-// loner is a machine without state, and a dialer without peers.
-type loner struct{ raftstore.Dialer }
+// standaloneStub is a machine without state, and a dialer without peers.
+type standaloneStub struct{ raftstore.Dialer }
 
-func (loner) Apply(uint64, []byte) any       { return nil }
-func (loner) Snapshot() (io.WriterTo, error) { return nil, errors.ErrUnsupported }
-func (loner) Restore(io.Reader) error        { return errors.ErrUnsupported }
+func (standaloneStub) Apply(uint64, []byte) any       { return nil }
+func (standaloneStub) Snapshot() (io.WriterTo, error) { return nil, errors.ErrUnsupported }
+func (standaloneStub) Restore(io.Reader) error        { return errors.ErrUnsupported }
 
 // pauses holds the next delay of the server's disk, and of the client's write and read.
 type pauses struct{ disk, write, read atomic.Int64 }
@@ -70,13 +70,13 @@ func startStoreAndServer(t *testing.T, p *pauses) *raftstore.Store {
 	t.Cleanup(func() { <-served })
 	archive, err := Create(t.Context(), "server", Name{Attempt: 1, Server: id}, Options{Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := l.dial(ctx, address)
-		return pausing{conn, &p.write, &p.read}, err
+		return pausingConn{conn, &p.write, &p.read}, err
 	}})
 	key, keyErr := secret.Random(raftstore.ArchiveKeySize)
 	if err := errors.Join(err, keyErr); err != nil {
 		t.Fatal(err)
 	}
-	s, err := raftstore.Open(raftstore.Config{ID: id, Address: "a", ClusterID: [32]byte{1}, Machine: loner{}, Dialer: loner{}, Archive: archive, ArchiveKey: key})
+	s, err := raftstore.Open(raftstore.Config{ID: id, Address: "a", ClusterID: [32]byte{1}, Machine: standaloneStub{}, Dialer: standaloneStub{}, Archive: archive, ArchiveKey: key})
 	if err != nil {
 		t.Fatal(err)
 	}
