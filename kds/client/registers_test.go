@@ -102,8 +102,8 @@ func TestHowToAccept(t *testing.T) {
 				s.Errorf("HowToAccept = %s\nwant %s", got, want)
 			}
 		}
-		for epochVersion, want := range map[string]string{"az-AZ/09:._": "az-AZ/09:._", "a b": "'a b'", "a*": "'a*'"} {
-			if got := remedy.Word(epochVersion); got != want {
+		for word, want := range map[string]string{"az-AZ/09:._": "az-AZ/09:._", "a b": "'a b'", "a*": "'a*'"} {
+			if got := remedy.Word(word); got != want {
 				s.Errorf("quoted word = %s, want %s", got, want)
 			}
 		}
