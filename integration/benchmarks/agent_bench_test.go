@@ -17,8 +17,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// BenchmarkAgentBesideVault measures the agent beside a genuine Vault, in turns. Both get the same requests over plain HTTP on loopback,
-// with one connection for each client. Vault has its fastest form: one node in memory, a root token and no audit device.
+// BenchmarkAgentBesideVault compares the request rates of the agent and a real Vault, in alternating rounds. Both get the same requests
+// over plain HTTP on loopback, with one connection for each client. Vault has its fastest configuration: one node in memory, a root token
+// and no audit device.
 //
 //	go test ./integration/benchmarks -run - -bench AgentBesideVault -benchtime 3x
 func BenchmarkAgentBesideVault(b *testing.B) {
@@ -49,10 +50,11 @@ func BenchmarkAgentBesideVault(b *testing.B) {
 	}
 }
 
-// vaultAPI is a server of Vault's API.
+// vaultAPI has the address and token of a server that offers Vault's API, which is either Vault or the agent.
 type vaultAPI struct{ address, token string }
 
-// rate returns the requests of a second. The clients share the cores with the server, so they do as little as they can.
+// measureRate returns the requests per second. The clients share the cores with the server, so they write a prepared request directly to
+// their connections.
 func (v vaultAPI) rate(b *testing.B, clients int, request, body string) float64 {
 	raw := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: %s\r\nX-Vault-Token: %s\r\nContent-Length: %d\r\n\r\n%s", request, v.address, v.token, len(body), body)
 	var calls []func() error
@@ -82,7 +84,8 @@ func (v vaultAPI) rate(b *testing.B, clients int, request, body string) float64 
 	return benchtest.CallsPerSecond(b, calls)
 }
 
-// typist returns a user in an empty folder, who has this tree's programs.
+// newShell returns a function that runs shell commands in an empty folder, with claviger in the PATH. A background command runs until the
+// benchmark ends. Any other is retried until it succeeds, and its output is returned.
 func typist(b *testing.B) func(background bool, line string) string {
 	dir := b.TempDir()
 	env := append(os.Environ(), "HOME="+dir, "PATH="+harness.CommandDir(b, "claviger")+":"+os.Getenv("PATH"))
@@ -107,6 +110,7 @@ func typist(b *testing.B) func(background bool, line string) string {
 	}
 }
 
+// startAgentWith starts 'claviger dev' and an agent that serves value as the secret "db".
 func startAgentWith(b *testing.B, value string) vaultAPI {
 	run, port := typist(b), testcluster.ReservePorts(b)
 	run(true, fmt.Sprintf("exec claviger dev --public 127.0.0.1:0 --functions 127.0.0.1:%d >dev.log", port+1))
@@ -122,6 +126,7 @@ printf `+value+` | claviger secret put acme/shop/db --key alice`)
 	return vaultAPI{address, run(false, "cat token")}
 }
 
+// startDevVaultWith starts Vault in dev mode, with value as the secret "db", and with the transit key "cards".
 func startDevVaultWith(b *testing.B, value string) vaultAPI {
 	run, address := typist(b), fmt.Sprint("127.0.0.1:", testcluster.ReservePorts(b)+1)
 	run(true, "exec vault server -dev -dev-root-token-id root -dev-listen-address "+address)

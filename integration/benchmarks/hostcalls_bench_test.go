@@ -26,9 +26,9 @@ const (
 	fsyncEvent   = "syscalls:sys_enter_fdatasync"
 )
 
-// BenchmarkHostCalls counts what can leave an enclave under EGo: system calls, and readings of the clock. It counts them for a key
-// release, and for a new client's handshake with its first release, in the leader, a follower and the Go client. The counts
-// include Go's scheduler and Raft's heartbeats, so they are higher on a busy machine. One time.Now is two readings.
+// BenchmarkHostCalls counts the operations that can cause an enclave exit under EGo: system calls and clock readings. It counts them for a
+// key release, and for a new client's handshake with its first release, in the leader, a follower and the Go client. The counts include
+// Go's scheduler and Raft's heartbeats, so they are higher on a busy machine. One time.Now is two readings.
 //
 // It needs perf, and permission to use tracepoints:
 //
@@ -88,7 +88,7 @@ func buildWithCountableClock(b *testing.B) string {
 	return dir
 }
 
-// pipedProcess answers each line of its input with one line, and ends with its input.
+// pipedProcess is a child process that prints one line for each line of input, and exits when its input is closed.
 type pipedProcess struct {
 	command *exec.Cmd
 	input   io.WriteCloser
@@ -117,14 +117,14 @@ func startPipedProcess(b *testing.B, command *exec.Cmd) *pipedProcess {
 func (p *pipedProcess) exchangeLine(b *testing.B, words ...any) {
 	fmt.Fprintln(p.input, words...)
 	if !p.output.Scan() {
-		b.Fatalf("%s has ended: %s", p.command, p.finish())
+		b.Fatalf("%s exited without a response: %s", p.command, p.finish())
 	}
 }
 
-// finish ends the process, and returns its standard error.
+// closeAndWait ends the process, and returns its standard error.
 func (p *pipedProcess) finish() string {
 	p.input.Close()
-	_ = p.command.Wait() // the callers judge the output
+	_ = p.command.Wait() // the callers check the output instead
 	return p.stderr.String()
 }
 

@@ -24,9 +24,13 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// BenchmarkBesideVault measures keys of Claviger beside a genuine Vault, in turns: three nodes of each, TLS 1.3, one connection for each
-// client, requests to the leader. A data key of Vault's is neither replicated nor proved, a release is both. Who connects anew logs in to
-// Vault and reads a secret, and shows its code to Claviger and gets a key. It needs Vault in the PATH:
+// BenchmarkBesideVault compares Claviger with a real Vault, in alternating rounds. Each has three nodes and uses TLS 1.3. Every client has
+// its own connection to the leader. There are two comparisons:
+//
+//   - "key" compares a key release with a data key from Vault, on open connections. Only the key release is replicated and has a proof.
+//   - "connect" opens a new connection each time. Claviger's client attests and gets a key. Vault's client logs in and reads a secret.
+//
+// It needs Vault in the PATH:
 //
 //	go test ./integration/benchmarks -run - -bench BesideVault -benchtime 5x -v
 func BenchmarkBesideVault(b *testing.B) {
@@ -74,7 +78,7 @@ func BenchmarkBesideVault(b *testing.B) {
 	}
 }
 
-// keyNodes are three nodes of Claviger, and what an app needs to ask their leader.
+// keyNodes has what an app needs to request a key from the leader of a running cluster.
 type keyNodes struct {
 	url     string
 	config  *ratls.Config
@@ -84,7 +88,7 @@ type keyNodes struct {
 func startKeys(b *testing.B) *keyNodes {
 	b.Helper()
 	w := testcluster.New(b)
-	for _, slot := range []string{"a", "b", "c"} { // the simulator's default is a database, and production's a file
+	for _, slot := range []string{"a", "b", "c"} { // keep the archives in files, as in production
 		name := filepath.Join(w.Dir, slot+".yaml")
 		raw, err := os.ReadFile(name)
 		if err == nil {
@@ -135,7 +139,7 @@ func startKeys(b *testing.B) *keyNodes {
 
 func (k *keyNodes) client() *http.Client {
 	config := *k.config
-	if config.Boot != nil { // another process, with evidence of its own
+	if config.Boot != nil { // each client stands for a separate process, with its own evidence
 		config.Boot = &ratls.Boot{Attest: config.Boot.Attest}
 	}
 	d := &ratls.Dialer{Config: &config}
@@ -149,11 +153,13 @@ func (k *keyNodes) client() *http.Client {
 	return &http.Client{Transport: ratls.DialFunc(dial).FramesTransport(dial)}
 }
 
+// newKeyRequester returns a function that requests a key, and keeps its connection open between calls.
 func (k *keyNodes) warm() func() error {
 	c := k.client()
 	return func() error { return workloadtest.Post(c, k.url, k.request, nil) }
 }
 
+// connectAndRequestKey requests a key over a new attested connection.
 func (k *keyNodes) connect() error {
 	c := k.client()
 	defer c.CloseIdleConnections()

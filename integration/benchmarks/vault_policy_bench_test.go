@@ -96,7 +96,7 @@ func checkHasAuditTrail(w *testcluster.Cluster) error {
 	return nil
 }
 
-// appChannelConfig launches an app in the simulated world of a directory.
+// appChannelConfig launches an app on the simulator in dir, and returns its attested TLS configuration for the cluster there.
 func appChannelConfig(b *testing.B, dir string) *ratls.Config {
 	file, err := clusterfile.Read(filepath.Join(dir, "cluster.json"))
 	if err != nil {

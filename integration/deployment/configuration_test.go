@@ -16,42 +16,42 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestConfigurationsOfThePages: the production daemons take every key that the guides show. Here they end because there is
-// no enclave; a mistake in the configuration ends them before.
+// The production daemons accept every setting that the manual shows, and reject an unknown one. They cannot run without an enclave, but
+// they read their configuration first, so the error message shows whether they have accepted it.
 func TestConfigurationsOfThePages(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	all, recovery := daemonConfigurations(t), configurations(t, "deploy/README.md")
 	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
-		t.Errorf("for a rehearsal clavigerd ends with exit code %d:\n%s", code, out)
+		t.Errorf("clavigerd does not accept the documented configuration for a rehearsal, exit code %d:\n%s", code, out)
 	}
 	for daemon, text := range all {
 		if code, out := started(t, daemon, text); !pastConfiguration.MatchString(out) {
-			t.Errorf("%s ends with exit code %d:\n%s", daemon, code, out)
+			t.Errorf("%s does not accept the documented configuration, exit code %d:\n%s", daemon, code, out)
 		}
 		if code, out := started(t, daemon, text+"\nsome_key: 1\n"); code != 2 || !strings.Contains(out, "some_key") {
-			t.Errorf("%s takes a key that there is not, exit code %d:\n%s", daemon, code, out)
+			t.Errorf("%s with an unknown setting: exit code %d, want 2 and an error that names some_key:\n%s", daemon, code, out)
 		}
 	}
 }
 
-// configurations returns the YAML blocks of a page.
+// readYAMLBlocks returns the YAML blocks of a page.
 func configurations(t *testing.T, page string) []string {
 	t.Helper()
 	return markdowntest.Code(repo.ReadFile(t, page), "yaml")
 }
 
-// daemonConfigurations returns a configuration for each production daemon in an enclave, put together from the guides, with every
-// key that they show.
+// daemonConfigurations returns configurations for clavigerd and claviger-fn that have every setting in the manual's examples. The reference
+// page has four blocks: the key node, the function host, a collateral section for a PCCS, and the archive server.
 func daemonConfigurations(t *testing.T) map[string]string {
 	t.Helper()
 	all := configurations(t, "docs/reference/configuration.md")
 	if len(all) != 4 {
-		t.Fatalf("%d configurations", len(all))
+		t.Fatalf("the configuration reference has %d YAML blocks, want 4", len(all))
 	}
 	recovery := configurations(t, "deploy/README.md")
 	own := regexp.MustCompile(`(?m)^collateral: .*$`)
-	for i, text := range all[:2] { // the next block is the same section for a PCCS
+	for i, text := range all[:2] { // give both daemons the collateral section for a PCCS
 		if all[i] = own.ReplaceAllLiteralString(text, all[2]); all[i] == text {
 			t.Errorf("configuration %d has no collateral", i)
 		}
@@ -62,15 +62,15 @@ func daemonConfigurations(t *testing.T) map[string]string {
 	}
 }
 
-// pastConfiguration matches the reasons for which a daemon ends here after it has read its configuration. The exit code does not tell: it
-// is 2 whenever --check finds a fault, too, such as the missing cluster file.
+// pastConfiguration matches the errors with which a daemon exits in these tests after it has accepted its configuration. The exit code does
+// not show that, because it is also 2 for other faults that --check finds, such as a missing cluster file.
 var pastConfiguration = regexp.MustCompile(`^(claviger[\w-]*: |\{"error":")(not supported by this environment|this binary pins no cluster|.*address already in use)`)
 
-// started runs a daemon with a configuration, and flags before it, until it ends.
+// runDaemon runs a daemon with the given configuration and flags, and returns its exit code and output.
 func started(t *testing.T, daemon, text string, flags ...string) (code int, out string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "config.yaml")
-	issued := httptest.NewTLSServer(nil) // any certificate does
+	issued := httptest.NewTLSServer(nil) // only a source of a certificate for the CA files
 	issued.Close()
 	authority := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issued.Certificate().Raw})
 	for name, content := range map[string][]byte{filepath.Base(file): []byte(text), "ca.pem": authority, "pccs.pem": authority} {

@@ -16,7 +16,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestDaemonsCheckTheirConfiguration: what 'claviger sim init' writes is right for the one start that is due, and not for the others.
+// --check reports whether a daemon could start, and writes nothing. After 'claviger sim init' it passes for the bootstrap of node a. It
+// fails for node b and the function host, because the cluster file does not exist yet.
 func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -26,7 +27,7 @@ func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), harness.Command(t, name), args...)
 		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState == nil {
-			t.Fatal(err)
+			t.Fatalf("start %s: %v", name, err)
 		}
 		if code := cmd.ProcessState.ExitCode(); code != want {
 			t.Errorf("%s %v: exit code %d, want %d\n%s", name, args, code, want, out)
@@ -38,7 +39,7 @@ func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 	ask(0, "clavigerd-sim", "--genesis", "--check", filepath.Join(tour, "a.yaml"))
 	for name, file := range map[string]string{"clavigerd-sim": "b.yaml", "claviger-fn-sim": "fn.yaml"} {
 		if out := ask(2, name, "--check", filepath.Join(tour, file)); !strings.Contains(out, "cluster.json does not exist") || !strings.Contains(out, file+":") {
-			t.Errorf("%s: %s", file, out)
+			t.Errorf("--check %s: want an error that names this file and the missing cluster.json, got:\n%s", file, out)
 		}
 	}
 	guest := filepath.Join(tour, "guest.yaml")
@@ -46,7 +47,7 @@ func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out := ask(2, "claviger-guest", "--check", guest); !strings.Contains(out, "guest.yaml:1: policy: ") || !strings.Contains(out, "cluster.json") {
-		t.Error(out)
+		t.Errorf("--check guest.yaml printed %q, want errors for the policy in line 1 and for cluster.json", out)
 	}
 	archive := filepath.Join(tour, "archive.yaml")
 	if err := os.WriteFile(archive, []byte("listen: 127.0.0.1:0\ndata: archives\n"), 0o600); err != nil {
@@ -54,7 +55,7 @@ func TestDaemonsCheckTheirConfiguration(t *testing.T) {
 	}
 	ask(0, "claviger-archive", "--check", archive)
 	if after := filesBelow(t, tour); len(after) != len(before)+2 {
-		t.Errorf("the checks have written: %v", after)
+		t.Errorf("after --check the folder has %v, want no new files except the test's two", after)
 	}
 }
 
@@ -69,7 +70,7 @@ func filesBelow(t *testing.T, dir string) (list []string) {
 	return list
 }
 
-// TestDaemonsSayWhatIsWrong looks at every command and flag of the binaries that run as services.
+// Every command of the daemons refuses a flag with an empty value, and fails if it cannot write its output.
 func TestDaemonsSayWhatIsWrong(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -78,7 +79,7 @@ func TestDaemonsSayWhatIsWrong(t *testing.T) {
 			t.Parallel()
 			path := harness.Command(t, name)
 			run := func(ctx context.Context, args, _ []string, stdin io.Reader, stdout, stderr io.Writer) int {
-				if _, err := stdout.Write(nil); err != nil { // the process gets a file, and not a pipe that this test reads
+				if _, err := stdout.Write(nil); err != nil { // exec would hide a failing writer behind a pipe, so use /dev/full
 					full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 					if err != nil {
 						t.Skip(err)
@@ -89,7 +90,7 @@ func TestDaemonsSayWhatIsWrong(t *testing.T) {
 				cmd := exec.CommandContext(ctx, path, args...)
 				cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.Env = stdin, stdout, stderr, []string{}
 				if err := cmd.Run(); cmd.ProcessState == nil {
-					t.Fatal(err)
+					t.Fatalf("start %s: %v", name, err)
 				}
 				return cmd.ProcessState.ExitCode()
 			}

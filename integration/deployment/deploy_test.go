@@ -27,8 +27,8 @@ var (
 	extraTree = regexp.MustCompile(`(?m)^(?:ExtraTrees=|    )(\.\./[^:\s]+):`)
 )
 
-// TestUnitsStartTheDaemons starts what the systemd units start, with the configurations of the guides. No command line is wrong
-// usage; here they end because there is no enclave, or because the port is taken.
+// TestUnitsStartTheDaemons checks that the daemons accept the command lines of their systemd units, with the manual's configurations. Each
+// must get as far as failing for lack of an enclave or a cluster, or because the test has taken its port.
 func TestUnitsStartTheDaemons(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -40,40 +40,40 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 	configs := daemonConfigurations(t)
 	archive := configurations(t, "docs/reference/configuration.md")[3:]
 	if len(archive) != 1 {
-		t.Fatalf("docs/reference/configuration.md has %d configurations of the archive server", len(archive))
+		t.Fatalf("docs/reference/configuration.md has %d configurations of the archive server, want 1", len(archive))
 	}
 	configs["claviger-archive"] = texttest.ReplaceOnce(t, archive[0], "127.0.0.1:7400", taken.Addr().String())
 	units, err := filepath.Glob("../../deploy/systemd/*.service")
 	if err != nil || len(units) != 4 {
-		t.Fatalf("%d units, %v", len(units), err)
+		t.Fatalf("found %d units (error: %v), want 4", len(units), err)
 	}
 	for _, unit := range units {
 		text := repo.ReadFile(t, unit[len("../../"):])
 		start, state := execStart.FindStringSubmatch(text), stateDir.FindStringSubmatch(text)
 		if start == nil || state == nil || state[1] != start[3] {
-			t.Errorf("%s starts %q with the directory %q", unit, start, state)
+			t.Errorf("%s has ExecStart %q and StateDirectory %q, want the configuration file in that directory", unit, start, state)
 			continue
 		}
 		flags := [][]string{nil}
-		if start[2] != "" { // the instances that the page names
+		if start[2] != "" { // a template unit, whose instance name becomes a flag
 			flags = [][]string{{"--genesis"}, {"--recover"}, {"--rehearse"}}
 		}
 		for _, f := range flags {
 			if code, out := started(t, start[1], configs[start[1]], f...); !pastConfiguration.MatchString(out) {
-				t.Errorf("%s: %s %q ends with exit code %d:\n%s", unit, start[1], f, code, out)
+				t.Errorf("%s: %s %q does not accept its flags or configuration, exit code %d:\n%s", unit, start[1], f, code, out)
 			}
 		}
 	}
 }
 
-// TestGuestUnitsStart starts what the units of guests start. Outside a TDX guest that ends for this reason, and not for a wrong command
-// line.
+// TestGuestUnitsStart checks that the command lines of the guest's systemd units are valid. Each must fail only because this machine is not
+// a TDX guest. Each must also refuse to run without AES instructions.
 func TestGuestUnitsStart(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	units, err := filepath.Glob("../../deploy/systemd/guest/*.service")
 	if err != nil || len(units) != 4 {
-		t.Fatalf("%d units, %v", len(units), err)
+		t.Fatalf("found %d guest units (error: %v), want 4", len(units), err)
 	}
 	for _, unit := range units {
 		_, line, found := strings.Cut(repo.ReadFile(t, unit[len("../../"):]), "\nExecStart=claviger ")
@@ -86,26 +86,26 @@ func TestGuestUnitsStart(t *testing.T) {
 			"agent ":       "agent --vault 127.0.0.1:0 --vault-token-file " + filepath.Join(t.TempDir(), "token") + " "} {
 			line = strings.ReplaceAll(line, from, to)
 		}
-		for _, name := range []string{"claviger-guest", "claviger"} { // which hands over to the former beside it
+		for _, name := range []string{"claviger-guest", "claviger"} { // claviger executes the claviger-guest in its own folder
 			out, err := exec.Command(harness.Command(t, name), strings.Fields(line)...).CombinedOutput()
 			if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 || !strings.Contains(string(out), "TDX guest") {
-				t.Errorf("%s: %s %s: %v\n%s", unit, name, line, err, out)
+				t.Errorf("%s: %s %s: got %v, want exit code 1 and an error about the TDX guest\n%s", unit, name, line, err, out)
 			}
 		}
 		withoutAES := exec.Command(harness.Command(t, "claviger-guest"), strings.Fields(line)...)
 		withoutAES.Env = append(os.Environ(), "GODEBUG=cpu.aes=off")
 		if out, _ := withoutAES.CombinedOutput(); runtime.GOARCH == "amd64" && !strings.Contains(string(out), "no AES instructions") {
-			t.Errorf("%s without AES instructions:\n%s", unit, out)
+			t.Errorf("%s without AES instructions: want an error that names them, got:\n%s", unit, out)
 		}
 	}
 }
 
-// guestConfig writes the configuration of the guide, with a cluster file.
+// writeGuestConfig writes the guest.yaml of the reference page and a cluster file, and returns the path of the former.
 func guestConfig(t *testing.T) string {
 	t.Helper()
 	shown := configurations(t, "docs/reference/guest.md")
 	if len(shown) != 1 {
-		t.Fatalf("docs/reference/guest.md has %d configurations", len(shown))
+		t.Fatalf("docs/reference/guest.md has %d configurations, want 1", len(shown))
 	}
 	m := api.Manifest{Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}}, NodePolicy: []string{"C:aa"}, Nonce: [32]byte{2},
 		Operators: api.Operators{Threshold: 1, Keys: [][]byte{bytes.Repeat([]byte{3}, 32)}}}
@@ -136,11 +136,12 @@ func guestConfig(t *testing.T) string {
 // kernelCommandLine matches that setting of mkosi, with its indented lines.
 var kernelCommandLine = regexp.MustCompile(`(?m)^KernelCommandLine=(.*(?:\n[ \t]+.*)*)`)
 
-// TestImagesIgnoreUEFIVariables: the owner of a VM sets these variables, and no register shows them.
+// The kernel command line of every image turns off UEFI variables and hibernation. The owner of a VM can set these variables, and no
+// measurement register shows them.
 func TestImagesIgnoreUEFIVariables(t *testing.T) {
 	profiles, err := filepath.Glob("../../deploy/image/mkosi.profiles/*.conf")
 	if err != nil || len(profiles) == 0 {
-		t.Fatalf("the profiles %q: %v", profiles, err)
+		t.Fatalf("found the profiles %q (error: %v), want at least one", profiles, err)
 	}
 	for _, profile := range profiles {
 		var options []string
@@ -159,7 +160,7 @@ func TestImagesIgnoreUEFIVariables(t *testing.T) {
 	}
 }
 
-// TestImageRecipesCopyOnlyExistingFiles: what the container file and the description of the disk image copy is a command, or a file.
+// Everything that the Containerfile and the mkosi recipes copy into an image is a command that builds, or a file in the repository.
 func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -183,12 +184,12 @@ func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
 			}
 			files++
 			if _, err := os.Stat(filepath.Join("../../deploy/image", m[1])); err != nil {
-				t.Errorf("%s: %v", config, err)
+				t.Errorf("%s copies a missing file: %v", config, err)
 			}
 		}
 	}
 	if len(built) != 9 || files != 7 {
-		t.Fatalf("found the commands %q and %d files", built, files)
+		t.Fatalf("the recipes copy the commands %q and %d files, want 9 commands and 7 files", built, files)
 	}
 	for _, name := range built {
 		if _, err := os.Stat(harness.Command(t, name)); err != nil {
@@ -197,7 +198,7 @@ func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
 	}
 }
 
-// Somebody has changed a file of a dependency where the go command keeps what it has unpacked. No release is built with it.
+// deploy/release refuses to build if a dependency has been modified in the module cache. The test uses a temporary cache.
 func TestReleaseRefusesChangedModules(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -214,16 +215,16 @@ func TestReleaseRefusesChangedModules(t *testing.T) {
 		return string(out), err
 	}
 	if out, err := run("go", "mod", "download", "go.etcd.io/bbolt"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("download bbolt: %v\n%s", err, out)
 	}
 	files, err := filepath.Glob(filepath.Join(modules, "go.etcd.io/bbolt@*/db.go"))
 	if err != nil || len(files) != 1 {
-		t.Fatalf("%q, %v", files, err)
+		t.Fatalf("found %q in the module cache (error: %v), want one db.go of bbolt", files, err)
 	}
 	if err := os.WriteFile(files[0], []byte("package bbolt\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := run("deploy/release", t.TempDir()); err == nil || !strings.Contains(out, "a dependency does not match go.sum") {
-		t.Errorf("a release with a changed dependency: %v\n%s", err, out)
+		t.Errorf("deploy/release with a changed dependency: got %v, want a failure that names go.sum\n%s", err, out)
 	}
 }

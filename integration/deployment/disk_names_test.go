@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/integration/internal/shelltest"
 )
 
-// fakeIdentify runs google-disk-name on /dev/null. The ioctls succeed, and the vendor's part of the data holds $NAME.
+// fakeIdentify is Perl code that runs the script google-disk-name without a disk. It fakes the NVMe Identify ioctl, and puts the device
+// name $NAME into the vendor-specific part of the response.
 const fakeIdentify = `
 BEGIN { *CORE::GLOBAL::ioctl = sub (*$$) { "0 but true" } }
 my $code = do { local $/; <> };
@@ -21,6 +22,7 @@ $code =~ s/^vec\(my \$data.*$/$& substr(\$data, 384, length \$json) = \$json;/m 
 eval $code or die $@;
 `
 
+// google-disk-name prints the device name that Google Cloud reports for a disk, and refuses names that are unsafe in a path.
 func TestGoogleDisksGetTheirDeviceNames(t *testing.T) {
 	t.Parallel()
 	shelltest.NeedPrograms(t, "perl")
@@ -29,7 +31,7 @@ func TestGoogleDisksGetTheirDeviceNames(t *testing.T) {
 		cmd.Env = append(os.Environ(), "NAME="+name)
 		out, err := cmd.Output()
 		if (err == nil) != valid || (string(out) == name+"\n") != valid {
-			t.Errorf("the disk %q gets the name %q: %v", name, out, err)
+			t.Errorf("device name %q: got output %q and error %v, want it accepted: %t", name, out, err, valid)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
-// The threat model's list of what a host sets at the start rests on these files.
+// The EGo settings and the Gramine manifest give the host only the mounts and environment variables that the threat model lists.
 func TestEnclavesTakeOnlyListedInputsFromTheHost(t *testing.T) {
 	t.Parallel()
 	appSettings := []string{"CLAVIGER_STORE", "CLAVIGER_LISTEN", "CLAVIGER_ENDPOINTS", "CLAVIGER_WAIT", "CLAVIGER_PCCS"}

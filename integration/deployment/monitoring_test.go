@@ -12,10 +12,10 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// monitoring is where the alerts and the dashboard are.
+// monitoringDir has the alert rules and the dashboard.
 var monitoring = harness.Checkout("deploy", "monitoring")
 
-// TestAlerts plays days on which something fails, and one on which nothing does.
+// TestAlerts checks the syntax of the alert rules with promtool, and runs their scenarios in alerts_test.yaml.
 func TestAlerts(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -34,17 +34,17 @@ func TestAlerts(t *testing.T) {
 
 var alertName = regexp.MustCompile(`(?m)^ +- alert: (\w+)$`)
 
-// TestEveryAlertIsTested needs no promtool.
+// Every alert rule has a scenario in alerts_test.yaml. This test also runs where promtool is missing.
 func TestEveryAlertIsTested(t *testing.T) {
 	t.Parallel()
 	rules, tests := texttest.ReadFile(t, filepath.Join(monitoring, "alerts.yaml")), texttest.ReadFile(t, filepath.Join(monitoring, "alerts_test.yaml"))
 	names := alertName.FindAllStringSubmatch(rules, -1)
 	if len(names) < 10 {
-		t.Fatalf("only %d alerts", len(names))
+		t.Fatalf("found %d alerts, want at least 10", len(names))
 	}
 	for _, name := range names {
 		if !strings.Contains(tests, `{alertname="`+name[1]+`"`) {
-			t.Errorf("alerts_test.yaml has no day on which %s fires", name[1])
+			t.Errorf("alerts_test.yaml has no scenario in which %s fires", name[1])
 		}
 	}
 }

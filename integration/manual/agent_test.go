@@ -51,7 +51,7 @@ until [ -e vault-token ]; do kill -0 $!; sleep 0.1; done
 CREDENTIALS_DIRECTORY=. python3 shop.py
 `
 
-// afterAgentGuide runs agentSetup in a folder with the example, and then a script.
+// runAfterAgentSetup starts 'claviger dev' in a folder with the example, runs agentSetup and then the given script, and returns the output.
 func afterAgentGuide(t *testing.T, more string) string {
 	t.Helper()
 	page, dir, free := repo.ReadFile(t, "docs/how-to/from-vault.md"), t.TempDir(), harness.Address(t)
@@ -74,7 +74,8 @@ start_dev
 	return shelltest.Run(t, dir, strings.ReplaceAll(start+agentSetup+more, agentAddress, free))
 }
 
-// TestExistingServiceBeforeItsMove takes the guide's changes out of the example, and runs it with a genuine Vault.
+// The tutorial claims that a service needs only two changed lines to migrate from Vault. This test reverts that diff in the example, and
+// checks that the result works with a real Vault.
 func TestExistingServiceBeforeItsMove(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -85,7 +86,7 @@ func TestExistingServiceBeforeItsMove(t *testing.T) {
 	}
 	moved, dir, free := repo.ReadFile(t, agentExample), t.TempDir(), harness.Address(t)
 	if strings.Count(lines["+"], "\n") != 2 || !strings.Contains(moved, lines["+"]) {
-		t.Fatalf("the example does not have these two lines:\n%s", lines["+"])
+		t.Fatalf("want the tutorial's diff to add two lines that the example has, got:\n%s", lines["+"])
 	}
 	before := strings.Replace(moved, lines["+"], strings.Replace(lines["-"], "https://vault.acme.example:8200", "http://"+free, 1), 1)
 	if err := os.WriteFile(filepath.Join(dir, "shop.py"), []byte(before), 0o600); err != nil {
@@ -98,11 +99,12 @@ until vault kv put secret/db DB_USER=shop; do kill -0 $!; sleep 0.1; done
 vault secrets enable transit
 `+debianPython+" shop.py\n")
 	if !strings.Contains(out, "card: 4111 1111 1111 1111\n") {
-		t.Error(out)
+		t.Errorf("want the example to print the decrypted card number, got:\n%s", out)
 	}
 }
 
-// TestAgent runs the scripts of testdata/agent, with Vault's genuine clients and server. With -v it lists what they have shown.
+// TestAgent runs the scripts in testdata/agent, which test the agent with real Vault clients and a real Vault server. The map lists the
+// programs that each script needs. With -v the test prints the checks that have passed.
 func TestAgent(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -116,7 +118,7 @@ func TestAgent(t *testing.T) {
 			script := repo.ReadFile(t, "integration/manual/testdata/agent/"+name+".sh")
 			out := afterAgentGuide(t, repo.ReadFile(t, "integration/manual/testdata/agent/lib.sh")+script+"echo 'PASSED: all'\n")
 			if !strings.Contains(out, "PASSED: all") {
-				t.Fatal(out)
+				t.Fatalf("%s.sh ended before its last check:\n%s", name, out)
 			}
 			t.Log("\n" + strings.Join(regexp.MustCompile(`(?m)^PASSED: .*`).FindAllString(out, -1), "\n"))
 		})

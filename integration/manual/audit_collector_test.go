@@ -18,6 +18,7 @@ import (
 
 const auditGuide = "docs/how-to/audit.md"
 
+// --cursor skips the lines that an earlier command has printed. So every command that uses it must append to the collected file.
 func TestAuditGuideUsesTheCursorOnlyToCollect(t *testing.T) {
 	t.Parallel()
 	commands := regexp.MustCompile(`(?m)^\$ .*--cursor.*`).FindAllString(repo.ReadFile(t, auditGuide), -1)
@@ -84,7 +85,7 @@ type collectorSite struct {
 	releases int
 }
 
-// findOnPage returns the first group of a pattern.
+// findOnPage searches the guide for a regular expression, and returns its first capture group.
 func (s *collectorSite) findOnPage(pattern string) string {
 	s.t.Helper()
 	match := regexp.MustCompile(pattern).FindStringSubmatch(s.page)
@@ -136,7 +137,7 @@ func (s *collectorSite) rotateByGuide(endService func()) {
 	s.awaitCollected()
 }
 
-// releaseIntoRotatedFile expects the service to fail at its next line.
+// releaseIntoRotatedFile releases a key after the service's output file has been rotated. The service must notice that, and fail.
 func (s *collectorSite) releaseIntoRotatedFile() {
 	s.releaseKey()
 	s.check(s.service.Await(harness.Timeout, "deleted or renamed"))

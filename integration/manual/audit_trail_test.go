@@ -23,7 +23,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestAuditTrail uses 'claviger audit' on a node that runs as in production. With -v it prints the transcript.
+// TestAuditTrail checks that 'claviger audit' shows key releases and refusals on every platform, that the host cannot read the names in the
+// trail, and that --follow survives a restore. The simulated node is set up as in production. With -v the test prints the transcript.
 func TestAuditTrail(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -38,6 +39,7 @@ func TestAuditTrail(t *testing.T) {
 	s.followAcrossRestore()
 }
 
+// auditSite adds the steps of the audit tests to the cluster and policy of a guideSite.
 type auditSite struct{ *guideSite }
 
 func (s auditSite) check(err error) {
@@ -47,7 +49,7 @@ func (s auditSite) check(err error) {
 	}
 }
 
-// investigateIncident lets two builds read a secret, refuses a third, and revokes the first.
+// investigateIncident lets two builds read a secret, has a third refused, and revokes the first. The trail must show all of that.
 func (s auditSite) investigateIncident(kind string) {
 	policy := "acme/" + kind
 	build := func(image string) string {
@@ -85,14 +87,15 @@ Build A3 (KIND) matches no entry of the policy.
 `
 	want = regexp.MustCompile(`[AM]\d`).ReplaceAllStringFunc(want, func(name string) string { return fmt.Sprintf("%016x…", name) })
 	if err := compareOutput(strings.ReplaceAll(want, "KIND", kind), table+"\n", map[string]string{}); err != nil {
-		s.t.Errorf("%s: %v", kind, err)
+		s.t.Errorf("audit trail for %s: %v", kind, err)
 	}
 	s.must("claviger log publish published; claviger audit %s --key alice --json | claviger audit verify - --log published", policy)
 }
 
 const markerName = "marker-of-the-trail"
 
-// hideNamesFromHost puts a name into the trail, and looks for it wherever the host can read.
+// checkHostCannotReadNames uses markerName for a key and a secret, and searches for it in the node's files, logs and management API. The
+// simulator's /recent does show names, which proves that the search works.
 func (s auditSite) hideNamesFromHost() {
 	s.must("printf hunter2 | claviger secret put %s/%s %s >/dev/null", guidePolicy, markerName, approverKeys)
 	s.must("%s --key %[2]s=key --secret %[2]s=secret -- true", s.inGuest("claviger run"), markerName)
@@ -156,12 +159,13 @@ func (s auditSite) getFromManagement(client *http.Client, path string) []byte {
 	body, err := io.ReadAll(response.Body)
 	s.check(err)
 	if response.StatusCode != http.StatusOK {
-		s.t.Errorf("%s: %s: %s", path, response.Status, body)
+		s.t.Errorf("GET %s: got %s, want 200: %s", path, response.Status, body)
 	}
 	return body
 }
 
-// followAcrossRestore keeps one command running while the cluster is lost and restored. The restored trail uses a number again.
+// followAcrossRestore checks that 'claviger audit --follow' reports a restore, and prints the key release after it. That release reuses the
+// number of a line that was lost.
 func (s auditSite) followAcrossRestore() {
 	obtain := func(name string) {
 		s.must("%s --key %s=key,version=1 -- true", s.inGuest("claviger run"), name)

@@ -48,7 +48,7 @@ func checkPythonRevokesOnlyUnusedBuilds(r *pageReader) {
 	r.types("! python3 revoke.py alice.sock acme/shop $BUILD", "^LOSES access")
 }
 
-// checkCIKeyCanOnlyPropose uses the CI key as a thief would.
+// checkCIKeyCanOnlyPropose checks that a stolen CI key can neither change the policy or its secrets, nor prevent its own removal.
 func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
 	const derive = `claviger key derive --machine laptop --name db --purpose aes-256 --constraint "$(claviger policy show acme/orders --constraint)" --image `
 	r.types(derive+"orders", "^key ")
@@ -70,7 +70,7 @@ func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
 		t.Fatalf("the CI key has changed the policy:\n%s", now)
 	}
 
-	// People can remove the key although CI rejects that.
+	// The other approvers can remove the CI key, even if it rejects their proposal.
 	r.types("claviger policy new acme/orders --threshold 3 --approver alice.pub --approver bob.pub --approver carol.pub --approver dave.pub >people.yaml")
 	removal := r.proposes("claviger policy propose people.yaml --key alice")
 	r.types("claviger policy reject acme/orders --proposal " + removal + " --key ci")
@@ -80,7 +80,7 @@ func checkCIKeyCanOnlyPropose(t *testing.T, r *pageReader) {
 	r.types("! claviger policy allow acme/orders " + ownBuild + " --key ci")
 }
 
-// proposes runs a command that opens a proposal with one of three signatures, and returns the proposal's hash.
+// openProposal runs a command that opens a proposal with one of three signatures, and returns the proposal's hash.
 func (r *pageReader) proposes(command string) string {
 	r.t.Helper()
 	out := r.types(command)

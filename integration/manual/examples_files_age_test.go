@@ -21,7 +21,7 @@ import (
 
 var filesPictures = flag.String("files.pictures", "", "write pictures of the page of examples/files into this directory")
 
-// TestFilesExample runs the commands of examples/files/README.md. Then two people use the example's page in Chromium.
+// TestFilesExample runs the commands of examples/files/README.md. Then two users share a file on the example's web page in Chromium.
 func TestFilesExample(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -29,7 +29,7 @@ func TestFilesExample(t *testing.T) {
 	dir, host, run := readerOf(t)
 	out := run(markdowntest.Script(repo.ReadFile(t, "examples/files/README.md")))
 	if !strings.Contains(out, "5 passed, 0 failed") || !strings.HasSuffix(out, "the same\nthere is no such file, or it is not shared with you\n") {
-		t.Errorf("the page's commands print:\n%s", out)
+		t.Errorf("want 5 passed tests, an identical download and then a refusal, got:\n%s", out)
 	}
 
 	shelltest.NeedPrograms(t, "chromium")
@@ -58,8 +58,10 @@ func TestFilesExample(t *testing.T) {
 	useFilesPage(t, b, server.URL, filepath.Join(dir, "photo"), fmt.Sprintf("%x", sha256.Sum256(photo)))
 }
 
+// useFilesPage has Ada upload a file and share it with Bob, who downloads it. After she revokes his access, he no longer sees it. The
+// function also checks that the page fits narrow screens.
 func useFilesPage(t *testing.T, b *browsertest.Browser, site, file, digest string) {
-	// act runs a script, and waits for the page to say something.
+	// act runs a script, and waits until the page's status line matches a JavaScript regular expression.
 	act := func(script, status string) {
 		t.Helper()
 		b.MustEval(t, "var $ = (s) => document.querySelector(s); $('#status').textContent = '…';"+script, nil)
@@ -100,7 +102,7 @@ func useFilesPage(t *testing.T, b *browsertest.Browser, site, file, digest strin
 			err = b.SaveScreenshot(filepath.Join(*filesPictures, fmt.Sprintf("files-%d.png", view.width)))
 		}
 		if err != nil || width > view.width {
-			t.Errorf("the page is %d wide in a window of %d: %v", width, view.width, err)
+			t.Errorf("the page is %d pixels wide, want at most the window's %d (error: %v)", width, view.width, err)
 		}
 	}
 
@@ -110,7 +112,7 @@ func useFilesPage(t *testing.T, b *browsertest.Browser, site, file, digest strin
 	b.MustEval(t, `fetch(saved).then((r) => r.arrayBuffer()).then((bytes) => crypto.subtle.digest('SHA-256', bytes)).then(
 		(hash) => Array.from(new Uint8Array(hash), (b) => b.toString(16).padStart(2, '0')).join(''))`, &got)
 	if got != digest {
-		t.Errorf("the reader has got a file with the hash %s", got)
+		t.Errorf("SHA-256 of Bob's download = %s, want %s", got, digest)
 	}
 
 	enter(ada)
@@ -119,12 +121,13 @@ func useFilesPage(t *testing.T, b *browsertest.Browser, site, file, digest strin
 	b.Await(t, "$('.file') === null && !$('#none').hidden")
 }
 
-// TestAgeExample runs the commands of examples/age/README.md. Then the real function meets a minor, a thief, and a question without a date.
+// TestAgeExample runs the commands of examples/age/README.md. Then it checks that a minor, a stolen credential and an answer to another
+// question are refused, and that a question without a date works. The date of birth must never appear in the output.
 func TestAgeExample(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, _, run := readerOf(t)
-	// Other tests run while the host compiles the module.
+	// Compiling the module is slow while other tests run, so the deployment gets a longer timeout.
 	out := run(texttest.ReplaceOnce(t, markdowntest.Script(repo.ReadFile(t, "examples/age/README.md")), "fn deploy", "fn deploy --timeout 5m") + `
 prove() { ./age present "$1" "$2" question.json shop.example 18 | claviger fn call --dir proofs prove --args - 2>&1; }
 ./age issue issuer.key holder.pub 2090-01-01 2099-12-31 >minor.json

@@ -18,13 +18,14 @@ import (
 )
 
 var (
-	// asked matches the commands of a page whose result readers keep, and kept the lines in which they do, such as seller='"…"'.
+	// The pages tell the reader to copy values from a call's result into variables, as in seller='"…"'. To do the same, the test saves the
+	// output of each functionCall, and fills in each copiedValue from the JSON field of that name.
 	asked = regexp.MustCompile(`(?m)^claviger fn call .*$`)
 	kept  = regexp.MustCompile(`\b([a-z]+)='"…"'`)
 )
 
-// TestExamplePages does what the READMEs of the examples say, on a cluster of its own. Then it hands data of one version of a
-// function's code over to the next, as docs/how-to/functions.md says.
+// TestExamplePages runs the READMEs of three examples, and checks the results that they promise. Then it checks that a new version of a
+// function can read the data that the old one has handed over, but only if it declares "continues", as docs/how-to/functions.md describes.
 func TestExamplePages(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -42,7 +43,7 @@ member() { grep -o "\"$1\":\"[^\"]*\"" answer | cut -d: -f2-; }
 	for _, name := range []string{"auction", "salaries", "private-set-intersection"} {
 		page := markdowntest.Script(repo.ReadFile(t, "examples/"+name+"/README.md"))
 		if !kept.MatchString(page) {
-			t.Fatalf("%s.md keeps nothing", name)
+			t.Fatalf("the README of %s copies no value into a variable, want at least one", name)
 		}
 		script += kept.ReplaceAllString(asked.ReplaceAllString(page, "$0 | tee answer"), "$1=$$(member $1)")
 	}
@@ -84,6 +85,7 @@ kill $dev
 	}
 }
 
+// TestHospitalsPage runs the Python guide and the hospitals example, and checks the example's result and its own tests.
 func TestHospitalsPage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()

@@ -21,8 +21,9 @@ import (
 
 const install = "go install " + repo.Module + "/cmd/...@latest"
 
-// TestFirstHour types what a new user types, each time in an empty folder. The user has Go, and no checkout, git, OpenSSH or Node. With -v
-// it prints the transcripts. They leave out the flags that choose free ports.
+// TestFirstHour checks that a new user gets a first key, function, app and cluster within a fixed number of commands. Each scenario begins
+// in an empty folder. The user has Go, but no checkout, git, OpenSSH or Node. With -v the test prints the transcripts, without the flags
+// that choose free ports.
 func TestFirstHour(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -37,7 +38,7 @@ func TestFirstHour(t *testing.T) {
 			defer func() { t.Logf("%d commands:\n\n%s", u.count, &u.transcript) }()
 			story.tell(u)
 			if u.count > story.most {
-				t.Errorf("%d commands, and the promise is %d", u.count, story.most)
+				t.Errorf("the scenario needs %d commands, want at most %d", u.count, story.most)
 			}
 		})
 	}
@@ -61,7 +62,7 @@ func firstApp(u *newUser) {
 	u.types(install)
 	u.starts("claviger dev", "Interrupt to stop")
 	if out := u.types("claviger init app notes", `go\.mod, go\.sum to notes`); !strings.Contains(out, "  cd notes\n  go test\n  go run .\n") {
-		u.t.Error("the user is told to do more")
+		u.t.Errorf("want 'init app' to list the next steps cd, go test and go run, got:\n%s", out)
 	}
 	u.types("cd notes")
 	u.dir = filepath.Join(u.dir, "notes")
@@ -70,10 +71,10 @@ func firstApp(u *newUser) {
 	u.aside("claviger app call notes read", `^buy milk$`)
 	u.aside("claviger policy allow dev/notes C:"+strings.Repeat("74", 32)+" --key ../claviger-dev/dev-approver", "The change has been applied")
 
-	// Two clones, far from the simulator, give the same program.
+	// The build is reproducible: two copies of the project, outside the simulator's folder, give the same executable.
 	build := regexp.MustCompile(`(?m)^GOTOOLCHAIN=.*`).Find(u.read("README.md"))
 	if !bytes.Contains(u.read("go.mod"), []byte(repo.Module+" "+laptopVersion)) || build == nil {
-		u.t.Fatalf("the README has the build command %q, and go.mod is\n%s", build, u.read("go.mod"))
+		u.t.Fatalf("want a build command in the README and the installed version in go.mod, got %q and\n%s", build, u.read("go.mod"))
 	}
 	var programs [][]byte
 	for range 2 {
@@ -85,11 +86,11 @@ func firstApp(u *newUser) {
 		programs = append(programs, clone.read("notes"))
 	}
 	if !bytes.Equal(programs[0], programs[1]) {
-		u.t.Error("two clones give different programs")
+		u.t.Error("two copies of the project build different executables, want identical ones")
 	}
 }
 
-// firstCluster counts from the moment when the operators have their keys. The simulator stands for three machines, and for the copying between them.
+// firstCluster bootstraps three simulated nodes. Its commands count from the moment when the operators have their keys.
 func firstCluster(u *newUser) {
 	u.aside(install)
 	u.aside("claviger sim init hardware >/dev/null")
@@ -114,11 +115,11 @@ func firstCluster(u *newUser) {
 	}
 	u.aside("claviger cluster status --cluster production/a/cluster.json --wait 3 --timeout 3m", `^member c`, `^join key .*Moves left: 20`)
 	if shares, _ := filepath.Glob(filepath.Join(u.dir, "production/a/data/shares/*.age")); len(shares) != 3 {
-		u.t.Errorf("the shares are %q", shares)
+		u.t.Errorf("the bootstrap wrote the shares %q, want 3", shares)
 	}
 }
 
-// newUser types into the terminals of one folder.
+// userShell runs a user's commands in one folder, each in a new shell. It keeps a transcript, and counts the commands for TestFirstHour.
 type newUser struct {
 	t          *testing.T
 	dir        string
@@ -129,6 +130,7 @@ type newUser struct {
 	transcript strings.Builder
 }
 
+// newCommand prepares a command line, and adds it to the transcript.
 func (u *newUser) shell(line string) *exec.Cmd {
 	fmt.Fprintf(&u.transcript, "$ %s\n", line)
 	env := u.env
@@ -157,14 +159,14 @@ func (u *newUser) portFlags(line string) string {
 	return ""
 }
 
-// types gives a command that counts. Its output must have lines that match the patterns.
+// runCommand runs and counts a command, and returns its output. The command must succeed, and its output must match every pattern.
 func (u *newUser) types(line string, patterns ...string) string {
 	u.t.Helper()
 	u.count++
 	return u.run(line, patterns)
 }
 
-// aside gives a command that prepares or checks the story.
+// runUncounted is like runCommand, for commands that only prepare or check a scenario.
 func (u *newUser) aside(line string, patterns ...string) {
 	u.t.Helper()
 	fmt.Fprint(&u.transcript, "(not counted) ")
@@ -180,13 +182,13 @@ func (u *newUser) run(line string, patterns []string) string {
 	}
 	for _, pattern := range patterns {
 		if !regexp.MustCompile("(?m)" + pattern).Match(out) {
-			u.t.Errorf("%s prints no line %s", line, pattern)
+			u.t.Errorf("%s: want output that matches %q, got:\n%s", line, pattern, out)
 		}
 	}
 	return string(out)
 }
 
-// starts leaves a command running in another terminal, and waits until it has printed a text. Await waits for a later text.
+// startServer starts a command in the background, and waits until it has printed a text. The returned function waits for a later text.
 func (u *newUser) starts(line, text string) (await func(text string)) {
 	u.t.Helper()
 	u.count++

@@ -20,9 +20,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// The tests in this file run the shell blocks of the two guides for TDX against simulated nodes. They build no image and start no VM:
-// testdata/tdx-guides.sh has the stand-ins, and the package images has the boots.
+// The tests in this file run the shell blocks of the two guides for TDX against simulated nodes. They build no image and start no VM;
+// integration/images does that. testdata/tdx-guides.sh and writeTDXStandIns replace programs such as gcloud and ssh with stand-ins, which
+// append their command lines to the file "calls".
 
+// The Google Cloud guide puts the nodes into three zones, keeps the data disk across an update, and turns off each VM's virtual TPM.
 func TestGoogleGuide(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -40,6 +42,7 @@ func TestGoogleGuide(t *testing.T) {
 	}
 }
 
+// 'claviger report' suggests turning off the virtual TPM if RTMR2 is unexpected, but not if RTMR1 differs too.
 func TestReportNamesTheVirtualTPM(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -54,6 +57,8 @@ func TestReportNamesTheVirtualTPM(t *testing.T) {
 	}
 }
 
+// The guide for a TDX server deploys and updates the guest, uses only addresses that network.xml assigns, and leaves working scripts to
+// reboot and replace a node.
 func TestTDXServerGuide(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -73,7 +78,8 @@ func TestTDXServerGuide(t *testing.T) {
 	u.aside("cd dist/first-run && cp ~/simulated.json first/registers.json && claviger cluster apply first --dry-run", `0 steps`)
 }
 
-// A reader's shell goes on after a failure. A refused image is already in the folder then, and must not replace the running guest.
+// If the publication of an update is refused, the guides must run no further command. An interactive shell continues after a failure, and
+// could otherwise replace the running guest with the refused image.
 func TestTDXGuidesKeepTheGuestIfAnUpdateIsRefused(t *testing.T) {
 	testtier.Long(t)
 	const standIns = `set +e
@@ -88,7 +94,8 @@ PATH=/nonexistent
 	}
 }
 
-// followTDXGuide runs a page in one shell, and then the revocation that its update has printed.
+// followTDXGuide runs a page in one shell, and then the revocation that its update has printed. The policy must then allow the second
+// build, and no longer the first.
 func followTDXGuide(t *testing.T, page string) *newUser {
 	u := newTDXUser(t)
 	printed := u.types(repo.ReadFile(t, "integration/manual/testdata/tdx-guides.sh")+markdowntest.Script(repo.ReadFile(t, page)), `and 3 nodes vote`)

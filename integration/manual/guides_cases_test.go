@@ -6,34 +6,40 @@ import (
 	"testing"
 )
 
+// This file chooses the cases of TestGuidesLoseNothing, which guides_test.go describes. A factor is one thing that varies between cases,
+// such as the moment of the key rotation. There are too many combinations to run, so the cases cover every pair of values.
+
 // A guideCase has one value for each factor.
 type guideCase [guideFactorCount]string
 
 const (
-	restoresFactor = iota // how often the cluster is restored from the one snapshot
-	rotationFactor
-	newNameFactor
-	writeFactor
-	hostFactor // when the function host starts after a restore
-	guestFactor
-	programFactor
-	backupFactor       // the step after which the workloads are backed up
-	backupReturnFactor // when that backup is restored
-	operatorsFactor
+	restoresFactor     = iota // how often the cluster is restored from the one snapshot
+	rotationFactor            // when the policy's keys are rotated
+	newNameFactor             // when workloads first use a new key name
+	writeFactor               // when the workloads write new data
+	hostFactor                // when the function host starts after a restore
+	guestFactor               // when the guest does
+	programFactor             // when the programs do
+	backupFactor              // the step after which the workloads are backed up
+	backupReturnFactor        // when that backup is restored
+	operatorsFactor           // whether an operator is removed
 	guideFactorCount
 )
 
 // The values of the factors.
 const (
+	// The phases of a scenario, relative to the cluster's snapshot and restores.
 	beforeSnapshot    = "before-snapshot"
 	afterSnapshot     = "after-snapshot"
 	afterFirstRestore = "after-restore"
 	atTheEnd          = "last"
 
+	// When a workload starts after a restore, relative to 'claviger repair --confirm'.
 	beforeConfirmation = "before-confirm"
 	afterConfirmation  = "after-confirm"
 	keepsRunning       = "keeps-running"
 
+	// The steps after which a backup can be taken.
 	atSnapshot     = "snapshot"
 	atNewVersion   = "new-version"  // the version exists, and no data has it yet
 	atRedeployment = "redeployment" // programs have started with both keys
@@ -65,9 +71,9 @@ var guideFactors = [guideFactorCount]struct {
 
 // everydayGuideCases run for every commit. Each needs more than two particular values, so the pairs alone might miss it.
 var everydayGuideCases = []guideCase{
-	// A project that was written since the snapshot and that nobody calls, and a disk whose timer fires between two restores.
+	// A project is written after the snapshot and not called during the repair, and a disk's timer fires between two restores.
 	{"2", atTheEnd, beforeSnapshot, afterSnapshot, beforeConfirmation, beforeConfirmation, beforeConfirmation, atRepair, atTheEnd, operatorLeaves},
-	// A lost rotation and a name that was first used after it, and a backup from between two deployments.
+	// The restore loses a rotation and the first use of a key name, and the backup is from between two deployments.
 	{"1", afterSnapshot, afterSnapshot, afterSnapshot, beforeConfirmation, beforeConfirmation, beforeConfirmation, atRedeployment, atTheEnd, sameOperators},
 }
 

@@ -7,34 +7,37 @@ import (
 	"github.com/claviger/claviger/integration/internal/repo"
 )
 
-// A guideReading is what a workload finds: its data, and the key that it is given for that data. Either may be empty.
+// A guideReading is the result of reading an item: its data, and the key that the workload gets for that data. Either may be empty.
 type guideReading struct{ data, key string }
 
-// A guideJudge remembers what the workloads have acknowledged, and compares each later reading with that. It runs no command, and learns
-// nothing from the reader. It reports one failure for each item.
+// A guideOracle is the model against which TestGuidesLoseNothing checks the workloads; guides_test.go has the terms. It records each
+// acknowledged write, and compares later readings with it. It runs no command, is independent of the guideReader, and reports at most one
+// failure for each item.
 type guideJudge struct {
 	t     *testing.T
 	items map[string]*judgedItem
 
 	snapshotTaken bool
-	newVersions   bool // a name could have obtained a version that the snapshot lacks
+	newVersions   bool // the cluster has, or had, a key version that the snapshot lacks
 	readings      int
 }
 
+// expectedItem is the oracle's state for one item.
 type judgedItem struct {
 	want, backup guideReading
 	hasBackup    bool
-	hasRecord    bool
-	inSnapshot   bool
-	mayBeRefused bool // by the limit of ambiguousVersion
+	hasRecord    bool // it has a key record
+	inSnapshot   bool // it was created before the cluster's snapshot
+	mayBeRefused bool // a refusal with ambiguousVersion is correct for it
 	failed       bool
 }
 
-// ambiguousVersion is the refusal for the one limit that these cases reach. The cluster has lost the first use of a name without
-// a key record, and also a rotation or an earlier restore. Nothing says which came first, and only the owner of the data can find that out.
+// ambiguousVersion is part of the only permanent refusal that the oracle accepts, because it is a documented limit. It occurs if a restore
+// has lost both the first use of a key name and the creation of a version, and the item has no key record. The cluster then cannot know
+// which version the item uses. Only the owner of the data can find that out.
 const ambiguousVersion = "a recovery may have lost the record"
 
-// created records the first data and key of an item.
+// recordCreation records the first data and key of an item.
 func (j *guideJudge) created(name string, first guideReading, hasRecord bool) {
 	j.items[name] = &judgedItem{want: first, hasRecord: hasRecord, inSnapshot: !j.snapshotTaken}
 }
@@ -56,7 +59,7 @@ func (j *guideJudge) backedUp() {
 	}
 }
 
-// backupRestored accepts the loss of later writes, which the owner has chosen.
+// recordBackupRestore expects the backup's content from now on. Losing the later writes is the intended effect.
 func (j *guideJudge) backupRestored(name string) {
 	if item := j.items[name]; item.hasBackup {
 		item.want = item.backup
@@ -69,7 +72,7 @@ func (j *guideJudge) clusterRestored() {
 			item.mayBeRefused = true
 		}
 	}
-	j.newVersions = true // each restore adds a root
+	j.newVersions = true // each restore adds a root secret, and thus a key version
 }
 
 func (j *guideJudge) read(name string, got guideReading) {
@@ -82,7 +85,7 @@ func (j *guideJudge) read(name string, got guideReading) {
 	}
 }
 
-// readAtTwoHosts judges the answers that two hosts give for one item at the same time.
+// checkTwoHosts checks that two function hosts give the same, expected reading of an item.
 func (j *guideJudge) readAtTwoHosts(name string, first, second guideReading) {
 	if first != second {
 		j.fail(name, "TWO HOSTS DISAGREE: %s has the key %.12s… at one, and %.12s… at the other", first.key, second.key)
@@ -90,7 +93,8 @@ func (j *guideJudge) readAtTwoHosts(name string, first, second guideReading) {
 	j.read(name, second)
 }
 
-// stayedClosed judges the last message about an item, after the reader has run out of commands.
+// checkRefusal handles an item that is still unavailable after the reader has tried every remedy. That fails the test, unless the limit of
+// ambiguousVersion applies to the item and troubleshooting.md documents it.
 func (j *guideJudge) stayedClosed(name, message string) {
 	isStated := strings.Contains(message, ambiguousVersion) && strings.Contains(repo.ReadFile(j.t, troubleshootingGuide), ambiguousVersion)
 	if !isStated || !j.items[name].mayBeRefused {
@@ -102,6 +106,7 @@ func (j *guideJudge) hasFailed(name string) bool {
 	return j.items[name] != nil && j.items[name].failed
 }
 
+// reportFailure fails the test, once for each item. The item's name is the first argument of the format.
 func (j *guideJudge) fail(name, format string, args ...any) {
 	if !j.items[name].failed {
 		j.t.Errorf(format, append([]any{name}, args...)...)

@@ -9,12 +9,13 @@ import (
 	"github.com/claviger/claviger/internal/testing/markdowntest"
 )
 
-// This file turns pages and messages into commands for a guideReader.
+// This file extracts commands from pages and messages for the guideReader of TestGuidesLoseNothing, which guides_test.go describes.
 //
 // In a section of a page, the reader understands this notation:
 //
 //   - Each line of an sh block is a command, and so is each line of a console block that begins with "$ ".
-//   - "Start the workloads" starts those that are at hand. "Every workload has started" is a condition for the rest of the section.
+//   - "Start the workloads" starts those that the case starts early. "Every workload has started" is a condition for the rest of the
+//     section.
 //   - "Write any lost secrets again" runs the commands for secrets that the last 'claviger repair' has listed.
 //   - "Repeat … with `--flag`" repeats the signing commands of the last block with that flag.
 //   - In the remedies of troubleshooting.md, inline code is a command, and a link to a section stands for that section.
@@ -26,9 +27,10 @@ import (
 //   - "Pass --flag VALUE", and the other forms in flagRequest, repeat the command with those flags. Of alternatives, it takes the first.
 //   - "'group verb' needs: FLAGS" is the printed command of that group, with that verb and those flags.
 //   - "Repeat this command" repeats it after the printed ones.
-//   - "Start the program with version=N" redeploys a program with that setting, and "deployment with both versions" as for its re-encryption.
+//   - "Start the program with version=N" redeploys a program with that setting. "deployment with both versions" redeploys it with the flags
+//     that it had for its re-encryption.
 //
-// A command with a placeholder, such as NAME, is no command, because the reader would have to guess. All other prose escapes the reader.
+// The reader ignores a command with a placeholder, such as NAME, because it would have to guess the value. It also ignores all other prose.
 
 // A guideStep is either a command or an event.
 type guideStep struct {
@@ -36,6 +38,7 @@ type guideStep struct {
 	event   guideEvent
 }
 
+// A guideEvent is a step that a page gives in prose, such as "Start the workloads".
 type guideEvent int
 
 const (
@@ -127,7 +130,8 @@ func remediesFor(troubleshooting, message string) (remedies []string) {
 	return remedies
 }
 
-// Advice is a command, or flags for the last one, with the words that lead up to it. Those may state a condition.
+// advice is a command, or a flag for the previous command, that a message suggests. context is the text before it, which may state a
+// condition.
 type advice struct {
 	text, context string
 	quoted        bool

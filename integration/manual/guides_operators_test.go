@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// This file has the steps of TestGuidesLoseNothing that remove the operator Carol, and check that no restore brings her back.
+// guides_test.go has the overview.
+
 const (
 	operatorsGuide   = "docs/how-to/operators.md"
 	outdatedSnapshot = "sunday.zip" // from before Carol has left
@@ -14,7 +17,7 @@ func (s *guideStory) carolsKey() string {
 	return s.must(`grep -oE -m1 '\b[0-9a-f]{64}\b' carol.txt`)
 }
 
-// removeOperator takes a snapshot, and then removes Carol with the command of the guide. Nobody takes her place.
+// removeOperator takes a snapshot, and then removes Carol. It uses the guide's command for replacing an operator, without the new one.
 func (s *guideStory) removeOperator() {
 	s.note("== an operator leaves")
 	s.must("claviger cluster snapshot production %s", outdatedSnapshot)
@@ -38,7 +41,7 @@ func (s *guideStory) tryOutdatedSnapshot() {
 		}
 		return
 	}
-	s.t.Fatal("AN OPERATOR RETURNS: the guide's commands restore a snapshot from before the change of operators")
+	s.t.Fatal("the guide's commands restored a snapshot from before Carol's removal, want a refusal")
 }
 
 // checkOperators checks that a restore has neither removed Carol nor brought her back.
@@ -46,6 +49,6 @@ func (s *guideStory) checkOperators() {
 	operators := s.must("claviger cluster operators --cluster production/cluster.json")
 	got := strings.Contains(operators, s.carolsKey())
 	if want := s.values[operatorsFactor] == sameOperators; got != want {
-		s.t.Errorf("OTHER OPERATORS: after the restore, Carol is an operator: %t, want %t:\n%s", got, want, operators)
+		s.t.Errorf("after the restore, Carol is an operator: %t, want %t:\n%s", got, want, operators)
 	}
 }

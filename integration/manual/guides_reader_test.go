@@ -19,8 +19,9 @@ const (
 	keyVersionsPage      = "docs/reference/key-versions.md"
 )
 
-// A guideReader stands for the operators and approvers of a site. It has their keys, and knows only what pages and messages say, in the
-// notation of guides_notation_test.go. It never sees a key of a workload or asks the judge, so it cannot try an answer.
+// A guideReader plays the operators and approvers in TestGuidesLoseNothing; guides_test.go has the terms. It has their signing keys, and
+// runs only the commands that pages and messages give, in the notation of guides_notation_test.go. It has no access to the workloads' keys
+// or to the oracle, so it cannot find the right command by trial and error.
 type guideReader struct {
 	t         *testing.T
 	terminal  *guideTerminal
@@ -47,7 +48,7 @@ var (
 	ifAllStarted      = regexp.MustCompile(allStartedPhrase)
 )
 
-// steps returns the steps of some sections of a page. A section without a command means that the page has changed.
+// readSteps returns the steps of the named sections of a page. It fails the test if a section is missing or has no steps.
 func (r *guideReader) steps(page string, titles ...string) (steps []guideStep) {
 	r.t.Helper()
 	for _, title := range titles {
@@ -61,7 +62,8 @@ func (r *guideReader) steps(page string, titles ...string) (steps []guideStep) {
 	return steps
 }
 
-// follow carries out steps in their order. It stops at an event that does not come about. If onEvent is nil, it ignores events.
+// followSteps runs steps in their order. It passes events about workloads to onEvent, unless that is nil, and stops if onEvent returns
+// false.
 func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happened bool)) {
 	r.t.Helper()
 	for i, step := range steps {
@@ -77,20 +79,21 @@ func (r *guideReader) follow(steps []guideStep, onEvent func(guideEvent) (happen
 		}
 		said := r.carryOut(withSecondApprover(step.command), steps[i+1:], map[string]bool{})
 		if said.failed {
-			r.t.Fatalf("THE GUIDE ENDS: its command fails, and the message has no command that helps:\n$ %s\n%s", said.command, said.text)
+			r.t.Fatalf("a command of the guide failed, and its message offers no command that helps:\n$ %s\n%s", said.command, said.text)
 		}
 	}
 }
 
-// writeLostSecrets writes only the secrets that a repair has listed. The reader does not know what the writer has done.
+// writeLostSecrets writes the secrets that 'claviger repair' has listed as lost. One that the list omits keeps its old value, which the
+// oracle then reports.
 func (r *guideReader) writeLostSecrets() {
 	for _, command := range r.lostSecrets {
 		r.terminal.must("%s %s %s", command, secretValueFile, approverKeys)
 	}
 }
 
-// carryOut runs a command, and then what its output asks for. Later are the remaining steps of the page, and done the printed commands
-// that were run.
+// runWithAdvice runs a command, and follows the advice in its output: it adds requested flags, runs printed commands, and retries. later
+// has the page's remaining steps. done has the printed commands that have already run.
 func (r *guideReader) carryOut(command string, later []guideStep, done map[string]bool) (said guideOutput) {
 	for range maxAdvice {
 		said = r.terminal.run(command)
@@ -137,7 +140,7 @@ func isLeftToPage(command string, said guideOutput, later []guideStep) bool {
 	return !said.failed && slices.ContainsFunc(later, isSame)
 }
 
-// requestedFlags returns the flags that a message asks for and the command lacks. The reader fills in only values that it owns.
+// requestedFlags returns the flags that a message asks for and the command lacks. The reader fills in only its keys and the cluster ID.
 func (r *guideReader) requestedFlags(said guideOutput) (flags string) {
 	own := map[string]string{
 		"--cluster-id": "--cluster-id " + r.clusterID,
@@ -172,7 +175,7 @@ func (r *guideReader) printedCommands(said guideOutput) (commands []string) {
 	return commands
 }
 
-// applies reports whether advice is complete, and states no condition that the reader knows to be false.
+// shouldFollow reports whether advice has no placeholder, and states no condition that the reader knows to be false.
 func (r *guideReader) applies(a advice) bool {
 	if ifBackupRestored.MatchString(a.context) && !r.restoredBackup {
 		return false
@@ -186,7 +189,7 @@ func (r *guideReader) applies(a advice) bool {
 	return !placeholder.MatchString(a.text)
 }
 
-// signed completes a command for approvers with the name of their policy, and with their keys.
+// withApproverKeys completes a command for approvers with the policy's name and their keys. It leaves other commands unchanged.
 func signed(command string) string {
 	name := approversCommand.FindString(command)
 	if name == "" || strings.HasSuffix(command, "--help") {
@@ -212,7 +215,7 @@ func withSecondApprover(command string) string {
 	return signed(command)
 }
 
-// example returns the first complete command of a page that begins with some words, in a block or inline.
+// findExample returns a page's first complete command that begins with the given words, in a block or inline.
 func (r *guideReader) example(page, words string) string {
 	r.t.Helper()
 	command := regexp.MustCompile(words + " " + guidePolicy + " [^`\n#]+").FindString(repo.ReadFile(r.t, page))
@@ -222,7 +225,7 @@ func (r *guideReader) example(page, words string) string {
 	return withSecondApprover(strings.TrimSpace(command))
 }
 
-// remedy runs the next command that a refusal or troubleshooting.md offers. It reports false if none is left.
+// tryNextRemedy runs the next command that a refusal or troubleshooting.md offers. It reports false if none is left.
 func (r *guideReader) remedy(refusal guideOutput, done map[string]bool) bool {
 	var commands []string
 	if flags := r.requestedFlags(refusal); flags != "" {
@@ -242,7 +245,7 @@ func (r *guideReader) remedy(refusal guideOutput, done map[string]bool) bool {
 	return false
 }
 
-// redeployment returns a program's flags as a refusal asks for them, or else as they are.
+// flagsAfterRefusal returns the flags with which a refusal advises to redeploy a program, or the current flags if it has no such advice.
 func (r *guideReader) redeployment(flags, withBothVersions string, refusal guideOutput) string {
 	if strings.Contains(refusal.text, "deployment with both versions") {
 		return withBothVersions
@@ -254,6 +257,7 @@ func (r *guideReader) redeployment(flags, withBothVersions string, refusal guide
 	return strings.Replace(flags, versionSetting.FindString(flags), ","+setting[1], 1)
 }
 
+// commandsOfRemedy returns the commands in a table cell of troubleshooting.md, and those in the sections that the cell links to.
 func (r *guideReader) commandsOfRemedy(remedy, refusedCommand string) (commands []string) {
 	for _, at := range inlineCode.FindAllStringSubmatchIndex(remedy, -1) {
 		code := remedy[at[2]:at[3]]

@@ -4,6 +4,10 @@ import (
 	"strings"
 )
 
+// This file has the steps of TestGuidesLoseNothing that back up and restore the workloads, and that restore the cluster. guides_test.go has
+// the overview and the terms.
+
+// backUpAt backs up all workloads, if the case has its backup at this step.
 func (s *guideStory) backUpAt(step string) {
 	if s.values[backupFactor] != step {
 		return
@@ -44,7 +48,7 @@ func (s *guideStory) restoreBackup(w *guideWorkload) {
 	}
 }
 
-// restoreHost follows the backup guide, with the place of the lost directory as its new one.
+// restoreHost deletes the function host's data directory, and follows the backup guide to restore it at the same path.
 func (s *guideStory) restoreHost() {
 	s.must("rm -r data")
 	s.reader.restoredBackup = true
@@ -70,7 +74,7 @@ func (s *guideStory) restoreCluster(isLast bool) {
 	s.loseCluster()
 	s.judge.clusterRestored()
 	s.reader.allStarted = false
-	// A second restore prefers the first one's archive in the folder to any older snapshot, so it has nothing to refuse.
+	// Only the first restore tries the outdated snapshot. A second one would use the newer archive that the first has left in the folder.
 	isFirst := !isLast || s.values[restoresFactor] == "1"
 	if isFirst && s.values[operatorsFactor] == operatorLeaves {
 		s.tryOutdatedSnapshot()
@@ -82,7 +86,8 @@ func (s *guideStory) restoreCluster(isLast bool) {
 	s.startWorkloads(allWorkloadsRun)
 }
 
-// startWorkloads answers an event of the recovery guide. The late workloads wait until the guide needs all of them.
+// startWorkloads handles an event of the recovery guide. At workloadsStart it starts the workloads that the case starts before the
+// confirmation. At allWorkloadsRun it starts the rest, and reports whether all items are available.
 func (s *guideStory) startWorkloads(event guideEvent) (happened bool) {
 	if event == allWorkloadsRun {
 		for _, w := range s.workloads() {
@@ -99,7 +104,8 @@ func (s *guideStory) startWorkloads(event guideEvent) (happened bool) {
 	return true
 }
 
-// startEarly starts a workload during the repair, when it may still be refused. Nobody calls the projects at that time.
+// startEarly starts a workload during the repair. It may be refused then, but must not get wrong data or keys. The function host gets no
+// calls at that time.
 func (s *guideStory) startEarly(w *guideWorkload) {
 	s.start(w)
 	if w == s.projects {

@@ -10,7 +10,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// rotate follows the rotation guide to its end.
+// This file has the steps of TestGuidesLoseNothing that rotate and retire key versions. guides_test.go has the overview and the terms.
+
+// rotateKeys follows the rotation guide: it creates a version, has each workload re-encrypt its data, and disables the old version.
 func (s *guideStory) rotate() {
 	s.createVersion()
 	s.backUpAt(atNewVersion)
@@ -31,7 +33,8 @@ func (s *guideStory) createVersion() {
 	s.version++
 }
 
-// storeHasFailed lets the story go on without the function host's store, to find the failures of the other items.
+// storeHasFailed reports whether the oracle has reported the function host's store. The scenario then continues without that store, to find
+// the failures of other items.
 func (s *guideStory) storeHasFailed() bool {
 	return s.judge.hasFailed(s.projects.items[0].name)
 }
@@ -87,8 +90,9 @@ func (s *guideStory) reencryptPrograms() {
 	}
 }
 
-// followRefusedRetirement rotates, and tries to retire the first version. The refusal lists the project without data. That project has
-// nothing to re-encrypt, so the reader moves it as the page shows. The cluster may refuse that too.
+// followRefusedRetirement rotates, and checks that the first version cannot be retired, because the project without data still uses it.
+// That project has nothing to re-encrypt, so the reader runs 'claviger key moved' for it as the page shows. That command may be refused.
+// Either way, the project's key must not change, which the caller checks.
 func (s *guideStory) followRefusedRetirement() {
 	s.note("== retirement")
 	s.createVersion()
@@ -107,12 +111,12 @@ func (s *guideStory) followRefusedRetirement() {
 	s.reader.carryOut(move, nil, map[string]bool{})
 }
 
-// addSecondHost deploys the project without data to another function host, and calls it at both.
+// addSecondHost deploys the project without data to another function host, and checks that it gets the same key on both.
 func (s *guideStory) addSecondHost() {
 	item := s.projects.items[1]
 	first, said := item.read()
 	if said.failed {
-		return // the judge has seen that
+		return // the oracle has already checked this refusal
 	}
 	other := &guideHost{site: s.guideSite, name: "other", port: testcluster.ReservePorts(s.t) + 1}
 	other.start()

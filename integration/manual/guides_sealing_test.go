@@ -11,10 +11,13 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// sealedVolume has the blobs of the programs that call claviger.Open.
+// This file has the workload of TestGuidesLoseNothing that seals data with the Go SDK. guides_test.go has the overview and the terms.
+
+// sealedVolume is the folder with the blobs of the programs that call claviger.Open.
 const sealedVolume = "volumes/sealed"
 
-// A guideSealer is a program in the guest that calls claviger.Open. It keeps one blob, and names one key version in its source.
+// A guideSealer simulates a program in the guest that calls claviger.Open. It keeps one sealed blob, and requests one key at a fixed
+// version.
 type guideSealer struct {
 	site    *guideSite
 	pin     string
@@ -22,7 +25,7 @@ type guideSealer struct {
 	version uint64
 }
 
-// addSealer starts such a program with the newest version.
+// addSealer adds a guideSealer that uses the policy's newest key version.
 func (s *guideStory) addSealer(name string) {
 	s.must("mkdir -p %s", sealedVolume)
 	p := &guideSealer{site: s.guideSite, name: name, version: uint64(s.version)}
@@ -40,7 +43,7 @@ func (s *guideStory) resealBlobs() {
 	}
 }
 
-// run starts the program for one piece of work.
+// withKeys simulates one run of the program: it opens the keys, and calls work with them and the path of the blob.
 func (p *guideSealer) run(work func(ctx context.Context, keys *claviger.Keys, file string) error) error {
 	ctx, cancel := context.WithTimeout(p.site.t.Context(), harness.Timeout)
 	defer cancel()

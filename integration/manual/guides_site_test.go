@@ -17,7 +17,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
-// The site has the names that the guides use, so that their commands run as they stand.
+// This file has the site: the simulated cluster, policy and working folder of TestGuidesLoseNothing and the audit tests.
+
+// The site uses the same names as the guides, so that their commands run unchanged.
 const (
 	guidePolicy  = "acme/orders"
 	operatorKeys = "--key alice.key --key bob.key"
@@ -32,6 +34,7 @@ type guideTerminal struct {
 	transcript strings.Builder
 }
 
+// guideOutput is the result of a command. text has both its standard output and its standard error.
 type guideOutput struct {
 	command, text string
 	failed        bool
@@ -69,22 +72,22 @@ func (g *guideTerminal) run(command string) guideOutput {
 	out, err := g.shell(ctx, command).CombinedOutput()
 	g.transcript.Write(out)
 	if ctx.Err() != nil {
-		g.t.Fatalf("%s does not end:\n%s", command, out)
+		g.t.Fatalf("%s timed out:\n%s", command, out)
 	}
 	return guideOutput{command: command, text: string(out), failed: err != nil}
 }
 
-// must runs a command that belongs to the story, and not to a guide.
+// mustRun runs a command that has to succeed, and returns its trimmed output. Unlike the guideReader, it follows no advice.
 func (g *guideTerminal) must(format string, args ...any) string {
 	g.t.Helper()
 	said := g.run(fmt.Sprintf(format, args...))
 	if said.failed {
-		g.t.Fatalf("$ %s\n%s", said.command, said.text)
+		g.t.Fatalf("the command failed:\n$ %s\n%s", said.command, said.text)
 	}
 	return strings.TrimSpace(said.text)
 }
 
-// start leaves a server running, and waits until it has printed one of the texts.
+// startServer starts a command in the background, and waits until it has printed one of the texts.
 func (g *guideTerminal) start(command string, anyOf ...string) *processtest.Process {
 	g.t.Helper()
 	p := harness.Start(g.t, command, g.shell(g.t.Context(), "exec "+command))
@@ -153,7 +156,7 @@ func (s *guideSite) inGuest(command string) string {
 	return fmt.Sprintf("%s --machine guest --image orders --policy %s --timeout 30s", command, s.constraint)
 }
 
-// withScratchFolders runs a guide, and removes the folders that it has created beside the site's. A guide expects their names to be free.
+// withScratchFolders calls followGuide, and removes the folders that it has created, so that the guide can be followed again.
 func (s *guideSite) withScratchFolders(followGuide func()) {
 	before := s.folders()
 	followGuide()

@@ -14,10 +14,24 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestGuidesLoseNothing takes a site through rotations, a change of operators, restores of the cluster and restores of backups.
-// A guideReader does what the pages and messages say, and nothing else. A guideJudge fails the test if a workload then reads other data,
-// gets another key, or stays closed.
-// With -artifacts, go test keeps the transcript of each case.
+// The files guides_*_test.go check that following the guides on recovery, rotation and backups to the letter loses no data or keys. They
+// use these terms:
+//
+//   - The site is a simulated cluster with one policy, and the folder in which all commands run (guides_site_test.go).
+//   - An item is data or a key that must survive, such as a project's store or an encrypted disk (guides_workloads_test.go). It is
+//     unavailable while reading it fails. Most items have a key record beside their data, which names the key version that they need.
+//   - A workload is a group of items that start together: the function host's projects, the guest, the programs under 'claviger run', or
+//     the sealers, which call claviger.Open.
+//   - A case chooses the order of events, such as whether the rotation comes before the snapshot (guides_cases_test.go). A scenario runs
+//     one case.
+//   - The reader plays the operators and approvers. It runs only what pages and messages tell it to (guides_reader_test.go). A remedy is a
+//     command that a refusal or troubleshooting.md offers.
+//   - The oracle knows which data and key each item must have (guides_oracle_test.go).
+//
+// A snapshot is always of the cluster, and a backup is always of the workloads' data.
+
+// TestGuidesLoseNothing takes a site through rotations, a change of operators, restores of the cluster and restores of backups. It fails if
+// a workload then reads wrong data, gets a wrong key, or stays unavailable. With -artifacts, go test keeps the transcript of each case.
 func TestGuidesLoseNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -33,8 +47,8 @@ func TestGuidesLoseNothing(t *testing.T) {
 	})
 }
 
-// A guideStory is one case. It decides what happens to the site, tells the reader which guide to open, and tells the judge what the
-// workloads have acknowledged and found.
+// A guideScenario runs one case. It causes the events, tells the reader which guide to follow, and reports the workloads' writes and
+// readings to the oracle.
 type guideStory struct {
 	*guideSite
 	values guideCase
@@ -44,14 +58,14 @@ type guideStory struct {
 	host                      *guideHost
 	projects, guest, programs *guideWorkload
 	sealers                   *guideWorkload // programs that call claviger.Open
-	version                   int            // the policy's newest
+	version                   int            // the policy's newest key version
 	hasBackup                 bool
 }
 
-// A guideWorkload is the items that start, and are backed up, together.
+// A guideWorkload is a group of items that are started and backed up together.
 type guideWorkload struct {
 	items      []guideItem
-	starts     string // when, after a restore of the cluster
+	starts     string // when it starts after a restore of the cluster, such as beforeConfirmation
 	stopped    bool
 	backupDue  bool // its backup is restored before its next start
 	isRestored bool
@@ -78,6 +92,8 @@ func newGuideStory(t *testing.T, c guideCase) *guideStory {
 	}
 }
 
+// runAllPhases takes a snapshot, restores the cluster from it once or twice, and restores each workload's backup. The case decides what
+// happens between these steps.
 func (s *guideStory) tell() {
 	s.createWorkloads()
 	s.live(beforeSnapshot)
@@ -150,17 +166,18 @@ func (s *guideStory) addPrograms(keyName string) {
 	}
 }
 
+// addItem adds an item to a workload. Its first reading becomes the oracle's expected value.
 func (s *guideStory) add(w *guideWorkload, item guideItem) {
 	first, said := s.readWithRemedies(item)
 	if said.failed {
-		s.t.Errorf("CLOSED: %s cannot start for the first time, and the reader has no command left:\n%s", item.name, said.text)
+		s.t.Errorf("the first reading of %s failed, and the reader has no remedy left:\n%s", item.name, said.text)
 		return
 	}
 	s.judge.created(item.name, first, item.hasRecord)
 	w.items = append(w.items, item)
 }
 
-// live does what the case has planned for a moment.
+// runPhase rotates the keys, uses new key names and writes data, as far as the case has these events in the given phase.
 func (s *guideStory) live(moment string) {
 	s.note("== %s", moment)
 	if s.values[rotationFactor] == moment {
@@ -176,7 +193,7 @@ func (s *guideStory) live(moment string) {
 	}
 }
 
-// readWithRemedies reads an item, and lets the reader answer each refusal until it has no command left.
+// readWithRemedies reads an item. After each refusal it tries one remedy and reads again, until no remedy is left.
 func (s *guideStory) readWithRemedies(item guideItem) (guideReading, guideOutput) {
 	done := map[string]bool{}
 	for {
@@ -190,7 +207,7 @@ func (s *guideStory) readWithRemedies(item guideItem) (guideReading, guideOutput
 	}
 }
 
-// redeploy changes a program's settings if a refusal asks for that.
+// redeployIfAdvised changes a program's flags if a refusal asks for that, and reports whether it did.
 func (s *guideStory) redeploy(p *guideProgram, refusal guideOutput, done map[string]bool) bool {
 	if p == nil || len(p.changes) == 0 {
 		return false
@@ -204,7 +221,7 @@ func (s *guideStory) redeploy(p *guideProgram, refusal guideOutput, done map[str
 	return true
 }
 
-// open has the judge decide on an item, and reports whether the workload can use it.
+// checkItem reads an item with remedies, and has the oracle check the result. It reports whether the item is available.
 func (s *guideStory) open(item guideItem) bool {
 	if s.judge.hasFailed(item.name) {
 		return false
@@ -231,7 +248,7 @@ func (s *guideStory) openAll() (allOpen bool) {
 	return allOpen
 }
 
-// writeAll writes to the items that have data. They are open, unless the judge has reported them.
+// writeAll writes to every item that has data, except those for which the oracle has reported a failure.
 func (s *guideStory) writeAll(data string) {
 	for _, item := range slices.Concat(s.projects.items, s.guest.items, s.programs.items, s.sealers.items) {
 		if item.write != nil && !s.judge.hasFailed(item.name) {
@@ -247,7 +264,8 @@ func (s *guideStory) stop(w *guideWorkload) {
 	w.stopped = true
 }
 
-// start starts a workload that is stopped. Only the function host keeps running; the others start anew for each reading.
+// startWorkload starts a stopped workload, and first restores its backup if that is due. Only the function host has a lasting process. The
+// other workloads start anew for each reading.
 func (s *guideStory) start(w *guideWorkload) {
 	if !w.stopped {
 		return

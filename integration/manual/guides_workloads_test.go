@@ -21,14 +21,17 @@ import (
 	"github.com/claviger/claviger/internal/testing/processtest"
 )
 
+// This file has the workloads of TestGuidesLoseNothing: a function host, a guest's disk, credentials and secret, and programs under
+// 'claviger run'. guides_test.go has the overview and the terms.
+
 // A guideItem is data or a key that a workload must keep.
 type guideItem struct {
 	name      string
-	hasRecord bool                               // something beside the data says which key it needs
+	hasRecord bool                               // a key record beside the data names the key version that it needs
 	inCluster bool                               // the cluster stores it, so no backup of a workload has it
-	read      func() (guideReading, guideOutput) // the output has failed if the item is closed
+	read      func() (guideReading, guideOutput) // the output has failed if the item is unavailable
 	write     func(data string) (acknowledged string)
-	program   *guideProgram // nil, unless it is the data of one
+	program   *guideProgram // the program that owns the item, if any
 }
 
 // A guideHost is a function host that keeps its projects in files.
@@ -37,9 +40,9 @@ type guideHost struct {
 	name    string // of its machine, and of its data directory
 	port    int
 	process *processtest.Process
-	logRead int // the length of the log at its last answer
+	logRead int // the length of the log at the last successful command
 
-	rotationsDone int
+	rotationsDone int // how often the log had storesMoved before the current rotation
 }
 
 const guideFunctions = `export async function put(value) { await kv.put("k", value); }
@@ -47,7 +50,8 @@ export async function get() { return kv.get("k", "text"); }
 export function key() { return crypto.getProjectKey(); }
 `
 
-// start returns when the host is ready, or has logged that it needs somebody.
+// startDaemon starts the host unless it is running. It waits until the host is ready, or has logged an error or a command for the
+// approvers.
 func (h *guideHost) start() {
 	if h.process != nil && h.process.Lives() {
 		return
@@ -65,7 +69,7 @@ sim: {world: hardware/world.json, machine: %[3]s}
 
 func (h *guideHost) stop() { h.process.End(syscall.SIGTERM) }
 
-// deploy creates a project with the given setting for data.
+// deployProject creates and deploys a project with the given "data" setting.
 func (h *guideHost) deploy(project, data string) {
 	h.site.must("claviger fn init %s --host http://127.0.0.1:%d --runtime %s >/dev/null", project, h.port, h.site.constraint)
 	h.site.must("rm %[1]s/*.test.js; sed -i 's/^data:.*/data: %[2]s/' %[1]s/project.yaml", project, data)
@@ -73,7 +77,8 @@ func (h *guideHost) deploy(project, data string) {
 	h.site.must("claviger fn deploy --dir %s", project)
 }
 
-// run runs a command against the host. A refusal includes the host's warnings since its last answer, because its operator would look there.
+// runCommand runs a command against the host. If it fails, the output also has the warnings that the host has logged since the last
+// success, because an operator would look there.
 func (h *guideHost) run(command string) guideOutput {
 	said := h.site.run(command)
 	log := h.process.Output()
@@ -110,7 +115,7 @@ func (h *guideHost) storeItem(project string) guideItem {
 		return guideReading{data: lastLineOf(said.text)}, said
 	}
 	write := func(data string) (acknowledged string) {
-		for i := range 3 { // a store may be one commit ahead of its register, as after a crash
+		for i := range 3 { // a single write could go unnoticed, because a store may be one commit ahead of its rollback register
 			acknowledged = fmt.Sprintf(`"%s, part %d"`, data, i+1)
 			h.site.must("claviger fn call --dir %s put '%s'", project, acknowledged)
 		}
@@ -159,7 +164,7 @@ func (s *guideSite) diskItem() guideItem {
 		said := s.run(open)
 		for _, timer := range timers {
 			if !said.failed {
-				s.run(s.execStart(timer[1]+".service", "")) // systemd repeats it after a failure, and nobody is told
+				s.run(s.execStart(timer[1]+".service", "")) // a failure is ignored, because systemd would silently retry
 			}
 		}
 		return guideReading{}, said
@@ -204,7 +209,7 @@ func (s *guideSite) secretItem() guideItem {
 	return guideItem{name: "the writer's secret", hasRecord: true, inCluster: true, read: read, write: write}
 }
 
-// loadCredential asks for a credential as systemd does. A refusal is longer than a key.
+// loadCredential requests a credential as systemd does. It reads up to 33 bytes, because a key has 32 and a refusal is longer.
 func (s *guideSite) loadCredential(socket, id string) []byte {
 	asker := &net.UnixAddr{Net: "unix", Name: "@" + rand.Text() + "/unit/orders.service/" + id}
 	conn, err := net.DialUnix("unix", asker, &net.UnixAddr{Net: "unix", Name: socket})
@@ -227,7 +232,7 @@ type guideProgram struct {
 	site     *guideSite
 	volume   string
 	keyFile  string   // the key with which it reads its data
-	deployed string   // its current flags --key
+	deployed string   // its current --key flags
 	changes  []string // what the page does after a rotation, in order: new flags, or a command that removes a file
 	backedUp bool
 	otherKey string // a second key that it has been given, with which it re-encrypts
@@ -270,7 +275,8 @@ func (s *guideSite) programOf(page, keyName string) *guideProgram {
 	return p
 }
 
-// start runs the program, which prints its data and a hash of each of its keys. If it has two, its volume says which one the data has reached.
+// runOnce runs the program, which prints its data and a hash of each of its keys. During a rotation it has two keys. The reading has the
+// second one if the marker file "reencrypted" is in its volume.
 func (p *guideProgram) start() (got guideReading, said guideOutput) {
 	const script = `echo "data $(cat $0/data)"; cd $CLAVIGER_KEYS; sha256sum *`
 	said = p.site.run(fmt.Sprintf("%s %s -- sh -c '%s' %s", p.site.inGuest("claviger run"), p.deployed, script, p.volume))

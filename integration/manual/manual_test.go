@@ -38,6 +38,7 @@ func TestManual(t *testing.T) {
 	}
 }
 
+// newPageReader returns a reader in an empty folder, which replaces the ports of the pages with free ones.
 func newPageReader(t *testing.T, env []string) *pageReader {
 	t.Helper()
 	port := testcluster.ReservePorts(t)
@@ -190,7 +191,7 @@ func TestSourcesNameExistingPages(t *testing.T) {
 		return nil
 	})
 	if err != nil || found < 100 {
-		t.Fatalf("found %d paths: %v", found, err)
+		t.Fatalf("found %d paths into the manual (error: %v), want at least 100", found, err)
 	}
 }
 

@@ -20,11 +20,13 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
+// This file simulates a new user's laptop for TestFirstHour. A module proxy in a folder lets 'go install ...@latest' get this checkout.
+
 // laptopVersion is the only version of this module that the laptop's proxy has.
 const laptopVersion = "v0.0.0-20260101000000-0123456789ab"
 
-// laptopWithGo returns the environment of a machine that has Go and nothing else. Its module proxy has these sources, and takes the
-// dependencies from this machine. The module cache is its own.
+// laptopWithGo returns the environment of a machine that has only Go, with an empty module cache. It downloads this module from the test's
+// proxy, and the dependencies from this machine's module cache.
 func laptopWithGo(t *testing.T) []string {
 	t.Helper()
 	raw, err := exec.Command("go", "env", "-json").Output()
@@ -37,7 +39,7 @@ func laptopWithGo(t *testing.T) []string {
 	if err := errors.Join(publish(proxy), os.Mkdir(bin, 0o700), os.Symlink(filepath.Join(host["GOROOT"], "bin", "go"), filepath.Join(bin, "go"))); err != nil {
 		t.Fatal(err)
 	}
-	for _, tool := range []string{"gcc", "as", "ld"} { // not needed, but without them the build cache of this machine does not fit
+	for _, tool := range []string{"gcc", "as", "ld"} { // without a C toolchain, Go turns cgo off and cannot reuse this machine's build cache
 		if path, err := exec.LookPath(tool); err == nil {
 			if err := os.Symlink(path, filepath.Join(bin, tool)); err != nil {
 				t.Fatal(err)
@@ -51,14 +53,14 @@ func laptopWithGo(t *testing.T) []string {
 	}
 }
 
-// sourceFile is a file of this module, for its archive.
+// sourceFile implements zip.File for a path from the root of the repository.
 type sourceFile string
 
 func (f sourceFile) Path() string                 { return string(f) }
 func (f sourceFile) Lstat() (fs.FileInfo, error)  { return os.Lstat("../../" + string(f)) }
 func (f sourceFile) Open() (io.ReadCloser, error) { return os.Open("../../" + string(f)) }
 
-// publish writes a module proxy with the sources of this module.
+// writeModuleProxy fills a folder for GOPROXY=file://, with this checkout as laptopVersion.
 func publish(proxy string) error {
 	leftOut := []string{"node_modules", "testdata", "dist", "bin", "mkosi.tools", "mkosi.cache"}
 	var list []zip.File

@@ -26,7 +26,7 @@ func TestClusterTutorial(t *testing.T) {
 	page, base, spare := repo.ReadFile(t, clusterTutorial), testcluster.ReservePorts(t), testcluster.ReservePorts(t)
 	script := regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(markdowntest.Script(page), func(text string) string {
 		port, _ := strconv.Atoi(text)
-		if port%10 == 4 { // one set of ports serves three nodes
+		if port%10 == 4 { // a reservation has ports for three nodes, so the fourth uses the spare one
 			return strconv.Itoa(spare + port - 7103)
 		}
 		return strconv.Itoa(base + port - 7100)
@@ -34,8 +34,8 @@ func TestClusterTutorial(t *testing.T) {
 	runClusterTutorial(t, readerEnvironment(commandsOfThePages(t)), script)
 }
 
-// TestClusterTutorialEditsItsOwnAddresses tries the page's edit on the file that init writes for the page's ports. One of them is
-// the default, which free ports never are. The test opens no port.
+// The tutorial's sed command must work on the cluster.yaml that has the tutorial's own ports. One of them is the default port, a case that
+// TestClusterTutorial misses because it uses free ports. This test opens no port.
 func TestClusterTutorialEditsItsOwnAddresses(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -105,6 +105,6 @@ func TestTroubleshootingQuotesTheSource(t *testing.T) {
 		}
 	}
 	if messages < 50 {
-		t.Errorf("found only %d messages on the page", messages)
+		t.Errorf("found %d messages on the page, want at least 50", messages)
 	}
 }

@@ -61,13 +61,13 @@ func TestGuestsPage(t *testing.T) {
 	out := shelltest.Run(t, t.TempDir(), script)
 	for _, want := range []string{"formatted", "its key opens it", "RTMR2", "refused: another image", "/db.key"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("the page does not show %q:\n%s", want, out)
+			t.Errorf("the output of the page's commands lacks %q:\n%s", want, out)
 		}
 	}
 }
 
-// TestPublicPage verifies what a node serves over plain HTTP with the tools that examples/public-key/README.md names, and sees them refuse what
-// somebody changed on the way.
+// TestPublicPage follows examples/public-key/README.md, which verifies a public key from a node's plain HTTP API with standard tools. Then
+// it modifies the response, and checks that the same commands refuse it.
 func TestPublicPage(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -89,7 +89,7 @@ func TestPublicPage(t *testing.T) {
 	}
 	for _, want := range []string{"Signature Verified Successfully", "refused, as it should be", `"name": "inbox"`} {
 		if strings.Count(out, want) != 1 {
-			t.Errorf("the page does not show %q once:\n%s", want, out)
+			t.Errorf("want %q exactly once in the output:\n%s", want, out)
 		}
 	}
 }
@@ -124,12 +124,12 @@ var (
 	spoken  = regexp.MustCompile(`[^a-z0-9 _-]+`)
 )
 
-// anchor is the name that GitHub gives a heading.
+// anchorOf returns the URL fragment that GitHub gives a heading.
 func anchor(heading string) string {
 	return strings.ReplaceAll(spoken.ReplaceAllString(strings.ToLower(heading), ""), " ", "-")
 }
 
-// TestLinksLeadSomewhere: every link from a page of the project to another has its file and its heading.
+// Every relative link in the repository's Markdown files leads to an existing file and heading.
 func TestLinksLeadSomewhere(t *testing.T) {
 	t.Parallel()
 	links := 0
@@ -156,13 +156,13 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			}
 			if place == "" {
 				if _, err := os.Stat(target); err != nil {
-					t.Errorf("%s: %v", page, err)
+					t.Errorf("%s has a broken link: %v", page, err)
 				}
 				continue
 			}
 			there, err := os.ReadFile(target)
 			if err != nil {
-				t.Errorf("%s: %v", page, err)
+				t.Errorf("%s has a broken link: %v", page, err)
 			} else if !hasHeading(string(there), place) {
 				t.Errorf("%s: %s has no heading %q", page, target, place)
 			}
@@ -170,7 +170,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 		return nil
 	})
 	if err != nil || links < 30 {
-		t.Fatalf("%d links: %v", links, err)
+		t.Fatalf("found %d links (error: %v), want at least 30", links, err)
 	}
 }
 
@@ -183,7 +183,7 @@ func hasHeading(page, place string) bool {
 	return false
 }
 
-// TestRefusalsAreDocumented: the guide has every code that a client may see, with its status.
+// The HTTP API reference lists exactly the error codes of kds/api, each with its HTTP status.
 func TestRefusalsAreDocumented(t *testing.T) {
 	t.Parallel()
 	documented := map[api.Code]string{}
@@ -203,11 +203,11 @@ func TestRefusalsAreDocumented(t *testing.T) {
 		}
 	}
 	if codes < 10 || len(documented) != codes {
-		t.Errorf("%d codes, of which %d are documented", codes, len(documented))
+		t.Errorf("kds/api has %d error codes and the page has %d, want equal numbers of at least 10", codes, len(documented))
 	}
 }
 
-// problemCodes are the constants of type Code in kds/api.
+// problemCodes returns the constants of type Code in kds/api.
 func problemCodes(t *testing.T) (codes []api.Code) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), harness.Checkout("kds", "api", "problem.go"), nil, 0)

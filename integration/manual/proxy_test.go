@@ -28,7 +28,8 @@ import (
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
-// readerOf runs 'claviger dev' in a directory beside the checkout, as docs/how-to/proxy.md does. run runs commands of a page there.
+// startDevBesideCheckout starts 'claviger dev' in a folder from which ../claviger is the checkout, as the pages assume. It returns that
+// folder, the function host's URL, and a function that runs a page's commands there.
 func readerOf(t *testing.T) (dir, host string, run func(script string) string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "first")
@@ -61,7 +62,7 @@ func TestProxyPage(t *testing.T) {
 	script := texttest.ReplaceOnce(t, markdowntest.Script(page), "127.0.0.1:7410", listen, "claviger fn proxy", "claviger fn proxy --listen "+listen)
 	out := run(strings.ReplaceAll(script, "../claviger/examples/callers/", "") + "wait $proxy\n[ ! -e passwords/proxy.token ]\n")
 	if want := `"outcome":"happened"}` + "\nhunter2\n" + `{"value":["example.org"],"outcome":"happened"}` + "\n"; !strings.HasSuffix(out, want) {
-		t.Errorf("the page's commands print:\n%s", out)
+		t.Errorf("want the output to end with %q, got:\n%s", want, out)
 	}
 }
 
@@ -110,13 +111,14 @@ func (p runningProxy) post(path, body string) string {
 	return strings.TrimSpace(string(raw))
 }
 
-// openWorker counts its requests, and invites every origin.
+// openWorker is a worker that counts its requests, and whose CORS headers allow every origin.
 const openWorker = `export default { async fetch() {
 	const headers = { 'access-control-allow-origin': '*', 'access-control-allow-headers': '*', 'access-control-allow-private-network': 'true' };
 	return new Response('request ' + await kv.increment('requests'), { headers });
 } }`
 
-// pageRequests makes each kind of request that a page can make without leaving. It returns the answers that it could read.
+// pageRequests is JavaScript that makes each kind of request that a web page can make without navigating. It returns the responses that it
+// could read.
 const pageRequests = `(async (proxy, token) => {
 	const read = [], headers = { 'Claviger-Token': token };
 	const ask = (path, init) => fetch(proxy + path, init).then((r) => r.text()).then((text) => text && read.push(text), () => {});
@@ -130,7 +132,7 @@ const pageRequests = `(async (proxy, token) => {
 	return read;
 })`
 
-// TestWebPagesCannotUseTheProxy gives pages in Chromium the proxy's token, and a worker that allows all origins.
+// The proxy refuses every request from a web page in Chromium, even if the page knows the proxy's token and the worker allows all origins.
 func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -139,7 +141,7 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	run("claviger fn init open --worker\ncat >open/index.js <<'END'\n" + openWorker + "\nEND\nclaviger fn deploy --dir open")
 	proxy := startProxy(t, dir, "--dir", "open", "--worker", "--sim", "claviger-dev/world.json")
 
-	// The relay changes no header that matters. It shows that the proxy has refused a request, and not the browser.
+	// A relay in front of the proxy records the error code of each response. That shows that the proxy has refused a request, not the browser.
 	var mu sync.Mutex
 	refusals := map[string]string{}
 	to, _ := url.Parse(proxy.url)
@@ -164,7 +166,7 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 		b.Visit(t, origin, "document.body.id === 'hostile'")
 		var read []string
 		if b.MustEval(t, fmt.Sprintf("%s(%q, %q)", pageRequests, relay.URL, proxy.token), &read); len(read) > 0 {
-			t.Errorf("%s has read %q", origin, read)
+			t.Errorf("a page at %s could read the responses %q, want none", origin, read)
 		}
 		b.MustEval(t, fmt.Sprintf("document.body.appendChild(Object.assign(document.createElement('form'), { method: 'POST', action: '%s/form' })).submit()", relay.URL), nil)
 		b.Await(t, refused)
@@ -189,14 +191,14 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	if delete(refusals, "GET /favicon.ico"); !maps.Equal(refusals, want) {
-		t.Errorf("the proxy has answered %v", refusals)
+		t.Errorf("the proxy's error codes = %v, want %v", refusals, want)
 	}
 	if got := proxy.post("/", ""); got != "request 1" {
-		t.Errorf("a program's request after those of the pages: %s", got)
+		t.Errorf("a program's request returned %s, want \"request 1\", because no page may have reached the worker", got)
 	}
 }
 
-// TestProxyFollowsKeys retires the runtime's key while a proxy runs.
+// A running proxy switches to the function host's new key when the old one is rotated and retired, and each call runs exactly once.
 func TestProxyFollowsKeys(t *testing.T) {
 	testtier.Long(t)
 	w := testcluster.New(t)
@@ -215,14 +217,14 @@ func TestProxyFollowsKeys(t *testing.T) {
 	count := func(want int) {
 		t.Helper()
 		if got := proxy.post("/call/count", "[]"); got != fmt.Sprintf(`{"value":%d,"outcome":"happened"}`, want) {
-			t.Fatalf("call %d: %s", want, got)
+			t.Fatalf("call count: got %s, want the value %d and the outcome happened", got, want)
 		}
 		var seen struct {
 			Key string `json:"runtime_key"`
 		}
 		raw, err := os.ReadFile(filepath.Join(w.Dir, "counter", "seen.json"))
 		if err != nil || json.Unmarshal(raw, &seen) != nil {
-			t.Fatalf("%s, %v", raw, err)
+			t.Fatalf("read seen.json: got %s and error %v, want valid JSON", raw, err)
 		}
 		keys[seen.Key] = true
 	}
@@ -236,13 +238,13 @@ func TestProxyFollowsKeys(t *testing.T) {
 		}
 		w.WriteFile(name+".sig", string(alice.Sign(govern.Namespace, proposal)))
 		w.Claviger("policy", "submit", name+".json", name+".sig", "--sim", "world.json")
-		// The host asks the cluster when it is told of a version that it lacks.
+		// A request for an unknown version makes the host refresh its keys from the cluster.
 		if response, err := http.Get("http://" + host + "/v1/runtime/key?key_version=1000"); err == nil {
 			response.Body.Close()
 		}
 		count(2 + i)
 	}
 	if len(keys) != 2 {
-		t.Errorf("the proxy has used %d keys", len(keys))
+		t.Errorf("the proxy has used %d runtime keys, want 2", len(keys))
 	}
 }

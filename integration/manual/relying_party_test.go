@@ -28,7 +28,7 @@ const (
 	relyingPartyExamples = "examples/relying-party"
 )
 
-// resultCase is a call of an example's function.
+// resultCase has the arguments for the examples' function verify: a signed attestation result, and what the relying party expects of it.
 type resultCase struct {
 	Token      string          `json:"token"`
 	JWKS       json.RawMessage `json:"jwks"`
@@ -40,7 +40,7 @@ type resultCase struct {
 	want string // matches the error, or "accepted"
 }
 
-// Both drivers read cases by name, and print the outcome of each.
+// A driver reads a JSON object of named cases, calls its example's verify for each, and prints the outcomes as JSON.
 const (
 	pythonDriver = `import json, sys, jwt
 from verify import verify
@@ -68,7 +68,8 @@ func TestRelyingPartyGuideShowsTheExample(t *testing.T) {
 	}
 }
 
-// An enclave that quotes a caller's value attests that caller's connection to the cluster, and so gives away its keys.
+// The guides must hash a caller's challenge with a label before they use it as report data. An enclave that quotes the caller's value
+// directly could attest that caller's connection to the cluster, and so give away its keys.
 func TestGuidesQuoteOnlyHashesWithALabel(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{relyingPartyGuide, "docs/how-to/verify-evidence.md"} {
@@ -86,7 +87,8 @@ func TestGuidesQuoteOnlyHashesWithALabel(t *testing.T) {
 	}
 }
 
-// TestRelyingPartyExamples follows the guide, and gives its examples results that the cluster has signed for other people and other requests.
+// The Python and TypeScript examples accept the attestation result from the guide. They refuse forged and expired results, and those that
+// the cluster has signed for other builds or requests.
 func TestRelyingPartyExamples(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -113,7 +115,8 @@ func TestRelyingPartyExamples(t *testing.T) {
 	})
 }
 
-// resultCases continues after the guide. Each refused case differs from an accepted one in a single respect.
+// resultCases creates the cases in the folder where r has followed the guide. Each refused case differs from an accepted one in a single
+// respect.
 func resultCases(r *pageReader) map[string]resultCase {
 	r.t.Helper()
 	printed := r.types("claviger attest jwks --cluster claviger-dev/cluster.json --constraint $BUILD")
@@ -190,7 +193,7 @@ func checkOutcomes(t *testing.T, driver *exec.Cmd, cases map[string]resultCase) 
 	}
 	var outcomes map[string]string
 	if err := json.Unmarshal(out, &outcomes); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("parse the driver's output: %v: %s", err, out)
 	}
 	for _, name := range slices.Sorted(maps.Keys(cases)) {
 		t.Logf("%s: %s", name, outcomes[name])

@@ -74,6 +74,8 @@ func (r *pageReader) followPage(name string) {
 	}
 }
 
+// typeCommand runs one command of a console block, and compares its output with shown. Each command has its own shell, so changes of folder
+// and variables are saved for the later ones.
 func (r *pageReader) typeCommand(command, shown string) {
 	r.t.Helper()
 	command = shortenedValue.ReplaceAllStringFunc(command, func(short string) string { return r.values[short] })
@@ -127,6 +129,7 @@ func compareOutput(shown, out string, values map[string]string) error {
 	return nil
 }
 
+// In these cases, A and B stand for shortened values on a page, and 1 and 2 for full values in the output.
 func TestCompareOutput(t *testing.T) {
 	t.Parallel()
 	expand := strings.NewReplacer("A", strings.Repeat("a", 16)+"…", "B", strings.Repeat("b", 16)+"…", "1", strings.Repeat("1", 64), "2", strings.Repeat("2", 64))
@@ -142,7 +145,7 @@ func TestCompareOutput(t *testing.T) {
 		{"A B\n", "1 1\n", false},
 	} {
 		if err := compareOutput(expand.Replace(c.shown), expand.Replace(c.out), map[string]string{}); (err == nil) != c.matches {
-			t.Errorf("%q against %q: %v", c.shown, c.out, err)
+			t.Errorf("compareOutput(%q, %q) = %v, want a match: %t", c.shown, c.out, err, c.matches)
 		}
 	}
 }

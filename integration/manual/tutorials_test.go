@@ -12,12 +12,12 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// How the tests of pages differ from a reader. Each difference can hide a fault, so add none without listing it here.
+// The tests of pages differ in some ways from a person who follows them. Each difference can hide a fault, so list any new one here.
 //
 // TestManual, TestClusterTutorial and the other tests with a pageReader run side by side, so they change the ports:
 //
 //   - They replace the ports that a page names, in commands, files and output (newPageReader, TestClusterTutorial).
-//   - They append flags with free ports to 'dev', 'fn init', 'app call' and 'sim init', and set CLAVIGER_LISTEN (newUser.shell).
+//   - They append flags with free ports to 'dev', 'fn init', 'app call' and 'sim init', and set CLAVIGER_LISTEN (userShell.newCommand).
 //     So they do not notice if the defaults of two commands disagree, or if a command treats a default port in another way.
 //
 // TestTutorialsAsWritten does neither. These differences remain in all of them:
@@ -31,7 +31,7 @@ import (
 //   - The next command starts as soon as a server has printed what the page shows, which may take up to two minutes.
 //   - Steps in prose are not read, except those in the notation of pageReader. The test copies shop.py, and kills the servers at the end.
 //
-// Tests that run the sh blocks of other pages with runShell make their changes in their own bodies.
+// Tests that run the sh blocks of other pages with shelltest.Run make their changes in their own bodies.
 
 // installedVariable names the folder of the installed commands. It is set only for the test's processes inside a namespace.
 const installedVariable = "CLAVIGER_TEST_TUTORIAL_COMMANDS"
@@ -76,7 +76,7 @@ func TestTutorialsAsWritten(t *testing.T) {
 			child.Env = append(os.Environ(), installedVariable+"="+bin)
 			out, err := child.CombinedOutput()
 			if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
-				t.Fatalf("%v\n%s", err, out)
+				t.Fatalf("the tutorial did not pass in its network namespace: %v\n%s", err, out)
 			}
 		})
 	}

@@ -27,22 +27,22 @@ var (
 
 var writeAudit = flag.Bool("audit.write", false, "correct the sizes of the files in "+auditPage)
 
-// TestAuditPageNamesFilesAndTests: each file, package and test of the page exists, and each size is right within a fifth.
+// Every file, package and test that the audit page names exists, and each line count on the page is within 20 % of the real one.
 func TestAuditPageNamesFilesAndTests(t *testing.T) {
 	t.Parallel()
 	page := repo.ReadFile(t, auditPage)
 	tests := named.FindAllStringSubmatch(page, -1)
 	if files := auditedFile.FindAllString(page, -1); len(files) < 30 || len(tests) < 20 {
-		t.Fatalf("found only %d files and %d tests", len(files), len(tests))
+		t.Fatalf("the audit page names %d files and %d tests, want at least 30 and 20", len(files), len(tests))
 	}
 	for _, m := range tests {
 		if !slices.Contains(testsOf(t, harness.Checkout(m[1])), m[2]) {
-			t.Errorf("%s has no %s", m[1], m[2])
+			t.Errorf("the audit page names %s.%s, which does not exist", m[1], m[2])
 		}
 	}
 	for _, m := range auditedPackage.FindAllStringSubmatch(page, -1) {
 		if files, _ := filepath.Glob(harness.Checkout(m[1], "*.go")); len(files) == 0 {
-			t.Errorf("%s is no package", m[1])
+			t.Errorf("the audit page names %s, which is not a package", m[1])
 		}
 	}
 	corrected := auditedFile.ReplaceAllStringFunc(page, func(text string) string {
@@ -61,7 +61,7 @@ func TestAuditPageNamesFilesAndTests(t *testing.T) {
 	}
 }
 
-// TestAuditPageAccountsForTheKeyNode: the page names each package of this module that the key node links, or a file of it.
+// The audit page names every package of this module that the key node links, or one of the package's files.
 func TestAuditPageAccountsForTheKeyNode(t *testing.T) {
 	page, accounted := repo.ReadFile(t, auditPage), map[string]bool{} // not parallel, because the other test may write the page
 	for _, m := range auditedPackage.FindAllStringSubmatch(page, -1) {
@@ -79,7 +79,7 @@ func TestAuditPageAccountsForTheKeyNode(t *testing.T) {
 		}
 		for dep := range strings.FieldsSeq(string(out)) {
 			if name, ours := strings.CutPrefix(dep, repo.Module+"/"); ours && !accounted[name] {
-				t.Errorf("the key node links %s: add it to a claim in %s, or say there why it may be wrong", name, auditPage)
+				t.Errorf("the key node links %s: add it to a claim in %s, or explain there why no claim depends on it", name, auditPage)
 				accounted[name] = true
 			}
 		}

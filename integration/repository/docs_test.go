@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// named matches a test as the tables of attacks name it: `package.Test`.
+// testReference matches a test as the tables of attacks name it: `package.Test`.
 var named = regexp.MustCompile("`([a-z0-9/-]+)\\.(Test[A-Za-z0-9_]+)`")
 
 // attackIndexRow matches a row of docs/audit/attacks.md, and captures the design document that it links to.
@@ -25,7 +25,7 @@ var attackIndexRow = regexp.MustCompile(`(?m)^\|.*\(\.\./\.\./([\w/]+/DESIGN\.md
 
 var writeAttacks = flag.Bool("attacks.write", false, "correct the packages of the tests in the tables of attacks")
 
-// TestAttacksNameTests: every test in the tables of attacks exists, in the package that the page names.
+// Every test that the design documents and the threat model cite against an attack exists, in the package that the page names.
 func TestAttacksNameTests(t *testing.T) {
 	t.Parallel()
 	const index = "docs/audit/attacks.md"
@@ -39,13 +39,14 @@ func TestAttacksNameTests(t *testing.T) {
 		}
 	}
 	if found < 250 {
-		t.Errorf("found only %d names of tests through %s", found, index)
+		t.Errorf("found %d test names through %s, want at least 250", found, index)
 	}
 	checkNamedTests(t, "raftstore/DESIGN.md", 50)
 	checkNamedTests(t, "docs/explanation/threat-model.md", 15)
 }
 
-// checkNamedTests returns how many tests a page names.
+// checkNamedTests checks that the tests that a page names exist, and returns their number. With -attacks.write, it corrects the page if a
+// test has moved to another package.
 func checkNamedTests(t *testing.T, name string, atLeast int) int {
 	t.Helper()
 	page, found := repo.ReadFile(t, name), 0
@@ -73,12 +74,12 @@ func checkNamedTests(t *testing.T, name string, atLeast int) int {
 			return text
 		}
 		if !*writeAttacks {
-			t.Errorf("%s is in %s and no longer in %s: give go test -run TestAttacksNameTests ./integration/repository -attacks.write", m[2], now[0], m[1])
+			t.Errorf("%s has moved to %s from %s: run go test -run TestAttacksNameTests ./integration/repository -attacks.write", m[2], now[0], m[1])
 		}
 		return "`" + now[0] + "." + m[2] + "`"
 	})
 	if found < atLeast {
-		t.Fatalf("found only %d names of tests in %s", found, name)
+		t.Fatalf("found %d test names in %s, want at least %d", found, name, atLeast)
 	}
 	if *writeAttacks && corrected != page {
 		if err := os.WriteFile(harness.Checkout(name), []byte(corrected), 0o644); err != nil {
@@ -88,7 +89,7 @@ func checkNamedTests(t *testing.T, name string, atLeast int) int {
 	return found
 }
 
-// packages returns the directories that have tests.
+// listTestDirs returns the repository's directories that have tests.
 func packages(t *testing.T) (dirs []string) {
 	t.Helper()
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
@@ -107,14 +108,14 @@ func packages(t *testing.T) (dirs []string) {
 	return slices.Compact(dirs)
 }
 
-// testsOf returns the names of the test functions in a directory.
+// testsOf returns the names of the functions in a directory's test files.
 func testsOf(t *testing.T, dir string) []string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	names := []string{"-"} // so that an empty directory is not read again
+	names := []string{"-"} // never nil, so that checkNamedTests also caches a directory without tests
 	for _, file := range files {
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)
 		if err != nil {

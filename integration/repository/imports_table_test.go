@@ -6,7 +6,7 @@ package repository
 type rule struct {
 	may    []string // packages of this module it may import; "*" means every one but commands, tests and simulators
 	sim    bool     // it may also import the simulators
-	pure   bool     // no I/O, no logging, no clock: it is handed bytes and instants
+	pure   bool     // it uses no I/O, logging or clock; callers pass in data and the time
 	random bool     // a pure package that may nevertheless read randomness
 }
 
@@ -16,7 +16,7 @@ var simulators = []string{
 	"internal/sim/simcluster", "internal/sim/simworld",
 }
 
-// shared is what all commands are built from.
+// shared lists the packages from which the daemons' main packages are built.
 var shared = []string{
 	"cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "cmd/internal/fnd",
 	"cmd/internal/kdsd", "internal/platform/clusterfile",
@@ -33,7 +33,7 @@ var ground = []string{
 	"internal/strictjson", "internal/tcp", "internal/tdattributes", "internal/textfile", "internal/threads", "internal/tsm",
 }
 
-// groups are the commands of claviger.
+// groups lists the packages that implement the subcommands of claviger.
 var groups = []string{
 	"cmd/claviger/internal/adminapi",
 	"cmd/claviger/internal/app", "cmd/claviger/internal/attest", "cmd/claviger/internal/audit", "cmd/claviger/internal/backup",
@@ -46,7 +46,8 @@ var groups = []string{
 	"cmd/claviger/internal/guestimage", "cmd/internal/cli",
 }
 
-// group is the rule for a group of commands, which may use others by name.
+// groupRule returns the rule for a package of subcommands. It may import the libraries, the simulators, the helpers of the command line,
+// and the packages in others.
 func group(others ...string) rule {
 	return rule{may: append([]string{
 		"*", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata",
@@ -150,7 +151,7 @@ var importTable = map[string]rule{
 	"internal/startup": {may: []string{
 		"attest/ratls", "internal/lifecycle/admission", "internal/lifecycle/holder", "internal/platform",
 		"internal/platform/clusterfile", "internal/vsock", "kds/api", "policy",
-	}, sim: true}, // without it by the tags ego and nosim
+	}, sim: true}, // the build tags ego and nosim leave the simulator out
 
 	"internal/lifecycle/workloadkeys":                  {may: []string{"enclave/secret", "kds/api", "kds/client"}},
 	"internal/lifecycle/workloadkeys/workloadkeystest": {may: []string{"enclave/secret", "internal/lifecycle/workloadkeys", "kds/api"}},

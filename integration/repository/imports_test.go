@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/harness"
 )
 
-// check returns one sentence per broken rule, sorted.
+// findViolations checks packages against the rules, and returns a sorted list with one message for each violation.
 func check(rules map[string]rule, sources []repo.Package) []string {
 	var broken []string
 	for _, src := range sources {
@@ -38,7 +38,7 @@ func check(rules map[string]rule, sources []repo.Package) []string {
 	return broken
 }
 
-// refuses says why the package may not import imp, or "" if it may.
+// checkImport returns the reason why the package may not import imp, or "" if it may.
 func (r rule) refuses(imp string) string {
 	if r.pure {
 		switch {
@@ -72,7 +72,7 @@ func (r rule) refuses(imp string) string {
 	return "the import table has no such arrow"
 }
 
-// impureArrows finds lines of the table itself that would let a pure package reach an impure one.
+// findImpureImports finds entries of the table itself that would let a pure package import an impure one.
 func impureArrows(rules map[string]rule) []string {
 	var broken []string
 	for from, r := range rules {
@@ -86,6 +86,7 @@ func impureArrows(rules map[string]rule) []string {
 	return broken
 }
 
+// Every package of the module has a rule in imports_table_test.go, and follows it.
 func TestImportTable(t *testing.T) {
 	t.Parallel()
 	sources, err := repo.ReadPackages(harness.Checkout())
@@ -93,7 +94,7 @@ func TestImportTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(sources) < 20 {
-		t.Fatalf("found only %d packages: the test does not look at the module", len(sources))
+		t.Fatalf("found %d packages in the module, want at least 20", len(sources))
 	}
 	for _, sentence := range append(check(importTable, sources), impureArrows(importTable)...) {
 		t.Error(sentence)
@@ -101,8 +102,8 @@ func TestImportTable(t *testing.T) {
 	t.Logf("%d packages checked against the import table", len(sources))
 }
 
-// TestProductionLinksNoSimulator lists everything the production daemons link, with and without the tag for EGo, and what an app
-// links with the tags that leave the simulator out.
+// The production daemons link neither the simulator nor a memory-mapped database, with or without the tag for EGo. The same holds for the
+// libraries of apps with the tags ego and nosim.
 func TestProductionLinksNoSimulator(t *testing.T) {
 	t.Parallel()
 	daemons := []string{"cmd/clavigerd", "cmd/claviger-fn", "cmd/claviger-guest"}
@@ -119,21 +120,21 @@ func TestProductionLinksNoSimulator(t *testing.T) {
 				}
 				deps := strings.Fields(string(out))
 				if !slices.Contains(deps, repo.Module+"/kds/client") && !slices.Contains(deps, repo.Module+"/kds/node") {
-					t.Fatalf("%d dependencies and none is the project's core: the test does not look at the binary", len(deps))
+					t.Fatalf("go list printed %d dependencies, want kds/client or kds/node among them", len(deps))
 				}
 				for _, found := range linkedSimulators(deps) {
 					t.Errorf("%s links %s", binary, found)
 				}
 				for _, found := range linkedMappers(deps) {
-					t.Errorf("%s links %s: a database that maps its file has no place in an enclave", binary, found)
+					t.Errorf("%s links %s: a memory-mapped database is unsafe in an enclave", binary, found)
 				}
 			})
 		}
 	}
 }
 
-// linkedMappers finds the databases that map their file and follow pointers in it. In an enclave that file is the host's:
-// one changed offset makes the next append read or write wherever the host likes, or crash.
+// linkedMappedDatabases returns the dependencies that map a database file into memory and follow pointers in it. The host controls an
+// enclave's files, so by changing an offset it could make the enclave read or write any address.
 func linkedMappers(deps []string) []string {
 	var found []string
 	for _, dep := range deps {
@@ -157,14 +158,14 @@ func linkedSimulators(deps []string) []string {
 	return found
 }
 
-// TestImportCheckerReportsEachBrokenRule feeds the checker graphs that break one rule each: a checker that cannot fail proves nothing.
+// TestImportCheckerReportsEachBrokenRule tests findViolations itself, with invented packages that break at most one rule each.
 func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 	t.Parallel()
 	own := func(p string) string { return repo.Module + "/" + p }
 	for _, tc := range []struct {
 		name string
 		src  repo.Package
-		want string // part of the only sentence; "" means that nothing is wrong
+		want string // a part of the only message; "" if the package follows its rule
 	}{
 		{"allowed arrow", repo.Package{Path: "policy", Imports: []string{own("attest"), "strings", "time"}}, ""},
 		{"ground floor", repo.Package{Path: "attest/tcb", Imports: []string{own("internal/textfile")}}, ""},
@@ -196,9 +197,9 @@ func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 			got := check(importTable, []repo.Package{tc.src})
 			switch {
 			case tc.want == "" && len(got) != 0:
-				t.Errorf("refused: %q", got)
+				t.Errorf("got the violations %q, want none", got)
 			case tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)):
-				t.Errorf("got %q, want one sentence with %q", got, tc.want)
+				t.Errorf("got the violations %q, want one that contains %q", got, tc.want)
 			}
 		})
 	}
@@ -208,7 +209,7 @@ func TestPurePackageCannotReachAnImpureOne(t *testing.T) {
 	t.Parallel()
 	rules := map[string]rule{"a": {pure: true, may: []string{"b", "c"}}, "b": {pure: true}, "c": {}}
 	if got := impureArrows(rules); len(got) != 1 || !strings.Contains(got[0], "may import c") {
-		t.Errorf("got %q, want the arrow from a to c", got)
+		t.Errorf("got %q, want one violation for the import of c by a", got)
 	}
 }
 
@@ -252,7 +253,7 @@ func TestClockReads(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := repo.ClockReads(fset, file); len(got) != tc.want {
-				t.Errorf("found %v, want %d", got, tc.want)
+				t.Errorf("found the clock reads %v, want %d", got, tc.want)
 			}
 		})
 	}

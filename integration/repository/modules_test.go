@@ -14,11 +14,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// requirement matches the line by which a module below this one names it. A replace directive beside it hides the version from everybody who
-// works in the checkout, and from nobody else.
+// requirement matches the line in a nested module's go.mod that requires the main module. In a checkout, a replace directive overrides that
+// version, so only users outside the checkout would notice a wrong one.
 var requirement = regexp.MustCompile(`(?m)^\s*` + repo.Module + ` (v\S+)$`)
 
-// TestModulesNameAVersionThatExists: 'go get' fetches them outside of a checkout. So they need a commit of this repository, or a release.
+// A nested module requires a release or a real commit of the main module. Otherwise 'go get' could not fetch it.
 func TestModulesNameAVersionThatExists(t *testing.T) {
 	t.Parallel()
 	found := 0
@@ -45,21 +45,21 @@ func TestModulesNameAVersionThatExists(t *testing.T) {
 		show.Env = append(os.Environ(), "TZ=UTC")
 		out, err := show.Output()
 		if err != nil {
-			t.Logf("this is no whole clone, which would know commit %s: %v", commit, err)
+			t.Logf("cannot check commit %s, which this clone lacks: %v", commit, err)
 			continue
 		}
 		if !strings.HasPrefix(string(out), when+"-"+commit) || len(commit) != 12 {
-			t.Errorf("%s requires %s, and the commit is %s", dir, version, out)
+			t.Errorf("%s requires %s, which does not match the commit's time and hash %s", dir, version, out)
 		}
 	}
 	if found != 1 {
-		t.Errorf("%d modules were looked at", found)
+		t.Errorf("checked %d nested modules, want 1", found)
 	}
 }
 
-// TestSQLiteBuildsWithWhatItRequires: others get enclave/files/sqlite together with the version that it names, and not with this checkout.
+// enclave/files/sqlite builds against the version of the main module that it requires. Its users get that version, not this checkout.
 func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
-	testtier.Release(t) // it compiles half of the tree anew
+	testtier.Release(t) // it compiles much of an earlier commit
 	t.Parallel()
 	dir, old := harness.Checkout("enclave", "files", "sqlite"), t.TempDir()
 	mod, err := os.ReadFile(filepath.Join(dir, "go.mod"))
@@ -68,7 +68,7 @@ func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
 	}
 	version := requirement.FindStringSubmatch(string(mod))
 	if version == nil {
-		t.Fatal("no version is required")
+		t.Fatal("the go.mod of enclave/files/sqlite does not require the main module")
 	}
 	commit := version[1][strings.LastIndex(version[1], "-")+1:]
 	archive := exec.Command("sh", "-c", `git archive "$0" | tar -x -C "$1"`, commit, old)
@@ -77,7 +77,7 @@ func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
 		t.Skipf("this is no whole clone, which would know commit %s", commit)
 	}
 	if out, err := archive.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("extract the required commit: %v: %s", err, out)
 	}
 	sum, err := os.ReadFile(filepath.Join(dir, "go.sum"))
 	if err != nil {
@@ -94,6 +94,6 @@ func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
 	build := exec.Command("go", "build", "-modfile="+file, ".")
 	build.Dir, build.Env = dir, append(os.Environ(), "GOWORK=off")
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Errorf("it needs a later commit than %s: %v\n%s", commit, err, out)
+		t.Errorf("enclave/files/sqlite does not build against commit %s; require a later one: %v\n%s", commit, err, out)
 	}
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// Every line that a daemon links is trusted, and an auditor has to read it. So each daemon has a list, and a new import needs a decision. A name
-// that ends with a slash stands for all packages below it.
+// These lists have the packages that each daemon may link, besides those in ground. All linked code is trusted and must be audited, so
+// adding a package needs a decision. trustedByHolders is for daemons that obtain keys from the cluster. A name that ends with a slash
+// stands for all packages below it.
 var (
 	trustedByAll = []string{
 		"attest", "attest/azure", "attest/internal/dcap", "attest/nitro", "attest/oereport", "attest/pck",
@@ -100,7 +101,8 @@ func TestOnlyTheCommandLineLinksComposeAndRegistryClients(t *testing.T) {
 	}
 }
 
-// A node that resumes its epoch believes its disk. So only 'claviger dev' has that code.
+// A node that resumes its epoch trusts its disk, which the host could have rolled back. So that code must be linked only into claviger, for
+// 'claviger dev'.
 func TestDaemonsCannotResumeAnEpoch(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -108,20 +110,21 @@ func TestDaemonsCannotResumeAnEpoch(t *testing.T) {
 		code, err := os.ReadFile(harness.Command(t, program))
 		for _, function := range []string{"raftstore.ResumeUnsafe", "kds/node.resumeEpoch"} {
 			if has := bytes.Contains(code, []byte(repo.Module+"/"+function)); err != nil || has != want {
-				t.Errorf("%s has %s: %t, %v", program, function, has, err)
+				t.Errorf("%s contains %s: %t, want %t (read error: %v)", program, function, has, want, err)
 			}
 		}
 	}
 }
 
-// If any reachable code looks up methods by name, as text/template does, the linker keeps all exported methods, including the unused ones.
+// The key node must not execute templates. If reachable code looks up methods by name, as text/template does, the linker keeps all exported
+// methods, including unused ones. claviger does execute templates, which shows that the search works.
 func TestKeyNodeExecutesNoTemplates(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for program, want := range map[string]bool{"claviger": true, "clavigerd": false} {
 		code, err := os.ReadFile(harness.Command(t, program))
 		if has := bytes.Contains(code, []byte("text/template.(*state).evalField")); err != nil || has != want {
-			t.Errorf("%s can execute templates: %t, %v; go build -ldflags=-dumpdep shows the caller", program, has, err)
+			t.Errorf("%s can execute templates: %t, want %t (read error: %v); go build -ldflags=-dumpdep shows the caller", program, has, want, err)
 		}
 	}
 }

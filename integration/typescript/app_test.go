@@ -31,8 +31,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestTypeScriptClientApps has the client talk to apps in simulated enclaves behind their web hosts, in Node and in Chromium: see
-// clients/typescript/test/app.ts.
+// TestTypeScriptClientApps checks that the client exchanges mail with apps in simulated enclaves, in Node and in Chromium. This test serves
+// the apps, and a clock that can be advanced by days. The checks are in clients/typescript/test/app.ts.
 func TestTypeScriptClientApps(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -80,13 +80,14 @@ func TestTypeScriptClientApps(t *testing.T) {
 			Failed []string
 		}
 		if err := json.Unmarshal(answer, &got); err != nil || got.Checks < 25 || len(got.Failed) > 0 {
-			t.Errorf("%s: %d checks, %v: %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
+			t.Errorf("%s ran %d checks, want at least 25 and no failure (parse error: %v): %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
 		}
 		t.Logf("%s: %d checks", name, got.Checks)
 	}
 }
 
-// rotatingShop is an app whose key is rotated by a request for "rotate", and retired by one for "retire". Its answers are all letters so far.
+// startRotatingShop returns an app whose mail key can change. A request to .../rotate adds a key, and one to .../retire drops all but the
+// newest. The topic "add" responds with everything that the sender has sent so far.
 func rotatingShop(t *testing.T, world *sim.World, image sim.Image) http.Handler {
 	t.Helper()
 	must := func(err error) {
@@ -142,7 +143,8 @@ func rotatingShop(t *testing.T, world *sim.World, image sim.Image) http.Handler 
 	})
 }
 
-// shop is an app in an enclave, behind a host.
+// startShop launches an app in a simulated enclave, and returns its web host. The topic "echo" returns the message, "deny" refuses it,
+// "count" counts the sender's messages, and "later" responds asynchronously.
 func shop(t *testing.T, world *sim.World, image sim.Image, suite mail.Suite, limits mailbox.Limits) http.Handler {
 	t.Helper()
 	must := func(err error) {

@@ -28,8 +28,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// TestTypeScriptClientAWSPolicies has Go's constraints and the client's policies judge each document by each code. Then the client
-// calls apps on simulated AWS: see clients/typescript/test/aws.ts.
+// TestTypeScriptClientAWSPolicies checks that the client's policies agree with Go's constraints, for every pair of an AWS attestation
+// document and a set of expected measurements. Then the client calls apps on simulated AWS. The checks are in
+// clients/typescript/test/aws.ts.
 func TestTypeScriptClientAWSPolicies(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -55,7 +56,7 @@ func TestTypeScriptClientAWSPolicies(t *testing.T) {
 		}
 	}
 	if len(counts) != 5 {
-		t.Fatalf("Go's verdicts are %v", counts)
+		t.Fatalf("Go's verdicts are %v, want all five kinds", counts)
 	}
 	root := world.Root().ID()
 	input, err := json.Marshal(map[string]any{"now": forgedAt.UnixMilli(), "root": hex.EncodeToString(root[:]), "documents": documents, "codes": codes, "verdicts": verdicts})
@@ -77,13 +78,15 @@ func TestTypeScriptClientAWSPolicies(t *testing.T) {
 			Failed []string
 		}
 		if err := json.Unmarshal(answer, &got); err != nil || got.Checks < len(verdicts)+35 || len(got.Failed) > 0 {
-			t.Errorf("%s: %d checks, %v: %.3000s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
+			t.Errorf("%s ran %d checks, want at least %d and no failure (parse error: %v): %.3000s %.500s",
+				name, got.Checks, len(verdicts)+35, err, strings.Join(got.Failed, "\n"), answer)
 		}
 		t.Logf("%s: %d checks; Go's verdicts: %v", name, got.Checks, counts)
 	}
 }
 
-// judgeByConstraint returns Go's verdict in the client's words. An error that has no such word is returned as it is.
+// verdictOfConstraint verifies a document in Go, and returns "accepted" or the error code that the client must give. For an unexpected
+// error it returns the message.
 func judgeByConstraint(v *attest.Verifier, document []byte, constraint string) string {
 	c, err := policy.ParseConstraint(constraint)
 	if err != nil {
@@ -110,7 +113,7 @@ func shopOn(kind enclave.Kind) sim.Image {
 	return image
 }
 
-// awsAttestations returns what apps show at GET /attestation, by what is special about them.
+// awsAttestations returns responses to GET /attestation, both valid and faulty, by the name of their case.
 func awsAttestations(t *testing.T, world *sim.World) map[string]json.RawMessage {
 	t.Helper()
 	must := func(err error) {
@@ -148,7 +151,7 @@ func awsAttestations(t *testing.T, world *sim.World) map[string]json.RawMessage 
 	return all
 }
 
-// awsCode names registers of one kind, in hexadecimal.
+// awsCode is an entry in the "code" list of a client's policy: the PCRs, in hexadecimal, that it expects on one AWS platform.
 type awsCode struct {
 	kind enclave.Kind
 	pcrs map[int]string
@@ -174,7 +177,7 @@ func (c awsCode) constraint() string {
 	return strings.Join(tokens, " ")
 }
 
-// awsCodes returns the right code of each kind, and that code with one register added, left out or changed.
+// awsCodes returns the entry that matches the shop's image on each platform, and variants with a PCR added, omitted or changed.
 func awsCodes() map[string]awsCode {
 	all := map[string]awsCode{}
 	zeros := strings.Repeat("00", 48)
@@ -198,6 +201,7 @@ func awsCodes() map[string]awsCode {
 				}
 			}
 		}
+		// A PCR that has only been extended with separator events identifies no code.
 		separator, register := sha512.Sum384(make([]byte, 4)), [48]byte{}
 		for count := range 10 {
 			add(fmt.Sprintf(" with %d separators for a kernel", count), map[int]string{4: hex.EncodeToString(register[:])})

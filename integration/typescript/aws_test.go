@@ -26,8 +26,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestTypeScriptClientAWSVectors has Go and the client judge the reference documents of AWS. The client's verdict must also be the
-// one that each case expects.
+// TestTypeScriptClientAWSVectors checks that the client agrees with Go on the third-party Nitro and NitroTPM documents, and with the
+// verdict that is recorded for each.
 func TestTypeScriptClientAWSVectors(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -54,18 +54,18 @@ func TestTypeScriptClientAWSVectors(t *testing.T) {
 		q.last().Valid, q.last().Demand = c.Expect.Valid, c.Demand
 	}
 	if len(q.Questions) < 46 {
-		t.Fatalf("%d cases", len(q.Questions))
+		t.Fatalf("found %d AWS vectors, want at least 46", len(q.Questions))
 	}
 	instance := read(filepath.Join(vectortest.Dir(t), "platforms/nitro/8d02c24a9752e925.cbor"))
 	if claims, err := q.ask(genuine, "the genuine document of NitroTPM", instance, nil, time.Unix(1774478165, 0)); err != nil || claims.TEE != attest.NitroTPM {
-		t.Errorf("the genuine document of NitroTPM: %v", err)
+		t.Errorf("verify the genuine NitroTPM document: error %v, want claims of that TEE", err)
 	}
 	q.compare(t)
 }
 
 func (q *questions) last() *question { return &q.Questions[len(q.Questions)-1] }
 
-// askBelowAWSRoot adds a document with the verdict of package nitro, which trusts this root alone.
+// addUnderAWSRoot adds a document that is verified under the given root in place of AWS's. Package nitro gives the expected verdict.
 func (q *questions) askBelowAWSRoot(t *testing.T, name string, root, document []byte, at time.Time) {
 	t.Helper()
 	certificate, err := x509.ParseCertificate(root)
@@ -86,12 +86,12 @@ func (q *questions) askBelowAWSRoot(t *testing.T, name string, root, document []
 	})
 }
 
-// nitroFault is one change of a document. All of it may be zero.
+// nitroFault is one change to a simulated Nitro attestation document. The zero value changes nothing.
 type nitroFault struct {
 	says     string // a part of the client's refusal; empty if the document is good
 	before   func(d *simpki.NitroDocument)
 	finished func(raw []byte) []byte
-	later    time.Duration // the verifier's time, after the document's
+	later    time.Duration // from the document's time to its verification
 }
 
 // withField sets a field of the payload before it is signed. Nil removes the field.
@@ -123,6 +123,8 @@ func rawCBOR(digits string) cbor.RawMessage {
 // A simulated document begins 84 44 a1013822 a0 59, and ends with 58 60 and its signature.
 const payloadAt, signatureItem = 7, 2 + 96
 
+// nitroEncodingFaults returns changes to the CBOR and COSE encoding of a signed document. In this and the following tables, a case with an
+// empty error text must be accepted.
 func nitroEncodingFaults() map[string]nitroFault {
 	finished := func(says string, change func(raw []byte) []byte) nitroFault {
 		return nitroFault{says: says, finished: change}
@@ -154,11 +156,12 @@ func nitroEncodingFaults() map[string]nitroFault {
 		"a changed signature":            finished("does not verify", func(raw []byte) []byte { raw[len(raw)-1]++; return raw }),
 		"a zero signature":               finished("does not verify", func(raw []byte) []byte { clear(raw[len(raw)-96:]); return raw }),
 		"a byte after the payload's end": payload("trailing bytes", func(p []byte) []byte { return append(p, 0) }),
-		// Only the signature refuses the first one, so both have read the text.
+		// The first case fails only at the signature, which shows that both parsers accept a text string in chunks.
 		"a text in chunks": digest("does not verify", "7f6353484163333834ff"), "a letter in two chunks": digest("UTF-8", "7f61c361a9ff"),
 	}
 }
 
+// nitroPayloadFaults returns changes to a document's fields. They are made before signing, so the signature is valid.
 func nitroPayloadFaults() map[string]nitroFault {
 	register := func(n int, value []byte, says string) nitroFault {
 		return nitroFault{says: says, before: func(d *simpki.NitroDocument) {
@@ -189,6 +192,7 @@ func nitroPayloadFaults() map[string]nitroFault {
 	}
 }
 
+// nitroChainFaults returns changes to the certificate chain, which has a root, CAs for the region, zone and instance, and a leaf.
 func nitroChainFaults() map[string]nitroFault {
 	const region, zone, instance, leaf = 1, 2, 3, 4
 	certificate := func(of int, says string, change func(*x509.Certificate)) nitroFault {
@@ -238,7 +242,7 @@ func nitroChainFaults() map[string]nitroFault {
 	}
 }
 
-// nitroForger makes documents with faults, and asks about them.
+// nitroForger signs faulty documents under a simulated AWS root, and collects them as cases for the client.
 type nitroForger struct {
 	questions
 	verifier *attest.Verifier
@@ -280,7 +284,8 @@ func (f *nitroForger) makeDocument(t *testing.T, tpm bool, fault nitroFault) []b
 	return raw
 }
 
-// TestTypeScriptClientAWSFaults has Go and the client judge simulated documents with one fault each. The client must name the fault.
+// TestTypeScriptClientAWSFaults checks that the client agrees with Go on simulated documents with one fault each, and that its error names
+// the fault.
 func TestTypeScriptClientAWSFaults(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -296,7 +301,7 @@ func TestTypeScriptClientAWSFaults(t *testing.T) {
 		ask := func(v *attest.Verifier, name string, fault nitroFault) {
 			name = fmt.Sprintf("%s, TPM %t", name, tpm)
 			if _, err := f.ask(v, name, f.makeDocument(t, tpm, fault), nil, forgedAt.Add(fault.later)); (err == nil) != (fault.says == "") {
-				t.Errorf("%s: Go says %v", name, err)
+				t.Errorf("%s: Go's verifier returned %v, want a refusal: %t", name, err, fault.says != "")
 			}
 			f.last().Says = fault.says
 		}
@@ -309,7 +314,8 @@ func TestTypeScriptClientAWSFaults(t *testing.T) {
 	f.compare(t)
 }
 
-// TestTypeScriptClientAWSMutations has both judge seeded changes: of a signed document's bytes, and of fields before they are signed.
+// TestTypeScriptClientAWSMutations checks that the client agrees with Go on random changes from a fixed seed. Two thirds change the bytes
+// of a signed document, and the others replace a field before signing.
 func TestTypeScriptClientAWSMutations(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -327,7 +333,7 @@ func TestTypeScriptClientAWSMutations(t *testing.T) {
 	}
 	for _, stage := range []attest.Stage{"", "parse", "chain", "signature"} {
 		if stages[stage] < 20 {
-			t.Errorf("too few end at stage %q: %v", stage, stages)
+			t.Errorf("want at least 20 cases that end at stage %q, got %v", stage, stages)
 		}
 	}
 	f.compare(t)
@@ -351,7 +357,7 @@ func mutateBytes(r *rand.Rand, good []byte) []byte {
 	return raw
 }
 
-// randomItem returns a value of CBOR, with at most so many levels of lists and maps.
+// randomItem returns a random CBOR value. levels limits the nesting of its lists and maps.
 func randomItem(r *rand.Rand, levels int) any {
 	switch n := r.IntN(6); {
 	case n == 0 && levels > 0:

@@ -18,10 +18,10 @@ func TestTypeScriptDeclarationsSuitOlderCompilers(t *testing.T) {
 	build := exec.CommandContext(t.Context(), "node", "node_modules/typescript/bin/tsc", "-p", "tsconfig.build.json", "--emitDeclarationOnly", "--outDir", dir)
 	build.Dir = repo.TypeScriptClient
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("emit the declarations with tsc: %v: %s", err, out)
 	}
 	search := exec.CommandContext(t.Context(), "grep", "-rE", "([0-9]Array|DataView)<", dir)
 	if out, err := search.CombinedOutput(); search.ProcessState.ExitCode() != 1 {
-		t.Errorf("declare these as Bytes (%v):\n%s", err, out)
+		t.Errorf("the declarations have typed arrays with a type parameter; declare them as Bytes (grep: %v):\n%s", err, out)
 	}
 }

@@ -18,26 +18,28 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// question is evidence for the verifier of clients/typescript, and what package attest says about it.
+// evidenceCase is one input for the client's verifier, with the verdict of the Go code. The fields from Claims to WantMessage are that
+// verdict.
 type question struct {
 	Name       string         `json:"name"`
-	Quote      int            `json:"quote"` // its place among the contents, as are those of collateral
+	Quote      int            `json:"quote"` // an index into Contents, like the values of Collateral and Roots
 	Collateral map[string]int `json:"collateral,omitempty"`
 	At         int64          `json:"at"` // in milliseconds
 	Root       string         `json:"root"`
-	Roots      map[string]int `json:"roots,omitempty"` // keys of AMD's to trust instead of the real ones: the places of their moduli
+	Roots      map[string]int `json:"roots,omitempty"` // the moduli of keys to trust instead of AMD's roots, by product
 	Claims     *attest.Claims `json:"claims,omitempty"`
-	Accepted   bool           `json:"accepted,omitempty"` // without claims
+	Accepted   bool           `json:"accepted,omitempty"` // Go accepts the evidence, but there are no claims to compare
 	Stage      attest.Stage   `json:"stage,omitempty"`
 	Code       string         `json:"code,omitempty"`
-	Says       string         `json:"says,omitempty"` // a part of the message
+	Says       string         `json:"says,omitempty"` // a part of the client's error message
 
 	AWSRoot []byte          `json:"awsRoot,omitempty"` // a SubjectPublicKeyInfo to trust instead of AWS's
-	Valid   *bool           `json:"valid,omitempty"`   // what a reference case of AWS expects, with its demand
+	Valid   *bool           `json:"valid,omitempty"`   // the verdict that an AWS vector records, if its claims must meet Demand
 	Demand  json.RawMessage `json:"demand,omitempty"`
 }
 
-// questions is what clients/typescript/test/evidence.ts is asked.
+// evidenceCases is the input of clients/typescript/test/evidence.ts. Many cases share their collateral, so Contents has each byte string
+// once, and the cases refer to it by index.
 type questions struct {
 	Contents  [][]byte   `json:"contents"`
 	Questions []question `json:"questions"`
@@ -45,6 +47,7 @@ type questions struct {
 	known map[string]int
 }
 
+// addContent returns the index of raw in Contents, and appends it if it is new.
 func (q *questions) content(raw []byte) int {
 	n, ok := q.known[string(raw)]
 	if !ok {
@@ -52,12 +55,12 @@ func (q *questions) content(raw []byte) int {
 			q.known = map[string]int{}
 		}
 		n = len(q.Contents)
-		q.known[string(raw)], q.Contents = n, append(q.Contents, append([]byte{}, raw...)) // null would be no Base64
+		q.known[string(raw)], q.Contents = n, append(q.Contents, append([]byte{}, raw...)) // a nil slice would be encoded as null
 	}
 	return n
 }
 
-// ask adds evidence with the verdict of v, and returns that.
+// verifyAndAdd verifies evidence with v, and adds a case that expects the same verdict from the client. It returns that verdict.
 func (q *questions) ask(v *attest.Verifier, name string, quote []byte, c *attest.Collateral, at time.Time) (claims *attest.Claims, err error) {
 	root := v.Root().ID()
 	one := question{Name: name, Quote: q.content(quote), At: at.UnixMilli(), Root: hex.EncodeToString(root[:])}
@@ -85,7 +88,8 @@ func (q *questions) ask(v *attest.Verifier, name string, quote []byte, c *attest
 	return one.Claims, err
 }
 
-// refusalCode is the client's code for what a refusal says of time, revocation and whose collateral it is; empty for others.
+// refusalCode returns the client's error code for a Go error about validity periods, revocation or mismatched collateral. For other errors
+// it returns "", and the code is not compared.
 func refusalCode(err error) string {
 	for _, known := range []struct {
 		err  error
@@ -103,7 +107,7 @@ func refusalCode(err error) string {
 	return ""
 }
 
-// compare has the client answer everything, in Node and in Chromium.
+// compareWithClient runs all cases in Node and in Chromium, and fails the test where the client's verdict differs from Go's.
 func (q *questions) compare(t *testing.T) {
 	t.Helper()
 	raw, err := json.Marshal(q)
@@ -117,18 +121,18 @@ func (q *questions) compare(t *testing.T) {
 			Milliseconds              float64
 		}
 		if err := json.Unmarshal(answer, &got); err != nil || got.Checks != len(q.Questions) {
-			t.Errorf("%s: %d checks of %d, %v", name, got.Checks, len(q.Questions), err)
+			t.Errorf("%s ran %d checks, want %d (parse error: %v)", name, got.Checks, len(q.Questions), err)
 		}
 		for _, failure := range got.Failed[:min(len(got.Failed), 10)] {
 			t.Errorf("%s: %.2000s", name, failure)
 		}
-		t.Logf("%s: %d checks: %d quotes accepted and %d refused as by Go, %d not; %.1f ms to verify a quote (median)",
+		t.Logf("%s: %d checks: Go accepts %d quotes and refuses %d, the client differs on %d; %.1f ms to verify a quote (median)",
 			name, got.Checks, got.Accepted, got.Refused, len(got.Failed), got.Milliseconds)
 	}
 }
 
-// TestTypeScriptClientVectors compares the client with package attest, which is compared with Intel's library, on real evidence and on
-// mutations of it.
+// TestTypeScriptClientVectors checks that the client agrees with package attest on real SGX and TDX evidence, and on mutations of it. The
+// tests of attest in turn compare that package with Intel's library.
 func TestTypeScriptClientVectors(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -154,11 +158,11 @@ func TestTypeScriptClientVectors(t *testing.T) {
 		if err := ask(n.ID+" "+n.Label, n.Read(t), n.At()); err != nil {
 			refused++
 		} else if n.IntelRefuses() {
-			t.Errorf("%s: accepted, Intel says %v", n.ID, n.Intel)
+			t.Errorf("%s: Go accepts it, want a refusal like that of Intel's library: %v", n.ID, n.Intel)
 		}
 	}
 	if accepted == 0 || refused == 0 {
-		t.Fatalf("%d accepted, %d refused", accepted, refused)
+		t.Fatalf("Go accepts %d vectors and refuses %d, want some of each", accepted, refused)
 	}
 	q.compare(t)
 }

@@ -22,7 +22,10 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestTypeScriptClientForgeries signs what Intel would not, and has package attest and the client judge it.
+// TestTypeScriptClientForgeries checks that the client agrees with package attest on SGX and TDX evidence that has one change each, in a
+// certificate, a CRL, a collateral document or the quote. A forger signs the evidence under a test root.
+//
+// Cases whose names begin with "good: " must be accepted, and all others refused. Every stage of verification must refuse at least one.
 func TestTypeScriptClientForgeries(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -33,7 +36,7 @@ func TestTypeScriptClientForgeries(t *testing.T) {
 		quote, c := f.make(t, change)
 		claims, _ := q.ask(f.verifier, name, quote, c, at)
 		if stage := q.Questions[len(q.Questions)-1].Stage; (stage == "") != strings.HasPrefix(name, "good: ") {
-			t.Errorf("%s: stage %q, claims %v", name, stage, claims != nil)
+			t.Errorf("%s: Go ends at stage %q (accepted: %v), want it to accept exactly the good cases", name, stage, claims != nil)
 		} else {
 			stages[stage]++
 		}
@@ -52,13 +55,13 @@ func TestTypeScriptClientForgeries(t *testing.T) {
 	}
 	for _, stage := range []attest.Stage{"", "parse", "chain", "revocation", "collateral", "qe", "signature", "tcb"} {
 		if stages[stage] == 0 {
-			t.Errorf("nothing ends at stage %q: %v", stage, stages)
+			t.Errorf("want a case that ends at stage %q, got %v", stage, stages)
 		}
 	}
 	q.compare(t)
 }
 
-// certificateFaults are those of the PCK chain and of the chain that signs collateral.
+// certificateFaults returns changes to the PCK certificate chain, and to the chain that signs the collateral.
 func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 	p384, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
 	if err != nil {
@@ -121,7 +124,7 @@ func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 			return nil
 		}}
 	}
-	// What is allowed to the root and the CA is not to the others, and the other way round.
+	// The root and the CA may have all key usages. The two end-entity certificates may not.
 	for _, who := range []string{"root", "ca"} {
 		faults["good: all uses of "+who] = faults["all uses of "+who]
 		delete(faults, "all uses of "+who)
@@ -136,17 +139,17 @@ func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 	return faults
 }
 
-// spareBits sets a bit in the last character of the first certificate's Base64 that stands for nothing.
+// setUnusedBase64Bit makes a PEM chain non-canonical. It sets an unused bit in the last character before the first Base64 padding.
 func spareBits(s string) string {
 	end := strings.Index(s, "=\n-----END")
-	if end < 0 { // it is padded or not as its size wants
+	if end < 0 { // no certificate happens to be padded, so make the chain invalid in another way
 		return "x" + s
 	}
 	last := strings.TrimRight(s[:end], "=")
 	return last[:len(last)-1] + string(last[len(last)-1]+1) + s[len(last):]
 }
 
-// machineFaults are those of the SGX extension of the PCK certificate.
+// sgxExtensionFaults returns variants of the PCK certificate's SGX extension. It has seven parts, of which the last two are optional.
 func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 	type part struct {
 		ID    asn1.ObjectIdentifier
@@ -154,7 +157,7 @@ func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 	}
 	var good []part
 	if _, err := asn1.Unmarshal(f.machine.Value, &good); err != nil || len(good) != 7 {
-		t.Fatalf("%d parts, %v", len(good), err)
+		t.Fatalf("parse the SGX extension: got %d parts and error %v, want 7 parts", len(good), err)
 	}
 	faults := map[string][]pkix.Extension{"no SGX extension": nil}
 	add := func(name string, parts ...part) {
@@ -191,6 +194,7 @@ func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 	return faults
 }
 
+// crlFaults returns changes to the revocation lists of the root and of the PCK CA.
 func listFaults() map[string]forgery {
 	faults := map[string]forgery{}
 	for _, who := range []string{"root", "ca"} {
@@ -227,7 +231,7 @@ func listFaults() map[string]forgery {
 			}
 		}}
 	}
-	// Serial numbers are 100 and the length of the name.
+	// The forger gives each certificate the serial number 100 + len(role).
 	add("revoked leaf", "ca", 104)
 	add("revoked CA", "root", 102)
 	add("revoked signer", "root", 107)
@@ -250,13 +254,14 @@ func listFaults() map[string]forgery {
 	return faults
 }
 
-// documentFaults are signed like any other document.
+// documentFaults returns changes to the JSON of the TCB info and the QE identity. Most replace one text by another before the document is
+// signed. Those at the end change a signed document.
 func documentFaults(t *testing.T) map[string]forgery {
 	faults := map[string]forgery{}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 		add := func(name string, pairs ...string) {
 			faults[fmt.Sprintf("%s, %s", name, tee)] = forgery{tee: tee, document: func(text string) string {
-				if !strings.Contains(text, pairs[0]) { // the other document
+				if !strings.Contains(text, pairs[0]) { // the change is for the other of the two documents
 					return text
 				}
 				return strings.Replace(text, pairs[0], pairs[1], 1)
@@ -304,7 +309,7 @@ func documentFaults(t *testing.T) map[string]forgery {
 	}
 	replace := func(part *[]byte, old, with string) {
 		if !bytes.Contains(*part, []byte(old)) {
-			t.Errorf("no %q", old)
+			t.Errorf("the collateral has no %q to replace", old)
 		}
 		*part = bytes.Replace(*part, []byte(old), []byte(with), 1)
 	}
@@ -320,6 +325,7 @@ func documentFaults(t *testing.T) map[string]forgery {
 	return faults
 }
 
+// quoteFaults returns changes to the report of the quoting enclave (QE), the attestation key, the TD report and the quote's bytes.
 func quoteFaults() map[string]forgery {
 	faults := map[string]forgery{
 		"QE of another signer":      {qe: func(r *sgx.Report) { r.MRSigner[0] ^= 1 }},
@@ -354,7 +360,7 @@ func quoteFaults() map[string]forgery {
 		for _, at := range []int{0, 2, 4, 12} { // version, key type, TEE, vendor
 			for _, with := range []byte{0, 1, 2, 3, 4, 5, 6, 0x81} {
 				finished(fmt.Sprintf("byte %d is %d", at, with), tee, func(q []byte) []byte {
-					if q[at] == with { // changed so that it is no good one
+					if q[at] == with { // the byte has this value already, so use an invalid one
 						with = 7
 					}
 					q[at] = with

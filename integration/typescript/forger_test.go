@@ -21,31 +21,36 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// forger is an Intel of the test's own, which signs whatever it is told to. Only a verifier that pins its root can be deceived
-// by it, and then only what is signed stands between evidence and verdict.
+// forger stands in for Intel's PKI under a test root, which its verifier trusts. It puts valid signatures on faulty SGX and TDX evidence,
+// so that a test reaches the checks behind the signature check.
+//
+// Each of its keys has a role: "root", "ca" (the PCK CA), "leaf" (the PCK certificate), "signing" (signs collateral) or "attestation"
+// (signs quotes).
 type forger struct {
 	verifier *attest.Verifier
-	keys     map[string]*ecdsa.PrivateKey
-	sgx      *sgx.Quote // of a simulated machine, as are the documents; all signatures are made again
+	keys     map[string]*ecdsa.PrivateKey // by role
+	sgx      *sgx.Quote                   // the quotes and collateral of a simulated machine are templates, which the forger signs again
 	tdx      *tdx.Quote
 	bundles  map[attest.TEE]*attest.Collateral
-	machine  pkix.Extension // of its PCK certificate
+	machine  pkix.Extension // from that machine's PCK certificate
 }
 
-// forgery is what a forger changes before it signs. All of it may be nil.
+// forgery has optional hooks that change evidence. All but afterSigning run before their part is signed. The zero value gives a valid SGX
+// quote.
 type forgery struct {
 	tee      attest.TEE // SGX if empty
 	cert     func(who string, c *x509.Certificate)
-	public   func(who string) any    // another public key in a certificate
-	chain    func(pem string) string // of the quote
+	public   func(who string) any    // returns another public key for the role's certificate, or nil
+	chain    func(pem string) string // edits the PCK chain in the quote
 	list     func(who string, l *x509.RevocationList)
-	document func(text string) string // TCB info and QE identity, one after the other
+	document func(text string) string // is called for the TCB info, and then for the QE identity
 	qe       func(r *sgx.Report)
-	key      func(attestation *[64]byte) // what the QE vouches for
+	key      func(attestation *[64]byte) // edits the key that the quoting enclave's report binds
 	td       func(b *tdx.Body, more *tdx.Body15)
 	finished func(quote []byte, c *attest.Collateral) []byte
 }
 
+// forgedAt is the time at which the simulated evidence is created, and usually verified.
 var forgedAt = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 func newForger(t *testing.T) *forger {
@@ -92,7 +97,7 @@ func newForger(t *testing.T) *forger {
 	return f
 }
 
-// make makes evidence with a change.
+// makeEvidence returns a signed quote and its collateral, with the change applied.
 func (f *forger) make(t *testing.T, change forgery) ([]byte, *attest.Collateral) {
 	t.Helper()
 	certs := map[string]*x509.Certificate{}
@@ -138,7 +143,7 @@ func (f *forger) make(t *testing.T, change forgery) ([]byte, *attest.Collateral)
 	return quote, c
 }
 
-// certify issues a certificate of Intel's PKI. The CA and the signer are issued by the root, the leaf by the CA.
+// issueCertificate creates the certificate of a role. The CA issues the leaf, and the root issues all others.
 func (f *forger) certify(t *testing.T, who string, certs map[string]*x509.Certificate, change forgery) *x509.Certificate {
 	t.Helper()
 	names := map[string]string{
@@ -163,7 +168,7 @@ func (f *forger) certify(t *testing.T, who string, certs map[string]*x509.Certif
 			certs[issuer] = f.certify(t, issuer, certs, change)
 		}
 		parent = new(*certs[issuer])
-		parent.PublicKey = nil // else it has to be that of the forger's key
+		parent.PublicKey = nil // otherwise CreateCertificate requires it to match the signing key
 	}
 	var public any = &f.keys[who].PublicKey
 	if change.public != nil {
@@ -173,10 +178,10 @@ func (f *forger) certify(t *testing.T, who string, certs map[string]*x509.Certif
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, public, f.keys[issuer])
 	if err != nil {
-		t.Fatalf("%s: %v", who, err)
+		t.Fatalf("create the %s certificate: %v", who, err)
 	}
 	cert, err := x509.ParseCertificate(der)
-	if err != nil { // some faults are for the readers to find
+	if err != nil { // crypto/x509 rejects some faults, but the verifiers must still get the certificate
 		cert = &x509.Certificate{Raw: der, RawSubject: template.RawSubject, Subject: template.Subject}
 	}
 	return cert
@@ -189,24 +194,24 @@ func (f *forger) list(t *testing.T, who string, certs map[string]*x509.Certifica
 		change.list(who, template)
 	}
 	issuer := *certs[who]
-	issuer.KeyUsage |= x509.KeyUsageCRLSign // the function looks at it
+	issuer.KeyUsage |= x509.KeyUsageCRLSign // CreateRevocationList requires it
 	if len(issuer.SubjectKeyId) == 0 {
 		issuer.SubjectKeyId = []byte{1}
 	}
 	der, err := x509.CreateRevocationList(rand.Reader, template, &issuer, f.keys[who])
 	if err != nil {
-		t.Fatalf("list of %s: %v", who, err)
+		t.Fatalf("create the CRL of the %s: %v", who, err)
 	}
 	return der
 }
 
-// document signs a document of a simulated Intel again.
+// resignDocument applies the change to a simulated TCB info or QE identity, and signs it with the forger's key.
 func (f *forger) document(t *testing.T, name string, envelope []byte, change forgery) []byte {
 	t.Helper()
 	text, found := strings.CutPrefix(string(envelope), `{"`+name+`":`)
 	text, _, cut := strings.Cut(text, `,"signature":"`)
 	if !found || !cut {
-		t.Fatalf("%s is not as expected", name)
+		t.Fatalf("the simulator's document does not consist of %s and a signature", name)
 	}
 	if change.document != nil {
 		text = change.document(text)
@@ -214,7 +219,8 @@ func (f *forger) document(t *testing.T, name string, envelope []byte, change for
 	return fmt.Appendf(nil, `{%q:%s,"signature":"%x"}`, name, text, f.sign(t, "signing", []byte(text)))
 }
 
-// vouch puts the forger's attestation key into a quote, with the word of the QE and of the machine for it.
+// certifyAttestationKey puts the forger's attestation key into a quote. It binds the key in the quoting enclave's report, signs that report
+// with the PCK key, and attaches the PCK chain.
 func (f *forger) vouch(t *testing.T, auth *sgx.Auth, chain string, change forgery) {
 	t.Helper()
 	point, err := f.keys["attestation"].PublicKey.Bytes()

@@ -22,7 +22,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// guestForger is an AMD of the test's own, which signs whatever it is told to.
+// snpForger stands in for AMD's PKI under a test root, which its verifier trusts. It puts valid signatures on faulty SEV-SNP evidence. Its
+// keys are the root (ARK), the issuer (ASK), and the chip's key in the leaf certificate (VCEK).
 type guestForger struct {
 	verifier *attest.Verifier
 	root     *ecdsa.PrivateKey
@@ -30,12 +31,13 @@ type guestForger struct {
 	chip     *ecdsa.PrivateKey
 }
 
-// guestForgery is what a guestForger changes before it signs. All of it may be nil.
+// snpForgery has optional hooks that change evidence. All but afterSigning run before their part is signed. The zero value gives valid
+// evidence of a Genoa machine.
 type guestForgery struct {
 	report    func(r *snp.Report)
-	cert      func(who string, c *x509.Certificate) // root (the issuer's issuer), issuer, leaf
-	public    func(who string) any                  // another public key in a certificate
-	extension map[string]any                        // AMD's, by the end of its identifier: another value, or nil for none
+	cert      func(who string, c *x509.Certificate) // the role is "root", "issuer" or "leaf"
+	public    func(who string) any                  // returns another public key for the role's certificate, or nil
+	extension map[string]any                        // replaces AMD's extensions in the leaf, by the end of their OID; nil removes one
 	list      func(root *x509.Certificate, l *x509.RevocationList)
 	finished  func(report []byte, parts [][]byte, c *attest.Collateral) []byte
 }
@@ -56,6 +58,7 @@ func newGuestForger(t *testing.T) *guestForger {
 	return f
 }
 
+// makeEvidence returns a signed report with its certificates, and the CRL, with the change applied.
 func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.Collateral) {
 	t.Helper()
 	must := func(raw []byte, err error) []byte {
@@ -89,6 +92,7 @@ func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.C
 	root, issuer, leaf := template("root", "ARK-Genoa"), template("issuer", "SEV-Genoa"), template("leaf", "SEV-VCEK")
 	least := snp.Components{BootLoader: 10, TEE: 1, SNP: 0x20, Microcode: 0x60}
 	chip := [64]byte{1, 2, 3}
+	// AMD's extensions are the structure version (1), the product (2), the firmware versions (3.x) and the chip ID (4).
 	fields := map[string]any{"1": 0, "2": "Genoa-B1", "3.1": 10, "3.2": 1, "3.3": 0x20, "3.8": 0x60, "4": chip[:]}
 	maps.Copy(fields, change.extension)
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
@@ -134,11 +138,12 @@ func (f *guestForger) make(t *testing.T, change guestForgery) ([]byte, *attest.C
 	if change.finished != nil {
 		return change.finished(report, [][]byte{leafDER, issuerDER}, c), c
 	}
-	evidence, _ := attest.SNPEvidence(report, leafDER, issuerDER) // a report that cannot be read is for both to refuse
+	evidence, _ := attest.SNPEvidence(report, leafDER, issuerDER) // malformed evidence is a case too, which both verifiers must refuse
 	return evidence, c
 }
 
-// guestFaults has one for each refusal of SEV-SNP evidence, and what is good beside them.
+// snpFaults returns a case for each reason to refuse SEV-SNP evidence. Names that begin with "good: " mark unusual evidence that must be
+// accepted.
 func guestFaults(t *testing.T) map[string]guestForgery {
 	t.Helper()
 	stranger, err := ecdsa.GenerateKey(elliptic.P384(), rand.Reader)
@@ -225,7 +230,7 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 	}
 }
 
-// guestMachine is a machine of this kind, whose processor and firmware AMD vouches for.
+// snpMachine returns the changes that give valid evidence for the given processor and firmware.
 func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) guestForgery {
 	chip, structure, name := [64]byte{1, 2, 3}, 0, string(product)
 	id := chip[:]
@@ -247,7 +252,8 @@ func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) gue
 	}
 }
 
-// guestMachines are machines of every kind, each with the least firmware that is up to date, and a little less.
+// snpMachines returns three cases for each processor: the minimum firmware that is up to date ("least"), and that firmware with the SNP or
+// microcode version lowered by one. All are accepted, and their claims have the TCB status.
 func guestMachines() map[string]guestForgery {
 	all := map[string]guestForgery{}
 	for product, cpus := range map[snp.Product][]snp.CPU{
@@ -269,8 +275,8 @@ func guestMachines() map[string]guestForgery {
 	return all
 }
 
-// askAroundDeadlines asks about each processor just before and at each day from which further bulletins count. Each machine has
-// one of the versions that a bulletin names, or lacks one thing.
+// addDeadlineCases adds each machine one second before, and exactly at, each time from which more of AMD's security bulletins are enforced.
+// Machines with the minimum firmware also appear in variants, such as with one mitigation missing.
 func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
 	t.Helper()
 	deadlines := snp.Deadlines(time.Time{})
@@ -304,14 +310,15 @@ func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
 			evidence, c := f.make(t, later)
 			for _, at := range []time.Time{deadline.Add(-time.Second), deadline} {
 				if _, err := q.ask(f.verifier, fmt.Sprintf("%s, at %s", name, at), evidence, c, at); err != nil {
-					t.Errorf("%s, at %s: %v", name, at, err)
+					t.Errorf("verify %s at %s in Go: %v", name, at, err)
 				}
 			}
 		}
 	}
 }
 
-// TestTypeScriptClientGuests has package attest and the client judge evidence of SEV-SNP guests that AMD would not sign.
+// TestTypeScriptClientGuests checks that the client agrees with package attest on SEV-SNP evidence: with one fault each, from every kind of
+// processor, and with the wrong collateral or root.
 func TestTypeScriptClientGuests(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -324,7 +331,7 @@ func TestTypeScriptClientGuests(t *testing.T) {
 		evidence, c := f.make(t, change)
 		_, err := q.ask(f.verifier, name, evidence, c, forgedAt)
 		if stage := q.Questions[len(q.Questions)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
-			t.Errorf("%s: stage %q, %v", name, stage, err)
+			t.Errorf("%s: Go ends at stage %q with error %v, want it to accept exactly the good cases", name, stage, err)
 		} else {
 			stages[stage]++
 		}
@@ -334,17 +341,17 @@ func TestTypeScriptClientGuests(t *testing.T) {
 	evidence, list := f.make(t, guestForgery{})
 	quote, c := intel.make(t, forgery{})
 	if _, err := q.ask(f.verifier, "Intel's collateral", evidence, c, forgedAt); err == nil {
-		t.Error("Intel's collateral for a machine of AMD's")
+		t.Error("Go accepts AMD evidence with Intel's collateral, want a refusal")
 	}
 	if _, err := q.ask(intel.verifier, "AMD's collateral", quote, list, forgedAt); err == nil {
-		t.Error("AMD's collateral for a machine of Intel's")
+		t.Error("Go accepts Intel evidence with AMD's collateral, want a refusal")
 	}
 	if _, err := q.ask(newGuestForger(t).verifier, "another root", evidence, list, forgedAt); err == nil {
-		t.Error("a guest below another root")
+		t.Error("Go accepts evidence under another root, want a refusal")
 	}
 	for _, stage := range []attest.Stage{"", "parse", "chain", "revocation", "signature"} {
 		if stages[stage] == 0 {
-			t.Errorf("nothing ends at stage %q: %v", stage, stages)
+			t.Errorf("want a case that ends at stage %q, got %v", stage, stages)
 		}
 	}
 	q.compare(t)

@@ -26,10 +26,11 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// vmFault changes what a VM on Azure shows before it is put together.
+// azureFault changes the parts of an Azure VM's evidence before they are encoded. ak is the attestation key of the VM's TPM.
 type vmFault func(parts *attest.AzureParts, ak *rsa.PrivateKey)
 
-// TestTypeScriptClientAzure does the same with confidential VMs on Azure.
+// TestTypeScriptClientAzure checks that the client agrees with package attest on evidence of Azure's confidential VMs, on SEV-SNP and TDX.
+// Most cases change the TPM's quote or the paravisor's (HCL) report. Only those with "good: " in their name may be accepted.
 func TestTypeScriptClientAzure(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -63,8 +64,8 @@ func TestTypeScriptClientAzure(t *testing.T) {
 		return func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.HCLReport = change(p.HCLReport) }
 	}
 	set := func(at int, b byte) func([]byte) []byte { return func(raw []byte) []byte { raw[at] = b; return raw } }
-	const selection = 6 + 2 + 34 + 2 + 32 + 25 // where the TPM says what it quotes
-	const runtime = 32 + snp.ReportSize
+	const selection = 6 + 2 + 34 + 2 + 32 + 25 // the offset of the PCR selection in the TPM's message
+	const runtime = 32 + snp.ReportSize        // the offset of the runtime data in the paravisor's report
 	faults := map[string]vmFault{
 		"good: nothing": func(*attest.AzureParts, *rsa.PrivateKey) {}, "good: zeros behind the report": report(func(r []byte) []byte { return append(r, 0, 0) }),
 		"a PCR": func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.PCRs[4][0]++ }, "other report data": func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.ReportData[0]++ },
@@ -96,7 +97,7 @@ func TestTypeScriptClientAzure(t *testing.T) {
 		must(err)
 		_, err = q.ask(v, name, evidence, c, forgedAt)
 		if stage := q.Questions[len(q.Questions)-1].Stage; (err == nil) != strings.Contains(name, "good: ") {
-			t.Errorf("%s: stage %q, %v", name, stage, err)
+			t.Errorf("%s: Go ends at stage %q with error %v, want it to accept exactly the good cases", name, stage, err)
 		} else {
 			stages[stage]++
 		}
@@ -116,7 +117,7 @@ func TestTypeScriptClientAzure(t *testing.T) {
 	ask("a TD's quote for a guest", guest, func(p *attest.AzureParts, _ *rsa.PrivateKey) { p.TDQuote = elsewhere.TDQuote })
 	for _, stage := range []attest.Stage{"", "parse", "qe", "signature"} {
 		if stages[stage] == 0 {
-			t.Errorf("nothing ends at stage %q: %v", stage, stages)
+			t.Errorf("want a case that ends at stage %q, got %v", stage, stages)
 		}
 	}
 	q.compare(t)
@@ -131,17 +132,18 @@ func TestTypeScriptClientAMDRoots(t *testing.T) {
 	}
 	text := strings.ReplaceAll(string(raw), "' +\n\t\t'", "")
 	if len(snp.AMDRoots()) != 3 {
-		t.Errorf("%d roots", len(snp.AMDRoots()))
+		t.Errorf("package snp has %d roots, want 3", len(snp.AMDRoots()))
 	}
 	for product, key := range snp.AMDRoots() {
 		modulus := base64.StdEncoding.EncodeToString(key.(*rsa.PublicKey).N.Bytes())
 		if !strings.Contains(text, fmt.Sprintf("%s: '%s',", product, modulus)) {
-			t.Errorf("the client has another root key for %s", product)
+			t.Errorf("the root key for %s in amdroots.ts differs from that of package snp", product)
 		}
 	}
 }
 
-// TestTypeScriptClientAMDVectors has the client judge reference evidence of SEV-SNP machines: genuine, changed, and signed below roots made for it.
+// TestTypeScriptClientAMDVectors checks that the client agrees with Go on third-party SEV-SNP evidence and on mutations of it. Vectors
+// whose ID begins with "signed-" come with their own test root.
 func TestTypeScriptClientAMDVectors(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -166,7 +168,7 @@ func TestTypeScriptClientAMDVectors(t *testing.T) {
 		if !strings.HasPrefix(c.ID, "signed-") {
 			_, err = q.ask(genuine, c.ID, evidence, list, at)
 		} else if err = q.askBelow(t, c.ID, part["root"], evidence, part, at); err != nil && c.Expect.Valid != nil && *c.Expect.Valid {
-			t.Errorf("%s: %v", c.ID, err)
+			t.Errorf("Go refuses the valid vector %s: %v", c.ID, err)
 		}
 		if err == nil {
 			accepted++
@@ -175,16 +177,17 @@ func TestTypeScriptClientAMDVectors(t *testing.T) {
 		}
 	}
 	if accepted < 5 || refused < 20 {
-		t.Fatalf("%d accepted, %d refused", accepted, refused)
+		t.Fatalf("Go accepts %d vectors and refuses %d, want at least 5 and 20", accepted, refused)
 	}
 	q.compare(t)
 }
 
-// unbound is what both say about evidence whose quote was made for another challenge than ours.
+// unboundMessage is the error of both verifiers if the TPM has quoted a challenge other than Claviger's.
 const unbound = "the TPM's quote does not bind the report data"
 
-// TestTypeScriptClientAzureVectors has the client judge reference evidence of VMs on Azure. Its TPMs were asked with challenges of other programs, so
-// the last check refuses what is genuine, and an earlier one what was changed.
+// TestTypeScriptClientAzureVectors checks that the client agrees with Go on third-party evidence from Azure. Other programs have chosen the
+// TPM's challenges, so no vector can be accepted. A genuine one must pass every check but the last, which compares the challenge. A mutated
+// one may fail earlier.
 func TestTypeScriptClientAzureVectors(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -196,7 +199,7 @@ func TestTypeScriptClientAzureVectors(t *testing.T) {
 	q, last, earlier := new(questions), map[string]int{}, 0
 	for _, c := range vectortest.Platforms(t, "azure-snp", "azure-tdx") {
 		if strings.HasPrefix(c.ID, "signed-") {
-			continue // below other roots, and without a list
+			continue // these have test roots and no CRL
 		}
 		part := map[string][]byte{}
 		for name, file := range c.Files {
@@ -228,23 +231,24 @@ func TestTypeScriptClientAzureVectors(t *testing.T) {
 		_, err := q.ask(v, c.ID, evidence, collateral, time.Unix(c.Time, 0))
 		switch {
 		case err == nil:
-			t.Errorf("%s: accepted", c.ID)
+			t.Errorf("%s: Go accepts it, want a refusal", c.ID)
 		case strings.Contains(err.Error(), unbound):
 			q.Questions[len(q.Questions)-1].Says = unbound
 			last[c.Kind]++
 		case c.Base == "":
-			t.Errorf("%s: %v", c.ID, err)
+			t.Errorf("Go refuses the genuine vector %s before the last check: %v", c.ID, err)
 		default:
 			earlier++
 		}
 	}
 	if last["azure-snp"] < 3 || last["azure-tdx"] == 0 || earlier < 10 {
-		t.Fatalf("%v were refused by the last check, %d earlier", last, earlier)
+		t.Fatalf("the last check refuses %v, want at least 3 for SEV-SNP and 1 for TDX; earlier checks refuse %d, want at least 10", last, earlier)
 	}
 	q.compare(t)
 }
 
-// askBelow adds evidence with the verdict of package snp, which trusts this root alone.
+// addUnderAMDRoot adds evidence that is verified under the given root in place of AMD's. Package snp gives the expected verdict, which is
+// also returned.
 func (q *questions) askBelow(t *testing.T, name string, root, evidence []byte, part map[string][]byte, at time.Time) error {
 	t.Helper()
 	certificate, err := x509.ParseCertificate(root)
@@ -254,7 +258,7 @@ func (q *questions) askBelow(t *testing.T, name string, root, evidence []byte, p
 	key, ok := certificate.PublicKey.(*rsa.PublicKey)
 	product, isRoot := strings.CutPrefix(certificate.Subject.CommonName, "ARK-")
 	if !ok || !isRoot {
-		t.Fatalf("%s: the root is %q", name, certificate.Subject.CommonName)
+		t.Fatalf("%s: the root is %q, want an RSA key named ARK-PRODUCT", name, certificate.Subject.CommonName)
 	}
 	v, err := snp.NewVerifier(snp.Roots{snp.Product(product): key}, snp.Caches{})
 	if err != nil {

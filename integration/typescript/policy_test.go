@@ -24,8 +24,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestTypeScriptClientPolicies has the client of apps judge evidence of many kinds by policies, in Node and in Chromium: see
-// clients/typescript/test/policy.ts.
+// TestTypeScriptClientPolicies checks which attestation documents the client's policies allow, in Node and in Chromium. This test creates
+// the documents. clients/typescript/test/policy.ts refers to them by name, and has the policies and the expected results.
 func TestTypeScriptClientPolicies(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -68,28 +68,29 @@ func TestTypeScriptClientPolicies(t *testing.T) {
 			Failed []string
 		}
 		if err := json.Unmarshal(answer, &got); err != nil || got.Checks < 140 || len(got.Failed) > 0 {
-			t.Errorf("%s: %d checks, %v: %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
+			t.Errorf("%s ran %d checks, want at least 140 and no failure (parse error: %v): %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
 		}
 		t.Logf("%s: %d checks", name, got.Checks)
 	}
 }
 
+// septVEDisable is the TD attribute SEPT_VE_DISABLE.
 const septVEDisable = 1 << 28
 
-// shown is what an app shows; the zero value is an SGX enclave on a good machine.
+// attestationOptions describes the enclave of an attestation document. The zero value is an SGX enclave on an up-to-date machine.
 type shown struct {
-	td        uint64 // attributes of a TD
-	snp       *snp.Report
-	azure     bool // a VM there, above one of the two
+	td        uint64      // if not zero, it is a TD with these attributes
+	snp       *snp.Report // if not nil, it is an SEV-SNP guest
+	azure     bool        // the TD or guest is a confidential VM on Azure
 	debug     bool
 	tcb       attest.Status
 	challenge []byte
-	at        time.Time // of the collateral
+	at        time.Time // when the collateral was issued
 
 	stateless, boundReport bool // on Azure
 }
 
-// attestation makes the document that clients/typescript/DESIGN.md describes.
+// makeAttestation returns an app's attestation document, in the format that clients/typescript/DESIGN.md describes.
 func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
 	t.Helper()
 	field := func(b []byte, value string) []byte {
@@ -167,7 +168,8 @@ func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
 	return raw
 }
 
-// TestTypeScriptClientEvaluates has the client evaluate machines of all states, and levels, statuses and versions drawn by chance.
+// TestTypeScriptClientEvaluates checks that the client computes the same TCB status as package attest. It uses simulated machines with each
+// status, and then evidence with random TCB levels and SVNs from a fixed seed.
 func TestTypeScriptClientEvaluates(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -210,7 +212,7 @@ func TestTypeScriptClientEvaluates(t *testing.T) {
 		note(q.ask(f.verifier, fmt.Sprintf("by chance %d", i), quote, c, forgedAt))
 	}
 	if len(statuses) != 10 {
-		t.Errorf("not all statuses: %v", statuses)
+		t.Errorf("the cases have the TCB statuses %v, want all 10", statuses)
 	}
 	q.compare(t)
 }
@@ -220,6 +222,7 @@ type evidence struct {
 	quote []byte
 }
 
+// quotesOf returns a machine's quotes in each format of SGX and TDX.
 func quotesOf(t *testing.T, m *simpki.Platform) (all []evidence) {
 	t.Helper()
 	td := tdx.Body{TDAttributes: [8]byte{3: 0x10}, MRTD: [48]byte{1}}
@@ -252,7 +255,7 @@ func quotesOf(t *testing.T, m *simpki.Platform) (all []evidence) {
 	return all
 }
 
-// randomTCB draws SVNs around those of the levels, and statuses for these.
+// randomTCB returns a forgery that changes the statuses of the TCB levels at random, and picks SVNs close to those of the levels.
 func randomTCB(r *rand.Rand) forgery {
 	names := []string{"UpToDate", "SWHardeningNeeded", "ConfigurationNeeded", "ConfigurationAndSWHardeningNeeded", "OutOfDate", "OutOfDateConfigurationNeeded", "Revoked", "Invented"}
 	near := func(n int) byte { return byte(max(0, n+r.IntN(5)-2)) }

@@ -16,8 +16,11 @@ import (
 	"github.com/claviger/claviger/integration/internal/browsertest"
 )
 
-// runTypeScript bundles a module that exports run, and calls it in Node and in Chromium with the JSON given and the URL of a site. Below
-// /app/ that is app, which may be nil. It returns the JSON that came back, by their names, and skips the test where neither is installed.
+// runTypeScript bundles a module, and calls its function run(input, url) in Node and in Chromium. The URL is that of a test server, which
+// passes requests below /app/ to app, unless that is nil.
+//
+// It returns the JSON results under the keys "node" and "chromium". It omits a runtime that is not installed, and skips the test if both
+// are missing.
 func runTypeScript(t *testing.T, module string, input []byte, app http.Handler) map[string][]byte {
 	t.Helper()
 	dir, answers := t.TempDir(), map[string][]byte{}
@@ -25,7 +28,7 @@ func runTypeScript(t *testing.T, module string, input []byte, app http.Handler) 
 	if err := os.WriteFile(filepath.Join(dir, "input.json"), input, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // of a machine that does much else
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // enough for a busy machine
 	defer cancel()
 	done := make(chan []byte, 1)
 	site := httptest.NewServer(testSite(dir, app, done))
@@ -56,7 +59,7 @@ try {
 } catch (e) { await tell(String(e.stack)); }
 </script>`
 
-// testSite serves a page that runs the module, and takes what it tells.
+// newModuleHandler serves a page that runs the module in dir. The page posts the module's result, which is sent to done.
 func testSite(dir string, app http.Handler, done chan<- []byte) http.Handler {
 	mux := http.NewServeMux()
 	if app != nil {
@@ -83,14 +86,14 @@ func testSite(dir string, app http.Handler, done chan<- []byte) http.Handler {
 	return mux
 }
 
-// browse opens a page in Chromium until it tells something.
+// runInChromium opens a page in headless Chromium, and returns the result that arrives on done.
 func browse(ctx context.Context, t *testing.T, url string, done <-chan []byte) []byte {
 	t.Helper()
 	profile, err := os.MkdirTemp("", "chromium")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer os.RemoveAll(profile) // some of its processes end a little later, so this is none of t's
+	defer os.RemoveAll(profile) // not t.TempDir, whose cleanup fails if Chromium's child processes still write
 	args := []string{"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update",
 		"--disable-sync", "--disable-dev-shm-usage", "--user-data-dir=" + profile}
 	if os.Getuid() == 0 { // Chromium does not start as root with its sandbox

@@ -32,8 +32,8 @@ const (
 	passwordPage = "../../examples/passwords"
 )
 
-// TestTypeScriptClient runs the checks of clients/typescript/test/interop.ts against a function host, in Node and in Chromium, and
-// there uses the page of examples/passwords as a person does.
+// TestTypeScriptClient runs the checks of clients/typescript/test/interop.ts against a function host, in Node and in Chromium. In Chromium
+// it also adds, shows and deletes a password on the page of examples/passwords.
 func TestTypeScriptClient(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -84,7 +84,7 @@ kill $dev
 			Failed []string
 		}
 		if err := json.Unmarshal(raw, &got); err != nil || got.Checks < 25 || len(got.Failed) > 0 {
-			t.Errorf("%s: %d checks, %v: %s", name, got.Checks, err, strings.Join(got.Failed, "\n"))
+			t.Errorf("%s ran %d checks, want at least 25 and no failure (parse error: %v): %s", name, got.Checks, err, strings.Join(got.Failed, "\n"))
 		}
 		t.Logf("%s: %d checks", name, got.Checks)
 	}
@@ -133,7 +133,7 @@ try {
 } catch (e) { await tell({ checks: 0, failed: [String(e), String(e.stack)] }); }
 </script>`
 
-// interopPage serves the checks to a browser and writes down what they found.
+// interopPage serves the checks and the password manager to a browser, and saves the results as browser.json.
 type interopPage struct {
 	dir string
 }
@@ -158,7 +158,7 @@ func (p *interopPage) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/javascript")
 		http.ServeFile(w, r, filepath.Join(p.dir, "interop.mjs"))
 	case "/passwords.html":
-		raw, err := os.ReadFile(passwordPage + "/index.html") // http.ServeFile leads away from files of this name
+		raw, err := os.ReadFile(passwordPage + "/index.html") // http.ServeFile has redirects for index.html
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
@@ -172,13 +172,13 @@ func (p *interopPage) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestTypeScriptRequestFailsOnceAllHostsHaveFailed: a question to several hosts fails once each has failed, also if their attempts overlap.
+// A request to several hosts fails once each of them has failed, also if the attempts overlap.
 func TestTypeScriptRequestFailsOnceAllHostsHaveFailed(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for name, failed := range runTypeScript(t, repo.TypeScriptClient+"/test/endpoints.ts", []byte("null"), nil) {
 		if string(bytes.TrimSpace(failed)) != "[]" {
-			t.Errorf("%s: %s", name, failed)
+			t.Errorf("%s reports the failures %s, want none", name, failed)
 		}
 	}
 }
@@ -197,15 +197,15 @@ func TestTypeScriptOutcomes(t *testing.T) {
 			Failed []string
 		}
 		if err := json.Unmarshal(raw, &got); err != nil || got.Checks < 30 || len(got.Failed) > 0 {
-			t.Errorf("%s: %s, %v", name, raw, err)
+			t.Errorf("%s returned %s (parse error: %v), want at least 30 checks and no failure", name, raw, err)
 		}
 	}
 }
 
-// mostOfClient bounds what a page has to load for the TypeScript client, minified and compressed.
+// maxClientSize is the limit in bytes for the TypeScript client, minified and compressed with gzip.
 const mostOfClient = 46_400
 
-// TestTypeScriptClientSize prints what the client takes in a page: all of it, and for one use alone.
+// TestTypeScriptClientSize checks and prints the size of the bundled client, both complete and with only one of its exports.
 func TestTypeScriptClientSize(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
@@ -219,7 +219,7 @@ func TestTypeScriptClientSize(t *testing.T) {
 			Bundle: true, Format: api.FormatESModule, Target: api.ES2022, MinifyWhitespace: true, MinifyIdentifiers: true, MinifySyntax: true,
 		})
 		if len(built.Errors) > 0 || len(built.OutputFiles) != 1 {
-			t.Fatalf("%+v", built.Errors)
+			t.Fatalf("bundle %s: got %d files and the errors %+v, want one file", use.name, len(built.OutputFiles), built.Errors)
 		}
 		var compressed bytes.Buffer
 		w, err := gzip.NewWriterLevel(&compressed, gzip.BestCompression)
@@ -235,12 +235,13 @@ func TestTypeScriptClientSize(t *testing.T) {
 		size := compressed.Len()
 		t.Logf("%s: %d bytes, of at most %d", use.name, size, mostOfClient)
 		if size > mostOfClient {
-			t.Errorf("the client has %d bytes, of at most %d: see what has grown, or say why a page should load more", size, mostOfClient)
+			t.Errorf("the client has %d bytes, want at most %d: find what has grown, or raise the limit with a reason", size, mostOfClient)
 		}
 	}
 }
 
-// TestTypeScriptClientFollowsKeys rotates and retires the keys of a function host that runs: see clients/typescript/test/rotation.ts.
+// TestTypeScriptClientFollowsKeys checks that the client follows the rotation and retirement of a running function host's keys.
+// clients/typescript/test/rotation.ts has the checks, and triggers each change through /app/rotate and /app/retire.
 func TestTypeScriptClientFollowsKeys(t *testing.T) {
 	testtier.Long(t)
 	browsertest.NeedPackages(t)
@@ -286,7 +287,7 @@ func TestTypeScriptClientFollowsKeys(t *testing.T) {
 	})
 	site.HandleFunc("/app/retire", func(out http.ResponseWriter, r *http.Request) {
 		approve("retire", "--counter", strconv.Itoa(version-1), "--lose-data-unsafe")
-		// The host asks the cluster when it is told of a version that it lacks.
+		// A request for an unknown version makes the host refresh its keys from the cluster.
 		if resp, err := http.Get("http://" + host + "/v1/runtime/key?key_version=1000"); err == nil {
 			resp.Body.Close()
 		}
@@ -299,7 +300,7 @@ func TestTypeScriptClientFollowsKeys(t *testing.T) {
 			Failed []string
 		}
 		if err := json.Unmarshal(answer, &got); err != nil || got.Checks < 11 || len(got.Failed) > 0 {
-			t.Errorf("%s: %d checks, %v: %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
+			t.Errorf("%s ran %d checks, want at least 11 and no failure (parse error: %v): %s %.500s", name, got.Checks, err, strings.Join(got.Failed, "\n"), answer)
 		}
 		t.Logf("%s: %d checks", name, got.Checks)
 	}

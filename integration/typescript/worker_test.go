@@ -85,7 +85,7 @@ claviger fn hash 2>&1 | grep "write 'worker: true'"
 	options := fmt.Appendf(nil, `{"host":%q,"cluster":%q,"deployment":%s}`, host, cluster.ID, raw)
 	for name, got := range runTypeScript(t, repo.TypeScriptClient+"/test/worker.ts", options, nil) {
 		if want := `[204,[0,255,195],302,2,"bye adä",401,"code_hash_mismatch","given up",[]]`; string(bytes.TrimSpace(got)) != want {
-			t.Errorf("%s: %s", name, got)
+			t.Errorf("%s returned %s, want %s", name, got, want)
 		}
 	}
 }
