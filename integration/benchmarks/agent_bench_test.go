@@ -112,7 +112,8 @@ func typist(b *testing.B) func(background bool, line string) string {
 
 // startAgentWith starts 'claviger dev' and an agent that serves value as the secret "db".
 func startAgentWith(b *testing.B, value string) vaultAPI {
-	run, port := typist(b), testcluster.ReservePorts(b)
+	run := typist(b)
+	port := testcluster.ReservePorts(b)
 	run(true, fmt.Sprintf("exec claviger dev --public 127.0.0.1:0 --functions 127.0.0.1:%d >dev.log", port+1))
 	run(false, "grep 'Interrupt to stop' dev.log")
 	run(false, `ssh-keygen -q -t ed25519 -N '' -f alice
@@ -128,7 +129,8 @@ printf `+value+` | claviger secret put acme/shop/db --key alice`)
 
 // startDevVaultWith starts Vault in dev mode, with value as the secret "db", and with the transit key "cards".
 func startDevVaultWith(b *testing.B, value string) vaultAPI {
-	run, address := typist(b), fmt.Sprint("127.0.0.1:", testcluster.ReservePorts(b)+1)
+	run := typist(b)
+	address := fmt.Sprint("127.0.0.1:", testcluster.ReservePorts(b)+1)
 	run(true, "exec vault server -dev -dev-root-token-id root -dev-listen-address "+address)
 	for _, command := range []string{"kv put secret/db value=" + value, "secrets enable transit", "write -f transit/keys/cards"} {
 		run(false, "VAULT_TOKEN=root VAULT_ADDR=http://"+address+" vault "+command)

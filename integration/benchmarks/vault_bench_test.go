@@ -37,7 +37,8 @@ func BenchmarkBesideVault(b *testing.B) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		b.Skip("SKIPPED: there is no vault in the PATH")
 	}
-	v, k := vaulttest.Start(b, func(address string) string { return address }), startKeys(b)
+	v := vaulttest.Start(b, func(address string) string { return address })
+	k := startKeys(b)
 	pairs := []struct{ name, ours, theirs string }{
 		{"key", "release", "data key"},
 		{"connect", "new channel and release", "login and read"},

@@ -21,7 +21,8 @@ import (
 func TestConfigurationsOfThePages(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	all, recovery := daemonConfigurations(t), configurations(t, "deploy/README.md")
+	all := daemonConfigurations(t)
+	recovery := configurations(t, "deploy/README.md")
 	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {
 		t.Errorf("clavigerd does not accept the documented configuration for a rehearsal, exit code %d:\n%s", code, out)
 	}

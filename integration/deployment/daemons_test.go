@@ -120,8 +120,17 @@ func TestEnclaveFilesOfTheDaemons(t *testing.T) {
 			t.Fatal(err)
 		}
 		folder := "/var/lib/" + daemon
-		if c.Exe != daemon || c.Debug || c.ExecutableHeap || len(c.Mounts) != 1 || c.Mounts[0].Source != folder || c.Mounts[0].Target != folder {
-			t.Errorf("%s: %+v", daemon, c)
+		if c.Exe != daemon {
+			t.Errorf("%s: exe = %q, want the daemon's name", daemon, c.Exe)
+		}
+		if c.Debug {
+			t.Errorf("%s: debug = true, want false", daemon)
+		}
+		if c.ExecutableHeap {
+			t.Errorf("%s: executableHeap = true, want false", daemon)
+		}
+		if len(c.Mounts) != 1 || c.Mounts[0].Source != folder || c.Mounts[0].Target != folder {
+			t.Errorf("%s: mounts = %+v, want only %s at the same path", daemon, c.Mounts, folder)
 		}
 		for _, variable := range c.Env {
 			if variable.FromHost {

@@ -148,7 +148,8 @@ func TestImagesIgnoreUEFIVariables(t *testing.T) {
 		recipe := repo.ReadFile(t, "deploy/image/mkosi.conf") + repo.ReadFile(t, profile[len("../../"):])
 		for _, setting := range kernelCommandLine.FindAllStringSubmatch(recipe, -1) {
 			added := strings.Fields(setting[1])
-			if options = append(options, added...); len(added) == 0 { // an empty setting resets the list
+			options = append(options, added...)
+			if len(added) == 0 { // an empty setting resets the list
 				options = nil
 			}
 		}

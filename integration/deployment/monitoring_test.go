@@ -37,7 +37,8 @@ var alertName = regexp.MustCompile(`(?m)^ +- alert: (\w+)$`)
 // Every alert rule has a scenario in alerts_test.yaml. This test also runs where promtool is missing.
 func TestEveryAlertIsTested(t *testing.T) {
 	t.Parallel()
-	rules, tests := texttest.ReadFile(t, filepath.Join(monitoring, "alerts.yaml")), texttest.ReadFile(t, filepath.Join(monitoring, "alerts_test.yaml"))
+	rules := texttest.ReadFile(t, filepath.Join(monitoring, "alerts.yaml"))
+	tests := texttest.ReadFile(t, filepath.Join(monitoring, "alerts_test.yaml"))
 	names := alertName.FindAllStringSubmatch(rules, -1)
 	if len(names) < 10 {
 		t.Fatalf("found %d alerts, want at least 10", len(names))

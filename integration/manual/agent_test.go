@@ -54,7 +54,9 @@ CREDENTIALS_DIRECTORY=. python3 shop.py
 // runAfterAgentSetup starts 'claviger dev' in a folder with the example, runs agentSetup and then the given script, and returns the output.
 func afterAgentGuide(t *testing.T, more string) string {
 	t.Helper()
-	page, dir, free := repo.ReadFile(t, "docs/how-to/from-vault.md"), t.TempDir(), harness.Address(t)
+	page := repo.ReadFile(t, "docs/how-to/from-vault.md")
+	dir := t.TempDir()
+	free := harness.Address(t)
 	for name, text := range map[string]string{"shop.py": repo.ReadFile(t, agentExample), "seal.hcl": markdowntest.First(t, page, "hcl")} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(strings.ReplaceAll(text, agentAddress, free)), 0o600); err != nil {
 			t.Fatal(err)
@@ -84,7 +86,9 @@ func TestExistingServiceBeforeItsMove(t *testing.T) {
 	for line := range strings.Lines(markdowntest.First(t, repo.ReadFile(t, agentGuide), "diff")) {
 		lines[line[:1]] += line[1:]
 	}
-	moved, dir, free := repo.ReadFile(t, agentExample), t.TempDir(), harness.Address(t)
+	moved := repo.ReadFile(t, agentExample)
+	dir := t.TempDir()
+	free := harness.Address(t)
 	if strings.Count(lines["+"], "\n") != 2 || !strings.Contains(moved, lines["+"]) {
 		t.Fatalf("want the tutorial's diff to add two lines that the example has, got:\n%s", lines["+"])
 	}

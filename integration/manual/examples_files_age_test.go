@@ -98,7 +98,8 @@ func useFilesPage(t *testing.T, b *browsertest.Browser, site, file, digest strin
 	}{{320, "dark"}, {375, "light"}, {900, "light"}} {
 		var width int
 		err := b.SetScreen(view.width, 800, view.scheme)
-		if b.MustEval(t, "document.documentElement.scrollWidth", &width); err == nil && *filesPictures != "" {
+		b.MustEval(t, "document.documentElement.scrollWidth", &width)
+		if err == nil && *filesPictures != "" {
 			err = b.SaveScreenshot(filepath.Join(*filesPictures, fmt.Sprintf("files-%d.png", view.width)))
 		}
 		if err != nil || width > view.width {

@@ -23,7 +23,8 @@ const clusterTutorial = "docs/tutorials/cluster.md"
 func TestClusterTutorial(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
-	page, base, spare := repo.ReadFile(t, clusterTutorial), testcluster.ReservePorts(t), testcluster.ReservePorts(t)
+	page := repo.ReadFile(t, clusterTutorial)
+	base, spare := testcluster.ReservePorts(t), testcluster.ReservePorts(t)
 	script := regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(markdowntest.Script(page), func(text string) string {
 		port, _ := strconv.Atoi(text)
 		if port%10 == 4 { // a reservation has ports for three nodes, so the fourth uses the spare one
@@ -99,7 +100,8 @@ func TestTroubleshootingQuotesTheSource(t *testing.T) {
 	for _, cell := range regexp.MustCompile(`(?m)^\|[^|]*`).FindAllString(repo.ReadFile(t, "docs/how-to/troubleshooting.md"), -1) {
 		parts := strings.Split(cell, "`")
 		for i := 1; i < len(parts); i += 2 {
-			if messages++; !strings.Contains(source.String(), parts[i]) {
+			messages++
+			if !strings.Contains(source.String(), parts[i]) {
 				t.Errorf("the page quotes %q, which is not in the source", parts[i])
 			}
 		}

@@ -198,7 +198,8 @@ func TestRefusalsAreDocumented(t *testing.T) {
 	}
 	codes := 0
 	for _, code := range problemCodes(t) {
-		if codes++; documented[code] != strconv.Itoa(code.Status()) {
+		codes++
+		if documented[code] != strconv.Itoa(code.Status()) {
 			t.Errorf("docs/reference/http-api.md gives status %q to %s, which has %d", documented[code], code, code.Status())
 		}
 	}

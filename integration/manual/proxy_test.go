@@ -165,7 +165,8 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	for _, origin := range []string{site.URL, strings.Replace(site.URL, "127.0.0.1", "evil.localhost", 1)} {
 		b.Visit(t, origin, "document.body.id === 'hostile'")
 		var read []string
-		if b.MustEval(t, fmt.Sprintf("%s(%q, %q)", pageRequests, relay.URL, proxy.token), &read); len(read) > 0 {
+		b.MustEval(t, fmt.Sprintf("%s(%q, %q)", pageRequests, relay.URL, proxy.token), &read)
+		if len(read) > 0 {
 			t.Errorf("a page at %s could read the responses %q, want none", origin, read)
 		}
 		b.MustEval(t, fmt.Sprintf("document.body.appendChild(Object.assign(document.createElement('form'), { method: 'POST', action: '%s/form' })).submit()", relay.URL), nil)
@@ -190,7 +191,8 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if delete(refusals, "GET /favicon.ico"); !maps.Equal(refusals, want) {
+	delete(refusals, "GET /favicon.ico")
+	if !maps.Equal(refusals, want) {
 		t.Errorf("the proxy's error codes = %v, want %v", refusals, want)
 	}
 	if got := proxy.post("/", ""); got != "request 1" {

@@ -63,7 +63,8 @@ func TestAuditPageNamesFilesAndTests(t *testing.T) {
 
 // The audit page names every package of this module that the key node links, or one of the package's files.
 func TestAuditPageAccountsForTheKeyNode(t *testing.T) {
-	page, accounted := repo.ReadFile(t, auditPage), map[string]bool{} // not parallel, because the other test may write the page
+	page := repo.ReadFile(t, auditPage) // not parallel, because the other test may write the page
+	accounted := map[string]bool{}
 	for _, m := range auditedPackage.FindAllStringSubmatch(page, -1) {
 		accounted[m[1]] = true
 	}
@@ -72,7 +73,9 @@ func TestAuditPageAccountsForTheKeyNode(t *testing.T) {
 	}
 	for _, tags := range []string{"", "ego"} {
 		list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-tags="+tags, "./cmd/clavigerd")
-		list.Dir, list.Env, list.Stderr = harness.Checkout(), append(os.Environ(), "GOOS=linux"), os.Stderr
+		list.Dir = harness.Checkout()
+		list.Env = append(os.Environ(), "GOOS=linux")
+		list.Stderr = os.Stderr
 		out, err := list.Output()
 		if err != nil || !strings.Contains(string(out), repo.Module+"/kds\n") {
 			t.Fatalf("go list with the tags %q: %v", tags, err)

@@ -66,7 +66,10 @@ func TestDaemonsLinkOnlyTheirLists(t *testing.T) {
 		allowed := slices.Concat(trustedByAll, ground, own, []string{daemon})
 		for dep := range strings.FieldsSeq(string(out)) {
 			name, ours := strings.CutPrefix(dep, repo.Module+"/")
-			if ours && !slices.ContainsFunc(allowed, func(a string) bool { return a == name || strings.HasSuffix(a, "/") && strings.HasPrefix(name, a) }) {
+			coversPackage := func(entry string) bool {
+				return entry == name || (strings.HasSuffix(entry, "/") && strings.HasPrefix(name, entry))
+			}
+			if ours && !slices.ContainsFunc(allowed, coversPackage) {
 				t.Errorf("%s links %s, which is not on its list", daemon, name)
 			}
 			if daemon == "cmd/claviger-guest" && strings.Contains(dep, "prometheus") {

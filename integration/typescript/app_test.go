@@ -39,17 +39,21 @@ func TestTypeScriptClientApps(t *testing.T) {
 	browsertest.NeedPackages(t)
 	var days atomic.Int64
 	clock := func() time.Time { return time.Now().Add(time.Duration(days.Load()) * 24 * time.Hour) }
-	world, image := sim.NewWorld([32]byte{3}, clock), sim.App("shop")
+	world := sim.NewWorld([32]byte{3}, clock)
+	image := sim.App("shop")
 	vectors, err := os.ReadFile("../../enclave/mail/testdata/v2.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	root, code := world.Root().ID(), image.MREnclave()
-	app, codes := http.NewServeMux(), []map[string]any{{"mrenclave": hex.EncodeToString(code[:])}}
+	root := world.Root().ID()
+	code := image.MREnclave()
+	app := http.NewServeMux()
+	codes := []map[string]any{{"mrenclave": hex.EncodeToString(code[:])}}
 	for _, kind := range []enclave.Kind{enclave.SNP, enclave.AzureSNP, enclave.AzureTDX} {
 		other := image
 		other.Kind = kind
-		launch, pcrs := other.Measurement(), map[int]string{}
+		launch := other.Measurement()
+		pcrs := map[int]string{}
 		for _, n := range attest.AzurePCRs() {
 			pcrs[n] = fmt.Sprintf("%x", other.PCR(n))
 		}

@@ -41,13 +41,17 @@ func TestTypeScriptClientAWSPolicies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	documents, codes, constraints := awsAttestations(t, world), map[string]any{}, map[string]string{}
+	documents := awsAttestations(t, world)
+	codes := map[string]any{}
+	constraints := map[string]string{}
 	for name, code := range awsCodes() {
 		codes[name], constraints[name] = code.forClient(), code.constraint()
 	}
 	build := shopOn(enclave.SGX).MREnclave()
-	codes["sgx"], constraints["sgx"] = map[string]string{"mrenclave": hex.EncodeToString(build[:])}, fmt.Sprintf("C:%x", build)
-	verdicts, counts := []map[string]string{}, map[string]int{}
+	codes["sgx"] = map[string]string{"mrenclave": hex.EncodeToString(build[:])}
+	constraints["sgx"] = fmt.Sprintf("C:%x", build)
+	verdicts := []map[string]string{}
+	counts := map[string]int{}
 	for document, raw := range documents {
 		for code, text := range constraints {
 			want := judgeByConstraint(v, raw, text)
@@ -143,8 +147,10 @@ func awsAttestations(t *testing.T, world *sim.World) map[string]json.RawMessage 
 		}
 		add(string(kind)+" with the registers of the other kind", shopOn(kind), func(d *simpki.NitroDocument) { d.TPM = !d.TPM })
 	}
-	debug, updated := shopOn(enclave.Nitro), shopOn(enclave.NitroTPM)
-	debug.Debug, updated.Firmware = true, 2
+	debug := shopOn(enclave.Nitro)
+	debug.Debug = true
+	updated := shopOn(enclave.NitroTPM)
+	updated.Firmware = 2
 	add("nitro in debug mode", debug, nil)
 	add("nitro-tpm on new firmware", updated, nil)
 	add("nitro without PCR3", shopOn(enclave.Nitro), func(d *simpki.NitroDocument) { delete(d.PCRs, 3) })

@@ -165,7 +165,8 @@ func nitroEncodingFaults() map[string]nitroFault {
 func nitroPayloadFaults() map[string]nitroFault {
 	register := func(n int, value []byte, says string) nitroFault {
 		return nitroFault{says: says, before: func(d *simpki.NitroDocument) {
-			if d.PCRs[n] = value; value == nil {
+			d.PCRs[n] = value
+			if value == nil {
 				delete(d.PCRs, n)
 			}
 		}}
@@ -290,7 +291,8 @@ func TestTypeScriptClientAWSFaults(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	browsertest.NeedPackages(t)
-	f, faults := newNitroForger(t, 12), nitroEncodingFaults()
+	f := newNitroForger(t, 12)
+	faults := nitroEncodingFaults()
 	maps.Copy(faults, nitroPayloadFaults())
 	maps.Copy(faults, nitroChainFaults())
 	genuine, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
@@ -320,7 +322,9 @@ func TestTypeScriptClientAWSMutations(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	browsertest.NeedPackages(t)
-	f, random, stages := newNitroForger(t, 14), rand.New(rand.NewPCG(5, 6)), map[attest.Stage]int{}
+	f := newNitroForger(t, 14)
+	random := rand.New(rand.NewPCG(5, 6))
+	stages := map[attest.Stage]int{}
 	good := [][]byte{f.makeDocument(t, false, nitroFault{}), f.makeDocument(t, true, nitroFault{})}
 	names := []string{"module_id", "digest", "timestamp", "pcrs", "certificate", "cabundle", "public_key", "user_data", "nonce", "later"}
 	for i := range 1500 {
@@ -341,7 +345,8 @@ func TestTypeScriptClientAWSMutations(t *testing.T) {
 
 // mutateBytes returns a copy with one change. Half of the changes hit the first bytes, which have most of the structure.
 func mutateBytes(r *rand.Rand, good []byte) []byte {
-	raw, at := bytes.Clone(good), r.IntN([]int{120, len(good)}[r.IntN(2)])
+	raw := bytes.Clone(good)
+	at := r.IntN([]int{120, len(good)}[r.IntN(2)])
 	switch r.IntN(8) {
 	case 0:
 		return raw[:at]

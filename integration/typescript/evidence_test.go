@@ -55,7 +55,8 @@ func (q *questions) content(raw []byte) int {
 			q.known = map[string]int{}
 		}
 		n = len(q.Contents)
-		q.known[string(raw)], q.Contents = n, append(q.Contents, append([]byte{}, raw...)) // a nil slice would be encoded as null
+		q.known[string(raw)] = n
+		q.Contents = append(q.Contents, append([]byte{}, raw...)) // a nil slice would be encoded as null
 	}
 	return n
 }
@@ -141,7 +142,8 @@ func TestTypeScriptClientVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	q, accepted, refused := new(questions), 0, 0
+	q := new(questions)
+	accepted, refused := 0, 0
 	ask := func(name string, part map[string][]byte, at time.Time) error {
 		_, err := q.ask(v, name, part[vectortest.Quote], &attest.Collateral{
 			TCBInfo: part[vectortest.TCBInfo], QEIdentity: part[vectortest.QEIdentity], TCBSigningChain: part[vectortest.TCBChain],

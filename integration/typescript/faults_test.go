@@ -169,7 +169,10 @@ func machineFaults(t *testing.T, f *forger) map[string][]pkix.Extension {
 	}
 	octets := func(n int) asn1.RawValue { return asn1.RawValue{Tag: asn1.TagOctetString, Bytes: make([]byte, n)} }
 	for i := range good {
-		without, twice, other, longer := append(append([]part{}, good[:i]...), good[i+1:]...), append([]part{good[i]}, good...), append([]part{}, good...), append([]part{}, good...)
+		without := append(append([]part{}, good[:i]...), good[i+1:]...)
+		twice := append([]part{good[i]}, good...)
+		other := append([]part{}, good...)
+		longer := append([]part{}, good...)
 		optional := ""
 		if i >= 5 {
 			optional = "good: "
@@ -294,7 +297,7 @@ func documentFaults(t *testing.T) map[string]forgery {
 		} {
 			inSGX := !strings.Contains(p[0], "TD") && !strings.Contains(p[0], "tdx")
 			inTDX := p[0] != `"id":"SGX"` && p[0] != `"id":"QE"`
-			if tee == attest.SGX && inSGX || tee == attest.TDX && inTDX {
+			if (tee == attest.SGX && inSGX) || (tee == attest.TDX && inTDX) {
 				add(fmt.Sprintf("%.30q for %.60q", p[1], p[0]), p[0], p[1])
 			}
 		}

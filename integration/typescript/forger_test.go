@@ -162,7 +162,8 @@ func (f *forger) certify(t *testing.T, who string, certs map[string]*x509.Certif
 	if change.cert != nil {
 		change.cert(who, template)
 	}
-	issuer, parent := map[string]string{"root": "root", "ca": "root", "signing": "root", "leaf": "ca"}[who], template
+	issuer := map[string]string{"root": "root", "ca": "root", "signing": "root", "leaf": "ca"}[who]
+	parent := template
 	if issuer != who {
 		if certs[issuer] == nil {
 			certs[issuer] = f.certify(t, issuer, certs, change)

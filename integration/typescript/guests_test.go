@@ -232,7 +232,9 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 
 // snpMachine returns the changes that give valid evidence for the given processor and firmware.
 func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) guestForgery {
-	chip, structure, name := [64]byte{1, 2, 3}, 0, string(product)
+	chip := [64]byte{1, 2, 3}
+	structure := 0
+	name := string(product)
 	id := chip[:]
 	if product == snp.Turin {
 		id, structure = chip[:8], 1

@@ -103,7 +103,8 @@ func TestTypeScriptClientAzure(t *testing.T) {
 		}
 	}
 	pcrs := [azure.PCRs][32]byte{4: {4}, 11: {11}}
-	guest, td := simpki.AzureVM{PCRs: pcrs, SNP: &snp.Report{Measurement: [48]byte{9}}}, simpki.AzureVM{PCRs: pcrs, TD: &tdx.Body{MRTD: [48]byte{9}, TDAttributes: [8]byte{3: 0x10}}}
+	guest := simpki.AzureVM{PCRs: pcrs, SNP: &snp.Report{Measurement: [48]byte{9}}}
+	td := simpki.AzureVM{PCRs: pcrs, TD: &tdx.Body{MRTD: [48]byte{9}, TDAttributes: [8]byte{3: 0x10}}}
 	for name, fault := range faults {
 		ask("SEV-SNP, "+name, guest, fault)
 		ask("TDX, "+name, td, fault)
@@ -152,7 +153,8 @@ func TestTypeScriptClientAMDVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	q, accepted, refused := new(questions), 0, 0
+	q := new(questions)
+	accepted, refused := 0, 0
 	for _, c := range vectortest.Platforms(t, "snp") {
 		if c.Files["crl"] == "" || c.Files["leaf"] == "" || c.Files["intermediate"] == "" {
 			continue // evidence without a revocation list proves nothing here
@@ -196,7 +198,9 @@ func TestTypeScriptClientAzureVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	q, last, earlier := new(questions), map[string]int{}, 0
+	q := new(questions)
+	last := map[string]int{}
+	earlier := 0
 	for _, c := range vectortest.Platforms(t, "azure-snp", "azure-tdx") {
 		if strings.HasPrefix(c.ID, "signed-") {
 			continue // these have test roots and no CRL

@@ -100,7 +100,8 @@ func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
 	document := map[string]any{"claviger_attestation": 1, "key_type": "x25519", "public_key": key}
 	bound := field(nil, "claviger/attestation/v1")
 	if s.challenge != nil {
-		bound, document["challenges"] = field(nil, "claviger/attestation/challenges/v1"), [][]byte{s.challenge}
+		bound = field(nil, "claviger/attestation/challenges/v1")
+		document["challenges"] = [][]byte{s.challenge}
 	}
 	bound = field(field(bound, "x25519"), string(key))
 	if s.challenge != nil {
@@ -114,7 +115,11 @@ func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
 	tee := attest.SGX
 	if s.snp != nil {
 		tee = attest.SNP
-		s.snp.Measurement, s.snp.IDKeyDigest, s.snp.HostData, s.snp.GuestSVN, s.snp.ReportData = [48]byte{11}, [48]byte{12}, [32]byte{13}, 4, sha512.Sum512(bound)
+		s.snp.Measurement = [48]byte{11}
+		s.snp.IDKeyDigest = [48]byte{12}
+		s.snp.HostData = [32]byte{13}
+		s.snp.GuestSVN = 4
+		s.snp.ReportData = sha512.Sum512(bound)
 	}
 	if s.azure {
 		vm := simpki.AzureVM{PCRs: [azure.PCRs][32]byte{4: {4}, 9: {9}, 11: {11}}, SNP: s.snp, StatelessTPM: s.stateless}

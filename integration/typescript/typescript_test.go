@@ -307,7 +307,10 @@ func TestTypeScriptClientFollowsKeys(t *testing.T) {
 	var deployed struct {
 		KeyVersion int `json:"key_version"`
 	}
-	if err := json.Unmarshal(deploy(), &deployed); err != nil || version > 1 && deployed.KeyVersion != version {
-		t.Errorf("deployment.json has version %d of %d: %v", deployed.KeyVersion, version, err)
+	if err := json.Unmarshal(deploy(), &deployed); err != nil {
+		t.Fatalf("parse deployment.json: %v", err)
+	}
+	if version > 1 && deployed.KeyVersion != version {
+		t.Errorf("key version in deployment.json = %d, want %d", deployed.KeyVersion, version)
 	}
 }
