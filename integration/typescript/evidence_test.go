@@ -71,8 +71,11 @@ func (q *questions) ask(v *attest.Verifier, name string, quote []byte, c *attest
 		one.Collateral = map[string]int{"amdCRL": q.content(c.AMDCRL)}
 	default:
 		one.Collateral = map[string]int{
-			"tcbInfo": q.content(c.TCBInfo), "qeIdentity": q.content(c.QEIdentity), "tcbSigningChain": q.content(c.TCBSigningChain),
-			"pckCRL": q.content(c.PCKCRL), "rootCRL": q.content(c.RootCRL),
+			"tcbInfo":         q.content(c.TCBInfo),
+			"qeIdentity":      q.content(c.QEIdentity),
+			"tcbSigningChain": q.content(c.TCBSigningChain),
+			"pckCRL":          q.content(c.PCKCRL),
+			"rootCRL":         q.content(c.RootCRL),
 		}
 	}
 	parsed, err := attest.ParseEvidence(quote)

@@ -47,9 +47,13 @@ func TestTypeScriptClientForgeries(t *testing.T) {
 		}
 	}
 	for name, at := range map[string]time.Time{
-		"good: the first second": forgedAt.Truncate(24 * time.Hour), "the second before": forgedAt.Truncate(24 * time.Hour).Add(-time.Second),
-		"good: the last second": forgedAt.Truncate(24*time.Hour).AddDate(0, 0, 30), "the second after": forgedAt.Truncate(24*time.Hour).AddDate(0, 0, 30).Add(time.Second),
-		"after all lists": forgedAt.AddDate(0, 2, 0), "after all certificates": forgedAt.AddDate(2, 0, 0), "before all certificates": forgedAt.AddDate(-2, 0, 0),
+		"good: the first second":  forgedAt.Truncate(24 * time.Hour),
+		"the second before":       forgedAt.Truncate(24 * time.Hour).Add(-time.Second),
+		"good: the last second":   forgedAt.Truncate(24*time.Hour).AddDate(0, 0, 30),
+		"the second after":        forgedAt.Truncate(24*time.Hour).AddDate(0, 0, 30).Add(time.Second),
+		"after all lists":         forgedAt.AddDate(0, 2, 0),
+		"after all certificates":  forgedAt.AddDate(2, 0, 0),
+		"before all certificates": forgedAt.AddDate(-2, 0, 0),
 	} {
 		ask(name, forgery{}, at)
 	}
@@ -68,15 +72,16 @@ func certificateFaults(t *testing.T, f *forger) map[string]forgery {
 		t.Fatal(err)
 	}
 	faults := map[string]forgery{
-		"good: nothing": {}, "good: nothing, of a TD": {tee: attest.TDX},
-		"good: root first":     {chain: func(s string) string { p := strings.SplitAfter(s, "END CERTIFICATE-----\n"); return p[2] + p[0] + p[1] }},
-		"good: no line breaks": {chain: func(s string) string { return strings.ReplaceAll(s, "-----\n-----", "----------") }},
-		"good: CRLF and NUL":   {chain: func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") + "\x00" }},
-		"text before":          {chain: func(s string) string { return "x" + s }},
-		"text behind":          {chain: func(s string) string { return s + "x" }},
-		"text between":         {chain: func(s string) string { return strings.Replace(s, "-----\n-----", "-----\nx\n-----", 1) }},
-		"two certificates":     {chain: func(s string) string { return s[:strings.LastIndex(s, "-----BEGIN")] }},
-		"four certificates":    {chain: func(s string) string { return s + s[strings.LastIndex(s, "-----BEGIN"):] }},
+		"good: nothing":          {},
+		"good: nothing, of a TD": {tee: attest.TDX},
+		"good: root first":       {chain: func(s string) string { p := strings.SplitAfter(s, "END CERTIFICATE-----\n"); return p[2] + p[0] + p[1] }},
+		"good: no line breaks":   {chain: func(s string) string { return strings.ReplaceAll(s, "-----\n-----", "----------") }},
+		"good: CRLF and NUL":     {chain: func(s string) string { return strings.ReplaceAll(s, "\n", "\r\n") + "\x00" }},
+		"text before":            {chain: func(s string) string { return "x" + s }},
+		"text behind":            {chain: func(s string) string { return s + "x" }},
+		"text between":           {chain: func(s string) string { return strings.Replace(s, "-----\n-----", "-----\nx\n-----", 1) }},
+		"two certificates":       {chain: func(s string) string { return s[:strings.LastIndex(s, "-----BEGIN")] }},
+		"four certificates":      {chain: func(s string) string { return s + s[strings.LastIndex(s, "-----BEGIN"):] }},
 		"one twice": {chain: func(s string) string {
 			i := strings.LastIndex(s, "-----BEGIN")
 			return s[:i] + s[:strings.Index(s, "END CERTIFICATE-----")+20]

@@ -175,7 +175,8 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 	}
 	vlek := map[string]any{"4": nil, "5": "Cloud"}
 	return map[string]guestForgery{
-		"good: nothing": {}, "good: a masked chip": report(func(r *snp.Report) { r.ChipID, r.MaskChipKey = snp.ChipID{}, true }),
+		"good: nothing":         {},
+		"good: a masked chip":   report(func(r *snp.Report) { r.ChipID, r.MaskChipKey = snp.ChipID{}, true }),
 		"good: version 2":       report(func(r *snp.Report) { r.Version, r.CPU = 2, nil }),
 		"good: version 5":       report(func(r *snp.Report) { r.Version, r.Mitigations = 5, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
 		"good: version 6":       report(func(r *snp.Report) { r.Version, r.Mitigations = 6, &snp.Mitigations{Launch: 1, Current: 1 << 63} }),
@@ -183,8 +184,10 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 		"good: signed launch": report(func(r *snp.Report) {
 			r.IDKeyDigest, r.AuthorKeyDigest, r.AuthorKeyEnabled = [48]byte{7}, [48]byte{8}, true
 		}),
-		"good: old launch": report(func(r *snp.Report) { r.LaunchTCB[6] = 1 }), "good: can go back": report(func(r *snp.Report) { r.CommittedTCB[7] = 1 }),
-		"good: an unknown stepping": report(func(r *snp.Report) { r.CPU.Stepping = 9 }), "good: Siena": report(func(r *snp.Report) { r.CPU.Model, r.CPU.Stepping = 0xA0, 2 }),
+		"good: old launch":          report(func(r *snp.Report) { r.LaunchTCB[6] = 1 }),
+		"good: can go back":         report(func(r *snp.Report) { r.CommittedTCB[7] = 1 }),
+		"good: an unknown stepping": report(func(r *snp.Report) { r.CPU.Stepping = 9 }),
+		"good: Siena":               report(func(r *snp.Report) { r.CPU.Model, r.CPU.Stepping = 0xA0, 2 }),
 		"good: a cloud's key": {
 			extension: vlek, report: func(r *snp.Report) { r.SigningKey, r.ChipID = snp.VLEK, snp.ChipID{} },
 			cert: func(who string, c *x509.Certificate) {
@@ -195,34 +198,54 @@ func guestFaults(t *testing.T) map[string]guestForgery {
 		},
 		"good: a debug guest, which is for policy": report(func(r *snp.Report) { r.Policy |= snp.PolicyDebug }),
 		"a cloud's key below the chips' issuer":    {extension: vlek, report: func(r *snp.Report) { r.SigningKey = snp.VLEK }},
-		"a chip's key called a cloud's":            report(func(r *snp.Report) { r.SigningKey = snp.VLEK }), "no key": report(func(r *snp.Report) { r.SigningKey = 7 }),
-		"version 7": report(func(r *snp.Report) { r.Version = 7 }), "version 1": report(func(r *snp.Report) { r.Version = 1 }),
-		"an unknown policy": report(func(r *snp.Report) { r.Policy |= 1 << 26 }), "a cleared bit of the policy": report(func(r *snp.Report) { r.Policy &^= 1 << 17 }),
-		"other firmware": report(func(r *snp.Report) { r.ReportedTCB[0]++ }), "another chip": report(func(r *snp.Report) { r.ChipID[9]++ }),
-		"another processor": report(func(r *snp.Report) { r.CPU.Model = 1 }), "an unknown processor": report(func(r *snp.Report) { r.CPU.Family = 0x17 }),
-		"a stranger's key":   {public: func(who string) any { return map[string]any{"leaf": &stranger.PublicKey}[who] }},
-		"a stranger between": {public: func(who string) any { return map[string]any{"issuer": &stranger.PublicKey}[who] }},
-		"no authority":       cert("issuer", func(c *x509.Certificate) { c.IsCA = false }), "another name between": named("issuer", "SEV-Milan"), "another root's name": named("root", "ARK-Rome"),
-		"another product's root": named("root", "ARK-Milan"),
-		"an old issuer":          cert("issuer", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
-		"an early issuer":        cert("issuer", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
-		"an old key":             cert("leaf", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
-		"an early key":           cert("leaf", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
-		"another structure":      extension("1", 1), "another product": extension("2", "Milan-B0"), "no product": extension("2", nil), "an unknown product": extension("2", "Rome"),
-		"no version": extension("3.3", nil), "a large version": extension("3.3", 256), "a small chip": extension("4", []byte{1, 2, 3}), "chip and cloud": extension("5", "Cloud"), "neither": extension("4", nil),
+		"a chip's key called a cloud's":            report(func(r *snp.Report) { r.SigningKey = snp.VLEK }),
+		"no key":                                   report(func(r *snp.Report) { r.SigningKey = 7 }),
+		"version 7":                                report(func(r *snp.Report) { r.Version = 7 }),
+		"version 1":                                report(func(r *snp.Report) { r.Version = 1 }),
+		"an unknown policy":                        report(func(r *snp.Report) { r.Policy |= 1 << 26 }),
+		"a cleared bit of the policy":              report(func(r *snp.Report) { r.Policy &^= 1 << 17 }),
+		"other firmware":                           report(func(r *snp.Report) { r.ReportedTCB[0]++ }),
+		"another chip":                             report(func(r *snp.Report) { r.ChipID[9]++ }),
+		"another processor":                        report(func(r *snp.Report) { r.CPU.Model = 1 }),
+		"an unknown processor":                     report(func(r *snp.Report) { r.CPU.Family = 0x17 }),
+		"a stranger's key":                         {public: func(who string) any { return map[string]any{"leaf": &stranger.PublicKey}[who] }},
+		"a stranger between":                       {public: func(who string) any { return map[string]any{"issuer": &stranger.PublicKey}[who] }},
+		"no authority":                             cert("issuer", func(c *x509.Certificate) { c.IsCA = false }),
+		"another name between":                     named("issuer", "SEV-Milan"),
+		"another root's name":                      named("root", "ARK-Rome"),
+		"another product's root":                   named("root", "ARK-Milan"),
+		"an old issuer":                            cert("issuer", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an early issuer":                          cert("issuer", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
+		"an old key":                               cert("leaf", func(c *x509.Certificate) { c.NotAfter = forgedAt.Add(-time.Second) }),
+		"an early key":                             cert("leaf", func(c *x509.Certificate) { c.NotBefore = forgedAt.Add(time.Second) }),
+		"another structure":                        extension("1", 1),
+		"another product":                          extension("2", "Milan-B0"),
+		"no product":                               extension("2", nil),
+		"an unknown product":                       extension("2", "Rome"),
+		"no version":                               extension("3.3", nil),
+		"a large version":                          extension("3.3", 256),
+		"a small chip":                             extension("4", []byte{1, 2, 3}),
+		"chip and cloud":                           extension("5", "Cloud"),
+		"neither":                                  extension("4", nil),
 		"revoked": list(func(l *x509.RevocationList) {
 			l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(5), RevocationTime: forgedAt}}
 		}),
-		"an old list": list(func(l *x509.RevocationList) { l.NextUpdate = forgedAt.Add(-time.Second) }), "a list of tomorrow": list(func(l *x509.RevocationList) { l.ThisUpdate = forgedAt.Add(time.Second) }),
+		"an old list":        list(func(l *x509.RevocationList) { l.NextUpdate = forgedAt.Add(-time.Second) }),
+		"a list of tomorrow": list(func(l *x509.RevocationList) { l.ThisUpdate = forgedAt.Add(time.Second) }),
 		"good: another is revoked": list(func(l *x509.RevocationList) {
 			l.RevokedCertificateEntries = []x509.RevocationListEntry{{SerialNumber: big.NewInt(6), RevocationTime: forgedAt}}
 		}),
-		"another's list": {list: func(root *x509.Certificate, _ *x509.RevocationList) { root.Subject.CommonName = "ARK-Milan" }},
-		"truncated":      finished(func(raw []byte) []byte { return raw[:len(raw)-1] }), "behind the end": finished(func(raw []byte) []byte { return append(raw, 0) }),
-		"a fourth part": finished(func(raw []byte) []byte { return append(raw, 0, 0, 0, 0) }), "another kind": finished(func(raw []byte) []byte { raw[21] = 9; return raw }),
-		"a reserved byte": finished(func(raw []byte) []byte { raw[22+4+0x4D] = 1; return raw }), "a changed measurement": finished(func(raw []byte) []byte { raw[22+4+0x90]++; return raw }),
-		"a changed signature": finished(func(raw []byte) []byte { raw[22+4+0x2A0]++; return raw }), "a long signature": finished(func(raw []byte) []byte { raw[22+4+0x2A0+48] = 1; return raw }),
-		"the envelope alone": finished(func(raw []byte) []byte { return raw[:21] }), "too much": finished(func(raw []byte) []byte { return append(raw, make([]byte, attest.MaxQuote)...) }),
+		"another's list":        {list: func(root *x509.Certificate, _ *x509.RevocationList) { root.Subject.CommonName = "ARK-Milan" }},
+		"truncated":             finished(func(raw []byte) []byte { return raw[:len(raw)-1] }),
+		"behind the end":        finished(func(raw []byte) []byte { return append(raw, 0) }),
+		"a fourth part":         finished(func(raw []byte) []byte { return append(raw, 0, 0, 0, 0) }),
+		"another kind":          finished(func(raw []byte) []byte { raw[21] = 9; return raw }),
+		"a reserved byte":       finished(func(raw []byte) []byte { raw[22+4+0x4D] = 1; return raw }),
+		"a changed measurement": finished(func(raw []byte) []byte { raw[22+4+0x90]++; return raw }),
+		"a changed signature":   finished(func(raw []byte) []byte { raw[22+4+0x2A0]++; return raw }),
+		"a long signature":      finished(func(raw []byte) []byte { raw[22+4+0x2A0+48] = 1; return raw }),
+		"the envelope alone":    finished(func(raw []byte) []byte { return raw[:21] }),
+		"too much":              finished(func(raw []byte) []byte { return append(raw, make([]byte, attest.MaxQuote)...) }),
 		"a large certificate": {finished: func(report []byte, parts [][]byte, _ *attest.Collateral) []byte {
 			raw, _ := attest.SNPEvidence(report, append(parts[0], make([]byte, snp.MaxCertificate)...), parts[1])
 			return raw
@@ -241,7 +264,13 @@ func guestMachine(product snp.Product, cpu snp.CPU, firmware snp.Components) gue
 	}
 	return guestForgery{
 		extension: map[string]any{
-			"1": structure, "2": name + "-B0", "4": id, "3.1": int(firmware.BootLoader), "3.2": int(firmware.TEE), "3.3": int(firmware.SNP), "3.8": int(firmware.Microcode),
+			"1":   structure,
+			"2":   name + "-B0",
+			"4":   id,
+			"3.1": int(firmware.BootLoader),
+			"3.2": int(firmware.TEE),
+			"3.3": int(firmware.SNP),
+			"3.8": int(firmware.Microcode),
 			"3.9": int(firmware.FMC),
 		},
 		cert: func(who string, c *x509.Certificate) {
@@ -288,9 +317,12 @@ func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
 			continue
 		}
 		for what, change := range map[string]func(*snp.Report){
-			"all fixes": func(*snp.Report) {}, "no alias check": func(r *snp.Report) { r.PlatformInfo &^= snp.PlatformAliasCheck },
-			"no bit 0 at launch": func(r *snp.Report) { r.Mitigations.Launch = 2 }, "no bit 1 now": func(r *snp.Report) { r.Mitigations.Current = 1 },
-			"launched by SNP 0x1A": func(r *snp.Report) { r.LaunchTCB[6] = 0x1A }, "launched by SNP 0x1B": func(r *snp.Report) { r.LaunchTCB[6] = 0x1B },
+			"all fixes":            func(*snp.Report) {},
+			"no alias check":       func(r *snp.Report) { r.PlatformInfo &^= snp.PlatformAliasCheck },
+			"no bit 0 at launch":   func(r *snp.Report) { r.Mitigations.Launch = 2 },
+			"no bit 1 now":         func(r *snp.Report) { r.Mitigations.Current = 1 },
+			"launched by SNP 0x1A": func(r *snp.Report) { r.LaunchTCB[6] = 0x1A },
+			"launched by SNP 0x1B": func(r *snp.Report) { r.LaunchTCB[6] = 0x1B },
 		} {
 			changed := machine
 			changed.report = func(r *snp.Report) { machine.report(r); change(r) }
